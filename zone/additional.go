@@ -2,29 +2,29 @@ package zone
 
 // addresses fills the additional section: the addresses of the hosts that MX, SRV, NS, SVCB and HTTPS
 // records in the answer or the authority section name (RFC 1034 section 4.3.2 step 6).
-func (t *Index) addresses(a *answer) {
-	filled, hosts := a.answers+a.authority, 0
-	for i := range filled {
-		r := &a.refs[i]
-		offset, ok := targetOffset(r.t)
-		if !ok || r.kind != refRecords || r.t == TypeCNAME || r.t == TypePTR {
+func (idx *Index) addAdditional(res *lookupResult) {
+	firstAdditional, hosts := res.numAnswer+res.numAuthority, 0
+	for i := range firstAdditional {
+		r := &res.refs[i]
+		offset, ok := targetOffset(r.rrtype)
+		if !ok || r.kind != refRecords || r.rrtype == TypeCNAME || r.rrtype == TypePTR {
 			continue
 		}
-		for begin := 0; begin < len(r.wire); {
-			data := begin + recordHead
-			begin = data + int(r.wire[begin+10])<<8 + int(r.wire[begin+11])
-			p, at := &a.other, place{ref: int16(i), at: uint16(data + offset)}
+		for off := 0; off < len(r.wire); {
+			data := off + recordHeaderSize
+			off = data + int(r.wire[off+10])<<8 + int(r.wire[off+11])
+			p, owner := &res.hostName, nameLocation{ref: int16(i), offset: uint16(data + offset)}
 			switch target := r.wire[data+offset:]; {
 			case target[0] != 0:
-				p.setName(target[:wireName(target)])
-			case !r.t.isService() || r.wire[data:data+offset] == "\x00\x00":
+				p.setName(target[:wireNameLength(target)])
+			case !r.rrtype.isService() || r.wire[data:data+offset] == "\x00\x00":
 				continue // there is no such host or service (RFC 9460 section 2.5.1)
 			default:
-				p, at = a.name, r.owner // the service is at the owner itself (RFC 9460 section 2.5.2)
+				p, owner = res.name, r.owner // the service is at the owner itself (RFC 9460 section 2.5.2)
 			}
-			t.address(a, filled, p, at, r.t)
-			enough := a.used >= filled+maxAddresses && a.outcome != OutcomeReferral
-			if hosts++; hosts == maxHosts || a.labels > maxFollowed || enough {
+			idx.addHostAddresses(res, firstAdditional, p, owner, r.rrtype)
+			isFull := res.numRefs >= firstAdditional+maxAdditionalRRsets && res.outcome != OutcomeReferral
+			if hosts++; hosts == maxAdditionalHosts || res.labelsFollowed > maxFollowedLabels || isFull {
 				return
 			}
 		}
@@ -32,33 +32,33 @@ func (t *Index) addresses(a *answer) {
 }
 
 // address adds the addresses of one host that a record of a type names.
-func (t *Index) address(a *answer, filled int, p *path, at place, by Type) {
-	a.labels += p.count
-	host := p.hash[p.count]
-	for i := filled; i < a.used; i++ {
-		if a.refs[i].host == host {
+func (idx *Index) addHostAddresses(res *lookupResult, firstAdditional int, p *hashedName, owner nameLocation, referrerType Type) {
+	res.labelsFollowed += p.numLabels
+	host := p.hash[p.numLabels]
+	for i := firstAdditional; i < res.numRefs; i++ {
+		if res.refs[i].hostHash == host {
 			return
 		}
 	}
-	var v view
-	n, _, ok := t.locate(&v, p, false)
-	if !ok || v.anchor.kind != anchorPlatform && (!a.bound || u32(v.b, atTenant) != a.tenant) {
+	var v zoneView
+	n, _, ok := idx.locateName(&v, p, false)
+	if !ok || v.anchor.kind != anchorPlatform && (!res.hasTenant || readUint32(v.b, offsetTenant) != res.tenant) {
 		return
 	}
-	if !n.there() || n.has(nodeHidden) && a.outcome != OutcomeReferral {
+	if !n.isValid() || n.hasFlag(nodeAtOrBelowCut) && res.outcome != OutcomeReferral {
 		return // below a cut we are no authority: only as glue of a delegation
 	}
-	types := [perHost]Type{TypeA, TypeAAAA}
-	if by.isService() && host != a.name.hash[a.name.count] {
-		types[2] = by // what the service's own name says of it (RFC 9460 section 4.1)
+	types := [maxRRsetsPerHost]Type{TypeA, TypeAAAA}
+	if referrerType.isService() && host != res.name.hash[res.name.numLabels] {
+		types[2] = referrerType // what the service's own name says of it (RFC 9460 section 4.1)
 	}
 	for _, typ := range types {
-		r := v.shared(n, typ)
+		r := v.sharedRRset(n, typ)
 		if r.count == 0 {
-			r = n.set(typ)
+			r = n.findRRset(typ)
 		}
-		if a.add(r, at) {
-			a.refs[a.used-1].host, a.refs[a.used-1].glue = host, n.has(nodeHidden)
+		if res.add(r, owner) {
+			res.refs[res.numRefs-1].hostHash, res.refs[res.numRefs-1].isGlue = host, n.hasFlag(nodeAtOrBelowCut)
 		}
 	}
 }

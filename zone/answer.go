@@ -14,60 +14,60 @@ const (
 
 // answer is what a look-up found: references into branches, pools and platform
 // zones, of fixed size, reused from query to query.
-type answer struct {
+type lookupResult struct {
 	outcome Outcome
 	rcode   uint8 // RCODE of the reply: that of the chain's last name (RFC 6604 section 3)
 	aa      bool  // we are an authority for the first name (RFC 1034 section 4.3.1)
 	// minimal: the question was ANY and the name has data. appendAnswer appends
 	// no answer then; the caller adds one HINFO and counts it (RFC 8482 section 4.2).
-	minimal bool
+	isMinimalANY bool
 
-	refs      [maxRefs]ref // in the order of the message
-	used      int
-	answers   int // how many of refs are in the answer section
-	authority int // and how many in the authority section; the rest is additional
-	soa       soa
+	refs         [maxRefs]rrsetRef // in the order of the message
+	numRefs      int
+	numAnswer    int // how many of refs are in the answer section
+	numAuthority int // and how many in the authority section; the rest is additional
+	soa          soaRecord
 
-	tenant uint32 // whose zones the chain is in
-	bound  bool   // whether it is in any tenant's yet
-	hops   int
-	labels int                 // followed so far
-	seen   [maxHops + 1]uint64 // hashes of the chain's names
+	tenant         uint32 // whose zones the chain is in
+	hasTenant      bool   // whether it is in any tenant's yet
+	hops           int
+	labelsFollowed int                      // followed so far
+	chainHashes    [maxCNAMEHops + 1]uint64 // hashes of the chain's names
 	// origin is the hash of what the first name was answered from, for rate limits:
 	// the name itself, or where names without number are answered alike the
 	// wildcard, the cut, or the zone that has no such name.
-	origin uint64
+	rateLimitKey uint64
 	// counted is the hash of a name asked for whose queries are counted; 0: none.
-	counted uint64
-	name    *path // the chain's last name: own, or what was taken apart ahead
-	own     path
-	owner   place // where the message has it
-	other   path  // a name beside the chain: an address, a reporting domain
+	countedKeyHash uint64
+	name           *hashedName // the chain's last name: own, or what was taken apart ahead
+	nameBuf        hashedName
+	owner          nameLocation // where the message has it
+	hostName       hashedName   // a name beside the chain: an address, a reporting domain
 }
 
 // Bounds of one answer.
 const (
-	maxHops      = 8  // CNAMEs followed
-	maxHosts     = 16 // hosts whose addresses are looked for
-	perHost      = 3  // RRsets of a host in the additional section
-	maxAddresses = 16 // RRsets there after which no more hosts are looked for. A referral needs all (RFC 9471)
+	maxCNAMEHops        = 8  // CNAMEs followed
+	maxAdditionalHosts  = 16 // hosts whose addresses are looked for
+	maxRRsetsPerHost    = 3  // RRsets of a host in the additional section
+	maxAdditionalRRsets = 16 // RRsets there after which no more hosts are looked for. A referral needs all (RFC 9471)
 	// maxFollowed is how many labels the names have together that an answer goes
 	// on to, aliases and hosts: eight and sixteen names of ten are within it, and
 	// names of a hundred cost a packet no more than they do.
-	maxFollowed = 256
+	maxFollowedLabels = 256
 	// Each hop takes two refs at most, the end of the chain two (a pool's TXT and
 	// the domain's own), and one is for the authority section.
-	maxRefs = 2*maxHops + 3 + maxHosts*perHost
+	maxRefs = 2*maxCNAMEHops + 3 + maxAdditionalHosts*maxRRsetsPerHost
 )
 
 // place is where in the message a name is written without compression: in the
 // question, or in the data of records.
-type place struct {
-	ref int16  // whose records; or fromQuestion
-	at  uint16 // offset in the records, or in the question's name
+type nameLocation struct {
+	ref    int16  // whose records; or fromQuestion
+	offset uint16 // offset in the records, or in the question's name
 }
 
-const fromQuestion = -1
+const inQuestion = -1
 
 // refKind says how a ref is written.
 type refKind uint8
@@ -79,63 +79,63 @@ const (
 
 // ref is a part of a message: one RRset, or the part of one that lies in one
 // place.
-type ref struct {
-	records
-	kind  refKind
-	owner place
-	glue  bool   // additional, but not to be left out (RFC 9471 section 3.1)
-	host  uint64 // additional: the hash of the owner
-	begin int    // where it was written, once it was
+type rrsetRef struct {
+	wireRRset
+	kind      refKind
+	owner     nameLocation
+	isGlue    bool   // additional, but not to be left out (RFC 9471 section 3.1)
+	hostHash  uint64 // additional: the hash of the owner
+	writtenAt int    // where it was written, once it was
 }
 
 // soa is the SOA of an answer; there is at most one.
-type soa struct {
+type soaRecord struct {
 	mname, rname Name
 	serial, ttl  uint32
 	// How much of the names is written out, the rest being a pointer: of mname to
 	// the owner, of rname to the end of mname; 0: all.
-	mnameCut, rnameCut int
+	mnamePrefixLen, rnamePrefixLen int
 }
 
-func (a *answer) reset(q *query) {
-	a.outcome, a.rcode, a.aa, a.minimal = OutcomeRefused, rcodeRefused, false, false
-	a.used, a.answers, a.authority = 0, 0, 0
-	a.tenant, a.bound, a.hops, a.labels = 0, false, 0, 0
-	a.name = q.prefetched
-	if a.name == nil {
-		a.name = &a.own
-		a.name.setAsked(q.asked)
+func (res *lookupResult) reset(q *parsedQuery) {
+	res.outcome, res.rcode, res.aa, res.isMinimalANY = OutcomeRefused, rcodeRefused, false, false
+	res.numRefs, res.numAnswer, res.numAuthority = 0, 0, 0
+	res.tenant, res.hasTenant, res.hops, res.labelsFollowed = 0, false, 0, 0
+	res.name = q.prefetched
+	if res.name == nil {
+		res.name = &res.nameBuf
+		res.name.setQueryName(q.qname)
 	}
-	a.seen[0] = a.name.hash[a.name.count]
-	a.origin, a.counted = a.seen[0], 0
-	a.owner = place{ref: fromQuestion}
+	res.chainHashes[0] = res.name.hash[res.name.numLabels]
+	res.rateLimitKey, res.countedKeyHash = res.chainHashes[0], 0
+	res.owner = nameLocation{ref: inQuestion}
 }
 
 // add appends records of the owner at a place; nothing where there are none.
-func (a *answer) add(r records, owner place) bool {
+func (res *lookupResult) add(r wireRRset, owner nameLocation) bool {
 	if r.count == 0 {
 		return false
 	}
-	to := &a.refs[a.used]
-	to.records, to.owner = r, owner
-	to.kind, to.glue, to.host = refRecords, false, 0
-	a.used++
+	dst := &res.refs[res.numRefs]
+	dst.wireRRset, dst.owner = r, owner
+	dst.kind, dst.isGlue, dst.hostHash = refRecords, false, 0
+	res.numRefs++
 	return true
 }
 
 // from notes what the first name is answered from.
-func (a *answer) from(hash uint64) {
-	if a.hops == 0 {
-		a.origin = hash
+func (res *lookupResult) setRateLimitKey(hash uint64) {
+	if res.hops == 0 {
+		res.rateLimitKey = hash
 	}
 }
 
 // suffixPlace is where the message has the suffix of d labels of the last name.
-func (a *answer) suffixPlace(d int) place {
-	return place{ref: a.owner.ref, at: a.owner.at + uint16(a.name.offset[d])}
+func (res *lookupResult) suffixLocation(d int) nameLocation {
+	return nameLocation{ref: res.owner.ref, offset: res.owner.offset + uint16(res.name.offset[d])}
 }
 
 // end closes the chain with an outcome.
-func (a *answer) end(o Outcome, rcode uint8) {
-	a.outcome, a.rcode = o, rcode
+func (res *lookupResult) setOutcome(o Outcome, rcode uint8) {
+	res.outcome, res.rcode = o, rcode
 }

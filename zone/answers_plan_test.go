@@ -23,31 +23,31 @@ type scenario struct {
 
 // scenarioQuestion is one question with the reply expected.
 type scenarioQuestion struct {
-	line    int
-	name    string
-	qtype   Type
-	ways    []string // "udp", "udp512", "tcp"
-	replies []string // lines as printReply makes them
+	line       int
+	name       string
+	qtype      Type
+	transports []string // "udp", "udp512", "tcp"
+	wantLines  []string // lines as printReply makes them
 }
 
 var idMacro, runMacro = regexp.MustCompile(`\{([a-z]+)\}`), regexp.MustCompile(`\{(.)\*(\d+)\}`)
 
 // idOf is the ID that {label} stands for.
-func idOf(label string) string { return (label + strings.Repeat("2", idLength))[:idLength] }
+func expandID(label string) string { return (label + strings.Repeat("2", idLength))[:idLength] }
 
-func expand(text string) string {
-	text = idMacro.ReplaceAllStringFunc(text, func(m string) string { return idOf(m[1 : len(m)-1]) })
+func expandMacros(text string) string {
+	text = idMacro.ReplaceAllStringFunc(text, func(m string) string { return expandID(m[1 : len(m)-1]) })
 	return runMacro.ReplaceAllStringFunc(text, func(m string) string {
 		n, _ := strconv.Atoi(m[3 : len(m)-1])
 		return strings.Repeat(m[1:2], n)
 	})
 }
 
-var idText = regexp.MustCompile(`\b([a-z]{1,12})2{14,25}\b`)
+var expandedIDPattern = regexp.MustCompile(`\b([a-z]{1,12})2{14,25}\b`)
 
 // contract is the reverse of expand.
-func contract(text string) string {
-	text = idText.ReplaceAllStringFunc(text, func(m string) string {
+func contractMacros(text string) string {
+	text = expandedIDPattern.ReplaceAllStringFunc(text, func(m string) string {
 		if len(m) != idLength {
 			return m
 		}
@@ -73,33 +73,33 @@ func contract(text string) string {
 func parseScenario(t *testing.T, text string) *scenario {
 	t.Helper()
 	s := new(scenario)
-	var sub func(fields []string, rest string)
+	var parseIndented func(fields []string, rest string)
 	for i, line := range strings.Split(text, "\n") {
-		if line = expand(line); strings.TrimSpace(line) == "" || strings.HasPrefix(line, "#") {
+		if line = expandMacros(line); strings.TrimSpace(line) == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
 		fields := strings.Fields(line)
 		switch {
 		case strings.HasPrefix(line, "  ") && len(s.questions) > 0:
 			q := &s.questions[len(s.questions)-1]
-			q.replies = append(q.replies, strings.TrimSpace(line))
-		case strings.HasPrefix(line, "  ") && sub != nil:
-			sub(fields, strings.TrimSpace(line))
+			q.wantLines = append(q.wantLines, strings.TrimSpace(line))
+		case strings.HasPrefix(line, "  ") && parseIndented != nil:
+			parseIndented(fields, strings.TrimSpace(line))
 		case fields[0] == "query":
 			s.questions = append(s.questions, parseQuestion(t, i+1, fields[1:]))
 		case fields[0] == "reply" && len(s.questions) > 0:
 			q := &s.questions[len(s.questions)-1]
-			q.replies = append(q.replies, strings.Join(fields, " "))
+			q.wantLines = append(q.wantLines, strings.Join(fields, " "))
 		case fields[0] == "nameserver":
 			s.servers = append(s.servers, NameServer{fields[1], parseAddresses(t, fields[2:])})
 		case fields[0] == "platform":
-			sub = s.platform(t, fields[1:])
+			parseIndented = s.addPlatform(t, fields[1:])
 		case fields[0] == "pool":
-			sub = s.pool(t, fields[1:])
+			parseIndented = s.addPool(t, fields[1:])
 		case fields[0] == "delegated":
-			sub = s.delegated(t, fields[1:])
+			parseIndented = s.addDelegatedDomain(t, fields[1:])
 		case fields[0] == "cname":
-			sub = s.cname(t, fields[1:])
+			parseIndented = s.addCNAMEDomain(t, fields[1:])
 		default:
 			t.Fatalf("line %d: %q is no directive", i+1, line)
 		}
@@ -112,11 +112,11 @@ func parseQuestion(t *testing.T, line int, fields []string) scenarioQuestion {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ways := fields[2:]
-	if len(ways) == 0 {
-		ways = []string{"udp", "tcp"}
+	transports := fields[2:]
+	if len(transports) == 0 {
+		transports = []string{"udp", "tcp"}
 	}
-	return scenarioQuestion{line: line, name: fields[0], qtype: typ, ways: ways}
+	return scenarioQuestion{line: line, name: fields[0], qtype: typ, transports: transports}
 }
 
 func parseAddresses(t *testing.T, fields []string) (list []netip.Addr) {
@@ -131,16 +131,16 @@ func parseAddresses(t *testing.T, fields []string) (list []netip.Addr) {
 }
 
 // options reads key=value fields over defaults, and lone words as "yes".
-func options(fields []string, defaults ...string) map[string]string {
-	o := make(map[string]string)
+func parseOptions(fields []string, defaults ...string) map[string]string {
+	opts := make(map[string]string)
 	for _, f := range append(defaults, fields...) {
 		if key, value, ok := strings.Cut(f, "="); ok {
-			o[key] = value
+			opts[key] = value
 		} else {
-			o[f] = "yes"
+			opts[f] = "yes"
 		}
 	}
-	return o
+	return opts
 }
 
 func parseNumber(t *testing.T, text string) uint32 {
@@ -156,7 +156,7 @@ func parseRecord(t *testing.T, apex Name, sets []RRset, fields []string, line st
 	t.Helper()
 	owner := apex
 	if fields[0] != "@" {
-		owner = name(t, fields[0]+"."+apex.String())
+		owner = mustParseName(t, fields[0]+"."+apex.String())
 	}
 	typ, err := ParseType(fields[2])
 	if err != nil {
@@ -164,10 +164,10 @@ func parseRecord(t *testing.T, apex Name, sets []RRset, fields []string, line st
 	}
 	_, value, _ := strings.Cut(line, " "+fields[2]+" ")
 	var values []string
-	at := slices.IndexFunc(sets, func(s RRset) bool { return s.Owner == owner && s.Type == typ })
-	if at >= 0 {
-		values = sets[at].Values()
-		sets = slices.Delete(sets, at, at+1)
+	i := slices.IndexFunc(sets, func(s RRset) bool { return s.Owner == owner && s.Type == typ })
+	if i >= 0 {
+		values = sets[i].Values()
+		sets = slices.Delete(sets, i, i+1)
 	}
 	s, err := ParseRRset(owner, typ, parseNumber(t, fields[1]), append(values, strings.TrimSpace(value)))
 	if err != nil {
@@ -176,12 +176,12 @@ func parseRecord(t *testing.T, apex Name, sets []RRset, fields []string, line st
 	return append(sets, s)
 }
 
-func (s *scenario) platform(t *testing.T, fields []string) func([]string, string) {
-	o := options(fields[1:], "serial=7", "contact=hostmaster."+fields[0])
-	p := &PlatformPlan{Number: uint32(len(s.platforms) + 1), Apex: name(t, fields[0]),
-		Contact: name(t, o["contact"]), Serial: parseNumber(t, o["serial"]), Servers: s.servers}
+func (s *scenario) addPlatform(t *testing.T, fields []string) func([]string, string) {
+	opts := parseOptions(fields[1:], "serial=7", "contact=hostmaster."+fields[0])
+	p := &PlatformPlan{Number: uint32(len(s.platforms) + 1), Apex: mustParseName(t, fields[0]),
+		Contact: mustParseName(t, opts["contact"]), Serial: parseNumber(t, opts["serial"]), Servers: s.servers}
 	for _, ns := range s.servers {
-		p.NS = append(p.NS, name(t, ns.Label+"."+fields[0]))
+		p.NS = append(p.NS, mustParseName(t, ns.Label+"."+fields[0]))
 	}
 	s.platforms = append(s.platforms, p)
 	return func(fields []string, line string) {
@@ -189,10 +189,10 @@ func (s *scenario) platform(t *testing.T, fields []string) func([]string, string
 	}
 }
 
-func (s *scenario) pool(t *testing.T, fields []string) func([]string, string) {
-	o := options(fields[1:], "serial=100")
-	p := &PoolPlan{Number: uint32(len(s.pools) + 1), ID: fields[0], Serial: parseNumber(t, o["serial"])}
-	p.IncludeBase = name(t, fields[0]+".spf."+s.platforms[0].Apex.String())
+func (s *scenario) addPool(t *testing.T, fields []string) func([]string, string) {
+	opts := parseOptions(fields[1:], "serial=100")
+	p := &PoolPlan{Number: uint32(len(s.pools) + 1), ID: fields[0], Serial: parseNumber(t, opts["serial"])}
+	p.IncludeBase = mustParseName(t, fields[0]+".spf."+s.platforms[0].Apex.String())
 	s.pools = append(s.pools, p)
 	return func(fields []string, line string) {
 		switch fields[0] {
@@ -205,14 +205,14 @@ func (s *scenario) pool(t *testing.T, fields []string) func([]string, string) {
 				}
 			}
 		case "mx":
-			p.MX = append(p.MX, MX{uint16(parseNumber(t, fields[1])), name(t, fields[2])})
+			p.MX = append(p.MX, MX{uint16(parseNumber(t, fields[1])), mustParseName(t, fields[2])})
 			p.ReplyMX = p.MX
 		case "click":
 			if a, err := netip.ParseAddr(fields[1]); err == nil {
 				p.TrackingAddresses = append(p.TrackingAddresses, a)
 				p.TrackingAddresses = append(p.TrackingAddresses, parseAddresses(t, fields[2:])...)
 			} else {
-				p.TrackingCNAME = name(t, fields[1])
+				p.TrackingCNAME = mustParseName(t, fields[1])
 			}
 		case "dmarc":
 			p.DMARC = strings.TrimPrefix(line, "dmarc ")
@@ -225,14 +225,14 @@ func (s *scenario) pool(t *testing.T, fields []string) func([]string, string) {
 }
 
 // plan starts a domain.
-func (s *scenario) plan(t *testing.T, mode Mode, o map[string]string) *Plan {
-	if !slices.Contains(s.tenants, o["tenant"]) {
-		s.tenants = append(s.tenants, o["tenant"])
+func (s *scenario) addDomain(t *testing.T, mode Mode, opts map[string]string) *Plan {
+	if !slices.Contains(s.tenants, opts["tenant"]) {
+		s.tenants = append(s.tenants, opts["tenant"])
 	}
-	p := &Plan{Mode: mode, Serial: parseNumber(t, o["serial"]),
-		Tenant: uint32(slices.Index(s.tenants, o["tenant"]) + 1)}
+	p := &Plan{Mode: mode, Serial: parseNumber(t, opts["serial"]),
+		Tenant: uint32(slices.Index(s.tenants, opts["tenant"]) + 1)}
 	for _, pool := range s.pools {
-		if pool.ID == o["pool"] || o["pool"] == "" {
+		if pool.ID == opts["pool"] || opts["pool"] == "" {
 			p.Pool = pool.Number
 			break
 		}
@@ -241,19 +241,19 @@ func (s *scenario) plan(t *testing.T, mode Mode, o map[string]string) *Plan {
 	return p
 }
 
-func (s *scenario) delegated(t *testing.T, fields []string) func([]string, string) {
-	o := options(fields[1:], "tenant=acme", "serial=5", "id="+idOf("acme"))
-	p := s.plan(t, ModeDelegated, o)
-	p.Zone, p.Proven = name(t, fields[0]), o["unproven"] == ""
-	for i, ns := range s.servers[:min(len(s.servers), maxServers)] {
+func (s *scenario) addDelegatedDomain(t *testing.T, fields []string) func([]string, string) {
+	opts := parseOptions(fields[1:], "tenant=acme", "serial=5", "id="+expandID("acme"))
+	p := s.addDomain(t, ModeDelegated, opts)
+	p.Zone, p.Proven = mustParseName(t, fields[0]), opts["unproven"] == ""
+	for i, ns := range s.servers[:min(len(s.servers), maxDelegatedServers)] {
 		z := s.platforms[i%len(s.platforms)]
-		p.Servers = append(p.Servers, ServerName{name(t, o["id"]+"."+ns.Label+"."+z.Apex.String()), z.Number, ns.Label})
+		p.Servers = append(p.Servers, ServerName{mustParseName(t, opts["id"]+"."+ns.Label+"."+z.Apex.String()), z.Number, ns.Label})
 	}
 	return func(fields []string, line string) {
 		switch fields[0] {
 		case "key":
 			_, payload, _ := strings.Cut(line, fields[2]+" ")
-			p.Keys = append(p.Keys, KeyRecord{Owner: name(t, fields[1]+"._domainkey."+p.Zone.String()), TTL: parseNumber(t, fields[2]), Payload: payload})
+			p.Keys = append(p.Keys, KeyRecord{Owner: mustParseName(t, fields[1]+"._domainkey."+p.Zone.String()), TTL: parseNumber(t, fields[2]), Payload: payload})
 		case "dmarc":
 			p.DMARC = strings.TrimPrefix(line, "dmarc ")
 		default:
@@ -262,18 +262,18 @@ func (s *scenario) delegated(t *testing.T, fields []string) func([]string, strin
 	}
 }
 
-func (s *scenario) cname(t *testing.T, fields []string) func([]string, string) {
-	o := options(fields, "tenant=blog", "serial=5", "id="+idOf("blog"))
-	p := s.plan(t, ModeCNAME, o)
+func (s *scenario) addCNAMEDomain(t *testing.T, fields []string) func([]string, string) {
+	opts := parseOptions(fields, "tenant=blog", "serial=5", "id="+expandID("blog"))
+	p := s.addDomain(t, ModeCNAME, opts)
 	apex := s.platforms[0].Apex.String()
 	for _, slot := range []string{"k1", "k2", "k3"} {
-		target := Target{name(t, slot+"."+o["id"]+".dkim."+apex), 1}
+		target := Target{mustParseName(t, slot+"."+opts["id"]+".dkim."+apex), 1}
 		p.Targets.Keys = append(p.Targets.Keys, target)
 		p.Keys = append(p.Keys, KeyRecord{Owner: target.Name, TTL: TTLKeyShort, Payload: "v=DKIM1; p="})
 	}
-	p.Targets.Bounce = Target{name(t, o["id"]+".bounce."+apex), 1}
-	p.Targets.Tracking = Target{name(t, o["id"]+".click."+apex), 1}
-	p.Targets.DMARC = Target{name(t, o["id"]+".dmarc."+apex), 1}
+	p.Targets.Bounce = Target{mustParseName(t, opts["id"]+".bounce."+apex), 1}
+	p.Targets.Tracking = Target{mustParseName(t, opts["id"]+".click."+apex), 1}
+	p.Targets.DMARC = Target{mustParseName(t, opts["id"]+".dmarc."+apex), 1}
 	return func(fields []string, line string) {
 		slot := -1
 		if len(fields[0]) > 0 && len(fields) > 1 {
@@ -284,7 +284,7 @@ func (s *scenario) cname(t *testing.T, fields []string) func([]string, string) {
 			_, payload, _ := strings.Cut(line, fields[2]+" ")
 			p.Keys[slot].TTL, p.Keys[slot].Payload = parseNumber(t, fields[2]), payload
 		case "bound":
-			target := Target{name(t, fields[2]), 1}
+			target := Target{mustParseName(t, fields[2]), 1}
 			switch fields[1] {
 			case "bounce":
 				p.Targets.Bounce = target
@@ -304,10 +304,10 @@ func (s *scenario) cname(t *testing.T, fields []string) func([]string, string) {
 }
 
 // tree builds what the scenario describes.
-func (s *scenario) tree(t *testing.T) *Index {
+func (s *scenario) buildIndex(t *testing.T) *Index {
 	t.Helper()
-	tree := NewIndex()
-	e := tree.Edit()
+	idx := NewIndex()
+	e := idx.Edit()
 	for _, p := range s.pools {
 		pool := mustRenderPool(t, *p)
 		e.SetPool(p.Number, pool)
@@ -320,5 +320,5 @@ func (s *scenario) tree(t *testing.T) *Index {
 		e.Put("", mustRender(t, *p))
 	}
 	e.Commit()
-	return tree
+	return idx
 }

@@ -49,44 +49,44 @@ func runScenario(t *testing.T, file string) {
 	if len(s.questions) == 0 {
 		t.Fatal("nothing is asked")
 	}
-	tree := s.tree(t)
+	idx := s.buildIndex(t)
 	if *update {
-		updateScenario(t, file, text, s, tree)
+		updateScenario(t, file, text, s, idx)
 		return
 	}
 	server, err := Listen(ServerConfig{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")},
-		Workers: 1, Index: tree, Logger: slog.New(slog.DiscardHandler)})
+		Workers: 1, Index: idx, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer server.Close(context.Background())
 	for _, q := range s.questions {
-		for _, way := range q.ways {
-			m := message(q, way)
-			check(t, q, way+" look-up", m, replyTo(t, tree, m, way == "tcp"))
-			check(t, q, way+" socket", m, exchange(t, server.Addresses()[0].String(), m, way == "tcp"))
+		for _, transport := range q.transports {
+			m := scenarioQuery(q, transport)
+			checkScenarioReply(t, q, transport+" look-up", m, replyInProcess(t, idx, m, transport == "tcp"))
+			checkScenarioReply(t, q, transport+" socket", m, exchangeOverSocket(t, server.Addresses()[0].String(), m, transport == "tcp"))
 		}
 	}
 }
 
 // message is the question as a packet for one way of asking.
-func message(q scenarioQuestion, way string) *dns.Msg {
+func scenarioQuery(q scenarioQuestion, transport string) *dns.Msg {
 	m := new(dns.Msg)
 	m.Id = 4711
 	m.Question = []dns.Question{{Name: q.name, Qtype: uint16(q.qtype), Qclass: dns.ClassINET}}
-	if way != "udp512" {
+	if transport != "udp512" {
 		m.SetEdns0(MaxUDPSize, false)
 	}
 	return m
 }
 
-func replyTo(t *testing.T, tree *Index, m *dns.Msg, tcp bool) *dns.Msg {
+func replyInProcess(t *testing.T, idx *Index, m *dns.Msg, tcp bool) *dns.Msg {
 	t.Helper()
 	packet, err := m.Pack()
 	if err != nil {
 		t.Fatal(err)
 	}
-	out := NewResponder(tree, "").Reply(nil, packet, tcp)
+	out := NewResponder(idx, "").Reply(nil, packet, tcp)
 	reply := new(dns.Msg)
 	if err := reply.Unpack(out); err != nil {
 		t.Fatalf("unpacking %x: %v", out, err)
@@ -97,7 +97,7 @@ func replyTo(t *testing.T, tree *Index, m *dns.Msg, tcp bool) *dns.Msg {
 	return reply
 }
 
-func exchange(t *testing.T, address string, m *dns.Msg, tcp bool) *dns.Msg {
+func exchangeOverSocket(t *testing.T, address string, m *dns.Msg, tcp bool) *dns.Msg {
 	t.Helper()
 	client := dns.Client{Net: "udp", Timeout: 10 * time.Second, UDPSize: MaxUDPSize}
 	if tcp {
@@ -111,29 +111,29 @@ func exchange(t *testing.T, address string, m *dns.Msg, tcp bool) *dns.Msg {
 }
 
 // check compares a reply with the one expected.
-func check(t *testing.T, q scenarioQuestion, way string, m, reply *dns.Msg) {
+func checkScenarioReply(t *testing.T, q scenarioQuestion, transport string, m, reply *dns.Msg) {
 	t.Helper()
-	got := printReply(reply)
-	want := slices.Clone(q.replies)
+	got := formatReply(reply)
+	want := slices.Clone(q.wantLines)
 	for i := range got {
-		got[i] = expand(got[i])
+		got[i] = expandMacros(got[i])
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("line %d, %s %s by %s:\n  got\n    %s\n  want\n    %s", q.line, q.name, q.qtype, way,
+		t.Errorf("line %d, %s %s by %s:\n  got\n    %s\n  want\n    %s", q.line, q.name, q.qtype, transport,
 			strings.Join(got, "\n    "), strings.Join(want, "\n    "))
 	}
 	switch {
 	case reply.Id != m.Id || !reply.Response || reply.RecursionAvailable || reply.RecursionDesired:
-		t.Errorf("line %d, by %s: header %v", q.line, way, reply.MsgHdr)
+		t.Errorf("line %d, by %s: header %v", q.line, transport, reply.MsgHdr)
 	case len(reply.Question) != 1 || reply.Question[0] != m.Question[0]:
-		t.Errorf("line %d, by %s: the question is repeated as %v", q.line, way, reply.Question)
+		t.Errorf("line %d, by %s: the question is repeated as %v", q.line, transport, reply.Question)
 	case (reply.IsEdns0() == nil) != (m.IsEdns0() == nil):
-		t.Errorf("line %d, by %s: EDNS answered %v", q.line, way, reply.IsEdns0())
+		t.Errorf("line %d, by %s: EDNS answered %v", q.line, transport, reply.IsEdns0())
 	}
 }
 
 // printReply is a reply as the files have it, but for the OPT record.
-func printReply(m *dns.Msg) []string {
+func formatReply(m *dns.Msg) []string {
 	head := "reply " + dns.RcodeToString[m.Rcode]
 	if m.Authoritative {
 		head += " aa"
@@ -152,7 +152,7 @@ func printReply(m *dns.Msg) []string {
 				continue
 			}
 			data := strings.SplitN(rr.String(), "\t", 5)[4] // name, TTL, class, type
-			lines = append(lines, contract(fmt.Sprintf("%s %s %d %s %s", section.name, h.Name, h.Ttl, Type(h.Rrtype), data)))
+			lines = append(lines, contractMacros(fmt.Sprintf("%s %s %d %s %s", section.name, h.Name, h.Ttl, Type(h.Rrtype), data)))
 		}
 	}
 	return lines
@@ -160,9 +160,9 @@ func printReply(m *dns.Msg) []string {
 
 // updateScenario writes the file with the replies that are given now. Read the
 // difference before you commit it.
-func updateScenario(t *testing.T, file, text string, s *scenario, tree *Index) {
+func updateScenario(t *testing.T, file, text string, s *scenario, idx *Index) {
 	var out []string
-	asked := 0
+	numQueries := 0
 	skip := false
 	for _, line := range strings.Split(text, "\n") {
 		if strings.HasPrefix(line, "reply") || skip && strings.HasPrefix(line, "  ") {
@@ -173,9 +173,9 @@ func updateScenario(t *testing.T, file, text string, s *scenario, tree *Index) {
 		if !skip {
 			continue
 		}
-		q := s.questions[asked]
-		asked++
-		lines := printReply(replyTo(t, tree, message(q, q.ways[0]), q.ways[0] == "tcp"))
+		q := s.questions[numQueries]
+		numQueries++
+		lines := formatReply(replyInProcess(t, idx, scenarioQuery(q, q.transports[0]), q.transports[0] == "tcp"))
 		out = append(out, lines[0])
 		for _, l := range lines[1:] {
 			out = append(out, "  "+l)

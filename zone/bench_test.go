@@ -10,8 +10,8 @@ import (
 
 // BenchmarkParse is what reading a usual query costs.
 func BenchmarkParse(b *testing.B) {
-	message := ask(b, "k1.aaaaaaaaaaaaaaaaaaaaaaaaaa.dkim.p-dns.test.", dns.TypeTXT, edns(1232))
-	var q query
+	message := packTestQuery(b, "k1.aaaaaaaaaaaaaaaaaaaaaaaaaa.dkim.p-dns.test.", dns.TypeTXT, withEDNS(1232))
+	var q parsedQuery
 	b.ReportAllocs()
 	for b.Loop() {
 		q.parse(message)
@@ -20,13 +20,13 @@ func BenchmarkParse(b *testing.B) {
 
 // BenchmarkReply is a query from octets to octets, without sockets.
 func BenchmarkReply(b *testing.B) {
-	tree := packetTree(b)
+	idx := newPacketTestIndex(b)
 	for _, c := range []struct{ name, qname string }{
 		{"answer", "key.p-dns.test."}, {"no name", "none.p-dns.test."}, {"refused", "elsewhere.test."},
 	} {
 		b.Run(c.name, func(b *testing.B) {
-			message := ask(b, c.qname, dns.TypeTXT, edns(1232))
-			responder := NewResponder(tree, "")
+			message := packTestQuery(b, c.qname, dns.TypeTXT, withEDNS(1232))
+			responder := NewResponder(idx, "")
 			buffer := make([]byte, 0, MaxUDPSize)
 			b.ReportAllocs()
 			for b.Loop() {
@@ -39,36 +39,36 @@ func BenchmarkReply(b *testing.B) {
 // BenchmarkGuarded is what cookies and limits add to BenchmarkReply's answer: a
 // quiet prefix, one that asks for many names, as a benchmark's only client does,
 // a flood for one name, and the three kinds of cookies.
-func BenchmarkGuarded(b *testing.B) {
-	plain := ask(b, "key.p-dns.test.", dns.TypeTXT, edns(1232))
-	with := func(cookie string) []byte {
-		return ask(b, "key.p-dns.test.", dns.TypeTXT, edns(1232, cookieOption(cookie)))
+func BenchmarkReplyWithCookiesAndLimits(b *testing.B) {
+	plain := packTestQuery(b, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232))
+	withCookie := func(cookie string) []byte {
+		return packTestQuery(b, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(cookie)))
 	}
-	r := guarded(b, RateLimit{Total: maxRate})
+	r := newLimitedResponder(b, RateLimit{Total: maxRate})
 	buffer := make([]byte, 0, MaxUDPSize)
-	good := cookieOf(unpack(b, r.reply(nil, with(clientCookie), udpFrom("192.0.2.1"))))
+	validCookie := replyCookie(mustUnpack(b, r.reply(nil, withCookie(clientCookie), udpFrom("192.0.2.1"))))
 	for _, c := range []struct {
 		name    string
 		message []byte
 		step    time.Duration // between messages
 	}{
 		{"quiet", plain, time.Second}, {"flood", plain, time.Microsecond},
-		{"client cookie", with(clientCookie), time.Second}, {"good cookie", with(good), 0}, {"bad cookie", with(good[:46] + "00"), time.Second},
+		{"client cookie", withCookie(clientCookie), time.Second}, {"good cookie", withCookie(validCookie), 0}, {"bad cookie", withCookie(validCookie[:46] + "00"), time.Second},
 	} {
 		b.Run(c.name, func(b *testing.B) {
 			from := udpFrom("192.0.2.1")
 			b.ReportAllocs()
 			for b.Loop() {
-				r.now += int64(c.step)
+				r.uptime += int64(c.step)
 				r.reply(buffer, c.message, from)
 			}
 		})
 	}
 	b.Run("limiter alone, distinct names of a busy prefix", func(b *testing.B) {
-		l, from, i := r.guard.limiter, udpFrom("198.51.100.1"), 0
+		l, from, i := r.shared.limiter, udpFrom("198.51.100.1"), 0
 		for b.Loop() {
 			i++
-			l.take(from, int64(i)*2000, classAnswer, distinct(i))
+			l.countReply(from, int64(i)*2000, classAnswer, distinctKey(i))
 		}
 	})
 }
@@ -78,24 +78,24 @@ func BenchmarkGuarded(b *testing.B) {
 // those, load the server from another core (bench).
 func BenchmarkServerUDP(b *testing.B) {
 	const clients, window = 4, 64 // queries outstanding a client
-	s := serve(b, defaultLimits(), "127.0.0.1")
-	message := ask(b, "key.p-dns.test.", dns.TypeTXT, edns(1232))
-	each := max(1, b.N/clients)
+	s := startTestServer(b, defaultLimits(), "127.0.0.1")
+	message := packTestQuery(b, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232))
+	perClient := max(1, b.N/clients)
 	done := make(chan error, clients)
 	b.ResetTimer()
 	for range clients {
-		conn := dial(b, "udp", s.Addresses()[0])
-		go func() { done <- askMany(conn, message, each, window) }()
+		conn := mustDial(b, "udp", s.Addresses()[0])
+		go func() { done <- sendQueries(conn, message, perClient, window) }()
 	}
 	for range clients {
 		if err := <-done; err != nil {
 			b.Fatal(err)
 		}
 	}
-	b.ReportMetric(float64(clients*each)/b.Elapsed().Seconds(), "answers/s")
+	b.ReportMetric(float64(clients*perClient)/b.Elapsed().Seconds(), "answers/s")
 }
 
-func askMany(conn net.Conn, message []byte, n, window int) error {
+func sendQueries(conn net.Conn, message []byte, n, window int) error {
 	conn.SetDeadline(time.Now().Add(time.Minute))
 	buffer := make([]byte, MaxUDPSize)
 	for sent, got := 0, 0; got < n; got++ {

@@ -17,18 +17,18 @@ type Answers string
 // proven delegated domain, the server names, the targets.
 func (b Answers) Anchors() []Name {
 	var names []Name
-	for _, a := range b.anchors() {
+	for _, a := range b.servedAnchors() {
 		names = append(names, Name(a.name))
 	}
 	return names
 }
 
 // anchors are those under which the branch is found.
-func (b Answers) anchors() []anchor {
+func (b Answers) servedAnchors() []anchor {
 	if b == "" {
 		return nil
 	}
-	return slices.DeleteFunc(anchors(block(b)), func(a anchor) bool { return a.kind == anchorHidden })
+	return slices.DeleteFunc(listAnchors(block(b)), func(a anchor) bool { return a.kind == anchorUnproven })
 }
 
 // Attachment is the Plan's Attachment, aliasing the branch's memory.
@@ -36,19 +36,19 @@ func (b Answers) Attachment() string {
 	if b == "" {
 		return ""
 	}
-	return string(b[u32(block(b), atAttachment):])
+	return string(b[readUint32(block(b), offsetAttachment):])
 }
 
 // With is the branch of a plan that differs in its serial and attachment alone.
 func (b Answers) WithSerialAndAttachment(serial uint32, attachment []byte) Answers {
-	end := int(u32(block(b), atAttachment))
-	var number [4]byte
-	binary.LittleEndian.PutUint32(number[:], serial)
+	end := int(readUint32(block(b), offsetAttachment))
+	var encoded [4]byte
+	binary.LittleEndian.PutUint32(encoded[:], serial)
 	var out strings.Builder // whose octets become the branch without a copy
 	out.Grow(end + len(attachment))
-	out.WriteString(string(b[:atSerial]))
-	out.Write(number[:])
-	out.WriteString(string(b[atSerial+len(number) : end]))
+	out.WriteString(string(b[:offsetSerial]))
+	out.Write(encoded[:])
+	out.WriteString(string(b[offsetSerial+len(encoded) : end]))
 	out.Write(attachment)
 	return Answers(out.String())
 }
@@ -60,22 +60,22 @@ func (b Answers) LookupTXT(owner Name) (string, bool) {
 	if b == "" || owner == "" {
 		return "", false
 	}
-	var p path
+	var p hashedName
 	p.setName(string(owner))
-	at := firstAnchor(block(b))
-	for i := range u16(block(b), atAnchors) {
-		a, next := anchorAt(block(b), at)
-		at = next
+	off := firstAnchorOffset(block(b))
+	for i := range readUint16(block(b), offsetNumAnchors) {
+		a, next := readAnchor(block(b), off)
+		off = next
 		if !owner.In(Name(a.name)) {
 			continue
 		}
-		n, ok := findNode(block(b), i, p.hash[p.count], p.name[:p.length-len(a.name)])
+		n, ok := findNode(block(b), i, p.hash[p.numLabels], p.name[:p.length-len(a.name)])
 		if !ok {
 			continue
 		}
-		if r := n.set(TypeTXT); r.count > 0 {
+		if r := n.findRRset(TypeTXT); r.count > 0 {
 			length := int(r.wire[10])<<8 | int(r.wire[11])
-			return joinText(r.wire[recordHead : recordHead+length]), true
+			return joinTXTStrings(r.wire[recordHeaderSize : recordHeaderSize+length]), true
 		}
 	}
 	return "", false

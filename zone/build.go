@@ -10,95 +10,95 @@ import (
 )
 
 // builder collects the nodes of a block.
-type builder struct {
+type blockBuilder struct {
 	tenant     uint32
 	pool       uint32
 	serial     uint32
 	anchors    []anchor
-	nodes      buildNodes
-	inherited  bool // there are cuts, which mark what lies below
+	nodes      buildNodeSet
+	hasCuts    bool // there are cuts, which mark what lies below
 	attachment []byte
 }
 
 type buildNode struct {
-	name   Name
-	anchor int
-	flags  int
-	server string // with nodeServer
-	sets   []RRset
+	name        Name
+	anchor      int
+	flags       int
+	serverLabel string // with nodeServer
+	sets        []RRset
 }
 
 // buildNodes finds nodes by name. A domain has about ten, which are compared one by
 // one and are in one piece; a platform zone may have thousands.
-type buildNodes struct {
-	list  []*buildNode
-	room  []buildNode
-	named map[Name]*buildNode // where there are more than fewNodes
+type buildNodeSet struct {
+	list   []*buildNode
+	arena  []buildNode
+	byName map[Name]*buildNode // where there are more than fewNodes
 }
 
-const fewNodes = 16
+const maxLinearNodes = 16
 
 // at is the node of a name, or nil.
-func (s *buildNodes) at(n Name) *buildNode {
-	if s.named != nil {
-		return s.named[n]
+func (s *buildNodeSet) find(n Name) *buildNode {
+	if s.byName != nil {
+		return s.byName[n]
 	}
-	for _, at := range s.list {
-		if at.name == n {
-			return at
+	for _, bn := range s.list {
+		if bn.name == n {
+			return bn
 		}
 	}
 	return nil
 }
 
 // add adds a node whose name is not there.
-func (s *buildNodes) add(n buildNode) *buildNode {
+func (s *buildNodeSet) add(n buildNode) *buildNode {
 	if s.list == nil {
-		s.list, s.room = make([]*buildNode, 0, fewNodes), make([]buildNode, 0, fewNodes)
+		s.list, s.arena = make([]*buildNode, 0, maxLinearNodes), make([]buildNode, 0, maxLinearNodes)
 	}
-	if len(s.room) == cap(s.room) {
-		s.room = make([]buildNode, 0, fewNodes)
+	if len(s.arena) == cap(s.arena) {
+		s.arena = make([]buildNode, 0, maxLinearNodes)
 	}
-	s.room = append(s.room, n)
-	at := &s.room[len(s.room)-1]
-	s.list = append(s.list, at)
-	if s.named != nil {
-		s.named[n.name] = at
-	} else if len(s.list) > fewNodes {
-		s.named = make(map[Name]*buildNode)
-		for _, at := range s.list {
-			s.named[at.name] = at
+	s.arena = append(s.arena, n)
+	bn := &s.arena[len(s.arena)-1]
+	s.list = append(s.list, bn)
+	if s.byName != nil {
+		s.byName[n.name] = bn
+	} else if len(s.list) > maxLinearNodes {
+		s.byName = make(map[Name]*buildNode)
+		for _, bn := range s.list {
+			s.byName[bn.name] = bn
 		}
 	}
-	return at
+	return bn
 }
 
 // anchorAt adds an anchor and the node at it, or finds them.
-func (b *builder) anchorAt(kind anchorKind, platform uint32, n Name) *buildNode {
+func (b *blockBuilder) addAnchor(kind anchorKind, platform uint32, n Name) *buildNode {
 	for i, a := range b.anchors {
 		if a.name == string(n) {
-			return b.node(i, n)
+			return b.ensureNode(i, n)
 		}
 	}
 	b.anchors = append(b.anchors, anchor{kind: kind, platform: platform, name: string(n)})
-	at := b.node(len(b.anchors)-1, n)
+	bn := b.ensureNode(len(b.anchors)-1, n)
 	if kind != anchorTarget { // a zone has SOA; a target exists where it has records
-		at.flags |= nodeBelow
+		bn.flags |= nodeAlwaysExists
 	}
-	return at
+	return bn
 }
 
 // node is the node of a name at or below an anchor. The names between the two
 // exist from then on (RFC 8020).
-func (b *builder) node(anchor int, n Name) *buildNode {
-	if at := b.nodes.at(n); at != nil {
-		return at
+func (b *blockBuilder) ensureNode(anchor int, n Name) *buildNode {
+	if bn := b.nodes.find(n); bn != nil {
+		return bn
 	}
-	at := b.nodes.add(buildNode{name: n, anchor: anchor})
+	bn := b.nodes.add(buildNode{name: n, anchor: anchor})
 	if string(n) != b.anchors[anchor].name {
-		b.node(anchor, n.Parent()).flags |= nodeBelow
+		b.ensureNode(anchor, n.Parent()).flags |= nodeAlwaysExists
 	}
-	return at
+	return bn
 }
 
 // Bounds of a zone, far above what people have, so that no question and no change
@@ -106,57 +106,57 @@ func (b *builder) node(anchor int, n Name) *buildNode {
 const (
 	// maxTypes is how many types of records a name may have: they are looked through
 	// one by one.
-	maxTypes = 32
+	maxTypesPerName = 32
 	// maxAlike is how many names may have one hash in the index: they are compared one
 	// by one. By chance one in a thousand of the largest zones has two; by intent
 	// anybody can make as many as he likes.
-	maxAlike = 8
+	maxHashCollisions = 8
 	// maxNames and maxPlatformNames are how many names a zone may have, with those above
 	// its records: a record of five octets may have a hundred.
-	maxNames         = 8192
+	maxZoneNames     = 8192
 	maxPlatformNames = 65536
 )
 
 // room says whether the zone may have another name.
-func (b *builder) room() error {
-	most := maxNames
+func (b *blockBuilder) checkNameLimit() error {
+	limit := maxZoneNames
 	if b.anchors[0].kind == anchorPlatform {
-		most = maxPlatformNames
+		limit = maxPlatformNames
 	}
-	if len(b.nodes.list) >= most {
-		return fmt.Errorf("%d names with those above its records, a zone has at most %d: leave some out, or use names of fewer labels", len(b.nodes.list), most)
+	if len(b.nodes.list) >= limit {
+		return fmt.Errorf("%d names with those above its records, a zone has at most %d: leave some out, or use names of fewer labels", len(b.nodes.list), limit)
 	}
 	return nil
 }
 
 // checkAlike refuses names that were chosen to have one hash.
-func checkAlike(nodes []hashedNode) error {
-	for i := maxAlike; i < len(nodes); i++ {
-		if nodes[i-maxAlike].hash == nodes[i].hash {
-			return fmt.Errorf("%s and %d others have the same hash, as names have that were made for it: choose another", nodes[i].name, maxAlike)
+func checkHashCollisions(nodes []hashedNode) error {
+	for i := maxHashCollisions; i < len(nodes); i++ {
+		if nodes[i-maxHashCollisions].hash == nodes[i].hash {
+			return fmt.Errorf("%s and %d others have the same hash, as names have that were made for it: choose another", nodes[i].name, maxHashCollisions)
 		}
 	}
 	return nil
 }
 
 // add gives a node an RRset. It refuses a second one of the same type.
-func (at *buildNode) add(s RRset) error {
-	for _, have := range at.sets {
-		if have.Type == s.Type {
+func (bn *buildNode) add(s RRset) error {
+	for _, existing := range bn.sets {
+		if existing.Type == s.Type {
 			return fmt.Errorf("%s %s is there twice", s.Owner, s.Type)
 		}
 	}
-	if len(at.sets) == maxTypes {
-		return fmt.Errorf("%s %s: %d other types there, a name has at most %d", s.Owner, s.Type, len(at.sets), maxTypes)
+	if len(bn.sets) == maxTypesPerName {
+		return fmt.Errorf("%s %s: %d other types there, a name has at most %d", s.Owner, s.Type, len(bn.sets), maxTypesPerName)
 	}
 	if len(s.Data) > 0 {
-		at.sets = append(at.sets, s)
+		bn.sets = append(bn.sets, s)
 	}
 	return nil
 }
 
-func (at *buildNode) has(t Type) bool {
-	return slices.ContainsFunc(at.sets, func(s RRset) bool { return s.Type == t })
+func (bn *buildNode) hasType(t Type) bool {
+	return slices.ContainsFunc(bn.sets, func(s RRset) bool { return s.Type == t })
 }
 
 // hashedNode is a node and the hash of its name.
@@ -167,12 +167,12 @@ type hashedNode struct {
 
 // sorted are the nodes by the hash of their names, then by name: the same for
 // the same names.
-func (b *builder) sorted() []hashedNode {
-	var p path
+func (b *blockBuilder) sortedNodes() []hashedNode {
+	var p hashedName
 	list := make([]hashedNode, 0, len(b.nodes.list))
-	for _, at := range b.nodes.list {
-		p.setName(string(at.name))
-		list = append(list, hashedNode{nodeHash(p.hash[p.count]), at})
+	for _, bn := range b.nodes.list {
+		p.setName(string(bn.name))
+		list = append(list, hashedNode{nodeHash(p.hash[p.numLabels]), bn})
 	}
 	slices.SortFunc(list, func(x, y hashedNode) int {
 		return cmp.Or(cmp.Compare(x.hash, y.hash), strings.Compare(string(x.name), string(y.name)))
@@ -184,10 +184,10 @@ func (b *builder) sorted() []hashedNode {
 const maxAnchors = 64
 
 // guess estimates the size of the block, so that it is allocated once.
-func (b *builder) guess(nodes []hashedNode) int {
-	size := blockHeader + len(b.attachment) + len(nodes)*(indexEntry+48)
-	for _, at := range nodes {
-		for _, s := range at.sets {
+func (b *blockBuilder) estimateSize(nodes []hashedNode) int {
+	size := blockHeaderSize + len(b.attachment) + len(nodes)*(indexEntrySize+48)
+	for _, bn := range nodes {
+		for _, s := range bn.sets {
 			for _, data := range s.Data {
 				size += len(data) + 32
 			}
@@ -197,73 +197,73 @@ func (b *builder) guess(nodes []hashedNode) int {
 }
 
 // build writes the block.
-func (b *builder) build() (block, error) {
+func (b *blockBuilder) build() (block, error) {
 	if len(b.anchors) > maxAnchors {
 		return "", fmt.Errorf("%d names outside the zone, at most %d", len(b.anchors), maxAnchors)
 	}
-	if b.inherited {
-		b.inherit()
+	if b.hasCuts {
+		b.markNodesBelowCuts()
 	}
-	nodes := b.sorted()
-	if err := checkAlike(nodes); err != nil {
+	nodes := b.sortedNodes()
+	if err := checkHashCollisions(nodes); err != nil {
 		return "", err
 	}
-	out := make([]byte, blockHeader+len(nodes)*indexEntry, b.guess(nodes))
-	out[atForm] = blockForm
+	out := make([]byte, blockHeaderSize+len(nodes)*indexEntrySize, b.estimateSize(nodes))
+	out[offsetFormat] = blockFormat
 	le := binary.LittleEndian
-	le.PutUint16(out[atAnchors:], uint16(len(b.anchors)))
-	le.PutUint32(out[atNodes:], uint32(len(nodes)))
-	le.PutUint32(out[atTenant:], b.tenant)
-	le.PutUint32(out[atPool:], b.pool)
-	le.PutUint32(out[atSerial:], b.serial)
+	le.PutUint16(out[offsetNumAnchors:], uint16(len(b.anchors)))
+	le.PutUint32(out[offsetNumNodes:], uint32(len(nodes)))
+	le.PutUint32(out[offsetTenant:], b.tenant)
+	le.PutUint32(out[offsetPool:], b.pool)
+	le.PutUint32(out[offsetSerial:], b.serial)
 	for _, a := range b.anchors {
 		out = append(out, byte(a.kind))
 		out = le.AppendUint32(out, a.platform)
 		out = append(out, byte(len(a.name)))
 		out = append(out, a.name...)
 	}
-	for i, at := range nodes {
-		le.PutUint32(out[blockHeader+i*indexEntry:], at.hash)
-		le.PutUint32(out[blockHeader+i*indexEntry+4:], uint32(len(out)))
-		out = b.appendNode(out, at.buildNode)
+	for i, bn := range nodes {
+		le.PutUint32(out[blockHeaderSize+i*indexEntrySize:], bn.hash)
+		le.PutUint32(out[blockHeaderSize+i*indexEntrySize+4:], uint32(len(out)))
+		out = b.appendNode(out, bn.buildNode)
 	}
-	le.PutUint32(out[atAttachment:], uint32(len(out)))
+	le.PutUint32(out[offsetAttachment:], uint32(len(out)))
 	out = append(out, b.attachment...)
 	return block(out), nil
 }
 
 // inherit marks what lies at and below cuts, so that a look-up sees from any node
 // whether there is one above it.
-func (b *builder) inherit() {
-	for _, at := range b.nodes.list {
-		apex := Name(b.anchors[at.anchor].name)
-		for up := at.name; up != apex; up = up.Parent() {
-			if b.nodes.at(up).flags&nodeCut != 0 {
-				at.flags |= nodeHidden
+func (b *blockBuilder) markNodesBelowCuts() {
+	for _, bn := range b.nodes.list {
+		apex := Name(b.anchors[bn.anchor].name)
+		for ancestor := bn.name; ancestor != apex; ancestor = ancestor.Parent() {
+			if b.nodes.find(ancestor).flags&nodeZoneCut != 0 {
+				bn.flags |= nodeAtOrBelowCut
 			}
 		}
 	}
 }
 
-func (b *builder) appendNode(out []byte, at *buildNode) []byte {
+func (b *blockBuilder) appendNode(out []byte, bn *buildNode) []byte {
 	le := binary.LittleEndian
-	labels := at.name[:len(at.name)-len(b.anchors[at.anchor].name)]
-	out = le.AppendUint16(out, uint16(at.anchor))
-	out = le.AppendUint16(out, uint16(at.flags))
-	out = le.AppendUint16(out, uint16(len(at.sets)))
+	labels := bn.name[:len(bn.name)-len(b.anchors[bn.anchor].name)]
+	out = le.AppendUint16(out, uint16(bn.anchor))
+	out = le.AppendUint16(out, uint16(bn.flags))
+	out = le.AppendUint16(out, uint16(len(bn.sets)))
 	out = append(out, byte(len(labels)))
 	out = append(out, labels...)
-	if at.flags&nodeServer != 0 {
-		out = append(out, byte(len(at.server)))
-		out = append(out, at.server...)
+	if bn.flags&nodeNameServer != 0 {
+		out = append(out, byte(len(bn.serverLabel)))
+		out = append(out, bn.serverLabel...)
 	}
-	slices.SortFunc(at.sets, func(x, y RRset) int { return cmp.Compare(x.Type, y.Type) })
-	for _, s := range at.sets {
+	slices.SortFunc(bn.sets, func(x, y RRset) int { return cmp.Compare(x.Type, y.Type) })
+	for _, s := range bn.sets {
 		out = le.AppendUint16(out, uint16(s.Type))
 		out = le.AppendUint16(out, uint16(len(s.Data)))
-		length := len(out)
+		lengthOffset := len(out)
 		out = appendRecords(le.AppendUint16(out, 0), s.Type, s.TTL, s.Data)
-		le.PutUint16(out[length:], uint16(len(out)-length-2))
+		le.PutUint16(out[lengthOffset:], uint16(len(out)-lengthOffset-2))
 	}
 	return out
 }
@@ -272,8 +272,8 @@ func (b *builder) appendNode(out []byte, at *buildNode) []byte {
 const questionPointer = 0xc000 | headerSize
 
 // wireRecords makes records as a message has them.
-func wireRecords(t Type, ttl uint32, data [][]byte) records {
-	return records{wire: string(appendRecords(nil, t, ttl, data)), t: t, count: uint16(len(data))}
+func newWireRRset(t Type, ttl uint32, data [][]byte) wireRRset {
+	return wireRRset{wire: string(appendRecords(nil, t, ttl, data)), rrtype: t, count: uint16(len(data))}
 }
 
 func appendRecords(out []byte, t Type, ttl uint32, data [][]byte) []byte {
@@ -290,23 +290,23 @@ func appendRecords(out []byte, t Type, ttl uint32, data [][]byte) []byte {
 }
 
 // rrset reads prebuilt records back.
-func (r records) rrset(owner Name) RRset {
-	s := RRset{Owner: owner, Type: r.t}
-	for at := 0; at < len(r.wire); {
-		length := int(r.wire[at+10])<<8 | int(r.wire[at+11])
-		s.TTL = uint32(r.wire[at+6])<<24 | uint32(r.wire[at+7])<<16 | uint32(r.wire[at+8])<<8 | uint32(r.wire[at+9])
-		s.Data = append(s.Data, bytes.Clone([]byte(r.wire[at+recordHead:at+recordHead+length])))
-		at += recordHead + length
+func (r wireRRset) decode(owner Name) RRset {
+	s := RRset{Owner: owner, Type: r.rrtype}
+	for off := 0; off < len(r.wire); {
+		length := int(r.wire[off+10])<<8 | int(r.wire[off+11])
+		s.TTL = uint32(r.wire[off+6])<<24 | uint32(r.wire[off+7])<<16 | uint32(r.wire[off+8])<<8 | uint32(r.wire[off+9])
+		s.Data = append(s.Data, bytes.Clone([]byte(r.wire[off+recordHeaderSize:off+recordHeaderSize+length])))
+		off += recordHeaderSize + length
 	}
 	return s
 }
 
 // namesRRset is an RRset whose data are names alone.
-func namesRRset(owner Name, t Type, ttl uint32, names []Name) RRset {
+func newNameRRset(owner Name, t Type, ttl uint32, names []Name) RRset {
 	s := RRset{Owner: owner, Type: t, TTL: ttl, Data: make([][]byte, 0, len(names))}
 	for _, n := range names {
 		s.Data = append(s.Data, []byte(n))
 	}
-	s.Data = sortData(s.Data)
+	s.Data = sortRDATA(s.Data)
 	return s
 }

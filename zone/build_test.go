@@ -11,14 +11,14 @@ import (
 
 // alike makes labels that all have one hash below a name: the second half of each
 // takes back what the first did.
-func alike(t testing.TB, parent Name, n int) (labels []string) {
+func collidingLabels(t testing.TB, parent Name, n int) (labels []string) {
 	t.Helper()
-	var p path
+	var p hashedName
 	p.setName(string(parent))
 	for i := uint64(1); len(labels) < n; i++ {
 		label := make([]byte, 16)
 		binary.LittleEndian.PutUint64(label, i*0x0101010101010101|0x8080808080808080)
-		binary.LittleEndian.PutUint64(label[8:], mix(p.hash[p.count]^binary.LittleEndian.Uint64(label), hashMul)^1)
+		binary.LittleEndian.PutUint64(label[8:], mixHash(p.hash[p.numLabels]^binary.LittleEndian.Uint64(label), hashMultiplier)^1)
 		if !strings.ContainsFunc(string(label), func(r rune) bool { return r >= 'A' && r <= 'Z' }) && len(labels) < n {
 			labels = append(labels, string(label))
 		}
@@ -28,16 +28,16 @@ func alike(t testing.TB, parent Name, n int) (labels []string) {
 
 // A zone whose names were chosen to lie in one place of the index would be searched
 // one by one.
-func TestNamesThatWereMadeForOneHashAreRefused(t *testing.T) {
+func TestRenderRejectsHashCollisions(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testID)
-	for i, label := range alike(t, p.Zone, maxAlike+1) {
-		s := set(t, "x.test", TypeA, 300, "192.0.2.1")
-		s.Owner = child(p.Zone, label)
+	for i, label := range collidingLabels(t, p.Zone, maxHashCollisions+1) {
+		s := mustRRset(t, "x.test", TypeA, 300, "192.0.2.1")
+		s.Owner = mustChild(p.Zone, label)
 		p.Records = append(p.Records, s)
 		_, err := Render(p)
-		if refused := err != nil; refused != (i == maxAlike) {
+		if rejected := err != nil; rejected != (i == maxHashCollisions) {
 			t.Errorf("%d names: %v", i+1, err)
-		} else if refused && !strings.Contains(err.Error(), "hash") {
+		} else if rejected && !strings.Contains(err.Error(), "hash") {
 			t.Error(err)
 		}
 	}
@@ -48,41 +48,41 @@ func TestNamesThatWereMadeForOneHashAreRefused(t *testing.T) {
 	}
 }
 
-func TestTypesOfANameAreBounded(t *testing.T) {
+func TestRenderLimitsTypesPerName(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testID)
-	for i := range maxTypes + 1 {
-		p.Records = append(p.Records, RRset{name(t, "a.send.customer.test"), Type(65280 + i), 300, [][]byte{{0}}})
-		if _, err := Render(p); (err != nil) != (i == maxTypes) || err != nil && !strings.Contains(err.Error(), "at most 32") {
+	for i := range maxTypesPerName + 1 {
+		p.Records = append(p.Records, RRset{mustParseName(t, "a.send.customer.test"), Type(65280 + i), 300, [][]byte{{0}}})
+		if _, err := Render(p); (err != nil) != (i == maxTypesPerName) || err != nil && !strings.Contains(err.Error(), "at most 32") {
 			t.Errorf("%d types: %v", i+1, err)
 		}
 	}
 }
 
 // A record of a few octets may stand for a hundred names.
-func TestNamesOfAZoneAreBounded(t *testing.T) {
+func TestRenderLimitsNamesPerZone(t *testing.T) {
 	deep := func(i int) string { return strings.Repeat("x.", 110) + fmt.Sprint(i) }
 	p := delegatedPlan(t, "send.customer.test", testID)
-	for i := range maxNames/110 + 2 {
-		p.Records = append(p.Records, set(t, deep(i)+".send.customer.test", TypeA, 300, "192.0.2.1"))
+	for i := range maxZoneNames/110 + 2 {
+		p.Records = append(p.Records, mustRRset(t, deep(i)+".send.customer.test", TypeA, 300, "192.0.2.1"))
 	}
 	if _, err := Render(p); err == nil || !strings.Contains(err.Error(), "fewer labels") {
 		t.Errorf("%d names: %v", len(p.Records)*111, err)
 	}
-	p.Records = p.Records[:maxNames/120]
+	p.Records = p.Records[:maxZoneNames/120]
 	b, err := Render(p)
 	if err != nil {
 		t.Fatal(err)
 	}
-	tree := testTree(t)
-	e := tree.Edit()
+	idx := newTestIndex(t)
+	e := idx.Edit()
 	e.Put("", b)
 	e.Commit()
-	if m := respond(t, tree, ask(t, deep(3)+".send.customer.test.", dns.TypeA), true); len(m.Answer) != 1 {
+	if m := replyFromIndex(t, idx, packTestQuery(t, deep(3)+".send.customer.test.", dns.TypeA), true); len(m.Answer) != 1 {
 		t.Errorf("%s", m)
 	}
 	plan := testPlatform(t)
 	for i := range maxPlatformNames/110 + 2 {
-		plan.Records = append(plan.Records, set(t, deep(i)+".p.example", TypeA, 300, "192.0.2.1"))
+		plan.Records = append(plan.Records, mustRRset(t, deep(i)+".p.example", TypeA, 300, "192.0.2.1"))
 	}
 	if _, err := RenderPlatform(plan); err == nil || !strings.Contains(err.Error(), "fewer labels") {
 		t.Errorf("platform zone of %d names: %v", len(plan.Records)*111, err)

@@ -11,8 +11,8 @@ import (
 // looks at the names above the host in the customer's DNS (RFC 8659 section 3).
 
 const (
-	maxIssuers    = 8   // CAs of a pool, so that the answer stays small
-	maxIssuerText = 255 // of one, with its parameters
+	maxCAAIssuers      = 8   // CAs of a pool, so that the answer stays small
+	maxCAAIssuerLength = 255 // of one, with its parameters
 )
 
 // renderCAA publishes the CAs at the link hosts.
@@ -20,52 +20,52 @@ func (p *Pool) renderCAA(plan *PoolPlan) error {
 	if len(plan.CAA) > 0 && plan.TrackingCNAME != "" {
 		return fmt.Errorf("caa: beside a CNAME there are no other records (RFC 1034 section 3.6.2)")
 	}
-	if len(plan.CAA) > maxIssuers {
-		return fmt.Errorf("caa: %d CAs, at most %d", len(plan.CAA), maxIssuers)
+	if len(plan.CAA) > maxCAAIssuers {
+		return fmt.Errorf("caa: %d CAs, at most %d", len(plan.CAA), maxCAAIssuers)
 	}
 	var data [][]byte
 	for _, ca := range plan.CAA {
-		if ca == "" || len(ca) > maxIssuerText {
-			return fmt.Errorf("caa: a CA of %d bytes, want 1 to %d", len(ca), maxIssuerText)
+		if ca == "" || len(ca) > maxCAAIssuerLength {
+			return fmt.Errorf("caa: a CA of %d bytes, want 1 to %d", len(ca), maxCAAIssuerLength)
 		}
-		data = append(data, caaData(ca))
+		data = append(data, caaIssueData(ca))
 	}
-	p.caa = wireRecords(TypeCAA, TTLTracking, sortData(data))
+	p.caa = newWireRRset(TypeCAA, TTLTracking, sortRDATA(data))
 	return nil
 }
 
 // caaData lets one CA issue certificates (RFC 8659 section 4.2).
-func caaData(issuer string) []byte { return append([]byte("\x00\x05issue"), issuer...) }
+func caaIssueData(issuer string) []byte { return append([]byte("\x00\x05issue"), issuer...) }
 
 // CheckIssuer refuses what is not the domain of a CA, as the CA says it, with parameters after it if there are any:
 // "ca.example; accounturi=https://ca.example/acct/1". Only the API calls it, as CheckRecord.
 func CheckCAAIssuer(text string) error {
 	for _, c := range text {
 		if c < ' ' || c > '~' {
-			return fmt.Errorf("CA %s: %q in it: only printable ASCII is allowed", quote(text), c)
+			return fmt.Errorf("CA %s: %q in it: only printable ASCII is allowed", quoteInput(text), c)
 		}
 	}
-	issuer, rest, more := strings.Cut(text, ";")
+	issuer, rest, hasParams := strings.Cut(text, ";")
 	if strings.TrimSpace(issuer) == "" {
-		return fmt.Errorf("CA %s: begin with the CA's domain, such as letsencrypt.org", quote(text))
+		return fmt.Errorf("CA %s: begin with the CA's domain, such as letsencrypt.org", quoteInput(text))
 	}
 	if strings.ContainsAny(strings.TrimSpace(issuer), ` "`) {
-		return fmt.Errorf("CA %s: write only the CA's domain, such as letsencrypt.org, and not the whole record", quote(text))
+		return fmt.Errorf("CA %s: write only the CA's domain, such as letsencrypt.org, and not the whole record", quoteInput(text))
 	}
-	if err := checkCAA(caaData(text)); err != nil {
-		return fmt.Errorf("CA %s: %w", quote(text), err)
+	if err := checkCAA(caaIssueData(text)); err != nil {
+		return fmt.Errorf("CA %s: %w", quoteInput(text), err)
 	}
-	if !more {
+	if !hasParams {
 		return nil
 	}
 	for part := range strings.SplitSeq(rest, ";") {
 		name, value, ok := strings.Cut(strings.TrimSpace(part), "=")
 		name, value = strings.TrimSpace(name), strings.TrimSpace(value)
 		if !ok || name == "" || value == "" || strings.Contains(value, " ") {
-			return fmt.Errorf("CA %s: write parameters as name=value, with semicolons between them (RFC 8659 section 4.2)", quote(text))
+			return fmt.Errorf("CA %s: write parameters as name=value, with semicolons between them (RFC 8659 section 4.2)", quoteInput(text))
 		}
-		if to, err := url.Parse(value); name == "accounturi" && (err != nil || to.Scheme == "" || to.Host == "") {
-			return fmt.Errorf("CA %s: accounturi is the URL of your account at the CA (RFC 8657 section 3)", quote(text))
+		if u, err := url.Parse(value); name == "accounturi" && (err != nil || u.Scheme == "" || u.Host == "") {
+			return fmt.Errorf("CA %s: accounturi is the URL of your account at the CA (RFC 8657 section 3)", quoteInput(text))
 		}
 	}
 	return nil

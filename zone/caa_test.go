@@ -10,18 +10,18 @@ import (
 // relevantCAA is what a CA does before it issues a certificate (RFC 8659 section 3): it asks for CAA records at the name,
 // then at each name above it, and takes the first that are there. Aliases are followed each time. outside has the
 // records in the customer's own DNS, by name and type.
-func relevantCAA(t *testing.T, r *Responder, outside map[string]string, host string) string {
+func relevantCAA(t *testing.T, r *Responder, customerDNS map[string]string, host string) string {
 	t.Helper()
-	for at := name(t, host); at != Root; at = at.Parent() {
-		if own := outside[at.Host()+" CAA"]; own != "" {
-			return own
+	for n := mustParseName(t, host); n != Root; n = n.Parent() {
+		if value := customerDNS[n.Host()+" CAA"]; value != "" {
+			return value
 		}
-		asked := at
-		if target := outside[at.Host()+" CNAME"]; target != "" {
-			asked = name(t, target)
+		qname := n
+		if target := customerDNS[n.Host()+" CNAME"]; target != "" {
+			qname = mustParseName(t, target)
 		}
 		var reply dns.Msg
-		packet := append([]byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, asked...)
+		packet := append([]byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, qname...)
 		if err := reply.Unpack(r.Reply(nil, append(packet, 1, 1, 0, classIN), true)); err != nil {
 			t.Fatal(err)
 		}
@@ -35,40 +35,40 @@ func relevantCAA(t *testing.T, r *Responder, outside map[string]string, host str
 }
 
 // The customer lets one CA issue certificates for the whole domain, and the platform uses another one.
-func TestCustomersCAADoesNotStopTheCertificateOfALinkHost(t *testing.T) {
+func TestPoolCAAOverridesCustomerCAA(t *testing.T) {
 	const id = "aaaaaaaaaaaaaaaaaaaaaaaaaa"
-	outside := map[string]string{
+	customerDNS := map[string]string{
 		"customer.test CAA":         "customers-ca.example",
 		"links.customer.test CNAME": id + ".click.p.example",
 	}
-	for ours, want := range map[string]string{"our-ca.example": "our-ca.example", "": "customers-ca.example"} {
-		tree := testTree(t, delegatedPlan(t, "send.customer.test", strings.Repeat("b", 26)), cnamePlan(t, id))
+	for poolCA, want := range map[string]string{"our-ca.example": "our-ca.example", "": "customers-ca.example"} {
+		idx := newTestIndex(t, delegatedPlan(t, "send.customer.test", strings.Repeat("b", 26)), cnamePlan(t, id))
 		pool := testPool(t)
-		if ours != "" {
-			pool.CAA = []string{ours}
+		if poolCA != "" {
+			pool.CAA = []string{poolCA}
 		}
-		e := tree.Edit()
+		e := idx.Edit()
 		e.SetPool(1, mustRenderPool(t, pool))
 		e.Commit()
-		r := NewResponder(tree, "")
+		r := NewResponder(idx, "")
 		for _, host := range []string{"links.customer.test", "click.send.customer.test"} {
-			if got := relevantCAA(t, r, outside, host); got != want {
-				t.Errorf("the pool names %q: the CA finds %q for %s, want %q", ours, got, host, want)
+			if got := relevantCAA(t, r, customerDNS, host); got != want {
+				t.Errorf("the pool names %q: the CA finds %q for %s, want %q", poolCA, got, host, want)
 			}
 		}
-		if got := relevantCAA(t, r, outside, "www.customer.test"); got != "customers-ca.example" {
+		if got := relevantCAA(t, r, customerDNS, "www.customer.test"); got != "customers-ca.example" {
 			t.Errorf("the customer's other hosts changed: %q", got)
 		}
 	}
 }
 
-func TestPoolTakesTheDomainsOfCAs(t *testing.T) {
+func TestCAAIssuerValidation(t *testing.T) {
 	for _, good := range []string{"letsencrypt.org", "ca.example; accounturi=https://ca.example/acct/1", "ca.example;validationmethods=http-01,tls-alpn-01; account=230123"} {
 		if err := CheckCAAIssuer(good); err != nil {
 			t.Errorf("%s: %v", good, err)
 		}
 	}
-	for bad, says := range map[string]string{
+	for bad, wantErr := range map[string]string{
 		"":                            "begin with the CA's domain",
 		";":                           "begin with the CA's domain",
 		`0 issue "letsencrypt.org"`:   "not the whole record",
@@ -81,12 +81,12 @@ func TestPoolTakesTheDomainsOfCAs(t *testing.T) {
 		"ca.example\n":                "printable ASCII",
 		"ca.exämple":                  "printable ASCII",
 	} {
-		if err := CheckCAAIssuer(bad); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("%q: %v, want %q", bad, err, says)
+		if err := CheckCAAIssuer(bad); err == nil || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%q: %v, want %q", bad, err, wantErr)
 		}
 	}
 	pool := testPool(t)
-	pool.CAA, pool.TrackingAddresses, pool.TrackingCNAME = []string{"ca.example"}, nil, name(t, "edge.example")
+	pool.CAA, pool.TrackingAddresses, pool.TrackingCNAME = []string{"ca.example"}, nil, mustParseName(t, "edge.example")
 	if _, err := RenderPool(pool); err == nil {
 		t.Error("a pool has CAA records beside a CNAME")
 	}

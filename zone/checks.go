@@ -17,15 +17,15 @@ func (e *RRsetError) Error() string { return e.Err.Error() }
 func (e *RRsetError) Unwrap() error { return e.Err }
 
 // records adds the extra records of a delegated domain.
-func (b *builder) records(p *Plan, m managedNames) error {
+func (b *blockBuilder) addPlanRecords(p *Plan, m managedNames) error {
 	for _, s := range p.Records {
 		if !s.Owner.In(p.Zone) {
 			return fmt.Errorf("%s %s lies outside %s", s.Owner, s.Type, p.Zone)
 		}
-		if err := m.check(p.Zone, s); err != nil {
+		if err := m.checkConflict(p.Zone, s); err != nil {
 			return &RRsetError{s.Owner, s.Type, err}
 		}
-		if err := b.extra(0, s); err != nil {
+		if err := b.addUserRRset(0, s); err != nil {
 			return &RRsetError{s.Owner, s.Type, err}
 		}
 	}
@@ -33,19 +33,21 @@ func (b *builder) records(p *Plan, m managedNames) error {
 }
 
 // CheckManaged refuses a record of a delegated domain where the domain's own are.
-func CheckManagedConflict(apex Name, s RRset) error { return managedNamesOf(apex).check(apex, s) }
+func CheckManagedConflict(apex Name, s RRset) error {
+	return newManagedNames(apex).checkConflict(apex, s)
+}
 
 // check refuses a record where the zone's own are.
-func (m managedNames) check(apex Name, s RRset) error {
+func (m managedNames) checkConflict(apex Name, s RRset) error {
 	switch {
-	case m.takes(apex, s.Owner, s.Type):
+	case m.isReserved(apex, s.Owner, s.Type):
 		return fmt.Errorf("%s %s is managed: its records follow from the pool and the keys; change the pool, or choose another name", s.Owner, s.Type)
 	case s.Owner == apex && (s.Type == TypeCNAME || s.Type == TypeDS):
 		return fmt.Errorf("%s %s: not at the apex of a zone", s.Owner, s.Type)
 	case s.Owner == apex && s.Type == TypeTXT:
-		return checkBesideSPF(s)
+		return checkTXTBesideSPF(s)
 	case s.Owner.In(m.keys):
-		return checkForeignKey(s)
+		return checkThirdPartyKey(s)
 	}
 	return nil
 }
@@ -53,9 +55,9 @@ func (m managedNames) check(apex Name, s RRset) error {
 // checkForeignKey checks a record below _domainkey, where other senders that the customer
 // has may publish their keys. A wildcard would answer for keys of ours that are not
 // published yet, and caches would keep that.
-func checkForeignKey(s RRset) error {
+func checkThirdPartyKey(s RRset) error {
 	if s.Type != TypeTXT && s.Type != TypeCNAME {
-		return fmt.Errorf("%s %s: below %s are DKIM keys alone: TXT, or a CNAME to one", s.Owner, s.Type, labelKeys)
+		return fmt.Errorf("%s %s: below %s are DKIM keys alone: TXT, or a CNAME to one", s.Owner, s.Type, labelDomainKey)
 	}
 	if s.Owner.FirstLabel() == "*" {
 		return fmt.Errorf("%s %s: a wildcard would answer for every selector: name the selector", s.Owner, s.Type)
@@ -64,7 +66,7 @@ func checkForeignKey(s RRset) error {
 }
 
 // takes says whether the zone's own records leave no room for others of a type.
-func (m managedNames) takes(apex, owner Name, t Type) bool {
+func (m managedNames) isReserved(apex, owner Name, t Type) bool {
 	switch {
 	case owner == apex:
 		return t == TypeNS || t == TypeMX
@@ -75,13 +77,13 @@ func (m managedNames) takes(apex, owner Name, t Type) bool {
 }
 
 // checkBesideSPF checks TXT records that join a pool's SPF in one RRset.
-func checkBesideSPF(s RRset) error {
+func checkTXTBesideSPF(s RRset) error {
 	if s.TTL != TTLMail {
 		return fmt.Errorf("%s TXT: TTL %d, but it joins the SPF record there, whose TTL is %d (RFC 2181 section 5.2)", s.Owner, s.TTL, TTLMail)
 	}
 	for _, d := range s.Data {
 		// Two SPF records are a permanent error for receivers (RFC 7208 section 4.5).
-		if version, _, _ := strings.Cut(joinText(string(d)), " "); strings.EqualFold(version, "v=spf1") {
+		if version, _, _ := strings.Cut(joinTXTStrings(string(d)), " "); strings.EqualFold(version, "v=spf1") {
 			return fmt.Errorf("%s TXT: an SPF record is there already, and two are an error (RFC 7208 section 4.5)", s.Owner)
 		}
 	}
@@ -90,50 +92,50 @@ func checkBesideSPF(s RRset) error {
 
 // extra adds one RRset that a person wrote, after the checks that need no other RRset. If it refuses
 // the RRset, only an empty node for the name is left behind.
-func (b *builder) extra(anchor int, s RRset) error {
+func (b *blockBuilder) addUserRRset(anchor int, s RRset) error {
 	if err := checkStoredRRset(s); err != nil {
 		return err
 	}
-	if err := b.room(); err != nil {
+	if err := b.checkNameLimit(); err != nil {
 		return fmt.Errorf("%s %s: %w", s.Owner, s.Type, err)
 	}
-	at := b.node(anchor, s.Owner)
+	bn := b.ensureNode(anchor, s.Owner)
 	if s.Owner.FirstLabel() == "*" && (s.Type == TypeNS || s.Type == TypeDS) {
 		return fmt.Errorf("%s %s: a wildcard cannot be a cut (RFC 4592 sections 4.2 and 4.4)", s.Owner, s.Type)
 	}
-	if at.flags&nodeKey != 0 {
+	if bn.flags&nodeDKIMKey != 0 {
 		return fmt.Errorf("%s %s: a DKIM key of this domain's own is there, and managed: leave the record out, or use another selector", s.Owner, s.Type)
 	}
-	if len(at.sets) > 0 && (s.Type == TypeCNAME || at.has(TypeCNAME)) && !at.has(s.Type) {
+	if len(bn.sets) > 0 && (s.Type == TypeCNAME || bn.hasType(TypeCNAME)) && !bn.hasType(s.Type) {
 		return fmt.Errorf("%s: other records beside a CNAME (RFC 1034 section 3.6.2)", s.Owner)
 	}
-	if err := at.add(s); err != nil {
+	if err := bn.add(s); err != nil {
 		return err
 	}
 	if string(s.Owner) == b.anchors[anchor].name {
 		return nil
 	}
 	if s.Type == TypeNS {
-		at.flags |= nodeCut
-		b.inherited = true
+		bn.flags |= nodeZoneCut
+		b.hasCuts = true
 	}
 	return nil
 }
 
 // checkCuts refuses records that could never be answered because a cut is
 // above them, and DS without a cut. All nodes must be there.
-func (b *builder) checkCuts(sets []RRset) error {
+func (b *blockBuilder) checkCuts(sets []RRset) error {
 	for _, s := range sets {
 		if err := b.checkCut(s); err != nil {
 			return &RRsetError{s.Owner, s.Type, err}
 		}
 	}
-	if !b.inherited {
+	if !b.hasCuts {
 		return nil
 	}
-	for _, at := range b.nodes.list {
-		for _, s := range at.sets {
-			if err := b.checkHidden(s); err != nil {
+	for _, bn := range b.nodes.list {
+		for _, s := range bn.sets {
+			if err := b.checkOccluded(s); err != nil {
 				return &RRsetError{s.Owner, s.Type, err}
 			}
 		}
@@ -142,15 +144,15 @@ func (b *builder) checkCuts(sets []RRset) error {
 }
 
 // checkCut checks one RRset beside the others of its name.
-func (b *builder) checkCut(s RRset) error {
-	at := b.nodes.at(s.Owner)
-	address := s.Type == TypeA || s.Type == TypeAAAA
+func (b *blockBuilder) checkCut(s RRset) error {
+	bn := b.nodes.find(s.Owner)
+	isAddress := s.Type == TypeA || s.Type == TypeAAAA
 	switch {
-	case s.Type == TypeDS && at.flags&nodeCut == 0:
+	case s.Type == TypeDS && bn.flags&nodeZoneCut == 0:
 		return fmt.Errorf("%s DS: only beside an NS record that makes a cut (RFC 4035 section 2.4)", s.Owner)
-	case at.flags&nodeCut != 0 && s.Type != TypeNS && s.Type != TypeDS && !address:
+	case bn.flags&nodeZoneCut != 0 && s.Type != TypeNS && s.Type != TypeDS && !isAddress:
 		return fmt.Errorf("%s %s: hidden by the delegation there", s.Owner, s.Type)
-	case at.flags&nodeCut != 0 && s.Type == TypeNS:
+	case bn.flags&nodeZoneCut != 0 && s.Type == TypeNS:
 		return checkReferral(s)
 	}
 	return nil
@@ -163,22 +165,22 @@ func checkReferral(s RRset) error {
 	for _, d := range s.Data {
 		labels += Name(d).NumLabels()
 	}
-	if len(s.Data) > maxHosts || labels > maxFollowed {
-		return fmt.Errorf("%s NS: %d name servers, whose names have %d labels together: write at most %d name servers and %d labels", s.Owner, len(s.Data), labels, maxHosts, maxFollowed)
+	if len(s.Data) > maxAdditionalHosts || labels > maxFollowedLabels {
+		return fmt.Errorf("%s NS: %d name servers, whose names have %d labels together: write at most %d name servers and %d labels", s.Owner, len(s.Data), labels, maxAdditionalHosts, maxFollowedLabels)
 	}
 	return nil
 }
 
 // checkHidden refuses an RRset below a cut that is not glue.
 // It looks at this RRset alone: another one at the same name is another line of a file.
-func (b *builder) checkHidden(s RRset) error {
-	apex := b.anchors[b.nodes.at(s.Owner).anchor].name
+func (b *blockBuilder) checkOccluded(s RRset) error {
+	apex := b.anchors[b.nodes.find(s.Owner).anchor].name
 	if string(s.Owner) == apex {
 		return nil
 	}
-	for up := s.Owner.Parent(); string(up) != apex; up = up.Parent() {
-		if b.nodes.at(up).flags&nodeCut != 0 && s.Type != TypeA && s.Type != TypeAAAA {
-			return fmt.Errorf("%s %s: hidden by the delegation at %s", s.Owner, s.Type, up)
+	for ancestor := s.Owner.Parent(); string(ancestor) != apex; ancestor = ancestor.Parent() {
+		if b.nodes.find(ancestor).flags&nodeZoneCut != 0 && s.Type != TypeA && s.Type != TypeAAAA {
+			return fmt.Errorf("%s %s: hidden by the delegation at %s", s.Owner, s.Type, ancestor)
 		}
 	}
 	return nil

@@ -18,12 +18,12 @@ import (
 const (
 	// askPart is how many questions are sent at once, and askReused after how many a
 	// connection is replaced: servers bound how many they take from one.
-	askPart, askReused = 1024, 2048
+	maxQueriesPerBatch, maxQueriesPerConn = 1024, 2048
 	// askWrite is how long a server may take to take questions.
-	askWrite = 2 * time.Second
+	clientWriteTimeout = 2 * time.Second
 	// askDeadline bounds an exchange whose caller set no limit, and askSilence how long
 	// a connection may be silent before it is not used again: its server may be gone.
-	askDeadline, askSilence = 10 * time.Second, 500 * time.Millisecond
+	clientQueryTimeout, clientStallTimeout = 10 * time.Second, 500 * time.Millisecond
 )
 
 // Question is what an authoritative server is asked.
@@ -35,7 +35,7 @@ type Question struct {
 func (q Question) String() string { return q.Type.String() + " of " + q.Name.String() }
 
 // message asks it, without recursion and without EDNS.
-func (q Question) message(id uint16) ([]byte, error) {
+func (q Question) packQuery(id uint16) ([]byte, error) {
 	m := new(dns.Msg)
 	m.SetQuestion(q.Name.String(), uint16(q.Type))
 	m.Id, m.RecursionDesired = id, false
@@ -50,33 +50,33 @@ func (q Question) message(id uint16) ([]byte, error) {
 // for as long as the server does; the questions of all callers are pipelined on it
 // (RFC 7766 section 6.2.1.1). Safe for concurrent use.
 type Client struct {
-	mirrors sync.Pool // of *mirror
+	localResponders sync.Pool // of *mirror
 
 	// mu guards what follows.
 	mu      sync.Mutex
-	servers map[string]*askServer
+	servers map[string]*clientServer
 	closed  bool
 }
 
 // askServer is the connection to one server.
-type askServer struct {
+type clientServer struct {
 	dialing chan struct{} // holds one value while somebody dials
-	conn    *askConn      // nil: none yet; guarded by Client.mu
+	conn    *clientConn   // nil: none yet; guarded by Client.mu
 }
 
 // NewClient makes a Client whose PropagationCheck compares replies with those of a tree. Close it.
-func NewClient(t *Index) *Client {
-	a := &Client{servers: make(map[string]*askServer)}
-	a.mirrors.New = func() any { return &mirror{NewResponder(t, ""), make([]byte, 0, MaxTCPSize)} }
-	return a
+func NewClient(idx *Index) *Client {
+	c := &Client{servers: make(map[string]*clientServer)}
+	c.localResponders.New = func() any { return &localResponder{NewResponder(idx, ""), make([]byte, 0, MaxTCPSize)} }
+	return c
 }
 
 // Close ends its connections.
-func (a *Client) Close() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.closed = true
-	for _, s := range a.servers {
+func (c *Client) Close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closed = true
+	for _, s := range c.servers {
 		if s.conn != nil {
 			s.conn.conn.Close()
 		}
@@ -85,40 +85,40 @@ func (a *Client) Close() {
 
 // Ask gives a server's replies, in the order of the questions, with ID 0. The error
 // is of the connection: nothing is known then.
-func (a *Client) Query(ctx context.Context, server string, questions []Question) ([][]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, askDeadline)
+func (c *Client) Query(ctx context.Context, server string, questions []Question) ([][]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, clientQueryTimeout)
 	defer cancel()
 	var replies [][]byte
 	for len(questions) > 0 {
-		part := questions[:min(len(questions), askPart)]
-		some, err := a.ask(ctx, server, part)
+		batch := questions[:min(len(questions), maxQueriesPerBatch)]
+		batchReplies, err := c.queryWithRetry(ctx, server, batch)
 		if err != nil {
 			return nil, fmt.Errorf("asking the DNS listener at %s: %w", server, err)
 		}
-		replies, questions = append(replies, some...), questions[len(part):]
+		replies, questions = append(replies, batchReplies...), questions[len(batch):]
 	}
 	return replies, nil
 }
 
 // ask sends the questions, and repeats them once if the server had closed the kept connection.
-func (a *Client) ask(ctx context.Context, server string, questions []Question) ([][]byte, error) {
+func (c *Client) queryWithRetry(ctx context.Context, server string, questions []Question) ([][]byte, error) {
 	for {
-		c, kept, err := a.connection(ctx, server, len(questions))
+		cc, reused, err := c.getConn(ctx, server, len(questions))
 		if err != nil {
 			return nil, err
 		}
-		replies, err := c.exchange(ctx, questions)
-		if err == nil || !kept || ctx.Err() != nil {
+		replies, err := cc.exchange(ctx, questions)
+		if err == nil || !reused || ctx.Err() != nil {
 			return replies, err
 		}
 	}
 }
 
 // connection finds the one that is kept, or makes one.
-func (a *Client) connection(ctx context.Context, server string, questions int) (c *askConn, kept bool, err error) {
-	s, c := a.kept(server, questions)
-	if c != nil {
-		return c, true, nil
+func (c *Client) getConn(ctx context.Context, server string, numQueries int) (cc *clientConn, reused bool, err error) {
+	s, cc := c.reusableConn(server, numQueries)
+	if cc != nil {
+		return cc, true, nil
 	}
 	select {
 	case s.dialing <- struct{}{}: // of many who come at once one dials
@@ -126,110 +126,110 @@ func (a *Client) connection(ctx context.Context, server string, questions int) (
 	case <-ctx.Done():
 		return nil, false, ctx.Err()
 	}
-	if _, c := a.kept(server, questions); c != nil {
-		return c, true, nil
+	if _, cc := c.reusableConn(server, numQueries); cc != nil {
+		return cc, true, nil
 	}
 	var dialer net.Dialer
 	conn, err := dialer.DialContext(ctx, "tcp", server)
 	if err != nil {
 		return nil, false, err
 	}
-	c = &askConn{conn: conn, asked: questions, pending: make(map[uint16]asking), gone: make(chan struct{})}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.closed {
+	cc = &clientConn{conn: conn, numQueries: numQueries, pending: make(map[uint16]pendingQuery), done: make(chan struct{})}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
 		conn.Close()
 		return nil, false, net.ErrClosed
 	}
-	s.conn = c
-	go c.read()
-	return c, false, nil
+	s.conn = cc
+	go cc.readLoop()
+	return cc, false, nil
 }
 
 // kept finds the connection that is kept and takes so many more questions, or nil.
-func (a *Client) kept(server string, questions int) (*askServer, *askConn) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	s := a.servers[server]
+func (c *Client) reusableConn(server string, numQueries int) (*clientServer, *clientConn) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := c.servers[server]
 	if s == nil {
-		s = &askServer{dialing: make(chan struct{}, 1)}
-		a.servers[server] = s
+		s = &clientServer{dialing: make(chan struct{}, 1)}
+		c.servers[server] = s
 	}
-	if s.conn == nil || !s.conn.take(questions) {
+	if s.conn == nil || !s.conn.reserve(numQueries) {
 		return s, nil
 	}
 	return s, s.conn
 }
 
 // askConn is a connection with questions under way.
-type askConn struct {
+type clientConn struct {
 	conn net.Conn
-	gone chan struct{} // closed when the connection has ended
+	done chan struct{} // closed when the connection has ended
 
-	writing sync.Mutex // one message after the other
+	writeMu sync.Mutex // one message after the other
 
 	// mu guards what follows.
-	mu        sync.Mutex
-	asked     int
-	last      uint16
-	lastReply time.Time // when the last reply came
-	pending   map[uint16]asking
+	mu         sync.Mutex
+	numQueries int
+	lastID     uint16
+	lastReply  time.Time // when the last reply came
+	pending    map[uint16]pendingQuery
 }
 
 // asking is a question under way. Its replies belong to the caller once all are there.
-type asking struct {
+type pendingQuery struct {
 	question []byte // as sent, from the header on
-	of       *askBatch
-	at       int
+	batch    *queryBatch
+	index    int
 }
 
-type askBatch struct {
-	replies [][]byte
-	left    int
-	done    chan struct{}
+type queryBatch struct {
+	replies   [][]byte
+	remaining int
+	done      chan struct{}
 }
 
 // take says whether the connection may carry so many more questions. If not, the connection closes
 // when all its questions are answered.
-func (c *askConn) take(questions int) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (cc *clientConn) reserve(n int) bool {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
 	select {
-	case <-c.gone:
+	case <-cc.done:
 		return false
 	default:
 	}
-	if c.asked+questions > askReused {
-		c.asked = askReused
-		c.retire()
+	if cc.numQueries+n > maxQueriesPerConn {
+		cc.numQueries = maxQueriesPerConn
+		cc.closeIfExhausted()
 		return false
 	}
-	c.asked += questions
+	cc.numQueries += n
 	return true
 }
 
 // retire closes a used up connection that has nothing under way.
-func (c *askConn) retire() {
-	if c.asked >= askReused && len(c.pending) == 0 {
-		c.conn.Close()
+func (cc *clientConn) closeIfExhausted() {
+	if cc.numQueries >= maxQueriesPerConn && len(cc.pending) == 0 {
+		cc.conn.Close()
 	}
 }
 
-func (c *askConn) exchange(ctx context.Context, questions []Question) ([][]byte, error) {
-	b := &askBatch{replies: make([][]byte, len(questions)), left: len(questions), done: make(chan struct{})}
-	out, ids, err := c.begin(b, questions)
+func (cc *clientConn) exchange(ctx context.Context, questions []Question) ([][]byte, error) {
+	b := &queryBatch{replies: make([][]byte, len(questions)), remaining: len(questions), done: make(chan struct{})}
+	out, ids, err := cc.registerQueries(b, questions)
 	if err != nil {
 		return nil, err
 	}
-	began := time.Now()
-	c.writing.Lock()
-	err = c.conn.SetWriteDeadline(began.Add(askWrite))
+	start := time.Now()
+	cc.writeMu.Lock()
+	err = cc.conn.SetWriteDeadline(start.Add(clientWriteTimeout))
 	if err == nil {
-		_, err = c.conn.Write(out)
+		_, err = cc.conn.Write(out)
 	}
-	c.writing.Unlock()
+	cc.writeMu.Unlock()
 	if err != nil {
-		c.conn.Close()
+		cc.conn.Close()
 		return nil, err
 	}
 	select {
@@ -237,7 +237,7 @@ func (c *askConn) exchange(ctx context.Context, questions []Question) ([][]byte,
 		return b.replies, nil
 	case <-ctx.Done():
 		err = ctx.Err()
-	case <-c.gone:
+	case <-cc.done:
 		select {
 		case <-b.done:
 			return b.replies, nil
@@ -245,72 +245,72 @@ func (c *askConn) exchange(ctx context.Context, questions []Question) ([][]byte,
 			err = errors.New("the connection ended before all replies were there")
 		}
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
 	for _, id := range ids {
-		delete(c.pending, id)
+		delete(cc.pending, id)
 	}
-	if c.lastReply.Before(began) && time.Since(began) > askSilence {
-		c.conn.Close()
+	if cc.lastReply.Before(start) && time.Since(start) > clientStallTimeout {
+		cc.conn.Close()
 	}
 	return nil, err
 }
 
 // begin gives questions their IDs and makes the octets to send.
-func (c *askConn) begin(b *askBatch, questions []Question) (out []byte, ids []uint16, err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (cc *clientConn) registerQueries(b *queryBatch, questions []Question) (out []byte, ids []uint16, err error) {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
 	for i, q := range questions {
-		c.last++ // no ID is used twice: a connection is given up long before
-		wire, err := q.message(c.last)
+		cc.lastID++ // no ID is used twice: a connection is given up long before
+		wire, err := q.packQuery(cc.lastID)
 		if err != nil {
 			return nil, nil, err
 		}
-		c.pending[c.last] = asking{wire[headerSize:], b, i}
-		ids = append(ids, c.last)
+		cc.pending[cc.lastID] = pendingQuery{wire[headerSize:], b, i}
+		ids = append(ids, cc.lastID)
 		out = append(binary.BigEndian.AppendUint16(out, uint16(len(wire))), wire...)
 	}
 	return out, ids, nil
 }
 
 // read hands replies to those who ask.
-func (c *askConn) read() {
-	defer close(c.gone)
-	defer c.conn.Close()
+func (cc *clientConn) readLoop() {
+	defer close(cc.done)
+	defer cc.conn.Close()
 	for {
-		var size [lengthSize]byte
-		if _, err := io.ReadFull(c.conn, size[:]); err != nil {
+		var size [lengthPrefixSize]byte
+		if _, err := io.ReadFull(cc.conn, size[:]); err != nil {
 			return
 		}
 		reply := make([]byte, binary.BigEndian.Uint16(size[:]))
-		if _, err := io.ReadFull(c.conn, reply); err != nil || len(reply) < headerSize {
+		if _, err := io.ReadFull(cc.conn, reply); err != nil || len(reply) < headerSize {
 			return
 		}
-		if !c.deliver(binary.BigEndian.Uint16(reply), reply) {
+		if !cc.deliver(binary.BigEndian.Uint16(reply), reply) {
 			return
 		}
 	}
 }
 
 // deliver hands a reply to its caller; false for one that no server of ours sends.
-func (c *askConn) deliver(id uint16, reply []byte) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	a, ok := c.pending[id]
+func (cc *clientConn) deliver(id uint16, reply []byte) bool {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
+	pq, ok := cc.pending[id]
 	if !ok {
 		return true // the caller has given up
 	}
-	if !bytes.HasPrefix(reply[headerSize:], a.question) {
+	if !bytes.HasPrefix(reply[headerSize:], pq.question) {
 		return false
 	}
-	delete(c.pending, id)
-	c.lastReply = time.Now()
+	delete(cc.pending, id)
+	cc.lastReply = time.Now()
 	reply[0], reply[1] = 0, 0
-	a.of.replies[a.at] = reply
-	if a.of.left--; a.of.left == 0 {
-		close(a.of.done)
+	pq.batch.replies[pq.index] = reply
+	if pq.batch.remaining--; pq.batch.remaining == 0 {
+		close(pq.batch.done)
 	}
-	c.retire()
+	cc.closeIfExhausted()
 	return true
 }
 
@@ -322,12 +322,12 @@ type TXTAnswer struct {
 }
 
 // Texts asks a server for the TXT of names, in their order.
-func (a *Client) QueryTXT(ctx context.Context, server string, names []Name) ([]TXTAnswer, error) {
+func (c *Client) QueryTXT(ctx context.Context, server string, names []Name) ([]TXTAnswer, error) {
 	questions := make([]Question, len(names))
 	for i, n := range names {
 		questions[i] = Question{n, TypeTXT}
 	}
-	replies, err := a.Query(ctx, server, questions)
+	replies, err := c.Query(ctx, server, questions)
 	if err != nil {
 		return nil, err
 	}
@@ -337,12 +337,12 @@ func (a *Client) QueryTXT(ctx context.Context, server string, names []Name) ([]T
 		if err := m.Unpack(reply); err != nil {
 			return nil, fmt.Errorf("reading what %s answers: %w", server, err)
 		}
-		answers[i] = textAnswer(&m)
+		answers[i] = parseTXTAnswer(&m)
 	}
 	return answers, nil
 }
 
-func textAnswer(m *dns.Msg) TXTAnswer {
+func parseTXTAnswer(m *dns.Msg) TXTAnswer {
 	switch {
 	case m.Rcode != dns.RcodeSuccess:
 		return TXTAnswer{Problem: dns.RcodeToString[m.Rcode]}

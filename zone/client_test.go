@@ -11,77 +11,77 @@ import (
 	"time"
 )
 
-func asked(t testing.TB, tree *Index) (*Client, context.Context) {
+func newTestClient(t testing.TB, idx *Index) (*Client, context.Context) {
 	t.Helper()
-	a := NewClient(tree)
-	t.Cleanup(a.Close)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	client := NewClient(idx)
+	t.Cleanup(client.Close)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
-	return a, ctx
+	return client, ctx
 }
 
 // questionsOf are of each outcome that removes or shows something.
-func questionsOf(t testing.TB) []Question {
+func sampleQuestions(t testing.TB) []Question {
 	t.Helper()
 	var list []Question
-	for _, one := range []struct {
+	for _, q := range []struct {
 		name string
 		typ  Type
 	}{
 		{"short.p-dns.test", TypeTXT}, {"short.p-dns.test", TypeA}, {"nothing.p-dns.test", TypeTXT},
 		{"elsewhere.example", TypeA}, {"p-dns.test", TypeSOA}, {"p-dns.test", TypeNS},
 	} {
-		n, err := ParseName(one.name)
+		n, err := ParseName(q.name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		list = append(list, Question{n, one.typ})
+		list = append(list, Question{n, q.typ})
 	}
 	return list
 }
 
 func TestClientSharesOneConnection(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1")
-	a, ctx := asked(t, packetTree(t))
-	questions := questionsOf(t)
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	client, ctx := newTestClient(t, newPacketTestIndex(t))
+	questions := sampleQuestions(t)
 	var wg sync.WaitGroup
 	for i := range 40 {
 		wg.Go(func() {
-			own := append(questions[i%len(questions):len(questions):len(questions)], questions[:i%len(questions)]...)
-			replies, err := a.Query(ctx, s.Addresses()[0].String(), own)
+			rotated := append(questions[i%len(questions):len(questions):len(questions)], questions[:i%len(questions)]...)
+			replies, err := client.Query(ctx, s.Addresses()[0].String(), rotated)
 			if err != nil {
 				t.Error(err)
 				return
 			}
 			for j, reply := range replies {
-				if wire, err := own[j].message(0); err != nil || string(reply[headerSize:len(wire)]) != string(wire[headerSize:]) {
-					t.Errorf("%s has the reply to another question: %v", own[j], err)
+				if wire, err := rotated[j].packQuery(0); err != nil || string(reply[headerSize:len(wire)]) != string(wire[headerSize:]) {
+					t.Errorf("%s has the reply to another question: %v", rotated[j], err)
 				}
 			}
 		})
 	}
 	wg.Wait()
-	if open := len(s.snapshot()); open != 1 {
+	if open := len(s.openConns()); open != 1 {
 		t.Errorf("%d connections", open)
 	}
 }
 
-func TestClientGoesOnWhereAServerEndsItsConnection(t *testing.T) {
+func TestClientReconnectsAfterServerCloses(t *testing.T) {
 	l := defaultLimits()
-	l.queries = 9 // then the server ends a connection, in the middle of a part
-	s := serve(t, l, "127.0.0.1")
-	a, ctx := asked(t, packetTree(t))
+	l.maxQueriesPerConn = 9 // then the server ends a connection, in the middle of a part
+	s := startTestServer(t, l, "127.0.0.1")
+	client, ctx := newTestClient(t, newPacketTestIndex(t))
 	for range 20 {
-		if _, err := a.Query(ctx, s.Addresses()[0].String(), questionsOf(t)); err != nil {
+		if _, err := client.Query(ctx, s.Addresses()[0].String(), sampleQuestions(t)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	many := serve(t, defaultLimits(), "127.0.0.1")
+	defaultServer := startTestServer(t, defaultLimits(), "127.0.0.1")
 	var questions []Question
-	for len(questions) < 3*askReused {
-		questions = append(questions, questionsOf(t)...)
+	for len(questions) < 3*maxQueriesPerConn {
+		questions = append(questions, sampleQuestions(t)...)
 	}
-	if replies, err := a.Query(ctx, many.Addresses()[0].String(), questions); err != nil || len(replies) != len(questions) {
+	if replies, err := client.Query(ctx, defaultServer.Addresses()[0].String(), questions); err != nil || len(replies) != len(questions) {
 		t.Errorf("%d replies to %d questions: %v", len(replies), len(questions), err)
 	}
 }
@@ -121,79 +121,79 @@ func fakeServer(t testing.TB, answer func(query []byte) []byte) string {
 	return l.Addr().String()
 }
 
-func TestClientBelievesNoReplyToAnotherQuestion(t *testing.T) {
-	a, ctx := asked(t, packetTree(t))
+func TestClientRejectsMismatchedReply(t *testing.T) {
+	client, ctx := newTestClient(t, newPacketTestIndex(t))
 	server := fakeServer(t, func(query []byte) []byte {
 		reply := append([]byte{}, query...)
 		reply[2] |= 0x80
 		reply[headerSize+1] ^= 1 // another name
 		return reply
 	})
-	if _, err := a.Query(ctx, server, questionsOf(t)[:1]); err == nil || !strings.Contains(err.Error(), server) {
+	if _, err := client.Query(ctx, server, sampleQuestions(t)[:1]); err == nil || !strings.Contains(err.Error(), server) {
 		t.Error(err)
 	}
 	short := fakeServer(t, func(query []byte) []byte { return query[:headerSize-1] })
-	if _, err := a.Query(ctx, short, questionsOf(t)[:1]); err == nil {
+	if _, err := client.Query(ctx, short, sampleQuestions(t)[:1]); err == nil {
 		t.Error("a reply without a header was taken")
 	}
 }
 
 // A server that falls silent may have gone without a word: the connection to it is
 // not used again.
-func TestClientLeavesASilentConnection(t *testing.T) {
-	a, ctx := asked(t, packetTree(t))
-	silent := true
+func TestClientDropsUnresponsiveConnection(t *testing.T) {
+	client, ctx := newTestClient(t, newPacketTestIndex(t))
+	unresponsive := true
 	var mu sync.Mutex
 	server := fakeServer(t, func(query []byte) []byte {
 		mu.Lock()
 		defer mu.Unlock()
-		if silent {
+		if unresponsive {
 			return nil
 		}
 		query[2] |= 0x80
 		return query
 	})
-	bounded, cancel := context.WithTimeout(ctx, askSilence+100*time.Millisecond)
+	shortCtx, cancel := context.WithTimeout(ctx, clientStallTimeout+100*time.Millisecond)
 	defer cancel()
-	if _, err := a.Query(bounded, server, questionsOf(t)[:1]); err == nil {
+	if _, err := client.Query(shortCtx, server, sampleQuestions(t)[:1]); err == nil {
 		t.Fatal("no reply is taken for one")
 	}
 	mu.Lock()
-	silent = false
+	unresponsive = false
 	mu.Unlock()
-	eventually := time.Now().Add(patience)
-	for time.Now().Before(eventually) {
-		if _, c := a.kept(server, 0); c == nil {
+	deadline := time.Now().Add(testTimeout)
+	for time.Now().Before(deadline) {
+		if _, c := client.reusableConn(server, 0); c == nil {
 			break
 		}
 	}
-	if _, err := a.Query(ctx, server, questionsOf(t)[:1]); err != nil {
+	if _, err := client.Query(ctx, server, sampleQuestions(t)[:1]); err != nil {
 		t.Error(err)
 	}
 }
 
 // TestPropagationCheckHoldsWhatAServerSaysAgainstTheTree: what is there, what is not, and what
 // is refused; serials aside.
-func TestPropagationCheckHoldsWhatAServerSaysAgainstTheTree(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1")
-	same := packetTree(t)
-	e := same.Edit()
+func TestPropagationCheckComparesServerWithIndex(t *testing.T) {
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	matching := newPacketTestIndex(t)
+	e := matching.Edit()
 	e.SetSerial(1, 4711)
 	e.Commit()
-	a, ctx := asked(t, same)
-	if why, err := a.NewPropagationCheck(s.Addresses()[0].String(), questionsOf(t)).Poll(ctx); why != "" || err != nil {
-		t.Errorf("%s, %v", why, err)
+	client, ctx := newTestClient(t, matching)
+	if mismatch, err := client.NewPropagationCheck(s.Addresses()[0].String(), sampleQuestions(t)).Poll(ctx); mismatch != "" || err != nil {
+		t.Errorf("%s, %v", mismatch, err)
 	}
-	empty, ctx := asked(t, NewIndex())
-	check := empty.NewPropagationCheck(s.Addresses()[0].String(), questionsOf(t))
-	why, err := check.Poll(ctx)
-	if err != nil || !strings.Contains(why, "answers otherwise to TXT of short.p-dns.test.: 1 records") {
-		t.Errorf("%s, %v", why, err)
+	empty, ctx := newTestClient(t, NewIndex())
+	check := empty.NewPropagationCheck(s.Addresses()[0].String(), sampleQuestions(t))
+	mismatch, err := check.Poll(ctx)
+	if err != nil || !strings.Contains(mismatch, "answers otherwise to TXT of short.p-dns.test.: 1 records") {
+		t.Errorf("%s, %v", mismatch, err)
 	}
-	if len(check.open) != len(questionsOf(t))-1 { // both refuse elsewhere.example
-		t.Errorf("%d are open", len(check.open))
+	if len(check.pending) != len(sampleQuestions(t))-1 { // both refuse elsewhere.example
+		t.Errorf("%d are open", len(check.pending))
 	}
-	if why, err := check.Poll(ctx); why == "" || err != nil {
-		t.Errorf("a second question: %q, %v", why, err)
+	if mismatch, err := check.Poll(ctx); mismatch == "" || err != nil {
+		t.Errorf("a second question: %q, %v", mismatch, err)
 	}
 }

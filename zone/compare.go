@@ -10,7 +10,7 @@ import (
 )
 
 // comparePart is how many questions Compare sends at once: servers that others run take fewer than ours.
-const comparePart = 100
+const compareBatchSize = 100
 
 // Difference is a question that two servers answer differently.
 type Difference struct {
@@ -23,35 +23,35 @@ const NoRecords = "nothing"
 
 // Compare asks two servers the same questions, and lists where their records differ. TTLs, the order
 // of records, and where a text is cut do not count.
-func (a *Client) Compare(ctx context.Context, old, new string, questions []Question) ([]Difference, error) {
-	var list []Difference
-	for at := 0; at < len(questions); at += comparePart {
-		part := questions[at:min(at+comparePart, len(questions))]
+func (c *Client) Compare(ctx context.Context, old, new string, questions []Question) ([]Difference, error) {
+	var diffs []Difference
+	for start := 0; start < len(questions); start += compareBatchSize {
+		batch := questions[start:min(start+compareBatchSize, len(questions))]
 		var answers [2][]string
 		for i, server := range []string{old, new} {
-			replies, err := a.Query(ctx, server, part)
+			replies, err := c.Query(ctx, server, batch)
 			if err != nil {
-				return list, err
+				return diffs, err
 			}
 			for n, reply := range replies {
-				text, err := recordsIn(reply, part[n].Type)
+				text, err := summarizeRecords(reply, batch[n].Type)
 				if err != nil {
-					return list, fmt.Errorf("reading what %s answers to %s: %w", server, part[n], err)
+					return diffs, fmt.Errorf("reading what %s answers to %s: %w", server, batch[n], err)
 				}
 				answers[i] = append(answers[i], text)
 			}
 		}
-		for n := range part {
+		for n := range batch {
 			if answers[0][n] != answers[1][n] {
-				list = append(list, Difference{Index: at + n, Old: answers[0][n], New: answers[1][n]})
+				diffs = append(diffs, Difference{Index: start + n, Old: answers[0][n], New: answers[1][n]})
 			}
 		}
 	}
-	return list, nil
+	return diffs, nil
 }
 
 // recordsIn are the records of a type in a reply, or why there are none.
-func recordsIn(reply []byte, t Type) (string, error) {
+func summarizeRecords(reply []byte, t Type) (string, error) {
 	var m dns.Msg
 	if err := m.Unpack(reply); err != nil {
 		return "", err

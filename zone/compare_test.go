@@ -10,7 +10,7 @@ import (
 )
 
 // answering is a name server over TCP that has a few records, and refuses other zones.
-func answering(t *testing.T, records ...string) string {
+func startStaticServer(t *testing.T, records ...string) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -41,38 +41,38 @@ func answering(t *testing.T, records ...string) string {
 	return ln.Addr().String()
 }
 
-func TestCompareListsWhatTwoServersAnswerDifferently(t *testing.T) {
-	old := answering(t,
+func TestCompareReportsDifferingAnswers(t *testing.T) {
+	old := startStaticServer(t,
 		`same.old.test. 60 TXT "one two"`, "mx.old.test. 60 MX 10 B.test.", "mx.old.test. 60 MX 20 a.test.",
 		"moved.old.test. 60 A 192.0.2.1", "alias.old.test. 60 CNAME elsewhere.test.", "gone.old.test. 60 A 192.0.2.3")
-	fresh := answering(t,
+	updated := startStaticServer(t,
 		`same.old.test. 300 TXT "one" " two"`, "mx.old.test. 60 MX 20 a.test.", "mx.old.test. 60 MX 10 b.test.",
 		"moved.old.test. 60 A 192.0.2.2", "alias.old.test. 60 A 192.0.2.9")
 	var questions []Question
-	ask := func(name string, types ...Type) {
-		for _, of := range types {
-			questions = append(questions, Question{mustName(t, name), of})
+	addQuestions := func(name string, types ...Type) {
+		for _, typ := range types {
+			questions = append(questions, Question{mustName(t, name), typ})
 		}
 	}
-	ask("same.old.test", TypeTXT)
-	ask("mx.old.test", TypeMX)
-	ask("moved.old.test", TypeA)
-	ask("alias.old.test", TypeA)
-	ask("gone.old.test", TypeA, TypeAAAA)
-	ask("other.test", TypeA)
-	for len(questions) < 3*comparePart { // several requests
-		ask("same.old.test", TypeTXT)
+	addQuestions("same.old.test", TypeTXT)
+	addQuestions("mx.old.test", TypeMX)
+	addQuestions("moved.old.test", TypeA)
+	addQuestions("alias.old.test", TypeA)
+	addQuestions("gone.old.test", TypeA, TypeAAAA)
+	addQuestions("other.test", TypeA)
+	for len(questions) < 3*compareBatchSize { // several requests
+		addQuestions("same.old.test", TypeTXT)
 	}
-	ask("moved.old.test", TypeA)
+	addQuestions("moved.old.test", TypeA)
 
 	client := NewClient(nil)
 	defer client.Close()
-	list, err := client.Compare(t.Context(), old, fresh, questions)
+	diffs, err := client.Compare(t.Context(), old, updated, questions)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var got strings.Builder
-	for _, d := range list {
+	for _, d := range diffs {
 		fmt.Fprintf(&got, "%s: %s, %s\n", questions[d.Index].Name.Host(), d.Old, d.New)
 	}
 	const want = `moved.old.test: 192.0.2.1, 192.0.2.2

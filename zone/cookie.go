@@ -21,59 +21,59 @@ type CookieSecrets struct {
 // Sizes of a COOKIE option (RFC 7873 section 4) and ages of ours in seconds (RFC
 // 9018 section 4.3).
 const (
-	optionCookie     = 10
-	clientCookieSize = 8
-	serverCookieSize = 16 // of ours; others' are 8 to 32
-	minServerCookie  = 8
-	maxServerCookie  = 32
-	cookieSize       = clientCookieSize + serverCookieSize
+	optionCookie        = 10
+	clientCookieSize    = 8
+	serverCookieSize    = 16 // of ours; others' are 8 to 32
+	minServerCookieSize = 8
+	maxServerCookieSize = 32
+	cookieSize          = clientCookieSize + serverCookieSize
 
-	cookieVersion = 1
-	cookieLife    = 3600
-	cookieFresh   = 1800 // an older one is renewed while it still counts
-	cookieAhead   = 300  // another node's clock may be ahead of ours
+	cookieVersion      = 1
+	maxCookieAge       = 3600
+	cookieRenewAge     = 1800 // an older one is renewed while it still counts
+	maxCookieClockSkew = 300  // another node's clock may be ahead of ours
 )
 
 // cookieState is what a query's cookie says of its sender.
 type cookieState uint8
 
 const (
-	cookieNone cookieState = iota // no cookie, or we have no secrets
-	cookieNew                     // a client that has not learnt our cookie yet
-	cookieGood                    // our cookie: the address is not forged
-	cookieBad                     // not ours, or too old
+	cookieNone       cookieState = iota // no cookie, or we have no secrets
+	cookieClientOnly                    // a client that has not learnt our cookie yet
+	cookieValid                         // our cookie: the address is not forged
+	cookieInvalid                       // not ours, or too old
 )
 
 // cookieFits says whether a COOKIE option may be that long. Others are format
 // errors (RFC 7873 section 5.2.2).
-func cookieFits(length int) bool {
+func isValidCookieLength(length int) bool {
 	server := length - clientCookieSize
-	return server == 0 || server >= minServerCookie && server <= maxServerCookie
+	return server == 0 || server >= minServerCookieSize && server <= maxServerCookieSize
 }
 
 // judge says what a query's cookie proves, and writes the cookie to answer with into
 // reply: the client's half and ours, renewed where it is due.
-func (s *CookieSecrets) judge(reply *[cookieSize]byte, cookie []byte, from *source, now uint32) cookieState {
+func (s *CookieSecrets) verify(reply *[cookieSize]byte, cookie []byte, from *querySource, now uint32) cookieState {
 	if len(cookie) == 0 || from.length == 0 || s == nil || s.Current == (CookieSecret{}) {
 		return cookieNone
 	}
-	state := cookieNew
+	state := cookieClientOnly
 	if len(cookie) > clientCookieSize {
-		state = cookieBad
+		state = cookieInvalid
 		if len(cookie) == cookieSize && cookie[clientCookieSize] == cookieVersion {
-			made := binary.BigEndian.Uint32(cookie[clientCookieSize+4:])
-			age := int32(now - made) // serial numbers (RFC 1982): the clock wraps in 2106
-			if age <= cookieLife && age >= -cookieAhead {
+			issuedAt := binary.BigEndian.Uint32(cookie[clientCookieSize+4:])
+			age := int32(now - issuedAt) // serial numbers (RFC 1982): the clock wraps in 2106
+			if age <= maxCookieAge && age >= -maxCookieClockSkew {
 				got := binary.LittleEndian.Uint64(cookie[cookieSize-8:])
 				switch {
 				case got == s.Current.hash(cookie, from):
-					state = cookieGood
-					if age <= cookieFresh {
+					state = cookieValid
+					if age <= cookieRenewAge {
 						copy(reply[:], cookie)
 						return state
 					}
 				case s.Previous != CookieSecret{} && got == s.Previous.hash(cookie, from):
-					state = cookieGood
+					state = cookieValid
 				}
 			}
 		}
@@ -87,12 +87,12 @@ func (s *CookieSecrets) judge(reply *[cookieSize]byte, cookie []byte, from *sour
 
 // hash is the last part of a server cookie: over the client's half, version,
 // reserved octets and time, and the client's address (RFC 9018 section 4.4).
-func (s *CookieSecret) hash(cookie []byte, from *source) uint64 {
-	const head = clientCookieSize + 8
-	var input [head + 16]byte
-	copy(input[:head], cookie)
-	copy(input[head:], from.address[:from.length])
-	return sipHash(s, input[:head+from.length])
+func (s *CookieSecret) hash(cookie []byte, from *querySource) uint64 {
+	const prefixSize = clientCookieSize + 8
+	var input [prefixSize + 16]byte
+	copy(input[:prefixSize], cookie)
+	copy(input[prefixSize:], from.address[:from.length])
+	return sipHash(s, input[:prefixSize+from.length])
 }
 
 // sipHash is SipHash-2-4 with 64 bits of output.

@@ -16,10 +16,10 @@ func unhex(t testing.TB, text string) []byte {
 	return b
 }
 
-func secret(t testing.TB, text string) CookieSecret { return CookieSecret(unhex(t, text)) }
+func cookieSecretFromHex(t testing.TB, text string) CookieSecret { return CookieSecret(unhex(t, text)) }
 
 // The vectors of the algorithm's authors: key 00 to 0f, input 00, 00 01, ….
-func TestSipHashIsThatOfItsAuthors(t *testing.T) {
+func TestSipHashReferenceVectors(t *testing.T) {
 	var key CookieSecret
 	var input [64]byte
 	for i := range input {
@@ -42,10 +42,10 @@ func TestServerCookies(t *testing.T) {
 		at1    = 1559731985
 		at4    = 1559741961
 	)
-	one := CookieSecrets{Current: secret(t, "e5e973e5a6b2a43f48e7dc849e37bfcf")}
-	rolled := CookieSecrets{Current: secret(t, "445536bcd2513298075a5d379663c962"), Previous: secret(t, "dd3bdf9344b678b185a6f5cb60fca715")}
-	forgotten := CookieSecrets{Current: rolled.Current}
-	const four, other, six = "198.51.100.100", "203.0.113.203", "2001:db8:220:1:59de:d0f4:8769:82b8"
+	single := CookieSecrets{Current: cookieSecretFromHex(t, "e5e973e5a6b2a43f48e7dc849e37bfcf")}
+	rotated := CookieSecrets{Current: cookieSecretFromHex(t, "445536bcd2513298075a5d379663c962"), Previous: cookieSecretFromHex(t, "dd3bdf9344b678b185a6f5cb60fca715")}
+	currentOnly := CookieSecrets{Current: rotated.Current}
+	const ipv4, otherIPv4, ipv6 = "198.51.100.100", "203.0.113.203", "2001:db8:220:1:59de:d0f4:8769:82b8"
 	for _, c := range []struct {
 		name, from, cookie string
 		secrets            *CookieSecrets
@@ -53,28 +53,28 @@ func TestServerCookies(t *testing.T) {
 		want               cookieState
 		reply              string
 	}{
-		{"A.1 first cookie", four, first[:16], &one, at1, cookieNew, first},
-		{"A.2 renewed after 40 minutes", four, first, &one, at1 + 2400, cookieGood, "2464c4abcf10c957010000005cf7a871d4a564a1442aca77"},
-		{"A.3 reserved octets are hashed as they came", other, second + "01abcdef5cf78f71a314227b6679ebf5", &one, 1559734700 - 900, cookieBad, ""},
-		{"A.3 in time", other, second + "01abcdef5cf78f71a314227b6679ebf5", &one, 0x5cf78f71 + 3000, cookieGood, ""},
-		{"A.4 made with the previous secret", six, third + "010000005cf7c57926556bd0934c72f8", &rolled, at4, cookieGood, third + "010000005cf7c609a6bb79d16625507a"},
-		{"A.4 previous secret forgotten", six, third + "010000005cf7c57926556bd0934c72f8", &forgotten, at4, cookieBad, third + "010000005cf7c609a6bb79d16625507a"},
-		{"young: repeated", four, first, &one, at1 + 1800, cookieGood, first},
-		{"at the end of its life", four, first, &one, at1 + 3600, cookieGood, ""},
-		{"a second later", four, first, &one, at1 + 3601, cookieBad, ""},
-		{"of a clock five minutes ahead", four, first, &one, at1 - 300, cookieGood, first},
-		{"of one further ahead", four, first, &one, at1 - 301, cookieBad, ""},
-		{"of another address", other, first, &one, at1, cookieBad, ""},
-		{"an octet changed", four, first[:47] + "1", &one, at1, cookieBad, first},
-		{"another version", four, first[:16] + "02" + first[18:], &one, at1, cookieBad, first},
-		{"of another length", four, first[:40], &one, at1, cookieBad, first},
-		{"without secrets", four, first, &CookieSecrets{}, at1, cookieNone, ""},
-		{"without a cookie", four, "", &one, at1, cookieNone, ""},
+		{"A.1 first cookie", ipv4, first[:16], &single, at1, cookieClientOnly, first},
+		{"A.2 renewed after 40 minutes", ipv4, first, &single, at1 + 2400, cookieValid, "2464c4abcf10c957010000005cf7a871d4a564a1442aca77"},
+		{"A.3 reserved octets are hashed as they came", otherIPv4, second + "01abcdef5cf78f71a314227b6679ebf5", &single, 1559734700 - 900, cookieInvalid, ""},
+		{"A.3 in time", otherIPv4, second + "01abcdef5cf78f71a314227b6679ebf5", &single, 0x5cf78f71 + 3000, cookieValid, ""},
+		{"A.4 made with the previous secret", ipv6, third + "010000005cf7c57926556bd0934c72f8", &rotated, at4, cookieValid, third + "010000005cf7c609a6bb79d16625507a"},
+		{"A.4 previous secret forgotten", ipv6, third + "010000005cf7c57926556bd0934c72f8", &currentOnly, at4, cookieInvalid, third + "010000005cf7c609a6bb79d16625507a"},
+		{"young: repeated", ipv4, first, &single, at1 + 1800, cookieValid, first},
+		{"at the end of its life", ipv4, first, &single, at1 + 3600, cookieValid, ""},
+		{"a second later", ipv4, first, &single, at1 + 3601, cookieInvalid, ""},
+		{"of a clock five minutes ahead", ipv4, first, &single, at1 - 300, cookieValid, first},
+		{"of one further ahead", ipv4, first, &single, at1 - 301, cookieInvalid, ""},
+		{"of another address", otherIPv4, first, &single, at1, cookieInvalid, ""},
+		{"an octet changed", ipv4, first[:47] + "1", &single, at1, cookieInvalid, first},
+		{"another version", ipv4, first[:16] + "02" + first[18:], &single, at1, cookieInvalid, first},
+		{"of another length", ipv4, first[:40], &single, at1, cookieInvalid, first},
+		{"without secrets", ipv4, first, &CookieSecrets{}, at1, cookieNone, ""},
+		{"without a cookie", ipv4, "", &single, at1, cookieNone, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			from := sourceOf(netip.MustParseAddr(c.from), false)
+			from := newQuerySource(netip.MustParseAddr(c.from), false)
 			var reply [cookieSize]byte
-			if got := c.secrets.judge(&reply, unhex(t, c.cookie), &from, c.now); got != c.want {
+			if got := c.secrets.verify(&reply, unhex(t, c.cookie), &from, c.now); got != c.want {
 				t.Errorf("state %d, want %d", got, c.want)
 			}
 			if got := hex.EncodeToString(reply[:]); c.reply != "" && got != c.reply {
@@ -84,39 +84,39 @@ func TestServerCookies(t *testing.T) {
 				return
 			}
 			var again [cookieSize]byte
-			if got := c.secrets.judge(&again, reply[:], &from, c.now); got != cookieGood {
+			if got := c.secrets.verify(&again, reply[:], &from, c.now); got != cookieValid {
 				t.Errorf("the cookie replied is %d to us, want good", got)
 			}
 		})
 	}
 }
 
-func TestLengthsOfCookies(t *testing.T) {
+func TestValidCookieLengths(t *testing.T) {
 	for length := range 64 {
 		want := length == 8 || length >= 16 && length <= 40
-		if cookieFits(length) != want {
+		if isValidCookieLength(length) != want {
 			t.Errorf("%d octets: %t, want %t (RFC 7873 section 4)", length, !want, want)
 		}
 	}
 }
 
 func BenchmarkServerCookie(b *testing.B) {
-	from := sourceOf(netip.MustParseAddr("198.51.100.100"), false)
+	from := newQuerySource(netip.MustParseAddr("198.51.100.100"), false)
 	secrets := CookieSecrets{Current: CookieSecret{1}}
 	var reply [cookieSize]byte
-	secrets.judge(&reply, make([]byte, clientCookieSize), &from, 1000)
+	secrets.verify(&reply, make([]byte, clientCookieSize), &from, 1000)
 	cookie := append([]byte(nil), reply[:]...)
 	for b.Loop() {
-		secrets.judge(&reply, cookie, &from, 1000)
+		secrets.verify(&reply, cookie, &from, 1000)
 	}
 }
 
 // A secret that is not set recognises nothing: who knows that it is all zeroes
 // could make cookies for any address.
-func TestCookiesOfSecretsThatAreNotSetAreBad(t *testing.T) {
-	from := sourceOf(netip.MustParseAddr("192.0.2.1"), false)
+func TestZeroSecretValidatesNoCookie(t *testing.T) {
+	from := newQuerySource(netip.MustParseAddr("192.0.2.1"), false)
 	const now = 1_800_000_000
-	made := func(s *CookieSecret, version byte) []byte {
+	makeCookie := func(s *CookieSecret, version byte) []byte {
 		cookie := make([]byte, cookieSize)
 		copy(cookie, "client!!")
 		cookie[clientCookieSize] = version
@@ -126,23 +126,23 @@ func TestCookiesOfSecretsThatAreNotSetAreBad(t *testing.T) {
 	}
 	secrets := &CookieSecrets{Current: CookieSecret{1}}
 	var reply [cookieSize]byte
-	for what, c := range map[string]struct {
+	for desc, c := range map[string]struct {
 		cookie []byte
 		want   cookieState
 	}{
-		"ours":          {made(&secrets.Current, cookieVersion), cookieGood},
-		"of no secret":  {made(&CookieSecret{}, cookieVersion), cookieBad},
-		"of no version": {made(&secrets.Current, cookieVersion+1), cookieBad},
+		"ours":          {makeCookie(&secrets.Current, cookieVersion), cookieValid},
+		"of no secret":  {makeCookie(&CookieSecret{}, cookieVersion), cookieInvalid},
+		"of no version": {makeCookie(&secrets.Current, cookieVersion+1), cookieInvalid},
 	} {
-		if got := secrets.judge(&reply, c.cookie, &from, now); got != c.want {
-			t.Errorf("%s: %d, want %d", what, got, c.want)
+		if got := secrets.verify(&reply, c.cookie, &from, now); got != c.want {
+			t.Errorf("%s: %d, want %d", desc, got, c.want)
 		}
 	}
 	// A good one is repeated for half an hour, and made anew from then on.
-	old := made(&secrets.Current, cookieVersion)
-	for age, same := range map[uint32]bool{cookieFresh: true, cookieFresh + 1: false} {
-		if got := secrets.judge(&reply, old, &from, now+age); got != cookieGood || (string(reply[:]) == string(old)) != same {
-			t.Errorf("%d s old: %d, the same again: %v", age, got, !same)
+	old := makeCookie(&secrets.Current, cookieVersion)
+	for age, wantSame := range map[uint32]bool{cookieRenewAge: true, cookieRenewAge + 1: false} {
+		if got := secrets.verify(&reply, old, &from, now+age); got != cookieValid || (string(reply[:]) == string(old)) != wantSame {
+			t.Errorf("%d s old: %d, the same again: %v", age, got, !wantSame)
 		}
 	}
 }

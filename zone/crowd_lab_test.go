@@ -9,14 +9,14 @@ import (
 )
 
 // 10,000 idle and slow connections at the limits of production.
-func TestClientGetsThroughTenThousandConnections(t *testing.T) {
+func TestTCPAvailableWithTenThousandConnections(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	testCrowd(t, defaultLimits(), crowdOf{idle: 5000, slow: 5000, prefixes: 100, pause: 2 * time.Second}, 500)
+	testConnFlood(t, defaultLimits(), connFloodConfig{idle: 5000, slow: 5000, prefixes: 100, redialDelay: 2 * time.Second}, 500)
 	runtime.ReadMemStats(&after)
-	if grown := int64(after.Sys) - int64(before.Sys); grown > 256<<20 {
-		t.Errorf("memory grew by %d MiB, server and attackers together", grown>>20)
+	if growth := int64(after.Sys) - int64(before.Sys); growth > 256<<20 {
+		t.Errorf("memory grew by %d MiB, server and attackers together", growth>>20)
 	} else {
-		t.Logf("memory grew by %d MiB, server and attackers together", grown>>20)
+		t.Logf("memory grew by %d MiB, server and attackers together", growth>>20)
 	}
 }

@@ -10,18 +10,18 @@ import (
 // checkKeyText refuses the DKIM key of another sender that was cut short on its way: a
 // panel that takes 255 octets of a text loses the rest, and receivers then trust no mail
 // of that sender. Which keys are good is the receivers' to decide.
-func checkKeyText(text string) error {
-	algorithm, key, there := "rsa", "", false
+func checkDKIMRecord(text string) error {
+	algorithm, key, hasKey := "rsa", "", false
 	for tag := range strings.SplitSeq(text, ";") {
 		name, value, _ := strings.Cut(tag, "=")
 		switch strings.TrimSpace(name) {
 		case "k":
 			algorithm = strings.TrimSpace(value)
 		case "p":
-			key, there = strings.Join(strings.Fields(value), ""), true
+			key, hasKey = strings.Join(strings.Fields(value), ""), true
 		}
 	}
-	if !there {
+	if !hasKey {
 		if strings.HasPrefix(text, "v=DKIM1") {
 			return fmt.Errorf("a DKIM record without p=: copy all of it (RFC 6376 section 3.6.1)")
 		}
@@ -29,9 +29,9 @@ func checkKeyText(text string) error {
 	}
 	data, err := base64.StdEncoding.DecodeString(key)
 	if err == nil && algorithm == "rsa" && len(data) > 0 {
-		var whole asn1.RawValue
+		var raw asn1.RawValue
 		var rest []byte
-		if rest, err = asn1.Unmarshal(data, &whole); err == nil && len(rest) > 0 {
+		if rest, err = asn1.Unmarshal(data, &raw); err == nil && len(rest) > 0 {
 			err = fmt.Errorf("%d octets too many", len(rest))
 		}
 	}

@@ -9,69 +9,69 @@ import (
 // Editor collects changes to a tree. It is not safe for concurrent use, and
 // only one may be open at a time.
 type Editor struct {
-	tree   *Index
-	common *common        // a copy; published by Commit
-	owned  bool           // the copy's pools and platforms are copies, too
-	shared bool           // a pool or a platform zone was replaced: see recount
-	shards map[int]*shard // copies of those touched
-	ents   map[Name]int32 // changes of the counts
-	path   path
+	index         *Index
+	shared        *sharedTables  // a copy; published by Commit
+	tablesCopied  bool           // the copy's pools and platforms are copies, too
+	sharedChanged bool           // a pool or a platform zone was replaced: see recount
+	shards        map[int]*shard // copies of those touched
+	entDeltas     map[Name]int32 // changes of the counts
+	name          hashedName
 }
 
 // Edit opens an editor.
-func (t *Index) Edit() *Editor {
-	c := *t.common.Load()
-	return &Editor{tree: t, common: &c, shards: make(map[int]*shard), ents: make(map[Name]int32)}
+func (idx *Index) Edit() *Editor {
+	c := *idx.shared.Load()
+	return &Editor{index: idx, shared: &c, shards: make(map[int]*shard), entDeltas: make(map[Name]int32)}
 }
 
 // own makes the tables of the editor's copy its own before they are changed.
-func (e *Editor) own() {
-	if e.owned {
+func (e *Editor) copyTables() {
+	if e.tablesCopied {
 		return
 	}
-	e.owned = true
-	e.common.platforms = slices.Clone(e.common.platforms)
-	e.common.pools = maps.Clone(e.common.pools)
-	if e.common.pools == nil {
-		e.common.pools = make(map[uint32]*Pool)
+	e.tablesCopied = true
+	e.shared.platforms = slices.Clone(e.shared.platforms)
+	e.shared.pools = maps.Clone(e.shared.pools)
+	if e.shared.pools == nil {
+		e.shared.pools = make(map[uint32]*Pool)
 	}
 }
 
 // Put replaces the branch old by the branch new, under all names at which they are found. Either may be
 // zero. old must be in the tree exactly as given, because the tree counts the names above it.
 func (e *Editor) Put(old, new Answers) {
-	before, after := old.anchors(), new.anchors()
+	before, after := old.servedAnchors(), new.servedAnchors()
 	if slices.Equal(before, after) {
-		for _, key := range e.keys(after) {
-			e.shard(key).replace(key, old, new)
+		for _, key := range e.indexKeys(after) {
+			e.mutableShard(key).replace(key, old, new)
 		}
 		if old != "" && new != "" && old.Pool() == new.Pool() {
 			return // as nearly always: the names above its records are the same
 		}
-		e.count(old, -1)
-		e.count(new, 1)
+		e.adjustENTCounts(old, -1)
+		e.adjustENTCounts(new, 1)
 		return
 	}
-	for _, key := range e.keys(before) {
-		e.shard(key).remove(key, old)
+	for _, key := range e.indexKeys(before) {
+		e.mutableShard(key).remove(key, old)
 	}
-	for _, key := range e.keys(after) {
-		e.shard(key).insert(key, new)
+	for _, key := range e.indexKeys(after) {
+		e.mutableShard(key).insert(key, new)
 	}
-	e.count(old, -1)
-	e.count(new, 1)
+	e.adjustENTCounts(old, -1)
+	e.adjustENTCounts(new, 1)
 }
 
 // keys are the hashes under which a branch with these anchors is found, each once.
-func (e *Editor) keys(list []anchor) []uint64 {
+func (e *Editor) indexKeys(list []anchor) []uint64 {
 	keys := make([]uint64, 0, 8)
 	for _, a := range list {
-		e.path.setName(a.name)
-		d := e.path.count
-		key := e.path.key(d, a.kind)
-		e.common.anchors.add(d)
-		if key == e.path.hash[d] {
-			e.common.depths.add(d)
+		e.name.setName(a.name)
+		d := e.name.numLabels
+		key := e.name.indexKey(d, a.kind)
+		e.shared.anchorDepths.add(d)
+		if key == e.name.hash[d] {
+			e.shared.hashedDepths.add(d)
 		}
 		if !slices.Contains(keys, key) {
 			keys = append(keys, key)
@@ -82,35 +82,35 @@ func (e *Editor) keys(list []anchor) []uint64 {
 
 // SetPool replaces the answers of the pool with that number; nil removes it.
 func (e *Editor) SetPool(number uint32, p *Pool) {
-	e.own()
-	e.shared = true
+	e.copyTables()
+	e.sharedChanged = true
 	if p == nil {
-		delete(e.common.pools, number)
+		delete(e.shared.pools, number)
 		return
 	}
-	e.common.pools[number] = p
+	e.shared.pools[number] = p
 }
 
 // SetPlatform adds or replaces a platform zone, with the counter of its plan; nil
 // removes it.
 func (e *Editor) SetPlatform(number uint32, p *Platform) {
-	e.own()
-	e.shared = true
-	e.common.platforms = slices.DeleteFunc(e.common.platforms, func(have *platformEntry) bool { return have.number == number })
+	e.copyTables()
+	e.sharedChanged = true
+	e.shared.platforms = slices.DeleteFunc(e.shared.platforms, func(entry *platformEntry) bool { return entry.number == number })
 	if p == nil {
 		return
 	}
-	e.common.anchors.add(p.labels)
-	e.common.platforms = append(e.common.platforms, p.with(p.serial))
-	slices.SortFunc(e.common.platforms, func(a, b *platformEntry) int { return cmp.Compare(a.number, b.number) })
+	e.shared.anchorDepths.add(p.apexDepth)
+	e.shared.platforms = append(e.shared.platforms, p.withSerial(p.serial))
+	slices.SortFunc(e.shared.platforms, func(a, b *platformEntry) int { return cmp.Compare(a.number, b.number) })
 }
 
 // SetSerial sets a platform zone's counter without rendering it again.
 func (e *Editor) SetSerial(number uint32, serial uint32) {
-	e.own()
-	for i, p := range e.common.platforms {
+	e.copyTables()
+	for i, p := range e.shared.platforms {
 		if p.number == number {
-			e.common.platforms[i] = p.Platform.with(serial)
+			e.shared.platforms[i] = p.Platform.withSerial(serial)
 		}
 	}
 }
@@ -118,56 +118,56 @@ func (e *Editor) SetSerial(number uint32, serial uint32) {
 // Commit publishes everything collected, each touched shard by one pointer.
 // Nothing may be done with the editor afterwards.
 func (e *Editor) Commit() {
-	e.recount()
-	for n, by := range e.ents {
-		e.settle(n, by)
+	e.recountENTs()
+	for n, delta := range e.entDeltas {
+		e.commitENTCount(n, delta)
 	}
-	e.tree.common.Store(e.common)
+	e.index.shared.Store(e.shared)
 	for i, s := range e.shards {
 		if s.used == 0 {
 			s = nil
 		}
-		e.tree.shards[i].Store(s)
+		e.index.shards[i].Store(s)
 	}
-	e.tree, e.common, e.shards = nil, nil, nil
+	e.index, e.shared, e.shards = nil, nil, nil
 }
 
 // shard is the editor's copy of the shard of a key.
-func (e *Editor) shard(key uint64) *shard {
-	i := shardOf(key)
+func (e *Editor) mutableShard(key uint64) *shard {
+	i := shardIndex(key)
 	if s, ok := e.shards[i]; ok {
 		return s
 	}
 	s := new(shard)
-	if have := e.tree.shards[i].Load(); have != nil {
-		s.used, s.slots = have.used, slices.Clone(have.slots)
+	if published := e.index.shards[i].Load(); published != nil {
+		s.used, s.slots = published.used, slices.Clone(published.slots)
 	}
 	e.shards[i] = s
 	return s
 }
 
 // minSlots is the size of a shard's first table.
-const minSlots = 4
+const minShardSlots = 4
 
 // insert adds a branch under a key. It is there once, however often inserted.
 func (s *shard) insert(key uint64, b Answers) {
 	if (s.used+1)*5 > len(s.slots)*4 {
-		s.resize(max(minSlots, len(s.slots)*3/2))
+		s.resize(max(minShardSlots, len(s.slots)*3/2))
 	}
-	i := s.home(key)
-	for ; s.slots[i].branch != ""; i = s.next(i) {
-		if s.slots[i].hash == key && s.slots[i].branch == b {
+	i := s.homeSlot(key)
+	for ; s.slots[i].answers != ""; i = s.nextSlot(i) {
+		if s.slots[i].hash == key && s.slots[i].answers == b {
 			return
 		}
 	}
-	s.slots[i] = slot{key, b}
+	s.slots[i] = indexSlot{key, b}
 	s.used++
 }
 
 // replace puts a branch in the place of another.
 func (s *shard) replace(key uint64, old, new Answers) {
-	if i, ok := s.index(key, old); ok {
-		s.slots[i].branch = new
+	if i, ok := s.findSlot(key, old); ok {
+		s.slots[i].answers = new
 		return
 	}
 	s.insert(key, new)
@@ -176,37 +176,37 @@ func (s *shard) replace(key uint64, old, new Answers) {
 // remove takes a branch away and closes the gap, so that probing never has to
 // step over what is gone.
 func (s *shard) remove(key uint64, b Answers) {
-	gap, ok := s.index(key, b)
+	gap, ok := s.findSlot(key, b)
 	if !ok {
 		return
 	}
-	for i := s.next(gap); s.slots[i].branch != ""; i = s.next(i) {
+	for i := s.nextSlot(gap); s.slots[i].answers != ""; i = s.nextSlot(i) {
 		// A slot may move into the gap if its probing began at or before it.
-		if home := s.home(s.slots[i].hash); (i-home+len(s.slots))%len(s.slots) >= (i-gap+len(s.slots))%len(s.slots) {
+		if home := s.homeSlot(s.slots[i].hash); (i-home+len(s.slots))%len(s.slots) >= (i-gap+len(s.slots))%len(s.slots) {
 			s.slots[gap] = s.slots[i]
 			gap = i
 		}
 	}
-	s.slots[gap] = slot{}
+	s.slots[gap] = indexSlot{}
 	s.used--
-	if len(s.slots) > 4*minSlots && s.used*4 < len(s.slots) {
+	if len(s.slots) > 4*minShardSlots && s.used*4 < len(s.slots) {
 		s.resize(len(s.slots) / 2)
 	}
 }
 
-func (s *shard) index(key uint64, b Answers) (int, bool) {
+func (s *shard) findSlot(key uint64, b Answers) (int, bool) {
 	if len(s.slots) == 0 {
 		return 0, false
 	}
-	for i := s.home(key); s.slots[i].branch != ""; i = s.next(i) {
-		if s.slots[i].hash == key && s.slots[i].branch == b {
+	for i := s.homeSlot(key); s.slots[i].answers != ""; i = s.nextSlot(i) {
+		if s.slots[i].hash == key && s.slots[i].answers == b {
 			return i, true
 		}
 	}
 	return 0, false
 }
 
-func (s *shard) next(i int) int {
+func (s *shard) nextSlot(i int) int {
 	if i++; i == len(s.slots) {
 		return 0
 	}
@@ -215,15 +215,15 @@ func (s *shard) next(i int) int {
 
 func (s *shard) resize(size int) {
 	old := s.slots
-	s.slots = make([]slot, size)
-	for _, at := range old {
-		if at.branch == "" {
+	s.slots = make([]indexSlot, size)
+	for _, entry := range old {
+		if entry.answers == "" {
 			continue
 		}
-		i := s.home(at.hash)
-		for s.slots[i].branch != "" {
-			i = s.next(i)
+		i := s.homeSlot(entry.hash)
+		for s.slots[i].answers != "" {
+			i = s.nextSlot(i)
 		}
-		s.slots[i] = at
+		s.slots[i] = entry
 	}
 }

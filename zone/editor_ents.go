@@ -9,57 +9,57 @@ import "fmt"
 
 // minENT is the fewest labels of a name that exists only because of others below it:
 // zones, the platform's and customers', have at least two.
-const minENT = 3
+const minENTLabels = 3
 
 // count counts a branch's records for the names above them.
-func (e *Editor) count(b Answers, by int32) {
+func (e *Editor) adjustENTCounts(b Answers, delta int32) {
 	if b == "" {
 		return
 	}
-	c := e.common
-	if was := e.tree.common.Load(); was.pools[b.Pool()] != nil {
-		c = was // recount makes up for what changes
+	c := e.shared
+	if published := e.index.shared.Load(); published.pools[b.Pool()] != nil {
+		c = published // recount makes up for what changes
 	}
-	e.countIn(c, b, by)
+	e.adjustENTCountsWith(c, b, delta)
 }
 
 // countIn is count with the pools and platform zones of c.
-func (e *Editor) countIn(c *common, b Answers, by int32) {
-	v := view{b: block(b), pool: c.pools[b.Pool()]}
-	for _, a := range b.anchors() {
-		e.path.setName(a.name)
-		above := Name(a.name).Parent()
+func (e *Editor) adjustENTCountsWith(c *sharedTables, b Answers, delta int32) {
+	v := zoneView{b: block(b), pool: c.pools[b.Pool()]}
+	for _, a := range b.servedAnchors() {
+		e.name.setName(a.name)
+		parent := Name(a.name).Parent()
 		if a.kind == anchorTarget {
-			n, ok := findNode(v.b, a.index, e.path.hash[e.path.count], nil)
-			if !ok || n.has(nodeServer) || !v.exists(n) {
+			n, ok := findNode(v.b, a.index, e.name.hash[e.name.numLabels], nil)
+			if !ok || n.hasFlag(nodeNameServer) || !v.nodeExists(n) {
 				continue // the names of servers are below ns1.P, which has addresses
 			}
-			if _, ok := e.path.idKey(e.path.count); ok {
-				e.ents[above] += by // the zone's apex is next
+			if _, ok := e.name.idKey(e.name.numLabels); ok {
+				e.entDeltas[parent] += delta // the zone's apex is next
 				continue
 			}
 		}
-		e.countAbove(above, by)
+		e.adjustAncestorCounts(parent, delta)
 	}
 }
 
 // countAbove counts for a name and those above it.
-func (e *Editor) countAbove(n Name, by int32) {
-	for ; n.NumLabels() >= minENT; n = n.Parent() {
-		e.ents[n] += by
+func (e *Editor) adjustAncestorCounts(n Name, delta int32) {
+	for ; n.NumLabels() >= minENTLabels; n = n.Parent() {
+		e.entDeltas[n] += delta
 	}
 }
 
 // recount counts the branches of pools that now give them records where they had none, or
 // none where they had some. That is rare, and costs a search through all branches.
-func (e *Editor) recount() {
-	if !e.shared {
+func (e *Editor) recountENTs() {
+	if !e.sharedChanged {
 		return
 	}
-	old := e.tree.common.Load()
-	before, after := old.places(), e.common.places()
-	for number, where := range before {
-		if now, ok := after[number]; !ok || now == where {
+	old := e.index.shared.Load()
+	before, after := old.poolRecordPresence(), e.shared.poolRecordPresence()
+	for number, presence := range before {
+		if current, ok := after[number]; !ok || current == presence {
 			delete(before, number)
 		}
 	}
@@ -67,53 +67,53 @@ func (e *Editor) recount() {
 		return
 	}
 	for i := range shardCount {
-		s := e.tree.shards[i].Load()
-		if mine, ok := e.shards[i]; ok {
-			s = mine
+		s := e.index.shards[i].Load()
+		if modified, ok := e.shards[i]; ok {
+			s = modified
 		}
 		if s == nil {
 			continue
 		}
-		for _, at := range s.slots {
-			if at.branch == "" || isENT(at.branch) {
+		for _, entry := range s.slots {
+			if entry.answers == "" || isENT(entry.answers) {
 				continue
 			}
-			if _, ok := before[at.branch.Pool()]; ok && e.keys(at.branch.anchors())[0] == at.hash { // each branch once
-				e.countIn(old, at.branch, -1)
-				e.countIn(e.common, at.branch, 1)
+			if _, ok := before[entry.answers.Pool()]; ok && e.indexKeys(entry.answers.servedAnchors())[0] == entry.hash { // each branch once
+				e.adjustENTCountsWith(old, entry.answers, -1)
+				e.adjustENTCountsWith(e.shared, entry.answers, 1)
 			}
 		}
 	}
 }
 
 // places says of each pool where its domains have records because of it.
-func (c *common) places() map[uint32]string {
-	all := make(map[uint32]string, len(c.pools))
+func (c *sharedTables) poolRecordPresence() map[uint32]string {
+	presence := make(map[uint32]string, len(c.pools))
 	for number, p := range c.pools {
-		all[number] = fmt.Sprint(p.hasMail(), p.hasClick())
+		presence[number] = fmt.Sprint(p.hasMail(), p.hasTrackingHost())
 	}
-	return all
+	return presence
 }
 
 // settle carries a change of a count into the index.
-func (e *Editor) settle(n Name, by int32) {
-	before := e.tree.ents[n]
-	after := before + by
+func (e *Editor) commitENTCount(n Name, delta int32) {
+	before := e.index.entCounts[n]
+	after := before + delta
 	if after == 0 {
-		delete(e.tree.ents, n)
+		delete(e.index.entCounts, n)
 	} else {
-		e.tree.ents[n] = after
+		e.index.entCounts[n] = after
 	}
 	if (before == 0) == (after == 0) {
 		return
 	}
-	e.path.setName(string(n))
-	d := e.path.count
-	e.common.depths.add(d)
-	key := e.path.hash[d]
+	e.name.setName(string(n))
+	d := e.name.numLabels
+	e.shared.hashedDepths.add(d)
+	key := e.name.hash[d]
 	if after == 0 {
-		e.shard(key).remove(key, entBranch(n))
+		e.mutableShard(key).remove(key, entPlaceholder(n))
 	} else {
-		e.shard(key).insert(key, entBranch(n))
+		e.mutableShard(key).insert(key, entPlaceholder(n))
 	}
 }

@@ -9,43 +9,43 @@ import (
 // Fill is Put("", b) for every branch of a list, on all cores where nothing is in
 // the tree yet: a million branches at the start of a node.
 func (e *Editor) BulkLoad(list []Answers) {
-	parts := runtime.GOMAXPROCS(0)
-	if len(list) < 1000*parts || !e.blank() {
+	numWorkers := runtime.GOMAXPROCS(0)
+	if len(list) < 1000*numWorkers || !e.isEmpty() {
 		for _, b := range list {
 			e.Put("", b)
 		}
 		return
 	}
-	e.fillOn(parts, list)
+	e.bulkLoadParallel(numWorkers, list)
 }
 
 // fillOn fills an editor without shards on some cores.
-func (e *Editor) fillOn(parts int, list []Answers) {
-	fills := make([]*fill, parts)
-	var all sync.WaitGroup
-	for i := range fills {
-		c := &common{pools: e.common.pools, platforms: e.common.platforms}
-		f := &fill{Editor: Editor{tree: e.tree, common: c, ents: make(map[Name]int32)}, begin: make([]int32, shardCount+1)}
-		fills[i] = f
-		mine := list[len(list)*i/parts : len(list)*(i+1)/parts]
-		all.Go(func() { f.collect(mine) })
+func (e *Editor) bulkLoadParallel(numWorkers int, list []Answers) {
+	workers := make([]*bulkLoadWorker, numWorkers)
+	var wg sync.WaitGroup
+	for i := range workers {
+		c := &sharedTables{pools: e.shared.pools, platforms: e.shared.platforms}
+		w := &bulkLoadWorker{Editor: Editor{index: e.index, shared: c, entDeltas: make(map[Name]int32)}, shardStart: make([]int32, shardCount+1)}
+		workers[i] = w
+		chunk := list[len(list)*i/numWorkers : len(list)*(i+1)/numWorkers]
+		wg.Go(func() { w.collect(chunk) })
 	}
-	all.Wait()
-	for _, f := range fills {
-		for k := range f.common.depths {
-			e.common.anchors[k] |= f.common.anchors[k]
-			e.common.depths[k] |= f.common.depths[k]
+	wg.Wait()
+	for _, w := range workers {
+		for k := range w.shared.hashedDepths {
+			e.shared.anchorDepths[k] |= w.shared.anchorDepths[k]
+			e.shared.hashedDepths[k] |= w.shared.hashedDepths[k]
 		}
-		for n, by := range f.ents {
-			e.ents[n] += by
+		for n, delta := range w.entDeltas {
+			e.entDeltas[n] += delta
 		}
 	}
 	shards := make([]*shard, shardCount)
-	for i := range parts {
-		from, to := shardCount*i/parts, shardCount*(i+1)/parts
-		all.Go(func() { build(fills, shards, from, to) })
+	for i := range numWorkers {
+		from, to := shardCount*i/numWorkers, shardCount*(i+1)/numWorkers
+		wg.Go(func() { buildShards(workers, shards, from, to) })
 	}
-	all.Wait()
+	wg.Wait()
 	for i, s := range shards {
 		if s != nil {
 			e.shards[i] = s
@@ -54,12 +54,12 @@ func (e *Editor) fillOn(parts int, list []Answers) {
 }
 
 // blank says whether neither the tree nor the editor has a shard.
-func (e *Editor) blank() bool {
+func (e *Editor) isEmpty() bool {
 	if len(e.shards) > 0 {
 		return false
 	}
-	for i := range e.tree.shards {
-		if e.tree.shards[i].Load() != nil {
+	for i := range e.index.shards {
+		if e.index.shards[i].Load() != nil {
 			return false
 		}
 	}
@@ -68,49 +68,49 @@ func (e *Editor) blank() bool {
 
 // fill is what one core makes of its part of the branches: an editor that is
 // never committed, and the slots in order of their shards.
-type fill struct {
+type bulkLoadWorker struct {
 	Editor
-	slots []slot
-	begin []int32 // where a shard's slots begin; one more at the end
+	slots      []indexSlot
+	shardStart []int32 // where a shard's slots begin; one more at the end
 }
 
-func (f *fill) collect(list []Answers) {
-	found := make([]slot, 0, len(list)+len(list)/2)
+func (w *bulkLoadWorker) collect(list []Answers) {
+	unsorted := make([]indexSlot, 0, len(list)+len(list)/2)
 	for _, b := range list {
-		anchors := b.anchors()
-		for _, key := range f.keys(anchors) {
-			found = append(found, slot{key, b})
-			f.begin[shardOf(key)+1]++
+		anchors := b.servedAnchors()
+		for _, key := range w.indexKeys(anchors) {
+			unsorted = append(unsorted, indexSlot{key, b})
+			w.shardStart[shardIndex(key)+1]++
 		}
-		f.count(b, 1)
+		w.adjustENTCounts(b, 1)
 	}
 	for i := range shardCount {
-		f.begin[i+1] += f.begin[i]
+		w.shardStart[i+1] += w.shardStart[i]
 	}
-	next := slices.Clone(f.begin)
-	f.slots = make([]slot, len(found))
-	for _, s := range found {
-		i := shardOf(s.hash)
-		f.slots[next[i]] = s
+	next := slices.Clone(w.shardStart)
+	w.slots = make([]indexSlot, len(unsorted))
+	for _, s := range unsorted {
+		i := shardIndex(s.hash)
+		w.slots[next[i]] = s
 		next[i]++
 	}
 }
 
 // build makes the shards of a range of what all cores collected, as full as
 // single inserts leave them on average.
-func build(fills []*fill, shards []*shard, from, to int) {
+func buildShards(workers []*bulkLoadWorker, shards []*shard, from, to int) {
 	for i := from; i < to; i++ {
 		used := 0
-		for _, f := range fills {
-			used += int(f.begin[i+1] - f.begin[i])
+		for _, w := range workers {
+			used += int(w.shardStart[i+1] - w.shardStart[i])
 		}
 		if used == 0 {
 			continue
 		}
-		s := &shard{slots: make([]slot, max(minSlots, used*3/2+1))}
-		for _, f := range fills {
-			for _, at := range f.slots[f.begin[i]:f.begin[i+1]] {
-				s.insert(at.hash, at.branch)
+		s := &shard{slots: make([]indexSlot, max(minShardSlots, used*3/2+1))}
+		for _, w := range workers {
+			for _, entry := range w.slots[w.shardStart[i]:w.shardStart[i+1]] {
+				s.insert(entry.hash, entry.answers)
 			}
 		}
 		shards[i] = s

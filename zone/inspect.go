@@ -8,136 +8,136 @@ import (
 // Inspector checks branches that come from a file, not from Render. It allocates
 // nothing when it is used again. Not safe for concurrent use.
 type AnswersValidator struct {
-	path path
+	name hashedName
 	b    block
 }
 
 // errShape says that no Render wrote these octets.
-var errShape = errors.New("damaged answers")
+var errDamagedAnswers = errors.New("damaged answers")
 
 // Check is nil where the octets have the shape of a block:
 // no question then makes a reader leave it or fail. What its answers say is not
 // looked at.
-func (i *AnswersValidator) Check(b Answers) error {
-	if len(b) < blockHeader || b[atForm] != blockForm {
-		return fmt.Errorf("%w: no branch of form %d", errShape, blockForm)
+func (v *AnswersValidator) Check(b Answers) error {
+	if len(b) < blockHeaderSize || b[offsetFormat] != blockFormat {
+		return fmt.Errorf("%w: no branch of form %d", errDamagedAnswers, blockFormat)
 	}
-	i.b = block(b)
-	count, nodes := u16(i.b, atAnchors), int(u32(i.b, atNodes))
-	end := int(u32(i.b, atAttachment))
-	if count > maxAnchors || end > len(b) || nodes > (end-blockHeader)/(indexEntry+nodeHead) {
-		return fmt.Errorf("%w: counts do not fit", errShape)
+	v.b = block(b)
+	numAnchors, numNodes := readUint16(v.b, offsetNumAnchors), int(readUint32(v.b, offsetNumNodes))
+	end := int(readUint32(v.b, offsetAttachment))
+	if numAnchors > maxAnchors || end > len(b) || numNodes > (end-blockHeaderSize)/(indexEntrySize+nodeHeaderSize) {
+		return fmt.Errorf("%w: counts do not fit", errDamagedAnswers)
 	}
 	var names [maxAnchors]string
-	zones := false
-	at := firstAnchor(i.b)
-	for k := range count {
-		if at+anchorHead > end || at+anchorHead+int(i.b[at+5]) > end {
-			return fmt.Errorf("%w: anchor %d", errShape, k)
+	hasZone := false
+	off := firstAnchorOffset(v.b)
+	for k := range numAnchors {
+		if off+anchorHeaderSize > end || off+anchorHeaderSize+int(v.b[off+5]) > end {
+			return fmt.Errorf("%w: anchor %d", errDamagedAnswers, k)
 		}
-		a, next := anchorAt(i.b, at)
-		if a.kind < anchorZone || a.kind > anchorHidden || wireName(a.name) != len(a.name) || len(a.name) < 2 {
-			return fmt.Errorf("%w: anchor %d", errShape, k)
+		a, next := readAnchor(v.b, off)
+		if a.kind < anchorZone || a.kind > anchorUnproven || wireNameLength(a.name) != len(a.name) || len(a.name) < 2 {
+			return fmt.Errorf("%w: anchor %d", errDamagedAnswers, k)
 		}
-		zones = zones || a.kind == anchorZone
-		names[k], at = a.name, next
+		hasZone = hasZone || a.kind == anchorZone
+		names[k], off = a.name, next
 	}
-	if zones && count < 2 { // firstServer
-		return fmt.Errorf("%w: a zone without a server's name", errShape)
+	if hasZone && numAnchors < 2 { // firstServer
+		return fmt.Errorf("%w: a zone without a server's name", errDamagedAnswers)
 	}
-	last := uint32(0)
-	for k := range nodes {
-		entry := blockHeader + k*indexEntry
-		hash, where := u32(i.b, entry), int(u32(i.b, entry+4))
-		if hash < last || where < at || !i.node(where, end, names[:count], hash) {
-			return fmt.Errorf("%w: node %d", errShape, k)
+	prevHash := uint32(0)
+	for k := range numNodes {
+		entry := blockHeaderSize + k*indexEntrySize
+		hash, nodeOffset := readUint32(v.b, entry), int(readUint32(v.b, entry+4))
+		if hash < prevHash || nodeOffset < off || !v.isValidNode(nodeOffset, end, names[:numAnchors], hash) {
+			return fmt.Errorf("%w: node %d", errDamagedAnswers, k)
 		}
-		last = hash
+		prevHash = hash
 	}
 	return nil
 }
 
 // node checks the node at an offset; all of it lies before end.
-func (i *AnswersValidator) node(at, end int, anchors []string, hash uint32) bool {
-	if at+nodeHead > end {
+func (v *AnswersValidator) isValidNode(off, end int, anchors []string, hash uint32) bool {
+	if off+nodeHeaderSize > end {
 		return false
 	}
-	n := node{i.b, at}
-	size := int(i.b[at+6])
-	if n.anchor() >= len(anchors) || at+nodeHead+size > end || n.has(nodeSerial) { // only a platform zone has its serial as text
+	n := node{v.b, off}
+	size := int(v.b[off+6])
+	if n.anchorIndex() >= len(anchors) || off+nodeHeaderSize+size > end || n.hasFlag(nodeSerialTXT) { // only a platform zone has its serial as text
 		return false
 	}
-	labels, anchor := n.labels(), anchors[n.anchor()]
-	if size+len(anchor) > maxName || !wholeLabels(labels) {
+	labels, anchor := n.relativeName(), anchors[n.anchorIndex()]
+	if size+len(anchor) > maxNameLength || !isValidRelativeName(labels) {
 		return false
 	}
-	i.path.length = copy(i.path.name[:maxName], labels)
-	i.path.length += copy(i.path.name[i.path.length:maxName], anchor)
-	i.path.split()
-	if nodeHash(i.path.hash[i.path.count]) != hash {
+	v.name.length = copy(v.name.name[:maxNameLength], labels)
+	v.name.length += copy(v.name.name[v.name.length:maxNameLength], anchor)
+	v.name.splitLabels()
+	if nodeHash(v.name.hash[v.name.numLabels]) != hash {
 		return false
 	}
-	at += nodeHead + size
-	if n.has(nodeServer) {
-		if at >= end || at+1+int(i.b[at]) > end {
+	off += nodeHeaderSize + size
+	if n.hasFlag(nodeNameServer) {
+		if off >= end || off+1+int(v.b[off]) > end {
 			return false
 		}
-		at += 1 + int(i.b[at])
+		off += 1 + int(v.b[off])
 	}
-	return i.sets(n, at, end)
+	return v.hasValidRRsets(n, off, end)
 }
 
 // sets checks a node's RRsets.
-func (i *AnswersValidator) sets(n node, at, end int) bool {
-	for range n.sets() {
-		if at+rrsetHead > end || at+rrsetHead+u16(i.b, at+4) > end {
+func (v *AnswersValidator) hasValidRRsets(n node, off, end int) bool {
+	for range n.numRRsets() {
+		if off+rrsetHeaderSize > end || off+rrsetHeaderSize+readUint16(v.b, off+4) > end {
 			return false
 		}
-		r, next := recordsAt(i.b, at)
-		if !soundRecords(r) {
+		r, next := readRRset(v.b, off)
+		if !isValidWireRRset(r) {
 			return false
 		}
-		at = next
+		off = next
 	}
 	return true
 }
 
 // soundRecords checks that records are as many as they say, of one type, and
 // that names in them which answers follow are names.
-func soundRecords(r records) bool {
-	offset, named := targetOffset(r.t)
-	if r.count == 0 || r.t == TypeCNAME && r.count != 1 {
+func isValidWireRRset(r wireRRset) bool {
+	offset, hasTarget := targetOffset(r.rrtype)
+	if r.count == 0 || r.rrtype == TypeCNAME && r.count != 1 {
 		return false
 	}
-	at := 0
+	off := 0
 	for range r.count {
-		if at+recordHead > len(r.wire) {
+		if off+recordHeaderSize > len(r.wire) {
 			return false
 		}
-		next := at + recordHead + int(r.wire[at+10])<<8 + int(r.wire[at+11])
-		if next > len(r.wire) || int(r.wire[at])<<8+int(r.wire[at+1]) != questionPointer || int(r.wire[at+2])<<8+int(r.wire[at+3]) != int(r.t) {
+		next := off + recordHeaderSize + int(r.wire[off+10])<<8 + int(r.wire[off+11])
+		if next > len(r.wire) || int(r.wire[off])<<8+int(r.wire[off+1]) != questionPointer || int(r.wire[off+2])<<8+int(r.wire[off+3]) != int(r.rrtype) {
 			return false
 		}
-		if named {
-			name := min(at+recordHead+offset, next)
-			length := wireName(r.wire[name:next])
-			if length == 0 || length != next-name && !r.t.isService() {
+		if hasTarget {
+			name := min(off+recordHeaderSize+offset, next)
+			length := wireNameLength(r.wire[name:next])
+			if length == 0 || length != next-name && !r.rrtype.isService() {
 				return false
 			}
 		}
-		at = next
+		off = next
 	}
-	return at == len(r.wire)
+	return off == len(r.wire)
 }
 
 // wireName is how many octets the uncompressed name at the start of s has; 0
 // where there is none.
-func wireName(s string) int {
-	for at := 0; at < len(s) && at < maxName; at += int(s[at]) + 1 {
-		if s[at] == 0 {
-			return at + 1
+func wireNameLength(s string) int {
+	for off := 0; off < len(s) && off < maxNameLength; off += int(s[off]) + 1 {
+		if s[off] == 0 {
+			return off + 1
 		}
-		if s[at] > maxLabel {
+		if s[off] > maxLabelLength {
 			return 0
 		}
 	}
@@ -145,10 +145,10 @@ func wireName(s string) int {
 }
 
 // wholeLabels says whether s is labels, without the root.
-func wholeLabels(s string) bool {
+func isValidRelativeName(s string) bool {
 	for len(s) > 0 {
 		size := int(s[0])
-		if size == 0 || size > maxLabel || size >= len(s) {
+		if size == 0 || size > maxLabelLength || size >= len(s) {
 			return false
 		}
 		s = s[size+1:]
@@ -157,13 +157,13 @@ func wholeLabels(s string) bool {
 }
 
 // Tenant is the number of the Plan's tenant; Pool and Serial are the Plan's, too.
-func (b Answers) Tenant() uint32 { return b.number(atTenant) }
-func (b Answers) Pool() uint32   { return b.number(atPool) }
-func (b Answers) Serial() uint32 { return b.number(atSerial) }
+func (b Answers) Tenant() uint32 { return b.headerField(offsetTenant) }
+func (b Answers) Pool() uint32   { return b.headerField(offsetPool) }
+func (b Answers) Serial() uint32 { return b.headerField(offsetSerial) }
 
-func (b Answers) number(at int) uint32 {
+func (b Answers) headerField(off int) uint32 {
 	if b == "" {
 		return 0
 	}
-	return u32(block(b), at)
+	return readUint32(block(b), off)
 }

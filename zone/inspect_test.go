@@ -11,15 +11,15 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestInspectorAcceptsWhatRenderMakes(t *testing.T) {
+func TestValidatorAcceptsRenderedAnswers(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := newWorld(t)
-		have := domains{}
-		w.change(w.tree(), have, 6)
-		var i AnswersValidator
-		for _, p := range have {
+		g := newPlanGenerator(t)
+		plans := domainPlans{}
+		g.applyRandomChanges(g.newIndex(), plans, 6)
+		var validator AnswersValidator
+		for _, p := range plans {
 			b := must(Render(*p))
-			if err := i.Check(b); err != nil {
+			if err := validator.Check(b); err != nil {
 				t.Fatalf("%s of %+v", err, p)
 			}
 			if b.Tenant() != p.Tenant || b.Pool() != p.Pool || b.Serial() != p.Serial {
@@ -31,15 +31,15 @@ func TestInspectorAcceptsWhatRenderMakes(t *testing.T) {
 
 // Whatever octets of a branch change, either the inspector says so or every
 // question gets a reply.
-func TestInspectedBranchesAnswerWhateverTheyHold(t *testing.T) {
-	refused, asked := 0, 0
+func TestCorruptAnswersAreRejectedOrSafe(t *testing.T) {
+	rejected, accepted := 0, 0
 	rapid.Check(t, func(t *rapid.T) {
-		w := newWorld(t)
-		have := domains{}
-		w.change(w.tree(), have, 4)
-		var i AnswersValidator
-		for _, d := range slices.Sorted(maps.Keys(have)) { // in order, so that a failure can be drawn again
-			data := []byte(must(Render(*have[d])))
+		g := newPlanGenerator(t)
+		plans := domainPlans{}
+		g.applyRandomChanges(g.newIndex(), plans, 4)
+		var validator AnswersValidator
+		for _, d := range slices.Sorted(maps.Keys(plans)) { // in order, so that a failure can be drawn again
+			data := []byte(must(Render(*plans[d])))
 			for range rapid.IntRange(1, 3).Draw(t, "changes") {
 				data[rapid.IntRange(0, len(data)-1).Draw(t, "at")] = rapid.Byte().Draw(t, "octet")
 			}
@@ -47,42 +47,42 @@ func TestInspectedBranchesAnswerWhateverTheyHold(t *testing.T) {
 				data = data[:rapid.IntRange(0, len(data)).Draw(t, "length")]
 			}
 			b := Answers(data)
-			if err := i.Check(b); err != nil {
-				if !errors.Is(err, errShape) {
+			if err := validator.Check(b); err != nil {
+				if !errors.Is(err, errDamagedAnswers) {
 					t.Fatal(err)
 				}
-				refused++
+				rejected++
 				continue
 			}
-			asked++
-			w.askAll(t, b)
+			accepted++
+			g.queryAllNames(t, b)
 		}
 	})
-	if refused == 0 || asked == 0 {
-		t.Errorf("%d refused, %d asked: want some of both", refused, asked)
+	if rejected == 0 || accepted == 0 {
+		t.Errorf("%d refused, %d asked: want some of both", rejected, accepted)
 	}
 }
 
 // Whatever flag a damaged node has, either the inspector says so or the branch can be listed and asked, also where its
 // pool and its platform zones are not there.
-func TestInspectedFlagsHarmNothing(t *testing.T) {
+func TestCorruptNodeFlagsAreRejectedOrSafe(t *testing.T) {
 	for _, plan := range []Plan{delegatedPlan(t, "mail.shop.example", "abc"), cnamePlan(t, "abc")} {
-		whole := must(Render(plan))
+		intact := must(Render(plan))
 		var names []Name
-		for _, set := range ServedRRsets(whole, mustRenderPool(t, testPool(t)), []*Platform{mustRenderPlatform(t, testPlatform(t))}) {
+		for _, set := range ServedRRsets(intact, mustRenderPool(t, testPool(t)), []*Platform{mustRenderPlatform(t, testPlatform(t))}) {
 			names = append(names, set.Owner)
 		}
-		for i := range int(u32(block(whole), atNodes)) {
-			at := int(u32(block(whole), blockHeader+i*indexEntry+4)) + 2
+		for i := range int(readUint32(block(intact), offsetNumNodes)) {
+			off := int(readUint32(block(intact), blockHeaderSize+i*indexEntrySize+4)) + 2
 			for flag := range 16 {
-				data := []byte(whole)
-				binary.LittleEndian.PutUint16(data[at:], binary.LittleEndian.Uint16(data[at:])^1<<flag)
+				data := []byte(intact)
+				binary.LittleEndian.PutUint16(data[off:], binary.LittleEndian.Uint16(data[off:])^1<<flag)
 				b := Answers(data)
 				if err := new(AnswersValidator).Check(b); err != nil {
 					continue
 				}
-				for _, tree := range []*Index{NewIndex(), testTree(t)} {
-					askAround(t, tree, b, names)
+				for _, idx := range []*Index{NewIndex(), newTestIndex(t)} {
+					indexAndQuery(t, idx, b, names)
 				}
 			}
 		}
@@ -90,19 +90,19 @@ func TestInspectedFlagsHarmNothing(t *testing.T) {
 }
 
 // askAll puts a branch into a tree and asks for everything around it.
-func (w *world) askAll(t *rapid.T, b Answers) {
-	askAround(t, w.tree(), b, w.names)
-	for _, n := range w.names {
+func (g *planGenerator) queryAllNames(t *rapid.T, b Answers) {
+	indexAndQuery(t, g.newIndex(), b, g.names)
+	for _, n := range g.names {
 		b.LookupTXT(n)
 	}
 }
 
 // askAround puts a branch into a tree, lists it, and asks for its anchors and other names.
-func askAround(t interface{ Fatalf(string, ...any) }, tree *Index, b Answers, names []Name) {
-	e := tree.Edit()
-	e.fillOn(1, []Answers{b})
+func indexAndQuery(t interface{ Fatalf(string, ...any) }, idx *Index, b Answers, names []Name) {
+	e := idx.Edit()
+	e.bulkLoadParallel(1, []Answers{b})
 	e.Commit()
-	r := NewResponder(tree, "")
+	r := NewResponder(idx, "")
 	buffer := make([]byte, 0, 4096)
 	for _, n := range append(b.Anchors(), names...) {
 		for _, typ := range []Type{TypeA, TypeTXT, TypeMX, TypeNS, TypeSOA, TypeCNAME, TypeDS, TypeANY} {

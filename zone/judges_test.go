@@ -20,18 +20,18 @@ import (
 
 // judgedRecords is how many records the judges load. Each has a name of its own, and a
 // zone has at most maxNames.
-const judgedRecords = 3000
+const numGeneratedRRsets = 3000
 
 // A secondary refuses a whole zone for one record that it takes for malformed. So all four programs load every record that
 // is accepted, as authd writes it and as it answers with it. The records are drawn, right and wrong ones, the same each time.
-func TestSecondariesLoadWhatIsAccepted(t *testing.T) {
+func TestSecondariesLoadAcceptedRecords(t *testing.T) {
 	zonetest.RequirePrograms(t, "named-checkzone", "kzonecheck", "nsd-checkzone", "pdnsutil", "sqlite3", "dig")
-	apex := name(t, "judged.test")
-	sets, refused := drawRecords(t, recordDraw{rand.New(rand.NewPCG(2026, 0))}, apex)
-	sets = append(sets, valid(t, apex)...)
-	t.Logf("%d records accepted, %d refused", len(sets), refused)
-	if refused < judgedRecords/4 {
-		t.Errorf("only %d records were refused: the draw has too few wrong ones", refused)
+	apex := mustParseName(t, "judged.test")
+	sets, rejected := generateRRsets(t, recordGenerator{rand.New(rand.NewPCG(2026, 0))}, apex)
+	sets = append(sets, parseValidRecords(t, apex)...)
+	t.Logf("%d records accepted, %d refused", len(sets), rejected)
+	if rejected < numGeneratedRRsets/4 {
+		t.Errorf("only %d records were refused: the draw has too few wrong ones", rejected)
 	}
 	var written strings.Builder
 	for _, s := range sets {
@@ -39,15 +39,15 @@ func TestSecondariesLoadWhatIsAccepted(t *testing.T) {
 			fmt.Fprintf(&written, "%s %d IN %s %s\n", s.Owner, s.TTL, s.Type, v)
 		}
 	}
-	loadZone(t, "as written", apex, written.String())
-	loadZone(t, "as served", apex, digAll(t, apex, sets))
+	checkZoneLoads(t, "as written", apex, written.String())
+	checkZoneLoads(t, "as served", apex, digAll(t, apex, sets))
 }
 
 // drawRecords draws records until there are enough that authd accepts.
-func drawRecords(t *testing.T, d recordDraw, apex Name) (sets []RRset, refused int) {
+func generateRRsets(t *testing.T, g recordGenerator, apex Name) (sets []RRset, rejected int) {
 	t.Helper()
 	accepted := map[string]int{}
-	take := func(kind, value string) (s RRset, ok bool) {
+	tryAdd := func(kind, value string) (s RRset, ok bool) {
 		typ, err := ParseType(kind)
 		if err != nil {
 			t.Fatal(err)
@@ -57,36 +57,36 @@ func drawRecords(t *testing.T, d recordDraw, apex Name) (sets []RRset, refused i
 			t.Fatal(err)
 		}
 		if s, err = ParseRRset(owner, typ, TTLMail, []string{value}); err != nil {
-			refused++
+			rejected++
 			return s, false
 		}
 		if typ == TypeDS { // only beside a delegation
-			sets = append(sets, RRset{Owner: owner, Type: TypeNS, TTL: TTLMail, Data: [][]byte{[]byte(parsed("ns.other.example"))}})
+			sets = append(sets, RRset{Owner: owner, Type: TypeNS, TTL: TTLMail, Data: [][]byte{[]byte(nameOrPanic("ns.other.example"))}})
 		}
 		sets = append(sets, s)
 		accepted[kind]++
 		return s, true
 	}
-	for len(sets) < judgedRecords {
-		kind, value := d.value()
-		if s, ok := take(kind, value); ok && d.IntN(3) == 0 {
-			take(kind, d.damaged(s.Data[0]))
+	for len(sets) < numGeneratedRRsets {
+		kind, value := g.randomValue()
+		if s, ok := tryAdd(kind, value); ok && g.IntN(3) == 0 {
+			tryAdd(kind, g.corrupt(s.Data[0]))
 		}
 	}
-	for kind := range layouts {
+	for kind := range rdataLayouts {
 		if n := accepted[kind.String()]; n < 20 {
 			t.Errorf("the programs load only %d records of type %s: add values to pieces", n, kind)
 		}
 	}
-	return sets, refused
+	return sets, rejected
 }
 
 // loadZone has all programs load a zone.
-func loadZone(t *testing.T, what string, apex Name, records string) {
+func checkZoneLoads(t *testing.T, desc string, apex Name, records string) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "zone")
-	head := "$TTL 300\n@ SOA ns.other.example. hostmaster.other.example. 1 2 3 4 5\n@ NS ns.other.example.\n"
-	if err := os.WriteFile(file, []byte(head+records), 0o644); err != nil {
+	header := "$TTL 300\n@ SOA ns.other.example. hostmaster.other.example. 1 2 3 4 5\n@ NS ns.other.example.\n"
+	if err := os.WriteFile(file, []byte(header+records), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
@@ -105,14 +105,14 @@ func loadZone(t *testing.T, what string, apex Name, records string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		said, err := exec.Command(program, command[1:]...).CombinedOutput()
+		out, err := exec.Command(program, command[1:]...).CombinedOutput()
 		if err == nil {
 			continue
 		}
-		t.Errorf("records %s: %s does not load them: %v\n%.2000s", what, command[0], err, said)
-		lines := strings.Split(head+records, "\n")
-		for _, at := range regexp.MustCompile(`(?:zone:|line )(\d+)`).FindAllStringSubmatch(string(said), 20) {
-			if n, _ := strconv.Atoi(at[1]); n > 0 && n <= len(lines) {
+		t.Errorf("records %s: %s does not load them: %v\n%.2000s", desc, command[0], err, out)
+		lines := strings.Split(header+records, "\n")
+		for _, match := range regexp.MustCompile(`(?:zone:|line )(\d+)`).FindAllStringSubmatch(string(out), 20) {
+			if n, _ := strconv.Atoi(match[1]); n > 0 && n <= len(lines) {
 				t.Logf("line %d: %s", n, lines[n-1])
 			}
 		}
@@ -126,7 +126,7 @@ func digAll(t *testing.T, apex Name, sets []RRset) string {
 	plan := delegatedPlan(t, apex.Host(), strings.Repeat("a", idLength))
 	plan.Records = sets
 	server, err := listen(ServerConfig{
-		Workers: 1, Index: testTree(t, plan), Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
+		Workers: 1, Index: newTestIndex(t, plan), Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")},
 	}, defaultLimits())
 	if err != nil {
@@ -145,9 +145,9 @@ func digAll(t *testing.T, apex Name, sets []RRset) string {
 	if err := os.WriteFile(file, []byte(questions.String()), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	at := server.Addresses()[0]
+	addr := server.Addresses()[0]
 	// From another address: at the same one dig may be given the server's port, and hear itself.
-	out, err := exec.Command("dig", "-b", "127.0.0.2", "@"+at.Addr().String(), "-p", fmt.Sprint(at.Port()), "+norecurse", "+noall", "+answer", "+authority", "-f", file).Output()
+	out, err := exec.Command("dig", "-b", "127.0.0.2", "@"+addr.Addr().String(), "-p", fmt.Sprint(addr.Port()), "+norecurse", "+noall", "+answer", "+authority", "-f", file).Output()
 	if err != nil {
 		t.Fatalf("dig: %v", err)
 	}

@@ -12,7 +12,7 @@ import (
 
 // pieces are what values of a type are drawn from: one of each list, the right ones
 // first, after a bar the wrong ones. In braces is what recordDraw.fill replaces.
-var pieces = []struct {
+var valueTemplates = []struct {
 	kind  string
 	parts []string
 }{
@@ -35,33 +35,33 @@ var pieces = []struct {
 }
 
 // recordDraw draws values of records, the same for the same seed.
-type recordDraw struct{ *rand.Rand }
+type recordGenerator struct{ *rand.Rand }
 
 // value draws a type and a value of it, which may be wrong.
-func (d recordDraw) value() (kind, value string) {
-	from := pieces[d.IntN(len(pieces))]
+func (g recordGenerator) randomValue() (kind, randomValue string) {
+	tmpl := valueTemplates[g.IntN(len(valueTemplates))]
 	var parts []string
-	for _, list := range from.parts {
-		right, wrong, _ := strings.Cut(list, "|")
-		words := strings.Fields(right)
-		if bad := strings.Fields(wrong); len(words) == 0 || len(bad) > 0 && d.IntN(8) == 0 {
+	for _, list := range tmpl.parts {
+		valid, invalid, _ := strings.Cut(list, "|")
+		words := strings.Fields(valid)
+		if bad := strings.Fields(invalid); len(words) == 0 || len(bad) > 0 && g.IntN(8) == 0 {
 			words = bad
 		}
-		parts = append(parts, d.fill(strings.ReplaceAll(words[d.IntN(len(words))], "_", " ")))
+		parts = append(parts, g.expand(strings.ReplaceAll(words[g.IntN(len(words))], "_", " ")))
 	}
-	return from.kind, strings.Join(parts, " ")
+	return tmpl.kind, strings.Join(parts, " ")
 }
 
-func (d recordDraw) octets(n int) []byte {
+func (g recordGenerator) randomBytes(n int) []byte {
 	data := make([]byte, n)
 	for i := range data {
-		data[i] = byte(d.IntN(256))
+		data[i] = byte(g.IntN(256))
 	}
 	return data
 }
 
 // fill replaces what is in braces.
-func (d recordDraw) fill(text string) string {
+func (g recordGenerator) expand(text string) string {
 	var b strings.Builder
 	for {
 		before, rest, ok := strings.Cut(text, "{")
@@ -69,47 +69,47 @@ func (d recordDraw) fill(text string) string {
 		if !ok {
 			return b.String()
 		}
-		what, after, _ := strings.Cut(rest, "}")
+		placeholder, after, _ := strings.Cut(rest, "}")
 		text = after
 		var n int
 		switch {
-		case what == "host":
-			fmt.Fprintf(&b, "h%x.other.example", d.Uint32())
-		case what == "word":
-			fmt.Fprintf(&b, "w%x", d.Uint64())
-		case what == "ip4":
-			b.WriteString(netip.AddrFrom4([4]byte(slices.Concat([]byte{198, 18}, d.octets(2)))).String())
-		case what == "ip6":
-			b.WriteString(netip.AddrFrom16([16]byte(slices.Concat([]byte{0x20, 1, 0xd, 0xb8}, d.octets(12)))).String())
-		case what == "b64":
-			b.WriteString(base64.StdEncoding.EncodeToString(d.octets(30 + 3*d.IntN(90))))
-		case sscan(what, "hex%d", &n):
-			b.WriteString(hex.EncodeToString(d.octets(n)))
-		case sscan(what, "u%d", &n):
-			fmt.Fprint(&b, d.IntN(1<<n))
+		case placeholder == "host":
+			fmt.Fprintf(&b, "h%x.other.example", g.Uint32())
+		case placeholder == "word":
+			fmt.Fprintf(&b, "w%x", g.Uint64())
+		case placeholder == "ip4":
+			b.WriteString(netip.AddrFrom4([4]byte(slices.Concat([]byte{198, 18}, g.randomBytes(2)))).String())
+		case placeholder == "ip6":
+			b.WriteString(netip.AddrFrom16([16]byte(slices.Concat([]byte{0x20, 1, 0xd, 0xb8}, g.randomBytes(12)))).String())
+		case placeholder == "b64":
+			b.WriteString(base64.StdEncoding.EncodeToString(g.randomBytes(30 + 3*g.IntN(90))))
+		case scanInt(placeholder, "hex%d", &n):
+			b.WriteString(hex.EncodeToString(g.randomBytes(n)))
+		case scanInt(placeholder, "u%d", &n):
+			fmt.Fprint(&b, g.IntN(1<<n))
 		default:
-			panic("no such piece: " + what)
+			panic("no such piece: " + placeholder)
 		}
 	}
 }
 
-func sscan(text, format string, n *int) bool {
+func scanInt(text, format string, n *int) bool {
 	got, err := fmt.Sscanf(text, format, n)
 	return got == 1 && err == nil
 }
 
 // damaged is a value in the generic form (RFC 3597 section 5) whose octets differ a
 // little from those of a right one.
-func (d recordDraw) damaged(data []byte) string {
+func (g recordGenerator) corrupt(data []byte) string {
 	data = slices.Clone(data)
-	switch d.IntN(4) {
+	switch g.IntN(4) {
 	case 0:
-		data = data[:d.IntN(len(data)+1)]
+		data = data[:g.IntN(len(data)+1)]
 	case 1:
-		data = append(data, d.octets(1+d.IntN(3))...)
+		data = append(data, g.randomBytes(1+g.IntN(3))...)
 	default:
 		if len(data) > 0 {
-			data[d.IntN(min(len(data), 12))] = byte(d.IntN(256))
+			data[g.IntN(min(len(data), 12))] = byte(g.IntN(256))
 		}
 	}
 	return fmt.Sprintf(`\# %d %x`, len(data), data)

@@ -13,7 +13,7 @@ type KeyQueryCounter struct {
 	shards [keyQueryShards]keyQueryShard
 
 	// taking guards retired: one Take at a time.
-	taking  sync.Mutex
+	drainMu sync.Mutex
 	retired [keyQueryShards]*keyQueryTable
 }
 
@@ -31,19 +31,19 @@ type keyQueryTable struct {
 type keyQueryEntry struct{ hash, count atomic.Uint64 }
 
 const (
-	keyQueryShards  = 8
-	keyQueryProbes  = 16
-	leastKeyQueries = 1 << 8  // entries of a shard
-	mostKeyQueries  = 1 << 16 // a MiB a shard
+	keyQueryShards       = 8
+	maxKeyQueryProbes    = 16
+	minKeyQueryTableSize = 1 << 8  // entries of a shard
+	maxKeyQueryTableSize = 1 << 16 // a MiB a shard
 )
 
 // NewKeyQueryCounter makes a counter that has seen nothing.
 func NewKeyQueryCounter() *KeyQueryCounter {
-	w := new(KeyQueryCounter)
-	for i := range w.shards {
-		w.shards[i].table.Store(newKeyQueryTable(leastKeyQueries))
+	c := new(KeyQueryCounter)
+	for i := range c.shards {
+		c.shards[i].table.Store(newKeyQueryTable(minKeyQueryTableSize))
 	}
-	return w
+	return c
 }
 
 func newKeyQueryTable(size int) *keyQueryTable {
@@ -52,23 +52,23 @@ func newKeyQueryTable(size int) *keyQueryTable {
 
 // NameHash is the hash by which a KeyQueryCounter counts a name, the same in every process.
 func NameHash(n Name) uint64 {
-	var p path
+	var p hashedName
 	p.setName(string(n))
-	return p.hash[p.count]
+	return p.hash[p.numLabels]
 }
 
 // note counts a query. Several workers may share the shard.
-func (s *keyQueryShard) note(hash uint64) {
+func (s *keyQueryShard) increment(hash uint64) {
 	t := s.table.Load()
 	mask := uint64(len(t.entries) - 1)
-	for i := range uint64(keyQueryProbes) {
+	for i := range uint64(maxKeyQueryProbes) {
 		e := &t.entries[(hash+i)&mask]
-		had := e.hash.Load()
-		if had == 0 && e.hash.CompareAndSwap(0, hash) {
+		stored := e.hash.Load()
+		if stored == 0 && e.hash.CompareAndSwap(0, hash) {
 			t.used.Add(1)
-			had = hash
+			stored = hash
 		}
-		if had == hash || e.hash.Load() == hash {
+		if stored == hash || e.hash.Load() == hash {
 			e.count.Add(1)
 			return
 		}
@@ -79,31 +79,31 @@ func (s *keyQueryShard) note(hash uint64) {
 // Take hands over, by NameHash, what was counted up to the Take before this one: by
 // now no worker is still adding to that table. lost is how many queries found no room
 // in it. The caller keeps the sum and comes at intervals longer than any query.
-func (w *KeyQueryCounter) Drain(add func(hash, count uint64)) (lost uint64) {
-	w.taking.Lock()
-	defer w.taking.Unlock()
-	for i := range w.shards {
-		if t := w.retired[i]; t != nil {
+func (c *KeyQueryCounter) Drain(add func(hash, count uint64)) (lost uint64) {
+	c.drainMu.Lock()
+	defer c.drainMu.Unlock()
+	for i := range c.shards {
+		if t := c.retired[i]; t != nil {
 			for j := range t.entries {
 				if hash := t.entries[j].hash.Load(); hash != 0 {
 					add(hash, t.entries[j].count.Load())
 				}
 			}
 			lost += t.lost.Load()
-			w.retired[i] = nil
+			c.retired[i] = nil
 		}
-		t := w.shards[i].table.Load()
+		t := c.shards[i].table.Load()
 		used, size := int(t.used.Load()), len(t.entries)
 		switch {
 		case used == 0 && t.lost.Load() == 0:
 			continue
-		case (used > size/4 || t.lost.Load() > 0) && size < mostKeyQueries:
+		case (used > size/4 || t.lost.Load() > 0) && size < maxKeyQueryTableSize:
 			size *= 4
-		case used < size/32 && size > leastKeyQueries:
+		case used < size/32 && size > minKeyQueryTableSize:
 			size /= 4
 		}
-		w.shards[i].table.Store(newKeyQueryTable(size))
-		w.retired[i] = t
+		c.shards[i].table.Store(newKeyQueryTable(size))
+		c.retired[i] = t
 	}
 	return lost
 }

@@ -6,22 +6,22 @@ import (
 )
 
 // counted is what a KeyQueryCounter hands over in two rounds.
-func counted(w *KeyQueryCounter) (sum map[uint64]uint64, lost uint64) {
-	sum = make(map[uint64]uint64)
+func drainCounts(c *KeyQueryCounter) (counts map[uint64]uint64, lost uint64) {
+	counts = make(map[uint64]uint64)
 	for range 2 {
-		lost += w.Drain(func(hash, count uint64) { sum[hash] += count })
+		lost += c.Drain(func(hash, count uint64) { counts[hash] += count })
 	}
-	return sum, lost
+	return counts, lost
 }
 
 func TestOnlyQueriesForRetiredKeysAreCounted(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testID)
 	active := p.Keys[0]
-	old := KeyRecord{Owner: name(t, "old._domainkey.send.customer.test."), TTL: TTLKey, Payload: "v=DKIM1; p=", CountQueries: true}
+	old := KeyRecord{Owner: mustParseName(t, "old._domainkey.send.customer.test."), TTL: TTLKey, Payload: "v=DKIM1; p=", CountQueries: true}
 	p.Keys = append(p.Keys, old)
-	w := NewKeyQueryCounter()
-	r := NewResponder(testTree(t, p), "")
-	r.queries = &w.shards[0]
+	c := NewKeyQueryCounter()
+	r := NewResponder(newTestIndex(t, p), "")
+	r.keyQueries = &c.shards[0]
 	out := make([]byte, 0, MaxUDPSize)
 	for _, q := range []struct {
 		name  string
@@ -30,63 +30,63 @@ func TestOnlyQueriesForRetiredKeysAreCounted(t *testing.T) {
 		{old.Owner.String(), 16}, {"OLD._domainkey.Send.Customer.TEST.", 16}, {old.Owner.String(), 16},
 		{old.Owner.String(), 1}, {active.Owner.String(), 16}, {"x.old._domainkey.send.customer.test.", 16}, {"send.customer.test.", 16},
 	} {
-		message := ask(t, q.name, q.qtype)
+		message := packTestQuery(t, q.name, q.qtype)
 		r.Reply(out, message, false)
 	}
-	got, lost := counted(w)
+	got, lost := drainCounts(c)
 	if len(got) != 1 || got[NameHash(old.Owner)] != 3 || lost != 0 {
 		t.Errorf("counted %v, lost %d; want 3 for %s alone", got, lost, old.Owner)
 	}
-	message := ask(t, old.Owner.String(), 16)
+	message := packTestQuery(t, old.Owner.String(), 16)
 	if n := testing.AllocsPerRun(100, func() { r.Reply(out, message, false) }); n != 0 {
 		t.Errorf("a counted query allocates %v times", n)
 	}
 }
 
-func TestKeyQueryCounterCountsFromManyWorkersAndSaysWhatItLost(t *testing.T) {
-	w := NewKeyQueryCounter()
+func TestKeyQueryCounterConcurrencyAndResizing(t *testing.T) {
+	c := NewKeyQueryCounter()
 	var wg sync.WaitGroup
 	const workers, names = 4, 100
 	for range workers {
 		wg.Go(func() {
 			for i := range uint64(names) {
-				w.shards[0].note(hashMul * (i + 1))
+				c.shards[0].increment(hashMultiplier * (i + 1))
 			}
 		})
 	}
 	wg.Wait()
-	got, lost := counted(w)
-	var sum uint64
+	got, lost := drainCounts(c)
+	var total uint64
 	for _, n := range got {
-		sum += n
+		total += n
 	}
-	if sum != workers*names || lost != 0 {
-		t.Fatalf("counted %d, lost %d; want %d", sum, lost, workers*names)
+	if total != workers*names || lost != 0 {
+		t.Fatalf("counted %d, lost %d; want %d", total, lost, workers*names)
 	}
 
 	// More names than a table takes: what finds no room is told, and the next has more.
-	const many = 20 * leastKeyQueries
+	const many = 20 * minKeyQueryTableSize
 	for round := range 8 {
 		for i := range uint64(many) {
-			w.shards[0].note(hashMul * (i + 1))
+			c.shards[0].increment(hashMultiplier * (i + 1))
 		}
-		got, lost = counted(w)
-		sum = 0
+		got, lost = drainCounts(c)
+		total = 0
 		for _, n := range got {
-			sum += n
+			total += n
 		}
-		if sum+lost != many {
-			t.Fatalf("round %d: counted %d and lost %d of %d", round, sum, lost, many)
+		if total+lost != many {
+			t.Fatalf("round %d: counted %d and lost %d of %d", round, total, lost, many)
 		}
 	}
 	if lost != 0 {
 		t.Errorf("the table did not grow: %d lost", lost)
 	}
 	for range 20 {
-		counted(w)
-		w.shards[0].note(1)
+		drainCounts(c)
+		c.shards[0].increment(1)
 	}
-	if size := len(w.shards[0].table.Load().entries); size != leastKeyQueries {
+	if size := len(c.shards[0].table.Load().entries); size != minKeyQueryTableSize {
 		t.Errorf("a quiet table keeps %d entries", size)
 	}
 }

@@ -2,25 +2,25 @@ package zone
 
 // view is the part of the tree that is asked about a name: a customer's zone, a
 // platform zone, or a target within one.
-type view struct {
-	b        block
-	anchor   anchor
-	depth    int            // labels of the anchor
-	apex     int            // labels of the zone: the anchor's own, except for targets
-	platform *platformEntry // whose zone it is, or that gives the contact
-	pool     *Pool          // nil for platform zones, and where there is none
-	common   *common
+type zoneView struct {
+	b         block
+	anchor    anchor
+	depth     int            // labels of the anchor
+	apexDepth int            // labels of the zone: the anchor's own, except for targets
+	platform  *platformEntry // whose zone it is, or that gives the contact
+	pool      *Pool          // nil for platform zones, and where there is none
+	shared    *sharedTables
 	// parent: the question is for DS at the apex of a zone below, which exists
 	// here whatever the zone holds (RFC 4035 section 3.1.4.1).
-	parent bool
+	isParentOfDS bool
 }
 
 // step is what a zone says of a name.
-type step uint8
+type lookupStep uint8
 
 const (
-	done   step = iota // the answer is complete
-	follow             // a.name is another name now
+	stepDone        lookupStep = iota // the answer is complete
+	stepFollowCNAME                   // a.name is another name now
 )
 
 // lookup fills a with what the tree holds for the question. It depends on
@@ -29,28 +29,28 @@ const (
 // It is the algorithm of RFC 1034 section 4.3.2, with RFC 2308, RFC 4592 and
 // RFC 6604. Chains cross within one tenant's zones and the platform's
 // only.
-func (t *Index) lookup(q *query, a *answer) {
-	a.reset(q)
-	var v view
+func (idx *Index) lookup(q *parsedQuery, res *lookupResult) {
+	res.reset(q)
+	var v zoneView
 	for {
-		n, from, ok := t.locate(&v, a.name, q.qtype == TypeDS)
-		if ok && a.hops == 0 {
-			a.aa = true
+		n, knownDepth, ok := idx.locateName(&v, res.name, q.qtype == TypeDS)
+		if ok && res.hops == 0 {
+			res.aa = true
 		}
-		if !ok || !a.enter(&v) {
-			if a.hops > 0 {
-				a.end(OutcomeAlias, rcodeSuccess)
+		if !ok || !res.enterTenant(&v) {
+			if res.hops > 0 {
+				res.setOutcome(OutcomeAlias, rcodeSuccess)
 			}
 			break
 		}
-		if t.search(q, a, &v, n, from) == done {
+		if idx.searchZone(q, res, &v, n, knownDepth) == stepDone {
 			break
 		}
 	}
-	if a.authority == 0 {
-		a.answers = a.used
+	if res.numAuthority == 0 {
+		res.numAnswer = res.numRefs
 	}
-	t.addresses(a)
+	idx.addAdditional(res)
 }
 
 // locate sets v to the longest anchor or platform zone above or at a name, and
@@ -61,60 +61,60 @@ func (t *Index) lookup(q *query, a *answer) {
 // Views are filled field by field where they are: one that is put together
 // elsewhere and copied is read before it was written, which the processor waits
 // for longer than all else here takes.
-func (t *Index) locate(v *view, p *path, ds bool) (n node, from int, ok bool) {
-	c := t.common.Load()
-	skipped := 0
-	for d := c.anchors.atMost(p.count); d > 0; d = c.anchors.atMost(d - 1) {
-		if !t.viewAt(v, c, p, d) {
+func (idx *Index) locateName(v *zoneView, p *hashedName, isDS bool) (n node, knownDepth int, ok bool) {
+	c := idx.shared.Load()
+	childApexDepth := 0
+	for d := c.anchorDepths.atMost(p.numLabels); d > 0; d = c.anchorDepths.atMost(d - 1) {
+		if !idx.viewAtDepth(v, c, p, d) {
 			continue
 		}
-		if ds && d == p.count && v.apex == d {
-			skipped = d
+		if isDS && d == p.numLabels && v.apexDepth == d {
+			childApexDepth = d
 			continue
 		}
-		v.parent = skipped > 0
-		if n = v.node(p, p.count); v.anchor.kind == anchorTarget && !n.there() {
-			if !v.node(p, d).there() {
+		v.isParentOfDS = childApexDepth > 0
+		if n = v.nodeAtDepth(p, p.numLabels); v.anchor.kind == anchorTarget && !n.isValid() {
+			if !v.nodeAtDepth(p, d).isValid() {
 				continue // a target without records is none
 			}
-			n, d = v.around(p)
+			n, d = v.switchToPlatformZone(p)
 		}
 		return n, d, true
 	}
-	if skipped == 0 || !t.viewAt(v, c, p, skipped) {
+	if childApexDepth == 0 || !idx.viewAtDepth(v, c, p, childApexDepth) {
 		return n, 0, false
 	}
-	return v.node(p, p.count), skipped, true
+	return v.nodeAtDepth(p, p.numLabels), childApexDepth, true
 }
 
 // around turns the view of a target into that of its platform zone for a name
 // below it that is not the target's own: an operator may have records there.
-func (v *view) around(p *path) (n node, from int) {
-	from = v.depth
-	for v.node(p, from+1).there() {
-		from++
+func (v *zoneView) switchToPlatformZone(p *hashedName) (n node, knownDepth int) {
+	knownDepth = v.depth
+	for v.nodeAtDepth(p, knownDepth+1).isValid() {
+		knownDepth++
 	}
-	parent := v.parent
-	v.of(v.platform, v.common)
-	v.parent = parent
-	return v.node(p, p.count), from
+	isParentOfDS := v.isParentOfDS
+	v.setPlatformZone(v.platform, v.shared)
+	v.isParentOfDS = isParentOfDS
+	return v.nodeAtDepth(p, p.numLabels), knownDepth
 }
 
 // viewAt sets v to the anchor or platform zone with exactly the suffix of d labels.
-func (t *Index) viewAt(v *view, c *common, p *path, d int) bool {
+func (idx *Index) viewAtDepth(v *zoneView, c *sharedTables, p *hashedName, d int) bool {
 	if key, ok := p.idKey(d); ok {
-		if b, a, ok := t.find(p, d, key); ok {
-			return t.view(v, b, a, p, d)
+		if b, a, ok := idx.findAnswers(p, d, key); ok {
+			return idx.viewAnchor(v, b, a, p, d)
 		}
 	}
-	if c.depths.has(d) {
-		if b, a, ok := t.find(p, d, p.hash[d]); ok {
-			return t.view(v, b, a, p, d)
+	if c.hashedDepths.has(d) {
+		if b, a, ok := idx.findAnswers(p, d, p.hash[d]); ok {
+			return idx.viewAnchor(v, b, a, p, d)
 		}
 	}
 	for _, z := range c.platforms {
-		if z.labels == d && z.hash == p.hash[d] && string(z.apex) == string(p.suffix(d)) {
-			v.of(z, c)
+		if z.apexDepth == d && z.apexHash == p.hash[d] && string(z.apex) == string(p.suffix(d)) {
+			v.setPlatformZone(z, c)
 			return true
 		}
 	}
@@ -122,90 +122,90 @@ func (t *Index) viewAt(v *view, c *common, p *path, d int) bool {
 }
 
 // of sets v to a platform zone.
-func (v *view) of(z *platformEntry, c *common) {
+func (v *zoneView) setPlatformZone(z *platformEntry, c *sharedTables) {
 	v.b = z.block
 	v.anchor = anchor{kind: anchorPlatform, name: string(z.apex)}
-	v.depth, v.apex = z.labels, z.labels
-	v.platform, v.pool, v.common = z, nil, c
-	v.parent = false
+	v.depth, v.apexDepth = z.apexDepth, z.apexDepth
+	v.platform, v.pool, v.shared = z, nil, c
+	v.isParentOfDS = false
 }
 
 // view sets v to a branch seen through one of its anchors. The shared tables are
 // read anew: they were published before the branch was.
-func (t *Index) view(v *view, b Answers, an anchor, p *path, d int) bool {
-	c := t.common.Load()
+func (idx *Index) viewAnchor(v *zoneView, b Answers, an anchor, p *hashedName, d int) bool {
+	c := idx.shared.Load()
 	v.b, v.anchor = block(b), an
-	v.depth, v.apex = d, d
-	v.platform, v.pool, v.common = c.platform(an.platform), c.pools[u32(block(b), atPool)], c
-	v.parent = false
+	v.depth, v.apexDepth = d, d
+	v.platform, v.pool, v.shared = c.findPlatform(an.platform), c.pools[readUint32(block(b), offsetPool)], c
+	v.isParentOfDS = false
 	if an.kind == anchorTarget {
-		if v.platform == nil || v.platform.labels > d || v.platform.hash != p.hash[v.platform.labels] {
+		if v.platform == nil || v.platform.apexDepth > d || v.platform.apexHash != p.hash[v.platform.apexDepth] {
 			return false // its platform zone is not there
 		}
-		v.apex = v.platform.labels
+		v.apexDepth = v.platform.apexDepth
 	}
 	return true
 }
 
 // enter says whether a chain may go on in a view, and binds it to the tenant of
 // the first branch.
-func (a *answer) enter(v *view) bool {
+func (res *lookupResult) enterTenant(v *zoneView) bool {
 	if v.anchor.kind == anchorPlatform {
 		return true
 	}
-	tenant := u32(v.b, atTenant)
-	if a.bound {
-		return a.tenant == tenant
+	tenant := readUint32(v.b, offsetTenant)
+	if res.hasTenant {
+		return res.tenant == tenant
 	}
-	a.tenant, a.bound = tenant, true
+	res.tenant, res.hasTenant = tenant, true
 	return true
 }
 
 // search asks one zone for the last name of the chain, which has the node n
 // there, if any, and of which the suffix of from labels exists and is no cut.
-func (t *Index) search(q *query, a *answer, v *view, n node, from int) step {
-	p := a.name
-	exists, d := n.there(), p.count
+func (idx *Index) searchZone(q *parsedQuery, res *lookupResult, v *zoneView, n node, knownDepth int) lookupStep {
+	p := res.name
+	exists, d := n.isValid(), p.numLabels
 	if !exists { // go on with the last name on the way to it that has a node, of d labels
-		d = deepest(from, p.count-1, func(d int) bool { return v.node(p, d).there() })
-		n = v.node(p, d)
+		d = deepestExisting(knownDepth, p.numLabels-1, func(d int) bool { return v.nodeAtDepth(p, d).isValid() })
+		n = v.nodeAtDepth(p, d)
 	}
-	if d > from && n.has(nodeHidden) {
-		at := v.cut(p, from, d)
-		if cut := v.node(p, at); cut.there() && cut.has(nodeCut) && (at < p.count || q.qtype != TypeDS) {
-			return v.refer(a, cut, at)
+	if d > knownDepth && n.hasFlag(nodeAtOrBelowCut) {
+		cutDepth := v.findCutDepth(p, knownDepth, d)
+		if cut := v.nodeAtDepth(p, cutDepth); cut.isValid() && cut.hasFlag(nodeZoneCut) && (cutDepth < p.numLabels || q.qtype != TypeDS) {
+			return v.addReferral(res, cut, cutDepth)
 		}
 	}
 	if exists {
-		return v.answer(q, a, n)
+		return v.answerFromNode(q, res, n)
 	}
-	encloser := t.encloser(v, p, d) // RFC 4592 section 3.3.1
-	if encloser == p.count || v.parent {
-		return v.negative(a, OutcomeNoData, rcodeSuccess)
+	encloser := idx.closestEncloserDepth(v, p, d) // RFC 4592 section 3.3.1
+	if encloser == p.numLabels || v.isParentOfDS {
+		return v.addNegative(res, OutcomeNoData, rcodeSuccess)
 	}
 	labels := p.name[p.offset[encloser] : p.length-len(v.anchor.name)]
 	if n, ok := findWildcard(v.b, v.anchor.index, p.hash[encloser], labels); ok {
-		a.from(hashLabel(p.hash[encloser], []byte{'*'}))
-		return v.answer(q, a, n)
+		res.setRateLimitKey(hashLabel(p.hash[encloser], []byte{'*'}))
+		return v.answerFromNode(q, res, n)
 	}
-	a.from(p.hash[v.apex])
-	return v.negative(a, OutcomeNXDomain, rcodeNXDomain)
+	res.setRateLimitKey(p.hash[v.apexDepth])
+	return v.addNegative(res, OutcomeNXDomain, rcodeNXDomain)
 }
 
 // encloser is how many labels the closest encloser of a name has, of which d
 // have a node: anchors of others may lie below it.
-func (t *Index) encloser(v *view, p *path, d int) int {
-	exists := func(d int) bool { return v.common.depths.has(d) && t.ent(p, d) }
-	if d == p.count || !exists(d+1) { // nearly always, and each look leaves the caches
+func (idx *Index) closestEncloserDepth(v *zoneView, p *hashedName, d int) int {
+	exists := func(d int) bool { return v.shared.hashedDepths.has(d) && idx.hasENT(p, d) }
+	if d == p.numLabels || !exists(d+1) { // nearly always, and each look leaves the caches
 		return d
 	}
-	return deepest(d+1, p.count, exists)
+	return deepestExisting(d+1, p.numLabels, exists)
 }
 
 // deepest is the largest number of labels from low to high that exists, as low
 // does. Where a name exists, all names above it do (RFC 8020): halving finds it,
 // so that no number of labels makes a question costly.
-func deepest(low, high int, exists func(d int) bool) int {
+func deepestExisting(low, high int, exists func(d int) bool) int {
 	for low < high {
 		if mid := (low + high + 1) / 2; exists(mid) {
 			low = mid
@@ -218,79 +218,79 @@ func deepest(low, high int, exists func(d int) bool) int {
 
 // cut is how many labels the topmost cut past from has. The node of d labels is
 // hidden, because it is at or below one.
-func (v *view) cut(p *path, from, d int) int {
-	return 1 + deepest(from, d-1, func(d int) bool {
-		n := v.node(p, d)
-		return n.there() && !n.has(nodeHidden)
+func (v *zoneView) findCutDepth(p *hashedName, knownDepth, d int) int {
+	return 1 + deepestExisting(knownDepth, d-1, func(d int) bool {
+		n := v.nodeAtDepth(p, d)
+		return n.isValid() && !n.hasFlag(nodeAtOrBelowCut)
 	})
 }
 
 // node finds the node with the suffix of d labels, if the name exists: one that a
 // pool leaves empty does not.
-func (v *view) node(p *path, d int) node {
+func (v *zoneView) nodeAtDepth(p *hashedName, d int) node {
 	labels := p.name[p.offset[d] : p.length-len(v.anchor.name)]
 	n, ok := findNode(v.b, v.anchor.index, p.hash[d], labels)
-	if !ok || !v.exists(n) {
+	if !ok || !v.nodeExists(n) {
 		return node{}
 	}
 	return n
 }
 
-func (v *view) exists(n node) bool {
-	if n.has(nodeBelow) || n.sets() > 0 {
+func (v *zoneView) nodeExists(n node) bool {
+	if n.hasFlag(nodeAlwaysExists) || n.numRRsets() > 0 {
 		return true
 	}
 	pool := v.pool
 	switch {
 	case pool == nil:
 		return false
-	case n.has(nodeMail):
+	case n.hasFlag(nodePoolMail):
 		return pool.hasMail()
-	case n.has(nodeClick):
-		return pool.hasClick()
-	case n.has(nodePolicy):
-		return pool.policy.count > 0
+	case n.hasFlag(nodePoolClick):
+		return pool.hasTrackingHost()
+	case n.hasFlag(nodePoolDMARC):
+		return pool.dmarc.count > 0
 	}
 	return false
 }
 
 // shared is what a node has of a type that is not its own: the pool's share and
 // the addresses of name servers.
-func (v *view) shared(n node, t Type) records {
-	if n.has(nodeServer) {
-		return v.serverAddress(n, t)
+func (v *zoneView) sharedRRset(n node, t Type) wireRRset {
+	if n.hasFlag(nodeNameServer) {
+		return v.nameServerRRset(n, t)
 	}
 	pool := v.pool
 	switch {
 	case pool == nil: // in a platform zone
-		if n.has(nodeSerial) && t == TypeTXT {
-			return v.platform.text
+		if n.hasFlag(nodeSerialTXT) && t == TypeTXT {
+			return v.platform.serialTXT
 		}
-	case n.has(nodeApex) && t == TypeMX:
-		return pool.replies
-	case n.has(nodeMail) && t == TypeMX:
+	case n.hasFlag(nodeApex) && t == TypeMX:
+		return pool.replyMX
+	case n.hasFlag(nodePoolMail) && t == TypeMX:
 		return pool.mx
-	case n.has(nodeMail) && t == TypeTXT:
+	case n.hasFlag(nodePoolMail) && t == TypeTXT:
 		return pool.spf
-	case n.has(nodeClick) && t == TypeA:
+	case n.hasFlag(nodePoolClick) && t == TypeA:
 		return pool.clickA
-	case n.has(nodeClick) && t == TypeAAAA:
+	case n.hasFlag(nodePoolClick) && t == TypeAAAA:
 		return pool.clickAAAA
-	case n.has(nodeClick) && t == TypeCNAME:
+	case n.hasFlag(nodePoolClick) && t == TypeCNAME:
 		return pool.clickCNAME
-	case n.has(nodeClick) && t == TypeCAA:
+	case n.hasFlag(nodePoolClick) && t == TypeCAA:
 		return pool.caa
-	case n.has(nodePolicy) && t == TypeTXT:
-		return pool.policy
+	case n.hasFlag(nodePoolDMARC) && t == TypeTXT:
+		return pool.dmarc
 	}
-	return records{}
+	return wireRRset{}
 }
 
-func (v *view) serverAddress(n node, t Type) records {
+func (v *zoneView) nameServerRRset(n node, t Type) wireRRset {
 	if v.platform == nil {
-		return records{}
+		return wireRRset{}
 	}
-	s := v.platform.server(n.server())
+	s := v.platform.findServer(n.serverLabel())
 	switch {
 	case s == nil:
 	case t == TypeA:
@@ -298,55 +298,55 @@ func (v *view) serverAddress(n node, t Type) records {
 	case t == TypeAAAA:
 		return s.aaaa
 	}
-	return records{}
+	return wireRRset{}
 }
 
 // answer answers from one node: step 3a of the algorithm.
-func (v *view) answer(q *query, a *answer, n node) step {
-	alias := n.set(TypeCNAME)
+func (v *zoneView) answerFromNode(q *parsedQuery, res *lookupResult, n node) lookupStep {
+	alias := n.findRRset(TypeCNAME)
 	if alias.count == 0 {
-		alias = v.shared(n, TypeCNAME)
+		alias = v.sharedRRset(n, TypeCNAME)
 	}
-	if a.add(alias, a.owner) {
+	if res.add(alias, res.owner) {
 		if q.qtype == TypeCNAME || q.qtype == TypeANY { // the alias is the answer (RFC 8482 section 4.2)
-			a.end(OutcomeFound, rcodeSuccess)
-			return done
+			res.setOutcome(OutcomeFound, rcodeSuccess)
+			return stepDone
 		}
-		a.name.setName(alias.wire[recordHead:])
-		return a.alias()
+		res.name.setName(alias.wire[recordHeaderSize:])
+		return res.followCNAME()
 	}
 	if q.qtype == TypeANY {
 		if !v.hasData(n) {
-			return v.negative(a, OutcomeNoData, rcodeSuccess)
+			return v.addNegative(res, OutcomeNoData, rcodeSuccess)
 		}
-		a.minimal = true
-		a.end(OutcomeFound, rcodeSuccess)
-		return done
+		res.isMinimalANY = true
+		res.setOutcome(OutcomeFound, rcodeSuccess)
+		return stepDone
 	}
-	if q.qtype == TypeTXT && n.has(nodeCounted) {
-		a.counted = a.name.hash[a.name.count]
+	if q.qtype == TypeTXT && n.hasFlag(nodeCountQueries) {
+		res.countedKeyHash = res.name.hash[res.name.numLabels]
 	}
 	found := false
-	if q.qtype == TypeSOA && n.has(nodeApex) {
-		v.addSOA(a, TTLSOA)
+	if q.qtype == TypeSOA && n.hasFlag(nodeApex) {
+		v.addSOA(res, TTLSOA)
 		found = true
 	}
-	found = a.add(v.shared(n, q.qtype), a.owner) || found
-	found = a.add(n.set(q.qtype), a.owner) || found
+	found = res.add(v.sharedRRset(n, q.qtype), res.owner) || found
+	found = res.add(n.findRRset(q.qtype), res.owner) || found
 	if !found {
-		return v.negative(a, OutcomeNoData, rcodeSuccess)
+		return v.addNegative(res, OutcomeNoData, rcodeSuccess)
 	}
-	a.end(OutcomeFound, rcodeSuccess)
-	return done
+	res.setOutcome(OutcomeFound, rcodeSuccess)
+	return stepDone
 }
 
 // hasData says whether a node without CNAME has records of any type.
-func (v *view) hasData(n node) bool {
-	if n.sets() > 0 || n.has(nodeApex) {
+func (v *zoneView) hasData(n node) bool {
+	if n.numRRsets() > 0 || n.hasFlag(nodeApex) {
 		return true
 	}
 	for _, t := range [...]Type{TypeA, TypeAAAA, TypeMX, TypeTXT, TypeCAA} {
-		if v.shared(n, t).count > 0 {
+		if v.sharedRRset(n, t).count > 0 {
 			return true
 		}
 	}
@@ -354,69 +354,69 @@ func (v *view) hasData(n node) bool {
 }
 
 // alias goes on with a.name, the target of the CNAME that the last ref writes.
-func (a *answer) alias() step {
-	a.owner = place{ref: int16(a.used - 1), at: recordHead}
-	a.hops++
-	hash := a.name.hash[a.name.count]
-	for _, seen := range a.seen[:a.hops] {
-		if seen == hash {
-			a.end(OutcomeAlias, rcodeSuccess) // a loop: what was found so far is all there is
-			return done
+func (res *lookupResult) followCNAME() lookupStep {
+	res.owner = nameLocation{ref: int16(res.numRefs - 1), offset: recordHeaderSize}
+	res.hops++
+	hash := res.name.hash[res.name.numLabels]
+	for _, visited := range res.chainHashes[:res.hops] {
+		if visited == hash {
+			res.setOutcome(OutcomeAlias, rcodeSuccess) // a loop: what was found so far is all there is
+			return stepDone
 		}
 	}
-	if a.labels += a.name.count; a.hops == maxHops || a.labels > maxFollowed {
-		a.end(OutcomeAlias, rcodeSuccess)
-		return done
+	if res.labelsFollowed += res.name.numLabels; res.hops == maxCNAMEHops || res.labelsFollowed > maxFollowedLabels {
+		res.setOutcome(OutcomeAlias, rcodeSuccess)
+		return stepDone
 	}
-	a.seen[a.hops] = hash
-	return follow
+	res.chainHashes[res.hops] = hash
+	return stepFollowCNAME
 }
 
 // refer gives the delegation at a cut (step 3b).
-func (v *view) refer(a *answer, n node, d int) step {
-	a.answers = a.used
-	a.from(a.name.hash[d])
-	a.add(n.set(TypeNS), a.suffixPlace(d))
-	a.authority = 1
-	a.labels = 0 // checkCut bounds the servers, so that all of their glue is added
-	if a.hops == 0 {
-		a.aa = false
+func (v *zoneView) addReferral(res *lookupResult, n node, d int) lookupStep {
+	res.numAnswer = res.numRefs
+	res.setRateLimitKey(res.name.hash[d])
+	res.add(n.findRRset(TypeNS), res.suffixLocation(d))
+	res.numAuthority = 1
+	res.labelsFollowed = 0 // checkCut bounds the servers, so that all of their glue is added
+	if res.hops == 0 {
+		res.aa = false
 	}
-	a.end(OutcomeReferral, rcodeSuccess)
-	return done
+	res.setOutcome(OutcomeReferral, rcodeSuccess)
+	return stepDone
 }
 
 // negative puts the zone's SOA in the authority section (RFC 2308 section 2).
-func (v *view) negative(a *answer, o Outcome, rcode uint8) step {
-	a.answers = a.used
-	v.addSOA(a, TTLNegative)
-	a.authority = 1
-	a.end(o, rcode)
-	return done
+func (v *zoneView) addNegative(res *lookupResult, o Outcome, rcode uint8) lookupStep {
+	res.numAnswer = res.numRefs
+	v.addSOA(res, TTLNegative)
+	res.numAuthority = 1
+	res.setOutcome(o, rcode)
+	return stepDone
 }
 
 // addSOA adds the zone's SOA.
-func (v *view) addSOA(a *answer, ttl uint32) {
-	v.soa(&a.soa, ttl)
-	a.add(records{t: TypeSOA, count: 1}, a.suffixPlace(v.apex))
-	a.refs[a.used-1].kind = refSOA
+func (v *zoneView) addSOA(res *lookupResult, ttl uint32) {
+	v.fillSOA(&res.soa, ttl)
+	res.add(wireRRset{rrtype: TypeSOA, count: 1}, res.suffixLocation(v.apexDepth))
+	res.refs[res.numRefs-1].kind = refSOA
 }
 
 // soa sets s to the SOA of the view's zone, with its counter as it is now.
-func (v *view) soa(s *soa, ttl uint32) {
+func (v *zoneView) fillSOA(s *soaRecord, ttl uint32) {
 	s.ttl = ttl
 	z := v.platform
 	if v.anchor.kind != anchorZone {
 		s.mname, s.rname, s.serial = z.mname, z.contact, z.serial
-		s.mnameCut, s.rnameCut = z.mnameCut, z.contactCut
+		s.mnamePrefixLen, s.rnamePrefixLen = z.mnamePrefixLen, z.contactPrefixLen
 		return
 	}
-	s.mname, s.rname, s.serial = v.firstServer(), Root, u32(v.b, atSerial)
-	s.mnameCut, s.rnameCut = 0, 0
+	s.mname, s.rname, s.serial = v.primaryNameServer(), Root, readUint32(v.b, offsetSerial)
+	s.mnamePrefixLen, s.rnamePrefixLen = 0, 0
 	if z != nil {
 		s.rname = z.contact
 		if s.mname.In(z.apex) { // always, but a branch says so of itself
-			s.rnameCut = z.contactCut
+			s.rnamePrefixLen = z.contactPrefixLen
 		}
 	}
 	if v.pool != nil {
@@ -426,8 +426,8 @@ func (v *view) soa(s *soa, ttl uint32) {
 
 // firstServer is the first name server of a customer's zone: its anchor follows
 // the zone's.
-func (v *view) firstServer() Name {
-	_, next := anchorAt(v.b, firstAnchor(v.b))
-	s, _ := anchorAt(v.b, next)
+func (v *zoneView) primaryNameServer() Name {
+	_, next := readAnchor(v.b, firstAnchorOffset(v.b))
+	s, _ := readAnchor(v.b, next)
 	return Name(s.name)
 }

@@ -9,9 +9,9 @@ import (
 // Nothing on the query path allocates, whatever the outcome.
 func TestLookupDoesNotAllocate(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testID)
-	p.Records = []RRset{set(t, "www.send.customer.test", TypeCNAME, 300, "mx1.p.example."), set(t, "*.w.send.customer.test", TypeTXT, 300, "x"),
-		set(t, "sub.send.customer.test", TypeNS, 300, "ns1.p.example.")}
-	tree := testTree(t, p, cnamePlan(t, otherID))
+	p.Records = []RRset{mustRRset(t, "www.send.customer.test", TypeCNAME, 300, "mx1.p.example."), mustRRset(t, "*.w.send.customer.test", TypeTXT, 300, "x"),
+		mustRRset(t, "sub.send.customer.test", TypeNS, 300, "ns1.p.example.")}
+	idx := newTestIndex(t, p, cnamePlan(t, otherID))
 	for _, c := range []struct {
 		name    string
 		t       Type
@@ -31,41 +31,41 @@ func TestLookupDoesNotAllocate(t *testing.T) {
 		{"x." + otherID + ".dkim.p.example", TypeTXT, OutcomeNXDomain},
 		{"elsewhere.test", TypeA, OutcomeRefused},
 	} {
-		q, a := questionOf(t, c.name, c.t), new(answer)
+		q, res := newParsedQuery(t, c.name, c.t), new(lookupResult)
 		buffer := make([]byte, 0, MaxTCPSize)
 		allocations := testing.AllocsPerRun(100, func() {
-			tree.lookup(q, a)
-			appendAnswer(appendQuestion(buffer, q), 0, q, a, MaxUDPSize)
+			idx.lookup(q, res)
+			appendAnswer(appendQuestion(buffer, q), 0, q, res, MaxUDPSize)
 		})
-		if allocations != 0 || a.outcome != c.outcome {
-			t.Errorf("%s %s: %v allocations, outcome %d, want none and %d", c.name, c.t, allocations, a.outcome, c.outcome)
+		if allocations != 0 || res.outcome != c.outcome {
+			t.Errorf("%s %s: %v allocations, outcome %d, want none and %d", c.name, c.t, allocations, res.outcome, c.outcome)
 		}
 	}
 }
 
 // questionOf is a question as the parser leaves it.
-func questionOf(t testing.TB, text string, typ Type) *query {
-	q := &query{asked: []byte(name(t, text)), qtype: typ, class: classIN}
-	q.end = headerSize + len(q.asked) + 4
+func newParsedQuery(t testing.TB, text string, typ Type) *parsedQuery {
+	q := &parsedQuery{qname: []byte(mustParseName(t, text)), qtype: typ, class: classIN}
+	q.questionEnd = headerSize + len(q.qname) + 4
 	return q
 }
 
 // appendQuestion appends header and question of a reply.
-func appendQuestion(b []byte, q *query) []byte {
+func appendQuestion(b []byte, q *parsedQuery) []byte {
 	b = append(b, 0, 1, 0x80, 0, 0, 1, 0, 0, 0, 0, 0, 0)
-	b = append(b, q.asked...)
+	b = append(b, q.qname...)
 	return append(b, byte(q.qtype>>8), byte(q.qtype), 0, classIN)
 }
 
 // A reader sees one branch or the other while branches, pools and platform zones
 // are replaced, never a mixture and never a gap.
-func TestReadersSeeWholeBranches(t *testing.T) {
+func TestConcurrentReadersSeeConsistentAnswers(t *testing.T) {
 	before := delegatedPlan(t, "send.customer.test", testID)
 	after := delegatedPlan(t, "send.customer.test", testID)
 	after.Serial, after.Keys[0].Payload = before.Serial+1, "v=DKIM1; p="
 	plans := []Plan{before, after}
-	tree := testTree(t, before)
-	branches := [2]Answers{mustRender(t, before), mustRender(t, after)}
+	idx := newTestIndex(t, before)
+	versions := [2]Answers{mustRender(t, before), mustRender(t, after)}
 	pool := mustRenderPool(t, testPool(t))
 	stop := make(chan struct{})
 	var readers sync.WaitGroup
@@ -73,19 +73,19 @@ func TestReadersSeeWholeBranches(t *testing.T) {
 		readers.Add(1)
 		go func() {
 			defer readers.Done()
-			q, a := questionOf(t, "2511-abcdef._domainkey.send.customer.test", TypeTXT), new(answer)
+			q, res := newParsedQuery(t, "2511-abcdef._domainkey.send.customer.test", TypeTXT), new(lookupResult)
 			for {
 				select {
 				case <-stop:
 					return
 				default:
 				}
-				tree.lookup(q, a)
-				if a.outcome != OutcomeFound || a.answers != 1 {
-					t.Errorf("outcome %d", a.outcome)
+				idx.lookup(q, res)
+				if res.outcome != OutcomeFound || res.numAnswer != 1 {
+					t.Errorf("outcome %d", res.outcome)
 					return
 				}
-				text := joinText(a.refs[0].wire[recordHead:])
+				text := joinTXTStrings(res.refs[0].wire[recordHeaderSize:])
 				if text != plans[0].Keys[0].Payload && text != plans[1].Keys[0].Payload {
 					t.Errorf("half a branch: %q", text)
 					return
@@ -94,8 +94,8 @@ func TestReadersSeeWholeBranches(t *testing.T) {
 		}()
 	}
 	for i := range 2000 {
-		e := tree.Edit()
-		e.Put(branches[i%2], branches[(i+1)%2])
+		e := idx.Edit()
+		e.Put(versions[i%2], versions[(i+1)%2])
 		other := mustRender(t, delegatedPlan(t, fmt.Sprintf("z%d.test", i), fmt.Sprintf("%026d", i)))
 		e.Put("", other)
 		e.SetPool(1, pool)
@@ -107,27 +107,27 @@ func TestReadersSeeWholeBranches(t *testing.T) {
 }
 
 // fleet is a tree of n domains, half of them in each mode, with what to ask.
-func fleet(b testing.TB, n int) (*Index, []*query) {
-	tree := testTree(b)
-	e := tree.Edit()
-	var questions []*query
+func newLargeIndex(b testing.TB, n int) (*Index, []*parsedQuery) {
+	idx := newTestIndex(b)
+	e := idx.Edit()
+	var questions []*parsedQuery
 	for i := range n {
-		id := mapDigits(fmt.Sprintf("%026d", i))
+		id := digitsToID(fmt.Sprintf("%026d", i))
 		if i%2 == 0 {
 			zone := fmt.Sprintf("send.customer-%d.test", i)
 			e.Put("", mustRender(b, delegatedPlan(b, zone, id)))
-			questions = append(questions, questionOf(b, "2511-abcdef._domainkey."+zone, TypeTXT))
+			questions = append(questions, newParsedQuery(b, "2511-abcdef._domainkey."+zone, TypeTXT))
 			continue
 		}
 		e.Put("", mustRender(b, cnamePlan(b, id)))
-		questions = append(questions, questionOf(b, "k2."+id+".dkim.p.example", TypeTXT))
+		questions = append(questions, newParsedQuery(b, "k2."+id+".dkim.p.example", TypeTXT))
 	}
 	e.Commit()
-	return tree, questions
+	return idx, questions
 }
 
 // mapDigits turns digits into base32 letters, so that a number is an ID.
-func mapDigits(text string) string {
+func digitsToID(text string) string {
 	out := []byte(text)
 	for i := range out {
 		out[i] += 'a' - '0'
@@ -136,16 +136,16 @@ func mapDigits(text string) string {
 }
 
 func BenchmarkLookup(b *testing.B) {
-	tree, questions := fleet(b, 100_000)
-	a := new(answer)
+	idx, questions := newLargeIndex(b, 100_000)
+	res := new(lookupResult)
 	buffer := make([]byte, 0, MaxUDPSize)
 	b.ReportAllocs()
 	i := uint32(1)
 	for b.Loop() {
 		i = i*1664525 + 1013904223 // another domain each time: what a cache holds does not help
 		q := questions[int(uint64(i)*uint64(len(questions))>>32)]
-		tree.lookup(q, a)
-		appendAnswer(appendQuestion(buffer, q), 0, q, a, MaxUDPSize)
+		idx.lookup(q, res)
+		appendAnswer(appendQuestion(buffer, q), 0, q, res, MaxUDPSize)
 	}
 }
 
@@ -154,25 +154,25 @@ func BenchmarkLookup(b *testing.B) {
 func BenchmarkBatch(b *testing.B) {
 	for _, n := range []int{10, 100_000, 400_000} {
 		b.Run(fmt.Sprint(n, " domains"), func(b *testing.B) {
-			tree, questions := fleet(b, n)
+			idx, questions := newLargeIndex(b, n)
 			messages := make([][]byte, len(questions))
 			for i, q := range questions {
-				messages[i] = ask(b, Name(q.asked).String(), uint16(q.qtype), edns(1232))
+				messages[i] = packTestQuery(b, Name(q.qname).String(), uint16(q.qtype), withEDNS(1232))
 			}
-			r, buffer := NewResponder(tree, ""), make([]byte, 0, MaxUDPSize)
-			batch, left, i := make([][]byte, prefetchMost), 0, uint32(1)
+			r, buffer := NewResponder(idx, ""), make([]byte, 0, MaxUDPSize)
+			batch, remaining, i := make([][]byte, maxPrefetchBatch), 0, uint32(1)
 			b.ReportAllocs()
 			for b.Loop() {
-				if left == 0 {
+				if remaining == 0 {
 					for k := range batch {
 						i = i*1664525 + 1013904223
 						batch[k] = messages[int(uint64(i)*uint64(len(messages))>>32)]
 					}
 					r.Prefetch(batch)
-					left = len(batch)
+					remaining = len(batch)
 				}
-				left--
-				r.Reply(buffer, batch[left], false)
+				remaining--
+				r.Reply(buffer, batch[remaining], false)
 			}
 		})
 	}
@@ -183,17 +183,17 @@ func BenchmarkBatch(b *testing.B) {
 func BenchmarkPut(b *testing.B) {
 	for _, n := range []int{1_000, 100_000} {
 		b.Run(fmt.Sprint(n, " domains"), func(b *testing.B) {
-			tree, _ := fleet(b, n)
-			p := cnamePlan(b, mapDigits(fmt.Sprintf("%026d", 77)))
-			have := mustRender(b, p)
+			idx, _ := newLargeIndex(b, n)
+			p := cnamePlan(b, digitsToID(fmt.Sprintf("%026d", 77)))
+			current := mustRender(b, p)
 			b.ReportAllocs()
 			for b.Loop() {
 				p.Serial++
 				next := mustRender(b, p)
-				e := tree.Edit()
-				e.Put(have, next)
+				e := idx.Edit()
+				e.Put(current, next)
 				e.Commit()
-				have = next
+				current = next
 			}
 		})
 	}

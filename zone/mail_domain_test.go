@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-func TestNamesWithAnUnderscoreAreNoMailDomains(t *testing.T) {
-	for text, says := range map[string]string{
+func TestCheckMailDomainRejectsUnderscores(t *testing.T) {
+	for text, wantErr := range map[string]string{
 		"_domainkey.customer.example":        "DKIM keys of all services that send as customer.example, and they would end: add customer.example itself",
 		"_DomainKey.customer.example":        "DKIM keys",
 		"google._domainkey.customer.example": "DKIM keys",
@@ -26,7 +26,7 @@ func TestNamesWithAnUnderscoreAreNoMailDomains(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := CheckMailDomain(n); (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
+		if err := CheckMailDomain(n); (err == nil) != (wantErr == "") || err != nil && !strings.Contains(err.Error(), wantErr) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}

@@ -10,49 +10,49 @@ import (
 // model answers questions from plans by searching lists, with nothing in common
 // with the tree but the standards: what it says is right because it is slow and
 // plain.
-type model struct {
+type referenceModel struct {
 	zones []*modelZone
 	pools map[uint32]*PoolPlan
 }
 
 type modelZone struct {
-	apex   Name
-	tenant uint32 // 0: a platform zone
-	soa    string // RDATA in presentation form
-	sets   map[Name][]RRset
-	empty  map[Name]bool   // names that exist although neither they nor those below have records
-	owners map[Name]uint32 // platform zone: the tenant of a target
-	cover  map[Name]bool   // platform zone: targets, which hide an operator's records of the same name
+	apex          Name
+	tenant        uint32 // 0: a platform zone
+	soa           string // RDATA in presentation form
+	sets          map[Name][]RRset
+	alwaysExists  map[Name]bool   // names that exist although neither they nor those below have records
+	targetTenants map[Name]uint32 // platform zone: the tenant of a target
+	isTarget      map[Name]bool   // platform zone: targets, which hide an operator's records of the same name
 }
 
-func newModel(platforms []*PlatformPlan, pools []*PoolPlan, plans []*Plan) *model {
-	m := &model{pools: map[uint32]*PoolPlan{}}
+func newModel(platforms []*PlatformPlan, pools []*PoolPlan, plans []*Plan) *referenceModel {
+	m := &referenceModel{pools: map[uint32]*PoolPlan{}}
 	for _, p := range pools {
 		m.pools[p.Number] = p
 	}
-	numbers := map[uint32]*modelZone{}
+	zonesByNumber := map[uint32]*modelZone{}
 	servers := map[string]NameServer{}
 	contact := map[uint32]Name{}
 	for _, p := range platforms {
-		z := m.zone(p.Apex, 0, fmt.Sprintf("%s %s %d 7200 1800 1209600 300", p.NS[0], p.Contact, p.Serial))
-		numbers[p.Number], contact[p.Number] = z, p.Contact
-		z.add(namesRRset(p.Apex, TypeNS, TTLNS, p.NS))
+		z := m.newZone(p.Apex, 0, fmt.Sprintf("%s %s %d 7200 1800 1209600 300", p.NS[0], p.Contact, p.Serial))
+		zonesByNumber[p.Number], contact[p.Number] = z, p.Contact
+		z.add(newNameRRset(p.Apex, TypeNS, TTLNS, p.NS))
 		for _, s := range p.Servers {
 			servers[s.Label] = s
-			z.addresses(child(p.Apex, s.Label), TTLNameServer, s)
+			z.addAddresses(mustChild(p.Apex, s.Label), TTLNameServer, s)
 		}
 		for _, s := range p.Records {
 			z.add(s)
 		}
-		z.add(RRset{Owner: child(p.Apex, "_serial", "dkim"), Type: TypeTXT, TTL: TTLSerial, Data: serialText(p.Serial)})
+		z.add(RRset{Owner: mustChild(p.Apex, "_serial", "dkim"), Type: TypeTXT, TTL: TTLSerial, Data: serialTXTData(p.Serial)})
 	}
 	for _, p := range plans {
 		for _, s := range p.Servers {
-			z := numbers[s.Platform]
-			z.target(s.Name, p.Tenant, func() { z.addresses(s.Name, TTLNameServer, servers[s.Server]) })
+			z := zonesByNumber[s.Platform]
+			z.addTarget(s.Name, p.Tenant, func() { z.addAddresses(s.Name, TTLNameServer, servers[s.Server]) })
 		}
 		if p.Mode == ModeCNAME {
-			m.addTargets(numbers, p)
+			m.addTargets(zonesByNumber, p)
 		} else if p.Proven {
 			m.addZone(p, contact[p.Servers[0].Platform])
 		}
@@ -60,7 +60,7 @@ func newModel(platforms []*PlatformPlan, pools []*PoolPlan, plans []*Plan) *mode
 	return m
 }
 
-func child(n Name, labels ...string) Name {
+func mustChild(n Name, labels ...string) Name {
 	c, err := n.Child(labels...)
 	if err != nil {
 		panic(err)
@@ -68,28 +68,28 @@ func child(n Name, labels ...string) Name {
 	return c
 }
 
-func (m *model) zone(apex Name, tenant uint32, soa string) *modelZone {
-	z := &modelZone{apex: apex, tenant: tenant, soa: soa, sets: map[Name][]RRset{}, empty: map[Name]bool{apex: true}, owners: map[Name]uint32{}, cover: map[Name]bool{}}
+func (m *referenceModel) newZone(apex Name, tenant uint32, soa string) *modelZone {
+	z := &modelZone{apex: apex, tenant: tenant, soa: soa, sets: map[Name][]RRset{}, alwaysExists: map[Name]bool{apex: true}, targetTenants: map[Name]uint32{}, isTarget: map[Name]bool{}}
 	m.zones = append(m.zones, z)
 	return z
 }
 
 // target makes a name a tenant's if fill gives it records; an operator's records there are hidden.
-func (z *modelZone) target(n Name, tenant uint32, fill func()) {
-	operators := z.sets[n]
+func (z *modelZone) addTarget(n Name, tenant uint32, fill func()) {
+	operatorSets := z.sets[n]
 	delete(z.sets, n)
 	if fill(); len(z.sets[n]) > 0 {
-		z.owners[n], z.cover[n] = tenant, true
-	} else if operators != nil {
-		z.sets[n] = operators
+		z.targetTenants[n], z.isTarget[n] = tenant, true
+	} else if operatorSets != nil {
+		z.sets[n] = operatorSets
 	}
 }
 
 func (z *modelZone) add(s RRset) {
-	for i, have := range z.sets[s.Owner] {
-		if have.Type == s.Type { // a pool's SPF and the texts beside it
-			have.Data = sortData(slices.Concat(have.Data, s.Data))
-			z.sets[s.Owner][i] = have
+	for i, existing := range z.sets[s.Owner] {
+		if existing.Type == s.Type { // a pool's SPF and the texts beside it
+			existing.Data = sortRDATA(slices.Concat(existing.Data, s.Data))
+			z.sets[s.Owner][i] = existing
 			return
 		}
 	}
@@ -98,7 +98,7 @@ func (z *modelZone) add(s RRset) {
 	}
 }
 
-func (z *modelZone) addresses(n Name, ttl uint32, s NameServer) {
+func (z *modelZone) addAddresses(n Name, ttl uint32, s NameServer) {
 	for _, a := range s.Addresses {
 		t := TypeA
 		if a.Is6() {
@@ -108,7 +108,7 @@ func (z *modelZone) addresses(n Name, ttl uint32, s NameServer) {
 	}
 }
 
-func bounces(pool *PoolPlan) []MX { return pool.MX }
+func bounceMX(pool *PoolPlan) []MX { return pool.MX }
 
 func (z *modelZone) addMail(n Name, pool *PoolPlan, hosts func(*PoolPlan) []MX) {
 	if pool == nil {
@@ -127,27 +127,27 @@ func (z *modelZone) addClick(n Name, pool *PoolPlan) {
 		return
 	}
 	if pool.TrackingCNAME != "" {
-		z.add(namesRRset(n, TypeCNAME, TTLTracking, []Name{pool.TrackingCNAME}))
+		z.add(newNameRRset(n, TypeCNAME, TTLTracking, []Name{pool.TrackingCNAME}))
 	}
-	z.addresses(n, TTLTracking, NameServer{Addresses: pool.TrackingAddresses})
+	z.addAddresses(n, TTLTracking, NameServer{Addresses: pool.TrackingAddresses})
 	for _, ca := range pool.CAA {
 		z.add(RRset{Owner: n, Type: TypeCAA, TTL: TTLTracking, Data: [][]byte{append([]byte{0, 5, 'i', 's', 's', 'u', 'e'}, ca...)}})
 	}
 }
 
-func (m *model) addTargets(numbers map[uint32]*modelZone, p *Plan) {
+func (m *referenceModel) addTargets(zonesByNumber map[uint32]*modelZone, p *Plan) {
 	pool := m.pools[p.Pool]
 	put := func(t Target, fill func(z *modelZone)) {
 		if t.Name == "" {
 			return
 		}
-		z := numbers[t.Platform]
-		z.target(t.Name, p.Tenant, func() { fill(z) })
+		z := zonesByNumber[t.Platform]
+		z.addTarget(t.Name, p.Tenant, func() { fill(z) })
 	}
 	for _, t := range p.Targets.Keys {
 		put(t, func(z *modelZone) {
-			if up := t.Name.Parent(); len(up.FirstLabel()) == idLength {
-				z.owners[up] = p.Tenant // empty, but this tenant's
+			if parent := t.Name.Parent(); len(parent.FirstLabel()) == idLength {
+				z.targetTenants[parent] = p.Tenant // empty, but this tenant's
 			}
 			for _, k := range p.Keys {
 				if k.Owner == t.Name {
@@ -156,34 +156,34 @@ func (m *model) addTargets(numbers map[uint32]*modelZone, p *Plan) {
 			}
 		})
 	}
-	put(p.Targets.Bounce, func(z *modelZone) { z.addMail(p.Targets.Bounce.Name, pool, bounces) })
+	put(p.Targets.Bounce, func(z *modelZone) { z.addMail(p.Targets.Bounce.Name, pool, bounceMX) })
 	put(p.Targets.Tracking, func(z *modelZone) { z.addClick(p.Targets.Tracking.Name, pool) })
 	if p.DMARC != "" {
 		put(p.Targets.DMARC, func(z *modelZone) { z.add(TextRRset(p.Targets.DMARC.Name, TTLDMARC, p.DMARC)) })
 	}
 }
 
-func (m *model) addZone(p *Plan, contact Name) {
+func (m *referenceModel) addZone(p *Plan, contact Name) {
 	pool := m.pools[p.Pool]
 	serial := p.Serial
 	if pool != nil {
 		serial += pool.Serial
 	}
-	z := m.zone(p.Zone, p.Tenant, fmt.Sprintf("%s %s %d 7200 1800 1209600 300", p.Servers[0].Name, contact, serial))
+	z := m.newZone(p.Zone, p.Tenant, fmt.Sprintf("%s %s %d 7200 1800 1209600 300", p.Servers[0].Name, contact, serial))
 	var ns []Name
 	for _, s := range p.Servers {
 		ns = append(ns, s.Name)
 	}
-	z.add(namesRRset(p.Zone, TypeNS, TTLNS, ns))
+	z.add(newNameRRset(p.Zone, TypeNS, TTLNS, ns))
 	z.addMail(p.Zone, pool, func(pool *PoolPlan) []MX { return pool.ReplyMX })
-	z.addMail(child(p.Zone, "bounce"), pool, bounces)
-	z.addClick(child(p.Zone, "click"), pool)
-	z.empty[child(p.Zone, "_domainkey")] = true
+	z.addMail(mustChild(p.Zone, "bounce"), pool, bounceMX)
+	z.addClick(mustChild(p.Zone, "click"), pool)
+	z.alwaysExists[mustChild(p.Zone, "_domainkey")] = true
 	switch {
 	case p.DMARC != "":
-		z.add(TextRRset(child(p.Zone, "_dmarc"), TTLDMARC, p.DMARC))
+		z.add(TextRRset(mustChild(p.Zone, "_dmarc"), TTLDMARC, p.DMARC))
 	case pool != nil && pool.DMARC != "":
-		z.add(TextRRset(child(p.Zone, "_dmarc"), TTLDMARC, pool.DMARC))
+		z.add(TextRRset(mustChild(p.Zone, "_dmarc"), TTLDMARC, pool.DMARC))
 	}
 	for _, k := range p.Keys {
 		z.add(TextRRset(k.Owner, k.TTL, k.Payload))
@@ -212,7 +212,7 @@ func (r *modelReply) lines() []string {
 }
 
 // print shows one RRset of a section.
-func print(section string, owner Name, s RRset) []string {
+func formatRRset(section string, owner Name, s RRset) []string {
 	var lines []string
 	for _, v := range s.Values() {
 		lines = append(lines, fmt.Sprintf("%s %s %d %s %s", section, owner, s.TTL, s.Type, v))
@@ -220,20 +220,20 @@ func print(section string, owner Name, s RRset) []string {
 	return lines
 }
 
-func (z *modelZone) printSOA(section string, ttl int) string {
+func (z *modelZone) formatSOA(section string, ttl int) string {
 	return fmt.Sprintf("%s %s %d SOA %s", section, z.apex, ttl, z.soa)
 }
 
 // has says whether a name exists in the zone: it or a name below it is there,
 // zones cut out of it included (RFC 8020).
-func (m *model) has(z *modelZone, n Name) bool {
-	for have := range z.sets {
-		if have.In(n) {
+func (m *referenceModel) nameExists(z *modelZone, n Name) bool {
+	for existing := range z.sets {
+		if existing.In(n) {
 			return true
 		}
 	}
-	for have := range z.empty {
-		if have.In(n) {
+	for existing := range z.alwaysExists {
+		if existing.In(n) {
 			return true
 		}
 	}
@@ -245,7 +245,7 @@ func (m *model) has(z *modelZone, n Name) bool {
 	return false
 }
 
-func (z *modelZone) set(n Name, t Type) (RRset, bool) {
+func (z *modelZone) findRRset(n Name, t Type) (RRset, bool) {
 	for _, s := range z.sets[n] {
 		if s.Type == t {
 			return s, true
@@ -255,10 +255,10 @@ func (z *modelZone) set(n Name, t Type) (RRset, bool) {
 }
 
 // closest is the zone with the longest apex at or above a name.
-func (m *model) closest(n Name, above bool) *modelZone {
+func (m *referenceModel) closestZone(n Name, skipApex bool) *modelZone {
 	var best *modelZone
 	for _, z := range m.zones {
-		if n.In(z.apex) && (!above || n != z.apex) && (best == nil || z.apex.NumLabels() > best.apex.NumLabels()) {
+		if n.In(z.apex) && (!skipApex || n != z.apex) && (best == nil || z.apex.NumLabels() > best.apex.NumLabels()) {
 			best = z
 		}
 	}
@@ -267,8 +267,8 @@ func (m *model) closest(n Name, above bool) *modelZone {
 
 // suffixes are the names from just below the apex, or below the lowest target
 // above n, down to n: a target is found whatever an operator has above it.
-func (z *modelZone) suffixes(n Name) (start Name, list []Name) {
-	for start = n; start != z.apex && !z.cover[start]; start = start.Parent() {
+func (z *modelZone) descentPath(n Name) (start Name, list []Name) {
+	for start = n; start != z.apex && !z.isTarget[start]; start = start.Parent() {
 		list = append(list, start)
 	}
 	slices.Reverse(list)
@@ -276,18 +276,18 @@ func (z *modelZone) suffixes(n Name) (start Name, list []Name) {
 }
 
 // ask answers a question.
-func (m *model) ask(n Name, t Type) *modelReply {
+func (m *referenceModel) resolve(n Name, t Type) *modelReply {
 	r := &modelReply{rcode: "NOERROR"}
 	var tenant uint32
 	seen := map[Name]bool{n: true}
 	var hosts []Name
-	var referred *modelZone
+	var referralZone *modelZone
 	for hops := 0; ; hops++ {
-		z := m.closest(n, false)
+		z := m.closestZone(n, false)
 		apexDS := t == TypeDS && z != nil && n == z.apex
 		if apexDS {
-			if up := m.closest(n, true); up != nil {
-				z = up
+			if parent := m.closestZone(n, true); parent != nil {
+				z = parent
 			} else {
 				apexDS = false
 			}
@@ -297,19 +297,19 @@ func (m *model) ask(n Name, t Type) *modelReply {
 			return r
 		}
 		r.aa = r.aa || hops == 0
-		if z == nil || hops == maxHops {
+		if z == nil || hops == maxCNAMEHops {
 			return r
 		}
-		owner := cmp.Or(z.tenant, z.owners[n])
+		owner := cmp.Or(z.tenant, z.targetTenants[n])
 		if owner != 0 && tenant != 0 && owner != tenant {
 			return r
 		}
 		tenant = cmp.Or(tenant, owner)
-		next, targets := m.step(r, z, n, t, hops, apexDS)
+		next, targets := m.resolveInZone(r, z, n, t, hops, apexDS)
 		if next == "" {
 			hosts = targets
 			if r.rcode == "referral" {
-				r.rcode, referred = "NOERROR", z
+				r.rcode, referralZone = "NOERROR", z
 			}
 			break
 		}
@@ -319,45 +319,45 @@ func (m *model) ask(n Name, t Type) *modelReply {
 		n, seen[next] = next, true
 	}
 	types := []Type{TypeA, TypeAAAA}
-	if t.isService() && referred == nil {
+	if t.isService() && referralZone == nil {
 		types = append(types, t)
 	}
-	m.addHosts(r, hosts, types, tenant, referred)
+	m.addHosts(r, hosts, types, tenant, referralZone)
 	return r
 }
 
 // step asks one zone: the next name of the chain or the hosts to add.
-func (m *model) step(r *modelReply, z *modelZone, n Name, t Type, hops int, apexDS bool) (next Name, hosts []Name) {
-	encloser, below := z.suffixes(n)
+func (m *referenceModel) resolveInZone(r *modelReply, z *modelZone, n Name, t Type, hops int, apexDS bool) (next Name, hosts []Name) {
+	encloser, below := z.descentPath(n)
 	for _, s := range below {
-		if !m.has(z, s) {
+		if !m.nameExists(z, s) {
 			break
 		}
 		encloser = s
-		if cut, ok := z.set(s, TypeNS); ok && (s != n || t != TypeDS) {
-			r.authority = print("authority", s, cut)
+		if cut, ok := z.findRRset(s, TypeNS); ok && (s != n || t != TypeDS) {
+			r.authority = formatRRset("authority", s, cut)
 			r.aa = r.aa && hops > 0
 			r.rcode = "referral"
-			return "", targets(s, cut)
+			return "", targetHosts(s, cut)
 		}
 	}
 	source := n
 	if encloser != n {
 		source = Name("\x01*" + string(encloser))
-		if !m.has(z, source) && !apexDS {
+		if !m.nameExists(z, source) && !apexDS {
 			r.rcode = "NXDOMAIN"
 		}
-		if !m.has(z, source) || apexDS {
-			r.authority = []string{z.printSOA("authority", TTLNegative)}
+		if !m.nameExists(z, source) || apexDS {
+			r.authority = []string{z.formatSOA("authority", TTLNegative)}
 			return "", nil
 		}
 	}
-	return m.stepAt(r, z, n, source, t)
+	return m.answerFromName(r, z, n, source, t)
 }
 
-func (m *model) stepAt(r *modelReply, z *modelZone, n, source Name, t Type) (next Name, hosts []Name) {
-	if c, ok := z.set(source, TypeCNAME); ok {
-		r.answer = append(r.answer, print("answer", n, c)...)
+func (m *referenceModel) answerFromName(r *modelReply, z *modelZone, n, source Name, t Type) (next Name, hosts []Name) {
+	if c, ok := z.findRRset(source, TypeCNAME); ok {
+		r.answer = append(r.answer, formatRRset("answer", n, c)...)
 		if t == TypeCNAME || t == TypeANY {
 			return "", nil
 		}
@@ -368,28 +368,28 @@ func (m *model) stepAt(r *modelReply, z *modelZone, n, source Name, t Type) (nex
 		return "", nil
 	}
 	if t == TypeSOA && source == z.apex {
-		r.answer = append(r.answer, z.printSOA("answer", TTLSOA))
+		r.answer = append(r.answer, z.formatSOA("answer", TTLSOA))
 		return "", nil
 	}
-	s, ok := z.set(source, t)
+	s, ok := z.findRRset(source, t)
 	if !ok {
-		r.authority = []string{z.printSOA("authority", TTLNegative)}
+		r.authority = []string{z.formatSOA("authority", TTLNegative)}
 		return "", nil
 	}
-	r.answer = append(r.answer, print("answer", n, s)...)
-	return "", targets(n, s)
+	r.answer = append(r.answer, formatRRset("answer", n, s)...)
+	return "", targetHosts(n, s)
 }
 
 // targets are the hosts that the records of an owner name.
-func targets(owner Name, s RRset) []Name {
-	at, ok := targetOffset(s.Type)
+func targetHosts(owner Name, s RRset) []Name {
+	off, ok := targetOffset(s.Type)
 	if !ok || s.Type == TypeCNAME || s.Type == TypePTR {
 		return nil
 	}
 	var list []Name
 	for _, d := range s.Data {
-		n, _ := nameIn(d[at:])
-		if n == Root && s.Type.isService() && be16(d) > 0 {
+		n, _ := readName(d[off:])
+		if n == Root && s.Type.isService() && bigEndian16(d) > 0 {
 			n = owner
 		}
 		if !slices.Contains(list, n) {
@@ -400,27 +400,27 @@ func targets(owner Name, s RRset) []Name {
 }
 
 // addHosts adds records of hosts; referred is the zone of a referral, whose glue counts.
-func (m *model) addHosts(r *modelReply, hosts []Name, types []Type, tenant uint32, referred *modelZone) {
+func (m *referenceModel) addHosts(r *modelReply, hosts []Name, types []Type, tenant uint32, referralZone *modelZone) {
 	for _, h := range hosts {
-		z := m.closest(h, false)
+		z := m.closestZone(h, false)
 		if z == nil {
 			continue
 		}
-		if owner := cmp.Or(z.tenant, z.owners[h]); owner != 0 && owner != tenant {
+		if owner := cmp.Or(z.tenant, z.targetTenants[h]); owner != 0 && owner != tenant {
 			continue
 		}
 		below := false
-		_, list := z.suffixes(h)
+		_, list := z.descentPath(h)
 		for _, s := range list {
-			_, cut := z.set(s, TypeNS)
+			_, cut := z.findRRset(s, TypeNS)
 			below = below || cut
 		}
-		if below && referred == nil {
+		if below && referralZone == nil {
 			continue
 		}
 		for _, t := range types {
-			if s, ok := z.set(h, t); ok && !slices.Contains(r.answer, print("answer", h, s)[0]) {
-				r.additional = append(r.additional, print("additional", h, s)...)
+			if s, ok := z.findRRset(h, t); ok && !slices.Contains(r.answer, formatRRset("answer", h, s)[0]) {
+				r.additional = append(r.additional, formatRRset("additional", h, s)...)
 			}
 		}
 	}

@@ -15,7 +15,7 @@ type Name string
 const Root Name = "\x00"
 
 // maxLabels is how many labels a name of maxName octets can have.
-const maxLabels = maxName / 2
+const maxLabels = maxNameLength / 2
 
 // ParseName reads presentation form (RFC 1035 section 5.1: \. and \DDD
 // escapes), with or without the final dot. The error quotes the input, bounded.
@@ -24,46 +24,46 @@ func ParseName(text string) (Name, error) {
 		return Root, nil
 	}
 	if text == "" {
-		return "", fmt.Errorf("parsing name %s: empty", quote(text))
+		return "", fmt.Errorf("parsing name %s: empty", quoteInput(text))
 	}
 	wire := make([]byte, 1, len(text)+2)
 	start := 0 // of the current label's length octet
 	for i := 0; i < len(text); {
 		if text[i] == '.' {
-			if err := endLabel(wire, start); err != nil {
-				return "", fmt.Errorf("parsing name %s: %w", quote(text), err)
+			if err := finishLabel(wire, start); err != nil {
+				return "", fmt.Errorf("parsing name %s: %w", quoteInput(text), err)
 			}
 			start = len(wire)
 			wire = append(wire, 0)
 			i++
 			continue
 		}
-		c, n, err := octet(text[i:])
+		c, n, err := unescapeByte(text[i:])
 		if err != nil {
-			return "", fmt.Errorf("parsing name %s: %w", quote(text), err)
+			return "", fmt.Errorf("parsing name %s: %w", quoteInput(text), err)
 		}
-		wire = append(wire, lower(c))
+		wire = append(wire, toLowerASCII(c))
 		i += n
 	}
 	if start != len(wire)-1 { // no final dot
-		if err := endLabel(wire, start); err != nil {
-			return "", fmt.Errorf("parsing name %s: %w", quote(text), err)
+		if err := finishLabel(wire, start); err != nil {
+			return "", fmt.Errorf("parsing name %s: %w", quoteInput(text), err)
 		}
 		wire = append(wire, 0)
 	}
-	if len(wire) > maxName {
-		return "", fmt.Errorf("parsing name %s: %d octets, a name has at most %d", quote(text), len(wire), maxName)
+	if len(wire) > maxNameLength {
+		return "", fmt.Errorf("parsing name %s: %d octets, a name has at most %d", quoteInput(text), len(wire), maxNameLength)
 	}
 	return Name(wire), nil
 }
 
 // endLabel writes the length octet of the label that began at start.
-func endLabel(wire []byte, start int) error {
+func finishLabel(wire []byte, start int) error {
 	switch n := len(wire) - start - 1; {
 	case n == 0:
 		return fmt.Errorf("empty label")
-	case n > maxLabel:
-		return fmt.Errorf("label of %d octets, at most %d", n, maxLabel)
+	case n > maxLabelLength:
+		return fmt.Errorf("label of %d octets, at most %d", n, maxLabelLength)
 	default:
 		wire[start] = byte(n)
 		return nil
@@ -71,17 +71,17 @@ func endLabel(wire []byte, start int) error {
 }
 
 // octet reads one octet of a label and says how many characters it took.
-func octet(text string) (c byte, n int, err error) {
+func unescapeByte(text string) (c byte, n int, err error) {
 	if text[0] != '\\' {
 		return text[0], 1, nil
 	}
 	if len(text) < 2 {
 		return 0, 0, fmt.Errorf(`\ at the end`)
 	}
-	if !digit(text[1]) {
+	if !isDigit(text[1]) {
 		return text[1], 2, nil
 	}
-	if len(text) < 4 || !digit(text[2]) || !digit(text[3]) {
+	if len(text) < 4 || !isDigit(text[2]) || !isDigit(text[3]) {
 		return 0, 0, fmt.Errorf(`\ and a digit without two more`)
 	}
 	v := int(text[1]-'0')*100 + int(text[2]-'0')*10 + int(text[3]-'0')
@@ -97,15 +97,15 @@ func octet(text string) (c byte, n int, err error) {
 // error says what to write instead. The replicated machine asks it too, so its rules stay:
 // another one would make nodes of two releases apply a command differently.
 func ParseHost(text string) (Name, error) {
-	if fault := noName(text); fault != "" {
-		return "", fmt.Errorf("parsing host name %s: %s", quote(text), fault)
+	if problem := nonNameProblem(text); problem != "" {
+		return "", fmt.Errorf("parsing host name %s: %s", quoteInput(text), problem)
 	}
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {
 		case c == '*':
-			return "", fmt.Errorf("parsing host name %s: a wildcard cannot be claimed, give the name itself", quote(text))
-		case !hostCharacter(c):
-			return "", fmt.Errorf("parsing host name %s: %q is not allowed, only letters, digits, hyphens and underscores are", quote(text), c)
+			return "", fmt.Errorf("parsing host name %s: a wildcard cannot be claimed, give the name itself", quoteInput(text))
+		case !isHostChar(c):
+			return "", fmt.Errorf("parsing host name %s: %q is not allowed, only letters, digits, hyphens and underscores are", quoteInput(text), c)
 		}
 	}
 	n, err := ParseName(text)
@@ -113,18 +113,18 @@ func ParseHost(text string) (Name, error) {
 		return "", err
 	}
 	if n.NumLabels() < 2 {
-		return "", fmt.Errorf("parsing host name %s: it needs at least two labels, such as customer.example", quote(text))
+		return "", fmt.Errorf("parsing host name %s: it needs at least two labels, such as customer.example", quoteInput(text))
 	}
-	top := ""
+	tld := ""
 	for rest := n; rest != Root; rest = rest.Parent() {
 		l := rest.FirstLabel()
 		if l[0] == '-' || l[len(l)-1] == '-' {
-			return "", fmt.Errorf("parsing host name %s: a label begins or ends with a hyphen", quote(text))
+			return "", fmt.Errorf("parsing host name %s: a label begins or ends with a hyphen", quoteInput(text))
 		}
-		top = l
+		tld = l
 	}
-	if allDigits(top) {
-		return "", fmt.Errorf("parsing host name %s: an address is not a name", quote(text))
+	if allDigits(tld) {
+		return "", fmt.Errorf("parsing host name %s: an address is not a name", quoteInput(text))
 	}
 	return n, nil
 }
@@ -143,7 +143,7 @@ func (n Name) String() string {
 	for rest := n; len(rest) > 1; rest = rest.Parent() {
 		for _, c := range []byte(rest.FirstLabel()) {
 			switch {
-			case c != '.' && hostCharacter(c) || c == '*' || c == '/': // what every program reads as it is
+			case c != '.' && isHostChar(c) || c == '*' || c == '/': // what every program reads as it is
 				b.WriteByte(c)
 			case c <= ' ' || c > '~':
 				fmt.Fprintf(&b, `\%03d`, c)
@@ -180,11 +180,11 @@ func (n Name) In(apex Name) bool {
 		return false
 	}
 	// The tail must begin where a label does: "xa.b" is not in "a.b".
-	at := 0
-	for at < len(n)-len(apex) {
-		at += int(n[at]) + 1
+	off := 0
+	for off < len(n)-len(apex) {
+		off += int(n[off]) + 1
 	}
-	return at == len(n)-len(apex)
+	return off == len(n)-len(apex)
 }
 
 // Parent drops the first label; the parent of the root is the root.
@@ -220,20 +220,20 @@ func (n Name) Child(labels ...string) (Name, error) {
 	}
 	size := len(n)
 	for _, l := range labels {
-		if l == "" || len(l) > maxLabel {
-			return "", fmt.Errorf("extending %s by %s: a label has 1 to %d octets", n, quote(l), maxLabel)
+		if l == "" || len(l) > maxLabelLength {
+			return "", fmt.Errorf("extending %s by %s: a label has 1 to %d octets", n, quoteInput(l), maxLabelLength)
 		}
 		size += len(l) + 1
 	}
-	if size > maxName {
-		return "", fmt.Errorf("extending %s by %s: %d octets, a name has at most %d", n, quote(strings.Join(labels, ".")), size, maxName)
+	if size > maxNameLength {
+		return "", fmt.Errorf("extending %s by %s: %d octets, a name has at most %d", n, quoteInput(strings.Join(labels, ".")), size, maxNameLength)
 	}
-	var room [maxName]byte
-	wire := room[:0]
+	var buf [maxNameLength]byte
+	wire := buf[:0]
 	for _, l := range labels {
 		wire = append(wire, byte(len(l)))
 		for _, c := range []byte(l) {
-			wire = append(wire, lower(c))
+			wire = append(wire, toLowerASCII(c))
 		}
 	}
 	return Name(append(wire, n...)), nil
@@ -245,20 +245,20 @@ func (n Name) Child(labels ...string) (Name, error) {
 // Labels are written from the last to the first, each ended by an octet that
 // sorts before all others: 0 and 1 inside a label become 1,1 and 1,2.
 func (n Name) SortKey() string {
-	var room [300]byte // most fit
-	return string(n.AppendSortKey(room[:0]))
+	var buf [300]byte // most fit
+	return string(n.AppendSortKey(buf[:0]))
 }
 
 // AppendReverse appends Reverse to a key.
 func (n Name) AppendSortKey(key []byte) []byte {
-	var begins [maxLabels]uint8
+	var starts [maxLabels]uint8
 	count := 0
-	for at := 0; at+1 < len(n); at += 1 + int(n[at]) {
-		begins[count] = uint8(at)
+	for off := 0; off+1 < len(n); off += 1 + int(n[off]) {
+		starts[count] = uint8(off)
 		count++
 	}
 	for i := count - 1; i >= 0; i-- {
-		for _, c := range []byte(n[begins[i]:].FirstLabel()) {
+		for _, c := range []byte(n[starts[i]:].FirstLabel()) {
 			if c <= 1 {
 				key = append(key, 1, c+1)
 			} else {
@@ -272,42 +272,42 @@ func (n Name) AppendSortKey(key []byte) []byte {
 
 // nameIn reads the uncompressed name at the start of wire, folded to lower
 // case; false where there is none.
-func nameIn(wire []byte) (Name, bool) {
+func readName(wire []byte) (Name, bool) {
 	length := nameLength(wire)
 	if length == 0 {
 		return "", false
 	}
 	folded := make([]byte, length)
 	for i := range folded {
-		folded[i] = lower(wire[i])
+		folded[i] = toLowerASCII(wire[i])
 	}
 	return Name(folded), true
 }
 
 // lower folds one octet (RFC 4343). Length octets are below 64 and stay.
-func lower(c byte) byte {
+func toLowerASCII(c byte) byte {
 	if c >= 'A' && c <= 'Z' {
 		return c + 'a' - 'A'
 	}
 	return c
 }
 
-func digit(c byte) bool { return c >= '0' && c <= '9' }
+func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 
 // quoteLimit is how much of a bad input an error repeats, in octets.
-const quoteLimit = 80
+const maxQuotedLength = 80
 
 // bounded is quote without the quotes, for a remedy that people copy.
-func bounded(text string) string {
-	shown := quote(text)
-	end := strings.LastIndexByte(shown, '"')
-	return shown[1:end] + shown[end+1:]
+func escapeInput(text string) string {
+	quoted := quoteInput(text)
+	end := strings.LastIndexByte(quoted, '"')
+	return quoted[1:end] + quoted[end+1:]
 }
 
 // quote is an input as an error shows it: quoted and bounded.
-func quote(text string) string {
-	if len(text) > quoteLimit {
-		return fmt.Sprintf("%q…", text[:quoteLimit])
+func quoteInput(text string) string {
+	if len(text) > maxQuotedLength {
+		return fmt.Sprintf("%q…", text[:maxQuotedLength])
 	}
 	return fmt.Sprintf("%q", text)
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // name is a name that a test is sure of.
-func name(t testing.TB, text string) Name {
+func mustParseName(t testing.TB, text string) Name {
 	t.Helper()
 	n, err := ParseName(text)
 	if err != nil {
@@ -39,28 +39,28 @@ func TestNamesAreFoldedAndAbsolute(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoNameIsRefusedAndQuoted(t *testing.T) {
+func TestParseNameRejectsAndQuotesInvalidInput(t *testing.T) {
 	long := strings.Repeat("a", 64)
-	whole := strings.Repeat("abcdefg.", 32) // 256 octets and the root
-	for _, text := range []string{"", "a..b", ".a", "..", long + ".test", whole, `a\`, `a\1`, `a\25`, `a\256.b`} {
+	tooLong := strings.Repeat("abcdefg.", 32) // 256 octets and the root
+	for _, text := range []string{"", "a..b", ".a", "..", long + ".test", tooLong, `a\`, `a\1`, `a\25`, `a\256.b`} {
 		n, err := ParseName(text)
 		if err == nil {
 			t.Errorf("ParseName(%q) = %q, want an error", text, n)
 			continue
 		}
-		if !strings.Contains(err.Error(), quote(text)) {
+		if !strings.Contains(err.Error(), quoteInput(text)) {
 			t.Errorf("ParseName(%q): error %q does not quote the input", text, err)
 		}
 	}
 	if _, err := ParseName(strings.Repeat("a", 10000)); len(err.Error()) > 250 {
 		t.Errorf("error of %d octets for a long input", len(err.Error()))
 	}
-	if n, err := ParseName(strings.Repeat("abcdefg.", 31) + "abcde"); err != nil || len(n) != maxName {
+	if n, err := ParseName(strings.Repeat("abcdefg.", 31) + "abcde"); err != nil || len(n) != maxNameLength {
 		t.Errorf("a name of %d octets: %v", len(n), err)
 	}
 }
 
-func TestHostsAreNamesThatCanBeClaimed(t *testing.T) {
+func TestParseHost(t *testing.T) {
 	for _, text := range []string{"send.customer.example", "xn--mnchen-3ya.example", "_spf.a.example.", "a1.b2", "UPPER.example"} {
 		if _, err := ParseHost(text); err != nil {
 			t.Errorf("ParseHost(%q): %v", text, err)
@@ -91,27 +91,27 @@ func TestHostsAreNamesThatCanBeClaimed(t *testing.T) {
 	}
 }
 
-func TestTheTreeOfNames(t *testing.T) {
-	zone := name(t, "customer.test")
-	n := name(t, "a.b.customer.test")
+func TestNameHierarchyMethods(t *testing.T) {
+	zone := mustParseName(t, "customer.test")
+	n := mustParseName(t, "a.b.customer.test")
 	if !n.In(zone) || !n.In(n) || !n.In(Root) || zone.In(n) {
 		t.Error("In: a.b.customer.test and customer.test")
 	}
-	if name(t, "xcustomer.test").In(zone) {
+	if mustParseName(t, "xcustomer.test").In(zone) {
 		t.Error("xcustomer.test is not in customer.test")
 	}
 	// \001x… : the tail of a label looks like a name.
-	if name(t, `y\008customer.test`).In(zone) {
+	if mustParseName(t, `y\008customer.test`).In(zone) {
 		t.Error("a tail inside a label is no apex")
 	}
-	if n.Parent() != name(t, "b.customer.test") || Root.Parent() != Root || n.FirstLabel() != "a" || Root.FirstLabel() != "" {
+	if n.Parent() != mustParseName(t, "b.customer.test") || Root.Parent() != Root || n.FirstLabel() != "a" || Root.FirstLabel() != "" {
 		t.Error("Parent or Label")
 	}
 	if n.NumLabels() != 4 || Root.NumLabels() != 0 {
 		t.Error("Labels")
 	}
 	c, err := zone.Child("T", "dkim")
-	if err != nil || c != name(t, "t.dkim.customer.test") {
+	if err != nil || c != mustParseName(t, "t.dkim.customer.test") {
 		t.Errorf("Child = %q, %v", c, err)
 	}
 	if _, err := zone.Child(strings.Repeat("x", 64)); err == nil {
@@ -120,7 +120,7 @@ func TestTheTreeOfNames(t *testing.T) {
 	if _, err := zone.Child(""); err == nil {
 		t.Error("Child took an empty label")
 	}
-	if _, err := name(t, strings.Repeat("abcdefg.", 31)).Child("abcdef"); err == nil {
+	if _, err := mustParseName(t, strings.Repeat("abcdefg.", 31)).Child("abcdef"); err == nil {
 		t.Error("Child made a name of 256 octets")
 	}
 	if n.Host() != "a.b.customer.test" || Root.Host() != "." {
@@ -129,12 +129,12 @@ func TestTheTreeOfNames(t *testing.T) {
 }
 
 // The order of RFC 4034 section 6.1, its own example.
-func TestReverseIsCanonicalOrder(t *testing.T) {
+func TestSortKeyGivesCanonicalOrder(t *testing.T) {
 	want := []string{"example.", "a.example.", "yljkjljk.a.example.", "z.a.example.", "zabc.a.example.",
 		"z.example.", `\001.z.example.`, "*.z.example.", `\200.z.example.`}
 	var names []Name
 	for _, text := range want {
-		names = append(names, name(t, text))
+		names = append(names, mustParseName(t, text))
 	}
 	slices.Reverse(names)
 	slices.SortFunc(names, func(a, b Name) int { return strings.Compare(a.SortKey(), b.SortKey()) })
@@ -143,8 +143,8 @@ func TestReverseIsCanonicalOrder(t *testing.T) {
 			t.Errorf("position %d: %s, want %s", i, n, want[i])
 		}
 	}
-	if a, b := name(t, `a\000b.test`).SortKey(), name(t, `b.a.test`).SortKey(); strings.HasPrefix(a, name(t, "a.test").SortKey()) ||
-		!strings.HasPrefix(b, name(t, "a.test").SortKey()) {
+	if a, b := mustParseName(t, `a\000b.test`).SortKey(), mustParseName(t, `b.a.test`).SortKey(); strings.HasPrefix(a, mustParseName(t, "a.test").SortKey()) ||
+		!strings.HasPrefix(b, mustParseName(t, "a.test").SortKey()) {
 		t.Error("names below, and only they, have the prefix")
 	}
 }
@@ -158,8 +158,8 @@ func FuzzName(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if back, err := ParseName(n.String()); err != nil || back != n {
-			t.Fatalf("%q: %q reads back as %q, %v", text, n.String(), back, err)
+		if reparsed, err := ParseName(n.String()); err != nil || reparsed != n {
+			t.Fatalf("%q: %q reads back as %q, %v", text, n.String(), reparsed, err)
 		}
 		if l := nameLength([]byte(n)); l != len(n) {
 			t.Fatalf("%q: not one wire name: %q", text, string(n))
@@ -178,7 +178,7 @@ func FuzzName(f *testing.F) {
 	})
 }
 
-func TestWhatIsNoNameCanBePrinted(t *testing.T) {
+func TestMalformedNameCanBePrinted(t *testing.T) {
 	for _, n := range []Name{"\x03abc", "\x09abc", "abc", "\x01a\x05bc"} {
 		if !strings.ContainsAny(n.String(), "abc") || !strings.ContainsAny(n.Host(), "abc") {
 			t.Errorf("%q prints as %q and %q", string(n), n.String(), n.Host())
@@ -186,11 +186,11 @@ func TestWhatIsNoNameCanBePrinted(t *testing.T) {
 	}
 }
 
-func TestNamesMayHave255Octets(t *testing.T) {
+func TestParseNameLengthLimit(t *testing.T) {
 	long := strings.Repeat(strings.Repeat("a", 49)+".", 5) // 250 octets
 	for tail, ok := range map[string]bool{"bbb": true, "bbbb": false} {
 		n, err := ParseName(long + tail)
-		if (err == nil) != ok || ok && len(n) != maxName {
+		if (err == nil) != ok || ok && len(n) != maxNameLength {
 			t.Errorf("%d octets: %v", len(n), err)
 		}
 	}

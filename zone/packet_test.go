@@ -10,7 +10,7 @@ import (
 
 // packetTree serves p-dns.test with what the tests of packets and sockets ask
 // for: a short TXT, one past what UDP carries, one past 512 octets.
-func packetTree(t testing.TB) *Index {
+func newPacketTestIndex(t testing.TB) *Index {
 	t.Helper()
 	apex := mustName(t, "p-dns.test")
 	text := func(owner string, length int) RRset {
@@ -27,11 +27,11 @@ func packetTree(t testing.TB) *Index {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tree := NewIndex()
-	edit := tree.Edit()
+	idx := NewIndex()
+	edit := idx.Edit()
 	edit.SetPlatform(1, platform)
 	edit.Commit()
-	return tree
+	return idx
 }
 
 func mustName(t testing.TB, text string) Name {
@@ -44,7 +44,7 @@ func mustName(t testing.TB, text string) Name {
 }
 
 // ask is a query in wire form; change may alter it before it is packed.
-func ask(t testing.TB, name string, qtype uint16, change ...func(*dns.Msg)) []byte {
+func packTestQuery(t testing.TB, name string, qtype uint16, change ...func(*dns.Msg)) []byte {
 	t.Helper()
 	m := new(dns.Msg)
 	m.SetQuestion(name, qtype)
@@ -59,7 +59,7 @@ func ask(t testing.TB, name string, qtype uint16, change ...func(*dns.Msg)) []by
 	return b
 }
 
-func edns(size uint16, options ...dns.EDNS0) func(*dns.Msg) {
+func withEDNS(size uint16, options ...dns.EDNS0) func(*dns.Msg) {
 	return func(m *dns.Msg) {
 		m.SetEdns0(size, false)
 		m.IsEdns0().Option = options
@@ -67,16 +67,16 @@ func edns(size uint16, options ...dns.EDNS0) func(*dns.Msg) {
 }
 
 // respond is the reply of a fresh responder, nil where there is none.
-func respond(t testing.TB, tree *Index, message []byte, tcp bool) *dns.Msg {
+func replyFromIndex(t testing.TB, idx *Index, message []byte, tcp bool) *dns.Msg {
 	t.Helper()
-	b := NewResponder(tree, "node-1").Reply(nil, message, tcp)
+	b := NewResponder(idx, "node-1").Reply(nil, message, tcp)
 	if len(b) == 0 {
 		return nil
 	}
-	return unpack(t, b)
+	return mustUnpack(t, b)
 }
 
-func unpack(t testing.TB, b []byte) *dns.Msg {
+func mustUnpack(t testing.TB, b []byte) *dns.Msg {
 	t.Helper()
 	m := new(dns.Msg)
 	if err := m.Unpack(b); err != nil {
@@ -86,7 +86,7 @@ func unpack(t testing.TB, b []byte) *dns.Msg {
 }
 
 // summary is a reply in one line, for comparing.
-func summary(m *dns.Msg) string {
+func describeReply(m *dns.Msg) string {
 	if m == nil {
 		return "silence"
 	}

@@ -18,9 +18,9 @@ const (
 var rsaPayload = "v=DKIM1; k=rsa; p=" + strings.Repeat("M", 392)
 
 // set is an RRset that a test is sure of.
-func set(t testing.TB, owner string, typ Type, ttl uint32, values ...string) RRset {
+func mustRRset(t testing.TB, owner string, typ Type, ttl uint32, values ...string) RRset {
 	t.Helper()
-	s, err := ParseRRset(name(t, owner), typ, ttl, values)
+	s, err := ParseRRset(mustParseName(t, owner), typ, ttl, values)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,15 +29,15 @@ func set(t testing.TB, owner string, typ Type, ttl uint32, values ...string) RRs
 
 func testPlatform(t testing.TB) PlatformPlan {
 	return PlatformPlan{
-		Number: 1, Apex: name(t, "p.example"), Contact: name(t, "hostmaster.p.example"), Serial: 7,
-		NS: []Name{name(t, "ns1.p.example"), name(t, "ns2.p.example")},
+		Number: 1, Apex: mustParseName(t, "p.example"), Contact: mustParseName(t, "hostmaster.p.example"), Serial: 7,
+		NS: []Name{mustParseName(t, "ns1.p.example"), mustParseName(t, "ns2.p.example")},
 		Servers: []NameServer{
 			{"ns1", []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}},
 			{"ns2", []netip.Addr{netip.MustParseAddr("192.0.2.2")}},
 		},
 		Records: []RRset{
-			set(t, "mx1.p.example", TypeA, 300, "192.0.2.25"),
-			set(t, "www.p.example", TypeCNAME, 300, "mx1.p.example"),
+			mustRRset(t, "mx1.p.example", TypeA, 300, "192.0.2.25"),
+			mustRRset(t, "www.p.example", TypeCNAME, 300, "mx1.p.example"),
 		},
 	}
 }
@@ -45,20 +45,20 @@ func testPlatform(t testing.TB) PlatformPlan {
 func testPool(t testing.TB) PoolPlan {
 	return PoolPlan{
 		Number: 1, ID: "default", Serial: 100, SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
-		MX: []MX{{10, name(t, "mx1.p.example")}}, ReplyMX: []MX{{10, name(t, "mx1.p.example")}}, TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
-		IncludeBase: name(t, "default.spf.p.example"),
+		MX: []MX{{10, mustParseName(t, "mx1.p.example")}}, ReplyMX: []MX{{10, mustParseName(t, "mx1.p.example")}}, TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
+		IncludeBase: mustParseName(t, "default.spf.p.example"),
 	}
 }
 
 func delegatedPlan(t testing.TB, zone, id string) Plan {
-	apex := name(t, zone)
+	apex := mustParseName(t, zone)
 	key, err := apex.Child("2511-abcdef", "_domainkey")
 	if err != nil {
 		t.Fatal(err)
 	}
 	return Plan{
 		Mode: ModeDelegated, Tenant: 1, Pool: 1, Serial: 5, Zone: apex, Proven: true,
-		Servers: []ServerName{{name(t, id+".ns1.p.example"), 1, "ns1"}, {name(t, id+".ns2.p.example"), 1, "ns2"}},
+		Servers: []ServerName{{mustParseName(t, id+".ns1.p.example"), 1, "ns1"}, {mustParseName(t, id+".ns2.p.example"), 1, "ns2"}},
 		Keys:    []KeyRecord{{Owner: key, TTL: TTLKey, Payload: rsaPayload}},
 	}
 }
@@ -66,24 +66,27 @@ func delegatedPlan(t testing.TB, zone, id string) Plan {
 func cnamePlan(t testing.TB, id string) Plan {
 	p := Plan{Mode: ModeCNAME, Tenant: 2, Pool: 1, Serial: 5}
 	for _, slot := range []string{"k1", "k2", "k3"} {
-		target := Target{name(t, slot+"."+id+".dkim.p.example"), 1}
+		target := Target{mustParseName(t, slot+"."+id+".dkim.p.example"), 1}
 		p.Targets.Keys = append(p.Targets.Keys, target)
 		p.Keys = append(p.Keys, KeyRecord{Owner: target.Name, TTL: TTLKey, Payload: rsaPayload})
 	}
-	p.Targets.Bounce = Target{name(t, id+".bounce.p.example"), 1}
-	p.Targets.Tracking = Target{name(t, id+".click.p.example"), 1}
-	p.Targets.DMARC = Target{name(t, id+".dmarc.p.example"), 1}
+	p.Targets.Bounce = Target{mustParseName(t, id+".bounce.p.example"), 1}
+	p.Targets.Tracking = Target{mustParseName(t, id+".click.p.example"), 1}
+	p.Targets.DMARC = Target{mustParseName(t, id+".dmarc.p.example"), 1}
 	return p
 }
 
-func mustRender(t testing.TB, p Plan) Answers       { t.Helper(); return rendered(t, Render, p) }
-func mustRenderPool(t testing.TB, p PoolPlan) *Pool { t.Helper(); return rendered(t, RenderPool, p) }
+func mustRender(t testing.TB, p Plan) Answers { t.Helper(); return mustRenderWith(t, Render, p) }
+func mustRenderPool(t testing.TB, p PoolPlan) *Pool {
+	t.Helper()
+	return mustRenderWith(t, RenderPool, p)
+}
 func mustRenderPlatform(t testing.TB, p PlatformPlan) *Platform {
 	t.Helper()
-	return rendered(t, RenderPlatform, p)
+	return mustRenderWith(t, RenderPlatform, p)
 }
 
-func rendered[P, A any](t testing.TB, render func(P) (A, error), p P) A {
+func mustRenderWith[P, A any](t testing.TB, render func(P) (A, error), p P) A {
 	t.Helper()
 	out, err := render(p)
 	if err != nil {
@@ -93,22 +96,22 @@ func rendered[P, A any](t testing.TB, render func(P) (A, error), p P) A {
 }
 
 // testTree has a pool, a platform zone and the branches.
-func testTree(t testing.TB, plans ...Plan) *Index {
+func newTestIndex(t testing.TB, plans ...Plan) *Index {
 	t.Helper()
-	tree := NewIndex()
-	e := tree.Edit()
+	idx := NewIndex()
+	e := idx.Edit()
 	e.SetPool(1, mustRenderPool(t, testPool(t)))
 	e.SetPlatform(1, mustRenderPlatform(t, testPlatform(t)))
 	for _, p := range plans {
 		e.Put("", mustRender(t, p))
 	}
 	e.Commit()
-	return tree
+	return idx
 }
 
 // sections are the lines of the reply to a question over TCP, sorted within each
 // section.
-func sections(t interface{ Fatalf(string, ...any) }, r *Responder, n Name, typ Type) []string {
+func sortedReplyLines(t interface{ Fatalf(string, ...any) }, r *Responder, n Name, typ Type) []string {
 	packet := append([]byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, n...)
 	packet = append(packet, byte(typ>>8), byte(typ), 0, classIN)
 	var reply dns.Msg
@@ -116,13 +119,13 @@ func sections(t interface{ Fatalf(string, ...any) }, r *Responder, n Name, typ T
 	if err := reply.Unpack(out); err != nil {
 		t.Fatalf("%s %s: unpacking %x: %v", n, typ, out, err)
 	}
-	lines := printReply(&reply)
+	lines := formatReply(&reply)
 	for i := range lines {
-		lines[i] = expand(lines[i])
+		lines[i] = expandMacros(lines[i])
 	}
-	answer, authority := 1+len(reply.Answer), 1+len(reply.Answer)+len(reply.Ns)
-	slices.Sort(lines[1:answer])
-	slices.Sort(lines[answer:authority])
-	slices.Sort(lines[authority:])
+	answerEnd, authorityEnd := 1+len(reply.Answer), 1+len(reply.Answer)+len(reply.Ns)
+	slices.Sort(lines[1:answerEnd])
+	slices.Sort(lines[answerEnd:authorityEnd])
+	slices.Sort(lines[authorityEnd:])
 	return lines
 }

@@ -7,27 +7,27 @@ import (
 
 // Platform is what RenderPlatform makes of a PlatformPlan. Immutable.
 type Platform struct {
-	number  uint32
-	apex    Name
-	labels  int    // of the apex
-	hash    uint64 // of the apex
-	contact Name
-	mname   Name
+	number    uint32
+	apex      Name
+	apexDepth int    // of the apex
+	apexHash  uint64 // of the apex
+	contact   Name
+	mname     Name
 	// Octets in front of the apex in mname and contact; 0 where it is not in them.
-	mnameCut, contactCut int
-	serial               uint32
-	block                block
-	servers              []serverAnswers
+	mnamePrefixLen, contactPrefixLen int
+	serial                           uint32
+	block                            block
+	servers                          []nameServerRRsets
 }
 
 // serverAnswers are the addresses of one name server, for every name it has.
-type serverAnswers struct {
+type nameServerRRsets struct {
 	label   string
-	a, aaaa records
+	a, aaaa wireRRset
 }
 
 // server finds a name server by its label. There are a handful.
-func (p *Platform) server(label string) *serverAnswers {
+func (p *Platform) findServer(label string) *nameServerRRsets {
 	for i := range p.servers {
 		if p.servers[i].label == label {
 			return &p.servers[i]
@@ -43,27 +43,27 @@ func RenderPlatform(p PlatformPlan) (*Platform, error) {
 	if p.Apex == "" || p.Apex.NumLabels() < 2 {
 		return nil, fmt.Errorf("rendering %q: a platform zone needs at least two labels", p.Apex)
 	}
-	if n, ok := nameIn([]byte(p.Contact)); !ok || n != p.Contact {
+	if n, ok := readName([]byte(p.Contact)); !ok || n != p.Contact {
 		return nil, fmt.Errorf("rendering %s: contact %q is no name", p.Apex, p.Contact)
 	}
-	out := &Platform{number: p.Number, apex: p.Apex, labels: p.Apex.NumLabels(),
+	out := &Platform{number: p.Number, apex: p.Apex, apexDepth: p.Apex.NumLabels(),
 		contact: p.Contact, mname: p.Apex, serial: p.Serial}
 	if len(p.NS) > 0 {
 		out.mname = p.NS[0]
 	}
 	if out.mname.In(p.Apex) {
-		out.mnameCut = len(out.mname) - len(p.Apex)
+		out.mnamePrefixLen = len(out.mname) - len(p.Apex)
 		if p.Contact.In(p.Apex) {
-			out.contactCut = len(p.Contact) - len(p.Apex)
+			out.contactPrefixLen = len(p.Contact) - len(p.Apex)
 		}
 	}
-	var apex path
+	var apex hashedName
 	apex.setName(string(p.Apex))
-	out.hash = apex.hash[apex.count]
+	out.apexHash = apex.hash[apex.numLabels]
 
-	b := builder{serial: p.Serial}
-	b.anchorAt(anchorPlatform, p.Number, p.Apex).flags |= nodeApex
-	for _, step := range []func(*builder, *PlatformPlan) error{renderSerial, out.renderServers, renderIncludes, renderPolicy, renderOperators} {
+	b := blockBuilder{serial: p.Serial}
+	b.addAnchor(anchorPlatform, p.Number, p.Apex).flags |= nodeApex
+	for _, step := range []func(*blockBuilder, *PlatformPlan) error{renderSerial, out.renderServers, renderSPFIncludes, renderDefaultDMARC, renderOperatorRecords} {
 		if err := step(&b, &p); err != nil {
 			return nil, fmt.Errorf("rendering %s: %w", p.Apex, err)
 		}
@@ -76,41 +76,41 @@ func RenderPlatform(p PlatformPlan) (*Platform, error) {
 }
 
 // renderSerial adds the name of the zone's serial.
-func renderSerial(b *builder, plan *PlatformPlan) error {
+func renderSerial(b *blockBuilder, plan *PlatformPlan) error {
 	n, err := SerialName(plan.Apex)
 	if err != nil {
 		return err
 	}
-	b.node(0, n).flags |= nodeSerial | nodeBelow
+	b.ensureNode(0, n).flags |= nodeSerialTXT | nodeAlwaysExists
 	return nil
 }
 
 // renderServers adds NS and the name servers' names.
-func (p *Platform) renderServers(b *builder, plan *PlatformPlan) error {
+func (p *Platform) renderServers(b *blockBuilder, plan *PlatformPlan) error {
 	if len(plan.NS) > 0 {
-		if err := b.nodes.at(plan.Apex).add(namesRRset(plan.Apex, TypeNS, TTLNS, plan.NS)); err != nil {
+		if err := b.nodes.find(plan.Apex).add(newNameRRset(plan.Apex, TypeNS, TTLNS, plan.NS)); err != nil {
 			return err
 		}
 	}
 	for _, s := range plan.Servers {
-		if !serverLabel(s.Label) || p.server(s.Label) != nil {
-			return fmt.Errorf("name server %s: a label ns1, ns2, …, each once", quote(s.Label))
+		if !isNameServerLabel(s.Label) || p.findServer(s.Label) != nil {
+			return fmt.Errorf("name server %s: a label ns1, ns2, …, each once", quoteInput(s.Label))
 		}
 		n, err := plan.Apex.Child(s.Label)
 		if err != nil {
 			return err
 		}
-		four, six, err := addressData(s.Addresses)
+		ipv4, ipv6, err := addressData(s.Addresses)
 		if err != nil {
 			return fmt.Errorf("name server %s: %w", s.Label, err)
 		}
-		all := serverAnswers{label: s.Label}
-		if all.a, all.aaaa, err = addressRecords(TTLNameServer, slices.Concat(s.Addresses, plan.DelegatedSecondaryAddrs)); err != nil {
+		rrsets := nameServerRRsets{label: s.Label}
+		if rrsets.a, rrsets.aaaa, err = newAddressRRsets(TTLNameServer, slices.Concat(s.Addresses, plan.DelegatedSecondaryAddrs)); err != nil {
 			return fmt.Errorf("name server %s with secondaries for delegated domains: %w", s.Label, err)
 		}
-		p.servers = append(p.servers, all)
-		b.node(0, n).flags |= nodeBelow
-		if err := b.addresses(n, four, six); err != nil {
+		p.servers = append(p.servers, rrsets)
+		b.ensureNode(0, n).flags |= nodeAlwaysExists
+		if err := b.addServerAddresses(n, ipv4, ipv6); err != nil {
 			return err
 		}
 	}
@@ -118,20 +118,20 @@ func (p *Platform) renderServers(b *builder, plan *PlatformPlan) error {
 }
 
 // renderSecondaries adds the hosts that other software runs.
-func renderSecondaries(b *builder, plan *PlatformPlan) error {
+func renderSecondaries(b *blockBuilder, plan *PlatformPlan) error {
 	for _, s := range plan.Secondaries {
-		if reservedLabel(s.Label) {
-			return fmt.Errorf("secondary %s: this label is reserved", quote(s.Label))
+		if isReservedLabel(s.Label) {
+			return fmt.Errorf("secondary %s: this label is reserved", quoteInput(s.Label))
 		}
 		n, err := plan.Apex.Child(s.Label)
 		if err != nil {
 			return err
 		}
-		four, six, err := addressData(s.Addresses)
+		ipv4, ipv6, err := addressData(s.Addresses)
 		if err != nil {
 			return fmt.Errorf("secondary %s: %w", s.Label, err)
 		}
-		if err := b.addresses(n, four, six); err != nil {
+		if err := b.addServerAddresses(n, ipv4, ipv6); err != nil {
 			return err
 		}
 	}
@@ -139,15 +139,15 @@ func renderSecondaries(b *builder, plan *PlatformPlan) error {
 }
 
 // addresses adds the addresses of a name server to its name.
-func (b *builder) addresses(n Name, four, six [][]byte) error {
-	at := b.node(0, n)
-	if err := at.add(RRset{Owner: n, Type: TypeA, TTL: TTLNameServer, Data: four}); err != nil {
+func (b *blockBuilder) addServerAddresses(n Name, ipv4, ipv6 [][]byte) error {
+	bn := b.ensureNode(0, n)
+	if err := bn.add(RRset{Owner: n, Type: TypeA, TTL: TTLNameServer, Data: ipv4}); err != nil {
 		return err
 	}
-	return at.add(RRset{Owner: n, Type: TypeAAAA, TTL: TTLNameServer, Data: six})
+	return bn.add(RRset{Owner: n, Type: TypeAAAA, TTL: TTLNameServer, Data: ipv6})
 }
 
-func renderIncludes(b *builder, plan *PlatformPlan) error {
+func renderSPFIncludes(b *blockBuilder, plan *PlatformPlan) error {
 	base, err := plan.Apex.Child("spf")
 	if err != nil {
 		return err
@@ -156,7 +156,7 @@ func renderIncludes(b *builder, plan *PlatformPlan) error {
 		if !s.Owner.In(base) {
 			return fmt.Errorf("include %s: not below %s", s.Owner, base)
 		}
-		if err := b.extra(0, s); err != nil {
+		if err := b.addUserRRset(0, s); err != nil {
 			return err
 		}
 	}
@@ -164,7 +164,7 @@ func renderIncludes(b *builder, plan *PlatformPlan) error {
 }
 
 // renderPolicy adds the shared DMARC policy. A domain's own one stands at the domain's name, and hides the wildcard there.
-func renderPolicy(b *builder, plan *PlatformPlan) error {
+func renderDefaultDMARC(b *blockBuilder, plan *PlatformPlan) error {
 	if plan.DefaultDMARCTarget == "" {
 		return nil
 	}
@@ -172,15 +172,15 @@ func renderPolicy(b *builder, plan *PlatformPlan) error {
 	if err != nil {
 		return err
 	}
-	return b.extra(0, namesRRset(n, TypeCNAME, TTLDMARC, []Name{plan.DefaultDMARCTarget}))
+	return b.addUserRRset(0, newNameRRset(n, TypeCNAME, TTLDMARC, []Name{plan.DefaultDMARCTarget}))
 }
 
-func renderOperators(b *builder, plan *PlatformPlan) error {
+func renderOperatorRecords(b *blockBuilder, plan *PlatformPlan) error {
 	for _, s := range plan.Records {
-		if err := checkOperators(plan.Apex, s); err != nil {
+		if err := checkOperatorRecord(plan.Apex, s); err != nil {
 			return &RRsetError{s.Owner, s.Type, err}
 		}
-		if err := b.extra(0, s); err != nil {
+		if err := b.addUserRRset(0, s); err != nil {
 			return &RRsetError{s.Owner, s.Type, err}
 		}
 	}
@@ -188,7 +188,7 @@ func renderOperators(b *builder, plan *PlatformPlan) error {
 }
 
 // checkOperators refuses an operator's record at a reserved name.
-func checkOperators(apex Name, s RRset) error {
+func checkOperatorRecord(apex Name, s RRset) error {
 	if !s.Owner.In(apex) {
 		return fmt.Errorf("%s %s lies outside %s", s.Owner, s.Type, apex)
 	}
@@ -198,12 +198,12 @@ func checkOperators(apex Name, s RRset) error {
 		}
 		return nil
 	}
-	first := s.Owner // the name directly below the apex
-	for first.Parent() != apex {
-		first = first.Parent()
+	child := s.Owner // the name directly below the apex
+	for child.Parent() != apex {
+		child = child.Parent()
 	}
-	if reservedLabel(first.FirstLabel()) {
-		return fmt.Errorf("%s %s: %s and what lies below it is reserved", s.Owner, s.Type, first)
+	if isReservedLabel(child.FirstLabel()) {
+		return fmt.Errorf("%s %s: %s and what lies below it is reserved", s.Owner, s.Type, child)
 	}
 	return nil
 }

@@ -8,7 +8,7 @@ import (
 
 // policyVersion is how a DMARC record begins. Receivers discard a text that begins in
 // another way (RFC 7489 section 6.6.3).
-const policyVersion = "v=DMARC1"
+const dmarcVersion = "v=DMARC1"
 
 // CheckPolicy refuses a DMARC policy that receivers would discard, or read in another
 // way than it was meant (RFC 9989 section 4.7; formerly RFC 7489 section 6.3). psd= is
@@ -17,38 +17,38 @@ const policyVersion = "v=DMARC1"
 func CheckDMARCPolicy(text string) error {
 	for _, c := range text {
 		if c < ' ' || c > '~' {
-			return fmt.Errorf("DMARC policy %s: %q in it: only printable ASCII is allowed", quote(text), c)
+			return fmt.Errorf("DMARC policy %s: %q in it: only printable ASCII is allowed", quoteInput(text), c)
 		}
 	}
-	if err := checkPolicySize(text); err != nil {
+	if err := checkDMARCLength(text); err != nil {
 		return err
 	}
-	rest, ok := strings.CutPrefix(text, policyVersion)
+	rest, ok := strings.CutPrefix(text, dmarcVersion)
 	if rest = strings.TrimLeft(rest, " "); !ok || rest != "" && rest[0] != ';' {
-		return fmt.Errorf("DMARC policy %s: it must begin with %s; and nothing in front of it", quote(text), policyVersion)
+		return fmt.Errorf("DMARC policy %s: it must begin with %s; and nothing in front of it", quoteInput(text), dmarcVersion)
 	}
 	seen := make(map[string]bool)
 	for _, tag := range ParseTagList(text) {
 		name, value := tag[0], tag[1]
 		if name == "" || value == "" {
-			return fmt.Errorf("DMARC policy %s: write tags as name=value, separated by semicolons", quote(text))
+			return fmt.Errorf("DMARC policy %s: write tags as name=value, separated by semicolons", quoteInput(text))
 		}
 		if seen[name] {
-			return fmt.Errorf("DMARC policy %s: tag %s is there twice", quote(text), quote(name))
+			return fmt.Errorf("DMARC policy %s: tag %s is there twice", quoteInput(text), quoteInput(name))
 		}
 		seen[name] = true
-		if fault := policyFault(name, value); fault != "" {
-			return fmt.Errorf("DMARC policy %s: %s=%s: %s", quote(text), name, bounded(value), fault)
+		if problem := dmarcTagProblem(name, value); problem != "" {
+			return fmt.Errorf("DMARC policy %s: %s=%s: %s", quoteInput(text), name, escapeInput(value), problem)
 		}
 	}
 	if !seen["p"] {
-		return fmt.Errorf("DMARC policy %s: add p=none, p=quarantine or p=reject", quote(text))
+		return fmt.Errorf("DMARC policy %s: add p=none, p=quarantine or p=reject", quoteInput(text))
 	}
 	return nil
 }
 
 // checkPolicySize is all that Render wants of a policy: that the answer fits (SPFLimit).
-func checkPolicySize(text string) error {
+func checkDMARCLength(text string) error {
 	if len(text) > MaxSPFLength {
 		return fmt.Errorf("DMARC policy of %d octets: at most %d", len(text), MaxSPFLength)
 	}
@@ -71,17 +71,17 @@ func ParseTagList(text string) (tags [][2]string) {
 
 // policyFault says what is wrong with the value of a tag. Unknown tags are ignored by
 // receivers, so they may stand.
-func policyFault(name, value string) string {
+func dmarcTagProblem(name, value string) string {
 	if name != "rua" && name != "ruf" && strings.Contains(value, "=") {
 		return "a semicolon is missing before the next tag"
 	}
 	switch name {
 	case "p", "sp", "np":
-		return oneOf(value, "none", "quarantine", "reject")
+		return choiceProblem(value, "none", "quarantine", "reject")
 	case "adkim", "aspf":
-		return oneOf(value, "r", "s")
+		return choiceProblem(value, "r", "s")
 	case "t":
-		return oneOf(value, "y", "n")
+		return choiceProblem(value, "y", "n")
 	case "pct":
 		if n, err := strconv.Atoi(value); err != nil || n < 0 || n > 100 {
 			return "write a number from 0 to 100"
@@ -92,14 +92,14 @@ func policyFault(name, value string) string {
 		}
 	case "fo":
 		for option := range strings.SplitSeq(value, ":") {
-			if fault := oneOf(strings.TrimSpace(option), "0", "1", "d", "s"); fault != "" {
-				return fault + ", several separated by colons"
+			if problem := choiceProblem(strings.TrimSpace(option), "0", "1", "d", "s"); problem != "" {
+				return problem + ", several separated by colons"
 			}
 		}
 	case "rua", "ruf":
 		for uri := range strings.SplitSeq(value, ",") {
-			if fault := reportFault(strings.TrimSpace(uri)); fault != "" {
-				return fault
+			if problem := reportURIProblem(strings.TrimSpace(uri)); problem != "" {
+				return problem
 			}
 		}
 	case "psd":
@@ -110,7 +110,7 @@ func policyFault(name, value string) string {
 
 // oneOf says what to write where a value is none of those allowed, in any case (RFC 5234
 // section 2.3).
-func oneOf(value string, allowed ...string) string {
+func choiceProblem(value string, allowed ...string) string {
 	for _, a := range allowed {
 		if strings.EqualFold(value, a) {
 			return ""
@@ -120,7 +120,7 @@ func oneOf(value string, allowed ...string) string {
 }
 
 // reportFault says what is wrong with one address for reports.
-func reportFault(uri string) string {
+func reportURIProblem(uri string) string {
 	scheme, rest, ok := strings.Cut(uri, ":")
 	switch {
 	case strings.ContainsAny(uri, " \t"):
@@ -128,17 +128,17 @@ func reportFault(uri string) string {
 	case ok && strings.EqualFold(scheme, "https") && strings.HasPrefix(rest, "//"):
 		return ""
 	case !ok && strings.Contains(uri, "@"):
-		return "write mailto: in front of the address: mailto:" + bounded(uri)
+		return "write mailto: in front of the address: mailto:" + escapeInput(uri)
 	case !strings.EqualFold(scheme, "mailto"):
 		return "write an address for reports, such as mailto:dmarc@customer.example"
 	}
 	address, _, _ := strings.Cut(rest, "?")
-	address, size, limited := strings.Cut(address, "!") // the largest report (RFC 7489 section 6.2)
+	address, size, hasSize := strings.Cut(address, "!") // the largest report (RFC 7489 section 6.2)
 	local, host, _ := strings.Cut(address, "@")
 	if _, err := ParseHost(host); local == "" || err != nil {
 		return "write a whole address after mailto:, such as mailto:dmarc@customer.example"
 	}
-	if digits := strings.TrimRight(strings.ToLower(size), "kmgt"); limited && (digits == "" || !allDigits(digits) || len(size)-len(digits) > 1) {
+	if digits := strings.TrimRight(strings.ToLower(size), "kmgt"); hasSize && (digits == "" || !allDigits(digits) || len(size)-len(digits) > 1) {
 		return "write the largest size after ! as a number with k, m, g or t, such as !10m"
 	}
 	return ""

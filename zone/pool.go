@@ -12,23 +12,23 @@ import (
 type Pool struct {
 	number     uint32
 	serial     uint32
-	mx         records
-	replies    records
-	spf        records
-	clickA     records
-	clickAAAA  records
-	clickCNAME records
-	caa        records // of link hosts
-	policy     records
+	mx         wireRRset
+	replyMX    wireRRset
+	spf        wireRRset
+	clickA     wireRRset
+	clickAAAA  wireRRset
+	clickCNAME wireRRset
+	caa        wireRRset // of link hosts
+	dmarc      wireRRset
 	includes   []RRset
 }
 
 // RenderPool checks a pool's plan and makes the answers its domains share.
 func RenderPool(p PoolPlan) (*Pool, error) {
 	out := &Pool{number: p.Number, serial: p.Serial}
-	for _, step := range []func(*PoolPlan) error{out.renderSPF, out.renderMX, out.renderClick, out.renderCAA, out.renderPolicy} {
+	for _, step := range []func(*PoolPlan) error{out.renderSPF, out.renderMX, out.renderTrackingHost, out.renderCAA, out.renderDMARC} {
 		if err := step(&p); err != nil {
-			return nil, fmt.Errorf("rendering pool %s: %w", quote(p.ID), err)
+			return nil, fmt.Errorf("rendering pool %s: %w", quoteInput(p.ID), err)
 		}
 	}
 	return out, nil
@@ -36,7 +36,7 @@ func RenderPool(p PoolPlan) (*Pool, error) {
 
 func (p *Pool) hasMail() bool { return p.mx.count+p.spf.count > 0 }
 
-func (p *Pool) hasClick() bool {
+func (p *Pool) hasTrackingHost() bool {
 	return p.clickA.count+p.clickAAAA.count+p.clickCNAME.count+p.caa.count > 0
 }
 
@@ -47,24 +47,24 @@ func (p *Pool) Includes() []RRset { return p.includes }
 
 // maxIncludes is how many look-ups an SPF record may cost a receiver (RFC 7208
 // section 4.6.4); all of them may go into includes, as nothing else costs one.
-const maxIncludes = 10
+const maxSPFLookups = 10
 
 // maxParts leaves one look-up for customers whose own record includes the pool's.
-const maxParts = maxIncludes - 1
+const maxPoolSPFLookups = maxSPFLookups - 1
 
 func (p *Pool) renderSPF(plan *PoolPlan) error {
 	if len(plan.SPF) == 0 && plan.SPFAll == "" {
 		return nil // a pool without SPF: nothing is published
 	}
 	if plan.SPFAll != "~all" && plan.SPFAll != "-all" {
-		return fmt.Errorf(`spf_all %s: "~all" or "-all"`, quote(plan.SPFAll))
+		return fmt.Errorf(`spf_all %s: "~all" or "-all"`, quoteInput(plan.SPFAll))
 	}
 	for _, m := range plan.SPF {
-		if err := checkMechanism(m); err != nil {
+		if err := checkPoolSPFMechanism(m); err != nil {
 			return err
 		}
 	}
-	text := spfText(plan.SPF, plan.SPFAll)
+	text := formatSPF(plan.SPF, plan.SPFAll)
 	if len(text) > MaxSPFLength {
 		if plan.IncludeBase == "" {
 			return fmt.Errorf("spf: %d octets, and without a platform zone it cannot be split", len(text))
@@ -74,11 +74,11 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 			return err
 		}
 	}
-	if asks := CountSPFLookups(plan.SPF) + len(p.includes); asks > maxParts || len(text) > MaxSPFLength {
+	if lookups := CountSPFLookups(plan.SPF) + len(p.includes); lookups > maxPoolSPFLookups || len(text) > MaxSPFLength {
 		return fmt.Errorf("spf: %d mechanisms need %d includes, and receivers follow %d (RFC 7208 section 4.6.4): merge address ranges, or include fewer vendors",
-			len(plan.SPF), asks, maxParts)
+			len(plan.SPF), lookups, maxPoolSPFLookups)
 	}
-	p.spf = textRecords(TTLMail, text)
+	p.spf = newWireTXT(TTLMail, text)
 	if plan.IncludeBase != "" {
 		p.includes = append(p.includes, TextRRset(plan.IncludeBase, TTLMail, text))
 	}
@@ -86,25 +86,25 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 }
 
 // checkMechanism takes literal addresses, which cost receivers no look-up, and the SPF records of mail vendors.
-func checkMechanism(m string) error {
+func checkPoolSPFMechanism(m string) error {
 	family, text, _ := strings.Cut(m, ":")
 	if family == "include" {
 		if n, err := ParseHost(text); err != nil || n.Host() != text {
-			return fmt.Errorf("spf mechanism %s: %s is not the name of a host", quote(m), quote(text))
+			return fmt.Errorf("spf mechanism %s: %s is not the name of a host", quoteInput(m), quoteInput(text))
 		}
 		return nil
 	}
 	address, prefix, hasPrefix := strings.Cut(text, "/")
 	ip, err := netip.ParseAddr(address)
 	if err != nil || ip.Zone() != "" || (family != "ip4" || !ip.Is4()) && (family != "ip6" || !ip.Is6() || ip.Is4In6()) {
-		return fmt.Errorf("spf mechanism %s: only literal addresses, ip4:192.0.2.0/24 or ip6:2001:db8::/32, and include:vendor.example", quote(m))
+		return fmt.Errorf("spf mechanism %s: only literal addresses, ip4:192.0.2.0/24 or ip6:2001:db8::/32, and include:vendor.example", quoteInput(m))
 	}
 	if !hasPrefix {
 		return nil
 	}
 	bits, err := strconv.Atoi(prefix)
 	if err != nil || bits < 1 || bits > ip.BitLen() || strconv.Itoa(bits) != prefix {
-		return fmt.Errorf("spf mechanism %s: prefix length 1 to %d", quote(m), ip.BitLen())
+		return fmt.Errorf("spf mechanism %s: prefix length 1 to %d", quoteInput(m), ip.BitLen())
 	}
 	return nil
 }
@@ -119,7 +119,7 @@ func CountSPFLookups(mechanisms []string) (count int) {
 	return count
 }
 
-func spfText(mechanisms []string, all string) string {
+func formatSPF(mechanisms []string, all string) string {
 	return strings.Join(append(append([]string{"v=spf1"}, mechanisms...), all), " ")
 }
 
@@ -129,100 +129,100 @@ func (p *Pool) splitSPF(plan *PoolPlan) (string, error) {
 	var includes []string
 	for rest := plan.SPF; len(rest) > 0; {
 		n := len(rest)
-		for len(spfText(rest[:n], "-all")) > MaxSPFLength {
+		for len(formatSPF(rest[:n], "-all")) > MaxSPFLength {
 			n--
 		}
 		owner, err := plan.IncludeBase.Child(strconv.Itoa(len(includes) + 1))
 		if err != nil {
 			return "", err
 		}
-		p.includes = append(p.includes, TextRRset(owner, TTLMail, spfText(rest[:n], "-all")))
+		p.includes = append(p.includes, TextRRset(owner, TTLMail, formatSPF(rest[:n], "-all")))
 		includes = append(includes, "include:"+owner.Host())
 		rest = rest[n:]
 	}
-	return spfText(includes, plan.SPFAll), nil
+	return formatSPF(includes, plan.SPFAll), nil
 }
 
 func (p *Pool) renderMX(plan *PoolPlan) (err error) {
-	if p.mx, err = mxRecords(plan.MX); err == nil {
-		p.replies, err = mxRecords(plan.ReplyMX)
+	if p.mx, err = newMXRRset(plan.MX); err == nil {
+		p.replyMX, err = newMXRRset(plan.ReplyMX)
 	}
 	return err
 }
 
-func mxRecords(list []MX) (records, error) {
+func newMXRRset(list []MX) (wireRRset, error) {
 	var data [][]byte
 	for _, mx := range list {
-		if n, ok := nameIn([]byte(mx.Host)); !ok || n != mx.Host {
-			return records{}, fmt.Errorf("mx: host %q is no name", mx.Host)
+		if n, ok := readName([]byte(mx.Host)); !ok || n != mx.Host {
+			return wireRRset{}, fmt.Errorf("mx: host %q is no name", mx.Host)
 		}
 		if mx.Host == Root && len(list) > 1 {
-			return records{}, fmt.Errorf("mx: a null MX stands alone (RFC 7505 section 3)")
+			return wireRRset{}, fmt.Errorf("mx: a null MX stands alone (RFC 7505 section 3)")
 		}
 		data = append(data, append([]byte{byte(mx.Preference >> 8), byte(mx.Preference)}, mx.Host...))
 	}
-	if len(data) > maxRecords {
-		return records{}, fmt.Errorf("mx: %d hosts, at most %d", len(data), maxRecords)
+	if len(data) > maxRRsetRecords {
+		return wireRRset{}, fmt.Errorf("mx: %d hosts, at most %d", len(data), maxRRsetRecords)
 	}
-	return wireRecords(TypeMX, TTLMail, sortData(data)), nil
+	return newWireRRset(TypeMX, TTLMail, sortRDATA(data)), nil
 }
 
-func (p *Pool) renderClick(plan *PoolPlan) error {
+func (p *Pool) renderTrackingHost(plan *PoolPlan) error {
 	if plan.TrackingCNAME != "" {
 		if len(plan.TrackingAddresses) > 0 {
 			return fmt.Errorf("click: addresses beside a CNAME; give one of the two (RFC 1034 section 3.6.2)")
 		}
-		if n, ok := nameIn([]byte(plan.TrackingCNAME)); !ok || n != plan.TrackingCNAME || n == Root {
+		if n, ok := readName([]byte(plan.TrackingCNAME)); !ok || n != plan.TrackingCNAME || n == Root {
 			return fmt.Errorf("click: CNAME %q is no name of a host", plan.TrackingCNAME)
 		}
-		p.clickCNAME = wireRecords(TypeCNAME, TTLTracking, [][]byte{[]byte(plan.TrackingCNAME)})
+		p.clickCNAME = newWireRRset(TypeCNAME, TTLTracking, [][]byte{[]byte(plan.TrackingCNAME)})
 		return nil
 	}
 	var err error
-	p.clickA, p.clickAAAA, err = addressRecords(TTLTracking, plan.TrackingAddresses)
+	p.clickA, p.clickAAAA, err = newAddressRRsets(TTLTracking, plan.TrackingAddresses)
 	if err != nil {
 		return fmt.Errorf("click: %w", err)
 	}
 	return nil
 }
 
-func (p *Pool) renderPolicy(plan *PoolPlan) error {
+func (p *Pool) renderDMARC(plan *PoolPlan) error {
 	if plan.DMARC == "" {
 		return nil
 	}
-	if err := checkPolicySize(plan.DMARC); err != nil {
+	if err := checkDMARCLength(plan.DMARC); err != nil {
 		return err
 	}
-	p.policy = textRecords(TTLDMARC, plan.DMARC)
+	p.dmarc = newWireTXT(TTLDMARC, plan.DMARC)
 	return nil
 }
 
-func textRecords(ttl uint32, text string) records {
-	return wireRecords(TypeTXT, ttl, [][]byte{textData(text)})
+func newWireTXT(ttl uint32, text string) wireRRset {
+	return newWireRRset(TypeTXT, ttl, [][]byte{encodeTXT(text)})
 }
 
 // addressData sorts addresses into the RDATA of A and AAAA records.
-func addressData(addresses []netip.Addr) (four, six [][]byte, err error) {
+func addressData(addresses []netip.Addr) (ipv4, ipv6 [][]byte, err error) {
 	for _, a := range addresses {
 		switch {
 		case a.Is4():
-			four = append(four, a.AsSlice())
+			ipv4 = append(ipv4, a.AsSlice())
 		case a.Is6() && !a.Is4In6() && a.Zone() == "":
-			six = append(six, a.AsSlice())
+			ipv6 = append(ipv6, a.AsSlice())
 		default:
 			return nil, nil, fmt.Errorf("address %q: neither IPv4 nor plain IPv6", a)
 		}
 	}
-	if len(addresses) > maxRecords {
-		return nil, nil, fmt.Errorf("%d addresses, at most %d", len(addresses), maxRecords)
+	if len(addresses) > maxRRsetRecords {
+		return nil, nil, fmt.Errorf("%d addresses, at most %d", len(addresses), maxRRsetRecords)
 	}
-	return sortData(four), sortData(six), nil
+	return sortRDATA(ipv4), sortRDATA(ipv6), nil
 }
 
-func addressRecords(ttl uint32, addresses []netip.Addr) (a, aaaa records, err error) {
-	four, six, err := addressData(addresses)
+func newAddressRRsets(ttl uint32, addresses []netip.Addr) (a, aaaa wireRRset, err error) {
+	ipv4, ipv6, err := addressData(addresses)
 	if err != nil {
-		return records{}, records{}, err
+		return wireRRset{}, wireRRset{}, err
 	}
-	return wireRecords(TypeA, ttl, four), wireRecords(TypeAAAA, ttl, six), nil
+	return newWireRRset(TypeA, ttl, ipv4), newWireRRset(TypeAAAA, ttl, ipv6), nil
 }

@@ -16,43 +16,43 @@ const (
 	// prefetchMost is how many queries are looked at together: each may bring two
 	// dozen lines of 64 octets into the caches, and the first must not be gone
 	// before the last is answered.
-	prefetchMost = 64
+	maxPrefetchBatch = 64
 	// prefetchLeast is the smallest batch that is worth it: fewer overlap little.
-	prefetchLeast = 3
+	minPrefetchBatch = 3
 	// prefetchAnchors and prefetchRecords are how many octets are prefetched of a block's
 	// anchors, and at most of a node: four anchors, and a DKIM record of RSA-2048.
-	prefetchAnchors = 192
-	prefetchRecords = 512
+	prefetchAnchorBytes  = 192
+	maxPrefetchNodeBytes = 512
 )
 
 // prefetchQuery is where the query at hand was found so far.
 type prefetchQuery struct {
-	key    uint64 // of the anchor in the tree; 0: nothing is expected
-	node   uint32 // hash of the name in the block
-	shard  *shard
-	branch string
+	key      uint64 // of the anchor in the tree; 0: nothing is expected
+	nodeHash uint32 // hash of the name in the block
+	shard    *shard
+	answers  string
 }
 
 // prefetchBatch is the memory of Prefetch.
 type prefetchBatch struct {
-	list [prefetchMost]prefetchQuery
+	queries [maxPrefetchBatch]prefetchQuery
 	// paths are the names of the batch's questions; empty where there is none.
-	paths [prefetchMost]path
-	used  int
+	names      [maxPrefetchBatch]hashedName
+	numQueries int
 }
 
 // Prefetched says which message of the last batch is replied to next. Its name was parsed by
 // Prefetch and is not parsed again.
 func (r *Responder) UsePrefetched(index int) {
 	r.query.prefetched = nil
-	if index < r.prefetched.used && r.prefetched.paths[index].length > 0 {
-		r.query.prefetched = &r.prefetched.paths[index]
+	if index < r.prefetched.numQueries && r.prefetched.names[index].length > 0 {
+		r.query.prefetched = &r.prefetched.names[index]
 	}
 }
 
 // spend forgets the parsed name that Prefetched set. The look-up may have overwritten it
 // with other names of a chain.
-func (q *query) spend() {
+func (q *parsedQuery) clearPrefetched() {
 	if q.prefetched != nil {
 		q.prefetched.length, q.prefetched = 0, nil
 	}
@@ -62,42 +62,42 @@ func (q *query) spend() {
 // may be any octets; those past prefetchMost are left out. They must not change until
 // they are replied to.
 func (r *Responder) Prefetch(batch [][]byte) {
-	x := &r.prefetched
-	x.used = 0
-	n := min(len(batch), prefetchMost)
-	if n < prefetchLeast {
+	pb := &r.prefetched
+	pb.numQueries = 0
+	n := min(len(batch), maxPrefetchBatch)
+	if n < minPrefetchBatch {
 		return
 	}
-	x.used = n
-	list := x.list[:n]
-	c := r.tree.common.Load()
-	for i := range list {
-		list[i] = prefetchQuery{}
-		list[i].read(&x.paths[i], batch[i], c)
+	pb.numQueries = n
+	queries := pb.queries[:n]
+	c := r.index.shared.Load()
+	for i := range queries {
+		queries[i] = prefetchQuery{}
+		queries[i].parseName(&pb.names[i], batch[i], c)
 	}
-	for i := range list {
-		list[i].shard = r.tree.shards[shardOf(list[i].key)].Load()
-		prefetchLine(list[i].shard)
+	for i := range queries {
+		queries[i].shard = r.index.shards[shardIndex(queries[i].key)].Load()
+		prefetchLine(queries[i].shard)
 	}
-	for i := range list {
-		list[i].slot()
+	for i := range queries {
+		queries[i].prefetchSlot()
 	}
-	for i := range list {
-		list[i].find()
+	for i := range queries {
+		queries[i].prefetchHeader()
 	}
-	for i := range list {
-		list[i].index()
+	for i := range queries {
+		queries[i].prefetchNodeIndex()
 	}
-	for i := range list {
-		list[i].records()
+	for i := range queries {
+		queries[i].prefetchNode()
 	}
 }
 
 // prefetchLine prefetches the cache line at which something begins.
-func prefetchLine[T any](what *T) { prefetch((*byte)(unsafe.Pointer(what)), 1) }
+func prefetchLine[T any](ptr *T) { prefetch((*byte)(unsafe.Pointer(ptr)), 1) }
 
 // read parses the question's name, and finds the longest anchor that may be above it.
-func (e *prefetchQuery) read(p *path, message []byte, c *common) {
+func (pq *prefetchQuery) parseName(p *hashedName, message []byte, c *sharedTables) {
 	p.length = 0
 	if len(message) <= headerSize {
 		return
@@ -106,66 +106,66 @@ func (e *prefetchQuery) read(p *path, message []byte, c *common) {
 	if length == 0 {
 		return
 	}
-	p.setAsked(message[headerSize : headerSize+length])
-	e.node = nodeHash(p.hash[p.count])
-	for d := c.anchors.atMost(p.count); d > 0; d = c.anchors.atMost(d - 1) {
+	p.setQueryName(message[headerSize : headerSize+length])
+	pq.nodeHash = nodeHash(p.hash[p.numLabels])
+	for d := c.anchorDepths.atMost(p.numLabels); d > 0; d = c.anchorDepths.atMost(d - 1) {
 		if key, ok := p.idKey(d); ok {
-			e.key = key
+			pq.key = key
 			return
 		}
-		if c.depths.has(d) {
-			e.key = p.hash[d]
+		if c.hashedDepths.has(d) {
+			pq.key = p.hash[d]
 			return
 		}
 	}
 }
 
 // slot prefetches the slot that the search for the key begins at.
-func (e *prefetchQuery) slot() {
-	if e.shard != nil {
-		prefetchLine(&e.shard.slots[e.shard.home(e.key)])
+func (pq *prefetchQuery) prefetchSlot() {
+	if pq.shard != nil {
+		prefetchLine(&pq.shard.slots[pq.shard.homeSlot(pq.key)])
 	}
 }
 
 // find finds the branch, and prefetches its header.
-func (e *prefetchQuery) find() {
-	s := e.shard
+func (pq *prefetchQuery) prefetchHeader() {
+	s := pq.shard
 	if s == nil {
 		return
 	}
-	for at := s.home(e.key); s.slots[at].branch != ""; at = s.next(at) {
-		if s.slots[at].hash == e.key {
-			e.branch = string(s.slots[at].branch)
-			e.ask(0, blockHeader)
+	for i := s.homeSlot(pq.key); s.slots[i].answers != ""; i = s.nextSlot(i) {
+		if s.slots[i].hash == pq.key {
+			pq.answers = string(s.slots[i].answers)
+			pq.prefetchRange(0, blockHeaderSize)
 			return
 		}
 	}
 }
 
 // index prefetches the index and anchors of the branch.
-func (e *prefetchQuery) index() {
-	if len(e.branch) < blockHeader || e.branch[atForm] == entMark {
-		e.branch = ""
+func (pq *prefetchQuery) prefetchNodeIndex() {
+	if len(pq.answers) < blockHeaderSize || pq.answers[offsetFormat] == entMarker {
+		pq.answers = ""
 		return
 	}
-	e.ask(blockHeader, firstAnchor(e.branch)+prefetchAnchors)
+	pq.prefetchRange(blockHeaderSize, firstAnchorOffset(pq.answers)+prefetchAnchorBytes)
 }
 
 // records prefetches the node with the hash of the name, and its records.
-func (e *prefetchQuery) records() {
-	b := e.branch
+func (pq *prefetchQuery) prefetchNode() {
+	b := pq.answers
 	if b == "" {
 		return
 	}
-	at := firstNode(b, e.node)
-	if n, ok := nodeAt(b, at, e.node); ok {
-		e.ask(n.at, min(n.at+prefetchRecords, nodeEnd(b, at)))
+	i := searchNodeIndex(b, pq.nodeHash)
+	if n, ok := nodeWithHashAt(b, i, pq.nodeHash); ok {
+		pq.prefetchRange(n.off, min(n.off+maxPrefetchNodeBytes, nodeEnd(b, i)))
 	}
 }
 
 // ask prefetches a part of the branch.
-func (e *prefetchQuery) ask(from, to int) {
-	if to = min(to, len(e.branch)); from < to {
-		prefetch(unsafe.StringData(e.branch[from:]), to-from)
+func (pq *prefetchQuery) prefetchRange(from, to int) {
+	if to = min(to, len(pq.answers)); from < to {
+		prefetch(unsafe.StringData(pq.answers[from:]), to-from)
 	}
 }

@@ -8,22 +8,22 @@ import (
 )
 
 // TestPrefetchingChangesNoAnswer asks in batches, with what no query is between.
-func TestPrefetchingChangesNoAnswer(t *testing.T) {
-	tree := packetTree(t)
+func TestPrefetchDoesNotChangeReplies(t *testing.T) {
+	idx := newPacketTestIndex(t)
 	var batch [][]byte
 	for _, name := range []string{"key.p-dns.test.", "none.p-dns.test.", "elsewhere.test.", ".",
 		"k1.aaaaaaaaaaaaaaaaaaaaaaaaaa.dkim.p-dns.test.", "aaaaaaaaaaaaaaaaaaaaaaaaaa.ns1.p-dns.test."} {
 		for _, kind := range []uint16{dns.TypeTXT, dns.TypeDS, dns.TypeANY} {
-			batch = append(batch, ask(t, name, kind, edns(1232)))
+			batch = append(batch, packTestQuery(t, name, kind, withEDNS(1232)))
 		}
 	}
-	whole := batch[0]
-	for cut := range len(whole) {
-		batch = append(batch, whole[:cut])
+	intact := batch[0]
+	for cut := range len(intact) {
+		batch = append(batch, intact[:cut])
 	}
-	batch = append(batch, nil, bytes.Repeat([]byte{0xff}, 600), append(whole[:headerSize:headerSize], bytes.Repeat([]byte{63}, 300)...))
+	batch = append(batch, nil, bytes.Repeat([]byte{0xff}, 600), append(intact[:headerSize:headerSize], bytes.Repeat([]byte{63}, 300)...))
 
-	plain, prefetching := NewResponder(tree, ""), NewResponder(tree, "")
+	plain, prefetching := NewResponder(idx, ""), NewResponder(idx, "")
 	for size := 1; size <= len(batch); size += 7 {
 		for from := 0; from < len(batch); from += size {
 			part := batch[from:min(from+size, len(batch))]

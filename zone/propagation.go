@@ -14,101 +14,101 @@ import (
 // stands still at an older state never passes. Serials of SOA records are ignored, because
 // unrelated changes raise them.
 type PropagationCheck struct {
-	client *Client
-	server string
-	open   []checkedQuestion // not seen yet
+	client  *Client
+	server  string
+	pending []checkedQuestion // not seen yet
 }
 
 // mirror answers as a server of the tree would.
-type mirror struct {
+type localResponder struct {
 	responder *Responder
-	buffer    []byte
+	buf       []byte
 }
 
 type checkedQuestion struct {
-	question     Question
-	ours, theirs []string // answers, in a form that can be compared
+	question                    Question
+	localAnswers, remoteAnswers []string // answers, in a form that can be compared
 }
 
 // Check begins to watch a server.
-func (a *Client) NewPropagationCheck(server string, questions []Question) *PropagationCheck {
-	s := &PropagationCheck{client: a, server: server}
+func (c *Client) NewPropagationCheck(server string, questions []Question) *PropagationCheck {
+	pc := &PropagationCheck{client: c, server: server}
 	for _, q := range questions {
-		s.open = append(s.open, checkedQuestion{question: q})
+		pc.pending = append(pc.pending, checkedQuestion{question: q})
 	}
-	return s
+	return pc
 }
 
 // Ask asks the questions that have not passed yet. why says what is wrong with an answer; it is
 // empty when all have passed. An error means that the server could not be asked.
-func (s *PropagationCheck) Poll(ctx context.Context) (why string, err error) {
-	if len(s.open) == 0 {
+func (pc *PropagationCheck) Poll(ctx context.Context) (mismatch string, err error) {
+	if len(pc.pending) == 0 {
 		return "", nil
 	}
-	questions := make([]Question, len(s.open))
-	for i, o := range s.open {
-		questions[i] = o.question
+	questions := make([]Question, len(pc.pending))
+	for i, cq := range pc.pending {
+		questions[i] = cq.question
 	}
-	replies, err := s.client.Query(ctx, s.server, questions)
+	replies, err := pc.client.Query(ctx, pc.server, questions)
 	if err != nil {
 		return "", err
 	}
-	m := s.client.mirrors.Get().(*mirror)
-	defer s.client.mirrors.Put(m)
-	var still []checkedQuestion
-	for i, o := range s.open {
-		own, err := m.answer(o.question)
+	lr := pc.client.localResponders.Get().(*localResponder)
+	defer pc.client.localResponders.Put(lr)
+	var stillPending []checkedQuestion
+	for i, cq := range pc.pending {
+		localReply, err := lr.answer(cq.question)
 		if err != nil {
 			return "", err
 		}
-		if string(own) == string(replies[i]) {
+		if string(localReply) == string(replies[i]) {
 			continue
 		}
-		theirs, summary, err := plainly(replies[i])
+		remote, summary, err := normalizeReply(replies[i])
 		if err != nil {
-			return "", fmt.Errorf("reading what %s answers: %w", s.server, err)
+			return "", fmt.Errorf("reading what %s answers: %w", pc.server, err)
 		}
-		ours, _, err := plainly(own)
+		local, _, err := normalizeReply(localReply)
 		if err != nil {
 			return "", err
 		}
-		o.ours, o.theirs = keepDistinct(o.ours, ours), keepDistinct(o.theirs, theirs)
-		if slices.Contains(o.theirs, ours) || slices.Contains(o.ours, theirs) {
+		cq.localAnswers, cq.remoteAnswers = rememberAnswer(cq.localAnswers, local), rememberAnswer(cq.remoteAnswers, remote)
+		if slices.Contains(cq.remoteAnswers, local) || slices.Contains(cq.localAnswers, remote) {
 			continue
 		}
-		if why == "" {
-			why = fmt.Sprintf("%s answers otherwise to %s: %s", s.server, o.question, summary)
+		if mismatch == "" {
+			mismatch = fmt.Sprintf("%s answers otherwise to %s: %s", pc.server, cq.question, summary)
 		}
-		still = append(still, o)
+		stillPending = append(stillPending, cq)
 	}
-	s.open = still
-	return why, nil
+	pc.pending = stillPending
+	return mismatch, nil
 }
 
 // maxSeen bounds the answers to one question that are kept; the oldest goes.
-const maxSeen = 16
+const maxRememberedAnswers = 16
 
-func keepDistinct(list []string, answer string) []string {
+func rememberAnswer(list []string, answer string) []string {
 	if slices.Contains(list, answer) {
 		return list
 	}
-	if len(list) == maxSeen {
+	if len(list) == maxRememberedAnswers {
 		list = list[1:]
 	}
 	return append(list, answer)
 }
 
 // answer is what a server of the tree answers over TCP, with ID 0; good until the next.
-func (m *mirror) answer(q Question) ([]byte, error) {
-	wire, err := q.message(0)
+func (lr *localResponder) answer(q Question) ([]byte, error) {
+	wire, err := q.packQuery(0)
 	if err != nil {
 		return nil, err
 	}
-	return m.responder.Reply(m.buffer[:0], wire, true), nil
+	return lr.responder.Reply(lr.buf[:0], wire, true), nil
 }
 
 // plainly gives a reply without the serials of SOA records, and a summary of it.
-func plainly(reply []byte) (text, summary string, err error) {
+func normalizeReply(reply []byte) (text, summary string, err error) {
 	var m dns.Msg
 	if err := m.Unpack(reply); err != nil {
 		return "", "", err

@@ -20,8 +20,8 @@ func FuzzQuery(f *testing.F) {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, message []byte) {
-		if complaint := compare(message); complaint != "" {
-			t.Errorf("%s\n%s", complaint, hex.Dump(message))
+		if diff := compareParsers(message); diff != "" {
+			t.Errorf("%s\n%s", diff, hex.Dump(message))
 		}
 	})
 }
@@ -33,16 +33,16 @@ func TestParserAgreesOnMutatedQueries(t *testing.T) { testMutations(t, 100_000, 
 func testMutations(t *testing.T, mutations int, seed uint64) {
 	random := rand.New(rand.NewPCG(1035, seed))
 	seeds := seedQueries(t)
-	verdicts := map[verdict]int{}
-	var q query
+	verdicts := map[queryVerdict]int{}
+	var q parsedQuery
 	for range mutations {
-		message := mutate(random, seeds)
-		if complaint := compare(message); complaint != "" {
-			t.Fatalf("%s\n%s", complaint, hex.Dump(message))
+		message := mutateQuery(random, seeds)
+		if diff := compareParsers(message); diff != "" {
+			t.Fatalf("%s\n%s", diff, hex.Dump(message))
 		}
 		verdicts[q.parse(message)]++
 	}
-	for v := genuine; v <= cookieOnly; v++ {
+	for v := verdictStandardQuery; v <= verdictCookieOnly; v++ {
 		if verdicts[v] < 100 {
 			t.Errorf("verdict %d reached %d times: the mutations no longer test it", v, verdicts[v])
 		}
@@ -51,36 +51,36 @@ func testMutations(t *testing.T, mutations int, seed uint64) {
 
 // compare parses a message with both parsers and says what differs beyond the
 // written list of differences; empty when nothing does.
-func compare(message []byte) string {
-	var q query
+func compareParsers(message []byte) string {
+	var q parsedQuery
 	got := q.parse(message)
-	want, m := judge(message)
+	want, m := oracleVerdict(message)
 	if got != want {
 		return fmt.Sprintf("verdict %d, want %d", got, want)
 	}
-	if got == silent || m == nil {
+	if got == verdictDrop || m == nil {
 		return ""
 	}
 	if q.id != m.Id || q.rd != m.RecursionDesired || int(q.opcode) != m.Opcode {
 		return fmt.Sprintf("header id %d rd %t opcode %d, want %s", q.id, q.rd, q.opcode, m.MsgHdr.String())
 	}
-	if got == notImplemented && q.opcode != opcodeQuery || got == malformed {
+	if got == verdictNotImplemented && q.opcode != opcodeQuery || got == verdictMalformed {
 		return ""
 	}
 	if len(m.Question) == 0 {
-		if q.asked != nil {
-			return fmt.Sprintf("name %q, want none", q.asked)
+		if q.qname != nil {
+			return fmt.Sprintf("name %q, want none", q.qname)
 		}
 		return compareEDNS(&q, m)
 	}
-	name := make([]byte, maxName+1)
+	name := make([]byte, maxNameLength+1)
 	length, err := dns.PackDomainName(m.Question[0].Name, name, 0, nil, false)
-	if err != nil || !bytes.Equal(q.asked, name[:length]) {
-		return fmt.Sprintf("name %q, want %q", q.asked, name[:length])
+	if err != nil || !bytes.Equal(q.qname, name[:length]) {
+		return fmt.Sprintf("name %q, want %q", q.qname, name[:length])
 	}
-	var p path
-	if p.setAsked(q.asked); !isFolded(p.suffix(p.count), name[:length]) {
-		return fmt.Sprintf("folded name %q of %q", p.suffix(p.count), name[:length])
+	var p hashedName
+	if p.setQueryName(q.qname); !isFolded(p.suffix(p.numLabels), name[:length]) {
+		return fmt.Sprintf("folded name %q of %q", p.suffix(p.numLabels), name[:length])
 	}
 	if uint16(q.qtype) != m.Question[0].Qtype || q.class != m.Question[0].Qclass {
 		return fmt.Sprintf("type %d class %d, want %v", q.qtype, q.class, m.Question[0])
@@ -89,23 +89,23 @@ func compare(message []byte) string {
 }
 
 // compareEDNS is the part of compare about the OPT record.
-func compareEDNS(q *query, m *dns.Msg) string {
+func compareEDNS(q *parsedQuery, m *dns.Msg) string {
 	opt := m.IsEdns0()
-	if q.edns != (opt != nil) {
-		return fmt.Sprintf("EDNS %t, want %t", q.edns, opt != nil)
+	if q.hasEDNS != (opt != nil) {
+		return fmt.Sprintf("EDNS %t, want %t", q.hasEDNS, opt != nil)
 	}
 	if opt == nil {
 		return ""
 	}
-	has := func(code uint16) bool {
+	hasOption := func(code uint16) bool {
 		return slices.ContainsFunc(opt.Option, func(o dns.EDNS0) bool { return o.Option() == code })
 	}
-	if cookie := firstCookie(opt); hex.EncodeToString(q.cookie) != cookie || q.keepalive != has(dns.EDNS0TCPKEEPALIVE) {
-		return fmt.Sprintf("cookie %x keepalive %t, want %s", q.cookie, q.keepalive, opt)
+	if cookie := firstCookie(opt); hex.EncodeToString(q.cookie) != cookie || q.wantsKeepalive != hasOption(dns.EDNS0TCPKEEPALIVE) {
+		return fmt.Sprintf("cookie %x keepalive %t, want %s", q.cookie, q.wantsKeepalive, opt)
 	}
-	nsid := has(dns.EDNS0NSID)
-	if q.version != opt.Version() || q.do != opt.Do() || q.size != max(MinUDPSize, opt.UDPSize()) || q.nsid != nsid {
-		return fmt.Sprintf("EDNS version %d DO %t size %d NSID %t, want %s", q.version, q.do, q.size, q.nsid, opt)
+	nsid := hasOption(dns.EDNS0NSID)
+	if q.ednsVersion != opt.Version() || q.dnssecOK != opt.Do() || q.udpSize != max(MinUDPSize, opt.UDPSize()) || q.wantsNSID != nsid {
+		return fmt.Sprintf("EDNS version %d DO %t size %d NSID %t, want %s", q.ednsVersion, q.dnssecOK, q.udpSize, q.wantsNSID, opt)
 	}
 	return ""
 }
@@ -143,36 +143,36 @@ func isFolded(folded, name []byte) bool {
 //     forbids it), and data that ends before its last field.
 //
 // The message is nil where miekg could not read it.
-func judge(message []byte) (verdict, *dns.Msg) {
+func oracleVerdict(message []byte) (queryVerdict, *dns.Msg) {
 	if len(message) < headerSize || message[2]&0x80 != 0 {
-		return silent, nil
+		return verdictDrop, nil
 	}
 	header := new(dns.Msg)
 	header.Unpack(message) // whatever follows, the header is read
 	if header.Opcode != dns.OpcodeQuery {
-		return notImplemented, header
+		return verdictNotImplemented, header
 	}
-	count := func(at int) int { return int(binary.BigEndian.Uint16(message[at:])) }
+	count := func(off int) int { return int(binary.BigEndian.Uint16(message[off:])) }
 	if count(4) > 1 {
-		return malformed, header
+		return verdictMalformed, header
 	}
-	readable, cleaned := walk(message)
+	readable, cleaned := stripUnparsed(message)
 	if !readable {
-		return malformed, header
+		return verdictMalformed, header
 	}
 	m := new(dns.Msg)
 	if err := m.Unpack(cleaned); err != nil {
-		return malformed, header
+		return verdictMalformed, header
 	}
 	question := dns.Question{Qtype: dns.TypeNone}
 	if len(m.Question) == 1 {
 		question = m.Question[0]
 	}
 	if count(6) != 0 || count(8) > 1 || count(8) == 1 && question.Qtype != dns.TypeIXFR || count(10) > 2 {
-		return malformed, m
+		return verdictMalformed, m
 	}
 	if slices.ContainsFunc(m.Ns, func(rr dns.RR) bool { return isType(rr, dns.TypeOPT) || isType(rr, dns.TypeTSIG) }) {
-		return malformed, m
+		return verdictMalformed, m
 	}
 	var opts, signatures int
 	for i, rr := range m.Extra {
@@ -180,21 +180,21 @@ func judge(message []byte) (verdict, *dns.Msg) {
 		switch {
 		case isType(rr, dns.TypeOPT):
 			if opts++; h.Name != "." || opts > 1 {
-				return malformed, m
+				return verdictMalformed, m
 			}
-			if cookie := firstCookie(rr.(*dns.OPT)); cookie != "" && !cookieFits(len(cookie)/2) || cookie == "" && hasCookie(rr.(*dns.OPT)) {
-				return malformed, m
+			if cookie := firstCookie(rr.(*dns.OPT)); cookie != "" && !isValidCookieLength(len(cookie)/2) || cookie == "" && hasCookie(rr.(*dns.OPT)) {
+				return verdictMalformed, m
 			}
 		case isType(rr, dns.TypeTSIG):
 			if signatures++; i != len(m.Extra)-1 || h.Class != dns.ClassANY || h.Ttl != 0 {
-				return malformed, m
+				return verdictMalformed, m
 			}
 		}
 	}
 	if len(m.Question) == 0 && (signatures > 0 || opts == 0 || m.IsEdns0().Version() == 0 && !hasCookie(m.IsEdns0())) {
-		return malformed, m
+		return verdictMalformed, m
 	}
-	return judgeQuestion(question, m, signatures > 0), m
+	return oracleQuestionVerdict(question, m, signatures > 0), m
 }
 
 func hasCookie(opt *dns.OPT) bool {
@@ -213,57 +213,57 @@ func firstCookie(opt *dns.OPT) string {
 
 func isType(rr dns.RR, t uint16) bool { return rr.Header().Rrtype == t }
 
-func judgeQuestion(question dns.Question, m *dns.Msg, signed bool) verdict {
+func oracleQuestionVerdict(question dns.Question, m *dns.Msg, signed bool) queryVerdict {
 	opt := m.IsEdns0()
 	switch t := question.Qtype; {
 	case signed:
-		return unknownKey
+		return verdictUnknownTSIGKey
 	case opt != nil && opt.Version() != 0:
-		return badVersion
+		return verdictBadVersion
 	case len(m.Question) == 0:
-		return cookieOnly
+		return verdictCookieOnly
 	case question.Qclass != dns.ClassINET:
-		return refused
+		return verdictRefused
 	case t == dns.TypeANY:
-		return genuine
+		return verdictStandardQuery
 	case t == dns.TypeAXFR, t == dns.TypeIXFR:
-		return refused
+		return verdictRefused
 	case t == dns.TypeOPT, t == dns.TypeTSIG, t == dns.TypeNXNAME:
-		return malformed
+		return verdictMalformed
 	case t >= 128 && t <= 255:
-		return notImplemented
+		return verdictNotImplemented
 	}
-	return genuine
+	return verdictStandardQuery
 }
 
 // walk steps through a message by miekg's own reading of names and applies the
 // list of differences: it says whether the message can be read by our rules, and
 // gives it without what we pass over, for miekg to read the rest.
-func walk(message []byte) (readable bool, cleaned []byte) {
-	at := headerSize
+func stripUnparsed(message []byte) (readable bool, cleaned []byte) {
+	off := headerSize
 	if binary.BigEndian.Uint16(message[4:]) == 1 {
 		name, end, err := dns.UnpackDomainName(message, headerSize)
 		if err != nil || end+4 > len(message) {
 			return false, nil
 		}
-		plain := make([]byte, maxName+1)
-		if n, err := dns.PackDomainName(name, plain, 0, nil, false); err != nil || n != end-headerSize {
+		uncompressed := make([]byte, maxNameLength+1)
+		if n, err := dns.PackDomainName(name, uncompressed, 0, nil, false); err != nil || n != end-headerSize {
 			return false, nil // difference 1
 		}
-		at = end + 4
+		off = end + 4
 	}
-	cleaned = slices.Clone(message[:at])
+	cleaned = slices.Clone(message[:off])
 	records := 0
 	for _, count := range []int{6, 8, 10} {
 		records += int(binary.BigEndian.Uint16(message[count:]))
 	}
 	for range min(records, 8) { // more are refused from the counts
-		length, plain := skipOwner(message[at:])
-		fixed := at + length
+		length, uncompressed := skipOwnerName(message[off:])
+		fixed := off + length
 		if length == 0 || fixed+10 > len(message) {
 			return false, nil // difference 3, or cut off
 		}
-		owner := message[at:fixed]
+		owner := message[off:fixed]
 		end := fixed + 10 + int(binary.BigEndian.Uint16(message[fixed+8:]))
 		if end > len(message) {
 			return false, nil
@@ -276,16 +276,16 @@ func walk(message []byte) (readable bool, cleaned []byte) {
 		case t == dns.TypeOPT && message[fixed+5] != 0:
 			data = nil // difference 7
 		case t == dns.TypeOPT:
-			options, ok := knownOptions(data)
+			options, ok := keepKnownOptions(data)
 			if !ok {
 				return false, nil
 			}
 			data = options // difference 5
 		case t == dns.TypeTSIG:
-			if n, plain := skipOwner(data); !plain || !wholeTSIG(data[n:]) {
+			if n, uncompressed := skipOwnerName(data); !uncompressed || !isCompleteTSIG(data[n:]) {
 				return false, nil // difference 8
 			}
-			if !plain {
+			if !uncompressed {
 				owner = []byte{0} // difference 4: a pointer is not followed
 			}
 		default:
@@ -296,20 +296,20 @@ func walk(message []byte) (readable bool, cleaned []byte) {
 		cleaned = append(cleaned, message[fixed+2:fixed+8]...)
 		cleaned = binary.BigEndian.AppendUint16(cleaned, uint16(len(data)))
 		cleaned = append(cleaned, data...)
-		at = end
+		off = end
 	}
-	return at == len(message), cleaned // difference 2
+	return off == len(message), cleaned // difference 2
 }
 
 // skipOwner is the length of a name that may end in a pointer; 0: none.
-func skipOwner(b []byte) (length int, plain bool) {
-	for at := 0; at < len(b) && at < 255; at += 1 + int(b[at]) {
+func skipOwnerName(b []byte) (length int, uncompressed bool) {
+	for off := 0; off < len(b) && off < 255; off += 1 + int(b[off]) {
 		switch {
-		case b[at] == 0:
-			return at + 1, true
-		case b[at] >= 0xc0 && at+1 < len(b):
-			return at + 2, false
-		case b[at] >= 0x40:
+		case b[off] == 0:
+			return off + 1, true
+		case b[off] >= 0xc0 && off+1 < len(b):
+			return off + 2, false
+		case b[off] >= 0x40:
 			return 0, false
 		}
 	}
@@ -318,7 +318,7 @@ func skipOwner(b []byte) (length int, plain bool) {
 
 // wholeTSIG says whether TSIG data, from the time on, is as long as its two
 // length fields say.
-func wholeTSIG(data []byte) bool {
+func isCompleteTSIG(data []byte) bool {
 	if len(data) < 16 {
 		return false
 	}
@@ -331,7 +331,7 @@ func wholeTSIG(data []byte) bool {
 
 // knownOptions keeps the options of an OPT record's data that mean something to
 // us, without what a keepalive says.
-func knownOptions(data []byte) (kept []byte, ok bool) {
+func keepKnownOptions(data []byte) (kept []byte, ok bool) {
 	for len(data) > 0 {
 		if len(data) < 4 {
 			return nil, false
@@ -424,24 +424,24 @@ func signedQuery(t testing.TB) []byte {
 }
 
 // mutate changes one of the seeds in up to three places.
-func mutate(random *rand.Rand, seeds [][]byte) []byte {
+func mutateQuery(random *rand.Rand, seeds [][]byte) []byte {
 	message := slices.Clone(seeds[random.IntN(len(seeds))])
 	for range random.IntN(4) {
 		if len(message) == 0 {
 			break
 		}
-		at := random.IntN(len(message))
+		off := random.IntN(len(message))
 		switch random.IntN(6) {
 		case 0:
-			message[at] = byte(random.Uint32())
+			message[off] = byte(random.Uint32())
 		case 1:
-			message[at] ^= 1 << random.IntN(8)
+			message[off] ^= 1 << random.IntN(8)
 		case 2:
-			message[at] = []byte{0, 1, 63, 64, 0x80, 0xc0, 0xff, 41, 250}[random.IntN(9)]
+			message[off] = []byte{0, 1, 63, 64, 0x80, 0xc0, 0xff, 41, 250}[random.IntN(9)]
 		case 3:
-			message = message[:at]
+			message = message[:off]
 		case 4:
-			message = slices.Insert(message, at, byte(random.Uint32()))
+			message = slices.Insert(message, off, byte(random.Uint32()))
 		case 5:
 			other := seeds[random.IntN(len(seeds))]
 			message = append(message, other[random.IntN(len(other)):]...)
@@ -453,7 +453,7 @@ func mutate(random *rand.Rand, seeds [][]byte) []byte {
 	return message
 }
 
-func TestFoldChangesLettersAlone(t *testing.T) {
+func TestFoldNameChangesOnlyLetters(t *testing.T) {
 	name := make([]byte, 255)
 	for i := range name {
 		name[i] = byte(i)
@@ -463,7 +463,7 @@ func TestFoldChangesLettersAlone(t *testing.T) {
 			name[i] = byte(i + shift)
 		}
 		var folded [256]byte
-		fold(&folded, name)
+		foldName(&folded, name)
 		if !isFolded(folded[:255], name) {
 			t.Fatalf("fold(%q) = %q", name, folded[:255])
 		}

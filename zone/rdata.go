@@ -19,16 +19,16 @@ func CheckRecord(owner Name, t Type, data []byte) error {
 	if err := CheckType(t); err != nil {
 		return err
 	}
-	l := layouts[t]
-	err := l.walk(data, func(p part, field []byte) error {
-		if p != partHost {
+	l := rdataLayouts[t]
+	err := l.forEachField(data, func(f rdataField, field []byte) error {
+		if f != fieldName {
 			return nil
 		}
-		n, ok := nameIn(field)
+		n, ok := readName(field)
 		if !ok {
 			return fmt.Errorf("no name where one belongs")
 		}
-		return checkTarget(t, n)
+		return checkTargetName(t, n)
 	})
 	if err == nil && l.check != nil {
 		err = l.check(data)
@@ -37,120 +37,120 @@ func CheckRecord(owner Name, t Type, data []byte) error {
 	case err != nil:
 		return err
 	case t == TypeTXT:
-		return checkText(owner, joinText(string(data)))
-	case strings.HasPrefix(dataText(t, data), `\#`): // PowerDNS reads no known type in the generic form
-		return unlike(t)
+		return checkMailTXT(owner, joinTXTStrings(string(data)))
+	case strings.HasPrefix(formatRDATA(t, data), `\#`): // PowerDNS reads no known type in the generic form
+		return invalidDataError(t)
 	}
 	return nil
 }
 
 // CheckType refuses the types that no platform for mail needs.
 func CheckType(t Type) error {
-	if _, ok := layouts[t]; ok {
+	if _, ok := rdataLayouts[t]; ok {
 		return nil
 	}
-	var has []string
-	for t := range layouts {
-		has = append(has, t.String())
+	var supported []string
+	for t := range rdataLayouts {
+		supported = append(supported, t.String())
 	}
-	slices.Sort(has)
-	why := "authd has only " + strings.Join(has, ", ") + ": leave it out"
+	slices.Sort(supported)
+	reason := "authd has only " + strings.Join(supported, ", ") + ": leave it out"
 	switch t {
 	case TypeSOA:
-		why = "a zone's SOA is managed"
+		reason = "a zone's SOA is managed"
 	case typeSPF:
-		why = "receivers read SPF from TXT records alone (RFC 7208 section 3.1): write a TXT record with the same value"
+		reason = "receivers read SPF from TXT records alone (RFC 7208 section 3.1): write a TXT record with the same value"
 	}
-	return fmt.Errorf("adding %s records: %s", t, why)
+	return fmt.Errorf("adding %s records: %s", t, reason)
 }
 
 // part is one field of RDATA. A positive one is so many octets.
-type part int
+type rdataField int
 
 // Fields whose length their content says.
 const (
-	partHost  part = -1 - iota // a name that can be asked for
-	partText                   // a string of at most 255 octets
-	partTexts                  // one or more of them
-	partSome                   // the rest, one octet at least
-	partRest                   // the rest
+	fieldName         rdataField = -1 - iota // a name that can be asked for
+	fieldString                              // a string of at most 255 octets
+	fieldStrings                             // one or more of them
+	fieldNonEmptyRest                        // the rest, one octet at least
+	fieldRest                                // the rest
 )
 
 // layout is what the RDATA of a type are made of.
-type layout struct {
-	like  string // a value, to be shown where one is wrong
-	parts []part
-	check func(data []byte) error // what the parts do not say; data have them all
+type rdataLayout struct {
+	example string // a value, to be shown where one is wrong
+	fields  []rdataField
+	check   func(data []byte) error // what the parts do not say; data have them all
 }
 
 // layouts are the types of records that people can add. Name servers that copy a zone refuse all of it for one
 // malformed record, so each type has a check, and a test asks four of them about it.
-var layouts = map[Type]layout{
-	TypeA:     {"192.0.2.7", []part{4}, nil},
-	TypeAAAA:  {"2001:db8::7", []part{16}, checkSix},
-	TypeNS:    {"ns1.other.example.", []part{partHost}, nil},
-	TypeCNAME: {"www.other.example.", []part{partHost}, nil},
-	TypePTR:   {"mx1.other.example.", []part{partHost}, nil},
-	TypeMX:    {"10 mx1.other.example.", []part{2, partHost}, checkNullMX},
-	TypeSRV:   {"0 5 443 www.other.example.", []part{6, partHost}, nil},
-	TypeTXT:   {`"any text"`, []part{partTexts}, nil},
-	TypeDS:    {"12345 13 2 (a SHA-256 digest in hexadecimal)", []part{4, partSome}, checkDS},
-	TypeTLSA:  {"3 1 1 (a SHA-256 digest in hexadecimal)", []part{3, partSome}, checkTLSA},
-	TypeSVCB:  {"1 www.other.example. alpn=h2", []part{2, partHost, partRest}, checkSVCB},
-	TypeHTTPS: {"1 . alpn=h2,h3", []part{2, partHost, partRest}, checkSVCB},
-	TypeCAA:   {`0 issue "ca.example"`, []part{1, partText, partRest}, checkCAA},
+var rdataLayouts = map[Type]rdataLayout{
+	TypeA:     {"192.0.2.7", []rdataField{4}, nil},
+	TypeAAAA:  {"2001:db8::7", []rdataField{16}, checkAAAA},
+	TypeNS:    {"ns1.other.example.", []rdataField{fieldName}, nil},
+	TypeCNAME: {"www.other.example.", []rdataField{fieldName}, nil},
+	TypePTR:   {"mx1.other.example.", []rdataField{fieldName}, nil},
+	TypeMX:    {"10 mx1.other.example.", []rdataField{2, fieldName}, checkNullMX},
+	TypeSRV:   {"0 5 443 www.other.example.", []rdataField{6, fieldName}, nil},
+	TypeTXT:   {`"any text"`, []rdataField{fieldStrings}, nil},
+	TypeDS:    {"12345 13 2 (a SHA-256 digest in hexadecimal)", []rdataField{4, fieldNonEmptyRest}, checkDS},
+	TypeTLSA:  {"3 1 1 (a SHA-256 digest in hexadecimal)", []rdataField{3, fieldNonEmptyRest}, checkTLSA},
+	TypeSVCB:  {"1 www.other.example. alpn=h2", []rdataField{2, fieldName, fieldRest}, checkSVCB},
+	TypeHTTPS: {"1 . alpn=h2,h3", []rdataField{2, fieldName, fieldRest}, checkSVCB},
+	TypeCAA:   {`0 issue "ca.example"`, []rdataField{1, fieldString, fieldRest}, checkCAA},
 }
 
 // walk cuts data into their parts, and hands each to a function. It fails where data
 // are too short or too long.
-func (l layout) walk(data []byte, visit func(p part, field []byte) error) error {
-	at := 0
-	for _, p := range l.parts {
-		size, ok := p.size(data[at:])
+func (l rdataLayout) forEachField(data []byte, visit func(f rdataField, field []byte) error) error {
+	off := 0
+	for _, f := range l.fields {
+		size, ok := f.size(data[off:])
 		if !ok {
 			return fmt.Errorf("%d octets of data: too short", len(data))
 		}
-		if err := visit(p, data[at:at+size]); err != nil {
+		if err := visit(f, data[off:off+size]); err != nil {
 			return err
 		}
-		at += size
+		off += size
 	}
-	if at != len(data) {
-		return fmt.Errorf("%d octets of data: %d too many", len(data), len(data)-at)
+	if off != len(data) {
+		return fmt.Errorf("%d octets of data: %d too many", len(data), len(data)-off)
 	}
 	return nil
 }
 
 // size is how many octets a part takes at the start of data.
-func (p part) size(data []byte) (n int, ok bool) {
+func (f rdataField) size(data []byte) (n int, ok bool) {
 	switch {
-	case p >= 0:
-		return int(p), int(p) <= len(data)
-	case p == partHost:
+	case f >= 0:
+		return int(f), int(f) <= len(data)
+	case f == fieldName:
 		n = nameLength(data)
 		return n, n > 0
-	case p == partText:
+	case f == fieldString:
 		if len(data) == 0 {
 			return 0, false
 		}
 		n = int(data[0]) + 1
 		return n, n <= len(data)
-	case p == partTexts:
+	case f == fieldStrings:
 		for n < len(data) {
 			n += int(data[n]) + 1
 		}
 		return len(data), n > 0 && n == len(data)
 	}
-	return len(data), p == partRest || len(data) > 0
+	return len(data), f == fieldRest || len(data) > 0
 }
 
 // foldNames folds the names in data to lower case, where the type is known.
-func foldNames(t Type, data []byte) {
+func foldRDATANames(t Type, data []byte) {
 	// CheckRecord refuses data that are cut short.
-	_ = layouts[t].walk(data, func(p part, field []byte) error {
-		if p == partHost {
+	_ = rdataLayouts[t].forEachField(data, func(f rdataField, field []byte) error {
+		if f == fieldName {
 			for i := range field {
-				field[i] = lower(field[i])
+				field[i] = toLowerASCII(field[i])
 			}
 		}
 		return nil
@@ -158,33 +158,33 @@ func foldNames(t Type, data []byte) {
 }
 
 // checkTarget refuses a name in a record that leads nowhere.
-func checkTarget(t Type, n Name) error {
+func checkTargetName(t Type, n Name) error {
 	if n == Root {
 		if t == TypeNS || t == TypeCNAME || t == TypePTR {
 			return fmt.Errorf("the root is not a host: write a name")
 		}
 		return nil // it has a meaning of its own: no service, or this very name
 	}
-	text := n.raw()
-	if fault := noName(text); fault != "" {
-		return fmt.Errorf("%s: %s", quote(text), fault)
+	text := n.unescapedString()
+	if problem := nonNameProblem(text); problem != "" {
+		return fmt.Errorf("%s: %s", quoteInput(text), problem)
 	}
 	for i := range len(text) {
 		// A wildcard answers for its own name, too. A / is in names of RFC 2317.
-		if c := text[i]; !hostCharacter(c) && c != '*' && c != '/' {
-			return fmt.Errorf("%s: %q cannot be in the name of a host", quote(text), c)
+		if c := text[i]; !isHostChar(c) && c != '*' && c != '/' {
+			return fmt.Errorf("%s: %q cannot be in the name of a host", quoteInput(text), c)
 		}
 	}
 	return nil
 }
 
 // hostCharacter says whether an octet may be in the name of a host, dots included.
-func hostCharacter(c byte) bool {
-	return c == '.' || c == '-' || c == '_' || digit(c) || lower(c) >= 'a' && lower(c) <= 'z'
+func isHostChar(c byte) bool {
+	return c == '.' || c == '-' || c == '_' || isDigit(c) || toLowerASCII(c) >= 'a' && toLowerASCII(c) <= 'z'
 }
 
 // checkSix refuses an IPv4 address in IPv6 form, which no network carries.
-func checkSix(data []byte) error {
+func checkAAAA(data []byte) error {
 	if a := netip.AddrFrom16([16]byte(data)); a.Is4In6() {
 		return fmt.Errorf("%s is an IPv4 address in another form: write an A record with %s", a, a.Unmap())
 	}
@@ -192,16 +192,16 @@ func checkSix(data []byte) error {
 }
 
 func checkNullMX(data []byte) error {
-	if preference := be16(data); string(data[2:]) == string(Root) && preference != 0 {
+	if preference := bigEndian16(data); string(data[2:]) == string(Root) && preference != 0 {
 		return fmt.Errorf("a null MX has preference 0 (RFC 7505 section 3): write 0 . instead")
 	}
 	return nil
 }
 
-func be16(data []byte) int { return int(binary.BigEndian.Uint16(data)) }
+func bigEndian16(data []byte) int { return int(binary.BigEndian.Uint16(data)) }
 
 // checkDigest compares the length of a digest with that of its algorithm.
-func checkDigest(name string, length int, want map[byte]int, algorithm byte) error {
+func checkDigestLength(name string, length int, want map[byte]int, algorithm byte) error {
 	if n := want[algorithm]; n != 0 && n != length {
 		return fmt.Errorf("%s %d has %d octets, not %d: copy all of it", name, algorithm, n, length)
 	}
@@ -212,19 +212,19 @@ func checkDS(data []byte) error {
 	if !slices.Contains([]byte{1, 2, 4}, data[3]) {
 		return fmt.Errorf("digest type %d: resolvers check 2 (SHA-256) and 4 (SHA-384): copy another of the child's DS records", data[3])
 	}
-	return checkDigest("a digest of type", len(data)-4, map[byte]int{1: 20, 2: 32, 4: 48}, data[3])
+	return checkDigestLength("a digest of type", len(data)-4, map[byte]int{1: 20, 2: 32, 4: 48}, data[3])
 }
 
 func checkTLSA(data []byte) error {
 	for i, field := range []struct {
-		name string
-		most byte
+		name  string
+		limit byte
 	}{{"usage", 3}, {"selector", 1}, {"matching type", 2}} {
-		if data[i] > field.most && data[i] != 255 {
-			return fmt.Errorf("%s %d is not assigned: write 0 to %d (RFC 6698 section 2.1)", field.name, data[i], field.most)
+		if data[i] > field.limit && data[i] != 255 {
+			return fmt.Errorf("%s %d is not assigned: write 0 to %d (RFC 6698 section 2.1)", field.name, data[i], field.limit)
 		}
 	}
-	return checkDigest("a digest of matching type", len(data)-3, map[byte]int{1: 32, 2: 64}, data[2])
+	return checkDigestLength("a digest of matching type", len(data)-3, map[byte]int{1: 32, 2: 64}, data[2])
 }
 
 // checkCAA is RFC 8659 section 4.
@@ -232,22 +232,22 @@ func checkCAA(data []byte) error {
 	size := int(data[1])
 	tag, value := strings.ToLower(string(data[2:2+size])), string(data[2+size:])
 	if tag == "" || len(tag) > 15 || strings.Trim(tag, "abcdefghijklmnopqrstuvwxyz0123456789") != "" {
-		return fmt.Errorf("tag %s: 1 to 15 letters and digits, such as issue, issuewild or iodef (RFC 8659 section 4.1)", quote(tag))
+		return fmt.Errorf("tag %s: 1 to 15 letters and digits, such as issue, issuewild or iodef (RFC 8659 section 4.1)", quoteInput(tag))
 	}
 	switch tag {
 	case "issue", "issuewild":
 		issuer, _, _ := strings.Cut(value, ";")
 		issuer = strings.TrimSpace(issuer)
-		if fault := noName(issuer); issuer != "" && fault != "" {
-			return fmt.Errorf("issuer %s: %s", quote(issuer), fault)
+		if problem := nonNameProblem(issuer); issuer != "" && problem != "" {
+			return fmt.Errorf("issuer %s: %s", quoteInput(issuer), problem)
 		}
-		if i := strings.IndexFunc(issuer, func(r rune) bool { return !hostCharacter(byte(r)) }); i >= 0 {
-			return fmt.Errorf(`issuer %s: write the domain of one authority, such as "ca.example", or ";" for none (RFC 8659 section 4.2)`, quote(issuer))
+		if i := strings.IndexFunc(issuer, func(r rune) bool { return !isHostChar(byte(r)) }); i >= 0 {
+			return fmt.Errorf(`issuer %s: write the domain of one authority, such as "ca.example", or ";" for none (RFC 8659 section 4.2)`, quoteInput(issuer))
 		}
 	case "iodef":
 		scheme, rest, _ := strings.Cut(value, ":")
 		if !slices.Contains([]string{"mailto", "http", "https"}, strings.ToLower(scheme)) || rest == "" {
-			return fmt.Errorf(`iodef %s: write a URL, such as "mailto:security@customer.example" (RFC 8659 section 4.4)`, quote(value))
+			return fmt.Errorf(`iodef %s: write a URL, such as "mailto:security@customer.example" (RFC 8659 section 4.4)`, quoteInput(value))
 		}
 	}
 	return nil

@@ -12,48 +12,48 @@ const (
 	svcALPN
 	svcNoDefaultALPN
 	svcPort
-	svcIPv4
+	svcIPv4Hint
 	svcECH
-	svcIPv6 // the last one that all name servers know
+	svcIPv6Hint // the last one that all name servers know
 )
 
 // checkSVCB is RFC 9460 sections 2 and 7, for SVCB and HTTPS.
 func checkSVCB(data []byte) error {
 	rest := data[2+nameLength(data[2:]):]
-	if be16(data) == 0 && len(rest) > 0 {
+	if bigEndian16(data) == 0 && len(rest) > 0 {
 		return fmt.Errorf("priority 0 makes an alias, which has no parameters (RFC 9460 section 2.4.2): write priority 1, or leave them out")
 	}
 	values := make(map[int][]byte)
-	for last := -1; len(rest) > 0; {
-		if len(rest) < 4 || len(rest) < 4+be16(rest[2:]) {
+	for prevKey := -1; len(rest) > 0; {
+		if len(rest) < 4 || len(rest) < 4+bigEndian16(rest[2:]) {
 			return fmt.Errorf("a parameter is cut short (RFC 9460 section 2.2)")
 		}
-		key, size := be16(rest), be16(rest[2:])
-		if key <= last || key > svcIPv6 {
-			return fmt.Errorf("%s is there twice, or unknown to some name servers: leave it out", svcName(key))
+		key, size := bigEndian16(rest), bigEndian16(rest[2:])
+		if key <= prevKey || key > svcIPv6Hint {
+			return fmt.Errorf("%s is there twice, or unknown to some name servers: leave it out", svcKeyName(key))
 		}
-		values[key], last, rest = rest[4:4+size], key, rest[4+size:]
+		values[key], prevKey, rest = rest[4:4+size], key, rest[4+size:]
 		if err := checkSvcParam(key, values[key]); err != nil {
 			return err
 		}
 	}
-	if _, there := values[svcALPN]; !there && values[svcNoDefaultALPN] != nil {
+	if _, ok := values[svcALPN]; !ok && values[svcNoDefaultALPN] != nil {
 		return fmt.Errorf("no-default-alpn alone leaves no protocol (RFC 9460 section 7.1.1): add alpn, such as alpn=h2")
 	}
-	for list, last := values[svcMandatory], 0; len(list) > 0; list = list[2:] {
-		key := be16(list)
-		if key <= last {
+	for list, prevKey := values[svcMandatory], 0; len(list) > 0; list = list[2:] {
+		key := bigEndian16(list)
+		if key <= prevKey {
 			return fmt.Errorf("mandatory names itself, or a key twice or out of order (RFC 9460 section 8)")
 		}
-		if _, there := values[key]; !there {
-			return fmt.Errorf("mandatory names %s, which is not there (RFC 9460 section 8): add it, or leave it out of mandatory", svcName(key))
+		if _, ok := values[key]; !ok {
+			return fmt.Errorf("mandatory names %s, which is not there (RFC 9460 section 8): add it, or leave it out of mandatory", svcKeyName(key))
 		}
-		last = key
+		prevKey = key
 	}
 	return nil
 }
 
-func svcName(key int) string { return dns.SVCBKey(key).String() }
+func svcKeyName(key int) string { return dns.SVCBKey(key).String() }
 
 // checkSvcParam checks one parameter whose key is known.
 func checkSvcParam(key int, value []byte) error {
@@ -62,24 +62,24 @@ func checkSvcParam(key int, value []byte) error {
 	case svcMandatory:
 		ok, want = len(value) > 0 && len(value)%2 == 0, "one key at least (RFC 9460 section 8)"
 	case svcALPN:
-		at := 0
-		for at < len(value) && value[at] > 0 {
-			at += int(value[at]) + 1
+		off := 0
+		for off < len(value) && value[off] > 0 {
+			off += int(value[off]) + 1
 		}
-		ok, want = at == len(value) && at > 0, "one protocol at least, such as alpn=h2 (RFC 9460 section 7.1.1)"
+		ok, want = off == len(value) && off > 0, "one protocol at least, such as alpn=h2 (RFC 9460 section 7.1.1)"
 	case svcNoDefaultALPN:
 		ok, want = len(value) == 0, "no value"
 	case svcPort:
 		ok, want = len(value) == 2, "a number, such as port=443 (RFC 9460 section 7.2)"
-	case svcIPv4:
+	case svcIPv4Hint:
 		ok, want = len(value) > 0 && len(value)%4 == 0, "IPv4 addresses (RFC 9460 section 7.3)"
-	case svcIPv6:
+	case svcIPv6Hint:
 		ok, want = len(value) > 0 && len(value)%16 == 0, "IPv6 addresses (RFC 9460 section 7.3)"
 	case svcECH:
-		ok, want = len(value) > 2 && be16(value) == len(value)-2, "the whole configuration list in base64 (RFC 9460 section 7.3)"
+		ok, want = len(value) > 2 && bigEndian16(value) == len(value)-2, "the whole configuration list in base64 (RFC 9460 section 7.3)"
 	}
 	if !ok {
-		return fmt.Errorf("%s needs %s", svcName(key), want)
+		return fmt.Errorf("%s needs %s", svcKeyName(key), want)
 	}
 	return nil
 }

@@ -9,8 +9,8 @@ var sha256Hex = strings.Repeat("ab", 32)
 
 // What resolvers call malformed, or whoever a record is for cannot use, is refused with
 // what to write instead.
-func TestRecordsThatNobodyCanUseAreRefused(t *testing.T) {
-	for _, c := range []struct{ kind, value, says string }{
+func TestParseRRsetRejectsUnusableRecords(t *testing.T) {
+	for _, c := range []struct{ kind, value, wantErr string }{
 		// Service parameters: RFC 9460.
 		{"HTTPS", "1 . no-default-alpn", "add alpn"},
 		{"HTTPS", "1 . mandatory=alpn", "alpn, which is not there"},
@@ -77,31 +77,31 @@ func TestRecordsThatNobodyCanUseAreRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s, err := ParseRRset(name(t, "a.test"), kind, 300, []string{c.value})
-		if err == nil || !strings.Contains(err.Error(), c.says) {
-			t.Errorf("%s %s: %v, %v; want an error with %q", c.kind, c.value, s.Data, err, c.says)
+		s, err := ParseRRset(mustParseName(t, "a.test"), kind, 300, []string{c.value})
+		if err == nil || !strings.Contains(err.Error(), c.wantErr) {
+			t.Errorf("%s %s: %v, %v; want an error with %q", c.kind, c.value, s.Data, err, c.wantErr)
 		}
 	}
 }
 
 // Two right records may not stand together, whoever added the second.
-func TestRecordsThatCannotStandTogetherAreRefused(t *testing.T) {
+func TestParseRRsetRejectsConflictingRecords(t *testing.T) {
 	for _, c := range []struct {
-		owner  string
-		kind   Type
-		values []string
-		says   string
+		owner   string
+		kind    Type
+		values  []string
+		wantErr string
 	}{
 		{"a.test", TypeMX, []string{"0 .", "10 mx.other.example."}, "stands alone"},
 		{"a.test", TypeTXT, []string{"v=spf1 -all", "v=spf1 ip4:192.0.2.1 -all"}, "two SPF records"},
 		{"_dmarc.test", TypeTXT, []string{"v=DMARC1; p=none", "v=DMARC1; p=reject"}, "two DMARC policies"},
 	} {
-		if _, err := ParseRRset(name(t, c.owner), c.kind, 300, c.values); err == nil || !strings.Contains(err.Error(), c.says) {
-			t.Errorf("%s %s %q: %v, want an error with %q", c.owner, c.kind, c.values, err, c.says)
+		if _, err := ParseRRset(mustParseName(t, c.owner), c.kind, 300, c.values); err == nil || !strings.Contains(err.Error(), c.wantErr) {
+			t.Errorf("%s %s %q: %v, want an error with %q", c.owner, c.kind, c.values, err, c.wantErr)
 		}
-		for _, one := range c.values {
-			if _, err := ParseRRset(name(t, c.owner), c.kind, 300, []string{one}); err != nil {
-				t.Errorf("%s %s %q alone: %v", c.owner, c.kind, one, err)
+		for _, value := range c.values {
+			if _, err := ParseRRset(mustParseName(t, c.owner), c.kind, 300, []string{value}); err != nil {
+				t.Errorf("%s %s %q alone: %v", c.owner, c.kind, value, err)
 			}
 		}
 	}

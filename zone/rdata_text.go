@@ -25,9 +25,9 @@ func parseTXT(value string) ([]byte, error) {
 		text = strings.TrimSpace(text[size : len(text)-utf8.RuneLen(last)])
 	}
 	if strings.ContainsRune("“„”", first) && strings.ContainsRune("”“", last) {
-		text = straightQuotes(text)
+		text = straightenQuotes(text)
 	}
-	if innerQuotes.MatchString(text) {
+	if innerQuotesPattern.MatchString(text) {
 		text = `"` + strings.TrimPrefix(text, `"`)
 		if !strings.HasSuffix(text, `"`) {
 			text += `"`
@@ -38,28 +38,28 @@ func parseTXT(value string) ([]byte, error) {
 	}
 	switch {
 	case strings.HasPrefix(text, `"`):
-		return parseStrings(text)
+		return parseQuotedStrings(text)
 	case text == "":
 		return nil, fmt.Errorf(`empty: write "" for an empty text`)
-	case len(text) > maxRRset/2:
-		return nil, fmt.Errorf("%d octets, at most %d", len(text), maxRRset/2)
+	case len(text) > maxRRsetSize/2:
+		return nil, fmt.Errorf("%d octets, at most %d", len(text), maxRRsetSize/2)
 	case strings.ContainsAny(text, "\r\n"):
 		return nil, fmt.Errorf("a line end inside: write the text in one line, and each record as a value of its own")
 	case strings.Contains(text, `\`):
 		return nil, fmt.Errorf(`a \ in text without quotes: leave it out, or write the text in quotes and \\ for the character`)
 	}
-	return textData(text), nil
+	return encodeTXT(text), nil
 }
 
 // innerQuotes are those between two strings of a text.
-var innerQuotes = regexp.MustCompile(`[^\\]"[ \t]+"`)
+var innerQuotesPattern = regexp.MustCompile(`[^\\]"[ \t]+"`)
 
 // parseStrings reads quoted strings.
-func parseStrings(text string) ([]byte, error) {
-	if data, ok := plainStrings(text); ok {
-		return data, checkStoredData(TypeTXT, data)
+func parseQuotedStrings(text string) ([]byte, error) {
+	if data, ok := parsePlainTXT(text); ok {
+		return data, checkStoredRDATA(TypeTXT, data)
 	}
-	if err := checkLine(text); err != nil {
+	if err := checkSingleRecord(text); err != nil {
 		return nil, err
 	}
 	quoted := false
@@ -73,10 +73,10 @@ func parseStrings(text string) ([]byte, error) {
 			i++
 		}
 	}
-	return libraryData(TypeTXT, text)
+	return parseRDATAWithMiekg(TypeTXT, text)
 }
 
 // straightQuotes replaces the double quotes that word processors make.
-func straightQuotes(text string) string {
+func straightenQuotes(text string) string {
 	return strings.NewReplacer("“", `"`, "”", `"`, "„", `"`).Replace(text)
 }

@@ -111,7 +111,7 @@ TYPE64 \# 3 000100
 `
 
 // edges are records with the least and the most that a field may have.
-func edges() string {
+func boundaryRecords() string {
 	return strings.NewReplacer("LABEL", strings.Repeat("l", 63), "TEXT", strings.Repeat("t", 255), "TAG", strings.Repeat("g", 15), "HEX", strings.Repeat("ab", 2000)).Replace(`
 A 0.0.0.0
 A 255.255.255.255
@@ -134,9 +134,9 @@ HTTPS 1 . alpn="a b"`)
 }
 
 // valid reads the list; each record gets a name of its own below the zone.
-func valid(t *testing.T, apex Name) (sets []RRset) {
+func parseValidRecords(t *testing.T, apex Name) (sets []RRset) {
 	t.Helper()
-	for i, line := range strings.Split(strings.TrimSpace(validRecords)+edges(), "\n") {
+	for i, line := range strings.Split(strings.TrimSpace(validRecords)+boundaryRecords(), "\n") {
 		owner, rest := fmt.Sprintf("v%d", i), line
 		first, after, _ := strings.Cut(line, " ")
 		if strings.HasSuffix(first, `\`) { // the blank is a part of the name
@@ -166,15 +166,15 @@ func valid(t *testing.T, apex Name) (sets []RRset) {
 	return sets
 }
 
-func TestRecordsOfRealLifeAreAccepted(t *testing.T) {
-	sets := valid(t, name(t, "judged.test"))
+func TestRealWorldRecordsRoundTrip(t *testing.T) {
+	sets := parseValidRecords(t, mustParseName(t, "judged.test"))
 	if len(sets) < 80 {
 		t.Errorf("%d records", len(sets))
 	}
 	for _, s := range sets {
-		back, err := ParseRRset(s.Owner, s.Type, s.TTL, s.Values())
-		if err != nil || string(back.Data[0]) != string(s.Data[0]) {
-			t.Errorf("%s %s, shown as %q, is read back as %q: %v", s.Owner, s.Type, s.Values(), back.Data, err)
+		reparsed, err := ParseRRset(s.Owner, s.Type, s.TTL, s.Values())
+		if err != nil || string(reparsed.Data[0]) != string(s.Data[0]) {
+			t.Errorf("%s %s, shown as %q, is read back as %q: %v", s.Owner, s.Type, s.Values(), reparsed.Data, err)
 		}
 	}
 }

@@ -8,20 +8,20 @@ import (
 )
 
 // wantRefusal checks that an error says why.
-func wantRefusal(t *testing.T, what string, err error, reason string) {
+func checkErrorContains(t *testing.T, desc string, err error, wantErr string) {
 	t.Helper()
-	if err == nil || !strings.Contains(err.Error(), reason) {
-		t.Errorf("%s: %v; want an error with %q", what, err, reason)
+	if err == nil || !strings.Contains(err.Error(), wantErr) {
+		t.Errorf("%s: %v; want an error with %q", desc, err, wantErr)
 	}
 }
 
-func TestExtraRecordsThatAreRefused(t *testing.T) {
+func TestRenderValidatesUserRecords(t *testing.T) {
 	long := strings.Repeat("x", 60)
 	for _, c := range []struct {
-		owner  string
-		typ    Type
-		values []string
-		reason string
+		owner   string
+		typ     Type
+		values  []string
+		wantErr string
 	}{
 		{"customer.test", TypeA, []string{"192.0.2.1"}, "outside"},
 		{"xsend.customer.test", TypeA, []string{"192.0.2.1"}, "outside"},
@@ -55,52 +55,52 @@ func TestExtraRecordsThatAreRefused(t *testing.T) {
 		{long + "." + long + "." + long + ".send.customer.test", TypeTXT, []string{"fits"}, ""},
 	} {
 		p := delegatedPlan(t, "send.customer.test", testID)
-		p.Records = []RRset{set(t, c.owner, c.typ, TTLMail, c.values...)}
+		p.Records = []RRset{mustRRset(t, c.owner, c.typ, TTLMail, c.values...)}
 		_, err := Render(p)
-		if c.reason == "" {
+		if c.wantErr == "" {
 			if err != nil {
 				t.Errorf("%s %s: %v", c.owner, c.typ, err)
 			}
 			continue
 		}
-		wantRefusal(t, c.owner+" "+c.typ.String(), err, c.reason)
-		if err != nil && !strings.Contains(err.Error(), name(t, c.owner).String()) {
+		checkErrorContains(t, c.owner+" "+c.typ.String(), err, c.wantErr)
+		if err != nil && !strings.Contains(err.Error(), mustParseName(t, c.owner).String()) {
 			t.Errorf("%s %s: the error %q does not name the record", c.owner, c.typ, err)
 		}
 	}
 }
 
-func TestRecordsThatCannotBeTogether(t *testing.T) {
+func TestRenderRejectsConflictingRecords(t *testing.T) {
 	const zone = ".send.customer.test"
-	for what, c := range map[string]struct {
-		sets   []RRset
-		reason string
+	for desc, c := range map[string]struct {
+		sets    []RRset
+		wantErr string
 	}{
-		"an address beside an alias":          {[]RRset{set(t, "a"+zone, TypeCNAME, 300, "x.test."), set(t, "a"+zone, TypeA, 300, "192.0.2.1")}, "CNAME"},
-		"an alias beside a text":              {[]RRset{set(t, "a"+zone, TypeTXT, 300, "x"), set(t, "a"+zone, TypeCNAME, 300, "x.test.")}, "CNAME"},
-		"one type twice":                      {[]RRset{set(t, "a"+zone, TypeA, 300, "192.0.2.1"), set(t, "a"+zone, TypeA, 300, "192.0.2.2")}, "twice"},
-		"a text below a cut":                  {[]RRset{set(t, "a"+zone, TypeNS, 300, "x.test."), set(t, "b.c.a"+zone, TypeTXT, 300, "x")}, "hidden"},
-		"a text at a cut":                     {[]RRset{set(t, "a"+zone, TypeNS, 300, "x.test."), set(t, "a"+zone, TypeTXT, 300, "x")}, "hidden"},
-		"a cut below a cut":                   {[]RRset{set(t, "a"+zone, TypeNS, 300, "x.test."), set(t, "b.a"+zone, TypeNS, 300, "x.test.")}, "hidden"},
-		"a text at the apex with another TTL": {[]RRset{set(t, "send.customer.test", TypeTXT, 300, "x")}, "TTL 300"},
+		"an address beside an alias":          {[]RRset{mustRRset(t, "a"+zone, TypeCNAME, 300, "x.test."), mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1")}, "CNAME"},
+		"an alias beside a text":              {[]RRset{mustRRset(t, "a"+zone, TypeTXT, 300, "x"), mustRRset(t, "a"+zone, TypeCNAME, 300, "x.test.")}, "CNAME"},
+		"one type twice":                      {[]RRset{mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1"), mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.2")}, "twice"},
+		"a text below a cut":                  {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."), mustRRset(t, "b.c.a"+zone, TypeTXT, 300, "x")}, "hidden"},
+		"a text at a cut":                     {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."), mustRRset(t, "a"+zone, TypeTXT, 300, "x")}, "hidden"},
+		"a cut below a cut":                   {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."), mustRRset(t, "b.a"+zone, TypeNS, 300, "x.test.")}, "hidden"},
+		"a text at the apex with another TTL": {[]RRset{mustRRset(t, "send.customer.test", TypeTXT, 300, "x")}, "TTL 300"},
 	} {
 		p := delegatedPlan(t, "send.customer.test", testID)
 		p.Records = c.sets
 		_, err := Render(p)
-		wantRefusal(t, what, err, c.reason)
+		checkErrorContains(t, desc, err, c.wantErr)
 	}
 	p := delegatedPlan(t, "send.customer.test", testID)
-	p.Records = []RRset{set(t, "a"+zone, TypeNS, 300, "ns.a"+zone), set(t, "ns.a"+zone, TypeA, 300, "192.0.2.1"),
-		set(t, "ns.a"+zone, TypeAAAA, 300, "2001:db8::1"), set(t, "a"+zone, TypeDS, 300, "1 13 1 00112233445566778899AABBCCDDEEFF00112233"), set(t, "a"+zone, TypeA, 300, "192.0.2.1")}
+	p.Records = []RRset{mustRRset(t, "a"+zone, TypeNS, 300, "ns.a"+zone), mustRRset(t, "ns.a"+zone, TypeA, 300, "192.0.2.1"),
+		mustRRset(t, "ns.a"+zone, TypeAAAA, 300, "2001:db8::1"), mustRRset(t, "a"+zone, TypeDS, 300, "1 13 1 00112233445566778899AABBCCDDEEFF00112233"), mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1")}
 	if _, err := Render(p); err != nil {
 		t.Errorf("a delegation with glue and DS: %v", err)
 	}
 }
 
 // What no parser makes may still come from a command.
-func TestRecordsThatNoParserMakesAreRefused(t *testing.T) {
-	owner := name(t, "a.send.customer.test")
-	for what, s := range map[string]RRset{
+func TestRenderRejectsMalformedRRsets(t *testing.T) {
+	owner := mustParseName(t, "a.send.customer.test")
+	for desc, s := range map[string]RRset{
 		"no data":                 {owner, TypeA, 300, nil},
 		"an address of 3 octets":  {owner, TypeA, 300, [][]byte{{1, 2, 3}}},
 		"an alias to no name":     {owner, TypeCNAME, 300, [][]byte{{3, 'a'}}},
@@ -113,32 +113,32 @@ func TestRecordsThatNoParserMakesAreRefused(t *testing.T) {
 		"data not sorted":         {owner, TypeA, 300, [][]byte{{2, 2, 2, 2}, {1, 1, 1, 1}}},
 		"data twice":              {owner, TypeA, 300, [][]byte{{1, 1, 1, 1}, {1, 1, 1, 1}}},
 		"TTL 0":                   {owner, TypeA, 0, [][]byte{{1, 1, 1, 1}}},
-		"more than fits":          {owner, 65400, 300, [][]byte{make([]byte, maxRRset+1)}},
+		"more than fits":          {owner, 65400, 300, [][]byte{make([]byte, maxRRsetSize+1)}},
 	} {
 		p := delegatedPlan(t, "send.customer.test", testID)
 		p.Records = []RRset{s}
 		if _, err := Render(p); err == nil {
-			t.Errorf("%s was rendered", what)
+			t.Errorf("%s was rendered", desc)
 		}
 	}
 }
 
-func TestPlansThatAreRefused(t *testing.T) {
-	for what, c := range map[string]struct {
-		change func(p *Plan)
-		reason string
+func TestRenderRejectsInvalidPlans(t *testing.T) {
+	for desc, c := range map[string]struct {
+		change  func(p *Plan)
+		wantErr string
 	}{
 		"an unknown mode":        {func(p *Plan) { p.Mode = 7 }, "mode 7"},
 		"no zone":                {func(p *Plan) { p.Zone = "" }, "two labels"},
-		"a top-level zone":       {func(p *Plan) { p.Zone = name(t, "test") }, "two labels"},
+		"a top-level zone":       {func(p *Plan) { p.Zone = mustParseName(t, "test") }, "two labels"},
 		"no servers":             {func(p *Plan) { p.Servers = nil }, "name servers"},
 		"five servers":           {func(p *Plan) { p.Servers = append(p.Servers, p.Servers[0], p.Servers[0], p.Servers[0]) }, "1 to 4"},
 		"a server twice":         {func(p *Plan) { p.Servers[1] = p.Servers[0] }, "twice"},
-		"a server in the zone":   {func(p *Plan) { p.Servers[0].Name = name(t, "ns1.send.customer.test") }, "platform zone"},
+		"a server in the zone":   {func(p *Plan) { p.Servers[0].Name = mustParseName(t, "ns1.send.customer.test") }, "platform zone"},
 		"a server without label": {func(p *Plan) { p.Servers[0].Server = "www" }, "ns1"},
-		"targets of a zone":      {func(p *Plan) { p.Targets.Bounce = Target{name(t, "a.p.example"), 1} }, "no targets"},
-		"a key elsewhere":        {func(p *Plan) { p.Keys[0].Owner = name(t, "a.b.send.customer.test") }, "not below"},
-		"a key at _domainkey":    {func(p *Plan) { p.Keys[0].Owner = name(t, "_domainkey.send.customer.test") }, "not below"},
+		"targets of a zone":      {func(p *Plan) { p.Targets.Bounce = Target{mustParseName(t, "a.p.example"), 1} }, "no targets"},
+		"a key elsewhere":        {func(p *Plan) { p.Keys[0].Owner = mustParseName(t, "a.b.send.customer.test") }, "not below"},
+		"a key at _domainkey":    {func(p *Plan) { p.Keys[0].Owner = mustParseName(t, "_domainkey.send.customer.test") }, "not below"},
 		"a key twice":            {func(p *Plan) { p.Keys = append(p.Keys, p.Keys[0]) }, "twice"},
 		"a key without payload":  {func(p *Plan) { p.Keys[0].Payload = "" }, "no payload"},
 		"a key of TTL 1":         {func(p *Plan) { p.Keys[0].TTL = 1 }, "TTL 1"},
@@ -147,30 +147,30 @@ func TestPlansThatAreRefused(t *testing.T) {
 		p := delegatedPlan(t, "send.customer.test", testID)
 		c.change(&p)
 		_, err := Render(p)
-		wantRefusal(t, what, err, c.reason)
+		checkErrorContains(t, desc, err, c.wantErr)
 	}
-	for what, c := range map[string]struct {
-		change func(p *Plan)
-		reason string
+	for desc, c := range map[string]struct {
+		change  func(p *Plan)
+		wantErr string
 	}{
-		"a zone":                     {func(p *Plan) { p.Zone = name(t, "a.test") }, "neither zone"},
-		"extra records":              {func(p *Plan) { p.Records = []RRset{set(t, "a.test", TypeA, 300, "192.0.2.1")} }, "extra records"},
+		"a zone":                     {func(p *Plan) { p.Zone = mustParseName(t, "a.test") }, "neither zone"},
+		"extra records":              {func(p *Plan) { p.Records = []RRset{mustRRset(t, "a.test", TypeA, 300, "192.0.2.1")} }, "extra records"},
 		"a slot without target":      {func(p *Plan) { p.Targets.Keys[1] = Target{} }, "without a target"},
 		"a target twice":             {func(p *Plan) { p.Targets.Bounce = p.Targets.Tracking }, "twice"},
-		"a key at no target":         {func(p *Plan) { p.Keys[0].Owner = name(t, "k9."+testID+".dkim.p.example") }, "not one of the targets"},
+		"a key at no target":         {func(p *Plan) { p.Keys[0].Owner = mustParseName(t, "k9."+testID+".dkim.p.example") }, "not one of the targets"},
 		"a key at the bounce target": {func(p *Plan) { p.Keys[0].Owner = p.Targets.Bounce.Name }, "not one of the targets"},
 		"a policy without target":    {func(p *Plan) { p.DMARC, p.Targets.DMARC = "v=DMARC1; p=none", Target{} }, "without a target"},
 	} {
 		p := cnamePlan(t, testID)
 		c.change(&p)
 		_, err := Render(p)
-		wantRefusal(t, "CNAME mode, "+what, err, c.reason)
+		checkErrorContains(t, "CNAME mode, "+desc, err, c.wantErr)
 	}
 }
 
 // A release that learns more about what people should not write has state and commands of
 // nodes that did not know it. All of that renders as it did: see Render.
-func TestWhatPeopleShouldNotWriteIsRendered(t *testing.T) {
+func TestRenderAcceptsRecordsThatAPIRejects(t *testing.T) {
 	for _, policy := range []string{"p=none", "v=DMARC1; p=drop", "v=DMARC1; p=none; psd=n"} {
 		if CheckDMARCPolicy(policy) == nil {
 			t.Fatalf("%q is taken from people: choose one that is not", policy)
@@ -179,7 +179,7 @@ func TestWhatPeopleShouldNotWriteIsRendered(t *testing.T) {
 		p.DMARC, pool.DMARC = policy, policy
 		if b, err := Render(p); err != nil {
 			t.Errorf("a domain's policy %q: %v", policy, err)
-		} else if text, _ := b.LookupTXT(name(t, "_dmarc.send.customer.test")); text != policy {
+		} else if text, _ := b.LookupTXT(mustParseName(t, "_dmarc.send.customer.test")); text != policy {
 			t.Errorf("a domain's policy %q is answered as %q", policy, text)
 		}
 		if _, err := RenderPool(pool); err != nil {
@@ -187,42 +187,42 @@ func TestWhatPeopleShouldNotWriteIsRendered(t *testing.T) {
 		}
 	}
 	const owner = "x.send.customer.test"
-	for what, s := range map[string]RRset{
-		"an SPF record with an error":   TextRRset(name(t, owner), 300, "v=spf1 192.0.2.1 -all"),
-		"a key that is cut short":       TextRRset(name(t, "s._domainkey.send.customer.test"), 300, "v=DKIM1; p=AAA"),
-		"a policy that is none":         TextRRset(name(t, "_dmarc.x.send.customer.test"), 300, "v=DMARC1; p=drop"),
-		"a type that is obsolete":       {name(t, owner), 10, 300, [][]byte{{1}}},
-		"an alias of an address":        {name(t, owner), TypeCNAME, 300, [][]byte{[]byte(name(t, "192.0.2.1"))}},
-		"a mail exchanger's address":    {name(t, owner), TypeMX, 300, [][]byte{append([]byte{0, 10}, name(t, "192.0.2.1")...)}},
-		"a certificate without content": {name(t, owner), 257, 300, [][]byte{{0}}},
+	for desc, s := range map[string]RRset{
+		"an SPF record with an error":   TextRRset(mustParseName(t, owner), 300, "v=spf1 192.0.2.1 -all"),
+		"a key that is cut short":       TextRRset(mustParseName(t, "s._domainkey.send.customer.test"), 300, "v=DKIM1; p=AAA"),
+		"a policy that is none":         TextRRset(mustParseName(t, "_dmarc.x.send.customer.test"), 300, "v=DMARC1; p=drop"),
+		"a type that is obsolete":       {mustParseName(t, owner), 10, 300, [][]byte{{1}}},
+		"an alias of an address":        {mustParseName(t, owner), TypeCNAME, 300, [][]byte{[]byte(mustParseName(t, "192.0.2.1"))}},
+		"a mail exchanger's address":    {mustParseName(t, owner), TypeMX, 300, [][]byte{append([]byte{0, 10}, mustParseName(t, "192.0.2.1")...)}},
+		"a certificate without content": {mustParseName(t, owner), 257, 300, [][]byte{{0}}},
 	} {
 		if CheckRecord(s.Owner, s.Type, s.Data[0]) == nil {
-			t.Fatalf("%s is taken from people: choose one that is not", what)
+			t.Fatalf("%s is taken from people: choose one that is not", desc)
 		}
 		p := delegatedPlan(t, "send.customer.test", testID)
 		p.Records = []RRset{s}
 		if _, err := Render(p); err != nil {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: %v", desc, err)
 		}
 	}
 }
 
-func TestPoolsThatAreRefused(t *testing.T) {
+func TestRenderPoolRejectsInvalidPlans(t *testing.T) {
 	ranges := func(n int) (list []string) {
 		for i := range n {
 			list = append(list, "ip6:2001:db8:"+strings.Repeat("f", i%4+1)+"::"+string(rune('a'+i%6))+"/128")
 		}
 		return list
 	}
-	for what, c := range map[string]struct {
-		change func(p *PoolPlan)
-		reason string
+	for desc, c := range map[string]struct {
+		change  func(p *PoolPlan)
+		wantErr string
 	}{
 		"spf_all":                   {func(p *PoolPlan) { p.SPFAll = "?all" }, "?all"},
 		"a look-up":                 {func(p *PoolPlan) { p.SPF = []string{"a:spf.test"} }, "literal"},
 		"an include of no host":     {func(p *PoolPlan) { p.SPF = []string{"include:%{d}.spf.test"} }, "not the name of a host"},
-		"ten vendors":               {func(p *PoolPlan) { p.SPF = vendors(10) }, "fewer vendors"},
-		"vendors beside parts":      {func(p *PoolPlan) { p.SPF = append(ranges(100), vendors(6)...) }, "fewer vendors"},
+		"ten vendors":               {func(p *PoolPlan) { p.SPF = vendorIncludes(10) }, "fewer vendors"},
+		"vendors beside parts":      {func(p *PoolPlan) { p.SPF = append(ranges(100), vendorIncludes(6)...) }, "fewer vendors"},
 		"no address":                {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2"} }, "literal"},
 		"the other family":          {func(p *PoolPlan) { p.SPF = []string{"ip4:2001:db8::1"} }, "literal"},
 		"a mapped address":          {func(p *PoolPlan) { p.SPF = []string{"ip6:::ffff:192.0.2.1"} }, "literal"},
@@ -234,32 +234,32 @@ func TestPoolsThatAreRefused(t *testing.T) {
 		"nowhere to split to":       {func(p *PoolPlan) { p.SPF, p.IncludeBase = ranges(40), "" }, "cannot be split"},
 		"an exchanger without name": {func(p *PoolPlan) { p.MX[0].Host = "" }, "no name"},
 		"a null MX among others":    {func(p *PoolPlan) { p.MX = append(p.MX, MX{0, Root}) }, "null MX"},
-		"click twice":               {func(p *PoolPlan) { p.TrackingCNAME = name(t, "edge.test") }, "one of the two"},
+		"click twice":               {func(p *PoolPlan) { p.TrackingCNAME = mustParseName(t, "edge.test") }, "one of the two"},
 		"a mapped click address":    {func(p *PoolPlan) { p.TrackingAddresses = []netip.Addr{netip.MustParseAddr("::ffff:192.0.2.1")} }, "neither"},
 		"a long policy":             {func(p *PoolPlan) { p.DMARC = "v=DMARC1; " + strings.Repeat("x", 500) }, "at most"},
 	} {
 		p := testPool(t)
 		c.change(&p)
 		_, err := RenderPool(p)
-		wantRefusal(t, what, err, c.reason)
+		checkErrorContains(t, desc, err, c.wantErr)
 	}
 }
 
-func TestPlatformZonesThatAreRefused(t *testing.T) {
-	for what, c := range map[string]struct {
-		change func(p *PlatformPlan)
-		reason string
+func TestRenderPlatformRejectsInvalidPlans(t *testing.T) {
+	for desc, c := range map[string]struct {
+		change  func(p *PlatformPlan)
+		wantErr string
 	}{
-		"a top-level zone":       {func(p *PlatformPlan) { p.Apex = name(t, "example") }, "two labels"},
+		"a top-level zone":       {func(p *PlatformPlan) { p.Apex = mustParseName(t, "example") }, "two labels"},
 		"no contact":             {func(p *PlatformPlan) { p.Contact = "" }, "contact"},
 		"a server of other name": {func(p *PlatformPlan) { p.Servers[0].Label = "dns1" }, "ns1"},
 		"a server twice":         {func(p *PlatformPlan) { p.Servers[1].Label = "ns1" }, "once"},
-		"an include elsewhere":   {func(p *PlatformPlan) { p.Includes = []RRset{set(t, "x.p.example", TypeTXT, 300, "x")} }, "not below"},
+		"an include elsewhere":   {func(p *PlatformPlan) { p.Includes = []RRset{mustRRset(t, "x.p.example", TypeTXT, 300, "x")} }, "not below"},
 	} {
 		p := testPlatform(t)
 		c.change(&p)
 		_, err := RenderPlatform(p)
-		wantRefusal(t, what, err, c.reason)
+		checkErrorContains(t, desc, err, c.wantErr)
 	}
 	for owner, typ := range map[string]Type{
 		"x.test": TypeTXT, "ns1.p.example": TypeTXT, "ns9.p.example": TypeTXT, "x.ns2.p.example": TypeTXT, "dkim.p.example": TypeTXT,
@@ -270,14 +270,14 @@ func TestPlatformZonesThatAreRefused(t *testing.T) {
 		if typ == TypeNS {
 			value = "x.test."
 		}
-		p.Records = []RRset{set(t, owner, typ, 300, value)}
+		p.Records = []RRset{mustRRset(t, owner, typ, 300, value)}
 		if _, err := RenderPlatform(p); err == nil {
 			t.Errorf("an operator's record at %s was taken", owner)
 		}
 	}
 }
 
-func vendors(n int) (list []string) {
+func vendorIncludes(n int) (list []string) {
 	for i := range n {
 		list = append(list, fmt.Sprintf("include:spf%d.vendor.test", i))
 	}
@@ -285,31 +285,31 @@ func vendors(n int) (list []string) {
 }
 
 // Parts of an SPF record fit, nothing is lost, and the order is kept.
-func TestALongSPFRecordIsSplit(t *testing.T) {
+func TestLongSPFRecordIsSplit(t *testing.T) {
 	p := testPool(t)
 	p.SPF = nil
 	for i := range 150 {
 		p.SPF = append(p.SPF, "ip4:"+netip.AddrFrom4([4]byte{198, 51, 100, byte(i)}).String())
 	}
 	pool := mustRenderPool(t, p)
-	var all []string
+	var mechanisms []string
 	parts := pool.Includes()
-	whole := joinText(string(parts[len(parts)-1].Data[0]))
-	if parts = parts[:len(parts)-1]; strings.Count(whole, "include:") != len(parts) {
-		t.Errorf("who includes the pool's record gets %s", whole)
+	top := joinTXTStrings(string(parts[len(parts)-1].Data[0]))
+	if parts = parts[:len(parts)-1]; strings.Count(top, "include:") != len(parts) {
+		t.Errorf("who includes the pool's record gets %s", top)
 	}
 	for _, s := range parts {
-		text := joinText(string(s.Data[0]))
+		text := joinTXTStrings(string(s.Data[0]))
 		if len(text) > MaxSPFLength || !strings.HasSuffix(text, " -all") {
 			t.Errorf("a part of %d octets: %s", len(text), text)
 		}
 		fields := strings.Fields(text)
-		all = append(all, fields[1:len(fields)-1]...)
+		mechanisms = append(mechanisms, fields[1:len(fields)-1]...)
 	}
-	if strings.Join(all, " ") != strings.Join(p.SPF, " ") {
-		t.Errorf("the parts have %d mechanisms, the pool %d", len(all), len(p.SPF))
+	if strings.Join(mechanisms, " ") != strings.Join(p.SPF, " ") {
+		t.Errorf("the parts have %d mechanisms, the pool %d", len(mechanisms), len(p.SPF))
 	}
-	if n := len(parts); n < 2 || n > maxParts {
+	if n := len(parts); n < 2 || n > maxPoolSPFLookups {
 		t.Errorf("%d parts", n)
 	}
 	platform := testPlatform(t)
@@ -317,7 +317,7 @@ func TestALongSPFRecordIsSplit(t *testing.T) {
 	mustRenderPlatform(t, platform)
 }
 
-func TestABranchKeepsWhatItWasMadeOf(t *testing.T) {
+func TestAnswersRetainPlanData(t *testing.T) {
 	p := cnamePlan(t, testID)
 	p.Attachment = []byte("sealed\x00halves")
 	b := mustRender(t, p)
@@ -330,7 +330,7 @@ func TestABranchKeepsWhatItWasMadeOf(t *testing.T) {
 	if text, ok := b.LookupTXT(p.Targets.Bounce.Name); ok {
 		t.Errorf("the pool's text %q is not the branch's", text)
 	}
-	if _, ok := b.LookupTXT(name(t, "elsewhere.test")); ok || Answers("").Attachment() != "" || Answers("").Anchors() != nil {
+	if _, ok := b.LookupTXT(mustParseName(t, "elsewhere.test")); ok || Answers("").Attachment() != "" || Answers("").Anchors() != nil {
 		t.Error("text, attachment or anchors of nothing")
 	}
 	unproven := delegatedPlan(t, "send.customer.test", testID)
@@ -351,7 +351,7 @@ func TestABranchKeepsWhatItWasMadeOf(t *testing.T) {
 
 // A domain in CNAME mode with three RSA keys and their sealed keys is the
 // fleet's usual block: its size is what a million of them cost.
-func TestABranchIsSmall(t *testing.T) {
+func TestTypicalAnswersSize(t *testing.T) {
 	p := cnamePlan(t, testID)
 	p.Attachment = make([]byte, 560)
 	if b := mustRender(t, p); len(b) > 2200 {
@@ -363,33 +363,33 @@ func TestABranchIsSmall(t *testing.T) {
 }
 
 // What comes in a plan is bounded as what is read from text is.
-func TestRRsetsOfAPlanAreBounded(t *testing.T) {
-	owner := name(t, "a.send.customer.test")
+func TestStoredRRsetSizeLimits(t *testing.T) {
+	owner := mustParseName(t, "a.send.customer.test")
 	var many, large [][]byte
-	for i := range maxRecords + 1 {
+	for i := range maxRRsetRecords + 1 {
 		many = append(many, []byte{192, 0, byte(i >> 8), byte(i)})
 	}
 	for i := range 3 {
-		large = append(large, append([]byte{byte(i)}, make([]byte, maxRRset/2)...))
+		large = append(large, append([]byte{byte(i)}, make([]byte, maxRRsetSize/2)...))
 	}
-	for what, c := range map[string]struct {
+	for desc, c := range map[string]struct {
 		set RRset
 		ok  bool
 	}{
-		"as many as there may be": {RRset{owner, TypeA, 300, many[:maxRecords]}, true},
+		"as many as there may be": {RRset{owner, TypeA, 300, many[:maxRRsetRecords]}, true},
 		"one more":                {RRset{owner, TypeA, 300, many}, false},
-		"as large as it may be":   {RRset{owner, 65400, 300, [][]byte{large[0][:maxRRset/2], large[1][:maxRRset/2]}}, true},
+		"as large as it may be":   {RRset{owner, 65400, 300, [][]byte{large[0][:maxRRsetSize/2], large[1][:maxRRsetSize/2]}}, true},
 		"larger":                  {RRset{owner, 65400, 300, large[:2]}, false},
 	} {
 		if err := checkStoredRRset(c.set); (err == nil) != c.ok {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: %v", desc, err)
 		}
 	}
 }
 
 // Receivers follow ten includes, however short their names are. One is for customers who include the record.
-func TestPoolsThatReceiversWouldNotReadAreRefused(t *testing.T) {
-	p := PoolPlan{Number: 1, ID: "p", SPFAll: "~all", IncludeBase: name(t, "a.b")}
+func TestRenderPoolLimitsSPFLookupsAndMX(t *testing.T) {
+	p := PoolPlan{Number: 1, ID: "p", SPFAll: "~all", IncludeBase: mustParseName(t, "a.b")}
 	for n := range 200 {
 		p.SPF = append(p.SPF, fmt.Sprintf("ip6:2001:db8:1111:2222:3333:4444:5555:%x", 0x1000+n))
 	}
@@ -400,10 +400,10 @@ func TestPoolsThatReceiversWouldNotReadAreRefused(t *testing.T) {
 	if pool, err := RenderPool(p); err != nil || len(pool.Includes()) < 2 {
 		t.Errorf("%v", err)
 	}
-	for n := range maxRecords + 1 {
-		p.MX = append(p.MX, MX{Preference: uint16(n), Host: name(t, "mx.p.example")})
+	for n := range maxRRsetRecords + 1 {
+		p.MX = append(p.MX, MX{Preference: uint16(n), Host: mustParseName(t, "mx.p.example")})
 	}
-	if _, err := RenderPool(p); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("at most %d", maxRecords)) {
+	if _, err := RenderPool(p); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("at most %d", maxRRsetRecords)) {
 		t.Errorf("%v", err)
 	}
 }

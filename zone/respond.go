@@ -10,19 +10,19 @@ import (
 // Responder answers messages from a tree. Each worker has its own: it holds the
 // buffers of the query at hand and is not safe for concurrent use.
 type Responder struct {
-	tree    *Index
-	nsid    string
-	query   query
-	answer  answer
-	queries *keyQueryShard // nil: queries for keys are not counted
-	tally   tally          // taken by the worker that owns the responder
-	signed  TSIGHandler    // nil: we share no key with anyone
+	index       *Index
+	nsid        string
+	query       parsedQuery
+	result      lookupResult
+	keyQueries  *keyQueryShard // nil: queries for keys are not counted
+	counts      batchCounts    // taken by the worker that owns the responder
+	tsigHandler TSIGHandler    // nil: we share no key with anyone
 
 	// What begin reads once for a batch.
-	guard   *guard // nil: nothing is limited, cookies are not looked at
-	secrets *CookieSecrets
-	now     int64  // nanoseconds since the server started
-	unix    uint32 // seconds since 1970
+	shared   *responderShared // nil: nothing is limited, cookies are not looked at
+	secrets  *CookieSecrets
+	uptime   int64  // nanoseconds since the server started
+	unixTime uint32 // seconds since 1970
 
 	// Of the query at hand.
 	options replyOptions
@@ -34,11 +34,11 @@ type Responder struct {
 }
 
 // guard is what the responders of a server share.
-type guard struct {
-	secrets   atomic.Pointer[CookieSecrets]
-	limiter   *limiter // nil: nothing is limited
-	started   time.Time
-	keepalive uint16 // how long an idle connection lasts, in tenths of a second
+type responderShared struct {
+	secrets          atomic.Pointer[CookieSecrets]
+	limiter          *rateLimiter // nil: nothing is limited
+	startTime        time.Time
+	keepaliveTimeout uint16 // how long an idle connection lasts, in tenths of a second
 }
 
 // replyOptions are the EDNS options of a reply.
@@ -52,28 +52,28 @@ type replyOptions struct {
 type extendedError uint16
 
 const (
-	noExtended extendedError = 0 // "Other Error", which we never send
+	edeNone extendedError = 0 // "Other Error", which we never send
 	// notReady is for a node that listens before it has anything to answer from.
 	// Ours does not listen then.
-	notReady         extendedError = 14
-	notAuthoritative extendedError = 20
-	notSupported     extendedError = 21
+	edeNotReady         extendedError = 14
+	edeNotAuthoritative extendedError = 20
+	edeNotSupported     extendedError = 21
 )
 
 // NewResponder makes a responder; nsid may be empty, and is cut at MaxNSID.
-func NewResponder(t *Index, nsid string) *Responder { return newResponder(t, nsid, nil) }
+func NewResponder(idx *Index, nsid string) *Responder { return newResponder(idx, nsid, nil) }
 
-func newResponder(t *Index, nsid string, g *guard) *Responder {
-	return &Responder{tree: t, nsid: nsid[:min(len(nsid), MaxNSIDLength)], guard: g}
+func newResponder(idx *Index, nsid string, shared *responderShared) *Responder {
+	return &Responder{index: idx, nsid: nsid[:min(len(nsid), MaxNSIDLength)], shared: shared}
 }
 
 // begin reads what holds for a batch of messages.
-func (r *Responder) begin(now time.Time) {
-	if r.guard == nil {
+func (r *Responder) beginBatch(now time.Time) {
+	if r.shared == nil {
 		return
 	}
-	r.secrets = r.guard.secrets.Load()
-	r.now, r.unix = int64(now.Sub(r.guard.started)), uint32(now.Unix())
+	r.secrets = r.shared.secrets.Load()
+	r.uptime, r.unixTime = int64(now.Sub(r.shared.startTime)), uint32(now.Unix())
 }
 
 // Sizes of messages in octets.
@@ -110,139 +110,139 @@ const (
 // An error reply exceeds the query's length only by our EDNS options. Past a rate limit, a
 // reply is never longer than the query.
 func (r *Responder) Reply(dst, message []byte, tcp bool) []byte {
-	return r.reply(dst, message, &source{tcp: tcp})
+	return r.reply(dst, message, &querySource{tcp: tcp})
 }
 
 // reply is Reply to a source.
-func (r *Responder) reply(dst, message []byte, from *source) []byte {
+func (r *Responder) reply(dst, message []byte, from *querySource) []byte {
 	q := &r.query
 	v := q.parse(message)
-	if v == silent {
-		q.spend()
-		r.tally[slotDropped]++
+	if v == verdictDrop {
+		q.clearPrefetched()
+		r.counts[counterDropped]++
 		return dst
 	}
-	cookie := r.secrets.judge(&r.cookie, q.cookie, from, r.unix)
-	if v == cookieOnly && cookie == cookieNone {
-		v = malformed // as a server without cookies has it
+	cookie := r.secrets.verify(&r.cookie, q.cookie, from, r.unixTime)
+	if v == verdictCookieOnly && cookie == cookieNone {
+		v = verdictMalformed // as a server without cookies has it
 	}
 	rcode := v.rcode()
-	if v == genuine {
-		r.tree.lookup(q, &r.answer)
-		if r.answer.counted != 0 && r.queries != nil {
-			r.queries.note(r.answer.counted)
+	if v == verdictStandardQuery {
+		r.index.lookup(q, &r.result)
+		if r.result.countedKeyHash != 0 && r.keyQueries != nil {
+			r.keyQueries.increment(r.result.countedKeyHash)
 		}
-		rcode = int(r.answer.rcode)
-	} else if r.signed != nil {
-		if out, ok := r.hand(v, dst, message, from); ok {
+		rcode = int(r.result.rcode)
+	} else if r.tsigHandler != nil {
+		if out, ok := r.dispatchTSIG(v, dst, message, from); ok {
 			return out
 		}
 	}
-	r.choose(v, cookie, from)
-	cut := false
+	r.chooseOptions(v, cookie, from)
+	truncate := false
 	switch {
-	case cookie != cookieGood && r.limited(v, from):
+	case cookie != cookieValid && r.applyRateLimit(v, from):
 		r.options = replyOptions{}
-		if cut = r.cuttable(v); cut {
-			rcode = r.cutRcode(cookie, message)
+		if truncate = r.canTruncate(v); truncate {
+			rcode = r.rateLimitedRcode(cookie, message)
 		}
-	case v == cookieOnly && cookie == cookieBad:
+	case v == verdictCookieOnly && cookie == cookieInvalid:
 		rcode = rcodeBadCookie // RFC 7873 section 5.4
 	}
 
-	limit := q.limit(from.tcp)
+	limit := q.maxReplySize(from.tcp)
 	if !from.tcp { // over TCP most replies are far shorter than the limit
 		dst = slices.Grow(dst, limit)
 	}
 	start := len(dst)
-	dst = appendHead(dst, message, q, rcode)
+	dst = appendHeaderAndQuestion(dst, message, q, rcode)
 	switch {
-	case cut && rcode == rcodeSuccess:
+	case truncate && rcode == rcodeSuccess:
 		dst[start+2] |= flagTC
-	case v == genuine && !cut:
+	case v == verdictStandardQuery && !truncate:
 		dst = r.appendSections(dst, start, limit)
 	}
-	if q.edns {
+	if q.hasEDNS {
 		dst = r.appendOPT(dst, start, rcode)
 	}
-	if v == unknownKey {
-		dst = q.appendUnknownKey(dst, start)
+	if v == verdictUnknownTSIGKey {
+		dst = q.appendBadKeyTSIG(dst, start)
 	}
-	r.tally[slotRcodes+rcode]++
-	if q.end > headerSize {
-		r.tally[slotTypes+typeGroup(q.qtype)]++
+	r.counts[counterRcodes+rcode]++
+	if q.questionEnd > headerSize {
+		r.counts[counterTypes+typeGroup(q.qtype)]++
 	}
-	q.spend()
+	q.clearPrefetched()
 	return dst
 }
 
 // appendSections appends the sections of the answer that was looked up.
 func (r *Responder) appendSections(dst []byte, start, limit int) []byte {
-	q, a := &r.query, &r.answer
-	room := limit
-	if q.edns {
-		room -= r.optLength()
+	q, a := &r.query, &r.result
+	capacity := limit
+	if q.hasEDNS {
+		capacity -= r.optLength()
 	}
-	dst = appendAnswer(dst, start, q, a, room)
-	if a.minimal {
+	dst = appendAnswer(dst, start, q, a, capacity)
+	if a.isMinimalANY {
 		dst = appendHINFO(dst, start)
 	}
 	return dst
 }
 
 // choose decides which EDNS options the reply has.
-func (r *Responder) choose(v verdict, cookie cookieState, from *source) {
+func (r *Responder) chooseOptions(v queryVerdict, cookie cookieState, from *querySource) {
 	q := &r.query
-	r.options = replyOptions{nsid: q.nsid && r.nsid != "", cookie: cookie != cookieNone}
-	if !q.edns {
+	r.options = replyOptions{nsid: q.wantsNSID && r.nsid != "", cookie: cookie != cookieNone}
+	if !q.hasEDNS {
 		return
 	}
 	// Over UDP the option means nothing (RFC 7828 section 3.2.1).
-	r.options.keepalive = q.keepalive && from.tcp && r.guard != nil
+	r.options.keepalive = q.wantsKeepalive && from.tcp && r.shared != nil
 	switch {
-	case v == genuine && r.answer.outcome == OutcomeRefused:
-		r.options.extended = notAuthoritative
-	case v == refused || v == notImplemented:
-		r.options.extended = notSupported
+	case v == verdictStandardQuery && r.result.outcome == OutcomeRefused:
+		r.options.extended = edeNotAuthoritative
+	case v == verdictRefused || v == verdictNotImplemented:
+		r.options.extended = edeNotSupported
 	}
 }
 
 // limited counts a reply and says whether it is past a limit. TCP is not counted:
 // its addresses are not forged, and its connections have limits of their own.
-func (r *Responder) limited(v verdict, from *source) bool {
-	if from.tcp || from.length == 0 || r.guard == nil || r.guard.limiter == nil {
+func (r *Responder) applyRateLimit(v queryVerdict, from *querySource) bool {
+	if from.tcp || from.length == 0 || r.shared == nil || r.shared.limiter == nil {
 		return false
 	}
-	class, owner := classError, uint64(0)
-	if r.cuttable(v) {
-		class, owner = classAnswer, r.answer.origin
-		if r.answer.outcome == OutcomeNXDomain {
+	class, key := classError, uint64(0)
+	if r.canTruncate(v) {
+		class, key = classAnswer, r.result.rateLimitKey
+		if r.result.outcome == OutcomeNXDomain {
 			class = classNXDomain
 		}
 	}
-	switch r.guard.limiter.take(from, r.now, class, owner) {
-	case within:
+	switch r.shared.limiter.countReply(from, r.uptime, class, key) {
+	case withinLimit:
 		return false
-	case overTotal:
-		r.tally[slotLimited+int(limitClasses)]++
+	case overTotalLimit:
+		r.counts[counterRateLimited+int(numLimitClasses)]++
 	default:
-		r.tally[slotLimited+int(class)]++
+		r.counts[counterRateLimited+int(class)]++
 	}
 	return true
 }
 
 // cuttable says whether the reply has anything that a limit may cut off. An error has
 // nothing but its options: TC would only make its sender ask again over TCP.
-func (r *Responder) cuttable(v verdict) bool {
-	return v == genuine && r.answer.outcome != OutcomeRefused
+func (r *Responder) canTruncate(v queryVerdict) bool {
+	return v == verdictStandardQuery && r.result.outcome != OutcomeRefused
 }
 
 // cutRcode is the response code of an answer past its limit: NOERROR, with TC; or
 // BADCOOKIE to a client whose cookie is not ours any more (RFC 7873 section 5.2.3),
 // which makes it ask again with the cookie of the reply. A client that has no
 // server's half yet gets none: the reply would be longer than the query.
-func (r *Responder) cutRcode(cookie cookieState, message []byte) int {
-	if cookie != cookieBad || r.query.end+optSize+optionHeader+cookieSize > len(message) {
+func (r *Responder) rateLimitedRcode(cookie cookieState, message []byte) int {
+	if cookie != cookieInvalid || r.query.questionEnd+optSize+optionHeaderSize+cookieSize > len(message) {
 		return rcodeSuccess
 	}
 	r.options.cookie = true
@@ -250,29 +250,29 @@ func (r *Responder) cutRcode(cookie cookieState, message []byte) int {
 }
 
 // rcode is the response code of a verdict that is the whole reply.
-func (v verdict) rcode() int {
+func (v queryVerdict) rcode() int {
 	switch v {
-	case malformed:
+	case verdictMalformed:
 		return rcodeFormErr
-	case notImplemented:
+	case verdictNotImplemented:
 		return rcodeNotImp
-	case refused:
+	case verdictRefused:
 		return rcodeRefused
-	case badVersion:
+	case verdictBadVersion:
 		return rcodeBadVers
-	case unknownKey:
+	case verdictUnknownTSIGKey:
 		return rcodeNotAuth
 	}
 	return rcodeSuccess
 }
 
 // limit is how long the reply may be in octets.
-func (q *query) limit(tcp bool) int {
+func (q *parsedQuery) maxReplySize(tcp bool) int {
 	switch {
 	case tcp:
 		return MaxTCPSize
-	case q.edns:
-		return min(int(q.size), MaxUDPSize)
+	case q.hasEDNS:
+		return min(int(q.udpSize), MaxUDPSize)
 	}
 	return MinUDPSize
 }
@@ -280,33 +280,33 @@ func (q *query) limit(tcp bool) int {
 // appendHead appends the header and, where one was understood, the question as
 // it was asked. Of the flags only OPCODE and RD are repeated: RA, AD and CD are
 // not for an authority to set (RFC 4035 section 3.1.6), Z is reserved.
-func appendHead(dst, message []byte, q *query, rcode int) []byte {
+func appendHeaderAndQuestion(dst, message []byte, q *parsedQuery, rcode int) []byte {
 	flags := 0x80 | q.opcode<<3
 	if q.rd {
 		flags |= 0x01
 	}
 	questions := byte(0)
-	if q.end > headerSize {
+	if q.questionEnd > headerSize {
 		questions = 1
 	}
 	dst = append(dst, message[0], message[1], flags, byte(rcode&0x0f), 0, questions, 0, 0, 0, 0, 0, 0)
-	return append(dst, message[headerSize:q.end]...)
+	return append(dst, message[headerSize:q.questionEnd]...)
 }
 
 // optLength is the length of what appendOPT appends.
 func (r *Responder) optLength() int {
 	length, o := optSize, &r.options
 	if o.nsid {
-		length += optionHeader + len(r.nsid)
+		length += optionHeaderSize + len(r.nsid)
 	}
 	if o.cookie {
-		length += optionHeader + cookieSize
+		length += optionHeaderSize + cookieSize
 	}
 	if o.keepalive {
-		length += optionHeader + 2
+		length += optionHeaderSize + 2
 	}
-	if o.extended != noExtended {
-		length += optionHeader + 2
+	if o.extended != edeNone {
+		length += optionHeaderSize + 2
 	}
 	return length
 }
@@ -315,8 +315,8 @@ func (r *Responder) optLength() int {
 // repeated, other flags clear, and the options chosen.
 func (r *Responder) appendOPT(dst []byte, start, rcode int) []byte {
 	var do byte
-	if r.query.do {
-		do = optDO
+	if r.query.dnssecOK {
+		do = ednsFlagDO
 	}
 	length, o := r.optLength()-optSize, &r.options
 	dst = append(dst, 0, 0, byte(typeOPT), MaxUDPSize>>8, MaxUDPSize&0xff, byte(rcode>>4), 0, do, 0, byte(length>>8), byte(length))
@@ -329,32 +329,32 @@ func (r *Responder) appendOPT(dst []byte, start, rcode int) []byte {
 		dst = append(dst, r.cookie[:]...)
 	}
 	if o.keepalive {
-		dst = append(dst, 0, optionAlive, 0, 2, byte(r.guard.keepalive>>8), byte(r.guard.keepalive))
+		dst = append(dst, 0, optionKeepalive, 0, 2, byte(r.shared.keepaliveTimeout>>8), byte(r.shared.keepaliveTimeout))
 	}
-	if o.extended != noExtended {
-		dst = append(dst, 0, optionExtended, 0, 2, byte(o.extended>>8), byte(o.extended))
+	if o.extended != edeNone {
+		dst = append(dst, 0, optionExtendedError, 0, 2, byte(o.extended>>8), byte(o.extended))
 	}
-	addCount(dst[start:], countAdditional)
+	incrementCount(dst[start:], offsetARCount)
 	return dst
 }
 
 // appendUnknownKey appends the TSIG record of an unsigned refusal: that of the
 // query without its MAC, saying BADKEY (RFC 8945 section 5.3.2). It stands last.
-func (q *query) appendUnknownKey(dst []byte, start int) []byte {
-	const fixed = 16 // time, fudge, MAC size, original id, error, other length
+func (q *parsedQuery) appendBadKeyTSIG(dst []byte, start int) []byte {
+	const fixedSize = 16 // time, fudge, MAC size, original id, error, other length
 	s := &q.tsig
-	if s.key == nil {
+	if s.keyName == nil {
 		return dst
 	}
-	length := len(s.algorithm) + fixed
-	dst = append(dst, s.key...)
+	length := len(s.algorithm) + fixedSize
+	dst = append(dst, s.keyName...)
 	dst = append(dst, 0, byte(typeTSIG), 0, classANY, 0, 0, 0, 0, byte(length>>8), byte(length))
 	dst = append(dst, s.algorithm...)
-	dst = append(dst, s.signed...)
+	dst = append(dst, s.timeAndFudge...)
 	dst = append(dst, 0, 0)
-	dst = append(dst, s.original...)
+	dst = append(dst, s.originalID...)
 	dst = append(dst, 0, tsigBadKey, 0, 0)
-	addCount(dst[start:], countAdditional)
+	incrementCount(dst[start:], offsetARCount)
 	return dst
 }
 
@@ -363,7 +363,7 @@ func (q *query) appendUnknownKey(dst []byte, start int) []byte {
 func appendHINFO(dst []byte, start int) []byte {
 	dst = append(dst, 0xc0, headerSize, 0, byte(typeHINFO), 0, classIN, 0, 0, ttlHINFO>>8, ttlHINFO&0xff, 0, 9)
 	dst = append(dst, "\x07RFC8482\x00"...)
-	addCount(dst[start:], countAnswer)
+	incrementCount(dst[start:], offsetANCount)
 	return dst
 }
 
@@ -373,10 +373,10 @@ const ttlHINFO = 3600
 
 // Offsets of counts in a header.
 const (
-	countAnswer     = 6
-	countAdditional = 10
+	offsetANCount = 6
+	offsetARCount = 10
 )
 
-func addCount(message []byte, at int) {
-	binary.BigEndian.PutUint16(message[at:], binary.BigEndian.Uint16(message[at:])+1)
+func incrementCount(message []byte, off int) {
+	binary.BigEndian.PutUint16(message[off:], binary.BigEndian.Uint16(message[off:])+1)
 }

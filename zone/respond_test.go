@@ -12,16 +12,16 @@ import (
 )
 
 func TestQuestionAndFlagsAreEchoed(t *testing.T) {
-	tree := packetTree(t)
-	message := ask(t, "ShOrT.p-DNS.test.", dns.TypeTXT, func(m *dns.Msg) {
+	idx := newPacketTestIndex(t)
+	message := packTestQuery(t, "ShOrT.p-DNS.test.", dns.TypeTXT, func(m *dns.Msg) {
 		m.RecursionDesired, m.RecursionAvailable, m.AuthenticatedData = true, true, true
 		m.CheckingDisabled, m.Zero, m.Truncated, m.Authoritative = true, true, true, true
 	})
-	reply := NewResponder(tree, "").Reply(nil, message, false)
-	if got := summary(unpack(t, reply)); got != "NOERROR qd1" {
+	reply := NewResponder(idx, "").Reply(nil, message, false)
+	if got := describeReply(mustUnpack(t, reply)); got != "NOERROR qd1" {
 		t.Errorf("got %q, want no flag but QR, AA and RD", got)
 	}
-	if m := unpack(t, reply); !m.RecursionDesired || !m.Authoritative || !m.Response {
+	if m := mustUnpack(t, reply); !m.RecursionDesired || !m.Authoritative || !m.Response {
 		t.Errorf("header %s", m.MsgHdr.String())
 	}
 	if end := len(message); !bytes.Equal(reply[headerSize:end], message[headerSize:end]) || !bytes.Equal(reply[:2], message[:2]) {
@@ -29,18 +29,18 @@ func TestQuestionAndFlagsAreEchoed(t *testing.T) {
 	}
 }
 
-func TestReplyGoesBehindWhatTheBufferHolds(t *testing.T) {
-	tree := packetTree(t)
-	message := ask(t, "short.p-dns.test.", dns.TypeTXT, edns(1232))
-	alone := NewResponder(tree, "").Reply(nil, message, true)
-	behind := NewResponder(tree, "").Reply([]byte("prefix"), message, true)
-	if string(behind[:6]) != "prefix" || !bytes.Equal(behind[6:], alone) {
-		t.Errorf("got %q\nwant prefix and %q", behind, alone)
+func TestReplyAppendsToBuffer(t *testing.T) {
+	idx := newPacketTestIndex(t)
+	message := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232))
+	want := NewResponder(idx, "").Reply(nil, message, true)
+	got := NewResponder(idx, "").Reply([]byte("prefix"), message, true)
+	if string(got[:6]) != "prefix" || !bytes.Equal(got[6:], want) {
+		t.Errorf("got %q\nwant prefix and %q", got, want)
 	}
 }
 
-func TestLimitsOfLength(t *testing.T) {
-	tree := packetTree(t)
+func TestReplySizeLimits(t *testing.T) {
+	idx := newPacketTestIndex(t)
 	for _, c := range []struct {
 		name string
 		size int // 0: no EDNS
@@ -62,11 +62,11 @@ func TestLimitsOfLength(t *testing.T) {
 		t.Run(fmt.Sprintf("%s of %d tcp %t", c.name, c.size, c.tcp), func(t *testing.T) {
 			var change []func(*dns.Msg)
 			if c.size > 0 {
-				change = append(change, edns(uint16(c.size)))
+				change = append(change, withEDNS(uint16(c.size)))
 			}
-			message := ask(t, c.name+".p-dns.test.", dns.TypeTXT, change...)
-			reply := NewResponder(tree, "").Reply(nil, message, c.tcp)
-			m := unpack(t, reply)
+			message := packTestQuery(t, c.name+".p-dns.test.", dns.TypeTXT, change...)
+			reply := NewResponder(idx, "").Reply(nil, message, c.tcp)
+			m := mustUnpack(t, reply)
 			limit := map[bool]int{false: min(MaxUDPSize, max(MinUDPSize, c.size)), true: MaxTCPSize}[c.tcp]
 			if len(reply) > limit || m.Truncated != c.tc {
 				t.Errorf("%d octets, TC %t; want at most %d, TC %t", len(reply), m.Truncated, limit, c.tc)
@@ -84,38 +84,38 @@ func TestLimitsOfLength(t *testing.T) {
 	}
 }
 
-func TestEDNSIsAnsweredInOurTerms(t *testing.T) {
-	tree := packetTree(t)
-	message := ask(t, "short.p-dns.test.", dns.TypeTXT, edns(4096,
+func TestReplyOPTIgnoresUnknownFlagsAndOptions(t *testing.T) {
+	idx := newPacketTestIndex(t)
+	message := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(4096,
 		&dns.EDNS0_SUBNET{Code: dns.EDNS0SUBNET, Family: 1, SourceNetmask: 24, Address: []byte{192, 0, 2, 0}},
 		&dns.EDNS0_LOCAL{Code: 65001, Data: []byte("unknown")}), func(m *dns.Msg) {
 		m.IsEdns0().SetDo()
 		m.IsEdns0().SetZ(0x1234)
 	})
-	opt := respond(t, tree, message, false).IsEdns0()
+	opt := replyFromIndex(t, idx, message, false).IsEdns0()
 	if opt.UDPSize() != MaxUDPSize || opt.Version() != 0 || !opt.Do() || opt.Z() != 0 || len(opt.Option) != 0 {
 		t.Errorf("got %s, want our size, DO and nothing else", opt)
 	}
-	if opt := respond(t, tree, ask(t, "short.p-dns.test.", dns.TypeTXT, edns(1232)), false).IsEdns0(); opt.Do() {
+	if opt := replyFromIndex(t, idx, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232)), false).IsEdns0(); opt.Do() {
 		t.Error("DO set without having been asked for")
 	}
 }
 
-func TestNSIDComesToThoseWhoAsk(t *testing.T) {
-	tree := packetTree(t)
-	asks := edns(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID})
+func TestNSIDSentOnlyOnRequest(t *testing.T) {
+	idx := newPacketTestIndex(t)
+	withNSID := withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID})
 	for _, c := range []struct {
 		name, qname string
 		change      func(*dns.Msg)
 		want        string
 	}{
-		{"asked for", "short.p-dns.test.", asks, "6e6f64652d31"},
-		{"asked for in an error", "elsewhere.test.", asks, "6e6f64652d31"},
-		{"not asked for", "short.p-dns.test.", edns(1232), ""},
+		{"asked for", "short.p-dns.test.", withNSID, "6e6f64652d31"},
+		{"asked for in an error", "elsewhere.test.", withNSID, "6e6f64652d31"},
+		{"not asked for", "short.p-dns.test.", withEDNS(1232), ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got := ""
-			for _, o := range respond(t, tree, ask(t, c.qname, dns.TypeTXT, c.change), false).IsEdns0().Option {
+			for _, o := range replyFromIndex(t, idx, packTestQuery(t, c.qname, dns.TypeTXT, c.change), false).IsEdns0().Option {
 				if nsid, ok := o.(*dns.EDNS0_NSID); ok {
 					got += nsid.Nsid
 				}
@@ -125,21 +125,21 @@ func TestNSIDComesToThoseWhoAsk(t *testing.T) {
 			}
 		})
 	}
-	without := NewResponder(tree, "").Reply(nil, ask(t, "short.p-dns.test.", dns.TypeTXT, asks), false)
-	if n := len(unpack(t, without).IsEdns0().Option); n != 0 {
+	without := NewResponder(idx, "").Reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withNSID), false)
+	if n := len(mustUnpack(t, without).IsEdns0().Option); n != 0 {
 		t.Errorf("%d options from a server without NSID", n)
 	}
 }
 
-func TestNSIDCountsTowardsTheLimit(t *testing.T) {
+func TestNSIDCountsTowardSizeLimit(t *testing.T) {
 	// The longest NSID fits in 512 octets beside an error about the longest name,
 	// and pushes an answer over the limit rather than past it.
-	tree := packetTree(t)
+	idx := newPacketTestIndex(t)
 	nsid := string(bytes.Repeat([]byte("n"), MaxNSIDLength+50))
 	for _, name := range []string{"key.p-dns.test.", "medium.p-dns.test.", "short.p-dns.test."} {
-		message := ask(t, name, dns.TypeTXT, edns(512, &dns.EDNS0_NSID{Code: dns.EDNS0NSID}))
-		reply := NewResponder(tree, nsid).Reply(nil, message, false)
-		m := unpack(t, reply)
+		message := packTestQuery(t, name, dns.TypeTXT, withEDNS(512, &dns.EDNS0_NSID{Code: dns.EDNS0NSID}))
+		reply := NewResponder(idx, nsid).Reply(nil, message, false)
+		m := mustUnpack(t, reply)
 		if len(reply) > 512 || m.IsEdns0() == nil || m.Truncated == (name == "short.p-dns.test.") {
 			t.Errorf("%s: %d octets, TC %t", name, len(reply), m.Truncated)
 		}
@@ -147,9 +147,9 @@ func TestNSIDCountsTowardsTheLimit(t *testing.T) {
 }
 
 func TestANYIsAnsweredWithHINFO(t *testing.T) {
-	tree := packetTree(t)
+	idx := newPacketTestIndex(t)
 	for _, tcp := range []bool{false, true} {
-		m := respond(t, tree, ask(t, "big.p-dns.test.", dns.TypeANY, edns(1232)), tcp)
+		m := replyFromIndex(t, idx, packTestQuery(t, "big.p-dns.test.", dns.TypeANY, withEDNS(1232)), tcp)
 		if len(m.Answer) != 1 || m.Truncated {
 			t.Fatalf("got %s, want one record", m)
 		}
@@ -158,22 +158,22 @@ func TestANYIsAnsweredWithHINFO(t *testing.T) {
 			t.Errorf("got %s", m.Answer[0])
 		}
 	}
-	if m := respond(t, tree, ask(t, "none.p-dns.test.", dns.TypeANY), false); m.Rcode != dns.RcodeNameError || len(m.Answer) != 0 {
+	if m := replyFromIndex(t, idx, packTestQuery(t, "none.p-dns.test.", dns.TypeANY), false); m.Rcode != dns.RcodeNameError || len(m.Answer) != 0 {
 		t.Errorf("ANY of a name that does not exist: %s", m)
 	}
 }
 
-func TestUnknownKeyIsToldSo(t *testing.T) {
+func TestUnknownTSIGKeyGetsBadKey(t *testing.T) {
 	message := signedQuery(t)
-	reply := NewResponder(packetTree(t), "").Reply(nil, message, false)
-	m := unpack(t, reply)
-	if got := summary(m); got != "NOTAUTH qd1 opt tsig" {
+	reply := NewResponder(newPacketTestIndex(t), "").Reply(nil, message, false)
+	m := mustUnpack(t, reply)
+	if got := describeReply(m); got != "NOTAUTH qd1 opt tsig" {
 		t.Fatalf("got %q", got)
 	}
-	asked := unpack(t, message).IsTsig()
+	sent := mustUnpack(t, message).IsTsig()
 	got := m.IsTsig()
-	if got.Hdr.Name != asked.Hdr.Name || got.Algorithm != asked.Algorithm || got.TimeSigned != asked.TimeSigned ||
-		got.OrigId != asked.OrigId || got.MACSize != 0 || got.Error != dns.RcodeBadKey {
+	if got.Hdr.Name != sent.Hdr.Name || got.Algorithm != sent.Algorithm || got.TimeSigned != sent.TimeSigned ||
+		got.OrigId != sent.OrigId || got.MACSize != 0 || got.Error != dns.RcodeBadKey {
 		t.Errorf("TSIG %s", got)
 	}
 	if len(reply) > len(message) {
@@ -184,16 +184,16 @@ func TestUnknownKeyIsToldSo(t *testing.T) {
 // Whatever comes, a reply is one that a client can read, is of the question
 // asked, keeps to its limit, and is no longer than the query where it is no
 // answer.
-func TestRepliesToMutatedQueriesAreSound(t *testing.T) {
+func TestRepliesToMutatedQueriesAreWellFormed(t *testing.T) {
 	const mutations, opcodeRD = 50_000, 0x79
 	random := rand.New(rand.NewPCG(8906, 1))
 	seeds := append(seedQueries(t),
-		ask(t, "short.p-dns.test.", dns.TypeTXT, edns(1232)), ask(t, "big.p-dns.test.", dns.TypeTXT),
-		ask(t, "medium.p-dns.test.", dns.TypeTXT, edns(700)))
-	responder := NewResponder(packetTree(t), "")
+		packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232)), packTestQuery(t, "big.p-dns.test.", dns.TypeTXT),
+		packTestQuery(t, "medium.p-dns.test.", dns.TypeTXT, withEDNS(700)))
+	responder := NewResponder(newPacketTestIndex(t), "")
 	buffer := make([]byte, 0, MaxTCPSize)
 	for i := range mutations {
-		message := mutate(random, seeds)
+		message := mutateQuery(random, seeds)
 		reply := responder.Reply(buffer, message, i%2 == 0)
 		if len(reply) == 0 {
 			if len(message) >= headerSize && message[2]&0x80 == 0 {
@@ -201,12 +201,12 @@ func TestRepliesToMutatedQueriesAreSound(t *testing.T) {
 			}
 			continue
 		}
-		m := unpack(t, reply)
+		m := mustUnpack(t, reply)
 		answered := m.Rcode == dns.RcodeSuccess || m.Rcode == dns.RcodeNameError
 		if !answered && len(reply) > len(message)+responder.optLength()-optSize {
 			t.Fatalf("%d octets of error to %d: %x", len(reply), len(message), message)
 		}
-		if limit := responder.query.limit(i%2 == 0); len(reply) > limit {
+		if limit := responder.query.maxReplySize(i%2 == 0); len(reply) > limit {
 			t.Fatalf("%d octets, limit %d: %x", len(reply), limit, message)
 		}
 		if !m.Response || reply[0] != message[0] || reply[1] != message[1] || m.RecursionAvailable || m.AuthenticatedData || m.CheckingDisabled || m.Zero {
@@ -215,23 +215,23 @@ func TestRepliesToMutatedQueriesAreSound(t *testing.T) {
 		if reply[2]&opcodeRD != message[2]&opcodeRD {
 			t.Fatalf("OPCODE or RD not repeated to %x", message)
 		}
-		if len(m.Question) == 1 && !bytes.Equal(reply[headerSize:responder.query.end], message[headerSize:responder.query.end]) {
+		if len(m.Question) == 1 && !bytes.Equal(reply[headerSize:responder.query.questionEnd], message[headerSize:responder.query.questionEnd]) {
 			t.Fatalf("another question in the reply to %x", message)
 		}
 	}
 }
 
-func TestRepliesAllocateNothing(t *testing.T) {
-	responder := NewResponder(packetTree(t), "node-1")
+func TestReplyDoesNotAllocate(t *testing.T) {
+	responder := NewResponder(newPacketTestIndex(t), "node-1")
 	buffer := make([]byte, 0, MaxTCPSize)
 	for name, message := range map[string][]byte{
-		"answer":    ask(t, "short.p-dns.test.", dns.TypeTXT, edns(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID})),
-		"truncated": ask(t, "big.p-dns.test.", dns.TypeTXT, edns(1232)),
-		"no name":   ask(t, "none.p-dns.test.", dns.TypeTXT, edns(1232)),
-		"no data":   ask(t, "short.p-dns.test.", dns.TypeA),
-		"any":       ask(t, "short.p-dns.test.", dns.TypeANY),
-		"refused":   ask(t, "elsewhere.test.", dns.TypeTXT, edns(1232)),
-		"malformed": ask(t, "short.p-dns.test.", dns.TypeTXT)[:20],
+		"answer":    packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID})),
+		"truncated": packTestQuery(t, "big.p-dns.test.", dns.TypeTXT, withEDNS(1232)),
+		"no name":   packTestQuery(t, "none.p-dns.test.", dns.TypeTXT, withEDNS(1232)),
+		"no data":   packTestQuery(t, "short.p-dns.test.", dns.TypeA),
+		"any":       packTestQuery(t, "short.p-dns.test.", dns.TypeANY),
+		"refused":   packTestQuery(t, "elsewhere.test.", dns.TypeTXT, withEDNS(1232)),
+		"malformed": packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)[:20],
 		"signed":    signedQuery(t),
 		"silent":    {1, 2, 3},
 	} {
@@ -245,10 +245,10 @@ func TestRepliesAllocateNothing(t *testing.T) {
 
 // A reply may be as long as its limit and no octet longer; one that is cut has
 // nothing left, and says so in its counts.
-func TestReplyIsCutAtTheOctetPastItsLimit(t *testing.T) {
+func TestTruncationAtExactSizeLimit(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testID)
-	p.Records = []RRset{set(t, "old.send.customer.test", TypeCNAME, 300, "elsewhere.test."), set(t, "t.send.customer.test", TypeTXT, 300, "x")}
-	tree := testTree(t, p)
+	p.Records = []RRset{mustRRset(t, "old.send.customer.test", TypeCNAME, 300, "elsewhere.test."), mustRRset(t, "t.send.customer.test", TypeTXT, 300, "x")}
+	idx := newTestIndex(t, p)
 	for _, c := range []struct {
 		name    string
 		t       Type
@@ -257,34 +257,34 @@ func TestReplyIsCutAtTheOctetPastItsLimit(t *testing.T) {
 		{"t.send.customer.test", TypeTXT, OutcomeFound}, {"nothing.send.customer.test", TypeA, OutcomeNXDomain},
 		{"send.customer.test", TypeSOA, OutcomeFound}, {"old.send.customer.test", TypeA, OutcomeAlias},
 	} {
-		q, a := questionOf(t, c.name, c.t), new(answer)
-		tree.lookup(q, a)
-		if a.outcome != c.outcome {
-			t.Fatalf("%s: outcome %d", c.name, a.outcome)
+		q, res := newParsedQuery(t, c.name, c.t), new(lookupResult)
+		idx.lookup(q, res)
+		if res.outcome != c.outcome {
+			t.Fatalf("%s: outcome %d", c.name, res.outcome)
 		}
 		reply := func(limit int) ([]byte, bool) {
-			out := appendAnswer(appendQuestion(make([]byte, 0, MaxTCPSize), q), 0, q, a, limit)
+			out := appendAnswer(appendQuestion(make([]byte, 0, MaxTCPSize), q), 0, q, res, limit)
 			return out, out[2]&flagTC != 0
 		}
-		whole, _ := reply(MaxTCPSize)
-		if exact, cut := reply(len(whole)); cut || len(exact) != len(whole) {
-			t.Errorf("%s %s: %d octets are cut at %d", c.name, c.t, len(whole), len(whole))
+		full, _ := reply(MaxTCPSize)
+		if exact, truncated := reply(len(full)); truncated || len(exact) != len(full) {
+			t.Errorf("%s %s: %d octets are cut at %d", c.name, c.t, len(full), len(full))
 		}
-		short, cut := reply(len(whole) - 1)
-		if !cut || len(short) != q.end {
-			t.Errorf("%s %s: %d octets at a limit of %d, cut %v", c.name, c.t, len(short), len(whole)-1, cut)
+		short, truncated := reply(len(full) - 1)
+		if !truncated || len(short) != q.questionEnd {
+			t.Errorf("%s %s: %d octets at a limit of %d, cut %v", c.name, c.t, len(short), len(full)-1, truncated)
 		}
-		for _, at := range []int{countAnswer, countAnswer + 2, countAdditional} {
-			if n := binary.BigEndian.Uint16(short[at:]); n != 0 {
+		for _, off := range []int{offsetANCount, offsetANCount + 2, offsetARCount} {
+			if n := binary.BigEndian.Uint16(short[off:]); n != 0 {
 				t.Errorf("%s %s: cut, and it counts %d records", c.name, c.t, n)
 			}
 		}
 	}
 }
 
-func TestServerIdentifierIsCutAtItsBound(t *testing.T) {
-	r := NewResponder(packetTree(t), strings.Repeat("n", MaxNSIDLength+1))
-	m := unpack(t, r.Reply(nil, ask(t, "short.p-dns.test.", dns.TypeTXT, edns(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID})), false))
+func TestNSIDIsTruncatedToMaxLength(t *testing.T) {
+	r := NewResponder(newPacketTestIndex(t), strings.Repeat("n", MaxNSIDLength+1))
+	m := mustUnpack(t, r.Reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID})), false))
 	for _, o := range m.IsEdns0().Option {
 		if id, ok := o.(*dns.EDNS0_NSID); ok {
 			if len(id.Nsid) != 2*MaxNSIDLength {

@@ -10,27 +10,27 @@ import (
 
 // RFC 9471 section 3.1: "it MUST include all available glue records for the in-domain name servers in the
 // additional section". A delegation is refused if a query would not look for all of them.
-func TestRFC9471Section31(t *testing.T) {
+func TestRFC9471ReferralIncludesAllGlue(t *testing.T) {
 	for _, c := range []struct {
 		servers, labels int // labels of each server's name
-		refused         bool
-	}{{1, 100, false}, {13, 5, false}, {maxHosts, maxFollowed / maxHosts, false}, {maxHosts, maxFollowed/maxHosts + 1, true}, {maxHosts + 1, 5, true}} {
+		wantRejected    bool
+	}{{1, 100, false}, {13, 5, false}, {maxAdditionalHosts, maxFollowedLabels / maxAdditionalHosts, false}, {maxAdditionalHosts, maxFollowedLabels/maxAdditionalHosts + 1, true}, {maxAdditionalHosts + 1, 5, true}} {
 		p := delegatedPlan(t, "customer.test", testID)
 		var names []string
 		for i := range c.servers {
 			names = append(names, fmt.Sprintf("%sns%d.cut.customer.test", strings.Repeat("x.", c.labels-4), i))
-			p.Records = append(p.Records, set(t, names[i], TypeA, 300, "192.0.2.1"), set(t, names[i], TypeAAAA, 300, "2001:db8::1"))
+			p.Records = append(p.Records, mustRRset(t, names[i], TypeA, 300, "192.0.2.1"), mustRRset(t, names[i], TypeAAAA, 300, "2001:db8::1"))
 		}
-		p.Records = append(p.Records, set(t, "cut.customer.test", TypeNS, 300, names...), set(t, "alias.customer.test", TypeCNAME, 300, strings.Repeat("y.", 110)+"cut.customer.test"))
-		if _, err := Render(p); err != nil || c.refused {
-			if !c.refused || err == nil || !strings.Contains(err.Error(), "at most") {
+		p.Records = append(p.Records, mustRRset(t, "cut.customer.test", TypeNS, 300, names...), mustRRset(t, "alias.customer.test", TypeCNAME, 300, strings.Repeat("y.", 110)+"cut.customer.test"))
+		if _, err := Render(p); err != nil || c.wantRejected {
+			if !c.wantRejected || err == nil || !strings.Contains(err.Error(), "at most") {
 				t.Errorf("%d name servers of %d labels: %v", c.servers, c.labels, err)
 			}
 			continue
 		}
-		tree := testTree(t, p)
+		idx := newTestIndex(t, p)
 		for _, name := range []string{"www.cut.customer.test.", "alias.customer.test."} {
-			m := respond(t, tree, ask(t, name, dns.TypeA), true)
+			m := replyFromIndex(t, idx, packTestQuery(t, name, dns.TypeA), true)
 			if len(m.Ns) != c.servers || len(m.Extra) != 2*c.servers || m.Truncated {
 				t.Errorf("%s: %d name servers of %d labels have %d addresses in the referral, TC %t", name, c.servers, c.labels, len(m.Extra), m.Truncated)
 			}

@@ -49,7 +49,7 @@ func ParseType(text string) (Type, error) {
 			return Type(t), nil
 		}
 	}
-	return 0, fmt.Errorf("parsing record type %s: neither a known type nor TYPE1 to TYPE65535", quote(text))
+	return 0, fmt.Errorf("parsing record type %s: neither a known type nor TYPE1 to TYPE65535", quoteInput(text))
 }
 
 // String is the mnemonic, or TYPEnnn where the library has none.
@@ -72,8 +72,8 @@ type RRset struct {
 // maxRecords bounds the records of one RRset and maxRRset the octets of their
 // RDATA, so that an answer over TCP always has room for one.
 const (
-	maxRecords = 256
-	maxRRset   = 32768
+	maxRRsetRecords = 256
+	maxRRsetSize    = 32768
 )
 
 // ParseRRset reads records from presentation form. Values are RDATA text (RFC
@@ -91,20 +91,20 @@ func ParseRRset(owner Name, t Type, ttl uint32, values []string) (RRset, error) 
 	if err := CheckType(t); err != nil {
 		return RRset{}, err
 	}
-	if len(values) > maxRecords {
-		return RRset{}, fmt.Errorf("reading %s records: %d values, at most %d", t, len(values), maxRecords)
+	if len(values) > maxRRsetRecords {
+		return RRset{}, fmt.Errorf("reading %s records: %d values, at most %d", t, len(values), maxRRsetRecords)
 	}
 	for _, v := range values {
-		data, err := parseData(t, v)
+		data, err := parseRDATA(t, v)
 		if err == nil {
 			err = CheckRecord(owner, t, data)
 		}
 		if err != nil {
-			return RRset{}, fmt.Errorf("reading %s value %s: %w", t, quote(v), err)
+			return RRset{}, fmt.Errorf("reading %s value %s: %w", t, quoteInput(v), err)
 		}
 		set.Data = append(set.Data, data)
 	}
-	set.Data = sortData(set.Data)
+	set.Data = sortRDATA(set.Data)
 	if err := checkStoredRRset(set); err != nil {
 		return RRset{}, err
 	}
@@ -117,7 +117,7 @@ func ParseRRset(owner Name, t Type, ttl uint32, values []string) (RRset, error) 
 func checkStoredRRset(s RRset) error {
 	size := 0
 	for i, d := range s.Data {
-		if err := checkStoredData(s.Type, d); err != nil {
+		if err := checkStoredRDATA(s.Type, d); err != nil {
 			return fmt.Errorf("checking %s %s: %w", s.Owner, s.Type, err)
 		}
 		if i > 0 && bytes.Compare(s.Data[i-1], d) >= 0 {
@@ -130,19 +130,19 @@ func checkStoredRRset(s RRset) error {
 		return fmt.Errorf("checking %s %s: no values", s.Owner, s.Type)
 	case s.Type == TypeCNAME && len(s.Data) > 1:
 		return fmt.Errorf("checking %s %s: a name has at most one (RFC 2181 section 10.1)", s.Owner, s.Type)
-	case len(s.Data) > maxRecords || size > maxRRset:
-		return fmt.Errorf("checking %s %s: %d records of %d octets, at most %d of %d", s.Owner, s.Type, len(s.Data), size, maxRecords, maxRRset)
+	case len(s.Data) > maxRRsetRecords || size > maxRRsetSize:
+		return fmt.Errorf("checking %s %s: %d records of %d octets, at most %d of %d", s.Owner, s.Type, len(s.Data), size, maxRRsetRecords, maxRRsetSize)
 	case s.TTL < MinTTL || s.TTL > MaxTTL:
 		return fmt.Errorf("checking %s %s: TTL %d, must be %d to %d", s.Owner, s.Type, s.TTL, MinTTL, MaxTTL)
 	}
-	return checkStoredTogether(s)
+	return checkRRsetConflicts(s)
 }
 
 // checkStoredData refuses RDATA that the look-up could not read. The look-up follows names
 // and relies on the length of addresses; of other types it reads nothing.
-func checkStoredData(t Type, data []byte) error {
-	if len(data) > maxRRset {
-		return fmt.Errorf("%d octets of data, at most %d", len(data), maxRRset)
+func checkStoredRDATA(t Type, data []byte) error {
+	if len(data) > maxRRsetSize {
+		return fmt.Errorf("%d octets of data, at most %d", len(data), maxRRsetSize)
 	}
 	switch t {
 	case TypeA, TypeAAAA:
@@ -150,23 +150,23 @@ func checkStoredData(t Type, data []byte) error {
 			return fmt.Errorf("an address of %d octets, not %d", len(data), want)
 		}
 	case TypeTXT:
-		at := 0
-		for at < len(data) {
-			at += int(data[at]) + 1
+		off := 0
+		for off < len(data) {
+			off += int(data[off]) + 1
 		}
-		if at != len(data) || at == 0 {
+		if off != len(data) || off == 0 {
 			return fmt.Errorf("data are not strings")
 		}
 	default:
-		at, ok := targetOffset(t)
+		off, ok := targetOffset(t)
 		if !ok {
 			return nil
 		}
-		if at > len(data) {
+		if off > len(data) {
 			return fmt.Errorf("data too short")
 		}
-		n, ok := nameIn(data[at:])
-		if !ok || len(n) != len(data)-at && !t.isService() || string(n) != string(data[at:at+len(n)]) {
+		n, ok := readName(data[off:])
+		if !ok || len(n) != len(data)-off && !t.isService() || string(n) != string(data[off:off+len(n)]) {
 			return fmt.Errorf("data have no name in lower case where one belongs, or more after it")
 		}
 	}
@@ -191,23 +191,23 @@ func targetOffset(t Type) (int, bool) {
 func (t Type) isService() bool { return t == TypeSVCB || t == TypeHTTPS }
 
 // parseData reads one value of a record in presentation form.
-func parseData(t Type, value string) ([]byte, error) {
+func parseRDATA(t Type, value string) ([]byte, error) {
 	text := strings.TrimSpace(value)
 	switch {
 	case text == "":
 		return nil, fmt.Errorf("empty")
 	case strings.HasPrefix(text, `\#`):
-		return genericData(t, strings.Fields(text[2:]))
+		return parseGenericRDATA(t, strings.Fields(text[2:]))
 	case t == TypeTXT:
 		return parseTXT(text)
 	case t == TypeA || t == TypeAAAA:
 		return parseAddress(t, text)
 	}
-	text = straightQuotes(text)
-	if err := checkLine(text); err != nil {
+	text = straightenQuotes(text)
+	if err := checkSingleRecord(text); err != nil {
 		return nil, err
 	}
-	return libraryData(t, text)
+	return parseRDATAWithMiekg(t, text)
 }
 
 // parseAddress reads the value of an A or AAAA record.
@@ -215,7 +215,7 @@ func parseAddress(t Type, text string) ([]byte, error) {
 	a, err := netip.ParseAddr(text)
 	switch {
 	case err != nil || a.Zone() != "":
-		return nil, fmt.Errorf("not an address: write one like %s, or a CNAME record for another name", layouts[t].like)
+		return nil, fmt.Errorf("not an address: write one like %s, or a CNAME record for another name", rdataLayouts[t].example)
 	case t == TypeA && !a.Is4():
 		return nil, fmt.Errorf("an IPv6 address: write an AAAA record")
 	case t == TypeAAAA && a.Is4():
@@ -225,30 +225,30 @@ func parseAddress(t Type, text string) ([]byte, error) {
 }
 
 // libraryData reads RDATA as the library does.
-func libraryData(t Type, text string) ([]byte, error) {
+func parseRDATAWithMiekg(t Type, text string) ([]byte, error) {
 	rr, err := dns.NewRR(". 60 IN " + t.String() + " " + text)
 	if err != nil || rr == nil || rr.Header().Rrtype != uint16(t) {
-		return nil, unlike(t)
+		return nil, invalidDataError(t)
 	}
-	return packData(t, rr)
+	return packRDATA(t, rr)
 }
 
 // unlike says that a text is not a value of a type, and how one is written.
-func unlike(t Type) error {
-	return fmt.Errorf("not %s data: write it like %s", t, layouts[t].like)
+func invalidDataError(t Type) error {
+	return fmt.Errorf("not %s data: write it like %s", t, rdataLayouts[t].example)
 }
 
 // plainStrings reads quoted strings of printable characters without escapes, which
 // is what nearly all TXT values are: the library takes fifty times as long, and it
 // is on the path of each change of a record. Anything else is left to it.
-func plainStrings(text string) ([]byte, bool) {
+func parsePlainTXT(text string) ([]byte, bool) {
 	data := make([]byte, 0, len(text))
 	for {
 		if text == "" || text[0] != '"' {
 			return nil, false
 		}
 		end := 1
-		for end < len(text) && plainCharacter(text[end]) {
+		for end < len(text) && isPlainTXTChar(text[end]) {
 			end++
 		}
 		if end == len(text) || text[end] != '"' || end == 1 || end > 256 {
@@ -266,7 +266,7 @@ func plainStrings(text string) ([]byte, bool) {
 }
 
 // plainText is the inverse of plainStrings.
-func plainText(data []byte) (string, bool) {
+func formatPlainTXT(data []byte) (string, bool) {
 	text := make([]byte, 0, len(data)+8)
 	for len(data) > 0 {
 		end := int(data[0]) + 1
@@ -274,7 +274,7 @@ func plainText(data []byte) (string, bool) {
 			return "", false
 		}
 		for _, c := range data[1:end] {
-			if !plainCharacter(c) {
+			if !isPlainTXTChar(c) {
 				return "", false
 			}
 		}
@@ -288,18 +288,18 @@ func plainText(data []byte) (string, bool) {
 }
 
 // plainCharacter is one that stands for itself within quotes.
-func plainCharacter(c byte) bool { return c >= ' ' && c <= '~' && c != '"' && c != '\\' }
+func isPlainTXTChar(c byte) bool { return c >= ' ' && c <= '~' && c != '"' && c != '\\' }
 
 // genericData reads the generic form (RFC 3597 section 5): a length and the octets
 // in hexadecimal. The library would parse and rewrite data of a type it knows, which
 // loses octets that its form of them cannot show.
-func genericData(t Type, fields []string) ([]byte, error) {
+func parseGenericRDATA(t Type, fields []string) ([]byte, error) {
 	if len(fields) == 0 {
 		return nil, fmt.Errorf(`\# needs a length`)
 	}
 	length, err := strconv.ParseUint(fields[0], 10, 16)
 	if err != nil {
-		return nil, fmt.Errorf(`\# needs a length, not %s`, quote(fields[0]))
+		return nil, fmt.Errorf(`\# needs a length, not %s`, quoteInput(fields[0]))
 	}
 	data, err := hex.DecodeString(strings.Join(fields[1:], ""))
 	if err != nil {
@@ -308,8 +308,8 @@ func genericData(t Type, fields []string) ([]byte, error) {
 	if uint64(len(data)) != length {
 		return nil, fmt.Errorf(`\# says %d octets, there are %d`, length, len(data))
 	}
-	foldNames(t, data)
-	if err := checkStoredData(t, data); err != nil {
+	foldRDATANames(t, data)
+	if err := checkStoredRDATA(t, data); err != nil {
 		return nil, err
 	}
 	return data, nil
@@ -317,7 +317,7 @@ func genericData(t Type, fields []string) ([]byte, error) {
 
 // checkLine refuses what would make the zone parser read more or less than one
 // record's data: line ends, comments and the origin outside quotes.
-func checkLine(text string) error {
+func checkSingleRecord(text string) error {
 	quoted := false
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {
@@ -343,20 +343,20 @@ func checkLine(text string) error {
 }
 
 // packData is the RDATA of a parsed record, uncompressed, its target folded.
-func packData(t Type, rr dns.RR) ([]byte, error) {
+func packRDATA(t Type, rr dns.RR) ([]byte, error) {
 	buf := make([]byte, 512) // enough for nearly all, and cleared in no time
 	end, err := dns.PackRR(rr, buf, 0, nil, false)
 	if err != nil {
-		buf = make([]byte, maxRRset+64)
+		buf = make([]byte, maxRRsetSize+64)
 		end, err = dns.PackRR(rr, buf, 0, nil, false)
 	}
 	if err != nil {
-		return nil, unlike(t)
+		return nil, invalidDataError(t)
 	}
-	const head = 1 + 10 // the root as owner, type, class, TTL, length
-	data := slices.Clone(buf[head:end])
-	foldNames(t, data)
-	if err := checkStoredData(t, data); err != nil {
+	const headerLen = 1 + 10 // the root as owner, type, class, TTL, length
+	data := slices.Clone(buf[headerLen:end])
+	foldRDATANames(t, data)
+	if err := checkStoredRDATA(t, data); err != nil {
 		return nil, err
 	}
 	return data, nil
@@ -364,7 +364,7 @@ func packData(t Type, rr dns.RR) ([]byte, error) {
 
 // sortData sorts RDATA in canonical order (RFC 4034 section 6.3) and drops
 // duplicates.
-func sortData(data [][]byte) [][]byte {
+func sortRDATA(data [][]byte) [][]byte {
 	slices.SortFunc(data, bytes.Compare)
 	return slices.CompactFunc(data, bytes.Equal)
 }
@@ -374,21 +374,21 @@ func sortData(data [][]byte) [][]byte {
 func (s RRset) Values() []string {
 	values := make([]string, len(s.Data))
 	for i, d := range s.Data {
-		values[i] = dataText(s.Type, d)
+		values[i] = formatRDATA(s.Type, d)
 	}
 	return values
 }
 
 // dataText is RDATA in the type's own form or, where that would not be read
 // back as the same octets, in the generic one (RFC 3597 section 5).
-func dataText(t Type, data []byte) string {
+func formatRDATA(t Type, data []byte) string {
 	if t == TypeTXT {
-		if text, ok := plainText(data); ok {
+		if text, ok := formatPlainTXT(data); ok {
 			return text
 		}
 	}
-	if text, ok := ownText(t, data); ok {
-		if back, err := parseData(t, text); err == nil && bytes.Equal(back, data) {
+	if text, ok := formatTypedRDATA(t, data); ok {
+		if parsed, err := parseRDATA(t, text); err == nil && bytes.Equal(parsed, data) {
 			return text
 		}
 	}
@@ -396,8 +396,8 @@ func dataText(t Type, data []byte) string {
 }
 
 // ownText writes RDATA in the type's own form, so that every program reads it.
-func ownText(t Type, data []byte) (string, bool) {
-	if text, ok := namesText(t, data); ok {
+func formatTypedRDATA(t Type, data []byte) (string, bool) {
+	if text, ok := formatNameRDATA(t, data); ok {
 		return text, true
 	}
 	h := dns.RR_Header{Name: ".", Rrtype: uint16(t), Class: dns.ClassINET, Rdlength: uint16(len(data))}
@@ -407,31 +407,31 @@ func ownText(t Type, data []byte) (string, bool) {
 	}
 	text := strings.TrimPrefix(rr.String(), rr.Header().String())
 	if t.isService() {
-		text = plainValue.ReplaceAllString(strings.ReplaceAll(text, `=""`, ""), "=$1")
+		text = plainSvcValuePattern.ReplaceAllString(strings.ReplaceAll(text, `=""`, ""), "=$1")
 	}
 	return text, true
 }
 
 // plainValue is the value of a service parameter that needs no quotes. PowerDNS 4.7 reads no number within quotes.
-var plainValue = regexp.MustCompile(`="([^"\\ ]+)"`)
+var plainSvcValuePattern = regexp.MustCompile(`="([^"\\ ]+)"`)
 
 // namesText writes RDATA that are numbers of two octets, and names. The library leaves
 // characters in names unescaped that other servers do not read.
-func namesText(t Type, data []byte) (string, bool) {
-	l := layouts[t]
-	if !slices.Contains(l.parts, partHost) {
+func formatNameRDATA(t Type, data []byte) (string, bool) {
+	l := rdataLayouts[t]
+	if !slices.Contains(l.fields, fieldName) {
 		return "", false
 	}
 	var words []string
-	err := l.walk(data, func(p part, field []byte) error {
+	err := l.forEachField(data, func(f rdataField, field []byte) error {
 		switch {
-		case p == partHost:
+		case f == fieldName:
 			words = append(words, Name(field).String())
-		case p < 0 || p%2 != 0:
+		case f < 0 || f%2 != 0:
 			return errors.ErrUnsupported
 		}
-		for ; p > 0; p -= 2 {
-			words, field = append(words, strconv.Itoa(be16(field))), field[2:]
+		for ; f > 0; f -= 2 {
+			words, field = append(words, strconv.Itoa(bigEndian16(field))), field[2:]
 		}
 		return nil
 	})
@@ -441,11 +441,11 @@ func namesText(t Type, data []byte) (string, bool) {
 // TextRRset is a TXT RRset of one record whose text is cut into strings of at
 // most 255 octets (RFC 7208 section 3.3, RFC 6376 section 3.6.2.2).
 func TextRRset(owner Name, ttl uint32, text string) RRset {
-	return RRset{Owner: owner, Type: TypeTXT, TTL: ttl, Data: [][]byte{textData(text)}}
+	return RRset{Owner: owner, Type: TypeTXT, TTL: ttl, Data: [][]byte{encodeTXT(text)}}
 }
 
 // textData cuts a text into strings; an empty text is one empty string.
-func textData(text string) []byte {
+func encodeTXT(text string) []byte {
 	data := make([]byte, 0, len(text)+len(text)/255+1)
 	for {
 		n := min(len(text), 255)
@@ -458,7 +458,7 @@ func textData(text string) []byte {
 }
 
 // joinText joins the strings of one TXT record.
-func joinText(data string) string {
+func joinTXTStrings(data string) string {
 	var b strings.Builder
 	for len(data) > 0 {
 		n := min(int(data[0])+1, len(data))

@@ -9,8 +9,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-func TestRecordsAreReadSortedAndWithoutDuplicates(t *testing.T) {
-	s, err := ParseRRset(name(t, "a.test"), TypeMX, 300, []string{"20 MX2.test.", "10 mx1.test", "20 mx2.TEST"})
+func TestParseRRsetSortsAndDeduplicates(t *testing.T) {
+	s, err := ParseRRset(mustParseName(t, "a.test"), TypeMX, 300, []string{"20 MX2.test.", "10 mx1.test", "20 mx2.TEST"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -19,62 +19,62 @@ func TestRecordsAreReadSortedAndWithoutDuplicates(t *testing.T) {
 	}
 }
 
-func TestATextOfAnyLengthIsCutIntoStrings(t *testing.T) {
+func TestLongTXTIsSplitIntoStrings(t *testing.T) {
 	text := strings.Repeat("v=DKIM1; p=x", 50) // 600 octets, with semicolons
-	s, err := ParseRRset(name(t, "a.test"), TypeTXT, 300, []string{text})
+	s, err := ParseRRset(mustParseName(t, "a.test"), TypeTXT, 300, []string{text})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d := s.Data[0]; d[0] != 255 || d[256] != 255 || d[512] != 90 || joinText(string(d)) != text {
+	if d := s.Data[0]; d[0] != 255 || d[256] != 255 || d[512] != 90 || joinTXTStrings(string(d)) != text {
 		t.Errorf("strings of %d, %d, %d octets", d[0], d[256], d[512])
 	}
-	two, err := ParseRRset(name(t, "a.test"), TypeTXT, 300, []string{`"one" "two; \"three\""`})
-	if err != nil || string(two.Data[0]) != "\x03one\x0ctwo; \"three\"" {
-		t.Errorf("quoted strings: %q, %v", two.Data, err)
+	quoted, err := ParseRRset(mustParseName(t, "a.test"), TypeTXT, 300, []string{`"one" "two; \"three\""`})
+	if err != nil || string(quoted.Data[0]) != "\x03one\x0ctwo; \"three\"" {
+		t.Errorf("quoted strings: %q, %v", quoted.Data, err)
 	}
-	if e := TextRRset(name(t, "a.test"), 300, ""); len(e.Data[0]) != 1 || e.Values()[0] != `""` {
+	if e := TextRRset(mustParseName(t, "a.test"), 300, ""); len(e.Data[0]) != 1 || e.Values()[0] != `""` {
 		t.Errorf("an empty text is one empty string: %q", e.Data)
 	}
 }
 
 // What is read without the library is what the library reads, and shown as it shows it.
-func TestPlainTextsAreWhatTheLibraryMakesOfThem(t *testing.T) {
+func TestPlainTXTFastPathMatchesMiekg(t *testing.T) {
 	long := strings.Repeat("k", 255)
 	for value, plain := range map[string]bool{
 		`"a"`: true, `"a" "b c"`: true, `"a"   "b"`: true, `"v=1; p=x" "(y)" "@"`: true, `"` + long + `" "` + long + `"`: true,
 		`"a""b"`: false, `""`: false, `"a" ""`: false, `"a\"b"`: false, `"a\\"`: false, `"a\065"`: false, "\"a\tb\"": false, `"ä"`: false,
 		`"` + long + `k"`: false, "\"a\"\t\"b\"": false,
 	} {
-		theirs, err := libraryData(TypeTXT, value)
+		library, err := parseRDATAWithMiekg(TypeTXT, value)
 		if err != nil {
 			t.Fatalf("%s: %v", value, err)
 		}
-		own, ok := plainStrings(value)
-		if ok != plain || ok && !bytes.Equal(own, theirs) {
-			t.Errorf("%s is read as %q, %t; by the library as %q", value, own, ok, theirs)
+		fast, ok := parsePlainTXT(value)
+		if ok != plain || ok && !bytes.Equal(fast, library) {
+			t.Errorf("%s is read as %q, %t; by the library as %q", value, fast, ok, library)
 		}
-		if data, err := parseData(TypeTXT, value); err != nil || !bytes.Equal(data, theirs) {
-			t.Errorf("%s is read as %q, %v; by the library as %q", value, data, err, theirs)
+		if data, err := parseRDATA(TypeTXT, value); err != nil || !bytes.Equal(data, library) {
+			t.Errorf("%s is read as %q, %v; by the library as %q", value, data, err, library)
 		}
-		shown, ok := plainText(theirs)
-		rr, _, err := dns.UnpackRRWithHeader(dns.RR_Header{Name: ".", Rrtype: dns.TypeTXT, Class: dns.ClassINET, Rdlength: uint16(len(theirs))}, theirs, 0)
+		formatted, ok := formatPlainTXT(library)
+		rr, _, err := dns.UnpackRRWithHeader(dns.RR_Header{Name: ".", Rrtype: dns.TypeTXT, Class: dns.ClassINET, Rdlength: uint16(len(library))}, library, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if want := strings.TrimPrefix(rr.String(), rr.Header().String()); ok && shown != want || dataText(TypeTXT, theirs) != want {
-			t.Errorf("%q is shown as %s, and by dataText as %s; by the library as %s", theirs, shown, dataText(TypeTXT, theirs), want)
+		if want := strings.TrimPrefix(rr.String(), rr.Header().String()); ok && formatted != want || formatRDATA(TypeTXT, library) != want {
+			t.Errorf("%q is shown as %s, and by dataText as %s; by the library as %s", library, formatted, formatRDATA(TypeTXT, library), want)
 		}
 	}
 }
 
 // As servers that do not know a type write it (RFC 3597 section 5).
-func TestKnownTypesAreReadInTheGenericForm(t *testing.T) {
-	if a, err := ParseRRset(name(t, "a.test"), TypeA, 300, []string{`\# 4 c0000201`}); err != nil || a.Values()[0] != "192.0.2.1" {
+func TestParseRRsetAcceptsGenericForm(t *testing.T) {
+	if a, err := ParseRRset(mustParseName(t, "a.test"), TypeA, 300, []string{`\# 4 c0000201`}); err != nil || a.Values()[0] != "192.0.2.1" {
 		t.Errorf("%v, %v", a.Values(), err)
 	}
 }
 
-func TestTypesHaveNames(t *testing.T) {
+func TestParseAndFormatType(t *testing.T) {
 	for text, want := range map[string]Type{"a": TypeA, "TXT": TypeTXT, "type16": TypeTXT, "TYPE65535": 65535, "CAA": 257, "https": 65} {
 		if got, err := ParseType(text); err != nil || got != want {
 			t.Errorf("ParseType(%q) = %d, %v", text, got, err)
@@ -90,12 +90,12 @@ func TestTypesHaveNames(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoRRsetIsRefused(t *testing.T) {
+func TestParseRRsetRejectsInvalidInput(t *testing.T) {
 	for _, c := range []struct {
-		t      Type
-		ttl    uint32
-		values []string
-		reason string
+		t       Type
+		ttl     uint32
+		values  []string
+		wantErr string
 	}{
 		{TypeSOA, 300, []string{"a. b. 1 2 3 4 5"}, "managed"},
 		{typeAXFR, 300, []string{"x"}, "authd has only"},
@@ -119,8 +119,8 @@ func TestWhatIsNoRRsetIsRefused(t *testing.T) {
 		{Type(65400), 300, []string{`\# 1 00`}, "TYPE65400"},
 	} {
 		s, err := ParseRRset("\x01a\x04test\x00", c.t, c.ttl, c.values)
-		if err == nil || !strings.Contains(err.Error(), c.reason) {
-			t.Errorf("%s %d %.60q = %v, %v; want an error with %q", c.t, c.ttl, c.values, s.Data, err, c.reason)
+		if err == nil || !strings.Contains(err.Error(), c.wantErr) {
+			t.Errorf("%s %d %.60q = %v, %v; want an error with %q", c.t, c.ttl, c.values, s.Data, err, c.wantErr)
 		}
 	}
 }
@@ -137,28 +137,28 @@ func FuzzRRset(f *testing.F) {
 		f.Add(c.t, c.value)
 	}
 	f.Fuzz(func(t *testing.T, typ uint16, value string) {
-		if own, ok := plainStrings(value); ok && len(own) <= maxRRset {
-			theirs, err := libraryData(TypeTXT, value)
-			if err != nil || !bytes.Equal(own, theirs) {
-				t.Fatalf("TXT %q is read as %x, by the library as %x: %v", value, own, theirs, err)
+		if fast, ok := parsePlainTXT(value); ok && len(fast) <= maxRRsetSize {
+			library, err := parseRDATAWithMiekg(TypeTXT, value)
+			if err != nil || !bytes.Equal(fast, library) {
+				t.Fatalf("TXT %q is read as %x, by the library as %x: %v", value, fast, library, err)
 			}
 		}
 		s, err := ParseRRset("\x01a\x00", Type(typ), 300, []string{value})
 		if err != nil {
 			return
 		}
-		back, err := ParseRRset(s.Owner, s.Type, s.TTL, s.Values())
-		if err != nil || len(back.Data) != 1 || !bytes.Equal(back.Data[0], s.Data[0]) {
-			t.Fatalf("%s %q gives %x, shown as %q, read back as %x: %v", s.Type, value, s.Data, s.Values(), back.Data, err)
+		reparsed, err := ParseRRset(s.Owner, s.Type, s.TTL, s.Values())
+		if err != nil || len(reparsed.Data) != 1 || !bytes.Equal(reparsed.Data[0], s.Data[0]) {
+			t.Fatalf("%s %q gives %x, shown as %q, read back as %x: %v", s.Type, value, s.Data, s.Values(), reparsed.Data, err)
 		}
 	})
 }
 
-func TestValuesThatSayOneThingAndHoldAnotherAreRefused(t *testing.T) {
-	owner := name(t, "a.send.customer.test")
+func TestAmbiguousValuesAreRejected(t *testing.T) {
+	owner := mustParseName(t, "a.send.customer.test")
 	for value, c := range map[string]struct {
-		t    Type
-		says string
+		t       Type
+		wantErr string
 	}{
 		"\\# 3 0102":     {TypeTLSA, "there are 2"},
 		"\"a\rb\"":       {TypeTXT, "line end"},
@@ -166,8 +166,8 @@ func TestValuesThatSayOneThingAndHoldAnotherAreRefused(t *testing.T) {
 		"10 mx.test ; x": {TypeMX, "comment"},
 		"( 10 mx.test )": {TypeMX, "parentheses"},
 	} {
-		if _, err := ParseRRset(owner, c.t, 300, []string{value}); err == nil || !strings.Contains(err.Error(), c.says) {
-			t.Errorf("%q: %v, want …%s…", value, err, c.says)
+		if _, err := ParseRRset(owner, c.t, 300, []string{value}); err == nil || !strings.Contains(err.Error(), c.wantErr) {
+			t.Errorf("%q: %v, want …%s…", value, err, c.wantErr)
 		}
 	}
 	for _, policy := range []string{"v=DMARC1; PSD=y", "v=DMARC1; p=none; psd=n", "v=DMARC1;\tp=none", "p=none"} {

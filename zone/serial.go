@@ -18,16 +18,16 @@ func (p *Platform) SerialRRset(serial uint32) (set RRset, ok bool) {
 	if err != nil {
 		return set, false
 	}
-	var at path
-	at.setName(string(n))
+	var hashed hashedName
+	hashed.setName(string(n))
 	labels := n[:len(n)-len(p.apex)]
-	if found, ok := findNode(p.block, 0, at.hash[at.count], []byte(labels)); !ok || !found.has(nodeSerial) {
+	if found, ok := findNode(p.block, 0, hashed.hash[hashed.numLabels], []byte(labels)); !ok || !found.hasFlag(nodeSerialTXT) {
 		return set, false
 	}
-	return RRset{Owner: n, Type: TypeTXT, TTL: TTLSerial, Data: serialText(serial)}, true
+	return RRset{Owner: n, Type: TypeTXT, TTL: TTLSerial, Data: serialTXTData(serial)}, true
 }
 
-func serialText(serial uint32) [][]byte {
+func serialTXTData(serial uint32) [][]byte {
 	text := strconv.FormatUint(uint64(serial), 10)
 	return [][]byte{append([]byte{byte(len(text))}, text...)}
 }
@@ -36,7 +36,7 @@ func serialText(serial uint32) [][]byte {
 func ParseSerial(text string) (uint32, error) {
 	serial, err := strconv.ParseUint(text, 10, 32)
 	if err != nil {
-		return 0, fmt.Errorf("%q is no serial", bounded(text))
+		return 0, fmt.Errorf("%q is no serial", escapeInput(text))
 	}
 	return uint32(serial), nil
 }

@@ -15,54 +15,54 @@ func ServedRRsets(b Answers, pool *Pool, platforms []*Platform) []RRset {
 	if b == "" {
 		return nil
 	}
-	c := &common{}
+	c := &sharedTables{}
 	for _, p := range platforms {
-		c.platforms = append(c.platforms, p.with(p.serial))
+		c.platforms = append(c.platforms, p.withSerial(p.serial))
 	}
-	views := make(map[int]*view)
-	for _, a := range b.anchors() {
-		v := &view{b: block(b), anchor: a, pool: pool, common: c, platform: c.platform(a.platform)}
+	views := make(map[int]*zoneView)
+	for _, a := range b.servedAnchors() {
+		v := &zoneView{b: block(b), anchor: a, pool: pool, shared: c, platform: c.findPlatform(a.platform)}
 		if v.platform != nil || a.kind == anchorZone {
 			views[a.index] = v
 		}
 	}
-	return servedBy(block(b), views)
+	return blockRRsets(block(b), views)
 }
 
 // Served lists every RRset of the platform zone itself, with a serial, in canonical
 // order. The names of domains in it are not among them.
 func (p *Platform) RRsets(serial uint32) []RRset {
-	v := &view{b: p.block, anchor: anchors(p.block)[0], platform: p.with(serial), common: &common{}}
-	return servedBy(p.block, map[int]*view{0: v})
+	v := &zoneView{b: p.block, anchor: listAnchors(p.block)[0], platform: p.withSerial(serial), shared: &sharedTables{}}
+	return blockRRsets(p.block, map[int]*zoneView{0: v})
 }
 
 // SOA is the zone's SOA record with a serial.
 func (p *Platform) SOA(serial uint32) RRset {
-	v := &view{anchor: anchor{kind: anchorPlatform}, platform: &platformEntry{Platform: p, serial: serial}}
-	var s soa
-	v.soa(&s, TTLSOA)
+	v := &zoneView{anchor: anchor{kind: anchorPlatform}, platform: &platformEntry{Platform: p, serial: serial}}
+	var s soaRecord
+	v.fillSOA(&s, TTLSOA)
 	return RRset{Owner: p.apex, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{s.appendData(nil)}}
 }
 
 // Targets gives each RRset that a branch answers within the platform zone: those of targets, and of the name
 // servers' names that a delegated domain was given. It stops where yield says false, and says so.
 func (p *Platform) VisitTargetRRsets(b Answers, pool *Pool, yield func(RRset) bool) bool {
-	all := anchors(block(b))
-	if !slices.ContainsFunc(all, p.has) {
+	anchors := listAnchors(block(b))
+	if !slices.ContainsFunc(anchors, p.containsTarget) {
 		return true
 	}
 	entry := &platformEntry{Platform: p}
-	for i := range int(u32(block(b), atNodes)) {
-		n := node{b: block(b), at: int(u32(block(b), blockHeader+i*indexEntry+4))}
-		a := all[n.anchor()]
-		if !p.has(a) {
+	for i := range int(readUint32(block(b), offsetNumNodes)) {
+		n := node{b: block(b), off: int(readUint32(block(b), blockHeaderSize+i*indexEntrySize+4))}
+		a := anchors[n.anchorIndex()]
+		if !p.containsTarget(a) {
 			continue
 		}
-		v := view{b: block(b), anchor: a, pool: pool, platform: entry}
-		if !v.exists(n) {
+		v := zoneView{b: block(b), anchor: a, pool: pool, platform: entry}
+		if !v.nodeExists(n) {
 			continue
 		}
-		for _, s := range v.served(n) {
+		for _, s := range v.nodeRRsets(n) {
 			if !yield(s) {
 				return false
 			}
@@ -72,14 +72,16 @@ func (p *Platform) VisitTargetRRsets(b Answers, pool *Pool, yield func(RRset) bo
 }
 
 // has says whether an anchor is a target in the zone.
-func (p *Platform) has(a anchor) bool { return a.kind == anchorTarget && a.platform == p.number }
+func (p *Platform) containsTarget(a anchor) bool {
+	return a.kind == anchorTarget && a.platform == p.number
+}
 
 // Zone is the delegated zone that a branch answers; empty: none.
 func (b Answers) Zone() Name {
 	if b == "" {
 		return ""
 	}
-	a, _ := anchorAt(block(b), firstAnchor(block(b)))
+	a, _ := readAnchor(block(b), firstAnchorOffset(block(b)))
 	if a.kind != anchorZone {
 		return ""
 	}
@@ -87,20 +89,20 @@ func (b Answers) Zone() Name {
 }
 
 // SameTargets says whether two pools give targets in platform zones the same records.
-func (p *Pool) SameTargets(o *Pool) bool {
-	return p == o || p.mx == o.mx && p.spf == o.spf && p.clickA == o.clickA && p.clickAAAA == o.clickAAAA &&
-		p.clickCNAME == o.clickCNAME && p.caa == o.caa
+func (p *Pool) SameTargets(other *Pool) bool {
+	return p == other || p.mx == other.mx && p.spf == other.spf && p.clickA == other.clickA && p.clickAAAA == other.clickAAAA &&
+		p.clickCNAME == other.clickCNAME && p.caa == other.caa
 }
 
 // SameAnswers says whether two pools give all domains the same records.
-func (p *Pool) SameAnswers(o *Pool) bool {
-	return p.SameTargets(o) && p.replies == o.replies && p.policy == o.policy
+func (p *Pool) SameAnswers(other *Pool) bool {
+	return p.SameTargets(other) && p.replyMX == other.replyMX && p.dmarc == other.dmarc
 }
 
 // SameRecords says whether two platform zones have the same records besides those of domains.
-func (p *Platform) SameRecords(o *Platform) bool {
-	return p == o || p.mname == o.mname && p.contact == o.contact && (p.block == o.block ||
-		slices.EqualFunc(p.RRsets(0), o.RRsets(0), func(a, b RRset) bool {
+func (p *Platform) SameRecords(other *Platform) bool {
+	return p == other || p.mname == other.mname && p.contact == other.contact && (p.block == other.block ||
+		slices.EqualFunc(p.RRsets(0), other.RRsets(0), func(a, b RRset) bool {
 			return a.Owner == b.Owner && a.Type == b.Type && a.TTL == b.TTL && slices.EqualFunc(a.Data, b.Data, slices.Equal)
 		}))
 }
@@ -109,12 +111,12 @@ func (p *Platform) SameRecords(o *Platform) bool {
 // records of different pools.
 func ChangedPlatformZones(old, new Answers) (changed []uint32) {
 	if old != "" && new != "" && old.Pool() == new.Pool() &&
-		old[blockHeader:u32(block(old), atAttachment)] == new[blockHeader:u32(block(new), atAttachment)] {
+		old[blockHeaderSize:readUint32(block(old), offsetAttachment)] == new[blockHeaderSize:readUint32(block(new), offsetAttachment)] {
 		return nil
 	}
-	before, after := old.targets(), new.targets()
-	for number, records := range before {
-		if after[number] != records {
+	before, after := old.targetFingerprints(), new.targetFingerprints()
+	for number, fingerprint := range before {
+		if after[number] != fingerprint {
 			changed = append(changed, number)
 		}
 	}
@@ -127,48 +129,48 @@ func ChangedPlatformZones(old, new Answers) (changed []uint32) {
 }
 
 // targets has, for each platform zone, the octets that say which records a branch has there.
-func (b Answers) targets() map[uint32]string {
+func (b Answers) targetFingerprints() map[uint32]string {
 	if b == "" {
 		return nil
 	}
-	const shared = nodeMail | nodeClick | nodePolicy | nodeServer
-	texts := make(map[uint32][]byte)
-	all := anchors(block(b))
-	for i := range int(u32(block(b), atNodes)) {
-		n := node{b: block(b), at: int(u32(block(b), blockHeader+i*indexEntry+4))}
-		a := all[n.anchor()]
-		if a.kind != anchorTarget || n.sets() == 0 && !n.has(shared) {
+	const sharedFlags = nodePoolMail | nodePoolClick | nodePoolDMARC | nodeNameServer
+	fingerprints := make(map[uint32][]byte)
+	anchors := listAnchors(block(b))
+	for i := range int(readUint32(block(b), offsetNumNodes)) {
+		n := node{b: block(b), off: int(readUint32(block(b), blockHeaderSize+i*indexEntrySize+4))}
+		a := anchors[n.anchorIndex()]
+		if a.kind != anchorTarget || n.numRRsets() == 0 && !n.hasFlag(sharedFlags) {
 			continue
 		}
-		text := append(append(texts[a.platform], n.labels()...), a.name...)
-		text = binary.LittleEndian.AppendUint16(text, uint16(n.flags()&shared))
-		if n.has(shared &^ nodeServer) {
-			text = binary.LittleEndian.AppendUint32(text, b.Pool())
+		fingerprint := append(append(fingerprints[a.platform], n.relativeName()...), a.name...)
+		fingerprint = binary.LittleEndian.AppendUint16(fingerprint, uint16(n.flags()&sharedFlags))
+		if n.hasFlag(sharedFlags &^ nodeNameServer) {
+			fingerprint = binary.LittleEndian.AppendUint32(fingerprint, b.Pool())
 		}
-		texts[a.platform] = append(text, b[n.at+nodeHead+len(n.labels()):nodeEnd(block(b), i)]...)
+		fingerprints[a.platform] = append(fingerprint, b[n.off+nodeHeaderSize+len(n.relativeName()):nodeEnd(block(b), i)]...)
 	}
-	out := make(map[uint32]string, len(texts))
-	for number, text := range texts {
-		out[number] = string(text)
+	out := make(map[uint32]string, len(fingerprints))
+	for number, fingerprint := range fingerprints {
+		out[number] = string(fingerprint)
 	}
 	return out
 }
 
 // servedBy lists the nodes of a block whose anchors have a view.
-func servedBy(b block, views map[int]*view) []RRset {
+func blockRRsets(b block, views map[int]*zoneView) []RRset {
 	var out []RRset
-	for i := range int(u32(b, atNodes)) {
-		n := node{b: b, at: int(u32(b, blockHeader+i*indexEntry+4))}
-		if v := views[n.anchor()]; v != nil && v.exists(n) {
-			out = append(out, v.served(n)...)
+	for i := range int(readUint32(b, offsetNumNodes)) {
+		n := node{b: b, off: int(readUint32(b, blockHeaderSize+i*indexEntrySize+4))}
+		if v := views[n.anchorIndex()]; v != nil && v.nodeExists(n) {
+			out = append(out, v.nodeRRsets(n)...)
 		}
 	}
-	sortSets(out)
+	sortRRsets(out)
 	return out
 }
 
 // sortSets puts RRsets into canonical order of their owners, then by type.
-func sortSets(sets []RRset) {
+func sortRRsets(sets []RRset) {
 	keys := make(map[Name]string, len(sets))
 	for _, s := range sets {
 		keys[s.Owner] = s.Owner.SortKey()
@@ -179,28 +181,28 @@ func sortSets(sets []RRset) {
 }
 
 // served lists the RRsets of one node.
-func (v *view) served(n node) []RRset {
-	owner := Name(n.labels() + v.anchor.name)
+func (v *zoneView) nodeRRsets(n node) []RRset {
+	owner := Name(n.relativeName() + v.anchor.name)
 	types := []Type{TypeA, TypeAAAA, TypeCNAME, TypeMX, TypeTXT, TypeCAA} // of which a node may have a share
-	at := n.records()
-	for range n.sets() {
-		r, next := recordsAt(n.b, at)
-		if !slices.Contains(types, r.t) {
-			types = append(types, r.t)
+	off := n.rrsetsOffset()
+	for range n.numRRsets() {
+		r, next := readRRset(n.b, off)
+		if !slices.Contains(types, r.rrtype) {
+			types = append(types, r.rrtype)
 		}
-		at = next
+		off = next
 	}
 	var out []RRset
-	if n.has(nodeApex) {
-		var s soa
-		v.soa(&s, TTLSOA)
+	if n.hasFlag(nodeApex) {
+		var s soaRecord
+		v.fillSOA(&s, TTLSOA)
 		out = append(out, RRset{Owner: owner, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{s.appendData(nil)}})
 	}
 	for _, t := range types {
-		set := v.shared(n, t).rrset(owner)
-		own := n.set(t).rrset(owner)
+		set := v.sharedRRset(n, t).decode(owner)
+		own := n.findRRset(t).decode(owner)
 		if len(own.Data) > 0 {
-			set.Type, set.TTL, set.Data = t, own.TTL, sortData(append(set.Data, own.Data...))
+			set.Type, set.TTL, set.Data = t, own.TTL, sortRDATA(append(set.Data, own.Data...))
 		}
 		if len(set.Data) > 0 {
 			out = append(out, set)

@@ -10,47 +10,47 @@ import (
 )
 
 // What Served lists is what a query sees, no more and no less.
-func TestServedIsWhatQueriesSee(t *testing.T) {
+func TestServedRRsetsMatchQueryAnswers(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := newWorld(t)
-		p := w.plan(0, map[Name]bool{})
+		g := newPlanGenerator(t)
+		p := g.drawPlan(0, map[Name]bool{})
 		b := must(Render(*p))
-		tree := w.tree()
-		e := tree.Edit()
+		idx := g.newIndex()
+		e := idx.Edit()
 		e.Put("", b)
 		e.Commit()
 		var pool *Pool
 		if p.Pool <= 2 {
-			pool = must(RenderPool(*w.pools[p.Pool-1]))
+			pool = must(RenderPool(*g.pools[p.Pool-1]))
 		}
 		var platforms []*Platform
-		var own [][]RRset
-		for _, z := range w.platforms {
+		var platformSets [][]RRset
+		for _, z := range g.platforms {
 			platforms = append(platforms, must(RenderPlatform(*z)))
-			own = append(own, platforms[len(platforms)-1].RRsets(platforms[len(platforms)-1].serial))
+			platformSets = append(platformSets, platforms[len(platforms)-1].RRsets(platforms[len(platforms)-1].serial))
 		}
-		mine := ServedRRsets(b, pool, platforms)
+		domainSets := ServedRRsets(b, pool, platforms)
 		if p.Mode == ModeDelegated && !p.Proven {
-			for _, s := range mine {
+			for _, s := range domainSets {
 				if s.Owner.In(p.Zone) {
 					t.Fatalf("%s %s of a zone that is not proven", s.Owner, s.Type)
 				}
 			}
 		}
-		m := newModel(w.platforms, w.pools, []*Plan{p})
-		served := map[string]bool{}
-		r := NewResponder(tree, "")
-		for i, list := range append(own, mine) {
-			for at, s := range list {
-				served[fmt.Sprint(s.Owner, s.Type)] = true
-				if at > 0 && list[at-1].Owner.SortKey() > s.Owner.SortKey() {
-					t.Fatalf("%s after %s", s.Owner, list[at-1].Owner)
+		m := newModel(g.platforms, g.pools, []*Plan{p})
+		listed := map[string]bool{}
+		r := NewResponder(idx, "")
+		for i, list := range append(platformSets, domainSets) {
+			for j, s := range list {
+				listed[fmt.Sprint(s.Owner, s.Type)] = true
+				if j > 0 && list[j-1].Owner.SortKey() > s.Owner.SortKey() {
+					t.Fatalf("%s after %s", s.Owner, list[j-1].Owner)
 				}
-				want := print("answer", s.Owner, s)
+				want := formatRRset("answer", s.Owner, s)
 				slices.Sort(want)
-				got := sections(t, r, s.Owner, s.Type)
-				hidden := strings.Contains(strings.Join(m.ask(s.Owner, s.Type).authority, " "), " NS ") || i < len(own) && m.closest(s.Owner, false).cover[s.Owner]
-				if !hidden && !slices.Equal(answers(got), want) {
+				got := sortedReplyLines(t, r, s.Owner, s.Type)
+				hidden := strings.Contains(strings.Join(m.resolve(s.Owner, s.Type).authority, " "), " NS ") || i < len(platformSets) && m.closestZone(s.Owner, false).isTarget[s.Owner]
+				if !hidden && !slices.Equal(answerLines(got), want) {
 					t.Fatalf("served %v, answered %v", want, got)
 				}
 			}
@@ -58,7 +58,7 @@ func TestServedIsWhatQueriesSee(t *testing.T) {
 		for _, z := range m.zones {
 			for n, sets := range z.sets {
 				for _, s := range sets {
-					if !served[fmt.Sprint(n, s.Type)] {
+					if !listed[fmt.Sprint(n, s.Type)] {
 						t.Fatalf("%s %s is answered and not listed", n, s.Type)
 					}
 				}
@@ -68,11 +68,11 @@ func TestServedIsWhatQueriesSee(t *testing.T) {
 }
 
 // answers are the lines of the answer section.
-func answers(lines []string) []string {
+func answerLines(lines []string) []string {
 	return slices.DeleteFunc(slices.Clone(lines), func(l string) bool { return !strings.HasPrefix(l, "answer ") })
 }
 
-func TestServedOfNothing(t *testing.T) {
+func TestServedRRsetsWithMissingInputs(t *testing.T) {
 	if s := ServedRRsets("", nil, nil); s != nil {
 		t.Errorf("an empty branch serves %v", s)
 	}

@@ -42,7 +42,7 @@ type ServerConfig struct {
 	Logger *slog.Logger
 }
 
-func (c *ServerConfig) check() error {
+func (c *ServerConfig) validate() error {
 	switch {
 	case len(c.Listen) == 0:
 		return errors.New("no address to answer on in Listen")
@@ -67,69 +67,69 @@ const (
 	MaxWorkers = 256
 	// drainLast is how long a socket that was shut is still read: the kernel may have been
 	// putting datagrams into it, and on a busy machine they came 20 ms later.
-	drainLast = 100 * time.Millisecond
+	udpDrainDuration = 100 * time.Millisecond
 	// portTries is how often a free port is looked for that is free for both
 	// UDP and TCP.
-	portTries = 16
+	maxPortAttempts = 16
 )
 
 // limits are the bounds of TCP (RFC 7766 section 6.2), apart so that tests
 // need not wait for them.
-type limits struct {
-	connections int           // open at once, all addresses together
-	prefix      int           // of them from one /24 or /56
-	queries     int           // a connection
-	message     time.Duration // from the first octet of a message to its last
-	stall       time.Duration // how long a new connection and a new message are not taken for abuse
-	idle        time.Duration // between messages
-	write       time.Duration // for a reader to take what it asked for
-	last        time.Duration // drainLast; tests set it shorter
-	transfer    time.Duration // for a reader to take a whole zone: what it reads is kept in memory so long
-	chunk       time.Duration // for it to take one message of a transfer
-	turns       int           // connections that are answered at the same time; 0: turnsEach a processor
+type serverLimits struct {
+	maxConns             int           // open at once, all addresses together
+	maxConnsPerPrefix    int           // of them from one /24 or /56
+	maxQueriesPerConn    int           // a connection
+	messageTimeout       time.Duration // from the first octet of a message to its last
+	stallTimeout         time.Duration // how long a new connection and a new message are not taken for abuse
+	idleTimeout          time.Duration // between messages
+	writeTimeout         time.Duration // for a reader to take what it asked for
+	udpDrainDuration     time.Duration // drainLast; tests set it shorter
+	transferTimeout      time.Duration // for a reader to take a whole zone: what it reads is kept in memory so long
+	transferWriteTimeout time.Duration // for it to take one message of a transfer
+	maxActiveConns       int           // connections that are answered at the same time; 0: turnsEach a processor
 }
 
-func defaultLimits() limits {
-	return limits{connections: 4096, prefix: 64, queries: 4096, message: 2 * time.Second, stall: 250 * time.Millisecond, idle: 10 * time.Second, write: 2 * time.Second, last: drainLast,
-		transfer: 30 * time.Minute, chunk: 10 * time.Second}
+func defaultLimits() serverLimits {
+	return serverLimits{maxConns: 4096, maxConnsPerPrefix: 64, maxQueriesPerConn: 4096, messageTimeout: 2 * time.Second, stallTimeout: 250 * time.Millisecond, idleTimeout: 10 * time.Second, writeTimeout: 2 * time.Second, udpDrainDuration: udpDrainDuration,
+		transferTimeout: 30 * time.Minute, transferWriteTimeout: 10 * time.Second}
 }
 
-const turnsEach = 2
+const activeConnsPerCPU = 2
 
 // Server answers queries from sockets. Per address it has one UDP socket for
 // each worker and one TCP listener, all with SO_REUSEPORT. A successor is given
 // these very sockets (Socket).
 type Server struct {
 	config    ServerConfig
-	limits    limits
+	limits    serverLimits
 	addresses []netip.AddrPort
-	missing   []FailedAddress
+	failed    []FailedAddress
 	workers   []*udpWorker
 	listeners []*tcpListener
-	counters  []*counters
+	counters  []*socketCounters
 	// turns bounds how many connections are answered at once. Otherwise thousands of busy connections
 	// could keep Raft and the API waiting for a processor.
-	turns chan struct{}
-	guard *guard
-	made  atomic.Uint32 // responders
+	activeConns   chan struct{}
+	shared        *responderShared
+	numResponders atomic.Uint32 // responders
 	// responders (*Responder) are for the connections whose turn it is; outs (*[]byte)
 	// hold replies until they are written, however slowly their reader takes them.
-	responders, outs sync.Pool
+	responders, replyBuffers sync.Pool
 
-	shared  atomic.Bool // another process has the sockets too
-	pause   atomic.Pointer[pause]
-	closing atomic.Bool
-	ending  atomic.Bool   // of a closing server: nothing more is waited for
-	stopped chan struct{} // closed when closing is set
-	running sync.WaitGroup
+	socketsShared atomic.Bool // another process has the sockets too
+	pause         atomic.Pointer[pauseState]
+	closing       atomic.Bool
+	stopReading   atomic.Bool   // of a closing server: nothing more is waited for
+	stopped       chan struct{} // closed when closing is set
+	wg            sync.WaitGroup
 
 	// mu guards what follows. Accepting and closing take it, answering does not.
-	mu       sync.Mutex
-	conns    map[*tcpConn]struct{}
-	prefixes map[uint64]map[*tcpConn]struct{} // the same by the source's prefix
-	accepted uint64
-	evicted  uint64
-	refused  uint64
+	mu            sync.Mutex
+	conns         map[*tcpConn]struct{}
+	connsByPrefix map[uint64]map[*tcpConn]struct{} // the same by the source's prefix
+	accepted      uint64
+	evicted       uint64
+	rejected      uint64
 }
 
 // Missing is an address on which a Server doesn't answer, because it could not be opened.
@@ -139,15 +139,15 @@ type FailedAddress struct {
 }
 
 // Missing are the addresses on which the server doesn't answer.
-func (s *Server) FailedAddresses() []FailedAddress { return s.missing }
+func (s *Server) FailedAddresses() []FailedAddress { return s.failed }
 
 // Listen opens the sockets and starts answering. If some of the addresses cannot be opened, the server answers on the
 // others. If none can, the error names the first.
 func Listen(c ServerConfig) (*Server, error) { return listen(c, defaultLimits()) }
 
-func listen(c ServerConfig, l limits) (*Server, error) {
+func listen(c ServerConfig, l serverLimits) (*Server, error) {
 	defer closeSockets(c.Inherited) // what is used of them was duplicated
-	if err := c.check(); err != nil {
+	if err := c.validate(); err != nil {
 		return nil, fmt.Errorf("checking DNS server configuration: %w", err)
 	}
 	if c.Processors == 0 {
@@ -156,53 +156,53 @@ func listen(c ServerConfig, l limits) (*Server, error) {
 	if c.Workers == 0 {
 		c.Workers = min(c.Processors, MaxWorkers)
 	}
-	if l.turns == 0 {
-		l.turns = turnsEach * c.Processors
+	if l.maxActiveConns == 0 {
+		l.maxActiveConns = activeConnsPerCPU * c.Processors
 	}
-	if !sharesPorts {
+	if !supportsReusePort {
 		c.Workers = 1
 	}
 	s := newServer(c, l)
-	s.shared.Store(len(c.Inherited) > 0)
+	s.socketsShared.Store(len(c.Inherited) > 0)
 	for _, address := range c.Listen {
-		if err := s.open(address); err != nil {
-			s.missing = append(s.missing, FailedAddress{address, fmt.Errorf("opening DNS on %s: %w", address, err)})
+		if err := s.openAddress(address); err != nil {
+			s.failed = append(s.failed, FailedAddress{address, fmt.Errorf("opening DNS on %s: %w", address, err)})
 		}
 	}
-	if len(s.missing) > 0 && len(s.listeners) == 0 {
-		s.release()
-		return nil, s.missing[0].Err
+	if len(s.failed) > 0 && len(s.listeners) == 0 {
+		s.closeAllSockets()
+		return nil, s.failed[0].Err
 	}
 	for _, w := range s.workers {
-		s.running.Go(w.run)
+		s.wg.Go(w.run)
 	}
 	for _, l := range s.listeners {
-		s.running.Go(l.run)
+		s.wg.Go(l.run)
 	}
 	return s, nil
 }
 
 // newServer makes a server without sockets.
-func newServer(c ServerConfig, l limits) *Server {
+func newServer(c ServerConfig, l serverLimits) *Server {
 	s := &Server{
-		config: c, limits: l, stopped: make(chan struct{}), turns: make(chan struct{}, l.turns),
-		conns: map[*tcpConn]struct{}{}, prefixes: map[uint64]map[*tcpConn]struct{}{},
-		guard: &guard{limiter: newLimiter(c.RateLimit), started: time.Now(), keepalive: uint16(l.idle / (time.Second / 10))},
+		config: c, limits: l, stopped: make(chan struct{}), activeConns: make(chan struct{}, l.maxActiveConns),
+		conns: map[*tcpConn]struct{}{}, connsByPrefix: map[uint64]map[*tcpConn]struct{}{},
+		shared: &responderShared{limiter: newRateLimiter(c.RateLimit), startTime: time.Now(), keepaliveTimeout: uint16(l.idleTimeout / (time.Second / 10))},
 	}
-	s.responders.New = func() any { return s.responder() }
-	s.outs.New = func() any {
-		out := make([]byte, 0, 2*flushAt) // grows for a reply that needs more
+	s.responders.New = func() any { return s.makeResponder() }
+	s.replyBuffers.New = func() any {
+		out := make([]byte, 0, 2*tcpFlushThreshold) // grows for a reply that needs more
 		return &out
 	}
 	return s
 }
 
 // responder makes the responder of a worker.
-func (s *Server) responder() *Responder {
-	r := newResponder(s.config.Index, s.config.NSID, s.guard)
-	r.signed = s.config.TSIGHandler
+func (s *Server) makeResponder() *Responder {
+	r := newResponder(s.config.Index, s.config.NSID, s.shared)
+	r.tsigHandler = s.config.TSIGHandler
 	if s.config.KeyQueries != nil {
-		r.queries = &s.config.KeyQueries.shards[s.made.Add(1)%keyQueryShards]
+		r.keyQueries = &s.config.KeyQueries.shards[s.numResponders.Add(1)%keyQueryShards]
 	}
 	return r
 }
@@ -210,20 +210,20 @@ func (s *Server) responder() *Responder {
 // SetCookieSecrets sets what server cookies are made and recognised with, from
 // the next batch on. Until the first call there are no cookies. It may be called
 // at any time, from any goroutine.
-func (s *Server) SetCookieSecrets(c CookieSecrets) { s.guard.secrets.Store(&c) }
+func (s *Server) SetCookieSecrets(c CookieSecrets) { s.shared.secrets.Store(&c) }
 
 // Addresses are the addresses answered on, in the order of ServerConfig.Listen, without the missing ones,
 // with the ports that were taken for port 0.
 func (s *Server) Addresses() []netip.AddrPort { return s.addresses }
 
 // open opens the sockets of one address.
-func (s *Server) open(address netip.AddrPort) error {
+func (s *Server) openAddress(address netip.AddrPort) error {
 	if !address.IsValid() {
 		return errors.New("not an address")
 	}
 	address = netip.AddrPortFrom(address.Addr().Unmap(), address.Port())
-	for try := 1; ; try++ {
-		workers, listener, err := s.openOnce(address)
+	for attempt := 1; ; attempt++ {
+		workers, listener, err := s.tryOpenAddress(address)
 		if err == nil {
 			s.workers = append(s.workers, workers...)
 			s.listeners = append(s.listeners, listener)
@@ -231,13 +231,13 @@ func (s *Server) open(address netip.AddrPort) error {
 			return nil
 		}
 		// A port that is free for UDP may be taken for TCP.
-		if address.Port() != 0 || try == portTries || !errors.Is(err, syscall.EADDRINUSE) {
+		if address.Port() != 0 || attempt == maxPortAttempts || !errors.Is(err, syscall.EADDRINUSE) {
 			return err
 		}
 	}
 }
 
-func (s *Server) openOnce(address netip.AddrPort) (workers []*udpWorker, listener *tcpListener, err error) {
+func (s *Server) tryOpenAddress(address netip.AddrPort) (workers []*udpWorker, listener *tcpListener, err error) {
 	defer func() {
 		if err != nil {
 			for _, w := range workers {
@@ -246,9 +246,9 @@ func (s *Server) openOnce(address netip.AddrPort) (workers []*udpWorker, listene
 		}
 	}()
 	// All that were inherited are read: the kernel spreads datagrams over them.
-	files := s.config.inherited(false, address)
+	files := s.config.inheritedFiles(false, address)
 	for i := range max(s.config.Workers, len(files)) {
-		socket, err := adoptOr(files, i, adoptUDP, func() (*udpSocket, error) { return listenUDP(address) })
+		socket, err := adoptOrOpen(files, i, adoptUDP, func() (*udpSocket, error) { return listenUDP(address) })
 		if err != nil {
 			return workers, nil, err
 		}
@@ -265,7 +265,7 @@ func (s *Server) openOnce(address netip.AddrPort) (workers []*udpWorker, listene
 }
 
 // adoptOr takes the inherited socket number i where there is one, else a new one.
-func adoptOr[S any](files []*os.File, i int, adopt func(*os.File) (S, error), open func() (S, error)) (S, error) {
+func adoptOrOpen[S any](files []*os.File, i int, adopt func(*os.File) (S, error), open func() (S, error)) (S, error) {
 	if i < len(files) {
 		return adopt(files[i])
 	}
@@ -273,8 +273,8 @@ func adoptOr[S any](files []*os.File, i int, adopt func(*os.File) (S, error), op
 }
 
 // count makes the counters of one socket.
-func (s *Server) count(proto string, address netip.AddrPort) *counters {
-	c := &counters{proto: proto, family: "ipv6"}
+func (s *Server) newCounters(proto string, address netip.AddrPort) *socketCounters {
+	c := &socketCounters{proto: proto, family: "ipv6"}
 	if address.Addr().Is4() {
 		c.family = "ipv4"
 	}
@@ -289,24 +289,24 @@ func (s *Server) count(proto string, address netip.AddrPort) *counters {
 func (s *Server) Close(ctx context.Context) error {
 	if s.closing.CompareAndSwap(false, true) {
 		close(s.stopped)
-		if !s.shared.Load() {
+		if !s.socketsShared.Load() {
 			for _, w := range s.workers {
-				w.shut() // all, before the first stops reading
+				w.stopReceiving() // all, before the first stops reading
 			}
-			time.Sleep(s.limits.last)
+			time.Sleep(s.limits.udpDrainDuration)
 		}
-		s.ending.Store(true)
+		s.stopReading.Store(true)
 		for _, w := range s.workers {
 			w.interrupt()
 		}
 		for _, l := range s.listeners {
-			l.stop()
+			l.startDrain()
 		}
-		s.closeIdle()
+		s.closeIdleConns()
 	}
 	done := make(chan struct{})
 	go func() {
-		s.running.Wait()
+		s.wg.Wait()
 		close(done)
 	}()
 	select {
@@ -314,12 +314,12 @@ func (s *Server) Close(ctx context.Context) error {
 		return nil
 	case <-ctx.Done():
 	}
-	s.release()
+	s.closeAllSockets()
 	<-done // all sockets are closed: nothing can wait any more
 	return fmt.Errorf("draining DNS connections: %w", ctx.Err())
 }
 
-func network(proto string, address netip.AddrPort) string {
+func networkName(proto string, address netip.AddrPort) string {
 	if address.Addr().Is4() {
 		return proto + "4"
 	}
@@ -328,10 +328,10 @@ func network(proto string, address netip.AddrPort) string {
 
 // reflector says that what comes from a source port can only be forged: no port, echo
 // or chargen, which would answer our answers.
-func reflector(port uint16) bool { return port == 0 || port == 7 || port == 19 }
+func isReflectionPort(port uint16) bool { return port == 0 || port == 7 || port == 19 }
 
 // release closes every socket at once.
-func (s *Server) release() {
+func (s *Server) closeAllSockets() {
 	for _, w := range s.workers {
 		w.close()
 	}

@@ -29,38 +29,38 @@ type Socket struct {
 
 // Sockets are all sockets of the server, for a successor. The caller closes them;
 // the server goes on.
-func (s *Server) Sockets() (all []Socket, err error) {
-	s.shared.Store(true)
+func (s *Server) Sockets() (sockets []Socket, err error) {
+	s.socketsShared.Store(true)
 	add := func(conn syscall.Conn, tcp bool, address netip.AddrPort) {
 		if err != nil {
 			return
 		}
 		var fd int
-		if fd, err = duplicate(conn); err == nil {
-			all = append(all, Socket{TCP: tcp, Address: address, File: os.NewFile(uintptr(fd), address.String())})
+		if fd, err = dupSocket(conn); err == nil {
+			sockets = append(sockets, Socket{TCP: tcp, Address: address, File: os.NewFile(uintptr(fd), address.String())})
 		}
 	}
 	for _, w := range s.workers {
 		add(w.socket, false, w.socket.address)
 	}
 	for _, l := range s.listeners {
-		add(l.listener, true, addressOf(l.listener.Addr()))
+		add(l.listener, true, toAddrPort(l.listener.Addr()))
 	}
 	if err != nil {
-		closeSockets(all)
+		closeSockets(sockets)
 		return nil, fmt.Errorf("duplicating DNS sockets: %w", err)
 	}
-	return all, nil
+	return sockets, nil
 }
 
 // Own tells the server that the predecessor whose sockets it inherited has ended. Until
 // then Close does not shut the sockets, since that would shut them for both.
-func (s *Server) TakeSocketOwnership() { s.shared.Store(false) }
+func (s *Server) TakeSocketOwnership() { s.socketsShared.Store(false) }
 
 // pause is a time in which nothing is taken from the sockets.
-type pause struct {
-	parked sync.WaitGroup // readers that have not stopped yet
-	over   chan struct{}
+type pauseState struct {
+	parked  sync.WaitGroup // readers that have not stopped yet
+	resumed chan struct{}
 }
 
 // Pause stops reading the sockets, and returns once all that was read is answered or
@@ -68,7 +68,7 @@ type pause struct {
 // Established connections go on. Close ends a pause without reading the
 // sockets again.
 func (s *Server) Pause(ctx context.Context) error {
-	p := &pause{over: make(chan struct{})}
+	p := &pauseState{resumed: make(chan struct{})}
 	p.parked.Add(len(s.workers) + len(s.listeners))
 	if !s.pause.CompareAndSwap(nil, p) {
 		return errors.New("the server is paused already")
@@ -101,55 +101,55 @@ func (s *Server) Resume() {
 	for _, l := range s.listeners {
 		l.listener.SetDeadline(time.Time{})
 	}
-	close(p.over)
+	close(p.resumed)
 }
 
 // park holds a reader of a socket while the server is paused, and says whether it was.
-func (s *Server) park() bool {
+func (s *Server) waitIfPaused() bool {
 	p := s.pause.Load()
 	if p == nil {
 		return false
 	}
 	p.parked.Done()
 	select {
-	case <-p.over:
+	case <-p.resumed:
 	case <-s.stopped:
 	}
 	return true
 }
 
-func addressOf(a net.Addr) netip.AddrPort {
-	var at netip.AddrPort
+func toAddrPort(a net.Addr) netip.AddrPort {
+	var addr netip.AddrPort
 	switch a := a.(type) {
 	case *net.UDPAddr:
-		at = a.AddrPort()
+		addr = a.AddrPort()
 	case *net.TCPAddr:
-		at = a.AddrPort()
+		addr = a.AddrPort()
 	}
-	return netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
+	return netip.AddrPortFrom(addr.Addr().Unmap(), addr.Port())
 }
 
 // duplicate makes another descriptor of a socket. net's own File method would
 // give one that makes the socket block when it is used.
-func duplicate(conn syscall.Conn) (fd int, err error) {
+func dupSocket(conn syscall.Conn) (fd int, err error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return 0, err
 	}
-	var failed error
-	err = raw.Control(func(from uintptr) { fd, failed = unix.FcntlInt(from, unix.F_DUPFD_CLOEXEC, 0) })
-	return fd, errors.Join(err, failed)
+	var dupErr error
+	err = raw.Control(func(oldFD uintptr) { fd, dupErr = unix.FcntlInt(oldFD, unix.F_DUPFD_CLOEXEC, 0) })
+	return fd, errors.Join(err, dupErr)
 }
 
-func closeSockets(all []Socket) {
-	for _, s := range all {
+func closeSockets(sockets []Socket) {
+	for _, s := range sockets {
 		s.File.Close()
 	}
 }
 
 // inherited gives the sockets of one address that a predecessor had; port 0 takes
 // the port that it has.
-func (c *ServerConfig) inherited(tcp bool, address netip.AddrPort) []*os.File {
+func (c *ServerConfig) inheritedFiles(tcp bool, address netip.AddrPort) []*os.File {
 	var files []*os.File
 	for _, s := range c.Inherited {
 		if s.TCP == tcp && s.Address.Addr() == address.Addr() && (address.Port() == 0 || s.Address.Port() == address.Port()) {
@@ -169,7 +169,7 @@ func adoptUDP(file *os.File) (*udpSocket, error) {
 		conn.Close()
 		return nil, fmt.Errorf("taking over socket: it is %s, not UDP", conn.LocalAddr().Network())
 	}
-	return takeUDP(udp)
+	return newUDPSocket(udp)
 }
 
 func adoptTCP(file *os.File) (*net.TCPListener, error) {

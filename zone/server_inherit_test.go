@@ -15,14 +15,14 @@ import (
 )
 
 // succeed starts a server on the sockets of another.
-func succeed(t *testing.T, first *Server, listen ...netip.AddrPort) *Server {
+func startSuccessor(t *testing.T, first *Server, listen ...netip.AddrPort) *Server {
 	t.Helper()
 	sockets, err := first.Sockets()
 	if err != nil {
 		t.Fatal(err)
 	}
 	second, err := Listen(ServerConfig{
-		Listen: listen, Inherited: sockets, Workers: 1, Index: packetTree(t),
+		Listen: listen, Inherited: sockets, Workers: 1, Index: newPacketTestIndex(t),
 		RateLimit: RateLimit{Off: true}, Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
@@ -33,59 +33,59 @@ func succeed(t *testing.T, first *Server, listen ...netip.AddrPort) *Server {
 }
 
 // Every question is asked once: a lost datagram or a reset connection fails.
-func TestNoQueryIsLostFromServerToSuccessor(t *testing.T) {
+func TestSocketHandoverLosesNoQuery(t *testing.T) {
 	const clients, handovers = 4, 8
-	server := serve(t, defaultLimits(), "127.0.0.1")
+	server := startTestServer(t, defaultLimits(), "127.0.0.1")
 	address := server.Addresses()[0]
-	query := ask(t, "short.p-dns.test.", dns.TypeTXT)
+	query := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)
 	var wg sync.WaitGroup
 	var stop atomic.Bool
-	var asked atomic.Int64
+	var answered atomic.Int64
 	for i := range clients {
 		wg.Go(func() {
 			for !stop.Load() {
-				err := askOnce(address, i%2 == 1, query)
+				err := queryOnce(address, i%2 == 1, query)
 				if err != nil {
-					t.Errorf("query %d: %v", asked.Load(), err)
+					t.Errorf("query %d: %v", answered.Load(), err)
 					return
 				}
-				asked.Add(1)
+				answered.Add(1)
 			}
 		})
 	}
 	for range handovers {
-		before := asked.Load()
+		before := answered.Load()
 		if err := server.Pause(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		next := succeed(t, server, address)
+		next := startSuccessor(t, server, address)
 		if err := server.Close(t.Context()); err != nil {
 			t.Error(err)
 		}
 		server = next
-		waitFor(t, func() bool { return t.Failed() || asked.Load() > before+20 })
+		waitFor(t, func() bool { return t.Failed() || answered.Load() > before+20 })
 	}
 	stop.Store(true)
 	wg.Wait()
-	t.Logf("%d queries over %d handovers", asked.Load(), handovers)
+	t.Logf("%d queries over %d handovers", answered.Load(), handovers)
 }
 
-func askOnce(to netip.AddrPort, tcp bool, query []byte) error {
-	_, err := askFor(to, tcp, query)
+func queryOnce(addr netip.AddrPort, tcp bool, query []byte) error {
+	_, err := exchangeOnce(addr, tcp, query)
 	return err
 }
 
-func askFor(to netip.AddrPort, tcp bool, query []byte) ([]byte, error) {
+func exchangeOnce(addr netip.AddrPort, tcp bool, query []byte) ([]byte, error) {
 	network := "udp"
 	if tcp {
 		network, query = "tcp", append([]byte{0, byte(len(query))}, query...)
 	}
-	conn, err := net.DialTimeout(network, to.String(), patience)
+	conn, err := net.DialTimeout(network, addr.String(), testTimeout)
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(patience))
+	conn.SetDeadline(time.Now().Add(testTimeout))
 	if _, err := conn.Write(query); err != nil {
 		return nil, err
 	}
@@ -95,8 +95,8 @@ func askFor(to netip.AddrPort, tcp bool, query []byte) ([]byte, error) {
 }
 
 // What one process has shown as changed the other must not show as it was.
-func TestPausedServerAnswersNothingUntilItGoesOn(t *testing.T) {
-	first := serve(t, defaultLimits(), "127.0.0.1") // it says its NSID, which the second lacks
+func TestPausedServerDoesNotAnswer(t *testing.T) {
+	first := startTestServer(t, defaultLimits(), "127.0.0.1") // it says its NSID, which the second lacks
 	address := first.Addresses()[0]
 	query := new(dns.Msg).SetQuestion("short.p-dns.test.", dns.TypeTXT)
 	query.SetEdns0(1232, false).IsEdns0().Option = []dns.EDNS0{&dns.EDNS0_NSID{Code: dns.EDNS0NSID}}
@@ -104,32 +104,32 @@ func TestPausedServerAnswersNothingUntilItGoesOn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	byFirst := func(tcp bool) bool {
+	answeredByFirst := func(tcp bool) bool {
 		t.Helper()
-		reply, err := askFor(address, tcp, packed)
+		reply, err := exchangeOnce(address, tcp, packed)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return bytes.Contains(reply, []byte("node-1"))
 	}
 	for range 20 {
-		if !byFirst(false) || !byFirst(true) {
+		if !answeredByFirst(false) || !answeredByFirst(true) {
 			t.Fatal("the first does not answer")
 		}
 		if err := first.Pause(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		waits := dial(t, "udp", address)
-		if _, err := waits.Write(packed); err != nil {
+		queued := mustDial(t, "udp", address)
+		if _, err := queued.Write(packed); err != nil {
 			t.Fatal(err)
 		}
-		second := succeed(t, first, address)
+		second := startSuccessor(t, first, address)
 		for range 10 {
-			if byFirst(false) || byFirst(true) {
+			if answeredByFirst(false) || answeredByFirst(true) {
 				t.Error("the first answers while it is paused")
 			}
 		}
-		if _, err := waits.Read(make([]byte, MaxUDPSize)); err != nil {
+		if _, err := queued.Read(make([]byte, MaxUDPSize)); err != nil {
 			t.Errorf("what came during the pause: %v", err)
 		}
 		if err := second.Pause(t.Context()); err != nil {
@@ -142,28 +142,28 @@ func TestPausedServerAnswersNothingUntilItGoesOn(t *testing.T) {
 	}
 }
 
-func TestSuccessorMayHaveOtherAddresses(t *testing.T) {
-	first := serve(t, defaultLimits(), "127.0.0.1", "127.0.0.2")
-	kept, left := first.Addresses()[0], first.Addresses()[1]
-	second := succeed(t, first, kept, netip.MustParseAddrPort("127.0.0.3:0"))
+func TestSuccessorMayChangeAddresses(t *testing.T) {
+	first := startTestServer(t, defaultLimits(), "127.0.0.1", "127.0.0.2")
+	kept, removed := first.Addresses()[0], first.Addresses()[1]
+	second := startSuccessor(t, first, kept, netip.MustParseAddrPort("127.0.0.3:0"))
 	if err := first.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	for _, at := range second.Addresses() {
+	for _, addr := range second.Addresses() {
 		for _, tcp := range []bool{false, true} {
-			if err := askOnce(at, tcp, ask(t, "short.p-dns.test.", dns.TypeTXT)); err != nil {
-				t.Errorf("%s tcp %t: %v", at, tcp, err)
+			if err := queryOnce(addr, tcp, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)); err != nil {
+				t.Errorf("%s tcp %t: %v", addr, tcp, err)
 			}
 		}
 	}
-	if conn, err := net.Dial("tcp", left.String()); err == nil {
+	if conn, err := net.Dial("tcp", removed.String()); err == nil {
 		conn.Close()
-		t.Errorf("%s is still open, in no Listen", left)
+		t.Errorf("%s is still open, in no Listen", removed)
 	}
 }
 
-func TestSocketOfAnotherKindIsRefused(t *testing.T) {
-	first := serve(t, defaultLimits(), "127.0.0.1")
+func TestInheritedSocketOfWrongTypeFails(t *testing.T) {
+	first := startTestServer(t, defaultLimits(), "127.0.0.1")
 	sockets, err := first.Sockets()
 	if err != nil {
 		t.Fatal(err)
@@ -171,7 +171,7 @@ func TestSocketOfAnotherKindIsRefused(t *testing.T) {
 	for i := range sockets {
 		sockets[i].TCP = !sockets[i].TCP
 	}
-	s, err := Listen(ServerConfig{Listen: first.Addresses(), Inherited: sockets, Index: packetTree(t), Logger: slog.New(slog.DiscardHandler)})
+	s, err := Listen(ServerConfig{Listen: first.Addresses(), Inherited: sockets, Index: newPacketTestIndex(t), Logger: slog.New(slog.DiscardHandler)})
 	if err == nil {
 		s.Close(t.Context())
 		t.Fatal("a listener was taken for a datagram socket")

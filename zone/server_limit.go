@@ -39,12 +39,12 @@ type RateLimit struct {
 
 // Defaults and bounds of RateLimit.
 const (
-	defaultAnswers   = 200
-	defaultNXDomains = 50
-	defaultErrors    = 50
-	defaultTotal     = 50_000
-	maxRate          = 100_000_000
-	maxExempt        = 256
+	defaultAnswerRate   = 200
+	defaultNXDomainRate = 50
+	defaultErrorRate    = 50
+	defaultTotalRate    = 50_000
+	maxRate             = 100_000_000
+	maxExemptPrefixes   = 256
 )
 
 // Check refuses rates and prefixes out of their bounds. The error begins with the
@@ -58,8 +58,8 @@ func (c *RateLimit) Check() error {
 			return fmt.Errorf("%s: %d is not between 0 and %d", n.key, n.rate, maxRate)
 		}
 	}
-	if len(c.Exempt) > maxExempt {
-		return fmt.Errorf("exempt: %d prefixes, at most %d", len(c.Exempt), maxExempt)
+	if len(c.Exempt) > maxExemptPrefixes {
+		return fmt.Errorf("exempt: %d prefixes, at most %d", len(c.Exempt), maxExemptPrefixes)
 	}
 	for i, p := range c.Exempt {
 		if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() {
@@ -70,7 +70,7 @@ func (c *RateLimit) Check() error {
 }
 
 // exempt says whether a source is never limited.
-func (c *RateLimit) exempt(a netip.Addr) bool {
+func (c *RateLimit) isExempt(a netip.Addr) bool {
 	if c.Exempt == nil {
 		return a.IsLoopback()
 	}
@@ -89,7 +89,7 @@ const (
 	classAnswer limitClass = iota
 	classNXDomain
 	classError
-	limitClasses
+	numLimitClasses
 )
 
 // Sizes of the limiter's tables: 3 MiB together, whatever comes. Two keys in one
@@ -97,8 +97,8 @@ const (
 // pairs of name and prefix, one in fifty other names that a busy prefix asks for
 // is limited too, and goes over TCP.
 const (
-	prefixWords = 1 << 16
-	ownerWords  = 1 << 18
+	numPrefixCounters = 1 << 16
+	numNameCounters   = 1 << 18
 )
 
 // limiter counts replies without locks. A counter is one word, which holds a time. Each reply moves
@@ -108,101 +108,101 @@ const (
 //
 // A client prefix that asks less than the lowest limit needs only one word in a small table. Only
 // for busier prefixes, replies are counted by name.
-type limiter struct {
+type rateLimiter struct {
 	config  RateLimit
 	seed    uint64 // so that nobody can compute which keys share a word
-	busy    rate
-	total   rate
-	classes [limitClasses]rate
+	busy    gcraRate
+	total   gcraRate
+	classes [numLimitClasses]gcraRate
 
-	prefixes [prefixWords]prefixWord
-	owners   [ownerWords]atomic.Int64
+	prefixes [numPrefixCounters]prefixCounters
+	names    [numNameCounters]atomic.Int64
 }
 
-type prefixWord struct{ busy, total atomic.Int64 }
+type prefixCounters struct{ busy, total atomic.Int64 }
 
 // rate is a limit in nanoseconds.
-type rate struct {
+type gcraRate struct {
 	interval int64 // that one reply costs
-	depth    int64 // how far ahead of the time a counter may be
+	burst    int64 // how far ahead of the time a counter may be
 	// lasting: after the limit is reached, the source gets no full reply until it asks less than the
 	// limit allows. Otherwise it still gets full replies at the allowed rate.
-	lasting bool
+	sticky bool
 }
 
 // second is how long a source may save up for: a burst of one second's replies.
-const second = int64(time.Second)
+const nanosPerSecond = int64(time.Second)
 
-func perSecond(n, standard int, depth int64, lasting bool) rate {
+func newGCRARate(n, defaultRate int, burst int64, sticky bool) gcraRate {
 	if n == 0 {
-		n = standard
+		n = defaultRate
 	}
-	interval := second / int64(n)
-	return rate{interval: interval, depth: max(depth, interval), lasting: lasting}
+	interval := nanosPerSecond / int64(n)
+	return gcraRate{interval: interval, burst: max(burst, interval), sticky: sticky}
 }
 
-func newLimiter(c RateLimit) *limiter {
+func newRateLimiter(c RateLimit) *rateLimiter {
 	if c.Off {
 		return nil
 	}
 	var seed [8]byte
 	rand.Read(seed[:]) // never fails
-	l := &limiter{config: c, seed: binary.LittleEndian.Uint64(seed[:])}
-	l.classes[classAnswer] = perSecond(c.Answers, defaultAnswers, second, true)
-	l.classes[classNXDomain] = perSecond(c.NXDomains, defaultNXDomains, second, true)
-	l.classes[classError] = perSecond(c.Errors, defaultErrors, second, true)
+	l := &rateLimiter{config: c, seed: binary.LittleEndian.Uint64(seed[:])}
+	l.classes[classAnswer] = newGCRARate(c.Answers, defaultAnswerRate, nanosPerSecond, true)
+	l.classes[classNXDomain] = newGCRARate(c.NXDomains, defaultNXDomainRate, nanosPerSecond, true)
+	l.classes[classError] = newGCRARate(c.Errors, defaultErrorRate, nanosPerSecond, true)
 	// Not lasting: otherwise a large resolver would repeat all its queries over TCP, not only those
 	// beyond the limit.
-	l.total = perSecond(c.Total, defaultTotal, second, false)
+	l.total = newGCRARate(c.Total, defaultTotalRate, nanosPerSecond, false)
 	slowest := max(l.classes[classAnswer].interval, l.classes[classNXDomain].interval, l.classes[classError].interval)
-	l.busy = rate{interval: slowest, depth: second / 4, lasting: true}
+	l.busy = gcraRate{interval: slowest, burst: nanosPerSecond / 4, sticky: true}
 	return l
 }
 
 // limits that a reply may be over.
-type overLimit uint8
+type limitResult uint8
 
 const (
-	within overLimit = iota
-	overOwner
-	overTotal
+	withinLimit limitResult = iota
+	overNameLimit
+	overTotalLimit
 )
 
 // take counts a reply of a class to a source and says whether it is over a
 // limit. owner is a hash of what it was answered from.
-func (l *limiter) take(from *source, now int64, class limitClass, owner uint64) overLimit {
-	prefix := mix(from.prefix()^l.seed, hashMul)
+func (l *rateLimiter) countReply(from *querySource, now int64, class limitClass, nameKey uint64) limitResult {
+	prefix := mixHash(from.prefixKey()^l.seed, hashMultiplier)
 	p := &l.prefixes[prefix>>(64-16)]
-	if l.busy.take(&p.busy, now) || l.config.exempt(from.addr()) {
-		return within
+	if l.busy.allow(&p.busy, now) || l.config.isExempt(from.addr()) {
+		return withinLimit
 	}
-	if !l.total.take(&p.total, now) {
-		return overTotal
+	if !l.total.allow(&p.total, now) {
+		return overTotalLimit
 	}
-	key := mix(prefix^owner^uint64(class), hashEnd)
-	if !l.classes[class].take(&l.owners[key>>(64-18)], now) {
-		return overOwner
+	key := mixHash(prefix^nameKey^uint64(class), hashTailMultiplier)
+	if !l.classes[class].allow(&l.names[key>>(64-18)], now) {
+		return overNameLimit
 	}
-	return within
+	return withinLimit
 }
 
 // take counts one reply; false where it is over. The tries bound the work where
 // many workers count in one word: what is lost then is one count.
-func (r *rate) take(word *atomic.Int64, now int64) (ok bool) {
-	const tries = 4
-	for range tries {
-		had := word.Load()
-		next := max(had, now) + r.interval
-		ok = next-now <= r.depth
+func (r *gcraRate) allow(counter *atomic.Int64, now int64) (ok bool) {
+	const maxAttempts = 4
+	for range maxAttempts {
+		old := counter.Load()
+		next := max(old, now) + r.interval
+		ok = next-now <= r.burst
 		if !ok {
-			if !r.lasting {
+			if !r.sticky {
 				return false
 			}
-			next = min(next, now+r.depth+r.interval)
+			next = min(next, now+r.burst+r.interval)
 		}
 		// Past the limit the word stays as it is within a batch, and workers that
 		// share it do not fight over it.
-		if next == had || word.CompareAndSwap(had, next) {
+		if next == old || counter.CompareAndSwap(old, next) {
 			break
 		}
 	}

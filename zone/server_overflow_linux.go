@@ -12,7 +12,7 @@ import (
 // overflowed is how many datagrams the kernel has dropped at a socket since it was
 // opened, mostly for want of room in its buffer: the same for all processes that hold
 // the socket, and 0 for a closed one.
-func overflowed(conn syscall.Conn) uint64 {
+func kernelDropCount(conn syscall.Conn) uint64 {
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return 0

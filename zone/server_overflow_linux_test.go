@@ -11,37 +11,37 @@ import (
 
 // What a socket has no room for the kernel drops and counts; what it took is answered,
 // and so is what comes after.
-func TestFullSocketIsCountedAndAnswersTheRest(t *testing.T) {
-	w := idleWorker(t, "127.0.0.1")
-	if err := control(w.raw, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 64<<10) }); err != nil {
+func TestKernelDropsAreCounted(t *testing.T) {
+	w := newIdleWorker(t, "127.0.0.1")
+	if err := withFD(w.raw, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 64<<10) }); err != nil {
 		t.Fatal(err)
 	}
 	w.server.workers = []*udpWorker{w}
 	address := w.socket.address
-	question := ask(t, "key.p-dns.test.", dns.TypeTXT)
-	const floods = 2_000
-	flood := dial(t, "udp", address)
-	for range floods {
+	question := packTestQuery(t, "key.p-dns.test.", dns.TypeTXT)
+	const numQueries = 2_000
+	flood := mustDial(t, "udp", address)
+	for range numQueries {
 		if _, err := flood.Write(question); err != nil {
 			t.Fatal(err)
 		}
 	}
 	dropped := w.server.Stats().KernelDropped
-	w.rounds()
+	w.serveQueuedBatches()
 	answered := w.server.Stats().Responses["udp/NOERROR"]
-	if dropped == 0 || answered == 0 || dropped+answered+w.server.Stats().Dropped != floods {
-		t.Errorf("%d dropped and %d answered of %d", dropped, answered, floods)
+	if dropped == 0 || answered == 0 || dropped+answered+w.server.Stats().Dropped != numQueries {
+		t.Errorf("%d dropped and %d answered of %d", dropped, answered, numQueries)
 	}
-	later := dial(t, "udp", address)
+	later := mustDial(t, "udp", address)
 	if _, err := later.Write(question); err != nil {
 		t.Fatal(err)
 	}
-	w.rounds()
+	w.serveQueuedBatches()
 	if _, err := later.Read(make([]byte, 1500)); err != nil {
 		t.Error(err)
 	}
-	if now := w.server.Stats().KernelDropped; now != dropped {
-		t.Errorf("%d dropped, %d before", now, dropped)
+	if after := w.server.Stats().KernelDropped; after != dropped {
+		t.Errorf("%d dropped, %d before", after, dropped)
 	}
 	w.close()
 	if n := w.server.Stats().KernelDropped; n != 0 {

@@ -5,4 +5,4 @@ package zone
 import "syscall"
 
 // overflowed is what no other system tells of a single socket.
-func overflowed(syscall.Conn) uint64 { return 0 }
+func kernelDropCount(syscall.Conn) uint64 { return 0 }

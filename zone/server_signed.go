@@ -17,7 +17,7 @@ type TSIGHandler interface {
 	// transfer in its place. Neither may keep the message.
 	Reply(dst, message []byte, from netip.Addr, tcp bool) ([]byte, TransferFunc)
 	// Refused is told of a request for a zone that the server refused, and of a signature with an unknown key.
-	ReportRejection(from netip.Addr, why string)
+	ReportRejection(from netip.Addr, reason string)
 }
 
 // Transfer writes a reply that has several messages. write waits for the reader, and fails if the reader is
@@ -25,54 +25,54 @@ type TSIGHandler interface {
 type TransferFunc func(write func(message []byte) error) error
 
 // hand gives a signed message to the handler, and says whether there is nothing more to do.
-func (r *Responder) hand(v verdict, dst, message []byte, from *source) ([]byte, bool) {
+func (r *Responder) dispatchTSIG(v queryVerdict, dst, message []byte, from *querySource) ([]byte, bool) {
 	q := &r.query
-	copies := q.end > headerSize && (q.qtype == typeAXFR || q.qtype == typeIXFR)
+	isTransfer := q.questionEnd > headerSize && (q.qtype == typeAXFR || q.qtype == typeIXFR)
 	switch {
-	case v == unknownKey && q.tsig.key != nil && r.signed.HasKey(q.tsig.key):
-	case v == unknownKey:
-		r.signed.ReportRejection(from.addr(), "a signature with a key that is not known here")
+	case v == verdictUnknownTSIGKey && q.tsig.keyName != nil && r.tsigHandler.HasKey(q.tsig.keyName):
+	case v == verdictUnknownTSIGKey:
+		r.tsigHandler.ReportRejection(from.addr(), "a signature with a key that is not known here")
 		return dst, false
-	case copies && v == malformed:
-		r.signed.ReportRejection(from.addr(), "a request for a zone that is malformed or cut off")
+	case isTransfer && v == verdictMalformed:
+		r.tsigHandler.ReportRejection(from.addr(), "a request for a zone that is malformed or cut off")
 		return dst, false
-	case copies:
-		r.signed.ReportRejection(from.addr(), "a request for a zone without a signature")
+	case isTransfer:
+		r.tsigHandler.ReportRejection(from.addr(), "a request for a zone without a signature")
 		return dst, false
 	default:
 		return dst, false
 	}
 	start := len(dst)
-	dst, r.transfer = r.signed.Reply(dst, message, from.addr(), from.tcp)
-	r.tally[slotTypes+typeGroup(q.qtype)]++
+	dst, r.transfer = r.tsigHandler.Reply(dst, message, from.addr(), from.tcp)
+	r.counts[counterTypes+typeGroup(q.qtype)]++
 	switch {
 	case r.transfer != nil:
-		r.tally[slotRcodes+rcodeSuccess]++
+		r.counts[counterRcodes+rcodeSuccess]++
 	case len(dst) >= start+headerSize:
-		r.tally[slotRcodes+int(dst[start+3]&0x0f)]++
+		r.counts[counterRcodes+int(dst[start+3]&0x0f)]++
 	default:
-		r.tally[slotDropped]++
+		r.counts[counterDropped]++
 	}
-	q.spend()
+	q.clearPrefetched()
 	return dst, true
 }
 
-var errClosing = errors.New("the server is closing")
+var errServerClosing = errors.New("the server is closing")
 
 // send writes the transfer of a connection, and says whether the connection may go on. It holds no turn,
 // and no other connection takes its place.
-func (s *Server) send(c *tcpConn) bool {
+func (s *Server) sendTransfer(c *tcpConn) bool {
 	transfer := c.transfer
 	c.transfer = nil
-	end := time.Now().Add(s.limits.transfer)
-	c.state.Store(connSends)
+	transferDeadline := time.Now().Add(s.limits.transferTimeout)
+	c.state.Store(connTransferring)
 	err := transfer(func(message []byte) error {
 		if s.closing.Load() {
-			return errClosing
+			return errServerClosing
 		}
-		deadline := time.Now().Add(s.limits.chunk)
-		if deadline.After(end) {
-			deadline = end
+		deadline := time.Now().Add(s.limits.transferWriteTimeout)
+		if deadline.After(transferDeadline) {
+			deadline = transferDeadline
 		}
 		c.conn.SetWriteDeadline(deadline)
 		framed := net.Buffers{{byte(len(message) >> 8), byte(len(message))}, message}

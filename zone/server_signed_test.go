@@ -15,21 +15,23 @@ import (
 )
 
 // sharer is a handler that knows one key, and repeats messages: over TCP to a question for AXFR without end.
-type sharer struct {
-	mu      sync.Mutex
-	refused []string
-	ended   chan error
+type fakeTSIGHandler struct {
+	mu           sync.Mutex
+	refusals     []string
+	transferErrs chan error
 }
 
-func (s *sharer) HasKey(key []byte) bool { return strings.EqualFold(string(key), "\x05known\x00") }
-
-func (s *sharer) ReportRejection(_ netip.Addr, why string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.refused = append(s.refused, why)
+func (h *fakeTSIGHandler) HasKey(key []byte) bool {
+	return strings.EqualFold(string(key), "\x05known\x00")
 }
 
-func (s *sharer) Reply(dst, message []byte, _ netip.Addr, tcp bool) ([]byte, TransferFunc) {
+func (h *fakeTSIGHandler) ReportRejection(_ netip.Addr, reason string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.refusals = append(h.refusals, reason)
+}
+
+func (h *fakeTSIGHandler) Reply(dst, message []byte, _ netip.Addr, tcp bool) ([]byte, TransferFunc) {
 	reply := append([]byte(nil), message...)
 	reply[2] |= 0x80
 	if m := new(dns.Msg); !tcp || m.Unpack(message) != nil || m.Question[0].Qtype != dns.TypeAXFR {
@@ -38,7 +40,7 @@ func (s *sharer) Reply(dst, message []byte, _ netip.Addr, tcp bool) ([]byte, Tra
 	return dst, func(write func([]byte) error) error {
 		for {
 			if err := write(reply); err != nil {
-				s.ended <- err
+				h.transferErrs <- err
 				return err
 			}
 		}
@@ -46,12 +48,12 @@ func (s *sharer) Reply(dst, message []byte, _ netip.Addr, tcp bool) ([]byte, Tra
 }
 
 // share starts a server with such a handler.
-func share(t *testing.T, l limits) (*Server, *sharer) {
+func startTSIGServer(t *testing.T, l serverLimits) (*Server, *fakeTSIGHandler) {
 	t.Helper()
-	h := &sharer{ended: make(chan error, 100)}
-	l.last = 0
+	h := &fakeTSIGHandler{transferErrs: make(chan error, 100)}
+	l.udpDrainDuration = 0
 	s, err := listen(ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: packetTree(t),
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: newPacketTestIndex(t),
 		RateLimit: RateLimit{Exempt: []netip.Prefix{}}, TSIGHandler: h, Logger: slog.New(slog.DiscardHandler),
 	}, l)
 	if err != nil {
@@ -68,9 +70,9 @@ func share(t *testing.T, l limits) (*Server, *sharer) {
 }
 
 // withKey is a question signed with a key.
-func withKey(t *testing.T, key string, kind uint16) []byte {
+func packSignedQuery(t *testing.T, key string, qtype uint16) []byte {
 	t.Helper()
-	m := new(dns.Msg).SetQuestion("p-dns.test.", kind)
+	m := new(dns.Msg).SetQuestion("p-dns.test.", qtype)
 	m.SetTsig(key, dns.HmacSHA256, 300, time.Now().Unix())
 	wire, _, err := dns.TsigGenerate(m, "c2VjcmV0", "", false)
 	if err != nil {
@@ -79,36 +81,36 @@ func withKey(t *testing.T, key string, kind uint16) []byte {
 	return wire
 }
 
-func TestSignedMessagesAreHandedOver(t *testing.T) {
-	s, h := share(t, defaultLimits())
+func TestSignedMessagesGoToTSIGHandler(t *testing.T) {
+	s, h := startTSIGServer(t, defaultLimits())
 	for _, network := range []string{"udp", "tcp"} {
-		ask := func(message []byte) *dns.Msg {
-			conn := dial(t, network, s.Addresses()[0])
+		send := func(message []byte) *dns.Msg {
+			conn := mustDial(t, network, s.Addresses()[0])
 			if network == "udp" {
-				return unpack(t, exchangeUDP(t, conn, message))
+				return mustUnpack(t, exchangeUDP(t, conn, message))
 			}
-			conn.Write(framed(message))
-			return mustRead(t, conn)
+			conn.Write(frameMessages(message))
+			return mustReadMessage(t, conn)
 		}
-		if m := ask(withKey(t, "Known.", dns.TypeSOA)); m.IsTsig() == nil || m.IsTsig().MACSize != 32 {
+		if m := send(packSignedQuery(t, "Known.", dns.TypeSOA)); m.IsTsig() == nil || m.IsTsig().MACSize != 32 {
 			t.Errorf("%s: a known key got %v", network, m)
 		}
-		if m := ask(withKey(t, "stranger.", dns.TypeSOA)); m.Rcode != dns.RcodeNotAuth || m.IsTsig().Error != dns.RcodeBadKey {
+		if m := send(packSignedQuery(t, "stranger.", dns.TypeSOA)); m.Rcode != dns.RcodeNotAuth || m.IsTsig().Error != dns.RcodeBadKey {
 			t.Errorf("%s: an unknown key got %v", network, m)
 		}
 		unsigned, err := new(dns.Msg).SetAxfr("p-dns.test.").Pack()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if m := ask(unsigned); m.Rcode != dns.RcodeRefused {
+		if m := send(unsigned); m.Rcode != dns.RcodeRefused {
 			t.Errorf("%s: no key got %v", network, m)
 		}
-		if m := ask(numbered(t, "short.p-dns.test.", 1)); len(m.Answer) != 1 {
+		if m := send(queryWithID(t, "short.p-dns.test.", 1)); len(m.Answer) != 1 {
 			t.Errorf("%s: a query got %v", network, m)
 		}
 	}
-	if len(h.refused) != 4 {
-		t.Errorf("refused: %q", h.refused)
+	if len(h.refusals) != 4 {
+		t.Errorf("refused: %q", h.refusals)
 	}
 	waitFor(t, func() bool { // a reply is counted after it was sent
 		got := s.Stats().Responses
@@ -117,23 +119,23 @@ func TestSignedMessagesAreHandedOver(t *testing.T) {
 }
 
 // TestSlowReadersOfATransferAreEnded reads one octet a second, as far as the server can tell.
-func TestSlowReadersOfATransferAreEnded(t *testing.T) {
+func TestSlowTransferTimesOut(t *testing.T) {
 	l := defaultLimits()
-	l.chunk = 200 * time.Millisecond
-	s, h := share(t, l)
-	conn := dial(t, "tcp", s.Addresses()[0])
-	conn.Write(framed(withKey(t, "known.", dns.TypeAXFR)))
+	l.transferWriteTimeout = 200 * time.Millisecond
+	s, h := startTSIGServer(t, l)
+	conn := mustDial(t, "tcp", s.Addresses()[0])
+	conn.Write(frameMessages(packSignedQuery(t, "known.", dns.TypeAXFR)))
 	conn.Read(make([]byte, 1))
-	if err := <-h.ended; !isTimeout(err) {
+	if err := <-h.transferErrs; !isTimeout(err) {
 		t.Errorf("it ended with %v", err)
 	}
 	// One that reads all the time has a limit, too.
-	l.transfer = 300 * time.Millisecond
-	s, h = share(t, l)
-	conn = dial(t, "tcp", s.Addresses()[0])
-	conn.Write(framed(withKey(t, "known.", dns.TypeAXFR)))
-	go discard(conn)
-	if err := <-h.ended; !isTimeout(err) {
+	l.transferTimeout = 300 * time.Millisecond
+	s, h = startTSIGServer(t, l)
+	conn = mustDial(t, "tcp", s.Addresses()[0])
+	conn.Write(frameMessages(packSignedQuery(t, "known.", dns.TypeAXFR)))
+	go discardInput(conn)
+	if err := <-h.transferErrs; !isTimeout(err) {
 		t.Errorf("it ended with %v", err)
 	}
 }
@@ -143,7 +145,7 @@ func isTimeout(err error) bool {
 	return errors.As(err, &timeout) && timeout.Timeout()
 }
 
-func discard(conn net.Conn) {
+func discardInput(conn net.Conn) {
 	for b := make([]byte, 64<<10); ; {
 		if _, err := conn.Read(b); err != nil {
 			return
@@ -153,25 +155,25 @@ func discard(conn net.Conn) {
 
 // TestTransfersHoldUpNobody runs more transfers than there are turns, and then has more connections than there
 // is room for.
-func TestTransfersHoldUpNobody(t *testing.T) {
+func TestTransfersDoNotBlockQueries(t *testing.T) {
 	const transfers = 4
 	l := defaultLimits()
-	l.turns, l.prefix, l.stall = 1, transfers+2, 0
-	s, h := share(t, l)
+	l.maxActiveConns, l.maxConnsPerPrefix, l.stallTimeout = 1, transfers+2, 0
+	s, h := startTSIGServer(t, l)
 	for range transfers {
-		conn := dial(t, "tcp", s.Addresses()[0])
-		conn.Write(framed(withKey(t, "known.", dns.TypeAXFR)))
+		conn := mustDial(t, "tcp", s.Addresses()[0])
+		conn.Write(frameMessages(packSignedQuery(t, "known.", dns.TypeAXFR)))
 		if _, err := conn.Read(make([]byte, 1)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for i := range 20 {
-		conn := dial(t, "tcp", s.Addresses()[0])
-		conn.Write(framed(numbered(t, "short.p-dns.test.", i)))
-		mustRead(t, conn)
+		conn := mustDial(t, "tcp", s.Addresses()[0])
+		conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", i)))
+		mustReadMessage(t, conn)
 	}
-	if got := s.Stats().Connections; got.Evicted == 0 || len(h.ended) != 0 {
-		t.Errorf("%+v, and %d transfers ended", got, len(h.ended))
+	if got := s.Stats().Connections; got.Evicted == 0 || len(h.transferErrs) != 0 {
+		t.Errorf("%+v, and %d transfers ended", got, len(h.transferErrs))
 	}
 	// The cleanup closes the server, which does not wait for the transfers.
 }

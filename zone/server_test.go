@@ -17,12 +17,12 @@ import (
 )
 
 // serve starts a server on addresses with port 0 and closes it with the test.
-func serve(t testing.TB, l limits, addresses ...string) *Server {
+func startTestServer(t testing.TB, l serverLimits, addresses ...string) *Server {
 	t.Helper()
-	if l.last == drainLast {
-		l.last = 0 // tests close many
+	if l.udpDrainDuration == udpDrainDuration {
+		l.udpDrainDuration = 0 // tests close many
 	}
-	c := ServerConfig{Workers: 2, Index: packetTree(t), NSID: "node-1", Logger: slog.New(slog.NewTextHandler(t.Output(), nil))}
+	c := ServerConfig{Workers: 2, Index: newPacketTestIndex(t), NSID: "node-1", Logger: slog.New(slog.NewTextHandler(t.Output(), nil))}
 	for _, a := range addresses {
 		c.Listen = append(c.Listen, netip.AddrPortFrom(netip.MustParseAddr(a), 0))
 	}
@@ -39,16 +39,16 @@ func serve(t testing.TB, l limits, addresses ...string) *Server {
 }
 
 // patience bounds the waits of tests that expect something to come.
-const patience = time.Minute
+const testTimeout = time.Minute
 
-func dial(t testing.TB, network string, to netip.AddrPort) net.Conn {
+func mustDial(t testing.TB, network string, addr netip.AddrPort) net.Conn {
 	t.Helper()
-	conn, err := net.Dial(network, to.String())
+	conn, err := net.Dial(network, addr.String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	conn.SetDeadline(time.Now().Add(patience))
+	conn.SetDeadline(time.Now().Add(testTimeout))
 	return conn
 }
 
@@ -67,18 +67,18 @@ func exchangeUDP(t testing.TB, conn net.Conn, message []byte) []byte {
 }
 
 func TestServerAnswersOverBothFamilies(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1", "::1")
+	s := startTestServer(t, defaultLimits(), "127.0.0.1", "::1")
 	for _, address := range s.Addresses() {
 		for _, network := range []string{"udp", "tcp"} {
 			t.Run(network+" "+address.Addr().String(), func(t *testing.T) {
-				client := dns.Client{Net: network, Timeout: patience}
+				client := dns.Client{Net: network, Timeout: testTimeout}
 				m := new(dns.Msg)
 				m.SetQuestion("ShOrT.p-dns.test.", dns.TypeTXT)
 				reply, _, err := client.Exchange(m, address.String())
 				if err != nil {
 					t.Fatal(err)
 				}
-				if summary(reply) != "NOERROR qd1" || len(reply.Answer) != 1 || reply.Question[0].Name != "ShOrT.p-dns.test." {
+				if describeReply(reply) != "NOERROR qd1" || len(reply.Answer) != 1 || reply.Question[0].Name != "ShOrT.p-dns.test." {
 					t.Errorf("got %s", reply)
 				}
 			})
@@ -86,17 +86,17 @@ func TestServerAnswersOverBothFamilies(t *testing.T) {
 	}
 }
 
-func TestTruncatedAnswerIsWholeOverTCP(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1")
+func TestTruncatedAnswerIsCompleteOverTCP(t *testing.T) {
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
 	address := s.Addresses()[0].String()
 	m := new(dns.Msg)
 	m.SetQuestion("huge.p-dns.test.", dns.TypeTXT)
 	m.SetEdns0(4096, false)
-	reply, _, err := (&dns.Client{Net: "udp", UDPSize: 4096, Timeout: patience}).Exchange(m, address)
+	reply, _, err := (&dns.Client{Net: "udp", UDPSize: 4096, Timeout: testTimeout}).Exchange(m, address)
 	if err != nil || !reply.Truncated || len(reply.Answer) != 0 {
 		t.Fatalf("UDP: %v, error %v; want TC", reply, err)
 	}
-	reply, _, err = (&dns.Client{Net: "tcp", Timeout: patience}).Exchange(m, address)
+	reply, _, err = (&dns.Client{Net: "tcp", Timeout: testTimeout}).Exchange(m, address)
 	if err != nil || reply.Truncated || len(reply.Answer) != 1 {
 		t.Fatalf("TCP: error %v", err)
 	}
@@ -105,18 +105,18 @@ func TestTruncatedAnswerIsWholeOverTCP(t *testing.T) {
 	}
 }
 
-func TestWildcardRepliesFromTheAddressAsked(t *testing.T) {
-	s := serve(t, defaultLimits(), "0.0.0.0", "::")
+func TestWildcardListenerRepliesFromQueriedAddress(t *testing.T) {
+	s := startTestServer(t, defaultLimits(), "0.0.0.0", "::")
 	for _, c := range []struct {
-		asked string
-		port  uint16
+		queried string
+		port    uint16
 	}{
 		{"127.0.0.2", s.Addresses()[0].Port()}, {"127.0.0.3", s.Addresses()[0].Port()}, {"::1", s.Addresses()[1].Port()},
 	} {
-		t.Run(c.asked, func(t *testing.T) {
-			to := netip.AddrPortFrom(netip.MustParseAddr(c.asked), c.port)
+		t.Run(c.queried, func(t *testing.T) {
+			addr := netip.AddrPortFrom(netip.MustParseAddr(c.queried), c.port)
 			from := netip.IPv6Loopback()
-			if to.Addr().Is4() {
+			if addr.Addr().Is4() {
 				from = netip.MustParseAddr("127.0.0.1")
 			}
 			// Not connected: a reply from another address would arrive here too.
@@ -125,8 +125,8 @@ func TestWildcardRepliesFromTheAddressAsked(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer conn.Close()
-			conn.SetDeadline(time.Now().Add(patience))
-			if _, err := conn.WriteToUDPAddrPort(ask(t, "short.p-dns.test.", dns.TypeTXT), to); err != nil {
+			conn.SetDeadline(time.Now().Add(testTimeout))
+			if _, err := conn.WriteToUDPAddrPort(packTestQuery(t, "short.p-dns.test.", dns.TypeTXT), addr); err != nil {
 				t.Fatal(err)
 			}
 			buffer := make([]byte, MaxUDPSize)
@@ -134,27 +134,27 @@ func TestWildcardRepliesFromTheAddressAsked(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got := netip.AddrPortFrom(source.Addr().Unmap(), source.Port()); got != to {
-				t.Errorf("reply from %s, asked %s", got, to)
+			if got := netip.AddrPortFrom(source.Addr().Unmap(), source.Port()); got != addr {
+				t.Errorf("reply from %s, asked %s", got, addr)
 			}
-			if m := unpack(t, buffer[:n]); len(m.Answer) != 1 {
+			if m := mustUnpack(t, buffer[:n]); len(m.Answer) != 1 {
 				t.Errorf("got %s", m)
 			}
 		})
 	}
 }
 
-func TestBatchOfDatagramsIsAnsweredEachOnItsOwn(t *testing.T) {
-	const clients, each = 10, 20 // more than one batch waits at once
-	s := serve(t, defaultLimits(), "127.0.0.1")
+func TestEachDatagramInBatchIsAnswered(t *testing.T) {
+	const clients, perClient = 10, 20 // more than one batch waits at once
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
 	names := []string{"short.p-dns.test.", "key.p-dns.test.", "none.p-dns.test.", "elsewhere.test."}
 	var conns []net.Conn
 	for range clients {
-		conns = append(conns, dial(t, "udp", s.Addresses()[0]))
+		conns = append(conns, mustDial(t, "udp", s.Addresses()[0]))
 	}
-	for i := range each {
+	for i := range perClient {
 		for j, conn := range conns {
-			message := ask(t, names[(i+j)%len(names)], dns.TypeTXT)
+			message := packTestQuery(t, names[(i+j)%len(names)], dns.TypeTXT)
 			message[0], message[1] = byte(j), byte(i)
 			conn.Write(message)
 		}
@@ -162,58 +162,58 @@ func TestBatchOfDatagramsIsAnsweredEachOnItsOwn(t *testing.T) {
 	buffer := make([]byte, MaxUDPSize)
 	for j, conn := range conns {
 		seen := map[byte]bool{}
-		for range each {
+		for range perClient {
 			n, err := conn.Read(buffer)
 			if err != nil {
 				t.Fatalf("client %d after %d replies: %v", j, len(seen), err)
 			}
-			m := unpack(t, buffer[:n])
+			m := mustUnpack(t, buffer[:n])
 			if want := names[(int(buffer[1])+j)%len(names)]; m.Question[0].Name != want || buffer[0] != byte(j) {
 				t.Fatalf("client %d query %d: got the reply for %s, want %s", j, buffer[1], m.Question[0].Name, want)
 			}
 			seen[buffer[1]] = true
 		}
-		if len(seen) != each {
-			t.Errorf("client %d: %d different replies, want %d", j, len(seen), each)
+		if len(seen) != perClient {
+			t.Errorf("client %d: %d different replies, want %d", j, len(seen), perClient)
 		}
 	}
 }
 
-func TestMalformedDatagramsLeaveTheServerAnswering(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1")
-	conn := dial(t, "udp", s.Addresses()[0])
+func TestServerSurvivesMalformedDatagrams(t *testing.T) {
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	conn := mustDial(t, "udp", s.Addresses()[0])
 	buffer := make([]byte, MaxTCPSize)
-	for _, shape := range shapes(t) {
-		conn.Write(shape.message)
-		if shape.want == "silence" {
+	for _, tc := range malformedCases(t) {
+		conn.Write(tc.message)
+		if tc.want == "silence" {
 			continue
 		}
 		n, err := conn.Read(buffer)
 		if err != nil {
-			t.Fatalf("%s: %v", shape.name, err)
+			t.Fatalf("%s: %v", tc.name, err)
 		}
-		if got := summary(unpack(t, buffer[:n])); got != shape.want {
-			t.Errorf("%s: got %q, want %q", shape.name, got, shape.want)
+		if got := describeReply(mustUnpack(t, buffer[:n])); got != tc.want {
+			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
 		}
 	}
 	// Longer than what is looked at.
-	long := raw(0, 1, 0, 0, 1, askTXT, rawOPT("\x00", 0, 8000, repeat("\xfd\xe9\x00\x00", 2000)))
-	if got := summary(unpack(t, exchangeUDP(t, conn, long))); got != "FORMERR qd1 opt" {
+	long := rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 0, 8000, repeat("\xfd\xe9\x00\x00", 2000)))
+	if got := describeReply(mustUnpack(t, exchangeUDP(t, conn, long))); got != "FORMERR qd1 opt" {
 		t.Errorf("datagram of %d octets: %q", len(long), got)
 	}
-	if m := unpack(t, exchangeUDP(t, conn, ask(t, "short.p-dns.test.", dns.TypeTXT))); len(m.Answer) != 1 {
+	if m := mustUnpack(t, exchangeUDP(t, conn, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT))); len(m.Answer) != 1 {
 		t.Errorf("got %s", m)
 	}
 }
 
-func TestPortsOfReflectorsGetNoReply(t *testing.T) {
+func TestReflectionPortsGetNoReply(t *testing.T) {
 	for _, port := range []uint16{0, 7, 19} {
-		if !reflector(port) {
+		if !isReflectionPort(port) {
 			t.Errorf("port %d is answered", port)
 		}
 	}
 	for _, port := range []uint16{1, 53, 1024, 65535} {
-		if reflector(port) {
+		if isReflectionPort(port) {
 			t.Errorf("port %d is not answered", port)
 		}
 	}
@@ -223,18 +223,18 @@ func TestPortsOfReflectorsGetNoReply(t *testing.T) {
 		return
 	}
 	defer conn.Close()
-	s := serve(t, defaultLimits(), "127.0.0.1")
-	conn.WriteToUDPAddrPort(ask(t, "short.p-dns.test.", dns.TypeTXT), s.Addresses()[0])
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	conn.WriteToUDPAddrPort(packTestQuery(t, "short.p-dns.test.", dns.TypeTXT), s.Addresses()[0])
 	waitFor(t, func() bool { return s.Stats().Dropped == 1 })
 }
 
 // waitFor polls what another goroutine brings about.
-func waitFor(t testing.TB, met func() bool) {
+func waitFor(t testing.TB, cond func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
-	timeout := time.After(patience)
-	for !met() {
+	timeout := time.After(testTimeout)
+	for !cond() {
 		select {
 		case <-tick.C:
 		case <-timeout:
@@ -243,18 +243,18 @@ func waitFor(t testing.TB, met func() bool) {
 	}
 }
 
-func TestStatsCountWhatWasAnswered(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1", "::1")
-	ipv4, ipv6 := dial(t, "udp", s.Addresses()[0]), dial(t, "udp", s.Addresses()[1])
+func TestStatsCountQueriesAndResponses(t *testing.T) {
+	s := startTestServer(t, defaultLimits(), "127.0.0.1", "::1")
+	ipv4, ipv6 := mustDial(t, "udp", s.Addresses()[0]), mustDial(t, "udp", s.Addresses()[1])
 	for range 3 {
-		exchangeUDP(t, ipv4, ask(t, "short.p-dns.test.", dns.TypeTXT))
+		exchangeUDP(t, ipv4, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT))
 	}
-	exchangeUDP(t, ipv4, ask(t, "big.p-dns.test.", dns.TypeTXT))
-	exchangeUDP(t, ipv6, ask(t, "none.p-dns.test.", dns.TypeAAAA))
-	exchangeUDP(t, ipv6, raw(0, 1, 0, 0, 1, askTXT, rawOPT("\x00", 1, 0, "")))
-	exchangeUDP(t, ipv6, ask(t, "elsewhere.test.", 65280))
+	exchangeUDP(t, ipv4, packTestQuery(t, "big.p-dns.test.", dns.TypeTXT))
+	exchangeUDP(t, ipv6, packTestQuery(t, "none.p-dns.test.", dns.TypeAAAA))
+	exchangeUDP(t, ipv6, rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 1, 0, "")))
+	exchangeUDP(t, ipv6, packTestQuery(t, "elsewhere.test.", 65280))
 	ipv6.Write([]byte("short"))
-	if _, _, err := (&dns.Client{Net: "tcp", Timeout: patience}).Exchange(new(dns.Msg).SetQuestion("short.p-dns.test.", dns.TypeMX), s.Addresses()[0].String()); err != nil {
+	if _, _, err := (&dns.Client{Net: "tcp", Timeout: testTimeout}).Exchange(new(dns.Msg).SetQuestion("short.p-dns.test.", dns.TypeMX), s.Addresses()[0].String()); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, func() bool {
@@ -263,40 +263,40 @@ func TestStatsCountWhatWasAnswered(t *testing.T) {
 	})
 	got := s.Stats()
 	for _, c := range []struct {
-		counted map[string]uint64
-		key     string
-		want    uint64
+		counts map[string]uint64
+		key    string
+		want   uint64
 	}{
 		{got.Queries, "udp/ipv4/TXT", 4}, {got.Queries, "udp/ipv6/AAAA", 1}, {got.Queries, "udp/ipv6/TXT", 1},
 		{got.Queries, "udp/ipv6/other", 1}, {got.Queries, "udp/ipv6/MX", 0},
 		{got.Responses, "udp/NOERROR", 4}, {got.Responses, "udp/NXDOMAIN", 1}, {got.Responses, "udp/BADVERS", 1}, {got.Responses, "udp/REFUSED", 1},
 		{got.Responses, "tcp/NOERROR", 1},
 	} {
-		if value, ok := c.counted[c.key]; !ok || value != c.want {
+		if value, ok := c.counts[c.key]; !ok || value != c.want {
 			t.Errorf("%s is %d, want %d", c.key, value, c.want)
 		}
 	}
 }
 
-func TestBucketsOfDurations(t *testing.T) {
+func TestDurationBucketIndex(t *testing.T) {
 	for d, want := range map[time.Duration]int{
 		-1: 0, 0: 0, 1: 0, 2000: 0, 2001: 1, 4000: 1, 4001: 2, 8000: 2, time.Millisecond: 9, time.Second: 19, 2 * time.Second: 20, time.Hour: 20,
 	} {
-		if got := bucket(d); got != want {
+		if got := bucketIndex(d); got != want {
 			t.Errorf("%s falls in bucket %d, want %d", d, got, want)
 		}
 	}
 }
 
-func TestEveryMessageHasADuration(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1")
-	udp, tcp := dial(t, "udp", s.Addresses()[0]), dial(t, "tcp", s.Addresses()[0])
+func TestDurationHistogramCountsEveryMessage(t *testing.T) {
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	udp, tcp := mustDial(t, "udp", s.Addresses()[0]), mustDial(t, "tcp", s.Addresses()[0])
 	const messages = 10
 	for i := range messages {
-		exchangeUDP(t, udp, numbered(t, "short.p-dns.test.", i))
-		tcp.Write(framed(numbered(t, "short.p-dns.test.", i), numbered(t, "big.p-dns.test.", i)))
-		mustRead(t, tcp)
-		mustRead(t, tcp)
+		exchangeUDP(t, udp, queryWithID(t, "short.p-dns.test.", i))
+		tcp.Write(frameMessages(queryWithID(t, "short.p-dns.test.", i), queryWithID(t, "big.p-dns.test.", i)))
+		mustReadMessage(t, tcp)
+		mustReadMessage(t, tcp)
 	}
 	count := func(proto string) (n uint64) {
 		for _, c := range s.Stats().Durations[proto].Counts {
@@ -312,9 +312,9 @@ func TestEveryMessageHasADuration(t *testing.T) {
 	}
 }
 
-func TestServerLimitsAndRecognisesItsClients(t *testing.T) {
+func TestServerAppliesRateLimitsAndCookies(t *testing.T) {
 	s, err := Listen(ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0"), netip.MustParseAddrPort("[::1]:0")}, Index: packetTree(t),
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0"), netip.MustParseAddrPort("[::1]:0")}, Index: newPacketTestIndex(t),
 		RateLimit: RateLimit{Answers: 1, NXDomains: 1, Errors: 1, Exempt: []netip.Prefix{}}, Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
@@ -323,23 +323,23 @@ func TestServerLimitsAndRecognisesItsClients(t *testing.T) {
 	defer s.Close(t.Context())
 	s.SetCookieSecrets(testSecrets)
 	for _, address := range s.Addresses() {
-		conn := dial(t, "udp", address)
-		good := cookieOf(unpack(t, exchangeUDP(t, conn, ask(t, "short.p-dns.test.", dns.TypeTXT, edns(1232, cookieOption(clientCookie))))))
+		conn := mustDial(t, "udp", address)
+		good := replyCookie(mustUnpack(t, exchangeUDP(t, conn, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))))))
 		for range 20 {
-			exchangeUDP(t, conn, ask(t, "key.p-dns.test.", dns.TypeTXT))
+			exchangeUDP(t, conn, packTestQuery(t, "key.p-dns.test.", dns.TypeTXT))
 		}
-		if m := unpack(t, exchangeUDP(t, conn, ask(t, "key.p-dns.test.", dns.TypeTXT))); !m.Truncated {
+		if m := mustUnpack(t, exchangeUDP(t, conn, packTestQuery(t, "key.p-dns.test.", dns.TypeTXT))); !m.Truncated {
 			t.Errorf("%s: not limited", address)
 		}
-		if m := unpack(t, exchangeUDP(t, conn, ask(t, "key.p-dns.test.", dns.TypeTXT, edns(1232, cookieOption(good))))); len(m.Answer) != 1 || cookieOf(m) != good {
+		if m := mustUnpack(t, exchangeUDP(t, conn, packTestQuery(t, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(good))))); len(m.Answer) != 1 || replyCookie(m) != good {
 			t.Errorf("%s: with our cookie %s", address, m)
 		}
 	}
 	waitFor(t, func() bool { return s.Stats().RateLimited["answer"] >= 20 })
 }
 
-func TestClosedServerIsSilentAndFreesItsPort(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1")
+func TestCloseReleasesPort(t *testing.T) {
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
 	address := s.Addresses()[0]
 	for range 2 { // the second time changes nothing
 		if err := s.Close(t.Context()); err != nil {
@@ -360,23 +360,23 @@ func TestClosedServerIsSilentAndFreesItsPort(t *testing.T) {
 
 // Who asks a server that closes gets an answer, or hears from the kernel that nobody
 // listens; silence would be a query that came and was lost.
-func TestClosingServerLeavesNoQueryWithoutAWord(t *testing.T) {
+func TestCloseDropsNoQuerySilently(t *testing.T) {
 	const rounds, clients = 5, 6
-	query := ask(t, "short.p-dns.test.", dns.TypeTXT)
+	query := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)
 	l := defaultLimits()
-	l.last *= 2
-	for _, at := range []string{"127.0.0.1", "0.0.0.0", "::1", "::"} {
+	l.udpDrainDuration *= 2
+	for _, addrStr := range []string{"127.0.0.1", "0.0.0.0", "::1", "::"} {
 		var answered atomic.Int64
 		for range rounds {
-			s := serve(t, l, at)
+			s := startTestServer(t, l, addrStr)
 			address := s.Addresses()[0]
 			if address.Addr().IsUnspecified() {
 				address = netip.AddrPortFrom(netip.MustParseAddr(map[bool]string{true: "127.0.0.1", false: "::1"}[address.Addr().Is4()]), address.Port())
 			}
 			var wg sync.WaitGroup
-			var asked atomic.Int64
+			var replies atomic.Int64
 			for range clients {
-				conn := dial(t, "udp", address)
+				conn := mustDial(t, "udp", address)
 				wg.Go(func() {
 					reply := make([]byte, MaxUDPSize)
 					for {
@@ -388,25 +388,25 @@ func TestClosingServerLeavesNoQueryWithoutAWord(t *testing.T) {
 						case errors.Is(err, syscall.ECONNREFUSED):
 							return
 						case err != nil:
-							t.Errorf("after %d queries to %s: %v", asked.Load(), address, err)
+							t.Errorf("after %d queries to %s: %v", replies.Load(), address, err)
 							return
 						}
-						asked.Add(1)
+						replies.Add(1)
 					}
 				})
 			}
-			waitFor(t, func() bool { return asked.Load() > 2*clients || t.Failed() })
+			waitFor(t, func() bool { return replies.Load() > 2*clients || t.Failed() })
 			if err := s.Close(t.Context()); err != nil {
 				t.Error(err)
 			}
 			wg.Wait()
-			answered.Add(asked.Load())
+			answered.Add(replies.Load())
 		}
-		t.Logf("%s: %d answers", at, answered.Load())
+		t.Logf("%s: %d answers", addrStr, answered.Load())
 	}
 }
 
-func TestErrorsOfListenNameTheirCause(t *testing.T) {
+func TestListenErrorsNameTheirCause(t *testing.T) {
 	good := ServerConfig{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Index: NewIndex(), Logger: slog.New(slog.DiscardHandler)}
 	for _, c := range []struct {
 		want   string
@@ -434,25 +434,25 @@ func TestErrorsOfListenNameTheirCause(t *testing.T) {
 }
 
 // An address that the machine has lost, or not got yet, does not keep a server from answering on the others.
-func TestAServerAnswersWhereItCan(t *testing.T) {
-	gone := netip.MustParseAddrPort("192.0.2.1:5353")
-	s, err := Listen(ServerConfig{Listen: []netip.AddrPort{gone, netip.MustParseAddrPort("127.0.0.1:0")}, Index: NewIndex(), Logger: slog.New(slog.DiscardHandler)})
+func TestListenSkipsUnavailableAddress(t *testing.T) {
+	unavailable := netip.MustParseAddrPort("192.0.2.1:5353")
+	s, err := Listen(ServerConfig{Listen: []netip.AddrPort{unavailable, netip.MustParseAddrPort("127.0.0.1:0")}, Index: NewIndex(), Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close(t.Context())
-	if missing, open := s.FailedAddresses(), s.Addresses(); len(missing) != 1 || missing[0].Address != gone || len(open) != 1 || !open[0].Addr().IsLoopback() {
-		t.Errorf("missing %v, open %v", missing, open)
+	if failed, open := s.FailedAddresses(), s.Addresses(); len(failed) != 1 || failed[0].Address != unavailable || len(open) != 1 || !open[0].Addr().IsLoopback() {
+		t.Errorf("missing %v, open %v", failed, open)
 	}
 }
 
-func TestCloseCutsOffWhoDoesNotEnd(t *testing.T) {
+func TestCloseAbortsStalledConnection(t *testing.T) {
 	l := defaultLimits()
-	l.message = time.Minute
-	s := serve(t, l, "127.0.0.1")
-	conn := dial(t, "tcp", s.Addresses()[0])
+	l.messageTimeout = time.Minute
+	s := startTestServer(t, l, "127.0.0.1")
+	conn := mustDial(t, "tcp", s.Addresses()[0])
 	conn.Write([]byte{0, 100, 1}) // a message that never ends
-	waitFor(t, func() bool { return s.busy() == 1 })
+	waitFor(t, func() bool { return s.numBusyConns() == 1 })
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := s.Close(ctx); !errors.Is(err, context.Canceled) {
@@ -461,12 +461,12 @@ func TestCloseCutsOffWhoDoesNotEnd(t *testing.T) {
 }
 
 // busy counts the connections in the middle of a message.
-func (s *Server) busy() int {
+func (s *Server) numBusyConns() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := 0
 	for c := range s.conns {
-		if !idle(c.state.Load()) {
+		if !isIdleState(c.state.Load()) {
 			n++
 		}
 	}
@@ -474,7 +474,7 @@ func (s *Server) busy() int {
 }
 
 // Servers may share a port that they are told, and never one that the kernel chooses.
-func TestAPortOfTheKernelsChoiceIsOneServers(t *testing.T) {
+func TestEphemeralPortsAreNotShared(t *testing.T) {
 	var servers []*Server
 	taken := map[netip.AddrPort]bool{}
 	for range 300 { // without the rule, some two share one in most runs
@@ -482,16 +482,16 @@ func TestAPortOfTheKernelsChoiceIsOneServers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if at := s.Addresses()[0]; taken[at] {
-			t.Errorf("two servers have %s", at)
+		if addr := s.Addresses()[0]; taken[addr] {
+			t.Errorf("two servers have %s", addr)
 		} else {
-			taken[at] = true
+			taken[addr] = true
 		}
 		servers = append(servers, s)
 	}
-	var ends sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, s := range servers {
-		ends.Go(func() { s.Close(t.Context()) })
+		wg.Go(func() { s.Close(t.Context()) })
 	}
-	ends.Wait()
+	wg.Wait()
 }

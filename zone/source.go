@@ -7,7 +7,7 @@ import (
 
 // source is the address that a query came from: cookies are bound to it, and limits
 // count it.
-type source struct {
+type querySource struct {
 	address [16]byte
 	length  int  // octets of address: 4 or 16; 0 where it is not known
 	tcp     bool // the address is not forged, and length is no matter
@@ -16,15 +16,15 @@ type source struct {
 // Lengths of the prefixes that are taken for one client: what one network gets
 // of IPv4, and what one site gets of IPv6 (RFC 6177).
 const (
-	prefixBits4 = 24
-	prefixBits6 = 56
+	ipv4PrefixBits = 24
+	ipv6PrefixBits = 56
 )
 
-func sourceOf(a netip.Addr, tcp bool) source {
-	s := source{tcp: tcp}
+func newQuerySource(a netip.Addr, tcp bool) querySource {
+	s := querySource{tcp: tcp}
 	if a = a.Unmap(); a.Is4() {
-		four := a.As4()
-		s.length = copy(s.address[:], four[:])
+		ipv4 := a.As4()
+		s.length = copy(s.address[:], ipv4[:])
 	} else if a.Is6() {
 		s.address = a.As16()
 		s.length = len(s.address)
@@ -32,7 +32,7 @@ func sourceOf(a netip.Addr, tcp bool) source {
 	return s
 }
 
-func (s *source) addr() netip.Addr {
+func (s *querySource) addr() netip.Addr {
 	if s.length == 4 {
 		return netip.AddrFrom4([4]byte(s.address[:4]))
 	}
@@ -40,9 +40,9 @@ func (s *source) addr() netip.Addr {
 }
 
 // prefix is a number for the source's prefix; the two families never share one.
-func (s *source) prefix() uint64 {
+func (s *querySource) prefixKey() uint64 {
 	if s.length == 4 {
-		return uint64(binary.BigEndian.Uint32(s.address[:])) >> (32 - prefixBits4)
+		return uint64(binary.BigEndian.Uint32(s.address[:])) >> (32 - ipv4PrefixBits)
 	}
-	return binary.BigEndian.Uint64(s.address[:])>>(64-prefixBits6) | 1<<63
+	return binary.BigEndian.Uint64(s.address[:])>>(64-ipv6PrefixBits) | 1<<63
 }

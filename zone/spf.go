@@ -9,23 +9,23 @@ import (
 
 // checkText refuses the text of a TXT record that is meant for receivers of mail, and
 // that they would not read.
-func checkText(owner Name, text string) error {
+func checkMailTXT(owner Name, text string) error {
 	if owner.FirstLabel() == labelDMARC {
 		return CheckDMARCPolicy(text)
 	}
-	if strings.Contains(string(owner), "\x0a"+labelKeys) {
-		return checkKeyText(text)
+	if strings.Contains(string(owner), "\x0a"+labelDomainKey) {
+		return checkDKIMRecord(text)
 	}
 	// What begins with quotes or blanks by mistake was meant to be an SPF record, too.
-	meant := strings.TrimLeft(text, " \t\r\n\\\"'“”„‘’\ufeff\u00a0")
-	version, _, _ := strings.Cut(meant, " ")
+	trimmed := strings.TrimLeft(text, " \t\r\n\\\"'“”„‘’\ufeff\u00a0")
+	version, _, _ := strings.Cut(trimmed, " ")
 	switch {
 	case !strings.EqualFold(version, spfVersion):
 		return nil
-	case meant != text:
+	case trimmed != text:
 		return fmt.Errorf("receivers ignore an SPF record that does not begin with %s: leave out what is in front of it", spfVersion)
 	}
-	return checkSPFText(text)
+	return checkSPFRecord(text)
 }
 
 const spfVersion = "v=spf1"
@@ -38,7 +38,7 @@ func IsSPF(text string) bool {
 
 // checkSPFText refuses an SPF record that is a permanent error for receivers (RFC 7208
 // sections 4.6 and 12), or in which a term means nothing.
-func checkSPFText(text string) error {
+func checkSPFRecord(text string) error {
 	for _, c := range text {
 		if c < ' ' || c > '~' {
 			return fmt.Errorf("SPF record: %q in it: only printable ASCII is allowed", c)
@@ -47,28 +47,28 @@ func checkSPFText(text string) error {
 	terms := strings.Fields(text)[1:]
 	lookups, seen := 0, make(map[string]bool)
 	for _, term := range terms {
-		costs, fault := spfTerm(term)
-		if name := strings.ToLower(spfModifier(term)); name == "redirect" || name == "exp" {
+		needsLookup, problem := analyzeSPFTerm(term)
+		if name := strings.ToLower(spfModifierName(term)); name == "redirect" || name == "exp" {
 			if seen[name] {
-				fault = name + "= is there twice"
+				problem = name + "= is there twice"
 			}
 			seen[name] = true
 		}
-		if fault != "" {
-			return fmt.Errorf("SPF term %s: %s", quote(term), fault)
+		if problem != "" {
+			return fmt.Errorf("SPF term %s: %s", quoteInput(term), problem)
 		}
-		if costs {
+		if needsLookup {
 			lookups++
 		}
 	}
-	if lookups > maxIncludes {
-		return fmt.Errorf("SPF record: %d terms cost receivers a look-up each, and the limit is %d (RFC 7208 section 4.6.4): write addresses as ip4: and ip6: terms", lookups, maxIncludes)
+	if lookups > maxSPFLookups {
+		return fmt.Errorf("SPF record: %d terms cost receivers a look-up each, and the limit is %d (RFC 7208 section 4.6.4): write addresses as ip4: and ip6: terms", lookups, maxSPFLookups)
 	}
 	return nil
 }
 
 // spfModifier is the name of a modifier; empty for a mechanism.
-func spfModifier(term string) string {
+func spfModifierName(term string) string {
 	name, _, ok := strings.Cut(term, "=")
 	if !ok || name == "" || strings.Trim(strings.ToLower(name), "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {
 		return ""
@@ -77,28 +77,28 @@ func spfModifier(term string) string {
 }
 
 // spfTerm says whether a term costs a look-up, and what is wrong with it.
-func spfTerm(term string) (costs bool, fault string) {
-	if name := spfModifier(term); name != "" {
+func analyzeSPFTerm(term string) (needsLookup bool, problem string) {
+	if name := spfModifierName(term); name != "" {
 		value := term[len(name)+1:]
 		switch name = strings.ToLower(name); name {
 		case "redirect":
-			return true, spfDomain(value)
+			return true, spfDomainProblem(value)
 		case "exp":
-			return false, spfDomain(value)
+			return false, spfDomainProblem(value)
 		case "v":
 			return false, "the record has its version already: leave it out"
 		case "ip4", "ip6", "include", "a", "mx", "exists", "ptr", "all":
-			return false, "a mechanism has a colon: write " + name + ":" + bounded(value)
+			return false, "a mechanism has a colon: write " + name + ":" + escapeInput(value)
 		}
-		return false, spfMacros(value)
+		return false, spfMacroProblem(value)
 	}
 	bare := strings.TrimLeft(term, "+-~?")
 	if len(term)-len(bare) > 1 {
 		return false, "one of + - ~ ? at most"
 	}
 	name, value := bare, ""
-	if at := strings.IndexAny(bare, ":/"); at >= 0 {
-		name, value = bare[:at], bare[at:]
+	if i := strings.IndexAny(bare, ":/"); i >= 0 {
+		name, value = bare[:i], bare[i:]
 	}
 	argument, hasArgument := strings.CutPrefix(value, ":")
 	switch name = strings.ToLower(name); name {
@@ -108,115 +108,115 @@ func spfTerm(term string) (costs bool, fault string) {
 		}
 		return false, ""
 	case "ip4", "ip6":
-		return false, spfAddress(name, argument)
+		return false, spfAddressProblem(name, argument)
 	case "include", "exists":
 		if !hasArgument {
 			return true, "write a domain after it: " + name + ":other.example"
 		}
-		return true, spfDomain(argument)
+		return true, spfDomainProblem(argument)
 	case "a", "mx", "ptr":
-		domain, fault := spfPrefixes(value, name)
-		if fault == "" && hasArgument {
-			fault = spfDomain(strings.TrimPrefix(domain, ":"))
+		domain, problem := cutSPFPrefixLengths(value, name)
+		if problem == "" && hasArgument {
+			problem = spfDomainProblem(strings.TrimPrefix(domain, ":"))
 		}
-		return true, fault
+		return true, problem
 	}
-	return false, "receivers know no such term, and reject the whole record: " + spfMeant(bare)
+	return false, "receivers know no such term, and reject the whole record: " + suggestSPFTerm(bare)
 }
 
 // spfMeant is what somebody meant by a bare address or name.
-func spfMeant(term string) string {
+func suggestSPFTerm(term string) string {
 	address, _, _ := strings.Cut(term, "/")
 	if a, err := netip.ParseAddr(address); err == nil {
 		if a.Is4() {
-			return "write ip4:" + bounded(term)
+			return "write ip4:" + escapeInput(term)
 		}
-		return "write ip6:" + bounded(term)
+		return "write ip6:" + escapeInput(term)
 	}
-	if strings.Contains(term, ".") && noName(term) == "" {
-		return "write include:" + bounded(term) + " or a:" + bounded(term)
+	if strings.Contains(term, ".") && nonNameProblem(term) == "" {
+		return "write include:" + escapeInput(term) + " or a:" + escapeInput(term)
 	}
 	return "write ip4:, ip6:, include:, a, mx or all"
 }
 
-func spfAddress(family, text string) string {
+func spfAddressProblem(family, text string) string {
 	address, prefix, hasPrefix := strings.Cut(text, "/")
 	a, err := netip.ParseAddr(address)
 	switch {
 	case err != nil || a.Zone() != "":
 		return "write an address after it, such as ip4:192.0.2.0/24"
 	case a.Is4() != (family == "ip4"):
-		return "the address is of the other family: write " + map[bool]string{true: "ip4:", false: "ip6:"}[a.Is4()] + bounded(text)
-	case hasPrefix && !spfLength(prefix, a.BitLen()):
+		return "the address is of the other family: write " + map[bool]string{true: "ip4:", false: "ip6:"}[a.Is4()] + escapeInput(text)
+	case hasPrefix && !isValidPrefixLength(prefix, a.BitLen()):
 		return fmt.Sprintf("write a prefix length from 0 to %d", a.BitLen())
 	}
 	return ""
 }
 
 // spfLength says whether a text is a prefix length.
-func spfLength(text string, most int) bool {
+func isValidPrefixLength(text string, limit int) bool {
 	n, err := strconv.Atoi(text)
-	return err == nil && n >= 0 && n <= most && strconv.Itoa(n) == text
+	return err == nil && n >= 0 && n <= limit && strconv.Itoa(n) == text
 }
 
 // spfPrefixes cuts the prefix lengths off the value of a or mx (RFC 7208 section 5.3).
-func spfPrefixes(value, name string) (domain, fault string) {
-	const bad = "write prefix lengths as /24, //64 or /24//64"
+func cutSPFPrefixLengths(value, name string) (domain, problem string) {
+	const advice = "write prefix lengths as /24, //64 or /24//64"
 	domain = value
-	if at := strings.LastIndex(domain, "//"); at >= 0 {
-		if name == "ptr" || !spfLength(domain[at+2:], 128) {
-			return domain, bad
+	if i := strings.LastIndex(domain, "//"); i >= 0 {
+		if name == "ptr" || !isValidPrefixLength(domain[i+2:], 128) {
+			return domain, advice
 		}
-		domain = domain[:at]
+		domain = domain[:i]
 	}
 	// A / within a macro belongs to it.
-	if at := strings.LastIndexByte(domain, '/'); at > strings.LastIndexByte(domain, '}') {
-		if name == "ptr" || !spfLength(domain[at+1:], 32) {
-			return domain, bad
+	if i := strings.LastIndexByte(domain, '/'); i > strings.LastIndexByte(domain, '}') {
+		if name == "ptr" || !isValidPrefixLength(domain[i+1:], 32) {
+			return domain, advice
 		}
-		domain = domain[:at]
+		domain = domain[:i]
 	}
 	return domain, ""
 }
 
 // spfDomain says what is wrong with a domain in an SPF record (RFC 7208 section 7.1).
-func spfDomain(text string) string {
+func spfDomainProblem(text string) string {
 	if text == "" {
 		return "write a domain after it, without a blank between"
 	}
-	if fault := spfMacros(text); fault != "" {
-		return fault
+	if problem := spfMacroProblem(text); problem != "" {
+		return problem
 	}
 	if strings.HasSuffix(text, "}") {
 		return ""
 	}
-	if fault := noName(text); fault != "" && !strings.Contains(text, "%") {
-		return fault
+	if problem := nonNameProblem(text); problem != "" && !strings.Contains(text, "%") {
+		return problem
 	}
 	name := strings.TrimSuffix(text, ".")
-	top := name[strings.LastIndexByte(name, '.')+1:]
-	if top == name || top == "" || allDigits(top) || strings.Trim(strings.ToLower(top), "abcdefghijklmnopqrstuvwxyz0123456789-") != "" || top[0] == '-' || top[len(top)-1] == '-' {
+	tld := name[strings.LastIndexByte(name, '.')+1:]
+	if tld == name || tld == "" || allDigits(tld) || strings.Trim(strings.ToLower(tld), "abcdefghijklmnopqrstuvwxyz0123456789-") != "" || tld[0] == '-' || tld[len(tld)-1] == '-' {
 		return "write a whole domain after it, such as other.example"
 	}
 	return ""
 }
 
 // spfMacros says what is wrong with the macros of a text (RFC 7208 section 7.1).
-func spfMacros(text string) string {
-	const bad = "a %% begins a macro, such as %%{d}: write %%%% for the character"
+func spfMacroProblem(text string) string {
+	const advice = "a %% begins a macro, such as %%{d}: write %%%% for the character"
 	for i := 0; i < len(text); i++ {
 		if text[i] != '%' {
 			continue
 		}
 		if i++; i == len(text) {
-			return strings.ReplaceAll(bad, "%%", "%")
+			return strings.ReplaceAll(advice, "%%", "%")
 		}
 		if strings.IndexByte("%_-", text[i]) >= 0 {
 			continue
 		}
 		end := strings.IndexByte(text[i:], '}')
-		if text[i] != '{' || end < 2 || !spfMacro(text[i+1:i+end]) {
-			return strings.ReplaceAll(bad, "%%", "%")
+		if text[i] != '{' || end < 2 || !isValidSPFMacro(text[i+1:i+end]) {
+			return strings.ReplaceAll(advice, "%%", "%")
 		}
 		i += end
 	}
@@ -224,12 +224,12 @@ func spfMacros(text string) string {
 }
 
 // spfMacro reads what is within the braces: a letter, digits, r, delimiters.
-func spfMacro(text string) bool {
-	if strings.IndexByte("slodiphcrtv", lower(text[0])) < 0 {
+func isValidSPFMacro(text string) bool {
+	if strings.IndexByte("slodiphcrtv", toLowerASCII(text[0])) < 0 {
 		return false
 	}
 	rest := strings.TrimLeft(text[1:], "0123456789")
-	if rest != "" && lower(rest[0]) == 'r' {
+	if rest != "" && toLowerASCII(rest[0]) == 'r' {
 		rest = rest[1:]
 	}
 	return strings.Trim(rest, ".-+,/_=") == ""
@@ -248,20 +248,20 @@ func SPFLookupTerms(record string) (terms []SPFTerm, err error) {
 	if !IsSPF(record) {
 		return nil, fmt.Errorf("it does not begin with %s", spfVersion)
 	}
-	if err := checkSPFText(record); err != nil {
+	if err := checkSPFRecord(record); err != nil {
 		return nil, err
 	}
 	for _, term := range strings.Fields(record)[1:] {
-		if costs, _ := spfTerm(term); !costs {
+		if needsLookup, _ := analyzeSPFTerm(term); !needsLookup {
 			continue
 		}
 		term = strings.ToLower(strings.TrimLeft(term, "+-~?"))
 		kind, value := term, ""
-		if at := strings.IndexAny(term, ":=/"); at >= 0 {
-			kind, value = term[:at], term[at:]
+		if i := strings.IndexAny(term, ":=/"); i >= 0 {
+			kind, value = term[:i], term[i:]
 		}
 		if kind == "a" || kind == "mx" {
-			value, _ = spfPrefixes(value, kind)
+			value, _ = cutSPFPrefixLengths(value, kind)
 		}
 		name, _ := ParseHost(strings.TrimLeft(value, ":="))
 		terms = append(terms, SPFTerm{kind, name})

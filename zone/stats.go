@@ -38,45 +38,45 @@ type DurationHistogram struct {
 // What a slot of a tally counts. Each worker counts into its own tally without
 // synchronisation and adds it to its counters once a batch.
 const (
-	slotTypes   = 0
-	slotRcodes  = slotTypes + typeGroups
-	slotLimited = slotRcodes + rcodeSlots
-	slotDropped = slotLimited + limitSlots
-	slots       = slotDropped + 1
+	counterTypes       = 0
+	counterRcodes      = counterTypes + numTypeGroups
+	counterRateLimited = counterRcodes + numRcodeCounters
+	counterDropped     = counterRateLimited + numLimitCounters
+	numCounters        = counterDropped + 1
 
-	typeGroups = 12
-	rcodeSlots = 24                    // 0 to BADCOOKIE
-	limitSlots = int(limitClasses) + 1 // and the total of a prefix
+	numTypeGroups    = 12
+	numRcodeCounters = 24                       // 0 to BADCOOKIE
+	numLimitCounters = int(numLimitClasses) + 1 // and the total of a prefix
 )
 
-type tally [slots]uint32
+type batchCounts [numCounters]uint32
 
 // Buckets of the histogram: up to 2 µs, 4 µs, … 1.05 s, and above.
 const (
-	firstBucket = 2 * time.Microsecond
-	buckets     = 20
+	firstBucketBound = 2 * time.Microsecond
+	numBucketBounds  = 20
 )
 
 // bucket is which bucket a duration falls in.
-func bucket(d time.Duration) int {
-	return min(bits.Len64(uint64(max(d-1, 0)/firstBucket)), buckets)
+func bucketIndex(d time.Duration) int {
+	return min(bits.Len64(uint64(max(d-1, 0)/firstBucketBound)), numBucketBounds)
 }
 
 // counters are what a tally is added to and Stats reads. The padding keeps two
 // workers' counters out of one cache line.
-type counters struct {
+type socketCounters struct {
 	proto, family string // "udp", "ipv4"
-	slots         [slots]atomic.Uint64
-	durations     [buckets + 1]atomic.Uint64
-	sum           atomic.Int64 // nanoseconds
+	values        [numCounters]atomic.Uint64
+	durations     [numBucketBounds + 1]atomic.Uint64
+	totalDuration atomic.Int64 // nanoseconds
 	_             [64]byte
 }
 
 // take adds the tally and empties it.
-func (c *counters) take(t *tally) {
+func (c *socketCounters) drainBatch(t *batchCounts) {
 	for i, n := range t {
 		if n != 0 {
-			c.slots[i].Add(uint64(n))
+			c.values[i].Add(uint64(n))
 			t[i] = 0
 		}
 	}
@@ -84,9 +84,9 @@ func (c *counters) take(t *tally) {
 
 // took counts n messages with the time from when their batch was read until its
 // replies were written.
-func (c *counters) took(n int, d time.Duration) {
-	c.durations[bucket(d)].Add(uint64(n))
-	c.sum.Add(int64(n) * int64(d))
+func (c *socketCounters) observeDuration(n int, d time.Duration) {
+	c.durations[bucketIndex(d)].Add(uint64(n))
+	c.totalDuration.Add(int64(n) * int64(d))
 }
 
 // typeGroup is the group in which a record type is counted. Usual types have a group each, and all
@@ -119,20 +119,20 @@ func typeGroup(t Type) int {
 	return 0
 }
 
-func typeGroupNames() [typeGroups]string {
-	return [typeGroups]string{"other", "A", "NS", "CNAME", "SOA", "MX", "TXT", "AAAA", "HTTPS", "DS", "ANY", "XFR"}
+func typeGroupNames() [numTypeGroups]string {
+	return [numTypeGroups]string{"other", "A", "NS", "CNAME", "SOA", "MX", "TXT", "AAAA", "HTTPS", "DS", "ANY", "XFR"}
 }
 
-func rcodeNames() [rcodeSlots]string {
-	return [rcodeSlots]string{
+func rcodeNames() [numRcodeCounters]string {
+	return [numRcodeCounters]string{
 		rcodeSuccess: "NOERROR", rcodeFormErr: "FORMERR", rcodeServFail: "SERVFAIL", rcodeNXDomain: "NXDOMAIN",
 		rcodeNotImp: "NOTIMP", rcodeRefused: "REFUSED", rcodeNotAuth: "NOTAUTH", rcodeBadVers: "BADVERS",
 		rcodeBadCookie: "BADCOOKIE",
 	}
 }
 
-func limitNames() [limitSlots]string {
-	return [limitSlots]string{classAnswer: "answer", classNXDomain: "nxdomain", classError: "error", limitClasses: "total"}
+func limitNames() [numLimitCounters]string {
+	return [numLimitCounters]string{classAnswer: "answer", classNXDomain: "nxdomain", classError: "error", numLimitClasses: "total"}
 }
 
 // Stats reads the counters. Every group and response code is there, at
@@ -145,35 +145,35 @@ func (s *Server) Stats() Stats {
 	}
 	groups, rcodes, limits := typeGroupNames(), rcodeNames(), limitNames()
 	for _, w := range s.workers {
-		merged.KernelDropped += overflowed(w.socket)
+		merged.KernelDropped += kernelDropCount(w.socket)
 	}
 	for _, c := range s.counters {
-		merge := func(into map[string]uint64, prefix string, names []string, first int) {
+		merge := func(dst map[string]uint64, prefix string, names []string, first int) {
 			for i, name := range names {
 				if name != "" {
-					into[prefix+name] += c.slots[first+i].Load()
+					dst[prefix+name] += c.values[first+i].Load()
 				}
 			}
 		}
-		merge(merged.Queries, c.proto+"/"+c.family+"/", groups[:], slotTypes)
-		merge(merged.Responses, c.proto+"/", rcodes[:], slotRcodes)
-		merge(merged.RateLimited, "", limits[:], slotLimited)
-		merged.Dropped += c.slots[slotDropped].Load()
+		merge(merged.Queries, c.proto+"/"+c.family+"/", groups[:], counterTypes)
+		merge(merged.Responses, c.proto+"/", rcodes[:], counterRcodes)
+		merge(merged.RateLimited, "", limits[:], counterRateLimited)
+		merged.Dropped += c.values[counterDropped].Load()
 		merged.Durations[c.proto] = c.addDurations(merged.Durations[c.proto])
 	}
 	return merged
 }
 
-func (c *counters) addDurations(to DurationHistogram) DurationHistogram {
-	if to.Counts == nil {
-		to.Counts = make([]uint64, buckets+1)
-		for i := range buckets {
-			to.Bounds = append(to.Bounds, firstBucket<<i)
+func (c *socketCounters) addDurations(h DurationHistogram) DurationHistogram {
+	if h.Counts == nil {
+		h.Counts = make([]uint64, numBucketBounds+1)
+		for i := range numBucketBounds {
+			h.Bounds = append(h.Bounds, firstBucketBound<<i)
 		}
 	}
 	for i := range c.durations {
-		to.Counts[i] += c.durations[i].Load()
+		h.Counts[i] += c.durations[i].Load()
 	}
-	to.Sum += time.Duration(c.sum.Load())
-	return to
+	h.Sum += time.Duration(c.totalDuration.Load())
+	return h
 }

@@ -11,71 +11,71 @@ const (
 	// maxTCPQuery is how much of a query over TCP is looked at. Queries are some
 	// dozens of octets; the rest of a longer one is passed over and its beginning
 	// gets the FORMERR that a cut-off message deserves.
-	maxTCPQuery = 4096
-	lengthSize  = 2 // of the prefix of a message (RFC 1035 section 4.2.2)
+	maxTCPQuerySize  = 4096
+	lengthPrefixSize = 2 // of the prefix of a message (RFC 1035 section 4.2.2)
 
 	// flushAt is how many octets of replies to pipelined queries are collected
 	// before they are written.
-	flushAt = 16 << 10
+	tcpFlushThreshold = 16 << 10
 
 	// drainFirst is how long a connection that came just before closing, or while it
 	// lasts, has for its first message.
-	drainFirst = 200 * time.Millisecond
+	closingReadTimeout = 200 * time.Millisecond
 
 	// lingerTime and lingerOctets bound the reading after our last reply: closing
 	// with unread octets would reset the connection and lose the reply.
-	lingerTime   = time.Second
-	lingerOctets = 64 << 10
+	lingerTimeout  = time.Second
+	maxLingerBytes = 64 << 10
 )
 
 // tcpConn is one connection. Only its own goroutine touches what is not atomic.
 type tcpConn struct {
 	conn     *net.TCPConn
-	counters *counters
-	from     source
+	counters *socketCounters
+	from     querySource
 	// state is what the connection does: waitsSince, or one of the two below.
-	state atomic.Int64
-	gone  chan struct{} // closed when another took the connection's place
+	state   atomic.Int64
+	evicted chan struct{} // closed when another took the connection's place
 
-	buffer [lengthSize + maxTCPQuery]byte
-	have   int       // octets in buffer
-	skip   int       // octets of an overlong message still to be passed over
-	began  time.Time // when the message in buffer began
-	asked  int       // messages so far
+	buffer       [lengthPrefixSize + maxTCPQuerySize]byte
+	buffered     int       // octets in buffer
+	skip         int       // octets of an overlong message still to be passed over
+	messageStart time.Time // when the message in buffer began
+	numQueries   int       // messages so far
 
 	transfer TransferFunc // the reply to the last message, which is not written yet
 }
 
 const (
-	connBusy    = -1 // answering
-	connEvicted = -2
-	connSends   = -3 // writing a transfer
+	connBusy         = -1 // answering
+	connEvicted      = -2
+	connTransferring = -3 // writing a transfer
 )
 
 // waitsSince is the state of a connection that waits for octets since a time
 // after the server's start: for a message, or in the middle of one.
-func waitsSince(d time.Duration, midway, served bool) int64 {
-	state := int64(d) << waitsBits
-	if midway {
-		state |= waitsMidway
+func waitingState(d time.Duration, midMessage, served bool) int64 {
+	state := int64(d) << waitFlagBits
+	if midMessage {
+		state |= waitMidMessage
 	}
 	if served {
-		state |= waitsServed
+		state |= waitServedBefore
 	}
 	return state
 }
 
 const (
-	waitsMidway = 1 // in the middle of a message
-	waitsServed = 2 // had an answer before
-	waitsReader = 4 // for its client to take what it asked for
-	waitsTurn   = 8 // to be answered
-	waitsBits   = 4
+	waitMidMessage   = 1 // in the middle of a message
+	waitServedBefore = 2 // had an answer before
+	waitForWrite     = 4 // for its client to take what it asked for
+	waitForSlot      = 8 // to be answered
+	waitFlagBits     = 4
 )
 
 // idle says whether a connection in a state waits for a message.
-func idle(state int64) bool {
-	return state >= 0 && state&(waitsMidway|waitsReader|waitsTurn) == 0
+func isIdleState(state int64) bool {
+	return state >= 0 && state&(waitMidMessage|waitForWrite|waitForSlot) == 0
 }
 
 // spare says how much would be lost if a waiting connection were closed. The lowest goes first:
@@ -88,97 +88,97 @@ func idle(state int64) bool {
 //
 // A connection that waits for its first turn is spareNever. If a client has been silent since before
 // patience (a time after the server's start), it had time to ask.
-func spare(state int64, patience time.Duration) int {
-	old := time.Duration(state>>waitsBits) <= patience
+func evictionRank(state int64, stalledBefore time.Duration) int {
+	isStalled := time.Duration(state>>waitFlagBits) <= stalledBefore
 	switch {
-	case state&waitsTurn != 0 && state&waitsServed != 0:
+	case state&waitForSlot != 0 && state&waitServedBefore != 0:
 		return 2
-	case state&waitsTurn != 0:
-		return spareNever
-	case idle(state) && (old || state&waitsServed != 0):
+	case state&waitForSlot != 0:
+		return rankNeverEvict
+	case isIdleState(state) && (isStalled || state&waitServedBefore != 0):
 		return 0
-	case old:
+	case isStalled:
 		return 1
-	case state&waitsReader != 0:
+	case state&waitForWrite != 0:
 		return 3
 	}
 	return 4
 }
 
-const spareNever = 5
+const rankNeverEvict = 5
 
 // admit starts serving a connection. Where its prefix, or the server, has too many, a
 // waiting one makes room. The new one is turned away only where all the others are
 // being answered or wait for their first answer.
-func (s *Server) admit(conn *net.TCPConn, counts *counters) {
+func (s *Server) admitConn(conn *net.TCPConn, counts *socketCounters) {
 	remote := conn.RemoteAddr().(*net.TCPAddr).AddrPort().Addr()
-	c := &tcpConn{conn: conn, counters: counts, from: sourceOf(remote, true), gone: make(chan struct{})}
-	c.state.Store(waitsSince(time.Since(s.guard.started), false, false))
-	if !s.place(c) {
+	c := &tcpConn{conn: conn, counters: counts, from: newQuerySource(remote, true), evicted: make(chan struct{})}
+	c.state.Store(waitingState(time.Since(s.shared.startTime), false, false))
+	if !s.registerConn(c) {
 		conn.Close()
 		return
 	}
-	s.running.Go(func() {
-		s.serve(c)
+	s.wg.Go(func() {
+		s.serveConn(c)
 		conn.Close()
 		s.mu.Lock()
-		s.drop(c)
+		s.unregisterConn(c)
 		s.mu.Unlock()
 	})
 }
 
 // place takes a connection in, and says whether there was room.
-func (s *Server) place(c *tcpConn) bool {
-	prefix := c.from.prefix()
+func (s *Server) registerConn(c *tcpConn) bool {
+	prefix := c.from.prefixKey()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	room := true
-	if siblings := s.prefixes[prefix]; len(siblings) >= s.limits.prefix && !s.config.RateLimit.exempt(c.from.addr().Unmap()) {
-		room = s.evict(siblings)
+	ok := true
+	if siblings := s.connsByPrefix[prefix]; len(siblings) >= s.limits.maxConnsPerPrefix && !s.config.RateLimit.isExempt(c.from.addr().Unmap()) {
+		ok = s.evictOne(siblings)
 	}
-	if room && len(s.conns) >= s.limits.connections {
-		room = s.evict(s.conns)
+	if ok && len(s.conns) >= s.limits.maxConns {
+		ok = s.evictOne(s.conns)
 	}
-	if !room {
-		s.refused++
+	if !ok {
+		s.rejected++
 		return false
 	}
 	s.accepted++
 	s.conns[c] = struct{}{}
-	if s.prefixes[prefix] == nil {
-		s.prefixes[prefix] = map[*tcpConn]struct{}{}
+	if s.connsByPrefix[prefix] == nil {
+		s.connsByPrefix[prefix] = map[*tcpConn]struct{}{}
 	}
-	s.prefixes[prefix][c] = struct{}{}
+	s.connsByPrefix[prefix][c] = struct{}{}
 	return true
 }
 
 // drop forgets a connection. The caller holds mu.
-func (s *Server) drop(c *tcpConn) {
+func (s *Server) unregisterConn(c *tcpConn) {
 	delete(s.conns, c)
-	prefix := c.from.prefix()
-	delete(s.prefixes[prefix], c)
-	if len(s.prefixes[prefix]) == 0 {
-		delete(s.prefixes, prefix)
+	prefix := c.from.prefixKey()
+	delete(s.connsByPrefix[prefix], c)
+	if len(s.connsByPrefix[prefix]) == 0 {
+		delete(s.connsByPrefix, prefix)
 	}
 }
 
 // evictSample bounds how many connections are looked at for one to evict: the longest
 // waiting of a random sample has waited nearly as long as any.
-const evictSample = 128
+const evictionSampleSize = 128
 
 // evict closes a connection of a set that waits and says whether there was one.
 // The caller holds mu.
-func (s *Server) evict(set map[*tcpConn]struct{}) bool {
-	const tries = 4 // the one chosen may get what it waits for meanwhile
-	for range tries {
-		c, state := s.choose(set)
+func (s *Server) evictOne(set map[*tcpConn]struct{}) bool {
+	const maxAttempts = 4 // the one chosen may get what it waits for meanwhile
+	for range maxAttempts {
+		c, state := s.chooseVictim(set)
 		if c == nil {
 			return false
 		}
 		if c.state.CompareAndSwap(state, connEvicted) {
 			c.conn.Close()
-			close(c.gone)
-			s.drop(c)
+			close(c.evicted)
+			s.unregisterConn(c)
 			s.evicted++
 			return true
 		}
@@ -188,23 +188,23 @@ func (s *Server) evict(set map[*tcpConn]struct{}) bool {
 
 // choose finds the connection to evict: of those with the lowest rank the one that has
 // waited longest.
-func (s *Server) choose(set map[*tcpConn]struct{}) (chosen *tcpConn, state int64) {
-	patience := time.Since(s.guard.started) - s.limits.stall
-	best, read := 0, 0
+func (s *Server) chooseVictim(set map[*tcpConn]struct{}) (chosen *tcpConn, state int64) {
+	stalledBefore := time.Since(s.shared.startTime) - s.limits.stallTimeout
+	bestRank, examined := 0, 0
 	for c := range set {
-		if read++; read > evictSample {
+		if examined++; examined > evictionSampleSize {
 			break
 		}
-		at := c.state.Load()
-		if at < 0 {
+		current := c.state.Load()
+		if current < 0 {
 			continue
 		}
-		rank := spare(at, patience)
-		if rank == spareNever {
+		rank := evictionRank(current, stalledBefore)
+		if rank == rankNeverEvict {
 			continue
 		}
-		if chosen == nil || rank < best || rank == best && at < state {
-			chosen, state, best = c, at, rank
+		if chosen == nil || rank < bestRank || rank == bestRank && current < state {
+			chosen, state, bestRank = c, current, rank
 		}
 	}
 	return chosen, state
@@ -213,35 +213,35 @@ func (s *Server) choose(set map[*tcpConn]struct{}) (chosen *tcpConn, state int64
 func (s *Server) connectionStats() ConnectionStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return ConnectionStats{Open: len(s.conns), Accepted: s.accepted, Evicted: s.evicted, Rejected: s.refused}
+	return ConnectionStats{Open: len(s.conns), Accepted: s.accepted, Evicted: s.evicted, Rejected: s.rejected}
 }
 
 // closeIdle closes every connection that waits for a message or reads a transfer: another node sends the
 // zone as well. It spares connections that came just
 // now, because their first message may be under way. Connections that begin to wait later close by
 // themselves.
-func (s *Server) closeIdle() {
+func (s *Server) closeIdleConns() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {
 		state := c.state.Load()
-		if idle(state) && state&waitsServed == 0 && time.Since(s.guard.started)-time.Duration(state>>waitsBits) < drainFirst {
-			c.conn.SetReadDeadline(time.Now().Add(drainFirst))
+		if isIdleState(state) && state&waitServedBefore == 0 && time.Since(s.shared.startTime)-time.Duration(state>>waitFlagBits) < closingReadTimeout {
+			c.conn.SetReadDeadline(time.Now().Add(closingReadTimeout))
 			continue
 		}
-		if state == connSends || idle(state) && c.state.CompareAndSwap(state, connEvicted) {
+		if state == connTransferring || isIdleState(state) && c.state.CompareAndSwap(state, connEvicted) {
 			c.conn.Close()
 		}
 	}
 }
 
 // serve answers the messages of a connection in the order they came.
-func (s *Server) serve(c *tcpConn) {
-	for s.read(c) {
+func (s *Server) serveConn(c *tcpConn) {
+	for s.readMore(c) {
 		if !s.answerBuffered(c) {
 			return
 		}
-		if c.asked >= s.limits.queries {
+		if c.numQueries >= s.limits.maxQueriesPerConn {
 			c.linger()
 			return
 		}
@@ -249,55 +249,55 @@ func (s *Server) serve(c *tcpConn) {
 }
 
 // read waits for more octets; false ends the connection.
-func (s *Server) read(c *tcpConn) bool {
-	waits := c.have == 0 && c.skip == 0
-	began, deadline := c.began, c.began.Add(s.limits.message)
-	if waits {
-		began = time.Now()
-		deadline = began.Add(s.limits.idle)
+func (s *Server) readMore(c *tcpConn) bool {
+	isIdle := c.buffered == 0 && c.skip == 0
+	start, deadline := c.messageStart, c.messageStart.Add(s.limits.messageTimeout)
+	if isIdle {
+		start = time.Now()
+		deadline = start.Add(s.limits.idleTimeout)
 	}
-	state := waitsSince(began.Sub(s.guard.started), !waits, c.asked > 0)
+	state := waitingState(start.Sub(s.shared.startTime), !isIdle, c.numQueries > 0)
 	c.state.Store(state)
-	if waits {
+	if isIdle {
 		if s.closing.Load() {
-			if c.asked > 0 {
+			if c.numQueries > 0 {
 				return false
 			}
-			deadline = began.Add(drainFirst) // accepted while closing
+			deadline = start.Add(closingReadTimeout) // accepted while closing
 		}
 	}
 	c.conn.SetReadDeadline(deadline)
-	if waits && s.closing.Load() && deadline.Sub(began) > drainFirst {
-		c.conn.SetReadDeadline(began.Add(drainFirst)) // closeIdle may have come before the line above
+	if isIdle && s.closing.Load() && deadline.Sub(start) > closingReadTimeout {
+		c.conn.SetReadDeadline(start.Add(closingReadTimeout)) // closeIdle may have come before the line above
 	}
-	n, err := c.conn.Read(c.buffer[c.have:])
+	n, err := c.conn.Read(c.buffer[c.buffered:])
 	if !c.state.CompareAndSwap(state, connBusy) {
 		return false // evicted
 	}
-	if waits {
-		c.began = time.Now()
+	if isIdle {
+		c.messageStart = time.Now()
 	}
-	c.have += n
+	c.buffered += n
 	return err == nil
 }
 
 // turn waits until the connection may be answered; false: another took its place
 // meanwhile.
-func (s *Server) turn(c *tcpConn) bool {
+func (s *Server) acquireSlot(c *tcpConn) bool {
 	select {
-	case s.turns <- struct{}{}:
+	case s.activeConns <- struct{}{}:
 		return true
 	default:
 	}
-	state := waitsSince(time.Since(s.guard.started), false, c.asked > 0) | waitsTurn
+	state := waitingState(time.Since(s.shared.startTime), false, c.numQueries > 0) | waitForSlot
 	c.state.Store(state)
 	select {
-	case s.turns <- struct{}{}:
-	case <-c.gone:
+	case s.activeConns <- struct{}{}:
+	case <-c.evicted:
 		return false
 	}
 	if !c.state.CompareAndSwap(state, connBusy) {
-		<-s.turns
+		<-s.activeConns
 		return false
 	}
 	return true
@@ -307,37 +307,37 @@ func (s *Server) turn(c *tcpConn) bool {
 // connection. It holds a turn while it answers, and none while it writes, which may
 // have to wait for the reader.
 func (s *Server) answerBuffered(c *tcpConn) bool {
-	began, asked := time.Now(), c.asked
+	start, queriesBefore := time.Now(), c.numQueries
 	defer func() {
-		if c.asked > asked {
-			c.counters.took(c.asked-asked, time.Since(began))
+		if c.numQueries > queriesBefore {
+			c.counters.observeDuration(c.numQueries-queriesBefore, time.Since(start))
 		}
 	}()
-	at := min(c.skip, c.have)
-	c.skip -= at
+	off := min(c.skip, c.buffered)
+	c.skip -= off
 	for more := true; more; {
-		if !s.turn(c) {
+		if !s.acquireSlot(c) {
 			return false
 		}
-		out, ok := s.outs.Get().(*[]byte), false
-		at, more, ok = s.answerSome(c, out, at)
-		<-s.turns
-		ok = s.flush(c, *out) && ok
+		out, ok := s.replyBuffers.Get().(*[]byte), false
+		off, more, ok = s.appendReplies(c, out, off)
+		<-s.activeConns
+		ok = s.writeReplies(c, *out) && ok
 		*out = (*out)[:0]
-		s.outs.Put(out)
+		s.replyBuffers.Put(out)
 		if ok && c.transfer != nil {
-			sending := time.Now()
-			ok, more = s.send(c), true
-			began = began.Add(time.Since(sending)) // no answer took that long
+			transferStart := time.Now()
+			ok, more = s.sendTransfer(c), true
+			start = start.Add(time.Since(transferStart)) // no answer took that long
 		}
 		if !ok {
 			return false
 		}
 	}
-	if at > 0 {
-		c.have = copy(c.buffer[:], c.buffer[at:c.have])
+	if off > 0 {
+		c.buffered = copy(c.buffer[:], c.buffer[off:c.buffered])
 		if c.skip == 0 { // else the message that began then goes on
-			c.began = time.Now()
+			c.messageStart = time.Now()
 		}
 	}
 	return true
@@ -346,49 +346,49 @@ func (s *Server) answerBuffered(c *tcpConn) bool {
 // answerSome appends to out the replies to the messages in the buffer from at on,
 // until there are enough to be written, and says how far it got, whether there may
 // be more, and whether the connection may go on.
-func (s *Server) answerSome(c *tcpConn, out *[]byte, at int) (next int, more, ok bool) {
+func (s *Server) appendReplies(c *tcpConn, out *[]byte, off int) (next int, more, ok bool) {
 	r := s.responders.Get().(*Responder)
 	defer s.responders.Put(r)
-	defer c.counters.take(&r.tally)
-	r.begin(time.Now())
-	for c.asked < s.limits.queries && c.have-at >= lengthSize {
-		length := int(binary.BigEndian.Uint16(c.buffer[at:]))
-		read := min(length, maxTCPQuery)
-		if c.have-at-lengthSize < read {
+	defer c.counters.drainBatch(&r.counts)
+	r.beginBatch(time.Now())
+	for c.numQueries < s.limits.maxQueriesPerConn && c.buffered-off >= lengthPrefixSize {
+		length := int(binary.BigEndian.Uint16(c.buffer[off:]))
+		size := min(length, maxTCPQuerySize)
+		if c.buffered-off-lengthPrefixSize < size {
 			break
 		}
-		at += lengthSize
-		c.asked++
-		if *out, ok = r.appendFramed(*out, c.buffer[at:at+read], &c.from); !ok {
-			return at, false, false
+		off += lengthPrefixSize
+		c.numQueries++
+		if *out, ok = r.appendFramedReply(*out, c.buffer[off:off+size], &c.from); !ok {
+			return off, false, false
 		}
-		at += read
-		c.skip = length - read
-		if pass := min(c.skip, c.have-at); pass > 0 {
-			at += pass
-			c.skip -= pass
+		off += size
+		c.skip = length - size
+		if skipped := min(c.skip, c.buffered-off); skipped > 0 {
+			off += skipped
+			c.skip -= skipped
 		}
 		if r.transfer != nil {
 			c.transfer, r.transfer = r.transfer, nil
-			return at, true, true
+			return off, true, true
 		}
-		if len(*out) >= flushAt {
-			return at, true, true
+		if len(*out) >= tcpFlushThreshold {
+			return off, true, true
 		}
 	}
-	return at, false, true
+	return off, false, true
 }
 
 // flush writes replies. A client that does not read them in time loses the
 // connection, and sooner where its place is wanted.
-func (s *Server) flush(c *tcpConn, out []byte) bool {
+func (s *Server) writeReplies(c *tcpConn, out []byte) bool {
 	if len(out) == 0 {
 		return true
 	}
-	began := time.Now()
-	state := waitsSince(began.Sub(s.guard.started), false, true) | waitsReader
+	start := time.Now()
+	state := waitingState(start.Sub(s.shared.startTime), false, true) | waitForWrite
 	c.state.Store(state)
-	c.conn.SetWriteDeadline(began.Add(s.limits.write))
+	c.conn.SetWriteDeadline(start.Add(s.limits.writeTimeout))
 	_, err := c.conn.Write(out)
 	return c.state.CompareAndSwap(state, connBusy) && err == nil
 }
@@ -396,22 +396,22 @@ func (s *Server) flush(c *tcpConn, out []byte) bool {
 // linger ends a connection from our side without losing replies under way.
 func (c *tcpConn) linger() {
 	c.conn.CloseWrite()
-	c.conn.SetReadDeadline(time.Now().Add(lingerTime))
-	for read := 0; read < lingerOctets; {
+	c.conn.SetReadDeadline(time.Now().Add(lingerTimeout))
+	for total := 0; total < maxLingerBytes; {
 		n, err := c.conn.Read(c.buffer[:])
 		if err != nil {
 			return
 		}
-		read += n
+		total += n
 	}
 }
 
 // appendFramed appends the reply to a message with its length in front. A message
 // that gets none (too short, a response) is no client's: false ends the connection.
-func (r *Responder) appendFramed(out, message []byte, from *source) ([]byte, bool) {
+func (r *Responder) appendFramedReply(out, message []byte, from *querySource) ([]byte, bool) {
 	start := len(out)
 	out = r.reply(append(out, 0, 0), message, from)
-	length := len(out) - start - lengthSize
+	length := len(out) - start - lengthPrefixSize
 	if r.transfer != nil {
 		return out[:start], true
 	}

@@ -24,14 +24,14 @@ func FuzzTCPStream(f *testing.F) {
 		f.Add(framed(q, seeds[0]), uint16(1))
 	}
 	f.Add(framed(seeds...), uint16(100))
-	f.Add(framed(append(bytes.Clone(seeds[0]), make([]byte, maxTCPQuery)...), seeds[0]), uint16(maxTCPQuery+1))
+	f.Add(framed(append(bytes.Clone(seeds[0]), make([]byte, maxTCPQuerySize)...), seeds[0]), uint16(maxTCPQuerySize+1))
 	f.Add(framed(nil, seeds[0]), uint16(0))
 	f.Add([]byte{0xff, 0xff, 0}, uint16(2))
-	s := serve(f, defaultLimits(), "127.0.0.1")
+	s := startTestServer(f, defaultLimits(), "127.0.0.1")
 	address := s.Addresses()[0]
-	model := newResponder(s.config.Index, s.config.NSID, s.guard)
+	oracle := newResponder(s.config.Index, s.config.NSID, s.shared)
 	f.Fuzz(func(t *testing.T, stream []byte, cut uint16) {
-		if len(stream) > 4*maxTCPQuery {
+		if len(stream) > 4*maxTCPQuerySize {
 			return // socket buffers hold this much and its replies
 		}
 		conn, err := net.Dial("tcp", address.String())
@@ -39,32 +39,32 @@ func FuzzTCPStream(f *testing.F) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		conn.SetDeadline(time.Now().Add(patience))
-		at := min(int(cut), len(stream))
-		for _, part := range [][]byte{stream[:at], stream[at:]} {
+		conn.SetDeadline(time.Now().Add(testTimeout))
+		split := min(int(cut), len(stream))
+		for _, part := range [][]byte{stream[:split], stream[split:]} {
 			if _, err := conn.Write(part); err != nil && len(part) > 0 {
 				break // it has heard enough
 			}
 		}
 		_ = conn.(*net.TCPConn).CloseWrite() // it may be closed from the other side
 		got, _ := io.ReadAll(conn)           // reset where it ended the connection
-		want, silent := repliesTo(model, stream)
-		compareReplies(t, got, want, silent)
+		want, endedEarly := expectedReplies(oracle, stream)
+		compareReplies(t, got, want, endedEarly)
 	})
 }
 
 // repliesTo are the replies to the whole messages of a stream, and whether one
 // that gets none ended it.
-func repliesTo(r *Responder, stream []byte) (replies [][]byte, silent bool) {
-	r.begin(time.Now())
-	for len(stream) >= lengthSize {
+func expectedReplies(r *Responder, stream []byte) (replies [][]byte, endedEarly bool) {
+	r.beginBatch(time.Now())
+	for len(stream) >= lengthPrefixSize {
 		length := int(binary.BigEndian.Uint16(stream))
-		stream = stream[lengthSize:]
-		read := min(length, maxTCPQuery)
-		if len(stream) < read {
+		stream = stream[lengthPrefixSize:]
+		size := min(length, maxTCPQuerySize)
+		if len(stream) < size {
 			break
 		}
-		reply := r.reply(nil, stream[:read], &source{tcp: true})
+		reply := r.reply(nil, stream[:size], &querySource{tcp: true})
 		if len(reply) == 0 {
 			return replies, true
 		}
@@ -76,21 +76,21 @@ func repliesTo(r *Responder, stream []byte) (replies [][]byte, silent bool) {
 
 // compareReplies compares lengths, headers and questions: a cookie has the time
 // in it. Where the server ended the connection replies may be lost at the end.
-func compareReplies(t *testing.T, got []byte, want [][]byte, lossy bool) {
+func compareReplies(t *testing.T, got []byte, want [][]byte, mayBeIncomplete bool) {
 	t.Helper()
 	for i, w := range want {
-		if len(got) < lengthSize || len(got) < lengthSize+int(binary.BigEndian.Uint16(got)) {
-			if !lossy {
+		if len(got) < lengthPrefixSize || len(got) < lengthPrefixSize+int(binary.BigEndian.Uint16(got)) {
+			if !mayBeIncomplete {
 				t.Fatalf("reply %d of %d does not come; left %x", i, len(want), got)
 			}
 			return
 		}
 		length := int(binary.BigEndian.Uint16(got))
-		reply := got[lengthSize : lengthSize+length]
+		reply := got[lengthPrefixSize : lengthPrefixSize+length]
 		if length != len(w) || !bytes.Equal(reply[:headerSize], w[:headerSize]) {
 			t.Fatalf("reply %d is\n%x, want\n%x", i, reply, w)
 		}
-		got = got[lengthSize+length:]
+		got = got[lengthPrefixSize+length:]
 	}
 	if len(got) > 0 {
 		t.Fatalf("%d octets behind the last reply: %x", len(got), got)

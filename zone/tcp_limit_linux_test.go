@@ -23,10 +23,10 @@ import (
 
 // crowd is a server on loopback whose clients can come from any of its
 // addresses, none of them exempt.
-func crowd(t testing.TB, l limits) *Server {
+func startNonExemptServer(t testing.TB, l serverLimits) *Server {
 	t.Helper()
 	s, err := listen(ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: packetTree(t),
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: newPacketTestIndex(t),
 		RateLimit: RateLimit{Exempt: []netip.Prefix{netip.MustParsePrefix("127.200.0.0/16")}},
 		Logger:    slog.New(slog.DiscardHandler),
 	}, l)
@@ -49,37 +49,37 @@ func dialFrom(t testing.TB, s *Server, from string) net.Conn {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	conn.SetDeadline(time.Now().Add(patience))
+	conn.SetDeadline(time.Now().Add(testTimeout))
 	return conn
 }
 
-func TestPrefixMakesRoomForItself(t *testing.T) {
+func TestPrefixLimitEvictsOwnConnections(t *testing.T) {
 	l := defaultLimits()
-	l.prefix, l.connections = 4, 100
-	s := crowd(t, l)
-	query := framed(numbered(t, "short.p-dns.test.", 1))
-	answered := func(conn net.Conn) { conn.Write(query); mustRead(t, conn) }
-	neighbour := dialFrom(t, s, "127.0.2.1") // idle for longer than all others
-	answered(neighbour)
+	l.maxConnsPerPrefix, l.maxConns = 4, 100
+	s := startNonExemptServer(t, l)
+	query := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
+	roundTrip := func(conn net.Conn) { conn.Write(query); mustReadMessage(t, conn) }
+	neighbor := dialFrom(t, s, "127.0.2.1") // idle for longer than all others
+	roundTrip(neighbor)
 	var conns []net.Conn
 	for i := range 12 {
 		conn := dialFrom(t, s, fmt.Sprintf("127.0.1.%d", i+1))
-		answered(conn)
-		waitFor(t, func() bool { return s.busy() == 0 })
+		roundTrip(conn)
+		waitFor(t, func() bool { return s.numBusyConns() == 0 })
 		conns = append(conns, conn)
 	}
 	for _, conn := range conns[:8] {
-		ended(t, conn)
+		expectConnClosed(t, conn)
 	}
-	for _, conn := range append(conns[8:], neighbour) {
-		answered(conn)
+	for _, conn := range append(conns[8:], neighbor) {
+		roundTrip(conn)
 	}
 	if got := s.Stats().Connections; got != (ConnectionStats{Open: 5, Accepted: 13, Evicted: 8}) {
 		t.Errorf("counted %+v", got)
 	}
 	for range 12 { // an exempt prefix has as many as it likes
 		conn := dialFrom(t, s, "127.200.0.1")
-		answered(conn)
+		roundTrip(conn)
 		conns = append(conns, conn)
 	}
 	if got := s.Stats().Connections.Open; got != 17 {
@@ -87,69 +87,69 @@ func TestPrefixMakesRoomForItself(t *testing.T) {
 	}
 }
 
-func TestStalledMessagesMakeRoomAfterIdleConnections(t *testing.T) {
+func TestIdleConnsAreEvictedBeforeStalled(t *testing.T) {
 	l := defaultLimits()
-	l.prefix, l.message, l.stall = 3, time.Minute, 0
-	s := crowd(t, l)
-	query := framed(numbered(t, "short.p-dns.test.", 1))
+	l.maxConnsPerPrefix, l.messageTimeout, l.stallTimeout = 3, time.Minute, 0
+	s := startNonExemptServer(t, l)
+	query := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
 	stalled := []net.Conn{dialFrom(t, s, "127.0.1.1"), dialFrom(t, s, "127.0.1.2")}
 	for i, conn := range stalled {
 		conn.Write(query[:5])
-		waitFor(t, func() bool { return s.busy() == i+1 })
+		waitFor(t, func() bool { return s.numBusyConns() == i+1 })
 	}
 	idle := dialFrom(t, s, "127.0.1.3")
 	idle.Write(query)
-	mustRead(t, idle)
-	waitFor(t, func() bool { return s.busy() == 2 })
-	for i, gone := range []net.Conn{idle, stalled[0], stalled[1]} {
+	mustReadMessage(t, idle)
+	waitFor(t, func() bool { return s.numBusyConns() == 2 })
+	for i, victim := range []net.Conn{idle, stalled[0], stalled[1]} {
 		conn := dialFrom(t, s, fmt.Sprintf("127.0.1.%d", 10+i))
 		conn.Write(query[:5]) // from now on stalled as well
-		ended(t, gone)
-		waitFor(t, func() bool { return s.busy() == 3 && len(s.snapshot()) == 3 })
+		expectConnClosed(t, victim)
+		waitFor(t, func() bool { return s.numBusyConns() == 3 && len(s.openConns()) == 3 })
 	}
 }
 
 // stuck is a connection that asks for ever and reads nothing, once the server waits for
 // it to read.
-func stuck(t *testing.T, s *Server) (conn net.Conn, ended chan struct{}) {
+func dialNonReader(t *testing.T, s *Server) (conn net.Conn, closed chan struct{}) {
 	t.Helper()
-	conn = dial(t, "tcp", s.Addresses()[0])
+	conn = mustDial(t, "tcp", s.Addresses()[0])
 	conn.(*net.TCPConn).SetReadBuffer(4096)
-	ended = make(chan struct{})
+	closed = make(chan struct{})
 	go func() {
-		defer close(ended)
-		for query := framed(numbered(t, "huge.p-dns.test.", 1)); ; {
+		defer close(closed)
+		for query := frameMessages(queryWithID(t, "huge.p-dns.test.", 1)); ; {
 			if _, err := conn.Write(query); err != nil {
 				return
 			}
 		}
 	}()
 	waitFor(t, func() bool {
-		for _, c := range s.snapshot() {
+		for _, c := range s.openConns() {
 			if c.conn.RemoteAddr().String() == conn.LocalAddr().String() {
 				state := c.state.Load()
-				return state >= 0 && state&waitsReader != 0 && time.Since(s.guard.started)-time.Duration(state>>waitsBits) > s.limits.stall
+				return state >= 0 && state&waitForWrite != 0 && time.Since(s.shared.startTime)-time.Duration(state>>waitFlagBits) > s.limits.stallTimeout
 			}
 		}
 		return false
 	})
-	return conn, ended
+	return conn, closed
 }
 
 // Who asks and does not read keeps no place that another wants, and what the kernel
 // keeps for him is bounded.
-func TestReaderThatDoesNotReadMakesRoom(t *testing.T) {
+func TestNonReadingClientIsEvicted(t *testing.T) {
 	l := defaultLimits()
-	l.connections, l.stall, l.write, l.queries = 1, 20*time.Millisecond, time.Minute, 1<<20
-	s := serve(t, l, "127.0.0.1")
-	_, gone := stuck(t, s)
-	raw, err := s.snapshot()[0].conn.SyscallConn()
+	l.maxConns, l.stallTimeout, l.writeTimeout, l.maxQueriesPerConn = 1, 20*time.Millisecond, time.Minute, 1<<20
+	s := startTestServer(t, l, "127.0.0.1")
+	_, closed := dialNonReader(t, s)
+	raw, err := s.openConns()[0].conn.SyscallConn()
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, option := range []int{unix.SO_SNDBUF, unix.SO_RCVBUF} {
-		if err := control(raw, func(fd int) error {
-			if n, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, option); err != nil || n != 2*streamBuffer {
+		if err := withFD(raw, func(fd int) error {
+			if n, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, option); err != nil || n != 2*tcpBufferSize {
 				t.Errorf("option %d is %d, %v", option, n, err)
 			}
 			return nil
@@ -157,10 +157,10 @@ func TestReaderThatDoesNotReadMakesRoom(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	other := dial(t, "tcp", s.Addresses()[0])
-	other.Write(framed(numbered(t, "short.p-dns.test.", 2)))
-	mustRead(t, other)
-	<-gone
+	other := mustDial(t, "tcp", s.Addresses()[0])
+	other.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 2)))
+	mustReadMessage(t, other)
+	<-closed
 	if got := s.Stats().Connections; got != (ConnectionStats{Open: 1, Accepted: 2, Evicted: 1}) {
 		t.Errorf("counted %+v", got)
 	}
@@ -168,73 +168,73 @@ func TestReaderThatDoesNotReadMakesRoom(t *testing.T) {
 
 // Connections are answered in turns, and each gives its turn back: while it waits for
 // its reader, and however it ends.
-func TestConnectionsTakeTurns(t *testing.T) {
+func TestActiveConnSlotsAreReleased(t *testing.T) {
 	l := defaultLimits()
-	l.turns, l.stall, l.write, l.queries = 1, 20*time.Millisecond, time.Minute, 1<<20
-	s := serve(t, l, "127.0.0.1")
-	conn, gone := stuck(t, s)
-	ask := func() {
+	l.maxActiveConns, l.stallTimeout, l.writeTimeout, l.maxQueriesPerConn = 1, 20*time.Millisecond, time.Minute, 1<<20
+	s := startTestServer(t, l, "127.0.0.1")
+	conn, closed := dialNonReader(t, s)
+	roundTrip := func() {
 		t.Helper()
-		other := dial(t, "tcp", s.Addresses()[0])
-		other.Write(framed(numbered(t, "short.p-dns.test.", 2)))
-		mustRead(t, other)
+		other := mustDial(t, "tcp", s.Addresses()[0])
+		other.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 2)))
+		mustReadMessage(t, other)
 	}
-	ask() // while one waits for its reader
-	broken := dial(t, "tcp", s.Addresses()[0])
+	roundTrip() // while one waits for its reader
+	broken := mustDial(t, "tcp", s.Addresses()[0])
 	broken.Write([]byte{0, 1, 0}) // gets no reply
-	ended(t, broken)
+	expectConnClosed(t, broken)
 	conn.Close()
-	<-gone
-	waitFor(t, func() bool { return len(s.turns) == 0 })
-	ask()
-	s.turns <- struct{}{} // as if another were answered
-	waits := dial(t, "tcp", s.Addresses()[0])
-	waits.Write(framed(numbered(t, "short.p-dns.test.", 3)))
-	waitFor(t, func() bool { return s.busy() == 1 })
-	waits.SetReadDeadline(time.Now().Add(20 * time.Millisecond))
-	if _, err := waits.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
+	<-closed
+	waitFor(t, func() bool { return len(s.activeConns) == 0 })
+	roundTrip()
+	s.activeConns <- struct{}{} // as if another were answered
+	waiting := mustDial(t, "tcp", s.Addresses()[0])
+	waiting.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 3)))
+	waitFor(t, func() bool { return s.numBusyConns() == 1 })
+	waiting.SetReadDeadline(time.Now().Add(20 * time.Millisecond))
+	if _, err := waiting.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("answered out of turn: %v", err)
 	}
-	waits.SetReadDeadline(time.Now().Add(patience))
-	<-s.turns
-	mustRead(t, waits)
+	waiting.SetReadDeadline(time.Now().Add(testTimeout))
+	<-s.activeConns
+	mustReadMessage(t, waiting)
 }
 
 // Who asks and asks and waits for its turn makes room for who has had none yet.
-func TestConnectionThatWaitsForAnotherTurnMakesRoom(t *testing.T) {
+func TestServedWaiterIsEvictedForNewConn(t *testing.T) {
 	l := defaultLimits()
-	l.connections, l.turns = 2, 1
-	s := serve(t, l, "127.0.0.1")
-	query := framed(numbered(t, "short.p-dns.test.", 1))
-	var asking []net.Conn
-	for range l.connections {
-		conn := dial(t, "tcp", s.Addresses()[0])
+	l.maxConns, l.maxActiveConns = 2, 1
+	s := startTestServer(t, l, "127.0.0.1")
+	query := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
+	var served []net.Conn
+	for range l.maxConns {
+		conn := mustDial(t, "tcp", s.Addresses()[0])
 		conn.Write(query)
-		mustRead(t, conn)
-		asking = append(asking, conn)
+		mustReadMessage(t, conn)
+		served = append(served, conn)
 	}
-	waitFor(t, func() bool { return s.busy() == 0 })
-	s.turns <- struct{}{} // as if another were answered
+	waitFor(t, func() bool { return s.numBusyConns() == 0 })
+	s.activeConns <- struct{}{} // as if another were answered
 	t.Cleanup(func() {
 		select {
-		case <-s.turns:
+		case <-s.activeConns:
 		default:
 		}
 	})
-	for i, conn := range asking {
+	for i, conn := range served {
 		conn.Write(query)
-		waitFor(t, func() bool { return s.busy() == i+1 })
+		waitFor(t, func() bool { return s.numBusyConns() == i+1 })
 	}
-	first, second := dial(t, "tcp", s.Addresses()[0]), dial(t, "tcp", s.Addresses()[0])
+	first, second := mustDial(t, "tcp", s.Addresses()[0]), mustDial(t, "tcp", s.Addresses()[0])
 	for i, conn := range []net.Conn{first, second} {
 		conn.Write(query)
-		ended(t, asking[i]) // before there is a turn for it
-		waitFor(t, func() bool { return s.busy() == i+1 && len(s.snapshot()) == l.connections })
+		expectConnClosed(t, served[i]) // before there is a turn for it
+		waitFor(t, func() bool { return s.numBusyConns() == i+1 && len(s.openConns()) == l.maxConns })
 	}
-	ended(t, dial(t, "tcp", s.Addresses()[0])) // those two wait for their first
-	<-s.turns
-	mustRead(t, first)
-	mustRead(t, second)
+	expectConnClosed(t, mustDial(t, "tcp", s.Addresses()[0])) // those two wait for their first
+	<-s.activeConns
+	mustReadMessage(t, first)
+	mustReadMessage(t, second)
 	if got := s.Stats().Connections; got != (ConnectionStats{Open: 2, Accepted: 4, Evicted: 2, Rejected: 1}) {
 		t.Errorf("counted %+v", got)
 	}
@@ -242,14 +242,14 @@ func TestConnectionThatWaitsForAnotherTurnMakesRoom(t *testing.T) {
 
 // While it waits for its reader a connection holds its replies, and nothing of what it
 // took to make them.
-func TestReadersThatDoNotReadTakeLittleMemory(t *testing.T) {
+func TestNonReadingClientsUseLittleMemory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	const readers, most = 24, 64 << 10
+	const readers, maxBytesPerConn = 24, 64 << 10
 	l := defaultLimits()
-	l.write, l.stall, l.queries = time.Minute, 20*time.Millisecond, 1<<20
-	s := serve(t, l, "127.0.0.1")
+	l.writeTimeout, l.stallTimeout, l.maxQueriesPerConn = time.Minute, 20*time.Millisecond, 1<<20
+	s := startTestServer(t, l, "127.0.0.1")
 	heap := func() uint64 {
 		var m runtime.MemStats
 		runtime.GC()
@@ -257,47 +257,47 @@ func TestReadersThatDoNotReadTakeLittleMemory(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return m.HeapAlloc
 	}
-	stuck(t, s)
+	dialNonReader(t, s)
 	before := heap()
 	for range readers {
-		stuck(t, s)
+		dialNonReader(t, s)
 	}
-	each := (int64(heap()) - int64(before)) / readers
-	if t.Logf("%d octets a connection", each); each > most {
-		t.Errorf("at most %d", most)
+	perConn := (int64(heap()) - int64(before)) / readers
+	if t.Logf("%d octets a connection", perConn); perConn > maxBytesPerConn {
+		t.Errorf("at most %d", maxBytesPerConn)
 	}
 }
 
 // The acceptance in short; crowd_lab_test.go has it in full.
-func TestClientGetsThroughACrowdOfConnections(t *testing.T) {
+func TestTCPAvailableDuringConnectionFlood(t *testing.T) {
 	l := defaultLimits()
-	l.connections, l.prefix, l.stall, l.message = 128, 32, 20*time.Millisecond, 300*time.Millisecond
-	testCrowd(t, l, crowdOf{idle: 300, slow: 200, prefixes: 20, pause: 200 * time.Millisecond}, 100)
+	l.maxConns, l.maxConnsPerPrefix, l.stallTimeout, l.messageTimeout = 128, 32, 20*time.Millisecond, 300*time.Millisecond
+	testConnFlood(t, l, connFloodConfig{idle: 300, slow: 200, prefixes: 20, redialDelay: 200 * time.Millisecond}, 100)
 }
 
 // None of a crowd that asks without a pause waits for a message, ever.
-func TestClientGetsThroughACrowdThatAsksWithoutAPause(t *testing.T) {
+func TestTCPAvailableDuringPipelinedFlood(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	l := defaultLimits()
-	l.connections, l.prefix, l.queries = 64, 16, 1<<20
-	testCrowd(t, l, crowdOf{greedy: 100, prefixes: 10, pause: 50 * time.Millisecond}, 20)
+	l.maxConns, l.maxConnsPerPrefix, l.maxQueriesPerConn = 64, 16, 1<<20
+	testConnFlood(t, l, connFloodConfig{greedy: 100, prefixes: 10, redialDelay: 50 * time.Millisecond}, 20)
 }
 
 // crowdOf is connections that are idle, others that stop in the middle of a message,
 // and others that ask all the time, from some prefixes, the client's own among them.
 // Each is opened again a while after it is closed.
-type crowdOf struct {
+type connFloodConfig struct {
 	idle, slow, greedy, prefixes int
-	pause                        time.Duration
+	redialDelay                  time.Duration
 }
 
 // testCrowd has a client ask in a crowd.
-func testCrowd(t *testing.T, l limits, c crowdOf, tries int) {
-	s := crowd(t, l)
+func testConnFlood(t *testing.T, l serverLimits, c connFloodConfig, numQueries int) {
+	s := startNonExemptServer(t, l)
 	address := s.Addresses()[0].String()
-	query := framed(numbered(t, "short.p-dns.test.", 1))
+	query := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
 	stop := make(chan struct{})
 	var attackers sync.WaitGroup
 	for i := range c.idle + c.slow + c.greedy {
@@ -309,15 +309,15 @@ func testCrowd(t *testing.T, l limits, c crowdOf, tries int) {
 			data = query[:5]
 		}
 		from := fmt.Sprintf("127.0.%d.%d", i%c.prefixes, 2+i/c.prefixes%250)
-		attackers.Go(func() { attack(address, from, data, c.pause, stop) })
+		attackers.Go(func() { runAttacker(address, from, data, c.redialDelay, stop) })
 	}
 	waitFor(t, func() bool {
-		had := s.Stats().Connections
-		return had.Accepted+had.Rejected >= uint64(c.idle+c.slow+c.greedy)
+		stats := s.Stats().Connections
+		return stats.Accepted+stats.Rejected >= uint64(c.idle+c.slow+c.greedy)
 	})
 	answered, failures := 0, map[string]int{}
 	var longest time.Duration
-	for range tries {
+	for range numQueries {
 		client := dns.Client{Net: "tcp", Timeout: 5 * time.Second}
 		m := new(dns.Msg).SetQuestion("short.p-dns.test.", dns.TypeTXT)
 		for range 5 { // as a resolver, it asks again: on a busy machine, it may be the slowest of the crowd, and lose its connection
@@ -329,16 +329,16 @@ func testCrowd(t *testing.T, l limits, c crowdOf, tries int) {
 			}
 			failures[fmt.Sprint(err)]++
 		}
-		if open := len(s.snapshot()); open > l.connections {
-			t.Fatalf("%d connections, at most %d", open, l.connections)
+		if open := len(s.openConns()); open > l.maxConns {
+			t.Fatalf("%d connections, at most %d", open, l.maxConns)
 		}
 	}
-	t.Logf("%d of %d answered, the last after %s; %+v", answered, tries, longest, s.Stats().Connections)
-	if answered < tries*99/100 { // rounded down: of twenty one may fail
-		t.Errorf("%d of %d answered, want 99 of 100: %v", answered, tries, failures)
+	t.Logf("%d of %d answered, the last after %s; %+v", answered, numQueries, longest, s.Stats().Connections)
+	if answered < numQueries*99/100 { // rounded down: of twenty one may fail
+		t.Errorf("%d of %d answered, want 99 of 100: %v", answered, numQueries, failures)
 	}
 	close(stop)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	s.Close(ctx)
 	attackers.Wait()
@@ -346,13 +346,13 @@ func testCrowd(t *testing.T, l limits, c crowdOf, tries int) {
 
 // attack keeps a connection up that sends some octets and waits, or sends them again
 // and again where they are questions.
-func attack(address, from string, data []byte, pause time.Duration, stop <-chan struct{}) {
-	const wait = 2 * time.Second
+func runAttacker(address, from string, data []byte, redialDelay time.Duration, stop <-chan struct{}) {
+	const connTimeout = 2 * time.Second
 	for {
 		conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: time.Second}).Dial("tcp", address)
 		if err == nil {
 			conn.Write(data)
-			conn.SetDeadline(time.Now().Add(wait))
+			conn.SetDeadline(time.Now().Add(connTimeout))
 			if len(data) > 5 {
 				go io.Copy(io.Discard, conn)
 				for err == nil { // until it is closed
@@ -365,7 +365,7 @@ func attack(address, from string, data []byte, pause time.Duration, stop <-chan 
 		select {
 		case <-stop:
 			return
-		case <-time.After(pause):
+		case <-time.After(redialDelay):
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 )
 
 // framed puts messages behind their length prefixes.
-func framed(messages ...[]byte) []byte {
+func frameMessages(messages ...[]byte) []byte {
 	var b []byte
 	for _, m := range messages {
 		b = binary.BigEndian.AppendUint16(b, uint16(len(m)))
@@ -36,17 +36,17 @@ func readMessage(conn net.Conn) ([]byte, error) {
 	return message, err
 }
 
-func mustRead(t testing.TB, conn net.Conn) *dns.Msg {
+func mustReadMessage(t testing.TB, conn net.Conn) *dns.Msg {
 	t.Helper()
 	b, err := readMessage(conn)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return unpack(t, b)
+	return mustUnpack(t, b)
 }
 
 // ended waits for the other side to end the connection.
-func ended(t testing.TB, conn net.Conn) {
+func expectConnClosed(t testing.TB, conn net.Conn) {
 	t.Helper()
 	n, err := conn.Read(make([]byte, 1))
 	if n != 0 || err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
@@ -54,122 +54,122 @@ func ended(t testing.TB, conn net.Conn) {
 	}
 }
 
-func numbered(t testing.TB, name string, n int) []byte {
-	message := ask(t, name, dns.TypeTXT)
+func queryWithID(t testing.TB, name string, n int) []byte {
+	message := packTestQuery(t, name, dns.TypeTXT)
 	binary.BigEndian.PutUint16(message, uint16(n))
 	return message
 }
 
 func TestPipelinedQueriesAreAnsweredInOrder(t *testing.T) {
 	const queries = 1000
-	s := serve(t, defaultLimits(), "127.0.0.1")
-	conn := dial(t, "tcp", s.Addresses()[0])
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	conn := mustDial(t, "tcp", s.Addresses()[0])
 	names := []string{"short.p-dns.test.", "big.p-dns.test.", "none.p-dns.test."}
-	var all []byte
+	var stream []byte
 	for i := range queries {
-		all = append(all, framed(numbered(t, names[i%len(names)], i))...)
+		stream = append(stream, frameMessages(queryWithID(t, names[i%len(names)], i))...)
 	}
-	go conn.Write(all)
+	go conn.Write(stream)
 	for i := range queries {
-		if m := mustRead(t, conn); int(m.Id) != i || m.Question[0].Name != names[i%len(names)] || m.Truncated {
+		if m := mustReadMessage(t, conn); int(m.Id) != i || m.Question[0].Name != names[i%len(names)] || m.Truncated {
 			t.Fatalf("reply %d is to query %d for %s", i, m.Id, m.Question[0].Name)
 		}
 	}
 }
 
 func TestSplitMessagesAreAnswered(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1")
-	conn := dial(t, "tcp", s.Addresses()[0]).(*net.TCPConn)
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	conn := mustDial(t, "tcp", s.Addresses()[0]).(*net.TCPConn)
 	conn.SetNoDelay(true)
-	both := framed(numbered(t, "short.p-dns.test.", 1), numbered(t, "big.p-dns.test.", 2))
+	both := frameMessages(queryWithID(t, "short.p-dns.test.", 1), queryWithID(t, "big.p-dns.test.", 2))
 	for i := range both { // every octet a segment of its own, prefixes too
 		conn.Write(both[i : i+1])
 	}
 	for want := uint16(1); want <= 2; want++ {
-		if m := mustRead(t, conn); m.Id != want || len(m.Answer) != 1 {
+		if m := mustReadMessage(t, conn); m.Id != want || len(m.Answer) != 1 {
 			t.Errorf("got %s, want the reply to %d", m, want)
 		}
 	}
 }
 
 func TestHalfClosedConnectionGetsItsReplies(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1")
-	conn := dial(t, "tcp", s.Addresses()[0]).(*net.TCPConn)
-	conn.Write(framed(numbered(t, "short.p-dns.test.", 1), numbered(t, "huge.p-dns.test.", 2)))
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	conn := mustDial(t, "tcp", s.Addresses()[0]).(*net.TCPConn)
+	conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 1), queryWithID(t, "huge.p-dns.test.", 2)))
 	conn.CloseWrite()
 	for want := uint16(1); want <= 2; want++ {
-		if m := mustRead(t, conn); m.Id != want {
+		if m := mustReadMessage(t, conn); m.Id != want {
 			t.Errorf("reply to %d, want %d", m.Id, want)
 		}
 	}
-	ended(t, conn)
+	expectConnClosed(t, conn)
 }
 
-func TestPrefixFollowedByTheEndIsNoMessage(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1")
-	conn := dial(t, "tcp", s.Addresses()[0]).(*net.TCPConn)
+func TestBareLengthPrefixGetsNoReply(t *testing.T) {
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	conn := mustDial(t, "tcp", s.Addresses()[0]).(*net.TCPConn)
 	conn.Write([]byte{0, 40})
 	conn.CloseWrite()
-	ended(t, conn)
+	expectConnClosed(t, conn)
 }
 
-func TestMessagesWithoutReplyEndTheConnection(t *testing.T) {
+func TestUnanswerableMessageClosesConnection(t *testing.T) {
 	for name, message := range map[string][]byte{
 		"length 0":  {},
 		"length 11": bytes.Repeat([]byte{1}, 11),
-		"response":  raw(0x8000, 1, 0, 0, 0, askTXT),
+		"response":  rawMessage(0x8000, 1, 0, 0, 0, txtQuestion),
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := serve(t, defaultLimits(), "127.0.0.1")
-			conn := dial(t, "tcp", s.Addresses()[0])
-			conn.Write(framed(numbered(t, "short.p-dns.test.", 7), message))
-			if m := mustRead(t, conn); m.Id != 7 {
+			s := startTestServer(t, defaultLimits(), "127.0.0.1")
+			conn := mustDial(t, "tcp", s.Addresses()[0])
+			conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 7), message))
+			if m := mustReadMessage(t, conn); m.Id != 7 {
 				t.Errorf("reply to %d, want 7: what came before is answered", m.Id)
 			}
-			ended(t, conn)
+			expectConnClosed(t, conn)
 		})
 	}
 }
 
 func TestMalformedMessagesKeepTheConnection(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1")
-	conn := dial(t, "tcp", s.Addresses()[0])
-	for _, shape := range shapes(t) {
-		if shape.want == "silence" {
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	conn := mustDial(t, "tcp", s.Addresses()[0])
+	for _, tc := range malformedCases(t) {
+		if tc.want == "silence" {
 			continue
 		}
-		conn.Write(framed(shape.message))
-		if got := summary(mustRead(t, conn)); got != shape.want {
-			t.Errorf("%s: got %q, want %q", shape.name, got, shape.want)
+		conn.Write(frameMessages(tc.message))
+		if got := describeReply(mustReadMessage(t, conn)); got != tc.want {
+			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
 		}
 	}
 }
 
-func TestOverlongMessageIsPassedOver(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1")
-	conn := dial(t, "tcp", s.Addresses()[0])
+func TestOversizedMessageIsSkipped(t *testing.T) {
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	conn := mustDial(t, "tcp", s.Addresses()[0])
 	options := 65000
-	long := raw(0, 1, 0, 0, 1, askTXT, rawOPT("\x00", 0, uint16(options), repeat("\xfd\xe9\x00\x00", options/4)))
-	go conn.Write(framed(long, numbered(t, "short.p-dns.test.", 2), long, long, numbered(t, "short.p-dns.test.", 3)))
+	long := rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 0, uint16(options), repeat("\xfd\xe9\x00\x00", options/4)))
+	go conn.Write(frameMessages(long, queryWithID(t, "short.p-dns.test.", 2), long, long, queryWithID(t, "short.p-dns.test.", 3)))
 	for _, want := range []string{"FORMERR qd1 opt", "NOERROR qd1", "FORMERR qd1 opt", "FORMERR qd1 opt", "NOERROR qd1"} {
-		if got := summary(mustRead(t, conn)); got != want {
+		if got := describeReply(mustReadMessage(t, conn)); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }
 
-func TestMessageHasOneDeadlineHoweverItTrickles(t *testing.T) {
-	for name, at := range map[string]int{"from its length on": 0, "past what is looked at of it": maxTCPQuery} {
+func TestTricklingDoesNotExtendMessageDeadline(t *testing.T) {
+	for name, initialBytes := range map[string]int{"from its length on": 0, "past what is looked at of it": maxTCPQuerySize} {
 		t.Run(name, func(t *testing.T) {
 			l := defaultLimits()
-			l.message = time.Second
-			s := serve(t, l, "127.0.0.1")
-			conn := dial(t, "tcp", s.Addresses()[0])
-			began := time.Now()
+			l.messageTimeout = time.Second
+			s := startTestServer(t, l, "127.0.0.1")
+			conn := mustDial(t, "tcp", s.Addresses()[0])
+			start := time.Now()
 			stop := make(chan struct{})
 			defer close(stop)
 			go func() {
-				conn.Write(append([]byte{0xff, 0xff}, make([]byte, at)...))
+				conn.Write(append([]byte{0xff, 0xff}, make([]byte, initialBytes)...))
 				tick := time.NewTicker(20 * time.Millisecond)
 				defer tick.Stop()
 				for {
@@ -181,31 +181,31 @@ func TestMessageHasOneDeadlineHoweverItTrickles(t *testing.T) {
 					}
 				}
 			}()
-			if at > 0 {
-				mustRead(t, conn)
+			if initialBytes > 0 {
+				mustReadMessage(t, conn)
 			}
-			ended(t, conn)
-			if took := time.Since(began); took > patience/2 {
-				t.Errorf("the connection lasted %s", took)
+			expectConnClosed(t, conn)
+			if elapsed := time.Since(start); elapsed > testTimeout/2 {
+				t.Errorf("the connection lasted %s", elapsed)
 			}
 		})
 	}
 }
 
-func TestIdleConnectionEnds(t *testing.T) {
+func TestIdleConnectionTimesOut(t *testing.T) {
 	l := defaultLimits()
-	l.idle = time.Second // a busy machine may send the first message late
-	s := serve(t, l, "127.0.0.1")
-	conn := dial(t, "tcp", s.Addresses()[0])
-	conn.Write(framed(numbered(t, "short.p-dns.test.", 1)))
-	mustRead(t, conn)
-	ended(t, conn)
+	l.idleTimeout = time.Second // a busy machine may send the first message late
+	s := startTestServer(t, l, "127.0.0.1")
+	conn := mustDial(t, "tcp", s.Addresses()[0])
+	conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 1)))
+	mustReadMessage(t, conn)
+	expectConnClosed(t, conn)
 }
 
-func TestReaderThatDoesNotReadIsDropped(t *testing.T) {
+func TestWriteTimeoutClosesConnection(t *testing.T) {
 	l := defaultLimits()
-	l.write = 100 * time.Millisecond
-	s := serve(t, l, "127.0.0.1")
+	l.writeTimeout = 100 * time.Millisecond
+	s := startTestServer(t, l, "127.0.0.1")
 	dialer := net.Dialer{Control: func(_, _ string, c syscall.RawConn) error {
 		return c.Control(func(fd uintptr) { syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, 4096) })
 	}}
@@ -214,8 +214,8 @@ func TestReaderThatDoesNotReadIsDropped(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(patience))
-	query := framed(numbered(t, "huge.p-dns.test.", 1))
+	conn.SetDeadline(time.Now().Add(testTimeout))
+	query := frameMessages(queryWithID(t, "huge.p-dns.test.", 1))
 	// Thirty thousand octets a query and nothing read: the server gives up, and
 	// writing to it fails.
 	for err == nil {
@@ -224,88 +224,88 @@ func TestReaderThatDoesNotReadIsDropped(t *testing.T) {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Error("the server never gave up")
 	}
-	if got := len(s.snapshot()); got != 0 {
-		waitFor(t, func() bool { return len(s.snapshot()) == 0 })
+	if got := len(s.openConns()); got != 0 {
+		waitFor(t, func() bool { return len(s.openConns()) == 0 })
 	}
-	other := dial(t, "tcp", s.Addresses()[0])
-	other.Write(framed(numbered(t, "short.p-dns.test.", 2)))
-	mustRead(t, other)
+	other := mustDial(t, "tcp", s.Addresses()[0])
+	other.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 2)))
+	mustReadMessage(t, other)
 }
 
-func (s *Server) snapshot() []*tcpConn {
+func (s *Server) openConns() []*tcpConn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var all []*tcpConn
+	var conns []*tcpConn
 	for c := range s.conns {
-		all = append(all, c)
+		conns = append(conns, c)
 	}
-	return all
+	return conns
 }
 
-func TestIdleConnectionsMakeRoomOldestFirst(t *testing.T) {
-	const most = 20
+func TestOldestIdleConnectionIsEvictedFirst(t *testing.T) {
+	const limit = 20
 	l := defaultLimits()
-	l.connections = most
-	s := serve(t, l, "127.0.0.1")
+	l.maxConns = limit
+	s := startTestServer(t, l, "127.0.0.1")
 	var conns []net.Conn
-	for i := range most {
-		conn := dial(t, "tcp", s.Addresses()[0])
-		conn.Write(framed(numbered(t, "short.p-dns.test.", i)))
-		mustRead(t, conn)
-		waitFor(t, func() bool { return s.busy() == 0 }) // idle from now, in this order
+	for i := range limit {
+		conn := mustDial(t, "tcp", s.Addresses()[0])
+		conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", i)))
+		mustReadMessage(t, conn)
+		waitFor(t, func() bool { return s.numBusyConns() == 0 }) // idle from now, in this order
 		conns = append(conns, conn)
 	}
 	// The first in the middle of a message: not idle, so it stays.
-	message := framed(numbered(t, "short.p-dns.test.", 99))
+	message := frameMessages(queryWithID(t, "short.p-dns.test.", 99))
 	conns[0].Write(message[:5])
-	waitFor(t, func() bool { return s.busy() == 1 })
-	for i := range 3 * most {
-		conn := dial(t, "tcp", s.Addresses()[0])
-		conn.Write(framed(numbered(t, "short.p-dns.test.", i)))
-		if m := mustRead(t, conn); int(m.Id) != i {
+	waitFor(t, func() bool { return s.numBusyConns() == 1 })
+	for i := range 3 * limit {
+		conn := mustDial(t, "tcp", s.Addresses()[0])
+		conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", i)))
+		if m := mustReadMessage(t, conn); int(m.Id) != i {
 			t.Fatalf("new connection %d got the reply to %d", i, m.Id)
 		}
-		if n := len(s.snapshot()); n > most {
-			t.Fatalf("%d connections, want at most %d", n, most)
+		if n := len(s.openConns()); n > limit {
+			t.Fatalf("%d connections, want at most %d", n, limit)
 		}
 		if i == 0 {
-			ended(t, conns[1])
-			conns[2].Write(framed(numbered(t, "short.p-dns.test.", 7)))
-			mustRead(t, conns[2]) // the others were left alone
+			expectConnClosed(t, conns[1])
+			conns[2].Write(frameMessages(queryWithID(t, "short.p-dns.test.", 7)))
+			mustReadMessage(t, conns[2]) // the others were left alone
 		}
 	}
 	conns[0].Write(message[5:])
-	if m := mustRead(t, conns[0]); m.Id != 99 {
+	if m := mustReadMessage(t, conns[0]); m.Id != 99 {
 		t.Errorf("reply to %d, want 99", m.Id)
 	}
 }
 
-func TestNewConnectionIsTurnedAwayWhileAllAreAnswered(t *testing.T) {
+func TestNewConnRejectedWhenAllAreBusy(t *testing.T) {
 	l := defaultLimits()
-	l.connections = 2
-	s := serve(t, l, "127.0.0.1")
+	l.maxConns = 2
+	s := startTestServer(t, l, "127.0.0.1")
 	for range 2 {
-		conn := dial(t, "tcp", s.Addresses()[0])
-		conn.Write(framed(numbered(t, "short.p-dns.test.", 1)))
-		mustRead(t, conn)
+		conn := mustDial(t, "tcp", s.Addresses()[0])
+		conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 1)))
+		mustReadMessage(t, conn)
 	}
-	waitFor(t, func() bool { return s.busy() == 0 }) // and nothing changes their states any more
-	for _, c := range s.snapshot() {
+	waitFor(t, func() bool { return s.numBusyConns() == 0 }) // and nothing changes their states any more
+	for _, c := range s.openConns() {
 		c.state.Store(connBusy)
 	}
-	ended(t, dial(t, "tcp", s.Addresses()[0]))
+	expectConnClosed(t, mustDial(t, "tcp", s.Addresses()[0]))
 }
 
-func TestQueriesOfAConnectionAreBounded(t *testing.T) {
+func TestQueriesPerConnectionAreLimited(t *testing.T) {
 	l := defaultLimits()
-	l.queries = 5
-	s := serve(t, l, "127.0.0.1")
-	conn := dial(t, "tcp", s.Addresses()[0])
+	l.maxQueriesPerConn = 5
+	s := startTestServer(t, l, "127.0.0.1")
+	conn := mustDial(t, "tcp", s.Addresses()[0])
 	// What was sent too much is read before the end: closing over unread octets
 	// would reset the connection, and a reset overtakes replies.
-	conn.Write(bytes.Repeat(framed(numbered(t, "short.p-dns.test.", 1)), 1000))
-	for range l.queries {
-		mustRead(t, conn)
+	conn.Write(bytes.Repeat(frameMessages(queryWithID(t, "short.p-dns.test.", 1)), 1000))
+	for range l.maxQueriesPerConn {
+		mustReadMessage(t, conn)
 	}
 	conn.(*net.TCPConn).CloseWrite()
 	if _, err := conn.Read(make([]byte, 1)); err != io.EOF {
@@ -313,52 +313,52 @@ func TestQueriesOfAConnectionAreBounded(t *testing.T) {
 	}
 }
 
-func TestDeadlineIsOfTheMessageNotOfTheConnection(t *testing.T) {
+func TestEachMessageGetsNewDeadline(t *testing.T) {
 	l := defaultLimits()
-	l.message = 2 * time.Second
-	s := serve(t, l, "127.0.0.1")
-	conn := dial(t, "tcp", s.Addresses()[0])
+	l.messageTimeout = 2 * time.Second
+	s := startTestServer(t, l, "127.0.0.1")
+	conn := mustDial(t, "tcp", s.Addresses()[0])
 	// Each write ends one message and begins the next, so that the connection is
 	// never between messages, for longer than one message may take.
-	message := framed(numbered(t, "short.p-dns.test.", 1))
+	message := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
 	conn.Write(message[:5])
 	tick := time.NewTicker(300 * time.Millisecond)
 	defer tick.Stop()
 	for range 9 {
 		<-tick.C
 		conn.Write(slices.Concat(message[5:], message[:5]))
-		mustRead(t, conn)
+		mustReadMessage(t, conn)
 	}
 }
 
-func TestResetInTheMiddleOfAReplyHurtsNobody(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1")
+func TestServerSurvivesResetDuringReply(t *testing.T) {
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
 	for range 20 {
-		conn := dial(t, "tcp", s.Addresses()[0]).(*net.TCPConn)
-		conn.Write(slices.Repeat(framed(numbered(t, "huge.p-dns.test.", 1)), 10))
+		conn := mustDial(t, "tcp", s.Addresses()[0]).(*net.TCPConn)
+		conn.Write(slices.Repeat(frameMessages(queryWithID(t, "huge.p-dns.test.", 1)), 10))
 		conn.SetLinger(0)
 		conn.Close()
 	}
-	conn := dial(t, "tcp", s.Addresses()[0])
-	conn.Write(framed(numbered(t, "short.p-dns.test.", 1)))
-	mustRead(t, conn)
-	waitFor(t, func() bool { return len(s.snapshot()) == 1 })
+	conn := mustDial(t, "tcp", s.Addresses()[0])
+	conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 1)))
+	mustReadMessage(t, conn)
+	waitFor(t, func() bool { return len(s.openConns()) == 1 })
 }
 
-func TestCloseLetsExchangesEnd(t *testing.T) {
-	s := serve(t, defaultLimits(), "127.0.0.1")
-	idle, busy := dial(t, "tcp", s.Addresses()[0]), dial(t, "tcp", s.Addresses()[0])
-	message := framed(numbered(t, "short.p-dns.test.", 5))
+func TestCloseWaitsForActiveExchange(t *testing.T) {
+	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	idle, busy := mustDial(t, "tcp", s.Addresses()[0]), mustDial(t, "tcp", s.Addresses()[0])
+	message := frameMessages(queryWithID(t, "short.p-dns.test.", 5))
 	busy.Write(message[:10])
-	waitFor(t, func() bool { return s.busy() == 1 && len(s.snapshot()) == 2 })
+	waitFor(t, func() bool { return s.numBusyConns() == 1 && len(s.openConns()) == 2 })
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close(t.Context()) }()
-	ended(t, idle)
+	expectConnClosed(t, idle)
 	busy.Write(message[10:])
-	if m := mustRead(t, busy); m.Id != 5 {
+	if m := mustReadMessage(t, busy); m.Id != 5 {
 		t.Errorf("reply to %d, want 5", m.Id)
 	}
-	ended(t, busy)
+	expectConnClosed(t, busy)
 	if err := <-closed; err != nil {
 		t.Error(err)
 	}

@@ -5,7 +5,7 @@ import "fmt"
 // checkStoredTogether refuses records of one name and type that cannot stand together, such
 // as two SPF records. Each may be right alone, and two people may add one each. The
 // replicated machine calls it (through Render), so a new rule needs a higher Plan.StorageVersion.
-func checkStoredTogether(s RRset) error {
+func checkRRsetConflicts(s RRset) error {
 	switch s.Type {
 	case TypeMX:
 		for _, d := range s.Data {
@@ -18,30 +18,30 @@ func checkStoredTogether(s RRset) error {
 			return fmt.Errorf("%s CNAME: an alias of itself leads nowhere: write another name", s.Owner)
 		}
 	case TypeTXT:
-		return checkOneOf(s)
+		return checkDuplicateMailPolicies(s)
 	}
 	return nil
 }
 
 // checkOneOf refuses a second record of a kind that receivers of mail want once.
-func checkOneOf(s RRset) error {
+func checkDuplicateMailPolicies(s RRset) error {
 	if len(s.Data) < 2 {
 		return nil
 	}
-	spf, policies := 0, 0
+	numSPF, numDMARC := 0, 0
 	for _, d := range s.Data {
-		text := joinText(string(d))
+		text := joinTXTStrings(string(d))
 		if IsSPF(text) {
-			spf++
+			numSPF++
 		}
-		if s.Owner.FirstLabel() == labelDMARC && len(text) >= len(policyVersion) && text[:len(policyVersion)] == policyVersion {
-			policies++
+		if s.Owner.FirstLabel() == labelDMARC && len(text) >= len(dmarcVersion) && text[:len(dmarcVersion)] == dmarcVersion {
+			numDMARC++
 		}
 	}
-	if spf > 1 {
+	if numSPF > 1 {
 		return fmt.Errorf("%s TXT: two SPF records are an error for receivers (RFC 7208 section 4.5): write one with the terms of both", s.Owner)
 	}
-	if policies > 1 {
+	if numDMARC > 1 {
 		return fmt.Errorf("%s TXT: receivers ignore two DMARC policies at one name (RFC 7489 section 6.6.3): write one", s.Owner)
 	}
 	return nil

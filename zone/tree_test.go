@@ -14,14 +14,14 @@ import (
 )
 
 // world draws plans that meet each other: few labels, few zones, few tenants.
-type world struct {
+type planGenerator struct {
 	t         *rapid.T
 	platforms []*PlatformPlan
 	pools     []*PoolPlan
 	names     []Name // that records may point at and questions ask for
 }
 
-func parsed(text string) Name {
+func nameOrPanic(text string) Name {
 	n, err := ParseName(text)
 	if err != nil {
 		panic(err)
@@ -30,97 +30,97 @@ func parsed(text string) Name {
 }
 
 var (
-	worldZones = []string{"a.test", "b.a.test", "c.b.a.test", "e.d.a.test", "g.test", "send.g.test"}
-	worldOwner = []string{"@", "www", "w", "*.w", "x.w", "sub", "ns.sub", "y.z", "*", "bounce", "old", "d", "click", "_dmarc"}
-	worldBound = []string{"shop.p.example", "k.shop.p.example", "a.b.shop.p.example", "z.q.example", "x.www.p.example"}
+	generatorZones        = []string{"a.test", "b.a.test", "c.b.a.test", "e.d.a.test", "g.test", "send.g.test"}
+	generatorOwners       = []string{"@", "www", "w", "*.w", "x.w", "sub", "ns.sub", "y.z", "*", "bounce", "old", "d", "click", "_dmarc"}
+	generatorBoundTargets = []string{"shop.p.example", "k.shop.p.example", "a.b.shop.p.example", "z.q.example", "x.www.p.example"}
 )
 
-func newWorld(t *rapid.T) *world {
-	w := &world{t: t}
+func newPlanGenerator(t *rapid.T) *planGenerator {
+	g := &planGenerator{t: t}
 	servers := []NameServer{
 		{"ns1", []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}},
 		{"ns2", []netip.Addr{netip.MustParseAddr("192.0.2.2")}},
 	}
-	for _, zone := range worldZones {
+	for _, zone := range generatorZones {
 		for _, label := range []string{"", "nothing.", "www.", "x.w.", "w.", "q.w.", "sub.", "ns.sub.", "bounce.", "click.", "_dmarc.", "_domainkey.",
 			"s1._domainkey.", "d.", "y.z.", "z.", "host.old.", "x.www.", "*.w."} {
-			w.names = append(w.names, parsed(label+zone))
+			g.names = append(g.names, nameOrPanic(label+zone))
 		}
 	}
 	for i, apex := range []string{"p.example", "q.example"} {
-		p := &PlatformPlan{Number: uint32(i + 1), Apex: parsed(apex), Contact: parsed("hostmaster." + apex), Serial: rapid.Uint32().Draw(t, "serial"), Servers: servers,
-			NS: []Name{parsed("ns1." + apex), parsed("ns2." + apex)}}
-		w.platforms = append(w.platforms, p)
+		p := &PlatformPlan{Number: uint32(i + 1), Apex: nameOrPanic(apex), Contact: nameOrPanic("hostmaster." + apex), Serial: rapid.Uint32().Draw(t, "serial"), Servers: servers,
+			NS: []Name{nameOrPanic("ns1." + apex), nameOrPanic("ns2." + apex)}}
+		g.platforms = append(g.platforms, p)
 		for _, label := range []string{"", "ns1.", "www.", "mx.", "any.", "dkim.", "shop.", "b.shop.", "x.shop.", "w.", "lab.", "x.lab.", "l.leg.", "x.dkim.", "a.b.shop.", "k.shop."} {
-			w.names = append(w.names, parsed(label+apex))
+			g.names = append(g.names, nameOrPanic(label+apex))
 		}
 	}
 	for i := range 8 {
-		id := worldID(i)
+		id := generatedID(i)
 		for _, n := range []string{".ns1.p.example", ".ns2.q.example", ".bounce.p.example", ".click.q.example", ".dkim.p.example", ".dmarc.p.example"} {
-			w.names = append(w.names, parsed(id+n))
+			g.names = append(g.names, nameOrPanic(id+n))
 		}
-		w.names = append(w.names, parsed("k1."+id+".dkim.p.example"), parsed("x."+id+".dkim.p.example"), parsed("x."+id+".click.q.example"))
+		g.names = append(g.names, nameOrPanic("k1."+id+".dkim.p.example"), nameOrPanic("x."+id+".dkim.p.example"), nameOrPanic("x."+id+".click.q.example"))
 	}
-	for _, n := range worldBound {
-		w.names = append(w.names, parsed(n))
+	for _, n := range generatorBoundTargets {
+		g.names = append(g.names, nameOrPanic(n))
 	}
-	for _, p := range w.platforms {
-		p.Records = w.records(p.Apex, []string{"@", "www", "mx", "*", "x.shop", "w.shop", "lab", "ns.lab", "leg", "x.www"}, func(s []RRset) bool {
+	for _, p := range g.platforms {
+		p.Records = g.drawRecords(p.Apex, []string{"@", "www", "mx", "*", "x.shop", "w.shop", "lab", "ns.lab", "leg", "x.www"}, func(s []RRset) bool {
 			p.Records = s
 			_, err := RenderPlatform(*p)
 			return err == nil
 		})
 	}
 	for i := range 2 {
-		w.pools = append(w.pools, w.pool(uint32(i+1)))
+		g.pools = append(g.pools, g.drawPool(uint32(i+1)))
 	}
-	return w
+	return g
 }
 
-func worldID(i int) string { return strings.Repeat(string(rune('a'+i)), idLength) }
+func generatedID(i int) string { return strings.Repeat(string(rune('a'+i)), idLength) }
 
-func (w *world) pool(number uint32) *PoolPlan {
-	p := &PoolPlan{Number: number, ID: fmt.Sprint("pool", number), Serial: rapid.Uint32().Draw(w.t, "serial")}
-	if rapid.Bool().Draw(w.t, "spf") {
+func (g *planGenerator) drawPool(number uint32) *PoolPlan {
+	p := &PoolPlan{Number: number, ID: fmt.Sprint("pool", number), Serial: rapid.Uint32().Draw(g.t, "serial")}
+	if rapid.Bool().Draw(g.t, "spf") {
 		p.SPF, p.SPFAll = []string{"ip4:192.0.2.0/24"}, "~all"
 	}
-	if rapid.Bool().Draw(w.t, "mx") {
-		p.MX = []MX{{10, rapid.SampledFrom(w.names).Draw(w.t, "host")}, {20, parsed("mx.p.example")}}
+	if rapid.Bool().Draw(g.t, "mx") {
+		p.MX = []MX{{10, rapid.SampledFrom(g.names).Draw(g.t, "host")}, {20, nameOrPanic("mx.p.example")}}
 	}
-	if rapid.Bool().Draw(w.t, "replies") {
-		p.ReplyMX = []MX{{10, parsed("replies.p.example")}}
+	if rapid.Bool().Draw(g.t, "replies") {
+		p.ReplyMX = []MX{{10, nameOrPanic("replies.p.example")}}
 	}
-	switch rapid.IntRange(0, 2).Draw(w.t, "click") {
+	switch rapid.IntRange(0, 2).Draw(g.t, "click") {
 	case 1:
 		p.TrackingAddresses = []netip.Addr{netip.MustParseAddr("192.0.2.80"), netip.MustParseAddr("2001:db8::80")}
 	case 2:
-		p.TrackingCNAME = rapid.SampledFrom(w.names).Draw(w.t, "edge")
+		p.TrackingCNAME = rapid.SampledFrom(g.names).Draw(g.t, "edge")
 	}
-	if p.TrackingCNAME == "" && rapid.Bool().Draw(w.t, "caa") {
+	if p.TrackingCNAME == "" && rapid.Bool().Draw(g.t, "caa") {
 		p.CAA = []string{"ca.example", "ca.example; accounturi=https://ca.example/1"}
 	}
-	if rapid.Bool().Draw(w.t, "policy") {
+	if rapid.Bool().Draw(g.t, "policy") {
 		p.DMARC = "v=DMARC1; p=none"
 	}
 	return p
 }
 
 // records draws records that are accepted together.
-func (w *world) records(apex Name, owners []string, accepted func([]RRset) bool) []RRset {
+func (g *planGenerator) drawRecords(apex Name, owners []string, accepted func([]RRset) bool) []RRset {
 	var sets []RRset
-	for range rapid.IntRange(0, 8).Draw(w.t, "records") {
+	for range rapid.IntRange(0, 8).Draw(g.t, "records") {
 		owner := apex
-		if label := rapid.SampledFrom(owners).Draw(w.t, "owner"); label != "@" {
-			owner = parsed(label + "." + apex.String())
+		if label := rapid.SampledFrom(owners).Draw(g.t, "owner"); label != "@" {
+			owner = nameOrPanic(label + "." + apex.String())
 		}
-		target := rapid.SampledFrom(w.names).Draw(w.t, "target").String()
+		target := rapid.SampledFrom(g.names).Draw(g.t, "target").String()
 		kind := rapid.SampledFrom([]struct {
 			t Type
 			v string
 		}{{TypeA, "192.0.2.9"}, {TypeAAAA, "2001:db8::9"}, {TypeTXT, `"text"`}, {TypeCNAME, target}, {TypeCNAME, target}, {TypeMX, "10 " + target},
 			{TypeNS, target}, {TypeNS, "ns." + owner.String()}, {TypeSRV, "0 0 25 " + target},
-			{TypeHTTPS, "1 " + target}, {TypeHTTPS, "1 ."}, {TypeHTTPS, "0 ."}, {TypeDS, "1 13 1 00112233445566778899AABBCCDDEEFF00112233"}}).Draw(w.t, "type")
+			{TypeHTTPS, "1 " + target}, {TypeHTTPS, "1 ."}, {TypeHTTPS, "0 ."}, {TypeDS, "1 13 1 00112233445566778899AABBCCDDEEFF00112233"}}).Draw(g.t, "type")
 		s, err := ParseRRset(owner, kind.t, TTLMail, []string{kind.v})
 		if err != nil {
 			continue // an alias of itself, or a text where a policy belongs
@@ -135,30 +135,30 @@ func (w *world) records(apex Name, owners []string, accepted func([]RRset) bool)
 
 // plan draws the plan of the i-th domain. Domains never share a target; two to
 // the same zone are not both proven, which used sees to.
-func (w *world) plan(i int, used map[Name]bool) *Plan {
-	p := &Plan{Mode: ModeDelegated, Tenant: rapid.Uint32Range(1, 2).Draw(w.t, "tenant"), Serial: rapid.Uint32().Draw(w.t, "serial"),
-		Pool: rapid.Uint32Range(1, 3).Draw(w.t, "pool"), Attachment: rapid.SliceOfN(rapid.Byte(), 0, 20).Draw(w.t, "attachment")}
-	if rapid.Bool().Draw(w.t, "policy") {
+func (g *planGenerator) drawPlan(i int, used map[Name]bool) *Plan {
+	p := &Plan{Mode: ModeDelegated, Tenant: rapid.Uint32Range(1, 2).Draw(g.t, "tenant"), Serial: rapid.Uint32().Draw(g.t, "serial"),
+		Pool: rapid.Uint32Range(1, 3).Draw(g.t, "pool"), Attachment: rapid.SliceOfN(rapid.Byte(), 0, 20).Draw(g.t, "attachment")}
+	if rapid.Bool().Draw(g.t, "policy") {
 		p.DMARC = "v=DMARC1; p=reject"
 	}
-	id := worldID(i)
-	if rapid.IntRange(0, 2).Draw(w.t, "mode") == 0 {
+	id := generatedID(i)
+	if rapid.IntRange(0, 2).Draw(g.t, "mode") == 0 {
 		p.Mode = ModeCNAME
-		w.targets(p, id, used)
+		g.drawTargets(p, id, used)
 		return p
 	}
-	p.Zone = parsed(rapid.SampledFrom(worldZones).Draw(w.t, "zone"))
-	p.Proven = !used[p.Zone] && rapid.IntRange(0, 3).Draw(w.t, "proven") > 0
+	p.Zone = nameOrPanic(rapid.SampledFrom(generatorZones).Draw(g.t, "zone"))
+	p.Proven = !used[p.Zone] && rapid.IntRange(0, 3).Draw(g.t, "proven") > 0
 	if p.Proven {
 		used[p.Zone] = true
 	}
-	p.Servers = []ServerName{{parsed(id + ".ns1.p.example"), 1, "ns1"}, {parsed(id + ".ns2.q.example"), 2, "ns2"}}
+	p.Servers = []ServerName{{nameOrPanic(id + ".ns1.p.example"), 1, "ns1"}, {nameOrPanic(id + ".ns2.q.example"), 2, "ns2"}}
 	for _, selector := range []string{"s1", "s2"} {
-		if rapid.Bool().Draw(w.t, "key") {
-			p.Keys = append(p.Keys, KeyRecord{Owner: child(p.Zone, selector, "_domainkey"), TTL: TTLKey, Payload: "v=DKIM1; p=" + selector})
+		if rapid.Bool().Draw(g.t, "key") {
+			p.Keys = append(p.Keys, KeyRecord{Owner: mustChild(p.Zone, selector, "_domainkey"), TTL: TTLKey, Payload: "v=DKIM1; p=" + selector})
 		}
 	}
-	p.Records = w.records(p.Zone, worldOwner, func(s []RRset) bool {
+	p.Records = g.drawRecords(p.Zone, generatorOwners, func(s []RRset) bool {
 		p.Records = s
 		_, err := Render(*p)
 		return err == nil
@@ -166,39 +166,39 @@ func (w *world) plan(i int, used map[Name]bool) *Plan {
 	return p
 }
 
-func (w *world) targets(p *Plan, id string, used map[Name]bool) {
-	take := func(generated string, platform uint32) Target {
-		if n := parsed(rapid.SampledFrom(worldBound).Draw(w.t, "bound")); !used[n] && rapid.Bool().Draw(w.t, "bind") {
+func (g *planGenerator) drawTargets(p *Plan, id string, used map[Name]bool) {
+	pickTarget := func(generated string, platform uint32) Target {
+		if n := nameOrPanic(rapid.SampledFrom(generatorBoundTargets).Draw(g.t, "bound")); !used[n] && rapid.Bool().Draw(g.t, "bind") {
 			used[n] = true
 			number := uint32(1)
-			if n.In(w.platforms[1].Apex) {
+			if n.In(g.platforms[1].Apex) {
 				number = 2
 			}
 			return Target{n, number}
 		}
-		return Target{parsed(generated), platform}
+		return Target{nameOrPanic(generated), platform}
 	}
 	for _, slot := range []string{"k1", "k2", "k3"} {
-		t := take(slot+"."+id+".dkim.p.example", 1)
+		t := pickTarget(slot+"."+id+".dkim.p.example", 1)
 		p.Targets.Keys = append(p.Targets.Keys, t)
 		p.Keys = append(p.Keys, KeyRecord{Owner: t.Name, TTL: TTLKey, Payload: "v=DKIM1; p=" + slot})
 	}
-	p.Targets.Bounce = take(id+".bounce.p.example", 1)
-	p.Targets.Tracking = take(id+".click.q.example", 2)
-	p.Targets.DMARC = take(id+".dmarc.p.example", 1)
+	p.Targets.Bounce = pickTarget(id+".bounce.p.example", 1)
+	p.Targets.Tracking = pickTarget(id+".click.q.example", 2)
+	p.Targets.DMARC = pickTarget(id+".dmarc.p.example", 1)
 }
 
-func (w *world) tree() *Index {
-	tree := NewIndex()
-	e := tree.Edit()
-	for _, p := range w.platforms {
+func (g *planGenerator) newIndex() *Index {
+	idx := NewIndex()
+	e := idx.Edit()
+	for _, p := range g.platforms {
 		e.SetPlatform(p.Number, must(RenderPlatform(*p)))
 	}
-	for _, p := range w.pools {
+	for _, p := range g.pools {
 		e.SetPool(p.Number, must(RenderPool(*p)))
 	}
 	e.Commit()
-	return tree
+	return idx
 }
 
 func must[T any](v T, err error) T {
@@ -209,12 +209,12 @@ func must[T any](v T, err error) T {
 }
 
 // domains are the plans of a world as they are now.
-type domains map[int]*Plan
+type domainPlans map[int]*Plan
 
-func (c domains) used(but int) map[Name]bool {
+func (c domainPlans) usedNames(except int) map[Name]bool {
 	used := map[Name]bool{}
 	for i, p := range c {
-		if i == but {
+		if i == except {
 			continue
 		}
 		if p.Proven {
@@ -227,7 +227,7 @@ func (c domains) used(but int) map[Name]bool {
 	return used
 }
 
-func (c domains) list() (plans []*Plan) {
+func (c domainPlans) list() (plans []*Plan) {
 	for _, p := range c {
 		plans = append(plans, p)
 	}
@@ -235,77 +235,77 @@ func (c domains) list() (plans []*Plan) {
 }
 
 // The tree after any changes is the tree built anew from what is left.
-func TestTreeEqualsTheTreeRebuilt(t *testing.T) {
+func TestEditedIndexEqualsRebuiltIndex(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := newWorld(t)
-		tree := w.tree()
-		have := domains{}
-		w.change(tree, have, 12)
-		rebuilt := w.tree()
+		g := newPlanGenerator(t)
+		idx := g.newIndex()
+		current := domainPlans{}
+		g.applyRandomChanges(idx, current, 12)
+		rebuilt := g.newIndex()
 		e := rebuilt.Edit()
-		for _, p := range have {
+		for _, p := range current {
 			e.Put("", must(Render(*p)))
 		}
 		e.Commit()
-		if d := tree.Diff(rebuilt); d != nil {
+		if d := idx.Diff(rebuilt); d != nil {
 			t.Fatalf("differs from the tree rebuilt:\n%s", strings.Join(d, "\n"))
 		}
-		if len(tree.ents) != len(rebuilt.ents) {
-			t.Fatalf("counts %v, rebuilt %v", tree.ents, rebuilt.ents)
+		if len(idx.entCounts) != len(rebuilt.entCounts) {
+			t.Fatalf("counts %v, rebuilt %v", idx.entCounts, rebuilt.entCounts)
 		}
-		filled := w.tree()
-		e = filled.Edit()
+		bulkLoaded := g.newIndex()
+		e = bulkLoaded.Edit()
 		var list []Answers
-		for _, p := range have {
+		for _, p := range current {
 			list = append(list, must(Render(*p)))
 		}
-		e.fillOn(rapid.IntRange(1, 3).Draw(t, "cores"), list)
+		e.bulkLoadParallel(rapid.IntRange(1, 3).Draw(t, "cores"), list)
 		e.Commit()
-		if d := filled.Diff(rebuilt); d != nil || !maps.Equal(filled.ents, rebuilt.ents) {
+		if d := bulkLoaded.Diff(rebuilt); d != nil || !maps.Equal(bulkLoaded.entCounts, rebuilt.entCounts) {
 			t.Fatalf("the tree filled differs from the tree rebuilt:\n%s", strings.Join(d, "\n"))
 		}
-		if filled.common.Load().depths != rebuilt.common.Load().depths {
+		if bulkLoaded.shared.Load().hashedDepths != rebuilt.shared.Load().hashedDepths {
 			t.Fatal("the tree filled looks at other depths")
 		}
-		e = tree.Edit()
-		for _, p := range have {
+		e = idx.Edit()
+		for _, p := range current {
 			e.Put(must(Render(*p)), "")
 		}
 		e.Commit()
-		if d := tree.Diff(w.tree()); d != nil {
+		if d := idx.Diff(g.newIndex()); d != nil {
 			t.Fatalf("not empty after all was removed:\n%s", strings.Join(d, "\n"))
 		}
 	})
 }
 
 // change makes n random changes in commits of one to three.
-func (w *world) change(tree *Index, have domains, n int) {
-	e := tree.Edit()
+func (g *planGenerator) applyRandomChanges(idx *Index, current domainPlans, n int) {
+	e := idx.Edit()
 	for range n {
-		i := rapid.IntRange(0, 7).Draw(w.t, "domain")
+		i := rapid.IntRange(0, 7).Draw(g.t, "domain")
 		var old, next Answers
-		if p := have[i]; p != nil {
+		if p := current[i]; p != nil {
 			old = must(Render(*p))
 		}
-		delete(have, i)
-		if rapid.IntRange(0, 3).Draw(w.t, "remove") > 0 {
-			have[i] = w.plan(i, have.used(i))
-			next = must(Render(*have[i]))
+		delete(current, i)
+		if rapid.IntRange(0, 3).Draw(g.t, "remove") > 0 {
+			current[i] = g.drawPlan(i, current.usedNames(i))
+			next = must(Render(*current[i]))
 		}
 		e.Put(old, next)
-		if rapid.IntRange(0, 2).Draw(w.t, "commit") == 0 {
+		if rapid.IntRange(0, 2).Draw(g.t, "commit") == 0 {
 			e.Commit()
-			e = tree.Edit()
+			e = idx.Edit()
 		}
-		if rapid.IntRange(0, 5).Draw(w.t, "pool") == 0 {
-			p := w.pool(rapid.Uint32Range(1, 2).Draw(w.t, "number"))
-			w.pools[p.Number-1] = p
+		if rapid.IntRange(0, 5).Draw(g.t, "pool") == 0 {
+			p := g.drawPool(rapid.Uint32Range(1, 2).Draw(g.t, "number"))
+			g.pools[p.Number-1] = p
 			e.SetPool(p.Number, must(RenderPool(*p)))
 		}
-		if rapid.IntRange(0, 5).Draw(w.t, "serials") == 0 {
-			p := w.platforms[rapid.IntRange(0, 1).Draw(w.t, "number")]
+		if rapid.IntRange(0, 5).Draw(g.t, "serials") == 0 {
+			p := g.platforms[rapid.IntRange(0, 1).Draw(g.t, "number")]
 			p.Serial++
-			if rapid.Bool().Draw(w.t, "cheap") {
+			if rapid.Bool().Draw(g.t, "cheap") {
 				e.SetSerial(p.Number, p.Serial)
 				e.SetPlatform(p.Number, must(RenderPlatform(*p)))
 			} else {
@@ -317,45 +317,45 @@ func (w *world) change(tree *Index, have domains, n int) {
 }
 
 // Whatever is asked, the tree says what the plain model says.
-func TestLookupAgreesWithThePlainModel(t *testing.T) {
+func TestLookupMatchesReferenceModel(t *testing.T) {
 	types := []Type{TypeA, TypeAAAA, TypeTXT, TypeMX, TypeNS, TypeSOA, TypeCNAME, TypeDS, TypeANY, TypeSRV, TypeHTTPS, TypeHTTPS}
 	rapid.Check(t, func(t *rapid.T) {
-		w := newWorld(t)
-		tree := w.tree()
-		have := domains{}
-		w.change(tree, have, 8)
-		m := newModel(w.platforms, w.pools, have.list())
-		r := NewResponder(tree, "")
+		g := newPlanGenerator(t)
+		idx := g.newIndex()
+		current := domainPlans{}
+		g.applyRandomChanges(idx, current, 8)
+		m := newModel(g.platforms, g.pools, current.list())
+		r := NewResponder(idx, "")
 		for range 40 {
-			n := rapid.SampledFrom(w.names).Draw(t, "name")
+			n := rapid.SampledFrom(g.names).Draw(t, "name")
 			if rapid.IntRange(0, 5).Draw(t, "deeper") == 0 && len(n) < 200 {
-				n = child(n, rapid.SampledFrom([]string{"x", "*", "w", "q"}).Draw(t, "label"))
+				n = mustChild(n, rapid.SampledFrom([]string{"x", "*", "w", "q"}).Draw(t, "label"))
 			}
 			typ := rapid.SampledFrom(types).Draw(t, "type")
-			got := sections(t, r, n, typ)
-			want := m.ask(n, typ).lines()
+			got := sortedReplyLines(t, r, n, typ)
+			want := m.resolve(n, typ).lines()
 			if !slices.Equal(got, want) {
-				t.Fatalf("%s %s:\n  got\n    %s\n  want\n    %s\n%s", n, typ, strings.Join(got, "\n    "), strings.Join(want, "\n    "), w.describe(have))
+				t.Fatalf("%s %s:\n  got\n    %s\n  want\n    %s\n%s", n, typ, strings.Join(got, "\n    "), strings.Join(want, "\n    "), g.describe(current))
 			}
 		}
 	})
 }
 
 // describe shows the plans of a failure.
-func (w *world) describe(have domains) string {
+func (g *planGenerator) describe(current domainPlans) string {
 	var b strings.Builder
-	for i, p := range have {
+	for i, p := range current {
 		fmt.Fprintf(&b, "domain %d: mode %d tenant %d pool %d zone %s proven %v targets %v\n", i, p.Mode, p.Tenant, p.Pool, p.Zone, p.Proven, p.Targets)
 		for _, s := range p.Records {
 			fmt.Fprintln(&b, "  ", s.Owner, s.Type, s.Values())
 		}
 	}
-	for _, p := range w.platforms {
+	for _, p := range g.platforms {
 		for _, s := range p.Records {
 			fmt.Fprintln(&b, p.Apex, s.Owner, s.Type, s.Values())
 		}
 	}
-	for _, p := range w.pools {
+	for _, p := range g.pools {
 		fmt.Fprintf(&b, "%+v\n", *p)
 	}
 	return b.String()
@@ -363,20 +363,20 @@ func (w *world) describe(have domains) string {
 
 // TestIDsAreToldFromOtherLabels holds the reading of eight octets at a time to
 // that of one.
-func TestIDsAreToldFromOtherLabels(t *testing.T) {
+func TestIsIDLabel(t *testing.T) {
 	id := []byte("abcdefghijklmnopqrstuvwxyz")
-	for at := range id {
+	for i := range id {
 		for c := range 256 {
 			label := slices.Clone(id)
-			label[at] = byte(c)
+			label[i] = byte(c)
 			want := 'a' <= c && c <= 'z' || '2' <= c && c <= '7'
-			if got := idShaped(label); got != want {
+			if got := isIDLabel(label); got != want {
 				t.Fatalf("%q: shaped like an ID: %t, want %t", label, got, want)
 			}
 		}
 	}
 	for _, other := range []string{"", "abcdefghijklmnopqrstuvwxy", "abcdefghijklmnopqrstuvwxyza"} {
-		if idShaped([]byte(other)) {
+		if isIDLabel([]byte(other)) {
 			t.Errorf("%q is shaped like an ID", other)
 		}
 	}
@@ -384,20 +384,20 @@ func TestIDsAreToldFromOtherLabels(t *testing.T) {
 
 // TestHashesDoNotDependOnWhatIsBehind: the tail of a label is read with what
 // follows it where there is room.
-func TestHashesDoNotDependOnWhatIsBehind(t *testing.T) {
+func TestHashLabelIgnoresSpareCapacity(t *testing.T) {
 	for length := range 64 {
 		label := bytes.Repeat([]byte("x"), length)
-		tight := slices.Clip(slices.Clone(label))
-		roomy := append(slices.Clone(label), "behind it"...)[:length]
-		if hashLabel(rootHash, tight) != hashLabel(rootHash, roomy) {
+		clipped := slices.Clip(slices.Clone(label))
+		withCapacity := append(slices.Clone(label), "behind it"...)[:length]
+		if hashLabel(rootHash, clipped) != hashLabel(rootHash, withCapacity) {
 			t.Errorf("a label of %d octets has another hash with room behind it", length)
 		}
 	}
 }
 
-func TestLabelCountsAreGoneThroughFromTheDeepest(t *testing.T) {
+func TestDepthSetIteratesInDescendingOrder(t *testing.T) {
 	for _, want := range [][]int{{}, {1}, {2, 3, 5}, {63}, {64}, {63, 64}, {1, 63, 64, 127}, {127}} {
-		var s labelCounts
+		var s depthSet
 		for _, d := range want {
 			s.add(d)
 		}
@@ -419,16 +419,16 @@ func TestLabelCountsAreGoneThroughFromTheDeepest(t *testing.T) {
 
 // TestDeepNamesAreAnsweredAsShallowOnes has names of up to 110 labels, with a cut and a
 // wildcard on the way.
-func TestDeepNamesAreAnsweredAsShallowOnes(t *testing.T) {
+func TestLookupOfDeepNames(t *testing.T) {
 	chain := func(n int) string { return strings.Repeat("x.", n) }
 	p := delegatedPlan(t, "deep.test", testID)
 	p.Records = []RRset{
-		set(t, chain(90)+"a.deep.test", TypeTXT, 300, `"end"`),
-		set(t, "*."+chain(70)+"a.deep.test", TypeTXT, 300, `"wild"`),
-		set(t, "cut."+chain(80)+"a.deep.test", TypeNS, 300, "ns."+chain(20)+"cut."+chain(80)+"a.deep.test"),
-		set(t, "ns."+chain(20)+"cut."+chain(80)+"a.deep.test", TypeA, 300, "192.0.2.9"),
+		mustRRset(t, chain(90)+"a.deep.test", TypeTXT, 300, `"end"`),
+		mustRRset(t, "*."+chain(70)+"a.deep.test", TypeTXT, 300, `"wild"`),
+		mustRRset(t, "cut."+chain(80)+"a.deep.test", TypeNS, 300, "ns."+chain(20)+"cut."+chain(80)+"a.deep.test"),
+		mustRRset(t, "ns."+chain(20)+"cut."+chain(80)+"a.deep.test", TypeA, 300, "192.0.2.9"),
 	}
-	tree := testTree(t, p)
+	idx := newTestIndex(t, p)
 	for _, c := range []struct {
 		name string
 		want Outcome
@@ -444,21 +444,21 @@ func TestDeepNamesAreAnsweredAsShallowOnes(t *testing.T) {
 		{"ns." + chain(20) + "cut." + chain(80) + "a.deep.test", OutcomeReferral},
 		{"below.ns." + chain(20) + "cut." + chain(80) + "a.deep.test", OutcomeReferral},
 	} {
-		var q query
-		if v := q.parse(ask(t, c.name+".", uint16(TypeTXT))); v != genuine {
+		var q parsedQuery
+		if v := q.parse(packTestQuery(t, c.name+".", uint16(TypeTXT))); v != verdictStandardQuery {
 			t.Fatalf("%s: verdict %d", c.name, v)
 		}
-		var a answer
-		tree.lookup(&q, &a)
-		if a.outcome != c.want {
-			t.Errorf("%s: outcome %d, want %d", c.name, a.outcome, c.want)
+		var res lookupResult
+		idx.lookup(&q, &res)
+		if res.outcome != c.want {
+			t.Errorf("%s: outcome %d, want %d", c.name, res.outcome, c.want)
 		}
 	}
 }
 
 // Whatever is put in and taken out, in whatever order and however names fall on
 // each other, what is there is found and nothing else.
-func TestShardFindsWhatItHolds(t *testing.T) {
+func TestShardRandomInsertAndRemove(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
 	for range 200 {
 		s := new(shard)
@@ -476,7 +476,7 @@ func TestShardFindsWhatItHolds(t *testing.T) {
 				t.Fatalf("%d slots are used for %d branches", s.used, len(held))
 			}
 			for key, b := range held {
-				if _, ok := s.index(key, b); !ok {
+				if _, ok := s.findSlot(key, b); !ok {
 					t.Fatalf("after %d steps key %x is lost", step, key)
 				}
 			}

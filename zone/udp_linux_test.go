@@ -13,15 +13,15 @@ import (
 )
 
 // idleWorker is a worker whose socket fills up until the test runs a round.
-func idleWorker(t *testing.T, address string) *udpWorker {
+func newIdleWorker(t *testing.T, address string) *udpWorker {
 	t.Helper()
-	s := newServer(ServerConfig{Index: packetTree(t), Logger: slog.New(slog.DiscardHandler)}, defaultLimits())
-	at := netip.AddrPortFrom(netip.MustParseAddr(address), 0)
-	socket, err := listenUDP(at)
+	s := newServer(ServerConfig{Index: newPacketTestIndex(t), Logger: slog.New(slog.DiscardHandler)}, defaultLimits())
+	addr := netip.AddrPortFrom(netip.MustParseAddr(address), 0)
+	socket, err := listenUDP(addr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w, err := s.newUDPWorker(socket, at)
+	w, err := s.newUDPWorker(socket, addr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,9 +29,9 @@ func idleWorker(t *testing.T, address string) *udpWorker {
 	return w
 }
 
-func (w *udpWorker) rounds() (n int) {
+func (w *udpWorker) serveQueuedBatches() (n int) {
 	w.raw.Control(func(fd uintptr) {
-		for w.round(fd) {
+		for w.serveBatch(fd) {
 			n++
 		}
 	})
@@ -39,15 +39,15 @@ func (w *udpWorker) rounds() (n int) {
 }
 
 // A batch mixes clients, replies of all lengths and messages without any.
-func TestBatchRepliesGoToThoseWhoAsked(t *testing.T) {
+func TestBatchRepliesReachTheirSenders(t *testing.T) {
 	for _, address := range []string{"127.0.0.1", "0.0.0.0", "::1", "::"} {
 		t.Run(address, func(t *testing.T) { testBatch(t, address) })
 	}
 }
 
 func testBatch(t *testing.T, address string) {
-	const clients, each = 7, 20 // with what gets no reply some five batches
-	w := idleWorker(t, address)
+	const clients, perClient = 7, 20 // with what gets no reply some five batches
+	w := newIdleWorker(t, address)
 	to := w.socket.address
 	if a := to.Addr(); a.IsUnspecified() && a.Is4() {
 		to = netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), to.Port())
@@ -57,11 +57,11 @@ func testBatch(t *testing.T, address string) {
 	names := []string{"short.p-dns.test.", "key.p-dns.test.", "none.p-dns.test.", "elsewhere.test."}
 	var conns []net.Conn
 	for range clients {
-		conns = append(conns, dial(t, "udp", to))
+		conns = append(conns, mustDial(t, "udp", to))
 	}
-	for i := range each {
+	for i := range perClient {
 		for j, conn := range conns {
-			message := ask(t, names[(i+j)%len(names)], dns.TypeTXT)
+			message := packTestQuery(t, names[(i+j)%len(names)], dns.TypeTXT)
 			message[0], message[1] = byte(j), byte(i)
 			if (i+j)%3 == 0 {
 				conn.Write([]byte("none"))
@@ -69,17 +69,17 @@ func testBatch(t *testing.T, address string) {
 			conn.Write(message)
 		}
 	}
-	if n := w.rounds(); n < 2 || n > clients*each*2/batchSize+1 {
+	if n := w.serveQueuedBatches(); n < 2 || n > clients*perClient*2/batchSize+1 {
 		t.Errorf("%d rounds, want full batches", n)
 	}
 	buffer := make([]byte, MaxUDPSize)
 	for j, conn := range conns {
-		for i := range each {
+		for i := range perClient {
 			n, err := conn.Read(buffer)
 			if err != nil {
 				t.Fatalf("client %d, query %d: %v", j, i, err)
 			}
-			m := unpack(t, buffer[:n])
+			m := mustUnpack(t, buffer[:n])
 			if want := names[(i+j)%len(names)]; m.Question[0].Name != want || buffer[0] != byte(j) || buffer[1] != byte(i) {
 				t.Fatalf("client %d, query %d: got the reply to %d of client %d", j, i, buffer[1], buffer[0])
 			}
@@ -89,35 +89,35 @@ func testBatch(t *testing.T, address string) {
 
 // A datagram in the queue of a socket that is closing was accepted: it gets its
 // reply.
-func TestClosingWorkerAnswersWhatWaits(t *testing.T) {
-	w := idleWorker(t, "127.0.0.1")
-	conn := dial(t, "udp", w.socket.address)
-	const waiting = 3 * batchSize
-	for range waiting {
-		conn.Write(ask(t, "short.p-dns.test.", dns.TypeTXT))
+func TestClosingWorkerAnswersQueuedDatagrams(t *testing.T) {
+	w := newIdleWorker(t, "127.0.0.1")
+	conn := mustDial(t, "udp", w.socket.address)
+	const queued = 3 * batchSize
+	for range queued {
+		conn.Write(packTestQuery(t, "short.p-dns.test.", dns.TypeTXT))
 	}
 	w.server.closing.Store(true)
-	w.server.ending.Store(true)
-	var running sync.WaitGroup
-	running.Go(w.run)
-	running.Wait()
+	w.server.stopReading.Store(true)
+	var wg sync.WaitGroup
+	wg.Go(w.run)
+	wg.Wait()
 	buffer := make([]byte, MaxUDPSize)
-	for i := range waiting {
+	for i := range queued {
 		if _, err := conn.Read(buffer); err != nil {
 			t.Fatalf("after %d replies: %v", i, err)
 		}
 	}
 }
 
-func TestRoundAllocatesNothing(t *testing.T) {
-	w := idleWorker(t, "127.0.0.1")
-	conn := dial(t, "udp", w.socket.address)
-	message, buffer := ask(t, "short.p-dns.test.", dns.TypeTXT), make([]byte, MaxUDPSize)
+func TestServeBatchDoesNotAllocate(t *testing.T) {
+	w := newIdleWorker(t, "127.0.0.1")
+	conn := mustDial(t, "udp", w.socket.address)
+	message, buffer := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT), make([]byte, MaxUDPSize)
 	var answered bool
-	round := func(fd uintptr) { answered = w.round(fd) }
+	serve := func(fd uintptr) { answered = w.serveBatch(fd) }
 	allocations := testing.AllocsPerRun(100, func() {
 		conn.Write(message)
-		if w.raw.Control(round); !answered {
+		if w.raw.Control(serve); !answered {
 			t.Fatal("nothing was there to answer")
 		}
 		conn.Read(buffer)
@@ -127,19 +127,19 @@ func TestRoundAllocatesNothing(t *testing.T) {
 	}
 }
 
-func TestSuccessorReadsWhatItsPredecessorLeft(t *testing.T) {
-	idle := idleWorker(t, "127.0.0.1")     // nobody reads it: the question waits
-	for !freeForTCP(idle.socket.address) { // its port was chosen for UDP alone
-		idle = idleWorker(t, "127.0.0.1")
+func TestSuccessorAnswersQueuedDatagram(t *testing.T) {
+	idle := newIdleWorker(t, "127.0.0.1")    // nobody reads it: the question waits
+	for !isFreeForTCP(idle.socket.address) { // its port was chosen for UDP alone
+		idle = newIdleWorker(t, "127.0.0.1")
 	}
 	first := idle.server
 	first.workers = append(first.workers, idle)
 	address := idle.socket.address
-	conn := dial(t, "udp", address)
-	if _, err := conn.Write(ask(t, "short.p-dns.test.", dns.TypeTXT)); err != nil {
+	conn := mustDial(t, "udp", address)
+	if _, err := conn.Write(packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)); err != nil {
 		t.Fatal(err)
 	}
-	second := succeed(t, first, address)
+	second := startSuccessor(t, first, address)
 	idle.close()
 	if n, err := conn.Read(make([]byte, MaxUDPSize)); err != nil || n == 0 {
 		t.Errorf("the question that waited got %d octets, %v", n, err)
@@ -149,8 +149,8 @@ func TestSuccessorReadsWhatItsPredecessorLeft(t *testing.T) {
 	}
 }
 
-func freeForTCP(at netip.AddrPort) bool {
-	l, err := net.Listen("tcp", at.String())
+func isFreeForTCP(addr netip.AddrPort) bool {
+	l, err := net.Listen("tcp", addr.String())
 	if err == nil {
 		l.Close()
 	}

@@ -10,10 +10,10 @@ import (
 )
 
 // querySize is how much of a datagram is looked at.
-const querySize = 2048
+const maxUDPQuerySize = 2048
 
 // sharesPorts says that every worker can have a socket of its own.
-const sharesPorts = false
+const supportsReusePort = false
 
 // udpWorker is the fallback for systems other than Linux, enough to try authd
 // there: one datagram a system call, one socket an address, and no word from the kernel about which of a
@@ -23,7 +23,7 @@ type udpWorker struct {
 	server    *Server
 	socket    *udpSocket
 	responder *Responder
-	counters  *counters
+	counters  *socketCounters
 }
 
 // udpSocket is a socket with the address it has.
@@ -32,20 +32,20 @@ type udpSocket struct {
 	address netip.AddrPort
 }
 
-func takeUDP(conn *net.UDPConn) (*udpSocket, error) {
-	return &udpSocket{UDPConn: conn, address: addressOf(conn.LocalAddr())}, nil
+func newUDPSocket(conn *net.UDPConn) (*udpSocket, error) {
+	return &udpSocket{UDPConn: conn, address: toAddrPort(conn.LocalAddr())}, nil
 }
 
 func listenUDP(address netip.AddrPort) (*udpSocket, error) {
-	conn, err := net.ListenUDP(network("udp", address), net.UDPAddrFromAddrPort(address))
+	conn, err := net.ListenUDP(networkName("udp", address), net.UDPAddrFromAddrPort(address))
 	if err != nil {
 		return nil, err
 	}
-	return takeUDP(conn)
+	return newUDPSocket(conn)
 }
 
 func (s *Server) newUDPWorker(socket *udpSocket, address netip.AddrPort) (*udpWorker, error) {
-	return &udpWorker{server: s, socket: socket, responder: s.responder(), counters: s.count("udp", address)}, nil
+	return &udpWorker{server: s, socket: socket, responder: s.makeResponder(), counters: s.newCounters("udp", address)}, nil
 }
 
 // interrupt ends the worker's wait for a datagram.
@@ -53,13 +53,13 @@ func (w *udpWorker) interrupt() { w.socket.SetReadDeadline(time.Unix(1, 0)) }
 
 func (w *udpWorker) close() { w.socket.Close() }
 
-func (w *udpWorker) shut() {}
+func (w *udpWorker) stopReceiving() {}
 
 func (w *udpWorker) run() {
 	defer w.close()
-	query, reply := make([]byte, querySize), make([]byte, 0, MaxUDPSize)
+	query, reply := make([]byte, maxUDPQuerySize), make([]byte, 0, MaxUDPSize)
 	for {
-		if w.server.park() {
+		if w.server.waitIfPaused() {
 			if w.server.closing.Load() {
 				return
 			}
@@ -73,19 +73,19 @@ func (w *udpWorker) run() {
 		default:
 			continue // of one datagram: too long for us, or its sender is gone
 		}
-		began := time.Now()
-		w.responder.begin(began)
-		source := sourceOf(from.Addr(), false)
-		if reflector(from.Port()) {
-			w.responder.tally[slotDropped]++
+		start := time.Now()
+		w.responder.beginBatch(start)
+		source := newQuerySource(from.Addr(), false)
+		if isReflectionPort(from.Port()) {
+			w.responder.counts[counterDropped]++
 		} else if out := w.responder.reply(reply, query[:n], &source); len(out) > 0 {
 			w.socket.WriteToUDPAddrPort(out, from)
 		}
-		w.counters.took(1, time.Since(began))
-		w.counters.take(&w.responder.tally)
+		w.counters.observeDuration(1, time.Since(start))
+		w.counters.drainBatch(&w.responder.counts)
 	}
 }
 
 func listenTCP(address netip.AddrPort) (*net.TCPListener, error) {
-	return net.ListenTCP(network("tcp", address), net.TCPAddrFromAddrPort(address))
+	return net.ListenTCP(networkName("tcp", address), net.TCPAddrFromAddrPort(address))
 }

@@ -12,21 +12,21 @@ import (
 
 // onOwnThread runs f on a thread that ends with it.
 func onOwnThread(f func()) {
-	var running sync.WaitGroup
-	running.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		runtime.LockOSThread()
 		f()
 	})
-	running.Wait()
+	wg.Wait()
 }
 
-func TestHurriedThreadHasAShortSliceAndNothingElseMore(t *testing.T) {
+func TestRaiseThreadPriorityOnlyShortensSlice(t *testing.T) {
 	onOwnThread(func() {
 		before, err := unix.SchedGetAttr(0, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
-		hurry()
+		raiseThreadPriority()
 		after, err := unix.SchedGetAttr(0, 0)
 		if err != nil {
 			t.Fatal(err)
@@ -35,13 +35,13 @@ func TestHurriedThreadHasAShortSliceAndNothingElseMore(t *testing.T) {
 			t.Errorf("policy %d nice %d, want as before: %d and %d", after.Policy, after.Nice, before.Policy, before.Nice)
 		}
 		// A kernel before 6.12 tells no slice and takes none.
-		if before.Runtime != 0 && after.Runtime != workerSlice {
-			t.Errorf("a slice of %d ns, want %d", after.Runtime, workerSlice)
+		if before.Runtime != 0 && after.Runtime != workerTimeSlice {
+			t.Errorf("a slice of %d ns, want %d", after.Runtime, workerTimeSlice)
 		}
 	})
 }
 
-func TestPolicyThatSomebodyChoseStays(t *testing.T) {
+func TestRaiseThreadPriorityKeepsCustomPolicy(t *testing.T) {
 	onOwnThread(func() {
 		batch := &unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_BATCH}
 		if err := unix.SchedSetAttr(0, batch, 0); err != nil {
@@ -51,7 +51,7 @@ func TestPolicyThatSomebodyChoseStays(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		hurry()
+		raiseThreadPriority()
 		if after, err := unix.SchedGetAttr(0, 0); err != nil || *after != *before {
 			t.Errorf("%+v, %v; want %+v", after, err, before)
 		}

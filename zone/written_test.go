@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-func TestOwnersAreNamesThatCanBeAskedFor(t *testing.T) {
-	apex := name(t, "send.customer.example")
+func TestParseOwner(t *testing.T) {
+	apex := mustParseName(t, "send.customer.example")
 	for text, want := range map[string]string{
 		"@": "send.customer.example.", "www": "www.send.customer.example.", "*": "*.send.customer.example.",
 		"*._domainkey": "*._domainkey.send.customer.example.", "_dmarc.www": "_dmarc.www.send.customer.example.",
@@ -25,35 +25,35 @@ func TestOwnersAreNamesThatCanBeAskedFor(t *testing.T) {
 			t.Errorf("%q is %s, %v; want %s", text, n, err, want)
 		}
 	}
-	for text, says := range map[string]string{
+	for text, wantErr := range map[string]string{
 		"": "empty", "www.customer.example": "without customer.example",
 		"www.other.example.": "outside", "https://www": "write www", "info@www": "write www", "www:80": "write www", "www/path": "write www",
 		"www.": "outside", "bü cher": "A-label form", "www\x00": "leave it out", "a;b": "leave it out",
 		`\119ww`: "needs no escape", "2001:db8::1": "an address", "a..b": "empty label", `a\`: "at the end", "a*b": "whole first label",
 	} {
-		if n, err := ParseOwner(text, apex); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("%q is %s, %v; want an error with %q", text, n, err, says)
+		if n, err := ParseOwner(text, apex); err == nil || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%q is %s, %v; want an error with %q", text, n, err, wantErr)
 		}
 	}
 }
 
-func TestHostsAreReadAsPeopleWriteThem(t *testing.T) {
+func TestParseHostInput(t *testing.T) {
 	for _, text := range []string{"send.xn--bcher-kva.example", "Send.Bücher.example.", " send.bücher.example\u00a0", "\u200bsend.bücher.example",
 		"https://send.bücher.example/login?from=x", "info@send.bücher.example", "mailto:info@send.bücher.example", "send.bücher.example:443", "send.bücher.example/path"} {
 		if n, err := ParseHostInput(text); err != nil || n.Host() != "send.xn--bcher-kva.example" {
 			t.Errorf("%q is %s, %v", text, n.Host(), err)
 		}
 	}
-	for text, says := range map[string]string{"": "empty", "https://192.0.2.1/": "an address is not a name", "customer": "two labels", "*.customer.example": "wildcard",
+	for text, wantErr := range map[string]string{"": "empty", "https://192.0.2.1/": "an address is not a name", "customer": "two labels", "*.customer.example": "wildcard",
 		"a.example, b.example": "',' is not", "info@": "'@'", "bü cher.example": "A-label form", "a..example": "empty label"} {
-		if n, err := ParseHostInput(text); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("%q is %s, %v; want an error with %q", text, n, err, says)
+		if n, err := ParseHostInput(text); err == nil || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%q is %s, %v; want an error with %q", text, n, err, wantErr)
 		}
 	}
 }
 
 // Some DNS panels show a text in several strings without its outer quotes.
-func TestTextWithoutItsOuterQuotes(t *testing.T) {
+func TestParseTXTWithoutOuterQuotes(t *testing.T) {
 	for text, want := range map[string]string{
 		`v=DKIM1; p=AB" "CD`:     `v=DKIM1; p=ABCD`,
 		`"v=DKIM1; p=AB" "CD`:    `v=DKIM1; p=ABCD`,
@@ -61,12 +61,12 @@ func TestTextWithoutItsOuterQuotes(t *testing.T) {
 		`one " "two" "three`:     `one twothree`,
 		`say "a" and "b" loudly`: `say "a" and "b" loudly`,
 	} {
-		s, err := ParseRRset(name(t, "a.customer.example"), TypeTXT, 300, []string{text})
+		s, err := ParseRRset(mustParseName(t, "a.customer.example"), TypeTXT, 300, []string{text})
 		if err != nil {
 			t.Errorf("%q: %v", text, err)
 			continue
 		}
-		if got := joinText(string(s.Data[0])); got != want {
+		if got := joinTXTStrings(string(s.Data[0])); got != want {
 			t.Errorf("%q is %q, want %q", text, got, want)
 		}
 	}
@@ -76,11 +76,11 @@ func FuzzOwner(f *testing.F) {
 	for _, seed := range []string{"@", "www", "*.a", `a\.`, `\052`, "https://a/b:1", "a@b", "[::1]", "bücher", "xn--a", "a/b", "0/25", "a:1", "://", "@@", "/"} {
 		f.Add(seed)
 	}
-	apex := name(f, "send.customer.example")
+	apex := mustParseName(f, "send.customer.example")
 	f.Fuzz(func(t *testing.T, text string) {
 		n, err := ParseOwner(text, apex)
 		if err != nil {
-			if len(err.Error()) > 20*quoteLimit {
+			if len(err.Error()) > 20*maxQuotedLength {
 				t.Fatalf("an error of %d octets", len(err.Error()))
 			}
 			return
@@ -88,8 +88,8 @@ func FuzzOwner(f *testing.F) {
 		if !n.In(apex) {
 			t.Fatalf("%q is %s, outside the zone", text, n)
 		}
-		if back, err := ParseOwner(n.String(), apex); err != nil || back != n {
-			t.Fatalf("%q is %s, which is read back as %s: %v", text, n, back, err)
+		if reparsed, err := ParseOwner(n.String(), apex); err != nil || reparsed != n {
+			t.Fatalf("%q is %s, which is read back as %s: %v", text, n, reparsed, err)
 		}
 	})
 }
@@ -106,19 +106,19 @@ func FuzzRecordData(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, kind uint16, data []byte) {
 		s := RRset{Owner: "\x01b\x00", Type: Type(kind), TTL: 300, Data: [][]byte{data}}
-		foldNames(s.Type, data)
+		foldRDATANames(s.Type, data)
 		if CheckRecord(s.Owner, s.Type, data) != nil || checkStoredRRset(s) != nil {
 			return
 		}
-		back, err := ParseRRset(s.Owner, s.Type, s.TTL, s.Values())
-		if err != nil || string(back.Data[0]) != string(data) {
-			t.Fatalf("%s %x is shown as %q, and read back as %x: %v", s.Type, data, s.Values(), back.Data, err)
+		reparsed, err := ParseRRset(s.Owner, s.Type, s.TTL, s.Values())
+		if err != nil || string(reparsed.Data[0]) != string(data) {
+			t.Fatalf("%s %x is shown as %q, and read back as %x: %v", s.Type, data, s.Values(), reparsed.Data, err)
 		}
 	})
 }
 
-func TestPoliciesThatReceiversIgnoreAreRefused(t *testing.T) {
-	for text, says := range map[string]string{
+func TestCheckDMARCPolicyRejectsInvalidPolicies(t *testing.T) {
+	for text, wantErr := range map[string]string{
 		" v=DMARC1; p=reject": "begin with v=DMARC1", "v=DMARC1 p=none": "begin with v=DMARC1", "v=DMARC2; p=none": "begin with v=DMARC1", "p=none": "begin with v=DMARC1",
 		"v=DMARC1; p=none; rua=d@x.example":                                "mailto:d@x.example",
 		"v=DMARC1; p=none; rua=mailto:":                                    "whole address",
@@ -141,14 +141,14 @@ func TestPoliciesThatReceiversIgnoreAreRefused(t *testing.T) {
 		"v=DMARC1; p=drop":                                                 "quarantine",
 		"v=DMARC1; sp=none":                                                "add p=none",
 	} {
-		if err := CheckDMARCPolicy(text); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("%q: %v, want an error with %q", text, err, says)
+		if err := CheckDMARCPolicy(text); err == nil || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%q: %v, want an error with %q", text, err, wantErr)
 		}
 	}
 }
 
-func TestSPFRecordsThatReceiversRejectAreRefused(t *testing.T) {
-	for text, says := range map[string]string{
+func TestInvalidSPFRecordsAreRejected(t *testing.T) {
+	for text, wantErr := range map[string]string{
 		"v=spf1 192.0.2.1 -all":                                           "write ip4:192.0.2.1",
 		"v=spf1 2001:db8::1 -all":                                         "write ip6:2001:db8::1",
 		"v=spf1 other.example -all":                                       "write include:other.example",
@@ -167,8 +167,8 @@ func TestSPFRecordsThatReceiversRejectAreRefused(t *testing.T) {
 		"v=spf1 " + strings.Repeat("include:other.example ", 11) + "-all": "look-up",
 		"v=spf1 ip4:192.0.2.1\u00a0-all":                                  "ASCII",
 	} {
-		if err := checkText(name(t, "a.test"), text); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("%q: %v, want an error with %q", text, err, says)
+		if err := checkMailTXT(mustParseName(t, "a.test"), text); err == nil || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%q: %v, want an error with %q", text, err, wantErr)
 		}
 	}
 }
