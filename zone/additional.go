@@ -1,7 +1,7 @@
 package zone
 
-// addresses fills the additional section: the addresses of the hosts that MX, SRV, NS, SVCB and HTTPS
-// records in the answer or the authority section name (RFC 1034 section 4.3.2 step 6).
+// addAdditional fills the additional section with the addresses of the hosts named by MX, SRV, NS,
+// SVCB and HTTPS records in the answer and authority sections (RFC 1034, section 4.3.2, step 6).
 func (idx *Index) addAdditional(res *lookupResult) {
 	firstAdditional, hosts := res.numAnswer+res.numAuthority, 0
 	for i := range firstAdditional {
@@ -18,9 +18,9 @@ func (idx *Index) addAdditional(res *lookupResult) {
 			case target[0] != 0:
 				p.setName(target[:wireNameLength(target)])
 			case !r.rrtype.isService() || r.wire[data:data+offset] == "\x00\x00":
-				continue // there is no such host or service (RFC 9460 section 2.5.1)
+				continue // a root target means no such host or service (RFC 9460, section 2.5.1)
 			default:
-				p, owner = res.name, r.owner // the service is at the owner itself (RFC 9460 section 2.5.2)
+				p, owner = res.name, r.owner // the service is at the owner name (RFC 9460, section 2.5.2)
 			}
 			idx.addHostAddresses(res, firstAdditional, p, owner, r.rrtype)
 			isFull := res.numRefs >= firstAdditional+maxAdditionalRRsets && res.outcome != OutcomeReferral
@@ -31,7 +31,8 @@ func (idx *Index) addAdditional(res *lookupResult) {
 	}
 }
 
-// address adds the addresses of one host that a record of a type names.
+// addHostAddresses adds the addresses of host p, which a record of referrerType names, unless they
+// are already in the additional section or belong to another tenant.
 func (idx *Index) addHostAddresses(res *lookupResult, firstAdditional int, p *hashedName, owner nameLocation, referrerType Type) {
 	res.labelsFollowed += p.numLabels
 	host := p.hash[p.numLabels]
@@ -46,11 +47,11 @@ func (idx *Index) addHostAddresses(res *lookupResult, firstAdditional int, p *ha
 		return
 	}
 	if !n.isValid() || n.hasFlag(nodeAtOrBelowCut) && res.outcome != OutcomeReferral {
-		return // below a cut we are no authority: only as glue of a delegation
+		return // data below a zone cut is only served as glue in a referral
 	}
 	types := [maxRRsetsPerHost]Type{TypeA, TypeAAAA}
 	if referrerType.isService() && host != res.name.hash[res.name.numLabels] {
-		types[2] = referrerType // what the service's own name says of it (RFC 9460 section 4.1)
+		types[2] = referrerType // also add the target's own SVCB or HTTPS records (RFC 9460, section 4.1)
 	}
 	for _, typ := range types {
 		r := v.sharedRRset(n, typ)

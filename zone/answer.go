@@ -1,99 +1,100 @@
 package zone
 
-// Outcome is what a look-up came to. One table turns it into a message.
+// An Outcome classifies the result of a lookup.
 type Outcome uint8
 
 const (
-	OutcomeFound    Outcome = 1 // the RRset asked for
-	OutcomeAlias    Outcome = 2 // a CNAME whose end lies outside what we may follow
-	OutcomeReferral Outcome = 3 // the name lies at or below a cut (RFC 1034 section 4.3.2 step 3b)
-	OutcomeNoData   Outcome = 4 // the name exists, the type does not (RFC 2308 section 2.2)
-	OutcomeNXDomain Outcome = 5 // the name does not exist (RFC 2308 section 2.1)
-	OutcomeRefused  Outcome = 6 // no zone of ours
+	OutcomeFound    Outcome = 1 // the requested RRset exists
+	OutcomeAlias    Outcome = 2 // a CNAME chain that cannot be followed to its end
+	OutcomeReferral Outcome = 3 // the name is at or below a zone cut (RFC 1034, section 4.3.2, step 3b)
+	OutcomeNoData   Outcome = 4 // the name exists but has no records of the type (RFC 2308, section 2.2)
+	OutcomeNXDomain Outcome = 5 // the name does not exist (RFC 2308, section 2.1)
+	OutcomeRefused  Outcome = 6 // the server is not authoritative for the name
 )
 
-// answer is what a look-up found: references into branches, pools and platform
-// zones, of fixed size, reused from query to query.
+// A lookupResult holds the RRsets that a lookup found, as references into domains' answers, pools
+// and platform zones. It has a fixed size and is reused between queries.
 type lookupResult struct {
 	outcome Outcome
-	rcode   uint8 // RCODE of the reply: that of the chain's last name (RFC 6604 section 3)
-	aa      bool  // we are an authority for the first name (RFC 1034 section 4.3.1)
-	// minimal: the question was ANY and the name has data. appendAnswer appends
-	// no answer then; the caller adds one HINFO and counts it (RFC 8482 section 4.2).
+	rcode   uint8 // RCODE for the last name of the CNAME chain (RFC 6604, section 3)
+	aa      bool  // the server is authoritative for the first name (RFC 1034, section 4.3.1)
+	// isMinimalANY is set for an ANY query if the name has data. appendAnswer then writes no answer
+	// records, and the caller adds a single HINFO record (RFC 8482, section 4.2).
 	isMinimalANY bool
 
-	refs         [maxRefs]rrsetRef // in the order of the message
+	refs         [maxRefs]rrsetRef // in message order
 	numRefs      int
-	numAnswer    int // how many of refs are in the answer section
-	numAuthority int // and how many in the authority section; the rest is additional
+	numAnswer    int // number of refs in the answer section
+	numAuthority int // number of refs in the authority section; the remainder is additional
 	soa          soaRecord
 
-	tenant         uint32 // whose zones the chain is in
-	hasTenant      bool   // whether it is in any tenant's yet
+	tenant         uint32 // the tenant to whose zones the CNAME chain is confined
+	hasTenant      bool   // the chain has entered a tenant's data, so tenant is valid
 	hops           int
-	labelsFollowed int                      // followed so far
-	chainHashes    [maxCNAMEHops + 1]uint64 // hashes of the chain's names
-	// origin is the hash of what the first name was answered from, for rate limits:
-	// the name itself, or where names without number are answered alike the
-	// wildcard, the cut, or the zone that has no such name.
+	labelsFollowed int                      // total labels of the CNAME targets and hosts followed so far
+	chainHashes    [maxCNAMEHops + 1]uint64 // hashes of the names in the CNAME chain, to detect loops
+	// rateLimitKey is the hash under which the reply is rate limited. It is that of the query name,
+	// or of the wildcard, zone cut or zone apex if arbitrarily many names get the same answer.
 	rateLimitKey uint64
-	// counted is the hash of a name asked for whose queries are counted; 0: none.
+	// countedKeyHash is the hash of the DKIM key name to report to the [KeyQueryCounter], or 0 if
+	// there is none.
 	countedKeyHash uint64
-	name           *hashedName // the chain's last name: own, or what was taken apart ahead
+	name           *hashedName // last name of the CNAME chain; points to nameBuf or to a prefetched name
 	nameBuf        hashedName
-	owner          nameLocation // where the message has it
-	hostName       hashedName   // a name beside the chain: an address, a reporting domain
+	owner          nameLocation // location of name in the message
+	hostName       hashedName   // scratch space for a host in the additional section
 }
 
-// Bounds of one answer.
+// Limits on the work and size of one lookup.
 const (
-	maxCNAMEHops        = 8  // CNAMEs followed
-	maxAdditionalHosts  = 16 // hosts whose addresses are looked for
-	maxRRsetsPerHost    = 3  // RRsets of a host in the additional section
-	maxAdditionalRRsets = 16 // RRsets there after which no more hosts are looked for. A referral needs all (RFC 9471)
-	// maxFollowed is how many labels the names have together that an answer goes
-	// on to, aliases and hosts: eight and sixteen names of ten are within it, and
-	// names of a hundred cost a packet no more than they do.
+	maxCNAMEHops        = 8  // CNAME records followed
+	maxAdditionalHosts  = 16 // hosts whose addresses are looked up
+	maxRRsetsPerHost    = 3  // RRsets of one host in the additional section
+	maxAdditionalRRsets = 16 // no further hosts are added beyond this, except to a referral (RFC 9471)
+	// maxFollowedLabels limits the total number of labels in the CNAME targets and hosts that a
+	// lookup follows. It allows 8 targets and 16 hosts of ten labels each, and keeps names of a
+	// hundred labels from costing more than those.
 	maxFollowedLabels = 256
-	// Each hop takes two refs at most, the end of the chain two (a pool's TXT and
-	// the domain's own), and one is for the authority section.
+	// maxRefs allows two refs per CNAME hop, two for the end of the chain (the pool's TXT records
+	// and the domain's own), one for the authority section, and those of the additional hosts.
 	maxRefs = 2*maxCNAMEHops + 3 + maxAdditionalHosts*maxRRsetsPerHost
 )
 
-// place is where in the message a name is written without compression: in the
-// question, or in the data of records.
+// A nameLocation identifies an uncompressed name in a reply, either in the question or in the data
+// of an RRset. It is the target of a compression pointer.
 type nameLocation struct {
-	ref    int16  // whose records; or fromQuestion
-	offset uint16 // offset in the records, or in the question's name
+	ref    int16  // index into lookupResult.refs, or inQuestion
+	offset uint16 // offset within the RRset or the question name
 }
 
 const inQuestion = -1
 
-// refKind says how a ref is written.
+// A refKind selects how an rrsetRef is written to the reply.
 type refKind uint8
 
 const (
-	refRecords refKind = iota // prebuilt records
-	refSOA                    // the SOA of the answer
+	refRecords refKind = iota // copy the stored wire-format records
+	refSOA                    // encode lookupResult.soa
 )
 
-// ref is a part of a message: one RRset, or the part of one that lies in one
-// place.
+// An rrsetRef refers to an RRset that belongs in the reply. An RRset whose records come from both a
+// pool and a domain takes two of them.
 type rrsetRef struct {
 	wireRRset
 	kind      refKind
 	owner     nameLocation
-	isGlue    bool   // additional, but not to be left out (RFC 9471 section 3.1)
-	hostHash  uint64 // additional: the hash of the owner
-	writtenAt int    // where it was written, once it was
+	isGlue    bool   // an additional record that must not be omitted (RFC 9471, section 3.1)
+	hostHash  uint64 // hash of the owner name; only set in the additional section
+	writtenAt int    // offset in the output buffer; set when the RRset is written
 }
 
-// soa is the SOA of an answer; there is at most one.
+// An soaRecord holds the variable fields of the SOA record in a reply.
 type soaRecord struct {
 	mname, rname Name
 	serial, ttl  uint32
-	// How much of the names is written out, the rest being a pointer: of mname to
-	// the owner, of rname to the end of mname; 0: all.
+	// These are the numbers of leading bytes of mname and rname that are written literally, before
+	// a compression pointer. The pointer in mname leads to the owner, and the one in rname to the
+	// suffix that it shares with mname. Zero means that the name is not compressed.
 	mnamePrefixLen, rnamePrefixLen int
 }
 
@@ -111,7 +112,7 @@ func (res *lookupResult) reset(q *parsedQuery) {
 	res.owner = nameLocation{ref: inQuestion}
 }
 
-// add appends records of the owner at a place; nothing where there are none.
+// add appends r with the given owner and reports whether it did. It ignores an empty RRset.
 func (res *lookupResult) add(r wireRRset, owner nameLocation) bool {
 	if r.count == 0 {
 		return false
@@ -123,19 +124,19 @@ func (res *lookupResult) add(r wireRRset, owner nameLocation) bool {
 	return true
 }
 
-// from notes what the first name is answered from.
+// setRateLimitKey sets the rate limit key, unless the lookup has already followed a CNAME.
 func (res *lookupResult) setRateLimitKey(hash uint64) {
 	if res.hops == 0 {
 		res.rateLimitKey = hash
 	}
 }
 
-// suffixPlace is where the message has the suffix of d labels of the last name.
+// suffixLocation returns the location in the reply of the current name's suffix at depth d.
 func (res *lookupResult) suffixLocation(d int) nameLocation {
 	return nameLocation{ref: res.owner.ref, offset: res.owner.offset + uint16(res.name.offset[d])}
 }
 
-// end closes the chain with an outcome.
+// setOutcome records the final outcome and RCODE of the lookup.
 func (res *lookupResult) setOutcome(o Outcome, rcode uint8) {
 	res.outcome, res.rcode = o, rcode
 }

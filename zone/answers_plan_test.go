@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// scenario is one file of testdata/answers: a plan and what is asked of it. The
-// format is described in testdata/answers/README.md.
+// A scenario is a parsed file from testdata/answers: a set of plans, and queries with their
+// expected replies. The format is described in testdata/answers/README.md.
 type scenario struct {
 	platforms []*PlatformPlan
 	servers   []NameServer
@@ -21,18 +21,18 @@ type scenario struct {
 	questions []scenarioQuestion
 }
 
-// scenarioQuestion is one question with the reply expected.
+// A scenarioQuestion is one query of a scenario, with its expected reply.
 type scenarioQuestion struct {
 	line       int
 	name       string
 	qtype      Type
-	transports []string // "udp", "udp512", "tcp"
-	wantLines  []string // lines as printReply makes them
+	transports []string // "udp", "udp512" or "tcp"
+	wantLines  []string // in the format of formatReply
 }
 
 var idMacro, runMacro = regexp.MustCompile(`\{([a-z]+)\}`), regexp.MustCompile(`\{(.)\*(\d+)\}`)
 
-// idOf is the ID that {label} stands for.
+// expandID returns the domain ID that the macro {label} stands for.
 func expandID(label string) string { return (label + strings.Repeat("2", idLength))[:idLength] }
 
 func expandMacros(text string) string {
@@ -45,7 +45,7 @@ func expandMacros(text string) string {
 
 var expandedIDPattern = regexp.MustCompile(`\b([a-z]{1,12})2{14,25}\b`)
 
-// contract is the reverse of expand.
+// contractMacros is the inverse of expandMacros.
 func contractMacros(text string) string {
 	text = expandedIDPattern.ReplaceAllStringFunc(text, func(m string) string {
 		if len(m) != idLength {
@@ -69,7 +69,7 @@ func contractMacros(text string) string {
 	return b.String()
 }
 
-// parseScenario reads a file. A mistake in it is the test's failure.
+// parseScenario parses the text of a scenario file, and fails the test if it is invalid.
 func parseScenario(t *testing.T, text string) *scenario {
 	t.Helper()
 	s := new(scenario)
@@ -130,7 +130,8 @@ func parseAddresses(t *testing.T, fields []string) (list []netip.Addr) {
 	return list
 }
 
-// options reads key=value fields over defaults, and lone words as "yes".
+// parseOptions parses key=value fields, which override defaults. A field without a value is set to
+// "yes".
 func parseOptions(fields []string, defaults ...string) map[string]string {
 	opts := make(map[string]string)
 	for _, f := range append(defaults, fields...) {
@@ -151,7 +152,8 @@ func parseNumber(t *testing.T, text string) uint32 {
 	return uint32(n)
 }
 
-// parseRecord adds a line "owner TTL TYPE value" to records, owner relative to apex.
+// parseRecord parses a line of the form "owner TTL TYPE value", with the owner relative to apex,
+// and adds the record to sets.
 func parseRecord(t *testing.T, apex Name, sets []RRset, fields []string, line string) []RRset {
 	t.Helper()
 	owner := apex
@@ -224,7 +226,7 @@ func (s *scenario) addPool(t *testing.T, fields []string) func([]string, string)
 	}
 }
 
-// plan starts a domain.
+// addDomain adds a domain with the tenant, pool and serial given in opts, and returns its plan.
 func (s *scenario) addDomain(t *testing.T, mode Mode, opts map[string]string) *Plan {
 	if !slices.Contains(s.tenants, opts["tenant"]) {
 		s.tenants = append(s.tenants, opts["tenant"])
@@ -303,7 +305,7 @@ func (s *scenario) addCNAMEDomain(t *testing.T, fields []string) func([]string, 
 	}
 }
 
-// tree builds what the scenario describes.
+// buildIndex renders the scenario's plans into a new index.
 func (s *scenario) buildIndex(t *testing.T) *Index {
 	t.Helper()
 	idx := NewIndex()

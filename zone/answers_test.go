@@ -20,8 +20,8 @@ var update = flag.Bool("update", false, "write the replies of testdata/answers a
 
 const answersDir = "../testdata/answers"
 
-// TestAnswers runs every behaviour of testdata/answers four ways: through the
-// look-up as a datagram and as a TCP message, and through real sockets.
+// TestAnswers runs every scenario in testdata/answers over UDP and TCP, both directly against a
+// Responder and through real sockets.
 func TestAnswers(t *testing.T) {
 	files, err := filepath.Glob(filepath.Join(answersDir, "*.txt"))
 	if err != nil || len(files) < 60 {
@@ -69,7 +69,7 @@ func runScenario(t *testing.T, file string) {
 	}
 }
 
-// message is the question as a packet for one way of asking.
+// scenarioQuery returns the query message for q over the given transport.
 func scenarioQuery(q scenarioQuestion, transport string) *dns.Msg {
 	m := new(dns.Msg)
 	m.Id = 4711
@@ -110,7 +110,7 @@ func exchangeOverSocket(t *testing.T, address string, m *dns.Msg, tcp bool) *dns
 	return reply
 }
 
-// check compares a reply with the one expected.
+// checkScenarioReply compares the reply to m with the one that q expects.
 func checkScenarioReply(t *testing.T, q scenarioQuestion, transport string, m, reply *dns.Msg) {
 	t.Helper()
 	got := formatReply(reply)
@@ -132,7 +132,7 @@ func checkScenarioReply(t *testing.T, q scenarioQuestion, transport string, m, r
 	}
 }
 
-// printReply is a reply as the files have it, but for the OPT record.
+// formatReply returns m in the format of scenario files, without its OPT record.
 func formatReply(m *dns.Msg) []string {
 	head := "reply " + dns.RcodeToString[m.Rcode]
 	if m.Authoritative {
@@ -151,15 +151,15 @@ func formatReply(m *dns.Msg) []string {
 			if h.Rrtype == dns.TypeOPT {
 				continue
 			}
-			data := strings.SplitN(rr.String(), "\t", 5)[4] // name, TTL, class, type
+			data := strings.SplitN(rr.String(), "\t", 5)[4] // skip the name, TTL, class and type
 			lines = append(lines, contractMacros(fmt.Sprintf("%s %s %d %s %s", section.name, h.Name, h.Ttl, Type(h.Rrtype), data)))
 		}
 	}
 	return lines
 }
 
-// updateScenario writes the file with the replies that are given now. Read the
-// difference before you commit it.
+// updateScenario rewrites a scenario file with the current replies. Review the diff before
+// committing it.
 func updateScenario(t *testing.T, file, text string, s *scenario, idx *Index) {
 	var out []string
 	numQueries := 0

@@ -8,7 +8,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// BenchmarkParse is what reading a usual query costs.
+// BenchmarkParse measures parsing a typical query.
 func BenchmarkParse(b *testing.B) {
 	message := packTestQuery(b, "k1.aaaaaaaaaaaaaaaaaaaaaaaaaa.dkim.p-dns.test.", dns.TypeTXT, withEDNS(1232))
 	var q parsedQuery
@@ -18,7 +18,7 @@ func BenchmarkParse(b *testing.B) {
 	}
 }
 
-// BenchmarkReply is a query from octets to octets, without sockets.
+// BenchmarkReply measures answering a query in wire format, without sockets.
 func BenchmarkReply(b *testing.B) {
 	idx := newPacketTestIndex(b)
 	for _, c := range []struct{ name, qname string }{
@@ -36,9 +36,9 @@ func BenchmarkReply(b *testing.B) {
 	}
 }
 
-// BenchmarkGuarded is what cookies and limits add to BenchmarkReply's answer: a
-// quiet prefix, one that asks for many names, as a benchmark's only client does,
-// a flood for one name, and the three kinds of cookies.
+// BenchmarkReplyWithCookiesAndLimits measures the overhead of cookies and rate limits compared with
+// BenchmarkReply. It covers a quiet prefix, a flood for one name, the three kinds of cookie, and a
+// busy prefix that queries many names.
 func BenchmarkReplyWithCookiesAndLimits(b *testing.B) {
 	plain := packTestQuery(b, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232))
 	withCookie := func(cookie string) []byte {
@@ -50,7 +50,7 @@ func BenchmarkReplyWithCookiesAndLimits(b *testing.B) {
 	for _, c := range []struct {
 		name    string
 		message []byte
-		step    time.Duration // between messages
+		step    time.Duration // time between messages
 	}{
 		{"quiet", plain, time.Second}, {"flood", plain, time.Microsecond},
 		{"client cookie", withCookie(clientCookie), time.Second}, {"good cookie", withCookie(validCookie), 0}, {"bad cookie", withCookie(validCookie[:46] + "00"), time.Second},
@@ -73,11 +73,11 @@ func BenchmarkReplyWithCookiesAndLimits(b *testing.B) {
 	})
 }
 
-// BenchmarkServerUDP asks over loopback sockets and counts answers: client and
-// server share the machine, so that it compares changes, not servers. For
-// those, load the server from another core (bench).
+// BenchmarkServerUDP measures throughput over loopback sockets. The clients share the CPUs with the
+// server, so the result is only useful for comparing changes. To compare servers, use the tools in
+// the bench directory.
 func BenchmarkServerUDP(b *testing.B) {
-	const clients, window = 4, 64 // queries outstanding a client
+	const clients, window = 4, 64 // window is the number of outstanding queries per client
 	s := startTestServer(b, defaultLimits(), "127.0.0.1")
 	message := packTestQuery(b, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232))
 	perClient := max(1, b.N/clients)

@@ -1,26 +1,25 @@
 package zone
 
-// A block is how answers lie in memory: the answers of a domain (Branch) or of a
-// platform zone, pointer-free, in one allocation.
+// A block is the memory layout of a domain's [Answers] or of a platform zone. It is a single
+// allocation without pointers, made of these sections:
 //
-//	header   form, flags, number of anchors and nodes, tenant, pool, serial,
-//	         where the attachment begins
-//	index    a node each: 32 bits of the hash of its full name, where it is; by hash
-//	anchors  kind, platform zone, name
-//	nodes    anchor, flags, labels in front of the anchor's name, RRsets
+//	header      format, flags, anchor and node counts, tenant, pool, serial, attachment offset
+//	node index  per node, 32 bits of the hash of its full name and its offset; sorted by hash
+//	anchors     kind, platform zone, name
+//	nodes       anchor, flags, name relative to the anchor, RRsets
 //	attachment
 //
-// Integers are little-endian. RRsets are records as a message has them, with the
-// name of the question (a pointer to offset 12) as their owner.
+// Integers are little-endian. RRsets are stored in wire format, with a compression pointer to the
+// question name (offset 12) as their owner.
 type block = string
 
-// blockForm is the version of this layout. Another one comes with a storage version (see Plan), and blocks of
-// both then stand beside each other.
+// blockFormat is the version of the block layout. A new layout requires a new
+// [Plan.StorageVersion], and blocks of both formats then coexist.
 const blockFormat = 1
 
-// Offsets in the header.
+// Offsets of the fields in a block header, and sizes of a block's fixed parts, in bytes.
 const (
-	offsetFormat     = 0  // octet; entMark: not a block, see entBranch
+	offsetFormat     = 0  // 8 bits; entMarker if the value is an entPlaceholder
 	offsetNumAnchors = 2  // 16 bits
 	offsetNumNodes   = 4  // 32 bits
 	offsetTenant     = 8  // 32 bits
@@ -30,35 +29,35 @@ const (
 	blockHeaderSize  = 24
 
 	indexEntrySize   = 8 // hash and offset, 32 bits each
-	anchorHeaderSize = 6 // kind, platform (32 bits), length of the name
-	nodeHeaderSize   = 7 // anchor (16), flags (16), RRsets (16), length of the labels (8)
-	rrsetHeaderSize  = 6 // type, records, octets: 16 bits each
+	anchorHeaderSize = 6 // kind (8 bits), platform zone (32), name length (8)
+	nodeHeaderSize   = 7 // anchor (16 bits), flags (16), RRset count (16), name length (8)
+	rrsetHeaderSize  = 6 // type, record count and data length, 16 bits each
 	recordHeaderSize = 12
 )
 
-// anchorKind is what an anchor is the beginning of.
+// An anchorKind identifies the kind of subtree that begins at an anchor.
 type anchorKind uint8
 
 const (
-	anchorZone     anchorKind = 1 // a zone of its own, with SOA
-	anchorTarget   anchorKind = 2 // a part of a platform zone
-	anchorUnproven anchorKind = 3 // an unproven zone: kept, not answered
+	anchorZone     anchorKind = 1 // a delegated zone with its own SOA record
+	anchorTarget   anchorKind = 2 // a domain's subtree within a platform zone
+	anchorUnproven anchorKind = 3 // an unproven zone, which is stored but not served
 	anchorPlatform anchorKind = 4 // a platform zone
 )
 
-// Flags of a node.
+// Node flags.
 const (
-	nodeAlwaysExists = 1 << iota // exists whether it has records or not (RFC 8020)
-	nodeApex                     // has the zone's SOA
-	nodePoolMail                 // has the pool's MX and SPF
-	nodePoolClick                // has the pool's link host
-	nodePoolDMARC                // has the pool's DMARC policy
-	nodeNameServer               // has the addresses of a name server, whose label follows
-	nodeZoneCut                  // has NS and is not an apex
-	nodeCountQueries             // TXT queries are counted: a key that signs no more
-	nodeAtOrBelowCut             // is at or below a cut
-	nodeDKIMKey                  // has a DKIM key of the domain's own
-	nodeSerialTXT                // has the zone's serial as text: see SerialName
+	nodeAlwaysExists = 1 << iota // exists even without records of its own (RFC 8020)
+	nodeApex                     // serves the zone's SOA record
+	nodePoolMail                 // serves the pool's MX and SPF records
+	nodePoolClick                // serves the pool's tracking host records
+	nodePoolDMARC                // serves the pool's DMARC policy
+	nodeNameServer               // serves the addresses of the name server whose label follows the name
+	nodeZoneCut                  // has NS records and is not an apex
+	nodeCountQueries             // holds a key that no longer signs; TXT queries are counted
+	nodeAtOrBelowCut             // lies at or below a zone cut
+	nodeDKIMKey                  // holds one of the domain's managed DKIM keys
+	nodeSerialTXT                // serves the zone's serial as a TXT record; see SerialName
 )
 
 func readUint16(s string, off int) int {
@@ -71,7 +70,8 @@ func readUint32(s string, off int) uint32 {
 	return uint32(s[off]) | uint32(s[off+1])<<8 | uint32(s[off+2])<<16 | uint32(s[off+3])<<24
 }
 
-// anchor is one anchor of a block.
+// An anchor is the root of a subtree in a block, such as a zone apex or a CNAME target. The [Index]
+// finds a block by the names of its anchors, and node names are relative to them.
 type anchor struct {
 	index    int
 	kind     anchorKind
@@ -79,19 +79,18 @@ type anchor struct {
 	name     string
 }
 
-// anchorAt reads the anchor at an offset and gives that of the next.
+// readAnchor decodes the anchor at offset off and returns it with the offset of the next anchor.
 func readAnchor(b block, off int) (a anchor, next int) {
 	next = off + anchorHeaderSize + int(b[off+5])
 	return anchor{kind: anchorKind(b[off]), platform: readUint32(b, off+1), name: b[off+anchorHeaderSize : next]}, next
 }
 
-// firstAnchor is where the anchors of a block begin.
+// firstAnchorOffset returns the offset of the first anchor in b.
 func firstAnchorOffset(b block) int {
 	return blockHeaderSize + int(readUint32(b, offsetNumNodes))*indexEntrySize
 }
 
-// findAnchor finds the anchor with exactly the name of suffix. Hidden ones are
-// not found.
+// findAnchor returns the anchor whose name equals suffix. It skips unproven zones.
 func findAnchor(b block, suffix []byte) (anchor, bool) {
 	off := firstAnchorOffset(b)
 	for i := range readUint16(b, offsetNumAnchors) {
@@ -105,7 +104,7 @@ func findAnchor(b block, suffix []byte) (anchor, bool) {
 	return anchor{}, false
 }
 
-// anchors lists all anchors of a block, off the query path.
+// listAnchors returns all anchors of b. It allocates, so the query path must not call it.
 func listAnchors(b block) []anchor {
 	list := make([]anchor, 0, readUint16(b, offsetNumAnchors))
 	off := firstAnchorOffset(b)
@@ -118,7 +117,7 @@ func listAnchors(b block) []anchor {
 	return list
 }
 
-// node is one owner name in a block; without one the zero value.
+// A node is one owner name in a block. The zero value means that there is no such name.
 type node struct {
 	b   block
 	off int
@@ -130,19 +129,20 @@ func (n node) flags() int         { return readUint16(n.b, n.off+2) }
 func (n node) numRRsets() int     { return readUint16(n.b, n.off+4) }
 func (n node) hasFlag(f int) bool { return n.flags()&f != 0 }
 
-// labels are those in front of the anchor's name.
+// relativeName returns the wire-format labels that precede the name of the node's anchor.
 func (n node) relativeName() string {
 	off := n.off + nodeHeaderSize
 	return n.b[off : off+int(n.b[n.off+6])]
 }
 
-// server is the label of the name server whose addresses the node has.
+// isNameServerLabel returns the label of the name server whose addresses the node serves. The node
+// must have the nodeNameServer flag.
 func (n node) serverLabel() string {
 	off := n.off + nodeHeaderSize + int(n.b[n.off+6])
 	return n.b[off+1 : off+1+int(n.b[off])]
 }
 
-// records is where the node's RRsets begin.
+// rrsetsOffset returns the offset of the node's first RRset in its block.
 func (n node) rrsetsOffset() int {
 	off := n.off + nodeHeaderSize + int(n.b[n.off+6])
 	if n.hasFlag(nodeNameServer) {
@@ -151,20 +151,20 @@ func (n node) rrsetsOffset() int {
 	return off
 }
 
-// records is a prebuilt RRset: records as a message has them, whose owner is a
-// pointer to the question's name.
+// A wireRRset is an RRset in wire format, ready to be copied into a reply. The owner of each record
+// is a compression pointer to the question name.
 type wireRRset struct {
 	wire   string
 	rrtype Type
 	count  uint16
 }
 
-// set is the node's own RRset of a type; without records where it has none.
+// findRRset returns the node's own RRset of type t, or the zero value if it has none.
 func (n node) findRRset(t Type) wireRRset {
 	off := n.rrsetsOffset()
 	for range n.numRRsets() {
 		r, next := readRRset(n.b, off)
-		if r.rrtype >= t { // in order
+		if r.rrtype >= t { // RRsets are sorted by type
 			if r.rrtype == t {
 				return r
 			}
@@ -180,12 +180,12 @@ func readRRset(b block, off int) (r wireRRset, next int) {
 	return wireRRset{rrtype: Type(readUint16(b, off)), count: uint16(readUint16(b, off+2)), wire: b[off+rrsetHeaderSize : next]}, next
 }
 
-// nodeHash is the part of a name's hash that the index keeps.
+// nodeHash returns the 32 bits of a name's hash that a block's node index stores.
 func nodeHash(h uint64) uint32 { return uint32(h >> 16) }
 
-// firstNode is the position in the index of the first node with a hash, if any. Its
-// comparisons compile to conditional moves: the processor would predict branches wrong
-// half of the time.
+// searchNodeIndex returns the position of the first entry in b's node index whose hash is at least
+// h. The binary search is written to compile to conditional moves, because the CPU would mispredict
+// half of the branches.
 func searchNodeIndex(b block, h uint32) int {
 	first, remaining := 0, int(readUint32(b, offsetNumNodes))
 	for remaining > 0 {
@@ -200,7 +200,8 @@ func searchNodeIndex(b block, h uint32) int {
 	return first
 }
 
-// nodeAt is the node at a position in the index, if its hash is h.
+// nodeWithHashAt returns the node at position i of b's node index, and reports whether there is
+// such a node and its hash is h.
 func nodeWithHashAt(b block, i int, h uint32) (node, bool) {
 	if i >= int(readUint32(b, offsetNumNodes)) || readUint32(b, blockHeaderSize+i*indexEntrySize) != h {
 		return node{}, false
@@ -208,8 +209,8 @@ func nodeWithHashAt(b block, i int, h uint32) (node, bool) {
 	return node{b: b, off: int(readUint32(b, blockHeaderSize+i*indexEntrySize+4))}, true
 }
 
-// nodeEnd is where the node at a position in the index ends: the next one, in the
-// order of the index, begins there, or what is behind all nodes.
+// nodeEnd returns the offset at which the node at position i of the node index ends. Nodes are
+// stored in index order, and the attachment follows the last one.
 func nodeEnd(b block, i int) int {
 	if i+1 < int(readUint32(b, offsetNumNodes)) {
 		return int(readUint32(b, blockHeaderSize+(i+1)*indexEntrySize+4))
@@ -217,7 +218,8 @@ func nodeEnd(b block, i int) int {
 	return int(readUint32(b, offsetAttachment))
 }
 
-// findNode finds the node of the anchor whose labels in front are these.
+// findNode returns the node of anchor a with the given relative name. hash is the hash of the full
+// name.
 func findNode(b block, a int, hash uint64, labels []byte) (node, bool) {
 	h := nodeHash(hash)
 	for i := searchNodeIndex(b, h); ; i++ {
@@ -231,8 +233,8 @@ func findNode(b block, a int, hash uint64, labels []byte) (node, bool) {
 	}
 }
 
-// findWildcard finds the node "*" and these labels (RFC 4592 section 2.1.1);
-// parent is the hash of what the labels and the anchor make.
+// findWildcard returns the wildcard node (RFC 4592, section 2.1.1) directly below the name that
+// labels and anchor a form. parent is the hash of that name.
 func findWildcard(b block, a int, parent uint64, labels []byte) (node, bool) {
 	h := nodeHash(hashLabel(parent, []byte{'*'}))
 	for i := searchNodeIndex(b, h); ; i++ {
@@ -246,11 +248,11 @@ func findWildcard(b block, a int, parent uint64, labels []byte) (node, bool) {
 	}
 }
 
-// entMark is the first octet of what is no block but the name of an empty
-// non-terminal: a name that exists because anchors lie below it (RFC 8020).
+// entMarker is the first byte of an index value that holds the name of an empty non-terminal
+// instead of a block. Such a name exists only because anchors lie below it (RFC 8020).
 const entMarker = 0xff
 
-// entBranch is what a slot of the tree holds for an empty non-terminal.
+// entPlaceholder returns the value that the index stores for the empty non-terminal n.
 func entPlaceholder(n Name) Answers { return Answers(append([]byte{entMarker}, n...)) }
 
 func isENT(b Answers) bool { return b[offsetFormat] == entMarker }

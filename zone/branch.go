@@ -6,15 +6,15 @@ import (
 	"strings"
 )
 
-// Branch is one domain's answers in wire form, with its attachment: an
-// immutable, pointer-free value in one allocation. Branches are comparable: the
-// same plan always renders to the same bytes. The zero value holds nothing.
+// Answers holds one domain's records in wire format, together with its attachment. It is an
+// immutable value in a single allocation without pointers. Values can be compared with ==, because
+// the same [Plan] always renders to the same bytes. The zero value holds no records.
 //
-// Its octets are a block, whose layout has the version blockForm.
+// The bytes are a block in the layout of version blockFormat.
 type Answers string
 
-// Anchors are the names under which a tree finds the branch: the zone of a
-// proven delegated domain, the server names, the targets.
+// Anchors returns the names under which an [Index] finds b: the apex of a verified delegated
+// domain, its name server names, and its CNAME targets.
 func (b Answers) Anchors() []Name {
 	var names []Name
 	for _, a := range b.servedAnchors() {
@@ -23,7 +23,7 @@ func (b Answers) Anchors() []Name {
 	return names
 }
 
-// anchors are those under which the branch is found.
+// servedAnchors returns the anchors of b, except that of an unproven zone.
 func (b Answers) servedAnchors() []anchor {
 	if b == "" {
 		return nil
@@ -31,7 +31,7 @@ func (b Answers) servedAnchors() []anchor {
 	return slices.DeleteFunc(listAnchors(block(b)), func(a anchor) bool { return a.kind == anchorUnproven })
 }
 
-// Attachment is the Plan's Attachment, aliasing the branch's memory.
+// Attachment returns the [Plan.Attachment] that b was rendered with. The result shares b's memory.
 func (b Answers) Attachment() string {
 	if b == "" {
 		return ""
@@ -39,12 +39,13 @@ func (b Answers) Attachment() string {
 	return string(b[readUint32(block(b), offsetAttachment):])
 }
 
-// With is the branch of a plan that differs in its serial and attachment alone.
+// WithSerialAndAttachment returns a copy of b with the given serial and attachment. The result is
+// the same as rendering the plan again with those two fields changed.
 func (b Answers) WithSerialAndAttachment(serial uint32, attachment []byte) Answers {
 	end := int(readUint32(block(b), offsetAttachment))
 	var encoded [4]byte
 	binary.LittleEndian.PutUint32(encoded[:], serial)
-	var out strings.Builder // whose octets become the branch without a copy
+	var out strings.Builder // avoids copying the result
 	out.Grow(end + len(attachment))
 	out.WriteString(string(b[:offsetSerial]))
 	out.Write(encoded[:])
@@ -53,9 +54,8 @@ func (b Answers) WithSerialAndAttachment(serial uint32, attachment []byte) Answe
 	return Answers(out.String())
 }
 
-// Text is the joined text of the first TXT record that the branch itself (not
-// its pool) holds at owner, and whether there is one. It finds records of a zone
-// that is not proven, too.
+// LookupTXT returns the concatenated strings of the first TXT record at owner, and reports whether
+// there is one. It ignores records of the pool, but includes those of an unproven zone.
 func (b Answers) LookupTXT(owner Name) (string, bool) {
 	if b == "" || owner == "" {
 		return "", false

@@ -9,14 +9,14 @@ import (
 	"strings"
 )
 
-// builder collects the nodes of a block.
+// A blockBuilder collects the anchors and nodes of a block and then encodes them.
 type blockBuilder struct {
 	tenant     uint32
 	pool       uint32
 	serial     uint32
 	anchors    []anchor
 	nodes      buildNodeSet
-	hasCuts    bool // there are cuts, which mark what lies below
+	hasCuts    bool // some node has the nodeZoneCut flag
 	attachment []byte
 }
 
@@ -24,21 +24,21 @@ type buildNode struct {
 	name        Name
 	anchor      int
 	flags       int
-	serverLabel string // with nodeServer
+	serverLabel string // set if flags has nodeNameServer
 	sets        []RRset
 }
 
-// buildNodes finds nodes by name. A domain has about ten, which are compared one by
-// one and are in one piece; a platform zone may have thousands.
+// A buildNodeSet finds nodes by name. A domain has about ten nodes, which are allocated together
+// and searched linearly. A platform zone may have thousands, which need a map.
 type buildNodeSet struct {
 	list   []*buildNode
 	arena  []buildNode
-	byName map[Name]*buildNode // where there are more than fewNodes
+	byName map[Name]*buildNode // only used beyond maxLinearNodes
 }
 
 const maxLinearNodes = 16
 
-// at is the node of a name, or nil.
+// find returns the node named n, or nil if there is none.
 func (s *buildNodeSet) find(n Name) *buildNode {
 	if s.byName != nil {
 		return s.byName[n]
@@ -51,7 +51,7 @@ func (s *buildNodeSet) find(n Name) *buildNode {
 	return nil
 }
 
-// add adds a node whose name is not there.
+// add adds n, whose name must not be in the set yet, and returns the stored node.
 func (s *buildNodeSet) add(n buildNode) *buildNode {
 	if s.list == nil {
 		s.list, s.arena = make([]*buildNode, 0, maxLinearNodes), make([]buildNode, 0, maxLinearNodes)
@@ -73,7 +73,7 @@ func (s *buildNodeSet) add(n buildNode) *buildNode {
 	return bn
 }
 
-// anchorAt adds an anchor and the node at it, or finds them.
+// addAnchor adds an anchor named n unless it already exists, and returns the node at that name.
 func (b *blockBuilder) addAnchor(kind anchorKind, platform uint32, n Name) *buildNode {
 	for i, a := range b.anchors {
 		if a.name == string(n) {
@@ -82,14 +82,14 @@ func (b *blockBuilder) addAnchor(kind anchorKind, platform uint32, n Name) *buil
 	}
 	b.anchors = append(b.anchors, anchor{kind: kind, platform: platform, name: string(n)})
 	bn := b.ensureNode(len(b.anchors)-1, n)
-	if kind != anchorTarget { // a zone has SOA; a target exists where it has records
+	if kind != anchorTarget { // a zone apex always exists; a target only if it has records
 		bn.flags |= nodeAlwaysExists
 	}
 	return bn
 }
 
-// node is the node of a name at or below an anchor. The names between the two
-// exist from then on (RFC 8020).
+// ensureNode returns the node named n, which is at or below the given anchor. If necessary, it
+// creates the node and the empty non-terminals above it (RFC 8020).
 func (b *blockBuilder) ensureNode(anchor int, n Name) *buildNode {
 	if bn := b.nodes.find(n); bn != nil {
 		return bn
@@ -101,23 +101,22 @@ func (b *blockBuilder) ensureNode(anchor int, n Name) *buildNode {
 	return bn
 }
 
-// Bounds of a zone, far above what people have, so that no question and no change
-// costs much more than others.
+// These limits are far above normal use. They keep any query or change from costing much more than
+// a typical one.
 const (
-	// maxTypes is how many types of records a name may have: they are looked through
-	// one by one.
+	// maxTypesPerName limits the RRsets at one name, which are searched linearly.
 	maxTypesPerName = 32
-	// maxAlike is how many names may have one hash in the index: they are compared one
-	// by one. By chance one in a thousand of the largest zones has two; by intent
-	// anybody can make as many as he likes.
+	// maxHashCollisions limits the names in a block that share a node hash, because they are
+	// compared one by one. By chance, one in a thousand of the largest zones has a single
+	// collision, but an attacker can construct any number.
 	maxHashCollisions = 8
-	// maxNames and maxPlatformNames are how many names a zone may have, with those above
-	// its records: a record of five octets may have a hundred.
+	// maxZoneNames and maxPlatformNames limit the names in a delegated zone and in a platform zone.
+	// Empty non-terminals count too, because one small record can create a hundred of them.
 	maxZoneNames     = 8192
 	maxPlatformNames = 65536
 )
 
-// room says whether the zone may have another name.
+// checkNameLimit returns an error if the zone cannot hold another name.
 func (b *blockBuilder) checkNameLimit() error {
 	limit := maxZoneNames
 	if b.anchors[0].kind == anchorPlatform {
@@ -129,7 +128,8 @@ func (b *blockBuilder) checkNameLimit() error {
 	return nil
 }
 
-// checkAlike refuses names that were chosen to have one hash.
+// checkHashCollisions returns an error if more than maxHashCollisions nodes share a hash. The nodes
+// must be sorted by hash.
 func checkHashCollisions(nodes []hashedNode) error {
 	for i := maxHashCollisions; i < len(nodes); i++ {
 		if nodes[i-maxHashCollisions].hash == nodes[i].hash {
@@ -139,7 +139,7 @@ func checkHashCollisions(nodes []hashedNode) error {
 	return nil
 }
 
-// add gives a node an RRset. It refuses a second one of the same type.
+// add adds s to the node. It returns an error if the node already has that type, or too many types.
 func (bn *buildNode) add(s RRset) error {
 	for _, existing := range bn.sets {
 		if existing.Type == s.Type {
@@ -159,14 +159,14 @@ func (bn *buildNode) hasType(t Type) bool {
 	return slices.ContainsFunc(bn.sets, func(s RRset) bool { return s.Type == t })
 }
 
-// hashedNode is a node and the hash of its name.
+// A hashedNode is a node together with the hash of its name.
 type hashedNode struct {
 	hash uint32
 	*buildNode
 }
 
-// sorted are the nodes by the hash of their names, then by name: the same for
-// the same names.
+// sortedNodes returns the nodes sorted by hash and then by name, so that the order does not depend
+// on how they were added.
 func (b *blockBuilder) sortedNodes() []hashedNode {
 	var p hashedName
 	list := make([]hashedNode, 0, len(b.nodes.list))
@@ -180,10 +180,10 @@ func (b *blockBuilder) sortedNodes() []hashedNode {
 	return list
 }
 
-// maxAnchors bounds the anchors of one block, which are searched one by one.
+// maxAnchors limits the anchors of one block, which are searched linearly.
 const maxAnchors = 64
 
-// guess estimates the size of the block, so that it is allocated once.
+// estimateSize estimates the size of the encoded block, so that its buffer rarely has to grow.
 func (b *blockBuilder) estimateSize(nodes []hashedNode) int {
 	size := blockHeaderSize + len(b.attachment) + len(nodes)*(indexEntrySize+48)
 	for _, bn := range nodes {
@@ -196,7 +196,7 @@ func (b *blockBuilder) estimateSize(nodes []hashedNode) int {
 	return size
 }
 
-// build writes the block.
+// build encodes the block.
 func (b *blockBuilder) build() (block, error) {
 	if len(b.anchors) > maxAnchors {
 		return "", fmt.Errorf("%d names outside the zone, at most %d", len(b.anchors), maxAnchors)
@@ -232,8 +232,8 @@ func (b *blockBuilder) build() (block, error) {
 	return block(out), nil
 }
 
-// inherit marks what lies at and below cuts, so that a look-up sees from any node
-// whether there is one above it.
+// markNodesBelowCuts flags every node at or below a zone cut, so that a lookup can tell from a
+// single node whether it must return a referral.
 func (b *blockBuilder) markNodesBelowCuts() {
 	for _, bn := range b.nodes.list {
 		apex := Name(b.anchors[bn.anchor].name)
@@ -268,10 +268,11 @@ func (b *blockBuilder) appendNode(out []byte, bn *buildNode) []byte {
 	return out
 }
 
-// questionPointer is the compression pointer to the name of the question.
+// questionPointer is the compression pointer to the question name, which directly follows the
+// header.
 const questionPointer = 0xc000 | headerSize
 
-// wireRecords makes records as a message has them.
+// newWireRRset encodes one record for each RDATA in data.
 func newWireRRset(t Type, ttl uint32, data [][]byte) wireRRset {
 	return wireRRset{wire: string(appendRecords(nil, t, ttl, data)), rrtype: t, count: uint16(len(data))}
 }
@@ -289,7 +290,7 @@ func appendRecords(out []byte, t Type, ttl uint32, data [][]byte) []byte {
 	return out
 }
 
-// rrset reads prebuilt records back.
+// decode converts r back to an [RRset] with the given owner.
 func (r wireRRset) decode(owner Name) RRset {
 	s := RRset{Owner: owner, Type: r.rrtype}
 	for off := 0; off < len(r.wire); {
@@ -301,7 +302,7 @@ func (r wireRRset) decode(owner Name) RRset {
 	return s
 }
 
-// namesRRset is an RRset whose data are names alone.
+// newNameRRset returns an RRset, such as NS or CNAME, in which the data of each record is one name.
 func newNameRRset(owner Name, t Type, ttl uint32, names []Name) RRset {
 	s := RRset{Owner: owner, Type: t, TTL: ttl, Data: make([][]byte, 0, len(names))}
 	for _, n := range names {

@@ -9,8 +9,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// alike makes labels that all have one hash below a name: the second half of each
-// takes back what the first did.
+// collidingLabels returns n labels that all have the same hash below parent. The second half of
+// each label cancels out the first.
 func collidingLabels(t testing.TB, parent Name, n int) (labels []string) {
 	t.Helper()
 	var p hashedName
@@ -26,8 +26,7 @@ func collidingLabels(t testing.TB, parent Name, n int) (labels []string) {
 	return labels
 }
 
-// A zone whose names were chosen to lie in one place of the index would be searched
-// one by one.
+// Names that were chosen to collide in the node index would force a linear search.
 func TestRenderRejectsHashCollisions(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testID)
 	for i, label := range collidingLabels(t, p.Zone, maxHashCollisions+1) {
@@ -58,7 +57,7 @@ func TestRenderLimitsTypesPerName(t *testing.T) {
 	}
 }
 
-// A record of a few octets may stand for a hundred names.
+// One small record can create a hundred empty non-terminals, so those count toward the limit.
 func TestRenderLimitsNamesPerZone(t *testing.T) {
 	deep := func(i int) string { return strings.Repeat("x.", 110) + fmt.Sprint(i) }
 	p := delegatedPlan(t, "send.customer.test", testID)

@@ -6,16 +6,17 @@ import (
 	"strings"
 )
 
-// A pool can name the CAs that may issue certificates for its link hosts. These records count more than those of
-// the customer. A CA looks for CAA records at the host itself first, and follows CNAMEs there. Only if it finds none, it
-// looks at the names above the host in the customer's DNS (RFC 8659 section 3).
+// A pool can list the CAs that may issue certificates for its tracking hosts. These CAA records
+// take precedence over the customer's: a CA first looks for CAA records at the host itself,
+// following CNAMEs, and climbs to the parent names in the customer's DNS only if it finds none (RFC
+// 8659, section 3).
 
 const (
-	maxCAAIssuers      = 8   // CAs of a pool, so that the answer stays small
-	maxCAAIssuerLength = 255 // of one, with its parameters
+	maxCAAIssuers      = 8   // per pool, to keep the reply small
+	maxCAAIssuerLength = 255 // in bytes, including parameters
 )
 
-// renderCAA publishes the CAs at the link hosts.
+// renderCAA renders the CAA records of the pool's tracking hosts.
 func (p *Pool) renderCAA(plan *PoolPlan) error {
 	if len(plan.CAA) > 0 && plan.TrackingCNAME != "" {
 		return fmt.Errorf("caa: beside a CNAME there are no other records (RFC 1034 section 3.6.2)")
@@ -34,11 +35,12 @@ func (p *Pool) renderCAA(plan *PoolPlan) error {
 	return nil
 }
 
-// caaData lets one CA issue certificates (RFC 8659 section 4.2).
+// caaIssueData returns the RDATA of a CAA record that authorizes issuer (RFC 8659, section 4.2).
 func caaIssueData(issuer string) []byte { return append([]byte("\x00\x05issue"), issuer...) }
 
-// CheckIssuer refuses what is not the domain of a CA, as the CA says it, with parameters after it if there are any:
-// "ca.example; accounturi=https://ca.example/acct/1". Only the API calls it, as CheckRecord.
+// CheckCAAIssuer returns an error unless text is the issuer domain of a CA, optionally followed by
+// parameters, as in "ca.example; accounturi=https://ca.example/acct/1". Like [CheckRecord], it is
+// for the API only and must not be called by the state machine.
 func CheckCAAIssuer(text string) error {
 	for _, c := range text {
 		if c < ' ' || c > '~' {

@@ -7,9 +7,9 @@ import (
 	"github.com/miekg/dns"
 )
 
-// relevantCAA is what a CA does before it issues a certificate (RFC 8659 section 3): it asks for CAA records at the name,
-// then at each name above it, and takes the first that are there. Aliases are followed each time. outside has the
-// records in the customer's own DNS, by name and type.
+// relevantCAA returns the CAA value that a CA would apply to host (RFC 8659, section 3). It queries
+// host and then each parent, following CNAMEs, until it finds a record. customerDNS holds the
+// customer's own records, by name and type.
 func relevantCAA(t *testing.T, r *Responder, customerDNS map[string]string, host string) string {
 	t.Helper()
 	for n := mustParseName(t, host); n != Root; n = n.Parent() {
@@ -34,7 +34,8 @@ func relevantCAA(t *testing.T, r *Responder, customerDNS map[string]string, host
 	return ""
 }
 
-// The customer lets one CA issue certificates for the whole domain, and the platform uses another one.
+// The customer authorizes one CA for the whole domain, while the platform uses another for tracking
+// hosts.
 func TestPoolCAAOverridesCustomerCAA(t *testing.T) {
 	const id = "aaaaaaaaaaaaaaaaaaaaaaaaaa"
 	customerDNS := map[string]string{

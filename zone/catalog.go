@@ -2,25 +2,29 @@ package zone
 
 import "fmt"
 
-// Catalog is the name of the zone that lists delegated zones for secondaries (RFC 9432). Nobody else asks for it.
+// CatalogName is the apex of the catalog zone, which lists the delegated zones for secondaries (RFC
+// 9432). Only secondaries query it.
 const CatalogName Name = "\x07catalog\x05authd\x07invalid\x00"
 
 const (
-	// labelMembers is the name below which the catalog has its zones (RFC 9432 section 4.1).
+	// catalogMembersLabel is the label below which the catalog lists its member zones (RFC 9432,
+	// section 4.1).
 	catalogMembersLabel = "zones"
-	// catalogVersion is the version of the format (section 4.2.1).
+	// catalogVersion is the schema version of the catalog (RFC 9432, section 4.2.1).
 	catalogVersion = "2"
-	// noServer stands in the catalog's NS record, because nobody asks for it by name (section 4).
+	// catalogNameServer is the placeholder in the catalog's NS and SOA records. A catalog is never
+	// reached by delegation (RFC 9432, section 4).
 	catalogNameServer Name = "\x07invalid\x00"
 )
 
-// CatalogSOA is the catalog's SOA record.
+// CatalogSOA returns the SOA record of the catalog zone with the given serial.
 func CatalogSOA(serial uint32) RRset {
 	s := soaRecord{mname: catalogNameServer, rname: catalogNameServer, serial: serial}
 	return RRset{Owner: CatalogName, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{s.appendData(nil)}}
 }
 
-// CatalogHead has the records of the catalog that are always there, without the SOA record.
+// CatalogBaseRecords returns the NS and version records that every version of the catalog zone
+// contains.
 func CatalogBaseRecords() []RRset {
 	return []RRset{
 		newNameRRset(CatalogName, TypeNS, TTLNS, []Name{catalogNameServer}),
@@ -28,7 +32,8 @@ func CatalogBaseRecords() []RRset {
 	}
 }
 
-// CatalogMember is the record of one zone. If the label of a zone changes, secondaries copy it anew (section 5.4).
+// CatalogMember returns the catalog record for the member zone at apex. If a zone's label changes,
+// secondaries transfer it again from scratch (RFC 9432, section 5.4).
 func CatalogMember(label string, apex Name) RRset {
 	return newNameRRset(catalogChild(label, catalogMembersLabel), TypePTR, TTLNS, []Name{apex})
 }
@@ -36,7 +41,7 @@ func CatalogMember(label string, apex Name) RRset {
 func catalogChild(labels ...string) Name {
 	n, err := CatalogName.Child(labels...)
 	if err != nil {
-		panic(fmt.Sprintf("a name in the catalog: %v", err)) // the callers' labels are short
+		panic(fmt.Sprintf("a name in the catalog: %v", err)) // callers only pass short labels
 	}
 	return n
 }

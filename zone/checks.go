@@ -16,7 +16,7 @@ type RRsetError struct {
 func (e *RRsetError) Error() string { return e.Err.Error() }
 func (e *RRsetError) Unwrap() error { return e.Err }
 
-// records adds the extra records of a delegated domain.
+// addPlanRecords validates and adds the user-supplied records of a delegated domain.
 func (b *blockBuilder) addPlanRecords(p *Plan, m managedNames) error {
 	for _, s := range p.Records {
 		if !s.Owner.In(p.Zone) {
@@ -32,12 +32,13 @@ func (b *blockBuilder) addPlanRecords(p *Plan, m managedNames) error {
 	return b.checkCuts(p.Records)
 }
 
-// CheckManaged refuses a record of a delegated domain where the domain's own are.
+// CheckManagedConflict returns an error if s conflicts with the records that authd manages in the
+// delegated zone at apex.
 func CheckManagedConflict(apex Name, s RRset) error {
 	return newManagedNames(apex).checkConflict(apex, s)
 }
 
-// check refuses a record where the zone's own are.
+// checkConflict returns an error if s conflicts with the managed records of the zone at apex.
 func (m managedNames) checkConflict(apex Name, s RRset) error {
 	switch {
 	case m.isReserved(apex, s.Owner, s.Type):
@@ -52,9 +53,9 @@ func (m managedNames) checkConflict(apex Name, s RRset) error {
 	return nil
 }
 
-// checkForeignKey checks a record below _domainkey, where other senders that the customer
-// has may publish their keys. A wildcard would answer for keys of ours that are not
-// published yet, and caches would keep that.
+// checkThirdPartyKey validates an RRset below _domainkey, where the customer's other mail services
+// may publish their keys. It rejects wildcards, which would answer for managed selectors that are
+// not published yet, and resolvers would cache those answers.
 func checkThirdPartyKey(s RRset) error {
 	if s.Type != TypeTXT && s.Type != TypeCNAME {
 		return fmt.Errorf("%s %s: below %s are DKIM keys alone: TXT, or a CNAME to one", s.Owner, s.Type, labelDomainKey)
@@ -65,7 +66,8 @@ func checkThirdPartyKey(s RRset) error {
 	return nil
 }
 
-// takes says whether the zone's own records leave no room for others of a type.
+// isReserved reports whether the zone's managed records exclude user-supplied records of type t at
+// owner.
 func (m managedNames) isReserved(apex, owner Name, t Type) bool {
 	switch {
 	case owner == apex:
@@ -76,13 +78,13 @@ func (m managedNames) isReserved(apex, owner Name, t Type) bool {
 	return owner == m.click || owner == m.dmarc || owner == m.keys
 }
 
-// checkBesideSPF checks TXT records that join a pool's SPF in one RRset.
+// checkTXTBesideSPF validates TXT records that will share an RRset with the pool's SPF record.
 func checkTXTBesideSPF(s RRset) error {
 	if s.TTL != TTLMail {
 		return fmt.Errorf("%s TXT: TTL %d, but it joins the SPF record there, whose TTL is %d (RFC 2181 section 5.2)", s.Owner, s.TTL, TTLMail)
 	}
 	for _, d := range s.Data {
-		// Two SPF records are a permanent error for receivers (RFC 7208 section 4.5).
+		// Receivers treat two SPF records as a permanent error (RFC 7208, section 4.5).
 		if version, _, _ := strings.Cut(joinTXTStrings(string(d)), " "); strings.EqualFold(version, "v=spf1") {
 			return fmt.Errorf("%s TXT: an SPF record is there already, and two are an error (RFC 7208 section 4.5)", s.Owner)
 		}
@@ -90,8 +92,8 @@ func checkTXTBesideSPF(s RRset) error {
 	return nil
 }
 
-// extra adds one RRset that a person wrote, after the checks that need no other RRset. If it refuses
-// the RRset, only an empty node for the name is left behind.
+// addUserRRset adds a user-supplied RRset, after the checks that do not need the complete zone. If
+// it returns an error, it may leave an empty node for the owner name.
 func (b *blockBuilder) addUserRRset(anchor int, s RRset) error {
 	if err := checkStoredRRset(s); err != nil {
 		return err
@@ -122,8 +124,8 @@ func (b *blockBuilder) addUserRRset(anchor int, s RRset) error {
 	return nil
 }
 
-// checkCuts refuses records that could never be answered because a cut is
-// above them, and DS without a cut. All nodes must be there.
+// checkCuts returns an error if a zone cut occludes any record, or if a DS record is not at a cut.
+// All nodes must have been added.
 func (b *blockBuilder) checkCuts(sets []RRset) error {
 	for _, s := range sets {
 		if err := b.checkCut(s); err != nil {
@@ -143,7 +145,7 @@ func (b *blockBuilder) checkCuts(sets []RRset) error {
 	return nil
 }
 
-// checkCut checks one RRset beside the others of its name.
+// checkCut validates s against the delegation at its owner name, if there is one.
 func (b *blockBuilder) checkCut(s RRset) error {
 	bn := b.nodes.find(s.Owner)
 	isAddress := s.Type == TypeA || s.Type == TypeAAAA
@@ -158,8 +160,8 @@ func (b *blockBuilder) checkCut(s RRset) error {
 	return nil
 }
 
-// checkReferral refuses a delegation whose referral would not have the addresses of all name servers
-// (RFC 9471 section 3.1): a query looks for those of so many names alone.
+// checkReferral returns an error if the NS RRset s exceeds the lookup limits, because its referral
+// would then lack required glue (RFC 9471, section 3.1).
 func checkReferral(s RRset) error {
 	labels := 0
 	for _, d := range s.Data {
@@ -171,8 +173,8 @@ func checkReferral(s RRset) error {
 	return nil
 }
 
-// checkHidden refuses an RRset below a cut that is not glue.
-// It looks at this RRset alone: another one at the same name is another line of a file.
+// checkOccluded returns an error if s lies below a zone cut and is not glue. It considers only s,
+// so that the error can be attributed to one line of a zone file.
 func (b *blockBuilder) checkOccluded(s RRset) error {
 	apex := b.anchors[b.nodes.find(s.Owner).anchor].name
 	if string(s.Owner) == apex {

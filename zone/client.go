@@ -16,17 +16,18 @@ import (
 )
 
 const (
-	// askPart is how many questions are sent at once, and askReused after how many a
-	// connection is replaced: servers bound how many they take from one.
+	// maxQueriesPerBatch limits the queries that are sent at once. A connection is replaced after
+	// maxQueriesPerConn queries, because servers limit how many they accept on one connection.
 	maxQueriesPerBatch, maxQueriesPerConn = 1024, 2048
-	// askWrite is how long a server may take to take questions.
+	// clientWriteTimeout limits the time to write a batch of queries.
 	clientWriteTimeout = 2 * time.Second
-	// askDeadline bounds an exchange whose caller set no limit, and askSilence how long
-	// a connection may be silent before it is not used again: its server may be gone.
+	// clientQueryTimeout limits each call of [Client.Query]. A connection that has delivered no
+	// reply for clientStallTimeout when an exchange fails is closed, because its server may be
+	// gone.
 	clientQueryTimeout, clientStallTimeout = 10 * time.Second, 500 * time.Millisecond
 )
 
-// Question is what an authoritative server is asked.
+// A Question is the name and type of a DNS query.
 type Question struct {
 	Name Name
 	Type Type
@@ -34,7 +35,7 @@ type Question struct {
 
 func (q Question) String() string { return q.Type.String() + " of " + q.Name.String() }
 
-// message asks it, without recursion and without EDNS.
+// packQuery returns a query for q in wire format, without the RD flag or EDNS.
 func (q Question) packQuery(id uint16) ([]byte, error) {
 	m := new(dns.Msg)
 	m.SetQuestion(q.Name.String(), uint16(q.Type))
@@ -46,32 +47,33 @@ func (q Question) packQuery(id uint16) ([]byte, error) {
 	return wire, nil
 }
 
-// Client asks authoritative servers over TCP, one connection a server, which is kept
-// for as long as the server does; the questions of all callers are pipelined on it
-// (RFC 7766 section 6.2.1.1). Safe for concurrent use.
+// A Client queries authoritative servers over TCP. It keeps one connection to each server and
+// pipelines the queries of all callers on it (RFC 7766, section 6.2.1.1). It is safe for concurrent
+// use.
 type Client struct {
-	localResponders sync.Pool // of *mirror
+	localResponders sync.Pool // of *localResponder
 
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu      sync.Mutex
 	servers map[string]*clientServer
 	closed  bool
 }
 
-// askServer is the connection to one server.
+// A clientServer holds a [Client]'s connection to one server.
 type clientServer struct {
-	dialing chan struct{} // holds one value while somebody dials
-	conn    *clientConn   // nil: none yet; guarded by Client.mu
+	dialing chan struct{} // semaphore that is held while dialing
+	conn    *clientConn   // nil before the first dial; guarded by Client.mu
 }
 
-// NewClient makes a Client whose PropagationCheck compares replies with those of a tree. Close it.
+// NewClient returns a client whose propagation checks compare replies with those of the given
+// index. The caller must close it.
 func NewClient(idx *Index) *Client {
 	c := &Client{servers: make(map[string]*clientServer)}
 	c.localResponders.New = func() any { return &localResponder{NewResponder(idx, ""), make([]byte, 0, MaxTCPSize)} }
 	return c
 }
 
-// Close ends its connections.
+// Close closes the client's connections.
 func (c *Client) Close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -83,8 +85,8 @@ func (c *Client) Close() {
 	}
 }
 
-// Ask gives a server's replies, in the order of the questions, with ID 0. The error
-// is of the connection: nothing is known then.
+// Query sends questions to server and returns the replies in the same order, in wire format and
+// with their IDs set to 0. If it returns an error, it returns no replies.
 func (c *Client) Query(ctx context.Context, server string, questions []Question) ([][]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, clientQueryTimeout)
 	defer cancel()
@@ -100,7 +102,8 @@ func (c *Client) Query(ctx context.Context, server string, questions []Question)
 	return replies, nil
 }
 
-// ask sends the questions, and repeats them once if the server had closed the kept connection.
+// queryWithRetry sends one batch of questions. It retries if a reused connection fails, because the
+// server may have closed it.
 func (c *Client) queryWithRetry(ctx context.Context, server string, questions []Question) ([][]byte, error) {
 	for {
 		cc, reused, err := c.getConn(ctx, server, len(questions))
@@ -114,14 +117,15 @@ func (c *Client) queryWithRetry(ctx context.Context, server string, questions []
 	}
 }
 
-// connection finds the one that is kept, or makes one.
+// getConn returns a connection to server with capacity for numQueries more queries, and reports
+// whether it was reused rather than dialed.
 func (c *Client) getConn(ctx context.Context, server string, numQueries int) (cc *clientConn, reused bool, err error) {
 	s, cc := c.reusableConn(server, numQueries)
 	if cc != nil {
 		return cc, true, nil
 	}
 	select {
-	case s.dialing <- struct{}{}: // of many who come at once one dials
+	case s.dialing <- struct{}{}: // only one of several concurrent callers dials
 		defer func() { <-s.dialing }()
 	case <-ctx.Done():
 		return nil, false, ctx.Err()
@@ -146,7 +150,8 @@ func (c *Client) getConn(ctx context.Context, server string, numQueries int) (cc
 	return cc, false, nil
 }
 
-// kept finds the connection that is kept and takes so many more questions, or nil.
+// reusableConn returns the entry for server, and its open connection if numQueries queries could be
+// reserved on it. Otherwise the connection is nil.
 func (c *Client) reusableConn(server string, numQueries int) (*clientServer, *clientConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -161,24 +166,25 @@ func (c *Client) reusableConn(server string, numQueries int) (*clientServer, *cl
 	return s, s.conn
 }
 
-// askConn is a connection with questions under way.
+// A clientConn is a TCP connection that carries pipelined queries.
 type clientConn struct {
 	conn net.Conn
-	done chan struct{} // closed when the connection has ended
+	done chan struct{} // closed when readLoop exits
 
-	writeMu sync.Mutex // one message after the other
+	writeMu sync.Mutex // serializes writes to conn
 
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu         sync.Mutex
 	numQueries int
 	lastID     uint16
-	lastReply  time.Time // when the last reply came
+	lastReply  time.Time
 	pending    map[uint16]pendingQuery
 }
 
-// asking is a question under way. Its replies belong to the caller once all are there.
+// A pendingQuery is a query that awaits its reply. The caller owns the batch's replies once all of
+// them have arrived.
 type pendingQuery struct {
-	question []byte // as sent, from the header on
+	question []byte // the query as sent, without its header
 	batch    *queryBatch
 	index    int
 }
@@ -189,8 +195,8 @@ type queryBatch struct {
 	done      chan struct{}
 }
 
-// take says whether the connection may carry so many more questions. If not, the connection closes
-// when all its questions are answered.
+// reserve reserves capacity for n more queries and reports whether it succeeded. If the connection
+// is exhausted, it is closed as soon as no queries are pending.
 func (cc *clientConn) reserve(n int) bool {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
@@ -208,7 +214,8 @@ func (cc *clientConn) reserve(n int) bool {
 	return true
 }
 
-// retire closes a used up connection that has nothing under way.
+// closeIfExhausted closes the connection if it has reached maxQueriesPerConn and no queries are
+// pending. The caller must hold cc.mu.
 func (cc *clientConn) closeIfExhausted() {
 	if cc.numQueries >= maxQueriesPerConn && len(cc.pending) == 0 {
 		cc.conn.Close()
@@ -256,12 +263,13 @@ func (cc *clientConn) exchange(ctx context.Context, questions []Question) ([][]b
 	return nil, err
 }
 
-// begin gives questions their IDs and makes the octets to send.
+// registerQueries assigns IDs to questions and marks them as pending. It returns the
+// length-prefixed queries and their IDs.
 func (cc *clientConn) registerQueries(b *queryBatch, questions []Question) (out []byte, ids []uint16, err error) {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
 	for i, q := range questions {
-		cc.lastID++ // no ID is used twice: a connection is given up long before
+		cc.lastID++ // the connection is replaced long before IDs wrap around
 		wire, err := q.packQuery(cc.lastID)
 		if err != nil {
 			return nil, nil, err
@@ -273,7 +281,7 @@ func (cc *clientConn) registerQueries(b *queryBatch, questions []Question) (out 
 	return out, ids, nil
 }
 
-// read hands replies to those who ask.
+// readLoop delivers replies to the waiting callers until the connection fails.
 func (cc *clientConn) readLoop() {
 	defer close(cc.done)
 	defer cc.conn.Close()
@@ -292,13 +300,14 @@ func (cc *clientConn) readLoop() {
 	}
 }
 
-// deliver hands a reply to its caller; false for one that no server of ours sends.
+// deliver stores a reply in its batch. It returns false if the reply does not repeat the question
+// that was sent with that ID.
 func (cc *clientConn) deliver(id uint16, reply []byte) bool {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
 	pq, ok := cc.pending[id]
 	if !ok {
-		return true // the caller has given up
+		return true // the caller is no longer waiting
 	}
 	if !bytes.HasPrefix(reply[headerSize:], pq.question) {
 		return false
@@ -314,14 +323,16 @@ func (cc *clientConn) deliver(id uint16, reply []byte) bool {
 	return true
 }
 
-// TextAnswer is what a server answered for a name's TXT.
+// A TXTAnswer is a server's answer to a TXT query.
 type TXTAnswer struct {
-	Text string // of the one record, its strings joined
-	// Problem is why there is no Text: "NXDOMAIN", "no TXT record"; empty otherwise.
+	Text string // the concatenated strings of the only record
+	// Problem explains why there is no Text, such as "NXDOMAIN" or "no TXT record". It is empty on
+	// success.
 	Problem string
 }
 
-// Texts asks a server for the TXT of names, in their order.
+// QueryTXT queries server for the TXT record of each name and returns the answers in the same
+// order.
 func (c *Client) QueryTXT(ctx context.Context, server string, names []Name) ([]TXTAnswer, error) {
 	questions := make([]Question, len(names))
 	for i, n := range names {

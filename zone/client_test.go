@@ -20,7 +20,7 @@ func newTestClient(t testing.TB, idx *Index) (*Client, context.Context) {
 	return client, ctx
 }
 
-// questionsOf are of each outcome that removes or shows something.
+// sampleQuestions returns questions that result in answers, NODATA, NXDOMAIN and REFUSED.
 func sampleQuestions(t testing.TB) []Question {
 	t.Helper()
 	var list []Question
@@ -68,7 +68,7 @@ func TestClientSharesOneConnection(t *testing.T) {
 
 func TestClientReconnectsAfterServerCloses(t *testing.T) {
 	l := defaultLimits()
-	l.maxQueriesPerConn = 9 // then the server ends a connection, in the middle of a part
+	l.maxQueriesPerConn = 9 // the server closes each connection in the middle of a batch
 	s := startTestServer(t, l, "127.0.0.1")
 	client, ctx := newTestClient(t, newPacketTestIndex(t))
 	for range 20 {
@@ -86,7 +86,8 @@ func TestClientReconnectsAfterServerCloses(t *testing.T) {
 	}
 }
 
-// fake answers the questions of each connection by a function; nil: not at all.
+// fakeServer starts a TCP server that replies to each query with the result of answer, or not at
+// all if that is nil. It returns the server's address.
 func fakeServer(t testing.TB, answer func(query []byte) []byte) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -126,7 +127,7 @@ func TestClientRejectsMismatchedReply(t *testing.T) {
 	server := fakeServer(t, func(query []byte) []byte {
 		reply := append([]byte{}, query...)
 		reply[2] |= 0x80
-		reply[headerSize+1] ^= 1 // another name
+		reply[headerSize+1] ^= 1 // change the name
 		return reply
 	})
 	if _, err := client.Query(ctx, server, sampleQuestions(t)[:1]); err == nil || !strings.Contains(err.Error(), server) {
@@ -138,8 +139,8 @@ func TestClientRejectsMismatchedReply(t *testing.T) {
 	}
 }
 
-// A server that falls silent may have gone without a word: the connection to it is
-// not used again.
+// An unresponsive server may have vanished without closing the connection, so the client must not
+// reuse it.
 func TestClientDropsUnresponsiveConnection(t *testing.T) {
 	client, ctx := newTestClient(t, newPacketTestIndex(t))
 	unresponsive := true
@@ -172,8 +173,7 @@ func TestClientDropsUnresponsiveConnection(t *testing.T) {
 	}
 }
 
-// TestPropagationCheckHoldsWhatAServerSaysAgainstTheTree: what is there, what is not, and what
-// is refused; serials aside.
+// The check compares answers, negative answers and refusals, but ignores SOA serials.
 func TestPropagationCheckComparesServerWithIndex(t *testing.T) {
 	s := startTestServer(t, defaultLimits(), "127.0.0.1")
 	matching := newPacketTestIndex(t)
@@ -190,7 +190,7 @@ func TestPropagationCheckComparesServerWithIndex(t *testing.T) {
 	if err != nil || !strings.Contains(mismatch, "answers otherwise to TXT of short.p-dns.test.: 1 records") {
 		t.Errorf("%s, %v", mismatch, err)
 	}
-	if len(check.pending) != len(sampleQuestions(t))-1 { // both refuse elsewhere.example
+	if len(check.pending) != len(sampleQuestions(t))-1 { // both sides refuse elsewhere.example
 		t.Errorf("%d are open", len(check.pending))
 	}
 	if mismatch, err := check.Poll(ctx); mismatch == "" || err != nil {

@@ -9,20 +9,21 @@ import (
 	"github.com/miekg/dns"
 )
 
-// comparePart is how many questions Compare sends at once: servers that others run take fewer than ours.
+// compareBatchSize is the number of queries that [Client.Compare] sends at once. Third-party
+// servers accept fewer pipelined queries than authd does.
 const compareBatchSize = 100
 
-// Difference is a question that two servers answer differently.
+// A Difference describes a question that two servers answer differently.
 type Difference struct {
-	Index    int // in the list of questions
+	Index    int // position in the list of questions
 	Old, New string
 }
 
-// Nothing is the answer in a Difference if there are no such records.
+// NoRecords is the answer in a [Difference] for a server that has no records of the requested type.
 const NoRecords = "nothing"
 
-// Compare asks two servers the same questions, and lists where their records differ. TTLs, the order
-// of records, and where a text is cut do not count.
+// Compare sends the same questions to two servers and returns those for which their records differ.
+// It ignores TTLs, the order of records, and how TXT data is split into strings.
 func (c *Client) Compare(ctx context.Context, old, new string, questions []Question) ([]Difference, error) {
 	var diffs []Difference
 	for start := 0; start < len(questions); start += compareBatchSize {
@@ -50,7 +51,8 @@ func (c *Client) Compare(ctx context.Context, old, new string, questions []Quest
 	return diffs, nil
 }
 
-// recordsIn are the records of a type in a reply, or why there are none.
+// summarizeRecords returns the records of type t in reply as normalized text. If there are none, it
+// returns the error RCODE, the CNAME target, or [NoRecords].
 func summarizeRecords(reply []byte, t Type) (string, error) {
 	var m dns.Msg
 	if err := m.Unpack(reply); err != nil {
@@ -78,7 +80,7 @@ func summarizeRecords(reply []byte, t Type) (string, error) {
 		slices.Sort(records)
 		return strings.Join(records, ", "), nil
 	case alias != "":
-		return alias, nil // into a zone that the server does not answer
+		return alias, nil // the target is in a zone that the server does not serve
 	}
 	return NoRecords, nil
 }

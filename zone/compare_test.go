@@ -9,7 +9,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// answering is a name server over TCP that has a few records, and refuses other zones.
+// startStaticServer starts a TCP name server that serves records and refuses names outside
+// old.test. It returns the server's address.
 func startStaticServer(t *testing.T, records ...string) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -36,7 +37,7 @@ func startStaticServer(t *testing.T, records ...string) string {
 			t.Error(err)
 		}
 	})}
-	go func() { _ = s.ActivateAndServe() }() // ends with the listener
+	go func() { _ = s.ActivateAndServe() }() // returns when the listener is closed
 	t.Cleanup(func() { ln.Close() })
 	return ln.Addr().String()
 }
@@ -60,7 +61,7 @@ func TestCompareReportsDifferingAnswers(t *testing.T) {
 	addQuestions("alias.old.test", TypeA)
 	addQuestions("gone.old.test", TypeA, TypeAAAA)
 	addQuestions("other.test", TypeA)
-	for len(questions) < 3*compareBatchSize { // several requests
+	for len(questions) < 3*compareBatchSize { // span several batches
 		addQuestions("same.old.test", TypeTXT)
 	}
 	addQuestions("moved.old.test", TypeA)

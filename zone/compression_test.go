@@ -5,15 +5,15 @@ import (
 	"testing"
 )
 
-// The names of an SOA are compressed (RFC 3597 section 4 allows it): of a
-// platform zone's to its owner, of a customer's RNAME to the end of MNAME.
+// The names in an SOA record are compressed, as RFC 3597, section 4, allows. In a platform zone
+// both point to the owner. In a delegated zone, RNAME points to the suffix of MNAME.
 func TestSOANamesAreCompressed(t *testing.T) {
 	idx := newTestIndex(t, delegatedPlan(t, "send.customer.test", testID))
 	r := NewResponder(idx, "")
 	for _, c := range []struct{ qname, data string }{
 		{"nothing.p.example", "\x03ns1\xc0\x14\x0ahostmaster\xc0\x14"},
 		{"p.example", "\x03ns1\xc0\x0c\x0ahostmaster\xc0\x0c"},
-		// The SOA is at 44, its data at 56, and p.example 31 octets into MNAME.
+		// The SOA record is at offset 44, its data at 56, and p.example is 31 bytes into MNAME.
 		{"nothing.send.customer.test", "\x1a" + testID + "\x03ns1\x01p\x07example\x00\x0ahostmaster\xc0\x57"},
 	} {
 		qname := mustParseName(t, c.qname)

@@ -5,54 +5,55 @@ import (
 	"math/bits"
 )
 
-// CookieSecret is a key of server cookies (RFC 9018 section 4.4). Whoever has it can
-// get past the rate limits with forged addresses, and do nothing else.
+// A CookieSecret is the key from which server cookies are computed (RFC 9018, section 4.4). An
+// attacker who learns it can bypass the rate limits with forged addresses, but gains nothing else.
 type CookieSecret [16]byte
 
-// CookieSecrets are what server cookies are made and recognised with. All nodes
-// behind one name need the same (RFC 9018 section 5).
+// CookieSecrets holds the keys that create and verify server cookies. All nodes behind one name
+// server name must use the same secrets (RFC 9018, section 5).
 type CookieSecrets struct {
-	// Current makes cookies; zero: cookies are neither made nor looked at.
+	// Current creates and verifies cookies. If it is zero, cookies are disabled.
 	Current CookieSecret
-	// Previous is recognised besides; zero: there is none.
+	// Previous is also accepted for verification, unless it is zero.
 	Previous CookieSecret
 }
 
-// Sizes of a COOKIE option (RFC 7873 section 4) and ages of ours in seconds (RFC
-// 9018 section 4.3).
+// Sizes of the COOKIE option in bytes (RFC 7873, section 4), and limits on the age of a server
+// cookie in seconds (RFC 9018, section 4.3).
 const (
 	optionCookie        = 10
 	clientCookieSize    = 8
-	serverCookieSize    = 16 // of ours; others' are 8 to 32
+	serverCookieSize    = 16 // as issued by authd; other servers use 8 to 32
 	minServerCookieSize = 8
 	maxServerCookieSize = 32
 	cookieSize          = clientCookieSize + serverCookieSize
 
 	cookieVersion      = 1
 	maxCookieAge       = 3600
-	cookieRenewAge     = 1800 // an older one is renewed while it still counts
-	maxCookieClockSkew = 300  // another node's clock may be ahead of ours
+	cookieRenewAge     = 1800 // an older cookie is still valid, but is replaced in the reply
+	maxCookieClockSkew = 300  // another node's clock may be ahead
 )
 
-// cookieState is what a query's cookie says of its sender.
+// A cookieState is the result of verifying the cookie in a query.
 type cookieState uint8
 
 const (
-	cookieNone       cookieState = iota // no cookie, or we have no secrets
-	cookieClientOnly                    // a client that has not learnt our cookie yet
-	cookieValid                         // our cookie: the address is not forged
-	cookieInvalid                       // not ours, or too old
+	cookieNone       cookieState = iota // the query has no cookie, or cookies are disabled
+	cookieClientOnly                    // the client has not received a server cookie yet
+	cookieValid                         // a valid server cookie, so the address is not forged
+	cookieInvalid                       // a server cookie that is incorrect or has expired
 )
 
-// cookieFits says whether a COOKIE option may be that long. Others are format
-// errors (RFC 7873 section 5.2.2).
+// isValidCookieLength reports whether a COOKIE option may have the given length. Any other length
+// is a format error (RFC 7873, section 5.2.2).
 func isValidCookieLength(length int) bool {
 	server := length - clientCookieSize
 	return server == 0 || server >= minServerCookieSize && server <= maxServerCookieSize
 }
 
-// judge says what a query's cookie proves, and writes the cookie to answer with into
-// reply: the client's half and ours, renewed where it is due.
+// verify checks the cookie of a query. Unless it returns cookieNone, it stores the cookie for the
+// response in reply: the client cookie followed by a server cookie, which is renewed if necessary.
+// now is in Unix seconds.
 func (s *CookieSecrets) verify(reply *[cookieSize]byte, cookie []byte, from *querySource, now uint32) cookieState {
 	if len(cookie) == 0 || from.length == 0 || s == nil || s.Current == (CookieSecret{}) {
 		return cookieNone
@@ -62,7 +63,7 @@ func (s *CookieSecrets) verify(reply *[cookieSize]byte, cookie []byte, from *que
 		state = cookieInvalid
 		if len(cookie) == cookieSize && cookie[clientCookieSize] == cookieVersion {
 			issuedAt := binary.BigEndian.Uint32(cookie[clientCookieSize+4:])
-			age := int32(now - issuedAt) // serial numbers (RFC 1982): the clock wraps in 2106
+			age := int32(now - issuedAt) // serial number arithmetic (RFC 1982); the timestamp wraps in 2106
 			if age <= maxCookieAge && age >= -maxCookieClockSkew {
 				got := binary.LittleEndian.Uint64(cookie[cookieSize-8:])
 				switch {
@@ -85,8 +86,8 @@ func (s *CookieSecrets) verify(reply *[cookieSize]byte, cookie []byte, from *que
 	return state
 }
 
-// hash is the last part of a server cookie: over the client's half, version,
-// reserved octets and time, and the client's address (RFC 9018 section 4.4).
+// hash returns the hash field of a server cookie. It covers the client cookie, version, reserved
+// bytes, timestamp and client address (RFC 9018, section 4.4).
 func (s *CookieSecret) hash(cookie []byte, from *querySource) uint64 {
 	const prefixSize = clientCookieSize + 8
 	var input [prefixSize + 16]byte
@@ -95,7 +96,7 @@ func (s *CookieSecret) hash(cookie []byte, from *querySource) uint64 {
 	return sipHash(s, input[:prefixSize+from.length])
 }
 
-// sipHash is SipHash-2-4 with 64 bits of output.
+// sipHash returns the 64-bit SipHash-2-4 of data.
 func sipHash(key *CookieSecret, data []byte) uint64 {
 	k0, k1 := binary.LittleEndian.Uint64(key[:]), binary.LittleEndian.Uint64(key[8:])
 	v0, v1 := k0^0x736f6d6570736575, k1^0x646f72616e646f6d
@@ -122,7 +123,7 @@ func sipHash(key *CookieSecret, data []byte) uint64 {
 	return v0 ^ v1 ^ v2 ^ v3
 }
 
-// sipRound takes and gives values, so that they stay in registers.
+// sipRound performs one SipHash round. It passes the state by value to keep it in registers.
 func sipRound(v0, v1, v2, v3 uint64) (uint64, uint64, uint64, uint64) {
 	v0 += v1
 	v2 += v3

@@ -18,7 +18,8 @@ func unhex(t testing.TB, text string) []byte {
 
 func cookieSecretFromHex(t testing.TB, text string) CookieSecret { return CookieSecret(unhex(t, text)) }
 
-// The vectors of the algorithm's authors: key 00 to 0f, input 00, 00 01, ….
+// The vectors are from the SipHash authors: the key is bytes 00 to 0f, and the input is bytes 00,
+// 01 and so on.
 func TestSipHashReferenceVectors(t *testing.T) {
 	var key CookieSecret
 	var input [64]byte
@@ -33,7 +34,7 @@ func TestSipHashReferenceVectors(t *testing.T) {
 	}
 }
 
-// RFC 9018 appendix A, and what section 4.3 says of age.
+// The cases are the test vectors of RFC 9018, appendix A, and the age limits of section 4.3.
 func TestServerCookies(t *testing.T) {
 	const (
 		first  = "2464c4abcf10c957010000005cf79f111f8130c3eee29480"
@@ -111,8 +112,8 @@ func BenchmarkServerCookie(b *testing.B) {
 	}
 }
 
-// A secret that is not set recognises nothing: who knows that it is all zeroes
-// could make cookies for any address.
+// An unset Previous secret must not validate anything, or an attacker could use the all-zero key to
+// forge cookies for any address.
 func TestZeroSecretValidatesNoCookie(t *testing.T) {
 	from := newQuerySource(netip.MustParseAddr("192.0.2.1"), false)
 	const now = 1_800_000_000
@@ -138,7 +139,7 @@ func TestZeroSecretValidatesNoCookie(t *testing.T) {
 			t.Errorf("%s: %d, want %d", desc, got, c.want)
 		}
 	}
-	// A good one is repeated for half an hour, and made anew from then on.
+	// A valid cookie is echoed for half an hour and renewed after that.
 	old := makeCookie(&secrets.Current, cookieVersion)
 	for age, wantSame := range map[uint32]bool{cookieRenewAge: true, cookieRenewAge + 1: false} {
 		if got := secrets.verify(&reply, old, &from, now+age); got != cookieValid || (string(reply[:]) == string(old)) != wantSame {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// 10,000 idle and slow connections at the limits of production.
+// This runs 10,000 idle and slow connections against the production limits.
 func TestTCPAvailableWithTenThousandConnections(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)

@@ -7,26 +7,28 @@ import (
 	"github.com/miekg/dns"
 )
 
-// difference is one question that another server answers in another way. A rule
-// takes out of both replies what it explains.
+// A replyDiff holds authd's reply and another server's reply to the same query. Rules edit the
+// replies to remove the differences that they explain.
 type replyDiff struct {
 	zones        *zoneSet
 	q            diffQuery
 	peer         string
 	ours, theirs *replySummary
-	// overTCP asks one of the two again, where there is room for all.
+	// overTCP repeats the query over TCP, where nothing is truncated, to authd or to the other
+	// server.
 	overTCP func(ours bool) *replySummary
 }
 
-// rule explains a kind of difference: both ways are right, or theirs is wrong.
+// A diffRule describes one kind of acceptable difference, in which either both replies are correct
+// or the other server's is wrong.
 type diffRule struct {
 	name      string
 	rationale string
-	// apply removes the difference from both replies, where it is of this kind.
+	// apply removes this kind of difference from the replies, if it is present.
 	apply func(d *replyDiff)
 }
 
-// differences are all that are known. Each is applied in turn.
+// diffRules lists all known differences from Knot and NSD. The rules are applied in order.
 var diffRules = []diffRule{
 	{"a reply that is cut holds what fits, or nothing", "RFC 2181 section 9: what is there is to be ignored, and asked for over TCP", func(d *replyDiff) {
 		if d.ours.tc && d.theirs.tc && len(d.ours.answer) == 0 {
@@ -119,7 +121,7 @@ var diffRules = []diffRule{
 	}},
 }
 
-// names are those of the chain in our answer.
+// cnameChain returns the names of the CNAME chain in authd's answer, starting with the query name.
 func (d *replyDiff) cnameChain() []Name {
 	chain := []Name{d.q.name}
 	for {
@@ -131,7 +133,7 @@ func (d *replyDiff) cnameChain() []Name {
 	}
 }
 
-// target is where the CNAME of a name in our answer points; empty: it has none.
+// cnameTarget returns the target of n's CNAME record in authd's answer, or "" if there is none.
 func (d *replyDiff) cnameTarget(n Name) Name {
 	for _, line := range d.ours.answer {
 		fields := strings.SplitN(line, " ", 5)
@@ -143,7 +145,7 @@ func (d *replyDiff) cnameTarget(n Name) Name {
 	return ""
 }
 
-// without leaves out the lines that drop names.
+// filterLines returns a copy of lines without the records for which drop returns true.
 func (d *replyDiff) filterLines(lines []string, drop func(line string, owner Name) bool) []string {
 	return slices.DeleteFunc(slices.Clone(lines), func(line string) bool {
 		owner, err := ParseName(line[:strings.IndexByte(line, ' ')])
@@ -151,8 +153,8 @@ func (d *replyDiff) filterLines(lines []string, drop func(line string, owner Nam
 	})
 }
 
-// shadowed says whether a name in a zone within another of ours is, or lies
-// below, a name that the outer zone has within the inner one.
+// isShadowed reports whether n lies in a child zone, at or below a name for which the parent zone
+// also has data.
 func (zs *zoneSet) isShadowed(n Name) bool {
 	inner := zs.zoneOf(n)
 	if inner == nil {
@@ -173,10 +175,10 @@ func (zs *zoneSet) isShadowed(n Name) bool {
 	return false
 }
 
-// is says whether a reply has an RCODE.
+// hasRcode reports whether the reply has the given RCODE.
 func (s *replySummary) hasRcode(rcode string) bool { return strings.HasPrefix(s.header, rcode+" ") }
 
-// contains says whether all lines of part are in list.
+// containsAll reports whether list contains every line of part.
 func containsAll(list, part []string) bool {
 	for _, line := range part {
 		if !slices.Contains(list, line) {
@@ -186,8 +188,9 @@ func containsAll(list, part []string) bool {
 	return true
 }
 
-// chain follows the aliases of our answer: the records of names in the first
-// zone, and the first name outside it.
+// splitChainAtZone follows the CNAME chain in authd's answer. It returns the records that belong to
+// the query name's zone and the last name reached, and reports whether that name is outside the
+// zone.
 func (d *replyDiff) splitChainAtZone() (inside []string, next Name, crossed bool) {
 	cur := d.q.name
 	first := d.zones.zoneOf(cur)
@@ -218,8 +221,8 @@ func (d *replyDiff) splitChainAtZone() (inside []string, next Name, crossed bool
 	return inside, cur, false
 }
 
-// foreign says whether our answer ends in an alias to a name in the zone of
-// another tenant than the first that it was in.
+// crossesTenants reports whether the CNAME chain in authd's answer leads from one tenant's zone
+// into another's.
 func (d *replyDiff) crossesTenants() bool {
 	cur, tenant := d.q.name, uint32(0)
 	for range 2 * maxCNAMEHops {
@@ -241,7 +244,7 @@ func (d *replyDiff) crossesTenants() bool {
 	return false
 }
 
-// zoneOf is the zone that a name is in; nil: none of ours.
+// zoneOf returns the closest zone that contains n, or nil if there is none.
 func (zs *zoneSet) zoneOf(n Name) *generatedZone {
 	var best *generatedZone
 	for i := range zs.zones {
@@ -252,8 +255,8 @@ func (zs *zoneSet) zoneOf(n Name) *generatedZone {
 	return best
 }
 
-// explain applies the rules until the replies are equal, and says in what they
-// still differ; it counts the rules that made them more alike.
+// applyDiffRules applies the rules until the replies are equal. It returns the part in which they
+// still differ, or "". It increments used[i] if rule i changed a reply.
 func applyDiffRules(d *replyDiff, used []int) string {
 	remaining := firstDifference(d.ours, d.theirs)
 	for i, rule := range diffRules {

@@ -23,20 +23,20 @@ import (
 	"github.com/miekg/dns"
 )
 
-// realmDefault is a seed whose realms have every kind of difference.
+// defaultZoneSeed is a seed whose zones trigger every rule in diffRules.
 const defaultZoneSeed = 100
 
 var zoneSeed = flag.Uint64("realm", defaultZoneSeed, "seed of the zones and questions that other servers are compared on")
 
-// How many realms are compared, and how many questions are asked about each.
+// These set the size of the differential test.
 const (
 	numZoneSets       = 6
 	queriesPerZoneSet = 4000
 )
 
-// TestDifferentialAgainstKnotAndNSD loads the same zones into Knot and NSD and
-// asks all three the same questions. Each difference has to be explained by one
-// of the rules in differential_rules_test.go, and each rule has to explain some.
+// TestDifferentialAgainstKnotAndNSD loads the same zones into authd, Knot and NSD, and sends all
+// three the same queries. Every difference must be explained by one of diffRules, and every rule
+// must explain at least one difference.
 func TestDifferentialAgainstKnotAndNSD(t *testing.T) {
 	zonetest.RequirePrograms(t, "knotd", "nsd")
 	c := &diffRun{ruleHits: make([]int, len(diffRules))}
@@ -48,20 +48,20 @@ func TestDifferentialAgainstKnotAndNSD(t *testing.T) {
 		t.Errorf("%d answers compared", c.compared)
 	}
 	for i, rule := range diffRules {
-		if c.ruleHits[i] == 0 && *zoneSeed == defaultZoneSeed { // a draw need not have all of it
+		if c.ruleHits[i] == 0 && *zoneSeed == defaultZoneSeed { // other seeds need not trigger every rule
 			t.Errorf("rule %q explains nothing: take it out", rule.name)
 		}
 		t.Logf("%6d %s (%s)", c.ruleHits[i], rule.name, rule.rationale)
 	}
 }
 
-// comparison counts over all realms.
+// A diffRun accumulates the results of the differential test over all zone sets.
 type diffRun struct {
 	compared int
-	ruleHits []int // by rule
+	ruleHits []int // parallel to diffRules
 }
 
-// run compares the answers in one realm.
+// run compares the servers' replies for one set of zones.
 func (c *diffRun) run(zs *zoneSet) {
 	dir := zs.TempDir()
 	peers := []*peerServer{zs.startKnot(dir), zs.startNSD(dir)}
@@ -96,7 +96,7 @@ func (c *diffRun) run(zs *zoneSet) {
 	}
 }
 
-// peer is another server under test.
+// A peerServer is a running third-party name server to compare with.
 type peerServer struct {
 	*testing.T
 	name   string
@@ -107,7 +107,7 @@ type peerServer struct {
 	exited chan struct{}
 }
 
-// journal is what a server says, read while it goes on.
+// A logBuffer collects a server's output, and can be read while the server runs.
 type logBuffer struct {
 	mu   sync.Mutex // guards text
 	text []byte
@@ -126,7 +126,7 @@ func (lb *logBuffer) String() string {
 	return string(lb.text)
 }
 
-// Bounds of what is waited for.
+// Timeouts for the third-party servers.
 const (
 	peerStartTimeout = 20 * time.Second
 	peerReplyTimeout = 3 * time.Second
@@ -175,7 +175,8 @@ func (zs *zoneSet) writeZones(serverDir, conf string) {
 	}
 }
 
-// loopback is an address of loopback whose port is free in both protocols. Nobody else is at the address, so the port stays free.
+// freeLoopbackAddr returns a random loopback address with a port that is free for UDP and TCP.
+// Other tests are unlikely to use the same address, so the port stays free.
 func freeLoopbackAddr(t *testing.T) (addr, address, port string) {
 	t.Helper()
 	for range 50 {
@@ -197,7 +198,7 @@ func freeLoopbackAddr(t *testing.T) (addr, address, port string) {
 	return "", "", ""
 }
 
-// start runs a server until the test ends.
+// startPeer runs a name server until the test ends.
 func (zs *zoneSet) startPeer(program, addr string, arguments ...string) *peerServer {
 	p := &peerServer{T: zs.T, name: program, addr: addr, log: &logBuffer{}, exited: make(chan struct{})}
 	file, err := zonetest.FindProgram(program)
@@ -211,11 +212,11 @@ func (zs *zoneSet) startPeer(program, addr string, arguments ...string) *peerSer
 		zs.Fatal(err)
 	}
 	go func() {
-		_ = c.Wait() // how it ends is not asked
+		_ = c.Wait() // the exit status is irrelevant
 		close(p.exited)
 	}()
 	zs.Cleanup(func() {
-		_ = syscall.Kill(-c.Process.Pid, syscall.SIGTERM) // its children, too
+		_ = syscall.Kill(-c.Process.Pid, syscall.SIGTERM) // signal the whole process group
 		select {
 		case <-p.exited:
 		case <-time.After(5 * time.Second):
@@ -226,7 +227,7 @@ func (zs *zoneSet) startPeer(program, addr string, arguments ...string) *peerSer
 	return p
 }
 
-// await waits until the server answers in every zone.
+// waitUntilServing waits until the server is authoritative for every zone.
 func (p *peerServer) waitUntilServing(zs *zoneSet) {
 	p.Helper()
 	var err error
@@ -260,14 +261,14 @@ func (p *peerServer) servesZone(apex Name) bool {
 	packet = append(packet, 0, byte(TypeSOA), 0, classIN)
 	buf := make([]byte, 65535)
 	if _, err := p.udp.Write(packet); err != nil {
-		return false // nothing listens yet
+		return false // not listening yet
 	}
 	_ = p.udp.SetReadDeadline(time.Now().Add(200 * time.Millisecond))
 	n, err := p.udp.Read(buf)
 	return err == nil && n > 12 && bytes.Equal(buf[12:12+len(apex)], []byte(apex)) && buf[3]&15 == 0 && buf[2]&flagAA != 0
 }
 
-// ask gives the reply to a question.
+// query sends q to the server and returns its reply.
 func (p *peerServer) query(q diffQuery) []byte {
 	p.Helper()
 	buf := make([]byte, 65535)
@@ -295,8 +296,7 @@ func (p *peerServer) query(q diffQuery) []byte {
 	return nil
 }
 
-// askTCP asks over the connection there is, or another where the server has had
-// enough of it.
+// queryTCP sends q over the existing TCP connection, and reconnects if the server has closed it.
 func (p *peerServer) queryTCP(q diffQuery, buf []byte) []byte {
 	p.Helper()
 	message := binary.BigEndian.AppendUint16(nil, uint16(len(q.packet)))
@@ -321,12 +321,12 @@ func (p *peerServer) queryTCP(q diffQuery, buf []byte) []byte {
 	return nil
 }
 
-// said is a reply, in what has to agree.
+// A replySummary holds the parts of a reply that the servers must agree on, in normalized form.
 type replySummary struct {
-	header     string // RCODE, flags, the question as it came back
+	header     string // RCODE, flags, ID and echoed question
 	opt        string
 	tc         bool
-	answer     []string // each sorted, names in lower case
+	answer     []string // each section is sorted and in lower case
 	authority  []string
 	additional []string
 }
@@ -369,7 +369,7 @@ func sortedRecordLines(records []dns.RR) []string {
 
 func (s *replySummary) clone() *replySummary {
 	c := *s
-	return &c // the slices are replaced, never written to
+	return &c // a shallow copy suffices, because rules replace the slices
 }
 
 func (s *replySummary) String() string {
@@ -383,7 +383,8 @@ func (s *replySummary) String() string {
 	return b.String()
 }
 
-// differ says in what two replies differ.
+// firstDifference names the first part in which two replies differ, or returns "" if they are
+// equal.
 func firstDifference(a, b *replySummary) string {
 	switch {
 	case a.header != b.header:

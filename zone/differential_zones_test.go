@@ -10,32 +10,33 @@ import (
 	"github.com/miekg/dns"
 )
 
-// realm is a tree with what it holds written out as zones, for other servers.
+// A zoneSet is a randomly generated [Index] together with the same data as plain zones, which other
+// name servers can load.
 type zoneSet struct {
 	*testing.T
 	random *rand.Rand
 	index  *Index
 	zones  []generatedZone
-	owners []Name // of records, and the names above them
-	cuts   []Name // owners of NS that are no apex
+	owners []Name // all owner names and empty non-terminals
+	cuts   []Name // names with NS records, other than zone apexes
 }
 
-// realmZone is a zone as text has it.
+// A generatedZone holds the records of one zone in a zoneSet.
 type generatedZone struct {
 	apex   Name
-	tenant uint32 // 0: a platform zone
+	tenant uint32 // 0 for a platform zone
 	sets   []RRset
 }
 
-// Sizes of a realm. More zones say no more: what matters is how names lie within
-// one, and beside those of another.
+// These set the size of a zoneSet. More zones would not find more bugs, which depend on how names
+// relate within a zone and across neighboring zones.
 const (
 	zonesPerSet   = 16
-	rrsetsPerZone = 40 // of one zone
+	rrsetsPerZone = 40
 )
 
-// newRealm draws zones of three tenants, domains in mode CNAME and a platform
-// zone, all with extra records of many kinds.
+// newZoneSet generates delegated zones for three tenants, domains in CNAME mode, and a platform
+// zone, with user-supplied records of many types.
 func newZoneSet(t *testing.T, seed uint64) *zoneSet {
 	zs := &zoneSet{T: t, random: rand.New(rand.NewPCG(seed, 1)), index: NewIndex()}
 	e := zs.index.Edit()
@@ -47,15 +48,15 @@ func newZoneSet(t *testing.T, seed uint64) *zoneSet {
 	platformZone := generatedZone{apex: platform.Apex, sets: rendered.RRsets(platform.Serial)}
 	for i := range zonesPerSet {
 		apex := fmt.Sprintf("z%d.customer.test", i)
-		if i >= zonesPerSet-2 { // within another of the same tenant
+		if i >= zonesPerSet-2 { // nested in another zone of the same tenant
 			apex = fmt.Sprintf("b.z%d.customer.test", i-zonesPerSet+2)
 		}
 		p := delegatedPlan(t, apex, zs.domainID(i))
 		p.Tenant = uint32(i%(zonesPerSet-2)%3) + 1
 		switch i {
-		case 0: // has DS records for a zone that is here too
+		case 0: // has a DS record for a child zone that is also served
 			p.Records = []RRset{uncheckedRRset(t, "b."+apex, TypeNS, 300, "ns1.p.example."), uncheckedRRset(t, "b."+apex, TypeDS, 300, "1 13 2 "+strings.Repeat("ab", 32))}
-		case zonesPerSet - 2: // that zone, with aliases for its own top
+		case zonesPerSet - 2: // that child zone, with CNAMEs to its own apex
 			for _, alias := range []string{"d", "e", "f", "g"} {
 				p.Records = append(p.Records, uncheckedRRset(t, alias+"."+apex, TypeCNAME, 300, apex+"."))
 			}
@@ -94,12 +95,12 @@ func newZoneSet(t *testing.T, seed uint64) *zoneSet {
 	return zs
 }
 
-// id is the i-th, 26 base32 characters.
+// domainID returns the i-th domain ID.
 func (zs *zoneSet) domainID(i int) string { return fmt.Sprintf("%c%s", 'a'+i, testID[:25]) }
 
 func (zs *zoneSet) pick(from ...string) string { return from[zs.random.IntN(len(from))] }
 
-// platform draws an operator's records.
+// randomPlatform returns a platform zone with random operator records.
 func (zs *zoneSet) randomPlatform() PlatformPlan {
 	p := testPlatform(zs.T)
 	p.Records = append(p.Records, zs.randomRecords(p.Apex, nil, func(sets []RRset) bool {
@@ -111,7 +112,8 @@ func (zs *zoneSet) randomPlatform() PlatformPlan {
 	return p
 }
 
-// records draws extra records that a zone can have together, and beside those that it has.
+// randomRecords extends sets with random RRsets up to rrsetsPerZone, keeping only combinations that
+// isValid accepts.
 func (zs *zoneSet) randomRecords(apex Name, sets []RRset, isValid func([]RRset) bool) []RRset {
 	for len(sets) < rrsetsPerZone {
 		more := zs.randomRRsets(apex)
@@ -135,7 +137,7 @@ func (zs *zoneSet) randomOwner(apex Name) Name {
 	return mustParseName(zs.T, text+"."+apex.String())
 }
 
-// target is a name that may lie anywhere.
+// randomTarget returns a random name in the same zone, in another zone, or outside all zones.
 func (zs *zoneSet) randomTarget(apex Name) string {
 	switch zs.random.IntN(8) {
 	case 0:
@@ -154,8 +156,9 @@ func (zs *zoneSet) randomTarget(apex Name) string {
 	return zs.randomOwner(apex).String()
 }
 
-// anySet is set without checks: the answer path must also be right about names that are
-// refused in new records. What no zone may hold is found when the zone is rendered.
+// uncheckedRRset is like mustRRset but skips [CheckRecord], because lookups must also be correct
+// for stored records that the API now rejects. Rendering still rejects records that no zone may
+// hold.
 func uncheckedRRset(t testing.TB, owner string, typ Type, ttl uint32, values ...string) RRset {
 	t.Helper()
 	s := RRset{Owner: mustParseName(t, owner), Type: typ, TTL: ttl}
@@ -170,7 +173,7 @@ func uncheckedRRset(t testing.TB, owner string, typ Type, ttl uint32, values ...
 	return s
 }
 
-// draw is one RRset, or a delegation with what belongs to it.
+// randomRRsets returns a random RRset, a CNAME loop, or a delegation with its glue.
 func (zs *zoneSet) randomRRsets(apex Name) []RRset {
 	owner := zs.randomOwner(apex)
 	text := owner.String()
@@ -193,7 +196,7 @@ func (zs *zoneSet) randomRRsets(apex Name) []RRset {
 		return single(TypeSRV, "1 2 5060 "+zs.randomTarget(apex))
 	case 6, 7:
 		return single(TypeCNAME, zs.randomTarget(apex))
-	case 8: // two aliases that lead to each other
+	case 8: // a CNAME loop
 		other := zs.randomOwner(apex).String()
 		return append(single(TypeCNAME, other), uncheckedRRset(zs.T, other, TypeCNAME, ttl, text))
 	case 9, 10:
@@ -207,7 +210,7 @@ func (zs *zoneSet) randomRRsets(apex Name) []RRset {
 	case 14:
 		return single(TypePTR, zs.randomTarget(apex))
 	}
-	long := make([]string, 30) // too much for one datagram
+	long := make([]string, 30) // too large for one datagram
 	for i := range long {
 		long[i] = fmt.Sprintf(`"%d %s"`, i, strings.Repeat("x", 50))
 	}
@@ -215,7 +218,7 @@ func (zs *zoneSet) randomRRsets(apex Name) []RRset {
 	return single(TypeTXT, long...)
 }
 
-// delegation is a cut, with servers below it, beside it or elsewhere.
+// randomDelegation returns the records of a zone cut, whose name servers are below it or elsewhere.
 func (zs *zoneSet) randomDelegation(owner string, ttl uint32) []RRset {
 	below := []string{"ns." + owner, "ns2." + owner}
 	switch zs.random.IntN(4) {
@@ -231,7 +234,7 @@ func (zs *zoneSet) randomDelegation(owner string, ttl uint32) []RRset {
 		uncheckedRRset(zs.T, owner, TypeDS, ttl, "1 13 2 "+strings.Repeat("ab", 32))}
 }
 
-// survey lists the names of the realm.
+// collectNames fills in zs.owners and zs.cuts.
 func (zs *zoneSet) collectNames() {
 	seen := map[Name]bool{}
 	for _, z := range zs.zones {
@@ -247,7 +250,7 @@ func (zs *zoneSet) collectNames() {
 	}
 }
 
-// text is a zone as RFC 1035 section 5 has it.
+// zoneFile returns z in master file format (RFC 1035, section 5).
 func (z generatedZone) zoneFile() string {
 	var b strings.Builder
 	for _, s := range z.sets {
@@ -258,7 +261,7 @@ func (z generatedZone) zoneFile() string {
 	return b.String()
 }
 
-// question is one to all servers.
+// A diffQuery is a query that is sent to all servers under comparison.
 type diffQuery struct {
 	name   Name
 	qtype  Type
@@ -274,7 +277,7 @@ func (q diffQuery) String() string {
 	return fmt.Sprintf("%s %s over %s %x", q.name, q.qtype, transport, q.packet)
 }
 
-// question draws one.
+// randomQuery returns a query with a random name, type, flags, letter case and EDNS record.
 func (zs *zoneSet) randomQuery() diffQuery {
 	q := diffQuery{name: zs.randomQueryName(), tcp: zs.random.IntN(10) == 0}
 	q.qtype = zs.randomQueryType(q.name)
@@ -291,7 +294,7 @@ func (zs *zoneSet) randomQuery() diffQuery {
 	q.packet = header
 	mixed := zs.random.IntN(2) == 0
 	for _, c := range []byte(q.name) {
-		if mixed && c >= 'a' && c <= 'z' && zs.random.IntN(2) == 0 { // no length octet is a letter
+		if mixed && c >= 'a' && c <= 'z' && zs.random.IntN(2) == 0 { // length bytes are never letters
 			c -= 'a' - 'A'
 		}
 		q.packet = append(q.packet, c)
@@ -300,7 +303,7 @@ func (zs *zoneSet) randomQuery() diffQuery {
 	return zs.addRandomOPT(q)
 }
 
-// withOPT adds EDNS, in most of the ways it comes.
+// addRandomOPT usually adds an OPT record to q, with a random size, version, flags or option.
 func (zs *zoneSet) addRandomOPT(q diffQuery) diffQuery {
 	if zs.random.IntN(3) == 0 {
 		return q
@@ -312,11 +315,11 @@ func (zs *zoneSet) addRandomOPT(q diffQuery) diffQuery {
 	case 0:
 		version = byte(zs.random.IntN(255)) + 1
 	case 1:
-		flags = 0x40 // a flag that nobody knows
+		flags = 0x40 // an unassigned flag
 	case 2, 3:
 		flags = 0x80 // DO
 	case 4:
-		options = []byte{0xfd, 0xe9, 0, 2, 1, 2} // 65001, which nobody knows
+		options = []byte{0xfd, 0xe9, 0, 2, 1, 2} // the unassigned option 65001
 	}
 	q.packet[11] = 1
 	q.packet = append(q.packet, 0, 0, 41, byte(size>>8), byte(size), 0, version, flags, 0, 0, byte(len(options)))
@@ -324,7 +327,8 @@ func (zs *zoneSet) addRandomOPT(q diffQuery) diffQuery {
 	return q
 }
 
-// askedName draws a name: one that is there, a missing one, one below, one beside.
+// randomQueryName returns an existing name, a descendant or sibling of one, or occasionally a name
+// outside all zones.
 func (zs *zoneSet) randomQueryName() Name {
 	n := zs.owners[zs.random.IntN(len(zs.owners))]
 	label := func() string { return zs.pick("nothing", "a", "b", "*", "ns", "xyz", `q\.q`, "0") }

@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// checkKeyText refuses the DKIM key of another sender that was cut short on its way: a
-// panel that takes 255 octets of a text loses the rest, and receivers then trust no mail
-// of that sender. Which keys are good is the receivers' to decide.
+// checkDKIMRecord returns an error if text is a third-party DKIM record whose key is truncated or
+// damaged. Some control panels keep only the first 255 bytes of a TXT value, which makes all of
+// that sender's mail fail verification. It does not assess the strength of the key.
 func checkDKIMRecord(text string) error {
 	algorithm, key, hasKey := "rsa", "", false
 	for tag := range strings.SplitSeq(text, ";") {
@@ -25,7 +25,7 @@ func checkDKIMRecord(text string) error {
 		if strings.HasPrefix(text, "v=DKIM1") {
 			return fmt.Errorf("a DKIM record without p=: copy all of it (RFC 6376 section 3.6.1)")
 		}
-		return nil // a policy, or what its owner alone understands
+		return nil // not a key record; possibly a policy
 	}
 	data, err := base64.StdEncoding.DecodeString(key)
 	if err == nil && algorithm == "rsa" && len(data) > 0 {

@@ -6,25 +6,26 @@ import (
 	"slices"
 )
 
-// Editor collects changes to a tree. It is not safe for concurrent use, and
-// only one may be open at a time.
+// An Editor collects changes to an [Index] and publishes them on [Editor.Commit]. It is not safe
+// for concurrent use, and an index may have only one open editor at a time.
 type Editor struct {
 	index         *Index
-	shared        *sharedTables  // a copy; published by Commit
-	tablesCopied  bool           // the copy's pools and platforms are copies, too
-	sharedChanged bool           // a pool or a platform zone was replaced: see recount
-	shards        map[int]*shard // copies of those touched
-	entDeltas     map[Name]int32 // changes of the counts
+	shared        *sharedTables  // a private copy, which Commit publishes
+	tablesCopied  bool           // shared.pools and shared.platforms have been copied too
+	sharedChanged bool           // a pool or platform zone was replaced; see recountENTs
+	shards        map[int]*shard // private copies of the modified shards
+	entDeltas     map[Name]int32 // pending changes to Index.entCounts
 	name          hashedName
 }
 
-// Edit opens an editor.
+// Edit returns a new editor for idx.
 func (idx *Index) Edit() *Editor {
 	c := *idx.shared.Load()
 	return &Editor{index: idx, shared: &c, shards: make(map[int]*shard), entDeltas: make(map[Name]int32)}
 }
 
-// own makes the tables of the editor's copy its own before they are changed.
+// copyTables copies the pool and platform tables before their first modification, because readers
+// may still use the originals.
 func (e *Editor) copyTables() {
 	if e.tablesCopied {
 		return
@@ -37,8 +38,8 @@ func (e *Editor) copyTables() {
 	}
 }
 
-// Put replaces the branch old by the branch new, under all names at which they are found. Either may be
-// zero. old must be in the tree exactly as given, because the tree counts the names above it.
+// Put replaces the answers old with new under all of their anchors. Either may be empty. old must
+// be exactly the value that the index holds, or the counts of empty non-terminals become wrong.
 func (e *Editor) Put(old, new Answers) {
 	before, after := old.servedAnchors(), new.servedAnchors()
 	if slices.Equal(before, after) {
@@ -46,7 +47,7 @@ func (e *Editor) Put(old, new Answers) {
 			e.mutableShard(key).replace(key, old, new)
 		}
 		if old != "" && new != "" && old.Pool() == new.Pool() {
-			return // as nearly always: the names above its records are the same
+			return // the common case: the empty non-terminals are unchanged
 		}
 		e.adjustENTCounts(old, -1)
 		e.adjustENTCounts(new, 1)
@@ -62,7 +63,8 @@ func (e *Editor) Put(old, new Answers) {
 	e.adjustENTCounts(new, 1)
 }
 
-// keys are the hashes under which a branch with these anchors is found, each once.
+// indexKeys returns the distinct index keys of the given anchors, and records their depths in the
+// shared tables.
 func (e *Editor) indexKeys(list []anchor) []uint64 {
 	keys := make([]uint64, 0, 8)
 	for _, a := range list {
@@ -80,7 +82,7 @@ func (e *Editor) indexKeys(list []anchor) []uint64 {
 	return keys
 }
 
-// SetPool replaces the answers of the pool with that number; nil removes it.
+// SetPool adds or replaces the pool with the given number. If p is nil, it removes the pool.
 func (e *Editor) SetPool(number uint32, p *Pool) {
 	e.copyTables()
 	e.sharedChanged = true
@@ -91,8 +93,8 @@ func (e *Editor) SetPool(number uint32, p *Pool) {
 	e.shared.pools[number] = p
 }
 
-// SetPlatform adds or replaces a platform zone, with the counter of its plan; nil
-// removes it.
+// SetPlatform adds or replaces the platform zone with the given number, using the serial from its
+// plan. If p is nil, it removes the zone.
 func (e *Editor) SetPlatform(number uint32, p *Platform) {
 	e.copyTables()
 	e.sharedChanged = true
@@ -105,7 +107,7 @@ func (e *Editor) SetPlatform(number uint32, p *Platform) {
 	slices.SortFunc(e.shared.platforms, func(a, b *platformEntry) int { return cmp.Compare(a.number, b.number) })
 }
 
-// SetSerial sets a platform zone's counter without rendering it again.
+// SetSerial changes the serial of a platform zone without rendering the zone again.
 func (e *Editor) SetSerial(number uint32, serial uint32) {
 	e.copyTables()
 	for i, p := range e.shared.platforms {
@@ -115,8 +117,8 @@ func (e *Editor) SetSerial(number uint32, serial uint32) {
 	}
 }
 
-// Commit publishes everything collected, each touched shard by one pointer.
-// Nothing may be done with the editor afterwards.
+// Commit publishes the changes, with one atomic store per modified shard. The editor must not be
+// used afterwards.
 func (e *Editor) Commit() {
 	e.recountENTs()
 	for n, delta := range e.entDeltas {
@@ -132,7 +134,7 @@ func (e *Editor) Commit() {
 	e.index, e.shared, e.shards = nil, nil, nil
 }
 
-// shard is the editor's copy of the shard of a key.
+// mutableShard returns the editor's private copy of the shard for key.
 func (e *Editor) mutableShard(key uint64) *shard {
 	i := shardIndex(key)
 	if s, ok := e.shards[i]; ok {
@@ -146,10 +148,10 @@ func (e *Editor) mutableShard(key uint64) *shard {
 	return s
 }
 
-// minSlots is the size of a shard's first table.
+// minShardSlots is the initial number of slots in a shard.
 const minShardSlots = 4
 
-// insert adds a branch under a key. It is there once, however often inserted.
+// insert adds b under key, unless that entry already exists.
 func (s *shard) insert(key uint64, b Answers) {
 	if (s.used+1)*5 > len(s.slots)*4 {
 		s.resize(max(minShardSlots, len(s.slots)*3/2))
@@ -164,7 +166,7 @@ func (s *shard) insert(key uint64, b Answers) {
 	s.used++
 }
 
-// replace puts a branch in the place of another.
+// replace replaces old with new under key. If old is not present, it inserts new.
 func (s *shard) replace(key uint64, old, new Answers) {
 	if i, ok := s.findSlot(key, old); ok {
 		s.slots[i].answers = new
@@ -173,15 +175,15 @@ func (s *shard) replace(key uint64, old, new Answers) {
 	s.insert(key, new)
 }
 
-// remove takes a branch away and closes the gap, so that probing never has to
-// step over what is gone.
+// remove deletes the entry for b under key. It shifts later entries into the gap, so that probing
+// needs no tombstones.
 func (s *shard) remove(key uint64, b Answers) {
 	gap, ok := s.findSlot(key, b)
 	if !ok {
 		return
 	}
 	for i := s.nextSlot(gap); s.slots[i].answers != ""; i = s.nextSlot(i) {
-		// A slot may move into the gap if its probing began at or before it.
+		// An entry may move into the gap if its home slot is at or before the gap.
 		if home := s.homeSlot(s.slots[i].hash); (i-home+len(s.slots))%len(s.slots) >= (i-gap+len(s.slots))%len(s.slots) {
 			s.slots[gap] = s.slots[i]
 			gap = i

@@ -2,28 +2,28 @@ package zone
 
 import "fmt"
 
-// An empty non-terminal is a name without records that has names with records below it
-// (RFC 8020). Blocks know their own. This file finds those that exist because of records of
-// other blocks: dkim.P, for example, while a customer has a key there. Secondaries, which
-// have the records alone, then say of each name what we say.
+// An empty non-terminal (ENT) is a name that has no records but has descendants that do (RFC 8020).
+// Each block stores its own ENTs. The code below tracks those that exist because of another block's
+// records, such as dkim.<platform zone> while any domain has a key below it. This makes authd agree
+// with its secondaries, which derive ENTs from the transferred records.
 
-// minENT is the fewest labels of a name that exists only because of others below it:
-// zones, the platform's and customers', have at least two.
+// minENTLabels is the smallest number of labels in an empty non-terminal, given that every zone
+// apex has at least two.
 const minENTLabels = 3
 
-// count counts a branch's records for the names above them.
+// adjustENTCounts adds delta to the counts of the empty non-terminals above each anchor of b.
 func (e *Editor) adjustENTCounts(b Answers, delta int32) {
 	if b == "" {
 		return
 	}
 	c := e.shared
 	if published := e.index.shared.Load(); published.pools[b.Pool()] != nil {
-		c = published // recount makes up for what changes
+		c = published // recountENTs later accounts for changes to the pool
 	}
 	e.adjustENTCountsWith(c, b, delta)
 }
 
-// countIn is count with the pools and platform zones of c.
+// adjustENTCountsWith is like adjustENTCounts, but takes the domain's pool from c.
 func (e *Editor) adjustENTCountsWith(c *sharedTables, b Answers, delta int32) {
 	v := zoneView{b: block(b), pool: c.pools[b.Pool()]}
 	for _, a := range b.servedAnchors() {
@@ -32,10 +32,10 @@ func (e *Editor) adjustENTCountsWith(c *sharedTables, b Answers, delta int32) {
 		if a.kind == anchorTarget {
 			n, ok := findNode(v.b, a.index, e.name.hash[e.name.numLabels], nil)
 			if !ok || n.hasFlag(nodeNameServer) || !v.nodeExists(n) {
-				continue // the names of servers are below ns1.P, which has addresses
+				continue // the parent of a server name, such as ns1, has addresses and is no ENT
 			}
 			if _, ok := e.name.idKey(e.name.numLabels); ok {
-				e.entDeltas[parent] += delta // the zone's apex is next
+				e.entDeltas[parent] += delta // the next ancestor is the zone apex
 				continue
 			}
 		}
@@ -43,15 +43,15 @@ func (e *Editor) adjustENTCountsWith(c *sharedTables, b Answers, delta int32) {
 	}
 }
 
-// countAbove counts for a name and those above it.
+// adjustAncestorCounts adds delta to the counts of n and its ancestors.
 func (e *Editor) adjustAncestorCounts(n Name, delta int32) {
 	for ; n.NumLabels() >= minENTLabels; n = n.Parent() {
 		e.entDeltas[n] += delta
 	}
 }
 
-// recount counts the branches of pools that now give them records where they had none, or
-// none where they had some. That is rare, and costs a search through all branches.
+// recountENTs corrects the counts for all domains whose pool has gained or lost its mail or
+// tracking host records. That is rare, and requires a scan of the whole index.
 func (e *Editor) recountENTs() {
 	if !e.sharedChanged {
 		return
@@ -78,7 +78,7 @@ func (e *Editor) recountENTs() {
 			if entry.answers == "" || isENT(entry.answers) {
 				continue
 			}
-			if _, ok := before[entry.answers.Pool()]; ok && e.indexKeys(entry.answers.servedAnchors())[0] == entry.hash { // each branch once
+			if _, ok := before[entry.answers.Pool()]; ok && e.indexKeys(entry.answers.servedAnchors())[0] == entry.hash { // visit each domain only under its first key
 				e.adjustENTCountsWith(old, entry.answers, -1)
 				e.adjustENTCountsWith(e.shared, entry.answers, 1)
 			}
@@ -86,7 +86,8 @@ func (e *Editor) recountENTs() {
 	}
 }
 
-// places says of each pool where its domains have records because of it.
+// poolRecordPresence returns, by pool number, a comparable summary of whether the pool has mail
+// records and tracking host records.
 func (c *sharedTables) poolRecordPresence() map[uint32]string {
 	presence := make(map[uint32]string, len(c.pools))
 	for number, p := range c.pools {
@@ -95,7 +96,8 @@ func (c *sharedTables) poolRecordPresence() map[uint32]string {
 	return presence
 }
 
-// settle carries a change of a count into the index.
+// commitENTCount adds delta to the count of n, and inserts or removes n's placeholder in the index
+// if the count changes from or to zero.
 func (e *Editor) commitENTCount(n Name, delta int32) {
 	before := e.index.entCounts[n]
 	after := before + delta

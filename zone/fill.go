@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// Fill is Put("", b) for every branch of a list, on all cores where nothing is in
-// the tree yet: a million branches at the start of a node.
+// BulkLoad is equivalent to calling Put("", b) for each b in list. If the index is empty and the
+// list is long, it uses all CPUs, which matters when a node starts with a million domains.
 func (e *Editor) BulkLoad(list []Answers) {
 	numWorkers := runtime.GOMAXPROCS(0)
 	if len(list) < 1000*numWorkers || !e.isEmpty() {
@@ -19,7 +19,7 @@ func (e *Editor) BulkLoad(list []Answers) {
 	e.bulkLoadParallel(numWorkers, list)
 }
 
-// fillOn fills an editor without shards on some cores.
+// bulkLoadParallel loads list into an empty editor using numWorkers goroutines.
 func (e *Editor) bulkLoadParallel(numWorkers int, list []Answers) {
 	workers := make([]*bulkLoadWorker, numWorkers)
 	var wg sync.WaitGroup
@@ -53,7 +53,7 @@ func (e *Editor) bulkLoadParallel(numWorkers int, list []Answers) {
 	}
 }
 
-// blank says whether neither the tree nor the editor has a shard.
+// isEmpty reports whether neither the index nor the editor has any shard.
 func (e *Editor) isEmpty() bool {
 	if len(e.shards) > 0 {
 		return false
@@ -66,12 +66,12 @@ func (e *Editor) isEmpty() bool {
 	return true
 }
 
-// fill is what one core makes of its part of the branches: an editor that is
-// never committed, and the slots in order of their shards.
+// A bulkLoadWorker prepares the index slots for one chunk of a bulk load, grouped by shard. Its
+// Editor only collects depths and ENT counts and is never committed.
 type bulkLoadWorker struct {
 	Editor
 	slots      []indexSlot
-	shardStart []int32 // where a shard's slots begin; one more at the end
+	shardStart []int32 // index of each shard's first slot, followed by len(slots)
 }
 
 func (w *bulkLoadWorker) collect(list []Answers) {
@@ -96,8 +96,8 @@ func (w *bulkLoadWorker) collect(list []Answers) {
 	}
 }
 
-// build makes the shards of a range of what all cores collected, as full as
-// single inserts leave them on average.
+// buildShards builds shards[from:to] from the slots that the workers collected. It sizes each shard
+// to the average load factor that individual inserts would produce.
 func buildShards(workers []*bulkLoadWorker, shards []*shard, from, to int) {
 	for i := from; i < to; i++ {
 		used := 0

@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// The acceptance at its rates, on a quiet machine of two cores or more:
-// go test -tags lab -run 'HundredThousandASecond|TwentyThousandNames' -v ./zone
+// These tests run the flood tests at full rate. They need an idle machine with at least two cores:
+//
+//	go test -tags lab -run 'At100kQPS|At20kQPS' -v ./zone
 func TestUDPFloodAt100kQPS(t *testing.T) {
 	f := floodConfig{sockets: 8, perSecond: 100_000, duration: 10 * time.Second, clientQueries: 100}
 	total := testFlood(t, f)

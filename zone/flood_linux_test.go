@@ -15,25 +15,26 @@ import (
 	"github.com/miekg/dns"
 )
 
-// floodOf is queries of one /24 through sockets, paced in bursts of a millisecond.
+// A floodConfig describes a flood of UDP queries from one /24, which is sent in bursts of a
+// millisecond.
 type floodConfig struct {
 	sockets, perSecond int
 	duration           time.Duration
-	clientQueries      int // of a client in that prefix
+	clientQueries      int // sent by a legitimate client in the same prefix
 }
 
 const (
-	quickFloodQPS    = 20_000 // queries a second that a busy machine of two cores still sends
+	quickFloodQPS    = 20_000 // a rate that a busy two-core machine can still send
 	distinctNamesQPS = 20_000
 )
 
-// sent is what a flood came to.
+// floodStats counts the queries and replies of a flood.
 type floodStats struct {
 	queries, replies, complete             atomic.Int64
-	queryBytes, replyBytes, truncatedBytes atomic.Int64 // octets; cut: of the replies without an answer
+	queryBytes, replyBytes, truncatedBytes atomic.Int64 // truncatedBytes covers the replies without an answer
 }
 
-// flooded serves a tree with the limits of production.
+// startFloodServer starts a server for idx with the production limits.
 func startFloodServer(t testing.TB, idx *Index) *Server {
 	t.Helper()
 	s, err := listen(ServerConfig{
@@ -48,8 +49,8 @@ func startFloodServer(t testing.TB, idx *Index) *Server {
 	return s
 }
 
-// run sends messages in turn, from addresses of 127.0.77.0/24: each once, or again
-// and again until the time is up.
+// run sends messages from addresses in 127.0.77.0/24, either once each or repeatedly until
+// f.duration has passed.
 func (f floodConfig) run(t testing.TB, s *Server, messages [][]byte, once bool, stats *floodStats) {
 	t.Helper()
 	var workers sync.WaitGroup
@@ -81,7 +82,7 @@ func (f floodConfig) run(t testing.TB, s *Server, messages [][]byte, once bool, 
 	workers.Wait()
 }
 
-// waitForReplies gives those that are under way the time to come.
+// waitForReplies waits until no more replies arrive, and then closes conn.
 func waitForReplies(conn *net.UDPConn, stats *floodStats) {
 	for last := int64(-1); last != stats.replies.Load(); time.Sleep(200 * time.Millisecond) {
 		last = stats.replies.Load()
@@ -89,7 +90,7 @@ func waitForReplies(conn *net.UDPConn, stats *floodStats) {
 	conn.Close()
 }
 
-// read counts the replies that come to a socket until it is closed.
+// countReplies counts the replies on conn until it is closed.
 func (stats *floodStats) countReplies(conn *net.UDPConn) {
 	buffer := make([]byte, MaxTCPSize)
 	for {
@@ -107,8 +108,8 @@ func (stats *floodStats) countReplies(conn *net.UDPConn) {
 	}
 }
 
-// resolve asks as a resolver in the flooded prefix does: again where a datagram is
-// lost, over TCP where the answer is cut.
+// resolveDuringFlood queries like a resolver in the flooded prefix, and reports whether it got the
+// answer. It retries after a lost datagram, and falls back to TCP after a truncated reply.
 func resolveDuringFlood(address, qname string) bool {
 	from := net.IPv4(127, 0, 77, 200)
 	m := new(dns.Msg).SetQuestion(qname, dns.TypeTXT)
@@ -130,8 +131,8 @@ func resolveDuringFlood(address, qname string) bool {
 	return false
 }
 
-// Through sockets, what TestFloodInTheNameOfAPrefixIsNotAmplified says of the
-// responder; flood_lab_test.go has it at the rate of the acceptance.
+// This is TestSpoofedFloodIsNotAmplified with real sockets. TestUDPFloodAt100kQPS runs it at the
+// full rate.
 func TestClientResolvesDuringSpoofedFlood(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -139,7 +140,8 @@ func TestClientResolvesDuringSpoofedFlood(t *testing.T) {
 	testFlood(t, floodConfig{sockets: 8, perSecond: quickFloodQPS, duration: 3 * time.Second, clientQueries: 100})
 }
 
-// testFlood gives what was sent.
+// testFlood floods a server while a legitimate client queries it, checks the result, and returns
+// the flood's statistics.
 func testFlood(t *testing.T, f floodConfig) *floodStats {
 	s := startFloodServer(t, newPacketTestIndex(t))
 	const qname = "key.p-dns.test."
@@ -164,20 +166,20 @@ func testFlood(t *testing.T, f floodConfig) *floodStats {
 	if resolved < f.clientQueries*99/100 {
 		t.Errorf("the client resolved %d of %d, want 99 of 100", resolved, f.clientQueries)
 	}
-	// A burst, and then at most the limit, where a busy machine pauses the flood.
+	// Allow the initial burst, plus the sustained rate in case a busy machine pauses the flood.
 	if limit := int64(defaultAnswerRate*(elapsed.Seconds()+1)) + int64(s.shared.limiter.initialAllowance()); stats.complete.Load() > limit {
 		t.Errorf("%d replies in full in %s, at most %d", stats.complete.Load(), elapsed, limit)
 	}
 	if stats.truncatedBytes.Load() > stats.queryBytes.Load() {
 		t.Errorf("%d octets out to %d in, without the replies in full", stats.truncatedBytes.Load(), stats.queryBytes.Load())
 	}
-	if n := s.Stats().Dropped; n > 0 { // the kernel may drop others, if the machine is busy
+	if n := s.Stats().Dropped; n > 0 { // excludes datagrams that the kernel drops on a busy machine
 		t.Errorf("%d queries got no reply: silence is no limit", n)
 	}
 	return stats
 }
 
-// A mail receiver asks for thousands of customers: none of its answers is cut.
+// A large mail receiver queries the keys of thousands of customers, and must not be rate limited.
 func TestDistinctNamesAreNotTruncatedOverUDP(t *testing.T) {
 	names := 20_000
 	if testing.Short() {

@@ -5,27 +5,29 @@ import (
 	"math/bits"
 )
 
-// path is a name taken apart once for a look-up: where each suffix begins and
-// its hash. Suffixes are numbered by their labels: 0 is the root, count the
-// whole name. It is reused and never cleared.
+// A hashedName is a name prepared for lookup: it holds the offset and hash of every suffix. A
+// suffix is identified by its depth, which is its number of labels: 0 is the root and numLabels is
+// the full name. A hashedName is reused without being cleared.
 type hashedName struct {
 	name      [256]byte
 	length    int
 	numLabels int
-	// id is the number of labels of a suffix whose idKey is known; 0: of none.
+	// cachedIDDepth is the depth of the suffix whose idKey is in cachedIDKey, or 0 if there is
+	// none.
 	cachedIDDepth int
 	cachedIDKey   uint64
 	offset        [maxLabels + 1]uint8
 	hash          [maxLabels + 1]uint64
 }
 
-// setName takes apart a Name.
+// setName sets p to name, which must be a valid [Name].
 func (p *hashedName) setName(name string) {
 	p.length = copy(p.name[:maxNameLength], name)
 	p.splitLabels()
 }
 
-// setAsked takes apart a wire name as it was asked, of at most maxName octets.
+// setQueryName sets p to a wire-format name from a query, which may be in mixed case and must not
+// exceed maxNameLength bytes.
 func (p *hashedName) setQueryName(name []byte) {
 	foldName(&p.name, name)
 	p.length = len(name)
@@ -51,17 +53,17 @@ func (p *hashedName) splitLabels() {
 	}
 }
 
-// suffix is the suffix of d labels in wire form.
+// suffix returns the suffix at depth d in wire format.
 func (p *hashedName) suffix(d int) []byte { return p.name[p.offset[d]:p.length] }
 
-// label is the first label of the suffix of d labels.
+// label returns the first label of the suffix at depth d.
 func (p *hashedName) label(d int) []byte {
 	off := p.offset[d]
 	return p.name[off+1 : off+1+p.name[off]]
 }
 
-// Odd numbers with no pattern in their bits. They are part of blockForm, since branches hold
-// hashes of nodes.
+// The hash constants are odd numbers without a pattern in their bits. Blocks store node hashes, so
+// changing them requires a new blockFormat.
 const (
 	rootHash           = 0x9e3779b97f4a7c15
 	idSeed             = 0xd6e8feb86659fd93
@@ -69,10 +71,10 @@ const (
 	hashTailMultiplier = 0xe7037ed1a0b428db
 )
 
-// hashLabel extends a parent's hash by a label: one multiplication for every
-// eight octets and one for the rest, whose number is in its highest octet. It is
-// not keyed: whoever could make names collide would need them as anchors, and
-// those are random IDs or proven zones.
+// hashLabel returns the hash of the name that consists of label and a parent with the given hash.
+// It uses one multiplication per eight bytes and one for the tail, whose length goes into the
+// highest byte. The hash is not keyed: colliding names only matter as anchors, and those are random
+// IDs or verified zones.
 func hashLabel(parent uint64, label []byte) uint64 {
 	h := parent
 	for len(label) >= 8 {
@@ -82,8 +84,8 @@ func hashLabel(parent uint64, label []byte) uint64 {
 	return mixHash(h^loadTail(label)^uint64(len(label))<<56, hashTailMultiplier)
 }
 
-// tailOf is up to seven octets as a number. Labels are parts of names mostly,
-// with room behind them, which one load may read too.
+// loadTail returns a label tail of up to seven bytes as a little-endian number. Most labels have
+// spare capacity after them, which allows a single load.
 func loadTail(label []byte) uint64 {
 	if cap(label) >= 8 {
 		return binary.LittleEndian.Uint64(label[:8]) & (1<<(8*len(label)) - 1)
@@ -100,9 +102,9 @@ func mixHash(a, b uint64) uint64 {
 	return hi ^ lo
 }
 
-// idKey is the key of every anchor whose first label is an ID and second
-// a reserved label: T.dkim.P, T.bounce.P and T.ns1.P share one slot of the tree.
-// It looks at the suffix of d labels; false where it has another shape.
+// idKey returns the index key for the suffix at depth d, and reports whether that suffix begins
+// with a domain ID followed by a reserved label. The key depends only on the ID, so <id>.dkim,
+// <id>.bounce and <id>.ns1 in a platform zone share one index slot.
 func (p *hashedName) idKey(d int) (uint64, bool) {
 	if d < 3 || p.name[p.offset[d]] != idLength {
 		return 0, false
@@ -118,7 +120,7 @@ func (p *hashedName) idKey(d int) (uint64, bool) {
 	return p.cachedIDKey, true
 }
 
-// key is under which slot of the tree the anchor of d labels is found.
+// indexKey returns the index key of the anchor at depth d.
 func (p *hashedName) indexKey(d int, kind anchorKind) uint64 {
 	if kind == anchorTarget {
 		if k, ok := p.idKey(d); ok {
@@ -128,11 +130,11 @@ func (p *hashedName) indexKey(d int, kind anchorKind) uint64 {
 	return p.hash[d]
 }
 
-// idLength is the length of a domain's ID in names: 128 bits in base32.
+// idLength is the length of a domain ID in a name: 128 bits in base32.
 const idLength = 26
 
-// idShaped says whether a label is 26 characters of a-z and 2-7. It looks at
-// eight at a time, at the last eight from behind.
+// isIDLabel reports whether label consists of 26 characters from a-z and 2-7. It checks eight bytes
+// at a time; the last load overlaps the previous one.
 func isIDLabel(label []byte) bool {
 	if len(label) != idLength {
 		return false
@@ -142,8 +144,7 @@ func isIDLabel(label []byte) bool {
 		idCharMask(le.Uint64(label[16:]))&idCharMask(le.Uint64(label[idLength-8:])) == highBits
 }
 
-// idCharacters has the high bit of each of eight octets set that is a character
-// of an ID.
+// idCharMask returns a word with the high bit set in each byte of x that is a valid ID character.
 func idCharMask(x uint64) uint64 {
 	low := x &^ highBits
 	letter := (low + (0x80-'a')*lowBits) &^ (low + (0x80-'z'-1)*lowBits)
@@ -156,12 +157,12 @@ const (
 	highBits = 0x80 * lowBits
 )
 
-// ReservedLabel says whether nothing else may have a label directly below a platform zone's apex: authd
-// answers ns1, ns2, …, dkim, bounce, click, dmarc and spf itself.
+// IsReservedLabel reports whether authd reserves label directly below the apex of a platform zone.
+// The reserved labels are dkim, bounce, click, dmarc, spf, ns1, ns2 and so on.
 func IsReservedLabel(label string) bool { return isReservedLabel(label) }
 
-// reservedLabel says whether a label directly below a platform zone's apex
-// belongs to authd: the parents of targets and the name servers' names.
+// isReservedLabel reports whether label, directly below the apex of a platform zone, is a parent of
+// CNAME targets or the name of a name server.
 func isReservedLabel(label string) bool {
 	switch label {
 	case "dkim", "bounce", "click", "dmarc", "spf":
@@ -170,7 +171,7 @@ func isReservedLabel(label string) bool {
 	return isNameServerLabel(label)
 }
 
-// serverLabel says whether a label is a name server's: ns1, ns2, …
+// isNameServerLabel reports whether label has the form ns1, ns2 and so on.
 func isNameServerLabel(label string) bool {
 	if len(label) < 3 || len(label) > 6 || label[:2] != "ns" || label[2] == '0' {
 		return false

@@ -5,19 +5,18 @@ import (
 	"fmt"
 )
 
-// Inspector checks branches that come from a file, not from Render. It allocates
-// nothing when it is used again. Not safe for concurrent use.
+// An AnswersValidator checks [Answers] that were read from a file rather than produced by [Render].
+// It can be reused without allocating, but is not safe for concurrent use.
 type AnswersValidator struct {
 	name hashedName
 	b    block
 }
 
-// errShape says that no Render wrote these octets.
+// errDamagedAnswers is returned for bytes that [Render] cannot have produced.
 var errDamagedAnswers = errors.New("damaged answers")
 
-// Check is nil where the octets have the shape of a block:
-// no question then makes a reader leave it or fail. What its answers say is not
-// looked at.
+// Check returns an error unless b is a well-formed block, so that no query can cause a read outside
+// it. It does not check the meaning of the records.
 func (v *AnswersValidator) Check(b Answers) error {
 	if len(b) < blockHeaderSize || b[offsetFormat] != blockFormat {
 		return fmt.Errorf("%w: no branch of form %d", errDamagedAnswers, blockFormat)
@@ -42,7 +41,7 @@ func (v *AnswersValidator) Check(b Answers) error {
 		hasZone = hasZone || a.kind == anchorZone
 		names[k], off = a.name, next
 	}
-	if hasZone && numAnchors < 2 { // firstServer
+	if hasZone && numAnchors < 2 { // primaryNameServer reads the second anchor
 		return fmt.Errorf("%w: a zone without a server's name", errDamagedAnswers)
 	}
 	prevHash := uint32(0)
@@ -57,14 +56,15 @@ func (v *AnswersValidator) Check(b Answers) error {
 	return nil
 }
 
-// node checks the node at an offset; all of it lies before end.
+// isValidNode reports whether the node at offset off is well formed, has the given hash, and ends
+// before end.
 func (v *AnswersValidator) isValidNode(off, end int, anchors []string, hash uint32) bool {
 	if off+nodeHeaderSize > end {
 		return false
 	}
 	n := node{v.b, off}
 	size := int(v.b[off+6])
-	if n.anchorIndex() >= len(anchors) || off+nodeHeaderSize+size > end || n.hasFlag(nodeSerialTXT) { // only a platform zone has its serial as text
+	if n.anchorIndex() >= len(anchors) || off+nodeHeaderSize+size > end || n.hasFlag(nodeSerialTXT) { // only platform zones serve their serial as TXT
 		return false
 	}
 	labels, anchor := n.relativeName(), anchors[n.anchorIndex()]
@@ -87,7 +87,8 @@ func (v *AnswersValidator) isValidNode(off, end int, anchors []string, hash uint
 	return v.hasValidRRsets(n, off, end)
 }
 
-// sets checks a node's RRsets.
+// hasValidRRsets reports whether the RRsets of n, which begin at offset off, are well formed and
+// end before end.
 func (v *AnswersValidator) hasValidRRsets(n node, off, end int) bool {
 	for range n.numRRsets() {
 		if off+rrsetHeaderSize > end || off+rrsetHeaderSize+readUint16(v.b, off+4) > end {
@@ -102,8 +103,8 @@ func (v *AnswersValidator) hasValidRRsets(n node, off, end int) bool {
 	return true
 }
 
-// soundRecords checks that records are as many as they say, of one type, and
-// that names in them which answers follow are names.
+// isValidWireRRset reports whether r holds exactly r.count records of its type, and whether every
+// target name that a lookup follows is well formed.
 func isValidWireRRset(r wireRRset) bool {
 	offset, hasTarget := targetOffset(r.rrtype)
 	if r.count == 0 || r.rrtype == TypeCNAME && r.count != 1 {
@@ -130,8 +131,8 @@ func isValidWireRRset(r wireRRset) bool {
 	return off == len(r.wire)
 }
 
-// wireName is how many octets the uncompressed name at the start of s has; 0
-// where there is none.
+// wireNameLength returns the length of the uncompressed name at the start of s, or 0 if s does not
+// begin with a valid name.
 func wireNameLength(s string) int {
 	for off := 0; off < len(s) && off < maxNameLength; off += int(s[off]) + 1 {
 		if s[off] == 0 {
@@ -144,7 +145,7 @@ func wireNameLength(s string) int {
 	return 0
 }
 
-// wholeLabels says whether s is labels, without the root.
+// isValidRelativeName reports whether s is a sequence of complete labels without the root label.
 func isValidRelativeName(s string) bool {
 	for len(s) > 0 {
 		size := int(s[0])
@@ -156,9 +157,13 @@ func isValidRelativeName(s string) bool {
 	return true
 }
 
-// Tenant is the number of the Plan's tenant; Pool and Serial are the Plan's, too.
+// Tenant returns the [Plan.Tenant] that b was rendered with, or 0 if b is empty.
 func (b Answers) Tenant() uint32 { return b.headerField(offsetTenant) }
-func (b Answers) Pool() uint32   { return b.headerField(offsetPool) }
+
+// Pool returns the [Plan.Pool] that b was rendered with, or 0 if b is empty.
+func (b Answers) Pool() uint32 { return b.headerField(offsetPool) }
+
+// Serial returns the domain's serial, or 0 if b is empty.
 func (b Answers) Serial() uint32 { return b.headerField(offsetSerial) }
 
 func (b Answers) headerField(off int) uint32 {

@@ -29,8 +29,8 @@ func TestValidatorAcceptsRenderedAnswers(t *testing.T) {
 	})
 }
 
-// Whatever octets of a branch change, either the inspector says so or every
-// question gets a reply.
+// However the bytes of rendered answers are corrupted, either the validator rejects them or all
+// queries can be answered without a panic.
 func TestCorruptAnswersAreRejectedOrSafe(t *testing.T) {
 	rejected, accepted := 0, 0
 	rapid.Check(t, func(t *rapid.T) {
@@ -38,7 +38,7 @@ func TestCorruptAnswersAreRejectedOrSafe(t *testing.T) {
 		plans := domainPlans{}
 		g.applyRandomChanges(g.newIndex(), plans, 4)
 		var validator AnswersValidator
-		for _, d := range slices.Sorted(maps.Keys(plans)) { // in order, so that a failure can be drawn again
+		for _, d := range slices.Sorted(maps.Keys(plans)) { // sorted, so that failures are reproducible
 			data := []byte(must(Render(*plans[d])))
 			for range rapid.IntRange(1, 3).Draw(t, "changes") {
 				data[rapid.IntRange(0, len(data)-1).Draw(t, "at")] = rapid.Byte().Draw(t, "octet")
@@ -63,8 +63,8 @@ func TestCorruptAnswersAreRejectedOrSafe(t *testing.T) {
 	}
 }
 
-// Whatever flag a damaged node has, either the inspector says so or the branch can be listed and asked, also where its
-// pool and its platform zones are not there.
+// Whichever flag of a node is flipped, either the validator rejects the answers or they can be
+// listed and queried without a panic, even if their pool and platform zones are missing.
 func TestCorruptNodeFlagsAreRejectedOrSafe(t *testing.T) {
 	for _, plan := range []Plan{delegatedPlan(t, "mail.shop.example", "abc"), cnamePlan(t, "abc")} {
 		intact := must(Render(plan))
@@ -89,7 +89,7 @@ func TestCorruptNodeFlagsAreRejectedOrSafe(t *testing.T) {
 	}
 }
 
-// askAll puts a branch into a tree and asks for everything around it.
+// queryAllNames adds b to an index and looks up all of the generator's names.
 func (g *planGenerator) queryAllNames(t *rapid.T, b Answers) {
 	indexAndQuery(t, g.newIndex(), b, g.names)
 	for _, n := range g.names {
@@ -97,7 +97,7 @@ func (g *planGenerator) queryAllNames(t *rapid.T, b Answers) {
 	}
 }
 
-// askAround puts a branch into a tree, lists it, and asks for its anchors and other names.
+// indexAndQuery adds b to idx, queries its anchors and the given names, and lists its records.
 func indexAndQuery(t interface{ Fatalf(string, ...any) }, idx *Index, b Answers, names []Name) {
 	e := idx.Edit()
 	e.bulkLoadParallel(1, []Answers{b})

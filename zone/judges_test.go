@@ -18,12 +18,13 @@ import (
 	"authd/zone/zonetest"
 )
 
-// judgedRecords is how many records the judges load. Each has a name of its own, and a
-// zone has at most maxNames.
+// numGeneratedRRsets is the number of random RRsets that the name servers load. Each has its own
+// name, so it must be below maxZoneNames.
 const numGeneratedRRsets = 3000
 
-// A secondary refuses a whole zone for one record that it takes for malformed. So all four programs load every record that
-// is accepted, as authd writes it and as it answers with it. The records are drawn, right and wrong ones, the same each time.
+// A secondary rejects a whole zone if it considers one record malformed. BIND, Knot, NSD and
+// PowerDNS must therefore load every record that authd accepts, both as authd formats it and as it
+// serves it. The test generates valid and invalid values from a fixed seed.
 func TestSecondariesLoadAcceptedRecords(t *testing.T) {
 	zonetest.RequirePrograms(t, "named-checkzone", "kzonecheck", "nsd-checkzone", "pdnsutil", "sqlite3", "dig")
 	apex := mustParseName(t, "judged.test")
@@ -43,7 +44,8 @@ func TestSecondariesLoadAcceptedRecords(t *testing.T) {
 	checkZoneLoads(t, "as served", apex, digAll(t, apex, sets))
 }
 
-// drawRecords draws records until there are enough that authd accepts.
+// generateRRsets generates random records until [ParseRRset] has accepted numGeneratedRRsets of
+// them. It also returns the number that were rejected.
 func generateRRsets(t *testing.T, g recordGenerator, apex Name) (sets []RRset, rejected int) {
 	t.Helper()
 	accepted := map[string]int{}
@@ -60,7 +62,7 @@ func generateRRsets(t *testing.T, g recordGenerator, apex Name) (sets []RRset, r
 			rejected++
 			return s, false
 		}
-		if typ == TypeDS { // only beside a delegation
+		if typ == TypeDS { // a DS record requires a delegation
 			sets = append(sets, RRset{Owner: owner, Type: TypeNS, TTL: TTLMail, Data: [][]byte{[]byte(nameOrPanic("ns.other.example"))}})
 		}
 		sets = append(sets, s)
@@ -81,7 +83,7 @@ func generateRRsets(t *testing.T, g recordGenerator, apex Name) (sets []RRset, r
 	return sets, rejected
 }
 
-// loadZone has all programs load a zone.
+// checkZoneLoads checks that all four name servers load a zone with the given records.
 func checkZoneLoads(t *testing.T, desc string, apex Name, records string) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "zone")
@@ -94,7 +96,7 @@ func checkZoneLoads(t *testing.T, desc string, apex Name, records string) {
 		t.Fatal(err)
 	}
 	for _, command := range [][]string{
-		{"named-checkzone", "-i", "local", apex.Host(), file}, // asks nobody
+		{"named-checkzone", "-i", "local", apex.Host(), file}, // makes no network queries
 		{"kzonecheck", "-v", "-o", apex.Host(), file},
 		{"nsd-checkzone", apex.Host(), file},
 		{"sqlite3", dir + "/db", ".read /usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql"},
@@ -119,8 +121,8 @@ func checkZoneLoads(t *testing.T, desc string, apex Name, records string) {
 	}
 }
 
-// digAll serves records, and asks for each with dig, which reads the octets as BIND
-// does. It gives the answers as dig prints them.
+// digAll serves sets and queries each with dig, which parses the wire format as BIND does. It
+// returns the records that dig prints.
 func digAll(t *testing.T, apex Name, sets []RRset) string {
 	t.Helper()
 	plan := delegatedPlan(t, apex.Host(), strings.Repeat("a", idLength))
@@ -146,7 +148,8 @@ func digAll(t *testing.T, apex Name, sets []RRset) string {
 		t.Fatal(err)
 	}
 	addr := server.Addresses()[0]
-	// From another address: at the same one dig may be given the server's port, and hear itself.
+	// Use a different source address. On the same one, dig could be assigned the server's port and
+	// receive its own query.
 	out, err := exec.Command("dig", "-b", "127.0.0.2", "@"+addr.Addr().String(), "-p", fmt.Sprint(addr.Port()), "+norecurse", "+noall", "+answer", "+authority", "-f", file).Output()
 	if err != nil {
 		t.Fatalf("dig: %v", err)
@@ -155,7 +158,7 @@ func digAll(t *testing.T, apex Name, sets []RRset) string {
 	answers := 0
 	for line := range strings.Lines(string(out)) {
 		switch {
-		case strings.HasPrefix(line, ";; communications error"): // a busy machine: it asks again, and the answers are counted
+		case strings.HasPrefix(line, ";; communications error"): // dig retries on a busy machine; the count below catches losses
 		case strings.HasPrefix(line, ";;"):
 			t.Errorf("dig says %s", line)
 		case strings.TrimSpace(line) != "" && line[0] != ';':

@@ -10,8 +10,9 @@ import (
 	"strings"
 )
 
-// pieces are what values of a type are drawn from: one of each list, the right ones
-// first, after a bar the wrong ones. In braces is what recordDraw.fill replaces.
+// valueTemplates describes how to generate record values. A value takes one word from each element
+// of parts, in which the valid words precede a vertical bar and the invalid ones follow it. An
+// underscore stands for a space, and [recordGenerator.expand] replaces the placeholders in braces.
 var valueTemplates = []struct {
 	kind  string
 	parts []string
@@ -34,10 +35,10 @@ var valueTemplates = []struct {
 	{"SPF", []string{"|v=spf1"}}, {"NAPTR", []string{"|1_1_\"\"_\"\"_\"\"_{host}."}}, {"TYPE66", []string{`|\#_1_00`}},
 }
 
-// recordDraw draws values of records, the same for the same seed.
+// A recordGenerator generates record values deterministically from its random source.
 type recordGenerator struct{ *rand.Rand }
 
-// value draws a type and a value of it, which may be wrong.
+// randomValue returns a random record type and a value for it, which may be invalid.
 func (g recordGenerator) randomValue() (kind, randomValue string) {
 	tmpl := valueTemplates[g.IntN(len(valueTemplates))]
 	var parts []string
@@ -60,7 +61,7 @@ func (g recordGenerator) randomBytes(n int) []byte {
 	return data
 }
 
-// fill replaces what is in braces.
+// expand replaces the placeholders in text with random values.
 func (g recordGenerator) expand(text string) string {
 	var b strings.Builder
 	for {
@@ -98,8 +99,7 @@ func scanInt(text, format string, n *int) bool {
 	return got == 1 && err == nil
 }
 
-// damaged is a value in the generic form (RFC 3597 section 5) whose octets differ a
-// little from those of a right one.
+// corrupt returns a slightly corrupted copy of data in the generic form (RFC 3597, section 5).
 func (g recordGenerator) corrupt(data []byte) string {
 	data = slices.Clone(data)
 	switch g.IntN(4) {

@@ -5,27 +5,27 @@ import (
 	"sync/atomic"
 )
 
-// KeyQueryCounter counts TXT queries for the names of keys that a plan marks as Counted.
-// Counting takes no lock, allocates nothing and reads no clock: a worker adds to
-// a table of its shard, which Take replaces. A table that is full loses counts,
-// and says so.
+// A KeyQueryCounter counts TXT queries for the DKIM keys that have [KeyRecord.CountQueries] set.
+// Counting takes no lock, allocates no memory and reads no clock: each worker adds to the table of
+// its shard, which [KeyQueryCounter.Drain] replaces. Queries that do not fit into a full table are
+// reported as lost.
 type KeyQueryCounter struct {
 	shards [keyQueryShards]keyQueryShard
 
-	// taking guards retired: one Take at a time.
+	// drainMu serializes calls of Drain and guards retired.
 	drainMu sync.Mutex
 	retired [keyQueryShards]*keyQueryTable
 }
 
 type keyQueryShard struct {
 	table atomic.Pointer[keyQueryTable]
-	_     [56]byte // two shards' pointers are in two cache lines
+	_     [56]byte // padding against false sharing
 }
 
-// keyQueryTable is an open-addressing table of hashes and counts.
+// A keyQueryTable is an open-addressing hash table of query counts by name hash.
 type keyQueryTable struct {
 	used, lost atomic.Uint64
-	entries    []keyQueryEntry // as many as a power of two
+	entries    []keyQueryEntry // the length is a power of two
 }
 
 type keyQueryEntry struct{ hash, count atomic.Uint64 }
@@ -33,11 +33,11 @@ type keyQueryEntry struct{ hash, count atomic.Uint64 }
 const (
 	keyQueryShards       = 8
 	maxKeyQueryProbes    = 16
-	minKeyQueryTableSize = 1 << 8  // entries of a shard
-	maxKeyQueryTableSize = 1 << 16 // a MiB a shard
+	minKeyQueryTableSize = 1 << 8  // entries per shard
+	maxKeyQueryTableSize = 1 << 16 // 1 MiB per shard
 )
 
-// NewKeyQueryCounter makes a counter that has seen nothing.
+// NewKeyQueryCounter returns an empty counter.
 func NewKeyQueryCounter() *KeyQueryCounter {
 	c := new(KeyQueryCounter)
 	for i := range c.shards {
@@ -50,14 +50,15 @@ func newKeyQueryTable(size int) *keyQueryTable {
 	return &keyQueryTable{entries: make([]keyQueryEntry, size)}
 }
 
-// NameHash is the hash by which a KeyQueryCounter counts a name, the same in every process.
+// NameHash returns the hash under which a [KeyQueryCounter] counts n. It is the same in every
+// process.
 func NameHash(n Name) uint64 {
 	var p hashedName
 	p.setName(string(n))
 	return p.hash[p.numLabels]
 }
 
-// note counts a query. Several workers may share the shard.
+// increment counts one query for the name with the given hash. It is safe for concurrent use.
 func (s *keyQueryShard) increment(hash uint64) {
 	t := s.table.Load()
 	mask := uint64(len(t.entries) - 1)
@@ -76,9 +77,10 @@ func (s *keyQueryShard) increment(hash uint64) {
 	t.lost.Add(1)
 }
 
-// Take hands over, by NameHash, what was counted up to the Take before this one: by
-// now no worker is still adding to that table. lost is how many queries found no room
-// in it. The caller keeps the sum and comes at intervals longer than any query.
+// Drain calls add with the counts, by [NameHash], that were collected before the previous call of
+// Drain, and returns the number of queries that did not fit into the tables. The delay ensures that
+// no worker still writes to those tables, provided that calls are further apart than any query
+// takes. A hash may be reported more than once, and the caller must add up the counts.
 func (c *KeyQueryCounter) Drain(add func(hash, count uint64)) (lost uint64) {
 	c.drainMu.Lock()
 	defer c.drainMu.Unlock()

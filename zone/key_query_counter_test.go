@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// counted is what a KeyQueryCounter hands over in two rounds.
+// drainCounts returns all counts collected by c so far, which takes two calls of Drain.
 func drainCounts(c *KeyQueryCounter) (counts map[uint64]uint64, lost uint64) {
 	counts = make(map[uint64]uint64)
 	for range 2 {
@@ -64,7 +64,8 @@ func TestKeyQueryCounterConcurrencyAndResizing(t *testing.T) {
 		t.Fatalf("counted %d, lost %d; want %d", total, lost, workers*names)
 	}
 
-	// More names than a table takes: what finds no room is told, and the next has more.
+	// With more names than a table holds, the excess is reported as lost and the next table is
+	// larger.
 	const many = 20 * minKeyQueryTableSize
 	for round := range 8 {
 		for i := range uint64(many) {

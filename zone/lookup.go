@@ -1,34 +1,33 @@
 package zone
 
-// view is the part of the tree that is asked about a name: a customer's zone, a
-// platform zone, or a target within one.
+// A zoneView is the part of the [Index] in which a name is looked up: a delegated zone, a platform
+// zone, or a domain's CNAME target within a platform zone.
 type zoneView struct {
 	b         block
 	anchor    anchor
-	depth     int            // labels of the anchor
-	apexDepth int            // labels of the zone: the anchor's own, except for targets
-	platform  *platformEntry // whose zone it is, or that gives the contact
-	pool      *Pool          // nil for platform zones, and where there is none
+	depth     int            // number of labels in the anchor
+	apexDepth int            // number of labels in the zone apex; equals depth except for targets
+	platform  *platformEntry // the enclosing platform zone, or the one that supplies the SOA contact
+	pool      *Pool          // nil for a platform zone or if the pool does not exist
 	shared    *sharedTables
-	// parent: the question is for DS at the apex of a zone below, which exists
-	// here whatever the zone holds (RFC 4035 section 3.1.4.1).
+	// isParentOfDS is set if the query asks for DS records at the apex of a child zone. That name
+	// then exists in this zone even if it has no node here (RFC 4035, section 3.1.4.1).
 	isParentOfDS bool
 }
 
-// step is what a zone says of a name.
+// A lookupStep tells the lookup loop how to continue after it has searched one zone.
 type lookupStep uint8
 
 const (
-	stepDone        lookupStep = iota // the answer is complete
-	stepFollowCNAME                   // a.name is another name now
+	stepDone        lookupStep = iota // the result is complete
+	stepFollowCNAME                   // repeat the lookup for the CNAME target in lookupResult.name
 )
 
-// lookup fills a with what the tree holds for the question. It depends on
-// q.asked and q.qtype alone; class and opcode are the caller's.
+// lookup fills res with the answer to q. It uses only the query name and type; the caller checks
+// the class and opcode.
 //
-// It is the algorithm of RFC 1034 section 4.3.2, with RFC 2308, RFC 4592 and
-// RFC 6604. Chains cross within one tenant's zones and the platform's
-// only.
+// It implements the algorithm of RFC 1034, section 4.3.2, as updated by RFC 2308, RFC 4592 and RFC
+// 6604. CNAME chains are followed only within one tenant's zones and the platform zones.
 func (idx *Index) lookup(q *parsedQuery, res *lookupResult) {
 	res.reset(q)
 	var v zoneView
@@ -53,14 +52,12 @@ func (idx *Index) lookup(q *parsedQuery, res *lookupResult) {
 	idx.addAdditional(res)
 }
 
-// locate sets v to the longest anchor or platform zone above or at a name, and
-// gives the name's node there, if any, and how many of its labels certainly exist.
-// For a DS question the zone whose apex the name is stands back for the one above
-// it.
+// locateName sets v to the longest anchor or platform zone at or above p. It returns p's node
+// there, if any, and the depth of a suffix that is known to exist. For a DS query at a zone apex,
+// it prefers the parent zone.
 //
-// Views are filled field by field where they are: one that is put together
-// elsewhere and copied is read before it was written, which the processor waits
-// for longer than all else here takes.
+// Views are filled in place, field by field. Building one elsewhere and copying it causes a
+// store-forwarding stall that takes longer than the rest of this function.
 func (idx *Index) locateName(v *zoneView, p *hashedName, isDS bool) (n node, knownDepth int, ok bool) {
 	c := idx.shared.Load()
 	childApexDepth := 0
@@ -75,7 +72,7 @@ func (idx *Index) locateName(v *zoneView, p *hashedName, isDS bool) (n node, kno
 		v.isParentOfDS = childApexDepth > 0
 		if n = v.nodeAtDepth(p, p.numLabels); v.anchor.kind == anchorTarget && !n.isValid() {
 			if !v.nodeAtDepth(p, d).isValid() {
-				continue // a target without records is none
+				continue // a target without records does not exist
 			}
 			n, d = v.switchToPlatformZone(p)
 		}
@@ -87,8 +84,9 @@ func (idx *Index) locateName(v *zoneView, p *hashedName, isDS bool) (n node, kno
 	return v.nodeAtDepth(p, p.numLabels), childApexDepth, true
 }
 
-// around turns the view of a target into that of its platform zone for a name
-// below it that is not the target's own: an operator may have records there.
+// switchToPlatformZone changes v from a target to its enclosing platform zone, where the operator
+// may have records for a name below the target. It returns p's node in that zone, if any, and the
+// depth of p's deepest ancestor that exists in the target.
 func (v *zoneView) switchToPlatformZone(p *hashedName) (n node, knownDepth int) {
 	knownDepth = v.depth
 	for v.nodeAtDepth(p, knownDepth+1).isValid() {
@@ -100,7 +98,8 @@ func (v *zoneView) switchToPlatformZone(p *hashedName) (n node, knownDepth int) 
 	return v.nodeAtDepth(p, p.numLabels), knownDepth
 }
 
-// viewAt sets v to the anchor or platform zone with exactly the suffix of d labels.
+// viewAtDepth sets v to the anchor or platform zone that equals p's suffix at depth d, and reports
+// whether there is one.
 func (idx *Index) viewAtDepth(v *zoneView, c *sharedTables, p *hashedName, d int) bool {
 	if key, ok := p.idKey(d); ok {
 		if b, a, ok := idx.findAnswers(p, d, key); ok {
@@ -121,7 +120,7 @@ func (idx *Index) viewAtDepth(v *zoneView, c *sharedTables, p *hashedName, d int
 	return false
 }
 
-// of sets v to a platform zone.
+// setPlatformZone sets v to the platform zone z.
 func (v *zoneView) setPlatformZone(z *platformEntry, c *sharedTables) {
 	v.b = z.block
 	v.anchor = anchor{kind: anchorPlatform, name: string(z.apex)}
@@ -130,8 +129,9 @@ func (v *zoneView) setPlatformZone(z *platformEntry, c *sharedTables) {
 	v.isParentOfDS = false
 }
 
-// view sets v to a branch seen through one of its anchors. The shared tables are
-// read anew: they were published before the branch was.
+// viewAnchor sets v to one anchor of b and reports whether that anchor can be served. It reloads
+// the shared tables, because those that b needs were published before b but possibly after the
+// caller's load.
 func (idx *Index) viewAnchor(v *zoneView, b Answers, an anchor, p *hashedName, d int) bool {
 	c := idx.shared.Load()
 	v.b, v.anchor = block(b), an
@@ -140,15 +140,15 @@ func (idx *Index) viewAnchor(v *zoneView, b Answers, an anchor, p *hashedName, d
 	v.isParentOfDS = false
 	if an.kind == anchorTarget {
 		if v.platform == nil || v.platform.apexDepth > d || v.platform.apexHash != p.hash[v.platform.apexDepth] {
-			return false // its platform zone is not there
+			return false // the target's platform zone does not exist
 		}
 		v.apexDepth = v.platform.apexDepth
 	}
 	return true
 }
 
-// enter says whether a chain may go on in a view, and binds it to the tenant of
-// the first branch.
+// enterTenant reports whether the CNAME chain may continue in v. The first domain that the chain
+// enters confines it to that domain's tenant.
 func (res *lookupResult) enterTenant(v *zoneView) bool {
 	if v.anchor.kind == anchorPlatform {
 		return true
@@ -161,12 +161,13 @@ func (res *lookupResult) enterTenant(v *zoneView) bool {
 	return true
 }
 
-// search asks one zone for the last name of the chain, which has the node n
-// there, if any, and of which the suffix of from labels exists and is no cut.
+// searchZone looks up the current name of the CNAME chain in v. n is the name's node, if it has
+// one, and the suffix at knownDepth exists and is not a zone cut.
 func (idx *Index) searchZone(q *parsedQuery, res *lookupResult, v *zoneView, n node, knownDepth int) lookupStep {
 	p := res.name
 	exists, d := n.isValid(), p.numLabels
-	if !exists { // go on with the last name on the way to it that has a node, of d labels
+	if !exists {
+		// Continue with the deepest ancestor that has a node.
 		d = deepestExisting(knownDepth, p.numLabels-1, func(d int) bool { return v.nodeAtDepth(p, d).isValid() })
 		n = v.nodeAtDepth(p, d)
 	}
@@ -179,7 +180,7 @@ func (idx *Index) searchZone(q *parsedQuery, res *lookupResult, v *zoneView, n n
 	if exists {
 		return v.answerFromNode(q, res, n)
 	}
-	encloser := idx.closestEncloserDepth(v, p, d) // RFC 4592 section 3.3.1
+	encloser := idx.closestEncloserDepth(v, p, d) // RFC 4592, section 3.3.1
 	if encloser == p.numLabels || v.isParentOfDS {
 		return v.addNegative(res, OutcomeNoData, rcodeSuccess)
 	}
@@ -192,19 +193,19 @@ func (idx *Index) searchZone(q *parsedQuery, res *lookupResult, v *zoneView, n n
 	return v.addNegative(res, OutcomeNXDomain, rcodeNXDomain)
 }
 
-// encloser is how many labels the closest encloser of a name has, of which d
-// have a node: anchors of others may lie below it.
+// closestEncloserDepth returns the depth of p's closest encloser, given that its deepest node in v
+// is at depth d. Other domains' anchors may create empty non-terminals below that node.
 func (idx *Index) closestEncloserDepth(v *zoneView, p *hashedName, d int) int {
 	exists := func(d int) bool { return v.shared.hashedDepths.has(d) && idx.hasENT(p, d) }
-	if d == p.numLabels || !exists(d+1) { // nearly always, and each look leaves the caches
+	if d == p.numLabels || !exists(d+1) { // the common case; each probe is a cache miss
 		return d
 	}
 	return deepestExisting(d+1, p.numLabels, exists)
 }
 
-// deepest is the largest number of labels from low to high that exists, as low
-// does. Where a name exists, all names above it do (RFC 8020): halving finds it,
-// so that no number of labels makes a question costly.
+// deepestExisting returns the largest depth from low to high for which exists is true, as it must
+// be for low. All ancestors of an existing name exist (RFC 8020), so it can use binary search,
+// which keeps names with many labels cheap.
 func deepestExisting(low, high int, exists func(d int) bool) int {
 	for low < high {
 		if mid := (low + high + 1) / 2; exists(mid) {
@@ -216,8 +217,8 @@ func deepestExisting(low, high int, exists func(d int) bool) int {
 	return low
 }
 
-// cut is how many labels the topmost cut past from has. The node of d labels is
-// hidden, because it is at or below one.
+// findCutDepth returns the depth of the topmost zone cut below knownDepth. The node at depth d must
+// be at or below a cut.
 func (v *zoneView) findCutDepth(p *hashedName, knownDepth, d int) int {
 	return 1 + deepestExisting(knownDepth, d-1, func(d int) bool {
 		n := v.nodeAtDepth(p, d)
@@ -225,8 +226,8 @@ func (v *zoneView) findCutDepth(p *hashedName, knownDepth, d int) int {
 	})
 }
 
-// node finds the node with the suffix of d labels, if the name exists: one that a
-// pool leaves empty does not.
+// nodeAtDepth returns the node for p's suffix at depth d, or the zero node if that name does not
+// exist. A name that only serves pool records does not exist if the pool has none for it.
 func (v *zoneView) nodeAtDepth(p *hashedName, d int) node {
 	labels := p.name[p.offset[d] : p.length-len(v.anchor.name)]
 	n, ok := findNode(v.b, v.anchor.index, p.hash[d], labels)
@@ -254,15 +255,15 @@ func (v *zoneView) nodeExists(n node) bool {
 	return false
 }
 
-// shared is what a node has of a type that is not its own: the pool's share and
-// the addresses of name servers.
+// sharedRRset returns the records of type t that n serves without storing them: those of the pool,
+// a name server's addresses, or a platform zone's serial.
 func (v *zoneView) sharedRRset(n node, t Type) wireRRset {
 	if n.hasFlag(nodeNameServer) {
 		return v.nameServerRRset(n, t)
 	}
 	pool := v.pool
 	switch {
-	case pool == nil: // in a platform zone
+	case pool == nil: // usually a platform zone
 		if n.hasFlag(nodeSerialTXT) && t == TypeTXT {
 			return v.platform.serialTXT
 		}
@@ -301,14 +302,14 @@ func (v *zoneView) nameServerRRset(n node, t Type) wireRRset {
 	return wireRRset{}
 }
 
-// answer answers from one node: step 3a of the algorithm.
+// answerFromNode answers q from the matching node n (RFC 1034, section 4.3.2, step 3a).
 func (v *zoneView) answerFromNode(q *parsedQuery, res *lookupResult, n node) lookupStep {
 	alias := n.findRRset(TypeCNAME)
 	if alias.count == 0 {
 		alias = v.sharedRRset(n, TypeCNAME)
 	}
 	if res.add(alias, res.owner) {
-		if q.qtype == TypeCNAME || q.qtype == TypeANY { // the alias is the answer (RFC 8482 section 4.2)
+		if q.qtype == TypeCNAME || q.qtype == TypeANY { // the CNAME is the answer (RFC 8482, section 4.2)
 			res.setOutcome(OutcomeFound, rcodeSuccess)
 			return stepDone
 		}
@@ -340,7 +341,7 @@ func (v *zoneView) answerFromNode(q *parsedQuery, res *lookupResult, n node) loo
 	return stepDone
 }
 
-// hasData says whether a node without CNAME has records of any type.
+// hasData reports whether n, which must not have a CNAME, has records of any type.
 func (v *zoneView) hasData(n node) bool {
 	if n.numRRsets() > 0 || n.hasFlag(nodeApex) {
 		return true
@@ -353,14 +354,15 @@ func (v *zoneView) hasData(n node) bool {
 	return false
 }
 
-// alias goes on with a.name, the target of the CNAME that the last ref writes.
+// followCNAME advances the chain to res.name, the target of the CNAME that was just added. It ends
+// the lookup if the chain loops or reaches a limit.
 func (res *lookupResult) followCNAME() lookupStep {
 	res.owner = nameLocation{ref: int16(res.numRefs - 1), offset: recordHeaderSize}
 	res.hops++
 	hash := res.name.hash[res.name.numLabels]
 	for _, visited := range res.chainHashes[:res.hops] {
 		if visited == hash {
-			res.setOutcome(OutcomeAlias, rcodeSuccess) // a loop: what was found so far is all there is
+			res.setOutcome(OutcomeAlias, rcodeSuccess) // a CNAME loop; answer with the records found so far
 			return stepDone
 		}
 	}
@@ -372,13 +374,13 @@ func (res *lookupResult) followCNAME() lookupStep {
 	return stepFollowCNAME
 }
 
-// refer gives the delegation at a cut (step 3b).
+// addReferral adds the delegation at the zone cut n (RFC 1034, section 4.3.2, step 3b).
 func (v *zoneView) addReferral(res *lookupResult, n node, d int) lookupStep {
 	res.numAnswer = res.numRefs
 	res.setRateLimitKey(res.name.hash[d])
 	res.add(n.findRRset(TypeNS), res.suffixLocation(d))
 	res.numAuthority = 1
-	res.labelsFollowed = 0 // checkCut bounds the servers, so that all of their glue is added
+	res.labelsFollowed = 0 // checkReferral guarantees that all glue fits within the limit
 	if res.hops == 0 {
 		res.aa = false
 	}
@@ -386,7 +388,8 @@ func (v *zoneView) addReferral(res *lookupResult, n node, d int) lookupStep {
 	return stepDone
 }
 
-// negative puts the zone's SOA in the authority section (RFC 2308 section 2).
+// addNegative completes a negative answer by adding the zone's SOA record to the authority section
+// (RFC 2308, section 2).
 func (v *zoneView) addNegative(res *lookupResult, o Outcome, rcode uint8) lookupStep {
 	res.numAnswer = res.numRefs
 	v.addSOA(res, TTLNegative)
@@ -395,14 +398,13 @@ func (v *zoneView) addNegative(res *lookupResult, o Outcome, rcode uint8) lookup
 	return stepDone
 }
 
-// addSOA adds the zone's SOA.
 func (v *zoneView) addSOA(res *lookupResult, ttl uint32) {
 	v.fillSOA(&res.soa, ttl)
 	res.add(wireRRset{rrtype: TypeSOA, count: 1}, res.suffixLocation(v.apexDepth))
 	res.refs[res.numRefs-1].kind = refSOA
 }
 
-// soa sets s to the SOA of the view's zone, with its counter as it is now.
+// fillSOA sets s to the SOA record of v's zone, with its current serial.
 func (v *zoneView) fillSOA(s *soaRecord, ttl uint32) {
 	s.ttl = ttl
 	z := v.platform
@@ -415,17 +417,17 @@ func (v *zoneView) fillSOA(s *soaRecord, ttl uint32) {
 	s.mnamePrefixLen, s.rnamePrefixLen = 0, 0
 	if z != nil {
 		s.rname = z.contact
-		if s.mname.In(z.apex) { // always, but a branch says so of itself
+		if s.mname.In(z.apex) { // always true, unless the answers were read from a damaged file
 			s.rnamePrefixLen = z.contactPrefixLen
 		}
 	}
 	if v.pool != nil {
-		s.serial += v.pool.serial // wraps (RFC 1982)
+		s.serial += v.pool.serial // may wrap around (RFC 1982)
 	}
 }
 
-// firstServer is the first name server of a customer's zone: its anchor follows
-// the zone's.
+// primaryNameServer returns the first name server of a delegated zone. Its anchor directly follows
+// that of the zone.
 func (v *zoneView) primaryNameServer() Name {
 	_, next := readAnchor(v.b, firstAnchorOffset(v.b))
 	s, _ := readAnchor(v.b, next)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// Nothing on the query path allocates, whatever the outcome.
+// The query path must not allocate, whatever the outcome of the lookup.
 func TestLookupDoesNotAllocate(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testID)
 	p.Records = []RRset{mustRRset(t, "www.send.customer.test", TypeCNAME, 300, "mx1.p.example."), mustRRset(t, "*.w.send.customer.test", TypeTXT, 300, "x"),
@@ -43,22 +43,22 @@ func TestLookupDoesNotAllocate(t *testing.T) {
 	}
 }
 
-// questionOf is a question as the parser leaves it.
+// newParsedQuery returns a query for the given name and type, as the parser would produce it.
 func newParsedQuery(t testing.TB, text string, typ Type) *parsedQuery {
 	q := &parsedQuery{qname: []byte(mustParseName(t, text)), qtype: typ, class: classIN}
 	q.questionEnd = headerSize + len(q.qname) + 4
 	return q
 }
 
-// appendQuestion appends header and question of a reply.
+// appendQuestion appends the header and question of a reply to q.
 func appendQuestion(b []byte, q *parsedQuery) []byte {
 	b = append(b, 0, 1, 0x80, 0, 0, 1, 0, 0, 0, 0, 0, 0)
 	b = append(b, q.qname...)
 	return append(b, byte(q.qtype>>8), byte(q.qtype), 0, classIN)
 }
 
-// A reader sees one branch or the other while branches, pools and platform zones
-// are replaced, never a mixture and never a gap.
+// While answers, pools and serials are replaced, a reader must see either the old or the new
+// answers, never a mixture and never none.
 func TestConcurrentReadersSeeConsistentAnswers(t *testing.T) {
 	before := delegatedPlan(t, "send.customer.test", testID)
 	after := delegatedPlan(t, "send.customer.test", testID)
@@ -106,7 +106,8 @@ func TestConcurrentReadersSeeConsistentAnswers(t *testing.T) {
 	readers.Wait()
 }
 
-// fleet is a tree of n domains, half of them in each mode, with what to ask.
+// newLargeIndex returns an index of n domains, half in each mode, and a query for a DKIM key of
+// each.
 func newLargeIndex(b testing.TB, n int) (*Index, []*parsedQuery) {
 	idx := newTestIndex(b)
 	e := idx.Edit()
@@ -126,7 +127,7 @@ func newLargeIndex(b testing.TB, n int) (*Index, []*parsedQuery) {
 	return idx, questions
 }
 
-// mapDigits turns digits into base32 letters, so that a number is an ID.
+// digitsToID maps decimal digits to base32 letters, which turns a 26-digit number into a domain ID.
 func digitsToID(text string) string {
 	out := []byte(text)
 	for i := range out {
@@ -142,15 +143,15 @@ func BenchmarkLookup(b *testing.B) {
 	b.ReportAllocs()
 	i := uint32(1)
 	for b.Loop() {
-		i = i*1664525 + 1013904223 // another domain each time: what a cache holds does not help
+		i = i*1664525 + 1013904223 // pick a random domain, to defeat the CPU caches
 		q := questions[int(uint64(i)*uint64(len(questions))>>32)]
 		idx.lookup(q, res)
 		appendAnswer(appendQuestion(buffer, q), 0, q, res, MaxUDPSize)
 	}
 }
 
-// BenchmarkBatch is a message of a full batch, as the server answers it: read
-// ahead of first, then answered. Each is for another domain.
+// BenchmarkBatch measures the cost per message when full batches are prefetched and then answered.
+// Each message is for a random domain.
 func BenchmarkBatch(b *testing.B) {
 	for _, n := range []int{10, 100_000, 400_000} {
 		b.Run(fmt.Sprint(n, " domains"), func(b *testing.B) {
@@ -178,8 +179,8 @@ func BenchmarkBatch(b *testing.B) {
 	}
 }
 
-// BenchmarkPut is one change, rendered and published: its cost must not grow
-// with the number of domains, but for the slots of the shards it copies.
+// BenchmarkPut measures rendering and publishing one change. Apart from the shards that are copied,
+// its cost must not grow with the number of domains.
 func BenchmarkPut(b *testing.B) {
 	for _, n := range []int{1_000, 100_000} {
 		b.Run(fmt.Sprint(n, " domains"), func(b *testing.B) {

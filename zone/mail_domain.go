@@ -5,11 +5,12 @@ import (
 	"strings"
 )
 
-// CheckMailDomain refuses names that can't be the domain of a mail address, nor the d= of a DKIM signature (RFC 5321 section 4.1.2,
-// RFC 6376 section 3.5): those with an underscore. Below such names, DNS has what belongs to the domain above. Whoever answered for
-// _domainkey.customer.example could sign as customer.example, and would end the keys of all its other mail services.
+// CheckMailDomain returns an error if n contains an underscore, and so cannot be the domain of a
+// mail address or the d= tag of a DKIM signature (RFC 5321, section 4.1.2; RFC 6376, section 3.5).
+// Records at such names belong to the parent domain: the owner of _domainkey.customer.example could
+// sign as customer.example, and would disable the keys of its other mail services.
 func CheckMailDomain(n Name) error {
-	var underscored Name // the highest label with an underscore
+	var underscored Name // the ancestor closest to the root whose first label has an underscore
 	for rest := n; rest != Root; rest = rest.Parent() {
 		if strings.Contains(rest.FirstLabel(), "_") {
 			underscored = rest

@@ -8,20 +8,21 @@ import (
 	"github.com/miekg/dns"
 )
 
-// shape is a message that no client of ours has a reason to send.
+// A malformedCase is a message that no legitimate client sends, with the expected reply.
 type malformedCase struct {
 	name    string
 	message []byte
-	want    string // summary of the reply
+	want    string // as returned by describeReply
 }
 
-// Parts of messages, in octets.
+// Message fragments in wire format.
 const (
 	txtQuestion = "\x05short\x05p-dns\x04test\x00\x00\x10\x00\x01"
-	emptyOPT    = "\x00\x00\x29\x04\xd0\x00\x00\x00\x00\x00\x00" // an OPT without options
+	emptyOPT    = "\x00\x00\x29\x04\xd0\x00\x00\x00\x00\x00\x00" // an OPT record without options
 )
 
-// raw makes a message of a flags word, four counts and what follows.
+// rawMessage builds a message from header flags, the four section counts, and the bytes that follow
+// the header.
 func rawMessage(flags uint16, qd, an, ns, ar uint16, parts ...string) []byte {
 	b := []byte{0xab, 0xcd}
 	for _, v := range []uint16{flags, qd, an, ns, ar} {
@@ -33,13 +34,13 @@ func rawMessage(flags uint16, qd, an, ns, ar uint16, parts ...string) []byte {
 	return b
 }
 
-// rawQuestion is a question of one name in wire form.
+// rawQuestion builds a question section. name must be in wire format.
 func rawQuestion(name string, qtype, class uint16) string {
 	b := binary.BigEndian.AppendUint16([]byte(name), qtype)
 	return string(binary.BigEndian.AppendUint16(b, class))
 }
 
-// rawOPT is an OPT record with the given owner, version and data.
+// rawOPT builds an OPT record. length is its RDLENGTH, which need not match data.
 func rawOPT(owner string, version byte, length uint16, data string) string {
 	b := []byte(owner + "\x00\x29\x04\xd0\x00")
 	b = append(b, version, 0, 0)
@@ -56,20 +57,20 @@ func malformedCases(t testing.TB) []malformedCase {
 		return b
 	}
 	all := []malformedCase{
-		// Not a message, or not a query: nobody to answer.
+		// Messages that are too short or are responses get no reply.
 		{"empty", nil, "silence"},
 		{"one octet", []byte{0}, "silence"},
 		{"eleven octets", rawMessage(0, 1, 0, 0, 0)[:11], "silence"},
 		{"response", rawMessage(0x8000, 1, 0, 0, 0, txtQuestion), "silence"},
 		{"response with errors", rawMessage(0x8001, 0, 0, 0, 0), "silence"},
-		// Opcodes (RFC 8906 section 8.1.4).
+		// Unsupported opcodes (RFC 8906, section 8.1.4).
 		{"inverse query", rawMessage(1<<11, 0, 1, 0, 0), "NOTIMP qd0"},
 		{"status", rawMessage(2<<11, 1, 0, 0, 0, txtQuestion), "NOTIMP qd0"},
 		{"notify", rawMessage(4<<11, 1, 0, 0, 0, txtQuestion), "NOTIMP qd0"},
 		{"update", rawMessage(5<<11, 1, 0, 0, 0, txtQuestion), "NOTIMP qd0"},
 		{"stateful operations", rawMessage(6<<11, 0, 0, 0, 0), "NOTIMP qd0"},
 		{"opcode 15 and garbage", rawMessage(15<<11, 65535, 65535, 65535, 65535, "\xff\xff"), "NOTIMP qd0"},
-		// Counts.
+		// Invalid section counts.
 		{"no question", rawMessage(0, 0, 0, 0, 0), "FORMERR qd0"},
 		{"no question and no cookie", rawMessage(0, 0, 0, 0, 1, emptyOPT), "FORMERR qd0 opt"},
 		{"two questions", rawMessage(0, 2, 0, 0, 0, txtQuestion, txtQuestion), "FORMERR qd0"},
@@ -82,7 +83,7 @@ func malformedCases(t testing.TB) []malformedCase {
 		{"additional record promised and missing", rawMessage(0, 1, 0, 0, 1, txtQuestion), "FORMERR qd1"},
 		{"octets behind the question", rawMessage(0, 1, 0, 0, 0, txtQuestion, "\x00"), "FORMERR qd1"},
 		{"octets behind the OPT", rawMessage(0, 1, 0, 0, 1, txtQuestion, emptyOPT, "tail"), "FORMERR qd1 opt"},
-		// Names.
+		// Invalid names.
 		{"pointer to itself", rawMessage(0, 1, 0, 0, 0, rawQuestion("\xc0\x0c", 16, 1)), "FORMERR qd0"},
 		{"pointer forward", rawMessage(0, 1, 0, 0, 0, rawQuestion("\xc0\x0e\x01a\x00", 16, 1)), "FORMERR qd0"},
 		{"pointer into the header", rawMessage(0, 1, 0, 0, 0, rawQuestion("\x01a\xc0\x00", 16, 1)), "FORMERR qd0"},
@@ -96,7 +97,7 @@ func malformedCases(t testing.TB) []malformedCase {
 		{"name without a root", rawMessage(0, 1, 0, 0, 0, "\x05short\x05p-dns\x04test"), "FORMERR qd0"},
 		{"type cut off", rawMessage(0, 1, 0, 0, 0, "\x04test\x00\x00"), "FORMERR qd0"},
 		{"class cut off", rawMessage(0, 1, 0, 0, 0, "\x04test\x00\x00\x10\x00"), "FORMERR qd0"},
-		// EDNS (RFC 6891 section 6.1.1 and 7).
+		// Invalid EDNS records (RFC 6891, sections 6.1.1 and 7).
 		{"two OPTs", rawMessage(0, 1, 0, 0, 2, txtQuestion, emptyOPT, emptyOPT), "FORMERR qd1 opt"},
 		{"OPT of another owner", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x01a\x00", 0, 0, "")), "FORMERR qd1 opt"},
 		{"OPT of a compressed owner", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\xc0\x1c", 0, 0, "")), "FORMERR qd1 opt"},
@@ -110,14 +111,14 @@ func malformedCases(t testing.TB) []malformedCase {
 		{"cookie of another length in EDNS version 1", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 1, 5, "\x00\x0a\x00\x01a")), "BADVERS qd1 opt"},
 		{"EDNS version 1 and no question", rawMessage(0, 0, 0, 0, 1, rawOPT("\x00", 1, 0, "")), "BADVERS qd0 opt"},
 		{"1,900 octets of options", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 1, 1900, repeat("\xfd\xe9\x00\x00", 475))), "BADVERS qd1 opt"},
-		// TSIG (RFC 8945 section 5.1 and 5.2).
+		// Unknown or invalid TSIG records (RFC 8945, sections 5.1 and 5.2).
 		{"TSIG of an unknown key", signed, "NOTAUTH qd1 opt tsig"},
 		{"TSIG cut off", signed[:len(signed)-1], "FORMERR qd1 opt"},
 		{"TSIG with other data promised", withByte(-1, 1), "FORMERR qd1 opt"},
 		{"TSIG before the last record", rawMessage(0, 1, 0, 0, 2, txtQuestion, tsigRecord(signed), emptyOPT), "FORMERR qd1"},
 		{"TSIG twice", rawMessage(0, 1, 0, 0, 2, txtQuestion, tsigRecord(signed), tsigRecord(signed)), "FORMERR qd1"},
 		{"TSIG of class IN", rawMessage(0, 1, 0, 0, 1, txtQuestion, "\x00\x00\xfa\x00\x01"+tsigRecord(signed)[14:]), "FORMERR qd1"},
-		// Questions that no zone answers.
+		// Questions that no zone can answer.
 		{"class CHAOS", rawMessage(0, 1, 0, 0, 0, rawQuestion("\x07version\x04bind\x00", 16, 3)), "REFUSED qd1"},
 		{"class ANY", rawMessage(0, 1, 0, 0, 0, rawQuestion("\x05p-dns\x04test\x00", 16, 255)), "REFUSED qd1"},
 		{"class 0", rawMessage(0, 1, 0, 0, 0, rawQuestion("\x05p-dns\x04test\x00", 16, 0)), "REFUSED qd1"},
@@ -136,7 +137,7 @@ func malformedCases(t testing.TB) []malformedCase {
 	return all
 }
 
-// tsigOf is the TSIG record at the end of a signed query.
+// tsigRecord returns the TSIG record at the end of the result of signedQuery.
 func tsigRecord(signed []byte) string {
 	return string(signed[bytes.LastIndex(signed, []byte("\x03key\x04test\x00")):])
 }
@@ -162,10 +163,9 @@ func TestMalformedMessages(t *testing.T) {
 	}
 }
 
-// Odd, but a question like any other.
 func TestUnusualQuestionsAreAnswered(t *testing.T) {
 	idx := newPacketTestIndex(t)
-	privateRecord := "\xc0\x0c\xfe\xfe\x00\x01\x00\x00\x00\x00\x00\x03abc" // a private type, its owner compressed
+	privateRecord := "\xc0\x0c\xfe\xfe\x00\x01\x00\x00\x00\x00\x00\x03abc" // a private-use type with a compressed owner
 	for _, c := range []struct {
 		name    string
 		message []byte

@@ -7,9 +7,8 @@ import (
 	"strings"
 )
 
-// model answers questions from plans by searching lists, with nothing in common
-// with the tree but the standards: what it says is right because it is slow and
-// plain.
+// A referenceModel answers queries directly from plans, by linear search. It shares no lookup code
+// with [Index], and is kept simple enough to be checked against the RFCs by reading.
 type referenceModel struct {
 	zones []*modelZone
 	pools map[uint32]*PoolPlan
@@ -17,12 +16,12 @@ type referenceModel struct {
 
 type modelZone struct {
 	apex          Name
-	tenant        uint32 // 0: a platform zone
-	soa           string // RDATA in presentation form
+	tenant        uint32 // 0 for a platform zone
+	soa           string // RDATA in presentation format
 	sets          map[Name][]RRset
-	alwaysExists  map[Name]bool   // names that exist although neither they nor those below have records
-	targetTenants map[Name]uint32 // platform zone: the tenant of a target
-	isTarget      map[Name]bool   // platform zone: targets, which hide an operator's records of the same name
+	alwaysExists  map[Name]bool   // names that exist even without records at or below them
+	targetTenants map[Name]uint32 // the tenant of each target in a platform zone
+	isTarget      map[Name]bool   // targets in a platform zone, which hide operator records at the same name
 }
 
 func newModel(platforms []*PlatformPlan, pools []*PoolPlan, plans []*Plan) *referenceModel {
@@ -74,7 +73,8 @@ func (m *referenceModel) newZone(apex Name, tenant uint32, soa string) *modelZon
 	return z
 }
 
-// target makes a name a tenant's if fill gives it records; an operator's records there are hidden.
+// addTarget calls fill to add the records of the target n. If there are any, they replace the
+// operator's records at n, and the name belongs to tenant.
 func (z *modelZone) addTarget(n Name, tenant uint32, fill func()) {
 	operatorSets := z.sets[n]
 	delete(z.sets, n)
@@ -87,7 +87,7 @@ func (z *modelZone) addTarget(n Name, tenant uint32, fill func()) {
 
 func (z *modelZone) add(s RRset) {
 	for i, existing := range z.sets[s.Owner] {
-		if existing.Type == s.Type { // a pool's SPF and the texts beside it
+		if existing.Type == s.Type { // merge the pool's SPF record with the domain's TXT records
 			existing.Data = sortRDATA(slices.Concat(existing.Data, s.Data))
 			z.sets[s.Owner][i] = existing
 			return
@@ -147,7 +147,7 @@ func (m *referenceModel) addTargets(zonesByNumber map[uint32]*modelZone, p *Plan
 	for _, t := range p.Targets.Keys {
 		put(t, func(z *modelZone) {
 			if parent := t.Name.Parent(); len(parent.FirstLabel()) == idLength {
-				z.targetTenants[parent] = p.Tenant // empty, but this tenant's
+				z.targetTenants[parent] = p.Tenant // an empty non-terminal that still belongs to the tenant
 			}
 			for _, k := range p.Keys {
 				if k.Owner == t.Name {
@@ -193,7 +193,7 @@ func (m *referenceModel) addZone(p *Plan, contact Name) {
 	}
 }
 
-// modelReply is what the model says, as printReply would print it.
+// A modelReply is the reference model's reply, with records in the format of formatReply.
 type modelReply struct {
 	rcode                         string
 	aa                            bool
@@ -211,7 +211,7 @@ func (r *modelReply) lines() []string {
 	return slices.Concat([]string{head}, r.answer, r.authority, r.additional)
 }
 
-// print shows one RRset of a section.
+// formatRRset returns the lines that formatReply would produce for s in the given section.
 func formatRRset(section string, owner Name, s RRset) []string {
 	var lines []string
 	for _, v := range s.Values() {
@@ -224,8 +224,8 @@ func (z *modelZone) formatSOA(section string, ttl int) string {
 	return fmt.Sprintf("%s %s %d SOA %s", section, z.apex, ttl, z.soa)
 }
 
-// has says whether a name exists in the zone: it or a name below it is there,
-// zones cut out of it included (RFC 8020).
+// nameExists reports whether n exists in z, because it or a descendant has records or a child zone
+// lies below it (RFC 8020).
 func (m *referenceModel) nameExists(z *modelZone, n Name) bool {
 	for existing := range z.sets {
 		if existing.In(n) {
@@ -254,7 +254,8 @@ func (z *modelZone) findRRset(n Name, t Type) (RRset, bool) {
 	return RRset{}, false
 }
 
-// closest is the zone with the longest apex at or above a name.
+// closestZone returns the zone with the longest apex at or above n. If skipApex is set, it ignores
+// a zone whose apex is n.
 func (m *referenceModel) closestZone(n Name, skipApex bool) *modelZone {
 	var best *modelZone
 	for _, z := range m.zones {
@@ -265,8 +266,8 @@ func (m *referenceModel) closestZone(n Name, skipApex bool) *modelZone {
 	return best
 }
 
-// suffixes are the names from just below the apex, or below the lowest target
-// above n, down to n: a target is found whatever an operator has above it.
+// descentPath returns the closest target at or above n, or else the apex, and the names from just
+// below it down to n. A target is reachable regardless of the operator's records above it.
 func (z *modelZone) descentPath(n Name) (start Name, list []Name) {
 	for start = n; start != z.apex && !z.isTarget[start]; start = start.Parent() {
 		list = append(list, start)
@@ -275,7 +276,7 @@ func (z *modelZone) descentPath(n Name) (start Name, list []Name) {
 	return start, list
 }
 
-// ask answers a question.
+// resolve returns the expected reply to a query for n and t.
 func (m *referenceModel) resolve(n Name, t Type) *modelReply {
 	r := &modelReply{rcode: "NOERROR"}
 	var tenant uint32
@@ -326,7 +327,8 @@ func (m *referenceModel) resolve(n Name, t Type) *modelReply {
 	return r
 }
 
-// step asks one zone: the next name of the chain or the hosts to add.
+// resolveInZone looks up n in z. It returns the CNAME target to continue with, or else the hosts
+// for the additional section.
 func (m *referenceModel) resolveInZone(r *modelReply, z *modelZone, n Name, t Type, hops int, apexDS bool) (next Name, hosts []Name) {
 	encloser, below := z.descentPath(n)
 	for _, s := range below {
@@ -380,7 +382,7 @@ func (m *referenceModel) answerFromName(r *modelReply, z *modelZone, n, source N
 	return "", targetHosts(n, s)
 }
 
-// targets are the hosts that the records of an owner name.
+// targetHosts returns the distinct hosts that the records in s refer to.
 func targetHosts(owner Name, s RRset) []Name {
 	off, ok := targetOffset(s.Type)
 	if !ok || s.Type == TypeCNAME || s.Type == TypePTR {
@@ -399,7 +401,8 @@ func targetHosts(owner Name, s RRset) []Name {
 	return list
 }
 
-// addHosts adds records of hosts; referred is the zone of a referral, whose glue counts.
+// addHosts adds the records of hosts to the additional section. referralZone is non-nil if the
+// reply is a referral, in which case glue is included.
 func (m *referenceModel) addHosts(r *modelReply, hosts []Name, types []Type, tenant uint32, referralZone *modelZone) {
 	for _, h := range hosts {
 		z := m.closestZone(h, false)

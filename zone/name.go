@@ -5,20 +5,19 @@ import (
 	"strings"
 )
 
-// Name is an absolute domain name in uncompressed wire form (RFC 1035 section
-// 3.1) with A to Z folded to lower case (RFC 4343), so that two names are equal
-// when their strings are. Labels are octets: dots and NULs inside are legal.
-// The zero value is no name at all; the root is Root.
+// A Name is an absolute domain name in uncompressed wire format (RFC 1035, section 3.1). ASCII
+// letters are in lower case (RFC 4343), so names can be compared with ==. A label may contain any
+// byte, including dots and NULs. The zero value means no name and is distinct from [Root].
 type Name string
 
 // Root is the root of the DNS tree.
 const Root Name = "\x00"
 
-// maxLabels is how many labels a name of maxName octets can have.
+// maxLabels is the largest number of labels in a name, not counting the root.
 const maxLabels = maxNameLength / 2
 
-// ParseName reads presentation form (RFC 1035 section 5.1: \. and \DDD
-// escapes), with or without the final dot. The error quotes the input, bounded.
+// ParseName parses a name in presentation format, including \. and \DDD escapes (RFC 1035, section
+// 5.1). The trailing dot is optional. Errors quote the beginning of the input.
 func ParseName(text string) (Name, error) {
 	if text == "." {
 		return Root, nil
@@ -27,7 +26,7 @@ func ParseName(text string) (Name, error) {
 		return "", fmt.Errorf("parsing name %s: empty", quoteInput(text))
 	}
 	wire := make([]byte, 1, len(text)+2)
-	start := 0 // of the current label's length octet
+	start := 0 // offset of the current label's length byte
 	for i := 0; i < len(text); {
 		if text[i] == '.' {
 			if err := finishLabel(wire, start); err != nil {
@@ -45,7 +44,7 @@ func ParseName(text string) (Name, error) {
 		wire = append(wire, toLowerASCII(c))
 		i += n
 	}
-	if start != len(wire)-1 { // no final dot
+	if start != len(wire)-1 { // no trailing dot
 		if err := finishLabel(wire, start); err != nil {
 			return "", fmt.Errorf("parsing name %s: %w", quoteInput(text), err)
 		}
@@ -57,7 +56,8 @@ func ParseName(text string) (Name, error) {
 	return Name(wire), nil
 }
 
-// endLabel writes the length octet of the label that began at start.
+// finishLabel fills in the length byte at wire[start] for the label that extends to the end of
+// wire.
 func finishLabel(wire []byte, start int) error {
 	switch n := len(wire) - start - 1; {
 	case n == 0:
@@ -70,7 +70,8 @@ func finishLabel(wire []byte, start int) error {
 	}
 }
 
-// octet reads one octet of a label and says how many characters it took.
+// unescapeByte decodes the first byte of text, which may be escaped, and returns it with the number
+// of characters consumed.
 func unescapeByte(text string) (c byte, n int, err error) {
 	if text[0] != '\\' {
 		return text[0], 1, nil
@@ -91,11 +92,13 @@ func unescapeByte(text string) (c byte, n int, err error) {
 	return byte(v), 4, nil
 }
 
-// ParseHost reads a name that a customer or operator may claim: ParseName, and
-// besides only letters, digits, hyphens and underscores, no label that begins or
-// ends with a hyphen, no wildcard, at least two labels, IDNs in A-label form. The
-// error says what to write instead. The replicated machine asks it too, so its rules stay:
-// another one would make nodes of two releases apply a command differently.
+// ParseHost parses a name that a customer or operator may claim. It is like [ParseName], but
+// requires at least two labels that consist of letters, digits, hyphens and underscores and do not
+// begin or end with a hyphen. Internationalized names must be in A-label form. Errors suggest a
+// correction.
+//
+// The state machine calls ParseHost, so its rules must not change: nodes of two releases would
+// otherwise apply a command differently.
 func ParseHost(text string) (Name, error) {
 	if problem := nonNameProblem(text); problem != "" {
 		return "", fmt.Errorf("parsing host name %s: %s", quoteInput(text), problem)
@@ -129,8 +132,8 @@ func ParseHost(text string) (Name, error) {
 	return n, nil
 }
 
-// String is the presentation form with the final dot. It ends for any octets, so
-// that an error can quote what is no name.
+// String returns n in presentation format with a trailing dot. It accepts malformed names, so that
+// errors can quote them.
 func (n Name) String() string {
 	if n == "" {
 		return ""
@@ -143,7 +146,7 @@ func (n Name) String() string {
 	for rest := n; len(rest) > 1; rest = rest.Parent() {
 		for _, c := range []byte(rest.FirstLabel()) {
 			switch {
-			case c != '.' && isHostChar(c) || c == '*' || c == '/': // what every program reads as it is
+			case c != '.' && isHostChar(c) || c == '*' || c == '/': // safe without escaping in all DNS software
 				b.WriteByte(c)
 			case c <= ' ' || c > '~':
 				fmt.Fprintf(&b, `\%03d`, c)
@@ -157,7 +160,7 @@ func (n Name) String() string {
 	return b.String()
 }
 
-// Host is the presentation form without the final dot, as the API shows it.
+// Host returns n in presentation format without the trailing dot, as the API shows it.
 func (n Name) Host() string {
 	if n == Root {
 		return "."
@@ -165,8 +168,8 @@ func (n Name) Host() string {
 	return strings.TrimSuffix(n.String(), ".")
 }
 
-// HostIn is the name to enter in the DNS settings of a zone: without the zone's own name, which these add. A name that is not in the zone
-// stays whole.
+// RelativeHost returns n as a user enters it in the control panel for the zone at apex: without the
+// zone's name, or "@" for the apex itself. A name outside the zone is returned in full.
 func (n Name) RelativeHost(apex Name) string {
 	if n == apex {
 		return "@"
@@ -174,12 +177,12 @@ func (n Name) RelativeHost(apex Name) string {
 	return strings.TrimSuffix(n.Host(), "."+apex.Host())
 }
 
-// In says whether n is apex or below it.
+// In reports whether n is equal to or below apex.
 func (n Name) In(apex Name) bool {
 	if apex == "" || len(n) < len(apex) || n[len(n)-len(apex):] != apex {
 		return false
 	}
-	// The tail must begin where a label does: "xa.b" is not in "a.b".
+	// The suffix must begin at a label boundary: "xa.b" is not in "a.b".
 	off := 0
 	for off < len(n)-len(apex) {
 		off += int(n[off]) + 1
@@ -187,7 +190,7 @@ func (n Name) In(apex Name) bool {
 	return off == len(n)-len(apex)
 }
 
-// Parent drops the first label; the parent of the root is the root.
+// Parent returns n without its first label. The parent of the root is the root.
 func (n Name) Parent() Name {
 	if len(n) < 2 {
 		return n
@@ -195,7 +198,7 @@ func (n Name) Parent() Name {
 	return n[min(1+int(n[0]), len(n)):]
 }
 
-// Label is the first label without its length octet; empty for the root.
+// FirstLabel returns the leftmost label of n without its length byte, or "" for the root.
 func (n Name) FirstLabel() string {
 	if len(n) < 2 {
 		return ""
@@ -203,7 +206,7 @@ func (n Name) FirstLabel() string {
 	return string(n[1:min(1+int(n[0]), len(n))])
 }
 
-// Labels counts the labels without the root's.
+// NumLabels returns the number of labels in n, not counting the root.
 func (n Name) NumLabels() int {
 	count := 0
 	for rest := n; len(rest) > 1; rest = rest.Parent() {
@@ -212,8 +215,9 @@ func (n Name) NumLabels() int {
 	return count
 }
 
-// Child puts labels in front of n, the last argument next to n:
-// P.Child("t", "dkim") is t.dkim.P. It fails where a label or the whole is too long.
+// Child returns n with labels prepended in the order given: the child ("a", "dkim") of example.com
+// is a.dkim.example.com. It returns an error if a label is empty or too long, or if the result is
+// too long.
 func (n Name) Child(labels ...string) (Name, error) {
 	if n == "" {
 		return "", fmt.Errorf("extending a name: there is none")
@@ -239,17 +243,17 @@ func (n Name) Child(labels ...string) (Name, error) {
 	return Name(append(wire, n...)), nil
 }
 
-// Reverse is a key whose byte order is the canonical order of RFC 4034 section
-// 6.1: all names below n have n.Reverse() as a prefix, and follow it directly.
+// SortKey returns a key whose byte order is the canonical name order of RFC 4034, section 6.1. The
+// keys of all names below n, and no others, have n's key as a prefix.
 //
-// Labels are written from the last to the first, each ended by an octet that
-// sorts before all others: 0 and 1 inside a label become 1,1 and 1,2.
+// The key holds the labels from right to left, each followed by a zero byte. The bytes 0 and 1
+// within a label are escaped as 1,1 and 1,2.
 func (n Name) SortKey() string {
-	var buf [300]byte // most fit
+	var buf [300]byte // large enough for most keys
 	return string(n.AppendSortKey(buf[:0]))
 }
 
-// AppendReverse appends Reverse to a key.
+// AppendSortKey appends the result of [Name.SortKey] to key.
 func (n Name) AppendSortKey(key []byte) []byte {
 	var starts [maxLabels]uint8
 	count := 0
@@ -270,8 +274,8 @@ func (n Name) AppendSortKey(key []byte) []byte {
 	return key
 }
 
-// nameIn reads the uncompressed name at the start of wire, folded to lower
-// case; false where there is none.
+// readName returns the uncompressed name at the start of wire in lower case, and reports whether
+// there is a valid one.
 func readName(wire []byte) (Name, bool) {
 	length := nameLength(wire)
 	if length == 0 {
@@ -284,7 +288,8 @@ func readName(wire []byte) (Name, bool) {
 	return Name(folded), true
 }
 
-// lower folds one octet (RFC 4343). Length octets are below 64 and stay.
+// toLowerASCII converts an ASCII letter to lower case (RFC 4343). Label length bytes are below 64
+// and therefore unaffected.
 func toLowerASCII(c byte) byte {
 	if c >= 'A' && c <= 'Z' {
 		return c + 'a' - 'A'
@@ -294,17 +299,17 @@ func toLowerASCII(c byte) byte {
 
 func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 
-// quoteLimit is how much of a bad input an error repeats, in octets.
+// maxQuotedLength is the number of bytes of invalid input that an error message repeats.
 const maxQuotedLength = 80
 
-// bounded is quote without the quotes, for a remedy that people copy.
+// escapeInput is like quoteInput without the quotation marks, for suggestions that users copy.
 func escapeInput(text string) string {
 	quoted := quoteInput(text)
 	end := strings.LastIndexByte(quoted, '"')
 	return quoted[1:end] + quoted[end+1:]
 }
 
-// quote is an input as an error shows it: quoted and bounded.
+// quoteInput quotes text for an error message, truncated to maxQuotedLength bytes.
 func quoteInput(text string) string {
 	if len(text) > maxQuotedLength {
 		return fmt.Sprintf("%q…", text[:maxQuotedLength])

@@ -8,7 +8,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// name is a name that a test is sure of.
+// mustParseName parses text as a name, and fails the test if it is invalid.
 func mustParseName(t testing.TB, text string) Name {
 	t.Helper()
 	n, err := ParseName(text)
@@ -41,7 +41,7 @@ func TestNamesAreFoldedAndAbsolute(t *testing.T) {
 
 func TestParseNameRejectsAndQuotesInvalidInput(t *testing.T) {
 	long := strings.Repeat("a", 64)
-	tooLong := strings.Repeat("abcdefg.", 32) // 256 octets and the root
+	tooLong := strings.Repeat("abcdefg.", 32) // 256 bytes plus the root label
 	for _, text := range []string{"", "a..b", ".a", "..", long + ".test", tooLong, `a\`, `a\1`, `a\25`, `a\256.b`} {
 		n, err := ParseName(text)
 		if err == nil {
@@ -100,7 +100,7 @@ func TestNameHierarchyMethods(t *testing.T) {
 	if mustParseName(t, "xcustomer.test").In(zone) {
 		t.Error("xcustomer.test is not in customer.test")
 	}
-	// \001x… : the tail of a label looks like a name.
+	// The end of this label has the same bytes as the wire format of "customer".
 	if mustParseName(t, `y\008customer.test`).In(zone) {
 		t.Error("a tail inside a label is no apex")
 	}
@@ -128,7 +128,7 @@ func TestNameHierarchyMethods(t *testing.T) {
 	}
 }
 
-// The order of RFC 4034 section 6.1, its own example.
+// The names are the example from RFC 4034, section 6.1.
 func TestSortKeyGivesCanonicalOrder(t *testing.T) {
 	want := []string{"example.", "a.example.", "yljkjljk.a.example.", "z.a.example.", "zabc.a.example.",
 		"z.example.", `\001.z.example.`, "*.z.example.", `\200.z.example.`}
@@ -187,7 +187,7 @@ func TestMalformedNameCanBePrinted(t *testing.T) {
 }
 
 func TestParseNameLengthLimit(t *testing.T) {
-	long := strings.Repeat(strings.Repeat("a", 49)+".", 5) // 250 octets
+	long := strings.Repeat(strings.Repeat("a", 49)+".", 5) // 250 bytes
 	for tail, ok := range map[string]bool{"bbb": true, "bbbb": false} {
 		n, err := ParseName(long + tail)
 		if (err == nil) != ok || ok && len(n) != maxNameLength {

@@ -8,8 +8,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// packetTree serves p-dns.test with what the tests of packets and sockets ask
-// for: a short TXT, one past what UDP carries, one past 512 octets.
+// newPacketTestIndex returns an index for the message and socket tests. It serves p-dns.test with
+// TXT records of 20 to 30,000 bytes, on both sides of each reply size limit.
 func newPacketTestIndex(t testing.TB) *Index {
 	t.Helper()
 	apex := mustName(t, "p-dns.test")
@@ -43,7 +43,8 @@ func mustName(t testing.TB, text string) Name {
 	return name
 }
 
-// ask is a query in wire form; change may alter it before it is packed.
+// packTestQuery returns a query in wire format. The change functions may modify it before it is
+// packed.
 func packTestQuery(t testing.TB, name string, qtype uint16, change ...func(*dns.Msg)) []byte {
 	t.Helper()
 	m := new(dns.Msg)
@@ -66,7 +67,7 @@ func withEDNS(size uint16, options ...dns.EDNS0) func(*dns.Msg) {
 	}
 }
 
-// respond is the reply of a fresh responder, nil where there is none.
+// replyFromIndex returns a new responder's reply to message, or nil if it sends none.
 func replyFromIndex(t testing.TB, idx *Index, message []byte, tcp bool) *dns.Msg {
 	t.Helper()
 	b := NewResponder(idx, "node-1").Reply(nil, message, tcp)
@@ -85,7 +86,8 @@ func mustUnpack(t testing.TB, b []byte) *dns.Msg {
 	return m
 }
 
-// summary is a reply in one line, for comparing.
+// describeReply returns a one-line summary of the RCODE, flags and meta-records of m, or "silence"
+// if m is nil.
 func describeReply(m *dns.Msg) string {
 	if m == nil {
 		return "silence"

@@ -2,50 +2,57 @@ package zone
 
 import "net/netip"
 
-// ParentView is what the zone above one of ours says of it: its own servers were asked.
+// A ParentView describes the delegation of a zone, as reported by the authoritative servers of its
+// parent zone.
 type ParentView struct {
 	Parent        Name
 	Servers       []ParentServer
-	Hosts         []ParentHost // what answers at the addresses that they give
-	OperatorHosts []ParentHost // what answers at addresses that only the zone's operator has
-	// Fitting are the data of all DS records that fit the keys with which the zone is signed, the best first. NoKeys is why
-	// they are not known.
+	Hosts         []ParentHost // replies from the addresses that the delegation leads to
+	OperatorHosts []ParentHost // replies from the operator's addresses that are missing from the delegation
+	// MatchingDS holds the data of all DS records that match the zone's signing keys, best first.
+	// KeysProblem explains why the keys are unknown, if they are.
 	MatchingDS  []string
 	KeysProblem string
-	// Wanted is the one that the server that signs asks for (CDS, RFC 7344). While a new key takes the place of an old one,
-	// it changes as soon as all resolvers know the new key. Empty: the server asks for none, or a copy lacks the key.
+	// RequestedDS is the DS record that the signing secondary requests through CDS (RFC 7344).
+	// During a key rollover it changes once all resolvers know the new key. It is empty if the
+	// secondary requests none, or if another secondary lacks the key.
 	RequestedDS string
-	// Lacking is why resolvers could not check all answers by the DS record that would be next; empty: they could.
+	// ValidationProblem explains why resolvers could not validate all answers with the next DS
+	// record. It is empty if they could.
 	ValidationProblem string
 }
 
-// ParentServer is one of the parent zone's servers, and what it says.
+// A ParentServer is one authoritative server of the parent zone, with the delegation that it
+// reports.
 type ParentServer struct {
 	Server  string // "name/address"
 	Name    Name
 	Address netip.Addr
-	// NS are the names that it delegates to, sorted; none: it does not delegate.
+	// NS holds the sorted names of the delegated name servers. It is empty if there is no
+	// delegation.
 	NS   []Name
 	Glue []Glue
-	DS   []string // data of its DS records
-	// Same: it answers for the zone below itself, so its delegation cannot be seen.
+	DS   []string // data of the DS records
+	// ServesChildZone reports that the server is also authoritative for the child zone, which hides
+	// its delegation.
 	ServesChildZone bool
-	// Unknown is why it said nothing that counts: it was silent, or answered SERVFAIL.
+	// QueryProblem explains why the server gave no usable reply, such as a timeout or SERVFAIL.
 	QueryProblem string
 }
 
-// Glue is an address that a parent gives of a name server in the zone below.
+// Glue is the address that a parent zone publishes for a name server within the child zone.
 type Glue struct {
 	Name    Name
 	Address netip.Addr
 }
 
-// ParentHost is what answers at a name server's address.
+// A ParentHost describes the reply to an SOA query at one address of a zone's name server.
 type ParentHost struct {
 	Address      netip.Addr
-	Primary      Name   // the first name of its SOA record (MNAME); empty: it does not serve the zone
-	Answer       string // what it answers instead
-	QueryProblem string // why it said nothing that counts
-	// SignedUntil is when the signature of the SOA record ends, in seconds since 1970; 0: it has none.
+	Primary      Name   // MNAME of the SOA record; empty if the host does not serve the zone
+	Answer       string // summary of the reply if the host does not serve the zone
+	QueryProblem string // why the host gave no usable reply
+	// SignedUntil is the expiration of the SOA record's signature in Unix seconds, or 0 if the
+	// record is unsigned.
 	SignedUntil int64
 }

@@ -2,128 +2,135 @@ package zone
 
 import "net/netip"
 
-// Mode is how a domain reaches us.
+// A Mode is the way in which a customer's DNS refers to authd.
 type Mode uint8
 
 const (
-	ModeDelegated Mode = 1 // the customer delegates a zone: we serve it
-	ModeCNAME     Mode = 2 // the customer's CNAMEs point at target names we serve
+	ModeDelegated Mode = 1 // the customer delegates a zone, which authd serves
+	ModeCNAME     Mode = 2 // the customer's CNAME records point to targets that authd serves
 )
 
-// ServerName is one of the name-server names given to a customer:
-// T.ns1.P1, answered with the addresses of name server ns1.
+// A ServerName is a name server name that is specific to one delegated domain, such as
+// <id>.ns1.<platform zone>. It resolves to the addresses of the shared name server, here ns1.
 type ServerName struct {
 	Name     Name
-	Platform uint32 // number of the platform zone it lies in
-	Server   string // "ns1": the label in every platform zone
+	Platform uint32 // number of the platform zone that contains Name
+	Server   string // label of the shared name server, such as "ns1"
 }
 
-// Target is an owner name in a platform zone that a customer's CNAME points at.
-// The zero value means that there is none.
+// A Target is a name in a platform zone to which a customer's CNAME record points. The zero value
+// means that there is no target.
 type Target struct {
 	Name     Name
-	Platform uint32 // number of the platform zone it lies in
+	Platform uint32 // number of the platform zone that contains Name
 }
 
-// Targets are the names of a domain in CNAME mode. A delegated domain has DMARC alone, if it has a policy of its own.
+// Targets holds the CNAME targets of a domain in CNAME mode. A delegated domain uses only the DMARC
+// target, and only if it has its own policy.
 type Targets struct {
-	Keys     []Target // one a slot; the owner of a KeyRecord is one of these
+	Keys     []Target // one per key slot; each KeyRecord.Owner must be one of these
 	Bounce   Target
 	Tracking Target
 	DMARC    Target
 }
 
-// KeyRecord is a DKIM key record (RFC 6376 section 3.6.1) as keys hands it over.
+// A KeyRecord is a DKIM key record (RFC 6376, section 3.6.1) to be published.
 type KeyRecord struct {
-	Owner        Name   // delegated: <selector>._domainkey.<zone>, which may have dots; CNAME: a target
-	TTL          uint32 // seconds
-	Payload      string // "v=DKIM1; …", any length
-	CountQueries bool   // queries are counted: see KeyQueryCounter
+	Owner        Name   // <selector>._domainkey.<zone> (the selector may have dots), or a CNAME target
+	TTL          uint32 // in seconds
+	Payload      string // record text of any length, such as "v=DKIM1; p=..."
+	CountQueries bool   // report queries to the KeyQueryCounter
 }
 
-// Plan is what one domain should have in DNS. Render turns it into answers.
+// A Plan describes the DNS records of one domain. [Render] compiles it into [Answers].
 type Plan struct {
-	// StorageVersion is that of the replicated data. A changed rule asks for the storage version that it came with, so
-	// that nodes of two releases answer alike. Domains keep the answers of old rules until they change.
+	// StorageVersion is the storage version of the replicated data. A changed rendering rule must
+	// apply only from the version that introduced it, so that nodes of two releases serve the same
+	// answers. A domain keeps its old answers until it is rendered again.
 	StorageVersion uint16
 	Mode           Mode
-	Tenant         uint32 // number of the tenant: the bound of chasing and additional data
-	Pool           uint32 // number of the pool whose mail, click and policy answers it shares
-	Serial         uint32 // the domain's own counter
+	Tenant         uint32 // tenant number; confines CNAME chains and additional records
+	Pool           uint32 // number of the pool that supplies the mail, tracking host and DMARC records
+	Serial         uint32 // the domain's part of the SOA serial, which is added to the pool's
 
-	Zone    Name         // delegated: the zone's apex
-	Servers []ServerName // delegated: the NS set given to the customer
-	Proven  bool         // delegated: false leaves only the server names answered
+	Zone    Name         // zone apex (delegated mode only)
+	Servers []ServerName // the NS set that the customer delegates to (delegated mode only)
+	Proven  bool         // if false, only the names in platform zones are served (delegated mode only)
 
 	Targets Targets
 
 	Keys    []KeyRecord
-	DMARC   string  // the domain's own policy; empty: delegated inherits the pool's, CNAME has none
-	Records []RRset // extra records; owners within Zone, or (CNAME) none
+	DMARC   string  // the domain's own policy; if empty, a delegated zone serves the pool's
+	Records []RRset // user-supplied records within Zone (delegated mode only)
 
-	// Attachment travels with the branch in the same allocation and is never
-	// served: the sealed keys and stage records of the domain's keys.
+	// Attachment is opaque data that is stored in the same allocation as the answers but never
+	// served. It holds the domain's sealed keys and their stages.
 	Attachment []byte
 
-	// KeysOf is a branch of the same delegated domain, whose keys and attachment are
-	// taken in place of Keys and Attachment: what changes is something else.
+	// KeysFrom optionally holds earlier answers of the same delegated domain, whose keys and
+	// attachment are then copied. Keys and Attachment must be empty in that case.
 	KeysFrom Answers
 }
 
-// PoolPlan is what the domains of one pool share.
+// A PoolPlan describes the records that all domains of a pool share. [RenderPool] compiles it into
+// a [Pool].
 type PoolPlan struct {
-	StorageVersion    uint16 // as in Plan
+	StorageVersion    uint16 // see Plan.StorageVersion
 	Number            uint32
 	ID                string
 	Serial            uint32
-	SPF               []string     // mechanisms: "ip4:192.0.2.0/24", "include:vendor.example"
+	SPF               []string     // mechanisms, such as "ip4:192.0.2.0/24" or "include:vendor.example"
 	SPFAll            string       // "~all" or "-all"
-	MX                []MX         // of bounce hosts
-	ReplyMX           []MX         // of delegated names, from which people write
-	TrackingAddresses []netip.Addr // both families
-	TrackingCNAME     Name         // instead of addresses
-	CAA               []string     // CAs that may issue certificates for link hosts: "ca.example; accounturi=…"
+	MX                []MX         // mail exchangers for bounce hosts
+	ReplyMX           []MX         // mail exchangers for the apex of a delegated zone, where replies arrive
+	TrackingAddresses []netip.Addr // IPv4 and IPv6 addresses of tracking hosts
+	TrackingCNAME     Name         // alternative to TrackingAddresses
+	CAA               []string     // CAs that may issue certificates for tracking hosts; see CheckCAAIssuer
 	DMARC             string
-	// IncludeBase is the name in a platform zone at which the SPF record is published
-	// for others to include. The parts of one past SPFLimit are below it:
-	// 1.<IncludeBase>, 2.<IncludeBase>, …
+	// IncludeBase is the name in a platform zone at which the SPF record is published for customers
+	// to include. A record longer than [MaxSPFLength] is split into parts at 1.<IncludeBase>,
+	// 2.<IncludeBase> and so on.
 	IncludeBase Name
 }
 
-// SPFLimit is the longest SPF text published in one record, in octets, so that
-// the answer stays within 512 (RFC 7208 section 3.4).
+// MaxSPFLength is the maximum length in bytes of the SPF text in one record. It keeps the reply
+// within 512 bytes (RFC 7208, section 3.4).
 const MaxSPFLength = 450
 
-// MX is one mail exchanger (RFC 1035 section 3.3.9).
+// An MX is a mail exchanger (RFC 1035, section 3.3.9).
 type MX struct {
 	Preference uint16 `cbor:"1,keyasint"`
 	Host       Name   `cbor:"2,keyasint"`
 }
 
-// NameServer is a name server: a label in every platform zone with addresses.
+// A NameServer is a name server whose addresses are published under the same label in every
+// platform zone.
 type NameServer struct {
-	Label     string // "ns1"
+	Label     string // such as "ns1"
 	Addresses []netip.Addr
 }
 
-// PlatformPlan is what a platform zone holds besides the targets of domains.
+// A PlatformPlan describes the records of a platform zone, other than the targets of domains.
+// [RenderPlatform] compiles it into a [Platform].
 type PlatformPlan struct {
-	StorageVersion uint16 // as in Plan
+	StorageVersion uint16 // see Plan.StorageVersion
 	Number         uint32
 	Apex           Name
-	Contact        Name // RNAME of the SOA (RFC 1035 section 3.3.13)
+	Contact        Name // RNAME of the SOA record (RFC 1035, section 3.3.13)
 	Serial         uint32
-	NS             []Name // the zone's own NS RRset
+	NS             []Name // the NS RRset at the apex
 	Servers        []NameServer
-	// Secondaries are name servers that other software runs. Their labels are not ns1, ns2, …, and no domain
-	// has names below them.
+	// Secondaries lists the name servers that run other software. They must not use reserved labels
+	// such as ns1, and domains have no names below them.
 	Secondaries []NameServer
-	// Also are the addresses of secondaries that answer for delegated domains. The names of name servers that these
-	// domains were given have them too, beside the server's own. The server's name in the zone has not.
+	// DelegatedSecondaryAddrs holds the addresses of the secondaries that also serve delegated
+	// domains. They are added to the addresses of every [ServerName], but not to those of the
+	// shared name servers.
 	DelegatedSecondaryAddrs []netip.Addr
-	Records                 []RRset // operator's records
-	Includes                []RRset // parts of pools' SPF records, from Pool.Includes
-	// Policy has the DMARC policy of all domains without one of their own. *.dmarc.<apex> points to it, so that a customer's record can
-	// have the name of their domain here from the first day. Empty: there is none.
+	Records                 []RRset // records supplied by the operator
+	Includes                []RRset // the pools' SPF records, from Pool.Includes
+	// DefaultDMARCTarget is the name that holds the DMARC policy for domains without one of their
+	// own. The wildcard *.dmarc.<apex> is a CNAME to it, so that customers can point to their own
+	// target from the start. If it is empty, no wildcard is published.
 	DefaultDMARCTarget Name
 }

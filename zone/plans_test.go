@@ -14,10 +14,10 @@ const (
 	otherID = "zyxwvutsrqponmlkjihgfedcba"
 )
 
-// rsaPayload is as long as the record of an RSA-2048 key.
+// rsaPayload has the length of an RSA-2048 DKIM record.
 var rsaPayload = "v=DKIM1; k=rsa; p=" + strings.Repeat("M", 392)
 
-// set is an RRset that a test is sure of.
+// mustRRset parses an RRset, and fails the test if it is invalid.
 func mustRRset(t testing.TB, owner string, typ Type, ttl uint32, values ...string) RRset {
 	t.Helper()
 	s, err := ParseRRset(mustParseName(t, owner), typ, ttl, values)
@@ -95,7 +95,7 @@ func mustRenderWith[P, A any](t testing.TB, render func(P) (A, error), p P) A {
 	return out
 }
 
-// testTree has a pool, a platform zone and the branches.
+// newTestIndex returns an index with the test pool, the test platform zone and the given domains.
 func newTestIndex(t testing.TB, plans ...Plan) *Index {
 	t.Helper()
 	idx := NewIndex()
@@ -109,8 +109,8 @@ func newTestIndex(t testing.TB, plans ...Plan) *Index {
 	return idx
 }
 
-// sections are the lines of the reply to a question over TCP, sorted within each
-// section.
+// sortedReplyLines returns the formatted reply to a TCP query for n and typ, with each section
+// sorted.
 func sortedReplyLines(t interface{ Fatalf(string, ...any) }, r *Responder, n Name, typ Type) []string {
 	packet := append([]byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, n...)
 	packet = append(packet, byte(typ>>8), byte(typ), 0, classIN)

@@ -5,28 +5,30 @@ import (
 	"slices"
 )
 
-// Platform is what RenderPlatform makes of a PlatformPlan. Immutable.
+// A Platform is a rendered platform zone, as returned by [RenderPlatform]. It is immutable.
 type Platform struct {
 	number    uint32
 	apex      Name
-	apexDepth int    // of the apex
-	apexHash  uint64 // of the apex
+	apexDepth int // number of labels in apex
+	apexHash  uint64
 	contact   Name
 	mname     Name
-	// Octets in front of the apex in mname and contact; 0 where it is not in them.
+	// These are the numbers of bytes that precede the apex in mname and contact, or 0 if the name
+	// cannot be compressed.
 	mnamePrefixLen, contactPrefixLen int
 	serial                           uint32
 	block                            block
 	servers                          []nameServerRRsets
 }
 
-// serverAnswers are the addresses of one name server, for every name it has.
+// nameServerRRsets holds the address records that every [ServerName] of one name server serves.
 type nameServerRRsets struct {
 	label   string
 	a, aaaa wireRRset
 }
 
-// server finds a name server by its label. There are a handful.
+// findServer returns the name server with the given label, or nil if there is none. A linear search
+// suffices, because there are only a few.
 func (p *Platform) findServer(label string) *nameServerRRsets {
 	for i := range p.servers {
 		if p.servers[i].label == label {
@@ -36,9 +38,9 @@ func (p *Platform) findServer(label string) *nameServerRRsets {
 	return nil
 }
 
-// RenderPlatform checks a platform zone's plan and makes its answers. It refuses
-// operator's records at reserved names (the apex SOA and NS, ns1…, dkim, bounce,
-// click, dmarc, spf and what lies below them).
+// RenderPlatform validates and compiles the plan of a platform zone. It rejects operator records
+// that conflict with managed ones: NS, CNAME and DS at the apex, and any record at or below a
+// reserved label (see [IsReservedLabel]).
 func RenderPlatform(p PlatformPlan) (*Platform, error) {
 	if p.Apex == "" || p.Apex.NumLabels() < 2 {
 		return nil, fmt.Errorf("rendering %q: a platform zone needs at least two labels", p.Apex)
@@ -75,7 +77,7 @@ func RenderPlatform(p PlatformPlan) (*Platform, error) {
 	return out, nil
 }
 
-// renderSerial adds the name of the zone's serial.
+// renderSerial adds the node that serves the zone's serial as a TXT record.
 func renderSerial(b *blockBuilder, plan *PlatformPlan) error {
 	n, err := SerialName(plan.Apex)
 	if err != nil {
@@ -85,7 +87,7 @@ func renderSerial(b *blockBuilder, plan *PlatformPlan) error {
 	return nil
 }
 
-// renderServers adds NS and the name servers' names.
+// renderServers adds the apex NS RRset and the addresses of the name servers and secondaries.
 func (p *Platform) renderServers(b *blockBuilder, plan *PlatformPlan) error {
 	if len(plan.NS) > 0 {
 		if err := b.nodes.find(plan.Apex).add(newNameRRset(plan.Apex, TypeNS, TTLNS, plan.NS)); err != nil {
@@ -117,7 +119,7 @@ func (p *Platform) renderServers(b *blockBuilder, plan *PlatformPlan) error {
 	return renderSecondaries(b, plan)
 }
 
-// renderSecondaries adds the hosts that other software runs.
+// renderSecondaries adds the address records of the secondaries.
 func renderSecondaries(b *blockBuilder, plan *PlatformPlan) error {
 	for _, s := range plan.Secondaries {
 		if isReservedLabel(s.Label) {
@@ -138,7 +140,7 @@ func renderSecondaries(b *blockBuilder, plan *PlatformPlan) error {
 	return nil
 }
 
-// addresses adds the addresses of a name server to its name.
+// addServerAddresses adds the A and AAAA records of the name server n.
 func (b *blockBuilder) addServerAddresses(n Name, ipv4, ipv6 [][]byte) error {
 	bn := b.ensureNode(0, n)
 	if err := bn.add(RRset{Owner: n, Type: TypeA, TTL: TTLNameServer, Data: ipv4}); err != nil {
@@ -163,7 +165,8 @@ func renderSPFIncludes(b *blockBuilder, plan *PlatformPlan) error {
 	return nil
 }
 
-// renderPolicy adds the shared DMARC policy. A domain's own one stands at the domain's name, and hides the wildcard there.
+// renderDefaultDMARC adds the wildcard CNAME to the default DMARC policy. A domain's own policy
+// takes precedence, because its target is an exact match.
 func renderDefaultDMARC(b *blockBuilder, plan *PlatformPlan) error {
 	if plan.DefaultDMARCTarget == "" {
 		return nil
@@ -187,7 +190,8 @@ func renderOperatorRecords(b *blockBuilder, plan *PlatformPlan) error {
 	return b.checkCuts(plan.Records)
 }
 
-// checkOperators refuses an operator's record at a reserved name.
+// checkOperatorRecord returns an error if an operator's RRset is outside the zone or at a reserved
+// name.
 func checkOperatorRecord(apex Name, s RRset) error {
 	if !s.Owner.In(apex) {
 		return fmt.Errorf("%s %s lies outside %s", s.Owner, s.Type, apex)
@@ -198,7 +202,7 @@ func checkOperatorRecord(apex Name, s RRset) error {
 		}
 		return nil
 	}
-	child := s.Owner // the name directly below the apex
+	child := s.Owner // the ancestor directly below the apex
 	for child.Parent() != apex {
 		child = child.Parent()
 	}

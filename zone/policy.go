@@ -6,14 +6,15 @@ import (
 	"strings"
 )
 
-// policyVersion is how a DMARC record begins. Receivers discard a text that begins in
-// another way (RFC 7489 section 6.6.3).
+// dmarcVersion is the prefix of every DMARC record. Receivers discard records that lack it (RFC
+// 7489, section 6.6.3).
 const dmarcVersion = "v=DMARC1"
 
-// CheckPolicy refuses a DMARC policy that receivers would discard, or read in another
-// way than it was meant (RFC 9989 section 4.7; formerly RFC 7489 section 6.3). psd= is
-// never ours to say: it would change what receivers take for the organisational domain.
-// Only the API calls it, as CheckRecord, so a later release may refuse more.
+// CheckDMARCPolicy returns an error if receivers would discard or misread the DMARC policy in text
+// (RFC 9989, section 4.7; formerly RFC 7489, section 6.3). It always rejects the psd tag, which
+// would change how receivers determine the organizational domain.
+//
+// Like [CheckRecord], it is for the API only, so later releases may make it stricter.
 func CheckDMARCPolicy(text string) error {
 	for _, c := range text {
 		if c < ' ' || c > '~' {
@@ -47,7 +48,8 @@ func CheckDMARCPolicy(text string) error {
 	return nil
 }
 
-// checkPolicySize is all that Render wants of a policy: that the answer fits (SPFLimit).
+// checkDMARCLength returns an error if the policy exceeds [MaxSPFLength]. It is the only check that
+// [Render] applies to a policy.
 func checkDMARCLength(text string) error {
 	if len(text) > MaxSPFLength {
 		return fmt.Errorf("DMARC policy of %d octets: at most %d", len(text), MaxSPFLength)
@@ -55,8 +57,8 @@ func checkDMARCLength(text string) error {
 	return nil
 }
 
-// PolicyTags splits a tag list (RFC 6376 section 3.2) into names and values, both
-// trimmed, names in lower case.
+// ParseTagList splits a DKIM or DMARC tag list (RFC 6376, section 3.2) into name-value pairs. Both
+// are trimmed, and names are converted to lower case.
 func ParseTagList(text string) (tags [][2]string) {
 	for part := range strings.SplitSeq(text, ";") {
 		part = strings.TrimSpace(part)
@@ -69,8 +71,8 @@ func ParseTagList(text string) (tags [][2]string) {
 	return tags
 }
 
-// policyFault says what is wrong with the value of a tag. Unknown tags are ignored by
-// receivers, so they may stand.
+// dmarcTagProblem describes the problem with the value of a DMARC tag, or returns "" if there is
+// none. It accepts unknown tags, because receivers ignore them.
 func dmarcTagProblem(name, value string) string {
 	if name != "rua" && name != "ruf" && strings.Contains(value, "=") {
 		return "a semicolon is missing before the next tag"
@@ -108,8 +110,8 @@ func dmarcTagProblem(name, value string) string {
 	return ""
 }
 
-// oneOf says what to write where a value is none of those allowed, in any case (RFC 5234
-// section 2.3).
+// choiceProblem returns "" if value is one of allowed, ignoring case (RFC 5234, section 2.3).
+// Otherwise it returns a message that lists the allowed values.
 func choiceProblem(value string, allowed ...string) string {
 	for _, a := range allowed {
 		if strings.EqualFold(value, a) {
@@ -119,7 +121,8 @@ func choiceProblem(value string, allowed ...string) string {
 	return "write " + strings.Join(allowed[:len(allowed)-1], ", ") + " or " + allowed[len(allowed)-1]
 }
 
-// reportFault says what is wrong with one address for reports.
+// reportURIProblem describes the problem with one URI in a rua or ruf tag, or returns "" if there
+// is none.
 func reportURIProblem(uri string) string {
 	scheme, rest, ok := strings.Cut(uri, ":")
 	switch {
@@ -133,7 +136,7 @@ func reportURIProblem(uri string) string {
 		return "write an address for reports, such as mailto:dmarc@customer.example"
 	}
 	address, _, _ := strings.Cut(rest, "?")
-	address, size, hasSize := strings.Cut(address, "!") // the largest report (RFC 7489 section 6.2)
+	address, size, hasSize := strings.Cut(address, "!") // maximum report size (RFC 7489, section 6.2)
 	local, host, _ := strings.Cut(address, "@")
 	if _, err := ParseHost(host); local == "" || err != nil {
 		return "write a whole address after mailto:, such as mailto:dmarc@customer.example"

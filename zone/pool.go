@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Pool is what RenderPool makes of a PoolPlan: the RRsets that its domains share,
-// ready to copy. Immutable.
+// A Pool holds the wire-format RRsets that the domains of a pool share, as returned by
+// [RenderPool]. It is immutable.
 type Pool struct {
 	number     uint32
 	serial     uint32
@@ -18,12 +18,12 @@ type Pool struct {
 	clickA     wireRRset
 	clickAAAA  wireRRset
 	clickCNAME wireRRset
-	caa        wireRRset // of link hosts
+	caa        wireRRset // served at tracking hosts
 	dmarc      wireRRset
 	includes   []RRset
 }
 
-// RenderPool checks a pool's plan and makes the answers its domains share.
+// RenderPool validates and compiles the plan of a pool.
 func RenderPool(p PoolPlan) (*Pool, error) {
 	out := &Pool{number: p.Number, serial: p.Serial}
 	for _, step := range []func(*PoolPlan) error{out.renderSPF, out.renderMX, out.renderTrackingHost, out.renderCAA, out.renderDMARC} {
@@ -40,21 +40,21 @@ func (p *Pool) hasTrackingHost() bool {
 	return p.clickA.count+p.clickAAAA.count+p.clickCNAME.count+p.caa.count > 0
 }
 
-// Includes are the RRsets that the pool needs in the platform zone of its
-// IncludeBase: its SPF record, for customers who include it in their own, and the
-// parts of one that is too long.
+// Includes returns the RRsets that must be published in the platform zone of
+// [PoolPlan.IncludeBase]: the SPF record for customers to include, and its parts if it had to be
+// split.
 func (p *Pool) Includes() []RRset { return p.includes }
 
-// maxIncludes is how many look-ups an SPF record may cost a receiver (RFC 7208
-// section 4.6.4); all of them may go into includes, as nothing else costs one.
+// maxSPFLookups is the number of DNS lookups that an SPF record may require (RFC 7208, section
+// 4.6.4). In a pool's record, only include mechanisms count toward it.
 const maxSPFLookups = 10
 
-// maxParts leaves one look-up for customers whose own record includes the pool's.
+// maxPoolSPFLookups leaves one lookup for a customer's SPF record that includes the pool's.
 const maxPoolSPFLookups = maxSPFLookups - 1
 
 func (p *Pool) renderSPF(plan *PoolPlan) error {
 	if len(plan.SPF) == 0 && plan.SPFAll == "" {
-		return nil // a pool without SPF: nothing is published
+		return nil // the pool publishes no SPF record
 	}
 	if plan.SPFAll != "~all" && plan.SPFAll != "-all" {
 		return fmt.Errorf(`spf_all %s: "~all" or "-all"`, quoteInput(plan.SPFAll))
@@ -85,7 +85,8 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 	return nil
 }
 
-// checkMechanism takes literal addresses, which cost receivers no look-up, and the SPF records of mail vendors.
+// checkPoolSPFMechanism returns an error unless m is an ip4, ip6 or include mechanism. Literal
+// addresses cost receivers no lookup, and mail vendors require includes.
 func checkPoolSPFMechanism(m string) error {
 	family, text, _ := strings.Cut(m, ":")
 	if family == "include" {
@@ -109,7 +110,7 @@ func checkPoolSPFMechanism(m string) error {
 	return nil
 }
 
-// SPFLookups is how many of a pool's mechanisms cost receivers a look-up.
+// CountSPFLookups returns the number of a pool's SPF mechanisms that require a DNS lookup.
 func CountSPFLookups(mechanisms []string) (count int) {
 	for _, m := range mechanisms {
 		if strings.HasPrefix(m, "include:") {
@@ -123,8 +124,9 @@ func formatSPF(mechanisms []string, all string) string {
 	return strings.Join(append(append([]string{"v=spf1"}, mechanisms...), all), " ")
 }
 
-// splitSPF publishes the mechanisms in parts. A part ends in -all, because an
-// include matches only what passes (RFC 7208 section 5.2).
+// splitSPF distributes the mechanisms over several records, adds them to p.includes, and returns an
+// SPF record that includes them all. Each part ends in -all, because an include only matches on a
+// pass (RFC 7208, section 5.2).
 func (p *Pool) splitSPF(plan *PoolPlan) (string, error) {
 	var includes []string
 	for rest := plan.SPF; len(rest) > 0; {
@@ -201,7 +203,7 @@ func newWireTXT(ttl uint32, text string) wireRRset {
 	return newWireRRset(TypeTXT, ttl, [][]byte{encodeTXT(text)})
 }
 
-// addressData sorts addresses into the RDATA of A and AAAA records.
+// addressData converts addresses to the sorted RDATA of A and AAAA records.
 func addressData(addresses []netip.Addr) (ipv4, ipv6 [][]byte, err error) {
 	for _, a := range addresses {
 		switch {

@@ -2,9 +2,9 @@
 
 package zone
 
-// prefetch asks the caches for the lines of some octets, one or more, without
-// waiting for them: what a load cannot say, of which the processor can have only
-// so many under way before it stands still. Any address will do.
+// prefetch starts loading the cache lines of the given number of bytes at from, and does not wait
+// for them. Ordinary loads cannot do this, because the CPU stalls once a few of them are
+// outstanding. The address need not be valid.
 //
 //go:noescape
 func prefetch(from *byte, octets int)

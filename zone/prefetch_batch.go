@@ -2,47 +2,45 @@ package zone
 
 import "unsafe"
 
-// Answering a query reads memory in some five steps: slot of the tree, branch, its index,
-// the node, its records. Each step says where the next one reads. With a million domains,
-// none of this is in a cache, and a worker would spend most of its time waiting. So Prefetch
-// takes each step for all queries of a batch before it takes the next one. The processor
-// then waits for all of them at the same time.
+// Answering a query takes about five dependent memory reads: the index slot, the block header, its
+// node index, the node and its records. With a million domains none of them is cached, and a worker
+// would spend most of its time waiting. Prefetch therefore performs each step for all queries of a
+// batch before the next step, so that the cache misses overlap.
 //
-// Prefetch only fills caches. It follows the likely path (the longest anchor above the name,
-// and the node of the name itself), and lookup reads everything again. So an answer is the
-// same without it. Only the parsed name is used again: see Prefetched.
+// Prefetch only warms the caches. It follows the most likely path (the longest anchor above the
+// name, and the node of the name itself), and lookup reads everything again, so answers do not
+// depend on it. Only the parsed name is reused; see [Responder.UsePrefetched].
 
 const (
-	// prefetchMost is how many queries are looked at together: each may bring two
-	// dozen lines of 64 octets into the caches, and the first must not be gone
-	// before the last is answered.
+	// maxPrefetchBatch limits the queries that are prefetched together. Each may load two dozen
+	// 64-byte cache lines, which must not be evicted before it is answered.
 	maxPrefetchBatch = 64
-	// prefetchLeast is the smallest batch that is worth it: fewer overlap little.
+	// minPrefetchBatch is the smallest batch in which enough cache misses overlap to be worthwhile.
 	minPrefetchBatch = 3
-	// prefetchAnchors and prefetchRecords are how many octets are prefetched of a block's
-	// anchors, and at most of a node: four anchors, and a DKIM record of RSA-2048.
+	// These are the numbers of bytes to prefetch of a block's anchors and of a node. They cover
+	// four anchors and an RSA-2048 DKIM record.
 	prefetchAnchorBytes  = 192
 	maxPrefetchNodeBytes = 512
 )
 
-// prefetchQuery is where the query at hand was found so far.
+// A prefetchQuery holds the progress of prefetching for one query.
 type prefetchQuery struct {
-	key      uint64 // of the anchor in the tree; 0: nothing is expected
-	nodeHash uint32 // hash of the name in the block
+	key      uint64 // index key of the likely anchor, or 0 if there is none
+	nodeHash uint32 // hash of the query name in a block's node index
 	shard    *shard
 	answers  string
 }
 
-// prefetchBatch is the memory of Prefetch.
+// A prefetchBatch holds the working state of [Responder.Prefetch].
 type prefetchBatch struct {
 	queries [maxPrefetchBatch]prefetchQuery
-	// paths are the names of the batch's questions; empty where there is none.
+	// names holds the parsed name of each query. Its length is 0 if the message has no valid name.
 	names      [maxPrefetchBatch]hashedName
 	numQueries int
 }
 
-// Prefetched says which message of the last batch is replied to next. Its name was parsed by
-// Prefetch and is not parsed again.
+// UsePrefetched declares that the next call of [Responder.Reply] is for the message at index in the
+// last batch passed to [Responder.Prefetch], so that its name need not be parsed again.
 func (r *Responder) UsePrefetched(index int) {
 	r.query.prefetched = nil
 	if index < r.prefetched.numQueries && r.prefetched.names[index].length > 0 {
@@ -50,17 +48,17 @@ func (r *Responder) UsePrefetched(index int) {
 	}
 }
 
-// spend forgets the parsed name that Prefetched set. The look-up may have overwritten it
-// with other names of a chain.
+// clearPrefetched invalidates the name that [Responder.UsePrefetched] set, because the lookup may
+// have overwritten it with a CNAME target.
 func (q *parsedQuery) clearPrefetched() {
 	if q.prefetched != nil {
 		q.prefetched.length, q.prefetched = 0, nil
 	}
 }
 
-// Prefetch prefetches the memory that answering a batch of messages will read. Messages
-// may be any octets; those past prefetchMost are left out. They must not change until
-// they are replied to.
+// Prefetch loads into the CPU caches the memory that is needed to answer a batch of messages. The
+// messages may be malformed, but must not be modified until they are answered. Only the first
+// maxPrefetchBatch messages are considered.
 func (r *Responder) Prefetch(batch [][]byte) {
 	pb := &r.prefetched
 	pb.numQueries = 0
@@ -93,10 +91,11 @@ func (r *Responder) Prefetch(batch [][]byte) {
 	}
 }
 
-// prefetchLine prefetches the cache line at which something begins.
+// prefetchLine prefetches the first cache line of *ptr.
 func prefetchLine[T any](ptr *T) { prefetch((*byte)(unsafe.Pointer(ptr)), 1) }
 
-// read parses the question's name, and finds the longest anchor that may be above it.
+// parseName parses the question name of message into p, and computes the index key of the longest
+// anchor that could be above it.
 func (pq *prefetchQuery) parseName(p *hashedName, message []byte, c *sharedTables) {
 	p.length = 0
 	if len(message) <= headerSize {
@@ -120,14 +119,14 @@ func (pq *prefetchQuery) parseName(p *hashedName, message []byte, c *sharedTable
 	}
 }
 
-// slot prefetches the slot that the search for the key begins at.
+// prefetchSlot prefetches the index slot at which probing for the key begins.
 func (pq *prefetchQuery) prefetchSlot() {
 	if pq.shard != nil {
 		prefetchLine(&pq.shard.slots[pq.shard.homeSlot(pq.key)])
 	}
 }
 
-// find finds the branch, and prefetches its header.
+// prefetchHeader finds the answers under the key and prefetches their block header.
 func (pq *prefetchQuery) prefetchHeader() {
 	s := pq.shard
 	if s == nil {
@@ -142,7 +141,7 @@ func (pq *prefetchQuery) prefetchHeader() {
 	}
 }
 
-// index prefetches the index and anchors of the branch.
+// prefetchNodeIndex prefetches the node index and the anchors of the block.
 func (pq *prefetchQuery) prefetchNodeIndex() {
 	if len(pq.answers) < blockHeaderSize || pq.answers[offsetFormat] == entMarker {
 		pq.answers = ""
@@ -151,7 +150,7 @@ func (pq *prefetchQuery) prefetchNodeIndex() {
 	pq.prefetchRange(blockHeaderSize, firstAnchorOffset(pq.answers)+prefetchAnchorBytes)
 }
 
-// records prefetches the node with the hash of the name, and its records.
+// prefetchNode prefetches the node that matches the hash of the query name, including its records.
 func (pq *prefetchQuery) prefetchNode() {
 	b := pq.answers
 	if b == "" {
@@ -163,7 +162,7 @@ func (pq *prefetchQuery) prefetchNode() {
 	}
 }
 
-// ask prefetches a part of the branch.
+// prefetchRange prefetches pq.answers[from:to], clipped to the end of the block.
 func (pq *prefetchQuery) prefetchRange(from, to int) {
 	if to = min(to, len(pq.answers)); from < to {
 		prefetch(unsafe.StringData(pq.answers[from:]), to-from)

@@ -7,7 +7,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// TestPrefetchingChangesNoAnswer asks in batches, with what no query is between.
+// The batches mix valid queries with truncated and garbage messages.
 func TestPrefetchDoesNotChangeReplies(t *testing.T) {
 	idx := newPacketTestIndex(t)
 	var batch [][]byte

@@ -2,6 +2,6 @@
 
 package zone
 
-// prefetch does nothing where Go's assembler has no word for it: an answer is the
-// same without.
+// prefetch does nothing on architectures without an assembly implementation. Prefetching only
+// affects speed.
 func prefetch(*byte, int) {}

@@ -8,18 +8,18 @@ import (
 	"github.com/miekg/dns"
 )
 
-// PropagationCheck checks whether a server answers questions as this node's tree does. Names may
-// change during the check, and the server may be ahead or behind. So a question has passed when
-// the server gave any answer that the tree has also given since the first check. A server that
-// stands still at an older state never passes. Serials of SOA records are ignored, because
-// unrelated changes raise them.
+// A PropagationCheck checks whether a server gives the same answers as the local [Index]. Records
+// may change during the check, and the server may be ahead or behind. A question therefore passes
+// once the server has given any answer that the local index has also given since the check began. A
+// server that is stuck at an older state never passes. SOA serials are ignored, because unrelated
+// changes increase them.
 type PropagationCheck struct {
 	client  *Client
 	server  string
-	pending []checkedQuestion // not seen yet
+	pending []checkedQuestion // questions that have not passed yet
 }
 
-// mirror answers as a server of the tree would.
+// A localResponder computes the replies that a server of the local [Index] would send.
 type localResponder struct {
 	responder *Responder
 	buf       []byte
@@ -27,10 +27,11 @@ type localResponder struct {
 
 type checkedQuestion struct {
 	question                    Question
-	localAnswers, remoteAnswers []string // answers, in a form that can be compared
+	localAnswers, remoteAnswers []string // as returned by normalizeReply
 }
 
-// Check begins to watch a server.
+// NewPropagationCheck returns a check of server's answers to questions. It sends no queries until
+// [PropagationCheck.Poll] is called.
 func (c *Client) NewPropagationCheck(server string, questions []Question) *PropagationCheck {
 	pc := &PropagationCheck{client: c, server: server}
 	for _, q := range questions {
@@ -39,8 +40,9 @@ func (c *Client) NewPropagationCheck(server string, questions []Question) *Propa
 	return pc
 }
 
-// Ask asks the questions that have not passed yet. why says what is wrong with an answer; it is
-// empty when all have passed. An error means that the server could not be asked.
+// Poll sends the questions that have not passed yet. It returns a description of the first
+// mismatch, or "" once all questions have passed. An error means that the server could not be
+// queried.
 func (pc *PropagationCheck) Poll(ctx context.Context) (mismatch string, err error) {
 	if len(pc.pending) == 0 {
 		return "", nil
@@ -85,7 +87,8 @@ func (pc *PropagationCheck) Poll(ctx context.Context) (mismatch string, err erro
 	return mismatch, nil
 }
 
-// maxSeen bounds the answers to one question that are kept; the oldest goes.
+// maxRememberedAnswers limits the distinct answers that are kept per question. The oldest is
+// dropped first.
 const maxRememberedAnswers = 16
 
 func rememberAnswer(list []string, answer string) []string {
@@ -98,7 +101,8 @@ func rememberAnswer(list []string, answer string) []string {
 	return append(list, answer)
 }
 
-// answer is what a server of the tree answers over TCP, with ID 0; good until the next.
+// answer returns the local reply to q over TCP, with ID 0. The result is only valid until the next
+// call.
 func (lr *localResponder) answer(q Question) ([]byte, error) {
 	wire, err := q.packQuery(0)
 	if err != nil {
@@ -107,7 +111,7 @@ func (lr *localResponder) answer(q Question) ([]byte, error) {
 	return lr.responder.Reply(lr.buf[:0], wire, true), nil
 }
 
-// plainly gives a reply without the serials of SOA records, and a summary of it.
+// normalizeReply returns reply as text with all SOA serials set to zero, and a short summary of it.
 func normalizeReply(reply []byte) (text, summary string, err error) {
 	var m dns.Msg
 	if err := m.Unpack(reply); err != nil {

@@ -2,92 +2,86 @@ package zone
 
 import "encoding/binary"
 
-// query is one question as a packet asked it, parsed by our own parser for the
-// one shape that queries have. Slices alias the packet.
+// A parsedQuery holds the fields of a DNS query that the server uses. Its slices alias the message.
 type parsedQuery struct {
 	id     uint16
 	opcode uint8
-	rd     bool // echoed (RFC 1035 section 4.1.1)
+	rd     bool // recursion desired; copied to the reply (RFC 1035, section 4.1.1)
 
-	prefetched  *hashedName // of the question's name, where Prefetch took it apart; reset by the caller
-	qname       []byte      // QNAME as asked, wire form, case kept
+	prefetched  *hashedName // the name as parsed by Responder.Prefetch, or nil; parse does not reset it
+	qname       []byte      // in wire format, in its original case
 	qtype       Type
 	class       uint16
-	questionEnd int // offset of the octet behind the question; headerSize where none was understood
+	questionEnd int // offset after the question, or headerSize if none was parsed
 
 	hasEDNS        bool
 	ednsVersion    uint8
 	dnssecOK       bool
-	udpSize        uint16 // requestor's UDP payload size, at least 512
-	wantsNSID      bool   // the NSID option was there (RFC 5001)
-	wantsKeepalive bool   // the option of RFC 7828 was there
-	cookie         []byte // of the first COOKIE option (RFC 7873); nil without one
+	udpSize        uint16 // the requestor's UDP payload size, at least 512
+	wantsNSID      bool   // the NSID option is present (RFC 5001)
+	wantsKeepalive bool   // the edns-tcp-keepalive option is present (RFC 7828)
+	cookie         []byte // data of the first COOKIE option (RFC 7873), or nil
 
-	tsig tsigFields // of a message that carries one
+	tsig tsigFields // zero if the message is unsigned
 }
 
-// signature is what the reply to a message signed with a key we do not know
-// repeats of its TSIG record (RFC 8945 section 4.2).
+// tsigFields holds the fields of a TSIG record (RFC 8945, section 4.2) that a BADKEY reply repeats.
 type tsigFields struct {
-	keyName      []byte // owner; nil where it was compressed, and then nothing is repeated
+	keyName      []byte // nil if the name was compressed; the reply then has no TSIG record
 	algorithm    []byte
-	timeAndFudge []byte // time signed and fudge: 8 octets
-	originalID   []byte // original id: 2 octets
+	timeAndFudge []byte // 8 bytes
+	originalID   []byte // 2 bytes
 }
 
-// verdict is what vetting a message decides before anything is looked up.
+// A queryVerdict is the decision on how to handle a message, made before any lookup.
 type queryVerdict uint8
 
 const (
-	verdictStandardQuery  queryVerdict = iota // one question that the tree answers
-	verdictDrop                               // no reply at all
+	verdictStandardQuery  queryVerdict = iota // a single question to look up in the index
+	verdictDrop                               // send no reply
 	verdictMalformed                          // FORMERR
 	verdictNotImplemented                     // NOTIMP
 	verdictRefused                            // REFUSED
-	verdictBadVersion                         // BADVERS: an EDNS version that is not 0
-	verdictUnknownTSIGKey                     // NOTAUTH with BADKEY: a TSIG, and we share no key with anyone
-	verdictCookieOnly                         // no question, only a COOKIE: NOERROR (RFC 7873 section 5.4)
+	verdictBadVersion                         // BADVERS: the EDNS version is not 0
+	verdictUnknownTSIGKey                     // NOTAUTH with BADKEY, unless the TSIGHandler has the key
+	verdictCookieOnly                         // NOERROR: a COOKIE option without a question (RFC 7873, section 5.4)
 )
 
 const (
 	headerSize          = 12
-	maxNameLength       = 255 // RFC 1035 section 2.3.4
+	maxNameLength       = 255 // RFC 1035, section 2.3.4
 	maxLabelLength      = 63
-	recordFixedSize     = 10 // octets of a record between its owner and its data
+	recordFixedSize     = 10 // bytes between a record's owner name and its data
 	optSize             = 1 + recordFixedSize
 	classIN             = 1
 	classANY            = 255
 	optionNSID          = 3
 	optionKeepalive     = 11 // edns-tcp-keepalive (RFC 7828)
-	optionExtendedError = 15 // extended error (RFC 8914)
+	optionExtendedError = 15 // extended DNS error (RFC 8914)
 	opcodeQuery         = 0
-	ednsFlagDO          = 0x80 // of the third octet of the TTL (RFC 6891 section 6.1.3)
+	ednsFlagDO          = 0x80 // in the third byte of the OPT record's TTL (RFC 6891, section 6.1.3)
 	optionHeaderSize    = 4
 
-	// maxAdditional is how many additional records a query may bring: OPT and a
-	// signature are all there is to bring. More is refused from the count alone,
-	// so that no packet buys a long scan.
+	// maxQueryAdditional limits the additional records in a query to an OPT record and a signature.
+	// Queries with more are rejected by their count alone, so that no packet can force a long scan.
 	maxQueryAdditional = 2
 )
 
-// Types that only ask or only carry (RFC 6895 section 3.1).
+// Query types and meta-types, which never appear in a zone (RFC 6895, section 3.1).
 const (
 	typeOPT  Type = 41
 	typeTSIG Type = 250
 	typeIXFR Type = 251
 	typeAXFR Type = 252
 
-	// firstMeta begins the types that RFC 6895 keeps for questions and
-	// transport: no zone can hold one.
+	// firstMetaType is the start of the range that RFC 6895 reserves for query types and
+	// meta-types.
 	firstMetaType Type = 128
 )
 
-// parse reads a message and decides what to do with it. It is total: any octets
-// give a verdict, and it follows no compression pointer, so its work is bounded
-// by the length of the message.
-//
-// Octets behind the last record make a message malformed: every octet of a
-// message we answer was understood.
+// parse parses message into q and decides how to handle it. It accepts any input, and never follows
+// compression pointers, so its work is linear in the length of the message. Bytes after the last
+// record make a message malformed.
 func (q *parsedQuery) parse(message []byte) queryVerdict {
 	q.opcode, q.rd, q.qname, q.qtype, q.class, q.questionEnd = 0, false, nil, 0, 0, headerSize
 	q.hasEDNS, q.ednsVersion, q.dnssecOK, q.udpSize, q.wantsNSID = false, 0, false, MinUDPSize, false
@@ -95,13 +89,13 @@ func (q *parsedQuery) parse(message []byte) queryVerdict {
 	q.tsig = tsigFields{}
 
 	if len(message) < headerSize || message[2]&0x80 != 0 {
-		return verdictDrop // no id to repeat; or a response, which replies would loop with
+		return verdictDrop // too short to answer, or a response, where replying could start a loop
 	}
 	q.id = binary.BigEndian.Uint16(message)
 	q.opcode = message[2] >> 3 & 0x0f
 	q.rd = message[2]&0x01 != 0
 	if q.opcode != opcodeQuery {
-		return verdictNotImplemented // NOTIFY, UPDATE and the rest, before any further parsing
+		return verdictNotImplemented // NOTIFY, UPDATE and other opcodes are not parsed further
 	}
 	questions := binary.BigEndian.Uint16(message[4:])
 	if questions > 1 || questions == 1 && !q.parseQuestion(message) {
@@ -113,7 +107,8 @@ func (q *parsedQuery) parse(message []byte) queryVerdict {
 	if answers != 0 || additional > maxQueryAdditional {
 		return verdictMalformed
 	}
-	// An IXFR question brings the SOA it knows (RFC 1995 section 3), no other anything.
+	// Only an IXFR query may have an authority record: the SOA of the client's version (RFC 1995,
+	// section 3).
 	if authority > 1 || authority == 1 && q.qtype != typeIXFR {
 		return verdictMalformed
 	}
@@ -123,15 +118,15 @@ func (q *parsedQuery) parse(message []byte) queryVerdict {
 	return q.classify(questions == 0)
 }
 
-// vet judges a well-formed query by what it asks.
+// classify returns the verdict for a syntactically valid query.
 func (q *parsedQuery) classify(noQuestion bool) queryVerdict {
 	switch {
 	case noQuestion && q.tsig.timeAndFudge != nil:
 		return verdictMalformed
 	case q.tsig.timeAndFudge != nil:
-		return verdictUnknownTSIGKey // RFC 8945 section 5.2.1
+		return verdictUnknownTSIGKey // RFC 8945, section 5.2.1
 	case q.ednsVersion != 0:
-		return verdictBadVersion // RFC 6891 section 6.1.3
+		return verdictBadVersion // RFC 6891, section 6.1.3
 	case noQuestion && q.cookie == nil:
 		return verdictMalformed
 	case noQuestion:
@@ -139,18 +134,19 @@ func (q *parsedQuery) classify(noQuestion bool) queryVerdict {
 	case q.class != classIN:
 		return verdictRefused
 	case q.qtype == typeOPT:
-		return verdictMalformed // a record of messages, not of zones: RFC 6891 section 6.1.1
+		return verdictMalformed // OPT is a pseudo-record that no zone holds (RFC 6891, section 6.1.1)
 	case q.qtype < firstMetaType || q.qtype >= TypeANY:
 		return verdictStandardQuery
 	case q.qtype == typeAXFR || q.qtype == typeIXFR:
-		return verdictRefused // a policy, not ignorance: RFC 5936 section 2.2.1
+		return verdictRefused // refused by policy rather than unimplemented (RFC 5936, section 2.2.1)
 	case q.qtype == firstMetaType || q.qtype == typeTSIG:
-		return verdictMalformed // NXNAME (RFC 9824 section 3.5), and a record of messages
+		return verdictMalformed // NXNAME (RFC 9824, section 3.5) and TSIG cannot be queried
 	}
-	return verdictNotImplemented // also what is not assigned yet (RFC 8906 section 3.1.2)
+	return verdictNotImplemented // includes unassigned meta-types (RFC 8906, section 3.1.2)
 }
 
-// question reads the question. On success q.end is behind it.
+// parseQuestion parses the question section and reports whether it is valid. On success it sets
+// q.questionEnd.
 func (q *parsedQuery) parseQuestion(message []byte) bool {
 	length := 0
 	if q.prefetched != nil {
@@ -169,7 +165,8 @@ func (q *parsedQuery) parseQuestion(message []byte) bool {
 	return true
 }
 
-// records reads what follows the question, to the last octet.
+// parseRecords parses the authority and additional sections, and reports whether they are valid and
+// end exactly at the end of the message.
 func (q *parsedQuery) parseRecords(message []byte, authority, additional int) bool {
 	off := q.questionEnd
 	for i := range authority + additional {
@@ -186,9 +183,9 @@ func (q *parsedQuery) parseRecords(message []byte, authority, additional int) bo
 		ok := off <= len(message)
 		switch {
 		case t == typeOPT && i >= authority:
-			// Marked as seen before it is judged, and only with its whole head
-			// there: the FORMERR to a bad OPT has one (RFC 6891 section 7) and is
-			// no longer than the query.
+			// Set hasEDNS before validating the record, because the FORMERR for a bad OPT record
+			// must include one (RFC 6891, section 7). The record's fixed fields are known to be
+			// present, so that reply is no longer than the query.
 			isDuplicate := q.hasEDNS
 			q.hasEDNS = true
 			ok = ok && !isDuplicate && length == 1 && q.parseOPT(message[fixed:off])
@@ -208,9 +205,9 @@ func (q *parsedQuery) parseRecords(message []byte, authority, additional int) bo
 	return off == len(message)
 }
 
-// opt reads an OPT record from its type on (RFC 6891 section 6.1.2). Flags that we
-// do not know are passed over. What another version has for options is not ours to
-// judge: it is told that we do not know it (section 6.1.3).
+// parseOPT parses an OPT record, starting at its type field (RFC 6891, section 6.1.2), and reports
+// whether it is valid. It ignores unknown flags. It does not parse the options of other EDNS
+// versions, which are answered with BADVERS (section 6.1.3).
 func (q *parsedQuery) parseOPT(record []byte) bool {
 	q.udpSize = max(MinUDPSize, binary.BigEndian.Uint16(record[2:]))
 	q.ednsVersion = record[5]
@@ -218,9 +215,9 @@ func (q *parsedQuery) parseOPT(record []byte) bool {
 	return q.ednsVersion != 0 || q.parseOptions(record[recordFixedSize:])
 }
 
-// options reads the options of an OPT record. Those that we do not know are passed
-// over; so are cookies after the first (RFC 7873 section 5.2), and what a keepalive
-// option says (RFC 7828 section 3.2.1 has clients say nothing).
+// parseOptions parses the options of an OPT record and reports whether they are valid. It ignores
+// unknown options, all cookies but the first (RFC 7873, section 5.2), and the data of a keepalive
+// option, which clients must leave empty (RFC 7828, section 3.2.1).
 func (q *parsedQuery) parseOptions(parseOptions []byte) bool {
 	for len(parseOptions) > 0 {
 		if len(parseOptions) < optionHeaderSize {
@@ -240,7 +237,7 @@ func (q *parsedQuery) parseOptions(parseOptions []byte) bool {
 				break
 			}
 			if !isValidCookieLength(next - optionHeaderSize) {
-				return false // and not kept: the reply repeats all of a client's half
+				return false // leave q.cookie unset, because a reply needs a complete client cookie
 			}
 			q.cookie = parseOptions[optionHeaderSize:next]
 		}
@@ -249,9 +246,10 @@ func (q *parsedQuery) parseOptions(parseOptions []byte) bool {
 	return true
 }
 
-// signature reads a TSIG record from its type on (RFC 8945 section 4.2).
+// parseTSIG parses a TSIG record, starting at its type field (RFC 8945, section 4.2), and reports
+// whether it is well formed.
 func (q *parsedQuery) parseTSIG(key, record []byte) bool {
-	const timeAndFudgeSize, macSize, tailSize = 8, 2, 6 // tail: original id, error, other length
+	const timeAndFudgeSize, macSize, tailSize = 8, 2, 6 // the tail is the original ID, error and other length
 	if binary.BigEndian.Uint16(record[2:]) != classANY || binary.BigEndian.Uint32(record[4:]) != 0 {
 		return false
 	}
@@ -274,10 +272,10 @@ func (q *parsedQuery) parseTSIG(key, record []byte) bool {
 	return true
 }
 
-// nameLength is the length of the uncompressed name at the beginning of b, root
-// label included; 0 where there is none: cut off, too long, a compression
-// pointer or one of the reserved label types. A pointer in the first name of a
-// message has nowhere legal to point (RFC 1035 section 4.1.4: a prior occurrence).
+// nameLength returns the length of the uncompressed name at the start of b, including the root
+// label. It returns 0 if the name is truncated or too long, or contains a compression pointer or a
+// reserved label type. The first name in a message cannot be compressed, because a pointer must
+// refer to a prior occurrence (RFC 1035, section 4.1.4).
 func nameLength(b []byte) int {
 	for off := 0; off < len(b) && off < maxNameLength; {
 		label := int(b[off])
@@ -292,8 +290,8 @@ func nameLength(b []byte) int {
 	return 0
 }
 
-// ownerLength is nameLength for a name that may end in a compression pointer,
-// which is passed over, not followed; plain says that there was none.
+// ownerNameLength is like nameLength, but allows the name to end in a compression pointer, which it
+// does not follow. It also reports whether the name is uncompressed.
 func ownerNameLength(b []byte) (length int, uncompressed bool) {
 	for off := 0; off < len(b) && off < maxNameLength; {
 		label := int(b[off])
@@ -310,9 +308,9 @@ func ownerNameLength(b []byte) (length int, uncompressed bool) {
 	return 0, false
 }
 
-// fold writes name to dst with A to Z in lower case. Length octets are at most
-// 63 and so never letters, which lets eight octets go at a time whatever they are.
-// Where there is more behind the name, as in a message, the last eight go so too.
+// foldName copies name to dst, converting ASCII letters to lower case. Length bytes are at most 63
+// and never look like letters, so it can process eight bytes at a time without regard to labels. If
+// name has spare capacity, as it does within a message, the tail is processed in the same way.
 func foldName(dst *[256]byte, name []byte) {
 	const (
 		ones = 0x0101010101010101
@@ -325,7 +323,8 @@ func foldName(dst *[256]byte, name []byte) {
 	for ; i+8 <= len(name); i += 8 {
 		x := binary.LittleEndian.Uint64(name[i:])
 		low := x &^ high
-		// The high bit of an octet of each sum says "at least A" and "past Z".
+		// The high bit of each byte is set in the first sum if it is at least 'A', and in the
+		// second if it is above 'Z'.
 		upper := (low + (0x80-'A')*ones) &^ (low + (0x80-'Z'-1)*ones) &^ x & high
 		binary.LittleEndian.PutUint64(dst[i:], x|upper>>2)
 	}

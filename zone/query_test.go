@@ -13,8 +13,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// FuzzQuery compares our parser with miekg/dns on arbitrary octets. The corpus
-// is in testdata/fuzz/FuzzQuery.
+// FuzzQuery compares authd's query parser with that of miekg/dns on arbitrary input. The corpus is
+// in testdata/fuzz/FuzzQuery.
 func FuzzQuery(f *testing.F) {
 	for _, seed := range seedQueries(f) {
 		f.Add(seed)
@@ -26,8 +26,7 @@ func FuzzQuery(f *testing.F) {
 	})
 }
 
-// A hundred thousand mutations with a fixed seed in every test run: the fuzzer
-// explores, this one guards.
+// This is a deterministic counterpart of FuzzQuery that runs with every test run.
 func TestParserAgreesOnMutatedQueries(t *testing.T) { testMutations(t, 100_000, 6891) }
 
 func testMutations(t *testing.T, mutations int, seed uint64) {
@@ -49,8 +48,8 @@ func testMutations(t *testing.T, mutations int, seed uint64) {
 	}
 }
 
-// compare parses a message with both parsers and says what differs beyond the
-// written list of differences; empty when nothing does.
+// compareParsers parses message with both parsers and describes any difference that oracleVerdict
+// does not document as intentional. It returns "" if there is none.
 func compareParsers(message []byte) string {
 	var q parsedQuery
 	got := q.parse(message)
@@ -88,7 +87,7 @@ func compareParsers(message []byte) string {
 	return compareEDNS(&q, m)
 }
 
-// compareEDNS is the part of compare about the OPT record.
+// compareEDNS is the part of compareParsers that checks the OPT record.
 func compareEDNS(q *parsedQuery, m *dns.Msg) string {
 	opt := m.IsEdns0()
 	if q.hasEDNS != (opt != nil) {
@@ -110,8 +109,7 @@ func compareEDNS(q *parsedQuery, m *dns.Msg) string {
 	return ""
 }
 
-// isFolded says whether folded is name with A to Z, and nothing else, in lower
-// case.
+// isFolded reports whether folded equals name with only its ASCII letters converted to lower case.
 func isFolded(folded, name []byte) bool {
 	for i, c := range name {
 		if 'A' <= c && c <= 'Z' {
@@ -124,31 +122,32 @@ func isFolded(folded, name []byte) bool {
 	return true
 }
 
-// judge is the verdict that follows from what miekg/dns reads. Its policy part
-// repeats the decisions of parse from the other parser's fields; where reading
-// itself differs, the difference is one of these, each on purpose:
+// oracleVerdict returns the expected verdict for message, and the message as miekg/dns parsed it,
+// if it could. It repeats the policy decisions of [parsedQuery.parse] on the library's fields. The
+// parsers intentionally differ in these cases:
 //
-//  1. A compression pointer in the QNAME: miekg follows, we refuse, since the
-//     first name of a message has nothing before it to point at.
-//  2. Octets behind the last record: miekg passes over them, we refuse a message
-//     that we do not understand to its end.
-//  3. Counts that promise records past the end: miekg stops there, we refuse.
-//  4. The owner and data of records that mean nothing to us (all but OPT and
-//     TSIG): miekg parses them, we pass over them by their length.
-//  5. The data of EDNS options that mean nothing to us, likewise.
-//  6. An OPT whose owner points at a root label: the owner must be the root
-//     itself (RFC 6891 section 6.1.2), we do not follow.
-//  7. The options of another EDNS version: miekg parses them as those of version 0.
-//  8. TSIG: miekg allows a compressed algorithm name (RFC 8945 section 4.2
-//     forbids it), and data that ends before its last field.
+//  1. authd rejects a compression pointer in the QNAME, because nothing precedes the first name.
 //
-// The message is nil where miekg could not read it.
+//  2. authd rejects bytes after the last record, which miekg/dns ignores.
+//
+//  3. authd rejects section counts that exceed the records present, whereas miekg/dns stops early.
+//
+//  4. authd skips the owner and data of records other than OPT and TSIG, which miekg/dns parses.
+//
+//  5. authd likewise skips the data of EDNS options that it does not use.
+//
+//  6. authd rejects an OPT owner that is a pointer to a root label (RFC 6891, section 6.1.2).
+//
+//  7. authd skips the options of other EDNS versions, which miekg/dns parses as version 0.
+//
+//  8. authd rejects a TSIG record with truncated data or a compressed algorithm name (RFC 8945,
+//     section 4.2).
 func oracleVerdict(message []byte) (queryVerdict, *dns.Msg) {
 	if len(message) < headerSize || message[2]&0x80 != 0 {
 		return verdictDrop, nil
 	}
 	header := new(dns.Msg)
-	header.Unpack(message) // whatever follows, the header is read
+	header.Unpack(message) // fills in the header even if the rest is invalid
 	if header.Opcode != dns.OpcodeQuery {
 		return verdictNotImplemented, header
 	}
@@ -201,7 +200,7 @@ func hasCookie(opt *dns.OPT) bool {
 	return slices.ContainsFunc(opt.Option, func(o dns.EDNS0) bool { return o.Option() == dns.EDNS0COOKIE })
 }
 
-// firstCookie is the cookie that counts, in hex.
+// firstCookie returns the first cookie in opt in hexadecimal, or "" if there is none.
 func firstCookie(opt *dns.OPT) string {
 	for _, o := range opt.Option {
 		if c, ok := o.(*dns.EDNS0_COOKIE); ok {
@@ -236,9 +235,9 @@ func oracleQuestionVerdict(question dns.Question, m *dns.Msg, signed bool) query
 	return verdictStandardQuery
 }
 
-// walk steps through a message by miekg's own reading of names and applies the
-// list of differences: it says whether the message can be read by our rules, and
-// gives it without what we pass over, for miekg to read the rest.
+// stripUnparsed applies the intentional differences listed at oracleVerdict. It reports whether
+// message is valid by authd's rules, and returns a copy without the parts that authd skips, for
+// miekg/dns to parse.
 func stripUnparsed(message []byte) (readable bool, cleaned []byte) {
 	off := headerSize
 	if binary.BigEndian.Uint16(message[4:]) == 1 {
@@ -257,11 +256,11 @@ func stripUnparsed(message []byte) (readable bool, cleaned []byte) {
 	for _, count := range []int{6, 8, 10} {
 		records += int(binary.BigEndian.Uint16(message[count:]))
 	}
-	for range min(records, 8) { // more are refused from the counts
+	for range min(records, 8) { // higher counts are rejected anyway
 		length, uncompressed := skipOwnerName(message[off:])
 		fixed := off + length
 		if length == 0 || fixed+10 > len(message) {
-			return false, nil // difference 3, or cut off
+			return false, nil // difference 3, or truncated
 		}
 		owner := message[off:fixed]
 		end := fixed + 10 + int(binary.BigEndian.Uint16(message[fixed+8:]))
@@ -272,7 +271,7 @@ func stripUnparsed(message []byte) (readable bool, cleaned []byte) {
 		t := binary.BigEndian.Uint16(message[fixed:])
 		switch {
 		case t == dns.TypeOPT && len(owner) > 1:
-			return false, nil // difference 6; longer owners are wrong anyhow
+			return false, nil // difference 6; any other non-root owner is invalid too
 		case t == dns.TypeOPT && message[fixed+5] != 0:
 			data = nil // difference 7
 		case t == dns.TypeOPT:
@@ -286,7 +285,7 @@ func stripUnparsed(message []byte) (readable bool, cleaned []byte) {
 				return false, nil // difference 8
 			}
 			if !uncompressed {
-				owner = []byte{0} // difference 4: a pointer is not followed
+				owner = []byte{0} // difference 4: pointers are not followed
 			}
 		default:
 			owner, data, t = []byte{0}, nil, dns.TypeNULL // difference 4
@@ -301,7 +300,8 @@ func stripUnparsed(message []byte) (readable bool, cleaned []byte) {
 	return off == len(message), cleaned // difference 2
 }
 
-// skipOwner is the length of a name that may end in a pointer; 0: none.
+// skipOwnerName returns the length of the name at the start of b, which may end in a pointer, or 0
+// if it is invalid.
 func skipOwnerName(b []byte) (length int, uncompressed bool) {
 	for off := 0; off < len(b) && off < 255; off += 1 + int(b[off]) {
 		switch {
@@ -316,8 +316,8 @@ func skipOwnerName(b []byte) (length int, uncompressed bool) {
 	return 0, false
 }
 
-// wholeTSIG says whether TSIG data, from the time on, is as long as its two
-// length fields say.
+// isCompleteTSIG reports whether TSIG data, starting at the time field, has exactly the length that
+// its MAC size and other length imply.
 func isCompleteTSIG(data []byte) bool {
 	if len(data) < 16 {
 		return false
@@ -329,8 +329,8 @@ func isCompleteTSIG(data []byte) bool {
 	return len(data) == 16+mac+int(binary.BigEndian.Uint16(data[14+mac:]))
 }
 
-// knownOptions keeps the options of an OPT record's data that mean something to
-// us, without what a keepalive says.
+// keepKnownOptions returns the EDNS options in data that authd uses, with the data of keepalive
+// options removed. It reports whether data is well formed.
 func keepKnownOptions(data []byte) (kept []byte, ok bool) {
 	for len(data) > 0 {
 		if len(data) < 4 {
@@ -351,7 +351,7 @@ func keepKnownOptions(data []byte) (kept []byte, ok bool) {
 	return kept, true
 }
 
-// seedQueries are the shapes from which mutations start.
+// seedQueries returns a variety of messages to start mutation and fuzzing from.
 func seedQueries(t testing.TB) [][]byte {
 	t.Helper()
 	var seeds [][]byte
@@ -423,7 +423,7 @@ func signedQuery(t testing.TB) []byte {
 	return b
 }
 
-// mutate changes one of the seeds in up to three places.
+// mutateQuery returns a copy of a random seed with up to three random changes.
 func mutateQuery(random *rand.Rand, seeds [][]byte) []byte {
 	message := slices.Clone(seeds[random.IntN(len(seeds))])
 	for range random.IntN(4) {
@@ -446,7 +446,7 @@ func mutateQuery(random *rand.Rand, seeds [][]byte) []byte {
 			other := seeds[random.IntN(len(seeds))]
 			message = append(message, other[random.IntN(len(other)):]...)
 			if len(message) > headerSize {
-				message[11]++ // so that what was appended may be a record
+				message[11]++ // raise ARCOUNT so that the appended bytes may parse as a record
 			}
 		}
 	}

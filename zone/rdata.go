@@ -8,13 +8,14 @@ import (
 	"strings"
 )
 
-// CheckRecord refuses a record that resolvers cannot parse, or that those it is meant
-// for cannot use: the octets of each known type, names that are addresses or URLs, SPF
-// and DMARC records that receivers ignore. Whatever turns text into records calls it,
-// as [ParseRRset] does.
+// CheckRecord returns an error if resolvers could not parse a record or its consumers could not use
+// it. It checks the data of each supported type, and detects addresses or URLs in place of names,
+// and SPF and DMARC records that receivers would ignore. All code that converts user input to
+// records must call it, as [ParseRRset] does.
 //
-// The replicated machine never calls it. So a later release may refuse more, and nodes of both
-// releases still apply a command alike. For rules that the machine enforces, see checkStoredRRset.
+// The state machine must never call it. That allows later releases to make it stricter while nodes
+// of both releases still apply commands identically. The rules that the state machine enforces are
+// in checkStoredRRset.
 func CheckRecord(owner Name, t Type, data []byte) error {
 	if err := CheckType(t); err != nil {
 		return err
@@ -38,13 +39,14 @@ func CheckRecord(owner Name, t Type, data []byte) error {
 		return err
 	case t == TypeTXT:
 		return checkMailTXT(owner, joinTXTStrings(string(data)))
-	case strings.HasPrefix(formatRDATA(t, data), `\#`): // PowerDNS reads no known type in the generic form
+	case strings.HasPrefix(formatRDATA(t, data), `\#`): // PowerDNS rejects known types in the generic format
 		return invalidDataError(t)
 	}
 	return nil
 }
 
-// CheckType refuses the types that no platform for mail needs.
+// CheckType returns an error unless users may add records of type t. Only the types that a mail
+// platform needs are supported.
 func CheckType(t Type) error {
 	if _, ok := rdataLayouts[t]; ok {
 		return nil
@@ -64,27 +66,28 @@ func CheckType(t Type) error {
 	return fmt.Errorf("adding %s records: %s", t, reason)
 }
 
-// part is one field of RDATA. A positive one is so many octets.
+// An rdataField describes one field of RDATA. A positive value is a fixed size in bytes.
 type rdataField int
 
-// Fields whose length their content says.
+// Variable-length fields.
 const (
-	fieldName         rdataField = -1 - iota // a name that can be asked for
-	fieldString                              // a string of at most 255 octets
-	fieldStrings                             // one or more of them
-	fieldNonEmptyRest                        // the rest, one octet at least
-	fieldRest                                // the rest
+	fieldName         rdataField = -1 - iota // an uncompressed host name
+	fieldString                              // a character string of at most 255 bytes
+	fieldStrings                             // one or more character strings
+	fieldNonEmptyRest                        // the remaining data, at least one byte
+	fieldRest                                // the remaining data, possibly empty
 )
 
-// layout is what the RDATA of a type are made of.
+// An rdataLayout describes the RDATA of one record type.
 type rdataLayout struct {
-	example string // a value, to be shown where one is wrong
+	example string // a valid value to show in error messages
 	fields  []rdataField
-	check   func(data []byte) error // what the parts do not say; data have them all
+	check   func(data []byte) error // optional further validation, called only if all fields are present
 }
 
-// layouts are the types of records that people can add. Name servers that copy a zone refuse all of it for one
-// malformed record, so each type has a check, and a test asks four of them about it.
+// rdataLayouts lists the record types that users can add. A secondary rejects a whole zone because
+// of one malformed record, so every type is validated, and a test loads the accepted records into
+// four name servers.
 var rdataLayouts = map[Type]rdataLayout{
 	TypeA:     {"192.0.2.7", []rdataField{4}, nil},
 	TypeAAAA:  {"2001:db8::7", []rdataField{16}, checkAAAA},
@@ -101,8 +104,8 @@ var rdataLayouts = map[Type]rdataLayout{
 	TypeCAA:   {`0 issue "ca.example"`, []rdataField{1, fieldString, fieldRest}, checkCAA},
 }
 
-// walk cuts data into their parts, and hands each to a function. It fails where data
-// are too short or too long.
+// forEachField splits data into the fields of l and calls visit for each. It returns an error if
+// data is too short or too long, or if visit does.
 func (l rdataLayout) forEachField(data []byte, visit func(f rdataField, field []byte) error) error {
 	off := 0
 	for _, f := range l.fields {
@@ -121,7 +124,8 @@ func (l rdataLayout) forEachField(data []byte, visit func(f rdataField, field []
 	return nil
 }
 
-// size is how many octets a part takes at the start of data.
+// size returns the length of field f at the start of data, and reports whether the field is
+// complete.
 func (f rdataField) size(data []byte) (n int, ok bool) {
 	switch {
 	case f >= 0:
@@ -144,9 +148,10 @@ func (f rdataField) size(data []byte) (n int, ok bool) {
 	return len(data), f == fieldRest || len(data) > 0
 }
 
-// foldNames folds the names in data to lower case, where the type is known.
+// foldRDATANames converts the names in data to lower case, in place. It does nothing for
+// unsupported types.
 func foldRDATANames(t Type, data []byte) {
-	// CheckRecord refuses data that are cut short.
+	// Ignore errors here, because CheckRecord rejects truncated data.
 	_ = rdataLayouts[t].forEachField(data, func(f rdataField, field []byte) error {
 		if f == fieldName {
 			for i := range field {
@@ -157,20 +162,20 @@ func foldRDATANames(t Type, data []byte) {
 	})
 }
 
-// checkTarget refuses a name in a record that leads nowhere.
+// checkTargetName returns an error if n cannot be the target of a record of type t.
 func checkTargetName(t Type, n Name) error {
 	if n == Root {
 		if t == TypeNS || t == TypeCNAME || t == TypePTR {
 			return fmt.Errorf("the root is not a host: write a name")
 		}
-		return nil // it has a meaning of its own: no service, or this very name
+		return nil // the root means "no service" or "the owner name"
 	}
 	text := n.unescapedString()
 	if problem := nonNameProblem(text); problem != "" {
 		return fmt.Errorf("%s: %s", quoteInput(text), problem)
 	}
 	for i := range len(text) {
-		// A wildcard answers for its own name, too. A / is in names of RFC 2317.
+		// A wildcard also matches its literal name, and RFC 2317 names contain a slash.
 		if c := text[i]; !isHostChar(c) && c != '*' && c != '/' {
 			return fmt.Errorf("%s: %q cannot be in the name of a host", quoteInput(text), c)
 		}
@@ -178,12 +183,12 @@ func checkTargetName(t Type, n Name) error {
 	return nil
 }
 
-// hostCharacter says whether an octet may be in the name of a host, dots included.
+// isHostChar reports whether c may appear in a host name, including as the dot between labels.
 func isHostChar(c byte) bool {
 	return c == '.' || c == '-' || c == '_' || isDigit(c) || toLowerASCII(c) >= 'a' && toLowerASCII(c) <= 'z'
 }
 
-// checkSix refuses an IPv4 address in IPv6 form, which no network carries.
+// checkAAAA rejects IPv4-mapped IPv6 addresses, which are not routable.
 func checkAAAA(data []byte) error {
 	if a := netip.AddrFrom16([16]byte(data)); a.Is4In6() {
 		return fmt.Errorf("%s is an IPv4 address in another form: write an A record with %s", a, a.Unmap())
@@ -200,7 +205,8 @@ func checkNullMX(data []byte) error {
 
 func bigEndian16(data []byte) int { return int(binary.BigEndian.Uint16(data)) }
 
-// checkDigest compares the length of a digest with that of its algorithm.
+// checkDigestLength returns an error if length differs from want[algorithm]. It accepts any length
+// for an algorithm that is not in want.
 func checkDigestLength(name string, length int, want map[byte]int, algorithm byte) error {
 	if n := want[algorithm]; n != 0 && n != length {
 		return fmt.Errorf("%s %d has %d octets, not %d: copy all of it", name, algorithm, n, length)
@@ -227,7 +233,7 @@ func checkTLSA(data []byte) error {
 	return checkDigestLength("a digest of matching type", len(data)-3, map[byte]int{1: 32, 2: 64}, data[2])
 }
 
-// checkCAA is RFC 8659 section 4.
+// checkCAA validates the RDATA of a CAA record (RFC 8659, section 4).
 func checkCAA(data []byte) error {
 	size := int(data[1])
 	tag, value := strings.ToLower(string(data[2:2+size])), string(data[2+size:])

@@ -6,7 +6,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// Keys of service parameters (RFC 9460 section 14.3.2).
+// Service parameter keys (RFC 9460, section 14.3.2).
 const (
 	svcMandatory = iota
 	svcALPN
@@ -14,10 +14,10 @@ const (
 	svcPort
 	svcIPv4Hint
 	svcECH
-	svcIPv6Hint // the last one that all name servers know
+	svcIPv6Hint // the highest key that all supported secondaries know
 )
 
-// checkSVCB is RFC 9460 sections 2 and 7, for SVCB and HTTPS.
+// checkSVCB validates the RDATA of an SVCB or HTTPS record (RFC 9460, sections 2 and 7).
 func checkSVCB(data []byte) error {
 	rest := data[2+nameLength(data[2:]):]
 	if bigEndian16(data) == 0 && len(rest) > 0 {
@@ -55,7 +55,7 @@ func checkSVCB(data []byte) error {
 
 func svcKeyName(key int) string { return dns.SVCBKey(key).String() }
 
-// checkSvcParam checks one parameter whose key is known.
+// checkSvcParam validates the value of a service parameter with a known key.
 func checkSvcParam(key int, value []byte) error {
 	ok, want := true, ""
 	switch key {

@@ -7,11 +7,11 @@ import (
 
 var sha256Hex = strings.Repeat("ab", 32)
 
-// What resolvers call malformed, or whoever a record is for cannot use, is refused with
-// what to write instead.
+// Records that resolvers consider malformed, or that their consumers cannot use, are rejected with
+// advice on how to correct them.
 func TestParseRRsetRejectsUnusableRecords(t *testing.T) {
 	for _, c := range []struct{ kind, value, wantErr string }{
-		// Service parameters: RFC 9460.
+		// Service parameters (RFC 9460).
 		{"HTTPS", "1 . no-default-alpn", "add alpn"},
 		{"HTTPS", "1 . mandatory=alpn", "alpn, which is not there"},
 		{"HTTPS", "1 . mandatory=mandatory,alpn alpn=h2", "names itself"},
@@ -26,8 +26,8 @@ func TestParseRRsetRejectsUnusableRecords(t *testing.T) {
 		{"HTTPS", "1 . alpn=h2 key667=x", "unknown to some name servers"},
 
 		{"CAA", `0 issue-wild "ca.example"`, "letters and digits"},
-		{"CAA", `0 iodefiodefiodefi "x"`, "1 to 15 letters"}, // NSD
-		{"CAA", `0 tbs "a\\b"`, "write it like"},             // PowerDNS
+		{"CAA", `0 iodefiodefiodefi "x"`, "1 to 15 letters"}, // rejected by NSD
+		{"CAA", `0 tbs "a\\b"`, "write it like"},             // rejected by PowerDNS
 		{"CAA", `0 issue "https://ca.example/"`, "write ca.example"},
 		{"CAA", `0 issue "ca.example, other.example"`, "one authority"},
 		{"CAA", `0 iodef "security@customer.example"`, "mailto:"},
@@ -38,7 +38,7 @@ func TestParseRRsetRejectsUnusableRecords(t *testing.T) {
 		{"TLSA", "3 1 1 abcd", "32 octets"},
 		{"TLSA", "4 1 1 " + sha256Hex, "usage"},
 
-		// Names.
+		// Invalid target names.
 		{"MX", "10 192.0.2.25", "an address is not a name"},
 		{"MX", "10 2001:db8::25", "an address is not a name"},
 		{"MX", "10 [192.0.2.25]", "an address is not a name"},
@@ -67,7 +67,7 @@ func TestParseRRsetRejectsUnusableRecords(t *testing.T) {
 		{"AAAA", "192.0.2.1", "an A record"},
 		{"AAAA", "::ffff:192.0.2.1", "A record with 192.0.2.1"},
 
-		// Types that no platform for mail needs.
+		// Unsupported types.
 		{"SPF", `"v=spf1 -all"`, "TXT record"},
 		{"NAPTR", `100 10 "u" "E2U+sip" "!a!b!" .`, "authd has only A, AAAA"},
 		{"TYPE66", `\# 1 00`, "authd has only A, AAAA"},
@@ -84,7 +84,7 @@ func TestParseRRsetRejectsUnusableRecords(t *testing.T) {
 	}
 }
 
-// Two right records may not stand together, whoever added the second.
+// Records that are each valid alone can be invalid in one RRset.
 func TestParseRRsetRejectsConflictingRecords(t *testing.T) {
 	for _, c := range []struct {
 		owner   string

@@ -7,16 +7,16 @@ import (
 	"unicode/utf8"
 )
 
-// parseTXT reads the value of a TXT record: quoted strings as in a zone file, or bare
-// text of any length. People paste text from pages, shells and exports. These are read
-// as they were meant, and nothing else is:
+// parseTXT converts the value of a TXT record to RDATA. The value is either quoted strings, as in a
+// zone file, or unquoted text of any length. Users paste values from web pages, shells and exports,
+// so it makes these corrections, and no others:
 //
-//   - Blanks and line ends around the value are dropped, quotes of a word processor or
-//     a shell around it are quotes.
-//   - \; and \" in bare text are ; and ", as in the exports that write them so.
-//   - one" "two is "one" "two": a panel hides the outer quotes of a text in several strings.
+//   - It trims surrounding white space, and treats surrounding typographic or single quotes as
+//     quoting.
+//   - In unquoted text, it reads \; and \" as ; and ", which is how some exports write them.
+//   - It reads one" "two as "one" "two", because some control panels hide the outer quotes.
 //
-// Whoever means them puts the text into quotes, where \\ is a \.
+// To use these characters literally, quote the text and write \\ for a backslash.
 func parseTXT(value string) ([]byte, error) {
 	text := strings.TrimSpace(strings.Trim(value, "\ufeff"))
 	first, size := utf8.DecodeRuneInString(text)
@@ -51,10 +51,10 @@ func parseTXT(value string) ([]byte, error) {
 	return encodeTXT(text), nil
 }
 
-// innerQuotes are those between two strings of a text.
+// innerQuotesPattern matches the closing and opening quotes between two strings of a TXT value.
 var innerQuotesPattern = regexp.MustCompile(`[^\\]"[ \t]+"`)
 
-// parseStrings reads quoted strings.
+// parseQuotedStrings converts a sequence of quoted strings to TXT RDATA.
 func parseQuotedStrings(text string) ([]byte, error) {
 	if data, ok := parsePlainTXT(text); ok {
 		return data, checkStoredRDATA(TypeTXT, data)
@@ -76,7 +76,7 @@ func parseQuotedStrings(text string) ([]byte, error) {
 	return parseRDATAWithMiekg(TypeTXT, text)
 }
 
-// straightQuotes replaces the double quotes that word processors make.
+// straightenQuotes replaces typographic double quotes with ASCII ones.
 func straightenQuotes(text string) string {
 	return strings.NewReplacer("“", `"`, "”", `"`, "„", `"`).Replace(text)
 }

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// validRecords are records as people have them, many from the standards. An owner in
-// front of the type is relative to the zone.
+// validRecords lists real-world records, many of them from RFCs. A line may begin with an owner
+// name relative to the zone.
 const validRecords = `
 A 192.0.2.7
 A 127.0.0.1
@@ -110,7 +110,7 @@ TYPE1 \# 4 0A000001
 TYPE64 \# 3 000100
 `
 
-// edges are records with the least and the most that a field may have.
+// boundaryRecords returns records whose fields have their minimum and maximum values or lengths.
 func boundaryRecords() string {
 	return strings.NewReplacer("LABEL", strings.Repeat("l", 63), "TEXT", strings.Repeat("t", 255), "TAG", strings.Repeat("g", 15), "HEX", strings.Repeat("ab", 2000)).Replace(`
 A 0.0.0.0
@@ -133,13 +133,14 @@ HTTPS 1 . mandatory=alpn,no-default-alpn,port,ipv4hint,ech,ipv6hint alpn=h2 no-d
 HTTPS 1 . alpn="a b"`)
 }
 
-// valid reads the list; each record gets a name of its own below the zone.
+// parseValidRecords parses validRecords and boundaryRecords, and gives each record its own name
+// below apex.
 func parseValidRecords(t *testing.T, apex Name) (sets []RRset) {
 	t.Helper()
 	for i, line := range strings.Split(strings.TrimSpace(validRecords)+boundaryRecords(), "\n") {
 		owner, rest := fmt.Sprintf("v%d", i), line
 		first, after, _ := strings.Cut(line, " ")
-		if strings.HasSuffix(first, `\`) { // the blank is a part of the name
+		if strings.HasSuffix(first, `\`) { // an escaped space is part of the name
 			second, more, _ := strings.Cut(after, " ")
 			first, after = first+" "+second, more
 		}

@@ -4,18 +4,18 @@ import (
 	"fmt"
 )
 
-// Render checks a plan and makes its branch. It refuses records outside the
-// zone, at managed names, beside a CNAME (RFC 1034 section 3.6.2), and RRsets
-// whose TTL differs from a managed record's they join. It depends on the plan
-// alone.
+// Render validates a plan and compiles it into [Answers]. It rejects records that are outside the
+// zone, at managed names or beside a CNAME (RFC 1034, section 3.6.2), and records whose TTL differs
+// from that of a managed record in the same RRset. The result depends only on p.
 //
-// Never make Render stricter. The replicated machine calls it. While a cluster is upgraded, nodes of
-// two releases apply the same commands, and later releases must still render what is stored. So what
-// Render refuses belongs to Plan.StorageVersion, as its answers do: a storage version never refuses more than it did, and a
-// new storage version accepts all that the old ones accepted. The same holds for RenderPool and RenderPlatform.
+// Never make Render stricter. The state machine calls it, so nodes of two releases apply the same
+// commands during an upgrade, and later releases must be able to render all stored data. Its
+// validation, like its output, is therefore tied to [Plan.StorageVersion]: an existing version must
+// never reject more, and a new version must accept everything that older ones did. The same applies
+// to [RenderPool] and [RenderPlatform].
 //
-// A rule about what people should write belongs in CheckRecord or CheckPolicy. Only the API calls
-// these, before it proposes a command.
+// Rules for user input belong in [CheckRecord] or [CheckDMARCPolicy], which the API calls before it
+// proposes a command.
 func Render(p Plan) (Answers, error) {
 	b := blockBuilder{tenant: p.Tenant, pool: p.Pool, serial: p.Serial, attachment: p.Attachment}
 	if p.KeysFrom != "" {
@@ -40,7 +40,7 @@ func Render(p Plan) (Answers, error) {
 	return Answers(out), nil
 }
 
-// subject is how errors name a plan.
+// displayName returns the name by which error messages refer to p.
 func (p *Plan) displayName() string {
 	switch {
 	case p.Zone != "":
@@ -51,7 +51,7 @@ func (p *Plan) displayName() string {
 	return "a plan"
 }
 
-// maxServers is how many name-server names a delegated domain is given at most.
+// maxDelegatedServers limits the name servers of a delegated domain.
 const maxDelegatedServers = 4
 
 func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
@@ -80,7 +80,7 @@ func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
 		if bn.flags&nodeNameServer != 0 {
 			return fmt.Errorf("server name %s is there twice", s.Name)
 		}
-		bn.flags |= nodeNameServer | nodeAlwaysExists // a name server has addresses
+		bn.flags |= nodeNameServer | nodeAlwaysExists // a name server always has addresses
 		bn.serverLabel = s.Server
 		names = append(names, s.Name)
 	}
@@ -99,7 +99,7 @@ func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
 	return b.addPlanRecords(p, managed)
 }
 
-// Labels of managed names in a delegated zone.
+// Labels of the managed names in a delegated zone.
 const (
 	labelBounce    = "bounce"
 	labelClick     = "click"
@@ -107,11 +107,11 @@ const (
 	labelDomainKey = "_domainkey"
 )
 
-// managedNames are names of a delegated zone whose records are ours.
+// managedNames holds the names in a delegated zone whose records authd manages.
 type managedNames struct{ bounce, click, dmarc, keys Name }
 
-// managedNamesOf are those of a zone. Where the apex is too long for one there
-// is none, and Render refuses the zone.
+// newManagedNames returns the managed names of the zone at apex. A name that would be too long is
+// left empty; [Render] rejects such a zone.
 func newManagedNames(apex Name) (m managedNames) {
 	m.bounce, _ = apex.Child(labelBounce)
 	m.click, _ = apex.Child(labelClick)
@@ -120,8 +120,8 @@ func newManagedNames(apex Name) (m managedNames) {
 	return m
 }
 
-// managed adds what every delegated zone has: the pool's mail and tracking
-// names, the policy and the keys.
+// addManagedNames adds the names that every delegated zone has: the bounce and tracking hosts, the
+// DMARC policy and the DKIM keys.
 func (b *blockBuilder) addManagedNames(p *Plan) (m managedNames, err error) {
 	for _, c := range []struct {
 		label string
@@ -152,7 +152,7 @@ func (b *blockBuilder) addManagedNames(p *Plan) (m managedNames, err error) {
 	return m, b.copyKeys(block(p.KeysFrom))
 }
 
-// keysOf takes the keys as a branch has them.
+// copyKeys copies the managed DKIM keys from an earlier block of the same delegated zone.
 func (b *blockBuilder) copyKeys(from block) error {
 	for i := range int(readUint32(from, offsetNumNodes)) {
 		n := node{b: from, off: int(readUint32(from, blockHeaderSize+i*indexEntrySize+4))}
@@ -169,7 +169,7 @@ func (b *blockBuilder) copyKeys(from block) error {
 	return nil
 }
 
-// policy gives a node the domain's own DMARC policy in place of the pool's.
+// addDMARC publishes the domain's own DMARC policy at bn, instead of the pool's.
 func (b *blockBuilder) addDMARC(bn *buildNode, text string) error {
 	if err := checkDMARCLength(text); err != nil {
 		return err
@@ -178,7 +178,7 @@ func (b *blockBuilder) addDMARC(bn *buildNode, text string) error {
 	return bn.add(TextRRset(bn.name, TTLDMARC, text))
 }
 
-// key gives a node a key's record.
+// addKey publishes the DKIM key record k at bn.
 func (b *blockBuilder) addKey(bn *buildNode, k KeyRecord) error {
 	s := TextRRset(k.Owner, k.TTL, k.Payload)
 	if k.Payload == "" {
@@ -237,7 +237,8 @@ func (b *blockBuilder) addCNAMEDomain(p *Plan) error {
 	return b.addDMARCTarget(p)
 }
 
-// policyTarget adds the domain's own policy in the platform zone. Customers' DMARC records point to it.
+// addDMARCTarget publishes the domain's own DMARC policy at its target in the platform zone, to
+// which the customer's _dmarc record points.
 func (b *blockBuilder) addDMARCTarget(p *Plan) error {
 	bn, err := b.addTarget(p.Targets.DMARC)
 	if err != nil {
@@ -255,8 +256,8 @@ func hasTarget(list []Target, n Name) bool {
 	return false
 }
 
-// target adds the node of a target. Slots of one domain share an anchor: their
-// parent, T.dkim.P, where T is an ID; any other target is its own anchor.
+// addTarget adds the node for a CNAME target. The key slots of a domain share their parent,
+// <id>.dkim.<platform zone>, as their anchor. Any other target is its own anchor.
 func (b *blockBuilder) addTarget(t Target) (*buildNode, error) {
 	if b.nodes.find(t.Name) != nil || t.Name.NumLabels() < 3 {
 		return nil, fmt.Errorf("target %s: used twice, or not below a platform zone", t.Name)

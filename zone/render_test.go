@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// wantRefusal checks that an error says why.
+// checkErrorContains checks that err is not nil and contains wantErr.
 func checkErrorContains(t *testing.T, desc string, err error, wantErr string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), wantErr) {
@@ -97,7 +97,7 @@ func TestRenderRejectsConflictingRecords(t *testing.T) {
 	}
 }
 
-// What no parser makes may still come from a command.
+// A replicated command can carry RRsets that no parser would produce.
 func TestRenderRejectsMalformedRRsets(t *testing.T) {
 	owner := mustParseName(t, "a.send.customer.test")
 	for desc, s := range map[string]RRset{
@@ -168,8 +168,8 @@ func TestRenderRejectsInvalidPlans(t *testing.T) {
 	}
 }
 
-// A release that learns more about what people should not write has state and commands of
-// nodes that did not know it. All of that renders as it did: see Render.
+// A release with stricter input validation must still render the state and commands of older
+// releases; see [Render].
 func TestRenderAcceptsRecordsThatAPIRejects(t *testing.T) {
 	for _, policy := range []string{"p=none", "v=DMARC1; p=drop", "v=DMARC1; p=none; psd=n"} {
 		if CheckDMARCPolicy(policy) == nil {
@@ -284,7 +284,8 @@ func vendorIncludes(n int) (list []string) {
 	return list
 }
 
-// Parts of an SPF record fit, nothing is lost, and the order is kept.
+// Each part of a split SPF record must fit the size limit, and together they must keep all
+// mechanisms in order.
 func TestLongSPFRecordIsSplit(t *testing.T) {
 	p := testPool(t)
 	p.SPF = nil
@@ -349,8 +350,8 @@ func TestAnswersRetainPlanData(t *testing.T) {
 	}
 }
 
-// A domain in CNAME mode with three RSA keys and their sealed keys is the
-// fleet's usual block: its size is what a million of them cost.
+// A domain in CNAME mode with three RSA keys and their sealed private keys is the typical case, so
+// its size determines the memory that a million domains need.
 func TestTypicalAnswersSize(t *testing.T) {
 	p := cnamePlan(t, testID)
 	p.Attachment = make([]byte, 560)
@@ -362,7 +363,7 @@ func TestTypicalAnswersSize(t *testing.T) {
 	}
 }
 
-// What comes in a plan is bounded as what is read from text is.
+// RRsets in a plan are subject to the same limits as those parsed from text.
 func TestStoredRRsetSizeLimits(t *testing.T) {
 	owner := mustParseName(t, "a.send.customer.test")
 	var many, large [][]byte
@@ -387,7 +388,8 @@ func TestStoredRRsetSizeLimits(t *testing.T) {
 	}
 }
 
-// Receivers follow ten includes, however short their names are. One is for customers who include the record.
+// Receivers follow at most ten includes, however short their names are, and one is reserved for
+// customers who include the pool's record.
 func TestRenderPoolLimitsSPFLookupsAndMX(t *testing.T) {
 	p := PoolPlan{Number: 1, ID: "p", SPFAll: "~all", IncludeBase: mustParseName(t, "a.b")}
 	for n := range 200 {

@@ -2,17 +2,19 @@ package zone
 
 import "encoding/binary"
 
-// Records are stored without compression pointers, because where a name stands in a message
-// depends on the question. So a reply copies them, and only the SOA is written anew.
+// Record data is stored without compression pointers, because the position of a name in a reply
+// depends on the question. Replies therefore copy records as they are, and only the SOA record is
+// encoded each time.
 
-// appendAnswer appends the sections of an answer to dst, where header and
-// question of the message that starts at offset start are already written, and
-// sets AA, TC, RCODE and the four counts in its header, OPCODE, QR, RD and the
-// rest being the caller's. The message never gets longer than limit octets: the
-// caller leaves room for its OPT record and counts it in ARCOUNT himself
-// afterwards. What does not fit is cut down to header and question with TC;
-// additional records are dropped before that, without TC, other than glue
-// (RFC 9471 section 3.1). With room in dst it does not allocate.
+// appendAnswer appends the answer, authority and additional sections of res to dst, which must
+// already hold the header and question of a message that begins at offset start. It sets AA, TC,
+// RCODE and the three record counts; the caller sets the other header fields. It does not allocate
+// if dst has enough capacity.
+//
+// The message does not exceed limit bytes. The caller must reserve space for its OPT record and add
+// that to ARCOUNT. Additional records that do not fit are omitted. If any other record or any glue
+// does not fit (RFC 9471, section 3.1), the message is reduced to its header and question, with TC
+// set.
 func appendAnswer(dst []byte, start int, q *parsedQuery, res *lookupResult, limit int) []byte {
 	var w replyWriter
 	w.out, w.start, w.limit, w.res = dst, start, start+limit, res
@@ -51,21 +53,22 @@ func appendAnswer(dst []byte, start int, q *parsedQuery, res *lookupResult, limi
 	return w.out
 }
 
-// Flags in the third octet of a header (RFC 1035 section 4.1.1).
+// Flags in the third byte of the message header (RFC 1035, section 4.1.1).
 const (
 	flagAA = 0x04
 	flagTC = 0x02
 )
 
-// writer writes the refs of an answer into a message.
+// A replyWriter writes the RRsets of a lookupResult to a message.
 type replyWriter struct {
 	out   []byte
-	start int // of the message
-	limit int // of out
+	start int // offset of the message in out
+	limit int // maximum length of out
 	res   *lookupResult
 }
 
-// write appends a ref; false, and nothing appended, where it does not fit.
+// writeRRset appends the RRset w.res.refs[i] and reports whether it fit. If it does not fit,
+// nothing is appended.
 func (w *replyWriter) writeRRset(i int) bool {
 	r := &w.res.refs[i]
 	r.writtenAt = len(w.out)
@@ -91,7 +94,7 @@ func (w *replyWriter) writeRRset(i int) bool {
 	return true
 }
 
-// offset is where in the message, counted from its start, a place is.
+// messageOffset returns the offset of loc from the start of the message.
 func (w *replyWriter) messageOffset(loc nameLocation) int {
 	if loc.ref == inQuestion {
 		return headerSize + int(loc.offset)
@@ -99,17 +102,17 @@ func (w *replyWriter) messageOffset(loc nameLocation) int {
 	return w.res.refs[loc.ref].writtenAt - w.start + int(loc.offset)
 }
 
-// maxPointer is how far into a message a compression pointer reaches (RFC 1035
-// section 4.1.4). The question, the records of a chain and the hosts of a referral are
-// nearer. Only a host that SVCB or HTTPS records name may be farther: their parameters can be long.
+// maxPointerOffset is the largest offset that a compression pointer can hold (RFC 1035, section
+// 4.1.4). The question, CNAME chains and referral hosts always lie below it. Only the target of an
+// SVCB or HTTPS record can lie beyond it, because their parameters can be long.
 const maxPointerOffset = 0x3fff
 
 func (w *replyWriter) pointerTo(loc nameLocation) uint16 {
 	return 0xc000 | uint16(w.messageOffset(loc))
 }
 
-// Timers of our SOA records in seconds (RFC 1035 section 3.3.13).
-// Secondaries that hear of no changes go by them.
+// SOA timers in seconds (RFC 1035, section 3.3.13), which secondaries rely on if they miss a
+// NOTIFY, and the size of the SOA record's five numeric fields in bytes.
 const (
 	soaRefresh     = 7200
 	soaRetry       = 1800
@@ -117,12 +120,12 @@ const (
 	soaNumbersSize = 5 * 4
 )
 
-// writeSOA writes the SOA, the only record whose data are compressed (RFC 3597
-// section 4): all others are copied as they were built, for whatever question.
+// writeSOA appends the SOA record, with pointer as its owner, and reports whether it fit. It is the
+// only record whose data is compressed, which RFC 3597, section 4, allows.
 func (w *replyWriter) writeSOA(pointer uint16) bool {
 	s := &w.res.soa
-	mname, rname := len(s.mname), len(s.rname) // as written
-	rnamePointer := pointer                    // where the end of rname is
+	mname, rname := len(s.mname), len(s.rname) // encoded lengths
+	rnamePointer := pointer                    // points to the suffix of rname
 	if s.mnamePrefixLen > 0 {
 		mname = s.mnamePrefixLen + 2
 	} else {
@@ -142,8 +145,8 @@ func (w *replyWriter) writeSOA(pointer uint16) bool {
 	return true
 }
 
-// cut writes a name of which the first octets differ from what a pointer leads
-// to; none: the whole name.
+// writeName appends the first prefixLen bytes of n followed by a compression pointer. If prefixLen
+// is 0, it appends n in full.
 func (w *replyWriter) writeName(n Name, prefixLen int, pointer uint16) {
 	if prefixLen == 0 {
 		w.out = append(w.out, n...)
@@ -153,7 +156,7 @@ func (w *replyWriter) writeName(n Name, prefixLen int, pointer uint16) {
 	w.out = binary.BigEndian.AppendUint16(w.out, pointer)
 }
 
-// appendData appends the RDATA without compression.
+// appendData appends the uncompressed RDATA of s to out.
 func (s *soaRecord) appendData(out []byte) []byte {
 	out = append(out, s.mname...)
 	out = append(out, s.rname...)
@@ -167,7 +170,7 @@ func (s *soaRecord) appendNumbers(out []byte) []byte {
 	return out
 }
 
-// head writes a record up to its data.
+// writeRecordHeader appends the fields of a record that precede its RDATA.
 func (w *replyWriter) writeRecordHeader(pointer uint16, t Type, ttl uint32, length int) {
 	be := binary.BigEndian
 	w.out = be.AppendUint16(w.out, pointer)

@@ -7,67 +7,69 @@ import (
 	"time"
 )
 
-// Responder answers messages from a tree. Each worker has its own: it holds the
-// buffers of the query at hand and is not safe for concurrent use.
+// A Responder answers DNS messages from an [Index]. It holds the buffers for the current query and
+// is not safe for concurrent use, so each worker has its own.
 type Responder struct {
 	index       *Index
 	nsid        string
 	query       parsedQuery
 	result      lookupResult
-	keyQueries  *keyQueryShard // nil: queries for keys are not counted
-	counts      batchCounts    // taken by the worker that owns the responder
-	tsigHandler TSIGHandler    // nil: we share no key with anyone
+	keyQueries  *keyQueryShard // nil if queries for keys are not counted
+	counts      batchCounts    // drained by the worker that owns the responder
+	tsigHandler TSIGHandler    // nil if there are no TSIG keys
 
-	// What begin reads once for a batch.
-	shared   *responderShared // nil: nothing is limited, cookies are not looked at
+	// beginBatch derives the fields after shared from it, once per batch.
+	shared   *responderShared // nil disables rate limits and cookies
 	secrets  *CookieSecrets
 	uptime   int64  // nanoseconds since the server started
-	unixTime uint32 // seconds since 1970
+	unixTime uint32 // in seconds
 
-	// Of the query at hand.
+	// These fields describe the current query.
 	options replyOptions
-	cookie  [cookieSize]byte // where options has optionsCookie
-	// transfer is the reply in place of what reply appended, which is nothing; the caller takes it.
+	cookie  [cookieSize]byte // valid if options.cookie is set
+	// transfer is set if the query is answered by a zone transfer instead of a single reply. The
+	// caller of reply must take and clear it.
 	transfer TransferFunc
 
-	prefetched prefetchBatch // of the batch at hand
+	prefetched prefetchBatch // state of the current batch
 }
 
-// guard is what the responders of a server share.
+// responderShared holds the state that all responders of a [Server] share.
 type responderShared struct {
 	secrets          atomic.Pointer[CookieSecrets]
-	limiter          *rateLimiter // nil: nothing is limited
+	limiter          *rateLimiter // nil if rate limiting is off
 	startTime        time.Time
-	keepaliveTimeout uint16 // how long an idle connection lasts, in tenths of a second
+	keepaliveTimeout uint16 // TCP idle timeout in units of 100 ms (RFC 7828)
 }
 
-// replyOptions are the EDNS options of a reply.
+// replyOptions selects the EDNS options of a reply.
 type replyOptions struct {
 	nsid, cookie, keepalive bool
-	extended                extendedError // noExtended: none
+	extended                extendedError // edeNone omits the option
 }
 
-// extendedError says more of a reply than its RCODE (RFC 8914 section 4). We
-// send it without text: the codes say all there is to say.
+// An extendedError is an Extended DNS Error code (RFC 8914, section 4). Replies carry only the
+// code, without text.
 type extendedError uint16
 
 const (
-	edeNone extendedError = 0 // "Other Error", which we never send
-	// notReady is for a node that listens before it has anything to answer from.
-	// Ours does not listen then.
+	edeNone extendedError = 0 // the code for "Other Error", which is never sent
+	// edeNotReady is for a server that listens before it has loaded its data. authd never does
+	// that.
 	edeNotReady         extendedError = 14
 	edeNotAuthoritative extendedError = 20
 	edeNotSupported     extendedError = 21
 )
 
-// NewResponder makes a responder; nsid may be empty, and is cut at MaxNSID.
+// NewResponder returns a responder for idx without rate limits or cookies. nsid may be empty, and
+// is truncated to [MaxNSIDLength] bytes.
 func NewResponder(idx *Index, nsid string) *Responder { return newResponder(idx, nsid, nil) }
 
 func newResponder(idx *Index, nsid string, shared *responderShared) *Responder {
 	return &Responder{index: idx, nsid: nsid[:min(len(nsid), MaxNSIDLength)], shared: shared}
 }
 
-// begin reads what holds for a batch of messages.
+// beginBatch caches the time and the cookie secrets for the next batch of messages.
 func (r *Responder) beginBatch(now time.Time) {
 	if r.shared == nil {
 		return
@@ -76,19 +78,19 @@ func (r *Responder) beginBatch(now time.Time) {
 	r.uptime, r.unixTime = int64(now.Sub(r.shared.startTime)), uint32(now.Unix())
 }
 
-// Sizes of messages in octets.
+// Message sizes in bytes.
 const (
-	MaxUDPSize = 1232 // what we send at most over UDP, and offer in EDNS (DNS flag day 2020)
-	MinUDPSize = 512  // without EDNS (RFC 1035 section 2.3.4)
+	MaxUDPSize = 1232 // largest UDP reply, also advertised in EDNS (DNS Flag Day 2020)
+	MinUDPSize = 512  // largest UDP reply without EDNS (RFC 1035, section 2.3.4)
 	MaxTCPSize = 65535
 
-	// MaxNSID is the longest server identifier: with it an error about the
-	// longest name still fits in MinUDP.
+	// MaxNSIDLength is the maximum length of the server identifier. An error reply for the longest
+	// name still fits into [MinUDPSize] with it.
 	MaxNSIDLength = 128
 )
 
-// Response codes (RFC 6895 section 2.3). The upper bits of those past 15 are in
-// the OPT record.
+// Response codes (RFC 6895, section 2.3). The upper bits of codes above 15 are sent in the OPT
+// record.
 const (
 	rcodeSuccess   = 0
 	rcodeFormErr   = 1
@@ -100,20 +102,20 @@ const (
 	rcodeBadVers   = 16
 	rcodeBadCookie = 23
 
-	tsigBadKey = 17 // RFC 8945 section 3; not an RCODE of the header
+	tsigBadKey = 17 // a TSIG error rather than a header RCODE (RFC 8945, section 3)
 )
 
-// Reply appends the reply to a message to dst, and returns dst. If there is no reply, dst
-// stays as it was. Reply allocates nothing if dst has room for MaxUDP more octets, or
-// MaxTCP over TCP.
+// Reply appends the reply to message to dst and returns the result. If the message gets no reply,
+// it returns dst unchanged. Reply does not allocate if dst has spare capacity for [MaxUDPSize]
+// bytes, or [MaxTCPSize] bytes over TCP.
 //
-// An error reply exceeds the query's length only by our EDNS options. Past a rate limit, a
-// reply is never longer than the query.
+// An error reply is longer than the query only by the server's EDNS options. A rate-limited reply
+// is never longer than the query.
 func (r *Responder) Reply(dst, message []byte, tcp bool) []byte {
 	return r.reply(dst, message, &querySource{tcp: tcp})
 }
 
-// reply is Reply to a source.
+// reply is like [Responder.Reply] for a known client, to which cookies and rate limits apply.
 func (r *Responder) reply(dst, message []byte, from *querySource) []byte {
 	q := &r.query
 	v := q.parse(message)
@@ -124,7 +126,7 @@ func (r *Responder) reply(dst, message []byte, from *querySource) []byte {
 	}
 	cookie := r.secrets.verify(&r.cookie, q.cookie, from, r.unixTime)
 	if v == verdictCookieOnly && cookie == cookieNone {
-		v = verdictMalformed // as a server without cookies has it
+		v = verdictMalformed // behave like a server without cookie support
 	}
 	rcode := v.rcode()
 	if v == verdictStandardQuery {
@@ -147,11 +149,11 @@ func (r *Responder) reply(dst, message []byte, from *querySource) []byte {
 			rcode = r.rateLimitedRcode(cookie, message)
 		}
 	case v == verdictCookieOnly && cookie == cookieInvalid:
-		rcode = rcodeBadCookie // RFC 7873 section 5.4
+		rcode = rcodeBadCookie // RFC 7873, section 5.4
 	}
 
 	limit := q.maxReplySize(from.tcp)
-	if !from.tcp { // over TCP most replies are far shorter than the limit
+	if !from.tcp { // most TCP replies are far shorter than the limit
 		dst = slices.Grow(dst, limit)
 	}
 	start := len(dst)
@@ -176,7 +178,7 @@ func (r *Responder) reply(dst, message []byte, from *querySource) []byte {
 	return dst
 }
 
-// appendSections appends the sections of the answer that was looked up.
+// appendSections appends the records of r.result, leaving space for the OPT record within limit.
 func (r *Responder) appendSections(dst []byte, start, limit int) []byte {
 	q, a := &r.query, &r.result
 	capacity := limit
@@ -190,14 +192,14 @@ func (r *Responder) appendSections(dst []byte, start, limit int) []byte {
 	return dst
 }
 
-// choose decides which EDNS options the reply has.
+// chooseOptions selects the EDNS options of the reply.
 func (r *Responder) chooseOptions(v queryVerdict, cookie cookieState, from *querySource) {
 	q := &r.query
 	r.options = replyOptions{nsid: q.wantsNSID && r.nsid != "", cookie: cookie != cookieNone}
 	if !q.hasEDNS {
 		return
 	}
-	// Over UDP the option means nothing (RFC 7828 section 3.2.1).
+	// The keepalive option must be ignored over UDP (RFC 7828, section 3.2.1).
 	r.options.keepalive = q.wantsKeepalive && from.tcp && r.shared != nil
 	switch {
 	case v == verdictStandardQuery && r.result.outcome == OutcomeRefused:
@@ -207,8 +209,8 @@ func (r *Responder) chooseOptions(v queryVerdict, cookie cookieState, from *quer
 	}
 }
 
-// limited counts a reply and says whether it is past a limit. TCP is not counted:
-// its addresses are not forged, and its connections have limits of their own.
+// applyRateLimit counts a reply and reports whether it exceeds a rate limit. TCP is exempt, because
+// its addresses cannot be forged and connections have their own limits.
 func (r *Responder) applyRateLimit(v queryVerdict, from *querySource) bool {
 	if from.tcp || from.length == 0 || r.shared == nil || r.shared.limiter == nil {
 		return false
@@ -231,16 +233,15 @@ func (r *Responder) applyRateLimit(v queryVerdict, from *querySource) bool {
 	return true
 }
 
-// cuttable says whether the reply has anything that a limit may cut off. An error has
-// nothing but its options: TC would only make its sender ask again over TCP.
+// canTruncate reports whether the reply has records that a rate limit could remove. An error reply
+// has none, so setting TC would only cause a useless retry over TCP.
 func (r *Responder) canTruncate(v queryVerdict) bool {
 	return v == verdictStandardQuery && r.result.outcome != OutcomeRefused
 }
 
-// cutRcode is the response code of an answer past its limit: NOERROR, with TC; or
-// BADCOOKIE to a client whose cookie is not ours any more (RFC 7873 section 5.2.3),
-// which makes it ask again with the cookie of the reply. A client that has no
-// server's half yet gets none: the reply would be longer than the query.
+// rateLimitedRcode returns the RCODE for a rate-limited answer. It is usually NOERROR, and the
+// caller sets TC. A client with an invalid server cookie instead gets BADCOOKIE and a new cookie to
+// retry with (RFC 7873, section 5.2.3), provided that the reply is no longer than the query.
 func (r *Responder) rateLimitedRcode(cookie cookieState, message []byte) int {
 	if cookie != cookieInvalid || r.query.questionEnd+optSize+optionHeaderSize+cookieSize > len(message) {
 		return rcodeSuccess
@@ -249,7 +250,7 @@ func (r *Responder) rateLimitedRcode(cookie cookieState, message []byte) int {
 	return rcodeBadCookie
 }
 
-// rcode is the response code of a verdict that is the whole reply.
+// rcode returns the response code for a verdict that needs no lookup.
 func (v queryVerdict) rcode() int {
 	switch v {
 	case verdictMalformed:
@@ -266,7 +267,7 @@ func (v queryVerdict) rcode() int {
 	return rcodeSuccess
 }
 
-// limit is how long the reply may be in octets.
+// maxReplySize returns the maximum size of the reply to q in bytes.
 func (q *parsedQuery) maxReplySize(tcp bool) int {
 	switch {
 	case tcp:
@@ -277,9 +278,9 @@ func (q *parsedQuery) maxReplySize(tcp bool) int {
 	return MinUDPSize
 }
 
-// appendHead appends the header and, where one was understood, the question as
-// it was asked. Of the flags only OPCODE and RD are repeated: RA, AD and CD are
-// not for an authority to set (RFC 4035 section 3.1.6), Z is reserved.
+// appendHeaderAndQuestion appends the reply header and, if one was parsed, the question exactly as
+// it was received. It copies only OPCODE and RD from the query: an authoritative server does not
+// set RA, AD or CD (RFC 4035, section 3.1.6), and Z is reserved.
 func appendHeaderAndQuestion(dst, message []byte, q *parsedQuery, rcode int) []byte {
 	flags := 0x80 | q.opcode<<3
 	if q.rd {
@@ -293,7 +294,7 @@ func appendHeaderAndQuestion(dst, message []byte, q *parsedQuery, rcode int) []b
 	return append(dst, message[headerSize:q.questionEnd]...)
 }
 
-// optLength is the length of what appendOPT appends.
+// optLength returns the length of the record that appendOPT appends.
 func (r *Responder) optLength() int {
 	length, o := optSize, &r.options
 	if o.nsid {
@@ -311,8 +312,8 @@ func (r *Responder) optLength() int {
 	return length
 }
 
-// appendOPT appends our OPT record (RFC 6891 section 6.1): version 0, DO
-// repeated, other flags clear, and the options chosen.
+// appendOPT appends an OPT record (RFC 6891, section 6.1) with version 0, the query's DO flag and
+// the options in r.options.
 func (r *Responder) appendOPT(dst []byte, start, rcode int) []byte {
 	var do byte
 	if r.query.dnssecOK {
@@ -338,10 +339,10 @@ func (r *Responder) appendOPT(dst []byte, start, rcode int) []byte {
 	return dst
 }
 
-// appendUnknownKey appends the TSIG record of an unsigned refusal: that of the
-// query without its MAC, saying BADKEY (RFC 8945 section 5.3.2). It stands last.
+// appendBadKeyTSIG appends the unsigned TSIG record of a BADKEY reply, which repeats that of the
+// query without its MAC (RFC 8945, section 5.3.2). It must be the last record.
 func (q *parsedQuery) appendBadKeyTSIG(dst []byte, start int) []byte {
-	const fixedSize = 16 // time, fudge, MAC size, original id, error, other length
+	const fixedSize = 16 // time, fudge, MAC size, original ID, error and other length
 	s := &q.tsig
 	if s.keyName == nil {
 		return dst
@@ -358,8 +359,8 @@ func (q *parsedQuery) appendBadKeyTSIG(dst []byte, start int) []byte {
 	return dst
 }
 
-// appendHINFO appends the one record that says that ANY is not answered in full
-// (RFC 8482 section 4.2).
+// appendHINFO appends the synthesized HINFO record that answers an ANY query (RFC 8482, section
+// 4.2).
 func appendHINFO(dst []byte, start int) []byte {
 	dst = append(dst, 0xc0, headerSize, 0, byte(typeHINFO), 0, classIN, 0, 0, ttlHINFO>>8, ttlHINFO&0xff, 0, 9)
 	dst = append(dst, "\x07RFC8482\x00"...)
@@ -371,7 +372,7 @@ const typeHINFO Type = 13
 
 const ttlHINFO = 3600
 
-// Offsets of counts in a header.
+// Offsets of the record counts in the message header.
 const (
 	offsetANCount = 6
 	offsetARCount = 10

@@ -10,13 +10,13 @@ import (
 	"github.com/miekg/dns"
 )
 
-// testSecrets are for cookies of the tests.
 var testSecrets = CookieSecrets{Current: CookieSecret{1, 2, 3}, Previous: CookieSecret{4, 5, 6}}
 
-// testEpoch is when the tests' servers started.
+// testStartTime is the fake start time of the server in responder tests.
 var testStartTime = time.Unix(1_800_000_000, 0)
 
-// guarded is a responder with cookies and limits that starts at testEpoch.
+// newLimitedResponder returns a responder with cookies and the rate limits c, whose clock is at
+// testStartTime.
 func newLimitedResponder(t testing.TB, c RateLimit) *Responder {
 	t.Helper()
 	g := &responderShared{limiter: newRateLimiter(c), startTime: testStartTime, keepaliveTimeout: 100}
@@ -35,7 +35,7 @@ func cookieOption(text string) dns.EDNS0 {
 
 const clientCookie = "0011223344556677"
 
-// cookieOf is the cookie of a reply, in hex; empty: none.
+// replyCookie returns the cookie in m in hexadecimal, or "" if there is none.
 func replyCookie(m *dns.Msg) string {
 	if opt := m.IsEdns0(); opt != nil {
 		return firstCookie(opt)
@@ -43,7 +43,7 @@ func replyCookie(m *dns.Msg) string {
 	return ""
 }
 
-// extendedOf is the extended error of a reply; -1: none.
+// extendedErrorCode returns the Extended DNS Error code in m, or -1 if there is none.
 func extendedErrorCode(t testing.TB, m *dns.Msg) int {
 	t.Helper()
 	if opt := m.IsEdns0(); opt != nil {
@@ -93,7 +93,7 @@ func TestReplyIncludesServerCookie(t *testing.T) {
 	}
 }
 
-// RFC 7873 section 5.4.
+// A query may carry a cookie without a question (RFC 7873, section 5.4).
 func TestCookieOnlyQuery(t *testing.T) {
 	r := newLimitedResponder(t, RateLimit{})
 	from := udpFrom("2001:db8::1")
@@ -137,7 +137,8 @@ func TestCookieOnlyQuery(t *testing.T) {
 
 func TestInvalidCookieLengthGetsFormErr(t *testing.T) {
 	r := newLimitedResponder(t, RateLimit{})
-	// What the responder holds of the client before is not the next one's to learn.
+	// Leave another client's cookie in the responder, to check that it does not leak into later
+	// replies.
 	r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))), udpFrom("198.51.100.1"))
 	for length := range 50 {
 		message := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, &dns.EDNS0_LOCAL{Code: dns.EDNS0COOKIE, Data: make([]byte, length)}))
@@ -196,7 +197,7 @@ func TestKeepaliveIsAnsweredOverTCP(t *testing.T) {
 	}
 }
 
-// exhaust asks until the source is past the limit.
+// exhaustRateLimit repeats message until the client is over its rate limit.
 func exhaustRateLimit(t testing.TB, r *Responder, message []byte, from *querySource) {
 	t.Helper()
 	for range 1000 {
@@ -271,9 +272,9 @@ func TestValidCookieIsNotLimitedAndNotCounted(t *testing.T) {
 	}
 }
 
-// The acceptance in short: a flood in the name of one prefix gets a burst in full
-// and then no octet more than it sends, and a client in that prefix still gets
-// its answers, through TC and TCP.
+// A flood with forged addresses in one prefix gets an initial burst of complete replies, and after
+// that no more bytes than it sends. A real client in that prefix still gets its answers by falling
+// back to TCP.
 func TestSpoofedFloodIsNotAmplified(t *testing.T) {
 	const perSecond, seconds, batch = 100_000, 2, 64
 	r := newLimitedResponder(t, RateLimit{})
@@ -283,7 +284,7 @@ func TestSpoofedFloodIsNotAmplified(t *testing.T) {
 	buffer := make([]byte, 0, MaxTCPSize)
 	bytesIn, bytesOut, full, resolved, attempts := 0, 0, 0, 0, 0
 	for i := range seconds * perSecond {
-		if i%batch == 0 { // which share a reading of the clock
+		if i%batch == 0 { // a batch shares one clock reading
 			r.beginBatch(testStartTime.Add(time.Duration(i) * time.Second / perSecond))
 		}
 		reply := r.reply(buffer, message, udpFrom(fmt.Sprintf("192.0.2.%d", i%256)))
@@ -293,7 +294,7 @@ func TestSpoofedFloodIsNotAmplified(t *testing.T) {
 		if len(reply) > len(message) {
 			full++
 		}
-		if i >= perSecond { // past the burst
+		if i >= perSecond { // after the burst
 			bytesIn, bytesOut = bytesIn+len(message), bytesOut+len(reply)
 		}
 		if i%2000 == 1000 {
@@ -318,7 +319,7 @@ func TestSpoofedFloodIsNotAmplified(t *testing.T) {
 	}
 }
 
-// Nothing that a limit or an option adds may break what holds for every reply.
+// Replies must not allocate even with rate limits and all EDNS options in use.
 func TestCookiesAndLimitsDoNotAllocate(t *testing.T) {
 	r := newLimitedResponder(t, RateLimit{Exempt: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}})
 	buffer := make([]byte, 0, MaxTCPSize)
@@ -343,7 +344,7 @@ func TestCookiesAndLimitsDoNotAllocate(t *testing.T) {
 	}
 }
 
-// FuzzGuardedReply sends arbitrary octets to a responder with everything on.
+// FuzzGuardedReply sends arbitrary input to a responder with cookies and rate limits enabled.
 func FuzzGuardedReply(f *testing.F) {
 	for _, seed := range seedQueries(f) {
 		f.Add(seed, false)
@@ -370,8 +371,7 @@ func FuzzGuardedReply(f *testing.F) {
 	})
 }
 
-// Names that do not exist have a limit of their own, which is lower: each is
-// answered from its zone, whatever it is.
+// NXDOMAIN replies have their own, lower limit, which all nonexistent names of a zone share.
 func TestNXDomainHasSeparateRateLimit(t *testing.T) {
 	r := newLimitedResponder(t, RateLimit{Answers: 1000, NXDomains: 10})
 	truncated := 0

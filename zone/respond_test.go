@@ -43,20 +43,20 @@ func TestReplySizeLimits(t *testing.T) {
 	idx := newPacketTestIndex(t)
 	for _, c := range []struct {
 		name string
-		size int // 0: no EDNS
+		size int // EDNS payload size, or 0 for no EDNS
 		tcp  bool
 		tc   bool
 	}{
 		{"short", 0, false, false},
 		{"key", 0, false, false},
 		{"medium", 0, false, true},
-		{"medium", 100, false, true}, // less than 512 counts as 512 (RFC 6891 section 6.2.3)
+		{"medium", 100, false, true}, // sizes below 512 count as 512 (RFC 6891, section 6.2.3)
 		{"medium", 512, false, true},
 		{"medium", 1232, false, false},
 		{"medium", 65535, false, false},
-		{"big", 65535, false, true}, // our own limit
+		{"big", 65535, false, true}, // capped at MaxUDPSize
 		{"big", 0, true, false},
-		{"big", 512, true, false}, // the size is of UDP
+		{"big", 512, true, false}, // the payload size only applies to UDP
 		{"huge", 0, true, false},
 	} {
 		t.Run(fmt.Sprintf("%s of %d tcp %t", c.name, c.size, c.tcp), func(t *testing.T) {
@@ -132,8 +132,8 @@ func TestNSIDSentOnlyOnRequest(t *testing.T) {
 }
 
 func TestNSIDCountsTowardSizeLimit(t *testing.T) {
-	// The longest NSID fits in 512 octets beside an error about the longest name,
-	// and pushes an answer over the limit rather than past it.
+	// With the longest NSID, an answer that no longer fits into 512 bytes must be truncated rather
+	// than exceed the limit.
 	idx := newPacketTestIndex(t)
 	nsid := string(bytes.Repeat([]byte("n"), MaxNSIDLength+50))
 	for _, name := range []string{"key.p-dns.test.", "medium.p-dns.test.", "short.p-dns.test."} {
@@ -181,9 +181,8 @@ func TestUnknownTSIGKeyGetsBadKey(t *testing.T) {
 	}
 }
 
-// Whatever comes, a reply is one that a client can read, is of the question
-// asked, keeps to its limit, and is no longer than the query where it is no
-// answer.
+// For any input, the reply must be parsable, repeat the question and respect the size limit. An
+// error reply must not be longer than the query, apart from EDNS options.
 func TestRepliesToMutatedQueriesAreWellFormed(t *testing.T) {
 	const mutations, opcodeRD = 50_000, 0x79
 	random := rand.New(rand.NewPCG(8906, 1))
@@ -243,8 +242,8 @@ func TestReplyDoesNotAllocate(t *testing.T) {
 	}
 }
 
-// A reply may be as long as its limit and no octet longer; one that is cut has
-// nothing left, and says so in its counts.
+// A reply may use its size limit exactly, but not one byte more. A truncated reply has no records,
+// and its counts are zero.
 func TestTruncationAtExactSizeLimit(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testID)
 	p.Records = []RRset{mustRRset(t, "old.send.customer.test", TypeCNAME, 300, "elsewhere.test."), mustRRset(t, "t.send.customer.test", TypeTXT, 300, "x")}

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// RFC 2308 section 3: "The TTL of this record is set from the minimum of the
-// MINIMUM field of the SOA record and the TTL of the SOA itself", for both
-// kinds of negative answer, whoever's zone it is.
+// RFC 2308, section 3: "The TTL of this record is set from the minimum of the MINIMUM field of the
+// SOA record and the TTL of the SOA itself". This applies to NXDOMAIN and NODATA, in delegated and
+// platform zones.
 func TestRFC2308NegativeAnswerTTL(t *testing.T) {
 	r := NewResponder(newTestIndex(t, delegatedPlan(t, "example.test", testID), cnamePlan(t, otherID)), "")
 	const delegatedSOA = "authority example.test. 300 SOA " + testID + ".ns1.p.example. hostmaster.p.example. 105 7200 1800 1209600 300"

@@ -2,7 +2,7 @@ package zone
 
 import "testing"
 
-// The zone and the questions of RFC 4592 section 2.2.1, below another apex.
+// The zone and queries are those of RFC 4592, section 2.2.1, with a different apex.
 func TestRFC4592WildcardExamples(t *testing.T) {
 	const zone = "example.test"
 	p := delegatedPlan(t, zone, testID)
@@ -39,7 +39,7 @@ func TestRFC4592WildcardExamples(t *testing.T) {
 	}
 }
 
-// RFC 4592 section 4.2 leaves NS at a wildcard undefined: none is ever rendered.
+// RFC 4592, section 4.2, leaves NS records at a wildcard undefined, so [Render] rejects them.
 func TestRFC4592WildcardNSIsRejected(t *testing.T) {
 	p := delegatedPlan(t, "example.test", testID)
 	p.Records = []RRset{mustRRset(t, "*.example.test", TypeNS, 3600, "elsewhere.test.")}

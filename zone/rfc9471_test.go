@@ -8,11 +8,12 @@ import (
 	"github.com/miekg/dns"
 )
 
-// RFC 9471 section 3.1: "it MUST include all available glue records for the in-domain name servers in the
-// additional section". A delegation is refused if a query would not look for all of them.
+// RFC 9471, section 3.1: "it MUST include all available glue records for the in-domain name servers
+// in the additional section". [Render] rejects a delegation whose glue would exceed the lookup
+// limits.
 func TestRFC9471ReferralIncludesAllGlue(t *testing.T) {
 	for _, c := range []struct {
-		servers, labels int // labels of each server's name
+		servers, labels int // labels is the number of labels in each server's name
 		wantRejected    bool
 	}{{1, 100, false}, {13, 5, false}, {maxAdditionalHosts, maxFollowedLabels / maxAdditionalHosts, false}, {maxAdditionalHosts, maxFollowedLabels/maxAdditionalHosts + 1, true}, {maxAdditionalHosts + 1, 5, true}} {
 		p := delegatedPlan(t, "customer.test", testID)

@@ -14,10 +14,10 @@ import (
 	"github.com/miekg/dns"
 )
 
-// Type is an RR type (RFC 1035 section 3.2.2).
+// A Type is a resource record type (RFC 1035, section 3.2.2).
 type Type uint16
 
-// The types that authd serves, or has a rule for.
+// Record types that authd serves or treats specially.
 const (
 	TypeA     Type = 1
 	TypeNS    Type = 2
@@ -37,7 +37,7 @@ const (
 	TypeCAA   Type = 257
 )
 
-// ParseType reads a mnemonic or TYPEnnn (RFC 3597 section 5).
+// ParseType parses a type mnemonic such as "MX", or the generic form TYPEnnn (RFC 3597, section 5).
 func ParseType(text string) (Type, error) {
 	upper := strings.ToUpper(text)
 	if t, ok := dns.StringToType[upper]; ok && upper != "NONE" && upper != "RESERVED" {
@@ -52,7 +52,7 @@ func ParseType(text string) (Type, error) {
 	return 0, fmt.Errorf("parsing record type %s: neither a known type nor TYPE1 to TYPE65535", quoteInput(text))
 }
 
-// String is the mnemonic, or TYPEnnn where the library has none.
+// String returns the mnemonic of t, or TYPEnnn if it has none.
 func (t Type) String() string {
 	if s, ok := dns.TypeToString[uint16(t)]; ok && s != "None" && s != "Reserved" {
 		return s
@@ -60,29 +60,29 @@ func (t Type) String() string {
 	return "TYPE" + strconv.Itoa(int(t))
 }
 
-// RRset is one owner's records of one type: data in wire form, uncompressed,
-// sorted and without duplicates. It must not be modified once made.
+// An RRset holds the records of one owner name and type. Its data is in uncompressed wire format,
+// sorted and without duplicates. An RRset must not be modified after it is created.
 type RRset struct {
 	Owner Name     `cbor:"1,keyasint"`
 	Type  Type     `cbor:"2,keyasint"`
-	TTL   uint32   `cbor:"3,keyasint"` // seconds
-	Data  [][]byte `cbor:"4,keyasint"` // RDATA, one element a record
+	TTL   uint32   `cbor:"3,keyasint"` // in seconds
+	Data  [][]byte `cbor:"4,keyasint"` // the RDATA of each record
 }
 
-// maxRecords bounds the records of one RRset and maxRRset the octets of their
-// RDATA, so that an answer over TCP always has room for one.
+// maxRRsetRecords limits the records in an RRset, and maxRRsetSize the total bytes of their RDATA,
+// so that any RRset fits into a TCP reply.
 const (
 	maxRRsetRecords = 256
 	maxRRsetSize    = 32768
 )
 
-// ParseRRset reads records from presentation form. Values are RDATA text (RFC
-// 1035 section 5.1, RFC 3597 \# form included); a TXT value that is not quoted
-// is taken as one text and split into strings of at most 255 octets. It refuses
-// what CheckRecord refuses, a TTL outside MinTTL to MaxTTL, no values, and values
-// that cannot stand together. The error names the value. Names in values are
-// absolute, with or without the final dot, and folded to lower case. parseTXT says
-// which texts are read as they were meant.
+// ParseRRset parses an RRset from values in presentation format (RFC 1035, section 5.1), including
+// the generic \# form of RFC 3597. An unquoted TXT value is a single text, which is split into
+// strings of at most 255 bytes; common copy-and-paste artifacts in it are corrected. Names in
+// values are absolute, with or without a trailing dot, and are converted to lower case.
+//
+// It returns an error if [CheckRecord] rejects a value, if there are no values or they conflict, or
+// if ttl is not between [MinTTL] and [MaxTTL]. The error quotes an invalid value.
 func ParseRRset(owner Name, t Type, ttl uint32, values []string) (RRset, error) {
 	set := RRset{Owner: owner, Type: t, TTL: ttl}
 	if owner == "" {
@@ -111,9 +111,9 @@ func ParseRRset(owner Name, t Type, ttl uint32, values []string) (RRset, error) 
 	return set, nil
 }
 
-// checkStoredRRset refuses an RRset that no node can serve. The replicated machine calls it
-// (through Render), so all releases must agree on it: a stricter rule needs a higher Plan.StorageVersion.
-// Rules about what people should write belong in CheckRecord.
+// checkStoredRRset returns an error if s cannot be served. The state machine calls it through
+// [Render], so all releases must agree on it, and a stricter rule requires a new
+// [Plan.StorageVersion]. Rules for user input belong in [CheckRecord].
 func checkStoredRRset(s RRset) error {
 	size := 0
 	for i, d := range s.Data {
@@ -138,8 +138,8 @@ func checkStoredRRset(s RRset) error {
 	return checkRRsetConflicts(s)
 }
 
-// checkStoredData refuses RDATA that the look-up could not read. The look-up follows names
-// and relies on the length of addresses; of other types it reads nothing.
+// checkStoredRDATA returns an error if the server could not process data safely. It checks only
+// what the server relies on: the length of addresses, the strings of TXT records, and target names.
 func checkStoredRDATA(t Type, data []byte) error {
 	if len(data) > maxRRsetSize {
 		return fmt.Errorf("%d octets of data, at most %d", len(data), maxRRsetSize)
@@ -173,8 +173,8 @@ func checkStoredRDATA(t Type, data []byte) error {
 	return nil
 }
 
-// targetOffset says where in the RDATA of a type the name is that an answer follows, or whose
-// addresses it adds. The data end with the name, but for services.
+// targetOffset returns the offset of the target name in RDATA of type t, and reports whether the
+// type has one. The name ends the RDATA, except in SVCB and HTTPS records.
 func targetOffset(t Type) (int, bool) {
 	switch t {
 	case TypeNS, TypeCNAME, TypePTR:
@@ -187,10 +187,11 @@ func targetOffset(t Type) (int, bool) {
 	return 0, false
 }
 
-// isService says whether a type has the layout of SVCB: parameters follow the name (RFC 9460 section 2.2).
+// isService reports whether t has the SVCB layout, in which parameters follow the target name (RFC
+// 9460, section 2.2).
 func (t Type) isService() bool { return t == TypeSVCB || t == TypeHTTPS }
 
-// parseData reads one value of a record in presentation form.
+// parseRDATA converts one record value from presentation format to wire format.
 func parseRDATA(t Type, value string) ([]byte, error) {
 	text := strings.TrimSpace(value)
 	switch {
@@ -210,7 +211,7 @@ func parseRDATA(t Type, value string) ([]byte, error) {
 	return parseRDATAWithMiekg(t, text)
 }
 
-// parseAddress reads the value of an A or AAAA record.
+// parseAddress converts the value of an A or AAAA record to RDATA.
 func parseAddress(t Type, text string) ([]byte, error) {
 	a, err := netip.ParseAddr(text)
 	switch {
@@ -224,7 +225,7 @@ func parseAddress(t Type, text string) ([]byte, error) {
 	return a.AsSlice(), nil
 }
 
-// libraryData reads RDATA as the library does.
+// parseRDATAWithMiekg converts text to RDATA with the zone file parser of miekg/dns.
 func parseRDATAWithMiekg(t Type, text string) ([]byte, error) {
 	rr, err := dns.NewRR(". 60 IN " + t.String() + " " + text)
 	if err != nil || rr == nil || rr.Header().Rrtype != uint16(t) {
@@ -233,14 +234,15 @@ func parseRDATAWithMiekg(t Type, text string) ([]byte, error) {
 	return packRDATA(t, rr)
 }
 
-// unlike says that a text is not a value of a type, and how one is written.
+// invalidDataError returns the error for an invalid value of type t. It includes an example of a
+// valid one.
 func invalidDataError(t Type) error {
 	return fmt.Errorf("not %s data: write it like %s", t, rdataLayouts[t].example)
 }
 
-// plainStrings reads quoted strings of printable characters without escapes, which
-// is what nearly all TXT values are: the library takes fifty times as long, and it
-// is on the path of each change of a record. Anything else is left to it.
+// parsePlainTXT converts quoted strings of printable characters without escapes to RDATA, and
+// returns false for any other input. It is a fast path for nearly all TXT values: miekg/dns takes
+// fifty times as long, and values are parsed on every record change.
 func parsePlainTXT(text string) ([]byte, bool) {
 	data := make([]byte, 0, len(text))
 	for {
@@ -265,7 +267,7 @@ func parsePlainTXT(text string) ([]byte, bool) {
 	}
 }
 
-// plainText is the inverse of plainStrings.
+// formatPlainTXT is the inverse of parsePlainTXT.
 func formatPlainTXT(data []byte) (string, bool) {
 	text := make([]byte, 0, len(data)+8)
 	for len(data) > 0 {
@@ -287,12 +289,12 @@ func formatPlainTXT(data []byte) (string, bool) {
 	return string(text), len(text) > 0
 }
 
-// plainCharacter is one that stands for itself within quotes.
+// isPlainTXTChar reports whether c needs no escaping in a quoted string.
 func isPlainTXTChar(c byte) bool { return c >= ' ' && c <= '~' && c != '"' && c != '\\' }
 
-// genericData reads the generic form (RFC 3597 section 5): a length and the octets
-// in hexadecimal. The library would parse and rewrite data of a type it knows, which
-// loses octets that its form of them cannot show.
+// parseGenericRDATA parses the generic form of RFC 3597, section 5: a length followed by
+// hexadecimal data. It does not use miekg/dns, which re-encodes known types and can lose bytes in
+// doing so.
 func parseGenericRDATA(t Type, fields []string) ([]byte, error) {
 	if len(fields) == 0 {
 		return nil, fmt.Errorf(`\# needs a length`)
@@ -315,8 +317,9 @@ func parseGenericRDATA(t Type, fields []string) ([]byte, error) {
 	return data, nil
 }
 
-// checkLine refuses what would make the zone parser read more or less than one
-// record's data: line ends, comments and the origin outside quotes.
+// checkSingleRecord returns an error if a zone file parser would not read text as the data of
+// exactly one record. It rejects line breaks and unclosed quotes, and comments, parentheses and @
+// outside quotes.
 func checkSingleRecord(text string) error {
 	quoted := false
 	for i := 0; i < len(text); i++ {
@@ -342,9 +345,9 @@ func checkSingleRecord(text string) error {
 	return nil
 }
 
-// packData is the RDATA of a parsed record, uncompressed, its target folded.
+// packRDATA returns the uncompressed RDATA of rr, with its target name in lower case.
 func packRDATA(t Type, rr dns.RR) ([]byte, error) {
-	buf := make([]byte, 512) // enough for nearly all, and cleared in no time
+	buf := make([]byte, 512) // enough for nearly all records, and cheap to zero
 	end, err := dns.PackRR(rr, buf, 0, nil, false)
 	if err != nil {
 		buf = make([]byte, maxRRsetSize+64)
@@ -353,7 +356,7 @@ func packRDATA(t Type, rr dns.RR) ([]byte, error) {
 	if err != nil {
 		return nil, invalidDataError(t)
 	}
-	const headerLen = 1 + 10 // the root as owner, type, class, TTL, length
+	const headerLen = 1 + 10 // root owner name, then type, class, TTL and length
 	data := slices.Clone(buf[headerLen:end])
 	foldRDATANames(t, data)
 	if err := checkStoredRDATA(t, data); err != nil {
@@ -362,15 +365,14 @@ func packRDATA(t Type, rr dns.RR) ([]byte, error) {
 	return data, nil
 }
 
-// sortData sorts RDATA in canonical order (RFC 4034 section 6.3) and drops
-// duplicates.
+// sortRDATA sorts data in canonical order (RFC 4034, section 6.3) and removes duplicates.
 func sortRDATA(data [][]byte) [][]byte {
 	slices.SortFunc(data, bytes.Compare)
 	return slices.CompactFunc(data, bytes.Equal)
 }
 
-// Values is the presentation form of the data, in the order kept. ParseRRset
-// reads every value back to the same octets.
+// Values returns the data of each record in presentation format. [ParseRRset] parses each value
+// back to the same bytes.
 func (s RRset) Values() []string {
 	values := make([]string, len(s.Data))
 	for i, d := range s.Data {
@@ -379,8 +381,8 @@ func (s RRset) Values() []string {
 	return values
 }
 
-// dataText is RDATA in the type's own form or, where that would not be read
-// back as the same octets, in the generic one (RFC 3597 section 5).
+// formatRDATA returns data in the presentation format of type t. If that would not parse back to
+// the same bytes, it uses the generic form (RFC 3597, section 5).
 func formatRDATA(t Type, data []byte) string {
 	if t == TypeTXT {
 		if text, ok := formatPlainTXT(data); ok {
@@ -395,7 +397,8 @@ func formatRDATA(t Type, data []byte) string {
 	return fmt.Sprintf(`\# %d %s`, len(data), hex.EncodeToString(data))
 }
 
-// ownText writes RDATA in the type's own form, so that every program reads it.
+// formatTypedRDATA returns data in the presentation format of type t, in a spelling that all common
+// name servers accept. It returns false if data cannot be decoded.
 func formatTypedRDATA(t Type, data []byte) (string, bool) {
 	if text, ok := formatNameRDATA(t, data); ok {
 		return text, true
@@ -412,11 +415,13 @@ func formatTypedRDATA(t Type, data []byte) (string, bool) {
 	return text, true
 }
 
-// plainValue is the value of a service parameter that needs no quotes. PowerDNS 4.7 reads no number within quotes.
+// plainSvcValuePattern matches a quoted service parameter value that needs no quotes. PowerDNS 4.7
+// rejects quoted numbers.
 var plainSvcValuePattern = regexp.MustCompile(`="([^"\\ ]+)"`)
 
-// namesText writes RDATA that are numbers of two octets, and names. The library leaves
-// characters in names unescaped that other servers do not read.
+// formatNameRDATA formats RDATA that consists only of 16-bit numbers and names, and returns false
+// for any other layout. It does not use miekg/dns, which leaves characters in names unescaped that
+// other servers reject.
 func formatNameRDATA(t Type, data []byte) (string, bool) {
 	l := rdataLayouts[t]
 	if !slices.Contains(l.fields, fieldName) {
@@ -438,13 +443,14 @@ func formatNameRDATA(t Type, data []byte) (string, bool) {
 	return strings.Join(words, " "), err == nil
 }
 
-// TextRRset is a TXT RRset of one record whose text is cut into strings of at
-// most 255 octets (RFC 7208 section 3.3, RFC 6376 section 3.6.2.2).
+// TextRRset returns a TXT RRset with one record that holds text, split into strings of at most 255
+// bytes (RFC 7208, section 3.3; RFC 6376, section 3.6.2.2).
 func TextRRset(owner Name, ttl uint32, text string) RRset {
 	return RRset{Owner: owner, Type: TypeTXT, TTL: ttl, Data: [][]byte{encodeTXT(text)}}
 }
 
-// textData cuts a text into strings; an empty text is one empty string.
+// encodeTXT returns TXT RDATA that holds text in strings of at most 255 bytes. An empty text
+// becomes one empty string.
 func encodeTXT(text string) []byte {
 	data := make([]byte, 0, len(text)+len(text)/255+1)
 	for {
@@ -457,7 +463,7 @@ func encodeTXT(text string) []byte {
 	}
 }
 
-// joinText joins the strings of one TXT record.
+// joinTXTStrings returns the concatenated strings of one TXT record's RDATA.
 func joinTXTStrings(data string) string {
 	var b strings.Builder
 	for len(data) > 0 {

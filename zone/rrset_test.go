@@ -20,7 +20,7 @@ func TestParseRRsetSortsAndDeduplicates(t *testing.T) {
 }
 
 func TestLongTXTIsSplitIntoStrings(t *testing.T) {
-	text := strings.Repeat("v=DKIM1; p=x", 50) // 600 octets, with semicolons
+	text := strings.Repeat("v=DKIM1; p=x", 50) // 600 bytes, with semicolons
 	s, err := ParseRRset(mustParseName(t, "a.test"), TypeTXT, 300, []string{text})
 	if err != nil {
 		t.Fatal(err)
@@ -37,7 +37,7 @@ func TestLongTXTIsSplitIntoStrings(t *testing.T) {
 	}
 }
 
-// What is read without the library is what the library reads, and shown as it shows it.
+// The TXT fast path must parse and format values exactly as miekg/dns does.
 func TestPlainTXTFastPathMatchesMiekg(t *testing.T) {
 	long := strings.Repeat("k", 255)
 	for value, plain := range map[string]bool{
@@ -67,7 +67,7 @@ func TestPlainTXTFastPathMatchesMiekg(t *testing.T) {
 	}
 }
 
-// As servers that do not know a type write it (RFC 3597 section 5).
+// Servers that do not know a type export it in the generic form (RFC 3597, section 5).
 func TestParseRRsetAcceptsGenericForm(t *testing.T) {
 	if a, err := ParseRRset(mustParseName(t, "a.test"), TypeA, 300, []string{`\# 4 c0000201`}); err != nil || a.Values()[0] != "192.0.2.1" {
 		t.Errorf("%v, %v", a.Values(), err)

@@ -5,14 +5,17 @@ import (
 	"strconv"
 )
 
-// A server that signs a platform zone gives it serials of its own, and so does a DNS company that edits its copies. So the
-// zone's SOA record does not say how old their copy is. Another record in the zone has authd's serial as text.
+// A signing secondary assigns its own SOA serials to a platform zone, and so does a DNS provider
+// that edits its copy. The SOA record therefore does not show how current such a copy is, so authd
+// also publishes its own serial in a TXT record.
 
-// SerialName is the name in a platform zone that has the zone's serial as a TXT record. It has an underscore because many platforms
-// have a name below dkim for each customer (see BoundTargets in cluster/state), and one of these may be called serial.
+// SerialName returns the name of the TXT record that holds the serial of the platform zone at apex.
+// The label begins with an underscore, because many platforms have a name below dkim for each
+// customer (see BoundTargets in cluster/state), and a customer could be called "serial".
 func SerialName(apex Name) (Name, error) { return apex.Child("_serial", "dkim") }
 
-// SerialRRset is the serial of a platform zone as text.
+// SerialRRset returns the TXT RRset that publishes serial in the platform zone, and reports whether
+// the zone has such a record.
 func (p *Platform) SerialRRset(serial uint32) (set RRset, ok bool) {
 	n, err := SerialName(p.apex)
 	if err != nil {

@@ -7,10 +7,9 @@ import (
 	"strings"
 )
 
-// Served lists every RRset a branch answers with the given pool and platform
-// zones, as a query would see it, in canonical order: for the API, tests and
-// exports, never on the query path. Delegations and their glue are listed as the
-// zone holds them. The pool may be nil.
+// ServedRRsets returns, in canonical order, every RRset that b serves in combination with the given
+// pool and platform zones. The pool may be nil. Delegations and their glue are listed as they are
+// stored. It is meant for the API, exports and tests, and is too slow for the query path.
 func ServedRRsets(b Answers, pool *Pool, platforms []*Platform) []RRset {
 	if b == "" {
 		return nil
@@ -29,14 +28,14 @@ func ServedRRsets(b Answers, pool *Pool, platforms []*Platform) []RRset {
 	return blockRRsets(block(b), views)
 }
 
-// Served lists every RRset of the platform zone itself, with a serial, in canonical
-// order. The names of domains in it are not among them.
+// RRsets returns the platform zone's own RRsets with the given serial, in canonical order. They do
+// not include the names of domains within the zone.
 func (p *Platform) RRsets(serial uint32) []RRset {
 	v := &zoneView{b: p.block, anchor: listAnchors(p.block)[0], platform: p.withSerial(serial), shared: &sharedTables{}}
 	return blockRRsets(p.block, map[int]*zoneView{0: v})
 }
 
-// SOA is the zone's SOA record with a serial.
+// SOA returns the zone's SOA record with the given serial.
 func (p *Platform) SOA(serial uint32) RRset {
 	v := &zoneView{anchor: anchor{kind: anchorPlatform}, platform: &platformEntry{Platform: p, serial: serial}}
 	var s soaRecord
@@ -44,8 +43,8 @@ func (p *Platform) SOA(serial uint32) RRset {
 	return RRset{Owner: p.apex, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{s.appendData(nil)}}
 }
 
-// Targets gives each RRset that a branch answers within the platform zone: those of targets, and of the name
-// servers' names that a delegated domain was given. It stops where yield says false, and says so.
+// VisitTargetRRsets calls yield for each RRset that b serves within the platform zone: its CNAME
+// targets and its name server names. If yield returns false, it stops and returns false.
 func (p *Platform) VisitTargetRRsets(b Answers, pool *Pool, yield func(RRset) bool) bool {
 	anchors := listAnchors(block(b))
 	if !slices.ContainsFunc(anchors, p.containsTarget) {
@@ -71,12 +70,13 @@ func (p *Platform) VisitTargetRRsets(b Answers, pool *Pool, yield func(RRset) bo
 	return true
 }
 
-// has says whether an anchor is a target in the zone.
+// containsTarget reports whether a is a target in this platform zone.
 func (p *Platform) containsTarget(a anchor) bool {
 	return a.kind == anchorTarget && a.platform == p.number
 }
 
-// Zone is the delegated zone that a branch answers; empty: none.
+// Zone returns the apex of the delegated zone that b serves, or "" if the domain is in CNAME mode
+// or unproven.
 func (b Answers) Zone() Name {
 	if b == "" {
 		return ""
@@ -88,18 +88,19 @@ func (b Answers) Zone() Name {
 	return Name(a.name)
 }
 
-// SameTargets says whether two pools give targets in platform zones the same records.
+// SameTargets reports whether both pools serve the same records at CNAME targets.
 func (p *Pool) SameTargets(other *Pool) bool {
 	return p == other || p.mx == other.mx && p.spf == other.spf && p.clickA == other.clickA && p.clickAAAA == other.clickAAAA &&
 		p.clickCNAME == other.clickCNAME && p.caa == other.caa
 }
 
-// SameAnswers says whether two pools give all domains the same records.
+// SameAnswers reports whether both pools serve the same records for all domains.
 func (p *Pool) SameAnswers(other *Pool) bool {
 	return p.SameTargets(other) && p.replyMX == other.replyMX && p.dmarc == other.dmarc
 }
 
-// SameRecords says whether two platform zones have the same records besides those of domains.
+// SameRecords reports whether both platform zones have the same records, ignoring their serials and
+// the names of domains.
 func (p *Platform) SameRecords(other *Platform) bool {
 	return p == other || p.mname == other.mname && p.contact == other.contact && (p.block == other.block ||
 		slices.EqualFunc(p.RRsets(0), other.RRsets(0), func(a, b RRset) bool {
@@ -107,8 +108,8 @@ func (p *Platform) SameRecords(other *Platform) bool {
 		}))
 }
 
-// ChangedTargets are the numbers of the platform zones in which two branches have different records of their own, or
-// records of different pools.
+// ChangedPlatformZones returns the numbers of the platform zones in which old and new have
+// different records of their own, or serve records from different pools.
 func ChangedPlatformZones(old, new Answers) (changed []uint32) {
 	if old != "" && new != "" && old.Pool() == new.Pool() &&
 		old[blockHeaderSize:readUint32(block(old), offsetAttachment)] == new[blockHeaderSize:readUint32(block(new), offsetAttachment)] {
@@ -128,7 +129,8 @@ func ChangedPlatformZones(old, new Answers) (changed []uint32) {
 	return changed
 }
 
-// targets has, for each platform zone, the octets that say which records a branch has there.
+// targetFingerprints returns, by platform zone number, a comparable encoding of the records that b
+// has in that zone.
 func (b Answers) targetFingerprints() map[uint32]string {
 	if b == "" {
 		return nil
@@ -156,7 +158,8 @@ func (b Answers) targetFingerprints() map[uint32]string {
 	return out
 }
 
-// servedBy lists the nodes of a block whose anchors have a view.
+// blockRRsets returns, in canonical order, the RRsets of all nodes in b whose anchor has an entry
+// in views.
 func blockRRsets(b block, views map[int]*zoneView) []RRset {
 	var out []RRset
 	for i := range int(readUint32(b, offsetNumNodes)) {
@@ -169,7 +172,7 @@ func blockRRsets(b block, views map[int]*zoneView) []RRset {
 	return out
 }
 
-// sortSets puts RRsets into canonical order of their owners, then by type.
+// sortRRsets sorts sets by owner name in canonical order, and then by type.
 func sortRRsets(sets []RRset) {
 	keys := make(map[Name]string, len(sets))
 	for _, s := range sets {
@@ -180,10 +183,10 @@ func sortRRsets(sets []RRset) {
 	})
 }
 
-// served lists the RRsets of one node.
+// nodeRRsets returns the RRsets that n serves, including shared ones.
 func (v *zoneView) nodeRRsets(n node) []RRset {
 	owner := Name(n.relativeName() + v.anchor.name)
-	types := []Type{TypeA, TypeAAAA, TypeCNAME, TypeMX, TypeTXT, TypeCAA} // of which a node may have a share
+	types := []Type{TypeA, TypeAAAA, TypeCNAME, TypeMX, TypeTXT, TypeCAA} // the types that sharedRRset can return
 	off := n.rrsetsOffset()
 	for range n.numRRsets() {
 		r, next := readRRset(n.b, off)

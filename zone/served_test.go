@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// What Served lists is what a query sees, no more and no less.
+// ServedRRsets must list exactly the records that queries return.
 func TestServedRRsetsMatchQueryAnswers(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := newPlanGenerator(t)
@@ -67,7 +67,7 @@ func TestServedRRsetsMatchQueryAnswers(t *testing.T) {
 	})
 }
 
-// answers are the lines of the answer section.
+// answerLines returns the lines of a formatted reply that belong to its answer section.
 func answerLines(lines []string) []string {
 	return slices.DeleteFunc(slices.Clone(lines), func(l string) bool { return !strings.HasPrefix(l, "answer ") })
 }
@@ -76,7 +76,7 @@ func TestServedRRsetsWithMissingInputs(t *testing.T) {
 	if s := ServedRRsets("", nil, nil); s != nil {
 		t.Errorf("an empty branch serves %v", s)
 	}
-	// Without the pool and the platform zones only the zone's own records remain.
+	// Without the pool and platform zones, only the zone's own records remain.
 	p := delegatedPlan(t, "send.customer.test", testID)
 	var got []string
 	for _, s := range ServedRRsets(mustRender(t, p), nil, nil) {

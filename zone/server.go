@@ -14,31 +14,32 @@ import (
 	"time"
 )
 
-// ServerConfig is what Listen needs.
+// A ServerConfig holds the configuration for [Listen].
 type ServerConfig struct {
-	// Listen are the addresses to answer on, UDP and TCP. A wildcard address
-	// replies from the address asked; [::] is IPv6 alone, list 0.0.0.0 beside it
-	// for IPv4. Port 0 takes a free one, the same for UDP and TCP. Required.
+	// Listen lists the addresses to serve over UDP and TCP, and must not be empty. A wildcard
+	// address replies from the address that was queried. [::] covers only IPv6, so list 0.0.0.0 as
+	// well for IPv4. Port 0 selects a port that is free for both UDP and TCP.
 	Listen []netip.AddrPort
-	// Processors is how many the process may use; 0 means GOMAXPROCS.
+	// Processors is the number of CPUs that the process may use. Zero means GOMAXPROCS.
 	Processors int
-	// Workers is the number of UDP readers an address; 0 means one a processor.
+	// Workers is the number of UDP workers per address. Zero means one per processor.
 	Workers int
-	// Tree is what is answered. Required.
+	// Index holds the records to serve. It is required.
 	Index *Index
-	// NSID identifies this node to those who ask (RFC 5001), at most MaxNSID
-	// octets; empty: not sent.
+	// NSID identifies this node to clients that request it (RFC 5001). It may have up to
+	// [MaxNSIDLength] bytes. If it is empty, the option is not sent.
 	NSID string
-	// KeyQueries counts queries for keys that sign no more; nil: nobody counts.
+	// KeyQueries, if not nil, counts the queries for DKIM keys that no longer sign.
 	KeyQueries *KeyQueryCounter
-	// RateLimit bounds what one source gets; the zero value is the defaults.
+	// RateLimit limits the UDP replies to each client prefix. The zero value selects the defaults.
 	RateLimit RateLimit
-	// Signed answers messages that are signed with a shared key; nil: nobody shares one.
+	// TSIGHandler, if not nil, answers messages that are signed with a shared key.
 	TSIGHandler TSIGHandler
-	// Inherited are sockets of a predecessor (Sockets), read in place of new ones where
-	// their address is in Listen. Listen closes these files, also where it fails.
+	// Inherited holds the sockets of a previous process, from [Server.Sockets]. Those that match an
+	// address in Listen are used instead of new ones. [Listen] closes all of the files, even if it
+	// fails.
 	Inherited []Socket
-	// Logger takes what an operator must know; queries are not logged. Required.
+	// Logger receives operational errors; queries are not logged. It is required.
 	Logger *slog.Logger
 }
 
@@ -62,31 +63,31 @@ func (c *ServerConfig) validate() error {
 }
 
 const (
-	// MaxWorkers bounds the sockets an address: more readers than cores only
-	// share the same work.
+	// MaxWorkers limits the UDP workers, and thus the sockets, per address. More workers than CPUs
+	// do not increase throughput.
 	MaxWorkers = 256
-	// drainLast is how long a socket that was shut is still read: the kernel may have been
-	// putting datagrams into it, and on a busy machine they came 20 ms later.
+	// udpDrainDuration is how long workers keep reading a socket after it has stopped accepting
+	// datagrams. The kernel may still be delivering some; on a busy machine they have arrived 20 ms
+	// later.
 	udpDrainDuration = 100 * time.Millisecond
-	// portTries is how often a free port is looked for that is free for both
-	// UDP and TCP.
+	// maxPortAttempts limits the attempts to find a port that is free for both UDP and TCP.
 	maxPortAttempts = 16
 )
 
-// limits are the bounds of TCP (RFC 7766 section 6.2), apart so that tests
-// need not wait for them.
+// serverLimits holds a server's timeouts and TCP limits (RFC 7766, section 6.2). They are variables
+// so that tests can lower them.
 type serverLimits struct {
-	maxConns             int           // open at once, all addresses together
-	maxConnsPerPrefix    int           // of them from one /24 or /56
-	maxQueriesPerConn    int           // a connection
-	messageTimeout       time.Duration // from the first octet of a message to its last
-	stallTimeout         time.Duration // how long a new connection and a new message are not taken for abuse
+	maxConns             int // open connections on all addresses together
+	maxConnsPerPrefix    int // open connections from one /24 or /56
+	maxQueriesPerConn    int
+	messageTimeout       time.Duration // from the first byte of a message to its last
+	stallTimeout         time.Duration // grace period before a waiting connection is preferred for eviction
 	idleTimeout          time.Duration // between messages
-	writeTimeout         time.Duration // for a reader to take what it asked for
-	udpDrainDuration     time.Duration // drainLast; tests set it shorter
-	transferTimeout      time.Duration // for a reader to take a whole zone: what it reads is kept in memory so long
-	transferWriteTimeout time.Duration // for it to take one message of a transfer
-	maxActiveConns       int           // connections that are answered at the same time; 0: turnsEach a processor
+	writeTimeout         time.Duration // for the client to accept its replies
+	udpDrainDuration     time.Duration // the constant of the same name, except in tests
+	transferTimeout      time.Duration // for a whole zone transfer, which keeps its data in memory
+	transferWriteTimeout time.Duration // for one message of a zone transfer
+	maxActiveConns       int           // connections answered concurrently; 0 means activeConnsPerCPU per CPU
 }
 
 func defaultLimits() serverLimits {
@@ -96,9 +97,9 @@ func defaultLimits() serverLimits {
 
 const activeConnsPerCPU = 2
 
-// Server answers queries from sockets. Per address it has one UDP socket for
-// each worker and one TCP listener, all with SO_REUSEPORT. A successor is given
-// these very sockets (Socket).
+// A Server answers DNS queries over UDP and TCP. For each address it has one UDP socket per worker
+// and one TCP listener, all with SO_REUSEPORT. It can hand these sockets over to a successor
+// process; see [Socket].
 type Server struct {
 	config    ServerConfig
 	limits    serverLimits
@@ -107,46 +108,49 @@ type Server struct {
 	workers   []*udpWorker
 	listeners []*tcpListener
 	counters  []*socketCounters
-	// turns bounds how many connections are answered at once. Otherwise thousands of busy connections
-	// could keep Raft and the API waiting for a processor.
+	// activeConns is a semaphore that limits how many connections are answered concurrently.
+	// Without it, thousands of busy connections could starve Raft and the API of CPU time.
 	activeConns   chan struct{}
 	shared        *responderShared
-	numResponders atomic.Uint32 // responders
-	// responders (*Responder) are for the connections whose turn it is; outs (*[]byte)
-	// hold replies until they are written, however slowly their reader takes them.
+	numResponders atomic.Uint32 // spreads responders over the shards of the KeyQueryCounter
+	// responders holds *Responder values for the active connections. replyBuffers holds *[]byte
+	// values, which stay in use until a possibly slow client has accepted the replies.
 	responders, replyBuffers sync.Pool
 
-	socketsShared atomic.Bool // another process has the sockets too
+	socketsShared atomic.Bool // another process also holds the sockets
 	pause         atomic.Pointer[pauseState]
 	closing       atomic.Bool
-	stopReading   atomic.Bool   // of a closing server: nothing more is waited for
+	stopReading   atomic.Bool   // set during Close once udpDrainDuration has passed
 	stopped       chan struct{} // closed when closing is set
 	wg            sync.WaitGroup
 
-	// mu guards what follows. Accepting and closing take it, answering does not.
+	// mu guards the fields below. It is taken to accept and close connections, but not to answer
+	// queries.
 	mu            sync.Mutex
 	conns         map[*tcpConn]struct{}
-	connsByPrefix map[uint64]map[*tcpConn]struct{} // the same by the source's prefix
+	connsByPrefix map[uint64]map[*tcpConn]struct{} // the same connections as conns, by client prefix
 	accepted      uint64
 	evicted       uint64
 	rejected      uint64
 }
 
-// Missing is an address on which a Server doesn't answer, because it could not be opened.
+// A FailedAddress is an address that a [Server] does not serve because its sockets could not be
+// opened.
 type FailedAddress struct {
 	Address netip.AddrPort
 	Err     error
 }
 
-// Missing are the addresses on which the server doesn't answer.
+// FailedAddresses returns the addresses in [ServerConfig.Listen] that could not be opened.
 func (s *Server) FailedAddresses() []FailedAddress { return s.failed }
 
-// Listen opens the sockets and starts answering. If some of the addresses cannot be opened, the server answers on the
-// others. If none can, the error names the first.
+// Listen opens the configured sockets and starts answering queries. If only some addresses can be
+// opened, it serves those; see [Server.FailedAddresses]. If none can, it returns the error for the
+// first.
 func Listen(c ServerConfig) (*Server, error) { return listen(c, defaultLimits()) }
 
 func listen(c ServerConfig, l serverLimits) (*Server, error) {
-	defer closeSockets(c.Inherited) // what is used of them was duplicated
+	defer closeSockets(c.Inherited) // the server uses duplicates of these descriptors
 	if err := c.validate(); err != nil {
 		return nil, fmt.Errorf("checking DNS server configuration: %w", err)
 	}
@@ -182,7 +186,7 @@ func listen(c ServerConfig, l serverLimits) (*Server, error) {
 	return s, nil
 }
 
-// newServer makes a server without sockets.
+// newServer returns a server that has no sockets yet.
 func newServer(c ServerConfig, l serverLimits) *Server {
 	s := &Server{
 		config: c, limits: l, stopped: make(chan struct{}), activeConns: make(chan struct{}, l.maxActiveConns),
@@ -191,13 +195,13 @@ func newServer(c ServerConfig, l serverLimits) *Server {
 	}
 	s.responders.New = func() any { return s.makeResponder() }
 	s.replyBuffers.New = func() any {
-		out := make([]byte, 0, 2*tcpFlushThreshold) // grows for a reply that needs more
+		out := make([]byte, 0, 2*tcpFlushThreshold) // grows for larger replies
 		return &out
 	}
 	return s
 }
 
-// responder makes the responder of a worker.
+// makeResponder returns a new responder with the server's configuration.
 func (s *Server) makeResponder() *Responder {
 	r := newResponder(s.config.Index, s.config.NSID, s.shared)
 	r.tsigHandler = s.config.TSIGHandler
@@ -207,16 +211,15 @@ func (s *Server) makeResponder() *Responder {
 	return r
 }
 
-// SetCookieSecrets sets what server cookies are made and recognised with, from
-// the next batch on. Until the first call there are no cookies. It may be called
-// at any time, from any goroutine.
+// SetCookieSecrets sets the secrets that create and verify server cookies, starting with the next
+// batch of queries. Cookies are disabled until the first call. It is safe for concurrent use.
 func (s *Server) SetCookieSecrets(c CookieSecrets) { s.shared.secrets.Store(&c) }
 
-// Addresses are the addresses answered on, in the order of ServerConfig.Listen, without the missing ones,
-// with the ports that were taken for port 0.
+// Addresses returns the addresses that the server listens on, in the order of
+// [ServerConfig.Listen]. Failed addresses are omitted, and port 0 is replaced by the actual port.
 func (s *Server) Addresses() []netip.AddrPort { return s.addresses }
 
-// open opens the sockets of one address.
+// openAddress opens the UDP sockets and the TCP listener for one address.
 func (s *Server) openAddress(address netip.AddrPort) error {
 	if !address.IsValid() {
 		return errors.New("not an address")
@@ -230,7 +233,7 @@ func (s *Server) openAddress(address netip.AddrPort) error {
 			s.addresses = append(s.addresses, netip.AddrPortFrom(address.Addr(), listener.port()))
 			return nil
 		}
-		// A port that is free for UDP may be taken for TCP.
+		// A port that is free for UDP may be in use for TCP.
 		if address.Port() != 0 || attempt == maxPortAttempts || !errors.Is(err, syscall.EADDRINUSE) {
 			return err
 		}
@@ -245,7 +248,8 @@ func (s *Server) tryOpenAddress(address netip.AddrPort) (workers []*udpWorker, l
 			}
 		}
 	}()
-	// All that were inherited are read: the kernel spreads datagrams over them.
+	// Every inherited socket needs a worker, because the kernel distributes datagrams over all of
+	// them.
 	files := s.config.inheritedFiles(false, address)
 	for i := range max(s.config.Workers, len(files)) {
 		socket, err := adoptOrOpen(files, i, adoptUDP, func() (*udpSocket, error) { return listenUDP(address) })
@@ -264,7 +268,7 @@ func (s *Server) tryOpenAddress(address netip.AddrPort) (workers []*udpWorker, l
 	return workers, listener, err
 }
 
-// adoptOr takes the inherited socket number i where there is one, else a new one.
+// adoptOrOpen adopts files[i] if it exists, and opens a new socket otherwise.
 func adoptOrOpen[S any](files []*os.File, i int, adopt func(*os.File) (S, error), open func() (S, error)) (S, error) {
 	if i < len(files) {
 		return adopt(files[i])
@@ -272,7 +276,7 @@ func adoptOrOpen[S any](files []*os.File, i int, adopt func(*os.File) (S, error)
 	return open()
 }
 
-// count makes the counters of one socket.
+// newCounters registers and returns the counters for one socket.
 func (s *Server) newCounters(proto string, address netip.AddrPort) *socketCounters {
 	c := &socketCounters{proto: proto, family: "ipv6"}
 	if address.Addr().Is4() {
@@ -282,16 +286,16 @@ func (s *Server) newCounters(proto string, address netip.AddrPort) *socketCounte
 	return c
 }
 
-// Close stops the server. It still answers the queries that have arrived, and lets running TCP
-// exchanges end until ctx is done. Then it closes the sockets. From the call on, the kernel refuses
-// new queries, unless another process has the sockets, too. If exchanges were cut off, the error is
-// that of ctx. Close may be called more than once.
+// Close shuts the server down gracefully. It answers the queries that have already arrived, waits
+// for active TCP exchanges until ctx is done, and closes the sockets. The kernel refuses new
+// queries from the start of the call, unless another process shares the sockets. If exchanges had
+// to be aborted, the error wraps that of ctx. Close may be called more than once.
 func (s *Server) Close(ctx context.Context) error {
 	if s.closing.CompareAndSwap(false, true) {
 		close(s.stopped)
 		if !s.socketsShared.Load() {
 			for _, w := range s.workers {
-				w.stopReceiving() // all, before the first stops reading
+				w.stopReceiving() // on all sockets, before any worker stops reading
 			}
 			time.Sleep(s.limits.udpDrainDuration)
 		}
@@ -315,7 +319,7 @@ func (s *Server) Close(ctx context.Context) error {
 	case <-ctx.Done():
 	}
 	s.closeAllSockets()
-	<-done // all sockets are closed: nothing can wait any more
+	<-done // cannot block, because all sockets are closed
 	return fmt.Errorf("draining DNS connections: %w", ctx.Err())
 }
 
@@ -326,11 +330,11 @@ func networkName(proto string, address netip.AddrPort) string {
 	return proto + "6"
 }
 
-// reflector says that what comes from a source port can only be forged: no port, echo
-// or chargen, which would answer our answers.
+// isReflectionPort reports whether a datagram from this source port must be forged. Port 0 is
+// invalid, and echo and chargen would respond to every reply.
 func isReflectionPort(port uint16) bool { return port == 0 || port == 7 || port == 19 }
 
-// release closes every socket at once.
+// closeAllSockets immediately closes all sockets, listeners and connections.
 func (s *Server) closeAllSockets() {
 	for _, w := range s.workers {
 		w.close()

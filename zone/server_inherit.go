@@ -14,21 +14,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Socket is an open DNS socket that one process passes to the next. Then both have the same socket.
-// Queries that wait in it are answered by either process, so none is lost when the first one closes
-// the socket. Two sockets of one port (SO_REUSEPORT) would lose them.
+// A Socket is an open DNS socket that a process hands over to its successor. Both processes then
+// share one receive queue, so no query is lost when the old process closes its descriptor. Separate
+// sockets with SO_REUSEPORT would lose the queries queued on the old one.
 type Socket struct {
-	// TCP: it listens for connections. Else it takes datagrams.
+	// TCP reports whether the socket is a TCP listener rather than a UDP socket.
 	TCP bool
-	// Address is what it answers on.
+	// Address is the local address of the socket.
 	Address netip.AddrPort
-	// File is the descriptor, from Sockets or os.NewFile. On any other Fd would make
-	// the socket block, for all who share it.
+	// File holds the descriptor. It must come from [Server.Sockets] or [os.NewFile]: on any other
+	// file, calling Fd would put the socket into blocking mode for all processes that share it.
 	File *os.File
 }
 
-// Sockets are all sockets of the server, for a successor. The caller closes them;
-// the server goes on.
+// Sockets returns duplicates of all of the server's sockets, for a successor process. The caller
+// must close them. The server keeps running.
 func (s *Server) Sockets() (sockets []Socket, err error) {
 	s.socketsShared.Store(true)
 	add := func(conn syscall.Conn, tcp bool, address netip.AddrPort) {
@@ -53,19 +53,20 @@ func (s *Server) Sockets() (sockets []Socket, err error) {
 	return sockets, nil
 }
 
-// Own tells the server that the predecessor whose sockets it inherited has ended. Until
-// then Close does not shut the sockets, since that would shut them for both.
+// TakeSocketOwnership tells the server that the process whose sockets it inherited has exited.
+// Until then, [Server.Close] does not make the sockets refuse new datagrams, because that would
+// affect both processes.
 func (s *Server) TakeSocketOwnership() { s.socketsShared.Store(false) }
 
-// pause is a time in which nothing is taken from the sockets.
+// A pauseState coordinates one period during which the server does not read its sockets.
 type pauseState struct {
-	parked  sync.WaitGroup // readers that have not stopped yet
+	parked  sync.WaitGroup // counts the workers and listeners that have not stopped yet
 	resumed chan struct{}
 }
 
-// Pause stops reading the sockets, and returns once all that was read is answered or
-// ctx is done. What comes meanwhile waits in them for a successor, or for Resume.
-// Established connections go on. Close ends a pause without reading the
+// Pause stops reading from the sockets, and waits until all datagrams already read are answered or
+// ctx is done. New queries stay queued in the sockets for a successor or until [Server.Resume].
+// Established TCP connections are still served. [Server.Close] ends a pause without reading the
 // sockets again.
 func (s *Server) Pause(ctx context.Context) error {
 	p := &pauseState{resumed: make(chan struct{})}
@@ -92,7 +93,7 @@ func (s *Server) Pause(ctx context.Context) error {
 	}
 }
 
-// Resume ends a pause.
+// Resume resumes reading after [Server.Pause]. It does nothing if the server is not paused.
 func (s *Server) Resume() {
 	p := s.pause.Swap(nil)
 	if p == nil {
@@ -104,7 +105,8 @@ func (s *Server) Resume() {
 	close(p.resumed)
 }
 
-// park holds a reader of a socket while the server is paused, and says whether it was.
+// waitIfPaused blocks a worker or listener until the server resumes or closes, and reports whether
+// it was paused.
 func (s *Server) waitIfPaused() bool {
 	p := s.pause.Load()
 	if p == nil {
@@ -129,8 +131,8 @@ func toAddrPort(a net.Addr) netip.AddrPort {
 	return netip.AddrPortFrom(addr.Addr().Unmap(), addr.Port())
 }
 
-// duplicate makes another descriptor of a socket. net's own File method would
-// give one that makes the socket block when it is used.
+// dupSocket duplicates the descriptor of conn. It does not use the File methods of package net,
+// whose result puts the socket into blocking mode when it is used.
 func dupSocket(conn syscall.Conn) (fd int, err error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -147,8 +149,7 @@ func closeSockets(sockets []Socket) {
 	}
 }
 
-// inherited gives the sockets of one address that a predecessor had; port 0 takes
-// the port that it has.
+// inheritedFiles returns the inherited TCP or UDP sockets for address. Port 0 matches any port.
 func (c *ServerConfig) inheritedFiles(tcp bool, address netip.AddrPort) []*os.File {
 	var files []*os.File
 	for _, s := range c.Inherited {

@@ -14,7 +14,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// succeed starts a server on the sockets of another.
+// startSuccessor starts a server that inherits the sockets of first.
 func startSuccessor(t *testing.T, first *Server, listen ...netip.AddrPort) *Server {
 	t.Helper()
 	sockets, err := first.Sockets()
@@ -32,7 +32,7 @@ func startSuccessor(t *testing.T, first *Server, listen ...netip.AddrPort) *Serv
 	return second
 }
 
-// Every question is asked once: a lost datagram or a reset connection fails.
+// Queries are not retried, so a lost datagram or a reset connection fails the test.
 func TestSocketHandoverLosesNoQuery(t *testing.T) {
 	const clients, handovers = 4, 8
 	server := startTestServer(t, defaultLimits(), "127.0.0.1")
@@ -94,9 +94,9 @@ func exchangeOnce(addr netip.AddrPort, tcp bool, query []byte) ([]byte, error) {
 	return reply[:n], err
 }
 
-// What one process has shown as changed the other must not show as it was.
+// Once the successor may have served a change, the paused server must not answer with older data.
 func TestPausedServerDoesNotAnswer(t *testing.T) {
-	first := startTestServer(t, defaultLimits(), "127.0.0.1") // it says its NSID, which the second lacks
+	first := startTestServer(t, defaultLimits(), "127.0.0.1") // identified by its NSID, which the successor lacks
 	address := first.Addresses()[0]
 	query := new(dns.Msg).SetQuestion("short.p-dns.test.", dns.TypeTXT)
 	query.SetEdns0(1232, false).IsEdns0().Option = []dns.EDNS0{&dns.EDNS0_NSID{Code: dns.EDNS0NSID}}

@@ -9,35 +9,34 @@ import (
 	"time"
 )
 
-// RateLimit bounds what one source prefix (/24 or /56) gets over UDP without a
-// valid cookie. Past a limit an answer is cut to TC, so that a real client comes
-// back over TCP and a forged one gets no more octets than were sent in its name;
-// an error loses its EDNS options. Nothing is ever left unanswered. The zero
-// value is the defaults.
+// A RateLimit limits the UDP replies to one client prefix (/24 or /56) for queries without a valid
+// cookie. Over a limit, an answer is truncated, so that a real client retries over TCP and the
+// victim of a forged address receives no more bytes than the attacker sent. An error reply loses
+// its EDNS options. No query is ever dropped. The zero value selects the defaults.
 type RateLimit struct {
-	// Off turns limiting off.
+	// Off disables rate limiting.
 	Off bool
-	// Answers is how many answers a second, for one name that exists, a prefix
-	// gets; names made by one wildcard, or below one delegation,
-	// count as one. 0: 200, as NSD has it: a resolver keeps an answer for 300 s
-	// and more, so that a whole /24 of resolvers asks for one name less than once a
-	// second.
+	// Answers is the number of answers per second for one existing name. All names that match one
+	// wildcard, or lie below one delegation, count as one. Zero means 200, as in NSD. Resolvers
+	// cache answers for 300 seconds or more, so even a full /24 of them queries a name less than
+	// once per second.
 	Answers int
-	// NXDomains is how many NXDOMAINs a second of one zone a prefix gets. 0: 50. Mail
-	// asks for names that it was told of; whoever makes names up never runs out.
+	// NXDomains is the number of NXDOMAIN replies per second for one zone. Zero means 50. Mail
+	// receivers only query names that were published, whereas an attacker can invent names
+	// endlessly.
 	NXDomains int
-	// Errors is how many FORMERR, NOTIMP, REFUSED and such a second a prefix gets
-	// with EDNS options. 0: 50.
+	// Errors is the number of error replies per second, such as FORMERR, NOTIMP and REFUSED, that
+	// may include EDNS options. Zero means 50.
 	Errors int
-	// Total is how many replies a second a prefix gets in full, whatever they are.
-	// 0: 50,000, which is ten times what the largest resolvers ask of one operator.
+	// Total is the number of complete replies per second of any kind. Zero means 50,000, which is
+	// ten times the rate at which the largest resolvers query one operator.
 	Total int
-	// Exempt are prefixes that are never limited, nor in TCP connections; nil:
-	// loopback, from where only this machine can send.
+	// Exempt lists the prefixes to which neither the rate limits nor the per-prefix TCP connection
+	// limit apply. Nil means the loopback addresses, which only the local machine can use.
 	Exempt []netip.Prefix
 }
 
-// Defaults and bounds of RateLimit.
+// Defaults and limits for the fields of [RateLimit].
 const (
 	defaultAnswerRate   = 200
 	defaultNXDomainRate = 50
@@ -47,8 +46,8 @@ const (
 	maxExemptPrefixes   = 256
 )
 
-// Check refuses rates and prefixes out of their bounds. The error begins with the
-// field as a configuration file spells it: `nxdomain: -1 is not between …`.
+// Check returns an error if a rate or prefix is invalid. The error begins with the field's key in
+// the configuration file, as in "nxdomain: -1 is not between 0 and 100000000".
 func (c *RateLimit) Check() error {
 	for _, n := range []struct {
 		key  string
@@ -69,7 +68,7 @@ func (c *RateLimit) Check() error {
 	return nil
 }
 
-// exempt says whether a source is never limited.
+// isExempt reports whether the client address a is exempt from limits.
 func (c *RateLimit) isExempt(a netip.Addr) bool {
 	if c.Exempt == nil {
 		return a.IsLoopback()
@@ -82,7 +81,7 @@ func (c *RateLimit) isExempt(a netip.Addr) bool {
 	return false
 }
 
-// limitClass is what a limit counts.
+// A limitClass is a category of replies with its own rate limit.
 type limitClass uint8
 
 const (
@@ -92,25 +91,24 @@ const (
 	numLimitClasses
 )
 
-// Sizes of the limiter's tables: 3 MiB together, whatever comes. Two keys in one
-// word share its limit; with a flood of a million queries a second against 5,000
-// pairs of name and prefix, one in fifty other names that a busy prefix asks for
-// is limited too, and goes over TCP.
+// The rate limiter's tables have a fixed size of 3 MiB in total. Keys that map to the same counter
+// share its limit. During a flood of a million queries per second over 5,000 pairs of name and
+// prefix, one in fifty other names of a busy prefix is limited too, and falls back to TCP.
 const (
 	numPrefixCounters = 1 << 16
 	numNameCounters   = 1 << 18
 )
 
-// limiter counts replies without locks. A counter is one word, which holds a time. Each reply moves
-// that time forward by the interval that the limit allows. If it gets too far ahead of the clock,
-// the limit is reached (the generic cell rate algorithm, ITU-T I.371). A time in the past means
-// zero, so old counters need no clearing.
+// A rateLimiter limits replies without locks, using the generic cell rate algorithm (GCRA, ITU-T
+// I.371). Each counter is a timestamp that every reply advances by a fixed interval. The limit is
+// reached when the timestamp is too far ahead of the clock. A timestamp in the past is equivalent
+// to zero, so counters never need to be cleared.
 //
-// A client prefix that asks less than the lowest limit needs only one word in a small table. Only
-// for busier prefixes, replies are counted by name.
+// A client prefix that stays below the lowest limit touches only one counter in a small table.
+// Replies are counted by name only for busier prefixes.
 type rateLimiter struct {
 	config  RateLimit
-	seed    uint64 // so that nobody can compute which keys share a word
+	seed    uint64 // keeps attackers from predicting which keys share a counter
 	busy    gcraRate
 	total   gcraRate
 	classes [numLimitClasses]gcraRate
@@ -121,16 +119,17 @@ type rateLimiter struct {
 
 type prefixCounters struct{ busy, total atomic.Int64 }
 
-// rate is a limit in nanoseconds.
+// A gcraRate holds the parameters of one rate limit, in nanoseconds.
 type gcraRate struct {
-	interval int64 // that one reply costs
-	burst    int64 // how far ahead of the time a counter may be
-	// lasting: after the limit is reached, the source gets no full reply until it asks less than the
-	// limit allows. Otherwise it still gets full replies at the allowed rate.
+	interval int64 // time that one reply adds to a counter
+	burst    int64 // how far a counter may run ahead of the clock
+	// If sticky is set, a client that reaches the limit gets no complete replies until its query
+	// rate drops below the limit. Otherwise it keeps getting them at the allowed rate.
 	sticky bool
 }
 
-// second is how long a source may save up for: a burst of one second's replies.
+// nanosPerSecond is also the burst size of the configurable limits: a client may use one second's
+// worth of replies at once.
 const nanosPerSecond = int64(time.Second)
 
 func newGCRARate(n, defaultRate int, burst int64, sticky bool) gcraRate {
@@ -151,15 +150,15 @@ func newRateLimiter(c RateLimit) *rateLimiter {
 	l.classes[classAnswer] = newGCRARate(c.Answers, defaultAnswerRate, nanosPerSecond, true)
 	l.classes[classNXDomain] = newGCRARate(c.NXDomains, defaultNXDomainRate, nanosPerSecond, true)
 	l.classes[classError] = newGCRARate(c.Errors, defaultErrorRate, nanosPerSecond, true)
-	// Not lasting: otherwise a large resolver would repeat all its queries over TCP, not only those
-	// beyond the limit.
+	// The total limit is not sticky, so that a large resolver retries only its excess queries over
+	// TCP rather than all of them.
 	l.total = newGCRARate(c.Total, defaultTotalRate, nanosPerSecond, false)
 	slowest := max(l.classes[classAnswer].interval, l.classes[classNXDomain].interval, l.classes[classError].interval)
 	l.busy = gcraRate{interval: slowest, burst: nanosPerSecond / 4, sticky: true}
 	return l
 }
 
-// limits that a reply may be over.
+// A limitResult identifies the rate limit that a reply exceeds, if any.
 type limitResult uint8
 
 const (
@@ -168,8 +167,8 @@ const (
 	overTotalLimit
 )
 
-// take counts a reply of a class to a source and says whether it is over a
-// limit. owner is a hash of what it was answered from.
+// countReply counts a reply of the given class to a client and returns the limit that it exceeds,
+// if any. nameKey is the lookup's rate limit key, and now is in nanoseconds.
 func (l *rateLimiter) countReply(from *querySource, now int64, class limitClass, nameKey uint64) limitResult {
 	prefix := mixHash(from.prefixKey()^l.seed, hashMultiplier)
 	p := &l.prefixes[prefix>>(64-16)]
@@ -186,8 +185,8 @@ func (l *rateLimiter) countReply(from *querySource, now int64, class limitClass,
 	return withinLimit
 }
 
-// take counts one reply; false where it is over. The tries bound the work where
-// many workers count in one word: what is lost then is one count.
+// allow counts one reply in counter and reports whether it is within the limit. Under heavy
+// contention it gives up after a few attempts, which only loses that one count.
 func (r *gcraRate) allow(counter *atomic.Int64, now int64) (ok bool) {
 	const maxAttempts = 4
 	for range maxAttempts {
@@ -200,8 +199,8 @@ func (r *gcraRate) allow(counter *atomic.Int64, now int64) (ok bool) {
 			}
 			next = min(next, now+r.burst+r.interval)
 		}
-		// Past the limit the word stays as it is within a batch, and workers that
-		// share it do not fight over it.
+		// Once over the limit, the counter does not change within a batch, so workers that share it
+		// avoid contending for it.
 		if next == old || counter.CompareAndSwap(old, next) {
 			break
 		}

@@ -9,7 +9,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// testLimiter has a fixed seed and exempts nobody.
+// newTestLimiter returns a limiter with a fixed seed. By default it exempts no address, not even
+// loopback.
 func newTestLimiter(c RateLimit) *rateLimiter {
 	if c.Exempt == nil {
 		c.Exempt = []netip.Prefix{}
@@ -24,11 +25,12 @@ func udpFrom(address string) *querySource {
 	return &s
 }
 
-// uncounted is how many replies a prefix gets before it counts as busy.
+// initialAllowance returns the number of replies that a prefix gets before the limiter starts
+// counting them by name.
 func (l *rateLimiter) initialAllowance() int { return int(l.busy.burst / l.busy.interval) }
 
-// flood asks at an even rate, in batches of a millisecond that read the clock
-// once, and says how many passed.
+// simulateFlood counts replies at a constant rate, in batches of a millisecond that share a
+// timestamp. It returns the number that were within the limits.
 func (l *rateLimiter) simulateFlood(from *querySource, start time.Duration, seconds, perSecond int, class limitClass, nameKey func(i int) uint64) (passed int) {
 	for i := range seconds * perSecond {
 		now := int64(start) + int64(i)*1000/int64(perSecond)*(nanosPerSecond/1000)
@@ -49,11 +51,11 @@ func TestFloodForOneNameOnlyGetsBurst(t *testing.T) {
 	}{{classAnswer, defaultAnswerRate}, {classNXDomain, defaultNXDomainRate}, {classError, defaultErrorRate}} {
 		l := newTestLimiter(RateLimit{})
 		want := c.limit + l.initialAllowance()
-		// The burst passes at once, and nothing while the flood lasts.
+		// The initial burst passes, and nothing more while the flood lasts.
 		if got := l.simulateFlood(udpFrom("192.0.2.1"), 0, 3, 100_000, c.class, sameKey); got != want {
 			t.Errorf("class %d: %d passed of 300,000, want %d", c.class, got, want)
 		}
-		// Ten seconds later all is forgotten.
+		// Ten seconds later, the counters have expired.
 		if got := l.simulateFlood(udpFrom("192.0.2.200"), 13*time.Second, 1, 100_000, c.class, sameKey); got != want {
 			t.Errorf("class %d: %d passed after a pause, want %d", c.class, got, want)
 		}
@@ -70,7 +72,7 @@ func TestRateBelowLimitIsNotLimited(t *testing.T) {
 	}
 }
 
-// Mail receivers ask for thousands of customers from one prefix.
+// A large mail receiver queries the keys of thousands of customers from one prefix.
 func TestDistinctNamesFromOnePrefixAreNeverLimited(t *testing.T) {
 	for _, from := range []string{"192.0.2.1", "2001:db8::1"} {
 		l := newTestLimiter(RateLimit{})

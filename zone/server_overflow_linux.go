@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// overflowed is how many datagrams the kernel has dropped at a socket since it was
-// opened, mostly for want of room in its buffer: the same for all processes that hold
-// the socket, and 0 for a closed one.
+// kernelDropCount returns the number of datagrams that the kernel has dropped on a socket since it
+// was opened, usually because its receive buffer was full. All processes that share the socket see
+// the same count. It returns 0 for a closed socket.
 func kernelDropCount(conn syscall.Conn) uint64 {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -23,7 +23,7 @@ func kernelDropCount(conn syscall.Conn) uint64 {
 		_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_MEMINFO,
 			uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&length)), 0)
 		if errno != 0 {
-			info = [unix.SK_MEMINFO_VARS]uint32{} // Linux before 4.12 has none
+			info = [unix.SK_MEMINFO_VARS]uint32{} // SO_MEMINFO requires Linux 4.12
 		}
 	})
 	return uint64(info[unix.SK_MEMINFO_DROPS])

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What a socket has no room for the kernel drops and counts; what it took is answered,
-// and so is what comes after.
+// The kernel drops and counts the datagrams that do not fit into the receive buffer. The server
+// answers the others, and later queries too.
 func TestKernelDropsAreCounted(t *testing.T) {
 	w := newIdleWorker(t, "127.0.0.1")
 	if err := withFD(w.raw, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 64<<10) }); err != nil {

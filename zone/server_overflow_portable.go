@@ -4,5 +4,5 @@ package zone
 
 import "syscall"
 
-// overflowed is what no other system tells of a single socket.
+// kernelDropCount returns 0, because only Linux reports drops per socket.
 func kernelDropCount(syscall.Conn) uint64 { return 0 }

@@ -7,24 +7,29 @@ import (
 	"time"
 )
 
-// SignedHandler answers messages that are signed with a shared key (TSIG, RFC 8945): those of name servers
-// that copy zones. The server only recognises them. Reply and Refused are called by the threads that answer
-// queries, so they must not wait.
+// A TSIGHandler answers messages that are signed with a shared key (TSIG, RFC 8945), which
+// secondaries use for zone transfers. The [Server] only detects such messages and does not verify
+// them. The methods are called on the threads that answer queries, so they must not block.
 type TSIGHandler interface {
-	// Knows says whether there is a key of this name, which is in wire form, in the case of the message.
+	// HasKey reports whether a key with the given name exists. The name is in wire format and may
+	// be in mixed case.
 	HasKey(key []byte) bool
-	// Reply appends the reply to a message, or nothing to leave it unanswered. Over TCP it may give a
-	// transfer in its place. Neither may keep the message.
+	// Reply appends the reply to message to dst, or appends nothing to drop it. Over TCP it may
+	// return a [TransferFunc] instead. Neither may retain message.
 	Reply(dst, message []byte, from netip.Addr, tcp bool) ([]byte, TransferFunc)
-	// Refused is told of a request for a zone that the server refused, and of a signature with an unknown key.
+	// ReportRejection is called when the server refuses a zone transfer request, or a message
+	// signed with an unknown key.
 	ReportRejection(from netip.Addr, reason string)
 }
 
-// Transfer writes a reply that has several messages. write waits for the reader, and fails if the reader is
-// too slow or the server closes. The message may be changed after it.
+// A TransferFunc sends a reply that consists of several messages by calling write for each. write
+// blocks until the message is written, and fails if the client is too slow or the server closes. It
+// does not retain the message.
 type TransferFunc func(write func(message []byte) error) error
 
-// hand gives a signed message to the handler, and says whether there is nothing more to do.
+// dispatchTSIG passes a message that is signed with a known key to the [TSIGHandler], and reports
+// whether it did. Otherwise it reports any unknown key or refused zone transfer, and the caller
+// must reply.
 func (r *Responder) dispatchTSIG(v queryVerdict, dst, message []byte, from *querySource) ([]byte, bool) {
 	q := &r.query
 	isTransfer := q.questionEnd > headerSize && (q.qtype == typeAXFR || q.qtype == typeIXFR)
@@ -59,8 +64,8 @@ func (r *Responder) dispatchTSIG(v queryVerdict, dst, message []byte, from *quer
 
 var errServerClosing = errors.New("the server is closing")
 
-// send writes the transfer of a connection, and says whether the connection may go on. It holds no turn,
-// and no other connection takes its place.
+// sendTransfer writes the pending zone transfer of c and reports whether the connection may
+// continue. Meanwhile the connection does not count toward activeConns and cannot be evicted.
 func (s *Server) sendTransfer(c *tcpConn) bool {
 	transfer := c.transfer
 	c.transfer = nil

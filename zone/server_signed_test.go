@@ -14,7 +14,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// sharer is a handler that knows one key, and repeats messages: over TCP to a question for AXFR without end.
+// A fakeTSIGHandler has a single key and echoes each message. It answers an AXFR over TCP with an
+// endless transfer.
 type fakeTSIGHandler struct {
 	mu           sync.Mutex
 	refusals     []string
@@ -47,7 +48,7 @@ func (h *fakeTSIGHandler) Reply(dst, message []byte, _ netip.Addr, tcp bool) ([]
 	}
 }
 
-// share starts a server with such a handler.
+// startTSIGServer starts a server with a fakeTSIGHandler.
 func startTSIGServer(t *testing.T, l serverLimits) (*Server, *fakeTSIGHandler) {
 	t.Helper()
 	h := &fakeTSIGHandler{transferErrs: make(chan error, 100)}
@@ -69,7 +70,7 @@ func startTSIGServer(t *testing.T, l serverLimits) (*Server, *fakeTSIGHandler) {
 	return s, h
 }
 
-// withKey is a question signed with a key.
+// packSignedQuery returns a query in wire format that is signed with the named key.
 func packSignedQuery(t *testing.T, key string, qtype uint16) []byte {
 	t.Helper()
 	m := new(dns.Msg).SetQuestion("p-dns.test.", qtype)
@@ -112,13 +113,13 @@ func TestSignedMessagesGoToTSIGHandler(t *testing.T) {
 	if len(h.refusals) != 4 {
 		t.Errorf("refused: %q", h.refusals)
 	}
-	waitFor(t, func() bool { // a reply is counted after it was sent
+	waitFor(t, func() bool { // replies are counted after they are sent
 		got := s.Stats().Responses
 		return got["udp/NOERROR"] == 2 && got["tcp/NOERROR"] == 2 && got["tcp/REFUSED"] == 1
 	})
 }
 
-// TestSlowReadersOfATransferAreEnded reads one octet a second, as far as the server can tell.
+// A transfer must end if the client stops reading, and also if it takes too long overall.
 func TestSlowTransferTimesOut(t *testing.T) {
 	l := defaultLimits()
 	l.transferWriteTimeout = 200 * time.Millisecond
@@ -129,7 +130,7 @@ func TestSlowTransferTimesOut(t *testing.T) {
 	if err := <-h.transferErrs; !isTimeout(err) {
 		t.Errorf("it ended with %v", err)
 	}
-	// One that reads all the time has a limit, too.
+	// A client that keeps reading hits the overall timeout.
 	l.transferTimeout = 300 * time.Millisecond
 	s, h = startTSIGServer(t, l)
 	conn = mustDial(t, "tcp", s.Addresses()[0])
@@ -153,8 +154,8 @@ func discardInput(conn net.Conn) {
 	}
 }
 
-// TestTransfersHoldUpNobody runs more transfers than there are turns, and then has more connections than there
-// is room for.
+// The test runs more transfers than maxActiveConns allows, and then exceeds the connection limit.
+// Queries must still be answered, and no transfer may be evicted.
 func TestTransfersDoNotBlockQueries(t *testing.T) {
 	const transfers = 4
 	l := defaultLimits()
@@ -175,5 +176,5 @@ func TestTransfersDoNotBlockQueries(t *testing.T) {
 	if got := s.Stats().Connections; got.Evicted == 0 || len(h.transferErrs) != 0 {
 		t.Errorf("%+v, and %d transfers ended", got, len(h.transferErrs))
 	}
-	// The cleanup closes the server, which does not wait for the transfers.
+	// The cleanup checks that Close does not wait for the transfers.
 }

@@ -16,11 +16,12 @@ import (
 	"github.com/miekg/dns"
 )
 
-// serve starts a server on addresses with port 0 and closes it with the test.
+// startTestServer starts a server on free ports of the given addresses, and closes it when the test
+// ends.
 func startTestServer(t testing.TB, l serverLimits, addresses ...string) *Server {
 	t.Helper()
 	if l.udpDrainDuration == udpDrainDuration {
-		l.udpDrainDuration = 0 // tests close many
+		l.udpDrainDuration = 0 // skip the drain, because tests close many servers
 	}
 	c := ServerConfig{Workers: 2, Index: newPacketTestIndex(t), NSID: "node-1", Logger: slog.New(slog.NewTextHandler(t.Output(), nil))}
 	for _, a := range addresses {
@@ -38,7 +39,7 @@ func startTestServer(t testing.TB, l serverLimits, addresses ...string) *Server 
 	return s
 }
 
-// patience bounds the waits of tests that expect something to come.
+// testTimeout limits how long tests wait for an expected event.
 const testTimeout = time.Minute
 
 func mustDial(t testing.TB, network string, addr netip.AddrPort) net.Conn {
@@ -52,7 +53,7 @@ func mustDial(t testing.TB, network string, addr netip.AddrPort) net.Conn {
 	return conn
 }
 
-// exchangeUDP sends a datagram and reads one.
+// exchangeUDP sends message as a datagram and returns the reply.
 func exchangeUDP(t testing.TB, conn net.Conn, message []byte) []byte {
 	t.Helper()
 	if _, err := conn.Write(message); err != nil {
@@ -119,7 +120,7 @@ func TestWildcardListenerRepliesFromQueriedAddress(t *testing.T) {
 			if addr.Addr().Is4() {
 				from = netip.MustParseAddr("127.0.0.1")
 			}
-			// Not connected: a reply from another address would arrive here too.
+			// Use an unconnected socket, which also receives replies from the wrong address.
 			conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(from, 0)))
 			if err != nil {
 				t.Fatal(err)
@@ -145,7 +146,7 @@ func TestWildcardListenerRepliesFromQueriedAddress(t *testing.T) {
 }
 
 func TestEachDatagramInBatchIsAnswered(t *testing.T) {
-	const clients, perClient = 10, 20 // more than one batch waits at once
+	const clients, perClient = 10, 20 // more than one batch
 	s := startTestServer(t, defaultLimits(), "127.0.0.1")
 	names := []string{"short.p-dns.test.", "key.p-dns.test.", "none.p-dns.test.", "elsewhere.test."}
 	var conns []net.Conn
@@ -196,7 +197,7 @@ func TestServerSurvivesMalformedDatagrams(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
 		}
 	}
-	// Longer than what is looked at.
+	// This datagram exceeds maxUDPQuerySize.
 	long := rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 0, 8000, repeat("\xfd\xe9\x00\x00", 2000)))
 	if got := describeReply(mustUnpack(t, exchangeUDP(t, conn, long))); got != "FORMERR qd1 opt" {
 		t.Errorf("datagram of %d octets: %q", len(long), got)
@@ -228,7 +229,7 @@ func TestReflectionPortsGetNoReply(t *testing.T) {
 	waitFor(t, func() bool { return s.Stats().Dropped == 1 })
 }
 
-// waitFor polls what another goroutine brings about.
+// waitFor polls cond until it is true, and fails the test after testTimeout.
 func waitFor(t testing.TB, cond func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
@@ -259,7 +260,7 @@ func TestStatsCountQueriesAndResponses(t *testing.T) {
 	}
 	waitFor(t, func() bool {
 		got := s.Stats()
-		return got.Dropped == 1 && got.Responses["udp/NOERROR"] == 4 && got.Queries["tcp/ipv4/MX"] == 1 // the last of each socket
+		return got.Dropped == 1 && got.Responses["udp/NOERROR"] == 4 && got.Queries["tcp/ipv4/MX"] == 1 // the last message on each socket
 	})
 	got := s.Stats()
 	for _, c := range []struct {
@@ -341,12 +342,12 @@ func TestServerAppliesRateLimitsAndCookies(t *testing.T) {
 func TestCloseReleasesPort(t *testing.T) {
 	s := startTestServer(t, defaultLimits(), "127.0.0.1")
 	address := s.Addresses()[0]
-	for range 2 { // the second time changes nothing
+	for range 2 { // Close is idempotent
 		if err := s.Close(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	// Without SO_REUSEPORT this fails while anything is still open.
+	// Binding without SO_REUSEPORT fails if any socket is still open.
 	conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(address))
 	if err != nil {
 		t.Fatal(err)
@@ -358,8 +359,8 @@ func TestCloseReleasesPort(t *testing.T) {
 	}
 }
 
-// Who asks a server that closes gets an answer, or hears from the kernel that nobody
-// listens; silence would be a query that came and was lost.
+// While a server closes, every query must get either a reply or a port unreachable error from the
+// kernel. A timeout would mean that a query was accepted and then lost.
 func TestCloseDropsNoQuerySilently(t *testing.T) {
 	const rounds, clients = 5, 6
 	query := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)
@@ -433,7 +434,8 @@ func TestListenErrorsNameTheirCause(t *testing.T) {
 	}
 }
 
-// An address that the machine has lost, or not got yet, does not keep a server from answering on the others.
+// An address that the host has lost, or does not have yet, must not keep the server from serving
+// the others.
 func TestListenSkipsUnavailableAddress(t *testing.T) {
 	unavailable := netip.MustParseAddrPort("192.0.2.1:5353")
 	s, err := Listen(ServerConfig{Listen: []netip.AddrPort{unavailable, netip.MustParseAddrPort("127.0.0.1:0")}, Index: NewIndex(), Logger: slog.New(slog.DiscardHandler)})
@@ -451,7 +453,7 @@ func TestCloseAbortsStalledConnection(t *testing.T) {
 	l.messageTimeout = time.Minute
 	s := startTestServer(t, l, "127.0.0.1")
 	conn := mustDial(t, "tcp", s.Addresses()[0])
-	conn.Write([]byte{0, 100, 1}) // a message that never ends
+	conn.Write([]byte{0, 100, 1}) // an incomplete message
 	waitFor(t, func() bool { return s.numBusyConns() == 1 })
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -460,7 +462,7 @@ func TestCloseAbortsStalledConnection(t *testing.T) {
 	}
 }
 
-// busy counts the connections in the middle of a message.
+// numBusyConns returns the number of TCP connections that are not idle.
 func (s *Server) numBusyConns() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -473,11 +475,11 @@ func (s *Server) numBusyConns() int {
 	return n
 }
 
-// Servers may share a port that they are told, and never one that the kernel chooses.
+// Servers may share an explicitly configured port, but never one that the kernel picks.
 func TestEphemeralPortsAreNotShared(t *testing.T) {
 	var servers []*Server
 	taken := map[netip.AddrPort]bool{}
-	for range 300 { // without the rule, some two share one in most runs
+	for range 300 { // enough for a collision in most runs if ports could be shared
 		s, err := Listen(ServerConfig{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 2, Index: NewIndex(), Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			t.Fatal(err)

@@ -13,14 +13,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// costly is a kind of message that may cost more than those of mail.
+// A worstCaseQuery is a message that may be more expensive to answer than a typical DKIM query.
 type worstCaseQuery struct {
 	name    string
 	message []byte
 }
 
-// shapesTree is a fleet with zones of one tenant that have the most of everything
-// that answering one question may look at.
+// newWorstCaseIndex returns an index with the given number of ordinary domains, plus zones that
+// reach every lookup limit. It also returns a typical query for each ordinary domain.
 func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 	idx, questions := newLargeIndex(t, domains)
 	typical := make([][]byte, len(questions))
@@ -28,7 +28,7 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 		typical[i] = packTestQuery(t, Name(q.qname).String(), uint16(q.qtype), withEDNS(1232))
 	}
 	e := idx.Edit()
-	// A chain of aliases through ten zones, each hop in another one.
+	// Build a CNAME chain through ten zones.
 	for i := range 10 {
 		p := delegatedPlan(t, fmt.Sprintf("hop%d.test", i), digitsToID(fmt.Sprintf("%026d", 9_000_000+i)))
 		p.Records = []RRset{mustRRset(t, fmt.Sprintf("a.hop%d.test", i), TypeCNAME, 300, fmt.Sprintf("a.hop%d.test", i+1))}
@@ -47,8 +47,8 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 		exchangers = append(exchangers, "10 "+host)
 		p.Records = append(p.Records, mustRRset(t, host, TypeA, 300, "192.0.2.9", "192.0.2.10"), mustRRset(t, host, TypeAAAA, 300, "2001:db8::9"))
 	}
-	// As many hosts as an answer has room for to name, that have no addresses; and
-	// the longest chain of the longest names, to as many of such names.
+	// Add as many MX hosts without addresses as a reply can name, and the longest CNAME chain of
+	// the longest names, which ends at hosts with equally long names.
 	var bare, long []string
 	for i := range 60 {
 		bare = append(bare, fmt.Sprintf("10 h%d.worst.test", i))
@@ -61,8 +61,8 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 	for i := range maxCNAMEHops - 1 {
 		p.Records = append(p.Records, mustRRset(t, link(i), TypeCNAME, 300, link(i+1)))
 	}
-	// As many types as a name may have, which are named as a host as often as hosts are
-	// looked for; and as many names as may have one hash.
+	// Add a name with the maximum number of types, which an MX RRset names maxAdditionalHosts
+	// times, and the maximum number of names with the same hash.
 	var repeated []string
 	for i := range maxAdditionalHosts {
 		repeated = append(repeated, fmt.Sprintf("%d types.worst.test", i))
@@ -86,10 +86,11 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 	return idx, typical
 }
 
-// manyTypes are types whose data may be anything, those that are looked for last.
+// privateType returns the i-th private-use type. Its data is opaque, and it sorts after all common
+// types.
 func privateType(i int) Type { return Type(65280 + i) }
 
-// costliest are those that we know of.
+// worstCaseQueries returns the most expensive known queries for the index from newWorstCaseIndex.
 func worstCaseQueries(t testing.TB) []worstCaseQuery {
 	label := strings.Repeat("y", 63)
 	longest := label + "." + label + "." + label + "." + strings.Repeat("z", 50) + ".worst.test."
@@ -137,16 +138,18 @@ func worstCaseQueries(t testing.TB) []worstCaseQuery {
 	return list
 }
 
-// BenchmarkShapes is what the costliest messages we know of take, as multiples of
-// mail's, each a domain of its own, in batches as the server has them. Processor
-// time, without sockets: go test -run '^$' -bench Shapes ./zone
+// BenchmarkWorstCaseQueries measures the most expensive known queries, relative to typical DKIM
+// queries for random domains. It answers them in batches like the server, and reports CPU time
+// without sockets:
+//
+//	go test -run '^$' -bench WorstCaseQueries ./zone
 func BenchmarkWorstCaseQueries(b *testing.B) {
 	idx, typical := newWorstCaseIndex(b, 50_000)
 	r, buffer := NewResponder(idx, ""), make([]byte, 0, MaxUDPSize)
 	batch, typicalCost := make([][]byte, maxPrefetchBatch), 0.0
 	measure := func(name string, messages [][]byte) {
 		b.Run(name, func(b *testing.B) {
-			runtime.LockOSThread() // for threadTime
+			runtime.LockOSThread() // required by threadCPUTime
 			defer runtime.UnlockOSThread()
 			i, remaining, start := uint32(1), 0, threadCPUTime(b)
 			for b.Loop() {
@@ -176,7 +179,7 @@ func BenchmarkWorstCaseQueries(b *testing.B) {
 	}
 }
 
-// threadTime is the processor time of this thread, in nanoseconds.
+// threadCPUTime returns the CPU time used by the calling thread, in nanoseconds.
 func threadCPUTime(b *testing.B) int64 {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &now); err != nil {
@@ -185,8 +188,8 @@ func threadCPUTime(b *testing.B) int64 {
 	return now.Nano()
 }
 
-// TestShapesAreAnsweredWithinBounds: what a message may make the server do is
-// bounded whatever it holds, and every shape gets the reply that its name says.
+// No query may allocate or exceed the lookup limits, and each worst case must produce the answer
+// that it was designed for.
 func TestWorstCaseQueriesStayWithinLimits(t *testing.T) {
 	idx, _ := newWorstCaseIndex(t, 100)
 	r := NewResponder(idx, "")

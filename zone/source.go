@@ -5,16 +5,16 @@ import (
 	"net/netip"
 )
 
-// source is the address that a query came from: cookies are bound to it, and limits
-// count it.
+// A querySource is the client address and transport of a query. Cookies are bound to the address,
+// and rate limits apply to its prefix.
 type querySource struct {
 	address [16]byte
-	length  int  // octets of address: 4 or 16; 0 where it is not known
-	tcp     bool // the address is not forged, and length is no matter
+	length  int  // 4 or 16 bytes, or 0 if the address is unknown
+	tcp     bool // the address cannot be forged, and UDP size limits do not apply
 }
 
-// Lengths of the prefixes that are taken for one client: what one network gets
-// of IPv4, and what one site gets of IPv6 (RFC 6177).
+// All addresses within a prefix of these lengths count as one client. They are the usual
+// allocations of one IPv4 network and one IPv6 site (RFC 6177).
 const (
 	ipv4PrefixBits = 24
 	ipv6PrefixBits = 56
@@ -39,7 +39,8 @@ func (s *querySource) addr() netip.Addr {
 	return netip.AddrFrom16(s.address)
 }
 
-// prefix is a number for the source's prefix; the two families never share one.
+// prefixKey returns a number that identifies the client's prefix. IPv4 and IPv6 prefixes never have
+// the same key.
 func (s *querySource) prefixKey() uint64 {
 	if s.length == 4 {
 		return uint64(binary.BigEndian.Uint32(s.address[:])) >> (32 - ipv4PrefixBits)

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// checkText refuses the text of a TXT record that is meant for receivers of mail, and
-// that they would not read.
+// checkMailTXT returns an error if text is meant as a DMARC, DKIM or SPF record at owner, but mail
+// receivers could not use it.
 func checkMailTXT(owner Name, text string) error {
 	if owner.FirstLabel() == labelDMARC {
 		return CheckDMARCPolicy(text)
@@ -16,7 +16,7 @@ func checkMailTXT(owner Name, text string) error {
 	if strings.Contains(string(owner), "\x0a"+labelDomainKey) {
 		return checkDKIMRecord(text)
 	}
-	// What begins with quotes or blanks by mistake was meant to be an SPF record, too.
+	// Also recognize an SPF record that begins with stray quotes or white space.
 	trimmed := strings.TrimLeft(text, " \t\r\n\\\"'“”„‘’\ufeff\u00a0")
 	version, _, _ := strings.Cut(trimmed, " ")
 	switch {
@@ -30,14 +30,14 @@ func checkMailTXT(owner Name, text string) error {
 
 const spfVersion = "v=spf1"
 
-// IsSPF says whether receivers take a text for an SPF record (RFC 7208 section 4.5).
+// IsSPF reports whether receivers treat text as an SPF record (RFC 7208, section 4.5).
 func IsSPF(text string) bool {
 	version, _, _ := strings.Cut(text, " ")
 	return strings.EqualFold(version, spfVersion)
 }
 
-// checkSPFText refuses an SPF record that is a permanent error for receivers (RFC 7208
-// sections 4.6 and 12), or in which a term means nothing.
+// checkSPFRecord returns an error if receivers would treat the SPF record as a permanent error (RFC
+// 7208, sections 4.6 and 12), or if one of its terms has no effect.
 func checkSPFRecord(text string) error {
 	for _, c := range text {
 		if c < ' ' || c > '~' {
@@ -67,7 +67,7 @@ func checkSPFRecord(text string) error {
 	return nil
 }
 
-// spfModifier is the name of a modifier; empty for a mechanism.
+// spfModifierName returns the name of an SPF modifier, or "" if term is not a modifier.
 func spfModifierName(term string) string {
 	name, _, ok := strings.Cut(term, "=")
 	if !ok || name == "" || strings.Trim(strings.ToLower(name), "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {
@@ -76,7 +76,8 @@ func spfModifierName(term string) string {
 	return name
 }
 
-// spfTerm says whether a term costs a look-up, and what is wrong with it.
+// analyzeSPFTerm reports whether an SPF term requires a DNS lookup, and describes its problem if it
+// is invalid.
 func analyzeSPFTerm(term string) (needsLookup bool, problem string) {
 	if name := spfModifierName(term); name != "" {
 		value := term[len(name)+1:]
@@ -124,7 +125,7 @@ func analyzeSPFTerm(term string) (needsLookup bool, problem string) {
 	return false, "receivers know no such term, and reject the whole record: " + suggestSPFTerm(bare)
 }
 
-// spfMeant is what somebody meant by a bare address or name.
+// suggestSPFTerm returns advice for an unknown SPF term, which is often a bare address or name.
 func suggestSPFTerm(term string) string {
 	address, _, _ := strings.Cut(term, "/")
 	if a, err := netip.ParseAddr(address); err == nil {
@@ -153,13 +154,15 @@ func spfAddressProblem(family, text string) string {
 	return ""
 }
 
-// spfLength says whether a text is a prefix length.
+// isValidPrefixLength reports whether text is a decimal number from 0 to limit, without a sign or
+// leading zeros.
 func isValidPrefixLength(text string, limit int) bool {
 	n, err := strconv.Atoi(text)
 	return err == nil && n >= 0 && n <= limit && strconv.Itoa(n) == text
 }
 
-// spfPrefixes cuts the prefix lengths off the value of a or mx (RFC 7208 section 5.3).
+// cutSPFPrefixLengths removes the CIDR lengths from the value of an a or mx mechanism (RFC 7208,
+// section 5.3), and describes the problem if they are invalid.
 func cutSPFPrefixLengths(value, name string) (domain, problem string) {
 	const advice = "write prefix lengths as /24, //64 or /24//64"
 	domain = value
@@ -169,7 +172,7 @@ func cutSPFPrefixLengths(value, name string) (domain, problem string) {
 		}
 		domain = domain[:i]
 	}
-	// A / within a macro belongs to it.
+	// A slash inside a macro is a delimiter, not the start of a prefix length.
 	if i := strings.LastIndexByte(domain, '/'); i > strings.LastIndexByte(domain, '}') {
 		if name == "ptr" || !isValidPrefixLength(domain[i+1:], 32) {
 			return domain, advice
@@ -179,7 +182,8 @@ func cutSPFPrefixLengths(value, name string) (domain, problem string) {
 	return domain, ""
 }
 
-// spfDomain says what is wrong with a domain in an SPF record (RFC 7208 section 7.1).
+// spfDomainProblem describes the problem with a domain in an SPF term (RFC 7208, section 7.1), or
+// returns "" if there is none.
 func spfDomainProblem(text string) string {
 	if text == "" {
 		return "write a domain after it, without a blank between"
@@ -201,7 +205,8 @@ func spfDomainProblem(text string) string {
 	return ""
 }
 
-// spfMacros says what is wrong with the macros of a text (RFC 7208 section 7.1).
+// spfMacroProblem describes the problem with the SPF macros in text (RFC 7208, section 7.1), or
+// returns "" if there is none.
 func spfMacroProblem(text string) string {
 	const advice = "a %% begins a macro, such as %%{d}: write %%%% for the character"
 	for i := 0; i < len(text); i++ {
@@ -223,7 +228,8 @@ func spfMacroProblem(text string) string {
 	return ""
 }
 
-// spfMacro reads what is within the braces: a letter, digits, r, delimiters.
+// isValidSPFMacro reports whether text, found between the braces of a macro, is a macro letter
+// followed by optional digits, an optional r and optional delimiters.
 func isValidSPFMacro(text string) bool {
 	if strings.IndexByte("slodiphcrtv", toLowerASCII(text[0])) < 0 {
 		return false
@@ -235,15 +241,17 @@ func isValidSPFMacro(text string) bool {
 	return strings.Trim(rest, ".-+,/_=") == ""
 }
 
-// SPFTerm is a term of an SPF record for which receivers ask DNS.
+// An SPFTerm is a term of an SPF record that requires a DNS lookup.
 type SPFTerm struct {
 	// Kind is include, redirect, a, mx, ptr or exists.
 	Kind string
-	// Name is what they ask for; empty: the name of the record, or one that depends on the message.
+	// Name is the name that receivers look up. It is empty if the term refers to the record's own
+	// domain or depends on the message.
 	Name Name
 }
 
-// SPFTerms lists the terms of an SPF record that cost receivers a look-up each. The record must be one that they accept.
+// SPFLookupTerms returns the terms of an SPF record that each require a DNS lookup. It returns an
+// error if the record is invalid.
 func SPFLookupTerms(record string) (terms []SPFTerm, err error) {
 	if !IsSPF(record) {
 		return nil, fmt.Errorf("it does not begin with %s", spfVersion)

@@ -6,37 +6,37 @@ import (
 	"time"
 )
 
-// Stats are counters since the start, merged over the workers when read.
+// Stats holds a server's counters since it started, summed over all workers.
 type Stats struct {
-	Queries     map[string]uint64            // by "proto/family/type-group"
-	Responses   map[string]uint64            // by "proto/rcode mnemonic"
-	RateLimited map[string]uint64            // past a rate limit, by what was limited
-	Durations   map[string]DurationHistogram // from batch in to batch out, by proto
-	Dropped     uint64                       // datagrams that got no reply
-	// Overflowed are datagrams that the kernel dropped, since they came faster than they
-	// were answered and the socket was full.
+	Queries     map[string]uint64            // by protocol, family and type group, such as "udp/ipv4/TXT"
+	Responses   map[string]uint64            // by protocol and RCODE, such as "udp/NOERROR"
+	RateLimited map[string]uint64            // replies over a rate limit, by the name of the limit
+	Durations   map[string]DurationHistogram // time from reading a batch to sending its replies, by protocol
+	Dropped     uint64                       // messages that got no reply
+	// KernelDropped counts the datagrams that the kernel dropped because a socket's receive buffer
+	// was full.
 	KernelDropped uint64
 
 	Connections ConnectionStats
 }
 
-// ConnectionStats are of TCP.
+// ConnectionStats holds the counters for TCP connections.
 type ConnectionStats struct {
 	Open     int
 	Accepted uint64
-	Evicted  uint64 // closed to make room for a new one
-	Rejected uint64 // new ones turned away
+	Evicted  uint64 // closed to admit a new connection
+	Rejected uint64 // closed on arrival because no connection could be evicted
 }
 
-// Durations is a histogram.
+// A DurationHistogram is a histogram of durations.
 type DurationHistogram struct {
-	Bounds []time.Duration // upper ones; the last bucket has none
-	Counts []uint64        // of each bucket alone: one a bound, and one more
+	Bounds []time.Duration // upper bounds of all buckets but the last, which is unbounded
+	Counts []uint64        // per bucket and not cumulative; one longer than Bounds
 	Sum    time.Duration
 }
 
-// What a slot of a tally counts. Each worker counts into its own tally without
-// synchronisation and adds it to its counters once a batch.
+// Indexes into batchCounts. Each worker counts into its own batchCounts without synchronization,
+// and adds it to its socketCounters once per batch.
 const (
 	counterTypes       = 0
 	counterRcodes      = counterTypes + numTypeGroups
@@ -45,34 +45,35 @@ const (
 	numCounters        = counterDropped + 1
 
 	numTypeGroups    = 12
-	numRcodeCounters = 24                       // 0 to BADCOOKIE
-	numLimitCounters = int(numLimitClasses) + 1 // and the total of a prefix
+	numRcodeCounters = 24                       // NOERROR through BADCOOKIE
+	numLimitCounters = int(numLimitClasses) + 1 // one per class, plus the total limit
 )
 
 type batchCounts [numCounters]uint32
 
-// Buckets of the histogram: up to 2 µs, 4 µs, … 1.05 s, and above.
+// The histogram's bucket bounds double from 2 µs to 1.05 s. A final bucket holds all longer
+// durations.
 const (
 	firstBucketBound = 2 * time.Microsecond
 	numBucketBounds  = 20
 )
 
-// bucket is which bucket a duration falls in.
+// bucketIndex returns the index of the histogram bucket for d.
 func bucketIndex(d time.Duration) int {
 	return min(bits.Len64(uint64(max(d-1, 0)/firstBucketBound)), numBucketBounds)
 }
 
-// counters are what a tally is added to and Stats reads. The padding keeps two
-// workers' counters out of one cache line.
+// socketCounters holds the running totals of one socket, which [Server.Stats] reads. The padding
+// prevents false sharing between workers.
 type socketCounters struct {
-	proto, family string // "udp", "ipv4"
+	proto, family string // such as "udp" and "ipv4"
 	values        [numCounters]atomic.Uint64
 	durations     [numBucketBounds + 1]atomic.Uint64
-	totalDuration atomic.Int64 // nanoseconds
+	totalDuration atomic.Int64 // in nanoseconds
 	_             [64]byte
 }
 
-// take adds the tally and empties it.
+// drainBatch adds the counts in t to c and resets t.
 func (c *socketCounters) drainBatch(t *batchCounts) {
 	for i, n := range t {
 		if n != 0 {
@@ -82,15 +83,14 @@ func (c *socketCounters) drainBatch(t *batchCounts) {
 	}
 }
 
-// took counts n messages with the time from when their batch was read until its
-// replies were written.
+// observeDuration records n messages whose batch took d from being read to being answered.
 func (c *socketCounters) observeDuration(n int, d time.Duration) {
 	c.durations[bucketIndex(d)].Add(uint64(n))
 	c.totalDuration.Add(int64(n) * int64(d))
 }
 
-// typeGroup is the group in which a record type is counted. Usual types have a group each, and all
-// others share one, so that no query can add a counter.
+// typeGroup returns the group in which queries of type t are counted. Common types have their own
+// group and all others share one, so that clients cannot create counters.
 func typeGroup(t Type) int {
 	switch t {
 	case TypeA:
@@ -135,8 +135,8 @@ func limitNames() [numLimitCounters]string {
 	return [numLimitCounters]string{classAnswer: "answer", classNXDomain: "nxdomain", classError: "error", numLimitClasses: "total"}
 }
 
-// Stats reads the counters. Every group and response code is there, at
-// zero where it was never seen.
+// Stats returns the server's counters. The maps contain every type group and response code, even
+// those with a count of zero.
 func (s *Server) Stats() Stats {
 	merged := Stats{
 		Queries: map[string]uint64{}, Responses: map[string]uint64{},

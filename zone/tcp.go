@@ -8,52 +8,53 @@ import (
 )
 
 const (
-	// maxTCPQuery is how much of a query over TCP is looked at. Queries are some
-	// dozens of octets; the rest of a longer one is passed over and its beginning
-	// gets the FORMERR that a cut-off message deserves.
+	// maxTCPQuerySize is the number of bytes of a TCP query that are parsed. Real queries have a
+	// few dozen. The rest of a longer message is skipped, and it gets a FORMERR like any truncated
+	// message.
 	maxTCPQuerySize  = 4096
-	lengthPrefixSize = 2 // of the prefix of a message (RFC 1035 section 4.2.2)
+	lengthPrefixSize = 2 // precedes each message (RFC 1035, section 4.2.2)
 
-	// flushAt is how many octets of replies to pipelined queries are collected
-	// before they are written.
+	// tcpFlushThreshold is the number of bytes of replies to pipelined queries that are collected
+	// before a write.
 	tcpFlushThreshold = 16 << 10
 
-	// drainFirst is how long a connection that came just before closing, or while it
-	// lasts, has for its first message.
+	// closingReadTimeout is the time that a connection accepted shortly before or during shutdown
+	// has to send its first message.
 	closingReadTimeout = 200 * time.Millisecond
 
-	// lingerTime and lingerOctets bound the reading after our last reply: closing
-	// with unread octets would reset the connection and lose the reply.
+	// lingerTimeout and maxLingerBytes limit how long and how much the server reads after its last
+	// reply. Closing a connection with unread data would reset it and could lose that reply.
 	lingerTimeout  = time.Second
 	maxLingerBytes = 64 << 10
 )
 
-// tcpConn is one connection. Only its own goroutine touches what is not atomic.
+// A tcpConn is a client's TCP connection. Its buffer and message fields belong to the goroutine
+// that serves it.
 type tcpConn struct {
 	conn     *net.TCPConn
 	counters *socketCounters
 	from     querySource
-	// state is what the connection does: waitsSince, or one of the two below.
+	// state is a result of waitingState, or one of connBusy, connEvicted and connTransferring.
 	state   atomic.Int64
-	evicted chan struct{} // closed when another took the connection's place
+	evicted chan struct{} // closed when the connection is evicted to admit another
 
 	buffer       [lengthPrefixSize + maxTCPQuerySize]byte
-	buffered     int       // octets in buffer
-	skip         int       // octets of an overlong message still to be passed over
-	messageStart time.Time // when the message in buffer began
-	numQueries   int       // messages so far
+	buffered     int       // number of bytes in buffer
+	skip         int       // bytes of an oversized message that remain to be discarded
+	messageStart time.Time // when the first byte of the buffered message arrived
+	numQueries   int       // messages received so far
 
-	transfer TransferFunc // the reply to the last message, which is not written yet
+	transfer TransferFunc // pending zone transfer in reply to the last message
 }
 
 const (
-	connBusy         = -1 // answering
+	connBusy         = -1 // answering queries
 	connEvicted      = -2
-	connTransferring = -3 // writing a transfer
+	connTransferring = -3 // writing a zone transfer
 )
 
-// waitsSince is the state of a connection that waits for octets since a time
-// after the server's start: for a message, or in the middle of one.
+// waitingState returns the state of a connection that has been waiting for input since d, measured
+// from the start of the server. The low waitFlagBits bits of the state hold the wait flags.
 func waitingState(d time.Duration, midMessage, served bool) int64 {
 	state := int64(d) << waitFlagBits
 	if midMessage {
@@ -66,28 +67,30 @@ func waitingState(d time.Duration, midMessage, served bool) int64 {
 }
 
 const (
-	waitMidMessage   = 1 // in the middle of a message
-	waitServedBefore = 2 // had an answer before
-	waitForWrite     = 4 // for its client to take what it asked for
-	waitForSlot      = 8 // to be answered
+	waitMidMessage   = 1 // part of a message has arrived
+	waitServedBefore = 2 // the connection has been answered before
+	waitForWrite     = 4 // waiting for the client to accept its replies
+	waitForSlot      = 8 // waiting for the activeConns semaphore
 	waitFlagBits     = 4
 )
 
-// idle says whether a connection in a state waits for a message.
+// isIdleState reports whether a connection in the given state is waiting for a new message.
 func isIdleState(state int64) bool {
 	return state >= 0 && state&(waitMidMessage|waitForWrite|waitForSlot) == 0
 }
 
-// spare says how much would be lost if a waiting connection were closed. The lowest goes first:
+// evictionRank ranks a waiting connection by the harm that closing it would do. The lowest rank is
+// evicted first:
 //
-//	0  it had its answers, or had time to ask and did not
-//	1  it stalls in a message, or does not read its replies
-//	2  it had answers and waits for another turn
+//	0  idle, and already served or stalled before its first query
+//	1  stalled in the middle of a message, or not reading its replies
+//	2  already served, and waiting to be answered again
 //	3  its replies are being written
-//	4  it came just now
+//	4  just connected, or just began a message
 //
-// A connection that waits for its first turn is spareNever. If a client has been silent since before
-// patience (a time after the server's start), it had time to ask.
+// A connection that is waiting to be answered for the first time has rankNeverEvict. A connection
+// is stalled if it began to wait no later than stalledBefore, measured from the start of the
+// server.
 func evictionRank(state int64, stalledBefore time.Duration) int {
 	isStalled := time.Duration(state>>waitFlagBits) <= stalledBefore
 	switch {
@@ -107,9 +110,9 @@ func evictionRank(state int64, stalledBefore time.Duration) int {
 
 const rankNeverEvict = 5
 
-// admit starts serving a connection. Where its prefix, or the server, has too many, a
-// waiting one makes room. The new one is turned away only where all the others are
-// being answered or wait for their first answer.
+// admitConn starts serving conn. If its prefix or the server is at its connection limit, a waiting
+// connection is evicted. conn is rejected only if all others are being answered or are waiting for
+// their first answer.
 func (s *Server) admitConn(conn *net.TCPConn, counts *socketCounters) {
 	remote := conn.RemoteAddr().(*net.TCPAddr).AddrPort().Addr()
 	c := &tcpConn{conn: conn, counters: counts, from: newQuerySource(remote, true), evicted: make(chan struct{})}
@@ -127,7 +130,8 @@ func (s *Server) admitConn(conn *net.TCPConn, counts *socketCounters) {
 	})
 }
 
-// place takes a connection in, and says whether there was room.
+// registerConn adds c to the open connections, evicting another if necessary, and reports whether
+// it succeeded.
 func (s *Server) registerConn(c *tcpConn) bool {
 	prefix := c.from.prefixKey()
 	s.mu.Lock()
@@ -152,7 +156,7 @@ func (s *Server) registerConn(c *tcpConn) bool {
 	return true
 }
 
-// drop forgets a connection. The caller holds mu.
+// unregisterConn removes c from the open connections. The caller must hold s.mu.
 func (s *Server) unregisterConn(c *tcpConn) {
 	delete(s.conns, c)
 	prefix := c.from.prefixKey()
@@ -162,14 +166,14 @@ func (s *Server) unregisterConn(c *tcpConn) {
 	}
 }
 
-// evictSample bounds how many connections are looked at for one to evict: the longest
-// waiting of a random sample has waited nearly as long as any.
+// evictionSampleSize limits the connections that are examined for one eviction. The longest waiter
+// in a random sample has waited nearly as long as the longest overall.
 const evictionSampleSize = 128
 
-// evict closes a connection of a set that waits and says whether there was one.
-// The caller holds mu.
+// evictOne closes one waiting connection in set and reports whether it found one. The caller must
+// hold s.mu.
 func (s *Server) evictOne(set map[*tcpConn]struct{}) bool {
-	const maxAttempts = 4 // the one chosen may get what it waits for meanwhile
+	const maxAttempts = 4 // the victim may become active before it is closed
 	for range maxAttempts {
 		c, state := s.chooseVictim(set)
 		if c == nil {
@@ -186,8 +190,9 @@ func (s *Server) evictOne(set map[*tcpConn]struct{}) bool {
 	return false
 }
 
-// choose finds the connection to evict: of those with the lowest rank the one that has
-// waited longest.
+// chooseVictim returns the connection to evict from set, and the state in which it was observed.
+// Among those of the lowest rank it picks the one that has waited longest. It returns nil if there
+// is no candidate.
 func (s *Server) chooseVictim(set map[*tcpConn]struct{}) (chosen *tcpConn, state int64) {
 	stalledBefore := time.Since(s.shared.startTime) - s.limits.stallTimeout
 	bestRank, examined := 0, 0
@@ -216,10 +221,9 @@ func (s *Server) connectionStats() ConnectionStats {
 	return ConnectionStats{Open: len(s.conns), Accepted: s.accepted, Evicted: s.evicted, Rejected: s.rejected}
 }
 
-// closeIdle closes every connection that waits for a message or reads a transfer: another node sends the
-// zone as well. It spares connections that came just
-// now, because their first message may be under way. Connections that begin to wait later close by
-// themselves.
+// closeIdleConns closes the connections that are idle or in a zone transfer, which another node can
+// serve instead. New connections get closingReadTimeout, because their first message may be in
+// transit. Connections that become idle later close themselves.
 func (s *Server) closeIdleConns() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -235,7 +239,7 @@ func (s *Server) closeIdleConns() {
 	}
 }
 
-// serve answers the messages of a connection in the order they came.
+// serveConn answers the messages on c in order until the connection ends.
 func (s *Server) serveConn(c *tcpConn) {
 	for s.readMore(c) {
 		if !s.answerBuffered(c) {
@@ -248,7 +252,7 @@ func (s *Server) serveConn(c *tcpConn) {
 	}
 }
 
-// read waits for more octets; false ends the connection.
+// readMore reads more data into c's buffer and reports whether the connection may continue.
 func (s *Server) readMore(c *tcpConn) bool {
 	isIdle := c.buffered == 0 && c.skip == 0
 	start, deadline := c.messageStart, c.messageStart.Add(s.limits.messageTimeout)
@@ -263,12 +267,12 @@ func (s *Server) readMore(c *tcpConn) bool {
 			if c.numQueries > 0 {
 				return false
 			}
-			deadline = start.Add(closingReadTimeout) // accepted while closing
+			deadline = start.Add(closingReadTimeout) // accepted during shutdown
 		}
 	}
 	c.conn.SetReadDeadline(deadline)
 	if isIdle && s.closing.Load() && deadline.Sub(start) > closingReadTimeout {
-		c.conn.SetReadDeadline(start.Add(closingReadTimeout)) // closeIdle may have come before the line above
+		c.conn.SetReadDeadline(start.Add(closingReadTimeout)) // the call above may have overridden closeIdleConns
 	}
 	n, err := c.conn.Read(c.buffer[c.buffered:])
 	if !c.state.CompareAndSwap(state, connBusy) {
@@ -281,8 +285,8 @@ func (s *Server) readMore(c *tcpConn) bool {
 	return err == nil
 }
 
-// turn waits until the connection may be answered; false: another took its place
-// meanwhile.
+// acquireSlot acquires the activeConns semaphore for c. It returns false if c is evicted while it
+// waits.
 func (s *Server) acquireSlot(c *tcpConn) bool {
 	select {
 	case s.activeConns <- struct{}{}:
@@ -303,9 +307,9 @@ func (s *Server) acquireSlot(c *tcpConn) bool {
 	return true
 }
 
-// answerBuffered answers every whole message in the buffer; false ends the
-// connection. It holds a turn while it answers, and none while it writes, which may
-// have to wait for the reader.
+// answerBuffered answers all complete messages in c's buffer and reports whether the connection may
+// continue. It holds the activeConns semaphore while it builds replies, but not while it writes
+// them, which may block on the client.
 func (s *Server) answerBuffered(c *tcpConn) bool {
 	start, queriesBefore := time.Now(), c.numQueries
 	defer func() {
@@ -328,7 +332,7 @@ func (s *Server) answerBuffered(c *tcpConn) bool {
 		if ok && c.transfer != nil {
 			transferStart := time.Now()
 			ok, more = s.sendTransfer(c), true
-			start = start.Add(time.Since(transferStart)) // no answer took that long
+			start = start.Add(time.Since(transferStart)) // keep the transfer out of the latency histogram
 		}
 		if !ok {
 			return false
@@ -336,16 +340,17 @@ func (s *Server) answerBuffered(c *tcpConn) bool {
 	}
 	if off > 0 {
 		c.buffered = copy(c.buffer[:], c.buffer[off:c.buffered])
-		if c.skip == 0 { // else the message that began then goes on
+		if c.skip == 0 { // otherwise the oversized message keeps its deadline
 			c.messageStart = time.Now()
 		}
 	}
 	return true
 }
 
-// answerSome appends to out the replies to the messages in the buffer from at on,
-// until there are enough to be written, and says how far it got, whether there may
-// be more, and whether the connection may go on.
+// appendReplies appends to out the replies to the buffered messages from offset off, until
+// tcpFlushThreshold is reached or a zone transfer begins. It returns the offset of the next
+// message, and reports whether more messages may be buffered and whether the connection may
+// continue.
 func (s *Server) appendReplies(c *tcpConn, out *[]byte, off int) (next int, more, ok bool) {
 	r := s.responders.Get().(*Responder)
 	defer s.responders.Put(r)
@@ -379,8 +384,8 @@ func (s *Server) appendReplies(c *tcpConn, out *[]byte, off int) (next int, more
 	return off, false, true
 }
 
-// flush writes replies. A client that does not read them in time loses the
-// connection, and sooner where its place is wanted.
+// writeReplies writes out to c and reports whether it succeeded. It fails if the client does not
+// read within the write timeout, or if c is evicted before that.
 func (s *Server) writeReplies(c *tcpConn, out []byte) bool {
 	if len(out) == 0 {
 		return true
@@ -393,7 +398,8 @@ func (s *Server) writeReplies(c *tcpConn, out []byte) bool {
 	return c.state.CompareAndSwap(state, connBusy) && err == nil
 }
 
-// linger ends a connection from our side without losing replies under way.
+// linger closes the write side of the connection and discards further input for a while, so that
+// closing does not reset it and lose replies.
 func (c *tcpConn) linger() {
 	c.conn.CloseWrite()
 	c.conn.SetReadDeadline(time.Now().Add(lingerTimeout))
@@ -406,8 +412,9 @@ func (c *tcpConn) linger() {
 	}
 }
 
-// appendFramed appends the reply to a message with its length in front. A message
-// that gets none (too short, a response) is no client's: false ends the connection.
+// appendFramedReply appends the length-prefixed reply to message and reports whether the connection
+// may continue. A message that gets no reply, because it is too short or is a response, cannot come
+// from a real client and ends the connection.
 func (r *Responder) appendFramedReply(out, message []byte, from *querySource) ([]byte, bool) {
 	start := len(out)
 	out = r.reply(append(out, 0, 0), message, from)

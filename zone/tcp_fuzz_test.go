@@ -9,9 +9,8 @@ import (
 	"time"
 )
 
-// FuzzTCPStream sends arbitrary octets over a connection, in two parts, and
-// closes its own half. What comes back has to be the replies to the messages in
-// them, each with its length, in order, up to the first that gets none.
+// FuzzTCPStream writes arbitrary bytes to a connection in two parts and then half-closes it. The
+// server must send the length-prefixed replies in order, up to the first message that gets none.
 func FuzzTCPStream(f *testing.F) {
 	framed := func(messages ...[]byte) (stream []byte) {
 		for _, m := range messages {
@@ -32,7 +31,7 @@ func FuzzTCPStream(f *testing.F) {
 	oracle := newResponder(s.config.Index, s.config.NSID, s.shared)
 	f.Fuzz(func(t *testing.T, stream []byte, cut uint16) {
 		if len(stream) > 4*maxTCPQuerySize {
-			return // socket buffers hold this much and its replies
+			return // larger streams and their replies could fill the socket buffers
 		}
 		conn, err := net.Dial("tcp", address.String())
 		if err != nil {
@@ -43,18 +42,18 @@ func FuzzTCPStream(f *testing.F) {
 		split := min(int(cut), len(stream))
 		for _, part := range [][]byte{stream[:split], stream[split:]} {
 			if _, err := conn.Write(part); err != nil && len(part) > 0 {
-				break // it has heard enough
+				break // the server has closed the connection
 			}
 		}
-		_ = conn.(*net.TCPConn).CloseWrite() // it may be closed from the other side
-		got, _ := io.ReadAll(conn)           // reset where it ended the connection
+		_ = conn.(*net.TCPConn).CloseWrite() // fails if the server has already closed
+		got, _ := io.ReadAll(conn)           // the server may reset the connection
 		want, endedEarly := expectedReplies(oracle, stream)
 		compareReplies(t, got, want, endedEarly)
 	})
 }
 
-// repliesTo are the replies to the whole messages of a stream, and whether one
-// that gets none ended it.
+// expectedReplies returns the replies to the complete messages in stream, and reports whether a
+// message without a reply ends the connection.
 func expectedReplies(r *Responder, stream []byte) (replies [][]byte, endedEarly bool) {
 	r.beginBatch(time.Now())
 	for len(stream) >= lengthPrefixSize {
@@ -74,8 +73,8 @@ func expectedReplies(r *Responder, stream []byte) (replies [][]byte, endedEarly 
 	return replies, false
 }
 
-// compareReplies compares lengths, headers and questions: a cookie has the time
-// in it. Where the server ended the connection replies may be lost at the end.
+// compareReplies compares only the lengths and headers of the replies, because cookies contain a
+// timestamp. If mayBeIncomplete is set, the last replies may be missing.
 func compareReplies(t *testing.T, got []byte, want [][]byte, mayBeIncomplete bool) {
 	t.Helper()
 	for i, w := range want {

@@ -21,8 +21,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// crowd is a server on loopback whose clients can come from any of its
-// addresses, none of them exempt.
+// startNonExemptServer starts a server on loopback that applies its limits to all client addresses
+// except 127.200.0.0/16.
 func startNonExemptServer(t testing.TB, l serverLimits) *Server {
 	t.Helper()
 	s, err := listen(ServerConfig{
@@ -41,7 +41,7 @@ func startNonExemptServer(t testing.TB, l serverLimits) *Server {
 	return s
 }
 
-// dialFrom connects from an address of loopback.
+// dialFrom opens a TCP connection to s from the loopback address from.
 func dialFrom(t testing.TB, s *Server, from string) net.Conn {
 	t.Helper()
 	conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}).Dial("tcp", s.Addresses()[0].String())
@@ -59,7 +59,7 @@ func TestPrefixLimitEvictsOwnConnections(t *testing.T) {
 	s := startNonExemptServer(t, l)
 	query := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
 	roundTrip := func(conn net.Conn) { conn.Write(query); mustReadMessage(t, conn) }
-	neighbor := dialFrom(t, s, "127.0.2.1") // idle for longer than all others
+	neighbor := dialFrom(t, s, "127.0.2.1") // idle the longest, but in another prefix
 	roundTrip(neighbor)
 	var conns []net.Conn
 	for i := range 12 {
@@ -77,7 +77,7 @@ func TestPrefixLimitEvictsOwnConnections(t *testing.T) {
 	if got := s.Stats().Connections; got != (ConnectionStats{Open: 5, Accepted: 13, Evicted: 8}) {
 		t.Errorf("counted %+v", got)
 	}
-	for range 12 { // an exempt prefix has as many as it likes
+	for range 12 { // an exempt prefix has no connection limit
 		conn := dialFrom(t, s, "127.200.0.1")
 		roundTrip(conn)
 		conns = append(conns, conn)
@@ -103,14 +103,14 @@ func TestIdleConnsAreEvictedBeforeStalled(t *testing.T) {
 	waitFor(t, func() bool { return s.numBusyConns() == 2 })
 	for i, victim := range []net.Conn{idle, stalled[0], stalled[1]} {
 		conn := dialFrom(t, s, fmt.Sprintf("127.0.1.%d", 10+i))
-		conn.Write(query[:5]) // from now on stalled as well
+		conn.Write(query[:5]) // this connection now stalls too
 		expectConnClosed(t, victim)
 		waitFor(t, func() bool { return s.numBusyConns() == 3 && len(s.openConns()) == 3 })
 	}
 }
 
-// stuck is a connection that asks for ever and reads nothing, once the server waits for
-// it to read.
+// dialNonReader opens a connection that sends queries forever and never reads, and waits until the
+// server's write has stalled. The channel is closed when the connection fails.
 func dialNonReader(t *testing.T, s *Server) (conn net.Conn, closed chan struct{}) {
 	t.Helper()
 	conn = mustDial(t, "tcp", s.Addresses()[0])
@@ -136,8 +136,7 @@ func dialNonReader(t *testing.T, s *Server) (conn net.Conn, closed chan struct{}
 	return conn, closed
 }
 
-// Who asks and does not read keeps no place that another wants, and what the kernel
-// keeps for him is bounded.
+// A client that sends queries but does not read can be evicted, and its kernel buffers are limited.
 func TestNonReadingClientIsEvicted(t *testing.T) {
 	l := defaultLimits()
 	l.maxConns, l.stallTimeout, l.writeTimeout, l.maxQueriesPerConn = 1, 20*time.Millisecond, time.Minute, 1<<20
@@ -166,8 +165,8 @@ func TestNonReadingClientIsEvicted(t *testing.T) {
 	}
 }
 
-// Connections are answered in turns, and each gives its turn back: while it waits for
-// its reader, and however it ends.
+// A connection must release the activeConns semaphore while it waits for its client to read, and
+// however it ends.
 func TestActiveConnSlotsAreReleased(t *testing.T) {
 	l := defaultLimits()
 	l.maxActiveConns, l.stallTimeout, l.writeTimeout, l.maxQueriesPerConn = 1, 20*time.Millisecond, time.Minute, 1<<20
@@ -179,15 +178,15 @@ func TestActiveConnSlotsAreReleased(t *testing.T) {
 		other.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 2)))
 		mustReadMessage(t, other)
 	}
-	roundTrip() // while one waits for its reader
+	roundTrip() // while the first connection is blocked in a write
 	broken := mustDial(t, "tcp", s.Addresses()[0])
-	broken.Write([]byte{0, 1, 0}) // gets no reply
+	broken.Write([]byte{0, 1, 0}) // too short to get a reply
 	expectConnClosed(t, broken)
 	conn.Close()
 	<-closed
 	waitFor(t, func() bool { return len(s.activeConns) == 0 })
 	roundTrip()
-	s.activeConns <- struct{}{} // as if another were answered
+	s.activeConns <- struct{}{} // simulate another active connection
 	waiting := mustDial(t, "tcp", s.Addresses()[0])
 	waiting.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 3)))
 	waitFor(t, func() bool { return s.numBusyConns() == 1 })
@@ -200,7 +199,8 @@ func TestActiveConnSlotsAreReleased(t *testing.T) {
 	mustReadMessage(t, waiting)
 }
 
-// Who asks and asks and waits for its turn makes room for who has had none yet.
+// A connection that has been served and is waiting to be served again is evicted in favor of one
+// that has not been served yet.
 func TestServedWaiterIsEvictedForNewConn(t *testing.T) {
 	l := defaultLimits()
 	l.maxConns, l.maxActiveConns = 2, 1
@@ -214,7 +214,7 @@ func TestServedWaiterIsEvictedForNewConn(t *testing.T) {
 		served = append(served, conn)
 	}
 	waitFor(t, func() bool { return s.numBusyConns() == 0 })
-	s.activeConns <- struct{}{} // as if another were answered
+	s.activeConns <- struct{}{} // simulate another active connection
 	t.Cleanup(func() {
 		select {
 		case <-s.activeConns:
@@ -228,10 +228,10 @@ func TestServedWaiterIsEvictedForNewConn(t *testing.T) {
 	first, second := mustDial(t, "tcp", s.Addresses()[0]), mustDial(t, "tcp", s.Addresses()[0])
 	for i, conn := range []net.Conn{first, second} {
 		conn.Write(query)
-		expectConnClosed(t, served[i]) // before there is a turn for it
+		expectConnClosed(t, served[i]) // evicted before a slot is free
 		waitFor(t, func() bool { return s.numBusyConns() == i+1 && len(s.openConns()) == l.maxConns })
 	}
-	expectConnClosed(t, mustDial(t, "tcp", s.Addresses()[0])) // those two wait for their first
+	expectConnClosed(t, mustDial(t, "tcp", s.Addresses()[0])) // rejected, because both connections await their first answer
 	<-s.activeConns
 	mustReadMessage(t, first)
 	mustReadMessage(t, second)
@@ -240,8 +240,8 @@ func TestServedWaiterIsEvictedForNewConn(t *testing.T) {
 	}
 }
 
-// While it waits for its reader a connection holds its replies, and nothing of what it
-// took to make them.
+// A connection that is blocked in a write holds only its replies, and not the responder that built
+// them.
 func TestNonReadingClientsUseLittleMemory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -253,7 +253,7 @@ func TestNonReadingClientsUseLittleMemory(t *testing.T) {
 	heap := func() uint64 {
 		var m runtime.MemStats
 		runtime.GC()
-		runtime.GC() // what pools held for one more
+		runtime.GC() // sync.Pool keeps objects for one more cycle
 		runtime.ReadMemStats(&m)
 		return m.HeapAlloc
 	}
@@ -268,14 +268,14 @@ func TestNonReadingClientsUseLittleMemory(t *testing.T) {
 	}
 }
 
-// The acceptance in short; crowd_lab_test.go has it in full.
+// This is a small version of TestTCPAvailableWithTenThousandConnections.
 func TestTCPAvailableDuringConnectionFlood(t *testing.T) {
 	l := defaultLimits()
 	l.maxConns, l.maxConnsPerPrefix, l.stallTimeout, l.messageTimeout = 128, 32, 20*time.Millisecond, 300*time.Millisecond
 	testConnFlood(t, l, connFloodConfig{idle: 300, slow: 200, prefixes: 20, redialDelay: 200 * time.Millisecond}, 100)
 }
 
-// None of a crowd that asks without a pause waits for a message, ever.
+// Attackers that pipeline queries continuously are never idle, but must still be evicted.
 func TestTCPAvailableDuringPipelinedFlood(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -285,15 +285,15 @@ func TestTCPAvailableDuringPipelinedFlood(t *testing.T) {
 	testConnFlood(t, l, connFloodConfig{greedy: 100, prefixes: 10, redialDelay: 50 * time.Millisecond}, 20)
 }
 
-// crowdOf is connections that are idle, others that stop in the middle of a message,
-// and others that ask all the time, from some prefixes, the client's own among them.
-// Each is opened again a while after it is closed.
+// A connFloodConfig describes an attack with connections that are idle, stall in the middle of a
+// message (slow), or send queries continuously (greedy). They come from several prefixes, including
+// the legitimate client's, and each reconnects after redialDelay when it is closed.
 type connFloodConfig struct {
 	idle, slow, greedy, prefixes int
 	redialDelay                  time.Duration
 }
 
-// testCrowd has a client ask in a crowd.
+// testConnFlood checks that a legitimate client gets its answers during the attack c.
 func testConnFlood(t *testing.T, l serverLimits, c connFloodConfig, numQueries int) {
 	s := startNonExemptServer(t, l)
 	address := s.Addresses()[0].String()
@@ -320,7 +320,7 @@ func testConnFlood(t *testing.T, l serverLimits, c connFloodConfig, numQueries i
 	for range numQueries {
 		client := dns.Client{Net: "tcp", Timeout: 5 * time.Second}
 		m := new(dns.Msg).SetQuestion("short.p-dns.test.", dns.TypeTXT)
-		for range 5 { // as a resolver, it asks again: on a busy machine, it may be the slowest of the crowd, and lose its connection
+		for range 5 { // retry like a resolver, because on a busy machine the client itself may be evicted
 			reply, took, err := client.Exchange(m, address)
 			if err == nil && len(reply.Answer) == 1 {
 				answered++
@@ -334,7 +334,7 @@ func testConnFlood(t *testing.T, l serverLimits, c connFloodConfig, numQueries i
 		}
 	}
 	t.Logf("%d of %d answered, the last after %s; %+v", answered, numQueries, longest, s.Stats().Connections)
-	if answered < numQueries*99/100 { // rounded down: of twenty one may fail
+	if answered < numQueries*99/100 { // rounds down, so one of twenty may fail
 		t.Errorf("%d of %d answered, want 99 of 100: %v", answered, numQueries, failures)
 	}
 	close(stop)
@@ -344,8 +344,8 @@ func testConnFlood(t *testing.T, l serverLimits, c connFloodConfig, numQueries i
 	attackers.Wait()
 }
 
-// attack keeps a connection up that sends some octets and waits, or sends them again
-// and again where they are questions.
+// runAttacker keeps a connection open until stop is closed. It sends data once and waits, or sends
+// it repeatedly if it consists of complete queries.
 func runAttacker(address, from string, data []byte, redialDelay time.Duration, stop <-chan struct{}) {
 	const connTimeout = 2 * time.Second
 	for {
@@ -355,11 +355,11 @@ func runAttacker(address, from string, data []byte, redialDelay time.Duration, s
 			conn.SetDeadline(time.Now().Add(connTimeout))
 			if len(data) > 5 {
 				go io.Copy(io.Discard, conn)
-				for err == nil { // until it is closed
+				for err == nil { // until the connection is closed
 					_, err = conn.Write(data)
 				}
 			}
-			conn.Read(make([]byte, 1)) // likewise
+			conn.Read(make([]byte, 1)) // wait for the server to close it
 			conn.Close()
 		}
 		select {

@@ -11,22 +11,23 @@ import (
 )
 
 const (
-	// streamBuffer is what both kernel buffers of a connection are set to; the kernel
-	// takes twice that. By default a client that does not read could fill megabytes, and
-	// there may be thousands of such. A resolver a tenth of a second away still gets a
-	// thousand answers a second through it.
+	// tcpBufferSize is the size of a connection's send and receive buffers; the kernel doubles it.
+	// With the defaults, each of thousands of clients that do not read could tie up megabytes. A
+	// resolver with a round trip of 100 ms still gets a thousand answers per second.
 	tcpBufferSize = 64 << 10
 
-	// drainAccept is how long a closing listener takes connections that were
-	// established before it closed; what is left then is reset by the kernel.
+	// acceptDrainDuration is how long a closing listener keeps accepting established connections.
+	// The kernel resets those that remain.
 	acceptDrainDuration = 20 * time.Millisecond
-	// lastAccepts is how often that is repeated because more came meanwhile.
+	// maxAcceptDrains limits how often a closing listener extends its drain because more
+	// connections have arrived.
 	maxAcceptDrains = 50
-	// acceptPause follows an accept that failed, mostly for want of descriptors.
+	// acceptRetryDelay is the delay after a failed accept, which usually means that the process is
+	// out of descriptors.
 	acceptRetryDelay = 50 * time.Millisecond
 )
 
-// tcpListener accepts connections of one address.
+// A tcpListener accepts the TCP connections for one address.
 type tcpListener struct {
 	server   *Server
 	listener *net.TCPListener
@@ -45,8 +46,7 @@ func (s *Server) openTCP(address netip.AddrPort) (*tcpListener, error) {
 	return &tcpListener{server: s, listener: l, counters: s.newCounters("tcp", address)}, nil
 }
 
-// boundBuffers bounds the kernel's buffers of a listener's connections, which inherit
-// its settings.
+// limitSocketBuffers sets the buffer sizes of l, which its accepted connections inherit.
 func limitSocketBuffers(l *net.TCPListener) error {
 	raw, err := l.SyscallConn()
 	if err != nil {
@@ -67,7 +67,7 @@ func (l *tcpListener) port() uint16 {
 
 func (l *tcpListener) startDrain() { l.listener.SetDeadline(time.Now().Add(acceptDrainDuration)) }
 
-// pending says whether a connection waits to be accepted.
+// hasPendingConn reports whether a connection is waiting to be accepted.
 func (l *tcpListener) hasPendingConn() (pending bool) {
 	raw, err := l.listener.SyscallConn()
 	if err != nil {
@@ -85,7 +85,7 @@ func (l *tcpListener) run() {
 	for drains := 0; ; {
 		if l.server.waitIfPaused() {
 			if l.server.closing.Load() {
-				return // a successor takes those that wait
+				return // the successor process accepts the pending connections
 			}
 			continue
 		}
@@ -95,9 +95,10 @@ func (l *tcpListener) run() {
 			l.server.admitConn(conn, l.counters)
 		case errors.Is(err, net.ErrClosed):
 			return
-		case l.server.pause.Load() != nil: // park
+		case l.server.pause.Load() != nil: // paused; wait at the top of the loop
 		case l.server.closing.Load():
-			// Those established at the last moment; past that the kernel resets them.
+			// Keep accepting connections that were established at the last moment, because the
+			// kernel resets those left over.
 			if drains++; drains > maxAcceptDrains || l.server.socketsShared.Load() || !l.hasPendingConn() {
 				return
 			}

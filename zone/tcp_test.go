@@ -15,7 +15,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// framed puts messages behind their length prefixes.
+// frameMessages concatenates messages, each preceded by its length as on a TCP connection.
 func frameMessages(messages ...[]byte) []byte {
 	var b []byte
 	for _, m := range messages {
@@ -25,7 +25,7 @@ func frameMessages(messages ...[]byte) []byte {
 	return b
 }
 
-// readMessage reads one message with its prefix.
+// readMessage reads one length-prefixed message.
 func readMessage(conn net.Conn) ([]byte, error) {
 	var prefix [2]byte
 	if _, err := io.ReadFull(conn, prefix[:]); err != nil {
@@ -45,7 +45,7 @@ func mustReadMessage(t testing.TB, conn net.Conn) *dns.Msg {
 	return mustUnpack(t, b)
 }
 
-// ended waits for the other side to end the connection.
+// expectConnClosed checks that the server closes conn without sending more data.
 func expectConnClosed(t testing.TB, conn net.Conn) {
 	t.Helper()
 	n, err := conn.Read(make([]byte, 1))
@@ -82,7 +82,7 @@ func TestSplitMessagesAreAnswered(t *testing.T) {
 	conn := mustDial(t, "tcp", s.Addresses()[0]).(*net.TCPConn)
 	conn.SetNoDelay(true)
 	both := frameMessages(queryWithID(t, "short.p-dns.test.", 1), queryWithID(t, "big.p-dns.test.", 2))
-	for i := range both { // every octet a segment of its own, prefixes too
+	for i := range both { // send each byte, including the length prefixes, in its own segment
 		conn.Write(both[i : i+1])
 	}
 	for want := uint16(1); want <= 2; want++ {
@@ -194,7 +194,7 @@ func TestTricklingDoesNotExtendMessageDeadline(t *testing.T) {
 
 func TestIdleConnectionTimesOut(t *testing.T) {
 	l := defaultLimits()
-	l.idleTimeout = time.Second // a busy machine may send the first message late
+	l.idleTimeout = time.Second // long enough for a busy machine to send the first message
 	s := startTestServer(t, l, "127.0.0.1")
 	conn := mustDial(t, "tcp", s.Addresses()[0])
 	conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 1)))
@@ -216,8 +216,8 @@ func TestWriteTimeoutClosesConnection(t *testing.T) {
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(testTimeout))
 	query := frameMessages(queryWithID(t, "huge.p-dns.test.", 1))
-	// Thirty thousand octets a query and nothing read: the server gives up, and
-	// writing to it fails.
+	// Each reply has 30,000 bytes and none is read, so the server's write times out. It closes the
+	// connection, and writing to it then fails.
 	for err == nil {
 		_, err = conn.Write(query)
 	}
@@ -252,10 +252,10 @@ func TestOldestIdleConnectionIsEvictedFirst(t *testing.T) {
 		conn := mustDial(t, "tcp", s.Addresses()[0])
 		conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", i)))
 		mustReadMessage(t, conn)
-		waitFor(t, func() bool { return s.numBusyConns() == 0 }) // idle from now, in this order
+		waitFor(t, func() bool { return s.numBusyConns() == 0 }) // so that connections become idle in this order
 		conns = append(conns, conn)
 	}
-	// The first in the middle of a message: not idle, so it stays.
+	// Start a message on the oldest connection. It is then not idle, and must not be evicted.
 	message := frameMessages(queryWithID(t, "short.p-dns.test.", 99))
 	conns[0].Write(message[:5])
 	waitFor(t, func() bool { return s.numBusyConns() == 1 })
@@ -271,7 +271,7 @@ func TestOldestIdleConnectionIsEvictedFirst(t *testing.T) {
 		if i == 0 {
 			expectConnClosed(t, conns[1])
 			conns[2].Write(frameMessages(queryWithID(t, "short.p-dns.test.", 7)))
-			mustReadMessage(t, conns[2]) // the others were left alone
+			mustReadMessage(t, conns[2]) // only one connection was evicted
 		}
 	}
 	conns[0].Write(message[5:])
@@ -289,7 +289,7 @@ func TestNewConnRejectedWhenAllAreBusy(t *testing.T) {
 		conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 1)))
 		mustReadMessage(t, conn)
 	}
-	waitFor(t, func() bool { return s.numBusyConns() == 0 }) // and nothing changes their states any more
+	waitFor(t, func() bool { return s.numBusyConns() == 0 }) // the server no longer changes their states after this
 	for _, c := range s.openConns() {
 		c.state.Store(connBusy)
 	}
@@ -301,8 +301,8 @@ func TestQueriesPerConnectionAreLimited(t *testing.T) {
 	l.maxQueriesPerConn = 5
 	s := startTestServer(t, l, "127.0.0.1")
 	conn := mustDial(t, "tcp", s.Addresses()[0])
-	// What was sent too much is read before the end: closing over unread octets
-	// would reset the connection, and a reset overtakes replies.
+	// The server must drain the excess queries. Closing with unread data would reset the
+	// connection, and a reset can discard replies.
 	conn.Write(bytes.Repeat(frameMessages(queryWithID(t, "short.p-dns.test.", 1)), 1000))
 	for range l.maxQueriesPerConn {
 		mustReadMessage(t, conn)
@@ -318,8 +318,8 @@ func TestEachMessageGetsNewDeadline(t *testing.T) {
 	l.messageTimeout = 2 * time.Second
 	s := startTestServer(t, l, "127.0.0.1")
 	conn := mustDial(t, "tcp", s.Addresses()[0])
-	// Each write ends one message and begins the next, so that the connection is
-	// never between messages, for longer than one message may take.
+	// Each write completes one message and begins the next, so the connection stays in mid-message
+	// for longer than the message timeout.
 	message := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
 	conn.Write(message[:5])
 	tick := time.NewTicker(300 * time.Millisecond)

@@ -2,9 +2,10 @@ package zone
 
 import "fmt"
 
-// checkStoredTogether refuses records of one name and type that cannot stand together, such
-// as two SPF records. Each may be right alone, and two people may add one each. The
-// replicated machine calls it (through Render), so a new rule needs a higher Plan.StorageVersion.
+// checkRRsetConflicts returns an error if the records of s are invalid in combination, such as two
+// SPF records, or if s is a CNAME to itself. Two users may each add a record that is valid alone,
+// so the state machine has to check this, through [Render]. A new rule therefore requires a new
+// [Plan.StorageVersion].
 func checkRRsetConflicts(s RRset) error {
 	switch s.Type {
 	case TypeMX:
@@ -23,7 +24,8 @@ func checkRRsetConflicts(s RRset) error {
 	return nil
 }
 
-// checkOneOf refuses a second record of a kind that receivers of mail want once.
+// checkDuplicateMailPolicies returns an error if the TXT RRset s has more than one SPF record or
+// DMARC policy.
 func checkDuplicateMailPolicies(s RRset) error {
 	if len(s.Data) < 2 {
 		return nil

@@ -8,48 +8,48 @@ import (
 	"sync/atomic"
 )
 
-// Tree is the index the query path reads: from a name's hash to the branch that
-// holds it, in shards that are replaced, never edited in sight of a reader.
-// One writer at a time changes it through an Editor; any number of readers look
-// names up meanwhile. A reader may see one change before its neighbour's, never
-// half a branch.
+// An Index maps names to the [Answers] that hold them. It is a hash table whose shards are copied
+// and replaced on every change, so readers need no lock.
+//
+// One writer at a time may change it through an [Editor], concurrently with any number of readers.
+// A reader may see the changes of one commit in any order, but never sees a partly updated Answers
+// value.
 type Index struct {
-	// common is what all branches share. It is published before the shards, so
-	// that a reader who finds a branch finds its pool.
+	// shared is published before the shards, so that a reader that finds a domain also finds its
+	// pool.
 	shared atomic.Pointer[sharedTables]
 	shards [shardCount]atomic.Pointer[shard]
 
-	// ents counts the records of branches below every name that exists only because of
-	// them: see Editor.count. The writer's alone.
+	// entCounts holds, for each name that may be an empty non-terminal, the number of anchors with
+	// records below it. Only the writer uses it; see [Editor.adjustENTCounts].
 	entCounts map[Name]int32
 }
 
-// shardCount is how many parts the index has: with a million domains a part
-// holds some twenty branches, which is what a change copies. The table of parts is
-// 512 KiB in any fleet; four times fewer were no faster to look up in.
+// The index has 65,536 shards. With a million domains a shard holds about twenty entries, which is
+// all that a change has to copy. The shard table always takes 512 KiB; a quarter of that size did
+// not make lookups faster.
 const (
 	shardBits  = 16
 	shardCount = 1 << shardBits
 )
 
-// common is the small part of the index: pools, platform zones, and which
-// numbers of labels anchors have. Immutable.
+// sharedTables holds the part of an [Index] that all domains share. It is immutable once published.
 type sharedTables struct {
 	pools     map[uint32]*Pool
-	platforms []*platformEntry // by number
-	// anchors are the numbers of labels that anchors and platform zones have, and
-	// depths those under whose hash one, or an empty non-terminal, is in the index.
-	// Numbers are never taken out: a stale one costs a probe and nothing else.
+	platforms []*platformEntry // sorted by number
+	// anchorDepths holds the label counts of all anchors and platform zones. hashedDepths holds
+	// those of the anchors and empty non-terminals that are indexed by the hash of their name.
+	// Depths are never removed, because a stale one only costs an extra probe.
 	anchorDepths, hashedDepths depthSet
 }
 
-// labelCounts is a set of numbers of labels.
+// A depthSet is a bit set of name depths (label counts) from 0 to 127.
 type depthSet [2]uint64
 
 func (s *depthSet) add(d int)      { s[d>>6] |= 1 << (d & 63) }
 func (s *depthSet) has(d int) bool { return s[d>>6&1]&(1<<(d&63)) != 0 }
 
-// atMost is the largest number up to d in the set; 0 where there is none.
+// atMost returns the largest depth in the set that does not exceed d, or 0 if there is none.
 func (s *depthSet) atMost(d int) int {
 	if d > 63 {
 		if high := s[1] << (127 - d); high != 0 {
@@ -63,14 +63,14 @@ func (s *depthSet) atMost(d int) int {
 	return 0
 }
 
-// platformEntry is a platform zone with its counter as it is now.
+// A platformEntry is a platform zone together with its current serial.
 type platformEntry struct {
 	*Platform
 	serial    uint32
-	serialTXT wireRRset // the serial: see SerialName
+	serialTXT wireRRset // the serial as a TXT record; see SerialName
 }
 
-// with is the zone with a serial.
+// withSerial returns an index entry for p with the given serial.
 func (p *Platform) withSerial(serial uint32) *platformEntry {
 	return &platformEntry{p, serial, newWireRRset(TypeTXT, TTLSerial, serialTXTData(serial))}
 }
@@ -84,14 +84,14 @@ func (c *sharedTables) findPlatform(number uint32) *platformEntry {
 	return nil
 }
 
-// shard is a part of the index: open addressing with linear probing, as many
-// slots as it needs. Immutable once published.
+// A shard is one part of the [Index]: a hash table with open addressing and linear probing. It is
+// immutable once published.
 type shard struct {
 	slots []indexSlot
 	used  int
 }
 
-// slot is one key of one branch; free where the branch is empty.
+// An indexSlot maps one key to a domain's answers. The slot is free if answers is empty.
 type indexSlot struct {
 	hash    uint64
 	answers Answers
@@ -99,20 +99,20 @@ type indexSlot struct {
 
 func shardIndex(hash uint64) int { return int(hash >> (64 - shardBits)) }
 
-// home is where the probing for a hash begins.
+// homeSlot returns the slot at which probing for hash begins.
 func (s *shard) homeSlot(hash uint64) int {
 	return int(uint64(uint32(hash)) * uint64(len(s.slots)) >> 32)
 }
 
-// NewTree returns an empty tree, which refuses every question.
+// NewIndex returns an empty index, for which every query is answered with REFUSED.
 func NewIndex() *Index {
 	idx := &Index{entCounts: make(map[Name]int32)}
 	idx.shared.Store(&sharedTables{})
 	return idx
 }
 
-// Take shows what another tree holds in place of what was there. No editor of either may be
-// open, and nothing may be done with the other afterwards.
+// ReplaceWith replaces the contents of idx with those of other. Neither index may have an open
+// [Editor], and other must not be used afterwards.
 func (idx *Index) ReplaceWith(other *Index) {
 	idx.shared.Store(other.shared.Load())
 	for i := range idx.shards {
@@ -121,8 +121,8 @@ func (idx *Index) ReplaceWith(other *Index) {
 	idx.entCounts = other.entCounts
 }
 
-// find finds the branch with an anchor of exactly the suffix of d labels, under
-// a key.
+// findAnswers returns the answers stored under key that have an anchor equal to p's suffix at depth
+// d, along with that anchor.
 func (idx *Index) findAnswers(p *hashedName, d int, key uint64) (Answers, anchor, bool) {
 	s := idx.shards[shardIndex(key)].Load()
 	if s == nil {
@@ -144,8 +144,8 @@ func (idx *Index) findAnswers(p *hashedName, d int, key uint64) (Answers, anchor
 	}
 }
 
-// ent says whether the suffix of d labels is an empty non-terminal because of
-// anchors below it.
+// hasENT reports whether p's suffix at depth d is an empty non-terminal because of anchors below
+// it.
 func (idx *Index) hasENT(p *hashedName, d int) bool {
 	key := p.hash[d]
 	s := idx.shards[shardIndex(key)].Load()
@@ -166,8 +166,8 @@ func (idx *Index) hasENT(p *hashedName, d int) bool {
 	}
 }
 
-// Diff says where two trees differ, for tests: nil when every name has the same
-// answers in both.
+// Diff describes the differences between two indexes, or returns nil if they hold the same answers.
+// It is meant for tests.
 func (idx *Index) Diff(other *Index) []string {
 	counts := make(map[indexSlot]int)
 	idx.countSlots(counts, 1)
@@ -187,7 +187,7 @@ func (idx *Index) Diff(other *Index) []string {
 	return append(out, idx.shared.Load().diff(other.shared.Load())...)
 }
 
-// countSlots adds a number to the count of each slot that has a branch.
+// countSlots adds delta to the count of every occupied slot.
 func (idx *Index) countSlots(counts map[indexSlot]int, delta int) {
 	for i := range idx.shards {
 		s := idx.shards[i].Load()

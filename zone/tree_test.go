@@ -13,12 +13,13 @@ import (
 	"pgregory.net/rapid"
 )
 
-// world draws plans that meet each other: few labels, few zones, few tenants.
+// A planGenerator generates random plans from a small set of labels, zones and tenants, so that
+// they often overlap.
 type planGenerator struct {
 	t         *rapid.T
 	platforms []*PlatformPlan
 	pools     []*PoolPlan
-	names     []Name // that records may point at and questions ask for
+	names     []Name // candidates for record targets and query names
 }
 
 func nameOrPanic(text string) Name {
@@ -106,7 +107,7 @@ func (g *planGenerator) drawPool(number uint32) *PoolPlan {
 	return p
 }
 
-// records draws records that are accepted together.
+// generateRRsets returns random RRsets whose combination is accepted.
 func (g *planGenerator) drawRecords(apex Name, owners []string, accepted func([]RRset) bool) []RRset {
 	var sets []RRset
 	for range rapid.IntRange(0, 8).Draw(g.t, "records") {
@@ -123,7 +124,7 @@ func (g *planGenerator) drawRecords(apex Name, owners []string, accepted func([]
 			{TypeHTTPS, "1 " + target}, {TypeHTTPS, "1 ."}, {TypeHTTPS, "0 ."}, {TypeDS, "1 13 1 00112233445566778899AABBCCDDEEFF00112233"}}).Draw(g.t, "type")
 		s, err := ParseRRset(owner, kind.t, TTLMail, []string{kind.v})
 		if err != nil {
-			continue // an alias of itself, or a text where a policy belongs
+			continue // such as a CNAME to itself, or plain text at _dmarc
 		}
 		if next := append(slices.Clone(sets), s); accepted(next) {
 			sets = next
@@ -133,8 +134,8 @@ func (g *planGenerator) drawRecords(apex Name, owners []string, accepted func([]
 	return sets
 }
 
-// plan draws the plan of the i-th domain. Domains never share a target; two to
-// the same zone are not both proven, which used sees to.
+// drawPlan returns a random plan for the i-th domain. It consults and updates used, so that no two
+// domains share a target or are both verified for the same zone.
 func (g *planGenerator) drawPlan(i int, used map[Name]bool) *Plan {
 	p := &Plan{Mode: ModeDelegated, Tenant: rapid.Uint32Range(1, 2).Draw(g.t, "tenant"), Serial: rapid.Uint32().Draw(g.t, "serial"),
 		Pool: rapid.Uint32Range(1, 3).Draw(g.t, "pool"), Attachment: rapid.SliceOfN(rapid.Byte(), 0, 20).Draw(g.t, "attachment")}
@@ -208,7 +209,7 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// domains are the plans of a world as they are now.
+// domainPlans holds the current plan of each generated domain, by its number.
 type domainPlans map[int]*Plan
 
 func (c domainPlans) usedNames(except int) map[Name]bool {
@@ -234,7 +235,8 @@ func (c domainPlans) list() (plans []*Plan) {
 	return plans
 }
 
-// The tree after any changes is the tree built anew from what is left.
+// After any sequence of edits, an index must equal one that is built from the final plans, whether
+// by Put or by bulk loading.
 func TestEditedIndexEqualsRebuiltIndex(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := newPlanGenerator(t)
@@ -278,7 +280,8 @@ func TestEditedIndexEqualsRebuiltIndex(t *testing.T) {
 	})
 }
 
-// change makes n random changes in commits of one to three.
+// applyRandomChanges makes n random changes to idx, spread over several commits, and updates
+// current to match.
 func (g *planGenerator) applyRandomChanges(idx *Index, current domainPlans, n int) {
 	e := idx.Edit()
 	for range n {
@@ -316,7 +319,7 @@ func (g *planGenerator) applyRandomChanges(idx *Index, current domainPlans, n in
 	e.Commit()
 }
 
-// Whatever is asked, the tree says what the plain model says.
+// For random plans and queries, the index must give the same replies as the reference model.
 func TestLookupMatchesReferenceModel(t *testing.T) {
 	types := []Type{TypeA, TypeAAAA, TypeTXT, TypeMX, TypeNS, TypeSOA, TypeCNAME, TypeDS, TypeANY, TypeSRV, TypeHTTPS, TypeHTTPS}
 	rapid.Check(t, func(t *rapid.T) {
@@ -341,7 +344,7 @@ func TestLookupMatchesReferenceModel(t *testing.T) {
 	})
 }
 
-// describe shows the plans of a failure.
+// describe formats the current plans for a failure message.
 func (g *planGenerator) describe(current domainPlans) string {
 	var b strings.Builder
 	for i, p := range current {
@@ -361,8 +364,7 @@ func (g *planGenerator) describe(current domainPlans) string {
 	return b.String()
 }
 
-// TestIDsAreToldFromOtherLabels holds the reading of eight octets at a time to
-// that of one.
+// TestIsIDLabel compares the word-at-a-time check with a simple check of each byte.
 func TestIsIDLabel(t *testing.T) {
 	id := []byte("abcdefghijklmnopqrstuvwxyz")
 	for i := range id {
@@ -382,8 +384,8 @@ func TestIsIDLabel(t *testing.T) {
 	}
 }
 
-// TestHashesDoNotDependOnWhatIsBehind: the tail of a label is read with what
-// follows it where there is room.
+// hashLabel reads past the end of a label if the slice has spare capacity. Those bytes must not
+// affect the hash.
 func TestHashLabelIgnoresSpareCapacity(t *testing.T) {
 	for length := range 64 {
 		label := bytes.Repeat([]byte("x"), length)
@@ -417,8 +419,7 @@ func TestDepthSetIteratesInDescendingOrder(t *testing.T) {
 	}
 }
 
-// TestDeepNamesAreAnsweredAsShallowOnes has names of up to 110 labels, with a cut and a
-// wildcard on the way.
+// The names have up to 110 labels, with a zone cut and a wildcard along the way.
 func TestLookupOfDeepNames(t *testing.T) {
 	chain := func(n int) string { return strings.Repeat("x.", n) }
 	p := delegatedPlan(t, "deep.test", testID)
@@ -456,15 +457,15 @@ func TestLookupOfDeepNames(t *testing.T) {
 	}
 }
 
-// Whatever is put in and taken out, in whatever order and however names fall on
-// each other, what is there is found and nothing else.
+// After any sequence of inserts and removals of colliding keys, a shard must hold exactly the
+// remaining entries.
 func TestShardRandomInsertAndRemove(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
 	for range 200 {
 		s := new(shard)
 		held := make(map[uint64]Answers)
 		for step := range 100 {
-			key := uint64(random.IntN(12)) << 28 // of 2^32: they share homes
+			key := uint64(random.IntN(12)) << 28 // few distinct keys, so that home slots collide
 			if b, ok := held[key]; ok {
 				s.remove(key, b)
 				delete(held, key)

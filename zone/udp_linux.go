@@ -17,53 +17,53 @@ import (
 )
 
 const (
-	// batchSize is how many datagrams one system call receives or sends. Past 64
-	// there is nothing to gain (bench: the call is some percent of the work) and
-	// the first of a batch waits for the last.
+	// batchSize is the number of datagrams that one system call receives or sends. At 64,
+	// benchmarks show the call overhead at a few percent, and larger batches would only delay their
+	// first reply.
 	batchSize = 64
-	// querySize is how much of a datagram is looked at; a longer one is cut off
-	// and gets the FORMERR of a cut-off message.
+	// maxUDPQuerySize is the number of bytes of a datagram that are read. A longer one is truncated
+	// and gets a FORMERR.
 	maxUDPQuerySize = 2048
-	// bufferSize is asked for both socket buffers: at 500,000 queries a second
-	// some 20 ms of them.
+	// udpBufferSize is the requested size of the send and receive buffers. It holds about 20 ms of
+	// traffic at 500,000 queries per second.
 	udpBufferSize = 4 << 20
-	// receiveTries is how often an error of the socket itself is passed over
-	// before waiting for the next datagram.
+	// maxReceiveAttempts limits the consecutive socket errors that a worker ignores before it polls
+	// again.
 	maxReceiveAttempts = 3
-	// pollPause is how long a worker sleeps where it cannot wait for its socket, the
-	// kernel being short of memory.
+	// pollRetryDelay is the delay after poll fails because the kernel is short of memory.
 	pollRetryDelay = time.Millisecond
-	// drainBatches bounds what a closing socket still answers: more than its buffer
-	// holds, since a successor may read it too and let it never be empty.
+	// maxDrainBatches limits the batches that a closing worker answers. It exceeds the capacity of
+	// the receive buffer. The limit is needed because a socket shared with a successor may never
+	// become empty.
 	maxDrainBatches = 1024
 
-	// sharesPorts says that every worker can have a socket of its own.
+	// supportsReusePort reports whether each worker can have its own socket on the same port.
 	supportsReusePort = true
 
-	controlWords = 6 // 48 octets: a header and in6_pktinfo
+	controlWords = 6 // 48 bytes, for a cmsghdr and an in6_pktinfo
 )
 
-// mmsghdr is struct mmsghdr of recvmmsg(2); Go pads it as C does.
+// mmsghdr mirrors struct mmsghdr from recvmmsg(2). Go pads it in the same way as C.
 type mmsghdr struct {
 	header unix.Msghdr
 	length uint32
 }
 
-// udpSocket is a socket that the runtime's poller does not know: a worker waits for
-// it in the kernel. All reading and writing asks not to block.
+// A udpSocket is a UDP socket that is not registered with the runtime's network poller. Its worker
+// waits for it in the kernel, and uses MSG_DONTWAIT for all reads and writes.
 type udpSocket struct {
 	*os.File
 	address netip.AddrPort
 }
 
-// takeUDP makes a socket of conn, which it closes.
+// newUDPSocket returns a udpSocket for a duplicate of conn's descriptor, and closes conn.
 func newUDPSocket(conn *net.UDPConn) (*udpSocket, error) {
 	defer conn.Close()
 	fd, err := dupSocket(conn)
 	if err != nil {
 		return nil, err
 	}
-	// os.NewFile leaves a socket that is not non-blocking out of the poller.
+	// os.NewFile does not add a blocking descriptor to the poller.
 	if err := unix.SetNonblock(fd, false); err != nil {
 		unix.Close(fd)
 		return nil, os.NewSyscallError("fcntl", err)
@@ -71,24 +71,24 @@ func newUDPSocket(conn *net.UDPConn) (*udpSocket, error) {
 	return &udpSocket{File: os.NewFile(uintptr(fd), "udp"), address: toAddrPort(conn.LocalAddr())}, nil
 }
 
-// udpWorker reads one socket and answers, on a thread of its own. Its memory is laid
-// out once; a round receives a batch, answers it and sends what there is to send.
+// A udpWorker answers the queries on one UDP socket, on its own thread. It receives, answers and
+// sends in batches, using buffers that are allocated once.
 type udpWorker struct {
 	server     *Server
 	socket     *udpSocket
 	raw        syscall.RawConn
-	wake       *os.File // an eventfd: ends a wait
+	wake       *os.File // an eventfd that interrupts waitReadable
 	pollFDs    [2]unix.PollFd
 	responder  *Responder
 	counters   *socketCounters
 	isWildcard bool
-	received   int // messages of the last round, whose headers must be set again
+	received   int // size of the last batch, whose headers must be reset
 
 	in, out         [batchSize]mmsghdr
 	inData, outData [batchSize]unix.Iovec
-	from            [batchSize]unix.RawSockaddrInet6 // room for IPv4 too
+	from            [batchSize]unix.RawSockaddrInet6 // also large enough for IPv4
 	control         [batchSize][controlWords]uint64
-	messages        [batchSize][]byte // those of the batch, in queries
+	messages        [batchSize][]byte // the current batch, as slices of queries
 	queries         *[batchSize][maxUDPQuerySize]byte
 	replies         *[batchSize][MaxUDPSize]byte
 }
@@ -126,23 +126,23 @@ func (s *Server) newUDPWorker(socket *udpSocket, address netip.AddrPort) (*udpWo
 	return w, nil
 }
 
-// interrupt ends the worker's wait for a datagram.
-func (w *udpWorker) interrupt() { w.wake.Write([]byte{7: 1}) } // the sum may have any octet order
+// interrupt wakes the worker if it is waiting for a datagram.
+func (w *udpWorker) interrupt() { w.wake.Write([]byte{7: 1}) } // nonzero in either byte order
 
 func (w *udpWorker) close() {
 	w.socket.Close()
 	w.wake.Close()
 }
 
-// shut makes the kernel refuse new datagrams, as if the socket were closed. Those that have arrived can
-// still be read and answered. Without this, a datagram that arrives between the last read and the
-// closing would be lost silently. The trick: a socket that is connected to itself receives from nobody
-// else, but can still send to anybody.
+// stopReceiving makes the kernel refuse new datagrams as if the socket were closed, while those
+// already queued can still be answered. Otherwise a datagram that arrives between the last read and
+// the close would be lost silently. It connects the socket to itself, after which the socket
+// receives from no other address but can still send to any.
 func (w *udpWorker) stopReceiving() {
 	w.raw.Control(func(fd uintptr) {
 		local, err := unix.Getsockname(int(fd))
 		if err != nil {
-			return // the window stays, small as it is
+			return // accept the small chance of losing a datagram
 		}
 		switch a := local.(type) {
 		case *unix.SockaddrInet4:
@@ -158,10 +158,10 @@ func (w *udpWorker) stopReceiving() {
 	})
 }
 
-// run answers until the server ends, not only until it closes: what was on its way into
-// a socket that was just shut has time to arrive. The worker has a thread of its own
-// and waits in the kernel, which wakes it at once and schedules it first (hurry). Behind
-// the runtime's poller an answer could wait 10 ms for a goroutine that computes.
+// run answers queries until the server sets stopReading, which gives datagrams in flight at
+// shutdown time to arrive. The worker locks its thread and waits in the kernel, which wakes it
+// immediately and schedules it first; see raiseThreadPriority. With the runtime's poller, a query
+// could wait 10 ms behind a CPU-bound goroutine.
 func (w *udpWorker) run() {
 	runtime.LockOSThread()
 	raiseThreadPriority()
@@ -169,7 +169,7 @@ func (w *udpWorker) run() {
 	w.raw.Control(func(fd uintptr) {
 		raw, err := w.wake.SyscallConn()
 		if err != nil {
-			return // closed already
+			return // already closed
 		}
 		raw.Control(func(wake uintptr) { w.serve(fd, wake) })
 	})
@@ -181,7 +181,7 @@ func (w *udpWorker) serve(fd, wake uintptr) {
 		switch {
 		case s.waitIfPaused():
 			if s.closing.Load() {
-				return // a successor answers what is there
+				return // the successor process answers the queued datagrams
 			}
 		case s.stopReading.Load():
 			for i := 0; i < maxDrainBatches && w.serveBatch(fd); i++ {
@@ -193,7 +193,7 @@ func (w *udpWorker) serve(fd, wake uintptr) {
 	}
 }
 
-// wait waits for a datagram or for interrupt.
+// waitReadable blocks until a datagram arrives or interrupt is called.
 func (w *udpWorker) waitReadable() {
 	n, err := unix.Poll(w.pollFDs[:], -1)
 	switch {
@@ -205,13 +205,13 @@ func (w *udpWorker) waitReadable() {
 	}
 }
 
-// round answers one batch; false when there is nothing to read.
+// serveBatch answers one batch of datagrams. It returns false if none were queued.
 func (w *udpWorker) serveBatch(fd uintptr) bool {
 	n := w.receiveBatch(fd)
 	if n == 0 {
 		return false
 	}
-	// Two readings of the clock a batch: all its messages have the same time.
+	// The clock is read only twice per batch, so all of its messages share one timestamp.
 	start := time.Now()
 	w.responder.beginBatch(start)
 	w.sendBatch(fd, w.answerBatch(n))
@@ -220,9 +220,9 @@ func (w *udpWorker) serveBatch(fd uintptr) bool {
 	return true
 }
 
-// receive reads up to a batch without waiting. RawSyscall6 keeps the scheduler
-// out of it: the call never blocks, and handing the processor over and back
-// would cost more than it.
+// receiveBatch reads up to batchSize datagrams without blocking and returns their number. It uses
+// RawSyscall6 because the call never blocks, and involving the scheduler would cost more than the
+// call itself.
 func (w *udpWorker) receiveBatch(fd uintptr) int {
 	for i := range w.received {
 		w.in[i].header.Namelen = unix.SizeofSockaddrInet6
@@ -244,7 +244,7 @@ func (w *udpWorker) receiveBatch(fd uintptr) int {
 	return 0
 }
 
-// answer makes the replies to the first n messages and returns their number.
+// answerBatch prepares the replies to the first n messages and returns the number of replies.
 func (w *udpWorker) answerBatch(n int) int {
 	numReplies := 0
 	var from querySource
@@ -278,13 +278,13 @@ func (w *udpWorker) answerBatch(n int) int {
 	return numReplies
 }
 
-// wanted says whether to read a datagram at all, by its source port.
+// shouldAnswer reports whether the source port of message i may receive a reply.
 func (w *udpWorker) shouldAnswer(i int) bool {
-	// The port is at the same place in both families, in network order.
+	// The port is in network byte order, at the same offset in both address families.
 	return !isReflectionPort(binary.BigEndian.Uint16((*[2]byte)(unsafe.Pointer(&w.from[i].Port))[:]))
 }
 
-// source reads the address that message i came from.
+// readSource stores the sender's address of message i in from.
 func (w *udpWorker) readSource(i int, from *querySource) {
 	if w.from[i].Family == unix.AF_INET {
 		ipv4 := (*unix.RawSockaddrInet4)(unsafe.Pointer(&w.from[i]))
@@ -295,9 +295,9 @@ func (w *udpWorker) readSource(i int, from *querySource) {
 	from.length = len(from.address)
 }
 
-// returnFrom turns the packet information of message i into that of its reply:
-// from the address asked, by whatever interface leads back. False where there
-// is none.
+// setReplySource rewrites the packet info of message i, so that the reply is sent from the queried
+// address over whichever interface routes to the client. It returns false if the message has no
+// packet info.
 func (w *udpWorker) setReplySource(i int) bool {
 	h := &w.in[i].header
 	c := (*unix.Cmsghdr)(unsafe.Pointer(h.Control))
@@ -316,8 +316,8 @@ func (w *udpWorker) setReplySource(i int) bool {
 	return false
 }
 
-// send sends the first n replies. One that the kernel refuses is dropped: its
-// sender asks again.
+// sendBatch sends the first n replies. It drops any reply that the kernel rejects; the client will
+// retry.
 func (w *udpWorker) sendBatch(fd uintptr, n int) {
 	for i := 0; i < n; {
 		sent, _, errno := unix.RawSyscall6(unix.SYS_SENDMMSG, fd, uintptr(unsafe.Pointer(&w.out[i])), uintptr(n-i), unix.MSG_DONTWAIT, 0, 0)
@@ -347,7 +347,8 @@ func listenUDP(address netip.AddrPort) (*udpSocket, error) {
 		return nil, err
 	}
 	conn := packets.(*net.UDPConn)
-	if address.Port() == 0 { // only now, or the kernel could choose the port of another server
+	if address.Port() == 0 {
+		// Set SO_REUSEPORT only after binding, or the kernel could pick the port of another server.
 		raw, err := conn.SyscallConn()
 		if err == nil {
 			err = withFD(raw, setReusePort)
@@ -364,7 +365,7 @@ func listenTCP(address netip.AddrPort) (*net.TCPListener, error) {
 	lc := net.ListenConfig{KeepAlive: -1, Control: func(_, _ string, c syscall.RawConn) error {
 		return withFD(c, setReusePort)
 	}}
-	lc.SetMultipathTCP(false) // nothing to gain for one question, and one kernel path less to trust
+	lc.SetMultipathTCP(false) // MPTCP does not help short exchanges and adds kernel attack surface
 	l, err := lc.Listen(context.Background(), networkName("tcp", address), address.String())
 	if err != nil {
 		return nil, err
@@ -384,15 +385,14 @@ func setReusePort(fd int) error {
 }
 
 func setUDPOptions(fd int, ipv4, isWildcard bool) error {
-	// Past net.core.rmem_max only a privileged process gets what it asks for;
-	// any other serves with less.
+	// Only a privileged process can exceed net.core.rmem_max. Others run with a smaller buffer.
 	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, udpBufferSize) != nil {
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, udpBufferSize)
 	}
 	unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUF, udpBufferSize)
 
-	// OMIT ignores forged "packet too big" messages, which would have our answers
-	// cut into fragments that can be replaced (RFC 9715 section 3.1).
+	// PMTUDISC_OMIT ignores ICMP "packet too big" messages, which an attacker could forge to make
+	// the kernel fragment replies and then spoof a fragment (RFC 9715, section 3.1).
 	if ipv4 {
 		unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_OMIT)
 	} else {

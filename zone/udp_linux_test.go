@@ -12,7 +12,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// idleWorker is a worker whose socket fills up until the test runs a round.
+// newIdleWorker returns a worker that is not running, so datagrams queue in its socket until the
+// test serves them.
 func newIdleWorker(t *testing.T, address string) *udpWorker {
 	t.Helper()
 	s := newServer(ServerConfig{Index: newPacketTestIndex(t), Logger: slog.New(slog.DiscardHandler)}, defaultLimits())
@@ -38,7 +39,7 @@ func (w *udpWorker) serveQueuedBatches() (n int) {
 	return n
 }
 
-// A batch mixes clients, replies of all lengths and messages without any.
+// The batches mix clients, replies of different lengths, and messages that get no reply.
 func TestBatchRepliesReachTheirSenders(t *testing.T) {
 	for _, address := range []string{"127.0.0.1", "0.0.0.0", "::1", "::"} {
 		t.Run(address, func(t *testing.T) { testBatch(t, address) })
@@ -46,7 +47,7 @@ func TestBatchRepliesReachTheirSenders(t *testing.T) {
 }
 
 func testBatch(t *testing.T, address string) {
-	const clients, perClient = 7, 20 // with what gets no reply some five batches
+	const clients, perClient = 7, 20 // several batches in total
 	w := newIdleWorker(t, address)
 	to := w.socket.address
 	if a := to.Addr(); a.IsUnspecified() && a.Is4() {
@@ -87,8 +88,7 @@ func testBatch(t *testing.T, address string) {
 	}
 }
 
-// A datagram in the queue of a socket that is closing was accepted: it gets its
-// reply.
+// A datagram that is already queued when the server closes must still be answered.
 func TestClosingWorkerAnswersQueuedDatagrams(t *testing.T) {
 	w := newIdleWorker(t, "127.0.0.1")
 	conn := mustDial(t, "udp", w.socket.address)
@@ -128,8 +128,8 @@ func TestServeBatchDoesNotAllocate(t *testing.T) {
 }
 
 func TestSuccessorAnswersQueuedDatagram(t *testing.T) {
-	idle := newIdleWorker(t, "127.0.0.1")    // nobody reads it: the question waits
-	for !isFreeForTCP(idle.socket.address) { // its port was chosen for UDP alone
+	idle := newIdleWorker(t, "127.0.0.1")    // not running, so the query stays queued
+	for !isFreeForTCP(idle.socket.address) { // the port was only checked for UDP
 		idle = newIdleWorker(t, "127.0.0.1")
 	}
 	first := idle.server

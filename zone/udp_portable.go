@@ -9,16 +9,15 @@ import (
 	"time"
 )
 
-// querySize is how much of a datagram is looked at.
+// maxUDPQuerySize is the number of bytes of a datagram that are read.
 const maxUDPQuerySize = 2048
 
-// sharesPorts says that every worker can have a socket of its own.
+// supportsReusePort reports whether each worker can have its own socket on the same port.
 const supportsReusePort = false
 
-// udpWorker is the fallback for systems other than Linux, enough to try authd
-// there: one datagram a system call, one socket an address, and no word from the kernel about which of a
-// wildcard's addresses was asked, so that the system chooses where a reply comes
-// from.
+// A udpWorker answers the queries on one UDP socket. This fallback for systems other than Linux is
+// only good enough to try authd. It uses one socket per address and one system call per datagram,
+// and lets the system choose the source address of replies from a wildcard socket.
 type udpWorker struct {
 	server    *Server
 	socket    *udpSocket
@@ -26,7 +25,7 @@ type udpWorker struct {
 	counters  *socketCounters
 }
 
-// udpSocket is a socket with the address it has.
+// A udpSocket is a UDP socket together with its local address.
 type udpSocket struct {
 	*net.UDPConn
 	address netip.AddrPort
@@ -48,7 +47,7 @@ func (s *Server) newUDPWorker(socket *udpSocket, address netip.AddrPort) (*udpWo
 	return &udpWorker{server: s, socket: socket, responder: s.makeResponder(), counters: s.newCounters("udp", address)}, nil
 }
 
-// interrupt ends the worker's wait for a datagram.
+// interrupt wakes the worker if it is waiting for a datagram.
 func (w *udpWorker) interrupt() { w.socket.SetReadDeadline(time.Unix(1, 0)) }
 
 func (w *udpWorker) close() { w.socket.Close() }
@@ -71,7 +70,7 @@ func (w *udpWorker) run() {
 		case w.server.closing.Load() || errors.Is(err, net.ErrClosed):
 			return
 		default:
-			continue // of one datagram: too long for us, or its sender is gone
+			continue // the error concerns one datagram: it was too long, or its sender is gone
 		}
 		start := time.Now()
 		w.responder.beginBatch(start)

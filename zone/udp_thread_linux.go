@@ -4,23 +4,23 @@ package zone
 
 import "golang.org/x/sys/unix"
 
-// What still makes an answer wait, on a node with one processor: the kernel lets a worker
-// go first only if it is owed time, and Go's collector stops all goroutines for a moment.
-// Together these are 2 to 3.5 ms for the slowest answers during an import.
+// On a node with one CPU, two sources of latency remain: the kernel only runs a waking worker first
+// if it is owed CPU time, and Go's garbage collector briefly stops all goroutines. Together they
+// delay the slowest replies by 2 to 3.5 ms during an import.
 //
-// Two remedies were tried and left out. Real-time priority is not safe: Go's runtime can
-// spin forever while it waits for a thread that this one keeps from the processor. The idle
-// class for all other threads would let a flood of queries stop the cluster. Figures:
-// bench/RESULTS.md, "Answers beside other work".
+// Two remedies were tried and rejected. Real-time priority is unsafe, because the Go runtime can
+// spin forever while waiting for a thread that the worker starves. Moving all other threads to the
+// idle class would let a query flood stall the cluster. For measurements, see "Answers beside other
+// work" in bench/RESULTS.md.
 
-// workerSlice is what a DNS worker takes at a time, in nanoseconds: the least the
-// kernel grants. From Linux 6.12 on a thread that wakes up with a shorter slice than
-// the one that runs goes before it; older kernels pass over it.
+// workerTimeSlice is the scheduler time slice of a UDP worker in nanoseconds, the smallest that the
+// kernel allows. Since Linux 6.12, a waking thread preempts one with a longer slice. Older kernels
+// ignore the setting.
 const workerTimeSlice = 100_000
 
-// hurry has the kernel's scheduler let the calling thread go soon when it wakes up. It
-// takes no more of the processor for that than its share, and no right is needed. A
-// thread for which somebody chose a policy is left alone.
+// raiseThreadPriority asks the kernel to schedule the calling thread promptly when it wakes, by
+// shortening its time slice. That needs no privileges and does not increase the thread's share of
+// the CPU. It leaves a thread with a non-default scheduling policy unchanged.
 func raiseThreadPriority() {
 	attr, err := unix.SchedGetAttr(0, 0)
 	if err != nil || attr.Policy != unix.SCHED_NORMAL {

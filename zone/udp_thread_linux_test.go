@@ -10,7 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// onOwnThread runs f on a thread that ends with it.
+// onOwnThread runs f on a thread that exits afterwards, so that its scheduling attributes affect no
+// other test.
 func onOwnThread(f func()) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -34,7 +35,7 @@ func TestRaiseThreadPriorityOnlyShortensSlice(t *testing.T) {
 		if after.Policy != before.Policy || after.Nice != before.Nice {
 			t.Errorf("policy %d nice %d, want as before: %d and %d", after.Policy, after.Nice, before.Policy, before.Nice)
 		}
-		// A kernel before 6.12 tells no slice and takes none.
+		// Kernels before 6.12 neither report nor accept a time slice.
 		if before.Runtime != 0 && after.Runtime != workerTimeSlice {
 			t.Errorf("a slice of %d ns, want %d", after.Runtime, workerTimeSlice)
 		}

@@ -11,10 +11,10 @@ import (
 	"golang.org/x/net/idna"
 )
 
-// ParseOwner reads the name of a record in a zone as people write it: "@" for the zone
-// itself, a name relative to it, or a whole one. One outside the zone is only taken for a
-// whole one if it has its final dot. It refuses what nobody can ask for, and says what to write. An octet that hosts do not have is taken
-// where it is escaped (RFC 1035 section 5.1): then it is meant.
+// ParseOwner parses the owner name of a record in the zone at apex, as a user writes it: "@" for
+// the apex, a relative name, or a full name. A name outside the zone counts as a full name only if
+// it has a trailing dot, and is then rejected. Characters that are not valid in host names must be
+// escaped (RFC 1035, section 5.1). Errors suggest a correction.
 func ParseOwner(text string, apex Name) (Name, error) {
 	if text == "@" {
 		return apex, nil
@@ -24,13 +24,14 @@ func ParseOwner(text string, apex Name) (Name, error) {
 	if err != nil {
 		return "", err
 	}
-	if text == "." || hasTrailingDot(text) || n.In(apex) { // www.customer.example in customer.example is a whole name
+	if text == "." || hasTrailingDot(text) || n.In(apex) { // within the zone, a full name needs no trailing dot
 		if !n.In(apex) {
 			return "", fmt.Errorf("%s is outside %s", quoteInput(text), apex)
 		}
 		return n, nil
 	}
-	// A mistake that zone files make famous: the zone's name is appended once more.
+	// Catch the classic zone file mistake of a full name without its trailing dot, to which the
+	// origin would be appended.
 	for ancestor := apex; ancestor.NumLabels() > 1; ancestor = ancestor.Parent() {
 		if n.In(ancestor) {
 			return "", fmt.Errorf("%s is relative to %s and would become %s.%s: write it without %s, or the whole name with a final dot",
@@ -40,17 +41,17 @@ func ParseOwner(text string, apex Name) (Name, error) {
 	return ParseName(text + "." + apex.String())
 }
 
-// endsInDot says whether a text ends in a dot that is not escaped.
+// hasTrailingDot reports whether text ends in an unescaped dot.
 func hasTrailingDot(text string) bool {
 	before := strings.TrimSuffix(text, ".")
 	escapes := len(before) - len(strings.TrimRight(before, `\`))
 	return before != text && escapes%2 == 0
 }
 
-// parseWritten is ParseName for a name that a person wrote: it refuses what they cannot
-// have meant.
+// parseUserName is like [ParseName] for user input. It also rejects text that is almost certainly a
+// mistake, such as a URL or a misplaced asterisk.
 func parseUserName(text string) (Name, error) {
-	// 2.0.0.127 below a block list is a name that is asked for (RFC 5782 section 2.1).
+	// Allow all-numeric names such as 2.0.0.127, which DNS block lists use (RFC 5782, section 2.1).
 	if problem := nonNameProblem(text); problem != "" && !allDigits(strings.ReplaceAll(text, ".", "")) {
 		return "", fmt.Errorf("%s: %s", quoteInput(text), problem)
 	}
@@ -63,7 +64,7 @@ func parseUserName(text string) (Name, error) {
 			return "", fmt.Errorf(`%s: %s is the character %c, which needs no escape: write %c, or * where an export meant that by \052`, quoteInput(text), text[i:i+size], c, c)
 		case c == '*' && size == 1 && (i != 0 || len(text) > 1 && text[1] != '.'):
 			return "", fmt.Errorf("%s: a * stands for names only as the whole first label (RFC 4592 section 2.1.1): write *.example.net, or \\* for the character", quoteInput(text))
-		case size == 1 && !isHostChar(c) && c != '*' && c != '/': // / is in names of RFC 2317
+		case size == 1 && !isHostChar(c) && c != '*' && c != '/': // RFC 2317 names contain a slash
 			return "", fmt.Errorf("%s: %q cannot be in a name: leave it out", quoteInput(text), c)
 		}
 		i += size
@@ -71,8 +72,9 @@ func parseUserName(text string) (Name, error) {
 	return ParseName(text)
 }
 
-// noName says why a text is not a name, where it is something else that people write in
-// the place of one, and what to write instead. It is empty for what may be a name.
+// nonNameProblem detects text that users commonly enter in place of a name, such as an IP address,
+// URL or mail address, and returns advice on how to correct it. It returns "" if text may be a
+// name.
 func nonNameProblem(text string) string {
 	text = strings.TrimSuffix(text, ".")
 	if _, err := netip.ParseAddr(strings.Trim(text, "[]")); err == nil {
@@ -90,14 +92,14 @@ func nonNameProblem(text string) string {
 	if host, port, ok := cutLast(text, ':'); ok && host != "" && port != "" && allDigits(port) {
 		return "a port is not a part of a name: write " + suggestHost(host)
 	}
-	// 0/25.2.0.192.in-addr.arpa is a name (RFC 2317), www.example.net/path is not.
+	// 0/25.2.0.192.in-addr.arpa is a name (RFC 2317), but www.example.net/path is not.
 	if host, _, ok := strings.Cut(text, "/"); ok && !allDigits(host[strings.LastIndexByte(host, '.')+1:]) {
 		return "a path is not a part of a name: write " + suggestHost(host)
 	}
 	return ""
 }
 
-// hostIn is the name in what follows the scheme of a URL, for people to read.
+// suggestHost returns the host name to suggest in an error message, given a URL without its scheme.
 func suggestHost(text string) string {
 	text = urlHost(text)
 	if _, err := netip.ParseAddr(strings.Trim(text, "[]")); err == nil || text == "" {
@@ -106,7 +108,7 @@ func suggestHost(text string) string {
 	return strings.Trim(quoteInput(text), `"`)
 }
 
-// hostPart is text without the user, port, path and query of a URL.
+// urlHost returns the host of a URL without a scheme, by removing its user, port, path and query.
 func urlHost(text string) string {
 	if sep := strings.IndexAny(text, "/?#"); sep >= 0 {
 		text = text[:sep]
@@ -128,12 +130,12 @@ func cutLast(text string, sep byte) (before, after string, ok bool) {
 
 func allDigits(text string) bool { return strings.Trim(text, "0123456789") == "" }
 
-// noLabels is what aLabels gives for a name that has no such form.
+// invalidALabels is the placeholder that toALabels returns for a name that cannot be converted.
 const invalidALabels = "xn--…"
 
-// aLabels is an internationalised name in the form that DNS has (RFC 5891 section 4),
-// for people to read. It follows the Unicode tables of this binary, so nothing that the
-// replicated machine does may depend on it.
+// toALabels converts an internationalized name to its ASCII form (RFC 5891, section 4). The result
+// depends on the Unicode tables in this binary, so the behavior of the state machine must not
+// depend on it.
 func toALabels(text string) string {
 	profile := idna.New(idna.MapForLookup(), idna.StrictDomainName(false))
 	name, err := profile.ToASCII(text)
@@ -143,14 +145,16 @@ func toALabels(text string) string {
 	return name
 }
 
-// ReadHost reads the name of a host or domain as people write it. Other than ParseHost, it takes what HostText does.
+// ParseHostInput parses a host or domain name that a user typed or pasted. It applies
+// [NormalizeHostInput] and then [ParseHost].
 func ParseHostInput(text string) (Name, error) { return ParseHost(NormalizeHostInput(text)) }
 
-// HostText is the name in what a person typed or pasted: it takes blanks around the name, an international name, a mail
-// address and the address of a web page. Nothing that the replicated machine does may depend on it: see aLabels.
+// NormalizeHostInput extracts a host name from user input. It trims white space, takes the domain
+// of a mail address or URL, and converts an internationalized name to ASCII. The result depends on
+// the Unicode tables in this binary, so the state machine must not call it.
 func NormalizeHostInput(text string) string {
 	text = strings.TrimFunc(text, func(c rune) bool { return unicode.IsSpace(c) || unicode.Is(unicode.Cf, c) })
-	if a, err := mail.ParseAddress(text); err == nil { // as mail programs copy it, with a name
+	if a, err := mail.ParseAddress(text); err == nil { // also accepts a display name, as copied from a mail client
 		text = a.Address
 	}
 	if _, rest, ok := strings.Cut(text, "://"); ok {
@@ -162,13 +166,15 @@ func NormalizeHostInput(text string) string {
 	return toASCIIName(text)
 }
 
-// ParseMailDomain reads the domain of a mail address. Other than ParseHost, it takes an international name in either
-// form, because a mail server asks for what stands in From: (RFC 6532 section 3.2).
+// ParseMailDomain parses the domain of a mail address. Unlike [ParseHost], it also accepts
+// internationalized names in Unicode, because mail servers pass on the From header as written (RFC
+// 6532, section 3.2).
 func ParseMailDomain(text string) (Name, error) {
 	return ParseHost(toASCIIName(text))
 }
 
-// inASCII is an international name as DNS has it. Other texts stay.
+// toASCIIName converts an internationalized name to its ASCII form. It returns text unchanged if it
+// is already ASCII or cannot be converted.
 func toASCIIName(text string) string {
 	if !strings.ContainsFunc(text, func(c rune) bool { return c > unicode.MaxASCII }) {
 		return text
@@ -179,7 +185,7 @@ func toASCIIName(text string) string {
 	return text
 }
 
-// raw is a name with its octets as they are, dots between the labels.
+// unescapedString returns the labels of n joined by dots, without escaping or a trailing dot.
 func (n Name) unescapedString() string {
 	var b strings.Builder
 	for rest := n; len(rest) > 1; rest = rest.Parent() {

@@ -52,7 +52,7 @@ func TestParseHostInput(t *testing.T) {
 	}
 }
 
-// Some DNS panels show a text in several strings without its outer quotes.
+// Some DNS control panels show a TXT value of several strings without its outer quotes.
 func TestParseTXTWithoutOuterQuotes(t *testing.T) {
 	for text, want := range map[string]string{
 		`v=DKIM1; p=AB" "CD`:     `v=DKIM1; p=ABCD`,
@@ -94,8 +94,8 @@ func FuzzOwner(f *testing.F) {
 	})
 }
 
-// Octets of any type are checked without a fault of our own, and what is accepted is
-// shown in a form that reads back.
+// FuzzRecordData checks that validating arbitrary RDATA never panics, and that accepted data
+// survives formatting and parsing.
 func FuzzRecordData(f *testing.F) {
 	for _, s := range must(ParseRRset("\x01a\x00", TypeTXT, 300, []string{"v=spf1 a:%{d}/24//64 -all", "v=spf"})).Data {
 		f.Add(uint16(TypeTXT), s)
