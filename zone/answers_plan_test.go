@@ -101,7 +101,7 @@ func parseScenario(t *testing.T, text string) *scenario {
 		case fields[0] == "cname":
 			parseIndented = s.addCNAMEDomain(t, fields[1:])
 		default:
-			t.Fatalf("line %d: %q is no directive", i+1, line)
+			t.Fatalf("line %d: unknown directive %q", i+1, line)
 		}
 	}
 	return s
@@ -221,7 +221,7 @@ func (s *scenario) addPool(t *testing.T, fields []string) func([]string, string)
 		case "caa":
 			p.CAA = append(p.CAA, strings.TrimPrefix(line, "caa "))
 		default:
-			t.Fatalf("%q is nothing that a pool has", line)
+			t.Fatalf("unknown pool setting %q", line)
 		}
 	}
 }
@@ -300,7 +300,7 @@ func (s *scenario) addCNAMEDomain(t *testing.T, fields []string) func([]string, 
 		case "dmarc":
 			p.DMARC = strings.TrimPrefix(line, "dmarc ")
 		default:
-			t.Fatalf("%q is nothing that a domain in CNAME mode has", line)
+			t.Fatalf("unknown setting %q for a domain in CNAME mode", line)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-var update = flag.Bool("update", false, "write the replies of testdata/answers anew")
+var update = flag.Bool("update", false, "rewrite the expected replies in testdata/answers")
 
 const answersDir = "../testdata/answers"
 
@@ -25,7 +25,7 @@ const answersDir = "../testdata/answers"
 func TestAnswers(t *testing.T) {
 	files, err := filepath.Glob(filepath.Join(answersDir, "*.txt"))
 	if err != nil || len(files) < 60 {
-		t.Fatalf("%d behaviours in %s: %v", len(files), answersDir, err)
+		t.Fatalf("Glob(%s) found %d scenarios, error %v; want at least 60", answersDir, len(files), err)
 	}
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
@@ -43,11 +43,11 @@ func runScenario(t *testing.T, file string) {
 	text := string(raw)
 	if first, _, _ := strings.Cut(text, "\n"); !strings.HasPrefix(first, "# ") ||
 		!strings.Contains(first, "RFC ") && !strings.Contains(first, "ARCHITECTURE") {
-		t.Errorf("the first line cites no clause: %q", first)
+		t.Errorf("first line = %q, want a comment that cites an RFC or ARCHITECTURE", first)
 	}
 	s := parseScenario(t, text)
 	if len(s.questions) == 0 {
-		t.Fatal("nothing is asked")
+		t.Fatal("scenario has no queries")
 	}
 	idx := s.buildIndex(t)
 	if *update {
@@ -63,7 +63,7 @@ func runScenario(t *testing.T, file string) {
 	for _, q := range s.questions {
 		for _, transport := range q.transports {
 			m := scenarioQuery(q, transport)
-			checkScenarioReply(t, q, transport+" look-up", m, replyInProcess(t, idx, m, transport == "tcp"))
+			checkScenarioReply(t, q, transport+" responder", m, replyInProcess(t, idx, m, transport == "tcp"))
 			checkScenarioReply(t, q, transport+" socket", m, exchangeOverSocket(t, server.Addresses()[0].String(), m, transport == "tcp"))
 		}
 	}
@@ -92,7 +92,7 @@ func replyInProcess(t *testing.T, idx *Index, m *dns.Msg, tcp bool) *dns.Msg {
 		t.Fatalf("unpacking %x: %v", out, err)
 	}
 	if limit := map[bool]int{true: MaxTCPSize, false: MaxUDPSize}[tcp]; len(out) > limit || m.IsEdns0() == nil && len(out) > MinUDPSize {
-		t.Errorf("a reply of %d octets", len(out))
+		t.Errorf("reply has %d bytes, want at most %d with EDNS and %d without", len(out), limit, MinUDPSize)
 	}
 	return reply
 }
@@ -105,7 +105,7 @@ func exchangeOverSocket(t *testing.T, address string, m *dns.Msg, tcp bool) *dns
 	}
 	reply, _, err := client.Exchange(m, address)
 	if err != nil && (reply == nil || !reply.Truncated) {
-		t.Fatalf("asking over %s: %v", client.Net, err)
+		t.Fatalf("Exchange over %s: %v", client.Net, err)
 	}
 	return reply
 }
@@ -124,11 +124,11 @@ func checkScenarioReply(t *testing.T, q scenarioQuestion, transport string, m, r
 	}
 	switch {
 	case reply.Id != m.Id || !reply.Response || reply.RecursionAvailable || reply.RecursionDesired:
-		t.Errorf("line %d, by %s: header %v", q.line, transport, reply.MsgHdr)
+		t.Errorf("line %d, %s: header = %v, want the query's ID and QR, without RA or RD", q.line, transport, reply.MsgHdr)
 	case len(reply.Question) != 1 || reply.Question[0] != m.Question[0]:
-		t.Errorf("line %d, by %s: the question is repeated as %v", q.line, transport, reply.Question)
+		t.Errorf("line %d, %s: question = %v, want %v", q.line, transport, reply.Question, m.Question)
 	case (reply.IsEdns0() == nil) != (m.IsEdns0() == nil):
-		t.Errorf("line %d, by %s: EDNS answered %v", q.line, transport, reply.IsEdns0())
+		t.Errorf("line %d, %s: OPT = %v, want one only if the query has one", q.line, transport, reply.IsEdns0())
 	}
 }
 

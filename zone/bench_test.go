@@ -22,7 +22,7 @@ func BenchmarkParse(b *testing.B) {
 func BenchmarkReply(b *testing.B) {
 	idx := newPacketTestIndex(b)
 	for _, c := range []struct{ name, qname string }{
-		{"answer", "key.p-dns.test."}, {"no name", "none.p-dns.test."}, {"refused", "elsewhere.test."},
+		{"answer", "key.p-dns.test."}, {"NXDOMAIN", "none.p-dns.test."}, {"refused", "elsewhere.test."},
 	} {
 		b.Run(c.name, func(b *testing.B) {
 			message := packTestQuery(b, c.qname, dns.TypeTXT, withEDNS(1232))

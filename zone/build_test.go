@@ -35,14 +35,14 @@ func TestRenderRejectsHashCollisions(t *testing.T) {
 		p.Records = append(p.Records, s)
 		_, err := Render(p)
 		if rejected := err != nil; rejected != (i == maxHashCollisions) {
-			t.Errorf("%d names: %v", i+1, err)
+			t.Errorf("Render with %d colliding names: error = %v, want one only above %d", i+1, err, maxHashCollisions)
 		} else if rejected && !strings.Contains(err.Error(), "hash") {
-			t.Error(err)
+			t.Errorf("Render error = %q, want it to mention the hash", err)
 		}
 	}
 	for _, s := range p.Records[1:] {
 		if NameHash(s.Owner) != NameHash(p.Records[0].Owner) {
-			t.Fatalf("%s and %s have two hashes: the test makes others than it says", s.Owner, p.Records[0].Owner)
+			t.Fatalf("NameHash(%s) != NameHash(%s), want a collision", s.Owner, p.Records[0].Owner)
 		}
 	}
 }
@@ -52,7 +52,7 @@ func TestRenderLimitsTypesPerName(t *testing.T) {
 	for i := range maxTypesPerName + 1 {
 		p.Records = append(p.Records, RRset{mustParseName(t, "a.send.customer.test"), Type(65280 + i), 300, [][]byte{{0}}})
 		if _, err := Render(p); (err != nil) != (i == maxTypesPerName) || err != nil && !strings.Contains(err.Error(), "at most 32") {
-			t.Errorf("%d types: %v", i+1, err)
+			t.Errorf("Render with %d types: error = %v, want a limit error only above %d", i+1, err, maxTypesPerName)
 		}
 	}
 }
@@ -65,7 +65,7 @@ func TestRenderLimitsNamesPerZone(t *testing.T) {
 		p.Records = append(p.Records, mustRRset(t, deep(i)+".send.customer.test", TypeA, 300, "192.0.2.1"))
 	}
 	if _, err := Render(p); err == nil || !strings.Contains(err.Error(), "fewer labels") {
-		t.Errorf("%d names: %v", len(p.Records)*111, err)
+		t.Errorf("Render with %d names: error = %v, want the name limit error", len(p.Records)*111, err)
 	}
 	p.Records = p.Records[:maxZoneNames/120]
 	b, err := Render(p)
@@ -77,13 +77,13 @@ func TestRenderLimitsNamesPerZone(t *testing.T) {
 	e.Put("", b)
 	e.Commit()
 	if m := replyFromIndex(t, idx, packTestQuery(t, deep(3)+".send.customer.test.", dns.TypeA), true); len(m.Answer) != 1 {
-		t.Errorf("%s", m)
+		t.Errorf("reply for a deep name = %s, want 1 answer", m)
 	}
 	plan := testPlatform(t)
 	for i := range maxPlatformNames/110 + 2 {
 		plan.Records = append(plan.Records, mustRRset(t, deep(i)+".p.example", TypeA, 300, "192.0.2.1"))
 	}
 	if _, err := RenderPlatform(plan); err == nil || !strings.Contains(err.Error(), "fewer labels") {
-		t.Errorf("platform zone of %d names: %v", len(plan.Records)*111, err)
+		t.Errorf("RenderPlatform with %d names: error = %v, want the name limit error", len(plan.Records)*111, err)
 	}
 }

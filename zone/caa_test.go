@@ -54,11 +54,11 @@ func TestPoolCAAOverridesCustomerCAA(t *testing.T) {
 		r := NewResponder(idx, "")
 		for _, host := range []string{"links.customer.test", "click.send.customer.test"} {
 			if got := relevantCAA(t, r, customerDNS, host); got != want {
-				t.Errorf("the pool names %q: the CA finds %q for %s, want %q", poolCA, got, host, want)
+				t.Errorf("with pool CA %q: relevant CAA = %q for %s, want %q", poolCA, got, host, want)
 			}
 		}
 		if got := relevantCAA(t, r, customerDNS, "www.customer.test"); got != "customers-ca.example" {
-			t.Errorf("the customer's other hosts changed: %q", got)
+			t.Errorf("relevant CAA for www.customer.test = %q, want customers-ca.example", got)
 		}
 	}
 }
@@ -66,7 +66,7 @@ func TestPoolCAAOverridesCustomerCAA(t *testing.T) {
 func TestCAAIssuerValidation(t *testing.T) {
 	for _, good := range []string{"letsencrypt.org", "ca.example; accounturi=https://ca.example/acct/1", "ca.example;validationmethods=http-01,tls-alpn-01; account=230123"} {
 		if err := CheckCAAIssuer(good); err != nil {
-			t.Errorf("%s: %v", good, err)
+			t.Errorf("CheckCAAIssuer(%s) = %v, want nil", good, err)
 		}
 	}
 	for bad, wantErr := range map[string]string{
@@ -83,12 +83,12 @@ func TestCAAIssuerValidation(t *testing.T) {
 		"ca.exämple":                  "printable ASCII",
 	} {
 		if err := CheckCAAIssuer(bad); err == nil || !strings.Contains(err.Error(), wantErr) {
-			t.Errorf("%q: %v, want %q", bad, err, wantErr)
+			t.Errorf("CheckCAAIssuer(%q) = %v, want an error containing %q", bad, err, wantErr)
 		}
 	}
 	pool := testPool(t)
 	pool.CAA, pool.TrackingAddresses, pool.TrackingCNAME = []string{"ca.example"}, nil, mustParseName(t, "edge.example")
 	if _, err := RenderPool(pool); err == nil {
-		t.Error("a pool has CAA records beside a CNAME")
+		t.Error("RenderPool with CAA records beside a CNAME succeeded, want an error")
 	}
 }

@@ -41,7 +41,7 @@ func CatalogMember(label string, apex Name) RRset {
 func catalogChild(labels ...string) Name {
 	n, err := CatalogName.Child(labels...)
 	if err != nil {
-		panic(fmt.Sprintf("a name in the catalog: %v", err)) // callers only pass short labels
+		panic(fmt.Sprintf("invalid catalog zone name: %v", err)) // callers only pass short labels
 	}
 	return n
 }

@@ -42,7 +42,7 @@ func (q Question) packQuery(id uint16) ([]byte, error) {
 	m.Id, m.RecursionDesired = id, false
 	wire, err := m.Pack()
 	if err != nil {
-		return nil, fmt.Errorf("asking for %s: %w", q, err)
+		return nil, fmt.Errorf("pack query for %s: %w", q, err)
 	}
 	return wire, nil
 }
@@ -95,7 +95,7 @@ func (c *Client) Query(ctx context.Context, server string, questions []Question)
 		batch := questions[:min(len(questions), maxQueriesPerBatch)]
 		batchReplies, err := c.queryWithRetry(ctx, server, batch)
 		if err != nil {
-			return nil, fmt.Errorf("asking the DNS listener at %s: %w", server, err)
+			return nil, fmt.Errorf("query DNS server %s: %w", server, err)
 		}
 		replies, questions = append(replies, batchReplies...), questions[len(batch):]
 	}
@@ -249,7 +249,7 @@ func (cc *clientConn) exchange(ctx context.Context, questions []Question) ([][]b
 		case <-b.done:
 			return b.replies, nil
 		default:
-			err = errors.New("the connection ended before all replies were there")
+			err = errors.New("connection closed before all replies arrived")
 		}
 	}
 	cc.mu.Lock()
@@ -346,7 +346,7 @@ func (c *Client) QueryTXT(ctx context.Context, server string, names []Name) ([]T
 	for i, reply := range replies {
 		var m dns.Msg
 		if err := m.Unpack(reply); err != nil {
-			return nil, fmt.Errorf("reading what %s answers: %w", server, err)
+			return nil, fmt.Errorf("parse reply from %s: %w", server, err)
 		}
 		answers[i] = parseTXTAnswer(&m)
 	}

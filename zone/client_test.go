@@ -50,19 +50,19 @@ func TestClientSharesOneConnection(t *testing.T) {
 			rotated := append(questions[i%len(questions):len(questions):len(questions)], questions[:i%len(questions)]...)
 			replies, err := client.Query(ctx, s.Addresses()[0].String(), rotated)
 			if err != nil {
-				t.Error(err)
+				t.Errorf("Query: %v", err)
 				return
 			}
 			for j, reply := range replies {
 				if wire, err := rotated[j].packQuery(0); err != nil || string(reply[headerSize:len(wire)]) != string(wire[headerSize:]) {
-					t.Errorf("%s has the reply to another question: %v", rotated[j], err)
+					t.Errorf("reply for %s does not repeat that question (pack error: %v)", rotated[j], err)
 				}
 			}
 		})
 	}
 	wg.Wait()
 	if open := len(s.openConns()); open != 1 {
-		t.Errorf("%d connections", open)
+		t.Errorf("server has %d connections, want 1", open)
 	}
 }
 
@@ -82,7 +82,7 @@ func TestClientReconnectsAfterServerCloses(t *testing.T) {
 		questions = append(questions, sampleQuestions(t)...)
 	}
 	if replies, err := client.Query(ctx, defaultServer.Addresses()[0].String(), questions); err != nil || len(replies) != len(questions) {
-		t.Errorf("%d replies to %d questions: %v", len(replies), len(questions), err)
+		t.Errorf("Query returned %d replies, error %v; want %d replies", len(replies), err, len(questions))
 	}
 }
 
@@ -131,11 +131,11 @@ func TestClientRejectsMismatchedReply(t *testing.T) {
 		return reply
 	})
 	if _, err := client.Query(ctx, server, sampleQuestions(t)[:1]); err == nil || !strings.Contains(err.Error(), server) {
-		t.Error(err)
+		t.Errorf("Query with a mismatched reply: error = %v, want one that names %s", err, server)
 	}
 	short := fakeServer(t, func(query []byte) []byte { return query[:headerSize-1] })
 	if _, err := client.Query(ctx, short, sampleQuestions(t)[:1]); err == nil {
-		t.Error("a reply without a header was taken")
+		t.Error("Query with a truncated reply header succeeded, want an error")
 	}
 }
 
@@ -157,7 +157,7 @@ func TestClientDropsUnresponsiveConnection(t *testing.T) {
 	shortCtx, cancel := context.WithTimeout(ctx, clientStallTimeout+100*time.Millisecond)
 	defer cancel()
 	if _, err := client.Query(shortCtx, server, sampleQuestions(t)[:1]); err == nil {
-		t.Fatal("no reply is taken for one")
+		t.Fatal("Query to an unresponsive server succeeded, want an error")
 	}
 	mu.Lock()
 	unresponsive = false
@@ -169,7 +169,7 @@ func TestClientDropsUnresponsiveConnection(t *testing.T) {
 		}
 	}
 	if _, err := client.Query(ctx, server, sampleQuestions(t)[:1]); err != nil {
-		t.Error(err)
+		t.Errorf("Query after the server recovered: %v", err)
 	}
 }
 
@@ -182,18 +182,18 @@ func TestPropagationCheckComparesServerWithIndex(t *testing.T) {
 	e.Commit()
 	client, ctx := newTestClient(t, matching)
 	if mismatch, err := client.NewPropagationCheck(s.Addresses()[0].String(), sampleQuestions(t)).Poll(ctx); mismatch != "" || err != nil {
-		t.Errorf("%s, %v", mismatch, err)
+		t.Errorf("Poll with only the serial differing = %q, %v; want no mismatch", mismatch, err)
 	}
 	empty, ctx := newTestClient(t, NewIndex())
 	check := empty.NewPropagationCheck(s.Addresses()[0].String(), sampleQuestions(t))
 	mismatch, err := check.Poll(ctx)
 	if err != nil || !strings.Contains(mismatch, "answers otherwise to TXT of short.p-dns.test.: 1 records") {
-		t.Errorf("%s, %v", mismatch, err)
+		t.Errorf("Poll against an empty index = %q, %v; want a mismatch for short.p-dns.test", mismatch, err)
 	}
 	if len(check.pending) != len(sampleQuestions(t))-1 { // both sides refuse elsewhere.example
-		t.Errorf("%d are open", len(check.pending))
+		t.Errorf("%d questions are pending, want all but one", len(check.pending))
 	}
 	if mismatch, err := check.Poll(ctx); mismatch == "" || err != nil {
-		t.Errorf("a second question: %q, %v", mismatch, err)
+		t.Errorf("second Poll = %q, %v; want a mismatch", mismatch, err)
 	}
 }

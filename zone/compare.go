@@ -37,7 +37,7 @@ func (c *Client) Compare(ctx context.Context, old, new string, questions []Quest
 			for n, reply := range replies {
 				text, err := summarizeRecords(reply, batch[n].Type)
 				if err != nil {
-					return diffs, fmt.Errorf("reading what %s answers to %s: %w", server, batch[n], err)
+					return diffs, fmt.Errorf("parse reply from %s to %s: %w", server, batch[n], err)
 				}
 				answers[i] = append(answers[i], text)
 			}

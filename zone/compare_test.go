@@ -82,9 +82,9 @@ gone.old.test: 192.0.2.3, nothing
 moved.old.test: 192.0.2.1, 192.0.2.2
 `
 	if got.String() != want {
-		t.Errorf("got\n%s", got.String())
+		t.Errorf("Compare returned\n%s\nwant\n%s", got.String(), want)
 	}
 	if _, err := client.Compare(t.Context(), old, "127.0.0.1:1", questions); err == nil {
-		t.Error("a server that is not there answers")
+		t.Error("Compare with an unreachable server succeeded, want an error")
 	}
 }

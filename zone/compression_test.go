@@ -21,7 +21,7 @@ func TestSOANamesAreCompressed(t *testing.T) {
 		reply := r.Reply(nil, append(packet, 0, byte(TypeSRV), 0, classIN), false)
 		rdataStart := len(packet) + 4 + recordHeaderSize
 		if !bytes.HasPrefix(reply[rdataStart:], []byte(c.data)) || len(reply) != rdataStart+len(c.data)+soaNumbersSize {
-			t.Errorf("%s: the SOA's data are %q, want %q", c.qname, reply[rdataStart:], c.data)
+			t.Errorf("%s: SOA data = %q, want %q followed by the timers", c.qname, reply[rdataStart:], c.data)
 		}
 		mustUnpack(t, reply)
 	}

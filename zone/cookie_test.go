@@ -29,7 +29,7 @@ func TestSipHashReferenceVectors(t *testing.T) {
 	copy(key[:], input[:])
 	for length, want := range map[int]uint64{0: 0x726fdb47dd0e0e31, 1: 0x74f839c593dc67fd, 8: 0x93f5f5799a932462, 15: 0xa129ca6149be45e5, 63: 0x958a324ceb064572} {
 		if got := sipHash(&key, input[:length]); got != want {
-			t.Errorf("%d octets: %x, want %x", length, got, want)
+			t.Errorf("sipHash of %d bytes = %x, want %x", length, got, want)
 		}
 	}
 }
@@ -56,19 +56,19 @@ func TestServerCookies(t *testing.T) {
 	}{
 		{"A.1 first cookie", ipv4, first[:16], &single, at1, cookieClientOnly, first},
 		{"A.2 renewed after 40 minutes", ipv4, first, &single, at1 + 2400, cookieValid, "2464c4abcf10c957010000005cf7a871d4a564a1442aca77"},
-		{"A.3 reserved octets are hashed as they came", otherIPv4, second + "01abcdef5cf78f71a314227b6679ebf5", &single, 1559734700 - 900, cookieInvalid, ""},
-		{"A.3 in time", otherIPv4, second + "01abcdef5cf78f71a314227b6679ebf5", &single, 0x5cf78f71 + 3000, cookieValid, ""},
+		{"A.3 expired with reserved bytes set", otherIPv4, second + "01abcdef5cf78f71a314227b6679ebf5", &single, 1559734700 - 900, cookieInvalid, ""},
+		{"A.3 valid with reserved bytes set", otherIPv4, second + "01abcdef5cf78f71a314227b6679ebf5", &single, 0x5cf78f71 + 3000, cookieValid, ""},
 		{"A.4 made with the previous secret", ipv6, third + "010000005cf7c57926556bd0934c72f8", &rotated, at4, cookieValid, third + "010000005cf7c609a6bb79d16625507a"},
 		{"A.4 previous secret forgotten", ipv6, third + "010000005cf7c57926556bd0934c72f8", &currentOnly, at4, cookieInvalid, third + "010000005cf7c609a6bb79d16625507a"},
-		{"young: repeated", ipv4, first, &single, at1 + 1800, cookieValid, first},
-		{"at the end of its life", ipv4, first, &single, at1 + 3600, cookieValid, ""},
-		{"a second later", ipv4, first, &single, at1 + 3601, cookieInvalid, ""},
-		{"of a clock five minutes ahead", ipv4, first, &single, at1 - 300, cookieValid, first},
-		{"of one further ahead", ipv4, first, &single, at1 - 301, cookieInvalid, ""},
-		{"of another address", otherIPv4, first, &single, at1, cookieInvalid, ""},
-		{"an octet changed", ipv4, first[:47] + "1", &single, at1, cookieInvalid, first},
-		{"another version", ipv4, first[:16] + "02" + first[18:], &single, at1, cookieInvalid, first},
-		{"of another length", ipv4, first[:40], &single, at1, cookieInvalid, first},
+		{"recent cookie is echoed", ipv4, first, &single, at1 + 1800, cookieValid, first},
+		{"at maximum age", ipv4, first, &single, at1 + 3600, cookieValid, ""},
+		{"expired", ipv4, first, &single, at1 + 3601, cookieInvalid, ""},
+		{"five minutes in the future", ipv4, first, &single, at1 - 300, cookieValid, first},
+		{"too far in the future", ipv4, first, &single, at1 - 301, cookieInvalid, ""},
+		{"wrong address", otherIPv4, first, &single, at1, cookieInvalid, ""},
+		{"corrupted hash", ipv4, first[:47] + "1", &single, at1, cookieInvalid, first},
+		{"unknown version", ipv4, first[:16] + "02" + first[18:], &single, at1, cookieInvalid, first},
+		{"wrong length", ipv4, first[:40], &single, at1, cookieInvalid, first},
 		{"without secrets", ipv4, first, &CookieSecrets{}, at1, cookieNone, ""},
 		{"without a cookie", ipv4, "", &single, at1, cookieNone, ""},
 	} {
@@ -76,17 +76,17 @@ func TestServerCookies(t *testing.T) {
 			from := newQuerySource(netip.MustParseAddr(c.from), false)
 			var reply [cookieSize]byte
 			if got := c.secrets.verify(&reply, unhex(t, c.cookie), &from, c.now); got != c.want {
-				t.Errorf("state %d, want %d", got, c.want)
+				t.Errorf("verify = %d, want %d", got, c.want)
 			}
 			if got := hex.EncodeToString(reply[:]); c.reply != "" && got != c.reply {
-				t.Errorf("replied %s, want %s", got, c.reply)
+				t.Errorf("reply cookie = %s, want %s", got, c.reply)
 			}
 			if c.want == cookieNone {
 				return
 			}
 			var again [cookieSize]byte
 			if got := c.secrets.verify(&again, reply[:], &from, c.now); got != cookieValid {
-				t.Errorf("the cookie replied is %d to us, want good", got)
+				t.Errorf("verify(reply cookie) = %d, want cookieValid", got)
 			}
 		})
 	}
@@ -96,7 +96,7 @@ func TestValidCookieLengths(t *testing.T) {
 	for length := range 64 {
 		want := length == 8 || length >= 16 && length <= 40
 		if isValidCookieLength(length) != want {
-			t.Errorf("%d octets: %t, want %t (RFC 7873 section 4)", length, !want, want)
+			t.Errorf("isValidCookieLength(%d) = %t, want %t (RFC 7873, section 4)", length, !want, want)
 		}
 	}
 }
@@ -131,19 +131,19 @@ func TestZeroSecretValidatesNoCookie(t *testing.T) {
 		cookie []byte
 		want   cookieState
 	}{
-		"ours":          {makeCookie(&secrets.Current, cookieVersion), cookieValid},
-		"of no secret":  {makeCookie(&CookieSecret{}, cookieVersion), cookieInvalid},
-		"of no version": {makeCookie(&secrets.Current, cookieVersion+1), cookieInvalid},
+		"current secret":  {makeCookie(&secrets.Current, cookieVersion), cookieValid},
+		"zero secret":     {makeCookie(&CookieSecret{}, cookieVersion), cookieInvalid},
+		"unknown version": {makeCookie(&secrets.Current, cookieVersion+1), cookieInvalid},
 	} {
 		if got := secrets.verify(&reply, c.cookie, &from, now); got != c.want {
-			t.Errorf("%s: %d, want %d", desc, got, c.want)
+			t.Errorf("%s: verify = %d, want %d", desc, got, c.want)
 		}
 	}
 	// A valid cookie is echoed for half an hour and renewed after that.
 	old := makeCookie(&secrets.Current, cookieVersion)
 	for age, wantSame := range map[uint32]bool{cookieRenewAge: true, cookieRenewAge + 1: false} {
 		if got := secrets.verify(&reply, old, &from, now+age); got != cookieValid || (string(reply[:]) == string(old)) != wantSame {
-			t.Errorf("%d s old: %d, the same again: %v", age, got, !wantSame)
+			t.Errorf("cookie aged %d s: verify = %d, reply = %x; want cookieValid and echoed = %t", age, got, reply, wantSame)
 		}
 	}
 }

@@ -15,7 +15,7 @@ func TestTCPAvailableWithTenThousandConnections(t *testing.T) {
 	testConnFlood(t, defaultLimits(), connFloodConfig{idle: 5000, slow: 5000, prefixes: 100, redialDelay: 2 * time.Second}, 500)
 	runtime.ReadMemStats(&after)
 	if growth := int64(after.Sys) - int64(before.Sys); growth > 256<<20 {
-		t.Errorf("memory grew by %d MiB, server and attackers together", growth>>20)
+		t.Errorf("memory of server and attackers grew by %d MiB, want at most 256", growth>>20)
 	} else {
 		t.Logf("memory grew by %d MiB, server and attackers together", growth>>20)
 	}

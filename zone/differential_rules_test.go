@@ -30,12 +30,12 @@ type diffRule struct {
 
 // diffRules lists all known differences from Knot and NSD. The rules are applied in order.
 var diffRules = []diffRule{
-	{"a reply that is cut holds what fits, or nothing", "RFC 2181 section 9: what is there is to be ignored, and asked for over TCP", func(d *replyDiff) {
+	{"a truncated reply may be partial or empty", "RFC 2181 section 9: the client ignores it and retries over TCP", func(d *replyDiff) {
 		if d.ours.tc && d.theirs.tc && len(d.ours.answer) == 0 {
 			d.theirs.answer, d.theirs.authority, d.theirs.additional = nil, nil, nil
 		}
 	}},
-	{"one reply has no room and the other has", "RFC 1035 section 4.1.4: compression is optional, and chains end in different places (below)", func(d *replyDiff) {
+	{"only one of the replies is truncated", "RFC 1035 section 4.1.4: compression is optional, and chains end in different places (below)", func(d *replyDiff) {
 		if d.ours.tc && !d.theirs.tc {
 			d.ours = d.overTCP(true)
 		}
@@ -43,64 +43,64 @@ var diffRules = []diffRule{
 			d.theirs = d.overTCP(false)
 		}
 	}},
-	{"others repeat records of loops, and Knot those of a host that is named twice", "RFC 2181 section 5: an RRset has no record twice", func(d *replyDiff) {
+	{"peers repeat the records of CNAME loops, and Knot those of a host that is named twice", "RFC 2181 section 5: an RRset has no record twice", func(d *replyDiff) {
 		d.theirs.answer = slices.Compact(slices.Clone(d.theirs.answer))
 		d.theirs.additional = slices.Compact(slices.Clone(d.theirs.additional))
 	}},
-	{"NSD copies CD into BADVERS", "RFC 4035 section 3.1.6: a matter of servers that know DNSSEC", func(d *replyDiff) {
+	{"NSD copies CD into BADVERS", "RFC 4035 section 3.1.6: only specified for DNSSEC-aware servers", func(d *replyDiff) {
 		if d.peer == "nsd" && strings.HasPrefix(d.theirs.header, "BADSIG ") {
 			d.theirs.header = strings.Replace(d.theirs.header, "cd true", "cd false", 1)
 		}
 	}},
-	{"Knot ends an alias at the edge of its zone", "RFC 1034 section 4.3.2 step 3a: to go on is right", func(d *replyDiff) {
+	{"Knot stops following a CNAME at the zone boundary", "RFC 1034 section 4.3.2 step 3a: continuing is correct", func(d *replyDiff) {
 		inside, next, crossed := d.splitChainAtZone()
 		if d.peer == "knotd" && crossed && d.zones.zoneOf(next) != nil && slices.Equal(d.theirs.answer, inside) && len(d.theirs.authority) == 0 && d.theirs.hasRcode("NOERROR") {
 			d.ours = d.theirs
 		}
 	}},
-	{"Knot follows an alias on in the zone above the nearest", "RFC 1034 section 4.3.2 step 3a: back to step 1, and so to the nearest zone", func(d *replyDiff) {
+	{"Knot follows a CNAME in the parent of the closest zone", "RFC 1034 section 4.3.2 step 3a: back to step 1, and so to the nearest zone", func(d *replyDiff) {
 		inside, next, crossed := d.splitChainAtZone()
 		if z := d.zones.zoneOf(next); d.peer == "knotd" && crossed && z != nil && z.apex.In(d.zones.zoneOf(d.q.name).apex) && containsAll(d.theirs.answer, inside) {
 			d.ours = d.theirs
 		}
 	}},
-	{"NSD goes on into the zones of other tenants", "RFC 1034 section 4.3.2 step 3a: ours does not, lest one tenant speaks for another", func(d *replyDiff) {
+	{"NSD follows CNAMEs into other tenants' zones", "RFC 1034 section 4.3.2 step 3a: authd does not, so that no tenant answers for another", func(d *replyDiff) {
 		if d.peer == "nsd" && d.crossesTenants() && len(d.ours.authority) == 0 && d.ours.hasRcode("NOERROR") && containsAll(d.theirs.answer, d.ours.answer) {
 			d.theirs = d.ours
 		}
 	}},
-	{"ANY is answered with something", "RFC 8482 section 4: any subset, or a HINFO that is made up", func(d *replyDiff) {
+	{"ANY is answered with different subsets", "RFC 8482 section 4: any subset, or a synthesized HINFO", func(d *replyDiff) {
 		synthesized := slices.ContainsFunc(d.ours.answer, func(line string) bool { return strings.HasSuffix(line, `hinfo "rfc8482" ""`) })
 		if d.q.qtype == TypeANY && synthesized && (len(d.theirs.answer) > 0 || d.theirs.tc) && d.ours.header == d.theirs.header {
 			d.ours = d.theirs
 		}
 	}},
-	{"Knot does not follow an alias for types that stand beside it", "RFC 4034 sections 3 and 4: in signed zones alone, and ours are not", func(d *replyDiff) {
+	{"Knot does not follow a CNAME for types that may coexist with it", "RFC 4034 sections 3 and 4: that only matters in signed zones", func(d *replyDiff) {
 		signed := d.q.qtype == Type(dns.TypeRRSIG) || d.q.qtype == Type(dns.TypeNSEC)
 		if d.peer == "knotd" && signed && d.cnameTarget(d.q.name) != "" && d.theirs.hasRcode("NOERROR") && containsAll(d.ours.answer, d.theirs.answer) {
 			d.ours = d.theirs
 		}
 	}},
-	{"Knot asks the zone below for DS at the end of an alias", "RFC 4035 section 3.1.4.1: DS is in the zone above", func(d *replyDiff) {
+	{"Knot looks for DS in the child zone after a CNAME", "RFC 4035 section 3.1.4.1: DS belongs to the parent zone", func(d *replyDiff) {
 		apex := slices.ContainsFunc(d.cnameChain()[1:], func(n Name) bool { z := d.zones.zoneOf(n); return z != nil && z.apex == n })
 		if d.peer == "knotd" && d.q.qtype == TypeDS && apex && containsAll(d.ours.answer, d.theirs.answer) {
 			d.ours = d.theirs
 		}
 	}},
-	{"addresses in another zone, and those of a service, are added", "RFC 1034 section 4.3.2 step 6: useful data that are there may be added; RFC 9460 section 4.1", func(d *replyDiff) {
+	{"authd adds addresses from other zones and for service targets", "RFC 1034 section 4.3.2 step 6: useful local data may be added; RFC 9460 section 4.1", func(d *replyDiff) {
 		_, last, _ := d.splitChainAtZone()
 		d.ours.additional = d.filterLines(d.ours.additional, func(line string, owner Name) bool {
 			return !slices.Contains(d.theirs.additional, line) && (d.q.qtype.isService() || d.zones.zoneOf(owner) != d.zones.zoneOf(last))
 		})
 	}},
-	{"Knot adds addresses that a wildcard makes", "RFC 1034 section 4.3.2 step 6: ours adds what is there by its own name", func(d *replyDiff) {
+	{"Knot adds addresses synthesized from a wildcard", "RFC 1034 section 4.3.2 step 6: authd only adds exact matches", func(d *replyDiff) {
 		if d.peer == "knotd" {
 			d.theirs.additional = d.filterLines(d.theirs.additional, func(line string, owner Name) bool {
 				return !slices.Contains(d.ours.additional, line) && !slices.Contains(d.zones.owners, owner)
 			})
 		}
 	}},
-	{"Knot adds addresses that a cut or a zone of ours hides", "RFC 2181 section 6.1: a zone speaks for nothing there; they are for referrals alone", func(d *replyDiff) {
+	{"Knot adds addresses that a zone cut or child zone occludes", "RFC 2181 section 6.1: they are not authoritative, and only serve as glue", func(d *replyDiff) {
 		if d.peer == "knotd" && len(d.ours.authority) == 0 {
 			d.theirs.additional = d.filterLines(d.theirs.additional, func(line string, owner Name) bool {
 				hidden := slices.ContainsFunc(d.zones.cuts, func(cut Name) bool { return owner.In(cut) }) ||
@@ -109,12 +109,12 @@ var diffRules = []diffRule{
 			})
 		}
 	}},
-	{"NSD takes names of the zone above for its own", "RFC 1034 section 4.2: zones share no data; RFC 4592 section 3.3.1", func(d *replyDiff) {
+	{"NSD treats names of the parent zone as existing in the child", "RFC 1034 section 4.2: zones share no data; RFC 4592 section 3.3.1", func(d *replyDiff) {
 		if d.peer == "nsd" && slices.ContainsFunc(d.cnameChain(), d.zones.isShadowed) && len(d.theirs.authority) == 1 && strings.Contains(d.theirs.authority[0], " soa ") {
 			d.theirs = d.ours
 		}
 	}},
-	{"NSD with minimal responses adds addresses to referrals alone", "RFC 1034 section 4.3.2 step 6: useful data that are there may be added", func(d *replyDiff) {
+	{"NSD with minimal responses only adds addresses to referrals", "RFC 1034 section 4.3.2 step 6: useful local data may be added", func(d *replyDiff) {
 		if d.peer == "nsd" && len(d.ours.authority) == 0 && len(d.theirs.additional) == 0 {
 			d.ours.additional = nil
 		}

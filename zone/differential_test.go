@@ -26,7 +26,7 @@ import (
 // defaultZoneSeed is a seed whose zones trigger every rule in diffRules.
 const defaultZoneSeed = 100
 
-var zoneSeed = flag.Uint64("realm", defaultZoneSeed, "seed of the zones and questions that other servers are compared on")
+var zoneSeed = flag.Uint64("realm", defaultZoneSeed, "seed for the zones and queries of the differential test")
 
 // These set the size of the differential test.
 const (
@@ -45,11 +45,11 @@ func TestDifferentialAgainstKnotAndNSD(t *testing.T) {
 		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) { c.run(newZoneSet(t, seed)) })
 	}
 	if c.compared < 2*20000 {
-		t.Errorf("%d answers compared", c.compared)
+		t.Errorf("compared %d replies, want at least 40000", c.compared)
 	}
 	for i, rule := range diffRules {
 		if c.ruleHits[i] == 0 && *zoneSeed == defaultZoneSeed { // other seeds need not trigger every rule
-			t.Errorf("rule %q explains nothing: take it out", rule.name)
+			t.Errorf("rule %q matched no difference; remove it", rule.name)
 		}
 		t.Logf("%6d %s (%s)", c.ruleHits[i], rule.name, rule.rationale)
 	}
@@ -86,13 +86,13 @@ func (c *diffRun) run(zs *zoneSet) {
 			}}
 			if remaining := applyDiffRules(d, c.ruleHits); remaining != "" {
 				if unexplained++; unexplained <= 10 {
-					zs.Errorf("%s: %s\nours\n%s%s\n%sleft\n%s%s", p.name, q, ours, remaining, theirs, d.ours, d.theirs)
+					zs.Errorf("%s: %s\nauthd replied\n%s%s differs; peer replied\n%safter applying the rules\n%s%s", p.name, q, ours, remaining, theirs, d.ours, d.theirs)
 				}
 			}
 		}
 	}
 	if unexplained > 0 {
-		zs.Errorf("%d answers differ for no known reason", unexplained)
+		zs.Errorf("%d replies have unexplained differences, want 0", unexplained)
 	}
 }
 
@@ -240,7 +240,7 @@ func (p *peerServer) waitUntilServing(zs *zoneSet) {
 		for !p.servesZone(z.apex) {
 			select {
 			case <-p.exited:
-				p.Fatalf("%s ended: %s", p.name, p.log)
+				p.Fatalf("%s exited: %s", p.name, p.log)
 			case <-time.After(20 * time.Millisecond):
 			}
 			if time.Now().After(deadline) {
@@ -252,7 +252,7 @@ func (p *peerServer) waitUntilServing(zs *zoneSet) {
 		p.Fatal(err)
 	}
 	if log := p.log.String(); strings.Contains(log, "error") {
-		p.Fatalf("%s has not loaded the zones as they are: %s", p.name, log)
+		p.Fatalf("%s logged errors while loading the zones: %s", p.name, log)
 	}
 }
 

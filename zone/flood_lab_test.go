@@ -14,10 +14,10 @@ func TestUDPFloodAt100kQPS(t *testing.T) {
 	f := floodConfig{sockets: 8, perSecond: 100_000, duration: 10 * time.Second, clientQueries: 100}
 	total := testFlood(t, f)
 	if got, want := total.queries.Load(), int64(f.perSecond)*9; got < want {
-		t.Errorf("%d queries sent in %s: the machine is too busy for this", got, f.duration)
+		t.Errorf("sent %d queries in %s, want at least %d; the machine is too busy", got, f.duration, want)
 	}
 	if total.replyBytes.Load() > total.queryBytes.Load() {
-		t.Errorf("%d octets out to %d in", total.replyBytes.Load(), total.queryBytes.Load())
+		t.Errorf("replies total %d bytes, want at most the %d bytes of the queries", total.replyBytes.Load(), total.queryBytes.Load())
 	}
 }
 

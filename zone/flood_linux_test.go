@@ -161,20 +161,20 @@ func testFlood(t *testing.T, f floodConfig) *floodStats {
 	f.run(t, s, [][]byte{message}, false, stats)
 	<-stop
 	elapsed := time.Since(start)
-	t.Logf("%d queries, %d replies, %d of them in full, %d octets in, %d out; the client resolved %d of %d", stats.queries.Load(),
+	t.Logf("%d queries, %d replies, %d of them complete, %d bytes in, %d out; the client resolved %d of %d", stats.queries.Load(),
 		stats.replies.Load(), stats.complete.Load(), stats.queryBytes.Load(), stats.replyBytes.Load(), resolved, f.clientQueries)
 	if resolved < f.clientQueries*99/100 {
-		t.Errorf("the client resolved %d of %d, want 99 of 100", resolved, f.clientQueries)
+		t.Errorf("the client resolved %d of %d queries, want at least 99 percent", resolved, f.clientQueries)
 	}
 	// Allow the initial burst, plus the sustained rate in case a busy machine pauses the flood.
 	if limit := int64(defaultAnswerRate*(elapsed.Seconds()+1)) + int64(s.shared.limiter.initialAllowance()); stats.complete.Load() > limit {
-		t.Errorf("%d replies in full in %s, at most %d", stats.complete.Load(), elapsed, limit)
+		t.Errorf("got %d complete replies in %s, want at most %d", stats.complete.Load(), elapsed, limit)
 	}
 	if stats.truncatedBytes.Load() > stats.queryBytes.Load() {
-		t.Errorf("%d octets out to %d in, without the replies in full", stats.truncatedBytes.Load(), stats.queryBytes.Load())
+		t.Errorf("truncated replies total %d bytes, want at most the %d bytes of the queries", stats.truncatedBytes.Load(), stats.queryBytes.Load())
 	}
 	if n := s.Stats().Dropped; n > 0 { // excludes datagrams that the kernel drops on a busy machine
-		t.Errorf("%d queries got no reply: silence is no limit", n)
+		t.Errorf("Stats().Dropped = %d, want 0: rate limits must not drop queries", n)
 	}
 	return stats
 }
@@ -197,8 +197,8 @@ func testDistinctNames(t *testing.T, names int) {
 	s := startFloodServer(t, idx)
 	var stats floodStats
 	floodConfig{sockets: 8, perSecond: distinctNamesQPS, duration: time.Minute}.run(t, s, messages, true, &stats)
-	t.Logf("%d queries, %d replies, %d of them in full", stats.queries.Load(), stats.replies.Load(), stats.complete.Load())
+	t.Logf("%d queries, %d replies, %d of them complete", stats.queries.Load(), stats.replies.Load(), stats.complete.Load())
 	if truncated := stats.replies.Load() - stats.complete.Load(); truncated > 0 || stats.replies.Load() < int64(names)*9/10 {
-		t.Errorf("%d replies to %d names, %d of them cut", stats.replies.Load(), names, truncated)
+		t.Errorf("got %d replies to %d queries, %d of them truncated; want at least 90 percent answered and none truncated", stats.replies.Load(), names, truncated)
 	}
 }

@@ -19,13 +19,13 @@ var errDamagedAnswers = errors.New("damaged answers")
 // it. It does not check the meaning of the records.
 func (v *AnswersValidator) Check(b Answers) error {
 	if len(b) < blockHeaderSize || b[offsetFormat] != blockFormat {
-		return fmt.Errorf("%w: no branch of form %d", errDamagedAnswers, blockFormat)
+		return fmt.Errorf("%w: not a block of format %d", errDamagedAnswers, blockFormat)
 	}
 	v.b = block(b)
 	numAnchors, numNodes := readUint16(v.b, offsetNumAnchors), int(readUint32(v.b, offsetNumNodes))
 	end := int(readUint32(v.b, offsetAttachment))
 	if numAnchors > maxAnchors || end > len(b) || numNodes > (end-blockHeaderSize)/(indexEntrySize+nodeHeaderSize) {
-		return fmt.Errorf("%w: counts do not fit", errDamagedAnswers)
+		return fmt.Errorf("%w: header counts exceed the size", errDamagedAnswers)
 	}
 	var names [maxAnchors]string
 	hasZone := false
@@ -42,7 +42,7 @@ func (v *AnswersValidator) Check(b Answers) error {
 		names[k], off = a.name, next
 	}
 	if hasZone && numAnchors < 2 { // primaryNameServer reads the second anchor
-		return fmt.Errorf("%w: a zone without a server's name", errDamagedAnswers)
+		return fmt.Errorf("%w: zone has no name server", errDamagedAnswers)
 	}
 	prevHash := uint32(0)
 	for k := range numNodes {

@@ -20,10 +20,10 @@ func TestValidatorAcceptsRenderedAnswers(t *testing.T) {
 		for _, p := range plans {
 			b := must(Render(*p))
 			if err := validator.Check(b); err != nil {
-				t.Fatalf("%s of %+v", err, p)
+				t.Fatalf("Check(Render(%+v)) = %v, want nil", p, err)
 			}
 			if b.Tenant() != p.Tenant || b.Pool() != p.Pool || b.Serial() != p.Serial {
-				t.Fatalf("tenant %d, pool %d, serial %d of %+v", b.Tenant(), b.Pool(), b.Serial(), p)
+				t.Fatalf("Tenant, Pool, Serial = %d, %d, %d, want those of the plan %+v", b.Tenant(), b.Pool(), b.Serial(), p)
 			}
 		}
 	})
@@ -49,7 +49,7 @@ func TestCorruptAnswersAreRejectedOrSafe(t *testing.T) {
 			b := Answers(data)
 			if err := validator.Check(b); err != nil {
 				if !errors.Is(err, errDamagedAnswers) {
-					t.Fatal(err)
+					t.Fatalf("Check = %v, want %v", err, errDamagedAnswers)
 				}
 				rejected++
 				continue
@@ -59,7 +59,7 @@ func TestCorruptAnswersAreRejectedOrSafe(t *testing.T) {
 		}
 	})
 	if rejected == 0 || accepted == 0 {
-		t.Errorf("%d refused, %d asked: want some of both", rejected, accepted)
+		t.Errorf("validator rejected %d and accepted %d corrupt values, want some of each", rejected, accepted)
 	}
 }
 
@@ -108,7 +108,7 @@ func indexAndQuery(t interface{ Fatalf(string, ...any) }, idx *Index, b Answers,
 		for _, typ := range []Type{TypeA, TypeTXT, TypeMX, TypeNS, TypeSOA, TypeCNAME, TypeDS, TypeANY} {
 			q := append([]byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, n...)
 			if reply := r.Reply(buffer, append(q, byte(typ>>8), byte(typ), 0, 1), false); len(reply) > 0 && !bytes.Equal(reply[:2], q[:2]) {
-				t.Fatalf("%s %s: a reply to another question", n, typ)
+				t.Fatalf("%s %s: reply ID differs from the query ID", n, typ)
 			}
 		}
 	}

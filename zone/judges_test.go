@@ -30,9 +30,9 @@ func TestSecondariesLoadAcceptedRecords(t *testing.T) {
 	apex := mustParseName(t, "judged.test")
 	sets, rejected := generateRRsets(t, recordGenerator{rand.New(rand.NewPCG(2026, 0))}, apex)
 	sets = append(sets, parseValidRecords(t, apex)...)
-	t.Logf("%d records accepted, %d refused", len(sets), rejected)
+	t.Logf("%d records accepted, %d rejected", len(sets), rejected)
 	if rejected < numGeneratedRRsets/4 {
-		t.Errorf("only %d records were refused: the draw has too few wrong ones", rejected)
+		t.Errorf("%d generated records were rejected, want at least %d", rejected, numGeneratedRRsets/4)
 	}
 	var written strings.Builder
 	for _, s := range sets {
@@ -77,7 +77,7 @@ func generateRRsets(t *testing.T, g recordGenerator, apex Name) (sets []RRset, r
 	}
 	for kind := range rdataLayouts {
 		if n := accepted[kind.String()]; n < 20 {
-			t.Errorf("the programs load only %d records of type %s: add values to pieces", n, kind)
+			t.Errorf("generated %d valid records of type %s, want at least 20; add values to valueTemplates", n, kind)
 		}
 	}
 	return sets, rejected
@@ -111,7 +111,7 @@ func checkZoneLoads(t *testing.T, desc string, apex Name, records string) {
 		if err == nil {
 			continue
 		}
-		t.Errorf("records %s: %s does not load them: %v\n%.2000s", desc, command[0], err, out)
+		t.Errorf("records %s: %s failed: %v\n%.2000s", desc, command[0], err, out)
 		lines := strings.Split(header+records, "\n")
 		for _, match := range regexp.MustCompile(`(?:zone:|line )(\d+)`).FindAllStringSubmatch(string(out), 20) {
 			if n, _ := strconv.Atoi(match[1]); n > 0 && n <= len(lines) {
@@ -160,14 +160,14 @@ func digAll(t *testing.T, apex Name, sets []RRset) string {
 		switch {
 		case strings.HasPrefix(line, ";; communications error"): // dig retries on a busy machine; the count below catches losses
 		case strings.HasPrefix(line, ";;"):
-			t.Errorf("dig says %s", line)
+			t.Errorf("unexpected message from dig: %s", line)
 		case strings.TrimSpace(line) != "" && line[0] != ';':
 			answers++
 			records.WriteString(line)
 		}
 	}
 	if answers != len(sets) {
-		t.Errorf("dig reads %d records, and %d are served", answers, len(sets))
+		t.Errorf("dig printed %d records, want %d", answers, len(sets))
 	}
 	return records.String()
 }

@@ -89,7 +89,7 @@ func (g recordGenerator) expand(text string) string {
 		case scanInt(placeholder, "u%d", &n):
 			fmt.Fprint(&b, g.IntN(1<<n))
 		default:
-			panic("no such piece: " + placeholder)
+			panic("unknown placeholder: " + placeholder)
 		}
 	}
 }

@@ -35,11 +35,11 @@ func TestOnlyQueriesForRetiredKeysAreCounted(t *testing.T) {
 	}
 	got, lost := drainCounts(c)
 	if len(got) != 1 || got[NameHash(old.Owner)] != 3 || lost != 0 {
-		t.Errorf("counted %v, lost %d; want 3 for %s alone", got, lost, old.Owner)
+		t.Errorf("counts = %v, lost = %d; want only a count of 3 for %s", got, lost, old.Owner)
 	}
 	message := packTestQuery(t, old.Owner.String(), 16)
 	if n := testing.AllocsPerRun(100, func() { r.Reply(out, message, false) }); n != 0 {
-		t.Errorf("a counted query allocates %v times", n)
+		t.Errorf("Reply to a counted query allocates %v times, want 0", n)
 	}
 }
 
@@ -61,7 +61,7 @@ func TestKeyQueryCounterConcurrencyAndResizing(t *testing.T) {
 		total += n
 	}
 	if total != workers*names || lost != 0 {
-		t.Fatalf("counted %d, lost %d; want %d", total, lost, workers*names)
+		t.Fatalf("total = %d, lost = %d; want %d, 0", total, lost, workers*names)
 	}
 
 	// With more names than a table holds, the excess is reported as lost and the next table is
@@ -77,17 +77,17 @@ func TestKeyQueryCounterConcurrencyAndResizing(t *testing.T) {
 			total += n
 		}
 		if total+lost != many {
-			t.Fatalf("round %d: counted %d and lost %d of %d", round, total, lost, many)
+			t.Fatalf("round %d: counted %d and lost %d, want %d in total", round, total, lost, many)
 		}
 	}
 	if lost != 0 {
-		t.Errorf("the table did not grow: %d lost", lost)
+		t.Errorf("lost %d queries in the last round, want 0 after the table has grown", lost)
 	}
 	for range 20 {
 		drainCounts(c)
 		c.shards[0].increment(1)
 	}
 	if size := len(c.shards[0].table.Load().entries); size != minKeyQueryTableSize {
-		t.Errorf("a quiet table keeps %d entries", size)
+		t.Errorf("idle table has %d entries, want it to shrink to %d", size, minKeyQueryTableSize)
 	}
 }

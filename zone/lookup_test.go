@@ -38,7 +38,7 @@ func TestLookupDoesNotAllocate(t *testing.T) {
 			appendAnswer(appendQuestion(buffer, q), 0, q, res, MaxUDPSize)
 		})
 		if allocations != 0 || res.outcome != c.outcome {
-			t.Errorf("%s %s: %v allocations, outcome %d, want none and %d", c.name, c.t, allocations, res.outcome, c.outcome)
+			t.Errorf("lookup(%s %s): %v allocations, outcome %d; want 0 allocations, outcome %d", c.name, c.t, allocations, res.outcome, c.outcome)
 		}
 	}
 }
@@ -82,12 +82,12 @@ func TestConcurrentReadersSeeConsistentAnswers(t *testing.T) {
 				}
 				idx.lookup(q, res)
 				if res.outcome != OutcomeFound || res.numAnswer != 1 {
-					t.Errorf("outcome %d", res.outcome)
+					t.Errorf("lookup outcome = %d, want OutcomeFound with one RRset", res.outcome)
 					return
 				}
 				text := joinTXTStrings(res.refs[0].wire[recordHeaderSize:])
 				if text != plans[0].Keys[0].Payload && text != plans[1].Keys[0].Payload {
-					t.Errorf("half a branch: %q", text)
+					t.Errorf("TXT = %q, want the old or the new payload", text)
 					return
 				}
 			}

@@ -27,7 +27,7 @@ func TestCheckMailDomainRejectsUnderscores(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := CheckMailDomain(n); (err == nil) != (wantErr == "") || err != nil && !strings.Contains(err.Error(), wantErr) {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("CheckMailDomain(%s) = %v, want error text %q", text, err, wantErr)
 		}
 	}
 }

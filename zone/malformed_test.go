@@ -59,8 +59,8 @@ func malformedCases(t testing.TB) []malformedCase {
 	all := []malformedCase{
 		// Messages that are too short or are responses get no reply.
 		{"empty", nil, "silence"},
-		{"one octet", []byte{0}, "silence"},
-		{"eleven octets", rawMessage(0, 1, 0, 0, 0)[:11], "silence"},
+		{"one byte", []byte{0}, "silence"},
+		{"eleven bytes", rawMessage(0, 1, 0, 0, 0)[:11], "silence"},
 		{"response", rawMessage(0x8000, 1, 0, 0, 0, txtQuestion), "silence"},
 		{"response with errors", rawMessage(0x8001, 0, 0, 0, 0), "silence"},
 		// Unsupported opcodes (RFC 8906, section 8.1.4).
@@ -75,23 +75,23 @@ func malformedCases(t testing.TB) []malformedCase {
 		{"no question and no cookie", rawMessage(0, 0, 0, 0, 1, emptyOPT), "FORMERR qd0 opt"},
 		{"two questions", rawMessage(0, 2, 0, 0, 0, txtQuestion, txtQuestion), "FORMERR qd0"},
 		{"65535 questions", rawMessage(0, 65535, 0, 0, 0, txtQuestion), "FORMERR qd0"},
-		{"question promised and missing", rawMessage(0, 1, 0, 0, 0), "FORMERR qd0"},
+		{"question counted but missing", rawMessage(0, 1, 0, 0, 0), "FORMERR qd0"},
 		{"answer record", rawMessage(0, 1, 1, 0, 0, txtQuestion, "\xc0\x0c\x00\x01\x00\x01\x00\x00\x00\x00\x00\x04\x7f\x00\x00\x01"), "FORMERR qd1"},
 		{"authority record", rawMessage(0, 1, 0, 1, 0, txtQuestion, "\xc0\x0c\x00\x01\x00\x01\x00\x00\x00\x00\x00\x04\x7f\x00\x00\x01"), "FORMERR qd1"},
 		{"three additional records", rawMessage(0, 1, 0, 0, 3, txtQuestion, emptyOPT, "\x00\x00\x01\x00\x01\x00\x00\x00\x00\x00\x00", "\x00\x00\x01\x00\x01\x00\x00\x00\x00\x00\x00"), "FORMERR qd1"},
 		{"65535 additional records", rawMessage(0, 1, 0, 0, 65535, txtQuestion, emptyOPT), "FORMERR qd1"},
-		{"additional record promised and missing", rawMessage(0, 1, 0, 0, 1, txtQuestion), "FORMERR qd1"},
-		{"octets behind the question", rawMessage(0, 1, 0, 0, 0, txtQuestion, "\x00"), "FORMERR qd1"},
-		{"octets behind the OPT", rawMessage(0, 1, 0, 0, 1, txtQuestion, emptyOPT, "tail"), "FORMERR qd1 opt"},
+		{"additional record counted but missing", rawMessage(0, 1, 0, 0, 1, txtQuestion), "FORMERR qd1"},
+		{"bytes after the question", rawMessage(0, 1, 0, 0, 0, txtQuestion, "\x00"), "FORMERR qd1"},
+		{"bytes after the OPT", rawMessage(0, 1, 0, 0, 1, txtQuestion, emptyOPT, "tail"), "FORMERR qd1 opt"},
 		// Invalid names.
 		{"pointer to itself", rawMessage(0, 1, 0, 0, 0, rawQuestion("\xc0\x0c", 16, 1)), "FORMERR qd0"},
 		{"pointer forward", rawMessage(0, 1, 0, 0, 0, rawQuestion("\xc0\x0e\x01a\x00", 16, 1)), "FORMERR qd0"},
 		{"pointer into the header", rawMessage(0, 1, 0, 0, 0, rawQuestion("\x01a\xc0\x00", 16, 1)), "FORMERR qd0"},
-		{"pointers in a circle", rawMessage(0, 1, 0, 0, 0, rawQuestion("\xc0\x0e\xc0\x0c", 16, 1)), "FORMERR qd0"},
+		{"pointer loop", rawMessage(0, 1, 0, 0, 0, rawQuestion("\xc0\x0e\xc0\x0c", 16, 1)), "FORMERR qd0"},
 		{"pointer past the end", rawMessage(0, 1, 0, 0, 0, rawQuestion("\xff\xff", 16, 1)), "FORMERR qd0"},
-		{"label of 64 octets", rawMessage(0, 1, 0, 0, 0, rawQuestion("\x40"+repeat("a", 64)+"\x00", 16, 1)), "FORMERR qd0"},
+		{"label of 64 bytes", rawMessage(0, 1, 0, 0, 0, rawQuestion("\x40"+repeat("a", 64)+"\x00", 16, 1)), "FORMERR qd0"},
 		{"reserved label type", rawMessage(0, 1, 0, 0, 0, rawQuestion("\x80a\x00", 16, 1)), "FORMERR qd0"},
-		{"name of 256 octets", rawMessage(0, 1, 0, 0, 0, rawQuestion(repeat("\x3f"+repeat("a", 63), 3)+"\x3e"+repeat("b", 62)+"\x00", 16, 1)), "FORMERR qd0"},
+		{"name of 256 bytes", rawMessage(0, 1, 0, 0, 0, rawQuestion(repeat("\x3f"+repeat("a", 63), 3)+"\x3e"+repeat("b", 62)+"\x00", 16, 1)), "FORMERR qd0"},
 		{"128 labels", rawMessage(0, 1, 0, 0, 0, rawQuestion(repeat("\x01a", 128)+"\x00", 16, 1)), "FORMERR qd0"},
 		{"label past the end", rawMessage(0, 1, 0, 0, 0, "\x3fabc"), "FORMERR qd0"},
 		{"name without a root", rawMessage(0, 1, 0, 0, 0, "\x05short\x05p-dns\x04test"), "FORMERR qd0"},
@@ -99,22 +99,22 @@ func malformedCases(t testing.TB) []malformedCase {
 		{"class cut off", rawMessage(0, 1, 0, 0, 0, "\x04test\x00\x00\x10\x00"), "FORMERR qd0"},
 		// Invalid EDNS records (RFC 6891, sections 6.1.1 and 7).
 		{"two OPTs", rawMessage(0, 1, 0, 0, 2, txtQuestion, emptyOPT, emptyOPT), "FORMERR qd1 opt"},
-		{"OPT of another owner", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x01a\x00", 0, 0, "")), "FORMERR qd1 opt"},
-		{"OPT of a compressed owner", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\xc0\x1c", 0, 0, "")), "FORMERR qd1 opt"},
-		{"OPT cut off in its head", rawMessage(0, 1, 0, 0, 1, txtQuestion, emptyOPT[:8]), "FORMERR qd1"},
+		{"OPT with a non-root owner", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x01a\x00", 0, 0, "")), "FORMERR qd1 opt"},
+		{"OPT with a compressed owner", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\xc0\x1c", 0, 0, "")), "FORMERR qd1 opt"},
+		{"OPT with a truncated header", rawMessage(0, 1, 0, 0, 1, txtQuestion, emptyOPT[:8]), "FORMERR qd1"},
 		{"OPT data past the end", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 0, 9, "")), "FORMERR qd1 opt"},
 		{"option past the OPT", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 0, 6, "\x00\x03\x00\x09ab")), "FORMERR qd1 opt"},
-		{"option cut off in its head", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 0, 3, "\x00\x03\x00")), "FORMERR qd1 opt"},
+		{"option with a truncated header", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 0, 3, "\x00\x03\x00")), "FORMERR qd1 opt"},
 		{"EDNS version 1", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 1, 0, "")), "BADVERS qd1 opt"},
 		{"EDNS version 255", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 255, 0, "")), "BADVERS qd1 opt"},
 		{"options of EDNS version 1", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 1, 6, "\x00\x03\x00\x09ab")), "BADVERS qd1 opt"},
-		{"cookie of another length in EDNS version 1", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 1, 5, "\x00\x0a\x00\x01a")), "BADVERS qd1 opt"},
+		{"invalid cookie length in EDNS version 1", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 1, 5, "\x00\x0a\x00\x01a")), "BADVERS qd1 opt"},
 		{"EDNS version 1 and no question", rawMessage(0, 0, 0, 0, 1, rawOPT("\x00", 1, 0, "")), "BADVERS qd0 opt"},
-		{"1,900 octets of options", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 1, 1900, repeat("\xfd\xe9\x00\x00", 475))), "BADVERS qd1 opt"},
+		{"1,900 bytes of options", rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 1, 1900, repeat("\xfd\xe9\x00\x00", 475))), "BADVERS qd1 opt"},
 		// Unknown or invalid TSIG records (RFC 8945, sections 5.1 and 5.2).
 		{"TSIG of an unknown key", signed, "NOTAUTH qd1 opt tsig"},
 		{"TSIG cut off", signed[:len(signed)-1], "FORMERR qd1 opt"},
-		{"TSIG with other data promised", withByte(-1, 1), "FORMERR qd1 opt"},
+		{"TSIG with missing other data", withByte(-1, 1), "FORMERR qd1 opt"},
 		{"TSIG before the last record", rawMessage(0, 1, 0, 0, 2, txtQuestion, tsigRecord(signed), emptyOPT), "FORMERR qd1"},
 		{"TSIG twice", rawMessage(0, 1, 0, 0, 2, txtQuestion, tsigRecord(signed), tsigRecord(signed)), "FORMERR qd1"},
 		{"TSIG of class IN", rawMessage(0, 1, 0, 0, 1, txtQuestion, "\x00\x00\xfa\x00\x01"+tsigRecord(signed)[14:]), "FORMERR qd1"},
@@ -153,10 +153,10 @@ func TestMalformedMessages(t *testing.T) {
 					got = describeReply(mustUnpack(t, reply))
 				}
 				if got != s.want {
-					t.Errorf("TCP %t: got %q, want %q", tcp, got, s.want)
+					t.Errorf("TCP %t: reply = %q, want %q", tcp, got, s.want)
 				}
 				if len(reply) > len(s.message) {
-					t.Errorf("TCP %t: reply of %d octets to %d", tcp, len(reply), len(s.message))
+					t.Errorf("TCP %t: reply has %d bytes, want at most the query's %d", tcp, len(reply), len(s.message))
 				}
 			}
 		})
@@ -176,20 +176,20 @@ func TestUnusualQuestionsAreAnswered(t *testing.T) {
 		{"type 65535", rawMessage(0, 1, 0, 0, 0, rawQuestion("\x05short\x05p-dns\x04test\x00", 65535, 1)), "NOERROR qd1"},
 		{"unknown type of a name that does not exist", rawMessage(0, 1, 0, 0, 0, rawQuestion("\x04none\x05p-dns\x04test\x00", 65535, 1)), "NXDOMAIN qd1"},
 		{"all flags", rawMessage(0x07f0, 1, 0, 0, 0, txtQuestion), "NOERROR qd1"},
-		{"NUL and octets past ASCII in labels", rawMessage(0, 1, 0, 0, 0, rawQuestion("\x03\x00\xff\xc0\x05p-dns\x04test\x00", 16, 1)), "NXDOMAIN qd1"},
+		{"NUL and non-ASCII bytes in labels", rawMessage(0, 1, 0, 0, 0, rawQuestion("\x03\x00\xff\xc0\x05p-dns\x04test\x00", 16, 1)), "NXDOMAIN qd1"},
 		{"127 labels", rawMessage(0, 1, 0, 0, 0, rawQuestion(repeat("\x01a", 127)+"\x00", 16, 1)), "REFUSED qd1"},
-		{"name of 255 octets", rawMessage(0, 1, 0, 0, 0, rawQuestion(repeat("\x3f"+repeat("a", 63), 3)+"\x32"+repeat("b", 50)+"\x05p-dns\x04test\x00", 16, 1)), "NXDOMAIN qd1"},
-		{"record of a foreign type", rawMessage(0, 1, 0, 0, 2, txtQuestion, privateRecord, emptyOPT), "NOERROR qd1 opt"},
+		{"name of 255 bytes", rawMessage(0, 1, 0, 0, 0, rawQuestion(repeat("\x3f"+repeat("a", 63), 3)+"\x32"+repeat("b", 50)+"\x05p-dns\x04test\x00", 16, 1)), "NXDOMAIN qd1"},
+		{"record of an unknown type", rawMessage(0, 1, 0, 0, 2, txtQuestion, privateRecord, emptyOPT), "NOERROR qd1 opt"},
 		{"all EDNS flags and an unknown option", rawMessage(0, 1, 0, 0, 1, txtQuestion, "\x00\x00\x29\x04\xd0\x00\x00\xff\xff\x00\x06\xfd\xe9\x00\x02ab"), "NOERROR qd1 opt"},
 		{"SIG(0) record", rawMessage(0, 1, 0, 0, 1, txtQuestion, "\x00\x00\x18\x00\xff\x00\x00\x00\x00\x00\x04abcd"), "NOERROR qd1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if got := describeReply(replyFromIndex(t, idx, c.message, false)); got != c.want {
-				t.Errorf("got %q, want %q", got, c.want)
+				t.Errorf("reply = %q, want %q", got, c.want)
 			}
 		})
 	}
 	if q := mustUnpack(t, rawMessage(0, 1, 0, 0, 0, txtQuestion)).Question[0]; q.Name != "short.p-dns.test." || q.Qtype != dns.TypeTXT {
-		t.Fatalf("the tests ask for %v", q)
+		t.Fatalf("txtQuestion = %v, want short.p-dns.test. TXT", q)
 	}
 }

@@ -53,17 +53,17 @@ func TestParseNameRejectsAndQuotesInvalidInput(t *testing.T) {
 		}
 	}
 	if _, err := ParseName(strings.Repeat("a", 10000)); len(err.Error()) > 250 {
-		t.Errorf("error of %d octets for a long input", len(err.Error()))
+		t.Errorf("ParseName(long input) error has %d bytes, want at most 250", len(err.Error()))
 	}
 	if n, err := ParseName(strings.Repeat("abcdefg.", 31) + "abcde"); err != nil || len(n) != maxNameLength {
-		t.Errorf("a name of %d octets: %v", len(n), err)
+		t.Errorf("ParseName(longest name) = %d bytes, %v; want 255 bytes", len(n), err)
 	}
 }
 
 func TestParseHost(t *testing.T) {
 	for _, text := range []string{"send.customer.example", "xn--mnchen-3ya.example", "_spf.a.example.", "a1.b2", "UPPER.example"} {
 		if _, err := ParseHost(text); err != nil {
-			t.Errorf("ParseHost(%q): %v", text, err)
+			t.Errorf("ParseHost(%q) error = %v, want nil", text, err)
 		}
 	}
 	for text, remedy := range map[string]string{
@@ -95,36 +95,36 @@ func TestNameHierarchyMethods(t *testing.T) {
 	zone := mustParseName(t, "customer.test")
 	n := mustParseName(t, "a.b.customer.test")
 	if !n.In(zone) || !n.In(n) || !n.In(Root) || zone.In(n) {
-		t.Error("In: a.b.customer.test and customer.test")
+		t.Error("In: want a.b.customer.test in itself, customer.test and the root, and not the reverse")
 	}
 	if mustParseName(t, "xcustomer.test").In(zone) {
-		t.Error("xcustomer.test is not in customer.test")
+		t.Error("xcustomer.test.In(customer.test) = true, want false")
 	}
 	// The end of this label has the same bytes as the wire format of "customer".
 	if mustParseName(t, `y\008customer.test`).In(zone) {
-		t.Error("a tail inside a label is no apex")
+		t.Error("In = true for a suffix that starts inside a label, want false")
 	}
 	if n.Parent() != mustParseName(t, "b.customer.test") || Root.Parent() != Root || n.FirstLabel() != "a" || Root.FirstLabel() != "" {
-		t.Error("Parent or Label")
+		t.Errorf("Parent, FirstLabel = %s, %q for %s and %s, %q for the root; want b.customer.test., \"a\" and ., \"\"", n.Parent(), n.FirstLabel(), n, Root.Parent(), Root.FirstLabel())
 	}
 	if n.NumLabels() != 4 || Root.NumLabels() != 0 {
-		t.Error("Labels")
+		t.Errorf("NumLabels = %d for %s and %d for the root, want 4 and 0", n.NumLabels(), n, Root.NumLabels())
 	}
 	c, err := zone.Child("T", "dkim")
 	if err != nil || c != mustParseName(t, "t.dkim.customer.test") {
-		t.Errorf("Child = %q, %v", c, err)
+		t.Errorf("Child(T, dkim) = %q, %v; want t.dkim.customer.test.", c, err)
 	}
 	if _, err := zone.Child(strings.Repeat("x", 64)); err == nil {
-		t.Error("Child took a label of 64 octets")
+		t.Error("Child with a 64-byte label succeeded, want an error")
 	}
 	if _, err := zone.Child(""); err == nil {
-		t.Error("Child took an empty label")
+		t.Error("Child with an empty label succeeded, want an error")
 	}
 	if _, err := mustParseName(t, strings.Repeat("abcdefg.", 31)).Child("abcdef"); err == nil {
-		t.Error("Child made a name of 256 octets")
+		t.Error("Child with a 256-byte result succeeded, want an error")
 	}
 	if n.Host() != "a.b.customer.test" || Root.Host() != "." {
-		t.Error("Host")
+		t.Errorf("Host = %q, and %q for the root; want a.b.customer.test and .", n.Host(), Root.Host())
 	}
 }
 
@@ -140,12 +140,12 @@ func TestSortKeyGivesCanonicalOrder(t *testing.T) {
 	slices.SortFunc(names, func(a, b Name) int { return strings.Compare(a.SortKey(), b.SortKey()) })
 	for i, n := range names {
 		if n.String() != want[i] {
-			t.Errorf("position %d: %s, want %s", i, n, want[i])
+			t.Errorf("sorted[%d] = %s, want %s", i, n, want[i])
 		}
 	}
 	if a, b := mustParseName(t, `a\000b.test`).SortKey(), mustParseName(t, `b.a.test`).SortKey(); strings.HasPrefix(a, mustParseName(t, "a.test").SortKey()) ||
 		!strings.HasPrefix(b, mustParseName(t, "a.test").SortKey()) {
-		t.Error("names below, and only they, have the prefix")
+		t.Errorf("sort keys = %q, %q; want only the second to have the key of a.test as a prefix", a, b)
 	}
 }
 
@@ -159,21 +159,21 @@ func FuzzName(f *testing.F) {
 			return
 		}
 		if reparsed, err := ParseName(n.String()); err != nil || reparsed != n {
-			t.Fatalf("%q: %q reads back as %q, %v", text, n.String(), reparsed, err)
+			t.Fatalf("ParseName(%q).String() = %q, which parses as %q, %v; want the same name", text, n.String(), reparsed, err)
 		}
 		if l := nameLength([]byte(n)); l != len(n) {
-			t.Fatalf("%q: not one wire name: %q", text, string(n))
+			t.Fatalf("ParseName(%q) = %q, want exactly one wire-format name", text, string(n))
 		}
 		buf := make([]byte, 300)
 		end, err := dns.PackDomainName(n.String(), buf, 0, nil, false)
 		if err != nil || string(buf[:end]) != string(n) {
-			t.Fatalf("%q: the library packs %q: %v", n.String(), buf[:end], err)
+			t.Fatalf("dns.PackDomainName(%q) = %q, %v; want the same bytes as ParseName", n.String(), buf[:end], err)
 		}
 		if !n.In(n.Parent()) || n != Root && n.Parent().In(n) {
 			t.Fatalf("%q: In and Parent disagree", n)
 		}
 		if !strings.HasPrefix(n.SortKey(), n.Parent().SortKey()) {
-			t.Fatalf("%q: Reverse does not follow its parent", n)
+			t.Fatalf("%q: SortKey does not have the parent's key as a prefix", n)
 		}
 	})
 }
@@ -181,7 +181,7 @@ func FuzzName(f *testing.F) {
 func TestMalformedNameCanBePrinted(t *testing.T) {
 	for _, n := range []Name{"\x03abc", "\x09abc", "abc", "\x01a\x05bc"} {
 		if !strings.ContainsAny(n.String(), "abc") || !strings.ContainsAny(n.Host(), "abc") {
-			t.Errorf("%q prints as %q and %q", string(n), n.String(), n.Host())
+			t.Errorf("Name(%q): String = %q, Host = %q; want both to show its letters", string(n), n.String(), n.Host())
 		}
 	}
 }
@@ -191,7 +191,7 @@ func TestParseNameLengthLimit(t *testing.T) {
 	for tail, ok := range map[string]bool{"bbb": true, "bbbb": false} {
 		n, err := ParseName(long + tail)
 		if (err == nil) != ok || ok && len(n) != maxNameLength {
-			t.Errorf("%d octets: %v", len(n), err)
+			t.Errorf("ParseName(long + %q) = %d bytes, %v; want success = %t", tail, len(n), err, ok)
 		}
 	}
 }

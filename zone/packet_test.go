@@ -81,7 +81,7 @@ func mustUnpack(t testing.TB, b []byte) *dns.Msg {
 	t.Helper()
 	m := new(dns.Msg)
 	if err := m.Unpack(b); err != nil {
-		t.Fatalf("reply cannot be read: %v: %x", err, b)
+		t.Fatalf("Unpack reply: %v: %x", err, b)
 	}
 	return m
 }

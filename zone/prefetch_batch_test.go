@@ -32,12 +32,12 @@ func TestPrefetchDoesNotChangeReplies(t *testing.T) {
 				want := plain.Reply(make([]byte, 0, MaxUDPSize), m, false)
 				prefetching.UsePrefetched(i)
 				if got := prefetching.Reply(make([]byte, 0, MaxUDPSize), m, false); !bytes.Equal(got, want) {
-					t.Fatalf("%x in a batch of %d is answered with %x, alone with %x", m, len(part), got, want)
+					t.Fatalf("reply to %x in a batch of %d = %x, want %x as without prefetching", m, len(part), got, want)
 				}
 			}
 		}
 	}
 	if allocs := testing.AllocsPerRun(100, func() { prefetching.Prefetch(batch) }); allocs != 0 {
-		t.Errorf("Prefetch allocates %.1f times", allocs)
+		t.Errorf("Prefetch allocates %.1f times, want 0", allocs)
 	}
 }

@@ -68,7 +68,7 @@ func (pc *PropagationCheck) Poll(ctx context.Context) (mismatch string, err erro
 		}
 		remote, summary, err := normalizeReply(replies[i])
 		if err != nil {
-			return "", fmt.Errorf("reading what %s answers: %w", pc.server, err)
+			return "", fmt.Errorf("parse reply from %s: %w", pc.server, err)
 		}
 		local, _, err := normalizeReply(localReply)
 		if err != nil {

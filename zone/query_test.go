@@ -21,7 +21,7 @@ func FuzzQuery(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, message []byte) {
 		if diff := compareParsers(message); diff != "" {
-			t.Errorf("%s\n%s", diff, hex.Dump(message))
+			t.Errorf("parsers disagree: %s\n%s", diff, hex.Dump(message))
 		}
 	})
 }
@@ -37,13 +37,13 @@ func testMutations(t *testing.T, mutations int, seed uint64) {
 	for range mutations {
 		message := mutateQuery(random, seeds)
 		if diff := compareParsers(message); diff != "" {
-			t.Fatalf("%s\n%s", diff, hex.Dump(message))
+			t.Fatalf("parsers disagree: %s\n%s", diff, hex.Dump(message))
 		}
 		verdicts[q.parse(message)]++
 	}
 	for v := verdictStandardQuery; v <= verdictCookieOnly; v++ {
 		if verdicts[v] < 100 {
-			t.Errorf("verdict %d reached %d times: the mutations no longer test it", v, verdicts[v])
+			t.Errorf("verdict %d occurred %d times, want at least 100; the mutations no longer cover it", v, verdicts[v])
 		}
 	}
 }
@@ -465,7 +465,7 @@ func TestFoldNameChangesOnlyLetters(t *testing.T) {
 		var folded [256]byte
 		foldName(&folded, name)
 		if !isFolded(folded[:255], name) {
-			t.Fatalf("fold(%q) = %q", name, folded[:255])
+			t.Fatalf("foldName(%q) = %q, want only ASCII letters changed", name, folded[:255])
 		}
 	}
 }

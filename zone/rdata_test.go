@@ -79,7 +79,7 @@ func TestParseRRsetRejectsUnusableRecords(t *testing.T) {
 		}
 		s, err := ParseRRset(mustParseName(t, "a.test"), kind, 300, []string{c.value})
 		if err == nil || !strings.Contains(err.Error(), c.wantErr) {
-			t.Errorf("%s %s: %v, %v; want an error with %q", c.kind, c.value, s.Data, err, c.wantErr)
+			t.Errorf("ParseRRset(%s %s) = %v, %v; want an error containing %q", c.kind, c.value, s.Data, err, c.wantErr)
 		}
 	}
 }
@@ -97,11 +97,11 @@ func TestParseRRsetRejectsConflictingRecords(t *testing.T) {
 		{"_dmarc.test", TypeTXT, []string{"v=DMARC1; p=none", "v=DMARC1; p=reject"}, "two DMARC policies"},
 	} {
 		if _, err := ParseRRset(mustParseName(t, c.owner), c.kind, 300, c.values); err == nil || !strings.Contains(err.Error(), c.wantErr) {
-			t.Errorf("%s %s %q: %v, want an error with %q", c.owner, c.kind, c.values, err, c.wantErr)
+			t.Errorf("ParseRRset(%s %s %q) error = %v, want one containing %q", c.owner, c.kind, c.values, err, c.wantErr)
 		}
 		for _, value := range c.values {
 			if _, err := ParseRRset(mustParseName(t, c.owner), c.kind, 300, []string{value}); err != nil {
-				t.Errorf("%s %s %q alone: %v", c.owner, c.kind, value, err)
+				t.Errorf("ParseRRset(%s %s %q) error = %v, want nil", c.owner, c.kind, value, err)
 			}
 		}
 	}

@@ -149,7 +149,7 @@ func parseValidRecords(t *testing.T, apex Name) (sets []RRset) {
 		}
 		n, err := ParseOwner(owner, apex)
 		if err != nil {
-			t.Errorf("%s: %v", line, err)
+			t.Errorf("ParseOwner for %q: %v", line, err)
 			continue
 		}
 		kind, value, _ := strings.Cut(rest, " ")
@@ -159,7 +159,7 @@ func parseValidRecords(t *testing.T, apex Name) (sets []RRset) {
 		}
 		s, err := ParseRRset(n, typ, TTLMail, []string{value})
 		if err != nil {
-			t.Errorf("%s: %v", line, err)
+			t.Errorf("ParseRRset for %q: %v", line, err)
 			continue
 		}
 		sets = append(sets, s)
@@ -170,12 +170,12 @@ func parseValidRecords(t *testing.T, apex Name) (sets []RRset) {
 func TestRealWorldRecordsRoundTrip(t *testing.T) {
 	sets := parseValidRecords(t, mustParseName(t, "judged.test"))
 	if len(sets) < 80 {
-		t.Errorf("%d records", len(sets))
+		t.Errorf("parsed %d records, want at least 80", len(sets))
 	}
 	for _, s := range sets {
 		reparsed, err := ParseRRset(s.Owner, s.Type, s.TTL, s.Values())
 		if err != nil || string(reparsed.Data[0]) != string(s.Data[0]) {
-			t.Errorf("%s %s, shown as %q, is read back as %q: %v", s.Owner, s.Type, s.Values(), reparsed.Data, err)
+			t.Errorf("%s %s: Values() = %q, which parses as %q, %v; want the original data", s.Owner, s.Type, s.Values(), reparsed.Data, err)
 		}
 	}
 }

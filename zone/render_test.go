@@ -11,7 +11,7 @@ import (
 func checkErrorContains(t *testing.T, desc string, err error, wantErr string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), wantErr) {
-		t.Errorf("%s: %v; want an error with %q", desc, err, wantErr)
+		t.Errorf("%s: error = %v, want one containing %q", desc, err, wantErr)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestRenderValidatesUserRecords(t *testing.T) {
 		_, err := Render(p)
 		if c.wantErr == "" {
 			if err != nil {
-				t.Errorf("%s %s: %v", c.owner, c.typ, err)
+				t.Errorf("Render with %s %s: error = %v, want nil", c.owner, c.typ, err)
 			}
 			continue
 		}
@@ -76,13 +76,13 @@ func TestRenderRejectsConflictingRecords(t *testing.T) {
 		sets    []RRset
 		wantErr string
 	}{
-		"an address beside an alias":          {[]RRset{mustRRset(t, "a"+zone, TypeCNAME, 300, "x.test."), mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1")}, "CNAME"},
-		"an alias beside a text":              {[]RRset{mustRRset(t, "a"+zone, TypeTXT, 300, "x"), mustRRset(t, "a"+zone, TypeCNAME, 300, "x.test.")}, "CNAME"},
-		"one type twice":                      {[]RRset{mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1"), mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.2")}, "twice"},
-		"a text below a cut":                  {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."), mustRRset(t, "b.c.a"+zone, TypeTXT, 300, "x")}, "hidden"},
-		"a text at a cut":                     {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."), mustRRset(t, "a"+zone, TypeTXT, 300, "x")}, "hidden"},
-		"a cut below a cut":                   {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."), mustRRset(t, "b.a"+zone, TypeNS, 300, "x.test.")}, "hidden"},
-		"a text at the apex with another TTL": {[]RRset{mustRRset(t, "send.customer.test", TypeTXT, 300, "x")}, "TTL 300"},
+		"A added to a CNAME":            {[]RRset{mustRRset(t, "a"+zone, TypeCNAME, 300, "x.test."), mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1")}, "CNAME"},
+		"CNAME added to a TXT":          {[]RRset{mustRRset(t, "a"+zone, TypeTXT, 300, "x"), mustRRset(t, "a"+zone, TypeCNAME, 300, "x.test.")}, "CNAME"},
+		"duplicate type":                {[]RRset{mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1"), mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.2")}, "twice"},
+		"TXT below a cut":               {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."), mustRRset(t, "b.c.a"+zone, TypeTXT, 300, "x")}, "hidden"},
+		"TXT at a cut":                  {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."), mustRRset(t, "a"+zone, TypeTXT, 300, "x")}, "hidden"},
+		"cut below a cut":               {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."), mustRRset(t, "b.a"+zone, TypeNS, 300, "x.test.")}, "hidden"},
+		"apex TXT with a different TTL": {[]RRset{mustRRset(t, "send.customer.test", TypeTXT, 300, "x")}, "TTL 300"},
 	} {
 		p := delegatedPlan(t, "send.customer.test", testID)
 		p.Records = c.sets
@@ -93,7 +93,7 @@ func TestRenderRejectsConflictingRecords(t *testing.T) {
 	p.Records = []RRset{mustRRset(t, "a"+zone, TypeNS, 300, "ns.a"+zone), mustRRset(t, "ns.a"+zone, TypeA, 300, "192.0.2.1"),
 		mustRRset(t, "ns.a"+zone, TypeAAAA, 300, "2001:db8::1"), mustRRset(t, "a"+zone, TypeDS, 300, "1 13 1 00112233445566778899AABBCCDDEEFF00112233"), mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1")}
 	if _, err := Render(p); err != nil {
-		t.Errorf("a delegation with glue and DS: %v", err)
+		t.Errorf("Render with a delegation, glue and DS: error = %v, want nil", err)
 	}
 }
 
@@ -101,24 +101,24 @@ func TestRenderRejectsConflictingRecords(t *testing.T) {
 func TestRenderRejectsMalformedRRsets(t *testing.T) {
 	owner := mustParseName(t, "a.send.customer.test")
 	for desc, s := range map[string]RRset{
-		"no data":                 {owner, TypeA, 300, nil},
-		"an address of 3 octets":  {owner, TypeA, 300, [][]byte{{1, 2, 3}}},
-		"an alias to no name":     {owner, TypeCNAME, 300, [][]byte{{3, 'a'}}},
-		"an alias in upper case":  {owner, TypeCNAME, 300, [][]byte{{1, 'A', 0}}},
-		"an alias with a tail":    {owner, TypeCNAME, 300, [][]byte{{1, 'a', 0, 0}}},
-		"a pointer in a name":     {owner, TypeNS, 300, [][]byte{{0xc0, 0x0c}}},
-		"a short MX":              {owner, TypeMX, 300, [][]byte{{1}}},
-		"a text past its end":     {owner, TypeTXT, 300, [][]byte{{5, 'a'}}},
-		"a text without a string": {owner, TypeTXT, 300, [][]byte{{}}},
-		"data not sorted":         {owner, TypeA, 300, [][]byte{{2, 2, 2, 2}, {1, 1, 1, 1}}},
-		"data twice":              {owner, TypeA, 300, [][]byte{{1, 1, 1, 1}, {1, 1, 1, 1}}},
-		"TTL 0":                   {owner, TypeA, 0, [][]byte{{1, 1, 1, 1}}},
-		"more than fits":          {owner, 65400, 300, [][]byte{make([]byte, maxRRsetSize+1)}},
+		"no data":                     {owner, TypeA, 300, nil},
+		"A of 3 bytes":                {owner, TypeA, 300, [][]byte{{1, 2, 3}}},
+		"CNAME with a truncated name": {owner, TypeCNAME, 300, [][]byte{{3, 'a'}}},
+		"CNAME in upper case":         {owner, TypeCNAME, 300, [][]byte{{1, 'A', 0}}},
+		"CNAME with trailing data":    {owner, TypeCNAME, 300, [][]byte{{1, 'a', 0, 0}}},
+		"a pointer in a name":         {owner, TypeNS, 300, [][]byte{{0xc0, 0x0c}}},
+		"a short MX":                  {owner, TypeMX, 300, [][]byte{{1}}},
+		"TXT with a truncated string": {owner, TypeTXT, 300, [][]byte{{5, 'a'}}},
+		"TXT without strings":         {owner, TypeTXT, 300, [][]byte{{}}},
+		"data not sorted":             {owner, TypeA, 300, [][]byte{{2, 2, 2, 2}, {1, 1, 1, 1}}},
+		"duplicate data":              {owner, TypeA, 300, [][]byte{{1, 1, 1, 1}, {1, 1, 1, 1}}},
+		"TTL 0":                       {owner, TypeA, 0, [][]byte{{1, 1, 1, 1}}},
+		"oversized data":              {owner, 65400, 300, [][]byte{make([]byte, maxRRsetSize+1)}},
 	} {
 		p := delegatedPlan(t, "send.customer.test", testID)
 		p.Records = []RRset{s}
 		if _, err := Render(p); err == nil {
-			t.Errorf("%s was rendered", desc)
+			t.Errorf("%s: Render succeeded, want an error", desc)
 		}
 	}
 }
@@ -173,36 +173,36 @@ func TestRenderRejectsInvalidPlans(t *testing.T) {
 func TestRenderAcceptsRecordsThatAPIRejects(t *testing.T) {
 	for _, policy := range []string{"p=none", "v=DMARC1; p=drop", "v=DMARC1; p=none; psd=n"} {
 		if CheckDMARCPolicy(policy) == nil {
-			t.Fatalf("%q is taken from people: choose one that is not", policy)
+			t.Fatalf("CheckDMARCPolicy(%q) = nil, want an error; this test needs a policy that the API rejects", policy)
 		}
 		p, pool := delegatedPlan(t, "send.customer.test", testID), testPool(t)
 		p.DMARC, pool.DMARC = policy, policy
 		if b, err := Render(p); err != nil {
-			t.Errorf("a domain's policy %q: %v", policy, err)
+			t.Errorf("Render with policy %q: error = %v, want nil", policy, err)
 		} else if text, _ := b.LookupTXT(mustParseName(t, "_dmarc.send.customer.test")); text != policy {
-			t.Errorf("a domain's policy %q is answered as %q", policy, text)
+			t.Errorf("LookupTXT(_dmarc) = %q, want %q", text, policy)
 		}
 		if _, err := RenderPool(pool); err != nil {
-			t.Errorf("a pool's policy %q: %v", policy, err)
+			t.Errorf("RenderPool with policy %q: error = %v, want nil", policy, err)
 		}
 	}
 	const owner = "x.send.customer.test"
 	for desc, s := range map[string]RRset{
-		"an SPF record with an error":   TextRRset(mustParseName(t, owner), 300, "v=spf1 192.0.2.1 -all"),
-		"a key that is cut short":       TextRRset(mustParseName(t, "s._domainkey.send.customer.test"), 300, "v=DKIM1; p=AAA"),
-		"a policy that is none":         TextRRset(mustParseName(t, "_dmarc.x.send.customer.test"), 300, "v=DMARC1; p=drop"),
-		"a type that is obsolete":       {mustParseName(t, owner), 10, 300, [][]byte{{1}}},
-		"an alias of an address":        {mustParseName(t, owner), TypeCNAME, 300, [][]byte{[]byte(mustParseName(t, "192.0.2.1"))}},
-		"a mail exchanger's address":    {mustParseName(t, owner), TypeMX, 300, [][]byte{append([]byte{0, 10}, mustParseName(t, "192.0.2.1")...)}},
-		"a certificate without content": {mustParseName(t, owner), 257, 300, [][]byte{{0}}},
+		"invalid SPF record":   TextRRset(mustParseName(t, owner), 300, "v=spf1 192.0.2.1 -all"),
+		"truncated DKIM key":   TextRRset(mustParseName(t, "s._domainkey.send.customer.test"), 300, "v=DKIM1; p=AAA"),
+		"invalid DMARC policy": TextRRset(mustParseName(t, "_dmarc.x.send.customer.test"), 300, "v=DMARC1; p=drop"),
+		"obsolete type":        {mustParseName(t, owner), 10, 300, [][]byte{{1}}},
+		"CNAME to an address":  {mustParseName(t, owner), TypeCNAME, 300, [][]byte{[]byte(mustParseName(t, "192.0.2.1"))}},
+		"MX with an address":   {mustParseName(t, owner), TypeMX, 300, [][]byte{append([]byte{0, 10}, mustParseName(t, "192.0.2.1")...)}},
+		"truncated CAA":        {mustParseName(t, owner), 257, 300, [][]byte{{0}}},
 	} {
 		if CheckRecord(s.Owner, s.Type, s.Data[0]) == nil {
-			t.Fatalf("%s is taken from people: choose one that is not", desc)
+			t.Fatalf("%s: CheckRecord = nil, want an error; this test needs a record that the API rejects", desc)
 		}
 		p := delegatedPlan(t, "send.customer.test", testID)
 		p.Records = []RRset{s}
 		if _, err := Render(p); err != nil {
-			t.Errorf("%s: %v", desc, err)
+			t.Errorf("%s: Render error = %v, want nil", desc, err)
 		}
 	}
 }
@@ -218,25 +218,25 @@ func TestRenderPoolRejectsInvalidPlans(t *testing.T) {
 		change  func(p *PoolPlan)
 		wantErr string
 	}{
-		"spf_all":                   {func(p *PoolPlan) { p.SPFAll = "?all" }, "?all"},
-		"a look-up":                 {func(p *PoolPlan) { p.SPF = []string{"a:spf.test"} }, "literal"},
-		"an include of no host":     {func(p *PoolPlan) { p.SPF = []string{"include:%{d}.spf.test"} }, "not the name of a host"},
-		"ten vendors":               {func(p *PoolPlan) { p.SPF = vendorIncludes(10) }, "fewer vendors"},
-		"vendors beside parts":      {func(p *PoolPlan) { p.SPF = append(ranges(100), vendorIncludes(6)...) }, "fewer vendors"},
-		"no address":                {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2"} }, "literal"},
-		"the other family":          {func(p *PoolPlan) { p.SPF = []string{"ip4:2001:db8::1"} }, "literal"},
-		"a mapped address":          {func(p *PoolPlan) { p.SPF = []string{"ip6:::ffff:192.0.2.1"} }, "literal"},
-		"a prefix of 33":            {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/33"} }, "1 to 32"},
-		"a prefix of 0":             {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/0"} }, "1 to 32"},
-		"a prefix of 024":           {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/024"} }, "1 to 32"},
-		"a space in a mechanism":    {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/24 +all"} }, "1 to 32"},
-		"more than nine includes":   {func(p *PoolPlan) { p.SPF = ranges(250) }, "includes"},
-		"nowhere to split to":       {func(p *PoolPlan) { p.SPF, p.IncludeBase = ranges(40), "" }, "cannot be split"},
-		"an exchanger without name": {func(p *PoolPlan) { p.MX[0].Host = "" }, "no name"},
-		"a null MX among others":    {func(p *PoolPlan) { p.MX = append(p.MX, MX{0, Root}) }, "null MX"},
-		"click twice":               {func(p *PoolPlan) { p.TrackingCNAME = mustParseName(t, "edge.test") }, "one of the two"},
-		"a mapped click address":    {func(p *PoolPlan) { p.TrackingAddresses = []netip.Addr{netip.MustParseAddr("::ffff:192.0.2.1")} }, "neither"},
-		"a long policy":             {func(p *PoolPlan) { p.DMARC = "v=DMARC1; " + strings.Repeat("x", 500) }, "at most"},
+		"spf_all":                      {func(p *PoolPlan) { p.SPFAll = "?all" }, "?all"},
+		"unsupported mechanism":        {func(p *PoolPlan) { p.SPF = []string{"a:spf.test"} }, "literal"},
+		"include with a macro":         {func(p *PoolPlan) { p.SPF = []string{"include:%{d}.spf.test"} }, "not the name of a host"},
+		"ten vendors":                  {func(p *PoolPlan) { p.SPF = vendorIncludes(10) }, "fewer vendors"},
+		"vendors plus split parts":     {func(p *PoolPlan) { p.SPF = append(ranges(100), vendorIncludes(6)...) }, "fewer vendors"},
+		"invalid address":              {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2"} }, "literal"},
+		"wrong address family":         {func(p *PoolPlan) { p.SPF = []string{"ip4:2001:db8::1"} }, "literal"},
+		"a mapped address":             {func(p *PoolPlan) { p.SPF = []string{"ip6:::ffff:192.0.2.1"} }, "literal"},
+		"a prefix of 33":               {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/33"} }, "1 to 32"},
+		"a prefix of 0":                {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/0"} }, "1 to 32"},
+		"a prefix of 024":              {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/024"} }, "1 to 32"},
+		"a space in a mechanism":       {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/24 +all"} }, "1 to 32"},
+		"more than nine includes":      {func(p *PoolPlan) { p.SPF = ranges(250) }, "includes"},
+		"too long without IncludeBase": {func(p *PoolPlan) { p.SPF, p.IncludeBase = ranges(40), "" }, "cannot be split"},
+		"MX without a host":            {func(p *PoolPlan) { p.MX[0].Host = "" }, "no name"},
+		"a null MX among others":       {func(p *PoolPlan) { p.MX = append(p.MX, MX{0, Root}) }, "null MX"},
+		"click addresses and CNAME":    {func(p *PoolPlan) { p.TrackingCNAME = mustParseName(t, "edge.test") }, "one of the two"},
+		"a mapped click address":       {func(p *PoolPlan) { p.TrackingAddresses = []netip.Addr{netip.MustParseAddr("::ffff:192.0.2.1")} }, "neither"},
+		"a long policy":                {func(p *PoolPlan) { p.DMARC = "v=DMARC1; " + strings.Repeat("x", 500) }, "at most"},
 	} {
 		p := testPool(t)
 		c.change(&p)
@@ -250,11 +250,11 @@ func TestRenderPlatformRejectsInvalidPlans(t *testing.T) {
 		change  func(p *PlatformPlan)
 		wantErr string
 	}{
-		"a top-level zone":       {func(p *PlatformPlan) { p.Apex = mustParseName(t, "example") }, "two labels"},
-		"no contact":             {func(p *PlatformPlan) { p.Contact = "" }, "contact"},
-		"a server of other name": {func(p *PlatformPlan) { p.Servers[0].Label = "dns1" }, "ns1"},
-		"a server twice":         {func(p *PlatformPlan) { p.Servers[1].Label = "ns1" }, "once"},
-		"an include elsewhere":   {func(p *PlatformPlan) { p.Includes = []RRset{mustRRset(t, "x.p.example", TypeTXT, 300, "x")} }, "not below"},
+		"a top-level zone":     {func(p *PlatformPlan) { p.Apex = mustParseName(t, "example") }, "two labels"},
+		"no contact":           {func(p *PlatformPlan) { p.Contact = "" }, "contact"},
+		"invalid server label": {func(p *PlatformPlan) { p.Servers[0].Label = "dns1" }, "ns1"},
+		"a server twice":       {func(p *PlatformPlan) { p.Servers[1].Label = "ns1" }, "once"},
+		"an include elsewhere": {func(p *PlatformPlan) { p.Includes = []RRset{mustRRset(t, "x.p.example", TypeTXT, 300, "x")} }, "not below"},
 	} {
 		p := testPlatform(t)
 		c.change(&p)
@@ -272,7 +272,7 @@ func TestRenderPlatformRejectsInvalidPlans(t *testing.T) {
 		}
 		p.Records = []RRset{mustRRset(t, owner, typ, 300, value)}
 		if _, err := RenderPlatform(p); err == nil {
-			t.Errorf("an operator's record at %s was taken", owner)
+			t.Errorf("RenderPlatform with an operator record at %s succeeded, want an error", owner)
 		}
 	}
 }
@@ -297,21 +297,21 @@ func TestLongSPFRecordIsSplit(t *testing.T) {
 	parts := pool.Includes()
 	top := joinTXTStrings(string(parts[len(parts)-1].Data[0]))
 	if parts = parts[:len(parts)-1]; strings.Count(top, "include:") != len(parts) {
-		t.Errorf("who includes the pool's record gets %s", top)
+		t.Errorf("top-level record = %q, want %d includes", top, len(parts))
 	}
 	for _, s := range parts {
 		text := joinTXTStrings(string(s.Data[0]))
 		if len(text) > MaxSPFLength || !strings.HasSuffix(text, " -all") {
-			t.Errorf("a part of %d octets: %s", len(text), text)
+			t.Errorf("part = %q (%d bytes), want at most %d bytes ending in -all", text, len(text), MaxSPFLength)
 		}
 		fields := strings.Fields(text)
 		mechanisms = append(mechanisms, fields[1:len(fields)-1]...)
 	}
 	if strings.Join(mechanisms, " ") != strings.Join(p.SPF, " ") {
-		t.Errorf("the parts have %d mechanisms, the pool %d", len(mechanisms), len(p.SPF))
+		t.Errorf("parts have %d mechanisms, want the pool's %d in the same order", len(mechanisms), len(p.SPF))
 	}
 	if n := len(parts); n < 2 || n > maxPoolSPFLookups {
-		t.Errorf("%d parts", n)
+		t.Errorf("got %d parts, want 2 to %d", n, maxPoolSPFLookups)
 	}
 	platform := testPlatform(t)
 	platform.Includes = pool.Includes()
@@ -323,30 +323,30 @@ func TestAnswersRetainPlanData(t *testing.T) {
 	p.Attachment = []byte("sealed\x00halves")
 	b := mustRender(t, p)
 	if b.Attachment() != string(p.Attachment) {
-		t.Errorf("attachment %q", b.Attachment())
+		t.Errorf("Attachment() = %q, want %q", b.Attachment(), p.Attachment)
 	}
 	if text, ok := b.LookupTXT(p.Keys[1].Owner); !ok || text != rsaPayload {
-		t.Errorf("text of %s: %q, %v", p.Keys[1].Owner, text, ok)
+		t.Errorf("LookupTXT(%s) = %q, %v; want the key's payload", p.Keys[1].Owner, text, ok)
 	}
 	if text, ok := b.LookupTXT(p.Targets.Bounce.Name); ok {
-		t.Errorf("the pool's text %q is not the branch's", text)
+		t.Errorf("LookupTXT(bounce target) = %q, want no record, because it belongs to the pool", text)
 	}
 	if _, ok := b.LookupTXT(mustParseName(t, "elsewhere.test")); ok || Answers("").Attachment() != "" || Answers("").Anchors() != nil {
-		t.Error("text, attachment or anchors of nothing")
+		t.Error("want no TXT record for a foreign name, and no attachment or anchors for empty Answers")
 	}
 	unproven := delegatedPlan(t, "send.customer.test", testID)
 	unproven.Proven = false
 	b = mustRender(t, unproven)
 	if _, ok := b.LookupTXT(unproven.Keys[0].Owner); !ok {
-		t.Error("the keys of a zone that is not proven are lost")
+		t.Error("LookupTXT(key of an unproven zone) found no record, want one")
 	}
 	for _, a := range b.Anchors() {
 		if a.In(unproven.Zone) {
-			t.Errorf("a zone that is not proven is found under %s", a)
+			t.Errorf("Anchors() contains %s, want no name in the unproven zone", a)
 		}
 	}
 	if again := mustRender(t, unproven); again != b {
-		t.Error("one plan gives two branches")
+		t.Error("rendering the same plan twice gave different answers")
 	}
 }
 
@@ -356,10 +356,10 @@ func TestTypicalAnswersSize(t *testing.T) {
 	p := cnamePlan(t, testID)
 	p.Attachment = make([]byte, 560)
 	if b := mustRender(t, p); len(b) > 2200 {
-		t.Errorf("%d octets, at most 2200", len(b))
+		t.Errorf("answers have %d bytes, want at most 2200", len(b))
 	}
 	if n := len(mustRender(t, p).Anchors()); n != 3 {
-		t.Errorf("%d anchors, want dkim, bounce and click", n)
+		t.Errorf("got %d anchors, want 3 (dkim, bounce and click)", n)
 	}
 }
 
@@ -377,13 +377,13 @@ func TestStoredRRsetSizeLimits(t *testing.T) {
 		set RRset
 		ok  bool
 	}{
-		"as many as there may be": {RRset{owner, TypeA, 300, many[:maxRRsetRecords]}, true},
-		"one more":                {RRset{owner, TypeA, 300, many}, false},
-		"as large as it may be":   {RRset{owner, 65400, 300, [][]byte{large[0][:maxRRsetSize/2], large[1][:maxRRsetSize/2]}}, true},
-		"larger":                  {RRset{owner, 65400, 300, large[:2]}, false},
+		"maximum number of records": {RRset{owner, TypeA, 300, many[:maxRRsetRecords]}, true},
+		"too many records":          {RRset{owner, TypeA, 300, many}, false},
+		"maximum size":              {RRset{owner, 65400, 300, [][]byte{large[0][:maxRRsetSize/2], large[1][:maxRRsetSize/2]}}, true},
+		"too large":                 {RRset{owner, 65400, 300, large[:2]}, false},
 	} {
 		if err := checkStoredRRset(c.set); (err == nil) != c.ok {
-			t.Errorf("%s: %v", desc, err)
+			t.Errorf("%s: checkStoredRRset = %v, want success = %t", desc, err, c.ok)
 		}
 	}
 }
@@ -396,16 +396,16 @@ func TestRenderPoolLimitsSPFLookupsAndMX(t *testing.T) {
 		p.SPF = append(p.SPF, fmt.Sprintf("ip6:2001:db8:1111:2222:3333:4444:5555:%x", 0x1000+n))
 	}
 	if _, err := RenderPool(p); err == nil || !strings.Contains(err.Error(), "receivers follow 9") {
-		t.Errorf("%v", err)
+		t.Errorf("RenderPool with 200 mechanisms: error = %v, want the SPF lookup limit", err)
 	}
 	p.SPF = p.SPF[:50]
 	if pool, err := RenderPool(p); err != nil || len(pool.Includes()) < 2 {
-		t.Errorf("%v", err)
+		t.Errorf("RenderPool with 50 mechanisms: error = %v, want a split record", err)
 	}
 	for n := range maxRRsetRecords + 1 {
 		p.MX = append(p.MX, MX{Preference: uint16(n), Host: mustParseName(t, "mx.p.example")})
 	}
 	if _, err := RenderPool(p); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("at most %d", maxRRsetRecords)) {
-		t.Errorf("%v", err)
+		t.Errorf("RenderPool with too many MX hosts: error = %v, want the record limit", err)
 	}
 }

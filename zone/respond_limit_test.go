@@ -50,7 +50,7 @@ func extendedErrorCode(t testing.TB, m *dns.Msg) int {
 		for _, o := range opt.Option {
 			if e, ok := o.(*dns.EDNS0_EDE); ok {
 				if e.ExtraText != "" {
-					t.Errorf("text %q in an extended error", e.ExtraText)
+					t.Errorf("extended error text = %q, want none", e.ExtraText)
 				}
 				return int(e.InfoCode)
 			}
@@ -68,13 +68,13 @@ func TestReplyIncludesServerCookie(t *testing.T) {
 	first := reply("short.p-dns.test.", clientCookie)
 	valid := replyCookie(first)
 	if len(valid) != 2*cookieSize || valid[:16] != clientCookie || len(first.Answer) != 1 {
-		t.Fatalf("to a client's cookie %q with %d answers", valid, len(first.Answer))
+		t.Fatalf("reply to a client cookie has cookie %q and %d answers, want a full cookie and 1 answer", valid, len(first.Answer))
 	}
 	if got := replyCookie(reply("short.p-dns.test.", valid)); got != valid {
-		t.Errorf("to our cookie %q, want it again", got)
+		t.Errorf("reply to a valid cookie has cookie %q, want it echoed", got)
 	}
 	if got := replyCookie(reply("elsewhere.test.", valid)); got != valid {
-		t.Errorf("in an error %q", got)
+		t.Errorf("error reply has cookie %q, want it echoed", got)
 	}
 	invalid := valid[:len(valid)-2] + "00"
 	if invalid == valid {
@@ -82,14 +82,14 @@ func TestReplyIncludesServerCookie(t *testing.T) {
 	}
 	m := reply("short.p-dns.test.", invalid)
 	if m.Rcode != dns.RcodeSuccess || len(m.Answer) != 1 || replyCookie(m) != valid {
-		t.Errorf("to a cookie that is not ours: %s with %q, want the answer and a new cookie", dns.RcodeToString[m.Rcode], replyCookie(m))
+		t.Errorf("reply to an invalid cookie = %s with cookie %q, want the answer and a new cookie", dns.RcodeToString[m.Rcode], replyCookie(m))
 	}
 	from = udpFrom("192.0.2.2")
 	if got := replyCookie(reply("short.p-dns.test.", valid)); got == valid {
-		t.Error("one cookie is good from two addresses")
+		t.Error("cookie was echoed to another address, want a new one")
 	}
 	if got := replyCookie(mustUnpack(t, r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232)), from))); got != "" {
-		t.Errorf("without being asked for one: %q", got)
+		t.Errorf("reply to a query without a cookie has cookie %q, want none", got)
 	}
 }
 
@@ -115,23 +115,23 @@ func TestCookieOnlyQuery(t *testing.T) {
 	m := sendCookieOnly(clientCookie)
 	valid := replyCookie(m)
 	if describeReply(m) != "NOERROR qd0 opt" || len(valid) != 2*cookieSize {
-		t.Errorf("to a client's cookie %s with %q", describeReply(m), valid)
+		t.Errorf("client cookie: reply = %s with cookie %q, want NOERROR with a full cookie", describeReply(m), valid)
 	}
 	if m := sendCookieOnly(valid); describeReply(m) != "NOERROR qd0 opt" || replyCookie(m) != valid {
-		t.Errorf("to ours %s with %q", describeReply(m), replyCookie(m))
+		t.Errorf("valid cookie: reply = %s with cookie %q, want NOERROR with the same cookie", describeReply(m), replyCookie(m))
 	}
 	if m := sendCookieOnly(clientCookie + "0100000000000000aabbccddeeff0011"); describeReply(m) != "BADCOOKIE qd0 opt" || replyCookie(m) != valid {
-		t.Errorf("to one that is not ours %s with %q", describeReply(m), replyCookie(m))
+		t.Errorf("invalid cookie: reply = %s with cookie %q, want BADCOOKIE with a valid cookie", describeReply(m), replyCookie(m))
 	}
 	if m := sendCookieOnly(""); describeReply(m) != "FORMERR qd0 opt" {
-		t.Errorf("without a cookie %s", describeReply(m))
+		t.Errorf("no cookie: reply = %s, want FORMERR", describeReply(m))
 	}
 	if m := sendCookieOnly(clientCookie, func(m *dns.Msg) { m.IsEdns0().SetVersion(1) }); describeReply(m) != "BADVERS qd0 opt" {
-		t.Errorf("in another version %s", describeReply(m))
+		t.Errorf("EDNS version 1: reply = %s, want BADVERS", describeReply(m))
 	}
 	r.secrets = nil
 	if m := sendCookieOnly(clientCookie); describeReply(m) != "FORMERR qd0 opt" || replyCookie(m) != "" {
-		t.Errorf("by a server without secrets %s", describeReply(m))
+		t.Errorf("cookies disabled: reply = %s, want FORMERR without a cookie", describeReply(m))
 	}
 }
 
@@ -148,10 +148,10 @@ func TestInvalidCookieLengthGetsFormErr(t *testing.T) {
 		}
 		m := mustUnpack(t, r.reply(nil, message, udpFrom("192.0.2.1")))
 		if got := describeReply(m); got != want {
-			t.Errorf("%d octets: %s, want %s", length, got, want)
+			t.Errorf("cookie of %d bytes: reply = %s, want %s", length, got, want)
 		}
 		if got := replyCookie(m); (got != "") != isValidCookieLength(length) {
-			t.Errorf("%d octets: the reply has the cookie %q", length, got)
+			t.Errorf("cookie of %d bytes: reply cookie = %q, want one only for a valid length", length, got)
 		}
 	}
 }
@@ -164,16 +164,16 @@ func TestExtendedErrorCodes(t *testing.T) {
 		message []byte
 		want    int
 	}{
-		{"no zone of ours", packTestQuery(t, "elsewhere.test.", dns.TypeTXT, withEDNS(1232)), int(dns.ExtendedErrorCodeNotAuthoritative)},
+		{"not authoritative", packTestQuery(t, "elsewhere.test.", dns.TypeTXT, withEDNS(1232)), int(dns.ExtendedErrorCodeNotAuthoritative)},
 		{"without EDNS", packTestQuery(t, "elsewhere.test.", dns.TypeTXT), -1},
 		{"transfer", packTestQuery(t, "p-dns.test.", dns.TypeAXFR, withEDNS(1232)), int(dns.ExtendedErrorCodeNotSupported)},
 		{"class", packTestQuery(t, "version.bind.", dns.TypeTXT, withEDNS(1232), class), int(dns.ExtendedErrorCodeNotSupported)},
 		{"TKEY", packTestQuery(t, "p-dns.test.", dns.TypeTKEY, withEDNS(1232)), int(dns.ExtendedErrorCodeNotSupported)},
 		{"answer", packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232)), -1},
-		{"no name", packTestQuery(t, "none.p-dns.test.", dns.TypeTXT, withEDNS(1232)), -1},
+		{"NXDOMAIN", packTestQuery(t, "none.p-dns.test.", dns.TypeTXT, withEDNS(1232)), -1},
 	} {
 		if got := extendedErrorCode(t, mustUnpack(t, r.reply(nil, c.message, udpFrom("192.0.2.1")))); got != c.want {
-			t.Errorf("%s: code %d, want %d", c.name, got, c.want)
+			t.Errorf("%s: extended error = %d, want %d", c.name, got, c.want)
 		}
 	}
 }
@@ -192,7 +192,7 @@ func TestKeepaliveIsAnsweredOverTCP(t *testing.T) {
 			got += fmt.Sprint(o.(*dns.EDNS0_TCP_KEEPALIVE).Timeout)
 		}
 		if got != c.want {
-			t.Errorf("TCP %t: timeout %q, want %q", c.tcp, got, c.want)
+			t.Errorf("TCP %t: keepalive timeout = %q, want %q", c.tcp, got, c.want)
 		}
 	}
 }
@@ -216,11 +216,11 @@ func TestRateLimitedRepliesAreTruncated(t *testing.T) {
 	}{
 		{"answer", "key.p-dns.test.", withEDNS(1232), udpFrom("192.0.2.9"), "NOERROR tc qd1 opt"},
 		{"answer without EDNS", "key.p-dns.test.", func(*dns.Msg) {}, udpFrom("192.0.2.9"), "NOERROR tc qd1"},
-		{"no name", "none.p-dns.test.", withEDNS(1232), udpFrom("192.0.2.9"), "NOERROR tc qd1 opt"},
+		{"NXDOMAIN", "none.p-dns.test.", withEDNS(1232), udpFrom("192.0.2.9"), "NOERROR tc qd1 opt"},
 		{"with NSID", "key.p-dns.test.", withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID}), udpFrom("192.0.2.9"), "NOERROR tc qd1 opt"},
-		{"client's cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(clientCookie)), udpFrom("192.0.2.9"), "NOERROR tc qd1 opt"},
-		{"a cookie that is not ours", "key.p-dns.test.", withEDNS(1232, cookieOption(invalidCookie)), udpFrom("192.0.2.9"), "BADCOOKIE qd1 opt"},
-		{"a short one that is not ours", "key.p-dns.test.", withEDNS(1232, cookieOption(clientCookie+"0123456789abcdef")), udpFrom("192.0.2.9"), "NOERROR tc qd1 opt"},
+		{"client cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(clientCookie)), udpFrom("192.0.2.9"), "NOERROR tc qd1 opt"},
+		{"invalid cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(invalidCookie)), udpFrom("192.0.2.9"), "BADCOOKIE qd1 opt"},
+		{"short invalid cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(clientCookie+"0123456789abcdef")), udpFrom("192.0.2.9"), "NOERROR tc qd1 opt"},
 		{"refused", "elsewhere.test.", withEDNS(1232), udpFrom("192.0.2.9"), "REFUSED qd1 opt"},
 		{"TCP", "key.p-dns.test.", withEDNS(1232), &tcp, "NOERROR qd1 opt"},
 		{"another prefix", "key.p-dns.test.", withEDNS(1232), udpFrom("192.0.3.9"), "NOERROR qd1 opt"},
@@ -235,22 +235,22 @@ func TestRateLimitedRepliesAreTruncated(t *testing.T) {
 			reply := r.reply(nil, message, c.from)
 			m := mustUnpack(t, reply)
 			if got := describeReply(m); got != c.want {
-				t.Errorf("got %q, want %q", got, c.want)
+				t.Errorf("reply = %q, want %q", got, c.want)
 			}
 			limited := m.Truncated || m.Rcode != dns.RcodeSuccess
 			if limited && len(reply) > len(message) {
-				t.Errorf("%d octets to %d", len(reply), len(message))
+				t.Errorf("limited reply has %d bytes, want at most the query's %d", len(reply), len(message))
 			}
 			if limited == (len(m.Answer) > 0) {
-				t.Errorf("%d answers", len(m.Answer))
+				t.Errorf("reply has %d answers, want answers only if it is not limited", len(m.Answer))
 			}
 			if extendedErrorCode(t, m) != -1 {
-				t.Error("an extended error past the limit")
+				t.Error("reply has an extended error, want none")
 			}
 			if m.Rcode == dns.RcodeBadCookie {
 				again := r.reply(nil, packTestQuery(t, c.qname, dns.TypeTXT, withEDNS(1232, cookieOption(replyCookie(m)))), c.from)
 				if len(mustUnpack(t, again).Answer) != 1 {
-					t.Error("the cookie that came with BADCOOKIE does not help")
+					t.Error("retry with the cookie from BADCOOKIE got no answer, want one")
 				}
 			}
 		})
@@ -264,11 +264,11 @@ func TestValidCookieIsNotLimitedAndNotCounted(t *testing.T) {
 	message := packTestQuery(t, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(valid)))
 	for i := range 5000 {
 		if m := mustUnpack(t, r.reply(nil, message, from)); len(m.Answer) != 1 {
-			t.Fatalf("query %d: %s", i, describeReply(m))
+			t.Fatalf("query %d: reply = %s, want an answer", i, describeReply(m))
 		}
 	}
 	if m := mustUnpack(t, r.reply(nil, packTestQuery(t, "key.p-dns.test.", dns.TypeTXT), from)); len(m.Answer) != 1 {
-		t.Errorf("a neighbour without a cookie after them: %s", describeReply(m))
+		t.Errorf("query without a cookie from the same prefix: reply = %s, want an answer", describeReply(m))
 	}
 }
 
@@ -289,7 +289,7 @@ func TestSpoofedFloodIsNotAmplified(t *testing.T) {
 		}
 		reply := r.reply(buffer, message, udpFrom(fmt.Sprintf("192.0.2.%d", i%256)))
 		if len(reply) == 0 {
-			t.Fatal("silence")
+			t.Fatal("query was dropped, want a reply")
 		}
 		if len(reply) > len(message) {
 			full++
@@ -309,13 +309,13 @@ func TestSpoofedFloodIsNotAmplified(t *testing.T) {
 		}
 	}
 	if want := defaultAnswerRate + r.shared.limiter.initialAllowance(); full > want || full < defaultAnswerRate {
-		t.Errorf("%d answers in full, want %d", full, want)
+		t.Errorf("got %d complete replies, want %d", full, want)
 	}
 	if bytesOut > bytesIn {
-		t.Errorf("%d octets out to %d in", bytesOut, bytesIn)
+		t.Errorf("replies total %d bytes, want at most the %d bytes of the queries", bytesOut, bytesIn)
 	}
 	if resolved != attempts {
-		t.Errorf("the client got %d answers of %d", resolved, attempts)
+		t.Errorf("the client got %d answers, want %d", resolved, attempts)
 	}
 }
 
@@ -333,12 +333,12 @@ func TestCookiesAndLimitsDoNotAllocate(t *testing.T) {
 		"client cookie": packTestQuery(t, "key.p-dns.test.", dns.TypeTXT, allOptions(clientCookie)),
 		"good cookie":   packTestQuery(t, "key.p-dns.test.", dns.TypeTXT, allOptions(valid)),
 		"bad cookie":    packTestQuery(t, "key.p-dns.test.", dns.TypeTXT, allOptions(valid[:46]+"0000")),
-		"no name":       packTestQuery(t, "none.p-dns.test.", dns.TypeTXT, allOptions(clientCookie)),
+		"NXDOMAIN":      packTestQuery(t, "none.p-dns.test.", dns.TypeTXT, allOptions(clientCookie)),
 		"refused":       packTestQuery(t, "elsewhere.test.", dns.TypeTXT, allOptions(clientCookie)),
 	} {
 		for _, from := range []*querySource{udpFrom("192.0.2.1"), udpFrom("198.51.100.1"), udpFrom("2001:db8::1"), &tcp} {
 			if n := testing.AllocsPerRun(500, func() { r.reply(buffer, message, from) }); n != 0 {
-				t.Errorf("%s from %s: %v allocations", name, from.addr(), n)
+				t.Errorf("%s from %s: %v allocations, want 0", name, from.addr(), n)
 			}
 		}
 	}
@@ -357,16 +357,16 @@ func FuzzGuardedReply(f *testing.F) {
 		reply := r.reply(buffer, message, &from)
 		if len(reply) == 0 {
 			if len(message) >= headerSize && message[2]&0x80 == 0 {
-				t.Fatal("no reply to a query")
+				t.Fatal("query was dropped, want a reply")
 			}
 			return
 		}
 		m := mustUnpack(t, reply)
 		if len(reply) > max(r.query.maxReplySize(tcp), len(message)) {
-			t.Errorf("%d octets to\n%s", len(reply), hex.Dump(message))
+			t.Errorf("reply of %d bytes exceeds the size limit for\n%s", len(reply), hex.Dump(message))
 		}
 		if m.Truncated && !tcp && len(m.Answer)+len(m.Ns) > 0 {
-			t.Errorf("TC with records to\n%s", hex.Dump(message))
+			t.Errorf("truncated reply has records, want none, for\n%s", hex.Dump(message))
 		}
 	})
 }
@@ -381,11 +381,11 @@ func TestNXDomainHasSeparateRateLimit(t *testing.T) {
 		}
 	}
 	if truncated < 150 {
-		t.Errorf("%d of 200 in one moment are cut", truncated)
+		t.Errorf("%d of 200 NXDOMAIN replies were truncated, want at least 150", truncated)
 	}
 	for range 200 {
 		if m := mustUnpack(t, r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT), udpFrom("192.0.2.1"))); m.Truncated {
-			t.Fatal("an answer is cut for names that do not exist")
+			t.Fatal("answer for an existing name was truncated by the NXDOMAIN limit")
 		}
 	}
 }

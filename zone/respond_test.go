@@ -19,13 +19,13 @@ func TestQuestionAndFlagsAreEchoed(t *testing.T) {
 	})
 	reply := NewResponder(idx, "").Reply(nil, message, false)
 	if got := describeReply(mustUnpack(t, reply)); got != "NOERROR qd1" {
-		t.Errorf("got %q, want no flag but QR, AA and RD", got)
+		t.Errorf("reply = %q, want no flags but QR, AA and RD", got)
 	}
 	if m := mustUnpack(t, reply); !m.RecursionDesired || !m.Authoritative || !m.Response {
-		t.Errorf("header %s", m.MsgHdr.String())
+		t.Errorf("reply header = %s, want QR, AA and RD", m.MsgHdr.String())
 	}
 	if end := len(message); !bytes.Equal(reply[headerSize:end], message[headerSize:end]) || !bytes.Equal(reply[:2], message[:2]) {
-		t.Errorf("question or id not repeated octet for octet:\n%x\n%x", message, reply)
+		t.Errorf("reply does not repeat the ID and question exactly:\nquery %x\nreply %x", message, reply)
 	}
 }
 
@@ -35,7 +35,7 @@ func TestReplyAppendsToBuffer(t *testing.T) {
 	want := NewResponder(idx, "").Reply(nil, message, true)
 	got := NewResponder(idx, "").Reply([]byte("prefix"), message, true)
 	if string(got[:6]) != "prefix" || !bytes.Equal(got[6:], want) {
-		t.Errorf("got %q\nwant prefix and %q", got, want)
+		t.Errorf("Reply(prefix) = %q\nwant prefix followed by %q", got, want)
 	}
 }
 
@@ -69,16 +69,16 @@ func TestReplySizeLimits(t *testing.T) {
 			m := mustUnpack(t, reply)
 			limit := map[bool]int{false: min(MaxUDPSize, max(MinUDPSize, c.size)), true: MaxTCPSize}[c.tcp]
 			if len(reply) > limit || m.Truncated != c.tc {
-				t.Errorf("%d octets, TC %t; want at most %d, TC %t", len(reply), m.Truncated, limit, c.tc)
+				t.Errorf("reply has %d bytes, TC %t; want at most %d, TC %t", len(reply), m.Truncated, limit, c.tc)
 			}
 			if c.tc && len(m.Answer)+len(m.Ns) != 0 {
-				t.Errorf("truncated reply with records: %s", m)
+				t.Errorf("truncated reply = %s, want no records", m)
 			}
 			if !c.tc && len(m.Answer) != 1 {
-				t.Errorf("%d answers", len(m.Answer))
+				t.Errorf("reply has %d answers, want 1", len(m.Answer))
 			}
 			if (m.IsEdns0() != nil) != (c.size > 0) {
-				t.Error("OPT in the reply just where there was one in the query")
+				t.Errorf("reply has OPT = %t, want %t", m.IsEdns0() != nil, c.size > 0)
 			}
 		})
 	}
@@ -94,10 +94,10 @@ func TestReplyOPTIgnoresUnknownFlagsAndOptions(t *testing.T) {
 	})
 	opt := replyFromIndex(t, idx, message, false).IsEdns0()
 	if opt.UDPSize() != MaxUDPSize || opt.Version() != 0 || !opt.Do() || opt.Z() != 0 || len(opt.Option) != 0 {
-		t.Errorf("got %s, want our size, DO and nothing else", opt)
+		t.Errorf("OPT = %s, want MaxUDPSize, DO, and no other flags or options", opt)
 	}
 	if opt := replyFromIndex(t, idx, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232)), false).IsEdns0(); opt.Do() {
-		t.Error("DO set without having been asked for")
+		t.Error("reply has DO set, want it clear as in the query")
 	}
 }
 
@@ -109,9 +109,9 @@ func TestNSIDSentOnlyOnRequest(t *testing.T) {
 		change      func(*dns.Msg)
 		want        string
 	}{
-		{"asked for", "short.p-dns.test.", withNSID, "6e6f64652d31"},
-		{"asked for in an error", "elsewhere.test.", withNSID, "6e6f64652d31"},
-		{"not asked for", "short.p-dns.test.", withEDNS(1232), ""},
+		{"requested", "short.p-dns.test.", withNSID, "6e6f64652d31"},
+		{"requested in a refused query", "elsewhere.test.", withNSID, "6e6f64652d31"},
+		{"not requested", "short.p-dns.test.", withEDNS(1232), ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got := ""
@@ -121,13 +121,13 @@ func TestNSIDSentOnlyOnRequest(t *testing.T) {
 				}
 			}
 			if got != c.want {
-				t.Errorf("got %q, want %q", got, c.want)
+				t.Errorf("NSID = %q, want %q", got, c.want)
 			}
 		})
 	}
 	without := NewResponder(idx, "").Reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withNSID), false)
 	if n := len(mustUnpack(t, without).IsEdns0().Option); n != 0 {
-		t.Errorf("%d options from a server without NSID", n)
+		t.Errorf("server without NSID sent %d options, want 0", n)
 	}
 }
 
@@ -141,7 +141,7 @@ func TestNSIDCountsTowardSizeLimit(t *testing.T) {
 		reply := NewResponder(idx, nsid).Reply(nil, message, false)
 		m := mustUnpack(t, reply)
 		if len(reply) > 512 || m.IsEdns0() == nil || m.Truncated == (name == "short.p-dns.test.") {
-			t.Errorf("%s: %d octets, TC %t", name, len(reply), m.Truncated)
+			t.Errorf("%s: reply has %d bytes, TC %t; want at most 512 bytes with OPT, and TC unless the record is short", name, len(reply), m.Truncated)
 		}
 	}
 }
@@ -151,15 +151,15 @@ func TestANYIsAnsweredWithHINFO(t *testing.T) {
 	for _, tcp := range []bool{false, true} {
 		m := replyFromIndex(t, idx, packTestQuery(t, "big.p-dns.test.", dns.TypeANY, withEDNS(1232)), tcp)
 		if len(m.Answer) != 1 || m.Truncated {
-			t.Fatalf("got %s, want one record", m)
+			t.Fatalf("reply = %s, want one record", m)
 		}
 		h, ok := m.Answer[0].(*dns.HINFO)
 		if !ok || h.Cpu != "RFC8482" || h.Os != "" || h.Hdr.Name != "big.p-dns.test." || h.Hdr.Ttl != 3600 {
-			t.Errorf("got %s", m.Answer[0])
+			t.Errorf("answer = %s, want the HINFO record of RFC 8482", m.Answer[0])
 		}
 	}
 	if m := replyFromIndex(t, idx, packTestQuery(t, "none.p-dns.test.", dns.TypeANY), false); m.Rcode != dns.RcodeNameError || len(m.Answer) != 0 {
-		t.Errorf("ANY of a name that does not exist: %s", m)
+		t.Errorf("ANY for a nonexistent name: reply = %s, want NXDOMAIN without answers", m)
 	}
 }
 
@@ -168,16 +168,16 @@ func TestUnknownTSIGKeyGetsBadKey(t *testing.T) {
 	reply := NewResponder(newPacketTestIndex(t), "").Reply(nil, message, false)
 	m := mustUnpack(t, reply)
 	if got := describeReply(m); got != "NOTAUTH qd1 opt tsig" {
-		t.Fatalf("got %q", got)
+		t.Fatalf("reply = %q, want NOTAUTH qd1 opt tsig", got)
 	}
 	sent := mustUnpack(t, message).IsTsig()
 	got := m.IsTsig()
 	if got.Hdr.Name != sent.Hdr.Name || got.Algorithm != sent.Algorithm || got.TimeSigned != sent.TimeSigned ||
 		got.OrigId != sent.OrigId || got.MACSize != 0 || got.Error != dns.RcodeBadKey {
-		t.Errorf("TSIG %s", got)
+		t.Errorf("TSIG = %s, want the query's fields with BADKEY and no MAC", got)
 	}
 	if len(reply) > len(message) {
-		t.Errorf("reply of %d octets to %d", len(reply), len(message))
+		t.Errorf("reply has %d bytes, want at most the query's %d", len(reply), len(message))
 	}
 }
 
@@ -203,19 +203,19 @@ func TestRepliesToMutatedQueriesAreWellFormed(t *testing.T) {
 		m := mustUnpack(t, reply)
 		answered := m.Rcode == dns.RcodeSuccess || m.Rcode == dns.RcodeNameError
 		if !answered && len(reply) > len(message)+responder.optLength()-optSize {
-			t.Fatalf("%d octets of error to %d: %x", len(reply), len(message), message)
+			t.Fatalf("error reply has %d bytes, want at most the query's %d plus options: %x", len(reply), len(message), message)
 		}
 		if limit := responder.query.maxReplySize(i%2 == 0); len(reply) > limit {
-			t.Fatalf("%d octets, limit %d: %x", len(reply), limit, message)
+			t.Fatalf("reply has %d bytes, want at most %d: %x", len(reply), limit, message)
 		}
 		if !m.Response || reply[0] != message[0] || reply[1] != message[1] || m.RecursionAvailable || m.AuthenticatedData || m.CheckingDisabled || m.Zero {
-			t.Fatalf("header %s to %x", m.MsgHdr.String(), message)
+			t.Fatalf("reply header = %s for query %x, want its ID and QR, without RA, AD, CD or Z", m.MsgHdr.String(), message)
 		}
 		if reply[2]&opcodeRD != message[2]&opcodeRD {
-			t.Fatalf("OPCODE or RD not repeated to %x", message)
+			t.Fatalf("reply does not repeat OPCODE and RD of %x", message)
 		}
 		if len(m.Question) == 1 && !bytes.Equal(reply[headerSize:responder.query.questionEnd], message[headerSize:responder.query.questionEnd]) {
-			t.Fatalf("another question in the reply to %x", message)
+			t.Fatalf("reply does not repeat the question of %x", message)
 		}
 	}
 }
@@ -226,17 +226,17 @@ func TestReplyDoesNotAllocate(t *testing.T) {
 	for name, message := range map[string][]byte{
 		"answer":    packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID})),
 		"truncated": packTestQuery(t, "big.p-dns.test.", dns.TypeTXT, withEDNS(1232)),
-		"no name":   packTestQuery(t, "none.p-dns.test.", dns.TypeTXT, withEDNS(1232)),
-		"no data":   packTestQuery(t, "short.p-dns.test.", dns.TypeA),
+		"NXDOMAIN":  packTestQuery(t, "none.p-dns.test.", dns.TypeTXT, withEDNS(1232)),
+		"NODATA":    packTestQuery(t, "short.p-dns.test.", dns.TypeA),
 		"any":       packTestQuery(t, "short.p-dns.test.", dns.TypeANY),
 		"refused":   packTestQuery(t, "elsewhere.test.", dns.TypeTXT, withEDNS(1232)),
 		"malformed": packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)[:20],
 		"signed":    signedQuery(t),
-		"silent":    {1, 2, 3},
+		"dropped":   {1, 2, 3},
 	} {
 		for _, tcp := range []bool{false, true} {
 			if n := testing.AllocsPerRun(200, func() { responder.Reply(buffer, message, tcp) }); n != 0 {
-				t.Errorf("%s, TCP %t: %v allocations", name, tcp, n)
+				t.Errorf("%s, TCP %t: %v allocations, want 0", name, tcp, n)
 			}
 		}
 	}
@@ -259,7 +259,7 @@ func TestTruncationAtExactSizeLimit(t *testing.T) {
 		q, res := newParsedQuery(t, c.name, c.t), new(lookupResult)
 		idx.lookup(q, res)
 		if res.outcome != c.outcome {
-			t.Fatalf("%s: outcome %d", c.name, res.outcome)
+			t.Fatalf("%s: outcome = %d, want %d", c.name, res.outcome, c.outcome)
 		}
 		reply := func(limit int) ([]byte, bool) {
 			out := appendAnswer(appendQuestion(make([]byte, 0, MaxTCPSize), q), 0, q, res, limit)
@@ -267,15 +267,15 @@ func TestTruncationAtExactSizeLimit(t *testing.T) {
 		}
 		full, _ := reply(MaxTCPSize)
 		if exact, truncated := reply(len(full)); truncated || len(exact) != len(full) {
-			t.Errorf("%s %s: %d octets are cut at %d", c.name, c.t, len(full), len(full))
+			t.Errorf("%s %s: reply of %d bytes was truncated at a limit of %d, want it complete", c.name, c.t, len(full), len(full))
 		}
 		short, truncated := reply(len(full) - 1)
 		if !truncated || len(short) != q.questionEnd {
-			t.Errorf("%s %s: %d octets at a limit of %d, cut %v", c.name, c.t, len(short), len(full)-1, truncated)
+			t.Errorf("%s %s: reply has %d bytes at a limit of %d, TC %v; want only the question and TC", c.name, c.t, len(short), len(full)-1, truncated)
 		}
 		for _, off := range []int{offsetANCount, offsetANCount + 2, offsetARCount} {
 			if n := binary.BigEndian.Uint16(short[off:]); n != 0 {
-				t.Errorf("%s %s: cut, and it counts %d records", c.name, c.t, n)
+				t.Errorf("%s %s: truncated reply has a section count of %d, want 0", c.name, c.t, n)
 			}
 		}
 	}
@@ -287,10 +287,10 @@ func TestNSIDIsTruncatedToMaxLength(t *testing.T) {
 	for _, o := range m.IsEdns0().Option {
 		if id, ok := o.(*dns.EDNS0_NSID); ok {
 			if len(id.Nsid) != 2*MaxNSIDLength {
-				t.Errorf("%d octets", len(id.Nsid)/2)
+				t.Errorf("NSID has %d bytes, want %d", len(id.Nsid)/2, MaxNSIDLength)
 			}
 			return
 		}
 	}
-	t.Error("no identifier")
+	t.Error("reply has no NSID option, want one")
 }

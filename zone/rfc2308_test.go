@@ -19,7 +19,7 @@ func TestRFC2308NegativeAnswerTTL(t *testing.T) {
 		otherID + ".bounce.p.example": {"reply NOERROR aa", platformSOA},
 	} {
 		if got := sortedReplyLines(t, r, mustParseName(t, question), TypeA); !slices.Equal(got, want) {
-			t.Errorf("%s: %q, want %q", question, got, want)
+			t.Errorf("%s A: reply = %q, want %q", question, got, want)
 		}
 	}
 }

@@ -25,7 +25,7 @@ func TestRFC9471ReferralIncludesAllGlue(t *testing.T) {
 		p.Records = append(p.Records, mustRRset(t, "cut.customer.test", TypeNS, 300, names...), mustRRset(t, "alias.customer.test", TypeCNAME, 300, strings.Repeat("y.", 110)+"cut.customer.test"))
 		if _, err := Render(p); err != nil || c.wantRejected {
 			if !c.wantRejected || err == nil || !strings.Contains(err.Error(), "at most") {
-				t.Errorf("%d name servers of %d labels: %v", c.servers, c.labels, err)
+				t.Errorf("Render with %d name servers of %d labels: error = %v, want a limit error = %t", c.servers, c.labels, err, c.wantRejected)
 			}
 			continue
 		}
@@ -33,7 +33,7 @@ func TestRFC9471ReferralIncludesAllGlue(t *testing.T) {
 		for _, name := range []string{"www.cut.customer.test.", "alias.customer.test."} {
 			m := replyFromIndex(t, idx, packTestQuery(t, name, dns.TypeA), true)
 			if len(m.Ns) != c.servers || len(m.Extra) != 2*c.servers || m.Truncated {
-				t.Errorf("%s: %d name servers of %d labels have %d addresses in the referral, TC %t", name, c.servers, c.labels, len(m.Extra), m.Truncated)
+				t.Errorf("%s: referral to %d name servers of %d labels has %d addresses, TC %t; want two per server and no TC", name, c.servers, c.labels, len(m.Extra), m.Truncated)
 			}
 		}
 	}

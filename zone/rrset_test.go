@@ -15,7 +15,7 @@ func TestParseRRsetSortsAndDeduplicates(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := strings.Join(s.Values(), "|"); got != "10 mx1.test.|20 mx2.test." {
-		t.Errorf("values %q", got)
+		t.Errorf("Values() = %q, want 10 mx1.test.|20 mx2.test.", got)
 	}
 }
 
@@ -26,14 +26,14 @@ func TestLongTXTIsSplitIntoStrings(t *testing.T) {
 		t.Fatal(err)
 	}
 	if d := s.Data[0]; d[0] != 255 || d[256] != 255 || d[512] != 90 || joinTXTStrings(string(d)) != text {
-		t.Errorf("strings of %d, %d, %d octets", d[0], d[256], d[512])
+		t.Errorf("string lengths = %d, %d, %d; want 255, 255, 90 with the original text", d[0], d[256], d[512])
 	}
 	quoted, err := ParseRRset(mustParseName(t, "a.test"), TypeTXT, 300, []string{`"one" "two; \"three\""`})
 	if err != nil || string(quoted.Data[0]) != "\x03one\x0ctwo; \"three\"" {
-		t.Errorf("quoted strings: %q, %v", quoted.Data, err)
+		t.Errorf("ParseRRset(two quoted strings) = %q, %v; want two unescaped strings", quoted.Data, err)
 	}
 	if e := TextRRset(mustParseName(t, "a.test"), 300, ""); len(e.Data[0]) != 1 || e.Values()[0] != `""` {
-		t.Errorf("an empty text is one empty string: %q", e.Data)
+		t.Errorf("TextRRset of an empty text = %q, want one empty string", e.Data)
 	}
 }
 
@@ -47,14 +47,14 @@ func TestPlainTXTFastPathMatchesMiekg(t *testing.T) {
 	} {
 		library, err := parseRDATAWithMiekg(TypeTXT, value)
 		if err != nil {
-			t.Fatalf("%s: %v", value, err)
+			t.Fatalf("parseRDATAWithMiekg(%s): %v", value, err)
 		}
 		fast, ok := parsePlainTXT(value)
 		if ok != plain || ok && !bytes.Equal(fast, library) {
-			t.Errorf("%s is read as %q, %t; by the library as %q", value, fast, ok, library)
+			t.Errorf("parsePlainTXT(%s) = %q, %t; want %q, %t", value, fast, ok, library, plain)
 		}
 		if data, err := parseRDATA(TypeTXT, value); err != nil || !bytes.Equal(data, library) {
-			t.Errorf("%s is read as %q, %v; by the library as %q", value, data, err, library)
+			t.Errorf("parseRDATA(%s) = %q, %v; want %q", value, data, err, library)
 		}
 		formatted, ok := formatPlainTXT(library)
 		rr, _, err := dns.UnpackRRWithHeader(dns.RR_Header{Name: ".", Rrtype: dns.TypeTXT, Class: dns.ClassINET, Rdlength: uint16(len(library))}, library, 0)
@@ -62,7 +62,7 @@ func TestPlainTXTFastPathMatchesMiekg(t *testing.T) {
 			t.Fatal(err)
 		}
 		if want := strings.TrimPrefix(rr.String(), rr.Header().String()); ok && formatted != want || formatRDATA(TypeTXT, library) != want {
-			t.Errorf("%q is shown as %s, and by dataText as %s; by the library as %s", library, formatted, formatRDATA(TypeTXT, library), want)
+			t.Errorf("formatPlainTXT(%q) = %s, formatRDATA = %s; want %s", library, formatted, formatRDATA(TypeTXT, library), want)
 		}
 	}
 }
@@ -70,14 +70,14 @@ func TestPlainTXTFastPathMatchesMiekg(t *testing.T) {
 // Servers that do not know a type export it in the generic form (RFC 3597, section 5).
 func TestParseRRsetAcceptsGenericForm(t *testing.T) {
 	if a, err := ParseRRset(mustParseName(t, "a.test"), TypeA, 300, []string{`\# 4 c0000201`}); err != nil || a.Values()[0] != "192.0.2.1" {
-		t.Errorf("%v, %v", a.Values(), err)
+		t.Errorf("ParseRRset(generic A) = %v, %v; want 192.0.2.1", a.Values(), err)
 	}
 }
 
 func TestParseAndFormatType(t *testing.T) {
 	for text, want := range map[string]Type{"a": TypeA, "TXT": TypeTXT, "type16": TypeTXT, "TYPE65535": 65535, "CAA": 257, "https": 65} {
 		if got, err := ParseType(text); err != nil || got != want {
-			t.Errorf("ParseType(%q) = %d, %v", text, got, err)
+			t.Errorf("ParseType(%q) = %d, %v; want %d", text, got, err, want)
 		}
 	}
 	for _, text := range []string{"", "TYPE", "TYPE0", "TYPE65536", "TYPE-1", "TYPE+1", "NONSENSE", "None", "Reserved"} {
@@ -86,7 +86,7 @@ func TestParseAndFormatType(t *testing.T) {
 		}
 	}
 	if Type(65400).String() != "TYPE65400" || TypeTLSA.String() != "TLSA" {
-		t.Error("String")
+		t.Errorf("String() = %s and %s, want TYPE65400 and TLSA", Type(65400), TypeTLSA)
 	}
 }
 
@@ -120,7 +120,7 @@ func TestParseRRsetRejectsInvalidInput(t *testing.T) {
 	} {
 		s, err := ParseRRset("\x01a\x04test\x00", c.t, c.ttl, c.values)
 		if err == nil || !strings.Contains(err.Error(), c.wantErr) {
-			t.Errorf("%s %d %.60q = %v, %v; want an error with %q", c.t, c.ttl, c.values, s.Data, err, c.wantErr)
+			t.Errorf("ParseRRset(%s, %d, %.60q) = %v, %v; want an error containing %q", c.t, c.ttl, c.values, s.Data, err, c.wantErr)
 		}
 	}
 }
@@ -140,7 +140,7 @@ func FuzzRRset(f *testing.F) {
 		if fast, ok := parsePlainTXT(value); ok && len(fast) <= maxRRsetSize {
 			library, err := parseRDATAWithMiekg(TypeTXT, value)
 			if err != nil || !bytes.Equal(fast, library) {
-				t.Fatalf("TXT %q is read as %x, by the library as %x: %v", value, fast, library, err)
+				t.Fatalf("parsePlainTXT(%q) = %x, want %x as from miekg/dns (error %v)", value, fast, library, err)
 			}
 		}
 		s, err := ParseRRset("\x01a\x00", Type(typ), 300, []string{value})
@@ -149,7 +149,7 @@ func FuzzRRset(f *testing.F) {
 		}
 		reparsed, err := ParseRRset(s.Owner, s.Type, s.TTL, s.Values())
 		if err != nil || len(reparsed.Data) != 1 || !bytes.Equal(reparsed.Data[0], s.Data[0]) {
-			t.Fatalf("%s %q gives %x, shown as %q, read back as %x: %v", s.Type, value, s.Data, s.Values(), reparsed.Data, err)
+			t.Fatalf("ParseRRset(%s %q) = %x, formatted as %q, which parses as %x, %v; want the same data", s.Type, value, s.Data, s.Values(), reparsed.Data, err)
 		}
 	})
 }
@@ -167,15 +167,15 @@ func TestAmbiguousValuesAreRejected(t *testing.T) {
 		"( 10 mx.test )": {TypeMX, "parentheses"},
 	} {
 		if _, err := ParseRRset(owner, c.t, 300, []string{value}); err == nil || !strings.Contains(err.Error(), c.wantErr) {
-			t.Errorf("%q: %v, want …%s…", value, err, c.wantErr)
+			t.Errorf("ParseRRset(%q) error = %v, want one containing %q", value, err, c.wantErr)
 		}
 	}
 	for _, policy := range []string{"v=DMARC1; PSD=y", "v=DMARC1; p=none; psd=n", "v=DMARC1;\tp=none", "p=none"} {
 		if err := CheckDMARCPolicy(policy); err == nil {
-			t.Errorf("policy %q is taken", policy)
+			t.Errorf("CheckDMARCPolicy(%q) = nil, want an error", policy)
 		}
 	}
 	if _, _, err := addressData([]netip.Addr{netip.MustParseAddr("fe80::1%eth0")}); err == nil {
-		t.Error("an address of one machine's link is published")
+		t.Error("addressData with a scoped IPv6 address succeeded, want an error")
 	}
 }

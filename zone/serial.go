@@ -39,7 +39,7 @@ func serialTXTData(serial uint32) [][]byte {
 func ParseSerial(text string) (uint32, error) {
 	serial, err := strconv.ParseUint(text, 10, 32)
 	if err != nil {
-		return 0, fmt.Errorf("%q is no serial", escapeInput(text))
+		return 0, fmt.Errorf("invalid serial %q", escapeInput(text))
 	}
 	return uint32(serial), nil
 }

@@ -33,7 +33,7 @@ func TestServedRRsetsMatchQueryAnswers(t *testing.T) {
 		if p.Mode == ModeDelegated && !p.Proven {
 			for _, s := range domainSets {
 				if s.Owner.In(p.Zone) {
-					t.Fatalf("%s %s of a zone that is not proven", s.Owner, s.Type)
+					t.Fatalf("ServedRRsets lists %s %s, want no records of an unproven zone", s.Owner, s.Type)
 				}
 			}
 		}
@@ -44,14 +44,14 @@ func TestServedRRsetsMatchQueryAnswers(t *testing.T) {
 			for j, s := range list {
 				listed[fmt.Sprint(s.Owner, s.Type)] = true
 				if j > 0 && list[j-1].Owner.SortKey() > s.Owner.SortKey() {
-					t.Fatalf("%s after %s", s.Owner, list[j-1].Owner)
+					t.Fatalf("%s is listed after %s, want canonical order", s.Owner, list[j-1].Owner)
 				}
 				want := formatRRset("answer", s.Owner, s)
 				slices.Sort(want)
 				got := sortedReplyLines(t, r, s.Owner, s.Type)
 				hidden := strings.Contains(strings.Join(m.resolve(s.Owner, s.Type).authority, " "), " NS ") || i < len(platformSets) && m.closestZone(s.Owner, false).isTarget[s.Owner]
 				if !hidden && !slices.Equal(answerLines(got), want) {
-					t.Fatalf("served %v, answered %v", want, got)
+					t.Fatalf("listed %v, but the reply is %v", want, got)
 				}
 			}
 		}
@@ -59,7 +59,7 @@ func TestServedRRsetsMatchQueryAnswers(t *testing.T) {
 			for n, sets := range z.sets {
 				for _, s := range sets {
 					if !listed[fmt.Sprint(n, s.Type)] {
-						t.Fatalf("%s %s is answered and not listed", n, s.Type)
+						t.Fatalf("%s %s is in the reference model but not listed", n, s.Type)
 					}
 				}
 			}
@@ -74,7 +74,7 @@ func answerLines(lines []string) []string {
 
 func TestServedRRsetsWithMissingInputs(t *testing.T) {
 	if s := ServedRRsets("", nil, nil); s != nil {
-		t.Errorf("an empty branch serves %v", s)
+		t.Errorf("ServedRRsets of empty answers = %v, want nil", s)
 	}
 	// Without the pool and platform zones, only the zone's own records remain.
 	p := delegatedPlan(t, "send.customer.test", testID)
@@ -84,6 +84,6 @@ func TestServedRRsetsWithMissingInputs(t *testing.T) {
 	}
 	want := []string{"send.customer.test. NS", "send.customer.test. SOA", "2511-abcdef._domainkey.send.customer.test. TXT"}
 	if !slices.Equal(got, want) {
-		t.Errorf("served %q, want %q", got, want)
+		t.Errorf("ServedRRsets = %q, want %q", got, want)
 	}
 }

@@ -46,15 +46,15 @@ type ServerConfig struct {
 func (c *ServerConfig) validate() error {
 	switch {
 	case len(c.Listen) == 0:
-		return errors.New("no address to answer on in Listen")
+		return errors.New("no addresses in Listen")
 	case c.Workers < 0 || c.Workers > MaxWorkers:
-		return fmt.Errorf("%d Workers are not between 0 and %d", c.Workers, MaxWorkers)
+		return fmt.Errorf("invalid Workers %d: must be between 0 and %d", c.Workers, MaxWorkers)
 	case c.Index == nil:
-		return errors.New("no Tree to answer from")
+		return errors.New("missing Index")
 	case len(c.NSID) > MaxNSIDLength:
-		return fmt.Errorf("%d octets of NSID, at most %d fit", len(c.NSID), MaxNSIDLength)
+		return fmt.Errorf("NSID is %d bytes long, limit is %d", len(c.NSID), MaxNSIDLength)
 	case c.Logger == nil:
-		return errors.New("no Logger to tell the operator with")
+		return errors.New("missing Logger")
 	}
 	if err := c.RateLimit.Check(); err != nil {
 		return fmt.Errorf("RateLimit: %w", err)
@@ -152,7 +152,7 @@ func Listen(c ServerConfig) (*Server, error) { return listen(c, defaultLimits())
 func listen(c ServerConfig, l serverLimits) (*Server, error) {
 	defer closeSockets(c.Inherited) // the server uses duplicates of these descriptors
 	if err := c.validate(); err != nil {
-		return nil, fmt.Errorf("checking DNS server configuration: %w", err)
+		return nil, fmt.Errorf("invalid DNS server configuration: %w", err)
 	}
 	if c.Processors == 0 {
 		c.Processors = runtime.GOMAXPROCS(0)
@@ -170,7 +170,7 @@ func listen(c ServerConfig, l serverLimits) (*Server, error) {
 	s.socketsShared.Store(len(c.Inherited) > 0)
 	for _, address := range c.Listen {
 		if err := s.openAddress(address); err != nil {
-			s.failed = append(s.failed, FailedAddress{address, fmt.Errorf("opening DNS on %s: %w", address, err)})
+			s.failed = append(s.failed, FailedAddress{address, fmt.Errorf("listen for DNS on %s: %w", address, err)})
 		}
 	}
 	if len(s.failed) > 0 && len(s.listeners) == 0 {
@@ -222,7 +222,7 @@ func (s *Server) Addresses() []netip.AddrPort { return s.addresses }
 // openAddress opens the UDP sockets and the TCP listener for one address.
 func (s *Server) openAddress(address netip.AddrPort) error {
 	if !address.IsValid() {
-		return errors.New("not an address")
+		return errors.New("invalid address")
 	}
 	address = netip.AddrPortFrom(address.Addr().Unmap(), address.Port())
 	for attempt := 1; ; attempt++ {
@@ -320,7 +320,7 @@ func (s *Server) Close(ctx context.Context) error {
 	}
 	s.closeAllSockets()
 	<-done // cannot block, because all sockets are closed
-	return fmt.Errorf("draining DNS connections: %w", ctx.Err())
+	return fmt.Errorf("drain DNS connections: %w", ctx.Err())
 }
 
 func networkName(proto string, address netip.AddrPort) string {

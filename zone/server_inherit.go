@@ -48,7 +48,7 @@ func (s *Server) Sockets() (sockets []Socket, err error) {
 	}
 	if err != nil {
 		closeSockets(sockets)
-		return nil, fmt.Errorf("duplicating DNS sockets: %w", err)
+		return nil, fmt.Errorf("duplicate DNS sockets: %w", err)
 	}
 	return sockets, nil
 }
@@ -72,7 +72,7 @@ func (s *Server) Pause(ctx context.Context) error {
 	p := &pauseState{resumed: make(chan struct{})}
 	p.parked.Add(len(s.workers) + len(s.listeners))
 	if !s.pause.CompareAndSwap(nil, p) {
-		return errors.New("the server is paused already")
+		return errors.New("DNS server is already paused")
 	}
 	for _, w := range s.workers {
 		w.interrupt()
@@ -89,7 +89,7 @@ func (s *Server) Pause(ctx context.Context) error {
 	case <-parked:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("pausing DNS: %w", ctx.Err())
+		return fmt.Errorf("pause DNS server: %w", ctx.Err())
 	}
 }
 

@@ -114,7 +114,7 @@ func TestPausedServerDoesNotAnswer(t *testing.T) {
 	}
 	for range 20 {
 		if !answeredByFirst(false) || !answeredByFirst(true) {
-			t.Fatal("the first does not answer")
+			t.Fatal("the running server did not send the reply, want its NSID")
 		}
 		if err := first.Pause(t.Context()); err != nil {
 			t.Fatal(err)
@@ -126,11 +126,11 @@ func TestPausedServerDoesNotAnswer(t *testing.T) {
 		second := startSuccessor(t, first, address)
 		for range 10 {
 			if answeredByFirst(false) || answeredByFirst(true) {
-				t.Error("the first answers while it is paused")
+				t.Error("the paused server sent the reply, want the successor to")
 			}
 		}
 		if _, err := queued.Read(make([]byte, MaxUDPSize)); err != nil {
-			t.Errorf("what came during the pause: %v", err)
+			t.Errorf("reading the reply to a query sent during the pause: %v", err)
 		}
 		if err := second.Pause(t.Context()); err != nil {
 			t.Fatal(err)
@@ -152,13 +152,13 @@ func TestSuccessorMayChangeAddresses(t *testing.T) {
 	for _, addr := range second.Addresses() {
 		for _, tcp := range []bool{false, true} {
 			if err := queryOnce(addr, tcp, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)); err != nil {
-				t.Errorf("%s tcp %t: %v", addr, tcp, err)
+				t.Errorf("query to %s (TCP %t): %v", addr, tcp, err)
 			}
 		}
 	}
 	if conn, err := net.Dial("tcp", removed.String()); err == nil {
 		conn.Close()
-		t.Errorf("%s is still open, in no Listen", removed)
+		t.Errorf("Dial(%s) succeeded, want the address closed because the successor does not list it", removed)
 	}
 }
 
@@ -174,9 +174,9 @@ func TestInheritedSocketOfWrongTypeFails(t *testing.T) {
 	s, err := Listen(ServerConfig{Listen: first.Addresses(), Inherited: sockets, Index: newPacketTestIndex(t), Logger: slog.New(slog.DiscardHandler)})
 	if err == nil {
 		s.Close(t.Context())
-		t.Fatal("a listener was taken for a datagram socket")
+		t.Fatal("Listen with swapped socket types succeeded, want an error")
 	}
 	if !strings.Contains(err.Error(), "taking over") {
-		t.Errorf("error %q does not say what failed", err)
+		t.Errorf("Listen error = %q, want it to mention taking over the socket", err)
 	}
 }

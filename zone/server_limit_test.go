@@ -53,7 +53,7 @@ func TestFloodForOneNameOnlyGetsBurst(t *testing.T) {
 		want := c.limit + l.initialAllowance()
 		// The initial burst passes, and nothing more while the flood lasts.
 		if got := l.simulateFlood(udpFrom("192.0.2.1"), 0, 3, 100_000, c.class, sameKey); got != want {
-			t.Errorf("class %d: %d passed of 300,000, want %d", c.class, got, want)
+			t.Errorf("class %d: %d of 300,000 replies passed, want %d", c.class, got, want)
 		}
 		// Ten seconds later, the counters have expired.
 		if got := l.simulateFlood(udpFrom("192.0.2.200"), 13*time.Second, 1, 100_000, c.class, sameKey); got != want {
@@ -65,10 +65,10 @@ func TestFloodForOneNameOnlyGetsBurst(t *testing.T) {
 func TestRateBelowLimitIsNotLimited(t *testing.T) {
 	l := newTestLimiter(RateLimit{})
 	if got := l.simulateFlood(udpFrom("192.0.2.1"), 0, 60, defaultAnswerRate-10, classAnswer, sameKey); got != 60*(defaultAnswerRate-10) {
-		t.Errorf("%d of %d passed", got, 60*(defaultAnswerRate-10))
+		t.Errorf("%d answers passed, want all %d", got, 60*(defaultAnswerRate-10))
 	}
 	if got := l.simulateFlood(udpFrom("2001:db8::1"), 0, 60, 40, classNXDomain, sameKey); got != 60*40 {
-		t.Errorf("%d of %d NXDOMAINs passed", got, 60*40)
+		t.Errorf("%d NXDOMAIN replies passed, want all %d", got, 60*40)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestDistinctNamesFromOnePrefixAreNeverLimited(t *testing.T) {
 	for _, from := range []string{"192.0.2.1", "2001:db8::1"} {
 		l := newTestLimiter(RateLimit{})
 		if got := l.simulateFlood(udpFrom(from), 0, 5, 20_000, classAnswer, distinctKey); got != 5*20_000 {
-			t.Errorf("from %s %d of %d passed", from, got, 5*20_000)
+			t.Errorf("from %s: %d replies passed, want all %d", from, got, 5*20_000)
 		}
 	}
 }
@@ -101,16 +101,16 @@ func TestLimitsAreKeyedByPrefixNameAndClass(t *testing.T) {
 		nameKey uint64
 		want    limitResult
 	}{
-		{"the same", "192.0.2.1", classAnswer, 7, overNameLimit},
+		{"same address and name", "192.0.2.1", classAnswer, 7, overNameLimit},
 		{"a neighbour in the /24", "192.0.2.254", classAnswer, 7, overNameLimit},
 		{"the next /24", "192.0.3.1", classAnswer, 7, withinLimit},
 		{"another name", "192.0.2.1", classAnswer, 8, withinLimit},
-		{"another outcome", "192.0.2.1", classNXDomain, 7, withinLimit},
+		{"another class", "192.0.2.1", classNXDomain, 7, withinLimit},
 		{"a neighbour in the /56", "2001:db8:0:1ff::1", classAnswer, 7, overNameLimit},
 		{"the next /56", "2001:db8:0:200::1", classAnswer, 7, withinLimit},
 	} {
 		if got := l.countReply(udpFrom(c.from), nanosPerSecond, c.class, c.nameKey); got != c.want {
-			t.Errorf("%s: %d, want %d", c.name, got, c.want)
+			t.Errorf("%s: countReply = %d, want %d", c.name, got, c.want)
 		}
 	}
 }
@@ -125,16 +125,16 @@ func TestExemptPrefixesAreNotLimited(t *testing.T) {
 	}{
 		{"listed", exempt, "192.0.2.1", true},
 		{"listed IPv6", exempt, "2001:db8::1", true},
-		{"beside it", exempt, "192.0.2.129", false},
+		{"not listed", exempt, "192.0.2.129", false},
 		{"loopback by default", nil, "127.0.0.1", true},
 		{"IPv6 loopback by default", nil, "::1", true},
 		{"any other by default", nil, "192.0.2.1", false},
-		{"loopback where the list is empty", []netip.Prefix{}, "127.0.0.1", false},
+		{"loopback with an empty list", []netip.Prefix{}, "127.0.0.1", false},
 	} {
 		l := newRateLimiter(RateLimit{Exempt: c.exempt})
 		passed := l.simulateFlood(udpFrom(c.from), 0, 1, 10_000, classAnswer, sameKey)
 		if (passed == 10_000) != c.want {
-			t.Errorf("%s: %d of 10,000 passed", c.name, passed)
+			t.Errorf("%s: %d of 10,000 replies passed, want exempt = %t", c.name, passed, c.want)
 		}
 	}
 }
@@ -168,7 +168,7 @@ func TestRateLimitKeyGroupsEquivalentNames(t *testing.T) {
 		{"two customers' targets without data", "k1." + otherID + ".dkim.p.example.", otherID + ".bounce.p.example.", dns.TypeAAAA, false},
 	} {
 		if got := keyOf(c.first, c.qtype) == keyOf(c.second, c.qtype); got != c.wantSame {
-			t.Errorf("%s: counted together %t, want %t", c.name, got, c.wantSame)
+			t.Errorf("%s: same rate limit key = %t, want %t", c.name, got, c.wantSame)
 		}
 	}
 }
@@ -177,7 +177,7 @@ func TestRateLimiterDoesNotAllocate(t *testing.T) {
 	l := newTestLimiter(RateLimit{Exempt: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}})
 	from, i := udpFrom("198.51.100.1"), 0
 	if n := testing.AllocsPerRun(1000, func() { i++; l.countReply(from, int64(i), classAnswer, distinctKey(i/2)) }); n != 0 {
-		t.Errorf("%v allocations", n)
+		t.Errorf("countReply allocates %v times, want 0", n)
 	}
 }
 
@@ -199,11 +199,11 @@ func TestRateLimitCheckRejectsInvalidValues(t *testing.T) {
 		"exempt[0]: ::ffff:":      {Exempt: []netip.Prefix{netip.PrefixFrom(netip.MustParseAddr("::ffff:192.0.2.0"), 120)}},
 	} {
 		if err := c.Check(); err == nil || !strings.HasPrefix(err.Error(), field) {
-			t.Errorf("%s: %v", field, err)
+			t.Errorf("Check() = %v, want an error that begins with %q", err, field)
 		}
 	}
 	largest := RateLimit{Answers: maxRate, NXDomains: maxRate, Errors: maxRate, Total: maxRate, Exempt: prefixes(maxExemptPrefixes)}
 	if err := largest.Check(); err != nil {
-		t.Error(err)
+		t.Errorf("Check() with the largest valid values = %v, want nil", err)
 	}
 }

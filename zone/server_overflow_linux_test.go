@@ -30,7 +30,7 @@ func TestKernelDropsAreCounted(t *testing.T) {
 	w.serveQueuedBatches()
 	answered := w.server.Stats().Responses["udp/NOERROR"]
 	if dropped == 0 || answered == 0 || dropped+answered+w.server.Stats().Dropped != numQueries {
-		t.Errorf("%d dropped and %d answered of %d", dropped, answered, numQueries)
+		t.Errorf("%d queries dropped and %d answered, want some of each and %d in total", dropped, answered, numQueries)
 	}
 	later := mustDial(t, "udp", address)
 	if _, err := later.Write(question); err != nil {
@@ -38,13 +38,13 @@ func TestKernelDropsAreCounted(t *testing.T) {
 	}
 	w.serveQueuedBatches()
 	if _, err := later.Read(make([]byte, 1500)); err != nil {
-		t.Error(err)
+		t.Errorf("reading the reply after the overflow: %v", err)
 	}
 	if after := w.server.Stats().KernelDropped; after != dropped {
-		t.Errorf("%d dropped, %d before", after, dropped)
+		t.Errorf("KernelDropped = %d after a later query, want still %d", after, dropped)
 	}
 	w.close()
 	if n := w.server.Stats().KernelDropped; n != 0 {
-		t.Errorf("%d of a closed socket", n)
+		t.Errorf("KernelDropped = %d for a closed socket, want 0", n)
 	}
 }

@@ -62,7 +62,7 @@ func (r *Responder) dispatchTSIG(v queryVerdict, dst, message []byte, from *quer
 	return dst, true
 }
 
-var errServerClosing = errors.New("the server is closing")
+var errServerClosing = errors.New("server is closing")
 
 // sendTransfer writes the pending zone transfer of c and reports whether the connection may
 // continue. Meanwhile the connection does not count toward activeConns and cannot be evicted.

@@ -94,24 +94,24 @@ func TestSignedMessagesGoToTSIGHandler(t *testing.T) {
 			return mustReadMessage(t, conn)
 		}
 		if m := send(packSignedQuery(t, "Known.", dns.TypeSOA)); m.IsTsig() == nil || m.IsTsig().MACSize != 32 {
-			t.Errorf("%s: a known key got %v", network, m)
+			t.Errorf("%s: reply for a known key = %v, want the handler's echo", network, m)
 		}
 		if m := send(packSignedQuery(t, "stranger.", dns.TypeSOA)); m.Rcode != dns.RcodeNotAuth || m.IsTsig().Error != dns.RcodeBadKey {
-			t.Errorf("%s: an unknown key got %v", network, m)
+			t.Errorf("%s: reply for an unknown key = %v, want NOTAUTH with BADKEY", network, m)
 		}
 		unsigned, err := new(dns.Msg).SetAxfr("p-dns.test.").Pack()
 		if err != nil {
 			t.Fatal(err)
 		}
 		if m := send(unsigned); m.Rcode != dns.RcodeRefused {
-			t.Errorf("%s: no key got %v", network, m)
+			t.Errorf("%s: reply to an unsigned AXFR = %v, want REFUSED", network, m)
 		}
 		if m := send(queryWithID(t, "short.p-dns.test.", 1)); len(m.Answer) != 1 {
-			t.Errorf("%s: a query got %v", network, m)
+			t.Errorf("%s: reply to a plain query = %v, want 1 answer", network, m)
 		}
 	}
 	if len(h.refusals) != 4 {
-		t.Errorf("refused: %q", h.refusals)
+		t.Errorf("reported refusals = %q, want 4", h.refusals)
 	}
 	waitFor(t, func() bool { // replies are counted after they are sent
 		got := s.Stats().Responses
@@ -128,7 +128,7 @@ func TestSlowTransferTimesOut(t *testing.T) {
 	conn.Write(frameMessages(packSignedQuery(t, "known.", dns.TypeAXFR)))
 	conn.Read(make([]byte, 1))
 	if err := <-h.transferErrs; !isTimeout(err) {
-		t.Errorf("it ended with %v", err)
+		t.Errorf("transfer to a stalled client ended with %v, want a timeout", err)
 	}
 	// A client that keeps reading hits the overall timeout.
 	l.transferTimeout = 300 * time.Millisecond
@@ -137,7 +137,7 @@ func TestSlowTransferTimesOut(t *testing.T) {
 	conn.Write(frameMessages(packSignedQuery(t, "known.", dns.TypeAXFR)))
 	go discardInput(conn)
 	if err := <-h.transferErrs; !isTimeout(err) {
-		t.Errorf("it ended with %v", err)
+		t.Errorf("endless transfer ended with %v, want a timeout", err)
 	}
 }
 
@@ -174,7 +174,7 @@ func TestTransfersDoNotBlockQueries(t *testing.T) {
 		mustReadMessage(t, conn)
 	}
 	if got := s.Stats().Connections; got.Evicted == 0 || len(h.transferErrs) != 0 {
-		t.Errorf("%+v, and %d transfers ended", got, len(h.transferErrs))
+		t.Errorf("connection stats = %+v and %d transfers ended; want evictions, but no ended transfer", got, len(h.transferErrs))
 	}
 	// The cleanup checks that Close does not wait for the transfers.
 }

@@ -80,7 +80,7 @@ func TestServerAnswersOverBothFamilies(t *testing.T) {
 					t.Fatal(err)
 				}
 				if describeReply(reply) != "NOERROR qd1" || len(reply.Answer) != 1 || reply.Question[0].Name != "ShOrT.p-dns.test." {
-					t.Errorf("got %s", reply)
+					t.Errorf("reply = %s, want one answer and the question in its original case", reply)
 				}
 			})
 		}
@@ -99,10 +99,10 @@ func TestTruncatedAnswerIsCompleteOverTCP(t *testing.T) {
 	}
 	reply, _, err = (&dns.Client{Net: "tcp", Timeout: testTimeout}).Exchange(m, address)
 	if err != nil || reply.Truncated || len(reply.Answer) != 1 {
-		t.Fatalf("TCP: error %v", err)
+		t.Fatalf("TCP: %v, error %v; want 1 answer without TC", reply, err)
 	}
 	if text := strings.Join(reply.Answer[0].(*dns.TXT).Txt, ""); len(text) != 30_000 {
-		t.Errorf("%d octets of text, want 30000", len(text))
+		t.Errorf("TXT has %d bytes, want 30000", len(text))
 	}
 }
 
@@ -136,10 +136,10 @@ func TestWildcardListenerRepliesFromQueriedAddress(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got := netip.AddrPortFrom(source.Addr().Unmap(), source.Port()); got != addr {
-				t.Errorf("reply from %s, asked %s", got, addr)
+				t.Errorf("reply came from %s, want %s", got, addr)
 			}
 			if m := mustUnpack(t, buffer[:n]); len(m.Answer) != 1 {
-				t.Errorf("got %s", m)
+				t.Errorf("reply = %s, want 1 answer", m)
 			}
 		})
 	}
@@ -194,33 +194,33 @@ func TestServerSurvivesMalformedDatagrams(t *testing.T) {
 			t.Fatalf("%s: %v", tc.name, err)
 		}
 		if got := describeReply(mustUnpack(t, buffer[:n])); got != tc.want {
-			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
+			t.Errorf("%s: reply = %q, want %q", tc.name, got, tc.want)
 		}
 	}
 	// This datagram exceeds maxUDPQuerySize.
 	long := rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 0, 8000, repeat("\xfd\xe9\x00\x00", 2000)))
 	if got := describeReply(mustUnpack(t, exchangeUDP(t, conn, long))); got != "FORMERR qd1 opt" {
-		t.Errorf("datagram of %d octets: %q", len(long), got)
+		t.Errorf("reply to a datagram of %d bytes = %q, want FORMERR qd1 opt", len(long), got)
 	}
 	if m := mustUnpack(t, exchangeUDP(t, conn, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT))); len(m.Answer) != 1 {
-		t.Errorf("got %s", m)
+		t.Errorf("reply to a valid query = %s, want 1 answer", m)
 	}
 }
 
 func TestReflectionPortsGetNoReply(t *testing.T) {
 	for _, port := range []uint16{0, 7, 19} {
 		if !isReflectionPort(port) {
-			t.Errorf("port %d is answered", port)
+			t.Errorf("isReflectionPort(%d) = false, want true", port)
 		}
 	}
 	for _, port := range []uint16{1, 53, 1024, 65535} {
 		if isReflectionPort(port) {
-			t.Errorf("port %d is not answered", port)
+			t.Errorf("isReflectionPort(%d) = true, want false", port)
 		}
 	}
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 9), Port: 19})
 	if err != nil {
-		t.Logf("without the right to port 19 only the rule was tested: %v", err)
+		t.Logf("cannot bind port 19, so only isReflectionPort was tested: %v", err)
 		return
 	}
 	defer conn.Close()
@@ -239,7 +239,7 @@ func waitFor(t testing.TB, cond func() bool) {
 		select {
 		case <-tick.C:
 		case <-timeout:
-			t.Fatal("waited in vain")
+			t.Fatal("timed out waiting for condition")
 		}
 	}
 }
@@ -274,7 +274,7 @@ func TestStatsCountQueriesAndResponses(t *testing.T) {
 		{got.Responses, "tcp/NOERROR", 1},
 	} {
 		if value, ok := c.counts[c.key]; !ok || value != c.want {
-			t.Errorf("%s is %d, want %d", c.key, value, c.want)
+			t.Errorf("counter %s = %d, want %d", c.key, value, c.want)
 		}
 	}
 }
@@ -284,7 +284,7 @@ func TestDurationBucketIndex(t *testing.T) {
 		-1: 0, 0: 0, 1: 0, 2000: 0, 2001: 1, 4000: 1, 4001: 2, 8000: 2, time.Millisecond: 9, time.Second: 19, 2 * time.Second: 20, time.Hour: 20,
 	} {
 		if got := bucketIndex(d); got != want {
-			t.Errorf("%s falls in bucket %d, want %d", d, got, want)
+			t.Errorf("bucketIndex(%s) = %d, want %d", d, got, want)
 		}
 	}
 }
@@ -308,7 +308,7 @@ func TestDurationHistogramCountsEveryMessage(t *testing.T) {
 	waitFor(t, func() bool { return count("udp") == messages && count("tcp") == 2*messages })
 	for proto, d := range s.Stats().Durations {
 		if len(d.Counts) != len(d.Bounds)+1 || d.Sum <= 0 || d.Bounds[0] != 2*time.Microsecond {
-			t.Errorf("%s: %+v", proto, d)
+			t.Errorf("Durations[%s] = %+v, want one more count than bounds, a positive sum and a first bound of 2µs", proto, d)
 		}
 	}
 }
@@ -330,10 +330,10 @@ func TestServerAppliesRateLimitsAndCookies(t *testing.T) {
 			exchangeUDP(t, conn, packTestQuery(t, "key.p-dns.test.", dns.TypeTXT))
 		}
 		if m := mustUnpack(t, exchangeUDP(t, conn, packTestQuery(t, "key.p-dns.test.", dns.TypeTXT))); !m.Truncated {
-			t.Errorf("%s: not limited", address)
+			t.Errorf("%s: reply over the rate limit has no TC, want it truncated", address)
 		}
 		if m := mustUnpack(t, exchangeUDP(t, conn, packTestQuery(t, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(good))))); len(m.Answer) != 1 || replyCookie(m) != good {
-			t.Errorf("%s: with our cookie %s", address, m)
+			t.Errorf("%s: reply with a valid cookie = %s, want the answer and the same cookie", address, m)
 		}
 	}
 	waitFor(t, func() bool { return s.Stats().RateLimited["answer"] >= 20 })
@@ -355,7 +355,7 @@ func TestCloseReleasesPort(t *testing.T) {
 	conn.Close()
 	if conn, err := net.Dial("tcp", address.String()); err == nil {
 		conn.Close()
-		t.Error("a connection was accepted")
+		t.Error("Dial after Close succeeded, want an error")
 	}
 }
 
@@ -415,7 +415,7 @@ func TestListenErrorsNameTheirCause(t *testing.T) {
 	}{
 		{"Listen", func(c *ServerConfig) { c.Listen = nil }},
 		{"Workers", func(c *ServerConfig) { c.Workers = -1 }},
-		{"Tree", func(c *ServerConfig) { c.Index = nil }},
+		{"Index", func(c *ServerConfig) { c.Index = nil }},
 		{"NSID", func(c *ServerConfig) { c.NSID = strings.Repeat("n", MaxNSIDLength+1) }},
 		{"Logger", func(c *ServerConfig) { c.Logger = nil }},
 		{"RateLimit: answers", func(c *ServerConfig) { c.RateLimit.Answers = -1 }},
@@ -427,9 +427,9 @@ func TestListenErrorsNameTheirCause(t *testing.T) {
 		c.change(&config)
 		if s, err := Listen(config); err == nil {
 			s.Close(t.Context())
-			t.Errorf("%s: accepted", c.want)
+			t.Errorf("%s: Listen succeeded, want an error", c.want)
 		} else if !strings.Contains(err.Error(), c.want) {
-			t.Errorf("error %q does not say %q", err, c.want)
+			t.Errorf("Listen error = %q, want it to contain %q", err, c.want)
 		}
 	}
 }
@@ -444,7 +444,7 @@ func TestListenSkipsUnavailableAddress(t *testing.T) {
 	}
 	defer s.Close(t.Context())
 	if failed, open := s.FailedAddresses(), s.Addresses(); len(failed) != 1 || failed[0].Address != unavailable || len(open) != 1 || !open[0].Addr().IsLoopback() {
-		t.Errorf("missing %v, open %v", failed, open)
+		t.Errorf("FailedAddresses() = %v, Addresses() = %v; want only %s to fail and loopback to be open", failed, open, unavailable)
 	}
 }
 
@@ -458,7 +458,7 @@ func TestCloseAbortsStalledConnection(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := s.Close(ctx); !errors.Is(err, context.Canceled) {
-		t.Errorf("error %v, want that of the context", err)
+		t.Errorf("Close = %v, want context.Canceled", err)
 	}
 }
 
@@ -485,7 +485,7 @@ func TestEphemeralPortsAreNotShared(t *testing.T) {
 			t.Fatal(err)
 		}
 		if addr := s.Addresses()[0]; taken[addr] {
-			t.Errorf("two servers have %s", addr)
+			t.Errorf("two servers listen on %s, want distinct ports", addr)
 		} else {
 			taken[addr] = true
 		}

@@ -134,7 +134,7 @@ func worstCaseQueries(t testing.TB) []worstCaseQuery {
 	pointers = append(pointers, bytes.Repeat([]byte{0xc0, headerSize}, 500)...)
 	list = append(list, worstCaseQuery{"100 records behind the question", records}, worstCaseQuery{"500 compression pointers", pointers},
 		worstCaseQuery{"a pointer to itself", append(header(1, 0), 0xc0, headerSize, 0, 16, 0, 1)},
-		worstCaseQuery{"1,200 octets of ones", bytes.Repeat([]byte{1}, 1200)}, worstCaseQuery{"a header alone", header(1, 0)})
+		worstCaseQuery{"1,200 bytes of ones", bytes.Repeat([]byte{1}, 1200)}, worstCaseQuery{"a header alone", header(1, 0)})
 	return list
 }
 
@@ -198,22 +198,22 @@ func TestWorstCaseQueriesStayWithinLimits(t *testing.T) {
 		"MX with 16 times a host of 32 types": 16, "last of 32 types": 1, "a name like seven others": 1}
 	for _, s := range worstCaseQueries(t) {
 		if n := testing.AllocsPerRun(10, func() { r.Reply(make([]byte, 0, MaxTCPSize), s.message, false) }); n > 1 {
-			t.Errorf("%s: %v allocations, want that of the buffer at most", s.name, n)
+			t.Errorf("%s: %v allocations, want at most 1 for the buffer", s.name, n)
 		}
 		r.result = lookupResult{}
 		reply := r.Reply(make([]byte, 0, MaxTCPSize), s.message, true)
 		if res := &r.result; res.numRefs > maxRefs || res.hops > maxCNAMEHops {
-			t.Errorf("%s: %d RRsets, %d hops", s.name, res.numRefs, res.hops)
+			t.Errorf("%s: %d RRsets and %d CNAME hops, want at most %d and %d", s.name, res.numRefs, res.hops, maxRefs, maxCNAMEHops)
 		}
 		if len(s.message) < headerSize+5 || s.message[2] != 0 || len(reply) == 0 {
 			continue
 		}
 		m := mustUnpack(t, reply)
 		if n, ok := want[s.name]; ok && len(m.Answer) != n {
-			t.Errorf("%s: %s", s.name, describeReply(m))
+			t.Errorf("%s: reply %s has %d answers, want %d", s.name, describeReply(m), len(m.Answer), n)
 		}
 	}
 	if !slices.ContainsFunc(worstCaseQueries(t), func(s worstCaseQuery) bool { return len(s.message) > 1000 }) {
-		t.Error("no shape is long")
+		t.Error("no worst-case query exceeds 1000 bytes, want at least one")
 	}
 }

@@ -80,7 +80,7 @@ func compareReplies(t *testing.T, got []byte, want [][]byte, mayBeIncomplete boo
 	for i, w := range want {
 		if len(got) < lengthPrefixSize || len(got) < lengthPrefixSize+int(binary.BigEndian.Uint16(got)) {
 			if !mayBeIncomplete {
-				t.Fatalf("reply %d of %d does not come; left %x", i, len(want), got)
+				t.Fatalf("reply %d of %d is missing; remaining data: %x", i, len(want), got)
 			}
 			return
 		}
@@ -92,6 +92,6 @@ func compareReplies(t *testing.T, got []byte, want [][]byte, mayBeIncomplete boo
 		got = got[lengthPrefixSize+length:]
 	}
 	if len(got) > 0 {
-		t.Fatalf("%d octets behind the last reply: %x", len(got), got)
+		t.Fatalf("got %d bytes after the last reply, want none: %x", len(got), got)
 	}
 }

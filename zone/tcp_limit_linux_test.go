@@ -75,7 +75,7 @@ func TestPrefixLimitEvictsOwnConnections(t *testing.T) {
 		roundTrip(conn)
 	}
 	if got := s.Stats().Connections; got != (ConnectionStats{Open: 5, Accepted: 13, Evicted: 8}) {
-		t.Errorf("counted %+v", got)
+		t.Errorf("connection stats = %+v, want 5 open, 13 accepted, 8 evicted", got)
 	}
 	for range 12 { // an exempt prefix has no connection limit
 		conn := dialFrom(t, s, "127.200.0.1")
@@ -149,7 +149,7 @@ func TestNonReadingClientIsEvicted(t *testing.T) {
 	for _, option := range []int{unix.SO_SNDBUF, unix.SO_RCVBUF} {
 		if err := withFD(raw, func(fd int) error {
 			if n, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, option); err != nil || n != 2*tcpBufferSize {
-				t.Errorf("option %d is %d, %v", option, n, err)
+				t.Errorf("getsockopt(%d) = %d, %v; want %d", option, n, err, 2*tcpBufferSize)
 			}
 			return nil
 		}); err != nil {
@@ -161,7 +161,7 @@ func TestNonReadingClientIsEvicted(t *testing.T) {
 	mustReadMessage(t, other)
 	<-closed
 	if got := s.Stats().Connections; got != (ConnectionStats{Open: 1, Accepted: 2, Evicted: 1}) {
-		t.Errorf("counted %+v", got)
+		t.Errorf("connection stats = %+v, want 1 open, 2 accepted, 1 evicted", got)
 	}
 }
 
@@ -192,7 +192,7 @@ func TestActiveConnSlotsAreReleased(t *testing.T) {
 	waitFor(t, func() bool { return s.numBusyConns() == 1 })
 	waiting.SetReadDeadline(time.Now().Add(20 * time.Millisecond))
 	if _, err := waiting.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("answered out of turn: %v", err)
+		t.Errorf("Read without a free slot: error = %v, want a timeout", err)
 	}
 	waiting.SetReadDeadline(time.Now().Add(testTimeout))
 	<-s.activeConns
@@ -236,7 +236,7 @@ func TestServedWaiterIsEvictedForNewConn(t *testing.T) {
 	mustReadMessage(t, first)
 	mustReadMessage(t, second)
 	if got := s.Stats().Connections; got != (ConnectionStats{Open: 2, Accepted: 4, Evicted: 2, Rejected: 1}) {
-		t.Errorf("counted %+v", got)
+		t.Errorf("connection stats = %+v, want 2 open, 4 accepted, 2 evicted, 1 rejected", got)
 	}
 }
 
@@ -263,8 +263,8 @@ func TestNonReadingClientsUseLittleMemory(t *testing.T) {
 		dialNonReader(t, s)
 	}
 	perConn := (int64(heap()) - int64(before)) / readers
-	if t.Logf("%d octets a connection", perConn); perConn > maxBytesPerConn {
-		t.Errorf("at most %d", maxBytesPerConn)
+	if t.Logf("%d bytes per connection", perConn); perConn > maxBytesPerConn {
+		t.Errorf("heap grew by %d bytes per connection, want at most %d", perConn, maxBytesPerConn)
 	}
 }
 
@@ -330,12 +330,12 @@ func testConnFlood(t *testing.T, l serverLimits, c connFloodConfig, numQueries i
 			failures[fmt.Sprint(err)]++
 		}
 		if open := len(s.openConns()); open > l.maxConns {
-			t.Fatalf("%d connections, at most %d", open, l.maxConns)
+			t.Fatalf("%d connections open, want at most %d", open, l.maxConns)
 		}
 	}
-	t.Logf("%d of %d answered, the last after %s; %+v", answered, numQueries, longest, s.Stats().Connections)
+	t.Logf("%d of %d answered, the slowest after %s; %+v", answered, numQueries, longest, s.Stats().Connections)
 	if answered < numQueries*99/100 { // rounds down, so one of twenty may fail
-		t.Errorf("%d of %d answered, want 99 of 100: %v", answered, numQueries, failures)
+		t.Errorf("%d of %d queries answered, want at least 99 percent; failures: %v", answered, numQueries, failures)
 	}
 	close(stop)
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)

@@ -50,7 +50,7 @@ func expectConnClosed(t testing.TB, conn net.Conn) {
 	t.Helper()
 	n, err := conn.Read(make([]byte, 1))
 	if n != 0 || err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("read %d octets, error %v; want the end of the connection", n, err)
+		t.Errorf("Read = %d, %v; want the connection to be closed", n, err)
 	}
 }
 
@@ -72,7 +72,7 @@ func TestPipelinedQueriesAreAnsweredInOrder(t *testing.T) {
 	go conn.Write(stream)
 	for i := range queries {
 		if m := mustReadMessage(t, conn); int(m.Id) != i || m.Question[0].Name != names[i%len(names)] || m.Truncated {
-			t.Fatalf("reply %d is to query %d for %s", i, m.Id, m.Question[0].Name)
+			t.Fatalf("reply %d has ID %d, name %s, TC %t; want the complete reply to query %d", i, m.Id, m.Question[0].Name, m.Truncated, i)
 		}
 	}
 }
@@ -87,7 +87,7 @@ func TestSplitMessagesAreAnswered(t *testing.T) {
 	}
 	for want := uint16(1); want <= 2; want++ {
 		if m := mustReadMessage(t, conn); m.Id != want || len(m.Answer) != 1 {
-			t.Errorf("got %s, want the reply to %d", m, want)
+			t.Errorf("reply = %s, want ID %d and 1 answer", m, want)
 		}
 	}
 }
@@ -99,7 +99,7 @@ func TestHalfClosedConnectionGetsItsReplies(t *testing.T) {
 	conn.CloseWrite()
 	for want := uint16(1); want <= 2; want++ {
 		if m := mustReadMessage(t, conn); m.Id != want {
-			t.Errorf("reply to %d, want %d", m.Id, want)
+			t.Errorf("reply ID = %d, want %d", m.Id, want)
 		}
 	}
 	expectConnClosed(t, conn)
@@ -124,7 +124,7 @@ func TestUnanswerableMessageClosesConnection(t *testing.T) {
 			conn := mustDial(t, "tcp", s.Addresses()[0])
 			conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 7), message))
 			if m := mustReadMessage(t, conn); m.Id != 7 {
-				t.Errorf("reply to %d, want 7: what came before is answered", m.Id)
+				t.Errorf("reply ID = %d, want 7: earlier queries must still be answered", m.Id)
 			}
 			expectConnClosed(t, conn)
 		})
@@ -140,7 +140,7 @@ func TestMalformedMessagesKeepTheConnection(t *testing.T) {
 		}
 		conn.Write(frameMessages(tc.message))
 		if got := describeReply(mustReadMessage(t, conn)); got != tc.want {
-			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
+			t.Errorf("%s: reply = %q, want %q", tc.name, got, tc.want)
 		}
 	}
 }
@@ -153,13 +153,13 @@ func TestOversizedMessageIsSkipped(t *testing.T) {
 	go conn.Write(frameMessages(long, queryWithID(t, "short.p-dns.test.", 2), long, long, queryWithID(t, "short.p-dns.test.", 3)))
 	for _, want := range []string{"FORMERR qd1 opt", "NOERROR qd1", "FORMERR qd1 opt", "FORMERR qd1 opt", "NOERROR qd1"} {
 		if got := describeReply(mustReadMessage(t, conn)); got != want {
-			t.Errorf("got %q, want %q", got, want)
+			t.Errorf("reply = %q, want %q", got, want)
 		}
 	}
 }
 
 func TestTricklingDoesNotExtendMessageDeadline(t *testing.T) {
-	for name, initialBytes := range map[string]int{"from its length on": 0, "past what is looked at of it": maxTCPQuerySize} {
+	for name, initialBytes := range map[string]int{"after the length prefix": 0, "beyond maxTCPQuerySize": maxTCPQuerySize} {
 		t.Run(name, func(t *testing.T) {
 			l := defaultLimits()
 			l.messageTimeout = time.Second
@@ -186,7 +186,7 @@ func TestTricklingDoesNotExtendMessageDeadline(t *testing.T) {
 			}
 			expectConnClosed(t, conn)
 			if elapsed := time.Since(start); elapsed > testTimeout/2 {
-				t.Errorf("the connection lasted %s", elapsed)
+				t.Errorf("connection lasted %s, want it closed soon after %s", elapsed, l.messageTimeout)
 			}
 		})
 	}
@@ -222,7 +222,7 @@ func TestWriteTimeoutClosesConnection(t *testing.T) {
 		_, err = conn.Write(query)
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Error("the server never gave up")
+		t.Error("client write timed out, want the server to close the connection first")
 	}
 	if got := len(s.openConns()); got != 0 {
 		waitFor(t, func() bool { return len(s.openConns()) == 0 })
@@ -263,7 +263,7 @@ func TestOldestIdleConnectionIsEvictedFirst(t *testing.T) {
 		conn := mustDial(t, "tcp", s.Addresses()[0])
 		conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", i)))
 		if m := mustReadMessage(t, conn); int(m.Id) != i {
-			t.Fatalf("new connection %d got the reply to %d", i, m.Id)
+			t.Fatalf("new connection %d got a reply with ID %d, want its own", i, m.Id)
 		}
 		if n := len(s.openConns()); n > limit {
 			t.Fatalf("%d connections, want at most %d", n, limit)
@@ -276,7 +276,7 @@ func TestOldestIdleConnectionIsEvictedFirst(t *testing.T) {
 	}
 	conns[0].Write(message[5:])
 	if m := mustReadMessage(t, conns[0]); m.Id != 99 {
-		t.Errorf("reply to %d, want 99", m.Id)
+		t.Errorf("reply ID = %d, want 99", m.Id)
 	}
 }
 
@@ -356,10 +356,10 @@ func TestCloseWaitsForActiveExchange(t *testing.T) {
 	expectConnClosed(t, idle)
 	busy.Write(message[10:])
 	if m := mustReadMessage(t, busy); m.Id != 5 {
-		t.Errorf("reply to %d, want 5", m.Id)
+		t.Errorf("reply ID = %d, want 5", m.Id)
 	}
 	expectConnClosed(t, busy)
 	if err := <-closed; err != nil {
-		t.Error(err)
+		t.Errorf("Close = %v, want nil", err)
 	}
 }

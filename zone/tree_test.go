@@ -250,10 +250,10 @@ func TestEditedIndexEqualsRebuiltIndex(t *testing.T) {
 		}
 		e.Commit()
 		if d := idx.Diff(rebuilt); d != nil {
-			t.Fatalf("differs from the tree rebuilt:\n%s", strings.Join(d, "\n"))
+			t.Fatalf("edited index differs from the rebuilt one:\n%s", strings.Join(d, "\n"))
 		}
 		if len(idx.entCounts) != len(rebuilt.entCounts) {
-			t.Fatalf("counts %v, rebuilt %v", idx.entCounts, rebuilt.entCounts)
+			t.Fatalf("entCounts = %v, want %v as in the rebuilt index", idx.entCounts, rebuilt.entCounts)
 		}
 		bulkLoaded := g.newIndex()
 		e = bulkLoaded.Edit()
@@ -264,10 +264,10 @@ func TestEditedIndexEqualsRebuiltIndex(t *testing.T) {
 		e.bulkLoadParallel(rapid.IntRange(1, 3).Draw(t, "cores"), list)
 		e.Commit()
 		if d := bulkLoaded.Diff(rebuilt); d != nil || !maps.Equal(bulkLoaded.entCounts, rebuilt.entCounts) {
-			t.Fatalf("the tree filled differs from the tree rebuilt:\n%s", strings.Join(d, "\n"))
+			t.Fatalf("bulk-loaded index differs from the rebuilt one:\n%s", strings.Join(d, "\n"))
 		}
 		if bulkLoaded.shared.Load().hashedDepths != rebuilt.shared.Load().hashedDepths {
-			t.Fatal("the tree filled looks at other depths")
+			t.Fatalf("bulk-loaded hashedDepths = %x, want %x", bulkLoaded.shared.Load().hashedDepths, rebuilt.shared.Load().hashedDepths)
 		}
 		e = idx.Edit()
 		for _, p := range current {
@@ -275,7 +275,7 @@ func TestEditedIndexEqualsRebuiltIndex(t *testing.T) {
 		}
 		e.Commit()
 		if d := idx.Diff(g.newIndex()); d != nil {
-			t.Fatalf("not empty after all was removed:\n%s", strings.Join(d, "\n"))
+			t.Fatalf("index is not empty after removing all domains:\n%s", strings.Join(d, "\n"))
 		}
 	})
 }
@@ -373,13 +373,13 @@ func TestIsIDLabel(t *testing.T) {
 			label[i] = byte(c)
 			want := 'a' <= c && c <= 'z' || '2' <= c && c <= '7'
 			if got := isIDLabel(label); got != want {
-				t.Fatalf("%q: shaped like an ID: %t, want %t", label, got, want)
+				t.Fatalf("isIDLabel(%q) = %t, want %t", label, got, want)
 			}
 		}
 	}
 	for _, other := range []string{"", "abcdefghijklmnopqrstuvwxy", "abcdefghijklmnopqrstuvwxyza"} {
 		if isIDLabel([]byte(other)) {
-			t.Errorf("%q is shaped like an ID", other)
+			t.Errorf("isIDLabel(%q) = true, want false", other)
 		}
 	}
 }
@@ -392,7 +392,7 @@ func TestHashLabelIgnoresSpareCapacity(t *testing.T) {
 		clipped := slices.Clip(slices.Clone(label))
 		withCapacity := append(slices.Clone(label), "behind it"...)[:length]
 		if hashLabel(rootHash, clipped) != hashLabel(rootHash, withCapacity) {
-			t.Errorf("a label of %d octets has another hash with room behind it", length)
+			t.Errorf("hash of a %d-byte label depends on the bytes after it", length)
 		}
 	}
 }
@@ -409,11 +409,11 @@ func TestDepthSetIteratesInDescendingOrder(t *testing.T) {
 		}
 		slices.Reverse(got)
 		if !slices.Equal(got, want) {
-			t.Errorf("%v are gone through as %v", want, got)
+			t.Errorf("iterating with atMost = %v, want %v", got, want)
 		}
 		for d := range maxLabels + 1 {
 			if s.has(d) != slices.Contains(want, d) {
-				t.Errorf("of %v, has(%d) = %v", want, d, s.has(d))
+				t.Errorf("set %v: has(%d) = %v, want %v", want, d, s.has(d), slices.Contains(want, d))
 			}
 		}
 	}
@@ -447,7 +447,7 @@ func TestLookupOfDeepNames(t *testing.T) {
 	} {
 		var q parsedQuery
 		if v := q.parse(packTestQuery(t, c.name+".", uint16(TypeTXT))); v != verdictStandardQuery {
-			t.Fatalf("%s: verdict %d", c.name, v)
+			t.Fatalf("%s: verdict = %d, want verdictStandardQuery", c.name, v)
 		}
 		var res lookupResult
 		idx.lookup(&q, &res)
@@ -474,11 +474,11 @@ func TestShardRandomInsertAndRemove(t *testing.T) {
 				s.insert(key, held[key])
 			}
 			if s.used != len(held) {
-				t.Fatalf("%d slots are used for %d branches", s.used, len(held))
+				t.Fatalf("shard.used = %d, want %d", s.used, len(held))
 			}
 			for key, b := range held {
 				if _, ok := s.findSlot(key, b); !ok {
-					t.Fatalf("after %d steps key %x is lost", step, key)
+					t.Fatalf("after %d steps, key %x is missing", step, key)
 				}
 			}
 		}

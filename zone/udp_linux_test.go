@@ -71,7 +71,7 @@ func testBatch(t *testing.T, address string) {
 		}
 	}
 	if n := w.serveQueuedBatches(); n < 2 || n > clients*perClient*2/batchSize+1 {
-		t.Errorf("%d rounds, want full batches", n)
+		t.Errorf("served %d batches, want several full ones", n)
 	}
 	buffer := make([]byte, MaxUDPSize)
 	for j, conn := range conns {
@@ -82,7 +82,7 @@ func testBatch(t *testing.T, address string) {
 			}
 			m := mustUnpack(t, buffer[:n])
 			if want := names[(i+j)%len(names)]; m.Question[0].Name != want || buffer[0] != byte(j) || buffer[1] != byte(i) {
-				t.Fatalf("client %d, query %d: got the reply to %d of client %d", j, i, buffer[1], buffer[0])
+				t.Fatalf("client %d, query %d: got the reply to query %d of client %d", j, i, buffer[1], buffer[0])
 			}
 		}
 	}
@@ -118,12 +118,12 @@ func TestServeBatchDoesNotAllocate(t *testing.T) {
 	allocations := testing.AllocsPerRun(100, func() {
 		conn.Write(message)
 		if w.raw.Control(serve); !answered {
-			t.Fatal("nothing was there to answer")
+			t.Fatal("serveBatch = false, want true")
 		}
 		conn.Read(buffer)
 	})
 	if allocations != 0 {
-		t.Errorf("%v allocations a round", allocations)
+		t.Errorf("serveBatch allocates %v times, want 0", allocations)
 	}
 }
 
@@ -142,10 +142,10 @@ func TestSuccessorAnswersQueuedDatagram(t *testing.T) {
 	second := startSuccessor(t, first, address)
 	idle.close()
 	if n, err := conn.Read(make([]byte, MaxUDPSize)); err != nil || n == 0 {
-		t.Errorf("the question that waited got %d octets, %v", n, err)
+		t.Errorf("Read = %d, %v; want the reply to the queued query", n, err)
 	}
 	if got := second.Addresses(); len(got) != 1 || got[0] != address {
-		t.Errorf("addresses %v, want %v", got, address)
+		t.Errorf("Addresses() = %v, want %v", got, address)
 	}
 }
 

@@ -33,11 +33,11 @@ func TestRaiseThreadPriorityOnlyShortensSlice(t *testing.T) {
 			t.Fatal(err)
 		}
 		if after.Policy != before.Policy || after.Nice != before.Nice {
-			t.Errorf("policy %d nice %d, want as before: %d and %d", after.Policy, after.Nice, before.Policy, before.Nice)
+			t.Errorf("policy, nice = %d, %d; want them unchanged at %d, %d", after.Policy, after.Nice, before.Policy, before.Nice)
 		}
 		// Kernels before 6.12 neither report nor accept a time slice.
 		if before.Runtime != 0 && after.Runtime != workerTimeSlice {
-			t.Errorf("a slice of %d ns, want %d", after.Runtime, workerTimeSlice)
+			t.Errorf("time slice = %d ns, want %d", after.Runtime, workerTimeSlice)
 		}
 	})
 }
@@ -54,7 +54,7 @@ func TestRaiseThreadPriorityKeepsCustomPolicy(t *testing.T) {
 		}
 		raiseThreadPriority()
 		if after, err := unix.SchedGetAttr(0, 0); err != nil || *after != *before {
-			t.Errorf("%+v, %v; want %+v", after, err, before)
+			t.Errorf("SchedGetAttr = %+v, %v; want %+v", after, err, before)
 		}
 	})
 }

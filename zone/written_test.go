@@ -22,7 +22,7 @@ func TestParseOwner(t *testing.T) {
 		" bücher\u200b":                               "xn--bcher-kva.send.customer.example.",
 	} {
 		if n, err := ParseOwner(text, apex); err != nil || n.String() != want {
-			t.Errorf("%q is %s, %v; want %s", text, n, err, want)
+			t.Errorf("ParseOwner(%q) = %s, %v; want %s", text, n, err, want)
 		}
 	}
 	for text, wantErr := range map[string]string{
@@ -32,7 +32,7 @@ func TestParseOwner(t *testing.T) {
 		`\119ww`: "needs no escape", "2001:db8::1": "an address", "a..b": "empty label", `a\`: "at the end", "a*b": "whole first label",
 	} {
 		if n, err := ParseOwner(text, apex); err == nil || !strings.Contains(err.Error(), wantErr) {
-			t.Errorf("%q is %s, %v; want an error with %q", text, n, err, wantErr)
+			t.Errorf("ParseOwner(%q) = %s, %v; want an error containing %q", text, n, err, wantErr)
 		}
 	}
 }
@@ -41,13 +41,13 @@ func TestParseHostInput(t *testing.T) {
 	for _, text := range []string{"send.xn--bcher-kva.example", "Send.Bücher.example.", " send.bücher.example\u00a0", "\u200bsend.bücher.example",
 		"https://send.bücher.example/login?from=x", "info@send.bücher.example", "mailto:info@send.bücher.example", "send.bücher.example:443", "send.bücher.example/path"} {
 		if n, err := ParseHostInput(text); err != nil || n.Host() != "send.xn--bcher-kva.example" {
-			t.Errorf("%q is %s, %v", text, n.Host(), err)
+			t.Errorf("ParseHostInput(%q) = %s, %v; want send.xn--bcher-kva.example", text, n.Host(), err)
 		}
 	}
 	for text, wantErr := range map[string]string{"": "empty", "https://192.0.2.1/": "an address is not a name", "customer": "two labels", "*.customer.example": "wildcard",
 		"a.example, b.example": "',' is not", "info@": "'@'", "bü cher.example": "A-label form", "a..example": "empty label"} {
 		if n, err := ParseHostInput(text); err == nil || !strings.Contains(err.Error(), wantErr) {
-			t.Errorf("%q is %s, %v; want an error with %q", text, n, err, wantErr)
+			t.Errorf("ParseHostInput(%q) = %s, %v; want an error containing %q", text, n, err, wantErr)
 		}
 	}
 }
@@ -63,11 +63,11 @@ func TestParseTXTWithoutOuterQuotes(t *testing.T) {
 	} {
 		s, err := ParseRRset(mustParseName(t, "a.customer.example"), TypeTXT, 300, []string{text})
 		if err != nil {
-			t.Errorf("%q: %v", text, err)
+			t.Errorf("ParseRRset(%q): %v", text, err)
 			continue
 		}
 		if got := joinTXTStrings(string(s.Data[0])); got != want {
-			t.Errorf("%q is %q, want %q", text, got, want)
+			t.Errorf("ParseRRset(%q) has text %q, want %q", text, got, want)
 		}
 	}
 }
@@ -81,15 +81,15 @@ func FuzzOwner(f *testing.F) {
 		n, err := ParseOwner(text, apex)
 		if err != nil {
 			if len(err.Error()) > 20*maxQuotedLength {
-				t.Fatalf("an error of %d octets", len(err.Error()))
+				t.Fatalf("error message has %d bytes, want at most %d", len(err.Error()), 20*maxQuotedLength)
 			}
 			return
 		}
 		if !n.In(apex) {
-			t.Fatalf("%q is %s, outside the zone", text, n)
+			t.Fatalf("ParseOwner(%q) = %s, want a name in the zone", text, n)
 		}
 		if reparsed, err := ParseOwner(n.String(), apex); err != nil || reparsed != n {
-			t.Fatalf("%q is %s, which is read back as %s: %v", text, n, reparsed, err)
+			t.Fatalf("ParseOwner(%q) = %s, which parses as %s, %v; want the same name", text, n, reparsed, err)
 		}
 	})
 }
@@ -112,7 +112,7 @@ func FuzzRecordData(f *testing.F) {
 		}
 		reparsed, err := ParseRRset(s.Owner, s.Type, s.TTL, s.Values())
 		if err != nil || string(reparsed.Data[0]) != string(data) {
-			t.Fatalf("%s %x is shown as %q, and read back as %x: %v", s.Type, data, s.Values(), reparsed.Data, err)
+			t.Fatalf("%s %x is formatted as %q, which parses as %x, %v; want the same data", s.Type, data, s.Values(), reparsed.Data, err)
 		}
 	})
 }
@@ -142,7 +142,7 @@ func TestCheckDMARCPolicyRejectsInvalidPolicies(t *testing.T) {
 		"v=DMARC1; sp=none":                                                "add p=none",
 	} {
 		if err := CheckDMARCPolicy(text); err == nil || !strings.Contains(err.Error(), wantErr) {
-			t.Errorf("%q: %v, want an error with %q", text, err, wantErr)
+			t.Errorf("CheckDMARCPolicy(%q) = %v, want an error containing %q", text, err, wantErr)
 		}
 	}
 }
@@ -168,7 +168,7 @@ func TestInvalidSPFRecordsAreRejected(t *testing.T) {
 		"v=spf1 ip4:192.0.2.1\u00a0-all":                                  "ASCII",
 	} {
 		if err := checkMailTXT(mustParseName(t, "a.test"), text); err == nil || !strings.Contains(err.Error(), wantErr) {
-			t.Errorf("%q: %v, want an error with %q", text, err, wantErr)
+			t.Errorf("checkMailTXT(%q) = %v, want an error containing %q", text, err, wantErr)
 		}
 	}
 }
