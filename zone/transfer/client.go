@@ -16,7 +16,7 @@ import (
 )
 
 // exchangeTime bounds an exchange whose caller set no limit.
-const exchangeTime = 5 * time.Second
+const exchangeTimeout = 5 * time.Second
 
 // Notify tells a server that a zone has a new SOA record (RFC 1996). Without an error, the server has confirmed
 // that. It may still be busy with the transfer, or fail to do it: see AskSerial.
@@ -70,15 +70,15 @@ func QuerySourceSerial(ctx context.Context, server netip.AddrPort, k Key, apex z
 }
 
 // Silent says whether an error means that nothing answered at the address, and why. An answer that is useless is an answer.
-func UnreachableReason(err error) (why string, silent bool) {
-	var op *net.OpError
+func UnreachableReason(err error) (reason string, unreachable bool) {
+	var opErr *net.OpError
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
 		return "no reply", true
-	case errors.As(err, &op) && op.Timeout():
+	case errors.As(err, &opErr) && opErr.Timeout():
 		return "no reply", true
-	case errors.As(err, &op):
-		return op.Err.Error(), true
+	case errors.As(err, &opErr):
+		return opErr.Err.Error(), true
 	}
 	return "", false
 }
@@ -103,7 +103,7 @@ func firstText(section []dns.RR) string {
 // exchange sends one signed message and verifies the reply. It does not use [dns.Client], which
 // accepts unsigned replies and gives up at the first stray datagram that it cannot parse.
 func exchange(ctx context.Context, network string, server netip.AddrPort, from []netip.Addr, k Key, query *dns.Msg) (*dns.Msg, error) {
-	ctx, cancel := context.WithTimeout(ctx, exchangeTime)
+	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
 	conn, err := dial(ctx, network, server, from)
 	if err != nil {
@@ -111,7 +111,7 @@ func exchange(ctx context.Context, network string, server netip.AddrPort, from [
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })()
-	s := signer{key: k}
+	s := tsigSigner{key: k}
 	wire, err := s.sign(query)
 	if err != nil {
 		return nil, err
@@ -162,19 +162,19 @@ func dial(ctx context.Context, network string, server netip.AddrPort, from []net
 }
 
 // checkReply returns an error unless m, unpacked from wire, is a success with a valid signature.
-func (s *signer) checkReply(wire []byte, m *dns.Msg) error {
+func (s *tsigSigner) checkReply(wire []byte, m *dns.Msg) error {
 	t := m.IsTsig()
 	switch {
 	case t == nil:
 		return fmt.Errorf("it replies without a signature, with response code %d: it does not have this key", m.Rcode)
 	case t.Error != 0:
-		return fmt.Errorf("it refuses the signature: %s", problem(t.Error))
+		return fmt.Errorf("it refuses the signature: %s", describeTSIGError(t.Error))
 	case m.Rcode != dns.RcodeSuccess: // The library cannot verify a NOTAUTH reply.
 		return fmt.Errorf("it replies with response code %d", m.Rcode)
 	}
 	code, err := s.verify(wire, t)
 	if code != 0 {
-		return fmt.Errorf("its reply has %s", problem(code))
+		return fmt.Errorf("its reply has %s", describeTSIGError(code))
 	}
 	return err
 }

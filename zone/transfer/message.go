@@ -12,10 +12,10 @@ import (
 
 // Sizes in octets (RFC 1035, sections 3.3.13 and 4.1).
 const (
-	headerSize    = 12
-	questionFixed = 4  // of a question after its name
-	recordFixed   = 10 // of a record between its owner and its data
-	soaFixed      = 20 // of SOA data after the two names
+	headerSize        = 12
+	questionFixedSize = 4  // of a question after its name
+	recordFixedSize   = 10 // of a record between its owner and its data
+	soaFixedSize      = 20 // of SOA data after the two names
 )
 
 // A request has at most an SOA, an OPT and a TSIG record. They fit even with the longest names.
@@ -36,7 +36,7 @@ type request struct {
 
 // parseRequest unpacks a request that is not yet authenticated.
 func parseRequest(wire []byte) (*request, error) {
-	nameSize, tsigSize, ok := screen(wire)
+	nameSize, tsigSize, ok := screenRequest(wire)
 	r := new(request)
 	if !ok || r.Unpack(wire) != nil || len(r.Question) != 1 || r.IsTsig() == nil {
 		return nil, errMalformed
@@ -54,7 +54,7 @@ func parseRequest(wire []byte) (*request, error) {
 // screen reports whether wire has the shape of a request, and returns the sizes of its question's
 // name and of its last record. It bounds the cost of [dns.Msg.Unpack], which runs on the threads
 // that answer queries and would expand hundreds of compressed names in a single HIP record.
-func screen(wire []byte) (nameSize, lastSize int, ok bool) {
+func screenRequest(wire []byte) (nameSize, lastSize int, ok bool) {
 	if len(wire) < headerSize || len(wire) > maxRequestSize {
 		return 0, 0, false
 	}
@@ -65,17 +65,17 @@ func screen(wire []byte) (nameSize, lastSize int, ok bool) {
 		return 0, 0, false
 	}
 	nameSize = off - headerSize
-	off += questionFixed
+	off += questionFixedSize
 	for i := range records {
 		_, fixed, err := dns.UnpackDomainName(wire, off)
-		if err != nil || fixed+recordFixed > len(wire) {
+		if err != nil || fixed+recordFixedSize > len(wire) {
 			return 0, 0, false
 		}
 		t, isLast := uint16(field(fixed)), i == records-1
 		if isLast != (t == dns.TypeTSIG) || !isLast && t != dns.TypeSOA && t != dns.TypeOPT {
 			return 0, 0, false
 		}
-		lastSize = fixed + recordFixed + field(fixed+recordFixed-2) - off
+		lastSize = fixed + recordFixedSize + field(fixed+recordFixedSize-2) - off
 		off += lastSize
 	}
 	return nameSize, lastSize, off == len(wire)
@@ -123,4 +123,4 @@ func newRR(set zone.RRset, data []byte) dns.RR {
 }
 
 // newer compares serials (RFC 1982 section 3.2).
-func newer(a, b uint32) bool { return int32(a-b) > 0 }
+func isNewerSerial(a, b uint32) bool { return int32(a-b) > 0 }

@@ -27,7 +27,7 @@ const (
 
 var secrets = map[string]string{"authd-far.": secret}
 
-func name(text string) zone.Name {
+func mustName(text string) zone.Name {
 	n, err := zone.ParseName(text)
 	if err != nil {
 		panic(err)
@@ -36,43 +36,43 @@ func name(text string) zone.Name {
 }
 
 // content is a zone that tests serve.
-type content struct {
-	mu      sync.Mutex
-	serial  uint32
-	sets    []zone.RRset
-	changes map[uint32]Changes
-	hold    chan struct{} // if set, a whole zone waits for it after its first set
-	open    atomic.Int32  // whole zones that are read now
-	most    atomic.Int32
+type fakeSource struct {
+	mu             sync.Mutex
+	serial         uint32
+	sets           []zone.RRset
+	changes        map[uint32]Changes
+	resume         chan struct{} // if set, a whole zone waits for it after its first set
+	activeReads    atomic.Int32  // whole zones that are read now
+	maxActiveReads atomic.Int32
 }
 
-func (c *content) Key(n zone.Name) (Key, bool) {
-	return Key{n, []byte("secret of thirty-two octets long")}, n == name("authd-far.")
+func (c *fakeSource) Key(n zone.Name) (Key, bool) {
+	return Key{n, []byte("secret of thirty-two octets long")}, n == mustName("authd-far.")
 }
 
-func soa(serial uint32) zone.RRset {
-	data := []byte(name("ns1."+apex) + name("hostmaster."+apex))
+func testSOA(serial uint32) zone.RRset {
+	data := []byte(mustName("ns1."+apex) + mustName("hostmaster."+apex))
 	for _, n := range []uint32{serial, 3600, 600, 86400, 300} {
 		data = binary.BigEndian.AppendUint32(data, n)
 	}
-	return zone.RRset{Owner: name(apex), Type: zone.TypeSOA, TTL: 300, Data: [][]byte{data}}
+	return zone.RRset{Owner: mustName(apex), Type: zone.TypeSOA, TTL: 300, Data: [][]byte{data}}
 }
 
-func (c *content) Zone(n, _ zone.Name) (Zone, bool) {
+func (c *fakeSource) Zone(n, _ zone.Name) (Zone, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	sets := c.sets
 	return Zone{
-		SOA: soa(c.serial),
+		SOA: testSOA(c.serial),
 		Records: func(yield func(zone.RRset) bool) {
-			c.most.Store(max(c.most.Load(), c.open.Add(1)))
-			defer c.open.Add(-1)
+			c.maxActiveReads.Store(max(c.maxActiveReads.Load(), c.activeReads.Add(1)))
+			defer c.activeReads.Add(-1)
 			for i, set := range sets {
 				if !yield(set) {
 					return
 				}
-				if i == 0 && c.hold != nil {
-					<-c.hold
+				if i == 0 && c.resume != nil {
+					<-c.resume
 				}
 			}
 		},
@@ -80,12 +80,12 @@ func (c *content) Zone(n, _ zone.Name) (Zone, bool) {
 			c, ok := c.changes[serial]
 			return c, ok
 		},
-	}, n == name(apex)
+	}, n == mustName(apex)
 }
 
-func rrset(t testing.TB, owner string, kind zone.Type, values ...string) zone.RRset {
+func mustRRset(t testing.TB, owner string, kind zone.Type, values ...string) zone.RRset {
 	t.Helper()
-	set, err := zone.ParseRRset(name(owner), kind, 300, values)
+	set, err := zone.ParseRRset(mustName(owner), kind, 300, values)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -93,42 +93,42 @@ func rrset(t testing.TB, owner string, kind zone.Type, values ...string) zone.RR
 }
 
 // small is a zone with each kind of name in its data.
-func small(t testing.TB) *content {
-	return &content{serial: 7, changes: map[uint32]Changes{}, sets: []zone.RRset{
-		rrset(t, apex, zone.TypeNS, "ns1."+apex, "ns2.other.test."),
-		rrset(t, "ns1."+apex, zone.TypeA, "192.0.2.1", "192.0.2.2"),
-		rrset(t, "k1.abc."+apex, zone.TypeTXT, `"v=DKIM1; p=abc"`),
-		rrset(t, "b.abc."+apex, zone.TypeMX, "10 mx.abc."+apex),
-		rrset(t, "c.abc."+apex, zone.TypeCNAME, "k1.abc."+apex),
-		rrset(t, "_sip._tcp."+apex, zone.TypeSRV, "0 5 443 mx.abc."+apex),
-		rrset(t, "d."+apex, zone.TypePTR, "abc."+apex),
+func newSmallSource(t testing.TB) *fakeSource {
+	return &fakeSource{serial: 7, changes: map[uint32]Changes{}, sets: []zone.RRset{
+		mustRRset(t, apex, zone.TypeNS, "ns1."+apex, "ns2.other.test."),
+		mustRRset(t, "ns1."+apex, zone.TypeA, "192.0.2.1", "192.0.2.2"),
+		mustRRset(t, "k1.abc."+apex, zone.TypeTXT, `"v=DKIM1; p=abc"`),
+		mustRRset(t, "b.abc."+apex, zone.TypeMX, "10 mx.abc."+apex),
+		mustRRset(t, "c.abc."+apex, zone.TypeCNAME, "k1.abc."+apex),
+		mustRRset(t, "_sip._tcp."+apex, zone.TypeSRV, "0 5 443 mx.abc."+apex),
+		mustRRset(t, "d."+apex, zone.TypePTR, "abc."+apex),
 	}}
 }
 
 // refusals are what a server reported.
-type refusals struct {
-	mu  sync.Mutex
-	all []string
+type refusalLog struct {
+	mu    sync.Mutex
+	lines []string
 }
 
-func (r *refusals) add(_ netip.Addr, why string) {
+func (r *refusalLog) add(_ netip.Addr, reason string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.all = append(r.all, why)
+	r.lines = append(r.lines, reason)
 }
 
-func (r *refusals) take() string {
+func (r *refusalLog) drain() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	all := strings.Join(r.all, "\n")
-	r.all = nil
-	return all
+	lines := strings.Join(r.lines, "\n")
+	r.lines = nil
+	return lines
 }
 
 // serve starts a DNS server that transfers a zone.
-func serve(t testing.TB, c *content) (address string, s *Server, refused *refusals) {
+func startServer(t testing.TB, c *fakeSource) (address string, s *Server, refused *refusalLog) {
 	t.Helper()
-	refused = &refusals{}
+	refused = &refusalLog{}
 	s, err := New(Config{Source: c, OnReject: refused.add})
 	if err != nil {
 		t.Fatal(err)
@@ -149,20 +149,20 @@ func serve(t testing.TB, c *content) (address string, s *Server, refused *refusa
 }
 
 // signed makes a signed request.
-func signed(kind uint16) *dns.Msg {
+func signedRequest(kind uint16) *dns.Msg {
 	m := new(dns.Msg).SetQuestion(apex, kind)
 	m.SetTsig("authd-far.", dns.HmacSHA256, 300, time.Now().Unix())
 	return m
 }
 
 // since is a signed request for changes.
-func since(serial uint32) *dns.Msg {
+func signedIXFR(serial uint32) *dns.Msg {
 	m := new(dns.Msg).SetIxfr(apex, serial, "ns1."+apex, "hostmaster."+apex)
 	return m.SetTsig("authd-far.", dns.HmacSHA256, 300, time.Now().Unix())
 }
 
 // fetch transfers a zone as the library does, which verifies each message.
-func fetch(t testing.TB, address string, m *dns.Msg) (records []string, messages int) {
+func transferIn(t testing.TB, address string, m *dns.Msg) (records []string, messages int) {
 	t.Helper()
 	in, err := (&dns.Transfer{TsigSecret: secrets}).In(m, address)
 	if err != nil {
@@ -181,7 +181,7 @@ func fetch(t testing.TB, address string, m *dns.Msg) (records []string, messages
 }
 
 // texts are sets as the library writes them.
-func texts(t testing.TB, sets ...zone.RRset) (all []string) {
+func formatRRsets(t testing.TB, sets ...zone.RRset) (lines []string) {
 	t.Helper()
 	for _, set := range sets {
 		for _, value := range set.Values() {
@@ -189,54 +189,54 @@ func texts(t testing.TB, sets ...zone.RRset) (all []string) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			all = append(all, rr.String())
+			lines = append(lines, rr.String())
 		}
 	}
-	return all
+	return lines
 }
 
-func equal(t *testing.T, got, want []string) {
+func checkRecords(t *testing.T, got, want []string) {
 	t.Helper()
 	if !slices.Equal(got, want) {
 		t.Errorf("got\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 }
 
-func TestTheWholeZoneArrives(t *testing.T) {
-	c := small(t)
+func TestAXFRSendsWholeZone(t *testing.T) {
+	c := newSmallSource(t)
 	long := strings.Repeat("x", 250)
 	for i := range 2000 {
-		c.sets = append(c.sets, rrset(t, fmt.Sprintf("k1.n%d.%s", i, apex), zone.TypeTXT, long))
+		c.sets = append(c.sets, mustRRset(t, fmt.Sprintf("k1.n%d.%s", i, apex), zone.TypeTXT, long))
 	}
-	c.sets = append(c.sets, rrset(t, "longest."+apex, zone.TypeTXT, strings.Repeat("y", 16_000)))
-	address, _, _ := serve(t, c)
-	got, messages := fetch(t, address, signed(dns.TypeAXFR))
-	equal(t, got, slices.Concat(texts(t, soa(7)), texts(t, c.sets...), texts(t, soa(7))))
+	c.sets = append(c.sets, mustRRset(t, "longest."+apex, zone.TypeTXT, strings.Repeat("y", 16_000)))
+	address, _, _ := startServer(t, c)
+	got, messages := transferIn(t, address, signedRequest(dns.TypeAXFR))
+	checkRecords(t, got, slices.Concat(formatRRsets(t, testSOA(7)), formatRRsets(t, c.sets...), formatRRsets(t, testSOA(7))))
 	if messages > 40 { // 560 kB
 		t.Errorf("%d messages", messages)
 	}
 }
 
-func TestChangesSinceASerial(t *testing.T) {
-	c := small(t)
-	removed, added := rrset(t, "k2.abc."+apex, zone.TypeTXT, "old"), rrset(t, "k2.abc."+apex, zone.TypeTXT, "new")
-	c.changes[5] = Changes{SOA: soa(5), Removed: []zone.RRset{removed}, Added: []zone.RRset{added, c.sets[2]}}
-	address, _, _ := serve(t, c)
+func TestIXFRSendsChangesSinceSerial(t *testing.T) {
+	c := newSmallSource(t)
+	removed, added := mustRRset(t, "k2.abc."+apex, zone.TypeTXT, "old"), mustRRset(t, "k2.abc."+apex, zone.TypeTXT, "new")
+	c.changes[5] = Changes{SOA: testSOA(5), Removed: []zone.RRset{removed}, Added: []zone.RRset{added, c.sets[2]}}
+	address, _, _ := startServer(t, c)
 	for _, test := range []struct {
 		serial uint32
 		want   []zone.RRset
 	}{
-		{5, []zone.RRset{soa(7), soa(5), removed, soa(7), added, c.sets[2], soa(7)}},
-		{7, []zone.RRset{soa(7)}}, // nothing new
-		{8, []zone.RRset{soa(7)}}, // from elsewhere
-		{3, slices.Concat([]zone.RRset{soa(7)}, c.sets, []zone.RRset{soa(7)})}, // too long ago
+		{5, []zone.RRset{testSOA(7), testSOA(5), removed, testSOA(7), added, c.sets[2], testSOA(7)}},
+		{7, []zone.RRset{testSOA(7)}}, // nothing new
+		{8, []zone.RRset{testSOA(7)}}, // from elsewhere
+		{3, slices.Concat([]zone.RRset{testSOA(7)}, c.sets, []zone.RRset{testSOA(7)})}, // too long ago
 	} {
-		got, _ := fetch(t, address, since(test.serial))
-		equal(t, got, texts(t, test.want...))
+		got, _ := transferIn(t, address, signedIXFR(test.serial))
+		checkRecords(t, got, formatRRsets(t, test.want...))
 	}
 
 	client := dns.Client{TsigSecret: secrets, Timeout: 5 * time.Second}
-	for _, m := range []*dns.Msg{since(5), signed(dns.TypeSOA), signed(dns.TypeSOA).SetEdns0(1232, false)} {
+	for _, m := range []*dns.Msg{signedIXFR(5), signedRequest(dns.TypeSOA), signedRequest(dns.TypeSOA).SetEdns0(1232, false)} {
 		if m.IsEdns0() != nil { // the signature comes last
 			m.Extra[0], m.Extra[1] = m.Extra[1], m.Extra[0]
 		}
@@ -244,40 +244,40 @@ func TestChangesSinceASerial(t *testing.T) {
 		if err != nil || len(reply.Answer) != 1 || !reply.Authoritative || (reply.IsEdns0() != nil) != (m.IsEdns0() != nil) {
 			t.Fatalf("over UDP: %v, error %v", reply, err)
 		}
-		equal(t, []string{reply.Answer[0].String()}, texts(t, soa(7)))
+		checkRecords(t, []string{reply.Answer[0].String()}, formatRRsets(t, testSOA(7)))
 	}
 }
 
-func TestOneConnectionTakesSeveralRequests(t *testing.T) {
-	c := small(t)
-	address, _, _ := serve(t, c)
+func TestSeveralRequestsOnOneConnection(t *testing.T) {
+	c := newSmallSource(t)
+	address, _, _ := startServer(t, c)
 	conn, err := dns.DialTimeout("tcp", address, 5*time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
 	for range 3 {
-		equalAnswer(t, conn, signed(dns.TypeSOA), 1)
-		equalAnswer(t, conn, signed(dns.TypeAXFR), 11)
-		equalAnswer(t, conn, since(7), 1)
+		checkAnswerCount(t, conn, signedRequest(dns.TypeSOA), 1)
+		checkAnswerCount(t, conn, signedRequest(dns.TypeAXFR), 11)
+		checkAnswerCount(t, conn, signedIXFR(7), 1)
 	}
 	// Many at once are answered in order.
 	for i := range 20 {
-		m := signed([]uint16{dns.TypeSOA, dns.TypeAXFR}[i%2])
+		m := signedRequest([]uint16{dns.TypeSOA, dns.TypeAXFR}[i%2])
 		m.Id, m.IsTsig().OrigId = uint16(i), uint16(i)
-		if _, err := conn.Write(pack(t, m, secret)); err != nil {
+		if _, err := conn.Write(signAndPack(t, m, secret)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for i := range 20 {
-		if m, err := readAny(conn); err != nil || int(m.Id) != i {
+		if m, err := readUnverified(conn); err != nil || int(m.Id) != i {
 			t.Fatalf("reply %d: %v %v", i, m, err)
 		}
 	}
 }
 
 // readAny reads a message without its signature.
-func readAny(conn *dns.Conn) (*dns.Msg, error) {
+func readUnverified(conn *dns.Conn) (*dns.Msg, error) {
 	wire, err := conn.ReadMsgHeader(nil)
 	m := new(dns.Msg)
 	if err == nil {
@@ -286,19 +286,19 @@ func readAny(conn *dns.Conn) (*dns.Msg, error) {
 	return m, err
 }
 
-func equalAnswer(t *testing.T, conn *dns.Conn, m *dns.Msg, records int) {
+func checkAnswerCount(t *testing.T, conn *dns.Conn, m *dns.Msg, records int) {
 	t.Helper()
-	if _, err := conn.Write(pack(t, m, secret)); err != nil {
+	if _, err := conn.Write(signAndPack(t, m, secret)); err != nil {
 		t.Fatal(err)
 	}
-	r, err := readAny(conn)
+	r, err := readUnverified(conn)
 	if err != nil || len(r.Answer) != records || r.Id != m.Id {
 		t.Fatalf("%s: %v, error %v", dns.TypeToString[m.Question[0].Qtype], r, err)
 	}
 }
 
 // raw sends octets and gives the reply, whatever its signature.
-func raw(t *testing.T, network, address string, wire []byte) *dns.Msg {
+func exchangeRaw(t *testing.T, network, address string, wire []byte) *dns.Msg {
 	t.Helper()
 	conn, err := dns.DialTimeout(network, address, 5*time.Second)
 	if err != nil {
@@ -309,7 +309,7 @@ func raw(t *testing.T, network, address string, wire []byte) *dns.Msg {
 	if _, err := conn.Write(wire); err != nil {
 		t.Fatal(err)
 	}
-	m, err := readAny(conn)
+	m, err := readUnverified(conn)
 	if err != nil {
 		t.Fatalf("over %s: %v", network, err)
 	}
@@ -317,7 +317,7 @@ func raw(t *testing.T, network, address string, wire []byte) *dns.Msg {
 }
 
 // pack signs a message with a secret.
-func pack(t testing.TB, m *dns.Msg, secret string) []byte {
+func signAndPack(t testing.TB, m *dns.Msg, secret string) []byte {
 	t.Helper()
 	if m.IsTsig() == nil {
 		wire, err := m.Pack()
@@ -334,71 +334,71 @@ func pack(t testing.TB, m *dns.Msg, secret string) []byte {
 }
 
 // shorten cuts the MAC of a signed message, which stays well formed.
-func shorten(wire []byte, size int) []byte {
+func truncateMAC(wire []byte, size int) []byte {
 	const tail = 6
-	at := len(wire) - tail - 32
-	wire = slices.Concat(wire[:at+size], wire[len(wire)-tail:])
-	binary.BigEndian.PutUint16(wire[at-2:], uint16(size))
-	data := at - 2 - 8 - len(name(dns.HmacSHA256))
+	macOffset := len(wire) - tail - 32
+	wire = slices.Concat(wire[:macOffset+size], wire[len(wire)-tail:])
+	binary.BigEndian.PutUint16(wire[macOffset-2:], uint16(size))
+	data := macOffset - 2 - 8 - len(mustName(dns.HmacSHA256))
 	binary.BigEndian.PutUint16(wire[data-2:], binary.BigEndian.Uint16(wire[data-2:])-uint16(32-size))
 	return wire
 }
 
 func TestBadRequestsAreRefused(t *testing.T) {
-	const wrong = "d3JvbmcgIG9mIHRoaXJ0eS10d28gb2N0ZXRzIGxvbmc="
-	other := func(m *dns.Msg, change func(*dns.Msg)) *dns.Msg { change(m); return m }
-	old := other(signed(dns.TypeAXFR), func(m *dns.Msg) { m.IsTsig().TimeSigned -= 301 })
-	sha512 := other(signed(dns.TypeAXFR), func(m *dns.Msg) { m.IsTsig().Algorithm = dns.HmacSHA512 })
-	stranger := other(signed(dns.TypeAXFR), func(m *dns.Msg) { m.IsTsig().Hdr.Name = "stranger." })
-	elsewhere := other(signed(dns.TypeAXFR), func(m *dns.Msg) { m.Question[0].Name = "other.test." })
-	good := pack(t, signed(dns.TypeAXFR), secret)
-	address, _, refused := serve(t, small(t))
+	const wrongSecret = "d3JvbmcgIG9mIHRoaXJ0eS10d28gb2N0ZXRzIGxvbmc="
+	modify := func(m *dns.Msg, change func(*dns.Msg)) *dns.Msg { change(m); return m }
+	old := modify(signedRequest(dns.TypeAXFR), func(m *dns.Msg) { m.IsTsig().TimeSigned -= 301 })
+	sha512 := modify(signedRequest(dns.TypeAXFR), func(m *dns.Msg) { m.IsTsig().Algorithm = dns.HmacSHA512 })
+	unknownKey := modify(signedRequest(dns.TypeAXFR), func(m *dns.Msg) { m.IsTsig().Hdr.Name = "stranger." })
+	unknownZone := modify(signedRequest(dns.TypeAXFR), func(m *dns.Msg) { m.Question[0].Name = "other.test." })
+	good := signAndPack(t, signedRequest(dns.TypeAXFR), secret)
+	address, _, refused := startServer(t, newSmallSource(t))
 	for _, test := range []struct {
-		what  string
-		wire  []byte
-		rcode int
-		tsig  int // the error in the signature; -1: there is none
-		why   string
+		desc   string
+		wire   []byte
+		rcode  int
+		tsig   int // the error in the signature; -1: there is none
+		reason string
 	}{
-		{"unsigned AXFR", pack(t, new(dns.Msg).SetAxfr(apex), ""), dns.RcodeRefused, -1, "without a signature"},
-		{"unsigned IXFR", pack(t, new(dns.Msg).SetIxfr(apex, 5, "a.", "b."), ""), dns.RcodeRefused, -1, "without a signature"},
-		{"an unknown key", pack(t, stranger, secret), dns.RcodeNotAuth, dns.RcodeBadKey, "not known here"},
-		{"another algorithm", pack(t, sha512, secret), dns.RcodeNotAuth, dns.RcodeBadKey, "another algorithm than hmac-sha256"},
-		{"a wrong secret", pack(t, signed(dns.TypeAXFR), wrong), dns.RcodeNotAuth, dns.RcodeBadSig, "the secret is another one"},
-		{"a repeated message", pack(t, old, secret), dns.RcodeNotAuth, dns.RcodeBadTime, "somebody repeats a message"},
-		{"a shortened MAC", shorten(good, 20), dns.RcodeNotAuth, dns.RcodeBadTrunc, "a shortened signature"},
-		{"a MAC of four octets", shorten(good, 4), dns.RcodeFormatError, -1, "malformed"},
+		{"unsigned AXFR", signAndPack(t, new(dns.Msg).SetAxfr(apex), ""), dns.RcodeRefused, -1, "without a signature"},
+		{"unsigned IXFR", signAndPack(t, new(dns.Msg).SetIxfr(apex, 5, "a.", "b."), ""), dns.RcodeRefused, -1, "without a signature"},
+		{"an unknown key", signAndPack(t, unknownKey, secret), dns.RcodeNotAuth, dns.RcodeBadKey, "not known here"},
+		{"another algorithm", signAndPack(t, sha512, secret), dns.RcodeNotAuth, dns.RcodeBadKey, "another algorithm than hmac-sha256"},
+		{"a wrong secret", signAndPack(t, signedRequest(dns.TypeAXFR), wrongSecret), dns.RcodeNotAuth, dns.RcodeBadSig, "the secret is another one"},
+		{"a repeated message", signAndPack(t, old, secret), dns.RcodeNotAuth, dns.RcodeBadTime, "somebody repeats a message"},
+		{"a shortened MAC", truncateMAC(good, 20), dns.RcodeNotAuth, dns.RcodeBadTrunc, "a shortened signature"},
+		{"a MAC of four octets", truncateMAC(good, 4), dns.RcodeFormatError, -1, "malformed"},
 		{"a message cut off", good[:len(good)-20], dns.RcodeFormatError, -1, "cut off"},
-		{"another zone", pack(t, elsewhere, secret), dns.RcodeNotAuth, 0, "AXFR of other.test."},
-		{"another question", pack(t, signed(dns.TypeTXT), secret), dns.RcodeRefused, 0, "TXT of p-dns.test."},
-		{"IXFR without a serial", pack(t, signed(dns.TypeIXFR), secret), dns.RcodeFormatError, 0, "IXFR of p-dns.test."},
+		{"another zone", signAndPack(t, unknownZone, secret), dns.RcodeNotAuth, 0, "AXFR of other.test."},
+		{"another question", signAndPack(t, signedRequest(dns.TypeTXT), secret), dns.RcodeRefused, 0, "TXT of p-dns.test."},
+		{"IXFR without a serial", signAndPack(t, signedRequest(dns.TypeIXFR), secret), dns.RcodeFormatError, 0, "IXFR of p-dns.test."},
 	} {
 		for _, network := range []string{"udp", "tcp"} {
-			if network == "udp" && strings.HasPrefix(test.what, "another ") && test.tsig == 0 && test.rcode == dns.RcodeNotAuth {
+			if network == "udp" && strings.HasPrefix(test.desc, "another ") && test.tsig == 0 && test.rcode == dns.RcodeNotAuth {
 				continue // AXFR over UDP is malformed
 			}
-			reply := raw(t, network, address, test.wire)
+			reply := exchangeRaw(t, network, address, test.wire)
 			code := -1
 			if s := reply.IsTsig(); s != nil {
 				code = int(s.Error)
 			}
 			if reply.Rcode != test.rcode || code != test.tsig || len(reply.Answer) > 0 {
-				t.Errorf("%s over %s: %v", test.what, network, reply)
+				t.Errorf("%s over %s: %v", test.desc, network, reply)
 			}
-			if why := refused.take(); !strings.Contains(why, test.why) {
-				t.Errorf("%s over %s: reported %q", test.what, network, why)
+			if reason := refused.drain(); !strings.Contains(reason, test.reason) {
+				t.Errorf("%s over %s: reported %q", test.desc, network, reason)
 			}
 		}
 	}
-	if reply := raw(t, "udp", address, good); reply.Rcode != dns.RcodeFormatError {
+	if reply := exchangeRaw(t, "udp", address, good); reply.Rcode != dns.RcodeFormatError {
 		t.Errorf("AXFR over UDP: %v", reply)
 	}
 }
 
 // TestBadTimeTellsOurs checks the signature of the one error that has one, and the time in it.
-func TestBadTimeTellsOurs(t *testing.T) {
-	address, _, _ := serve(t, small(t))
-	m := signed(dns.TypeSOA)
+func TestBadTimeReplyIncludesServerTime(t *testing.T) {
+	address, _, _ := startServer(t, newSmallSource(t))
+	m := signedRequest(dns.TypeSOA)
 	m.IsTsig().TimeSigned -= 1000
 	wire, mac, err := dns.TsigGenerate(m, secret, "", false)
 	if err != nil {
@@ -420,61 +420,61 @@ func TestBadTimeTellsOurs(t *testing.T) {
 	}
 	// The library signs the same reply alike.
 	signature := reply.IsTsig().MAC
-	other := reply.IsTsig().OtherData
+	otherData := reply.IsTsig().OtherData
 	if _, want, err := dns.TsigGenerate(reply, secret, mac, false); err != nil || signature != want {
 		t.Errorf("signature %s, want %s, error %v", signature, want, err)
 	}
-	var ours int64
-	fmt.Sscanf(other, "%x", &ours)
-	if off := time.Now().Unix() - ours; off < 0 || off > 60 {
-		t.Errorf("it says %d, %d seconds ago", ours, off)
+	var serverTime int64
+	fmt.Sscanf(otherData, "%x", &serverTime)
+	if off := time.Now().Unix() - serverTime; off < 0 || off > 60 {
+		t.Errorf("it says %d, %d seconds ago", serverTime, off)
 	}
 }
 
-func TestAThousandRequestsAtOnce(t *testing.T) {
-	c := small(t)
-	c.hold = make(chan struct{})
-	address, s, refused := serve(t, c)
-	s.patience = 300 * time.Millisecond
-	began := time.Now()
-	var served, turnedAway, other atomic.Int32
+func TestConcurrentTransfersAreLimited(t *testing.T) {
+	c := newSmallSource(t)
+	c.resume = make(chan struct{})
+	address, s, refused := startServer(t, c)
+	s.queueTimeout = 300 * time.Millisecond
+	start := time.Now()
+	var served, numRefused, failed atomic.Int32
 	var done sync.WaitGroup
 	for range 1000 {
 		done.Go(func() {
 			conn, err := dns.DialTimeout("tcp", address, time.Minute)
 			if err != nil {
-				other.Add(1)
+				failed.Add(1)
 				return
 			}
 			defer conn.Close()
 			conn.SetDeadline(time.Now().Add(time.Minute))
-			conn.Write(pack(t, signed(dns.TypeAXFR), secret))
-			m, err := readAny(conn)
+			conn.Write(signAndPack(t, signedRequest(dns.TypeAXFR), secret))
+			m, err := readUnverified(conn)
 			switch {
 			case err == nil && m.Rcode == dns.RcodeRefused:
-				if turnedAway.Add(1) == 1000-transfersEach {
-					close(c.hold)
+				if numRefused.Add(1) == 1000-maxTransfersPerKey {
+					close(c.resume)
 				}
 			case err == nil && len(m.Answer) > 0:
 				served.Add(1)
 			default:
-				other.Add(1)
+				failed.Add(1)
 			}
 		})
 	}
 	done.Wait()
-	if served.Load() != transfersEach || turnedAway.Load() != 1000-transfersEach || c.most.Load() != transfersEach {
-		t.Errorf("%d were served, %d refused, %d got something else; %d at the same time", served.Load(), turnedAway.Load(), other.Load(), c.most.Load())
+	if served.Load() != maxTransfersPerKey || numRefused.Load() != 1000-maxTransfersPerKey || c.maxActiveReads.Load() != maxTransfersPerKey {
+		t.Errorf("%d were served, %d refused, %d got something else; %d at the same time", served.Load(), numRefused.Load(), failed.Load(), c.maxActiveReads.Load())
 	}
-	seconds := int(time.Since(began)/time.Second) + 2 // begun ones, of the clock
-	if lines := strings.Count(refused.take(), "\n") + 1; lines > seconds*refusedMost {
+	seconds := int(time.Since(start)/time.Second) + 2 // begun ones, of the clock
+	if lines := strings.Count(refused.drain(), "\n") + 1; lines > seconds*maxRefusalReportRate {
 		t.Errorf("%d refusals were reported", lines)
 	}
-	fetch(t, address, signed(dns.TypeAXFR)) // all places are free again
+	transferIn(t, address, signedRequest(dns.TypeAXFR)) // all places are free again
 }
 
 // far is another server, as the library has it.
-func far(t *testing.T, secrets map[string]string, handle dns.HandlerFunc) netip.AddrPort {
+func startFakeSecondary(t *testing.T, secrets map[string]string, handle dns.HandlerFunc) netip.AddrPort {
 	t.Helper()
 	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
@@ -486,12 +486,12 @@ func far(t *testing.T, secrets map[string]string, handle dns.HandlerFunc) netip.
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort()
 }
 
-func TestTellingAndAskingAServer(t *testing.T) {
-	k, _ := (&content{}).Key(name("authd-far."))
+func TestNotifyAndQuerySerial(t *testing.T) {
+	k, _ := (&fakeSource{}).Key(mustName("authd-far."))
 	var got atomic.Pointer[dns.Msg]
 	var from, text atomic.Value
 	text.Store([]string{"40"})
-	server := far(t, secrets, func(w dns.ResponseWriter, m *dns.Msg) {
+	server := startFakeSecondary(t, secrets, func(w dns.ResponseWriter, m *dns.Msg) {
 		got.Store(m)
 		from.Store(w.RemoteAddr().(*net.UDPAddr).IP.String())
 		reply := new(dns.Msg).SetReply(m)
@@ -509,7 +509,7 @@ func TestTellingAndAskingAServer(t *testing.T) {
 		w.WriteMsg(reply)
 	})
 	primaries := []netip.Addr{netip.MustParseAddr("2001:db8::1"), netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("127.0.0.9")}
-	if err := Notify(t.Context(), server, k, soa(42), primaries); err != nil {
+	if err := Notify(t.Context(), server, k, testSOA(42), primaries); err != nil {
 		t.Fatal(err)
 	}
 	if from.Load() != "127.0.0.9" {
@@ -518,44 +518,44 @@ func TestTellingAndAskingAServer(t *testing.T) {
 	if m := got.Load(); m.Opcode != dns.OpcodeNotify || len(m.Answer) != 1 || m.Answer[0].(*dns.SOA).Serial != 42 {
 		t.Errorf("the server was told %v", m)
 	}
-	if serial, err := QuerySerial(t.Context(), server, k, name(apex)); err != nil || serial != 41 {
+	if serial, err := QuerySerial(t.Context(), server, k, mustName(apex)); err != nil || serial != 41 {
 		t.Errorf("serial %d, error %v", serial, err)
 	}
-	if serial, err := QuerySourceSerial(t.Context(), server, k, name(apex)); err != nil || serial != 40 {
+	if serial, err := QuerySourceSerial(t.Context(), server, k, mustName(apex)); err != nil || serial != 40 {
 		t.Errorf("authd's serial %d, error %v", serial, err)
 	}
-	if asked := got.Load().Question[0].Name; asked != "_serial.dkim."+apex {
-		t.Errorf("asked for %s", asked)
+	if qname := got.Load().Question[0].Name; qname != "_serial.dkim."+apex {
+		t.Errorf("asked for %s", qname)
 	}
-	for _, wrong := range []string{"", "4o", "4294967296", "-1"} {
-		text.Store([]string{wrong})
-		if _, err := QuerySourceSerial(t.Context(), server, k, name(apex)); err == nil || !strings.Contains(err.Error(), "no serial") {
-			t.Errorf("with the text %q: %v", wrong, err)
+	for _, invalid := range []string{"", "4o", "4294967296", "-1"} {
+		text.Store([]string{invalid})
+		if _, err := QuerySourceSerial(t.Context(), server, k, mustName(apex)); err == nil || !strings.Contains(err.Error(), "no serial") {
+			t.Errorf("with the text %q: %v", invalid, err)
 		}
 	}
 	k.Secret = []byte("another one")
-	if _, err := QuerySerial(t.Context(), server, k, name(apex)); err == nil || !strings.Contains(err.Error(), "without a signature") {
+	if _, err := QuerySerial(t.Context(), server, k, mustName(apex)); err == nil || !strings.Contains(err.Error(), "without a signature") {
 		t.Errorf("with a wrong secret: %v", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	silent := far(t, nil, func(dns.ResponseWriter, *dns.Msg) {})
-	if err := Notify(ctx, silent, k, soa(42), nil); err == nil || !strings.Contains(err.Error(), "no reply") {
+	unresponsive := startFakeSecondary(t, nil, func(dns.ResponseWriter, *dns.Msg) {})
+	if err := Notify(ctx, unresponsive, k, testSOA(42), nil); err == nil || !strings.Contains(err.Error(), "no reply") {
 		t.Errorf("a silent server: %v", err)
 	}
 }
 
 // FuzzReply sends any octets: each gets a short reply that can be read.
 func FuzzReply(f *testing.F) {
-	s, err := New(Config{Source: small(f), OnReject: func(netip.Addr, string) {}})
+	s, err := New(Config{Source: newSmallSource(f), OnReject: func(netip.Addr, string) {}})
 	if err != nil {
 		f.Fatal(err)
 	}
-	good := pack(f, signed(dns.TypeAXFR), secret)
+	good := signAndPack(f, signedRequest(dns.TypeAXFR), secret)
 	f.Add(good)
-	f.Add(shorten(good, 16))
-	f.Add(pack(f, since(5), secret))
-	f.Add(pack(f, signed(dns.TypeSOA).SetEdns0(1232, false), secret))
+	f.Add(truncateMAC(good, 16))
+	f.Add(signAndPack(f, signedIXFR(5), secret))
+	f.Add(signAndPack(f, signedRequest(dns.TypeSOA).SetEdns0(1232, false), secret))
 	f.Fuzz(func(t *testing.T, wire []byte) {
 		if len(wire) < headerSize {
 			return // the DNS server leaves it unanswered
@@ -574,12 +574,12 @@ func FuzzReply(f *testing.F) {
 }
 
 // BenchmarkForged is what a signed message costs that somebody without the secret sent.
-func BenchmarkForged(b *testing.B) {
-	s, err := New(Config{Source: small(b), OnReject: func(netip.Addr, string) {}})
+func BenchmarkForgedRequest(b *testing.B) {
+	s, err := New(Config{Source: newSmallSource(b), OnReject: func(netip.Addr, string) {}})
 	if err != nil {
 		b.Fatal(err)
 	}
-	wire := pack(b, signed(dns.TypeSOA), "d3JvbmcgIG9mIHRoaXJ0eS10d28gb2N0ZXRzIGxvbmc=")
+	wire := signAndPack(b, signedRequest(dns.TypeSOA), "d3JvbmcgIG9mIHRoaXJ0eS10d28gb2N0ZXRzIGxvbmc=")
 	out := make([]byte, 0, zone.MaxUDPSize)
 	for _, network := range []string{"tcp", "udp"} {
 		b.Run(network, func(b *testing.B) {
@@ -591,41 +591,41 @@ func BenchmarkForged(b *testing.B) {
 }
 
 // TestTransfersLeaveTimeForQueries has two transfers share the time that one has, and changes wait for none.
-func TestTransfersLeaveTimeForQueries(t *testing.T) {
+func TestThrottleIsSharedBetweenTransfers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := pace{record: time.Millisecond}
-		began := time.Now()
+		p := throttle{interval: time.Millisecond}
+		start := time.Now()
 		p.wait(50)
-		if took := time.Since(began); took != 0 {
-			t.Errorf("50 records waited for %s", took)
+		if elapsed := time.Since(start); elapsed != 0 {
+			t.Errorf("50 records waited for %s", elapsed)
 		}
-		var both sync.WaitGroup
+		var wg sync.WaitGroup
 		for range 2 {
-			both.Go(func() {
+			wg.Go(func() {
 				for range 100 {
 					p.wait(10)
 				}
 			})
 		}
-		both.Wait()
-		if took := time.Since(began); took != 2050*time.Millisecond-paceBurst {
-			t.Errorf("2,050 records took %s", took)
+		wg.Wait()
+		if elapsed := time.Since(start); elapsed != 2050*time.Millisecond-throttleBurst {
+			t.Errorf("2,050 records took %s", elapsed)
 		}
 	})
 }
 
 // BenchmarkWhole packs and signs a zone of 100,000 keys.
-func BenchmarkWhole(b *testing.B) {
-	c := small(b)
+func BenchmarkAXFR(b *testing.B) {
+	c := newSmallSource(b)
 	for i := range 100_000 {
-		c.sets = append(c.sets, rrset(b, fmt.Sprintf("k%d.n%026d.%s", i%3, i/3, apex), zone.TypeTXT, strings.Repeat("x", 400)))
+		c.sets = append(c.sets, mustRRset(b, fmt.Sprintf("k%d.n%026d.%s", i%3, i/3, apex), zone.TypeTXT, strings.Repeat("x", 400)))
 	}
 	s, err := New(Config{Source: c, OnReject: func(netip.Addr, string) {}})
 	if err != nil {
 		b.Fatal(err)
 	}
-	s.pace.record = 0
-	wire, size := pack(b, signed(dns.TypeAXFR), secret), 0
+	s.throttle.interval = 0
+	wire, size := signAndPack(b, signedRequest(dns.TypeAXFR), secret), 0
 	for b.Loop() {
 		_, transfer := s.Reply(nil, wire, netip.Addr{}, true)
 		size = 0
@@ -635,7 +635,7 @@ func BenchmarkWhole(b *testing.B) {
 }
 
 // The servers of a DNS company drop or ignore what is signed with our key.
-func TestServersWithoutAKeyAreAskedOverTCP(t *testing.T) {
+func TestQuerySourceSerialUnsigned(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -652,13 +652,13 @@ func TestServersWithoutAKeyAreAskedOverTCP(t *testing.T) {
 	})}
 	go server.ActivateAndServe()
 	defer server.Shutdown()
-	at := netip.MustParseAddrPort(listener.Addr().String())
-	if serial, err := QuerySourceSerialUnsigned(t.Context(), at, name(apex)); err != nil || serial != 17 {
+	addr := netip.MustParseAddrPort(listener.Addr().String())
+	if serial, err := QuerySourceSerialUnsigned(t.Context(), addr, mustName(apex)); err != nil || serial != 17 {
 		t.Errorf("%d, %v", serial, err)
 	}
 	for value, want := range map[string]string{"": "does not have _serial.dkim.p-dns.test TXT", "new": `"new" is no serial`} {
 		text = value
-		if _, err := QuerySourceSerialUnsigned(t.Context(), at, name(apex)); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := QuerySourceSerialUnsigned(t.Context(), addr, mustName(apex)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("with %q: %v", value, err)
 		}
 	}

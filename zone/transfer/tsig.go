@@ -22,7 +22,7 @@ type Key struct {
 
 const (
 	// fudge is how many seconds clocks may differ (RFC 8945, section 10).
-	fudge = 300
+	fudgeSeconds = 300
 	// minMACSize is the size below which a truncated MAC is malformed (RFC 8945, section 5.2.2.1).
 	minMACSize = sha256.Size / 2
 )
@@ -50,19 +50,19 @@ func (s hmacSecret) Verify(msg []byte, t *dns.TSIG) error {
 }
 
 // A signer signs and verifies the messages of one exchange, each of which covers the previous MAC.
-type signer struct {
+type tsigSigner struct {
 	key        Key
 	priorMAC   string // in hexadecimal
 	timersOnly bool   // set after the first message of a transfer (RFC 8945, section 5.3.1)
 }
 
 // sign appends a TSIG record to m and packs it.
-func (s *signer) sign(m *dns.Msg) ([]byte, error) {
-	return s.pack(m.SetTsig(s.key.Name.String(), dns.HmacSHA256, fudge, time.Now().Unix()))
+func (s *tsigSigner) sign(m *dns.Msg) ([]byte, error) {
+	return s.pack(m.SetTsig(s.key.Name.String(), dns.HmacSHA256, fudgeSeconds, time.Now().Unix()))
 }
 
 // pack packs m and computes the MAC of the TSIG record with which it ends.
-func (s *signer) pack(m *dns.Msg) (wire []byte, err error) {
+func (s *tsigSigner) pack(m *dns.Msg) (wire []byte, err error) {
 	wire, s.priorMAC, err = dns.TsigGenerateWithProvider(m, hmacSecret(s.key.Secret), s.priorMAC, s.timersOnly)
 	s.timersOnly = true
 	return wire, err
@@ -70,7 +70,7 @@ func (s *signer) pack(m *dns.Msg) (wire []byte, err error) {
 
 // verify checks the message wire, whose TSIG record is t, in the order of RFC 8945, section 5.2.
 // It returns the TSIG error code, which is 0 for a valid signature, or errMalformed.
-func (s *signer) verify(wire []byte, t *dns.TSIG) (code uint16, err error) {
+func (s *tsigSigner) verify(wire []byte, t *dns.TSIG) (code uint16, err error) {
 	name, err := zone.ParseName(t.Hdr.Name)
 	if err != nil || name != s.key.Name || dns.CanonicalName(t.Algorithm) != dns.HmacSHA256 {
 		return dns.RcodeBadKey, nil
@@ -95,7 +95,7 @@ func (s *signer) verify(wire []byte, t *dns.TSIG) (code uint16, err error) {
 }
 
 // reject packs the reply to a request that failed verification (RFC 8945, section 5.3.2).
-func (s *signer) reject(r *request, code uint16) ([]byte, error) {
+func (s *tsigSigner) reject(r *request, code uint16) ([]byte, error) {
 	t := *r.IsTsig()
 	t.Error = code
 	t.MAC, t.MACSize = "", 0
@@ -112,7 +112,7 @@ func (s *signer) reject(r *request, code uint16) ([]byte, error) {
 }
 
 // problem says what an error means.
-func problem(code uint16) string {
+func describeTSIGError(code uint16) string {
 	switch code {
 	case dns.RcodeBadSig:
 		return "a wrong signature: the secret is another one"

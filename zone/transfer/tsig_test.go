@@ -14,7 +14,7 @@ import (
 	"authd/zone"
 )
 
-func newTestServer(t testing.TB, c *content) *Server {
+func newTestServer(t testing.TB, c *fakeSource) *Server {
 	t.Helper()
 	s, err := New(Config{Source: c, OnReject: func(netip.Addr, string) {}})
 	if err != nil {
@@ -25,46 +25,46 @@ func newTestServer(t testing.TB, c *content) *Server {
 
 // hipRequest returns a request with one HIP record that fills a datagram with pointers to a long name.
 func hipRequest(t testing.TB) []byte {
-	m := signed(dns.TypeSOA)
+	m := signedRequest(dns.TypeSOA)
 	m.Question[0].Name = strings.Repeat(strings.Repeat(`\000`, 62)+".", 4)
 	m.Ns = []dns.RR{&dns.RFC3597{
 		Hdr:   dns.RR_Header{Name: ".", Rrtype: dns.TypeHIP, Class: dns.ClassINET},
 		Rdata: "00000000" + strings.Repeat("c00c", 430),
 	}}
-	return pack(t, m, secret)
+	return signAndPack(t, m, secret)
 }
 
 func TestParseRequestRejectsUnusualShapes(t *testing.T) {
 	with := func(change func(m *dns.Msg)) []byte {
-		m := since(5)
+		m := signedIXFR(5)
 		change(m)
-		return pack(t, m, secret)
+		return signAndPack(t, m, secret)
 	}
 	padding := &dns.OPT{
 		Hdr:    dns.RR_Header{Name: ".", Rrtype: dns.TypeOPT},
 		Option: []dns.EDNS0{&dns.EDNS0_PADDING{Padding: make([]byte, maxRequestSize)}},
 	}
-	compressed := signed(dns.TypeSOA)
+	compressed := signedRequest(dns.TypeSOA)
 	compressed.Question[0].Name = "authd-far."
 	compressed.Compress = true
 	compressedKey, err := compressed.Pack()
 	if err != nil {
 		t.Fatal(err)
 	}
-	for what, wire := range map[string][]byte{
+	for desc, wire := range map[string][]byte{
 		"HIP record":          hipRequest(t),
 		"too many records":    with(func(m *dns.Msg) { m.Ns = slices.Repeat(m.Ns, maxRequestRecords) }),
 		"too large":           with(func(m *dns.Msg) { m.Extra = []dns.RR{padding, m.IsTsig()} }),
 		"two TSIG records":    with(func(m *dns.Msg) { m.Extra = slices.Repeat(m.Extra, 2) }),
 		"two questions":       with(func(m *dns.Msg) { m.Question = slices.Repeat(m.Question, 2) }),
-		"trailing octet":      append(pack(t, since(5), secret), 0),
+		"trailing octet":      append(signAndPack(t, signedIXFR(5), secret), 0),
 		"compressed key name": compressedKey,
 	} {
 		if err := new(dns.Msg).Unpack(wire); err != nil {
-			t.Fatalf("Unpack(%s) = %v, want nil", what, err)
+			t.Fatalf("Unpack(%s) = %v, want nil", desc, err)
 		}
 		if _, err := parseRequest(wire); err != errMalformed {
-			t.Errorf("parseRequest(%s) = %v, want %v", what, err, errMalformed)
+			t.Errorf("parseRequest(%s) = %v, want %v", desc, err, errMalformed)
 		}
 	}
 }
@@ -73,9 +73,9 @@ func TestParseRequestRejectsUnusualShapes(t *testing.T) {
 // authenticated request gets a signed error.
 func TestTSIGErrorReplies(t *testing.T) {
 	const wrongSecret = "d3Jvbmc="
-	s := newTestServer(t, small(t))
+	s := newTestServer(t, newSmallSource(t))
 	for _, tt := range []struct {
-		what        string
+		desc        string
 		key         string
 		secret      string
 		age         uint64
@@ -89,7 +89,7 @@ func TestTSIGErrorReplies(t *testing.T) {
 		{"expired", "authd-far.", secret, 1000, 16, dns.RcodeBadTime, 32},
 		{"truncated", "authd-far.", secret, 0, 16, dns.RcodeBadTrunc, 32},
 	} {
-		m := signed(dns.TypeSOA)
+		m := signedRequest(dns.TypeSOA)
 		request := m.IsTsig()
 		request.Hdr.Name = tt.key
 		request.TimeSigned -= tt.age
@@ -97,67 +97,67 @@ func TestTSIGErrorReplies(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		wire = shorten(wire, tt.macSize)
+		wire = truncateMAC(wire, tt.macSize)
 		before := bytes.Clone(wire)
 		out, _ := s.Reply(nil, wire, netip.Addr{}, true)
 		if !bytes.Equal(wire, before) {
-			t.Errorf("%s: Reply modified the request", tt.what)
+			t.Errorf("%s: Reply modified the request", tt.desc)
 		}
 		reply := new(dns.Msg)
 		if err := reply.Unpack(out); err != nil || reply.IsTsig() == nil {
-			t.Fatalf("%s: Reply = %v, %v, want a TSIG record", tt.what, reply, err)
+			t.Fatalf("%s: Reply = %v, %v, want a TSIG record", tt.desc, reply, err)
 		}
 		got := *reply.IsTsig()
 		if got.Error != tt.want || got.MACSize != tt.wantMACSize || tt.want != 0 && got.TimeSigned != request.TimeSigned {
-			t.Errorf("%s: Reply has %v, want error %d, a MAC of %d octets and the request's time", tt.what, &got, tt.want, tt.wantMACSize)
+			t.Errorf("%s: Reply has %v, want error %d, a MAC of %d octets and the request's time", tt.desc, &got, tt.want, tt.wantMACSize)
 		}
 		if _, want, err := dns.TsigGenerate(reply, secret, mac[:2*tt.macSize], false); tt.want != 0 && got.MAC != want {
-			t.Errorf("%s: MAC = %s, want %s, %v", tt.what, got.MAC, want, err)
+			t.Errorf("%s: MAC = %s, want %s, %v", tt.desc, got.MAC, want, err)
 		}
 	}
 }
 
-func TestTransferKeepsEveryOctetOfNames(t *testing.T) {
-	c := small(t)
-	for octet := range 256 {
-		owner, err := name(apex).Child(string([]byte{byte(octet), 'x', byte(octet)}))
+func TestTransferPreservesAllBytesInNames(t *testing.T) {
+	c := newSmallSource(t)
+	for b := range 256 {
+		owner, err := mustName(apex).Child(string([]byte{byte(b), 'x', byte(b)}))
 		if err != nil {
 			t.Fatal(err)
 		}
 		c.sets = append(c.sets, zone.RRset{Owner: owner, Type: zone.TypeCNAME, TTL: 300, Data: [][]byte{[]byte("\x01a" + owner)}})
 	}
-	address, _, _ := serve(t, c)
-	records, _ := fetch(t, address, signed(dns.TypeAXFR))
+	address, _, _ := startServer(t, c)
+	records, _ := transferIn(t, address, signedRequest(dns.TypeAXFR))
 	for i, set := range c.sets[len(c.sets)-256:] {
 		record := records[len(records)-257+i]
 		fields := strings.Split(record, "\t")
-		if name(fields[0]) != set.Owner || name(fields[4]) != zone.Name(set.Data[0]) {
+		if mustName(fields[0]) != set.Owner || mustName(fields[4]) != zone.Name(set.Data[0]) {
 			t.Errorf("transferred %s, want %s CNAME %s", record, set.Owner, zone.Name(set.Data[0]))
 		}
 	}
 }
 
 // TestAskSerialAuthenticatesReply sends stray datagrams before each reply.
-func TestAskSerialAuthenticatesReply(t *testing.T) {
-	k, _ := (&content{}).Key(name("authd-far."))
+func TestQuerySerialAuthenticatesReply(t *testing.T) {
+	k, _ := (&fakeSource{}).Key(mustName("authd-far."))
 	for _, tt := range []struct{ secret, wantErr string }{
 		{secret, ""},
 		{"d3Jvbmc=", "a wrong signature"},
 		{"", "without a signature"},
 	} {
-		server := far(t, secrets, func(w dns.ResponseWriter, query *dns.Msg) {
+		server := startFakeSecondary(t, secrets, func(w dns.ResponseWriter, query *dns.Msg) {
 			w.Write([]byte{1})
 			w.Write(net.IPv6loopback)
 			reply := new(dns.Msg).SetReply(query)
-			reply.Answer = []dns.RR{newRR(soa(41), soa(41).Data[0])}
+			reply.Answer = []dns.RR{newRR(testSOA(41), testSOA(41).Data[0])}
 			wire, _ := reply.Pack()
 			if tt.secret != "" {
-				reply.SetTsig("authd-far.", dns.HmacSHA256, fudge, time.Now().Unix())
+				reply.SetTsig("authd-far.", dns.HmacSHA256, fudgeSeconds, time.Now().Unix())
 				wire, _, _ = dns.TsigGenerate(reply, tt.secret, query.IsTsig().MAC, false)
 			}
 			w.Write(wire)
 		})
-		serial, err := QuerySerial(t.Context(), server, k, name(apex))
+		serial, err := QuerySerial(t.Context(), server, k, mustName(apex))
 		if tt.wantErr == "" && (err != nil || serial != 41) {
 			t.Errorf("AskSerial = %d, %v, want 41", serial, err)
 		}
@@ -183,13 +183,13 @@ func BenchmarkHIPRequest(b *testing.B) {
 }
 
 func TestTSIGRejectsClearedTimers(t *testing.T) {
-	s := newTestServer(t, small(t))
+	s := newTestServer(t, newSmallSource(t))
 	for field, clearField := range map[string]func(*dns.TSIG){
 		"time":  func(r *dns.TSIG) { r.TimeSigned = 0 },
 		"fudge": func(r *dns.TSIG) { r.Fudge = 0 },
 	} {
 		m := new(dns.Msg)
-		if err := m.Unpack(pack(t, signed(dns.TypeSOA), secret)); err != nil {
+		if err := m.Unpack(signAndPack(t, signedRequest(dns.TypeSOA), secret)); err != nil {
 			t.Fatal(err)
 		}
 		clearField(m.IsTsig())

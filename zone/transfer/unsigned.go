@@ -18,7 +18,7 @@ func QuerySourceSerialUnsigned(ctx context.Context, server netip.AddrPort, apex 
 	if err != nil {
 		return 0, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, exchangeTime)
+	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
 	reply, _, err := (&dns.Client{Net: "tcp"}).ExchangeContext(ctx, new(dns.Msg).SetQuestion(name.Host()+".", dns.TypeTXT), server.String())
 	if err != nil {

@@ -8,75 +8,75 @@ import (
 
 // fullAt is the uncompressed size at which a message is sent. Compression can only point into the
 // first 16 KiB of a message (RFC 1035, section 4.1.4).
-const fullAt = 16 << 10
+const flushThreshold = 16 << 10
 
 // A stream writes records as a sequence of signed messages.
-type stream struct {
-	request *request
-	signer  signer
-	write   func(message []byte) error
-	pace    *pace
+type transferWriter struct {
+	request  *request
+	signer   tsigSigner
+	write    func(message []byte) error
+	throttle *throttle
 
 	pending []dns.RR
 	size    int // of pending, in octets
 }
 
-func (s *stream) sets(sets ...zone.RRset) error {
-	for _, set := range sets {
+func (w *transferWriter) writeRRsets(writeRRsets ...zone.RRset) error {
+	for _, set := range writeRRsets {
 		for _, data := range set.Data {
-			size := len(set.Owner) + recordFixed + len(data)
-			if s.size > 0 && s.size+size > fullAt {
-				if err := s.flush(); err != nil {
+			size := len(set.Owner) + recordFixedSize + len(data)
+			if w.size > 0 && w.size+size > flushThreshold {
+				if err := w.flush(); err != nil {
 					return err
 				}
 			}
-			s.pending = append(s.pending, newRR(set, data))
-			s.size += size
+			w.pending = append(w.pending, newRR(set, data))
+			w.size += size
 		}
 	}
 	return nil
 }
 
 // flush sends the pending records.
-func (s *stream) flush() error {
-	s.pace.wait(len(s.pending))
-	m := s.request.newReply(dns.RcodeSuccess)
-	m.Answer = s.pending
-	s.pending, s.size = s.pending[:0], 0
-	return s.send(m)
+func (w *transferWriter) flush() error {
+	w.throttle.wait(len(w.pending))
+	m := w.request.newReply(dns.RcodeSuccess)
+	m.Answer = w.pending
+	w.pending, w.size = w.pending[:0], 0
+	return w.send(m)
 }
 
 // send signs and writes one message.
-func (s *stream) send(m *dns.Msg) error {
-	wire, err := s.signer.sign(m)
+func (w *transferWriter) send(m *dns.Msg) error {
+	wire, err := w.signer.sign(m)
 	if err != nil {
 		return err
 	}
-	return s.write(wire)
+	return w.write(wire)
 }
 
 // whole writes a zone (RFC 5936 section 2.2).
-func (s *stream) whole(z Zone) error {
-	if err := s.sets(z.SOA); err != nil {
+func (w *transferWriter) writeFullZone(z Zone) error {
+	if err := w.writeRRsets(z.SOA); err != nil {
 		return err
 	}
 	for set := range z.Records {
-		if err := s.sets(set); err != nil {
+		if err := w.writeRRsets(set); err != nil {
 			return err
 		}
 	}
-	if err := s.sets(z.SOA); err != nil {
+	if err := w.writeRRsets(z.SOA); err != nil {
 		return err
 	}
-	return s.flush()
+	return w.flush()
 }
 
 // changes writes what changed as one difference (RFC 1995 section 4).
-func (s *stream) changes(z Zone, c Changes) error {
+func (w *transferWriter) writeChanges(z Zone, c Changes) error {
 	for _, sets := range [][]zone.RRset{{z.SOA, c.SOA}, c.Removed, {z.SOA}, c.Added, {z.SOA}} {
-		if err := s.sets(sets...); err != nil {
+		if err := w.writeRRsets(sets...); err != nil {
 			return err
 		}
 	}
-	return s.flush()
+	return w.flush()
 }
