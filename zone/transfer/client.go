@@ -15,14 +15,16 @@ import (
 	"authd/zone"
 )
 
-// exchangeTime bounds an exchange whose caller set no limit.
+// exchangeTimeout limits each exchange with another server.
 const exchangeTimeout = 5 * time.Second
 
-// Notify tells a server that a zone has a new SOA record (RFC 1996). Without an error, the server has confirmed
-// that. It may still be busy with the transfer, or fail to do it: see AskSerial.
+// Notify sends a NOTIFY for the zone of soa to server (RFC 1996). A nil error means only that the
+// server acknowledged it: the transfer may still be in progress or fail. Use [QuerySerial] to find
+// out.
 //
-// primaries are the addresses from which the server copies the zone. The message comes from one of them if this
-// machine has one: PowerDNS refuses others, whatever their signature.
+// primaries lists the addresses from which the server transfers the zone. If one of them is local,
+// it is used as the source address, because PowerDNS refuses notifications from other addresses
+// even if they are signed.
 func Notify(ctx context.Context, server netip.AddrPort, k Key, soa zone.RRset, primaries []netip.Addr) error {
 	m := new(dns.Msg).SetNotify(soa.Owner.String())
 	m.Answer = []dns.RR{newRR(soa, soa.Data[0])}
@@ -34,8 +36,8 @@ func Notify(ctx context.Context, server netip.AddrPort, k Key, soa zone.RRset, p
 	return nil
 }
 
-// AskSerial asks a server for the serial of its copy of a zone. For that of a catalog, it asks over TCP: Knot tells
-// nobody else that it has one.
+// QuerySerial returns the SOA serial of server's copy of the zone at apex. It queries the catalog
+// zone over TCP, because Knot does not answer for it otherwise.
 func QuerySerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Name) (uint32, error) {
 	network := "udp"
 	if apex == zone.CatalogName {
@@ -52,8 +54,9 @@ func QuerySerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Na
 	return serial, nil
 }
 
-// AskOurSerial asks a server which of authd's serials its copy of a platform zone is made from. If the server signs the
-// zone, the SOA record has a serial of its own.
+// QuerySourceSerial returns the authd serial on which server's copy of a platform zone is based,
+// from the TXT record at [zone.SerialName]. The SOA serial would not do, because a signing
+// secondary assigns its own.
 func QuerySourceSerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Name) (serial uint32, err error) {
 	name, err := zone.SerialName(apex)
 	if err != nil {
@@ -69,7 +72,8 @@ func QuerySourceSerial(ctx context.Context, server netip.AddrPort, k Key, apex z
 	return serial, nil
 }
 
-// Silent says whether an error means that nothing answered at the address, and why. An answer that is useless is an answer.
+// UnreachableReason reports whether err means that the server did not reply at all, and if so
+// returns a short reason. A server that sends an unusable reply is not unreachable.
 func UnreachableReason(err error) (reason string, unreachable bool) {
 	var opErr *net.OpError
 	switch {
@@ -130,7 +134,7 @@ func exchange(ctx context.Context, network string, server netip.AddrPort, from [
 		}
 		m := new(dns.Msg)
 		if m.Unpack(wire) != nil || !isReplyTo(m, query) {
-			continue // not the reply: anybody can send to us
+			continue // ignore stray or forged datagrams
 		}
 		return m, s.checkReply(wire, m)
 	}
@@ -146,8 +150,8 @@ func isReplyTo(m, query *dns.Msg) bool {
 	return got == want
 }
 
-// dial opens a socket at the first of the addresses that this machine has and that reaches the server; with none,
-// the system chooses.
+// dial connects to server from the first address in from that is local and has a route to it, which
+// is only supported for UDP. If there is no such address, the system chooses one.
 func dial(ctx context.Context, network string, server netip.AddrPort, from []netip.Addr) (net.Conn, error) {
 	for _, a := range from {
 		if a.Is4() != server.Addr().Is4() {

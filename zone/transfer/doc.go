@@ -1,9 +1,9 @@
-// Package transfer copies zones to name servers that run other software: AXFR (RFC 5936), IXFR (RFC 1995) and
-// NOTIFY (RFC 1996), always signed with a shared key (TSIG, RFC 8945).
+// Package transfer serves zones to secondaries that run other name server software. It implements
+// AXFR (RFC 5936), IXFR (RFC 1995) and NOTIFY (RFC 1996), authenticated with TSIG (RFC 8945).
 //
-// It refuses what is not signed, and knows one algorithm, hmac-sha256. It takes no zones from others, and does
-// not know where zones and keys come from: see Source. Package zone receives the messages, and hands over those
-// that are signed. The main way is Server.Reply in server.go, then write.go.
+// It refuses unsigned requests and supports only hmac-sha256. It never transfers zones in from
+// other servers, and it does not store zones or keys, but gets them from a [Source]. Package zone
+// receives the messages and passes the signed ones to a [Server]. Read [Server.Reply] first.
 //
-// Messages are packed, unpacked, signed and verified by miekg/dns.
+// The miekg/dns library packs, unpacks, signs and verifies the messages.
 package transfer

@@ -10,12 +10,12 @@ import (
 	"authd/zone"
 )
 
-// Sizes in octets (RFC 1035, sections 3.3.13 and 4.1).
+// Sizes in bytes (RFC 1035, sections 3.3.13 and 4.1).
 const (
 	headerSize        = 12
-	questionFixedSize = 4  // of a question after its name
-	recordFixedSize   = 10 // of a record between its owner and its data
-	soaFixedSize      = 20 // of SOA data after the two names
+	questionFixedSize = 4  // the part of a question after its name
+	recordFixedSize   = 10 // the part of a record between its owner and its data
+	soaFixedSize      = 20 // the part of SOA data after the two names
 )
 
 // A request has at most an SOA, an OPT and a TSIG record. They fit even with the longest names.
@@ -29,7 +29,7 @@ var errMalformed = errors.New("the message is malformed or cut off")
 // A request is a message with one question that ends in a TSIG record.
 type request struct {
 	dns.Msg
-	name  zone.Name // of the question
+	name  zone.Name // the question name
 	qtype uint16
 	key   zone.Name
 }
@@ -51,9 +51,9 @@ func parseRequest(wire []byte) (*request, error) {
 	return r, nil
 }
 
-// screen reports whether wire has the shape of a request, and returns the sizes of its question's
-// name and of its last record. It bounds the cost of [dns.Msg.Unpack], which runs on the threads
-// that answer queries and would expand hundreds of compressed names in a single HIP record.
+// screenRequest reports whether wire has the structure of a request, and returns the sizes of its
+// question name and of its last record. It bounds the cost of [dns.Msg.Unpack], which runs on the
+// threads that answer queries and would expand hundreds of compressed names in a single HIP record.
 func screenRequest(wire []byte) (nameSize, lastSize int, ok bool) {
 	if len(wire) < headerSize || len(wire) > maxRequestSize {
 		return 0, 0, false
@@ -122,5 +122,6 @@ func newRR(set zone.RRset, data []byte) dns.RR {
 	return &dns.RFC3597{Hdr: h, Rdata: hex.EncodeToString(data)}
 }
 
-// newer compares serials (RFC 1982 section 3.2).
+// isNewerSerial reports whether serial a is greater than b in serial number arithmetic (RFC 1982,
+// section 3.2).
 func isNewerSerial(a, b uint32) bool { return int32(a-b) > 0 }

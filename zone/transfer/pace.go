@@ -6,22 +6,24 @@ import (
 )
 
 const (
-	// recordTime is the time that all transfers together take for one record, so that they use only a fraction of a
-	// processor: queries are answered meanwhile. A zone of 700,000 records takes half a minute.
+	// recordInterval is the time allotted to each record, over all transfers together. It limits
+	// transfers to a fraction of one CPU and leaves the rest for queries. A zone of 700,000 records
+	// takes half a minute.
 	recordInterval = 40 * time.Microsecond
-	// paceBurst is how far a transfer may be ahead of that. Changes are sent without a pause.
+	// throttleBurst is how far transfers may run ahead of that rate, so that incremental transfers
+	// are not delayed.
 	throttleBurst = 100 * time.Millisecond
 )
 
-// pace slows transfers down, all of them together.
+// A throttle limits the combined rate of all zone transfers.
 type throttle struct {
-	interval time.Duration // recordTime; benchmarks set none
+	interval time.Duration // per record; recordInterval, or 0 in benchmarks
 
 	mu   sync.Mutex // guards next
-	next time.Time  // when all records that were sent would have been sent at this pace
+	next time.Time  // when the records sent so far would be complete at the allowed rate
 }
 
-// wait counts records, and waits if there were too many.
+// wait accounts for the given number of records, and sleeps if they exceed the allowed rate.
 func (t *throttle) wait(records int) {
 	t.mu.Lock()
 	now := time.Now()

@@ -15,20 +15,22 @@ import (
 	"authd/zone"
 )
 
-// Source is where zones and keys come from. Each may change at any time.
+// A Source provides the zones and TSIG keys for a [Server]. Both may change at any time.
 type Source interface {
-	// Key gives the key of a name.
+	// Key returns the TSIG key with the given name, and reports whether it exists.
 	Key(name zone.Name) (Key, bool)
-	// Zone gives a zone as it is now, if whoever has a key may copy it.
+	// Zone returns the current version of the zone at apex. It returns false if there is no such
+	// zone, or if the holder of the named key may not transfer it.
 	Zone(apex, key zone.Name) (Zone, bool)
 }
 
-// Zone is a zone at one moment.
+// A Zone is a snapshot of one version of a zone.
 type Zone struct {
 	SOA zone.RRset
-	// Records are all others, each set once.
+	// Records yields every RRset except the SOA record, once each.
 	Records iter.Seq[zone.RRset]
-	// Since gives what changed since a serial; false: send the whole zone. nil: always the whole zone.
+	// ChangesSince returns the changes since the version with the given serial. If it is nil or
+	// returns false, the whole zone is sent.
 	ChangesSince func(serial uint32) (Changes, bool)
 }
 
@@ -37,35 +39,38 @@ func (z Zone) serial() uint32 {
 	return binary.BigEndian.Uint32(data[len(data)-soaFixedSize:])
 }
 
-// Changes turn an older zone into the present one.
+// Changes holds the difference between an older version of a zone and the current one.
 type Changes struct {
-	SOA            zone.RRset // the older one
+	SOA            zone.RRset // of the older version
 	Removed, Added []zone.RRset
 }
 
-// Config is what a Server needs.
+// A Config holds the configuration for [New].
 type Config struct {
-	// Source has the zones and keys. Required.
+	// Source provides the zones and keys. It is required.
 	Source Source
-	// Refused is told of each request that was refused, at most so many times a second that a flood costs
-	// nothing. Required.
+	// OnReject is called for refused requests. Calls are rate limited, so that a flood stays cheap.
+	// It is required.
 	OnReject func(from netip.Addr, reason string)
 }
 
 const (
-	// transfersEach is how many transfers one secondary gets at the same time, and transfersAll is for all
-	// together: each keeps a state of the zones in memory, and works as fast as the secondary reads.
+	// maxTransfersPerKey limits the concurrent transfers to one secondary, and maxTransfers those
+	// to all of them. Each transfer pins a version of the zones in memory for as long as its
+	// secondary takes to read it.
 	maxTransfersPerKey, maxTransfers = 2, 8
-	// patience is how long a request waits for its turn, since most transfers take milliseconds. Then it is
-	// refused, and the secondary asks another node. Knot would give up after five seconds.
+	// queueTimeout is how long a request waits for a free transfer slot; most transfers take only
+	// milliseconds. After that it is refused, and the secondary tries another node. Knot would time
+	// out after five seconds.
 	queueTimeout = 3 * time.Second
-	// verifiedMost is how many signatures over UDP are checked each second, and refusedMost how many refusals are
-	// reported. The names of keys are no secret, and a check costs as much as ten queries. Secondaries that get no
-	// reply ask over TCP, where connections are bounded.
+	// maxUDPVerifyRate limits the signatures verified over UDP, and maxRefusalReportRate the
+	// refusals reported, per second. Key names are not secret, and one verification costs as much
+	// as ten queries. A secondary that gets no reply retries over TCP, where connections are
+	// limited.
 	maxUDPVerifyRate, maxRefusalReportRate = 1000, 100
 )
 
-// Server answers signed messages. It is a zone.SignedHandler.
+// A Server answers signed SOA queries and zone transfer requests. It implements [zone.TSIGHandler].
 type Server struct {
 	config                  Config
 	verifyRate, refusalRate rateCounter
@@ -73,11 +78,11 @@ type Server struct {
 	queueTimeout            time.Duration
 	throttle                throttle
 
-	mu         sync.Mutex // guards each
+	mu         sync.Mutex // guards slotsByKey
 	slotsByKey map[zone.Name]chan struct{}
 }
 
-// New makes a Server.
+// New returns a server with the given configuration.
 func New(c Config) (*Server, error) {
 	if c.Source == nil || c.OnReject == nil {
 		return nil, errors.New("making a server of zone transfers: Source and Refused are required")
@@ -85,9 +90,9 @@ func New(c Config) (*Server, error) {
 	return &Server{config: c, slots: make(chan struct{}, maxTransfers), queueTimeout: queueTimeout, throttle: throttle{interval: recordInterval}, slotsByKey: make(map[zone.Name]chan struct{})}, nil
 }
 
-// Knows says whether there is a key of a name.
+// HasKey reports whether the source has a key with the given wire-format name.
 func (s *Server) HasKey(key []byte) bool {
-	name, err := zone.ParseName(zone.Name(key).String()) // folds the case
+	name, err := zone.ParseName(zone.Name(key).String()) // converts to lower case
 	if err != nil {
 		return false
 	}
@@ -95,7 +100,7 @@ func (s *Server) HasKey(key []byte) bool {
 	return ok
 }
 
-// Refused reports a request that was refused.
+// ReportRejection passes a refused request to [Config.OnReject], subject to the rate limit.
 func (s *Server) ReportRejection(from netip.Addr, reason string) {
 	s.reportRejectionf(from, "%s", reason)
 }
@@ -106,7 +111,7 @@ func (s *Server) reportRejectionf(from netip.Addr, format string, args ...any) {
 	}
 }
 
-// Reply answers a message. What is not a request for a zone or its SOA record is refused.
+// Reply implements [zone.TSIGHandler]. It refuses everything except SOA, AXFR and IXFR requests.
 func (s *Server) Reply(dst, wire []byte, from netip.Addr, tcp bool) ([]byte, zone.TransferFunc) {
 	if !tcp && !s.verifyRate.allow(maxUDPVerifyRate) {
 		return dst, nil
@@ -139,7 +144,8 @@ func (s *Server) Reply(dst, wire []byte, from netip.Addr, tcp bool) ([]byte, zon
 		case r.qtype == dns.TypeAXFR, r.qtype == dns.TypeIXFR && tcp && isNewerSerial(z.serial(), serial):
 			return dst, func(write func([]byte) error) error { return s.sendTransfer(r, signer, z, from, write) }
 		default:
-			// To a request for changes over UDP, this says that there are some (RFC 1995 section 4).
+			// In reply to an IXFR over UDP, a newer SOA record tells the client to retry over TCP
+			// (RFC 1995, section 4).
 			m.Answer = []dns.RR{newRR(z.SOA, z.SOA.Data[0])}
 		}
 		reply, err = signer.sign(m)
@@ -151,7 +157,7 @@ func (s *Server) Reply(dst, wire []byte, from netip.Addr, tcp bool) ([]byte, zon
 	return append(dst, reply...), nil
 }
 
-// zone finds the zone that a request is for; rcode says why there is none.
+// findZone returns the zone that r requests, or else the RCODE with which to reject r.
 func (s *Server) findZone(r *request, tcp bool) (z Zone, rcode int) {
 	_, hasSerial := r.serial()
 	switch {
@@ -164,12 +170,12 @@ func (s *Server) findZone(r *request, tcp bool) (z Zone, rcode int) {
 	}
 	z, ok := s.config.Source.Zone(r.name, r.key)
 	if !ok {
-		return z, dns.RcodeNotAuth // RFC 5936 section 2.2.1
+		return z, dns.RcodeNotAuth // RFC 5936, section 2.2.1
 	}
 	return z, dns.RcodeSuccess
 }
 
-// transfer writes a zone, or what changed in it.
+// sendTransfer sends the changes that r requests, or the whole zone if they are not available.
 func (s *Server) sendTransfer(r *request, k tsigSigner, z Zone, from netip.Addr, write func([]byte) error) error {
 	w := transferWriter{request: r, signer: k, write: write, throttle: &s.throttle}
 	release, ok := s.acquireSlot(k.key.Name)
@@ -190,7 +196,8 @@ func (s *Server) sendTransfer(r *request, k tsigSigner, z Zone, from netip.Addr,
 	return err
 }
 
-// since gives what a request for changes asks for.
+// requestedChanges returns the changes since the serial in an IXFR request. It returns false if the
+// whole zone must be sent.
 func (z Zone) requestedChanges(r *request) (c Changes, ok bool) {
 	if r.qtype != dns.TypeIXFR || z.ChangesSince == nil {
 		return c, false
@@ -199,7 +206,8 @@ func (z Zone) requestedChanges(r *request) (c Changes, ok bool) {
 	return z.ChangesSince(serial)
 }
 
-// enter waits for a place; false: none got free.
+// acquireSlot waits until the limits allow another transfer for key, and returns a function that
+// releases the slot. It returns false after the queue timeout.
 func (s *Server) acquireSlot(key zone.Name) (release func(), ok bool) {
 	s.mu.Lock()
 	keySlots := s.slotsByKey[key]
@@ -224,20 +232,20 @@ func (s *Server) acquireSlot(key zone.Name) (release func(), ok bool) {
 	return func() { <-s.slots; <-keySlots }, true
 }
 
-// appendMalformed appends the reply to a message that cannot be read: a header alone.
+// appendFormErr appends a header-only FORMERR reply to the unparsable message wire.
 func appendFormErr(dst, wire []byte) []byte {
-	const qr, opcodeAndRD = 0x80, 0x79 // bits of the third octet
+	const qr, opcodeAndRD = 0x80, 0x79 // bits of the third header byte
 	return append(dst, wire[0], wire[1], wire[2]&opcodeAndRD|qr, dns.RcodeFormatError, 0, 0, 0, 0, 0, 0, 0, 0)
 }
 
-// perSecond counts what happens in one second.
+// A rateCounter counts the events in the current second.
 type rateCounter struct {
 	second atomic.Int64
 	count  atomic.Int64
 }
 
-// below counts, and says whether it was not too often. Where two goroutines meet a new second, some are
-// counted twice.
+// allow counts an event and reports whether the current second has had at most limit of them. The
+// count is approximate if goroutines race at the start of a second.
 func (c *rateCounter) allow(limit int64) bool {
 	now := time.Now().Unix()
 	if c.second.Swap(now) != now {

@@ -35,14 +35,14 @@ func mustName(text string) zone.Name {
 	return n
 }
 
-// content is a zone that tests serve.
+// A fakeSource is a [Source] with one zone and one key.
 type fakeSource struct {
 	mu             sync.Mutex
 	serial         uint32
 	sets           []zone.RRset
 	changes        map[uint32]Changes
-	resume         chan struct{} // if set, a whole zone waits for it after its first set
-	activeReads    atomic.Int32  // whole zones that are read now
+	resume         chan struct{} // if not nil, a full transfer waits on it after the first RRset
+	activeReads    atomic.Int32  // full transfers in progress
 	maxActiveReads atomic.Int32
 }
 
@@ -92,7 +92,7 @@ func mustRRset(t testing.TB, owner string, kind zone.Type, values ...string) zon
 	return set
 }
 
-// small is a zone with each kind of name in its data.
+// newSmallSource returns a source whose zone has one record of each type that contains a name.
 func newSmallSource(t testing.TB) *fakeSource {
 	return &fakeSource{serial: 7, changes: map[uint32]Changes{}, sets: []zone.RRset{
 		mustRRset(t, apex, zone.TypeNS, "ns1."+apex, "ns2.other.test."),
@@ -105,7 +105,7 @@ func newSmallSource(t testing.TB) *fakeSource {
 	}}
 }
 
-// refusals are what a server reported.
+// A refusalLog collects the refusals that a server reports.
 type refusalLog struct {
 	mu    sync.Mutex
 	lines []string
@@ -125,7 +125,7 @@ func (r *refusalLog) drain() string {
 	return lines
 }
 
-// serve starts a DNS server that transfers a zone.
+// startServer starts a DNS server that serves zone transfers from c.
 func startServer(t testing.TB, c *fakeSource) (address string, s *Server, refused *refusalLog) {
 	t.Helper()
 	refused = &refusalLog{}
@@ -148,20 +148,21 @@ func startServer(t testing.TB, c *fakeSource) (address string, s *Server, refuse
 	return server.Addresses()[0].String(), s, refused
 }
 
-// signed makes a signed request.
+// signedRequest returns a query for the test zone with a TSIG record.
 func signedRequest(kind uint16) *dns.Msg {
 	m := new(dns.Msg).SetQuestion(apex, kind)
 	m.SetTsig("authd-far.", dns.HmacSHA256, 300, time.Now().Unix())
 	return m
 }
 
-// since is a signed request for changes.
+// signedIXFR returns an IXFR request for the changes since serial, with a TSIG record.
 func signedIXFR(serial uint32) *dns.Msg {
 	m := new(dns.Msg).SetIxfr(apex, serial, "ns1."+apex, "hostmaster."+apex)
 	return m.SetTsig("authd-far.", dns.HmacSHA256, 300, time.Now().Unix())
 }
 
-// fetch transfers a zone as the library does, which verifies each message.
+// transferIn performs the transfer m with miekg/dns, which verifies every message. It returns the
+// records and the number of messages.
 func transferIn(t testing.TB, address string, m *dns.Msg) (records []string, messages int) {
 	t.Helper()
 	in, err := (&dns.Transfer{TsigSecret: secrets}).In(m, address)
@@ -180,7 +181,7 @@ func transferIn(t testing.TB, address string, m *dns.Msg) (records []string, mes
 	return records, messages
 }
 
-// texts are sets as the library writes them.
+// formatRRsets returns the records in sets as miekg/dns formats them.
 func formatRRsets(t testing.TB, sets ...zone.RRset) (lines []string) {
 	t.Helper()
 	for _, set := range sets {
@@ -212,7 +213,7 @@ func TestAXFRSendsWholeZone(t *testing.T) {
 	address, _, _ := startServer(t, c)
 	got, messages := transferIn(t, address, signedRequest(dns.TypeAXFR))
 	checkRecords(t, got, slices.Concat(formatRRsets(t, testSOA(7)), formatRRsets(t, c.sets...), formatRRsets(t, testSOA(7))))
-	if messages > 40 { // 560 kB
+	if messages > 40 { // the zone has about 560 kB
 		t.Errorf("%d messages", messages)
 	}
 }
@@ -227,9 +228,9 @@ func TestIXFRSendsChangesSinceSerial(t *testing.T) {
 		want   []zone.RRset
 	}{
 		{5, []zone.RRset{testSOA(7), testSOA(5), removed, testSOA(7), added, c.sets[2], testSOA(7)}},
-		{7, []zone.RRset{testSOA(7)}}, // nothing new
-		{8, []zone.RRset{testSOA(7)}}, // from elsewhere
-		{3, slices.Concat([]zone.RRset{testSOA(7)}, c.sets, []zone.RRset{testSOA(7)})}, // too long ago
+		{7, []zone.RRset{testSOA(7)}}, // up to date
+		{8, []zone.RRset{testSOA(7)}}, // newer than the primary
+		{3, slices.Concat([]zone.RRset{testSOA(7)}, c.sets, []zone.RRset{testSOA(7)})}, // too old, so the whole zone is sent
 	} {
 		got, _ := transferIn(t, address, signedIXFR(test.serial))
 		checkRecords(t, got, formatRRsets(t, test.want...))
@@ -237,7 +238,7 @@ func TestIXFRSendsChangesSinceSerial(t *testing.T) {
 
 	client := dns.Client{TsigSecret: secrets, Timeout: 5 * time.Second}
 	for _, m := range []*dns.Msg{signedIXFR(5), signedRequest(dns.TypeSOA), signedRequest(dns.TypeSOA).SetEdns0(1232, false)} {
-		if m.IsEdns0() != nil { // the signature comes last
+		if m.IsEdns0() != nil { // the TSIG record must be last
 			m.Extra[0], m.Extra[1] = m.Extra[1], m.Extra[0]
 		}
 		reply, _, err := client.Exchange(m, address)
@@ -261,7 +262,7 @@ func TestSeveralRequestsOnOneConnection(t *testing.T) {
 		checkAnswerCount(t, conn, signedRequest(dns.TypeAXFR), 11)
 		checkAnswerCount(t, conn, signedIXFR(7), 1)
 	}
-	// Many at once are answered in order.
+	// Pipelined requests are answered in order.
 	for i := range 20 {
 		m := signedRequest([]uint16{dns.TypeSOA, dns.TypeAXFR}[i%2])
 		m.Id, m.IsTsig().OrigId = uint16(i), uint16(i)
@@ -276,7 +277,7 @@ func TestSeveralRequestsOnOneConnection(t *testing.T) {
 	}
 }
 
-// readAny reads a message without its signature.
+// readUnverified reads a message without verifying its signature.
 func readUnverified(conn *dns.Conn) (*dns.Msg, error) {
 	wire, err := conn.ReadMsgHeader(nil)
 	m := new(dns.Msg)
@@ -297,7 +298,7 @@ func checkAnswerCount(t *testing.T, conn *dns.Conn, m *dns.Msg, records int) {
 	}
 }
 
-// raw sends octets and gives the reply, whatever its signature.
+// exchangeRaw sends wire and returns the reply without verifying its signature.
 func exchangeRaw(t *testing.T, network, address string, wire []byte) *dns.Msg {
 	t.Helper()
 	conn, err := dns.DialTimeout(network, address, 5*time.Second)
@@ -316,7 +317,7 @@ func exchangeRaw(t *testing.T, network, address string, wire []byte) *dns.Msg {
 	return m
 }
 
-// pack signs a message with a secret.
+// signAndPack packs m, and signs it with secret if it has a TSIG record.
 func signAndPack(t testing.TB, m *dns.Msg, secret string) []byte {
 	t.Helper()
 	if m.IsTsig() == nil {
@@ -333,7 +334,7 @@ func signAndPack(t testing.TB, m *dns.Msg, secret string) []byte {
 	return wire
 }
 
-// shorten cuts the MAC of a signed message, which stays well formed.
+// truncateMAC shortens the MAC of a signed message to size bytes and adjusts the length fields.
 func truncateMAC(wire []byte, size int) []byte {
 	const tail = 6
 	macOffset := len(wire) - tail - 32
@@ -357,7 +358,7 @@ func TestBadRequestsAreRefused(t *testing.T) {
 		desc   string
 		wire   []byte
 		rcode  int
-		tsig   int // the error in the signature; -1: there is none
+		tsig   int // the TSIG error code, or -1 if the reply has no TSIG record
 		reason string
 	}{
 		{"unsigned AXFR", signAndPack(t, new(dns.Msg).SetAxfr(apex), ""), dns.RcodeRefused, -1, "without a signature"},
@@ -395,7 +396,7 @@ func TestBadRequestsAreRefused(t *testing.T) {
 	}
 }
 
-// TestBadTimeTellsOurs checks the signature of the one error that has one, and the time in it.
+// A BADTIME reply must be signed and carry the server's current time.
 func TestBadTimeReplyIncludesServerTime(t *testing.T) {
 	address, _, _ := startServer(t, newSmallSource(t))
 	m := signedRequest(dns.TypeSOA)
@@ -418,7 +419,7 @@ func TestBadTimeReplyIncludesServerTime(t *testing.T) {
 	if err := reply.Unpack(got); err != nil {
 		t.Fatal(err)
 	}
-	// The library signs the same reply alike.
+	// Signing the same reply with the library must give the same MAC.
 	signature := reply.IsTsig().MAC
 	otherData := reply.IsTsig().OtherData
 	if _, want, err := dns.TsigGenerate(reply, secret, mac, false); err != nil || signature != want {
@@ -466,14 +467,14 @@ func TestConcurrentTransfersAreLimited(t *testing.T) {
 	if served.Load() != maxTransfersPerKey || numRefused.Load() != 1000-maxTransfersPerKey || c.maxActiveReads.Load() != maxTransfersPerKey {
 		t.Errorf("%d were served, %d refused, %d got something else; %d at the same time", served.Load(), numRefused.Load(), failed.Load(), c.maxActiveReads.Load())
 	}
-	seconds := int(time.Since(start)/time.Second) + 2 // begun ones, of the clock
+	seconds := int(time.Since(start)/time.Second) + 2 // include the partial seconds at both ends
 	if lines := strings.Count(refused.drain(), "\n") + 1; lines > seconds*maxRefusalReportRate {
 		t.Errorf("%d refusals were reported", lines)
 	}
-	transferIn(t, address, signedRequest(dns.TypeAXFR)) // all places are free again
+	transferIn(t, address, signedRequest(dns.TypeAXFR)) // all slots must be free again
 }
 
-// far is another server, as the library has it.
+// startFakeSecondary starts a miekg/dns server on UDP and returns its address.
 func startFakeSecondary(t *testing.T, secrets map[string]string, handle dns.HandlerFunc) netip.AddrPort {
 	t.Helper()
 	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -545,7 +546,7 @@ func TestNotifyAndQuerySerial(t *testing.T) {
 	}
 }
 
-// FuzzReply sends any octets: each gets a short reply that can be read.
+// FuzzReply checks that any input gets a parsable reply that is not much longer than the input.
 func FuzzReply(f *testing.F) {
 	s, err := New(Config{Source: newSmallSource(f), OnReject: func(netip.Addr, string) {}})
 	if err != nil {
@@ -558,7 +559,7 @@ func FuzzReply(f *testing.F) {
 	f.Add(signAndPack(f, signedRequest(dns.TypeSOA).SetEdns0(1232, false), secret))
 	f.Fuzz(func(t *testing.T, wire []byte) {
 		if len(wire) < headerSize {
-			return // the DNS server leaves it unanswered
+			return // the DNS server drops such messages
 		}
 		reply, transfer := s.Reply(nil, wire, netip.Addr{}, true)
 		if transfer != nil {
@@ -573,7 +574,8 @@ func FuzzReply(f *testing.F) {
 	})
 }
 
-// BenchmarkForged is what a signed message costs that somebody without the secret sent.
+// BenchmarkForgedRequest measures the cost of rejecting a request that is signed with the wrong
+// secret.
 func BenchmarkForgedRequest(b *testing.B) {
 	s, err := New(Config{Source: newSmallSource(b), OnReject: func(netip.Addr, string) {}})
 	if err != nil {
@@ -590,7 +592,7 @@ func BenchmarkForgedRequest(b *testing.B) {
 	}
 }
 
-// TestTransfersLeaveTimeForQueries has two transfers share the time that one has, and changes wait for none.
+// Concurrent transfers share one rate, and a small transfer is not delayed.
 func TestThrottleIsSharedBetweenTransfers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := throttle{interval: time.Millisecond}
@@ -614,7 +616,7 @@ func TestThrottleIsSharedBetweenTransfers(t *testing.T) {
 	})
 }
 
-// BenchmarkWhole packs and signs a zone of 100,000 keys.
+// BenchmarkAXFR measures packing and signing a zone of 100,000 DKIM keys.
 func BenchmarkAXFR(b *testing.B) {
 	c := newSmallSource(b)
 	for i := range 100_000 {
@@ -634,7 +636,7 @@ func BenchmarkAXFR(b *testing.B) {
 	b.ReportMetric(float64(size), "bytes")
 }
 
-// The servers of a DNS company drop or ignore what is signed with our key.
+// A DNS provider's servers drop or ignore queries that are signed with authd's key.
 func TestQuerySourceSerialUnsigned(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

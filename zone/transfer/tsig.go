@@ -14,14 +14,15 @@ import (
 	"authd/zone"
 )
 
-// Key is a key that two name servers share. Its algorithm is hmac-sha256.
+// A Key is a TSIG key that two name servers share. Its algorithm is always hmac-sha256.
 type Key struct {
 	Name   zone.Name
 	Secret []byte
 }
 
 const (
-	// fudge is how many seconds clocks may differ (RFC 8945, section 10).
+	// fudgeSeconds is the permitted difference between the two servers' clocks (RFC 8945, section
+	// 10).
 	fudgeSeconds = 300
 	// minMACSize is the size below which a truncated MAC is malformed (RFC 8945, section 5.2.2.1).
 	minMACSize = sha256.Size / 2
@@ -49,7 +50,8 @@ func (s hmacSecret) Verify(msg []byte, t *dns.TSIG) error {
 	return nil
 }
 
-// A signer signs and verifies the messages of one exchange, each of which covers the previous MAC.
+// A tsigSigner signs and verifies the messages of one exchange, each of which covers the previous
+// MAC.
 type tsigSigner struct {
 	key        Key
 	priorMAC   string // in hexadecimal
@@ -111,7 +113,7 @@ func (s *tsigSigner) reject(r *request, code uint16) ([]byte, error) {
 	return s.pack(m)
 }
 
-// problem says what an error means.
+// describeTSIGError explains a TSIG error code for operators.
 func describeTSIGError(code uint16) string {
 	switch code {
 	case dns.RcodeBadSig:

@@ -23,7 +23,8 @@ func newTestServer(t testing.TB, c *fakeSource) *Server {
 	return s
 }
 
-// hipRequest returns a request with one HIP record that fills a datagram with pointers to a long name.
+// hipRequest returns a request with one HIP record that fills a datagram with pointers to a long
+// name.
 func hipRequest(t testing.TB) []byte {
 	m := signedRequest(dns.TypeSOA)
 	m.Question[0].Name = strings.Repeat(strings.Repeat(`\000`, 62)+".", 4)
@@ -137,7 +138,7 @@ func TestTransferPreservesAllBytesInNames(t *testing.T) {
 	}
 }
 
-// TestAskSerialAuthenticatesReply sends stray datagrams before each reply.
+// The fake secondary sends stray datagrams before each reply, which the client must ignore.
 func TestQuerySerialAuthenticatesReply(t *testing.T) {
 	k, _ := (&fakeSource{}).Key(mustName("authd-far."))
 	for _, tt := range []struct{ secret, wantErr string }{

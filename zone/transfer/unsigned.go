@@ -11,8 +11,8 @@ import (
 	"authd/zone"
 )
 
-// AskUnsigned is like AskOurSerial for a DNS provider's name servers, which share no TSIG key with
-// authd. It uses TCP, so that an off-path attacker cannot forge the reply.
+// QuerySourceSerialUnsigned is like [QuerySourceSerial] for a DNS provider's name servers, which
+// share no TSIG key with authd. It uses TCP, so that an off-path attacker cannot forge the reply.
 func QuerySourceSerialUnsigned(ctx context.Context, server netip.AddrPort, apex zone.Name) (uint32, error) {
 	name, err := zone.SerialName(apex)
 	if err != nil {

@@ -6,11 +6,11 @@ import (
 	"authd/zone"
 )
 
-// fullAt is the uncompressed size at which a message is sent. Compression can only point into the
-// first 16 KiB of a message (RFC 1035, section 4.1.4).
+// flushThreshold is the uncompressed size at which a message is sent. Compression pointers can only
+// reach the first 16 KiB of a message (RFC 1035, section 4.1.4).
 const flushThreshold = 16 << 10
 
-// A stream writes records as a sequence of signed messages.
+// A transferWriter writes the records of a zone transfer as a sequence of signed messages.
 type transferWriter struct {
 	request  *request
 	signer   tsigSigner
@@ -18,7 +18,7 @@ type transferWriter struct {
 	throttle *throttle
 
 	pending []dns.RR
-	size    int // of pending, in octets
+	size    int // uncompressed size of pending, in bytes
 }
 
 func (w *transferWriter) writeRRsets(writeRRsets ...zone.RRset) error {
@@ -55,7 +55,7 @@ func (w *transferWriter) send(m *dns.Msg) error {
 	return w.write(wire)
 }
 
-// whole writes a zone (RFC 5936 section 2.2).
+// writeFullZone writes z as an AXFR response (RFC 5936, section 2.2).
 func (w *transferWriter) writeFullZone(z Zone) error {
 	if err := w.writeRRsets(z.SOA); err != nil {
 		return err
@@ -71,7 +71,8 @@ func (w *transferWriter) writeFullZone(z Zone) error {
 	return w.flush()
 }
 
-// changes writes what changed as one difference (RFC 1995 section 4).
+// writeChanges writes c as an IXFR response with a single difference sequence (RFC 1995, section
+// 4).
 func (w *transferWriter) writeChanges(z Zone, c Changes) error {
 	for _, sets := range [][]zone.RRset{{z.SOA, c.SOA}, c.Removed, {z.SOA}, c.Added, {z.SOA}} {
 		if err := w.writeRRsets(sets...); err != nil {
