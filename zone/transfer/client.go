@@ -67,7 +67,7 @@ func QuerySourceSerial(ctx context.Context, server netip.AddrPort, k Key, apex z
 		serial, err = zone.ParseSerial(firstText(m.Answer))
 	}
 	if err != nil {
-		return 0, fmt.Errorf("asking %s for %s TXT, which says how old its copy of %s is: %w", server, name.Host(), apex.Host(), err)
+		return 0, fmt.Errorf("query %s for %s TXT, which holds the serial of its copy of %s: %w", server, name.Host(), apex.Host(), err)
 	}
 	return serial, nil
 }

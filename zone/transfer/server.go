@@ -85,7 +85,7 @@ type Server struct {
 // New returns a server with the given configuration.
 func New(c Config) (*Server, error) {
 	if c.Source == nil || c.OnReject == nil {
-		return nil, errors.New("making a server of zone transfers: Source and Refused are required")
+		return nil, errors.New("invalid zone transfer configuration: Source and OnReject are required")
 	}
 	return &Server{config: c, slots: make(chan struct{}, maxTransfers), queueTimeout: queueTimeout, throttle: throttle{interval: recordInterval}, slotsByKey: make(map[zone.Name]chan struct{})}, nil
 }

@@ -214,7 +214,7 @@ func TestAXFRSendsWholeZone(t *testing.T) {
 	got, messages := transferIn(t, address, signedRequest(dns.TypeAXFR))
 	checkRecords(t, got, slices.Concat(formatRRsets(t, testSOA(7)), formatRRsets(t, c.sets...), formatRRsets(t, testSOA(7))))
 	if messages > 40 { // the zone has about 560 kB
-		t.Errorf("%d messages", messages)
+		t.Errorf("transfer took %d messages, want at most 40", messages)
 	}
 }
 
@@ -243,7 +243,7 @@ func TestIXFRSendsChangesSinceSerial(t *testing.T) {
 		}
 		reply, _, err := client.Exchange(m, address)
 		if err != nil || len(reply.Answer) != 1 || !reply.Authoritative || (reply.IsEdns0() != nil) != (m.IsEdns0() != nil) {
-			t.Fatalf("over UDP: %v, error %v", reply, err)
+			t.Fatalf("Exchange over UDP = %v, %v; want one authoritative answer, with OPT as in the query", reply, err)
 		}
 		checkRecords(t, []string{reply.Answer[0].String()}, formatRRsets(t, testSOA(7)))
 	}
@@ -272,7 +272,7 @@ func TestSeveralRequestsOnOneConnection(t *testing.T) {
 	}
 	for i := range 20 {
 		if m, err := readUnverified(conn); err != nil || int(m.Id) != i {
-			t.Fatalf("reply %d: %v %v", i, m, err)
+			t.Fatalf("reply = %v, %v; want ID %d", m, err, i)
 		}
 	}
 }
@@ -294,7 +294,7 @@ func checkAnswerCount(t *testing.T, conn *dns.Conn, m *dns.Msg, records int) {
 	}
 	r, err := readUnverified(conn)
 	if err != nil || len(r.Answer) != records || r.Id != m.Id {
-		t.Fatalf("%s: %v, error %v", dns.TypeToString[m.Question[0].Qtype], r, err)
+		t.Fatalf("%s: reply = %v, %v; want ID %d and %d records", dns.TypeToString[m.Question[0].Qtype], r, err, m.Id, records)
 	}
 }
 
@@ -312,7 +312,7 @@ func exchangeRaw(t *testing.T, network, address string, wire []byte) *dns.Msg {
 	}
 	m, err := readUnverified(conn)
 	if err != nil {
-		t.Fatalf("over %s: %v", network, err)
+		t.Fatalf("reading the reply over %s: %v", network, err)
 	}
 	return m
 }
@@ -364,11 +364,11 @@ func TestBadRequestsAreRefused(t *testing.T) {
 		{"unsigned AXFR", signAndPack(t, new(dns.Msg).SetAxfr(apex), ""), dns.RcodeRefused, -1, "without a signature"},
 		{"unsigned IXFR", signAndPack(t, new(dns.Msg).SetIxfr(apex, 5, "a.", "b."), ""), dns.RcodeRefused, -1, "without a signature"},
 		{"an unknown key", signAndPack(t, unknownKey, secret), dns.RcodeNotAuth, dns.RcodeBadKey, "not known here"},
-		{"another algorithm", signAndPack(t, sha512, secret), dns.RcodeNotAuth, dns.RcodeBadKey, "another algorithm than hmac-sha256"},
-		{"a wrong secret", signAndPack(t, signedRequest(dns.TypeAXFR), wrongSecret), dns.RcodeNotAuth, dns.RcodeBadSig, "the secret is another one"},
-		{"a repeated message", signAndPack(t, old, secret), dns.RcodeNotAuth, dns.RcodeBadTime, "somebody repeats a message"},
-		{"a shortened MAC", truncateMAC(good, 20), dns.RcodeNotAuth, dns.RcodeBadTrunc, "a shortened signature"},
-		{"a MAC of four octets", truncateMAC(good, 4), dns.RcodeFormatError, -1, "malformed"},
+		{"another algorithm", signAndPack(t, sha512, secret), dns.RcodeNotAuth, dns.RcodeBadKey, "algorithm other than hmac-sha256"},
+		{"a wrong secret", signAndPack(t, signedRequest(dns.TypeAXFR), wrongSecret), dns.RcodeNotAuth, dns.RcodeBadSig, "the secrets differ"},
+		{"a replayed message", signAndPack(t, old, secret), dns.RcodeNotAuth, dns.RcodeBadTime, "the message was replayed"},
+		{"a truncated MAC", truncateMAC(good, 20), dns.RcodeNotAuth, dns.RcodeBadTrunc, "a truncated signature"},
+		{"a MAC of four bytes", truncateMAC(good, 4), dns.RcodeFormatError, -1, "malformed"},
 		{"a message cut off", good[:len(good)-20], dns.RcodeFormatError, -1, "cut off"},
 		{"another zone", signAndPack(t, unknownZone, secret), dns.RcodeNotAuth, 0, "AXFR of other.test."},
 		{"another question", signAndPack(t, signedRequest(dns.TypeTXT), secret), dns.RcodeRefused, 0, "TXT of p-dns.test."},
@@ -384,15 +384,15 @@ func TestBadRequestsAreRefused(t *testing.T) {
 				code = int(s.Error)
 			}
 			if reply.Rcode != test.rcode || code != test.tsig || len(reply.Answer) > 0 {
-				t.Errorf("%s over %s: %v", test.desc, network, reply)
+				t.Errorf("%s over %s: reply = %v, want RCODE %d, TSIG error %d and no answers", test.desc, network, reply, test.rcode, test.tsig)
 			}
 			if reason := refused.drain(); !strings.Contains(reason, test.reason) {
-				t.Errorf("%s over %s: reported %q", test.desc, network, reason)
+				t.Errorf("%s over %s: reported refusal = %q, want it to contain %q", test.desc, network, reason, test.reason)
 			}
 		}
 	}
 	if reply := exchangeRaw(t, "udp", address, good); reply.Rcode != dns.RcodeFormatError {
-		t.Errorf("AXFR over UDP: %v", reply)
+		t.Errorf("reply to AXFR over UDP = %v, want FORMERR", reply)
 	}
 }
 
@@ -423,12 +423,12 @@ func TestBadTimeReplyIncludesServerTime(t *testing.T) {
 	signature := reply.IsTsig().MAC
 	otherData := reply.IsTsig().OtherData
 	if _, want, err := dns.TsigGenerate(reply, secret, mac, false); err != nil || signature != want {
-		t.Errorf("signature %s, want %s, error %v", signature, want, err)
+		t.Errorf("MAC = %s, want %s (error %v)", signature, want, err)
 	}
 	var serverTime int64
 	fmt.Sscanf(otherData, "%x", &serverTime)
 	if off := time.Now().Unix() - serverTime; off < 0 || off > 60 {
-		t.Errorf("it says %d, %d seconds ago", serverTime, off)
+		t.Errorf("server time = %d, which is %d seconds ago; want the current time", serverTime, off)
 	}
 }
 
@@ -465,11 +465,11 @@ func TestConcurrentTransfersAreLimited(t *testing.T) {
 	}
 	done.Wait()
 	if served.Load() != maxTransfersPerKey || numRefused.Load() != 1000-maxTransfersPerKey || c.maxActiveReads.Load() != maxTransfersPerKey {
-		t.Errorf("%d were served, %d refused, %d got something else; %d at the same time", served.Load(), numRefused.Load(), failed.Load(), c.maxActiveReads.Load())
+		t.Errorf("%d transfers served, %d refused, %d failed, %d concurrent; want %d served concurrently and the rest refused", served.Load(), numRefused.Load(), failed.Load(), c.maxActiveReads.Load(), maxTransfersPerKey)
 	}
 	seconds := int(time.Since(start)/time.Second) + 2 // include the partial seconds at both ends
 	if lines := strings.Count(refused.drain(), "\n") + 1; lines > seconds*maxRefusalReportRate {
-		t.Errorf("%d refusals were reported", lines)
+		t.Errorf("%d refusals were reported, want at most %d", lines, seconds*maxRefusalReportRate)
 	}
 	transferIn(t, address, signedRequest(dns.TypeAXFR)) // all slots must be free again
 }
@@ -514,35 +514,35 @@ func TestNotifyAndQuerySerial(t *testing.T) {
 		t.Fatal(err)
 	}
 	if from.Load() != "127.0.0.9" {
-		t.Errorf("it came from %s, which is no primary", from.Load())
+		t.Errorf("NOTIFY came from %s, want the local primary 127.0.0.9", from.Load())
 	}
 	if m := got.Load(); m.Opcode != dns.OpcodeNotify || len(m.Answer) != 1 || m.Answer[0].(*dns.SOA).Serial != 42 {
-		t.Errorf("the server was told %v", m)
+		t.Errorf("secondary received %v, want a NOTIFY with serial 42", m)
 	}
 	if serial, err := QuerySerial(t.Context(), server, k, mustName(apex)); err != nil || serial != 41 {
-		t.Errorf("serial %d, error %v", serial, err)
+		t.Errorf("QuerySerial = %d, %v; want 41", serial, err)
 	}
 	if serial, err := QuerySourceSerial(t.Context(), server, k, mustName(apex)); err != nil || serial != 40 {
-		t.Errorf("authd's serial %d, error %v", serial, err)
+		t.Errorf("QuerySourceSerial = %d, %v; want 40", serial, err)
 	}
 	if qname := got.Load().Question[0].Name; qname != "_serial.dkim."+apex {
-		t.Errorf("asked for %s", qname)
+		t.Errorf("QuerySourceSerial queried %s, want _serial.dkim in the zone", qname)
 	}
 	for _, invalid := range []string{"", "4o", "4294967296", "-1"} {
 		text.Store([]string{invalid})
-		if _, err := QuerySourceSerial(t.Context(), server, k, mustName(apex)); err == nil || !strings.Contains(err.Error(), "no serial") {
-			t.Errorf("with the text %q: %v", invalid, err)
+		if _, err := QuerySourceSerial(t.Context(), server, k, mustName(apex)); err == nil || !strings.Contains(err.Error(), "invalid serial") {
+			t.Errorf("QuerySourceSerial with TXT %q: error = %v, want an invalid serial", invalid, err)
 		}
 	}
 	k.Secret = []byte("another one")
 	if _, err := QuerySerial(t.Context(), server, k, mustName(apex)); err == nil || !strings.Contains(err.Error(), "without a signature") {
-		t.Errorf("with a wrong secret: %v", err)
+		t.Errorf("QuerySerial with a wrong secret: error = %v, want an unsigned reply", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	unresponsive := startFakeSecondary(t, nil, func(dns.ResponseWriter, *dns.Msg) {})
 	if err := Notify(ctx, unresponsive, k, testSOA(42), nil); err == nil || !strings.Contains(err.Error(), "no reply") {
-		t.Errorf("a silent server: %v", err)
+		t.Errorf("Notify to an unresponsive server: error = %v, want no reply", err)
 	}
 }
 
@@ -569,7 +569,7 @@ func FuzzReply(f *testing.F) {
 			return
 		}
 		if err := new(dns.Msg).Unpack(reply); err != nil || len(reply) > len(wire)+200 {
-			t.Fatalf("%d octets for %d, error %v", len(reply), len(wire), err)
+			t.Fatalf("reply has %d bytes for a request of %d, Unpack error %v; want a valid reply at most 200 bytes longer", len(reply), len(wire), err)
 		}
 	})
 }
@@ -599,7 +599,7 @@ func TestThrottleIsSharedBetweenTransfers(t *testing.T) {
 		start := time.Now()
 		p.wait(50)
 		if elapsed := time.Since(start); elapsed != 0 {
-			t.Errorf("50 records waited for %s", elapsed)
+			t.Errorf("wait(50) took %s, want no delay", elapsed)
 		}
 		var wg sync.WaitGroup
 		for range 2 {
@@ -611,7 +611,7 @@ func TestThrottleIsSharedBetweenTransfers(t *testing.T) {
 		}
 		wg.Wait()
 		if elapsed := time.Since(start); elapsed != 2050*time.Millisecond-throttleBurst {
-			t.Errorf("2,050 records took %s", elapsed)
+			t.Errorf("2,050 records took %s, want %s", elapsed, 2050*time.Millisecond-throttleBurst)
 		}
 	})
 }
@@ -656,12 +656,12 @@ func TestQuerySourceSerialUnsigned(t *testing.T) {
 	defer server.Shutdown()
 	addr := netip.MustParseAddrPort(listener.Addr().String())
 	if serial, err := QuerySourceSerialUnsigned(t.Context(), addr, mustName(apex)); err != nil || serial != 17 {
-		t.Errorf("%d, %v", serial, err)
+		t.Errorf("QuerySourceSerialUnsigned = %d, %v; want 17", serial, err)
 	}
-	for value, want := range map[string]string{"": "does not have _serial.dkim.p-dns.test TXT", "new": `"new" is no serial`} {
+	for value, want := range map[string]string{"": "does not have _serial.dkim.p-dns.test TXT", "new": `invalid serial "new"`} {
 		text = value
 		if _, err := QuerySourceSerialUnsigned(t.Context(), addr, mustName(apex)); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("with %q: %v", value, err)
+			t.Errorf("QuerySourceSerialUnsigned with TXT %q: error = %v, want one containing %q", value, err, want)
 		}
 	}
 }

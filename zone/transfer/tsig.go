@@ -117,13 +117,13 @@ func (s *tsigSigner) reject(r *request, code uint16) ([]byte, error) {
 func describeTSIGError(code uint16) string {
 	switch code {
 	case dns.RcodeBadSig:
-		return "a wrong signature: the secret is another one"
+		return "a wrong signature: the secrets differ"
 	case dns.RcodeBadKey:
-		return "a key that is not known here, or another algorithm than hmac-sha256"
+		return "an unknown key, or an algorithm other than hmac-sha256"
 	case dns.RcodeBadTime:
-		return "an old signature: the clocks differ by more than five minutes, or somebody repeats a message"
+		return "an expired signature: the clocks differ by more than five minutes, or the message was replayed"
 	case dns.RcodeBadTrunc:
-		return "a shortened signature"
+		return "a truncated signature"
 	}
 	return fmt.Sprintf("the TSIG error %d", code)
 }

@@ -58,7 +58,7 @@ func TestParseRequestRejectsUnusualShapes(t *testing.T) {
 		"too large":           with(func(m *dns.Msg) { m.Extra = []dns.RR{padding, m.IsTsig()} }),
 		"two TSIG records":    with(func(m *dns.Msg) { m.Extra = slices.Repeat(m.Extra, 2) }),
 		"two questions":       with(func(m *dns.Msg) { m.Question = slices.Repeat(m.Question, 2) }),
-		"trailing octet":      append(signAndPack(t, signedIXFR(5), secret), 0),
+		"trailing byte":       append(signAndPack(t, signedIXFR(5), secret), 0),
 		"compressed key name": compressedKey,
 	} {
 		if err := new(dns.Msg).Unpack(wire); err != nil {
@@ -110,7 +110,7 @@ func TestTSIGErrorReplies(t *testing.T) {
 		}
 		got := *reply.IsTsig()
 		if got.Error != tt.want || got.MACSize != tt.wantMACSize || tt.want != 0 && got.TimeSigned != request.TimeSigned {
-			t.Errorf("%s: Reply has %v, want error %d, a MAC of %d octets and the request's time", tt.desc, &got, tt.want, tt.wantMACSize)
+			t.Errorf("%s: Reply has %v, want error %d, a MAC of %d bytes and the request's time", tt.desc, &got, tt.want, tt.wantMACSize)
 		}
 		if _, want, err := dns.TsigGenerate(reply, secret, mac[:2*tt.macSize], false); tt.want != 0 && got.MAC != want {
 			t.Errorf("%s: MAC = %s, want %s, %v", tt.desc, got.MAC, want, err)
@@ -160,10 +160,10 @@ func TestQuerySerialAuthenticatesReply(t *testing.T) {
 		})
 		serial, err := QuerySerial(t.Context(), server, k, mustName(apex))
 		if tt.wantErr == "" && (err != nil || serial != 41) {
-			t.Errorf("AskSerial = %d, %v, want 41", serial, err)
+			t.Errorf("QuerySerial = %d, %v, want 41", serial, err)
 		}
 		if tt.wantErr != "" && (err == nil || !strings.Contains(err.Error(), tt.wantErr)) {
-			t.Errorf("AskSerial = %d, %v, want an error with %q", serial, err, tt.wantErr)
+			t.Errorf("QuerySerial = %d, %v, want an error with %q", serial, err, tt.wantErr)
 		}
 	}
 }
