@@ -18,7 +18,7 @@ func AuthoritativeHandler(records ...string) func(m *dns.Msg, q dns.Question, tc
 		}
 		all = append(all, record)
 	}
-	at := func(name string, types ...uint16) (found []dns.RR) {
+	lookup := func(name string, types ...uint16) (found []dns.RR) {
 		for _, r := range all {
 			if strings.EqualFold(r.Header().Name, name) && (len(types) == 0 || slices.Contains(types, r.Header().Rrtype)) {
 				found = append(found, r)
@@ -42,7 +42,7 @@ func AuthoritativeHandler(records ...string) func(m *dns.Msg, q dns.Question, tc
 			if q.Qtype == dns.TypeDS && name != "." {
 				apex = parent(name)
 			}
-			for len(at(apex, dns.TypeSOA)) == 0 {
+			for len(lookup(apex, dns.TypeSOA)) == 0 {
 				if apex == "." {
 					if len(m.Answer) == 0 {
 						m.Rcode = dns.RcodeRefused
@@ -53,19 +53,19 @@ func AuthoritativeHandler(records ...string) func(m *dns.Msg, q dns.Question, tc
 			}
 			m.Authoritative = true
 			for cut := name; cut != apex; cut = parent(cut) {
-				if ns := at(cut, dns.TypeNS); len(ns) > 0 && !(cut == name && q.Qtype == dns.TypeDS) {
+				if ns := lookup(cut, dns.TypeNS); len(ns) > 0 && !(cut == name && q.Qtype == dns.TypeDS) {
 					m.Ns, m.Authoritative = ns, len(m.Answer) > 0
-					for _, one := range ns {
-						if host := strings.ToLower(one.(*dns.NS).Ns); dns.IsSubDomain(apex, host) {
-							m.Extra = append(m.Extra, at(host, dns.TypeA, dns.TypeAAAA)...)
+					for _, rr := range ns {
+						if host := strings.ToLower(rr.(*dns.NS).Ns); dns.IsSubDomain(apex, host) {
+							m.Extra = append(m.Extra, lookup(host, dns.TypeA, dns.TypeAAAA)...)
 						}
 					}
 					return
 				}
-				if d := at(cut, dns.TypeDNAME); len(d) > 0 && cut != name {
-					to := strings.TrimSuffix(name, cut) + d[0].(*dns.DNAME).Target
-					m.Answer = append(m.Answer, d[0], &dns.CNAME{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeCNAME, Class: dns.ClassINET}, Target: to})
-					name = to
+				if d := lookup(cut, dns.TypeDNAME); len(d) > 0 && cut != name {
+					target := strings.TrimSuffix(name, cut) + d[0].(*dns.DNAME).Target
+					m.Answer = append(m.Answer, d[0], &dns.CNAME{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeCNAME, Class: dns.ClassINET}, Target: target})
+					name = target
 				}
 			}
 			if !dns.IsSubDomain(apex, name) {
@@ -77,10 +77,10 @@ func AuthoritativeHandler(records ...string) func(m *dns.Msg, q dns.Question, tc
 				}
 				owner = "*." + owner
 			}
-			found := at(owner, q.Qtype)
-			alias := len(found) == 0
-			if alias {
-				found = at(owner, dns.TypeCNAME)
+			found := lookup(owner, q.Qtype)
+			isAlias := len(found) == 0
+			if isAlias {
+				found = lookup(owner, dns.TypeCNAME)
 			}
 			for _, r := range found {
 				r = dns.Copy(r)
@@ -88,13 +88,13 @@ func AuthoritativeHandler(records ...string) func(m *dns.Msg, q dns.Question, tc
 				m.Answer = append(m.Answer, r)
 			}
 			if len(found) == 0 {
-				m.Ns = at(apex, dns.TypeSOA)
+				m.Ns = lookup(apex, dns.TypeSOA)
 				if !exists(owner) {
 					m.Rcode = dns.RcodeNameError
 				}
 				return
 			}
-			if !alias {
+			if !isAlias {
 				return
 			}
 			name = strings.ToLower(found[0].(*dns.CNAME).Target)

@@ -38,7 +38,7 @@ func (l *Lab) StartSecondary(software, address, config string) *Secondary {
 	l.Run("ip", "addr", "replace", address+"/32", "dev", "lo") // BIND looks at the list
 	l.Run("ip", "addr", "replace", s.Address6+"/128", "dev", "lo", "nodad")
 	if software == "powerdns" {
-		l.powerDNS(s.dir, address+", "+s.Address6)
+		l.setUpPowerDNS(s.dir, address+", "+s.Address6)
 	}
 	s.configure(config)
 	s.Start()
@@ -49,8 +49,8 @@ func (l *Lab) StartSecondary(software, address, config string) *Secondary {
 func (s *Secondary) configure(config string) {
 	l, dir, address := s.lab, s.dir, s.Address
 	l.Helper()
-	home := filepath.Base(dir)
-	file := filepath.Join(home, "server.conf")
+	relDir := filepath.Base(dir)
+	file := filepath.Join(relDir, "server.conf")
 	switch s.software {
 	case "knot":
 		// Its templates do not inherit where files are. It waits seconds, and not hours, before it uses another key.
@@ -80,7 +80,7 @@ log:
 		}
 		config = strings.ReplaceAll(config, "    signatures-refresh", "    dnskey-ttl PT1S; publish-safety PT1S; zone-propagation-delay PT1S; parent-ds-ttl PT1S; parent-propagation-delay PT1S;\n    signatures-refresh")
 		control := `key "lab" { algorithm hmac-sha256; secret "bGFi"; };`
-		s.control = []string{"rndc", "-s", address, "-c", l.WriteFile(filepath.Join(home, "rndc.conf"), control+` options { default-key "lab"; };`)}
+		s.control = []string{"rndc", "-s", address, "-c", l.WriteFile(filepath.Join(relDir, "rndc.conf"), control+` options { default-key "lab"; };`)}
 		s.command = []string{"named", "-g", "-n", "1", "-c", l.WriteFile(file, fmt.Sprintf(`options {
   directory "%[1]s/zones";
   pid-file none;
@@ -126,16 +126,16 @@ remote-control:
 func (s *Secondary) Reconfigure(config string) {
 	s.lab.Helper()
 	s.configure(config)
-	_, then, _ := strings.Cut(config, "Then: ")
-	then, _, _ = strings.Cut(then, "\n")
-	for command := range strings.SplitSeq(then, "; ") {
-		words := strings.Fields(command)
+	_, followUp, _ := strings.Cut(config, "Then: ")
+	followUp, _, _ = strings.Cut(followUp, "\n")
+	for command := range strings.SplitSeq(followUp, "; ") {
+		args := strings.Fields(command)
 		switch {
-		case len(words) > 2 && words[0] == "systemctl" && words[1] == "restart":
+		case len(args) > 2 && args[0] == "systemctl" && args[1] == "restart":
 			s.Stop()
 			s.Start()
-		case len(words) > 0 && words[0] == s.control[0]:
-			s.lab.Eventually(controlTime, command, func() error { return s.Control(words[1:]...) }) // it may have just started
+		case len(args) > 0 && args[0] == s.control[0]:
+			s.lab.Eventually(controlTimeout, command, func() error { return s.Control(args[1:]...) }) // it may have just started
 		default:
 			s.lab.Fatalf("the configuration of %s names the command %q", s.software, command)
 		}
@@ -143,10 +143,10 @@ func (s *Secondary) Reconfigure(config string) {
 }
 
 // controlTime is how long a server may take until it takes commands.
-const controlTime = 20 * time.Second
+const controlTimeout = 20 * time.Second
 
 // powerDNS makes PowerDNS's own configuration and its database.
-func (l *Lab) powerDNS(dir, address string) {
+func (l *Lab) setUpPowerDNS(dir, address string) {
 	l.Helper()
 	l.WriteFile(filepath.Join(filepath.Base(dir), "pdns.d", "none"), "")
 	l.WriteFile(filepath.Join(filepath.Base(dir), "pdns.conf"), fmt.Sprintf(`launch=gsqlite3

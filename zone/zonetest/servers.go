@@ -15,7 +15,7 @@ import (
 )
 
 // startTime is how long a server may need until it answers. A busy machine has many other things to do.
-const startTime = 3 * time.Minute
+const startTimeout = 3 * time.Minute
 
 // Knot is a running Knot.
 type Knot struct {
@@ -48,14 +48,14 @@ func (l *Lab) StartKnot(name string, addresses []string, zones map[string]string
 		if slices.Contains(signed, apex) {
 			conf.WriteString("    dnssec-signing: on\n    dnssec-policy: one-key\n")
 		}
-		k.write(apex, zones[apex])
+		k.writeZoneFile(apex, zones[apex])
 	}
 	k.Process = l.Start(name, exec.Command(l.ProgramPath("knotd"), "-c", l.WriteFile(filepath.Join(name, "knot.conf"), conf.String())))
 	for apex, text := range zones {
 		if text == "" {
 			continue
 		}
-		l.Eventually(startTime, name+" answering for "+apex, func() error {
+		l.Eventually(startTimeout, name+" answering for "+apex, func() error {
 			if !k.IsRunning() {
 				return fmt.Errorf("it ended: %w", ErrStopWaiting)
 			}
@@ -70,7 +70,7 @@ func (l *Lab) StartKnot(name string, addresses []string, zones map[string]string
 }
 
 // write writes a zone's file. Knot takes any change for a new version of the zone.
-func (k *Knot) write(apex, text string) {
+func (k *Knot) writeZoneFile(apex, text string) {
 	if text != "" {
 		serial := time.Now().UnixNano() / 1e6 % (1 << 31)
 		k.lab.WriteFile(filepath.Join(k.name, k.files[apex]), fmt.Sprintf("$TTL 3600\n$ORIGIN %s\n@ SOA ns.invalid. hostmaster.invalid. %d 3600 600 86400 300\n%s", apex, serial, text))
@@ -79,7 +79,7 @@ func (k *Knot) write(apex, text string) {
 
 // Change gives a zone another text.
 func (k *Knot) UpdateZone(apex, text string) error {
-	k.write(apex, text)
+	k.writeZoneFile(apex, text)
 	out, err := exec.Command(k.lab.ProgramPath("knotc"), "-b", "-s", filepath.Join(k.lab.Dir, k.name, "knot.sock"), "zone-reload", apex).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("reloading %s: %w: %s", apex, err, out)
@@ -123,7 +123,7 @@ remote-control:
   control-interface: %q
 `, address, l.Dir, l.WriteFile("root.hints", hints), modules, u.control)
 	p := l.Start("unbound", exec.Command(binary, "-d", "-c", l.WriteFile("unbound.conf", conf)))
-	l.Eventually(startTime, "unbound answering", func() error {
+	l.Eventually(startTimeout, "unbound answering", func() error {
 		if !p.IsRunning() {
 			return fmt.Errorf("it ended: %w", ErrStopWaiting)
 		}
@@ -135,7 +135,7 @@ remote-control:
 }
 
 // Forget makes the resolver forget a zone, as if its records' time in caches were over.
-func (u *Unbound) FlushZone(apex string) error { return u.send("flush_zone " + apex) }
+func (u *Unbound) FlushZone(apex string) error { return u.sendCommand("flush_zone " + apex) }
 
 // Date has the resolver check signatures as if it were another time; zero: as of now.
 func (u *Unbound) SetValidationTime(at time.Time) error {
@@ -143,10 +143,10 @@ func (u *Unbound) SetValidationTime(at time.Time) error {
 	if !at.IsZero() {
 		date = at.UTC().Format("20060102150405")
 	}
-	return u.send("set_option val-override-date: " + date)
+	return u.sendCommand("set_option val-override-date: " + date)
 }
 
-func (u *Unbound) send(command string) error {
+func (u *Unbound) sendCommand(command string) error {
 	c, err := net.Dial("unix", u.control)
 	if err != nil {
 		return err

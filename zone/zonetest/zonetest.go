@@ -28,10 +28,10 @@ import (
 const Network = "192.0.2.1/24"
 
 // programs are what the labs drive.
-var programs = [...]string{"ip", "dig", "knotd", "unbound"}
+var labPrograms = [...]string{"ip", "dig", "knotd", "unbound"}
 
 // inside marks the process that is in the namespaces: it names the test.
-const inside = "AUTHD_LAB_TEST"
+const labTestEnvVar = "AUTHD_LAB_TEST"
 
 // Lab is a namespace with the programs started in it.
 type Lab struct {
@@ -43,26 +43,26 @@ type Lab struct {
 // once the other has ended: the caller returns.
 func EnterLab(t *testing.T) *Lab {
 	t.Helper()
-	return enter(t, false)
+	return enterLab(t, false)
 }
 
 // EnterNow is Enter for a test that waits for many minutes. It does not wait for its turn among the parallel tests. Go starts
 // those in no certain order, so it might run alone at the end.
 func EnterLabNow(t *testing.T) *Lab {
 	t.Helper()
-	return enter(t, true)
+	return enterLab(t, true)
 }
 
-func enter(t *testing.T, now bool) *Lab {
+func enterLab(t *testing.T, startNow bool) *Lab {
 	t.Helper()
-	if os.Getenv(inside) == t.Name() {
+	if os.Getenv(labTestEnvVar) == t.Name() {
 		l := &Lab{T: t, Dir: t.TempDir()}
 		l.Run("ip", "link", "set", "lo", "up")
 		l.Run("ip", "addr", "add", Network, "dev", "lo")
 		return l
 	}
-	RequirePrograms(t, programs[:]...)
-	if now {
+	RequirePrograms(t, labPrograms[:]...)
+	if startNow {
 		runInNamespace(t, t.Parallel)
 		return nil
 	}
@@ -103,13 +103,13 @@ func runInNamespace(t *testing.T, started func()) {
 	if end, ok := t.Deadline(); ok {
 		limit = max(limit, time.Until(end)-10*time.Second)
 	}
-	c := exec.Command(os.Args[0], "-test.run="+chosen(t.Name(), flag.Lookup("test.run").Value.String()), "-test.v", "-test.count=1", "-test.timeout="+limit.String())
+	c := exec.Command(os.Args[0], "-test.run="+runPatternFor(t.Name(), flag.Lookup("test.run").Value.String()), "-test.v", "-test.count=1", "-test.timeout="+limit.String())
 	flag.Visit(func(f *flag.Flag) { // such as -update
 		if !strings.HasPrefix(f.Name, "test.") {
 			c.Args = append(c.Args, "-"+f.Name+"="+f.Value.String())
 		}
 	})
-	c.Env = append(os.Environ(), inside+"="+t.Name())
+	c.Env = append(os.Environ(), labTestEnvVar+"="+t.Name())
 	c.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWPID,
 		Pdeathsig:  syscall.SIGKILL,
@@ -130,13 +130,13 @@ func runInNamespace(t *testing.T, started func()) {
 	}
 	started()
 	err := c.Wait()
-	var kept strings.Builder
+	var filtered strings.Builder
 	for line := range strings.Lines(out.String()) {
 		if line != "PASS\n" && !strings.HasPrefix(line, "=== ") {
-			kept.WriteString(line)
+			filtered.WriteString(line)
 		}
 	}
-	t.Logf("in the namespace:\n%s", kept.String())
+	t.Logf("in the namespace:\n%s", filtered.String())
 	if err != nil {
 		t.Fatalf("in the namespace: %v", err)
 	}
@@ -147,7 +147,7 @@ func runInNamespace(t *testing.T, started func()) {
 
 // chosen returns a -test.run pattern that selects only the named test, with those of its subtests
 // that the pattern run selects.
-func chosen(name, run string) string {
+func runPatternFor(name, run string) string {
 	levels := strings.Split(name, "/")
 	exact := "^" + strings.ReplaceAll(regexp.QuoteMeta(name), "/", "$/^") + "$"
 	var patterns []string
@@ -292,28 +292,28 @@ func TailFile(path string, lines int) string {
 	if err != nil {
 		return err.Error()
 	}
-	all := strings.Split(strings.TrimSuffix(string(text), "\n"), "\n")
-	return strings.Join(all[max(0, len(all)-lines):], "\n")
+	allLines := strings.Split(strings.TrimSuffix(string(text), "\n"), "\n")
+	return strings.Join(allLines[max(0, len(allLines)-lines):], "\n")
 }
 
 // ErrStop tells Eventually that waiting longer is of no use.
 var ErrStopWaiting = errors.New("no use waiting")
 
 // Eventually tries until there is no error, and fails the test with the last one when the time is over.
-func (l *Lab) Eventually(within time.Duration, what string, try func() error) {
+func (l *Lab) Eventually(timeout time.Duration, desc string, try func() error) {
 	l.Helper()
-	deadline := time.Now().Add(within)
-	pause := 5 * time.Millisecond
+	deadline := time.Now().Add(timeout)
+	backoff := 5 * time.Millisecond
 	for {
 		err := try()
 		if err == nil {
 			return
 		}
 		if errors.Is(err, ErrStopWaiting) || time.Now().After(deadline) {
-			l.Fatalf("%s: not within %v: %v", what, within, err)
+			l.Fatalf("%s: not within %v: %v", desc, timeout, err)
 		}
-		time.Sleep(pause)
-		pause = min(2*pause, 100*time.Millisecond)
+		time.Sleep(backoff)
+		backoff = min(2*backoff, 100*time.Millisecond)
 	}
 }
 

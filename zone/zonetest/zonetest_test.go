@@ -2,7 +2,7 @@ package zonetest
 
 import "testing"
 
-func TestChosen(t *testing.T) {
+func TestRunPatternFor(t *testing.T) {
 	for _, c := range []struct{ name, run, want string }{
 		{"TestA", "", "^TestA$"},
 		{"TestA", "A|B", "^TestA$"},
@@ -14,7 +14,7 @@ func TestChosen(t *testing.T) {
 		{"TestA/v1.2", "A", `^TestA$/^v1\.2$`},
 		{"TestA/x_y", "A/x y/z", "^TestA$/^x_y$/z"},
 	} {
-		if got := chosen(c.name, c.run); got != c.want {
+		if got := runPatternFor(c.name, c.run); got != c.want {
 			t.Errorf("chosen(%q, %q) = %q, want %q", c.name, c.run, got, c.want)
 		}
 	}
