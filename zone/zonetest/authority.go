@@ -7,8 +7,9 @@ import (
 	"github.com/miekg/dns"
 )
 
-// Authority answers as RFC 1034 section 4.3.2 says, from the records of some zones: those
-// whose SOA record is among them.
+// AuthoritativeHandler returns a function that answers queries from the given records, following
+// RFC 1034, section 4.3.2. It is authoritative for each zone whose SOA record is among them. It
+// panics if a record cannot be parsed.
 func AuthoritativeHandler(records ...string) func(m *dns.Msg, q dns.Question, tcp bool) {
 	var all []dns.RR
 	for _, text := range records {

@@ -11,31 +11,34 @@ import (
 	"github.com/miekg/dns"
 )
 
-// Secondaries are the programs that Secondary starts. Call Need with them before Enter.
+// SecondaryPrograms lists the programs that [Lab.StartSecondary] uses. Pass them to
+// [RequirePrograms] before calling [EnterLab].
 var SecondaryPrograms = []string{"knotd", "named", "nsd", "pdns_server", "knotc", "rndc", "nsd-control", "pdnsutil", "pdns_control", "sqlite3"}
 
-// pdnsSchema is where the package pdns-backend-sqlite3 has the tables of its database.
+// pdnsSchema is the path of the database schema in the pdns-backend-sqlite3 package.
 const pdnsSchema = "/usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql"
 
-// Secondary is a name server that copies its zones from others.
+// A Secondary is a running third-party name server that transfers its zones from a primary.
 type Secondary struct {
 	*Process
 	lab      *Lab
 	software string
 	command  []string
-	control  []string // how Tell begins
+	control  []string // the control program and its fixed arguments
 	dir      string
-	// Address and Address6 are where it answers, at port 53.
+	// Address and Address6 are the IPv4 and IPv6 addresses on which it listens, on port 53.
 	Address, Address6 string
 }
 
-// Secondary starts a name server at port 53 of an IPv4 address, and of an IPv6 address that ends alike: 2001:db8::61 for 192.0.2.61. config is what its operator adds to the server's own
-// configuration; of PowerDNS it is commands. The software is knot, bind, nsd or powerdns.
+// StartSecondary starts a name server on port 53 of an IPv4 address and of a matching IPv6 address,
+// such as 2001:db8::61 for 192.0.2.61. software is "knot", "bind", "nsd" or "powerdns". config is
+// the text that an operator would add to the server's configuration; for PowerDNS it is a shell
+// script.
 func (l *Lab) StartSecondary(software, address, config string) *Secondary {
 	l.Helper()
 	s := &Secondary{lab: l, software: software, Address: address, Address6: "2001:db8::" + address[strings.LastIndexByte(address, '.')+1:]}
 	s.dir = filepath.Dir(filepath.Dir(l.WriteFile(filepath.Join(software+"-"+address, "zones", "none"), "")))
-	l.Run("ip", "addr", "replace", address+"/32", "dev", "lo") // BIND looks at the list
+	l.Run("ip", "addr", "replace", address+"/32", "dev", "lo") // BIND only listens on explicitly assigned addresses
 	l.Run("ip", "addr", "replace", s.Address6+"/128", "dev", "lo", "nodad")
 	if software == "powerdns" {
 		l.setUpPowerDNS(s.dir, address+", "+s.Address6)
@@ -45,7 +48,7 @@ func (l *Lab) StartSecondary(software, address, config string) *Secondary {
 	return s
 }
 
-// configure writes the server's configuration with what its operator adds.
+// configure writes the server's configuration, including the operator's config.
 func (s *Secondary) configure(config string) {
 	l, dir, address := s.lab, s.dir, s.Address
 	l.Helper()
@@ -53,8 +56,9 @@ func (s *Secondary) configure(config string) {
 	file := filepath.Join(relDir, "server.conf")
 	switch s.software {
 	case "knot":
-		// Its templates do not inherit where files are. It waits seconds, and not hours, before it uses another key.
-		// All addresses are local here. It is to speak from its own, because PowerDNS takes notifications from no others.
+		// Knot's templates do not inherit the storage directory, so set it in each. Shorten key
+		// rollovers from hours to seconds. All lab addresses are local, so also set the source
+		// address, because PowerDNS only accepts notifications from its primaries.
 		config = strings.NewReplacer("    master: [", "    storage: "+dir+"/zones\n    master: [",
 			"    address: ", "    via: ["+address+", \""+s.Address6+"\"]\n    address: ",
 			"    rrsig-refresh:", "    propagation-delay: 1\n    dnskey-ttl: 1\n    zone-max-ttl: 1\n    rrsig-refresh:").Replace(config)
@@ -72,7 +76,7 @@ log:
     any: info
 %[3]s`, dir, address, config, s.Address6))}
 	case "bind":
-		var options strings.Builder // what the configuration says in comments, because it belongs there
+		var options strings.Builder // config lists in comments the lines that belong in the options block
 		for line := range strings.Lines(config) {
 			if option, ok := strings.CutPrefix(line, "//     "); ok {
 				options.WriteString("  " + option)
@@ -122,7 +126,8 @@ remote-control:
 	}
 }
 
-// Change gives the server another configuration while it runs, with the commands that the configuration names.
+// Reconfigure replaces the configuration of the running server, and applies it with the commands
+// that follow "Then: " in config.
 func (s *Secondary) Reconfigure(config string) {
 	s.lab.Helper()
 	s.configure(config)
@@ -135,17 +140,17 @@ func (s *Secondary) Reconfigure(config string) {
 			s.Stop()
 			s.Start()
 		case len(args) > 0 && args[0] == s.control[0]:
-			s.lab.Eventually(controlTimeout, command, func() error { return s.Control(args[1:]...) }) // it may have just started
+			s.lab.Eventually(controlTimeout, command, func() error { return s.Control(args[1:]...) }) // retry, because the server may have just started
 		default:
 			s.lab.Fatalf("the configuration of %s names the command %q", s.software, command)
 		}
 	}
 }
 
-// controlTime is how long a server may take until it takes commands.
+// controlTimeout is how long to wait for a server to accept control commands.
 const controlTimeout = 20 * time.Second
 
-// powerDNS makes PowerDNS's own configuration and its database.
+// setUpPowerDNS creates the base configuration and database of PowerDNS.
 func (l *Lab) setUpPowerDNS(dir, address string) {
 	l.Helper()
 	l.WriteFile(filepath.Join(filepath.Base(dir), "pdns.d", "none"), "")
@@ -165,13 +170,13 @@ loglevel=5
 	l.Run("sqlite3", filepath.Join(dir, "zones.sqlite3"), ".read "+pdnsSchema)
 }
 
-// Go starts the server again after End.
+// Start starts the server, or restarts it after [Secondary.Stop] or [Secondary.Crash].
 func (s *Secondary) Start() {
 	s.lab.Helper()
 	s.Process = s.lab.Start(s.software+"-"+s.Address, exec.Command(s.lab.ProgramPath(s.command[0]), s.command[1:]...))
 }
 
-// Tell gives the server a command, as its operator would, for example with knotc or rndc.
+// Control runs the server's control program, such as knotc or rndc, with the given arguments.
 func (s *Secondary) Control(command ...string) error {
 	command = append(s.control[1:len(s.control):len(s.control)], command...)
 	out, err := exec.Command(s.lab.ProgramPath(s.control[0]), command...).CombinedOutput()
@@ -181,21 +186,23 @@ func (s *Secondary) Control(command ...string) error {
 	return nil
 }
 
-// Stop ends the server, which keeps its zones.
+// Stop shuts the server down cleanly, so that it keeps its zones.
 func (s *Secondary) Stop() { s.SignalAndWait(syscall.SIGTERM) }
 
-// LosePower ends the server at once. What it has not written to its disk is lost.
+// Crash kills the server and its child processes, as in a power failure. Data that it has not
+// written to disk is lost.
 func (s *Secondary) Crash() {
-	_ = syscall.Kill(-s.Cmd.Process.Pid, syscall.SIGKILL) // with the processes that it started; an error: it ended meanwhile
+	_ = syscall.Kill(-s.Cmd.Process.Pid, syscall.SIGKILL) // the whole process group; an error means that it has already exited
 	<-s.Done
-	for { // the others hold its sockets until they have ended. As orphans, they are the lab's children
+	for {
+		// Reap the orphaned children, which hold the sockets until they exit.
 		if _, err := syscall.Wait4(-s.Cmd.Process.Pid, nil, 0, nil); err == syscall.ECHILD {
 			return
 		}
 	}
 }
 
-// Serial asks a server for the serial of a zone.
+// QuerySerial returns the SOA serial of the zone at apex on server.
 func QuerySerial(server, apex string) (uint32, error) {
 	r, err := Query(server, apex, dns.TypeSOA)
 	if err != nil {
@@ -207,8 +214,8 @@ func QuerySerial(server, apex string) (uint32, error) {
 	return r.Answer[0].(*dns.SOA).Serial, nil
 }
 
-// Transfer copies a zone from a server with a TSIG key. It gives the serial, and all records but the SOA record
-// in wire form.
+// TransferZone performs an AXFR from server with the given TSIG key. It returns the zone's serial
+// and the set of all other records in presentation format.
 func TransferZone(server, apex, key, secret string) (serial uint32, records map[string]bool, err error) {
 	m := new(dns.Msg).SetAxfr(dns.Fqdn(apex))
 	m.SetTsig(dns.Fqdn(key), dns.HmacSHA256, 300, time.Now().Unix())

@@ -14,22 +14,23 @@ import (
 	"github.com/miekg/dns"
 )
 
-// startTime is how long a server may need until it answers. A busy machine has many other things to do.
+// startTimeout is how long to wait for a server to start answering. It allows for a heavily loaded
+// machine.
 const startTimeout = 3 * time.Minute
 
-// Knot is a running Knot.
+// A Knot is a running Knot DNS server.
 type Knot struct {
 	*Process
 	lab   *Lab
 	name  string
-	files map[string]string // by apex
-	// Addresses are those that it answers at.
+	files map[string]string // zone file names by apex
+	// Addresses lists the addresses on which it listens.
 	Addresses []string
 }
 
-// Knot starts a Knot that answers at port 53 of addresses, and waits until it answers for all zones. Each
-// zone is an apex with the text of a master file. Its SOA record is added. A zone without a text is one
-// that the server cannot load: it answers SERVFAIL. The signed ones are signed by the server.
+// StartKnot starts Knot on port 53 of the given addresses, and waits until it serves its zones.
+// zones maps each apex to the text of a zone file, to which an SOA record is added. A zone with
+// empty text fails to load and is answered with SERVFAIL. Knot signs the zones listed in signed.
 func (l *Lab) StartKnot(name string, addresses []string, zones map[string]string, signed ...string) *Knot {
 	l.Helper()
 	k := &Knot{lab: l, name: name, files: map[string]string{}, Addresses: addresses}
@@ -69,7 +70,8 @@ func (l *Lab) StartKnot(name string, addresses []string, zones map[string]string
 	return k
 }
 
-// write writes a zone's file. Knot takes any change for a new version of the zone.
+// writeZoneFile writes the file of a zone, with a serial based on the current time so that Knot
+// sees a new version.
 func (k *Knot) writeZoneFile(apex, text string) {
 	if text != "" {
 		serial := time.Now().UnixNano() / 1e6 % (1 << 31)
@@ -77,7 +79,7 @@ func (k *Knot) writeZoneFile(apex, text string) {
 	}
 }
 
-// Change gives a zone another text.
+// UpdateZone replaces the text of the zone at apex and reloads it.
 func (k *Knot) UpdateZone(apex, text string) error {
 	k.writeZoneFile(apex, text)
 	out, err := exec.Command(k.lab.ProgramPath("knotc"), "-b", "-s", filepath.Join(k.lab.Dir, k.name, "knot.sock"), "zone-reload", apex).CombinedOutput()
@@ -87,15 +89,15 @@ func (k *Knot) UpdateZone(apex, text string) error {
 	return nil
 }
 
-// Unbound is a running resolver.
+// An Unbound is a running Unbound resolver.
 type Unbound struct{ control string }
 
-// Unbound starts a resolver at port 53 of an address. It believes in the DNSKEY record of a zone; empty: it
-// does not validate.
+// StartUnbound starts Unbound on port 53 of address, with the given root hints. anchor is the
+// DNSKEY record to use as the trust anchor; if it is empty, DNSSEC validation is off.
 func (l *Lab) StartUnbound(address, hints, anchor string) *Unbound {
 	l.Helper()
 	u := &Unbound{control: filepath.Join(l.Dir, "unbound.sock")}
-	// A copy is not confined to /etc/unbound by the distribution's AppArmor profile.
+	// Run a copy, which the distribution's AppArmor profile does not confine to /etc/unbound.
 	binary := filepath.Join(l.Dir, "unbound")
 	l.Run("cp", l.ProgramPath("unbound"), binary)
 	modules := `module-config: "iterator"`
@@ -127,17 +129,20 @@ remote-control:
 		if !p.IsRunning() {
 			return fmt.Errorf("it ended: %w", ErrStopWaiting)
 		}
-		// A name that unbound answers itself (RFC 6761 section 6.3): no question leaves.
+		// Unbound answers for localhost itself (RFC 6761, section 6.3), so this sends no queries
+		// upstream.
 		_, err := Query(address+":53", "localhost.", dns.TypeA)
 		return err
 	})
 	return u
 }
 
-// Forget makes the resolver forget a zone, as if its records' time in caches were over.
+// FlushZone removes the records at and below apex from the resolver's cache, as if their TTLs had
+// expired.
 func (u *Unbound) FlushZone(apex string) error { return u.sendCommand("flush_zone " + apex) }
 
-// Date has the resolver check signatures as if it were another time; zero: as of now.
+// SetValidationTime makes the resolver validate signatures as of the given time. The zero time
+// restores the real clock.
 func (u *Unbound) SetValidationTime(at time.Time) error {
 	date := "0"
 	if !at.IsZero() {
@@ -162,7 +167,7 @@ func (u *Unbound) sendCommand(command string) error {
 	return err
 }
 
-// Ask asks one question: over UDP, and over TCP if the answer was cut off.
+// Query sends one query to server over UDP, and retries over TCP if the reply is truncated.
 func Query(server, name string, qtype uint16) (*dns.Msg, error) {
 	m := new(dns.Msg).SetQuestion(dns.Fqdn(name), qtype)
 	m.SetEdns0(1232, false)

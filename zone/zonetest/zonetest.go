@@ -1,7 +1,7 @@
-// Package zonetest gives tests a network of their own with real name servers in it. A test that enters
-// runs again as the first process of new network and process namespaces: port 53 is free there, the
-// documentation addresses are local, and the kernel ends everything that was started, however the test
-// ends.
+// Package zonetest runs tests in a private network with real name servers, called a lab. A test
+// that calls [EnterLab] is run again as the first process of new network and PID namespaces. Port
+// 53 is free there, the documentation addresses are local, and the kernel kills all started
+// programs however the test ends.
 //
 // Only tests may import this package; internal/archtest enforces that.
 package zonetest
@@ -24,30 +24,31 @@ import (
 	"time"
 )
 
-// Network is local in the namespace, every address of it (RFC 5737).
+// Network is the documentation prefix (RFC 5737) whose addresses are all local within a lab.
 const Network = "192.0.2.1/24"
 
-// programs are what the labs drive.
+// labPrograms lists the programs that every lab requires.
 var labPrograms = [...]string{"ip", "dig", "knotd", "unbound"}
 
-// inside marks the process that is in the namespaces: it names the test.
+// labTestEnvVar is set to the name of the test in the process that runs inside the namespaces.
 const labTestEnvVar = "AUTHD_LAB_TEST"
 
-// Lab is a namespace with the programs started in it.
+// A Lab is a test that runs in its own network and PID namespaces, where it can start programs.
 type Lab struct {
 	*testing.T
 	Dir string
 }
 
-// Enter runs the test in a namespace of its own. It returns nil in the process that the test began in,
-// once the other has ended: the caller returns.
+// EnterLab runs the calling test again in its own namespaces, in parallel with other tests, and
+// returns a [Lab] there. In the original process it returns nil after that run has finished, and
+// the caller must then return.
 func EnterLab(t *testing.T) *Lab {
 	t.Helper()
 	return enterLab(t, false)
 }
 
-// EnterNow is Enter for a test that waits for many minutes. It does not wait for its turn among the parallel tests. Go starts
-// those in no certain order, so it might run alone at the end.
+// EnterLabNow is like [EnterLab] for a test that takes many minutes. It starts the test immediately
+// rather than queuing it with the parallel tests, where it might be scheduled last and run alone.
 func EnterLabNow(t *testing.T) *Lab {
 	t.Helper()
 	return enterLab(t, true)
@@ -66,12 +67,14 @@ func enterLab(t *testing.T, startNow bool) *Lab {
 		runInNamespace(t, t.Parallel)
 		return nil
 	}
-	t.Parallel() // it has its own network, and mostly waits
+	t.Parallel() // the test has its own network and mostly waits
 	runInNamespace(t, func() {})
 	return nil
 }
 
-// Need gives the paths of programs and files that "make programs" installs. A quick run leaves the test out, because it needs Go alone.
+// RequirePrograms returns the paths of the given programs or files, which "make programs" installs,
+// and fails the test if one is missing. In short mode it skips the test, so that short runs need
+// only Go.
 func RequirePrograms(t testing.TB, programs ...string) (paths []string) {
 	t.Helper()
 	if testing.Short() {
@@ -87,7 +90,8 @@ func RequirePrograms(t testing.TB, programs ...string) (paths []string) {
 	return paths
 }
 
-// Missing ends a test that cannot run here. Only a quick run goes on without it, so that no test is ever left out by accident.
+// FailUnlessShort ends a test that cannot run on this machine. It skips the test in short mode and
+// fails it otherwise, so that a full run never omits a test unnoticed.
 func FailUnlessShort(t testing.TB, format string, args ...any) {
 	t.Helper()
 	if testing.Short() {
@@ -96,7 +100,8 @@ func FailUnlessShort(t testing.TB, format string, args ...any) {
 	t.Fatalf(format, args...)
 }
 
-// runInNamespace runs this test binary again, for this test alone. It calls started once the process runs.
+// runInNamespace runs the test binary again in new namespaces, for this test only. It calls started
+// once the process is running.
 func runInNamespace(t *testing.T, started func()) {
 	t.Helper()
 	limit := 8 * time.Minute
@@ -104,7 +109,7 @@ func runInNamespace(t *testing.T, started func()) {
 		limit = max(limit, time.Until(end)-10*time.Second)
 	}
 	c := exec.Command(os.Args[0], "-test.run="+runPatternFor(t.Name(), flag.Lookup("test.run").Value.String()), "-test.v", "-test.count=1", "-test.timeout="+limit.String())
-	flag.Visit(func(f *flag.Flag) { // such as -update
+	flag.Visit(func(f *flag.Flag) { // pass on custom flags such as -update
 		if !strings.HasPrefix(f.Name, "test.") {
 			c.Args = append(c.Args, "-"+f.Name+"="+f.Value.String())
 		}
@@ -145,8 +150,8 @@ func runInNamespace(t *testing.T, started func()) {
 	}
 }
 
-// chosen returns a -test.run pattern that selects only the named test, with those of its subtests
-// that the pattern run selects.
+// runPatternFor returns a -test.run pattern that selects only the named test, with those of its
+// subtests that the pattern run selects.
 func runPatternFor(name, run string) string {
 	levels := strings.Split(name, "/")
 	exact := "^" + strings.ReplaceAll(regexp.QuoteMeta(name), "/", "$/^") + "$"
@@ -161,7 +166,8 @@ func runPatternFor(name, run string) string {
 	return cmp.Or(strings.Join(patterns, "|"), exact)
 }
 
-// matchesLevel reports whether one element of a -test.run pattern matches one level of a test's name.
+// matchesLevel reports whether one element of a -test.run pattern matches one level of a test's
+// name.
 func matchesLevel(element, level string) bool {
 	ok, err := regexp.MatchString(strings.ReplaceAll(element, " ", "_"), level)
 	return ok && err == nil
@@ -194,7 +200,8 @@ func splitPattern(pattern string, sep byte) []string {
 	return append(parts, pattern[start:])
 }
 
-// Find finds a program, also where only root's PATH would, or a file.
+// FindProgram returns the path of a program, searching PATH and the sbin directories. If name is an
+// absolute path or begins with a dot, it only checks that the file exists.
 func FindProgram(name string) (string, error) {
 	if filepath.IsAbs(name) || strings.HasPrefix(name, ".") {
 		_, err := os.Stat(name)
@@ -211,7 +218,7 @@ func FindProgram(name string) (string, error) {
 	return "", fmt.Errorf("no program %s here", name)
 }
 
-// Program is Find for a program that Enter checked for.
+// ProgramPath is like [FindProgram], but fails the test if the program is missing.
 func (l *Lab) ProgramPath(name string) string {
 	l.Helper()
 	path, err := FindProgram(name)
@@ -221,7 +228,7 @@ func (l *Lab) ProgramPath(name string) string {
 	return path
 }
 
-// Run runs a program to its end and gives its output.
+// Run runs a program and returns its combined output. It fails the test if the program fails.
 func (l *Lab) Run(name string, args ...string) string {
 	l.Helper()
 	out, err := exec.Command(l.ProgramPath(name), args...).CombinedOutput()
@@ -231,16 +238,16 @@ func (l *Lab) Run(name string, args ...string) string {
 	return string(out)
 }
 
-// Process is a program that goes on running.
+// A Process is a program that runs in the background of a lab.
 type Process struct {
 	Cmd     *exec.Cmd
-	LogFile string        // the file with what it prints
-	Done    chan struct{} // closed once it has ended and was waited for
-	Err     error         // why it ended; read after Done
+	LogFile string        // path of the file that receives its output
+	Done    chan struct{} // closed once the process has exited
+	Err     error         // the result of Wait; valid once Done is closed
 }
 
-// Start starts a program in a session of its own; what it prints goes to a file that is shown if the test
-// fails.
+// Start starts c in its own process group, and kills it when the test ends. Its output goes to a
+// file, the end of which is logged if the test fails.
 func (l *Lab) Start(name string, c *exec.Cmd) *Process {
 	l.Helper()
 	log, err := os.CreateTemp(l.Dir, name+"-*.log")
@@ -267,16 +274,16 @@ func (l *Lab) Start(name string, c *exec.Cmd) *Process {
 	return p
 }
 
-// End sends the process a signal and waits until it is gone.
+// SignalAndWait sends s to the process and waits for it to exit.
 func (p *Process) SignalAndWait(s syscall.Signal) {
 	if !p.IsRunning() {
 		return
 	}
-	_ = p.Cmd.Process.Signal(s) // an error means that it ended meanwhile
+	_ = p.Cmd.Process.Signal(s) // an error means that it has already exited
 	<-p.Done
 }
 
-// Running says whether the process has not ended.
+// IsRunning reports whether the process is still running.
 func (p *Process) IsRunning() bool {
 	select {
 	case <-p.Done:
@@ -286,7 +293,7 @@ func (p *Process) IsRunning() bool {
 	}
 }
 
-// Tail is the last lines of a file.
+// TailFile returns the last lines of a file, or the error text if it cannot be read.
 func TailFile(path string, lines int) string {
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -296,10 +303,11 @@ func TailFile(path string, lines int) string {
 	return strings.Join(allLines[max(0, len(allLines)-lines):], "\n")
 }
 
-// ErrStop tells Eventually that waiting longer is of no use.
+// ErrStopWaiting makes [Lab.Eventually] fail immediately instead of retrying.
 var ErrStopWaiting = errors.New("no use waiting")
 
-// Eventually tries until there is no error, and fails the test with the last one when the time is over.
+// Eventually calls try until it returns nil. It fails the test with the last error once timeout has
+// passed, or as soon as the error wraps [ErrStopWaiting].
 func (l *Lab) Eventually(timeout time.Duration, desc string, try func() error) {
 	l.Helper()
 	deadline := time.Now().Add(timeout)
@@ -317,7 +325,7 @@ func (l *Lab) Eventually(timeout time.Duration, desc string, try func() error) {
 	}
 }
 
-// Write writes a file below the lab's directory and gives its path.
+// WriteFile writes a file below the lab's directory and returns its path.
 func (l *Lab) WriteFile(name, text string) string {
 	l.Helper()
 	path := filepath.Join(l.Dir, name)
