@@ -122,7 +122,7 @@ remote-control:
 		commands := strings.NewReplacer("/var/lib/powerdns/pdns.sqlite3", filepath.Join(dir, "zones.sqlite3"), "/etc/powerdns/pdns.d/", dir+"/pdns.d/").Replace(config)
 		l.Run("sh", "-e", "-c", "pdnsutil() { command pdnsutil --config-dir="+dir+` "$@"; }`+"\n"+commands)
 	default:
-		l.Fatalf("no secondary runs %q", s.software)
+		l.Fatalf("unknown secondary software %q", s.software)
 	}
 }
 
@@ -142,7 +142,7 @@ func (s *Secondary) Reconfigure(config string) {
 		case len(args) > 0 && args[0] == s.control[0]:
 			s.lab.Eventually(controlTimeout, command, func() error { return s.Control(args[1:]...) }) // retry, because the server may have just started
 		default:
-			s.lab.Fatalf("the configuration of %s names the command %q", s.software, command)
+			s.lab.Fatalf("%s configuration has unsupported command %q", s.software, command)
 		}
 	}
 }

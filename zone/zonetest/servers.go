@@ -58,11 +58,11 @@ func (l *Lab) StartKnot(name string, addresses []string, zones map[string]string
 		}
 		l.Eventually(startTimeout, name+" answering for "+apex, func() error {
 			if !k.IsRunning() {
-				return fmt.Errorf("it ended: %w", ErrStopWaiting)
+				return fmt.Errorf("process exited: %w", ErrStopWaiting)
 			}
 			r, err := Query(addresses[0]+":53", apex, dns.TypeSOA)
 			if err == nil && (r.Rcode != dns.RcodeSuccess || len(r.Answer) == 0) {
-				err = fmt.Errorf("it answers %s", dns.RcodeToString[r.Rcode])
+				err = fmt.Errorf("got RCODE %s", dns.RcodeToString[r.Rcode])
 			}
 			return err
 		})
@@ -127,7 +127,7 @@ remote-control:
 	p := l.Start("unbound", exec.Command(binary, "-d", "-c", l.WriteFile("unbound.conf", conf)))
 	l.Eventually(startTimeout, "unbound answering", func() error {
 		if !p.IsRunning() {
-			return fmt.Errorf("it ended: %w", ErrStopWaiting)
+			return fmt.Errorf("process exited: %w", ErrStopWaiting)
 		}
 		// Unbound answers for localhost itself (RFC 6761, section 6.3), so this sends no queries
 		// upstream.

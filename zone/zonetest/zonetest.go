@@ -215,7 +215,7 @@ func FindProgram(name string) (string, error) {
 			return path, nil
 		}
 	}
-	return "", fmt.Errorf("no program %s here", name)
+	return "", fmt.Errorf("program %s not found", name)
 }
 
 // ProgramPath is like [FindProgram], but fails the test if the program is missing.
@@ -268,7 +268,7 @@ func (l *Lab) Start(name string, c *exec.Cmd) *Process {
 	l.Cleanup(func() {
 		p.SignalAndWait(syscall.SIGKILL)
 		if l.Failed() {
-			l.Logf("the end of what %s printed:\n%s", name, TailFile(p.LogFile, 40))
+			l.Logf("end of the output of %s:\n%s", name, TailFile(p.LogFile, 40))
 		}
 	})
 	return p
@@ -304,7 +304,7 @@ func TailFile(path string, lines int) string {
 }
 
 // ErrStopWaiting makes [Lab.Eventually] fail immediately instead of retrying.
-var ErrStopWaiting = errors.New("no use waiting")
+var ErrStopWaiting = errors.New("permanent failure")
 
 // Eventually calls try until it returns nil. It fails the test with the last error once timeout has
 // passed, or as soon as the error wraps [ErrStopWaiting].
@@ -318,7 +318,7 @@ func (l *Lab) Eventually(timeout time.Duration, desc string, try func() error) {
 			return
 		}
 		if errors.Is(err, ErrStopWaiting) || time.Now().After(deadline) {
-			l.Fatalf("%s: not within %v: %v", desc, timeout, err)
+			l.Fatalf("%s: did not succeed within %v: %v", desc, timeout, err)
 		}
 		time.Sleep(backoff)
 		backoff = min(2*backoff, 100*time.Millisecond)

@@ -15,7 +15,7 @@ func TestRunPatternFor(t *testing.T) {
 		{"TestA/x_y", "A/x y/z", "^TestA$/^x_y$/z"},
 	} {
 		if got := runPatternFor(c.name, c.run); got != c.want {
-			t.Errorf("chosen(%q, %q) = %q, want %q", c.name, c.run, got, c.want)
+			t.Errorf("runPatternFor(%q, %q) = %q, want %q", c.name, c.run, got, c.want)
 		}
 	}
 }
