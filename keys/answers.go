@@ -18,17 +18,17 @@ func (r Ring) Records(algorithms []Algorithm) []Record {
 	if r.Mode == UniqueSelectors {
 		records := make([]Record, 0, len(r.Keys))
 		for i := range r.Keys {
-			records = append(records, r.Keys[i].record())
+			records = append(records, r.Keys[i].dnsRecord())
 		}
 		return records
 	}
-	records := make([]Record, 0, slotCount*len(algorithms))
+	records := make([]Record, 0, maxSlots*len(algorithms))
 	for _, a := range algorithms {
-		for slot := uint8(1); slot <= slotCount; slot++ {
+		for slot := uint8(1); slot <= maxSlots; slot++ {
 			label := SlotLabel(a, slot)
 			if key, ok := r.KeyBySelector(label); ok {
-				records = append(records, key.record())
-			} else if slot <= r.slots() {
+				records = append(records, key.dnsRecord())
+			} else if slot <= r.numSlots() {
 				records = append(records, Record{Selector: label, Payload: RevokedPayload(a), ShortTTL: true})
 			}
 		}
@@ -36,7 +36,7 @@ func (r Ring) Records(algorithms []Algorithm) []Record {
 	return records
 }
 
-func (k Key) record() Record {
+func (k Key) dnsRecord() Record {
 	if k.Stage == Revoked {
 		return Record{Selector: k.Selector, Payload: RevokedPayload(k.Algorithm), ShortTTL: true, CountQueries: true}
 	}
@@ -44,8 +44,8 @@ func (k Key) record() Record {
 }
 
 // ttl is how long caches hold what the key's name answers.
-func (k Key) ttl() int64 {
-	if k.record().ShortTTL {
+func (k Key) recordTTL() int64 {
+	if k.dnsRecord().ShortTTL {
 		return TTLShort
 	}
 	return TTLLong

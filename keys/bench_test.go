@@ -4,7 +4,7 @@ import "testing"
 
 // BenchmarkDecodeRing: the cost of looking at one domain's keys.
 func BenchmarkDecodeRing(b *testing.B) {
-	r, err := NewRing(UniqueSelectors, 0, someTime, []Material{testMaterial(1, RSA2048, "2611-aaaaaa")}, []Material{testMaterial(2, RSA2048, "2611-bbbbbb")})
+	r, err := NewRing(UniqueSelectors, 0, testTime, []Material{testMaterial(1, RSA2048, "2611-aaaaaa")}, []Material{testMaterial(2, RSA2048, "2611-bbbbbb")})
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -10,30 +10,30 @@ import (
 )
 
 // bindPrivate begins a K….private file of BIND's dnssec-keygen.
-const bindPrivate = "Private-key-format:"
+const bindPrivateHeader = "Private-key-format:"
 
 // bindRSA are the DNSSEC algorithm numbers of RSA (RFC 8624 section 3.1).
-var bindRSA = map[string]bool{"1": true, "5": true, "7": true, "8": true, "10": true}
+var dnssecRSAAlgorithms = map[string]bool{"1": true, "5": true, "7": true, "8": true, "10": true}
 
-const bindEd25519 = "15"
+const dnssecEd25519Algorithm = "15"
 
 // privateFromBIND reads lines "Name: value", whose numbers are base64.
-func privateFromBIND(text string) (*Pair, error) {
+func parseBINDPrivateKey(text string) (*Pair, error) {
 	fields := map[string]string{}
 	for line := range strings.SplitSeq(text, "\n") {
 		name, value, _ := strings.Cut(line, ":")
 		fields[strings.TrimSpace(name)] = strings.TrimSpace(value)
 	}
 	algorithm, _, _ := strings.Cut(fields["Algorithm"], " ")
-	if algorithm == bindEd25519 {
-		return privateFromBase64(fields["PrivateKey"], maxWraps)
+	if algorithm == dnssecEd25519Algorithm {
+		return parsePrivateBase64(fields["PrivateKey"], maxWrapDepth)
 	}
-	if !bindRSA[algorithm] {
-		return nil, notOfBIND(algorithm)
+	if !dnssecRSAAlgorithms[algorithm] {
+		return nil, unsupportedDNSSECAlgorithm(algorithm)
 	}
 	var numbers [5]*big.Int
 	for i, name := range []string{"Modulus", "PublicExponent", "PrivateExponent", "Prime1", "Prime2"} {
-		data, ok := fromBase64(fields[name])
+		data, ok := decodeBase64Lenient(fields[name])
 		if !ok {
 			return nil, fmt.Errorf("the line %s: is missing or damaged: copy the whole file", name)
 		}
@@ -42,28 +42,28 @@ func privateFromBIND(text string) (*Pair, error) {
 	return rsaFromNumbers(numbers[0], numbers[1], numbers[2], numbers[3], numbers[4])
 }
 
-func notOfBIND(algorithm string) error {
-	return fmt.Errorf("it is a DNSSEC key of algorithm %s, which DKIM does not have: make one of RSASHA256 or ED25519", strconv.Quote(clip(algorithm)))
+func unsupportedDNSSECAlgorithm(algorithm string) error {
+	return fmt.Errorf("it is a DNSSEC key of algorithm %s, which DKIM does not have: make one of RSASHA256 or ED25519", strconv.Quote(truncateForError(algorithm)))
 }
 
 // publicFromDNSKEY reads a DNSKEY record: flags, protocol, algorithm, key (RFC 4034
 // section 2.2).
-func publicFromDNSKEY(text string) (PublicKey, error) {
+func parseDNSKEY(text string) (PublicKey, error) {
 	_, data, _ := strings.Cut(text, "DNSKEY")
 	data, _, _ = strings.Cut(data, ";")
 	fields := strings.Fields(strings.NewReplacer("(", " ", ")", " ").Replace(data))
 	if len(fields) < 4 {
 		return PublicKey{}, errors.New("the DNSKEY record is cut short")
 	}
-	key, ok := fromBase64(strings.Join(fields[3:], ""))
+	key, ok := decodeBase64Lenient(strings.Join(fields[3:], ""))
 	if !ok {
 		return PublicKey{}, errors.New("the DNSKEY record is damaged: its key is not base64")
 	}
-	if fields[2] == bindEd25519 {
-		return publicEd25519(key)
+	if fields[2] == dnssecEd25519Algorithm {
+		return parseEd25519PublicKey(key)
 	}
-	if !bindRSA[fields[2]] {
-		return PublicKey{}, notOfBIND(fields[2])
+	if !dnssecRSAAlgorithms[fields[2]] {
+		return PublicKey{}, unsupportedDNSSECAlgorithm(fields[2])
 	}
 	// RFC 3110 section 2: the exponent's length in one byte, or in two after a zero.
 	length, rest := int(key[0]), key[1:]

@@ -9,7 +9,7 @@ import (
 // maxPublicOnly bounds the minted selectors of an algorithm whose private keys are
 // elsewhere; the rest of MaxKeys is for keys that rotate. Slots have room for one: an
 // emergency needs a slot beside the active key's.
-const maxPublicOnly = 8
+const maxPublicOnlyKeys = 8
 
 // Bring puts a key that the operator brought into the ring.
 //
@@ -34,30 +34,30 @@ func (r Ring) Import(m *Material, at int64) (Ring, error) {
 	}
 	next := r
 	if m.PublicOnly {
-		if err := r.roomForPublic(m.Algorithm); err != nil {
+		if err := r.checkPublicOnlyLimit(m.Algorithm); err != nil {
 			return Ring{}, err
 		}
 	}
-	if i := r.replaceable(m.Algorithm, m.PublicOnly, m.Selector); i >= 0 {
-		if wish, pending := r.PendingSwitch[m.Algorithm]; pending && !wish.Planned {
-			return Ring{}, fmt.Errorf("bringing key: an emergency for key %d waits for standby %q: bring the key when that signs", wish.KeyID, r.Keys[i].Selector)
+	if i := r.standbyToReplace(m.Algorithm, m.PublicOnly, m.Selector); i >= 0 {
+		if pending, isPending := r.PendingSwitch[m.Algorithm]; isPending && !pending.Planned {
+			return Ring{}, fmt.Errorf("bringing key: an emergency for key %d waits for standby %q: bring the key when that signs", pending.KeyID, r.Keys[i].Selector)
 		}
-		if r.pasted(&r.Keys[i]) {
+		if r.isTXTKey(&r.Keys[i]) {
 			return Ring{}, fmt.Errorf("bringing key: the customer's DNS has standby %q as a TXT record, which nothing here can change: bring the key when that signs", r.Keys[i].Selector)
 		}
 		if r.Mode == UniqueSelectors {
-			next = r.revoked(i, at)
+			next = r.withKeyRevoked(i, at)
 		} else {
 			next = r.clone()
-			next.DroppedCachedUntil = r.dropping(&r.Keys[i], at)
+			next.DroppedCachedUntil = r.cachedUntilAfterDrop(&r.Keys[i], at)
 			next.Keys = slices.Delete(next.Keys, i, i+1)
 		}
 	}
-	key, err := next.laterKey(m, at)
+	key, err := next.newSuccessorKey(m, at)
 	if err != nil {
 		return Ring{}, fmt.Errorf("bringing key: %w", err)
 	}
-	return next.with(key).settled(), nil
+	return next.appendKey(key).finishBulkRotationIfDone(), nil
 }
 
 // AfterCaches returns the ring with a delay: its newest key does not sign before the given time.
@@ -81,15 +81,15 @@ func (e *DuplicateKeyError) Error() string {
 
 // PlaceBrought says where Bring would put a key.
 func (r Ring) ImportPlacement(a Algorithm, publicOnly bool, at int64) (Placement, error) {
-	if i := r.replaceable(a, publicOnly, ""); i >= 0 && r.Mode == FixedSlots {
+	if i := r.standbyToReplace(a, publicOnly, ""); i >= 0 && r.Mode == FixedSlots {
 		return Placement{ID: r.NextID, Selector: r.Keys[i].Selector}, nil
 	}
 	return r.NextPlacement(a, at)
 }
 
 // replaceable is the index of the standby whose place a key takes; -1 where there is none.
-func (r Ring) replaceable(a Algorithm, publicOnly bool, selector string) int {
-	i := r.standby(a)
+func (r Ring) standbyToReplace(a Algorithm, publicOnly bool, selector string) int {
+	i := r.standbyIndex(a)
 	if publicOnly && (i < 0 || r.Mode == UniqueSelectors || r.Keys[i].Selector != selector) {
 		return -1
 	}
@@ -101,7 +101,7 @@ func (k *Key) isStandby() bool { return k.Stage == Standby && !k.PublicOnly }
 
 // elsewhere counts the keys of an algorithm that are published here and sign
 // elsewhere.
-func (r Ring) elsewhere(a Algorithm) (n int) {
+func (r Ring) countPublicOnly(a Algorithm) (n int) {
 	for i := range r.Keys {
 		if k := &r.Keys[i]; k.Algorithm == a && k.PublicOnly && k.Stage == Standby {
 			n++
@@ -110,12 +110,12 @@ func (r Ring) elsewhere(a Algorithm) (n int) {
 	return n
 }
 
-func (r Ring) roomForPublic(a Algorithm) error {
-	most := maxPublicOnly
+func (r Ring) checkPublicOnlyLimit(a Algorithm) error {
+	limit := maxPublicOnlyKeys
 	if r.Mode == FixedSlots {
-		most = 1
+		limit = 1
 	}
-	if n := r.elsewhere(a); n >= most {
+	if n := r.countPublicOnly(a); n >= limit {
 		return fmt.Errorf("bringing key: %d public-only keys of %s, the most a domain has: revoke one first", n, a)
 	}
 	return nil

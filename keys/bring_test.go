@@ -6,42 +6,42 @@ import (
 	"testing"
 )
 
-func TestKeysThatOperatorsBringAreRefusedWhereThereIsNoPlace(t *testing.T) {
-	late := int64(someTime + 10_000)
-	brought := testMaterial(3, RSA2048, "s9")
-	brought.Imported = true
-	public := func(selector string) *Material {
+func TestImportRejectsConflictsAndExcessKeys(t *testing.T) {
+	late := int64(testTime + 10_000)
+	imported := testMaterial(3, RSA2048, "s9")
+	imported.Imported = true
+	publicOnly := func(selector string) *Material {
 		return &Material{Algorithm: RSA2048, Selector: selector, Payload: "v=DKIM1; k=rsa; p=public" + selector, PublicOnly: true, Imported: true}
 	}
-	r := readyPair(t, UniqueSelectors)
-	if _, err := r.BeginDeletion(late, DefaultPolicy()).Import(&brought, late); err == nil || !strings.Contains(err.Error(), "leaving") {
+	r := ringWithConfirmedStandby(t, UniqueSelectors)
+	if _, err := r.BeginDeletion(late, DefaultPolicy()).Import(&imported, late); err == nil || !strings.Contains(err.Error(), "leaving") {
 		t.Errorf("while leaving: %v", err)
 	}
-	same := testMaterial(3, RSA2048, "s9")
-	same.Payload = r.Keys[0].Payload
-	var used *DuplicateKeyError
-	if _, err := r.Import(&same, late); !errors.As(err, &used) || used.Selector != "s1" {
+	duplicate := testMaterial(3, RSA2048, "s9")
+	duplicate.Payload = r.Keys[0].Payload
+	var dupErr *DuplicateKeyError
+	if _, err := r.Import(&duplicate, late); !errors.As(err, &dupErr) || dupErr.Selector != "s1" {
 		t.Errorf("the same key: %v", err)
 	}
-	wish, err := r.RotateEmergency(RSA2048, 1, ActionRetire, someTime, DefaultPolicy()) // its standby is not ready
-	if err != nil || len(wish.PendingSwitch) != 1 {
-		t.Fatalf("%+v, %v", wish.PendingSwitch, err)
+	pending, err := r.RotateEmergency(RSA2048, 1, ActionRetire, testTime, DefaultPolicy()) // its standby is not ready
+	if err != nil || len(pending.PendingSwitch) != 1 {
+		t.Fatalf("%+v, %v", pending.PendingSwitch, err)
 	}
-	if _, err := wish.Import(&brought, someTime); err == nil || !strings.Contains(err.Error(), "emergency") {
+	if _, err := pending.Import(&imported, testTime); err == nil || !strings.Contains(err.Error(), "emergency") {
 		t.Errorf("in place of the standby that an emergency waits for: %v", err)
 	}
-	for mode, most := range map[SelectorMode]int{UniqueSelectors: maxPublicOnly, FixedSlots: 1} {
-		full, err := NewRing(mode, 0, someTime, []Material{testMaterial(1, RSA2048, map[SelectorMode]string{UniqueSelectors: "s1"}[mode])}, nil)
+	for mode, limit := range map[SelectorMode]int{UniqueSelectors: maxPublicOnlyKeys, FixedSlots: 1} {
+		full, err := NewRing(mode, 0, testTime, []Material{testMaterial(1, RSA2048, map[SelectorMode]string{UniqueSelectors: "s1"}[mode])}, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for i := range most + 1 {
-			m := public("")
+		for i := range limit + 1 {
+			m := publicOnly("")
 			if m.Payload += string(rune('a' + i)); mode == UniqueSelectors {
 				m.Selector = "p" + string(rune('a'+i))
 			}
 			next, err := full.Import(m, late)
-			if (err == nil) != (i < most) {
+			if (err == nil) != (i < limit) {
 				t.Fatalf("%s: public-only key %d: %v", mode, i+1, err)
 			}
 			if err == nil {
@@ -52,20 +52,20 @@ func TestKeysThatOperatorsBringAreRefusedWhereThereIsNoPlace(t *testing.T) {
 }
 
 func TestPublicOnlyKeyIsNeverReplacedOnSchedule(t *testing.T) {
-	public := Material{Algorithm: RSA2048, Selector: "elsewhere", Payload: "v=DKIM1; k=rsa; p=key1", PublicOnly: true, Imported: true}
-	r, err := NewRing(UniqueSelectors, 0, someTime, []Material{public}, []Material{testMaterial(2, RSA2048, "s2")})
+	publicOnly := Material{Algorithm: RSA2048, Selector: "elsewhere", Payload: "v=DKIM1; k=rsa; p=key1", PublicOnly: true, Imported: true}
+	r, err := NewRing(UniqueSelectors, 0, testTime, []Material{publicOnly}, []Material{testMaterial(2, RSA2048, "s2")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	p := DefaultPolicy()
-	r, err = r.ApplyStep(Step{Kind: StepConfirm, Algorithm: RSA2048, KeyID: 2}, someTime, p, nil)
+	r, err = r.ApplyStep(Step{Kind: StepConfirm, Algorithm: RSA2048, KeyID: 2}, testTime, p, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if step, due, ok := r.NextStep(p); ok {
 		t.Errorf("%s is planned at %d", step.Kind, due)
 	}
-	r, err = r.ApplyStep(Step{Kind: StepActivate, Algorithm: RSA2048, KeyID: 2}, someTime, p, nil)
+	r, err = r.ApplyStep(Step{Kind: StepActivate, Algorithm: RSA2048, KeyID: 2}, testTime, p, nil)
 	if err != nil {
 		t.Fatalf("a person may move it: %v", err)
 	}

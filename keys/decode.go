@@ -15,13 +15,13 @@ func DecodeRing(b string, payload func(selector string) string) (Ring, error) {
 }
 
 // DecodeAgain is DecodeRing in the memory of a ring that is nobody's any more.
-func (spent Ring) DecodeReusing(b string, payload func(selector string) string) (Ring, error) {
+func (old Ring) DecodeReusing(b string, payload func(selector string) string) (Ring, error) {
 	d := ringDecoder{rest: b}
-	r, err := d.ring(spent, payload)
+	r, err := d.readRing(old, payload)
 	if err != nil {
 		return Ring{}, fmt.Errorf("decoding ring at byte %d: %w", len(b)-len(d.rest), err)
 	}
-	if err := r.check(); err != nil {
+	if err := r.validate(); err != nil {
 		return Ring{}, fmt.Errorf("decoding ring: %w", err)
 	}
 	return r, nil
@@ -33,27 +33,27 @@ type ringDecoder struct {
 	err  error
 }
 
-func (d *ringDecoder) ring(spent Ring, payload func(string) string) (Ring, error) {
-	version := d.byte()
-	if d.err == nil && version != ringVersion && version != pendingVersion {
+func (d *ringDecoder) readRing(old Ring, payload func(string) string) (Ring, error) {
+	version := d.readByte()
+	if d.err == nil && version != ringVersion1 && version != ringVersion2 {
 		return Ring{}, fmt.Errorf("version %d is newer than this release", version)
 	}
-	r := Ring{Mode: SelectorMode(d.byte())}
+	r := Ring{Mode: SelectorMode(d.readByte())}
 	if d.err == nil && r.Mode != UniqueSelectors && r.Mode != FixedSlots {
 		return Ring{}, fmt.Errorf("%s is unknown", r.Mode)
 	}
-	r.NextID = d.uint32()
-	jitter := d.varint()
+	r.NextID = d.readUint32()
+	jitter := d.readVarint()
 	if jitter < -1000 || jitter > 1000 {
 		return Ring{}, fmt.Errorf("jitter %d", jitter)
 	}
 	r.Jitter = int16(jitter)
-	r.DeletingSince = d.varint()
-	count := d.count(2 * MaxKeys)
-	r.Keys = slices.Grow(spent.Keys[:0], count)
-	var before Key
+	r.DeletingSince = d.readVarint()
+	count := d.readCount(2 * MaxKeys)
+	r.Keys = slices.Grow(old.Keys[:0], count)
+	var prev Key
 	for range count {
-		key := d.key(r.Mode, &before)
+		key := d.readKey(r.Mode, &prev)
 		if d.err != nil {
 			return Ring{}, d.err
 		}
@@ -63,16 +63,16 @@ func (d *ringDecoder) ring(spent Ring, payload func(string) string) (Ring, error
 			}
 		}
 		r.Keys = append(r.Keys, key)
-		before = key
+		prev = key
 	}
-	if names := readTimes(d, maxNames, sameTime); r.Mode == FixedSlots {
+	if names := readTimeMap(d, maxReservedSelectors, identityTime); r.Mode == FixedSlots {
 		r.SlotFreeAt = names
 	} else {
 		r.RemovedAt = names
 	}
-	d.rolled(&r, spent.RollbackTarget)
-	if version == pendingVersion {
-		d.pendingSwitches(&r)
+	d.readRollbackTargets(&r, old.RollbackTarget)
+	if version == ringVersion2 {
+		d.readVersion2Fields(&r)
 	}
 	if d.err == nil && d.rest != "" {
 		return Ring{}, fmt.Errorf("%d bytes too many", len(d.rest))
@@ -80,132 +80,132 @@ func (d *ringDecoder) ring(spent Ring, payload func(string) string) (Ring, error
 	return r, d.err
 }
 
-func (d *ringDecoder) key(mode SelectorMode, before *Key) Key {
-	flags := d.flags()
-	if flags >= isCompromised<<1 {
-		d.fail(fmt.Errorf("key flags %#x", flags))
+func (d *ringDecoder) readKey(mode SelectorMode, prev *Key) Key {
+	flags := d.readKeyFlags()
+	if flags >= flagCompromised<<1 {
+		d.setError(fmt.Errorf("key flags %#x", flags))
 	}
 	k := Key{
-		Algorithm: Algorithm(d.byte()), Stage: Stage(d.byte()),
-		PublicOnly: flags&isPublicOnly != 0, Imported: flags&isImported != 0, RoutinelyRetired: flags&isOutdated != 0,
-		Compromised: flags&isCompromised != 0,
+		Algorithm: Algorithm(d.readByte()), Stage: Stage(d.readByte()),
+		PublicOnly: flags&flagPublicOnly != 0, Imported: flags&flagImported != 0, RoutinelyRetired: flags&flagRoutinelyRetired != 0,
+		Compromised: flags&flagCompromised != 0,
 	}
-	step := d.uint32()
-	if k.ID = before.ID + step; k.ID <= before.ID {
-		d.fail(errors.New("key IDs do not rise"))
+	idDelta := d.readUint32()
+	if k.ID = prev.ID + idDelta; k.ID <= prev.ID {
+		d.setError(errors.New("key IDs do not rise"))
 	}
-	k.CreatedAt = before.CreatedAt + d.varint()
-	for _, part := range k.parts() {
-		if flags&part.flag == 0 {
+	k.CreatedAt = prev.CreatedAt + d.readVarint()
+	for _, field := range k.optionalFields() {
+		if flags&field.flag == 0 {
 			continue
 		}
-		if *part.value = part.base + d.varint(); *part.value == 0 {
-			d.fail(errors.New("optional number is 0"))
+		if *field.value = field.base + d.readVarint(); *field.value == 0 {
+			d.setError(errors.New("optional number is 0"))
 		}
 	}
 	if mode == FixedSlots {
-		if k.Slot = d.byte(); k.Slot < 1 || k.Slot > slotCount {
-			d.fail(fmt.Errorf("slot %d", k.Slot))
+		if k.Slot = d.readByte(); k.Slot < 1 || k.Slot > maxSlots {
+			d.setError(fmt.Errorf("slot %d", k.Slot))
 			return k
 		}
 		k.Selector = SlotLabel(k.Algorithm, k.Slot)
 	} else {
-		k.Selector = d.string(maxSelector)
+		k.Selector = d.readString(maxSelectorLen)
 	}
-	if sealed := d.string(maxSealed); sealed != "" {
+	if sealed := d.readString(maxSealedSize); sealed != "" {
 		k.Sealed = unsafe.Slice(unsafe.StringData(sealed), len(sealed))
 	}
 	return k
 }
 
-func (d *ringDecoder) flags() uint16 {
-	u := d.uvarint()
+func (d *ringDecoder) readKeyFlags() uint16 {
+	u := d.readUvarint()
 	if u > 1<<16-1 {
-		d.fail(fmt.Errorf("key flags %#x", u))
+		d.setError(fmt.Errorf("key flags %#x", u))
 	}
 	return uint16(u)
 }
 
 // readTimes reads what appendTimes wrote.
-func readTimes[V any](d *ringDecoder, most int, value func(number int64) V) (times map[string]V) {
-	count := d.count(most)
+func readTimeMap[V any](d *ringDecoder, limit int, fromInt func(number int64) V) (times map[string]V) {
+	count := d.readCount(limit)
 	if count > 0 {
 		times = make(map[string]V, count)
 	}
 	last := ""
 	for range count {
-		name := d.string(maxSelector)
+		name := d.readString(maxSelectorLen)
 		if name <= last {
-			d.fail(errors.New("names are not in order"))
+			d.setError(errors.New("names are not in order"))
 			return nil
 		}
-		times[name] = value(d.varint())
+		times[name] = fromInt(d.readVarint())
 		last = name
 	}
 	return times
 }
 
-func (d *ringDecoder) rolled(r *Ring, spent map[Algorithm]uint32) {
-	count := d.count(2)
-	if clear(spent); count > 0 {
-		if r.RollbackTarget = spent; spent == nil {
+func (d *ringDecoder) readRollbackTargets(r *Ring, old map[Algorithm]uint32) {
+	count := d.readCount(2)
+	if clear(old); count > 0 {
+		if r.RollbackTarget = old; old == nil {
 			r.RollbackTarget = make(map[Algorithm]uint32, count)
 		}
 	}
 	last := Algorithm(0)
 	for range count {
-		a := Algorithm(d.byte())
+		a := Algorithm(d.readByte())
 		if a <= last {
-			d.fail(errors.New("algorithms are not in order"))
+			d.setError(errors.New("algorithms are not in order"))
 			return
 		}
-		r.RollbackTarget[a] = d.uint32()
+		r.RollbackTarget[a] = d.readUint32()
 		last = a
 	}
 }
 
-func (d *ringDecoder) pendingSwitches(r *Ring) {
-	r.BulkRotation = d.uint32()
-	r.DroppedCachedUntil = d.varint()
-	if r.LastDeliveries = readTimes(d, 2*slotCount, givenOut); len(r.LastDeliveries) > 0 && r.Mode != FixedSlots {
-		d.fail(errors.New("slots in a ring that has none"))
+func (d *ringDecoder) readVersion2Fields(r *Ring) {
+	r.BulkRotation = d.readUint32()
+	r.DroppedCachedUntil = d.readVarint()
+	if r.LastDeliveries = readTimeMap(d, 2*maxSlots, decodeLastDelivery); len(r.LastDeliveries) > 0 && r.Mode != FixedSlots {
+		d.setError(errors.New("slots in a ring that has none"))
 	}
-	count := d.count(2)
+	count := d.readCount(2)
 	if count == 0 {
 		if r.BulkRotation == 0 && r.DroppedCachedUntil == 0 && len(r.LastDeliveries) == 0 {
-			d.fail(errors.New("no emergency waits: version 1 would do"))
+			d.setError(errors.New("no emergency waits: version 1 would do"))
 		}
 		return
 	}
 	r.PendingSwitch = make(map[Algorithm]PendingSwitch, count)
 	last := Algorithm(0)
 	for range count {
-		a := Algorithm(d.byte())
+		a := Algorithm(d.readByte())
 		if a <= last {
-			d.fail(errors.New("algorithms are not in order"))
+			d.setError(errors.New("algorithms are not in order"))
 			return
 		}
-		wish := PendingSwitch{OldKeyAction: OldKeyAction(d.byte())}
-		flags := d.byte()
-		if flags&^(isStoreLeaked|isPlanned|isDrill) != 0 {
-			d.fail(fmt.Errorf("wish flags %#x", flags))
+		pending := PendingSwitch{OldKeyAction: OldKeyAction(d.readByte())}
+		flags := d.readByte()
+		if flags&^(flagStoreLeaked|flagPlanned|flagDrill) != 0 {
+			d.setError(fmt.Errorf("wish flags %#x", flags))
 		}
-		wish.StoreCompromised, wish.Planned, wish.Drill = flags&isStoreLeaked != 0, flags&isPlanned != 0, flags&isDrill != 0
-		wish.KeyID, wish.CacheDeadline = d.uint32(), d.varint()
-		r.PendingSwitch[a] = wish
+		pending.StoreCompromised, pending.Planned, pending.Drill = flags&flagStoreLeaked != 0, flags&flagPlanned != 0, flags&flagDrill != 0
+		pending.KeyID, pending.CacheDeadline = d.readUint32(), d.readVarint()
+		r.PendingSwitch[a] = pending
 		last = a
 	}
 }
 
-func (d *ringDecoder) fail(err error) {
+func (d *ringDecoder) setError(err error) {
 	if d.err == nil {
 		d.err = err
 	}
 }
 
-func (d *ringDecoder) byte() byte {
+func (d *ringDecoder) readByte() byte {
 	if d.err != nil || d.rest == "" {
-		d.fail(errors.New("cut short"))
+		d.setError(errors.New("cut short"))
 		return 0
 	}
 	b := d.rest[0]
@@ -213,54 +213,54 @@ func (d *ringDecoder) byte() byte {
 	return b
 }
 
-func (d *ringDecoder) uvarint() uint64 {
+func (d *ringDecoder) readUvarint() uint64 {
 	var value uint64
 	for shift := 0; ; shift += 7 {
-		b := d.byte()
+		b := d.readByte()
 		if d.err != nil {
 			return 0
 		}
 		if shift == 63 && b > 1 {
-			d.fail(errors.New("number is too long"))
+			d.setError(errors.New("number is too long"))
 			return 0
 		}
 		value |= uint64(b&0x7f) << shift
 		if b < 0x80 {
 			if b == 0 && shift > 0 {
-				d.fail(errors.New("number is not in its shortest form"))
+				d.setError(errors.New("number is not in its shortest form"))
 			}
 			return value
 		}
 	}
 }
 
-func (d *ringDecoder) varint() int64 {
-	u := d.uvarint()
+func (d *ringDecoder) readVarint() int64 {
+	u := d.readUvarint()
 	return int64(u>>1) ^ -int64(u&1)
 }
 
-func (d *ringDecoder) uint32() uint32 {
-	u := d.uvarint()
+func (d *ringDecoder) readUint32() uint32 {
+	u := d.readUvarint()
 	if u > 1<<32-1 {
-		d.fail(fmt.Errorf("number %d is too large", u))
+		d.setError(fmt.Errorf("number %d is too large", u))
 		return 0
 	}
 	return uint32(u)
 }
 
-func (d *ringDecoder) count(most int) int {
-	u := d.uvarint()
-	if u > uint64(most) {
-		d.fail(fmt.Errorf("%d items, at most %d", u, most))
+func (d *ringDecoder) readCount(limit int) int {
+	u := d.readUvarint()
+	if u > uint64(limit) {
+		d.setError(fmt.Errorf("%d items, at most %d", u, limit))
 		return 0
 	}
 	return int(u)
 }
 
-func (d *ringDecoder) string(most int) string {
-	length := d.count(most)
+func (d *ringDecoder) readString(limit int) string {
+	length := d.readCount(limit)
 	if length > len(d.rest) {
-		d.fail(errors.New("cut short"))
+		d.setError(errors.New("cut short"))
 		return ""
 	}
 	s := d.rest[:length]
@@ -269,12 +269,12 @@ func (d *ringDecoder) string(most int) string {
 }
 
 // check refuses a ring that no sequence of steps makes.
-func (r Ring) check() error {
-	var single [Ed25519 + 1][Active + 1]bool
+func (r Ring) validate() error {
+	var seen [Ed25519 + 1][Active + 1]bool
 	for i := range r.Keys {
 		k := &r.Keys[i]
 		switch {
-		case !k.Algorithm.known():
+		case !k.Algorithm.isValid():
 			return fmt.Errorf("key %d: %s is unknown", k.ID, k.Algorithm)
 		case k.Stage < Standby || k.Stage > Revoked:
 			return fmt.Errorf("key %d: %s is unknown", k.ID, k.Stage)
@@ -294,11 +294,11 @@ func (r Ring) check() error {
 		}
 		// In slots, a key can wait for the customer's record beside the standby. And before the first key signs, all wait:
 		// see Reconfirm.
-		if k.isStandby() && r.Mode == UniqueSelectors && r.has(k.Algorithm, Active) || k.Stage == Active {
-			if single[k.Algorithm][k.Stage] {
+		if k.isStandby() && r.Mode == UniqueSelectors && r.hasKey(k.Algorithm, Active) || k.Stage == Active {
+			if seen[k.Algorithm][k.Stage] {
 				return fmt.Errorf("two %s keys of %s", k.Stage, k.Algorithm)
 			}
-			single[k.Algorithm][k.Stage] = true
+			seen[k.Algorithm][k.Stage] = true
 		}
 		if r.Mode == UniqueSelectors {
 			if err := CheckSelector(k.Selector); err != nil {
@@ -307,19 +307,19 @@ func (r Ring) check() error {
 		}
 	}
 	for a := range r.RollbackTarget {
-		if !a.known() {
+		if !a.isValid() {
 			return fmt.Errorf("rolled from: %s is unknown", a)
 		}
 	}
-	for a, wish := range r.PendingSwitch {
-		if !wish.OldKeyAction.known() {
-			return fmt.Errorf("pending switch: %s is unknown", wish.OldKeyAction)
+	for a, pending := range r.PendingSwitch {
+		if !pending.OldKeyAction.isValid() {
+			return fmt.Errorf("pending switch: %s is unknown", pending.OldKeyAction)
 		}
-		k, _ := r.KeyByID(wish.KeyID)
-		signs := k.Stage == Active && r.DeletingSince == 0
-		signed := k.Stage == Retired && r.DeletingSince != 0 && k.RetiredAt == r.DeletingSince
-		if k.Algorithm != a || !signs && !signed {
-			return fmt.Errorf("pending switch: key %d of %s is not active", wish.KeyID, a)
+		k, _ := r.KeyByID(pending.KeyID)
+		isActive := k.Stage == Active && r.DeletingSince == 0
+		wasActiveAtDeletion := k.Stage == Retired && r.DeletingSince != 0 && k.RetiredAt == r.DeletingSince
+		if k.Algorithm != a || !isActive && !wasActiveAtDeletion {
+			return fmt.Errorf("pending switch: key %d of %s is not active", pending.KeyID, a)
 		}
 	}
 	return nil

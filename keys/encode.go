@@ -12,29 +12,29 @@ import (
 // pendingVersion also has Rotation, DroppedUntil, LastGivenOut and PendingSwitch. It is written if a
 // ring has one of them.
 const (
-	ringVersion    = 1
-	pendingVersion = 2
+	ringVersion1 = 1
+	ringVersion2 = 2
 )
 
 // maxNames bounds SlotFreeAt and RemovedAt: three slots of two algorithms, or the selectors removed
 // in reservedFor months. A ring publishes nothing that could pass it.
-const maxNames = 1024
+const maxReservedSelectors = 1024
 
 // Flags of an encoded key: which optional parts follow.
 const (
-	hasConfirmed = 1 << iota
-	hasGap
-	hasActivated
-	hasRetired
-	hasRevoked
-	isPublicOnly
-	isImported
-	hasSwitchBy
-	hasRetiredUntil
-	hasBroughtBy
-	hasSignersHoldUntil
-	isOutdated
-	isCompromised
+	flagConfirmedAt = 1 << iota
+	flagPublishInterval
+	flagActivatedAt
+	flagRetiredAt
+	flagRevokedAt
+	flagPublicOnly
+	flagImported
+	flagRevokeDeadline
+	flagInUseUntil
+	flagActivatedByRotation
+	flagSignerCachedUntil
+	flagRoutinelyRetired
+	flagCompromised
 )
 
 // Append encodes the ring without the payloads of its keys, which DNS holds
@@ -46,36 +46,36 @@ const (
 // Numbers are varints in their shortest form. A key's times are relative to its creation, and that is relative to
 // the previous key's.
 func (r Ring) AppendEncoded(dst []byte) []byte {
-	version := byte(ringVersion)
+	version := byte(ringVersion1)
 	if len(r.PendingSwitch) > 0 || r.BulkRotation != 0 || r.DroppedCachedUntil != 0 || len(r.LastDeliveries) > 0 {
-		version = pendingVersion
+		version = ringVersion2
 	}
 	dst = append(dst, version, byte(r.Mode))
 	dst = binary.AppendUvarint(dst, uint64(r.NextID))
 	dst = binary.AppendVarint(dst, int64(r.Jitter))
 	dst = binary.AppendVarint(dst, r.DeletingSince)
 	dst = binary.AppendUvarint(dst, uint64(len(r.Keys)))
-	var before Key
+	var prev Key
 	for i := range r.Keys {
-		dst = r.Keys[i].append(dst, r.Mode, &before)
-		before = r.Keys[i]
+		dst = r.Keys[i].appendEncoded(dst, r.Mode, &prev)
+		prev = r.Keys[i]
 	}
 	if r.Mode == FixedSlots {
-		dst = appendTimes(dst, r.SlotFreeAt, sameTime)
+		dst = appendTimeMap(dst, r.SlotFreeAt, identityTime)
 	} else {
-		dst = appendTimes(dst, r.RemovedAt, sameTime)
+		dst = appendTimeMap(dst, r.RemovedAt, identityTime)
 	}
 	dst = binary.AppendUvarint(dst, uint64(len(r.RollbackTarget)))
 	for _, a := range slices.Sorted(maps.Keys(r.RollbackTarget)) {
 		dst = append(dst, byte(a))
 		dst = binary.AppendUvarint(dst, uint64(r.RollbackTarget[a]))
 	}
-	if version == ringVersion {
+	if version == ringVersion1 {
 		return dst
 	}
 	dst = binary.AppendUvarint(dst, uint64(r.BulkRotation))
 	dst = binary.AppendVarint(dst, r.DroppedCachedUntil)
-	dst = appendTimes(dst, r.LastDeliveries, LastDelivery.number)
+	dst = appendTimeMap(dst, r.LastDeliveries, LastDelivery.encode)
 	dst = binary.AppendUvarint(dst, uint64(len(r.PendingSwitch)))
 	for _, a := range slices.Sorted(maps.Keys(r.PendingSwitch)) {
 		dst = append(dst, byte(a), byte(r.PendingSwitch[a].OldKeyAction), r.PendingSwitch[a].flags())
@@ -87,76 +87,76 @@ func (r Ring) AppendEncoded(dst []byte) []byte {
 
 // Flags of an encoded wish.
 const (
-	isStoreLeaked = 1 << iota
-	isPlanned
-	isDrill
+	flagStoreLeaked = 1 << iota
+	flagPlanned
+	flagDrill
 )
 
-func (u PendingSwitch) flags() (flags byte) {
-	if u.StoreCompromised {
-		flags |= isStoreLeaked
+func (s PendingSwitch) flags() (flags byte) {
+	if s.StoreCompromised {
+		flags |= flagStoreLeaked
 	}
-	if u.Planned {
-		flags |= isPlanned
+	if s.Planned {
+		flags |= flagPlanned
 	}
-	if u.Drill {
-		flags |= isDrill
+	if s.Drill {
+		flags |= flagDrill
 	}
 	return flags
 }
 
 // appendTimes writes what a map says of names, each as the number that number gives.
-func appendTimes[V any](dst []byte, times map[string]V, number func(V) int64) []byte {
+func appendTimeMap[V any](dst []byte, times map[string]V, toInt func(V) int64) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(times)))
 	for _, name := range slices.Sorted(maps.Keys(times)) {
-		dst = binary.AppendVarint(appendString(dst, name), number(times[name]))
+		dst = binary.AppendVarint(appendString(dst, name), toInt(times[name]))
 	}
 	return dst
 }
 
-func sameTime(at int64) int64 { return at }
+func identityTime(at int64) int64 { return at }
 
 // number is the time, negative unless it is confirmed.
-func (g LastDelivery) number() int64 {
-	if g.Confirmed {
-		return g.At
+func (d LastDelivery) encode() int64 {
+	if d.Confirmed {
+		return d.At
 	}
-	return -g.At
+	return -d.At
 }
 
-func givenOut(number int64) LastDelivery { return LastDelivery{max(number, -number), number >= 0} }
+func decodeLastDelivery(n int64) LastDelivery { return LastDelivery{max(n, -n), n >= 0} }
 
 func appendString[T string | []byte](dst []byte, s T) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(s)))
 	return append(dst, s...)
 }
 
-func (k *Key) append(dst []byte, mode SelectorMode, before *Key) []byte {
+func (k *Key) appendEncoded(dst []byte, mode SelectorMode, prev *Key) []byte {
 	var flags uint16
-	for _, part := range k.parts() {
-		if *part.value != 0 {
-			flags |= part.flag
+	for _, field := range k.optionalFields() {
+		if *field.value != 0 {
+			flags |= field.flag
 		}
 	}
 	if k.PublicOnly {
-		flags |= isPublicOnly
+		flags |= flagPublicOnly
 	}
 	if k.Imported {
-		flags |= isImported
+		flags |= flagImported
 	}
 	if k.RoutinelyRetired {
-		flags |= isOutdated
+		flags |= flagRoutinelyRetired
 	}
 	if k.Compromised {
-		flags |= isCompromised
+		flags |= flagCompromised
 	}
 	dst = binary.AppendUvarint(dst, uint64(flags))
 	dst = append(dst, byte(k.Algorithm), byte(k.Stage))
-	dst = binary.AppendUvarint(dst, uint64(k.ID-before.ID))
-	dst = binary.AppendVarint(dst, k.CreatedAt-before.CreatedAt)
-	for _, part := range k.parts() {
-		if *part.value != 0 {
-			dst = binary.AppendVarint(dst, *part.value-part.base)
+	dst = binary.AppendUvarint(dst, uint64(k.ID-prev.ID))
+	dst = binary.AppendVarint(dst, k.CreatedAt-prev.CreatedAt)
+	for _, field := range k.optionalFields() {
+		if *field.value != 0 {
+			dst = binary.AppendVarint(dst, *field.value-field.base)
 		}
 	}
 	if mode == FixedSlots {
@@ -167,23 +167,23 @@ func (k *Key) append(dst []byte, mode SelectorMode, before *Key) []byte {
 	return appendString(dst, k.Sealed)
 }
 
-type keyPart struct {
+type optionalKeyField struct {
 	flag  uint16
 	value *int64
 	base  int64
 }
 
 // parts are the optional numbers of a key, in the order in which they are encoded.
-func (k *Key) parts() [9]keyPart {
-	return [9]keyPart{
-		{hasConfirmed, &k.ConfirmedAt, k.CreatedAt},
-		{hasGap, &k.PublishInterval, 0},
-		{hasActivated, &k.ActivatedAt, k.CreatedAt},
-		{hasRetired, &k.RetiredAt, k.CreatedAt},
-		{hasRevoked, &k.RevokedAt, k.CreatedAt},
-		{hasSwitchBy, &k.RevokeDeadline, k.CreatedAt},
-		{hasRetiredUntil, &k.InUseUntil, k.CreatedAt},
-		{hasBroughtBy, &k.ActivatedByRotation, 0},
-		{hasSignersHoldUntil, &k.SignerCachedUntil, k.CreatedAt},
+func (k *Key) optionalFields() [9]optionalKeyField {
+	return [9]optionalKeyField{
+		{flagConfirmedAt, &k.ConfirmedAt, k.CreatedAt},
+		{flagPublishInterval, &k.PublishInterval, 0},
+		{flagActivatedAt, &k.ActivatedAt, k.CreatedAt},
+		{flagRetiredAt, &k.RetiredAt, k.CreatedAt},
+		{flagRevokedAt, &k.RevokedAt, k.CreatedAt},
+		{flagRevokeDeadline, &k.RevokeDeadline, k.CreatedAt},
+		{flagInUseUntil, &k.InUseUntil, k.CreatedAt},
+		{flagActivatedByRotation, &k.ActivatedByRotation, 0},
+		{flagSignerCachedUntil, &k.SignerCachedUntil, k.CreatedAt},
 	}
 }

@@ -10,29 +10,29 @@ import (
 	"testing"
 )
 
-func TestEncodedRingDecodesToTheSameRing(t *testing.T) {
+func TestRingEncodingRoundTrip(t *testing.T) {
 	for _, mode := range []SelectorMode{UniqueSelectors, FixedSlots} {
 		r := testRing(t, mode)
 		encoded := r.AppendEncoded(nil)
-		again, err := DecodeRing(string(encoded), payloads(r))
+		decoded, err := DecodeRing(string(encoded), payloadLookup(r))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !reflect.DeepEqual(r, again) {
-			t.Errorf("%s: %+v became %+v", mode, r, again)
+		if !reflect.DeepEqual(r, decoded) {
+			t.Errorf("%s: %+v became %+v", mode, r, decoded)
 		}
 	}
 }
 
 func TestEncodedRingIsSmall(t *testing.T) {
-	for mode, most := range map[SelectorMode]int{UniqueSelectors: 88, FixedSlots: 48} {
+	for mode, limit := range map[SelectorMode]int{UniqueSelectors: 88, FixedSlots: 48} {
 		r := testRing(t, mode)
 		length := len(r.AppendEncoded(nil))
 		for _, k := range r.Keys {
 			length -= len(k.Sealed)
 		}
-		if length > most {
-			t.Errorf("%s: four keys take %d bytes besides the sealed keys, want at most %d", mode, length, most)
+		if length > limit {
+			t.Errorf("%s: four keys take %d bytes besides the sealed keys, want at most %d", mode, length, limit)
 		}
 	}
 }
@@ -53,103 +53,103 @@ func TestEqualRingsEncodeToEqualBytes(t *testing.T) {
 }
 
 // What no sequence of steps makes is not read: snapshots have rings.
-func TestRingsThatNoStepsMakeAreNotRead(t *testing.T) {
+func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 	p := DefaultPolicy()
-	plain := stepped(t, readyPair(t, UniqueSelectors), someTime+10_000, Step{Kind: StepActivate, KeyID: 2})
-	if _, err := DecodeRing(string(plain.AppendEncoded(nil)), payloads(plain)); err != nil {
+	valid := mustApplySteps(t, ringWithConfirmedStandby(t, UniqueSelectors), testTime+10_000, Step{Kind: StepActivate, KeyID: 2})
+	if _, err := DecodeRing(string(valid.AppendEncoded(nil)), payloadLookup(valid)); err != nil {
 		t.Fatal(err)
 	}
-	for name, c := range map[string]struct {
-		change func(*Ring)
-		says   string
+	for name, tt := range map[string]struct {
+		change  func(*Ring)
+		wantErr string
 	}{
 		"an ID that is to come":           {func(r *Ring) { r.NextID = 2 }, "next ID"},
 		"the same ID twice":               {func(r *Ring) { r.Keys[1].ID = 1 }, "do not rise"},
 		"two active keys":                 {func(r *Ring) { r.Keys[0].Stage, r.Keys[0].RoutinelyRetired = Active, false }, "two active"},
 		"the same selector twice":         {func(r *Ring) { r.Keys[1].Selector = "s1" }, "same selector"},
-		"a deadline of an active":         {func(r *Ring) { r.Keys[1].RevokeDeadline = someTime }, "stays retired"},
-		"key usage against an active":     {func(r *Ring) { r.Keys[1].InUseUntil = someTime + 20_000 }, "stays retired"},
+		"a deadline of an active":         {func(r *Ring) { r.Keys[1].RevokeDeadline = testTime }, "stays retired"},
+		"key usage against an active":     {func(r *Ring) { r.Keys[1].InUseUntil = testTime + 20_000 }, "stays retired"},
 		"an active key that was replaced": {func(r *Ring) { r.Keys[1].RoutinelyRetired = true }, "replaced"},
 		"a sealed public-only key":        {func(r *Ring) { r.Keys[0].PublicOnly = true }, "public-only"},
 		"a wish while leaving": {func(r *Ring) {
-			r.PendingSwitch, r.DeletingSince = map[Algorithm]PendingSwitch{RSA2048: {KeyID: 2, OldKeyAction: ActionRetire}}, someTime
+			r.PendingSwitch, r.DeletingSince = map[Algorithm]PendingSwitch{RSA2048: {KeyID: 2, OldKeyAction: ActionRetire}}, testTime
 		}, "not active"},
 		"a wish for another key": {func(r *Ring) {
 			r.PendingSwitch = map[Algorithm]PendingSwitch{RSA2048: {KeyID: 1, OldKeyAction: ActionRetire}}
 		}, "not active"},
 	} {
-		r := plain.clone()
+		r := valid.clone()
 		r.Keys = slices.Clone(r.Keys)
-		c.change(&r)
-		if _, err := DecodeRing(string(r.AppendEncoded(nil)), payloads(plain)); err == nil || !strings.Contains(err.Error(), c.says) {
-			t.Errorf("%s: %v, want …%s…", name, err, c.says)
+		tt.change(&r)
+		if _, err := DecodeRing(string(r.AppendEncoded(nil)), payloadLookup(valid)); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("%s: %v, want …%s…", name, err, tt.wantErr)
 		}
 	}
-	active, err := NewRing(UniqueSelectors, 0, someTime, []Material{testMaterial(1, RSA2048, "s1")}, nil)
+	active, err := NewRing(UniqueSelectors, 0, testTime, []Material{testMaterial(1, RSA2048, "s1")}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	active.RemovedAt = map[string]int64{"zzza": 1, "zzzb": 1}
 	encoded := string(active.AppendEncoded(nil))
-	const flags, afterCreated = 6, 6 + 4 + 5 // of the only key; see Append
-	if encoded[flags] != hasActivated {
-		t.Fatalf("%x has no key's flags at %d", encoded, flags)
+	const flagsOffset, createdAtEnd = 6, 6 + 4 + 5 // of the only key; see Append
+	if encoded[flagsOffset] != flagActivatedAt {
+		t.Fatalf("%x has no key's flags at %d", encoded, flagsOffset)
 	}
-	for name, c := range map[string]struct{ encoded, says string }{
+	for name, tt := range map[string]struct{ encoded, wantErr string }{
 		"a removed selector twice": {strings.Replace(encoded, "zzzb", "zzza", 1), "not in order"},
-		"an unknown flag":          {encoded[:flags] + string(binary.AppendUvarint(nil, isCompromised<<1|hasActivated)) + encoded[flags+1:], "flags"},
-		"a gap of none":            {encoded[:flags] + string(rune(hasActivated|hasGap)) + encoded[flags+1:afterCreated] + "\x00" + encoded[afterCreated:], "is 0"},
+		"an unknown flag":          {encoded[:flagsOffset] + string(binary.AppendUvarint(nil, flagCompromised<<1|flagActivatedAt)) + encoded[flagsOffset+1:], "flags"},
+		"a gap of none":            {encoded[:flagsOffset] + string(rune(flagActivatedAt|flagPublishInterval)) + encoded[flagsOffset+1:createdAtEnd] + "\x00" + encoded[createdAtEnd:], "is 0"},
 	} {
-		if _, err := DecodeRing(c.encoded, payloads(active)); err == nil || !strings.Contains(err.Error(), c.says) {
-			t.Errorf("%s: %v, want …%s…", name, err, c.says)
+		if _, err := DecodeRing(tt.encoded, payloadLookup(active)); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("%s: %v, want …%s…", name, err, tt.wantErr)
 		}
 	}
 	// The last IDs and names that a ring has room for.
-	last := plain.clone()
+	last := valid.clone()
 	last.NextID = 1<<32 - 1
 	m := testMaterial(1<<32-1, RSA2048, "s9")
-	if _, err := last.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, someTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "used up") {
+	if _, err := last.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "used up") {
 		t.Errorf("%v", err)
 	}
-	full := plain.clone()
-	for i := range maxNames - len(full.Keys) {
+	full := valid.clone()
+	for i := range maxReservedSelectors - len(full.Keys) {
 		full.RemovedAt["f"+big.NewInt(int64(i)).String()] = 1
 	}
 	m = testMaterial(3, RSA2048, "s9")
-	if _, err := full.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, someTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "wait a month") {
+	if _, err := full.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "wait a month") {
 		t.Errorf("%v", err)
 	}
 	delete(full.RemovedAt, "f0")
-	if _, err := full.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, someTime+20_000, p, &m); err != nil {
+	if _, err := full.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime+20_000, p, &m); err != nil {
 		t.Error(err)
 	}
 }
 
 // TestRingWithAnEmergencyIsReadOnlyInItsOneForm: version 2 where one waits, 1 otherwise.
-func TestRingWithAnEmergencyIsReadOnlyInItsOneForm(t *testing.T) {
-	r, err := NewRing(UniqueSelectors, 0, someTime, []Material{testMaterial(1, RSA2048, "s1"), testMaterial(2, Ed25519, "s2")}, nil)
+func TestVersion2EncodingIsCanonical(t *testing.T) {
+	r, err := NewRing(UniqueSelectors, 0, testTime, []Material{testMaterial(1, RSA2048, "s1"), testMaterial(2, Ed25519, "s2")}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	calm := string(r.AppendEncoded(nil))
+	v1 := string(r.AppendEncoded(nil))
 	for _, a := range []Algorithm{Ed25519, RSA2048} {
-		if r, err = r.RotateEmergency(a, 0, ActionRevoke, someTime, DefaultPolicy()); err != nil {
+		if r, err = r.RotateEmergency(a, 0, ActionRevoke, testTime, DefaultPolicy()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	waiting := string(r.AppendEncoded(nil))
-	if calm[0] != ringVersion || waiting[0] != pendingVersion {
-		t.Fatalf("versions %d and %d", calm[0], waiting[0])
+	v2 := string(r.AppendEncoded(nil))
+	if v1[0] != ringVersion1 || v2[0] != ringVersion2 {
+		t.Fatalf("versions %d and %d", v1[0], v2[0])
 	}
-	again, err := DecodeRing(waiting, payloads(r))
-	if err != nil || again.PendingSwitch[RSA2048] != (PendingSwitch{KeyID: 1, OldKeyAction: ActionRevoke}) || again.PendingSwitch[Ed25519] != (PendingSwitch{KeyID: 2, OldKeyAction: ActionRevoke}) {
-		t.Fatalf("%+v, %v", again.PendingSwitch, err)
+	decoded, err := DecodeRing(v2, payloadLookup(r))
+	if err != nil || decoded.PendingSwitch[RSA2048] != (PendingSwitch{KeyID: 1, OldKeyAction: ActionRevoke}) || decoded.PendingSwitch[Ed25519] != (PendingSwitch{KeyID: 2, OldKeyAction: ActionRevoke}) {
+		t.Fatalf("%+v, %v", decoded.PendingSwitch, err)
 	}
-	body := waiting[1 : len(waiting)-13] // without slots and the list of two
-	for what, c := range map[string]struct{ encoded, says string }{
+	body := v2[1 : len(v2)-13] // without slots and the list of two
+	for name, tt := range map[string]struct{ encoded, wantErr string }{
 		"none":               {"\x02" + body + "\x00\x00\x00", "version 1"},
 		"three":              {"\x02" + body + "\x00\x00\x03", "3 items"},
-		"behind version 1":   {"\x01" + waiting[1:], "too many"},
+		"behind version 1":   {"\x01" + v2[1:], "too many"},
 		"no such action":     {"\x02" + body + "\x00\x00\x01\x01\x04\x00\x01\x00", "action 4"},
 		"no such flag":       {"\x02" + body + "\x00\x00\x01\x01\x01\x08\x01\x00", "flags"},
 		"no such algorithm":  {"\x02" + body + "\x00\x00\x01\x07\x01\x00\x01\x00", "not active"},
@@ -158,10 +158,10 @@ func TestRingWithAnEmergencyIsReadOnlyInItsOneForm(t *testing.T) {
 		"twice":              {"\x02" + body + "\x00\x00\x02\x01\x01\x00\x01\x00\x01\x01\x00\x01\x00", "order"},
 		"part of a rotation": {"\x02" + body + "\x07\x00\x00\x01", "too many"},
 		"slots handed out":   {"\x02" + body + "\x00\x01\x02k1\x02\x00", "has none"},
-		"cut short":          {waiting[:len(waiting)-1], "cut short"},
+		"cut short":          {v2[:len(v2)-1], "cut short"},
 	} {
-		if _, err := DecodeRing(c.encoded, payloads(r)); err == nil || !strings.Contains(err.Error(), c.says) {
-			t.Errorf("%s: %v, want …%s…", what, err, c.says)
+		if _, err := DecodeRing(tt.encoded, payloadLookup(r)); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("%s: %v, want …%s…", name, err, tt.wantErr)
 		}
 	}
 }

@@ -28,7 +28,7 @@ type Exposure struct {
 }
 
 // stepMargin is how many seconds [Exposure.Until] allows the leader for a step that is due.
-const stepMargin = 60
+const stepDelayMargin = 60
 
 // Exposures returns the compromised keys whose signatures may verify at the given time.
 func (r Ring) Exposures(at int64, p Policy) []Exposure {
@@ -37,7 +37,7 @@ func (r Ring) Exposures(at int64, p Policy) []Exposure {
 		if !r.Keys[i].Compromised {
 			continue
 		}
-		if e := r.exposure(&r.Keys[i], at, p); e.Kind != ExposureCached || at < e.Until {
+		if e := r.exposureOf(&r.Keys[i], at, p); e.Kind != ExposureCached || at < e.Until {
 			list = append(list, e)
 		}
 	}
@@ -47,10 +47,10 @@ func (r Ring) Exposures(at int64, p Policy) []Exposure {
 	return list
 }
 
-func (r Ring) exposure(k *Key, at int64, p Policy) Exposure {
+func (r Ring) exposureOf(k *Key, at int64, p Policy) Exposure {
 	e := Exposure{Key: *k, Kind: ExposurePublished}
 	switch {
-	case r.pasted(k):
+	case r.isTXTKey(k):
 		e.Kind = ExposureTXTKey
 		return e
 	case k.Stage == Active:
@@ -58,14 +58,14 @@ func (r Ring) exposure(k *Key, at int64, p Policy) Exposure {
 	case k.Stage == Revoked:
 		e.Kind = ExposureCached
 	}
-	if revoked := r.revokedBy(k, at, p); revoked != 0 {
-		e.Until = r.cachedUntil(k, revoked)
+	if revokedAt := r.latestRevocationAt(k, at, p); revokedAt != 0 {
+		e.Until = r.cachedUntil(k, revokedAt)
 	}
 	return e
 }
 
 // revokedBy returns the latest time of k's revocation, or 0 if that is not known at the given time.
-func (r Ring) revokedBy(k *Key, at int64, p Policy) int64 {
+func (r Ring) latestRevocationAt(k *Key, at int64, p Policy) int64 {
 	switch k.Stage {
 	case Revoked:
 		return k.RevokedAt
@@ -73,35 +73,35 @@ func (r Ring) revokedBy(k *Key, at int64, p Policy) int64 {
 		due := k.RevokeDeadline
 		if due == 0 {
 			// Queries postpone the revocation up to RetireMax, and an attacker's mail causes queries.
-			due = max(r.revokeAt(k, p), retiredFrom(k, p)+seconds(p.MaxRetireInterval))
+			due = max(r.revocationDueAt(k, p), lastSignatureAt(k, p)+seconds(p.MaxRetireInterval))
 		}
-		if at <= due+stepMargin {
-			return due + stepMargin
+		if at <= due+stepDelayMargin {
+			return due + stepDelayMargin
 		}
 	case Active:
-		i := r.standby(k.Algorithm)
-		if i < 0 || !r.PendingSwitch[k.Algorithm].IsEmergency() || r.inPlace(k.Algorithm) >= 0 {
+		i := r.standbyIndex(k.Algorithm)
+		if i < 0 || !r.PendingSwitch[k.Algorithm].IsEmergency() || r.keyToReplaceInPlace(k.Algorithm) >= 0 {
 			return 0
 		}
-		if due := r.readyAt(&r.Keys[i]); due != 0 && at <= due+stepMargin {
-			next := r.replace(i, due+stepMargin, p)
-			return next.revokedBy(&next.Keys[next.index(k.ID)], at, p)
+		if due := r.readyAt(&r.Keys[i]); due != 0 && at <= due+stepDelayMargin {
+			next := r.switchKey(i, due+stepDelayMargin, p)
+			return next.latestRevocationAt(&next.Keys[next.keyIndex(k.ID)], at, p)
 		}
 	}
 	return 0
 }
 
 // cachedUntil returns when the last cache drops k if authd stops serving it at the given time.
-func (r *Ring) cachedUntil(k *Key, withdrawn int64) int64 {
+func (r *Ring) cachedUntil(k *Key, withdrawnAt int64) int64 {
 	if r.Mode == FixedSlots {
 		// The customer may have deleted a pasted copy, which has a TTL of its own.
-		return max(withdrawn+TTLLong, r.seen(k.Algorithm, k.Slot).CacheClearAt)
+		return max(withdrawnAt+TTLLong, r.observedRecord(k.Algorithm, k.Slot).CacheClearAt)
 	}
-	return withdrawn + TTLLong
+	return withdrawnAt + TTLLong
 }
 
 // dropping returns the value of DroppedUntil after k leaves the ring at the given time.
-func (r *Ring) dropping(k *Key, at int64) int64 {
+func (r *Ring) cachedUntilAfterDrop(k *Key, at int64) int64 {
 	until := r.DroppedCachedUntil
 	switch {
 	case k.Compromised && k.Stage == Revoked:
@@ -120,7 +120,7 @@ func (r *Ring) dropping(k *Key, at int64) int64 {
 // leaked, all private keys that existed. In a domain that had left, the last keys to sign count as
 // signing. MarkCompromised changes no stage and schedules no step.
 func (r Ring) MarkCompromised(at int64, storeLeaked bool) Ring {
-	return r.marked(func(k *Key) bool {
+	return r.markCompromisedFunc(func(k *Key) bool {
 		if storeLeaked && !k.PublicOnly && k.CreatedAt <= at {
 			return true
 		}
@@ -133,11 +133,11 @@ func (r Ring) MarkCompromised(at int64, storeLeaked bool) Ring {
 
 // MarkKeyCompromised returns the ring with the given key, if it exists, marked as compromised.
 func (r Ring) MarkKeyCompromised(id uint32) Ring {
-	return r.marked(func(k *Key) bool { return k.ID == id })
+	return r.markCompromisedFunc(func(k *Key) bool { return k.ID == id })
 }
 
 // marked returns the ring with all keys that match marked as compromised.
-func (r Ring) marked(match func(*Key) bool) Ring {
+func (r Ring) markCompromisedFunc(match func(*Key) bool) Ring {
 	r.Keys = slices.Clone(r.Keys)
 	for i := range r.Keys {
 		if k := &r.Keys[i]; match(k) {
@@ -149,17 +149,17 @@ func (r Ring) marked(match func(*Key) bool) Ring {
 
 // keepCompromised copies to r, the ring of a backup, what the present ring knows about compromised
 // keys. It modifies r's keys in place.
-func (r *Ring) keepCompromised(present Ring, at int64) {
-	r.DroppedCachedUntil = max(r.DroppedCachedUntil, present.DroppedCachedUntil)
-	for i := range present.Keys {
-		k := &present.Keys[i]
+func (r *Ring) copyCompromisedFrom(current Ring, at int64) {
+	r.DroppedCachedUntil = max(r.DroppedCachedUntil, current.DroppedCachedUntil)
+	for i := range current.Keys {
+		k := &current.Keys[i]
 		if !k.Compromised {
 			continue
 		}
 		// A revoked key has no payload to compare, and an earlier restore may have reused its ID.
-		if j := r.index(k.ID); j >= 0 && (r.publishes(k) || r.Keys[j].CreatedAt == k.CreatedAt) {
+		if j := r.keyIndex(k.ID); j >= 0 && (r.publishes(k) || r.Keys[j].CreatedAt == k.CreatedAt) {
 			r.Keys[j].Compromised = true
 		}
-		r.DroppedCachedUntil = max(r.DroppedCachedUntil, present.dropping(k, at))
+		r.DroppedCachedUntil = max(r.DroppedCachedUntil, current.cachedUntilAfterDrop(k, at))
 	}
 }

@@ -7,16 +7,16 @@ import (
 
 // FuzzDecodeRing: what is read encodes to the same bytes, and nothing panics.
 func FuzzDecodeRing(f *testing.F) {
-	answers := func(selector string) string { return "v=DKIM1; k=rsa; p=key" + selector }
+	payload := func(selector string) string { return "v=DKIM1; k=rsa; p=key" + selector }
 	f.Fuzz(func(t *testing.T, encoded string) {
-		r, err := DecodeRing(encoded, answers)
+		r, err := DecodeRing(encoded, payload)
 		if err != nil {
 			return
 		}
 		if again := r.AppendEncoded(nil); string(again) != encoded {
 			t.Fatalf("%x is read and encodes to %x", encoded, again)
 		}
-		if len(r.Keys) > 2*MaxKeys || len(r.SlotFreeAt)+len(r.RemovedAt) > maxNames {
+		if len(r.Keys) > 2*MaxKeys || len(r.SlotFreeAt)+len(r.RemovedAt) > maxReservedSelectors {
 			t.Fatalf("%d keys, %d freed names", len(r.Keys), len(r.SlotFreeAt)+len(r.RemovedAt))
 		}
 		// Whatever was read can be used.
@@ -30,7 +30,7 @@ func FuzzDecodeRing(f *testing.F) {
 			}
 			_, _ = r.ApplyStep(planned.Step, planned.Due, policy, material)
 		}
-		r.BeginDeletion(someTime, DefaultPolicy())
+		r.BeginDeletion(testTime, DefaultPolicy())
 	})
 }
 

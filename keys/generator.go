@@ -59,33 +59,33 @@ const DefaultBufferedPairs = 64
 const (
 	// A child that dies is started again after firstPause, and twice as long each
 	// time that it dies without having made a pair.
-	firstPause = 100 * time.Millisecond
-	maxPause   = 30 * time.Second
+	minRestartBackoff = 100 * time.Millisecond
+	maxRestartBackoff = 30 * time.Second
 
 	// generatorSilence is longer than any pair takes, on a machine that is busy with
 	// everything else.
-	generatorSilence = 30 * time.Second
+	generatorStallTimeout = 30 * time.Second
 
 	// If other programs have all processors, the child makes no pair for hours. Then this process keeps enoughPairs ready, so that customers
 	// can be added: it makes one after each childPatience, and so takes a twentieth of one processor from DNS answers.
-	childPatience = time.Second
-	enoughPairs   = 8
+	fallbackInterval = time.Second
+	minReadyPairs    = 8
 )
 
 // Generator is a Source whose pairs a child process makes at nice 19, because
 // goroutines have no priority. The child is started again when it dies. Safe for concurrent use.
 type Generator struct {
 	config GeneratorConfig
-	stock  chan *Pair
+	pairs  chan *Pair
 	cancel context.CancelFunc
 	done   chan struct{} // closed when the child is gone for good
 
-	mu      sync.Mutex    // guards what follows; taken by what keeps the child running and by Take
-	lastErr error         // why the last child ended; nil since the next has made a pair
-	last    time.Time     // of the last pair stocked, or of the start
-	made    uint64        // pairs, by all children and by this process
-	full    bool          // a pair waits for room: none needs to be made
-	silence time.Duration // generatorSilence; tests set it shorter
+	mu           sync.Mutex    // guards what follows; taken by what keeps the child running and by Take
+	lastErr      error         // why the last child ended; nil since the next has made a pair
+	lastPairAt   time.Time     // of the last pair stocked, or of the start
+	numGenerated uint64        // pairs, by all children and by this process
+	bufferFull   bool          // a pair waits for room: none needs to be made
+	stallTimeout time.Duration // generatorSilence; tests set it shorter
 }
 
 // errGeneratorClosed is why a closed key generator gives nothing.
@@ -106,54 +106,54 @@ func StartGenerator(c GeneratorConfig) (*Generator, error) {
 		return nil, fmt.Errorf("starting key generator: %w", err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	m := &Generator{
+	g := &Generator{
 		config: c, cancel: cancel,
-		done: make(chan struct{}), silence: generatorSilence,
-		stock: make(chan *Pair, c.BufferedPairs),
-		last:  time.Now(),
+		done: make(chan struct{}), stallTimeout: generatorStallTimeout,
+		pairs:      make(chan *Pair, c.BufferedPairs),
+		lastPairAt: time.Now(),
 	}
-	go m.keep(ctx)
-	go m.help(ctx)
-	return m, nil
+	go g.superviseChild(ctx)
+	go g.generateFallback(ctx)
+	return g, nil
 }
 
 // Take implements Source. Ed25519 pairs are made on the spot.
-func (m *Generator) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
+func (g *Generator) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
 	if a != RSA2048 {
-		return fresh(a)
+		return generateTestedPair(a)
 	}
-	if p, ok := m.takeReady(); ok { // even if ctx is done
+	if p, ok := g.tryTakePair(); ok { // even if ctx is done
 		return p, nil
 	}
 	select {
-	case p := <-m.stock:
+	case p := <-g.pairs:
 		return p, nil
-	case <-m.done:
+	case <-g.done:
 		return nil, fmt.Errorf("taking key pair: %w", errGeneratorClosed)
 	case <-ctx.Done():
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.lastErr != nil {
-		return nil, fmt.Errorf("taking key pair: %w (the key generator's child: %w)", ctx.Err(), m.lastErr)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.lastErr != nil {
+		return nil, fmt.Errorf("taking key pair: %w (the key generator's child: %w)", ctx.Err(), g.lastErr)
 	}
 	return nil, fmt.Errorf("taking key pair: the key generator has none ready: %w", ctx.Err())
 }
 
 // TakeNow implements [UrgentSource].
-func (m *Generator) TakePairNow(a Algorithm) (*Pair, error) {
+func (g *Generator) TakePairNow(a Algorithm) (*Pair, error) {
 	if a == RSA2048 {
-		if p, ok := m.takeReady(); ok {
+		if p, ok := g.tryTakePair(); ok {
 			return p, nil
 		}
 	}
-	return fresh(a)
+	return generateTestedPair(a)
 }
 
 var _ UrgentPairSource = (*Generator)(nil)
 
 // fresh makes a checked pair in this process.
-func fresh(a Algorithm) (*Pair, error) {
+func generateTestedPair(a Algorithm) (*Pair, error) {
 	p, err := Generate(rand.Reader, a)
 	if err != nil {
 		return nil, err
@@ -165,9 +165,9 @@ func fresh(a Algorithm) (*Pair, error) {
 }
 
 // takeReady gives a pair if one is ready, without waiting.
-func (m *Generator) takeReady() (*Pair, bool) {
+func (g *Generator) tryTakePair() (*Pair, bool) {
 	select {
-	case p := <-m.stock:
+	case p := <-g.pairs:
 		return p, true
 	default:
 		return nil, false
@@ -175,120 +175,120 @@ func (m *Generator) takeReady() (*Pair, bool) {
 }
 
 // Ready implements Source.
-func (m *Generator) NumReady() int { return len(m.stock) }
+func (g *Generator) NumReady() int { return len(g.pairs) }
 
 // Fault implements Faulty.
-func (m *Generator) Fault() error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
+func (g *Generator) Fault() error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
 	switch {
-	case m.lastErr != nil:
-		return fmt.Errorf("the key generator's child ended: %w", m.lastErr)
-	case !m.full && m.NumReady() < min(enoughPairs, cap(m.stock)) && time.Since(m.last) > m.silence:
-		return fmt.Errorf("the key generator's child has made nothing for %s", time.Since(m.last).Round(time.Second))
+	case g.lastErr != nil:
+		return fmt.Errorf("the key generator's child ended: %w", g.lastErr)
+	case !g.bufferFull && g.NumReady() < min(minReadyPairs, cap(g.pairs)) && time.Since(g.lastPairAt) > g.stallTimeout:
+		return fmt.Errorf("the key generator's child has made nothing for %s", time.Since(g.lastPairAt).Round(time.Second))
 	}
 	return nil
 }
 
 // Close ends the child and waits for it. Pairs still in stock are forgotten.
-func (m *Generator) Close() error {
-	m.cancel()
-	<-m.done
+func (g *Generator) Close() error {
+	g.cancel()
+	<-g.done
 	return nil
 }
 
 // keep runs one child after the other until the key generator is closed.
-func (m *Generator) keep(ctx context.Context) {
-	defer close(m.done)
-	pause := firstPause
+func (g *Generator) superviseChild(ctx context.Context) {
+	defer close(g.done)
+	backoff := minRestartBackoff
 	for ctx.Err() == nil {
-		made, err := m.runChild(ctx)
+		received, err := g.runChild(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		if made > 0 {
-			pause = firstPause
+		if received > 0 {
+			backoff = minRestartBackoff
 		}
-		m.mu.Lock()
-		m.lastErr = err
-		m.mu.Unlock()
-		m.config.Logger.Warn("key generator ended and is started again", "error", err, "pairs", made, "pause", pause)
+		g.mu.Lock()
+		g.lastErr = err
+		g.mu.Unlock()
+		g.config.Logger.Warn("key generator ended and is started again", "error", err, "pairs", received, "pause", backoff)
 		select {
 		case <-ctx.Done():
-		case <-time.After(pause):
+		case <-time.After(backoff):
 		}
-		pause = min(2*pause, maxPause)
+		backoff = min(2*backoff, maxRestartBackoff)
 	}
 }
 
 // help makes pairs in this process while the child has no processor time.
-func (m *Generator) help(ctx context.Context) {
-	late := time.NewTicker(childPatience)
-	defer late.Stop()
+func (g *Generator) generateFallback(ctx context.Context) {
+	ticker := time.NewTicker(fallbackInterval)
+	defer ticker.Stop()
 	for before := uint64(0); ; {
 		select {
 		case <-ctx.Done():
 			return
-		case <-late.C:
+		case <-ticker.C:
 		}
-		if m.count() == before && m.NumReady() < min(enoughPairs, cap(m.stock)) {
-			if p, err := fresh(RSA2048); err == nil {
+		if g.generatedCount() == before && g.NumReady() < min(minReadyPairs, cap(g.pairs)) {
+			if p, err := generateTestedPair(RSA2048); err == nil {
 				select {
-				case m.stock <- p:
+				case g.pairs <- p:
 				case <-ctx.Done():
 					return
 				}
-				m.mu.Lock()
-				m.made, m.last = m.made+1, time.Now()
-				m.mu.Unlock()
+				g.mu.Lock()
+				g.numGenerated, g.lastPairAt = g.numGenerated+1, time.Now()
+				g.mu.Unlock()
 			}
 		}
-		before = m.count()
+		before = g.generatedCount()
 	}
 }
 
 // runChild starts a child and takes its pairs until it dies.
-func (m *Generator) runChild(ctx context.Context) (made int, err error) {
-	err = runChild(ctx, m.config.Command, func(_ io.Writer, pairs io.Reader) (err error) {
-		made, err = m.stockUp(ctx, pairs)
+func (g *Generator) runChild(ctx context.Context) (received int, err error) {
+	err = runChild(ctx, g.config.Command, func(_ io.Writer, r io.Reader) (err error) {
+		received, err = g.receivePairs(ctx, r)
 		return err
 	})
-	return made, err
+	return received, err
 }
 
 // stockUp moves pairs from the child into the stock. While the stock is full it
 // reads nothing, the pipe fills, and the child waits.
-func (m *Generator) stockUp(ctx context.Context, from io.Reader) (made int, err error) {
-	in := bufio.NewReaderSize(from, maxFrame)
+func (g *Generator) receivePairs(ctx context.Context, r io.Reader) (received int, err error) {
+	in := bufio.NewReaderSize(r, maxFrameSize)
 	for {
 		p, err := readPair(in)
 		if errors.Is(err, io.EOF) {
-			return made, nil
+			return received, nil
 		}
 		if err != nil {
-			return made, fmt.Errorf("reading from key generator: %w", err)
+			return received, fmt.Errorf("reading from key generator: %w", err)
 		}
-		made++
-		m.mu.Lock()
-		m.lastErr, m.full = nil, true
-		m.made++
-		m.mu.Unlock()
+		received++
+		g.mu.Lock()
+		g.lastErr, g.bufferFull = nil, true
+		g.numGenerated++
+		g.mu.Unlock()
 		select {
-		case m.stock <- p:
-			m.mu.Lock()
-			m.last, m.full = time.Now(), false
-			m.mu.Unlock()
+		case g.pairs <- p:
+			g.mu.Lock()
+			g.lastPairAt, g.bufferFull = time.Now(), false
+			g.mu.Unlock()
 		case <-ctx.Done():
-			return made, nil
+			return received, nil
 		}
 	}
 }
 
 // count returns how many pairs have been made for the stock.
-func (m *Generator) count() uint64 {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.made
+func (g *Generator) generatedCount() uint64 {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.numGenerated
 }
 
 // RunGenerator is the child: it writes pairs to standard output until that is
@@ -303,7 +303,7 @@ func RunGenerator(ctx context.Context) error {
 // runGenerator is [RunGenerator] at the caller's priority. It does not wait for the keys in progress
 // when it stops, because finishing them at idle priority can take minutes on a busy host.
 func runGenerator(ctx context.Context) error {
-	if err := narrowPipe(os.Stdout); err != nil {
+	if err := shrinkPipe(os.Stdout); err != nil {
 		return fmt.Errorf("narrowing the key generator's pipe: %w", err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -312,30 +312,30 @@ func runGenerator(ctx context.Context) error {
 		_, _ = io.Copy(io.Discard, os.Stdin) // however it ends, the parent is gone
 		cancel()
 	}()
-	failed := make(chan error, 1)
-	go func() { failed <- generateTo(ctx, os.Stdout) }()
+	errc := make(chan error, 1)
+	go func() { errc <- generateTo(ctx, os.Stdout) }()
 	select {
 	case <-ctx.Done():
 		return nil
-	case err := <-failed:
+	case err := <-errc:
 		return err
 	}
 }
 
 // generateTo writes checked RSA pairs until ctx is done or the writer fails. It uses every CPU,
 // because the leader alone makes the keys that replace a leaked key store.
-func generateTo(ctx context.Context, to io.Writer) error {
+func generateTo(ctx context.Context, w io.Writer) error {
 	var mu sync.Mutex // guards to
 	workers, ctx := errgroup.WithContext(ctx)
 	for range runtime.GOMAXPROCS(0) {
 		workers.Go(func() error {
 			for ctx.Err() == nil {
-				p, err := fresh(RSA2048)
+				p, err := generateTestedPair(RSA2048)
 				if err != nil {
 					return err
 				}
 				mu.Lock()
-				err = writePair(to, p)
+				err = writePair(w, p)
 				mu.Unlock()
 				if err != nil {
 					return fmt.Errorf("handing over key pair: %w", err)

@@ -68,7 +68,7 @@ func forEachThread(f func(tid int) error) error {
 
 // narrowPipe makes a pipe hold a page, so that hardly any pairs wait in it beyond
 // the stock. What is no pipe is left alone.
-func narrowPipe(f *os.File) error {
+func shrinkPipe(f *os.File) error {
 	_, err := unix.FcntlInt(f.Fd(), unix.F_SETPIPE_SZ, os.Getpagesize())
 	if errors.Is(err, unix.EBADF) || errors.Is(err, unix.EINVAL) {
 		return nil
@@ -77,4 +77,4 @@ func narrowPipe(f *os.File) error {
 }
 
 // detach keeps a terminal's Ctrl-C from the child, which its parent ends.
-func detach(child *exec.Cmd) { child.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }
+func setOwnProcessGroup(child *exec.Cmd) { child.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }

@@ -25,13 +25,13 @@ import (
 // its child no environment.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && strings.HasPrefix(os.Args[1], "generator-") {
-		os.Exit(generatorChild(os.Args[1], os.Args[2:]))
+		os.Exit(runTestChild(os.Args[1], os.Args[2:]))
 	}
 	os.Exit(m.Run())
 }
 
-func generatorChild(what string, args []string) int {
-	switch what {
+func runTestChild(mode string, args []string) int {
+	switch mode {
 	case "generator-real": // at normal priority, so that tests do not wait for an idle CPU
 		if err := runGenerator(context.Background()); err != nil {
 			return 1
@@ -45,21 +45,21 @@ func generatorChild(what string, args []string) int {
 			return 1
 		}
 	case "generator-never-signs": // reports that it is ready, and ignores all tasks
-		_ = gob.NewEncoder(os.Stdout).Encode(signed{})
+		_ = gob.NewEncoder(os.Stdout).Encode(signResult{})
 		_, _ = io.Copy(io.Discard, os.Stdin)
 	case "generator-dies": // after saying why
 		os.Stderr.WriteString("no entropy today\n")
 		return 3
 	case "generator-lies": // a pair whose halves do not match
-		p, _ := fresh(RSA2048)
-		other, _ := fresh(RSA2048)
+		p, _ := generateTestedPair(RSA2048)
+		other, _ := generateTestedPair(RSA2048)
 		p.payload = other.payload
 		_ = writePair(os.Stdout, p)
 		_, _ = io.Copy(io.Discard, os.Stdin)
 	case "generator-silent": // lives and makes nothing
 		_, _ = io.Copy(io.Discard, os.Stdin)
 	case "generator-once": // gives one pair and dies
-		p, _ := fresh(RSA2048)
+		p, _ := generateTestedPair(RSA2048)
 		_ = writePair(os.Stdout, p)
 	case "generator-environment": // tells what it was given, on standard error
 		os.Stderr.WriteString(strings.Join(os.Environ(), ","))
@@ -68,14 +68,14 @@ func generatorChild(what string, args []string) int {
 		os.Stdout.Close()
 		time.Sleep(time.Hour) // without cgo, the runtime would end an empty select as a deadlock
 	case "generator-parent": // starts a key generator, tells its child's ID, and waits to be killed
-		m, err := StartGenerator(GeneratorConfig{Command: []string{args[0], "generator-real"}, BufferedPairs: 1, Logger: slog.New(slog.DiscardHandler)})
+		g, err := StartGenerator(GeneratorConfig{Command: []string{args[0], "generator-real"}, BufferedPairs: 1, Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			return 1
 		}
-		if _, err := m.TakePair(context.Background(), RSA2048); err != nil {
+		if _, err := g.TakePair(context.Background(), RSA2048); err != nil {
 			return 1
 		}
-		os.Stdout.WriteString("started " + children() + "\n")
+		os.Stdout.WriteString("started " + childPIDs() + "\n")
 		time.Sleep(time.Hour) // without cgo, the runtime would end an empty select as a deadlock
 	}
 	return 0
@@ -83,7 +83,7 @@ func generatorChild(what string, args []string) int {
 
 // children are the process IDs of this process's children, whichever of its
 // threads started them.
-func children() string {
+func childPIDs() string {
 	var all strings.Builder
 	lists, _ := filepath.Glob("/proc/self/task/*/children")
 	for _, list := range lists {
@@ -93,7 +93,7 @@ func children() string {
 	return all.String()
 }
 
-func self(t *testing.T) string {
+func testExecutable(t *testing.T) string {
 	t.Helper()
 	path, err := os.Executable()
 	if err != nil {
@@ -103,74 +103,74 @@ func self(t *testing.T) string {
 }
 
 // journal is a logger's output that may be read while it is written.
-type journal struct {
-	mu   sync.Mutex // guards text
-	text bytes.Buffer
-	grew chan struct{} // has an item once something was written
+type logBuffer struct {
+	mu      sync.Mutex // guards text
+	text    bytes.Buffer
+	written chan struct{} // has an item once something was written
 }
 
-func newJournal() *journal { return &journal{grew: make(chan struct{}, 1)} }
+func newLogBuffer() *logBuffer { return &logBuffer{written: make(chan struct{}, 1)} }
 
-func (j *journal) Write(b []byte) (int, error) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
+func (lb *logBuffer) Write(b []byte) (int, error) {
+	lb.mu.Lock()
+	defer lb.mu.Unlock()
 	select {
-	case j.grew <- struct{}{}:
+	case lb.written <- struct{}{}:
 	default:
 	}
-	return j.text.Write(b)
+	return lb.text.Write(b)
 }
 
 // ample bounds every wait, generously enough for a busy machine.
-const ample = 5 * time.Minute
+const testTimeout = 5 * time.Minute
 
 // wait waits until the journal says something.
-func (j *journal) wait(t *testing.T, want string) {
+func (lb *logBuffer) waitForText(t *testing.T, want string) {
 	t.Helper()
 	for {
-		j.mu.Lock()
-		text := j.text.String()
-		j.mu.Unlock()
+		lb.mu.Lock()
+		text := lb.text.String()
+		lb.mu.Unlock()
 		if strings.Contains(text, want) {
 			return
 		}
 		select {
-		case <-j.grew:
+		case <-lb.written:
 		case <-t.Context().Done():
 			t.Fatal("the test is over")
-		case <-time.After(ample):
+		case <-time.After(testTimeout):
 			t.Fatalf("the journal does not say %q:\n%s", want, text)
 		}
 	}
 }
 
-func startGenerator(t *testing.T, what string, stock int) (*Generator, *journal) {
+func startGenerator(t *testing.T, mode string, bufferedPairs int) (*Generator, *logBuffer) {
 	t.Helper()
-	log := newJournal()
-	m, err := StartGenerator(GeneratorConfig{Command: []string{self(t), what}, BufferedPairs: stock, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	log := newLogBuffer()
+	g, err := StartGenerator(GeneratorConfig{Command: []string{testExecutable(t), mode}, BufferedPairs: bufferedPairs, Logger: slog.New(slog.NewTextHandler(log, nil))})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := m.Close(); err != nil {
+		if err := g.Close(); err != nil {
 			t.Error(err)
 		}
 	})
-	return m, log
+	return g, log
 }
 
-func soon(t *testing.T) context.Context {
+func timeoutContext(t *testing.T) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), ample)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-func TestGeneratorGivesDistinctPairsThatSign(t *testing.T) {
-	m, _ := startGenerator(t, "generator-real", 2)
+func TestGeneratorYieldsDistinctValidPairs(t *testing.T) {
+	g, _ := startGenerator(t, "generator-real", 2)
 	seen := map[string]bool{}
 	for range 4 {
-		p, err := m.TakePair(soon(t), RSA2048)
+		p, err := g.TakePair(timeoutContext(t), RSA2048)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -182,7 +182,7 @@ func TestGeneratorGivesDistinctPairsThatSign(t *testing.T) {
 		}
 		seen[p.Payload()] = true
 	}
-	p, err := m.TakePair(soon(t), Ed25519)
+	p, err := g.TakePair(timeoutContext(t), Ed25519)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -191,24 +191,24 @@ func TestGeneratorGivesDistinctPairsThatSign(t *testing.T) {
 	}
 }
 
-func TestGeneratorIsStartedAgainWhenItsChildDies(t *testing.T) {
-	m, log := startGenerator(t, "generator-once", 8)
+func TestGeneratorRestartsChild(t *testing.T) {
+	g, log := startGenerator(t, "generator-once", 8)
 	for range 3 { // three children
-		if _, err := m.TakePair(soon(t), RSA2048); err != nil {
+		if _, err := g.TakePair(timeoutContext(t), RSA2048); err != nil {
 			t.Fatal(err)
 		}
 	}
-	log.wait(t, "it ended by itself")
+	log.waitForText(t, "it ended by itself")
 }
 
-func TestGeneratorSaysWhyItsChildDies(t *testing.T) {
-	m, log := startGenerator(t, "generator-dies", 1)
-	log.wait(t, "exit status 3: no entropy today")
-	ctx, cancel := context.WithCancel(soon(t))
+func TestGeneratorReportsChildStderr(t *testing.T) {
+	g, log := startGenerator(t, "generator-dies", 1)
+	log.waitForText(t, "exit status 3: no entropy today")
+	ctx, cancel := context.WithCancel(timeoutContext(t))
 	cancel()
 	var err error
 	for err == nil { // what this process made has gone
-		_, err = m.TakePair(ctx, RSA2048)
+		_, err = g.TakePair(ctx, RSA2048)
 	}
 	if !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "no entropy today") {
 		t.Errorf("%v", err)
@@ -216,40 +216,40 @@ func TestGeneratorSaysWhyItsChildDies(t *testing.T) {
 }
 
 // faulty waits until a key generator says what is wrong, or that nothing is.
-func faulty(t *testing.T, m *Generator, want string) {
+func waitForFault(t *testing.T, g *Generator, want string) {
 	t.Helper()
 	var err error
-	for end := time.Now().Add(ample); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
-		if err = m.Fault(); want == "" && err == nil || want != "" && err != nil && strings.Contains(err.Error(), want) {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
+		if err = g.Fault(); want == "" && err == nil || want != "" && err != nil && strings.Contains(err.Error(), want) {
 			return
 		}
 	}
 	t.Errorf("the fault is %v, want %q", err, want)
 }
 
-func TestGeneratorSaysThatItMakesNothing(t *testing.T) {
-	dead, _ := startGenerator(t, "generator-dies", 1)
-	faulty(t, dead, "no entropy today")
-	silent, _ := startGenerator(t, "generator-silent", 1)
-	if err := silent.Fault(); err != nil {
+func TestGeneratorFaultReportsCrashAndStall(t *testing.T) {
+	crashing, _ := startGenerator(t, "generator-dies", 1)
+	waitForFault(t, crashing, "no entropy today")
+	stalled, _ := startGenerator(t, "generator-silent", 1)
+	if err := stalled.Fault(); err != nil {
 		t.Errorf("before a pair can be there: %v", err)
 	}
-	silent.mu.Lock()
-	silent.silence = time.Millisecond
-	silent.mu.Unlock()
-	faulty(t, silent, "has made nothing")
+	stalled.mu.Lock()
+	stalled.stallTimeout = time.Millisecond
+	stalled.mu.Unlock()
+	waitForFault(t, stalled, "has made nothing")
 	// One whose stock is full makes nothing and is well.
 	full, _ := startGenerator(t, "generator-real", 1)
-	faulty(t, full, "")
-	for end := time.Now().Add(ample); ; time.Sleep(5 * time.Millisecond) {
+	waitForFault(t, full, "")
+	for deadline := time.Now().Add(testTimeout); ; time.Sleep(5 * time.Millisecond) {
 		full.mu.Lock()
-		is := full.full
-		full.silence = time.Nanosecond
+		isFull := full.bufferFull
+		full.stallTimeout = time.Nanosecond
 		full.mu.Unlock()
-		if is {
+		if isFull {
 			break
 		}
-		if time.Now().After(end) {
+		if time.Now().After(deadline) {
 			t.Fatal("the stock does not fill")
 		}
 	}
@@ -259,24 +259,24 @@ func TestGeneratorSaysThatItMakesNothing(t *testing.T) {
 }
 
 // Other programs have all processors, so the child makes nothing. Customers can be added all the same.
-func TestSomePairsAreReadyWithoutTheChild(t *testing.T) {
-	m, _ := startGenerator(t, "generator-silent", 2)
-	for end := time.Now().Add(ample); m.NumReady() < 2; time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("%d pairs are ready, want 2", m.NumReady())
+func TestGeneratorFallsBackWhenChildStalls(t *testing.T) {
+	g, _ := startGenerator(t, "generator-silent", 2)
+	for deadline := time.Now().Add(testTimeout); g.NumReady() < 2; time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("%d pairs are ready, want 2", g.NumReady())
 		}
 	}
-	if p, err := m.TakePair(soon(t), RSA2048); err != nil || p.SelfTest() != nil {
+	if p, err := g.TakePair(timeoutContext(t), RSA2048); err != nil || p.SelfTest() != nil {
 		t.Error(err)
 	}
 }
 
-func TestTakeNowDoesNotWaitForStock(t *testing.T) {
-	m := &Generator{stock: make(chan *Pair, 1)} // nothing refills the stock
-	ready := generate(t, RSA2048)
-	m.stock <- ready
+func TestTakePairNowDoesNotWaitForBuffer(t *testing.T) {
+	g := &Generator{pairs: make(chan *Pair, 1)} // nothing refills the stock
+	ready := mustGenerate(t, RSA2048)
+	g.pairs <- ready
 	for _, wantReady := range []bool{true, false} {
-		p, err := m.TakePairNow(RSA2048)
+		p, err := g.TakePairNow(RSA2048)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -286,39 +286,39 @@ func TestTakeNowDoesNotWaitForStock(t *testing.T) {
 	}
 }
 
-func TestGeneratorTrustsNoPairWhoseHalvesDiffer(t *testing.T) {
-	m, log := startGenerator(t, "generator-lies", 1)
-	log.wait(t, "halves do not match")
-	if p, err := m.TakePair(soon(t), RSA2048); err != nil || p.SelfTest() != nil {
+func TestGeneratorRejectsMismatchedPair(t *testing.T) {
+	g, log := startGenerator(t, "generator-lies", 1)
+	log.waitForText(t, "halves do not match")
+	if p, err := g.TakePair(timeoutContext(t), RSA2048); err != nil || p.SelfTest() != nil {
 		t.Errorf("the pair was given: %v", err)
 	}
 }
 
-func TestGeneratorEndsAChildThatDoesNotGo(t *testing.T) {
+func TestGeneratorKillsHungChild(t *testing.T) {
 	_, log := startGenerator(t, "generator-stubborn", 1)
-	log.wait(t, "signal: killed")
+	log.waitForText(t, "signal: killed")
 }
 
-func TestGeneratorGivesItsChildNoEnvironment(t *testing.T) {
+func TestGeneratorChildInheritsNoEnvironment(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", "secret")
 	_, log := startGenerator(t, "generator-environment", 1)
-	log.wait(t, "exit status 1: GOTRACEBACK=none\"")
+	log.waitForText(t, "exit status 1: GOTRACEBACK=none\"")
 }
 
-func TestClosedGeneratorGivesNothing(t *testing.T) {
-	m, _ := startGenerator(t, "generator-dies", 1)
-	if err := m.Close(); err != nil {
+func TestTakePairFailsAfterClose(t *testing.T) {
+	g, _ := startGenerator(t, "generator-dies", 1)
+	if err := g.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := m.TakePair(soon(t), RSA2048); !errors.Is(err, errGeneratorClosed) {
+	if _, err := g.TakePair(timeoutContext(t), RSA2048); !errors.Is(err, errGeneratorClosed) {
 		t.Errorf("%v", err)
 	}
 }
 
 // generatorProcess is a real child with pipes in the test's hands.
-func generatorProcess(t *testing.T) (in io.WriteCloser, out io.ReadCloser) {
+func startGeneratorProcess(t *testing.T) (in io.WriteCloser, out io.ReadCloser) {
 	t.Helper()
-	child := exec.Command(self(t), "generator-real")
+	child := exec.Command(testExecutable(t), "generator-real")
 	in, err := child.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -397,7 +397,7 @@ func TestChildStartsAtParentPriority(t *testing.T) {
 // waitFor polls until done reports true.
 func waitFor(t *testing.T, what string, done func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(ample); !done(); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); !done(); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("timed out waiting for %s", what)
 		}
@@ -409,7 +409,7 @@ func waitFor(t *testing.T, what string, done func() bool) {
 func waitForChild(t *testing.T) (pid int) {
 	t.Helper()
 	waitFor(t, "a child process", func() bool {
-		id := strings.TrimSpace(children())
+		id := strings.TrimSpace(childPIDs())
 		args, _ := os.ReadFile("/proc/" + id + "/cmdline")
 		pid, _ = strconv.Atoi(id)
 		return pid != 0 && bytes.Contains(args, []byte("\x00generator-"))
@@ -417,8 +417,8 @@ func waitForChild(t *testing.T) (pid int) {
 	return pid
 }
 
-func TestGeneratorChildWaitsForItsReader(t *testing.T) {
-	in, out := generatorProcess(t)
+func TestGeneratorChildShrinksPipeAndStopsAtEOF(t *testing.T) {
+	in, out := startGeneratorProcess(t)
 	size, err := unix.FcntlInt(out.(*os.File).Fd(), unix.F_GETPIPE_SZ, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -441,8 +441,8 @@ func TestGeneratorChildWaitsForItsReader(t *testing.T) {
 	}
 }
 
-func TestGeneratorChildEndsWithItsParentHoweverThatEnds(t *testing.T) {
-	parent := exec.Command(self(t), "generator-parent", self(t))
+func TestGeneratorChildExitsWhenParentIsKilled(t *testing.T) {
+	parent := exec.Command(testExecutable(t), "generator-parent", testExecutable(t))
 	out, err := parent.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -472,7 +472,7 @@ func TestGeneratorChildEndsWithItsParentHoweverThatEnds(t *testing.T) {
 	}
 	polled := []unix.PollFd{{Fd: int32(handle), Events: unix.POLLIN}}
 	for {
-		n, err := unix.Poll(polled, int(ample.Milliseconds()))
+		n, err := unix.Poll(polled, int(testTimeout.Milliseconds()))
 		if errors.Is(err, unix.EINTR) {
 			continue
 		}
@@ -483,34 +483,34 @@ func TestGeneratorChildEndsWithItsParentHoweverThatEnds(t *testing.T) {
 	}
 }
 
-func TestStartGeneratorRefusesWhatCannotWork(t *testing.T) {
+func TestStartGeneratorRejectsInvalidConfig(t *testing.T) {
 	logger := slog.New(slog.DiscardHandler)
-	for name, test := range map[string]struct {
+	for name, tt := range map[string]struct {
 		config GeneratorConfig
 		want   string
 	}{
 		"no command":   {GeneratorConfig{Logger: logger, BufferedPairs: 1}, "Command is empty"},
-		"no logger":    {GeneratorConfig{Command: []string{self(t)}}, "Logger is nil"},
-		"stock":        {GeneratorConfig{Command: []string{self(t)}, Logger: logger, BufferedPairs: MaxBufferedPairs + 1}, "Stock is 501"},
-		"no stock":     {GeneratorConfig{Command: []string{self(t)}, Logger: logger}, "Stock is 0"},
+		"no logger":    {GeneratorConfig{Command: []string{testExecutable(t)}}, "Logger is nil"},
+		"stock":        {GeneratorConfig{Command: []string{testExecutable(t)}, Logger: logger, BufferedPairs: MaxBufferedPairs + 1}, "Stock is 501"},
+		"no stock":     {GeneratorConfig{Command: []string{testExecutable(t)}, Logger: logger}, "Stock is 0"},
 		"no such file": {GeneratorConfig{Command: []string{"/nonexistent/authd"}, Logger: logger, BufferedPairs: 1}, "/nonexistent/authd"},
 	} {
-		if m, err := StartGenerator(test.config); err == nil {
-			_ = m.Close()
+		if g, err := StartGenerator(tt.config); err == nil {
+			_ = g.Close()
 			t.Errorf("%s: it started", name)
-		} else if !strings.Contains(err.Error(), test.want) {
-			t.Errorf("%s: %v, want %q", name, err, test.want)
+		} else if !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%s: %v, want %q", name, err, tt.want)
 		}
 	}
 }
 
-func TestGeneratorRefusesMalformedFrames(t *testing.T) {
-	var whole bytes.Buffer
-	p := generate(t, Ed25519)
-	if err := writePair(&whole, p); err != nil {
+func TestReadPairRejectsMalformedFrames(t *testing.T) {
+	var buf bytes.Buffer
+	p := mustGenerate(t, Ed25519)
+	if err := writePair(&buf, p); err != nil {
 		t.Fatal(err)
 	}
-	good := whole.Bytes()
+	good := buf.Bytes()
 	again, err := readPair(bytes.NewReader(good))
 	if err != nil || again.Payload() != p.Payload() {
 		t.Fatalf("%v, %v", again, err)
@@ -529,12 +529,12 @@ func TestGeneratorRefusesMalformedFrames(t *testing.T) {
 		return b
 	}
 	algorithm := bytes.Clone(good)
-	algorithm[frameHead] = byte(RSA2048)
+	algorithm[frameHeaderSize] = byte(RSA2048)
 	for name, b := range map[string][]byte{
 		"length 0":     change(0, 0),
 		"length large": change(0, 65535),
-		"payload long": change(frameHead+pairHead-2, 65535),
-		"payload none": change(frameHead+pairHead-2, 0),
+		"payload long": change(frameHeaderSize+pairHeaderSize-2, 65535),
+		"payload none": change(frameHeaderSize+pairHeaderSize-2, 0),
 		"algorithm":    algorithm,
 	} {
 		if _, err := readPair(bytes.NewReader(b)); err == nil {

@@ -13,6 +13,6 @@ func addNice(int) error { return nil }
 
 func setIdlePriority() error { return nil }
 
-func narrowPipe(*os.File) error { return nil }
+func shrinkPipe(*os.File) error { return nil }
 
-func detach(*exec.Cmd) {}
+func setOwnProcessGroup(*exec.Cmd) {}

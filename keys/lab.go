@@ -15,7 +15,7 @@ import (
 )
 
 // labPrime is the length of a lab pair's compact form: that of a real prime.
-const labPrime = newRSABits / 2 / 8
+const labCompactSize = newRSABits / 2 / 8
 
 // LabSource gives pairs that look like keys and cannot sign, for scale tests:
 // distinct, of production size, derived from a seed, some microseconds each. The
@@ -30,7 +30,7 @@ type labSource struct {
 
 // Take implements Source and never waits.
 func (s *labSource) TakePair(_ context.Context, a Algorithm) (*Pair, error) {
-	if !a.known() {
+	if !a.isValid() {
 		return nil, fmt.Errorf("taking lab pair: %s is unknown", a)
 	}
 	var label [17]byte
@@ -41,9 +41,9 @@ func (s *labSource) TakePair(_ context.Context, a Algorithm) (*Pair, error) {
 		seed := sha256.Sum256(label[:])
 		return Generate(bytes.NewReader(seed[:]), Ed25519)
 	}
-	compact := make([]byte, labPrime)
-	expand(compact, label[:])
-	return labPair(compact), nil
+	compact := make([]byte, labCompactSize)
+	fillPseudorandom(compact, label[:])
+	return newLabPair(compact), nil
 }
 
 // Ready implements Source: there are always more.
@@ -57,17 +57,17 @@ func NewLabSigningSource(seed uint64, primes []*big.Int) (PairSource, error) {
 	if len(primes) < 2 {
 		return nil, fmt.Errorf("lab signers: %d primes, want two or more", len(primes))
 	}
-	s := &labSigners{labSource: labSource{seed: seed}, primes: primes}
+	s := &labSigningSource{labSource: labSource{seed: seed}, primes: primes}
 	return s, nil
 }
 
-type labSigners struct {
+type labSigningSource struct {
 	labSource
 	primes []*big.Int
 }
 
 // Take implements Source and never waits.
-func (s *labSigners) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
+func (s *labSigningSource) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
 	if a != RSA2048 {
 		return s.labSource.TakePair(ctx, a)
 	}
@@ -83,7 +83,7 @@ func (s *labSigners) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
 	if err != nil {
 		return nil, fmt.Errorf("taking lab pair: %w", err)
 	}
-	return newRSA(key), nil
+	return newRSAPair(key), nil
 }
 
 // labPair makes the public key from the compact form, so that Restore knows a
@@ -91,39 +91,39 @@ func (s *labSigners) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
 //
 // A ready key costs nothing when it is taken, so this must cost next to nothing:
 // the public key is put together instead of encoded.
-func labPair(compact []byte) *Pair {
-	const at = len(labHead)
-	var spki [at + newRSABits/8 + len(labTail)]byte
-	copy(spki[:], labHead)
-	modulus := spki[at : at+newRSABits/8]
-	expand(modulus, compact)
+func newLabPair(compact []byte) *Pair {
+	const offset = len(spkiPrefix)
+	var spki [offset + newRSABits/8 + len(spkiSuffix)]byte
+	copy(spki[:], spkiPrefix)
+	modulus := spki[offset : offset+newRSABits/8]
+	fillPseudorandom(modulus, compact)
 	modulus[0] |= 0xc0
 	modulus[len(modulus)-1] |= 1
-	copy(spki[at+len(modulus):], labTail)
+	copy(spki[offset+len(modulus):], spkiSuffix)
 	public := PublicKey{Algorithm: RSA2048, rsa: &rsa.PublicKey{N: new(big.Int).SetBytes(modulus), E: minRSAExponent}}
 	payload := payloadPrefix(RSA2048) + base64.StdEncoding.EncodeToString(spki[:])
-	return &Pair{public: public, payload: payload, reveal: func() *secret { return &secret{lab: compact} }}
+	return &Pair{public: public, payload: payload, private: func() *privateKey { return &privateKey{lab: compact} }}
 }
 
 // What stands before and behind the modulus in the SubjectPublicKeyInfo of a
 // 2048-bit key with the usual exponent (RFC 8017 appendix A.1.1).
 const (
-	labHead = "\x30\x82\x01\x22\x30\x0d\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00" +
+	spkiPrefix = "\x30\x82\x01\x22\x30\x0d\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00" +
 		"\x03\x82\x01\x0f\x00\x30\x82\x01\x0a\x02\x82\x01\x01\x00"
-	labTail = "\x02\x03\x01\x00\x01"
+	spkiSuffix = "\x02\x03\x01\x00\x01"
 )
 
-func restoreLab(payload string, compact []byte) (*Pair, bool) {
-	if len(compact) != labPrime {
+func labPairFromCompact(payload string, compact []byte) (*Pair, bool) {
+	if len(compact) != labCompactSize {
 		return nil, false
 	}
-	p := labPair(bytes.Clone(compact))
+	p := newLabPair(bytes.Clone(compact))
 	return p, p.payload == payload
 }
 
 // expand fills out, a multiple of eight bytes, with pseudo-random ones that follow
 // from a seed.
-func expand(out, seed []byte) {
+func fillPseudorandom(out, seed []byte) {
 	sum := sha256.Sum256(seed)
 	state := binary.LittleEndian.Uint64(sum[:])
 	for ; len(out) > 0; out = out[8:] { // SplitMix64

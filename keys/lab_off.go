@@ -2,4 +2,4 @@
 
 package keys
 
-func restoreLab(string, []byte) (*Pair, bool) { return nil, false }
+func labPairFromCompact(string, []byte) (*Pair, bool) { return nil, false }

@@ -11,15 +11,15 @@ import (
 	"testing"
 )
 
-func TestLabPairsHaveTheShapeOfKeysAndCannotSign(t *testing.T) {
+func TestLabPairsLookRealButCannotSign(t *testing.T) {
 	source, ok := NewLabSource(7)
 	if !ok {
 		t.Fatal("this build has no lab source")
 	}
-	again, _ := NewLabSource(7)
-	other, _ := NewLabSource(8)
+	sameSeed, _ := NewLabSource(7)
+	otherSeed, _ := NewLabSource(8)
 	seen := map[string]bool{}
-	sound := generate(t, RSA2048)
+	genuine := mustGenerate(t, RSA2048)
 	for range 1000 {
 		p, err := source.TakePair(context.Background(), RSA2048)
 		if err != nil {
@@ -29,24 +29,24 @@ func TestLabPairsHaveTheShapeOfKeysAndCannotSign(t *testing.T) {
 			t.Fatal("a pair was given twice")
 		}
 		seen[p.Payload()] = true
-		if len(p.Payload()) != len(sound.Payload()) || len(p.CompactPrivateKey()) != len(sound.CompactPrivateKey()) || p.public.rsa.N.BitLen() != newRSABits {
+		if len(p.Payload()) != len(genuine.Payload()) || len(p.CompactPrivateKey()) != len(genuine.CompactPrivateKey()) || p.public.rsa.N.BitLen() != newRSABits {
 			t.Fatalf("payload of %d bytes, compact form of %d", len(p.Payload()), len(p.CompactPrivateKey()))
 		}
 		if p.Payload() != p.public.Payload() {
 			t.Fatalf("the payload %s is not that of its public key", p.Payload())
 		}
-		if same, _ := again.TakePair(context.Background(), RSA2048); same.Payload() != p.Payload() {
+		if same, _ := sameSeed.TakePair(context.Background(), RSA2048); same.Payload() != p.Payload() {
 			t.Fatal("the same seed gives another pair")
 		}
-		if o, _ := other.TakePair(context.Background(), RSA2048); o.Payload() == p.Payload() {
+		if o, _ := otherSeed.TakePair(context.Background(), RSA2048); o.Payload() == p.Payload() {
 			t.Fatal("another seed gives the same pair")
 		}
 	}
 	p, _ := source.TakePair(context.Background(), RSA2048)
-	if err := p.SelfTest(); !errors.Is(err, errLab) {
+	if err := p.SelfTest(); !errors.Is(err, errLabPair) {
 		t.Errorf("check: %v", err)
 	}
-	if _, err := p.Signer().Sign(nil, nil, nil); !errors.Is(err, errLab) {
+	if _, err := p.Signer().Sign(nil, nil, nil); !errors.Is(err, errLabPair) {
 		t.Errorf("sign: %v", err)
 	}
 	if _, err := ParsePrivate(string(p.PKCS8())); err == nil {
@@ -64,7 +64,7 @@ func TestLabPairsHaveTheShapeOfKeysAndCannotSign(t *testing.T) {
 	}
 }
 
-func TestLabSignersSign(t *testing.T) {
+func TestLabSigningSourceYieldsValidPairs(t *testing.T) {
 	var primes []*big.Int
 	for range 5 {
 		p, err := rand.Prime(rand.Reader, newRSABits/2)

@@ -19,8 +19,8 @@ func (r Ring) ForceRevoke(id uint32, at int64) (Ring, error) {
 	return r.MarkKeyCompromised(id).revokeKey(id, at, true)
 }
 
-func (r Ring) revokeKey(id uint32, at int64, anyway bool) (Ring, error) {
-	i := r.index(id)
+func (r Ring) revokeKey(id uint32, at int64, force bool) (Ring, error) {
+	i := r.keyIndex(id)
 	if i < 0 {
 		return Ring{}, fmt.Errorf("revoking key %d: no such key in the ring", id)
 	}
@@ -29,26 +29,26 @@ func (r Ring) revokeKey(id uint32, at int64, anyway bool) (Ring, error) {
 	case Revoked:
 		return r, nil
 	case Active:
-		return r.revokeActive(i, at, anyway)
+		return r.revokeActive(i, at, force)
 	}
-	return r.revoked(i, at), nil
+	return r.withKeyRevoked(i, at), nil
 }
 
-func (r Ring) revokeActive(i int, at int64, anyway bool) (Ring, error) {
+func (r Ring) revokeActive(i int, at int64, force bool) (Ring, error) {
 	k := &r.Keys[i]
-	j := r.standby(k.Algorithm)
+	j := r.standbyIndex(k.Algorithm)
 	if j < 0 {
-		if anyway {
-			return r.revoked(i, at), nil
+		if force {
+			return r.withKeyRevoked(i, at), nil
 		}
 		return Ring{}, fmt.Errorf("revoking active %q: %w", k.Selector,
 			&NotReadyError{Subject: fmt.Sprintf("a standby of %s", k.Algorithm), Reason: "none is published yet"})
 	}
-	if err := r.notReady(&r.Keys[j], at); err != nil && !anyway {
+	if err := r.checkReady(&r.Keys[j], at); err != nil && !force {
 		return Ring{}, fmt.Errorf("revoking active %q: %w", k.Selector, err)
 	}
 	// In this order, so that there is an active key at every moment.
-	return r.succeed(j, at).revoked(i, at), nil
+	return r.promoteKey(j, at).withKeyRevoked(i, at), nil
 }
 
 // Leave is the ring of a domain that leaves. No key signs any more: active keys are retired, and
@@ -61,22 +61,22 @@ func (r Ring) BeginDeletion(at int64, p Policy) Ring {
 	}
 	next := r.clone()
 	next.DeletingSince, next.BulkRotation = at, 0
-	maps.DeleteFunc(next.PendingSwitch, func(_ Algorithm, wish PendingSwitch) bool {
-		return !wish.IsEmergency() || wish.OldKeyAction == ActionRevokeWhenSwitched
+	maps.DeleteFunc(next.PendingSwitch, func(_ Algorithm, pending PendingSwitch) bool {
+		return !pending.IsEmergency() || pending.OldKeyAction == ActionRevokeWhenSwitched
 	})
 	for i := range next.Keys {
 		k := &next.Keys[i]
-		wish := r.PendingSwitch[k.Algorithm]
+		pending := r.PendingSwitch[k.Algorithm]
 		switch {
-		case k.Stage == Active && wish.OldKeyAction == ActionRevoke:
-			next = next.revoked(i, at)
+		case k.Stage == Active && pending.OldKeyAction == ActionRevoke:
+			next = next.withKeyRevoked(i, at)
 		case k.Stage == Active:
 			k.Stage, k.RetiredAt = Retired, at
-			if wish.OldKeyAction == ActionRevokeWhenSwitched {
-				next = next.switching(i, at, p)
+			if pending.OldKeyAction == ActionRevokeWhenSwitched {
+				next = next.revokeWhenSwitched(i, at, p)
 			}
-		case k.Stage == Standby && r.signed(k.Algorithm):
-			next = next.revoked(i, at)
+		case k.Stage == Standby && r.hasEverSigned(k.Algorithm):
+			next = next.withKeyRevoked(i, at)
 		}
 	}
 	return next
@@ -86,7 +86,7 @@ func (r Ring) BeginDeletion(at int64, p Policy) Ring {
 func (r Ring) AllRevocableAt(p Policy) (last int64) {
 	for i := range r.Keys {
 		if k := &r.Keys[i]; k.Stage == Retired {
-			last = max(last, floorAt(k, p))
+			last = max(last, earliestRevocationAt(k, p))
 		}
 	}
 	return last
@@ -102,8 +102,8 @@ func (r Ring) ChangePool(from, to Policy, at int64) Ring {
 		if k.Stage == Retired {
 			last = k.RetiredAt
 		}
-		if held := last + from.holdFrom(last); (k.Stage == Active || k.Stage == Retired) && held > last+to.holdFrom(last) {
-			k.SignerCachedUntil = max(k.SignerCachedUntil, held)
+		if cachedUntil := last + from.remainingCacheTTL(last); (k.Stage == Active || k.Stage == Retired) && cachedUntil > last+to.remainingCacheTTL(last) {
+			k.SignerCachedUntil = max(k.SignerCachedUntil, cachedUntil)
 		}
 	}
 	return next
@@ -114,7 +114,7 @@ func (r Ring) ChangePool(from, to Policy, at int64) Ring {
 func (r Ring) AlgorithmsNeedingKey(algorithms []Algorithm) []Algorithm {
 	var needed []Algorithm
 	for _, a := range algorithms {
-		if r.NextID > 1 && r.left(a) < 0 && !r.has(a, Active) && r.standby(a) < 0 {
+		if r.NextID > 1 && r.activeAtDeletion(a) < 0 && !r.hasKey(a, Active) && r.standbyIndex(a) < 0 {
 			needed = append(needed, a)
 		}
 	}
@@ -124,7 +124,7 @@ func (r Ring) AlgorithmsNeedingKey(algorithms []Algorithm) []Algorithm {
 // left is the index of the key that signed when the domain began to leave, if it is still retired and no
 // emergency is about to revoke it; otherwise -1. After a rotation in the same second, two keys stopped
 // signing then, and the newer one counts.
-func (r Ring) left(a Algorithm) int {
+func (r Ring) activeAtDeletion(a Algorithm) int {
 	found := -1
 	for i := range r.Keys {
 		k := &r.Keys[i]
@@ -151,26 +151,26 @@ func (r Ring) Undelete(at int64, algorithms []Algorithm, material []Material) (R
 	needed := r.AlgorithmsNeedingKey(algorithms)
 	next := r.clone()
 	for _, a := range algorithms {
-		if i := r.left(a); i >= 0 {
+		if i := r.activeAtDeletion(a); i >= 0 {
 			k := &next.Keys[i]
 			k.Stage, k.RetiredAt, k.RevokeDeadline, k.InUseUntil, k.RoutinelyRetired = Active, 0, 0, 0, false
 		}
 	}
 	next.DeletingSince = 0
-	maps.DeleteFunc(next.PendingSwitch, func(a Algorithm, wish PendingSwitch) bool { k, _ := next.ActiveKey(a); return k.ID != wish.KeyID })
+	maps.DeleteFunc(next.PendingSwitch, func(a Algorithm, pending PendingSwitch) bool { k, _ := next.ActiveKey(a); return k.ID != pending.KeyID })
 	for i := range material {
 		m := &material[i]
 		if !slices.Contains(needed, m.Algorithm) {
 			continue
 		}
-		key, err := next.laterKey(m, at)
+		key, err := next.newSuccessorKey(m, at)
 		if err != nil {
 			return Ring{}, fmt.Errorf("reviving ring: %s: %w", m.Algorithm, err)
 		}
 		if next.Mode == UniqueSelectors {
 			key.Stage, key.ActivatedAt, key.PublishInterval = Active, at, 0
 		}
-		next = next.with(key)
+		next = next.appendKey(key)
 		needed = slices.DeleteFunc(needed, func(a Algorithm) bool { return a == m.Algorithm })
 	}
 	if len(needed) > 0 {

@@ -34,7 +34,7 @@ func ParseAlgorithm(text string) (Algorithm, error) {
 	case "ed25519":
 		return Ed25519, nil
 	}
-	return 0, fmt.Errorf("algorithm %q, want rsa2048 or ed25519", clip(text))
+	return 0, fmt.Errorf("algorithm %q, want rsa2048 or ed25519", truncateForError(text))
 }
 
 // String is the name used in the API.
@@ -48,7 +48,7 @@ func (a Algorithm) String() string {
 	return fmt.Sprintf("algorithm %d", uint8(a))
 }
 
-func (a Algorithm) known() bool { return a == RSA2048 || a == Ed25519 }
+func (a Algorithm) isValid() bool { return a == RSA2048 || a == Ed25519 }
 
 // Pair is a private key with its public key. It prints as its public key.
 // Safe for concurrent use.
@@ -58,17 +58,17 @@ type Pair struct {
 	// reveal hides the private key behind a function, so that even a struct that holds
 	// a Pair in an unexported field, where fmt asks no method of ours, prints an address.
 	// A pointer would not do: fmt follows it for a verb that does not fit.
-	reveal func() *secret
+	private func() *privateKey
 }
 
-type secret struct {
+type privateKey struct {
 	rsa *rsa.PrivateKey
 	ed  ed25519.PrivateKey
 	lab []byte // compact form of a lab pair, which cannot sign
 }
 
-func newPair(public PublicKey, s secret) *Pair {
-	return &Pair{public: public, payload: public.Payload(), reveal: func() *secret { return &s }}
+func newPair(public PublicKey, private privateKey) *Pair {
+	return &Pair{public: public, payload: public.Payload(), private: func() *privateKey { return &private }}
 }
 
 // Generate makes a pair from the random source. An RSA pair costs 35 to 50 ms
@@ -81,26 +81,26 @@ func Generate(random io.Reader, a Algorithm) (*Pair, error) {
 		if err != nil {
 			return nil, fmt.Errorf("generating rsa key: %w", err)
 		}
-		return newRSA(key), nil
+		return newRSAPair(key), nil
 	case Ed25519:
 		var seed [ed25519.SeedSize]byte
 		defer clear(seed[:])
 		if _, err := io.ReadFull(random, seed[:]); err != nil {
 			return nil, fmt.Errorf("generating ed25519 key: %w", err)
 		}
-		return newEd25519(ed25519.NewKeyFromSeed(seed[:])), nil
+		return newEd25519Pair(ed25519.NewKeyFromSeed(seed[:])), nil
 	}
 	return nil, fmt.Errorf("generating key: %s is unknown", a)
 }
 
-func newRSA(key *rsa.PrivateKey) *Pair {
+func newRSAPair(key *rsa.PrivateKey) *Pair {
 	public := PublicKey{Algorithm: RSA2048, rsa: &key.PublicKey}
-	return newPair(public, secret{rsa: key})
+	return newPair(public, privateKey{rsa: key})
 }
 
-func newEd25519(key ed25519.PrivateKey) *Pair {
+func newEd25519Pair(key ed25519.PrivateKey) *Pair {
 	public := PublicKey{Algorithm: Ed25519, ed: key.Public().(ed25519.PublicKey)}
-	return newPair(public, secret{ed: key})
+	return newPair(public, privateKey{ed: key})
 }
 
 // rsaFromPrime makes the whole key from the public key and one prime.
@@ -109,8 +109,8 @@ func rsaFromPrime(public *rsa.PublicKey, prime *big.Int) (*rsa.PrivateKey, error
 		return nil, errors.New("rsa halves do not match: the prime does not divide the modulus")
 	}
 	one := big.NewInt(1)
-	other, rest := new(big.Int).QuoRem(public.N, prime, new(big.Int))
-	if rest.Sign() != 0 || prime.Cmp(one) == 0 {
+	other, remainder := new(big.Int).QuoRem(public.N, prime, new(big.Int))
+	if remainder.Sign() != 0 || prime.Cmp(one) == 0 {
 		return nil, errors.New("rsa halves do not match: the prime does not divide the modulus")
 	}
 	// The exponent of FIPS 186-5 appendix A.1.1: modulo lcm(p-1, q-1).
@@ -132,7 +132,7 @@ func rsaFromPrime(public *rsa.PublicKey, prime *big.Int) (*rsa.PrivateKey, error
 // Restore makes the pair again from its payload and compact form. The compact
 // form stays the caller's, who should clear it.
 func PairFromCompact(payload string, compact []byte) (*Pair, error) {
-	if p, ok := restoreLab(payload, compact); ok {
+	if p, ok := labPairFromCompact(payload, compact); ok {
 		return p, nil
 	}
 	public, err := ParseRecord(payload)
@@ -147,28 +147,28 @@ func PairFromCompact(payload string, compact []byte) (*Pair, error) {
 		if !public.ed.Equal(key.Public()) {
 			return nil, errors.New("restoring pair: ed25519 halves do not match")
 		}
-		return newEd25519(key), nil
+		return newEd25519Pair(key), nil
 	}
 	key, err := rsaFromPrime(public.rsa, new(big.Int).SetBytes(compact))
 	if err != nil {
 		return nil, fmt.Errorf("restoring pair: %w", err)
 	}
-	return newRSA(key), nil
+	return newRSAPair(key), nil
 }
 
 // checkMessage is what Check signs. Its header fields are those that a signer of
 // ours would name.
-const checkMessage = "From: check@authd.example\r\nTo: check@authd.example\r\nSubject: check\r\n" +
+const selfTestMessage = "From: check@authd.example\r\nTo: check@authd.example\r\nSubject: check\r\n" +
 	"Date: Thu, 01 Jan 2026 00:00:00 +0000\r\nMessage-ID: <check@authd.example>\r\n\r\nIs this key whole?\r\n"
 
 // Check signs a message with the pair and verifies it against Payload, through
 // go-msgauth as a receiver would.
 func (p *Pair) SelfTest() error {
-	if p.reveal().lab != nil {
-		return fmt.Errorf("checking pair: %w", errLab)
+	if p.private().lab != nil {
+		return fmt.Errorf("checking pair: %w", errLabPair)
 	}
 	var signed bytes.Buffer
-	err := dkim.Sign(&signed, strings.NewReader(checkMessage), &dkim.SignOptions{
+	err := dkim.Sign(&signed, strings.NewReader(selfTestMessage), &dkim.SignOptions{
 		Domain:   "authd.example",
 		Selector: "check",
 		Signer:   p.Signer(),
@@ -214,12 +214,12 @@ func (p *Pair) Payload() string { return p.payload }
 // the caller clears it after use.
 func (p *Pair) CompactPrivateKey() []byte {
 	switch {
-	case p.reveal().lab != nil:
-		return bytes.Clone(p.reveal().lab)
-	case p.reveal().rsa != nil:
-		return p.reveal().rsa.Primes[0].Bytes()
+	case p.private().lab != nil:
+		return bytes.Clone(p.private().lab)
+	case p.private().rsa != nil:
+		return p.private().rsa.Primes[0].Bytes()
 	}
-	return p.reveal().ed.Seed()
+	return p.private().ed.Seed()
 }
 
 // PKCS8 is the private key as PKCS #8 PEM (RFC 5958). Of a lab pair it is an
@@ -227,12 +227,12 @@ func (p *Pair) CompactPrivateKey() []byte {
 func (p *Pair) PKCS8() []byte {
 	var der []byte
 	switch {
-	case p.reveal().lab != nil:
-		return pem.EncodeToMemory(&pem.Block{Type: "LAB KEY", Bytes: p.reveal().lab})
-	case p.reveal().rsa != nil:
-		der, _ = x509.MarshalPKCS8PrivateKey(p.reveal().rsa)
+	case p.private().lab != nil:
+		return pem.EncodeToMemory(&pem.Block{Type: "LAB KEY", Bytes: p.private().lab})
+	case p.private().rsa != nil:
+		der, _ = x509.MarshalPKCS8PrivateKey(p.private().rsa)
 	default:
-		der, _ = x509.MarshalPKCS8PrivateKey(p.reveal().ed)
+		der, _ = x509.MarshalPKCS8PrivateKey(p.private().ed)
 	}
 	if der == nil {
 		panic("keys: a checked pair does not encode")
@@ -245,10 +245,10 @@ func (p *Pair) PKCS8() []byte {
 // for RSA. One in 64 begins with a slash. rspamd would take it for the path of a
 // file, and not sign, so this one begins with a line end, which base64 ignores.
 func (p *Pair) SeedBase64() string {
-	if p.reveal().ed == nil {
+	if p.private().ed == nil {
 		return ""
 	}
-	seed := p.reveal().ed.Seed()
+	seed := p.private().ed.Seed()
 	defer clear(seed)
 	text := base64.StdEncoding.EncodeToString(seed)
 	if text[0] == '/' {
@@ -261,26 +261,26 @@ func (p *Pair) SeedBase64() string {
 // signer of a lab pair answers every call with an error.
 func (p *Pair) Signer() crypto.Signer {
 	switch {
-	case p.reveal().lab != nil:
+	case p.private().lab != nil:
 		return labSigner{p.public.rsa}
-	case p.reveal().rsa != nil:
-		return p.reveal().rsa
+	case p.private().rsa != nil:
+		return p.private().rsa
 	}
-	return p.reveal().ed
+	return p.private().ed
 }
 
 // errLab is why a lab pair does not sign.
-var errLab = errors.New("this is a lab pair, made for scale tests: it cannot sign")
+var errLabPair = errors.New("this is a lab pair, made for scale tests: it cannot sign")
 
 type labSigner struct{ public *rsa.PublicKey }
 
 func (s labSigner) Public() crypto.PublicKey { return s.public }
 
-func (s labSigner) Sign(io.Reader, []byte, crypto.SignerOpts) ([]byte, error) { return nil, errLab }
+func (s labSigner) Sign(io.Reader, []byte, crypto.SignerOpts) ([]byte, error) { return nil, errLabPair }
 
 // String is the public key.
 func (p Pair) String() string {
-	if p.reveal == nil {
+	if p.private == nil {
 		return "no pair"
 	}
 	return p.payload

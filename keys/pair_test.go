@@ -20,7 +20,7 @@ import (
 	"testing"
 )
 
-func generate(t *testing.T, a Algorithm) *Pair {
+func mustGenerate(t *testing.T, a Algorithm) *Pair {
 	t.Helper()
 	p, err := Generate(rand.Reader, a)
 	if err != nil {
@@ -29,18 +29,18 @@ func generate(t *testing.T, a Algorithm) *Pair {
 	return p
 }
 
-func TestPairSignsAndVerifiesAsAReceiverWould(t *testing.T) {
+func TestGeneratedPairPassesSelfTest(t *testing.T) {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
-		p := generate(t, a)
+		p := mustGenerate(t, a)
 		if err := p.SelfTest(); err != nil {
 			t.Errorf("%s: %v", a, err)
 		}
 	}
 }
 
-func TestCheckFailsWhereHalvesDoNotMatch(t *testing.T) {
+func TestSelfTestDetectsMismatchedPublicKey(t *testing.T) {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
-		p, other := generate(t, a), generate(t, a)
+		p, other := mustGenerate(t, a), mustGenerate(t, a)
 		p.payload = other.payload
 		if err := p.SelfTest(); err == nil {
 			t.Errorf("%s: a pair with another's public key passes", a)
@@ -48,9 +48,9 @@ func TestCheckFailsWhereHalvesDoNotMatch(t *testing.T) {
 	}
 }
 
-func TestRestoreGivesTheSameKey(t *testing.T) {
+func TestCompactPrivateKeyRoundTrip(t *testing.T) {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
-		p := generate(t, a)
+		p := mustGenerate(t, a)
 		compact := p.CompactPrivateKey()
 		again, err := PairFromCompact(p.Payload(), compact)
 		if err != nil {
@@ -65,7 +65,7 @@ func TestRestoreGivesTheSameKey(t *testing.T) {
 		if want := map[Algorithm]int{RSA2048: 128, Ed25519: 32}[a]; len(compact) != want {
 			t.Errorf("%s: compact form has %d bytes, want %d", a, len(compact), want)
 		}
-		if _, err := PairFromCompact(generate(t, a).Payload(), compact); err == nil {
+		if _, err := PairFromCompact(mustGenerate(t, a).Payload(), compact); err == nil {
 			t.Errorf("%s: restored with another key's public key", a)
 		}
 		for _, broken := range [][]byte{nil, {0}, {1}, compact[1:], append(bytes.Clone(compact), 0)} {
@@ -78,10 +78,10 @@ func TestRestoreGivesTheSameKey(t *testing.T) {
 
 func TestPEMRoundTrip(t *testing.T) {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
-		p := generate(t, a)
+		p := mustGenerate(t, a)
 		texts := [][]byte{p.PKCS8(), append(p.PKCS8(), " \n\n"...)}
 		if a == RSA2048 {
-			texts = append(texts, pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(p.reveal().rsa)}))
+			texts = append(texts, pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(p.private().rsa)}))
 		}
 		for _, text := range texts {
 			again, err := ParsePrivate(string(text))
@@ -91,8 +91,8 @@ func TestPEMRoundTrip(t *testing.T) {
 			if again.Payload() != p.Payload() || !bytes.Equal(again.CompactPrivateKey(), p.CompactPrivateKey()) {
 				t.Errorf("%s: PEM gives another key", a)
 			}
-			if half, err := PublicKeyFromPrivatePEM(string(text)); err != nil || half.Payload() != p.Payload() {
-				t.Errorf("%s: the public half is %v, %v", a, half, err)
+			if public, err := PublicKeyFromPrivatePEM(string(text)); err != nil || public.Payload() != p.Payload() {
+				t.Errorf("%s: the public half is %v, %v", a, public, err)
 			}
 		}
 	}
@@ -102,7 +102,7 @@ func TestImportedKeyOf4096BitsSigns(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	p := pairOfBits(t, 4096)
+	p := importedRSAPair(t, 4096)
 	if err := p.SelfTest(); err != nil {
 		t.Error(err)
 	}
@@ -118,7 +118,7 @@ func TestImportedKeyOf4096BitsSigns(t *testing.T) {
 	}
 }
 
-func pairOfBits(t *testing.T, bits int) *Pair {
+func importedRSAPair(t *testing.T, bits int) *Pair {
 	t.Helper()
 	key, err := rsa.GenerateKey(rand.Reader, bits)
 	if err != nil {
@@ -132,7 +132,7 @@ func pairOfBits(t *testing.T, bits int) *Pair {
 }
 
 // pkcs1 encodes numbers that crypto/x509 would refuse to encode.
-func pkcs1(t *testing.T, n, e, d, p, q *big.Int) []byte {
+func encodePKCS1(t *testing.T, n, e, d, p, q *big.Int) []byte {
 	t.Helper()
 	one := big.NewInt(1)
 	mod := func(x, m *big.Int) *big.Int {
@@ -156,7 +156,7 @@ func pkcs1(t *testing.T, n, e, d, p, q *big.Int) []byte {
 }
 
 // fromPrimes is a key of chosen primes, valid but for what is wrong with them.
-func fromPrimes(t *testing.T, p, q *big.Int) []byte {
+func pkcs1FromPrimes(t *testing.T, p, q *big.Int) []byte {
 	t.Helper()
 	e, one := big.NewInt(65537), big.NewInt(1)
 	phi := new(big.Int).Mul(new(big.Int).Sub(p, one), new(big.Int).Sub(q, one))
@@ -164,10 +164,10 @@ func fromPrimes(t *testing.T, p, q *big.Int) []byte {
 	if d == nil {
 		d = one
 	}
-	return pkcs1(t, new(big.Int).Mul(p, q), e, d, p, q)
+	return encodePKCS1(t, new(big.Int).Mul(p, q), e, d, p, q)
 }
 
-func prime(t *testing.T, bits int) *big.Int {
+func randomPrime(t *testing.T, bits int) *big.Int {
 	t.Helper()
 	p, err := rand.Prime(rand.Reader, bits)
 	if err != nil {
@@ -193,9 +193,9 @@ func rocaPrime(t *testing.T, bits int) *big.Int {
 	for _, p := range rocaPrimes {
 		product.Mul(product, big.NewInt(p))
 	}
-	p := new(big.Int).Exp(big.NewInt(65537), prime(t, 40), product)
+	p := new(big.Int).Exp(big.NewInt(65537), randomPrime(t, 40), product)
 	top := new(big.Int).Lsh(big.NewInt(3), uint(bits-2)) // two such make a modulus of twice the bits
-	top.Add(top, new(big.Int).Lsh(prime(t, 256), uint(bits-512)))
+	top.Add(top, new(big.Int).Lsh(randomPrime(t, 256), uint(bits-512)))
 	p.Add(p, top.Sub(top, new(big.Int).Mod(top, product)))
 	for !p.ProbablyPrime(5) {
 		p.Add(p, product)
@@ -203,11 +203,11 @@ func rocaPrime(t *testing.T, bits int) *big.Int {
 	return p
 }
 
-func TestWeakOrForeignPrivateKeysAreRefused(t *testing.T) {
-	sound := generate(t, RSA2048).reveal().rsa
-	other := generate(t, RSA2048).reveal().rsa
-	p, q := sound.Primes[0], sound.Primes[1]
-	n, e, d := sound.N, big.NewInt(65537), sound.D
+func TestParsePrivateRejectsWeakOrUnsupportedKeys(t *testing.T) {
+	valid := mustGenerate(t, RSA2048).private().rsa
+	other := mustGenerate(t, RSA2048).private().rsa
+	p, q := valid.Primes[0], valid.Primes[1]
+	n, e, d := valid.N, big.NewInt(65537), valid.D
 	ec, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
@@ -219,16 +219,16 @@ func TestWeakOrForeignPrivateKeysAreRefused(t *testing.T) {
 	block := func(kind string, der []byte) []byte {
 		return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
 	}
-	good := pkcs1(t, n, e, d, p, q)
-	composite := new(big.Int).Mul(prime(t, 513), prime(t, 512))
-	for name, test := range map[string]struct {
+	good := encodePKCS1(t, n, e, d, p, q)
+	composite := new(big.Int).Mul(randomPrime(t, 513), randomPrime(t, 512))
+	for name, tt := range map[string]struct {
 		text []byte
 		want string
 	}{
 		"nothing":          {nil, "it is empty"},
 		"no PEM":           {[]byte("MIIEvQ"), "and no key"},
-		"oversize":         {bytes.Repeat([]byte("a"), maxText+1), "at most 16384"},
-		"two keys":         {append(bytes.Clone(good), generate(t, Ed25519).PKCS8()...), "one by one"},
+		"oversize":         {bytes.Repeat([]byte("a"), maxKeyTextSize+1), "at most 16384"},
+		"two keys":         {append(bytes.Clone(good), mustGenerate(t, Ed25519).PKCS8()...), "one by one"},
 		"public key":       {block("PUBLIC KEY", []byte{1}), `PEM block "PUBLIC KEY" holds no private key`},
 		"openssh":          {block("OPENSSH PRIVATE KEY", []byte{1}), "it is an SSH key"},
 		"encrypted PKCS 8": {block("ENCRYPTED PRIVATE KEY", []byte{1}), "decrypt it first"},
@@ -237,33 +237,33 @@ func TestWeakOrForeignPrivateKeysAreRefused(t *testing.T) {
 		"elliptic curve":  {block("PRIVATE KEY", ecDER), "it is an EC key"},
 		"garbage PKCS 8":  {block("PRIVATE KEY", []byte{1, 2, 3}), "PKCS #8"},
 		"garbage PKCS 1":  {block("RSA PRIVATE KEY", []byte{0x30, 0}), "PKCS #1"},
-		"1023 bits":       {pkcs1(t, new(big.Int).SetBit(new(big.Int), 1022, 1), e, d, p, q), "1023 bits, at least 1024"},
-		"4097 bits":       {pkcs1(t, new(big.Int).SetBit(new(big.Int), 4096, 1), e, d, p, q), "4097 bits, at most 4096"},
-		"exponent 3":      {pkcs1(t, n, big.NewInt(3), d, p, q), "exponent 3, want an odd number from 65537"},
-		"exponent even":   {pkcs1(t, n, big.NewInt(65538), d, p, q), "exponent 65538, want an odd number"},
-		"exponent huge":   {pkcs1(t, n, new(big.Int).Lsh(e, 40), d, p, q), "want an odd number from 65537 to 2147483647"},
-		"exponent minus":  {pkcs1(t, n, big.NewInt(-65537), d, p, q), "exponent -65537"},
-		"modulus minus":   {pkcs1(t, new(big.Int).Neg(n), e, d, p, q), "rsa key of 2048 bits"},
-		"even modulus":    {pkcs1(t, new(big.Int).SetBit(n, 0, 0), e, d, p, q), "modulus is even"},
-		"small factor":    {pkcs1(t, new(big.Int).Mul(big.NewInt(1999), prime(t, 2040)), e, d, p, q), "divisible by 1999"},
-		"primes equal":    {fromPrimes(t, p, p), "too close together"},
-		"primes close":    {fromPrimes(t, p, nextPrime(p)), "too close together"},
-		"other primes":    {pkcs1(t, n, e, d, other.Primes[0], other.Primes[1]), "do not multiply to the modulus"},
-		"other exponent":  {pkcs1(t, n, e, other.D, p, q), "private exponent belongs to another key"},
-		"prime and 1":     {pkcs1(t, n, e, d, n, big.NewInt(1)), "not prime"},
-		"composite prime": {pkcs1(t, new(big.Int).Mul(composite, p), e, d, composite, p), "not prime"},
-		"primes minus":    {pkcs1(t, n, e, d, new(big.Int).Neg(p), new(big.Int).Neg(q)), "do not multiply"},
-		"infineon":        {fromPrimes(t, rocaPrime(t, 1024), rocaPrime(t, 1024)), "ROCA"},
-		"short ed25519":   {block("PRIVATE KEY", shortEd25519(t)), "ed25519 seed of 31 bytes"},
+		"1023 bits":       {encodePKCS1(t, new(big.Int).SetBit(new(big.Int), 1022, 1), e, d, p, q), "1023 bits, at least 1024"},
+		"4097 bits":       {encodePKCS1(t, new(big.Int).SetBit(new(big.Int), 4096, 1), e, d, p, q), "4097 bits, at most 4096"},
+		"exponent 3":      {encodePKCS1(t, n, big.NewInt(3), d, p, q), "exponent 3, want an odd number from 65537"},
+		"exponent even":   {encodePKCS1(t, n, big.NewInt(65538), d, p, q), "exponent 65538, want an odd number"},
+		"exponent huge":   {encodePKCS1(t, n, new(big.Int).Lsh(e, 40), d, p, q), "want an odd number from 65537 to 2147483647"},
+		"exponent minus":  {encodePKCS1(t, n, big.NewInt(-65537), d, p, q), "exponent -65537"},
+		"modulus minus":   {encodePKCS1(t, new(big.Int).Neg(n), e, d, p, q), "rsa key of 2048 bits"},
+		"even modulus":    {encodePKCS1(t, new(big.Int).SetBit(n, 0, 0), e, d, p, q), "modulus is even"},
+		"small factor":    {encodePKCS1(t, new(big.Int).Mul(big.NewInt(1999), randomPrime(t, 2040)), e, d, p, q), "divisible by 1999"},
+		"primes equal":    {pkcs1FromPrimes(t, p, p), "too close together"},
+		"primes close":    {pkcs1FromPrimes(t, p, nextPrime(p)), "too close together"},
+		"other primes":    {encodePKCS1(t, n, e, d, other.Primes[0], other.Primes[1]), "do not multiply to the modulus"},
+		"other exponent":  {encodePKCS1(t, n, e, other.D, p, q), "private exponent belongs to another key"},
+		"prime and 1":     {encodePKCS1(t, n, e, d, n, big.NewInt(1)), "not prime"},
+		"composite prime": {encodePKCS1(t, new(big.Int).Mul(composite, p), e, d, composite, p), "not prime"},
+		"primes minus":    {encodePKCS1(t, n, e, d, new(big.Int).Neg(p), new(big.Int).Neg(q)), "do not multiply"},
+		"infineon":        {pkcs1FromPrimes(t, rocaPrime(t, 1024), rocaPrime(t, 1024)), "ROCA"},
+		"short ed25519":   {block("PRIVATE KEY", shortEd25519DER(t)), "ed25519 seed of 31 bytes"},
 		"trailing bytes":  {block("PRIVATE KEY", append(bytes.Clone(ecDER), 0)), "1 bytes too many"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, err := ParsePrivate(string(test.text))
+			_, err := ParsePrivate(string(tt.text))
 			if err == nil {
 				t.Fatal("it was read")
 			}
-			if !strings.Contains(err.Error(), test.want) {
-				t.Errorf("refused with %q, want %q", err, test.want)
+			if !strings.Contains(err.Error(), tt.want) {
+				t.Errorf("refused with %q, want %q", err, tt.want)
 			}
 		})
 	}
@@ -272,7 +272,7 @@ func TestWeakOrForeignPrivateKeysAreRefused(t *testing.T) {
 	}
 }
 
-func shortEd25519(t *testing.T) []byte {
+func shortEd25519DER(t *testing.T) []byte {
 	t.Helper()
 	seed, err := asn1.Marshal(make([]byte, 31))
 	if err != nil {
@@ -290,25 +290,25 @@ func shortEd25519(t *testing.T) []byte {
 }
 
 // holder hides a pair where fmt cannot call its methods.
-type holder struct {
+type pairContainer struct {
 	Named  *Pair
 	Value  Pair
 	hidden Pair
 	keks   KEKStore
 }
 
-func TestPrivateHalvesNeverPrint(t *testing.T) {
+func TestPrivateKeysAreNeverPrinted(t *testing.T) {
 	var kek [kekSize]byte
 	if _, err := rand.Read(kek[:]); err != nil {
 		t.Fatal(err)
 	}
 	keks := NewMemoryKEKs(kek)
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
-		p := generate(t, a)
+		p := mustGenerate(t, a)
 		var secrets []string
 		forms := [][]byte{p.CompactPrivateKey(), kek[:]}
 		if a == RSA2048 {
-			forms = append(forms, p.reveal().rsa.D.Bytes(), p.reveal().rsa.Primes[1].Bytes())
+			forms = append(forms, p.private().rsa.D.Bytes(), p.private().rsa.Primes[1].Bytes())
 		}
 		for _, b := range forms {
 			list := fmt.Sprint(b)
@@ -316,7 +316,7 @@ func TestPrivateHalvesNeverPrint(t *testing.T) {
 				base64.StdEncoding.EncodeToString(b)[:40], strings.Trim(fmt.Sprintf("%#v", b), "[]byte{}")[:40], string(b))
 		}
 		var out bytes.Buffer
-		for _, value := range []any{p, *p, holder{p, *p, *p, keks}, &holder{p, *p, *p, keks}, []*Pair{p}, map[string]Pair{"p": *p}, keks} {
+		for _, value := range []any{p, *p, pairContainer{p, *p, *p, keks}, &pairContainer{p, *p, *p, keks}, []*Pair{p}, map[string]Pair{"p": *p}, keks} {
 			for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x", "%X", "%d", "%t", "%p"} {
 				fmt.Fprintf(&out, verb+"\n", value)
 			}
@@ -340,7 +340,7 @@ func TestPrivateHalvesNeverPrint(t *testing.T) {
 	}
 }
 
-func TestAlgorithmsAreNamedAsInTheAPI(t *testing.T) {
+func TestParseAlgorithmAcceptsOnlyAPINames(t *testing.T) {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
 		got, err := ParseAlgorithm(a.String())
 		if err != nil || got != a {
@@ -357,7 +357,7 @@ func TestAlgorithmsAreNamedAsInTheAPI(t *testing.T) {
 	}
 }
 
-func TestEd25519IsMadeFromTheRandomSourceGiven(t *testing.T) {
+func TestGenerateEd25519ReadsRandomSource(t *testing.T) {
 	seed := bytes.Repeat([]byte{7}, ed25519.SeedSize)
 	p, err := Generate(bytes.NewReader(seed), Ed25519)
 	if err != nil {
@@ -371,10 +371,10 @@ func TestEd25519IsMadeFromTheRandomSourceGiven(t *testing.T) {
 	}
 }
 
-func TestKeysOfManyPrimesAndHugeExponentsAreRefused(t *testing.T) {
+func TestMultiPrimeKeysAndHugeExponentsAreRejected(t *testing.T) {
 	var key pkcs1Key
-	block, _ := pem.Decode(fromPrimes(t, big.NewInt(65539), big.NewInt(65543)))
-	if err := unmarshalAll(block.Bytes, &key); err != nil {
+	block, _ := pem.Decode(pkcs1FromPrimes(t, big.NewInt(65539), big.NewInt(65543)))
+	if err := unmarshalExactDER(block.Bytes, &key); err != nil {
 		t.Fatal(err)
 	}
 	key.Version = 1

@@ -43,17 +43,17 @@ type SupersededTTL struct {
 // before goes by what it was told then.
 func (p Policy) Supersede(old Policy, at int64) Policy {
 	p.PreviousCacheTTL = old.PreviousCacheTTL
-	if p.PreviousCacheTTL.SupersededAt+p.PreviousCacheTTL.TTL+seconds(mostRetireMax) < at {
+	if p.PreviousCacheTTL.SupersededAt+p.PreviousCacheTTL.TTL+seconds(retireIntervalUpperBound) < at {
 		p.PreviousCacheTTL = SupersededTTL{} // any floor that counts with it has passed
 	}
-	if held := seconds(old.SignerCacheTTL); held > seconds(p.SignerCacheTTL) {
-		p.PreviousCacheTTL = SupersededTTL{TTL: max(held, p.PreviousCacheTTL.TTL), SupersededAt: at}
+	if oldTTL := seconds(old.SignerCacheTTL); oldTTL > seconds(p.SignerCacheTTL) {
+		p.PreviousCacheTTL = SupersededTTL{TTL: max(oldTTL, p.PreviousCacheTTL.TTL), SupersededAt: at}
 	}
 	return p
 }
 
 // holdFrom is for how long, from a time on, a signer may sign with what it fetched by then.
-func (p Policy) holdFrom(at int64) int64 {
+func (p Policy) remainingCacheTTL(at int64) int64 {
 	return max(seconds(p.SignerCacheTTL), min(at, p.PreviousCacheTTL.SupersededAt)+p.PreviousCacheTTL.TTL-at)
 }
 
@@ -98,18 +98,18 @@ func (e *PolicyError) Error() string { return e.Field + ": " + e.Message }
 // Bounds of a policy. The floor is RFC 6376 section 3.6.1's advice on how long a
 // record outlives its last signature, so that mail in queues verifies.
 const (
-	minPeriodMinted   = 5 * day
-	maxPeriod         = 730 * day
-	mostPublishSafety = 30 * day
-	minSignerHold     = time.Minute
-	maxSignerHold     = 7 * day
-	leastRetireMin    = 7 * day
-	mostRetireMax     = 60 * day
-	minRevokedFor     = day
-	maxRevokedFor     = 90 * day
-	minQuiet          = time.Hour
-	minEmergencyWait  = time.Minute
-	maxEmergencyWait  = 7 * day
+	minPeriod                = 5 * day
+	maxPeriod                = 730 * day
+	maxPublishSafety         = 30 * day
+	minSignerCacheTTL        = time.Minute
+	maxSignerCacheTTL        = 7 * day
+	retireIntervalLowerBound = 7 * day
+	retireIntervalUpperBound = 60 * day
+	minRevokedPeriod         = day
+	maxRevokedPeriod         = 90 * day
+	minQuietPeriod           = time.Hour
+	minEmergencyTimeout      = time.Minute
+	maxEmergencyTimeout      = 7 * day
 )
 
 // Delay is one of a policy's durations, with its name in the API and in events.
@@ -117,31 +117,31 @@ type PolicyDuration struct {
 	Name  string
 	Value *time.Duration
 
-	least, most time.Duration
-	why         string // of a bound that depends on others
+	minValue, maxValue time.Duration
+	boundReason        string // of a bound that depends on others
 }
 
 // Delays is the one list of a policy's durations. The API reads and shows them by it, and events tell them.
-func (p *Policy) Durations() []PolicyDuration { return p.delays(false) }
+func (p *Policy) Durations() []PolicyDuration { return p.durationsWithBounds(false) }
 
 // delays has the bounds in one of the ring modes: slots need a period of at least retire_max and a day,
 // minted selectors five days.
-func (p *Policy) delays(slots bool) []PolicyDuration {
-	shortest, why := minPeriodMinted, "with minted selectors"
-	if slots {
-		shortest, why = max(minPeriodMinted, p.MaxRetireInterval+day), "in slots: retire_max and a day"
+func (p *Policy) durationsWithBounds(fixedSlots bool) []PolicyDuration {
+	shortest, reason := minPeriod, "with minted selectors"
+	if fixedSlots {
+		shortest, reason = max(minPeriod, p.MaxRetireInterval+day), "in slots: retire_max and a day"
 	}
 	return []PolicyDuration{
-		{"retire_max", &p.MaxRetireInterval, leastRetireMin, mostRetireMax, ""},
-		{"retire_min", &p.MinRetireInterval, leastRetireMin, p.MaxRetireInterval, "the most is retire_max"},
+		{"retire_max", &p.MaxRetireInterval, retireIntervalLowerBound, retireIntervalUpperBound, ""},
+		{"retire_min", &p.MinRetireInterval, retireIntervalLowerBound, p.MaxRetireInterval, "the most is retire_max"},
 		{"retire", &p.RetireInterval, p.MinRetireInterval, p.MaxRetireInterval, "between retire_min and retire_max"},
-		{"signer_hold", &p.SignerCacheTTL, minSignerHold, maxSignerHold, ""},
-		{"period", &p.Period, shortest, maxPeriod, why},
-		{"publish_safety", &p.PublishSafety, 0, min(mostPublishSafety, p.Period), "and never longer than the period"},
+		{"signer_hold", &p.SignerCacheTTL, minSignerCacheTTL, maxSignerCacheTTL, ""},
+		{"period", &p.Period, shortest, maxPeriod, reason},
+		{"publish_safety", &p.PublishSafety, 0, min(maxPublishSafety, p.Period), "and never longer than the period"},
 		{"rollback", &p.RollbackPeriod, 0, p.MinRetireInterval, "the most is retire_min"},
-		{"revoked_for", &p.RevokedPeriod, minRevokedFor, maxRevokedFor, ""},
-		{"quiet", &p.QuietPeriod, minQuiet, p.MinRetireInterval, "the most is retire_min"},
-		{"emergency_wait", &p.EmergencyTimeout, minEmergencyWait, maxEmergencyWait, ""},
+		{"revoked_for", &p.RevokedPeriod, minRevokedPeriod, maxRevokedPeriod, ""},
+		{"quiet", &p.QuietPeriod, minQuietPeriod, p.MinRetireInterval, "the most is retire_min"},
+		{"emergency_wait", &p.EmergencyTimeout, minEmergencyTimeout, maxEmergencyTimeout, ""},
 	}
 }
 
@@ -152,27 +152,27 @@ func (p Policy) EqualDurations(other Policy) bool {
 
 // Check refuses a policy that cannot be kept in one of the ring modes. The error (a *PolicyError) names the field and
 // the bound.
-func (p Policy) Check(slots bool) error {
-	for _, d := range p.delays(slots) {
-		if err := d.check(); err != nil {
+func (p Policy) Check(fixedSlots bool) error {
+	for _, d := range p.durationsWithBounds(fixedSlots) {
+		if err := d.checkBounds(); err != nil {
 			return err
 		}
 	}
 	return p.checkAlgorithms()
 }
 
-func (d *PolicyDuration) check() error {
-	value, why := *d.Value, d.why
-	if why != "" {
-		why = " (" + why + ")"
+func (d *PolicyDuration) checkBounds() error {
+	value, reason := *d.Value, d.boundReason
+	if reason != "" {
+		reason = " (" + reason + ")"
 	}
 	switch {
 	case value%time.Second != 0:
 		return &PolicyError{d.Name, fmt.Sprintf("%s is not in whole seconds", value)}
-	case value < d.least:
-		return &PolicyError{d.Name, fmt.Sprintf("%s is too short, at least %s%s", value, d.least, why)}
-	case value > d.most:
-		return &PolicyError{d.Name, fmt.Sprintf("%s is too long, at most %s%s", value, d.most, why)}
+	case value < d.minValue:
+		return &PolicyError{d.Name, fmt.Sprintf("%s is too short, at least %s%s", value, d.minValue, reason)}
+	case value > d.maxValue:
+		return &PolicyError{d.Name, fmt.Sprintf("%s is too long, at most %s%s", value, d.maxValue, reason)}
 	}
 	return nil
 }
@@ -183,7 +183,7 @@ func (p Policy) checkAlgorithms() error {
 	}
 	seen := map[Algorithm]bool{}
 	for _, a := range p.Algorithms {
-		if !a.known() {
+		if !a.isValid() {
 			return &PolicyError{"algorithms", fmt.Sprintf("%s is unknown, want rsa2048 or ed25519", a)}
 		}
 		if seen[a] {
@@ -195,13 +195,13 @@ func (p Policy) checkAlgorithms() error {
 }
 
 // jitterShare is the share of the period by which domains are spread to each side.
-const jitterShare = 0.1
+const maxJitterFraction = 0.1
 
 // JitterOf derives a ring's jitter from its domain's ID, so that the domains of
 // an import do not all rotate on one day.
-func JitterForID(token []byte) int16 {
+func JitterForID(id []byte) int16 {
 	h := fnv.New64a()
-	_, _ = h.Write(token) // a hash never fails
+	_, _ = h.Write(id) // a hash never fails
 	return int16(h.Sum64()%2001) - 1000
 }
 

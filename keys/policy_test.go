@@ -8,31 +8,31 @@ import (
 )
 
 // A bound's last value is allowed, the next is not.
-func TestPolicyBoundsAreAllowedThemselves(t *testing.T) {
+func TestPolicyBoundsAreInclusive(t *testing.T) {
 	wide := DefaultPolicy()
 	wide.Period, wide.MinRetireInterval, wide.RetireInterval, wide.MaxRetireInterval = 100*day, 20*day, 30*day, 60*day
-	for name, c := range map[string]struct {
-		set         func(*Policy, time.Duration)
-		least, most time.Duration
-		slots       bool
+	for name, tt := range map[string]struct {
+		set                func(*Policy, time.Duration)
+		minValue, maxValue time.Duration
+		slots              bool
 	}{
-		"retire_max":  {set: func(p *Policy, d time.Duration) { p.MaxRetireInterval = d }, least: 30 * day, most: 60 * day},
-		"retire_min":  {set: func(p *Policy, d time.Duration) { p.MinRetireInterval = d }, least: 7 * day, most: 30 * day},
-		"retire":      {set: func(p *Policy, d time.Duration) { p.RetireInterval = d }, least: 20 * day, most: 60 * day},
-		"signer_hold": {set: func(p *Policy, d time.Duration) { p.SignerCacheTTL = d }, least: time.Minute, most: 7 * day},
-		"period":      {set: func(p *Policy, d time.Duration) { p.Period = d }, least: 5 * day, most: 730 * day},
+		"retire_max":  {set: func(p *Policy, d time.Duration) { p.MaxRetireInterval = d }, minValue: 30 * day, maxValue: 60 * day},
+		"retire_min":  {set: func(p *Policy, d time.Duration) { p.MinRetireInterval = d }, minValue: 7 * day, maxValue: 30 * day},
+		"retire":      {set: func(p *Policy, d time.Duration) { p.RetireInterval = d }, minValue: 20 * day, maxValue: 60 * day},
+		"signer_hold": {set: func(p *Policy, d time.Duration) { p.SignerCacheTTL = d }, minValue: time.Minute, maxValue: 7 * day},
+		"period":      {set: func(p *Policy, d time.Duration) { p.Period = d }, minValue: 5 * day, maxValue: 730 * day},
 		"period in slots": {set: func(p *Policy, d time.Duration) { p.Period = d }, slots: true,
-			least: 61 * day, most: 730 * day},
-		"publish_safety":            {set: func(p *Policy, d time.Duration) { p.PublishSafety = d }, least: 0, most: 30 * day},
-		"publish safety and period": {set: func(p *Policy, d time.Duration) { p.Period, p.PublishSafety = 6*day, d }, least: 0, most: 6 * day},
-		"rollback":                  {set: func(p *Policy, d time.Duration) { p.RollbackPeriod = d }, least: 0, most: 20 * day},
-		"revoked_for":               {set: func(p *Policy, d time.Duration) { p.RevokedPeriod = d }, least: day, most: 90 * day},
-		"quiet":                     {set: func(p *Policy, d time.Duration) { p.QuietPeriod = d }, least: time.Hour, most: 20 * day},
+			minValue: 61 * day, maxValue: 730 * day},
+		"publish_safety":            {set: func(p *Policy, d time.Duration) { p.PublishSafety = d }, minValue: 0, maxValue: 30 * day},
+		"publish safety and period": {set: func(p *Policy, d time.Duration) { p.Period, p.PublishSafety = 6*day, d }, minValue: 0, maxValue: 6 * day},
+		"rollback":                  {set: func(p *Policy, d time.Duration) { p.RollbackPeriod = d }, minValue: 0, maxValue: 20 * day},
+		"revoked_for":               {set: func(p *Policy, d time.Duration) { p.RevokedPeriod = d }, minValue: day, maxValue: 90 * day},
+		"quiet":                     {set: func(p *Policy, d time.Duration) { p.QuietPeriod = d }, minValue: time.Hour, maxValue: 20 * day},
 	} {
-		for value, ok := range map[time.Duration]bool{c.least: true, c.most: true, c.least - time.Second: false, c.most + time.Second: false} {
+		for value, ok := range map[time.Duration]bool{tt.minValue: true, tt.maxValue: true, tt.minValue - time.Second: false, tt.maxValue + time.Second: false} {
 			p := wide
-			c.set(&p, value)
-			if err := p.Check(c.slots); (err == nil) != ok {
+			tt.set(&p, value)
+			if err := p.Check(tt.slots); (err == nil) != ok {
 				t.Errorf("%s of %s: %v", name, value, err)
 			}
 		}
@@ -41,17 +41,17 @@ func TestPolicyBoundsAreAllowedThemselves(t *testing.T) {
 
 // The longest hold that a signer may still go by counts, however often the policy changes,
 // and for no longer than any floor needs it.
-func TestHoldsOfPoliciesBeforeCountWhileSignersGoByThem(t *testing.T) {
-	const at, later = someTime, someTime + 86400
-	p := holding(time.Hour).Supersede(holding(5*day), at)
-	p = holding(30*time.Minute).Supersede(p, later)
-	if left := p.holdFrom(later); left < 4*86400 {
-		t.Errorf("a key that was fetched for five days, four of them to come, is held for %d s", left)
+func TestSupersededCacheTTLAppliesUntilIrrelevant(t *testing.T) {
+	const at, later = testTime, testTime + 86400
+	p := policyWithCacheTTL(time.Hour).Supersede(policyWithCacheTTL(5*day), at)
+	p = policyWithCacheTTL(30*time.Minute).Supersede(p, later)
+	if remaining := p.remainingCacheTTL(later); remaining < 4*86400 {
+		t.Errorf("a key that was fetched for five days, four of them to come, is held for %d s", remaining)
 	}
-	over := p.PreviousCacheTTL.SupersededAt + p.PreviousCacheTTL.TTL + seconds(mostRetireMax)
-	for when, kept := range map[int64]bool{over: true, over + 1: false} {
-		if p := p.Supersede(p, when); (p.PreviousCacheTTL != SupersededTTL{}) != kept {
-			t.Errorf("%d s past what any floor needs: %+v", when-over, p.PreviousCacheTTL)
+	expiry := p.PreviousCacheTTL.SupersededAt + p.PreviousCacheTTL.TTL + seconds(retireIntervalUpperBound)
+	for when, wantKept := range map[int64]bool{expiry: true, expiry + 1: false} {
+		if p := p.Supersede(p, when); (p.PreviousCacheTTL != SupersededTTL{}) != wantKept {
+			t.Errorf("%d s past what any floor needs: %+v", when-expiry, p.PreviousCacheTTL)
 		}
 	}
 }
@@ -75,7 +75,7 @@ func TestJitterSpreadsIDsEvenly(t *testing.T) {
 	}
 }
 
-func TestDefaultPolicyCanBeKeptInBothModes(t *testing.T) {
+func TestDefaultPolicyIsValidInBothModes(t *testing.T) {
 	for _, slots := range []bool{false, true} {
 		if err := DefaultPolicy().Check(slots); err != nil {
 			t.Error(err)
@@ -98,16 +98,16 @@ func TestPolicyErrorsNameTheField(t *testing.T) {
 	} {
 		p := DefaultPolicy()
 		change(&p)
-		var refused *PolicyError
-		if err := p.Check(false); !errors.As(err, &refused) || refused.Field != field {
+		var policyErr *PolicyError
+		if err := p.Check(false); !errors.As(err, &policyErr) || policyErr.Field != field {
 			t.Errorf("%s: %v", field, err)
 		}
 	}
 	for _, algorithms := range [][]Algorithm{{RSA2048, RSA2048}, {3}} {
 		p := DefaultPolicy()
 		p.Algorithms = algorithms
-		var refused *PolicyError
-		if err := p.Check(false); !errors.As(err, &refused) || refused.Field != "algorithms" {
+		var policyErr *PolicyError
+		if err := p.Check(false); !errors.As(err, &policyErr) || policyErr.Field != "algorithms" {
 			t.Errorf("algorithms %v: %v", algorithms, err)
 		}
 	}

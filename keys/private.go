@@ -38,136 +38,136 @@ func ParsePrivate(text string) (*Pair, error) {
 }
 
 // parsePrivate reads a text that stood in as many others as wraps says.
-func parsePrivate(text string, wraps int) (*Pair, error) {
-	if len(text) > maxText {
-		return nil, fmt.Errorf("%d bytes, at most %d: that is no key", len(text), maxText)
+func parsePrivate(text string, depth int) (*Pair, error) {
+	if len(text) > maxKeyTextSize {
+		return nil, fmt.Errorf("%d bytes, at most %d: that is no key", len(text), maxKeyTextSize)
 	}
-	text = trimmed(text)
+	text = trimKeyText(text)
 	switch {
 	case text == "":
 		return nil, errors.New("it is empty")
-	case wraps > maxWraps:
+	case depth > maxWrapDepth:
 		return nil, errors.New("it is wrapped too often: bring the key alone")
 	case strings.HasPrefix(text, "{") || strings.HasPrefix(text, "["):
-		return privateFromJSON(text, wraps)
+		return parsePrivateJSON(text, depth)
 	case strings.Contains(text, pemBegin):
-		return privateFromPEM(text)
-	case strings.HasPrefix(text, bindPrivate):
-		return privateFromBIND(text)
+		return parsePrivatePEM(text)
+	case strings.HasPrefix(text, bindPrivateHeader):
+		return parseBINDPrivateKey(text)
 	}
-	return privateFromBase64(text, wraps)
+	return parsePrivateBase64(text, depth)
 }
 
-func privateFromPEM(text string) (*Pair, error) {
-	blocks, err := pemBlocks(text)
+func parsePrivatePEM(text string) (*Pair, error) {
+	blocks, err := findPEMBlocks(text)
 	if err != nil {
 		return nil, err
 	}
 	// What stands beside a private key, as its certificate, is passed over.
-	private := labelled(blocks, "PRIVATE KEY")
+	private := blocksWithLabelSuffix(blocks, "PRIVATE KEY")
 	if len(private) > 1 {
 		return nil, fmt.Errorf("there are %d private keys: bring them one by one", len(private))
 	}
-	return privateFromBlock(append(private, blocks...)[0])
+	return parsePrivateBlock(append(private, blocks...)[0])
 }
 
-func privateFromBlock(b pemBlock) (*Pair, error) {
-	found := labels[b.label]
-	if b.encrypted() {
-		found = kindEncrypted
+func parsePrivateBlock(b pemBlock) (*Pair, error) {
+	format := formatByPEMLabel[b.label]
+	if b.isEncrypted() {
+		format = formatEncrypted
 	}
-	if found != kindUnknown {
-		return nil, errors.New(found.instead())
+	if format != formatUnknown {
+		return nil, errors.New(format.mismatchMessage())
 	}
-	der, err := b.der()
+	der, err := b.decodeDER()
 	if err != nil {
 		return nil, err
 	}
 	defer clear(der)
-	p, err := privateFromDER(der)
-	if errors.Is(err, errNoKey) {
-		err = fmt.Errorf("the PEM block %q holds no private key: want PRIVATE KEY (PKCS #8) or RSA PRIVATE KEY (PKCS #1)", clip(b.label))
+	p, err := parsePrivateDER(der)
+	if errors.Is(err, errNoPrivateKey) {
+		err = fmt.Errorf("the PEM block %q holds no private key: want PRIVATE KEY (PKCS #8) or RSA PRIVATE KEY (PKCS #1)", truncateForError(b.label))
 	}
 	return p, err
 }
 
 // errNoKey is for what no structure is known of.
-var errNoKey = errors.New("there is no private key in it: want PEM (-----BEGIN PRIVATE KEY-----), or a key in base64")
+var errNoPrivateKey = errors.New("there is no private key in it: want PEM (-----BEGIN PRIVATE KEY-----), or a key in base64")
 
-func privateFromDER(der []byte) (*Pair, error) {
-	switch found := kindOfDER(der); found {
-	case kindPKCS1:
+func parsePrivateDER(der []byte) (*Pair, error) {
+	switch format := detectDERFormat(der); format {
+	case formatPKCS1:
 		return parsePKCS1(der)
-	case kindPKCS8:
+	case formatPKCS8:
 		return parsePKCS8(der)
-	case kindUnknown:
-		return nil, errNoKey
+	case formatUnknown:
+		return nil, errNoPrivateKey
 	default:
-		return nil, errors.New(found.instead())
+		return nil, errors.New(format.mismatchMessage())
 	}
 }
 
 // privateFromBase64 reads what consoles and rspamd have: base64 alone. A DNS record may
 // follow, as rspamadm dkim_keygen prints it.
-func privateFromBase64(text string, wraps int) (*Pair, error) {
-	if found := kindOfText(text); found != kindUnknown {
-		return nil, errors.New(found.instead())
+func parsePrivateBase64(text string, depth int) (*Pair, error) {
+	if format := detectTextFormat(text); format != formatUnknown {
+		return nil, errors.New(format.mismatchMessage())
 	}
 	lines := slices.DeleteFunc(strings.Split(text, "\n"), func(l string) bool { return strings.HasPrefix(l, ";") }) // comments
-	key, record := strings.Join(lines, "\n"), false
-	for _, sign := range []string{"_domainkey", "DKIM1", "DNSKEY", "p="} {
-		if i := strings.Index(key, sign); i >= 0 {
-			key, record = key[:strings.LastIndexByte(key[:i], '\n')+1], true
+	key, hasRecord := strings.Join(lines, "\n"), false
+	for _, marker := range []string{"_domainkey", "DKIM1", "DNSKEY", "p="} {
+		if i := strings.Index(key, marker); i >= 0 {
+			key, hasRecord = key[:strings.LastIndexByte(key[:i], '\n')+1], true
 		}
 	}
-	if record && strings.TrimSpace(key) == "" {
+	if hasRecord && strings.TrimSpace(key) == "" {
 		return nil, errors.New("it is a DNS record, which has the public key: bring the private key that it belongs to; if that signs elsewhere, bring this as a public key")
 	}
-	data, ok := fromBase64(escapes.Replace(key))
+	data, ok := decodeBase64Lenient(unescaper.Replace(key))
 	if !ok {
-		return nil, errNoKey
+		return nil, errNoPrivateKey
 	}
 	defer clear(data)
 	switch {
 	case len(data) == ed25519.SeedSize:
-		return newEd25519(ed25519.NewKeyFromSeed(data)), nil
+		return newEd25519Pair(ed25519.NewKeyFromSeed(data)), nil
 	case len(data) == ed25519.PrivateKeySize:
-		return privateFromSeedAndPublic(data)
+		return parseLibsodiumKey(data)
 	case strings.Contains(string(data), pemBegin):
-		return parsePrivate(string(data), wraps+1)
-	case kindOfText(string(data)) != kindUnknown:
-		return nil, errors.New(kindOfText(string(data)).instead())
+		return parsePrivate(string(data), depth+1)
+	case detectTextFormat(string(data)) != formatUnknown:
+		return nil, errors.New(detectTextFormat(string(data)).mismatchMessage())
 	}
-	p, err := privateFromDER(data)
-	if errors.Is(err, errNoKey) {
+	p, err := parsePrivateDER(data)
+	if errors.Is(err, errNoPrivateKey) {
 		err = fmt.Errorf("it is base64 of %d bytes, and no key: an Ed25519 seed has %d, with the public key %d, and an RSA key is PKCS #1 or PKCS #8", len(data), ed25519.SeedSize, ed25519.PrivateKeySize)
 	}
 	return p, err
 }
 
 // privateFromSeedAndPublic reads the form of libsodium, which rspamadm writes.
-func privateFromSeedAndPublic(data []byte) (*Pair, error) {
+func parseLibsodiumKey(data []byte) (*Pair, error) {
 	key := ed25519.NewKeyFromSeed(data[:ed25519.SeedSize])
 	if !bytes.Equal(key, data) {
 		return nil, errors.New("ed25519 halves do not match: the second 32 bytes are not the public key of the first")
 	}
-	return newEd25519(key), nil
+	return newEd25519Pair(key), nil
 }
 
 // privateFromJSON finds the one private key of a document: of ours for signers, of
 // Vault, or an export.
-func privateFromJSON(text string, wraps int) (*Pair, error) {
-	paths, values, err := jsonTexts(text, func(member, value string) bool {
+func parsePrivateJSON(text string, depth int) (*Pair, error) {
+	paths, values, err := findJSONStrings(text, func(member, value string) bool {
 		if strings.Contains(value, "PRIVATE KEY-----") {
 			return true
 		}
-		named := member == "key" || strings.HasSuffix(member, ".key") || strings.Contains(member, "priv") || strings.Contains(member, "seed")
-		return named && !strings.Contains(member, "pub")
+		hasKeyName := member == "key" || strings.HasSuffix(member, ".key") || strings.Contains(member, "priv") || strings.Contains(member, "seed")
+		return hasKeyName && !strings.Contains(member, "pub")
 	})
 	if err != nil {
 		return nil, err
 	}
-	return onlyKey(paths, values, func(value string) (*Pair, error) { return parsePrivate(value, wraps+1) })
+	return parseSingleKey(paths, values, func(value string) (*Pair, error) { return parsePrivate(value, depth+1) })
 }
 
 // pkcs8Key is RFC 5958 section 2, of which version 1 adds the public key.
@@ -184,7 +184,7 @@ type pkcs8Key struct {
 
 func parsePKCS8(der []byte) (*Pair, error) {
 	var key pkcs8Key
-	if err := unmarshalAll(der, &key); err != nil {
+	if err := unmarshalExactDER(der, &key); err != nil {
 		return nil, fmt.Errorf("PKCS #8: %w", err)
 	}
 	defer clear(key.PrivateKey)
@@ -192,22 +192,22 @@ func parsePKCS8(der []byte) (*Pair, error) {
 	case key.Algorithm.OID.Equal(oidRSA):
 		return parsePKCS1(key.PrivateKey)
 	case key.Algorithm.OID.Equal(oidEd25519):
-		return parseSeed(key.PrivateKey)
+		return parseEd25519Seed(key.PrivateKey)
 	}
-	return nil, notOfDKIM(key.Algorithm.OID.String())
+	return nil, unsupportedAlgorithm(key.Algorithm.OID.String())
 }
 
 // parseSeed reads CurvePrivateKey (RFC 8410 section 7).
-func parseSeed(der []byte) (*Pair, error) {
+func parseEd25519Seed(der []byte) (*Pair, error) {
 	var seed []byte
-	if err := unmarshalAll(der, &seed); err != nil {
+	if err := unmarshalExactDER(der, &seed); err != nil {
 		return nil, fmt.Errorf("ed25519 key: %w", err)
 	}
 	defer clear(seed)
 	if len(seed) != ed25519.SeedSize {
 		return nil, fmt.Errorf("ed25519 seed of %d bytes, want %d", len(seed), ed25519.SeedSize)
 	}
-	return newEd25519(ed25519.NewKeyFromSeed(seed)), nil
+	return newEd25519Pair(ed25519.NewKeyFromSeed(seed)), nil
 }
 
 // pkcs1Key is RFC 8017 appendix A.1.2. crypto/x509 would read it too, but
@@ -221,7 +221,7 @@ type pkcs1Key struct {
 
 func parsePKCS1(der []byte) (*Pair, error) {
 	var key pkcs1Key
-	if err := unmarshalAll(der, &key); err != nil {
+	if err := unmarshalExactDER(der, &key); err != nil {
 		return nil, fmt.Errorf("PKCS #1: %w", err)
 	}
 	if key.Version != 0 || len(key.OtherPrimeInfos.FullBytes) > 0 {
@@ -255,11 +255,11 @@ func rsaFromNumbers(n, e, d, p, q *big.Int) (*Pair, error) {
 	if _, err := x509.MarshalPKCS8PrivateKey(private); err != nil {
 		return nil, fmt.Errorf("rsa key: %w", err)
 	}
-	return newRSA(private), nil
+	return newRSAPair(private), nil
 }
 
-func unmarshalAll(der []byte, into any) error {
-	rest, err := asn1.Unmarshal(der, into)
+func unmarshalExactDER(der []byte, v any) error {
+	rest, err := asn1.Unmarshal(der, v)
 	if err != nil {
 		return err
 	}

@@ -34,15 +34,15 @@ func ParsePublic(text string) (PublicKey, error) {
 // PublicHalf reads the public key that belongs to a private key in PEM. It takes a hundredth of the time of ParsePrivate, which
 // also checks the private half.
 func PublicKeyFromPrivatePEM(private string) (PublicKey, error) {
-	blocks, err := pemBlocks(private)
+	blocks, err := findPEMBlocks(private)
 	if err != nil {
 		return PublicKey{}, err
 	}
-	blocks = labelled(blocks, "PRIVATE KEY")
+	blocks = blocksWithLabelSuffix(blocks, "PRIVATE KEY")
 	if len(blocks) != 1 {
 		return PublicKey{}, fmt.Errorf("%d private keys in PEM, want 1", len(blocks))
 	}
-	der, err := blocks[0].der()
+	der, err := blocks[0].decodeDER()
 	if err != nil {
 		return PublicKey{}, err
 	}
@@ -62,49 +62,49 @@ func PublicKeyFromPrivatePEM(private string) (PublicKey, error) {
 	if err != nil {
 		return PublicKey{}, err
 	}
-	return publicOf(public)
+	return parsePKIXOrPKCS1(public)
 }
 
-func parsePublic(text string, wraps int) (PublicKey, error) {
-	if len(text) > maxText {
-		return PublicKey{}, fmt.Errorf("%d bytes, at most %d: that is no key", len(text), maxText)
+func parsePublic(text string, depth int) (PublicKey, error) {
+	if len(text) > maxKeyTextSize {
+		return PublicKey{}, fmt.Errorf("%d bytes, at most %d: that is no key", len(text), maxKeyTextSize)
 	}
-	text = trimmed(text)
+	text = trimKeyText(text)
 	switch {
 	case text == "":
 		return PublicKey{}, errors.New("it is empty: want the TXT payload, its p=, or PEM")
-	case wraps > maxWraps:
+	case depth > maxWrapDepth:
 		return PublicKey{}, errors.New("it is wrapped too often: bring the key alone")
 	case strings.HasPrefix(text, "{") || strings.HasPrefix(text, "["):
-		return publicFromJSON(text, wraps)
+		return parsePublicJSON(text, depth)
 	case strings.Contains(text, pemBegin):
-		return publicFromPEM(text)
-	case strings.HasPrefix(text, bindPrivate):
-		return PublicKey{}, errors.New(kindPKCS8.instead())
+		return parsePublicPEM(text)
+	case strings.HasPrefix(text, bindPrivateHeader):
+		return PublicKey{}, errors.New(formatPKCS8.mismatchMessage())
 	case strings.Contains(text, "DNSKEY"):
-		return publicFromDNSKEY(text)
+		return parseDNSKEY(text)
 	}
-	payload, err := recordPayload(text)
+	payload, err := extractTXTPayload(text)
 	if err != nil {
 		return PublicKey{}, err
 	}
 	if strings.Contains(payload, ";") || strings.Contains(payload, "p=") {
 		return ParseRecord(payload)
 	}
-	return publicFromBase64(payload, wraps)
+	return parsePublicBase64(payload, depth)
 }
 
 // curly are the quotes that word processors and chats put in the place of others.
-var curly = strings.NewReplacer("“", `"`, "”", `"`, "„", `"`)
+var curlyQuoteReplacer = strings.NewReplacer("“", `"`, "”", `"`, "„", `"`)
 
 // recordPayload is the payload of a TXT record that may be shown as DNS tools show it
 // (RFC 1035 section 5.1): in strings of up to 255 bytes, each in quotes.
-func recordPayload(text string) (string, error) {
-	text = curly.Replace(text)
+func extractTXTPayload(text string) (string, error) {
+	text = curlyQuoteReplacer.Replace(text)
 	payload := text
 	if strings.Contains(text, `"`) {
 		var err error
-		if payload, err = quotedStrings(text); err != nil {
+		if payload, err = joinQuotedStrings(text); err != nil {
 			return "", err
 		}
 	} else if i := strings.Index(text, "v=DKIM1"); i >= 0 {
@@ -118,18 +118,18 @@ func recordPayload(text string) (string, error) {
 
 // quotedStrings joins what stands in quotes. Between them are an owner name, brackets
 // and comments.
-func quotedStrings(text string) (string, error) {
+func joinQuotedStrings(text string) (string, error) {
 	var out strings.Builder
-	inside, comment := false, false
+	inQuotes, inComment := false, false
 	for i := 0; i < len(text); i++ {
 		c := text[i]
 		switch {
-		case comment:
-			comment = c != '\n'
-		case !inside:
-			inside, comment = c == '"', c == ';'
+		case inComment:
+			inComment = c != '\n'
+		case !inQuotes:
+			inQuotes, inComment = c == '"', c == ';'
 		case c == '"':
-			inside = false
+			inQuotes = false
 		case c == '\\' && i+3 < len(text) && isDecimal(text[i+1:i+4]):
 			n, _ := strconv.Atoi(text[i+1 : i+4])
 			out.WriteByte(byte(n)) // above 255 it is nonsense, which no record survives
@@ -141,7 +141,7 @@ func quotedStrings(text string) (string, error) {
 			out.WriteByte(c)
 		}
 	}
-	if inside {
+	if inQuotes {
 		return "", errors.New("a quote is not closed: copy the whole record")
 	}
 	return out.String(), nil
@@ -149,69 +149,69 @@ func quotedStrings(text string) (string, error) {
 
 func isDecimal(text string) bool { return strings.Trim(text, "0123456789") == "" }
 
-func publicFromBase64(text string, wraps int) (PublicKey, error) {
-	if found := kindOfText(text); found != kindUnknown {
-		return PublicKey{}, errors.New(found.instead())
+func parsePublicBase64(text string, depth int) (PublicKey, error) {
+	if format := detectTextFormat(text); format != formatUnknown {
+		return PublicKey{}, errors.New(format.mismatchMessage())
 	}
-	data, ok := fromBase64(escapes.Replace(text))
+	data, ok := decodeBase64Lenient(unescaper.Replace(text))
 	switch {
 	case !ok:
 		return PublicKey{}, errors.New("neither a TXT payload, nor base64, nor PEM")
 	case len(data) == ed25519.PublicKeySize:
-		return publicEd25519(data)
+		return parseEd25519PublicKey(data)
 	case strings.Contains(string(data), pemBegin):
-		return parsePublic(string(data), wraps+1)
+		return parsePublic(string(data), depth+1)
 	}
-	return publicFromDER(data)
+	return parsePublicDER(data)
 }
 
-func publicFromDER(der []byte) (PublicKey, error) {
-	switch found := kindOfDER(der); found {
-	case kindPublicPKCS1, kindSPKI, kindUnknown:
-		return publicOf(der)
+func parsePublicDER(der []byte) (PublicKey, error) {
+	switch format := detectDERFormat(der); format {
+	case formatPublicPKCS1, formatSPKI, formatUnknown:
+		return parsePKIXOrPKCS1(der)
 	default:
-		return PublicKey{}, errors.New(found.instead())
+		return PublicKey{}, errors.New(format.mismatchMessage())
 	}
 }
 
-func publicFromPEM(text string) (PublicKey, error) {
-	blocks, err := pemBlocks(text)
+func parsePublicPEM(text string) (PublicKey, error) {
+	blocks, err := findPEMBlocks(text)
 	if err != nil {
 		return PublicKey{}, err
 	}
-	public := labelled(blocks, "PUBLIC KEY")
+	public := blocksWithLabelSuffix(blocks, "PUBLIC KEY")
 	switch {
-	case len(labelled(blocks, "PRIVATE KEY")) > 0:
-		return PublicKey{}, errors.New(kindPKCS8.instead())
+	case len(blocksWithLabelSuffix(blocks, "PRIVATE KEY")) > 0:
+		return PublicKey{}, errors.New(formatPKCS8.mismatchMessage())
 	case len(public) > 1:
 		return PublicKey{}, fmt.Errorf("there are %d public keys: bring them one by one", len(public))
-	case len(public) == 0 && labels[blocks[0].label] != kindUnknown:
-		return PublicKey{}, errors.New(labels[blocks[0].label].instead())
+	case len(public) == 0 && formatByPEMLabel[blocks[0].label] != formatUnknown:
+		return PublicKey{}, errors.New(formatByPEMLabel[blocks[0].label].mismatchMessage())
 	case len(public) == 0:
-		return PublicKey{}, fmt.Errorf("the PEM block is %q, want PUBLIC KEY", clip(blocks[0].label))
+		return PublicKey{}, fmt.Errorf("the PEM block is %q, want PUBLIC KEY", truncateForError(blocks[0].label))
 	}
-	der, err := public[0].der()
+	der, err := public[0].decodeDER()
 	if err != nil {
 		return PublicKey{}, err
 	}
-	return publicFromDER(der)
+	return parsePublicDER(der)
 }
 
-func publicFromJSON(text string, wraps int) (PublicKey, error) {
-	paths, values, err := jsonTexts(text, func(member, value string) bool {
+func parsePublicJSON(text string, depth int) (PublicKey, error) {
+	paths, values, err := findJSONStrings(text, func(member, value string) bool {
 		return strings.Contains(member, "pub") || strings.Contains(value, "PUBLIC KEY-----") || strings.Contains(value, "p=")
 	})
 	if err != nil {
 		return PublicKey{}, err
 	}
-	return onlyKey(paths, values, func(value string) (PublicKey, error) { return parsePublic(value, wraps+1) })
+	return parseSingleKey(paths, values, func(value string) (PublicKey, error) { return parsePublic(value, depth+1) })
 }
 
-func publicOf(der []byte) (PublicKey, error) {
+func parsePKIXOrPKCS1(der []byte) (PublicKey, error) {
 	key, err := x509.ParsePKIXPublicKey(der)
 	if err != nil {
-		if plain, plainErr := x509.ParsePKCS1PublicKey(der); plainErr == nil {
-			key = plain
+		if pkcs1, pkcs1Err := x509.ParsePKCS1PublicKey(der); pkcs1Err == nil {
+			key = pkcs1
 		}
 	}
 	switch key := key.(type) {
@@ -221,9 +221,9 @@ func publicOf(der []byte) (PublicKey, error) {
 		}
 		return PublicKey{Algorithm: RSA2048, rsa: key}, nil
 	case ed25519.PublicKey:
-		return publicEd25519(key)
+		return parseEd25519PublicKey(key)
 	case *ecdsa.PublicKey:
-		return PublicKey{}, errors.New(kindEC.instead())
+		return PublicKey{}, errors.New(formatEC.mismatchMessage())
 	}
 	return PublicKey{}, errors.New("it is no public key that DKIM has: want RSA or Ed25519")
 }

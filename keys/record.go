@@ -36,7 +36,7 @@ const (
 	maxRSABits     = 4096      // the longest that verifiers must handle (RFC 8301 section 3.2)
 	minRSAExponent = 65537     // smaller ones have a history of broken verifiers
 	maxRSAExponent = 1<<31 - 1 // what common verifiers can read
-	maxPayload     = 2048      // bytes of TXT payload: a 4096-bit key needs 760
+	maxPayloadSize = 2048      // bytes of TXT payload: a 4096-bit key needs 760
 )
 
 // errRevokedPayload is what ParseRecord answers for an empty p=.
@@ -77,14 +77,14 @@ func payloadPrefix(a Algorithm) string {
 // moduli, moduli with a small factor, Ed25519 points of small order, records for other services
 // or hashes. Errors do not quote the text: it may be a private key. Unknown tags and notes are dropped: Public.Payload is the plain form.
 func ParseRecord(text string) (PublicKey, error) {
-	if len(text) > maxPayload {
-		return PublicKey{}, fmt.Errorf("reading key record: %d bytes, at most %d", len(text), maxPayload)
+	if len(text) > maxPayloadSize {
+		return PublicKey{}, fmt.Errorf("reading key record: %d bytes, at most %d", len(text), maxPayloadSize)
 	}
 	tags, err := parseTags(text)
 	if err != nil {
 		return PublicKey{}, fmt.Errorf("reading key record: %w", err)
 	}
-	p, err := publicFromTags(tags)
+	p, err := publicKeyFromTags(tags)
 	if err != nil {
 		return PublicKey{}, fmt.Errorf("reading key record: %w", err)
 	}
@@ -92,10 +92,10 @@ func ParseRecord(text string) (PublicKey, error) {
 }
 
 // clip bounds what an error quotes.
-func clip(text string) string {
-	const most = 60
-	if len(text) > most {
-		return text[:most] + "…"
+func truncateForError(text string) string {
+	const maxLen = 60
+	if len(text) > maxLen {
+		return text[:maxLen] + "…"
 	}
 	return text
 }
@@ -111,10 +111,10 @@ func parseTags(text string) (map[string]string, error) {
 		name, value, ok := strings.Cut(part, "=")
 		name = strings.TrimRight(name, " \t\r\n")
 		if !ok || name == "" {
-			return nil, fmt.Errorf("%q is not tag=value", clip(part))
+			return nil, fmt.Errorf("%q is not tag=value", truncateForError(part))
 		}
-		if _, twice := tags[name]; twice {
-			return nil, fmt.Errorf("tag %s= twice", clip(name)) // RFC 6376 section 3.2
+		if _, dup := tags[name]; dup {
+			return nil, fmt.Errorf("tag %s= twice", truncateForError(name)) // RFC 6376 section 3.2
 		}
 		// RFC 6376 section 3.6.1: v= must come first where it is present.
 		if name == "v" && i != 0 {
@@ -125,15 +125,15 @@ func parseTags(text string) (map[string]string, error) {
 	return tags, nil
 }
 
-func publicFromTags(tags map[string]string) (PublicKey, error) {
+func publicKeyFromTags(tags map[string]string) (PublicKey, error) {
 	if v, ok := tags["v"]; ok && v != "DKIM1" {
-		return PublicKey{}, fmt.Errorf("v=%s, want DKIM1", clip(v))
+		return PublicKey{}, fmt.Errorf("v=%s, want DKIM1", truncateForError(v))
 	}
-	if h, ok := tags["h"]; ok && !listed(h, "sha256") {
-		return PublicKey{}, fmt.Errorf("h=%s does not allow sha256", clip(h))
+	if h, ok := tags["h"]; ok && !tagListContains(h, "sha256") {
+		return PublicKey{}, fmt.Errorf("h=%s does not allow sha256", truncateForError(h))
 	}
-	if s, ok := tags["s"]; ok && !listed(s, "email") && !listed(s, "*") {
-		return PublicKey{}, fmt.Errorf("s=%s is not for email", clip(s))
+	if s, ok := tags["s"]; ok && !tagListContains(s, "email") && !tagListContains(s, "*") {
+		return PublicKey{}, fmt.Errorf("s=%s is not for email", truncateForError(s))
 	}
 	text, ok := tags["p"]
 	if !ok {
@@ -150,15 +150,15 @@ func publicFromTags(tags map[string]string) (PublicKey, error) {
 	k, ok := tags["k"]
 	switch {
 	case !ok || k == "rsa":
-		return publicRSA(data)
+		return parseRSAPublicKey(data)
 	case k == "ed25519":
-		return publicEd25519(data)
+		return parseEd25519PublicKey(data)
 	}
-	return PublicKey{}, fmt.Errorf("k=%s, want rsa or ed25519", clip(k))
+	return PublicKey{}, fmt.Errorf("k=%s, want rsa or ed25519", truncateForError(k))
 }
 
 // listed says whether a colon-separated tag value has an item.
-func listed(list, item string) bool {
+func tagListContains(list, item string) bool {
 	for part := range strings.SplitSeq(list, ":") {
 		if strings.Trim(part, " \t\r\n") == item {
 			return true
@@ -167,16 +167,16 @@ func listed(list, item string) bool {
 	return false
 }
 
-func publicRSA(der []byte) (PublicKey, error) {
+func parseRSAPublicKey(der []byte) (PublicKey, error) {
 	key, err := x509.ParsePKIXPublicKey(der)
 	if err != nil {
 		// RFC 6376 names RSAPublicKey, its erratum 3017 SubjectPublicKeyInfo:
 		// both are in use, and we publish the second.
-		plain, plainErr := x509.ParsePKCS1PublicKey(der)
-		if plainErr != nil {
+		pkcs1, pkcs1Err := x509.ParsePKCS1PublicKey(der)
+		if pkcs1Err != nil {
 			return PublicKey{}, fmt.Errorf("p= is not an RSA public key: %w", err)
 		}
-		key = plain
+		key = pkcs1
 	}
 	public, ok := key.(*rsa.PublicKey)
 	if !ok {
@@ -188,11 +188,11 @@ func publicRSA(der []byte) (PublicKey, error) {
 	return PublicKey{Algorithm: RSA2048, rsa: public}, nil
 }
 
-func publicEd25519(data []byte) (PublicKey, error) {
+func parseEd25519PublicKey(data []byte) (PublicKey, error) {
 	if len(data) != ed25519.PublicKeySize {
 		return PublicKey{}, fmt.Errorf("ed25519 key of %d bytes, want %d", len(data), ed25519.PublicKeySize)
 	}
-	if err := checkPoint(data); err != nil {
+	if err := checkEd25519Point(data); err != nil {
 		return PublicKey{}, err
 	}
 	return PublicKey{Algorithm: Ed25519, ed: ed25519.PublicKey(data)}, nil

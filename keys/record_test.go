@@ -6,27 +6,27 @@ import (
 	"testing"
 )
 
-func TestKeyRecordsUpToTheBoundAreRead(t *testing.T) {
-	record := generate(t, Ed25519).Payload() + "; n="
-	for length, ok := range map[int]bool{maxPayload: true, maxPayload + 1: false} {
+func TestParseRecordSizeLimit(t *testing.T) {
+	record := mustGenerate(t, Ed25519).Payload() + "; n="
+	for length, ok := range map[int]bool{maxPayloadSize: true, maxPayloadSize + 1: false} {
 		if _, err := ParseRecord(record + strings.Repeat("x", length-len(record))); (err == nil) != ok {
 			t.Errorf("%d bytes: %v", length, err)
 		}
 	}
 }
 
-func TestPublicHalvesAreRefusedWhereTheyAreNotOne(t *testing.T) {
+func TestParsePublicRejectsInvalidInput(t *testing.T) {
 	public := string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: []byte("x")}))
-	for name, c := range map[string]struct{ text, says string }{
-		"a private key":   {string(generate(t, Ed25519).PKCS8()), "it is a private key"},
+	for name, tt := range map[string]struct{ text, wantErr string }{
+		"a private key":   {string(mustGenerate(t, Ed25519).PKCS8()), "it is a private key"},
 		"two keys":        {public + strings.Replace(public, "A", "B", 1), "one by one"},
-		"too long":        {strings.Repeat("A", maxText+1), "bytes, at most"},
+		"too long":        {strings.Repeat("A", maxKeyTextSize+1), "bytes, at most"},
 		"another PEM":     {string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: []byte("x")})), "it is a certificate"},
 		"nothing":         {" \n", "empty"},
 		"neither of them": {"hello!", "neither"},
 	} {
-		if _, err := ParsePublic(c.text); err == nil || !strings.Contains(err.Error(), c.says) {
-			t.Errorf("%s: %v, want …%s…", name, err, c.says)
+		if _, err := ParsePublic(tt.text); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("%s: %v, want …%s…", name, err, tt.wantErr)
 		}
 	}
 }

@@ -13,9 +13,9 @@ import (
 // Sentences of RFC 6376, Errata included, about the key record.
 
 // payloadOf is a sound key's p= value.
-func payloadOf(t *testing.T) string {
+func validPublicKeyData(t *testing.T) string {
 	t.Helper()
-	return strings.TrimPrefix(generate(t, RSA2048).Payload(), "v=DKIM1; k=rsa; p=")
+	return strings.TrimPrefix(mustGenerate(t, RSA2048).Payload(), "v=DKIM1; k=rsa; p=")
 }
 
 // Section 3.6.1: "v= ... This tag MUST be the first tag in the record", "k= Key
@@ -23,11 +23,11 @@ func payloadOf(t *testing.T) string {
 // are ignored; section 3.2: white space around tags means nothing, "Tags with
 // duplicate names MUST NOT occur".
 func TestRFC6376KeyRecordTags(t *testing.T) {
-	p := payloadOf(t)
-	plain := "v=DKIM1; k=rsa; p=" + p
+	p := validPublicKeyData(t)
+	canonical := "v=DKIM1; k=rsa; p=" + p
 	for _, text := range []string{
-		plain,
-		plain + ";",
+		canonical,
+		canonical + ";",
 		"v=DKIM1;k=rsa;p=" + p,
 		"p=" + p,
 		"k=rsa; p=" + p,
@@ -41,25 +41,25 @@ func TestRFC6376KeyRecordTags(t *testing.T) {
 			t.Errorf("%.60q: %v", text, err)
 			continue
 		}
-		if got.Payload() != plain {
+		if got.Payload() != canonical {
 			t.Errorf("%.60q becomes %.60q", text, got.Payload())
 		}
 	}
 	for text, want := range map[string]string{
-		"":                                "no p= tag",
-		"v=DKIM1; k=rsa":                  "no p= tag",
-		"k=rsa; v=DKIM1; p=" + p:          "v= must be the first tag",
-		"v=DKIM2; p=" + p:                 "want DKIM1",
-		"v=DKIM1; p=" + p + "; p=" + p:    "tag p= twice",
-		"v=DKIM1; k=dsa; p=" + p:          "k=dsa",
-		"v=DKIM1; h=sha1; p=" + p:         "does not allow sha256",
-		"v=DKIM1; s=tlsrpt; p=" + p:       "not for email",
-		"v=DKIM1; p":                      "not tag=value",
-		"v=DKIM1; p=%%%":                  "not base64",
-		"v=DKIM1; p=" + p[:101]:           "not base64",
-		"v=DKIM1; p=" + p[:100]:           "not an RSA public key",
-		"v=DKIM1; k=ed25519; p=" + p:      "want 32",
-		plain + strings.Repeat(" ", 2048): "at most 2048",
+		"":                                    "no p= tag",
+		"v=DKIM1; k=rsa":                      "no p= tag",
+		"k=rsa; v=DKIM1; p=" + p:              "v= must be the first tag",
+		"v=DKIM2; p=" + p:                     "want DKIM1",
+		"v=DKIM1; p=" + p + "; p=" + p:        "tag p= twice",
+		"v=DKIM1; k=dsa; p=" + p:              "k=dsa",
+		"v=DKIM1; h=sha1; p=" + p:             "does not allow sha256",
+		"v=DKIM1; s=tlsrpt; p=" + p:           "not for email",
+		"v=DKIM1; p":                          "not tag=value",
+		"v=DKIM1; p=%%%":                      "not base64",
+		"v=DKIM1; p=" + p[:101]:               "not base64",
+		"v=DKIM1; p=" + p[:100]:               "not an RSA public key",
+		"v=DKIM1; k=ed25519; p=" + p:          "want 32",
+		canonical + strings.Repeat(" ", 2048): "at most 2048",
 	} {
 		_, err := ParseRecord(text)
 		if err == nil {
@@ -89,7 +89,7 @@ func TestRFC6376EmptyPublicKeyIsRevoked(t *testing.T) {
 // Erratum 3017 to section 3.6.1: the key is a SubjectPublicKeyInfo. The text says
 // RSAPublicKey, and records of that form exist: both are read, one is written.
 func TestRFC6376Erratum3017BothPublicKeyForms(t *testing.T) {
-	p := generate(t, RSA2048)
+	p := mustGenerate(t, RSA2048)
 	pkcs1 := base64.StdEncoding.EncodeToString(x509.MarshalPKCS1PublicKey(p.public.rsa))
 	got, err := ParseRecord("v=DKIM1; p=" + pkcs1)
 	if err != nil {

@@ -43,7 +43,7 @@ func TestRFC8463ExampleKey(t *testing.T) {
 
 // RFC 8032 section 5.1.3: what decodes to no point is no key; section 5.1.7 and
 // common sense: a point of small order verifies anybody's signature.
-func TestRFC8463UnsoundPointsAreRefused(t *testing.T) {
+func TestRFC8463InvalidPointsAreRejected(t *testing.T) {
 	for encoded, want := range map[string]string{
 		// The eight points of small order, signs of x left out.
 		"0100000000000000000000000000000000000000000000000000000000000000": "small order",
@@ -73,7 +73,7 @@ func TestRFC8463UnsoundPointsAreRefused(t *testing.T) {
 }
 
 // rspamd 3.4 reads a key that begins with a slash from a file of that name.
-func TestSeedIsNeverTheNameOfAFile(t *testing.T) {
+func TestSeedBase64NeverBeginsWithSlash(t *testing.T) {
 	seed := append([]byte{0xfd, 0x04}, make([]byte, 30)...)
 	p, err := Generate(bytes.NewReader(seed), Ed25519)
 	if err != nil {

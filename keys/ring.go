@@ -162,22 +162,22 @@ type Material struct {
 
 const (
 	// slotCount is how many slots an algorithm has: active, retired, standby.
-	slotCount = 3
+	maxSlots = 3
 	// MaxKeys bounds the keys of one algorithm in minted mode. The longest
 	// policy that Check allows keeps 26 in flight; the rest is room for rotations
 	// by hand.
 	MaxKeys = 32
 	// maxSealed bounds a sealed key: the prime of a 4096-bit key and its overhead,
 	// with room for a key-management service's own envelope.
-	maxSealed = 1024
+	maxSealedSize = 1024
 	// maxSelector is the longest selector (RFC 1035 section 2.3.4 allows a label of
 	// 63; dots are allowed by RFC 6376 section 3.1).
-	maxSelector = 63
+	maxSelectorLen = 63
 )
 
 // SlotLabel is the label of a slot: k1…k3 for RSA, ke1…ke3 for Ed25519.
 func SlotLabel(a Algorithm, slot uint8) string {
-	if slot < 1 || slot > slotCount {
+	if slot < 1 || slot > maxSlots {
 		panic(fmt.Sprintf("keys: slot %d", slot))
 	}
 	if a == Ed25519 {
@@ -187,8 +187,8 @@ func SlotLabel(a Algorithm, slot uint8) string {
 }
 
 // slotOf reads what SlotLabel writes; 0 where it is no slot of the algorithm.
-func slotOf(a Algorithm, label string) uint8 {
-	for slot := uint8(1); slot <= slotCount; slot++ {
+func parseSlotLabel(a Algorithm, label string) uint8 {
+	for slot := uint8(1); slot <= maxSlots; slot++ {
 		if SlotLabel(a, slot) == label {
 			return slot
 		}
@@ -215,39 +215,39 @@ func NewRing(mode SelectorMode, jitter int16, at int64, active, standby []Materi
 	}
 	r := Ring{Mode: mode, NextID: 1, Jitter: jitter}
 	for i := range active {
-		key, err := r.newKey(&active[i], at)
-		if err == nil && r.has(key.Algorithm, Active) {
+		key, err := r.newStandbyKey(&active[i], at)
+		if err == nil && r.hasKey(key.Algorithm, Active) {
 			err = fmt.Errorf("two active keys of %s", key.Algorithm)
 		}
 		if err != nil {
 			return Ring{}, fmt.Errorf("starting ring: active key %d: %w", i+1, err)
 		}
 		key.Stage, key.ActivatedAt = Active, at
-		r = r.with(key)
+		r = r.appendKey(key)
 	}
 	for i := range standby {
-		key, err := r.newKey(&standby[i], at)
-		if err == nil && len(active) > 0 && r.has(key.Algorithm, Standby) {
+		key, err := r.newStandbyKey(&standby[i], at)
+		if err == nil && len(active) > 0 && r.hasKey(key.Algorithm, Standby) {
 			err = fmt.Errorf("two standby keys of %s", key.Algorithm)
 		}
 		if err != nil {
 			return Ring{}, fmt.Errorf("starting ring: standby key %d: %w", i+1, err)
 		}
-		r = r.with(key)
+		r = r.appendKey(key)
 	}
 	return r, nil
 }
 
 // newKey checks material and makes the ring's next key of it, a standby.
-func (r Ring) newKey(m *Material, at int64) (Key, error) {
-	key, err := r.keyOf(m, at)
+func (r Ring) newStandbyKey(m *Material, at int64) (Key, error) {
+	key, err := r.keyFromMaterial(m, at)
 	if err != nil {
 		return Key{}, err
 	}
 	if r.Mode == UniqueSelectors {
-		return key, r.mintable(m)
+		return key, r.checkUniqueSelector(m)
 	}
-	slot, err := r.slotFor(m.Algorithm, m.Selector, at)
+	slot, err := r.chooseSlot(m.Algorithm, m.Selector, at)
 	if err != nil {
 		return Key{}, err
 	}
@@ -256,8 +256,8 @@ func (r Ring) newKey(m *Material, at int64) (Key, error) {
 }
 
 // keyOf is newKey before it has a slot.
-func (r Ring) keyOf(m *Material, at int64) (Key, error) {
-	if err := m.check(); err != nil {
+func (r Ring) keyFromMaterial(m *Material, at int64) (Key, error) {
+	if err := m.validate(); err != nil {
 		return Key{}, err
 	}
 	if len(m.Sealed) > 0 && m.ID != r.NextID {
@@ -273,16 +273,16 @@ func (r Ring) keyOf(m *Material, at int64) (Key, error) {
 	}, nil
 }
 
-func (m *Material) check() error {
+func (m *Material) validate() error {
 	switch {
-	case !m.Algorithm.known():
+	case !m.Algorithm.isValid():
 		return fmt.Errorf("%s is unknown", m.Algorithm)
 	case m.Payload == "" || m.Payload == RevokedPayload(m.Algorithm):
 		return errors.New("no payload")
-	case len(m.Payload) > maxPayload:
-		return fmt.Errorf("payload of %d bytes, at most %d", len(m.Payload), maxPayload)
-	case len(m.Sealed) > maxSealed:
-		return fmt.Errorf("sealed key of %d bytes, at most %d", len(m.Sealed), maxSealed)
+	case len(m.Payload) > maxPayloadSize:
+		return fmt.Errorf("payload of %d bytes, at most %d", len(m.Payload), maxPayloadSize)
+	case len(m.Sealed) > maxSealedSize:
+		return fmt.Errorf("sealed key of %d bytes, at most %d", len(m.Sealed), maxSealedSize)
 	case m.PublicOnly && len(m.Sealed) > 0:
 		return errors.New("public-only key with a sealed private key")
 	case !m.PublicOnly && len(m.Sealed) == 0:
@@ -292,7 +292,7 @@ func (m *Material) check() error {
 }
 
 // mintable refuses a selector that is malformed, in use, or was used before.
-func (r Ring) mintable(m *Material) error {
+func (r Ring) checkUniqueSelector(m *Material) error {
 	if err := CheckSelector(m.Selector); err != nil {
 		return err
 	}
@@ -302,8 +302,8 @@ func (r Ring) mintable(m *Material) error {
 	if _, ok := r.RemovedAt[m.Selector]; ok {
 		return fmt.Errorf("selector %q was used before: mint another", m.Selector)
 	}
-	count := r.count(m.Algorithm)
-	if len(r.RemovedAt)+len(r.Keys) >= maxNames {
+	count := r.countKeys(m.Algorithm)
+	if len(r.RemovedAt)+len(r.Keys) >= maxReservedSelectors {
 		return fmt.Errorf("%d selectors used of late, the most a domain keeps: wait a month", len(r.RemovedAt))
 	}
 	if count >= MaxKeys {
@@ -332,8 +332,8 @@ func (e *NotReadyError) Error() string {
 
 // LastReplaced is the key of an algorithm that another one replaced last, or is about to replace.
 func (r Ring) LastReplacedKey(a Algorithm) (last Key, ok bool) {
-	if wish, waits := r.PendingSwitch[a]; waits {
-		return r.KeyByID(wish.KeyID)
+	if pending, isPending := r.PendingSwitch[a]; isPending {
+		return r.KeyByID(pending.KeyID)
 	}
 	for _, k := range r.Keys {
 		if k.Algorithm == a && k.Stage != Active && k.RetiredAt != 0 && k.RetiredAt >= last.RetiredAt {
@@ -344,7 +344,7 @@ func (r Ring) LastReplacedKey(a Algorithm) (last Key, ok bool) {
 }
 
 // with is the ring with one more key.
-func (r Ring) with(k Key) Ring {
+func (r Ring) appendKey(k Key) Ring {
 	r.Keys = append(slices.Clip(r.Keys), k)
 	r.NextID = k.ID + 1
 	return r
@@ -352,13 +352,13 @@ func (r Ring) with(k Key) Ring {
 
 // Active is the signing key of an algorithm, if any.
 func (r Ring) ActiveKey(a Algorithm) (Key, bool) {
-	if i := r.active(a); i >= 0 {
+	if i := r.activeIndex(a); i >= 0 {
 		return r.Keys[i], true
 	}
 	return Key{}, false
 }
 
-func (r *Ring) active(a Algorithm) int {
+func (r *Ring) activeIndex(a Algorithm) int {
 	for i := range r.Keys {
 		if r.Keys[i].Algorithm == a && r.Keys[i].Stage == Active {
 			return i
@@ -380,8 +380,8 @@ func (r Ring) SigningKeys() (list []Key) {
 // Standby is the standby of an algorithm, if any: the key that signs next. A public-only key never is.
 // In slots mode, neither is a key that receivers cannot find.
 func (r Ring) StandbyKey(a Algorithm) (Key, bool) {
-	i := r.standby(a)
-	if i < 0 || r.Mode == FixedSlots && !r.finds(&r.Keys[i]) {
+	i := r.standbyIndex(a)
+	if i < 0 || r.Mode == FixedSlots && !r.isResolvable(&r.Keys[i]) {
 		return Key{}, false
 	}
 	return r.Keys[i], true
@@ -389,7 +389,7 @@ func (r Ring) StandbyKey(a Algorithm) (Key, bool) {
 
 // standby is the index of the key that signs next, or would if receivers found it; -1: there is none.
 // Of several, it is the one that is ready first.
-func (r *Ring) standby(a Algorithm) int {
+func (r *Ring) standbyIndex(a Algorithm) int {
 	best, bestAt := -1, int64(0)
 	for i := range r.Keys {
 		k := &r.Keys[i]
@@ -398,7 +398,7 @@ func (r *Ring) standby(a Algorithm) int {
 		}
 		at := r.readyAt(k)
 		sooner := best < 0 || at != 0 && (bestAt == 0 || at < bestAt)
-		if sooner || at == 0 && bestAt == 0 && r.finds(k) && !r.finds(&r.Keys[best]) {
+		if sooner || at == 0 && bestAt == 0 && r.isResolvable(k) && !r.isResolvable(&r.Keys[best]) {
 			best, bestAt = i, at
 		}
 	}
@@ -406,9 +406,9 @@ func (r *Ring) standby(a Algorithm) int {
 }
 
 // has says whether Active or Standby finds a key.
-func (r Ring) has(a Algorithm, s Stage) bool {
+func (r Ring) hasKey(a Algorithm, s Stage) bool {
 	if s == Active {
-		return r.active(a) >= 0
+		return r.activeIndex(a) >= 0
 	}
 	_, ok := r.StandbyKey(a)
 	return ok
@@ -435,7 +435,7 @@ func (r Ring) KeyBySelector(selector string) (Key, bool) {
 }
 
 // index is the place of a key; -1 where it is gone.
-func (r Ring) index(id uint32) int {
+func (r Ring) keyIndex(id uint32) int {
 	for i := range r.Keys {
 		if r.Keys[i].ID == id {
 			return i
@@ -448,17 +448,17 @@ func (r Ring) index(id uint32) int {
 func (r Ring) clone() Ring {
 	r.Keys = slices.Clone(r.Keys)
 	if r.Mode == FixedSlots {
-		r.SlotFreeAt = roomy(r.SlotFreeAt)
+		r.SlotFreeAt = cloneMap(r.SlotFreeAt)
 	} else {
-		r.RemovedAt = roomy(r.RemovedAt)
+		r.RemovedAt = cloneMap(r.RemovedAt)
 	}
-	r.RollbackTarget, r.LastDeliveries = roomy(r.RollbackTarget), roomy(r.LastDeliveries)
+	r.RollbackTarget, r.LastDeliveries = cloneMap(r.RollbackTarget), cloneMap(r.LastDeliveries)
 	r.PendingSwitch = maps.Clone(r.PendingSwitch)
 	return r
 }
 
 // roomy copies a map that gets one more entry soon. The copy is never nil.
-func roomy[K comparable, V any](m map[K]V) map[K]V {
+func cloneMap[K comparable, V any](m map[K]V) map[K]V {
 	out := make(map[K]V, len(m)+1)
 	maps.Copy(out, m)
 	return out

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-const someTime = 1_800_000_000
+const testTime = 1_800_000_000
 
 func testMaterial(id uint32, a Algorithm, selector string) Material {
 	return Material{Algorithm: a, Selector: selector, Sealed: fmt.Appendf(nil, "sealed %d", id), ID: id,
@@ -21,7 +21,7 @@ func testRing(t *testing.T, mode SelectorMode) Ring {
 	if mode == FixedSlots {
 		selectors = [4]string{}
 	}
-	r, err := NewRing(mode, -7, someTime,
+	r, err := NewRing(mode, -7, testTime,
 		[]Material{testMaterial(1, RSA2048, selectors[0]), testMaterial(2, Ed25519, selectors[1])},
 		[]Material{testMaterial(3, RSA2048, selectors[2]), testMaterial(4, Ed25519, selectors[3])})
 	if err != nil {
@@ -31,62 +31,62 @@ func testRing(t *testing.T, mode SelectorMode) Ring {
 }
 
 // payloads answers as DNS does for a ring.
-func payloads(r Ring) func(string) string {
+func payloadLookup(r Ring) func(string) string {
 	return func(selector string) string {
 		k, _ := r.KeyBySelector(selector)
 		return k.Payload
 	}
 }
 
-func TestStartRefusesWhatIsNoRing(t *testing.T) {
+func TestNewRingRejectsInvalidInput(t *testing.T) {
 	good := testMaterial(1, RSA2048, "s1")
-	with := func(change func(*Material)) []Material {
+	modified := func(change func(*Material)) []Material {
 		m := good
 		change(&m)
 		return []Material{m}
 	}
 	second := testMaterial(2, RSA2048, "s2")
-	for name, test := range map[string]struct {
+	for name, tt := range map[string]struct {
 		mode            SelectorMode
 		jitter          int16
 		at              int64
 		active, standby []Material
 		want            string
 	}{
-		"mode":             {7, 0, someTime, []Material{good}, nil, "ring mode 7 is unknown"},
+		"mode":             {7, 0, testTime, []Material{good}, nil, "ring mode 7 is unknown"},
 		"time":             {UniqueSelectors, 0, 0, []Material{good}, nil, "not after 1970"},
-		"jitter":           {UniqueSelectors, 1001, someTime, []Material{good}, nil, "jitter 1001"},
-		"two active":       {UniqueSelectors, 0, someTime, []Material{good, second}, nil, "two active keys of rsa2048"},
-		"two standby":      {UniqueSelectors, 0, someTime, []Material{good}, []Material{second, testMaterial(3, RSA2048, "s3")}, "two standby keys"},
-		"same selector":    {UniqueSelectors, 0, someTime, []Material{good}, []Material{testMaterial(2, RSA2048, "s1")}, `"s1" is in use`},
-		"algorithm":        {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Algorithm = 9 }), nil, "algorithm 9 is unknown"},
-		"no selector":      {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Selector = "" }), nil, "no selector"},
-		"bad selector":     {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Selector = "S1" }), nil, "lower-case"},
-		"no payload":       {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Payload = "" }), nil, "no payload"},
-		"revoked payload":  {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Payload = RevokedPayload(RSA2048) }), nil, "no payload"},
-		"long payload":     {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Payload = strings.Repeat("a", 2049) }), nil, "at most 2048"},
-		"nothing sealed":   {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Sealed = nil }), nil, "no sealed private key"},
-		"too much sealed":  {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Sealed = make([]byte, 1025) }), nil, "at most 1024"},
-		"public and seal":  {UniqueSelectors, 0, someTime, with(func(m *Material) { m.PublicOnly = true }), nil, "public-only key with a sealed"},
-		"sealed for other": {UniqueSelectors, 0, someTime, with(func(m *Material) { m.ID = 2 }), nil, "sealed for key 2, but the next key is 1"},
-		"no such slot":     {FixedSlots, 0, someTime, with(func(m *Material) { m.Selector = "ke1" }), nil, "want k1 to k3"},
-		"slot taken": {FixedSlots, 0, someTime, with(func(m *Material) { m.Selector = "k2" }),
+		"jitter":           {UniqueSelectors, 1001, testTime, []Material{good}, nil, "jitter 1001"},
+		"two active":       {UniqueSelectors, 0, testTime, []Material{good, second}, nil, "two active keys of rsa2048"},
+		"two standby":      {UniqueSelectors, 0, testTime, []Material{good}, []Material{second, testMaterial(3, RSA2048, "s3")}, "two standby keys"},
+		"same selector":    {UniqueSelectors, 0, testTime, []Material{good}, []Material{testMaterial(2, RSA2048, "s1")}, `"s1" is in use`},
+		"algorithm":        {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Algorithm = 9 }), nil, "algorithm 9 is unknown"},
+		"no selector":      {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Selector = "" }), nil, "no selector"},
+		"bad selector":     {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Selector = "S1" }), nil, "lower-case"},
+		"no payload":       {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = "" }), nil, "no payload"},
+		"revoked payload":  {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = RevokedPayload(RSA2048) }), nil, "no payload"},
+		"long payload":     {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = strings.Repeat("a", 2049) }), nil, "at most 2048"},
+		"nothing sealed":   {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Sealed = nil }), nil, "no sealed private key"},
+		"too much sealed":  {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Sealed = make([]byte, 1025) }), nil, "at most 1024"},
+		"public and seal":  {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.PublicOnly = true }), nil, "public-only key with a sealed"},
+		"sealed for other": {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.ID = 2 }), nil, "sealed for key 2, but the next key is 1"},
+		"no such slot":     {FixedSlots, 0, testTime, modified(func(m *Material) { m.Selector = "ke1" }), nil, "want k1 to k3"},
+		"slot taken": {FixedSlots, 0, testTime, modified(func(m *Material) { m.Selector = "k2" }),
 			[]Material{testMaterial(2, RSA2048, "k2")}, "slot k2 is not free"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, err := NewRing(test.mode, test.jitter, test.at, test.active, test.standby)
+			_, err := NewRing(tt.mode, tt.jitter, tt.at, tt.active, tt.standby)
 			if err == nil {
 				t.Fatal("it started")
 			}
-			if !strings.Contains(err.Error(), test.want) {
-				t.Errorf("refused with %q, want %q", err, test.want)
+			if !strings.Contains(err.Error(), tt.want) {
+				t.Errorf("refused with %q, want %q", err, tt.want)
 			}
 		})
 	}
 }
 
-func TestMoveInKeepsTheSlotsThatKeysHave(t *testing.T) {
-	r, err := NewRing(FixedSlots, 0, someTime, []Material{testMaterial(1, RSA2048, "k3")}, []Material{testMaterial(2, RSA2048, "k1")})
+func TestNewRingKeepsRequestedSlots(t *testing.T) {
+	r, err := NewRing(FixedSlots, 0, testTime, []Material{testMaterial(1, RSA2048, "k3")}, []Material{testMaterial(2, RSA2048, "k1")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,17 +95,17 @@ func TestMoveInKeepsTheSlotsThatKeysHave(t *testing.T) {
 	if active.Selector != "k3" || standby.Selector != "k1" {
 		t.Errorf("active %s, standby %s", active.Selector, standby.Selector)
 	}
-	place, err := r.NextPlacement(RSA2048, someTime)
+	placement, err := r.NextPlacement(RSA2048, testTime)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := (Placement{ID: 3, Selector: "k2"}); place != want {
-		t.Errorf("the next key goes to %+v, want %+v", place, want)
+	if want := (Placement{ID: 3, Selector: "k2"}); placement != want {
+		t.Errorf("the next key goes to %+v, want %+v", placement, want)
 	}
 }
 
-func TestMaterialSealedForAnotherPlaceIsRefused(t *testing.T) {
-	r, err := NewRing(FixedSlots, 0, someTime, []Material{testMaterial(1, RSA2048, "")}, nil)
+func TestPublishRejectsMaterialForWrongPlacement(t *testing.T) {
+	r, err := NewRing(FixedSlots, 0, testTime, []Material{testMaterial(1, RSA2048, "")}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,12 +115,12 @@ func TestMaterialSealedForAnotherPlaceIsRefused(t *testing.T) {
 		"a taken slot":      testMaterial(2, RSA2048, "k1"),
 		"another algorithm": testMaterial(2, Ed25519, "ke1"),
 	} {
-		if _, err := r.ApplyStep(publish, someTime, DefaultPolicy(), &m); err == nil {
+		if _, err := r.ApplyStep(publish, testTime, DefaultPolicy(), &m); err == nil {
 			t.Errorf("material for %s was taken", name)
 		}
 	}
 	m := testMaterial(2, RSA2048, "k3")
-	next, err := r.ApplyStep(publish, someTime, DefaultPolicy(), &m)
+	next, err := r.ApplyStep(publish, testTime, DefaultPolicy(), &m)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -136,7 +136,7 @@ func TestRemovedSelectorsStayReserved(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for r.has(RSA2048, Standby) {
+	for r.hasKey(RSA2048, Standby) {
 		k, _ := r.StandbyKey(RSA2048)
 		if r, err = r.Revoke(k.ID, at); err != nil {
 			t.Fatal(err)
@@ -152,21 +152,21 @@ func TestRemovedSelectorsStayReserved(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	year := at + 365*86400
+	yearLater := at + 365*86400
 	for selector, want := range map[string]string{
 		"chosen":      "used before",
 		"2611-bbbbbb": "used before",
 		"2611-cccccc": "month long past", // nothing tells it from one that was forgotten
 	} {
 		m := testMaterial(r.NextID, RSA2048, selector)
-		_, err := r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, year, p, &m)
+		_, err := r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, yearLater, p, &m)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", selector, err, want)
 		}
 	}
 }
 
-func TestRemovedSelectorsAreForgottenOnceTheirMonthIsPast(t *testing.T) {
+func TestReservedSelectorListStaysSmall(t *testing.T) {
 	p := DefaultPolicy()
 	random := rand.New(rand.NewSource(1))
 	at := time.Date(2026, 11, 1, 0, 0, 0, 0, time.UTC)
@@ -178,7 +178,7 @@ func TestRemovedSelectorsAreForgottenOnceTheirMonthIsPast(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	most := 0
+	maxReserved := 0
 	for range 400 { // steps: some thirty years of rotations
 		step, due, _ := r.NextStep(p)
 		now := max(due, at.Unix())
@@ -195,23 +195,23 @@ func TestRemovedSelectorsAreForgottenOnceTheirMonthIsPast(t *testing.T) {
 		if r, err = r.ApplyStep(step, now, p, m); err != nil {
 			t.Fatal(err)
 		}
-		most = max(most, len(r.RemovedAt))
+		maxReserved = max(maxReserved, len(r.RemovedAt))
 	}
 	if r.NextID < 60 {
 		t.Fatalf("only %d keys were made", r.NextID)
 	}
-	if most > 4 {
-		t.Errorf("%d removed selectors are remembered, want at most 4", most)
+	if maxReserved > 4 {
+		t.Errorf("%d removed selectors are remembered, want at most 4", maxReserved)
 	}
 }
 
-func TestKeysOfOneAlgorithmAreBounded(t *testing.T) {
+func TestKeysPerAlgorithmAreLimited(t *testing.T) {
 	p := DefaultPolicy()
-	r, err := NewRing(UniqueSelectors, 0, someTime, []Material{testMaterial(1, RSA2048, "s1")}, nil)
+	r, err := NewRing(UniqueSelectors, 0, testTime, []Material{testMaterial(1, RSA2048, "s1")}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	at := int64(someTime)
+	at := int64(testTime)
 	publish := func() error {
 		m := testMaterial(r.NextID, RSA2048, fmt.Sprintf("s%d", r.NextID))
 		next, err := r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, at, p, &m)
@@ -241,38 +241,38 @@ func TestKeysOfOneAlgorithmAreBounded(t *testing.T) {
 }
 
 // A selector is remembered through the second month after its own.
-func TestSelectorsAreForgottenWhenTheirMonthsAreOver(t *testing.T) {
-	for moment, want := range map[string]bool{"2026-11-30": false, "2027-01-31": false, "2027-02-01": true, "2031-01-01": true} {
-		at, err := time.Parse(time.DateOnly, moment)
+func TestSelectorReservationExpiresAfterTwoMonths(t *testing.T) {
+	for date, want := range map[string]bool{"2026-11-30": false, "2027-01-31": false, "2027-02-01": true, "2031-01-01": true} {
+		at, err := time.Parse(time.DateOnly, date)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := forgotten("2611-aaaaaa", at.Unix()); got != want {
-			t.Errorf("%s: forgotten %v", moment, got)
+		if got := reservationExpired("2611-aaaaaa", at.Unix()); got != want {
+			t.Errorf("%s: forgotten %v", date, got)
 		}
 	}
-	if month, ok := mintedMonth("7001-aaaaaa"); !ok || month != 2070*12 {
+	if month, ok := parseSelectorMonth("7001-aaaaaa"); !ok || month != 2070*12 {
 		t.Errorf("a selector of January 2070 is of month %d, %v", month, ok)
 	}
 }
 
 // Of what a domain that comes back is brought, only what it lacks is taken.
-func TestRevivalIgnoresMaterialBeyondItsNeeds(t *testing.T) {
-	r := testRing(t, UniqueSelectors).BeginDeletion(someTime+100, DefaultPolicy())
-	back, err := r.Undelete(someTime+200, []Algorithm{RSA2048, Ed25519}, []Material{testMaterial(5, RSA2048, "2611-eeeeee")})
-	if err != nil || len(back.Keys) != len(r.Keys) {
-		t.Errorf("%d keys became %d: %v", len(r.Keys), len(back.Keys), err)
+func TestUndeleteIgnoresUnneededMaterial(t *testing.T) {
+	r := testRing(t, UniqueSelectors).BeginDeletion(testTime+100, DefaultPolicy())
+	restored, err := r.Undelete(testTime+200, []Algorithm{RSA2048, Ed25519}, []Material{testMaterial(5, RSA2048, "2611-eeeeee")})
+	if err != nil || len(restored.Keys) != len(r.Keys) {
+		t.Errorf("%d keys became %d: %v", len(r.Keys), len(restored.Keys), err)
 	}
-	if needs := back.AlgorithmsNeedingKey([]Algorithm{RSA2048, Ed25519}); len(needs) > 0 {
+	if needs := restored.AlgorithmsNeedingKey([]Algorithm{RSA2048, Ed25519}); len(needs) > 0 {
 		t.Errorf("a ring that signs needs %v", needs)
 	}
 }
 
 // Who asks for a key that signs no more has an old signature: that, and nothing
 // else, is counted.
-func TestOnlyKeysThatSignNoMoreAreCounted(t *testing.T) {
-	late := int64(someTime + 10_000)
-	r := stepped(t, readyPair(t, FixedSlots), late, Step{Kind: StepActivate, KeyID: 2})
+func TestQueriesAreCountedOnlyForRetiredAndRevokedKeys(t *testing.T) {
+	late := int64(testTime + 10_000)
+	r := mustApplySteps(t, ringWithConfirmedStandby(t, FixedSlots), late, Step{Kind: StepActivate, KeyID: 2})
 	counted := func(r Ring) (selectors string) {
 		for _, record := range r.Records([]Algorithm{RSA2048}) {
 			if record.CountQueries {
@@ -281,7 +281,7 @@ func TestOnlyKeysThatSignNoMoreAreCounted(t *testing.T) {
 		}
 		return selectors
 	}
-	if got := counted(readyPair(t, FixedSlots)); got != "" {
+	if got := counted(ringWithConfirmedStandby(t, FixedSlots)); got != "" {
 		t.Errorf("an active key, a standby and an empty slot: %sis watched", got)
 	}
 	if got := counted(r); got != "k1 " {

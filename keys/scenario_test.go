@@ -33,11 +33,11 @@ func TestRotations(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			s := &scenario{start: time.Date(2026, 11, 1, 0, 0, 0, 0, time.UTC).Unix(), policy: shortRetirement(), usage: Usage{Complete: true}}
+			s := &scenario{start: time.Date(2026, 11, 1, 0, 0, 0, 0, time.UTC).Unix(), policy: shortRetirePolicy(), usage: Usage{Complete: true}}
 			s.now = s.start
 			for i, line := range strings.Split(string(text), "\n") {
 				line, _, _ = strings.Cut(line, "#")
-				if err := s.line(strings.TrimSpace(line)); err != nil {
+				if err := s.runLine(strings.TrimSpace(line)); err != nil {
 					t.Fatalf("%s:%d: %s: %v", file, i+1, strings.TrimSpace(line), err)
 				}
 			}
@@ -57,34 +57,34 @@ type scenario struct {
 	usage        Usage // complete and silent until a line says otherwise
 }
 
-func (s *scenario) line(line string) error {
-	if line == "" {
+func (s *scenario) runLine(runLine string) error {
+	if runLine == "" {
 		return nil
 	}
-	words := strings.Fields(line)
+	words := strings.Fields(runLine)
 	switch words[0] {
 	case "expect":
 		s.expectations++
 		return s.expect(words[1:])
 	case "refused":
 		s.expectations++
-		return s.refused(strings.TrimPrefix(line, "refused"))
+		return s.expectRejection(strings.TrimPrefix(runLine, "refused"))
 	case "at":
-		then, err := parseOffset(words[1])
+		offset, err := parseOffset(words[1])
 		if err != nil {
 			return err
 		}
-		if s.start+then < s.now {
+		if s.start+offset < s.now {
 			return errors.New("time does not go back")
 		}
-		s.now = s.start + then
+		s.now = s.start + offset
 		return nil
 	}
-	return s.do(words)
+	return s.runCommand(words)
 }
 
 // refused reads "[until +TIME] COMMAND [| WORDS]".
-func (s *scenario) refused(rest string) error {
+func (s *scenario) expectRejection(rest string) error {
 	command, want, _ := strings.Cut(rest, "|")
 	words := strings.Fields(command)
 	var until int64
@@ -96,7 +96,7 @@ func (s *scenario) refused(rest string) error {
 		until, words = s.start+offset, words[2:]
 	}
 	before := s.ring.AppendEncoded(nil)
-	err := s.do(words)
+	err := s.runCommand(words)
 	if err == nil {
 		return errors.New("it was not refused")
 	}
@@ -106,17 +106,17 @@ func (s *scenario) refused(rest string) error {
 	if want = strings.TrimSpace(want); !strings.Contains(err.Error(), want) {
 		return fmt.Errorf("refused with %q, want %q", err, want)
 	}
-	var early *NotReadyError
-	if until != 0 && !errors.As(err, &early) {
+	var notReady *NotReadyError
+	if until != 0 && !errors.As(err, &notReady) {
 		return fmt.Errorf("refused with %q, which names no time", err)
 	}
-	if until != 0 && early.ReadyAt != until {
-		return fmt.Errorf("refused until %s, want %s", s.offset(early.ReadyAt), s.offset(until))
+	if until != 0 && notReady.ReadyAt != until {
+		return fmt.Errorf("refused until %s, want %s", s.formatOffset(notReady.ReadyAt), s.formatOffset(until))
 	}
 	return nil
 }
 
-func (s *scenario) do(words []string) error {
+func (s *scenario) runCommand(words []string) error {
 	var next Ring
 	var err error
 	switch words[0] {
@@ -127,22 +127,22 @@ func (s *scenario) do(words []string) error {
 	case "usage":
 		return s.setUsage(words[1:])
 	case "dns":
-		return s.setSeen(words[1:])
+		return s.setObserved(words[1:])
 	case "ring":
 		next, err = s.startRing(words[1:])
 	case "step":
-		next, err = s.step(words[1:])
+		next, err = s.runStep(words[1:])
 	case "run":
-		next, err = s.run(words[1:])
+		next, err = s.runDueSteps(words[1:])
 	case "revoke":
-		anyway := words[1] == "anyway"
+		force := words[1] == "anyway"
 		key, ok := s.ring.KeyBySelector(words[len(words)-1])
 		if !ok {
 			return errors.New("no such key")
 		}
-		next, err = s.ring.revokeKey(key.ID, s.now, anyway)
+		next, err = s.ring.revokeKey(key.ID, s.now, force)
 	case "emergency", "leaked":
-		next, err = s.emergency(words[1:], words[0] == "leaked")
+		next, err = s.rotateEmergency(words[1:], words[0] == "leaked")
 	case "renew", "drill":
 		var a Algorithm
 		switch a, err = ParseAlgorithm(words[1]); {
@@ -161,7 +161,7 @@ func (s *scenario) do(words []string) error {
 			if err != nil {
 				return err
 			}
-			material = append(material, s.material(s.ring, a, len(material)))
+			material = append(material, s.newMaterial(s.ring, a, len(material)))
 		}
 		next, err = s.ring.Undelete(s.now, s.algorithms, material)
 	default:
@@ -171,11 +171,11 @@ func (s *scenario) do(words []string) error {
 		return err
 	}
 	s.ring = next
-	return s.recode()
+	return s.roundTripRing()
 }
 
 // emergency reads "ALGORITHM ACTION [SELECTOR]".
-func (s *scenario) emergency(words []string, compromised bool) (Ring, error) {
+func (s *scenario) rotateEmergency(words []string, compromised bool) (Ring, error) {
 	a, err := ParseAlgorithm(words[0])
 	if err != nil {
 		return Ring{}, err
@@ -188,73 +188,73 @@ func (s *scenario) emergency(words []string, compromised bool) (Ring, error) {
 		}
 		from = key.ID
 	}
-	old := ActionRetire
-	for old.known() && words[1] != old.String() {
-		old++
+	action := ActionRetire
+	for action.isValid() && words[1] != action.String() {
+		action++
 	}
-	if !old.known() {
+	if !action.isValid() {
 		return Ring{}, fmt.Errorf("unknown action %q", words[1])
 	}
 	if compromised {
-		return s.ring.RotateAfterStoreCompromise(a, from, old, s.now, s.policy)
+		return s.ring.RotateAfterStoreCompromise(a, from, action, s.now, s.policy)
 	}
-	return s.ring.RotateEmergency(a, from, old, s.now, s.policy)
+	return s.ring.RotateEmergency(a, from, action, s.now, s.policy)
 }
 
 // recode sends the ring through its encoded form, as every command of the machine does.
-func (s *scenario) recode() error {
+func (s *scenario) roundTripRing() error {
 	encoded := s.ring.AppendEncoded(nil)
-	again, err := DecodeRing(string(encoded), func(selector string) string {
+	decoded, err := DecodeRing(string(encoded), func(selector string) string {
 		k, _ := s.ring.KeyBySelector(selector)
 		return k.Payload
 	})
 	if err != nil {
 		return err
 	}
-	if !bytes.Equal(again.AppendEncoded(nil), encoded) {
+	if !bytes.Equal(decoded.AppendEncoded(nil), encoded) {
 		return errors.New("the ring does not encode to the same bytes again")
 	}
-	again.Observed = s.ring.Observed
-	s.ring = again
+	decoded.Observed = s.ring.Observed
+	s.ring = decoded
 	return nil
 }
 
-var seenText = regexp.MustCompile(`^(delegation|ke?[123])=(?:(alias|found)|missing|key(\d+))(?:@(.+))?$`)
+var observedRecordPattern = regexp.MustCompile(`^(delegation|ke?[123])=(?:(alias|found)|missing|key(\d+))(?:@(.+))?$`)
 
 // setSeen reads "[slots=2] [SELECTOR=alias|missing|keyN[@TIME]]… [delegation=found|missing[@TIME]]".
-func (s *scenario) setSeen(words []string) error {
-	seen := &s.ring.Observed
-	if !seen.Checked {
-		for a := range seen.Records {
-			for slot := range seen.Records[a] {
-				seen.Records[a][slot].Found = true
+func (s *scenario) setObserved(words []string) error {
+	observed := &s.ring.Observed
+	if !observed.Checked {
+		for a := range observed.Records {
+			for slot := range observed.Records[a] {
+				observed.Records[a][slot].Found = true
 			}
 		}
 	}
-	seen.Checked, seen.ChangedAt = true, s.now
+	observed.Checked, observed.ChangedAt = true, s.now
 	for _, word := range words {
 		if word == "slots=2" {
-			seen.NumSlots = 2
+			observed.NumSlots = 2
 			continue
 		}
-		match := seenText.FindStringSubmatch(word)
+		match := observedRecordPattern.FindStringSubmatch(word)
 		if match == nil {
 			return fmt.Errorf("unknown record %q", word)
 		}
-		record := &seen.Records[0][0]
+		record := &observed.Records[0][0]
 		if slot := match[1][len(match[1])-1] - '1'; match[1] != "delegation" {
-			record = &seen.Records[strings.Count(match[1], "e")][slot]
+			record = &observed.Records[strings.Count(match[1], "e")][slot]
 		}
 		id, _ := strconv.Atoi("0" + match[3])
 		*record = ObservedRecord{Found: match[2] != "" || id != 0, TXTKeyID: uint32(id)}
 		if match[4] == "" {
 			continue
 		}
-		clear, err := parseOffset(match[4])
+		clearAt, err := parseOffset(match[4])
 		if err != nil {
 			return err
 		}
-		record.CacheClearAt = s.start + clear
+		record.CacheClearAt = s.start + clearAt
 	}
 	return nil
 }
@@ -319,7 +319,7 @@ func (s *scenario) startRing(words []string) (Ring, error) {
 		mode = FixedSlots
 	}
 	var jitter int16
-	standby, first := true, true
+	withStandby, withKeys := true, true
 	for _, word := range words[1:] {
 		if value, ok := strings.CutPrefix(word, "jitter="); ok {
 			number, err := strconv.ParseInt(value, 10, 16)
@@ -330,7 +330,7 @@ func (s *scenario) startRing(words []string) (Ring, error) {
 			continue
 		}
 		if word == "without" || word == "standby" || word == "keys" {
-			standby, first = false, word != "keys"
+			withStandby, withKeys = false, word != "keys"
 			continue
 		}
 		a, err := ParseAlgorithm(word)
@@ -340,34 +340,34 @@ func (s *scenario) startRing(words []string) (Ring, error) {
 		s.algorithms = append(s.algorithms, a)
 	}
 	s.policy.Algorithms = s.algorithms
-	if !first {
+	if !withKeys {
 		return NewRing(mode, jitter, s.now, nil, nil)
 	}
-	var active, ready []Material
+	var active, standbys []Material
 	empty := Ring{Mode: mode, NextID: 1}
 	for i, a := range s.algorithms {
-		active = append(active, s.material(empty, a, i))
+		active = append(active, s.newMaterial(empty, a, i))
 	}
 	for i, a := range s.algorithms {
-		if standby {
-			ready = append(ready, s.material(empty, a, len(active)+i))
+		if withStandby {
+			standbys = append(standbys, s.newMaterial(empty, a, len(active)+i))
 		}
 	}
 	if mode == FixedSlots {
 		for i := range active {
 			active[i].Selector = ""
 		}
-		for i := range ready {
-			ready[i].Selector = ""
+		for i := range standbys {
+			standbys[i].Selector = ""
 		}
 	}
-	return NewRing(mode, jitter, s.now, active, ready)
+	return NewRing(mode, jitter, s.now, active, standbys)
 }
 
 // material is what the key gets whose ID is so many past the ring's next: the
 // payload "…p=key7", and in minted mode the selector s7.
-func (s *scenario) material(r Ring, a Algorithm, ahead int) Material {
-	id := r.NextID + uint32(ahead)
+func (s *scenario) newMaterial(r Ring, a Algorithm, idOffset int) Material {
+	id := r.NextID + uint32(idOffset)
 	m := Material{Algorithm: a, ID: id, Sealed: fmt.Appendf(nil, "sealed %d", id), Payload: fmt.Sprintf("%skey%d", RevokedPayload(a), id)}
 	if r.Mode == UniqueSelectors {
 		m.Selector = fmt.Sprintf("s%d", id)
@@ -376,22 +376,22 @@ func (s *scenario) material(r Ring, a Algorithm, ahead int) Material {
 }
 
 // step takes the next step, which must be due, or the one named.
-func (s *scenario) step(words []string) (Ring, error) {
+func (s *scenario) runStep(words []string) (Ring, error) {
 	if len(words) == 0 {
 		next, due, ok := s.ring.NextStep(s.policy)
 		if !ok {
 			return Ring{}, errors.New("no step is planned")
 		}
 		if due > s.now {
-			return Ring{}, fmt.Errorf("%s %s is due only at %s", next.Kind, s.ring.name(next), s.offset(due))
+			return Ring{}, fmt.Errorf("%s %s is due only at %s", next.Kind, s.ring.describeStepTarget(next), s.formatOffset(due))
 		}
-		return s.take(s.ring, next, s.now)
+		return s.applyStep(s.ring, next, s.now)
 	}
 	step, err := s.parseStep(words)
 	if err != nil {
 		return Ring{}, err
 	}
-	return s.take(s.ring, step, s.now)
+	return s.applyStep(s.ring, step, s.now)
 }
 
 func (s *scenario) parseStep(words []string) (Step, error) {
@@ -412,10 +412,10 @@ func (s *scenario) parseStep(words []string) (Step, error) {
 	return Step{}, fmt.Errorf("unknown step %q", words[0])
 }
 
-func (s *scenario) take(r Ring, step Step, at int64) (Ring, error) {
+func (s *scenario) applyStep(r Ring, step Step, at int64) (Ring, error) {
 	var m *Material
 	if step.Kind == StepPublish {
-		material := s.material(r, step.Algorithm, 0)
+		material := s.newMaterial(r, step.Algorithm, 0)
 		m = &material
 	}
 	if usage := s.usage; step.Kind == StepRevoke {
@@ -425,7 +425,7 @@ func (s *scenario) take(r Ring, step Step, at int64) (Ring, error) {
 }
 
 // run takes every step as it falls due, up to now: "run", "run except confirm".
-func (s *scenario) run(words []string) (Ring, error) {
+func (s *scenario) runDueSteps(words []string) (Ring, error) {
 	except := ""
 	if len(words) == 2 {
 		except = words[1]
@@ -438,7 +438,7 @@ func (s *scenario) run(words []string) (Ring, error) {
 			return r, nil
 		}
 		clock = max(clock, planned[0].Due)
-		next, err := s.take(r, planned[0].Step, clock)
+		next, err := s.applyStep(r, planned[0].Step, clock)
 		if err != nil {
 			return Ring{}, err
 		}
@@ -456,39 +456,39 @@ func (s *scenario) expect(words []string) error {
 		if key, ok := s.ring.KeyBySelector(words[1]); ok {
 			got = key.Stage.String()
 		}
-		return same(got, words[2])
+		return compareText(got, words[2])
 	case "ready":
 		key, _ := s.ring.KeyBySelector(words[1])
 		if s.ring.ReadyAt(key) == 0 {
-			return same("unknown", words[2])
+			return compareText("unknown", words[2])
 		}
-		return same(s.offset(s.ring.ReadyAt(key)), words[2])
+		return compareText(s.formatOffset(s.ring.ReadyAt(key)), words[2])
 	case "verifiable":
 		key, _ := s.ring.KeyBySelector(words[1])
 		until := s.ring.VerifiableAt(key)
 		if until == 0 {
-			return same("unknown", words[2])
+			return compareText("unknown", words[2])
 		}
-		return same(s.offset(until), words[2])
+		return compareText(s.formatOffset(until), words[2])
 	case "needs_record":
 		a, err := ParseAlgorithm(words[1])
 		if err != nil {
 			return err
 		}
-		return same(map[bool]string{true: "yes", false: "no"}[s.ring.NeedsCustomerRecord(a)], words[2])
+		return compareText(map[bool]string{true: "yes", false: "no"}[s.ring.NeedsCustomerRecord(a)], words[2])
 	case "pasted":
 		got := []string{}
 		for _, id := range s.ring.RevokedTXTKeys() {
 			got = append(got, fmt.Sprintf("key%d", id))
 		}
-		return same(cmp.Or(strings.Join(got, " "), "none"), strings.Join(words[1:], " "))
+		return compareText(cmp.Or(strings.Join(got, " "), "none"), strings.Join(words[1:], " "))
 	case "exposed":
 		key, _ := s.ring.KeyBySelector(words[1])
 		until := s.ring.ExposedUntil(key.ID, s.policy)
 		if until == 0 {
-			return same("unknown", words[2])
+			return compareText("unknown", words[2])
 		}
-		return same(s.offset(until), words[2])
+		return compareText(s.formatOffset(until), words[2])
 	case "txt":
 		got := []string{"none"}
 		for _, record := range s.ring.Records(s.algorithms) {
@@ -503,7 +503,7 @@ func (s *scenario) expect(words []string) error {
 				}
 			}
 		}
-		return same(strings.Join(got, " "), strings.Join(words[2:], " "))
+		return compareText(strings.Join(got, " "), strings.Join(words[2:], " "))
 	}
 	return errors.New("unknown expectation")
 }
@@ -511,32 +511,32 @@ func (s *scenario) expect(words []string) error {
 func (s *scenario) expectStep(words []string) error {
 	next, due, ok := s.ring.NextStep(s.policy)
 	if !ok {
-		return same("none", strings.Join(words, " "))
+		return compareText("none", strings.Join(words, " "))
 	}
 	subject := next.Algorithm.String()
 	if key, ok := s.ring.KeyByID(next.KeyID); ok {
 		subject = key.Selector
 	}
-	return same(fmt.Sprintf("%s %s %s", next.Kind, subject, s.offset(max(due, s.start))), strings.Join(words, " "))
+	return compareText(fmt.Sprintf("%s %s %s", next.Kind, subject, s.formatOffset(max(due, s.start))), strings.Join(words, " "))
 }
 
-func same(got, want string) error {
+func compareText(got, want string) error {
 	if got != want {
 		return fmt.Errorf("got %q", got)
 	}
 	return nil
 }
 
-var units = []struct {
+var timeUnits = []struct {
 	name    string
 	seconds int64
 }{{"d", 86400}, {"h", 3600}, {"m", 60}, {"s", 1}}
 
-var offsetText = regexp.MustCompile(`^\+(?:\d+[dhms])+$`)
+var offsetPattern = regexp.MustCompile(`^\+(?:\d+[dhms])+$`)
 
 // parseOffset reads "+30d2h".
 func parseOffset(text string) (int64, error) {
-	if !offsetText.MatchString(text) {
+	if !offsetPattern.MatchString(text) {
 		return 0, fmt.Errorf("time %q, want +30d2h5m", text)
 	}
 	var total, number int64
@@ -545,7 +545,7 @@ func parseOffset(text string) (int64, error) {
 			number = number*10 + int64(c-'0')
 			continue
 		}
-		for _, unit := range units {
+		for _, unit := range timeUnits {
 			if unit.name == string(c) {
 				total += number * unit.seconds
 			}
@@ -555,13 +555,13 @@ func parseOffset(text string) (int64, error) {
 	return total, nil
 }
 
-func (s *scenario) offset(at int64) string {
+func (s *scenario) formatOffset(at int64) string {
 	rest := at - s.start
 	if rest == 0 {
 		return "+0d"
 	}
 	text := "+"
-	for _, unit := range units {
+	for _, unit := range timeUnits {
 		if count := rest / unit.seconds; count > 0 {
 			text += strconv.FormatInt(count, 10) + unit.name
 			rest %= unit.seconds
@@ -572,8 +572,8 @@ func (s *scenario) offset(at int64) string {
 
 // shortRetirement is the default policy with the shortest floor and a time of retirement that differs from it, so
 // that a test can tell the two apart.
-func shortRetirement() Policy {
+func shortRetirePolicy() Policy {
 	p := DefaultPolicy()
-	p.MinRetireInterval, p.RetireInterval = leastRetireMin, 10*day
+	p.MinRetireInterval, p.RetireInterval = retireIntervalLowerBound, 10*day
 	return p
 }

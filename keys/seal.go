@@ -75,16 +75,16 @@ func SealedVersion(sealed []byte) uint16 {
 type memoryKEKs struct {
 	current  uint16
 	versions map[uint16]cipher.AEAD
-	macs     map[uint16][32]byte // the keys for MAC
+	macKeys  map[uint16][32]byte // the keys for MAC
 }
 
 // NewMemoryKEKs is a KEK store of one key-encryption key, version 1, for tests.
 func NewMemoryKEKs(key [kekSize]byte) KEKStore {
-	return &memoryKEKs{current: 1, versions: map[uint16]cipher.AEAD{1: newAEAD(key[:])}, macs: map[uint16][32]byte{1: macKey(key[:])}}
+	return &memoryKEKs{current: 1, versions: map[uint16]cipher.AEAD{1: newAEAD(key[:])}, macKeys: map[uint16][32]byte{1: deriveMACKey(key[:])}}
 }
 
 // macKey is the key for MAC that follows from a key-encryption key (RFC 5869).
-func macKey(kek []byte) (key [32]byte) {
+func deriveMACKey(kek []byte) (key [32]byte) {
 	derived, err := hkdf.Key(sha256.New, kek, nil, "authd message authentication", len(key))
 	if err != nil {
 		panic("keys: deriving a key of a fixed size: " + err.Error())
@@ -139,7 +139,7 @@ func (k *memoryKEKs) SealWithVersion(random io.Reader, version uint16, b SealBin
 	if _, err := io.ReadFull(random, sealed[versionSize:]); err != nil {
 		return nil, fmt.Errorf("sealing private key: drawing nonce: %w", err)
 	}
-	return aead.Seal(sealed, sealed[versionSize:], compact, b.associated(version)), nil
+	return aead.Seal(sealed, sealed[versionSize:], compact, b.associatedData(version)), nil
 }
 
 // Open implements KEKStore.
@@ -152,7 +152,7 @@ func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 	if !ok {
 		return nil, fmt.Errorf("opening private key of key %d (%s): it needs key-encryption key version %d, which this node does not hold", b.KeyID, b.Selector, version)
 	}
-	compact, err := aead.Open(nil, sealed[versionSize:versionSize+nonceSize], sealed[versionSize+nonceSize:], b.associated(version))
+	compact, err := aead.Open(nil, sealed[versionSize:versionSize+nonceSize], sealed[versionSize+nonceSize:], b.associatedData(version))
 	if err != nil {
 		return nil, fmt.Errorf("opening private key of key %d (%s): it was altered, was sealed for another key, or key-encryption key version %d is another one here", b.KeyID, b.Selector, version)
 	}
@@ -160,10 +160,10 @@ func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 }
 
 // MAC implements KEKStore.
-func (k *memoryKEKs) MAC(version uint16, text []byte) (sum [32]byte, err error) {
-	key, ok := k.macs[version]
+func (k *memoryKEKs) MAC(version uint16, text []byte) (mac [32]byte, err error) {
+	key, ok := k.macKeys[version]
 	if !ok {
-		return sum, fmt.Errorf("making a MAC: this node does not hold key-encryption key version %d", version)
+		return mac, fmt.Errorf("making a MAC: this node does not hold key-encryption key version %d", version)
 	}
 	h := hmac.New(sha256.New, key[:])
 	h.Write(text) // never fails
@@ -172,7 +172,7 @@ func (k *memoryKEKs) MAC(version uint16, text []byte) (sum [32]byte, err error) 
 
 // associated encodes the binding and the version so that no two differ in meaning
 // and agree in bytes: texts are preceded by their length.
-func (b SealBinding) associated(version uint16) []byte {
+func (b SealBinding) associatedData(version uint16) []byte {
 	data := []byte("authd private key 1\x00")
 	data = binary.BigEndian.AppendUint16(data, version)
 	data = binary.BigEndian.AppendUint32(data, b.KeyID)
@@ -198,7 +198,7 @@ func (k *memoryKEKs) LogValue() slog.Value { return slog.StringValue(k.String())
 func (k *memoryKEKs) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
 
 // maxKEKFile bounds the file: each version takes about 50 bytes.
-const maxKEKFile = 64 << 10
+const maxKEKFileSize = 64 << 10
 
 // readKEKFile is OpenKEKFile for one reading of the file.
 func readKEKFile(path string) (*memoryKEKs, fs.FileInfo, error) {
@@ -214,7 +214,7 @@ func readKEKFile(path string) (*memoryKEKs, fs.FileInfo, error) {
 	if err := CheckSecretFile(path, info); err != nil {
 		return nil, nil, fmt.Errorf("opening key-encryption keys: %w", err)
 	}
-	text, err := io.ReadAll(io.LimitReader(f, maxKEKFile+1))
+	text, err := io.ReadAll(io.LimitReader(f, maxKEKFileSize+1))
 	defer clear(text)
 	if err != nil {
 		return nil, nil, fmt.Errorf("reading key-encryption keys: %w", err)
@@ -232,11 +232,11 @@ func CheckSecretFile(path string, info fs.FileInfo) error {
 	if !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file", path)
 	}
-	refused := fs.FileMode(0o077)
-	if of, ok := info.Sys().(*syscall.Stat_t); ok && of.Uid == 0 {
-		refused = 0o037
+	forbidden := fs.FileMode(0o077)
+	if stat, ok := info.Sys().(*syscall.Stat_t); ok && stat.Uid == 0 {
+		forbidden = 0o037
 	}
-	if mode := info.Mode().Perm(); mode&refused != 0 {
+	if mode := info.Mode().Perm(); mode&forbidden != 0 {
 		return fmt.Errorf("%s has mode %04o, so that others may use it: chmod 600 it, and replace the key if they could have read it", path, mode)
 	}
 	return nil
@@ -256,12 +256,12 @@ func ParseKEKs(text []byte) (KEKStore, error) {
 func EmptyKEKStore() KEKStore { return &memoryKEKs{} }
 
 func parseKEKFile(text []byte) (*memoryKEKs, error) {
-	if len(text) > maxKEKFile {
-		return nil, fmt.Errorf("more than %d bytes", maxKEKFile)
+	if len(text) > maxKEKFileSize {
+		return nil, fmt.Errorf("more than %d bytes", maxKEKFileSize)
 	}
-	k := &memoryKEKs{versions: map[uint16]cipher.AEAD{}, macs: map[uint16][32]byte{}}
+	k := &memoryKEKs{versions: map[uint16]cipher.AEAD{}, macKeys: map[uint16][32]byte{}}
 	for number, line := range kekLines(string(text)) {
-		if err := k.add(line); err != nil {
+		if err := k.addLine(line); err != nil {
 			return nil, fmt.Errorf("line %d: %w", number, err)
 		}
 	}
@@ -279,9 +279,9 @@ func kekLines(text string) iter.Seq2[int, string] {
 		for line := range strings.Lines(text) {
 			number++
 			line = strings.TrimSpace(line)
-			begins, ends := strings.HasPrefix(line, "-----BEGIN "), strings.HasPrefix(line, "-----END ")
-			inPEM = inPEM && !ends || begins
-			if inPEM || ends || line == "" || strings.HasPrefix(line, "#") || strings.HasPrefix(line, "AGE-SECRET-KEY-") {
+			isBegin, isEnd := strings.HasPrefix(line, "-----BEGIN "), strings.HasPrefix(line, "-----END ")
+			inPEM = inPEM && !isEnd || isBegin
+			if inPEM || isEnd || line == "" || strings.HasPrefix(line, "#") || strings.HasPrefix(line, "AGE-SECRET-KEY-") {
 				continue
 			}
 			if !yield(number, line) {
@@ -300,7 +300,7 @@ func ExtractKEKFile(recovery []byte) (file []byte) {
 }
 
 // add reads one line. Errors never quote it: most of it is the key.
-func (k *memoryKEKs) add(line string) error {
+func (k *memoryKEKs) addLine(line string) error {
 	fields := strings.Fields(line)
 	if len(fields) != 2 {
 		return fmt.Errorf("%d fields, want a version and a key", len(fields))
@@ -309,7 +309,7 @@ func (k *memoryKEKs) add(line string) error {
 	if err != nil || version == 0 {
 		return errors.New("version is not a number from 1 to 65535")
 	}
-	if _, twice := k.versions[uint16(version)]; twice {
+	if _, dup := k.versions[uint16(version)]; dup {
 		return fmt.Errorf("version %d twice", version)
 	}
 	key, err := base64.StdEncoding.Strict().DecodeString(fields[1])
@@ -320,7 +320,7 @@ func (k *memoryKEKs) add(line string) error {
 	if len(key) != kekSize {
 		return fmt.Errorf("key of version %d has %d bytes, want %d", version, len(key), kekSize)
 	}
-	k.versions[uint16(version)], k.macs[uint16(version)] = newAEAD(key), macKey(key)
+	k.versions[uint16(version)], k.macKeys[uint16(version)] = newAEAD(key), deriveMACKey(key)
 	k.current = uint16(version)
 	return nil
 }
@@ -363,7 +363,7 @@ func syncDir(path string) error {
 // Resealed is the ring with a private key that was sealed anew, in the place of
 // the one that the key had.
 func (r Ring) WithSealedKey(id uint32, sealed []byte) Ring {
-	i := r.index(id)
+	i := r.keyIndex(id)
 	if i < 0 || len(r.Keys[i].Sealed) == 0 {
 		return r
 	}

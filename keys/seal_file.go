@@ -18,10 +18,10 @@ import (
 // it is read again when it changed and somebody asks what it holds, or for a
 // version that it did not hold. A file that does not read any more changes nothing.
 type kekFile struct {
-	path string
-	mu   sync.Mutex // guards what follows
-	held *memoryKEKs
-	seen fs.FileInfo
+	path     string
+	mu       sync.Mutex // guards what follows
+	keks     *memoryKEKs
+	fileInfo fs.FileInfo
 	// fault is why the file could not be read the last time; nil: it could.
 	fault error
 	guard KEKGuard // may be nil
@@ -41,43 +41,43 @@ func (k *kekFile) SetGuard(guard KEKGuard) {
 // bytes)", the last one current; lines that begin with # are notes. It refuses a
 // file that others may read: see CheckSecretFile.
 func OpenKEKFile(path string) (KEKStore, error) {
-	held, seen, err := readKEKFile(path)
+	keks, info, err := readKEKFile(path)
 	if err != nil {
 		return nil, err
 	}
-	return &kekFile{path: path, held: held, seen: seen}, nil
+	return &kekFile{path: path, keks: keks, fileInfo: info}, nil
 }
 
 // LateKEKFile is the store of a file that cannot be read now. It holds no key until the file can be read.
 func DeferredKEKFile(path string) KEKStore {
-	return &kekFile{path: path, held: &memoryKEKs{}}
+	return &kekFile{path: path, keks: &memoryKEKs{}}
 }
 
-func (k *kekFile) now(again bool) *memoryKEKs {
+func (k *kekFile) snapshot(reload bool) *memoryKEKs {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if !again {
-		return k.held
+	if !reload {
+		return k.keks
 	}
 	info, err := os.Stat(k.path)
 	k.fault = err
-	if err != nil || os.SameFile(info, k.seen) && info.ModTime().Equal(k.seen.ModTime()) && info.Size() == k.seen.Size() {
-		return k.held
+	if err != nil || os.SameFile(info, k.fileInfo) && info.ModTime().Equal(k.fileInfo.ModTime()) && info.Size() == k.fileInfo.Size() {
+		return k.keks
 	}
-	held, seen, err := readKEKFile(k.path)
+	keks, newInfo, err := readKEKFile(k.path)
 	if err == nil && k.guard != nil {
-		err = k.guard(k.held, held)
+		err = k.guard(k.keks, keks)
 	}
 	if k.fault = err; err == nil {
-		k.held, k.seen = held, seen
+		k.keks, k.fileInfo = keks, newInfo
 	}
-	return k.held
+	return k.keks
 }
 
 // Fault implements Faulty: the file is gone or does not read any more, so that the
 // keys held would be missing at the next start.
 func (k *kekFile) Fault() error {
-	k.now(true)
+	k.snapshot(true)
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.fault
@@ -85,38 +85,38 @@ func (k *kekFile) Fault() error {
 
 // Seal implements KEKStore.
 func (k *kekFile) Seal(random io.Reader, b SealBinding, compact []byte) ([]byte, error) {
-	return k.now(false).Seal(random, b, compact)
+	return k.snapshot(false).Seal(random, b, compact)
 }
 
 // SealUnder implements KEKStore.
 func (k *kekFile) SealWithVersion(random io.Reader, version uint16, b SealBinding, compact []byte) ([]byte, error) {
-	return k.holding(version).SealWithVersion(random, version, b, compact)
+	return k.snapshotWithVersion(version).SealWithVersion(random, version, b, compact)
 }
 
 // Open implements KEKStore.
 func (k *kekFile) Open(b SealBinding, sealed []byte) ([]byte, error) {
-	return k.holding(SealedVersion(sealed)).Open(b, sealed)
+	return k.snapshotWithVersion(SealedVersion(sealed)).Open(b, sealed)
 }
 
 // MAC implements KEKStore.
 func (k *kekFile) MAC(version uint16, text []byte) ([32]byte, error) {
-	return k.holding(version).MAC(version, text)
+	return k.snapshotWithVersion(version).MAC(version, text)
 }
 
 // Versions implements KEKStore.
-func (k *kekFile) Versions() []uint16 { return k.now(true).Versions() }
+func (k *kekFile) Versions() []uint16 { return k.snapshot(true).Versions() }
 
 // holding looks into the file again where a version is not known.
-func (k *kekFile) holding(version uint16) *memoryKEKs {
-	held := k.now(false)
-	if _, ok := held.versions[version]; ok {
-		return held
+func (k *kekFile) snapshotWithVersion(version uint16) *memoryKEKs {
+	keks := k.snapshot(false)
+	if _, ok := keks.versions[version]; ok {
+		return keks
 	}
-	return k.now(true)
+	return k.snapshot(true)
 }
 
 // String names the KEK store without its keys.
-func (k *kekFile) String() string { return k.now(false).String() }
+func (k *kekFile) String() string { return k.snapshot(false).String() }
 
 // GoString is String.
 func (k *kekFile) GoString() string { return k.String() }
@@ -134,12 +134,12 @@ func (k *kekFile) MarshalText() ([]byte, error) { return []byte(k.String()), nil
 // and says which version it is. The file is replaced as a whole, durably, with its
 // mode. Nothing is sealed under it before the cluster is told to.
 func AddKEKVersion(path string) (uint16, error) {
-	held, info, err := readKEKFile(path)
+	keks, info, err := readKEKFile(path)
 	if err != nil {
 		return 0, err
 	}
 	next := 0
-	for _, v := range held.Versions() {
+	for _, v := range keks.Versions() {
 		next = max(next, int(v)+1)
 	}
 	if next > 1<<16-1 {

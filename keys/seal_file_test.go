@@ -12,7 +12,7 @@ import (
 
 // TestKEKStoreSeesVersionsAddedToItsFile, without a restart, and seals under the one
 // it is told to.
-func TestKEKStoreSeesVersionsAddedToItsFile(t *testing.T) {
+func TestKEKStoreReloadsAddedVersions(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kek")
 	if err := CreateKEKFile(path, rand.Reader); err != nil {
 		t.Fatal(err)
@@ -70,7 +70,7 @@ func TestKEKStoreSeesVersionsAddedToItsFile(t *testing.T) {
 }
 
 // A file whose last line an editor left open gets its version on a line of its own.
-func TestVersionIsAddedBehindALineWithoutAnEnd(t *testing.T) {
+func TestAddKEKVersionHandlesMissingFinalNewline(t *testing.T) {
 	path := writeKEKFile(t, strings.TrimSuffix(kekLine("7", 'a'), "\n"), 0o600)
 	version, err := AddKEKVersion(path)
 	if err != nil || version != 8 {

@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-func kekStoreForTest(t *testing.T) KEKStore {
+func randomKEKStore(t *testing.T) KEKStore {
 	t.Helper()
 	var key [kekSize]byte
 	if _, err := rand.Read(key[:]); err != nil {
@@ -21,8 +21,8 @@ func kekStoreForTest(t *testing.T) KEKStore {
 	return NewMemoryKEKs(key)
 }
 
-func TestSealedHalfOpensForItsKeyAlone(t *testing.T) {
-	keks := kekStoreForTest(t)
+func TestOpenRequiresSameBindingAndIntactData(t *testing.T) {
+	keks := randomKEKStore(t)
 	binding := SealBinding{Owner: "abcdefghijklmnopqrstuvwxyz", Selector: "2611-abcdef", KeyID: 7}
 	compact := []byte("one prime, the rest follows")
 	sealed, err := keks.Seal(rand.Reader, binding, compact)
@@ -62,13 +62,13 @@ func TestSealedHalfOpensForItsKeyAlone(t *testing.T) {
 			t.Errorf("it opens when cut to %d bytes", length)
 		}
 	}
-	if _, err := kekStoreForTest(t).Open(binding, sealed); err == nil {
+	if _, err := randomKEKStore(t).Open(binding, sealed); err == nil {
 		t.Error("it opens under another key-encryption key")
 	}
 }
 
 func TestEverySealHasAFreshNonce(t *testing.T) {
-	keks := kekStoreForTest(t)
+	keks := randomKEKStore(t)
 	seen := map[string]bool{}
 	for range 100 {
 		sealed, err := keks.Seal(rand.Reader, SealBinding{}, []byte("half"))
@@ -104,7 +104,7 @@ func kekLine(version string, fill byte) string {
 	return version + " " + base64.StdEncoding.EncodeToString(bytes.Repeat([]byte{fill}, kekSize)) + "\n"
 }
 
-func TestKEKFileSealsUnderItsLastVersionAndOpensAll(t *testing.T) {
+func TestKEKFileSealsWithLastVersionAndOpensAll(t *testing.T) {
 	first, err := OpenKEKFile(writeKEKFile(t, kekLine("1", 'a'), 0o600))
 	if err != nil {
 		t.Fatal(err)
@@ -140,9 +140,9 @@ func TestKEKFileSealsUnderItsLastVersionAndOpensAll(t *testing.T) {
 	}
 }
 
-func TestKEKFileIsRefused(t *testing.T) {
+func TestOpenKEKFileRejectsInvalidFiles(t *testing.T) {
 	good := kekLine("1", 'a')
-	for name, test := range map[string]struct {
+	for name, tt := range map[string]struct {
 		text string
 		mode fs.FileMode
 		want string
@@ -159,15 +159,15 @@ func TestKEKFileIsRefused(t *testing.T) {
 		"not base64":        {"1 !!!!\n", 0o600, "not base64"},
 		"short key":         {"1 AAAA\n", 0o600, "has 3 bytes, want 32"},
 		"three fields":      {strings.TrimSpace(good) + " more\n", 0o600, "3 fields"},
-		"oversize":          {strings.Repeat("#\n", maxKEKFile), 0o600, "more than 65536 bytes"},
+		"oversize":          {strings.Repeat("#\n", maxKEKFileSize), 0o600, "more than 65536 bytes"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, err := OpenKEKFile(writeKEKFile(t, test.text, test.mode))
+			_, err := OpenKEKFile(writeKEKFile(t, tt.text, tt.mode))
 			if err == nil {
 				t.Fatal("it was opened")
 			}
-			if !strings.Contains(err.Error(), test.want) {
-				t.Errorf("refused with %q, want %q", err, test.want)
+			if !strings.Contains(err.Error(), tt.want) {
+				t.Errorf("refused with %q, want %q", err, tt.want)
 			}
 			if strings.Contains(err.Error(), strings.Fields(good)[1][:10]) {
 				t.Errorf("the error quotes the key: %v", err)
@@ -183,11 +183,11 @@ func TestKEKFileIsRefused(t *testing.T) {
 }
 
 // systemd and Kubernetes give out root's files like that. Only root chooses their group.
-func TestTheGroupMayReadAFileOfRoots(t *testing.T) {
+func TestOnlyRootOwnedKEKFileMayBeGroupReadable(t *testing.T) {
 	path := writeKEKFile(t, kekLine("1", 'a'), 0o440)
-	root := os.Getuid() == 0
-	if _, err := OpenKEKFile(path); (err == nil) != root {
-		t.Errorf("as root: %t, mode 0440: %v", root, err)
+	isRoot := os.Getuid() == 0
+	if _, err := OpenKEKFile(path); (err == nil) != isRoot {
+		t.Errorf("as root: %t, mode 0440: %v", isRoot, err)
 	}
 	for _, mode := range []fs.FileMode{0o444, 0o460} {
 		if err := os.Chmod(path, mode); err != nil {
@@ -197,7 +197,7 @@ func TestTheGroupMayReadAFileOfRoots(t *testing.T) {
 			t.Errorf("a file of mode %04o was opened", mode)
 		}
 	}
-	if !root {
+	if !isRoot {
 		return
 	}
 	if err := errors.Join(os.Chown(path, 12345, 0), os.Chmod(path, 0o440)); err != nil {
@@ -208,7 +208,7 @@ func TestTheGroupMayReadAFileOfRoots(t *testing.T) {
 	}
 }
 
-func TestNewKEKFileIsPrivateAndNeverReplaced(t *testing.T) {
+func TestCreateKEKFileIsPrivateAndNeverOverwrites(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kek")
 	if err := CreateKEKFile(path, rand.Reader); err != nil {
 		t.Fatal(err)

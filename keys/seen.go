@@ -17,7 +17,7 @@ type Observed struct {
 	NumSlots  uint8 // how many slots an algorithm has: 2 or 3; 0 means 3
 	// Records are by algorithm, RSA first, and by slot. With minted selectors, the first one counts
 	// for all keys: it is the delegation.
-	Records [2][slotCount]ObservedRecord
+	Records [2][maxSlots]ObservedRecord
 }
 
 // SeenRecord is what the customer's DNS shows for one selector.
@@ -32,15 +32,15 @@ type ObservedRecord struct {
 }
 
 // slots is how many slots an algorithm has.
-func (r *Ring) slots() uint8 {
+func (r *Ring) numSlots() uint8 {
 	if r.Observed.NumSlots == 0 {
-		return slotCount
+		return maxSlots
 	}
 	return r.Observed.NumSlots
 }
 
 // seen is what the customer's DNS shows for a slot; minted selectors have the slot 0.
-func (r *Ring) seen(a Algorithm, slot uint8) ObservedRecord {
+func (r *Ring) observedRecord(a Algorithm, slot uint8) ObservedRecord {
 	switch {
 	case !r.Observed.Checked:
 		return ObservedRecord{Found: true}
@@ -54,11 +54,11 @@ func (r *Ring) seen(a Algorithm, slot uint8) ObservedRecord {
 
 // Finds says whether receivers can find a key: an alias points to its slot, or the customer pasted this
 // very key.
-func (r Ring) IsResolvable(k Key) bool { return r.finds(&k) }
+func (r Ring) IsResolvable(k Key) bool { return r.isResolvable(&k) }
 
-func (r *Ring) finds(k *Key) bool {
-	s := r.seen(k.Algorithm, k.Slot)
-	return s.Found && (s.TXTKeyID == 0 || s.TXTKeyID == k.ID)
+func (r *Ring) isResolvable(k *Key) bool {
+	rec := r.observedRecord(k.Algorithm, k.Slot)
+	return rec.Found && (rec.TXTKeyID == 0 || rec.TXTKeyID == k.ID)
 }
 
 // ReadyAt is from when on a key may become active: all nodes answer its record, the customer's DNS
@@ -69,16 +69,16 @@ func (r *Ring) readyAt(k *Key) int64 {
 	switch {
 	case k.ConfirmedAt == 0:
 		return 0
-	case r.evenUnseen(k):
+	case r.mayActivateUnresolvable(k):
 		return k.ConfirmedAt + k.PublishInterval
-	case !r.finds(k):
+	case !r.isResolvable(k):
 		return 0
 	}
-	if r.active(k.Algorithm) < 0 {
+	if r.activeIndex(k.Algorithm) < 0 {
 		// No mail was signed yet, so no receiver asked for the name. Only caches that deny names without having asked matter.
-		return max(k.ConfirmedAt+k.PublishInterval, r.seen(k.Algorithm, k.Slot).VisibleAt)
+		return max(k.ConfirmedAt+k.PublishInterval, r.observedRecord(k.Algorithm, k.Slot).VisibleAt)
 	}
-	return max(k.ConfirmedAt+k.PublishInterval, r.seen(k.Algorithm, k.Slot).CacheClearAt)
+	return max(k.ConfirmedAt+k.PublishInterval, r.observedRecord(k.Algorithm, k.Slot).CacheClearAt)
 }
 
 // Begin activates the first key of each algorithm that has none that signs: one whose record all serving nodes
@@ -86,10 +86,10 @@ func (r *Ring) readyAt(k *Key) int64 {
 func (r Ring) ActivateFirstKeys(at int64, p Policy) Ring {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
 		k, ok := r.StandbyKey(a)
-		if !ok || r.has(a, Active) {
+		if !ok || r.hasKey(a, Active) {
 			continue
 		}
-		if next, err := r.activate(r.index(k.ID), at, p); err == nil {
+		if next, err := r.activateKey(r.keyIndex(k.ID), at, p); err == nil {
 			r = next
 		}
 	}
@@ -98,13 +98,13 @@ func (r Ring) ActivateFirstKeys(at int64, p Policy) Ring {
 
 // afterFirst gives the standbys beside the first key that signs the Gap of later keys. Until now they had none, because each
 // could have been the first. With minted selectors they need none: no mail named them, and their names had no empty record.
-func (r Ring) afterFirst(a Algorithm) {
+func (r Ring) setStandbyPublishIntervals(a Algorithm) {
 	if r.Mode == UniqueSelectors {
 		return
 	}
 	for i := range r.Keys {
 		if k := &r.Keys[i]; k.Algorithm == a && k.Stage == Standby {
-			k.PublishInterval = max(k.PublishInterval, r.gap(k.Selector))
+			k.PublishInterval = max(k.PublishInterval, r.publishInterval(k.Selector))
 		}
 	}
 }
@@ -112,25 +112,25 @@ func (r Ring) afterFirst(a Algorithm) {
 // evenUnseen says whether a key may become active although nobody can find it. That is so in an
 // emergency with minted selectors: without the delegation, nobody can find the stolen key either, and
 // it must go.
-func (r *Ring) evenUnseen(k *Key) bool {
+func (r *Ring) mayActivateUnresolvable(k *Key) bool {
 	return r.Mode == UniqueSelectors && r.PendingSwitch[k.Algorithm].IsEmergency()
 }
 
 // unfound is why a key must not sign that receivers cannot find.
-func unfound(k *Key) error {
+func unresolvableError(k *Key) error {
 	return &NotReadyError{Subject: fmt.Sprintf("%s %q", k.Stage, k.Selector), Reason: "receivers do not find the record of that selector"}
 }
 
 // notReady says why a key must not sign yet: some receiver may not see it.
-func (r *Ring) notReady(k *Key, at int64) error {
-	what := fmt.Sprintf("%s %q", k.Stage, k.Selector)
+func (r *Ring) checkReady(k *Key, at int64) error {
+	subject := fmt.Sprintf("%s %q", k.Stage, k.Selector)
 	switch ready := r.readyAt(k); {
-	case !r.evenUnseen(k) && !r.finds(k):
-		return unfound(k)
+	case !r.mayActivateUnresolvable(k) && !r.isResolvable(k):
+		return unresolvableError(k)
 	case k.ConfirmedAt == 0:
-		return &NotReadyError{Subject: what, Reason: "not every serving node has confirmed that it answers the record"}
+		return &NotReadyError{Subject: subject, Reason: "not every serving node has confirmed that it answers the record"}
 	case at < ready:
-		return &NotReadyError{Subject: what, ReadyAt: ready}
+		return &NotReadyError{Subject: subject, ReadyAt: ready}
 	}
 	return nil
 }
@@ -143,19 +143,19 @@ func (r Ring) NeedsCustomerRecord(a Algorithm) bool {
 	case !r.Observed.Checked || r.DeletingSince != 0:
 		return false
 	case r.Mode == UniqueSelectors:
-		return !r.seen(a, 0).Found && !r.PendingSwitch[a].IsEmergency()
+		return !r.observedRecord(a, 0).Found && !r.PendingSwitch[a].IsEmergency()
 	}
-	return !r.has(a, Standby) && !r.otherSlot(a, true, math.MaxInt64) && r.inPlace(a) < 0
+	return !r.hasKey(a, Standby) && !r.hasSpareSlotBy(a, true, math.MaxInt64) && r.keyToReplaceInPlace(a) < 0
 }
 
 // pasted says whether the customer's DNS has a key's public key as a TXT record. Nothing that authd
 // answers can change what receivers see there.
-func (r *Ring) pasted(k *Key) bool {
-	return r.Mode == FixedSlots && r.seen(k.Algorithm, k.Slot).TXTKeyID == k.ID
+func (r *Ring) isTXTKey(k *Key) bool {
+	return r.Mode == FixedSlots && r.observedRecord(k.Algorithm, k.Slot).TXTKeyID == k.ID
 }
 
 // IsPasted reports whether the customer's DNS has a copy of the record of k.
-func (r Ring) IsTXTKey(k Key) bool { return r.pasted(&k) }
+func (r Ring) IsTXTKey(k Key) bool { return r.isTXTKey(&k) }
 
 // StillPasted lists the IDs of keys whose public keys the customer's DNS still shows, although they are
 // revoked, or will be when all mail servers have the next one. Whoever stole such a key can sign until
@@ -163,7 +163,7 @@ func (r Ring) IsTXTKey(k Key) bool { return r.pasted(&k) }
 func (r Ring) RevokedTXTKeys() []uint32 {
 	var list []uint32
 	for i := range r.Keys {
-		if k := &r.Keys[i]; (k.Stage == Revoked || k.RevokeDeadline != 0) && r.pasted(k) {
+		if k := &r.Keys[i]; (k.Stage == Revoked || k.RevokeDeadline != 0) && r.isTXTKey(k) {
 			list = append(list, k.ID)
 		}
 	}
@@ -171,13 +171,15 @@ func (r Ring) RevokedTXTKeys() []uint32 {
 }
 
 // KnowsPasted says whether the customer pasted a key of the ring at a slot.
-func (r Ring) SlotHasTXTKey(a Algorithm, slot uint8) bool { return r.seen(a, slot).TXTKeyID != 0 }
+func (r Ring) SlotHasTXTKey(a Algorithm, slot uint8) bool {
+	return r.observedRecord(a, slot).TXTKeyID != 0
+}
 
 // Unconfirmed says whether a key waits for StepConfirm: a standby, or the active key that took its
 // predecessor's slot in an emergency.
-func (r Ring) NeedsConfirmation(k Key) bool { return r.unconfirmed(&k) }
+func (r Ring) NeedsConfirmation(k Key) bool { return r.needsConfirmation(&k) }
 
-func (r *Ring) unconfirmed(k *Key) bool {
+func (r *Ring) needsConfirmation(k *Key) bool {
 	if k.ConfirmedAt != 0 {
 		return false
 	}
@@ -192,11 +194,11 @@ func (r Ring) VerifiableAt(k Key) int64 {
 	if !r.IsResolvable(k) || r.NeedsConfirmation(k) {
 		return 0
 	}
-	answered := k.ConfirmedAt
-	if answered == 0 {
-		answered = k.CreatedAt // a domain's first key
+	servedAt := k.ConfirmedAt
+	if servedAt == 0 {
+		servedAt = k.CreatedAt // a domain's first key
 	}
-	return answered + k.PublishInterval
+	return servedAt + k.PublishInterval
 }
 
 // Verifiable says whether receivers can verify what an active key signs at a time.
@@ -215,61 +217,61 @@ func (r Ring) IsVerifiable(at int64) bool {
 // DueAt is when the active key of an algorithm is to be replaced by schedule; 0: as soon as that is possible.
 func (r Ring) RotationDueAt(a Algorithm, p Policy) int64 {
 	active, ok := r.ActiveKey(a)
-	if _, waits := r.PendingSwitch[a]; !ok || waits {
+	if _, isPending := r.PendingSwitch[a]; !ok || isPending {
 		return 0
 	}
-	return active.ActivatedAt + r.period(p)
+	return active.ActivatedAt + r.jitteredPeriod(p)
 }
 
 // SwitchCanWait says whether the next switch of an algorithm is a planned one: receivers can find the key
 // that signs, and nobody believes that it was stolen.
 func (r Ring) SwitchCanWait(a Algorithm) bool {
-	return r.has(a, Active) && !r.lost(a) && !r.PendingSwitch[a].IsEmergency()
+	return r.hasKey(a, Active) && !r.activeKeyUnresolvable(a) && !r.PendingSwitch[a].IsEmergency()
 }
 
 // lost says whether receivers cannot find the active key of an algorithm any more. Then signing moves
 // to another key at once.
-func (r *Ring) lost(a Algorithm) bool {
-	i := r.active(a)
-	return i >= 0 && !r.Keys[i].PublicOnly && !r.finds(&r.Keys[i])
+func (r *Ring) activeKeyUnresolvable(a Algorithm) bool {
+	i := r.activeIndex(a)
+	return i >= 0 && !r.Keys[i].PublicOnly && !r.isResolvable(&r.Keys[i])
 }
 
 // neverConfirmed says whether a key replaced a stolen one in its slot, and stopped signing before every
 // serving node confirmed it. Some nodes may answer the stolen key there still.
-func neverConfirmed(k *Key) bool { return k.ConfirmedAt == 0 && k.PublishInterval != 0 }
+func isUnconfirmedReplacement(k *Key) bool { return k.ConfirmedAt == 0 && k.PublishInterval != 0 }
 
 // returnAt is when signing returns to a retired key, because the customer's DNS lost the record of the
 // key that replaced it. It does not if the standby was ready at the time of the loss, and never to a key
 // that an emergency replaced.
-func (r *Ring) returnAt(k *Key) (int64, bool) {
-	if r.RollbackTarget[k.Algorithm] != k.ID || k.PublicOnly || r.stolen(k) || neverConfirmed(k) || !r.lost(k.Algorithm) || !r.finds(k) {
+func (r *Ring) autoRollbackAt(k *Key) (int64, bool) {
+	if r.RollbackTarget[k.Algorithm] != k.ID || k.PublicOnly || r.retiredByEmergency(k) || isUnconfirmedReplacement(k) || !r.activeKeyUnresolvable(k.Algorithm) || !r.isResolvable(k) {
 		return 0, false
 	}
-	if i := r.standby(k.Algorithm); i >= 0 {
+	if i := r.standbyIndex(k.Algorithm); i >= 0 {
 		if ready := r.readyAt(&r.Keys[i]); ready != 0 && ready <= r.Observed.ChangedAt {
 			return 0, false
 		}
 	}
-	return max(k.RetiredAt, r.seen(k.Algorithm, k.Slot).CacheClearAt), true
+	return max(k.RetiredAt, r.observedRecord(k.Algorithm, k.Slot).CacheClearAt), true
 }
 
 // stolen says whether an emergency replaced a retired key: replace notes that in LastGivenOut. A person
 // can still roll back to it, as when it was a false alarm.
-func (r *Ring) stolen(k *Key) bool {
+func (r *Ring) retiredByEmergency(k *Key) bool {
 	return r.LastDeliveries[k.Selector].At >= k.RetiredAt
 }
 
 // MayGoOn says whether a mail vendor may go on with a retired key if it does not find the record of the next one. A
 // planned rotation must have replaced the key last.
 func (r Ring) VendorMayKeepSigning(k Key) bool {
-	planned := k.RoutinelyRetired || r.Mode == FixedSlots && r.Observed.Checked && !r.stolen(&k)
-	return planned && k.Stage == Retired && r.RollbackTarget[k.Algorithm] == k.ID && !k.PublicOnly && !neverConfirmed(&k)
+	routine := k.RoutinelyRetired || r.Mode == FixedSlots && r.Observed.Checked && !r.retiredByEmergency(&k)
+	return routine && k.Stage == Retired && r.RollbackTarget[k.Algorithm] == k.ID && !k.PublicOnly && !isUnconfirmedReplacement(&k)
 }
 
 // wayBack is the ID of the retired key to which signing returns; 0: there is none.
-func (r *Ring) wayBack(a Algorithm) uint32 {
-	if i := r.index(r.RollbackTarget[a]); i >= 0 && r.Keys[i].Stage == Retired {
-		if _, ok := r.returnAt(&r.Keys[i]); ok {
+func (r *Ring) autoRollbackTarget(a Algorithm) uint32 {
+	if i := r.keyIndex(r.RollbackTarget[a]); i >= 0 && r.Keys[i].Stage == Retired {
+		if _, ok := r.autoRollbackAt(&r.Keys[i]); ok {
 			return r.Keys[i].ID
 		}
 	}

@@ -9,92 +9,92 @@ import (
 // pastedRing has two keys that the customer pasted as TXT records: k1 signs, k2 is the standby.
 func pastedRing(t *testing.T) Ring {
 	t.Helper()
-	r, err := NewRing(FixedSlots, 0, someTime, []Material{testMaterial(1, RSA2048, "")}, []Material{testMaterial(2, RSA2048, "")})
+	r, err := NewRing(FixedSlots, 0, testTime, []Material{testMaterial(1, RSA2048, "")}, []Material{testMaterial(2, RSA2048, "")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	r.Observed.Checked = true
-	r.Observed.Records[0] = [slotCount]ObservedRecord{{Found: true, TXTKeyID: 1}, {Found: true, TXTKeyID: 2}, {Found: true}}
+	r.Observed.Records[0] = [maxSlots]ObservedRecord{{Found: true, TXTKeyID: 1}, {Found: true, TXTKeyID: 2}, {Found: true}}
 	return r
 }
 
-func TestBroughtKeyReplacesNoPastedOne(t *testing.T) {
+func TestImportDoesNotReplacePastedStandby(t *testing.T) {
 	m := testMaterial(3, RSA2048, "")
 	r := pastedRing(t)
-	if _, err := r.Import(&m, someTime+1); err == nil || !strings.Contains(err.Error(), `has standby "k2" as a TXT record`) {
+	if _, err := r.Import(&m, testTime+1); err == nil || !strings.Contains(err.Error(), `has standby "k2" as a TXT record`) {
 		t.Errorf("bringing a key over a pasted one: %v", err)
 	}
 	r.Observed.Records[0][1] = ObservedRecord{Found: true}
-	if next, err := r.Import(&m, someTime+1); err != nil || next.Keys[1].ID != 3 || next.Keys[1].Selector != "k2" {
+	if next, err := r.Import(&m, testTime+1); err != nil || next.Keys[1].ID != 3 || next.Keys[1].Selector != "k2" {
 		t.Errorf("bringing a key over one that an alias leads to: %v, %v", next.Keys, err)
 	}
 }
 
 // After a restore, a key may have the ID of one that the customer pasted since the backup.
-func TestRestoredRingTakesNoOtherKeyForThePastedOne(t *testing.T) {
-	backup, now := pastedRing(t), pastedRing(t)
+func TestRestoreOverClearsUnknownPastedKeyID(t *testing.T) {
+	backup, current := pastedRing(t), pastedRing(t)
 	backup.Keys, backup.NextID, backup.Observed = backup.Keys[:1], 2, Observed{}
-	next := backup.RestoreOver(now, someTime+1)
+	next := backup.RestoreOver(current, testTime+1)
 	if k, _ := next.ActiveKey(RSA2048); !next.IsResolvable(k) {
 		t.Error("the key that the customer pasted before the backup is not found")
 	}
 	key := Key{ID: 2, Slot: 2, Selector: "k2", Algorithm: RSA2048, Stage: Standby}
-	if next.IsResolvable(key) || next.pasted(&key) {
+	if next.IsResolvable(key) || next.isTXTKey(&key) {
 		t.Error("another key with the same ID counts as pasted")
 	}
 }
 
 // Without Seen.At, nobody knows whether the standby was ready when the record vanished. Signing takes
 // the way back, and moves on from there.
-func TestLostRecordAtAnUnknownTime(t *testing.T) {
+func TestRecordLostAtUnknownTimeRollsBackFirst(t *testing.T) {
 	r := pastedRing(t)
 	r.Observed = Observed{}
-	r = stepped(t, r, someTime, Step{Kind: StepConfirm, KeyID: 2}, Step{Kind: StepActivate, KeyID: 2})
+	r = mustApplySteps(t, r, testTime, Step{Kind: StepConfirm, KeyID: 2}, Step{Kind: StepActivate, KeyID: 2})
 	third := testMaterial(3, RSA2048, "")
-	r, err := r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, someTime, DefaultPolicy(), &third)
+	r, err := r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime, DefaultPolicy(), &third)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r = stepped(t, r, someTime, Step{Kind: StepConfirm, KeyID: 3})
+	r = mustApplySteps(t, r, testTime, Step{Kind: StepConfirm, KeyID: 3})
 	r.Observed.Checked = true
-	r.Observed.Records[0] = [slotCount]ObservedRecord{{Found: true}, {}, {Found: true}}
-	late := someTime + seconds(5*day)
+	r.Observed.Records[0] = [maxSlots]ObservedRecord{{Found: true}, {}, {Found: true}}
+	late := testTime + seconds(5*day)
 	for _, want := range []uint32{1, 3} {
 		step, due, _ := r.NextStep(DefaultPolicy())
 		if step.Kind != StepActivate || step.KeyID != want || due > late {
 			t.Fatalf("next is %s of key %d, due %d s later, want the activation of key %d", step.Kind, step.KeyID, due-late, want)
 		}
-		r = stepped(t, r, late, step)
+		r = mustApplySteps(t, r, late, step)
 	}
 }
 
 // A key that replaced a stolen one in its slot stops signing before all nodes answer it. Signing does not
 // return there: some nodes may answer the stolen key still.
-func TestSigningReturnsToNoKeyThatWasNeverConfirmed(t *testing.T) {
+func TestNoRollbackToUnconfirmedKey(t *testing.T) {
 	r := pastedRing(t)
-	show := func(slots ...int) {
-		r.Observed.Records[0] = [slotCount]ObservedRecord{}
+	setFoundSlots := func(slots ...int) {
+		r.Observed.Records[0] = [maxSlots]ObservedRecord{}
 		for _, slot := range slots {
 			r.Observed.Records[0][slot-1].Found = true
 		}
 	}
-	show(1)
-	r = stepped(t, r, someTime, Step{Kind: StepConfirm, KeyID: 2})
-	r, err := r.RotateEmergency(RSA2048, 1, ActionRevoke, someTime, DefaultPolicy())
+	setFoundSlots(1)
+	r = mustApplySteps(t, r, testTime, Step{Kind: StepConfirm, KeyID: 2})
+	r, err := r.RotateEmergency(RSA2048, 1, ActionRevoke, testTime, DefaultPolicy())
 	if err != nil {
 		t.Fatal(err)
 	}
 	m := testMaterial(3, RSA2048, "")
-	if r, err = r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, someTime, DefaultPolicy(), &m); err != nil {
+	if r, err = r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime, DefaultPolicy(), &m); err != nil {
 		t.Fatal(err)
 	}
 	if k, _ := r.ActiveKey(RSA2048); k.ID != 3 || k.Selector != "k1" {
 		t.Fatalf("key %d signs at %q", k.ID, k.Selector)
 	}
-	show(2)
-	r = stepped(t, r, someTime+1, Step{Kind: StepActivate, KeyID: 2})
-	show(1)
-	late := someTime + seconds(day)
+	setFoundSlots(2)
+	r = mustApplySteps(t, r, testTime+1, Step{Kind: StepActivate, KeyID: 2})
+	setFoundSlots(1)
+	late := testTime + seconds(day)
 	for _, p := range r.PlannedSteps(DefaultPolicy()) {
 		if p.Kind == StepActivate {
 			t.Errorf("activation of key %d is planned", p.KeyID)
@@ -107,7 +107,7 @@ func TestSigningReturnsToNoKeyThatWasNeverConfirmed(t *testing.T) {
 
 // An operator rolls back while an emergency waits, and the customer's delegation is gone. Nobody can find the key before
 // either, so the ring stays as it is.
-func TestNoWayBackToAKeyThatNobodyFinds(t *testing.T) {
+func TestNoRollbackToUnresolvableKey(t *testing.T) {
 	r := Ring{
 		Mode: UniqueSelectors, NextID: 3, RollbackTarget: map[Algorithm]uint32{RSA2048: 1},
 		Keys: []Key{
@@ -118,33 +118,33 @@ func TestNoWayBackToAKeyThatNobodyFinds(t *testing.T) {
 		Observed:      Observed{Checked: true},
 	}
 	next, err := r.ApplyStep(Step{Kind: StepActivate, KeyID: 1}, 200, DefaultPolicy(), nil)
-	if _, early := errors.AsType[*NotReadyError](err); !early {
+	if _, notReady := errors.AsType[*NotReadyError](err); !notReady {
 		t.Errorf("error %v, and the ring is %+v", err, next)
 	}
 }
 
 // The customer's record of k3 is found before any other, so k3 is published as the first key. But k2 signs first. Caches may
 // have the empty p= that k3 answered before, so k3 waits as any later key does.
-func TestOnlyTheFirstKeyNeedsNoGap(t *testing.T) {
+func TestOnlyFirstActiveKeySkipsPublishInterval(t *testing.T) {
 	p := DefaultPolicy()
-	r, err := NewRing(FixedSlots, 0, someTime, nil, []Material{testMaterial(1, RSA2048, ""), testMaterial(2, RSA2048, "")})
+	r, err := NewRing(FixedSlots, 0, testTime, nil, []Material{testMaterial(1, RSA2048, ""), testMaterial(2, RSA2048, "")})
 	if err != nil {
 		t.Fatal(err)
 	}
-	r = stepped(t, r, someTime, Step{Kind: StepConfirm, KeyID: 2})
+	r = mustApplySteps(t, r, testTime, Step{Kind: StepConfirm, KeyID: 2})
 	r.Observed.Checked = true
-	r.Observed.Records[0] = [slotCount]ObservedRecord{{}, {}, {Found: true}}
+	r.Observed.Records[0] = [maxSlots]ObservedRecord{{}, {}, {Found: true}}
 	m := testMaterial(3, RSA2048, "")
-	if r, err = r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, someTime+1, p, &m); err != nil {
+	if r, err = r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime+1, p, &m); err != nil {
 		t.Fatal(err)
 	}
 	r.Observed.Records[0][1].Found = true
-	late := someTime + seconds(day)
+	late := testTime + seconds(day)
 	r = r.ActivateFirstKeys(late, p)
 	if k, _ := r.ActiveKey(RSA2048); k.ID != 2 {
 		t.Fatalf("key %d signs, want the one that all nodes answer", k.ID)
 	}
-	r = stepped(t, r, late, Step{Kind: StepConfirm, KeyID: 3})
+	r = mustApplySteps(t, r, late, Step{Kind: StepConfirm, KeyID: 3})
 	k, _ := r.KeyByID(3)
 	if at := r.ReadyAt(k); k.Selector != "k3" || at != late+TTLShort+TTLOverrunMargin {
 		t.Errorf("%s is ready %d s after all nodes answer it, want %d", k.Selector, at-late, TTLShort+TTLOverrunMargin)

@@ -11,7 +11,7 @@ import (
 
 // selectorRandom is how many base32 characters follow the month: 30 random bits,
 // so that nobody finds a standby's name by guessing before it signs.
-const selectorRandom = 6
+const selectorRandomLen = 6
 
 var selectorBase32 = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
@@ -22,12 +22,12 @@ func NewUniqueSelector(random io.Reader, at time.Time) (string, error) {
 	if _, err := io.ReadFull(random, bits[:]); err != nil {
 		return "", fmt.Errorf("minting selector: %w", err)
 	}
-	return at.UTC().Format("0601") + "-" + selectorBase32.EncodeToString(bits[:])[:selectorRandom], nil
+	return at.UTC().Format("0601") + "-" + selectorBase32.EncodeToString(bits[:])[:selectorRandomLen], nil
 }
 
 // mintedMonth reads the month of a minted selector, counted from year 0.
-func mintedMonth(selector string) (months int, ok bool) {
-	if len(selector) != 5+selectorRandom || selector[4] != '-' {
+func parseSelectorMonth(selector string) (months int, ok bool) {
+	if len(selector) != 5+selectorRandomLen || selector[4] != '-' {
 		return 0, false
 	}
 	for _, c := range []byte(selector[5:]) {
@@ -51,34 +51,34 @@ func CheckSelector(selector string) error {
 	if selector == "" {
 		return errors.New("no selector")
 	}
-	if len(selector) > maxSelector {
-		return fmt.Errorf("selector %q has %d bytes, at most %d", clip(selector), len(selector), maxSelector)
+	if len(selector) > maxSelectorLen {
+		return fmt.Errorf("selector %q has %d bytes, at most %d", truncateForError(selector), len(selector), maxSelectorLen)
 	}
 	for label := range strings.SplitSeq(selector, ".") {
 		if label == "" {
 			return fmt.Errorf("selector %q has an empty label", selector)
 		}
 		for _, c := range []byte(label) {
-			if !letterOrDigit(c) && c != '-' && c != '_' {
+			if !isLowerAlnum(c) && c != '-' && c != '_' {
 				return fmt.Errorf("selector %q: %q is not a lower-case letter, digit, hyphen or underscore", selector, c)
 			}
 		}
-		if !letterOrDigit(label[0]) || !letterOrDigit(label[len(label)-1]) {
+		if !isLowerAlnum(label[0]) || !isLowerAlnum(label[len(label)-1]) {
 			return fmt.Errorf("selector %q: %q must begin and end with a letter or digit (RFC 6376 section 3.1)", selector, label)
 		}
 	}
 	return nil
 }
 
-func letterOrDigit(c byte) bool { return c >= 'a' && c <= 'z' || c >= '0' && c <= '9' }
+func isLowerAlnum(c byte) bool { return c >= 'a' && c <= 'z' || c >= '0' && c <= '9' }
 
 // reservedFor is how many months a ring remembers a removed selector. A minted selector contains its
 // month, and a ring refuses older ones. So no selector comes back, and the list stays short.
-const reservedFor = 2
+const selectorReservationMonths = 2
 
 // forgotten says whether a selector is so old that the ring need not remember it: see reservedFor.
-func forgotten(selector string, at int64) bool {
-	month, ok := mintedMonth(selector)
+func reservationExpired(selector string, at int64) bool {
+	month, ok := parseSelectorMonth(selector)
 	now := time.Unix(at, 0).UTC()
-	return ok && month+reservedFor < now.Year()*12+int(now.Month())-1
+	return ok && month+selectorReservationMonths < now.Year()*12+int(now.Month())-1
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestMintedSelectorsCarryTheirMonth(t *testing.T) {
+func TestUniqueSelectorsEncodeTheirMonth(t *testing.T) {
 	at := time.Date(2026, 11, 30, 23, 0, 0, 0, time.FixedZone("west", -2*3600)) // December in UTC
 	random := rand.New(rand.NewSource(1))
 	seen := map[string]bool{}
@@ -19,7 +19,7 @@ func TestMintedSelectorsCarryTheirMonth(t *testing.T) {
 		if err := CheckSelector(selector); err != nil {
 			t.Fatal(err)
 		}
-		if month, ok := mintedMonth(selector); !ok || month != 2026*12+11 {
+		if month, ok := parseSelectorMonth(selector); !ok || month != 2026*12+11 {
 			t.Fatalf("%q is of month %d, %v", selector, month, ok)
 		}
 		seen[selector] = true
@@ -31,7 +31,7 @@ func TestMintedSelectorsCarryTheirMonth(t *testing.T) {
 		t.Error("a random source that ends early gives a selector")
 	}
 	for _, selector := range []string{"s1", "2613-abcdef", "2600-abcdef", "2611-abcde1", "2611_abcdef", "26x1-abcdef"} {
-		if _, ok := mintedMonth(selector); ok {
+		if _, ok := parseSelectorMonth(selector); ok {
 			t.Errorf("%q passes for minted", selector)
 		}
 	}

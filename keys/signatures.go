@@ -28,24 +28,24 @@ import (
 //
 // A Signatures is safe for concurrent use.
 type SigningService struct {
-	command []string
-	logger  *slog.Logger
-	timeout time.Duration // childReplyTimeout, except in tests
-	stalled atomic.Bool   // whether a request has timed out since the child's last reply
-	ended   sync.WaitGroup
-	over    context.Context // done when nobody wants signatures any more
-	end     context.CancelFunc
-	more    chan struct{} // something was added to tasks
+	command   []string
+	logger    *slog.Logger
+	timeout   time.Duration // childReplyTimeout, except in tests
+	stalled   atomic.Bool   // whether a request has timed out since the child's last reply
+	wg        sync.WaitGroup
+	ctx       context.Context // done when nobody wants signatures any more
+	cancel    context.CancelFunc
+	taskAdded chan struct{} // something was added to tasks
 
 	localSem  chan struct{} // held while this process signs
-	localKeys privateKeys
+	localKeys parsedKeyCache
 
-	mu      sync.Mutex // guards what follows
-	last    uint64     // number of the last task
-	waiting map[uint64]chan<- signed
-	asked   map[string]int // how many of them each one who asks waits for
-	tasks   []signTask     // those that the child does not have yet
-	down    chan struct{}  // closed while no child is ready; replaced when one becomes ready
+	mu              sync.Mutex // guards what follows
+	lastTaskID      uint64     // number of the last task
+	pending         map[uint64]chan<- signResult
+	pendingByClient map[string]int // how many of them each one who asks waits for
+	queue           []signTask     // those that the child does not have yet
+	childDown       chan struct{}  // closed while no child is ready; replaced when one becomes ready
 }
 
 // signTask is what the child is asked, and signed what it replies. The child's first reply is
@@ -55,7 +55,7 @@ type signTask struct {
 	Key, Digest []byte
 }
 
-type signed struct {
+type signResult struct {
 	ID        uint64
 	Signature []byte
 	Err       string
@@ -63,7 +63,7 @@ type signed struct {
 
 // maxSignTasks is how many signatures may wait. A message needs one or two, and other nodes can make them too. Nobody may wait for more than
 // there are free places, so that there is always room for others.
-const maxSignTasks = 256
+const maxPendingSignTasks = 256
 
 // childReplyTimeout is how long a request waits for the child. It is half of the agent's deadline,
 // and longer than a working child needs for maxSignTasks signatures.
@@ -76,33 +76,33 @@ var ErrBusy = errors.New("this node has too many signatures to make")
 // called. The command must run a program that calls [RunSignatures].
 func StartSigningService(command []string, logger *slog.Logger) *SigningService {
 	s := &SigningService{
-		command:  command,
-		logger:   logger,
-		timeout:  childReplyTimeout,
-		more:     make(chan struct{}, 1),
-		localSem: make(chan struct{}, 1),
-		waiting:  map[uint64]chan<- signed{},
-		asked:    map[string]int{},
-		down:     make(chan struct{}),
+		command:         command,
+		logger:          logger,
+		timeout:         childReplyTimeout,
+		taskAdded:       make(chan struct{}, 1),
+		localSem:        make(chan struct{}, 1),
+		pending:         map[uint64]chan<- signResult{},
+		pendingByClient: map[string]int{},
+		childDown:       make(chan struct{}),
 	}
-	close(s.down)
-	s.over, s.end = context.WithCancel(context.Background())
-	s.ended.Go(s.keep)
+	close(s.childDown)
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.wg.Go(s.superviseChild)
 	return s
 }
 
 // Sign signs a SHA-256 digest with a private key in any form that ParsePrivate reads, as DKIM does (RFC 6376 section 3.3, RFC 8463
 // section 3). who is for whom.
-func (s *SigningService) Sign(ctx context.Context, who string, private, digest []byte) ([]byte, error) {
-	if s.over.Err() != nil {
+func (s *SigningService) Sign(ctx context.Context, client string, private, digest []byte) ([]byte, error) {
+	if s.ctx.Err() != nil {
 		return nil, ErrBusy
 	}
-	reply := make(chan signed, 1)
-	id, down, ok := s.enter(who, reply, private, digest)
+	reply := make(chan signResult, 1)
+	id, childDown, ok := s.addTask(client, reply, private, digest)
 	if !ok {
 		return nil, ErrBusy
 	}
-	defer s.leave(who, id)
+	defer s.removeTask(client, id)
 	timeout := s.timeout
 	if s.stalled.Load() {
 		timeout = 0 // The child still gets the task, so its reply can end the stall.
@@ -113,7 +113,7 @@ func (s *SigningService) Sign(ctx context.Context, who string, private, digest [
 			return nil, errors.New(r.Err)
 		}
 		return r.Signature, nil
-	case <-down:
+	case <-childDown:
 		return s.signLocally(ctx, private, digest)
 	case <-time.After(timeout):
 		if !s.stalled.Swap(true) {
@@ -122,7 +122,7 @@ func (s *SigningService) Sign(ctx context.Context, who string, private, digest [
 		return s.signLocally(ctx, private, digest)
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%w: %w", ErrBusy, ctx.Err())
-	case <-s.over.Done():
+	case <-s.ctx.Done():
 		return nil, ErrBusy
 	}
 }
@@ -140,110 +140,110 @@ func (s *SigningService) signLocally(ctx context.Context, private, digest []byte
 
 // enter adds a task, if there is room. The channel down is closed if no child is ready, or when the
 // current one exits.
-func (s *SigningService) enter(who string, reply chan<- signed, private, digest []byte) (id uint64, down <-chan struct{}, ok bool) {
+func (s *SigningService) addTask(client string, reply chan<- signResult, private, digest []byte) (id uint64, childDown <-chan struct{}, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.asked[who] >= maxSignTasks-len(s.waiting) {
+	if s.pendingByClient[client] >= maxPendingSignTasks-len(s.pending) {
 		return 0, nil, false
 	}
-	s.last++
-	s.waiting[s.last] = reply
-	s.asked[who]++
-	s.tasks = append(s.tasks, signTask{s.last, private, digest})
+	s.lastTaskID++
+	s.pending[s.lastTaskID] = reply
+	s.pendingByClient[client]++
+	s.queue = append(s.queue, signTask{s.lastTaskID, private, digest})
 	select {
-	case s.more <- struct{}{}:
+	case s.taskAdded <- struct{}{}:
 	default:
 	}
-	return s.last, s.down, true
+	return s.lastTaskID, s.childDown, true
 }
 
 // next is the task that has waited longest.
-func (s *SigningService) next() (t signTask, ok bool) {
+func (s *SigningService) popTask() (t signTask, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.tasks) == 0 {
+	if len(s.queue) == 0 {
 		return t, false
 	}
-	t, s.tasks = s.tasks[0], s.tasks[1:]
+	t, s.queue = s.queue[0], s.queue[1:]
 	return t, true
 }
 
 // leave forgets a task, so that nobody fills the places by giving up.
-func (s *SigningService) leave(who string, id uint64) {
+func (s *SigningService) removeTask(client string, id uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.waiting, id)
-	s.tasks = slices.DeleteFunc(s.tasks, func(t signTask) bool { return t.ID == id })
-	if s.asked[who]--; s.asked[who] == 0 {
-		delete(s.asked, who)
+	delete(s.pending, id)
+	s.queue = slices.DeleteFunc(s.queue, func(t signTask) bool { return t.ID == id })
+	if s.pendingByClient[client]--; s.pendingByClient[client] == 0 {
+		delete(s.pendingByClient, client)
 	}
 }
 
 // Close ends the child.
 func (s *SigningService) Close() error {
-	s.end()
-	s.ended.Wait()
+	s.cancel()
+	s.wg.Wait()
 	return nil
 }
 
 // keep runs one child after the other.
-func (s *SigningService) keep() {
-	for pause := firstPause; s.over.Err() == nil; pause = min(2*pause, maxPause) {
-		err := runChild(s.over, s.command, func(to io.Writer, from io.Reader) error {
-			replies := gob.NewDecoder(from)
-			if err := replies.Decode(new(signed)); err != nil {
+func (s *SigningService) superviseChild() {
+	for backoff := minRestartBackoff; s.ctx.Err() == nil; backoff = min(2*backoff, maxRestartBackoff) {
+		err := runChild(s.ctx, s.command, func(w io.Writer, r io.Reader) error {
+			replies := gob.NewDecoder(r)
+			if err := replies.Decode(new(signResult)); err != nil {
 				return fmt.Errorf("wait for the signer to start: %w", err)
 			}
-			pause = firstPause
-			return s.talk(to, replies)
+			backoff = minRestartBackoff
+			return s.exchangeTasks(w, replies)
 		})
-		if s.over.Err() != nil {
+		if s.ctx.Err() != nil {
 			return
 		}
-		s.logger.Warn("the process that signs mail ended, and is started again", "error", err, "pause", pause)
+		s.logger.Warn("the process that signs mail ended, and is started again", "error", err, "pause", backoff)
 		select {
-		case <-s.over.Done():
-		case <-time.After(pause):
+		case <-s.ctx.Done():
+		case <-time.After(backoff):
 		}
 	}
 }
 
 // talk gives tasks to the child, and its replies to those who wait for them.
-func (s *SigningService) talk(to io.Writer, replies *gob.Decoder) error {
-	gone := make(chan struct{})
+func (s *SigningService) exchangeTasks(w io.Writer, replies *gob.Decoder) error {
+	done := make(chan struct{})
 	s.mu.Lock()
-	s.down = gone
+	s.childDown = done
 	s.mu.Unlock()
 	s.localKeys.clear()
 
-	var asking sync.WaitGroup
-	asking.Go(func() {
-		for tasks := gob.NewEncoder(to); ; {
-			if t, ok := s.next(); ok {
-				if tasks.Encode(t) != nil {
+	var sender sync.WaitGroup
+	sender.Go(func() {
+		for enc := gob.NewEncoder(w); ; {
+			if t, ok := s.popTask(); ok {
+				if enc.Encode(t) != nil {
 					return // the child is gone, and its output ends too
 				}
 				continue
 			}
 			select {
-			case <-s.more:
-			case <-gone:
+			case <-s.taskAdded:
+			case <-done:
 				return
 			}
 		}
 	})
-	defer asking.Wait()
-	defer close(gone)
+	defer sender.Wait()
+	defer close(done)
 	for {
-		var r signed
+		var r signResult
 		if err := replies.Decode(&r); err != nil {
 			return err
 		}
 		s.stalled.Store(false)
 		s.mu.Lock()
-		if reply := s.waiting[r.ID]; reply != nil {
+		if reply := s.pending[r.ID]; reply != nil {
 			reply <- r
-			delete(s.waiting, r.ID)
+			delete(s.pending, r.ID)
 		}
 		s.mu.Unlock()
 	}
@@ -260,30 +260,30 @@ func RunSigningProcess() error {
 	if err := addNice(signerNice); err != nil {
 		return fmt.Errorf("lower the signer's priority: %w", err)
 	}
-	return signFor(os.Stdin, os.Stdout)
+	return serveSignTasks(os.Stdin, os.Stdout)
 }
 
 // signFor signs until there are no more tasks. One task has no order with another.
-func signFor(in io.Reader, out io.Writer) error {
+func serveSignTasks(in io.Reader, out io.Writer) error {
 	var mu sync.Mutex // guards replies
 	replies := gob.NewEncoder(out)
-	if err := replies.Encode(signed{}); err != nil {
+	if err := replies.Encode(signResult{}); err != nil {
 		return err
 	}
-	var private privateKeys
+	var cache parsedKeyCache
 	var workers errgroup.Group
 	workers.SetLimit(runtime.GOMAXPROCS(0))
-	for tasks := gob.NewDecoder(bufio.NewReader(in)); ; {
+	for dec := gob.NewDecoder(bufio.NewReader(in)); ; {
 		var t signTask
-		if err := tasks.Decode(&t); errors.Is(err, io.EOF) {
+		if err := dec.Decode(&t); errors.Is(err, io.EOF) {
 			return workers.Wait()
 		} else if err != nil {
 			return errors.Join(err, workers.Wait())
 		}
 		workers.Go(func() error {
-			r := signed{ID: t.ID}
+			r := signResult{ID: t.ID}
 			var err error
-			if r.Signature, err = private.sign(t.Key, t.Digest); err != nil {
+			if r.Signature, err = cache.sign(t.Key, t.Digest); err != nil {
 				r.Err = err.Error()
 			}
 			mu.Lock()
@@ -294,40 +294,40 @@ func signFor(in io.Reader, out io.Writer) error {
 }
 
 // privateKeys are keys that were read already: that takes as long as a signature.
-type privateKeys struct {
-	mu  sync.Mutex // guards all
-	all map[string]crypto.Signer
+type parsedKeyCache struct {
+	mu     sync.Mutex // guards all
+	byText map[string]crypto.Signer
 }
 
 // maxPrivateKeys bounds the memory, at some 4 KB each.
-const maxPrivateKeys = 16384
+const maxCachedKeys = 16384
 
-func (k *privateKeys) clear() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.all = nil
+func (c *parsedKeyCache) clear() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.byText = nil
 }
 
-func (k *privateKeys) sign(text, digest []byte) ([]byte, error) {
-	k.mu.Lock()
-	private, known := k.all[string(text)]
-	k.mu.Unlock()
-	if !known {
+func (c *parsedKeyCache) sign(text, digest []byte) ([]byte, error) {
+	c.mu.Lock()
+	signer, cached := c.byText[string(text)]
+	c.mu.Unlock()
+	if !cached {
 		pair, err := ParsePrivate(string(text))
 		if err != nil {
 			return nil, err
 		}
-		private = pair.Signer()
-		k.mu.Lock()
-		if k.all == nil || len(k.all) >= maxPrivateKeys {
-			k.all = map[string]crypto.Signer{}
+		signer = pair.Signer()
+		c.mu.Lock()
+		if c.byText == nil || len(c.byText) >= maxCachedKeys {
+			c.byText = map[string]crypto.Signer{}
 		}
-		k.all[string(text)] = private
-		k.mu.Unlock()
+		c.byText[string(text)] = signer
+		c.mu.Unlock()
 	}
 	hash := crypto.SHA256
-	if _, is := private.Public().(ed25519.PublicKey); is {
+	if _, ok := signer.Public().(ed25519.PublicKey); ok {
 		hash = 0 // the digest is the message
 	}
-	return private.Sign(rand.Reader, digest, hash)
+	return signer.Sign(rand.Reader, digest, hash)
 }

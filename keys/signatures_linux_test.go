@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-func startSignatures(t *testing.T, command ...string) *SigningService {
+func startTestSigningService(t *testing.T, command ...string) *SigningService {
 	t.Helper()
 	s := StartSigningService(command, slog.New(slog.DiscardHandler))
 	s.timeout = time.Hour
@@ -30,7 +30,7 @@ func waitForSigner(t *testing.T, s *SigningService) int {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		select {
-		case <-s.down:
+		case <-s.childDown:
 			return false
 		default:
 			return true
@@ -58,27 +58,27 @@ func signAndVerify(ctx context.Context, s *SigningService, p *Pair) error {
 func TestSignerStartsBeforeFirstRequest(t *testing.T) {
 	want := readPriority(t, "/proc/self/stat")
 	want.nice = min(want.nice+5, 19)
-	s := startSignatures(t, self(t), "generator-signs")
+	s := startTestSigningService(t, testExecutable(t), "generator-signs")
 	checkPriority(t, waitForSigner(t, s), want)
 }
 
-func TestSignaturesAreMadeByAChild(t *testing.T) {
-	s := startSignatures(t, self(t), "generator-signs")
+func TestSigningServiceSignsInChild(t *testing.T) {
+	s := startTestSigningService(t, testExecutable(t), "generator-signs")
 	waitForSigner(t, s)
 	s.localSem <- struct{}{} // only the child can sign
-	pairs := []*Pair{generate(t, RSA2048), generate(t, Ed25519)}
-	ctx := soon(t)
-	var all sync.WaitGroup
+	pairs := []*Pair{mustGenerate(t, RSA2048), mustGenerate(t, Ed25519)}
+	ctx := timeoutContext(t)
+	var wg sync.WaitGroup
 	for range 20 {
 		for _, p := range pairs {
-			all.Go(func() {
+			wg.Go(func() {
 				if err := signAndVerify(ctx, s, p); err != nil {
 					t.Errorf("Sign with %s: %v", p.Algorithm(), err)
 				}
 			})
 		}
 	}
-	all.Wait()
+	wg.Wait()
 	if _, err := s.Sign(ctx, "mx", []byte("no key"), nil); err == nil || errors.Is(err, ErrBusy) {
 		t.Errorf("Sign with a malformed key = %v, want a parse error", err)
 	}
@@ -86,20 +86,20 @@ func TestSignaturesAreMadeByAChild(t *testing.T) {
 	if err := signAndVerify(ctx, s, pairs[0]); !errors.Is(err, ErrBusy) {
 		t.Errorf("Sign after Close = %v, want ErrBusy", err)
 	}
-	if got := children(); got != "" {
+	if got := childPIDs(); got != "" {
 		t.Errorf("children after Close = %q, want none", got)
 	}
 }
 
 func TestSignWithoutReadyChild(t *testing.T) {
 	for name, command := range map[string][]string{
-		"never ready": {self(t), "generator-silent"},
-		"crashes":     {self(t), "generator-dies"},
+		"never ready": {testExecutable(t), "generator-silent"},
+		"crashes":     {testExecutable(t), "generator-dies"},
 		"missing":     {"/nonexistent/authd"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := startSignatures(t, command...)
-			if err := signAndVerify(soon(t), s, generate(t, Ed25519)); err != nil {
+			s := startTestSigningService(t, command...)
+			if err := signAndVerify(timeoutContext(t), s, mustGenerate(t, Ed25519)); err != nil {
 				t.Errorf("Sign: %v", err)
 			}
 		})
@@ -107,29 +107,29 @@ func TestSignWithoutReadyChild(t *testing.T) {
 }
 
 func TestSignSurvivesStalledChild(t *testing.T) {
-	s := startSignatures(t, self(t), "generator-never-signs")
+	s := startTestSigningService(t, testExecutable(t), "generator-never-signs")
 	s.timeout = time.Millisecond
 	waitForSigner(t, s)
-	if err := signAndVerify(soon(t), s, generate(t, Ed25519)); err != nil {
+	if err := signAndVerify(timeoutContext(t), s, mustGenerate(t, Ed25519)); err != nil {
 		t.Errorf("Sign while the child does not reply: %v", err)
 	}
 	s.timeout = time.Hour // Later requests must not wait for the child again.
-	if err := signAndVerify(soon(t), s, generate(t, Ed25519)); err != nil {
+	if err := signAndVerify(timeoutContext(t), s, mustGenerate(t, Ed25519)); err != nil {
 		t.Errorf("second Sign while the child does not reply: %v", err)
 	}
 }
 
 func TestSignSurvivesChildDeath(t *testing.T) {
-	s := startSignatures(t, self(t), "generator-never-signs")
+	s := startTestSigningService(t, testExecutable(t), "generator-never-signs")
 	first := waitForSigner(t, s)
-	p := generate(t, Ed25519)
-	ctx := soon(t)
+	p := mustGenerate(t, Ed25519)
+	ctx := timeoutContext(t)
 	result := make(chan error, 1)
 	go func() { result <- signAndVerify(ctx, s, p) }()
 	waitFor(t, "the task to be sent to the child", func() bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return len(s.waiting) == 1 && len(s.tasks) == 0
+		return len(s.pending) == 1 && len(s.queue) == 0
 	})
 	if err := syscall.Kill(first, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
@@ -142,18 +142,18 @@ func TestSignSurvivesChildDeath(t *testing.T) {
 	}
 }
 
-func TestSignaturesThatWaitAreBounded(t *testing.T) {
-	s := startSignatures(t, self(t), "generator-never-signs")
+func TestPendingSignaturesAreLimitedPerClient(t *testing.T) {
+	s := startTestSigningService(t, testExecutable(t), "generator-never-signs")
 	waitForSigner(t, s)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	// ask sends n requests at once, and returns how many of them were admitted.
-	ask := func(who string, n int) (admitted int) {
+	sendRequests := func(client string, n int) (admitted int) {
 		var rejected atomic.Int64
 		for range n {
-			all.Go(func() {
-				if _, err := s.Sign(ctx, who, make([]byte, 2000), nil); !errors.Is(err, ErrBusy) {
+			wg.Go(func() {
+				if _, err := s.Sign(ctx, client, make([]byte, 2000), nil); !errors.Is(err, ErrBusy) {
 					t.Errorf("Sign = %v, want ErrBusy", err)
 				}
 				rejected.Add(1)
@@ -162,22 +162,22 @@ func TestSignaturesThatWaitAreBounded(t *testing.T) {
 		waitFor(t, "all requests to be admitted or rejected", func() bool {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			admitted = s.asked[who]
+			admitted = s.pendingByClient[client]
 			return admitted+int(rejected.Load()) == n
 		})
 		return admitted
 	}
-	if got, want := ask("thief", 4*maxSignTasks), maxSignTasks/2; got != want {
+	if got, want := sendRequests("thief", 4*maxPendingSignTasks), maxPendingSignTasks/2; got != want {
 		t.Errorf("admitted %d requests of the first token, want %d", got, want)
 	}
-	if got, want := ask("mx", maxSignTasks), maxSignTasks/4; got != want {
+	if got, want := sendRequests("mx", maxPendingSignTasks), maxPendingSignTasks/4; got != want {
 		t.Errorf("admitted %d requests of the second token, want %d", got, want)
 	}
 	cancel()
-	all.Wait()
+	wg.Wait()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if n := len(s.waiting) + len(s.asked) + len(s.tasks); n > 0 {
+	if n := len(s.pending) + len(s.pendingByClient) + len(s.queue); n > 0 {
 		t.Errorf("%d entries are left after all callers gave up, want 0", n)
 	}
 }

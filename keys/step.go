@@ -64,15 +64,15 @@ type PlannedStep struct {
 // StepActivate of the key that the active one replaced rolls back, within the policy's
 // window, or later if receivers cannot find the active key. m is nil except for StepPublish.
 func (r Ring) ApplyStep(s Step, at int64, p Policy, m *Material) (Ring, error) {
-	next, err := r.take(s, at, p, m)
+	next, err := r.applyStep(s, at, p, m)
 	if err != nil {
-		return Ring{}, fmt.Errorf("%s %s: %w", s.Kind, r.name(s), err)
+		return Ring{}, fmt.Errorf("%s %s: %w", s.Kind, r.describeStepTarget(s), err)
 	}
 	return next, nil
 }
 
 // name is how errors name the subject of a step.
-func (r Ring) name(s Step) string {
+func (r Ring) describeStepTarget(s Step) string {
 	if s.Kind == StepPublish {
 		return s.Algorithm.String()
 	}
@@ -82,7 +82,7 @@ func (r Ring) name(s Step) string {
 	return fmt.Sprintf("key %d", s.KeyID)
 }
 
-func (r Ring) take(s Step, at int64, p Policy, m *Material) (Ring, error) {
+func (r Ring) applyStep(s Step, at int64, p Policy, m *Material) (Ring, error) {
 	if at <= 0 {
 		return Ring{}, fmt.Errorf("time %d is not after 1970", at)
 	}
@@ -90,9 +90,9 @@ func (r Ring) take(s Step, at int64, p Policy, m *Material) (Ring, error) {
 		return Ring{}, errors.New("a new key's material belongs to publish, and to it alone")
 	}
 	if s.Kind == StepPublish {
-		return r.publish(s, at, m)
+		return r.publishKey(s, at, m)
 	}
-	i := r.index(s.KeyID)
+	i := r.keyIndex(s.KeyID)
 	if i < 0 {
 		return Ring{}, errors.New("no such key in the ring")
 	}
@@ -101,14 +101,14 @@ func (r Ring) take(s Step, at int64, p Policy, m *Material) (Ring, error) {
 	}
 	switch s.Kind {
 	case StepConfirm:
-		return r.confirm(i, at, p)
+		return r.confirmKey(i, at, p)
 	case StepActivate:
-		next, err := r.activate(i, at, p)
-		return next.settled(), err
+		next, err := r.activateKey(i, at, p)
+		return next.finishBulkRotationIfDone(), err
 	case StepRevoke:
 		return r.revokeOrPostpone(i, at, p, s.Usage)
 	case StepRemove:
-		return r.remove(i, at, p)
+		return r.removeKey(i, at, p)
 	}
 	return Ring{}, errors.New("unknown step")
 }
@@ -120,8 +120,8 @@ func (r Ring) Rotate(a Algorithm, from uint32, at int64, p Policy) (Ring, error)
 		return r, nil
 	}
 	standby, ok := r.StandbyKey(a)
-	if i := r.standby(a); !ok && i >= 0 {
-		return Ring{}, unfound(&r.Keys[i])
+	if i := r.standbyIndex(a); !ok && i >= 0 {
+		return Ring{}, unresolvableError(&r.Keys[i])
 	}
 	if !ok {
 		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("the next key of %s", a), Reason: "it is not published yet"}
@@ -142,50 +142,50 @@ func (r Ring) Rollback(a Algorithm, from uint32, at int64, p Policy) (Ring, erro
 		return r.ApplyStep(Step{Kind: StepActivate, KeyID: r.RollbackTarget[a]}, at, p, nil)
 	}
 	if last, _ := r.LastReplacedKey(a); last.Stage == Revoked {
-		return Ring{}, fmt.Errorf("%q is %s%s", last.Selector, last.Stage, last.neverAgain())
+		return Ring{}, fmt.Errorf("%q is %s%s", last.Selector, last.Stage, last.revokedHint())
 	}
 	return Ring{}, fmt.Errorf("the key of %s that signs replaced none, or was gone back to already: there is nothing to go back to; rotate to the standby instead", a)
 }
 
-func (r Ring) publish(s Step, at int64, m *Material) (Ring, error) {
+func (r Ring) publishKey(s Step, at int64, m *Material) (Ring, error) {
 	if m.Algorithm != s.Algorithm {
 		return Ring{}, fmt.Errorf("material is of %s", m.Algorithm)
 	}
 	if r.DeletingSince != 0 {
 		return Ring{}, errors.New("the domain is leaving")
 	}
-	if i := r.inPlace(m.Algorithm); i >= 0 {
+	if i := r.keyToReplaceInPlace(m.Algorithm); i >= 0 {
 		return r.replaceInPlace(i, m, at)
 	}
 	if k, ok := r.StandbyKey(m.Algorithm); ok {
 		return Ring{}, fmt.Errorf("%q is standby already", k.Selector)
 	}
-	key, err := r.laterKey(m, at)
+	key, err := r.newSuccessorKey(m, at)
 	if err != nil {
 		return Ring{}, err
 	}
-	if r.isFirst(m.Algorithm, key.Selector) {
+	if r.isFirstKey(m.Algorithm, key.Selector) {
 		key.PublishInterval = 0
 	}
-	return r.with(key).settled(), nil
+	return r.appendKey(key).finishBulkRotationIfDone(), nil
 }
 
-func (r Ring) confirm(i int, at int64, p Policy) (Ring, error) {
+func (r Ring) confirmKey(i int, at int64, p Policy) (Ring, error) {
 	if k := &r.Keys[i]; k.ConfirmedAt != 0 {
 		return Ring{}, errors.New("it is confirmed already")
-	} else if !r.unconfirmed(k) {
+	} else if !r.needsConfirmation(k) {
 		return Ring{}, fmt.Errorf("it is %s, not standby", k.Stage)
 	}
 	next := r.clone()
 	k := &next.Keys[i]
 	k.ConfirmedAt = at
-	for slot, since := range r.LastDeliveries {
-		if !since.Confirmed && (slot == k.Selector || k.publishedAfter(since.At, slotOf(k.Algorithm, slot) != 0)) {
+	for slot, delivery := range r.LastDeliveries {
+		if !delivery.Confirmed && (slot == k.Selector || k.publishedAfter(delivery.At, parseSlotLabel(k.Algorithm, slot) != 0)) {
 			next.LastDeliveries[slot] = LastDelivery{at, true} // all nodes are past what took the key away
 		}
 	}
 	if last, ok := next.LastDeliveries[k.Selector]; ok {
-		k.PublishInterval = max(k.PublishInterval, last.At+p.holdFrom(last.At)-at)
+		k.PublishInterval = max(k.PublishInterval, last.At+p.remainingCacheTTL(last.At)-at)
 	}
 	return next, nil
 }
@@ -193,46 +193,46 @@ func (r Ring) confirm(i int, at int64, p Policy) (Ring, error) {
 // lastGivenOut is the value of LastGivenOut for a key that is revoked now. If all nodes
 // confirmed a key that was published after this one stopped signing, they also knew that it
 // had stopped. Then the value is the time of that confirmation.
-func (r Ring) lastGivenOut(k *Key) LastDelivery {
-	until := LastDelivery{At: k.RetiredAt}
+func (r Ring) lastDeliveryOf(k *Key) LastDelivery {
+	delivery := LastDelivery{At: k.RetiredAt}
 	for i := range r.Keys {
-		o := &r.Keys[i]
-		since := o.ActivatedAt != k.RetiredAt && o.ConfirmedAt != 0 && o.publishedAfter(k.RetiredAt, o.Algorithm == k.Algorithm)
-		if since && (!until.Confirmed || o.ConfirmedAt < until.At) {
-			until = LastDelivery{o.ConfirmedAt, true}
+		other := &r.Keys[i]
+		confirmsRetirement := other.ActivatedAt != k.RetiredAt && other.ConfirmedAt != 0 && other.publishedAfter(k.RetiredAt, other.Algorithm == k.Algorithm)
+		if confirmsRetirement && (!delivery.Confirmed || other.ConfirmedAt < delivery.At) {
+			delivery = LastDelivery{other.ConfirmedAt, true}
 		}
 	}
-	return until
+	return delivery
 }
 
 // publishedAfter says whether a key was published after another one stopped signing. Within the same
 // second, that is certain only for keys of one algorithm: its next standby is made after the switch.
-func (k *Key) publishedAfter(retired int64, sameAlgorithm bool) bool {
-	return k.CreatedAt > retired || k.CreatedAt == retired && sameAlgorithm
+func (k *Key) publishedAfter(retiredAt int64, sameAlgorithm bool) bool {
+	return k.CreatedAt > retiredAt || k.CreatedAt == retiredAt && sameAlgorithm
 }
 
-func (r Ring) activate(i int, at int64, p Policy) (Ring, error) {
+func (r Ring) activateKey(i int, at int64, p Policy) (Ring, error) {
 	k := &r.Keys[i]
 	if r.DeletingSince != 0 {
 		return Ring{}, errors.New("the domain is leaving")
 	}
 	if k.Stage == Retired {
-		return r.rollBack(i, at, p)
+		return r.rollBackTo(i, at, p)
 	}
 	if k.Stage != Standby {
-		return Ring{}, fmt.Errorf("it is %s, not standby%s", k.Stage, k.neverAgain())
+		return Ring{}, fmt.Errorf("it is %s, not standby%s", k.Stage, k.revokedHint())
 	}
 	if k.PublicOnly {
 		return Ring{}, errors.New("its private key is kept elsewhere: nothing here could sign with it")
 	}
-	if err := r.notReady(k, at); err != nil {
+	if err := r.checkReady(k, at); err != nil {
 		return Ring{}, err
 	}
-	return r.replace(i, at, p), nil
+	return r.switchKey(i, at, p), nil
 }
 
 // neverAgain adds the remedy to the refusal of a revoked key.
-func (k *Key) neverAgain() string {
+func (k *Key) revokedHint() string {
 	if k.Stage != Revoked {
 		return ""
 	}
@@ -241,35 +241,35 @@ func (k *Key) neverAgain() string {
 
 // replace activates a key. If an emergency waited for it, replace also ends the old key as the
 // emergency said.
-func (r Ring) replace(i int, at int64, p Policy) Ring {
+func (r Ring) switchKey(i int, at int64, p Policy) Ring {
 	a := r.Keys[i].Algorithm
-	wish, pending := r.PendingSwitch[a]
-	next := r.succeed(i, at)
-	if !r.has(a, Active) {
-		next.afterFirst(a)
+	pending, isPending := r.PendingSwitch[a]
+	next := r.promoteKey(i, at)
+	if !r.hasKey(a, Active) {
+		next.setStandbyPublishIntervals(a)
 	}
-	if old := r.index(wish.KeyID); wish.IsEmergency() && r.Mode == FixedSlots && r.Observed.Checked {
+	if old := r.keyIndex(pending.KeyID); pending.IsEmergency() && r.Mode == FixedSlots && r.Observed.Checked {
 		next.LastDeliveries[r.Keys[old].Selector] = LastDelivery{At: at} // so that signing does not return to it: see stolen
 	}
-	if old := next.index(next.RollbackTarget[a]); old >= 0 && r.Mode == UniqueSelectors {
-		next.Keys[old].RoutinelyRetired = !wish.IsEmergency()
+	if old := next.keyIndex(next.RollbackTarget[a]); old >= 0 && r.Mode == UniqueSelectors {
+		next.Keys[old].RoutinelyRetired = !pending.IsEmergency()
 	}
-	if wish.StoreCompromised {
-		next = next.noWayBack(a)
+	if pending.StoreCompromised {
+		next = next.clearRollbackTarget(a)
 	}
 	switch {
-	case !pending || wish.Planned || wish.Drill:
+	case !isPending || pending.Planned || pending.Drill:
 		return next // the older keys stay until their time is over: a slot can wait
-	case wish.OldKeyAction == ActionRevoke:
-		return next.revoked(next.index(wish.KeyID), at)
-	case wish.OldKeyAction == ActionRevokeWhenSwitched:
-		next = next.switching(next.index(wish.KeyID), at, p)
+	case pending.OldKeyAction == ActionRevoke:
+		return next.withKeyRevoked(next.keyIndex(pending.KeyID), at)
+	case pending.OldKeyAction == ActionRevokeWhenSwitched:
+		next = next.revokeWhenSwitched(next.keyIndex(pending.KeyID), at, p)
 	}
-	return next.freeSlot(a, wish.KeyID, at)
+	return next.revokeToFreeSlot(a, pending.KeyID, at)
 }
 
 // succeed makes a key active and retires the one before it.
-func (r Ring) succeed(i int, at int64) Ring {
+func (r Ring) promoteKey(i int, at int64) Ring {
 	next := r.clone()
 	k := &next.Keys[i]
 	if k.ActivatedByRotation = 0; r.PendingSwitch[k.Algorithm].KeyID != 0 {
@@ -290,46 +290,46 @@ func (r Ring) succeed(i int, at int64) Ring {
 }
 
 // rollBack makes the key active again that the active one replaced.
-func (r Ring) rollBack(i int, at int64, p Policy) (Ring, error) {
+func (r Ring) rollBackTo(i int, at int64, p Policy) (Ring, error) {
 	k := &r.Keys[i]
 	if r.RollbackTarget[k.Algorithm] != k.ID {
 		return Ring{}, errors.New("it is retired and not the key that the active one replaced")
 	}
-	if !r.finds(k) { // also in an emergency, in which the next key need not be found
-		return Ring{}, unfound(k)
+	if !r.isResolvable(k) { // also in an emergency, in which the next key need not be found
+		return Ring{}, unresolvableError(k)
 	}
-	if neverConfirmed(k) {
+	if isUnconfirmedReplacement(k) {
 		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("retired %q", k.Selector), Reason: "not every serving node has confirmed that it answers the record"}
 	}
-	_, returns := r.returnAt(k)
-	if until := k.RetiredAt + seconds(p.RollbackPeriod); at > until && !returns {
+	_, isAutomatic := r.autoRollbackAt(k)
+	if until := k.RetiredAt + seconds(p.RollbackPeriod); at > until && !isAutomatic {
 		return Ring{}, fmt.Errorf("it stopped signing too long ago: its rollback window of %s ended at %s; rotate to the standby instead", p.RollbackPeriod, time.Unix(until, 0).UTC().Format(time.RFC3339))
 	}
-	if clear := r.seen(k.Algorithm, k.Slot).CacheClearAt; at < clear {
-		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("retired %q", k.Selector), ReadyAt: clear}
+	if clearAt := r.observedRecord(k.Algorithm, k.Slot).CacheClearAt; at < clearAt {
+		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("retired %q", k.Selector), ReadyAt: clearAt}
 	}
-	next := r.replace(i, at, p)
+	next := r.switchKey(i, at, p)
 	next.Keys[i].ActivatedByRotation = 0
 	delete(next.RollbackTarget, k.Algorithm) // the newer key is retired: no rollback of the rollback
-	if returns {
+	if isAutomatic {
 		// The key was replaced for a reason, so the next one follows as soon as it can.
-		next = next.wishing(k.Algorithm, PendingSwitch{KeyID: k.ID, OldKeyAction: ActionRetire, Planned: true})
+		next = next.withPendingSwitch(k.Algorithm, PendingSwitch{KeyID: k.ID, OldKeyAction: ActionRetire, Planned: true})
 	}
 	return next, nil
 }
 
 // revoked is the ring with a key revoked, and its private key gone.
-func (r Ring) revoked(i int, at int64) Ring {
+func (r Ring) withKeyRevoked(i int, at int64) Ring {
 	next := r.clone()
 	k := &next.Keys[i]
 	if next.Mode == FixedSlots {
-		next.SlotFreeAt[k.Selector] = max(next.SlotFreeAt[k.Selector], at+k.ttl()+TTLOverrunMargin, k.SignerCachedUntil)
+		next.SlotFreeAt[k.Selector] = max(next.SlotFreeAt[k.Selector], at+k.recordTTL()+TTLOverrunMargin, k.SignerCachedUntil)
 	}
 	if k.Stage == Active {
 		k.RetiredAt = at
 	}
 	if next.Mode == FixedSlots && k.ActivatedAt != 0 {
-		next.LastDeliveries[k.Selector] = r.lastGivenOut(k)
+		next.LastDeliveries[k.Selector] = r.lastDeliveryOf(k)
 	}
 	if next.RollbackTarget[k.Algorithm] == k.ID {
 		delete(next.RollbackTarget, k.Algorithm)
@@ -341,29 +341,29 @@ func (r Ring) revoked(i int, at int64) Ring {
 	return next
 }
 
-func (r Ring) remove(i int, at int64, p Policy) (Ring, error) {
+func (r Ring) removeKey(i int, at int64, p Policy) (Ring, error) {
 	k := &r.Keys[i]
 	if k.Stage != Revoked {
 		return Ring{}, fmt.Errorf("it is %s, not revoked", k.Stage)
 	}
-	if r.pasted(k) {
+	if r.isTXTKey(k) {
 		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("removing revoked %q", k.Selector), Reason: "the customer's DNS still has its public key as a TXT record"}
 	}
-	if due := r.removeAt(k, p); at < due {
+	if due := r.removalDueAt(k, p); at < due {
 		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("removing revoked %q", k.Selector), ReadyAt: due}
 	}
 	next := r.clone()
 	if next.Mode == UniqueSelectors {
-		maps.DeleteFunc(next.RemovedAt, func(name string, _ int64) bool { return forgotten(name, at) })
+		maps.DeleteFunc(next.RemovedAt, func(selector string, _ int64) bool { return reservationExpired(selector, at) })
 		next.RemovedAt[k.Selector] = at
 	}
-	next.DroppedCachedUntil = r.dropping(k, at)
+	next.DroppedCachedUntil = r.cachedUntilAfterDrop(k, at)
 	next.Keys = slices.Delete(next.Keys, i, i+1)
 	return next, nil
 }
 
 // settled removes Rotation from the ring when the rotation has nothing left to do here.
-func (r Ring) settled() Ring {
+func (r Ring) finishBulkRotationIfDone() Ring {
 	if r.BulkRotation == 0 || r.DeletingSince == 0 && (len(r.PendingSwitch) > 0 || r.lacksStandby()) {
 		return r
 	}
@@ -374,7 +374,7 @@ func (r Ring) settled() Ring {
 // lacksStandby says whether some algorithm has a signing key but no standby.
 func (r Ring) lacksStandby() bool {
 	for i := range r.Keys {
-		if k := &r.Keys[i]; k.Stage == Active && r.standby(k.Algorithm) < 0 {
+		if k := &r.Keys[i]; k.Stage == Active && r.standbyIndex(k.Algorithm) < 0 {
 			return true
 		}
 	}

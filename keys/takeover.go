@@ -7,20 +7,20 @@ import "maps"
 // backup that DNS does not answer now must be confirmed again, and wait for caches. A rollback to a
 // key that was revoked since the backup is not possible. What the customer's DNS shows is taken from
 // the present ring.
-func (r Ring) RestoreOver(now Ring, at int64) Ring {
+func (r Ring) RestoreOver(current Ring, at int64) Ring {
 	next := r.clone()
-	next.keepCompromised(now, at)
+	next.copyCompromisedFrom(current, at)
 	if r.Mode == FixedSlots {
-		for slot, until := range now.SlotFreeAt {
+		for slot, until := range current.SlotFreeAt {
 			next.SlotFreeAt[slot] = max(next.SlotFreeAt[slot], until)
 		}
-		maps.Copy(next.LastDeliveries, now.LastDeliveries)
-		for i := range now.Keys {
-			k := &now.Keys[i]
+		maps.Copy(next.LastDeliveries, current.LastDeliveries)
+		for i := range current.Keys {
+			k := &current.Keys[i]
 			if r.publishes(k) {
 				continue
 			}
-			next.SlotFreeAt[k.Selector] = max(next.SlotFreeAt[k.Selector], at+k.ttl()+TTLOverrunMargin)
+			next.SlotFreeAt[k.Selector] = max(next.SlotFreeAt[k.Selector], at+k.recordTTL()+TTLOverrunMargin)
 			if k.ActivatedAt != 0 && k.Stage != Revoked {
 				next.LastDeliveries[k.Selector] = LastDelivery{At: at}
 			}
@@ -28,16 +28,16 @@ func (r Ring) RestoreOver(now Ring, at int64) Ring {
 	}
 	for i := range next.Keys {
 		k := &next.Keys[i]
-		if before, _ := now.KeyByID(k.ID); k.Stage == Standby && (!now.publishes(k) || before.ConfirmedAt != k.ConfirmedAt) {
-			k.ConfirmedAt, k.PublishInterval = 0, max(k.PublishInterval, next.gap(k.Selector))
+		if currentKey, _ := current.KeyByID(k.ID); k.Stage == Standby && (!current.publishes(k) || currentKey.ConfirmedAt != k.ConfirmedAt) {
+			k.ConfirmedAt, k.PublishInterval = 0, max(k.PublishInterval, next.publishInterval(k.Selector))
 		}
 	}
-	if now.Mode != 0 {
-		next.Observed = now.Observed
-		next.forgetPasted(now)
+	if current.Mode != 0 {
+		next.Observed = current.Observed
+		next.clearUnknownPastedKeys(current)
 	}
 	for a, id := range r.RollbackTarget {
-		if k, ok := r.KeyByID(id); !ok || !now.publishes(&k) {
+		if k, ok := r.KeyByID(id); !ok || !current.publishes(&k) {
 			delete(next.RollbackTarget, a)
 		}
 	}
@@ -46,11 +46,11 @@ func (r Ring) RestoreOver(now Ring, at int64) Ring {
 
 // forgetPasted is for a ring of a backup: a key that the customer pasted since is not in it. Another key
 // will have its ID, and must not be taken for it.
-func (r *Ring) forgetPasted(now Ring) {
+func (r *Ring) clearUnknownPastedKeys(current Ring) {
 	for a := range r.Observed.Records {
 		for slot := range r.Observed.Records[a] {
 			record := &r.Observed.Records[a][slot]
-			if k, ok := now.KeyByID(record.TXTKeyID); record.TXTKeyID != 0 && (!ok || !r.publishes(&k)) {
+			if k, ok := current.KeyByID(record.TXTKeyID); record.TXTKeyID != 0 && (!ok || !r.publishes(&k)) {
 				*record = ObservedRecord{CacheClearAt: record.CacheClearAt}
 			}
 		}
@@ -78,7 +78,7 @@ func (r Ring) RequireReconfirmation(since, at int64) Ring {
 		case k.CreatedAt < since || k.PublicOnly || k.Stage == Revoked || k.Stage == Retired && k.CreatedAt == since:
 			continue
 		case k.Stage != Standby && k.CreatedAt > since:
-			next = next.revoked(i, at)
+			next = next.withKeyRevoked(i, at)
 			continue
 		case k.Stage == Active:
 			k.Stage, k.ActivatedAt = Standby, 0

@@ -12,7 +12,7 @@ import (
 )
 
 // fromTool is what a tool wrote; testdata/tools has its README.
-func fromTool(t *testing.T, name string) string {
+func readToolOutput(t *testing.T, name string) string {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join("testdata", "tools", name))
 	if err != nil {
@@ -21,7 +21,7 @@ func fromTool(t *testing.T, name string) string {
 	return string(data)
 }
 
-func TestKeysOfOtherToolsAreReadWithTheirPublicHalves(t *testing.T) {
+func TestParseKeyPairsFromOtherTools(t *testing.T) {
 	for private, public := range map[string]string{
 		"test-opendkim-genkey.private": "test-opendkim-genkey.txt",
 		"test-bind-rsa.private":        "test-bind-rsa.key",
@@ -30,7 +30,7 @@ func TestKeysOfOtherToolsAreReadWithTheirPublicHalves(t *testing.T) {
 		"test-openssl-ed25519.private": "test-openssl-ed25519.public",
 		"test-rspamadm-ed25519.stdout": "test-rspamadm-ed25519.stdout", // it prints both
 	} {
-		p, err := ParsePrivate(fromTool(t, private))
+		p, err := ParsePrivate(readToolOutput(t, private))
 		if err != nil {
 			t.Errorf("%s: %v", private, err)
 			continue
@@ -38,28 +38,28 @@ func TestKeysOfOtherToolsAreReadWithTheirPublicHalves(t *testing.T) {
 		if err := p.SelfTest(); err != nil {
 			t.Errorf("%s: %v", private, err)
 		}
-		half, err := ParsePublic(fromTool(t, public))
-		if err != nil || half.Payload() != p.Payload() {
+		publicKey, err := ParsePublic(readToolOutput(t, public))
+		if err != nil || publicKey.Payload() != p.Payload() {
 			t.Errorf("%s: it is read as another key than %s: %v", public, private, err)
 		}
 	}
-	if _, err := ParsePrivate(fromTool(t, "test-rspamadm-rsa.stdout")); err != nil {
+	if _, err := ParsePrivate(readToolOutput(t, "test-rspamadm-rsa.stdout")); err != nil {
 		t.Errorf("a PEM key with its DNS record behind it: %v", err)
 	}
 }
 
-func TestDNSRecordsAreReadAsDigShowsThem(t *testing.T) {
-	want, err := ParsePublic(fromTool(t, "test-opendkim-genkey.txt"))
+func TestParsePublicAcceptsTXTPresentationFormats(t *testing.T) {
+	want, err := ParsePublic(readToolOutput(t, "test-opendkim-genkey.txt"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	short := fromTool(t, "test-dig-short.txt")
+	short := readToolOutput(t, "test-dig-short.txt")
 	_, quoted, _ := strings.Cut(short, "\n") // the first line is the target of a CNAME
 	joined := strings.ReplaceAll(strings.Trim(strings.TrimSpace(quoted), `"`), `" "`, "")
 	_, bare, _ := strings.Cut(joined, "p=")
 	for name, text := range map[string]string{
 		"dig +short, through a CNAME": short,
-		"dig":                         fromTool(t, "test-dig.txt"),
+		"dig":                         readToolOutput(t, "test-dig.txt"),
 		"semicolons escaped":          strings.ReplaceAll(quoted, ";", `\;`),
 		"semicolons by number":        strings.ReplaceAll(quoted, ";", `\059`),
 		"curly quotes":                strings.ReplaceAll(strings.ReplaceAll(quoted, `"v`, "“v"), `"`, "”"),
@@ -76,7 +76,7 @@ func TestDNSRecordsAreReadAsDigShowsThem(t *testing.T) {
 }
 
 // wrappings are what happens to a PEM file on its way.
-func wrappings(t *testing.T, pem string) map[string]string {
+func pemVariants(t *testing.T, pem string) map[string]string {
 	t.Helper()
 	escaped := strings.ReplaceAll(pem, "\n", `\n`)
 	document, err := json.Marshal(map[string]any{"data": map[string]any{"data": map[string]string{"private_key": pem, "public": "x"}}})
@@ -93,7 +93,7 @@ func wrappings(t *testing.T, pem string) map[string]string {
 	for _, unit := range utf16.Encode([]rune(pem)) {
 		utf16File = append(utf16File, byte(unit), byte(unit>>8))
 	}
-	der, ok := fromBase64(bare.String())
+	der, ok := decodeBase64Lenient(bare.String())
 	if !ok {
 		t.Fatal("the key is not base64")
 	}
@@ -123,79 +123,79 @@ func wrappings(t *testing.T, pem string) map[string]string {
 	}
 }
 
-func TestKeysAreReadWhateverTheyWereWrappedIn(t *testing.T) {
+func TestParsePrivateAcceptsWrappedPEM(t *testing.T) {
 	for _, name := range []string{"test-openssl-pkcs1.private", "test-opendkim-genkey.private", "test-openssl-ed25519.private"} {
-		pem := fromTool(t, name)
+		pem := readToolOutput(t, name)
 		want, err := ParsePrivate(pem)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for how, text := range wrappings(t, pem) {
+		for variant, text := range pemVariants(t, pem) {
 			if got, err := ParsePrivate(text); err != nil || got.Payload() != want.Payload() {
-				t.Errorf("%s, %s: %v", name, how, err)
+				t.Errorf("%s, %s: %v", name, variant, err)
 			}
 		}
 	}
 }
 
-func TestPublicKeysAreReadWhateverTheyWereWrappedIn(t *testing.T) {
+func TestParsePublicAcceptsWrappedPEM(t *testing.T) {
 	for _, name := range []string{"test-openssl-pkcs1.public", "test-openssl-ed25519.public"} {
-		pem := fromTool(t, name)
+		pem := readToolOutput(t, name)
 		want, err := ParsePublic(pem)
 		if err != nil {
 			t.Fatal(err)
 		}
-		texts := wrappings(t, pem)
+		texts := pemVariants(t, pem)
 		delete(texts, "a Kubernetes secret") // tls.key is a private key
-		for how, text := range texts {
+		for variant, text := range texts {
 			if got, err := ParsePublic(text); err != nil || got.Payload() != want.Payload() {
-				t.Errorf("%s, %s: %v", name, how, err)
+				t.Errorf("%s, %s: %v", name, variant, err)
 			}
 		}
 	}
 }
 
-func TestEd25519KeysAreReadAsSignersHaveThem(t *testing.T) {
-	want := generate(t, Ed25519)
-	both := append(append([]byte{}, want.reveal().ed.Seed()...), want.public.ed...)
+func TestParsePrivateAcceptsEd25519SignerFormats(t *testing.T) {
+	want := mustGenerate(t, Ed25519)
+	seedAndPublic := append(append([]byte{}, want.private().ed.Seed()...), want.public.ed...)
 	for name, text := range map[string]string{
 		"as this server gives it to signers": want.SeedBase64(),
-		"seed and public key, of rspamd":     base64.StdEncoding.EncodeToString(both),
+		"seed and public key, of rspamd":     base64.StdEncoding.EncodeToString(seedAndPublic),
 		"with a line end":                    want.SeedBase64() + "\r\n",
-		"a document for signers":             `{"data":{"selectors":[{"key":` + quoted(want.SeedBase64()) + `,"pubkey":` + quoted(generate(t, Ed25519).SeedBase64()) + `}],"key":` + quoted(string(want.PKCS8())) + `}}`,
+		"a document for signers":             `{"data":{"selectors":[{"key":` + jsonString(want.SeedBase64()) + `,"pubkey":` + jsonString(mustGenerate(t, Ed25519).SeedBase64()) + `}],"key":` + jsonString(string(want.PKCS8())) + `}}`,
 	} {
 		got, err := ParsePrivate(text)
 		if err != nil || got.Payload() != want.Payload() {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	both[40] ^= 1
-	if _, err := ParsePrivate(base64.StdEncoding.EncodeToString(both)); err == nil || !strings.Contains(err.Error(), "do not match") {
+	seedAndPublic[40] ^= 1
+	if _, err := ParsePrivate(base64.StdEncoding.EncodeToString(seedAndPublic)); err == nil || !strings.Contains(err.Error(), "do not match") {
 		t.Errorf("another public key: %v", err)
 	}
 }
 
-func quoted(text string) string {
+func jsonString(text string) string {
 	out, _ := json.Marshal(text)
 	return string(out)
 }
 
-func TestWhatIsNoKeyIsNamedWithWhatToDo(t *testing.T) {
-	rsa, ed := fromTool(t, "test-openssl-pkcs1.private"), fromTool(t, "test-openssl-ed25519.private")
-	bothKeys := `{"a":{"key":` + quoted(rsa) + `},"b":{"key":` + quoted(ed) + `}}`
-	for name, c := range map[string]struct{ text, private, public string }{
-		"a certificate":             {fromTool(t, "test-refused-certificate.pem"), "it is a certificate", "openssl x509 -pubkey"},
-		"a certificate request":     {fromTool(t, "test-refused-request.pem"), "it is a certificate request", "it is a certificate request"},
-		"an encrypted key":          {fromTool(t, "test-refused-encrypted.pem"), "decrypt it first", "it is a private key"},
-		"an encrypted PKCS #1 key":  {fromTool(t, "test-refused-encrypted-pkcs1.pem"), "decrypt it first", "it is a private key"},
-		"an EC key":                 {fromTool(t, "test-refused-ec.pem"), "it is an EC key", "it is a private key"},
-		"an SSH key":                {fromTool(t, "test-refused-ssh"), "it is an SSH key", "it is a private key"},
-		"an SSH public key":         {fromTool(t, "test-refused-ssh.pub"), "it is an SSH key", "it is an SSH key"},
-		"a PKCS #12 file":           {fromTool(t, "test-refused-pkcs12.base64"), "openssl pkcs12", "openssl pkcs12"},
-		"BIND's ECDSA key":          {fromTool(t, "test-refused-bind-ecdsa.private"), `algorithm "13"`, "it is a private key"},
-		"BIND's ECDSA record":       {fromTool(t, "test-refused-bind-ecdsa.key"), "it is a DNS record", `algorithm "13"`},
-		"a public key":              {fromTool(t, "test-openssl-pkcs1.public"), "it is a public key", ""},
-		"a DNS record":              {fromTool(t, "test-opendkim-genkey.txt"), "it is a DNS record", ""},
+func TestParseErrorsNameFormatAndRemedy(t *testing.T) {
+	rsa, ed := readToolOutput(t, "test-openssl-pkcs1.private"), readToolOutput(t, "test-openssl-ed25519.private")
+	bothKeys := `{"a":{"key":` + jsonString(rsa) + `},"b":{"key":` + jsonString(ed) + `}}`
+	for name, tt := range map[string]struct{ text, private, public string }{
+		"a certificate":             {readToolOutput(t, "test-refused-certificate.pem"), "it is a certificate", "openssl x509 -pubkey"},
+		"a certificate request":     {readToolOutput(t, "test-refused-request.pem"), "it is a certificate request", "it is a certificate request"},
+		"an encrypted key":          {readToolOutput(t, "test-refused-encrypted.pem"), "decrypt it first", "it is a private key"},
+		"an encrypted PKCS #1 key":  {readToolOutput(t, "test-refused-encrypted-pkcs1.pem"), "decrypt it first", "it is a private key"},
+		"an EC key":                 {readToolOutput(t, "test-refused-ec.pem"), "it is an EC key", "it is a private key"},
+		"an SSH key":                {readToolOutput(t, "test-refused-ssh"), "it is an SSH key", "it is a private key"},
+		"an SSH public key":         {readToolOutput(t, "test-refused-ssh.pub"), "it is an SSH key", "it is an SSH key"},
+		"a PKCS #12 file":           {readToolOutput(t, "test-refused-pkcs12.base64"), "openssl pkcs12", "openssl pkcs12"},
+		"BIND's ECDSA key":          {readToolOutput(t, "test-refused-bind-ecdsa.private"), `algorithm "13"`, "it is a private key"},
+		"BIND's ECDSA record":       {readToolOutput(t, "test-refused-bind-ecdsa.key"), "it is a DNS record", `algorithm "13"`},
+		"a public key":              {readToolOutput(t, "test-openssl-pkcs1.public"), "it is a public key", ""},
+		"a DNS record":              {readToolOutput(t, "test-opendkim-genkey.txt"), "it is a DNS record", ""},
 		"a private key":             {ed, "", "it is a private key"},
 		"its base64":                {strings.Split(ed, "\n")[1], "", "it is a private key"},
 		"a key cut short":           {rsa[:800], "has no line -----END", "has no line -----END"},
@@ -211,49 +211,49 @@ func TestWhatIsNoKeyIsNamedWithWhatToDo(t *testing.T) {
 		"nothing":                   {" \r\n", "it is empty", "it is empty"},
 		"a quote that is not ended": {`"v=DKIM1; p=AAAA`, "it is a DNS record", "a quote is not closed"},
 		"two records":               {"\"v=DKIM1; p=AA\"\n\"v=DKIM1; p=BB\"", "it is a DNS record", "several records"},
-		"too long":                  {strings.Repeat("A", maxText+1), "at most 16384", "at most 16384"},
-		"wrapped for ever":          {wrappedOften("x", 5), "wrapped too often", "has no such key"},
+		"too long":                  {strings.Repeat("A", maxKeyTextSize+1), "at most 16384", "at most 16384"},
+		"wrapped for ever":          {nestInJSON("x", 5), "wrapped too often", "has no such key"},
 	} {
-		_, private := ParsePrivate(c.text)
-		_, public := ParsePublic(c.text)
+		_, private := ParsePrivate(tt.text)
+		_, public := ParsePublic(tt.text)
 		for _, got := range []struct {
-			reader, want string
+			parser, want string
 			err          error
-		}{{"private", c.private, private}, {"public", c.public, public}} {
+		}{{"private", tt.private, private}, {"public", tt.public, public}} {
 			switch {
 			case got.want == "" && got.err != nil:
-				t.Errorf("%s as a %s key: %v", name, got.reader, got.err)
+				t.Errorf("%s as a %s key: %v", name, got.parser, got.err)
 			case got.want != "" && (got.err == nil || !strings.Contains(got.err.Error(), got.want)):
-				t.Errorf("%s as a %s key: %v, want …%s…", name, got.reader, got.err, got.want)
+				t.Errorf("%s as a %s key: %v, want …%s…", name, got.parser, got.err, got.want)
 			}
 		}
 	}
 }
 
 // wrappedOften is a text as a member of a document that is a member of another.
-func wrappedOften(text string, times int) string {
+func nestInJSON(text string, times int) string {
 	for range times {
-		text = `{"private_key":` + quoted(text) + `}`
+		text = `{"private_key":` + jsonString(text) + `}`
 	}
 	return text
 }
 
 // Whoever may bring a key may send many documents at once.
-func TestNestedDocumentsTakeLittleMemory(t *testing.T) {
-	text := strings.Repeat("[", maxText/2) + strings.Repeat("]", maxText/2)
-	for reader, read := range map[string]func() error{
+func TestDeeplyNestedJSONUsesLittleMemory(t *testing.T) {
+	text := strings.Repeat("[", maxKeyTextSize/2) + strings.Repeat("]", maxKeyTextSize/2)
+	for parser, parse := range map[string]func() error{
 		"private": func() error { _, err := ParsePrivate(text); return err },
 		"public":  func() error { _, err := ParsePublic(text); return err },
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		err := read()
+		err := parse()
 		runtime.ReadMemStats(&after)
 		if err == nil || !strings.Contains(err.Error(), "more than 32 levels") {
-			t.Errorf("as a %s key: %v", reader, err)
+			t.Errorf("as a %s key: %v", parser, err)
 		}
 		if size := after.TotalAlloc - before.TotalAlloc; size > 10<<20 {
-			t.Errorf("as a %s key it takes %d MB", reader, size>>20)
+			t.Errorf("as a %s key it takes %d MB", parser, size>>20)
 		}
 	}
 }

@@ -21,14 +21,14 @@ type Usage struct {
 
 // revokeOrPostpone revokes a retired key. If the key is still in use, it sets RetiredUntil
 // instead, and the step is due again at that time.
-func (r Ring) revokeOrPostpone(i int, at int64, p Policy, e *Usage) (Ring, error) {
+func (r Ring) revokeOrPostpone(i int, at int64, p Policy, u *Usage) (Ring, error) {
 	k := &r.Keys[i]
-	until, err := r.revocable(k, at, p, e)
+	until, err := r.revocableAt(k, at, p, u)
 	if err != nil {
 		return Ring{}, err
 	}
 	if until <= at {
-		next := r.revoked(i, at)
+		next := r.withKeyRevoked(i, at)
 		if k.RevokeDeadline == 0 { // key usage shows that no mail server has it any more
 			delete(next.LastDeliveries, k.Selector)
 		}
@@ -42,40 +42,40 @@ func (r Ring) revokeOrPostpone(i int, at int64, p Policy, e *Usage) (Ring, error
 // RevocableAt is when StepRevoke will revoke a retired key, if nobody uses it from now on.
 // The error is a *NotReady before the policy's floor, and while a node has not said whether
 // the key is in use.
-func (r Ring) RevocableAt(id uint32, at int64, p Policy, e *Usage) (int64, error) {
-	i := r.index(id)
+func (r Ring) RevocableAt(id uint32, at int64, p Policy, u *Usage) (int64, error) {
+	i := r.keyIndex(id)
 	if i < 0 {
 		return 0, fmt.Errorf("key %d: no such key in the ring", id)
 	}
-	return r.revocable(&r.Keys[i], at, p, e)
+	return r.revocableAt(&r.Keys[i], at, p, u)
 }
 
-func (r Ring) revocable(k *Key, at int64, p Policy, e *Usage) (int64, error) {
-	what := fmt.Sprintf("revoking retired %q", k.Selector)
+func (r Ring) revocableAt(k *Key, at int64, p Policy, u *Usage) (int64, error) {
+	subject := fmt.Sprintf("revoking retired %q", k.Selector)
 	switch {
 	case k.Stage != Retired:
 		return 0, fmt.Errorf("it is %s, not retired", k.Stage)
-	case k.RevokeDeadline != 0 && (at >= k.RevokeDeadline || e != nil && e.Complete && e.SignersSwitched):
+	case k.RevokeDeadline != 0 && (at >= k.RevokeDeadline || u != nil && u.Complete && u.SignersSwitched):
 		return at, nil
 	case k.RevokeDeadline != 0:
-		return 0, &NotReadyError{Subject: what, ReadyAt: k.RevokeDeadline}
-	case at < floorAt(k, p):
-		return 0, &NotReadyError{Subject: what, ReadyAt: floorAt(k, p)}
-	case e == nil || !e.Complete:
-		return 0, &NotReadyError{Subject: what, Reason: "not every serving node has said whether it is still asked for"}
+		return 0, &NotReadyError{Subject: subject, ReadyAt: k.RevokeDeadline}
+	case at < earliestRevocationAt(k, p):
+		return 0, &NotReadyError{Subject: subject, ReadyAt: earliestRevocationAt(k, p)}
+	case u == nil || !u.Complete:
+		return 0, &NotReadyError{Subject: subject, Reason: "not every serving node has said whether it is still asked for"}
 	}
-	return max(at, r.inUseUntil(k, p, e)), nil
+	return max(at, r.inUseUntil(k, p, u)), nil
 }
 
 // inUseUntil is until when key usage delays a revocation. Queries delay it until the
 // policy's ceiling at most. A private key that was given out late delays it without limit.
-func (r Ring) inUseUntil(k *Key, p Policy, e *Usage) int64 {
+func (r Ring) inUseUntil(k *Key, p Policy, u *Usage) int64 {
 	var until int64
-	if e.LastDeliveryAt > k.RetiredAt {
-		until = e.LastDeliveryAt + p.holdFrom(e.LastDeliveryAt) + seconds(p.MinRetireInterval)
+	if u.LastDeliveryAt > k.RetiredAt {
+		until = u.LastDeliveryAt + p.remainingCacheTTL(u.LastDeliveryAt) + seconds(p.MinRetireInterval)
 	}
-	if e.LastQueryAt > 0 && r.DeletingSince == 0 {
-		until = max(until, min(e.LastQueryAt+seconds(p.QuietPeriod), retiredFrom(k, p)+seconds(p.MaxRetireInterval)))
+	if u.LastQueryAt > 0 && r.DeletingSince == 0 {
+		until = max(until, min(u.LastQueryAt+seconds(p.QuietPeriod), lastSignatureAt(k, p)+seconds(p.MaxRetireInterval)))
 	}
 	return until
 }

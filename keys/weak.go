@@ -30,23 +30,23 @@ func checkRSAPublic(n, e *big.Int) error {
 		return fmt.Errorf("rsa key of %d bits, at most %d wanted: make a new one", n.BitLen(), maxRSABits)
 	}
 	if e.Cmp(big.NewInt(minRSAExponent)) < 0 || e.Cmp(big.NewInt(maxRSAExponent)) > 0 || e.Bit(0) == 0 {
-		return fmt.Errorf("rsa public exponent %s, want an odd number from %d to %d", clip(e.String()), minRSAExponent, maxRSAExponent)
+		return fmt.Errorf("rsa public exponent %s, want an odd number from %d to %d", truncateForError(e.String()), minRSAExponent, maxRSAExponent)
 	}
 	if n.Bit(0) == 0 {
 		return errors.New("rsa modulus is even")
 	}
-	if f := smallFactor(n); f != 0 {
+	if f := findSmallFactor(n); f != 0 {
 		return fmt.Errorf("rsa modulus is divisible by %d", f)
 	}
-	if rocaShaped(n) {
+	if hasROCAFingerprint(n) {
 		return errors.New("rsa modulus has the shape of the ROCA defect (CVE-2017-15361): make a new key")
 	}
 	return nil
 }
 
 // smallFactor finds an odd divisor below the bound; 0 where there is none.
-func smallFactor(n *big.Int) uint64 {
-	var rest, divisor big.Int
+func findSmallFactor(n *big.Int) uint64 {
+	var remainder, divisor big.Int
 	for f := uint64(3); f < smallFactorBound; {
 		// One long division serves as many divisors as fit a word. Composite
 		// odd numbers are tried too: simpler than a table of primes, and they
@@ -56,9 +56,9 @@ func smallFactor(n *big.Int) uint64 {
 			product *= f
 			f += 2
 		}
-		left := rest.Mod(n, divisor.SetUint64(product)).Uint64()
+		residue := remainder.Mod(n, divisor.SetUint64(product)).Uint64()
 		for ; first < f; first += 2 {
-			if left%first == 0 {
+			if residue%first == 0 {
 				return first
 			}
 		}
@@ -73,17 +73,17 @@ func smallFactor(n *big.Int) uint64 {
 var rocaPrimes = [...]int64{3, 5, 7, 11, 13, 17, 19, 23, 29, 31, 37, 41, 43, 47, 53, 59, 61, 67, 71, 73,
 	79, 83, 89, 97, 101, 103, 107, 109, 113, 127, 131, 137, 139, 149, 151, 157, 163, 167}
 
-func rocaShaped(n *big.Int) bool {
-	var rest big.Int
+func hasROCAFingerprint(n *big.Int) bool {
+	var remainder big.Int
 	for _, p := range rocaPrimes {
-		if !powerOf65537(rest.Mod(n, big.NewInt(p)).Int64(), p) {
+		if !isPowerOf65537(remainder.Mod(n, big.NewInt(p)).Int64(), p) {
 			return false
 		}
 	}
 	return true
 }
 
-func powerOf65537(residue, p int64) bool {
+func isPowerOf65537(residue, p int64) bool {
 	power := int64(1)
 	for range p { // the powers repeat after at most p-1
 		if power == residue {
@@ -101,8 +101,8 @@ func checkRSAPrivate(n, p, q *big.Int) error {
 		return errors.New("rsa halves do not match: the primes do not multiply to the modulus")
 	}
 	// FIPS 186-5 appendix A.1.3 step 5.4: |p - q| > 2^(bits/2 - 100).
-	gap := new(big.Int).Sub(p, q)
-	if gap.CmpAbs(new(big.Int).Lsh(big.NewInt(1), uint(n.BitLen()/2-100))) <= 0 {
+	diff := new(big.Int).Sub(p, q)
+	if diff.CmpAbs(new(big.Int).Lsh(big.NewInt(1), uint(n.BitLen()/2-100))) <= 0 {
 		return errors.New("rsa primes are too close together, so that the key is easily factored: make a new key")
 	}
 	for _, prime := range []*big.Int{p, q} {
@@ -115,7 +115,7 @@ func checkRSAPrivate(n, p, q *big.Int) error {
 
 // checkPoint refuses what is no point of the curve (RFC 8032 section 5.1.3), other spellings of a point, and
 // the points of small order, under which anybody can sign.
-func checkPoint(key []byte) error {
+func checkEd25519Point(key []byte) error {
 	p, err := new(edwards25519.Point).SetBytes(key)
 	if err != nil {
 		return errors.New("ed25519 key is not a point of the curve")
