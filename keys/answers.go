@@ -1,19 +1,18 @@
 package keys
 
-// This file has what DNS answers for the keys of a ring.
-
-// Record is what DNS answers for one selector of a ring.
+// A Record is the DKIM key record that authd serves for one selector of a ring.
 type Record struct {
 	Selector string
 	Payload  string
-	ShortTTL bool // the short TTL: standby, revoked, or an empty slot
-	// Counted: count the queries. The key no longer signs, so a query means that a receiver checks
-	// old mail.
+	ShortTTL bool // use TTLShort: set for standby keys, revoked keys and empty slots
+	// CountQueries is set if the key no longer signs. A query for it then means that a verifier is
+	// checking old mail.
 	CountQueries bool
 }
 
-// Records lists every selector of the ring that answers. Minted: the keys by ID.
-// Slots: every slot of every algorithm in the order given, a key or an empty p=.
+// Records returns the key records to serve for the ring. With unique selectors, there is one per
+// key, ordered by ID. With fixed slots, there is one per slot of each given algorithm, and an empty
+// slot has an empty p= tag.
 func (r Ring) Records(algorithms []Algorithm) []Record {
 	if r.Mode == UniqueSelectors {
 		records := make([]Record, 0, len(r.Keys))
@@ -43,7 +42,7 @@ func (k Key) dnsRecord() Record {
 	return Record{Selector: k.Selector, Payload: k.Payload, ShortTTL: k.Stage == Standby, CountQueries: k.Stage == Retired}
 }
 
-// ttl is how long caches hold what the key's name answers.
+// recordTTL returns the TTL of the key's record, in seconds.
 func (k Key) recordTTL() int64 {
 	if k.dnsRecord().ShortTTL {
 		return TTLShort

@@ -2,7 +2,7 @@ package keys
 
 import "testing"
 
-// BenchmarkDecodeRing: the cost of looking at one domain's keys.
+// BenchmarkDecodeRing measures the cost of reading one domain's keys.
 func BenchmarkDecodeRing(b *testing.B) {
 	r, err := NewRing(UniqueSelectors, 0, testTime, []Material{testMaterial(1, RSA2048, "2611-aaaaaa")}, []Material{testMaterial(2, RSA2048, "2611-bbbbbb")})
 	if err != nil {

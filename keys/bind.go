@@ -9,15 +9,16 @@ import (
 	"strings"
 )
 
-// bindPrivate begins a K….private file of BIND's dnssec-keygen.
+// bindPrivateHeader begins a K*.private file written by BIND's dnssec-keygen.
 const bindPrivateHeader = "Private-key-format:"
 
-// bindRSA are the DNSSEC algorithm numbers of RSA (RFC 8624 section 3.1).
+// dnssecRSAAlgorithms is the set of DNSSEC algorithm numbers that use RSA (RFC 8624, section 3.1).
 var dnssecRSAAlgorithms = map[string]bool{"1": true, "5": true, "7": true, "8": true, "10": true}
 
 const dnssecEd25519Algorithm = "15"
 
-// privateFromBIND reads lines "Name: value", whose numbers are base64.
+// parseBINDPrivateKey parses a BIND private key file, which consists of "Name: value" lines with
+// numbers in base64.
 func parseBINDPrivateKey(text string) (*Pair, error) {
 	fields := map[string]string{}
 	for line := range strings.SplitSeq(text, "\n") {
@@ -46,8 +47,8 @@ func unsupportedDNSSECAlgorithm(algorithm string) error {
 	return fmt.Errorf("it is a DNSSEC key of algorithm %s, which DKIM does not have: make one of RSASHA256 or ED25519", strconv.Quote(truncateForError(algorithm)))
 }
 
-// publicFromDNSKEY reads a DNSKEY record: flags, protocol, algorithm, key (RFC 4034
-// section 2.2).
+// parseDNSKEY parses the public key in a DNSKEY record, whose fields are flags, protocol, algorithm
+// and key (RFC 4034, section 2.2).
 func parseDNSKEY(text string) (PublicKey, error) {
 	_, data, _ := strings.Cut(text, "DNSKEY")
 	data, _, _ = strings.Cut(data, ";")
@@ -65,7 +66,7 @@ func parseDNSKEY(text string) (PublicKey, error) {
 	if !dnssecRSAAlgorithms[fields[2]] {
 		return PublicKey{}, unsupportedDNSSECAlgorithm(fields[2])
 	}
-	// RFC 3110 section 2: the exponent's length in one byte, or in two after a zero.
+	// The exponent's length takes one byte, or two bytes after a zero (RFC 3110, section 2).
 	length, rest := int(key[0]), key[1:]
 	if length == 0 && len(rest) >= 2 {
 		length, rest = int(rest[0])<<8|int(rest[1]), rest[2:]

@@ -6,20 +6,19 @@ import (
 	"slices"
 )
 
-// maxPublicOnly bounds the minted selectors of an algorithm whose private keys are
-// elsewhere; the rest of MaxKeys is for keys that rotate. Slots have room for one: an
-// emergency needs a slot beside the active key's.
+// maxPublicOnlyKeys limits the public-only keys per algorithm in a ring with unique selectors. The
+// rest of MaxKeys is for keys that rotate. With fixed slots the limit is one, because an emergency
+// rotation needs a slot besides the active key's.
 const maxPublicOnlyKeys = 8
 
-// Bring puts a key that the operator brought into the ring.
+// Import returns the ring with a key added that the operator supplied.
 //
-// If the operator brings the private key, too, the key becomes the standby, and goes through the
-// same stages as a key of ours. It replaces the standby that was there. In minted mode, that one is
-// revoked. In slots mode, the new key gets its slot, and must wait until every cache has forgotten
-// the old record.
+// If m includes the private key, the key replaces the current standby and passes through the same
+// stages as a generated key. With unique selectors, the old standby is revoked. With fixed slots,
+// the new key takes over its slot and cannot sign until the old record has expired from all caches.
 //
-// A public-only key is published, but never signs here, and is no standby; see activateAt. In slots mode, its Selector may be the
-// standby's: then it takes that place.
+// A public-only key is published, but is never activated and does not count as the standby. With
+// fixed slots, it replaces the standby if m.Selector names the standby's slot.
 func (r Ring) Import(m *Material, at int64) (Ring, error) {
 	switch {
 	case at <= 0:
@@ -60,8 +59,8 @@ func (r Ring) Import(m *Material, at int64) (Ring, error) {
 	return next.appendKey(key).finishBulkRotationIfDone(), nil
 }
 
-// AfterCaches returns the ring with a delay: its newest key does not sign before the given time.
-// Until then, a cache may have another sender's record for the same selector.
+// DelayNewestKey returns the ring with its newest key prevented from signing before until. Until
+// then, caches may hold another sender's record for the same selector.
 func (r Ring) DelayNewestKey(until int64) Ring {
 	next := r.clone()
 	k := &next.Keys[len(next.Keys)-1]
@@ -69,17 +68,16 @@ func (r Ring) DelayNewestKey(until int64) Ring {
 	return next
 }
 
-// InUse is why a key is refused: the ring has it already.
+// A DuplicateKeyError reports that an imported key is already in the ring.
 type DuplicateKeyError struct {
-	Selector string // of the ring
+	Selector string // selector of the existing key
 }
 
-// Error names the selector.
 func (e *DuplicateKeyError) Error() string {
 	return fmt.Sprintf("the domain has this key already, at selector %q", e.Selector)
 }
 
-// PlaceBrought says where Bring would put a key.
+// ImportPlacement returns the ID and slot that [Ring.Import] would assign to a key.
 func (r Ring) ImportPlacement(a Algorithm, publicOnly bool, at int64) (Placement, error) {
 	if i := r.standbyToReplace(a, publicOnly, ""); i >= 0 && r.Mode == FixedSlots {
 		return Placement{ID: r.NextID, Selector: r.Keys[i].Selector}, nil
@@ -87,7 +85,8 @@ func (r Ring) ImportPlacement(a Algorithm, publicOnly bool, at int64) (Placement
 	return r.NextPlacement(a, at)
 }
 
-// replaceable is the index of the standby whose place a key takes; -1 where there is none.
+// standbyToReplace returns the index of the standby that an imported key replaces, or -1 if it
+// replaces none.
 func (r Ring) standbyToReplace(a Algorithm, publicOnly bool, selector string) int {
 	i := r.standbyIndex(a)
 	if publicOnly && (i < 0 || r.Mode == UniqueSelectors || r.Keys[i].Selector != selector) {
@@ -96,11 +95,12 @@ func (r Ring) standbyToReplace(a Algorithm, publicOnly bool, selector string) in
 	return i
 }
 
-// isStandby says whether a key is the one that signs next.
+// isStandby reports whether k is a standby that authd can activate, which excludes public-only
+// keys.
 func (k *Key) isStandby() bool { return k.Stage == Standby && !k.PublicOnly }
 
-// elsewhere counts the keys of an algorithm that are published here and sign
-// elsewhere.
+// countPublicOnly returns the number of public-only keys of algorithm a in the standby stage. Such
+// keys are published here and sign elsewhere.
 func (r Ring) countPublicOnly(a Algorithm) (n int) {
 	for i := range r.Keys {
 		if k := &r.Keys[i]; k.Algorithm == a && k.PublicOnly && k.Stage == Standby {

@@ -23,7 +23,7 @@ func TestImportRejectsConflictsAndExcessKeys(t *testing.T) {
 	if _, err := r.Import(&duplicate, late); !errors.As(err, &dupErr) || dupErr.Selector != "s1" {
 		t.Errorf("the same key: %v", err)
 	}
-	pending, err := r.RotateEmergency(RSA2048, 1, ActionRetire, testTime, DefaultPolicy()) // its standby is not ready
+	pending, err := r.RotateEmergency(RSA2048, 1, ActionRetire, testTime, DefaultPolicy()) // the standby is not ready
 	if err != nil || len(pending.PendingSwitch) != 1 {
 		t.Fatalf("%+v, %v", pending.PendingSwitch, err)
 	}

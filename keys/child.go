@@ -11,22 +11,21 @@ import (
 )
 
 const (
-	// stopGrace is how long a child that was asked to go may take.
+	// childStopTimeout is how long a child process may take to exit before it is killed.
 	childStopTimeout = 2 * time.Second
-	// maxComplaint bounds what is logged of a child's standard error.
+	// maxChildStderr limits the bytes of a child's standard error that are kept for the log.
 	maxChildStderr = 4 << 10
 )
 
-// runChild starts a child process and calls talk with its standard input and output. It returns
-// the reason why the child or talk ended. Goroutines have no priority, so work that must not delay
-// DNS answers runs in a child.
+// runChild starts a child process and calls communicate with its standard input and output. It
+// returns a non-nil error that describes why the child or communicate ended. Goroutines have no
+// priority, so work that must not delay DNS answers runs in a child.
 //
 // The child lowers its own priority. It must not inherit a low one from the thread that starts it:
 // Go forks with vfork, so that thread cannot be preempted until the child has called exec. If
 // either of them waits for a CPU, the next garbage collection stops the whole node for as long.
 func runChild(ctx context.Context, command []string, communicate func(to io.Writer, from io.Reader) error) error {
-	// The child ends when its standard input does, which is when this process
-	// closes its end, or dies, however it dies.
+	// The child exits when its standard input is closed, which also happens if this process dies.
 	child := exec.CommandContext(ctx, command[0], command[1:]...)
 	child.Env = []string{"GOTRACEBACK=none"}
 	setOwnProcessGroup(child)
@@ -46,7 +45,7 @@ func runChild(ctx context.Context, command []string, communicate func(to io.Writ
 		return fmt.Errorf("starting %s: %w", command[len(command)-1], err)
 	}
 	commErr := communicate(stdin, stdout)
-	// Closing both pipes ends the child: at work it sees its input end, and while it waits to write its output fails.
+	// Closing both pipes stops the child: it either reads EOF or fails in a blocked write.
 	stdin.Close()
 	stdout.Close()
 	killTimer := time.AfterFunc(childStopTimeout, func() { _ = child.Process.Kill() })
@@ -66,13 +65,12 @@ func runChild(ctx context.Context, command []string, communicate func(to io.Writ
 	return err
 }
 
-// tail keeps the last part of what is written to it.
+// A tailBuffer is an [io.Writer] that keeps the last maxChildStderr bytes written to it.
 type tailBuffer struct {
-	mu   sync.Mutex // guards text: the child's copier writes, runChild reads
+	mu   sync.Mutex // guards text
 	text []byte
 }
 
-// Write implements io.Writer.
 func (t *tailBuffer) Write(b []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -7,14 +7,14 @@ import (
 	"unsafe"
 )
 
-// DecodeRing reads what Append wrote; payload gives the TXT payload served for
-// a selector, and is not asked for revoked keys. Selectors and sealed keys
-// alias b: the latter are READ-ONLY.
+// DecodeRing decodes a ring encoded by [Ring.AppendEncoded]. It calls payload for each key that is
+// not revoked, to get the TXT payload served for the key's selector. The result's selectors and
+// sealed keys share memory with b, so the caller must not modify the sealed keys.
 func DecodeRing(b string, payload func(selector string) string) (Ring, error) {
 	return Ring{}.DecodeReusing(b, payload)
 }
 
-// DecodeAgain is DecodeRing in the memory of a ring that is nobody's any more.
+// DecodeReusing is like [DecodeRing], but reuses the memory of old, which must no longer be in use.
 func (old Ring) DecodeReusing(b string, payload func(selector string) string) (Ring, error) {
 	d := ringDecoder{rest: b}
 	r, err := d.readRing(old, payload)
@@ -27,7 +27,7 @@ func (old Ring) DecodeReusing(b string, payload func(selector string) string) (R
 	return r, nil
 }
 
-// ringDecoder reads fields one after the other; the first error stays.
+// A ringDecoder reads the fields of an encoded ring in order. It keeps the first error.
 type ringDecoder struct {
 	rest string
 	err  error
@@ -126,7 +126,7 @@ func (d *ringDecoder) readKeyFlags() uint16 {
 	return uint16(u)
 }
 
-// readTimes reads what appendTimes wrote.
+// readTimeMap decodes a map encoded by [appendTimeMap]. The map may have at most limit entries.
 func readTimeMap[V any](d *ringDecoder, limit int, fromInt func(number int64) V) (times map[string]V) {
 	count := d.readCount(limit)
 	if count > 0 {
@@ -268,7 +268,7 @@ func (d *ringDecoder) readString(limit int) string {
 	return s
 }
 
-// check refuses a ring that no sequence of steps makes.
+// validate returns an error if no sequence of steps could have produced r.
 func (r Ring) validate() error {
 	var seen [Ed25519 + 1][Active + 1]bool
 	for i := range r.Keys {
@@ -292,8 +292,9 @@ func (r Ring) validate() error {
 				return fmt.Errorf("keys %d and %d have the same selector", r.Keys[j].ID, k.ID)
 			}
 		}
-		// In slots, a key can wait for the customer's record beside the standby. And before the first key signs, all wait:
-		// see Reconfirm.
+		// Several standbys are legal in two cases. With fixed slots, one may be waiting for the
+		// customer's record. And before the first key signs, all keys are standbys; see
+		// [Ring.RequireReconfirmation].
 		if k.isStandby() && r.Mode == UniqueSelectors && r.hasKey(k.Algorithm, Active) || k.Stage == Active {
 			if seen[k.Algorithm][k.Stage] {
 				return fmt.Errorf("two %s keys of %s", k.Stage, k.Algorithm)

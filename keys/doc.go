@@ -1,55 +1,51 @@
-// Package keys has the life of DKIM keys (RFC 6376, RFC 8463): it makes them, encrypts them, and
-// says when each one signs and when it ends.
+// Package keys generates and encrypts DKIM keys (RFC 6376, RFC 8463) and defines their life cycle.
+// A key passes through the stages standby, active, retired and revoked, as in the pre-publication
+// rollover of RFC 7583.
 //
-// All keys of a domain are a Ring. A Policy has the times. Ring.Next says which step is due, and
-// Ring.Take carries it out. Both get the time as an argument, so they give the same result on
-// every node. A ring never changes: a step makes a new one.
+// A [Ring] holds all keys of a domain, and a [Policy] holds the timing parameters. [Ring.NextStep]
+// returns the step that is due next, and [Ring.ApplyStep] performs it. Neither reads a clock, so
+// both have the same result on every node. A Ring is immutable: each step returns a new one.
 //
-// A key may sign from its ready time on: all nodes answer with its record, and no cache can still
-// have what the name answered before. The ring refuses anything earlier. It does not ask the nodes
-// itself: whoever takes StepConfirm has done that. Nor does it check the customer's DNS: Ring.Seen
-// says what is there.
+// A key may sign from its ready time on, when all nodes serve its record and all cached older
+// answers for its selector have expired. A Ring rejects an earlier activation. It does not query
+// the nodes: the caller must do that before it applies [StepConfirm]. Nor does it check the
+// customer's DNS: the caller stores the result of that check in [Ring.Observed].
 //
-// This package does not know DNS servers, Raft, or who owns a domain. Only pair.go, private.go,
-// seal.go, child.go, signatures.go and generator.go with frame.go use randomness, files or processes. The replicated machine
-// calls none of them. Private keys print as "(private)".
+// The package knows nothing of DNS servers, Raft or tenants. Only [Pair], [KEKStore], [Generator],
+// [SigningService] and [NewUniqueSelector] use randomness, files or processes, and the state
+// machine calls none of them. Printing a Pair shows only its public key.
 //
-// Whoever can read the file of key-encryption keys can open every private key in a log, snapshot
-// or backup. Whoever can write the file can make new private keys unreadable. To read or replace
-// the old ones, they need the old key-encryption key.
+// Private keys are sealed (encrypted) with a key-encryption key, or KEK. An attacker who can read
+// the KEK file can decrypt every private key in a log, snapshot or backup. One who can only write
+// the file can make new private keys unreadable, but needs the old KEK to read or replace existing
+// ones.
 //
 // # Decisions
 //
-//   - A key signs only if the customer's DNS points to it. So a domain with CNAMEs starts without a signing key. The DNS check
-//     that verifies the domain chooses the first key (seen.go).
-//   - Customers with CNAMEs have two or three selectors. Their records cannot change, so keys take turns: one signs, one waits,
-//     one is still published for old mail (slots.go).
-//   - An old key ends when nobody uses it. The nodes count who fetched the key and who queries it in DNS. So it stays for 16 to 22
-//     days after the switch, and longer if a node does not report its counts (usage.go).
-//   - A stolen key is never revoked before the next one signs. So mail always has a valid signature (emergency.go).
+//   - A key signs only if the customer's DNS points to it. A domain in CNAME mode therefore starts
+//     without an active key, and the DNS check that verifies the domain chooses the first one. See
+//     [Observed].
+//   - A domain in CNAME mode has two or three fixed selectors, called slots, because the customer's
+//     records do not change. Keys rotate through them: one signs, one is the standby, and one stays
+//     published for mail in transit. See [FixedSlots].
+//   - A retired key is revoked when it is no longer used. Nodes track fetches of the private key
+//     and DNS queries for the public key. By default the key stays published for 16 to 22 days
+//     after the switch, and longer if a node does not report. See [Usage].
+//   - A compromised key is not revoked before its successor signs, so mail always has a valid
+//     signature. See [Ring.RotateEmergency].
 //
-// # Where things are
+// # Overview
 //
-// The ring:
-//   - ring.go has the keys and their stages. step.go says what is due, and does it, also sooner if
-//     somebody asks. policy.go has the times. usage.go says whether an old key is still in use.
-//   - seen.go says which keys receivers can find, as the customer's DNS shows. slots.go chooses the
-//     slot of a new key, and says how long caches may have what its name answered before.
-//   - emergency.go replaces a stolen key. bring.go takes keys that operators import. leave.go ends
-//     the keys of a domain that leaves. takeover.go restores a backup.
-//   - exposure.go reports which compromised keys still verify, and until when.
-//   - encode.go writes the ring as bytes, and decode.go reads it.
+// Start with [Ring], [Key], [Step] and [Policy]. Apart from scheduled steps, a ring changes through
+// [Ring.RotateEmergency], [Ring.Import], [Ring.BeginDeletion] and [Ring.RestoreOver].
+// [Ring.Exposures] lists the compromised keys that still verify. [Ring.AppendEncoded] and
+// [DecodeRing] convert a ring to and from bytes.
 //
-// Single keys:
-//   - pair.go has private keys and record.go public ones. weak.go refuses bad ones. selector.go
-//     makes their names.
-//   - private.go and public.go read keys of other tools, with text.go and bind.go. If a text is no
-//     key, found.go says what it is.
-//   - seal.go and seal_file.go encrypt private keys, and change the key-encryption key.
+// [Pair] and [PublicKey] represent single keys. [ParsePrivate] and [ParsePublic] read the formats
+// of other tools and reject weak keys. A [KEKStore] seals and opens private keys.
 //
-// Child processes:
-//   - child.go runs a child process, and signatures.go has one sign mail for mail servers without keys.
-//   - generator*.go has one make keys, and frame.go is what the two say to each other. lab.go makes cheap keys for lab builds.
+// [Generator] and [SigningService] move RSA work to child processes, so that it does not delay DNS
+// answers.
 //
-// Read cluster/state next: it keeps a ring for every domain.
+// Read package cluster/state next. It stores a Ring for every domain.
 package keys

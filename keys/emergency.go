@@ -7,21 +7,23 @@ import (
 	"slices"
 )
 
-// OldKeyAction is what becomes of the key that an emergency replaces. Values are kept in
-// the log and in rings: never renumber.
+// An OldKeyAction selects what happens to the key that an emergency rotation replaces. The values
+// are stored in the log and in rings, so they must never change.
 type OldKeyAction uint8
 
 const (
-	ActionRetire OldKeyAction = 1 // it is published until its retirement ends, as after any rotation
-	ActionRevoke OldKeyAction = 2 // it is answered with an empty p= in the change that activates the next
-	// ActionSwitch: it is retired, and is revoked once every signer has fetched the next
-	// key, at most Policy.EmergencyWait later.
+	// ActionRetire keeps the old key published for the usual retire interval.
+	ActionRetire OldKeyAction = 1
+	// ActionRevoke revokes the old key in the same change that activates the new one.
+	ActionRevoke OldKeyAction = 2
+	// ActionRevokeWhenSwitched retires the old key, and revokes it once every signer has fetched
+	// the new one, or after [Policy.EmergencyTimeout] at the latest.
 	ActionRevokeWhenSwitched OldKeyAction = 3
 )
 
 func (a OldKeyAction) isValid() bool { return a >= ActionRetire && a <= ActionRevokeWhenSwitched }
 
-// String is the action's name in the API.
+// String returns the action's name in the API.
 func (a OldKeyAction) String() string {
 	switch a {
 	case ActionRetire:
@@ -34,54 +36,58 @@ func (a OldKeyAction) String() string {
 	return fmt.Sprintf("action %d", uint8(a))
 }
 
-// PendingSwitch is an emergency that waits for its standby: the next key signs from its
-// ready time on, without publish safety.
+// A PendingSwitch is a requested key switch that is waiting for its standby. Unless Planned is set,
+// the standby is activated at its ready time, without the publish safety margin.
 type PendingSwitch struct {
-	KeyID        uint32 // ID of the active key that is to be replaced
+	KeyID        uint32 // the active key to replace
 	OldKeyAction OldKeyAction
-	// StoreLeaked: the sealed store leaked, so the standby of that time was revoked with the
-	// wish. The same wish again revokes nothing more.
+	// StoreCompromised is set if all private keys leaked. The standby was then revoked when the
+	// switch was requested, and repeating the request revokes no further key.
 	StoreCompromised bool
-	// Planned: a rotation, no emergency, so the next key is in DNS for the time of publish safety before it signs.
+	// Planned is set for a routine rotation, in which the standby also waits for
+	// [Policy.PublishSafety].
 	Planned bool
-	// Drill: an emergency for practice, so no older key is revoked to make room.
+	// Drill is set for a practice emergency, which never revokes an older key to free a slot.
 	Drill bool
-	// ClearBy is until when the next key may have to wait for what the customer's DNS had at its slot:
-	// seconds since 1970. If caches keep that for longer, the next key takes the stolen one's slot. 0:
-	// there is no hurry.
+	// CacheDeadline is the latest time, in Unix seconds, until which the new key may wait for the
+	// customer's previous record at its slot to expire from caches. If that takes longer, the new
+	// key takes over the compromised key's slot. Zero means no deadline.
 	CacheDeadline int64
 }
 
-// Serious says whether a key is believed to have leaked: then a lesser request must
-// not replace the wish.
+// IsEmergency reports whether the switch replaces a key that is believed to be compromised. A
+// planned rotation or a drill must not overwrite such a switch.
 func (s PendingSwitch) IsEmergency() bool { return s.KeyID != 0 && !s.Planned && !s.Drill }
 
-// Emergency replaces an active key as soon as receivers can see the next one. If the standby is
-// ready, it signs at once; otherwise StepActivate activates it at its ready time. Only two cases
-// are refused: a domain that leaves, and a key that never signed.
+// RotateEmergency replaces the active key as soon as verifiers can see its successor. A standby
+// that is ready signs at once; otherwise [StepActivate] becomes due at its ready time. Apart from
+// invalid arguments, it fails only if the domain is scheduled for deletion or the key has never
+// signed.
 //
-// from is the ID of the key that the caller saw active, or 0 for the one that is active now. If
-// that key no longer signs, nothing is activated, and old only applies to that key. The old key is
-// never revoked before another one signs.
+// The argument from is the ID of the key that the caller saw as active, or 0 for the current one.
+// If that key no longer signs, action applies to it and no key is activated. The old key is never
+// revoked before another one signs.
 //
-// In slots mode, the next standby needs a free slot. If there is none, the key that has retired
-// longest is revoked.
+// With fixed slots, the next standby needs a free slot. If there is none, the key that was retired
+// first is revoked.
 func (r Ring) RotateEmergency(a Algorithm, from uint32, action OldKeyAction, at int64, p Policy) (Ring, error) {
 	return r.startEmergency(a, from, PendingSwitch{OldKeyAction: action}, at, p)
 }
 
-// RevokeCompromised is an Emergency after a theft of all private keys. The standby was stolen, too,
-// so it is revoked at once, and the active key is replaced by a new one. old applies at once to keys
-// that retire. No rollback can bring them back. A second call for the same active key revokes
-// nothing, because the present standby was made after the theft, unless that standby has been
-// marked as compromised since.
+// RotateAfterStoreCompromise is like [Ring.RotateEmergency], but assumes that all private keys have
+// leaked. It revokes the standby at once, so that a new key replaces the active one. It applies
+// action to all retired keys and prevents a rollback to them.
+//
+// A second call for the same active key revokes nothing, because the current standby was generated
+// after the leak, unless that standby has since been marked as compromised.
 func (r Ring) RotateAfterStoreCompromise(a Algorithm, from uint32, action OldKeyAction, at int64, p Policy) (Ring, error) {
 	return r.startEmergency(a, from, PendingSwitch{OldKeyAction: action, StoreCompromised: true}, at, p)
 }
 
-// RevokeCompromisedLeaving is an emergency rotation in a removed domain. It applies old to all
-// retired keys. If the domain is restored, revoked keys stay revoked, and a key that signs again is
-// replaced as soon as possible. If the domain is not removed, nothing changes.
+// RevokeCompromisedWhileDeleting handles a leak of all private keys in a domain that is scheduled
+// for deletion. It applies action to all retired keys. If the domain is restored, revoked keys stay
+// revoked, and a key that signs again is replaced as soon as possible. For any other domain it
+// returns r unchanged.
 func (r Ring) RevokeCompromisedWhileDeleting(a Algorithm, action OldKeyAction, at int64, p Policy) Ring {
 	if r.DeletingSince == 0 {
 		return r
@@ -93,8 +99,9 @@ func (r Ring) RevokeCompromisedWhileDeleting(a Algorithm, action OldKeyAction, a
 	return r.revokeLeakedKeys(a, action, at, p)
 }
 
-// Drill is an Emergency for practice. It revokes no key, not even to free a slot, because real mail
-// was signed with it. If a real emergency is waiting, the drill changes nothing.
+// RotateDrill is like [Ring.RotateEmergency], but for practice. It revokes no key, not even to free
+// a slot, because the keys have signed real mail. It returns r unchanged if a real emergency
+// rotation is pending.
 func (r Ring) RotateDrill(a Algorithm, from uint32, at int64, p Policy) (Ring, error) {
 	if r.PendingSwitch[a].IsEmergency() {
 		return r, nil
@@ -138,18 +145,19 @@ func (r Ring) applyEmergency(a Algorithm, from uint32, pending PendingSwitch, at
 	standby, ok := r.StandbyKey(a)
 	switch {
 	case r.keyToReplaceInPlace(a) >= 0:
-		return r, nil // the step that makes the next key is due now
+		return r, nil // StepPublish is due now and replaces the key in its slot
 	case !ok && pending.Drill:
 		return r, nil
 	case !ok:
 		return r.revokeToFreeSlot(a, r.autoRollbackTarget(a), at), nil
 	case r.checkReady(&standby, at) != nil:
-		return r, nil // the step is planned for its ready time
+		return r, nil // StepActivate is due at the standby's ready time
 	}
 	return r.activateKey(r.keyIndex(standby.ID), at, p)
 }
 
-// clearBy is PendingSwitch.ClearBy of an emergency. Asking for the same again gives no more time.
+// cacheDeadline returns the [PendingSwitch.CacheDeadline] for an emergency rotation. Repeating the
+// request does not extend the deadline.
 func (r Ring) cacheDeadline(a Algorithm, pending PendingSwitch, at int64) int64 {
 	switch existing := r.PendingSwitch[a]; {
 	case r.Mode != FixedSlots || !pending.IsEmergency() || pending.OldKeyAction == ActionRetire:
@@ -157,11 +165,12 @@ func (r Ring) cacheDeadline(a Algorithm, pending PendingSwitch, at int64) int64 
 	case existing.CacheDeadline != 0:
 		return existing.CacheDeadline
 	}
-	return at + TTLLong + TTLOverrunMargin // what a slot that was in use needs anyway
+	return at + TTLLong + TTLOverrunMargin // a reused slot has to wait this long anyway
 }
 
-// withoutCompromised ends all stolen keys but the active one. If none has signed yet, nobody knows their names,
-// so the next keys can get these at once.
+// revokeLeakedKeys marks all private keys of algorithm a as compromised, revokes the standbys, and
+// applies action to the retired keys. If no key has signed yet, no mail names the slots, so the
+// standbys are dropped and new keys can take their slots at once.
 func (r Ring) revokeLeakedKeys(a Algorithm, action OldKeyAction, at int64, p Policy) Ring {
 	r = r.markCompromisedFunc(func(k *Key) bool { return k.Algorithm == a && !k.PublicOnly })
 	if r.Mode == FixedSlots && !r.hasEverSigned(a) {
@@ -188,7 +197,7 @@ func (r Ring) revokeLeakedKeys(a Algorithm, action OldKeyAction, at int64, p Pol
 	return r.clearRollbackTarget(a)
 }
 
-// noWayBack closes the rollback window of an algorithm.
+// clearRollbackTarget returns the ring with rollback disabled for algorithm a.
 func (r Ring) clearRollbackTarget(a Algorithm) Ring {
 	if _, ok := r.RollbackTarget[a]; !ok {
 		return r
@@ -198,23 +207,24 @@ func (r Ring) clearRollbackTarget(a Algorithm) Ring {
 	return next
 }
 
-// wishing returns the ring with a note that its next key shall sign as soon as it can.
+// withPendingSwitch returns the ring with a key switch requested for algorithm a.
 func (r Ring) withPendingSwitch(a Algorithm, pending PendingSwitch) Ring {
 	next := r.clone()
 	if len(next.PendingSwitch) == 0 {
 		next.PendingSwitch = make(map[Algorithm]PendingSwitch, 1)
-		next.BulkRotation = 0 // the ring's part in that rotation is over: it switched
+		next.BulkRotation = 0 // the ring has already switched keys for that bulk rotation
 	}
 	next.PendingSwitch[a] = pending
 	return next
 }
 
-// Renew rotates a key before its period is over. It only notes the wish: StepActivate is due as soon as the
-// standby may sign, perhaps at once. So the caller of Take can first check whether receivers still find the
-// standby. The old key is retired. If a switch is already waiting, nothing changes.
+// RequestRotation requests a routine rotation before the active key's period has ended. It only
+// records a [PendingSwitch], which makes [StepActivate] due as soon as the standby may sign. The
+// caller of [Ring.ApplyStep] can thus check first that verifiers still resolve the standby. The old
+// key is retired as usual. If a switch is already pending, the ring is unchanged.
 //
-// Renew is refused if the domain is leaving, if no key signs, or if the private key is kept elsewhere,
-// because its signer would not learn of the change.
+// RequestRotation fails if the domain is scheduled for deletion, if there is no active key, or if
+// the active key is public-only, because its signer would not learn of the switch.
 func (r Ring) RequestRotation(a Algorithm) (Ring, error) {
 	active, hasActive := r.ActiveKey(a)
 	switch {
@@ -230,8 +240,9 @@ func (r Ring) RequestRotation(a Algorithm) (Ring, error) {
 	return r.withPendingSwitch(a, PendingSwitch{KeyID: active.ID, OldKeyAction: ActionRetire, Planned: true}), nil
 }
 
-// Part notes that the ring takes part in the rotation of many domains with this number. before is the
-// ring before the rotation: keys that sign now and did not then were brought by it.
+// JoinBulkRotation returns the ring marked as part of the bulk rotation with the given number. The
+// argument before is the ring prior to the rotation. Keys that have become active since then are
+// attributed to the rotation.
 func (r Ring) JoinBulkRotation(number uint32, before Ring) Ring {
 	r.BulkRotation, r.Keys = number, slices.Clone(r.Keys)
 	for i := range r.Keys {
@@ -243,8 +254,8 @@ func (r Ring) JoinBulkRotation(number uint32, before Ring) Ring {
 	return r.finishBulkRotationIfDone()
 }
 
-// Withdraw forgets the wish for the next key of an algorithm: the active one
-// signs on until its period is over.
+// CancelPendingSwitch returns the ring without the pending switch for algorithm a. The active key
+// keeps signing until its period ends.
 func (r Ring) CancelPendingSwitch(a Algorithm) Ring {
 	if _, ok := r.PendingSwitch[a]; !ok {
 		return r
@@ -254,7 +265,8 @@ func (r Ring) CancelPendingSwitch(a Algorithm) Ring {
 	return next
 }
 
-// replaced is an emergency for a key that is no longer active: it is only retired or revoked.
+// applyEmergencyToInactiveKey handles an emergency for a key that no longer signs. It applies the
+// old key action to that key and activates no other.
 func (r Ring) applyEmergencyToInactiveKey(a Algorithm, from uint32, pending PendingSwitch, at int64, p Policy) (Ring, error) {
 	i := r.keyIndex(from)
 	if i < 0 || r.Keys[i].Algorithm != a {
@@ -276,7 +288,8 @@ func (r Ring) applyEmergencyToInactiveKey(a Algorithm, from uint32, pending Pend
 	return r, nil
 }
 
-// distrusted notes that a retired key was stolen: see MayGoOn. A person can still roll back to it.
+// distrustRetiredKey records that the retired key at index i must not be used again automatically;
+// see [Ring.VendorMayKeepSigning]. An operator can still roll back to it.
 func (r Ring) distrustRetiredKey(i int) Ring {
 	next := r.clone()
 	k := &next.Keys[i]
@@ -286,19 +299,20 @@ func (r Ring) distrustRetiredKey(i int) Ring {
 	return next
 }
 
-// switching notes that a retired key is to be revoked when all mail servers use a newer key, and
-// after Policy.EmergencyWait at the latest.
+// revokeWhenSwitched schedules the retired key at index i for revocation when all signers use a
+// newer key, or after [Policy.EmergencyTimeout] at the latest.
 func (r Ring) revokeWhenSwitched(i int, at int64, p Policy) Ring {
 	next := r.clone()
 	next.Keys[i].Compromised = true
 	next.Keys[i].RevokeDeadline = at + seconds(p.EmergencyTimeout)
-	// It is to be revoked, so there is no way back to it.
+	// A key that is about to be revoked cannot be a rollback target.
 	delete(next.RollbackTarget, next.Keys[i].Algorithm)
 	return next
 }
 
-// Outlook is the earliest time at which the next key of an algorithm can sign, if it is made and
-// confirmed without delay. 0: as things are, never; the customer may have to add a record first.
+// EarliestSwitchAt returns the earliest time at which the next key of algorithm a can sign,
+// assuming that it is published and confirmed without delay. It returns 0 if no switch is currently
+// possible, for example because the customer must add a record first.
 func (r Ring) EarliestSwitchAt(a Algorithm, at int64, p Policy) int64 {
 	if r.keyToReplaceInPlace(a) >= 0 {
 		return at
@@ -328,8 +342,9 @@ func (r Ring) EarliestSwitchAt(a Algorithm, at int64, p Policy) int64 {
 	return max(due, r.observedRecord(a, slot).CacheClearAt)
 }
 
-// letGo is when no mail server can have a slot's old key any more, if the slot's next key is confirmed
-// at the given time.
+// signerCacheClearAt returns the time after which no signer can still have the slot's previous key,
+// assuming that the slot's next key is confirmed at the given time. It returns 0 if there is no
+// such key to wait for.
 func (r Ring) signerCacheClearAt(slot string, at int64, p Policy) int64 {
 	last, ok := r.LastDeliveries[slot]
 	if !ok {
@@ -341,7 +356,8 @@ func (r Ring) signerCacheClearAt(slot string, at int64, p Policy) int64 {
 	return at + p.remainingCacheTTL(at)
 }
 
-// afterRevoked is Outlook if no slot is free. It waits for the first revoked key that leaves its slot.
+// earliestSwitchInRevokedSlot implements [Ring.EarliestSwitchAt] when no slot is free, so that the
+// next key must wait for the removal of a revoked one.
 func (r Ring) earliestSwitchInRevokedSlot(a Algorithm, at int64, p Policy) (earliest int64) {
 	for i := range r.Keys {
 		k := &r.Keys[i]
@@ -356,10 +372,10 @@ func (r Ring) earliestSwitchInRevokedSlot(a Algorithm, at int64, p Policy) (earl
 	return earliest
 }
 
-// ExposedUntil is when the last cache forgets a key's record, and so when a thief
-// of its private key can no longer sign: the time of its revocation, done or
-// planned, and the record's TTL. 0 where that is not known yet, as long as the customer's DNS has the
-// key as a TXT record.
+// ExposedUntil returns the time at which a key's record expires from the last cache, after which an
+// attacker can no longer use the private key. That is the actual or scheduled revocation time plus
+// the record's TTL. It returns 0 if the time is not known yet, for example while the customer's DNS
+// has a copy of the key in a TXT record.
 func (r Ring) ExposedUntil(id uint32, p Policy) int64 {
 	k, ok := r.KeyByID(id)
 	if !ok || r.isTXTKey(&k) {

@@ -6,7 +6,6 @@ import (
 	"testing"
 )
 
-// TestEmergencyIsRefusedForWhatIsNoKeyOfTheDomain and changes nothing then.
 func TestRotateEmergencyRejectsInvalidArguments(t *testing.T) {
 	r, err := NewRing(UniqueSelectors, 0, testTime, []Material{testMaterial(1, RSA2048, "s1"), testMaterial(2, Ed25519, "s2")}, nil)
 	if err != nil {
@@ -29,8 +28,8 @@ func TestRotateEmergencyRejectsInvalidArguments(t *testing.T) {
 	}
 }
 
-// An emergency that is asked for again does not begin its ten minutes anew, and a
-// plain rotation does not take away its urgency.
+// Repeating an emergency rotation does not extend its deadline, and a routine rotation does not
+// override it.
 func TestRepeatedSwitchRequestsChangeNothing(t *testing.T) {
 	late := int64(testTime + 10_000)
 	r, err := ringWithConfirmedStandby(t, UniqueSelectors).RotateEmergency(RSA2048, 1, ActionRevokeWhenSwitched, late, DefaultPolicy())
@@ -52,7 +51,7 @@ func TestRepeatedSwitchRequestsChangeNothing(t *testing.T) {
 	if err != nil || !maps.Equal(renewed.PendingSwitch, waiting.PendingSwitch) {
 		t.Errorf("%+v became %+v, %v", waiting.PendingSwitch, renewed.PendingSwitch, err)
 	}
-	// Nothing signs yet: the old key stays until something does.
+	// Without an active key, the old key is not revoked.
 	noActive, err := r.ForceRevoke(2, late)
 	if err != nil {
 		t.Fatal(err)
@@ -75,8 +74,7 @@ func TestRequestRotationRejectsPublicOnlyKey(t *testing.T) {
 	}
 }
 
-// The key that an emergency replaces retires where that was asked for, also where
-// another key that signs elsewhere has the third slot.
+// ActionRetire only retires the replaced key, even if a public-only key occupies the third slot.
 func TestActionRetireDoesNotRevokeReplacedKey(t *testing.T) {
 	late := int64(testTime + 10_000)
 	r, err := ringWithConfirmedStandby(t, FixedSlots).Import(&Material{Algorithm: RSA2048, Payload: "v=DKIM1; k=rsa; p=elsewhere", PublicOnly: true, Imported: true}, late)
@@ -91,7 +89,7 @@ func TestActionRetireDoesNotRevokeReplacedKey(t *testing.T) {
 	}
 }
 
-// What is said of the next key's time comes true where nothing is in the way.
+// The predicted switch time holds if every step is applied when it is due.
 func TestEarliestSwitchAtPredictsReadyTime(t *testing.T) {
 	for _, tt := range []struct {
 		mode       SelectorMode
@@ -125,7 +123,7 @@ func TestEarliestSwitchAtPredictsReadyTime(t *testing.T) {
 			t.Errorf("%s: said %d, ready %d seconds on", mode, predicted-testTime, r.ReadyAt(k)-testTime)
 		}
 	}
-	// Where every slot holds a key, the first to be free is the one that was revoked.
+	// If every slot holds a key, the revoked key's slot becomes free first.
 	full := mustApplySteps(t, ringWithConfirmedStandby(t, FixedSlots), testTime+10_000, Step{Kind: StepActivate, KeyID: 2})
 	full, err := full.Import(&Material{Algorithm: RSA2048, Payload: "v=DKIM1; k=rsa; p=elsewhere", PublicOnly: true, Imported: true}, testTime+10_000)
 	if err != nil {
@@ -141,7 +139,8 @@ func TestEarliestSwitchAtPredictsReadyTime(t *testing.T) {
 	}
 }
 
-// A key that comes back by hand is of no rotation, though one waits for its standby.
+// A key reactivated by a manual rollback is not attributed to a bulk rotation that is waiting for
+// its standby.
 func TestRollbackIsNotAttributedToBulkRotation(t *testing.T) {
 	const at = testTime + 10_000
 	before := mustApplySteps(t, ringWithConfirmedStandby(t, UniqueSelectors), at, Step{Kind: StepActivate, KeyID: 2})

@@ -6,21 +6,21 @@ import (
 	"slices"
 )
 
-// ringVersion is the first byte of an encoded ring. A new form gets a new number,
-// and DecodeRing goes on reading the old ones, because snapshots have them.
+// The first byte of an encoded ring is its version. A new format needs a new version, and
+// [DecodeRing] must keep reading the old ones, because snapshots contain them.
 //
-// pendingVersion also has Rotation, DroppedUntil, LastGivenOut and PendingSwitch. It is written if a
-// ring has one of them.
+// Version 2 adds BulkRotation, DroppedCachedUntil, LastDeliveries and PendingSwitch. It is written
+// only if one of them is set.
 const (
 	ringVersion1 = 1
 	ringVersion2 = 2
 )
 
-// maxNames bounds SlotFreeAt and RemovedAt: three slots of two algorithms, or the selectors removed
-// in reservedFor months. A ring publishes nothing that could pass it.
+// maxReservedSelectors limits the entries in [Ring.SlotFreeAt] and [Ring.RemovedAt]. A ring rejects
+// a new key whose removal could exceed the limit.
 const maxReservedSelectors = 1024
 
-// Flags of an encoded key: which optional parts follow.
+// The flags of an encoded key hold its boolean fields and indicate which optional fields follow.
 const (
 	flagConfirmedAt = 1 << iota
 	flagPublishInterval
@@ -37,14 +37,13 @@ const (
 	flagCompromised
 )
 
-// Append encodes the ring without the payloads of its keys, which DNS holds
-// already. Equal rings encode to equal bytes.
+// AppendEncoded appends the binary encoding of the ring to dst. It omits the keys' payloads, which
+// are stored with the DNS answers. Equal rings have equal encodings.
 //
-// Version 1: version, mode, NextID, jitter, LeftAt, the keys, SlotFreeAt or RemovedAt by name,
-// RolledFrom by algorithm. Version 2 adds Rotation, DroppedUntil, LastGivenOut by slot and
-// PendingSwitch by algorithm.
-// Numbers are varints in their shortest form. A key's times are relative to its creation, and that is relative to
-// the previous key's.
+// Version 1 consists of the version, Mode, NextID, Jitter, DeletingSince, Keys, either SlotFreeAt
+// or RemovedAt, and RollbackTarget. Version 2 adds BulkRotation, DroppedCachedUntil, LastDeliveries
+// and PendingSwitch. Maps are sorted by key, and numbers are minimal varints. A key's times are
+// relative to its CreatedAt, which is relative to that of the previous key.
 func (r Ring) AppendEncoded(dst []byte) []byte {
 	version := byte(ringVersion1)
 	if len(r.PendingSwitch) > 0 || r.BulkRotation != 0 || r.DroppedCachedUntil != 0 || len(r.LastDeliveries) > 0 {
@@ -85,7 +84,7 @@ func (r Ring) AppendEncoded(dst []byte) []byte {
 	return dst
 }
 
-// Flags of an encoded wish.
+// These are the flags of an encoded [PendingSwitch].
 const (
 	flagStoreLeaked = 1 << iota
 	flagPlanned
@@ -105,7 +104,8 @@ func (s PendingSwitch) flags() (flags byte) {
 	return flags
 }
 
-// appendTimes writes what a map says of names, each as the number that number gives.
+// appendTimeMap appends a map from selectors to times, sorted by selector. The function toInt
+// converts each value to a number.
 func appendTimeMap[V any](dst []byte, times map[string]V, toInt func(V) int64) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(times)))
 	for _, name := range slices.Sorted(maps.Keys(times)) {
@@ -116,7 +116,7 @@ func appendTimeMap[V any](dst []byte, times map[string]V, toInt func(V) int64) [
 
 func identityTime(at int64) int64 { return at }
 
-// number is the time, negative unless it is confirmed.
+// encode returns d.At, negated if d is not confirmed.
 func (d LastDelivery) encode() int64 {
 	if d.Confirmed {
 		return d.At
@@ -173,7 +173,7 @@ type optionalKeyField struct {
 	base  int64
 }
 
-// parts are the optional numbers of a key, in the order in which they are encoded.
+// optionalFields returns the key's optional numeric fields in encoding order.
 func (k *Key) optionalFields() [9]optionalKeyField {
 	return [9]optionalKeyField{
 		{flagConfirmedAt, &k.ConfirmedAt, k.CreatedAt},

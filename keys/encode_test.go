@@ -52,7 +52,8 @@ func TestEqualRingsEncodeToEqualBytes(t *testing.T) {
 	}
 }
 
-// What no sequence of steps makes is not read: snapshots have rings.
+// Snapshots contain encoded rings, so DecodeRing must reject any ring that no sequence of steps
+// produces.
 func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 	p := DefaultPolicy()
 	valid := mustApplySteps(t, ringWithConfirmedStandby(t, UniqueSelectors), testTime+10_000, Step{Kind: StepActivate, KeyID: 2})
@@ -91,7 +92,7 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 	}
 	active.RemovedAt = map[string]int64{"zzza": 1, "zzzb": 1}
 	encoded := string(active.AppendEncoded(nil))
-	const flagsOffset, createdAtEnd = 6, 6 + 4 + 5 // of the only key; see Append
+	const flagsOffset, createdAtEnd = 6, 6 + 4 + 5 // offsets for the only key; see AppendEncoded
 	if encoded[flagsOffset] != flagActivatedAt {
 		t.Fatalf("%x has no key's flags at %d", encoded, flagsOffset)
 	}
@@ -104,7 +105,7 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 			t.Errorf("%s: %v, want …%s…", name, err, tt.wantErr)
 		}
 	}
-	// The last IDs and names that a ring has room for.
+	// Publishing fails at the limits for key IDs and reserved selectors.
 	last := valid.clone()
 	last.NextID = 1<<32 - 1
 	m := testMaterial(1<<32-1, RSA2048, "s9")
@@ -125,7 +126,8 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 	}
 }
 
-// TestRingWithAnEmergencyIsReadOnlyInItsOneForm: version 2 where one waits, 1 otherwise.
+// A ring is encoded as version 2 if a switch is pending, and as version 1 otherwise. No other
+// encoding of it is accepted.
 func TestVersion2EncodingIsCanonical(t *testing.T) {
 	r, err := NewRing(UniqueSelectors, 0, testTime, []Material{testMaterial(1, RSA2048, "s1"), testMaterial(2, Ed25519, "s2")}, nil)
 	if err != nil {
@@ -145,7 +147,7 @@ func TestVersion2EncodingIsCanonical(t *testing.T) {
 	if err != nil || decoded.PendingSwitch[RSA2048] != (PendingSwitch{KeyID: 1, OldKeyAction: ActionRevoke}) || decoded.PendingSwitch[Ed25519] != (PendingSwitch{KeyID: 2, OldKeyAction: ActionRevoke}) {
 		t.Fatalf("%+v, %v", decoded.PendingSwitch, err)
 	}
-	body := v2[1 : len(v2)-13] // without slots and the list of two
+	body := v2[1 : len(v2)-13] // without LastDeliveries and the two pending switches
 	for name, tt := range map[string]struct{ encoded, wantErr string }{
 		"none":               {"\x02" + body + "\x00\x00\x00", "version 1"},
 		"three":              {"\x02" + body + "\x00\x00\x03", "3 items"},

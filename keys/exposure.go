@@ -9,7 +9,7 @@ const (
 	ExposureSigning   ExposureKind = iota + 1 // the key is active
 	ExposurePublished                         // the key is a standby or retired, so DNS serves it
 	ExposureCached                            // DNS no longer serves the key, but caches may hold it
-	ExposureTXTKey                            // the customer's DNS has the key in a TXT record
+	ExposureTXTKey                            // the customer's DNS has a copy of the key in a TXT record
 )
 
 // String returns the name of the kind in the API.
@@ -19,15 +19,17 @@ func (k ExposureKind) String() string {
 
 // An Exposure describes a compromised key whose signatures may still verify.
 type Exposure struct {
-	// Key is the zero Key for keys that have left the ring.
+	// Key is the zero Key for keys that have been removed from the ring.
 	Key  Key
 	Kind ExposureKind
-	// Until is when the last cache drops the key at the latest, in seconds since 1970. It is 0 if
-	// the end depends on a person, on a step that has no time yet, or on a step that is overdue.
+	// Until is the latest time at which the key expires from caches, in Unix seconds. It is 0 if
+	// that depends on manual action, on a step that is not scheduled yet, or on a step that is
+	// overdue.
 	Until int64
 }
 
-// stepMargin is how many seconds [Exposure.Until] allows the leader for a step that is due.
+// stepDelayMargin is the time, in seconds, that [Exposure.Until] allows the leader to apply a step
+// that is due.
 const stepDelayMargin = 60
 
 // Exposures returns the compromised keys whose signatures may verify at the given time.
@@ -64,7 +66,8 @@ func (r Ring) exposureOf(k *Key, at int64, p Policy) Exposure {
 	return e
 }
 
-// revokedBy returns the latest time of k's revocation, or 0 if that is not known at the given time.
+// latestRevocationAt returns the latest time of k's revocation, or 0 if that is not known at the
+// given time.
 func (r Ring) latestRevocationAt(k *Key, at int64, p Policy) int64 {
 	switch k.Stage {
 	case Revoked:
@@ -72,7 +75,8 @@ func (r Ring) latestRevocationAt(k *Key, at int64, p Policy) int64 {
 	case Retired:
 		due := k.RevokeDeadline
 		if due == 0 {
-			// Queries postpone the revocation up to RetireMax, and an attacker's mail causes queries.
+			// Queries postpone the revocation up to MaxRetireInterval, and an attacker's mail
+			// causes queries.
 			due = max(r.revocationDueAt(k, p), lastSignatureAt(k, p)+seconds(p.MaxRetireInterval))
 		}
 		if at <= due+stepDelayMargin {
@@ -91,7 +95,7 @@ func (r Ring) latestRevocationAt(k *Key, at int64, p Policy) int64 {
 	return 0
 }
 
-// cachedUntil returns when the last cache drops k if authd stops serving it at the given time.
+// cachedUntil returns when k expires from the last cache if authd stops serving it at withdrawnAt.
 func (r *Ring) cachedUntil(k *Key, withdrawnAt int64) int64 {
 	if r.Mode == FixedSlots {
 		// The customer may have deleted a pasted copy, which has a TTL of its own.
@@ -100,7 +104,8 @@ func (r *Ring) cachedUntil(k *Key, withdrawnAt int64) int64 {
 	return withdrawnAt + TTLLong
 }
 
-// dropping returns the value of DroppedUntil after k leaves the ring at the given time.
+// cachedUntilAfterDrop returns the value of [Ring.DroppedCachedUntil] after k is removed from the
+// ring at the given time.
 func (r *Ring) cachedUntilAfterDrop(k *Key, at int64) int64 {
 	until := r.DroppedCachedUntil
 	switch {
@@ -116,9 +121,9 @@ func (r *Ring) cachedUntilAfterDrop(k *Key, at int64) int64 {
 }
 
 // MarkCompromised returns the ring with the keys marked that an emergency declared compromised at
-// the given time, which may be in the past: the keys that signed then or, if the sealed store
-// leaked, all private keys that existed. In a domain that had left, the last keys to sign count as
-// signing. MarkCompromised changes no stage and schedules no step.
+// the given time, which may be in the past. These are the keys that signed at that time and, if
+// storeLeaked is set, all private keys that existed. In a domain that is scheduled for deletion,
+// the last active keys count as signing. MarkCompromised changes no stage and schedules no step.
 func (r Ring) MarkCompromised(at int64, storeLeaked bool) Ring {
 	return r.markCompromisedFunc(func(k *Key) bool {
 		if storeLeaked && !k.PublicOnly && k.CreatedAt <= at {
@@ -136,7 +141,7 @@ func (r Ring) MarkKeyCompromised(id uint32) Ring {
 	return r.markCompromisedFunc(func(k *Key) bool { return k.ID == id })
 }
 
-// marked returns the ring with all keys that match marked as compromised.
+// markCompromisedFunc returns the ring with all keys that satisfy match marked as compromised.
 func (r Ring) markCompromisedFunc(match func(*Key) bool) Ring {
 	r.Keys = slices.Clone(r.Keys)
 	for i := range r.Keys {
@@ -147,8 +152,8 @@ func (r Ring) markCompromisedFunc(match func(*Key) bool) Ring {
 	return r
 }
 
-// keepCompromised copies to r, the ring of a backup, what the present ring knows about compromised
-// keys. It modifies r's keys in place.
+// copyCompromisedFrom copies the information about compromised keys from the current ring to r,
+// which comes from a backup. It modifies r's keys in place.
 func (r *Ring) copyCompromisedFrom(current Ring, at int64) {
 	r.DroppedCachedUntil = max(r.DroppedCachedUntil, current.DroppedCachedUntil)
 	for i := range current.Keys {

@@ -6,15 +6,15 @@ import (
 	"strings"
 )
 
-// kind is what a text turned out to be.
+// A keyFormat is the detected format of input that was supplied as a key.
 type keyFormat int
 
 const (
 	formatUnknown keyFormat = iota
-	formatPKCS1             // an RSA private key (RFC 8017 appendix A.1.2)
+	formatPKCS1             // an RSA private key (RFC 8017, appendix A.1.2)
 	formatPKCS8             // a private key (RFC 5958)
 	formatPublicPKCS1
-	formatSPKI // a public key (RFC 5280 section 4.1)
+	formatSPKI // a public key (RFC 5280, section 4.1)
 	formatEncrypted
 	formatCertificate
 	formatCSR
@@ -25,8 +25,8 @@ const (
 	formatPKCS12
 )
 
-// labels are the PEM labels that say all that has to be known. Of the others the
-// content counts: some tools mix up PKCS #1 and PKCS #8.
+// formatByPEMLabel lists the PEM labels that identify a format on their own. For other labels the
+// content decides, because some tools confuse PKCS #1 and PKCS #8.
 var formatByPEMLabel = map[string]keyFormat{
 	"ENCRYPTED PRIVATE KEY": formatEncrypted,
 	"CERTIFICATE":           formatCertificate, "X509 CERTIFICATE": formatCertificate, "TRUSTED CERTIFICATE": formatCertificate,
@@ -36,7 +36,8 @@ var formatByPEMLabel = map[string]keyFormat{
 	"PGP PUBLIC KEY BLOCK": formatPGP, "PGP PRIVATE KEY BLOCK": formatPGP, "PGP MESSAGE": formatPGP,
 }
 
-// instead says what a text is and what to do, where it is not what was asked for.
+// mismatchMessage returns the error text for input of format f where another format was expected.
+// The text names the format and the remedy.
 func (f keyFormat) mismatchMessage() string {
 	switch f {
 	case formatPKCS1, formatPKCS8:
@@ -63,7 +64,7 @@ func (f keyFormat) mismatchMessage() string {
 	return ""
 }
 
-// kindOfDER looks at the first elements of an encoded structure.
+// detectDERFormat identifies a DER structure by the tags of its first elements.
 func detectDERFormat(der []byte) keyFormat {
 	const integer, bitString, octetString, sequence = asn1.TagInteger, asn1.TagBitString, asn1.TagOctetString, asn1.TagSequence
 	var outer asn1.RawValue
@@ -113,8 +114,9 @@ func detectDERFormat(der []byte) keyFormat {
 	return formatUnknown
 }
 
-// certificateOrRequest tells the two apart by the version: a certificate tags it
-// (RFC 5280 section 4.1), a request does not (RFC 2986 section 4.1).
+// detectCertificateOrCSR distinguishes the two formats by the version field, which is explicitly
+// tagged in a certificate (RFC 5280, section 4.1) but not in a certificate signing request (RFC
+// 2986, section 4.1).
 func detectCertificateOrCSR(tbs []byte) keyFormat {
 	var version asn1.RawValue
 	if _, err := asn1.Unmarshal(tbs, &version); err == nil && version.Class == asn1.ClassUniversal && len(version.Bytes) == 1 {
@@ -123,13 +125,14 @@ func detectCertificateOrCSR(tbs []byte) keyFormat {
 	return formatCertificate
 }
 
-// algorithmNames are those of private keys that DKIM does not have.
+// unsupportedAlgorithmNames describes, by OID, key algorithms that DKIM does not support.
 var unsupportedAlgorithmNames = map[string]string{
 	"1.2.840.10045.2.1": "an EC key", "1.2.840.10040.4.1": "a DSA key", "1.2.840.113549.1.1.10": "a key for RSASSA-PSS alone",
 	"1.3.101.110": "an X25519 key", "1.3.101.111": "an X448 key", "1.3.101.113": "an Ed448 key",
 }
 
-// notOfDKIM is why a key of another algorithm is refused.
+// unsupportedAlgorithm returns the error for a key whose algorithm, given as an OID, DKIM does not
+// support.
 func unsupportedAlgorithm(algorithm string) error {
 	name, ok := unsupportedAlgorithmNames[algorithm]
 	if !ok {
@@ -138,7 +141,7 @@ func unsupportedAlgorithm(algorithm string) error {
 	return errors.New("it is " + name + ", which DKIM does not have: make an RSA or Ed25519 key")
 }
 
-// strangers are the beginnings of texts that other programs write.
+// foreignFormatPrefixes lists the prefixes that identify key formats of other protocols.
 var foreignFormatPrefixes = []struct {
 	prefix string
 	format keyFormat
@@ -146,7 +149,7 @@ var foreignFormatPrefixes = []struct {
 	{"ssh-", formatSSH}, {"ecdsa-sha2-", formatSSH}, {"PuTTY-User-Key-File", formatSSH}, {"---- BEGIN SSH2", formatSSH}, {"openssh-key-v1", formatSSH},
 }
 
-// kindOfText knows texts that are no key of ours by how they begin.
+// detectTextFormat identifies an unsupported key format by its prefix, or returns formatUnknown.
 func detectTextFormat(text string) keyFormat {
 	for _, s := range foreignFormatPrefixes {
 		if strings.HasPrefix(text, s.prefix) {

@@ -7,15 +7,16 @@ import (
 	"io"
 )
 
-// What goes through the key generator's pipe, for each pair: the length of the rest in two
-// bytes, the algorithm in one, the length of the payload in two, the payload, the compact private key.
+// The key generator sends each pair as one frame. A frame consists of the length of the rest (two
+// bytes), the algorithm (one byte), the length of the payload (two bytes), the payload, and the
+// compact private key.
 const (
 	frameHeaderSize = 2
 	pairHeaderSize  = 3
 	maxFrameSize    = 4096
 )
 
-// writePair sends a pair in one write.
+// writePair writes p as one frame, in a single call to Write.
 func writePair(w io.Writer, p *Pair) error {
 	compact := p.CompactPrivateKey()
 	defer clear(compact)
@@ -34,12 +35,12 @@ func writePair(w io.Writer, p *Pair) error {
 	return err
 }
 
-// readPair reads what writePair sent and checks that the halves match; the sender has
-// checked that the pair signs. io.EOF is the end between two pairs.
+// readPair reads a frame written by [writePair] and checks that the private and public keys match.
+// The sender has already run [Pair.SelfTest]. It returns [io.EOF] only at a frame boundary.
 func readPair(r io.Reader) (*Pair, error) {
 	var header [frameHeaderSize]byte
 	if _, err := io.ReadFull(r, header[:]); err != nil {
-		return nil, err // io.EOF must stay recognisable
+		return nil, err // callers test for io.EOF
 	}
 	length := int(binary.BigEndian.Uint16(header[:]))
 	if length <= pairHeaderSize || length > maxFrameSize-frameHeaderSize {

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// FuzzDecodeRing: what is read encodes to the same bytes, and nothing panics.
+// FuzzDecodeRing checks that a decoded ring encodes to the same bytes, and that using it does not
+// panic.
 func FuzzDecodeRing(f *testing.F) {
 	payload := func(selector string) string { return "v=DKIM1; k=rsa; p=key" + selector }
 	f.Fuzz(func(t *testing.T, encoded string) {
@@ -19,7 +20,7 @@ func FuzzDecodeRing(f *testing.F) {
 		if len(r.Keys) > 2*MaxKeys || len(r.SlotFreeAt)+len(r.RemovedAt) > maxReservedSelectors {
 			t.Fatalf("%d keys, %d freed names", len(r.Keys), len(r.SlotFreeAt)+len(r.RemovedAt))
 		}
-		// Whatever was read can be used.
+		// Any decoded ring must be usable.
 		policy := DefaultPolicy()
 		r.Records([]Algorithm{RSA2048, Ed25519})
 		for _, planned := range r.PlannedSteps(policy) {
@@ -34,7 +35,7 @@ func FuzzDecodeRing(f *testing.F) {
 	})
 }
 
-// FuzzParsePayload: what is read has a plain form that reads as itself.
+// FuzzParsePayload checks that the canonical payload of a parsed key record parses to the same key.
 func FuzzParsePayload(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		public, err := ParseRecord(text)
@@ -51,7 +52,8 @@ func FuzzParsePayload(f *testing.F) {
 	})
 }
 
-// FuzzParsePrivate: a key that is read signs, and comes back from its compact form.
+// FuzzParsePrivate checks that a parsed private key signs, and can be rebuilt from its compact
+// form.
 func FuzzParsePrivate(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		p, err := ParsePrivate(text)
@@ -71,7 +73,7 @@ func FuzzParsePrivate(f *testing.F) {
 	})
 }
 
-// FuzzReadPair: the parent of a key generator survives whatever comes out of the pipe.
+// FuzzReadPair checks that no output from the key generator's child can crash the parent.
 func FuzzReadPair(f *testing.F) {
 	f.Fuzz(func(t *testing.T, frames []byte) {
 		in := bytes.NewReader(frames)
@@ -87,7 +89,8 @@ func FuzzReadPair(f *testing.F) {
 	})
 }
 
-// FuzzParsePublic: whatever form a public key comes in, its payload reads as it.
+// FuzzParsePublic checks that the payload of a public key parsed from any format parses to the same
+// key.
 func FuzzParsePublic(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		public, err := ParsePublic(text)

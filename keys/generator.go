@@ -17,81 +17,88 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Source gives checked pairs.
+// A PairSource supplies key pairs that have passed [Pair.SelfTest].
 type PairSource interface {
-	// Take gives a pair that nobody else gets, waiting for one until ctx is done.
+	// TakePair returns a pair that no other caller receives. It blocks until one is available or
+	// ctx is done.
 	TakePair(ctx context.Context, a Algorithm) (*Pair, error)
-	// Ready says how many RSA pairs could be taken without waiting.
+	// NumReady returns the number of RSA pairs that can be taken without blocking.
 	NumReady() int
 }
 
-// An UrgentSource is a [Source] that can bypass its low-priority key generation.
+// An UrgentPairSource is a [PairSource] that can bypass its low-priority key generation.
 type UrgentPairSource interface {
 	PairSource
-	// TakeNow is like Take, but generates a pair at the caller's priority if none is ready.
+	// TakePairNow is like TakePair, but generates a pair at the caller's priority if none is ready.
 	TakePairNow(a Algorithm) (*Pair, error)
 }
 
-// Faulty is a Source, or a KEKStore, that can fail as a whole.
+// A FaultReporter is a [PairSource] or [KEKStore] that can report a persistent failure.
 type FaultReporter interface {
-	// Fault is why a Source makes no keys at the moment, or why a KEKStore could not read its file
-	// again. It is nil if all is well, and while a Source has enough keys ready.
+	// Fault returns the reason why a PairSource is not generating keys, or why a KEKStore could not
+	// reload its file. It returns nil if there is no failure. A slow PairSource has not failed
+	// while it has enough pairs ready.
 	Fault() error
 }
 
-// GeneratorConfig is what StartGenerator needs.
+// A GeneratorConfig configures a [Generator].
 type GeneratorConfig struct {
-	// Command starts the child: this binary with the arguments that make it call
-	// RunGenerator. Required.
+	// Command is the command line of the child process, which must call [RunGenerator]. It is
+	// required.
 	Command []string
-	// Stock is how many ready RSA pairs are kept, from 1 to MaxStock.
+	// BufferedPairs is the number of RSA pairs to keep ready, from 1 to [MaxBufferedPairs].
 	BufferedPairs int
-	// Logger takes what the child complains of, and its end. Required.
+	// Logger receives a warning, including the child's standard error, whenever the child exits. It
+	// is required.
 	Logger *slog.Logger
 }
 
-// MaxStock bounds the pool of ready pairs.
+// MaxBufferedPairs is the upper limit for [GeneratorConfig.BufferedPairs].
 const MaxBufferedPairs = 500
 
-// DefaultStock is the Stock where nobody chose one.
+// DefaultBufferedPairs is the value for [GeneratorConfig.BufferedPairs] if the operator configures
+// none.
 const DefaultBufferedPairs = 64
 
 const (
-	// A child that dies is started again after firstPause, and twice as long each
-	// time that it dies without having made a pair.
+	// A child process that exits is restarted after minRestartBackoff. The delay doubles, up to
+	// maxRestartBackoff, each time the child exits without having done any work.
 	minRestartBackoff = 100 * time.Millisecond
 	maxRestartBackoff = 30 * time.Second
 
-	// generatorSilence is longer than any pair takes, on a machine that is busy with
-	// everything else.
+	// generatorStallTimeout is how long a Generator may produce no pair before it reports a fault.
+	// It exceeds the time that one pair takes on a busy host.
 	generatorStallTimeout = 30 * time.Second
 
-	// If other programs have all processors, the child makes no pair for hours. Then this process keeps enoughPairs ready, so that customers
-	// can be added: it makes one after each childPatience, and so takes a twentieth of one processor from DNS answers.
+	// If other programs occupy all CPUs, the child may produce nothing for hours. The parent then
+	// keeps minReadyPairs ready itself, so that domains can still be added. It generates at most
+	// one pair per fallbackInterval, which takes about 5% of one CPU from DNS answers.
 	fallbackInterval = time.Second
 	minReadyPairs    = 8
 )
 
-// Generator is a Source whose pairs a child process makes at nice 19, because
-// goroutines have no priority. The child is started again when it dies. Safe for concurrent use.
+// A Generator is a [PairSource] that generates RSA pairs in a child process at idle priority,
+// because goroutines have no priority. It restarts the child if it exits. A Generator is safe for
+// concurrent use.
 type Generator struct {
 	config GeneratorConfig
 	pairs  chan *Pair
 	cancel context.CancelFunc
-	done   chan struct{} // closed when the child is gone for good
+	done   chan struct{} // closed when the last child has exited
 
-	mu           sync.Mutex    // guards what follows; taken by what keeps the child running and by Take
-	lastErr      error         // why the last child ended; nil since the next has made a pair
-	lastPairAt   time.Time     // of the last pair stocked, or of the start
-	numGenerated uint64        // pairs, by all children and by this process
-	bufferFull   bool          // a pair waits for room: none needs to be made
-	stallTimeout time.Duration // generatorSilence; tests set it shorter
+	mu           sync.Mutex    // guards the fields below
+	lastErr      error         // why the last child exited; nil once its successor has sent a pair
+	lastPairAt   time.Time     // when the last pair was buffered; initially the start time
+	numGenerated uint64        // pairs generated by all children and by this process
+	bufferFull   bool          // a received pair is waiting for space in the buffer
+	stallTimeout time.Duration // generatorStallTimeout, except in tests
 }
 
-// errGeneratorClosed is why a closed key generator gives nothing.
+// errGeneratorClosed is returned when a closed Generator has no pairs left.
 var errGeneratorClosed = errors.New("the key generator is closed")
 
-// StartGenerator starts the child. The first pair takes about 50 ms of one core.
+// StartGenerator returns a Generator and starts its child process in the background. The first pair
+// takes about 50 ms of CPU time.
 func StartGenerator(c GeneratorConfig) (*Generator, error) {
 	if len(c.Command) == 0 {
 		return nil, errors.New("starting key generator: Command is empty")
@@ -117,12 +124,13 @@ func StartGenerator(c GeneratorConfig) (*Generator, error) {
 	return g, nil
 }
 
-// Take implements Source. Ed25519 pairs are made on the spot.
+// TakePair implements [PairSource]. It generates Ed25519 pairs on demand.
 func (g *Generator) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
 	if a != RSA2048 {
 		return generateTestedPair(a)
 	}
-	if p, ok := g.tryTakePair(); ok { // even if ctx is done
+	if p, ok := g.tryTakePair(); ok {
+		// A buffered pair is returned even if ctx is done.
 		return p, nil
 	}
 	select {
@@ -140,7 +148,7 @@ func (g *Generator) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
 	return nil, fmt.Errorf("taking key pair: the key generator has none ready: %w", ctx.Err())
 }
 
-// TakeNow implements [UrgentSource].
+// TakePairNow implements [UrgentPairSource].
 func (g *Generator) TakePairNow(a Algorithm) (*Pair, error) {
 	if a == RSA2048 {
 		if p, ok := g.tryTakePair(); ok {
@@ -152,7 +160,7 @@ func (g *Generator) TakePairNow(a Algorithm) (*Pair, error) {
 
 var _ UrgentPairSource = (*Generator)(nil)
 
-// fresh makes a checked pair in this process.
+// generateTestedPair generates a pair in this process and runs [Pair.SelfTest] on it.
 func generateTestedPair(a Algorithm) (*Pair, error) {
 	p, err := Generate(rand.Reader, a)
 	if err != nil {
@@ -164,7 +172,7 @@ func generateTestedPair(a Algorithm) (*Pair, error) {
 	return p, nil
 }
 
-// takeReady gives a pair if one is ready, without waiting.
+// tryTakePair returns a buffered pair, if there is one, without blocking.
 func (g *Generator) tryTakePair() (*Pair, bool) {
 	select {
 	case p := <-g.pairs:
@@ -174,10 +182,10 @@ func (g *Generator) tryTakePair() (*Pair, bool) {
 	}
 }
 
-// Ready implements Source.
+// NumReady implements [PairSource].
 func (g *Generator) NumReady() int { return len(g.pairs) }
 
-// Fault implements Faulty.
+// Fault implements [FaultReporter].
 func (g *Generator) Fault() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -190,14 +198,14 @@ func (g *Generator) Fault() error {
 	return nil
 }
 
-// Close ends the child and waits for it. Pairs still in stock are forgotten.
+// Close stops the child process and waits for it to exit.
 func (g *Generator) Close() error {
 	g.cancel()
 	<-g.done
 	return nil
 }
 
-// keep runs one child after the other until the key generator is closed.
+// superviseChild runs the child process, and restarts it with backoff until ctx is done.
 func (g *Generator) superviseChild(ctx context.Context) {
 	defer close(g.done)
 	backoff := minRestartBackoff
@@ -221,7 +229,7 @@ func (g *Generator) superviseChild(ctx context.Context) {
 	}
 }
 
-// help makes pairs in this process while the child has no processor time.
+// generateFallback generates pairs in this process while the child gets no CPU time.
 func (g *Generator) generateFallback(ctx context.Context) {
 	ticker := time.NewTicker(fallbackInterval)
 	defer ticker.Stop()
@@ -247,7 +255,8 @@ func (g *Generator) generateFallback(ctx context.Context) {
 	}
 }
 
-// runChild starts a child and takes its pairs until it dies.
+// runChild starts a child and buffers its pairs until it exits. It returns the number of pairs
+// received.
 func (g *Generator) runChild(ctx context.Context) (received int, err error) {
 	err = runChild(ctx, g.config.Command, func(_ io.Writer, r io.Reader) (err error) {
 		received, err = g.receivePairs(ctx, r)
@@ -256,8 +265,8 @@ func (g *Generator) runChild(ctx context.Context) (received int, err error) {
 	return received, err
 }
 
-// stockUp moves pairs from the child into the stock. While the stock is full it
-// reads nothing, the pipe fills, and the child waits.
+// receivePairs moves pairs from the child into the buffer. While the buffer is full it stops
+// reading, so the pipe fills up and the child blocks.
 func (g *Generator) receivePairs(ctx context.Context, r io.Reader) (received int, err error) {
 	in := bufio.NewReaderSize(r, maxFrameSize)
 	for {
@@ -284,15 +293,16 @@ func (g *Generator) receivePairs(ctx context.Context, r io.Reader) (received int
 	}
 }
 
-// count returns how many pairs have been made for the stock.
+// generatedCount returns the number of pairs that have been generated for the buffer.
 func (g *Generator) generatedCount() uint64 {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.numGenerated
 }
 
-// RunGenerator is the child: it writes pairs to standard output until that is
-// closed, standard input ends, or ctx is done. It gives the calling process the lowest priority.
+// RunGenerator is the main function of a [Generator]'s child process. It sets the process to idle
+// priority, and writes pairs to standard output until that is closed, standard input ends, or ctx
+// is done.
 func RunGenerator(ctx context.Context) error {
 	if err := setIdlePriority(); err != nil {
 		return fmt.Errorf("lower the key generator's priority: %w", err)
@@ -300,8 +310,8 @@ func RunGenerator(ctx context.Context) error {
 	return runGenerator(ctx)
 }
 
-// runGenerator is [RunGenerator] at the caller's priority. It does not wait for the keys in progress
-// when it stops, because finishing them at idle priority can take minutes on a busy host.
+// runGenerator is [RunGenerator] at the caller's priority. It does not wait for the keys in
+// progress when it stops, because finishing them at idle priority can take minutes on a busy host.
 func runGenerator(ctx context.Context) error {
 	if err := shrinkPipe(os.Stdout); err != nil {
 		return fmt.Errorf("narrowing the key generator's pipe: %w", err)
@@ -309,7 +319,7 @@ func runGenerator(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {
-		_, _ = io.Copy(io.Discard, os.Stdin) // however it ends, the parent is gone
+		_, _ = io.Copy(io.Discard, os.Stdin) // EOF or any error means that the parent is gone
 		cancel()
 	}()
 	errc := make(chan error, 1)
@@ -322,10 +332,10 @@ func runGenerator(ctx context.Context) error {
 	}
 }
 
-// generateTo writes checked RSA pairs until ctx is done or the writer fails. It uses every CPU,
-// because the leader alone makes the keys that replace a leaked key store.
+// generateTo writes tested RSA pairs to w until ctx is done or a write fails. It uses every CPU,
+// because the leader alone generates all replacement keys after a leak of the key store.
 func generateTo(ctx context.Context, w io.Writer) error {
-	var mu sync.Mutex // guards to
+	var mu sync.Mutex // guards w
 	workers, ctx := errgroup.WithContext(ctx)
 	for range runtime.GOMAXPROCS(0) {
 		workers.Go(func() error {

@@ -30,7 +30,7 @@ func setIdlePriority() error {
 			return err
 		}
 		// With SCHED_IDLE, a thread that wakes up need not wait for the end of this one's time
-		// slice. A container may forbid the call; then the nice value has to do.
+		// slice. A container may forbid the call, in which case the nice value must suffice.
 		_ = unix.SchedSetAttr(tid, &unix.SchedAttr{Policy: unix.SCHED_IDLE, Nice: maxNice}, 0)
 		return nil
 	})
@@ -66,8 +66,8 @@ func forEachThread(f func(tid int) error) error {
 	}
 }
 
-// narrowPipe makes a pipe hold a page, so that hardly any pairs wait in it beyond
-// the stock. What is no pipe is left alone.
+// shrinkPipe reduces a pipe's capacity to one page, so that few pairs wait in it beyond those in
+// the parent's buffer. It does nothing if f is not a pipe.
 func shrinkPipe(f *os.File) error {
 	_, err := unix.FcntlInt(f.Fd(), unix.F_SETPIPE_SZ, os.Getpagesize())
 	if errors.Is(err, unix.EBADF) || errors.Is(err, unix.EINVAL) {
@@ -76,5 +76,6 @@ func shrinkPipe(f *os.File) error {
 	return err
 }
 
-// detach keeps a terminal's Ctrl-C from the child, which its parent ends.
+// setOwnProcessGroup keeps a terminal's Ctrl-C from reaching the child. The parent stops it
+// instead.
 func setOwnProcessGroup(child *exec.Cmd) { child.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }

@@ -21,8 +21,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The test binary is its own key generator child: by its arguments, because a key generator gives
-// its child no environment.
+// TestMain lets the test binary act as a child process. An argument selects the behavior, because a
+// child inherits no environment.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && strings.HasPrefix(os.Args[1], "generator-") {
 		os.Exit(runTestChild(os.Args[1], os.Args[2:]))
@@ -32,7 +32,8 @@ func TestMain(m *testing.M) {
 
 func runTestChild(mode string, args []string) int {
 	switch mode {
-	case "generator-real": // at normal priority, so that tests do not wait for an idle CPU
+	case "generator-real":
+		// Run at normal priority, so that tests do not wait for an idle CPU.
 		if err := runGenerator(context.Background()); err != nil {
 			return 1
 		}
@@ -47,27 +48,27 @@ func runTestChild(mode string, args []string) int {
 	case "generator-never-signs": // reports that it is ready, and ignores all tasks
 		_ = gob.NewEncoder(os.Stdout).Encode(signResult{})
 		_, _ = io.Copy(io.Discard, os.Stdin)
-	case "generator-dies": // after saying why
+	case "generator-dies": // prints an error and exits
 		os.Stderr.WriteString("no entropy today\n")
 		return 3
-	case "generator-lies": // a pair whose halves do not match
+	case "generator-lies": // sends a pair whose private and public keys do not match
 		p, _ := generateTestedPair(RSA2048)
 		other, _ := generateTestedPair(RSA2048)
 		p.payload = other.payload
 		_ = writePair(os.Stdout, p)
 		_, _ = io.Copy(io.Discard, os.Stdin)
-	case "generator-silent": // lives and makes nothing
+	case "generator-silent": // runs, but sends nothing
 		_, _ = io.Copy(io.Discard, os.Stdin)
-	case "generator-once": // gives one pair and dies
+	case "generator-once": // sends one pair and exits
 		p, _ := generateTestedPair(RSA2048)
 		_ = writePair(os.Stdout, p)
-	case "generator-environment": // tells what it was given, on standard error
+	case "generator-environment": // prints its environment to standard error
 		os.Stderr.WriteString(strings.Join(os.Environ(), ","))
 		return 1
-	case "generator-stubborn": // neither gives pairs nor goes
+	case "generator-stubborn": // closes its output, but does not exit
 		os.Stdout.Close()
 		time.Sleep(time.Hour) // without cgo, the runtime would end an empty select as a deadlock
-	case "generator-parent": // starts a key generator, tells its child's ID, and waits to be killed
+	case "generator-parent": // starts a Generator, prints its child's PID, and waits to be killed
 		g, err := StartGenerator(GeneratorConfig{Command: []string{args[0], "generator-real"}, BufferedPairs: 1, Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			return 1
@@ -81,8 +82,8 @@ func runTestChild(mode string, args []string) int {
 	return 0
 }
 
-// children are the process IDs of this process's children, whichever of its
-// threads started them.
+// childPIDs returns the process IDs of the children of all threads of this process, separated by
+// spaces.
 func childPIDs() string {
 	var all strings.Builder
 	lists, _ := filepath.Glob("/proc/self/task/*/children")
@@ -102,11 +103,11 @@ func testExecutable(t *testing.T) string {
 	return path
 }
 
-// journal is a logger's output that may be read while it is written.
+// A logBuffer collects log output, and can be read concurrently.
 type logBuffer struct {
 	mu      sync.Mutex // guards text
 	text    bytes.Buffer
-	written chan struct{} // has an item once something was written
+	written chan struct{} // signaled after each write
 }
 
 func newLogBuffer() *logBuffer { return &logBuffer{written: make(chan struct{}, 1)} }
@@ -121,10 +122,10 @@ func (lb *logBuffer) Write(b []byte) (int, error) {
 	return lb.text.Write(b)
 }
 
-// ample bounds every wait, generously enough for a busy machine.
+// testTimeout limits every wait in these tests. It is long enough for a busy host.
 const testTimeout = 5 * time.Minute
 
-// wait waits until the journal says something.
+// waitForText waits until the log contains want.
 func (lb *logBuffer) waitForText(t *testing.T, want string) {
 	t.Helper()
 	for {
@@ -193,7 +194,8 @@ func TestGeneratorYieldsDistinctValidPairs(t *testing.T) {
 
 func TestGeneratorRestartsChild(t *testing.T) {
 	g, log := startGenerator(t, "generator-once", 8)
-	for range 3 { // three children
+	for range 3 {
+		// Each pair needs a new child.
 		if _, err := g.TakePair(timeoutContext(t), RSA2048); err != nil {
 			t.Fatal(err)
 		}
@@ -207,7 +209,8 @@ func TestGeneratorReportsChildStderr(t *testing.T) {
 	ctx, cancel := context.WithCancel(timeoutContext(t))
 	cancel()
 	var err error
-	for err == nil { // what this process made has gone
+	for err == nil {
+		// Drain any pairs that this process generated as a fallback.
 		_, err = g.TakePair(ctx, RSA2048)
 	}
 	if !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "no entropy today") {
@@ -215,7 +218,7 @@ func TestGeneratorReportsChildStderr(t *testing.T) {
 	}
 }
 
-// faulty waits until a key generator says what is wrong, or that nothing is.
+// waitForFault waits until g.Fault returns an error that contains want, or nil if want is empty.
 func waitForFault(t *testing.T, g *Generator, want string) {
 	t.Helper()
 	var err error
@@ -238,7 +241,7 @@ func TestGeneratorFaultReportsCrashAndStall(t *testing.T) {
 	stalled.stallTimeout = time.Millisecond
 	stalled.mu.Unlock()
 	waitForFault(t, stalled, "has made nothing")
-	// One whose stock is full makes nothing and is well.
+	// A generator with a full buffer is idle, which is not a fault.
 	full, _ := startGenerator(t, "generator-real", 1)
 	waitForFault(t, full, "")
 	for deadline := time.Now().Add(testTimeout); ; time.Sleep(5 * time.Millisecond) {
@@ -258,7 +261,8 @@ func TestGeneratorFaultReportsCrashAndStall(t *testing.T) {
 	}
 }
 
-// Other programs have all processors, so the child makes nothing. Customers can be added all the same.
+// If other programs occupy all CPUs, the child produces nothing. It must still be possible to add
+// domains.
 func TestGeneratorFallsBackWhenChildStalls(t *testing.T) {
 	g, _ := startGenerator(t, "generator-silent", 2)
 	for deadline := time.Now().Add(testTimeout); g.NumReady() < 2; time.Sleep(10 * time.Millisecond) {
@@ -272,7 +276,7 @@ func TestGeneratorFallsBackWhenChildStalls(t *testing.T) {
 }
 
 func TestTakePairNowDoesNotWaitForBuffer(t *testing.T) {
-	g := &Generator{pairs: make(chan *Pair, 1)} // nothing refills the stock
+	g := &Generator{pairs: make(chan *Pair, 1)} // nothing refills the buffer
 	ready := mustGenerate(t, RSA2048)
 	g.pairs <- ready
 	for _, wantReady := range []bool{true, false} {
@@ -315,7 +319,8 @@ func TestTakePairFailsAfterClose(t *testing.T) {
 	}
 }
 
-// generatorProcess is a real child with pipes in the test's hands.
+// startGeneratorProcess starts a real generator child, waits for its first pair, and returns its
+// standard input and output.
 func startGeneratorProcess(t *testing.T) (in io.WriteCloser, out io.ReadCloser) {
 	t.Helper()
 	child := exec.Command(testExecutable(t), "generator-real")
@@ -331,7 +336,7 @@ func startGeneratorProcess(t *testing.T) (in io.WriteCloser, out io.ReadCloser) 
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		_ = child.Process.Kill() // long gone, if all is well
+		_ = child.Process.Kill() // normally the child has already exited
 		_ = child.Wait()
 	})
 	if _, err := readPair(out); err != nil {
@@ -429,7 +434,7 @@ func TestGeneratorChildShrinksPipeAndStopsAtEOF(t *testing.T) {
 	if err := in.Close(); err != nil {
 		t.Fatal(err)
 	}
-	// What it had made by then still comes whole, and no more.
+	// The pairs already written arrive intact, followed by EOF.
 	for {
 		_, err := readPair(out)
 		if errors.Is(err, io.EOF) {

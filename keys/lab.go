@@ -14,13 +14,13 @@ import (
 	"sync/atomic"
 )
 
-// labPrime is the length of a lab pair's compact form: that of a real prime.
+// labCompactSize is the size in bytes of a lab pair's compact private key, which equals that of a
+// real prime.
 const labCompactSize = newRSABits / 2 / 8
 
-// LabSource gives pairs that look like keys and cannot sign, for scale tests:
-// distinct, of production size, derived from a seed, some microseconds each. The
-// same seed gives the same pairs in the same order. Only a build with the tag lab
-// has it.
+// NewLabSource returns a source of fake RSA pairs for scale tests. The pairs are distinct, have the
+// size of real keys and take microseconds to generate, but cannot sign. The same seed yields the
+// same sequence. NewLabSource exists only with the lab build tag.
 func NewLabSource(seed uint64) (PairSource, bool) { return &labSource{seed: seed}, true }
 
 type labSource struct {
@@ -28,7 +28,7 @@ type labSource struct {
 	next atomic.Uint64
 }
 
-// Take implements Source and never waits.
+// TakePair implements [PairSource]. It never blocks.
 func (s *labSource) TakePair(_ context.Context, a Algorithm) (*Pair, error) {
 	if !a.isValid() {
 		return nil, fmt.Errorf("taking lab pair: %s is unknown", a)
@@ -46,13 +46,12 @@ func (s *labSource) TakePair(_ context.Context, a Algorithm) (*Pair, error) {
 	return newLabPair(compact), nil
 }
 
-// Ready implements Source: there are always more.
+// NumReady implements [PairSource]. The source is never exhausted.
 func (s *labSource) NumReady() int { return MaxBufferedPairs }
 
-// LabSigners gives real RSA pairs that cost a millisecond, each of two primes out of a
-// list of a few hundred: they sign and verify as any other, and keep nothing secret,
-// because two public keys with a common prime give both away. The seed says where in
-// the list of all pairs they begin.
+// NewLabSigningSource returns a source of working RSA pairs that take about a millisecond each,
+// because it combines two of the given primes. The pairs sign and verify, but are insecure: two
+// public keys with a common prime reveal both private keys. The seed selects the first combination.
 func NewLabSigningSource(seed uint64, primes []*big.Int) (PairSource, error) {
 	if len(primes) < 2 {
 		return nil, fmt.Errorf("lab signers: %d primes, want two or more", len(primes))
@@ -66,14 +65,14 @@ type labSigningSource struct {
 	primes []*big.Int
 }
 
-// Take implements Source and never waits.
+// TakePair implements [PairSource]. It never blocks.
 func (s *labSigningSource) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
 	if a != RSA2048 {
 		return s.labSource.TakePair(ctx, a)
 	}
 	count := uint64(len(s.primes))
 	n := (s.seed%(count*count) + s.next.Add(1)) % (count * (count - 1) / 2)
-	j := uint64(1) // the n-th pair i < j
+	j := uint64(1) // find the nth combination of two indexes i < j
 	for n >= j {
 		n -= j
 		j++
@@ -86,11 +85,11 @@ func (s *labSigningSource) TakePair(ctx context.Context, a Algorithm) (*Pair, er
 	return newRSAPair(key), nil
 }
 
-// labPair makes the public key from the compact form, so that Restore knows a
-// lab pair by its halves.
+// newLabPair derives a fake public key from compact, which lets [PairFromCompact] recognize a lab
+// pair.
 //
-// A ready key costs nothing when it is taken, so this must cost next to nothing:
-// the public key is put together instead of encoded.
+// Taking a buffered real pair costs nothing, so this function must be cheap too. It therefore
+// assembles the DER by hand.
 func newLabPair(compact []byte) *Pair {
 	const offset = len(spkiPrefix)
 	var spki [offset + newRSABits/8 + len(spkiSuffix)]byte
@@ -105,8 +104,8 @@ func newLabPair(compact []byte) *Pair {
 	return &Pair{public: public, payload: payload, private: func() *privateKey { return &privateKey{lab: compact} }}
 }
 
-// What stands before and behind the modulus in the SubjectPublicKeyInfo of a
-// 2048-bit key with the usual exponent (RFC 8017 appendix A.1.1).
+// These bytes precede and follow the modulus in the SubjectPublicKeyInfo of a 2048-bit key with
+// exponent 65537 (RFC 8017, appendix A.1.1).
 const (
 	spkiPrefix = "\x30\x82\x01\x22\x30\x0d\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00" +
 		"\x03\x82\x01\x0f\x00\x30\x82\x01\x0a\x02\x82\x01\x01\x00"
@@ -121,8 +120,8 @@ func labPairFromCompact(payload string, compact []byte) (*Pair, bool) {
 	return p, p.payload == payload
 }
 
-// expand fills out, a multiple of eight bytes, with pseudo-random ones that follow
-// from a seed.
+// fillPseudorandom fills out with pseudorandom bytes derived from seed. The length of out must be a
+// multiple of eight.
 func fillPseudorandom(out, seed []byte) {
 	sum := sha256.Sum256(seed)
 	state := binary.LittleEndian.Uint64(sum[:])

@@ -6,15 +6,16 @@ import (
 	"slices"
 )
 
-// Revoke revokes a key at once: DNS answers its name with an empty p=. It does not wait for the
-// policy's floor. If the key is active, the standby signs from then on. If the standby is not ready, or
-// there is none, Revoke refuses, and the old key goes on signing: mail without a valid signature would
-// be worse. NotReady says how long that takes; RevokeAnyway does not wait.
+// Revoke revokes a key at once, regardless of the policy's minimum retire interval. Its selector
+// then has an empty p= tag. If the key is active, the standby takes over. If no standby is ready,
+// Revoke returns a [*NotReadyError] and the key keeps signing, because mail without a valid
+// signature would be worse. See also [Ring.ForceRevoke].
 func (r Ring) Revoke(id uint32, at int64) (Ring, error) { return r.revokeKey(id, at, false) }
 
-// RevokeAnyway is Revoke, but does not wait for the standby. The standby signs at once, although some
-// receivers may not see its record yet. Without a standby, nothing signs until the next key is ready.
-// Only a compromise justifies that, so RevokeAnyway marks the key as compromised.
+// ForceRevoke is like [Ring.Revoke], but does not wait for the standby to be ready. The standby
+// signs at once, although some verifiers may not see its record yet. Without a standby, no key
+// signs until the next one is ready. Only a compromise justifies that, so ForceRevoke marks the key
+// as compromised.
 func (r Ring) ForceRevoke(id uint32, at int64) (Ring, error) {
 	return r.MarkKeyCompromised(id).revokeKey(id, at, true)
 }
@@ -47,14 +48,17 @@ func (r Ring) revokeActive(i int, at int64, force bool) (Ring, error) {
 	if err := r.checkReady(&r.Keys[j], at); err != nil && !force {
 		return Ring{}, fmt.Errorf("revoking active %q: %w", k.Selector, err)
 	}
-	// In this order, so that there is an active key at every moment.
+	// Activate the standby first, so that there is always an active key.
 	return r.promoteKey(j, at).withKeyRevoked(i, at), nil
 }
 
-// Leave is the ring of a domain that leaves. No key signs any more: active keys are retired, and
-// standbys are revoked. If no key of an algorithm has signed yet, its keys stay as they are. If an emergency with ActionRevoke or ActionSwitch was waiting, its action
-// begins now, and the key does not come back if the domain is restored. An emergency with
-// ActionRetire goes on waiting, and continues if the domain is restored.
+// BeginDeletion returns the ring of a domain that is scheduled for deletion. Signing stops: active
+// keys are retired and standbys are revoked. The keys of an algorithm that has never signed are
+// unchanged.
+//
+// If an emergency rotation with [ActionRevoke] or [ActionRevokeWhenSwitched] was pending, its
+// action applies now, and [Ring.Undelete] does not reactivate the key. One with [ActionRetire]
+// stays pending, and resumes if the domain is restored.
 func (r Ring) BeginDeletion(at int64, p Policy) Ring {
 	if r.DeletingSince != 0 {
 		return r
@@ -82,7 +86,8 @@ func (r Ring) BeginDeletion(at int64, p Policy) Ring {
 	return next
 }
 
-// RetiredBy is when the last of the retired keys is past its floor; 0: none is retired.
+// AllRevocableAt returns the time at which the minimum retire interval has passed for all retired
+// keys, or 0 if no key is retired.
 func (r Ring) AllRevocableAt(p Policy) (last int64) {
 	for i := range r.Keys {
 		if k := &r.Keys[i]; k.Stage == Retired {
@@ -92,8 +97,9 @@ func (r Ring) AllRevocableAt(p Policy) (last int64) {
 	return last
 }
 
-// Moved is the ring of a domain that changes its pool. Mail servers may keep a key that they
-// already have for as long as the old pool's policy said.
+// ChangePool returns the ring of a domain that moves from a pool with policy from to one with
+// policy to. It records that signers may cache keys they have already fetched for as long as the
+// old policy allowed.
 func (r Ring) ChangePool(from, to Policy, at int64) Ring {
 	next := r.clone()
 	for i := range next.Keys {
@@ -109,8 +115,9 @@ func (r Ring) ChangePool(from, to Policy, at int64) Ring {
 	return next
 }
 
-// ReviveNeeds lists the algorithms for which Revive needs a new key, because the old one has been
-// revoked since the domain began to leave. If none has signed yet, it needs none now.
+// AlgorithmsNeedingKey returns those of the given algorithms for which [Ring.Undelete] needs a new
+// key, because the old one has been revoked since the deletion began. A ring that has never had a
+// key needs none.
 func (r Ring) AlgorithmsNeedingKey(algorithms []Algorithm) []Algorithm {
 	var needed []Algorithm
 	for _, a := range algorithms {
@@ -121,9 +128,9 @@ func (r Ring) AlgorithmsNeedingKey(algorithms []Algorithm) []Algorithm {
 	return needed
 }
 
-// left is the index of the key that signed when the domain began to leave, if it is still retired and no
-// emergency is about to revoke it; otherwise -1. After a rotation in the same second, two keys stopped
-// signing then, and the newer one counts.
+// activeAtDeletion returns the index of the key that was active when the deletion began, provided
+// that it is still retired and has no revocation deadline. Otherwise it returns -1. If a rotation
+// retired another key in the same second, the newer key is chosen.
 func (r Ring) activeAtDeletion(a Algorithm) int {
 	found := -1
 	for i := range r.Keys {
@@ -138,12 +145,13 @@ func (r Ring) activeAtDeletion(a Algorithm) int {
 	return found
 }
 
-// Revive is the ring of a domain that is restored. A key that signed before and is still retired becomes
-// active again. If it was revoked, a new key from material takes its place; other material is ignored.
+// Undelete returns the ring of a domain whose scheduled deletion is canceled. The previously active
+// key signs again if it is still retired. If it was revoked, a new key from material replaces it.
+// Other material is ignored.
 //
-// In minted mode, the new key signs at once, because no cache has an old answer for its name. In
-// slots mode, caches may still have the empty p= of its name. So the new key is a standby until it
-// is ready, and nothing signs in the meantime.
+// With unique selectors, the new key signs at once, because no cache has an answer for its
+// selector. With fixed slots, caches may still hold the slot's empty p= tag, so the new key is a
+// standby until it is ready, and no key signs in the meantime.
 func (r Ring) Undelete(at int64, algorithms []Algorithm, material []Material) (Ring, error) {
 	if r.DeletingSince == 0 {
 		return r, nil

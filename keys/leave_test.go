@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// holding is the default policy with another signer_hold.
+// policyWithCacheTTL returns the default policy with SignerCacheTTL set to d.
 func policyWithCacheTTL(d time.Duration) Policy {
 	p := DefaultPolicy()
 	p.SignerCacheTTL = d
 	return p
 }
 
-// A signer goes by what it was told when it fetched a key: at the latest when the domain
-// left the pool, or when the key was retired.
+// A signer applies the TTL that was in force when it fetched a key. The old pool's TTL therefore
+// runs from the pool change, or from the key's retirement if that was earlier.
 func TestChangePoolKeepsLongerSignerCacheTTL(t *testing.T) {
 	const at, movedAt = testTime + 10_000, testTime + 10_000 + 2*86400
 	const fiveDays = 5 * 86400
@@ -26,7 +26,8 @@ func TestChangePoolKeepsLongerSignerCacheTTL(t *testing.T) {
 	if r := rotated.ChangePool(short, long, movedAt); r.Keys[0].SignerCachedUntil != 0 || r.Keys[1].SignerCachedUntil != 0 {
 		t.Error("a longer hold of the pool that it moves to does not count alone")
 	}
-	// The next key of its slot would be signed for with the revoked one.
+	// The slot must stay reserved, or signers could use the revoked key under the next key's
+	// record.
 	if r, err := r.Revoke(1, movedAt); err != nil || r.SlotFreeAt["k1"] != at+fiveDays {
 		t.Errorf("the slot is free %d s after the switch, error %v", r.SlotFreeAt["k1"]-at, err)
 	}
@@ -35,7 +36,7 @@ func TestChangePoolKeepsLongerSignerCacheTTL(t *testing.T) {
 func TestAllRevocableAtWaitsForLastKey(t *testing.T) {
 	const at = testTime + 10_000
 	r := mustApplySteps(t, ringWithConfirmedStandby(t, UniqueSelectors), at, Step{Kind: StepActivate, KeyID: 2})
-	r.Keys[0].SignerCachedUntil = at + 20*86400 // longer than that of the retired key after it
+	r.Keys[0].SignerCachedUntil = at + 20*86400 // later than for the key that is retired after it
 	p := DefaultPolicy()
 	if last := r.BeginDeletion(at, DefaultPolicy()).AllRevocableAt(p); last != at+20*86400+seconds(p.MinRetireInterval) {
 		t.Errorf("%d s after it began to leave", last-at)

@@ -18,15 +18,15 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 )
 
-// Algorithm is a DKIM key algorithm. Values are kept in the log: never renumber.
+// An Algorithm is a DKIM key type. The values are stored in the log, so they must never change.
 type Algorithm uint8
 
 const (
-	RSA2048 Algorithm = 1 // k=rsa (RFC 6376 section 3.3.1, RFC 8301), 2048 bits
+	RSA2048 Algorithm = 1 // k=rsa (RFC 6376, section 3.3.1; RFC 8301), generated with 2048 bits
 	Ed25519 Algorithm = 2 // k=ed25519 (RFC 8463)
 )
 
-// ParseAlgorithm reads "rsa2048" or "ed25519".
+// ParseAlgorithm parses "rsa2048" or "ed25519".
 func ParseAlgorithm(text string) (Algorithm, error) {
 	switch text {
 	case "rsa2048":
@@ -37,7 +37,7 @@ func ParseAlgorithm(text string) (Algorithm, error) {
 	return 0, fmt.Errorf("algorithm %q, want rsa2048 or ed25519", truncateForError(text))
 }
 
-// String is the name used in the API.
+// String returns the algorithm's name in the API.
 func (a Algorithm) String() string {
 	switch a {
 	case RSA2048:
@@ -50,30 +50,30 @@ func (a Algorithm) String() string {
 
 func (a Algorithm) isValid() bool { return a == RSA2048 || a == Ed25519 }
 
-// Pair is a private key with its public key. It prints as its public key.
-// Safe for concurrent use.
+// A Pair is a private key and its public key. Printing, logging or marshaling a Pair shows only the
+// public key. A Pair is safe for concurrent use.
 type Pair struct {
 	public  PublicKey
 	payload string
-	// reveal hides the private key behind a function, so that even a struct that holds
-	// a Pair in an unexported field, where fmt asks no method of ours, prints an address.
-	// A pointer would not do: fmt follows it for a verb that does not fit.
+	// private is a function so that fmt prints only an address, even if the Pair is in an
+	// unexported field, where fmt cannot call its methods. A pointer would not suffice, because fmt
+	// follows it when the verb does not fit.
 	private func() *privateKey
 }
 
 type privateKey struct {
 	rsa *rsa.PrivateKey
 	ed  ed25519.PrivateKey
-	lab []byte // compact form of a lab pair, which cannot sign
+	lab []byte // compact private key of a lab pair, which cannot sign
 }
 
 func newPair(public PublicKey, private privateKey) *Pair {
 	return &Pair{public: public, payload: public.Payload(), private: func() *privateKey { return &private }}
 }
 
-// Generate makes a pair from the random source. An RSA pair costs 35 to 50 ms
-// of one core, an Ed25519 pair microseconds. Since Go 1.26 crypto/rsa takes its
-// randomness from the system whatever the source.
+// Generate generates a key pair. An RSA pair takes 35 to 50 ms of CPU time, and an Ed25519 pair
+// takes microseconds. Only Ed25519 reads from random: since Go 1.26, crypto/rsa always uses the
+// system's source.
 func Generate(random io.Reader, a Algorithm) (*Pair, error) {
 	switch a {
 	case RSA2048:
@@ -103,7 +103,7 @@ func newEd25519Pair(key ed25519.PrivateKey) *Pair {
 	return newPair(public, privateKey{ed: key})
 }
 
-// rsaFromPrime makes the whole key from the public key and one prime.
+// rsaFromPrime reconstructs an RSA private key from the public key and one prime.
 func rsaFromPrime(public *rsa.PublicKey, prime *big.Int) (*rsa.PrivateKey, error) {
 	if prime.Sign() <= 0 || prime.BitLen() >= public.N.BitLen() {
 		return nil, errors.New("rsa halves do not match: the prime does not divide the modulus")
@@ -113,7 +113,7 @@ func rsaFromPrime(public *rsa.PublicKey, prime *big.Int) (*rsa.PrivateKey, error
 	if remainder.Sign() != 0 || prime.Cmp(one) == 0 {
 		return nil, errors.New("rsa halves do not match: the prime does not divide the modulus")
 	}
-	// The exponent of FIPS 186-5 appendix A.1.1: modulo lcm(p-1, q-1).
+	// Compute the private exponent modulo lcm(p-1, q-1), as in FIPS 186-5, appendix A.1.1.
 	p1, q1 := new(big.Int).Sub(prime, one), new(big.Int).Sub(other, one)
 	lcm := new(big.Int).Mul(p1, q1)
 	lcm.Quo(lcm, new(big.Int).GCD(nil, nil, p1, q1))
@@ -129,8 +129,8 @@ func rsaFromPrime(public *rsa.PublicKey, prime *big.Int) (*rsa.PrivateKey, error
 	return key, nil
 }
 
-// Restore makes the pair again from its payload and compact form. The compact
-// form stays the caller's, who should clear it.
+// PairFromCompact reconstructs a pair from the results of [Pair.Payload] and
+// [Pair.CompactPrivateKey]. It does not retain compact, which the caller should clear.
 func PairFromCompact(payload string, compact []byte) (*Pair, error) {
 	if p, ok := labPairFromCompact(payload, compact); ok {
 		return p, nil
@@ -156,13 +156,13 @@ func PairFromCompact(payload string, compact []byte) (*Pair, error) {
 	return newRSAPair(key), nil
 }
 
-// checkMessage is what Check signs. Its header fields are those that a signer of
-// ours would name.
+// selfTestMessage is the message that [Pair.SelfTest] signs. It has the header fields that authd's
+// signers would sign.
 const selfTestMessage = "From: check@authd.example\r\nTo: check@authd.example\r\nSubject: check\r\n" +
 	"Date: Thu, 01 Jan 2026 00:00:00 +0000\r\nMessage-ID: <check@authd.example>\r\n\r\nIs this key whole?\r\n"
 
-// Check signs a message with the pair and verifies it against Payload, through
-// go-msgauth as a receiver would.
+// SelfTest signs a message with the pair, and verifies the DKIM signature against [Pair.Payload] as
+// a receiving mail server would.
 func (p *Pair) SelfTest() error {
 	if p.private().lab != nil {
 		return fmt.Errorf("checking pair: %w", errLabPair)
@@ -192,13 +192,15 @@ func (p *Pair) SelfTest() error {
 	return nil
 }
 
-// Algorithm is the pair's algorithm; imported RSA keys up to 4096 bits are RSA2048.
+// Algorithm returns the pair's algorithm. It is [RSA2048] for imported RSA keys of any size.
 func (p *Pair) Algorithm() Algorithm { return p.public.Algorithm }
 
-// CheckNew refuses RSA of fewer than 2,048 bits, which is too short for a new key.
+// CheckNewKeySize returns an error if p is an RSA pair of fewer than 2048 bits, which is too short
+// for a new key.
 func (p *Pair) CheckNewKeySize() error { return p.public.CheckNewKeySize() }
 
-// CheckNew is Pair.CheckNew for a public key.
+// CheckNewKeySize returns an error if p is an RSA key of fewer than 2048 bits, which is too short
+// for a new key.
 func (p PublicKey) CheckNewKeySize() error {
 	if p.rsa != nil && p.rsa.N.BitLen() < newRSABits {
 		return fmt.Errorf("rsa key of %d bits, at least %d wanted: make a new one", p.rsa.N.BitLen(), newRSABits)
@@ -206,12 +208,13 @@ func (p PublicKey) CheckNewKeySize() error {
 	return nil
 }
 
-// Payload is the TXT payload that publishes the public key: "v=DKIM1; k=rsa; p=…".
+// Payload returns the text of the TXT record that publishes the public key, such as "v=DKIM1;
+// k=rsa; p=…".
 func (p *Pair) Payload() string { return p.payload }
 
-// Compact is the private key in its smallest form: RSA one prime (the rest
-// follows from the public key), Ed25519 the seed. Handle like the key itself:
-// the caller clears it after use.
+// CompactPrivateKey returns the smallest encoding of the private key: one prime for RSA, from which
+// the public key yields the rest, or the seed for Ed25519. The result is secret, and the caller
+// should clear it after use.
 func (p *Pair) CompactPrivateKey() []byte {
 	switch {
 	case p.private().lab != nil:
@@ -222,8 +225,8 @@ func (p *Pair) CompactPrivateKey() []byte {
 	return p.private().ed.Seed()
 }
 
-// PKCS8 is the private key as PKCS #8 PEM (RFC 5958). Of a lab pair it is an
-// RSA-sized block that no parser takes for a key.
+// PKCS8 returns the private key in PEM-encoded PKCS #8 (RFC 5958). For a lab pair it returns a PEM
+// block that no parser accepts as a key.
 func (p *Pair) PKCS8() []byte {
 	var der []byte
 	switch {
@@ -241,9 +244,11 @@ func (p *Pair) PKCS8() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
 }
 
-// Seed is an Ed25519 pair's 32-byte seed in base64, as rspamd reads it; empty
-// for RSA. One in 64 begins with a slash. rspamd would take it for the path of a
-// file, and not sign, so this one begins with a line end, which base64 ignores.
+// SeedBase64 returns the 32-byte seed of an Ed25519 pair in base64, the format that rspamd reads.
+// It returns "" for an RSA pair.
+//
+// One encoded seed in 64 begins with a slash, which rspamd would mistake for a file path. Such a
+// seed is prefixed with a newline, which base64 decoders ignore.
 func (p *Pair) SeedBase64() string {
 	if p.private().ed == nil {
 		return ""
@@ -257,8 +262,7 @@ func (p *Pair) SeedBase64() string {
 	return text
 }
 
-// Signer signs with the private key, for go-msgauth's dkim.SignOptions. The
-// signer of a lab pair answers every call with an error.
+// Signer returns the private key as a [crypto.Signer]. For a lab pair, every call to Sign fails.
 func (p *Pair) Signer() crypto.Signer {
 	switch {
 	case p.private().lab != nil:
@@ -269,7 +273,7 @@ func (p *Pair) Signer() crypto.Signer {
 	return p.private().ed
 }
 
-// errLab is why a lab pair does not sign.
+// errLabPair is returned for an attempt to sign with a lab pair.
 var errLabPair = errors.New("this is a lab pair, made for scale tests: it cannot sign")
 
 type labSigner struct{ public *rsa.PublicKey }
@@ -278,7 +282,7 @@ func (s labSigner) Public() crypto.PublicKey { return s.public }
 
 func (s labSigner) Sign(io.Reader, []byte, crypto.SignerOpts) ([]byte, error) { return nil, errLabPair }
 
-// String is the public key.
+// String returns the public key's TXT payload.
 func (p Pair) String() string {
 	if p.private == nil {
 		return "no pair"
@@ -286,10 +290,10 @@ func (p Pair) String() string {
 	return p.payload
 }
 
-// GoString is the public key.
+// GoString implements [fmt.GoStringer]. It shows only the public key.
 func (p Pair) GoString() string { return fmt.Sprintf("keys.Pair(%q)", p.String()) }
 
-// Format writes the public key, whatever the verb.
+// Format implements [fmt.Formatter]. It writes only the public key, for every verb.
 func (p Pair) Format(f fmt.State, verb rune) {
 	if verb == 'v' && f.Flag('#') {
 		_, _ = io.WriteString(f, p.GoString())
@@ -298,8 +302,8 @@ func (p Pair) Format(f fmt.State, verb rune) {
 	_, _ = io.WriteString(f, p.String())
 }
 
-// LogValue is the public key.
+// LogValue implements [slog.LogValuer]. It shows only the public key.
 func (p Pair) LogValue() slog.Value { return slog.StringValue(p.String()) }
 
-// MarshalText is the public key, so that JSON and CBOR hold nothing more.
+// MarshalText returns only the public key, so that encoders never see the private key.
 func (p Pair) MarshalText() ([]byte, error) { return []byte(p.String()), nil }

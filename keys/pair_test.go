@@ -131,7 +131,8 @@ func importedRSAPair(t *testing.T, bits int) *Pair {
 	return p
 }
 
-// pkcs1 encodes numbers that crypto/x509 would refuse to encode.
+// encodePKCS1 returns a PEM private key with the given components, even ones that crypto/x509 would
+// reject.
 func encodePKCS1(t *testing.T, n, e, d, p, q *big.Int) []byte {
 	t.Helper()
 	one := big.NewInt(1)
@@ -155,7 +156,8 @@ func encodePKCS1(t *testing.T, n, e, d, p, q *big.Int) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: der})
 }
 
-// fromPrimes is a key of chosen primes, valid but for what is wrong with them.
+// pkcs1FromPrimes returns a PEM private key that is consistent with the given primes, however weak
+// they are.
 func pkcs1FromPrimes(t *testing.T, p, q *big.Int) []byte {
 	t.Helper()
 	e, one := big.NewInt(65537), big.NewInt(1)
@@ -176,7 +178,7 @@ func randomPrime(t *testing.T, bits int) *big.Int {
 	return p
 }
 
-// nextPrime is the first prime past n that a public exponent of 65537 fits.
+// nextPrime returns a prime just above n.
 func nextPrime(n *big.Int) *big.Int {
 	p := new(big.Int).SetBit(n, 0, 1)
 	for p.Add(p, big.NewInt(2)); !p.ProbablyPrime(10); {
@@ -185,8 +187,8 @@ func nextPrime(n *big.Int) *big.Int {
 	return p
 }
 
-// rocaPrime is a prime as the defective generator made them: a power of 65537
-// modulo the product of small primes.
+// rocaPrime returns a prime with the ROCA fingerprint: it is a power of 65537 modulo the product of
+// [rocaPrimes].
 func rocaPrime(t *testing.T, bits int) *big.Int {
 	t.Helper()
 	product := big.NewInt(2)
@@ -194,7 +196,7 @@ func rocaPrime(t *testing.T, bits int) *big.Int {
 		product.Mul(product, big.NewInt(p))
 	}
 	p := new(big.Int).Exp(big.NewInt(65537), randomPrime(t, 40), product)
-	top := new(big.Int).Lsh(big.NewInt(3), uint(bits-2)) // two such make a modulus of twice the bits
+	top := new(big.Int).Lsh(big.NewInt(3), uint(bits-2)) // with the top two bits set, the modulus has exactly 2*bits bits
 	top.Add(top, new(big.Int).Lsh(randomPrime(t, 256), uint(bits-512)))
 	p.Add(p, top.Sub(top, new(big.Int).Mod(top, product)))
 	for !p.ProbablyPrime(5) {
@@ -289,7 +291,8 @@ func shortEd25519DER(t *testing.T) []byte {
 	return der
 }
 
-// holder hides a pair where fmt cannot call its methods.
+// A pairContainer holds secrets in exported fields and in unexported ones, where fmt cannot call
+// their methods.
 type pairContainer struct {
 	Named  *Pair
 	Value  Pair

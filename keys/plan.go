@@ -5,10 +5,11 @@ import (
 	"slices"
 )
 
-// When steps are due. step.go carries them out.
+// This file computes when steps are due. [Ring.ApplyStep] performs them.
 
-// Next says which step is due next and when, and whether there is any. It knows of no
-// propagation check: StepConfirm is due at once, and whoever proposes it has asked the nodes.
+// NextStep returns the step that is due first and its due time. It reports false if no step is
+// planned. [StepConfirm] is always due at once: the caller must run the propagation check before it
+// proposes that step.
 func (r Ring) NextStep(p Policy) (step Step, due int64, ok bool) {
 	steps := r.PlannedSteps(p)
 	if len(steps) == 0 {
@@ -17,8 +18,8 @@ func (r Ring) NextStep(p Policy) (step Step, due int64, ok bool) {
 	return steps[0].Step, steps[0].Due, true
 }
 
-// Plan lists the steps that the ring waits for, one a key at most, the earliest
-// first. A caller whose nodes don't all answer, so that a StepConfirm has to wait, goes on with the others.
+// PlannedSteps returns all planned steps, at most one per key, ordered by due time. A caller that
+// cannot apply [StepConfirm] because a node is unreachable can proceed with the other steps.
 func (r Ring) PlannedSteps(p Policy) []PlannedStep {
 	var list []PlannedStep
 	for i := range r.Keys {
@@ -35,7 +36,7 @@ func (r Ring) PlannedSteps(p Policy) []PlannedStep {
 	return list
 }
 
-// nextOf is the step that one key waits for.
+// nextStepForKey returns the next step planned for k, and reports whether there is one.
 func (r Ring) nextStepForKey(k *Key, p Policy) (PlannedStep, bool) {
 	if r.needsConfirmation(k) {
 		return newPlannedStep(StepConfirm, k, k.CreatedAt), true
@@ -43,7 +44,7 @@ func (r Ring) nextStepForKey(k *Key, p Policy) (PlannedStep, bool) {
 	switch k.Stage {
 	case Standby:
 		if next := r.standbyIndex(k.Algorithm); next >= 0 && r.Keys[next].ID != k.ID {
-			return PlannedStep{}, false // another standby signs before it
+			return PlannedStep{}, false // another standby will be activated first
 		}
 		due, ok := r.activationDueAt(k, p)
 		return newPlannedStep(StepActivate, k, due), ok
@@ -52,7 +53,7 @@ func (r Ring) nextStepForKey(k *Key, p Policy) (PlannedStep, bool) {
 			return newPlannedStep(StepActivate, k, due), true
 		}
 		if k.RevokeDeadline != 0 {
-			return newPlannedStep(StepRevoke, k, k.RetiredAt), true // due until key usage says that all signers switched
+			return newPlannedStep(StepRevoke, k, k.RetiredAt), true // due at once; succeeds when all signers have switched
 		}
 		return newPlannedStep(StepRevoke, k, r.revocationDueAt(k, p)), true
 	case Revoked:
@@ -65,10 +66,12 @@ func newPlannedStep(kind StepKind, k *Key, due int64) PlannedStep {
 	return PlannedStep{Step{Kind: kind, Algorithm: k.Algorithm, KeyID: k.ID, CreatedAt: k.CreatedAt}, due}
 }
 
-// activateAt is when a confirmed standby is due to sign, and whether it ever is by
-// schedule. A key whose private key is elsewhere is neither put to use nor replaced
-// by schedule: its signer would not know. In slots it also holds one of three, with
-// which the others can hardly turn: rotation is by hand until it is revoked.
+// activationDueAt returns the scheduled activation time of a confirmed standby, and reports whether
+// there is one.
+//
+// The schedule neither activates nor replaces a public-only key, because its signer would not learn
+// of the switch. Such a key also occupies one of at most three fixed slots, which leaves too few
+// for routine rotation, so rotation is manual until the key is revoked.
 func (r Ring) activationDueAt(standby *Key, p Policy) (int64, bool) {
 	if standby.PublicOnly || r.DeletingSince != 0 {
 		return 0, false
@@ -89,31 +92,32 @@ func (r Ring) activationDueAt(standby *Key, p Policy) (int64, bool) {
 	}
 	switch {
 	case !ok:
-		return ready, true // it is the first key, or the domain came back
+		return ready, true // it is the first key, or the domain was restored
 	case active.PublicOnly || r.Mode == FixedSlots && r.countPublicOnly(standby.Algorithm) > 0:
 		return 0, false
 	}
 	return max(active.ActivatedAt+r.jitteredPeriod(p), ready+seconds(p.PublishSafety)), true
 }
 
-// period is the policy's, spread by the ring's jitter.
+// jitteredPeriod returns the policy's rotation period, in seconds, adjusted by the ring's jitter.
 func (r Ring) jitteredPeriod(p Policy) int64 {
 	period := seconds(p.Period)
 	return period + period*int64(r.Jitter)/int64(1000/maxJitterFraction)
 }
 
-// retiredFrom is when a retired key's last signature may have been made.
+// lastSignatureAt returns the latest time at which a signer may have signed with the retired key k.
 func lastSignatureAt(k *Key, p Policy) int64 {
 	return max(k.RetiredAt+p.remainingCacheTTL(k.RetiredAt), k.SignerCachedUntil)
 }
 
-// floorAt is the earliest that a retired key may be revoked as a step.
+// earliestRevocationAt returns the earliest time at which [StepRevoke] may revoke the retired key
+// k.
 func earliestRevocationAt(k *Key, p Policy) int64 {
 	return lastSignatureAt(k, p) + seconds(p.MinRetireInterval)
 }
 
-// revokeAt is when a retired key is due to be revoked; that of a domain that leaves
-// is at its floor already.
+// revocationDueAt returns the scheduled revocation time of the retired key k. If the domain is
+// scheduled for deletion, only the minimum retire interval applies.
 func (r Ring) revocationDueAt(k *Key, p Policy) int64 {
 	due := max(earliestRevocationAt(k, p), k.InUseUntil)
 	if r.DeletingSince != 0 {
@@ -122,19 +126,21 @@ func (r Ring) revocationDueAt(k *Key, p Policy) int64 {
 	return max(due, lastSignatureAt(k, p)+seconds(p.RetireInterval))
 }
 
-// removeAt is when a revoked key leaves the ring; its slot is empty then.
+// removalDueAt returns the time at which the revoked key k is due to be removed from the ring,
+// which frees its slot.
 func (r Ring) removalDueAt(k *Key, p Policy) int64 {
 	if r.Mode == FixedSlots {
 		return r.SlotFreeAt[k.Selector]
 	}
 	if r.PendingSwitch[k.Algorithm].IsEmergency() && r.countKeys(k.Algorithm) >= MaxKeys {
-		// Otherwise a thief could keep a stolen key active by filling the ring with revoked keys.
+		// Otherwise an attacker could keep a stolen key active by filling the ring with revoked
+		// keys.
 		return k.RevokedAt
 	}
 	return k.RevokedAt + seconds(p.RevokedPeriod)
 }
 
-// count returns the number of keys of algorithm a.
+// countKeys returns the number of keys of algorithm a.
 func (r Ring) countKeys(a Algorithm) (n int) {
 	for i := range r.Keys {
 		if r.Keys[i].Algorithm == a {

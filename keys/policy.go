@@ -7,44 +7,47 @@ import (
 	"time"
 )
 
-// Policy is how the keys of a pool are rotated. The zero value is not usable:
-// see DefaultPolicy. All are whole seconds.
+// A Policy holds the timing parameters and algorithms for the key rotation of a pool. All durations
+// are whole seconds. The zero value is not valid; see [DefaultPolicy].
 type Policy struct {
-	Period            time.Duration `cbor:"1,keyasint"` // from one activation to the next
-	PublishSafety     time.Duration `cbor:"2,keyasint"` // ready standby to scheduled activation
-	RollbackPeriod    time.Duration `cbor:"3,keyasint"` // previous key may come back
-	SignerCacheTTL    time.Duration `cbor:"4,keyasint"` // longest a signer may cache a key
-	MinRetireInterval time.Duration `cbor:"5,keyasint"` // shortest time to revocation after the last possible signature
-	RetireInterval    time.Duration `cbor:"6,keyasint"` // usual time from retirement to revocation
-	MaxRetireInterval time.Duration `cbor:"7,keyasint"` // longest wait for queries to stop
-	RevokedPeriod     time.Duration `cbor:"8,keyasint"` // empty p= before removal (minted)
-	// Quiet is how long nobody may have asked for a retired key before it is revoked.
+	Period            time.Duration `cbor:"1,keyasint"` // key lifetime, from one activation to the next
+	PublishSafety     time.Duration `cbor:"2,keyasint"` // margin between ready time and a planned activation
+	RollbackPeriod    time.Duration `cbor:"3,keyasint"` // how long the previous key may be reactivated
+	SignerCacheTTL    time.Duration `cbor:"4,keyasint"` // how long a signer may cache a private key
+	MinRetireInterval time.Duration `cbor:"5,keyasint"` // minimum time from last possible signature to revocation
+	RetireInterval    time.Duration `cbor:"6,keyasint"` // usual time from last possible signature to revocation
+	MaxRetireInterval time.Duration `cbor:"7,keyasint"` // limit up to which queries postpone the revocation
+	RevokedPeriod     time.Duration `cbor:"8,keyasint"` // how long a revoked unique selector has an empty p=
+	// QuietPeriod is how long a retired key must have received no queries before it is revoked.
 	QuietPeriod time.Duration `cbor:"10,keyasint"`
-	// Before is the longest SignerHold that was in force before this one and that signers
-	// may go by still. It follows from the policy's changes: see After.
+	// PreviousCacheTTL is the longest earlier SignerCacheTTL that signers may still be applying.
+	// [Policy.Supersede] maintains it.
 	PreviousCacheTTL SupersededTTL `cbor:"11,keyasint"`
-	// EmergencyWait is how long ActionSwitch waits for mail servers that still use a stolen key.
+	// EmergencyTimeout is how long [ActionRevokeWhenSwitched] waits for signers that still use the
+	// compromised key.
 	EmergencyTimeout time.Duration `cbor:"12,keyasint"`
-	// Algorithms are what the pool's domains sign with.
+	// Algorithms lists the algorithms that the pool's domains sign with.
 	Algorithms []Algorithm `cbor:"9,keyasint"`
 
-	// StorageVersion is that of the replicated data, as in zone.Plan: a changed rule asks for the storage version that it came
-	// with. No pool stores it. Whoever asks a ring for a decision sets it.
+	// StorageVersion is the storage version of the replicated data, as in zone.Plan. A changed rule
+	// must apply only from the version that introduced it. Pools do not store the field; the caller
+	// sets it before it passes the policy to a [Ring].
 	StorageVersion uint16 `cbor:"-"`
 }
 
-// Hold is for how long, in seconds, signers could keep what they fetched until a time.
+// A SupersededTTL is a former [Policy.SignerCacheTTL], in seconds, and the Unix time at which it
+// was replaced. It applies to keys that signers fetched until then.
 type SupersededTTL struct {
 	TTL          int64 `cbor:"1,keyasint,omitempty"`
 	SupersededAt int64 `cbor:"2,keyasint,omitempty"`
 }
 
-// After is a policy that takes the place of another at a time: a signer that fetched a key
-// before goes by what it was told then.
+// Supersede returns p, prepared to replace old at the given time. The result remembers a longer
+// SignerCacheTTL of old, because signers apply the TTL that was in force when they fetched a key.
 func (p Policy) Supersede(old Policy, at int64) Policy {
 	p.PreviousCacheTTL = old.PreviousCacheTTL
 	if p.PreviousCacheTTL.SupersededAt+p.PreviousCacheTTL.TTL+seconds(retireIntervalUpperBound) < at {
-		p.PreviousCacheTTL = SupersededTTL{} // any floor that counts with it has passed
+		p.PreviousCacheTTL = SupersededTTL{} // too old to affect any revocation
 	}
 	if oldTTL := seconds(old.SignerCacheTTL); oldTTL > seconds(p.SignerCacheTTL) {
 		p.PreviousCacheTTL = SupersededTTL{TTL: max(oldTTL, p.PreviousCacheTTL.TTL), SupersededAt: at}
@@ -52,13 +55,14 @@ func (p Policy) Supersede(old Policy, at int64) Policy {
 	return p
 }
 
-// holdFrom is for how long, from a time on, a signer may sign with what it fetched by then.
+// remainingCacheTTL returns the number of seconds after at for which a signer may keep using a key
+// that it had fetched by then.
 func (p Policy) remainingCacheTTL(at int64) int64 {
 	return max(seconds(p.SignerCacheTTL), min(at, p.PreviousCacheTTL.SupersededAt)+p.PreviousCacheTTL.TTL-at)
 }
 
-// Hold is how long ago, at a time, a signer may have fetched a key that it signs with, in
-// seconds.
+// EffectiveCacheTTL returns the maximum age, in seconds, of a cached key that a signer may be using
+// at the given time. It takes a superseded, longer TTL into account.
 func (p Policy) EffectiveCacheTTL(at int64) int64 {
 	if at < p.PreviousCacheTTL.SupersededAt+p.PreviousCacheTTL.TTL {
 		return max(seconds(p.SignerCacheTTL), p.PreviousCacheTTL.TTL)
@@ -68,15 +72,15 @@ func (p Policy) EffectiveCacheTTL(at int64) int64 {
 
 const day = 24 * time.Hour
 
-// DefaultPolicy is RSA-2048 every 90 days, with delays that suit receivers' queues and
-// signers' caches.
+// DefaultPolicy returns a policy that rotates an RSA-2048 key every 90 days, with intervals that
+// allow for mail queues and signers' caches.
 func DefaultPolicy() Policy {
 	return Policy{
 		Period:            90 * day,
 		PublishSafety:     day,
 		RollbackPeriod:    day,
 		SignerCacheTTL:    day,
-		MinRetireInterval: 15 * day, // DKIM2 signatures count for 14 days (draft-ietf-dkim-dkim2-spec)
+		MinRetireInterval: 15 * day, // DKIM2 signatures are valid for 14 days (draft-ietf-dkim-dkim2-spec)
 		RetireInterval:    15 * day,
 		MaxRetireInterval: 21 * day,
 		RevokedPeriod:     30 * day,
@@ -86,17 +90,17 @@ func DefaultPolicy() Policy {
 	}
 }
 
-// PolicyError is why Check refuses a policy.
+// A PolicyError describes an invalid field of a [Policy].
 type PolicyError struct {
-	Field   string // as the API names it: "period"
-	Message string // the rest of the sentence
+	Field   string // the field's name in the API, such as "period"
+	Message string // why the value is invalid
 }
 
-// Error names the field and the bound.
 func (e *PolicyError) Error() string { return e.Field + ": " + e.Message }
 
-// Bounds of a policy. The floor is RFC 6376 section 3.6.1's advice on how long a
-// record outlives its last signature, so that mail in queues verifies.
+// These are the bounds of a policy's durations. The lower bound of the retire interval follows the
+// advice of RFC 6376 to keep a key record published after the last signature, so that queued mail
+// still verifies.
 const (
 	minPeriod                = 5 * day
 	maxPeriod                = 730 * day
@@ -112,20 +116,22 @@ const (
 	maxEmergencyTimeout      = 7 * day
 )
 
-// Delay is one of a policy's durations, with its name in the API and in events.
+// A PolicyDuration points to one of a policy's durations and holds its name in the API and in
+// events.
 type PolicyDuration struct {
 	Name  string
 	Value *time.Duration
 
 	minValue, maxValue time.Duration
-	boundReason        string // of a bound that depends on others
+	boundReason        string // explains a bound that depends on other fields
 }
 
-// Delays is the one list of a policy's durations. The API reads and shows them by it, and events tell them.
+// Durations returns all durations of p. The API and events use this list to read and write them by
+// name.
 func (p *Policy) Durations() []PolicyDuration { return p.durationsWithBounds(false) }
 
-// delays has the bounds in one of the ring modes: slots need a period of at least retire_max and a day,
-// minted selectors five days.
+// durationsWithBounds returns the durations of p with their bounds for the given selector mode. The
+// period must be at least five days, and with fixed slots at least MaxRetireInterval plus one day.
 func (p *Policy) durationsWithBounds(fixedSlots bool) []PolicyDuration {
 	shortest, reason := minPeriod, "with minted selectors"
 	if fixedSlots {
@@ -145,13 +151,13 @@ func (p *Policy) durationsWithBounds(fixedSlots bool) []PolicyDuration {
 	}
 }
 
-// SamePace says whether two policies make the same steps due at the same time.
+// EqualDurations reports whether p and other have the same durations, and thus the same schedule.
 func (p Policy) EqualDurations(other Policy) bool {
 	return slices.EqualFunc(p.Durations(), other.Durations(), func(a, b PolicyDuration) bool { return *a.Value == *b.Value })
 }
 
-// Check refuses a policy that cannot be kept in one of the ring modes. The error (a *PolicyError) names the field and
-// the bound.
+// Check returns a [*PolicyError] if p is invalid. The argument selects the bounds for [FixedSlots]
+// instead of [UniqueSelectors].
 func (p Policy) Check(fixedSlots bool) error {
 	for _, d := range p.durationsWithBounds(fixedSlots) {
 		if err := d.checkBounds(); err != nil {
@@ -194,16 +200,17 @@ func (p Policy) checkAlgorithms() error {
 	return nil
 }
 
-// jitterShare is the share of the period by which domains are spread to each side.
+// maxJitterFraction is the largest fraction by which jitter lengthens or shortens the rotation
+// period.
 const maxJitterFraction = 0.1
 
-// JitterOf derives a ring's jitter from its domain's ID, so that the domains of
-// an import do not all rotate on one day.
+// JitterForID derives [Ring.Jitter] from a domain's ID, so that domains that were imported together
+// do not all rotate on the same day.
 func JitterForID(id []byte) int16 {
 	h := fnv.New64a()
 	_, _ = h.Write(id) // a hash never fails
 	return int16(h.Sum64()%2001) - 1000
 }
 
-// seconds is a policy's delay in the ring's unit.
+// seconds converts d to whole seconds, the unit of all times in a ring.
 func seconds(d time.Duration) int64 { return int64(d / time.Second) }

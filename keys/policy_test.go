@@ -7,7 +7,6 @@ import (
 	"time"
 )
 
-// A bound's last value is allowed, the next is not.
 func TestPolicyBoundsAreInclusive(t *testing.T) {
 	wide := DefaultPolicy()
 	wide.Period, wide.MinRetireInterval, wide.RetireInterval, wide.MaxRetireInterval = 100*day, 20*day, 30*day, 60*day
@@ -39,8 +38,8 @@ func TestPolicyBoundsAreInclusive(t *testing.T) {
 	}
 }
 
-// The longest hold that a signer may still go by counts, however often the policy changes,
-// and for no longer than any floor needs it.
+// The longest superseded cache TTL survives further policy changes, and is dropped once it cannot
+// affect any revocation.
 func TestSupersededCacheTTLAppliesUntilIrrelevant(t *testing.T) {
 	const at, later = testTime, testTime + 86400
 	p := policyWithCacheTTL(time.Hour).Supersede(policyWithCacheTTL(5*day), at)

@@ -15,20 +15,21 @@ import (
 
 var (
 	oidRSA     = asn1.ObjectIdentifier{1, 2, 840, 113549, 1, 1, 1}
-	oidEd25519 = asn1.ObjectIdentifier{1, 3, 101, 112} // RFC 8410 section 3
+	oidEd25519 = asn1.ObjectIdentifier{1, 3, 101, 112} // RFC 8410, section 3
 )
 
-// ParsePrivate reads a private key as other tools write it, and as this one gives it to
-// signers:
+// ParsePrivate parses a private key in any of the formats that other tools write or that authd
+// delivers to signers:
 //
-//   - PEM, PKCS #1 or PKCS #8, with other text around it or its line ends escaped;
-//   - the same in base64 without header and footer, as cloud consoles want it;
-//   - an Ed25519 seed in base64, alone or followed by the public key;
-//   - a K….private file of BIND;
-//   - a JSON document with one of these.
+//   - PKCS #1 or PKCS #8 in PEM, possibly with surrounding text or escaped newlines
+//   - the same in bare base64, as cloud consoles expect it
+//   - an Ed25519 seed in base64, optionally followed by the public key
+//   - a K*.private file from BIND
+//   - a JSON document that contains one of these
 //
-// It refuses RSA below 1024 or above 4096 bits, an even or small public exponent, halves
-// that do not match, and any other algorithm. The error says what the text is instead.
+// It rejects RSA keys of fewer than 1024 or more than 4096 bits, even or small public exponents,
+// inconsistent keys, and other algorithms. If the text is something other than a private key, the
+// error names its format.
 func ParsePrivate(text string) (*Pair, error) {
 	p, err := parsePrivate(text, 0)
 	if err != nil {
@@ -37,7 +38,7 @@ func ParsePrivate(text string) (*Pair, error) {
 	return p, nil
 }
 
-// parsePrivate reads a text that stood in as many others as wraps says.
+// parsePrivate parses a private key from text that was nested in depth layers of JSON or base64.
 func parsePrivate(text string, depth int) (*Pair, error) {
 	if len(text) > maxKeyTextSize {
 		return nil, fmt.Errorf("%d bytes, at most %d: that is no key", len(text), maxKeyTextSize)
@@ -63,7 +64,7 @@ func parsePrivatePEM(text string) (*Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	// What stands beside a private key, as its certificate, is passed over.
+	// Ignore other blocks next to a private key, such as its certificate.
 	private := blocksWithLabelSuffix(blocks, "PRIVATE KEY")
 	if len(private) > 1 {
 		return nil, fmt.Errorf("there are %d private keys: bring them one by one", len(private))
@@ -91,7 +92,7 @@ func parsePrivateBlock(b pemBlock) (*Pair, error) {
 	return p, err
 }
 
-// errNoKey is for what no structure is known of.
+// errNoPrivateKey is returned for input in no recognized format.
 var errNoPrivateKey = errors.New("there is no private key in it: want PEM (-----BEGIN PRIVATE KEY-----), or a key in base64")
 
 func parsePrivateDER(der []byte) (*Pair, error) {
@@ -107,13 +108,13 @@ func parsePrivateDER(der []byte) (*Pair, error) {
 	}
 }
 
-// privateFromBase64 reads what consoles and rspamd have: base64 alone. A DNS record may
-// follow, as rspamadm dkim_keygen prints it.
+// parsePrivateBase64 parses a key in bare base64, as used by cloud consoles and rspamd. A DNS
+// record may follow the key, as in the output of rspamadm dkim_keygen.
 func parsePrivateBase64(text string, depth int) (*Pair, error) {
 	if format := detectTextFormat(text); format != formatUnknown {
 		return nil, errors.New(format.mismatchMessage())
 	}
-	lines := slices.DeleteFunc(strings.Split(text, "\n"), func(l string) bool { return strings.HasPrefix(l, ";") }) // comments
+	lines := slices.DeleteFunc(strings.Split(text, "\n"), func(l string) bool { return strings.HasPrefix(l, ";") }) // drop comments
 	key, hasRecord := strings.Join(lines, "\n"), false
 	for _, marker := range []string{"_domainkey", "DKIM1", "DNSKEY", "p="} {
 		if i := strings.Index(key, marker); i >= 0 {
@@ -145,7 +146,8 @@ func parsePrivateBase64(text string, depth int) (*Pair, error) {
 	return p, err
 }
 
-// privateFromSeedAndPublic reads the form of libsodium, which rspamadm writes.
+// parseLibsodiumKey parses an Ed25519 seed followed by its public key, the libsodium format that
+// rspamadm writes.
 func parseLibsodiumKey(data []byte) (*Pair, error) {
 	key := ed25519.NewKeyFromSeed(data[:ed25519.SeedSize])
 	if !bytes.Equal(key, data) {
@@ -154,8 +156,8 @@ func parseLibsodiumKey(data []byte) (*Pair, error) {
 	return newEd25519Pair(key), nil
 }
 
-// privateFromJSON finds the one private key of a document: of ours for signers, of
-// Vault, or an export.
+// parsePrivateJSON parses the only private key in a JSON document, such as authd's reply to a
+// signer, a Vault secret or an export.
 func parsePrivateJSON(text string, depth int) (*Pair, error) {
 	paths, values, err := findJSONStrings(text, func(member, value string) bool {
 		if strings.Contains(value, "PRIVATE KEY-----") {
@@ -170,7 +172,8 @@ func parsePrivateJSON(text string, depth int) (*Pair, error) {
 	return parseSingleKey(paths, values, func(value string) (*Pair, error) { return parsePrivate(value, depth+1) })
 }
 
-// pkcs8Key is RFC 5958 section 2, of which version 1 adds the public key.
+// pkcs8Key is the OneAsymmetricKey structure of RFC 5958, section 2. PublicKey may be present if
+// Version is 1.
 type pkcs8Key struct {
 	Version   int
 	Algorithm struct {
@@ -197,7 +200,7 @@ func parsePKCS8(der []byte) (*Pair, error) {
 	return nil, unsupportedAlgorithm(key.Algorithm.OID.String())
 }
 
-// parseSeed reads CurvePrivateKey (RFC 8410 section 7).
+// parseEd25519Seed parses a CurvePrivateKey (RFC 8410, section 7).
 func parseEd25519Seed(der []byte) (*Pair, error) {
 	var seed []byte
 	if err := unmarshalExactDER(der, &seed); err != nil {
@@ -210,8 +213,8 @@ func parseEd25519Seed(der []byte) (*Pair, error) {
 	return newEd25519Pair(ed25519.NewKeyFromSeed(seed)), nil
 }
 
-// pkcs1Key is RFC 8017 appendix A.1.2. crypto/x509 would read it too, but
-// refuses what is wrong with words that do not say what to do.
+// pkcs1Key is the RSAPrivateKey structure of RFC 8017, appendix A.1.2. Package crypto/x509 can
+// parse it too, but its errors do not tell the user how to fix the problem.
 type pkcs1Key struct {
 	Version             int
 	N, E, D, P, Q       *big.Int
@@ -230,7 +233,7 @@ func parsePKCS1(der []byte) (*Pair, error) {
 	return rsaFromNumbers(key.N, key.E, key.D, key.P, key.Q)
 }
 
-// rsaFromNumbers makes a pair of what a file says of an RSA key.
+// rsaFromNumbers validates the components of an RSA private key and returns them as a pair.
 func rsaFromNumbers(n, e, d, p, q *big.Int) (*Pair, error) {
 	if err := checkRSAPublic(n, e); err != nil {
 		return nil, err
@@ -242,8 +245,7 @@ func rsaFromNumbers(n, e, d, p, q *big.Int) (*Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The exponent in the file may be any that does the same work; one that
-	// does not belongs to another key.
+	// Any private exponent that inverts e is acceptable. Any other belongs to a different key.
 	for _, prime := range private.Primes {
 		order := new(big.Int).Sub(prime, big.NewInt(1))
 		product := new(big.Int).Mul(d, e)
@@ -251,7 +253,8 @@ func rsaFromNumbers(n, e, d, p, q *big.Int) (*Pair, error) {
 			return nil, errors.New("rsa halves do not match: the private exponent belongs to another key")
 		}
 	}
-	// As Restore will make it, so that both give the same bytes.
+	// The key was rebuilt from one prime, as in [PairFromCompact], so both encode to the same
+	// bytes. Check that it can be encoded.
 	if _, err := x509.MarshalPKCS8PrivateKey(private); err != nil {
 		return nil, fmt.Errorf("rsa key: %w", err)
 	}

@@ -9,19 +9,19 @@ import (
 	"pgregory.net/rapid"
 )
 
-// walk is a ring on which random things happen, and what must hold of it.
+// A ringSimulation applies random operations to a ring and checks its invariants.
 type ringSimulation struct {
 	ring             Ring
 	policy           Policy
 	algorithms       []Algorithm
 	now              int64
-	used             map[string]bool // minted selectors seen at any time
-	live             map[string]bool // those in the ring after the last step
+	used             map[string]bool // unique selectors that were ever in the ring
+	live             map[string]bool // selectors in the ring after the last operation
 	mayLackActiveKey map[Algorithm]bool
 }
 
-// TestRingKeepsItsPromises takes rings through random steps: due or not, by hand
-// or by schedule, with policies far outside what Check allows.
+// TestRingInvariantsHoldUnderRandomOperations applies scheduled and manual steps, whether due or
+// not, under policies far outside the bounds of [Policy.Check].
 func TestRingInvariantsHoldUnderRandomOperations(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		sim := newRingSimulation(t)
@@ -76,7 +76,8 @@ func (sim *ringSimulation) newMaterial(a Algorithm, idOffset int, reuseSelector 
 	m := testMaterial(id, a, "")
 	if sim.ring.Mode == UniqueSelectors {
 		m.Selector = fmt.Sprintf("s%d", id)
-		if reuseSelector { // a clash: the ring must refuse it
+		if reuseSelector {
+			// The ring must reject a selector that was used before.
 			m.Selector = fmt.Sprintf("s%d", max(1, id/2))
 		}
 	}
@@ -91,7 +92,8 @@ func (sim *ringSimulation) advanceClock(t *rapid.T) {
 	sim.now += int64(rapid.IntRange(0, 4*86400).Draw(t, "seconds"))
 }
 
-// act does one thing; a refusal is fine, but must not be of a planned step at its time.
+// applyRandomOperation performs one random operation. The ring may reject it, unless it is a
+// planned step that is due.
 func (sim *ringSimulation) applyRandomOperation(t *rapid.T) {
 	var next Ring
 	var err error
@@ -124,10 +126,10 @@ func (sim *ringSimulation) applyRandomOperation(t *rapid.T) {
 	case op < 14:
 		id := uint32(rapid.IntRange(1, int(sim.ring.NextID)).Draw(t, "key"))
 		if k, ok := sim.ring.KeyByID(id); ok && k.Stage == Active && sim.ring.standbyIndex(k.Algorithm) < 0 {
-			sim.mayLackActiveKey[k.Algorithm] = true // by force: nothing signs until the next is ready
+			sim.mayLackActiveKey[k.Algorithm] = true // no key signs until the next one is ready
 		}
 		if next, err = sim.ring.ForceRevoke(id, sim.now); err == nil {
-			sim.ring = next // by force, also to a key that nobody can find
+			sim.ring = next // a forced revocation may activate an unresolvable key
 		}
 		return
 	case op < 15:
@@ -161,7 +163,8 @@ func (sim *ringSimulation) applyRandomOperation(t *rapid.T) {
 	}
 }
 
-// changeDNS changes what the customer's DNS shows. Customers can paste any key that they were ever shown.
+// changeCustomerDNS randomly changes the observed records. The customer may paste any key that is
+// in a slot.
 func (sim *ringSimulation) changeCustomerDNS(t *rapid.T) {
 	observed := &sim.ring.Observed
 	observed.Checked, observed.ChangedAt = rapid.IntRange(0, 9).Draw(t, "known") > 0, sim.now
@@ -185,7 +188,8 @@ func (sim *ringSimulation) changeCustomerDNS(t *rapid.T) {
 	}
 }
 
-// obeys: a change of the ring follows what the customer's DNS shows.
+// checkFollowsCustomerDNS checks that next activates only resolvable keys, and does not reuse the
+// slot of a pasted key.
 func (sim *ringSimulation) checkFollowsCustomerDNS(t *rapid.T, next Ring, emergency bool) {
 	for _, k := range next.Keys {
 		prev, _ := sim.ring.KeyByID(k.ID)
@@ -205,7 +209,8 @@ func (sim *ringSimulation) checkFollowsCustomerDNS(t *rapid.T, next Ring, emerge
 	}
 }
 
-// retires: what no emergency asked for revokes no key before its floor.
+// checkNoEarlyRevocation checks that next revokes no key within the minimum retire interval, except
+// for an emergency.
 func (sim *ringSimulation) checkNoEarlyRevocation(t *rapid.T, next Ring) {
 	for _, k := range sim.ring.Keys {
 		pending := sim.ring.PendingSwitch[k.Algorithm]
@@ -218,8 +223,8 @@ func (sim *ringSimulation) checkNoEarlyRevocation(t *rapid.T, next Ring) {
 	}
 }
 
-// emergency is never refused to a domain that stays, and the key it replaces is
-// not revoked before another is active.
+// rotateEmergency performs a random emergency rotation. It checks that only a domain scheduled for
+// deletion rejects it, that a key still signs afterwards, and that repeating it changes nothing.
 func (sim *ringSimulation) rotateEmergency(t *rapid.T) Ring {
 	a := rapid.SampledFrom(sim.algorithms).Draw(t, "algorithm")
 	action := rapid.SampledFrom([]OldKeyAction{ActionRetire, ActionRevoke, ActionRevokeWhenSwitched}).Draw(t, "action")
@@ -316,8 +321,8 @@ func (sim *ringSimulation) checkInvariants(t *rapid.T) {
 	sim.checkSelectors(t)
 }
 
-// checkRecords: every key that is not revoked is answered, a revoked one with an
-// empty p=, and in slots all slots are.
+// checkRecords checks that every key has a record with the right payload and TTL, and that every
+// fixed slot has a record.
 func (sim *ringSimulation) checkRecords(t *rapid.T) {
 	answers := map[string]Record{}
 	for _, record := range sim.ring.Records(sim.algorithms) {
@@ -350,8 +355,8 @@ func (sim *ringSimulation) checkRecords(t *rapid.T) {
 	}
 }
 
-// checkSelectors: a minted selector that has left never comes back, and a slot is
-// refilled only when no cache holds what it answered.
+// checkSelectors checks that a removed unique selector never returns, and that a slot is reused
+// only after its old record has expired from caches.
 func (sim *ringSimulation) checkSelectors(t *rapid.T) {
 	live := map[string]bool{}
 	for _, k := range sim.ring.Keys {
@@ -366,8 +371,8 @@ func (sim *ringSimulation) checkSelectors(t *rapid.T) {
 	sim.live = live
 }
 
-// TestScheduleNeverFallsBehind: with any period and time of retirement that Check allows, and
-// nodes that answer at once, every key signs for its period and no longer.
+// TestScheduleNeverFallsBehind checks that every key signs for exactly its period, under any valid
+// period and retire interval, if nodes respond at once.
 func TestScheduleNeverFallsBehind(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		sim := &ringSimulation{policy: shortRetirePolicy(), now: testTime, ring: Ring{Mode: UniqueSelectors, NextID: 1}}

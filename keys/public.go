@@ -13,16 +13,16 @@ import (
 	"strings"
 )
 
-// ParsePublic reads a public key as operators have it:
+// ParsePublic parses a public key in any of these formats:
 //
-//   - the TXT payload of its record, bare or as dig, consoles and zone files show it, in
-//     quoted strings and with other text around them;
-//   - the p= of a record;
-//   - PEM (SubjectPublicKeyInfo or PKCS #1), or the same in base64;
-//   - a DNSKEY record of BIND;
-//   - a JSON document with one of these.
+//   - a DKIM key record, either bare or in quoted strings with surrounding text, as shown by dig,
+//     consoles and zone files
+//   - the value of a record's p= tag
+//   - SubjectPublicKeyInfo or PKCS #1, in PEM or bare base64
+//   - a DNSKEY record from BIND
+//   - a JSON document that contains one of these
 //
-// It refuses what ParseRecord refuses, and a private key, which has no business here.
+// It rejects private keys, and every key that [ParseRecord] rejects.
 func ParsePublic(text string) (PublicKey, error) {
 	p, err := parsePublic(text, 0)
 	if err != nil {
@@ -31,8 +31,8 @@ func ParsePublic(text string) (PublicKey, error) {
 	return p, nil
 }
 
-// PublicHalf reads the public key that belongs to a private key in PEM. It takes a hundredth of the time of ParsePrivate, which
-// also checks the private half.
+// PublicKeyFromPrivatePEM returns the public key of a PEM-encoded private key. It is about 100
+// times faster than [ParsePrivate], which also checks the private key for weaknesses.
 func PublicKeyFromPrivatePEM(private string) (PublicKey, error) {
 	blocks, err := findPEMBlocks(private)
 	if err != nil {
@@ -94,11 +94,12 @@ func parsePublic(text string, depth int) (PublicKey, error) {
 	return parsePublicBase64(payload, depth)
 }
 
-// curly are the quotes that word processors and chats put in the place of others.
+// curlyQuoteReplacer restores the ASCII quotes that word processors and chat programs replace with
+// typographic ones.
 var curlyQuoteReplacer = strings.NewReplacer("“", `"`, "”", `"`, "„", `"`)
 
-// recordPayload is the payload of a TXT record that may be shown as DNS tools show it
-// (RFC 1035 section 5.1): in strings of up to 255 bytes, each in quotes.
+// extractTXTPayload returns the payload of a TXT record, which may be in presentation format (RFC
+// 1035, section 5.1): a sequence of quoted strings of up to 255 bytes.
 func extractTXTPayload(text string) (string, error) {
 	text = curlyQuoteReplacer.Replace(text)
 	payload := text
@@ -108,7 +109,7 @@ func extractTXTPayload(text string) (string, error) {
 			return "", err
 		}
 	} else if i := strings.Index(text, "v=DKIM1"); i >= 0 {
-		payload = text[i:] // behind an owner name, or what a console says before it
+		payload = text[i:] // skip an owner name or a console's label
 	}
 	if strings.Count(payload, "v=DKIM1") > 1 {
 		return "", errors.New("there are several records: bring them one by one; a selector has one alone (RFC 6376 section 3.6.2.2)")
@@ -116,8 +117,8 @@ func extractTXTPayload(text string) (string, error) {
 	return strings.ReplaceAll(payload, `\;`, ";"), nil
 }
 
-// quotedStrings joins what stands in quotes. Between them are an owner name, brackets
-// and comments.
+// joinQuotedStrings concatenates the quoted strings in text and resolves their escapes. It ignores
+// the owner name, parentheses and comments around them.
 func joinQuotedStrings(text string) (string, error) {
 	var out strings.Builder
 	inQuotes, inComment := false, false
@@ -132,7 +133,7 @@ func joinQuotedStrings(text string) (string, error) {
 			inQuotes = false
 		case c == '\\' && i+3 < len(text) && isDecimal(text[i+1:i+4]):
 			n, _ := strconv.Atoi(text[i+1 : i+4])
-			out.WriteByte(byte(n)) // above 255 it is nonsense, which no record survives
+			out.WriteByte(byte(n)) // values above 255 are invalid and wrap around
 			i += 3
 		case c == '\\' && i+1 < len(text):
 			i++

@@ -11,45 +11,45 @@ import (
 	"strings"
 )
 
-// The TTLs that a ring counts with, in seconds. The zone package serves by the
-// same table; a test where the two meet holds them equal.
+// These are the TTLs and margins, in seconds, from which a ring computes ready times. Package zone
+// serves the same TTLs, and a test checks that the two agree.
 const (
 	TTLLong     = 3600 // active and retired keys
 	TTLShort    = 300  // standby and revoked keys, empty slots
-	TTLNegative = 300  // a selector that is not there (RFC 2308 section 4)
+	TTLNegative = 300  // nonexistent selectors (RFC 2308, section 4)
 
-	// TTLStretch is added in slots, whose names answered something before, for
-	// resolvers that keep records longer than they may.
+	// TTLOverrunMargin allows for resolvers that cache records beyond their TTL. It is added for
+	// fixed slots, whose selectors always have an earlier answer.
 	TTLOverrunMargin = 3600
 
-	// ClockMargin is added to the negative TTL: two leaders in a row, each with a
-	// clock that most nodes agree with, may be so much apart.
+	// ClockMargin is the largest clock difference between two consecutive leaders, each of which
+	// agrees with a majority of the nodes.
 	ClockMargin = 60
-	// GapMinted is how long after its confirmation a minted selector's record may
-	// still be missing in a cache.
+	// UniquePublishInterval is the [Key.PublishInterval] of a unique selector: the time after its
+	// confirmation for which caches may still hold a negative answer.
 	UniquePublishInterval = TTLNegative + ClockMargin
 )
 
 const (
-	newRSABits     = 2048      // of keys that authd makes, and of new keys that operators bring
-	minRSABits     = 1024      // the shortest that receivers accept (RFC 8301 section 3.2)
-	maxRSABits     = 4096      // the longest that verifiers must handle (RFC 8301 section 3.2)
-	minRSAExponent = 65537     // smaller ones have a history of broken verifiers
-	maxRSAExponent = 1<<31 - 1 // what common verifiers can read
-	maxPayloadSize = 2048      // bytes of TXT payload: a 4096-bit key needs 760
+	newRSABits     = 2048      // size of generated keys, and minimum for new imported keys
+	minRSABits     = 1024      // the shortest that verifiers accept (RFC 8301, section 3.2)
+	maxRSABits     = 4096      // the longest that verifiers must support (RFC 8301, section 3.2)
+	minRSAExponent = 65537     // smaller exponents have a history of verifier bugs
+	maxRSAExponent = 1<<31 - 1 // the largest that common verifiers support
+	maxPayloadSize = 2048      // in bytes; a 4096-bit key needs 760
 )
 
-// errRevokedPayload is what ParseRecord answers for an empty p=.
+// errRevokedPayload is returned by [ParseRecord] for a record with an empty p= tag.
 var errRevokedPayload = errors.New("key record is revoked: p= is empty")
 
-// Public is the public key. It is safe to print.
+// A PublicKey is an RSA or Ed25519 DKIM public key. It is safe to print.
 type PublicKey struct {
 	Algorithm Algorithm
 	rsa       *rsa.PublicKey
 	ed        ed25519.PublicKey
 }
 
-// Payload is the TXT payload that publishes the key (RFC 6376 section 3.6.1).
+// Payload returns the text of the TXT record that publishes the key (RFC 6376, section 3.6.1).
 func (p PublicKey) Payload() string {
 	if p.Algorithm == Ed25519 {
 		return payloadPrefix(Ed25519) + base64.StdEncoding.EncodeToString(p.ed)
@@ -61,21 +61,23 @@ func (p PublicKey) Payload() string {
 	return payloadPrefix(RSA2048) + base64.StdEncoding.EncodeToString(spki)
 }
 
-// RevokedPayload is the TXT payload of a revoked key and of an empty slot: an
-// empty p= (RFC 6376 section 3.6.1).
+// RevokedPayload returns the TXT payload for a revoked key or an empty slot, which has an empty p=
+// tag (RFC 6376, section 3.6.1).
 func RevokedPayload(a Algorithm) string { return payloadPrefix(a) }
 
 func payloadPrefix(a Algorithm) string {
 	if a == Ed25519 {
-		return "v=DKIM1; k=ed25519; p=" // RFC 8463 section 4
+		return "v=DKIM1; k=ed25519; p=" // RFC 8463, section 4
 	}
 	return "v=DKIM1; k=rsa; p="
 }
 
-// ParseRecord reads a key record, the strings of a TXT record joined, and refuses what no
-// receiver should trust: the sizes (ShortKey) and exponents that ParsePrivate refuses, even
-// moduli, moduli with a small factor, Ed25519 points of small order, records for other services
-// or hashes. Errors do not quote the text: it may be a private key. Unknown tags and notes are dropped: Public.Payload is the plain form.
+// ParseRecord parses a DKIM key record, given as the concatenated strings of a TXT record. It
+// rejects unsupported key sizes (see [ShortKeyError]), weak RSA exponents and moduli, Ed25519
+// points of small order, and records that do not allow email or SHA-256. It drops notes and unknown
+// tags, so [PublicKey.Payload] returns a canonical record.
+//
+// Errors do not quote the p= value, because it may be a private key pasted by mistake.
 func ParseRecord(text string) (PublicKey, error) {
 	if len(text) > maxPayloadSize {
 		return PublicKey{}, fmt.Errorf("reading key record: %d bytes, at most %d", len(text), maxPayloadSize)
@@ -91,7 +93,7 @@ func ParseRecord(text string) (PublicKey, error) {
 	return p, nil
 }
 
-// clip bounds what an error quotes.
+// truncateForError shortens text so that it can be quoted in an error message.
 func truncateForError(text string) string {
 	const maxLen = 60
 	if len(text) > maxLen {
@@ -100,7 +102,7 @@ func truncateForError(text string) string {
 	return text
 }
 
-// parseTags splits a tag list (RFC 6376 section 3.2).
+// parseTags parses a tag list (RFC 6376, section 3.2).
 func parseTags(text string) (map[string]string, error) {
 	tags := map[string]string{}
 	for i, part := range strings.Split(text, ";") {
@@ -114,9 +116,9 @@ func parseTags(text string) (map[string]string, error) {
 			return nil, fmt.Errorf("%q is not tag=value", truncateForError(part))
 		}
 		if _, dup := tags[name]; dup {
-			return nil, fmt.Errorf("tag %s= twice", truncateForError(name)) // RFC 6376 section 3.2
+			return nil, fmt.Errorf("tag %s= twice", truncateForError(name)) // RFC 6376, section 3.2
 		}
-		// RFC 6376 section 3.6.1: v= must come first where it is present.
+		// If present, v= must be the first tag (RFC 6376, section 3.6.1).
 		if name == "v" && i != 0 {
 			return nil, errors.New("v= must be the first tag")
 		}
@@ -157,7 +159,7 @@ func publicKeyFromTags(tags map[string]string) (PublicKey, error) {
 	return PublicKey{}, fmt.Errorf("k=%s, want rsa or ed25519", truncateForError(k))
 }
 
-// listed says whether a colon-separated tag value has an item.
+// tagListContains reports whether a colon-separated tag value contains item.
 func tagListContains(list, item string) bool {
 	for part := range strings.SplitSeq(list, ":") {
 		if strings.Trim(part, " \t\r\n") == item {
@@ -170,8 +172,8 @@ func tagListContains(list, item string) bool {
 func parseRSAPublicKey(der []byte) (PublicKey, error) {
 	key, err := x509.ParsePKIXPublicKey(der)
 	if err != nil {
-		// RFC 6376 names RSAPublicKey, its erratum 3017 SubjectPublicKeyInfo:
-		// both are in use, and we publish the second.
+		// RFC 6376 specifies RSAPublicKey, and its erratum 3017 specifies SubjectPublicKeyInfo.
+		// Both are in use; authd publishes the latter.
 		pkcs1, pkcs1Err := x509.ParsePKCS1PublicKey(der)
 		if pkcs1Err != nil {
 			return PublicKey{}, fmt.Errorf("p= is not an RSA public key: %w", err)

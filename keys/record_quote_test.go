@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// People paste a private key where a public one belongs, and errors end up in logs.
+// Users sometimes paste a private key instead of a public one, and errors end up in logs.
 func TestParseRecordErrorsDoNotQuoteKey(t *testing.T) {
 	const seed = "nWGxne/9WmC6hEr0kuwsxERJxWl7MmkZcDusAxyuf2A="
 	for _, text := range []string{"k=rsa; p=" + seed, seed + ";"} {

@@ -10,18 +10,17 @@ import (
 	"testing"
 )
 
-// Sentences of RFC 6376, Errata included, about the key record.
+// These tests check the requirements of RFC 6376 and its errata for key records.
 
-// payloadOf is a sound key's p= value.
+// validPublicKeyData returns the p= value of a new RSA key.
 func validPublicKeyData(t *testing.T) string {
 	t.Helper()
 	return strings.TrimPrefix(mustGenerate(t, RSA2048).Payload(), "v=DKIM1; k=rsa; p=")
 }
 
-// Section 3.6.1: "v= ... This tag MUST be the first tag in the record", "k= Key
-// type (plain-text; OPTIONAL, default is 'rsa')", "n= Notes", unrecognised tags
-// are ignored; section 3.2: white space around tags means nothing, "Tags with
-// duplicate names MUST NOT occur".
+// Section 3.6.1 requires v= to be the first tag, makes k= optional with the default "rsa", and
+// requires unrecognized tags to be ignored. Section 3.2 allows white space around tags and forbids
+// duplicates.
 func TestRFC6376KeyRecordTags(t *testing.T) {
 	p := validPublicKeyData(t)
 	canonical := "v=DKIM1; k=rsa; p=" + p
@@ -86,8 +85,8 @@ func TestRFC6376EmptyPublicKeyIsRevoked(t *testing.T) {
 	}
 }
 
-// Erratum 3017 to section 3.6.1: the key is a SubjectPublicKeyInfo. The text says
-// RSAPublicKey, and records of that form exist: both are read, one is written.
+// Section 3.6.1 specifies an RSAPublicKey, and erratum 3017 corrects that to a
+// SubjectPublicKeyInfo. Both exist in practice, so both are parsed, but only the latter is written.
 func TestRFC6376Erratum3017BothPublicKeyForms(t *testing.T) {
 	p := mustGenerate(t, RSA2048)
 	pkcs1 := base64.StdEncoding.EncodeToString(x509.MarshalPKCS1PublicKey(p.public.rsa))
@@ -100,8 +99,8 @@ func TestRFC6376Erratum3017BothPublicKeyForms(t *testing.T) {
 	}
 }
 
-// Section 3.3.3: "Signers MUST use RSA keys of at least 1024 bits"; RFC 8301
-// section 3.2 says SHOULD 2048, verifiers up to 4096. New keys have that, and customers may have older ones.
+// Section 3.3.3 requires RSA keys of at least 1024 bits, and RFC 8301, section 3.2, recommends
+// 2048. New keys must have 2048 bits, but customers may have older, shorter ones.
 func TestRFC6376KeySizes(t *testing.T) {
 	for bits, ok := range map[int]bool{1024: false, 2048: true} {
 		key, err := rsa.GenerateKey(rand.Reader, bits)

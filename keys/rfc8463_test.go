@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// RFC 8463 appendix A.1 and A.2: the example key and its record.
+// These are the example key and its record from RFC 8463, appendices A.1 and A.2.
 const (
 	rfc8463Seed   = "nWGxne/9WmC6hEr0kuwsxERJxWl7MmkZcDusAxyuf2A="
 	rfc8463Record = "v=DKIM1; k=ed25519; p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo="
@@ -41,11 +41,11 @@ func TestRFC8463ExampleKey(t *testing.T) {
 	}
 }
 
-// RFC 8032 section 5.1.3: what decodes to no point is no key; section 5.1.7 and
-// common sense: a point of small order verifies anybody's signature.
+// A public key must decode to a curve point (RFC 8032, section 5.1.3). Points of small order are
+// rejected too, because anyone can forge signatures for them.
 func TestRFC8463InvalidPointsAreRejected(t *testing.T) {
 	for encoded, want := range map[string]string{
-		// The eight points of small order, signs of x left out.
+		// These are seven of the eight points of small order.
 		"0100000000000000000000000000000000000000000000000000000000000000": "small order",
 		"ecffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f": "small order",
 		"0000000000000000000000000000000000000000000000000000000000000000": "small order",
@@ -53,10 +53,10 @@ func TestRFC8463InvalidPointsAreRejected(t *testing.T) {
 		"26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc05": "small order",
 		"c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a": "small order",
 		"c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac03fa": "small order",
-		// p and p+1: the same as 0 and 1, in a longer form.
+		// These are non-canonical encodings of y = 0 and y = 1, as p and p+1.
 		"edffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f": "shortest form",
 		"eeffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f": "shortest form",
-		// y = 2 is on no curve point.
+		// No curve point has y = 2.
 		"0200000000000000000000000000000000000000000000000000000000000000": "not a point",
 	} {
 		data, err := hex.DecodeString(encoded)
@@ -72,7 +72,7 @@ func TestRFC8463InvalidPointsAreRejected(t *testing.T) {
 	}
 }
 
-// rspamd 3.4 reads a key that begins with a slash from a file of that name.
+// rspamd 3.4 treats a key that begins with a slash as a file path.
 func TestSeedBase64NeverBeginsWithSlash(t *testing.T) {
 	seed := append([]byte{0xfd, 0x04}, make([]byte, 30)...)
 	p, err := Generate(bytes.NewReader(seed), Ed25519)

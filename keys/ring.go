@@ -8,18 +8,19 @@ import (
 	"time"
 )
 
-// Stage is where a key is in its life. Values are kept in the log: never renumber.
+// A Stage is a key's position in its life cycle. The values are stored in the log, so they must
+// never change.
 type Stage uint8
 
 const (
-	Standby Stage = 1 // published, not signing yet
-	Active  Stage = 2 // signs
-	Retired Stage = 3 // published, no longer signs
-	Revoked Stage = 4 // answered with an empty p= (RFC 6376 section 3.6.1)
-	// A removed key is not in the ring; its selector is never used again.
+	Standby Stage = 1 // published, but not signing yet
+	Active  Stage = 2 // signing
+	Retired Stage = 3 // still published, but no longer signing
+	Revoked Stage = 4 // published with an empty p= tag (RFC 6376, section 3.6.1)
+	// There is no stage for removed keys, because they are not in the ring.
 )
 
-// String is the stage's name in the API.
+// String returns the stage's name in the API.
 func (s Stage) String() string {
 	switch s {
 	case Standby:
@@ -34,105 +35,113 @@ func (s Stage) String() string {
 	return fmt.Sprintf("stage %d", uint8(s))
 }
 
-// Key is one key of a ring. Times are seconds since 1970, 0 where not reached.
+// A Key is one DKIM key in a [Ring]. Times are in Unix seconds, and zero means not set.
 type Key struct {
 	ID        uint32
-	Selector  string // minted name, or the slot's label: "k1"
-	Slot      uint8  // 1…3 in CNAME mode, 0 for minted selectors
+	Selector  string // a unique selector, or a slot label such as "k1"
+	Slot      uint8  // 1 to 3 with fixed slots, 0 with unique selectors
 	Algorithm Algorithm
 	Stage     Stage
-	// PublicOnly: the private key is elsewhere; Sealed is empty.
+	// PublicOnly is set if the private key is kept outside authd. Sealed is then empty.
 	PublicOnly bool
-	// Imported: brought by the operator, not from the key generator.
+	// Imported is set if the operator supplied the key.
 	Imported bool
-	// Outdated: a planned rotation replaced the key, so nobody believes that it was stolen. It is only written with minted
-	// selectors: with slots, stolen says it.
+	// RoutinelyRetired is set if a planned rotation, not an emergency, retired the key. It is used
+	// only with unique selectors. With fixed slots, [Ring.LastDeliveries] holds this information.
 	RoutinelyRetired bool
-	// Compromised reports that somebody who must not sign for the domain may have the private key.
-	// Emergencies and [Ring.RevokeAnyway] set it, and drills do not. Nothing clears it, not even a
-	// rollback. See [Ring.Exposures].
+	// Compromised is set if an unauthorized party may have the private key. Emergency rotations and
+	// [Ring.ForceRevoke] set it, and drills do not. Nothing clears it, not even a rollback. See
+	// [Ring.Exposures].
 	Compromised bool
 
-	CreatedAt   int64 // proposed with its record
-	ConfirmedAt int64 // every serving node confirmed that it answers the record
-	// Gap is how many seconds after ConfirmedAt a cache may still hold an older answer for the
-	// name. It is 0 if nobody can have asked for the name before, the negative TTL if the name did
-	// not exist, and an hour more than the slot's earlier TTL otherwise.
+	CreatedAt   int64 // when the key and its record were proposed
+	ConfirmedAt int64 // when all serving nodes had confirmed that they serve the record
+	// PublishInterval is the number of seconds after ConfirmedAt for which caches may still hold an
+	// older answer for the selector (the publication interval of RFC 7583). It is 0 if no verifier
+	// can have queried the selector, [UniquePublishInterval] if the selector did not exist, and
+	// otherwise at least the slot's earlier TTL plus [TTLOverrunMargin].
 	PublishInterval int64
 	ActivatedAt     int64
-	RetiredAt       int64 // left Active
+	RetiredAt       int64 // when the key stopped being active
 	RevokedAt       int64
-	// SwitchBy is set by an emergency with ActionSwitch: the retired key is revoked at this time
-	// at the latest. 0 otherwise.
+	// RevokeDeadline is the latest time at which the retired key is revoked. Only an emergency
+	// rotation with [ActionRevokeWhenSwitched] sets it.
 	RevokeDeadline int64
-	// RetiredUntil: the retired key is still in use, so it is not revoked before this time.
+	// InUseUntil is the time to which the revocation of the retired key was postponed, because the
+	// key was still in use.
 	InUseUntil int64
-	// SignersHoldUntil: the domain was in another pool, whose policy let mail servers keep the key until this
-	// time. 0: the present pool's policy counts.
+	// SignerCachedUntil is the time until which signers may cache the key under the policy of the
+	// domain's previous pool. If it is 0, only the current policy applies.
 	SignerCachedUntil int64
-	// BroughtBy is the number of the rotation of many domains that activated the key; 0: none did.
+	// ActivatedByRotation is the number of the bulk rotation that activated the key, or 0 if none
+	// did.
 	ActivatedByRotation int64
 
 	Sealed  []byte // sealed compact private key; empty once revoked
 	Payload string // TXT payload of the public key; empty once revoked
 }
 
-// Ring is the keys of one domain: an immutable value. Methods that change anything
-// return another ring. Times are seconds since 1970.
+// A Ring is the immutable set of one domain's DKIM keys. Methods that make a change return a new
+// Ring. Times are in Unix seconds.
 type Ring struct {
 	Mode   SelectorMode
 	NextID uint32
-	Keys   []Key // by ID
-	// SlotFreeAt says for each slot that had a key when the last cache forgets the slot's old answer. Only
-	// then can the slot get a new key. It is for slots mode alone.
+	Keys   []Key // sorted by ID
+	// SlotFreeAt holds, for each slot that has had a key, the time at which its old record expires
+	// from the last cache. The slot cannot get a new key before then. It is used only with fixed
+	// slots.
 	SlotFreeAt map[string]int64
-	// RemovedAt has the selectors that were removed, with the time, so that none is used again: see
-	// reservedFor. It is for minted mode alone.
+	// RemovedAt holds the removal time of each removed selector, to prevent its reuse; see
+	// [selectorReservationMonths]. It is used only with unique selectors.
 	RemovedAt map[string]int64
-	// LastGivenOut says for each slot until when nodes may have given the slot's old key to
-	// mail servers. It lists only slots whose key signed and was revoked in a hurry, or replaced in an
-	// emergency.
+	// LastDeliveries holds, by slot, the last time at which nodes may have delivered the slot's
+	// previous key to a signer. It lists only slots whose key has signed and was then revoked early
+	// or replaced in an emergency.
 	//
-	// A mail server may keep the old key and sign with it under the slot's new record. So
-	// the slot's next key must wait for SignerHold after this time.
+	// A signer that has cached the previous key could sign with it under the slot's new record. The
+	// slot's next key must therefore wait for [Policy.SignerCacheTTL] after this time.
 	LastDeliveries map[string]LastDelivery
-	// Jitter spreads the period, -1000 to 1000 thousandths of jitterShare,
-	// derived from the domain's ID: JitterOf.
+	// Jitter adjusts the rotation period by -1000 to 1000 thousandths of [maxJitterFraction]. See
+	// [JitterForID].
 	Jitter int16
-	// RolledFrom has, by algorithm, the ID of the previous key, to which a rollback can return.
+	// RollbackTarget holds, by algorithm, the ID of the previous key, which a rollback reactivates.
 	RollbackTarget map[Algorithm]uint32
-	// PendingSwitch are the emergencies that wait for their standby, by algorithm.
+	// PendingSwitch holds, by algorithm, the requested key switches that are waiting for a standby.
 	PendingSwitch map[Algorithm]PendingSwitch
-	// Rotation is the number of the rotation of many domains that the ring takes part in, until every
-	// algorithm has a standby again; 0: none. It is only for counts: no step depends on it.
+	// BulkRotation is the number of the bulk rotation that the ring is part of, or 0. It is reset
+	// when every algorithm has a standby again. It is used only to report progress, and no step
+	// depends on it.
 	BulkRotation uint32
-	// LeftAt is when the domain began to leave: nothing signs, nothing new is
-	// published. 0 otherwise.
+	// DeletingSince is the time at which the domain was scheduled for deletion, or 0. While it is
+	// set, no key signs and no new key is published.
 	DeletingSince int64
-	// DroppedUntil is until when caches may hold a compromised key that is no longer in Keys, or a
-	// removed record that may have had one. It is 0 if there is neither.
+	// DroppedCachedUntil is the time until which caches may hold a compromised key that is no
+	// longer in Keys, or a removed record that may have contained one. It is 0 if there is neither.
 	DroppedCachedUntil int64
-	// Seen is what the customer's DNS shows of the keys. Append does not write it.
+	// Observed is the result of the last check of the customer's DNS. [Ring.AppendEncoded] omits
+	// it.
 	Observed Observed
 }
 
-// GivenOut is until when nodes may have given a private key to mail servers.
+// A LastDelivery is the last time at which a node may have delivered a private key to a signer.
 type LastDelivery struct {
-	// At is when the key stopped signing or, if Confirmed, when all nodes knew that.
+	// At is when the key stopped being active or, if Confirmed is set, when all nodes had applied
+	// that change.
 	At int64
-	// Confirmed: no node gives the key out after At. Otherwise, some nodes may not know yet that it stopped signing.
+	// Confirmed is set if no node can have delivered the key after At. Otherwise a lagging node may
+	// still consider the key active.
 	Confirmed bool
 }
 
-// RingMode says how selectors are named.
+// A SelectorMode determines how a ring's keys get their selectors.
 type SelectorMode uint8
 
 const (
-	UniqueSelectors SelectorMode = 1 // a fresh selector for every key, never reused
-	FixedSlots      SelectorMode = 2 // three fixed selectors per algorithm
+	UniqueSelectors SelectorMode = 1 // every key gets a new selector, which is never reused
+	FixedSlots      SelectorMode = 2 // keys rotate through two or three fixed selectors per algorithm
 )
 
-// String is the mode's name in scenarios and errors.
+// String returns the mode's name in errors and test scenarios.
 func (m SelectorMode) String() string {
 	switch m {
 	case UniqueSelectors:
@@ -143,39 +152,40 @@ func (m SelectorMode) String() string {
 	return fmt.Sprintf("ring mode %d", uint8(m))
 }
 
-// Material is what a new key brings into a ring.
+// Material is the sealed private key and the public key with which a new key is added to a [Ring].
 type Material struct {
 	Algorithm Algorithm `cbor:"1,keyasint"`
-	// Selector is the name in minted mode. In slots mode it is the slot that the
-	// private key was sealed for (Ring.Place) and the ring takes no other; empty,
-	// the ring chooses.
+	// Selector is the key's selector. With fixed slots, it is the slot for which the private key
+	// was sealed (see [Ring.NextPlacement]), and the ring uses no other. If it is empty, the ring
+	// chooses a slot.
 	Selector   string `cbor:"2,keyasint"`
 	Sealed     []byte `cbor:"3,keyasint"`
 	Payload    string `cbor:"4,keyasint"`
 	PublicOnly bool   `cbor:"5,keyasint"`
 	Imported   bool   `cbor:"6,keyasint"`
-	// ID is the key ID that the private key was sealed for. The ring refuses
-	// sealed material made for another ID: nobody could ever open it. It may be 0
-	// where nothing is sealed.
+	// ID is the key ID for which the private key was sealed. The ring rejects material sealed for
+	// any ID but its next one, because the key could never be opened. ID may be 0 if Sealed is
+	// empty.
 	ID uint32 `cbor:"7,keyasint"`
 }
 
 const (
-	// slotCount is how many slots an algorithm has: active, retired, standby.
+	// maxSlots is the largest number of slots per algorithm: one each for the active, retired and
+	// standby keys.
 	maxSlots = 3
-	// MaxKeys bounds the keys of one algorithm in minted mode. The longest
-	// policy that Check allows keeps 26 in flight; the rest is room for rotations
-	// by hand.
+	// MaxKeys limits the keys per algorithm in a ring with unique selectors. The most demanding
+	// policy that [Policy.Check] allows needs 26, and the rest is for manual rotations.
 	MaxKeys = 32
-	// maxSealed bounds a sealed key: the prime of a 4096-bit key and its overhead,
-	// with room for a key-management service's own envelope.
+	// maxSealedSize limits the size of a sealed key in bytes. It allows for the prime of a 4096-bit
+	// key, [SealedOverhead], and the envelope of a key management service.
 	maxSealedSize = 1024
-	// maxSelector is the longest selector (RFC 1035 section 2.3.4 allows a label of
-	// 63; dots are allowed by RFC 6376 section 3.1).
+	// maxSelectorLen limits a selector to the length of one DNS label (RFC 1035, section 2.3.4),
+	// even if it contains dots (RFC 6376, section 3.1).
 	maxSelectorLen = 63
 )
 
-// SlotLabel is the label of a slot: k1…k3 for RSA, ke1…ke3 for Ed25519.
+// SlotLabel returns the selector of a slot: k1 to k3 for RSA, and ke1 to ke3 for Ed25519. It panics
+// if slot is out of range.
 func SlotLabel(a Algorithm, slot uint8) string {
 	if slot < 1 || slot > maxSlots {
 		panic(fmt.Sprintf("keys: slot %d", slot))
@@ -186,7 +196,7 @@ func SlotLabel(a Algorithm, slot uint8) string {
 	return [...]string{"k1", "k2", "k3"}[slot-1]
 }
 
-// slotOf reads what SlotLabel writes; 0 where it is no slot of the algorithm.
+// parseSlotLabel is the inverse of [SlotLabel]. It returns 0 if label is not a slot of algorithm a.
 func parseSlotLabel(a Algorithm, label string) uint8 {
 	for slot := uint8(1); slot <= maxSlots; slot++ {
 		if SlotLabel(a, slot) == label {
@@ -196,13 +206,14 @@ func parseSlotLabel(a Algorithm, label string) uint8 {
 	return 0
 }
 
-// Start is the ring of a new domain, whose keys have Gap 0, because their names were never answered
-// before. IDs count from 1 through active and then standby. In slots mode, the keys of an algorithm get
-// its slots in this order, unless their Selector says otherwise.
+// NewRing returns the ring of a new domain. Its keys have no publish interval, because their
+// selectors have never been queried. IDs are assigned from 1, first to active and then to standby.
+// With fixed slots, keys get their algorithm's slots in the same order, unless their Selector names
+// one.
 //
-// Usually there is one active key and at most one standby per algorithm. With no active key, all are
-// standbys, and Begin chooses the one that signs first. With no keys, the ring is empty. Plan then asks for
-// the first key of each algorithm.
+// Usually there is one active key and at most one standby per algorithm. If active is empty,
+// [Ring.ActivateFirstKeys] later chooses among the standbys. If both lists are empty,
+// [Ring.PlannedSteps] asks for the first key of each algorithm.
 func NewRing(mode SelectorMode, jitter int16, at int64, active, standby []Material) (Ring, error) {
 	if mode != UniqueSelectors && mode != FixedSlots {
 		return Ring{}, fmt.Errorf("starting ring: %s is unknown", mode)
@@ -238,7 +249,8 @@ func NewRing(mode SelectorMode, jitter int16, at int64, active, standby []Materi
 	return r, nil
 }
 
-// newKey checks material and makes the ring's next key of it, a standby.
+// newStandbyKey validates m and returns it as a standby with the ring's next ID and a selector. It
+// does not add the key to the ring.
 func (r Ring) newStandbyKey(m *Material, at int64) (Key, error) {
 	key, err := r.keyFromMaterial(m, at)
 	if err != nil {
@@ -255,7 +267,7 @@ func (r Ring) newStandbyKey(m *Material, at int64) (Key, error) {
 	return key, nil
 }
 
-// keyOf is newKey before it has a slot.
+// keyFromMaterial is like [Ring.newStandbyKey], but neither checks the selector nor assigns a slot.
 func (r Ring) keyFromMaterial(m *Material, at int64) (Key, error) {
 	if err := m.validate(); err != nil {
 		return Key{}, err
@@ -291,7 +303,8 @@ func (m *Material) validate() error {
 	return nil
 }
 
-// mintable refuses a selector that is malformed, in use, or was used before.
+// checkUniqueSelector returns an error if m's selector is malformed, in use or used before, or if
+// the ring is full.
 func (r Ring) checkUniqueSelector(m *Material) error {
 	if err := CheckSelector(m.Selector); err != nil {
 		return err
@@ -312,14 +325,13 @@ func (r Ring) checkUniqueSelector(m *Material) error {
 	return nil
 }
 
-// NotReady is why a step is refused that fits the ring but not yet the time.
+// A NotReadyError reports that a step is valid for the ring, but cannot be applied yet.
 type NotReadyError struct {
-	ReadyAt int64  // when it can be done; 0 where that is not known yet
-	Subject string // what is waited for: "standby 2611-abcdef"
-	Reason  string // further words where the time is not known; may be empty
+	ReadyAt int64  // when the step becomes possible, or 0 if unknown
+	Subject string // the key or step that is not ready, such as `standby "2611-abcdef"`
+	Reason  string // optional explanation, used if ReadyAt is 0
 }
 
-// Error says what is waited for, and until when.
 func (e *NotReadyError) Error() string {
 	if e.ReadyAt == 0 {
 		if e.Reason == "" {
@@ -330,7 +342,8 @@ func (e *NotReadyError) Error() string {
 	return fmt.Sprintf("%s is not ready before %s", e.Subject, time.Unix(e.ReadyAt, 0).UTC().Format(time.RFC3339))
 }
 
-// LastReplaced is the key of an algorithm that another one replaced last, or is about to replace.
+// LastReplacedKey returns the key of algorithm a that a pending switch will replace or, if there is
+// no such switch, the key that was retired last.
 func (r Ring) LastReplacedKey(a Algorithm) (last Key, ok bool) {
 	if pending, isPending := r.PendingSwitch[a]; isPending {
 		return r.KeyByID(pending.KeyID)
@@ -343,14 +356,14 @@ func (r Ring) LastReplacedKey(a Algorithm) (last Key, ok bool) {
 	return last, last.ID != 0
 }
 
-// with is the ring with one more key.
+// appendKey returns the ring with k added and NextID advanced.
 func (r Ring) appendKey(k Key) Ring {
 	r.Keys = append(slices.Clip(r.Keys), k)
 	r.NextID = k.ID + 1
 	return r
 }
 
-// Active is the signing key of an algorithm, if any.
+// ActiveKey returns the active key of algorithm a, and reports whether there is one.
 func (r Ring) ActiveKey(a Algorithm) (Key, bool) {
 	if i := r.activeIndex(a); i >= 0 {
 		return r.Keys[i], true
@@ -367,7 +380,8 @@ func (r *Ring) activeIndex(a Algorithm) int {
 	return -1
 }
 
-// Signing are the keys that sign here, one an algorithm, RSA first.
+// SigningKeys returns the active keys whose private keys authd holds, at most one per algorithm,
+// with RSA first.
 func (r Ring) SigningKeys() (list []Key) {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
 		if k, ok := r.ActiveKey(a); ok && !k.PublicOnly {
@@ -377,8 +391,8 @@ func (r Ring) SigningKeys() (list []Key) {
 	return list
 }
 
-// Standby is the standby of an algorithm, if any: the key that signs next. A public-only key never is.
-// In slots mode, neither is a key that receivers cannot find.
+// StandbyKey returns the key of algorithm a that will sign next, and reports whether there is one.
+// It ignores public-only keys and, with fixed slots, keys that verifiers cannot resolve.
 func (r Ring) StandbyKey(a Algorithm) (Key, bool) {
 	i := r.standbyIndex(a)
 	if i < 0 || r.Mode == FixedSlots && !r.isResolvable(&r.Keys[i]) {
@@ -387,8 +401,8 @@ func (r Ring) StandbyKey(a Algorithm) (Key, bool) {
 	return r.Keys[i], true
 }
 
-// standby is the index of the key that signs next, or would if receivers found it; -1: there is none.
-// Of several, it is the one that is ready first.
+// standbyIndex returns the index of the standby of algorithm a that is ready first, or -1 if there
+// is none. Unlike [Ring.StandbyKey], it falls back to a key that verifiers cannot resolve.
 func (r *Ring) standbyIndex(a Algorithm) int {
 	best, bestAt := -1, int64(0)
 	for i := range r.Keys {
@@ -405,7 +419,7 @@ func (r *Ring) standbyIndex(a Algorithm) int {
 	return best
 }
 
-// has says whether Active or Standby finds a key.
+// hasKey reports whether algorithm a has a key in stage s, which must be Active or Standby.
 func (r Ring) hasKey(a Algorithm, s Stage) bool {
 	if s == Active {
 		return r.activeIndex(a) >= 0
@@ -414,7 +428,7 @@ func (r Ring) hasKey(a Algorithm, s Stage) bool {
 	return ok
 }
 
-// ByID finds a key.
+// KeyByID returns the key with the given ID, and reports whether it exists.
 func (r Ring) KeyByID(id uint32) (Key, bool) {
 	for i := range r.Keys {
 		if r.Keys[i].ID == id {
@@ -424,7 +438,7 @@ func (r Ring) KeyByID(id uint32) (Key, bool) {
 	return Key{}, false
 }
 
-// BySelector finds a key.
+// KeyBySelector returns the key with the given selector, and reports whether it exists.
 func (r Ring) KeyBySelector(selector string) (Key, bool) {
 	for i := range r.Keys {
 		if r.Keys[i].Selector == selector {
@@ -434,7 +448,7 @@ func (r Ring) KeyBySelector(selector string) (Key, bool) {
 	return Key{}, false
 }
 
-// index is the place of a key; -1 where it is gone.
+// keyIndex returns the index in r.Keys of the key with the given ID, or -1 if there is none.
 func (r Ring) keyIndex(id uint32) int {
 	for i := range r.Keys {
 		if r.Keys[i].ID == id {
@@ -444,7 +458,7 @@ func (r Ring) keyIndex(id uint32) int {
 	return -1
 }
 
-// clone is a copy that may be changed before it is handed out.
+// clone returns a copy of r that the caller may modify.
 func (r Ring) clone() Ring {
 	r.Keys = slices.Clone(r.Keys)
 	if r.Mode == FixedSlots {
@@ -457,7 +471,7 @@ func (r Ring) clone() Ring {
 	return r
 }
 
-// roomy copies a map that gets one more entry soon. The copy is never nil.
+// cloneMap returns a non-nil copy of m with capacity for one more entry.
 func cloneMap[K comparable, V any](m map[K]V) map[K]V {
 	out := make(map[K]V, len(m)+1)
 	maps.Copy(out, m)

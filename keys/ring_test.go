@@ -30,7 +30,8 @@ func testRing(t *testing.T, mode SelectorMode) Ring {
 	return r
 }
 
-// payloads answers as DNS does for a ring.
+// payloadLookup returns a function for [DecodeRing] that looks up the payloads of r's keys by
+// selector.
 func payloadLookup(r Ring) func(string) string {
 	return func(selector string) string {
 		k, _ := r.KeyBySelector(selector)
@@ -156,7 +157,7 @@ func TestRemovedSelectorsStayReserved(t *testing.T) {
 	for selector, want := range map[string]string{
 		"chosen":      "used before",
 		"2611-bbbbbb": "used before",
-		"2611-cccccc": "month long past", // nothing tells it from one that was forgotten
+		"2611-cccccc": "month long past", // indistinguishable from an expired reservation
 	} {
 		m := testMaterial(r.NextID, RSA2048, selector)
 		_, err := r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, yearLater, p, &m)
@@ -179,7 +180,8 @@ func TestReservedSelectorListStaysSmall(t *testing.T) {
 		t.Fatal(err)
 	}
 	maxReserved := 0
-	for range 400 { // steps: some thirty years of rotations
+	for range 400 {
+		// Apply enough steps for about twenty years of rotations.
 		step, due, _ := r.NextStep(p)
 		now := max(due, at.Unix())
 		var m *Material
@@ -240,7 +242,7 @@ func TestKeysPerAlgorithmAreLimited(t *testing.T) {
 	}
 }
 
-// A selector is remembered through the second month after its own.
+// A selector stays reserved through the second month after its own.
 func TestSelectorReservationExpiresAfterTwoMonths(t *testing.T) {
 	for date, want := range map[string]bool{"2026-11-30": false, "2027-01-31": false, "2027-02-01": true, "2031-01-01": true} {
 		at, err := time.Parse(time.DateOnly, date)
@@ -256,7 +258,6 @@ func TestSelectorReservationExpiresAfterTwoMonths(t *testing.T) {
 	}
 }
 
-// Of what a domain that comes back is brought, only what it lacks is taken.
 func TestUndeleteIgnoresUnneededMaterial(t *testing.T) {
 	r := testRing(t, UniqueSelectors).BeginDeletion(testTime+100, DefaultPolicy())
 	restored, err := r.Undelete(testTime+200, []Algorithm{RSA2048, Ed25519}, []Material{testMaterial(5, RSA2048, "2611-eeeeee")})
@@ -268,8 +269,8 @@ func TestUndeleteIgnoresUnneededMaterial(t *testing.T) {
 	}
 }
 
-// Who asks for a key that signs no more has an old signature: that, and nothing
-// else, is counted.
+// A query for a key that no longer signs indicates that old mail is being verified. No other
+// queries are counted.
 func TestQueriesAreCountedOnlyForRetiredAndRevokedKeys(t *testing.T) {
 	late := int64(testTime + 10_000)
 	r := mustApplySteps(t, ringWithConfirmedStandby(t, FixedSlots), late, Step{Kind: StepActivate, KeyID: 2})

@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// The format of testdata/rotations is told in its README.
+// The README in testdata describes the format of the scenarios in testdata/rotations.
 
 const minScenarios = 12
 
@@ -54,7 +54,7 @@ type scenario struct {
 	ring         Ring
 	algorithms   []Algorithm
 	expectations int
-	usage        Usage // complete and silent until a line says otherwise
+	usage        Usage // complete and unused until a usage line changes it
 }
 
 func (s *scenario) runLine(runLine string) error {
@@ -83,7 +83,8 @@ func (s *scenario) runLine(runLine string) error {
 	return s.runCommand(words)
 }
 
-// refused reads "[until +TIME] COMMAND [| WORDS]".
+// expectRejection runs a line of the form "refused [until +TIME] COMMAND [| WORDS]", without its
+// first word.
 func (s *scenario) expectRejection(rest string) error {
 	command, want, _ := strings.Cut(rest, "|")
 	words := strings.Fields(command)
@@ -174,7 +175,7 @@ func (s *scenario) runCommand(words []string) error {
 	return s.roundTripRing()
 }
 
-// emergency reads "ALGORITHM ACTION [SELECTOR]".
+// rotateEmergency runs a command with the arguments "ALGORITHM ACTION [SELECTOR]".
 func (s *scenario) rotateEmergency(words []string, compromised bool) (Ring, error) {
 	a, err := ParseAlgorithm(words[0])
 	if err != nil {
@@ -201,7 +202,7 @@ func (s *scenario) rotateEmergency(words []string, compromised bool) (Ring, erro
 	return s.ring.RotateEmergency(a, from, action, s.now, s.policy)
 }
 
-// recode sends the ring through its encoded form, as every command of the machine does.
+// roundTripRing encodes and decodes the ring, as the state machine does for every command.
 func (s *scenario) roundTripRing() error {
 	encoded := s.ring.AppendEncoded(nil)
 	decoded, err := DecodeRing(string(encoded), func(selector string) string {
@@ -221,7 +222,8 @@ func (s *scenario) roundTripRing() error {
 
 var observedRecordPattern = regexp.MustCompile(`^(delegation|ke?[123])=(?:(alias|found)|missing|key(\d+))(?:@(.+))?$`)
 
-// setSeen reads "[slots=2] [SELECTOR=alias|missing|keyN[@TIME]]… [delegation=found|missing[@TIME]]".
+// setObserved runs a command with the arguments "[slots=2] [SELECTOR=alias|missing|keyN[@TIME]]…
+// [delegation=found|missing[@TIME]]".
 func (s *scenario) setObserved(words []string) error {
 	observed := &s.ring.Observed
 	if !observed.Checked {
@@ -283,7 +285,8 @@ func (s *scenario) setPolicy(words []string) error {
 	return nil
 }
 
-// setUsage reads "[unknown] [switched] [asked=TIME] [handed=TIME]".
+// setUsage runs a command with the arguments "[unknown] [switched] [pendingByClient=TIME]
+// [deliveredUntil=TIME]".
 func (s *scenario) setUsage(words []string) error {
 	s.usage = Usage{Complete: true}
 	for _, word := range words {
@@ -312,7 +315,7 @@ func (s *scenario) setUsage(words []string) error {
 	return nil
 }
 
-// startRing reads "MODE ALGORITHM… [without standby|keys] [jitter=N]".
+// startRing runs a command with the arguments "MODE ALGORITHM… [without standby|keys] [jitter=N]".
 func (s *scenario) startRing(words []string) (Ring, error) {
 	mode := UniqueSelectors
 	if words[0] == "slots" {
@@ -364,8 +367,8 @@ func (s *scenario) startRing(words []string) (Ring, error) {
 	return NewRing(mode, jitter, s.now, active, standbys)
 }
 
-// material is what the key gets whose ID is so many past the ring's next: the
-// payload "…p=key7", and in minted mode the selector s7.
+// newMaterial returns fake material for the key with ID r.NextID+idOffset. Key 7 gets the payload
+// "…p=key7" and, with unique selectors, the selector s7.
 func (s *scenario) newMaterial(r Ring, a Algorithm, idOffset int) Material {
 	id := r.NextID + uint32(idOffset)
 	m := Material{Algorithm: a, ID: id, Sealed: fmt.Appendf(nil, "sealed %d", id), Payload: fmt.Sprintf("%skey%d", RevokedPayload(a), id)}
@@ -375,7 +378,7 @@ func (s *scenario) newMaterial(r Ring, a Algorithm, idOffset int) Material {
 	return m
 }
 
-// step takes the next step, which must be due, or the one named.
+// runStep applies the step that words name or, if words is empty, the next step, which must be due.
 func (s *scenario) runStep(words []string) (Ring, error) {
 	if len(words) == 0 {
 		next, due, ok := s.ring.NextStep(s.policy)
@@ -424,14 +427,15 @@ func (s *scenario) applyStep(r Ring, step Step, at int64) (Ring, error) {
 	return r.ApplyStep(step, at, s.policy, m)
 }
 
-// run takes every step as it falls due, up to now: "run", "run except confirm".
+// runDueSteps applies every step at its due time, up to now. It implements "run" and "run except
+// STEP".
 func (s *scenario) runDueSteps(words []string) (Ring, error) {
 	except := ""
 	if len(words) == 2 {
 		except = words[1]
 	}
 	r := s.ring
-	clock := max(s.start, s.ring.Observed.ChangedAt) // nothing that rests on the customer's DNS happened before
+	clock := max(s.start, s.ring.Observed.ChangedAt) // no step can precede the last change in the customer's DNS
 	for range 1000 {
 		planned := slices.DeleteFunc(r.PlannedSteps(s.policy), func(p PlannedStep) bool { return p.Kind.String() == except })
 		if len(planned) == 0 || planned[0].Due > s.now {
@@ -534,7 +538,7 @@ var timeUnits = []struct {
 
 var offsetPattern = regexp.MustCompile(`^\+(?:\d+[dhms])+$`)
 
-// parseOffset reads "+30d2h".
+// parseOffset parses a time offset such as "+30d2h" and returns it in seconds.
 func parseOffset(text string) (int64, error) {
 	if !offsetPattern.MatchString(text) {
 		return 0, fmt.Errorf("time %q, want +30d2h5m", text)
@@ -570,8 +574,8 @@ func (s *scenario) formatOffset(at int64) string {
 	return text
 }
 
-// shortRetirement is the default policy with the shortest floor and a time of retirement that differs from it, so
-// that a test can tell the two apart.
+// shortRetirePolicy returns the default policy with the lowest MinRetireInterval and a longer
+// RetireInterval, so that a test can distinguish the two.
 func shortRetirePolicy() Policy {
 	p := DefaultPolicy()
 	p.MinRetireInterval, p.RetireInterval = retireIntervalLowerBound, 10*day

@@ -22,30 +22,30 @@ import (
 	"syscall"
 )
 
-// Binding is the associated data of a sealed key: a ciphertext opens only for
-// the key it was made for.
+// A SealBinding identifies the key that a ciphertext belongs to. It is the AEAD's associated data,
+// so a sealed key opens only with the binding that it was sealed with.
 type SealBinding struct {
-	Owner    string // the domain's ID, text form
+	Owner    string // the domain's ID as text, or the name of a secret
 	Selector string
 	KeyID    uint32
 }
 
-// KEKStore holds key-encryption keys. Built in: a file or systemd credential
-// (OpenKEKFile), or text from elsewhere (ParseKEKs). Safe for concurrent use.
+// A KEKStore holds the versions of the key-encryption key (KEK), and seals and opens private keys
+// with them. [OpenKEKFile] and [ParseKEKs] return implementations. A KEKStore is safe for
+// concurrent use.
 type KEKStore interface {
-	// Seal encrypts a compact private key under the current key-encryption
-	// key, with a fresh nonce from random. The version of that key is part of
-	// the result and of the associated data.
+	// Seal encrypts a compact private key with the current KEK and a nonce read from random. The
+	// KEK's version is part of both the result and the associated data.
 	Seal(random io.Reader, b SealBinding, compact []byte) ([]byte, error)
-	// Open decrypts what Seal made. It fails for another binding, for a version
-	// it does not hold (the error says which) and for altered bytes.
+	// Open decrypts a sealed key. It fails if the binding differs, if the data was altered, or if
+	// the store lacks the KEK version, which the error then names.
 	Open(b SealBinding, sealed []byte) ([]byte, error)
-	// SealUnder is Seal under a version that need not be the current one.
+	// SealWithVersion is like Seal, but uses the given KEK version.
 	SealWithVersion(random io.Reader, version uint16, b SealBinding, compact []byte) ([]byte, error)
-	// Versions are the key-encryption keys that it holds now, the current one last.
+	// Versions returns the KEK versions in the store, with the current one last.
 	Versions() []uint16
-	// MAC is an HMAC-SHA256 of a text, under a key that follows from a version of the key-encryption key. So whoever has
-	// that version can make it again, also after everything else is lost.
+	// MAC returns the HMAC-SHA256 of text under a key derived from the given KEK version. That KEK
+	// alone suffices to recompute it, even if all other data is lost.
 	MAC(version uint16, text []byte) ([32]byte, error)
 }
 
@@ -56,12 +56,12 @@ const (
 	kekSize     = 32 // AES-256
 )
 
-// SealedOverhead is how much longer a sealed key is than its compact form:
-// version, nonce and tag (AES-256-GCM).
+// SealedOverhead is the number of bytes that sealing adds: the KEK version, and the nonce and tag
+// of AES-256-GCM.
 const SealedOverhead = versionSize + nonceSize + tagSize
 
-// SealedVersion is the version of the key-encryption key that a half was sealed
-// under; 0 where it is no sealed key.
+// SealedVersion returns the version of the KEK that sealed a key, or 0 if sealed is too short to
+// have one.
 func SealedVersion(sealed []byte) uint16 {
 	if len(sealed) < versionSize {
 		return 0
@@ -69,21 +69,20 @@ func SealedVersion(sealed []byte) uint16 {
 	return binary.BigEndian.Uint16(sealed)
 }
 
-// memoryKEKs is a KEKStore whose key-encryption keys are in memory. Its fields
-// never change. Random nonces are safe for 2^32 seals under one key (NIST SP
-// 800-38D section 8.3), which is four thousand for each of a million domains.
+// memoryKEKs is an immutable, in-memory [KEKStore]. Random nonces are safe for 2^32 seals under one
+// key (NIST SP 800-38D, section 8.3), which allows 4,000 for each of a million domains.
 type memoryKEKs struct {
 	current  uint16
 	versions map[uint16]cipher.AEAD
-	macKeys  map[uint16][32]byte // the keys for MAC
+	macKeys  map[uint16][32]byte // by KEK version
 }
 
-// NewMemoryKEKs is a KEK store of one key-encryption key, version 1, for tests.
+// NewMemoryKEKs returns a store that holds key as version 1. It is intended for tests.
 func NewMemoryKEKs(key [kekSize]byte) KEKStore {
 	return &memoryKEKs{current: 1, versions: map[uint16]cipher.AEAD{1: newAEAD(key[:])}, macKeys: map[uint16][32]byte{1: deriveMACKey(key[:])}}
 }
 
-// macKey is the key for MAC that follows from a key-encryption key (RFC 5869).
+// deriveMACKey derives the key for [KEKStore.MAC] from a KEK, using HKDF (RFC 5869).
 func deriveMACKey(kek []byte) (key [32]byte) {
 	derived, err := hkdf.Key(sha256.New, kek, nil, "authd message authentication", len(key))
 	if err != nil {
@@ -105,12 +104,12 @@ func newAEAD(key []byte) cipher.AEAD {
 	return aead
 }
 
-// Seal implements KEKStore: version, nonce, ciphertext and tag.
+// Seal implements [KEKStore]. The result consists of the version, nonce, ciphertext and tag.
 func (k *memoryKEKs) Seal(random io.Reader, b SealBinding, compact []byte) ([]byte, error) {
 	return k.SealWithVersion(random, k.current, b, compact)
 }
 
-// Versions implements KEKStore.
+// Versions implements [KEKStore].
 func (k *memoryKEKs) Versions() []uint16 {
 	list := make([]uint16, 0, len(k.versions))
 	if len(k.versions) == 0 {
@@ -125,7 +124,7 @@ func (k *memoryKEKs) Versions() []uint16 {
 	return append(list, k.current)
 }
 
-// SealUnder implements KEKStore.
+// SealWithVersion implements [KEKStore].
 func (k *memoryKEKs) SealWithVersion(random io.Reader, version uint16, b SealBinding, compact []byte) ([]byte, error) {
 	aead, ok := k.versions[version]
 	if !ok {
@@ -142,7 +141,7 @@ func (k *memoryKEKs) SealWithVersion(random io.Reader, version uint16, b SealBin
 	return aead.Seal(sealed, sealed[versionSize:], compact, b.associatedData(version)), nil
 }
 
-// Open implements KEKStore.
+// Open implements [KEKStore].
 func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 	if len(sealed) <= SealedOverhead {
 		return nil, fmt.Errorf("opening private key of key %d (%s): %d bytes, more than %d wanted", b.KeyID, b.Selector, len(sealed), SealedOverhead)
@@ -159,7 +158,7 @@ func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 	return compact, nil
 }
 
-// MAC implements KEKStore.
+// MAC implements [KEKStore].
 func (k *memoryKEKs) MAC(version uint16, text []byte) (mac [32]byte, err error) {
 	key, ok := k.macKeys[version]
 	if !ok {
@@ -170,8 +169,8 @@ func (k *memoryKEKs) MAC(version uint16, text []byte) (mac [32]byte, err error) 
 	return [32]byte(h.Sum(nil)), nil
 }
 
-// associated encodes the binding and the version so that no two differ in meaning
-// and agree in bytes: texts are preceded by their length.
+// associatedData encodes b and the KEK version. Strings are length-prefixed, so different bindings
+// never have the same encoding.
 func (b SealBinding) associatedData(version uint16) []byte {
 	data := []byte("authd private key 1\x00")
 	data = binary.BigEndian.AppendUint16(data, version)
@@ -180,27 +179,27 @@ func (b SealBinding) associatedData(version uint16) []byte {
 	return appendString(data, b.Selector)
 }
 
-// String names the KEK store without its keys.
+// String describes the store without revealing its keys.
 func (k *memoryKEKs) String() string {
 	return fmt.Sprintf("KEK store of key-encryption key version %d", k.current)
 }
 
-// GoString is String.
+// GoString implements [fmt.GoStringer] without revealing the keys.
 func (k *memoryKEKs) GoString() string { return k.String() }
 
-// Format is String, whatever the verb.
+// Format implements [fmt.Formatter] without revealing the keys, for every verb.
 func (k *memoryKEKs) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, k.String()) }
 
-// LogValue is String.
+// LogValue implements [slog.LogValuer] without revealing the keys.
 func (k *memoryKEKs) LogValue() slog.Value { return slog.StringValue(k.String()) }
 
-// MarshalText is String.
+// MarshalText returns the result of String, so that encoders never see the keys.
 func (k *memoryKEKs) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
 
-// maxKEKFile bounds the file: each version takes about 50 bytes.
+// maxKEKFileSize limits the size of a KEK file in bytes. Each version takes about 50.
 const maxKEKFileSize = 64 << 10
 
-// readKEKFile is OpenKEKFile for one reading of the file.
+// readKEKFile checks the permissions of a KEK file and reads it once.
 func readKEKFile(path string) (*memoryKEKs, fs.FileInfo, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -226,8 +225,9 @@ func readKEKFile(path string) (*memoryKEKs, fs.FileInfo, error) {
 	return keks, info, nil
 }
 
-// CheckSecretFile refuses a file that anybody but its owner may touch. The group may read a file of root's: systemd's
-// credentials and the secrets of Kubernetes are such files, and only root chooses their group.
+// CheckSecretFile returns an error unless info describes a regular file that only its owner can
+// access. A file owned by root may also be group-readable: systemd credentials and Kubernetes
+// secrets are such files, and only root can choose their group.
 func CheckSecretFile(path string, info fs.FileInfo) error {
 	if !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file", path)
@@ -252,7 +252,7 @@ func ParseKEKs(text []byte) (KEKStore, error) {
 	return k, nil
 }
 
-// NoKEKs returns a store that holds no key.
+// EmptyKEKStore returns a store that holds no key.
 func EmptyKEKStore() KEKStore { return &memoryKEKs{} }
 
 func parseKEKFile(text []byte) (*memoryKEKs, error) {
@@ -271,8 +271,8 @@ func parseKEKFile(text []byte) (*memoryKEKs, error) {
 	return k, nil
 }
 
-// kekLines are the lines with key-encryption keys, and their numbers. An operator's recovery file has other keys too: one of age, and
-// one in PEM.
+// kekLines yields the number and content of each line of text that should hold a KEK. It skips
+// blank lines, comments, and the age and PEM keys that an operator's recovery file also contains.
 func kekLines(text string) iter.Seq2[int, string] {
 	return func(yield func(int, string) bool) {
 		number, inPEM := 0, false
@@ -291,7 +291,7 @@ func kekLines(text string) iter.Seq2[int, string] {
 	}
 }
 
-// KEKLines are the key-encryption keys of a recovery file, as the file of a node has them.
+// ExtractKEKFile returns the KEKs in a recovery file, in the format that [OpenKEKFile] reads.
 func ExtractKEKFile(recovery []byte) (file []byte) {
 	for _, line := range kekLines(string(recovery)) {
 		file = append(file, line+"\n"...)
@@ -299,7 +299,8 @@ func ExtractKEKFile(recovery []byte) (file []byte) {
 	return file
 }
 
-// add reads one line. Errors never quote it: most of it is the key.
+// addLine parses one line of a KEK file and makes its key the current one. Errors never quote the
+// line, because it is secret.
 func (k *memoryKEKs) addLine(line string) error {
 	fields := strings.Fields(line)
 	if len(fields) != 2 {
@@ -325,9 +326,8 @@ func (k *memoryKEKs) addLine(line string) error {
 	return nil
 }
 
-// NewKEKFile writes a fresh key-encryption key, version 1, to a new file of
-// mode 0600, durably. It never replaces a file: what was sealed under a key that
-// is gone is gone.
+// CreateKEKFile generates a KEK and durably writes it as version 1 to a new file with mode 0600. It
+// never overwrites a file, because all data sealed with the old KEK would be lost.
 func CreateKEKFile(path string, random io.Reader) error {
 	var key [kekSize]byte
 	defer clear(key[:])
@@ -346,7 +346,7 @@ func CreateKEKFile(path string, random io.Reader) error {
 		err = syncDir(filepath.Dir(path))
 	}
 	if err != nil {
-		// A half-written file would pass for a key later.
+		// Remove the partial file, which could later be mistaken for a valid one.
 		return errors.Join(fmt.Errorf("writing key-encryption key: %w", err), os.Remove(path))
 	}
 	return nil
@@ -360,8 +360,8 @@ func syncDir(path string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// Resealed is the ring with a private key that was sealed anew, in the place of
-// the one that the key had.
+// WithSealedKey returns the ring with the sealed private key of key id replaced. It returns r
+// unchanged if that key does not exist or has no private key.
 func (r Ring) WithSealedKey(id uint32, sealed []byte) Ring {
 	i := r.keyIndex(id)
 	if i < 0 || len(r.Keys[i].Sealed) == 0 {

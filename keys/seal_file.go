@@ -14,15 +14,15 @@ import (
 	"sync"
 )
 
-// kekFile is a KEKStore of a file that may get another version while it is used:
-// it is read again when it changed and somebody asks what it holds, or for a
-// version that it did not hold. A file that does not read any more changes nothing.
+// A kekFile is a [KEKStore] backed by a file that may gain versions while it is in use. It checks
+// the file for changes when Versions or Fault is called, or when an unknown version is needed. If
+// the file cannot be read, it keeps the keys that it has.
 type kekFile struct {
 	path     string
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // guards the fields below
 	keks     *memoryKEKs
 	fileInfo fs.FileInfo
-	// fault is why the file could not be read the last time; nil: it could.
+	// fault is the error from the last attempt to reload the file, or nil.
 	fault error
 	guard KEKGuard // may be nil
 }
@@ -37,9 +37,9 @@ func (k *kekFile) SetGuard(guard KEKGuard) {
 	k.guard = guard
 }
 
-// OpenKEKFile reads key-encryption keys from a file: lines "version base64(32
-// bytes)", the last one current; lines that begin with # are notes. It refuses a
-// file that others may read: see CheckSecretFile.
+// OpenKEKFile returns a store of the key-encryption keys in a file. Each line has a version and a
+// 32-byte key in base64, and the last key is the current one. Lines that begin with # are comments.
+// The file's permissions must satisfy [CheckSecretFile].
 func OpenKEKFile(path string) (KEKStore, error) {
 	keks, info, err := readKEKFile(path)
 	if err != nil {
@@ -48,11 +48,14 @@ func OpenKEKFile(path string) (KEKStore, error) {
 	return &kekFile{path: path, keks: keks, fileInfo: info}, nil
 }
 
-// LateKEKFile is the store of a file that cannot be read now. It holds no key until the file can be read.
+// DeferredKEKFile is like [OpenKEKFile] for a file that cannot be read yet. The store is empty
+// until the file becomes readable.
 func DeferredKEKFile(path string) KEKStore {
 	return &kekFile{path: path, keks: &memoryKEKs{}}
 }
 
+// snapshot returns the keys that are loaded. If reload is set, it first reloads the file if that
+// has changed.
 func (k *kekFile) snapshot(reload bool) *memoryKEKs {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -74,8 +77,8 @@ func (k *kekFile) snapshot(reload bool) *memoryKEKs {
 	return k.keks
 }
 
-// Fault implements Faulty: the file is gone or does not read any more, so that the
-// keys held would be missing at the next start.
+// Fault implements [FaultReporter]. An error means that the file is missing, invalid or rejected by
+// the guard, so the loaded keys may be unavailable after a restart.
 func (k *kekFile) Fault() error {
 	k.snapshot(true)
 	k.mu.Lock()
@@ -83,30 +86,31 @@ func (k *kekFile) Fault() error {
 	return k.fault
 }
 
-// Seal implements KEKStore.
+// Seal implements [KEKStore].
 func (k *kekFile) Seal(random io.Reader, b SealBinding, compact []byte) ([]byte, error) {
 	return k.snapshot(false).Seal(random, b, compact)
 }
 
-// SealUnder implements KEKStore.
+// SealWithVersion implements [KEKStore].
 func (k *kekFile) SealWithVersion(random io.Reader, version uint16, b SealBinding, compact []byte) ([]byte, error) {
 	return k.snapshotWithVersion(version).SealWithVersion(random, version, b, compact)
 }
 
-// Open implements KEKStore.
+// Open implements [KEKStore].
 func (k *kekFile) Open(b SealBinding, sealed []byte) ([]byte, error) {
 	return k.snapshotWithVersion(SealedVersion(sealed)).Open(b, sealed)
 }
 
-// MAC implements KEKStore.
+// MAC implements [KEKStore].
 func (k *kekFile) MAC(version uint16, text []byte) ([32]byte, error) {
 	return k.snapshotWithVersion(version).MAC(version, text)
 }
 
-// Versions implements KEKStore.
+// Versions implements [KEKStore].
 func (k *kekFile) Versions() []uint16 { return k.snapshot(true).Versions() }
 
-// holding looks into the file again where a version is not known.
+// snapshotWithVersion returns the keys that are loaded, after reloading the file if they do not
+// include version.
 func (k *kekFile) snapshotWithVersion(version uint16) *memoryKEKs {
 	keks := k.snapshot(false)
 	if _, ok := keks.versions[version]; ok {
@@ -115,24 +119,24 @@ func (k *kekFile) snapshotWithVersion(version uint16) *memoryKEKs {
 	return k.snapshot(true)
 }
 
-// String names the KEK store without its keys.
+// String describes the store without revealing its keys.
 func (k *kekFile) String() string { return k.snapshot(false).String() }
 
-// GoString is String.
+// GoString implements [fmt.GoStringer] without revealing the keys.
 func (k *kekFile) GoString() string { return k.String() }
 
-// Format is String, whatever the verb.
+// Format implements [fmt.Formatter] without revealing the keys, for every verb.
 func (k *kekFile) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, k.String()) }
 
-// LogValue is String.
+// LogValue implements [slog.LogValuer] without revealing the keys.
 func (k *kekFile) LogValue() slog.Value { return slog.StringValue(k.String()) }
 
-// MarshalText is String.
+// MarshalText returns the result of String, so that encoders never see the keys.
 func (k *kekFile) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
 
-// AddKEKVersion adds a fresh key-encryption key to a file, as its current one,
-// and says which version it is. The file is replaced as a whole, durably, with its
-// mode. Nothing is sealed under it before the cluster is told to.
+// AddKEKVersion generates a KEK, appends it to a KEK file as the current key, and returns its
+// version. It replaces the file atomically and durably, and preserves its mode. The cluster does
+// not seal with the new version until the operator selects it.
 func AddKEKVersion(path string) (uint16, error) {
 	keks, info, err := readKEKFile(path)
 	if err != nil {
@@ -152,7 +156,7 @@ func AddKEKVersion(path string) (uint16, error) {
 	}
 	var key [kekSize]byte
 	defer clear(key[:])
-	_, _ = rand.Read(key[:]) // never fails: crypto/rand
+	_, _ = rand.Read(key[:]) // crypto/rand.Read never fails
 	if len(text) > 0 && text[len(text)-1] != '\n' {
 		text = append(text, '\n')
 	}

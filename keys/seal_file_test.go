@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// TestKEKStoreSeesVersionsAddedToItsFile, without a restart, and seals under the one
-// it is told to.
+// A running store picks up a version that is added to its file, and can seal with it.
 func TestKEKStoreReloadsAddedVersions(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kek")
 	if err := CreateKEKFile(path, rand.Reader); err != nil {
@@ -21,7 +20,7 @@ func TestKEKStoreReloadsAddedVersions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	other, err := OpenKEKFile(path) // of a node that nobody asks what it holds
+	other, err := OpenKEKFile(path) // Versions is never called on this store
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +51,7 @@ func TestKEKStoreReloadsAddedVersions(t *testing.T) {
 	if _, err := keks.SealWithVersion(rand.Reader, 3, b, []byte("half")); err == nil || !strings.Contains(err.Error(), "version 3") {
 		t.Errorf("%v", err)
 	}
-	// A file that became bad changes nothing for a node that runs.
+	// A running store keeps its keys if the file becomes invalid.
 	if err := os.WriteFile(path, []byte("garbage\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +68,7 @@ func TestKEKStoreReloadsAddedVersions(t *testing.T) {
 	}
 }
 
-// A file whose last line an editor left open gets its version on a line of its own.
+// The new version gets its own line even if the file does not end in a newline.
 func TestAddKEKVersionHandlesMissingFinalNewline(t *testing.T) {
 	path := writeKEKFile(t, strings.TrimSuffix(kekLine("7", 'a'), "\n"), 0o600)
 	version, err := AddKEKVersion(path)

@@ -94,7 +94,8 @@ func writeKEKFile(t *testing.T, text string, mode fs.FileMode) string {
 	if err := os.WriteFile(path, []byte(text), mode); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Chmod(path, mode); err != nil { // whatever the umask
+	if err := os.Chmod(path, mode); err != nil {
+		// Override the umask.
 		t.Fatal(err)
 	}
 	return path
@@ -129,7 +130,7 @@ func TestKEKFileSealsWithLastVersionAndOpensAll(t *testing.T) {
 	if _, err := first.Open(SealBinding{KeyID: 1}, recent); err == nil || !strings.Contains(err.Error(), "version 2, which this node does not hold") {
 		t.Errorf("opening under an older KEK store: %v", err)
 	}
-	// The same key under another version is another associated data.
+	// The version is part of the associated data, so the same KEK under another version fails.
 	renamed, err := OpenKEKFile(writeKEKFile(t, kekLine("2", 'a'), 0o600))
 	if err != nil {
 		t.Fatal(err)
@@ -182,7 +183,8 @@ func TestOpenKEKFileRejectsInvalidFiles(t *testing.T) {
 	}
 }
 
-// systemd and Kubernetes give out root's files like that. Only root chooses their group.
+// systemd and Kubernetes provide secrets as group-readable files owned by root. Only root can
+// choose their group.
 func TestOnlyRootOwnedKEKFileMayBeGroupReadable(t *testing.T) {
 	path := writeKEKFile(t, kekLine("1", 'a'), 0o440)
 	isRoot := os.Getuid() == 0

@@ -5,33 +5,33 @@ import (
 	"math"
 )
 
-// Seen says where receivers can find a ring's keys, because the customer's DNS leads there. Whoever
-// decodes a ring sets it; Append does not write it. The zero value is that of a domain whose DNS was
-// never checked: each selector counts as found.
+// Observed records which of a ring's selectors the customer's DNS resolves to authd. It is not part
+// of the ring's encoding, so the caller sets it after decoding. The zero value describes a domain
+// whose DNS has never been checked, and treats every selector as resolvable.
 type Observed struct {
-	Checked bool // the customer's DNS was checked
-	// At is when Records last changed, in seconds since 1970; 0: not known. It decides one thing: if
-	// the record of the active key vanishes and the standby is not ready, signing returns to the key
-	// before.
+	Checked bool // the customer's DNS has been checked
+	// ChangedAt is when Records last changed, in Unix seconds, or 0 if that is unknown. If the
+	// active key's record disappears, and the standby was not ready by this time, the ring rolls
+	// back to the previous key.
 	ChangedAt int64
-	NumSlots  uint8 // how many slots an algorithm has: 2 or 3; 0 means 3
-	// Records are by algorithm, RSA first, and by slot. With minted selectors, the first one counts
-	// for all keys: it is the delegation.
+	NumSlots  uint8 // slots per algorithm, 2 or 3; 0 means 3
+	// Records is indexed by algorithm, RSA first, and then by slot. With unique selectors, the
+	// first entry describes the delegation and applies to all keys.
 	Records [2][maxSlots]ObservedRecord
 }
 
-// SeenRecord is what the customer's DNS shows for one selector.
+// An ObservedRecord is the result of checking one selector in the customer's DNS.
 type ObservedRecord struct {
-	Found        bool  // a receiver who resolves the selector gets what we serve there, or the pasted key
-	CacheClearAt int64 // when the last cache forgets what stood there before; seconds since 1970
-	// VisibleAt is when the last cache forgets that there was no such name, also if it was never asked for that name: see
-	// state.Domain.Denied. 0: no cache says that.
+	Found        bool  // the selector resolves to authd's record or to a pasted copy of a key
+	CacheClearAt int64 // when the previous answer expires from the last cache, in Unix seconds
+	// VisibleAt is when the last cached denial of the name expires, or 0 if there is none. A cache
+	// can deny a name that was never queried; see [state.Domain.AggressiveNSECTTL].
 	VisibleAt        int64
-	TXTKeyID         uint32 // ID of the key whose public key the customer pasted as a TXT record; 0: an alias points to the slot
-	PlatformZoneDown bool   // not found only because the platform zone is down into which the customer's alias leads
+	TXTKeyID         uint32 // the key that the customer copied into a TXT record, or 0 for a CNAME
+	PlatformZoneDown bool   // not found only because the CNAME's target zone is down
 }
 
-// slots is how many slots an algorithm has.
+// numSlots returns the number of slots per algorithm.
 func (r *Ring) numSlots() uint8 {
 	if r.Observed.NumSlots == 0 {
 		return maxSlots
@@ -39,7 +39,8 @@ func (r *Ring) numSlots() uint8 {
 	return r.Observed.NumSlots
 }
 
-// seen is what the customer's DNS shows for a slot; minted selectors have the slot 0.
+// observedRecord returns the last observation of a slot in the customer's DNS. With unique
+// selectors, it ignores its arguments and returns that of the delegation.
 func (r *Ring) observedRecord(a Algorithm, slot uint8) ObservedRecord {
 	switch {
 	case !r.Observed.Checked:
@@ -52,8 +53,8 @@ func (r *Ring) observedRecord(a Algorithm, slot uint8) ObservedRecord {
 	return r.Observed.Records[0][slot-1]
 }
 
-// Finds says whether receivers can find a key: an alias points to its slot, or the customer pasted this
-// very key.
+// IsResolvable reports whether verifiers can resolve k's record, either because the customer's DNS
+// points to its selector or because the customer pasted a copy of k.
 func (r Ring) IsResolvable(k Key) bool { return r.isResolvable(&k) }
 
 func (r *Ring) isResolvable(k *Key) bool {
@@ -61,8 +62,9 @@ func (r *Ring) isResolvable(k *Key) bool {
 	return rec.Found && (rec.TXTKeyID == 0 || rec.TXTKeyID == k.ID)
 }
 
-// ReadyAt is from when on a key may become active: all nodes answer its record, the customer's DNS
-// leads there, and no cache holds what either said before. 0: that is not known yet.
+// ReadyAt returns the time from which k may be activated: all nodes serve its record, the
+// customer's DNS points to it, and the previous answers of both have expired from caches. It
+// returns 0 if that time is not known yet.
 func (r Ring) ReadyAt(k Key) int64 { return r.readyAt(&k) }
 
 func (r *Ring) readyAt(k *Key) int64 {
@@ -75,14 +77,15 @@ func (r *Ring) readyAt(k *Key) int64 {
 		return 0
 	}
 	if r.activeIndex(k.Algorithm) < 0 {
-		// No mail was signed yet, so no receiver asked for the name. Only caches that deny names without having asked matter.
+		// No mail has been signed yet, so no verifier has queried the selector. Only caches that
+		// deny names without querying them matter.
 		return max(k.ConfirmedAt+k.PublishInterval, r.observedRecord(k.Algorithm, k.Slot).VisibleAt)
 	}
 	return max(k.ConfirmedAt+k.PublishInterval, r.observedRecord(k.Algorithm, k.Slot).CacheClearAt)
 }
 
-// Begin activates the first key of each algorithm that has none that signs: one whose record all serving nodes
-// answer and receivers can find. If there is no such key yet, StepActivate follows when there is.
+// ActivateFirstKeys activates a standby that is ready for each algorithm that has no active key. If
+// none is ready, [StepActivate] becomes due when one is.
 func (r Ring) ActivateFirstKeys(at int64, p Policy) Ring {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
 		k, ok := r.StandbyKey(a)
@@ -96,8 +99,10 @@ func (r Ring) ActivateFirstKeys(at int64, p Policy) Ring {
 	return r
 }
 
-// afterFirst gives the standbys beside the first key that signs the Gap of later keys. Until now they had none, because each
-// could have been the first. With minted selectors they need none: no mail named them, and their names had no empty record.
+// setStandbyPublishIntervals sets the regular publish interval on the remaining standbys once the
+// first key is active. Until then they had none, because any of them could have been first. Unique
+// selectors need none, because no mail has named them and they never had an empty record. It
+// modifies r's keys in place.
 func (r Ring) setStandbyPublishIntervals(a Algorithm) {
 	if r.Mode == UniqueSelectors {
 		return
@@ -109,19 +114,20 @@ func (r Ring) setStandbyPublishIntervals(a Algorithm) {
 	}
 }
 
-// evenUnseen says whether a key may become active although nobody can find it. That is so in an
-// emergency with minted selectors: without the delegation, nobody can find the stolen key either, and
-// it must go.
+// mayActivateUnresolvable reports whether k may be activated even though verifiers cannot resolve
+// it. That holds in an emergency rotation with unique selectors: without the delegation, the
+// compromised key is unresolvable too, and it must still be replaced.
 func (r *Ring) mayActivateUnresolvable(k *Key) bool {
 	return r.Mode == UniqueSelectors && r.PendingSwitch[k.Algorithm].IsEmergency()
 }
 
-// unfound is why a key must not sign that receivers cannot find.
+// unresolvableError returns the error for an attempt to activate a key that verifiers cannot
+// resolve.
 func unresolvableError(k *Key) error {
 	return &NotReadyError{Subject: fmt.Sprintf("%s %q", k.Stage, k.Selector), Reason: "receivers do not find the record of that selector"}
 }
 
-// notReady says why a key must not sign yet: some receiver may not see it.
+// checkReady returns a [*NotReadyError] if some verifier may not see k's record at the given time.
 func (r *Ring) checkReady(k *Key, at int64) error {
 	subject := fmt.Sprintf("%s %q", k.Stage, k.Selector)
 	switch ready := r.readyAt(k); {
@@ -135,9 +141,9 @@ func (r *Ring) checkReady(k *Key, at int64) error {
 	return nil
 }
 
-// NeedsRecord says whether the next key of an algorithm waits for the customer's DNS: no slot beside the
-// active key's leads here. With minted selectors, the delegation is missing. The rotation goes on by
-// itself when the record appears.
+// NeedsCustomerRecord reports whether the next key of algorithm a is waiting for the customer to
+// add a DNS record. With fixed slots, only the active key's slot points to authd. With unique
+// selectors, the delegation is missing. The rotation resumes automatically when the record appears.
 func (r Ring) NeedsCustomerRecord(a Algorithm) bool {
 	switch {
 	case !r.Observed.Checked || r.DeletingSince != 0:
@@ -148,18 +154,18 @@ func (r Ring) NeedsCustomerRecord(a Algorithm) bool {
 	return !r.hasKey(a, Standby) && !r.hasSpareSlotBy(a, true, math.MaxInt64) && r.keyToReplaceInPlace(a) < 0
 }
 
-// pasted says whether the customer's DNS has a key's public key as a TXT record. Nothing that authd
-// answers can change what receivers see there.
+// isTXTKey reports whether the customer's DNS has a copy of k's public key in a TXT record. authd
+// cannot change or revoke such a copy.
 func (r *Ring) isTXTKey(k *Key) bool {
 	return r.Mode == FixedSlots && r.observedRecord(k.Algorithm, k.Slot).TXTKeyID == k.ID
 }
 
-// IsPasted reports whether the customer's DNS has a copy of the record of k.
+// IsTXTKey reports whether the customer's DNS has a copy of k's public key in a TXT record.
 func (r Ring) IsTXTKey(k Key) bool { return r.isTXTKey(&k) }
 
-// StillPasted lists the IDs of keys whose public keys the customer's DNS still shows, although they are
-// revoked, or will be when all mail servers have the next one. Whoever stole such a key can sign until
-// the customer removes the record.
+// RevokedTXTKeys returns the IDs of the keys that are revoked or have a revocation deadline, but of
+// which the customer's DNS still has a copy. An attacker who has such a key can sign until the
+// customer removes the record.
 func (r Ring) RevokedTXTKeys() []uint32 {
 	var list []uint32
 	for i := range r.Keys {
@@ -170,13 +176,14 @@ func (r Ring) RevokedTXTKeys() []uint32 {
 	return list
 }
 
-// KnowsPasted says whether the customer pasted a key of the ring at a slot.
+// SlotHasTXTKey reports whether the customer's DNS has a copy of one of the ring's keys at the
+// given slot.
 func (r Ring) SlotHasTXTKey(a Algorithm, slot uint8) bool {
 	return r.observedRecord(a, slot).TXTKeyID != 0
 }
 
-// Unconfirmed says whether a key waits for StepConfirm: a standby, or the active key that took its
-// predecessor's slot in an emergency.
+// NeedsConfirmation reports whether k is waiting for [StepConfirm]. That applies to a new standby,
+// and to an active key that took over its predecessor's slot in an emergency.
 func (r Ring) NeedsConfirmation(k Key) bool { return r.needsConfirmation(&k) }
 
 func (r *Ring) needsConfirmation(k *Key) bool {
@@ -187,9 +194,9 @@ func (r *Ring) needsConfirmation(k *Key) bool {
 	return k.Stage == Standby || k.Stage == Active && k.PublishInterval != 0 && replaced
 }
 
-// VerifiableAt is from when on receivers can verify what an active key signs, if its record was there
-// before. 0: that is not known yet, because its record is not found, or not every serving node has
-// confirmed it.
+// VerifiableAt returns the time from which all verifiers can verify signatures of the active key k,
+// assuming that the customer's record already existed. It returns 0 if k is unresolvable or not yet
+// confirmed by every serving node.
 func (r Ring) VerifiableAt(k Key) int64 {
 	if !r.IsResolvable(k) || r.NeedsConfirmation(k) {
 		return 0
@@ -201,7 +208,8 @@ func (r Ring) VerifiableAt(k Key) int64 {
 	return servedAt + k.PublishInterval
 }
 
-// Verifiable says whether receivers can verify what an active key signs at a time.
+// IsVerifiable reports whether verifiers can verify the signatures of at least one active key at
+// the given time.
 func (r Ring) IsVerifiable(at int64) bool {
 	for i := range r.Keys {
 		if r.Keys[i].Stage != Active {
@@ -214,7 +222,9 @@ func (r Ring) IsVerifiable(at int64) bool {
 	return false
 }
 
-// DueAt is when the active key of an algorithm is to be replaced by schedule; 0: as soon as that is possible.
+// RotationDueAt returns the time at which the active key of algorithm a is scheduled to be
+// replaced. It returns 0, meaning as soon as possible, if there is no active key or a switch is
+// pending.
 func (r Ring) RotationDueAt(a Algorithm, p Policy) int64 {
 	active, ok := r.ActiveKey(a)
 	if _, isPending := r.PendingSwitch[a]; !ok || isPending {
@@ -223,26 +233,28 @@ func (r Ring) RotationDueAt(a Algorithm, p Policy) int64 {
 	return active.ActivatedAt + r.jitteredPeriod(p)
 }
 
-// SwitchCanWait says whether the next switch of an algorithm is a planned one: receivers can find the key
-// that signs, and nobody believes that it was stolen.
+// SwitchCanWait reports whether the next key switch for algorithm a is routine, because the active
+// key is resolvable and no emergency rotation is pending.
 func (r Ring) SwitchCanWait(a Algorithm) bool {
 	return r.hasKey(a, Active) && !r.activeKeyUnresolvable(a) && !r.PendingSwitch[a].IsEmergency()
 }
 
-// lost says whether receivers cannot find the active key of an algorithm any more. Then signing moves
-// to another key at once.
+// activeKeyUnresolvable reports whether verifiers can no longer resolve the active key of algorithm
+// a. In that case another key is activated as soon as possible.
 func (r *Ring) activeKeyUnresolvable(a Algorithm) bool {
 	i := r.activeIndex(a)
 	return i >= 0 && !r.Keys[i].PublicOnly && !r.isResolvable(&r.Keys[i])
 }
 
-// neverConfirmed says whether a key replaced a stolen one in its slot, and stopped signing before every
-// serving node confirmed it. Some nodes may answer the stolen key there still.
+// isUnconfirmedReplacement reports whether k took over a compromised key's slot and was retired
+// before every serving node had confirmed it. Some nodes may still serve the compromised key in
+// that slot.
 func isUnconfirmedReplacement(k *Key) bool { return k.ConfirmedAt == 0 && k.PublishInterval != 0 }
 
-// returnAt is when signing returns to a retired key, because the customer's DNS lost the record of the
-// key that replaced it. It does not if the standby was ready at the time of the loss, and never to a key
-// that an emergency replaced.
+// autoRollbackAt returns the time at which the retired key k is reactivated because its successor's
+// record has disappeared from the customer's DNS. It reports false if no such rollback is due, in
+// particular if the standby was ready when the record disappeared, or if an emergency rotation
+// replaced k.
 func (r *Ring) autoRollbackAt(k *Key) (int64, bool) {
 	if r.RollbackTarget[k.Algorithm] != k.ID || k.PublicOnly || r.retiredByEmergency(k) || isUnconfirmedReplacement(k) || !r.activeKeyUnresolvable(k.Algorithm) || !r.isResolvable(k) {
 		return 0, false
@@ -255,20 +267,23 @@ func (r *Ring) autoRollbackAt(k *Key) (int64, bool) {
 	return max(k.RetiredAt, r.observedRecord(k.Algorithm, k.Slot).CacheClearAt), true
 }
 
-// stolen says whether an emergency replaced a retired key: replace notes that in LastGivenOut. A person
-// can still roll back to it, as when it was a false alarm.
+// retiredByEmergency reports whether an emergency rotation replaced the retired key k, which
+// [Ring.switchKey] records in LastDeliveries. An operator can still roll back to such a key, for
+// example after a false alarm.
 func (r *Ring) retiredByEmergency(k *Key) bool {
 	return r.LastDeliveries[k.Selector].At >= k.RetiredAt
 }
 
-// MayGoOn says whether a mail vendor may go on with a retired key if it does not find the record of the next one. A
-// planned rotation must have replaced the key last.
+// VendorMayKeepSigning reports whether a mail vendor that cannot resolve the new key's record may
+// keep signing with the retired key k. That requires k to be the key that the last rotation
+// replaced, and that rotation to have been routine.
 func (r Ring) VendorMayKeepSigning(k Key) bool {
 	routine := k.RoutinelyRetired || r.Mode == FixedSlots && r.Observed.Checked && !r.retiredByEmergency(&k)
 	return routine && k.Stage == Retired && r.RollbackTarget[k.Algorithm] == k.ID && !k.PublicOnly && !isUnconfirmedReplacement(&k)
 }
 
-// wayBack is the ID of the retired key to which signing returns; 0: there is none.
+// autoRollbackTarget returns the ID of the retired key that an automatic rollback will reactivate,
+// or 0 if there is none.
 func (r *Ring) autoRollbackTarget(a Algorithm) uint32 {
 	if i := r.keyIndex(r.RollbackTarget[a]); i >= 0 && r.Keys[i].Stage == Retired {
 		if _, ok := r.autoRollbackAt(&r.Keys[i]); ok {

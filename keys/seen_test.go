@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// pastedRing has two keys that the customer pasted as TXT records: k1 signs, k2 is the standby.
+// pastedRing returns a ring whose active key k1 and standby k2 the customer has pasted as TXT
+// records.
 func pastedRing(t *testing.T) Ring {
 	t.Helper()
 	r, err := NewRing(FixedSlots, 0, testTime, []Material{testMaterial(1, RSA2048, "")}, []Material{testMaterial(2, RSA2048, "")})
@@ -30,7 +31,7 @@ func TestImportDoesNotReplacePastedStandby(t *testing.T) {
 	}
 }
 
-// After a restore, a key may have the ID of one that the customer pasted since the backup.
+// After a restore, a new key may get the ID of one that the customer pasted after the backup.
 func TestRestoreOverClearsUnknownPastedKeyID(t *testing.T) {
 	backup, current := pastedRing(t), pastedRing(t)
 	backup.Keys, backup.NextID, backup.Observed = backup.Keys[:1], 2, Observed{}
@@ -44,8 +45,8 @@ func TestRestoreOverClearsUnknownPastedKeyID(t *testing.T) {
 	}
 }
 
-// Without Seen.At, nobody knows whether the standby was ready when the record vanished. Signing takes
-// the way back, and moves on from there.
+// Without [Observed.ChangedAt], it is unknown whether the standby was ready when the record
+// disappeared. The ring therefore rolls back first, and then rotates to the standby.
 func TestRecordLostAtUnknownTimeRollsBackFirst(t *testing.T) {
 	r := pastedRing(t)
 	r.Observed = Observed{}
@@ -68,8 +69,8 @@ func TestRecordLostAtUnknownTimeRollsBackFirst(t *testing.T) {
 	}
 }
 
-// A key that replaced a stolen one in its slot stops signing before all nodes answer it. Signing does not
-// return there: some nodes may answer the stolen key still.
+// A key that took over a compromised key's slot is retired before all nodes have confirmed it. The
+// ring must not roll back to it, because some nodes may still serve the compromised key.
 func TestNoRollbackToUnconfirmedKey(t *testing.T) {
 	r := pastedRing(t)
 	setFoundSlots := func(slots ...int) {
@@ -105,8 +106,8 @@ func TestNoRollbackToUnconfirmedKey(t *testing.T) {
 	}
 }
 
-// An operator rolls back while an emergency waits, and the customer's delegation is gone. Nobody can find the key before
-// either, so the ring stays as it is.
+// An operator rolls back while an emergency rotation is pending and the customer's delegation is
+// missing. The previous key is unresolvable too, so the rollback fails.
 func TestNoRollbackToUnresolvableKey(t *testing.T) {
 	r := Ring{
 		Mode: UniqueSelectors, NextID: 3, RollbackTarget: map[Algorithm]uint32{RSA2048: 1},
@@ -123,8 +124,9 @@ func TestNoRollbackToUnresolvableKey(t *testing.T) {
 	}
 }
 
-// The customer's record of k3 is found before any other, so k3 is published as the first key. But k2 signs first. Caches may
-// have the empty p= that k3 answered before, so k3 waits as any later key does.
+// The customer's record for k3 is found first, so k3 is published without a publish interval. But
+// k2 is activated first. Caches may hold k3's earlier empty p= tag, so k3 must then wait like any
+// later key.
 func TestOnlyFirstActiveKeySkipsPublishInterval(t *testing.T) {
 	p := DefaultPolicy()
 	r, err := NewRing(FixedSlots, 0, testTime, nil, []Material{testMaterial(1, RSA2048, ""), testMaterial(2, RSA2048, "")})

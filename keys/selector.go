@@ -9,14 +9,14 @@ import (
 	"time"
 )
 
-// selectorRandom is how many base32 characters follow the month: 30 random bits,
-// so that nobody finds a standby's name by guessing before it signs.
+// selectorRandomLen is the number of random base32 characters in a unique selector. Their 30 bits
+// prevent an attacker from guessing a standby's selector before it signs.
 const selectorRandomLen = 6
 
 var selectorBase32 = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
-// MintSelector draws a selector: the month as YYMM, a hyphen and six random
-// base32 characters.
+// NewUniqueSelector returns a random selector that consists of the month of at as YYMM, a hyphen,
+// and six base32 characters.
 func NewUniqueSelector(random io.Reader, at time.Time) (string, error) {
 	var bits [5]byte // 8 characters, of which 6 are used
 	if _, err := io.ReadFull(random, bits[:]); err != nil {
@@ -25,7 +25,8 @@ func NewUniqueSelector(random io.Reader, at time.Time) (string, error) {
 	return at.UTC().Format("0601") + "-" + selectorBase32.EncodeToString(bits[:])[:selectorRandomLen], nil
 }
 
-// mintedMonth reads the month of a minted selector, counted from year 0.
+// parseSelectorMonth returns the month in a selector from [NewUniqueSelector], as the number of
+// months since year 0. It reports false for other selectors.
 func parseSelectorMonth(selector string) (months int, ok bool) {
 	if len(selector) != 5+selectorRandomLen || selector[4] != '-' {
 		return 0, false
@@ -39,14 +40,14 @@ func parseSelectorMonth(selector string) (months int, ok bool) {
 	if err != nil {
 		return 0, false
 	}
-	// time.Parse takes 69 to 99 for the last century; all of ours are of this one.
+	// time.Parse maps the years 69 to 99 to the 1900s, but all selectors are from the 2000s.
 	return (2000+month.Year()%100)*12 + int(month.Month()) - 1, true
 }
 
-// CheckSelector refuses what cannot be a selector: labels joined by dots, each of which
-// begins and ends with a letter or digit (RFC 6376 section 3.1, whose sub-domain is that
-// of RFC 5321 section 4.1.2). Letters are lower-case. Within a label an underscore may
-// stand where a hyphen may: selectors in use have it, and verifiers take it.
+// CheckSelector returns an error unless selector is a sequence of dot-separated labels, each of
+// which begins and ends with a letter or digit (RFC 6376, section 3.1; RFC 5321, section 4.1.2).
+// Letters must be lower case. An underscore is allowed wherever a hyphen is, because existing
+// selectors use it and verifiers accept it.
 func CheckSelector(selector string) error {
 	if selector == "" {
 		return errors.New("no selector")
@@ -72,11 +73,13 @@ func CheckSelector(selector string) error {
 
 func isLowerAlnum(c byte) bool { return c >= 'a' && c <= 'z' || c >= '0' && c <= '9' }
 
-// reservedFor is how many months a ring remembers a removed selector. A minted selector contains its
-// month, and a ring refuses older ones. So no selector comes back, and the list stays short.
+// selectorReservationMonths is the number of months after a generated selector's own month for
+// which a ring remembers its removal. The ring rejects new keys with older selectors, so no
+// selector is reused and [Ring.RemovedAt] stays small.
 const selectorReservationMonths = 2
 
-// forgotten says whether a selector is so old that the ring need not remember it: see reservedFor.
+// reservationExpired reports whether selector is a generated one that is more than
+// [selectorReservationMonths] old at the given time.
 func reservationExpired(selector string, at int64) bool {
 	month, ok := parseSelectorMonth(selector)
 	now := time.Unix(at, 0).UTC()

@@ -21,34 +21,34 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Signatures makes DKIM signatures for mail servers that have no keys. A child process signs, at a
-// lower priority than DNS answers. While the child is starting or has died, this process signs
-// instead, one digest at a time, so no caller waits for a process to start. It does the same for a
-// request that the child does not answer in time.
+// A SigningService creates DKIM signatures for mail servers that hold no keys. A child process
+// signs, at a lower priority than DNS answers. While the child is starting or has died, this
+// process signs instead, one digest at a time, so no caller waits for a process to start. It does
+// the same for a request that the child does not answer in time.
 //
-// A Signatures is safe for concurrent use.
+// A SigningService is safe for concurrent use.
 type SigningService struct {
 	command   []string
 	logger    *slog.Logger
 	timeout   time.Duration // childReplyTimeout, except in tests
 	stalled   atomic.Bool   // whether a request has timed out since the child's last reply
 	wg        sync.WaitGroup
-	ctx       context.Context // done when nobody wants signatures any more
+	ctx       context.Context // canceled by Close
 	cancel    context.CancelFunc
-	taskAdded chan struct{} // something was added to tasks
+	taskAdded chan struct{} // signals an addition to queue
 
 	localSem  chan struct{} // held while this process signs
 	localKeys parsedKeyCache
 
-	mu              sync.Mutex // guards what follows
-	lastTaskID      uint64     // number of the last task
+	mu              sync.Mutex // guards the fields below
+	lastTaskID      uint64
 	pending         map[uint64]chan<- signResult
-	pendingByClient map[string]int // how many of them each one who asks waits for
-	queue           []signTask     // those that the child does not have yet
+	pendingByClient map[string]int // number of callers in Sign, by client
+	queue           []signTask     // tasks not yet sent to the child
 	childDown       chan struct{}  // closed while no child is ready; replaced when one becomes ready
 }
 
-// signTask is what the child is asked, and signed what it replies. The child's first reply is
+// A signTask is a request to the child, which replies with a signResult. The child's first reply is
 // empty, and means that it is ready.
 type signTask struct {
 	ID          uint64
@@ -61,19 +61,20 @@ type signResult struct {
 	Err       string
 }
 
-// maxSignTasks is how many signatures may wait. A message needs one or two, and other nodes can make them too. Nobody may wait for more than
-// there are free places, so that there is always room for others.
+// maxPendingSignTasks limits the signatures in progress. A message needs one or two, and other
+// nodes can sign as well. A client that has as many pending tasks as there is capacity left gets no
+// more, so that capacity remains for other clients.
 const maxPendingSignTasks = 256
 
 // childReplyTimeout is how long a request waits for the child. It is half of the agent's deadline,
-// and longer than a working child needs for maxSignTasks signatures.
+// and longer than a working child needs for maxPendingSignTasks signatures.
 const childReplyTimeout = time.Second
 
-// ErrBusy is why there is no signature now: this node cannot make as many as are wanted.
+// ErrBusy is returned by [SigningService.Sign] if the node is overloaded or shutting down.
 var ErrBusy = errors.New("this node has too many signatures to make")
 
-// StartSignatures starts the child in the background, and restarts it until [Signatures.Close] is
-// called. The command must run a program that calls [RunSignatures].
+// StartSigningService starts the child in the background, and restarts it until
+// [SigningService.Close] is called. The command must run a program that calls [RunSigningProcess].
 func StartSigningService(command []string, logger *slog.Logger) *SigningService {
 	s := &SigningService{
 		command:         command,
@@ -91,8 +92,9 @@ func StartSigningService(command []string, logger *slog.Logger) *SigningService 
 	return s
 }
 
-// Sign signs a SHA-256 digest with a private key in any form that ParsePrivate reads, as DKIM does (RFC 6376 section 3.3, RFC 8463
-// section 3). who is for whom.
+// Sign signs a SHA-256 digest as DKIM requires (RFC 6376, section 3.3; RFC 8463, section 3). The
+// private key may be in any format that [ParsePrivate] accepts. The client argument identifies the
+// requester, whose pending requests are limited.
 func (s *SigningService) Sign(ctx context.Context, client string, private, digest []byte) ([]byte, error) {
 	if s.ctx.Err() != nil {
 		return nil, ErrBusy
@@ -138,8 +140,8 @@ func (s *SigningService) signLocally(ctx context.Context, private, digest []byte
 	}
 }
 
-// enter adds a task, if there is room. The channel down is closed if no child is ready, or when the
-// current one exits.
+// addTask queues a task, or reports false if the client is at its limit. The returned channel is
+// closed if no child is ready, or when the current one exits.
 func (s *SigningService) addTask(client string, reply chan<- signResult, private, digest []byte) (id uint64, childDown <-chan struct{}, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -157,7 +159,7 @@ func (s *SigningService) addTask(client string, reply chan<- signResult, private
 	return s.lastTaskID, s.childDown, true
 }
 
-// next is the task that has waited longest.
+// popTask removes and returns the oldest queued task.
 func (s *SigningService) popTask() (t signTask, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -168,7 +170,7 @@ func (s *SigningService) popTask() (t signTask, ok bool) {
 	return t, true
 }
 
-// leave forgets a task, so that nobody fills the places by giving up.
+// removeTask releases a task, so that abandoned requests do not use up capacity.
 func (s *SigningService) removeTask(client string, id uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -179,14 +181,14 @@ func (s *SigningService) removeTask(client string, id uint64) {
 	}
 }
 
-// Close ends the child.
+// Close stops the child process and waits for it to exit.
 func (s *SigningService) Close() error {
 	s.cancel()
 	s.wg.Wait()
 	return nil
 }
 
-// keep runs one child after the other.
+// superviseChild runs the child process, and restarts it with backoff until the service is closed.
 func (s *SigningService) superviseChild() {
 	for backoff := minRestartBackoff; s.ctx.Err() == nil; backoff = min(2*backoff, maxRestartBackoff) {
 		err := runChild(s.ctx, s.command, func(w io.Writer, r io.Reader) error {
@@ -208,7 +210,8 @@ func (s *SigningService) superviseChild() {
 	}
 }
 
-// talk gives tasks to the child, and its replies to those who wait for them.
+// exchangeTasks sends queued tasks to the child and passes its replies to the waiting callers,
+// until the child's output ends.
 func (s *SigningService) exchangeTasks(w io.Writer, replies *gob.Decoder) error {
 	done := make(chan struct{})
 	s.mu.Lock()
@@ -221,7 +224,7 @@ func (s *SigningService) exchangeTasks(w io.Writer, replies *gob.Decoder) error 
 		for enc := gob.NewEncoder(w); ; {
 			if t, ok := s.popTask(); ok {
 				if enc.Encode(t) != nil {
-					return // the child is gone, and its output ends too
+					return // the child has exited, so the read loop ends too
 				}
 				continue
 			}
@@ -254,8 +257,8 @@ func (s *SigningService) exchangeTasks(w io.Writer, replies *gob.Decoder) error 
 // thirtieth, and miss the agent's deadline on a busy host.
 const signerNice = 5
 
-// RunSignatures is the main function of the child. It lowers the priority of the calling process,
-// and signs the tasks on standard input until that ends.
+// RunSigningProcess is the main function of a [SigningService]'s child process. It lowers the
+// priority of the calling process, and signs the tasks on standard input until that ends.
 func RunSigningProcess() error {
 	if err := addNice(signerNice); err != nil {
 		return fmt.Errorf("lower the signer's priority: %w", err)
@@ -263,7 +266,8 @@ func RunSigningProcess() error {
 	return serveSignTasks(os.Stdin, os.Stdout)
 }
 
-// signFor signs until there are no more tasks. One task has no order with another.
+// serveSignTasks reads tasks from in until EOF, signs them concurrently, and writes the results to
+// out in any order.
 func serveSignTasks(in io.Reader, out io.Writer) error {
 	var mu sync.Mutex // guards replies
 	replies := gob.NewEncoder(out)
@@ -293,13 +297,14 @@ func serveSignTasks(in io.Reader, out io.Writer) error {
 	}
 }
 
-// privateKeys are keys that were read already: that takes as long as a signature.
+// A parsedKeyCache caches parsed private keys, because parsing a key takes as long as signing with
+// it.
 type parsedKeyCache struct {
-	mu     sync.Mutex // guards all
+	mu     sync.Mutex // guards byText
 	byText map[string]crypto.Signer
 }
 
-// maxPrivateKeys bounds the memory, at some 4 KB each.
+// maxCachedKeys limits the entries in a parsedKeyCache, which use about 4 kB each.
 const maxCachedKeys = 16384
 
 func (c *parsedKeyCache) clear() {
@@ -327,7 +332,7 @@ func (c *parsedKeyCache) sign(text, digest []byte) ([]byte, error) {
 	}
 	hash := crypto.SHA256
 	if _, ok := signer.Public().(ed25519.PublicKey); ok {
-		hash = 0 // the digest is the message
+		hash = 0 // Ed25519 signs the digest as its message
 	}
 	return signer.Sign(rand.Reader, digest, hash)
 }

@@ -148,7 +148,7 @@ func TestPendingSignaturesAreLimitedPerClient(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var wg sync.WaitGroup
-	// ask sends n requests at once, and returns how many of them were admitted.
+	// sendRequests sends n requests at once, and returns how many of them were admitted.
 	sendRequests := func(client string, n int) (admitted int) {
 		var rejected atomic.Int64
 		for range n {

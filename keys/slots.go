@@ -6,14 +6,14 @@ import (
 	"slices"
 )
 
-// slotRank says how good a free slot is for a new key. The lowest is the best.
+// A slotRank rates how suitable a free slot is for a new key. Lower is better.
 type slotRank uint8
 
 const (
-	rankHasCNAME  slotRank = iota // the customer's DNS has an alias to the slot
-	rankNoRecord                  // it has nothing there; the customer can paste a key once it exists
-	rankPastedKey                 // it has the public key of an old key, which the customer must replace
-	rankUnusable                  // worse than any
+	rankHasCNAME  slotRank = iota // the customer's DNS has a CNAME to the slot
+	rankNoRecord                  // the customer's DNS has no record; the customer can paste the new key
+	rankPastedKey                 // the customer's DNS has a copy of an old key, which must be replaced
+	rankUnusable                  // worse than all other ranks
 )
 
 func (r *Ring) rankSlot(a Algorithm, slot uint8) slotRank {
@@ -26,12 +26,13 @@ func (r *Ring) rankSlot(a Algorithm, slot uint8) slotRank {
 	return rankHasCNAME
 }
 
-// otherFound says whether the customer's DNS points to a slot that the next key can get: it is free, or
-// will be when an old key has left it, or the next key is there already.
+// hasSpareSlot reports whether the customer's DNS points to a slot that the next key can use. Such
+// a slot is free, holds a retired or revoked key, or already holds the standby.
 func (r *Ring) hasSpareSlot(a Algorithm) bool { return r.hasSpareSlotBy(a, false, math.MaxInt64) }
 
-// otherSlot is otherFound. With down, slots in a platform zone that is down count too: the customer has done
-// their part. If caches forget only after clearBy what the customer's DNS had at a slot, it does not count.
+// hasSpareSlotBy is like [Ring.hasSpareSlot], but ignores slots for which caches may hold the
+// customer's previous record beyond deadline. If includeDown is set, it also accepts slots whose
+// platform zone is down, because the customer's record is correct.
 func (r *Ring) hasSpareSlotBy(a Algorithm, includeDown bool, deadline int64) bool {
 	for slot := uint8(1); slot <= r.numSlots(); slot++ {
 		k, used := r.KeyBySelector(SlotLabel(a, slot))
@@ -43,9 +44,9 @@ func (r *Ring) hasSpareSlotBy(a Algorithm, includeDown bool, deadline int64) boo
 	return false
 }
 
-// worstRank is the worst slot that may get a new key now. Usually the customer's DNS must lead there.
-// But a customer can only paste a key that exists. So if no other slot is found, one key is made for a
-// slot that is not.
+// worstUsableRank returns the worst rank of a slot that may get a new key now. Usually the slot
+// needs a CNAME. But a customer can paste a key only after it exists, so if there is no spare slot,
+// one key is published in a slot that verifiers cannot resolve yet.
 func (r *Ring) worstUsableRank(a Algorithm) slotRank {
 	isUnresolvableStandby := func(k Key) bool { return k.Algorithm == a && k.isStandby() && !r.isResolvable(&k) }
 	if !r.Observed.Checked || r.hasSpareSlot(a) || slices.ContainsFunc(r.Keys, isUnresolvableStandby) {
@@ -54,8 +55,9 @@ func (r *Ring) worstUsableRank(a Algorithm) slotRank {
 	return rankPastedKey
 }
 
-// slotFor finds the slot for a new key: the wanted one, or the best that is empty and past every
-// cache.
+// chooseSlot returns the slot for a new key: the wanted one or, if wanted is empty, the best one
+// available. The slot must be empty and its old record must have expired from caches. Otherwise the
+// error is a [*NotReadyError].
 func (r Ring) chooseSlot(a Algorithm, wanted string, at int64) (uint8, error) {
 	if slot := parseSlotLabel(a, wanted); wanted != "" && (slot == 0 || slot > r.numSlots()) {
 		return 0, fmt.Errorf("selector %q is no slot of %s, want %s to %s", truncateForError(wanted), a, SlotLabel(a, 1), SlotLabel(a, r.numSlots()))
@@ -84,7 +86,7 @@ func (r Ring) chooseSlot(a Algorithm, wanted string, at int64) (uint8, error) {
 		if used && (k.Stage != Revoked || r.isTXTKey(&k)) {
 			continue
 		}
-		// A revoked key is removed, and its slot empty, once it has left all caches.
+		// A revoked key is removed, which frees its slot, once it has expired from all caches.
 		if freeAt = max(freeAt, at); notReady.ReadyAt == 0 || freeAt < notReady.ReadyAt {
 			notReady.ReadyAt = freeAt
 		}
@@ -98,13 +100,15 @@ func (r Ring) chooseSlot(a Algorithm, wanted string, at int64) (uint8, error) {
 	return 0, &notReady
 }
 
-// Place is where a ring puts its next key: what a private key is sealed for.
+// A Placement is the ID and selector that a new key will have in a ring. The private key must be
+// sealed for them.
 type Placement struct {
 	ID       uint32
-	Selector string // empty in minted mode: the caller mints one
+	Selector string // empty with unique selectors, which the caller generates
 }
 
-// Place says where StepPublish of an algorithm would put the key.
+// NextPlacement returns the ID and slot that [StepPublish] would assign to a new key of algorithm
+// a.
 func (r Ring) NextPlacement(a Algorithm, at int64) (Placement, error) {
 	if r.Mode == UniqueSelectors {
 		return Placement{ID: r.NextID}, nil
@@ -119,7 +123,8 @@ func (r Ring) NextPlacement(a Algorithm, at int64) (Placement, error) {
 	return Placement{ID: r.NextID, Selector: SlotLabel(a, slot)}, nil
 }
 
-// laterKey is newKey for a ring that has had keys before: names may be in caches.
+// newSuccessorKey is like [Ring.newStandbyKey] for an existing ring. It also sets the publish
+// interval, because caches may hold an older answer for the selector.
 func (r Ring) newSuccessorKey(m *Material, at int64) (Key, error) {
 	key, err := r.newStandbyKey(m, at)
 	if err != nil {
@@ -132,32 +137,34 @@ func (r Ring) newSuccessorKey(m *Material, at int64) (Key, error) {
 	return key, nil
 }
 
-// isFirst says whether a new key may be the first of its algorithm that signs, at a name that nobody was told
-// before.
+// isFirstKey reports whether no key of algorithm a has signed yet and selector is unused, so that
+// no verifier has had a reason to query it.
 func (r Ring) isFirstKey(a Algorithm, selector string) bool {
 	_, used := r.SlotFreeAt[selector]
 	return !used && !r.hasEverSigned(a)
 }
 
-// signed says whether a key of an algorithm signs, or did before.
+// hasEverSigned reports whether the ring has a key of algorithm a that is or was active.
 func (r Ring) hasEverSigned(a Algorithm) bool {
 	return slices.ContainsFunc(r.Keys, func(k Key) bool { return k.Algorithm == a && k.ActivatedAt != 0 })
 }
 
-// gap is how long caches hold what a name answers before its next key.
+// publishInterval returns the number of seconds for which caches may hold the previous answer for
+// selector after a new key is published there.
 func (r Ring) publishInterval(selector string) int64 {
 	if r.Mode == UniqueSelectors {
 		return UniquePublishInterval
 	}
-	// A slot that was used answers a short empty p= by now, but nobody has
-	// confirmed since when: its key may have been served up to this moment.
+	// A previously used slot now has an empty p= with a short TTL. But no propagation check has
+	// confirmed that, so a node may have served the old key until now.
 	if _, used := r.SlotFreeAt[selector]; used {
 		return TTLLong + TTLOverrunMargin
 	}
 	return TTLShort + TTLOverrunMargin
 }
 
-// publishAt is when an algorithm is due to get its first key, or a standby.
+// publishDueAt returns the time at which algorithm a is due to get its first key or a new standby.
+// It reports false if no key is needed or none can be added.
 func (r Ring) publishDueAt(a Algorithm, p Policy) (int64, bool) {
 	count, latest := 0, int64(0)
 	for i := range r.Keys {
@@ -187,8 +194,9 @@ func (r Ring) publishDueAt(a Algorithm, p Policy) (int64, bool) {
 	return max(latest, free), best != rankUnusable
 }
 
-// freeSlot makes room for a standby: if no slot that the customer's DNS points to is free, it revokes
-// the key that has been retired longest in one. It never revokes the key with the ID spared.
+// revokeToFreeSlot ensures that a standby can be published. If no slot with a CNAME is free or
+// about to be, it revokes the earliest retired key in such a slot. It never revokes the key with ID
+// keepID.
 func (r Ring) revokeToFreeSlot(a Algorithm, keepID uint32, at int64) Ring {
 	if r.Mode != FixedSlots {
 		return r
@@ -212,11 +220,13 @@ func (r Ring) revokeToFreeSlot(a Algorithm, keepID uint32, at int64) Ring {
 	return r.withKeyRevoked(oldest, at)
 }
 
-// inPlace is the index of a stolen key that the next key replaces in its own slot; -1: there is none.
+// keyToReplaceInPlace returns the index of a compromised active key whose slot the next key must
+// take over, or -1 if there is none.
 //
-// That happens only in an emergency, if the customer's DNS points to no other slot, or if caches keep for
-// long what it had there. Otherwise the stolen key would sign on, or be revoked with nothing to follow it.
-// If the customer pasted the key, replacing it here would change nothing for receivers.
+// That happens only in an emergency, if the customer's DNS points to no other slot, or if caches
+// would hold the other slot's previous record for too long. The compromised key would otherwise
+// keep signing, or be revoked without a successor. A pasted key is never replaced in place, because
+// verifiers would not see the change.
 func (r *Ring) keyToReplaceInPlace(a Algorithm) int {
 	pending := r.PendingSwitch[a]
 	if r.Mode != FixedSlots || !r.Observed.Checked || r.DeletingSince != 0 || !pending.IsEmergency() || pending.OldKeyAction == ActionRetire {
@@ -229,8 +239,9 @@ func (r *Ring) keyToReplaceInPlace(a Algorithm) int {
 	return i
 }
 
-// otherSoon says whether the next key can get another slot than the active one's, of which caches forget
-// by a given time what the customer's DNS had there. If there is a standby, its slot decides.
+// hasSpareSlotInTime reports whether the next key can use a slot other than the active key's, and
+// the customer's previous record there expires from caches by deadline. If there is a standby, only
+// its slot is considered.
 func (r *Ring) hasSpareSlotInTime(a Algorithm, deadline int64) bool {
 	if k, ok := r.StandbyKey(a); ok {
 		return r.observedRecord(a, k.Slot).CacheClearAt <= deadline
@@ -238,9 +249,9 @@ func (r *Ring) hasSpareSlotInTime(a Algorithm, deadline int64) bool {
 	return r.hasSpareSlotBy(a, false, deadline)
 }
 
-// replaceInPlace gives a stolen key's slot to the next key, which signs at once. Until all nodes have
-// confirmed its record, and caches and mail servers have forgotten the old key, receivers may not
-// verify it: see VerifiableAt.
+// replaceInPlace replaces the compromised key at index i with a new key in the same slot, which
+// signs at once. Signatures may fail to verify until all nodes have confirmed the new record, and
+// caches and signers have dropped the old key. See [Ring.VerifiableAt].
 func (r Ring) replaceInPlace(i int, m *Material, at int64) (Ring, error) {
 	old := &r.Keys[i]
 	if m.Selector != "" && m.Selector != old.Selector {

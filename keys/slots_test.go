@@ -8,34 +8,34 @@ import (
 	"time"
 )
 
-// slotGenerations is how many keys of each algorithm come to sign in the simulator.
+// slotGenerations is the number of keys per algorithm that the simulation activates.
 const slotGenerations = 1000
 
-// slotValue is what a slot answered, to whoever asked, up to a moment.
+// A slotAnswer is a record that a slot served during some period.
 type slotAnswer struct {
 	payload string
 	ttl     int64
-	until   int64 // its last answer by the leader's machine; other nodes may lag
+	until   int64 // when the leader last served it; other nodes may lag
 }
 
-// slotWorld is a ring in slots and, beside it, all that its names ever answered:
-// the rules of ready times are checked against that and not against the ring.
+// A slotSimulation holds a ring with fixed slots and the history of all its DNS answers. The
+// history is the oracle for the ring's ready times.
 type slotSimulation struct {
 	*rand.Rand
 	ring             Ring
 	policy           Policy
 	algorithms       []Algorithm
 	now              int64
-	unreachableUntil int64 // a node cannot be asked: nothing is confirmed
+	unreachableUntil int64 // a node is unreachable until then, so nothing is confirmed
 	history          map[string][]slotAnswer
-	deliveredUntil   map[string]int64 // until when a node may have handed out the key before in a slot
+	deliveredUntil   map[string]int64 // by slot, the last time a node may have delivered its previous key
 	numReuses        int
 	numActivations   map[Algorithm]int
 }
 
-// TestNoSlotIsRefilledBeforeItsReadyTime in a thousand generations of each set of
-// algorithms, with nodes that don't answer for days and emergencies at any
-// moment. Caches are taken to keep every answer for its TTL and an hour.
+// TestSlotReuseWaitsForCachesAndSigners simulates a thousand key generations for each set of
+// algorithms, with random emergencies and nodes that are unreachable for days. It assumes that
+// caches keep every answer for its TTL plus an hour.
 func TestSlotReuseWaitsForCachesAndSigners(t *testing.T) {
 	for seed := range uint64(12) {
 		algorithms := [][]Algorithm{{RSA2048}, {Ed25519}, {RSA2048, Ed25519}}[seed%3]
@@ -60,7 +60,7 @@ func newSlotSimulation(t *testing.T, seed uint64, algorithms []Algorithm) *slotS
 		Rand: rand.New(rand.NewPCG(seed, 4)), policy: DefaultPolicy(), algorithms: algorithms, now: testTime,
 		history: map[string][]slotAnswer{}, deliveredUntil: map[string]int64{}, numActivations: map[Algorithm]int{},
 	}
-	sim.policy.Period = sim.policy.MaxRetireInterval + 24*time.Hour // the shortest that a pool may have in slots
+	sim.policy.Period = sim.policy.MaxRetireInterval + 24*time.Hour // the shortest period allowed with fixed slots
 	var first []Material
 	for i, a := range algorithms {
 		first = append(first, testMaterial(uint32(i+1), a, ""))
@@ -73,7 +73,8 @@ func newSlotSimulation(t *testing.T, seed uint64, algorithms []Algorithm) *slotS
 	return sim
 }
 
-// step lets time pass, and one thing happen.
+// runRandomEvent advances the clock and simulates an outage, an emergency, a revocation or a
+// planned step.
 func (sim *slotSimulation) runRandomEvent(t *testing.T) {
 	t.Helper()
 	switch sim.IntN(20) {
@@ -81,7 +82,8 @@ func (sim *slotSimulation) runRandomEvent(t *testing.T) {
 		before := sim.unreachableUntil
 		sim.unreachableUntil = max(sim.unreachableUntil, sim.now+sim.Int64N(20*86400))
 		for slot, until := range sim.deliveredUntil {
-			if until == before && sim.now < before { // the node that handed it out is still away
+			if until == before && sim.now < before {
+				// The node that may deliver the key is still unreachable.
 				sim.deliveredUntil[slot] = sim.unreachableUntil
 			}
 		}
@@ -111,7 +113,7 @@ func (sim *slotSimulation) runRandomEvent(t *testing.T) {
 		if planned.Kind == StepConfirm || planned.Kind == StepRevoke {
 			due = max(due, sim.unreachableUntil)
 		}
-		// As soon as it is due, and also before: then it must be refused, or be in order.
+		// Sometimes try the step before it is due. The ring must then reject it unless it is safe.
 		if sim.IntN(4) == 0 {
 			due -= sim.Int64N(1 + due - sim.now)
 		}
@@ -145,7 +147,8 @@ func (sim *slotSimulation) tryStep(t *testing.T, step Step, at int64) bool {
 	return true
 }
 
-// become checks what a change does to every slot, and notes what each answers.
+// transitionTo checks the change from the current ring to next, records each slot's answer, and
+// makes next current.
 func (sim *slotSimulation) transitionTo(t *testing.T, next Ring) {
 	t.Helper()
 	records := next.Records(sim.algorithms)
@@ -180,7 +183,8 @@ func (sim *slotSimulation) transitionTo(t *testing.T, next Ring) {
 	sim.ring = next
 }
 
-// changes checks a slot that is to hold a key: no cache may have the key before it.
+// checkSlotReuse checks that no cache can still hold a slot's previous key when the slot gets a new
+// one.
 func (sim *slotSimulation) checkSlotReuse(t *testing.T, r Record, history []slotAnswer) {
 	t.Helper()
 	if r.Payload == RevokedPayload(RSA2048) || r.Payload == RevokedPayload(Ed25519) {
@@ -199,15 +203,15 @@ func (sim *slotSimulation) checkSlotReuse(t *testing.T, r Record, history []slot
 	}
 }
 
-// signs checks a key that begins to sign: a node may have answered whatever the
-// slot held before until the moment in which all confirmed the key.
+// checkActivation checks that k is not activated too early. A node may have served the slot's
+// previous record until all nodes confirmed k.
 func (sim *slotSimulation) checkActivation(t *testing.T, k Key) {
 	t.Helper()
 	sim.numActivations[k.Algorithm]++
 	if sim.numActivations[k.Algorithm] == 1 || k.RetiredAt != 0 {
-		return // the domain's own, and one that signs again
+		return // skip the first activation and rollbacks
 	}
-	// A signer that keeps keys by their selectors may have the one before.
+	// A signer that caches keys by selector may still have the slot's previous key.
 	if until, ok := sim.deliveredUntil[k.Selector]; ok && sim.now < until+seconds(sim.policy.SignerCacheTTL) {
 		t.Fatalf("key %d in slot %s signs at %d, though a signer may have the key before until %d", k.ID, k.Selector, sim.now, until+seconds(sim.policy.SignerCacheTTL))
 	}
@@ -221,7 +225,6 @@ func (sim *slotSimulation) checkActivation(t *testing.T, k Key) {
 	}
 }
 
-// Of several empty slots the next standby goes to the one that is free first.
 func TestNextStandbyUsesEarliestFreeSlot(t *testing.T) {
 	r, err := NewRing(FixedSlots, 0, testTime, []Material{testMaterial(1, RSA2048, "")}, nil)
 	if err != nil {

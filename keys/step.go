@@ -8,18 +8,19 @@ import (
 	"time"
 )
 
-// StepKind is a transition. Values are kept in the log: never renumber.
+// A StepKind is a transition in a key's life cycle. The values are stored in the log, so they must
+// never change.
 type StepKind uint8
 
 const (
-	StepPublish  StepKind = 1 // add a standby (needs Material)
-	StepConfirm  StepKind = 2 // every serving node answers the standby's record
-	StepActivate StepKind = 3 // the standby signs, the active one retires
-	StepRevoke   StepKind = 4 // a retired key is answered with an empty p=
-	StepRemove   StepKind = 5 // a revoked key leaves the ring
+	StepPublish  StepKind = 1 // add a standby; requires Material
+	StepConfirm  StepKind = 2 // record that every serving node serves the key's record
+	StepActivate StepKind = 3 // activate a key and retire the previous one
+	StepRevoke   StepKind = 4 // replace a retired key's record with an empty p= tag
+	StepRemove   StepKind = 5 // remove a revoked key from the ring
 )
 
-// String is the step's name in the API and in scenarios.
+// String returns the step's name in the API and in test scenarios.
 func (k StepKind) String() string {
 	switch k {
 	case StepPublish:
@@ -36,33 +37,38 @@ func (k StepKind) String() string {
 	return fmt.Sprintf("step %d", uint8(k))
 }
 
-// Step is one transition of one key, or (StepPublish) of one algorithm.
+// A Step is one life cycle transition. It applies to a key or, for [StepPublish], to an algorithm.
 type Step struct {
 	Kind      StepKind  `cbor:"1,keyasint"`
 	Algorithm Algorithm `cbor:"2,keyasint"`
-	KeyID     uint32    `cbor:"3,keyasint"` // ID; 0 for StepPublish
-	// Usage is what StepRevoke rests on; nil: nothing is known.
+	KeyID     uint32    `cbor:"3,keyasint"` // 0 for StepPublish
+	// Usage is the evidence that [StepRevoke] needs. It is nil if usage is unknown.
 	Usage *Usage `cbor:"4,keyasint,omitempty"`
-	// CreatedAt is the key's, in seconds since 1970, where the step rests on what was asked
-	// about that key: after a restore another key may have its ID. 0: it rests on nothing.
+	// CreatedAt is the key's creation time in Unix seconds. It identifies the key that the nodes
+	// were asked about, because another key may have the same ID after a restore. It is 0 if the
+	// step does not depend on such a query.
 	CreatedAt int64 `cbor:"5,keyasint,omitempty"`
 }
 
-// Planned is a step and when it is due.
+// A PlannedStep is a step and the time at which it is due.
 type PlannedStep struct {
 	Step
-	Due int64 // seconds since 1970
+	Due int64 // in Unix seconds
 }
 
-// Take carries out a step at a time in seconds since 1970. A manual rotation may take
-// StepActivate before it is due; what does not fit the ring is refused whatever Next
-// said, and with a *NotReady what is too early: a standby that is not ready, a
-// revocation before the floor, a removal before its time.
+// ApplyStep returns the ring after step s is performed at the given Unix time. The argument m must
+// be non-nil for [StepPublish], and nil otherwise.
 //
-// StepRevoke needs the key usage of every serving node. Where that says that the key is
-// still in use, the step is taken and puts the revocation off: see Usage.
-// StepActivate of the key that the active one replaced rolls back, within the policy's
-// window, or later if receivers cannot find the active key. m is nil except for StepPublish.
+// A manual rotation may apply [StepActivate] before it is due. ApplyStep rejects a step that is
+// invalid for the ring, and returns a [*NotReadyError] for one that is too early: activating a
+// standby that is not ready, revoking a key within the minimum retire interval, or removing a key
+// before it is due.
+//
+// [StepRevoke] needs the [Usage] from every serving node. If the key is still in use, the step
+// succeeds but only postpones the revocation.
+//
+// Applying StepActivate to the previous key is a rollback. It is allowed within
+// [Policy.RollbackPeriod], or later if verifiers cannot resolve the active key.
 func (r Ring) ApplyStep(s Step, at int64, p Policy, m *Material) (Ring, error) {
 	next, err := r.applyStep(s, at, p, m)
 	if err != nil {
@@ -71,7 +77,7 @@ func (r Ring) ApplyStep(s Step, at int64, p Policy, m *Material) (Ring, error) {
 	return next, nil
 }
 
-// name is how errors name the subject of a step.
+// describeStepTarget returns the key or algorithm that s applies to, for error messages.
 func (r Ring) describeStepTarget(s Step) string {
 	if s.Kind == StepPublish {
 		return s.Algorithm.String()
@@ -113,8 +119,9 @@ func (r Ring) applyStep(s Step, at int64, p Policy, m *Material) (Ring, error) {
 	return Ring{}, errors.New("unknown step")
 }
 
-// Rotate has the standby of an algorithm sign now, although that is not due yet. from is the ID of the key that the
-// caller saw active, or 0 for the one that is active now. If another one signs by now, nothing changes.
+// Rotate activates the standby of algorithm a now, ahead of schedule. The argument from is the ID
+// of the key that the caller saw as active, or 0 for the current one. If a different key is active
+// by now, Rotate returns r unchanged.
 func (r Ring) Rotate(a Algorithm, from uint32, at int64, p Policy) (Ring, error) {
 	if active, ok := r.ActiveKey(a); ok && from != 0 && from != active.ID {
 		return r, nil
@@ -129,7 +136,8 @@ func (r Ring) Rotate(a Algorithm, from uint32, at int64, p Policy) (Ring, error)
 	return r.ApplyStep(Step{Kind: StepActivate, KeyID: standby.ID}, at, p, nil)
 }
 
-// Back has the key before the active one sign again, within the policy's rollback window. from is as for Rotate.
+// Rollback reactivates the previous key of algorithm a, which is allowed within
+// [Policy.RollbackPeriod]. The argument from is as for [Ring.Rotate].
 func (r Ring) Rollback(a Algorithm, from uint32, at int64, p Policy) (Ring, error) {
 	active, ok := r.ActiveKey(a)
 	if !ok {
@@ -181,7 +189,7 @@ func (r Ring) confirmKey(i int, at int64, p Policy) (Ring, error) {
 	k.ConfirmedAt = at
 	for slot, delivery := range r.LastDeliveries {
 		if !delivery.Confirmed && (slot == k.Selector || k.publishedAfter(delivery.At, parseSlotLabel(k.Algorithm, slot) != 0)) {
-			next.LastDeliveries[slot] = LastDelivery{at, true} // all nodes are past what took the key away
+			next.LastDeliveries[slot] = LastDelivery{at, true} // all nodes have applied the old key's retirement
 		}
 	}
 	if last, ok := next.LastDeliveries[k.Selector]; ok {
@@ -190,9 +198,9 @@ func (r Ring) confirmKey(i int, at int64, p Policy) (Ring, error) {
 	return next, nil
 }
 
-// lastGivenOut is the value of LastGivenOut for a key that is revoked now. If all nodes
-// confirmed a key that was published after this one stopped signing, they also knew that it
-// had stopped. Then the value is the time of that confirmation.
+// lastDeliveryOf returns the [Ring.LastDeliveries] entry for a key that is being revoked. If all
+// nodes have confirmed a key that was published after k was retired, they had also applied k's
+// retirement, so the entry is the time of that confirmation.
 func (r Ring) lastDeliveryOf(k *Key) LastDelivery {
 	delivery := LastDelivery{At: k.RetiredAt}
 	for i := range r.Keys {
@@ -205,8 +213,9 @@ func (r Ring) lastDeliveryOf(k *Key) LastDelivery {
 	return delivery
 }
 
-// publishedAfter says whether a key was published after another one stopped signing. Within the same
-// second, that is certain only for keys of one algorithm: its next standby is made after the switch.
+// publishedAfter reports whether k was published after another key's retirement at retiredAt.
+// Within the same second, that is certain only for keys of the same algorithm, whose next standby
+// is generated after the switch.
 func (k *Key) publishedAfter(retiredAt int64, sameAlgorithm bool) bool {
 	return k.CreatedAt > retiredAt || k.CreatedAt == retiredAt && sameAlgorithm
 }
@@ -231,7 +240,8 @@ func (r Ring) activateKey(i int, at int64, p Policy) (Ring, error) {
 	return r.switchKey(i, at, p), nil
 }
 
-// neverAgain adds the remedy to the refusal of a revoked key.
+// revokedHint returns the remedy to append to an error about activating k, or "" if k is not
+// revoked.
 func (k *Key) revokedHint() string {
 	if k.Stage != Revoked {
 		return ""
@@ -239,8 +249,8 @@ func (k *Key) revokedHint() string {
 	return ": what was answered with an empty p= never signs again; rotate to the standby instead"
 }
 
-// replace activates a key. If an emergency waited for it, replace also ends the old key as the
-// emergency said.
+// switchKey activates the key at index i. If an emergency rotation was pending, it also applies the
+// [OldKeyAction] to the previous key.
 func (r Ring) switchKey(i int, at int64, p Policy) Ring {
 	a := r.Keys[i].Algorithm
 	pending, isPending := r.PendingSwitch[a]
@@ -249,7 +259,8 @@ func (r Ring) switchKey(i int, at int64, p Policy) Ring {
 		next.setStandbyPublishIntervals(a)
 	}
 	if old := r.keyIndex(pending.KeyID); pending.IsEmergency() && r.Mode == FixedSlots && r.Observed.Checked {
-		next.LastDeliveries[r.Keys[old].Selector] = LastDelivery{At: at} // so that signing does not return to it: see stolen
+		// Prevent an automatic rollback; see [Ring.retiredByEmergency].
+		next.LastDeliveries[r.Keys[old].Selector] = LastDelivery{At: at}
 	}
 	if old := next.keyIndex(next.RollbackTarget[a]); old >= 0 && r.Mode == UniqueSelectors {
 		next.Keys[old].RoutinelyRetired = !pending.IsEmergency()
@@ -259,7 +270,7 @@ func (r Ring) switchKey(i int, at int64, p Policy) Ring {
 	}
 	switch {
 	case !isPending || pending.Planned || pending.Drill:
-		return next // the older keys stay until their time is over: a slot can wait
+		return next // without an emergency, no key is revoked early to free a slot
 	case pending.OldKeyAction == ActionRevoke:
 		return next.withKeyRevoked(next.keyIndex(pending.KeyID), at)
 	case pending.OldKeyAction == ActionRevokeWhenSwitched:
@@ -268,7 +279,7 @@ func (r Ring) switchKey(i int, at int64, p Policy) Ring {
 	return next.revokeToFreeSlot(a, pending.KeyID, at)
 }
 
-// succeed makes a key active and retires the one before it.
+// promoteKey makes the key at index i active and retires the previous active key.
 func (r Ring) promoteKey(i int, at int64) Ring {
 	next := r.clone()
 	k := &next.Keys[i]
@@ -289,13 +300,14 @@ func (r Ring) promoteKey(i int, at int64) Ring {
 	return next
 }
 
-// rollBack makes the key active again that the active one replaced.
+// rollBackTo reactivates the retired key at index i, which must be the rollback target.
 func (r Ring) rollBackTo(i int, at int64, p Policy) (Ring, error) {
 	k := &r.Keys[i]
 	if r.RollbackTarget[k.Algorithm] != k.ID {
 		return Ring{}, errors.New("it is retired and not the key that the active one replaced")
 	}
-	if !r.isResolvable(k) { // also in an emergency, in which the next key need not be found
+	if !r.isResolvable(k) {
+		// This applies even in an emergency rotation, where a standby need not be resolvable.
 		return Ring{}, unresolvableError(k)
 	}
 	if isUnconfirmedReplacement(k) {
@@ -310,15 +322,15 @@ func (r Ring) rollBackTo(i int, at int64, p Policy) (Ring, error) {
 	}
 	next := r.switchKey(i, at, p)
 	next.Keys[i].ActivatedByRotation = 0
-	delete(next.RollbackTarget, k.Algorithm) // the newer key is retired: no rollback of the rollback
+	delete(next.RollbackTarget, k.Algorithm) // a rollback cannot itself be rolled back
 	if isAutomatic {
-		// The key was replaced for a reason, so the next one follows as soon as it can.
+		// The key had been replaced for a reason, so rotate again as soon as possible.
 		next = next.withPendingSwitch(k.Algorithm, PendingSwitch{KeyID: k.ID, OldKeyAction: ActionRetire, Planned: true})
 	}
 	return next, nil
 }
 
-// revoked is the ring with a key revoked, and its private key gone.
+// withKeyRevoked returns the ring with the key at index i revoked and its private key discarded.
 func (r Ring) withKeyRevoked(i int, at int64) Ring {
 	next := r.clone()
 	k := &next.Keys[i]
@@ -362,7 +374,8 @@ func (r Ring) removeKey(i int, at int64, p Policy) (Ring, error) {
 	return next, nil
 }
 
-// settled removes Rotation from the ring when the rotation has nothing left to do here.
+// finishBulkRotationIfDone resets BulkRotation if no switch is pending and every active key has a
+// standby, or if the domain is scheduled for deletion.
 func (r Ring) finishBulkRotationIfDone() Ring {
 	if r.BulkRotation == 0 || r.DeletingSince == 0 && (len(r.PendingSwitch) > 0 || r.lacksStandby()) {
 		return r
@@ -371,7 +384,7 @@ func (r Ring) finishBulkRotationIfDone() Ring {
 	return r
 }
 
-// lacksStandby says whether some algorithm has a signing key but no standby.
+// lacksStandby reports whether some algorithm has an active key but no standby.
 func (r Ring) lacksStandby() bool {
 	for i := range r.Keys {
 		if k := &r.Keys[i]; k.Stage == Active && r.standbyIndex(k.Algorithm) < 0 {

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// Each gate opens, or closes, at its second: not one early, not one late.
+// Each step becomes allowed, or stops being allowed, at exactly the expected second.
 func TestStepTimeLimitsAreExact(t *testing.T) {
 	p := DefaultPolicy()
 	activate, revoke, remove := Step{Kind: StepActivate, KeyID: 2}, Step{Kind: StepRevoke, KeyID: 1, Usage: &Usage{Complete: true}}, Step{Kind: StepRemove, KeyID: 1}
@@ -22,7 +22,7 @@ func TestStepTimeLimitsAreExact(t *testing.T) {
 		ring         Ring
 		step         Step
 		allowedFrom  int64
-		allowedUntil int64 // the last second; 0: it stays open
+		allowedUntil int64 // inclusive; 0 means no limit
 	}{
 		"a minted standby's ready time":       {ring: ringWithConfirmedStandby(t, UniqueSelectors), step: activate, allowedFrom: testTime + UniquePublishInterval},
 		"a slot's ready time":                 {ring: ringWithConfirmedStandby(t, FixedSlots), step: activate, allowedFrom: testTime + TTLShort + TTLOverrunMargin},
@@ -93,8 +93,8 @@ func TestApplyStepRejectsInvalidSteps(t *testing.T) {
 	}
 }
 
-// A key that is taken out of service leaves nothing behind that points to it: a
-// ring with such a thing would not decode, and images hold rings.
+// Revoking a key must clear any pending switch or rollback target that refers to it. Otherwise the
+// ring, and any snapshot that contains it, might not decode.
 func TestRevokeClearsReferencesToKey(t *testing.T) {
 	late := int64(testTime + 10_000)
 	waiting, err := NewRing(UniqueSelectors, 0, testTime, []Material{testMaterial(1, RSA2048, "s1")}, nil)
@@ -126,8 +126,8 @@ func TestRevokeClearsReferencesToKey(t *testing.T) {
 	}
 }
 
-// The way back leads to the key that the active one replaced, and to none where
-// that was revoked before.
+// A rollback reactivates only the key that the active one replaced. There is none if the previous
+// active key was revoked first.
 func TestNoRollbackWithoutPredecessor(t *testing.T) {
 	late := int64(testTime + 10_000)
 	r := mustApplySteps(t, ringWithConfirmedStandby(t, UniqueSelectors), late, Step{Kind: StepActivate, KeyID: 2})
@@ -146,7 +146,6 @@ func TestNoRollbackWithoutPredecessor(t *testing.T) {
 	}
 }
 
-// Nobody asks a domain that leaves to go on: queries do not keep its keys.
 func TestQueriesDoNotPostponeRevocationDuringDeletion(t *testing.T) {
 	p, late := DefaultPolicy(), int64(testTime+10_000)
 	r := ringWithConfirmedStandby(t, UniqueSelectors).BeginDeletion(late, DefaultPolicy())
@@ -188,7 +187,7 @@ func TestApplyStepDoesNotModifyRing(t *testing.T) {
 	}
 }
 
-// stepped takes steps that have to be allowed.
+// mustApplySteps applies steps under the default policy, and fails the test if one is rejected.
 func mustApplySteps(t *testing.T, r Ring, at int64, steps ...Step) Ring {
 	t.Helper()
 	for _, s := range steps {
@@ -200,8 +199,8 @@ func mustApplySteps(t *testing.T, r Ring, at int64, steps ...Step) Ring {
 	return r
 }
 
-// readyPair is a ring whose standby (key 2) was confirmed at someTime and has to
-// wait for some caches; its active key is 1.
+// ringWithConfirmedStandby returns a ring with active key 1 and standby key 2. The standby was
+// confirmed at testTime, and is not ready until its publish interval has passed.
 func ringWithConfirmedStandby(t *testing.T, mode SelectorMode) Ring {
 	t.Helper()
 	r, err := NewRing(mode, 0, testTime, []Material{testMaterial(1, RSA2048, "")}, nil)

@@ -2,11 +2,12 @@ package keys
 
 import "maps"
 
-// TakeOver returns the ring of a backup, ready to replace the domain's present ring (now; the zero
-// Ring if there is none). DNS and caches still have the present ring's answers. So a standby of the
-// backup that DNS does not answer now must be confirmed again, and wait for caches. A rollback to a
-// key that was revoked since the backup is not possible. What the customer's DNS shows is taken from
-// the present ring.
+// RestoreOver returns r, a ring from a backup, adjusted to replace the domain's current ring. The
+// current ring is the zero Ring if the domain does not exist.
+//
+// DNS and caches still hold the current ring's answers. A standby from the backup that is not being
+// served must therefore be confirmed again and wait for caches, and a key that has been revoked
+// since the backup cannot be a rollback target. The result has the current ring's [Observed].
 func (r Ring) RestoreOver(current Ring, at int64) Ring {
 	next := r.clone()
 	next.copyCompromisedFrom(current, at)
@@ -44,8 +45,8 @@ func (r Ring) RestoreOver(current Ring, at int64) Ring {
 	return next
 }
 
-// forgetPasted is for a ring of a backup: a key that the customer pasted since is not in it. Another key
-// will have its ID, and must not be taken for it.
+// clearUnknownPastedKeys clears the observations of pasted keys that r, a ring from a backup, does
+// not contain. A future key will reuse such a key's ID, and must not be mistaken for it.
 func (r *Ring) clearUnknownPastedKeys(current Ring) {
 	for a := range r.Observed.Records {
 		for slot := range r.Observed.Records[a] {
@@ -57,19 +58,22 @@ func (r *Ring) clearUnknownPastedKeys(current Ring) {
 	}
 }
 
-// publishes says whether a ring answers a key's record, as that key's.
+// publishes reports whether r has a key with the same ID, selector and nonempty payload as k.
 func (r Ring) publishes(k *Key) bool {
 	own, ok := r.KeyByID(k.ID)
 	return ok && k.Payload != "" && own.Selector == k.Selector && own.Payload == k.Payload
 }
 
-// Reconfirm has the keys that were published at a time or later wait until all servers answer them. It is for a zone that
-// new servers begin to answer: until they have copied it, some may say that the names of its keys don't exist.
+// RequireReconfirmation returns the ring with the keys that were published at or after since
+// waiting for confirmation again. It is for a zone that gains name servers, which may deny the
+// selectors until they have copied the zone.
 //
-// A key that may have signed is revoked. Mail servers have it, and would sign with it before the new servers answer it. And an
-// emergency would not find it among the keys that wait.
+// A key that was published after since and may have signed is revoked. Signers have it and would
+// use it before the new servers serve it, and an emergency rotation would overlook it among the
+// standbys.
 //
-// Older standbys count as published now. So a confirmation that is under way, and did not ask the new servers, is refused.
+// Standbys published after since get a new creation time. That invalidates any confirmation in
+// progress, which has not queried the new servers.
 func (r Ring) RequireReconfirmation(since, at int64) Ring {
 	next := r.clone()
 	for i := range next.Keys {
@@ -91,8 +95,8 @@ func (r Ring) RequireReconfirmation(since, at int64) Ring {
 	return next
 }
 
-// Unasked is for a domain that receivers find from now on. Nobody asked for its keys before, so those that all servers answer already
-// need not wait for caches.
+// SkipCacheWait returns the ring with the publish interval of all confirmed standbys set to zero.
+// It is for a domain that has just become resolvable, whose selectors no verifier has queried yet.
 func (r Ring) SkipCacheWait() Ring {
 	next := r.clone()
 	for i := range next.Keys {

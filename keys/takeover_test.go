@@ -2,7 +2,8 @@ package keys
 
 import "testing"
 
-// TestNoWayBackToAKeyThatWasRevokedSinceABackup, though the backup has it retired.
+// A key that was revoked after the backup cannot be a rollback target, although the backup has it
+// as retired.
 func TestNoRollbackToKeyRevokedSinceBackup(t *testing.T) {
 	const at = testTime + 10_000
 	backup := mustApplySteps(t, ringWithConfirmedStandby(t, UniqueSelectors), at, Step{Kind: StepActivate, KeyID: 2})
@@ -19,7 +20,8 @@ func TestNoRollbackToKeyRevokedSinceBackup(t *testing.T) {
 	}
 }
 
-// TestSlotsThatAnotherRingServedAreFilledOnceCachesLetGo, though the backup has them empty.
+// A slot that the current ring has used stays reserved until caches expire, although it is empty in
+// the backup.
 func TestRestoreOverReservesSlotsOfCurrentRing(t *testing.T) {
 	backup, err := NewRing(FixedSlots, 0, testTime, []Material{testMaterial(1, RSA2048, "")}, nil)
 	if err != nil {
@@ -36,7 +38,7 @@ func TestRestoreOverReservesSlotsOfCurrentRing(t *testing.T) {
 	}
 }
 
-// What the names answered meanwhile is the other ring's to say, and so is when nodes
+// Only the current ring knows what DNS has served since the backup, and whether nodes have
 // confirmed it.
 func TestRestoreOverKeepsCurrentRingsWaitTimes(t *testing.T) {
 	const at = testTime + 10_000

@@ -12,25 +12,25 @@ import (
 	"unicode/utf8"
 )
 
-// Keys come as some other tool wrote them, and through editors, shells, consoles and
-// configuration files. What follows takes their wrapping off. No error here quotes the
-// text: most of it may be a private key.
+// Keys arrive in the formats of other tools, often altered by editors, shells, consoles and
+// configuration files. The functions in this file undo that. Their errors never quote the key data,
+// which may be private.
 
 const (
-	// maxText bounds a key's text: a 4096-bit key in PEM needs 3.3 KiB, and a JSON
-	// document may have it three times.
+	// maxKeyTextSize limits the size of the input in bytes. A 4096-bit key in PEM needs 3.3 KiB,
+	// and a JSON document may contain it three times.
 	maxKeyTextSize = 16 << 10
-	// maxWraps bounds how often a text may be wrapped in another: a PEM file in base64
-	// in a JSON document has two wraps.
+	// maxWrapDepth limits the layers of encoding around a key. A PEM file in base64 in a JSON
+	// document has two.
 	maxWrapDepth = 3
-	// maxNesting bounds how deep a JSON document is looked into. The path of each level is
-	// in memory until the walk is back: in 16 KiB there is room for 8,000 levels, whose
-	// paths have 100 MB.
+	// maxJSONDepth limits the nesting of a JSON document. The search keeps the path of every
+	// enclosing level in memory, and a 16 KiB document could have 8,000 levels whose paths total
+	// 100 MB.
 	maxJSONDepth = 32
 )
 
-// FileText is what a key file holds, as text that ParsePrivate and ParsePublic read: a
-// file in UTF-16, as PowerShell writes it, becomes UTF-8, and a binary one base64.
+// KeyFileToText converts the contents of a key file to text for [ParsePrivate] and [ParsePublic].
+// It converts UTF-16, which PowerShell writes, to UTF-8, and binary data to base64.
 func KeyFileToText(data []byte) string {
 	littleEndian := strings.HasPrefix(string(data), "\xff\xfe")
 	if (littleEndian || strings.HasPrefix(string(data), "\xfe\xff")) && len(data)%2 == 0 {
@@ -50,14 +50,14 @@ func KeyFileToText(data []byte) string {
 	return string(data)
 }
 
-// escapes are what JSON, shells and environment files make of line ends and of the
-// signs of base64, also twice over. The order matters: the longest first.
+// unescaper undoes the escaping of newlines and base64 characters by JSON, shells and environment
+// files. Doubly escaped newlines must come first in the list.
 var unescaper = strings.NewReplacer(
 	`\\r`, "", `\\n`, "\n", `\r`, "", `\n`, "\n", `\t`, " ", `\/`, "/",
 	`\u002b`, "+", `\u002B`, "+", `\u003d`, "=", `\u003D`, "=", `\u002f`, "/", `\u002F`, "/",
 )
 
-// trimmed is a text without a byte order mark, blanks around it, and quotes of a shell.
+// trimKeyText removes a byte order mark, surrounding white space and shell quotes from text.
 func trimKeyText(text string) string {
 	text = strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(text), "\ufeff"))
 	if len(text) >= 2 && (text[0] == '"' || text[0] == '\'') && strings.IndexByte(text[1:], text[0]) == len(text)-2 {
@@ -66,13 +66,13 @@ func trimKeyText(text string) string {
 	return text
 }
 
-// pemBlock is one block of PEM, not decoded yet.
+// A pemBlock is a PEM block whose body has not been decoded.
 type pemBlock struct{ label, body string }
 
 const pemBegin, pemEnd, pemDashes = "-----BEGIN ", "-----END ", "-----"
 
-// pemBlocks finds the blocks of a text, whatever stands around them. encoding/pem would
-// pass over a block that is indented or that has lost its line ends.
+// findPEMBlocks returns the PEM blocks in text, ignoring any text around them. Unlike encoding/pem,
+// it accepts blocks that are indented or have lost their newlines.
 func findPEMBlocks(text string) (blocks []pemBlock, err error) {
 	text = unescaper.Replace(text)
 	for {
@@ -93,7 +93,7 @@ func findPEMBlocks(text string) (blocks []pemBlock, err error) {
 	}
 }
 
-// labelled are the blocks whose labels end so, each once.
+// blocksWithLabelSuffix returns the blocks whose label ends in suffix, without duplicates.
 func blocksWithLabelSuffix(blocks []pemBlock, suffix string) (list []pemBlock) {
 	for _, b := range blocks {
 		if strings.HasSuffix(b.label, suffix) && !slices.Contains(list, b) {
@@ -103,13 +103,13 @@ func blocksWithLabelSuffix(blocks []pemBlock, suffix string) (list []pemBlock) {
 	return list
 }
 
-// encrypted says whether a block is, in the way of before PKCS #8 (RFC 1421).
+// isEncrypted reports whether b uses legacy PEM encryption (RFC 1421).
 func (b pemBlock) isEncrypted() bool { return strings.Contains(b.body, "ENCRYPTED") }
 
-// der decodes a block.
+// decodeDER returns the bytes encoded in the block's body.
 func (b pemBlock) decodeDER() ([]byte, error) {
 	lines := strings.Split(b.body, "\n")
-	lines = slices.DeleteFunc(lines, func(l string) bool { return strings.Contains(l, ":") }) // headers
+	lines = slices.DeleteFunc(lines, func(l string) bool { return strings.Contains(l, ":") }) // drop headers
 	data, ok := decodeBase64Lenient(strings.Join(lines, ""))
 	if !ok {
 		return nil, fmt.Errorf("the block %q is damaged: it is not base64; copy the whole file", truncateForError(b.label))
@@ -117,8 +117,8 @@ func (b pemBlock) decodeDER() ([]byte, error) {
 	return data, nil
 }
 
-// fromBase64 decodes base64 with or without line ends and padding, also the alphabet
-// for addresses (RFC 4648 section 5).
+// decodeBase64Lenient decodes standard or URL-safe base64 (RFC 4648, section 5), ignoring white
+// space and padding. It reports false if text is invalid or empty.
 func decodeBase64Lenient(text string) ([]byte, bool) {
 	text = strings.Map(func(r rune) rune {
 		switch r {
@@ -135,8 +135,8 @@ func decodeBase64Lenient(text string) ([]byte, bool) {
 	return data, err == nil && len(data) > 0
 }
 
-// onlyKey is the one key among the texts of a document, which may have it several times.
-// Where none of them is a key the error says what is wrong with the first.
+// parseSingleKey returns the only key among the given JSON values, in which it may occur more than
+// once. If no value is a key, it returns the error for the first value.
 func parseSingleKey[K interface{ Payload() string }](paths, values []string, parse func(string) (K, error)) (found K, err error) {
 	ok := false
 	err = errors.New("the JSON document has no such key: want it in a member named key, private_key or public_key")
@@ -158,8 +158,9 @@ func parseSingleKey[K interface{ Payload() string }](paths, values []string, par
 	return found, err
 }
 
-// jsonTexts are the strings of a JSON document that a reader wants, each once, by the
-// path of their member. A key of JSON Web Key form is refused: it is numbers.
+// findJSONStrings returns the distinct strings in a JSON document that satisfy match, along with
+// their paths. It rejects a document that has only JSON Web Keys, which store a key as separate
+// numbers.
 func findJSONStrings(text string, match func(member, value string) bool) (paths, values []string, err error) {
 	var document any
 	if err := json.Unmarshal([]byte(text), &document); err != nil {

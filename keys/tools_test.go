@@ -11,7 +11,8 @@ import (
 	"unicode/utf16"
 )
 
-// fromTool is what a tool wrote; testdata/tools has its README.
+// readToolOutput returns a file from testdata/tools, which holds the output of other key tools. See
+// the README there.
 func readToolOutput(t *testing.T, name string) string {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join("testdata", "tools", name))
@@ -28,7 +29,7 @@ func TestParseKeyPairsFromOtherTools(t *testing.T) {
 		"test-bind-ed25519.private":    "test-bind-ed25519.key",
 		"test-openssl-pkcs1.private":   "test-openssl-pkcs1.public",
 		"test-openssl-ed25519.private": "test-openssl-ed25519.public",
-		"test-rspamadm-ed25519.stdout": "test-rspamadm-ed25519.stdout", // it prints both
+		"test-rspamadm-ed25519.stdout": "test-rspamadm-ed25519.stdout", // the output has both keys
 	} {
 		p, err := ParsePrivate(readToolOutput(t, private))
 		if err != nil {
@@ -75,7 +76,8 @@ func TestParsePublicAcceptsTXTPresentationFormats(t *testing.T) {
 	}
 }
 
-// wrappings are what happens to a PEM file on its way.
+// pemVariants returns the forms that a PEM file can take after passing through editors, shells and
+// configuration files, by description.
 func pemVariants(t *testing.T, pem string) map[string]string {
 	t.Helper()
 	escaped := strings.ReplaceAll(pem, "\n", `\n`)
@@ -230,7 +232,7 @@ func TestParseErrorsNameFormatAndRemedy(t *testing.T) {
 	}
 }
 
-// wrappedOften is a text as a member of a document that is a member of another.
+// nestInJSON wraps text in the given number of JSON documents, each a string member of the next.
 func nestInJSON(text string, times int) string {
 	for range times {
 		text = `{"private_key":` + jsonString(text) + `}`
@@ -238,7 +240,7 @@ func nestInJSON(text string, times int) string {
 	return text
 }
 
-// Whoever may bring a key may send many documents at once.
+// A client that may import keys can send many documents at once, so each must be cheap to reject.
 func TestDeeplyNestedJSONUsesLittleMemory(t *testing.T) {
 	text := strings.Repeat("[", maxKeyTextSize/2) + strings.Repeat("]", maxKeyTextSize/2)
 	for parser, parse := range map[string]func() error{

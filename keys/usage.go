@@ -2,25 +2,26 @@ package keys
 
 import "fmt"
 
-// Usage is what the serving nodes know of the use of a retired key. It can delay the key's
-// revocation, but never bring it before the policy's floor. If a node does not know whether
-// the key was used, the key counts as used. Times are seconds since 1970.
+// Usage summarizes what the serving nodes know about the use of a retired key. It can postpone the
+// key's revocation, but cannot shorten [Policy.MinRetireInterval]. A node that does not know
+// whether the key was used reports it as used. Times are in Unix seconds.
 type Usage struct {
-	// Complete: every serving node has applied that the key signs no more, and has
-	// said what follows.
+	// Complete is set if every serving node has applied the key's retirement and contributed to
+	// this report.
 	Complete bool `cbor:"1,keyasint"`
-	// AskedAt is the last query for the key's record that a node saw, or may have
-	// missed because its count was not whole; 0: none.
+	// LastQueryAt is the last time that a node received a query for the key's record, or may have
+	// failed to count one. It is 0 if there was no such time.
 	LastQueryAt int64 `cbor:"2,keyasint"`
-	// HandedOutAt is when a node last gave the private key to a signer, or may have.
+	// LastDeliveryAt is the last time that a node delivered, or may have delivered, the private key
+	// to a signer.
 	LastDeliveryAt int64 `cbor:"3,keyasint"`
-	// Switched: every signer that fetched the key within the policy's SignerHold has
-	// fetched a later one.
+	// SignersSwitched is set if every signer that fetched the key within [Policy.SignerCacheTTL]
+	// has since fetched a newer one.
 	SignersSwitched bool `cbor:"4,keyasint"`
 }
 
-// revokeOrPostpone revokes a retired key. If the key is still in use, it sets RetiredUntil
-// instead, and the step is due again at that time.
+// revokeOrPostpone revokes the retired key at index i. If the key is still in use, it sets
+// [Key.InUseUntil] instead, and the step is due again at that time.
 func (r Ring) revokeOrPostpone(i int, at int64, p Policy, u *Usage) (Ring, error) {
 	k := &r.Keys[i]
 	until, err := r.revocableAt(k, at, p, u)
@@ -29,7 +30,8 @@ func (r Ring) revokeOrPostpone(i int, at int64, p Policy, u *Usage) (Ring, error
 	}
 	if until <= at {
 		next := r.withKeyRevoked(i, at)
-		if k.RevokeDeadline == 0 { // key usage shows that no mail server has it any more
+		if k.RevokeDeadline == 0 {
+			// The usage report shows that no signer has the key any more.
 			delete(next.LastDeliveries, k.Selector)
 		}
 		return next, nil
@@ -39,9 +41,9 @@ func (r Ring) revokeOrPostpone(i int, at int64, p Policy, u *Usage) (Ring, error
 	return next, nil
 }
 
-// RevocableAt is when StepRevoke will revoke a retired key, if nobody uses it from now on.
-// The error is a *NotReady before the policy's floor, and while a node has not said whether
-// the key is in use.
+// RevocableAt returns the time at which [StepRevoke] will revoke a retired key if there is no
+// further use of it. It returns a [*NotReadyError] within the minimum retire interval, or if u is
+// nil or incomplete.
 func (r Ring) RevocableAt(id uint32, at int64, p Policy, u *Usage) (int64, error) {
 	i := r.keyIndex(id)
 	if i < 0 {
@@ -67,8 +69,9 @@ func (r Ring) revocableAt(k *Key, at int64, p Policy, u *Usage) (int64, error) {
 	return max(at, r.inUseUntil(k, p, u)), nil
 }
 
-// inUseUntil is until when key usage delays a revocation. Queries delay it until the
-// policy's ceiling at most. A private key that was given out late delays it without limit.
+// inUseUntil returns the time to which u postpones the revocation of k. Queries postpone it up to
+// [Policy.MaxRetireInterval]. A delivery of the private key after its retirement postpones it
+// without limit.
 func (r Ring) inUseUntil(k *Key, p Policy, u *Usage) int64 {
 	var until int64
 	if u.LastDeliveryAt > k.RetiredAt {

@@ -9,19 +9,20 @@ import (
 	"filippo.io/edwards25519"
 )
 
-// smallFactorBound is up to where a modulus is divided by every prime: broken
-// generators leave small factors, and the trial costs microseconds.
+// smallFactorBound is the limit for trial division of an RSA modulus. Broken generators produce
+// small factors, and the test takes only microseconds.
 const smallFactorBound = 2000
 
-// ShortKey is why an RSA key is refused that is too short for receivers. It is the key's size in bits.
+// A ShortKeyError reports that an RSA key is too short for verifiers. Its value is the key's size
+// in bits.
 type ShortKeyError int
 
-// Error says how long a key must be.
 func (bits ShortKeyError) Error() string {
 	return fmt.Sprintf("rsa key of %d bits, at least %d wanted: make a new one", int(bits), minRSABits)
 }
 
-// checkRSAPublic refuses public keys that are known to be weak.
+// checkRSAPublic returns an error if the public key with modulus n and exponent e is unsupported or
+// known to be weak.
 func checkRSAPublic(n, e *big.Int) error {
 	if n.Sign() <= 0 || n.BitLen() < minRSABits {
 		return ShortKeyError(n.BitLen())
@@ -44,13 +45,12 @@ func checkRSAPublic(n, e *big.Int) error {
 	return nil
 }
 
-// smallFactor finds an odd divisor below the bound; 0 where there is none.
+// findSmallFactor returns an odd divisor of n below smallFactorBound, or 0 if there is none.
 func findSmallFactor(n *big.Int) uint64 {
 	var remainder, divisor big.Int
 	for f := uint64(3); f < smallFactorBound; {
-		// One long division serves as many divisors as fit a word. Composite
-		// odd numbers are tried too: simpler than a table of primes, and they
-		// never divide where their factors did not.
+		// One long division tests as many divisors as fit in a word. Trying composite odd numbers
+		// too is simpler than a table of primes, and does not change the result.
 		first, product := f, uint64(1)
 		for f < smallFactorBound && product < 1<<52 {
 			product *= f
@@ -66,10 +66,9 @@ func findSmallFactor(n *big.Int) uint64 {
 	return 0
 }
 
-// rocaPrimes are the primes whose residues tell Infineon's broken generator
-// apart: it makes moduli that are powers of 65537 modulo each of them (Nemec et
-// al., The Return of Coppersmith's Attack, 2017). A sound modulus passes all
-// with a chance below 2^-27.
+// rocaPrimes are the primes that fingerprint Infineon's broken generator, whose moduli are powers
+// of 65537 modulo each of them (Nemec et al., The Return of Coppersmith's Attack, 2017). A sound
+// modulus matches with a probability below 2^-27.
 var rocaPrimes = [...]int64{3, 5, 7, 11, 13, 17, 19, 23, 29, 31, 37, 41, 43, 47, 53, 59, 61, 67, 71, 73,
 	79, 83, 89, 97, 101, 103, 107, 109, 113, 127, 131, 137, 139, 149, 151, 157, 163, 167}
 
@@ -85,7 +84,8 @@ func hasROCAFingerprint(n *big.Int) bool {
 
 func isPowerOf65537(residue, p int64) bool {
 	power := int64(1)
-	for range p { // the powers repeat after at most p-1
+	for range p {
+		// The powers repeat after at most p-1 steps.
 		if power == residue {
 			return true
 		}
@@ -94,13 +94,13 @@ func isPowerOf65537(residue, p int64) bool {
 	return false
 }
 
-// checkRSAPrivate refuses halves that do not match and primes that are not, or
-// that lie so close together that Fermat's method finds them.
+// checkRSAPrivate returns an error unless p and q are primes whose product is n, and are too far
+// apart for Fermat's factorization method.
 func checkRSAPrivate(n, p, q *big.Int) error {
 	if p.Sign() <= 0 || q.Sign() <= 0 || new(big.Int).Mul(p, q).Cmp(n) != 0 {
 		return errors.New("rsa halves do not match: the primes do not multiply to the modulus")
 	}
-	// FIPS 186-5 appendix A.1.3 step 5.4: |p - q| > 2^(bits/2 - 100).
+	// FIPS 186-5, appendix A.1.3, step 5.4 requires |p - q| > 2^(bits/2 - 100).
 	diff := new(big.Int).Sub(p, q)
 	if diff.CmpAbs(new(big.Int).Lsh(big.NewInt(1), uint(n.BitLen()/2-100))) <= 0 {
 		return errors.New("rsa primes are too close together, so that the key is easily factored: make a new key")
@@ -113,8 +113,9 @@ func checkRSAPrivate(n, p, q *big.Int) error {
 	return nil
 }
 
-// checkPoint refuses what is no point of the curve (RFC 8032 section 5.1.3), other spellings of a point, and
-// the points of small order, under which anybody can sign.
+// checkEd25519Point returns an error unless key is the canonical encoding of a curve point (RFC
+// 8032, section 5.1.3). It also rejects points of small order, for which anyone can forge
+// signatures.
 func checkEd25519Point(key []byte) error {
 	p, err := new(edwards25519.Point).SetBytes(key)
 	if err != nil {
