@@ -44,7 +44,7 @@ func parseBINDPrivateKey(text string) (*Pair, error) {
 }
 
 func unsupportedDNSSECAlgorithm(algorithm string) error {
-	return fmt.Errorf("it is a DNSSEC key of algorithm %s, which DKIM does not have: make one of RSASHA256 or ED25519", strconv.Quote(truncateForError(algorithm)))
+	return fmt.Errorf("DKIM does not support DNSSEC algorithm %s: generate an RSASHA256 or ED25519 key", strconv.Quote(truncateForError(algorithm)))
 }
 
 // parseDNSKEY parses the public key in a DNSKEY record, whose fields are flags, protocol, algorithm
@@ -54,11 +54,11 @@ func parseDNSKEY(text string) (PublicKey, error) {
 	data, _, _ = strings.Cut(data, ";")
 	fields := strings.Fields(strings.NewReplacer("(", " ", ")", " ").Replace(data))
 	if len(fields) < 4 {
-		return PublicKey{}, errors.New("the DNSKEY record is cut short")
+		return PublicKey{}, errors.New("truncated DNSKEY record")
 	}
 	key, ok := decodeBase64Lenient(strings.Join(fields[3:], ""))
 	if !ok {
-		return PublicKey{}, errors.New("the DNSKEY record is damaged: its key is not base64")
+		return PublicKey{}, errors.New("invalid DNSKEY record: key is not base64")
 	}
 	if fields[2] == dnssecEd25519Algorithm {
 		return parseEd25519PublicKey(key)
@@ -72,7 +72,7 @@ func parseDNSKEY(text string) (PublicKey, error) {
 		length, rest = int(rest[0])<<8|int(rest[1]), rest[2:]
 	}
 	if length == 0 || length >= len(rest) {
-		return PublicKey{}, errors.New("the DNSKEY record is damaged: it has no modulus")
+		return PublicKey{}, errors.New("invalid DNSKEY record: missing modulus")
 	}
 	e, n := new(big.Int).SetBytes(rest[:length]), new(big.Int).SetBytes(rest[length:])
 	if err := checkRSAPublic(n, e); err != nil {

@@ -22,9 +22,9 @@ const maxPublicOnlyKeys = 8
 func (r Ring) Import(m *Material, at int64) (Ring, error) {
 	switch {
 	case at <= 0:
-		return Ring{}, fmt.Errorf("bringing key: time %d is not after 1970", at)
+		return Ring{}, fmt.Errorf("importing key: time %d is not after 1970", at)
 	case r.DeletingSince != 0:
-		return Ring{}, errors.New("bringing key: the domain is leaving")
+		return Ring{}, errors.New("importing key: the domain is leaving")
 	}
 	for i := range r.Keys {
 		if r.Keys[i].Payload == m.Payload {
@@ -39,10 +39,10 @@ func (r Ring) Import(m *Material, at int64) (Ring, error) {
 	}
 	if i := r.standbyToReplace(m.Algorithm, m.PublicOnly, m.Selector); i >= 0 {
 		if pending, isPending := r.PendingSwitch[m.Algorithm]; isPending && !pending.Planned {
-			return Ring{}, fmt.Errorf("bringing key: an emergency for key %d waits for standby %q: bring the key when that signs", pending.KeyID, r.Keys[i].Selector)
+			return Ring{}, fmt.Errorf("importing key: an emergency rotation of key %d is waiting for standby %q: import the key once that standby is active", pending.KeyID, r.Keys[i].Selector)
 		}
 		if r.isTXTKey(&r.Keys[i]) {
-			return Ring{}, fmt.Errorf("bringing key: the customer's DNS has standby %q as a TXT record, which nothing here can change: bring the key when that signs", r.Keys[i].Selector)
+			return Ring{}, fmt.Errorf("importing key: the customer's DNS has standby %q as a TXT record, which authd cannot change: import the key once that standby is active", r.Keys[i].Selector)
 		}
 		if r.Mode == UniqueSelectors {
 			next = r.withKeyRevoked(i, at)
@@ -54,7 +54,7 @@ func (r Ring) Import(m *Material, at int64) (Ring, error) {
 	}
 	key, err := next.newSuccessorKey(m, at)
 	if err != nil {
-		return Ring{}, fmt.Errorf("bringing key: %w", err)
+		return Ring{}, fmt.Errorf("importing key: %w", err)
 	}
 	return next.appendKey(key).finishBulkRotationIfDone(), nil
 }
@@ -116,7 +116,7 @@ func (r Ring) checkPublicOnlyLimit(a Algorithm) error {
 		limit = 1
 	}
 	if n := r.countPublicOnly(a); n >= limit {
-		return fmt.Errorf("bringing key: %d public-only keys of %s, the most a domain has: revoke one first", n, a)
+		return fmt.Errorf("importing key: the domain has reached the limit of %d public-only %s keys: revoke one first", n, a)
 	}
 	return nil
 }

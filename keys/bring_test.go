@@ -15,20 +15,20 @@ func TestImportRejectsConflictsAndExcessKeys(t *testing.T) {
 	}
 	r := ringWithConfirmedStandby(t, UniqueSelectors)
 	if _, err := r.BeginDeletion(late, DefaultPolicy()).Import(&imported, late); err == nil || !strings.Contains(err.Error(), "leaving") {
-		t.Errorf("while leaving: %v", err)
+		t.Errorf("Import during deletion = %v, want an error that the domain is leaving", err)
 	}
 	duplicate := testMaterial(3, RSA2048, "s9")
 	duplicate.Payload = r.Keys[0].Payload
 	var dupErr *DuplicateKeyError
 	if _, err := r.Import(&duplicate, late); !errors.As(err, &dupErr) || dupErr.Selector != "s1" {
-		t.Errorf("the same key: %v", err)
+		t.Errorf("Import of a duplicate key = %v, want a DuplicateKeyError for s1", err)
 	}
 	pending, err := r.RotateEmergency(RSA2048, 1, ActionRetire, testTime, DefaultPolicy()) // the standby is not ready
 	if err != nil || len(pending.PendingSwitch) != 1 {
-		t.Fatalf("%+v, %v", pending.PendingSwitch, err)
+		t.Fatalf("RotateEmergency: PendingSwitch = %+v, error %v; want one pending switch", pending.PendingSwitch, err)
 	}
 	if _, err := pending.Import(&imported, testTime); err == nil || !strings.Contains(err.Error(), "emergency") {
-		t.Errorf("in place of the standby that an emergency waits for: %v", err)
+		t.Errorf("Import during an emergency rotation = %v, want an error about the emergency", err)
 	}
 	for mode, limit := range map[SelectorMode]int{UniqueSelectors: maxPublicOnlyKeys, FixedSlots: 1} {
 		full, err := NewRing(mode, 0, testTime, []Material{testMaterial(1, RSA2048, map[SelectorMode]string{UniqueSelectors: "s1"}[mode])}, nil)
@@ -42,7 +42,7 @@ func TestImportRejectsConflictsAndExcessKeys(t *testing.T) {
 			}
 			next, err := full.Import(m, late)
 			if (err == nil) != (i < limit) {
-				t.Fatalf("%s: public-only key %d: %v", mode, i+1, err)
+				t.Fatalf("%s: Import of public-only key %d = %v, want success for exactly %d keys", mode, i+1, err, limit)
 			}
 			if err == nil {
 				full = next
@@ -63,13 +63,13 @@ func TestPublicOnlyKeyIsNeverReplacedOnSchedule(t *testing.T) {
 		t.Fatal(err)
 	}
 	if step, due, ok := r.NextStep(p); ok {
-		t.Errorf("%s is planned at %d", step.Kind, due)
+		t.Errorf("NextStep() = %s at %d, want no step", step.Kind, due)
 	}
 	r, err = r.ApplyStep(Step{Kind: StepActivate, Algorithm: RSA2048, KeyID: 2}, testTime, p, nil)
 	if err != nil {
-		t.Fatalf("a person may move it: %v", err)
+		t.Fatalf("manual activation = %v, want nil", err)
 	}
 	if k, _ := r.KeyByID(1); k.Stage != Retired || !k.PublicOnly || !k.Imported {
-		t.Errorf("%+v", k)
+		t.Errorf("key 1 = %+v, want retired, public-only and imported", k)
 	}
 }

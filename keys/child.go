@@ -57,7 +57,7 @@ func runChild(ctx context.Context, command []string, communicate func(to io.Writ
 	case waitErr != nil:
 		err = waitErr
 	default:
-		err = errors.New("it ended by itself")
+		err = errors.New("child exited unexpectedly")
 	}
 	if text := stderr.String(); text != "" {
 		err = fmt.Errorf("%w: %s", err, text)

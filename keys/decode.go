@@ -45,7 +45,7 @@ func (d *ringDecoder) readRing(old Ring, payload func(string) string) (Ring, err
 	r.NextID = d.readUint32()
 	jitter := d.readVarint()
 	if jitter < -1000 || jitter > 1000 {
-		return Ring{}, fmt.Errorf("jitter %d", jitter)
+		return Ring{}, fmt.Errorf("invalid jitter %d", jitter)
 	}
 	r.Jitter = int16(jitter)
 	r.DeletingSince = d.readVarint()
@@ -75,7 +75,7 @@ func (d *ringDecoder) readRing(old Ring, payload func(string) string) (Ring, err
 		d.readVersion2Fields(&r)
 	}
 	if d.err == nil && d.rest != "" {
-		return Ring{}, fmt.Errorf("%d bytes too many", len(d.rest))
+		return Ring{}, fmt.Errorf("%d trailing bytes", len(d.rest))
 	}
 	return r, d.err
 }
@@ -83,7 +83,7 @@ func (d *ringDecoder) readRing(old Ring, payload func(string) string) (Ring, err
 func (d *ringDecoder) readKey(mode SelectorMode, prev *Key) Key {
 	flags := d.readKeyFlags()
 	if flags >= flagCompromised<<1 {
-		d.setError(fmt.Errorf("key flags %#x", flags))
+		d.setError(fmt.Errorf("invalid key flags %#x", flags))
 	}
 	k := Key{
 		Algorithm: Algorithm(d.readByte()), Stage: Stage(d.readByte()),
@@ -92,7 +92,7 @@ func (d *ringDecoder) readKey(mode SelectorMode, prev *Key) Key {
 	}
 	idDelta := d.readUint32()
 	if k.ID = prev.ID + idDelta; k.ID <= prev.ID {
-		d.setError(errors.New("key IDs do not rise"))
+		d.setError(errors.New("key IDs are not increasing"))
 	}
 	k.CreatedAt = prev.CreatedAt + d.readVarint()
 	for _, field := range k.optionalFields() {
@@ -100,12 +100,12 @@ func (d *ringDecoder) readKey(mode SelectorMode, prev *Key) Key {
 			continue
 		}
 		if *field.value = field.base + d.readVarint(); *field.value == 0 {
-			d.setError(errors.New("optional number is 0"))
+			d.setError(errors.New("optional field is 0"))
 		}
 	}
 	if mode == FixedSlots {
 		if k.Slot = d.readByte(); k.Slot < 1 || k.Slot > maxSlots {
-			d.setError(fmt.Errorf("slot %d", k.Slot))
+			d.setError(fmt.Errorf("invalid slot %d", k.Slot))
 			return k
 		}
 		k.Selector = SlotLabel(k.Algorithm, k.Slot)
@@ -121,7 +121,7 @@ func (d *ringDecoder) readKey(mode SelectorMode, prev *Key) Key {
 func (d *ringDecoder) readKeyFlags() uint16 {
 	u := d.readUvarint()
 	if u > 1<<16-1 {
-		d.setError(fmt.Errorf("key flags %#x", u))
+		d.setError(fmt.Errorf("invalid key flags %#x", u))
 	}
 	return uint16(u)
 }
@@ -136,7 +136,7 @@ func readTimeMap[V any](d *ringDecoder, limit int, fromInt func(number int64) V)
 	for range count {
 		name := d.readString(maxSelectorLen)
 		if name <= last {
-			d.setError(errors.New("names are not in order"))
+			d.setError(errors.New("selectors are not in order"))
 			return nil
 		}
 		times[name] = fromInt(d.readVarint())
@@ -168,12 +168,12 @@ func (d *ringDecoder) readVersion2Fields(r *Ring) {
 	r.BulkRotation = d.readUint32()
 	r.DroppedCachedUntil = d.readVarint()
 	if r.LastDeliveries = readTimeMap(d, 2*maxSlots, decodeLastDelivery); len(r.LastDeliveries) > 0 && r.Mode != FixedSlots {
-		d.setError(errors.New("slots in a ring that has none"))
+		d.setError(errors.New("slot deliveries in a ring without slots"))
 	}
 	count := d.readCount(2)
 	if count == 0 {
 		if r.BulkRotation == 0 && r.DroppedCachedUntil == 0 && len(r.LastDeliveries) == 0 {
-			d.setError(errors.New("no emergency waits: version 1 would do"))
+			d.setError(errors.New("version 2 ring has only version 1 fields"))
 		}
 		return
 	}
@@ -188,7 +188,7 @@ func (d *ringDecoder) readVersion2Fields(r *Ring) {
 		pending := PendingSwitch{OldKeyAction: OldKeyAction(d.readByte())}
 		flags := d.readByte()
 		if flags&^(flagStoreLeaked|flagPlanned|flagDrill) != 0 {
-			d.setError(fmt.Errorf("wish flags %#x", flags))
+			d.setError(fmt.Errorf("invalid pending switch flags %#x", flags))
 		}
 		pending.StoreCompromised, pending.Planned, pending.Drill = flags&flagStoreLeaked != 0, flags&flagPlanned != 0, flags&flagDrill != 0
 		pending.KeyID, pending.CacheDeadline = d.readUint32(), d.readVarint()
@@ -205,7 +205,7 @@ func (d *ringDecoder) setError(err error) {
 
 func (d *ringDecoder) readByte() byte {
 	if d.err != nil || d.rest == "" {
-		d.setError(errors.New("cut short"))
+		d.setError(errors.New("unexpected end of data"))
 		return 0
 	}
 	b := d.rest[0]
@@ -221,13 +221,13 @@ func (d *ringDecoder) readUvarint() uint64 {
 			return 0
 		}
 		if shift == 63 && b > 1 {
-			d.setError(errors.New("number is too long"))
+			d.setError(errors.New("varint overflows 64 bits"))
 			return 0
 		}
 		value |= uint64(b&0x7f) << shift
 		if b < 0x80 {
 			if b == 0 && shift > 0 {
-				d.setError(errors.New("number is not in its shortest form"))
+				d.setError(errors.New("varint is not minimally encoded"))
 			}
 			return value
 		}
@@ -251,7 +251,7 @@ func (d *ringDecoder) readUint32() uint32 {
 func (d *ringDecoder) readCount(limit int) int {
 	u := d.readUvarint()
 	if u > uint64(limit) {
-		d.setError(fmt.Errorf("%d items, at most %d", u, limit))
+		d.setError(fmt.Errorf("%d items exceed the limit of %d", u, limit))
 		return 0
 	}
 	return int(u)
@@ -260,7 +260,7 @@ func (d *ringDecoder) readCount(limit int) int {
 func (d *ringDecoder) readString(limit int) string {
 	length := d.readCount(limit)
 	if length > len(d.rest) {
-		d.setError(errors.New("cut short"))
+		d.setError(errors.New("unexpected end of data"))
 		return ""
 	}
 	s := d.rest[:length]
@@ -281,9 +281,9 @@ func (r Ring) validate() error {
 		case k.ID >= r.NextID:
 			return fmt.Errorf("key %d is not below the next ID %d", k.ID, r.NextID)
 		case (k.RevokeDeadline != 0 || k.InUseUntil != 0) && k.Stage != Retired:
-			return fmt.Errorf("key %d is %s and has a time until which it stays retired", k.ID, k.Stage)
+			return fmt.Errorf("key %d is %s but has a revocation time", k.ID, k.Stage)
 		case k.RoutinelyRetired && (k.Stage != Retired || r.Mode != UniqueSelectors):
-			return fmt.Errorf("key %d is %s and counts as replaced", k.ID, k.Stage)
+			return fmt.Errorf("key %d is %s but is marked as routinely retired", k.ID, k.Stage)
 		case k.PublicOnly && len(k.Sealed) > 0:
 			return fmt.Errorf("key %d is public-only with a sealed key", k.ID)
 		}
@@ -309,7 +309,7 @@ func (r Ring) validate() error {
 	}
 	for a := range r.RollbackTarget {
 		if !a.isValid() {
-			return fmt.Errorf("rolled from: %s is unknown", a)
+			return fmt.Errorf("rollback target: %s is unknown", a)
 		}
 	}
 	for a, pending := range r.PendingSwitch {

@@ -124,7 +124,7 @@ func (r Ring) applyEmergency(a Algorithm, from uint32, pending PendingSwitch, at
 	case !pending.OldKeyAction.isValid():
 		return Ring{}, fmt.Errorf("%s is unknown", pending.OldKeyAction)
 	case r.DeletingSince != 0:
-		return Ring{}, errors.New("the domain is leaving: nothing signs any more")
+		return Ring{}, errors.New("the domain is leaving and has no active key")
 	}
 	active, hasActive := r.ActiveKey(a)
 	if !pending.Drill {
@@ -229,11 +229,11 @@ func (r Ring) RequestRotation(a Algorithm) (Ring, error) {
 	active, hasActive := r.ActiveKey(a)
 	switch {
 	case r.DeletingSince != 0:
-		return Ring{}, errors.New("rotating: the domain is leaving: nothing signs any more")
+		return Ring{}, errors.New("rotating: the domain is leaving and has no active key")
 	case !hasActive:
-		return Ring{}, fmt.Errorf("rotating: no key of %s signs", a)
+		return Ring{}, fmt.Errorf("rotating: no active %s key", a)
 	case active.PublicOnly:
-		return Ring{}, fmt.Errorf("rotating: the private key of %s is kept elsewhere", a)
+		return Ring{}, fmt.Errorf("rotating: the private %s key is kept elsewhere", a)
 	case r.PendingSwitch[a].KeyID != 0:
 		return r, nil
 	}

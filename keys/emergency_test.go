@@ -17,13 +17,13 @@ func TestRotateEmergencyRejectsInvalidArguments(t *testing.T) {
 		at      int64
 		wantErr string
 	}{
-		"no such key":      {9, ActionRetire, testTime, "no such key"},
-		"of the other":     {2, ActionRetire, testTime, "no such key"},
-		"no such action":   {1, 0, testTime, "action 0"},
-		"a time before us": {1, ActionRetire, 0, "1970"},
+		"no such key":              {9, ActionRetire, testTime, "no such key"},
+		"key of another algorithm": {2, ActionRetire, testTime, "no such key"},
+		"unknown action":           {1, 0, testTime, "action 0"},
+		"zero time":                {1, ActionRetire, 0, "1970"},
 	} {
 		if _, err := r.RotateEmergency(RSA2048, tt.from, tt.action, tt.at, DefaultPolicy()); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
-			t.Errorf("%s: %v, want …%s…", name, err, tt.wantErr)
+			t.Errorf("%s: RotateEmergency() = %v, want an error containing %q", name, err, tt.wantErr)
 		}
 	}
 }
@@ -38,7 +38,7 @@ func TestRepeatedSwitchRequestsChangeNothing(t *testing.T) {
 	}
 	again, err := r.RotateEmergency(RSA2048, 1, ActionRevokeWhenSwitched, late+60, DefaultPolicy())
 	if k, _ := again.KeyByID(1); err != nil || k.RevokeDeadline != late+seconds(DefaultPolicy().EmergencyTimeout) {
-		t.Errorf("revoked at %d at the latest, %v", k.RevokeDeadline-late, err)
+		t.Errorf("after a repeated request, RevokeDeadline is %d s after the first, error %v; want EmergencyTimeout", k.RevokeDeadline-late, err)
 	}
 	waiting, err := NewRing(UniqueSelectors, 0, testTime, []Material{testMaterial(1, RSA2048, "s1")}, nil)
 	if err != nil {
@@ -49,7 +49,7 @@ func TestRepeatedSwitchRequestsChangeNothing(t *testing.T) {
 	}
 	renewed, err := waiting.RequestRotation(RSA2048)
 	if err != nil || !maps.Equal(renewed.PendingSwitch, waiting.PendingSwitch) {
-		t.Errorf("%+v became %+v, %v", waiting.PendingSwitch, renewed.PendingSwitch, err)
+		t.Errorf("RequestRotation changed PendingSwitch from %+v to %+v, error %v; want it unchanged", waiting.PendingSwitch, renewed.PendingSwitch, err)
 	}
 	// Without an active key, the old key is not revoked.
 	noActive, err := r.ForceRevoke(2, late)
@@ -59,7 +59,7 @@ func TestRepeatedSwitchRequestsChangeNothing(t *testing.T) {
 	if kept, err := noActive.RotateEmergency(RSA2048, 1, ActionRevoke, late, DefaultPolicy()); err != nil {
 		t.Error(err)
 	} else if k, _ := kept.KeyByID(1); k.Stage != Retired {
-		t.Errorf("no key signs, and key 1 is %s", k.Stage)
+		t.Errorf("without an active key, key 1 is %s, want retired", k.Stage)
 	}
 }
 
@@ -70,7 +70,7 @@ func TestRequestRotationRejectsPublicOnlyKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := r.RequestRotation(RSA2048); err == nil || !strings.Contains(err.Error(), "elsewhere") {
-		t.Errorf("%v", err)
+		t.Errorf("RequestRotation() = %v, want an error that the private key is kept elsewhere", err)
 	}
 }
 
@@ -79,13 +79,13 @@ func TestActionRetireDoesNotRevokeReplacedKey(t *testing.T) {
 	late := int64(testTime + 10_000)
 	r, err := ringWithConfirmedStandby(t, FixedSlots).Import(&Material{Algorithm: RSA2048, Payload: "v=DKIM1; k=rsa; p=elsewhere", PublicOnly: true, Imported: true}, late)
 	if err != nil || len(r.Keys) != maxSlots {
-		t.Fatalf("%d keys, %v", len(r.Keys), err)
+		t.Fatalf("Import left %d keys, error %v; want all slots filled", len(r.Keys), err)
 	}
 	if r, err = r.RotateEmergency(RSA2048, 1, ActionRetire, late, DefaultPolicy()); err != nil {
 		t.Fatal(err)
 	}
 	if k, _ := r.KeyByID(1); k.Stage != Retired {
-		t.Errorf("it is %s", k.Stage)
+		t.Errorf("the replaced key is %s, want retired", k.Stage)
 	}
 }
 
@@ -110,17 +110,17 @@ func TestEarliestSwitchAtPredictsReadyTime(t *testing.T) {
 		_, due, ok := r.NextStep(DefaultPolicy())
 		m := testMaterial(2, RSA2048, map[SelectorMode]string{UniqueSelectors: "s2"}[mode])
 		if !ok {
-			t.Fatalf("%s: nothing is planned", mode)
+			t.Fatalf("%s: NextStep() found no step, want publish", mode)
 		}
 		if r, err = r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, due, DefaultPolicy(), &m); err != nil {
 			t.Fatal(err)
 		}
 		if again := r.EarliestSwitchAt(RSA2048, due, DefaultPolicy()); again != predicted {
-			t.Errorf("%s: said %d, once it was published %d", mode, predicted-testTime, again-testTime)
+			t.Errorf("%s: EarliestSwitchAt() = +%d s before publishing and +%d s after, want equal", mode, predicted-testTime, again-testTime)
 		}
 		r = mustApplySteps(t, r, due, Step{Kind: StepConfirm, KeyID: 2})
 		if k, _ := r.StandbyKey(RSA2048); r.ReadyAt(k) != predicted {
-			t.Errorf("%s: said %d, ready %d seconds on", mode, predicted-testTime, r.ReadyAt(k)-testTime)
+			t.Errorf("%s: EarliestSwitchAt() = +%d s and ReadyAt() = +%d s, want equal", mode, predicted-testTime, r.ReadyAt(k)-testTime)
 		}
 	}
 	// If every slot holds a key, the revoked key's slot becomes free first.
@@ -135,7 +135,7 @@ func TestEarliestSwitchAtPredictsReadyTime(t *testing.T) {
 	predicted, free := full.EarliestSwitchAt(RSA2048, testTime+10_000, DefaultPolicy()), full.SlotFreeAt["k1"]
 	full = mustApplySteps(t, full, free, Step{Kind: StepRemove, KeyID: 1})
 	if again := full.EarliestSwitchAt(RSA2048, free, DefaultPolicy()); predicted != again || predicted <= free {
-		t.Errorf("said %d, once the slot was free %d", predicted-free, again-free)
+		t.Errorf("EarliestSwitchAt() = %d s after the slot is free, and %d s once the key is removed; want equal and positive", predicted-free, again-free)
 	}
 }
 
@@ -146,10 +146,10 @@ func TestRollbackIsNotAttributedToBulkRotation(t *testing.T) {
 	before := mustApplySteps(t, ringWithConfirmedStandby(t, UniqueSelectors), at, Step{Kind: StepActivate, KeyID: 2})
 	pending, err := before.RequestRotation(RSA2048)
 	if err != nil || len(pending.PendingSwitch) == 0 {
-		t.Fatal(err, pending.PendingSwitch)
+		t.Fatalf("RequestRotation: PendingSwitch = %v, error %v; want a pending switch", pending.PendingSwitch, err)
 	}
 	rolledBack := mustApplySteps(t, pending.JoinBulkRotation(7, before), at, Step{Kind: StepActivate, KeyID: 1})
 	if k, _ := rolledBack.KeyByID(1); k.Stage != Active || k.ActivatedByRotation != 0 {
-		t.Errorf("%s, brought by %d", k.Stage, k.ActivatedByRotation)
+		t.Errorf("key 1 is %s with ActivatedByRotation %d, want active and 0", k.Stage, k.ActivatedByRotation)
 	}
 }

@@ -19,7 +19,7 @@ func TestRingEncodingRoundTrip(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !reflect.DeepEqual(r, decoded) {
-			t.Errorf("%s: %+v became %+v", mode, r, decoded)
+			t.Errorf("%s: DecodeRing() = %+v, want %+v", mode, decoded, r)
 		}
 	}
 }
@@ -41,13 +41,13 @@ func TestEqualRingsEncodeToEqualBytes(t *testing.T) {
 	a, b := testRing(t, UniqueSelectors), testRing(t, UniqueSelectors)
 	b.RemovedAt, b.RollbackTarget = map[string]int64{}, map[Algorithm]uint32{}
 	if !bytes.Equal(a.AppendEncoded(nil), b.AppendEncoded(nil)) {
-		t.Error("nil and empty maps encode differently")
+		t.Error("nil and empty maps encode differently, want equal bytes")
 	}
 	a.RemovedAt = map[string]int64{"a": 1, "b": 2, "c": 3, "d": 4}
 	want := a.AppendEncoded(nil)
 	for range 20 {
 		if !bytes.Equal(a.AppendEncoded(nil), want) {
-			t.Fatal("the order of a map shows in the bytes")
+			t.Fatal("encoding depends on map iteration order, want equal bytes")
 		}
 	}
 }
@@ -64,18 +64,18 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 		change  func(*Ring)
 		wantErr string
 	}{
-		"an ID that is to come":           {func(r *Ring) { r.NextID = 2 }, "next ID"},
-		"the same ID twice":               {func(r *Ring) { r.Keys[1].ID = 1 }, "do not rise"},
-		"two active keys":                 {func(r *Ring) { r.Keys[0].Stage, r.Keys[0].RoutinelyRetired = Active, false }, "two active"},
-		"the same selector twice":         {func(r *Ring) { r.Keys[1].Selector = "s1" }, "same selector"},
-		"a deadline of an active":         {func(r *Ring) { r.Keys[1].RevokeDeadline = testTime }, "stays retired"},
-		"key usage against an active":     {func(r *Ring) { r.Keys[1].InUseUntil = testTime + 20_000 }, "stays retired"},
-		"an active key that was replaced": {func(r *Ring) { r.Keys[1].RoutinelyRetired = true }, "replaced"},
-		"a sealed public-only key":        {func(r *Ring) { r.Keys[0].PublicOnly = true }, "public-only"},
-		"a wish while leaving": {func(r *Ring) {
+		"ID not below NextID":              {func(r *Ring) { r.NextID = 2 }, "next ID"},
+		"duplicate ID":                     {func(r *Ring) { r.Keys[1].ID = 1 }, "not increasing"},
+		"two active keys":                  {func(r *Ring) { r.Keys[0].Stage, r.Keys[0].RoutinelyRetired = Active, false }, "two active"},
+		"duplicate selector":               {func(r *Ring) { r.Keys[1].Selector = "s1" }, "same selector"},
+		"active key with RevokeDeadline":   {func(r *Ring) { r.Keys[1].RevokeDeadline = testTime }, "has a revocation time"},
+		"active key with InUseUntil":       {func(r *Ring) { r.Keys[1].InUseUntil = testTime + 20_000 }, "has a revocation time"},
+		"active key with RoutinelyRetired": {func(r *Ring) { r.Keys[1].RoutinelyRetired = true }, "routinely retired"},
+		"a sealed public-only key":         {func(r *Ring) { r.Keys[0].PublicOnly = true }, "public-only"},
+		"pending switch during deletion": {func(r *Ring) {
 			r.PendingSwitch, r.DeletingSince = map[Algorithm]PendingSwitch{RSA2048: {KeyID: 2, OldKeyAction: ActionRetire}}, testTime
 		}, "not active"},
-		"a wish for another key": {func(r *Ring) {
+		"pending switch for an inactive key": {func(r *Ring) {
 			r.PendingSwitch = map[Algorithm]PendingSwitch{RSA2048: {KeyID: 1, OldKeyAction: ActionRetire}}
 		}, "not active"},
 	} {
@@ -83,7 +83,7 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 		r.Keys = slices.Clone(r.Keys)
 		tt.change(&r)
 		if _, err := DecodeRing(string(r.AppendEncoded(nil)), payloadLookup(valid)); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
-			t.Errorf("%s: %v, want …%s…", name, err, tt.wantErr)
+			t.Errorf("%s: DecodeRing() = %v, want an error containing %q", name, err, tt.wantErr)
 		}
 	}
 	active, err := NewRing(UniqueSelectors, 0, testTime, []Material{testMaterial(1, RSA2048, "s1")}, nil)
@@ -94,15 +94,15 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 	encoded := string(active.AppendEncoded(nil))
 	const flagsOffset, createdAtEnd = 6, 6 + 4 + 5 // offsets for the only key; see AppendEncoded
 	if encoded[flagsOffset] != flagActivatedAt {
-		t.Fatalf("%x has no key's flags at %d", encoded, flagsOffset)
+		t.Fatalf("encoding = %x, want the key's flags at offset %d", encoded, flagsOffset)
 	}
 	for name, tt := range map[string]struct{ encoded, wantErr string }{
-		"a removed selector twice": {strings.Replace(encoded, "zzzb", "zzza", 1), "not in order"},
-		"an unknown flag":          {encoded[:flagsOffset] + string(binary.AppendUvarint(nil, flagCompromised<<1|flagActivatedAt)) + encoded[flagsOffset+1:], "flags"},
-		"a gap of none":            {encoded[:flagsOffset] + string(rune(flagActivatedAt|flagPublishInterval)) + encoded[flagsOffset+1:createdAtEnd] + "\x00" + encoded[createdAtEnd:], "is 0"},
+		"a removed selector twice":       {strings.Replace(encoded, "zzzb", "zzza", 1), "not in order"},
+		"an unknown flag":                {encoded[:flagsOffset] + string(binary.AppendUvarint(nil, flagCompromised<<1|flagActivatedAt)) + encoded[flagsOffset+1:], "flags"},
+		"explicit zero publish interval": {encoded[:flagsOffset] + string(rune(flagActivatedAt|flagPublishInterval)) + encoded[flagsOffset+1:createdAtEnd] + "\x00" + encoded[createdAtEnd:], "is 0"},
 	} {
 		if _, err := DecodeRing(tt.encoded, payloadLookup(active)); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
-			t.Errorf("%s: %v, want …%s…", name, err, tt.wantErr)
+			t.Errorf("%s: DecodeRing() = %v, want an error containing %q", name, err, tt.wantErr)
 		}
 	}
 	// Publishing fails at the limits for key IDs and reserved selectors.
@@ -110,7 +110,7 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 	last.NextID = 1<<32 - 1
 	m := testMaterial(1<<32-1, RSA2048, "s9")
 	if _, err := last.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "used up") {
-		t.Errorf("%v", err)
+		t.Errorf("publish with the largest ID = %v, want an error that IDs are used up", err)
 	}
 	full := valid.clone()
 	for i := range maxReservedSelectors - len(full.Keys) {
@@ -118,7 +118,7 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 	}
 	m = testMaterial(3, RSA2048, "s9")
 	if _, err := full.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "wait a month") {
-		t.Errorf("%v", err)
+		t.Errorf("publish with too many reserved selectors = %v, want an error that advises waiting a month", err)
 	}
 	delete(full.RemovedAt, "f0")
 	if _, err := full.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, testTime+20_000, p, &m); err != nil {
@@ -141,29 +141,29 @@ func TestVersion2EncodingIsCanonical(t *testing.T) {
 	}
 	v2 := string(r.AppendEncoded(nil))
 	if v1[0] != ringVersion1 || v2[0] != ringVersion2 {
-		t.Fatalf("versions %d and %d", v1[0], v2[0])
+		t.Fatalf("versions without and with a pending switch = %d and %d, want 1 and 2", v1[0], v2[0])
 	}
 	decoded, err := DecodeRing(v2, payloadLookup(r))
 	if err != nil || decoded.PendingSwitch[RSA2048] != (PendingSwitch{KeyID: 1, OldKeyAction: ActionRevoke}) || decoded.PendingSwitch[Ed25519] != (PendingSwitch{KeyID: 2, OldKeyAction: ActionRevoke}) {
-		t.Fatalf("%+v, %v", decoded.PendingSwitch, err)
+		t.Fatalf("decoded PendingSwitch = %+v, error %v; want ActionRevoke for keys 1 and 2", decoded.PendingSwitch, err)
 	}
 	body := v2[1 : len(v2)-13] // without LastDeliveries and the two pending switches
 	for name, tt := range map[string]struct{ encoded, wantErr string }{
-		"none":               {"\x02" + body + "\x00\x00\x00", "version 1"},
-		"three":              {"\x02" + body + "\x00\x00\x03", "3 items"},
-		"behind version 1":   {"\x01" + v2[1:], "too many"},
-		"no such action":     {"\x02" + body + "\x00\x00\x01\x01\x04\x00\x01\x00", "action 4"},
-		"no such flag":       {"\x02" + body + "\x00\x00\x01\x01\x01\x08\x01\x00", "flags"},
-		"no such algorithm":  {"\x02" + body + "\x00\x00\x01\x07\x01\x00\x01\x00", "not active"},
-		"another key":        {"\x02" + body + "\x00\x00\x01\x01\x01\x00\x02\x00", "not active"},
-		"out of order":       {"\x02" + body + "\x00\x00\x02\x02\x01\x00\x02\x00\x01\x01\x00\x01\x00", "order"},
-		"twice":              {"\x02" + body + "\x00\x00\x02\x01\x01\x00\x01\x00\x01\x01\x00\x01\x00", "order"},
-		"part of a rotation": {"\x02" + body + "\x07\x00\x00\x01", "too many"},
-		"slots handed out":   {"\x02" + body + "\x00\x01\x02k1\x02\x00", "has none"},
-		"cut short":          {v2[:len(v2)-1], "cut short"},
+		"no pending switch":             {"\x02" + body + "\x00\x00\x00", "version 1"},
+		"three pending switches":        {"\x02" + body + "\x00\x00\x03", "3 items"},
+		"version 2 fields in version 1": {"\x01" + v2[1:], "trailing bytes"},
+		"no such action":                {"\x02" + body + "\x00\x00\x01\x01\x04\x00\x01\x00", "action 4"},
+		"no such flag":                  {"\x02" + body + "\x00\x00\x01\x01\x01\x08\x01\x00", "flags"},
+		"no such algorithm":             {"\x02" + body + "\x00\x00\x01\x07\x01\x00\x01\x00", "not active"},
+		"another key":                   {"\x02" + body + "\x00\x00\x01\x01\x01\x00\x02\x00", "not active"},
+		"out of order":                  {"\x02" + body + "\x00\x00\x02\x02\x01\x00\x02\x00\x01\x01\x00\x01\x00", "order"},
+		"duplicate algorithm":           {"\x02" + body + "\x00\x00\x02\x01\x01\x00\x01\x00\x01\x01\x00\x01\x00", "order"},
+		"trailing data":                 {"\x02" + body + "\x07\x00\x00\x01", "trailing bytes"},
+		"slot deliveries without slots": {"\x02" + body + "\x00\x01\x02k1\x02\x00", "without slots"},
+		"truncated":                     {v2[:len(v2)-1], "unexpected end"},
 	} {
 		if _, err := DecodeRing(tt.encoded, payloadLookup(r)); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
-			t.Errorf("%s: %v, want …%s…", name, err, tt.wantErr)
+			t.Errorf("%s: DecodeRing() = %v, want an error containing %q", name, err, tt.wantErr)
 		}
 	}
 }

@@ -19,6 +19,6 @@ func TestRestoreOverKeepsCompromised(t *testing.T) {
 	}
 	got := backup.RestoreOver(current, at+2*TTLLong).Exposures(at+2*TTLLong, DefaultPolicy())
 	if len(got) != 1 || got[0].Kind != ExposureSigning || got[0].Until != 0 {
-		t.Errorf("Exposures after TakeOver = %+v, want one signing key with no end", got)
+		t.Errorf("Exposures after RestoreOver = %+v, want one signing key with no end", got)
 	}
 }

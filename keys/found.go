@@ -41,25 +41,25 @@ var formatByPEMLabel = map[string]keyFormat{
 func (f keyFormat) mismatchMessage() string {
 	switch f {
 	case formatPKCS1, formatPKCS8:
-		return "it is a private key: bring it as one, or send its public key alone"
+		return "it is a private key: import it as one, or send only its public key"
 	case formatPublicPKCS1, formatSPKI:
-		return "it is a public key: bring the private key that it belongs to; if that signs elsewhere, bring this as a public key"
+		return "it is a public key: import the matching private key; if the key signs elsewhere, import it as a public key"
 	case formatEncrypted:
 		return "the key is encrypted: decrypt it first, as with openssl pkey -in FILE -out DECRYPTED"
 	case formatCertificate:
-		return "it is a certificate, and DKIM has none: bring a key (openssl x509 -pubkey -noout -in FILE prints a certificate's public key)"
+		return "it is a certificate, which DKIM does not use: import a key (openssl x509 -pubkey -noout -in FILE prints a certificate's public key)"
 	case formatCSR:
-		return "it is a certificate request: bring the private key that it was made with"
+		return "it is a certificate request: import the private key that it was created with"
 	case formatEC:
-		return "it is an EC key, which DKIM does not have: make an RSA or Ed25519 key"
+		return "it is an EC key, which DKIM does not support: generate an RSA or Ed25519 key"
 	case formatDSA:
-		return "it is a DSA key, which DKIM does not have: make an RSA or Ed25519 key"
+		return "it is a DSA key, which DKIM does not support: generate an RSA or Ed25519 key"
 	case formatSSH:
-		return "it is an SSH key: make a key for DKIM alone, as with openssl genpkey -algorithm ed25519"
+		return "it is an SSH key: generate a separate key for DKIM, as with openssl genpkey -algorithm ed25519"
 	case formatPGP:
-		return "it is an OpenPGP key or message: make a key for DKIM, as with openssl genpkey -algorithm ed25519"
+		return "it is an OpenPGP key or message: generate a key for DKIM, as with openssl genpkey -algorithm ed25519"
 	case formatPKCS12:
-		return "it is a PKCS #12 file: take the key out first, as with openssl pkcs12 -nocerts -nodes -in FILE"
+		return "it is a PKCS #12 file: extract the key first, as with openssl pkcs12 -nocerts -nodes -in FILE"
 	}
 	return ""
 }
@@ -138,7 +138,7 @@ func unsupportedAlgorithm(algorithm string) error {
 	if !ok {
 		name = "a key of algorithm " + truncateForError(algorithm)
 	}
-	return errors.New("it is " + name + ", which DKIM does not have: make an RSA or Ed25519 key")
+	return errors.New("it is " + name + ", which DKIM does not support: generate an RSA or Ed25519 key")
 }
 
 // foreignFormatPrefixes lists the prefixes that identify key formats of other protocols.

@@ -22,7 +22,7 @@ func writePair(w io.Writer, p *Pair) error {
 	defer clear(compact)
 	length := pairHeaderSize + len(p.payload) + len(compact)
 	if length > maxFrameSize-frameHeaderSize {
-		return fmt.Errorf("pair of %d bytes, at most %d", length, maxFrameSize-frameHeaderSize)
+		return fmt.Errorf("pair of %d bytes exceeds the limit of %d", length, maxFrameSize-frameHeaderSize)
 	}
 	frame := make([]byte, 0, frameHeaderSize+length)
 	defer func() { clear(frame[:cap(frame)]) }()
@@ -44,7 +44,7 @@ func readPair(r io.Reader) (*Pair, error) {
 	}
 	length := int(binary.BigEndian.Uint16(header[:]))
 	if length <= pairHeaderSize || length > maxFrameSize-frameHeaderSize {
-		return nil, fmt.Errorf("pair of %d bytes, want %d to %d", length, pairHeaderSize+1, maxFrameSize-frameHeaderSize)
+		return nil, fmt.Errorf("invalid frame size %d, want %d to %d", length, pairHeaderSize+1, maxFrameSize-frameHeaderSize)
 	}
 	frame := make([]byte, length)
 	defer clear(frame)
@@ -57,14 +57,14 @@ func readPair(r io.Reader) (*Pair, error) {
 	algorithm, size := Algorithm(frame[0]), int(binary.BigEndian.Uint16(frame[1:]))
 	rest := frame[pairHeaderSize:]
 	if size > len(rest) {
-		return nil, fmt.Errorf("payload of %d bytes in a pair of %d", size, length)
+		return nil, fmt.Errorf("payload size %d exceeds frame size %d", size, length)
 	}
 	p, err := PairFromCompact(string(rest[:size]), rest[size:])
 	if err != nil {
 		return nil, err
 	}
 	if p.Algorithm() != algorithm {
-		return nil, fmt.Errorf("pair is of %s, but said to be of %s", p.Algorithm(), algorithm)
+		return nil, fmt.Errorf("pair has algorithm %s, but the frame header has %s", p.Algorithm(), algorithm)
 	}
 	return p, nil
 }

@@ -15,10 +15,10 @@ func FuzzDecodeRing(f *testing.F) {
 			return
 		}
 		if again := r.AppendEncoded(nil); string(again) != encoded {
-			t.Fatalf("%x is read and encodes to %x", encoded, again)
+			t.Fatalf("decoding and encoding %x = %x, want the same bytes", encoded, again)
 		}
 		if len(r.Keys) > 2*MaxKeys || len(r.SlotFreeAt)+len(r.RemovedAt) > maxReservedSelectors {
-			t.Fatalf("%d keys, %d freed names", len(r.Keys), len(r.SlotFreeAt)+len(r.RemovedAt))
+			t.Fatalf("decoded ring has %d keys and %d reserved selectors, want both within their limits", len(r.Keys), len(r.SlotFreeAt)+len(r.RemovedAt))
 		}
 		// Any decoded ring must be usable.
 		policy := DefaultPolicy()
@@ -44,10 +44,10 @@ func FuzzParsePayload(f *testing.F) {
 		}
 		again, err := ParseRecord(public.Payload())
 		if err != nil {
-			t.Fatalf("%q has the plain form %q: %v", text, public.Payload(), err)
+			t.Fatalf("record %q: ParseRecord(%q) = %v, want its canonical payload to parse", text, public.Payload(), err)
 		}
 		if again.Payload() != public.Payload() || again.Algorithm != public.Algorithm {
-			t.Fatalf("%q has the plain form %q, which has %q", text, public.Payload(), again.Payload())
+			t.Fatalf("record %q has canonical payload %q, which parses to %q, want the same", text, public.Payload(), again.Payload())
 		}
 	})
 }
@@ -68,7 +68,7 @@ func FuzzParsePrivate(f *testing.F) {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(again.PKCS8(), p.PKCS8()) {
-			t.Fatal("the restored key is another")
+			t.Fatal("PairFromCompact returned a different key, want the original")
 		}
 	})
 }
@@ -83,7 +83,7 @@ func FuzzReadPair(f *testing.F) {
 				return
 			}
 			if p.Payload() == "" {
-				t.Fatal("a pair without a public key")
+				t.Fatal("readPair returned a pair with an empty payload, want a public key")
 			}
 		}
 	})
@@ -99,7 +99,7 @@ func FuzzParsePublic(f *testing.F) {
 		}
 		again, err := ParseRecord(public.Payload())
 		if err != nil || again.Payload() != public.Payload() {
-			t.Fatalf("%q is read as %q, which reads as another: %v", text, public.Payload(), err)
+			t.Fatalf("ParsePublic(%q) has payload %q, and ParseRecord of that = %v, want the same key", text, public.Payload(), err)
 		}
 	})
 }

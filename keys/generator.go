@@ -107,7 +107,7 @@ func StartGenerator(c GeneratorConfig) (*Generator, error) {
 		return nil, errors.New("starting key generator: Logger is nil")
 	}
 	if c.BufferedPairs < 1 || c.BufferedPairs > MaxBufferedPairs {
-		return nil, fmt.Errorf("starting key generator: Stock is %d, want 1 to %d", c.BufferedPairs, MaxBufferedPairs)
+		return nil, fmt.Errorf("starting key generator: BufferedPairs is %d, want 1 to %d", c.BufferedPairs, MaxBufferedPairs)
 	}
 	if _, err := exec.LookPath(c.Command[0]); err != nil {
 		return nil, fmt.Errorf("starting key generator: %w", err)
@@ -193,7 +193,7 @@ func (g *Generator) Fault() error {
 	case g.lastErr != nil:
 		return fmt.Errorf("the key generator's child ended: %w", g.lastErr)
 	case !g.bufferFull && g.NumReady() < min(minReadyPairs, cap(g.pairs)) && time.Since(g.lastPairAt) > g.stallTimeout:
-		return fmt.Errorf("the key generator's child has made nothing for %s", time.Since(g.lastPairAt).Round(time.Second))
+		return fmt.Errorf("the key generator's child has produced no key for %s", time.Since(g.lastPairAt).Round(time.Second))
 	}
 	return nil
 }
@@ -220,7 +220,7 @@ func (g *Generator) superviseChild(ctx context.Context) {
 		g.mu.Lock()
 		g.lastErr = err
 		g.mu.Unlock()
-		g.config.Logger.Warn("key generator ended and is started again", "error", err, "pairs", received, "pause", backoff)
+		g.config.Logger.Warn("key generator exited; restarting", "error", err, "pairs", received, "pause", backoff)
 		select {
 		case <-ctx.Done():
 		case <-time.After(backoff):
@@ -314,7 +314,7 @@ func RunGenerator(ctx context.Context) error {
 // progress when it stops, because finishing them at idle priority can take minutes on a busy host.
 func runGenerator(ctx context.Context) error {
 	if err := shrinkPipe(os.Stdout); err != nil {
-		return fmt.Errorf("narrowing the key generator's pipe: %w", err)
+		return fmt.Errorf("shrinking the key generator's pipe: %w", err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -348,7 +348,7 @@ func generateTo(ctx context.Context, w io.Writer) error {
 				err = writePair(w, p)
 				mu.Unlock()
 				if err != nil {
-					return fmt.Errorf("handing over key pair: %w", err)
+					return fmt.Errorf("writing key pair: %w", err)
 				}
 			}
 			return nil

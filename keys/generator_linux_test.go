@@ -138,9 +138,9 @@ func (lb *logBuffer) waitForText(t *testing.T, want string) {
 		select {
 		case <-lb.written:
 		case <-t.Context().Done():
-			t.Fatal("the test is over")
+			t.Fatal("test context canceled while waiting for log output")
 		case <-time.After(testTimeout):
-			t.Fatalf("the journal does not say %q:\n%s", want, text)
+			t.Fatalf("timed out waiting for %q in the log:\n%s", want, text)
 		}
 	}
 }
@@ -179,7 +179,7 @@ func TestGeneratorYieldsDistinctValidPairs(t *testing.T) {
 			t.Error(err)
 		}
 		if seen[p.Payload()] {
-			t.Error("a pair was given twice")
+			t.Error("TakePair returned the same pair twice, want distinct pairs")
 		}
 		seen[p.Payload()] = true
 	}
@@ -188,7 +188,7 @@ func TestGeneratorYieldsDistinctValidPairs(t *testing.T) {
 		t.Fatal(err)
 	}
 	if p.Algorithm() != Ed25519 {
-		t.Errorf("asked for ed25519, got %s", p.Algorithm())
+		t.Errorf("TakePair(Ed25519) returned a pair of %s, want ed25519", p.Algorithm())
 	}
 }
 
@@ -200,7 +200,7 @@ func TestGeneratorRestartsChild(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	log.waitForText(t, "it ended by itself")
+	log.waitForText(t, "child exited unexpectedly")
 }
 
 func TestGeneratorReportsChildStderr(t *testing.T) {
@@ -214,7 +214,7 @@ func TestGeneratorReportsChildStderr(t *testing.T) {
 		_, err = g.TakePair(ctx, RSA2048)
 	}
 	if !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "no entropy today") {
-		t.Errorf("%v", err)
+		t.Errorf("TakePair() = %v, want context.Canceled and the child's error output", err)
 	}
 }
 
@@ -227,7 +227,7 @@ func waitForFault(t *testing.T, g *Generator, want string) {
 			return
 		}
 	}
-	t.Errorf("the fault is %v, want %q", err, want)
+	t.Errorf("Fault() = %v, want %q", err, want)
 }
 
 func TestGeneratorFaultReportsCrashAndStall(t *testing.T) {
@@ -235,12 +235,12 @@ func TestGeneratorFaultReportsCrashAndStall(t *testing.T) {
 	waitForFault(t, crashing, "no entropy today")
 	stalled, _ := startGenerator(t, "generator-silent", 1)
 	if err := stalled.Fault(); err != nil {
-		t.Errorf("before a pair can be there: %v", err)
+		t.Errorf("Fault() right after the start = %v, want nil", err)
 	}
 	stalled.mu.Lock()
 	stalled.stallTimeout = time.Millisecond
 	stalled.mu.Unlock()
-	waitForFault(t, stalled, "has made nothing")
+	waitForFault(t, stalled, "has produced no key")
 	// A generator with a full buffer is idle, which is not a fault.
 	full, _ := startGenerator(t, "generator-real", 1)
 	waitForFault(t, full, "")
@@ -253,11 +253,11 @@ func TestGeneratorFaultReportsCrashAndStall(t *testing.T) {
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Fatal("the stock does not fill")
+			t.Fatal("timed out waiting for the buffer to fill")
 		}
 	}
 	if err := full.Fault(); err != nil {
-		t.Errorf("with a full stock: %v", err)
+		t.Errorf("Fault() with a full buffer = %v, want nil", err)
 	}
 }
 
@@ -267,11 +267,11 @@ func TestGeneratorFallsBackWhenChildStalls(t *testing.T) {
 	g, _ := startGenerator(t, "generator-silent", 2)
 	for deadline := time.Now().Add(testTimeout); g.NumReady() < 2; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("%d pairs are ready, want 2", g.NumReady())
+			t.Fatalf("NumReady() = %d, want 2", g.NumReady())
 		}
 	}
 	if p, err := g.TakePair(timeoutContext(t), RSA2048); err != nil || p.SelfTest() != nil {
-		t.Error(err)
+		t.Errorf("TakePair() = %v, %v; want a pair that passes SelfTest", p, err)
 	}
 }
 
@@ -285,16 +285,16 @@ func TestTakePairNowDoesNotWaitForBuffer(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := p == ready; got != wantReady {
-			t.Errorf("TakeNow returned the stocked pair: %t, want %t", got, wantReady)
+			t.Errorf("TakePairNow returned the buffered pair: %t, want %t", got, wantReady)
 		}
 	}
 }
 
 func TestGeneratorRejectsMismatchedPair(t *testing.T) {
 	g, log := startGenerator(t, "generator-lies", 1)
-	log.waitForText(t, "halves do not match")
+	log.waitForText(t, "private and public keys do not match")
 	if p, err := g.TakePair(timeoutContext(t), RSA2048); err != nil || p.SelfTest() != nil {
-		t.Errorf("the pair was given: %v", err)
+		t.Errorf("TakePair() error = %v, want a valid pair instead of the mismatched one", err)
 	}
 }
 
@@ -315,7 +315,7 @@ func TestTakePairFailsAfterClose(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := g.TakePair(timeoutContext(t), RSA2048); !errors.Is(err, errGeneratorClosed) {
-		t.Errorf("%v", err)
+		t.Errorf("TakePair() after Close = %v, want errGeneratorClosed", err)
 	}
 }
 
@@ -429,7 +429,7 @@ func TestGeneratorChildShrinksPipeAndStopsAtEOF(t *testing.T) {
 		t.Fatal(err)
 	}
 	if size > os.Getpagesize() {
-		t.Errorf("the pipe holds %d bytes, at most %d wanted", size, os.Getpagesize())
+		t.Errorf("pipe capacity = %d bytes, want at most %d", size, os.Getpagesize())
 	}
 	if err := in.Close(); err != nil {
 		t.Fatal(err)
@@ -462,7 +462,7 @@ func TestGeneratorChildExitsWhenParentIsKilled(t *testing.T) {
 	}
 	child, err := strconv.Atoi(strings.TrimSpace(strings.TrimPrefix(string(text[:n]), "started ")))
 	if err != nil {
-		t.Fatalf("it said %q: %v", text[:n], err)
+		t.Fatalf("parent printed %q, want its child's PID: %v", text[:n], err)
 	}
 	handle, err := unix.PidfdOpen(child, 0)
 	if err != nil {
@@ -473,7 +473,7 @@ func TestGeneratorChildExitsWhenParentIsKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := parent.Wait(); err == nil {
-		t.Fatal("the parent ended by itself")
+		t.Fatal("parent exited normally, want it killed")
 	}
 	polled := []unix.PollFd{{Fd: int32(handle), Events: unix.POLLIN}}
 	for {
@@ -482,7 +482,7 @@ func TestGeneratorChildExitsWhenParentIsKilled(t *testing.T) {
 			continue
 		}
 		if err != nil || n != 1 {
-			t.Fatalf("child %d goes on: %v", child, err)
+			t.Fatalf("child %d is still running (poll error %v), want it to exit with its parent", child, err)
 		}
 		return
 	}
@@ -494,17 +494,17 @@ func TestStartGeneratorRejectsInvalidConfig(t *testing.T) {
 		config GeneratorConfig
 		want   string
 	}{
-		"no command":   {GeneratorConfig{Logger: logger, BufferedPairs: 1}, "Command is empty"},
-		"no logger":    {GeneratorConfig{Command: []string{testExecutable(t)}}, "Logger is nil"},
-		"stock":        {GeneratorConfig{Command: []string{testExecutable(t)}, Logger: logger, BufferedPairs: MaxBufferedPairs + 1}, "Stock is 501"},
-		"no stock":     {GeneratorConfig{Command: []string{testExecutable(t)}, Logger: logger}, "Stock is 0"},
-		"no such file": {GeneratorConfig{Command: []string{"/nonexistent/authd"}, Logger: logger, BufferedPairs: 1}, "/nonexistent/authd"},
+		"no command":       {GeneratorConfig{Logger: logger, BufferedPairs: 1}, "Command is empty"},
+		"no logger":        {GeneratorConfig{Command: []string{testExecutable(t)}}, "Logger is nil"},
+		"buffer too large": {GeneratorConfig{Command: []string{testExecutable(t)}, Logger: logger, BufferedPairs: MaxBufferedPairs + 1}, "BufferedPairs is 501"},
+		"no buffer":        {GeneratorConfig{Command: []string{testExecutable(t)}, Logger: logger}, "BufferedPairs is 0"},
+		"no such file":     {GeneratorConfig{Command: []string{"/nonexistent/authd"}, Logger: logger, BufferedPairs: 1}, "/nonexistent/authd"},
 	} {
 		if g, err := StartGenerator(tt.config); err == nil {
 			_ = g.Close()
-			t.Errorf("%s: it started", name)
+			t.Errorf("%s: StartGenerator succeeded, want an error", name)
 		} else if !strings.Contains(err.Error(), tt.want) {
-			t.Errorf("%s: %v, want %q", name, err, tt.want)
+			t.Errorf("%s: StartGenerator() = %v, want an error containing %q", name, err, tt.want)
 		}
 	}
 }
@@ -518,14 +518,14 @@ func TestReadPairRejectsMalformedFrames(t *testing.T) {
 	good := buf.Bytes()
 	again, err := readPair(bytes.NewReader(good))
 	if err != nil || again.Payload() != p.Payload() {
-		t.Fatalf("%v, %v", again, err)
+		t.Fatalf("readPair() = %v, %v; want the pair that was written", again, err)
 	}
 	if _, err := readPair(bytes.NewReader(nil)); !errors.Is(err, io.EOF) {
-		t.Errorf("the end: %v", err)
+		t.Errorf("readPair(empty input) = %v, want io.EOF", err)
 	}
 	for length := 1; length < len(good); length++ {
 		if _, err := readPair(bytes.NewReader(good[:length])); err == nil || errors.Is(err, io.EOF) {
-			t.Errorf("cut to %d bytes: %v", length, err)
+			t.Errorf("readPair(first %d bytes) = %v, want an error other than io.EOF", length, err)
 		}
 	}
 	change := func(at int, value uint16) []byte {
@@ -543,7 +543,7 @@ func TestReadPairRejectsMalformedFrames(t *testing.T) {
 		"algorithm":    algorithm,
 	} {
 		if _, err := readPair(bytes.NewReader(b)); err == nil {
-			t.Errorf("%s: it was read", name)
+			t.Errorf("%s: readPair succeeded, want an error", name)
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 func TestLabPairsLookRealButCannotSign(t *testing.T) {
 	source, ok := NewLabSource(7)
 	if !ok {
-		t.Fatal("this build has no lab source")
+		t.Fatal("NewLabSource reported false, want a source")
 	}
 	sameSeed, _ := NewLabSource(7)
 	otherSeed, _ := NewLabSource(8)
@@ -26,41 +26,41 @@ func TestLabPairsLookRealButCannotSign(t *testing.T) {
 			t.Fatal(err)
 		}
 		if seen[p.Payload()] {
-			t.Fatal("a pair was given twice")
+			t.Fatal("TakePair returned the same pair twice, want distinct pairs")
 		}
 		seen[p.Payload()] = true
 		if len(p.Payload()) != len(genuine.Payload()) || len(p.CompactPrivateKey()) != len(genuine.CompactPrivateKey()) || p.public.rsa.N.BitLen() != newRSABits {
-			t.Fatalf("payload of %d bytes, compact form of %d", len(p.Payload()), len(p.CompactPrivateKey()))
+			t.Fatalf("lab pair has a payload of %d bytes and a compact key of %d, want the sizes of a real 2048-bit pair", len(p.Payload()), len(p.CompactPrivateKey()))
 		}
 		if p.Payload() != p.public.Payload() {
-			t.Fatalf("the payload %s is not that of its public key", p.Payload())
+			t.Fatalf("Payload() = %s, want the payload of the pair's public key", p.Payload())
 		}
 		if same, _ := sameSeed.TakePair(context.Background(), RSA2048); same.Payload() != p.Payload() {
-			t.Fatal("the same seed gives another pair")
+			t.Fatal("the same seed yielded different pairs, want equal ones")
 		}
 		if o, _ := otherSeed.TakePair(context.Background(), RSA2048); o.Payload() == p.Payload() {
-			t.Fatal("another seed gives the same pair")
+			t.Fatal("different seeds yielded the same pair, want different ones")
 		}
 	}
 	p, _ := source.TakePair(context.Background(), RSA2048)
 	if err := p.SelfTest(); !errors.Is(err, errLabPair) {
-		t.Errorf("check: %v", err)
+		t.Errorf("SelfTest() = %v, want errLabPair", err)
 	}
 	if _, err := p.Signer().Sign(nil, nil, nil); !errors.Is(err, errLabPair) {
-		t.Errorf("sign: %v", err)
+		t.Errorf("Sign() = %v, want errLabPair", err)
 	}
 	if _, err := ParsePrivate(string(p.PKCS8())); err == nil {
-		t.Error("it is read as a key")
+		t.Error("ParsePrivate accepted a lab key, want an error")
 	}
 	restored, err := PairFromCompact(p.Payload(), p.CompactPrivateKey())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(restored.CompactPrivateKey(), p.CompactPrivateKey()) || restored.Payload() != p.Payload() {
-		t.Error("restored to another pair")
+		t.Error("PairFromCompact returned a different pair, want the original")
 	}
 	if ed, err := source.TakePair(context.Background(), Ed25519); err != nil || ed.SelfTest() != nil {
-		t.Error("ed25519 pairs are real")
+		t.Errorf("TakePair(Ed25519) = %v, %v; want a pair that passes SelfTest", ed, err)
 	}
 }
 
@@ -84,7 +84,7 @@ func TestLabSigningSourceYieldsValidPairs(t *testing.T) {
 			t.Fatal(err)
 		}
 		if seen[p.Payload()] {
-			t.Error("a pair was given twice before all were given once")
+			t.Error("TakePair repeated a pair before all combinations were used, want distinct pairs")
 		}
 		seen[p.Payload()] = true
 		restored, err := PairFromCompact(p.Payload(), p.CompactPrivateKey())
@@ -96,10 +96,10 @@ func TestLabSigningSourceYieldsValidPairs(t *testing.T) {
 		}
 	}
 	if ed, err := source.TakePair(context.Background(), Ed25519); err != nil || ed.SelfTest() != nil {
-		t.Error("ed25519 pairs are real")
+		t.Errorf("TakePair(Ed25519) = %v, %v; want a pair that passes SelfTest", ed, err)
 	}
 	if _, err := NewLabSigningSource(1, primes[:1]); err == nil {
-		t.Error("one prime is enough for it")
+		t.Error("NewLabSigningSource accepted a single prime, want an error")
 	}
 }
 

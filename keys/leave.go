@@ -173,7 +173,7 @@ func (r Ring) Undelete(at int64, algorithms []Algorithm, material []Material) (R
 		}
 		key, err := next.newSuccessorKey(m, at)
 		if err != nil {
-			return Ring{}, fmt.Errorf("reviving ring: %s: %w", m.Algorithm, err)
+			return Ring{}, fmt.Errorf("undeleting ring: %s: %w", m.Algorithm, err)
 		}
 		if next.Mode == UniqueSelectors {
 			key.Stage, key.ActivatedAt, key.PublishInterval = Active, at, 0
@@ -182,7 +182,7 @@ func (r Ring) Undelete(at int64, algorithms []Algorithm, material []Material) (R
 		needed = slices.DeleteFunc(needed, func(a Algorithm) bool { return a == m.Algorithm })
 	}
 	if len(needed) > 0 {
-		return Ring{}, fmt.Errorf("reviving ring: %s has no key any more: bring material for it", needed[0])
+		return Ring{}, fmt.Errorf("undeleting ring: %s has no key any more: supply a new one", needed[0])
 	}
 	return next, nil
 }

@@ -21,15 +21,15 @@ func TestChangePoolKeepsLongerSignerCacheTTL(t *testing.T) {
 	rotated := mustApplySteps(t, ringWithConfirmedStandby(t, FixedSlots), at, Step{Kind: StepActivate, KeyID: 2})
 	r := rotated.ChangePool(long, short, movedAt)
 	if old, active := r.Keys[0], r.Keys[1]; old.SignerCachedUntil != at+fiveDays || active.SignerCachedUntil != movedAt+fiveDays {
-		t.Errorf("held until %d and %d s after the switch", old.SignerCachedUntil-at, active.SignerCachedUntil-at)
+		t.Errorf("SignerCachedUntil of the retired and active keys = %d and %d s after the switch, want 5 and 7 days", old.SignerCachedUntil-at, active.SignerCachedUntil-at)
 	}
 	if r := rotated.ChangePool(short, long, movedAt); r.Keys[0].SignerCachedUntil != 0 || r.Keys[1].SignerCachedUntil != 0 {
-		t.Error("a longer hold of the pool that it moves to does not count alone")
+		t.Error("SignerCachedUntil is set after a move to a pool with a longer TTL, want 0")
 	}
 	// The slot must stay reserved, or signers could use the revoked key under the next key's
 	// record.
 	if r, err := r.Revoke(1, movedAt); err != nil || r.SlotFreeAt["k1"] != at+fiveDays {
-		t.Errorf("the slot is free %d s after the switch, error %v", r.SlotFreeAt["k1"]-at, err)
+		t.Errorf("after Revoke, the slot is free %d s after the switch, error %v; want 5 days", r.SlotFreeAt["k1"]-at, err)
 	}
 }
 
@@ -39,9 +39,9 @@ func TestAllRevocableAtWaitsForLastKey(t *testing.T) {
 	r.Keys[0].SignerCachedUntil = at + 20*86400 // later than for the key that is retired after it
 	p := DefaultPolicy()
 	if last := r.BeginDeletion(at, DefaultPolicy()).AllRevocableAt(p); last != at+20*86400+seconds(p.MinRetireInterval) {
-		t.Errorf("%d s after it began to leave", last-at)
+		t.Errorf("AllRevocableAt() = %d s after the deletion began, want 20 days plus MinRetireInterval", last-at)
 	}
 	if last := ringWithConfirmedStandby(t, UniqueSelectors).AllRevocableAt(p); last != 0 {
-		t.Errorf("no key is retired, and the last is past its floor at %d", last)
+		t.Errorf("AllRevocableAt() without retired keys = %d, want 0", last)
 	}
 }

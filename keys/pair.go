@@ -34,7 +34,7 @@ func ParseAlgorithm(text string) (Algorithm, error) {
 	case "ed25519":
 		return Ed25519, nil
 	}
-	return 0, fmt.Errorf("algorithm %q, want rsa2048 or ed25519", truncateForError(text))
+	return 0, fmt.Errorf("unknown algorithm %q, want rsa2048 or ed25519", truncateForError(text))
 }
 
 // String returns the algorithm's name in the API.
@@ -106,12 +106,12 @@ func newEd25519Pair(key ed25519.PrivateKey) *Pair {
 // rsaFromPrime reconstructs an RSA private key from the public key and one prime.
 func rsaFromPrime(public *rsa.PublicKey, prime *big.Int) (*rsa.PrivateKey, error) {
 	if prime.Sign() <= 0 || prime.BitLen() >= public.N.BitLen() {
-		return nil, errors.New("rsa halves do not match: the prime does not divide the modulus")
+		return nil, errors.New("rsa private and public keys do not match: the prime does not divide the modulus")
 	}
 	one := big.NewInt(1)
 	other, remainder := new(big.Int).QuoRem(public.N, prime, new(big.Int))
 	if remainder.Sign() != 0 || prime.Cmp(one) == 0 {
-		return nil, errors.New("rsa halves do not match: the prime does not divide the modulus")
+		return nil, errors.New("rsa private and public keys do not match: the prime does not divide the modulus")
 	}
 	// Compute the private exponent modulo lcm(p-1, q-1), as in FIPS 186-5, appendix A.1.1.
 	p1, q1 := new(big.Int).Sub(prime, one), new(big.Int).Sub(other, one)
@@ -119,12 +119,12 @@ func rsaFromPrime(public *rsa.PublicKey, prime *big.Int) (*rsa.PrivateKey, error
 	lcm.Quo(lcm, new(big.Int).GCD(nil, nil, p1, q1))
 	d := new(big.Int).ModInverse(big.NewInt(int64(public.E)), lcm)
 	if d == nil {
-		return nil, errors.New("rsa public exponent does not fit the primes")
+		return nil, errors.New("rsa public exponent has no inverse for these primes")
 	}
 	key := &rsa.PrivateKey{PublicKey: *public, D: d, Primes: []*big.Int{prime, other}}
 	key.Precompute()
 	if err := key.Validate(); err != nil {
-		return nil, fmt.Errorf("rsa halves do not match: %w", err)
+		return nil, fmt.Errorf("rsa private and public keys do not match: %w", err)
 	}
 	return key, nil
 }
@@ -145,7 +145,7 @@ func PairFromCompact(payload string, compact []byte) (*Pair, error) {
 		}
 		key := ed25519.NewKeyFromSeed(compact)
 		if !public.ed.Equal(key.Public()) {
-			return nil, errors.New("restoring pair: ed25519 halves do not match")
+			return nil, errors.New("restoring pair: ed25519 private and public keys do not match")
 		}
 		return newEd25519Pair(key), nil
 	}
@@ -203,7 +203,7 @@ func (p *Pair) CheckNewKeySize() error { return p.public.CheckNewKeySize() }
 // for a new key.
 func (p PublicKey) CheckNewKeySize() error {
 	if p.rsa != nil && p.rsa.N.BitLen() < newRSABits {
-		return fmt.Errorf("rsa key of %d bits, at least %d wanted: make a new one", p.rsa.N.BitLen(), newRSABits)
+		return fmt.Errorf("rsa key has %d bits, at least %d are required: generate a new one", p.rsa.N.BitLen(), newRSABits)
 	}
 	return nil
 }
@@ -238,7 +238,7 @@ func (p *Pair) PKCS8() []byte {
 		der, _ = x509.MarshalPKCS8PrivateKey(p.private().ed)
 	}
 	if der == nil {
-		panic("keys: a checked pair does not encode")
+		panic("keys: cannot marshal a valid private key")
 	}
 	defer clear(der)
 	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
@@ -274,7 +274,7 @@ func (p *Pair) Signer() crypto.Signer {
 }
 
 // errLabPair is returned for an attempt to sign with a lab pair.
-var errLabPair = errors.New("this is a lab pair, made for scale tests: it cannot sign")
+var errLabPair = errors.New("a lab pair for scale tests cannot sign")
 
 type labSigner struct{ public *rsa.PublicKey }
 

@@ -33,7 +33,7 @@ func TestGeneratedPairPassesSelfTest(t *testing.T) {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
 		p := mustGenerate(t, a)
 		if err := p.SelfTest(); err != nil {
-			t.Errorf("%s: %v", a, err)
+			t.Errorf("%s: SelfTest() = %v, want nil", a, err)
 		}
 	}
 }
@@ -43,7 +43,7 @@ func TestSelfTestDetectsMismatchedPublicKey(t *testing.T) {
 		p, other := mustGenerate(t, a), mustGenerate(t, a)
 		p.payload = other.payload
 		if err := p.SelfTest(); err == nil {
-			t.Errorf("%s: a pair with another's public key passes", a)
+			t.Errorf("%s: SelfTest succeeded with another pair's public key, want an error", a)
 		}
 	}
 }
@@ -57,20 +57,20 @@ func TestCompactPrivateKeyRoundTrip(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(again.PKCS8(), p.PKCS8()) {
-			t.Errorf("%s: restored key differs", a)
+			t.Errorf("%s: PairFromCompact returned a different key, want the original", a)
 		}
 		if again.SeedBase64() != p.SeedBase64() || (p.SeedBase64() == "") != (a == RSA2048) {
-			t.Errorf("%s: seed %q, restored %q", a, p.SeedBase64(), again.SeedBase64())
+			t.Errorf("%s: SeedBase64() = %q before and %q after the round trip, want equal, and empty only for RSA", a, p.SeedBase64(), again.SeedBase64())
 		}
 		if want := map[Algorithm]int{RSA2048: 128, Ed25519: 32}[a]; len(compact) != want {
 			t.Errorf("%s: compact form has %d bytes, want %d", a, len(compact), want)
 		}
 		if _, err := PairFromCompact(mustGenerate(t, a).Payload(), compact); err == nil {
-			t.Errorf("%s: restored with another key's public key", a)
+			t.Errorf("%s: PairFromCompact accepted another pair's public key, want an error", a)
 		}
 		for _, broken := range [][]byte{nil, {0}, {1}, compact[1:], append(bytes.Clone(compact), 0)} {
 			if _, err := PairFromCompact(p.Payload(), broken); err == nil {
-				t.Errorf("%s: restored from a compact form of %d bytes", a, len(broken))
+				t.Errorf("%s: PairFromCompact accepted an invalid compact key of %d bytes, want an error", a, len(broken))
 			}
 		}
 	}
@@ -89,10 +89,10 @@ func TestPEMRoundTrip(t *testing.T) {
 				t.Fatal(err)
 			}
 			if again.Payload() != p.Payload() || !bytes.Equal(again.CompactPrivateKey(), p.CompactPrivateKey()) {
-				t.Errorf("%s: PEM gives another key", a)
+				t.Errorf("%s: ParsePrivate returned a different key, want the original", a)
 			}
 			if public, err := PublicKeyFromPrivatePEM(string(text)); err != nil || public.Payload() != p.Payload() {
-				t.Errorf("%s: the public half is %v, %v", a, public, err)
+				t.Errorf("%s: PublicKeyFromPrivatePEM() = %v, %v; want the pair's public key", a, public, err)
 			}
 		}
 	}
@@ -107,14 +107,14 @@ func TestImportedKeyOf4096BitsSigns(t *testing.T) {
 		t.Error(err)
 	}
 	if p.Algorithm() != RSA2048 || p.public.rsa.N.BitLen() != 4096 {
-		t.Errorf("%s of %d bits", p.Algorithm(), p.public.rsa.N.BitLen())
+		t.Errorf("imported key is %s with %d bits, want rsa2048 with 4096 bits", p.Algorithm(), p.public.rsa.N.BitLen())
 	}
 	again, err := PairFromCompact(p.Payload(), p.CompactPrivateKey())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if again.Payload() != p.Payload() {
-		t.Error("restored key differs")
+		t.Error("PairFromCompact returned a different key, want the original")
 	}
 }
 
@@ -227,8 +227,8 @@ func TestParsePrivateRejectsWeakOrUnsupportedKeys(t *testing.T) {
 		text []byte
 		want string
 	}{
-		"nothing":          {nil, "it is empty"},
-		"no PEM":           {[]byte("MIIEvQ"), "and no key"},
+		"empty":            {nil, "it is empty"},
+		"no PEM":           {[]byte("MIIEvQ"), "but not a key"},
 		"oversize":         {bytes.Repeat([]byte("a"), maxKeyTextSize+1), "at most 16384"},
 		"two keys":         {append(bytes.Clone(good), mustGenerate(t, Ed25519).PKCS8()...), "one by one"},
 		"public key":       {block("PUBLIC KEY", []byte{1}), `PEM block "PUBLIC KEY" holds no private key`},
@@ -236,41 +236,41 @@ func TestParsePrivateRejectsWeakOrUnsupportedKeys(t *testing.T) {
 		"encrypted PKCS 8": {block("ENCRYPTED PRIVATE KEY", []byte{1}), "decrypt it first"},
 		"encrypted PKCS 1": {pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY",
 			Headers: map[string]string{"Proc-Type": "4,ENCRYPTED"}, Bytes: []byte{1}}), "decrypt it first"},
-		"elliptic curve":  {block("PRIVATE KEY", ecDER), "it is an EC key"},
-		"garbage PKCS 8":  {block("PRIVATE KEY", []byte{1, 2, 3}), "PKCS #8"},
-		"garbage PKCS 1":  {block("RSA PRIVATE KEY", []byte{0x30, 0}), "PKCS #1"},
-		"1023 bits":       {encodePKCS1(t, new(big.Int).SetBit(new(big.Int), 1022, 1), e, d, p, q), "1023 bits, at least 1024"},
-		"4097 bits":       {encodePKCS1(t, new(big.Int).SetBit(new(big.Int), 4096, 1), e, d, p, q), "4097 bits, at most 4096"},
-		"exponent 3":      {encodePKCS1(t, n, big.NewInt(3), d, p, q), "exponent 3, want an odd number from 65537"},
-		"exponent even":   {encodePKCS1(t, n, big.NewInt(65538), d, p, q), "exponent 65538, want an odd number"},
-		"exponent huge":   {encodePKCS1(t, n, new(big.Int).Lsh(e, 40), d, p, q), "want an odd number from 65537 to 2147483647"},
-		"exponent minus":  {encodePKCS1(t, n, big.NewInt(-65537), d, p, q), "exponent -65537"},
-		"modulus minus":   {encodePKCS1(t, new(big.Int).Neg(n), e, d, p, q), "rsa key of 2048 bits"},
-		"even modulus":    {encodePKCS1(t, new(big.Int).SetBit(n, 0, 0), e, d, p, q), "modulus is even"},
-		"small factor":    {encodePKCS1(t, new(big.Int).Mul(big.NewInt(1999), randomPrime(t, 2040)), e, d, p, q), "divisible by 1999"},
-		"primes equal":    {pkcs1FromPrimes(t, p, p), "too close together"},
-		"primes close":    {pkcs1FromPrimes(t, p, nextPrime(p)), "too close together"},
-		"other primes":    {encodePKCS1(t, n, e, d, other.Primes[0], other.Primes[1]), "do not multiply to the modulus"},
-		"other exponent":  {encodePKCS1(t, n, e, other.D, p, q), "private exponent belongs to another key"},
-		"prime and 1":     {encodePKCS1(t, n, e, d, n, big.NewInt(1)), "not prime"},
-		"composite prime": {encodePKCS1(t, new(big.Int).Mul(composite, p), e, d, composite, p), "not prime"},
-		"primes minus":    {encodePKCS1(t, n, e, d, new(big.Int).Neg(p), new(big.Int).Neg(q)), "do not multiply"},
-		"infineon":        {pkcs1FromPrimes(t, rocaPrime(t, 1024), rocaPrime(t, 1024)), "ROCA"},
-		"short ed25519":   {block("PRIVATE KEY", shortEd25519DER(t)), "ed25519 seed of 31 bytes"},
-		"trailing bytes":  {block("PRIVATE KEY", append(bytes.Clone(ecDER), 0)), "1 bytes too many"},
+		"elliptic curve":    {block("PRIVATE KEY", ecDER), "it is an EC key"},
+		"garbage PKCS 8":    {block("PRIVATE KEY", []byte{1, 2, 3}), "PKCS #8"},
+		"garbage PKCS 1":    {block("RSA PRIVATE KEY", []byte{0x30, 0}), "PKCS #1"},
+		"1023 bits":         {encodePKCS1(t, new(big.Int).SetBit(new(big.Int), 1022, 1), e, d, p, q), "1023 bits, at least 1024"},
+		"4097 bits":         {encodePKCS1(t, new(big.Int).SetBit(new(big.Int), 4096, 1), e, d, p, q), "4097 bits, at most 4096"},
+		"exponent 3":        {encodePKCS1(t, n, big.NewInt(3), d, p, q), "exponent 3, want an odd number from 65537"},
+		"exponent even":     {encodePKCS1(t, n, big.NewInt(65538), d, p, q), "exponent 65538, want an odd number"},
+		"exponent huge":     {encodePKCS1(t, n, new(big.Int).Lsh(e, 40), d, p, q), "want an odd number from 65537 to 2147483647"},
+		"negative exponent": {encodePKCS1(t, n, big.NewInt(-65537), d, p, q), "exponent -65537"},
+		"negative modulus":  {encodePKCS1(t, new(big.Int).Neg(n), e, d, p, q), "rsa key has 2048 bits"},
+		"even modulus":      {encodePKCS1(t, new(big.Int).SetBit(n, 0, 0), e, d, p, q), "modulus is even"},
+		"small factor":      {encodePKCS1(t, new(big.Int).Mul(big.NewInt(1999), randomPrime(t, 2040)), e, d, p, q), "divisible by 1999"},
+		"primes equal":      {pkcs1FromPrimes(t, p, p), "too close together"},
+		"primes close":      {pkcs1FromPrimes(t, p, nextPrime(p)), "too close together"},
+		"other primes":      {encodePKCS1(t, n, e, d, other.Primes[0], other.Primes[1]), "do not multiply to the modulus"},
+		"other exponent":    {encodePKCS1(t, n, e, other.D, p, q), "private exponent belongs to another key"},
+		"prime and 1":       {encodePKCS1(t, n, e, d, n, big.NewInt(1)), "not prime"},
+		"composite prime":   {encodePKCS1(t, new(big.Int).Mul(composite, p), e, d, composite, p), "not prime"},
+		"negative primes":   {encodePKCS1(t, n, e, d, new(big.Int).Neg(p), new(big.Int).Neg(q)), "do not multiply"},
+		"infineon":          {pkcs1FromPrimes(t, rocaPrime(t, 1024), rocaPrime(t, 1024)), "ROCA"},
+		"short ed25519":     {block("PRIVATE KEY", shortEd25519DER(t)), "ed25519 seed of 31 bytes"},
+		"trailing bytes":    {block("PRIVATE KEY", append(bytes.Clone(ecDER), 0)), "1 trailing bytes"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := ParsePrivate(string(tt.text))
 			if err == nil {
-				t.Fatal("it was read")
+				t.Fatal("ParsePrivate succeeded, want an error")
 			}
 			if !strings.Contains(err.Error(), tt.want) {
-				t.Errorf("refused with %q, want %q", err, tt.want)
+				t.Errorf("ParsePrivate() = %q, want an error containing %q", err, tt.want)
 			}
 		})
 	}
 	if _, err := ParsePrivate(string(good)); err != nil {
-		t.Errorf("the sound key was refused: %v", err)
+		t.Errorf("ParsePrivate(valid key) = %v, want nil", err)
 	}
 }
 
@@ -333,11 +333,11 @@ func TestPrivateKeysAreNeverPrinted(t *testing.T) {
 			out.Write(text)
 		}
 		if !strings.Contains(out.String(), p.Payload()) {
-			t.Errorf("%s: not even the public key is printed", a)
+			t.Errorf("%s: output lacks the public key, want it printed", a)
 		}
 		for _, secret := range secrets {
 			if strings.Contains(out.String(), secret) || strings.Contains(out.String(), strings.ToUpper(secret)) {
-				t.Errorf("%s: the private key is printed: %.20q…", a, secret)
+				t.Errorf("%s: output contains the secret %.20q…, want it hidden", a, secret)
 			}
 		}
 	}
@@ -347,16 +347,16 @@ func TestParseAlgorithmAcceptsOnlyAPINames(t *testing.T) {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
 		got, err := ParseAlgorithm(a.String())
 		if err != nil || got != a {
-			t.Errorf("%s is read as %s, %v", a, got, err)
+			t.Errorf("ParseAlgorithm(%s) = %s, %v; want the same algorithm", a, got, err)
 		}
 	}
 	for _, text := range []string{"", "rsa", "RSA2048", "rsa1024", "ed448"} {
 		if a, err := ParseAlgorithm(text); err == nil {
-			t.Errorf("%q is read as %s", text, a)
+			t.Errorf("ParseAlgorithm(%q) = %s, want an error", text, a)
 		}
 	}
 	if _, err := Generate(rand.Reader, 7); err == nil {
-		t.Error("algorithm 7 is generated")
+		t.Error("Generate succeeded for algorithm 7, want an error")
 	}
 }
 
@@ -367,10 +367,10 @@ func TestGenerateEd25519ReadsRandomSource(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(p.CompactPrivateKey(), seed) {
-		t.Error("the seed is another")
+		t.Errorf("CompactPrivateKey() = %x, want the seed %x", p.CompactPrivateKey(), seed)
 	}
 	if _, err := Generate(bytes.NewReader(seed[1:]), Ed25519); err == nil {
-		t.Error("a source that ends early gives a key")
+		t.Error("Generate succeeded with a short random source, want an error")
 	}
 }
 
@@ -390,10 +390,10 @@ func TestMultiPrimeKeysAndHugeExponentsAreRejected(t *testing.T) {
 	}
 	text := pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: der})
 	if _, err := ParsePrivate(string(text)); err == nil || !strings.Contains(err.Error(), "more than two primes") {
-		t.Errorf("%v", err)
+		t.Errorf("ParsePrivate(multi-prime key) = %v, want an error about more than two primes", err)
 	}
 	n := new(big.Int).Sub(new(big.Int).Lsh(big.NewInt(1), 2048), big.NewInt(1))
 	if err := checkRSAPublic(n, big.NewInt(maxRSAExponent+2)); err == nil || !strings.Contains(err.Error(), "exponent") {
-		t.Errorf("%v", err)
+		t.Errorf("checkRSAPublic(huge exponent) = %v, want an error about the exponent", err)
 	}
 }

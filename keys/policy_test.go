@@ -32,7 +32,7 @@ func TestPolicyBoundsAreInclusive(t *testing.T) {
 			p := wide
 			tt.set(&p, value)
 			if err := p.Check(tt.slots); (err == nil) != ok {
-				t.Errorf("%s of %s: %v", name, value, err)
+				t.Errorf("Check with %s = %s: error %v, want valid = %t", name, value, err, ok)
 			}
 		}
 	}
@@ -45,12 +45,12 @@ func TestSupersededCacheTTLAppliesUntilIrrelevant(t *testing.T) {
 	p := policyWithCacheTTL(time.Hour).Supersede(policyWithCacheTTL(5*day), at)
 	p = policyWithCacheTTL(30*time.Minute).Supersede(p, later)
 	if remaining := p.remainingCacheTTL(later); remaining < 4*86400 {
-		t.Errorf("a key that was fetched for five days, four of them to come, is held for %d s", remaining)
+		t.Errorf("remainingCacheTTL() one day into a five-day TTL = %d s, want at least 4 days", remaining)
 	}
 	expiry := p.PreviousCacheTTL.SupersededAt + p.PreviousCacheTTL.TTL + seconds(retireIntervalUpperBound)
 	for when, wantKept := range map[int64]bool{expiry: true, expiry + 1: false} {
 		if p := p.Supersede(p, when); (p.PreviousCacheTTL != SupersededTTL{}) != wantKept {
-			t.Errorf("%d s past what any floor needs: %+v", when-expiry, p.PreviousCacheTTL)
+			t.Errorf("%d s after expiry, PreviousCacheTTL = %+v, want kept = %t", when-expiry, p.PreviousCacheTTL, wantKept)
 		}
 	}
 }
@@ -60,16 +60,16 @@ func TestJitterSpreadsIDsEvenly(t *testing.T) {
 	for i := range 10000 {
 		j := JitterForID(fmt.Appendf(nil, "token %d", i))
 		if j < -1000 || j > 1000 {
-			t.Fatalf("jitter %d", j)
+			t.Fatalf("JitterForID() = %d, want -1000 to 1000", j)
 		}
 		if j != JitterForID(fmt.Appendf(nil, "token %d", i)) {
-			t.Fatal("jitter is not a function of the ID")
+			t.Fatal("JitterForID returned different values for the same ID, want equal ones")
 		}
 		buckets[min(9, (int(j)+1000)/200)]++
 	}
 	for i, count := range buckets {
 		if count < 800 || count > 1200 {
-			t.Errorf("tenth %d has %d of 10000 IDs", i, count)
+			t.Errorf("bucket %d has %d of 10000 IDs, want 800 to 1200", i, count)
 		}
 	}
 }
@@ -99,7 +99,7 @@ func TestPolicyErrorsNameTheField(t *testing.T) {
 		change(&p)
 		var policyErr *PolicyError
 		if err := p.Check(false); !errors.As(err, &policyErr) || policyErr.Field != field {
-			t.Errorf("%s: %v", field, err)
+			t.Errorf("Check with invalid %s = %v, want a PolicyError for that field", field, err)
 		}
 	}
 	for _, algorithms := range [][]Algorithm{{RSA2048, RSA2048}, {3}} {
@@ -107,10 +107,10 @@ func TestPolicyErrorsNameTheField(t *testing.T) {
 		p.Algorithms = algorithms
 		var policyErr *PolicyError
 		if err := p.Check(false); !errors.As(err, &policyErr) || policyErr.Field != "algorithms" {
-			t.Errorf("algorithms %v: %v", algorithms, err)
+			t.Errorf("Check with algorithms %v = %v, want a PolicyError for algorithms", algorithms, err)
 		}
 	}
 	if err := (Policy{}).Check(false); err == nil {
-		t.Error("the zero policy passes")
+		t.Error("Check accepted the zero Policy, want an error")
 	}
 }

@@ -41,14 +41,14 @@ func ParsePrivate(text string) (*Pair, error) {
 // parsePrivate parses a private key from text that was nested in depth layers of JSON or base64.
 func parsePrivate(text string, depth int) (*Pair, error) {
 	if len(text) > maxKeyTextSize {
-		return nil, fmt.Errorf("%d bytes, at most %d: that is no key", len(text), maxKeyTextSize)
+		return nil, fmt.Errorf("input has %d bytes, but a key has at most %d", len(text), maxKeyTextSize)
 	}
 	text = trimKeyText(text)
 	switch {
 	case text == "":
 		return nil, errors.New("it is empty")
 	case depth > maxWrapDepth:
-		return nil, errors.New("it is wrapped too often: bring the key alone")
+		return nil, errors.New("it is nested too deeply: import only the key")
 	case strings.HasPrefix(text, "{") || strings.HasPrefix(text, "["):
 		return parsePrivateJSON(text, depth)
 	case strings.Contains(text, pemBegin):
@@ -67,7 +67,7 @@ func parsePrivatePEM(text string) (*Pair, error) {
 	// Ignore other blocks next to a private key, such as its certificate.
 	private := blocksWithLabelSuffix(blocks, "PRIVATE KEY")
 	if len(private) > 1 {
-		return nil, fmt.Errorf("there are %d private keys: bring them one by one", len(private))
+		return nil, fmt.Errorf("there are %d private keys: import them one by one", len(private))
 	}
 	return parsePrivateBlock(append(private, blocks...)[0])
 }
@@ -122,7 +122,7 @@ func parsePrivateBase64(text string, depth int) (*Pair, error) {
 		}
 	}
 	if hasRecord && strings.TrimSpace(key) == "" {
-		return nil, errors.New("it is a DNS record, which has the public key: bring the private key that it belongs to; if that signs elsewhere, bring this as a public key")
+		return nil, errors.New("it is a DNS record, which contains only the public key: import the matching private key; if the key signs elsewhere, import it as a public key")
 	}
 	data, ok := decodeBase64Lenient(unescaper.Replace(key))
 	if !ok {
@@ -141,7 +141,7 @@ func parsePrivateBase64(text string, depth int) (*Pair, error) {
 	}
 	p, err := parsePrivateDER(data)
 	if errors.Is(err, errNoPrivateKey) {
-		err = fmt.Errorf("it is base64 of %d bytes, and no key: an Ed25519 seed has %d, with the public key %d, and an RSA key is PKCS #1 or PKCS #8", len(data), ed25519.SeedSize, ed25519.PrivateKeySize)
+		err = fmt.Errorf("it is base64 of %d bytes, but not a key: an Ed25519 seed has %d bytes, or %d with the public key, and an RSA key is PKCS #1 or PKCS #8", len(data), ed25519.SeedSize, ed25519.PrivateKeySize)
 	}
 	return p, err
 }
@@ -151,7 +151,7 @@ func parsePrivateBase64(text string, depth int) (*Pair, error) {
 func parseLibsodiumKey(data []byte) (*Pair, error) {
 	key := ed25519.NewKeyFromSeed(data[:ed25519.SeedSize])
 	if !bytes.Equal(key, data) {
-		return nil, errors.New("ed25519 halves do not match: the second 32 bytes are not the public key of the first")
+		return nil, errors.New("ed25519 private and public keys do not match: the second 32 bytes are not the public key of the first")
 	}
 	return newEd25519Pair(key), nil
 }
@@ -228,7 +228,7 @@ func parsePKCS1(der []byte) (*Pair, error) {
 		return nil, fmt.Errorf("PKCS #1: %w", err)
 	}
 	if key.Version != 0 || len(key.OtherPrimeInfos.FullBytes) > 0 {
-		return nil, errors.New("rsa key of more than two primes: make one of two")
+		return nil, errors.New("rsa key has more than two primes: generate a two-prime key")
 	}
 	return rsaFromNumbers(key.N, key.E, key.D, key.P, key.Q)
 }
@@ -250,7 +250,7 @@ func rsaFromNumbers(n, e, d, p, q *big.Int) (*Pair, error) {
 		order := new(big.Int).Sub(prime, big.NewInt(1))
 		product := new(big.Int).Mul(d, e)
 		if product.Mod(product, order).Cmp(big.NewInt(1)) != 0 {
-			return nil, errors.New("rsa halves do not match: the private exponent belongs to another key")
+			return nil, errors.New("rsa private and public keys do not match: the private exponent belongs to another key")
 		}
 	}
 	// The key was rebuilt from one prime, as in [PairFromCompact], so both encode to the same
@@ -267,7 +267,7 @@ func unmarshalExactDER(der []byte, v any) error {
 		return err
 	}
 	if len(rest) > 0 {
-		return fmt.Errorf("%d bytes too many", len(rest))
+		return fmt.Errorf("%d trailing bytes", len(rest))
 	}
 	return nil
 }

@@ -98,14 +98,14 @@ func (sim *ringSimulation) applyRandomOperation(t *rapid.T) {
 	var next Ring
 	var err error
 	emergency := false
-	switch op := rapid.IntRange(0, 25).Draw(t, "what"); {
+	switch op := rapid.IntRange(0, 25).Draw(t, "operation"); {
 	case op < 9:
 		step, due, ok := sim.ring.NextStep(sim.policy)
 		if !ok {
 			return
 		}
 		if next, err = sim.applyStep(step, false); err != nil && due <= sim.now {
-			t.Fatalf("%s was planned and is refused: %v", step.Kind, err)
+			t.Fatalf("ApplyStep(%s) = %v for a planned step that is due, want nil", step.Kind, err)
 		} else if err == nil {
 			sim.checkNoEarlyRevocation(t, next)
 		}
@@ -199,12 +199,12 @@ func (sim *ringSimulation) checkFollowsCustomerDNS(t *rapid.T, next Ring, emerge
 			continue
 		}
 		if !sim.ring.IsResolvable(k) && !sim.ring.mayActivateUnresolvable(&k) && !(emergency && sim.ring.Mode == UniqueSelectors) {
-			t.Fatalf("%s signs now, and no receiver can find it", k.Selector)
+			t.Fatalf("%s was activated while unresolvable, want only resolvable keys activated", k.Selector)
 		}
 	}
 	for _, k := range sim.ring.Keys {
 		if after, _ := next.KeyBySelector(k.Selector); sim.ring.isTXTKey(&k) && after.ID != k.ID {
-			t.Fatalf("the customer pasted key %d at %s, and key %d is there now", k.ID, k.Selector, after.ID)
+			t.Fatalf("pasted key %d at %s was replaced by key %d, want it kept", k.ID, k.Selector, after.ID)
 		}
 	}
 }
@@ -218,7 +218,7 @@ func (sim *ringSimulation) checkNoEarlyRevocation(t *rapid.T, next Ring) {
 			continue
 		}
 		if k.Stage != Retired || sim.now < earliestRevocationAt(&k, sim.policy) {
-			t.Fatalf("%s, %s since %d, is revoked at %d with no emergency", k.Selector, k.Stage, k.RetiredAt, sim.now)
+			t.Fatalf("%s (%s, retired at %d) was revoked at %d without an emergency, want the minimum retire interval kept", k.Selector, k.Stage, k.RetiredAt, sim.now)
 		}
 	}
 }
@@ -240,26 +240,26 @@ func (sim *ringSimulation) rotateEmergency(t *rapid.T) Ring {
 	next, err := rotate(sim.ring, a, from, action, sim.now, sim.policy)
 	if sim.ring.DeletingSince != 0 {
 		if err == nil {
-			t.Fatal("a domain that leaves had an emergency")
+			t.Fatal("emergency rotation succeeded during deletion, want an error")
 		}
 		return sim.ring
 	}
 	if err != nil {
-		t.Fatalf("an emergency was refused: %v", err)
+		t.Fatalf("emergency rotation = %v, want nil", err)
 	}
 	after, hasActive := next.ActiveKey(a)
 	switch k, _ := next.KeyByID(before.ID); {
 	case !hadActive:
 	case !hasActive:
-		t.Fatal("after an emergency nothing signs")
+		t.Fatal("no active key after an emergency rotation, want one")
 	case after.ID == before.ID && (next.PendingSwitch[a].KeyID != before.ID || next.PendingSwitch[a].OldKeyAction != action || !next.PendingSwitch[a].IsEmergency()):
-		t.Fatalf("%s signs on, and what waits is %+v", after.Selector, next.PendingSwitch[a])
+		t.Fatalf("%s is still active with PendingSwitch %+v, want a pending emergency for it", after.Selector, next.PendingSwitch[a])
 	case after.ID != before.ID && (k.Stage == Revoked) != (action == ActionRevoke):
-		t.Fatalf("%s is %s, but was to %s", k.Selector, k.Stage, action)
+		t.Fatalf("%s is %s, want the result of action %s", k.Selector, k.Stage, action)
 	}
 	again, err := rotate(next, a, before.ID, action, sim.now, sim.policy)
 	if hadActive && (err != nil || !bytes.Equal(again.AppendEncoded(nil), next.AppendEncoded(nil))) {
-		t.Fatalf("the same emergency twice: %v", err)
+		t.Fatalf("repeating the emergency rotation: error %v, want nil and an unchanged ring", err)
 	}
 	return next
 }
@@ -287,15 +287,15 @@ func (sim *ringSimulation) checkInvariants(t *rapid.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(again.AppendEncoded(nil), encoded) {
-		t.Fatal("the ring does not encode to the same bytes again")
+		t.Fatal("the decoded ring encodes differently, want the same bytes")
 	}
 	sim.checkRecords(t)
 	for _, p := range r.PlannedSteps(sim.policy) {
 		if k, _ := r.KeyByID(p.KeyID); p.Kind == StepActivate && !r.IsResolvable(k) && !r.mayActivateUnresolvable(&k) {
-			t.Fatalf("%s is to sign, and no receiver can find it", k.Selector)
+			t.Fatalf("activation of the unresolvable key %s is planned, want none", k.Selector)
 		}
 		if k, _ := r.KeyByID(p.KeyID); p.Kind == StepActivate && k.Stage == Standby && r.PendingSwitch[k.Algorithm].KeyID != 0 && !r.PendingSwitch[k.Algorithm].Planned && p.Due != r.ReadyAt(k) {
-			t.Fatalf("in an emergency %s is due at %d, but ready at %d", k.Selector, p.Due, r.ReadyAt(k))
+			t.Fatalf("emergency activation of %s is due at %d, want its ready time %d", k.Selector, p.Due, r.ReadyAt(k))
 		}
 	}
 	for _, a := range sim.algorithms {
@@ -309,13 +309,13 @@ func (sim *ringSimulation) checkInvariants(t *rapid.T) {
 			sim.mayLackActiveKey[a] = false
 		}
 		if want := 1; r.DeletingSince == 0 && !sim.mayLackActiveKey[a] && count[Active] != want {
-			t.Fatalf("%d active keys of %s", count[Active], a)
+			t.Fatalf("ring has %d active %s keys, want 1", count[Active], a)
 		}
 		if signed := !sim.mayLackActiveKey[a]; r.DeletingSince != 0 && (count[Active] > 0 || signed && count[Standby] > 0) {
-			t.Fatalf("a domain that leaves has %v", count)
+			t.Fatalf("keys by stage during deletion = %v, want no active or standby key", count)
 		}
 		if total := count[Standby] + count[Active] + count[Retired] + count[Revoked]; r.Mode == FixedSlots && total > maxSlots || total > MaxKeys {
-			t.Fatalf("%d keys of %s", total, a)
+			t.Fatalf("ring has %d %s keys, want no more than the mode's limit", total, a)
 		}
 	}
 	sim.checkSelectors(t)
@@ -327,12 +327,12 @@ func (sim *ringSimulation) checkRecords(t *rapid.T) {
 	answers := map[string]Record{}
 	for _, record := range sim.ring.Records(sim.algorithms) {
 		if _, dup := answers[record.Selector]; dup {
-			t.Fatalf("%s is answered twice", record.Selector)
+			t.Fatalf("%s has two records, want one", record.Selector)
 		}
 		answers[record.Selector] = record
 	}
 	if want := maxSlots * len(sim.algorithms); sim.ring.Mode == FixedSlots && len(answers) != want {
-		t.Fatalf("%d slots answer, want %d", len(answers), want)
+		t.Fatalf("%d slots have a record, want %d", len(answers), want)
 	}
 	for _, k := range sim.ring.Keys {
 		record, ok := answers[k.Selector]
@@ -340,17 +340,17 @@ func (sim *ringSimulation) checkRecords(t *rapid.T) {
 		if k.Stage == Revoked {
 			want = RevokedPayload(k.Algorithm)
 			if len(k.Sealed) > 0 {
-				t.Fatalf("revoked %s keeps its private key", k.Selector)
+				t.Fatalf("revoked key %s still has its private key, want it discarded", k.Selector)
 			}
 		}
 		if !ok || record.Payload != want || record.Payload == "" {
-			t.Fatalf("%s %s is answered with %q, want %q", k.Stage, k.Selector, record.Payload, want)
+			t.Fatalf("%s key %s has payload %q, want %q", k.Stage, k.Selector, record.Payload, want)
 		}
 		if (k.Stage == Retired) != (k.RetiredAt != 0 && k.RevokedAt == 0) || (k.Stage == Revoked) != (k.RevokedAt != 0) {
-			t.Fatalf("%s %s retired at %d, revoked at %d", k.Stage, k.Selector, k.RetiredAt, k.RevokedAt)
+			t.Fatalf("%s key %s has RetiredAt %d and RevokedAt %d, want times that match its stage", k.Stage, k.Selector, k.RetiredAt, k.RevokedAt)
 		}
 		if long := k.Stage == Active || k.Stage == Retired; record.ShortTTL == long {
-			t.Fatalf("%s %s has the wrong TTL", k.Stage, k.Selector)
+			t.Fatalf("%s key %s has ShortTTL = %t, want %t", k.Stage, k.Selector, record.ShortTTL, !long)
 		}
 	}
 }
@@ -361,10 +361,10 @@ func (sim *ringSimulation) checkSelectors(t *rapid.T) {
 	live := map[string]bool{}
 	for _, k := range sim.ring.Keys {
 		if sim.ring.Mode == UniqueSelectors && sim.used[k.Selector] && !sim.live[k.Selector] {
-			t.Fatalf("%s is back", k.Selector)
+			t.Fatalf("removed selector %s is in the ring again, want it never reused", k.Selector)
 		}
 		if sim.ring.Mode == FixedSlots && k.Stage != Revoked && sim.ring.SlotFreeAt[k.Selector] > k.CreatedAt {
-			t.Fatalf("%s was refilled at %d, but caches hold it until %d", k.Selector, k.CreatedAt, sim.ring.SlotFreeAt[k.Selector])
+			t.Fatalf("slot %s was reused at %d, want no sooner than %d", k.Selector, k.CreatedAt, sim.ring.SlotFreeAt[k.Selector])
 		}
 		live[k.Selector], sim.used[k.Selector] = true, true
 	}
@@ -396,7 +396,7 @@ func TestScheduleNeverFallsBehind(t *testing.T) {
 			before, _ := sim.ring.ActiveKey(RSA2048)
 			step, due, ok := sim.ring.NextStep(sim.policy)
 			if !ok {
-				t.Fatal("nothing is planned")
+				t.Fatal("NextStep() found no step, want one")
 			}
 			sim.now = max(sim.now, due)
 			if sim.ring, err = sim.applyStep(step, false); err != nil {

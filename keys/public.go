@@ -56,7 +56,7 @@ func PublicKeyFromPrivatePEM(private string) (PublicKey, error) {
 	}
 	signer, ok := key.(crypto.Signer)
 	if !ok {
-		return PublicKey{}, fmt.Errorf("a %T does not sign", key)
+		return PublicKey{}, fmt.Errorf("key of type %T cannot sign", key)
 	}
 	public, err := x509.MarshalPKIXPublicKey(signer.Public())
 	if err != nil {
@@ -67,14 +67,14 @@ func PublicKeyFromPrivatePEM(private string) (PublicKey, error) {
 
 func parsePublic(text string, depth int) (PublicKey, error) {
 	if len(text) > maxKeyTextSize {
-		return PublicKey{}, fmt.Errorf("%d bytes, at most %d: that is no key", len(text), maxKeyTextSize)
+		return PublicKey{}, fmt.Errorf("input has %d bytes, but a key has at most %d", len(text), maxKeyTextSize)
 	}
 	text = trimKeyText(text)
 	switch {
 	case text == "":
 		return PublicKey{}, errors.New("it is empty: want the TXT payload, its p=, or PEM")
 	case depth > maxWrapDepth:
-		return PublicKey{}, errors.New("it is wrapped too often: bring the key alone")
+		return PublicKey{}, errors.New("it is nested too deeply: import only the key")
 	case strings.HasPrefix(text, "{") || strings.HasPrefix(text, "["):
 		return parsePublicJSON(text, depth)
 	case strings.Contains(text, pemBegin):
@@ -112,7 +112,7 @@ func extractTXTPayload(text string) (string, error) {
 		payload = text[i:] // skip an owner name or a console's label
 	}
 	if strings.Count(payload, "v=DKIM1") > 1 {
-		return "", errors.New("there are several records: bring them one by one; a selector has one alone (RFC 6376 section 3.6.2.2)")
+		return "", errors.New("there are several records: import them one by one; a selector has only one (RFC 6376 section 3.6.2.2)")
 	}
 	return strings.ReplaceAll(payload, `\;`, ";"), nil
 }
@@ -185,7 +185,7 @@ func parsePublicPEM(text string) (PublicKey, error) {
 	case len(blocksWithLabelSuffix(blocks, "PRIVATE KEY")) > 0:
 		return PublicKey{}, errors.New(formatPKCS8.mismatchMessage())
 	case len(public) > 1:
-		return PublicKey{}, fmt.Errorf("there are %d public keys: bring them one by one", len(public))
+		return PublicKey{}, fmt.Errorf("there are %d public keys: import them one by one", len(public))
 	case len(public) == 0 && formatByPEMLabel[blocks[0].label] != formatUnknown:
 		return PublicKey{}, errors.New(formatByPEMLabel[blocks[0].label].mismatchMessage())
 	case len(public) == 0:
@@ -226,5 +226,5 @@ func parsePKIXOrPKCS1(der []byte) (PublicKey, error) {
 	case *ecdsa.PublicKey:
 		return PublicKey{}, errors.New(formatEC.mismatchMessage())
 	}
-	return PublicKey{}, errors.New("it is no public key that DKIM has: want RSA or Ed25519")
+	return PublicKey{}, errors.New("it is not a public key that DKIM supports: want RSA or Ed25519")
 }

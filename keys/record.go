@@ -116,7 +116,7 @@ func parseTags(text string) (map[string]string, error) {
 			return nil, fmt.Errorf("%q is not tag=value", truncateForError(part))
 		}
 		if _, dup := tags[name]; dup {
-			return nil, fmt.Errorf("tag %s= twice", truncateForError(name)) // RFC 6376, section 3.2
+			return nil, fmt.Errorf("duplicate tag %s=", truncateForError(name)) // RFC 6376, section 3.2
 		}
 		// If present, v= must be the first tag (RFC 6376, section 3.6.1).
 		if name == "v" && i != 0 {
@@ -182,7 +182,7 @@ func parseRSAPublicKey(der []byte) (PublicKey, error) {
 	}
 	public, ok := key.(*rsa.PublicKey)
 	if !ok {
-		return PublicKey{}, fmt.Errorf("p= is a %T, but k= says rsa", key)
+		return PublicKey{}, fmt.Errorf("p= is a %T, but the key type is rsa", key)
 	}
 	if err := checkRSAPublic(public.N, big.NewInt(int64(public.E))); err != nil {
 		return PublicKey{}, err

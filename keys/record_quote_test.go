@@ -10,7 +10,7 @@ func TestParseRecordErrorsDoNotQuoteKey(t *testing.T) {
 	const seed = "nWGxne/9WmC6hEr0kuwsxERJxWl7MmkZcDusAxyuf2A="
 	for _, text := range []string{"k=rsa; p=" + seed, seed + ";"} {
 		if _, err := ParseRecord(text); err == nil || strings.Contains(err.Error(), seed[:12]) {
-			t.Errorf("%v", err)
+			t.Errorf("ParseRecord() = %v, want an error that does not quote the key", err)
 		}
 	}
 }

@@ -10,7 +10,7 @@ func TestParseRecordSizeLimit(t *testing.T) {
 	record := mustGenerate(t, Ed25519).Payload() + "; n="
 	for length, ok := range map[int]bool{maxPayloadSize: true, maxPayloadSize + 1: false} {
 		if _, err := ParseRecord(record + strings.Repeat("x", length-len(record))); (err == nil) != ok {
-			t.Errorf("%d bytes: %v", length, err)
+			t.Errorf("ParseRecord(%d bytes) = %v, want success = %t", length, err, ok)
 		}
 	}
 }
@@ -18,15 +18,15 @@ func TestParseRecordSizeLimit(t *testing.T) {
 func TestParsePublicRejectsInvalidInput(t *testing.T) {
 	public := string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: []byte("x")}))
 	for name, tt := range map[string]struct{ text, wantErr string }{
-		"a private key":   {string(mustGenerate(t, Ed25519).PKCS8()), "it is a private key"},
-		"two keys":        {public + strings.Replace(public, "A", "B", 1), "one by one"},
-		"too long":        {strings.Repeat("A", maxKeyTextSize+1), "bytes, at most"},
-		"another PEM":     {string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: []byte("x")})), "it is a certificate"},
-		"nothing":         {" \n", "empty"},
-		"neither of them": {"hello!", "neither"},
+		"a private key": {string(mustGenerate(t, Ed25519).PKCS8()), "it is a private key"},
+		"two keys":      {public + strings.Replace(public, "A", "B", 1), "one by one"},
+		"too long":      {strings.Repeat("A", maxKeyTextSize+1), "but a key has at most"},
+		"another PEM":   {string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: []byte("x")})), "it is a certificate"},
+		"blank":         {" \n", "empty"},
+		"plain text":    {"hello!", "neither"},
 	} {
 		if _, err := ParsePublic(tt.text); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
-			t.Errorf("%s: %v, want …%s…", name, err, tt.wantErr)
+			t.Errorf("%s: ParsePublic() = %v, want an error containing %q", name, err, tt.wantErr)
 		}
 	}
 }

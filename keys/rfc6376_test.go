@@ -37,11 +37,11 @@ func TestRFC6376KeyRecordTags(t *testing.T) {
 	} {
 		got, err := ParseRecord(text)
 		if err != nil {
-			t.Errorf("%.60q: %v", text, err)
+			t.Errorf("ParseRecord(%.60q) = %v, want nil", text, err)
 			continue
 		}
 		if got.Payload() != canonical {
-			t.Errorf("%.60q becomes %.60q", text, got.Payload())
+			t.Errorf("ParseRecord(%.60q).Payload() = %.60q, want %.60q", text, got.Payload(), canonical)
 		}
 	}
 	for text, want := range map[string]string{
@@ -49,7 +49,7 @@ func TestRFC6376KeyRecordTags(t *testing.T) {
 		"v=DKIM1; k=rsa":                      "no p= tag",
 		"k=rsa; v=DKIM1; p=" + p:              "v= must be the first tag",
 		"v=DKIM2; p=" + p:                     "want DKIM1",
-		"v=DKIM1; p=" + p + "; p=" + p:        "tag p= twice",
+		"v=DKIM1; p=" + p + "; p=" + p:        "duplicate tag p=",
 		"v=DKIM1; k=dsa; p=" + p:              "k=dsa",
 		"v=DKIM1; h=sha1; p=" + p:             "does not allow sha256",
 		"v=DKIM1; s=tlsrpt; p=" + p:           "not for email",
@@ -62,9 +62,9 @@ func TestRFC6376KeyRecordTags(t *testing.T) {
 	} {
 		_, err := ParseRecord(text)
 		if err == nil {
-			t.Errorf("%.60q is read", text)
+			t.Errorf("ParseRecord(%.60q) succeeded, want an error", text)
 		} else if !strings.Contains(err.Error(), want) {
-			t.Errorf("%.60q: %v, want %q", text, err, want)
+			t.Errorf("ParseRecord(%.60q) = %v, want an error containing %q", text, err, want)
 		}
 	}
 }
@@ -74,14 +74,14 @@ func TestRFC6376KeyRecordTags(t *testing.T) {
 func TestRFC6376EmptyPublicKeyIsRevoked(t *testing.T) {
 	for _, text := range []string{RevokedPayload(RSA2048), RevokedPayload(Ed25519), "p=", "v=DKIM1; p= ;"} {
 		if _, err := ParseRecord(text); !errors.Is(err, errRevokedPayload) {
-			t.Errorf("%q: %v, want revoked", text, err)
+			t.Errorf("ParseRecord(%q) = %v, want errRevokedPayload", text, err)
 		}
 	}
 	if got, want := RevokedPayload(RSA2048), "v=DKIM1; k=rsa; p="; got != want {
-		t.Errorf("%q, want %q", got, want)
+		t.Errorf("RevokedPayload(RSA2048) = %q, want %q", got, want)
 	}
 	if got, want := RevokedPayload(Ed25519), "v=DKIM1; k=ed25519; p="; got != want {
-		t.Errorf("%q, want %q", got, want)
+		t.Errorf("RevokedPayload(Ed25519) = %q, want %q", got, want)
 	}
 }
 
@@ -95,7 +95,7 @@ func TestRFC6376Erratum3017BothPublicKeyForms(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got.Payload() != p.Payload() {
-		t.Errorf("it becomes %.60q", got.Payload())
+		t.Errorf("Payload() of a PKCS #1 record = %.60q, want %.60q", got.Payload(), p.Payload())
 	}
 }
 
@@ -109,10 +109,10 @@ func TestRFC6376KeySizes(t *testing.T) {
 		}
 		public := PublicKey{Algorithm: RSA2048, rsa: &key.PublicKey}
 		if _, err := ParseRecord(public.Payload()); err != nil {
-			t.Errorf("%d bits: %v", bits, err)
+			t.Errorf("ParseRecord(%d-bit key) = %v, want nil", bits, err)
 		}
 		if err := public.CheckNewKeySize(); (err == nil) != ok {
-			t.Errorf("%d bits for a new key: %v", bits, err)
+			t.Errorf("CheckNewKeySize(%d-bit key) = %v, want success = %t", bits, err, ok)
 		}
 	}
 }
@@ -126,7 +126,7 @@ func TestRFC6376Selectors(t *testing.T) {
 		strings.Repeat("a", 64): false,
 	} {
 		if err := CheckSelector(selector); (err == nil) != ok {
-			t.Errorf("%q: %v", selector, err)
+			t.Errorf("CheckSelector(%q) = %v, want valid = %t", selector, err, ok)
 		}
 	}
 }

@@ -24,10 +24,10 @@ func TestRFC8463ExampleKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	if p.Payload() != rfc8463Record {
-		t.Errorf("record %q, want %q", p.Payload(), rfc8463Record)
+		t.Errorf("Payload() = %q, want %q", p.Payload(), rfc8463Record)
 	}
 	if p.SeedBase64() != rfc8463Seed {
-		t.Errorf("seed %q, want %q", p.SeedBase64(), rfc8463Seed)
+		t.Errorf("SeedBase64() = %q, want %q", p.SeedBase64(), rfc8463Seed)
 	}
 	if err := p.SelfTest(); err != nil {
 		t.Error(err)
@@ -37,7 +37,7 @@ func TestRFC8463ExampleKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	if public.Payload() != rfc8463Record || public.Algorithm != Ed25519 || len(public.ed) != 32 {
-		t.Errorf("%+v", public)
+		t.Errorf("ParseRecord() = %+v, want the example Ed25519 key", public)
 	}
 }
 
@@ -54,8 +54,8 @@ func TestRFC8463InvalidPointsAreRejected(t *testing.T) {
 		"c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a": "small order",
 		"c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac03fa": "small order",
 		// These are non-canonical encodings of y = 0 and y = 1, as p and p+1.
-		"edffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f": "shortest form",
-		"eeffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f": "shortest form",
+		"edffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f": "non-canonical",
+		"eeffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f": "non-canonical",
 		// No curve point has y = 2.
 		"0200000000000000000000000000000000000000000000000000000000000000": "not a point",
 	} {
@@ -65,9 +65,9 @@ func TestRFC8463InvalidPointsAreRejected(t *testing.T) {
 		}
 		_, err = ParseRecord(RevokedPayload(Ed25519) + base64.StdEncoding.EncodeToString(data))
 		if err == nil {
-			t.Errorf("%s is read", encoded)
+			t.Errorf("ParseRecord(key %s) succeeded, want an error", encoded)
 		} else if !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v, want %q", encoded, err, want)
+			t.Errorf("ParseRecord(key %s) = %v, want an error containing %q", encoded, err, want)
 		}
 	}
 }
@@ -81,12 +81,12 @@ func TestSeedBase64NeverBeginsWithSlash(t *testing.T) {
 	}
 	text := p.SeedBase64()
 	if text[0] == '/' {
-		t.Errorf("rspamd would look for a file %q", text)
+		t.Errorf("SeedBase64() = %q, want no leading slash", text)
 	}
 	if got, err := base64.StdEncoding.DecodeString(text); err != nil || !bytes.Equal(got, seed) {
-		t.Errorf("%q is %x, %v", text, got, err)
+		t.Errorf("decoding %q = %x, %v; want the seed", text, got, err)
 	}
 	if again, err := ParsePrivate(text); err != nil || again.Payload() != p.Payload() {
-		t.Errorf("%q cannot be read again: %v", text, err)
+		t.Errorf("ParsePrivate(%q) error = %v, want the original key", text, err)
 	}
 }

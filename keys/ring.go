@@ -188,7 +188,7 @@ const (
 // if slot is out of range.
 func SlotLabel(a Algorithm, slot uint8) string {
 	if slot < 1 || slot > maxSlots {
-		panic(fmt.Sprintf("keys: slot %d", slot))
+		panic(fmt.Sprintf("keys: invalid slot %d", slot))
 	}
 	if a == Ed25519 {
 		return [...]string{"ke1", "ke2", "ke3"}[slot-1]
@@ -216,13 +216,13 @@ func parseSlotLabel(a Algorithm, label string) uint8 {
 // [Ring.PlannedSteps] asks for the first key of each algorithm.
 func NewRing(mode SelectorMode, jitter int16, at int64, active, standby []Material) (Ring, error) {
 	if mode != UniqueSelectors && mode != FixedSlots {
-		return Ring{}, fmt.Errorf("starting ring: %s is unknown", mode)
+		return Ring{}, fmt.Errorf("creating ring: %s is unknown", mode)
 	}
 	if at <= 0 {
-		return Ring{}, fmt.Errorf("starting ring: time %d is not after 1970", at)
+		return Ring{}, fmt.Errorf("creating ring: time %d is not after 1970", at)
 	}
 	if jitter < -1000 || jitter > 1000 {
-		return Ring{}, fmt.Errorf("starting ring: jitter %d, want -1000 to 1000", jitter)
+		return Ring{}, fmt.Errorf("creating ring: jitter %d, want -1000 to 1000", jitter)
 	}
 	r := Ring{Mode: mode, NextID: 1, Jitter: jitter}
 	for i := range active {
@@ -231,7 +231,7 @@ func NewRing(mode SelectorMode, jitter int16, at int64, active, standby []Materi
 			err = fmt.Errorf("two active keys of %s", key.Algorithm)
 		}
 		if err != nil {
-			return Ring{}, fmt.Errorf("starting ring: active key %d: %w", i+1, err)
+			return Ring{}, fmt.Errorf("creating ring: active key %d: %w", i+1, err)
 		}
 		key.Stage, key.ActivatedAt = Active, at
 		r = r.appendKey(key)
@@ -242,7 +242,7 @@ func NewRing(mode SelectorMode, jitter int16, at int64, active, standby []Materi
 			err = fmt.Errorf("two standby keys of %s", key.Algorithm)
 		}
 		if err != nil {
-			return Ring{}, fmt.Errorf("starting ring: standby key %d: %w", i+1, err)
+			return Ring{}, fmt.Errorf("creating ring: standby key %d: %w", i+1, err)
 		}
 		r = r.appendKey(key)
 	}
@@ -273,7 +273,7 @@ func (r Ring) keyFromMaterial(m *Material, at int64) (Key, error) {
 		return Key{}, err
 	}
 	if len(m.Sealed) > 0 && m.ID != r.NextID {
-		return Key{}, fmt.Errorf("private key is sealed for key %d, but the next key is %d: seal it for that (Ring.Place)", m.ID, r.NextID)
+		return Key{}, fmt.Errorf("private key is sealed for key %d, but the next key is %d: seal it for that (Ring.NextPlacement)", m.ID, r.NextID)
 	}
 	if r.NextID == 1<<32-1 {
 		return Key{}, errors.New("key IDs are used up")
@@ -313,14 +313,14 @@ func (r Ring) checkUniqueSelector(m *Material) error {
 		return fmt.Errorf("selector %q is in use", m.Selector)
 	}
 	if _, ok := r.RemovedAt[m.Selector]; ok {
-		return fmt.Errorf("selector %q was used before: mint another", m.Selector)
+		return fmt.Errorf("selector %q was used before: choose another", m.Selector)
 	}
 	count := r.countKeys(m.Algorithm)
 	if len(r.RemovedAt)+len(r.Keys) >= maxReservedSelectors {
-		return fmt.Errorf("%d selectors used of late, the most a domain keeps: wait a month", len(r.RemovedAt))
+		return fmt.Errorf("the domain has reached its limit with %d recently used selectors: wait a month", len(r.RemovedAt))
 	}
 	if count >= MaxKeys {
-		return fmt.Errorf("%d keys of %s, the most a domain keeps: wait until one is removed", count, m.Algorithm)
+		return fmt.Errorf("the domain has reached the limit of %d %s keys: wait until one is removed", count, m.Algorithm)
 	}
 	return nil
 }

@@ -54,33 +54,33 @@ func TestNewRingRejectsInvalidInput(t *testing.T) {
 		active, standby []Material
 		want            string
 	}{
-		"mode":             {7, 0, testTime, []Material{good}, nil, "ring mode 7 is unknown"},
-		"time":             {UniqueSelectors, 0, 0, []Material{good}, nil, "not after 1970"},
-		"jitter":           {UniqueSelectors, 1001, testTime, []Material{good}, nil, "jitter 1001"},
-		"two active":       {UniqueSelectors, 0, testTime, []Material{good, second}, nil, "two active keys of rsa2048"},
-		"two standby":      {UniqueSelectors, 0, testTime, []Material{good}, []Material{second, testMaterial(3, RSA2048, "s3")}, "two standby keys"},
-		"same selector":    {UniqueSelectors, 0, testTime, []Material{good}, []Material{testMaterial(2, RSA2048, "s1")}, `"s1" is in use`},
-		"algorithm":        {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Algorithm = 9 }), nil, "algorithm 9 is unknown"},
-		"no selector":      {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Selector = "" }), nil, "no selector"},
-		"bad selector":     {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Selector = "S1" }), nil, "lower-case"},
-		"no payload":       {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = "" }), nil, "no payload"},
-		"revoked payload":  {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = RevokedPayload(RSA2048) }), nil, "no payload"},
-		"long payload":     {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = strings.Repeat("a", 2049) }), nil, "at most 2048"},
-		"nothing sealed":   {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Sealed = nil }), nil, "no sealed private key"},
-		"too much sealed":  {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Sealed = make([]byte, 1025) }), nil, "at most 1024"},
-		"public and seal":  {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.PublicOnly = true }), nil, "public-only key with a sealed"},
-		"sealed for other": {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.ID = 2 }), nil, "sealed for key 2, but the next key is 1"},
-		"no such slot":     {FixedSlots, 0, testTime, modified(func(m *Material) { m.Selector = "ke1" }), nil, "want k1 to k3"},
+		"mode":                        {7, 0, testTime, []Material{good}, nil, "ring mode 7 is unknown"},
+		"time":                        {UniqueSelectors, 0, 0, []Material{good}, nil, "not after 1970"},
+		"jitter":                      {UniqueSelectors, 1001, testTime, []Material{good}, nil, "jitter 1001"},
+		"two active":                  {UniqueSelectors, 0, testTime, []Material{good, second}, nil, "two active keys of rsa2048"},
+		"two standby":                 {UniqueSelectors, 0, testTime, []Material{good}, []Material{second, testMaterial(3, RSA2048, "s3")}, "two standby keys"},
+		"same selector":               {UniqueSelectors, 0, testTime, []Material{good}, []Material{testMaterial(2, RSA2048, "s1")}, `"s1" is in use`},
+		"algorithm":                   {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Algorithm = 9 }), nil, "algorithm 9 is unknown"},
+		"no selector":                 {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Selector = "" }), nil, "no selector"},
+		"bad selector":                {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Selector = "S1" }), nil, "lower-case"},
+		"no payload":                  {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = "" }), nil, "no payload"},
+		"revoked payload":             {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = RevokedPayload(RSA2048) }), nil, "no payload"},
+		"long payload":                {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Payload = strings.Repeat("a", 2049) }), nil, "at most 2048"},
+		"nothing sealed":              {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Sealed = nil }), nil, "no sealed private key"},
+		"sealed key too long":         {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.Sealed = make([]byte, 1025) }), nil, "at most 1024"},
+		"public-only with sealed key": {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.PublicOnly = true }), nil, "public-only key with a sealed"},
+		"sealed for another ID":       {UniqueSelectors, 0, testTime, modified(func(m *Material) { m.ID = 2 }), nil, "sealed for key 2, but the next key is 1"},
+		"no such slot":                {FixedSlots, 0, testTime, modified(func(m *Material) { m.Selector = "ke1" }), nil, "want k1 to k3"},
 		"slot taken": {FixedSlots, 0, testTime, modified(func(m *Material) { m.Selector = "k2" }),
 			[]Material{testMaterial(2, RSA2048, "k2")}, "slot k2 is not free"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := NewRing(tt.mode, tt.jitter, tt.at, tt.active, tt.standby)
 			if err == nil {
-				t.Fatal("it started")
+				t.Fatal("NewRing succeeded, want an error")
 			}
 			if !strings.Contains(err.Error(), tt.want) {
-				t.Errorf("refused with %q, want %q", err, tt.want)
+				t.Errorf("NewRing() = %q, want an error containing %q", err, tt.want)
 			}
 		})
 	}
@@ -94,14 +94,14 @@ func TestNewRingKeepsRequestedSlots(t *testing.T) {
 	active, _ := r.ActiveKey(RSA2048)
 	standby, _ := r.StandbyKey(RSA2048)
 	if active.Selector != "k3" || standby.Selector != "k1" {
-		t.Errorf("active %s, standby %s", active.Selector, standby.Selector)
+		t.Errorf("active and standby selectors = %s and %s, want k3 and k1", active.Selector, standby.Selector)
 	}
 	placement, err := r.NextPlacement(RSA2048, testTime)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if want := (Placement{ID: 3, Selector: "k2"}); placement != want {
-		t.Errorf("the next key goes to %+v, want %+v", placement, want)
+		t.Errorf("NextPlacement() = %+v, want %+v", placement, want)
 	}
 }
 
@@ -117,7 +117,7 @@ func TestPublishRejectsMaterialForWrongPlacement(t *testing.T) {
 		"another algorithm": testMaterial(2, Ed25519, "ke1"),
 	} {
 		if _, err := r.ApplyStep(publish, testTime, DefaultPolicy(), &m); err == nil {
-			t.Errorf("material for %s was taken", name)
+			t.Errorf("publish accepted material for %s, want an error", name)
 		}
 	}
 	m := testMaterial(2, RSA2048, "k3")
@@ -126,7 +126,7 @@ func TestPublishRejectsMaterialForWrongPlacement(t *testing.T) {
 		t.Fatal(err)
 	}
 	if k, _ := next.StandbyKey(RSA2048); k.Selector != "k3" {
-		t.Errorf("sealed for k3, published at %s", k.Selector)
+		t.Errorf("key sealed for k3 was published at %s, want k3", k.Selector)
 	}
 }
 
@@ -157,12 +157,12 @@ func TestRemovedSelectorsStayReserved(t *testing.T) {
 	for selector, want := range map[string]string{
 		"chosen":      "used before",
 		"2611-bbbbbb": "used before",
-		"2611-cccccc": "month long past", // indistinguishable from an expired reservation
+		"2611-cccccc": "too far in the past", // indistinguishable from an expired reservation
 	} {
 		m := testMaterial(r.NextID, RSA2048, selector)
 		_, err := r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, yearLater, p, &m)
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v, want %q", selector, err, want)
+			t.Errorf("publish at %s = %v, want an error containing %q", selector, err, want)
 		}
 	}
 }
@@ -200,10 +200,10 @@ func TestReservedSelectorListStaysSmall(t *testing.T) {
 		maxReserved = max(maxReserved, len(r.RemovedAt))
 	}
 	if r.NextID < 60 {
-		t.Fatalf("only %d keys were made", r.NextID)
+		t.Fatalf("NextID = %d, want at least 60", r.NextID)
 	}
 	if maxReserved > 4 {
-		t.Errorf("%d removed selectors are remembered, want at most 4", maxReserved)
+		t.Errorf("RemovedAt had %d entries, want at most 4", maxReserved)
 	}
 }
 
@@ -235,10 +235,10 @@ func TestKeysPerAlgorithmAreLimited(t *testing.T) {
 		}
 	}
 	if err := publish(); err == nil {
-		t.Errorf("a domain has %d keys of one algorithm", len(r.Keys))
+		t.Errorf("publish succeeded and left %d keys of one algorithm, want an error at MaxKeys", len(r.Keys))
 	}
 	if step, _, _ := r.NextStep(p); step.Kind != StepRevoke {
-		t.Errorf("%s is planned, want revoke: nothing else makes room", step.Kind)
+		t.Errorf("NextStep() in a full ring = %s, want revoke", step.Kind)
 	}
 }
 
@@ -250,11 +250,11 @@ func TestSelectorReservationExpiresAfterTwoMonths(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := reservationExpired("2611-aaaaaa", at.Unix()); got != want {
-			t.Errorf("%s: forgotten %v", date, got)
+			t.Errorf("reservationExpired(2611-aaaaaa) on %s = %t, want %t", date, got, want)
 		}
 	}
 	if month, ok := parseSelectorMonth("7001-aaaaaa"); !ok || month != 2070*12 {
-		t.Errorf("a selector of January 2070 is of month %d, %v", month, ok)
+		t.Errorf("parseSelectorMonth(7001-aaaaaa) = %d, %v; want January 2070", month, ok)
 	}
 }
 
@@ -262,10 +262,10 @@ func TestUndeleteIgnoresUnneededMaterial(t *testing.T) {
 	r := testRing(t, UniqueSelectors).BeginDeletion(testTime+100, DefaultPolicy())
 	restored, err := r.Undelete(testTime+200, []Algorithm{RSA2048, Ed25519}, []Material{testMaterial(5, RSA2048, "2611-eeeeee")})
 	if err != nil || len(restored.Keys) != len(r.Keys) {
-		t.Errorf("%d keys became %d: %v", len(r.Keys), len(restored.Keys), err)
+		t.Errorf("Undelete changed the number of keys from %d to %d, error %v; want it unchanged", len(r.Keys), len(restored.Keys), err)
 	}
 	if needs := restored.AlgorithmsNeedingKey([]Algorithm{RSA2048, Ed25519}); len(needs) > 0 {
-		t.Errorf("a ring that signs needs %v", needs)
+		t.Errorf("AlgorithmsNeedingKey() with active keys = %v, want none", needs)
 	}
 }
 
@@ -283,12 +283,12 @@ func TestQueriesAreCountedOnlyForRetiredAndRevokedKeys(t *testing.T) {
 		return selectors
 	}
 	if got := counted(ringWithConfirmedStandby(t, FixedSlots)); got != "" {
-		t.Errorf("an active key, a standby and an empty slot: %sis watched", got)
+		t.Errorf("counted selectors with an active key, a standby and an empty slot = %q, want none", got)
 	}
 	if got := counted(r); got != "k1 " {
-		t.Errorf("a retired key: %q", got)
+		t.Errorf("counted selectors with a retired key = %q, want k1", got)
 	}
 	if r, err := r.Revoke(1, late); err != nil || counted(r) != "k1 " {
-		t.Errorf("a revoked key: %q, %v", counted(r), err)
+		t.Errorf("counted selectors with a revoked key = %q, error %v; want k1", counted(r), err)
 	}
 }

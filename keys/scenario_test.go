@@ -42,7 +42,7 @@ func TestRotations(t *testing.T) {
 				}
 			}
 			if s.expectations == 0 {
-				t.Errorf("%s expects nothing", file)
+				t.Errorf("%s has no expectations, want at least one", file)
 			}
 		})
 	}
@@ -75,7 +75,7 @@ func (s *scenario) runLine(runLine string) error {
 			return err
 		}
 		if s.start+offset < s.now {
-			return errors.New("time does not go back")
+			return errors.New("time must not go backward")
 		}
 		s.now = s.start + offset
 		return nil
@@ -99,20 +99,20 @@ func (s *scenario) expectRejection(rest string) error {
 	before := s.ring.AppendEncoded(nil)
 	err := s.runCommand(words)
 	if err == nil {
-		return errors.New("it was not refused")
+		return errors.New("command succeeded, want an error")
 	}
 	if !bytes.Equal(before, s.ring.AppendEncoded(nil)) {
-		return errors.New("it was refused and changed the ring")
+		return errors.New("rejected command changed the ring")
 	}
 	if want = strings.TrimSpace(want); !strings.Contains(err.Error(), want) {
-		return fmt.Errorf("refused with %q, want %q", err, want)
+		return fmt.Errorf("got error %q, want one containing %q", err, want)
 	}
 	var notReady *NotReadyError
 	if until != 0 && !errors.As(err, &notReady) {
-		return fmt.Errorf("refused with %q, which names no time", err)
+		return fmt.Errorf("got error %q, want a NotReadyError", err)
 	}
 	if until != 0 && notReady.ReadyAt != until {
-		return fmt.Errorf("refused until %s, want %s", s.formatOffset(notReady.ReadyAt), s.formatOffset(until))
+		return fmt.Errorf("not ready until %s, want %s", s.formatOffset(notReady.ReadyAt), s.formatOffset(until))
 	}
 	return nil
 }
@@ -213,7 +213,7 @@ func (s *scenario) roundTripRing() error {
 		return err
 	}
 	if !bytes.Equal(decoded.AppendEncoded(nil), encoded) {
-		return errors.New("the ring does not encode to the same bytes again")
+		return errors.New("the decoded ring encodes differently, want the same bytes")
 	}
 	decoded.Observed = s.ring.Observed
 	s.ring = decoded
@@ -448,7 +448,7 @@ func (s *scenario) runDueSteps(words []string) (Ring, error) {
 		}
 		r = next
 	}
-	return Ring{}, errors.New("the steps do not end")
+	return Ring{}, errors.New("steps are still due after 1000 iterations")
 }
 
 func (s *scenario) expect(words []string) error {
@@ -526,7 +526,7 @@ func (s *scenario) expectStep(words []string) error {
 
 func compareText(got, want string) error {
 	if got != want {
-		return fmt.Errorf("got %q", got)
+		return fmt.Errorf("got %q, want %q", got, want)
 	}
 	return nil
 }

@@ -86,7 +86,7 @@ func NewMemoryKEKs(key [kekSize]byte) KEKStore {
 func deriveMACKey(kek []byte) (key [32]byte) {
 	derived, err := hkdf.Key(sha256.New, kek, nil, "authd message authentication", len(key))
 	if err != nil {
-		panic("keys: deriving a key of a fixed size: " + err.Error())
+		panic("keys: deriving MAC key: " + err.Error())
 	}
 	copy(key[:], derived)
 	return key
@@ -95,7 +95,7 @@ func deriveMACKey(kek []byte) (key [32]byte) {
 func newAEAD(key []byte) cipher.AEAD {
 	block, err := aes.NewCipher(key)
 	if err != nil {
-		panic("keys: AES key of a checked size: " + err.Error())
+		panic("keys: creating AES cipher: " + err.Error())
 	}
 	aead, err := cipher.NewGCM(block)
 	if err != nil {
@@ -136,7 +136,7 @@ func (k *memoryKEKs) SealWithVersion(random io.Reader, version uint16, b SealBin
 	sealed := make([]byte, versionSize+nonceSize, SealedOverhead+len(compact))
 	binary.BigEndian.PutUint16(sealed, version)
 	if _, err := io.ReadFull(random, sealed[versionSize:]); err != nil {
-		return nil, fmt.Errorf("sealing private key: drawing nonce: %w", err)
+		return nil, fmt.Errorf("sealing private key: generating nonce: %w", err)
 	}
 	return aead.Seal(sealed, sealed[versionSize:], compact, b.associatedData(version)), nil
 }
@@ -144,16 +144,16 @@ func (k *memoryKEKs) SealWithVersion(random io.Reader, version uint16, b SealBin
 // Open implements [KEKStore].
 func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 	if len(sealed) <= SealedOverhead {
-		return nil, fmt.Errorf("opening private key of key %d (%s): %d bytes, more than %d wanted", b.KeyID, b.Selector, len(sealed), SealedOverhead)
+		return nil, fmt.Errorf("opening private key %d (%s): ciphertext has %d bytes, want more than %d", b.KeyID, b.Selector, len(sealed), SealedOverhead)
 	}
 	version := binary.BigEndian.Uint16(sealed)
 	aead, ok := k.versions[version]
 	if !ok {
-		return nil, fmt.Errorf("opening private key of key %d (%s): it needs key-encryption key version %d, which this node does not hold", b.KeyID, b.Selector, version)
+		return nil, fmt.Errorf("opening private key %d (%s): it needs key-encryption key version %d, which this node does not hold", b.KeyID, b.Selector, version)
 	}
 	compact, err := aead.Open(nil, sealed[versionSize:versionSize+nonceSize], sealed[versionSize+nonceSize:], b.associatedData(version))
 	if err != nil {
-		return nil, fmt.Errorf("opening private key of key %d (%s): it was altered, was sealed for another key, or key-encryption key version %d is another one here", b.KeyID, b.Selector, version)
+		return nil, fmt.Errorf("opening private key %d (%s): it was altered or sealed for another key, or this node's key-encryption key version %d is wrong", b.KeyID, b.Selector, version)
 	}
 	return compact, nil
 }
@@ -162,7 +162,7 @@ func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 func (k *memoryKEKs) MAC(version uint16, text []byte) (mac [32]byte, err error) {
 	key, ok := k.macKeys[version]
 	if !ok {
-		return mac, fmt.Errorf("making a MAC: this node does not hold key-encryption key version %d", version)
+		return mac, fmt.Errorf("computing MAC: this node does not hold key-encryption key version %d", version)
 	}
 	h := hmac.New(sha256.New, key[:])
 	h.Write(text) // never fails
@@ -237,7 +237,7 @@ func CheckSecretFile(path string, info fs.FileInfo) error {
 		forbidden = 0o037
 	}
 	if mode := info.Mode().Perm(); mode&forbidden != 0 {
-		return fmt.Errorf("%s has mode %04o, so that others may use it: chmod 600 it, and replace the key if they could have read it", path, mode)
+		return fmt.Errorf("%s has mode %04o, which gives other users access: chmod 600 it, and replace the key if they could have read it", path, mode)
 	}
 	return nil
 }
@@ -311,7 +311,7 @@ func (k *memoryKEKs) addLine(line string) error {
 		return errors.New("version is not a number from 1 to 65535")
 	}
 	if _, dup := k.versions[uint16(version)]; dup {
-		return fmt.Errorf("version %d twice", version)
+		return fmt.Errorf("duplicate version %d", version)
 	}
 	key, err := base64.StdEncoding.Strict().DecodeString(fields[1])
 	if err != nil {
@@ -332,7 +332,7 @@ func CreateKEKFile(path string, random io.Reader) error {
 	var key [kekSize]byte
 	defer clear(key[:])
 	if _, err := io.ReadFull(random, key[:]); err != nil {
-		return fmt.Errorf("making key-encryption key: %w", err)
+		return fmt.Errorf("generating key-encryption key: %w", err)
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {

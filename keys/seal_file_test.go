@@ -31,39 +31,39 @@ func TestKEKStoreReloadsAddedVersions(t *testing.T) {
 	}
 	version, err := AddKEKVersion(path)
 	if err != nil || version != 2 {
-		t.Fatalf("version %d, %v", version, err)
+		t.Fatalf("AddKEKVersion() = %d, %v; want 2, nil", version, err)
 	}
 	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("%v, %v", info.Mode(), err)
+		t.Errorf("file mode = %v, error %v; want 0600", info.Mode(), err)
 	}
 	if got := keks.Versions(); !slices.Equal(got, []uint16{1, 2}) {
-		t.Errorf("it holds %v", got)
+		t.Errorf("Versions() = %v, want [1 2]", got)
 	}
 	second, err := keks.SealWithVersion(rand.Reader, 2, b, []byte("half"))
 	if err != nil || SealedVersion(second) != 2 || SealedVersion(first) != 1 {
-		t.Fatalf("%v", err)
+		t.Fatalf("sealed versions = %d and %d, error %v; want 1 and 2", SealedVersion(first), SealedVersion(second), err)
 	}
 	for _, sealed := range [][]byte{first, second} {
 		if compact, err := other.Open(b, sealed); err != nil || string(compact) != "half" {
-			t.Errorf("%q, %v", compact, err)
+			t.Errorf("Open() = %q, %v; want the plaintext", compact, err)
 		}
 	}
 	if _, err := keks.SealWithVersion(rand.Reader, 3, b, []byte("half")); err == nil || !strings.Contains(err.Error(), "version 3") {
-		t.Errorf("%v", err)
+		t.Errorf("SealWithVersion(3) = %v, want an error that names version 3", err)
 	}
 	// A running store keeps its keys if the file becomes invalid.
 	if err := os.WriteFile(path, []byte("garbage\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if got := keks.Versions(); !slices.Equal(got, []uint16{1, 2}) {
-		t.Errorf("with a bad file it holds %v", got)
+		t.Errorf("Versions() with an invalid file = %v, want [1 2]", got)
 	}
 	if _, err := AddKEKVersion(path); err == nil {
-		t.Error("a version was added to a bad file")
+		t.Error("AddKEKVersion succeeded on an invalid file, want an error")
 	}
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x", "%d"} {
 		if text := fmt.Sprintf(verb, keks); !strings.HasPrefix(text, "KEK store of key-encryption key version") {
-			t.Errorf("%s prints %s", verb, text)
+			t.Errorf("Sprintf(%q, keks) = %s, want a description without keys", verb, text)
 		}
 	}
 }
@@ -73,16 +73,16 @@ func TestAddKEKVersionHandlesMissingFinalNewline(t *testing.T) {
 	path := writeKEKFile(t, strings.TrimSuffix(kekLine("7", 'a'), "\n"), 0o600)
 	version, err := AddKEKVersion(path)
 	if err != nil || version != 8 {
-		t.Fatalf("version %d, %v", version, err)
+		t.Fatalf("AddKEKVersion() = %d, %v; want 8, nil", version, err)
 	}
 	keks, err := OpenKEKFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if sealed, err := keks.Seal(rand.Reader, SealBinding{"token", "s1", 1}, []byte("half")); err != nil || SealedVersion(sealed) != 8 || !slices.Equal(keks.Versions(), []uint16{7, 8}) {
-		t.Errorf("%v, %v", keks.Versions(), err)
+		t.Errorf("Seal used version %d of %v, error %v; want 8 of [7 8]", SealedVersion(sealed), keks.Versions(), err)
 	}
 	if text, err := os.ReadFile(path); err != nil || strings.Count(string(text), "\n") != 2 {
-		t.Errorf("%d lines, %v", strings.Count(string(text), "\n"), err)
+		t.Errorf("file has %d lines, error %v; want 2", strings.Count(string(text), "\n"), err)
 	}
 }

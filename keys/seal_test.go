@@ -33,37 +33,37 @@ func TestOpenRequiresSameBindingAndIntactData(t *testing.T) {
 		t.Errorf("sealed to %d bytes, want %d", len(sealed), len(compact)+SealedOverhead)
 	}
 	if bytes.Contains(sealed, compact[:8]) {
-		t.Error("the private key is in the sealed one")
+		t.Error("the sealed key contains the plaintext, want it encrypted")
 	}
 	got, err := keks.Open(binding, sealed)
 	if err != nil || !bytes.Equal(got, compact) {
-		t.Fatalf("opened to %q, %v", got, err)
+		t.Fatalf("Open() = %q, %v; want the plaintext", got, err)
 	}
 	for name, other := range map[string]SealBinding{
-		"token":           {"bbcdefghijklmnopqrstuvwxyz", binding.Selector, 7},
-		"selector":        {binding.Owner, "2611-abcdeg", 7},
-		"key ID":          {binding.Owner, binding.Selector, 8},
-		"border of texts": {binding.Owner + "2", "611-abcdef", 7},
-		"no binding":      {},
+		"different owner":        {"bbcdefghijklmnopqrstuvwxyz", binding.Selector, 7},
+		"different selector":     {binding.Owner, "2611-abcdeg", 7},
+		"different key ID":       {binding.Owner, binding.Selector, 8},
+		"shifted field boundary": {binding.Owner + "2", "611-abcdef", 7},
+		"empty binding":          {},
 	} {
 		if _, err := keks.Open(other, sealed); err == nil {
-			t.Errorf("it opens for another %s", name)
+			t.Errorf("%s: Open succeeded, want an error", name)
 		}
 	}
 	for i := range sealed {
 		altered := bytes.Clone(sealed)
 		altered[i] ^= 1
 		if _, err := keks.Open(binding, altered); err == nil {
-			t.Errorf("it opens with byte %d altered", i)
+			t.Errorf("Open succeeded with byte %d altered, want an error", i)
 		}
 	}
 	for length := range SealedOverhead + 1 {
 		if _, err := keks.Open(binding, sealed[:length]); err == nil {
-			t.Errorf("it opens when cut to %d bytes", length)
+			t.Errorf("Open succeeded on the first %d bytes, want an error", length)
 		}
 	}
 	if _, err := randomKEKStore(t).Open(binding, sealed); err == nil {
-		t.Error("it opens under another key-encryption key")
+		t.Error("Open succeeded with another KEK, want an error")
 	}
 }
 
@@ -78,13 +78,13 @@ func TestEverySealHasAFreshNonce(t *testing.T) {
 		seen[string(sealed[versionSize:versionSize+nonceSize])] = true
 	}
 	if len(seen) != 100 {
-		t.Errorf("%d nonces in 100 seals", len(seen))
+		t.Errorf("100 seals used %d distinct nonces, want 100", len(seen))
 	}
 	if _, err := keks.Seal(strings.NewReader("short"), SealBinding{}, []byte("half")); err == nil {
-		t.Error("sealed without a whole nonce")
+		t.Error("Seal succeeded with a short random source, want an error")
 	}
 	if _, err := keks.Seal(rand.Reader, SealBinding{}, nil); err == nil {
-		t.Error("sealed nothing")
+		t.Error("Seal succeeded with an empty key, want an error")
 	}
 }
 
@@ -124,11 +124,11 @@ func TestKEKFileSealsWithLastVersionAndOpensAll(t *testing.T) {
 	}
 	for _, sealed := range [][]byte{old, recent} {
 		if got, err := both.Open(SealBinding{KeyID: 1}, sealed); err != nil || string(got) != "half" {
-			t.Errorf("opened to %q, %v", got, err)
+			t.Errorf("Open() = %q, %v; want the plaintext", got, err)
 		}
 	}
 	if _, err := first.Open(SealBinding{KeyID: 1}, recent); err == nil || !strings.Contains(err.Error(), "version 2, which this node does not hold") {
-		t.Errorf("opening under an older KEK store: %v", err)
+		t.Errorf("Open with a store that lacks version 2 = %v, want an error that names the version", err)
 	}
 	// The version is part of the associated data, so the same KEK under another version fails.
 	renamed, err := OpenKEKFile(writeKEKFile(t, kekLine("2", 'a'), 0o600))
@@ -137,7 +137,7 @@ func TestKEKFileSealsWithLastVersionAndOpensAll(t *testing.T) {
 	}
 	old[1] = 2
 	if _, err := renamed.Open(SealBinding{KeyID: 1}, old); err == nil {
-		t.Error("a sealed key opens under a version that was changed")
+		t.Error("Open succeeded after the version was changed, want an error")
 	}
 }
 
@@ -152,11 +152,11 @@ func TestOpenKEKFileRejectsInvalidFiles(t *testing.T) {
 		"others may read":   {good, 0o604, "has mode 0604"},
 		"others may write":  {good, 0o602, "has mode 0602"},
 		"empty":             {"", 0o600, "no key"},
-		"notes only":        {"# nothing\n", 0o600, "no key"},
+		"comments only":     {"# nothing\n", 0o600, "no key"},
 		"no version":        {strings.Fields(good)[1], 0o600, "line 1: 1 fields"},
 		"version 0":         {kekLine("0", 'a'), 0o600, "line 1: version"},
 		"version too large": {kekLine("65536", 'a'), 0o600, "line 1: version"},
-		"version twice":     {good + good, 0o600, "line 2: version 1 twice"},
+		"duplicate version": {good + good, 0o600, "line 2: duplicate version 1"},
 		"not base64":        {"1 !!!!\n", 0o600, "not base64"},
 		"short key":         {"1 AAAA\n", 0o600, "has 3 bytes, want 32"},
 		"three fields":      {strings.TrimSpace(good) + " more\n", 0o600, "3 fields"},
@@ -165,21 +165,21 @@ func TestOpenKEKFileRejectsInvalidFiles(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			_, err := OpenKEKFile(writeKEKFile(t, tt.text, tt.mode))
 			if err == nil {
-				t.Fatal("it was opened")
+				t.Fatal("OpenKEKFile succeeded, want an error")
 			}
 			if !strings.Contains(err.Error(), tt.want) {
-				t.Errorf("refused with %q, want %q", err, tt.want)
+				t.Errorf("OpenKEKFile() = %q, want an error containing %q", err, tt.want)
 			}
 			if strings.Contains(err.Error(), strings.Fields(good)[1][:10]) {
-				t.Errorf("the error quotes the key: %v", err)
+				t.Errorf("OpenKEKFile() = %v, want an error that does not quote the key", err)
 			}
 		})
 	}
 	if _, err := OpenKEKFile(filepath.Join(t.TempDir(), "none")); err == nil {
-		t.Error("a file that is not there was opened")
+		t.Error("OpenKEKFile succeeded for a missing file, want an error")
 	}
 	if _, err := OpenKEKFile(t.TempDir()); err == nil || !strings.Contains(err.Error(), "not a regular file") {
-		t.Errorf("a directory: %v", err)
+		t.Errorf("OpenKEKFile(directory) = %v, want an error that it is not a regular file", err)
 	}
 }
 
@@ -189,14 +189,14 @@ func TestOnlyRootOwnedKEKFileMayBeGroupReadable(t *testing.T) {
 	path := writeKEKFile(t, kekLine("1", 'a'), 0o440)
 	isRoot := os.Getuid() == 0
 	if _, err := OpenKEKFile(path); (err == nil) != isRoot {
-		t.Errorf("as root: %t, mode 0440: %v", isRoot, err)
+		t.Errorf("running as root = %t: OpenKEKFile(mode 0440) = %v, want success only as root", isRoot, err)
 	}
 	for _, mode := range []fs.FileMode{0o444, 0o460} {
 		if err := os.Chmod(path, mode); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := OpenKEKFile(path); err == nil {
-			t.Errorf("a file of mode %04o was opened", mode)
+			t.Errorf("OpenKEKFile succeeded for mode %04o, want an error", mode)
 		}
 	}
 	if !isRoot {
@@ -206,7 +206,7 @@ func TestOnlyRootOwnedKEKFileMayBeGroupReadable(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := OpenKEKFile(path); err == nil {
-		t.Error("another user's file was opened that its group may read")
+		t.Error("OpenKEKFile succeeded for another user's group-readable file, want an error")
 	}
 }
 
@@ -220,7 +220,7 @@ func TestCreateKEKFileIsPrivateAndNeverOverwrites(t *testing.T) {
 		t.Fatal(err)
 	}
 	if info.Mode().Perm() != 0o600 {
-		t.Errorf("mode %04o", info.Mode().Perm())
+		t.Errorf("file mode = %04o, want 0600", info.Mode().Perm())
 	}
 	before, err := os.ReadFile(path)
 	if err != nil {
@@ -230,17 +230,17 @@ func TestCreateKEKFileIsPrivateAndNeverOverwrites(t *testing.T) {
 		t.Error(err)
 	}
 	if err := CreateKEKFile(path, rand.Reader); err == nil {
-		t.Error("the file was replaced")
+		t.Error("CreateKEKFile succeeded for an existing file, want an error")
 	}
 	after, err := os.ReadFile(path)
 	if err != nil || !bytes.Equal(before, after) {
-		t.Errorf("the file has changed, %v", err)
+		t.Errorf("file changed or is unreadable (error %v), want it unchanged", err)
 	}
 	missing := filepath.Join(t.TempDir(), "none")
 	if err := CreateKEKFile(missing, strings.NewReader("short")); err == nil {
-		t.Error("written without a whole key")
+		t.Error("CreateKEKFile succeeded with a short random source, want an error")
 	}
 	if _, err := os.Stat(missing); err == nil {
-		t.Error("a file without a key stays")
+		t.Error("a failed CreateKEKFile left a file behind, want none")
 	}
 }

@@ -23,11 +23,11 @@ func TestImportDoesNotReplacePastedStandby(t *testing.T) {
 	m := testMaterial(3, RSA2048, "")
 	r := pastedRing(t)
 	if _, err := r.Import(&m, testTime+1); err == nil || !strings.Contains(err.Error(), `has standby "k2" as a TXT record`) {
-		t.Errorf("bringing a key over a pasted one: %v", err)
+		t.Errorf("Import over a pasted standby = %v, want an error about the TXT record", err)
 	}
 	r.Observed.Records[0][1] = ObservedRecord{Found: true}
 	if next, err := r.Import(&m, testTime+1); err != nil || next.Keys[1].ID != 3 || next.Keys[1].Selector != "k2" {
-		t.Errorf("bringing a key over one that an alias leads to: %v, %v", next.Keys, err)
+		t.Errorf("Import over a standby with a CNAME = %v, %v; want key 3 at k2", next.Keys, err)
 	}
 }
 
@@ -37,11 +37,11 @@ func TestRestoreOverClearsUnknownPastedKeyID(t *testing.T) {
 	backup.Keys, backup.NextID, backup.Observed = backup.Keys[:1], 2, Observed{}
 	next := backup.RestoreOver(current, testTime+1)
 	if k, _ := next.ActiveKey(RSA2048); !next.IsResolvable(k) {
-		t.Error("the key that the customer pasted before the backup is not found")
+		t.Error("IsResolvable(key pasted before the backup) = false, want true")
 	}
 	key := Key{ID: 2, Slot: 2, Selector: "k2", Algorithm: RSA2048, Stage: Standby}
 	if next.IsResolvable(key) || next.isTXTKey(&key) {
-		t.Error("another key with the same ID counts as pasted")
+		t.Error("a new key with the pasted key's ID counts as resolvable or pasted, want neither")
 	}
 }
 
@@ -63,7 +63,7 @@ func TestRecordLostAtUnknownTimeRollsBackFirst(t *testing.T) {
 	for _, want := range []uint32{1, 3} {
 		step, due, _ := r.NextStep(DefaultPolicy())
 		if step.Kind != StepActivate || step.KeyID != want || due > late {
-			t.Fatalf("next is %s of key %d, due %d s later, want the activation of key %d", step.Kind, step.KeyID, due-late, want)
+			t.Fatalf("NextStep() = %s of key %d, due in %d s; want the activation of key %d, due now", step.Kind, step.KeyID, due-late, want)
 		}
 		r = mustApplySteps(t, r, late, step)
 	}
@@ -90,7 +90,7 @@ func TestNoRollbackToUnconfirmedKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	if k, _ := r.ActiveKey(RSA2048); k.ID != 3 || k.Selector != "k1" {
-		t.Fatalf("key %d signs at %q", k.ID, k.Selector)
+		t.Fatalf("active key = %d at %q, want 3 at k1", k.ID, k.Selector)
 	}
 	setFoundSlots(2)
 	r = mustApplySteps(t, r, testTime+1, Step{Kind: StepActivate, KeyID: 2})
@@ -98,11 +98,11 @@ func TestNoRollbackToUnconfirmedKey(t *testing.T) {
 	late := testTime + seconds(day)
 	for _, p := range r.PlannedSteps(DefaultPolicy()) {
 		if p.Kind == StepActivate {
-			t.Errorf("activation of key %d is planned", p.KeyID)
+			t.Errorf("activation of key %d is planned, want none", p.KeyID)
 		}
 	}
 	if _, err := r.ApplyStep(Step{Kind: StepActivate, KeyID: 3}, late, DefaultPolicy(), nil); err == nil {
-		t.Error("signing returned to a key that not all nodes answer")
+		t.Error("rollback to an unconfirmed key succeeded, want an error")
 	}
 }
 
@@ -120,7 +120,7 @@ func TestNoRollbackToUnresolvableKey(t *testing.T) {
 	}
 	next, err := r.ApplyStep(Step{Kind: StepActivate, KeyID: 1}, 200, DefaultPolicy(), nil)
 	if _, notReady := errors.AsType[*NotReadyError](err); !notReady {
-		t.Errorf("error %v, and the ring is %+v", err, next)
+		t.Errorf("rollback: error %v, ring %+v; want a NotReadyError", err, next)
 	}
 }
 
@@ -144,11 +144,11 @@ func TestOnlyFirstActiveKeySkipsPublishInterval(t *testing.T) {
 	late := testTime + seconds(day)
 	r = r.ActivateFirstKeys(late, p)
 	if k, _ := r.ActiveKey(RSA2048); k.ID != 2 {
-		t.Fatalf("key %d signs, want the one that all nodes answer", k.ID)
+		t.Fatalf("active key = %d, want the confirmed key 2", k.ID)
 	}
 	r = mustApplySteps(t, r, late, Step{Kind: StepConfirm, KeyID: 3})
 	k, _ := r.KeyByID(3)
 	if at := r.ReadyAt(k); k.Selector != "k3" || at != late+TTLShort+TTLOverrunMargin {
-		t.Errorf("%s is ready %d s after all nodes answer it, want %d", k.Selector, at-late, TTLShort+TTLOverrunMargin)
+		t.Errorf("key at %s is ready %d s after its confirmation, want k3 and %d s", k.Selector, at-late, TTLShort+TTLOverrunMargin)
 	}
 }

@@ -20,7 +20,7 @@ var selectorBase32 = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").With
 func NewUniqueSelector(random io.Reader, at time.Time) (string, error) {
 	var bits [5]byte // 8 characters, of which 6 are used
 	if _, err := io.ReadFull(random, bits[:]); err != nil {
-		return "", fmt.Errorf("minting selector: %w", err)
+		return "", fmt.Errorf("generating selector: %w", err)
 	}
 	return at.UTC().Format("0601") + "-" + selectorBase32.EncodeToString(bits[:])[:selectorRandomLen], nil
 }

@@ -20,19 +20,19 @@ func TestUniqueSelectorsEncodeTheirMonth(t *testing.T) {
 			t.Fatal(err)
 		}
 		if month, ok := parseSelectorMonth(selector); !ok || month != 2026*12+11 {
-			t.Fatalf("%q is of month %d, %v", selector, month, ok)
+			t.Fatalf("parseSelectorMonth(%q) = %d, %v; want December 2026", selector, month, ok)
 		}
 		seen[selector] = true
 	}
 	if len(seen) < 999 {
-		t.Errorf("%d of 1000 selectors differ", len(seen))
+		t.Errorf("%d of 1000 selectors are distinct, want at least 999", len(seen))
 	}
 	if _, err := NewUniqueSelector(strings.NewReader("abc"), at); err == nil {
-		t.Error("a random source that ends early gives a selector")
+		t.Error("NewUniqueSelector succeeded with a short random source, want an error")
 	}
 	for _, selector := range []string{"s1", "2613-abcdef", "2600-abcdef", "2611-abcde1", "2611_abcdef", "26x1-abcdef"} {
 		if _, ok := parseSelectorMonth(selector); ok {
-			t.Errorf("%q passes for minted", selector)
+			t.Errorf("parseSelectorMonth(%q) succeeded, want false", selector)
 		}
 	}
 }

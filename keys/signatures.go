@@ -202,7 +202,7 @@ func (s *SigningService) superviseChild() {
 		if s.ctx.Err() != nil {
 			return
 		}
-		s.logger.Warn("the process that signs mail ended, and is started again", "error", err, "pause", backoff)
+		s.logger.Warn("the signing process exited; restarting", "error", err, "pause", backoff)
 		select {
 		case <-s.ctx.Done():
 		case <-time.After(backoff):

@@ -60,7 +60,7 @@ func (r *Ring) worstUsableRank(a Algorithm) slotRank {
 // error is a [*NotReadyError].
 func (r Ring) chooseSlot(a Algorithm, wanted string, at int64) (uint8, error) {
 	if slot := parseSlotLabel(a, wanted); wanted != "" && (slot == 0 || slot > r.numSlots()) {
-		return 0, fmt.Errorf("selector %q is no slot of %s, want %s to %s", truncateForError(wanted), a, SlotLabel(a, 1), SlotLabel(a, r.numSlots()))
+		return 0, fmt.Errorf("selector %q is not a slot of %s, want %s to %s", truncateForError(wanted), a, SlotLabel(a, 1), SlotLabel(a, r.numSlots()))
 	}
 	notReady := NotReadyError{Subject: fmt.Sprintf("a slot of %s", a)}
 	worst := r.worstUsableRank(a)
@@ -131,7 +131,7 @@ func (r Ring) newSuccessorKey(m *Material, at int64) (Key, error) {
 		return Key{}, err
 	}
 	if r.Mode == UniqueSelectors && reservationExpired(key.Selector, at) {
-		return Key{}, fmt.Errorf("selector %q is of a month long past and may have been used: mint another", key.Selector)
+		return Key{}, fmt.Errorf("selector %q is dated too far in the past to rule out reuse: choose another", key.Selector)
 	}
 	key.PublishInterval = r.publishInterval(key.Selector)
 	return key, nil
@@ -255,7 +255,7 @@ func (r *Ring) hasSpareSlotInTime(a Algorithm, deadline int64) bool {
 func (r Ring) replaceInPlace(i int, m *Material, at int64) (Ring, error) {
 	old := &r.Keys[i]
 	if m.Selector != "" && m.Selector != old.Selector {
-		return Ring{}, fmt.Errorf("it is sealed for %q, but it replaces the stolen key at %q: seal it for that (Ring.Place)", truncateForError(m.Selector), old.Selector)
+		return Ring{}, fmt.Errorf("the key is sealed for %q, but replaces the compromised key at %q: seal it for that (Ring.NextPlacement)", truncateForError(m.Selector), old.Selector)
 	}
 	key, err := r.keyFromMaterial(m, at)
 	if err != nil {

@@ -43,12 +43,12 @@ func TestSlotReuseWaitsForCachesAndSigners(t *testing.T) {
 			sim := newSlotSimulation(t, seed, algorithms)
 			for steps := 0; slices.ContainsFunc(algorithms, func(a Algorithm) bool { return sim.numActivations[a] < slotGenerations }); steps++ {
 				if steps > 100*slotGenerations {
-					t.Fatalf("after %d steps only %v keys have signed: %+v", steps, sim.numActivations, sim.ring)
+					t.Fatalf("after %d steps, activations = %v, want slotGenerations per algorithm; ring: %+v", steps, sim.numActivations, sim.ring)
 				}
 				sim.runRandomEvent(t)
 			}
 			if sim.numReuses < slotGenerations {
-				t.Errorf("only %d slots were filled again", sim.numReuses)
+				t.Errorf("slots were reused %d times, want at least %d", sim.numReuses, slotGenerations)
 			}
 		})
 	}
@@ -97,7 +97,7 @@ func (sim *slotSimulation) runRandomEvent(t *testing.T) {
 		}
 		next, err := rotate(sim.ring, a, 0, []OldKeyAction{ActionRetire, ActionRevoke, ActionRevokeWhenSwitched}[sim.IntN(3)], sim.now, sim.policy)
 		if err != nil {
-			t.Fatalf("an emergency was refused: %v", err)
+			t.Fatalf("emergency rotation = %v, want nil", err)
 		}
 		sim.transitionTo(t, next)
 		return
@@ -153,7 +153,7 @@ func (sim *slotSimulation) transitionTo(t *testing.T, next Ring) {
 	t.Helper()
 	records := next.Records(sim.algorithms)
 	if len(records) != maxSlots*len(sim.algorithms) {
-		t.Fatalf("%d slots answer, want every one", len(records))
+		t.Fatalf("Records() has %d entries, want one per slot", len(records))
 	}
 	for _, r := range records {
 		ttl := int64(TTLLong)
@@ -195,7 +195,7 @@ func (sim *slotSimulation) checkSlotReuse(t *testing.T, r Record, history []slot
 			continue
 		}
 		if free := v.until + v.ttl + TTLOverrunMargin; sim.now < free {
-			t.Fatalf("slot %s is filled again at %d, though caches may have its key before (value %d of %d) until %d", r.Selector, sim.now, i+1, len(history), free)
+			t.Fatalf("slot %s was reused at %d, but caches may hold an earlier key (answer %d of %d), want no sooner than %d", r.Selector, sim.now, i+1, len(history), free)
 		}
 	}
 	if len(history) > 1 {
@@ -213,14 +213,14 @@ func (sim *slotSimulation) checkActivation(t *testing.T, k Key) {
 	}
 	// A signer that caches keys by selector may still have the slot's previous key.
 	if until, ok := sim.deliveredUntil[k.Selector]; ok && sim.now < until+seconds(sim.policy.SignerCacheTTL) {
-		t.Fatalf("key %d in slot %s signs at %d, though a signer may have the key before until %d", k.ID, k.Selector, sim.now, until+seconds(sim.policy.SignerCacheTTL))
+		t.Fatalf("key %d in slot %s was activated at %d while a signer may have the previous key, want no sooner than %d", k.ID, k.Selector, sim.now, until+seconds(sim.policy.SignerCacheTTL))
 	}
 	for _, v := range sim.history[k.Selector] {
 		if v.payload == k.Payload {
 			continue
 		}
 		if ready := max(v.until, k.ConfirmedAt) + v.ttl + TTLOverrunMargin; sim.now < ready {
-			t.Fatalf("key %d in slot %s signs at %d, though caches may have another answer until %d", k.ID, k.Selector, sim.now, ready)
+			t.Fatalf("key %d in slot %s was activated at %d while caches may hold another answer, want no sooner than %d", k.ID, k.Selector, sim.now, ready)
 		}
 	}
 }
@@ -232,10 +232,10 @@ func TestNextStandbyUsesEarliestFreeSlot(t *testing.T) {
 	}
 	r.SlotFreeAt = map[string]int64{"k2": testTime + 9000, "k3": testTime + 5000}
 	if _, due, ok := r.NextStep(DefaultPolicy()); !ok || due != testTime+5000 {
-		t.Errorf("due at %d, %v", due-testTime, ok)
+		t.Errorf("NextStep() is due at +%d s, ok %v; want +5000 s", due-testTime, ok)
 	}
 	r.SlotFreeAt = map[string]int64{"k2": testTime + 5000, "k3": testTime + 9000}
 	if _, due, ok := r.NextStep(DefaultPolicy()); !ok || due != testTime+5000 {
-		t.Errorf("due at %d, %v", due-testTime, ok)
+		t.Errorf("NextStep() is due at +%d s, ok %v; want +5000 s", due-testTime, ok)
 	}
 }

@@ -93,7 +93,7 @@ func (r Ring) applyStep(s Step, at int64, p Policy, m *Material) (Ring, error) {
 		return Ring{}, fmt.Errorf("time %d is not after 1970", at)
 	}
 	if (m != nil) != (s.Kind == StepPublish) {
-		return Ring{}, errors.New("a new key's material belongs to publish, and to it alone")
+		return Ring{}, errors.New("key material is required for publish, and not allowed for other steps")
 	}
 	if s.Kind == StepPublish {
 		return r.publishKey(s, at, m)
@@ -103,7 +103,7 @@ func (r Ring) applyStep(s Step, at int64, p Policy, m *Material) (Ring, error) {
 		return Ring{}, errors.New("no such key in the ring")
 	}
 	if s.Algorithm != 0 && s.Algorithm != r.Keys[i].Algorithm {
-		return Ring{}, fmt.Errorf("the key is of %s, not of %s", r.Keys[i].Algorithm, s.Algorithm)
+		return Ring{}, fmt.Errorf("the key's algorithm is %s, not %s", r.Keys[i].Algorithm, s.Algorithm)
 	}
 	switch s.Kind {
 	case StepConfirm:
@@ -141,7 +141,7 @@ func (r Ring) Rotate(a Algorithm, from uint32, at int64, p Policy) (Ring, error)
 func (r Ring) Rollback(a Algorithm, from uint32, at int64, p Policy) (Ring, error) {
 	active, ok := r.ActiveKey(a)
 	if !ok {
-		return Ring{}, fmt.Errorf("no key of %s signs: there is nothing to go back from", a)
+		return Ring{}, fmt.Errorf("no active %s key: there is nothing to go back from", a)
 	}
 	if from != 0 && from != active.ID {
 		return r, nil
@@ -152,12 +152,12 @@ func (r Ring) Rollback(a Algorithm, from uint32, at int64, p Policy) (Ring, erro
 	if last, _ := r.LastReplacedKey(a); last.Stage == Revoked {
 		return Ring{}, fmt.Errorf("%q is %s%s", last.Selector, last.Stage, last.revokedHint())
 	}
-	return Ring{}, fmt.Errorf("the key of %s that signs replaced none, or was gone back to already: there is nothing to go back to; rotate to the standby instead", a)
+	return Ring{}, fmt.Errorf("the active %s key has no predecessor or is the result of a rollback: there is nothing to go back to; rotate to the standby instead", a)
 }
 
 func (r Ring) publishKey(s Step, at int64, m *Material) (Ring, error) {
 	if m.Algorithm != s.Algorithm {
-		return Ring{}, fmt.Errorf("material is of %s", m.Algorithm)
+		return Ring{}, fmt.Errorf("key material has algorithm %s", m.Algorithm)
 	}
 	if r.DeletingSince != 0 {
 		return Ring{}, errors.New("the domain is leaving")
@@ -232,7 +232,7 @@ func (r Ring) activateKey(i int, at int64, p Policy) (Ring, error) {
 		return Ring{}, fmt.Errorf("it is %s, not standby%s", k.Stage, k.revokedHint())
 	}
 	if k.PublicOnly {
-		return Ring{}, errors.New("its private key is kept elsewhere: nothing here could sign with it")
+		return Ring{}, errors.New("its private key is kept elsewhere, so authd cannot sign with it")
 	}
 	if err := r.checkReady(k, at); err != nil {
 		return Ring{}, err
@@ -246,7 +246,7 @@ func (k *Key) revokedHint() string {
 	if k.Stage != Revoked {
 		return ""
 	}
-	return ": what was answered with an empty p= never signs again; rotate to the standby instead"
+	return ": a revoked key never signs again; rotate to the standby instead"
 }
 
 // switchKey activates the key at index i. If an emergency rotation was pending, it also applies the

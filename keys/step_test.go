@@ -24,38 +24,38 @@ func TestStepTimeLimitsAreExact(t *testing.T) {
 		allowedFrom  int64
 		allowedUntil int64 // inclusive; 0 means no limit
 	}{
-		"a minted standby's ready time":       {ring: ringWithConfirmedStandby(t, UniqueSelectors), step: activate, allowedFrom: testTime + UniquePublishInterval},
-		"a slot's ready time":                 {ring: ringWithConfirmedStandby(t, FixedSlots), step: activate, allowedFrom: testTime + TTLShort + TTLOverrunMargin},
-		"the floor of a retired key":          {ring: withRetired(UniqueSelectors), step: revoke, allowedFrom: revocableAt},
-		"the floor of a retired key in slots": {ring: withRetired(FixedSlots), step: revoke, allowedFrom: revocableAt},
-		"removal":                             {ring: revoked, step: remove, allowedFrom: revocableAt + seconds(p.RevokedPeriod)},
-		"the way back":                        {ring: withRetired(UniqueSelectors), step: Step{Kind: StepActivate, KeyID: 1}, allowedFrom: retired, allowedUntil: retired + seconds(p.RollbackPeriod)},
+		"ready time of a unique selector":      {ring: ringWithConfirmedStandby(t, UniqueSelectors), step: activate, allowedFrom: testTime + UniquePublishInterval},
+		"ready time of a slot":                 {ring: ringWithConfirmedStandby(t, FixedSlots), step: activate, allowedFrom: testTime + TTLShort + TTLOverrunMargin},
+		"earliest revocation":                  {ring: withRetired(UniqueSelectors), step: revoke, allowedFrom: revocableAt},
+		"earliest revocation with fixed slots": {ring: withRetired(FixedSlots), step: revoke, allowedFrom: revocableAt},
+		"removal":                              {ring: revoked, step: remove, allowedFrom: revocableAt + seconds(p.RevokedPeriod)},
+		"rollback":                             {ring: withRetired(UniqueSelectors), step: Step{Kind: StepActivate, KeyID: 1}, allowedFrom: retired, allowedUntil: retired + seconds(p.RollbackPeriod)},
 	} {
 		if _, err := tt.ring.ApplyStep(tt.step, tt.allowedFrom, p, nil); err != nil {
-			t.Errorf("%s: shut at its second: %v", name, err)
+			t.Errorf("%s: ApplyStep at the first allowed second = %v, want nil", name, err)
 		}
 		if tt.allowedUntil == 0 {
 			var notReady *NotReadyError
 			if _, err := tt.ring.ApplyStep(tt.step, tt.allowedFrom-1, p, nil); !errors.As(err, &notReady) || notReady.ReadyAt != tt.allowedFrom {
-				t.Errorf("%s: a second early: %v", name, err)
+				t.Errorf("%s: ApplyStep one second early = %v, want a NotReadyError with the first allowed second", name, err)
 			}
 			continue
 		}
 		if _, err := tt.ring.ApplyStep(tt.step, tt.allowedUntil, p, nil); err != nil {
-			t.Errorf("%s: shut in its last second: %v", name, err)
+			t.Errorf("%s: ApplyStep at the last allowed second = %v, want nil", name, err)
 		}
 		if _, err := tt.ring.ApplyStep(tt.step, tt.allowedUntil+1, p, nil); err == nil {
-			t.Errorf("%s: open a second too long", name)
+			t.Errorf("%s: ApplyStep succeeded one second late, want an error", name)
 		}
 	}
 	slots := mustApplySteps(t, withRetired(FixedSlots), revocableAt, revoke)
 	free := slots.SlotFreeAt["k1"]
 	if slots = mustApplySteps(t, slots, free, remove); free != revocableAt+TTLLong+TTLOverrunMargin {
-		t.Errorf("a slot revoked at %d is free at %d", revocableAt, free)
+		t.Errorf("slot revoked at %d is free at %d, want TTLLong+TTLOverrunMargin later", revocableAt, free)
 	}
 	for at, ok := range map[int64]bool{free - 1: false, free: true} {
 		if slot, err := slots.chooseSlot(RSA2048, "k1", at); (err == nil) != ok {
-			t.Errorf("slot %d at %d of %d: %v", slot, at, free, err)
+			t.Errorf("chooseSlot at %d for a slot that is free at %d = %d, %v; want success = %t", at, free, slot, err, ok)
 		}
 	}
 }
@@ -72,24 +72,24 @@ func TestApplyStepRejectsInvalidSteps(t *testing.T) {
 		material *Material
 		wantErr  string
 	}{
-		"before 1970":                {r, Step{Kind: StepActivate, KeyID: 2}, 0, nil, "1970"},
-		"material for a confirm":     {r, Step{Kind: StepConfirm, KeyID: 1}, late, &material, "material"},
-		"publish without material":   {r, Step{Kind: StepPublish, Algorithm: RSA2048}, late, nil, "material"},
-		"of another algorithm":       {r, Step{Kind: StepActivate, KeyID: 2, Algorithm: Ed25519}, late, nil, "not of ed25519"},
-		"confirm of an active key":   {r, Step{Kind: StepConfirm, KeyID: 1}, late, nil, "not standby"},
-		"confirm again":              {r, Step{Kind: StepConfirm, KeyID: 2}, late, nil, "confirmed already"},
-		"a second standby":           {r, Step{Kind: StepPublish, Algorithm: RSA2048}, late, &material, "standby already"},
-		"end of what is not retired": {r, Step{Kind: StepRevoke, KeyID: 1, Usage: &Usage{Complete: true}}, late * 2, nil, "not retired"},
-		"removal of an active key":   {r, Step{Kind: StepRemove, KeyID: 1}, late * 2, nil, "not revoked"},
-		"publish while leaving":      {deleting, Step{Kind: StepPublish, Algorithm: RSA2048}, late, &material, "leaving"},
-		"activation while leaving":   {deleting, Step{Kind: StepActivate, KeyID: 1}, late, nil, "leaving"},
+		"before 1970":                 {r, Step{Kind: StepActivate, KeyID: 2}, 0, nil, "1970"},
+		"material for a confirm":      {r, Step{Kind: StepConfirm, KeyID: 1}, late, &material, "material"},
+		"publish without material":    {r, Step{Kind: StepPublish, Algorithm: RSA2048}, late, nil, "material"},
+		"wrong algorithm":             {r, Step{Kind: StepActivate, KeyID: 2, Algorithm: Ed25519}, late, nil, "not ed25519"},
+		"confirm of an active key":    {r, Step{Kind: StepConfirm, KeyID: 1}, late, nil, "not standby"},
+		"confirm again":               {r, Step{Kind: StepConfirm, KeyID: 2}, late, nil, "confirmed already"},
+		"a second standby":            {r, Step{Kind: StepPublish, Algorithm: RSA2048}, late, &material, "standby already"},
+		"revocation of an active key": {r, Step{Kind: StepRevoke, KeyID: 1, Usage: &Usage{Complete: true}}, late * 2, nil, "not retired"},
+		"removal of an active key":    {r, Step{Kind: StepRemove, KeyID: 1}, late * 2, nil, "not revoked"},
+		"publish during deletion":     {deleting, Step{Kind: StepPublish, Algorithm: RSA2048}, late, &material, "leaving"},
+		"activation during deletion":  {deleting, Step{Kind: StepActivate, KeyID: 1}, late, nil, "leaving"},
 	} {
 		if _, err := tt.ring.ApplyStep(tt.step, tt.at, DefaultPolicy(), tt.material); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
-			t.Errorf("%s: %v, want …%s…", name, err, tt.wantErr)
+			t.Errorf("%s: ApplyStep() = %v, want an error containing %q", name, err, tt.wantErr)
 		}
 	}
 	if again := deleting.BeginDeletion(late+day.Nanoseconds(), DefaultPolicy()); again.DeletingSince != late {
-		t.Errorf("leaving again moved the time to %d", again.DeletingSince)
+		t.Errorf("DeletingSince after a second BeginDeletion = %d, want %d", again.DeletingSince, late)
 	}
 }
 
@@ -102,26 +102,26 @@ func TestRevokeClearsReferencesToKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	if waiting, err = waiting.RotateEmergency(RSA2048, 0, ActionRetire, late, DefaultPolicy()); err != nil || waiting.PendingSwitch[RSA2048].KeyID != 1 {
-		t.Fatalf("%+v, %v", waiting.PendingSwitch, err)
+		t.Fatalf("RotateEmergency: PendingSwitch = %+v, error %v; want a pending switch for key 1", waiting.PendingSwitch, err)
 	}
 	forceRevoked, err := waiting.ForceRevoke(1, late)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if k, _ := forceRevoked.KeyByID(1); len(forceRevoked.PendingSwitch) > 0 || k.RetiredAt != late || k.RevokedAt != late || k.Sealed != nil || k.Payload != "" {
-		t.Errorf("%+v, %+v", forceRevoked.PendingSwitch, k)
+		t.Errorf("after ForceRevoke, PendingSwitch = %+v and key = %+v; want no pending switch, and the key revoked now without key data", forceRevoked.PendingSwitch, k)
 	}
 	rotated := mustApplySteps(t, ringWithConfirmedStandby(t, UniqueSelectors), late, Step{Kind: StepActivate, KeyID: 2})
 	if rotated.RollbackTarget[RSA2048] != 1 {
-		t.Fatalf("%+v", rotated.RollbackTarget)
+		t.Fatalf("RollbackTarget = %+v, want key 1", rotated.RollbackTarget)
 	}
 	targetRevoked, err := rotated.Revoke(1, late)
 	if err != nil || len(targetRevoked.RollbackTarget) > 0 {
-		t.Errorf("%+v, %v", targetRevoked.RollbackTarget, err)
+		t.Errorf("after Revoke, RollbackTarget = %+v, error %v; want none", targetRevoked.RollbackTarget, err)
 	}
-	for name, r := range map[string]Ring{"with a wish": forceRevoked, "with a way back": targetRevoked} {
+	for name, r := range map[string]Ring{"had a pending switch": forceRevoked, "had a rollback target": targetRevoked} {
 		if _, err := DecodeRing(string(r.AppendEncoded(nil)), payloadLookup(r)); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: DecodeRing() = %v, want nil", name, err)
 		}
 	}
 }
@@ -142,7 +142,7 @@ func TestNoRollbackWithoutPredecessor(t *testing.T) {
 	r = mustApplySteps(t, r, late, Step{Kind: StepConfirm, KeyID: 3})
 	r = mustApplySteps(t, r, late+UniquePublishInterval, Step{Kind: StepActivate, KeyID: 3})
 	if _, err := r.ApplyStep(Step{Kind: StepActivate, KeyID: 1}, late+UniquePublishInterval, DefaultPolicy(), nil); err == nil || len(r.RollbackTarget) > 0 {
-		t.Errorf("key 3 replaced none, and key 1 signs again: %v, %v", r.RollbackTarget, err)
+		t.Errorf("rollback to key 1: RollbackTarget = %v, error %v; want no target and an error", r.RollbackTarget, err)
 	}
 }
 
@@ -151,7 +151,7 @@ func TestQueriesDoNotPostponeRevocationDuringDeletion(t *testing.T) {
 	r := ringWithConfirmedStandby(t, UniqueSelectors).BeginDeletion(late, DefaultPolicy())
 	end := late + seconds(p.SignerCacheTTL+p.MinRetireInterval)
 	if until, err := r.RevocableAt(1, end, p, &Usage{Complete: true, LastQueryAt: end - 1}); err != nil || until != end {
-		t.Errorf("revocable at %d, %v", until-end, err)
+		t.Errorf("RevocableAt() = %d s after the minimum retire interval, %v; want 0, nil", until-end, err)
 	}
 }
 
@@ -163,7 +163,7 @@ func TestApplyStepDoesNotModifyRing(t *testing.T) {
 			before := r.AppendEncoded(nil)
 			step, due, ok := r.NextStep(p)
 			if !ok {
-				t.Fatal("nothing is planned")
+				t.Fatal("NextStep() found no step, want one")
 			}
 			var m *Material
 			if step.Kind == StepPublish {
@@ -180,7 +180,7 @@ func TestApplyStepDoesNotModifyRing(t *testing.T) {
 			}
 			next.BeginDeletion(due+1, DefaultPolicy())
 			if !bytes.Equal(r.AppendEncoded(nil), before) {
-				t.Fatalf("%s changed the ring it was taken on", step.Kind)
+				t.Fatalf("ApplyStep(%s) modified the original ring, want it unchanged", step.Kind)
 			}
 			r = next
 		}

@@ -13,9 +13,9 @@ func TestNoRollbackToKeyRevokedSinceBackup(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, other := range map[string]Ring{"revoked": current, "gone": {}} {
+	for name, other := range map[string]Ring{"revoked": current, "deleted": {}} {
 		if _, err := backup.RestoreOver(other, at+2).ApplyStep(rollback, at+2, DefaultPolicy(), nil); err == nil {
-			t.Errorf("%s meanwhile, the key signs again at once", name)
+			t.Errorf("rollback to a key that was %s after the backup succeeded, want an error", name)
 		}
 	}
 }
@@ -31,10 +31,10 @@ func TestRestoreOverReservesSlotsOfCurrentRing(t *testing.T) {
 	current := mustApplySteps(t, ringWithConfirmedStandby(t, FixedSlots), at, Step{Kind: StepActivate, KeyID: 2})
 	ring := backup.RestoreOver(current, at)
 	if freeAt := ring.SlotFreeAt["k2"]; freeAt != at+TTLLong+TTLOverrunMargin || ring.publishInterval("k2") != TTLLong+TTLOverrunMargin || ring.LastDeliveries["k2"] != (LastDelivery{At: at}) {
-		t.Errorf("k2, which signed, is free %d s later, its next key waits %d s, given out %+v", freeAt-at, ring.publishInterval("k2"), ring.LastDeliveries["k2"])
+		t.Errorf("slot k2 is free after %d s with publish interval %d s and last delivery %+v; want TTLLong+TTLOverrunMargin for both, and an unconfirmed delivery now", freeAt-at, ring.publishInterval("k2"), ring.LastDeliveries["k2"])
 	}
 	if placement, err := ring.NextPlacement(RSA2048, at); err != nil || placement.Selector != "k3" {
-		t.Errorf("the next key goes to %q, %v", placement.Selector, err)
+		t.Errorf("NextPlacement() = %q, %v; want k3", placement.Selector, err)
 	}
 }
 
@@ -49,13 +49,13 @@ func TestRestoreOverKeepsCurrentRingsWaitTimes(t *testing.T) {
 	current.LastDeliveries = map[string]LastDelivery{"k3": {at - 100, true}}
 	ring := backup.RestoreOver(current, at)
 	if ring.SlotFreeAt["k1"] != at+700 || ring.SlotFreeAt["k3"] != at+500 || ring.LastDeliveries["k3"] != (LastDelivery{at - 100, true}) {
-		t.Errorf("freed %v, given out %v", ring.SlotFreeAt, ring.LastDeliveries)
+		t.Errorf("SlotFreeAt = %v, LastDeliveries = %v; want the later time for each slot, and the current ring's delivery", ring.SlotFreeAt, ring.LastDeliveries)
 	}
 	if k, _ := ring.StandbyKey(RSA2048); k.ConfirmedAt != testTime {
-		t.Error("a standby that both have, confirmed, is confirmed no more")
+		t.Errorf("standby confirmed in both rings: ConfirmedAt = %d, want %d", k.ConfirmedAt, testTime)
 	}
 	current.Keys[1].ConfirmedAt = 0
 	if k, _ := backup.RestoreOver(current, at).StandbyKey(RSA2048); k.ConfirmedAt != 0 {
-		t.Error("a standby that nodes had yet to confirm is confirmed by a backup")
+		t.Errorf("standby confirmed only in the backup: ConfirmedAt = %d, want 0", k.ConfirmedAt)
 	}
 }

@@ -147,7 +147,7 @@ func parseSingleKey[K interface{ Payload() string }](paths, values []string, par
 			err = fmt.Errorf("member %s: %w", truncateForError(paths[i]), parseErr)
 		case parseErr != nil || ok && key.Payload() == found.Payload():
 		case ok:
-			return found, errors.New("the document has several keys: bring them one by one, each alone")
+			return found, errors.New("the document has several keys: import them one by one")
 		default:
 			found, ok = key, true
 		}
@@ -164,7 +164,7 @@ func parseSingleKey[K interface{ Payload() string }](paths, values []string, par
 func findJSONStrings(text string, match func(member, value string) bool) (paths, values []string, err error) {
 	var document any
 	if err := json.Unmarshal([]byte(text), &document); err != nil {
-		return nil, nil, errors.New("it begins like a JSON document and is none: copy the whole file")
+		return nil, nil, errors.New("it looks like JSON but is not valid: copy the whole file")
 	}
 	isJWK, tooDeep := false, false
 	var visit func(path, member string, level int, v any)
@@ -195,7 +195,7 @@ func findJSONStrings(text string, match func(member, value string) bool) (paths,
 	visit("", "", 0, document)
 	switch {
 	case tooDeep:
-		return nil, nil, fmt.Errorf("the JSON document has more than %d levels: bring the key alone", maxJSONDepth)
+		return nil, nil, fmt.Errorf("the JSON document has more than %d levels: import only the key", maxJSONDepth)
 	case isJWK && len(values) == 0:
 		return nil, nil, errors.New("it is a JSON Web Key: convert it to PEM first")
 	}

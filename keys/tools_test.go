@@ -33,19 +33,19 @@ func TestParseKeyPairsFromOtherTools(t *testing.T) {
 	} {
 		p, err := ParsePrivate(readToolOutput(t, private))
 		if err != nil {
-			t.Errorf("%s: %v", private, err)
+			t.Errorf("ParsePrivate(%s) = %v, want nil", private, err)
 			continue
 		}
 		if err := p.SelfTest(); err != nil {
-			t.Errorf("%s: %v", private, err)
+			t.Errorf("%s: SelfTest() = %v, want nil", private, err)
 		}
 		publicKey, err := ParsePublic(readToolOutput(t, public))
 		if err != nil || publicKey.Payload() != p.Payload() {
-			t.Errorf("%s: it is read as another key than %s: %v", public, private, err)
+			t.Errorf("ParsePublic(%s) did not return the public key of %s (error %v), want a match", public, private, err)
 		}
 	}
 	if _, err := ParsePrivate(readToolOutput(t, "test-rspamadm-rsa.stdout")); err != nil {
-		t.Errorf("a PEM key with its DNS record behind it: %v", err)
+		t.Errorf("ParsePrivate(PEM key followed by its DNS record) = %v, want nil", err)
 	}
 }
 
@@ -59,19 +59,19 @@ func TestParsePublicAcceptsTXTPresentationFormats(t *testing.T) {
 	joined := strings.ReplaceAll(strings.Trim(strings.TrimSpace(quoted), `"`), `" "`, "")
 	_, bare, _ := strings.Cut(joined, "p=")
 	for name, text := range map[string]string{
-		"dig +short, through a CNAME": short,
-		"dig":                         readToolOutput(t, "test-dig.txt"),
-		"semicolons escaped":          strings.ReplaceAll(quoted, ";", `\;`),
-		"semicolons by number":        strings.ReplaceAll(quoted, ";", `\059`),
-		"curly quotes":                strings.ReplaceAll(strings.ReplaceAll(quoted, `"v`, "“v"), `"`, "”"),
-		"no quotes":                   joined,
-		"as a console shows it":       "TXT  test._domainkey  " + joined,
-		"from Windows":                "\ufeff" + joined + "\r\n",
-		"the p= alone":                bare,
-		"the p= alone in strings":     `"` + bare[:200] + `" "` + bare[200:] + `"`,
+		"dig +short, through a CNAME":          short,
+		"dig":                                  readToolOutput(t, "test-dig.txt"),
+		"semicolons escaped":                   strings.ReplaceAll(quoted, ";", `\;`),
+		"semicolons as decimal escapes":        strings.ReplaceAll(quoted, ";", `\059`),
+		"curly quotes":                         strings.ReplaceAll(strings.ReplaceAll(quoted, `"v`, "“v"), `"`, "”"),
+		"no quotes":                            joined,
+		"as a console shows it":                "TXT  test._domainkey  " + joined,
+		"from Windows":                         "\ufeff" + joined + "\r\n",
+		"only the p= value":                    bare,
+		"only the p= value, in quoted strings": `"` + bare[:200] + `" "` + bare[200:] + `"`,
 	} {
 		if got, err := ParsePublic(text); err != nil || got.Payload() != want.Payload() {
-			t.Errorf("%s: it is read as another key, or not: %v", name, err)
+			t.Errorf("%s: ParsePublic error = %v, want nil and the original key", name, err)
 		}
 	}
 }
@@ -97,31 +97,31 @@ func pemVariants(t *testing.T, pem string) map[string]string {
 	}
 	der, ok := decodeBase64Lenient(bare.String())
 	if !ok {
-		t.Fatal("the key is not base64")
+		t.Fatal("PEM body is not valid base64")
 	}
 	return map[string]string{
-		"as it is":                  pem,
-		"byte order mark":           "\ufeff" + pem,
-		"line ends of Windows":      strings.ReplaceAll(pem, "\n", "\r\n"),
-		"line ends of old Macs":     strings.ReplaceAll(pem, "\n", "\r"),
-		"blanks before and behind":  " \n\t" + pem + "\n \n",
-		"indented, as in YAML":      "key: |\n  " + strings.ReplaceAll(pem, "\n", "\n  "),
-		"one line":                  strings.ReplaceAll(pem, "\n", " "),
-		"line ends escaped":         escaped,
-		"line ends escaped twice":   strings.ReplaceAll(pem, "\n", `\\n`),
-		"in quotes":                 `"` + escaped + `"`,
-		"from an environment file":  `DKIM_KEY="` + escaped + `"`,
-		"slashes escaped, as PHP":   strings.ReplaceAll(escaped, "/", `\/`),
-		"text before and behind":    "Bag Attributes: none\n" + pem + "test._domainkey IN TXT ( \"v=DKIM1\" )\n",
-		"base64 without header":     bare.String(),
-		"base64 of the PEM":         base64.StdEncoding.EncodeToString([]byte(pem)),
-		"base64 for addresses":      base64.RawURLEncoding.EncodeToString(der),
-		"a JSON string":             `"` + escaped + `"`,
-		"a JSON document":           string(document),
-		"a Kubernetes secret":       `{"kind":"Secret","data":{"tls.key":"` + base64.StdEncoding.EncodeToString([]byte(pem)) + `"}}`,
-		"a binary file":             KeyFileToText(der),
-		"a file of PowerShell":      KeyFileToText(utf16File),
-		"a file that needs nothing": KeyFileToText([]byte(pem)),
+		"unchanged":                     pem,
+		"byte order mark":               "\ufeff" + pem,
+		"CRLF newlines":                 strings.ReplaceAll(pem, "\n", "\r\n"),
+		"CR newlines":                   strings.ReplaceAll(pem, "\n", "\r"),
+		"surrounding white space":       " \n\t" + pem + "\n \n",
+		"indented, as in YAML":          "key: |\n  " + strings.ReplaceAll(pem, "\n", "\n  "),
+		"one line":                      strings.ReplaceAll(pem, "\n", " "),
+		"escaped newlines":              escaped,
+		"doubly escaped newlines":       strings.ReplaceAll(pem, "\n", `\\n`),
+		"in quotes":                     `"` + escaped + `"`,
+		"from an environment file":      `DKIM_KEY="` + escaped + `"`,
+		"slashes escaped, as PHP":       strings.ReplaceAll(escaped, "/", `\/`),
+		"surrounding text":              "Bag Attributes: none\n" + pem + "test._domainkey IN TXT ( \"v=DKIM1\" )\n",
+		"base64 without header":         bare.String(),
+		"base64 of the PEM":             base64.StdEncoding.EncodeToString([]byte(pem)),
+		"URL-safe base64":               base64.RawURLEncoding.EncodeToString(der),
+		"a JSON string":                 `"` + escaped + `"`,
+		"a JSON document":               string(document),
+		"a Kubernetes secret":           `{"kind":"Secret","data":{"tls.key":"` + base64.StdEncoding.EncodeToString([]byte(pem)) + `"}}`,
+		"a binary file":                 KeyFileToText(der),
+		"a UTF-16 file from PowerShell": KeyFileToText(utf16File),
+		"a plain text file":             KeyFileToText([]byte(pem)),
 	}
 }
 
@@ -134,7 +134,7 @@ func TestParsePrivateAcceptsWrappedPEM(t *testing.T) {
 		}
 		for variant, text := range pemVariants(t, pem) {
 			if got, err := ParsePrivate(text); err != nil || got.Payload() != want.Payload() {
-				t.Errorf("%s, %s: %v", name, variant, err)
+				t.Errorf("%s, %s: ParsePrivate error = %v, want nil and the original key", name, variant, err)
 			}
 		}
 	}
@@ -151,7 +151,7 @@ func TestParsePublicAcceptsWrappedPEM(t *testing.T) {
 		delete(texts, "a Kubernetes secret") // tls.key is a private key
 		for variant, text := range texts {
 			if got, err := ParsePublic(text); err != nil || got.Payload() != want.Payload() {
-				t.Errorf("%s, %s: %v", name, variant, err)
+				t.Errorf("%s, %s: ParsePublic error = %v, want nil and the original key", name, variant, err)
 			}
 		}
 	}
@@ -161,19 +161,19 @@ func TestParsePrivateAcceptsEd25519SignerFormats(t *testing.T) {
 	want := mustGenerate(t, Ed25519)
 	seedAndPublic := append(append([]byte{}, want.private().ed.Seed()...), want.public.ed...)
 	for name, text := range map[string]string{
-		"as this server gives it to signers": want.SeedBase64(),
-		"seed and public key, of rspamd":     base64.StdEncoding.EncodeToString(seedAndPublic),
-		"with a line end":                    want.SeedBase64() + "\r\n",
-		"a document for signers":             `{"data":{"selectors":[{"key":` + jsonString(want.SeedBase64()) + `,"pubkey":` + jsonString(mustGenerate(t, Ed25519).SeedBase64()) + `}],"key":` + jsonString(string(want.PKCS8())) + `}}`,
+		"seed as delivered to signers":    want.SeedBase64(),
+		"seed and public key from rspamd": base64.StdEncoding.EncodeToString(seedAndPublic),
+		"seed with a newline":             want.SeedBase64() + "\r\n",
+		"a document for signers":          `{"data":{"selectors":[{"key":` + jsonString(want.SeedBase64()) + `,"pubkey":` + jsonString(mustGenerate(t, Ed25519).SeedBase64()) + `}],"key":` + jsonString(string(want.PKCS8())) + `}}`,
 	} {
 		got, err := ParsePrivate(text)
 		if err != nil || got.Payload() != want.Payload() {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: ParsePrivate error = %v, want nil and the original key", name, err)
 		}
 	}
 	seedAndPublic[40] ^= 1
 	if _, err := ParsePrivate(base64.StdEncoding.EncodeToString(seedAndPublic)); err == nil || !strings.Contains(err.Error(), "do not match") {
-		t.Errorf("another public key: %v", err)
+		t.Errorf("ParsePrivate(seed with the wrong public key) = %v, want a mismatch error", err)
 	}
 }
 
@@ -186,35 +186,35 @@ func TestParseErrorsNameFormatAndRemedy(t *testing.T) {
 	rsa, ed := readToolOutput(t, "test-openssl-pkcs1.private"), readToolOutput(t, "test-openssl-ed25519.private")
 	bothKeys := `{"a":{"key":` + jsonString(rsa) + `},"b":{"key":` + jsonString(ed) + `}}`
 	for name, tt := range map[string]struct{ text, private, public string }{
-		"a certificate":             {readToolOutput(t, "test-refused-certificate.pem"), "it is a certificate", "openssl x509 -pubkey"},
-		"a certificate request":     {readToolOutput(t, "test-refused-request.pem"), "it is a certificate request", "it is a certificate request"},
-		"an encrypted key":          {readToolOutput(t, "test-refused-encrypted.pem"), "decrypt it first", "it is a private key"},
-		"an encrypted PKCS #1 key":  {readToolOutput(t, "test-refused-encrypted-pkcs1.pem"), "decrypt it first", "it is a private key"},
-		"an EC key":                 {readToolOutput(t, "test-refused-ec.pem"), "it is an EC key", "it is a private key"},
-		"an SSH key":                {readToolOutput(t, "test-refused-ssh"), "it is an SSH key", "it is a private key"},
-		"an SSH public key":         {readToolOutput(t, "test-refused-ssh.pub"), "it is an SSH key", "it is an SSH key"},
-		"a PKCS #12 file":           {readToolOutput(t, "test-refused-pkcs12.base64"), "openssl pkcs12", "openssl pkcs12"},
-		"BIND's ECDSA key":          {readToolOutput(t, "test-refused-bind-ecdsa.private"), `algorithm "13"`, "it is a private key"},
-		"BIND's ECDSA record":       {readToolOutput(t, "test-refused-bind-ecdsa.key"), "it is a DNS record", `algorithm "13"`},
-		"a public key":              {readToolOutput(t, "test-openssl-pkcs1.public"), "it is a public key", ""},
-		"a DNS record":              {readToolOutput(t, "test-opendkim-genkey.txt"), "it is a DNS record", ""},
-		"a private key":             {ed, "", "it is a private key"},
-		"its base64":                {strings.Split(ed, "\n")[1], "", "it is a private key"},
-		"a key cut short":           {rsa[:800], "has no line -----END", "has no line -----END"},
-		"a header cut short":        {"-----BEGIN RSA PRIV", "cut short", "cut short"},
-		"a damaged key":             {strings.Replace(rsa, "M", "!", 1), "is damaged", "it is a private key"},
-		"two keys":                  {rsa + ed, "2 private keys", "it is a private key"},
-		"two keys in a document":    {bothKeys, "several keys", "has no such key"},
-		"a JSON Web Key":            {`{"kty":"OKP","crv":"Ed25519","d":"AA"}`, "JSON Web Key", "JSON Web Key"},
-		"a document without a key":  {`{"errors":[]}`, "has no such key", "has no such key"},
-		"a document cut short":      {`{"data":`, "is none", "is none"},
-		"a bad key in a document":   {`{"data":{"key":"AAAA"}}`, "member data.key: it is base64 of 3 bytes", "has no such key"},
-		"a text":                    {"hello, world", "no private key in it", "neither a TXT payload"},
-		"nothing":                   {" \r\n", "it is empty", "it is empty"},
-		"a quote that is not ended": {`"v=DKIM1; p=AAAA`, "it is a DNS record", "a quote is not closed"},
-		"two records":               {"\"v=DKIM1; p=AA\"\n\"v=DKIM1; p=BB\"", "it is a DNS record", "several records"},
-		"too long":                  {strings.Repeat("A", maxKeyTextSize+1), "at most 16384", "at most 16384"},
-		"wrapped for ever":          {nestInJSON("x", 5), "wrapped too often", "has no such key"},
+		"a certificate":                {readToolOutput(t, "test-refused-certificate.pem"), "it is a certificate", "openssl x509 -pubkey"},
+		"a certificate request":        {readToolOutput(t, "test-refused-request.pem"), "it is a certificate request", "it is a certificate request"},
+		"an encrypted key":             {readToolOutput(t, "test-refused-encrypted.pem"), "decrypt it first", "it is a private key"},
+		"an encrypted PKCS #1 key":     {readToolOutput(t, "test-refused-encrypted-pkcs1.pem"), "decrypt it first", "it is a private key"},
+		"an EC key":                    {readToolOutput(t, "test-refused-ec.pem"), "it is an EC key", "it is a private key"},
+		"an SSH key":                   {readToolOutput(t, "test-refused-ssh"), "it is an SSH key", "it is a private key"},
+		"an SSH public key":            {readToolOutput(t, "test-refused-ssh.pub"), "it is an SSH key", "it is an SSH key"},
+		"a PKCS #12 file":              {readToolOutput(t, "test-refused-pkcs12.base64"), "openssl pkcs12", "openssl pkcs12"},
+		"BIND's ECDSA key":             {readToolOutput(t, "test-refused-bind-ecdsa.private"), `algorithm "13"`, "it is a private key"},
+		"BIND's ECDSA record":          {readToolOutput(t, "test-refused-bind-ecdsa.key"), "it is a DNS record", `algorithm "13"`},
+		"a public key":                 {readToolOutput(t, "test-openssl-pkcs1.public"), "it is a public key", ""},
+		"a DNS record":                 {readToolOutput(t, "test-opendkim-genkey.txt"), "it is a DNS record", ""},
+		"a private key":                {ed, "", "it is a private key"},
+		"a private key in bare base64": {strings.Split(ed, "\n")[1], "", "it is a private key"},
+		"a truncated key":              {rsa[:800], "has no line -----END", "has no line -----END"},
+		"a truncated header":           {"-----BEGIN RSA PRIV", "cut short", "cut short"},
+		"a damaged key":                {strings.Replace(rsa, "M", "!", 1), "is damaged", "it is a private key"},
+		"two keys":                     {rsa + ed, "2 private keys", "it is a private key"},
+		"two keys in a document":       {bothKeys, "several keys", "has no such key"},
+		"a JSON Web Key":               {`{"kty":"OKP","crv":"Ed25519","d":"AA"}`, "JSON Web Key", "JSON Web Key"},
+		"a document without a key":     {`{"errors":[]}`, "has no such key", "has no such key"},
+		"a truncated document":         {`{"data":`, "is not valid", "is not valid"},
+		"a bad key in a document":      {`{"data":{"key":"AAAA"}}`, "member data.key: it is base64 of 3 bytes", "has no such key"},
+		"plain text":                   {"hello, world", "no private key in it", "neither a TXT payload"},
+		"blank":                        {" \r\n", "it is empty", "it is empty"},
+		"an unterminated quote":        {`"v=DKIM1; p=AAAA`, "it is a DNS record", "a quote is not closed"},
+		"two records":                  {"\"v=DKIM1; p=AA\"\n\"v=DKIM1; p=BB\"", "it is a DNS record", "several records"},
+		"too long":                     {strings.Repeat("A", maxKeyTextSize+1), "at most 16384", "at most 16384"},
+		"deeply nested":                {nestInJSON("x", 5), "nested too deeply", "has no such key"},
 	} {
 		_, private := ParsePrivate(tt.text)
 		_, public := ParsePublic(tt.text)
@@ -224,9 +224,9 @@ func TestParseErrorsNameFormatAndRemedy(t *testing.T) {
 		}{{"private", tt.private, private}, {"public", tt.public, public}} {
 			switch {
 			case got.want == "" && got.err != nil:
-				t.Errorf("%s as a %s key: %v", name, got.parser, got.err)
+				t.Errorf("parsing %s as a %s key = %v, want nil", name, got.parser, got.err)
 			case got.want != "" && (got.err == nil || !strings.Contains(got.err.Error(), got.want)):
-				t.Errorf("%s as a %s key: %v, want …%s…", name, got.parser, got.err, got.want)
+				t.Errorf("parsing %s as a %s key = %v, want an error containing %q", name, got.parser, got.err, got.want)
 			}
 		}
 	}
@@ -252,10 +252,10 @@ func TestDeeplyNestedJSONUsesLittleMemory(t *testing.T) {
 		err := parse()
 		runtime.ReadMemStats(&after)
 		if err == nil || !strings.Contains(err.Error(), "more than 32 levels") {
-			t.Errorf("as a %s key: %v", parser, err)
+			t.Errorf("parsing as a %s key = %v, want an error about more than 32 levels", parser, err)
 		}
 		if size := after.TotalAlloc - before.TotalAlloc; size > 10<<20 {
-			t.Errorf("as a %s key it takes %d MB", parser, size>>20)
+			t.Errorf("parsing as a %s key allocated %d MB, want at most 10", parser, size>>20)
 		}
 	}
 }

@@ -64,7 +64,7 @@ func (r Ring) revocableAt(k *Key, at int64, p Policy, u *Usage) (int64, error) {
 	case at < earliestRevocationAt(k, p):
 		return 0, &NotReadyError{Subject: subject, ReadyAt: earliestRevocationAt(k, p)}
 	case u == nil || !u.Complete:
-		return 0, &NotReadyError{Subject: subject, Reason: "not every serving node has said whether it is still asked for"}
+		return 0, &NotReadyError{Subject: subject, Reason: "not every serving node has reported whether it is still queried"}
 	}
 	return max(at, r.inUseUntil(k, p, u)), nil
 }

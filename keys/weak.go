@@ -18,7 +18,7 @@ const smallFactorBound = 2000
 type ShortKeyError int
 
 func (bits ShortKeyError) Error() string {
-	return fmt.Sprintf("rsa key of %d bits, at least %d wanted: make a new one", int(bits), minRSABits)
+	return fmt.Sprintf("rsa key has %d bits, at least %d are required: generate a new one", int(bits), minRSABits)
 }
 
 // checkRSAPublic returns an error if the public key with modulus n and exponent e is unsupported or
@@ -28,7 +28,7 @@ func checkRSAPublic(n, e *big.Int) error {
 		return ShortKeyError(n.BitLen())
 	}
 	if n.BitLen() > maxRSABits {
-		return fmt.Errorf("rsa key of %d bits, at most %d wanted: make a new one", n.BitLen(), maxRSABits)
+		return fmt.Errorf("rsa key has %d bits, at most %d are supported: generate a new one", n.BitLen(), maxRSABits)
 	}
 	if e.Cmp(big.NewInt(minRSAExponent)) < 0 || e.Cmp(big.NewInt(maxRSAExponent)) > 0 || e.Bit(0) == 0 {
 		return fmt.Errorf("rsa public exponent %s, want an odd number from %d to %d", truncateForError(e.String()), minRSAExponent, maxRSAExponent)
@@ -40,7 +40,7 @@ func checkRSAPublic(n, e *big.Int) error {
 		return fmt.Errorf("rsa modulus is divisible by %d", f)
 	}
 	if hasROCAFingerprint(n) {
-		return errors.New("rsa modulus has the shape of the ROCA defect (CVE-2017-15361): make a new key")
+		return errors.New("rsa modulus has the ROCA vulnerability (CVE-2017-15361): generate a new key")
 	}
 	return nil
 }
@@ -98,12 +98,12 @@ func isPowerOf65537(residue, p int64) bool {
 // apart for Fermat's factorization method.
 func checkRSAPrivate(n, p, q *big.Int) error {
 	if p.Sign() <= 0 || q.Sign() <= 0 || new(big.Int).Mul(p, q).Cmp(n) != 0 {
-		return errors.New("rsa halves do not match: the primes do not multiply to the modulus")
+		return errors.New("rsa private and public keys do not match: the primes do not multiply to the modulus")
 	}
 	// FIPS 186-5, appendix A.1.3, step 5.4 requires |p - q| > 2^(bits/2 - 100).
 	diff := new(big.Int).Sub(p, q)
 	if diff.CmpAbs(new(big.Int).Lsh(big.NewInt(1), uint(n.BitLen()/2-100))) <= 0 {
-		return errors.New("rsa primes are too close together, so that the key is easily factored: make a new key")
+		return errors.New("rsa primes are too close together, so the key is easily factored: generate a new key")
 	}
 	for _, prime := range []*big.Int{p, q} {
 		if !prime.ProbablyPrime(4) {
@@ -122,7 +122,7 @@ func checkEd25519Point(key []byte) error {
 		return errors.New("ed25519 key is not a point of the curve")
 	}
 	if !bytes.Equal(p.Bytes(), key) {
-		return errors.New("ed25519 key is not in its shortest form")
+		return errors.New("ed25519 key has a non-canonical encoding")
 	}
 	if new(edwards25519.Point).MultByCofactor(p).Equal(edwards25519.NewIdentityPoint()) == 1 {
 		return errors.New("ed25519 key has small order")
