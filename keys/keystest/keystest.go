@@ -22,14 +22,14 @@ import (
 )
 
 //go:embed testdata/test-keys-rsa2048.txt
-var committed string
+var embeddedPairs string
 
 // Count is how many committed RSA pairs there are.
 const NumPairs = 64
 
 // Pair is a committed RSA pair, 0 to Count-1.
 func Pair(i int) *keys.Pair {
-	p, err := parse(lines()[i])
+	p, err := parsePair(embeddedLines()[i])
 	if err != nil {
 		panic(fmt.Sprintf("keystest: pair %d: %v", i, err))
 	}
@@ -38,42 +38,42 @@ func Pair(i int) *keys.Pair {
 
 // Source gives every committed RSA pair once, then 2,016 pairs of two of their primes, and then
 // pairs made afresh. Ed25519 pairs are always made afresh. Safe for concurrent use.
-func NewSource() keys.PairSource { return &source{left: lines()} }
+func NewSource() keys.PairSource { return &pairSource{unused: embeddedLines()} }
 
-type source struct {
-	mu    sync.Mutex // guards what follows; taken by all methods
-	left  []string
-	mixed int // how many pairs were made of committed primes
+type pairSource struct {
+	mu       sync.Mutex // guards what follows; taken by all methods
+	unused   []string
+	numMixed int // how many pairs were made of committed primes
 }
 
 // Take implements keys.Source.
-func (s *source) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
+func (s *pairSource) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 	if a != keys.RSA2048 {
-		return fresh(a)
+		return generateTestedPair(a)
 	}
-	if p, ok := s.takeCommitted(); ok {
+	if p, ok := s.takeEmbedded(); ok {
 		return p, nil
 	}
 	s.mu.Lock()
-	n := s.mixed
-	s.mixed++
+	n := s.numMixed
+	s.numMixed++
 	s.mu.Unlock()
 	for j := 1; j < NumPairs; j++ {
 		if n < j {
-			return mix(n, j)
+			return pairFromMixedPrimes(n, j)
 		}
 		n -= j
 	}
-	return fresh(a)
+	return generateTestedPair(a)
 }
 
 // mix makes a pair of one prime each of two committed ones. That is much faster than finding new primes.
-func mix(i, j int) (*keys.Pair, error) {
-	p := prime(i)
-	public, err := x509.MarshalPKIXPublicKey(&rsa.PublicKey{N: new(big.Int).Mul(p, prime(j)), E: 65537})
+func pairFromMixedPrimes(i, j int) (*keys.Pair, error) {
+	p := embeddedPrime(i)
+	public, err := x509.MarshalPKIXPublicKey(&rsa.PublicKey{N: new(big.Int).Mul(p, embeddedPrime(j)), E: 65537})
 	if err != nil {
 		return nil, err
 	}
@@ -81,8 +81,8 @@ func mix(i, j int) (*keys.Pair, error) {
 }
 
 // prime is the one in the compact form of a committed pair.
-func prime(i int) *big.Int {
-	_, private, _ := strings.Cut(lines()[i], " ")
+func embeddedPrime(i int) *big.Int {
+	_, private, _ := strings.Cut(embeddedLines()[i], " ")
 	compact, err := base64.StdEncoding.DecodeString(private)
 	if err != nil {
 		panic(fmt.Sprintf("keystest: pair %d: %v", i, err))
@@ -90,7 +90,7 @@ func prime(i int) *big.Int {
 	return new(big.Int).SetBytes(compact)
 }
 
-func fresh(a keys.Algorithm) (*keys.Pair, error) {
+func generateTestedPair(a keys.Algorithm) (*keys.Pair, error) {
 	p, err := keys.Generate(rand.Reader, a)
 	if err != nil {
 		return nil, err
@@ -101,37 +101,37 @@ func fresh(a keys.Algorithm) (*keys.Pair, error) {
 	return p, nil
 }
 
-func (s *source) takeCommitted() (*keys.Pair, bool) {
+func (s *pairSource) takeEmbedded() (*keys.Pair, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.left) == 0 {
+	if len(s.unused) == 0 {
 		return nil, false
 	}
-	p, err := parse(s.left[0])
-	s.left = s.left[1:]
+	p, err := parsePair(s.unused[0])
+	s.unused = s.unused[1:]
 	return p, err == nil
 }
 
 // Ready implements keys.Source.
-func (s *source) NumReady() int {
+func (s *pairSource) NumReady() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.left)
+	return len(s.unused)
 }
 
-func lines() []string {
-	var found []string
-	in := bufio.NewScanner(strings.NewReader(committed))
-	for in.Scan() {
-		if line := in.Text(); line != "" && !strings.HasPrefix(line, "#") {
-			found = append(found, line)
+func embeddedLines() []string {
+	var lines []string
+	scanner := bufio.NewScanner(strings.NewReader(embeddedPairs))
+	for scanner.Scan() {
+		if line := scanner.Text(); line != "" && !strings.HasPrefix(line, "#") {
+			lines = append(lines, line)
 		}
 	}
-	return found
+	return lines
 }
 
 // parse reads one line: the p= of the payload and the compact private key.
-func parse(line string) (*keys.Pair, error) {
+func parsePair(line string) (*keys.Pair, error) {
 	public, private, _ := strings.Cut(line, " ")
 	compact, err := base64.StdEncoding.DecodeString(private)
 	if err != nil {

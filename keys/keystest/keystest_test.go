@@ -7,8 +7,8 @@ import (
 	"authd/keys"
 )
 
-func TestEveryCommittedPairSigns(t *testing.T) {
-	if got := len(lines()); got != NumPairs {
+func TestPregeneratedPairsPassSelfTest(t *testing.T) {
+	if got := len(embeddedLines()); got != NumPairs {
 		t.Fatalf("%d committed pairs, want %d", got, NumPairs)
 	}
 	for i := range NumPairs {
@@ -18,7 +18,7 @@ func TestEveryCommittedPairSigns(t *testing.T) {
 	}
 }
 
-func TestSourceGivesEachPairOnceAndThenMakesMore(t *testing.T) {
+func TestSourceYieldsDistinctPairs(t *testing.T) {
 	s := NewSource()
 	seen := map[string]bool{}
 	for i := range NumPairs + 40 { // the last ones are of committed primes
