@@ -1,8 +1,8 @@
-// Package keystest gives real key pairs to tests that sign, without the 50 ms
-// that each RSA pair costs. The private keys are public, in this repository:
-// only tests may import this package, and internal/archtest enforces that.
+// Package keystest provides working key pairs for tests, without the 50 ms that generating an RSA
+// pair takes. The private keys are published in this repository, so only tests may import the
+// package; internal/archtest enforces that.
 //
-// Read keys for what a Source promises.
+// See [keys.PairSource] for the contract of [NewSource].
 package keystest
 
 import (
@@ -24,10 +24,10 @@ import (
 //go:embed testdata/test-keys-rsa2048.txt
 var embeddedPairs string
 
-// Count is how many committed RSA pairs there are.
+// NumPairs is the number of pregenerated RSA pairs.
 const NumPairs = 64
 
-// Pair is a committed RSA pair, 0 to Count-1.
+// Pair returns the pregenerated RSA pair with index i, from 0 to NumPairs-1.
 func Pair(i int) *keys.Pair {
 	p, err := parsePair(embeddedLines()[i])
 	if err != nil {
@@ -36,17 +36,18 @@ func Pair(i int) *keys.Pair {
 	return p
 }
 
-// Source gives every committed RSA pair once, then 2,016 pairs of two of their primes, and then
-// pairs made afresh. Ed25519 pairs are always made afresh. Safe for concurrent use.
+// NewSource returns a source that yields each pregenerated RSA pair once, then 2,016 pairs that
+// combine their primes, and then newly generated pairs. Ed25519 pairs are always generated. The
+// source is safe for concurrent use.
 func NewSource() keys.PairSource { return &pairSource{unused: embeddedLines()} }
 
 type pairSource struct {
-	mu       sync.Mutex // guards what follows; taken by all methods
+	mu       sync.Mutex // guards the fields below
 	unused   []string
-	numMixed int // how many pairs were made of committed primes
+	numMixed int // number of RSA pairs requested after unused ran out
 }
 
-// Take implements keys.Source.
+// TakePair implements [keys.PairSource].
 func (s *pairSource) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -70,7 +71,8 @@ func (s *pairSource) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair
 	return generateTestedPair(a)
 }
 
-// mix makes a pair of one prime each of two committed ones. That is much faster than finding new primes.
+// pairFromMixedPrimes builds a pair from one prime each of the pregenerated pairs i and j. That is
+// much faster than finding new primes.
 func pairFromMixedPrimes(i, j int) (*keys.Pair, error) {
 	p := embeddedPrime(i)
 	public, err := x509.MarshalPKIXPublicKey(&rsa.PublicKey{N: new(big.Int).Mul(p, embeddedPrime(j)), E: 65537})
@@ -80,7 +82,7 @@ func pairFromMixedPrimes(i, j int) (*keys.Pair, error) {
 	return keys.PairFromCompact("v=DKIM1; k=rsa; p="+base64.StdEncoding.EncodeToString(public), p.Bytes())
 }
 
-// prime is the one in the compact form of a committed pair.
+// embeddedPrime returns the prime that is stored for the pregenerated pair i.
 func embeddedPrime(i int) *big.Int {
 	_, private, _ := strings.Cut(embeddedLines()[i], " ")
 	compact, err := base64.StdEncoding.DecodeString(private)
@@ -112,7 +114,7 @@ func (s *pairSource) takeEmbedded() (*keys.Pair, bool) {
 	return p, err == nil
 }
 
-// Ready implements keys.Source.
+// NumReady implements [keys.PairSource].
 func (s *pairSource) NumReady() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -130,7 +132,8 @@ func embeddedLines() []string {
 	return lines
 }
 
-// parse reads one line: the p= of the payload and the compact private key.
+// parsePair parses a line of embeddedPairs, which holds the p= value and the compact private key in
+// base64.
 func parsePair(line string) (*keys.Pair, error) {
 	public, private, _ := strings.Cut(line, " ")
 	compact, err := base64.StdEncoding.DecodeString(private)

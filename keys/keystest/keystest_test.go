@@ -21,7 +21,8 @@ func TestPregeneratedPairsPassSelfTest(t *testing.T) {
 func TestSourceYieldsDistinctPairs(t *testing.T) {
 	s := NewSource()
 	seen := map[string]bool{}
-	for i := range NumPairs + 40 { // the last ones are of committed primes
+	for i := range NumPairs + 40 {
+		// The last 40 pairs combine pregenerated primes.
 		if want := max(0, NumPairs-i); s.NumReady() != want {
 			t.Fatalf("after %d pairs %d are ready, want %d", i, s.NumReady(), want)
 		}
