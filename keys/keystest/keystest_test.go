@@ -9,11 +9,11 @@ import (
 
 func TestPregeneratedPairsPassSelfTest(t *testing.T) {
 	if got := len(embeddedLines()); got != NumPairs {
-		t.Fatalf("%d committed pairs, want %d", got, NumPairs)
+		t.Fatalf("found %d pregenerated pairs, want %d", got, NumPairs)
 	}
 	for i := range NumPairs {
 		if err := Pair(i).SelfTest(); err != nil {
-			t.Errorf("pair %d: %v", i, err)
+			t.Errorf("Pair(%d).SelfTest() = %v, want nil", i, err)
 		}
 	}
 }
@@ -24,14 +24,14 @@ func TestSourceYieldsDistinctPairs(t *testing.T) {
 	for i := range NumPairs + 40 {
 		// The last 40 pairs combine pregenerated primes.
 		if want := max(0, NumPairs-i); s.NumReady() != want {
-			t.Fatalf("after %d pairs %d are ready, want %d", i, s.NumReady(), want)
+			t.Fatalf("after %d pairs, NumReady() = %d, want %d", i, s.NumReady(), want)
 		}
 		p, err := s.TakePair(context.Background(), keys.RSA2048)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if seen[p.Payload()] {
-			t.Fatalf("pair %d was given before", i)
+			t.Fatalf("pair %d is a duplicate, want distinct pairs", i)
 		}
 		seen[p.Payload()] = true
 		if err := p.SelfTest(); err != nil {
@@ -39,7 +39,7 @@ func TestSourceYieldsDistinctPairs(t *testing.T) {
 		}
 	}
 	if s.NumReady() != 0 {
-		t.Error("a pair is said to be ready, but none is left")
+		t.Errorf("NumReady() = %d after all pregenerated pairs were taken, want 0", s.NumReady())
 	}
 	p, err := s.TakePair(context.Background(), keys.Ed25519)
 	if err != nil {
