@@ -17,28 +17,28 @@ import (
 // abdicate does that once for each time that the disk hangs. Writes that wait here for
 // the disk are told that their outcome is unknown: the next leader may have them.
 // detector.mu is held.
-func (s *failureDetector) abdicate() {
-	n := s.node
-	if !n.stalled() {
-		s.abdicated = false
+func (d *failureDetector) stepDownIfStalled() {
+	n := d.node
+	if !n.isDiskStalled() {
+		d.steppedDown = false
 		return
 	}
-	if s.abdicated || n.raft().State() != raft.Leader {
+	if d.steppedDown || n.raft().State() != raft.Leader {
 		return
 	}
-	s.abdicated = true
-	n.batcher.giveUp()
-	target, ok := n.transport.transferTarget(n.raft().CurrentTerm(), n.c.ID, n.Members.all())
-	n.logger.Error("the disk hangs: this node leads no more", "for", n.tuning.stall, "to", target.ID)
+	d.steppedDown = true
+	n.batcher.failPending()
+	target, ok := n.transport.transferTarget(n.raft().CurrentTerm(), n.config.ID, n.Members.list())
+	n.logger.Error("the disk hangs: this node leads no more", "for", n.tuning.diskStallTimeout, "to", target.ID)
 	if !ok {
 		return
 	}
 	n.wg.Go(func() {
-		ask := raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
-			ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.c.ID),
-			Addr: n.transport.EncodePeer(raft.ServerID(n.c.ID), n.transport.LocalAddr()),
+		req := raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
+			ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.config.ID),
+			Addr: n.transport.EncodePeer(raft.ServerID(n.config.ID), n.transport.LocalAddr()),
 		}}
-		err := n.transport.TimeoutNow(raft.ServerID(target.ID), raft.ServerAddress(target.Address), &ask, new(raft.TimeoutNowResponse))
+		err := n.transport.TimeoutNow(raft.ServerID(target.ID), raft.ServerAddress(target.Address), &req, new(raft.TimeoutNowResponse))
 		if err != nil {
 			n.logger.Warn("handing over with a hanging disk", "to", target.ID, "error", err)
 		}
@@ -51,8 +51,8 @@ func (s *failureDetector) abdicate() {
 func (t *transport) transferTarget(term uint64, self string, members []Member) (target Member, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	voters, following := 0, 0
-	var most uint64
+	voters, numFollowing := 0, 0
+	var highestIndex uint64
 	for _, m := range members {
 		if !m.Voter {
 			continue
@@ -62,12 +62,12 @@ func (t *transport) transferTarget(term uint64, self string, members []Member) (
 		if m.ID == self || f == nil || f.term != term {
 			continue
 		}
-		following++
-		if f.last >= most {
-			target, most = m, f.last
+		numFollowing++
+		if f.matchIndex >= highestIndex {
+			target, highestIndex = m, f.matchIndex
 		}
 	}
-	if following <= voters/2 {
+	if numFollowing <= voters/2 {
 		return Member{}, false
 	}
 	return target, true

@@ -5,16 +5,16 @@ import (
 	"testing"
 )
 
-func TestErrorsKeepTheirKindAcrossTheLink(t *testing.T) {
+func TestErrorCodesRoundTrip(t *testing.T) {
 	for _, kind := range []error{ErrNotCommitted, ErrOutcomeUnknown, ErrNoLeader} {
-		arrived := errorOf(codeOf(kindError{kind, errors.New("why")}), "why")
+		got := codeToError(errorToCode(classifiedError{kind, errors.New("why")}), "why")
 		for _, other := range []error{ErrNotCommitted, ErrOutcomeUnknown, ErrNoLeader} {
-			if errors.Is(arrived, other) != (kind == other) {
-				t.Errorf("%v arrives as %v", kind, arrived)
+			if errors.Is(got, other) != (kind == other) {
+				t.Errorf("%v arrives as %v", kind, got)
 			}
 		}
 	}
-	if err := errorOf(200, ""); !errors.Is(err, ErrOutcomeUnknown) {
+	if err := codeToError(200, ""); !errors.Is(err, ErrOutcomeUnknown) {
 		t.Errorf("a code of a later release says %v, want nothing certain", err)
 	}
 }

@@ -30,7 +30,7 @@ const (
 	// two thirds of that by the node itself.
 	CertificateLifetime = 90 * 24 * time.Hour
 	// issueSlack: nodes' clocks may be behind the one that signed.
-	issueSlack = time.Hour
+	certificateBackdateDuration = time.Hour
 )
 
 // NewCertificateKey draws the key of a node's certificate.
@@ -41,32 +41,32 @@ func NewCertificateKey() (*ecdsa.PrivateKey, error) {
 // IssueCertificate signs a certificate (DER) for a node. Its name is the node's id,
 // so that peers know whom they talk to; hosts are addresses and names under which
 // its API is reached. It is good from since until its end, or the CA's.
-func IssueCertificate(ca *x509.Certificate, signer crypto.Signer, public crypto.PublicKey, id string, hosts []string, since, end time.Time) ([]byte, error) {
+func IssueCertificate(ca *x509.Certificate, signer crypto.Signer, pub crypto.PublicKey, id string, hosts []string, notBefore, notAfter time.Time) ([]byte, error) {
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
 	if err != nil {
 		return nil, err
 	}
-	if end.After(ca.NotAfter) {
-		end = ca.NotAfter
+	if notAfter.After(ca.NotAfter) {
+		notAfter = ca.NotAfter
 	}
-	t := &x509.Certificate{
+	template := &x509.Certificate{
 		SerialNumber: serial,
 		Subject:      pkix.Name{CommonName: id},
-		NotBefore:    since.Add(-issueSlack), NotAfter: end,
+		NotBefore:    notBefore.Add(-certificateBackdateDuration), NotAfter: notAfter,
 		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		DNSNames:    []string{id},
 	}
 	for _, host := range hosts {
 		if ip := net.ParseIP(host); ip != nil {
-			if !slices.ContainsFunc(t.IPAddresses, ip.Equal) {
-				t.IPAddresses = append(t.IPAddresses, ip)
+			if !slices.ContainsFunc(template.IPAddresses, ip.Equal) {
+				template.IPAddresses = append(template.IPAddresses, ip)
 			}
-		} else if !slices.Contains(t.DNSNames, host) {
-			t.DNSNames = append(t.DNSNames, host)
+		} else if !slices.Contains(template.DNSNames, host) {
+			template.DNSNames = append(template.DNSNames, host)
 		}
 	}
-	der, err := x509.CreateCertificate(rand.Reader, t, ca, public, signer)
+	der, err := x509.CreateCertificate(rand.Reader, template, ca, pub, signer)
 	if err != nil {
 		return nil, fmt.Errorf("issuing certificate of %s: %w", id, err)
 	}
@@ -74,7 +74,7 @@ func IssueCertificate(ca *x509.Certificate, signer crypto.Signer, public crypto.
 }
 
 // hostsOf are the hosts that a certificate is for besides its node's id.
-func hostsOf(c *x509.Certificate) []string {
+func certificateHosts(c *x509.Certificate) []string {
 	var hosts []string
 	if len(c.DNSNames) > 1 {
 		hosts = append(hosts, c.DNSNames[1:]...)
@@ -87,19 +87,19 @@ func hostsOf(c *x509.Certificate) []string {
 
 // SealAuthority makes what the machine keeps of a CA: the key only sealed under
 // a version of the key-encryption key.
-func SealCA(k keys.KEKStore, version uint16, ca *x509.Certificate, key *ecdsa.PrivateKey) (nodes.CA, error) {
+func SealCA(keks keys.KEKStore, version uint16, ca *x509.Certificate, key *ecdsa.PrivateKey) (nodes.CA, error) {
 	if !key.PublicKey.Equal(ca.PublicKey) {
 		return nodes.CA{}, errors.New("sealing the CA's key: it is not the key of that certificate")
 	}
 	if !ca.IsCA {
 		return nodes.CA{}, errors.New("sealing the CA's key: the certificate is not a CA's")
 	}
-	plain, err := x509.MarshalPKCS8PrivateKey(key)
+	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return nodes.CA{}, fmt.Errorf("sealing the CA's key: %w", err)
 	}
-	sealed, err := k.SealWithVersion(rand.Reader, version, keyring.CABinding(), plain)
-	clear(plain)
+	sealed, err := keks.SealWithVersion(rand.Reader, version, keyring.CABinding(), keyDER)
+	clear(keyDER)
 	if err != nil {
 		return nodes.CA{}, fmt.Errorf("sealing the CA's key: %w", err)
 	}
@@ -107,23 +107,23 @@ func SealCA(k keys.KEKStore, version uint16, ca *x509.Certificate, key *ecdsa.Pr
 }
 
 // errNoAuthority is a cluster that cannot issue certificates.
-var errNoAuthority = errors.New("the cluster has no CA to issue certificates with: set one with authd node authority")
+var errNoCA = errors.New("the cluster has no CA to issue certificates with: set one with authd node authority")
 
 // openAuthority opens the CA that the machine knows.
-func openAuthority(k keys.KEKStore, a nodes.CA) (*x509.Certificate, *ecdsa.PrivateKey, error) {
+func unsealCA(keks keys.KEKStore, a nodes.CA) (*x509.Certificate, *ecdsa.PrivateKey, error) {
 	if len(a.Certificate) == 0 {
-		return nil, nil, errNoAuthority
+		return nil, nil, errNoCA
 	}
 	ca, err := x509.ParseCertificate(a.Certificate)
 	if err != nil {
 		return nil, nil, fmt.Errorf("reading the CA's certificate: %w", err)
 	}
-	plain, err := k.Open(keyring.CABinding(), a.SealedKey)
+	keyDER, err := keks.Open(keyring.CABinding(), a.SealedKey)
 	if err != nil {
 		return nil, nil, fmt.Errorf("opening the CA's key: %w", err)
 	}
-	defer clear(plain)
-	parsed, err := x509.ParsePKCS8PrivateKey(plain)
+	defer clear(keyDER)
+	parsed, err := x509.ParsePKCS8PrivateKey(keyDER)
 	if err != nil {
 		return nil, nil, fmt.Errorf("opening the CA's key: %w", err)
 	}

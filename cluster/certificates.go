@@ -18,42 +18,42 @@ import (
 
 // Certificates issues the certificates of nodes, and renews this node's own. Safe for concurrent use.
 type Certificates struct {
-	self     string
-	identity *Identity // nil: this node's certificate is not renewed
-	keks     keys.KEKStore
-	material *keyring.Keyring
-	data     replica
-	every    time.Duration   // how often the certificate is checked
-	life     context.Context // ends when the node closes
-	now      func() time.Time
-	logger   *slog.Logger
+	self          string
+	identity      *Identity // nil: this node's certificate is not renewed
+	keks          keys.KEKStore
+	keyring       *keyring.Keyring
+	replica       replica
+	checkInterval time.Duration   // how often the certificate is checked
+	nodeCtx       context.Context // ends when the node closes
+	now           func() time.Time
+	logger        *slog.Logger
 }
 
 // authority is the certificate of the CA that nodes which join know by its fingerprint.
-func (c *Certificates) authority() ([]byte, error) {
-	if ca := c.data.State().Nodes().CA().Certificate; len(ca) > 0 {
+func (c *Certificates) caCertificate() ([]byte, error) {
+	if ca := c.replica.State().Nodes().CA().Certificate; len(ca) > 0 {
 		return ca, nil
 	}
-	return nil, errNoAuthority
+	return nil, errNoCA
 }
 
 // issue signs a certificate for a node with the cluster's CA. It is the chain that
 // peers are shown: the certificate, and the CA's, which a joining node pins.
-func (c *Certificates) issue(public crypto.PublicKey, id string, hosts []string) ([][]byte, error) {
-	ca, key, err := openAuthority(c.keks, c.data.State().Nodes().CA())
+func (c *Certificates) issueChain(pub crypto.PublicKey, id string, hosts []string) ([][]byte, error) {
+	ca, key, err := unsealCA(c.keks, c.replica.State().Nodes().CA())
 	if err != nil {
 		return nil, err
 	}
 	// Since machine time, which is never ahead: a certificate from a clock that runs
 	// ahead would not be valid yet for anybody else.
-	since, now := c.now(), c.now()
-	if machine := time.Unix(c.data.State().Time(), 0); machine.Unix() > 0 {
-		since = machine
-		if now.Before(machine) {
-			now = machine
+	notBefore, now := c.now(), c.now()
+	if clusterTime := time.Unix(c.replica.State().Time(), 0); clusterTime.Unix() > 0 {
+		notBefore = clusterTime
+		if now.Before(clusterTime) {
+			now = clusterTime
 		}
 	}
-	der, err := IssueCertificate(ca, key, public, id, hosts, since, now.Add(CertificateLifetime))
+	der, err := IssueCertificate(ca, key, pub, id, hosts, notBefore, now.Add(CertificateLifetime))
 	if err != nil {
 		return nil, err
 	}
@@ -62,8 +62,8 @@ func (c *Certificates) issue(public crypto.PublicKey, id string, hosts []string)
 
 // SetAuthority makes another CA the one that issues, given in PEM. Nodes that do
 // not trust it keep their certificates.
-func (c *Certificates) SetCA(ctx context.Context, who Actor, certificate, key []byte) error {
-	pair, err := tls.X509KeyPair(certificate, key)
+func (c *Certificates) SetCA(ctx context.Context, actor Actor, certPEM, keyPEM []byte) error {
+	pair, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil {
 		return fmt.Errorf("setting the CA: %w", err)
 	}
@@ -71,10 +71,10 @@ func (c *Certificates) SetCA(ctx context.Context, who Actor, certificate, key []
 	if !ok {
 		return errors.New("setting the CA: its key is not an ECDSA key")
 	}
-	if c.identity != nil && !trusted(pair.Leaf, c.identity.Roots()) {
+	if c.identity != nil && !isSignedByRoots(pair.Leaf, c.identity.Roots()) {
 		return errors.New("setting the CA: this node does not trust it: add its certificate to link.ca_file on every node first")
 	}
-	version, err := c.material.KEKVersion()
+	version, err := c.keyring.KEKVersion()
 	if err != nil {
 		return fmt.Errorf("setting the CA: %w", err)
 	}
@@ -82,7 +82,7 @@ func (c *Certificates) SetCA(ctx context.Context, who Actor, certificate, key []
 	if err != nil {
 		return fmt.Errorf("setting the CA: %w", err)
 	}
-	results, _, err := c.data.Propose(ctx, who, nodes.SetCA{CA: a})
+	results, _, err := c.replica.Propose(ctx, actor, nodes.SetCA{CA: a})
 	if err == nil && results[0].Rejection != nil {
 		err = results[0].Rejection
 	}
@@ -100,30 +100,30 @@ func (c *Certificates) Expiry() time.Time {
 
 // certificateWarning is how much of its life is left when a certificate that was
 // not renewed becomes a problem: a tenth, three weeks after it was due.
-const certificateWarning = CertificateLifetime / 10
+const certificateWarningPeriod = CertificateLifetime / 10
 
 // problem says what is wrong with this node's certificate, empty where
 // nothing is.
 func (c *Certificates) problem() string {
-	end := c.Expiry()
-	if end.IsZero() {
+	expiry := c.Expiry()
+	if expiry.IsZero() {
 		return ""
 	}
-	if fault := c.identity.fault.Load(); fault != nil {
-		return *fault + ": without these files, the other nodes refuse this node after its next start; the node reads them again every minute"
+	if loadErr := c.identity.loadProblem.Load(); loadErr != nil {
+		return *loadErr + ": without these files, the other nodes refuse this node after its next start; the node reads them again every minute"
 	}
-	switch left := end.Sub(c.now()); {
-	case left <= 0:
-		return fmt.Sprintf("this node's certificate expired on %s: its peers refuse it; give it a new one with a join token", end.UTC().Format(time.DateOnly))
-	case left < certificateWarning:
-		return fmt.Sprintf("this node's certificate ends in %d days and could not be renewed", int(left.Hours()/24))
+	switch remaining := expiry.Sub(c.now()); {
+	case remaining <= 0:
+		return fmt.Sprintf("this node's certificate expired on %s: its peers refuse it; give it a new one with a join token", expiry.UTC().Format(time.DateOnly))
+	case remaining < certificateWarningPeriod:
+		return fmt.Sprintf("this node's certificate ends in %d days and could not be renewed", int(remaining.Hours()/24))
 	}
-	return c.authorityProblem()
+	return c.caExpiryProblem()
 }
 
 // authorityProblem says that the cluster's CA ends while a certificate that it issues now would still be valid.
-func (c *Certificates) authorityProblem() string {
-	ca, err := x509.ParseCertificate(c.data.State().Nodes().CA().Certificate)
+func (c *Certificates) caExpiryProblem() string {
+	ca, err := x509.ParseCertificate(c.replica.State().Nodes().CA().Certificate)
 	if err != nil || ca.NotAfter.Sub(c.now()) > CertificateLifetime {
 		return "" // none: its nodes' certificates come from elsewhere
 	}
@@ -131,7 +131,7 @@ func (c *Certificates) authorityProblem() string {
 }
 
 // renewal is when a certificate is to be renewed.
-func renewal(leaf *x509.Certificate) time.Time {
+func renewalTime(leaf *x509.Certificate) time.Time {
 	return leaf.NotBefore.Add(leaf.NotAfter.Sub(leaf.NotBefore) * 2 / 3)
 }
 
@@ -139,27 +139,27 @@ func renewal(leaf *x509.Certificate) time.Time {
 // or of another CA than the cluster's. The node issues it itself: it holds the
 // key-encryption key, so asking the leader would not keep anything from it, and
 // this way a node that is cut off does not lose its certificate on top.
-func (c *Certificates) keep() {
-	tick := time.NewTicker(c.every)
+func (c *Certificates) runRenewal() {
+	tick := time.NewTicker(c.checkInterval)
 	defer tick.Stop()
-	logged := ""
+	lastLogged := ""
 	for {
-		err := c.tend()
-		if err != nil && err.Error() != logged {
+		err := c.renewIfDue()
+		if err != nil && err.Error() != lastLogged {
 			c.logger.Error("renewing this node's certificate", "error", err)
-			logged = err.Error()
+			lastLogged = err.Error()
 		} else if err == nil {
-			logged = ""
+			lastLogged = ""
 		}
 		select {
 		case <-tick.C:
-		case <-c.life.Done():
+		case <-c.nodeCtx.Done():
 			return
 		}
 	}
 }
 
-func (c *Certificates) tend() error {
+func (c *Certificates) renewIfDue() error {
 	changed, err := c.identity.reload()
 	if err != nil {
 		return err
@@ -168,29 +168,29 @@ func (c *Certificates) tend() error {
 	if changed {
 		c.logger.Info("certificate or CA read anew", "until", leaf.NotAfter)
 	}
-	authority := c.data.State().Nodes().CA()
+	authority := c.replica.State().Nodes().CA()
 	if len(authority.Certificate) == 0 {
-		if c.now().Before(renewal(leaf)) {
+		if c.now().Before(renewalTime(leaf)) {
 			return nil
 		}
-		return errNoAuthority
+		return errNoCA
 	}
 	ca, err := x509.ParseCertificate(authority.Certificate)
 	if err != nil {
 		return err
 	}
-	if c.now().Before(renewal(leaf)) && leaf.CheckSignatureFrom(ca) == nil {
+	if c.now().Before(renewalTime(leaf)) && leaf.CheckSignatureFrom(ca) == nil {
 		return nil
 	}
 	key, err := NewCertificateKey()
 	if err != nil {
 		return err
 	}
-	chain, err := c.issue(key.Public(), c.self, hostsOf(leaf))
+	chain, err := c.issueChain(key.Public(), c.self, certificateHosts(leaf))
 	if err != nil {
 		return err
 	}
-	if err := c.identity.install(chain, key); err != nil {
+	if err := c.identity.installRenewed(chain, key); err != nil {
 		return err
 	}
 	c.logger.Info("certificate renewed", "until", c.Expiry())

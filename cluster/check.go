@@ -15,9 +15,9 @@ import (
 
 const (
 	// keptSums is how many places of the log a node remembers its sum of.
-	keptSums = 8
+	maxRecentChecks = 8
 	// sumPoll is how often a node checks whether it has come to a place.
-	sumPoll = 20 * time.Millisecond
+	checksumPollInterval = 20 * time.Millisecond
 )
 
 // checker compares the machines of all nodes at certain entries of the log. Equal machines have
@@ -27,24 +27,24 @@ const (
 //
 // We decided against hashing whole snapshots, because that reads gigabytes, and against a
 // cryptographic hash, because nobody attacks their own memory.
-type checker struct {
-	node  *Node
-	taken chan state.State
+type consistencyChecker struct {
+	node        *Node
+	checkpoints chan state.State
 
 	// mu guards what follows.
-	mu       sync.Mutex
-	own      []ownSum // the last, oldest first
-	reports  []ConsistencyReport
-	changed  chan struct{} // closed by the next report
-	last     time.Time     // of the last place
-	alarm    string        // why no more is written; empty: nothing
-	diverged string        // others that are wrong; empty: none
-	memory   string        // why this node's own memory is not trusted; empty: it is
-	count    ConsistencyCounts
+	mu              sync.Mutex
+	checksums       []indexedChecksum // the last, oldest first
+	reports         []ConsistencyReport
+	changed         chan struct{} // closed by the next report
+	lastCheckAt     time.Time     // of the last place
+	splitProblem    string        // why no more is written; empty: nothing
+	divergedProblem string        // others that are wrong; empty: none
+	memoryProblem   string        // why this node's own memory is not trusted; empty: it is
+	counts          ConsistencyCounts
 }
 
 // ownSum is this node's sum at a place.
-type ownSum struct {
+type indexedChecksum struct {
 	index uint64
 	sum   apply.Checksum
 }
@@ -86,31 +86,31 @@ type ConsistencyCounts struct {
 	Scrubs uint64
 }
 
-func newChecker(n *Node) *checker {
-	return &checker{node: n, taken: make(chan state.State, keptSums), changed: make(chan struct{}), last: time.Now()}
+func newConsistencyChecker(n *Node) *consistencyChecker {
+	return &consistencyChecker{node: n, checkpoints: make(chan state.State, maxRecentChecks), changed: make(chan struct{}), lastCheckAt: time.Now()}
 }
 
 // take is called with the machine of a marked place, from the goroutine that
 // applies. Where too many wait already the place is left out.
-func (c *checker) take(m state.State) {
+func (c *consistencyChecker) addCheckpoint(st state.State) {
 	select {
-	case c.taken <- m:
+	case c.checkpoints <- st:
 	default:
 	}
 }
 
 // run sums the machines of marked places and compares.
-func (c *checker) run() {
+func (c *consistencyChecker) run() {
 	for {
 		select {
-		case m := <-c.taken:
-			own := ownSum{m.Index(), m.Checksum()}
+		case st := <-c.checkpoints:
+			local := indexedChecksum{st.Index(), st.Checksum()}
 			c.mu.Lock()
-			c.own = append(c.own, own)
-			c.own = c.own[max(0, len(c.own)-keptSums):]
-			c.last = time.Now()
+			c.checksums = append(c.checksums, local)
+			c.checksums = c.checksums[max(0, len(c.checksums)-maxRecentChecks):]
+			c.lastCheckAt = time.Now()
 			c.mu.Unlock()
-			c.settle(c.compare(own))
+			c.handleReport(c.compareWithPeers(local))
 		case <-c.node.ctx.Done():
 			return
 		}
@@ -118,8 +118,8 @@ func (c *checker) run() {
 }
 
 // propose marks places, on the leader.
-func (c *checker) propose() {
-	tick := time.NewTicker(c.node.tuning.recheck / 4)
+func (c *consistencyChecker) runProposer() {
+	tick := time.NewTicker(c.node.tuning.consistencyRetryInterval / 4)
 	defer tick.Stop()
 	for {
 		select {
@@ -130,15 +130,15 @@ func (c *checker) propose() {
 			return
 		}
 		c.mu.Lock()
-		since, every := time.Since(c.last), c.node.tuning.check
-		if c.alarm != "" {
-			every = c.node.tuning.recheck
+		elapsed, interval := time.Since(c.lastCheckAt), c.node.tuning.consistencyInterval
+		if c.splitProblem != "" {
+			interval = c.node.tuning.consistencyRetryInterval
 		}
 		c.mu.Unlock()
-		if since < every || !c.node.leads() {
+		if elapsed < interval || !c.node.isLeader() {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(c.node.ctx, ownWriteTime)
+		ctx, cancel := context.WithTimeout(c.node.ctx, internalWriteTimeout)
 		_, _, err := c.node.Propose(ctx, Actor{ID: "checker"}, state.CheckConsistency{})
 		cancel()
 		if err != nil && c.node.ctx.Err() == nil {
@@ -158,122 +158,122 @@ func (n *Node) CheckConsistency(ctx context.Context) (ConsistencyReport, error) 
 	for {
 		c.mu.Lock()
 		changed := c.changed
-		at := slices.IndexFunc(c.reports, func(r ConsistencyReport) bool { return r.Index == index })
+		i := slices.IndexFunc(c.reports, func(r ConsistencyReport) bool { return r.Index == index })
 		var found ConsistencyReport
-		if at >= 0 {
-			found = c.reports[at]
+		if i >= 0 {
+			found = c.reports[i]
 		}
 		c.mu.Unlock()
-		if at >= 0 {
+		if i >= 0 {
 			return found, nil
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return ConsistencyReport{}, kindError{ErrOutcomeUnknown, fmt.Errorf("comparing states at index %d: %w", index, ctx.Err())}
+			return ConsistencyReport{}, classifiedError{ErrOutcomeUnknown, fmt.Errorf("comparing states at index %d: %w", index, ctx.Err())}
 		case <-n.ctx.Done():
-			return ConsistencyReport{}, kindError{ErrOutcomeUnknown, errors.New("node closed")}
+			return ConsistencyReport{}, classifiedError{ErrOutcomeUnknown, errors.New("node closed")}
 		}
 	}
 }
 
-type sumAsk struct {
+type checksumRequest struct {
 	Index uint64 `cbor:"1,keyasint"`
 }
 
-type sumReply struct {
+type checksumResponse struct {
 	Checksum apply.Checksum `cbor:"2,keyasint"`
 }
 
 // answer waits until this node has the sum of a place.
-func (c *checker) answer(ctx context.Context, a sumAsk) (sumReply, error) {
-	tick := time.NewTicker(sumPoll)
+func (c *consistencyChecker) handleChecksum(ctx context.Context, req checksumRequest) (checksumResponse, error) {
+	tick := time.NewTicker(checksumPollInterval)
 	defer tick.Stop()
 	for {
 		c.mu.Lock()
-		at := slices.IndexFunc(c.own, func(s ownSum) bool { return s.index == a.Index })
+		i := slices.IndexFunc(c.checksums, func(s indexedChecksum) bool { return s.index == req.Index })
 		var sum apply.Checksum
-		if at >= 0 {
-			sum = c.own[at].sum
+		if i >= 0 {
+			sum = c.checksums[i].sum
 		}
 		c.mu.Unlock()
-		if at >= 0 {
-			return sumReply{sum}, nil
+		if i >= 0 {
+			return checksumResponse{sum}, nil
 		}
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return sumReply{}, fmt.Errorf("node %s has no sum of index %d", c.node.c.ID, a.Index)
+			return checksumResponse{}, fmt.Errorf("node %s has no sum of index %d", c.node.config.ID, req.Index)
 		}
 	}
 }
 
 // vote is one node's sum; nil where it did not answer.
-type vote struct {
+type checksumVote struct {
 	id    string
 	voter bool
 	sum   *apply.Checksum
 }
 
 // compare asks all others for their sums of a place.
-func (c *checker) compare(own ownSum) ConsistencyReport {
-	ctx, cancel := context.WithTimeout(c.node.ctx, c.node.tuning.checkWait)
+func (c *consistencyChecker) compareWithPeers(local indexedChecksum) ConsistencyReport {
+	ctx, cancel := context.WithTimeout(c.node.ctx, c.node.tuning.checksumTimeout)
 	defer cancel()
-	members := c.node.Members.all()
-	votes := make([]vote, len(members))
+	members := c.node.Members.list()
+	votes := make([]checksumVote, len(members))
 	var wg sync.WaitGroup
 	for i, m := range members {
-		votes[i] = vote{id: m.ID, voter: m.Voter}
-		if m.ID == c.node.c.ID {
-			votes[i].sum = &own.sum
+		votes[i] = checksumVote{id: m.ID, voter: m.Voter}
+		if m.ID == c.node.config.ID {
+			votes[i].sum = &local.sum
 			continue
 		}
 		wg.Go(func() {
-			var r sumReply
-			if c.node.link.Call(ctx, m.ID, m.Address, callSum, sumAsk{own.index}, &r) == nil {
+			var r checksumResponse
+			if c.node.peers.Call(ctx, m.ID, m.Address, rpcChecksum, checksumRequest{local.index}, &r) == nil {
 				votes[i].sum = &r.Checksum
 			}
 		})
 	}
 	wg.Wait()
-	return judge(own.index, votes)
+	return compareChecksums(local.index, votes)
 }
 
 // judge says who is right.
-func judge(index uint64, votes []vote) ConsistencyReport {
+func compareChecksums(index uint64, votes []checksumVote) ConsistencyReport {
 	r := ConsistencyReport{Index: index, Verdict: VerdictInconclusive}
 	voters := 0
-	by := make(map[apply.Checksum]int)
+	votersByChecksum := make(map[apply.Checksum]int)
 	for _, v := range votes {
 		if v.voter {
 			voters++
 		}
 		if v.sum != nil {
-			by[*v.sum] += 0
+			votersByChecksum[*v.sum] += 0
 			if v.voter {
-				by[*v.sum]++
+				votersByChecksum[*v.sum]++
 			}
 		}
 	}
-	var right *apply.Checksum
-	for sum, n := range by {
+	var majority *apply.Checksum
+	for sum, n := range votersByChecksum {
 		if n > voters/2 {
-			right = &sum
+			majority = &sum
 		}
 	}
 	switch {
-	case right != nil && len(by) == 1:
+	case majority != nil && len(votersByChecksum) == 1:
 		r.Verdict = VerdictAgreed
-	case right != nil:
+	case majority != nil:
 		r.Verdict = VerdictDiverged
-	case len(by) > 1:
+	case len(votersByChecksum) > 1:
 		r.Verdict = VerdictSplit
 	}
 	for _, v := range votes {
 		n := NodeChecksum{ID: v.id}
 		if v.sum != nil {
 			n.Checksum = fmt.Sprintf("%016x", uint64(*v.sum))
-			n.MatchesMajority = right != nil && *v.sum == *right
+			n.MatchesMajority = majority != nil && *v.sum == *majority
 		}
 		r.Nodes = append(r.Nodes, n)
 	}
@@ -281,7 +281,7 @@ func judge(index uint64, votes []vote) ConsistencyReport {
 }
 
 // of finds a node in a report.
-func (r ConsistencyReport) of(id string) NodeChecksum {
+func (r ConsistencyReport) nodeResult(id string) NodeChecksum {
 	for _, n := range r.Nodes {
 		if n.ID == id {
 			return n
@@ -307,7 +307,7 @@ func (r ConsistencyReport) String() string {
 }
 
 // wrong lists the nodes that a majority contradicts.
-func (r ConsistencyReport) wrong() (ids []string) {
+func (r ConsistencyReport) divergedNodes() (ids []string) {
 	for _, n := range r.Nodes {
 		if r.Verdict == VerdictDiverged && n.Checksum != "" && !n.MatchesMajority {
 			ids = append(ids, n.ID)
@@ -317,44 +317,44 @@ func (r ConsistencyReport) wrong() (ids []string) {
 }
 
 // settle acts on a comparison.
-func (c *checker) settle(r ConsistencyReport) {
-	wrong := r.wrong()
-	if slices.Contains(wrong, c.node.c.ID) {
-		c.standDown(r)
+func (c *consistencyChecker) handleReport(r ConsistencyReport) {
+	diverged := r.divergedNodes()
+	if slices.Contains(diverged, c.node.config.ID) {
+		c.fenceDiverged(r)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch r.Verdict {
 	case VerdictAgreed:
-		c.alarm, c.diverged = "", ""
+		c.splitProblem, c.divergedProblem = "", ""
 	case VerdictDiverged:
-		c.count.Diverged++
-		c.alarm, c.diverged = "", fmt.Sprintf("state check at index %d: %s differs from the majority (%s): it fences itself off; see that its successor starts", r.Index, strings.Join(wrong, ", "), r)
-		c.node.logger.Error("a node's state has diverged", "index", r.Index, "nodes", wrong, "sums", r.String())
+		c.counts.Diverged++
+		c.splitProblem, c.divergedProblem = "", fmt.Sprintf("state check at index %d: %s differs from the majority (%s): it fences itself off; see that its successor starts", r.Index, strings.Join(diverged, ", "), r)
+		c.node.logger.Error("a node's state has diverged", "index", r.Index, "nodes", diverged, "sums", r.String())
 	case VerdictSplit:
-		c.count.Split++
-		c.alarm = fmt.Sprintf("state check at index %d: nodes differ and no majority agrees (%s): bring the missing nodes back; DNS keeps working", r.Index, r)
+		c.counts.Split++
+		c.splitProblem = fmt.Sprintf("state check at index %d: nodes differ and no majority agrees (%s): bring the missing nodes back; DNS keeps working", r.Index, r)
 		c.node.logger.Error("nodes differ and no majority agrees: writes are stopped", "index", r.Index, "sums", r.String())
 	}
 	c.reports = append(c.reports, r)
-	c.reports = c.reports[max(0, len(c.reports)-keptSums):]
+	c.reports = c.reports[max(0, len(c.reports)-maxRecentChecks):]
 	close(c.changed)
 	c.changed = make(chan struct{})
 }
 
 // stopped says why this leader takes no writes; empty: it does.
-func (n *Node) stopped() string {
+func (n *Node) writesStoppedReason() string {
 	n.checker.mu.Lock()
-	alarm := n.checker.alarm
+	splitProblem := n.checker.splitProblem
 	n.checker.mu.Unlock()
-	if alarm != "" {
-		return alarm
+	if splitProblem != "" {
+		return splitProblem
 	}
-	return n.space.stops()
+	return n.diskMonitor.writesStoppedReason()
 }
 
 // checks says whether a batch only asks for a comparison. Such batches are taken even while
 // writes are stopped, because a comparison can end the stop.
-func (b batch) checks() bool {
-	return !slices.ContainsFunc(b.entries, func(e state.Entry) bool { _, is := e.Command.(state.CheckConsistency); return !is })
+func (b commandBatch) isConsistencyCheck() bool {
+	return !slices.ContainsFunc(b.entries, func(e state.Entry) bool { _, ok := e.Command.(state.CheckConsistency); return !ok })
 }

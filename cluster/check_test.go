@@ -16,44 +16,44 @@ import (
 
 // corrupt makes a node's machine differ from the others' without the log, as bad
 // memory or a defect would. Nothing may be under way.
-func corrupt(t testing.TB, n *Node) {
+func corruptState(t testing.TB, n *Node) {
 	t.Helper()
-	m := n.State()
-	bad, results, _ := m.Apply(m.Index(), []state.Entry{{At: m.Time(), Actor: "test", Command: accounts.AddTenant{ID: "ghost", Name: "Ghost"}}})
+	st := n.State()
+	bad, results, _ := st.Apply(st.Index(), []state.Entry{{At: st.Time(), Actor: "test", Command: accounts.AddTenant{ID: "ghost", Name: "Ghost"}}})
 	if results[0].Rejection != nil {
 		t.Fatal(results[0].Rejection)
 	}
-	n.fsm.machine.Store(&bad)
+	n.fsm.currentState.Store(&bad)
 }
 
 // quiet waits until nothing of the rotator's first round is under way any more,
 // and all nodes are equally far.
-func (c *testCluster) quiet(n *Node) {
+func (c *testCluster) waitIdle(n *Node) {
 	c.t.Helper()
-	eventually(c.t, "the leader's first secrets", func() bool { return hasSecrets(n) })
-	c.waitAll(write(c.t, n, "quiet"))
+	eventually(c.t, "the leader's first secrets", func() bool { return hasInitialSecrets(n) })
+	c.waitAllApplied(addTenant(c.t, n, "quiet"))
 }
 
 // hasSecrets says whether the leader has made all that a new cluster needs.
-func hasSecrets(n *Node) bool {
+func hasInitialSecrets(n *Node) bool {
 	_, root := n.State().Nodes().Secret(nodes.RootSecretName)
 	return root && n.State().Nodes().CookieSecrets().RotatedAt != 0
 }
 
-func TestNodesThatAgreeStayAsTheyAre(t *testing.T) {
+func TestConsistencyCheckAgrees(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.leader()
-	seed(t, leader)
-	claim(t, leader, "send.customer.test.")
+	seedPlatform(t, leader)
+	addDomain(t, leader, "send.customer.test.")
 	for _, n := range c.nodes { // a follower may ask as well
-		r, err := n.CheckConsistency(within(t, ample))
+		r, err := n.CheckConsistency(timeoutContext(t, testTimeout))
 		must(t, err)
 		if r.Verdict != VerdictAgreed || len(r.Nodes) != 3 || r.Nodes[0].Checksum == "" || r.Nodes[0].Checksum != r.Nodes[2].Checksum {
-			t.Errorf("%s found %+v", n.c.ID, r)
+			t.Errorf("%s found %+v", n.config.ID, r)
 		}
-		if k := wrongOf(n, "state_check"); n.fence.err() != nil || k != "" {
-			t.Errorf("%s: %v %v", n.c.ID, n.fence.err(), k)
+		if issue := issuesWithCode(n, "state_check"); n.fence.err() != nil || issue != "" {
+			t.Errorf("%s: %v %v", n.config.ID, n.fence.err(), issue)
 		}
 	}
 	if head, _ := leader.State().AuditLog().Head(); head == 0 {
@@ -62,61 +62,61 @@ func TestNodesThatAgreeStayAsTheyAre(t *testing.T) {
 }
 
 // checkMinority corrupts one of three and has the others find out.
-func checkMinority(t *testing.T, leads bool, choose func(leader *Node, c *testCluster) *Node) {
+func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c *testCluster) *Node) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.leader()
-	seed(t, leader)
-	claim(t, leader, "send.customer.test.")
-	c.quiet(leader)
+	seedPlatform(t, leader)
+	addDomain(t, leader, "send.customer.test.")
+	c.waitIdle(leader)
 	bad := choose(leader, c)
-	corrupt(t, bad)
-	led := bad.leads()
-	if led != leads {
-		t.Fatalf("the bad one leads: %v", led)
+	corruptState(t, bad)
+	wasLeader := bad.isLeader()
+	if wasLeader != wantLeader {
+		t.Fatalf("the bad one leads: %v", wasLeader)
 	}
-	go leader.CheckConsistency(within(t, ample)) // where it is the bad one it gets no answer
+	go leader.CheckConsistency(timeoutContext(t, testTimeout)) // where it is the bad one it gets no answer
 	eventually(t, "the fence of the one that differs", func() bool { return bad.fence.err() != nil })
-	if h := problemsOf(bad); !strings.Contains(h, "state check at index") || !strings.Contains(h, "majority") {
-		t.Errorf("health %q does not say why", h)
+	if issues := issueMessages(bad); !strings.Contains(issues, "state check at index") || !strings.Contains(issues, "majority") {
+		t.Errorf("health %q does not say why", issues)
 	}
-	if led && bad.raft().State().String() == "Leader" {
+	if wasLeader && bad.raft().State().String() == "Leader" {
 		t.Error("the diverged leader did not hand over before it was fenced")
 	}
 	if bad.State().DomainCount() != 1 {
 		t.Error("the fenced node stopped answering")
 	}
-	id := bad.c.ID
+	id := bad.config.ID
 	delete(c.nodes, id)
 	next := c.leader()
-	index := write(t, next, "after")
+	index := addTenant(t, next, "after")
 	for _, n := range c.nodes {
 		if n.fence.err() != nil {
-			t.Errorf("%s is right and was fenced: %v", n.c.ID, n.fence.err())
+			t.Errorf("%s is right and was fenced: %v", n.config.ID, n.fence.err())
 		}
 	}
-	must(t, bad.Close(within(t, ample)))
+	must(t, bad.Close(timeoutContext(t, testTimeout)))
 
 	// Its successor takes nothing over of what had diverged.
 	c.start(id)
-	again := c.nodes[id]
-	if again.MinServingIndex() == 0 || again.State().DomainCount() != 0 {
-		t.Errorf("it began with %d domains and needs index %d", again.State().DomainCount(), again.MinServingIndex())
+	restarted := c.nodes[id]
+	if restarted.MinServingIndex() == 0 || restarted.State().DomainCount() != 0 {
+		t.Errorf("it began with %d domains and needs index %d", restarted.State().DomainCount(), restarted.MinServingIndex())
 	}
-	must(t, again.WaitApplied(within(t, ample), index))
-	if has(again, "ghost") {
+	must(t, restarted.WaitApplied(timeoutContext(t, testTimeout), index))
+	if hasTenant(restarted, "ghost") {
 		t.Error("the divergence survived")
 	}
-	r, err := next.CheckConsistency(within(t, ample))
+	r, err := next.CheckConsistency(timeoutContext(t, testTimeout))
 	must(t, err)
-	if r.Verdict != VerdictAgreed || r.of(id).Checksum == "" {
+	if r.Verdict != VerdictAgreed || r.nodeResult(id).Checksum == "" {
 		t.Errorf("afterwards: %+v", r)
 	}
-	wantSame(t, again, next)
+	wantSameState(t, restarted, next)
 }
 
-func TestFollowerThatDivergedFencesItself(t *testing.T) {
-	checkMinority(t, false, func(leader *Node, c *testCluster) *Node {
+func TestDivergedFollowerFencesItself(t *testing.T) {
+	testDivergedNode(t, false, func(leader *Node, c *testCluster) *Node {
 		for _, n := range c.nodes {
 			if n != leader {
 				return n
@@ -126,32 +126,32 @@ func TestFollowerThatDivergedFencesItself(t *testing.T) {
 	})
 }
 
-func TestLeaderThatDivergedHandsOverAndFencesItself(t *testing.T) {
-	checkMinority(t, true, func(leader *Node, _ *testCluster) *Node { return leader })
+func TestDivergedLeaderStepsDownAndFences(t *testing.T) {
+	testDivergedNode(t, true, func(leader *Node, _ *testCluster) *Node { return leader })
 }
 
 // With one of three away, two that differ cannot say who is right: nobody is
 // fenced, no more is written, and the third brings the decision.
-func TestWithoutAMajorityNobodyIsFencedAndWritesStop(t *testing.T) {
+func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.leader()
-	seed(t, leader)
-	c.quiet(leader)
+	seedPlatform(t, leader)
+	c.waitIdle(leader)
 	var bad *Node
-	var away string
+	var down string
 	for id, n := range c.nodes {
 		switch {
 		case n == leader:
 		case bad == nil:
 			bad = n
 		default:
-			away = id
+			down = id
 		}
 	}
-	c.stop(away)
-	corrupt(t, bad)
-	r, err := leader.CheckConsistency(within(t, ample))
+	c.stop(down)
+	corruptState(t, bad)
+	r, err := leader.CheckConsistency(timeoutContext(t, testTimeout))
 	must(t, err)
 	if r.Verdict != VerdictSplit {
 		t.Fatalf("found %+v", r)
@@ -161,109 +161,109 @@ func TestWithoutAMajorityNobodyIsFencedAndWritesStop(t *testing.T) {
 		_, _, err := n.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
 		cancel()
 		if !errors.Is(err, ErrWritesStopped) || !errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrOutcomeUnknown) || !strings.Contains(err.Error(), "no majority agrees") {
-			t.Errorf("a write through %s: %v", n.c.ID, err)
+			t.Errorf("a write through %s: %v", n.config.ID, err)
 		}
 		if n.fence.err() != nil {
-			t.Errorf("%s was fenced: %v", n.c.ID, n.fence.err())
+			t.Errorf("%s was fenced: %v", n.config.ID, n.fence.err())
 		}
 	}
-	if h := problemsOf(leader); !strings.Contains(h, "bring the missing nodes back") {
-		t.Errorf("health %q does not say what to do", h)
+	if issues := issueMessages(leader); !strings.Contains(issues, "bring the missing nodes back") {
+		t.Errorf("health %q does not say what to do", issues)
 	}
-	c.start(away) // the check that failed runs again by itself
+	c.start(down) // the check that failed runs again by itself
 	eventually(t, "the fence of the one that differs", func() bool { return bad.fence.err() != nil })
-	c.stop(bad.c.ID)
-	eventually(t, "writes again", func() bool { return leader.stopped() == "" })
-	c.waitFor(write(t, c.leader(), "after"), leader.c.ID, away)
-	if leader.fence.err() != nil || c.nodes[away].fence.err() != nil {
+	c.stop(bad.config.ID)
+	eventually(t, "writes again", func() bool { return leader.writesStoppedReason() == "" })
+	c.waitAppliedOn(addTenant(t, c.leader(), "after"), leader.config.ID, down)
+	if leader.fence.err() != nil || c.nodes[down].fence.err() != nil {
 		t.Error("a node that is right was fenced")
 	}
 }
 
 // A comparison that too few took part in says nothing, of the one before either.
-func TestWritesStopUntilAMajorityAgrees(t *testing.T) {
+func TestWritesStopUntilMajorityAgrees(t *testing.T) {
 	n := newTestCluster(t, 1).open("node-1")
 	for _, s := range []struct {
-		verdict ConsistencyVerdict
-		stopped bool
+		verdict     ConsistencyVerdict
+		wantStopped bool
 	}{{VerdictInconclusive, false}, {VerdictSplit, true}, {VerdictInconclusive, true}, {VerdictDiverged, false}, {VerdictSplit, true}, {VerdictAgreed, false}} {
-		n.checker.settle(ConsistencyReport{Verdict: s.verdict})
-		if (n.stopped() != "") != s.stopped {
-			t.Errorf("after %s writes are stopped: %q", s.verdict, n.stopped())
+		n.checker.handleReport(ConsistencyReport{Verdict: s.verdict})
+		if (n.writesStoppedReason() != "") != s.wantStopped {
+			t.Errorf("after %s writes are stopped: %q", s.verdict, n.writesStoppedReason())
 		}
 	}
 }
 
-func (c *testCluster) waitFor(index uint64, ids ...string) {
+func (c *testCluster) waitAppliedOn(index uint64, ids ...string) {
 	c.t.Helper()
 	for _, id := range ids {
-		must(c.t, c.nodes[id].WaitApplied(within(c.t, ample), index))
+		must(c.t, c.nodes[id].WaitApplied(timeoutContext(c.t, testTimeout), index))
 	}
 }
 
-func TestJudge(t *testing.T) {
+func TestCompareChecksums(t *testing.T) {
 	sum := func(s apply.Checksum) *apply.Checksum { return &s }
-	v := func(id string, voter bool, s *apply.Checksum) vote { return vote{id, voter, s} }
+	v := func(id string, voter bool, s *apply.Checksum) checksumVote { return checksumVote{id, voter, s} }
 	a, b, d := sum(1), sum(2), sum(3)
-	for name, x := range map[string]struct {
-		votes   []vote
-		verdict ConsistencyVerdict
-		wrong   string
+	for name, tc := range map[string]struct {
+		votes    []checksumVote
+		verdict  ConsistencyVerdict
+		diverged string
 	}{
-		"one node":                           {[]vote{v("1", true, a)}, VerdictAgreed, ""},
-		"all agree":                          {[]vote{v("1", true, a), v("2", true, a), v("3", true, a)}, VerdictAgreed, ""},
-		"one away":                           {[]vote{v("1", true, a), v("2", true, a), v("3", true, nil)}, VerdictAgreed, ""},
-		"two away":                           {[]vote{v("1", true, a), v("2", true, nil), v("3", true, nil)}, VerdictInconclusive, ""},
-		"one differs":                        {[]vote{v("1", true, a), v("2", true, b), v("3", true, a)}, VerdictDiverged, "2"},
-		"one differs and one is away":        {[]vote{v("1", true, a), v("2", true, b), v("3", true, nil)}, VerdictSplit, ""},
-		"two of five differ":                 {[]vote{v("1", true, a), v("2", true, b), v("3", true, a), v("4", true, d), v("5", true, a)}, VerdictDiverged, "2 4"},
-		"two voters differ":                  {[]vote{v("1", true, a), v("2", true, b)}, VerdictSplit, ""},
-		"a non-voter differs":                {[]vote{v("1", true, a), v("2", true, a), v("3", true, nil), v("4", false, b)}, VerdictDiverged, "4"},
-		"non-voters make no majority":        {[]vote{v("1", true, a), v("2", true, b), v("3", false, b), v("4", false, b)}, VerdictSplit, ""},
-		"non-voters alone decide nothing":    {[]vote{v("1", true, nil), v("2", true, nil), v("3", false, a), v("4", false, a)}, VerdictInconclusive, ""},
-		"three voters, three different sums": {[]vote{v("1", true, a), v("2", true, b), v("3", true, d)}, VerdictSplit, ""},
+		"one node":                           {[]checksumVote{v("1", true, a)}, VerdictAgreed, ""},
+		"all agree":                          {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, a)}, VerdictAgreed, ""},
+		"one away":                           {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil)}, VerdictAgreed, ""},
+		"two away":                           {[]checksumVote{v("1", true, a), v("2", true, nil), v("3", true, nil)}, VerdictInconclusive, ""},
+		"one differs":                        {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a)}, VerdictDiverged, "2"},
+		"one differs and one is away":        {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, nil)}, VerdictSplit, ""},
+		"two of five differ":                 {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a), v("4", true, d), v("5", true, a)}, VerdictDiverged, "2 4"},
+		"two voters differ":                  {[]checksumVote{v("1", true, a), v("2", true, b)}, VerdictSplit, ""},
+		"a non-voter differs":                {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil), v("4", false, b)}, VerdictDiverged, "4"},
+		"non-voters make no majority":        {[]checksumVote{v("1", true, a), v("2", true, b), v("3", false, b), v("4", false, b)}, VerdictSplit, ""},
+		"non-voters alone decide nothing":    {[]checksumVote{v("1", true, nil), v("2", true, nil), v("3", false, a), v("4", false, a)}, VerdictInconclusive, ""},
+		"three voters, three different sums": {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, d)}, VerdictSplit, ""},
 	} {
-		r := judge(7, x.votes)
-		if r.Verdict != x.verdict || strings.Join(r.wrong(), " ") != x.wrong {
-			t.Errorf("%s: %s, wrong %v", name, r.Verdict, r.wrong())
+		r := compareChecksums(7, tc.votes)
+		if r.Verdict != tc.verdict || strings.Join(r.divergedNodes(), " ") != tc.diverged {
+			t.Errorf("%s: %s, wrong %v", name, r.Verdict, r.divergedNodes())
 		}
 	}
 }
 
 // A node finds that its own memory went bad, says so, and nobody is fenced: nothing
 // it compares with others has changed.
-func TestANodeFindsThatItsMemoryWentBad(t *testing.T) {
+func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	c := newTestCluster(t, 1)
-	c.tuning.scrub = 10 * time.Millisecond
+	c.tuning.scrubInterval = 10 * time.Millisecond
 	c.startAll()
 	n := c.leader()
-	seed(t, n)
-	claim(t, n, "send.customer.test.")
-	eventually(t, "a count", func() bool { return n.CheckCounts().Scrubs > 1 })
-	if k := wrongOf(n, "memory"); k != "" {
-		t.Fatalf("before anything is wrong: %+v", k)
+	seedPlatform(t, n)
+	addDomain(t, n, "send.customer.test.")
+	eventually(t, "a count", func() bool { return n.ConsistencyCounts().Scrubs > 1 })
+	if issue := issuesWithCode(n, "memory"); issue != "" {
+		t.Fatalf("before anything is wrong: %+v", issue)
 	}
-	c.quiet(n)
+	c.waitIdle(n)
 	var snapshot bytes.Buffer
 	must(t, n.State().WriteSnapshot(&snapshot))
 	bad, err := state.ReadSnapshot(&snapshot)
 	must(t, err)
 	tenant, _ := bad.Accounts().Tenant("acme")
 	tenant.Name = "Acne" // where nobody may write
-	n.fsm.machine.Store(&bad)
-	eventually(t, "the alarm", func() bool { return wrongOf(n, "memory") != "" })
-	if k := wrongOf(n, "memory"); !strings.Contains(k, "test the machine's memory") {
-		t.Errorf("%+v", k)
+	n.fsm.currentState.Store(&bad)
+	eventually(t, "the alarm", func() bool { return issuesWithCode(n, "memory") != "" })
+	if issue := issuesWithCode(n, "memory"); !strings.Contains(issue, "test the machine's memory") {
+		t.Errorf("%+v", issue)
 	}
 	if n.fence.err() != nil {
-		t.Errorf("%+v, %v", n.CheckCounts(), n.fence.err())
+		t.Errorf("%+v, %v", n.ConsistencyCounts(), n.fence.err())
 	}
 }
 
 // CheckCounts says what the checks have found so far.
-func (n *Node) CheckCounts() ConsistencyCounts {
+func (n *Node) ConsistencyCounts() ConsistencyCounts {
 	c := n.checker
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.count
+	return c.counts
 }

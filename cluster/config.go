@@ -65,7 +65,7 @@ type Member struct {
 	Voter   bool
 }
 
-func (c *Config) check() error {
+func (c *Config) validate() error {
 	if c.Identity != nil {
 		c.TLS = c.Identity.TLSConfig()
 	}
@@ -111,43 +111,43 @@ func checkBootstrap(c *Config) error {
 }
 
 // tuning is what tests change.
-type tuning struct {
-	heartbeat, election, lease time.Duration
+type nodeTuning struct {
+	heartbeatTimeout, electionTimeout, leaderLeaseTimeout time.Duration
 	// commit is the library's CommitTimeout. Followers learn of a commit from the
 	// transport; this is for those that could not be told then.
-	commit time.Duration
+	commitTimeout time.Duration
 	// patience is how long a write waits for a leader to be known.
-	patience time.Duration
+	leaderWaitTimeout time.Duration
 	// trailing is the fewest entries kept behind a snapshot.
-	trailing uint64
+	minTrailingLogs uint64
 	// piece is how much of a restored snapshot one entry holds.
-	piece int
+	restoreChunkSize int
 	// certificates is how often the certificate is checked, promoteEvery how often
 	// nodes that joined are, promoteAfter how long they must have kept up.
-	certificates, promoteEvery, promoteAfter time.Duration
+	certificateCheckInterval, promotionInterval, promotionDelay time.Duration
 	// check is how often the nodes compare their machines, recheck how often while
 	// they differ and no majority says who is right, checkWait how long the others
 	// may take to come to the place.
-	check, recheck, checkWait time.Duration
+	consistencyInterval, consistencyRetryInterval, checksumTimeout time.Duration
 	// scrub is how often a node counts its own machine anew, clock how often a leader compares its clock with the others'.
-	scrub, clock time.Duration
+	scrubInterval, clockCheckInterval time.Duration
 	// storageVersionEvery is how often the leader asks which storage versions nodes know, storageVersionAfter for how long all
 	// must have known one before it rises.
-	storageVersionEvery, storageVersionAfter time.Duration
+	storageVersionInterval, storageVersionDelay time.Duration
 	// removed is how long a node must seem to be removed before it believes it.
-	removed time.Duration
+	removalGracePeriod time.Duration
 	// stall is how long an append may hang before a leader falls silent.
-	stall time.Duration
+	diskStallTimeout time.Duration
 	// disk is how often free space is measured, statfs how.
-	disk   time.Duration
-	statfs func(dir string) (free, total uint64, err error)
+	diskCheckInterval time.Duration
+	statfs            func(dir string) (free, total uint64, err error)
 	// reach is how often a leader finds out who reaches it.
-	reach time.Duration
+	dialBackInterval time.Duration
 	// reads is how often the end of the journal of key reads is told at most.
-	reads time.Duration
+	accessLogHeadInterval time.Duration
 	// keep is how often the length of the log is checked, count how often what the
 	// DNS workers counted is added up.
-	keep, count time.Duration
+	snapshotCheckInterval, keyUsageInterval time.Duration
 	// noSync leaves the log to the kernel, for tests that do not cut the power.
 	noSync bool
 	// network is what the node link runs over; nil: TCP.
@@ -158,19 +158,19 @@ type tuning struct {
 
 // defaultTuning: heartbeats queue behind fsync (see transport), so the timers
 // are twice the library's.
-func defaultTuning() tuning {
-	return tuning{
-		heartbeat: 2 * time.Second, election: 2 * time.Second, lease: time.Second,
-		commit:   50 * time.Millisecond,
-		patience: time.Second,
-		trailing: minTrailing,
-		piece:    pieceSize,
-		check:    time.Hour, recheck: time.Minute, checkWait: 5 * time.Second, scrub: scrubEvery, clock: clockEvery,
-		stall: 3 * time.Second, removed: removedTime,
-		disk: 2 * time.Second, statfs: statfs,
-		reads: readsPause, storageVersionEvery: storageVersionEvery, storageVersionAfter: storageVersionAfter,
-		keep: time.Second, count: time.Second, reach: 5 * time.Second,
+func defaultTuning() nodeTuning {
+	return nodeTuning{
+		heartbeatTimeout: 2 * time.Second, electionTimeout: 2 * time.Second, leaderLeaseTimeout: time.Second,
+		commitTimeout:       50 * time.Millisecond,
+		leaderWaitTimeout:   time.Second,
+		minTrailingLogs:     minTrailingLogs,
+		restoreChunkSize:    restoreChunkSize,
+		consistencyInterval: time.Hour, consistencyRetryInterval: time.Minute, checksumTimeout: 5 * time.Second, scrubInterval: scrubInterval, clockCheckInterval: clockCheckInterval,
+		diskStallTimeout: 3 * time.Second, removalGracePeriod: removalGracePeriod,
+		diskCheckInterval: 2 * time.Second, statfs: statfs,
+		accessLogHeadInterval: accessLogHeadInterval, storageVersionInterval: storageVersionInterval, storageVersionDelay: storageVersionDelay,
+		snapshotCheckInterval: time.Second, keyUsageInterval: time.Second, dialBackInterval: 5 * time.Second,
 
-		certificates: time.Minute, promoteEvery: time.Second, promoteAfter: 10 * time.Second,
+		certificateCheckInterval: time.Minute, promotionInterval: time.Second, promotionDelay: 10 * time.Second,
 	}
 }

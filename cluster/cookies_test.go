@@ -9,13 +9,13 @@ import (
 	"authd/zone"
 )
 
-func TestLeaderGivesTheNodesCookieSecrets(t *testing.T) {
+func TestLeaderRotatesCookieSecrets(t *testing.T) {
 	c := newTestCluster(t, 3)
 	var clock atomic.Int64
 	clock.Store(1_800_000_000)
-	c.config = func(config *Config) { config.Now = func() time.Time { return time.Unix(clock.Load(), 0) } }
+	c.editConfig = func(config *Config) { config.Now = func() time.Time { return time.Unix(clock.Load(), 0) } }
 	c.startAll()
-	agreed := func(ok func(nodes.CookieSecrets) bool) (s nodes.CookieSecrets) {
+	waitSecrets := func(ok func(nodes.CookieSecrets) bool) (s nodes.CookieSecrets) {
 		eventually(t, "all nodes have the same cookie secrets", func() bool {
 			s = c.leader().State().Nodes().CookieSecrets()
 			for _, n := range c.nodes {
@@ -27,12 +27,12 @@ func TestLeaderGivesTheNodesCookieSecrets(t *testing.T) {
 		})
 		return s
 	}
-	first := agreed(func(s nodes.CookieSecrets) bool { return s.RotatedAt != 0 })
+	first := waitSecrets(func(s nodes.CookieSecrets) bool { return s.RotatedAt != 0 })
 	if first.RotatedAt != clock.Load() || first.Previous != (zone.CookieSecret{}) {
 		t.Errorf("first secret %+v at %d", first, clock.Load())
 	}
 	clock.Add(24 * 3600)
-	second := agreed(func(s nodes.CookieSecrets) bool { return s.RotatedAt != first.RotatedAt })
+	second := waitSecrets(func(s nodes.CookieSecrets) bool { return s.RotatedAt != first.RotatedAt })
 	if second.Previous != first.Current || second.RotatedAt != clock.Load() {
 		t.Errorf("after a day %+v, before %+v", second, first)
 	}

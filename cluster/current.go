@@ -15,80 +15,80 @@ func (n *Node) LastCaughtUp(ctx context.Context) time.Time {
 	if n.raft() == nil || n.fence.err() != nil {
 		return time.Time{}
 	}
-	at, asked := n.currency.ask(func() bool {
-		ctx, cancel := context.WithTimeout(n.ctx, askTime)
+	at, done := n.freshness.refresh(func() bool {
+		ctx, cancel := context.WithTimeout(n.ctx, statusTimeout)
 		defer cancel()
 		return n.catchUp(ctx) == nil
 	})
-	if time.Since(at) > currentWait { // otherwise nobody has to wait for the answer
+	if time.Since(at) > maxFreshnessAge { // otherwise nobody has to wait for the answer
 		select {
-		case <-asked:
+		case <-done:
 		case <-ctx.Done():
 		}
-		at, _ = n.currency.ask(nil)
+		at, _ = n.freshness.refresh(nil)
 	}
 	return at
 }
 
 const (
 	// currentFor is how long a node does not ask the leader again, and currentWait how long it goes by the last answer while it asks.
-	currentFor, currentWait = time.Second, 5 * time.Second
+	freshnessCheckInterval, maxFreshnessAge = time.Second, 5 * time.Second
 )
 
 // currency is when a node was current.
-type currency struct {
-	mu    sync.Mutex // guards what follows
-	at    time.Time
-	asked chan struct{} // closed when the last question was answered; nil: there was none
+type freshnessTracker struct {
+	mu         sync.Mutex // guards what follows
+	caughtUpAt time.Time
+	checkDone  chan struct{} // closed when the last question was answered; nil: there was none
 }
 
 // ask gives the last answer, and asks again if it is time: again says whether the node is current now. asked is closed when that is known.
-func (c *currency) ask(again func() bool) (at time.Time, asked <-chan struct{}) {
+func (c *freshnessTracker) refresh(check func() bool) (at time.Time, checkDone <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	answered := c.asked == nil
+	idle := c.checkDone == nil
 	select {
-	case <-c.asked: // a nil channel is never ready
-		answered = true
+	case <-c.checkDone: // a nil channel is never ready
+		idle = true
 	default:
 	}
-	if again != nil && answered && time.Since(c.at) > currentFor {
-		done, began := make(chan struct{}), time.Now()
-		c.asked = done
+	if check != nil && idle && time.Since(c.caughtUpAt) > freshnessCheckInterval {
+		done, start := make(chan struct{}), time.Now()
+		c.checkDone = done
 		go func() {
 			defer close(done)
-			if again() {
+			if check() {
 				c.mu.Lock()
 				defer c.mu.Unlock()
-				c.at = began
+				c.caughtUpAt = start
 			}
 		}()
 	}
-	return c.at, c.asked
+	return c.caughtUpAt, c.checkDone
 }
 
 // catchUp waits until this node has applied all that was confirmed when it was called.
 func (n *Node) catchUp(ctx context.Context) (err error) {
-	var last uint64
-	if n.leads() {
-		last, err = n.confirmed(ctx)
+	var index uint64
+	if n.isLeader() {
+		index, err = n.readIndex(ctx)
 	} else {
-		err = n.Members.call(ctx, n.Leader(), callConfirmed, struct{}{}, &last)
+		err = n.Members.call(ctx, n.Leader(), rpcReadIndex, struct{}{}, &index)
 	}
 	if err != nil {
 		return err
 	}
-	return n.WaitApplied(ctx, last)
+	return n.WaitApplied(ctx, index)
 }
 
 // confirmed is the index of the last change in this leader's log. All confirmed changes are up to there, if a majority still follows this leader.
-func (n *Node) confirmed(ctx context.Context) (uint64, error) {
+func (n *Node) readIndex(ctx context.Context) (uint64, error) {
 	r := n.raft()
-	if r == nil || !n.leads() {
-		return 0, kindError{ErrNoLeader, nil}
+	if r == nil || !n.isLeader() {
+		return 0, classifiedError{ErrNoLeader, nil}
 	}
-	if err := n.await(ctx, r.VerifyLeader()); err != nil {
-		return 0, kindError{ErrNoLeader, err}
+	if err := n.waitFuture(ctx, r.VerifyLeader()); err != nil {
+		return 0, classifiedError{ErrNoLeader, err}
 	}
 	var entry raft.Log
 	for i := r.LastIndex(); i > 0; i-- {

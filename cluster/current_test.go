@@ -6,26 +6,26 @@ import (
 )
 
 // A node that signs mail must know which tokens were revoked. To hear from the leader is not enough.
-func TestNodeIsCurrentWhenItHasAppliedAllThatWasConfirmed(t *testing.T) {
+func TestLastCaughtUpWaitsForCommittedEntries(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.leader()
 	for i := range 30 {
-		index := write(t, leader, fmt.Sprint("t", i))
+		index := addTenant(t, leader, fmt.Sprint("t", i))
 		for _, n := range c.nodes {
-			n.currency = currency{} // as if it had never asked
+			n.freshness = freshnessTracker{} // as if it had never asked
 			if at := n.LastCaughtUp(t.Context()); at.IsZero() || n.State().Index() < index {
-				t.Fatalf("%s says that it is current (%v) at index %d, and %d was confirmed", n.c.ID, at, n.State().Index(), index)
+				t.Fatalf("%s says that it is current (%v) at index %d, and %d was confirmed", n.config.ID, at, n.State().Index(), index)
 			}
 		}
 	}
 	follower := c.follower()
 	for _, n := range c.nodes {
 		if n != follower {
-			c.stop(n.c.ID)
+			c.stop(n.config.ID)
 		}
 	}
-	follower.currency = currency{}
+	follower.freshness = freshnessTracker{}
 	if at := follower.LastCaughtUp(t.Context()); !at.IsZero() {
 		t.Errorf("without a leader, it is current at %v", at)
 	}

@@ -17,19 +17,19 @@ const divergedFile = "diverged"
 
 // standDown takes this node out of the cluster because its data are wrong. It hands leadership
 // to a node that is right, marks its own data as void, and stops taking part.
-func (c *checker) standDown(r ConsistencyReport) {
+func (c *consistencyChecker) fenceDiverged(r ConsistencyReport) {
 	n := c.node
 	cause := fmt.Errorf("state check at index %d: this node's state differs from the majority's (%s)", r.Index, r)
-	if err := markDiverged(n.c.DataDir, cause.Error()); err != nil {
+	if err := markDiverged(n.config.DataDir, cause.Error()); err != nil {
 		n.logger.Error("noting that this node's state is void", "error", err)
 	}
-	if n.leads() {
-		for _, m := range n.Members.all() {
-			if !m.Voter || !r.of(m.ID).MatchesMajority {
+	if n.isLeader() {
+		for _, m := range n.Members.list() {
+			if !m.Voter || !r.nodeResult(m.ID).MatchesMajority {
 				continue
 			}
-			ctx, cancel := context.WithTimeout(n.ctx, handOver)
-			err := n.Members.transfer(ctx, m.ID)
+			ctx, cancel := context.WithTimeout(n.ctx, leadershipTransferTimeout)
+			err := n.Members.transferAsLeader(ctx, m.ID)
 			cancel()
 			if err == nil {
 				break
@@ -41,40 +41,40 @@ func (c *checker) standDown(r ConsistencyReport) {
 }
 
 // markDiverged notes that a data directory is void.
-func markDiverged(dir, why string) error {
+func markDiverged(dir, reason string) error {
 	f, err := os.OpenFile(filepath.Join(dir, divergedFile), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteString(why + "\n")
+	_, err = f.WriteString(reason + "\n")
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
 // discard gives up snapshots and log of a node whose state had diverged. It keeps
 // out of elections, and does not serve, until it has caught up with the others.
 // A crash in between finds the file again.
-func (b *builder) discard() error {
+func (b *stateBuilder) discardIfDiverged() error {
 	path := filepath.Join(b.dir, divergedFile)
-	why, err := os.ReadFile(path)
+	reason, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("reading %s: %w", path, err)
 	}
-	b.logger.Error("what this node has on disk is void: it is given up, and taken anew from the others", "why", strings.TrimSpace(string(why)))
-	if err := b.disk.Applied.Update(func(v *disk.Position) { v.CatchUpIndex, v.RestoreIndex = max(v.CatchUpIndex, v.Index, b.last), 0 }); err != nil {
+	b.logger.Error("what this node has on disk is void: it is given up, and taken anew from the others", "why", strings.TrimSpace(string(reason)))
+	if err := b.disk.Applied.Update(func(v *disk.Position) { v.CatchUpIndex, v.RestoreIndex = max(v.CatchUpIndex, v.Index, b.lastIndex), 0 }); err != nil {
 		return err
 	}
 	if err := b.disk.Snapshots.QuarantineAll(); err != nil {
 		return err
 	}
-	if b.last > 0 {
-		if err := b.disk.Log.DeleteRange(b.first, b.last); err != nil {
+	if b.lastIndex > 0 {
+		if err := b.disk.Log.DeleteRange(b.firstIndex, b.lastIndex); err != nil {
 			return err
 		}
 	}
-	if err := b.bounds(); err != nil {
+	if err := b.readLogBounds(); err != nil {
 		return err
 	}
 	return os.Remove(path)

@@ -16,26 +16,26 @@ import (
 )
 
 // parentZone plays the zones above delegated domains, as one node sees them.
-type parentZone struct {
-	mu        sync.Mutex // guards what follows
-	delegates map[zone.Name][]zone.ServerName
-	asked     map[string]int // by node
+type fakeParentZone struct {
+	mu          sync.Mutex // guards what follows
+	delegations map[zone.Name][]zone.ServerName
+	queries     map[string]int // by node
 }
 
 // parentSeen is a dnscheck.Prober.
-type parentSeen struct {
-	*parentZone
+type parentZoneProber struct {
+	*fakeParentZone
 	node string
 }
 
-func (p parentSeen) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+func (p parentZoneProber) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.asked[p.node]++
+	p.queries[p.node]++
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
 		v := dnsprobe.ServerView{Server: "ns.parent.test./192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
-		if servers := p.delegates[q.Name]; q.Type == zone.TypeNS && len(servers) > 0 {
+		if servers := p.delegations[q.Name]; q.Type == zone.TypeNS && len(servers) > 0 {
 			v.Outcome = dnsprobe.OutcomeRecords
 			for _, s := range servers {
 				v.Records = append(v.Records, dnsprobe.RR{Type: zone.TypeNS, Name: s.Name, Value: s.Name.String()})
@@ -46,57 +46,57 @@ func (p parentSeen) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]dnsprob
 	return traces, nil
 }
 
-func (p parentSeen) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (p parentZoneProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 
-func (p parentSeen) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
+func (p parentZoneProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // Denial implements dnscheck.Prober.
-func (parentSeen) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (parentZoneProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
-func (p *parentZone) delegate(d *state.Domain) {
+func (p *fakeParentZone) delegate(d *state.Domain) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.delegates[d.Name] = d.Servers
+	p.delegations[d.Name] = d.Servers
 }
 
-func (p *parentZone) end(d *state.Domain) {
+func (p *fakeParentZone) undelegate(d *state.Domain) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	delete(p.delegates, d.Name)
+	delete(p.delegations, d.Name)
 }
 
 // askers are the nodes that asked since the last call.
-func (p *parentZone) askers() []string {
+func (p *fakeParentZone) takeQueryingNodes() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	ids := slices.Sorted(maps.Keys(p.asked))
-	clear(p.asked)
+	ids := slices.Sorted(maps.Keys(p.queries))
+	clear(p.queries)
 	return ids
 }
 
 // A domain's records come and go while leaders do, and two nodes check before it loses its state.
-func TestLeadersFollowACustomersDNSWithAnotherNodesEyes(t *testing.T) {
+func TestDNSCheckFailureConfirmedBySecondNode(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		v, dns := newVirtual(t, 3, hourly()), &parentZone{delegates: map[zone.Name][]zone.ServerName{}, asked: map[string]int{}}
-		leads := v.leads
-		v.leads = func(c *LeaderConfig) {
-			leads(c)
-			c.Customers = parentSeen{dns, c.Node.c.ID}
+		v, dns := newSimCluster(t, 3, hourScaleTuning()), &fakeParentZone{delegations: map[zone.Name][]zone.ServerName{}, queries: map[string]int{}}
+		prevEdit := v.editLeaderConfig
+		v.editLeaderConfig = func(c *LeaderConfig) {
+			prevEdit(c)
+			c.Prober = parentZoneProber{dns, c.Node.config.ID}
 		}
 		v.startAll()
-		seed(t, v.waitLeader())
-		settle(t, v.waitLeader(), state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
-		v.withAuthority()
+		seedPlatform(t, v.waitLeader())
+		mustCommit(t, v.waitLeader(), state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
+		v.installCA()
 		leader := v.waitLeader()
-		id := claim(t, leader, "send.customer.test.")
-		in := func(s state.DomainState) func() bool {
+		id := addDomain(t, leader, "send.customer.test.")
+		inState := func(s state.DomainState) func() bool {
 			return func() bool {
 				d, ok := leader.State().Domain(id)
 				return ok && d.State == s
@@ -104,30 +104,30 @@ func TestLeadersFollowACustomersDNSWithAnotherNodesEyes(t *testing.T) {
 		}
 		time.Sleep(10 * time.Minute)
 		for _, node := range v.ids() {
-			if at, next, ok := v.leading(v.nodes[node]).LastDNSCheck(within(t, time.Minute), id); !ok || at == 0 || next == 0 {
+			if at, next, ok := v.leaderJobsOf(v.nodes[node]).LastDNSCheck(timeoutContext(t, time.Minute), id); !ok || at == 0 || next == 0 {
 				t.Errorf("%s says that the last check was at %d, and the next is at %d", node, at, next)
 			}
 		}
-		if who := dns.askers(); len(who) != 3 {
-			t.Errorf("the leader finds no records, and only %v have checked", who)
+		if queried := dns.takeQueryingNodes(); len(queried) != 3 {
+			t.Errorf("the leader finds no records, and only %v have checked", queried)
 		}
 		d, _ := leader.State().Domain(id)
 		dns.delegate(d)
-		v.wait("the verified domain", 5*time.Minute, in(state.DomainVerified))
-		if who := dns.askers(); !slices.Equal(who, []string{leader.c.ID}) {
-			t.Errorf("good news took the eyes of %v", who)
+		v.wait("the verified domain", 5*time.Minute, inState(state.DomainVerified))
+		if queried := dns.takeQueryingNodes(); !slices.Equal(queried, []string{leader.config.ID}) {
+			t.Errorf("good news took the eyes of %v", queried)
 		}
 
-		v.kill(leader.c.ID)
-		leader = v.waitLeader(v.others(leader.c.ID)...)
+		v.kill(leader.config.ID)
+		leader = v.waitLeader(v.idsExcept(leader.config.ID)...)
 		leader.KeyUsage.RecordDelivery(id, 1, keyusage.Signer{Token: "mail"}) // so it is checked hourly
-		dns.end(d)
-		v.wait("the degraded domain", 90*time.Minute, in(state.DomainDegraded))
-		if who := dns.askers(); len(who) != 2 {
-			t.Errorf("bad news took the eyes of %v", who)
+		dns.undelegate(d)
+		v.wait("the degraded domain", 90*time.Minute, inState(state.DomainDegraded))
+		if queried := dns.takeQueryingNodes(); len(queried) != 2 {
+			t.Errorf("bad news took the eyes of %v", queried)
 		}
 		dns.delegate(d)
-		v.wait("the verified domain", 2*time.Hour, in(state.DomainVerified))
-		v.end()
+		v.wait("the verified domain", 2*time.Hour, inState(state.DomainVerified))
+		v.shutdown()
 	})
 }

@@ -29,120 +29,120 @@ import (
 const supersededFile = "superseded"
 
 // rivalTime is for how long a node of another epoch is news after it was met.
-const rivalTime = time.Minute
+const peerConflictTTL = time.Minute
 
 // admits says why a node may not connect that has shown its certificate; nil: it may.
-func (n *Node) admits(peer string, theirs peer.Hello) error {
-	own := n.hello(peer)
-	learnt, why := compareEpochs(peer, own, theirs, n.Members.mayConnect)
-	switch learnt {
-	case learntRemoved:
-		n.removed(errStranger(peer)) // the peer may be asked by others; it refuses by itself
-	case learntOutdated:
-		n.rival.met(why)
-	case learntSuperseded:
-		n.superseded(why)
+func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
+	local := n.newHello(peerID)
+	finding, err := compareEpochs(peerID, local, remote, n.Members.mayConnect)
+	switch finding {
+	case findingSelfRemoved:
+		n.recordRemovalClaim(notMemberError(peerID)) // the peer may be asked by others; it refuses by itself
+	case findingPeerOutdated:
+		n.epochConflict.record(err)
+	case findingSelfSuperseded:
+		n.handleLaterEpoch(err)
 	}
-	if why == nil {
-		if why = compareStorageVersions(peer, own, theirs); errors.Is(why, state.ErrOtherRelease) {
-			n.fence.trip(why)
+	if err == nil {
+		if err = compareStorageVersions(peerID, local, remote); errors.Is(err, state.ErrOtherRelease) {
+			n.fence.trip(err)
 		}
 	}
-	if why == nil && !n.Members.mayConnect(peer) {
-		return fmt.Errorf("node %q is not a member of this cluster", peer)
+	if err == nil && !n.Members.mayConnect(peerID) {
+		return fmt.Errorf("node %q is not a member of this cluster", peerID)
 	}
-	return why
+	return err
 }
 
 // learnt is what a node's first words say of the cluster.
-type learnt uint8
+type helloFinding uint8
 
 const (
-	learntNothing    learnt = iota
-	learntRemoved           // the peer, which has all that this node has, knows it for no member
-	learntOutdated          // the peer is of an earlier epoch
-	learntSuperseded        // the peer, a member, is of a later one
+	findingNone           helloFinding = iota
+	findingSelfRemoved                 // the peer, which has all that this node has, knows it for no member
+	findingPeerOutdated                // the peer is of an earlier epoch
+	findingSelfSuperseded              // the peer, a member, is of a later one
 )
 
 // compareEpochs says what a peer's first words mean, and why the two cannot talk; nil: they can,
 // because they are of one epoch, or one of them is of none yet.
-func compareEpochs(peer string, own, theirs peer.Hello, member func(id string) bool) (learnt, error) {
+func compareEpochs(peerID string, local, remote peer.Hello, isMember func(id string) bool) (helloFinding, error) {
 	switch {
-	case !own.HasState || !theirs.HasState:
-		return learntNothing, nil
-	case own.Epoch == theirs.Epoch && theirs.PeerNotMember && theirs.Index >= own.Index:
-		return learntRemoved, nil
-	case own.Epoch == theirs.Epoch:
-		return learntNothing, nil
-	case theirs.Epoch < own.Epoch:
-		return learntOutdated, fmt.Errorf("node %q has the state of before the cluster was recovered (epoch %d, here %d): delete its data directory and add it again", peer, theirs.Epoch, own.Epoch)
-	case !member(peer):
-		return learntNothing, fmt.Errorf("node %q is of another epoch of the cluster (epoch %d, here %d), and not a member", peer, theirs.Epoch, own.Epoch)
+	case !local.HasState || !remote.HasState:
+		return findingNone, nil
+	case local.Epoch == remote.Epoch && remote.PeerNotMember && remote.Index >= local.Index:
+		return findingSelfRemoved, nil
+	case local.Epoch == remote.Epoch:
+		return findingNone, nil
+	case remote.Epoch < local.Epoch:
+		return findingPeerOutdated, fmt.Errorf("node %q has the state of before the cluster was recovered (epoch %d, here %d): delete its data directory and add it again", peerID, remote.Epoch, local.Epoch)
+	case !isMember(peerID):
+		return findingNone, fmt.Errorf("node %q is of another epoch of the cluster (epoch %d, here %d), and not a member", peerID, remote.Epoch, local.Epoch)
 	}
-	return learntSuperseded, fmt.Errorf("node %q is of a later epoch of the cluster (epoch %d, here %d), which was recovered without this node: stop this node, delete its data directory and add it again", peer, theirs.Epoch, own.Epoch)
+	return findingSelfSuperseded, fmt.Errorf("node %q is of a later epoch of the cluster (epoch %d, here %d), which was recovered without this node: stop this node, delete its data directory and add it again", peerID, remote.Epoch, local.Epoch)
 }
 
 // rival is the last node of another epoch that was met.
-type rival struct {
-	mu  sync.Mutex // guards what follows
-	why string
-	at  time.Time
+type peerConflict struct {
+	mu     sync.Mutex // guards what follows
+	reason string
+	at     time.Time
 }
 
-func (r *rival) met(why error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.why, r.at = why.Error(), time.Now()
+func (c *peerConflict) record(err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.reason, c.at = err.Error(), time.Now()
 }
 
 // problem says who was met recently; empty: nobody.
-func (r *rival) problem() string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.why == "" || time.Since(r.at) > rivalTime {
+func (c *peerConflict) problem() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.reason == "" || time.Since(c.at) > peerConflictTTL {
 		return ""
 	}
-	return r.why
+	return c.reason
 }
 
 // hello is what this node tells a peer first.
-func (n *Node) hello(name string) peer.Hello {
-	m := n.State()
+func (n *Node) newHello(peerID string) peer.Hello {
+	st := n.State()
 	return peer.Hello{
-		Epoch: m.Epoch(), HasState: m.Index() > 0, Index: m.Index(), PeerNotMember: n.isStranger(name),
-		StorageVersion: m.StorageVersion().Number, MaxStorageVersion: state.MaxStorageVersion, Release: m.StorageVersion().Release,
+		Epoch: st.Epoch(), HasState: st.Index() > 0, Index: st.Index(), PeerNotMember: n.isKnownNonMember(peerID),
+		StorageVersion: st.StorageVersion().Number, MaxStorageVersion: state.MaxStorageVersion, Release: st.StorageVersion().Release,
 	}
 }
 
 // superseded is called when this node meets a later epoch of its cluster.
-func (n *Node) superseded(why error) {
-	n.rival.met(why)
+func (n *Node) handleLaterEpoch(reason error) {
+	n.epochConflict.record(reason)
 	leader := n.Leader()
-	if r := n.leaderTerm.Load(); r != nil && leader == "" {
-		leader = r.leader // gone for a moment; a majority lived since this process began
+	if tenure := n.tenure.Load(); tenure != nil && leader == "" {
+		leader = tenure.leader // gone for a moment; a majority lived since this process began
 	}
 	if leader != "" {
-		if left, ok := n.logs.Allow("two clusters"); ok {
-			n.logger.Error("two clusters of one name: end one of them", "leader", leader, "error", why, "unsaid", left)
+		if suppressed, ok := n.logLimiter.Allow("two clusters"); ok {
+			n.logger.Error("two clusters of one name: end one of them", "leader", leader, "error", reason, "unsaid", suppressed)
 		}
 		return
 	}
-	text := why.Error() + "\n"
-	err := disk.ReplaceFile(filepath.Join(n.c.DataDir, supersededFile), func(w io.Writer) error {
+	text := reason.Error() + "\n"
+	err := disk.ReplaceFile(filepath.Join(n.config.DataDir, supersededFile), func(w io.Writer) error {
 		_, err := io.WriteString(w, text)
 		return err
 	})
 	if err != nil {
 		n.logger.Error("noting that this node's cluster was given up", "error", err)
 	}
-	n.fence.trip(why)
+	n.fence.trip(reason)
 }
 
 // removed is called when a peer says that this node is no member. The peer has at least as much
 // of the log as this node. While this node is still catching up, that proves nothing.
-func (n *Node) removed(why error) {
-	if !n.joining() && n.fsm.current().Index() >= n.MinServingIndex() {
-		n.outcast.met(why)
+func (n *Node) recordRemovalClaim(reason error) {
+	if !n.isJoining() && n.fsm.current().Index() >= n.MinServingIndex() {
+		n.removalClaim.record(reason)
 	}
 }
 
@@ -163,12 +163,12 @@ func HasData(dir string) bool { return disk.HasData(dir) }
 // recovered without it. nil: it may.
 func CheckSuperseded(dir string) error {
 	path := filepath.Join(dir, supersededFile)
-	why, err := os.ReadFile(path)
+	reason, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("reading %s: %w", path, err)
 	}
-	return fmt.Errorf("%s (where the recovery was the mistake, end that cluster first, then delete %s)", strings.TrimSpace(string(why)), path)
+	return fmt.Errorf("%s (where the recovery was the mistake, end that cluster first, then delete %s)", strings.TrimSpace(string(reason)), path)
 }

@@ -15,18 +15,18 @@ import (
 
 // recovered is a cluster of three of which node-3 was recovered alone, and runs.
 // What the others had acknowledged last, node-3 never received.
-func recovered(t *testing.T) *testCluster {
+func newRecoveredCluster(t *testing.T) *testCluster {
 	t.Helper()
 	c := newTestCluster(t, 3)
 	c.startAll()
-	c.withAuthority()
-	index := write(t, c.leader(), "acme")
-	must(t, c.leader().Serving.WaitPropagated(within(t, ample), index))
+	c.installCA()
+	index := addTenant(t, c.leader(), "acme")
+	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), index))
 	c.kill("node-3")
-	c.waitAll(write(t, c.leader(), "without-3"))
+	c.waitAllApplied(addTenant(t, c.leader(), "without-3"))
 	c.kill("node-1")
 	c.kill("node-2")
-	r, err := OpenRecovery("node-3", c.data("node-3"), "", slog.New(slog.DiscardHandler))
+	r, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
 	must(t, r.Commit("their disks are destroyed"))
 	must(t, r.Close())
@@ -42,70 +42,70 @@ func recovered(t *testing.T) *testCluster {
 
 // Two of three that come back are a majority of what was: without the epoch they
 // elect a leader and answer beside the recovered one.
-func TestOldMembersCannotFormTheirClusterAgain(t *testing.T) {
-	c := recovered(t)
+func TestOldEpochCannotReformCluster(t *testing.T) {
+	c := newRecoveredCluster(t)
 	survivor := c.nodes["node-3"]
-	index := write(t, survivor, "after")
+	index := addTenant(t, survivor, "after")
 	// They meet the recovered node before they elect one of theirs, also where nothing
 	// else has a processor: who led by then would be told of two clusters, and go on.
-	c.tuning.heartbeat, c.tuning.election = 30*time.Second, 30*time.Second
+	c.tuning.heartbeatTimeout, c.tuning.electionTimeout = 30*time.Second, 30*time.Second
 	c.start("node-1", "node-2")
 	for _, id := range []string{"node-1", "node-2"} {
 		n := c.nodes[id]
 		eventually(t, id+" to stand down", func() bool {
-			n.QueryCatchUpIndex(within(t, 5*time.Second)) // as a process does when it starts
+			n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)) // as a process does when it starts
 			return n.fence.err() != nil
 		})
 		if err := n.fence.err().Error(); !strings.Contains(err, "epoch 1, here 0") || !strings.Contains(err, "delete its data directory") {
 			t.Errorf("%s: %s", id, err)
 		}
-		if has(n, "after") {
+		if hasTenant(n, "after") {
 			t.Errorf("%s took entries of another epoch", id)
 		}
 	}
-	if n := survivor; n.fence.err() != nil || !has(n, "after") || n.State().Index() < index {
+	if n := survivor; n.fence.err() != nil || !hasTenant(n, "after") || n.State().Index() < index {
 		t.Errorf("the recovered node: %v, index %d", n.fence.err(), n.State().Index())
 	}
-	if told := wrongOf(survivor, "epoch"); !strings.Contains(told, "before the cluster was recovered") {
-		t.Errorf("its operator reads %q", told)
+	if issue := issuesWithCode(survivor, "epoch"); !strings.Contains(issue, "before the cluster was recovered") {
+		t.Errorf("its operator reads %q", issue)
 	}
-	if f := survivor.Stats(); survivor.State().Epoch() != 1 || f.PeerRejections == 0 {
-		t.Errorf("figures: epoch %d, refused %d", survivor.State().Epoch(), f.PeerRejections)
+	if stats := survivor.Stats(); survivor.State().Epoch() != 1 || stats.PeerRejections == 0 {
+		t.Errorf("figures: epoch %d, refused %d", survivor.State().Epoch(), stats.PeerRejections)
 	}
 	// It is for good: the node does not start again, not even with nobody there.
 	c.stop("node-1")
 	c.stop("node-3")
-	if _, err := open(c.configOf("node-1"), c.tuning); err == nil || !strings.Contains(err.Error(), "add it again") {
+	if _, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil || !strings.Contains(err.Error(), "add it again") {
 		t.Errorf("started again: %v", err)
 	}
-	must(t, os.Remove(filepath.Join(c.data("node-1"), supersededFile)))
-	n, err := open(c.configOf("node-1"), c.tuning)
+	must(t, os.Remove(filepath.Join(c.dataDir("node-1"), supersededFile)))
+	n, err := openWithTuning(c.nodeConfig("node-1"), c.tuning)
 	must(t, err)
-	must(t, n.Close(within(t, ample)))
+	must(t, n.Close(timeoutContext(t, testTimeout)))
 }
 
 // A name that was invited again is a member of the new cluster, so only the epoch
 // tells its old disk from an empty one.
-func TestOldDiskDoesNotRejoinUnderItsName(t *testing.T) {
-	c := recovered(t)
+func TestOldEpochDiskCannotRejoin(t *testing.T) {
+	c := newRecoveredCluster(t)
 	survivor := c.nodes["node-3"]
-	must(t, survivor.Members.Add(within(t, ample), Member{ID: "node-1", Address: c.member("node-1").Address}))
+	must(t, survivor.Members.Add(timeoutContext(t, testTimeout), Member{ID: "node-1", Address: c.member("node-1").Address}))
 	c.start("node-1")
 	old := c.nodes["node-1"]
 	eventually(t, "node-1 to stand down", func() bool { return old.fence.err() != nil })
-	index := write(t, survivor, "after")
-	if has(old, "after") {
+	index := addTenant(t, survivor, "after")
+	if hasTenant(old, "after") {
 		t.Error("entries went on top of another history")
 	}
 	c.stop("node-1")
-	must(t, os.RemoveAll(c.data("node-1")))
-	config := c.configOf("node-1")
+	must(t, os.RemoveAll(c.dataDir("node-1")))
+	config := c.nodeConfig("node-1")
 	config.Bootstrap = nil
-	n, err := open(config, c.tuning)
+	n, err := openWithTuning(config, c.tuning)
 	must(t, err)
 	c.nodes["node-1"] = n
 	must(t, n.Start())
-	must(t, n.WaitApplied(within(t, ample), index))
+	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 	wantTenants(t, n, "acme", "after")
 	if e := n.State().Epoch(); e != 1 {
 		t.Errorf("it joined in epoch %d", e)
@@ -113,72 +113,72 @@ func TestOldDiskDoesNotRejoinUnderItsName(t *testing.T) {
 }
 
 // A recovery by mistake must not take a majority down that was never lost.
-func TestARunningMajorityIsNotSuperseded(t *testing.T) {
+func TestRunningMajorityIsNotSuperseded(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	c.waitAll(write(t, c.leader(), "acme"))
+	c.waitAllApplied(addTenant(t, c.leader(), "acme"))
 	c.kill("node-3")
 	c.leader()
-	r, err := OpenRecovery("node-3", c.data("node-3"), "", slog.New(slog.DiscardHandler))
+	r, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
 	must(t, r.Commit("their disks are destroyed"))
 	must(t, r.Close())
-	lone := c.open("node-3")
-	must(t, lone.Start())
+	recoveredNode := c.open("node-3")
+	must(t, recoveredNode.Start())
 	majority := []*Node{c.nodes["node-1"], c.nodes["node-2"]}
 	delete(c.nodes, "node-3")
-	t.Cleanup(func() { lone.Close(within(t, 10*time.Second)) })
+	t.Cleanup(func() { recoveredNode.Close(timeoutContext(t, 10*time.Second)) })
 	eventually(t, "the alarm of both sides", func() bool {
-		return lone.rival.problem() != "" && majority[0].rival.problem()+majority[1].rival.problem() != ""
+		return recoveredNode.epochConflict.problem() != "" && majority[0].epochConflict.problem()+majority[1].epochConflict.problem() != ""
 	})
-	c.waitAll(write(t, c.leader(), "goes-on"))
+	c.waitAllApplied(addTenant(t, c.leader(), "goes-on"))
 	for _, n := range majority {
-		if n.fence.err() != nil || CheckSuperseded(n.c.DataDir) != nil {
-			t.Errorf("%s gave up a cluster that works: %v", n.c.ID, n.fence.err())
+		if n.fence.err() != nil || CheckSuperseded(n.config.DataDir) != nil {
+			t.Errorf("%s gave up a cluster that works: %v", n.config.ID, n.fence.err())
 		}
 	}
 }
 
 // An alarm of two clusters goes when the other one has not been met for a while.
-func TestAlarmOfARivalEnds(t *testing.T) {
-	var r rival
-	if why := r.problem(); why != "" {
-		t.Errorf("never met: %q", why)
+func TestPeerConflictExpires(t *testing.T) {
+	var r peerConflict
+	if problem := r.problem(); problem != "" {
+		t.Errorf("never met: %q", problem)
 	}
-	if r.met(errors.New("two clusters")); r.problem() != "two clusters" {
+	if r.record(errors.New("two clusters")); r.problem() != "two clusters" {
 		t.Errorf("met now: %q", r.problem())
 	}
-	r.at = r.at.Add(-rivalTime - time.Second)
-	if why := r.problem(); why != "" {
-		t.Errorf("met a while ago: %q", why)
+	r.at = r.at.Add(-peerConflictTTL - time.Second)
+	if problem := r.problem(); problem != "" {
+		t.Errorf("met a while ago: %q", problem)
 	}
 }
 
 // Nodes of two epochs of a cluster do not talk, and each is told why; one that has no state yet
 // belongs to either. A node that is no member ends no cluster, whatever it says of itself.
-func TestWhatAPeersEpochSays(t *testing.T) {
-	at := func(epoch uint32, index uint64) peer.Hello {
+func TestCompareEpochs(t *testing.T) {
+	hello := func(epoch uint32, index uint64) peer.Hello {
 		return peer.Hello{Epoch: epoch, HasState: true, Index: index}
 	}
-	stranger := func(h peer.Hello) peer.Hello { h.PeerNotMember = true; return h }
-	for name, c := range map[string]struct {
-		own, theirs peer.Hello
-		member      bool
-		learnt      learnt
-		talk        bool
+	notMember := func(h peer.Hello) peer.Hello { h.PeerNotMember = true; return h }
+	for name, tc := range map[string]struct {
+		local, remote peer.Hello
+		isMember      bool
+		finding       helloFinding
+		compatible    bool
 	}{
-		"the same":                              {at(1, 5), at(1, 9), true, learntNothing, true},
-		"this one without state":                {peer.Hello{}, at(1, 9), true, learntNothing, true},
-		"the other without state":               {at(1, 5), peer.Hello{}, true, learntNothing, true},
-		"an earlier one":                        {at(1, 5), at(0, 9), true, learntOutdated, false},
-		"a later one":                           {at(1, 5), at(2, 9), true, learntSuperseded, false},
-		"a later one that is no member":         {at(1, 5), at(2, 9), false, learntNothing, false},
-		"one that knows more, and not this one": {at(1, 5), stranger(at(1, 5)), true, learntRemoved, true},
-		"one that knows less, and not this one": {at(1, 5), stranger(at(1, 4)), true, learntNothing, true},
+		"the same":                              {hello(1, 5), hello(1, 9), true, findingNone, true},
+		"this one without state":                {peer.Hello{}, hello(1, 9), true, findingNone, true},
+		"the other without state":               {hello(1, 5), peer.Hello{}, true, findingNone, true},
+		"an earlier one":                        {hello(1, 5), hello(0, 9), true, findingPeerOutdated, false},
+		"a later one":                           {hello(1, 5), hello(2, 9), true, findingSelfSuperseded, false},
+		"a later one that is no member":         {hello(1, 5), hello(2, 9), false, findingNone, false},
+		"one that knows more, and not this one": {hello(1, 5), notMember(hello(1, 5)), true, findingSelfRemoved, true},
+		"one that knows less, and not this one": {hello(1, 5), notMember(hello(1, 4)), true, findingNone, true},
 	} {
-		learnt, why := compareEpochs("node-2", c.own, c.theirs, func(string) bool { return c.member })
-		if learnt != c.learnt || (why == nil) != c.talk {
-			t.Errorf("%s: learnt %d, %v", name, learnt, why)
+		finding, err := compareEpochs("node-2", tc.local, tc.remote, func(string) bool { return tc.isMember })
+		if finding != tc.finding || (err == nil) != tc.compatible {
+			t.Errorf("%s: learnt %d, %v", name, finding, err)
 		}
 	}
 }

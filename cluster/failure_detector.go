@@ -29,44 +29,44 @@ import (
 type failureDetector struct {
 	node *Node
 	// connected says whether a node has connections of Raft to this one.
-	connected func(id string) bool
+	isConnected func(id string) bool
 
 	// mu guards what follows.
-	mu       sync.Mutex
-	since    time.Time                  // this node follows
-	lowered  bool                       // the heartbeat timeout is
-	woken    time.Time                  // the library, last
-	jitter   time.Duration              // on top of the silence, so that not all ask at once
-	deferred time.Time                  // until when another goes first
-	wish     raft.RequestPreVoteRequest // of this node, the last
-	wished   time.Time
+	mu             sync.Mutex
+	followerSince  time.Time                  // this node follows
+	timeoutLowered bool                       // the heartbeat timeout is
+	lastTriggerAt  time.Time                  // the library, last
+	jitter         time.Duration              // on top of the silence, so that not all ask at once
+	deferUntil     time.Time                  // until when another goes first
+	lastPreVote    raft.RequestPreVoteRequest // of this node, the last
+	lastPreVoteAt  time.Time
 	// abdicated is set while this node's disk hangs and it has told another to lead.
-	abdicated bool
+	steppedDown bool
 }
 
 func newFailureDetector(n *Node) *failureDetector {
-	return &failureDetector{node: n, connected: n.link.HasRaftConnFrom, since: time.Now()}
+	return &failureDetector{node: n, isConnected: n.peers.HasRaftConnFrom, followerSince: time.Now()}
 }
 
 // Fractions of the heartbeat timeout.
 const (
-	detectorTick   = 40 // between two checks
-	detectorJitter = 8
-	detectorAgain  = 4  // before the library is woken again
-	detectorTurn   = 20 // how long another goes first, and a wish is under way
+	detectorTickDivisor      = 40 // between two checks
+	detectorJitterDivisor    = 8
+	detectorRetriggerDivisor = 4  // before the library is woken again
+	detectorDeferDivisor     = 20 // how long another goes first, and a wish is under way
 )
 
-func (s *failureDetector) run() {
-	tick := time.NewTicker(s.node.tuning.heartbeat / detectorTick)
+func (d *failureDetector) run() {
+	tick := time.NewTicker(d.node.tuning.heartbeatTimeout / detectorTickDivisor)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
-			s.check()
-			s.node.updateTerm()
-		case <-s.node.fence.tripped:
+			d.checkLeader()
+			d.node.syncLeaderJobs()
+		case <-d.node.fence.tripped:
 			return
-		case <-s.node.ctx.Done():
+		case <-d.node.ctx.Done():
 			return
 		}
 	}
@@ -74,36 +74,36 @@ func (s *failureDetector) run() {
 
 // check begins an election if the leader has been silent for too long. If this node leads and
 // its disk hangs, it hands leadership over.
-func (s *failureDetector) check() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.abdicate()
-	t := &s.node.tuning
-	silence, leader := s.silence()
-	if silence < t.lease {
-		s.calm()
+func (d *failureDetector) checkLeader() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.stepDownIfStalled()
+	t := &d.node.tuning
+	elapsed, leader := d.timeSinceContact()
+	if elapsed < t.leaderLeaseTimeout {
+		d.restoreTimeout()
 		return
 	}
-	limit := t.heartbeat
-	if leader != "" && !s.connected(leader) {
-		limit = t.lease
+	limit := t.heartbeatTimeout
+	if leader != "" && !d.isConnected(leader) {
+		limit = t.leaderLeaseTimeout
 	}
-	if silence >= limit+s.jitter {
-		s.wake()
+	if elapsed >= limit+d.jitter {
+		d.triggerElectionTimeout()
 	}
 }
 
 // silence returns how long this follower has not heard its leader, and the leader's ID. It is
 // 0 if this node is no follower. mu is held.
-func (s *failureDetector) silence() (time.Duration, string) {
-	r := s.node.raft()
+func (d *failureDetector) timeSinceContact() (time.Duration, string) {
+	r := d.node.raft()
 	if r.State() != raft.Follower {
-		s.since = time.Now()
+		d.followerSince = time.Now()
 		return 0, ""
 	}
 	lastContact := r.LastContact()
-	if lastContact.Before(s.since) {
-		lastContact = s.since
+	if lastContact.Before(d.followerSince) {
+		lastContact = d.followerSince
 	}
 	_, id := r.LeaderWithID()
 	return time.Since(lastContact), string(id)
@@ -111,57 +111,57 @@ func (s *failureDetector) silence() (time.Duration, string) {
 
 // wake has the library check its last contact now: a shorter heartbeat timeout
 // makes it. It must not be shorter than the leader's lease. mu is held.
-func (s *failureDetector) wake() {
-	t := &s.node.tuning
-	if time.Since(s.woken) < t.heartbeat/detectorAgain {
+func (d *failureDetector) triggerElectionTimeout() {
+	t := &d.node.tuning
+	if time.Since(d.lastTriggerAt) < t.heartbeatTimeout/detectorRetriggerDivisor {
 		return
 	}
-	s.woken, s.lowered = time.Now(), true
-	s.jitter = time.Duration(s.woken.Nanosecond()) % (t.heartbeat / detectorJitter) // chance enough
-	s.reload(t.heartbeat)
-	s.reload(t.lease)
+	d.lastTriggerAt, d.timeoutLowered = time.Now(), true
+	d.jitter = time.Duration(d.lastTriggerAt.Nanosecond()) % (t.heartbeatTimeout / detectorJitterDivisor) // chance enough
+	d.setHeartbeatTimeout(t.heartbeatTimeout)
+	d.setHeartbeatTimeout(t.leaderLeaseTimeout)
 }
 
 // calm restores the timeout that wake shortened. mu is held.
-func (s *failureDetector) calm() {
-	if s.lowered {
-		s.lowered, s.woken = false, time.Time{}
-		s.reload(s.node.tuning.heartbeat)
+func (d *failureDetector) restoreTimeout() {
+	if d.timeoutLowered {
+		d.timeoutLowered, d.lastTriggerAt = false, time.Time{}
+		d.setHeartbeatTimeout(d.node.tuning.heartbeatTimeout)
 	}
 }
 
-func (s *failureDetector) reload(heartbeat time.Duration) {
-	c := s.node.raft().ReloadableConfig()
-	c.HeartbeatTimeout = heartbeat
-	if err := s.node.raft().ReloadConfig(c); err != nil {
-		s.node.logger.Error("watching the leader", "error", err)
+func (d *failureDetector) setHeartbeatTimeout(timeout time.Duration) {
+	c := d.node.raft().ReloadableConfig()
+	c.HeartbeatTimeout = timeout
+	if err := d.node.raft().ReloadConfig(c); err != nil {
+		d.node.logger.Error("watching the leader", "error", err)
 	}
 }
 
 // doubts says whether the leader has been silent for a suspicious time. Then a candidate's
 // question waits until this node has made up its mind.
-func (s *failureDetector) doubts() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	silence, leader := s.silence()
-	return leader != "" && silence >= s.node.tuning.lease/2
+func (d *failureDetector) suspectsLeader() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	elapsed, leader := d.timeSinceContact()
+	return leader != "" && elapsed >= d.node.tuning.leaderLeaseTimeout/2
 }
 
 // settle waits until the leader is given up or heard again. If the candidate has at least as
 // much of the log as this node, this node lets it stand first.
-func (s *failureDetector) settle(q *raft.RequestPreVoteRequest, stop <-chan struct{}) {
-	t := &s.node.tuning
-	tick := time.NewTicker(t.lease / 100)
+func (d *failureDetector) waitWhileSuspect(req *raft.RequestPreVoteRequest, stop <-chan struct{}) {
+	t := &d.node.tuning
+	tick := time.NewTicker(t.leaderLeaseTimeout / 100)
 	defer tick.Stop()
-	for end := time.Now().Add(t.lease); s.doubts() && time.Now().Before(end); {
-		s.mu.Lock()
-		if silence, _ := s.silence(); silence >= t.lease {
-			if q.LastLogIndex >= s.node.raft().LastIndex() {
-				s.deferred = time.Now().Add(t.heartbeat / detectorTurn)
+	for deadline := time.Now().Add(t.leaderLeaseTimeout); d.suspectsLeader() && time.Now().Before(deadline); {
+		d.mu.Lock()
+		if elapsed, _ := d.timeSinceContact(); elapsed >= t.leaderLeaseTimeout {
+			if req.LastLogIndex >= d.node.raft().LastIndex() {
+				d.deferUntil = time.Now().Add(t.heartbeatTimeout / detectorDeferDivisor)
 			}
-			s.wake()
+			d.triggerElectionTimeout()
 		}
-		s.mu.Unlock()
+		d.mu.Unlock()
 		select {
 		case <-tick.C:
 		case <-stop:
@@ -172,27 +172,27 @@ func (s *failureDetector) settle(q *raft.RequestPreVoteRequest, stop <-chan stru
 
 // asks says whether this node may ask for votes now. It may not while it lets another node
 // stand first.
-func (s *failureDetector) asks(q *raft.RequestPreVoteRequest) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if time.Now().Before(s.deferred) || s.node.reachable.keepsOut() {
+func (d *failureDetector) allowPreVote(req *raft.RequestPreVoteRequest) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if time.Now().Before(d.deferUntil) || d.node.reachability.isAbstaining() {
 		return false
 	}
-	s.wish, s.wished = *q, time.Now()
+	d.lastPreVote, d.lastPreVoteAt = *req, time.Now()
 	return true
 }
 
 // beats says whether this node is a candidate itself, and goes before the one that sent q.
 // Without this order, two candidates could each vote for themselves, and neither would win.
-func (s *failureDetector) beats(q *raft.RequestPreVoteRequest) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if time.Since(s.wished) > s.node.tuning.heartbeat/detectorTurn {
+func (d *failureDetector) outranksCandidate(req *raft.RequestPreVoteRequest) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if time.Since(d.lastPreVoteAt) > d.node.tuning.heartbeatTimeout/detectorDeferDivisor {
 		return false
 	}
 	return cmp.Or(
-		cmp.Compare(s.wish.LastLogTerm, q.LastLogTerm),
-		cmp.Compare(s.wish.LastLogIndex, q.LastLogIndex),
-		bytes.Compare(s.wish.ID, q.ID),
+		cmp.Compare(d.lastPreVote.LastLogTerm, req.LastLogTerm),
+		cmp.Compare(d.lastPreVote.LastLogIndex, req.LastLogIndex),
+		bytes.Compare(d.lastPreVote.ID, req.ID),
 	) > 0
 }

@@ -27,7 +27,7 @@ type fence struct {
 	cause  error
 	onTrip func()
 
-	release sync.Once
+	releaseOnce sync.Once
 }
 
 func newFence(logger *slog.Logger) *fence {
@@ -54,12 +54,12 @@ func (f *fence) trip(cause error) {
 }
 
 // whenTripped sets what closes the transport.
-func (f *fence) whenTripped(do func()) {
+func (f *fence) setOnTrip(fn func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.onTrip = do
+	f.onTrip = fn
 	if f.cause != nil {
-		go do()
+		go fn()
 	}
 }
 
@@ -78,20 +78,20 @@ func (f *fence) park() {
 }
 
 // free lets parked goroutines end.
-func (f *fence) free() { f.release.Do(func() { close(f.released) }) }
+func (f *fence) releaseParked() { f.releaseOnce.Do(func() { close(f.released) }) }
 
 // stop is trip and park.
-func (f *fence) stop(format string, args ...any) {
+func (f *fence) tripAndPark(format string, args ...any) {
 	f.trip(fmt.Errorf(format, args...))
 	f.park()
 }
 
 // diskFault, in tests, comes before an operation on the disk, and fails it or holds it up.
-type diskFault struct{ atomic.Pointer[func() error] }
+type diskFaultHook struct{ atomic.Pointer[func() error] }
 
-func (f *diskFault) meet() error {
-	if do := f.Load(); do != nil {
-		return (*do)()
+func (f *diskFaultHook) inject() error {
+	if fn := f.Load(); fn != nil {
+		return (*fn)()
 	}
 	return nil
 }

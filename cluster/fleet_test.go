@@ -10,12 +10,12 @@ import (
 )
 
 // fleet has n domains with confirmed standbys.
-func (c *testCluster) fleet(leader *Node, n int) []state.ID {
+func (c *testCluster) addConfirmedDomains(leader *Node, n int) []state.ID {
 	c.t.Helper()
-	seed(c.t, leader)
+	seedPlatform(c.t, leader)
 	var ids []state.ID
 	for i := range n {
-		ids = append(ids, claim(c.t, leader, fmt.Sprintf("c%d.customer.test.", i)))
+		ids = append(ids, addDomain(c.t, leader, fmt.Sprintf("c%d.customer.test.", i)))
 	}
 	for _, id := range ids {
 		c.waitRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
@@ -26,7 +26,7 @@ func (c *testCluster) fleet(leader *Node, n int) []state.ID {
 	return ids
 }
 
-func rotationOf(n *Node, id state.ID) state.BulkRotation {
+func rotationByID(n *Node, id state.ID) state.BulkRotation {
 	r, ok := n.State().Rotations().Get(id)
 	if !ok {
 		return state.BulkRotation{}
@@ -39,66 +39,66 @@ func startRotation(t testing.TB, n *Node, spec state.RotationSpec) state.ID {
 	t.Helper()
 	id, err := n.Keyring.NewID()
 	must(t, err)
-	settle(t, n, state.StartRotation{ID: id, RotationSpec: spec})
+	mustCommit(t, n, state.StartRotation{ID: id, RotationSpec: spec})
 	return id
 }
 
 // TestRotationOfAFleetGoesOnAfterItsLeaderIsKilled, and switches every domain once.
-func TestRotationOfAFleetGoesOnAfterItsLeaderIsKilled(t *testing.T) {
+func TestBulkRotationSurvivesLeaderCrash(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.leader()
-	ids := c.fleet(leader, 12)
+	ids := c.addConfirmedDomains(leader, 12)
 	id := startRotation(t, leader, state.RotationSpec{
 		Scope: state.RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevoke,
 		CanaryStages: []uint8{25, 100}, Total: 12,
 	})
-	eventually(t, "the first stage", func() bool { return rotationOf(leader, id).State == state.RotationPaused })
-	if r := rotationOf(leader, id); r.Switched != 3 || r.Started != 3 {
+	eventually(t, "the first stage", func() bool { return rotationByID(leader, id).State == state.RotationPaused })
+	if r := rotationByID(leader, id); r.Switched != 3 || r.Started != 3 {
 		t.Fatalf("%+v", r)
 	}
-	c.waitAll(leader.State().Index())
-	c.kill(leader.c.ID)
+	c.waitAllApplied(leader.State().Index())
+	c.kill(leader.config.ID)
 	next := c.leader()
-	settle(t, next, state.ControlRotation{ID: id, Verb: state.VerbResume})
-	eventually(t, "the rest", func() bool { return rotationOf(next, id).State == state.RotationDone })
-	if r := rotationOf(next, id); r.Switched != 12 || r.Started != 12 {
+	mustCommit(t, next, state.ControlRotation{ID: id, Verb: state.VerbResume})
+	eventually(t, "the rest", func() bool { return rotationByID(next, id).State == state.RotationDone })
+	if r := rotationByID(next, id); r.Switched != 12 || r.Started != 12 {
 		t.Fatalf("%+v", r)
 	}
 	for _, id := range ids {
-		r := ring(t, next, id)
+		r := keyRing(t, next, id)
 		if k, _ := r.KeyByID(1); k.Stage != keys.Revoked {
 			t.Errorf("domain %s: the leaked key is %s", id, k.Stage)
 		}
 	}
 	// The dead node holds every confirmation, but no publication: all get a key again.
-	c.start(leader.c.ID)
-	eventually(t, "a standby for everyone", func() bool { return rotationOf(next, id).Refilled == 12 })
-	c.waitAll(next.State().Index())
+	c.start(leader.config.ID)
+	eventually(t, "a standby for everyone", func() bool { return rotationByID(next, id).Refilled == 12 })
+	c.waitAllApplied(next.State().Index())
 	for _, n := range c.nodes {
-		wantNoDiff(t, n)
+		wantZoneIndexConsistent(t, n)
 	}
 }
 
 // TestEmergencyOfAFleetNeedsNoClockToBeRight, which a planned rotation waits for.
-func TestEmergencyOfAFleetNeedsNoClockToBeRight(t *testing.T) {
+func TestEmergencyBulkRotationIgnoresClockSkew(t *testing.T) {
 	c := newTestCluster(t, 1)
-	clock := c.withClock()
+	clock := c.useSharedClock()
 	c.startAll()
 	n := c.leader()
-	c.fleet(n, 2)
+	c.addConfirmedDomains(n, 2)
 	clock.add(-time.Hour)
-	n.fsm.announce()
-	eventually(t, "a word about the clock", func() bool { return !n.clock.serves(n.State().Time()) })
+	n.fsm.notifyChanged()
+	eventually(t, "a word about the clock", func() bool { return !n.clock.canSchedule(n.State().Time()) })
 	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, OldKeyAction: keys.ActionRetire, Total: 2}
 	planned := startRotation(t, n, spec)
 	spec.Emergency, spec.OldKeyAction = true, keys.ActionRevoke
 	emergency := startRotation(t, n, spec)
-	eventually(t, "the emergency", func() bool { return rotationOf(n, emergency).State == state.RotationDone })
-	if r := rotationOf(n, emergency); r.Switched != 2 {
+	eventually(t, "the emergency", func() bool { return rotationByID(n, emergency).State == state.RotationDone })
+	if r := rotationByID(n, emergency); r.Switched != 2 {
 		t.Errorf("%+v", r)
 	}
-	if r := rotationOf(n, planned); r.Started != 0 {
+	if r := rotationByID(n, planned); r.Started != 0 {
 		t.Errorf("a planned rotation goes on by a clock that is wrong: %+v", r)
 	}
 }

@@ -21,49 +21,49 @@ import (
 // fsm carries committed entries into the machine and the machine into the tree.
 // Raft calls its methods from one goroutine; readers come from anywhere.
 type fsm struct {
-	tree   *zone.Index
-	disk   *disk.Applied
-	fence  *fence
-	logger *slog.Logger
+	zoneIndex   *zone.Index
+	appliedFile *disk.Applied
+	fence       *fence
+	logger      *slog.Logger
 	// adopted is called when a leader's snapshot replaces the machine, restored after an
 	// operator's restore has replaced it. replaced is called for both, before readers see the
 	// new machine.
-	adopted  func(*raft.SnapshotMeta) error
-	restored func()
-	replaced func(before audit.Log)
+	onSnapshotInstalled func(*raft.SnapshotMeta) error
+	onBackupRestored    func()
+	onStateReplaced     func(before audit.Log)
 	// raised notes the storage version of the next machine, before anything of that storage version is on the disk.
-	raised func(state.StorageVersion) error
+	saveStorageVersion func(state.StorageVersion) error
 	// void notes that the next start must give up this node's data.
-	void func(why string) error
+	markDiverged func(reason string) error
 	// committed is called when entries are known to be committed, before they are applied.
-	committed func(index uint64)
+	onCommit func(index uint64)
 	// checks gets the machine after each entry at which all nodes compare their machines.
-	checks func(state.State)
+	onCheckpoint func(state.State)
 
-	machine atomic.Pointer[state.State]
+	currentState atomic.Pointer[state.State]
 	// restoring: a whole state is being read in.
-	restoring atomic.Bool
+	loadingSnapshot atomic.Bool
 	// open: an operator's restore has begun in the log and not ended.
-	open atomic.Bool
+	restorePending atomic.Bool
 	// settled is the last committed list of members; nil if it is not known.
-	settled atomic.Pointer[raft.Configuration]
+	committedConfig atomic.Pointer[raft.Configuration]
 	// history has the machines of before.
-	history history
+	history ixfrHistory
 	// installed counts the snapshots that replaced the machine.
-	installed atomic.Uint64
+	installCount atomic.Uint64
 
 	// Only Raft's goroutine uses the fields from here to applier.
 	//
 	// startedAt is the index of the machine that was built from disk, before Raft ran. Raft
 	// feeds the entries up to it once more, and they are skipped. A snapshot from the leader
 	// clears it (index contract, rule 4).
-	startedAt uint64
-	fed       uint64 // the last entry that Raft fed
-	installs  int    // how many snapshots replaced the machine since the last applied entry
-	applier   applier
+	bootIndex           uint64
+	lastDeliveredIndex  uint64 // the last entry that Raft fed
+	consecutiveInstalls int    // how many snapshots replaced the machine since the last applied entry
+	applier             applier
 
 	// spent gets the time that applying took, for the snapshot policy.
-	spent func(time.Duration)
+	onApplyDuration func(time.Duration)
 
 	// mu guards changed, which is closed and replaced after every publication.
 	mu      sync.Mutex
@@ -71,25 +71,25 @@ type fsm struct {
 }
 
 // newFSM continues from the machine that was built from disk.
-func newFSM(built start, tree *zone.Index, applied *disk.Applied, f *fence, logger *slog.Logger) *fsm {
+func newFSM(boot bootState, zoneIndex *zone.Index, applied *disk.Applied, fence *fence, logger *slog.Logger) *fsm {
 	s := &fsm{
-		tree: tree, disk: applied, fence: f, logger: logger,
-		adopted: func(*raft.SnapshotMeta) error { return nil }, void: func(string) error { return nil },
-		raised: func(state.StorageVersion) error { return nil }, restored: func() {}, replaced: func(audit.Log) {},
-		committed: func(uint64) {}, checks: func(state.State) {}, spent: func(time.Duration) {},
-		startedAt: built.machine.Index(),
-		applier:   applier{buildsTree: true, open: built.open},
+		zoneIndex: zoneIndex, appliedFile: applied, fence: fence, logger: logger,
+		onSnapshotInstalled: func(*raft.SnapshotMeta) error { return nil }, markDiverged: func(string) error { return nil },
+		saveStorageVersion: func(state.StorageVersion) error { return nil }, onBackupRestored: func() {}, onStateReplaced: func(audit.Log) {},
+		onCommit: func(uint64) {}, onCheckpoint: func(state.State) {}, onApplyDuration: func(time.Duration) {},
+		bootIndex: boot.state.Index(),
+		applier:   applier{buildZoneIndex: true, pending: boot.pendingRestore},
 		changed:   make(chan struct{}),
 	}
-	s.settled.Store(&built.settled)
-	s.machine.Store(&built.machine)
-	s.history.restart(built.machine)
-	s.open.Store(built.open != nil)
+	s.committedConfig.Store(&boot.committedConfig)
+	s.currentState.Store(&boot.state)
+	s.history.reset(boot.state)
+	s.restorePending.Store(boot.pendingRestore != nil)
 	return s
 }
 
 // applied is what the proposer of a log entry gets.
-type applied struct {
+type applyResult struct {
 	index   uint64
 	results []state.Result
 }
@@ -101,17 +101,17 @@ func (s *fsm) Apply(l *raft.Log) any { return s.ApplyBatch([]*raft.Log{l})[0] }
 // index once, and publishes once. If an entry cannot be applied, the node stops taking part:
 // skipping the entry would make this replica differ from the others.
 func (s *fsm) ApplyBatch(logs []*raft.Log) []any {
-	s.committed(logs[len(logs)-1].Index)
-	began := time.Now()
-	responses, err := s.apply(logs)
+	s.onCommit(logs[len(logs)-1].Index)
+	start := time.Now()
+	responses, err := s.applyLogs(logs)
 	if err != nil {
-		s.fence.stop("applying the log: %w", err)
+		s.fence.tripAndPark("applying the log: %w", err)
 	}
-	s.spent(time.Since(began))
+	s.onApplyDuration(time.Since(start))
 	return responses
 }
 
-func (s *fsm) apply(logs []*raft.Log) (responses []any, err error) {
+func (s *fsm) applyLogs(logs []*raft.Log) (responses []any, err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			s.logger.Error("panic while applying", "panic", r, "stack", string(debug.Stack()))
@@ -119,92 +119,92 @@ func (s *fsm) apply(logs []*raft.Log) (responses []any, err error) {
 		}
 	}()
 	old, a := s.current(), &s.applier
-	a.begin(old)
+	a.beginBatch(old)
 	responses = make([]any, len(logs))
 	for i, l := range logs {
-		s.fed = l.Index
+		s.lastDeliveredIndex = l.Index
 		if l.Type == raft.LogConfiguration {
-			members := raft.DecodeConfiguration(l.Data)
-			s.settled.Store(&members)
+			config := raft.DecodeConfiguration(l.Data)
+			s.committedConfig.Store(&config)
 		}
-		if l.Index <= s.startedAt {
+		if l.Index <= s.bootIndex {
 			continue
 		}
-		if l.Index <= a.machine.Index() {
-			return nil, fmt.Errorf("entry %d after index %d: this replica does not follow the log", l.Index, a.machine.Index())
+		if l.Index <= a.batch.Index() {
+			return nil, fmt.Errorf("entry %d after index %d: this replica does not follow the log", l.Index, a.batch.Index())
 		}
-		e, err := decode(l)
+		e, err := decodeEntry(l)
 		if err != nil {
 			return nil, err
 		}
-		s.restoring.Store(e.step.ends())
-		if responses[i], err = a.take(l, e); err != nil {
+		s.loadingSnapshot.Store(e.step.isEnd())
+		if responses[i], err = a.applyEntry(l, e); err != nil {
 			return nil, err
 		}
-		if a.machine.ConsistencyCheckRequested() { // nodes compare their machines at this entry, not at the batch's end
-			s.checks(a.here())
+		if a.batch.ConsistencyCheckRequested() { // nodes compare their machines at this entry, not at the batch's end
+			s.onCheckpoint(a.currentState())
 		}
-		if s.history.wanted {
-			s.history.note(a.here())
+		if s.history.enabled {
+			s.history.record(a.currentState())
 		}
 	}
-	s.restoring.Store(false)
-	s.open.Store(a.open != nil)
+	s.loadingSnapshot.Store(false)
+	s.restorePending.Store(a.pending != nil)
 	return responses, s.publish(old)
 }
 
 // publish makes the result of the entries visible: first it writes the applied index, then it
 // changes the DNS answers, and last it replaces the machine.
 func (s *fsm) publish(old state.State) error {
-	m := s.applier.end()
-	if m.Index() == old.Index() {
+	st := s.applier.endBatch()
+	if st.Index() == old.Index() {
 		return nil
 	}
-	s.installs = 0
-	if m.StorageVersion() != old.StorageVersion() {
-		if err := s.raised(m.StorageVersion()); err != nil {
+	s.consecutiveInstalls = 0
+	if st.StorageVersion() != old.StorageVersion() {
+		if err := s.saveStorageVersion(st.StorageVersion()); err != nil {
 			return err
 		}
 	}
-	if err := s.disk.Advance(m.Index()); err != nil {
+	if err := s.appliedFile.Advance(st.Index()); err != nil {
 		return err
 	}
-	if s.applier.replaced {
-		s.replaced(s.applier.before)
-		s.replace("a restore", s.applier.restoredTree(m), old, m)
-		s.restored()
+	if s.applier.didRestore {
+		s.onStateReplaced(s.applier.auditBeforeRestore)
+		s.replaceState("a restore", s.applier.zoneIndexAfterRestore(st), old, st)
+		s.onBackupRestored()
 		return nil
 	}
-	e := s.tree.Edit()
-	m.Publish(e, old, s.applier.changes)
+	e := s.zoneIndex.Edit()
+	st.Publish(e, old, s.applier.changes)
 	e.Commit()
-	s.history.publish(m, s.applier.changes.DomainCount())
-	s.show(m)
+	s.history.publish(st, s.applier.changes.DomainCount())
+	s.setCurrent(st)
 	return nil
 }
 
 // replace publishes a machine that may have nothing in common with the old one.
-func (s *fsm) replace(by string, tree *zone.Index, old, m state.State) {
-	s.history.restart(m)
-	s.tree.ReplaceWith(tree)
-	s.show(m)
+func (s *fsm) replaceState(source string, zoneIndex *zone.Index, old, st state.State) {
+	s.history.reset(st)
+	s.zoneIndex.ReplaceWith(zoneIndex)
+	s.setCurrent(st)
 	// The old state is garbage now. An idle node would keep that memory for a long time.
 	go debug.FreeOSMemory()
-	s.logger.Info("state replaced by "+by, "index", m.Index(), "was", old.Index())
+	s.logger.Info("state replaced by "+source, "index", st.Index(), "was", old.Index())
 }
 
 // show makes a machine the current one. It comes last, because whoever reads the machine's
 // index may rely on two things: DNS answers with this state, and a restart does not lose it.
-func (s *fsm) show(m state.State) {
-	s.machine.Store(&m)
-	s.announce()
+func (s *fsm) setCurrent(st state.State) {
+	s.currentState.Store(&st)
+	s.notifyChanged()
 }
 
 // current is the machine as published.
-func (s *fsm) current() state.State { return *s.machine.Load() }
+func (s *fsm) current() state.State { return *s.currentState.Load() }
 
 // announce wakes the goroutines that wait for an index.
-func (s *fsm) announce() {
+func (s *fsm) notifyChanged() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	close(s.changed)
@@ -212,61 +212,61 @@ func (s *fsm) announce() {
 }
 
 // next is closed by the next publication.
-func (s *fsm) next() <-chan struct{} {
+func (s *fsm) nextChange() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.changed
 }
 
 var (
-	errNotFed = errors.New("the log was not fed past the index this node started at; try again later")
-	errOpen   = errors.New("a restore is under way, and only the log has its snapshot; try again later")
+	errReplayIncomplete = errors.New("the log was not fed past the index this node started at; try again later")
+	errRestorePending   = errors.New("a restore is under way, and only the log has its snapshot; try again later")
 )
 
 // Snapshot implements raft.FSM. It copies a small struct. After a start, it refuses until Raft
 // has fed all entries that the machine already has. Before that, Raft would label the snapshot
 // with too low an index, and entries would be applied twice.
 func (s *fsm) Snapshot() (raft.FSMSnapshot, error) {
-	if s.fed < s.startedAt {
-		return nil, errNotFed
+	if s.lastDeliveredIndex < s.bootIndex {
+		return nil, errReplayIncomplete
 	}
-	if s.applier.open != nil {
-		return nil, errOpen
+	if s.applier.pending != nil {
+		return nil, errRestorePending
 	}
-	return &snapshot{machine: s.current(), fsm: s, installed: s.installed.Load()}, nil
+	return &fsmSnapshot{state: s.current(), fsm: s, installCount: s.installCount.Load()}, nil
 }
 
 // Restore implements raft.FSM: it replaces the machine, whatever its index was.
 func (s *fsm) Restore(r io.ReadCloser) error {
-	s.restoring.Store(true)
-	s.installed.Add(1)
-	defer s.restoring.Store(false)
-	m, meta, err := disk.ReadSnapshot(r, s.current())
+	s.loadingSnapshot.Store(true)
+	s.installCount.Add(1)
+	defer s.loadingSnapshot.Store(false)
+	st, meta, err := disk.ReadSnapshot(r, s.current())
 	if err != nil {
 		return err // it says which snapshot
 	}
-	s.installs++
-	if s.installs > maxInstalls {
-		s.livelocked(meta)
+	s.consecutiveInstalls++
+	if s.consecutiveInstalls > maxConsecutiveInstalls {
+		s.fenceSnapshotLoop(meta)
 	}
 	// Write this before anybody sees the new state. From here on, the log up to this index is
 	// void, even if the process dies before Raft has cleared it.
-	if err = s.raised(m.StorageVersion()); err == nil {
-		err = s.disk.Update(func(v *disk.Position) { v.Index, v.RestoreIndex = meta.Index, meta.Index })
+	if err = s.saveStorageVersion(st.StorageVersion()); err == nil {
+		err = s.appliedFile.Update(func(v *disk.Position) { v.Index, v.RestoreIndex = meta.Index, meta.Index })
 	}
 	if err == nil {
-		err = s.adopted(meta)
+		err = s.onSnapshotInstalled(meta)
 	}
 	if err != nil {
-		s.fence.stop("restoring snapshot %s: %w", meta.ID, err)
+		s.fence.tripAndPark("restoring snapshot %s: %w", meta.ID, err)
 	}
-	s.settled.Store(&meta.Configuration)
-	s.startedAt, s.fed = 0, meta.Index
-	s.applier.giveUp() // no node makes a snapshot while a restore is open
-	s.open.Store(false)
+	s.committedConfig.Store(&meta.Configuration)
+	s.bootIndex, s.lastDeliveredIndex = 0, meta.Index
+	s.applier.abortRestore() // no node makes a snapshot while a restore is open
+	s.restorePending.Store(false)
 	old := s.current()
-	s.replaced(*old.AuditLog())
-	s.replace("a snapshot", m.BuildIndex(), old, m)
+	s.onStateReplaced(*old.AuditLog())
+	s.replaceState("a snapshot", st.BuildIndex(), old, st)
 	return nil
 }
 
@@ -274,38 +274,38 @@ func (s *fsm) Restore(r io.ReadCloser) error {
 // follower's log contradicts the leader's, the leader may send snapshots forever, each a long
 // transfer (hashicorp/raft issue 697). The known causes are fixed in cluster/disk (logBase).
 // This limit ends unknown ones.
-const maxInstalls = 3
+const maxConsecutiveInstalls = 3
 
 // livelocked stops this node's part in the cluster, and notes that its data are to be given up.
 // The next process begins with nothing, so its log cannot contradict the leader's.
-func (s *fsm) livelocked(meta *raft.SnapshotMeta) {
-	cause := fmt.Errorf("%d snapshots were installed one after the other and no entry followed: snapshot %s is not taken", s.installs-1, meta.ID)
-	if err := s.void(cause.Error()); err != nil {
+func (s *fsm) fenceSnapshotLoop(meta *raft.SnapshotMeta) {
+	cause := fmt.Errorf("%d snapshots were installed one after the other and no entry followed: snapshot %s is not taken", s.consecutiveInstalls-1, meta.ID)
+	if err := s.markDiverged(cause.Error()); err != nil {
 		s.logger.Error("noting that this node's state is void", "error", err)
 	}
-	s.fence.stop("%w", cause)
+	s.fence.tripAndPark("%w", cause)
 }
 
 // snapshot is a machine on its way into a snapshot.
-type snapshot struct {
-	machine   state.State
-	fsm       *fsm
-	installed uint64 // fsm.installed when the snapshot was made
+type fsmSnapshot struct {
+	state        state.State
+	fsm          *fsm
+	installCount uint64 // fsm.installed when the snapshot was made
 }
 
 // Persist implements raft.FSMSnapshot.
-func (i *snapshot) Persist(sink raft.SnapshotSink) error {
-	if err := disk.WriteSnapshot(sink, i.machine); err != nil {
+func (snap *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
+	if err := disk.WriteSnapshot(sink, snap.state); err != nil {
 		return err // it says what
 	}
 	// If the leader's snapshot has replaced the state meanwhile, this snapshot is too old. Raft
 	// would take it for the newest one and find a hole between it and the log.
-	if i.fsm.installed.Load() != i.installed {
-		return fmt.Errorf("writing snapshot %d: another has replaced the state meanwhile", i.machine.Index())
+	if snap.fsm.installCount.Load() != snap.installCount {
+		return fmt.Errorf("writing snapshot %d: another has replaced the state meanwhile", snap.state.Index())
 	}
 	// A snapshot beyond the durable applied index would not be trusted at the next start.
-	return i.fsm.disk.Sync(i.machine.Index())
+	return snap.fsm.appliedFile.Sync(snap.state.Index())
 }
 
 // Release implements raft.FSMSnapshot.
-func (i *snapshot) Release() {}
+func (snap *fsmSnapshot) Release() {}

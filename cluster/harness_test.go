@@ -32,14 +32,14 @@ import (
 )
 
 // authority is a CA of a test's own.
-type authority struct {
+type testCA struct {
 	t    testing.TB
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 	pool *x509.CertPool
 }
 
-func newAuthority(t testing.TB) *authority {
+func newTestCA(t testing.TB) *testCA {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(t, err)
@@ -54,17 +54,17 @@ func newAuthority(t testing.TB) *authority {
 	must(t, err)
 	pool := x509.NewCertPool()
 	pool.AddCert(cert)
-	return &authority{t, cert, key, pool}
+	return &testCA{t, cert, key, pool}
 }
 
 // tls is the configuration of a node with a certificate for name, and for others.
-func (a *authority) tls(name string, others ...string) *tls.Config {
+func (a *testCA) tlsConfig(name string, extraNames ...string) *tls.Config {
 	a.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(a.t, err)
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name},
-		DNSNames:  append([]string{name}, others...),
+		DNSNames:  append([]string{name}, extraNames...),
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: a.cert.NotAfter,
 		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
@@ -85,42 +85,42 @@ func must(t testing.TB, err error) {
 }
 
 // ample is how long a busy machine may need for anything. Nobody waits for longer than it takes.
-const ample = 2 * time.Minute
+const testTimeout = 2 * time.Minute
 
 // within is a context for something that must not take long.
-func within(t testing.TB, d time.Duration) context.Context {
+func timeoutContext(t testing.TB, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	t.Cleanup(cancel)
 	return ctx
 }
 
 // quick is a tuning for tests: short timers, the rest as in production.
-func quick() tuning {
+func fastTuning() nodeTuning {
 	t := defaultTuning()
-	t.heartbeat, t.election, t.lease = 600*time.Millisecond, 600*time.Millisecond, 500*time.Millisecond
-	t.patience = 10 * time.Second
-	t.stall = 2 * t.heartbeat
-	t.disk = 20 * time.Millisecond
-	t.reach = 200 * time.Millisecond
-	t.certificates, t.promoteEvery, t.promoteAfter = 50*time.Millisecond, 50*time.Millisecond, 200*time.Millisecond
-	t.recheck, t.checkWait = 200*time.Millisecond, time.Second
-	t.piece = 1 << 10 // snapshots of tests are small
+	t.heartbeatTimeout, t.electionTimeout, t.leaderLeaseTimeout = 600*time.Millisecond, 600*time.Millisecond, 500*time.Millisecond
+	t.leaderWaitTimeout = 10 * time.Second
+	t.diskStallTimeout = 2 * t.heartbeatTimeout
+	t.diskCheckInterval = 20 * time.Millisecond
+	t.dialBackInterval = 200 * time.Millisecond
+	t.certificateCheckInterval, t.promotionInterval, t.promotionDelay = 50*time.Millisecond, 50*time.Millisecond, 200*time.Millisecond
+	t.consistencyRetryInterval, t.checksumTimeout = 200*time.Millisecond, time.Second
+	t.restoreChunkSize = 1 << 10 // snapshots of tests are small
 	return t
 }
 
 // testCluster is nodes in this process, joined by TLS over loopback.
 type testCluster struct {
-	t       testing.TB
-	ca      *authority
-	dir     string
-	tuning  tuning
-	members []Member
-	nodes   map[string]*Node
-	keks    keys.KEKStore
-	source  keys.PairSource // of all nodes: each pair is given once
-	config  func(*Config)   // last changes
-	leads   func(*LeaderConfig)
-	leaders sync.Map // of nodes
+	t                testing.TB
+	ca               *testCA
+	dir              string
+	tuning           nodeTuning
+	members          []Member
+	nodes            map[string]*Node
+	keks             keys.KEKStore
+	source           keys.PairSource // of all nodes: each pair is given once
+	editConfig       func(*Config)   // last changes
+	editLeaderConfig func(*LeaderConfig)
+	leaderJobs       sync.Map // of nodes
 }
 
 func newTestCluster(t testing.TB, size int) *testCluster {
@@ -128,17 +128,17 @@ func newTestCluster(t testing.TB, size int) *testCluster {
 	if t, ok := t.(*testing.T); ok {
 		t.Parallel() // they mostly wait for timers
 	}
-	return anotherCluster(t, size)
+	return newExtraCluster(t, size)
 }
 
 // anotherCluster is a second one in a test.
-func anotherCluster(t testing.TB, size int) *testCluster {
+func newExtraCluster(t testing.TB, size int) *testCluster {
 	t.Helper()
 	c := &testCluster{
-		t: t, ca: newAuthority(t), dir: t.TempDir(), tuning: quick(),
+		t: t, ca: newTestCA(t), dir: t.TempDir(), tuning: fastTuning(),
 		nodes: make(map[string]*Node),
 		keks:  keys.NewMemoryKEKs([32]byte{1}), source: keystest.NewSource(),
-		config: func(*Config) {}, leads: func(*LeaderConfig) {},
+		editConfig: func(*Config) {}, editLeaderConfig: func(*LeaderConfig) {},
 	}
 	for i, address := range freeAddresses(t, size) {
 		c.members = append(c.members, Member{ID: fmt.Sprintf("node-%d", i+1), Address: address, Voter: true})
@@ -181,25 +181,25 @@ func (c *testCluster) member(id string) Member {
 	return Member{}
 }
 
-func (c *testCluster) data(id string) string { return filepath.Join(c.dir, id) }
+func (c *testCluster) dataDir(id string) string { return filepath.Join(c.dir, id) }
 
-func (c *testCluster) configOf(id string) Config {
+func (c *testCluster) nodeConfig(id string) Config {
 	config := Config{
-		Now: time.Now, Random: rand.Reader, ID: id, DataDir: c.data(id), Bind: c.member(id).Address,
-		Bootstrap: c.members, TLS: c.ca.tls(id),
+		Now: time.Now, Random: rand.Reader, ID: id, DataDir: c.dataDir(id), Bind: c.member(id).Address,
+		Bootstrap: c.members, TLS: c.ca.tlsConfig(id),
 		KEKs: c.keks, KeySource: c.source,
-		Logger: slog.New(keysOnce{slog.NewTextHandler(logTo{c.t, id}, &slog.HandlerOptions{Level: slog.LevelInfo}), c.t, nil}).With("node", id),
+		Logger: slog.New(uniqueKeysHandler{slog.NewTextHandler(testLogWriter{c.t, id}, &slog.HandlerOptions{Level: slog.LevelInfo}), c.t, nil}).With("node", id),
 	}
-	c.config(&config)
+	c.editConfig(&config)
 	return config
 }
 
 // diskOf opens what a stopped node has on its disk.
-func (c *testCluster) diskOf(id string) *disk.Store {
+func (c *testCluster) openDisk(id string) *disk.Store {
 	c.t.Helper()
 	logger := slog.New(slog.DiscardHandler)
 	s, err := disk.Open(disk.Config{
-		Dir: c.data(id), ID: id, Logger: logger, RaftLogger: raftLogger(logger), OnFailure: newFence(logger).trip,
+		Dir: c.dataDir(id), ID: id, Logger: logger, RaftLogger: newRaftLogger(logger), OnFailure: newFence(logger).trip,
 		OnAppend: func(int, int64) {}, SpaceProblem: func(int64) string { return "" }, SnapshotUrgency: func() int { return 0 },
 	})
 	must(c.t, err)
@@ -207,12 +207,12 @@ func (c *testCluster) diskOf(id string) *disk.Store {
 }
 
 // logTo shows a node's log with a failing test.
-type logTo struct {
+type testLogWriter struct {
 	t  testing.TB
 	id string
 }
 
-func (l logTo) Write(b []byte) (int, error) {
+func (l testLogWriter) Write(b []byte) (int, error) {
 	l.t.Logf("%s: %s", l.id, strings.TrimSpace(string(b)))
 	return len(b), nil
 }
@@ -220,9 +220,9 @@ func (l logTo) Write(b []byte) (int, error) {
 // open makes a node without starting it.
 func (c *testCluster) open(id string) *Node {
 	c.t.Helper()
-	n, err := open(c.configOf(id), c.tuning)
+	n, err := openWithTuning(c.nodeConfig(id), c.tuning)
 	must(c.t, err)
-	c.withLeader(n)
+	c.attachLeaderJobs(n)
 	c.nodes[id] = n
 	return n
 }
@@ -244,7 +244,7 @@ func (c *testCluster) startAll() {
 func (c *testCluster) stop(id string) {
 	n := c.nodes[id]
 	delete(c.nodes, id)
-	if err := n.Close(within(c.t, 10*time.Second)); err != nil {
+	if err := n.Close(timeoutContext(c.t, 10*time.Second)); err != nil {
 		c.t.Logf("closing %s: %v", id, err)
 	}
 }
@@ -263,23 +263,23 @@ func (c *testCluster) stopAll() {
 }
 
 // eventually waits for a condition that others bring about.
-func eventually(t testing.TB, what string, ok func() bool) {
+func eventually(t testing.TB, desc string, ok func() bool) {
 	t.Helper()
-	deadline := time.Now().Add(ample)
+	deadline := time.Now().Add(testTimeout)
 	for !ok() {
 		if time.Now().After(deadline) {
-			t.Fatalf("waited in vain for: %s", what)
+			t.Fatalf("waited in vain for: %s", desc)
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
 }
 
 // anotherLeads waits until a node that is not the given one leads.
-func (c *testCluster) anotherLeads(old *Node) {
+func (c *testCluster) waitOtherLeader(old *Node) {
 	c.t.Helper()
 	eventually(c.t, "another leader", func() bool {
 		for _, n := range c.nodes {
-			if n != old && n.leads() {
+			if n != old && n.isLeader() {
 				return true
 			}
 		}
@@ -294,7 +294,7 @@ func (c *testCluster) leader() *Node {
 	eventually(c.t, "a leader", func() bool {
 		leader = nil
 		for _, n := range c.nodes {
-			if n.leads() {
+			if n.isLeader() {
 				leader = n
 			}
 		}
@@ -302,7 +302,7 @@ func (c *testCluster) leader() *Node {
 			return false
 		}
 		for _, n := range c.nodes {
-			if n.Leader() != leader.c.ID {
+			if n.Leader() != leader.config.ID {
 				return false
 			}
 		}
@@ -324,28 +324,28 @@ func (c *testCluster) follower() *Node {
 }
 
 // drop removes a member, also if the leader falls that began it.
-func (c *testCluster) drop(id string) {
+func (c *testCluster) removeMember(id string) {
 	c.t.Helper()
 	eventually(c.t, "the removal of "+id, func() bool {
 		leader := c.leader()
-		return leader.Members.Remove(within(c.t, ample), id) == nil || !contains(leader.Members.all(), id)
+		return leader.Members.Remove(timeoutContext(c.t, testTimeout), id) == nil || !containsMember(leader.Members.list(), id)
 	})
 }
 
 // write adds a tenant through a node and returns the index.
-func write(t testing.TB, n *Node, id string) uint64 {
+func addTenant(t testing.TB, n *Node, id string) uint64 {
 	t.Helper()
-	_, index := settle(t, n, accounts.AddTenant{ID: id, Name: id})
+	_, index := mustCommit(t, n, accounts.AddTenant{ID: id, Name: id})
 	return index
 }
 
 // settle proposes commands until it is known what they came to, and none is refused: on
 // a busy machine a leader may fall meanwhile. Each is done once.
-func settle(t testing.TB, n *Node, commands ...state.Command) (results []state.Result, index uint64) {
+func mustCommit(t testing.TB, n *Node, commands ...state.Command) (results []state.Result, index uint64) {
 	t.Helper()
-	request, err := n.Keyring.NewID()
+	requestID, err := n.Keyring.NewID()
 	must(t, err)
-	results, index = propose(t, n, Actor{ID: "test", Reason: "test", Idempotency: state.NewIdempotency("test", request.String())}, commands...)
+	results, index = proposeWithRetry(t, n, Actor{ID: "test", Reason: "test", Idempotency: state.NewIdempotency("test", requestID.String())}, commands...)
 	for i, r := range results {
 		if r.Rejection != nil {
 			t.Fatalf("%T: %v", commands[i], r.Rejection)
@@ -355,11 +355,11 @@ func settle(t testing.TB, n *Node, commands ...state.Command) (results []state.R
 }
 
 // propose is settle for an actor with an idempotency of its own. Commands may be refused.
-func propose(t testing.TB, n *Node, who Actor, commands ...state.Command) (results []state.Result, index uint64) {
+func proposeWithRetry(t testing.TB, n *Node, actor Actor, commands ...state.Command) (results []state.Result, index uint64) {
 	t.Helper()
 	var err error
 	for range 5 {
-		if results, index, err = n.Propose(within(t, ample), who, commands...); err == nil {
+		if results, index, err = n.Propose(timeoutContext(t, testTimeout), actor, commands...); err == nil {
 			return results, index
 		}
 	}
@@ -367,41 +367,41 @@ func propose(t testing.TB, n *Node, who Actor, commands ...state.Command) (resul
 	return nil, 0
 }
 
-func (c *testCluster) waitAll(index uint64) {
+func (c *testCluster) waitAllApplied(index uint64) {
 	c.t.Helper()
 	for _, n := range c.nodes {
-		must(c.t, n.WaitApplied(within(c.t, ample), index))
+		must(c.t, n.WaitApplied(timeoutContext(c.t, testTimeout), index))
 	}
 }
 
-func has(n *Node, tenant string) bool {
+func hasTenant(n *Node, tenant string) bool {
 	_, ok := n.State().Accounts().Tenant(tenant)
 	return ok
 }
 
 func wantTenants(t testing.TB, n *Node, tenants ...string) {
 	t.Helper()
-	var have []string
+	var got []string
 	for x := range n.State().Accounts().Tenants("") {
-		have = append(have, x.ID)
+		got = append(got, x.ID)
 	}
-	if strings.Join(have, " ") != strings.Join(tenants, " ") {
-		t.Fatalf("%s at index %d has tenants %v, want %v", n.c.ID, n.State().Index(), have, tenants)
+	if strings.Join(got, " ") != strings.Join(tenants, " ") {
+		t.Fatalf("%s at index %d has tenants %v, want %v", n.config.ID, n.State().Index(), got, tenants)
 	}
 }
 
 // wantNoDiff compares the index with one built from the machine, at a moment at
 // which nothing is applied.
-func wantNoDiff(t testing.TB, n *Node) {
+func wantZoneIndexConsistent(t testing.TB, n *Node) {
 	t.Helper()
 	for {
-		m, applied := n.State(), n.disk.Applied.Get().Index
-		diff := n.ZoneIndex().Diff(m.BuildIndex())
+		st, applied := n.State(), n.disk.Applied.Get().Index
+		diff := n.ZoneIndex().Diff(st.BuildIndex())
 		if diff == nil {
 			return
 		}
-		if applied == m.Index() && n.disk.Applied.Get().Index == applied { // nothing was under way: the applied index is first
-			t.Fatalf("%s: index differs from its machine at %d: %v", n.c.ID, m.Index(), diff)
+		if applied == st.Index() && n.disk.Applied.Get().Index == applied { // nothing was under way: the applied index is first
+			t.Fatalf("%s: index differs from its machine at %d: %v", n.config.ID, st.Index(), diff)
 		}
 	}
 }
@@ -414,7 +414,7 @@ func parseName(t testing.TB, text string) zone.Name {
 }
 
 // seed sets up a platform with a pool and a tenant.
-func seed(t testing.TB, n *Node) {
+func seedPlatform(t testing.TB, n *Node) {
 	t.Helper()
 	apex := parseName(t, "p-dns.test.")
 	commands := []state.Command{
@@ -430,32 +430,32 @@ func seed(t testing.TB, n *Node) {
 		}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
 	}
-	settle(t, n, commands...)
+	mustCommit(t, n, commands...)
 }
 
 // claim adds a delegated domain and returns its ID.
-func claim(t testing.TB, n *Node, name string) state.ID {
+func addDomain(t testing.TB, n *Node, name string) state.ID {
 	t.Helper()
-	return claimFor(t, n, "acme", name)
+	return addDomainForTenant(t, n, "acme", name)
 }
 
-func claimFor(t testing.TB, n *Node, tenant, name string) state.ID {
+func addDomainForTenant(t testing.TB, n *Node, tenant, name string) state.ID {
 	t.Helper()
-	return claimAs(t, n, tenant, name, zone.ModeDelegated)
+	return addDomainInMode(t, n, tenant, name, zone.ModeDelegated)
 }
 
-func claimAs(t testing.TB, n *Node, tenant, name string, mode zone.Mode) state.ID {
+func addDomainInMode(t testing.TB, n *Node, tenant, name string, mode zone.Mode) state.ID {
 	t.Helper()
-	ctx := within(t, ample)
+	ctx := timeoutContext(t, testTimeout)
 	id, err := n.Keyring.NewID()
 	must(t, err)
-	ring := keys.UniqueSelectors
+	naming := keys.UniqueSelectors
 	if mode == zone.ModeCNAME {
-		ring = keys.FixedSlots
+		naming = keys.FixedSlots
 	}
-	active, standby, err := n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "test"}, id, ring, []keys.Algorithm{keys.RSA2048})
+	active, standby, err := n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "test"}, id, naming, []keys.Algorithm{keys.RSA2048})
 	must(t, err)
-	settle(t, n, state.AddDomain{
+	mustCommit(t, n, state.AddDomain{
 		ID: id, Name: parseName(t, name), Mode: mode, Tenant: tenant, Pool: "default",
 		RegisteredDomain: parseName(t, "customer.test."), Active: active, Standby: standby,
 	})

@@ -12,21 +12,21 @@ import (
 
 // raftLogger carries the library's log into ours, one level lower: what an
 // operator must know is said by us.
-func raftLogger(to *slog.Logger) hclog.Logger {
+func newRaftLogger(logger *slog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Name: "raft", Output: io.Discard, Level: hclog.Off})
-	l.RegisterSink(logSink{to})
+	l.RegisterSink(logSink{logger})
 	return l
 }
 
-type logSink struct{ to *slog.Logger }
+type logSink struct{ logger *slog.Logger }
 
 // Accept implements hclog.SinkAdapter.
 func (s logSink) Accept(name string, level hclog.Level, msg string, args ...any) {
-	at := slog.LevelDebug
+	slogLevel := slog.LevelDebug
 	if level >= hclog.Error {
-		at = slog.LevelWarn
+		slogLevel = slog.LevelWarn
 	} else if level >= hclog.Warn {
-		at = slog.LevelInfo
+		slogLevel = slog.LevelInfo
 	}
 	args = slices.Clone(args)
 	for i, arg := range args {
@@ -36,5 +36,5 @@ func (s logSink) Accept(name string, level hclog.Level, msg string, args ...any)
 	}
 	// Under a name of their own: the library says "node" and "time" too, and a line of the
 	// log has each key once.
-	s.to.Log(context.Background(), at, name+": "+msg, slog.Group(name, args...))
+	s.logger.Log(context.Background(), slogLevel, name+": "+msg, slog.Group(name, args...))
 }

@@ -13,36 +13,36 @@ import (
 
 // keysOnce fails a test whose node logs a line with one key twice: a reader of JSON takes
 // the first, the last, or refuses the line (RFC 8259 section 4).
-type keysOnce struct {
+type uniqueKeysHandler struct {
 	slog.Handler
-	t   testing.TB
-	had []string // keys that all lines have
+	t    testing.TB
+	keys []string // keys that all lines have
 }
 
-func (k keysOnce) WithAttrs(with []slog.Attr) slog.Handler {
-	had := slices.Clone(k.had)
-	for _, a := range with {
-		had = append(had, a.Key)
+func (h uniqueKeysHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	keys := slices.Clone(h.keys)
+	for _, a := range attrs {
+		keys = append(keys, a.Key)
 	}
-	return keysOnce{k.Handler.WithAttrs(with), k.t, had}
+	return uniqueKeysHandler{h.Handler.WithAttrs(attrs), h.t, keys}
 }
 
-func (k keysOnce) Handle(ctx context.Context, r slog.Record) error {
-	had := append([]string{slog.TimeKey, slog.LevelKey, slog.MessageKey, slog.SourceKey}, k.had...)
+func (h uniqueKeysHandler) Handle(ctx context.Context, r slog.Record) error {
+	keys := append([]string{slog.TimeKey, slog.LevelKey, slog.MessageKey, slog.SourceKey}, h.keys...)
 	r.Attrs(func(a slog.Attr) bool {
-		if slices.Contains(had, a.Key) {
-			k.t.Errorf("the log line %q has the key %q twice", r.Message, a.Key)
+		if slices.Contains(keys, a.Key) {
+			h.t.Errorf("the log line %q has the key %q twice", r.Message, a.Key)
 		}
-		had = append(had, a.Key)
+		keys = append(keys, a.Key)
 		return true
 	})
-	return k.Handler.Handle(ctx, r)
+	return h.Handler.Handle(ctx, r)
 }
 
 // The library names itself as "node" and says "time", as each line of ours does.
-func TestLinesOfRaftHaveEachKeyOnce(t *testing.T) {
+func TestRaftLogHasUniqueKeys(t *testing.T) {
 	var out bytes.Buffer
-	l := raftLogger(slog.New(keysOnce{slog.NewJSONHandler(&out, nil), t, nil}).With("node", "node-1"))
+	l := newRaftLogger(slog.New(uniqueKeysHandler{slog.NewJSONHandler(&out, nil), t, nil}).With("node", "node-1"))
 	l.Warn("entering candidate state", "node", "Node at 192.0.2.11:7301 [Candidate]", "time", 3, "term", 7)
 	if line := out.String(); strings.Count(line, `"node":"node-1"`) != 1 || !strings.Contains(line, `"raft":{"node":"Node at`) {
 		t.Error(line)

@@ -11,84 +11,84 @@ import (
 // maxHistory is how many machines of before a node keeps, one for each change of a platform zone or of the catalog. They share nearly
 // all memory with the present one. If many domains change, it keeps fewer (state.MaxChangedDomains). A secondary that is
 // further behind gets the whole zone.
-const maxHistory = 1000
+const maxHistoryStates = 1000
 
 // history has the machines that secondaries may have copies of. A machine never changes, so the difference between
 // two of them is what a secondary needs, and no journal of differences is kept.
 //
 // It has the machine after each log entry, also of those entries that are published together: another node may have
 // published them one by one.
-type history struct {
+type ixfrHistory struct {
 	// wanted: there are secondaries. It and noted are of Raft's goroutine alone.
-	wanted bool
-	noted  []state.State // since the last publication
+	enabled bool
+	pending []state.State // since the last publication
 
-	mu      sync.Mutex // guards what follows
-	all     []version
-	domains int // how many changed since the first version
+	mu             sync.Mutex // guards what follows
+	entries        []historyEntry
+	changedDomains int // how many changed since the first version
 }
 
 // version is a machine, and how many domains changed since the one before it. The old answers of these are all that the
 // one before needs memory for.
-type version struct {
+type historyEntry struct {
 	state.State
-	domains int
+	changedDomains int
 }
 
 // note takes the machine after one log entry.
-func (h *history) note(m state.State) { h.noted = append(h.noted, m) }
+func (h *ixfrHistory) record(st state.State) { h.pending = append(h.pending, st) }
 
 // publish shows what was noted, before m is shown. domains is how many changed since the last publication.
-func (h *history) publish(m state.State, domains int) {
-	noted := append(h.noted, m)
-	h.noted = nil
-	h.wanted = false
-	for range m.PlatformConfig().Secondaries() {
-		h.wanted = true
+func (h *ixfrHistory) publish(st state.State, changedDomains int) {
+	pending := append(h.pending, st)
+	h.pending = nil
+	h.enabled = false
+	for range st.PlatformConfig().Secondaries() {
+		h.enabled = true
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !h.wanted {
-		h.all, h.domains = nil, 0
+	if !h.enabled {
+		h.entries, h.changedDomains = nil, 0
 		return
 	}
-	for _, m := range noted {
-		if last := len(h.all) - 1; last >= 0 && sameSerials(h.all[last].State, m) {
-			h.all[last].State = m
+	for _, st := range pending {
+		if last := len(h.entries) - 1; last >= 0 && sameSerials(h.entries[last].State, st) {
+			h.entries[last].State = st
 		} else {
-			h.all = append(h.all, version{State: m})
+			h.entries = append(h.entries, historyEntry{State: st})
 		}
 	}
-	h.all[len(h.all)-1].domains += domains
-	h.domains += domains
-	for len(h.all) > maxHistory || len(h.all) > 1 && h.domains-h.all[0].domains > state.MaxChangedDomains {
-		h.domains -= h.all[0].domains
-		h.all = slices.Delete(h.all, 0, 1)
+	h.entries[len(h.entries)-1].changedDomains += changedDomains
+	h.changedDomains += changedDomains
+	for len(h.entries) > maxHistoryStates || len(h.entries) > 1 && h.changedDomains-h.entries[0].changedDomains > state.MaxChangedDomains {
+		h.changedDomains -= h.entries[0].changedDomains
+		h.entries = slices.Delete(h.entries, 0, 1)
 	}
 }
 
 // restart forgets all, because m follows from none of them.
-func (h *history) restart(m state.State) {
+func (h *ixfrHistory) reset(st state.State) {
 	h.mu.Lock()
-	h.all, h.domains = nil, 0
+	h.entries, h.changedDomains = nil, 0
 	h.mu.Unlock()
-	h.noted = nil
-	h.publish(m, 0)
+	h.pending = nil
+	h.publish(st, 0)
 }
 
 // sameSerials says whether neither a platform zone nor the catalog changed between two machines.
 func sameSerials(a, b state.State) bool {
-	return slices.Equal(serials(a), serials(b))
+	return slices.Equal(zoneSerials(a), zoneSerials(b))
 }
 
 type zoneSerial struct{ number, serial uint32 }
 
-func serials(m state.State) (all []zoneSerial) {
-	all = append(all, zoneSerial{0, m.PlatformConfig().CatalogSerial()}) // no platform zone has the number 0
-	for p := range m.PlatformConfig().AllZones() {
-		all = append(all, zoneSerial{p.Number, p.Serial})
+func zoneSerials(st state.State) (list []zoneSerial) {
+	list = append(list, zoneSerial{0, st.PlatformConfig().CatalogSerial()}) // no platform zone has the number 0
+	for p := range st.PlatformConfig().AllZones() {
+		list = append(list, zoneSerial{p.Number, p.Serial})
 	}
-	return all
+	return list
 }
 
 // MachineWith is the machine in which a platform zone, or the catalog, had a serial, if this node still has it.
@@ -96,8 +96,8 @@ func (n *Node) StateAtSerial(apex zone.Name, serial uint32) (state.State, bool) 
 	h := &n.fsm.history
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, v := range slices.Backward(h.all) {
-		if has, ok := v.PlatformConfig().SerialOf(apex); ok && has == serial {
+	for _, v := range slices.Backward(h.entries) {
+		if current, ok := v.PlatformConfig().SerialOf(apex); ok && current == serial {
 			return v.State, true
 		}
 	}

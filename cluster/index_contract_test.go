@@ -24,7 +24,7 @@ import (
 // snapshotIDs are the snapshots on a node's disk, oldest first.
 func (c *testCluster) snapshotIDs(id string) []string {
 	c.t.Helper()
-	entries, err := os.ReadDir(filepath.Join(c.data(id), "snapshots"))
+	entries, err := os.ReadDir(filepath.Join(c.dataDir(id), "snapshots"))
 	must(c.t, err)
 	var ids []string
 	for _, e := range entries {
@@ -36,15 +36,15 @@ func (c *testCluster) snapshotIDs(id string) []string {
 
 // snapshotIndex reads "term-index-milliseconds".
 func snapshotIndex(id string) (index uint64) {
-	var term, at uint64
-	fmt.Sscanf(id, "%d-%d-%d", &term, &index, &at)
+	var term, millis uint64
+	fmt.Sscanf(id, "%d-%d-%d", &term, &index, &millis)
 	return index
 }
 
 // damage flips a bit in the middle of a snapshot.
-func (c *testCluster) damage(id, snapshot string) {
+func (c *testCluster) damageSnapshot(id, snapshot string) {
 	c.t.Helper()
-	path := filepath.Join(c.data(id), "snapshots", snapshot, "state.bin")
+	path := filepath.Join(c.dataDir(id), "snapshots", snapshot, "state.bin")
 	b, err := os.ReadFile(path)
 	must(c.t, err)
 	b[len(b)/2] ^= 1
@@ -52,17 +52,17 @@ func (c *testCluster) damage(id, snapshot string) {
 }
 
 // writeMany adds count tenants and returns their names and the last index.
-func writeMany(t testing.TB, n *Node, prefix string, count int) (names []string, index uint64) {
+func addTenants(t testing.TB, n *Node, prefix string, count int) (names []string, index uint64) {
 	t.Helper()
 	for i := range count {
 		id := fmt.Sprintf("%s-%02d", prefix, i)
 		names = append(names, id)
-		index = write(t, n, id)
+		index = addTenant(t, n, id)
 	}
 	return names, index
 }
 
-func sorted(lists ...[]string) []string {
+func concatSorted(lists ...[]string) []string {
 	var all []string
 	for _, l := range lists {
 		all = append(all, l...)
@@ -73,58 +73,58 @@ func sorted(lists ...[]string) []string {
 
 // wantEverywhere waits for an index, and wants one state of all nodes, in machine
 // and DNS.
-func (c *testCluster) wantEverywhere(index uint64, tenants ...string) {
+func (c *testCluster) wantConverged(index uint64, tenants ...string) {
 	c.t.Helper()
-	c.waitAll(index)
+	c.waitAllApplied(index)
 	leader := c.leader()
 	for _, n := range c.nodes {
 		wantTenants(c.t, n, tenants...)
-		wantNoDiff(c.t, n)
-		wantSame(c.t, leader, n)
+		wantZoneIndexConsistent(c.t, n)
+		wantSameState(c.t, leader, n)
 	}
 }
 
 // wantSame compares the machines of two nodes, once they are at one index.
-func wantSame(t testing.TB, a, b *Node) {
+func wantSameState(t testing.TB, a, b *Node) {
 	t.Helper()
-	var mine, theirs state.State
+	var stateA, stateB state.State
 	eventually(t, "the same index on both", func() bool {
-		mine, theirs = a.State(), b.State()
-		return mine.Index() == theirs.Index()
+		stateA, stateB = a.State(), b.State()
+		return stateA.Index() == stateB.Index()
 	})
 	var x, y bytes.Buffer
-	must(t, mine.WriteSnapshot(&x))
-	must(t, theirs.WriteSnapshot(&y))
+	must(t, stateA.WriteSnapshot(&x))
+	must(t, stateB.WriteSnapshot(&y))
 	if !bytes.Equal(x.Bytes(), y.Bytes()) {
-		t.Fatalf("%s and %s differ at index %d", a.c.ID, b.c.ID, mine.Index())
+		t.Fatalf("%s and %s differ at index %d", a.config.ID, b.config.ID, stateA.Index())
 	}
 }
 
-func TestBrokenNewestSnapshotFallsBackToTheOlderOneAndTheLog(t *testing.T) {
+func TestDamagedSnapshotFallsBackToOlder(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.leader()
-	seed(t, leader)
-	claim(t, leader, "send.customer.test.")
-	first, _ := writeMany(t, leader, "a", 5)
-	must(t, leader.snapshot())
-	second, _ := writeMany(t, leader, "b", 5)
-	must(t, leader.snapshot())
-	third, index := writeMany(t, leader, "c", 5)
-	id := leader.c.ID
-	want := sorted([]string{"acme"}, first, second, third)
+	seedPlatform(t, leader)
+	addDomain(t, leader, "send.customer.test.")
+	first, _ := addTenants(t, leader, "a", 5)
+	must(t, leader.takeSnapshot())
+	second, _ := addTenants(t, leader, "b", 5)
+	must(t, leader.takeSnapshot())
+	third, index := addTenants(t, leader, "c", 5)
+	id := leader.config.ID
+	want := concatSorted([]string{"acme"}, first, second, third)
 	c.kill(id)
 
 	snaps := c.snapshotIDs(id)
 	if len(snaps) != 2 {
 		t.Fatalf("snapshots %v, want 2", snaps)
 	}
-	c.damage(id, snaps[1])
+	c.damageSnapshot(id, snaps[1])
 	n := c.open(id)
 	wantTenants(t, n, want...)
-	wantNoDiff(t, n)
-	if n.start.need != 0 || n.State().Index() < index {
-		t.Fatalf("at index %d, need %d; everything up to %d is on disk", n.State().Index(), n.start.need, index)
+	wantZoneIndexConsistent(t, n)
+	if n.boot.requiredIndex != 0 || n.State().Index() < index {
+		t.Fatalf("at index %d, need %d; everything up to %d is on disk", n.State().Index(), n.boot.requiredIndex, index)
 	}
 	listed, err := n.disk.Snapshots.List()
 	must(t, err)
@@ -132,64 +132,64 @@ func TestBrokenNewestSnapshotFallsBackToTheOlderOneAndTheLog(t *testing.T) {
 		t.Fatalf("listed snapshots %v, want only %s, which the machine was built from", listed, snaps[0])
 	}
 	must(t, n.Start())
-	c.wantEverywhere(write(t, c.leader(), "later"), sorted(want, []string{"later"})...)
+	c.wantConverged(addTenant(t, c.leader(), "later"), concatSorted(want, []string{"later"})...)
 }
 
-func TestBrokenSnapshotWithoutItsLogWaitsForTheOthersAndDoesNotVote(t *testing.T) {
+func TestDamagedSnapshotWithoutLogAbstains(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.leader()
-	names, index := writeMany(t, leader, "a", 10)
-	c.waitAll(index)
+	names, index := addTenants(t, leader, "a", 10)
+	c.waitAllApplied(index)
 	follower := c.follower()
-	id := follower.c.ID
-	must(t, follower.snapshot())
+	id := follower.config.ID
+	must(t, follower.takeSnapshot())
 	c.kill(id)
 	// The log behind the snapshot is gone, as after compaction or an install.
-	stopped := c.diskOf(id)
+	stopped := c.openDisk(id)
 	last, err := stopped.Log.LastIndex()
 	must(t, err)
 	must(t, stopped.Log.DeleteRange(1, last-1))
 	must(t, stopped.Close())
-	c.damage(id, c.snapshotIDs(id)[0])
+	c.damageSnapshot(id, c.snapshotIDs(id)[0])
 
 	n := c.open(id)
-	if n.start.need < index {
-		t.Fatalf("node at index %d may serve from %d, but had applied %d", n.State().Index(), n.start.need, index)
+	if n.boot.requiredIndex < index {
+		t.Fatalf("node at index %d may serve from %d, but had applied %d", n.State().Index(), n.boot.requiredIndex, index)
 	}
-	if !n.abstains() {
+	if !n.mustAbstain() {
 		t.Fatal("a node that lost acknowledged entries would vote")
 	}
-	if h := problemsOf(n); !strings.Contains(h, "has only applied") {
-		t.Errorf("health %q does not say that the state is not whole", h)
+	if issues := issueMessages(n); !strings.Contains(issues, "has only applied") {
+		t.Errorf("health %q does not say that the state is not whole", issues)
 	}
 	must(t, n.Start())
-	if need := n.QueryCatchUpIndex(within(t, ample)); need < index {
-		t.Errorf("peers say %d, want at least %d", need, index)
+	if required := n.QueryCatchUpIndex(timeoutContext(t, testTimeout)); required < index {
+		t.Errorf("peers say %d, want at least %d", required, index)
 	}
-	must(t, n.WaitApplied(within(t, ample), index))
+	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 	wantTenants(t, n, names...)
-	eventually(t, "voting again", func() bool { return !n.abstains() })
-	wantNoDiff(t, n)
+	eventually(t, "voting again", func() bool { return !n.mustAbstain() })
+	wantZoneIndexConsistent(t, n)
 }
 
 // Such a node would found its cluster anew, and answer that nothing exists.
-func TestNodeOfWhichOnlyABrokenSnapshotIsLeftDoesNotStart(t *testing.T) {
+func TestOpenFailsWithOnlyDamagedSnapshot(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	writeMany(t, c.leader(), "a", 10)
-	must(t, c.leader().snapshot())
+	addTenants(t, c.leader(), "a", 10)
+	must(t, c.leader().takeSnapshot())
 	c.kill("node-1")
-	c.damage("node-1", c.snapshotIDs("node-1")[0])
-	entries, err := os.ReadDir(c.data("node-1"))
+	c.damageSnapshot("node-1", c.snapshotIDs("node-1")[0])
+	entries, err := os.ReadDir(c.dataDir("node-1"))
 	must(t, err)
 	for _, e := range entries {
 		if e.Name() != "snapshots" {
-			must(t, os.RemoveAll(filepath.Join(c.data("node-1"), e.Name())))
+			must(t, os.RemoveAll(filepath.Join(c.dataDir("node-1"), e.Name())))
 		}
 	}
 	for range 2 { // it was set aside the first time
-		if n, err := open(c.configOf("node-1"), c.tuning); err == nil {
+		if n, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil {
 			n.Close(t.Context())
 			t.Fatal("the node started empty")
 		} else if !strings.Contains(err.Error(), "cannot be read") || !strings.Contains(err.Error(), "add it again") {
@@ -198,11 +198,11 @@ func TestNodeOfWhichOnlyABrokenSnapshotIsLeftDoesNotStart(t *testing.T) {
 	}
 }
 
-func TestSnapshotIsRefusedWhileTheLogIsFedOnceMore(t *testing.T) {
+func TestNoSnapshotDuringLogReplay(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	names, index := writeMany(t, c.leader(), "a", 10)
-	c.waitAll(index)
+	names, index := addTenants(t, c.leader(), "a", 10)
+	c.waitAllApplied(index)
 	for _, m := range c.members {
 		c.kill(m.ID)
 	}
@@ -211,24 +211,24 @@ func TestSnapshotIsRefusedWhileTheLogIsFedOnceMore(t *testing.T) {
 	c.start("node-1")
 	n := c.nodes["node-1"]
 	wantTenants(t, n, names...)
-	if err := n.snapshot(); err != nil {
+	if err := n.takeSnapshot(); err != nil {
 		t.Fatalf("snapshot of nothing: %v", err)
 	}
 	if snaps := c.snapshotIDs("node-1"); len(snaps) != 0 {
 		t.Fatalf("snapshots %v, though Raft has fed nothing", snaps)
 	}
 	// In the middle of the skip it is refused: it would be labelled too low.
-	half := &fsm{startedAt: n.fsm.startedAt, fed: n.fsm.startedAt - 1, disk: n.disk.Applied}
-	half.machine.Store(n.fsm.machine.Load())
-	if _, err := half.Snapshot(); !errors.Is(err, errNotFed) {
+	replaying := &fsm{bootIndex: n.fsm.bootIndex, lastDeliveredIndex: n.fsm.bootIndex - 1, appliedFile: n.disk.Applied}
+	replaying.currentState.Store(n.fsm.currentState.Load())
+	if _, err := replaying.Snapshot(); !errors.Is(err, errReplayIncomplete) {
 		t.Fatalf("snapshot during the skip: %v, want it refused", err)
 	}
 
 	c.start("node-2", "node-3")
-	after, index := writeMany(t, c.leader(), "b", 3)
-	c.waitAll(index)
+	after, index := addTenants(t, c.leader(), "b", 3)
+	c.waitAllApplied(index)
 	for id, n := range c.nodes {
-		must(t, n.snapshot())
+		must(t, n.takeSnapshot())
 		snaps := c.snapshotIDs(id)
 		if len(snaps) != 1 || snapshotIndex(snaps[0]) < index {
 			t.Fatalf("%s: snapshots %v, want one at %d or later", id, snaps, index)
@@ -236,104 +236,104 @@ func TestSnapshotIsRefusedWhileTheLogIsFedOnceMore(t *testing.T) {
 	}
 	c.stopAll()
 	for _, m := range c.members {
-		wantTenants(t, c.open(m.ID), sorted(names, after)...)
+		wantTenants(t, c.open(m.ID), concatSorted(names, after)...)
 	}
 }
 
-func TestSnapshotLabelledWithAnotherIndexIsRefused(t *testing.T) {
+func TestPersistRejectsMismatchedIndex(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	write(t, c.leader(), "a")
+	addTenant(t, c.leader(), "a")
 	n := c.leader()
 	sink, err := n.disk.Snapshots.Create(1, n.State().Index()-1, 1, raft.Configuration{}, 1, n.transport)
 	must(t, err)
 	defer sink.Cancel()
-	if err := (&snapshot{n.State(), n.fsm, 0}).Persist(sink); err == nil {
+	if err := (&fsmSnapshot{n.State(), n.fsm, 0}).Persist(sink); err == nil {
 		t.Fatal("a snapshot was written under a lower index: its entries would be applied twice")
 	}
 }
 
 // A snapshot past it would not be trusted at the next start, and the log before it is gone.
-func TestSnapshotIsNotPastTheDurableAppliedIndex(t *testing.T) {
+func TestSnapshotSyncsAppliedIndex(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	n := c.leader()
-	write(t, n, "a")
-	must(t, n.snapshot())
+	addTenant(t, n, "a")
+	must(t, n.takeSnapshot())
 	metas, err := n.disk.Snapshots.List()
 	must(t, err)
-	if at := n.disk.Applied.Get().Index - n.disk.Applied.NumUnsynced(); at < metas[0].Index {
-		t.Errorf("a snapshot of %d, and durable is the applied index %d", metas[0].Index, at)
+	if durable := n.disk.Applied.Get().Index - n.disk.Applied.NumUnsynced(); durable < metas[0].Index {
+		t.Errorf("a snapshot of %d, and durable is the applied index %d", metas[0].Index, durable)
 	}
 }
 
 // restoreInto restores a snapshot into a cluster, writes, restarts all, and
 // compares.
-func restoreInto(t *testing.T, snapshot []byte, wantFromSnapshot []string, older bool) {
+func testRestoreAndRestart(t *testing.T, snapshot []byte, wantFromSnapshot []string, longerLog bool) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.leader()
 	count := 2
-	if older {
+	if longerLog {
 		count = 60
 	}
-	_, before := writeMany(t, leader, "gone", count)
-	restored := c.restore(snapshot)
+	_, before := addTenants(t, leader, "gone", count)
+	restored := c.restoreOnLeader(snapshot)
 	if restored <= before {
 		t.Fatalf("index %d after the restore, %d before: it must not go back", restored, before)
 	}
-	after, index := writeMany(t, leader, "after", 3)
-	want := sorted(wantFromSnapshot, after)
-	c.wantEverywhere(index, want...)
-	must(t, leader.Serving.WaitPropagated(within(t, ample), index))
+	after, index := addTenants(t, leader, "after", 3)
+	want := concatSorted(wantFromSnapshot, after)
+	c.wantConverged(index, want...)
+	must(t, leader.Serving.WaitPropagated(timeoutContext(t, testTimeout), index))
 	for _, m := range c.members {
 		c.kill(m.ID)
 	}
 	for _, m := range c.members {
 		n := c.open(m.ID)
 		wantTenants(t, n, want...)
-		wantNoDiff(t, n)
+		wantZoneIndexConsistent(t, n)
 		if n.State().Index() < index {
 			t.Errorf("%s starts at %d, want %d", m.ID, n.State().Index(), index)
 		}
 		must(t, n.Start())
 	}
-	again, index := writeMany(t, c.leader(), "again", 2)
-	c.wantEverywhere(index, sorted(want, again)...)
+	more, index := addTenants(t, c.leader(), "again", 2)
+	c.wantConverged(index, concatSorted(want, more)...)
 }
 
 // snapshotAfter is a snapshot of another cluster with that many writes.
-func snapshotAfter(t *testing.T, writes int) (snapshot []byte, tenants []string) {
-	c := anotherCluster(t, 1)
+func backupOfOtherCluster(t *testing.T, writes int) (snapshot []byte, tenants []string) {
+	c := newExtraCluster(t, 1)
 	defer c.stopAll()
 	c.startAll()
-	seed(t, c.leader())
-	claim(t, c.leader(), "send.customer.test.")
+	seedPlatform(t, c.leader())
+	addDomain(t, c.leader(), "send.customer.test.")
 	// A cluster that verifies domains accepts only the backup of one that does.
-	_, _, err := c.leader().Propose(within(t, ample), Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
+	_, _, err := c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
 	must(t, err)
-	tenants, _ = writeMany(t, c.leader(), "kept", writes)
+	tenants, _ = addTenants(t, c.leader(), "kept", writes)
 	var b bytes.Buffer
-	_, err = c.leader().Backups.Save(within(t, ample), &b)
+	_, err = c.leader().Backups.Save(timeoutContext(t, testTimeout), &b)
 	must(t, err)
 	return b.Bytes(), append(tenants, "acme")
 }
 
 // To replay a restore is to read its snapshot again. The audit files have what happened in the moment before it.
-func TestNodeThatReplaysARestoreMakesASnapshotAndKeepsTheAudit(t *testing.T) {
+func TestReplayedRestoreForcesSnapshotAndKeepsAudit(t *testing.T) {
 	c := newTestCluster(t, 1)
-	c.tuning.keep = time.Hour // no snapshot before
+	c.tuning.snapshotCheckInterval = time.Hour // no snapshot before
 	c.startAll()
-	snapshot := saved(t, c.leader())
-	write(t, c.leader(), "gone")
-	restore(t, c.leader(), snapshot)
+	snapshot := saveBackup(t, c.leader())
+	addTenant(t, c.leader(), "gone")
+	mustRestore(t, c.leader(), snapshot)
 	c.kill("node-1")
 	n := c.open("node-1")
-	if !n.tail.due(time.Now(), 0) {
+	if !n.logTail.isSnapshotDue(time.Now(), 0) {
 		t.Error("no snapshot is due")
 	}
-	must(t, n.journals.audit.WriteNew(n.State()))
-	files, err := filepath.Glob(filepath.Join(n.c.DataDir, "audit", "*"))
+	must(t, n.auditLogs.audit.WriteNew(n.State()))
+	files, err := filepath.Glob(filepath.Join(n.config.DataDir, "audit", "*"))
 	if err != nil || len(files) != 1 {
 		t.Fatal(files, err)
 	}
@@ -342,20 +342,20 @@ func TestNodeThatReplaysARestoreMakesASnapshotAndKeepsTheAudit(t *testing.T) {
 	}
 }
 
-func TestUserRestoreIntoAYoungerCluster(t *testing.T) {
-	snapshot, tenants := snapshotAfter(t, 40)
-	restoreInto(t, snapshot, tenants, false)
+func TestRestoreIntoClusterWithLowerIndex(t *testing.T) {
+	snapshot, tenants := backupOfOtherCluster(t, 40)
+	testRestoreAndRestart(t, snapshot, tenants, false)
 }
 
-func TestUserRestoreIntoAnOlderCluster(t *testing.T) {
-	snapshot, tenants := snapshotAfter(t, 2)
-	restoreInto(t, snapshot, tenants, true)
+func TestRestoreIntoClusterWithHigherIndex(t *testing.T) {
+	snapshot, tenants := backupOfOtherCluster(t, 2)
+	testRestoreAndRestart(t, snapshot, tenants, true)
 }
 
 // calledBy says whether a function is among the callers.
 func calledBy(name string) bool {
-	var at [64]uintptr
-	frames := runtime.CallersFrames(at[:runtime.Callers(2, at[:])])
+	var pcs [64]uintptr
+	frames := runtime.CallersFrames(pcs[:runtime.Callers(2, pcs[:])])
 	for {
 		f, more := frames.Next()
 		if strings.HasSuffix(f.Function, "."+name) {
@@ -368,24 +368,24 @@ func calledBy(name string) bool {
 }
 
 func TestDamagedSnapshotIsNotRestored(t *testing.T) {
-	snapshot, _ := snapshotAfter(t, 2)
+	snapshot, _ := backupOfOtherCluster(t, 2)
 	snapshot[len(snapshot)/2] ^= 1
 	c := newTestCluster(t, 1)
 	c.startAll()
-	write(t, c.leader(), "kept")
-	_, err := c.leader().Backups.Restore(within(t, ample), Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
+	addTenant(t, c.leader(), "kept")
+	_, err := c.leader().Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) {
 		t.Fatalf("restoring a damaged snapshot: %v, want it not committed", err)
 	}
-	write(t, c.leader(), "later")
+	addTenant(t, c.leader(), "later")
 	wantTenants(t, c.leader(), "kept", "later")
 }
 
 // divergent gives a stopped node a tail that nobody committed: entries of its
 // own term behind what it had applied.
-func (c *testCluster) divergent(id string, count int) {
+func (c *testCluster) appendUncommittedTail(id string, count int) {
 	c.t.Helper()
-	stopped := c.diskOf(id)
+	stopped := c.openDisk(id)
 	defer stopped.Close()
 	store := stopped.Log
 	last, err := store.LastIndex()
@@ -401,57 +401,57 @@ func (c *testCluster) divergent(id string, count int) {
 
 // newTerm has the running nodes elect another leader, so that what was appended
 // in the term before and not committed is divergent.
-func (c *testCluster) newTerm() {
+func (c *testCluster) forceNewTerm() {
 	c.t.Helper()
-	must(c.t, c.leader().Members.TransferLeadership(within(c.t, ample), ""))
+	must(c.t, c.leader().Members.TransferLeadership(timeoutContext(c.t, testTimeout), ""))
 	c.leader()
 }
 
 // onlySnapshots leaves the running nodes little but a snapshot to bring others up with.
-func (c *testCluster) onlySnapshots() {
+func (c *testCluster) compactLogs() {
 	c.t.Helper()
 	for _, n := range c.nodes {
-		n.tail.mu.Lock()
-		n.tail.bytes = 1 << 40 // so that the library keeps as little as it may
-		n.tail.mu.Unlock()
-		must(c.t, n.snapshot())
+		n.logTail.mu.Lock()
+		n.logTail.bytes = 1 << 40 // so that the library keeps as little as it may
+		n.logTail.mu.Unlock()
+		must(c.t, n.takeSnapshot())
 	}
 }
 
-func TestInstallOverADivergentTailThenABrokenInstall(t *testing.T) {
+func TestDivergentTailStaysGoneAfterSnapshotDamage(t *testing.T) {
 	c := newTestCluster(t, 3)
-	c.tuning.trailing = 1
+	c.tuning.minTrailingLogs = 1
 	c.startAll()
-	names, index := writeMany(t, c.leader(), "a", 5)
-	c.waitAll(index)
+	names, index := addTenants(t, c.leader(), "a", 5)
+	c.waitAllApplied(index)
 	follower := c.follower()
-	id := follower.c.ID
-	must(t, follower.snapshot()) // the older one, to fall back to
+	id := follower.config.ID
+	must(t, follower.takeSnapshot()) // the older one, to fall back to
 	c.kill(id)
-	c.divergent(id, 30)
+	c.appendUncommittedTail(id, 30)
 
 	// The others go on in another term, and compact.
-	c.newTerm()
-	more, index := writeMany(t, c.leader(), "b", 10)
+	c.forceNewTerm()
+	more, index := addTenants(t, c.leader(), "b", 10)
 	names = append(names, more...)
-	c.waitAll(index)
-	c.onlySnapshots()
+	c.waitAllApplied(index)
+	c.compactLogs()
 
 	// The divergent tail is not replayed, and the install replaces it.
 	n := c.open(id)
-	if has(n, "never-committed") {
+	if hasTenant(n, "never-committed") {
 		t.Fatal("an entry was served that nobody committed")
 	}
 	must(t, n.Start())
-	must(t, n.WaitApplied(within(t, ample), index))
-	wantTenants(t, n, sorted(names)...)
+	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
+	wantTenants(t, n, concatSorted(names)...)
 	if base := n.disk.Applied.Get().RestoreIndex; base == 0 {
 		t.Fatal("the node caught up without an install: the test shows nothing")
 	}
-	more, index = writeMany(t, c.leader(), "c", 3)
+	more, index = addTenants(t, c.leader(), "c", 3)
 	names = append(names, more...)
-	c.waitAll(index)
-	wantTenants(t, n, sorted(names)...)
+	c.waitAllApplied(index)
+	wantTenants(t, n, concatSorted(names)...)
 	c.kill(id)
 
 	// Then the installed snapshot breaks. The one before it is still there, and
@@ -460,32 +460,32 @@ func TestInstallOverADivergentTailThenABrokenInstall(t *testing.T) {
 	if len(snaps) != 2 {
 		t.Fatalf("snapshots %v, want the older one and the installed one", snaps)
 	}
-	c.damage(id, snaps[1])
+	c.damageSnapshot(id, snaps[1])
 	n = c.open(id)
-	if has(n, "never-committed") {
+	if hasTenant(n, "never-committed") {
 		t.Fatal("the divergent tail came back")
 	}
-	if n.start.need < index || !n.abstains() {
-		t.Fatalf("at index %d: need %d (want %d), keeps out of elections: %v (want true)", n.State().Index(), n.start.need, index, n.abstains())
+	if n.boot.requiredIndex < index || !n.mustAbstain() {
+		t.Fatalf("at index %d: need %d (want %d), keeps out of elections: %v (want true)", n.State().Index(), n.boot.requiredIndex, index, n.mustAbstain())
 	}
 	must(t, n.Start())
-	c.wantEverywhere(write(t, c.leader(), "d"), sorted(names, []string{"d"})...)
+	c.wantConverged(addTenant(t, c.leader(), "d"), concatSorted(names, []string{"d"})...)
 }
 
-func TestCrashBetweenInstallAndClearingTheLogDoesNotBringTheTailBack(t *testing.T) {
+func TestCrashAfterInstallDropsDivergentTail(t *testing.T) {
 	c := newTestCluster(t, 3)
-	c.tuning.trailing = 1
+	c.tuning.minTrailingLogs = 1
 	c.startAll()
-	names, index := writeMany(t, c.leader(), "a", 5)
-	c.waitAll(index)
-	id := c.follower().c.ID
+	names, index := addTenants(t, c.leader(), "a", 5)
+	c.waitAllApplied(index)
+	id := c.follower().config.ID
 	c.kill(id)
-	c.divergent(id, 30)
-	c.newTerm()
-	more, index := writeMany(t, c.leader(), "b", 10)
+	c.appendUncommittedTail(id, 30)
+	c.forceNewTerm()
+	more, index := addTenants(t, c.leader(), "b", 10)
 	names = append(names, more...)
-	c.waitAll(index)
-	c.onlySnapshots()
+	c.waitAllApplied(index)
+	c.compactLogs()
 	// What the library does up to the crash: the snapshot is on disk, the machine
 	// replaced, the log not yet cleared.
 	leader := c.leader()
@@ -499,29 +499,29 @@ func TestCrashBetweenInstallAndClearingTheLogDoesNotBringTheTailBack(t *testing.
 	_, err = sink.Write(b.Bytes())
 	must(t, err)
 	must(t, sink.Close())
-	_, own, err := n.disk.Snapshots.Open(sink.ID())
+	_, received, err := n.disk.Snapshots.Open(sink.ID())
 	must(t, err)
-	must(t, n.fsm.Restore(own))
-	must(t, own.Close())
+	must(t, n.fsm.Restore(received))
+	must(t, received.Close())
 	c.stop(id)
 
 	n = c.open(id)
-	wantTenants(t, n, sorted(names)...)
+	wantTenants(t, n, concatSorted(names)...)
 	if first, err := n.disk.Log.FirstIndex(); err != nil || first != 0 {
 		t.Fatalf("the log begins at %d (%v), want it cleared", first, err)
 	}
 	must(t, n.Start())
-	last := write(t, c.leader(), "c")
-	c.waitAll(last)
-	wantTenants(t, n, sorted(names, []string{"c"})...)
-	wantSame(t, n, leader)
+	last := addTenant(t, c.leader(), "c")
+	c.waitAllApplied(last)
+	wantTenants(t, n, concatSorted(names, []string{"c"})...)
+	wantSameState(t, n, leader)
 }
 
-func TestReceivedSnapshotThatWasNotTakenOverIsSetAside(t *testing.T) {
+func TestUninstalledSnapshotIsSetAside(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	n := c.leader()
-	names, _ := writeMany(t, n, "a", 3)
+	names, _ := addTenants(t, n, "a", 3)
 	// Written to the end, but the process dies before the machine was replaced.
 	sink, err := n.disk.Snapshots.Create(1, n.State().Index()+100, 99, raft.Configuration{}, 1, n.transport)
 	must(t, err)
@@ -533,8 +533,8 @@ func TestReceivedSnapshotThatWasNotTakenOverIsSetAside(t *testing.T) {
 	c.kill("node-1")
 	n = c.open("node-1")
 	wantTenants(t, n, names...)
-	if left := c.snapshotIDs("node-1"); len(left) != 0 {
-		t.Errorf("still in the store: %v", left)
+	if remaining := c.snapshotIDs("node-1"); len(remaining) != 0 {
+		t.Errorf("still in the store: %v", remaining)
 	}
 }
 
@@ -551,107 +551,107 @@ func newestSnapshot(t testing.TB, n *Node) (*raft.SnapshotMeta, io.ReadCloser) {
 
 // late are the messages of a leader that the network kept, for a node that hears nothing
 // else.
-type late struct {
-	from raft.RPCHeader
-	term uint64
-	to   *Node
+type delayedLeader struct {
+	header raft.RPCHeader
+	term   uint64
+	to     *Node
 }
 
-func lateFrom(leader *Node) late {
-	return late{term: leader.raft().CurrentTerm(), from: raft.RPCHeader{
-		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.c.ID), Addr: []byte(leader.c.Bind),
+func newDelayedLeader(leader *Node) delayedLeader {
+	return delayedLeader{term: leader.raft().CurrentTerm(), header: raft.RPCHeader{
+		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.config.ID), Addr: []byte(leader.config.Bind),
 	}}
 }
 
-func (l late) tell(message any, snapshot io.Reader) (any, error) {
-	answer := make(chan raft.RPCResponse, 1)
-	l.to.transport.vouched <- raft.RPC{RespChan: answer, Command: message, Reader: snapshot}
-	r := <-answer
+func (l delayedLeader) deliver(message any, snapshot io.Reader) (any, error) {
+	resp := make(chan raft.RPCResponse, 1)
+	l.to.transport.authenticated <- raft.RPC{RespChan: resp, Command: message, Reader: snapshot}
+	r := <-resp
 	return r.Response, r.Error
 }
 
-func (l late) install(meta *raft.SnapshotMeta, snapshot io.Reader) error {
-	answer, err := l.tell(&raft.InstallSnapshotRequest{
-		RPCHeader: l.from, SnapshotVersion: meta.Version, Term: l.term, LastLogIndex: meta.Index, LastLogTerm: meta.Term,
+func (l delayedLeader) installSnapshot(meta *raft.SnapshotMeta, snapshot io.Reader) error {
+	resp, err := l.deliver(&raft.InstallSnapshotRequest{
+		RPCHeader: l.header, SnapshotVersion: meta.Version, Term: l.term, LastLogIndex: meta.Index, LastLogTerm: meta.Term,
 		Configuration: raft.EncodeConfiguration(meta.Configuration), ConfigurationIndex: meta.ConfigurationIndex, Size: meta.Size,
 	}, snapshot)
-	if r, ok := answer.(*raft.InstallSnapshotResponse); err == nil && (!ok || !r.Success) {
-		return fmt.Errorf("answered %+v", answer)
+	if r, ok := resp.(*raft.InstallSnapshotResponse); err == nil && (!ok || !r.Success) {
+		return fmt.Errorf("answered %+v", resp)
 	}
 	return err
 }
 
-func (l late) follows(t testing.TB, prev, of uint64, commit uint64, entries ...*raft.Log) bool {
+func (l delayedLeader) appendEntries(t testing.TB, prevIndex, prevTerm uint64, commit uint64, entries ...*raft.Log) bool {
 	t.Helper()
-	answer, err := l.tell(&raft.AppendEntriesRequest{
-		RPCHeader: l.from, Term: l.term, PrevLogEntry: prev, PrevLogTerm: of, LeaderCommitIndex: commit, Entries: entries,
+	resp, err := l.deliver(&raft.AppendEntriesRequest{
+		RPCHeader: l.header, Term: l.term, PrevLogEntry: prevIndex, PrevLogTerm: prevTerm, LeaderCommitIndex: commit, Entries: entries,
 	}, nil)
 	must(t, err)
-	return answer.(*raft.AppendEntriesResponse).Success
+	return resp.(*raft.AppendEntriesResponse).Success
 }
 
 // A leader that was deposed, and whose log was cut, sends its last snapshot to who has not
 // heard of its successor. A node whose log goes further has no use for it.
-func TestOlderSnapshotDoesNotTakeTheStateBack(t *testing.T) {
+func TestOlderSnapshotDoesNotRollBackState(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.leader()
-	before, _ := writeMany(t, leader, "a", 3)
-	must(t, leader.snapshot())
+	before, _ := addTenants(t, leader, "a", 3)
+	must(t, leader.takeSnapshot())
 	meta, snapshot := newestSnapshot(t, leader)
-	after, index := writeMany(t, leader, "b", 3)
-	c.waitAll(index)
-	id, from := c.follower().c.ID, lateFrom(leader)
+	after, index := addTenants(t, leader, "b", 3)
+	c.waitAllApplied(index)
+	id, sender := c.follower().config.ID, newDelayedLeader(leader)
 	for _, m := range c.members {
 		c.kill(m.ID)
 	}
 	c.start(id)
-	from.to = c.nodes[id]
-	if err := from.install(meta, snapshot); err == nil || !strings.Contains(err.Error(), "is refused") {
+	sender.to = c.nodes[id]
+	if err := sender.installSnapshot(meta, snapshot); err == nil || !strings.Contains(err.Error(), "is refused") {
 		t.Errorf("a snapshot of %d at a node that had applied %d: %v", meta.Index, index, err)
 	}
-	wantTenants(t, from.to, sorted(before, after)...)
+	wantTenants(t, sender.to, concatSorted(before, after)...)
 }
 
 // A follower whose own tail a snapshot superseded goes on believing in it. What a leader
 // said of a commit before it had sent the entries, or sent before the snapshot, must not
 // have it pass over what is still to come.
-func TestSupersededTailIsNeverTakenForCommitted(t *testing.T) {
+func TestSupersededTailIsNeverCommitted(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.leader()
-	before, index := writeMany(t, leader, "a", 5)
-	c.waitAll(index)
+	before, index := addTenants(t, leader, "a", 5)
+	c.waitAllApplied(index)
 	follower := c.follower()
-	id, had := follower.c.ID, follower.raft().LastIndex()
+	id, lastIndex := follower.config.ID, follower.raft().LastIndex()
 	c.kill(id)
-	must(t, leader.snapshot())
+	must(t, leader.takeSnapshot())
 	meta, snapshot := newestSnapshot(t, leader)
-	after, index := writeMany(t, leader, "b", 3)
+	after, index := addTenants(t, leader, "b", 3)
 	var entries []*raft.Log
 	for i := meta.Index + 1; i <= index; i++ {
 		l := new(raft.Log)
 		must(t, leader.disk.Log.GetLog(i, l))
 		entries = append(entries, l)
 	}
-	from := lateFrom(leader)
+	sender := newDelayedLeader(leader)
 	c.stopAll()
-	c.divergent(id, int(index-had))
+	c.appendUncommittedTail(id, int(index-lastIndex))
 
 	c.start(id)
 	n := c.nodes[id]
-	from.to = n
-	must(t, from.install(meta, snapshot))
+	sender.to = n
+	must(t, sender.installSnapshot(meta, snapshot))
 	if _, stale := n.disk.Log.StaleTail(); !stale || n.raft().LastIndex() != index {
 		t.Fatalf("the superseded tail ends at %d, want %d: the test shows nothing", n.raft().LastIndex(), index)
 	}
 	last := entries[len(entries)-1]
-	if from.follows(t, last.Index, last.Term, last.Index) {
+	if sender.appendEntries(t, last.Index, last.Term, last.Index) {
 		t.Errorf("it says that it has %d, and the snapshot is of %d", last.Index, meta.Index)
 	}
-	if !from.follows(t, meta.Index, meta.Term, last.Index) || !from.follows(t, meta.Index, meta.Term, last.Index, entries...) {
+	if !sender.appendEntries(t, meta.Index, meta.Term, last.Index) || !sender.appendEntries(t, meta.Index, meta.Term, last.Index, entries...) {
 		t.Error("what follows the snapshot is refused")
 	}
-	must(t, n.WaitApplied(within(t, ample), index))
-	wantTenants(t, n, sorted(before, after)...)
+	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
+	wantTenants(t, n, concatSorted(before, after)...)
 }

@@ -38,30 +38,30 @@ import (
 
 const (
 	// joinPatience is how long a member may be behind the one that made a token.
-	joinPatience = time.Second
+	invitationWaitTimeout = time.Second
 
-	secretSize      = 16 // bytes. Nobody guesses 128 bits within a token's life
-	fingerprintSize = 16 // bytes. Nobody finds another CA with the same ones
-	checkSize       = 3  // bytes, which find typing errors
+	joinSecretSize   = 16 // bytes. Nobody guesses 128 bits within a token's life
+	fingerprintSize  = 16 // bytes. Nobody finds another CA with the same ones
+	joinChecksumSize = 3  // bytes, which find typing errors
 )
 
 // JoinToken lets one node join once.
 type JoinToken struct {
-	Secret      [secretSize]byte
+	Secret      [joinSecretSize]byte
 	Fingerprint [fingerprintSize]byte // the first bytes of the SHA-256 of the CA's certificate
 }
 
 // Text is what is handed to the new node: 56 letters and digits.
 func (t JoinToken) Text() string {
 	data := slices.Concat(t.Secret[:], t.Fingerprint[:])
-	return joinText.EncodeToString(append(data, checkOfJoin(data)...))
+	return joinTokenEncoding.EncodeToString(append(data, joinTokenChecksum(data)...))
 }
 
-var joinText = base32.StdEncoding.WithPadding(base32.NoPadding)
+var joinTokenEncoding = base32.StdEncoding.WithPadding(base32.NoPadding)
 
-func checkOfJoin(data []byte) []byte {
+func joinTokenChecksum(data []byte) []byte {
 	sum := sha256.Sum256(data)
-	return sum[:checkSize]
+	return sum[:joinChecksumSize]
 }
 
 // String does not show the secret.
@@ -81,26 +81,26 @@ func (t JoinToken) MarshalText() ([]byte, error) { return []byte(t.String()), ni
 
 // ParseJoinToken reads Text, also in small letters. The error does not repeat it.
 func ParseJoinToken(text string) (t JoinToken, err error) {
-	const size = secretSize + fingerprintSize + checkSize
+	const size = joinSecretSize + fingerprintSize + joinChecksumSize
 	text = strings.TrimSpace(text)
-	if want := joinText.EncodedLen(size); len(text) != want {
+	if want := joinTokenEncoding.EncodedLen(size); len(text) != want {
 		return t, fmt.Errorf("the join token has %d characters, and this has %d: copy the whole line that authd node add printed", want, len(text))
 	}
-	data, err := joinText.DecodeString(strings.ToUpper(text))
-	if err != nil || !bytes.Equal(data[size-checkSize:], checkOfJoin(data[:size-checkSize])) {
+	data, err := joinTokenEncoding.DecodeString(strings.ToUpper(text))
+	if err != nil || !bytes.Equal(data[size-joinChecksumSize:], joinTokenChecksum(data[:size-joinChecksumSize])) {
 		return t, errors.New("there is a typing error in the join token: copy the line that authd node add printed")
 	}
 	copy(t.Secret[:], data)
-	copy(t.Fingerprint[:], data[secretSize:])
+	copy(t.Fingerprint[:], data[joinSecretSize:])
 	return t, nil
 }
 
-func (t JoinToken) hash() [32]byte { return sha256.Sum256(t.Secret[:]) }
+func (t JoinToken) secretHash() [32]byte { return sha256.Sum256(t.Secret[:]) }
 
 // IsFor says whether the token is for the cluster of a CA, whose certificate is in DER.
-func (t JoinToken) MatchesCA(ca []byte) bool { return fingerprint(ca) == t.Fingerprint }
+func (t JoinToken) MatchesCA(ca []byte) bool { return caFingerprint(ca) == t.Fingerprint }
 
-func fingerprint(ca []byte) [fingerprintSize]byte {
+func caFingerprint(ca []byte) [fingerprintSize]byte {
 	sum := sha256.Sum256(ca)
 	return [fingerprintSize]byte(sum[:])
 }
@@ -108,18 +108,18 @@ func fingerprint(ca []byte) [fingerprintSize]byte {
 // Invite makes a join token for a node at an address. If the node is a member already, the
 // token brings it a new certificate and nothing else. The certificate names the node's id, the
 // host of its address, and api: more addresses and names by which clients ask its API.
-func (n *Node) Invite(ctx context.Context, who Actor, m Member, api []string, life time.Duration) (JoinToken, time.Time, error) {
+func (n *Node) Invite(ctx context.Context, actor Actor, m Member, apiHosts []string, ttl time.Duration) (JoinToken, time.Time, error) {
 	authority := n.State().Nodes().CA()
 	if len(authority.Certificate) == 0 {
-		return JoinToken{}, time.Time{}, errNoAuthority
+		return JoinToken{}, time.Time{}, errNoCA
 	}
-	t := JoinToken{Fingerprint: fingerprint(authority.Certificate)}
+	t := JoinToken{Fingerprint: caFingerprint(authority.Certificate)}
 	if _, err := rand.Read(t.Secret[:]); err != nil {
 		return JoinToken{}, time.Time{}, err
 	}
-	until := n.c.Now().Add(life)
-	results, _, err := n.Propose(ctx, who, nodes.InviteNode{Invitation: nodes.Invitation{
-		ID: m.ID, Address: m.Address, Voter: m.Voter, Hash: t.hash(), ExpiresAt: until.Unix(), APIHosts: api,
+	expiry := n.config.Now().Add(ttl)
+	results, _, err := n.Propose(ctx, actor, nodes.InviteNode{Invitation: nodes.Invitation{
+		ID: m.ID, Address: m.Address, Voter: m.Voter, Hash: t.secretHash(), ExpiresAt: expiry.Unix(), APIHosts: apiHosts,
 	}})
 	if err == nil && results[0].Rejection != nil {
 		err = fmt.Errorf("inviting %s: %w", m.ID, results[0].Rejection)
@@ -127,45 +127,45 @@ func (n *Node) Invite(ctx context.Context, who Actor, m Member, api []string, li
 	if err != nil {
 		return JoinToken{}, time.Time{}, err
 	}
-	return t, until, nil
+	return t, expiry, nil
 }
 
 // shared are the join tokens whose nodes also get the key-encryption key from this node.
-type shared struct {
-	mu    sync.Mutex             // guards until
-	until map[[32]byte]time.Time // by the hash of the token
+type kekShares struct {
+	mu           sync.Mutex             // guards until
+	expiryByHash map[[32]byte]time.Time // by the hash of the token
 }
 
 // ShareKEK has this node hand over the key-encryption key with a join token. It forgets that when it restarts, and no other node
 // does it.
-func (n *Node) ShareKEK(t JoinToken, until time.Time) {
-	n.shared.mu.Lock()
-	defer n.shared.mu.Unlock()
-	maps.DeleteFunc(n.shared.until, func(_ [32]byte, end time.Time) bool { return end.Before(n.c.Now()) })
-	if n.shared.until == nil {
-		n.shared.until = map[[32]byte]time.Time{}
+func (n *Node) ShareKEK(t JoinToken, expiry time.Time) {
+	n.kekShares.mu.Lock()
+	defer n.kekShares.mu.Unlock()
+	maps.DeleteFunc(n.kekShares.expiryByHash, func(_ [32]byte, expiry time.Time) bool { return expiry.Before(n.config.Now()) })
+	if n.kekShares.expiryByHash == nil {
+		n.kekShares.expiryByHash = map[[32]byte]time.Time{}
 	}
-	n.shared.until[t.hash()] = until
+	n.kekShares.expiryByHash[t.secretHash()] = expiry
 }
 
 // kekFor is the key-encryption key for a node that joins.
-func (n *Node) kekFor(t JoinToken) ([]byte, error) {
-	n.shared.mu.Lock()
-	_, shares := n.shared.until[t.hash()]
-	n.shared.mu.Unlock()
-	if !shares || n.c.ReadKEKFile == nil {
+func (n *Node) kekForToken(t JoinToken) ([]byte, error) {
+	n.kekShares.mu.Lock()
+	_, ok := n.kekShares.expiryByHash[t.secretHash()]
+	n.kekShares.mu.Unlock()
+	if !ok || n.config.ReadKEKFile == nil {
 		return nil, errors.New("this node does not hand over the key-encryption key, because the line was made on another node or over the network, or the node has restarted: " +
 			"as root on this node, type authd node add again; or copy the file kek from a node to the new machine, and type authd join with --kek kek; " +
 			"or, if a program prints the key, type authd join with --kek-command")
 	}
-	text, err := n.c.ReadKEKFile()
+	text, err := n.config.ReadKEKFile()
 	if err != nil {
 		return nil, fmt.Errorf("this node cannot hand over the key-encryption key: %w", err)
 	}
 	return text, nil
 }
 
-type joinAsk struct {
+type joinRPCRequest struct {
 	Secret []byte `cbor:"2,keyasint"`
 	CSR    []byte `cbor:"3,keyasint"` // PKCS #10 (RFC 2986): its key; its names are not used
 	// StorageVersion is the highest storage version that the new node's program knows.
@@ -174,7 +174,7 @@ type joinAsk struct {
 	PreviousID     string `cbor:"6,keyasint"`
 }
 
-type joinReply struct {
+type joinRPCResponse struct {
 	Error     string   `cbor:"1,keyasint,omitempty"`
 	Chain     [][]byte `cbor:"2,keyasint"`
 	ClusterID string   `cbor:"3,keyasint"`
@@ -185,97 +185,97 @@ type joinReply struct {
 }
 
 // admit answers one request to join.
-func (n *Node) admit(ctx context.Context, from string, body []byte) any {
-	var ask joinAsk
-	if err := cbor.Unmarshal(body, &ask); err != nil {
-		return joinReply{Error: "reading the request to join: " + err.Error()}
+func (n *Node) handleJoin(ctx context.Context, from string, body []byte) any {
+	var req joinRPCRequest
+	if err := cbor.Unmarshal(body, &req); err != nil {
+		return joinRPCResponse{Error: "reading the request to join: " + err.Error()}
 	}
-	reply, err := n.join(ctx, ask, from)
+	reply, err := n.admitNode(ctx, req, from)
 	if err != nil {
 		host, _, _ := net.SplitHostPort(from) // the port is another each time
-		n.refused("a node was not let in", host, "from", from, "error", err)
-		return joinReply{Error: err.Error()}
+		n.logRejectedPeer("a node was not let in", host, "from", from, "error", err)
+		return joinRPCResponse{Error: err.Error()}
 	}
 	n.logger.Info("node let in", "peer", reply.ID, "from", from)
 	return reply
 }
 
-func (n *Node) join(ctx context.Context, ask joinAsk, from string) (joinReply, error) {
-	if len(ask.Secret) != secretSize {
-		return joinReply{}, errors.New("that is no join token")
+func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (joinRPCResponse, error) {
+	if len(req.Secret) != joinSecretSize {
+		return joinRPCResponse{}, errors.New("that is no join token")
 	}
-	t := JoinToken{Secret: [secretSize]byte(ask.Secret)}
+	t := JoinToken{Secret: [joinSecretSize]byte(req.Secret)}
 	// Looked up here first: a stranger must not be able to fill the log.
-	invited, ok := n.awaitInvitation(ctx, t)
+	invitation, ok := n.waitForInvitation(ctx, t)
 	if !ok {
-		return joinReply{}, refusedToken(invited, n.c.Now())
+		return joinRPCResponse{}, invalidTokenError(invitation, n.config.Now())
 	}
-	if ask.PreviousID != "" && ask.PreviousID != invited.ID {
-		return joinReply{}, fmt.Errorf("the line is for a new node %s, and the new machine has the files of %s. If you no longer need them, type this there, and then the line again: systemctl stop authd-dns; rm -r /etc/authd-dns/* /var/lib/authd-dns/*",
-			invited.ID, apply.Quote(ask.PreviousID))
+	if req.PreviousID != "" && req.PreviousID != invitation.ID {
+		return joinRPCResponse{}, fmt.Errorf("the line is for a new node %s, and the new machine has the files of %s. If you no longer need them, type this there, and then the line again: systemctl stop authd-dns; rm -r /etc/authd-dns/* /var/lib/authd-dns/*",
+			invitation.ID, apply.Quote(req.PreviousID))
 	}
-	if has := n.State().StorageVersion(); ask.StorageVersion < has.Number {
-		return joinReply{}, fmt.Errorf("the cluster's data have storage version %d, and the new node's program knows storage versions up to %d: install authd %s or later there", has.Number, ask.StorageVersion, has.Release)
+	if version := n.State().StorageVersion(); req.StorageVersion < version.Number {
+		return joinRPCResponse{}, fmt.Errorf("the cluster's data have storage version %d, and the new node's program knows storage versions up to %d: install authd %s or later there", version.Number, req.StorageVersion, version.Release)
 	}
-	request, err := x509.ParseCertificateRequest(ask.CSR)
+	csr, err := x509.ParseCertificateRequest(req.CSR)
 	if err == nil {
-		err = request.CheckSignature()
+		err = csr.CheckSignature()
 	}
 	if err != nil {
-		return joinReply{}, fmt.Errorf("reading certificate request: %w", err)
+		return joinRPCResponse{}, fmt.Errorf("reading certificate request: %w", err)
 	}
-	host, _, err := net.SplitHostPort(invited.Address)
+	host, _, err := net.SplitHostPort(invitation.Address)
 	if err != nil {
-		return joinReply{}, fmt.Errorf("address of %s: %w", invited.ID, err)
+		return joinRPCResponse{}, fmt.Errorf("address of %s: %w", invitation.ID, err)
 	}
 	// Before the token is spent: what can fail, fails now.
-	chain, err := n.Certificates.issue(request.PublicKey, invited.ID, append([]string{host}, invited.APIHosts...))
+	chain, err := n.Certificates.issueChain(csr.PublicKey, invitation.ID, append([]string{host}, invitation.APIHosts...))
 	if err != nil {
-		return joinReply{}, err
+		return joinRPCResponse{}, err
 	}
 	var kek []byte
-	if ask.WantsKEK {
-		if kek, err = n.kekFor(t); err != nil {
-			return joinReply{}, err
+	if req.WantsKEK {
+		if kek, err = n.kekForToken(t); err != nil {
+			return joinRPCResponse{}, err
 		}
 	}
-	results, _, err := n.Propose(ctx, Actor{ID: "join", Source: from}, nodes.AdmitNode{ID: invited.ID, Hash: t.hash()})
+	results, _, err := n.Propose(ctx, Actor{ID: "join", Source: from}, nodes.AdmitNode{ID: invitation.ID, Hash: t.secretHash()})
 	if err == nil && results[0].Rejection != nil {
 		err = results[0].Rejection
 	}
 	if err != nil {
-		return joinReply{}, fmt.Errorf("using the join token: %w", err)
+		return joinRPCResponse{}, fmt.Errorf("using the join token: %w", err)
 	}
-	if !contains(n.Members.all(), invited.ID) {
+	if !containsMember(n.Members.list(), invitation.ID) {
 		// Without a vote until it has caught up, and there is another one (keepVotes).
-		if err := n.Members.Add(ctx, Member{ID: invited.ID, Address: invited.Address}); err != nil {
-			return joinReply{}, fmt.Errorf("adding %s: %w; ask for another join token", invited.ID, err)
+		if err := n.Members.Add(ctx, Member{ID: invitation.ID, Address: invitation.Address}); err != nil {
+			return joinRPCResponse{}, fmt.Errorf("adding %s: %w; ask for another join token", invitation.ID, err)
 		}
 	}
-	return joinReply{ID: invited.ID, Chain: chain, ClusterID: n.State().Settings().ClusterID, Address: invited.Address, APIHosts: invited.APIHosts, KEK: kek}, nil
+	return joinRPCResponse{ID: invitation.ID, Chain: chain, ClusterID: n.State().Settings().ClusterID, Address: invitation.Address, APIHosts: invitation.APIHosts, KEK: kek}, nil
 }
 
 // refusedToken says why a join token is not good. invited is its invitation; without an ID, there is none.
-func refusedToken(invited nodes.Invitation, now time.Time) error {
+func invalidTokenError(invitation nodes.Invitation, now time.Time) error {
 	switch {
-	case invited.ID == "":
+	case invitation.ID == "":
 		return errors.New("this node does not know the join token: it was used before, or somebody made a later one for the same node. Type authd node add again")
-	case invited.AdmittedAt != 0:
+	case invitation.AdmittedAt != 0:
 		return errors.New("the join token was used before, and each works once: type authd node add again")
 	}
-	return fmt.Errorf("the join token expired %s ago: type authd node add again", now.Sub(time.Unix(invited.ExpiresAt, 0)).Round(time.Second))
+	return fmt.Errorf("the join token expired %s ago: type authd node add again", now.Sub(time.Unix(invitation.ExpiresAt, 0)).Round(time.Second))
 }
 
 // awaitInvitation finds the invitation that a token is for, and says whether it is good. This node may be
 // a moment behind the one that made it.
-func (n *Node) awaitInvitation(ctx context.Context, t JoinToken) (invited nodes.Invitation, good bool) {
-	ctx, cancel := context.WithTimeout(ctx, joinPatience)
+func (n *Node) waitForInvitation(ctx context.Context, t JoinToken) (invitation nodes.Invitation, valid bool) {
+	ctx, cancel := context.WithTimeout(ctx, invitationWaitTimeout)
 	defer cancel()
 	for {
-		changed := n.fsm.next()
+		changed := n.fsm.nextChange()
 		all := n.State().Nodes().Invitations()
-		if at := slices.IndexFunc(all, func(i nodes.Invitation) bool { return i.Hash == t.hash() }); at >= 0 {
-			return all[at], all[at].IsValid(t.hash(), n.c.Now().Unix())
+		if i := slices.IndexFunc(all, func(inv nodes.Invitation) bool { return inv.Hash == t.secretHash() }); i >= 0 {
+			return all[i], all[i].IsValid(t.secretHash(), n.config.Now().Unix())
 		}
 		select {
 		case <-changed:
@@ -306,12 +306,12 @@ type JoinRequest struct {
 
 // Join asks a member at an address for a certificate.
 func Join(ctx context.Context, address string, r JoinRequest) (JoinResult, error) {
-	return joinOver(ctx, nil, address, r)
+	return joinWithNetwork(ctx, nil, address, r)
 }
 
-func joinOver(ctx context.Context, over peer.Network, address string, r JoinRequest) (JoinResult, error) {
-	var reply joinReply
-	err := peer.Join(ctx, over, address, r.Token.verify, joinAsk{
+func joinWithNetwork(ctx context.Context, network peer.Network, address string, r JoinRequest) (JoinResult, error) {
+	var reply joinRPCResponse
+	err := peer.Join(ctx, network, address, r.Token.verifyChain, joinRPCRequest{
 		Secret: r.Token.Secret[:], CSR: r.CSR, StorageVersion: state.MaxStorageVersion, WantsKEK: r.WantsKEK, PreviousID: r.PreviousID,
 	}, &reply)
 	if err == nil && reply.Error != "" {
@@ -323,22 +323,22 @@ func joinOver(ctx context.Context, over peer.Network, address string, r JoinRequ
 	if err != nil {
 		return JoinResult{}, fmt.Errorf("joining by way of %s: %w", address, err)
 	}
-	if fingerprint(reply.Chain[1]) != r.Token.Fingerprint {
+	if caFingerprint(reply.Chain[1]) != r.Token.Fingerprint {
 		return JoinResult{}, fmt.Errorf("joining by way of %s: the certificate is of another CA than the join token names", address)
 	}
 	return JoinResult{ID: reply.ID, KEK: reply.KEK, Chain: reply.Chain, ClusterID: reply.ClusterID, Address: reply.Address, APIHosts: reply.APIHosts}, nil
 }
 
 // verify accepts who shows the CA of the fingerprint and a certificate that it signed.
-func (t JoinToken) verify(shown []*x509.Certificate) error {
-	for _, ca := range shown[1:] {
-		sum := fingerprint(ca.Raw)
+func (t JoinToken) verifyChain(chain []*x509.Certificate) error {
+	for _, ca := range chain[1:] {
+		sum := caFingerprint(ca.Raw)
 		if subtle.ConstantTimeCompare(sum[:], t.Fingerprint[:]) == 0 {
 			continue
 		}
 		roots := x509.NewCertPool()
 		roots.AddCert(ca)
-		_, err := shown[0].Verify(x509.VerifyOptions{Roots: roots})
+		_, err := chain[0].Verify(x509.VerifyOptions{Roots: roots})
 		return err
 	}
 	return errors.New("this is not the cluster that the join token is for: its CA is another one")

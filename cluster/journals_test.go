@@ -18,44 +18,44 @@ import (
 )
 
 // Nothing may follow the restore that would have the files read again.
-func TestEveryNodeNotesARestoreInItsAuditFiles(t *testing.T) {
+func TestAuditLogRecordsRestoreOnEveryNode(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	snapshot := saved(t, c.leader())
-	writeMany(t, c.leader(), "gone", 5)
-	says := func(what string) {
+	snapshot := saveBackup(t, c.leader())
+	addTenants(t, c.leader(), "gone", 5)
+	waitLogged := func(text string) {
 		t.Helper()
 		for id := range c.nodes {
-			eventually(t, id+" to write "+what, func() bool {
-				lines, _ := os.ReadFile(filepath.Join(c.data(id), auditlog.EventLogName, "audit-0001.jsonl"))
-				return bytes.Contains(lines, []byte(what))
+			eventually(t, id+" to write "+text, func() bool {
+				lines, _ := os.ReadFile(filepath.Join(c.dataDir(id), auditlog.EventLogName, "audit-0001.jsonl"))
+				return bytes.Contains(lines, []byte(text))
 			})
 		}
 	}
-	says("gone-04")
-	c.restore(snapshot)
-	says(`"gap":`)
+	waitLogged("gone-04")
+	c.restoreOnLeader(snapshot)
+	waitLogged(`"gap":`)
 }
 
 // The whole way: killed nodes lose nothing, and all nodes write the same.
-func TestEveryNodeWritesAllChanges(t *testing.T) {
+func TestAuditLogCompleteOnEveryNode(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	add := func(id string) uint64 {
 		t.Helper()
 		ids := []string{"node-1", "node-2"}
-		return write(t, c.nodes[ids[len(id)%2]], id)
+		return addTenant(t, c.nodes[ids[len(id)%2]], id)
 	}
 	add("t1")
 	c.kill("node-3")
 	last := add("t22")
 	c.start("node-3")
-	must(t, c.nodes["node-3"].WaitApplied(within(t, ample), last))
-	must(t, c.nodes["node-1"].WaitApplied(within(t, ample), last))
+	must(t, c.nodes["node-3"].WaitApplied(timeoutContext(t, testTimeout), last))
+	must(t, c.nodes["node-1"].WaitApplied(timeoutContext(t, testTimeout), last))
 	eventually(t, "all nodes have written", func() bool {
 		for _, id := range []string{"node-1", "node-2", "node-3"} {
 			head, _ := c.nodes[id].State().AuditLog().Head()
-			if written(t, c.data(id)) < head || head < 2 {
+			if lastAuditSeq(t, c.dataDir(id)) < head || head < 2 {
 				return false
 			}
 		}
@@ -64,31 +64,31 @@ func TestEveryNodeWritesAllChanges(t *testing.T) {
 }
 
 // The reply to a write is lost; the same request again comes to what it did.
-func TestRetryAfterALostReplyHappensOnce(t *testing.T) {
+func TestIdempotentRetryAppliesOnce(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	n := c.nodes["node-1"]
-	write(t, n, "acme")
-	who := Actor{ID: "a1", Idempotency: state.NewIdempotency("a1", "key", []byte("suspend"))}
-	gone, cancel := context.WithCancel(context.Background())
-	lost := make(chan error, 1)
+	addTenant(t, n, "acme")
+	actor := Actor{ID: "a1", Idempotency: state.NewIdempotency("a1", "key", []byte("suspend"))}
+	ctx, cancel := context.WithCancel(context.Background())
+	errc := make(chan error, 1)
 	go func() {
-		_, _, err := n.Propose(gone, who, accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-		lost <- err
+		_, _, err := n.Propose(ctx, actor, accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+		errc <- err
 	}()
-	var done state.Result
+	var original state.Result
 	eventually(t, "the write is committed", func() (ok bool) {
-		done, ok = n.State().PreviousResult(who.Idempotency)
+		original, ok = n.State().PreviousResult(actor.Idempotency)
 		return ok
 	})
 	cancel()
-	<-lost
-	settle(t, n, accounts.PatchTenant{ID: "acme", Suspended: new(false)})
+	<-errc
+	mustCommit(t, n, accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 	// Whichever node is asked.
 	for _, id := range []string{"node-2", "node-3", "node-1"} {
-		results, _ := propose(t, c.nodes[id], who, accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-		if results[0].OriginalIndex != done.OriginalIndex || !results[0].Changed {
-			t.Errorf("%s: %+v, want what %d did", id, results[0], done.OriginalIndex)
+		results, _ := proposeWithRetry(t, c.nodes[id], actor, accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+		if results[0].OriginalIndex != original.OriginalIndex || !results[0].Changed {
+			t.Errorf("%s: %+v, want what %d did", id, results[0], original.OriginalIndex)
 		}
 	}
 	if tenant, _ := n.State().Accounts().Tenant("acme"); tenant.Suspended {
@@ -96,37 +96,37 @@ func TestRetryAfterALostReplyHappensOnce(t *testing.T) {
 	}
 }
 
-func TestRacingDuplicatesHappenOnce(t *testing.T) {
+func TestConcurrentDuplicatesApplyOnce(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	who := Actor{ID: "a1", Idempotency: state.NewIdempotency("a1", "key", []byte("x"))}
-	var racers sync.WaitGroup
-	var refused atomic.Int64
+	actor := Actor{ID: "a1", Idempotency: state.NewIdempotency("a1", "key", []byte("x"))}
+	var wg sync.WaitGroup
+	var rejected atomic.Int64
 	for i := range 9 {
-		racers.Go(func() {
-			if results, _ := propose(t, c.nodes[fmt.Sprintf("node-%d", i%3+1)], who, accounts.AddTenant{ID: "acme", Name: "Acme"}); results[0].Rejection != nil {
-				refused.Add(1)
+		wg.Go(func() {
+			if results, _ := proposeWithRetry(t, c.nodes[fmt.Sprintf("node-%d", i%3+1)], actor, accounts.AddTenant{ID: "acme", Name: "Acme"}); results[0].Rejection != nil {
+				rejected.Add(1)
 			}
 		})
 	}
-	racers.Wait()
-	happened := 0
+	wg.Wait()
+	numEvents := 0
 	for e := range c.leader().State().AuditLog().EventsAfter(0) {
 		if e.Type == "tenant.added" {
-			happened++
+			numEvents++
 		}
 	}
-	if happened != 1 || refused.Load() > 0 {
-		t.Errorf("it happened %d times, and %d were refused", happened, refused.Load())
+	if numEvents != 1 || rejected.Load() > 0 {
+		t.Errorf("it happened %d times, and %d were refused", numEvents, rejected.Load())
 	}
 }
 
 // TestFirstReadAfterARestIsToldAtOnce: with a minute's grace a thief could cut the
 // file before anybody knew of his read.
-func TestFirstReadAfterARestIsToldAtOnce(t *testing.T) {
+func TestFirstKeyAccessIsCommittedImmediately(t *testing.T) {
 	c := newTestCluster(t, 1)
-	if c.tuning.reads < 30*time.Second {
-		t.Fatalf("told every %s: the test shows nothing", c.tuning.reads)
+	if c.tuning.accessLogHeadInterval < 30*time.Second {
+		t.Fatalf("told every %s: the test shows nothing", c.tuning.accessLogHeadInterval)
 	}
 	c.startAll()
 	n := c.leader()
@@ -139,9 +139,9 @@ func TestFirstReadAfterARestIsToldAtOnce(t *testing.T) {
 
 // TestClusterLearnsWhereTheJournalsEnd, also of a node that was read from while
 // there was no quorum.
-func TestClusterLearnsWhereTheJournalsEnd(t *testing.T) {
+func TestKeyAccessLogHeadIsReplicated(t *testing.T) {
 	c := newTestCluster(t, 3)
-	c.tuning.reads = 200 * time.Millisecond
+	c.tuning.accessLogHeadInterval = 200 * time.Millisecond
 	c.start("node-1")
 	n := c.nodes["node-1"]
 	for range 2 {
@@ -161,11 +161,11 @@ func TestClusterLearnsWhereTheJournalsEnd(t *testing.T) {
 		return true
 	})
 	c.stop("node-1")
-	must(t, os.RemoveAll(filepath.Join(c.data("node-1"), auditlog.KeyAccessLogName)))
+	must(t, os.RemoveAll(filepath.Join(c.dataDir("node-1"), auditlog.KeyAccessLogName)))
 	c.start("node-1")
 	n = c.nodes["node-1"]
 	eventually(t, "the loss is noticed", func() bool {
-		return strings.Contains(problemsOf(n), "the cluster knows of 1 entries")
+		return strings.Contains(issueMessages(n), "the cluster knows of 1 entries")
 	})
 	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{Token: "one", Key: 1}))
 	eventually(t, "the journal goes on", func() bool {
@@ -175,14 +175,14 @@ func TestClusterLearnsWhereTheJournalsEnd(t *testing.T) {
 }
 
 // written is the last event in a node's audit files, which are whole.
-func written(t *testing.T, dir string) uint64 {
+func lastAuditSeq(t *testing.T, dir string) uint64 {
 	t.Helper()
 	var chain auditlog.Verifier
 	text, err := os.ReadFile(filepath.Join(dir, auditlog.EventLogName, "audit-0001.jsonl"))
 	must(t, err)
 	for line := range bytes.Lines(text) {
-		if whole, ok := bytes.CutSuffix(line, []byte("\n")); ok {
-			_, err := chain.VerifyLine(whole)
+		if complete, ok := bytes.CutSuffix(line, []byte("\n")); ok {
+			_, err := chain.VerifyLine(complete)
 			must(t, err)
 		}
 	}

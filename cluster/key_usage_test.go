@@ -14,19 +14,19 @@ import (
 )
 
 // listen opens DNS for a node.
-func (c *testCluster) listen(n *Node) *zone.Server {
+func (c *testCluster) listenDNS(n *Node) *zone.Server {
 	c.t.Helper()
 	s, err := zone.Listen(zone.ServerConfig{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1,
 		Index: n.ZoneIndex(), KeyQueries: n.KeyUsage.QueryCounter(), Logger: slog.New(slog.DiscardHandler),
 	})
 	must(c.t, err)
-	c.t.Cleanup(func() { s.Close(within(c.t, 5*time.Second)) })
+	c.t.Cleanup(func() { s.Close(timeoutContext(c.t, 5*time.Second)) })
 	return s
 }
 
 // askTXT asks a server for a name's TXT over UDP and returns the reply.
-func askTXT(t testing.TB, s *zone.Server, name zone.Name) []byte {
+func queryTXT(t testing.TB, s *zone.Server, name zone.Name) []byte {
 	t.Helper()
 	conn, err := net.Dial("udp", s.Addresses()[0].String())
 	must(t, err)
@@ -45,17 +45,17 @@ func askTXT(t testing.TB, s *zone.Server, name zone.Name) []byte {
 // clock's time.
 func clusterWithRetiredKey(t *testing.T) (c *testCluster, clock *testClock, id state.ID, old keys.Key) {
 	c = newTestCluster(t, 3)
-	clock = c.withClock()
-	c.restsShort()
+	clock = c.useSharedClock()
+	c.useShortRejectionBackoff()
 	c.startAll()
 	leader := c.leader()
-	seed(t, leader)
-	id = claim(t, leader, "send.customer.test.")
+	seedPlatform(t, leader)
+	id = addDomain(t, leader, "send.customer.test.")
 	c.waitRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ConfirmedAt > 0
 	})
-	c.trusted(leader)
+	c.waitClockTrusted(leader)
 	clock.add(100 * day)
 	r := c.waitRing("the activation", leader, id, func(r keys.Ring) bool {
 		a, ok := r.ActiveKey(keys.RSA2048)
@@ -68,7 +68,7 @@ func clusterWithRetiredKey(t *testing.T) (c *testCluster, clock *testClock, id s
 	return c, clock, id, old
 }
 
-func (c *testCluster) trusted(leader *Node) {
+func (c *testCluster) waitClockTrusted(leader *Node) {
 	c.t.Helper()
 	eventually(c.t, "trust in the clock", func() bool {
 		leader.clock.mu.Lock()
@@ -77,7 +77,7 @@ func (c *testCluster) trusted(leader *Node) {
 	})
 }
 
-func nameOf(t testing.TB, n *Node, id state.ID, k keys.Key) zone.Name {
+func keyName(t testing.TB, n *Node, id state.ID, k keys.Key) zone.Name {
 	t.Helper()
 	d, _ := n.State().Domain(id)
 	name, err := d.KeyName(k)
@@ -85,87 +85,87 @@ func nameOf(t testing.TB, n *Node, id state.ID, k keys.Key) zone.Name {
 	return name
 }
 
-func stage(id uint32, want keys.Stage) func(keys.Ring) bool {
+func keyInStage(id uint32, want keys.Stage) func(keys.Ring) bool {
 	return func(r keys.Ring) bool { k, ok := r.KeyByID(id); return ok && k.Stage == want }
 }
 
-func TestKeyAskedForAtOneNodeStaysRetired(t *testing.T) {
+func TestQueryOnFollowerDelaysRevocation(t *testing.T) {
 	c, clock, id, old := clusterWithRetiredKey(t)
 	leader := c.leader()
 	follower := c.follower()
-	c.waitAll(leader.State().Index())
+	c.waitAllApplied(leader.State().Index())
 	clock.add(15 * day)
-	must(t, follower.WaitApplied(within(t, ample), write(t, leader, "later")))
-	askTXT(t, c.listen(follower), nameOf(t, follower, id, old))
-	asked := clock.now().Unix()
+	must(t, follower.WaitApplied(timeoutContext(t, testTimeout), addTenant(t, leader, "later")))
+	queryTXT(t, c.listenDNS(follower), keyName(t, follower, id, old))
+	queriedAt := clock.now().Unix()
 	eventually(t, "the count", func() bool {
-		use := leader.KeyUsage.DomainKeyReports(within(t, ample), id, old.ID)[old.ID]
-		return use.LastQueryAt == asked && use.DailyQueries[0] == 1 && len(use.UnreachableNodes) == 0
+		use := leader.KeyUsage.DomainKeyReports(timeoutContext(t, testTimeout), id, old.ID)[old.ID]
+		return use.LastQueryAt == queriedAt && use.DailyQueries[0] == 1 && len(use.UnreachableNodes) == 0
 	})
 	clock.add(day + time.Hour) // its time is over, but it was asked for yesterday
 	r := c.waitRing("the revocation put off", leader, id, func(r keys.Ring) bool { k, _ := r.KeyByID(old.ID); return k.InUseUntil != 0 })
-	if k, _ := r.KeyByID(old.ID); k.Stage != keys.Retired || k.InUseUntil != asked+2*86400 {
-		t.Fatalf("%+v, want it put off until %d", k, asked+2*86400)
+	if k, _ := r.KeyByID(old.ID); k.Stage != keys.Retired || k.InUseUntil != queriedAt+2*86400 {
+		t.Fatalf("%+v, want it put off until %d", k, queriedAt+2*86400)
 	}
 	clock.add(day)
-	c.waitRing("the revocation", leader, id, stage(old.ID, keys.Revoked))
+	c.waitRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
 }
 
 // A mail vendor that has the old key signs with it, whether its connector runs or not.
-func TestKeyAtAMailVendorRetiredUntilTheVendorHasTheNextOne(t *testing.T) {
+func TestVendorKeyUseDelaysRevocation(t *testing.T) {
 	c, clock, id, old := clusterWithRetiredKey(t)
 	leader := c.leader()
-	says := func(key uint32) {
-		_, index := settle(t, leader, state.RecordVendorStatus{Name: "ses", Domains: []state.VendorDomainReport{{Domain: id, VendorReport: state.VendorReport{State: state.VendorReady, Keys: []uint32{key}}}}})
-		c.waitAll(index)
+	reportVendorKey := func(key uint32) {
+		_, index := mustCommit(t, leader, state.RecordVendorStatus{Name: "ses", Domains: []state.VendorDomainReport{{Domain: id, VendorReport: state.VendorReport{State: state.VendorReady, Keys: []uint32{key}}}}})
+		c.waitAllApplied(index)
 	}
-	says(old.ID)
+	reportVendorKey(old.ID)
 	for range 2 { // much longer than any mail server may hold a key
-		k, _ := ring(t, leader, id).KeyByID(old.ID)
+		k, _ := keyRing(t, leader, id).KeyByID(old.ID)
 		clock.add(40 * day)
 		now := clock.now().Unix()
 		c.waitRing("the revocation put off", leader, id, func(r keys.Ring) bool {
-			is, _ := r.KeyByID(old.ID)
-			return is.Stage == keys.Retired && is.InUseUntil > max(k.InUseUntil, now)
+			current, _ := r.KeyByID(old.ID)
+			return current.Stage == keys.Retired && current.InUseUntil > max(k.InUseUntil, now)
 		})
 	}
-	says(old.ID + 1)
+	reportVendorKey(old.ID + 1)
 	clock.add(40 * day)
-	c.waitRing("the revocation", leader, id, stage(old.ID, keys.Revoked))
+	c.waitRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
 }
 
-func TestNodeThatDoesNotSayHoldsRevocationsAndNothingElse(t *testing.T) {
+func TestUnreachableNodeBlocksOnlyRevocation(t *testing.T) {
 	c, clock, id, old := clusterWithRetiredKey(t)
 	leader := c.leader()
-	down := c.follower().c.ID
+	down := c.follower().config.ID
 	clock.add(day)
-	c.waitAll(write(t, leader, "later"))
+	c.waitAllApplied(addTenant(t, leader, "later"))
 	c.kill(down)
 	leader = c.leader()
-	c.trusted(leader)
+	c.waitClockTrusted(leader)
 	clock.add(29 * day) // past the ceiling
 	eventually(t, "a word on who is missing", func() bool {
-		return strings.Contains(problemsOf(leader), "retired keys wait: "+down)
+		return strings.Contains(issueMessages(leader), "retired keys wait: "+down)
 	})
-	write(t, leader, "meanwhile")
-	if k, _ := ring(t, leader, id).KeyByID(old.ID); k.Stage != keys.Retired {
+	addTenant(t, leader, "meanwhile")
+	if k, _ := keyRing(t, leader, id).KeyByID(old.ID); k.Stage != keys.Retired {
 		t.Fatalf("%s was revoked without the word of %s: %+v", k.Selector, down, k)
 	}
 	c.start(down)
 	c.leader()
 	// What it saw before it died is not known, but the ceiling is past.
-	c.waitRing("the revocation", leader, id, stage(old.ID, keys.Revoked))
-	if text := problemsOf(leader); strings.Contains(text, "retired keys wait") {
+	c.waitRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
+	if text := issueMessages(leader); strings.Contains(text, "retired keys wait") {
 		t.Errorf("health goes on saying %q", text)
 	}
 }
 
 // restsShort has the leader try steps again soon that were refused or held.
-func (c *testCluster) restsShort() {
-	c.leads = func(l *LeaderConfig) { l.Refused = 100 * time.Millisecond }
+func (c *testCluster) useShortRejectionBackoff() {
+	c.editLeaderConfig = func(l *LeaderConfig) { l.RejectionBackoff = 100 * time.Millisecond }
 }
 
-func TestWithoutQuorumRotationFreezesAndResumesByItself(t *testing.T) {
+func TestRotationPausesWithoutQuorum(t *testing.T) {
 	c, clock, domainID, old := clusterWithRetiredKey(t)
 	leader := c.leader()
 	c.waitRing("the next standby", leader, domainID, func(r keys.Ring) bool {
@@ -173,33 +173,33 @@ func TestWithoutQuorumRotationFreezesAndResumesByItself(t *testing.T) {
 		return ok && k.ConfirmedAt > 0
 	})
 	clock.add(time.Hour)
-	c.waitAll(write(t, leader, "later"))
-	left := c.follower()
+	c.waitAllApplied(addTenant(t, leader, "later"))
+	survivor := c.follower()
 	for id, n := range c.nodes {
-		if n != left {
+		if n != survivor {
 			c.kill(id)
 		}
 	}
-	before := ring(t, left, domainID)
-	dns := c.listen(left)
+	before := keyRing(t, survivor, domainID)
+	dns := c.listenDNS(survivor)
 	clock.add(120 * day) // an activation, a revocation and a publication are due
-	eventually(t, "the loss of the leader", func() bool { return left.Leader() == "" })
-	left.fsm.announce()                // its leader looks for what is due
+	eventually(t, "the loss of the leader", func() bool { return survivor.Leader() == "" })
+	survivor.fsm.notifyChanged()       // its leader looks for what is due
 	time.Sleep(500 * time.Millisecond) // and would find some
-	d, _ := left.State().Domain(domainID)
+	d, _ := survivor.State().Domain(domainID)
 	if after := d.Ring(); string(after.AppendEncoded(nil)) != string(before.AppendEncoded(nil)) {
 		t.Errorf("the keys changed without a quorum:\n%+v\n%+v", before.Keys, after.Keys)
 	}
 	for _, k := range before.Keys {
-		if reply := askTXT(t, dns, nameOf(t, left, domainID, k)); reply[3]&0x0f != 0 || reply[7] != 1 || !strings.Contains(string(reply), k.Payload[:40]) {
+		if reply := queryTXT(t, dns, keyName(t, survivor, domainID, k)); reply[3]&0x0f != 0 || reply[7] != 1 || !strings.Contains(string(reply), k.Payload[:40]) {
 			t.Errorf("%s %s is not answered: %x", k.Stage, k.Selector, reply)
 		}
 	}
 	active, _ := before.ActiveKey(keys.RSA2048)
-	if _, err := left.Keyring.OpenKey(d, active); err != nil {
+	if _, err := survivor.Keyring.OpenKey(d, active); err != nil {
 		t.Errorf("a signer cannot read its key: %v", err)
 	}
-	left.KeyUsage.RecordDelivery(domainID, active.ID, mtaOf("signer"))
+	survivor.KeyUsage.RecordDelivery(domainID, active.ID, signerWithToken("signer"))
 
 	for _, m := range c.members {
 		if c.nodes[m.ID] == nil {
@@ -207,11 +207,11 @@ func TestWithoutQuorumRotationFreezesAndResumesByItself(t *testing.T) {
 		}
 	}
 	leader = c.leader()
-	c.trusted(leader)
+	c.waitClockTrusted(leader)
 	eventually(t, "the rotation going on", func() bool {
-		r := ring(t, leader, domainID)
-		now, _ := r.ActiveKey(keys.RSA2048)
+		r := keyRing(t, leader, domainID)
+		current, _ := r.ActiveKey(keys.RSA2048)
 		k, ok := r.KeyByID(old.ID)
-		return now.ID != active.ID && (!ok || k.Stage == keys.Revoked)
+		return current.ID != active.ID && (!ok || k.Stage == keys.Revoked)
 	})
 }

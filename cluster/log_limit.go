@@ -7,7 +7,7 @@ import (
 
 const (
 	// logPause is between two lines of the log about one subject.
-	logPause = time.Minute
+	logRepeatInterval = time.Minute
 	// maxLogSubjects bounds the subjects that are told apart; the rest count as one.
 	maxLogSubjects = 256
 )
@@ -16,51 +16,51 @@ const (
 // again every second, for as long as nobody looks. Its zero value is ready, and it is safe
 // for concurrent use.
 type LogLimiter struct {
-	mu    sync.Mutex // guards about
-	about map[string]*logged
+	mu       sync.Mutex // guards about
+	subjects map[string]*logSubject
 }
 
 // logged is when something was last said of a subject, and what was left out since.
-type logged struct {
-	at   time.Time
-	left int
+type logSubject struct {
+	lastLoggedAt time.Time
+	suppressed   int
 }
 
 // Allow is whether to say something of a subject now, and how often it was left out.
-func (s *LogLimiter) Allow(subject string) (left int, ok bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (l *LogLimiter) Allow(subject string) (suppressed int, ok bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	now := time.Now()
-	t := s.about[subject]
-	if t == nil {
-		t = s.admit(subject, now)
+	entry := l.subjects[subject]
+	if entry == nil {
+		entry = l.addSubject(subject, now)
 	}
-	if !t.at.IsZero() && now.Sub(t.at) < logPause {
-		t.left++
+	if !entry.lastLoggedAt.IsZero() && now.Sub(entry.lastLoggedAt) < logRepeatInterval {
+		entry.suppressed++
 		return 0, false
 	}
-	left = t.left
-	t.at, t.left = now, 0
-	return left, true
+	suppressed = entry.suppressed
+	entry.lastLoggedAt, entry.suppressed = now, 0
+	return suppressed, true
 }
 
 // admit makes room for a subject. mu is held.
-func (s *LogLimiter) admit(subject string, now time.Time) *logged {
-	if s.about == nil {
-		s.about = make(map[string]*logged)
+func (l *LogLimiter) addSubject(subject string, now time.Time) *logSubject {
+	if l.subjects == nil {
+		l.subjects = make(map[string]*logSubject)
 	}
-	if len(s.about) >= maxLogSubjects {
-		for other, t := range s.about {
-			if now.Sub(t.at) >= logPause {
-				delete(s.about, other)
+	if len(l.subjects) >= maxLogSubjects {
+		for other, entry := range l.subjects {
+			if now.Sub(entry.lastLoggedAt) >= logRepeatInterval {
+				delete(l.subjects, other)
 			}
 		}
 	}
-	if len(s.about) >= maxLogSubjects {
+	if len(l.subjects) >= maxLogSubjects {
 		subject = "" // one of many
 	}
-	if s.about[subject] == nil {
-		s.about[subject] = new(logged)
+	if l.subjects[subject] == nil {
+		l.subjects[subject] = new(logSubject)
 	}
-	return s.about[subject]
+	return l.subjects[subject]
 }

@@ -14,7 +14,7 @@ import (
 	"authd/cluster/state"
 )
 
-func server(m Member) raft.Server {
+func toRaftServer(m Member) raft.Server {
 	s := raft.Server{ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address), Suffrage: raft.Nonvoter}
 	if m.Voter {
 		s.Suffrage = raft.Voter
@@ -23,48 +23,48 @@ func server(m Member) raft.Server {
 }
 
 // leadership is what parts of a node must know of Raft's leader.
-type leadership interface {
+type raftAccess interface {
 	raft() *raft.Raft // nil before the node is started
 	Leader() string
-	leads() bool
-	await(ctx context.Context, f raft.Future) error
+	isLeader() bool
+	waitFuture(ctx context.Context, f raft.Future) error
 }
 
 // replica is how parts of a node read and change the replicated data.
 type replica interface {
 	State() state.State
-	Propose(ctx context.Context, who Actor, commands ...state.Command) ([]state.Result, uint64, error)
+	Propose(ctx context.Context, actor Actor, commands ...state.Command) ([]state.Result, uint64, error)
 }
 
 // Members are the members of the cluster, as this node knows them. Any node can change them: the
 // leader does it. Safe for concurrent use.
 type Members struct {
-	self       string
-	founders   []Member           // of the configuration file
-	stored     raft.Configuration // what the disk knew at the start
-	leadership leadership
-	data       replica
-	link       *peer.Transport
-	own        func(peer string) statusReply // how this node is
-	met        *met
-	silent     silence
-	vouched    vouched
-	life       context.Context // ends when the node closes
-	now        func() time.Time
-	logger     *slog.Logger
+	self             string
+	bootstrapMembers []Member           // of the configuration file
+	bootConfig       raft.Configuration // what the disk knew at the start
+	node             raftAccess
+	replica          replica
+	peers            *peer.Transport
+	localStatus      func(peerID string) statusResponse // how this node is
+	knownPeers       *knownPeers
+	heartbeats       heartbeatTracker
+	vouched          vouchedMembers
+	nodeCtx          context.Context // ends when the node closes
+	now              func() time.Time
+	logger           *slog.Logger
 }
 
 // all lists the members of the cluster as this node knows them: from Raft's latest configuration;
 // before Raft runs, from the disk; on a new founder, from its configuration file.
-func (ms *Members) all() []Member {
-	servers := ms.stored.Servers
-	if ms.leadership.raft() != nil {
-		if f := ms.leadership.raft().GetConfiguration(); f.Error() == nil {
+func (ms *Members) list() []Member {
+	servers := ms.bootConfig.Servers
+	if ms.node.raft() != nil {
+		if f := ms.node.raft().GetConfiguration(); f.Error() == nil {
 			servers = f.Configuration().Servers
 		}
 	}
 	if len(servers) == 0 {
-		return ms.founders
+		return ms.bootstrapMembers
 	}
 	members := make([]Member, len(servers))
 	for i, s := range servers {
@@ -73,13 +73,13 @@ func (ms *Members) all() []Member {
 	return members
 }
 
-func contains(members []Member, id string) bool {
+func containsMember(members []Member, id string) bool {
 	return slices.ContainsFunc(members, func(m Member) bool { return m.ID == id })
 }
 
 // at is the ID of the member with an address; empty: there is none.
-func (ms *Members) at(address string) string {
-	for _, m := range ms.all() {
+func (ms *Members) idByAddress(address string) string {
+	for _, m := range ms.list() {
 		if m.Address == address {
 			return m.ID
 		}
@@ -87,14 +87,14 @@ func (ms *Members) at(address string) string {
 	return ""
 }
 
-func (ms *Members) votes(id string) bool {
-	return slices.ContainsFunc(ms.all(), func(m Member) bool { return m.ID == id && m.Voter })
+func (ms *Members) isVoter(id string) bool {
+	return slices.ContainsFunc(ms.list(), func(m Member) bool { return m.ID == id && m.Voter })
 }
 
 // others are the members but this node.
-func (ms *Members) others() []Member {
+func (ms *Members) listOthers() []Member {
 	var others []Member
-	for _, m := range ms.all() {
+	for _, m := range ms.list() {
 		if m.ID != ms.self {
 			others = append(others, m)
 		}
@@ -103,10 +103,10 @@ func (ms *Members) others() []Member {
 }
 
 // call asks a member by its ID.
-func (ms *Members) call(ctx context.Context, id string, kind peer.Kind, ask, reply any) error {
-	for _, m := range ms.all() {
+func (ms *Members) call(ctx context.Context, id string, kind peer.Kind, req, reply any) error {
+	for _, m := range ms.list() {
 		if m.ID == id {
-			return ms.link.Call(ctx, m.ID, m.Address, kind, ask, reply)
+			return ms.peers.Call(ctx, m.ID, m.Address, kind, req, reply)
 		}
 	}
 	return fmt.Errorf("%w: node %q is not a member", peer.ErrNotSent, id)
@@ -114,25 +114,25 @@ func (ms *Members) call(ctx context.Context, id string, kind peer.Kind, ask, rep
 
 // ask asks other members how they are, all at once, for at most askTime.
 // Those that did not answer are missing from the reply.
-func (ms *Members) ask(ctx context.Context, members []Member) map[string]statusReply {
-	return ms.askWith(ctx, members, statusAsk{})
+func (ms *Members) pollStatus(ctx context.Context, members []Member) map[string]statusResponse {
+	return ms.pollStatusWith(ctx, members, statusRequest{})
 }
 
 // askWith is ask, and the question has news for them.
-func (ms *Members) askWith(ctx context.Context, members []Member, ask statusAsk) map[string]statusReply {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+func (ms *Members) pollStatusWith(ctx context.Context, members []Member, req statusRequest) map[string]statusResponse {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	replies := make(map[string]statusReply)
+	replies := make(map[string]statusResponse)
 	for _, m := range members {
 		wg.Go(func() {
-			r := statusReply{asked: ms.now()}
-			if err := ms.link.Call(ctx, m.ID, m.Address, callStatus, ask, &r); err != nil {
+			r := statusResponse{sentAt: ms.now()}
+			if err := ms.peers.Call(ctx, m.ID, m.Address, rpcStatus, req, &r); err != nil {
 				ms.logger.Debug("asking node", "peer", m.ID, "error", err)
 				return
 			}
-			r.answered = ms.now()
+			r.receivedAt = ms.now()
 			mu.Lock()
 			defer mu.Unlock()
 			replies[m.ID] = r
@@ -162,20 +162,20 @@ type MemberStatus struct {
 
 // Status asks all nodes, for at most a second, how they are.
 func (ms *Members) Status(ctx context.Context) []MemberStatus {
-	members := ms.all()
-	replies := ms.ask(ctx, ms.others())
-	replies[ms.self] = ms.own(ms.self)
-	leader := ms.leadership.Leader()
-	all := make([]MemberStatus, len(members))
+	members := ms.list()
+	replies := ms.pollStatus(ctx, ms.listOthers())
+	replies[ms.self] = ms.localStatus(ms.self)
+	leader := ms.node.Leader()
+	statuses := make([]MemberStatus, len(members))
 	for i, m := range members {
 		r, ok := replies[m.ID]
-		all[i] = MemberStatus{
-			Member: m, Leader: m.ID == leader, Joining: joins(ms.data.State(), m),
+		statuses[i] = MemberStatus{
+			Member: m, Leader: m.ID == leader, Joining: isJoiningMember(ms.replica.State(), m),
 			Healthy: ok && !r.Fenced, Serving: r.Serving, AppliedIndex: r.AppliedIndex, KEKVersions: r.KEKVersions, Issues: r.Issues, Release: r.Release,
 		}
 		if r.LastBackupAt > 0 {
-			all[i].LastBackupAt, all[i].BackupKEKVersion = time.Unix(r.LastBackupAt, 0), r.BackupKEKVersion
+			statuses[i].LastBackupAt, statuses[i].BackupKEKVersion = time.Unix(r.LastBackupAt, 0), r.BackupKEKVersion
 		}
 	}
-	return all
+	return statuses
 }

@@ -14,78 +14,78 @@ import (
 )
 
 // vouched are members that this node does not know yet, but other members do.
-type vouched struct {
+type vouchedMembers struct {
 	// mu guards what follows.
-	mu    sync.Mutex
-	ids   map[string]bool
-	asked time.Time // when others were last asked whom they know
+	mu         sync.Mutex
+	ids        map[string]bool
+	lastPollAt time.Time // when others were last asked whom they know
 }
 
 // mayConnect says whether a node that has shown a certificate of the cluster may connect.
 // A new node knows nobody and accepts every node that the CA vouches for. One that was
 // away may not know a member that was added meanwhile: it asks those that it knows.
 func (ms *Members) mayConnect(id string) bool {
-	members := ms.all()
-	if len(members) == 0 || contains(members, id) {
+	members := ms.list()
+	if len(members) == 0 || containsMember(members, id) {
 		return true
 	}
-	p := &ms.vouched
-	p.mu.Lock()
-	if time.Since(p.asked) < askTime {
-		defer p.mu.Unlock()
-		return p.ids[id]
+	cache := &ms.vouched
+	cache.mu.Lock()
+	if time.Since(cache.lastPollAt) < statusTimeout {
+		defer cache.mu.Unlock()
+		return cache.ids[id]
 	}
-	p.asked = time.Now()
-	p.mu.Unlock()
+	cache.lastPollAt = time.Now()
+	cache.mu.Unlock()
 	vouched := make(map[string]bool)
-	own := ms.data.State().Index()
-	for _, r := range ms.ask(ms.life, ms.others()) {
-		if r.AppliedIndex < own {
+	applied := ms.replica.State().Index()
+	for _, r := range ms.pollStatus(ms.nodeCtx, ms.listOthers()) {
+		if r.AppliedIndex < applied {
 			continue // knows less than this node
 		}
 		for _, m := range r.Members {
 			vouched[m.ID] = true
 		}
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.ids = vouched
+	cache.mu.Lock()
+	defer cache.mu.Unlock()
+	cache.ids = vouched
 	return vouched[id]
 }
 
 // met remembers on disk which nodes have ever taken part with a log. If such a node comes back with
 // an empty disk, the others do not take it for a new founder. Otherwise it would vote, although it
 // has lost entries that it had acknowledged.
-type met struct {
+type knownPeers struct {
 	path string
 	// mu guards ids.
 	mu  sync.Mutex
 	ids map[string]bool
 }
 
-func openMet(path string) (*met, error) {
+func openKnownPeers(path string) (*knownPeers, error) {
 	text, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("reading known nodes: %w", err)
 	}
-	m := &met{path: path, ids: make(map[string]bool)}
+	k := &knownPeers{path: path, ids: make(map[string]bool)}
 	for _, id := range strings.Fields(string(text)) {
-		m.ids[id] = true
+		k.ids[id] = true
 	}
-	return m, nil
+	return k, nil
 }
 
-func (m *met) has(id string) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.ids[id]
+func (k *knownPeers) contains(id string) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.ids[id]
 }
 
 // others are all but one node, in order.
-func (m *met) others(id string) (ids []string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for other, known := range m.ids {
+func (k *knownPeers) listExcept(id string) (ids []string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for other, known := range k.ids {
 		if known && other != id {
 			ids = append(ids, other)
 		}
@@ -95,28 +95,28 @@ func (m *met) others(id string) (ids []string) {
 }
 
 // set adds or removes a node; it touches the disk only when that is news.
-func (m *met) set(id string, known bool) error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.ids[id] == known {
+func (k *knownPeers) setKnown(id string, known bool) error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.ids[id] == known {
 		return nil
 	}
-	m.ids[id] = known
+	k.ids[id] = known
 	var b strings.Builder
-	for id, known := range m.ids {
+	for id, known := range k.ids {
 		if known {
 			b.WriteString(id + "\n")
 		}
 	}
-	return disk.ReplaceFile(m.path, func(w io.Writer) error {
+	return disk.ReplaceFile(k.path, func(w io.Writer) error {
 		_, err := io.WriteString(w, b.String())
 		return err
 	})
 }
 
 // checkUnknown refuses to found a cluster that this node was in before.
-func (ms *Members) checkUnknown() error {
-	for id, r := range ms.ask(ms.life, ms.others()) {
+func (ms *Members) checkNeverJoined() error {
+	for id, r := range ms.pollStatus(ms.nodeCtx, ms.listOthers()) {
 		if r.KnowsCaller {
 			return fmt.Errorf("node %s has taken part in this cluster before, says %s, but its data directory is empty: a voter that lost its log must not vote; remove it from the cluster and add it again", ms.self, id)
 		}

@@ -58,227 +58,227 @@ type Node struct {
 	Backups      *Backups
 	Certificates *Certificates
 
-	c      Config
-	tuning tuning
+	config Config
+	tuning nodeTuning
 	logger *slog.Logger
 
-	fence *fence
-	disk  *disk.Store
-	fsm   *fsm
-	start start
-	met   *met
-	link  *peer.Transport
+	fence      *fence
+	disk       *disk.Store
+	fsm        *fsm
+	boot       bootState
+	knownPeers *knownPeers
+	peers      *peer.Transport
 
 	// Set by Start.
-	library    atomic.Pointer[raft.Raft]
-	leaderTerm atomic.Pointer[leaderTerm] // of the last leader known
-	transport  *transport
-	batcher    *batcher
-	ctx        context.Context
-	cancel     context.CancelFunc
-	wg         sync.WaitGroup
-	awaited    atomic.Int64 // requests that the library has not answered yet
+	raftInstance   atomic.Pointer[raft.Raft]
+	tenure         atomic.Pointer[leaderTenure] // of the last leader known
+	transport      *transport
+	batcher        *proposalBatcher
+	ctx            context.Context
+	cancel         context.CancelFunc
+	wg             sync.WaitGroup
+	pendingFutures atomic.Int64 // requests that the library has not answered yet
 
-	shared          shared      // join tokens that bring the key-encryption key
-	joined          atomic.Bool // this new node has learnt which index it must reach
-	tail            tail
-	rival           rival
-	outcast         rival // the last peer that said that this node is no member
-	removal         removal
-	refusals        atomic.Uint64 // connections and messages that were turned away
-	logs            LogLimiter    // for log lines that would repeat every second
-	clock           *timekeeper
-	term            term
-	journals        *journals
-	checker         *checker
-	space           *space
-	storageVersions storageVersions
-	reachable       reachable
-	currency        currency
+	kekShares         kekShares   // join tokens that bring the key-encryption key
+	knowsCatchUpIndex atomic.Bool // this new node has learnt which index it must reach
+	logTail           logTail
+	epochConflict     peerConflict
+	removalClaim      peerConflict // the last peer that said that this node is no member
+	removal           removalTracker
+	peerRejections    atomic.Uint64 // connections and messages that were turned away
+	logLimiter        LogLimiter    // for log lines that would repeat every second
+	clock             *leaderClock
+	term              termRunner
+	auditLogs         *auditLogs
+	checker           *consistencyChecker
+	diskMonitor       *diskMonitor
+	storageVersions   storageVersionTracker
+	reachability      leaderReachability
+	freshness         freshnessTracker
 
-	configuration atomic.Value // a string, see SetConfigurationProblem
-	also          atomic.Pointer[func() []Issue]
+	configProblem atomic.Value // a string, see SetConfigurationProblem
+	extraIssues   atomic.Pointer[func() []Issue]
 
-	faults struct{ log, applied, snapshots diskFault } // in tests
+	faults struct{ log, applied, snapshots diskFaultHook } // in tests
 
-	closing sync.Once
-	closed  error
+	closeOnce sync.Once
+	closeErr  error
 }
 
 // Open builds the machine and the tree from this node's own disk, without Raft
 // and without the network. An unreadable store is an error that says what to do.
-func Open(c Config) (*Node, error) { return open(c, defaultTuning()) }
+func Open(c Config) (*Node, error) { return openWithTuning(c, defaultTuning()) }
 
-func open(c Config, t tuning) (n *Node, err error) {
-	if err := c.check(); err != nil {
+func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
+	if err := c.validate(); err != nil {
 		return nil, err
 	}
-	n = &Node{c: c, tuning: t, logger: c.Logger, fence: newFence(c.Logger)}
+	n = &Node{config: c, tuning: t, logger: c.Logger, fence: newFence(c.Logger)}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
-	if err := n.openLink(); err != nil {
+	if err := n.initPeers(); err != nil {
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, err)
 	}
 	if err := n.openStores(false); err != nil {
 		n.closeStores()
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, err)
 	}
-	tree := n.buildTree()
-	n.fsm = newFSM(n.start, tree, n.disk.Applied, n.fence, n.logger)
-	n.openMembers(tree)
-	if err := n.openUsage(); err != nil {
+	zoneIndex := n.buildZoneIndex()
+	n.fsm = newFSM(n.boot, zoneIndex, n.disk.Applied, n.fence, n.logger)
+	n.initMembers(zoneIndex)
+	if err := n.openKeyUsage(); err != nil {
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, errors.Join(err, n.closeStores()))
 	}
-	n.openParts()
-	n.connectMachine()
-	if n.start.need > 0 {
+	n.initComponents()
+	n.setFSMCallbacks()
+	if n.boot.requiredIndex > 0 {
 		n.logger.Warn("state on disk is older than what this node had served; it must catch up first",
-			"index", n.start.machine.Index(), "need", n.start.need)
+			"index", n.boot.state.Index(), "need", n.boot.requiredIndex)
 	}
 	return n, nil
 }
 
 // openLink makes the node link, which asks the node about its peers. It does not listen
 // yet.
-func (n *Node) openLink() (err error) {
+func (n *Node) initPeers() (err error) {
 	c := peer.Config{
-		TLS: n.c.TLS, Network: n.tuning.network, Logger: n.logger,
-		LocalHello: n.hello, Authorize: n.admits, OnRaftPeer: n.meets, MemberAt: func(address string) string { return n.Members.at(address) }, OnReject: n.refused,
-		Handler: n.handle, EncodeError: codeOf, DecodeError: errorOf,
-		HandleJoin: n.admit, CACert: func() ([]byte, error) { return n.Certificates.authority() },
+		TLS: n.config.TLS, Network: n.tuning.network, Logger: n.logger,
+		LocalHello: n.newHello, Authorize: n.authorizePeer, OnRaftPeer: n.recordKnownPeer, MemberAt: func(address string) string { return n.Members.idByAddress(address) }, OnReject: n.logRejectedPeer,
+		Handler: n.handleRPC, EncodeError: errorToCode, DecodeError: codeToError,
+		HandleJoin: n.handleJoin, CACert: func() ([]byte, error) { return n.Certificates.caCertificate() },
 	}
-	if n.c.Identity != nil {
-		c.RootCAs = n.c.Identity.Roots
+	if n.config.Identity != nil {
+		c.RootCAs = n.config.Identity.Roots
 	}
 	if n.tuning.now != nil {
 		c.TLS = c.TLS.Clone()
 		c.TLS.Time = n.tuning.now
 	}
-	n.link, err = peer.New(c)
+	n.peers, err = peer.New(c)
 	return err
 }
 
 // refused counts what the node link turned away, and logs it once a minute for each peer.
-func (n *Node) refused(what, peer string, about ...any) {
-	n.refusals.Add(1)
-	left, ok := n.logs.Allow(what + " " + peer)
+func (n *Node) logRejectedPeer(msg, peerID string, attrs ...any) {
+	n.peerRejections.Add(1)
+	suppressed, ok := n.logLimiter.Allow(msg + " " + peerID)
 	if !ok {
 		return
 	}
-	if left > 0 {
-		about = append(about, "unsaid", left)
+	if suppressed > 0 {
+		attrs = append(attrs, "unsaid", suppressed)
 	}
-	n.logger.Warn(what, about...)
+	n.logger.Warn(msg, attrs...)
 }
 
 // buildTree publishes the machine that was built from disk.
-func (n *Node) buildTree() *zone.Index {
-	began := time.Now()
-	tree := n.start.machine.BuildIndex()
-	n.logger.Info("state built", "index", n.start.machine.Index(), "domains", n.start.machine.DomainCount(), "read", n.start.read,
-		"tail", n.start.tailEntries, "replay", n.start.took, "published", time.Since(began))
-	return tree
+func (n *Node) buildZoneIndex() *zone.Index {
+	start := time.Now()
+	zoneIndex := n.boot.state.BuildIndex()
+	n.logger.Info("state built", "index", n.boot.state.Index(), "domains", n.boot.state.DomainCount(), "read", n.boot.snapshotReadDuration,
+		"tail", n.boot.tailEntries, "replay", n.boot.replayDuration, "published", time.Since(start))
+	return zoneIndex
 }
 
 // openMembers makes what knows the other nodes.
-func (n *Node) openMembers(tree *zone.Index) {
+func (n *Node) initMembers(zoneIndex *zone.Index) {
 	n.Members = &Members{
-		self: n.c.ID, founders: n.c.Bootstrap, stored: n.start.members, leadership: n, data: n, link: n.link,
-		own: n.status, met: n.met, life: n.ctx, now: n.c.Now, logger: n.logger,
+		self: n.config.ID, bootstrapMembers: n.config.Bootstrap, bootConfig: n.boot.latestConfig, node: n, replica: n, peers: n.peers,
+		localStatus: n.localStatus, knownPeers: n.knownPeers, nodeCtx: n.ctx, now: n.config.Now, logger: n.logger,
 	}
-	n.guessPlaces()
+	n.guessMovedAddresses()
 	n.Serving = &ServingNodes{
-		self: n.c.ID, members: n.Members, machine: n.State, applied: n.WaitApplied, disk: n.disk.Applied,
-		client: zone.NewClient(tree), alone: n.c.PredecessorDone, fence: n.fence, life: n.ctx,
+		self: n.config.ID, members: n.Members, state: n.State, waitApplied: n.WaitApplied, appliedFile: n.disk.Applied,
+		client: zone.NewClient(zoneIndex), predecessorDone: n.config.PredecessorDone, fence: n.fence, nodeCtx: n.ctx,
 	}
 }
 
 // openUsage goes on with what this node remembers of keys in use.
-func (n *Node) openUsage() (err error) {
+func (n *Node) openKeyUsage() (err error) {
 	n.KeyUsage, err = keyusage.Open(keyusage.Config{
-		ID: n.c.ID, Dir: n.c.DataDir, Context: n.ctx,
-		State: n.State, WaitApplied: n.WaitApplied, IsSoleProcess: n.Serving.isAlone, WaitSoleProcess: n.Serving.waitAlone,
+		ID: n.config.ID, Dir: n.config.DataDir, Context: n.ctx,
+		State: n.State, WaitApplied: n.WaitApplied, IsSoleProcess: n.Serving.isPredecessorDone, WaitSoleProcess: n.Serving.waitForPredecessor,
 		ServingNodes: func() (ids []string) {
 			for _, m := range n.Serving.List() {
 				ids = append(ids, m.ID)
 			}
 			return ids
 		},
-		CallNode: func(ctx context.Context, node string, ask, reply any) error {
-			return n.Members.call(ctx, node, callKeyUsage, ask, reply)
+		CallNode: func(ctx context.Context, node string, req, reply any) error {
+			return n.Members.call(ctx, node, rpcKeyUsage, req, reply)
 		},
-		CollectInterval: n.tuning.count, Now: n.c.Now, Logger: n.logger,
+		CollectInterval: n.tuning.keyUsageInterval, Now: n.config.Now, Logger: n.logger,
 	})
 	return err
 }
 
 // newMaterial makes the part that makes keys.
-func (n *Node) newMaterial() *keyring.Keyring {
+func (n *Node) newKeyring() *keyring.Keyring {
 	return keyring.New(keyring.Config{
-		State: n.State, KEKs: n.c.KEKs, Source: n.c.KeySource, Now: n.c.Now, Random: n.c.Random,
+		State: n.State, KEKs: n.config.KEKs, Source: n.config.KeySource, Now: n.config.Now, Random: n.config.Random,
 	})
 }
 
 // openParts makes the parts that Start will give goroutines.
-func (n *Node) openParts() {
-	n.tail.init(n.start)
-	n.clock = newTimekeeper(n)
-	n.term.leader = nobody{}
-	n.Keyring = n.newMaterial()
-	n.checker = newChecker(n)
-	n.KeyAccessLog = auditlog.NewKeyAccessLog(n.c.DataDir, n.c.ID, n.c.Now, func() (nodes.KeyAccessHead, bool) { return n.State().Nodes().KeyAccessHead(n.c.ID) })
-	n.journals = &journals{
-		audit: auditlog.NewEventWriter(n.c.DataDir), reads: n.KeyAccessLog, self: n.c.ID, dir: n.c.DataDir, retention: n.c.Retention,
-		data: n, next: n.fsm.next, space: n.space, every: n.tuning.reads, life: n.ctx, now: n.c.Now, logger: n.logger,
+func (n *Node) initComponents() {
+	n.logTail.init(n.boot)
+	n.clock = newLeaderClock(n)
+	n.term.jobs = noLeaderJobs{}
+	n.Keyring = n.newKeyring()
+	n.checker = newConsistencyChecker(n)
+	n.KeyAccessLog = auditlog.NewKeyAccessLog(n.config.DataDir, n.config.ID, n.config.Now, func() (nodes.KeyAccessHead, bool) { return n.State().Nodes().KeyAccessHead(n.config.ID) })
+	n.auditLogs = &auditLogs{
+		audit: auditlog.NewEventWriter(n.config.DataDir), keyAccess: n.KeyAccessLog, self: n.config.ID, dir: n.config.DataDir, retention: n.config.Retention,
+		replica: n, nextChange: n.fsm.nextChange, space: n.diskMonitor, headInterval: n.tuning.accessLogHeadInterval, nodeCtx: n.ctx, now: n.config.Now, logger: n.logger,
 	}
-	if n.start.restored {
-		n.journals.audit.StateReplaced(n.start.before)
+	if n.boot.didRestore {
+		n.auditLogs.audit.StateReplaced(n.boot.auditBeforeRestore)
 	}
 	n.Backups = &Backups{
-		leadership: n, data: n, members: n.Members, material: n.Keyring, clock: n.clock, space: n.space, log: n.disk.Log,
-		fence: n.fence, dir: n.c.DataDir, piece: n.tuning.piece, life: n.ctx, logger: n.logger,
+		node: n, replica: n, members: n.Members, keyring: n.Keyring, clock: n.clock, diskMonitor: n.diskMonitor, log: n.disk.Log,
+		fence: n.fence, dir: n.config.DataDir, chunkSize: n.tuning.restoreChunkSize, nodeCtx: n.ctx, logger: n.logger,
 	}
 	n.Certificates = &Certificates{
-		self: n.c.ID, identity: n.c.Identity, keks: n.c.KEKs, material: n.Keyring, data: n,
-		every: n.tuning.certificates, life: n.ctx, now: n.c.Now, logger: n.logger,
+		self: n.config.ID, identity: n.config.Identity, keks: n.config.KEKs, keyring: n.Keyring, replica: n,
+		checkInterval: n.tuning.certificateCheckInterval, nodeCtx: n.ctx, now: n.config.Now, logger: n.logger,
 	}
 }
 
 // connectMachine lets the state machine call the node's other parts.
-func (n *Node) connectMachine() {
-	n.fsm.spent, n.fsm.checks = n.tail.applied, n.checker.take
-	n.fsm.void = func(why string) error { return markDiverged(n.c.DataDir, why) }
-	n.fsm.adopted, n.fsm.raised = n.disk.MarkInstalled, n.disk.SetStorageVersion
-	n.fsm.restored = n.tail.restored
-	n.fsm.replaced = n.journals.audit.StateReplaced
+func (n *Node) setFSMCallbacks() {
+	n.fsm.onApplyDuration, n.fsm.onCheckpoint = n.logTail.addReplayDuration, n.checker.addCheckpoint
+	n.fsm.markDiverged = func(reason string) error { return markDiverged(n.config.DataDir, reason) }
+	n.fsm.onSnapshotInstalled, n.fsm.saveStorageVersion = n.disk.MarkInstalled, n.disk.SetStorageVersion
+	n.fsm.onBackupRestored = n.logTail.forceSnapshot
+	n.fsm.onStateReplaced = n.auditLogs.audit.StateReplaced
 }
 
 // openStores opens what is on disk and builds the machine from it. For recovers, see builder.
-func (n *Node) openStores(recovers bool) (err error) {
-	dir := n.c.DataDir
+func (n *Node) openStores(forRecovery bool) (err error) {
+	dir := n.config.DataDir
 	if err := CheckDataDir(dir); err != nil {
 		return err
 	}
-	n.space = &space{node: n}
+	n.diskMonitor = &diskMonitor{node: n}
 	if n.disk, err = disk.Open(disk.Config{
-		Dir: dir, ID: n.c.ID, NoSync: n.tuning.noSync, Logger: n.logger, RaftLogger: raftLogger(n.logger),
+		Dir: dir, ID: n.config.ID, NoSync: n.tuning.noSync, Logger: n.logger, RaftLogger: newRaftLogger(n.logger),
 		OnFailure: n.fence.trip, ExitGoroutine: n.fence.park,
-		OnAppend: n.tail.add, SnapshotUrgency: n.tail.presses, SpaceProblem: n.space.roomFor,
-		Faults: disk.Faults{Log: n.faults.log.meet, Applied: n.faults.applied.meet, Snapshots: n.faults.snapshots.meet},
+		OnAppend: n.logTail.add, SnapshotUrgency: n.logTail.snapshotUrgency, SpaceProblem: n.diskMonitor.spaceProblemFor,
+		Faults: disk.Faults{Log: n.faults.log.inject, Applied: n.faults.applied.inject, Snapshots: n.faults.snapshots.inject},
 	}); err != nil {
 		return err
 	}
-	if n.met, err = openMet(filepath.Join(dir, "met")); err != nil {
+	if n.knownPeers, err = openKnownPeers(filepath.Join(dir, "met")); err != nil {
 		return err
 	}
-	b := builder{disk: n.disk, dir: dir, logger: n.logger, recovers: recovers, id: n.c.ID, met: n.met}
-	if n.start, err = b.build(); err != nil {
+	b := stateBuilder{disk: n.disk, dir: dir, logger: n.logger, forRecovery: forRecovery, id: n.config.ID, knownPeers: n.knownPeers}
+	if n.boot, err = b.build(); err != nil {
 		return err
 	}
-	if err := n.disk.SetStorageVersion(n.start.machine.StorageVersion()); err != nil {
+	if err := n.disk.SetStorageVersion(n.boot.state.StorageVersion()); err != nil {
 		return err
 	}
-	if broken := n.disk.Snapshots.QuarantinePath(); n.start.fresh && len(n.c.Bootstrap) > 0 && broken != "" {
-		return fmt.Errorf("the snapshot in %s cannot be read, and the log is gone: this node has lost its data, and would answer that no domain exists; %s", broken, replaceNode)
+	if broken := n.disk.Snapshots.QuarantinePath(); n.boot.isNew && len(n.config.Bootstrap) > 0 && broken != "" {
+		return fmt.Errorf("the snapshot in %s cannot be read, and the log is gone: this node has lost its data, and would answer that no domain exists; %s", broken, replaceNodeRemedy)
 	}
 	return nil
 }
@@ -296,24 +296,24 @@ func (n *Node) closeStores() error {
 // A new node must first get as far as the cluster was when it joined. Before that, it would answer
 // that existing names do not exist.
 func (n *Node) MinServingIndex() uint64 {
-	if len(n.c.Bootstrap) == 0 {
-		return max(n.start.need, n.disk.Applied.Get().CatchUpIndex)
+	if len(n.config.Bootstrap) == 0 {
+		return max(n.boot.requiredIndex, n.disk.Applied.Get().CatchUpIndex)
 	}
-	return n.start.need
+	return n.boot.requiredIndex
 }
 
 // raft is the library once Start has started it, else nil.
-func (n *Node) raft() *raft.Raft { return n.library.Load() }
+func (n *Node) raft() *raft.Raft { return n.raftInstance.Load() }
 
 // Tree is what DNS queries read. It is the same tree for the life of the node.
-func (n *Node) ZoneIndex() *zone.Index { return n.fsm.tree }
+func (n *Node) ZoneIndex() *zone.Index { return n.fsm.zoneIndex }
 
 // Machine is the state as applied here. READ-ONLY.
 func (n *Node) State() state.State { return n.fsm.current() }
 
 // meets notes that a node takes part in Raft.
-func (n *Node) meets(id string) {
-	if err := n.Members.met.set(id, true); err != nil {
+func (n *Node) recordKnownPeer(id string) {
+	if err := n.Members.knownPeers.setKnown(id, true); err != nil {
 		n.logger.Error("noting a node that takes part", "peer", id, "error", err)
 	}
 }
@@ -328,66 +328,66 @@ func (n *Node) Leader() string {
 		return ""
 	}
 	_, id := n.raft().LeaderWithID()
-	if string(id) == n.c.ID && n.stalled() {
+	if string(id) == n.config.ID && n.isDiskStalled() {
 		return "" // the others are electing another
 	}
 	return string(id)
 }
 
 // leads says whether this node takes writes.
-func (n *Node) leads() bool {
-	return n.raft() != nil && n.fence.err() == nil && n.raft().State() == raft.Leader && !n.stalled()
+func (n *Node) isLeader() bool {
+	return n.raft() != nil && n.fence.err() == nil && n.raft().State() == raft.Leader && !n.isDiskStalled()
 }
 
 // stalled says whether a write to the disk has been hanging for so long that this node must not
 // lead. The library itself would lead forever, because it notices a lost lease only when the disk
 // answers (hashicorp/raft issue 503). A fenced node never counts as stalled: its writes hang on
 // purpose.
-func (n *Node) stalled() bool {
-	return n.fence.err() == nil && n.disk.IsStalled(n.tuning.stall)
+func (n *Node) isDiskStalled() bool {
+	return n.fence.err() == nil && n.disk.IsStalled(n.tuning.diskStallTimeout)
 }
 
 // abstains says whether this node must keep out of elections.
-func (n *Node) abstains() bool {
+func (n *Node) mustAbstain() bool {
 	_, stale := n.disk.Log.StaleTail()
-	return stale || n.fsm.current().Index() < n.owed()
+	return stale || n.fsm.current().Index() < n.minVotingIndex()
 }
 
 // owed is the index that this node must reach before it takes part in elections. A node that joins
 // with an empty disk may be a voter that lost its data. So it also keeps out until it knows how far
 // the others are.
-func (n *Node) owed() uint64 {
-	if n.joining() && !n.joined.Load() {
+func (n *Node) minVotingIndex() uint64 {
+	if n.isJoining() && !n.knowsCatchUpIndex.Load() {
 		return UnreachableIndex
 	}
 	return n.disk.Applied.Get().CatchUpIndex
 }
 
 // joining says whether this node began with an empty disk and is no founder of the cluster.
-func (n *Node) joining() bool { return n.start.fresh && len(n.c.Bootstrap) == 0 }
+func (n *Node) isJoining() bool { return n.boot.isNew && len(n.config.Bootstrap) == 0 }
 
 // Progress grows while this node receives what it lacks: log entries, or the bytes of a snapshot.
 // busy: it is reading a snapshot just now.
-func (n *Node) CatchUpProgress() (progress uint64, busy bool) {
-	return n.fsm.current().Index() + uint64(n.disk.Snapshots.BytesReceived()), n.fsm.restoring.Load()
+func (n *Node) CatchUpProgress() (progress uint64, loading bool) {
+	return n.fsm.current().Index() + uint64(n.disk.Snapshots.BytesReceived()), n.fsm.loadingSnapshot.Load()
 }
 
 // WaitApplied waits until this node has applied an index.
 func (n *Node) WaitApplied(ctx context.Context, index uint64) error {
 	for {
-		changed := n.fsm.next()
-		at := n.fsm.current().Index()
-		if at >= index {
+		changed := n.fsm.nextChange()
+		applied := n.fsm.current().Index()
+		if applied >= index {
 			return nil
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("waiting for index %d, this node is at %d: %w", index, at, ctx.Err())
+			return fmt.Errorf("waiting for index %d, this node is at %d: %w", index, applied, ctx.Err())
 		case <-n.fence.tripped:
-			return fmt.Errorf("waiting for index %d, this node is at %d: %w", index, at, errFenced)
+			return fmt.Errorf("waiting for index %d, this node is at %d: %w", index, applied, errFenced)
 		case <-n.ctx.Done():
-			return fmt.Errorf("waiting for index %d, this node is at %d: node closed", index, at)
+			return fmt.Errorf("waiting for index %d, this node is at %d: node closed", index, applied)
 		}
 	}
 }

@@ -15,46 +15,46 @@ import (
 )
 
 // askTime is how long a node may take to say how it is.
-const askTime = time.Second
+const statusTimeout = time.Second
 
 // Never is an index that no node reaches. A node that must not answer DNS waits for it.
 const UnreachableIndex = math.MaxUint64
 
 // handle answers the calls of other members.
-func (n *Node) handle(ctx context.Context, peer string, kind peer.Kind, body []byte) (any, error) {
+func (n *Node) handleRPC(ctx context.Context, peerID string, kind peer.Kind, body []byte) (any, error) {
 	switch kind {
-	case callPropose:
-		return answer(body, func(a proposeAsk) (proposeReply, error) { return n.takeForwarded(ctx, a) })
-	case callLeader:
-		return n.term.leader.HandleLeaderCall(body)
-	case callHelp:
-		return n.term.leader.HandleHelperCall(ctx, body)
-	case callKeyUsage:
+	case rpcPropose:
+		return decodeAndHandle(body, func(req proposeRequest) (proposeResponse, error) { return n.handlePropose(ctx, req) })
+	case rpcLeaderJobs:
+		return n.term.jobs.HandleLeaderCall(body)
+	case rpcHelper:
+		return n.term.jobs.HandleHelperCall(ctx, body)
+	case rpcKeyUsage:
 		return n.KeyUsage.HandleRequest(ctx, body)
-	case callStatus:
-		return answer(body, func(a statusAsk) (statusReply, error) { return n.answerStatus(peer, a), nil })
-	case callConfirm:
-		return answer(body, func(a confirmAsk) (confirmReply, error) { return n.Serving.confirm(ctx, a) })
-	case callSum:
-		return answer(body, func(a sumAsk) (sumReply, error) { return n.checker.answer(ctx, a) })
-	case callConfirmed:
-		return n.confirmed(ctx)
-	case callReach:
-		return n.Members.callBack(ctx, peer), nil
-	case callReached:
-		return n.Members.reached(ctx).majority(), nil
-	case callChange:
-		return answer(body, func(a changeAsk) (struct{}, error) { return struct{}{}, n.Members.change(ctx, a) })
+	case rpcStatus:
+		return decodeAndHandle(body, func(req statusRequest) (statusResponse, error) { return n.handleStatus(peerID, req), nil })
+	case rpcConfirmApplied:
+		return decodeAndHandle(body, func(req confirmRequest) (confirmResponse, error) { return n.Serving.handleConfirm(ctx, req) })
+	case rpcChecksum:
+		return decodeAndHandle(body, func(req checksumRequest) (checksumResponse, error) { return n.checker.handleChecksum(ctx, req) })
+	case rpcReadIndex:
+		return n.readIndex(ctx)
+	case rpcDialBack:
+		return n.Members.handleDialBack(ctx, peerID), nil
+	case rpcCheckReachable:
+		return n.Members.requestDialBacks(ctx).hasMajority(), nil
+	case rpcChangeMembership:
+		return decodeAndHandle(body, func(req membershipRequest) (struct{}, error) { return struct{}{}, n.Members.changeAsLeader(ctx, req) })
 	}
-	return nil, kindError{ErrNotCommitted, fmt.Errorf("node %s runs an older release, which does not know call %d: upgrade that node", n.c.ID, kind)}
+	return nil, classifiedError{ErrNotCommitted, fmt.Errorf("node %s runs an older release, which does not know call %d: upgrade that node", n.config.ID, kind)}
 }
 
-func answer[A, R any](body []byte, do func(A) (R, error)) (any, error) {
-	var ask A
-	if err := cbor.Unmarshal(body, &ask); err != nil {
-		return nil, kindError{ErrNotCommitted, fmt.Errorf("reading call: %w", err)}
+func decodeAndHandle[A, R any](body []byte, handler func(A) (R, error)) (any, error) {
+	var req A
+	if err := cbor.Unmarshal(body, &req); err != nil {
+		return nil, classifiedError{ErrNotCommitted, fmt.Errorf("reading call: %w", err)}
 	}
-	reply, err := do(ask)
+	reply, err := handler(req)
 	if err != nil {
 		return nil, err
 	}
@@ -62,14 +62,14 @@ func answer[A, R any](body []byte, do func(A) (R, error)) (any, error) {
 }
 
 // statusAsk asks a node how it is.
-type statusAsk struct {
+type statusRequest struct {
 	// Now is the time, in seconds since 1970, where the one who asks leads and most
 	// nodes agree with its clock; 0 otherwise.
 	Now int64 `cbor:"1,keyasint,omitempty"`
 }
 
 // statusReply is how a node is.
-type statusReply struct {
+type statusResponse struct {
 	AppliedIndex uint64   `cbor:"1,keyasint"`
 	Serving      bool     `cbor:"2,keyasint"`
 	Members      []Member `cbor:"3,keyasint"`
@@ -98,52 +98,52 @@ type statusReply struct {
 	BackupKEKVersion uint16 `cbor:"79,keyasint,omitempty"`
 
 	// asked and heard are the times by this node's clock between which it was said.
-	asked, answered time.Time
+	sentAt, receivedAt time.Time
 }
 
 // apart is how far the other node's clock differs from this one's, at least. The call took some
 // time, which may explain the rest of the difference.
-func (r *statusReply) apart() time.Duration {
+func (r *statusResponse) clockSkew() time.Duration {
 	switch {
-	case r.Clock < r.asked.Unix():
-		return time.Duration(r.asked.Unix()-r.Clock) * time.Second
-	case r.Clock > r.answered.Unix():
-		return time.Duration(r.Clock-r.answered.Unix()) * time.Second
+	case r.Clock < r.sentAt.Unix():
+		return time.Duration(r.sentAt.Unix()-r.Clock) * time.Second
+	case r.Clock > r.receivedAt.Unix():
+		return time.Duration(r.Clock-r.receivedAt.Unix()) * time.Second
 	}
 	return 0
 }
 
 // answerStatus answers another node's question about this node's status. If the question has the leader's
 // time, it also corrects this node's key usage.
-func (n *Node) answerStatus(peer string, a statusAsk) statusReply {
+func (n *Node) handleStatus(peerID string, req statusRequest) statusResponse {
 	if n.raft() != nil {
-		n.transport.reach.reached(raft.ServerID(peer))
+		n.transport.catchUp.markReachable(raft.ServerID(peerID))
 	}
-	if a.Now != 0 {
-		n.KeyUsage.CorrectFutureTimes(a.Now)
+	if req.Now != 0 {
+		n.KeyUsage.CorrectFutureTimes(req.Now)
 	}
-	return n.status(peer)
+	return n.localStatus(peerID)
 }
 
-func (n *Node) status(peer string) statusReply {
-	r := statusReply{
+func (n *Node) localStatus(peerID string) statusResponse {
+	r := statusResponse{
 		AppliedIndex:      n.fsm.current().Index(),
 		Serving:           n.Serving.listening.Load(),
-		Clock:             n.c.Now().Unix(),
-		KnowsCaller:       n.Members.met.has(peer),
+		Clock:             n.config.Now().Unix(),
+		KnowsCaller:       n.Members.knownPeers.contains(peerID),
 		Fenced:            n.fence.err() != nil,
-		KEKVersions:       n.c.KEKs.Versions(),
-		DiskLow:           n.space.isShort(),
-		DiskAvailable:     n.space.room(),
-		Issues:            n.wrongForPeers(),
-		CallerNotMember:   n.isStranger(peer),
-		MaxStorageVersion: state.MaxStorageVersion, Release: n.c.Release, StorageVersionRaiseAt: n.storageVersions.rises(n.tuning.storageVersionAfter),
+		KEKVersions:       n.config.KEKs.Versions(),
+		DiskLow:           n.diskMonitor.isLow(),
+		DiskAvailable:     n.diskMonitor.availableBytes(),
+		Issues:            n.issuesForPeers(),
+		CallerNotMember:   n.isKnownNonMember(peerID),
+		MaxStorageVersion: state.MaxStorageVersion, Release: n.config.Release, StorageVersionRaiseAt: n.storageVersions.raiseTime(n.tuning.storageVersionDelay),
 	}
-	if !n.start.fresh || n.raft() != nil {
-		r.Members = n.Members.all()
+	if !n.boot.isNew || n.raft() != nil {
+		r.Members = n.Members.list()
 	}
-	if n.c.LastBackup != nil {
-		at, kek := n.c.LastBackup()
+	if n.config.LastBackup != nil {
+		at, kek := n.config.LastBackup()
 		r.LastBackupAt, r.BackupKEKVersion = max(0, at.Unix()), kek
 	}
 	return r
@@ -154,37 +154,37 @@ func (n *Node) status(peer string) statusReply {
 // everything that this node ever answered with. It is Never if this node was removed from the
 // cluster, or was not added yet. Call it after Start.
 func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
-	need := n.start.need
-	if n.joining() && !n.awaitMembership(ctx) {
+	required := n.boot.requiredIndex
+	if n.isJoining() && !n.waitForMembership(ctx) {
 		return UnreachableIndex
 	}
-	own := n.fsm.current().Index()
-	for id, r := range n.Members.ask(ctx, n.Members.others()) {
-		if r.CallerNotMember && r.AppliedIndex >= own && n.Leader() == "" { // whom a leader speaks to is a member
+	applied := n.fsm.current().Index()
+	for id, r := range n.Members.pollStatus(ctx, n.Members.listOthers()) {
+		if r.CallerNotMember && r.AppliedIndex >= applied && n.Leader() == "" { // whom a leader speaks to is a member
 			n.logger.Error("not a member of the cluster any more: must not serve", "peer", id)
 			return UnreachableIndex
 		}
-		need = max(need, r.AppliedIndex)
+		required = max(required, r.AppliedIndex)
 	}
-	if why := n.outcast.problem(); why != "" && n.Leader() == "" {
-		n.logger.Error("not a member of the cluster any more: must not serve", "why", why)
+	if reason := n.removalClaim.problem(); reason != "" && n.Leader() == "" {
+		n.logger.Error("not a member of the cluster any more: must not serve", "why", reason)
 		return UnreachableIndex
 	}
-	if n.joining() && !n.joined.Load() {
-		if err := n.disk.Applied.Update(func(v *disk.Position) { v.CatchUpIndex = need }); err != nil {
+	if n.isJoining() && !n.knowsCatchUpIndex.Load() {
+		if err := n.disk.Applied.Update(func(v *disk.Position) { v.CatchUpIndex = required }); err != nil {
 			n.fence.trip(err)
 			return UnreachableIndex
 		}
-		n.joined.Store(true)
+		n.knowsCatchUpIndex.Store(true)
 	}
-	return need
+	return required
 }
 
 // awaitMembership waits until a leader has told this node who is in the cluster.
-func (n *Node) awaitMembership(ctx context.Context) bool {
+func (n *Node) waitForMembership(ctx context.Context) bool {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
-	for !contains(n.Members.all(), n.c.ID) {
+	for !containsMember(n.Members.list(), n.config.ID) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():

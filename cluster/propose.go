@@ -17,18 +17,18 @@ import (
 const (
 	// usualEntry is the size at which a log entry is closed, maxEntry what none
 	// exceeds: long entries delay heartbeats (raft.SuggestedMaxDataSize).
-	usualEntry = 64 << 10
-	maxEntry   = 256 << 10
+	targetEntrySize = 64 << 10
+	maxEntrySize    = 256 << 10
 	// maxQueue is how many proposals may wait, maxFlight how many entries are under
 	// way at most.
-	maxQueue  = 4096
-	maxFlight = 4
+	maxQueuedProposals = 4096
+	maxEntriesInFlight = 4
 	// enqueueTime is how long Raft may take to accept an entry.
-	enqueueTime = 2 * time.Second
+	enqueueTimeout = 2 * time.Second
 	// ownWriteTime bounds a write that a node proposes by itself.
-	ownWriteTime = time.Minute
+	internalWriteTimeout = time.Minute
 	// retryPause is the pause before a write looks for the leader again.
-	retryPause = 20 * time.Millisecond
+	proposeRetryDelay = 20 * time.Millisecond
 )
 
 // Actor is who asks for a write, for the audit.
@@ -50,57 +50,57 @@ type Actor struct {
 // node has applied them, Propose returns their results and the log index. If there are too many
 // commands for one log entry, it uses several, one after the other. If a later one fails, Propose
 // returns the results of the earlier ones and an ErrUnknown.
-func (n *Node) Propose(ctx context.Context, who Actor, commands ...state.Command) ([]state.Result, uint64, error) {
+func (n *Node) Propose(ctx context.Context, actor Actor, commands ...state.Command) ([]state.Result, uint64, error) {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
-		entries[i] = state.Entry{Actor: who.ID, ActorKind: who.Kind, Source: who.Source, Reason: who.Reason, Idempotency: who.Idempotency.ForCommand(i), If: who.Precondition, Command: c}
+		entries[i] = state.Entry{Actor: actor.ID, ActorKind: actor.Kind, Source: actor.Source, Reason: actor.Reason, Idempotency: actor.Idempotency.ForCommand(i), If: actor.Precondition, Command: c}
 	}
 	if len(entries) > 0 {
-		entries[0].Undo = who.Undo
+		entries[0].Undo = actor.Undo
 	}
-	batches, err := cut(entries)
+	batches, err := splitBatches(entries)
 	if err != nil {
-		return nil, 0, kindError{ErrNotCommitted, err}
+		return nil, 0, classifiedError{ErrNotCommitted, err}
 	}
 	var results []state.Result
 	var index uint64
 	for _, b := range batches {
-		done := n.proposeBatch(ctx, b)
-		if done.err != nil && len(results) > 0 {
-			return results, index, kindError{ErrOutcomeUnknown,
-				fmt.Errorf("%d of %d commands are committed at %d, then: %w", len(results), len(commands), index, done.err)}
+		result := n.proposeBatch(ctx, b)
+		if result.err != nil && len(results) > 0 {
+			return results, index, classifiedError{ErrOutcomeUnknown,
+				fmt.Errorf("%d of %d commands are committed at %d, then: %w", len(results), len(commands), index, result.err)}
 		}
-		if done.err != nil {
-			return nil, 0, done.err
+		if result.err != nil {
+			return nil, 0, result.err
 		}
-		results, index = append(results, done.results...), done.index
+		results, index = append(results, result.results...), result.index
 	}
 	if err := n.WaitApplied(ctx, index); err != nil {
-		return results, index, kindError{ErrOutcomeUnknown, fmt.Errorf("committed at %d, but not seen here yet: %w", index, err)}
+		return results, index, classifiedError{ErrOutcomeUnknown, fmt.Errorf("committed at %d, but not seen here yet: %w", index, err)}
 	}
 	return results, index, nil
 }
 
 // batch is entries that go into one log entry.
-type batch struct {
+type commandBatch struct {
 	entries []state.Entry
 	size    int
 }
 
 // cut divides entries into batches within the bounds.
-func cut(entries []state.Entry) ([]batch, error) {
-	var batches []batch
-	var b batch
+func splitBatches(entries []state.Entry) ([]commandBatch, error) {
+	var batches []commandBatch
+	var b commandBatch
 	for i := range entries {
 		size, err := entries[i].Encode()
 		if err != nil {
 			return nil, fmt.Errorf("encoding command %d: %w", i+1, err)
 		}
-		if size > maxEntry {
-			return nil, fmt.Errorf("command %d has %d bytes, at most %d: cut it into smaller ones", i+1, size, maxEntry)
+		if size > maxEntrySize {
+			return nil, fmt.Errorf("command %d has %d bytes, at most %d: cut it into smaller ones", i+1, size, maxEntrySize)
 		}
-		if len(b.entries) > 0 && (len(b.entries) >= state.MaxBatchCommands || b.size+size > usualEntry) {
-			batches, b = append(batches, b), batch{}
+		if len(b.entries) > 0 && (len(b.entries) >= state.MaxBatchCommands || b.size+size > targetEntrySize) {
+			batches, b = append(batches, b), commandBatch{}
 		}
 		b.entries, b.size = append(b.entries, entries[i]), b.size+size
 	}
@@ -111,109 +111,111 @@ func cut(entries []state.Entry) ([]batch, error) {
 }
 
 // outcome is what became of a batch.
-type outcome struct {
+type batchOutcome struct {
 	results []state.Result
 	index   uint64
 	err     error
 }
 
-func failed(kind, cause error) outcome { return outcome{err: kindError{kind, cause}} }
+func failedOutcome(kind, cause error) batchOutcome {
+	return batchOutcome{err: classifiedError{kind, cause}}
+}
 
 // proposeBatch finds the leader and hands it the batch. It tries again only where
 // the batch certainly was not taken.
-func (n *Node) proposeBatch(ctx context.Context, b batch) outcome {
+func (n *Node) proposeBatch(ctx context.Context, b commandBatch) batchOutcome {
 	if n.raft() == nil {
-		return failed(ErrNotCommitted, errors.New("the node is not started"))
+		return failedOutcome(ErrNotCommitted, errors.New("the node is not started"))
 	}
-	patience := time.NewTimer(n.tuning.patience)
-	defer patience.Stop()
+	timeout := time.NewTimer(n.tuning.leaderWaitTimeout)
+	defer timeout.Stop()
 	for {
-		var o outcome
+		var o batchOutcome
 		switch leader := n.Leader(); {
-		case n.leads():
+		case n.isLeader():
 			o = n.batcher.submit(ctx, b)
-		case leader != "" && leader != n.c.ID:
-			o = n.forward(ctx, leader, b)
+		case leader != "" && leader != n.config.ID:
+			o = n.forwardToLeader(ctx, leader, b)
 		default:
-			o = failed(ErrNoLeader, nil)
+			o = failedOutcome(ErrNoLeader, nil)
 		}
 		if !errors.Is(o.err, ErrNoLeader) {
 			return o
 		}
 		select {
-		case <-time.After(retryPause):
-		case <-patience.C:
+		case <-time.After(proposeRetryDelay):
+		case <-timeout.C:
 			return o
 		case <-ctx.Done():
 			return o
 		case <-n.fence.tripped:
-			return failed(ErrNotCommitted, errFenced)
+			return failedOutcome(ErrNotCommitted, errFenced)
 		case <-n.ctx.Done():
-			return failed(ErrNotCommitted, errors.New("node closed"))
+			return failedOutcome(ErrNotCommitted, errors.New("node closed"))
 		}
 	}
 }
 
-type proposeAsk struct {
+type proposeRequest struct {
 	Batch []byte `cbor:"1,keyasint"`
 }
 
-type proposeReply struct {
+type proposeResponse struct {
 	Results []state.Result `cbor:"1,keyasint"`
 	Index   uint64         `cbor:"2,keyasint"`
 }
 
 // forward hands a batch to the leader over the node link.
-func (n *Node) forward(ctx context.Context, leader string, b batch) outcome {
+func (n *Node) forwardToLeader(ctx context.Context, leader string, b commandBatch) batchOutcome {
 	data, err := state.EncodeBatch(b.entries)
 	if err != nil {
-		return failed(ErrNotCommitted, err)
+		return failedOutcome(ErrNotCommitted, err)
 	}
-	var reply proposeReply
-	ctx, done := n.during(ctx, leader)
-	defer done()
-	err = n.Members.call(ctx, leader, callPropose, proposeAsk{Batch: data}, &reply)
+	var reply proposeResponse
+	ctx, cancel := n.withLeaderTenure(ctx, leader)
+	defer cancel()
+	err = n.Members.call(ctx, leader, rpcPropose, proposeRequest{Batch: data}, &reply)
 	switch {
 	case err == nil && len(reply.Results) == len(b.entries):
-		return outcome{results: reply.Results, index: reply.Index}
+		return batchOutcome{results: reply.Results, index: reply.Index}
 	case err == nil:
-		return failed(ErrOutcomeUnknown, fmt.Errorf("leader %s answered %d results for %d commands", leader, len(reply.Results), len(b.entries)))
+		return failedOutcome(ErrOutcomeUnknown, fmt.Errorf("leader %s answered %d results for %d commands", leader, len(reply.Results), len(b.entries)))
 	case errors.Is(err, peer.ErrNotSent):
-		return failed(ErrNoLeader, fmt.Errorf("leader %s cannot be reached: %w", leader, err))
+		return failedOutcome(ErrNoLeader, fmt.Errorf("leader %s cannot be reached: %w", leader, err))
 	case errors.Is(err, ErrNotCommitted), errors.Is(err, ErrNoLeader), errors.Is(err, ErrOutcomeUnknown):
-		return outcome{err: err}
+		return batchOutcome{err: err}
 	default:
-		return failed(ErrOutcomeUnknown, fmt.Errorf("asking leader %s: %w", leader, err))
+		return failedOutcome(ErrOutcomeUnknown, fmt.Errorf("asking leader %s: %w", leader, err))
 	}
 }
 
 // leaderTerm is the time of one leader, as this node sees it.
-type leaderTerm struct {
+type leaderTenure struct {
 	leader string
-	over   context.Context
-	end    context.CancelFunc
+	ctx    context.Context
+	cancel context.CancelFunc
 }
 
 // followLeaders ends a term when another leader is known.
-func (n *Node) followLeaders() {
-	news := make(chan raft.Observation, 1) // if it is full, the leader is checked anyway
-	observer := raft.NewObserver(news, false, func(o *raft.Observation) bool {
+func (n *Node) runLeaderObserver() {
+	observations := make(chan raft.Observation, 1) // if it is full, the leader is checked anyway
+	observer := raft.NewObserver(observations, false, func(o *raft.Observation) bool {
 		_, ok := o.Data.(raft.LeaderObservation)
 		return ok
 	})
 	n.raft().RegisterObserver(observer)
 	defer n.raft().DeregisterObserver(observer)
 	for {
-		old, leader := n.leaderTerm.Load(), n.Leader()
+		old, leader := n.tenure.Load(), n.Leader()
 		if leader != "" && (old == nil || old.leader != leader) {
-			over, end := context.WithCancel(n.ctx)
-			n.leaderTerm.Store(&leaderTerm{leader, over, end})
+			ctx, cancel := context.WithCancel(n.ctx)
+			n.tenure.Store(&leaderTenure{leader, ctx, cancel})
 			if old != nil {
-				old.end()
+				old.cancel()
 			}
 		}
 		select {
-		case <-news:
+		case <-observations:
 		case <-n.ctx.Done():
 			return
 		}
@@ -222,125 +224,125 @@ func (n *Node) followLeaders() {
 
 // during is a context that also ends when another node leads. The old leader hangs or is cut off and
 // will not answer soon, so the caller had better ask the new one.
-func (n *Node) during(ctx context.Context, leader string) (context.Context, func()) {
-	r := n.leaderTerm.Load()
-	if r == nil || r.leader != leader {
+func (n *Node) withLeaderTenure(ctx context.Context, leader string) (context.Context, func()) {
+	tenure := n.tenure.Load()
+	if tenure == nil || tenure.leader != leader {
 		return ctx, func() {}
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(r.over, cancel)
+	stop := context.AfterFunc(tenure.ctx, cancel)
 	return ctx, func() { stop(); cancel() }
 }
 
 // takeForwarded is the leader's side of forward.
-func (n *Node) takeForwarded(ctx context.Context, ask proposeAsk) (proposeReply, error) {
-	if !n.leads() {
-		return proposeReply{}, kindError{ErrNoLeader, fmt.Errorf("node %s does not lead", n.c.ID)}
+func (n *Node) handlePropose(ctx context.Context, req proposeRequest) (proposeResponse, error) {
+	if !n.isLeader() {
+		return proposeResponse{}, classifiedError{ErrNoLeader, fmt.Errorf("node %s does not lead", n.config.ID)}
 	}
-	if len(ask.Batch) > maxEntry {
-		return proposeReply{}, kindError{ErrNotCommitted, fmt.Errorf("batch of %d bytes, at most %d", len(ask.Batch), maxEntry)}
+	if len(req.Batch) > maxEntrySize {
+		return proposeResponse{}, classifiedError{ErrNotCommitted, fmt.Errorf("batch of %d bytes, at most %d", len(req.Batch), maxEntrySize)}
 	}
 	// Decode the batch before it goes to the log: an entry that this node cannot read would stop
 	// the node.
-	entries, err := state.DecodeBatch(ask.Batch)
+	entries, err := state.DecodeBatch(req.Batch)
 	if errors.Is(err, state.ErrOtherRelease) {
-		return proposeReply{}, kindError{ErrStorageVersion, fmt.Errorf("node %s leads, and its program does not know this: upgrade it", n.c.ID)}
+		return proposeResponse{}, classifiedError{ErrStorageVersion, fmt.Errorf("node %s leads, and its program does not know this: upgrade it", n.config.ID)}
 	}
 	if err != nil {
-		return proposeReply{}, kindError{ErrNotCommitted, err}
+		return proposeResponse{}, classifiedError{ErrNotCommitted, err}
 	}
-	o := n.batcher.submit(ctx, batch{entries: entries, size: len(ask.Batch)})
-	return proposeReply{Results: o.results, Index: o.index}, o.err
+	o := n.batcher.submit(ctx, commandBatch{entries: entries, size: len(req.Batch)})
+	return proposeResponse{Results: o.results, Index: o.index}, o.err
 }
 
 // proposal is a batch that waits for its turn on the leader.
 type proposal struct {
-	batch
-	taken atomic.Bool // by the batcher, or by its owner who gave up
-	done  chan outcome
+	commandBatch
+	claimed atomic.Bool // by the batcher, or by its owner who gave up
+	done    chan batchOutcome
 }
 
 // batcher turns proposals into log entries: those that wait at the same moment
 // share one, and one stamp.
-type batcher struct {
-	node   *Node
-	queue  chan *proposal
-	landed chan struct{}                 // an entry is no longer under way
-	flying atomic.Int32                  // entries under way; of run alone but for figures
-	hung   atomic.Pointer[chan struct{}] // closed when this leader's disk is given up
+type proposalBatcher struct {
+	node      *Node
+	queue     chan *proposal
+	entryDone chan struct{}                 // an entry is no longer under way
+	inFlight  atomic.Int32                  // entries under way; of run alone but for figures
+	stalled   atomic.Pointer[chan struct{}] // closed when this leader's disk is given up
 }
 
-func newBatcher(n *Node) *batcher {
-	b := &batcher{node: n, queue: make(chan *proposal, maxQueue), landed: make(chan struct{}, maxFlight)}
-	b.giveUp()
+func newProposalBatcher(n *Node) *proposalBatcher {
+	b := &proposalBatcher{node: n, queue: make(chan *proposal, maxQueuedProposals), entryDone: make(chan struct{}, maxEntriesInFlight)}
+	b.failPending()
 	return b
 }
 
 // giveUp tells all who wait for this leader's disk to wait no more.
-func (b *batcher) giveUp() {
+func (b *proposalBatcher) failPending() {
 	next := make(chan struct{})
-	if hung := b.hung.Swap(&next); hung != nil {
-		close(*hung)
+	if stalled := b.stalled.Swap(&next); stalled != nil {
+		close(*stalled)
 	}
 }
 
 // submit hands a batch to this leader and waits for what becomes of it.
-func (b *batcher) submit(ctx context.Context, ba batch) outcome {
-	p := &proposal{batch: ba, done: make(chan outcome, 1)}
-	if err := b.node.aboveStorageVersion(ba.entries); err != nil {
-		return failed(ErrStorageVersion, err)
+func (b *proposalBatcher) submit(ctx context.Context, batch commandBatch) batchOutcome {
+	p := &proposal{commandBatch: batch, done: make(chan batchOutcome, 1)}
+	if err := b.node.checkStorageVersion(batch.entries); err != nil {
+		return failedOutcome(ErrStorageVersion, err)
 	}
-	if why := b.node.stopped(); why != "" && !ba.checks() {
-		return failed(ErrWritesStopped, errors.New(why))
+	if reason := b.node.writesStoppedReason(); reason != "" && !batch.isConsistencyCheck() {
+		return failedOutcome(ErrWritesStopped, errors.New(reason))
 	}
-	gone := func(cause error) outcome {
-		if p.taken.CompareAndSwap(false, true) {
-			return failed(ErrNotCommitted, cause)
+	abandon := func(cause error) batchOutcome {
+		if p.claimed.CompareAndSwap(false, true) {
+			return failedOutcome(ErrNotCommitted, cause)
 		}
-		return failed(ErrOutcomeUnknown, cause)
+		return failedOutcome(ErrOutcomeUnknown, cause)
 	}
-	hung := *b.hung.Load()
+	stalled := *b.stalled.Load()
 	select {
 	case b.queue <- p:
 	default:
 		// Behind thousands of others, this one would time out before its turn.
-		return failed(ErrBusy, fmt.Errorf("%d writes wait already: try again in a second", maxQueue))
+		return failedOutcome(ErrBusy, fmt.Errorf("%d writes wait already: try again in a second", maxQueuedProposals))
 	}
 	select {
 	case o := <-p.done:
 		return o
-	case <-hung:
-		return gone(errors.New("the disk hangs, and this node leads no more"))
+	case <-stalled:
+		return abandon(errors.New("the disk hangs, and this node leads no more"))
 	case <-ctx.Done():
-		return gone(ctx.Err())
+		return abandon(ctx.Err())
 	case <-b.node.fence.tripped:
-		return gone(errFenced)
+		return abandon(errFenced)
 	case <-b.node.ctx.Done():
-		return gone(errors.New("node closed"))
+		return abandon(errors.New("node closed"))
 	}
 }
 
 // run is the batcher's goroutine. While one log entry is on its way, new proposals gather for the
 // next one. An entry costs the same for one proposal as for many: a sync and some messages on every
 // node. Only full entries are sent without waiting for the one before.
-func (b *batcher) run() {
-	var g group
+func (b *proposalBatcher) run() {
+	var g proposalGroup
 	for {
-		for flying := b.flying.Load(); len(g.list) == 0 || flying > 0 && (!g.full() || flying == maxFlight); {
+		for inFlight := b.inFlight.Load(); len(g.proposals) == 0 || inFlight > 0 && (!g.isFull() || inFlight == maxEntriesInFlight); {
 			queue := b.queue
-			if g.full() {
+			if g.isFull() {
 				queue = nil
 			}
 			select {
 			case p := <-queue:
 				g.add(p)
-			case <-b.landed:
-				flying = b.flying.Add(-1)
+			case <-b.entryDone:
+				inFlight = b.inFlight.Add(-1)
 			case <-b.node.ctx.Done():
 				return
 			}
 		}
-		for more := true; more && !g.full(); {
+		for more := true; more && !g.isFull(); {
 			select {
 			case p := <-b.queue:
 				g.add(p)
@@ -348,93 +350,93 @@ func (b *batcher) run() {
 				more = false
 			}
 		}
-		if list := g.take(); len(list) > 0 {
-			b.flying.Add(1)
-			b.send(list)
+		if proposals := g.drain(); len(proposals) > 0 {
+			b.inFlight.Add(1)
+			b.proposeGroup(proposals)
 		}
 	}
 }
 
 // group is proposals that gather for an entry.
-type group struct {
-	list           []*proposal
-	commands, size int
-	left           *proposal // the first that did not fit any more
+type proposalGroup struct {
+	proposals         []*proposal
+	numCommands, size int
+	overflow          *proposal // the first that did not fit any more
 }
 
-func (g *group) full() bool { return g.left != nil }
+func (g *proposalGroup) isFull() bool { return g.overflow != nil }
 
-func (g *group) add(p *proposal) {
-	if len(g.list) > 0 && (g.commands+len(p.entries) > state.MaxBatchCommands || g.size+p.size > usualEntry) {
-		g.left = p
+func (g *proposalGroup) add(p *proposal) {
+	if len(g.proposals) > 0 && (g.numCommands+len(p.entries) > state.MaxBatchCommands || g.size+p.size > targetEntrySize) {
+		g.overflow = p
 		return
 	}
-	g.list = append(g.list, p)
-	g.commands, g.size = g.commands+len(p.entries), g.size+p.size
+	g.proposals = append(g.proposals, p)
+	g.numCommands, g.size = g.numCommands+len(p.entries), g.size+p.size
 }
 
 // take gives those whose owners still wait, and begins the next group.
-func (g *group) take() []*proposal {
-	list := slices.DeleteFunc(g.list, func(p *proposal) bool { return !p.taken.CompareAndSwap(false, true) })
-	left := g.left
-	*g = group{}
-	if left != nil {
-		g.add(left)
+func (g *proposalGroup) drain() []*proposal {
+	proposals := slices.DeleteFunc(g.proposals, func(p *proposal) bool { return !p.claimed.CompareAndSwap(false, true) })
+	overflow := g.overflow
+	*g = proposalGroup{}
+	if overflow != nil {
+		g.add(overflow)
 	}
-	return list
+	return proposals
 }
 
 // send stamps and proposes a group, and tells each proposal its outcome later.
-func (b *batcher) send(group []*proposal) {
-	deliver := func(o outcome) {
-		b.landed <- struct{}{} // which has room for all
+func (b *proposalBatcher) proposeGroup(group []*proposal) {
+	deliver := func(o batchOutcome) {
+		b.entryDone <- struct{}{} // which has room for all
 		for _, p := range group {
-			own := o
+			result := o
 			if o.err == nil {
-				own.results, o.results = o.results[:len(p.entries):len(p.entries)], o.results[len(p.entries):]
+				result.results, o.results = o.results[:len(p.entries):len(p.entries)], o.results[len(p.entries):]
 			}
-			p.done <- own
+			p.done <- result
 		}
 	}
-	at := b.node.clock.stamp()
+	now := b.node.clock.proposalTime()
 	var entries []state.Entry
 	for _, p := range group {
 		for _, e := range p.entries {
-			e.At = at
+			e.At = now
 			entries = append(entries, e)
 		}
 	}
 	data, err := state.EncodeBatch(entries)
 	if err != nil {
-		deliver(failed(ErrNotCommitted, err))
+		deliver(failedOutcome(ErrNotCommitted, err))
 		return
 	}
-	future := b.node.raft().Apply(data, enqueueTime)
-	b.node.wg.Go(func() { deliver(b.result(future, len(entries))) })
+	future := b.node.raft().Apply(data, enqueueTimeout)
+	b.node.wg.Go(func() { deliver(b.waitForEntry(future, len(entries))) })
 }
 
 // result waits for one log entry.
-func (b *batcher) result(f raft.ApplyFuture, commands int) outcome {
-	if err := b.node.await(b.node.ctx, f); err != nil {
-		return outcome{err: writeError(err)}
+func (b *proposalBatcher) waitForEntry(f raft.ApplyFuture, numCommands int) batchOutcome {
+	if err := b.node.waitFuture(b.node.ctx, f); err != nil {
+		return batchOutcome{err: classifyRaftError(err)}
 	}
-	done, ok := f.Response().(applied)
-	if !ok || len(done.results) != commands {
-		return failed(ErrOutcomeUnknown, fmt.Errorf("entry %d came back with %d results for %d commands", f.Index(), len(done.results), commands))
+	result, ok := f.Response().(applyResult)
+	if !ok || len(result.results) != numCommands {
+		return failedOutcome(ErrOutcomeUnknown, fmt.Errorf("entry %d came back with %d results for %d commands", f.Index(), len(result.results), numCommands))
 	}
-	return outcome{results: done.results, index: done.index}
+	return batchOutcome{results: result.results, index: result.index}
 }
 
 // writeError sorts the library's errors: did the write certainly not happen?
-func writeError(err error) error {
+func classifyRaftError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
 		// Turned away before it was appended: another may take it.
-		return kindError{ErrNoLeader, err}
+		return classifiedError{ErrNoLeader, err}
 	case errors.Is(err, raft.ErrEnqueueTimeout):
-		return kindError{ErrNotCommitted, err} // never appended
+		return classifiedError{ErrNotCommitted, err} // never appended
 	default:
 		// Leadership lost, node closed or fenced: the entry may be in the log of others.
-		return kindError{ErrOutcomeUnknown, err}
+		return classifiedError{ErrOutcomeUnknown, err}
 	}
 }

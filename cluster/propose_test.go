@@ -14,23 +14,23 @@ import (
 	"authd/cluster/state/apply"
 )
 
-func TestFollowersForwardAndHaveAppliedWhenTheyReturn(t *testing.T) {
+func TestFollowerReadsItsOwnWrites(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	for i := range 20 {
 		n := c.follower()
 		id := fmt.Sprintf("t%d", i)
-		index := write(t, n, id)
-		if !has(n, id) || n.State().Index() < index {
+		index := addTenant(t, n, id)
+		if !hasTenant(n, id) || n.State().Index() < index {
 			t.Fatalf("write %d returned at index %d, and the node is at %d without it", i, index, n.State().Index())
 		}
 	}
 }
 
-func TestRefusalsComeBackThroughTheLeader(t *testing.T) {
+func TestForwardedProposalReturnsRejections(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	results, _ := propose(t, c.follower(), Actor{ID: "test", Idempotency: state.NewIdempotency("test", "once")},
+	results, _ := proposeWithRetry(t, c.follower(), Actor{ID: "test", Idempotency: state.NewIdempotency("test", "once")},
 		accounts.AddTenant{ID: "good", Name: "Good"}, accounts.PatchTenant{ID: "nobody", Suspended: new(true)})
 	if len(results) != 2 || results[0].Rejection != nil || results[1].Rejection == nil {
 		t.Fatalf("results %+v", results)
@@ -40,88 +40,88 @@ func TestRefusalsComeBackThroughTheLeader(t *testing.T) {
 	}
 }
 
-func TestProposalsThatWaitTogetherShareLogEntries(t *testing.T) {
+func TestConcurrentProposalsShareLogEntries(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.leader()
-	before := write(t, leader, "first")
-	const writers, each = 64, 5
+	before := addTenant(t, leader, "first")
+	const writers, perWriter = 64, 5
 	var wg sync.WaitGroup
 	for w := range writers {
 		wg.Go(func() {
-			for i := range each {
+			for i := range perWriter {
 				id := fmt.Sprintf("w%02d-%d", w, i)
-				write(t, leader, id)
+				addTenant(t, leader, id)
 			}
 		})
 	}
 	wg.Wait()
 	entries := leader.State().Index() - before
-	t.Logf("%d writes in %d entries", writers*each, entries)
-	if entries > writers*each/2 {
-		t.Errorf("%d writes took %d log entries", writers*each, entries)
+	t.Logf("%d writes in %d entries", writers*perWriter, entries)
+	if entries > writers*perWriter/2 {
+		t.Errorf("%d writes took %d log entries", writers*perWriter, entries)
 	}
 	count := 0
 	for range leader.State().Accounts().Tenants("") {
 		count++
 	}
-	if count != writers*each+1 {
-		t.Errorf("%d tenants, want %d", count, writers*each+1)
+	if count != writers*perWriter+1 {
+		t.Errorf("%d tenants, want %d", count, writers*perWriter+1)
 	}
 }
 
-func TestManyCommandsAreCutIntoEntriesInOrder(t *testing.T) {
+func TestProposeSplitsManyCommands(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	var commands []state.Command
 	for i := range state.MaxBatchCommands*2 + 10 {
 		commands = append(commands, accounts.AddTenant{ID: fmt.Sprintf("t%04d", i), Name: "x"})
 	}
-	results, index, err := c.leader().Propose(within(t, ample), Actor{ID: "test"}, commands...)
+	results, index, err := c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, commands...)
 	must(t, err)
 	if len(results) != len(commands) || c.leader().State().Index() < index {
 		t.Fatalf("%d results at %d, machine at %d", len(results), index, c.leader().State().Index())
 	}
-	batches, err := cut(make([]state.Entry, 0))
+	batches, err := splitBatches(make([]state.Entry, 0))
 	if err != nil || len(batches) != 0 {
 		t.Errorf("nothing is cut into %v, %v", batches, err)
 	}
 }
 
-func TestOversizeCommandIsRefusedBeforeItIsLogged(t *testing.T) {
+func TestProposeRejectsOversizeCommand(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	_, _, err := c.leader().Propose(within(t, ample), Actor{ID: "test"},
-		accounts.AddTenant{ID: "x", Name: strings.Repeat("x", maxEntry)})
+	_, _, err := c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"},
+		accounts.AddTenant{ID: "x", Name: strings.Repeat("x", maxEntrySize)})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "bytes") {
 		t.Errorf("%v, want not committed, with the size", err)
 	}
 }
 
-func TestWriteWithoutALeaderDidNotHappen(t *testing.T) {
+func TestProposeWithoutLeader(t *testing.T) {
 	c := newTestCluster(t, 3)
-	c.tuning.patience = 300 * time.Millisecond
+	c.tuning.leaderWaitTimeout = 300 * time.Millisecond
 	c.start("node-1")
-	began := time.Now()
-	_, _, err := c.nodes["node-1"].Propose(within(t, ample), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
+	start := time.Now()
+	_, _, err := c.nodes["node-1"].Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
 	if !errors.Is(err, ErrNoLeader) || errors.Is(err, ErrOutcomeUnknown) {
 		t.Errorf("%v, want no leader", err)
 	}
-	if took := time.Since(began); took > ample/2 {
+	if took := time.Since(start); took > testTimeout/2 {
 		t.Errorf("took %s to say so", took)
 	}
 }
 
-func TestWriteThatLostItsQuorumIsUnknownAndMayHaveHappened(t *testing.T) {
+func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	write(t, c.leader(), "before")
+	addTenant(t, c.leader(), "before")
 	// The write must reach the leader's log before the leader's lease ends. If it comes too late, it
 	// must never happen, and the test tries again with another tenant.
 	var (
 		leader   *Node
 		others   []string
-		maybe    string
+		tenantID string
 		rejected []string
 		attempts int
 		err      error
@@ -137,11 +137,11 @@ func TestWriteThatLostItsQuorumIsUnknownAndMayHaveHappened(t *testing.T) {
 			}
 		}
 		attempts++
-		maybe = fmt.Sprintf("maybe-%d", attempts)
+		tenantID = fmt.Sprintf("maybe-%d", attempts)
 		last := leader.raft().LastIndex()
-		_, _, err = leader.Propose(within(t, ample), Actor{ID: "test"}, accounts.AddTenant{ID: maybe, Name: "x"})
+		_, _, err = leader.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: tenantID, Name: "x"})
 		if errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrOutcomeUnknown) {
-			rejected = append(rejected, maybe)
+			rejected = append(rejected, tenantID)
 			return false
 		}
 		return leader.raft().LastIndex() > last
@@ -149,94 +149,94 @@ func TestWriteThatLostItsQuorumIsUnknownAndMayHaveHappened(t *testing.T) {
 	if !errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrNoLeader) {
 		t.Fatalf("%v, want unknown and nothing else", err)
 	}
-	if has(leader, maybe) {
+	if hasTenant(leader, tenantID) {
 		t.Fatal("applied without a quorum")
 	}
 	// It did happen: the entry is in this log, and this log wins, because the one
 	// other node that comes back cannot be elected without it.
 	c.start(others[0])
-	write(t, c.leader(), "after")
+	addTenant(t, c.leader(), "after")
 	c.start(others[1])
-	index := write(t, c.leader(), "later")
-	c.waitAll(index)
+	index := addTenant(t, c.leader(), "later")
+	c.waitAllApplied(index)
 	for _, n := range c.nodes {
-		if !has(n, maybe) {
-			t.Errorf("%s does not have the entry that the leader's log held", n.c.ID)
+		if !hasTenant(n, tenantID) {
+			t.Errorf("%s does not have the entry that the leader's log held", n.config.ID)
 		}
 		for _, tenant := range rejected {
-			if has(n, tenant) {
-				t.Errorf("%s has tenant %s, want none after ErrNoLeader", n.c.ID, tenant)
+			if hasTenant(n, tenant) {
+				t.Errorf("%s has tenant %s, want none after ErrNoLeader", n.config.ID, tenant)
 			}
 		}
 	}
 }
 
-func TestGivenUpBeforeItWasTakenDidNotHappen(t *testing.T) {
+func TestCanceledQueuedProposalIsNotCommitted(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	leader := c.leader()
 	ctx, cancel := context.WithCancel(context.Background())
 	// Nobody takes it: this batcher does not run.
-	idle := newBatcher(leader)
-	done := make(chan outcome)
+	idle := newProposalBatcher(leader)
+	done := make(chan batchOutcome)
 	go func() {
-		done <- idle.submit(ctx, batch{entries: []state.Entry{{Command: accounts.AddTenant{ID: "x", Name: "x"}}}})
+		done <- idle.submit(ctx, commandBatch{entries: []state.Entry{{Command: accounts.AddTenant{ID: "x", Name: "x"}}}})
 	}()
 	p := <-idle.queue
 	cancel()
 	if o := <-done; !errors.Is(o.err, ErrNotCommitted) || errors.Is(o.err, ErrOutcomeUnknown) {
 		t.Errorf("%v, want not committed", o.err)
 	}
-	var g group
+	var g proposalGroup
 	g.add(p)
-	if list := g.take(); len(list) != 0 {
+	if list := g.drain(); len(list) != 0 {
 		t.Error("a proposal whose owner was told that it did not happen was taken")
 	}
 }
 
-func TestAGroupIsFullWhereTheNextDoesNotFit(t *testing.T) {
-	of := func(size int) *proposal {
-		return &proposal{batch: batch{entries: make([]state.Entry, 1), size: size}}
+func TestProposalGroupOverflow(t *testing.T) {
+	newProposal := func(size int) *proposal {
+		return &proposal{commandBatch: commandBatch{entries: make([]state.Entry, 1), size: size}}
 	}
-	for _, size := range []int{1, usualEntry / 4, usualEntry, 2 * usualEntry} {
-		fit := max(min(usualEntry/size, state.MaxBatchCommands), 1)
-		var g group
+	for _, size := range []int{1, targetEntrySize / 4, targetEntrySize, 2 * targetEntrySize} {
+		fit := max(min(targetEntrySize/size, state.MaxBatchCommands), 1)
+		var g proposalGroup
 		for range fit {
-			if g.full() {
-				t.Fatalf("full with %d of %d proposals of %d bytes", len(g.list), fit, size)
+			if g.isFull() {
+				t.Fatalf("full with %d of %d proposals of %d bytes", len(g.proposals), fit, size)
 			}
-			g.add(of(size))
+			g.add(newProposal(size))
 		}
-		last := of(size)
-		if g.add(last); !g.full() {
+		last := newProposal(size)
+		if g.add(last); !g.isFull() {
 			t.Errorf("%d proposals of %d bytes are not too many", fit+1, size)
 		}
-		if list := g.take(); len(list) != fit || g.full() || len(g.list) != 1 || g.list[0] != last || g.size != size {
-			t.Errorf("of %d proposals of %d bytes %d are taken, and %d stay", fit+1, size, len(list), len(g.list))
+		if list := g.drain(); len(list) != fit || g.isFull() || len(g.proposals) != 1 || g.proposals[0] != last || g.size != size {
+			t.Errorf("of %d proposals of %d bytes %d are taken, and %d stay", fit+1, size, len(list), len(g.proposals))
 		}
 	}
 }
 
-func TestMoreWritesThanTheQueueHoldsAreTurnedAwayAtOnce(t *testing.T) {
+func TestFullQueueReturnsErrBusy(t *testing.T) {
 	c := newTestCluster(t, 1)
-	b := newBatcher(c.open("node-1")) // nobody takes from its queue
-	for range maxQueue {
+	b := newProposalBatcher(c.open("node-1")) // nobody takes from its queue
+	for range maxQueuedProposals {
 		b.queue <- &proposal{}
 	}
-	o := b.submit(context.Background(), batch{})
+	o := b.submit(context.Background(), commandBatch{})
 	if !errors.Is(o.err, ErrBusy) || !errors.Is(o.err, ErrNotCommitted) || errors.Is(o.err, ErrOutcomeUnknown) {
 		t.Errorf("%v", o.err)
 	}
-	over := errorOf(codeOf(o.err), o.err.Error()) // as a follower hears it
-	if !errors.Is(over, ErrBusy) || over.Error() != o.err.Error() {
-		t.Errorf("over the link: %v", over)
+	remote := codeToError(errorToCode(o.err), o.err.Error()) // as a follower hears it
+	if !errors.Is(remote, ErrBusy) || remote.Error() != o.err.Error() {
+		t.Errorf("over the link: %v", remote)
 	}
 }
 
-func TestNodeThatIsNotStartedTakesNoWrites(t *testing.T) {
+func TestProposeBeforeStart(t *testing.T) {
 	c := newTestCluster(t, 1)
 	n := c.open("node-1")
-	if _, _, err := n.Propose(within(t, time.Second), Actor{}, accounts.AddTenant{ID: "x", Name: "x"}); !errors.Is(err, ErrNotCommitted) {
+	if _, _, err := n.Propose(timeoutContext(t, time.Second), Actor{}, accounts.AddTenant{ID: "x", Name: "x"}); !errors.Is(err, ErrNotCommitted) {
 		t.Errorf("%v, want not committed", err)
 	}
 }
@@ -244,21 +244,21 @@ func TestNodeThatIsNotStartedTakesNoWrites(t *testing.T) {
 // A leader whose disk hangs takes what is forwarded to it and answers nothing.
 // Who waits for it is told when the leader gives up or another leads, and not when
 // its patience ends.
-func TestForwardedWritesEndWithTheLeadersTerm(t *testing.T) {
+func TestForwardedWriteFailsWhenLeaderStalls(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	old, follower := c.leader(), c.follower()
-	c.waitAll(write(t, old, "before"))
-	eventually(t, "a term", func() bool { r := follower.leaderTerm.Load(); return r != nil && r.leader == old.c.ID })
+	c.waitAllApplied(addTenant(t, old, "before"))
+	eventually(t, "a term", func() bool { r := follower.tenure.Load(); return r != nil && r.leader == old.config.ID })
 
-	hold := make(chan struct{})
-	defer close(hold)
-	hang := func() error { <-hold; return nil }
+	resume := make(chan struct{})
+	defer close(resume)
+	hang := func() error { <-resume; return nil }
 	old.faults.log.Store(&hang)
-	ctx := within(t, 60*time.Second)
+	ctx := timeoutContext(t, 60*time.Second)
 	_, _, err := follower.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "hangs", Name: "hangs"})
 	if !errors.Is(err, ErrOutcomeUnknown) || ctx.Err() != nil {
 		t.Fatalf("%v, context %v", err, ctx.Err())
 	}
-	eventually(t, "another leader", func() bool { now := follower.Leader(); return now != old.c.ID && now != "" })
+	eventually(t, "another leader", func() bool { current := follower.Leader(); return current != old.config.ID && current != "" })
 }

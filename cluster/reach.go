@@ -16,70 +16,70 @@ import (
 // that arrives, or when the peer asks this node something.
 //
 // Snapshots are not delayed, because a delayed snapshot stays open and keeps its disk space.
-type reach struct {
+type peerCatchUp struct {
 	// mu guards back. It has a channel for each unreachable peer, closed when the peer is back.
-	mu   sync.Mutex
-	back map[raft.ServerID]chan struct{}
+	mu          sync.Mutex
+	unreachable map[raft.ServerID]chan struct{}
 }
 
-var errUnreached = errors.New("the peer was not reached again before this node's part ended")
+var errPeerUnreachable = errors.New("the peer was not reached again before this node's part ended")
 
 // tried notes how an exchange with a peer went.
-func (r *reach) tried(id raft.ServerID, err error) {
+func (c *peerCatchUp) recordResult(id raft.ServerID, err error) {
 	if err == nil {
-		r.reached(id)
+		c.markReachable(id)
 		return
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.back[id] == nil {
-		r.back[id] = make(chan struct{})
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.unreachable[id] == nil {
+		c.unreachable[id] = make(chan struct{})
 	}
 }
 
 // reached notes that a peer is reachable again.
-func (r *reach) reached(id raft.ServerID) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if back := r.back[id]; back != nil {
-		close(back)
-		delete(r.back, id)
+func (c *peerCatchUp) markReachable(id raft.ServerID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if ch := c.unreachable[id]; ch != nil {
+		close(ch)
+		delete(c.unreachable, id)
 	}
 }
 
 // hold waits while a peer is unreachable. It gives up when this node no longer leads, or no
 // longer has the peer as a member.
-func (t *transport) hold(id raft.ServerID, target raft.ServerAddress) error {
-	t.reach.mu.Lock()
-	back := t.reach.back[id]
-	t.reach.mu.Unlock()
-	if back == nil {
+func (t *transport) waitUntilReachable(id raft.ServerID, target raft.ServerAddress) error {
+	t.catchUp.mu.Lock()
+	reachable := t.catchUp.unreachable[id]
+	t.catchUp.mu.Unlock()
+	if reachable == nil {
 		return nil
 	}
-	tick := time.NewTicker(t.poll)
+	tick := time.NewTicker(t.pollInterval)
 	defer tick.Stop()
 	for {
 		select {
-		case <-back:
+		case <-reachable:
 			return nil
 		case <-tick.C:
-			if !t.feeds(id, target) {
-				return errUnreached
+			if !t.replicatesTo(id, target) {
+				return errPeerUnreachable
 			}
 		case <-t.fence.tripped:
-			return errUnreached
-		case <-t.ended:
-			return errUnreached
+			return errPeerUnreachable
+		case <-t.nodeDone:
+			return errPeerUnreachable
 		}
 	}
 }
 
 // feeds says whether this node leads and has a member at an address.
-func (n *Node) feeds(id raft.ServerID, target raft.ServerAddress) bool {
-	if !n.leads() {
+func (n *Node) replicatesTo(id raft.ServerID, target raft.ServerAddress) bool {
+	if !n.isLeader() {
 		return false
 	}
-	for _, m := range n.Members.all() {
+	for _, m := range n.Members.list() {
 		if m.ID == string(id) {
 			return m.Address == string(target)
 		}

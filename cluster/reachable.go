@@ -15,88 +15,88 @@ import (
 // over to one that a majority reaches, and keeps out of elections until it can be reached again.
 
 // reachable is what this node knows of who reaches it.
-type reachable struct {
-	mu     sync.Mutex // guards what follows
-	misses int        // rounds in a row in which no majority reached this leader
-	out    bool       // keeps out of elections
-	alone  int        // rounds in a row without any leader, while it keeps out
+type leaderReachability struct {
+	mu               sync.Mutex // guards what follows
+	failedRounds     int        // rounds in a row in which no majority reached this leader
+	abstaining       bool       // keeps out of elections
+	leaderlessRounds int        // rounds in a row without any leader, while it keeps out
 }
 
 // missesAllowed is how many rounds may miss a majority before a leader hands over, or a node that keeps out stands again.
-const missesAllowed = 2
+const maxDialBackRounds = 2
 
 // reachReply is where the node that is asked reached the one that asks; empty: it did not. Led: it knows a leader.
-type reachReply struct {
+type dialBackResponse struct {
 	Address   string `cbor:"1,keyasint,omitempty"`
 	HasLeader bool   `cbor:"2,keyasint,omitempty"`
 }
 
 // callBack calls the node that asks.
-func (ms *Members) callBack(ctx context.Context, peer string) reachReply {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+func (ms *Members) handleDialBack(ctx context.Context, peerID string) dialBackResponse {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	r := reachReply{HasLeader: ms.leadership.Leader() != ""}
-	if err := ms.call(ctx, peer, callStatus, statusAsk{}, nil); err != nil {
-		ms.logger.Debug("calling back", "peer", peer, "error", err)
+	r := dialBackResponse{HasLeader: ms.node.Leader() != ""}
+	if err := ms.call(ctx, peerID, rpcStatus, statusRequest{}, nil); err != nil {
+		ms.logger.Debug("calling back", "peer", peerID, "error", err)
 		return r
 	}
-	_, r.Address = ms.link.PeerAddresses(peer)
+	_, r.Address = ms.peers.PeerAddresses(peerID)
 	return r
 }
 
 // reachedBy is what the other voters say of one node.
-type reachedBy struct {
-	voters int    // all, with the node itself
-	by     int    // how many reach it, itself included
-	at     string // where most of them reach it
-	led    bool   // one of them knows a leader
+type dialBackResult struct {
+	voters    int    // all, with the node itself
+	reachedBy int    // how many reach it, itself included
+	address   string // where most of them reach it
+	hasLeader bool   // one of them knows a leader
 }
 
 // reached has all other voters call this node.
-func (ms *Members) reached(ctx context.Context) (r reachedBy) {
-	ctx, cancel := context.WithTimeout(ctx, 2*askTime)
+func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
+	ctx, cancel := context.WithTimeout(ctx, 2*statusTimeout)
 	defer cancel()
 	var mu sync.Mutex // guards r.by, r.led and places
 	var wg sync.WaitGroup
-	places := make(map[string]int)
-	for _, m := range ms.all() {
+	addressCounts := make(map[string]int)
+	for _, m := range ms.list() {
 		if !m.Voter {
 			continue
 		}
 		r.voters++
 		if m.ID == ms.self {
 			mu.Lock()
-			r.by++
+			r.reachedBy++
 			mu.Unlock()
 			continue
 		}
 		wg.Go(func() {
-			var its reachReply
-			if err := ms.link.Call(ctx, m.ID, m.Address, callReach, struct{}{}, &its); err != nil {
+			var resp dialBackResponse
+			if err := ms.peers.Call(ctx, m.ID, m.Address, rpcDialBack, struct{}{}, &resp); err != nil {
 				return
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			if r.led = r.led || its.HasLeader; its.Address != "" {
-				r.by++
-				places[its.Address]++
+			if r.hasLeader = r.hasLeader || resp.HasLeader; resp.Address != "" {
+				r.reachedBy++
+				addressCounts[resp.Address]++
 			}
 		})
 	}
 	wg.Wait()
-	for address, n := range places {
-		if r.at == "" || n > places[r.at] || n == places[r.at] && address < r.at {
-			r.at = address
+	for address, n := range addressCounts {
+		if r.address == "" || n > addressCounts[r.address] || n == addressCounts[r.address] && address < r.address {
+			r.address = address
 		}
 	}
 	return r
 }
 
-func (r reachedBy) majority() bool { return r.by > r.voters/2 }
+func (r dialBackResult) hasMajority() bool { return r.reachedBy > r.voters/2 }
 
 // keepReachable looks after who reaches this node, while it leads or keeps out of elections.
-func (n *Node) keepReachable() {
-	tick := time.NewTicker(n.tuning.reach)
+func (n *Node) runDialBackChecks() {
+	tick := time.NewTicker(n.tuning.dialBackInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -109,55 +109,55 @@ func (n *Node) keepReachable() {
 }
 
 func (n *Node) checkReachable() {
-	leads := n.leads()
-	if !leads && !n.reachable.keepsOut() {
+	isLeader := n.isLeader()
+	if !isLeader && !n.reachability.isAbstaining() {
 		return
 	}
-	r := n.Members.reached(n.ctx)
-	if n.reachable.learn(leads, r) {
-		n.handOverToReachable()
-	} else if leads && r.majority() {
-		n.Members.correctAddresses(n.ctx, r.at)
+	r := n.Members.requestDialBacks(n.ctx)
+	if n.reachability.recordRound(isLeader, r) {
+		n.transferToReachableVoter()
+	} else if isLeader && r.hasMajority() {
+		n.Members.updateMemberAddresses(n.ctx, r.address)
 	}
 }
 
 // learn takes in the result of a round. It returns true if this node should hand over.
-func (r *reachable) learn(leads bool, now reachedBy) (handOver bool) {
+func (r *leaderReachability) recordRound(isLeader bool, result dialBackResult) (shouldTransfer bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case now.majority():
-		r.misses, r.alone, r.out = 0, 0, false
-	case leads:
-		r.misses++
-		return r.misses >= missesAllowed
-	case now.led:
-		r.alone = 0
+	case result.hasMajority():
+		r.failedRounds, r.leaderlessRounds, r.abstaining = 0, 0, false
+	case isLeader:
+		r.failedRounds++
+		return r.failedRounds >= maxDialBackRounds
+	case result.hasLeader:
+		r.leaderlessRounds = 0
 	default: // better a leader that few reach than none
-		if r.alone++; r.alone >= missesAllowed {
-			r.alone, r.out = 0, false
+		if r.leaderlessRounds++; r.leaderlessRounds >= maxDialBackRounds {
+			r.leaderlessRounds, r.abstaining = 0, false
 		}
 	}
 	return false
 }
 
-func (r *reachable) keepsOut() bool {
+func (r *leaderReachability) isAbstaining() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.out
+	return r.abstaining
 }
 
-func (r *reachable) keepOut() {
+func (r *leaderReachability) startAbstaining() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.out, r.misses, r.alone = true, 0, 0
+	r.abstaining, r.failedRounds, r.leaderlessRounds = true, 0, 0
 }
 
 // problem says that too few nodes reach this leader.
-func (r *reachable) problem(address string) string {
+func (r *leaderReachability) problem(address string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.misses < missesAllowed {
+	if r.failedRounds < maxDialBackRounds {
 		return ""
 	}
 	return fmt.Sprintf("this node leads, but a majority of the voters can't connect to it, so their changes fail, and no other voter can be "+
@@ -165,86 +165,86 @@ func (r *reachable) problem(address string) string {
 }
 
 // handOverToReachable hands leadership to a voter that a majority reaches, if there is one.
-func (n *Node) handOverToReachable() {
-	for _, m := range n.Members.others() {
+func (n *Node) transferToReachableVoter() {
+	for _, m := range n.Members.listOthers() {
 		if !m.Voter {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(n.ctx, 4*askTime)
+		ctx, cancel := context.WithTimeout(n.ctx, 4*statusTimeout)
 		var majority bool
-		err := n.Members.call(ctx, m.ID, callReached, struct{}{}, &majority)
+		err := n.Members.call(ctx, m.ID, rpcCheckReachable, struct{}{}, &majority)
 		if err == nil && majority {
 			n.logger.Warn("a majority of the voters can't connect to this node: handing over", "to", m.ID)
-			err = n.Members.transfer(ctx, m.ID)
+			err = n.Members.transferAsLeader(ctx, m.ID)
 		}
 		cancel()
 		if err == nil && majority {
-			n.reachable.keepOut()
+			n.reachability.startAbstaining()
 			return
 		}
 	}
 }
 
 // correctAddresses enters new addresses of nodes into the configuration of Raft. own is where the others reach this leader.
-func (ms *Members) correctAddresses(ctx context.Context, own string) {
-	for _, m := range ms.all() {
-		given, at := ms.link.PeerAddresses(m.ID)
+func (ms *Members) updateMemberAddresses(ctx context.Context, selfAddress string) {
+	for _, m := range ms.list() {
+		advertised, reached := ms.peers.PeerAddresses(m.ID)
 		if m.ID == ms.self {
-			given, at = own, own
+			advertised, reached = selfAddress, selfAddress
 		}
-		if at == "" || at != given || at == m.Address {
+		if reached == "" || reached != advertised || reached == m.Address {
 			continue
 		}
-		was := m.Address
-		m.Address = at
+		old := m.Address
+		m.Address = reached
 		// A removed node's name may have been given to a new one, which is elsewhere. Only a node that answers there has moved.
-		if m.ID != ms.self && len(ms.ask(ctx, []Member{m})) == 0 {
+		if m.ID != ms.self && len(ms.pollStatus(ctx, []Member{m})) == 0 {
 			continue
 		}
-		if err := ms.change(ctx, changeAsk{Op: changeAdd, Member: m}); err != nil {
-			ms.logger.Warn("entering a node's new address", "peer", m.ID, "from", was, "to", at, "error", err)
+		if err := ms.changeAsLeader(ctx, membershipRequest{Op: opAddMember, Member: m}); err != nil {
+			ms.logger.Warn("entering a node's new address", "peer", m.ID, "from", old, "to", reached, "error", err)
 			continue
 		}
-		ms.logger.Info("a node has a new address", "peer", m.ID, "from", was, "to", at)
+		ms.logger.Info("a node has a new address", "peer", m.ID, "from", old, "to", reached)
 	}
 }
 
 // guessPlaces notes where the others may be if all nodes moved while they were off. A wrong guess does no harm: see peer.Moved.
-func (n *Node) guessPlaces() {
-	address := cmp.Or(n.c.Advertise, n.c.Bind)
-	own, _ := netip.ParseAddrPort(address)
-	var was netip.AddrPort
-	for _, m := range n.Members.all() {
-		if m.ID == n.c.ID {
-			was, _ = netip.ParseAddrPort(m.Address)
+func (n *Node) guessMovedAddresses() {
+	address := cmp.Or(n.config.Advertise, n.config.Bind)
+	newSelf, _ := netip.ParseAddrPort(address)
+	var oldSelf netip.AddrPort
+	for _, m := range n.Members.list() {
+		if m.ID == n.config.ID {
+			oldSelf, _ = netip.ParseAddrPort(m.Address)
 		}
 	}
-	for _, m := range n.Members.all() {
-		if at, err := netip.ParseAddrPort(m.Address); err == nil && m.ID != n.c.ID && own.IsValid() && own.Addr() != was.Addr() {
-			n.link.SetPeerAddress(m.ID, netip.AddrPortFrom(renumbered(at.Addr(), was.Addr(), own.Addr()), at.Port()).String())
+	for _, m := range n.Members.list() {
+		if addr, err := netip.ParseAddrPort(m.Address); err == nil && m.ID != n.config.ID && newSelf.IsValid() && newSelf.Addr() != oldSelf.Addr() {
+			n.peers.SetPeerAddress(m.ID, netip.AddrPortFrom(renumberAddr(addr.Addr(), oldSelf.Addr(), newSelf.Addr()), addr.Port()).String())
 		}
 	}
 	// Whoever moves nodes may have edited this list. If it has this node at another address, it is that of the founding.
-	edited := slices.ContainsFunc(n.c.Bootstrap, func(m Member) bool { return m.ID == n.c.ID && m.Address == address })
-	for _, m := range n.c.Bootstrap {
-		if edited && contains(n.Members.all(), m.ID) && !slices.Contains(n.Members.all(), m) {
-			n.link.SetPeerAddress(m.ID, m.Address)
+	edited := slices.ContainsFunc(n.config.Bootstrap, func(m Member) bool { return m.ID == n.config.ID && m.Address == address })
+	for _, m := range n.config.Bootstrap {
+		if edited && containsMember(n.Members.list(), m.ID) && !slices.Contains(n.Members.list(), m) {
+			n.peers.SetPeerAddress(m.ID, m.Address)
 		}
 	}
 }
 
 // renumbered is where an address is if its network changed like that of another address, which was one and is another now: 10.1.0.12 is
 // 10.2.0.12 if 10.1.0.11 is 10.2.0.11.
-func renumbered(a, was, now netip.Addr) netip.Addr {
-	at, from, to := a.AsSlice(), was.AsSlice(), now.AsSlice()
-	if len(at) != len(from) || len(at) != len(to) {
+func renumberAddr(a, oldSelf, newSelf netip.Addr) netip.Addr {
+	octets, from, to := a.AsSlice(), oldSelf.AsSlice(), newSelf.AsSlice()
+	if len(octets) != len(from) || len(octets) != len(to) {
 		return a
 	}
-	for i := range at {
-		if at[i] == from[i] {
-			at[i] = to[i]
+	for i := range octets {
+		if octets[i] == from[i] {
+			octets[i] = to[i]
 		}
 	}
-	moved, _ := netip.AddrFromSlice(at)
+	moved, _ := netip.AddrFromSlice(octets)
 	return moved
 }

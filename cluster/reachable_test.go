@@ -14,141 +14,141 @@ import (
 )
 
 // doors are a network in which nobody can connect to some addresses, as behind a firewall. Whoever is there still connects to others.
-type doors struct {
-	mu     sync.Mutex // guards what follows
-	shut   map[string]bool
-	silent bool // whoever connects waits for an answer
+type firewallNetwork struct {
+	mu      sync.Mutex // guards what follows
+	blocked map[string]bool
+	dropAll bool // whoever connects waits for an answer
 }
 
-func (d *doors) set(address string, shut bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.shut[address] = shut
+func (fw *firewallNetwork) setBlocked(address string, blocked bool) {
+	fw.mu.Lock()
+	defer fw.mu.Unlock()
+	fw.blocked[address] = blocked
 }
 
 // Listen implements peer.Network.
-func (d *doors) Listen(_ context.Context, address string) (net.Listener, error) {
+func (fw *firewallNetwork) Listen(_ context.Context, address string) (net.Listener, error) {
 	return net.Listen("tcp", address)
 }
 
 // Dial implements peer.Network.
-func (d *doors) Dial(ctx context.Context, address string) (net.Conn, error) {
-	d.mu.Lock()
-	shut, silent := d.shut[address], d.silent
-	d.mu.Unlock()
-	if silent {
+func (fw *firewallNetwork) Dial(ctx context.Context, address string) (net.Conn, error) {
+	fw.mu.Lock()
+	blocked, dropAll := fw.blocked[address], fw.dropAll
+	fw.mu.Unlock()
+	if dropAll {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	if shut {
+	if blocked {
 		return nil, syscall.EHOSTUNREACH
 	}
 	return new(net.Dialer).DialContext(ctx, "tcp", address)
 }
 
-func TestLeaderThatOthersCannotConnectToHandsOver(t *testing.T) {
+func TestUnreachableLeaderTransfersLeadership(t *testing.T) {
 	c := newTestCluster(t, 3)
-	d := &doors{shut: make(map[string]bool)}
-	c.tuning.network = d
+	fw := &firewallNetwork{blocked: make(map[string]bool)}
+	c.tuning.network = fw
 	c.startAll()
-	c.waitAll(write(t, c.leader(), "before"))
+	c.waitAllApplied(addTenant(t, c.leader(), "before"))
 
 	old := c.leader()
-	d.set(old.c.Bind, true)
-	for _, m := range old.Members.others() {
-		old.link.Disconnect(m.ID) // it connects again, and the others can't
+	fw.setBlocked(old.config.Bind, true)
+	for _, m := range old.Members.listOthers() {
+		old.peers.Disconnect(m.ID) // it connects again, and the others can't
 	}
-	c.anotherLeads(old)
-	if !old.reachable.keepsOut() && wrongOf(old, "leader_unreachable") == "" {
+	c.waitOtherLeader(old)
+	if !old.reachability.isAbstaining() && issuesWithCode(old, "leader_unreachable") == "" {
 		t.Error("the old leader would lead again")
 	}
 	for id, n := range c.nodes {
 		if n != old {
-			write(t, n, "through-"+id)
+			addTenant(t, n, "through-"+id)
 		}
 	}
-	d.set(old.c.Bind, false)
-	eventually(t, "the old leader to take part in elections again", func() bool { return !old.reachable.keepsOut() })
-	write(t, old, "through-the-old-leader")
+	fw.setBlocked(old.config.Bind, false)
+	eventually(t, "the old leader to take part in elections again", func() bool { return !old.reachability.isAbstaining() })
+	addTenant(t, old, "through-the-old-leader")
 }
 
 // A reload must not take as long as a connection to a node that has moved away.
-func TestClosingDoesNotWaitForNodesThatDontAnswer(t *testing.T) {
+func TestCloseDoesNotWaitForUnresponsivePeers(t *testing.T) {
 	c := newTestCluster(t, 3)
-	d := &doors{shut: make(map[string]bool)}
-	c.tuning.network = d
+	fw := &firewallNetwork{blocked: make(map[string]bool)}
+	c.tuning.network = fw
 	c.startAll()
-	c.waitAll(write(t, c.leader(), "before"))
+	c.waitAllApplied(addTenant(t, c.leader(), "before"))
 	n := c.follower()
-	d.mu.Lock()
-	d.silent = true
-	d.mu.Unlock()
+	fw.mu.Lock()
+	fw.dropAll = true
+	fw.mu.Unlock()
 	eventually(t, "the node to ask for votes", func() bool {
-		for _, m := range n.Members.others() { // again, because a connection may have been under way
-			n.link.Disconnect(m.ID)
-			c.nodes[m.ID].link.Disconnect(n.c.ID)
+		for _, m := range n.Members.listOthers() { // again, because a connection may have been under way
+			n.peers.Disconnect(m.ID)
+			c.nodes[m.ID].peers.Disconnect(n.config.ID)
 		}
 		return n.raft().State() == raft.Candidate
 	})
-	began := time.Now()
-	if err := n.Close(within(t, ample)); err != nil {
+	start := time.Now()
+	if err := n.Close(timeoutContext(t, testTimeout)); err != nil {
 		t.Error(err)
 	}
-	if took := time.Since(began); took > transportTime/2 {
+	if took := time.Since(start); took > raftRPCTimeout/2 {
 		t.Errorf("it took %s", took)
 	}
 }
 
 // A node that few reach leads if there is no other one, and says what is wrong. If it keeps out of elections, and nobody else can lead, it
 // stands again.
-func TestUnreachableNodeLeadsRatherThanNobody(t *testing.T) {
-	r := new(reachable)
+func TestUnreachableNodeLeadsAsLastResort(t *testing.T) {
+	r := new(leaderReachability)
 	for round := range 3 {
-		if handOver := r.learn(true, reachedBy{voters: 5, by: 2}); handOver != (round >= missesAllowed-1) {
-			t.Errorf("round %d: hands over: %t", round, handOver)
+		if transfer := r.recordRound(true, dialBackResult{voters: 5, reachedBy: 2}); transfer != (round >= maxDialBackRounds-1) {
+			t.Errorf("round %d: hands over: %t", round, transfer)
 		}
 	}
 	if p := r.problem("192.0.2.1:7301"); !strings.Contains(p, "192.0.2.1:7301") {
 		t.Errorf("nobody else can lead, and the check says %q", p)
 	}
-	r.keepOut()
-	r.learn(false, reachedBy{voters: 5, by: 2, led: true})
-	r.learn(false, reachedBy{voters: 5, by: 2})
-	if !r.keepsOut() {
+	r.startAbstaining()
+	r.recordRound(false, dialBackResult{voters: 5, reachedBy: 2, hasLeader: true})
+	r.recordRound(false, dialBackResult{voters: 5, reachedBy: 2})
+	if !r.isAbstaining() {
 		t.Error("it stands although the next leader may be a moment away")
 	}
-	r.learn(false, reachedBy{voters: 5, by: 2})
-	if r.keepsOut() {
+	r.recordRound(false, dialBackResult{voters: 5, reachedBy: 2})
+	if r.isAbstaining() {
 		t.Error("it keeps out although nobody leads")
 	}
-	r.learn(true, reachedBy{voters: 5, by: 2})
-	r.learn(true, reachedBy{voters: 5, by: 3})
+	r.recordRound(true, dialBackResult{voters: 5, reachedBy: 2})
+	r.recordRound(true, dialBackResult{voters: 5, reachedBy: 3})
 	if p := r.problem(""); p != "" {
 		t.Errorf("a majority reaches it, and the check says %q", p)
 	}
 }
 
 // moved has nodes listen at new addresses from their next start on. Nobody else is told.
-func (c *testCluster) moved(ids ...string) map[string]string {
-	now := make(map[string]string)
+func (c *testCluster) moveNodes(ids ...string) map[string]string {
+	addresses := make(map[string]string)
 	for i, address := range freeAddresses(c.t, len(ids)) {
-		now[ids[i]] = address
+		addresses[ids[i]] = address
 	}
-	c.config = func(config *Config) {
-		if address := now[config.ID]; address != "" {
+	c.editConfig = func(config *Config) {
+		if address := addresses[config.ID]; address != "" {
 			config.Bind = address
 		}
 	}
-	return now
+	return addresses
 }
 
 // known waits until all nodes have these addresses in their configuration of Raft.
-func (c *testCluster) known(now map[string]string) {
+func (c *testCluster) waitAddressesKnown(addresses map[string]string) {
 	c.t.Helper()
 	eventually(c.t, "all nodes to know the new addresses", func() bool {
 		for _, n := range c.nodes {
-			for _, m := range n.Members.all() {
-				if at := now[m.ID]; at != "" && at != m.Address {
+			for _, m := range n.Members.list() {
+				if address := addresses[m.ID]; address != "" && address != m.Address {
 					return false
 				}
 			}
@@ -157,20 +157,20 @@ func (c *testCluster) known(now map[string]string) {
 	})
 }
 
-func TestMovedNodeTellsItsAddressItself(t *testing.T) {
+func TestMovedNodeAnnouncesItsAddress(t *testing.T) {
 	for name, role := range map[string]func(*testCluster) *Node{"the leader moves": (*testCluster).leader, "a follower moves": (*testCluster).follower} {
 		t.Run(name, func(t *testing.T) {
 			c := newTestCluster(t, 3)
 			c.startAll()
-			c.waitAll(write(t, c.leader(), "before"))
-			id := role(c).c.ID
+			c.waitAllApplied(addTenant(t, c.leader(), "before"))
+			id := role(c).config.ID
 			c.stopAll()
-			now := c.moved(id)
+			addresses := c.moveNodes(id)
 			c.startAll()
 			for id, n := range c.nodes {
-				write(t, n, "through-"+id)
+				addTenant(t, n, "through-"+id)
 			}
-			c.known(now)
+			c.waitAddressesKnown(addresses)
 		})
 	}
 }
@@ -178,54 +178,54 @@ func TestMovedNodeTellsItsAddressItself(t *testing.T) {
 func TestAllNodesMoveAtOnce(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	c.waitAll(write(t, c.leader(), "before"))
+	c.waitAllApplied(addTenant(t, c.leader(), "before"))
 	c.stopAll()
-	now := c.moved("node-1", "node-2", "node-3")
+	addresses := c.moveNodes("node-1", "node-2", "node-3")
 	c.startAll()
 	n := c.nodes["node-1"]
-	if err := n.Members.Add(within(t, 2*askTime), Member{ID: "node-2", Address: "127.0.0.1:1", Voter: true}); err == nil {
+	if err := n.Members.Add(timeoutContext(t, 2*statusTimeout), Member{ID: "node-2", Address: "127.0.0.1:1", Voter: true}); err == nil {
 		t.Error("a wrong address was taken")
 	}
 	for _, id := range []string{"node-2", "node-3"} {
-		must(t, n.Members.Add(within(t, ample), Member{ID: id, Address: now[id], Voter: true}))
+		must(t, n.Members.Add(timeoutContext(t, testTimeout), Member{ID: id, Address: addresses[id], Voter: true}))
 	}
 	for id, n := range c.nodes {
-		write(t, n, "through-"+id)
+		addTenant(t, n, "through-"+id)
 	}
-	c.known(now)
+	c.waitAddressesKnown(addresses)
 }
 
 // A network gets another number twice, and nobody has edited the list of founding members.
 func TestAllNodesMoveTwice(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	c.waitAll(write(t, c.leader(), "before"))
+	c.waitAllApplied(addTenant(t, c.leader(), "before"))
 	for _, ip := range []string{"127.200.1.1", "127.200.2.1"} {
-		now := make(map[string]string)
+		addresses := make(map[string]string)
 		for id, n := range c.nodes {
-			_, port, err := net.SplitHostPort(n.c.Bind)
+			_, port, err := net.SplitHostPort(n.config.Bind)
 			must(t, err)
-			now[id] = net.JoinHostPort(ip, port)
+			addresses[id] = net.JoinHostPort(ip, port)
 		}
 		c.stopAll()
-		c.config = func(config *Config) { config.Bind = now[config.ID] }
+		c.editConfig = func(config *Config) { config.Bind = addresses[config.ID] }
 		c.startAll()
 		for id, n := range c.nodes {
-			write(t, n, "through-"+id)
+			addTenant(t, n, "through-"+id)
 		}
-		c.known(now)
+		c.waitAddressesKnown(addresses)
 	}
 }
 
-func TestNetworkWithAnotherNumber(t *testing.T) {
-	for _, c := range []struct{ at, was, now, want string }{
+func TestRenumberAddr(t *testing.T) {
+	for _, tc := range []struct{ addr, oldSelf, newSelf, want string }{
 		{"10.1.0.12", "10.1.0.11", "10.2.0.11", "10.2.0.12"},
 		{"127.0.0.1", "127.0.0.1", "127.0.0.2", "127.0.0.2"},
 		{"2001:db8:1::2", "2001:db8:1::1", "2001:db8:2::1", "2001:db8:2::2"},
 		{"10.1.0.12", "10.1.0.11", "2001:db8::1", "10.1.0.12"},
 	} {
-		if got := renumbered(netip.MustParseAddr(c.at), netip.MustParseAddr(c.was), netip.MustParseAddr(c.now)); got.String() != c.want {
-			t.Errorf("%s, while %s became %s: %s, want %s", c.at, c.was, c.now, got, c.want)
+		if got := renumberAddr(netip.MustParseAddr(tc.addr), netip.MustParseAddr(tc.oldSelf), netip.MustParseAddr(tc.newSelf)); got.String() != tc.want {
+			t.Errorf("%s, while %s became %s: %s, want %s", tc.addr, tc.oldSelf, tc.newSelf, got, tc.want)
 		}
 	}
 }

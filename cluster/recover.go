@@ -36,16 +36,16 @@ type Recovery struct {
 	// Domains is how many domains the state has.
 	NumDomains int
 
-	dir     string
-	node    *Node
-	machine state.State
-	term    uint64
+	dir   string
+	node  *Node
+	state state.State
+	term  uint64
 }
 
 // OpenRecovery reads a stopped node's directory. address is where its node link
 // will be; empty: as before.
 func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, err error) {
-	n := &Node{c: Config{ID: id, DataDir: dir}, tuning: defaultTuning(), logger: logger, fence: newFence(logger)}
+	n := &Node{config: Config{ID: id, DataDir: dir}, tuning: defaultTuning(), logger: logger, fence: newFence(logger)}
 	defer func() {
 		if err != nil {
 			err = errors.Join(fmt.Errorf("recovering %s: %w", id, err), n.closeStores())
@@ -54,14 +54,14 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 	if err := n.openStores(true); err != nil {
 		return nil, err
 	}
-	if n.start.fresh {
+	if n.boot.isNew {
 		return nil, errors.New("the data directory holds no state: there is nothing to recover from")
 	}
 	r = &Recovery{
-		AppliedIndex: n.disk.Applied.Get().Index, RequiredIndex: n.start.need,
-		dir: dir, node: n, machine: n.start.machine,
+		AppliedIndex: n.disk.Applied.Get().Index, RequiredIndex: n.boot.requiredIndex,
+		dir: dir, node: n, state: n.boot.state,
 	}
-	for _, s := range n.start.members.Servers {
+	for _, s := range n.boot.latestConfig.Servers {
 		m := Member{ID: string(s.ID), Address: string(s.Address), Voter: s.Suffrage == raft.Voter}
 		if m.ID == id {
 			r.Member = m
@@ -69,8 +69,8 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 			r.LostMembers = append(r.LostMembers, m)
 		}
 	}
-	for _, other := range n.met.others(id) {
-		if r.RequiredIndex > 0 && !contains(r.LostMembers, other) { // the lost entries may have added it
+	for _, other := range n.knownPeers.listExcept(id) {
+		if r.RequiredIndex > 0 && !containsMember(r.LostMembers, other) { // the lost entries may have added it
 			r.LostMembers = append(r.LostMembers, Member{ID: other})
 		}
 	}
@@ -81,37 +81,37 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 	if address != "" {
 		r.Member.Address = address
 	}
-	if err := r.readTail(); err != nil {
+	if err := r.applyLogTail(); err != nil {
 		return nil, err
 	}
-	r.NumDomains = r.machine.DomainCount()
+	r.NumDomains = r.state.DomainCount()
 	return r, nil
 }
 
 // readTail applies what the log holds past the applied index, up to the first hole.
-func (r *Recovery) readTail() error {
+func (r *Recovery) applyLogTail() error {
 	n := r.node
-	r.LastIndex = n.start.machine.Index()
+	r.LastIndex = n.boot.state.Index()
 	snapshots, err := n.disk.Snapshots.List()
 	if err != nil {
 		return err
 	}
-	var covered uint64 // entries up to here are not needed, so they may be damaged
+	var snapshotIndex uint64 // entries up to here are not needed, so they may be damaged
 	if len(snapshots) > 0 {
-		covered = snapshots[0].Index
+		snapshotIndex = snapshots[0].Index
 		r.LastIndex, r.term = max(r.LastIndex, snapshots[0].Index), snapshots[0].Term
 	}
 	last, err := n.disk.Log.LastIndex()
 	if err != nil {
 		return err
 	}
-	a := applier{open: n.start.open}
-	a.begin(r.machine)
+	a := applier{pending: n.boot.pendingRestore}
+	a.beginBatch(r.state)
 	defer func() {
-		r.machine = a.end()
-		a.giveUp()
+		r.state = a.endBatch()
+		a.abortRestore()
 	}()
-	for index := covered + 1; index <= last; index++ {
+	for index := snapshotIndex + 1; index <= last; index++ {
 		var l raft.Log
 		if err := n.disk.Log.GetLog(index, &l); errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, disk.ErrCorrupt) {
 			break // Missing says so
@@ -119,14 +119,14 @@ func (r *Recovery) readTail() error {
 			return fmt.Errorf("entry %d: %w", index, err)
 		}
 		r.LastIndex, r.term = max(r.LastIndex, l.Index), max(r.term, l.Term)
-		if index <= a.machine.Index() || l.Type != raft.LogCommand && l.Type != raft.LogConfiguration {
+		if index <= a.batch.Index() || l.Type != raft.LogCommand && l.Type != raft.LogConfiguration {
 			continue
 		}
-		e, err := decode(&l)
+		e, err := decodeEntry(&l)
 		if err != nil {
 			return err
 		}
-		if _, err := a.take(&l, e); err != nil {
+		if _, err := a.applyEntry(&l, e); err != nil {
 			return err
 		}
 	}
@@ -142,15 +142,15 @@ func (r *Recovery) readTail() error {
 // log (index contract). If it is interrupted before, recover again.
 func (r *Recovery) Commit(statement string) error {
 	n := r.node
-	m := r.recovered(statement, time.Now())
-	alone := raft.Configuration{Servers: []raft.Server{server(r.Member)}}
-	_, nowhere := raft.NewInmemTransport(raft.ServerAddress(r.Member.Address)) // encodes addresses
-	defer nowhere.Close()
-	sink, err := n.disk.Snapshots.Create(raft.SnapshotVersionMax, r.LastIndex, r.term, alone, r.LastIndex, nowhere)
+	st := r.recoveredState(statement, time.Now())
+	config := raft.Configuration{Servers: []raft.Server{toRaftServer(r.Member)}}
+	_, addrEncoder := raft.NewInmemTransport(raft.ServerAddress(r.Member.Address)) // encodes addresses
+	defer addrEncoder.Close()
+	sink, err := n.disk.Snapshots.Create(raft.SnapshotVersionMax, r.LastIndex, r.term, config, r.LastIndex, addrEncoder)
 	if err != nil {
 		return fmt.Errorf("writing snapshot: %w", err)
 	}
-	if err := m.WriteSnapshot(sink); err != nil {
+	if err := st.WriteSnapshot(sink); err != nil {
 		return errors.Join(fmt.Errorf("writing snapshot: %w", err), sink.Cancel())
 	}
 	if err := sink.Close(); err != nil {

@@ -20,25 +20,25 @@ import (
 // be asked is asked, and the rest an operator has to answer for.
 
 // reachTime is how long something that lives may take to show it.
-const reachTime = 5 * time.Second
+const livenessProbeTimeout = 5 * time.Second
 
 // Living lists what lives of the cluster that is to be given up, as far as it can be
 // reached from here: processes at the node links of the others that show certificates
 // of one of roots. Empty: nothing.
 func (r *Recovery) FindLiveMembers(ctx context.Context, roots *x509.CertPool) []string {
-	return r.living(ctx, nil, roots)
+	return r.findLiveMembers(ctx, nil, roots)
 }
 
-func (r *Recovery) living(ctx context.Context, over peer.Network, roots *x509.CertPool) []string {
-	return askEach(ctx, r.LostMembers, func(ctx context.Context, m Member) string {
-		shown, silent := peer.Identify(ctx, over, m.Address)
+func (r *Recovery) findLiveMembers(ctx context.Context, network peer.Network, roots *x509.CertPool) []string {
+	return probeAll(ctx, r.LostMembers, func(ctx context.Context, m Member) string {
+		cert, unresponsive := peer.Identify(ctx, network, m.Address)
 		switch {
-		case silent:
+		case unresponsive:
 			return fmt.Sprintf("something at %s, the address of node %s, takes connections and does not say what it is", m.Address, m.ID)
-		case shown == nil || !trusted(shown, roots):
+		case cert == nil || !isSignedByRoots(cert, roots):
 			return ""
 		}
-		return fmt.Sprintf("node %s lives at %s", peer.NodeName(shown), m.Address)
+		return fmt.Sprintf("node %s lives at %s", peer.NodeName(cert), m.Address)
 	})
 }
 
@@ -48,17 +48,17 @@ func (r *Recovery) living(ctx context.Context, over peer.Network, roots *x509.Ce
 func (r *Recovery) FindLiveNameServers(ctx context.Context) []string {
 	client := zone.NewClient(zone.NewIndex())
 	defer client.Close()
-	return r.answering(ctx, client.Query)
+	return r.findLiveNameServers(ctx, client.Query)
 }
 
-func (r *Recovery) answering(ctx context.Context, ask func(ctx context.Context, server string, q []zone.Question) ([][]byte, error)) []string {
+func (r *Recovery) findLiveNameServers(ctx context.Context, query func(ctx context.Context, server string, q []zone.Question) ([][]byte, error)) []string {
 	var apex zone.Name
-	for p := range r.machine.PlatformConfig().AllZones() {
+	for p := range r.state.PlatformConfig().AllZones() {
 		apex = p.Apex
 		break
 	}
 	var servers []string
-	for s := range r.machine.PlatformConfig().NameServers() {
+	for s := range r.state.PlatformConfig().NameServers() {
 		for _, a := range s.Addresses {
 			servers = append(servers, net.JoinHostPort(a.String(), "53"))
 		}
@@ -66,8 +66,8 @@ func (r *Recovery) answering(ctx context.Context, ask func(ctx context.Context, 
 	if apex.String() == "" {
 		return nil
 	}
-	return askEach(ctx, servers, func(ctx context.Context, server string) string {
-		replies, err := ask(ctx, server, []zone.Question{{Name: apex, Type: zone.TypeSOA}})
+	return probeAll(ctx, servers, func(ctx context.Context, server string) string {
+		replies, err := query(ctx, server, []zone.Question{{Name: apex, Type: zone.TypeSOA}})
 		if err != nil || len(replies[0]) < 4 {
 			return ""
 		}
@@ -80,13 +80,13 @@ func (r *Recovery) answering(ctx context.Context, ask func(ctx context.Context, 
 }
 
 // askEach asks all at once, and gives what was found in order.
-func askEach[T any](ctx context.Context, whom []T, ask func(ctx context.Context, one T) string) []string {
-	ctx, cancel := context.WithTimeout(ctx, reachTime)
+func probeAll[T any](ctx context.Context, targets []T, probe func(ctx context.Context, target T) string) []string {
+	ctx, cancel := context.WithTimeout(ctx, livenessProbeTimeout)
 	defer cancel()
-	found := make([]string, len(whom))
+	found := make([]string, len(targets))
 	var wg sync.WaitGroup
-	for i, one := range whom {
-		wg.Go(func() { found[i] = ask(ctx, one) })
+	for i, target := range targets {
+		wg.Go(func() { found[i] = probe(ctx, target) })
 	}
 	wg.Wait()
 	return slices.DeleteFunc(found, func(s string) bool { return s == "" })
@@ -94,21 +94,21 @@ func askEach[T any](ctx context.Context, whom []T, ask func(ctx context.Context,
 
 // recovered is the machine as it begins its next epoch: the audit has the operator's
 // statement, and nothing waits for the nodes that were given up.
-func (r *Recovery) recovered(statement string, at time.Time) state.State {
-	who := func(c state.Command) state.Entry {
+func (r *Recovery) recoveredState(statement string, at time.Time) state.State {
+	newEntry := func(c state.Command) state.Entry {
 		return state.Entry{Actor: "operator recover", Reason: statement, Command: c}
 	}
 	lost := make([]string, len(r.LostMembers))
 	for i, m := range r.LostMembers {
 		lost[i] = m.ID
 	}
-	entries := []state.Entry{who(state.RecordClusterEvent{Event: "cluster.recovered", Node: r.Member.ID, LostNodes: lost})}
+	entries := []state.Entry{newEntry(state.RecordClusterEvent{Event: "cluster.recovered", Node: r.Member.ID, LostNodes: lost})}
 	for _, m := range r.LostMembers {
 		entries = append(entries,
-			who(nodes.CloseInvitation{ID: m.ID, Removed: true}),
-			who(nodes.MarkDown{Node: m.ID}))
+			newEntry(nodes.CloseInvitation{ID: m.ID, Removed: true}),
+			newEntry(nodes.MarkDown{Node: m.ID}))
 	}
 	// Entries of Raft's own move no machine's index; the snapshot stands for them too.
-	m, _, _ := r.machine.Apply(r.LastIndex, entries)
-	return m.NextEpoch(at.Unix())
+	st, _, _ := r.state.Apply(r.LastIndex, entries)
+	return st.NextEpoch(at.Unix())
 }

@@ -7,26 +7,26 @@ import (
 	"testing"
 )
 
-func TestSurvivorBecomesAClusterAgain(t *testing.T) {
+func TestRecoverClusterFromOneNode(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	c.withAuthority()
+	c.installCA()
 	var want []string
 	for _, id := range []string{"acme", "beta", "gamma"} {
-		index := write(t, c.leader(), id)
-		must(t, c.leader().Serving.WaitPropagated(within(t, ample), index))
+		index := addTenant(t, c.leader(), id)
+		must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), index))
 		want = append(want, id)
 	}
 	for _, id := range []string{"node-1", "node-2", "node-3"} {
 		c.kill(id)
 	}
 
-	r, err := OpenRecovery("node-3", c.data("node-3"), "", slog.New(slog.DiscardHandler))
+	r, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
 	if r.Member.ID != "node-3" || len(r.LostMembers) != 2 || r.AppliedIndex == 0 || r.LastIndex < r.AppliedIndex || r.RequiredIndex != 0 {
 		t.Errorf("%+v", r)
 	}
-	if _, err := open(c.configOf("node-3"), c.tuning); err == nil || !strings.Contains(err.Error(), "another process") {
+	if _, err := openWithTuning(c.nodeConfig("node-3"), c.tuning); err == nil || !strings.Contains(err.Error(), "another process") {
 		t.Errorf("a node starts beside its recovery: %v", err)
 	}
 	must(t, r.Commit("their disks are destroyed"))
@@ -36,40 +36,40 @@ func TestSurvivorBecomesAClusterAgain(t *testing.T) {
 	c.start("node-3")
 	n := c.leader()
 	wantTenants(t, n, want...)
-	if len(n.Members.all()) != 1 {
-		t.Errorf("members %v", n.Members.all())
+	if len(n.Members.list()) != 1 {
+		t.Errorf("members %v", n.Members.list())
 	}
-	write(t, n, "zeta")
+	addTenant(t, n, "zeta")
 	want = append(want, "zeta")
 	slices.Sort(want)
 	for _, id := range []string{"node-4", "node-5"} {
 		joined := c.join(t, id, true)
-		must(t, joined.WaitApplied(within(t, ample), n.State().Index()))
+		must(t, joined.WaitApplied(timeoutContext(t, testTimeout), n.State().Index()))
 		wantTenants(t, joined, want...)
 	}
 	c.waitVoters(3)
 }
 
-func TestRecoveryThatIsNotCommittedChangesNothing(t *testing.T) {
+func TestUncommittedRecoveryChangesNothing(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	index := write(t, c.leader(), "acme")
-	must(t, c.leader().Serving.WaitPropagated(within(t, ample), index))
+	index := addTenant(t, c.leader(), "acme")
+	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), index))
 	for _, id := range []string{"node-1", "node-2", "node-3"} {
 		c.kill(id)
 	}
-	r, err := OpenRecovery("node-2", c.data("node-2"), "", slog.New(slog.DiscardHandler))
+	r, err := OpenRecovery("node-2", c.dataDir("node-2"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
 	must(t, r.Close())
-	if _, err := OpenRecovery("node-7", c.data("node-2"), "", slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), "belongs to node") {
+	if _, err := OpenRecovery("node-7", c.dataDir("node-2"), "", slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), "belongs to node") {
 		t.Errorf("another node's directory: %v", err)
 	}
 	if _, err := OpenRecovery("node-2", t.TempDir(), "", slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), "no state") {
 		t.Errorf("an empty directory: %v", err)
 	}
 	c.startAll()
-	write(t, c.leader(), "zeta")
-	if n := len(c.leader().Members.all()); n != 3 {
+	addTenant(t, c.leader(), "zeta")
+	if n := len(c.leader().Members.list()); n != 3 {
 		t.Errorf("%d members", n)
 	}
 }

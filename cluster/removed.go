@@ -23,35 +23,35 @@ import (
 
 const (
 	// removedTime is for how long.
-	removedTime = 30 * time.Second
+	removalGracePeriod = 30 * time.Second
 	// removedAsk is how often a node that hears no leader asks the others. The library does
 	// not always: one that has its own removal in its log and does not know whether that is
 	// committed stands for no election.
-	removedAsk = 5 * time.Second
+	removalPollInterval = 5 * time.Second
 )
 
 // removal is since when this node seems to be removed.
-type removal struct {
-	mu    sync.Mutex
-	since time.Time // zero: it does not
-	asked time.Time
+type removalTracker struct {
+	mu         sync.Mutex
+	since      time.Time // zero: it does not
+	lastPollAt time.Time
 }
 
 // askWhetherRemoved asks the others, now and then.
-func (n *Node) askWhetherRemoved() {
+func (n *Node) pollForRemoval() {
 	n.removal.mu.Lock()
-	due := time.Since(n.removal.asked) >= removedAsk
+	due := time.Since(n.removal.lastPollAt) >= removalPollInterval
 	if due {
-		n.removal.asked = time.Now()
+		n.removal.lastPollAt = time.Now()
 	}
 	n.removal.mu.Unlock()
 	if !due {
 		return
 	}
-	own := n.fsm.current().Index()
-	for id, r := range n.Members.ask(n.ctx, n.Members.others()) {
-		if r.CallerNotMember && r.AppliedIndex >= own {
-			n.removed(errStranger(id))
+	applied := n.fsm.current().Index()
+	for id, r := range n.Members.pollStatus(n.ctx, n.Members.listOthers()) {
+		if r.CallerNotMember && r.AppliedIndex >= applied {
+			n.recordRemovalClaim(notMemberError(id))
 		}
 	}
 }
@@ -61,42 +61,42 @@ func (n *Node) askWhetherRemoved() {
 // has been so.
 func (n *Node) RemovalReason() string {
 	if n.Leader() == "" {
-		n.askWhetherRemoved()
+		n.pollForRemoval()
 	}
-	why := n.outcast.problem()
-	if why == "" && n.isLeftOut() {
-		why = errLeftOut.Error()
+	reason := n.removalClaim.problem()
+	if reason == "" && n.isRemovedInLog() {
+		reason = errRemovedInLog.Error()
 	}
 	n.removal.mu.Lock()
 	defer n.removal.mu.Unlock()
 	switch {
-	case why == "" || n.Leader() != "":
+	case reason == "" || n.Leader() != "":
 		n.removal.since = time.Time{}
 	case n.removal.since.IsZero():
 		n.removal.since = time.Now()
-	case time.Since(n.removal.since) >= n.tuning.removed:
-		return why
+	case time.Since(n.removal.since) >= n.tuning.removalGracePeriod:
+		return reason
 	}
 	return ""
 }
 
-var errLeftOut = errors.New("this node's own log says that it was removed from the cluster: add it again, or stop it for good")
+var errRemovedInLog = errors.New("this node's own log says that it was removed from the cluster: add it again, or stop it for good")
 
 // errStranger is what a peer says that has all that this node has.
-func errStranger(peer string) error {
-	return fmt.Errorf("node %q, which is at least as up to date, says that this node is not a member of the cluster: add it again, or stop it for good", peer)
+func notMemberError(peerID string) error {
+	return fmt.Errorf("node %q, which is at least as up to date, says that this node is not a member of the cluster: add it again, or stop it for good", peerID)
 }
 
 // isLeftOut says whether the members are known for sure and this node is none of them.
-func (n *Node) isLeftOut() bool { return n.isStranger(n.c.ID) }
+func (n *Node) isRemovedInLog() bool { return n.isKnownNonMember(n.config.ID) }
 
 // isStranger says whether a node is surely no member: neither by the last configuration
 // that is committed, as far as this node has the log, nor by a later one.
-func (n *Node) isStranger(id string) bool {
-	settled := n.fsm.settled.Load()
-	if settled == nil || len(settled.Servers) == 0 {
+func (n *Node) isKnownNonMember(id string) bool {
+	committed := n.fsm.committedConfig.Load()
+	if committed == nil || len(committed.Servers) == 0 {
 		return false
 	}
-	in := slices.ContainsFunc(settled.Servers, func(s raft.Server) bool { return string(s.ID) == id })
-	return !in && !contains(n.Members.all(), id)
+	inCommitted := slices.ContainsFunc(committed.Servers, func(s raft.Server) bool { return string(s.ID) == id })
+	return !inCommitted && !containsMember(n.Members.list(), id)
 }

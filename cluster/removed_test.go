@@ -8,138 +8,138 @@ import (
 )
 
 // believes waits until a node takes itself for removed, asking as a process does.
-func (v *virtual) believes(n *Node, most time.Duration) (why string) {
-	for end := time.Now().Add(most); why == "" && time.Now().Before(end); time.Sleep(time.Second) {
-		why = n.RemovalReason()
+func (v *simCluster) pollRemovalReason(n *Node, timeout time.Duration) (reason string) {
+	for deadline := time.Now().Add(timeout); reason == "" && time.Now().Before(deadline); time.Sleep(time.Second) {
+		reason = n.RemovalReason()
 	}
-	return why
+	return reason
 }
 
-func TestRemovedNodeLearnsItWhileItRuns(t *testing.T) {
+func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	inVirtualTimeOf(t, 5, hourly(), func(t *testing.T, v *virtual) {
+	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {
 		leader := v.waitLeader()
-		id := v.others(leader.c.ID)[0]
-		gone := v.nodes[id]
-		if why := v.believes(gone, 5*time.Minute); why != "" {
-			t.Fatalf("a member believes that it was removed: %s", why)
+		id := v.idsExcept(leader.config.ID)[0]
+		removed := v.nodes[id]
+		if reason := v.pollRemovalReason(removed, 5*time.Minute); reason != "" {
+			t.Fatalf("a member believes that it was removed: %s", reason)
 		}
-		v.remove(leader, id)
-		must(t, v.write(v.waitLeader(), "after", time.Minute))
-		if why := v.believes(gone, 5*time.Minute); !strings.Contains(why, "not a member of the cluster") && why != errLeftOut.Error() {
-			t.Errorf("a node that was removed and runs: %q", why)
+		v.removeNode(leader, id)
+		must(t, v.trackedWrite(v.waitLeader(), "after", time.Minute))
+		if reason := v.pollRemovalReason(removed, 5*time.Minute); !strings.Contains(reason, "not a member of the cluster") && reason != errRemovedInLog.Error() {
+			t.Errorf("a node that was removed and runs: %q", reason)
 		}
-		if wrongOf(gone, "member") == "" {
+		if issuesWithCode(removed, "member") == "" {
 			t.Error("it does not say that it is no member")
 		}
 		// Added again it hears the leader, and is a member at once.
 		m := v.member(id)
-		must(t, v.waitLeader().Members.Add(within(t, time.Minute), m))
-		v.part(id, true)
-		v.wait("the leader to be heard", 5*time.Minute, func() bool { return gone.Leader() != "" })
-		if why := gone.RemovalReason(); why != "" {
-			t.Errorf("added again: %s", why)
+		must(t, v.waitLeader().Members.Add(timeoutContext(t, time.Minute), m))
+		v.setParticipant(id, true)
+		v.wait("the leader to be heard", 5*time.Minute, func() bool { return removed.Leader() != "" })
+		if reason := removed.RemovalReason(); reason != "" {
+			t.Errorf("added again: %s", reason)
 		}
 
 		old := v.waitLeader()
-		v.remove(old, old.c.ID)
+		v.removeNode(old, old.config.ID)
 		v.waitLeader()
-		if why := v.believes(old, 5*time.Minute); why == "" {
+		if reason := v.pollRemovalReason(old, 5*time.Minute); reason == "" {
 			t.Error("a leader that removed itself goes on answering")
 		}
-		v.stop(old.c.ID)
+		v.stop(old.config.ID)
 	})
 }
 
 // A leader that is cut off with a few others may take a removal into its log that nobody
 // else will ever have: a node that believed it would stop for nothing.
-func TestRemovalThatIsNotCommittedIsNotBelieved(t *testing.T) {
+func TestUncommittedRemovalIsIgnored(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	inVirtualTimeOf(t, 5, hourly(), func(t *testing.T, v *virtual) {
+	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {
 		leader := v.waitLeader()
-		others := v.others(leader.c.ID)
-		with := v.nodes[others[0]]
+		others := v.idsExcept(leader.config.ID)
+		target := v.nodes[others[0]]
 		for _, far := range others[1:] {
-			for _, near := range []string{leader.c.ID, with.c.ID} {
-				v.wires.cut(near, far)
-				v.wires.cut(far, near)
+			for _, near := range []string{leader.config.ID, target.config.ID} {
+				v.network.cut(near, far)
+				v.network.cut(far, near)
 			}
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
-		if err := leader.Members.Remove(ctx, with.c.ID); err == nil {
+		if err := leader.Members.Remove(ctx, target.config.ID); err == nil {
 			t.Fatal("two of five removed a member")
 		}
-		if leader.isStranger(with.c.ID) {
+		if leader.isKnownNonMember(target.config.ID) {
 			t.Error("a removal that is not committed is told")
 		}
-		if why := v.believes(with, 10*time.Minute); why != "" {
-			t.Errorf("it stops answering: %s", why)
+		if reason := v.pollRemovalReason(target, 10*time.Minute); reason != "" {
+			t.Errorf("it stops answering: %s", reason)
 		}
 		v.heal()
 		v.waitLeader()
-		if why := v.believes(with, time.Minute); why != "" {
-			t.Errorf("back among the others: %s", why)
+		if reason := v.pollRemovalReason(target, time.Minute); reason != "" {
+			t.Errorf("back among the others: %s", reason)
 		}
 	})
 }
 
 // A peer that lags behind may not know yet that a node was added again; the leader does.
-func TestNodeThatHearsALeaderIsNotRemoved(t *testing.T) {
-	inVirtualTime(t, hourly(), func(t *testing.T, v *virtual) {
-		n := v.nodes[v.others(v.waitLeader().c.ID)[0]]
+func TestRemovalClaimIgnoredWithLeader(t *testing.T) {
+	runSim(t, hourScaleTuning(), func(t *testing.T, v *simCluster) {
+		n := v.nodes[v.idsExcept(v.waitLeader().config.ID)[0]]
 		for range 120 {
-			n.outcast.met(errLeftOut)
-			if why := n.RemovalReason(); why != "" {
-				t.Fatalf("an old peer is believed against the leader: %s", why)
+			n.removalClaim.record(errRemovedInLog)
+			if reason := n.RemovalReason(); reason != "" {
+				t.Fatalf("an old peer is believed against the leader: %s", reason)
 			}
 			time.Sleep(time.Second)
 		}
-		if k := wrongOf(n, "member"); k != "" {
-			t.Errorf("%+v", k)
+		if issue := issuesWithCode(n, "member"); issue != "" {
+			t.Errorf("%+v", issue)
 		}
 	})
 }
 
 // A peer that was cut off since a node was removed does not know that it was added again.
-func TestNodeThatHearsALeaderServesWhateverAPeerSays(t *testing.T) {
-	inVirtualTimeOf(t, 5, hourly(), func(t *testing.T, v *virtual) {
+func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
+	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {
 		leader := v.waitLeader()
-		others := v.others(leader.c.ID)
-		back, behind := v.nodes[others[0]], v.nodes[others[1]]
-		back.QueryCatchUpIndex(within(t, time.Minute)) // opens the connection that is left
-		v.remove(leader, back.c.ID)
-		must(t, v.write(v.waitLeader(), "after", time.Minute))
+		others := v.idsExcept(leader.config.ID)
+		readded, stalePeer := v.nodes[others[0]], v.nodes[others[1]]
+		readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) // opens the connection that is left
+		v.removeNode(leader, readded.config.ID)
+		must(t, v.trackedWrite(v.waitLeader(), "after", time.Minute))
 		v.wait("the removal to be known", time.Minute, func() bool {
-			return behind.isStranger(back.c.ID) && behind.fsm.current().Index() >= back.fsm.current().Index()
+			return stalePeer.isKnownNonMember(readded.config.ID) && stalePeer.fsm.current().Index() >= readded.fsm.current().Index()
 		})
-		for _, id := range v.others(behind.c.ID) {
-			v.wires.cut(id, behind.c.ID)
-			v.wires.cut(behind.c.ID, id)
+		for _, id := range v.idsExcept(stalePeer.config.ID) {
+			v.network.cut(id, stalePeer.config.ID)
+			v.network.cut(stalePeer.config.ID, id)
 		}
-		v.part(behind.c.ID, false)
-		v.wait("the leader to fall silent", time.Minute, func() bool { return back.Leader() == "" })
-		if back.QueryCatchUpIndex(within(t, time.Minute)) != UnreachableIndex {
+		v.setParticipant(stalePeer.config.ID, false)
+		v.wait("the leader to fall silent", time.Minute, func() bool { return readded.Leader() == "" })
+		if readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) != UnreachableIndex {
 			t.Error("a node that was removed may serve")
 		}
-		before := back.fsm.machine.Load()
-		must(t, v.waitLeader().Members.Add(within(t, time.Minute), v.member(back.c.ID)))
-		v.wait("the leader to be heard", time.Minute, func() bool { return back.Leader() != "" })
-		time.Sleep(10 * time.Second)         // until the leader has written what follows from the new member
-		now := back.fsm.machine.Swap(before) // as long as it catches up
-		if r := back.Members.ask(back.ctx, back.Members.others())[behind.c.ID]; !r.CallerNotMember || r.AppliedIndex < back.fsm.current().Index() {
+		before := readded.fsm.currentState.Load()
+		must(t, v.waitLeader().Members.Add(timeoutContext(t, time.Minute), v.member(readded.config.ID)))
+		v.wait("the leader to be heard", time.Minute, func() bool { return readded.Leader() != "" })
+		time.Sleep(10 * time.Second)                     // until the leader has written what follows from the new member
+		current := readded.fsm.currentState.Swap(before) // as long as it catches up
+		if r := readded.Members.pollStatus(readded.ctx, readded.Members.listOthers())[stalePeer.config.ID]; !r.CallerNotMember || r.AppliedIndex < readded.fsm.current().Index() {
 			t.Fatalf("the peer that lags behind does not say what it should: %+v", r)
 		}
-		if back.QueryCatchUpIndex(within(t, time.Minute)) == UnreachableIndex {
+		if readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) == UnreachableIndex {
 			t.Error("a member that hears the leader is taken for removed")
 		}
-		back.fsm.machine.Store(now)
-		v.part(back.c.ID, true)
-		v.part(behind.c.ID, true)
+		readded.fsm.currentState.Store(current)
+		v.setParticipant(readded.config.ID, true)
+		v.setParticipant(stalePeer.config.ID, true)
 		v.heal()
 		v.waitLeader()
 	})

@@ -18,7 +18,7 @@ import (
 
 // TestAllPrivateHalvesAreSealedAnewAcrossLeaders: it goes on where the leader that
 // began is gone, and every key opens afterwards as before.
-func TestAllPrivateHalvesAreSealedAnewAcrossLeaders(t *testing.T) {
+func TestResealContinuesAcrossLeaders(t *testing.T) {
 	c := newTestCluster(t, 3)
 	path := filepath.Join(c.dir, "kek")
 	must(t, keys.CreateKEKFile(path, rand.Reader))
@@ -27,41 +27,41 @@ func TestAllPrivateHalvesAreSealedAnewAcrossLeaders(t *testing.T) {
 	c.keks = keks
 	c.startAll()
 	leader := c.leader()
-	seed(t, leader)
+	seedPlatform(t, leader)
 	const domains = 12
 	before := map[state.ID]string{}
 	for n := range domains {
-		add := c.claim(leader, fmt.Sprintf("customer-%d.test", n))
-		before[add] = c.opened(leader, add)
+		id := c.addCNAMEDomain(leader, fmt.Sprintf("customer-%d.test", n))
+		before[id] = c.activePrivateKey(leader, id)
 	}
-	derived := sharedKey(t, c)
+	derived := waitDerivedKey(t, c)
 	version, err := keys.AddKEKVersion(path)
 	must(t, err)
 	if got, err := leader.Keyring.KEKVersion(); got != 1 {
 		t.Fatalf("before the rotation, KEKVersion() = %d, %v, want 1", got, err)
 	}
-	for _, s := range leader.Members.Status(within(t, ample)) {
+	for _, s := range leader.Members.Status(timeoutContext(t, testTimeout)) {
 		if len(s.KEKVersions) != 2 || s.KEKVersions[1] != version {
 			t.Errorf("%s says it holds %v", s.ID, s.KEKVersions)
 		}
 	}
-	settle(t, leader, state.SetKEK{Version: version})
-	c.kill(leader.c.ID)
+	mustCommit(t, leader, state.SetKEK{Version: version})
+	c.kill(leader.config.ID)
 	leader = c.leader()
 	eventually(t, "all is sealed anew", func() bool {
-		m := leader.State()
-		return m.KEKVersion() == version && m.ResealBacklog() == 0 && len(m.SealedCountByKEK()) == 1
+		st := leader.State()
+		return st.KEKVersion() == version && st.ResealBacklog() == 0 && len(st.SealedCountByKEK()) == 1
 	})
 	for id, pem := range before {
-		if got := c.opened(leader, id); got != pem {
+		if got := c.activePrivateKey(leader, id); got != pem {
 			t.Errorf("domain %s has another key now", id)
 		}
 	}
-	if got := sharedKey(t, c); got != derived {
+	if got := waitDerivedKey(t, c); got != derived {
 		t.Error("links and sessions ended, because the root secret is another now")
 	}
-	add := c.claim(leader, "later.test")
-	d, _ := leader.State().Domain(add)
+	id := c.addCNAMEDomain(leader, "later.test")
+	d, _ := leader.State().Domain(id)
 	for _, k := range d.Ring().Keys {
 		if keys.SealedVersion(k.Sealed) != version {
 			t.Errorf("a new key is sealed under version %d", keys.SealedVersion(k.Sealed))
@@ -71,7 +71,7 @@ func TestAllPrivateHalvesAreSealedAnewAcrossLeaders(t *testing.T) {
 
 // TestOldKeyEncryptionKeyIsNotNeededForTheCA: once all is sealed anew its line may
 // go, and nodes join as before.
-func TestOldKeyEncryptionKeyIsNotNeededForTheCA(t *testing.T) {
+func TestCAResealedUnderNewKEK(t *testing.T) {
 	c := newTestCluster(t, 1)
 	path := filepath.Join(c.dir, "kek")
 	must(t, keys.CreateKEKFile(path, rand.Reader))
@@ -82,14 +82,14 @@ func TestOldKeyEncryptionKeyIsNotNeededForTheCA(t *testing.T) {
 	}
 	open()
 	c.startAll()
-	c.withAuthority()
+	c.installCA()
 	version, err := keys.AddKEKVersion(path)
 	must(t, err)
-	_, _, err = c.leader().Propose(within(t, ample), Actor{ID: "test"}, state.SetKEK{Version: version})
+	_, _, err = c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetKEK{Version: version})
 	must(t, err)
 	eventually(t, "the CA's key and the root secret are sealed anew", func() bool {
-		under := c.leader().State().SealedCountByKEK()
-		return len(under) == 1 && under[version] == 2
+		counts := c.leader().State().SealedCountByKEK()
+		return len(counts) == 1 && counts[version] == 2
 	})
 	text, err := os.ReadFile(path)
 	must(t, err)
@@ -97,8 +97,8 @@ func TestOldKeyEncryptionKeyIsNotNeededForTheCA(t *testing.T) {
 	must(t, os.WriteFile(path, []byte(lines[len(lines)-1]), 0o600))
 	c.kill("node-1")
 	open()
-	if held := c.keks.Versions(); len(held) != 1 || held[0] != version {
-		t.Fatalf("the file holds %v still: the test shows nothing", held)
+	if versions := c.keks.Versions(); len(versions) != 1 || versions[0] != version {
+		t.Fatalf("the file holds %v still: the test shows nothing", versions)
 	}
 	c.start("node-1")
 	c.leader()
@@ -106,22 +106,22 @@ func TestOldKeyEncryptionKeyIsNotNeededForTheCA(t *testing.T) {
 }
 
 // claim adds a domain in CNAME mode with keys of the source.
-func (c *testCluster) claim(n *Node, domain string) state.ID {
+func (c *testCluster) addCNAMEDomain(n *Node, domain string) state.ID {
 	c.t.Helper()
 	name, err := zone.ParseName(domain)
 	must(c.t, err)
 	id, err := n.Keyring.NewID()
 	must(c.t, err)
 	add := state.AddDomain{ID: id, Name: name, RegisteredDomain: name, Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default"}
-	ctx := within(c.t, ample)
+	ctx := timeoutContext(c.t, testTimeout)
 	add.Active, add.Standby, err = n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "test"}, id, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
 	must(c.t, err)
-	settle(c.t, n, add)
+	mustCommit(c.t, n, add)
 	return id
 }
 
 // opened is the active private key of a domain.
-func (c *testCluster) opened(n *Node, id state.ID) string {
+func (c *testCluster) activePrivateKey(n *Node, id state.ID) string {
 	c.t.Helper()
 	d, ok := n.State().Domain(id)
 	if !ok {
@@ -134,7 +134,7 @@ func (c *testCluster) opened(n *Node, id state.ID) string {
 }
 
 // sharedKey is a key that all running nodes derive alike.
-func sharedKey(t *testing.T, c *testCluster) (key [32]byte) {
+func waitDerivedKey(t *testing.T, c *testCluster) (key [32]byte) {
 	t.Helper()
 	eventually(t, "all nodes derive the same key", func() bool {
 		seen := map[[32]byte]bool{}
@@ -156,31 +156,31 @@ func TestLeaderWithWrongKEKDoesNotReseal(t *testing.T) {
 		must(t, err)
 		return store
 	}
-	right, wrong := parse("C"), parse("D")
+	correctKEKs, wrongKEKs := parse("C"), parse("D")
 	c := newTestCluster(t, 1)
-	c.keks = right
+	c.keks = correctKEKs
 	c.startAll()
-	seed(t, c.leader())
-	sharedKey(t, c)
+	seedPlatform(t, c.leader())
+	waitDerivedKey(t, c)
 	late, err := c.leader().Keyring.SealSecret("late", []byte("secret"))
 	must(t, err)
-	settle(t, c.leader(), state.SetKEK{Version: 2})
+	mustCommit(t, c.leader(), state.SetKEK{Version: 2})
 	resealed := func() bool { return c.leader().State().ResealBacklog() == 0 }
 	eventually(t, "the root secret is resealed", resealed)
 
 	c.stop("node-1")
-	c.keks = wrong
+	c.keks = wrongKEKs
 	opens := new(atomic.Int64)
-	c.config = func(config *Config) { config.KEKs = countedKEKs{config.KEKs, opens} }
+	c.editConfig = func(config *Config) { config.KEKs = countingKEKs{config.KEKs, opens} }
 	c.start("node-1")
-	settle(t, c.leader(), nodes.PutSecret{Secret: late})
+	mustCommit(t, c.leader(), nodes.PutSecret{Secret: late})
 	before := opens.Load()
 	eventually(t, "the leader tries to reseal", func() bool { return opens.Load() > before+2 || resealed() })
 
 	c.stop("node-1")
-	c.keks = right
+	c.keks = correctKEKs
 	c.start("node-1")
-	settle(t, c.leader(), state.SetKEK{Version: 2})
+	mustCommit(t, c.leader(), state.SetKEK{Version: 2})
 	eventually(t, "the late secret is resealed", resealed)
 	if _, err := c.leader().Keyring.OpenSecret(late.Name); err != nil {
 		t.Errorf("OpenSecret() = %v, want nil", err)
@@ -188,12 +188,12 @@ func TestLeaderWithWrongKEKDoesNotReseal(t *testing.T) {
 }
 
 // countedKEKs counts the calls of Open.
-type countedKEKs struct {
+type countingKEKs struct {
 	keys.KEKStore
 	opens *atomic.Int64
 }
 
-func (k countedKEKs) Open(b keys.SealBinding, sealed []byte) ([]byte, error) {
+func (k countingKEKs) Open(b keys.SealBinding, sealed []byte) ([]byte, error) {
 	k.opens.Add(1)
 	return k.KEKStore.Open(b, sealed)
 }

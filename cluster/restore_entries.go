@@ -32,59 +32,59 @@ import (
 
 // restoreEntry is the first byte of such an entry; a batch of commands begins with its
 // version (state.EncodeBatch).
-const restoreEntry = 'R'
+const restoreEntryTag = 'R'
 
 // What a step does, its second byte. What follows is in big-endian order. The gate that keeps later storage versions out of the log
 // (aboveStorageVersion) does not see these entries. So before a new step is used, RestoreSnapshot must ask for its storage version.
 const (
-	restoreBegins  = 'b' // size of the snapshot, until when it may end, SHA-256
-	restoreGoesOn  = 'p' // id, where in the snapshot the piece belongs, the piece
-	restoreEnds    = 'e' // id, a batch of commands for the state that was restored
-	restoreGivenUp = 'x'
+	stepBegin = 'b' // size of the snapshot, until when it may end, SHA-256
+	stepChunk = 'p' // id, where in the snapshot the piece belongs, the piece
+	stepEnd   = 'e' // id, a batch of commands for the state that was restored
+	stepAbort = 'x'
 )
 
 // pieceSize is the size of a usual entry, so restores need no larger buffers anywhere.
-const pieceSize = usualEntry
+const restoreChunkSize = targetEntrySize
 
-func encodeBegin(size, until int64, sum [sha256.Size]byte) []byte {
-	b := binary.BigEndian.AppendUint64([]byte{restoreEntry, restoreBegins}, uint64(size))
-	return append(binary.BigEndian.AppendUint64(b, uint64(until)), sum[:]...)
+func encodeBeginStep(size, deadline int64, sum [sha256.Size]byte) []byte {
+	b := binary.BigEndian.AppendUint64([]byte{restoreEntryTag, stepBegin}, uint64(size))
+	return append(binary.BigEndian.AppendUint64(b, uint64(deadline)), sum[:]...)
 }
 
 // encodePiece is the head of a piece, with room for it.
-func encodePiece(id uint64, offset int64, room int) []byte {
-	b := make([]byte, 0, 2+8+8+room)
-	b = binary.BigEndian.AppendUint64(append(b, restoreEntry, restoreGoesOn), id)
+func encodeChunkHeader(id uint64, offset int64, chunkSize int) []byte {
+	b := make([]byte, 0, 2+8+8+chunkSize)
+	b = binary.BigEndian.AppendUint64(append(b, restoreEntryTag, stepChunk), id)
 	return binary.BigEndian.AppendUint64(b, uint64(offset))
 }
 
-func encodeEnd(id uint64, batch []byte) []byte {
-	return append(binary.BigEndian.AppendUint64([]byte{restoreEntry, restoreEnds}, id), batch...)
+func encodeEndStep(id uint64, batch []byte) []byte {
+	return append(binary.BigEndian.AppendUint64([]byte{restoreEntryTag, stepEnd}, id), batch...)
 }
 
-func encodeGivenUp() []byte { return []byte{restoreEntry, restoreGivenUp} }
+func encodeAbortStep() []byte { return []byte{restoreEntryTag, stepAbort} }
 
 // restoreStep is one entry of a restore.
 type restoreStep struct {
-	kind   byte
-	id     uint64
-	size   int64             // begins
-	until  int64             // begins
-	sum    [sha256.Size]byte // begins
-	offset int64             // goes on
-	piece  []byte            // goes on
-	after  []state.Entry     // ends
+	kind     byte
+	id       uint64
+	size     int64             // begins
+	deadline int64             // begins
+	sum      [sha256.Size]byte // begins
+	offset   int64             // goes on
+	chunk    []byte            // goes on
+	commands []state.Entry     // ends
 }
 
 // ends says whether this entry ends a restore. Applying it may wait until the snapshot is read.
-func (s *restoreStep) ends() bool { return s != nil && s.kind == restoreEnds }
+func (s *restoreStep) isEnd() bool { return s != nil && s.kind == stepEnd }
 
-var errStep = fmt.Errorf("%w: this program doesn't know this step of a restore", state.ErrOtherRelease)
+var errUnknownRestoreStep = fmt.Errorf("%w: this program doesn't know this step of a restore", state.ErrOtherRelease)
 
 // decodeStep reads what follows restoreEntry.
-func decodeStep(data []byte) (s restoreStep, err error) {
+func decodeRestoreStep(data []byte) (s restoreStep, err error) {
 	bad := false
-	number := func() uint64 {
+	readUint64 := func() uint64 {
 		if bad = bad || len(data) < 8; bad {
 			return 0
 		}
@@ -93,168 +93,168 @@ func decodeStep(data []byte) (s restoreStep, err error) {
 		return n
 	}
 	if len(data) == 0 {
-		return s, errStep
+		return s, errUnknownRestoreStep
 	}
 	s.kind, data = data[0], data[1:]
 	switch s.kind {
-	case restoreBegins:
-		s.size, s.until = int64(number()), int64(number())
-		bad = bad || len(data) != copy(s.sum[:], data) || len(data) < len(s.sum) || s.size < 0 || s.until < 0
-	case restoreGoesOn:
-		s.id, s.offset, s.piece = number(), int64(number()), data
-	case restoreEnds:
-		if s.id = number(); !bad {
-			s.after, err = state.DecodeBatch(data)
+	case stepBegin:
+		s.size, s.deadline = int64(readUint64()), int64(readUint64())
+		bad = bad || len(data) != copy(s.sum[:], data) || len(data) < len(s.sum) || s.size < 0 || s.deadline < 0
+	case stepChunk:
+		s.id, s.offset, s.chunk = readUint64(), int64(readUint64()), data
+	case stepEnd:
+		if s.id = readUint64(); !bad {
+			s.commands, err = state.DecodeBatch(data)
 		}
-	case restoreGivenUp:
+	case stepAbort:
 		bad = len(data) > 0
 	default:
 		bad = true
 	}
 	if bad {
-		return s, errStep
+		return s, errUnknownRestoreStep
 	}
 	return s, err
 }
 
 // openRestore is a restore that has begun and not ended.
-type openRestore struct {
-	id, term  uint64
-	size, got int64
-	until     int64
-	sum       [sha256.Size]byte
-	pieces    chan []byte   // to load; closed after the last piece, or if the restore is dropped
-	loaded    chan struct{} // closed when load has set the fields below
-	fed       [sha256.Size]byte
-	ready     *state.Restore
-	err       error
+type pendingRestore struct {
+	id, term       uint64
+	size, received int64
+	deadline       int64
+	sum            [sha256.Size]byte
+	chunks         chan []byte   // to load; closed after the last piece, or if the restore is dropped
+	loaded         chan struct{} // closed when load has set the fields below
+	receivedSum    [sha256.Size]byte
+	result         *state.Restore
+	err            error
 }
 
 // piecesAhead is how many pieces may wait to be read. If there are more, applying the log waits.
-const piecesAhead = 64
+const maxBufferedChunks = 64
 
 // beginRestore begins a restore that will replace a machine. tree: build the DNS tree, too.
-func beginRestore(l *raft.Log, s *restoreStep, over state.State, tree bool) *openRestore {
-	o := &openRestore{
-		id: l.Index, term: l.Term, size: s.size, until: s.until, sum: s.sum,
-		pieces: make(chan []byte, piecesAhead), loaded: make(chan struct{}),
+func beginRestore(l *raft.Log, s *restoreStep, base state.State, buildIndex bool) *pendingRestore {
+	p := &pendingRestore{
+		id: l.Index, term: l.Term, size: s.size, deadline: s.deadline, sum: s.sum,
+		chunks: make(chan []byte, maxBufferedChunks), loaded: make(chan struct{}),
 	}
-	if o.size == 0 {
-		close(o.pieces)
+	if p.size == 0 {
+		close(p.chunks)
 	}
-	go o.load(over, tree)
-	return o
+	go p.load(base, buildIndex)
+	return p
 }
 
 // load reads the snapshot while its pieces come.
-func (o *openRestore) load(over state.State, tree bool) {
+func (p *pendingRestore) load(base state.State, buildIndex bool) {
 	sum := sha256.New()
-	in := io.TeeReader(&pieces{from: o.pieces}, sum)
+	in := io.TeeReader(&chunkReader{chunks: p.chunks}, sum)
 	defer func() {
 		if r := recover(); r != nil {
-			o.err = fmt.Errorf("panic: %v\n%s", r, debug.Stack())
+			p.err = fmt.Errorf("panic: %v\n%s", r, debug.Stack())
 		}
 		_, _ = io.Copy(io.Discard, in) // the log must not wait forever
-		sum.Sum(o.fed[:0])
-		close(o.loaded)
+		sum.Sum(p.receivedSum[:0])
+		close(p.loaded)
 	}()
-	o.ready, o.err = state.LoadRestore(in, over, o.until, tree)
+	p.result, p.err = state.LoadRestore(in, base, p.deadline, buildIndex)
 }
 
 // feed takes the next piece.
-func (o *openRestore) feed(piece []byte) {
-	if len(piece) == 0 {
+func (p *pendingRestore) addChunk(chunk []byte) {
+	if len(chunk) == 0 {
 		return
 	}
-	o.pieces <- piece
-	if o.got += int64(len(piece)); o.got == o.size {
-		close(o.pieces)
+	p.chunks <- chunk
+	if p.received += int64(len(chunk)); p.received == p.size {
+		close(p.chunks)
 	}
 }
 
 // drop ends the goroutine that reads the snapshot, if pieces are still missing.
-func (o *openRestore) drop() {
-	if o != nil && o.got < o.size {
-		close(o.pieces)
+func (p *pendingRestore) abort() {
+	if p != nil && p.received < p.size {
+		close(p.chunks)
 	}
 }
 
 // pieces reads the pieces of a snapshot one after the other.
-type pieces struct {
-	from <-chan []byte
-	rest []byte
+type chunkReader struct {
+	chunks <-chan []byte
+	unread []byte
 }
 
-func (p *pieces) Read(b []byte) (int, error) {
-	for more := true; len(p.rest) == 0; {
-		if p.rest, more = <-p.from; !more {
+func (r *chunkReader) Read(b []byte) (int, error) {
+	for more := true; len(r.unread) == 0; {
+		if r.unread, more = <-r.chunks; !more {
 			return 0, io.EOF
 		}
 	}
-	n := copy(b, p.rest)
-	p.rest = p.rest[n:]
+	n := copy(b, r.unread)
+	r.unread = r.unread[n:]
 	return n, nil
 }
 
 // stepAnswer is what the proposer of a restore's entry gets.
-type stepAnswer struct {
-	index   uint64
-	refused string       // why it did nothing; empty: it was taken
-	open    *openRestore // the open restore after this entry
+type restoreStepResult struct {
+	index     uint64
+	rejection string          // why it did nothing; empty: it was taken
+	pending   *pendingRestore // the open restore after this entry
 }
 
 // takeStep applies one entry of a restore.
-func (a *applier) takeStep(l *raft.Log, s *restoreStep) (refused string, err error) {
+func (a *applier) applyRestoreStep(l *raft.Log, s *restoreStep) (rejection string, err error) {
 	switch s.kind {
-	case restoreBegins:
-		a.giveUp()
-		a.open = beginRestore(l, s, a.here(), a.buildsTree)
+	case stepBegin:
+		a.abortRestore()
+		a.pending = beginRestore(l, s, a.currentState(), a.buildZoneIndex)
 		return "", nil
-	case restoreGivenUp:
-		a.giveUp()
+	case stepAbort:
+		a.abortRestore()
 		return "", nil
 	}
-	o := a.open
-	if o == nil || o.id != s.id {
+	p := a.pending
+	if p == nil || p.id != s.id {
 		return "it was given up before, by an election or another restore", nil
 	}
-	if s.kind == restoreGoesOn {
-		if s.offset != o.got || int64(len(s.piece)) > o.size-o.got {
-			a.giveUp()
-			return fmt.Sprintf("a piece of %d bytes for %d of %d, and %d are there", len(s.piece), s.offset, o.size, o.got), nil
+	if s.kind == stepChunk {
+		if s.offset != p.received || int64(len(s.chunk)) > p.size-p.received {
+			a.abortRestore()
+			return fmt.Sprintf("a piece of %d bytes for %d of %d, and %d are there", len(s.chunk), s.offset, p.size, p.received), nil
 		}
-		o.feed(s.piece)
+		p.addChunk(s.chunk)
 		return "", nil
 	}
-	a.giveUp()
-	if o.got == o.size {
-		<-o.loaded
+	a.abortRestore()
+	if p.received == p.size {
+		<-p.loaded
 	}
-	if o.got != o.size || o.fed != o.sum {
-		return fmt.Sprintf("what came, %d of %d bytes, is not what was sent", o.got, o.size), nil
+	if p.received != p.size || p.receivedSum != p.sum {
+		return fmt.Sprintf("what came, %d of %d bytes, is not what was sent", p.received, p.size), nil
 	}
-	return a.endRestore(l, o, s.after)
+	return a.finishRestore(l, p, s.commands)
 }
 
 // endRestore replaces the machine by the snapshot. Serial numbers continue from their present
 // values, so none decreases. All nodes got the same snapshot, and the leader could read it. If this
 // node cannot, it must stop.
-func (a *applier) endRestore(l *raft.Log, o *openRestore, after []state.Entry) (refused string, err error) {
-	now := a.here()
-	at := now.Time()
-	for _, e := range after {
+func (a *applier) finishRestore(l *raft.Log, p *pendingRestore, commands []state.Entry) (rejection string, err error) {
+	old := a.currentState()
+	at := old.Time()
+	for _, e := range commands {
 		at = max(at, e.At)
 	}
 	switch {
-	case at > o.until:
-		return fmt.Sprintf("the cluster's time has passed what a restore may take, %s: try again", restoreTime), nil
-	case o.err != nil:
-		return "", fmt.Errorf("restoring the snapshot that began at %d: %w", o.id, o.err)
+	case at > p.deadline:
+		return fmt.Sprintf("the cluster's time has passed what a restore may take, %s: try again", restoreTimeout), nil
+	case p.err != nil:
+		return "", fmt.Errorf("restoring the snapshot that began at %d: %w", p.id, p.err)
 	}
-	m, tree := o.ready.Finish(now)
-	m = m.WithIndex(l.Index)
-	a.begin(m)
-	a.replaced, a.restored, a.tree, a.before = true, m, tree, *now.AuditLog()
-	a.machine.Apply(l.Index, after)
+	st, zoneIndex := p.result.Finish(old)
+	st = st.WithIndex(l.Index)
+	a.beginBatch(st)
+	a.didRestore, a.restoredState, a.zoneIndex, a.auditBeforeRestore = true, st, zoneIndex, *old.AuditLog()
+	a.batch.Apply(l.Index, commands)
 	return "", nil
 }

@@ -15,12 +15,12 @@ import (
 )
 
 // whenever is until when most restores of these tests may end.
-const whenever = 1 << 40
+const farDeadline = 1 << 40
 
 // byHand is a restore that a test leads through its steps, in virtual time: a leader that
 // falls because the machine is busy ends it.
-type byHand struct {
-	*virtual
+type manualRestore struct {
+	*simCluster
 	snapshot []byte
 	tenants  []string // of the snapshot
 	id       uint64
@@ -28,115 +28,115 @@ type byHand struct {
 }
 
 // restoreByHand runs a test with a restore of that many writes, which has not begun.
-func restoreByHand(t *testing.T, writes int, test func(t *testing.T, h *byHand)) {
+func runManualRestore(t *testing.T, writes int, test func(t *testing.T, mr *manualRestore)) {
 	t.Helper()
-	h := byHand{tenants: []string{"acme"}}
-	tuning := hourly()
-	tuning.piece, tuning.trailing = 1<<10, 1
-	inVirtualTimeOf(t, 1, tuning, func(t *testing.T, v *virtual) {
-		kept, _ := writeMany(t, v.waitLeader(), "kept", writes)
-		h.tenants = append(h.tenants, kept...)
-		h.snapshot = asWritten(t, saved(t, v.waitLeader()))
+	mr := manualRestore{tenants: []string{"acme"}}
+	tuning := hourScaleTuning()
+	tuning.restoreChunkSize, tuning.minTrailingLogs = 1<<10, 1
+	runSimOfSize(t, 1, tuning, func(t *testing.T, v *simCluster) {
+		kept, _ := addTenants(t, v.waitLeader(), "kept", writes)
+		mr.tenants = append(mr.tenants, kept...)
+		mr.snapshot = stripSeal(t, saveBackup(t, v.waitLeader()))
 	})
-	inVirtualTime(t, tuning, func(t *testing.T, v *virtual) {
-		h.virtual = v
-		test(t, &h)
+	runSim(t, tuning, func(t *testing.T, v *simCluster) {
+		mr.simCluster = v
+		test(t, &mr)
 	})
 }
 
 // asWritten is a snapshot as a node would send it.
-func asWritten(t testing.TB, snapshot []byte) []byte {
+func stripSeal(t testing.TB, snapshot []byte) []byte {
 	t.Helper()
-	m, err := state.ReadSnapshot(NewSealReader(bytes.NewReader(snapshot)))
+	st, err := state.ReadSnapshot(NewSealReader(bytes.NewReader(snapshot)))
 	must(t, err)
 	var b bytes.Buffer
-	must(t, m.WriteSnapshot(&b))
+	must(t, st.WriteSnapshot(&b))
 	return b.Bytes()
 }
 
-func (h *byHand) begin() {
-	h.t.Helper()
-	s := h.propose(encodeBegin(int64(len(h.snapshot)), whenever, sha256.Sum256(h.snapshot)))
-	if h.id = s.index; s.refused != "" {
-		h.t.Fatalf("a restore did not begin: %s", s.refused)
+func (mr *manualRestore) sendBegin() {
+	mr.t.Helper()
+	s := mr.proposeStep(encodeBeginStep(int64(len(mr.snapshot)), farDeadline, sha256.Sum256(mr.snapshot)))
+	if mr.id = s.index; s.rejection != "" {
+		mr.t.Fatalf("a restore did not begin: %s", s.rejection)
 	}
 }
 
-func (h *byHand) propose(data []byte) stepAnswer {
-	h.t.Helper()
-	f := h.leader().raft().Apply(data, time.Second)
-	must(h.t, f.Error())
-	return f.Response().(stepAnswer)
+func (mr *manualRestore) proposeStep(data []byte) restoreStepResult {
+	mr.t.Helper()
+	f := mr.leader().raft().Apply(data, time.Second)
+	must(mr.t, f.Error())
+	return f.Response().(restoreStepResult)
 }
 
 // send sends the next pieces, up to a place in the snapshot.
-func (h *byHand) send(until int) stepAnswer {
-	h.t.Helper()
-	var s stepAnswer
-	for h.sent < until && s.refused == "" {
-		piece := h.snapshot[h.sent:min(until, h.sent+h.tuning.piece)]
-		s = h.propose(append(encodePiece(h.id, int64(h.sent), len(piece)), piece...))
-		h.sent += len(piece)
+func (mr *manualRestore) sendChunksUpTo(offset int) restoreStepResult {
+	mr.t.Helper()
+	var s restoreStepResult
+	for mr.sent < offset && s.rejection == "" {
+		chunk := mr.snapshot[mr.sent:min(offset, mr.sent+mr.tuning.restoreChunkSize)]
+		s = mr.proposeStep(append(encodeChunkHeader(mr.id, int64(mr.sent), len(chunk)), chunk...))
+		mr.sent += len(chunk)
 	}
 	return s
 }
 
-func (h *byHand) end() stepAnswer {
-	h.t.Helper()
-	return h.propose(encodeEnd(h.id, h.note()))
+func (mr *manualRestore) sendEnd() restoreStepResult {
+	mr.t.Helper()
+	return mr.proposeStep(encodeEndStep(mr.id, mr.eventBatch()))
 }
 
-func (h *byHand) note() []byte {
+func (mr *manualRestore) eventBatch() []byte {
 	batch, err := state.EncodeBatch([]state.Entry{{At: 1, Actor: "test", Command: state.RecordClusterEvent{Event: "cluster.restored"}}})
-	must(h.t, err)
+	must(mr.t, err)
 	return batch
 }
 
 // finish sends what is left, and the end.
-func (h *byHand) finish() {
-	h.t.Helper()
-	h.send(len(h.snapshot))
-	if s := h.end(); s.refused != "" {
-		h.t.Fatal(s.refused)
+func (mr *manualRestore) finish() {
+	mr.t.Helper()
+	mr.sendChunksUpTo(len(mr.snapshot))
+	if s := mr.sendEnd(); s.rejection != "" {
+		mr.t.Fatal(s.rejection)
 	}
 }
 
 // Half of the snapshot is in the log alone. A node that is restarted reads it there, and none
 // makes a snapshot behind which it would be cleared.
-func TestNodeRestartedInTheMiddleOfARestoreGoesOnWithIt(t *testing.T) {
-	restoreByHand(t, 30, func(t *testing.T, h *byHand) {
-		_, before := writeMany(t, h.leader(), "gone", 5)
-		h.waitAll(before)
-		h.onlySnapshots()
-		h.begin()
-		half := h.send(len(h.snapshot) / 2)
-		h.waitAll(write(t, h.leader(), "during"))
-		for id, n := range h.nodes {
-			if err := n.snapshot(); err == nil || !strings.Contains(err.Error(), errOpen.Error()) || !n.fsm.open.Load() {
+func TestRestoreSurvivesFollowerRestart(t *testing.T) {
+	runManualRestore(t, 30, func(t *testing.T, mr *manualRestore) {
+		_, before := addTenants(t, mr.leader(), "gone", 5)
+		mr.waitAllApplied(before)
+		mr.compactLogs()
+		mr.sendBegin()
+		half := mr.sendChunksUpTo(len(mr.snapshot) / 2)
+		mr.waitAllApplied(addTenant(t, mr.leader(), "during"))
+		for id, n := range mr.nodes {
+			if err := n.takeSnapshot(); err == nil || !strings.Contains(err.Error(), errRestorePending.Error()) || !n.fsm.restorePending.Load() {
 				t.Errorf("%s made a snapshot in the middle of a restore: %v", id, err)
 			}
 		}
-		id := h.follower().c.ID
-		h.kill(id)
-		n := h.open(id)
-		if o := n.start.open; o == nil || o.id != h.id || o.got != int64(h.sent) || n.State().Index() < half.index {
-			t.Fatalf("started at %d with %+v open, want %d bytes of %d", n.State().Index(), o, h.sent, h.id)
+		id := mr.follower().config.ID
+		mr.kill(id)
+		n := mr.open(id)
+		if pending := n.boot.pendingRestore; pending == nil || pending.id != mr.id || pending.received != int64(mr.sent) || n.State().Index() < half.index {
+			t.Fatalf("started at %d with %+v open, want %d bytes of %d", n.State().Index(), pending, mr.sent, mr.id)
 		}
 		must(t, n.Close(t.Context()))
-		h.start(id)
-		h.finish()
-		after, index := writeMany(t, h.leader(), "after", 2)
-		want := sorted(h.tenants, after)
-		h.wantEverywhere(index, want...)
-		for _, n := range h.nodes {
+		mr.start(id)
+		mr.finish()
+		after, index := addTenants(t, mr.leader(), "after", 2)
+		want := concatSorted(mr.tenants, after)
+		mr.wantConverged(index, want...)
+		for _, n := range mr.nodes {
 			if n.disk.Applied.Get().RestoreIndex > before {
-				t.Errorf("%s was sent a snapshot", n.c.ID)
+				t.Errorf("%s was sent a snapshot", n.config.ID)
 			}
-			must(t, n.snapshot())
+			must(t, n.takeSnapshot())
 		}
-		h.stopAll()
-		for _, id := range h.ids() {
-			n := h.open(id)
+		mr.stopAll()
+		for _, id := range mr.ids() {
+			n := mr.open(id)
 			wantTenants(t, n, want...)
 			must(t, n.Close(t.Context()))
 		}
@@ -144,109 +144,109 @@ func TestNodeRestartedInTheMiddleOfARestoreGoesOnWithIt(t *testing.T) {
 }
 
 // A restore that ended past the applied index may have been acknowledged elsewhere.
-func TestRecoveryFromOneNodeGoesOnWithARestore(t *testing.T) {
-	restoreByHand(t, 3, func(t *testing.T, h *byHand) {
-		h.waitAll(write(t, h.leader(), "gone"))
-		h.begin()
-		h.waitAll(h.send(len(h.snapshot)).index)
-		id := h.follower().c.ID
-		h.kill(id)
-		stopped := h.diskOf(id)
+func TestRecoveryCompletesPendingRestore(t *testing.T) {
+	runManualRestore(t, 3, func(t *testing.T, mr *manualRestore) {
+		mr.waitAllApplied(addTenant(t, mr.leader(), "gone"))
+		mr.sendBegin()
+		mr.waitAllApplied(mr.sendChunksUpTo(len(mr.snapshot)).index)
+		id := mr.follower().config.ID
+		mr.kill(id)
+		stopped := mr.openDisk(id)
 		store := stopped.Log
 		last, err := store.LastIndex()
 		must(t, err)
 		var l raft.Log
 		must(t, store.GetLog(last, &l))
-		must(t, store.StoreLog(&raft.Log{Index: last + 1, Term: l.Term, Type: raft.LogCommand, Data: encodeEnd(h.id, h.note())}))
+		must(t, store.StoreLog(&raft.Log{Index: last + 1, Term: l.Term, Type: raft.LogCommand, Data: encodeEndStep(mr.id, mr.eventBatch())}))
 		must(t, stopped.Close())
-		r, err := OpenRecovery(id, h.data(id), "", slog.New(slog.DiscardHandler))
+		r, err := OpenRecovery(id, mr.dataDir(id), "", slog.New(slog.DiscardHandler))
 		must(t, err)
 		var tenants []string
-		for tenant := range r.machine.Accounts().Tenants("") {
+		for tenant := range r.state.Accounts().Tenants("") {
 			tenants = append(tenants, tenant.ID)
 		}
-		if !slices.Equal(tenants, sorted(h.tenants)) || r.machine.Index() != last+1 {
-			t.Errorf("at %d of %d it has %v, want %v", r.machine.Index(), last+1, tenants, h.tenants)
+		if !slices.Equal(tenants, concatSorted(mr.tenants)) || r.state.Index() != last+1 {
+			t.Errorf("at %d of %d it has %v, want %v", r.state.Index(), last+1, tenants, mr.tenants)
 		}
 		must(t, r.node.disk.Log.DeleteRange(last+1, last+1)) // the others go on, without it
 		must(t, r.Close())
-		h.start(id)
+		mr.start(id)
 	})
 }
 
 // What one leader began another does not go on with.
-func TestRestoreEndsWithTheLeadershipOfItsLeader(t *testing.T) {
-	restoreByHand(t, 3, func(t *testing.T, h *byHand) {
-		h.begin()
-		h.send(len(h.snapshot))
-		h.waitAll(write(t, h.leader(), "kept"))
-		h.newTerm()
-		if s := h.end(); s.refused == "" {
+func TestNewTermAbortsRestore(t *testing.T) {
+	runManualRestore(t, 3, func(t *testing.T, mr *manualRestore) {
+		mr.sendBegin()
+		mr.sendChunksUpTo(len(mr.snapshot))
+		mr.waitAllApplied(addTenant(t, mr.leader(), "kept"))
+		mr.forceNewTerm()
+		if s := mr.sendEnd(); s.rejection == "" {
 			t.Error("a restore of the leader before was ended")
 		}
-		h.wantEverywhere(write(t, h.leader(), "later"), "acme", "kept", "later")
-		for _, n := range h.nodes {
-			must(t, n.snapshot())
+		mr.wantConverged(addTenant(t, mr.leader(), "later"), "acme", "kept", "later")
+		for _, n := range mr.nodes {
+			must(t, n.takeSnapshot())
 		}
 	})
 }
 
-func TestANewerRestoreEndsAnOlderOne(t *testing.T) {
-	restoreByHand(t, 3, func(t *testing.T, h *byHand) {
-		h.begin()
-		h.send(len(h.snapshot) / 2)
-		index := restore(t, h.leader(), h.snapshot)
-		if s := h.send(len(h.snapshot)); s.refused == "" {
+func TestNewRestoreAbortsPendingRestore(t *testing.T) {
+	runManualRestore(t, 3, func(t *testing.T, mr *manualRestore) {
+		mr.sendBegin()
+		mr.sendChunksUpTo(len(mr.snapshot) / 2)
+		index := mustRestore(t, mr.leader(), mr.snapshot)
+		if s := mr.sendChunksUpTo(len(mr.snapshot)); s.rejection == "" {
 			t.Error("a piece of the older one was taken")
 		}
-		if s := h.end(); s.refused == "" {
+		if s := mr.sendEnd(); s.rejection == "" {
 			t.Error("the older one was ended")
 		}
-		h.waitAll(index)
-		said := ""
-		for e := range h.leader().State().AuditLog().EventsAfter(0) {
+		mr.waitAllApplied(index)
+		event := ""
+		for e := range mr.leader().State().AuditLog().EventsAfter(0) {
 			if e.Index == index {
-				said = e.Actor + ": " + e.Type
+				event = e.Actor + ": " + e.Type
 			}
 		}
-		if said != "test: cluster.restored" {
-			t.Errorf("the audit says %q", said)
+		if event != "test: cluster.restored" {
+			t.Errorf("the audit says %q", event)
 		}
-		h.wantEverywhere(write(t, h.leader(), "after"), sorted(h.tenants, []string{"after"})...)
-		for _, n := range h.nodes {
+		mr.wantConverged(addTenant(t, mr.leader(), "after"), concatSorted(mr.tenants, []string{"after"})...)
+		for _, n := range mr.nodes {
 			eventually(t, "a snapshot, behind which the pieces can go", func() bool {
-				made, err := n.disk.Snapshots.List()
+				metas, err := n.disk.Snapshots.List()
 				must(t, err)
-				return len(made) > 0 && made[0].Index >= index
+				return len(metas) > 0 && metas[0].Index >= index
 			})
 		}
 	})
 }
 
-func TestFollowerThatWasAwayForARestoreCatchesUpByTheLogOrASnapshot(t *testing.T) {
+func TestFollowerCatchesUpAfterMissedRestore(t *testing.T) {
 	for name, compact := range map[string]bool{"by the log": false, "by a snapshot": true} {
 		t.Run(name, func(t *testing.T) {
-			restoreByHand(t, 20, func(t *testing.T, h *byHand) {
-				h.begin()
-				h.send(len(h.snapshot) / 2)
-				h.waitAll(write(t, h.leader(), "gone"))
-				away := h.follower().c.ID
-				h.kill(away) // in the middle
-				h.finish()
-				after, index := writeMany(t, h.leader(), "after", 10)
+			runManualRestore(t, 20, func(t *testing.T, mr *manualRestore) {
+				mr.sendBegin()
+				mr.sendChunksUpTo(len(mr.snapshot) / 2)
+				mr.waitAllApplied(addTenant(t, mr.leader(), "gone"))
+				down := mr.follower().config.ID
+				mr.kill(down) // in the middle
+				mr.finish()
+				after, index := addTenants(t, mr.leader(), "after", 10)
 				if compact {
-					h.waitAll(index)
-					h.onlySnapshots()
+					mr.waitAllApplied(index)
+					mr.compactLogs()
 				}
-				h.start(away)
-				n := h.nodes[away]
-				must(t, n.WaitApplied(within(t, ample), index))
+				mr.start(down)
+				n := mr.nodes[down]
+				must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 				if installed := n.disk.Applied.Get().RestoreIndex > 0; installed != compact {
 					t.Errorf("sent a snapshot: %v", installed)
 				}
-				last := write(t, h.leader(), "last")
-				h.wantEverywhere(last, sorted(h.tenants, after, []string{"last"})...)
-				if n.fsm.open.Load() {
+				last := addTenant(t, mr.leader(), "last")
+				mr.wantConverged(last, concatSorted(mr.tenants, after, []string{"last"})...)
+				if n.fsm.restorePending.Load() {
 					t.Error("what was open before it was away still is")
 				}
 			})
@@ -256,98 +256,98 @@ func TestFollowerThatWasAwayForARestoreCatchesUpByTheLogOrASnapshot(t *testing.T
 
 // What is wrong with the entries is refused by all and changes nothing; what a node cannot
 // read, which others can, is its own error.
-func TestRestoreOfWhatIsNotWholeChangesNothing(t *testing.T) {
-	snapshot, _ := snapshotAfter(t, 2)
-	snapshot = asWritten(t, snapshot)
-	other := slices.Clone(snapshot)
-	other[len(other)/2] ^= 1
+func TestInvalidRestoreChangesNothing(t *testing.T) {
+	snapshot, _ := backupOfOtherCluster(t, 2)
+	snapshot = stripSeal(t, snapshot)
+	damaged := slices.Clone(snapshot)
+	damaged[len(damaged)/2] ^= 1
 	half := len(snapshot) / 2
-	piece := func(id uint64, at int, data []byte) []byte {
-		return append(encodePiece(id, int64(at), len(data)), data...)
+	chunk := func(id uint64, offset int, data []byte) []byte {
+		return append(encodeChunkHeader(id, int64(offset), len(data)), data...)
 	}
 	batch, err := state.EncodeBatch([]state.Entry{{At: 1, Command: state.RecordClusterEvent{}}})
 	must(t, err)
-	begin := encodeBegin(int64(len(snapshot)), whenever, sha256.Sum256(snapshot))
-	whole := [][]byte{begin, piece(1, 0, snapshot[:half]), piece(1, half, snapshot[half:]), encodeEnd(1, batch)}
-	with := func(i int, data []byte) [][]byte { return slices.Concat(whole[:i], [][]byte{data}, whole[i+1:]) }
+	begin := encodeBeginStep(int64(len(snapshot)), farDeadline, sha256.Sum256(snapshot))
+	valid := [][]byte{begin, chunk(1, 0, snapshot[:half]), chunk(1, half, snapshot[half:]), encodeEndStep(1, batch)}
+	replacing := func(i int, data []byte) [][]byte { return slices.Concat(valid[:i], [][]byte{data}, valid[i+1:]) }
 	terms := func(list ...uint64) []uint64 { return list }
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		entries [][]byte
 		terms   []uint64
 		want    string // how the end is refused; empty: it is not
 	}{
-		"whole":                   {entries: whole},
-		"in pieces of another id": {entries: with(2, piece(7, half, snapshot[half:])), want: "bytes"},
-		"a piece twice":           {entries: with(2, piece(1, 0, snapshot[:half])), want: "given up"},
-		"a piece too long":        {entries: with(2, piece(1, half, snapshot)), want: "given up"},
-		"a piece is missing":      {entries: with(2, nil), want: "bytes"},
-		"another snapshot":        {entries: with(2, piece(1, half, other[half:])), want: "not what was sent"},
-		"no snapshot": {entries: [][]byte{encodeBegin(4, whenever, sha256.Sum256([]byte("none"))), piece(1, 0, []byte("none")), encodeEnd(1, batch)},
+		"whole":                   {entries: valid},
+		"in pieces of another id": {entries: replacing(2, chunk(7, half, snapshot[half:])), want: "bytes"},
+		"a piece twice":           {entries: replacing(2, chunk(1, 0, snapshot[:half])), want: "given up"},
+		"a piece too long":        {entries: replacing(2, chunk(1, half, snapshot)), want: "given up"},
+		"a piece is missing":      {entries: replacing(2, nil), want: "bytes"},
+		"another snapshot":        {entries: replacing(2, chunk(1, half, damaged[half:])), want: "not what was sent"},
+		"no snapshot": {entries: [][]byte{encodeBeginStep(4, farDeadline, sha256.Sum256([]byte("none"))), chunk(1, 0, []byte("none")), encodeEndStep(1, batch)},
 			want: "error"},
-		"a snapshot that is damaged": {entries: [][]byte{encodeBegin(int64(len(other)), whenever, sha256.Sum256(other)), piece(1, 0, other), encodeEnd(1, batch)},
+		"a snapshot that is damaged": {entries: [][]byte{encodeBeginStep(int64(len(damaged)), farDeadline, sha256.Sum256(damaged)), chunk(1, 0, damaged), encodeEndStep(1, batch)},
 			want: "error"},
-		"given up before": {entries: with(2, encodeGivenUp()), want: "given up"},
-		"another began":   {entries: with(2, begin), want: "given up"},
-		"another term":    {entries: whole, terms: terms(1, 1, 1, 2), want: "given up"},
-		"a term between":  {entries: with(2, nil), terms: terms(1, 1, 2, 2), want: "given up"},
-		"too late":        {entries: with(0, encodeBegin(int64(len(snapshot)), 0, sha256.Sum256(snapshot))), want: "try again"},
-		"an empty piece":  {entries: [][]byte{begin, piece(1, 0, snapshot), piece(1, len(snapshot), nil), encodeEnd(1, batch)}},
-		"nothing at all":  {entries: [][]byte{encodeBegin(0, whenever, sha256.Sum256(nil)), piece(1, 0, nil), encodeEnd(1, batch)}, want: "error"},
+		"given up before": {entries: replacing(2, encodeAbortStep()), want: "given up"},
+		"another began":   {entries: replacing(2, begin), want: "given up"},
+		"another term":    {entries: valid, terms: terms(1, 1, 1, 2), want: "given up"},
+		"a term between":  {entries: replacing(2, nil), terms: terms(1, 1, 2, 2), want: "given up"},
+		"too late":        {entries: replacing(0, encodeBeginStep(int64(len(snapshot)), 0, sha256.Sum256(snapshot))), want: "try again"},
+		"an empty piece":  {entries: [][]byte{begin, chunk(1, 0, snapshot), chunk(1, len(snapshot), nil), encodeEndStep(1, batch)}},
+		"nothing at all":  {entries: [][]byte{encodeBeginStep(0, farDeadline, sha256.Sum256(nil)), chunk(1, 0, nil), encodeEndStep(1, batch)}, want: "error"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var a applier
-			defer a.giveUp()
+			defer a.abortRestore()
 			before := state.Empty()
-			a.begin(before)
+			a.beginBatch(before)
 			var last any
-			for i, data := range c.entries {
+			for i, data := range tc.entries {
 				l := &raft.Log{Index: uint64(i + 1), Term: 1, Type: raft.LogCommand, Data: data}
-				if c.terms != nil {
-					l.Term = c.terms[i]
+				if tc.terms != nil {
+					l.Term = tc.terms[i]
 				}
-				e, err := decode(l)
+				e, err := decodeEntry(l)
 				must(t, err)
-				if last, err = a.take(l, e); (err != nil) != (c.want == "error" && i == len(c.entries)-1) {
+				if last, err = a.applyEntry(l, e); (err != nil) != (tc.want == "error" && i == len(tc.entries)-1) {
 					t.Fatalf("entry %d: %v", i+1, err)
 				}
 			}
-			m, refused := a.end(), last.(stepAnswer).refused
+			st, rejection := a.endBatch(), last.(restoreStepResult).rejection
 			switch {
-			case c.want == "error":
-			case c.want == "" && (refused != "" || !a.replaced || m.DomainCount() == 0):
-				t.Errorf("%q, %d domains", refused, m.DomainCount())
-			case c.want != "" && (!strings.Contains(refused, c.want) || a.replaced):
-				t.Errorf("%q, want %q", refused, c.want)
+			case tc.want == "error":
+			case tc.want == "" && (rejection != "" || !a.didRestore || st.DomainCount() == 0):
+				t.Errorf("%q, %d domains", rejection, st.DomainCount())
+			case tc.want != "" && (!strings.Contains(rejection, tc.want) || a.didRestore):
+				t.Errorf("%q, want %q", rejection, tc.want)
 			}
-			if c.want != "" && m.WithIndex(0).Checksum() != before.Checksum() {
+			if tc.want != "" && st.WithIndex(0).Checksum() != before.Checksum() {
 				t.Error("it changed something")
 			}
-			if m.Index() != uint64(len(c.entries)) || (a.open != nil) != (name == "another began") {
-				t.Errorf("at %d of %d, open: %+v", m.Index(), len(c.entries), a.open)
+			if st.Index() != uint64(len(tc.entries)) || (a.pending != nil) != (name == "another began") {
+				t.Errorf("at %d of %d, open: %+v", st.Index(), len(tc.entries), a.pending)
 			}
 		})
 	}
 }
 
 func FuzzRestoreStep(f *testing.F) {
-	f.Add(encodeBegin(7, whenever, [32]byte{1}))
-	f.Add(append(encodePiece(3, 4, 5), "piece"...))
-	f.Add(encodeEnd(3, nil))
-	f.Add(encodeGivenUp())
+	f.Add(encodeBeginStep(7, farDeadline, [32]byte{1}))
+	f.Add(append(encodeChunkHeader(3, 4, 5), "piece"...))
+	f.Add(encodeEndStep(3, nil))
+	f.Add(encodeAbortStep())
 	f.Fuzz(func(t *testing.T, data []byte) {
-		l := &raft.Log{Index: 1, Term: 1, Type: raft.LogCommand, Data: append([]byte{restoreEntry}, data...)}
-		e, err := decode(l)
+		l := &raft.Log{Index: 1, Term: 1, Type: raft.LogCommand, Data: append([]byte{restoreEntryTag}, data...)}
+		e, err := decodeEntry(l)
 		if err != nil {
 			return
 		}
-		a := applier{open: beginRestore(&raft.Log{Index: 3, Term: 1}, &restoreStep{size: 8}, state.Empty(), true)}
-		defer a.giveUp()
-		a.begin(state.Empty())
-		if _, err := a.take(l, e); err != nil {
+		a := applier{pending: beginRestore(&raft.Log{Index: 3, Term: 1}, &restoreStep{size: 8}, state.Empty(), true)}
+		defer a.abortRestore()
+		a.beginBatch(state.Empty())
+		if _, err := a.applyEntry(l, e); err != nil {
 			t.Fatal(err)
 		}
-		if m := a.end(); m.Index() != 1 || a.open != nil && a.open.got > a.open.size {
-			t.Errorf("at %d, open: %+v", m.Index(), a.open)
+		if st := a.endBatch(); st.Index() != 1 || a.pending != nil && a.pending.received > a.pending.size {
+			t.Errorf("at %d, open: %+v", st.Index(), a.pending)
 		}
 	})
 }

@@ -22,69 +22,69 @@ import (
 )
 
 // saved is a node's snapshot.
-func saved(t testing.TB, n *Node) []byte {
+func saveBackup(t testing.TB, n *Node) []byte {
 	t.Helper()
 	var b bytes.Buffer
-	_, err := n.Backups.Save(within(t, ample), &b)
+	_, err := n.Backups.Save(timeoutContext(t, testTimeout), &b)
 	must(t, err)
 	return b.Bytes()
 }
 
 // restore restores a snapshot and returns the index at which it did.
-func restore(t testing.TB, n *Node, snapshot []byte) (index uint64) {
+func mustRestore(t testing.TB, n *Node, snapshot []byte) (index uint64) {
 	t.Helper()
-	index, err := n.Backups.Restore(within(t, ample), Actor{ID: "test"}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
+	index, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 	must(t, err)
 	return index
 }
 
 // restore restores a snapshot at the leader, also if another one falls meanwhile.
-func (c *testCluster) restore(snapshot []byte) (index uint64) {
+func (c *testCluster) restoreOnLeader(snapshot []byte) (index uint64) {
 	c.t.Helper()
 	eventually(c.t, "a restore", func() (ok bool) {
 		var err error
-		index, err = c.leader().Backups.Restore(within(c.t, ample), Actor{ID: "test"}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
+		index, err = c.leader().Backups.Restore(timeoutContext(c.t, testTimeout), Actor{ID: "test"}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 		return err == nil
 	})
 	return index
 }
 
 // Whoever has the machine that saves backups can read them, and write others. Only the cluster can seal one.
-func TestBackupThatTheClusterDidNotWriteIsNotRestored(t *testing.T) {
+func TestRestoreRejectsInvalidSeal(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	n := c.leader()
-	seed(t, n)
+	seedPlatform(t, n)
 	eventually(t, "the root secret", func() bool {
 		_, ok := n.State().Nodes().Secret(nodes.RootSecretName)
 		return ok
 	})
-	sealed := saved(t, n)
+	sealed := saveBackup(t, n)
 	snapshot := sealed[:len(sealed)-sealLength]
-	m, err := state.ReadSnapshot(NewSealReader(iotest.OneByteReader(bytes.NewReader(sealed))))
+	st, err := state.ReadSnapshot(NewSealReader(iotest.OneByteReader(bytes.NewReader(sealed))))
 	must(t, err)
-	var planted bytes.Buffer
-	m, _, _ = m.Apply(m.Index()+1, []state.Entry{{At: m.Time(), Actor: "thief", Command: accounts.AddTenant{ID: "thief", Name: "Thief"}}})
-	must(t, m.WriteSnapshot(&planted))
+	var tampered bytes.Buffer
+	st, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: st.Time(), Actor: "thief", Command: accounts.AddTenant{ID: "thief", Name: "Thief"}}})
+	must(t, st.WriteSnapshot(&tampered))
 
-	try := func(snapshot []byte, accept RestoreOptions) error {
-		_, err := n.Backups.Restore(within(t, ample), Actor{ID: "test"}, bytes.NewReader(snapshot), accept)
+	tryRestore := func(snapshot []byte, opts RestoreOptions) error {
+		_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"}, bytes.NewReader(snapshot), opts)
 		return err
 	}
-	for what, bad := range map[string][]byte{
+	for want, bad := range map[string][]byte{
 		"has no seal":   snapshot,
-		"seal of the b": append(bytes.Clone(planted.Bytes()), sealed[len(snapshot):]...),
+		"seal of the b": append(bytes.Clone(tampered.Bytes()), sealed[len(snapshot):]...),
 		"bytes behind":  append(bytes.Clone(sealed), '\n'),
 	} {
-		if err := try(bad, RestoreOptions{}); err == nil || !strings.Contains(err.Error(), what) {
-			t.Errorf("%s: %v", what, err)
+		if err := tryRestore(bad, RestoreOptions{}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v", want, err)
 		}
 	}
 	if _, ok := n.State().Accounts().Tenant("thief"); ok {
 		t.Error("the thief is in the cluster")
 	}
-	must(t, try(sealed, RestoreOptions{}))
-	must(t, try(snapshot, RestoreOptions{AllowUnsealed: true}))
+	must(t, tryRestore(sealed, RestoreOptions{}))
+	must(t, tryRestore(snapshot, RestoreOptions{AllowUnsealed: true}))
 }
 
 // A backup of the demo contains domains that count as verified although nobody proved them.
@@ -92,31 +92,31 @@ func TestRestoreRejectsBackupWithoutVerification(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	n := c.leader()
-	seed(t, n) // with verification off
-	demo := saved(t, n)
-	restore(t, n, demo)
+	seedPlatform(t, n) // with verification off
+	demo := saveBackup(t, n)
+	mustRestore(t, n, demo)
 
-	settle(t, n, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
-	write(t, n, "later")
-	_, err := n.Backups.Restore(within(t, ample), Actor{ID: "test"}, bytes.NewReader(demo), RestoreOptions{AllowMissingKeys: true, AllowUnsealed: true})
+	mustCommit(t, n, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
+	addTenant(t, n, "later")
+	_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"}, bytes.NewReader(demo), RestoreOptions{AllowMissingKeys: true, AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "authd dev") {
 		t.Errorf("Restore(demo backup) = %v, want ErrNotCommitted that names authd dev", err)
 	}
-	if n.State().Settings().VerificationDisabled || !has(n, "later") {
+	if n.State().Settings().VerificationDisabled || !hasTenant(n, "later") {
 		t.Error("Restore(demo backup) changed the state, want no change")
 	}
 }
 
 // What is restored has to be past all that was shown, the writes of its last moment too.
-func TestSerialsGoOnWhereWritesDoDuringARestore(t *testing.T) {
+func TestSerialsIncreaseDuringConcurrentRestore(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	n := c.leader()
-	seed(t, n)
-	snapshot := saved(t, n)
-	stop, ended := make(chan struct{}), make(chan struct{})
+	seedPlatform(t, n)
+	snapshot := saveBackup(t, n)
+	stop, done := make(chan struct{}), make(chan struct{})
 	go func() {
-		defer close(ended)
+		defer close(done)
 		for i := byte(0); ; i++ {
 			select {
 			case <-stop:
@@ -129,7 +129,7 @@ func TestSerialsGoOnWhereWritesDoDuringARestore(t *testing.T) {
 	}()
 	go func() {
 		for last := uint32(0); ; {
-			changed := n.fsm.next()
+			changed := n.fsm.nextChange()
 			p, _ := n.State().PlatformConfig().ZoneByApex(parseName(t, "p-dns.test."))
 			if last != 0 && int32(p.Serial-last) < 0 {
 				t.Errorf("the serial went from %d to %d at index %d", last, p.Serial, n.State().Index())
@@ -137,269 +137,269 @@ func TestSerialsGoOnWhereWritesDoDuringARestore(t *testing.T) {
 			last = p.Serial
 			select {
 			case <-changed:
-			case <-ended:
+			case <-done:
 				return
 			}
 		}
 	}()
 	for range 10 {
-		restore(t, n, snapshot)
+		mustRestore(t, n, snapshot)
 	}
 	close(stop)
-	<-ended
+	<-done
 }
 
 // restoring restores the snapshot, and has something happen when the leader stores the second
 // of some appends.
-func (h *byHand) restoring(ctx context.Context, amid func(leader *Node)) error {
-	leader := h.leader()
+func (mr *manualRestore) restoreWithHook(ctx context.Context, hook func(leader *Node)) error {
+	leader := mr.leader()
 	var appends atomic.Int64
 	fault := func() error {
 		if calledBy("StoreLogs") && appends.Add(1) == 2 {
-			amid(leader)
+			hook(leader)
 		}
 		return nil
 	}
 	leader.faults.log.Store(&fault)
 	defer leader.faults.log.Store(nil)
-	_, err := leader.Backups.Restore(ctx, Actor{}, bytes.NewReader(h.snapshot), RestoreOptions{AllowUnsealed: true})
+	_, err := leader.Backups.Restore(ctx, Actor{}, bytes.NewReader(mr.snapshot), RestoreOptions{AllowUnsealed: true})
 	return err
 }
 
-func TestOfTwoRestoresAtOnceOneIsRefused(t *testing.T) {
-	restoreByHand(t, 10, func(t *testing.T, h *byHand) {
+func TestConcurrentRestoreIsRejected(t *testing.T) {
+	runManualRestore(t, 10, func(t *testing.T, mr *manualRestore) {
 		var second error
-		must(t, h.restoring(within(t, ample), func(leader *Node) {
-			_, second = leader.Backups.Restore(within(t, time.Second), Actor{}, bytes.NewReader(h.snapshot), RestoreOptions{AllowUnsealed: true})
+		must(t, mr.restoreWithHook(timeoutContext(t, testTimeout), func(leader *Node) {
+			_, second = leader.Backups.Restore(timeoutContext(t, time.Second), Actor{}, bytes.NewReader(mr.snapshot), RestoreOptions{AllowUnsealed: true})
 		}))
 		if !errors.Is(second, ErrNotCommitted) || !strings.Contains(second.Error(), "under way") {
 			t.Errorf("amid another: %v", second)
 		}
-		h.wantEverywhere(write(t, h.leader(), "after"), sorted(h.tenants, []string{"after"})...)
+		mr.wantConverged(addTenant(t, mr.leader(), "after"), concatSorted(mr.tenants, []string{"after"})...)
 	})
 }
 
 // As when its leader lost the leadership meanwhile and leads again.
-func TestRestoreThatWasEndedInTheMiddleIsSaidNotToHaveBeen(t *testing.T) {
-	restoreByHand(t, 10, func(t *testing.T, h *byHand) {
-		err := h.restoring(within(t, ample), func(leader *Node) { leader.raft().Apply(encodeBegin(1, whenever, [32]byte{}), 0) })
+func TestAbortedRestoreReturnsNotCommitted(t *testing.T) {
+	runManualRestore(t, 10, func(t *testing.T, mr *manualRestore) {
+		err := mr.restoreWithHook(timeoutContext(t, testTimeout), func(leader *Node) { leader.raft().Apply(encodeBeginStep(1, farDeadline, [32]byte{}), 0) })
 		if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "given up before") {
 			t.Errorf("ended by another: %v", err)
 		}
-		h.wantEverywhere(write(t, h.leader(), "after"), "acme", "after")
+		mr.wantConverged(addTenant(t, mr.leader(), "after"), "acme", "after")
 	})
 }
 
 // A snapshot that is being written while the state is restored is of what was before, and
 // the log goes on behind it.
-func TestSnapshotWrittenDuringARestoreIsGood(t *testing.T) {
-	restoreByHand(t, 2, func(t *testing.T, h *byHand) {
-		leader := h.leader()
-		_, before := writeMany(t, leader, "gone", 10)
-		h.waitAll(before)
-		reached, release, made := make(chan struct{}), make(chan struct{}), make(chan error)
-		var held atomic.Bool
-		hold := func() error {
-			if held.CompareAndSwap(false, true) {
+func TestSnapshotDuringRestoreStaysValid(t *testing.T) {
+	runManualRestore(t, 2, func(t *testing.T, mr *manualRestore) {
+		leader := mr.leader()
+		_, before := addTenants(t, leader, "gone", 10)
+		mr.waitAllApplied(before)
+		reached, release, errc := make(chan struct{}), make(chan struct{}), make(chan error)
+		var blocked atomic.Bool
+		block := func() error {
+			if blocked.CompareAndSwap(false, true) {
 				close(reached)
 				<-release
 			}
 			return nil
 		}
-		leader.faults.snapshots.Store(&hold)
-		go func() { made <- leader.snapshot() }()
+		leader.faults.snapshots.Store(&block)
+		go func() { errc <- leader.takeSnapshot() }()
 		<-reached
-		restored := restore(t, leader, h.snapshot)
+		restored := mustRestore(t, leader, mr.snapshot)
 		close(release)
-		must(t, <-made)
+		must(t, <-errc)
 		if meta, _ := newestSnapshot(t, leader); meta.Index >= restored {
 			t.Errorf("the snapshot is of %d, restored at %d", meta.Index, restored)
 		}
-		after, index := writeMany(t, leader, "after", 3)
-		want := sorted(h.tenants, after)
-		h.wantEverywhere(index, want...)
-		id := leader.c.ID
-		h.kill(id)
-		n := h.open(id)
+		after, index := addTenants(t, leader, "after", 3)
+		want := concatSorted(mr.tenants, after)
+		mr.wantConverged(index, want...)
+		id := leader.config.ID
+		mr.kill(id)
+		n := mr.open(id)
 		wantTenants(t, n, want...)
 		must(t, n.Close(t.Context()))
-		h.start(id)
-		h.wantEverywhere(write(t, h.leader(), "later"), sorted(want, []string{"later"})...)
+		mr.start(id)
+		mr.wantConverged(addTenant(t, mr.leader(), "later"), concatSorted(want, []string{"later"})...)
 	})
 }
 
 // A snapshot that another took the place of while it was written is none: the library
 // would take it for the newer.
-func TestSnapshotThatAnInstallOvertookIsNotTaken(t *testing.T) {
+func TestPersistFailsAfterSnapshotInstall(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	write(t, c.leader(), "a")
-	must(t, c.leader().snapshot())
-	id := c.leader().c.ID
+	addTenant(t, c.leader(), "a")
+	must(t, c.leader().takeSnapshot())
+	id := c.leader().config.ID
 	c.stop(id)
 	n := c.open(id)
-	n.fsm.fed = n.fsm.startedAt
-	under, err := n.fsm.Snapshot()
+	n.fsm.lastDeliveredIndex = n.fsm.bootIndex
+	pending, err := n.fsm.Snapshot()
 	must(t, err)
 	sink, err := n.disk.Snapshots.Create(1, n.State().Index(), 1, raft.Configuration{}, 1, n.transport)
 	must(t, err)
 	defer sink.Cancel()
 	_, r := newestSnapshot(t, n)
 	must(t, n.fsm.Restore(r))
-	if err := under.Persist(sink); err == nil {
+	if err := pending.Persist(sink); err == nil {
 		t.Error("a snapshot of what was before an install was taken after it")
 	}
 }
 
 // Whether a restore came to be is the same everywhere, wherever its leader is cut off: once
 // it has stored something, or once a follower has.
-func TestLeaderCutOffInARestore(t *testing.T) {
+func TestLeaderPartitionedDuringRestore(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	const most = 12
-	came := 0
+	const maxAppends = 12
+	committed := 0
 	for _, where := range []string{"leader", "followers"} {
-		unknown, cut := 0, 0
+		unknown, interrupted := 0, 0
 		// How many appends there are differs: some hold several pieces. So the last may be
 		// missed.
-		for append, tries := int64(1), 0; append <= most && tries < 5; append++ {
-			t.Run(fmt.Sprintf("append %d of the %s", append, where), func(t *testing.T) {
-				tuning := hourly()
-				tuning.piece = 1 << 10
-				inVirtualTime(t, tuning, func(t *testing.T, v *virtual) {
-					err := v.cutOffAt(append, where == "leader", append%2 == 1)
+		for appendNum, tries := int64(1), 0; appendNum <= maxAppends && tries < 5; appendNum++ {
+			t.Run(fmt.Sprintf("append %d of the %s", appendNum, where), func(t *testing.T) {
+				tuning := hourScaleTuning()
+				tuning.restoreChunkSize = 1 << 10
+				runSim(t, tuning, func(t *testing.T, v *simCluster) {
+					err := v.partitionDuringRestore(appendNum, where == "leader", appendNum%2 == 1)
 					if err == nil {
-						if append, tries = 0, tries+1; unknown > 0 {
-							append = most
+						if appendNum, tries = 0, tries+1; unknown > 0 {
+							appendNum = maxAppends
 						}
 						return
 					}
-					cut++
+					interrupted++
 					if errors.Is(err, ErrOutcomeUnknown) {
 						unknown++
 					}
 					if v.operator.last.index > 0 {
-						came++
+						committed++
 					}
 				})
 			})
 		}
-		if cut < 3 || unknown == 0 {
-			t.Errorf("%s: %d were cut off, %d of them at the end", where, cut, unknown)
+		if interrupted < 3 || unknown == 0 {
+			t.Errorf("%s: %d were cut off, %d of them at the end", where, interrupted, unknown)
 		}
 	}
-	if came == 0 {
+	if committed == 0 {
 		t.Error("no restore of unknown outcome came to be")
 	}
 }
 
 // cutOffAt cuts a leader off that restores, in an append of its own or of the followers, and
 // says what it said of it.
-func (v *virtual) cutOffAt(append int64, own, kill bool) error {
+func (v *simCluster) partitionDuringRestore(appendNum int64, onLeader, kill bool) error {
 	t := v.t
-	claim(t, v.waitLeader(), "send.customer.test.")
-	v.settle()
+	addDomain(t, v.waitLeader(), "send.customer.test.")
+	v.healAndVerify()
 	old := v.waitLeader()
-	id, snapshot := old.c.ID, v.snapshot(old)
-	must(t, v.write(old, "since", time.Minute))
+	id, snapshot := old.config.ID, v.saveAndVerify(old)
+	must(t, v.trackedWrite(old, "since", time.Minute))
 	var appends atomic.Int64
 	fault := func() error {
-		if calledBy("StoreLogs") && appends.Add(1) == append {
+		if calledBy("StoreLogs") && appends.Add(1) == appendNum {
 			v.isolate(id)
 		}
 		return nil
 	}
-	hooked := v.others(id)
-	if own {
+	hooked := v.idsExcept(id)
+	if onLeader {
 		hooked = []string{id}
 	}
 	for _, id := range hooked {
 		v.nodes[id].faults.log.Store(&fault)
 	}
-	index, err := old.Backups.Restore(within(t, time.Hour), Actor{ID: "test"}, bytes.NewReader(snapshot.data), RestoreOptions{AllowUnsealed: true})
+	index, err := old.Backups.Restore(timeoutContext(t, time.Hour), Actor{ID: "test"}, bytes.NewReader(snapshot.data), RestoreOptions{AllowUnsealed: true})
 	for _, id := range hooked {
 		v.nodes[id].faults.log.Store(nil)
 	}
-	goOn := v.others(id)
+	survivors := v.idsExcept(id)
 	switch {
 	case err == nil:
-		v.operator.last, goOn = tried{index: index, tenants: snapshot.tenants}, v.ids()
+		v.operator.last, survivors = restoreAttempt{index: index, tenants: snapshot.tenants}, v.ids()
 	case !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted):
 		t.Errorf("restored by a leader that was cut off: %v", err)
-	case !has(old, "since"):
+	case !hasTenant(old, "since"):
 		t.Error("it shows what it does not know of others")
 	default:
-		v.operator.open = &tried{tenants: snapshot.tenants, witness: "since", err: err}
+		v.operator.unresolved = &restoreAttempt{tenants: snapshot.tenants, witnessTenant: "since", err: err}
 		if kill {
 			v.kill(id)
 		}
 	}
-	must(t, v.write(v.waitLeader(goOn...), "after", time.Minute))
-	v.settle() // holds all nodes against what was said
+	must(t, v.trackedWrite(v.waitLeader(survivors...), "after", time.Minute))
+	v.healAndVerify() // holds all nodes against what was said
 	for id, n := range v.nodes {
-		if n.fsm.open.Load() {
+		if n.fsm.restorePending.Load() {
 			t.Errorf("a restore is open at %s", id)
 		}
-		must(t, n.snapshot())
+		must(t, n.takeSnapshot())
 	}
 	return err
 }
 
 // Who asked may go away. Before the end that gives the restore up, and snapshots are made
 // again.
-func TestRestoreThatNobodyWaitsForIsGivenUp(t *testing.T) {
-	restoreByHand(t, 10, func(t *testing.T, h *byHand) {
-		h.waitAll(write(t, h.leader(), "kept"))
+func TestCanceledRestoreIsAborted(t *testing.T) {
+	runManualRestore(t, 10, func(t *testing.T, mr *manualRestore) {
+		mr.waitAllApplied(addTenant(t, mr.leader(), "kept"))
 		ctx, cancel := context.WithCancel(t.Context())
-		err := h.restoring(ctx, func(*Node) {
+		err := mr.restoreWithHook(ctx, func(*Node) {
 			cancel()
 			time.Sleep(time.Second)
 		})
 		if !errors.Is(err, ErrNotCommitted) {
 			t.Errorf("given up in the middle: %v", err)
 		}
-		leader := h.leader()
-		h.wait("the restore to be given up", time.Minute, func() bool { return !leader.fsm.open.Load() && !leader.Backups.restoring.Load() })
-		must(t, leader.snapshot())
-		if !has(leader, "kept") {
+		leader := mr.leader()
+		mr.wait("the restore to be given up", time.Minute, func() bool { return !leader.fsm.restorePending.Load() && !leader.Backups.restoring.Load() })
+		must(t, leader.takeSnapshot())
+		if !hasTenant(leader, "kept") {
 			t.Error("it was restored all the same")
 		}
 	})
 }
 
 // lateKEKs lacks a key-encryption key while its file is an old one.
-type lateKEKs struct {
+type outdatedKEKs struct {
 	keys.KEKStore
-	late *atomic.Bool
+	outdated *atomic.Bool
 }
 
-func (k lateKEKs) Versions() []uint16 {
-	if k.late.Load() {
+func (k outdatedKEKs) Versions() []uint16 {
+	if k.outdated.Load() {
 		return []uint16{7}
 	}
 	return k.KEKStore.Versions()
 }
 
 // Each node must be able to open the private keys of a backup, not only the one that reads it.
-func TestBackupWhoseKeysAnotherNodeCannotOpenIsNotRestored(t *testing.T) {
+func TestRestoreRequiresKEKOnAllNodes(t *testing.T) {
 	c := newTestCluster(t, 3)
-	late := make(map[string]*atomic.Bool)
-	c.config = func(config *Config) {
-		late[config.ID] = new(atomic.Bool)
-		config.KEKs = lateKEKs{config.KEKs, late[config.ID]}
+	outdated := make(map[string]*atomic.Bool)
+	c.editConfig = func(config *Config) {
+		outdated[config.ID] = new(atomic.Bool)
+		config.KEKs = outdatedKEKs{config.KEKs, outdated[config.ID]}
 	}
 	c.startAll()
 	n := c.leader()
-	seed(t, n)
-	claim(t, n, "send.customer.test.")
-	backup := saved(t, n)
-	other := c.follower().c.ID
-	late[other].Store(true)
-	_, err := n.Backups.Restore(within(t, ample), Actor{ID: "test"}, bytes.NewReader(backup), RestoreOptions{AllowUnsealed: true})
+	seedPlatform(t, n)
+	addDomain(t, n, "send.customer.test.")
+	backup := saveBackup(t, n)
+	other := c.follower().config.ID
+	outdated[other].Store(true)
+	_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"}, bytes.NewReader(backup), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "node "+other+" holds [7]") {
 		t.Errorf("%s lacks the key-encryption key, and the restore says: %v", other, err)
 	}
-	late[other].Store(false)
-	c.restore(backup)
+	outdated[other].Store(false)
+	c.restoreOnLeader(backup)
 }

@@ -36,49 +36,49 @@ func (c *testClock) add(d time.Duration) {
 
 const day = 24 * time.Hour
 
-func newClock() *testClock {
+func newTestClock() *testClock {
 	return &testClock{at: time.Date(2026, 11, 20, 12, 0, 0, 0, time.UTC)}
 }
 
 // withClock gives all nodes one clock, withClocks each its own.
-func (c *testCluster) withClock() *testClock {
-	clock := newClock()
-	c.config = func(config *Config) { config.Now = clock.now }
+func (c *testCluster) useSharedClock() *testClock {
+	clock := newTestClock()
+	c.editConfig = func(config *Config) { config.Now = clock.now }
 	return clock
 }
 
-func (c *testCluster) withClocks() map[string]*testClock {
+func (c *testCluster) usePerNodeClocks() map[string]*testClock {
 	clocks := make(map[string]*testClock)
 	for _, m := range c.members {
-		clocks[m.ID] = newClock()
+		clocks[m.ID] = newTestClock()
 	}
-	c.config = func(config *Config) { config.Now = clocks[config.ID].now }
+	c.editConfig = func(config *Config) { config.Now = clocks[config.ID].now }
 	return clocks
 }
 
-func ring(t testing.TB, n *Node, id state.ID) keys.Ring {
+func keyRing(t testing.TB, n *Node, id state.ID) keys.Ring {
 	t.Helper()
 	d, ok := n.State().Domain(id)
 	if !ok {
-		t.Fatalf("%s has no domain %s", n.c.ID, id)
+		t.Fatalf("%s has no domain %s", n.config.ID, id)
 	}
 	return d.Ring()
 }
 
-func (c *testCluster) waitRing(what string, n *Node, id state.ID, ok func(keys.Ring) bool) keys.Ring {
+func (c *testCluster) waitRing(desc string, n *Node, id state.ID, ok func(keys.Ring) bool) keys.Ring {
 	c.t.Helper()
 	var r keys.Ring
-	eventually(c.t, what, func() bool { r = ring(c.t, n, id); return ok(r) })
+	eventually(c.t, desc, func() bool { r = keyRing(c.t, n, id); return ok(r) })
 	return r
 }
 
-func TestRotatorActivatesPublishesAndConfirmsOnItsOwn(t *testing.T) {
+func TestScheduledRotationCompletes(t *testing.T) {
 	c := newTestCluster(t, 3)
-	clock := c.withClock()
+	clock := c.useSharedClock()
 	c.startAll()
 	leader := c.leader()
-	seed(t, leader)
-	id := claim(t, leader, "send.customer.test.")
+	seedPlatform(t, leader)
+	id := addDomain(t, leader, "send.customer.test.")
 	first := c.waitRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ConfirmedAt > 0
@@ -100,37 +100,37 @@ func TestRotatorActivatesPublishesAndConfirmsOnItsOwn(t *testing.T) {
 	if next.ID == standby.ID || after.ReadyAt(next) < next.ConfirmedAt+keys.UniquePublishInterval {
 		t.Errorf("next standby %+v: its name was absent, which caches may still say", next)
 	}
-	c.waitAll(leader.State().Index())
+	c.waitAllApplied(leader.State().Index())
 	for _, n := range c.nodes {
 		d, _ := n.State().Domain(id)
 		for _, k := range d.Ring().Keys {
 			p, err := n.Keyring.OpenKey(d, k)
 			if err != nil {
-				t.Errorf("%s: key %s: %v", n.c.ID, k.Selector, err)
+				t.Errorf("%s: key %s: %v", n.config.ID, k.Selector, err)
 			} else if p.Payload() != k.Payload {
-				t.Errorf("%s: key %s opens as another", n.c.ID, k.Selector)
+				t.Errorf("%s: key %s opens as another", n.config.ID, k.Selector)
 			}
 		}
-		wantNoDiff(t, n)
+		wantZoneIndexConsistent(t, n)
 	}
 }
 
-func TestRotatorWorksInSlots(t *testing.T) {
+func TestScheduledRotationWithFixedSlots(t *testing.T) {
 	c := newTestCluster(t, 1)
-	clock := c.withClock()
+	clock := c.useSharedClock()
 	c.startAll()
 	n := c.leader()
-	seed(t, n)
-	ctx := within(t, ample)
+	seedPlatform(t, n)
+	ctx := timeoutContext(t, testTimeout)
 	id, err := n.Keyring.NewID()
 	must(t, err)
 	algorithms := []keys.Algorithm{keys.RSA2048, keys.Ed25519}
 	policy := keys.DefaultPolicy()
 	policy.Algorithms = algorithms
-	both := platform.PutPool{ID: "both", Spec: platform.PoolSpec{SPFAll: "~all", SPF: []string{"ip4:192.0.2.0/24"}, Policy: policy}}
+	putPool := platform.PutPool{ID: "both", Spec: platform.PoolSpec{SPFAll: "~all", SPF: []string{"ip4:192.0.2.0/24"}, Policy: policy}}
 	active, standby, err := n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "test"}, id, keys.FixedSlots, algorithms)
 	must(t, err)
-	results, _, err := n.Propose(ctx, Actor{ID: "test"}, both, state.AddDomain{
+	results, _, err := n.Propose(ctx, Actor{ID: "test"}, putPool, state.AddDomain{
 		ID: id, Name: parseName(t, "customer.test."), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "both",
 		RegisteredDomain: parseName(t, "customer.test."), Active: active, Standby: standby,
 	})
@@ -167,13 +167,13 @@ func TestRotatorWorksInSlots(t *testing.T) {
 	}
 }
 
-func TestMemberThatCannotBeAskedHoldsTheStandbyAndNothingElse(t *testing.T) {
+func TestUnreachableMemberBlocksOnlyConfirmation(t *testing.T) {
 	c := newTestCluster(t, 3)
-	clock := c.withClock()
+	clock := c.useSharedClock()
 	c.startAll()
 	leader := c.leader()
-	seed(t, leader)
-	id := claim(t, leader, "send.customer.test.")
+	seedPlatform(t, leader)
+	id := addDomain(t, leader, "send.customer.test.")
 	c.waitRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ConfirmedAt > 0
@@ -183,17 +183,17 @@ func TestMemberThatCannotBeAskedHoldsTheStandbyAndNothingElse(t *testing.T) {
 		defer leader.clock.mu.Unlock()
 		return leader.clock.trusted
 	})
-	down := c.follower().c.ID
+	down := c.follower().config.ID
 	c.kill(down)
 
 	clock.add(100 * day)
-	held := c.waitRing("the activation and an unconfirmed standby", leader, id, func(r keys.Ring) bool {
+	blocked := c.waitRing("the activation and an unconfirmed standby", leader, id, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ConfirmedAt == 0
 	})
-	next, _ := held.StandbyKey(keys.RSA2048)
-	eventually(t, "health that names the node", func() bool { return strings.Contains(problemsOf(leader), "standby keys wait: for "+down) })
-	if k, _ := ring(t, leader, id).StandbyKey(keys.RSA2048); k.ConfirmedAt != 0 {
+	next, _ := blocked.StandbyKey(keys.RSA2048)
+	eventually(t, "health that names the node", func() bool { return strings.Contains(issueMessages(leader), "standby keys wait: for "+down) })
+	if k, _ := keyRing(t, leader, id).StandbyKey(keys.RSA2048); k.ConfirmedAt != 0 {
 		t.Fatalf("standby %s confirmed without %s", k.Selector, down)
 	}
 	c.start(down)
@@ -203,171 +203,171 @@ func TestMemberThatCannotBeAskedHoldsTheStandbyAndNothingElse(t *testing.T) {
 	})
 }
 
-func TestClockBehindTheClusterRotatesNothing(t *testing.T) {
+func TestSlowClockIsReported(t *testing.T) {
 	c := newTestCluster(t, 1)
-	clock := c.withClock()
+	clock := c.useSharedClock()
 	c.startAll()
 	n := c.leader()
-	write(t, n, "before")
-	at := n.State().Time()
+	addTenant(t, n, "before")
+	before := n.State().Time()
 	clock.add(-time.Hour)
-	n.fsm.announce()
-	eventually(t, "a word about the clock", func() bool { return strings.Contains(problemsOf(n), "behind the cluster's time") })
-	write(t, n, "after")
-	if got := n.State().Time(); got != at {
-		t.Errorf("machine time went from %d to %d", at, got)
+	n.fsm.notifyChanged()
+	eventually(t, "a word about the clock", func() bool { return strings.Contains(issueMessages(n), "behind the cluster's time") })
+	addTenant(t, n, "after")
+	if got := n.State().Time(); got != before {
+		t.Errorf("machine time went from %d to %d", before, got)
 	}
 }
 
 // A firewall may keep a new node from the others. That says nothing about the leader's clock.
-func TestANewNodeThatIsNotReachedDoesNotStopTheClock(t *testing.T) {
+func TestUnreachableNonvoterDoesNotStopClusterTime(t *testing.T) {
 	c := newTestCluster(t, 1)
-	clock := c.withClock()
+	clock := c.useSharedClock()
 	c.startAll()
-	c.withAuthority()
-	c.admit(t, "node-4", false)
+	c.installCA()
+	c.admitWithToken(t, "node-4", false)
 	n := c.leader()
-	write(t, n, "before")
-	at := n.State().Time()
+	addTenant(t, n, "before")
+	before := n.State().Time()
 	clock.add(time.Hour)
 	eventually(t, "the time to go on", func() bool {
-		write(t, n, "after")
-		return n.State().Time() >= at+3600
+		addTenant(t, n, "after")
+		return n.State().Time() >= before+3600
 	})
-	if k := wrongOf(n, "clock"); k != "" {
-		t.Errorf("the clock is blamed: %s", k)
+	if issue := issuesWithCode(n, "clock"); issue != "" {
+		t.Errorf("the clock is blamed: %s", issue)
 	}
 }
 
 // TestNodeThatStartedWithAClockAheadLearnsTheTimeSoon, and not on the day on which it is
 // asked what it knows of a key: what it does not know would count as of that day.
-func TestNodeThatStartedWithAClockAheadLearnsTheTimeSoon(t *testing.T) {
+func TestLeaderCorrectsFutureKeyUsage(t *testing.T) {
 	c := newTestCluster(t, 3)
-	clocks := c.withClocks()
+	clocks := c.usePerNodeClocks()
 	c.startAll()
 	leader := c.leader()
-	write(t, leader, "before")
-	id := c.follower().c.ID
+	addTenant(t, leader, "before")
+	id := c.follower().config.ID
 	c.kill(id)
 	clocks[id].add(10 * 365 * day)
 	c.start(id)
-	late := c.nodes[id]
-	late.KeyUsage.RecordSignerRequest(mta(1), 0)
+	restarted := c.nodes[id]
+	restarted.KeyUsage.RecordSignerRequest(numberedSigner(1), 0)
 	latest := func() int64 {
-		heard, _ := late.KeyUsage.Signers(within(t, ample))
-		return heard[0].LastSeenAt
+		signers, _ := restarted.KeyUsage.Signers(timeoutContext(t, testTimeout))
+		return signers[0].LastSeenAt
 	}
-	if now := clocks[leader.c.ID].now().Unix(); latest() < now+9*365*24*3600 {
+	if now := clocks[leader.config.ID].now().Unix(); latest() < now+9*365*24*3600 {
 		t.Fatalf("noted %d s ahead, and this shows nothing", latest()-now)
 	}
 	clocks[id].add(-10 * 365 * day)
 	eventually(t, "what it noted to count as of now", func() bool {
 		leader = c.leader()
-		leader.clock.ask() // it compares clocks once a minute
-		return latest() <= clocks[leader.c.ID].now().Unix()+int64(clockApart/time.Second)
+		leader.clock.requestCheck() // it compares clocks once a minute
+		return latest() <= clocks[leader.config.ID].now().Unix()+int64(maxClockSkew/time.Second)
 	})
 }
 
-func TestClockThatLeapsAloneDoesNotMoveTheCluster(t *testing.T) {
+func TestLeaderClockJumpDoesNotAdvanceClusterTime(t *testing.T) {
 	c := newTestCluster(t, 3)
-	clocks := c.withClocks()
+	clocks := c.usePerNodeClocks()
 	c.startAll()
 	leader := c.leader()
-	write(t, leader, "before")
-	at := leader.State().Time()
-	k := leader.clock
-	k.mu.Lock()
-	clocks[leader.c.ID].add(10 * 365 * day)
-	k.trusted = false // as the next comparison finds
-	k.leaps++         // and not the one that may be under way
-	k.mu.Unlock()
-	if k.agrees() {
+	addTenant(t, leader, "before")
+	before := leader.State().Time()
+	lc := leader.clock
+	lc.mu.Lock()
+	clocks[leader.config.ID].add(10 * 365 * day)
+	lc.trusted = false // as the next comparison finds
+	lc.numJumps++      // and not the one that may be under way
+	lc.mu.Unlock()
+	if lc.majorityAgrees() {
 		t.Fatal("agrees with the others ten years apart")
 	}
-	write(t, leader, "after")
-	if got := leader.State().Time(); got != at {
-		t.Errorf("machine time leapt from %d to %d", at, got)
+	addTenant(t, leader, "after")
+	if got := leader.State().Time(); got != before {
+		t.Errorf("machine time leapt from %d to %d", before, got)
 	}
-	leader.fsm.announce()
+	leader.fsm.notifyChanged()
 	eventually(t, "a word about the clock", func() bool {
-		return strings.Contains(problemsOf(leader), "most nodes differ")
+		return strings.Contains(issueMessages(leader), "most nodes differ")
 	})
 }
 
 // Then the others agree with what it was before.
-func TestClockThatLeapsAmidAComparisonIsNotTrusted(t *testing.T) {
+func TestClockJumpDuringCheckIsNotTrusted(t *testing.T) {
 	c := newTestCluster(t, 3)
-	clocks := c.withClocks()
-	var leaps atomic.Pointer[string] // whose clock does, as another answers what its own says
-	c.config = func(config *Config) {
+	clocks := c.usePerNodeClocks()
+	var jumpNode atomic.Pointer[string] // whose clock does, as another answers what its own says
+	c.editConfig = func(config *Config) {
 		id := config.ID
 		config.Now = func() time.Time {
-			if of := leaps.Load(); of != nil && *of != id && leaps.CompareAndSwap(of, nil) {
-				clocks[*of].add(time.Hour)
+			if target := jumpNode.Load(); target != nil && *target != id && jumpNode.CompareAndSwap(target, nil) {
+				clocks[*target].add(time.Hour)
 			}
 			return clocks[id].now()
 		}
 	}
 	c.startAll()
 	leader := c.leader()
-	k := leader.clock
-	eventually(t, "trust in the clock", func() bool { k.mu.Lock(); defer k.mu.Unlock(); return k.trusted })
-	k.mu.Lock()
-	k.leapt = func(from, to time.Time) time.Duration { return to.Sub(from) } // no time passes but by leaps
-	before := k.leaps
-	k.mu.Unlock()
-	leaps.Store(&leader.c.ID)
-	k.compare()
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.trusted || k.leaps == before {
-		t.Errorf("trusted: %v, after %d leaps", k.trusted, k.leaps-before)
+	lc := leader.clock
+	eventually(t, "trust in the clock", func() bool { lc.mu.Lock(); defer lc.mu.Unlock(); return lc.trusted })
+	lc.mu.Lock()
+	lc.jumpBetween = func(from, to time.Time) time.Duration { return to.Sub(from) } // no time passes but by leaps
+	before := lc.numJumps
+	lc.mu.Unlock()
+	jumpNode.Store(&leader.config.ID)
+	lc.updateTrust()
+	lc.mu.Lock()
+	defer lc.mu.Unlock()
+	if lc.trusted || lc.numJumps == before {
+		t.Errorf("trusted: %v, after %d leaps", lc.trusted, lc.numJumps-before)
 	}
 }
 
-func TestClockThatLeapsIsNotTrustedUntilTheOthersAgree(t *testing.T) {
+func TestClockJumpTrustedOnceMajorityAgrees(t *testing.T) {
 	c := newTestCluster(t, 3)
-	clocks := c.withClocks()
+	clocks := c.usePerNodeClocks()
 	c.startAll()
 	leader := c.leader()
-	k := leader.clock
-	eventually(t, "trust in the clock", func() bool { k.mu.Lock(); defer k.mu.Unlock(); return k.trusted })
-	write(t, leader, "before")
-	at := leader.State().Time()
-	k.mu.Lock()
-	k.leapt = func(from, to time.Time) time.Duration { return to.Sub(from) } // no time passes but by leaps
-	k.mu.Unlock()
-	clocks[leader.c.ID].add(time.Hour)
-	write(t, leader, "after")
-	if got := leader.State().Time(); got != at {
-		t.Errorf("one node's clock leapt an hour, and machine time went from %d to %d", at, got)
+	lc := leader.clock
+	eventually(t, "trust in the clock", func() bool { lc.mu.Lock(); defer lc.mu.Unlock(); return lc.trusted })
+	addTenant(t, leader, "before")
+	before := leader.State().Time()
+	lc.mu.Lock()
+	lc.jumpBetween = func(from, to time.Time) time.Duration { return to.Sub(from) } // no time passes but by leaps
+	lc.mu.Unlock()
+	clocks[leader.config.ID].add(time.Hour)
+	addTenant(t, leader, "after")
+	if got := leader.State().Time(); got != before {
+		t.Errorf("one node's clock leapt an hour, and machine time went from %d to %d", before, got)
 	}
 	for _, n := range c.nodes {
 		if n != leader {
-			clocks[n.c.ID].add(time.Hour)
+			clocks[n.config.ID].add(time.Hour)
 		}
 	}
 	eventually(t, "the hour that has passed for all", func() bool {
-		write(t, leader, "later")
-		return leader.State().Time() == at+3600
+		addTenant(t, leader, "later")
+		return leader.State().Time() == before+3600
 	})
 }
 
 func TestPendingDomainsExpire(t *testing.T) {
 	c := newTestCluster(t, 1)
-	clock := c.withClock()
+	clock := c.useSharedClock()
 	c.startAll()
 	n := c.leader()
-	seed(t, n)
-	_, _, err := n.Propose(within(t, ample), Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
+	seedPlatform(t, n)
+	_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
 	must(t, err)
-	id := claim(t, n, "send.customer.test.")
+	id := addDomain(t, n, "send.customer.test.")
 	if d, _ := n.State().Domain(id); d.State != state.DomainPending {
 		t.Fatalf("state %d, want pending", d.State)
 	}
 	clock.add(15 * day)
-	eventually(t, "the domain's end", func() bool { _, there := n.State().Domain(id); return !there })
-	wantNoDiff(t, n)
+	eventually(t, "the domain's end", func() bool { _, exists := n.State().Domain(id); return !exists })
+	wantZoneIndexConsistent(t, n)
 }
 
 // repeatingSource gives a new domain one key, and none for a standby, which is the rotator's to make. Then it gives the same pair three
@@ -376,32 +376,32 @@ type repeatingSource struct {
 	keys.PairSource
 	mu    sync.Mutex // guards what follows
 	first *keys.Pair
-	taken int
+	calls int
 }
 
 func (s *repeatingSource) TakePair(ctx context.Context, a keys.Algorithm) (p *keys.Pair, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.taken++
+	s.calls++
 	switch {
-	case s.taken == 1:
+	case s.calls == 1:
 		s.first, err = s.PairSource.TakePair(ctx, a)
 		return s.first, err
-	case s.taken == 2:
+	case s.calls == 2:
 		return nil, errors.New("none is ready in time")
-	case s.taken <= 5:
+	case s.calls <= 5:
 		return s.first, nil
 	}
 	return s.PairSource.TakePair(ctx, a)
 }
 
-func TestStandbyWhoseKeyIsInUseGetsAnotherAtOnce(t *testing.T) {
+func TestDuplicateStandbyKeyIsReplacedImmediately(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.source = &repeatingSource{PairSource: c.source}
 	c.startAll()
 	n := c.leader()
-	seed(t, n)
-	id := claim(t, n, "send.customer.test.")
+	seedPlatform(t, n)
+	id := addDomain(t, n, "send.customer.test.")
 	// Sooner than a step that was refused is tried again.
 	c.waitRing("a standby", n, id, func(r keys.Ring) bool {
 		_, ok := r.StandbyKey(keys.RSA2048)
@@ -410,14 +410,14 @@ func TestStandbyWhoseKeyIsInUseGetsAnotherAtOnce(t *testing.T) {
 }
 
 // How long a node takes to answer says nothing of its clock.
-func TestClocksAreComparedWithinTheTimeOfTheAnswer(t *testing.T) {
-	const asked, heard = 1000, 1040
+func TestClockSkewExcludesRPCDuration(t *testing.T) {
+	const sent, received = 1000, 1040
 	for clock, want := range map[int64]time.Duration{
 		960: 40 * time.Second, 1000: 0, 1020: 0, 1040: 0, 1071: 31 * time.Second,
 	} {
-		r := statusReply{Clock: clock, asked: time.Unix(asked, 0), answered: time.Unix(heard, 0)}
-		if got := r.apart(); got != want {
-			t.Errorf("a clock at %d, asked from %d to %d, is %s apart, want %s", clock, asked, heard, got, want)
+		r := statusResponse{Clock: clock, sentAt: time.Unix(sent, 0), receivedAt: time.Unix(received, 0)}
+		if got := r.clockSkew(); got != want {
+			t.Errorf("a clock at %d, asked from %d to %d, is %s apart, want %s", clock, sent, received, got, want)
 		}
 	}
 }

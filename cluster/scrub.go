@@ -11,47 +11,47 @@ import (
 // sums, stopping the node would stop all nodes at once.
 const (
 	// scrubEvery is the rest between two counts.
-	scrubEvery = 10 * time.Minute
+	scrubInterval = 10 * time.Minute
 	// scrubShare is how many times as long as it counts it rests, domain by domain:
 	// a hundredth of a core, also while it counts.
-	scrubShare = 100
+	scrubIdleFactor = 100
 )
 
 // scrub counts this node's machine again and again.
-func (c *checker) scrub() {
+func (c *consistencyChecker) runScrubber() {
 	n := c.node
 	for {
 		select {
-		case <-time.After(n.tuning.scrub):
+		case <-time.After(n.tuning.scrubInterval):
 		case <-n.ctx.Done():
 			return
 		}
-		m := n.State()
-		began := time.Now()
-		counted := m.RecomputeChecksum(func() bool {
+		st := n.State()
+		start := time.Now()
+		computed := st.RecomputeChecksum(func() bool {
 			select {
-			case <-time.After(scrubShare * time.Since(began)):
+			case <-time.After(scrubIdleFactor * time.Since(start)):
 			case <-n.ctx.Done():
 				return false
 			}
-			began = time.Now()
+			start = time.Now()
 			return true
 		})
 		if n.ctx.Err() != nil {
 			return
 		}
-		kept := m.Checksum()
+		stored := st.Checksum()
 		c.mu.Lock()
-		c.count.Scrubs++
-		before := c.memory
-		c.memory = ""
-		if counted != kept {
-			c.memory = fmt.Sprintf("the state in this node's memory is not what was written there (sum %016x, counted %016x at index %d): restart this node, which reads it anew, and test the machine's memory", uint64(kept), uint64(counted), m.Index())
+		c.counts.Scrubs++
+		before := c.memoryProblem
+		c.memoryProblem = ""
+		if computed != stored {
+			c.memoryProblem = fmt.Sprintf("the state in this node's memory is not what was written there (sum %016x, counted %016x at index %d): restart this node, which reads it anew, and test the machine's memory", uint64(stored), uint64(computed), st.Index())
 		}
-		now := c.memory
+		after := c.memoryProblem
 		c.mu.Unlock()
-		if now != "" && before == "" {
-			n.logger.Error("memory went bad", "problem", now)
+		if after != "" && before == "" {
+			n.logger.Error("memory went bad", "problem", after)
 		}
 	}
 }

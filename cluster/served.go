@@ -18,11 +18,11 @@ import (
 const (
 	// confirmTry is how long one question may take. After it, Wait checks again which nodes
 	// it must wait for.
-	confirmTry = time.Second
+	confirmAttemptTimeout = time.Second
 	// confirmPause is the pause before a node is asked again. Its DNS listener is asked again
 	// sooner at first, after firstPause, because it may be only a moment behind.
-	confirmPause = 200 * time.Millisecond
-	firstPause   = time.Millisecond
+	maxConfirmBackoff = 200 * time.Millisecond
+	minConfirmBackoff = time.Millisecond
 )
 
 // Wait waits until every serving node answers DNS with the change at an index. Each node
@@ -34,7 +34,7 @@ const (
 // with each.
 func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64, questions ...zone.Question) error {
 	// The others' answers are compared with this node's, so it must have the change first.
-	if err := s.applied(ctx, index); err != nil {
+	if err := s.waitApplied(ctx, index); err != nil {
 		return fmt.Errorf("waiting for %s itself to serve index %d: %w", s.self, index, err)
 	}
 	var mu sync.Mutex
@@ -42,10 +42,10 @@ func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64, questio
 	var waiting []string
 	for _, m := range s.List() {
 		wg.Go(func() {
-			if why := s.awaitOne(ctx, m.ID, index, questions); why != "" {
+			if reason := s.waitForNode(ctx, m.ID, index, questions); reason != "" {
 				mu.Lock()
 				defer mu.Unlock()
-				waiting = append(waiting, m.ID+" ("+why+")")
+				waiting = append(waiting, m.ID+" ("+reason+")")
 			}
 		})
 	}
@@ -62,48 +62,48 @@ func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64, questio
 }
 
 // awaitOne waits for one node. If it gives up, why says what was wrong with the node.
-func (s *ServingNodes) awaitOne(ctx context.Context, id string, index uint64, questions []zone.Question) (why string) {
+func (s *ServingNodes) waitForNode(ctx context.Context, id string, index uint64, questions []zone.Question) (reason string) {
 	var check *zone.PropagationCheck
-	pause := confirmPause
+	backoff := maxConfirmBackoff
 	for {
 		serving := s.List()
-		at := slices.IndexFunc(serving, func(m Member) bool { return m.ID == id })
-		if at < 0 {
+		i := slices.IndexFunc(serving, func(m Member) bool { return m.ID == id })
+		if i < 0 {
 			return ""
 		}
 		if check == nil {
-			check, why = s.confirmed(ctx, serving[at], index, questions)
+			check, reason = s.newPropagationCheck(ctx, serving[i], index, questions)
 			if check != nil {
-				pause = firstPause
+				backoff = minConfirmBackoff
 			}
 		}
 		if check != nil {
-			switch problem, err := askAgain(ctx, check); {
+			switch problem, err := runPropagationCheck(ctx, check); {
 			case err == nil && problem == "":
 				return ""
 			case err == nil:
-				why = problem
-			case why == "" || ctx.Err() == nil: // a wrong answer says more than a timeout
-				why = err.Error()
+				reason = problem
+			case reason == "" || ctx.Err() == nil: // a wrong answer says more than a timeout
+				reason = err.Error()
 			}
 		}
 		select {
-		case <-time.After(pause):
-			pause = min(2*pause, confirmPause)
+		case <-time.After(backoff):
+			backoff = min(2*backoff, maxConfirmBackoff)
 		case <-ctx.Done():
-			return why
+			return reason
 		case <-s.fence.tripped:
-			return why
-		case <-s.life.Done():
-			return why
+			return reason
+		case <-s.nodeCtx.Done():
+			return reason
 		}
 	}
 }
 
 // confirmed asks a node whether it has the change. If so, it returns the check of the node's
 // DNS listener, which has no questions if the listener is closed.
-func (s *ServingNodes) confirmed(ctx context.Context, m Member, index uint64, questions []zone.Question) (*zone.PropagationCheck, string) {
-	ctx, cancel := context.WithTimeout(ctx, confirmTry)
+func (s *ServingNodes) newPropagationCheck(ctx context.Context, m Member, index uint64, questions []zone.Question) (*zone.PropagationCheck, string) {
+	ctx, cancel := context.WithTimeout(ctx, confirmAttemptTimeout)
 	defer cancel()
 	server, err := s.ConfirmApplied(ctx, m, index)
 	if err != nil {
@@ -118,7 +118,7 @@ func (s *ServingNodes) confirmed(ctx context.Context, m Member, index uint64, qu
 // Confirm asks a member, or this node, whether it has applied an index and would still have it
 // after a crash. server is the address of its DNS server; empty if its listeners are closed.
 func (s *ServingNodes) ConfirmApplied(ctx context.Context, m Member, index uint64) (server string, err error) {
-	r, err := s.askConfirm(ctx, m, index)
+	r, err := s.callConfirm(ctx, m, index)
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("it cannot be asked: %w", err)
@@ -131,21 +131,21 @@ func (s *ServingNodes) ConfirmApplied(ctx context.Context, m Member, index uint6
 	if err != nil {
 		return "", errors.New("it says that it answers at no address")
 	}
-	return reached(address, m.Address), nil
+	return dialableAddress(address, m.Address), nil
 }
 
-func askAgain(ctx context.Context, s *zone.PropagationCheck) (why string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, confirmTry)
+func runPropagationCheck(ctx context.Context, check *zone.PropagationCheck) (reason string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, confirmAttemptTimeout)
 	defer cancel()
-	return s.Poll(ctx)
+	return check.Poll(ctx)
 }
 
 // askConfirm asks a member, or this node, once.
-func (s *ServingNodes) askConfirm(ctx context.Context, m Member, index uint64) (r confirmReply, err error) {
+func (s *ServingNodes) callConfirm(ctx context.Context, m Member, index uint64) (r confirmResponse, err error) {
 	if m.ID == s.self {
-		return s.confirm(ctx, confirmAsk{index})
+		return s.handleConfirm(ctx, confirmRequest{index})
 	}
-	err = s.members.link.Call(ctx, m.ID, m.Address, callConfirm, confirmAsk{index}, &r)
+	err = s.members.peers.Call(ctx, m.ID, m.Address, rpcConfirmApplied, confirmRequest{index}, &r)
 	return r, err
 }
 
@@ -155,7 +155,7 @@ func (s *ServingNodes) askConfirm(ctx context.Context, m Member, index uint64) (
 func (s *ServingNodes) SetDNSAddress(address netip.AddrPort) { s.address.Store(&address) }
 
 // answersAt is where this node answers; empty where it does not.
-func (s *ServingNodes) answersAt() string {
+func (s *ServingNodes) dnsAddress() string {
 	if a := s.address.Load(); a != nil && a.IsValid() {
 		return a.String()
 	}
@@ -163,62 +163,62 @@ func (s *ServingNodes) answersAt() string {
 }
 
 // reached is how a listener is reached: a wildcard has the host of the node link.
-func reached(listener netip.AddrPort, link string) string {
-	if host, _, err := net.SplitHostPort(link); err == nil && host != "" && listener.Addr().IsUnspecified() {
+func dialableAddress(listener netip.AddrPort, peerAddress string) string {
+	if host, _, err := net.SplitHostPort(peerAddress); err == nil && host != "" && listener.Addr().IsUnspecified() {
 		return net.JoinHostPort(host, strconv.Itoa(int(listener.Port())))
 	}
 	return listener.String()
 }
 
-type confirmAsk struct {
+type confirmRequest struct {
 	Index uint64 `cbor:"1,keyasint"`
 }
 
-type confirmReply struct {
+type confirmResponse struct {
 	AppliedIndex uint64 `cbor:"1,keyasint"`
 	DNSAddress   string `cbor:"2,keyasint,omitempty"` // where its DNS listener is; empty: closed
 }
 
 // confirm returns once this node answers with an index applied, and would still
 // after a crash.
-func (s *ServingNodes) confirm(ctx context.Context, a confirmAsk) (confirmReply, error) {
-	if err := s.applied(ctx, a.Index); err != nil {
-		return confirmReply{}, err
+func (s *ServingNodes) handleConfirm(ctx context.Context, req confirmRequest) (confirmResponse, error) {
+	if err := s.waitApplied(ctx, req.Index); err != nil {
+		return confirmResponse{}, err
 	}
-	if err := s.waitAlone(ctx); err != nil {
-		return confirmReply{}, err
+	if err := s.waitForPredecessor(ctx); err != nil {
+		return confirmResponse{}, err
 	}
-	if err := s.disk.Sync(a.Index); err != nil {
+	if err := s.appliedFile.Sync(req.Index); err != nil {
 		s.fence.trip(err)
-		return confirmReply{}, err
+		return confirmResponse{}, err
 	}
-	return confirmReply{AppliedIndex: s.machine().Index(), DNSAddress: s.answersAt()}, nil
+	return confirmResponse{AppliedIndex: s.state().Index(), DNSAddress: s.dnsAddress()}, nil
 }
 
 // waitAlone waits until no predecessor answers beside this process.
-func (s *ServingNodes) waitAlone(ctx context.Context) error {
-	if s.alone == nil {
+func (s *ServingNodes) waitForPredecessor(ctx context.Context) error {
+	if s.predecessorDone == nil {
 		return nil
 	}
 	select {
-	case <-s.alone:
+	case <-s.predecessorDone:
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("the process before this one may still be answering: %w", ctx.Err())
 	case <-s.fence.tripped:
 		return errFenced
-	case <-s.life.Done():
+	case <-s.nodeCtx.Done():
 		return errors.New("node closed")
 	}
 }
 
 // isAlone says whether no predecessor answers beside this process.
-func (s *ServingNodes) isAlone() bool {
-	if s.alone == nil {
+func (s *ServingNodes) isPredecessorDone() bool {
+	if s.predecessorDone == nil {
 		return true
 	}
 	select {
-	case <-s.alone:
+	case <-s.predecessorDone:
 		return true
 	default:
 		return false

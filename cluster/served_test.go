@@ -17,51 +17,51 @@ import (
 
 // shadow is a listener that answers from a tree of its own: what a node's would be
 // were it another process, or an index that was not told.
-type shadow struct {
-	t    testing.TB
-	tree *zone.Index
+type staleListener struct {
+	t         testing.TB
+	zoneIndex *zone.Index
 }
 
-func newShadow(t testing.TB, of *Node) *shadow {
+func newStaleListener(t testing.TB, n *Node) *staleListener {
 	t.Helper()
-	s := &shadow{t: t, tree: of.State().BuildIndex()}
+	s := &staleListener{t: t, zoneIndex: n.State().BuildIndex()}
 	server, err := zone.Listen(zone.ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: s.tree, Logger: slog.New(slog.DiscardHandler),
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: s.zoneIndex, Logger: slog.New(slog.DiscardHandler),
 	})
 	must(t, err)
-	t.Cleanup(func() { server.Close(within(t, 5*time.Second)) })
-	of.Serving.SetDNSAddress(server.Addresses()[0])
+	t.Cleanup(func() { server.Close(timeoutContext(t, 5*time.Second)) })
+	n.Serving.SetDNSAddress(server.Addresses()[0])
 	return s
 }
 
 // follow makes it answer from a machine.
-func (s *shadow) follow(m state.State) { s.tree.ReplaceWith(m.BuildIndex()) }
+func (s *staleListener) update(st state.State) { s.zoneIndex.ReplaceWith(st.BuildIndex()) }
 
 // TestListenerThatAnswersWhatWasBeforeHoldsWaitServed, whatever was changed: its
 // node has applied and confirmed the index each time.
-func TestListenerThatAnswersWhatWasBeforeHoldsWaitServed(t *testing.T) {
+func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.leader()
-	seed(t, leader)
+	seedPlatform(t, leader)
 	apex := parseName(t, "p-dns.test.")
-	ctx := within(t, 5*ample)
-	delegated := claim(t, leader, "send.customer.test.")
-	cname := c.claim(leader, "customer-2.test")
-	gone := claim(t, leader, "send-2.customer.test.")
+	ctx := timeoutContext(t, 5*testTimeout)
+	delegated := addDomain(t, leader, "send.customer.test.")
+	cname := c.addCNAMEDomain(leader, "customer-2.test")
+	deleted := addDomain(t, leader, "send-2.customer.test.")
 	// Their first keys are confirmed, so that nothing changes but what the test does.
 	for _, n := range c.nodes {
-		c.answers(n)
+		c.serveDNS(n)
 	}
-	for _, id := range []state.ID{delegated, cname, gone} {
+	for _, id := range []state.ID{delegated, cname, deleted} {
 		c.waitRing("confirmation", leader, id, func(r keys.Ring) bool {
 			_, ok := r.StandbyKey(keys.RSA2048)
-			return !ok || confirmed(r)
+			return !ok || hasConfirmedStandby(r)
 		})
 	}
 	stale := c.follower()
-	c.waitAll(leader.State().Index())
-	s := newShadow(t, stale)
+	c.waitAllApplied(leader.State().Index())
+	s := newStaleListener(t, stale)
 
 	www := zone.RRset{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 1}}}
 	extra := zone.RRset{Owner: parseName(t, "www.send.customer.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 2}}}
@@ -70,11 +70,11 @@ func TestListenerThatAnswersWhatWasBeforeHoldsWaitServed(t *testing.T) {
 	spec.SPF = []string{"ip4:198.51.100.0/24"}
 	policy := "v=DMARC1; p=none"
 	selector := func(id state.ID) string {
-		k, _ := ring(t, leader, id).ActiveKey(keys.RSA2048)
+		k, _ := keyRing(t, leader, id).ActiveKey(keys.RSA2048)
 		return k.Selector
 	}
 	for _, change := range []struct {
-		what    string
+		desc    string
 		command state.Command
 	}{
 		{"a record of a platform zone", state.SetRecords{Apex: apex, Sets: []zone.RRset{www}}},
@@ -89,47 +89,47 @@ func TestListenerThatAnswersWhatWasBeforeHoldsWaitServed(t *testing.T) {
 		{"a policy", state.PatchDomain{ID: delegated, DMARC: &policy}},
 		{"a key that is revoked", state.RevokeKey{Domain: delegated, Selector: selector(delegated), Force: true}},
 		{"a key in a slot that is revoked", state.RevokeKey{Domain: cname, Selector: selector(cname), Force: true}},
-		{"the end of a domain", state.DeleteDomain{ID: gone, Immediate: true}},
+		{"the end of a domain", state.DeleteDomain{ID: deleted, Immediate: true}},
 		{"the end of targets", state.DeleteDomain{ID: cname, Immediate: true}},
 	} {
 		before := leader.State()
-		results, index := settle(t, leader, change.command)
+		results, index := mustCommit(t, leader, change.command)
 		questions := state.ChangedQuestions(before, leader.State(), change.command, results[0])
 		if len(questions) == 0 {
-			t.Errorf("%s: nothing to ask", change.what)
+			t.Errorf("%s: nothing to ask", change.desc)
 			continue
 		}
 		must(t, stale.WaitApplied(ctx, index))
-		eventually(t, change.what+" is waited for", func() bool { // on a busy machine some do not answer in time
-			err := leader.Serving.WaitPropagated(within(t, 100*time.Millisecond), index, questions...)
+		eventually(t, change.desc+" is waited for", func() bool { // on a busy machine some do not answer in time
+			err := leader.Serving.WaitPropagated(timeoutContext(t, 100*time.Millisecond), index, questions...)
 			if err == nil {
-				t.Fatalf("%s, %v: confirmed by a listener that answers what was before", change.what, questions)
+				t.Fatalf("%s, %v: confirmed by a listener that answers what was before", change.desc, questions)
 			}
-			said := err.Error()
-			return strings.Contains(said, stale.c.ID+" (") && strings.Contains(said, "answers otherwise to") && !strings.Contains(said, leader.c.ID)
+			msg := err.Error()
+			return strings.Contains(msg, stale.config.ID+" (") && strings.Contains(msg, "answers otherwise to") && !strings.Contains(msg, leader.config.ID)
 		})
-		s.follow(leader.State())
+		s.update(leader.State())
 		if err := leader.Serving.WaitPropagated(ctx, index, questions...); err != nil {
-			t.Errorf("%s: %v", change.what, err)
+			t.Errorf("%s: %v", change.desc, err)
 		}
 	}
 }
 
 // TestNameThatChangesAllTheTimeIsSeen: no node need be asked at the same moment.
-func TestNameThatChangesAllTheTimeIsSeen(t *testing.T) {
+func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.leader()
-	seed(t, leader)
+	seedPlatform(t, leader)
 	for _, n := range c.nodes {
-		c.answers(n)
+		c.serveDNS(n)
 	}
-	apex, ctx := parseName(t, "p-dns.test."), within(t, 5*ample)
+	apex, ctx := parseName(t, "p-dns.test."), timeoutContext(t, 5*testTimeout)
 	change := func(i int) (index uint64, q []zone.Question) {
 		before := leader.State()
 		set := zone.RRset{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{fmt.Appendf([]byte{4}, "%04d", i)}}
 		command := state.SetRecords{Apex: apex, Sets: []zone.RRset{set}}
-		results, index := settle(t, leader, command)
+		results, index := mustCommit(t, leader, command)
 		return index, state.ChangedQuestions(before, leader.State(), command, results[0])
 	}
 	index, questions := change(0)
@@ -159,36 +159,36 @@ func TestNameThatChangesAllTheTimeIsSeen(t *testing.T) {
 func BenchmarkServedOnAllThree(b *testing.B) {
 	c := newTestCluster(b, 3)
 	c.tuning = defaultTuning()
-	c.tuning.patience = 20 * time.Second
+	c.tuning.leaderWaitTimeout = 20 * time.Second
 	c.startAll()
 	leader := c.leader()
-	seed(b, leader)
+	seedPlatform(b, leader)
 	for _, n := range c.nodes {
-		c.answers(n)
+		c.serveDNS(n)
 	}
 	apex, i := parseName(b, "p-dns.test."), 0
-	for _, asked := range []bool{false, true} {
-		b.Run(fmt.Sprintf("listeners-%t", asked), func(b *testing.B) {
-			var took []time.Duration
-			used := processorTime()
+	for _, queryDNS := range []bool{false, true} {
+		b.Run(fmt.Sprintf("listeners-%t", queryDNS), func(b *testing.B) {
+			var latencies []time.Duration
+			cpuBefore := processCPUTime()
 			for b.Loop() {
 				i++
 				set := zone.RRset{Owner: parseName(b, fmt.Sprintf("n%d.p-dns.test.", i%100)), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{fmt.Appendf([]byte{6}, "%06d", i)}}
 				command := state.SetRecords{Apex: apex, Sets: []zone.RRset{set}}
-				began, before := time.Now(), leader.State()
+				start, before := time.Now(), leader.State()
 				results, index, err := leader.Propose(b.Context(), Actor{ID: "test"}, command)
 				must(b, err)
 				var questions []zone.Question
-				if asked {
+				if queryDNS {
 					questions = state.ChangedQuestions(before, leader.State(), command, results[0])
 				}
 				must(b, leader.Serving.WaitPropagated(b.Context(), index, questions...))
-				took = append(took, time.Since(began))
+				latencies = append(latencies, time.Since(start))
 			}
-			b.ReportMetric(float64((processorTime()-used).Microseconds())/float64(b.N), "cpu-us/op")
-			slices.Sort(took)
-			b.ReportMetric(milliseconds(took[len(took)/2]), "p50-ms")
-			b.ReportMetric(milliseconds(took[len(took)*99/100]), "p99-ms")
+			b.ReportMetric(float64((processCPUTime()-cpuBefore).Microseconds())/float64(b.N), "cpu-us/op")
+			slices.Sort(latencies)
+			b.ReportMetric(milliseconds(latencies[len(latencies)/2]), "p50-ms")
+			b.ReportMetric(milliseconds(latencies[len(latencies)*99/100]), "p99-ms")
 		})
 	}
 }

@@ -16,15 +16,15 @@ import (
 // Serving knows which nodes must answer DNS with each change, and asks whether they do. Safe for
 // concurrent use.
 type ServingNodes struct {
-	self    string
-	members *Members
-	machine func() state.State
-	applied func(ctx context.Context, index uint64) error // waits until this node has applied an index
-	disk    *disk.Applied
-	client  *zone.Client
-	alone   <-chan struct{} // see Config.Alone
-	fence   *fence
-	life    context.Context // ends when the node closes
+	self            string
+	members         *Members
+	state           func() state.State
+	waitApplied     func(ctx context.Context, index uint64) error // waits until this node has applied an index
+	appliedFile     *disk.Applied
+	client          *zone.Client
+	predecessorDone <-chan struct{} // see Config.Alone
+	fence           *fence
+	nodeCtx         context.Context // ends when the node closes
 
 	listening atomic.Bool
 	address   atomic.Pointer[netip.AddrPort] // of this node's DNS listener; nil: none
@@ -37,13 +37,13 @@ func (s *ServingNodes) SetListening(open bool) { s.listening.Store(open) }
 // only nodes that an operator stated to be off are left out. If that leaves nobody, all members
 // count: otherwise an empty list would prove everything.
 func (s *ServingNodes) List() []Member {
-	m, all := s.machine(), s.members.all()
-	if len(m.Nodes().DownNodes()) == 0 {
+	st, all := s.state(), s.members.list()
+	if len(st.Nodes().DownNodes()) == 0 {
 		return all
 	}
 	serving := slices.DeleteFunc(slices.Clone(all), func(member Member) bool {
-		_, off := m.Nodes().MarkedDown(member.ID)
-		return off
+		_, down := st.Nodes().MarkedDown(member.ID)
+		return down
 	})
 	if len(serving) == 0 {
 		return all
@@ -53,9 +53,9 @@ func (s *ServingNodes) List() []Member {
 
 // offProblem says, on a node that an operator declared off, that it may not be sent
 // traffic: changes do not wait for it.
-func (s *ServingNodes) offProblem() string {
-	o, off := s.machine().Nodes().MarkedDown(s.self)
-	if !off {
+func (s *ServingNodes) markedDownProblem() string {
+	o, down := s.state().Nodes().MarkedDown(s.self)
+	if !down {
 		return ""
 	}
 	return fmt.Sprintf("an operator declared this node off at %s, with the reason %q: no change waits for it; send it nothing before authd node on %s",

@@ -18,7 +18,7 @@ import (
 )
 
 // holders are the files below a directory that hold bytes.
-func holders(t *testing.T, dir string, wanted []byte) (names []string) {
+func filesContaining(t *testing.T, dir string, data []byte) (names []string) {
 	t.Helper()
 	must(t, filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !d.Type().IsRegular() {
@@ -28,7 +28,7 @@ func holders(t *testing.T, dir string, wanted []byte) (names []string) {
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil // a file that was being replaced
 		}
-		if err == nil && bytes.Contains(text, wanted) {
+		if err == nil && bytes.Contains(text, data) {
 			name, _ := filepath.Rel(dir, path)
 			names = append(names, name)
 		}
@@ -41,7 +41,7 @@ func holders(t *testing.T, dir string, wanted []byte) (names []string) {
 // is written of it afterwards, the log when that is compacted, and the snapshots of
 // before. What may linger are pages of the log's file that are free and not used
 // again yet: another key-encryption key makes them worthless.
-func TestSealedHalfOfADeletedKeyIsDestroyed(t *testing.T) {
+func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	c := newTestCluster(t, 1)
 	path := filepath.Join(c.dir, "kek")
 	must(t, keys.CreateKEKFile(path, rand.Reader))
@@ -50,15 +50,15 @@ func TestSealedHalfOfADeletedKeyIsDestroyed(t *testing.T) {
 	must(t, err)
 	c.startAll()
 	n := c.leader()
-	seed(t, n)
-	id := c.claim(n, "gone.test")
-	kept := c.claim(n, "kept.test")
+	seedPlatform(t, n)
+	id := c.addCNAMEDomain(n, "gone.test")
+	kept := c.addCNAMEDomain(n, "kept.test")
 	d, _ := n.State().Domain(id)
 	k, ok := d.Ring().ActiveKey(keys.RSA2048)
 	if !ok || len(k.Sealed) < 100 {
 		t.Fatalf("%d bytes are sealed", len(k.Sealed))
 	}
-	half := bytes.Clone(k.Sealed[14:]) // without the version and nonce, which Reseal repeats
+	ciphertext := bytes.Clone(k.Sealed[14:]) // without the version and nonce, which Reseal repeats
 	binding := keys.SealBinding{Owner: id.String(), Selector: k.Selector, KeyID: k.ID}
 	sealed := bytes.Clone(k.Sealed)
 	compactions := 0
@@ -69,21 +69,21 @@ func TestSealedHalfOfADeletedKeyIsDestroyed(t *testing.T) {
 		config.TrailingLogs = 1
 		must(t, n.raft().ReloadConfig(config))
 		must(t, n.raft().Snapshot().Error())
-		write(t, n, fmt.Sprintf("after-%d", compactions))
+		addTenant(t, n, fmt.Sprintf("after-%d", compactions))
 	}
-	present := func(in string) {
+	wantStoredIn := func(name string) {
 		t.Helper()
-		if found := strings.Join(holders(t, c.data("node-1"), half), " "); !strings.Contains(found, in) {
-			t.Fatalf("the half is in %q while the key signs, not in %s: the test looks for the wrong thing", found, in)
+		if found := strings.Join(filesContaining(t, c.dataDir("node-1"), ciphertext), " "); !strings.Contains(found, name) {
+			t.Fatalf("the half is in %q while the key signs, not in %s: the test looks for the wrong thing", found, name)
 		}
 	}
-	present("raft.db")
+	wantStoredIn("raft.db")
 	compact()
-	present("snapshots")
+	wantStoredIn("snapshots")
 
 	propose := func(command state.Command) {
 		t.Helper()
-		results, _, err := n.Propose(within(t, ample), Actor{ID: "test", Reason: "test"}, command)
+		results, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test", Reason: "test"}, command)
 		must(t, err)
 		if results[0].Rejection != nil {
 			t.Fatal(results[0].Rejection)
@@ -92,7 +92,7 @@ func TestSealedHalfOfADeletedKeyIsDestroyed(t *testing.T) {
 	propose(state.DeleteDomain{ID: id, Immediate: true})
 	var snapshot bytes.Buffer
 	must(t, n.State().WriteSnapshot(&snapshot))
-	if bytes.Contains(snapshot.Bytes(), half) {
+	if bytes.Contains(snapshot.Bytes(), ciphertext) {
 		t.Error("the half is in the snapshot of a machine without its key")
 	}
 	for range 2 { // as many snapshots are kept
@@ -104,11 +104,11 @@ func TestSealedHalfOfADeletedKeyIsDestroyed(t *testing.T) {
 	must(t, err)
 	for i := first; i <= last; i++ {
 		var l raft.Log
-		if must(t, n.disk.Log.GetLog(i, &l)); bytes.Contains(l.Data, half) {
+		if must(t, n.disk.Log.GetLog(i, &l)); bytes.Contains(l.Data, ciphertext) {
 			t.Errorf("entry %d of the log holds the half", i)
 		}
 	}
-	for _, name := range holders(t, c.data("node-1"), half) {
+	for _, name := range filesContaining(t, c.dataDir("node-1"), ciphertext) {
 		if name != "raft.db" {
 			t.Errorf("%s holds the half", name)
 			continue
@@ -132,5 +132,5 @@ func TestSealedHalfOfADeletedKeyIsDestroyed(t *testing.T) {
 	if _, err := c.keks.Open(binding, sealed); err == nil {
 		t.Error("a half that was sealed under the old key-encryption key opens without it")
 	}
-	c.opened(n, kept)
+	c.activePrivateKey(n, kept)
 }

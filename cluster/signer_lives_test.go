@@ -14,63 +14,63 @@ import (
 )
 
 // Each node knows the mail servers that asked it, also after a restart.
-func TestMailServersAreGatheredFromAllNodes(t *testing.T) {
+func TestSignersGatheredFromAllNodes(t *testing.T) {
 	c := newTestCluster(t, 3)
-	clock := c.withClock()
+	clock := c.useSharedClock()
 	c.startAll()
 	leader, follower := c.leader(), c.follower()
-	began := clock.now().Unix()
-	mx1, mx2 := keyusage.Signer{Token: "t", Name: "mx1"}, mtaOf("t")
-	leader.KeyUsage.RecordSignerRequest(mx1, began-30)
+	start := clock.now().Unix()
+	mx1, mx2 := keyusage.Signer{Token: "t", Name: "mx1"}, signerWithToken("t")
+	leader.KeyUsage.RecordSignerRequest(mx1, start-30)
 	leader.KeyUsage.RecordDelivery(state.ID{1}, 1, mx2)
 	clock.add(time.Minute)
 	follower.KeyUsage.RecordSignerRequest(mx1, 0)
-	want := []keyusage.SignerStatus{{Signer: mx2, SignerActivity: keyusage.SignerActivity{LastSeenAt: began, FirstSeenAt: began}}, {Signer: mx1, SignerActivity: keyusage.SignerActivity{LastSeenAt: began + 60, SyncedAt: began - 30, FirstSeenAt: began}}}
-	if got, silent := leader.KeyUsage.Signers(within(t, ample)); !slices.Equal(got, want) || len(silent) > 0 {
-		t.Errorf("%+v, want %+v; %v did not answer", got, want, silent)
+	want := []keyusage.SignerStatus{{Signer: mx2, SignerActivity: keyusage.SignerActivity{LastSeenAt: start, FirstSeenAt: start}}, {Signer: mx1, SignerActivity: keyusage.SignerActivity{LastSeenAt: start + 60, SyncedAt: start - 30, FirstSeenAt: start}}}
+	if got, unreachable := leader.KeyUsage.Signers(timeoutContext(t, testTimeout)); !slices.Equal(got, want) || len(unreachable) > 0 {
+		t.Errorf("%+v, want %+v; %v did not answer", got, want, unreachable)
 	}
-	id := follower.c.ID
+	id := follower.config.ID
 	c.stop(id)
-	got, silent := leader.KeyUsage.Signers(within(t, ample))
-	if !slices.Equal(silent, []string{id}) || len(got) != 2 || got[1].LastSeenAt != began {
-		t.Errorf("without %s: %+v, %v did not answer", id, got, silent)
+	got, unreachable := leader.KeyUsage.Signers(timeoutContext(t, testTimeout))
+	if !slices.Equal(unreachable, []string{id}) || len(got) != 2 || got[1].LastSeenAt != start {
+		t.Errorf("without %s: %+v, %v did not answer", id, got, unreachable)
 	}
 	c.start(id)
-	if got, _ := c.nodes[id].KeyUsage.Signers(within(t, ample)); !slices.Equal(got, want) {
+	if got, _ := c.nodes[id].KeyUsage.Signers(timeoutContext(t, testTimeout)); !slices.Equal(got, want) {
 		t.Errorf("after a restart: %+v", got)
 	}
 }
 
 // Staff are told of mail servers that may sign with a revoked key, for as long as they may.
-func TestMailServerOnARevokedKeyIsNamed(t *testing.T) {
+func TestSignerOnRevokedKeyIsReported(t *testing.T) {
 	c := newTestCluster(t, 1)
-	clock := c.withClock()
-	c.restsShort()
+	clock := c.useSharedClock()
+	c.useShortRejectionBackoff()
 	c.startAll()
 	n := c.leader()
-	seed(t, n)
-	id := claim(t, n, "send.customer.test.")
+	seedPlatform(t, n)
+	id := addDomain(t, n, "send.customer.test.")
 	c.waitRing("a confirmed standby", n, id, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ConfirmedAt > 0
 	})
-	c.trusted(n)
+	c.waitClockTrusted(n)
 	clock.add(2 * day)
-	files := keyusage.Signer{Token: "mta", Name: "mx-3"}                     // it reads files, and its reload fails
-	stranger := keyusage.Signer{Token: "free", Name: "mx-9", Tenant: "acme"} // it can say what it likes
-	for _, s := range []keyusage.Signer{mta(1), mta(2), files, stranger} {
+	fileSigner := keyusage.Signer{Token: "mta", Name: "mx-3"}                    // it reads files, and its reload fails
+	tenantSigner := keyusage.Signer{Token: "free", Name: "mx-9", Tenant: "acme"} // it can say what it likes
+	for _, s := range []keyusage.Signer{numberedSigner(1), numberedSigner(2), fileSigner, tenantSigner} {
 		n.KeyUsage.RecordDelivery(id, 1, s)
 	}
 	clock.add(time.Minute)
-	settle(t, n, state.RotateKeys{Domain: id, To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
-	c.waitRing("the revocation", n, id, stage(1, keys.Revoked))
+	mustCommit(t, n, state.RotateKeys{Domain: id, To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
+	c.waitRing("the revocation", n, id, keyInStage(1, keys.Revoked))
 	clock.add(3 * time.Minute)
-	n.KeyUsage.RecordSignerRequest(mta(2), 0) // it had no mail of this customer since, and will ask before it signs
-	n.KeyUsage.RecordSignerRequest(files, 0)
-	named := func(want ...string) {
+	n.KeyUsage.RecordSignerRequest(numberedSigner(2), 0) // it had no mail of this customer since, and will ask before it signs
+	n.KeyUsage.RecordSignerRequest(fileSigner, 0)
+	wantReported := func(want ...string) {
 		t.Helper()
 		eventually(t, "the mail servers "+strings.Join(want, " and "), func() bool {
-			text := problemsOf(n)
+			text := issueMessages(n)
 			if strings.Contains(text, "mx-9") {
 				t.Fatalf("a tenant calls the staff out: %s", text)
 			}
@@ -82,41 +82,41 @@ func TestMailServerOnARevokedKeyIsNamed(t *testing.T) {
 			return true
 		})
 	}
-	named("192.0.2.1 ", "mx-3 ") // the first was silent since: perhaps its token is not valid any more
-	n.KeyUsage.RecordDelivery(id, 2, mta(1))
-	named("mx-3 ")
-	n.KeyUsage.RecordKeyDropped(id, 1, files)
-	named()
+	wantReported("192.0.2.1 ", "mx-3 ") // the first was silent since: perhaps its token is not valid any more
+	n.KeyUsage.RecordDelivery(id, 2, numberedSigner(1))
+	wantReported("mx-3 ")
+	n.KeyUsage.RecordKeyDropped(id, 1, fileSigner)
+	wantReported()
 }
 
 // A mail server fetches a key. Later, another token appears at its address, and its own is not valid any more. That is the same server
 // with a new token, unless both were there at the same time. The node that gave it the key says so in all its lists.
-func TestMailServerIsNotTakenForItsNeighbour(t *testing.T) {
-	for _, both := range []bool{false, true} {
-		t.Run(fmt.Sprint("both at once: ", both), func(t *testing.T) {
+func TestSignersSharingAddressStayDistinct(t *testing.T) {
+	for _, overlap := range []bool{false, true} {
+		t.Run(fmt.Sprint("both at once: ", overlap), func(t *testing.T) {
 			c := newTestCluster(t, 1)
-			clock := c.withClock()
+			clock := c.useSharedClock()
 			c.startAll()
 			n := c.leader()
-			id := c.fleet(n, 1)[0]
+			id := c.addConfirmedDomains(n, 1)[0]
 			nat := netip.MustParseAddr("192.0.2.1")
 			old, other := keyusage.SignerFromAddr("revoked", nat), keyusage.SignerFromAddr("other", nat)
 			n.KeyUsage.RecordDelivery(id, 1, old)
 			clock.add(time.Minute)
 			n.KeyUsage.RecordDelivery(id, 1, other)
 			clock.add(time.Minute)
-			if both {
+			if overlap {
 				n.KeyUsage.RecordSignerRequest(old, 0) // it follows changes, and has no mail of this customer
 			}
 			clock.add(time.Minute)
 			rotation := startRotation(t, n, state.RotationSpec{Scope: state.RotationScope{Domains: []state.ID{id}}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: 1})
-			eventually(t, "the switch", func() bool { return rotationOf(n, rotation).State == state.RotationDone })
+			eventually(t, "the switch", func() bool { return rotationByID(n, rotation).State == state.RotationDone })
 			n.KeyUsage.RecordDelivery(id, 2, other)
 
-			all, _ := n.KeyUsage.Signers(within(t, ample))
-			fleet, _ := n.KeyUsage.RotationSigners(within(t, ample), rotation)
-			for view, list := range map[string]any{"all mail servers": all, "the key": n.KeyUsage.DomainKeyReports(within(t, ample), id, 1)[1].Signers, "the rotation": fleet.OnOldKeys} {
-				if text := fmt.Sprint(list); strings.Contains(text, old.Token) != both {
+			all, _ := n.KeyUsage.Signers(timeoutContext(t, testTimeout))
+			rotationSigners, _ := n.KeyUsage.RotationSigners(timeoutContext(t, testTimeout), rotation)
+			for view, list := range map[string]any{"all mail servers": all, "the key": n.KeyUsage.DomainKeyReports(timeoutContext(t, testTimeout), id, 1)[1].Signers, "the rotation": rotationSigners.OnOldKeys} {
+				if text := fmt.Sprint(list); strings.Contains(text, old.Token) != overlap {
 					t.Errorf("%s: %s", view, text)
 				}
 			}

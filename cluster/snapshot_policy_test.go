@@ -5,105 +5,105 @@ import (
 	"time"
 )
 
-func TestSnapshotsFollowBytesAndReplayTime(t *testing.T) {
+func TestSnapshotDueBySizeAndReplayTime(t *testing.T) {
 	now := time.Unix(1_000_000, 0)
-	for what, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		tail tailSize
 		due  bool
 	}{
 		"nothing":                  {tailSize{}, false},
-		"a million quick entries":  {tailSize{1_000_000, maxTail, maxReplay}, false},
-		"more bytes":               {tailSize{1, maxTail + 1, 0}, true},
-		"a few that are slow":      {tailSize{3, 300, maxReplay + 1}, true},
-		"time without any entries": {tailSize{0, 0, mostReplay + 1}, false},
+		"a million quick entries":  {tailSize{1_000_000, maxTailBytes, maxReplayDuration}, false},
+		"more bytes":               {tailSize{1, maxTailBytes + 1, 0}, true},
+		"a few that are slow":      {tailSize{3, 300, maxReplayDuration + 1}, true},
+		"time without any entries": {tailSize{0, 0, urgentReplayDuration + 1}, false},
 	} {
-		tail := tail{tailSize: c.tail}
-		if due := tail.due(now, 0); due != c.due {
-			t.Errorf("%s: due %t", what, due)
+		tail := logTail{tailSize: tc.tail}
+		if due := tail.isSnapshotDue(now, 0); due != tc.due {
+			t.Errorf("%s: due %t", name, due)
 		}
 	}
 }
 
-func TestSnapshotsRestBetweenEachOther(t *testing.T) {
+func TestSnapshotCooldown(t *testing.T) {
 	now := time.Unix(1_000_000, 0)
 	const took = 8 * time.Second
-	long := tailSize{10, maxTail + 1, maxReplay + 1}
-	var n tail
-	n.tailSize = long
-	began := n.size()
-	n.add(5, 100) // while it is written
-	n.applied(time.Second)
-	n.made(began, took, now)
-	if left := n.size(); left != (tailSize{5, 100, time.Second}) {
-		t.Fatalf("after the snapshot the tail is %+v", left)
+	long := tailSize{10, maxTailBytes + 1, maxReplayDuration + 1}
+	var tail logTail
+	tail.tailSize = long
+	covered := tail.size()
+	tail.add(5, 100) // while it is written
+	tail.addReplayDuration(time.Second)
+	tail.recordSnapshot(covered, took, now)
+	if remaining := tail.size(); remaining != (tailSize{5, 100, time.Second}) {
+		t.Fatalf("after the snapshot the tail is %+v", remaining)
 	}
-	n.add(10, maxTail)
-	n.applied(maxReplay)
-	for _, c := range []struct {
+	tail.add(10, maxTailBytes)
+	tail.addReplayDuration(maxReplayDuration)
+	for _, tc := range []struct {
 		after time.Duration
 		due   bool
-	}{{0, false}, {took, false}, {snapshotRest*took - 1, false}, {snapshotRest * took, true}} {
-		if due := n.due(now.Add(c.after), 0); due != c.due {
-			t.Errorf("%s after a snapshot of %s: due %t", c.after, took, due)
+	}{{0, false}, {took, false}, {snapshotCooldownFactor*took - 1, false}, {snapshotCooldownFactor * took, true}} {
+		if due := tail.isSnapshotDue(now.Add(tc.after), 0); due != tc.due {
+			t.Errorf("%s after a snapshot of %s: due %t", tc.after, took, due)
 		}
 	}
 	// A start would be late: it need not rest so long.
-	n.applied(mostReplay)
-	for _, c := range []struct {
+	tail.addReplayDuration(urgentReplayDuration)
+	for _, tc := range []struct {
 		after time.Duration
 		due   bool
 	}{{took - 1, false}, {took, true}} {
-		if due := n.due(now.Add(c.after), 0); due != c.due {
-			t.Errorf("with a tail of %s, %s after a snapshot of %s: due %t", n.size().replay, c.after, took, due)
+		if due := tail.isSnapshotDue(now.Add(tc.after), 0); due != tc.due {
+			t.Errorf("with a tail of %s, %s after a snapshot of %s: due %t", tail.size().replayDuration, tc.after, took, due)
 		}
 	}
 }
 
-func TestMembersBeginTheirSnapshotsApart(t *testing.T) {
-	for _, c := range []struct {
+func TestSnapshotsStaggeredByRank(t *testing.T) {
+	for _, tc := range []struct {
 		percent time.Duration // of the longest tail
-		first   int           // of the members that are due
+		minRank int           // of the members that are due
 	}{{39, 9}, {41, 2}, {71, 1}, {101, 0}} {
-		n := tail{tailSize: tailSize{entries: 1, replay: maxReplay * c.percent / 100}}
-		for before := range 9 {
-			if due := n.due(time.Now(), before); due != (before >= c.first) {
-				t.Errorf("with %d %% of the longest tail and %d members before it: due %t", c.percent, before, due)
+		tail := logTail{tailSize: tailSize{entries: 1, replayDuration: maxReplayDuration * tc.percent / 100}}
+		for rank := range 9 {
+			if due := tail.isSnapshotDue(time.Now(), rank); due != (rank >= tc.minRank) {
+				t.Errorf("with %d %% of the longest tail and %d members before it: due %t", tc.percent, rank, due)
 			}
 		}
 	}
 }
 
-func TestWritingASnapshotPressesMoreAsTheTailGrows(t *testing.T) {
-	for _, c := range []struct {
+func TestSnapshotUrgency(t *testing.T) {
+	for _, tc := range []struct {
 		size tailSize
 		want int
 	}{
-		{tailSize{1, maxTail, maxReplay}, 0},
-		{tailSize{1, maxTail, mostReplay - time.Second + 1}, 1},
-		{tailSize{1, maxTail, mostReplay + 1}, 2},
-		{tailSize{1, maxTail*3/2 + 1, 0}, 1},
-		{tailSize{1, 2*maxTail + 1, 0}, 2},
+		{tailSize{1, maxTailBytes, maxReplayDuration}, 0},
+		{tailSize{1, maxTailBytes, urgentReplayDuration - time.Second + 1}, 1},
+		{tailSize{1, maxTailBytes, urgentReplayDuration + 1}, 2},
+		{tailSize{1, maxTailBytes*3/2 + 1, 0}, 1},
+		{tailSize{1, 2*maxTailBytes + 1, 0}, 2},
 	} {
-		n := tail{tailSize: c.size}
-		if got := n.presses(); got != c.want {
-			t.Errorf("%+v: presses by %d, want %d", c.size, got, c.want)
+		tail := logTail{tailSize: tc.size}
+		if got := tail.snapshotUrgency(); got != tc.want {
+			t.Errorf("%+v: presses by %d, want %d", tc.size, got, tc.want)
 		}
 	}
 }
 
-func TestLogKeptBehindASnapshotIsBounded(t *testing.T) {
-	for _, c := range []struct {
+func TestTrailingLogsBounds(t *testing.T) {
+	for _, tc := range []struct {
 		size tailSize
 		want uint64
 	}{
-		{tailSize{}, minTrailing},
-		{tailSize{entries: 1000, bytes: 1000 * (64 << 10)}, trailingSize / (64<<10 + 1)},
-		{tailSize{entries: 1000, bytes: 1000 * 100}, maxTrailing},
-		{tailSize{entries: 10, bytes: 10 * (16 << 20)}, minTrailing},
+		{tailSize{}, minTrailingLogs},
+		{tailSize{entries: 1000, bytes: 1000 * (64 << 10)}, maxTrailingBytes / (64<<10 + 1)},
+		{tailSize{entries: 1000, bytes: 1000 * 100}, maxTrailingLogs},
+		{tailSize{entries: 10, bytes: 10 * (16 << 20)}, minTrailingLogs},
 	} {
-		n := tail{tailSize: c.size}
-		if got := n.trailing(minTrailing); got != c.want {
-			t.Errorf("%+v: %d entries stay, want %d", c.size, got, c.want)
+		tail := logTail{tailSize: tc.size}
+		if got := tail.trailingLogs(minTrailingLogs); got != tc.want {
+			t.Errorf("%+v: %d entries stay, want %d", tc.size, got, tc.want)
 		}
 	}
 }

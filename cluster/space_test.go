@@ -23,18 +23,18 @@ import (
 
 // disks are the free bytes that nodes are told of, by data directory; 10 GiB
 // where nothing is set, of 100.
-type disks struct {
+type fakeDisks struct {
 	mu   sync.Mutex
 	free map[string]uint64
 }
 
-func (d *disks) set(dir string, free uint64) {
+func (d *fakeDisks) setFree(dir string, free uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.free[dir] = free
 }
 
-func (d *disks) statfs(dir string) (free, total uint64, err error) {
+func (d *fakeDisks) statfs(dir string) (free, total uint64, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	free, ok := d.free[dir]
@@ -44,50 +44,50 @@ func (d *disks) statfs(dir string) (free, total uint64, err error) {
 	return free, 100 << 30, nil
 }
 
-func withDisks(t *testing.T, nodes int) (*testCluster, *disks) {
-	c := newTestCluster(t, nodes)
-	d := &disks{free: make(map[string]uint64)}
+func newClusterWithFakeDisks(t *testing.T, size int) (*testCluster, *fakeDisks) {
+	c := newTestCluster(t, size)
+	d := &fakeDisks{free: make(map[string]uint64)}
 	c.tuning.statfs = d.statfs
 	return c, d
 }
 
-func TestLeaderShortOfSpaceHandsOverAndWritesGoOn(t *testing.T) {
-	c, d := withDisks(t, 3)
+func TestLowDiskLeaderTransfersLeadership(t *testing.T) {
+	c, d := newClusterWithFakeDisks(t, 3)
 	c.startAll()
-	short := c.leader()
-	seed(t, short)
-	d.set(short.c.DataDir, 100<<20)
-	eventually(t, "another leader", func() bool { l := short.Leader(); return l != "" && l != short.c.ID })
-	c.waitAll(write(t, short, "after")) // through the one that is short
-	h := problemsOf(short)
-	if !strings.Contains(h, short.c.DataDir) || !strings.Contains(h, "100.0 MiB free") || !strings.Contains(h, "1.0 GiB are kept in reserve") {
-		t.Errorf("health %q does not name path and sizes", h)
+	low := c.leader()
+	seedPlatform(t, low)
+	d.setFree(low.config.DataDir, 100<<20)
+	eventually(t, "another leader", func() bool { l := low.Leader(); return l != "" && l != low.config.ID })
+	c.waitAllApplied(addTenant(t, low, "after")) // through the one that is short
+	issues := issueMessages(low)
+	if !strings.Contains(issues, low.config.DataDir) || !strings.Contains(issues, "100.0 MiB free") || !strings.Contains(issues, "1.0 GiB are kept in reserve") {
+		t.Errorf("health %q does not name path and sizes", issues)
 	}
-	if err := short.snapshot(); err == nil || !strings.Contains(err.Error(), short.c.DataDir) {
+	if err := low.takeSnapshot(); err == nil || !strings.Contains(err.Error(), low.config.DataDir) {
 		t.Errorf("a snapshot on a short disk: %v", err)
 	}
-	if short.fence.err() != nil {
-		t.Errorf("fenced: %v", short.fence.err())
+	if low.fence.err() != nil {
+		t.Errorf("fenced: %v", low.fence.err())
 	}
-	d.set(short.c.DataDir, 1<<30+50<<20) // more than the reserve, but not by enough
-	eventually(t, "a measurement of the disk", func() bool { return short.DiskSpace().Free > 1<<30 })
-	if !short.DiskSpace().Low {
+	d.setFree(low.config.DataDir, 1<<30+50<<20) // more than the reserve, but not by enough
+	eventually(t, "a measurement of the disk", func() bool { return low.DiskSpace().Free > 1<<30 })
+	if !low.DiskSpace().Low {
 		t.Error("it counts as good at once: it would flap")
 	}
-	d.set(short.c.DataDir, 2<<30)
-	eventually(t, "room", func() bool { return !short.DiskSpace().Low })
-	must(t, short.snapshot())
+	d.setFree(low.config.DataDir, 2<<30)
+	eventually(t, "room", func() bool { return !low.DiskSpace().Low })
+	must(t, low.takeSnapshot())
 }
 
-func TestWhereNoVoterHasRoomWritesAreRefusedWithTheReason(t *testing.T) {
-	c, d := withDisks(t, 3)
+func TestWritesStopWhenAllDisksAreLow(t *testing.T) {
+	c, d := newClusterWithFakeDisks(t, 3)
 	c.startAll()
 	leader := c.leader()
-	seed(t, leader)
-	claim(t, leader, "send.customer.test.")
-	c.waitAll(leader.State().Index())
+	seedPlatform(t, leader)
+	addDomain(t, leader, "send.customer.test.")
+	c.waitAllApplied(leader.State().Index())
 	for _, n := range c.nodes {
-		d.set(n.c.DataDir, 1<<20)
+		d.setFree(n.config.DataDir, 1<<20)
 	}
 	eventually(t, "all to notice", func() bool {
 		for _, n := range c.nodes {
@@ -99,40 +99,40 @@ func TestWhereNoVoterHasRoomWritesAreRefusedWithTheReason(t *testing.T) {
 	})
 	c.leader() // one that noticed first may have handed over
 	for _, n := range c.nodes {
-		_, _, err := n.Propose(within(t, ample), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
+		_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
 		if !errors.Is(err, ErrWritesStopped) || !strings.Contains(err.Error(), "has 1.0 MiB free") || !strings.Contains(err.Error(), c.dir) {
-			t.Errorf("a write through %s: %v", n.c.ID, err)
+			t.Errorf("a write through %s: %v", n.config.ID, err)
 		}
-		wantNoDiff(t, n)
+		wantZoneIndexConsistent(t, n)
 		if n.State().DomainCount() != 1 || n.fence.err() != nil {
-			t.Errorf("%s: %v", n.c.ID, n.fence.err())
+			t.Errorf("%s: %v", n.config.ID, n.fence.err())
 		}
 	}
 	for _, n := range c.nodes {
-		d.set(n.c.DataDir, 10<<30)
+		d.setFree(n.config.DataDir, 10<<30)
 	}
 	eventually(t, "room for writes", func() bool {
-		_, _, err := leader.Propose(within(t, ample), Actor{ID: "test"}, accounts.AddTenant{ID: "after", Name: "x"})
+		_, _, err := leader.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "after", Name: "x"})
 		return err == nil
 	})
 }
 
 // A majority that fills up would fence itself off together, and the quorum would
 // be gone: the leader stops before, although it has room itself.
-func TestLeaderStopsWritesBeforeAMajorityIsFull(t *testing.T) {
-	c, d := withDisks(t, 3)
+func TestWritesStopWhenMajorityDisksAreLow(t *testing.T) {
+	c, d := newClusterWithFakeDisks(t, 3)
 	c.startAll()
 	leader := c.leader()
 	for _, n := range c.nodes {
 		if n != leader {
-			d.set(n.c.DataDir, 1<<20)
+			d.setFree(n.config.DataDir, 1<<20)
 		}
 	}
-	eventually(t, "the leader to notice", func() bool { return leader.stopped() != "" })
-	if why := leader.stopped(); !strings.Contains(why, "of 3 voters only 1 have room") {
-		t.Errorf("%q", why)
+	eventually(t, "the leader to notice", func() bool { return leader.writesStoppedReason() != "" })
+	if reason := leader.writesStoppedReason(); !strings.Contains(reason, "of 3 voters only 1 have room") {
+		t.Errorf("%q", reason)
 	}
-	if !leader.leads() {
+	if !leader.isLeader() {
 		t.Error("the only one with room does not lead")
 	}
 }
@@ -152,19 +152,19 @@ func TestFullDiskLosesNothing(t *testing.T) {
 		return
 	}
 	dir := t.TempDir()
-	run := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.count=1", "-test.timeout=2m", "-test.v")
-	run.Env = append(os.Environ(), fullDiskEnv+"="+dir)
-	run.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
+	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.count=1", "-test.timeout=2m", "-test.v")
+	cmd.Env = append(os.Environ(), fullDiskEnv+"="+dir)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 	if os.Getuid() != 0 {
-		run.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
-		run.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getuid(), Size: 1}}
-		run.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getgid(), Size: 1}}
+		cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
+		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getuid(), Size: 1}}
+		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getgid(), Size: 1}}
 	}
 	var out bytes.Buffer
-	run.Stdout, run.Stderr = &out, &out
+	cmd.Stdout, cmd.Stderr = &out, &out
 	runtime.LockOSThread() // Pdeathsig fires when this thread ends
 	defer runtime.UnlockOSThread()
-	if err := run.Run(); err != nil {
+	if err := cmd.Run(); err != nil {
 		t.Fatalf("in a mount namespace of its own: %v\n%s", err, out.String())
 	}
 }
@@ -172,13 +172,13 @@ func TestFullDiskLosesNothing(t *testing.T) {
 func fillDisk(t *testing.T, dir string) {
 	must(t, syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""))
 	must(t, syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=40m"))
-	c := anotherCluster(t, 1)
+	c := newExtraCluster(t, 1)
 	c.dir = dir
 	// The disk fills between two measurements.
 	c.tuning.statfs = func(string) (free, total uint64, err error) { return 1 << 40, 1 << 40, nil }
 	c.startAll()
 	n := c.leader()
-	var kept []string
+	var acked []string
 	long := strings.Repeat("x", 250)
 	for i := 0; n.fence.err() == nil; i++ {
 		if i > 5000 {
@@ -194,17 +194,17 @@ func fillDisk(t *testing.T, dir string) {
 		_, _, err := n.Propose(ctx, Actor{ID: "test"}, commands...)
 		cancel()
 		if err == nil {
-			kept = append(kept, ids...)
+			acked = append(acked, ids...)
 		}
 	}
 	if cause := n.fence.err(); !errors.Is(cause, syscall.ENOSPC) {
 		t.Fatalf("fenced for another reason: %v", cause)
 	}
-	if len(kept) < 1000 {
-		t.Fatalf("only %d writes before the disk was full: the test shows nothing", len(kept))
+	if len(acked) < 1000 {
+		t.Fatalf("only %d writes before the disk was full: the test shows nothing", len(acked))
 	}
-	for _, id := range kept {
-		if !has(n, id) {
+	for _, id := range acked {
+		if !hasTenant(n, id) {
 			t.Fatalf("the fenced node does not know %s", id)
 		}
 	}
@@ -212,12 +212,12 @@ func fillDisk(t *testing.T, dir string) {
 	must(t, syscall.Mount("tmpfs", dir, "tmpfs", syscall.MS_REMOUNT, "size=400m"))
 	c.start("node-1")
 	n = c.leader()
-	for _, id := range kept {
-		if !has(n, id) {
+	for _, id := range acked {
+		if !hasTenant(n, id) {
 			t.Fatalf("%s was acknowledged and is lost", id)
 		}
 	}
-	write(t, n, "after")
+	addTenant(t, n, "after")
 	if _, err := os.Stat(filepath.Join(dir, "node-1", "raft.db")); err != nil {
 		t.Error(err)
 	}
@@ -227,74 +227,74 @@ func fillDisk(t *testing.T, dir string) {
 
 // A restore writes the state to the disk before anything is touched: where there is
 // no room, nothing is.
-func TestARestoreWithoutRoomChangesNothing(t *testing.T) {
-	c, d := withDisks(t, 1)
+func TestRestoreWithLowDiskChangesNothing(t *testing.T) {
+	c, d := newClusterWithFakeDisks(t, 1)
 	c.startAll()
 	n := c.leader()
 	var snapshot bytes.Buffer
-	_, err := n.Backups.Save(within(t, ample), &snapshot)
+	_, err := n.Backups.Save(timeoutContext(t, testTimeout), &snapshot)
 	must(t, err)
-	write(t, n, "since")
-	d.set(n.c.DataDir, 1)
+	addTenant(t, n, "since")
+	d.setFree(n.config.DataDir, 1)
 	eventually(t, "the disk", func() bool { return n.DiskSpace().Low })
-	_, err = n.Backups.Restore(within(t, ample), Actor{}, bytes.NewReader(snapshot.Bytes()), RestoreOptions{AllowUnsealed: true})
+	_, err = n.Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(snapshot.Bytes()), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "free") {
 		t.Errorf("%v", err)
 	}
-	if !has(n, "since") || n.fence.err() != nil {
+	if !hasTenant(n, "since") || n.fence.err() != nil {
 		t.Errorf("it changed something: %v", n.fence.err())
 	}
-	d.set(n.c.DataDir, 10<<30)
+	d.setFree(n.config.DataDir, 10<<30)
 	eventually(t, "room", func() bool { return !n.DiskSpace().Low })
-	restore(t, n, snapshot.Bytes())
-	if has(n, "since") {
+	mustRestore(t, n, snapshot.Bytes())
+	if hasTenant(n, "since") {
 		t.Error("not restored")
 	}
 }
 
-func TestNodeShortOfSpaceNeitherTakesASnapshotNorMakesOne(t *testing.T) {
-	c, d := withDisks(t, 1)
+func TestLowDiskBlocksSnapshots(t *testing.T) {
+	c, d := newClusterWithFakeDisks(t, 1)
 	c.startAll()
 	n := c.leader()
-	install := raft.RPC{Command: &raft.InstallSnapshotRequest{Size: 1, LastLogIndex: write(t, n, "a") + 1}}
-	must(t, n.transport.refuses(install))
-	d.set(n.c.DataDir, 1)
+	install := raft.RPC{Command: &raft.InstallSnapshotRequest{Size: 1, LastLogIndex: addTenant(t, n, "a") + 1}}
+	must(t, n.transport.checkRPC(install))
+	d.setFree(n.config.DataDir, 1)
 	eventually(t, "the disk", func() bool { return n.DiskSpace().Low })
-	if err := n.transport.refuses(install); err == nil || !strings.Contains(err.Error(), "free") {
+	if err := n.transport.checkRPC(install); err == nil || !strings.Contains(err.Error(), "free") {
 		t.Errorf("it takes one: %v", err)
 	}
-	if err := n.snapshot(); err == nil || !strings.Contains(err.Error(), "free") {
+	if err := n.takeSnapshot(); err == nil || !strings.Contains(err.Error(), "free") {
 		t.Errorf("it makes one: %v", err)
 	}
 }
 
 // The snapshot goes into the log of every node, and then into a snapshot.
-func TestARestoreNeedsRoomOnEveryNode(t *testing.T) {
-	c, d := withDisks(t, 3)
+func TestRestoreNeedsSpaceOnEveryNode(t *testing.T) {
+	c, d := newClusterWithFakeDisks(t, 3)
 	c.startAll()
 	leader, follower := c.leader(), c.follower()
-	must(t, leader.Backups.roomToRestore(t.Context(), 4<<30))
-	if err := leader.Backups.roomToRestore(t.Context(), 5<<30); err == nil || !strings.Contains(err.Error(), leader.c.DataDir) {
+	must(t, leader.Backups.checkRestoreSpace(t.Context(), 4<<30))
+	if err := leader.Backups.checkRestoreSpace(t.Context(), 5<<30); err == nil || !strings.Contains(err.Error(), leader.config.DataDir) {
 		t.Errorf("more than the leader has room for: %v", err)
 	}
-	d.set(follower.c.DataDir, 3<<30)
+	d.setFree(follower.config.DataDir, 3<<30)
 	eventually(t, "the follower's disk", func() bool { return follower.DiskSpace().Free == 3<<30 })
-	must(t, leader.Backups.roomToRestore(t.Context(), 1<<30))
-	if err := leader.Backups.roomToRestore(t.Context(), 2<<30); err == nil || !strings.Contains(err.Error(), follower.c.ID) {
+	must(t, leader.Backups.checkRestoreSpace(t.Context(), 1<<30))
+	if err := leader.Backups.checkRestoreSpace(t.Context(), 2<<30); err == nil || !strings.Contains(err.Error(), follower.config.ID) {
 		t.Errorf("more than a follower has room for: %v", err)
 	}
-	snapshot := saved(t, leader)
-	d.set(follower.c.DataDir, 1)
+	snapshot := saveBackup(t, leader)
+	d.setFree(follower.config.DataDir, 1)
 	eventually(t, "the follower to be short", func() bool { return follower.DiskSpace().Low })
-	_, err := leader.Backups.Restore(within(t, ample), Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
-	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), follower.c.ID) {
+	_, err := leader.Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
+	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), follower.config.ID) {
 		t.Errorf("with a follower that is short: %v", err)
 	}
 	for _, n := range c.nodes {
-		d.set(n.c.DataDir, 90<<30)
+		d.setFree(n.config.DataDir, 90<<30)
 		eventually(t, "room", func() bool { return n.DiskSpace().Free == 90<<30 })
 	}
-	if err := leader.Backups.roomToRestore(t.Context(), 15<<30); err == nil || !strings.Contains(err.Error(), "the log holds") {
+	if err := leader.Backups.checkRestoreSpace(t.Context(), 15<<30); err == nil || !strings.Contains(err.Error(), "the log holds") {
 		t.Errorf("more than the log holds: %v", err)
 	}
 }

@@ -9,34 +9,34 @@ import (
 )
 
 // lateAnswer is what the library answers half of answerTime after the node began to close.
-type lateAnswer struct {
-	node  *Node
-	asked chan struct{}
-	state chan raft.RaftState // the library's when it answered
+type slowFuture struct {
+	node    *Node
+	waiting chan struct{}
+	state   chan raft.RaftState // the library's when it answered
 }
 
-func (l lateAnswer) Error() error {
-	close(l.asked)
-	<-l.node.ctx.Done()
-	time.Sleep(answerTime / 2)
-	l.state <- l.node.raft().State()
+func (f slowFuture) Error() error {
+	close(f.waiting)
+	<-f.node.ctx.Done()
+	time.Sleep(futureDrainTimeout / 2)
+	f.state <- f.node.raft().State()
 	return nil
 }
 
 // TestClosingWaitsForWhatTheLibraryOwes: entries in its queue when it ends are never
 // answered, and who waits for one would never end.
-func TestClosingWaitsForWhatTheLibraryOwes(t *testing.T) {
-	inVirtualTimeOf(t, 1, calm(), func(t *testing.T, v *virtual) {
+func TestCloseDrainsPendingFutures(t *testing.T) {
+	runSimOfSize(t, 1, monthScaleTuning(), func(t *testing.T, v *simCluster) {
 		n := v.waitLeader()
-		owed := lateAnswer{node: n, asked: make(chan struct{}), state: make(chan raft.RaftState, 1)}
-		go n.await(context.Background(), owed)
-		<-owed.asked
-		v.stop(n.c.ID)
-		if s := <-owed.state; s == raft.Shutdown {
+		future := slowFuture{node: n, waiting: make(chan struct{}), state: make(chan raft.RaftState, 1)}
+		go n.waitFuture(context.Background(), future)
+		<-future.waiting
+		v.stop(n.config.ID)
+		if s := <-future.state; s == raft.Shutdown {
 			t.Error("the library was ended while it owed an answer")
 		}
-		if err := n.await(context.Background(), nil); err == nil || n.awaited.Load() != 0 {
-			t.Errorf("on a closed node: %v, and %d awaited", err, n.awaited.Load())
+		if err := n.waitFuture(context.Background(), nil); err == nil || n.pendingFutures.Load() != 0 {
+			t.Errorf("on a closed node: %v, and %d awaited", err, n.pendingFutures.Load())
 		}
 	})
 }

@@ -14,12 +14,12 @@ type Stats struct {
 
 // Stats reads the figures as they are now.
 func (n *Node) Stats() Stats {
-	f := Stats{Disk: n.DiskSpace(), PeerRejections: n.refusals.Load(), KeysReady: n.c.KeySource.NumReady()}
-	if at := n.fsm.current().Time(); at > 0 {
-		f.ClockOffset = time.Duration(n.c.Now().Unix()-at) * time.Second
+	stats := Stats{Disk: n.DiskSpace(), PeerRejections: n.peerRejections.Load(), KeysReady: n.config.KeySource.NumReady()}
+	if clusterTime := n.fsm.current().Time(); clusterTime > 0 {
+		stats.ClockOffset = time.Duration(n.config.Now().Unix()-clusterTime) * time.Second
 	}
-	n.tail.mu.Lock()
-	defer n.tail.mu.Unlock()
-	f.TailEntries, f.TailBytes = n.tail.entries, n.tail.bytes
-	return f
+	n.logTail.mu.Lock()
+	defer n.logTail.mu.Unlock()
+	stats.TailEntries, stats.TailBytes = n.logTail.entries, n.logTail.bytes
+	return stats
 }

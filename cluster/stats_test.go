@@ -11,77 +11,77 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-func TestANodeSaysWhatIsWrong(t *testing.T) {
-	c, d := withDisks(t, 1)
+func TestNodeReportsIssues(t *testing.T) {
+	c, d := newClusterWithFakeDisks(t, 1)
 	c.startAll()
 	n := c.leader()
-	write(t, n, "x")
-	if said := problemsOf(n); said != "" {
-		t.Errorf("wrong: %s", said)
+	addTenant(t, n, "x")
+	if issues := issueMessages(n); issues != "" {
+		t.Errorf("wrong: %s", issues)
 	}
-	if f := n.Stats(); f.Disk.Total == 0 {
-		t.Errorf("%+v", f)
+	if stats := n.Stats(); stats.Disk.Total == 0 {
+		t.Errorf("%+v", stats)
 	}
-	d.set(n.c.DataDir, 1)
-	eventually(t, "the disk", func() bool { return wrongOf(n, "disk") != "" })
+	d.setFree(n.config.DataDir, 1)
+	eventually(t, "the disk", func() bool { return issuesWithCode(n, "disk") != "" })
 	n.fence.trip(errors.New("a test"))
-	if wrongOf(n, "fence") == "" {
-		t.Errorf("wrong: %s", problemsOf(n))
+	if issuesWithCode(n, "fence") == "" {
+		t.Errorf("wrong: %s", issueMessages(n))
 	}
 }
 
-func TestLeaderNamesTheNodeItDoesNotReach(t *testing.T) {
+func TestLeaderReportsUnresponsiveNode(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.leader()
-	write(t, leader, "x")
-	var gone, other *Node
+	addTenant(t, leader, "x")
+	var stopped, other *Node
 	for _, n := range c.nodes {
 		if n != leader {
-			gone, other = n, gone
+			stopped, other = n, stopped
 		}
 	}
-	if said := wrongOf(leader, "node_silent"); said != "" {
-		t.Error(said)
+	if issues := issuesWithCode(leader, "node_silent"); issues != "" {
+		t.Error(issues)
 	}
-	if err := gone.Close(t.Context()); err != nil {
+	if err := stopped.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "silence", func() bool {
-		leader.Members.silent.mu.Lock()
-		defer leader.Members.silent.mu.Unlock()
-		return !leader.Members.silent.since[gone.c.ID].IsZero()
+		leader.Members.heartbeats.mu.Lock()
+		defer leader.Members.heartbeats.mu.Unlock()
+		return !leader.Members.heartbeats.failingSince[stopped.config.ID].IsZero()
 	})
-	if said := wrongOf(leader, "node_silent"); said != "" {
-		t.Errorf("before %s: %s", silentFor, said)
+	if issues := issuesWithCode(leader, "node_silent"); issues != "" {
+		t.Errorf("before %s: %s", unresponsiveTimeout, issues)
 	}
-	leader.Members.silent.mu.Lock()
-	leader.Members.silent.since[gone.c.ID] = leader.c.Now().Add(-silentFor)
-	leader.Members.silent.mu.Unlock()
-	if said := wrongOf(leader, "node_silent"); !strings.HasPrefix(said, gone.c.ID+" ") || strings.Contains(said, other.c.ID) {
-		t.Errorf("%q is silent, want %s", said, gone.c.ID)
+	leader.Members.heartbeats.mu.Lock()
+	leader.Members.heartbeats.failingSince[stopped.config.ID] = leader.config.Now().Add(-unresponsiveTimeout)
+	leader.Members.heartbeats.mu.Unlock()
+	if issues := issuesWithCode(leader, "node_silent"); !strings.HasPrefix(issues, stopped.config.ID+" ") || strings.Contains(issues, other.config.ID) {
+		t.Errorf("%q is silent, want %s", issues, stopped.config.ID)
 	}
-	if said := wrongOf(other, "node_silent"); said != "" {
-		t.Errorf("a follower says %q", said)
+	if issues := issuesWithCode(other, "node_silent"); issues != "" {
+		t.Errorf("a follower says %q", issues)
 	}
 	for _, s := range other.Members.Status(t.Context()) {
-		if said := len(s.Issues) == 1 && s.Issues[0].Subject == gone.c.ID; said != (s.ID == leader.c.ID) {
+		if reported := len(s.Issues) == 1 && s.Issues[0].Subject == stopped.config.ID; reported != (s.ID == leader.config.ID) {
 			t.Errorf("%s: %+v", s.ID, s.Issues)
 		}
 	}
-	settle(t, leader, nodes.MarkDown{Node: gone.c.ID, Down: true})
-	if said := wrongOf(leader, "node_silent"); said != "" {
-		t.Errorf("stated to be off: %s", said)
+	mustCommit(t, leader, nodes.MarkDown{Node: stopped.config.ID, Down: true})
+	if issues := issuesWithCode(leader, "node_silent"); issues != "" {
+		t.Errorf("stated to be off: %s", issues)
 	}
 }
 
-func TestNodeThatIsAddedAgainIsNotCalledSilent(t *testing.T) {
-	var s silence
+func TestMarkAddedClearsHeartbeatFailure(t *testing.T) {
+	var s heartbeatTracker
 	s.observe(raft.FailedHeartbeatObservation{PeerID: "node-2"}, time.Unix(1, 0))
-	if s.since["node-2"].IsZero() {
+	if s.failingSince["node-2"].IsZero() {
 		t.Fatal("the silence is not noted")
 	}
-	if s.add("node-2"); !s.since["node-2"].IsZero() {
+	if s.markAdded("node-2"); !s.failingSince["node-2"].IsZero() {
 		t.Error("it has the silence of the one before it")
 	}
 }

@@ -21,9 +21,9 @@ import (
 
 const (
 	// storageVersionEvery is how often the leader asks nodes which storage version they know.
-	storageVersionEvery = time.Minute
+	storageVersionInterval = time.Minute
 	// storageVersionAfter is for how long all members must have known a storage version before the leader raises it.
-	storageVersionAfter = 24 * time.Hour
+	storageVersionDelay = 24 * time.Hour
 )
 
 // StorageVersionStatus is the storage version, and what keeps it from rising.
@@ -47,37 +47,37 @@ type NodeStorageVersion struct {
 }
 
 // storageVersions is what this node has learnt about the members' programs while it leads.
-type storageVersions struct {
-	mu       sync.Mutex                    // guards what follows
-	versions map[string]NodeStorageVersion // by ID: what each member said last
-	next     uint16                        // all members know it
-	since    time.Time                     // and have since then; zero: the storage version doesn't rise
+type storageVersionTracker struct {
+	mu     sync.Mutex                    // guards what follows
+	byNode map[string]NodeStorageVersion // by ID: what each member said last
+	next   uint16                        // all members know it
+	since  time.Time                     // and have since then; zero: the storage version doesn't rise
 }
 
 // StorageVersion asks all members which storage version they know.
 func (n *Node) StorageVersion(ctx context.Context) StorageVersionStatus {
-	m := n.State()
-	s := StorageVersionStatus{StorageVersion: m.StorageVersion(), Pinned: m.StorageVersionPinned()}
-	replies := n.Members.ask(ctx, n.Members.others())
-	replies[n.c.ID] = n.status(n.c.ID)
-	for _, member := range n.Members.all() {
+	st := n.State()
+	s := StorageVersionStatus{StorageVersion: st.StorageVersion(), Pinned: st.StorageVersionPinned()}
+	replies := n.Members.pollStatus(ctx, n.Members.listOthers())
+	replies[n.config.ID] = n.localStatus(n.config.ID)
+	for _, member := range n.Members.list() {
 		r := replies[member.ID]
 		s.Nodes = append(s.Nodes, NodeStorageVersion{member.ID, r.MaxStorageVersion, r.Release})
 		if r.StorageVersionRaiseAt != 0 && member.ID == n.Leader() {
 			s.RaiseAt = time.Unix(r.StorageVersionRaiseAt, 0).UTC()
 		}
 	}
-	s.judge(state.MaxStorageVersion, m, n.c.Now())
-	s.Next.Release = n.c.Release
+	s.evaluate(state.MaxStorageVersion, st, n.config.Now())
+	s.Next.Release = n.config.Release
 	return s
 }
 
 // judge finds out what the next storage version is, and what it waits for. known is the highest storage version of this
 // program.
-func (s *StorageVersionStatus) judge(known uint16, m state.State, now time.Time) {
+func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State, now time.Time) {
 	highest := s.StorageVersion.Number
-	s.Next.Number = known
-	var silent, old []string
+	s.Next.Number = localMax
+	var unresponsive, outdated []string
 	for _, node := range s.Nodes {
 		highest = max(highest, node.MaxSupported)
 		s.Next.Number = min(s.Next.Number, node.MaxSupported)
@@ -85,22 +85,22 @@ func (s *StorageVersionStatus) judge(known uint16, m state.State, now time.Time)
 	for _, node := range s.Nodes {
 		switch {
 		case node.MaxSupported == 0:
-			silent = append(silent, node.ID)
+			unresponsive = append(unresponsive, node.ID)
 		case node.MaxSupported < highest:
-			old = append(old, node.ID)
+			outdated = append(outdated, node.ID)
 		}
 	}
-	joins := slices.ContainsFunc(m.Nodes().Invitations(), func(i nodes.Invitation) bool {
+	joinPending := slices.ContainsFunc(st.Nodes().Invitations(), func(i nodes.Invitation) bool {
 		return i.AdmittedAt != 0 || i.ExpiresAt > now.Unix()
 	})
 	s.Next.Number = max(s.Next.Number, s.StorageVersion.Number)
 	switch {
-	case len(silent) > 0:
-		s.BlockedReason = strings.Join(silent, ", ") + " did not say which storage version its program knows: start it, or remove it from the cluster"
-	case len(old) > 0 && s.Next.Number == s.StorageVersion.Number:
-		s.BlockedReason = strings.Join(old, ", ") + " has an older program: upgrade it"
+	case len(unresponsive) > 0:
+		s.BlockedReason = strings.Join(unresponsive, ", ") + " did not say which storage version its program knows: start it, or remove it from the cluster"
+	case len(outdated) > 0 && s.Next.Number == s.StorageVersion.Number:
+		s.BlockedReason = strings.Join(outdated, ", ") + " has an older program: upgrade it"
 	case highest == s.StorageVersion.Number:
-	case joins:
+	case joinPending:
 		s.BlockedReason = "a node was invited and has not caught up yet"
 	case s.Pinned:
 		s.BlockedReason = "an operator pinned it: authd node storage-version --unpin"
@@ -108,8 +108,8 @@ func (s *StorageVersionStatus) judge(known uint16, m state.State, now time.Time)
 }
 
 // keepStorageVersion raises the storage version, on the leader.
-func (n *Node) keepStorageVersion() {
-	tick := time.NewTicker(n.tuning.storageVersionEvery)
+func (n *Node) runStorageVersionRaiser() {
+	tick := time.NewTicker(n.tuning.storageVersionInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -117,19 +117,19 @@ func (n *Node) keepStorageVersion() {
 		case <-n.ctx.Done():
 			return
 		}
-		if !n.leads() {
-			n.storageVersions.forget()
+		if !n.isLeader() {
+			n.storageVersions.reset()
 			continue
 		}
-		m, after := n.State(), n.tuning.storageVersionAfter
-		if m.DomainCount() == 0 {
-			after = 0 // a new cluster, with which nobody wants to go back
+		st, delay := n.State(), n.tuning.storageVersionDelay
+		if st.DomainCount() == 0 {
+			delay = 0 // a new cluster, with which nobody wants to go back
 		}
-		next, due := n.storageVersions.learn(state.MaxStorageVersion, n.StorageVersion(n.ctx), m, n.c.Now(), after)
+		next, due := n.storageVersions.recordStatus(state.MaxStorageVersion, n.StorageVersion(n.ctx), st, n.config.Now(), delay)
 		if !due {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(n.ctx, ownWriteTime)
+		ctx, cancel := context.WithTimeout(n.ctx, internalWriteTimeout)
 		results, _, err := n.Propose(ctx, Actor{ID: "storage-version"}, state.SetStorageVersion{StorageVersion: next})
 		cancel()
 		switch {
@@ -144,53 +144,53 @@ func (n *Node) keepStorageVersion() {
 }
 
 // forget is called on a node that doesn't lead. A new leader counts anew.
-func (l *storageVersions) forget() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.versions, l.since = nil, time.Time{}
+func (t *storageVersionTracker) reset() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.byNode, t.since = nil, time.Time{}
 }
 
 // learn takes what members said. A member that is off counts with what it said last. It returns the
 // next storage version, and whether the time for it has come. known is as for judge.
-func (l *storageVersions) learn(known uint16, s StorageVersionStatus, m state.State, now time.Time, after time.Duration) (next state.StorageVersion, due bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	versions := make(map[string]NodeStorageVersion, len(s.Nodes))
+func (t *storageVersionTracker) recordStatus(localMax uint16, s StorageVersionStatus, st state.State, now time.Time, delay time.Duration) (next state.StorageVersion, due bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	byNode := make(map[string]NodeStorageVersion, len(s.Nodes))
 	for i, node := range s.Nodes {
 		if node.MaxSupported == 0 {
-			node = l.versions[node.ID]
+			node = t.byNode[node.ID]
 			node.ID = s.Nodes[i].ID
 		}
-		s.Nodes[i], versions[node.ID] = node, node
+		s.Nodes[i], byNode[node.ID] = node, node
 	}
-	l.versions = versions
+	t.byNode = byNode
 	s.BlockedReason = ""
-	s.judge(known, m, now)
+	s.evaluate(localMax, st, now)
 	if s.BlockedReason != "" || s.Next.Number <= s.StorageVersion.Number {
-		l.since = time.Time{}
+		t.since = time.Time{}
 		return s.Next, false
 	}
-	if l.since.IsZero() || l.next != s.Next.Number {
-		l.next, l.since = s.Next.Number, now
+	if t.since.IsZero() || t.next != s.Next.Number {
+		t.next, t.since = s.Next.Number, now
 	}
-	return s.Next, now.Sub(l.since) >= after
+	return s.Next, now.Sub(t.since) >= delay
 }
 
 // rises is when the storage version will rise, in seconds since 1970; 0: it doesn't.
-func (l *storageVersions) rises(after time.Duration) int64 {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.since.IsZero() {
+func (t *storageVersionTracker) raiseTime(delay time.Duration) int64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.since.IsZero() {
 		return 0
 	}
-	return l.since.Add(after).Unix()
+	return t.since.Add(delay).Unix()
 }
 
 // behind lists the members that don't know a storage version, as far as this leader has heard.
-func (l *storageVersions) behind(version uint16) (ids []string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for id, node := range l.versions {
+func (t *storageVersionTracker) outdatedNodes(version uint16) (ids []string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for id, node := range t.byNode {
 		if node.MaxSupported < version {
 			ids = append(ids, id)
 		}
@@ -201,26 +201,26 @@ func (l *storageVersions) behind(version uint16) (ids []string) {
 
 // aboveStorageVersion says why entries must not be written to the log yet; nil: they may. The leader has
 // applied the present storage version, and every new entry comes after it, so no node gets what it can't read.
-func (n *Node) aboveStorageVersion(entries []state.Entry) error {
-	needs, has := state.RequiredStorageVersion(entries), n.State().StorageVersion().Number
-	if needs <= has {
+func (n *Node) checkStorageVersion(entries []state.Entry) error {
+	required, current := state.RequiredStorageVersion(entries), n.State().StorageVersion().Number
+	if required <= current {
 		return nil
 	}
 	remedy := "authd node storage-version says when they rise"
-	if ids := n.storageVersions.behind(needs); len(ids) > 0 {
+	if ids := n.storageVersions.outdatedNodes(required); len(ids) > 0 {
 		remedy = "upgrade " + strings.Join(ids, ", ")
 	}
-	return fmt.Errorf("this needs data of storage version %d, and they have storage version %d: %s", needs, has, remedy)
+	return fmt.Errorf("this needs data of storage version %d, and they have storage version %d: %s", required, current, remedy)
 }
 
 // compareStorageVersions says why this node and a peer can't talk; nil: they can. An ErrOtherRelease means
 // that this node's program is too old, else the peer's is.
-func compareStorageVersions(peer string, own, theirs peer.Hello) error {
-	if theirs.StorageVersion > own.MaxStorageVersion {
-		return fmt.Errorf("node %q says: %w", peer, state.StorageVersion{Number: theirs.StorageVersion, Release: theirs.Release}.Check())
+func compareStorageVersions(peerID string, local, remote peer.Hello) error {
+	if remote.StorageVersion > local.MaxStorageVersion {
+		return fmt.Errorf("node %q says: %w", peerID, state.StorageVersion{Number: remote.StorageVersion, Release: remote.Release}.Check())
 	}
-	if own.StorageVersion > theirs.MaxStorageVersion {
-		return fmt.Errorf("node %q has a program that knows storage versions up to %d, and the data have storage version %d: upgrade that node", peer, theirs.MaxStorageVersion, own.StorageVersion)
+	if local.StorageVersion > remote.MaxStorageVersion {
+		return fmt.Errorf("node %q has a program that knows storage versions up to %d, and the data have storage version %d: upgrade that node", peerID, remote.MaxStorageVersion, local.StorageVersion)
 	}
 	return nil
 }

@@ -38,79 +38,79 @@ type transport struct {
 	*raft.NetworkTransport
 	fence *fence
 	// stalled says whether the local disk has held up an append for too long.
-	stalled func() bool
+	isDiskStalled func() bool
 	// abstains says whether this node must keep out of elections.
-	abstains func() bool
+	mustAbstain func() bool
 	// roomFor says why a snapshot of a size cannot be taken; empty: it can.
-	roomFor func(size int64) string
+	spaceProblemFor func(size int64) string
 	// leads says whether this node is the leader, and leader who is, empty: nobody known.
-	leads  func() bool
-	leader func() string
+	isLeader func() bool
+	leaderID func() string
 	// broken counts kept connections that had ended when they were used.
-	broken func() uint64
+	brokenConns func() uint64
 	// feeds says whether this node leads and has a member at an address. While hold waits, it
 	// asks again after each poll.
-	feeds func(id raft.ServerID, target raft.ServerAddress) bool
-	poll  time.Duration
-	ended <-chan struct{} // closed when this node's part ends
+	replicatesTo func(id raft.ServerID, target raft.ServerAddress) bool
+	pollInterval time.Duration
+	nodeDone     <-chan struct{} // closed when this node's part ends
 	// ends is disk.Log.Ends.
-	ends func() (index uint64, stale bool)
+	logEnd func() (index uint64, stale bool)
 	// last is the log's last index as the library has it, applied the machine's index.
-	last, applied func() uint64
-	reach         reach
+	lastIndex, appliedIndex func() uint64
+	catchUp                 peerCatchUp
 	// detector may be nil: then every candidate's question goes straight to the library.
 	detector *failureDetector
 
-	consumer chan raft.RPC
-	vouched  chan raft.RPC // what peers said, each in its own name: see link.Hear
-	stop     chan struct{}
+	consumer      chan raft.RPC
+	authenticated chan raft.RPC // what peers said, each in its own name: see link.Hear
+	stop          chan struct{}
 
 	// mu guards what follows.
-	mu        sync.Mutex
-	committed uint64 // what is known to be committed
-	followers map[raft.ServerID]*follower
+	mu          sync.Mutex
+	commitIndex uint64 // what is known to be committed
+	followers   map[raft.ServerID]*followerProgress
 }
 
 // follower is what this leader knows of a follower's log, in its present term.
-type follower struct {
-	address raft.ServerAddress
-	like    raft.AppendEntriesRequest // the leader's last, without its entries
-	term    uint64
-	last    uint64 // the last entry that it has as the leader has it
-	at      uint64 // the term of that
-	sent    uint64 // of this commit
-	telling bool
+type followerProgress struct {
+	address         raft.ServerAddress
+	template        raft.AppendEntriesRequest // the leader's last, without its entries
+	term            uint64
+	matchIndex      uint64 // the last entry that it has as the leader has it
+	matchTerm       uint64 // the term of that
+	sentCommitIndex uint64 // of this commit
+	notifyInFlight  bool
 }
 
 // maxInstall bounds the snapshots that are taken from a leader: some thirty
 // million domains, more than memory holds.
-const maxInstall = 64 << 30
+const maxSnapshotSize = 64 << 30
 
 var (
-	errStalled  = errors.New("withheld: the local log store is stalled")
-	errDefers   = errors.New("another node that noticed the leader's silence goes first")
-	errAbstains = errors.New("this node lost log entries and keeps out of elections until it has caught up")
+	errDiskStalled       = errors.New("withheld: the local log store is stalled")
+	errDeferringElection = errors.New("another node that noticed the leader's silence goes first")
+	errAbstaining        = errors.New("this node lost log entries and keeps out of elections until it has caught up")
 )
 
 func newTransport(t *raft.NetworkTransport, f *fence) *transport {
 	return &transport{
 		NetworkTransport: t, fence: f,
-		stalled:   func() bool { return false },
-		abstains:  func() bool { return false },
-		leads:     func() bool { return false },
-		leader:    func() string { return "" },
-		broken:    func() uint64 { return 0 },
-		roomFor:   func(int64) string { return "" },
-		last:      func() uint64 { return 0 },
-		applied:   func() uint64 { return 0 },
-		ends:      func() (uint64, bool) { return 0, false },
-		feeds:     func(raft.ServerID, raft.ServerAddress) bool { return false },
-		poll:      time.Second,
-		reach:     reach{back: make(map[raft.ServerID]chan struct{})},
-		consumer:  make(chan raft.RPC),
-		vouched:   make(chan raft.RPC),
-		stop:      make(chan struct{}),
-		followers: make(map[raft.ServerID]*follower),
+		isDiskStalled:   func() bool { return false },
+		mustAbstain:     func() bool { return false },
+		isLeader:        func() bool { return false },
+		leaderID:        func() string { return "" },
+		brokenConns:     func() uint64 { return 0 },
+		spaceProblemFor: func(int64) string { return "" },
+		lastIndex:       func() uint64 { return 0 },
+		appliedIndex:    func() uint64 { return 0 },
+		logEnd:          func() (uint64, bool) { return 0, false },
+		replicatesTo:    func(raft.ServerID, raft.ServerAddress) bool { return false },
+		pollInterval:    time.Second,
+		catchUp:         peerCatchUp{unreachable: make(map[raft.ServerID]chan struct{})},
+		consumer:        make(chan raft.RPC),
+		authenticated:   make(chan raft.RPC),
+		stop:            make(chan struct{}),
+		followers:       make(map[raft.ServerID]*followerProgress),
 	}
 }
 
@@ -125,51 +125,51 @@ func (t *transport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (ra
 
 // AppendEntries implements raft.Transport.
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if len(args.Entries) == 0 && t.stalled() {
-		return errStalled
+	if len(args.Entries) == 0 && t.isDiskStalled() {
+		return errDiskStalled
 	}
 	heartbeat := len(args.Entries) == 0 && args.PrevLogEntry == 0
 	if !heartbeat {
-		if err := t.hold(id, target); err != nil {
+		if err := t.waitUntilReachable(id, target); err != nil {
 			return err
 		}
 	}
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
-	t.reach.tried(id, err)
+	t.catchUp.recordResult(id, err)
 	if !heartbeat {
-		t.note(id, target, args, err == nil && resp.Success && resp.Term == args.Term)
+		t.recordReplication(id, target, args, err == nil && resp.Success && resp.Term == args.Term)
 	}
 	return err
 }
 
 // note remembers what a follower has after a round of replication.
-func (t *transport) note(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, has bool) {
+func (t *transport) recordReplication(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, success bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !has {
+	if !success {
 		delete(t.followers, id)
 		return
 	}
 	f := t.followers[id]
 	if f == nil || f.term != args.Term {
-		f = &follower{term: args.Term}
+		f = &followerProgress{term: args.Term}
 		t.followers[id] = f
 	}
-	f.address, f.like = target, *args
-	f.like.Entries = nil
-	f.last, f.at = args.PrevLogEntry, args.PrevLogTerm
+	f.address, f.template = target, *args
+	f.template.Entries = nil
+	f.matchIndex, f.matchTerm = args.PrevLogEntry, args.PrevLogTerm
 	if n := len(args.Entries); n > 0 {
-		f.last, f.at = args.Entries[n-1].Index, args.Entries[n-1].Term
+		f.matchIndex, f.matchTerm = args.Entries[n-1].Index, args.Entries[n-1].Term
 	}
-	f.sent = max(f.sent, min(args.LeaderCommitIndex, f.last))
+	f.sentCommitIndex = max(f.sentCommitIndex, min(args.LeaderCommitIndex, f.matchIndex))
 	t.sendCommit(id, f)
 }
 
 // commit notes that entries are committed, and tells the followers.
-func (t *transport) commit(index uint64) {
+func (t *transport) advanceCommitIndex(index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.committed = max(t.committed, index)
+	t.commitIndex = max(t.commitIndex, index)
 	for id, f := range t.followers {
 		t.sendCommit(id, f)
 	}
@@ -178,8 +178,8 @@ func (t *transport) commit(index uint64) {
 // news is the commit index to tell a follower; 0 if there is nothing new. It never exceeds
 // the entries that the follower surely has: behind them, its log may have other entries than
 // the leader's.
-func (f *follower) news(committed uint64) uint64 {
-	if index := min(committed, f.last); index > f.sent {
+func (f *followerProgress) commitIndexToSend(commitIndex uint64) uint64 {
+	if index := min(commitIndex, f.matchIndex); index > f.sentCommitIndex {
 		return index
 	}
 	return 0
@@ -187,21 +187,21 @@ func (f *follower) news(committed uint64) uint64 {
 
 // sendCommit sends a follower the new commit index, in an ordinary message that the library does not
 // know of. At most one is under way. Called with mu held.
-func (t *transport) sendCommit(id raft.ServerID, f *follower) {
-	index := f.news(t.committed)
-	if index == 0 || f.telling || !t.leads() || t.stalled() {
+func (t *transport) sendCommit(id raft.ServerID, f *followerProgress) {
+	index := f.commitIndexToSend(t.commitIndex)
+	if index == 0 || f.notifyInFlight || !t.isLeader() || t.isDiskStalled() {
 		return
 	}
-	f.telling, f.sent = true, index
-	args := f.like // its term and leader are those of f
-	args.PrevLogEntry, args.PrevLogTerm, args.LeaderCommitIndex = f.last, f.at, index
+	f.notifyInFlight, f.sentCommitIndex = true, index
+	args := f.template // its term and leader are those of f
+	args.PrevLogEntry, args.PrevLogTerm, args.LeaderCommitIndex = f.matchIndex, f.matchTerm, index
 	target := f.address
 	go func() {
 		var resp raft.AppendEntriesResponse
 		err := t.NetworkTransport.AppendEntries(id, target, &args, &resp)
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		f.telling = false
+		f.notifyInFlight = false
 		if err == nil && t.followers[id] == f {
 			t.sendCommit(id, f)
 		}
@@ -210,34 +210,34 @@ func (t *transport) sendCommit(id raft.ServerID, f *follower) {
 
 // RequestVote implements raft.Transport.
 func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	if t.abstains() {
-		return errAbstains
+	if t.mustAbstain() {
+		return errAbstaining
 	}
-	return t.again(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
+	return t.retryOnBrokenConn(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
 }
 
 // RequestPreVote implements raft.WithPreVote.
 func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	if t.abstains() {
-		return errAbstains
+	if t.mustAbstain() {
+		return errAbstaining
 	}
-	if t.detector != nil && !t.detector.asks(args) {
-		return errDefers
+	if t.detector != nil && !t.detector.allowPreVote(args) {
+		return errDeferringElection
 	}
-	return t.again(func() error { return t.NetworkTransport.RequestPreVote(id, target, args, resp) })
+	return t.retryOnBrokenConn(func() error { return t.NetworkTransport.RequestPreVote(id, target, args, resp) })
 }
 
 // TimeoutNow implements raft.Transport.
 func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
-	return t.again(func() error { return t.NetworkTransport.TimeoutNow(id, target, args, resp) })
+	return t.retryOnBrokenConn(func() error { return t.NetworkTransport.TimeoutNow(id, target, args, resp) })
 }
 
 // again repeats a request while it fails because a kept connection had ended. Each try takes
 // one such connection out of the library's pool. Only for requests that may arrive twice.
-func (t *transport) again(send func() error) (err error) {
-	for range pooledConns + 1 {
-		before := t.broken()
-		if err = send(); err == nil || t.broken() == before {
+func (t *transport) retryOnBrokenConn(send func() error) (err error) {
+	for range maxPooledConns + 1 {
+		before := t.brokenConns()
+		if err = send(); err == nil || t.brokenConns() == before {
 			return err
 		}
 	}
@@ -253,23 +253,23 @@ func (t *transport) run() {
 	for {
 		var rpc raft.RPC
 		select {
-		case rpc = <-t.vouched:
+		case rpc = <-t.authenticated:
 		case rpc = <-t.NetworkTransport.Consumer():
 		case <-t.stop:
 			return
 		}
-		if err := t.refuses(rpc); err != nil {
+		if err := t.checkRPC(rpc); err != nil {
 			rpc.Respond(nil, err)
 			continue
 		}
-		if q, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && t.limitCommit(rpc, q) {
+		if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && t.limitCommitIndex(rpc, req) {
 			continue
 		}
-		if q, ok := rpc.Command.(*raft.RequestPreVoteRequest); ok && t.detector != nil {
-			t.weigh(rpc, q)
+		if req, ok := rpc.Command.(*raft.RequestPreVoteRequest); ok && t.detector != nil {
+			t.handlePreVote(rpc, req)
 			continue
 		}
-		t.pass(rpc)
+		t.deliverToRaft(rpc)
 	}
 }
 
@@ -280,66 +280,66 @@ func (t *transport) run() {
 // whichever is lower. After a snapshot has replaced the log's end, the library still believes
 // in the old end. It would then skip entries that are yet to come, and never apply them. A
 // message that was under way when the snapshot came may even continue the old end.
-func (t *transport) limitCommit(rpc raft.RPC, q *raft.AppendEntriesRequest) (answered bool) {
-	q.LeaderCommitIndex = min(q.LeaderCommitIndex, q.PrevLogEntry+uint64(len(q.Entries)))
-	end, stale := t.ends()
-	if !stale || q.PrevLogEntry <= end {
+func (t *transport) limitCommitIndex(rpc raft.RPC, req *raft.AppendEntriesRequest) (answered bool) {
+	req.LeaderCommitIndex = min(req.LeaderCommitIndex, req.PrevLogEntry+uint64(len(req.Entries)))
+	end, stale := t.logEnd()
+	if !stale || req.PrevLogEntry <= end {
 		return false
 	}
-	rpc.Respond(&raft.AppendEntriesResponse{Term: q.Term, LastLog: end, NoRetryBackoff: true}, nil)
+	rpc.Respond(&raft.AppendEntriesResponse{Term: req.Term, LastLog: end, NoRetryBackoff: true}, nil)
 	return true
 }
 
 // weigh refuses a candidate's question, passes it on, or lets it wait.
-func (t *transport) weigh(rpc raft.RPC, q *raft.RequestPreVoteRequest) {
+func (t *transport) handlePreVote(rpc raft.RPC, req *raft.RequestPreVoteRequest) {
 	switch {
-	case t.detector.beats(q):
-		rpc.Respond(nil, errDefers)
-	case t.detector.doubts():
+	case t.detector.outranksCandidate(req):
+		rpc.Respond(nil, errDeferringElection)
+	case t.detector.suspectsLeader():
 		go func() {
-			t.detector.settle(q, t.stop)
-			t.pass(rpc)
+			t.detector.waitWhileSuspect(req, t.stop)
+			t.deliverToRaft(rpc)
 		}()
 	default:
-		t.pass(rpc)
+		t.deliverToRaft(rpc)
 	}
 }
 
 // pass gives a request to the library.
-func (t *transport) pass(rpc raft.RPC) {
+func (t *transport) deliverToRaft(rpc raft.RPC) {
 	select {
 	case t.consumer <- rpc:
 	case <-t.stop:
 	}
 }
 
-func (t *transport) refuses(rpc raft.RPC) error {
+func (t *transport) checkRPC(rpc raft.RPC) error {
 	switch c := rpc.Command.(type) {
 	case *raft.RequestVoteRequest, *raft.RequestPreVoteRequest:
-		if t.abstains() {
-			return errAbstains
+		if t.mustAbstain() {
+			return errAbstaining
 		}
 	case *raft.TimeoutNowRequest:
-		if t.abstains() {
-			return errAbstains
+		if t.mustAbstain() {
+			return errAbstaining
 		}
 		// The message names no term. Without this check, an old leader whose process was
 		// suspended could depose the new leader as soon as it wakes up.
-		if leader := t.leader(); leader != "" && leader != string(c.ID) {
+		if leader := t.leaderID(); leader != "" && leader != string(c.ID) {
 			return fmt.Errorf("%s cannot call to an election: %s leads", c.ID, leader)
 		}
 	case *raft.InstallSnapshotRequest:
 		// The snapshot's data are not read: the library closes the connection after an error.
-		if c.Size <= 0 || c.Size > maxInstall {
-			return fmt.Errorf("a snapshot of %d bytes is refused: want 1 to %d", c.Size, int64(maxInstall))
+		if c.Size <= 0 || c.Size > maxSnapshotSize {
+			return fmt.Errorf("a snapshot of %d bytes is refused: want 1 to %d", c.Size, int64(maxSnapshotSize))
 		}
-		if why := t.roomFor(c.Size); why != "" {
-			return errors.New("a snapshot is refused: " + why)
+		if reason := t.spaceProblemFor(c.Size); reason != "" {
+			return errors.New("a snapshot is refused: " + reason)
 		}
 		// A real leader never sends a snapshot that is older than this node's state. An old
 		// leader may try, and the state would go back.
-		if _, stale := t.ends(); !stale && c.LastLogIndex < min(t.last(), t.applied()) {
-			return fmt.Errorf("a snapshot of index %d is refused: the state here is of %d", c.LastLogIndex, t.applied())
+		if _, stale := t.logEnd(); !stale && c.LastLogIndex < min(t.lastIndex(), t.appliedIndex()) {
+			return fmt.Errorf("a snapshot of index %d is refused: the state here is of %d", c.LastLogIndex, t.appliedIndex())
 		}
 	}
 	return nil

@@ -20,36 +20,36 @@ func TestNodesMayBeFarApart(t *testing.T) {
 	for _, roundTrip := range roundTrips {
 		roundTrip *= time.Millisecond
 		t.Run(roundTrip.String(), func(t *testing.T) {
-			inVirtualTime(t, defaultTuning(), func(t *testing.T, v *virtual) {
-				v.wires.setLatency(roundTrip / 2)
-				leader := v.waitLeader()
-				follower := v.nodes[v.others(leader.c.ID)[0]]
-				elections := v.total().elections
-				change := func(name string, at *Node) (stored, visible time.Duration) {
+			runSim(t, defaultTuning(), func(t *testing.T, sim *simCluster) {
+				sim.network.setLatency(roundTrip / 2)
+				leader := sim.waitLeader()
+				follower := sim.nodes[sim.idsExcept(leader.config.ID)[0]]
+				elections := sim.totals().elections
+				measure := func(name string, via *Node) (stored, visible time.Duration) {
 					const changes = 10
 					for i := range changes {
-						began := time.Now()
-						must(t, v.write(at, fmt.Sprintf("%s-%d", name, i), time.Minute))
-						stored += time.Since(began) / changes
+						start := time.Now()
+						must(t, sim.trackedWrite(via, fmt.Sprintf("%s-%d", name, i), time.Minute))
+						stored += time.Since(start) / changes
 						must(t, leader.Serving.WaitPropagated(context.Background(), leader.State().Index()))
-						visible += time.Since(began) / changes
+						visible += time.Since(start) / changes
 						time.Sleep(time.Second)
 					}
 					return stored, visible
 				}
-				stored, visible := change("near", leader)
-				storedFar, visibleFar := change("far", follower)
+				stored, visible := measure("near", leader)
+				storedFar, visibleFar := measure("far", follower)
 				time.Sleep(time.Hour)
-				if n := v.total().elections - elections; n > 0 {
+				if n := sim.totals().elections - elections; n > 0 {
 					t.Errorf("%d elections in a calm hour", n)
 				}
-				v.kill(leader.c.ID)
-				began := time.Now()
-				for i := 0; v.write(follower, fmt.Sprintf("after-%d", i), time.Minute) != nil; i++ {
+				sim.kill(leader.config.ID)
+				start := time.Now()
+				for i := 0; sim.trackedWrite(follower, fmt.Sprintf("after-%d", i), time.Minute) != nil; i++ {
 				}
-				without := time.Since(began)
+				failover := time.Since(start)
 				t.Logf("round trip %s: at the leader stored after %s, visible on all nodes after %s; at another node %s, %s; without a leader for %s",
-					roundTrip, stored, visible, storedFar, visibleFar, without)
+					roundTrip, stored, visible, storedFar, visibleFar, failover)
 			})
 		})
 	}

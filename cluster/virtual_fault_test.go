@@ -14,117 +14,117 @@ import (
 
 // hourly is production's tuning for runs of hours. Followers that miss a commit
 // hear of it after a second: the library's timer would be most of the run.
-func hourly() tuning {
+func hourScaleTuning() nodeTuning {
 	t := defaultTuning()
-	t.commit = time.Second
+	t.commitTimeout = time.Second
 	t.noSync = true
 	return t
 }
 
 // rotates sets up domains of both modes whose keys turn as fast as a policy may.
-func (v *virtual) rotates() {
-	v.t.Helper()
-	minted := keys.DefaultPolicy()
-	minted.Period, minted.MinRetireInterval, minted.RetireInterval, minted.MaxRetireInterval, minted.RevokedPeriod = 5*day, 7*day, 7*day, 7*day, day
-	slots := minted
+func (sim *simCluster) addRotatingDomains() {
+	sim.t.Helper()
+	unique := keys.DefaultPolicy()
+	unique.Period, unique.MinRetireInterval, unique.RetireInterval, unique.MaxRetireInterval, unique.RevokedPeriod = 5*day, 7*day, 7*day, 7*day, day
+	slots := unique
 	slots.Period = 8 * day
-	leader := v.waitLeader()
-	for id, policy := range map[string]keys.Policy{"default": minted, "slots": slots} {
-		results, _, err := leader.Propose(within(v.t, v.elected()), Actor{ID: "test"}, platform.PutPool{ID: id, Spec: platform.PoolSpec{
+	leader := sim.waitLeader()
+	for id, policy := range map[string]keys.Policy{"default": unique, "slots": slots} {
+		results, _, err := leader.Propose(timeoutContext(sim.t, sim.electionDeadline()), Actor{ID: "test"}, platform.PutPool{ID: id, Spec: platform.PoolSpec{
 			SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: policy,
 		}})
-		must(v.t, err)
+		must(sim.t, err)
 		if r := results[0].Rejection; r != nil {
-			v.t.Fatal(r)
+			sim.t.Fatal(r)
 		}
 	}
-	claim(v.t, leader, "send.customer.test.")
-	claim(v.t, leader, "post.customer.test.")
+	addDomain(sim.t, leader, "send.customer.test.")
+	addDomain(sim.t, leader, "post.customer.test.")
 	domainID, err := leader.Keyring.NewID()
-	must(v.t, err)
-	active, standby, err := leader.Keyring.GenerateInitialKeys(within(v.t, v.elected()), fairqueue.Flow{Bucket: "test"}, domainID, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
-	must(v.t, err)
-	results, _, err := leader.Propose(within(v.t, v.elected()), Actor{ID: "test"}, state.AddDomain{
-		ID: domainID, Name: parseName(v.t, "slots.test."), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "slots",
-		RegisteredDomain: parseName(v.t, "slots.test."), Active: active, Standby: standby,
+	must(sim.t, err)
+	active, standby, err := leader.Keyring.GenerateInitialKeys(timeoutContext(sim.t, sim.electionDeadline()), fairqueue.Flow{Bucket: "test"}, domainID, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
+	must(sim.t, err)
+	results, _, err := leader.Propose(timeoutContext(sim.t, sim.electionDeadline()), Actor{ID: "test"}, state.AddDomain{
+		ID: domainID, Name: parseName(sim.t, "slots.test."), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "slots",
+		RegisteredDomain: parseName(sim.t, "slots.test."), Active: active, Standby: standby,
 	})
-	must(v.t, err)
+	must(sim.t, err)
 	if r := results[0].Rejection; r != nil {
-		v.t.Fatal(r)
+		sim.t.Fatal(r)
 	}
 }
 
-func TestIsolatedLeaderIsReplacedForHoursAndReturns(t *testing.T) {
+func TestPartitionedLeaderIsReplacedAndRejoins(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	inVirtualTime(t, hourly(), func(t *testing.T, v *virtual) {
-		claim(t, v.waitLeader(), "send.customer.test.")
+	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		addDomain(t, sim.waitLeader(), "send.customer.test.")
 		for _, name := range []string{"apart", "mute", "deaf"} {
-			old := v.waitLeader()
-			id := old.c.ID
-			must(t, v.write(old, "before-"+name, time.Minute))
-			v.count.faults++
-			v.cutAll(id, name != "deaf", name != "mute")
-			began := time.Now()
-			v.writes.Go(func() { v.write(old, "at-once-"+name, time.Minute) })
-			fresh := v.waitLeader(v.others(id)...)
+			old := sim.waitLeader()
+			id := old.config.ID
+			must(t, sim.trackedWrite(old, "before-"+name, time.Minute))
+			sim.counts.faults++
+			sim.partition(id, name != "deaf", name != "mute")
+			start := time.Now()
+			sim.writes.Go(func() { sim.trackedWrite(old, "at-once-"+name, time.Minute) })
+			newLeader := sim.waitLeader(sim.idsExcept(id)...)
 			// The followers wait up to 4 s for the old one, and may have to vote twice.
-			if took := time.Since(began); took > 15*time.Second {
+			if took := time.Since(start); took > 15*time.Second {
 				t.Errorf("%s: a new leader after %s", name, took)
 			}
-			must(t, v.write(fresh, "after-"+name, time.Minute))
+			must(t, sim.trackedWrite(newLeader, "after-"+name, time.Minute))
 			for i := range 60 {
 				time.Sleep(time.Minute)
-				if old.leads() || old.Leader() != "" && name != "mute" {
-					t.Errorf("%s: %s cut off for %s: leads %v, takes %q for the leader", name, id, time.Since(began), old.leads(), old.Leader())
+				if old.isLeader() || old.Leader() != "" && name != "mute" {
+					t.Errorf("%s: %s cut off for %s: leads %v, takes %q for the leader", name, id, time.Since(start), old.isLeader(), old.Leader())
 				}
-				if err := v.write(old, fmt.Sprintf("lost-%s-%d", name, i), 10*time.Second); err == nil {
+				if err := sim.trackedWrite(old, fmt.Sprintf("lost-%s-%d", name, i), 10*time.Second); err == nil {
 					t.Errorf("%s: %s acknowledged a write that it cannot have replicated", name, id)
 				}
 			}
-			must(t, v.write(fresh, "late-"+name, time.Minute))
-			v.wantAnswers(id, old)
-			v.settle()
+			must(t, sim.trackedWrite(newLeader, "late-"+name, time.Minute))
+			sim.wantKeysServed(id, old)
+			sim.healAndVerify()
 		}
 	})
 }
 
-func TestFlappingLinksLoseNothing(t *testing.T) {
-	inVirtualTime(t, hourly(), func(t *testing.T, v *virtual) {
+func TestFlappingNetworkLosesNoWrites(t *testing.T) {
+	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 		// Shorter than what a connection survives, and longer.
-		for _, pause := range []time.Duration{time.Second, 5 * time.Second, 25 * time.Second} {
+		for _, interval := range []time.Duration{time.Second, 5 * time.Second, 25 * time.Second} {
 			for i := range 60 {
-				id := v.ids()[i%3]
-				v.count.faults++
-				v.cutAll(id, i%2 == 0, i%3 == 0)
-				time.Sleep(pause)
-				v.heal()
-				n := v.nodes[v.others(id)[0]]
-				v.writes.Go(func() { v.write(n, fmt.Sprintf("flap-%s-%d", pause, i), time.Minute) })
-				time.Sleep(pause)
+				id := sim.ids()[i%3]
+				sim.counts.faults++
+				sim.partition(id, i%2 == 0, i%3 == 0)
+				time.Sleep(interval)
+				sim.heal()
+				n := sim.nodes[sim.idsExcept(id)[0]]
+				sim.writes.Go(func() { sim.trackedWrite(n, fmt.Sprintf("flap-%s-%d", interval, i), time.Minute) })
+				time.Sleep(interval)
 			}
-			v.settle()
+			sim.healAndVerify()
 		}
 	})
 }
 
 // compact makes a snapshot and keeps as little of the log behind it as may be.
-func compact(n *Node) error {
-	n.tail.mu.Lock()
-	n.tail.bytes = 1 << 40
-	n.tail.mu.Unlock()
-	return n.snapshot()
+func compactLog(n *Node) error {
+	n.logTail.mu.Lock()
+	n.logTail.bytes = 1 << 40
+	n.logTail.mu.Unlock()
+	return n.takeSnapshot()
 }
 
 // cutAll cuts what a node sends, what it receives, or both.
-func (v *virtual) cutAll(id string, sends, receives bool) {
-	for _, other := range v.members {
-		if sends && other.ID != id {
-			v.wires.cut(id, other.ID)
+func (sim *simCluster) partition(id string, outgoing, incoming bool) {
+	for _, other := range sim.members {
+		if outgoing && other.ID != id {
+			sim.network.cut(id, other.ID)
 		}
-		if receives && other.ID != id {
-			v.wires.cut(other.ID, id)
+		if incoming && other.ID != id {
+			sim.network.cut(other.ID, id)
 		}
 	}
 }
@@ -133,55 +133,55 @@ func TestSlowNetworkKeepsItsLeader(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	tuning := hourly()
-	inVirtualTime(t, tuning, func(t *testing.T, v *virtual) {
+	tuning := hourScaleTuning()
+	runSim(t, tuning, func(t *testing.T, sim *simCluster) {
 		// As far as nodes can be apart: a heartbeat comes 400 ms after the last at most,
 		// it and its answer take 300 ms, and a leader gives up after a second without.
-		v.wires.setLatency(150 * time.Millisecond)
-		v.settle()
-		leader, elections := v.waitLeader(), v.total().elections
+		sim.network.setLatency(150 * time.Millisecond)
+		sim.healAndVerify()
+		leader, elections := sim.waitLeader(), sim.totals().elections
 		for i := range 120 {
 			time.Sleep(time.Minute)
-			must(t, v.write(leader, fmt.Sprintf("slow-%d", i), time.Minute))
-			for _, n := range v.nodes {
+			must(t, sim.trackedWrite(leader, fmt.Sprintf("slow-%d", i), time.Minute))
+			for _, n := range sim.nodes {
 				if n == leader {
 					continue
 				}
-				if last := time.Since(n.raft().LastContact()); last > tuning.heartbeat {
-					t.Errorf("%s: %s heard nothing of its leader for %s", v.now(), n.c.ID, last)
+				if sinceContact := time.Since(n.raft().LastContact()); sinceContact > tuning.heartbeatTimeout {
+					t.Errorf("%s: %s heard nothing of its leader for %s", sim.elapsed(), n.config.ID, sinceContact)
 				}
 			}
 		}
-		if after := v.total().elections; after != elections {
+		if after := sim.totals().elections; after != elections {
 			t.Errorf("%d elections in two quiet hours", after-elections)
 		}
 	})
 }
 
-func TestFollowerThatWasAwayInstallsASnapshot(t *testing.T) {
+func TestLaggingFollowerInstallsSnapshot(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	tuning := hourly()
-	tuning.trailing = 16
-	inVirtualTime(t, tuning, func(t *testing.T, v *virtual) {
-		claim(t, v.waitLeader(), "send.customer.test.")
+	tuning := hourScaleTuning()
+	tuning.minTrailingLogs = 16
+	runSim(t, tuning, func(t *testing.T, sim *simCluster) {
+		addDomain(t, sim.waitLeader(), "send.customer.test.")
 		for round := range 3 {
-			leader := v.waitLeader()
-			away := v.others(leader.c.ID)[round%2]
-			v.count.faults++
-			v.stop(away)
+			leader := sim.waitLeader()
+			down := sim.idsExcept(leader.config.ID)[round%2]
+			sim.counts.faults++
+			sim.stop(down)
 			for i := range 100 {
-				must(t, v.write(leader, fmt.Sprintf("away-%d-%d", round, i), time.Minute))
+				must(t, sim.trackedWrite(leader, fmt.Sprintf("away-%d-%d", round, i), time.Minute))
 			}
-			must(t, compact(leader))
+			must(t, compactLog(leader))
 			time.Sleep(time.Hour)
-			before := v.total().installs
-			v.start(away)
-			v.wait("the snapshot", time.Minute, func() bool { return v.total().installs > before })
-			v.wait("what came after it", time.Minute, func() bool { return v.nodes[away].State().Index() >= leader.State().Index() })
-			v.settle()
-			if got := v.total().installs; got != before+1 {
+			before := sim.totals().installs
+			sim.start(down)
+			sim.wait("the snapshot", time.Minute, func() bool { return sim.totals().installs > before })
+			sim.wait("what came after it", time.Minute, func() bool { return sim.nodes[down].State().Index() >= leader.State().Index() })
+			sim.healAndVerify()
+			if got := sim.totals().installs; got != before+1 {
 				t.Errorf("%d installs, want one", got-before)
 			}
 		}
@@ -190,86 +190,86 @@ func TestFollowerThatWasAwayInstallsASnapshot(t *testing.T) {
 
 // Left alone the library tries less and less often, and a node that returns after ten
 // minutes waits for up to ten seconds, in which it opens no listener.
-func TestNodeThatReturnsIsFedAtOnce(t *testing.T) {
+func TestReturningNodeCatchesUpImmediately(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	inVirtualTime(t, hourly(), func(t *testing.T, v *virtual) {
-		for round, away := range []time.Duration{3 * time.Second, 6 * time.Second, time.Minute, time.Hour} {
-			leader := v.waitLeader()
-			id := v.others(leader.c.ID)[round%2]
-			v.count.faults++
-			v.stop(id)
-			began := time.Now()
-			for i := 0; time.Since(began) < away; i++ {
-				must(t, v.write(leader, fmt.Sprintf("without-%d-%d", round, i), time.Minute))
-				time.Sleep(away / 20)
+	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		for round, downtime := range []time.Duration{3 * time.Second, 6 * time.Second, time.Minute, time.Hour} {
+			leader := sim.waitLeader()
+			id := sim.idsExcept(leader.config.ID)[round%2]
+			sim.counts.faults++
+			sim.stop(id)
+			start := time.Now()
+			for i := 0; time.Since(start) < downtime; i++ {
+				must(t, sim.trackedWrite(leader, fmt.Sprintf("without-%d-%d", round, i), time.Minute))
+				time.Sleep(downtime / 20)
 			}
-			v.start(id)
-			began = time.Now()
-			n := v.nodes[id] // does as serve does before it opens listeners
-			must(t, n.WaitApplied(within(t, time.Minute), n.QueryCatchUpIndex(t.Context())))
+			sim.start(id)
+			start = time.Now()
+			n := sim.nodes[id] // does as serve does before it opens listeners
+			must(t, n.WaitApplied(timeoutContext(t, time.Minute), n.QueryCatchUpIndex(t.Context())))
 			if got, want := n.State().Index(), leader.State().Index(); got < want {
-				t.Errorf("after %s away it would serve %d, its leader is at %d", away, got, want)
+				t.Errorf("after %s away it would serve %d, its leader is at %d", downtime, got, want)
 			}
-			if took := time.Since(began); took > 200*time.Millisecond {
-				t.Errorf("after %s away it took %s to be sent what it had missed", away, took)
+			if took := time.Since(start); took > 200*time.Millisecond {
+				t.Errorf("after %s away it took %s to be sent what it had missed", downtime, took)
 			}
 		}
 	})
 }
 
-func TestNothingRetiresWithoutQuorumForAMonth(t *testing.T) {
-	forMonths(t, func(t *testing.T, v *virtual) {
-		v.rotates()
+func TestNoKeyChangesWithoutQuorum(t *testing.T) {
+	runLongSim(t, func(t *testing.T, sim *simCluster) {
+		sim.addRotatingDomains()
 		time.Sleep(12 * day) // keys are retired, and new ones wait
-		before, machines := v.total(), make(map[string]uint64)
-		for id, n := range v.nodes {
-			machines[id] = n.State().Index()
-			v.isolate(id)
+		before, indexes := sim.totals(), make(map[string]uint64)
+		for id, n := range sim.nodes {
+			indexes[id] = n.State().Index()
+			sim.isolate(id)
 		}
-		v.count.faults++
+		sim.counts.faults++
 		for i := range 30 {
 			time.Sleep(day)
-			for id, n := range v.nodes {
-				if err := v.write(n, fmt.Sprintf("alone-%s-%d", id, i), time.Minute); err == nil {
-					t.Errorf("%s: %s acknowledged a write alone", v.now(), id)
+			for id, n := range sim.nodes {
+				if err := sim.trackedWrite(n, fmt.Sprintf("alone-%s-%d", id, i), time.Minute); err == nil {
+					t.Errorf("%s: %s acknowledged a write alone", sim.elapsed(), id)
 				}
-				v.wantAnswers(id, n)
+				sim.wantKeysServed(id, n)
 			}
 		}
-		for id, n := range v.nodes {
-			if ran := n.State().Index() - machines[id]; ran > 8 {
-				t.Errorf("%s applied %d entries alone", id, ran)
+		for id, n := range sim.nodes {
+			if applied := n.State().Index() - indexes[id]; applied > 8 {
+				t.Errorf("%s applied %d entries alone", id, applied)
 			}
 		}
-		if after := v.total(); after.retired != before.retired || after.activated != before.activated {
-			t.Errorf("without a quorum %d keys were retired and %d activated", after.retired-before.retired, after.activated-before.activated)
+		if after := sim.totals(); after.revoked != before.revoked || after.activated != before.activated {
+			t.Errorf("without a quorum %d keys were retired and %d activated", after.revoked-before.revoked, after.activated-before.activated)
 		}
-		v.heal()
-		v.wait("rotation by itself", 3*day, func() bool {
-			after := v.total()
-			return after.retired > before.retired && after.activated > before.activated
+		sim.heal()
+		sim.wait("rotation by itself", 3*day, func() bool {
+			after := sim.totals()
+			return after.revoked > before.revoked && after.activated > before.activated
 		})
 	})
 }
 
 // Its listeners may be answering and its signers signing: what was retired
 // without it stays, and whoever is ready goes on.
-func TestNodeAwayForWeeksHoldsWhatWasRetiredWithoutIt(t *testing.T) {
-	forMonths(t, func(t *testing.T, v *virtual) {
-		v.rotates()
+func TestLongPartitionBlocksRevocation(t *testing.T) {
+	runLongSim(t, func(t *testing.T, sim *simCluster) {
+		sim.addRotatingDomains()
 		time.Sleep(2 * day)
-		away, before := v.others(v.waitLeader().c.ID)[0], v.total()
-		v.count.faults++
-		v.isolate(away)
+		isolated, before := sim.idsExcept(sim.waitLeader().config.ID)[0], sim.totals()
+		sim.counts.faults++
+		sim.isolate(isolated)
 		time.Sleep(16 * day)
-		while := v.total()
-		if while.activated <= before.activated || while.retired != before.retired {
-			t.Errorf("%d keys activated and %d retired while a node was away", while.activated-before.activated, while.retired-before.retired)
+		during := sim.totals()
+		if during.activated <= before.activated || during.revoked != before.revoked {
+			t.Errorf("%d keys activated and %d retired while a node was away", during.activated-before.activated, during.revoked-before.revoked)
 		}
-		v.wantAnswers(away, v.nodes[away])
-		v.heal()
-		v.wait("what was held to go", 2*day, func() bool { return v.total().retired > while.retired })
+		sim.wantKeysServed(isolated, sim.nodes[isolated])
+		sim.heal()
+		sim.wait("what was held to go", 2*day, func() bool { return sim.totals().revoked > during.revoked })
 	})
 }

@@ -18,14 +18,14 @@ import (
 )
 
 // pacedSource gives Ed25519 pairs, each after some time.
-type pacedSource struct {
+type slowKeySource struct {
 	keys.PairSource
-	pace func() time.Duration
+	delay func() time.Duration
 }
 
-func (s *pacedSource) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
+func (s *slowKeySource) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
 	select {
-	case <-time.After(s.pace()):
+	case <-time.After(s.delay()):
 		return s.PairSource.TakePair(ctx, a)
 	case <-ctx.Done():
 		return nil, ctx.Err()
@@ -33,9 +33,12 @@ func (s *pacedSource) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pai
 }
 
 // claimMany adds delegated domains that sign with Ed25519, whose keys cost nothing.
-func claimMany(t testing.TB, n *Node, count int) { t.Helper(); claimManyFor(t, n, "acme", count) }
+func addManyDomains(t testing.TB, n *Node, count int) {
+	t.Helper()
+	addManyDomainsForTenant(t, n, "acme", count)
+}
 
-func claimManyFor(t testing.TB, n *Node, tenant string, count int) {
+func addManyDomainsForTenant(t testing.TB, n *Node, tenant string, count int) {
 	t.Helper()
 	label := "customer"
 	if tenant != "acme" {
@@ -52,24 +55,24 @@ func claimManyFor(t testing.TB, n *Node, tenant string, count int) {
 			RegisteredDomain: parseName(t, fmt.Sprintf("%s-%d.test.", label, i)), Active: active, Standby: standby,
 		})
 	}
-	for share := range slices.Chunk(batch, 100) {
-		settle(t, n, share...)
+	for chunk := range slices.Chunk(batch, 100) {
+		mustCommit(t, n, chunk...)
 	}
 }
 
 // found starts a cluster with so many domains whose standbys are confirmed.
-func (v *virtual) found(domains int) (leader *Node) {
-	v.t.Helper()
-	v.many = true
-	v.startAll()
-	leader = v.waitLeader()
-	seed(v.t, leader)
+func (sim *simCluster) bootstrapWithDomains(domains int) (leader *Node) {
+	sim.t.Helper()
+	sim.skipInvariants = true
+	sim.startAll()
+	leader = sim.waitLeader()
+	seedPlatform(sim.t, leader)
 	pool, _ := leader.State().PlatformConfig().Pool("default")
-	says := pool.PoolSpec
-	says.Policy.Algorithms = []keys.Algorithm{keys.Ed25519}
-	v.say(leader, platform.PutPool{ID: "default", Spec: says})
-	claimMany(v.t, leader, domains)
-	v.wait("confirmed standbys", 2*time.Hour, func() bool { return countKeys(leader, keys.Standby) == domains })
+	spec := pool.PoolSpec
+	spec.Policy.Algorithms = []keys.Algorithm{keys.Ed25519}
+	sim.mustPropose(leader, platform.PutPool{ID: "default", Spec: spec})
+	addManyDomains(sim.t, leader, domains)
+	sim.wait("confirmed standbys", 2*time.Hour, func() bool { return countKeys(leader, keys.Standby) == domains })
 	return leader
 }
 
@@ -87,59 +90,59 @@ func countKeys(n *Node, stage keys.Stage) (count int) {
 
 // TestDomainsSwitchWhileKeysOfOthersAreMade: of a leaked store each domain signs
 // with its new key as soon as caches allow, not when the last has its key.
-func TestDomainsSwitchWhileKeysOfOthersAreMade(t *testing.T) {
+func TestBulkRotationSwitchesDuringKeyGeneration(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it has a fleet: make test-all runs it")
 	}
-	const domains, pace = 700, 600 * time.Millisecond // with 420 s longer than caches hold what was there
+	const domains, keyDelay = 700, 600 * time.Millisecond // with 420 s longer than caches hold what was there
 	synctest.Test(t, func(t *testing.T) {
-		v := newVirtual(t, 3, hourly())
-		quick := time.Duration(0)
-		v.source = &pacedSource{keystest.NewSource(), func() time.Duration { return quick }}
-		leader := v.found(domains)
+		sim := newSimCluster(t, 3, hourScaleTuning())
+		delay := time.Duration(0)
+		sim.source = &slowKeySource{keystest.NewSource(), func() time.Duration { return delay }}
+		leader := sim.bootstrapWithDomains(domains)
 
-		quick = pace
+		delay = keyDelay
 		spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: keys.ActionRevoke, Total: domains}
 		id := startRotation(t, leader, spec)
-		began := time.Now()
+		start := time.Now()
 		var first time.Duration
-		v.wait("the end", time.Hour, func() bool {
-			r := rotationOf(leader, id)
+		sim.wait("the end", time.Hour, func() bool {
+			r := rotationByID(leader, id)
 			if first == 0 && r.Switched > 0 {
-				first = time.Since(began)
+				first = time.Since(start)
 			}
 			return r.State == state.RotationDone
 		})
-		r := rotationOf(leader, id)
-		if most := time.Duration(keys.UniquePublishInterval)*time.Second + 20*time.Second; first > most {
-			t.Errorf("the first domain switched after %s, want %s", first, most)
+		r := rotationByID(leader, id)
+		if limit := time.Duration(keys.UniquePublishInterval)*time.Second + 20*time.Second; first > limit {
+			t.Errorf("the first domain switched after %s, want %s", first, limit)
 		}
 		if r.Switched != domains {
 			t.Errorf("%+v", r)
 		}
-		v.end()
+		sim.shutdown()
 	})
 }
 
 // TestDeadNodeDelaysNoDeadline: ten minutes after the switch the old keys of an
 // emergency are revoked whatever anybody saw of them, so nobody is waited for.
-func TestDeadNodeDelaysNoDeadline(t *testing.T) {
+func TestDeadNodeDoesNotDelayEmergencyRevocation(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it has a fleet: make test-all runs it")
 	}
 	const domains = 2*keyusage.MaxKeysPerRequest + 1
-	const asking = 5 * time.Second // for what a dead node knows of keys
+	const usageQueryTimeout = 5 * time.Second // for what a dead node knows of keys
 	synctest.Test(t, func(t *testing.T) {
-		v := newVirtual(t, 3, hourly())
-		leader := v.found(domains)
-		v.isolate(v.others(leader.c.ID)[0])
+		sim := newSimCluster(t, 3, hourScaleTuning())
+		leader := sim.bootstrapWithDomains(domains)
+		sim.isolate(sim.idsExcept(leader.config.ID)[0])
 		id := startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeWhenSwitched, Total: domains})
-		v.wait("the switch", time.Minute, func() bool { return rotationOf(leader, id).State == state.RotationDone })
+		sim.wait("the switch", time.Minute, func() bool { return rotationByID(leader, id).State == state.RotationDone })
 		switched := time.Now()
-		v.wait("the end of the old keys", time.Hour, func() bool { return countKeys(leader, keys.Revoked) == domains })
-		if took := time.Since(switched); took > keys.DefaultPolicy().EmergencyTimeout+asking+2*time.Second {
+		sim.wait("the end of the old keys", time.Hour, func() bool { return countKeys(leader, keys.Revoked) == domains })
+		if took := time.Since(switched); took > keys.DefaultPolicy().EmergencyTimeout+usageQueryTimeout+2*time.Second {
 			t.Errorf("the last old key was revoked %s after the switch", took)
 		}
-		v.end()
+		sim.shutdown()
 	})
 }

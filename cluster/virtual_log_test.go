@@ -9,65 +9,65 @@ import (
 )
 
 // lastLines are the last lines of all nodes' logs, and how often some were seen.
-type lastLines struct {
-	mu    sync.Mutex
-	lines []string
-	count map[string]int
+type simLog struct {
+	mu     sync.Mutex
+	lines  []string
+	counts map[string]int
 }
 
 // countedLines are what a run is summed up by.
-var countedLines = []string{"this node leads", "state replaced by a snapshot", "certificate renewed", "node let in"}
+var countedMessages = []string{"this node leads", "state replaced by a snapshot", "certificate renewed", "node let in"}
 
-func (l *lastLines) of(id string) io.Writer { return lineWriter{l, id} }
+func (l *simLog) writerFor(id string) io.Writer { return prefixWriter{l, id} }
 
-type lineWriter struct {
-	log *lastLines
+type prefixWriter struct {
+	log *simLog
 	id  string
 }
 
-func (w lineWriter) Write(b []byte) (int, error) {
+func (w prefixWriter) Write(b []byte) (int, error) {
 	return w.log.Write([]byte(w.id + ": " + string(b)))
 }
 
-func (l *lastLines) Write(b []byte) (int, error) {
-	const kept = 600
+func (l *simLog) Write(b []byte) (int, error) {
+	const maxLines = 600
 	line := strings.TrimSpace(string(b))
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.count == nil {
-		l.count = make(map[string]int)
+	if l.counts == nil {
+		l.counts = make(map[string]int)
 	}
-	for _, counted := range countedLines {
-		if strings.Contains(line, counted) {
-			l.count[counted]++
+	for _, msg := range countedMessages {
+		if strings.Contains(line, msg) {
+			l.counts[msg]++
 		}
 	}
 	l.lines = append(l.lines, line)
-	l.lines = l.lines[max(0, len(l.lines)-kept):]
+	l.lines = l.lines[max(0, len(l.lines)-maxLines):]
 	return len(b), nil
 }
 
-func (l *lastLines) seen(counted string) int {
+func (l *simLog) countOf(msg string) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.count[counted]
+	return l.counts[msg]
 }
 
-func (l *lastLines) String() string {
+func (l *simLog) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return strings.Join(l.lines, "\n")
 }
 
 // since are the lines that were written in the time since then.
-func (l *lastLines) since(then time.Time) string {
+func (l *simLog) since(start time.Time) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	at := slices.IndexFunc(l.lines, func(line string) bool {
+	i := slices.IndexFunc(l.lines, func(line string) bool {
 		_, rest, _ := strings.Cut(line, "time=")
 		stamp, _, _ := strings.Cut(rest, " ")
-		told, err := time.Parse(time.RFC3339, stamp)
-		return err == nil && !told.Before(then.Truncate(time.Millisecond))
+		loggedAt, err := time.Parse(time.RFC3339, stamp)
+		return err == nil && !loggedAt.Before(start.Truncate(time.Millisecond))
 	})
-	return strings.Join(l.lines[max(0, at):], "\n")
+	return strings.Join(l.lines[max(0, i):], "\n")
 }

@@ -22,54 +22,54 @@ const memberDays = 1
 // Five voters, whose members come and go. Longer: AUTHD_VIRTUAL_DAYS=365
 // AUTHD_VIRTUAL_SEED=7 go test ./cluster -run MembersComeAndGo -v -timeout 1h.
 func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
-	whole := time.Duration(fromEnvironment(t, "AUTHD_VIRTUAL_DAYS", memberDays)) * day
-	chance := fromEnvironment(t, "AUTHD_VIRTUAL_SEED", virtualSeed)
-	const founders = 5
-	foreign := snapshotOfAnother(t)
-	forMonthsOf(t, founders, func(t *testing.T, v *virtual) {
-		v.rotates()
-		r := rand.New(rand.NewPCG(chance, founders))
-		v.operator.foreign = foreign
-		live := func(d time.Duration, with func([]fault, time.Duration, uint64) []fault) {
-			chance := r.Uint64()
-			v.live(d, with(faultsOver(d, chance, founders), d, chance))
-			v.settle()
+	duration := time.Duration(envUint(t, "AUTHD_VIRTUAL_DAYS", memberDays)) * day
+	rngSeed := envUint(t, "AUTHD_VIRTUAL_SEED", defaultSimSeed)
+	const size = 5
+	foreign := foreignSnapshot(t)
+	runLongSimOfSize(t, size, func(t *testing.T, sim *simCluster) {
+		sim.addRotatingDomains()
+		r := rand.New(rand.NewPCG(rngSeed, size))
+		sim.operator.foreign = foreign
+		runPhase := func(d time.Duration, extend func([]simFault, time.Duration, uint64) []simFault) {
+			rngSeed := r.Uint64()
+			sim.runFaults(d, extend(randomFaults(d, rngSeed, size), d, rngSeed))
+			sim.healAndVerify()
 		}
-		for time.Since(v.began) < whole {
-			for _, change := range []func(*rand.Rand){v.replaceTheDead, v.joinsBeforeTheDeadIsRemoved, v.returnsAfterItsRemoval, v.wipedNodeJoinsAgain, v.leaderIsRemoved, v.anotherAnswersWithoutAVote} {
-				live(2*day, withRestores)
+		for time.Since(sim.startTime) < duration {
+			for _, change := range []func(*rand.Rand){sim.replaceDeadNode, sim.joinBeforeRemovingDeadNode, sim.restartRemovedNode, sim.rejoinWipedNode, sim.removeLeader, sim.addAndPromoteNonvoter} {
+				runPhase(2*day, withRestores)
 				change(r)
 			}
-			before, changed := v.total(), time.Now()
-			live(14*day, withoutRestores)
-			if after := v.total(); after.activated == before.activated {
-				t.Errorf("%s: since members last changed no key was activated", v.now())
+			before, changed := sim.totals(), time.Now()
+			runPhase(14*day, withoutRestores)
+			if after := sim.totals(); after.activated == before.activated {
+				t.Errorf("%s: since members last changed no key was activated", sim.elapsed())
 			}
-			v.wantNoneOverdue(changed)
-			v.wantNoWait()
+			sim.wantNoOverdueKeys(changed)
+			sim.wantNothingPending()
 		}
-		for _, id := range v.ids() {
-			if left := time.Until(v.nodes[id].Certificates.Expiry()); left < CertificateLifetime/3-2*day {
-				t.Errorf("the certificate of %s ends in %s and was not renewed", id, left)
+		for _, id := range sim.ids() {
+			if remaining := time.Until(sim.nodes[id].Certificates.Expiry()); remaining < CertificateLifetime/3-2*day {
+				t.Errorf("the certificate of %s ends in %s and was not renewed", id, remaining)
 			}
 		}
-		t.Logf("%d certificates renewed, %d nodes let in", v.log.seen("certificate renewed"), v.log.seen("node let in"))
+		t.Logf("%d certificates renewed, %d nodes let in", sim.log.countOf("certificate renewed"), sim.log.countOf("node let in"))
 	})
 }
 
-func TestANewNodeThatNeverCatchesUpIsTold(t *testing.T) {
-	inVirtualTime(t, calm(), func(t *testing.T, v *virtual) {
-		leader, fresh := v.waitLeader(), v.spare()
-		v.mayVote(leader, fresh)
-		must(t, leader.Members.Add(within(t, v.elected()), Member{ID: fresh, Address: v.member(fresh).Address}))
-		for _, told := range []bool{false, true} {
-			time.Sleep(catchUpTime * 2 / 3)
-			if says := wrongOf(leader, "waits"); strings.Contains(says, "authd node remove "+fresh) != told {
-				t.Errorf("%s: the leader says %q", v.now(), says)
+func TestStuckJoinIsReported(t *testing.T) {
+	runSim(t, monthScaleTuning(), func(t *testing.T, sim *simCluster) {
+		leader, newID := sim.waitLeader(), sim.spareHost()
+		sim.allowPromotion(leader, newID)
+		must(t, leader.Members.Add(timeoutContext(t, sim.electionDeadline()), Member{ID: newID, Address: sim.member(newID).Address}))
+		for _, wantIssue := range []bool{false, true} {
+			time.Sleep(catchUpWarningDelay * 2 / 3)
+			if issues := issuesWithCode(leader, "waits"); strings.Contains(issues, "authd node remove "+newID) != wantIssue {
+				t.Errorf("%s: the leader says %q", sim.elapsed(), issues)
 			}
 		}
-		v.remove(leader, fresh)
-		v.wantNoWait()
+		sim.removeNode(leader, newID)
+		sim.wantNothingPending()
 	})
 }
 
@@ -77,303 +77,303 @@ func TestANewNodeThatNeverCatchesUpIsTold(t *testing.T) {
 // a node does not know, for as long as it was away, and no longer. A node that joined cannot
 // say what its host did before: keys that were retired by then are kept as if it had handed them
 // out at that moment.
-func (v *virtual) wantNoneOverdue(changed time.Time) {
-	v.t.Helper()
-	const away = 4 * day // what faults in a row may keep a node away
-	v.wait("all that is due", 6*time.Hour, func() bool {
-		m := v.waitLeader().State()
-		return len(m.DueTasksAfter(state.DueTask{}, 1, time.Now().Add(-10*time.Minute).Unix())) == 0
+func (sim *simCluster) wantNoOverdueKeys(changed time.Time) {
+	sim.t.Helper()
+	const maxDowntime = 4 * day // what faults in a row may keep a node away
+	sim.wait("all that is due", 6*time.Hour, func() bool {
+		st := sim.waitLeader().State()
+		return len(st.DueTasksAfter(state.DueTask{}, 1, time.Now().Add(-10*time.Minute).Unix())) == 0
 	})
-	m := v.waitLeader().State()
-	for d := range m.Domains(state.ID{}) {
-		pool, _ := m.PlatformConfig().Pool(d.Pool)
+	st := sim.waitLeader().State()
+	for d := range st.Domains(state.ID{}) {
+		pool, _ := st.PlatformConfig().Pool(d.Pool)
 		for _, k := range d.Ring().Keys {
 			since := time.Unix(k.RetiredAt, 0)
 			if since.Before(changed) {
 				since = changed
 			}
-			most := since.Add(away + pool.Policy.SignerCacheTTL + pool.Policy.MinRetireInterval)
-			if until := time.Unix(k.InUseUntil, 0); until.After(most) {
-				v.t.Errorf("%s: key %s of %s is retired since %s and until %s, at most until %s", v.now(), k.Selector, d.Name, time.Unix(k.RetiredAt, 0).UTC(), until.UTC(), most.UTC())
+			limit := since.Add(maxDowntime + pool.Policy.SignerCacheTTL + pool.Policy.MinRetireInterval)
+			if until := time.Unix(k.InUseUntil, 0); until.After(limit) {
+				sim.t.Errorf("%s: key %s of %s is retired since %s and until %s, at most until %s", sim.elapsed(), k.Selector, d.Name, time.Unix(k.RetiredAt, 0).UTC(), until.UTC(), limit.UTC())
 			}
 		}
 	}
 }
 
 // wantNoWait fails if a node lacks its vote, if an invitation is open, or if anything else waits.
-func (v *virtual) wantNoWait() {
-	v.t.Helper()
-	v.allVote()
-	leader := v.waitLeader()
-	if says := wrongOf(leader, "waits") + wrongOf(leader, "rotation") + wrongOf(leader, "node_silent"); says != "" {
-		v.t.Errorf("%s: all nodes run, and the leader says: %s", v.now(), says)
+func (sim *simCluster) wantNothingPending() {
+	sim.t.Helper()
+	sim.waitAllVoters()
+	leader := sim.waitLeader()
+	if issues := issuesWithCode(leader, "waits") + issuesWithCode(leader, "rotation") + issuesWithCode(leader, "node_silent"); issues != "" {
+		sim.t.Errorf("%s: all nodes run, and the leader says: %s", sim.elapsed(), issues)
 	}
-	for _, m := range leader.Members.all() {
-		if _, open := leader.State().Nodes().InvitationFor(m.ID); open || !slices.Contains(v.ids(), m.ID) {
-			v.t.Errorf("%s: %s is still invited, or should be no member", v.now(), m.ID)
+	for _, m := range leader.Members.list() {
+		if _, open := leader.State().Nodes().InvitationFor(m.ID); open || !slices.Contains(sim.ids(), m.ID) {
+			sim.t.Errorf("%s: %s is still invited, or should be no member", sim.elapsed(), m.ID)
 		}
 	}
 }
 
 // during lets a change happen while a node is away one way or the other, which five
 // voters can do without. It is none of those that the change is about.
-func (v *virtual) during(r *rand.Rand, about []string, change func(leader *Node)) {
-	v.t.Helper()
-	ids := slices.DeleteFunc(v.ids(), func(id string) bool { return slices.Contains(about, id) })
-	away := ids[r.IntN(len(ids))]
-	here := slices.DeleteFunc(v.others(away), func(id string) bool { return v.nodes[id] == nil })
-	v.count.faults++
+func (sim *simCluster) withRandomFault(r *rand.Rand, exclude []string, change func(leader *Node)) {
+	sim.t.Helper()
+	ids := slices.DeleteFunc(sim.ids(), func(id string) bool { return slices.Contains(exclude, id) })
+	faulty := ids[r.IntN(len(ids))]
+	connected := slices.DeleteFunc(sim.idsExcept(faulty), func(id string) bool { return sim.nodes[id] == nil })
+	sim.counts.faults++
 	switch r.IntN(4) {
 	case 0:
-		v.kill(away)
+		sim.kill(faulty)
 	case 1:
-		v.isolate(away)
+		sim.isolate(faulty)
 	case 2:
-		v.cutAll(away, true, false)
+		sim.partition(faulty, true, false)
 	default:
-		here = append(here, away) // a quiet day
+		connected = append(connected, faulty) // a quiet day
 	}
-	change(v.waitLeader(here...))
-	v.heal()
-	v.bringBack(away)
+	change(sim.waitLeader(connected...))
+	sim.heal()
+	sim.startIfStopped(faulty)
 }
 
 // part is who takes part from now on.
-func (v *virtual) part(id string, takes bool) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.in = slices.DeleteFunc(slices.Clone(v.in), func(other string) bool { return other == id })
-	if takes {
-		v.in = append(v.in, id)
-		slices.Sort(v.in)
+func (sim *simCluster) setParticipant(id string, participates bool) {
+	sim.mu.Lock()
+	defer sim.mu.Unlock()
+	sim.participants = slices.DeleteFunc(slices.Clone(sim.participants), func(other string) bool { return other == id })
+	if participates {
+		sim.participants = append(sim.participants, id)
+		slices.Sort(sim.participants)
 	}
 }
 
 // spare is a host that takes no part.
-func (v *virtual) spare() string {
-	in := v.ids()
-	for _, m := range v.members {
-		if !slices.Contains(in, m.ID) {
+func (sim *simCluster) spareHost() string {
+	participants := sim.ids()
+	for _, m := range sim.members {
+		if !slices.Contains(participants, m.ID) {
 			return m.ID
 		}
 	}
-	v.t.Fatal("no host is left")
+	sim.t.Fatal("no host is left")
 	return ""
 }
 
 // some is a node that does not lead.
-func (v *virtual) some(r *rand.Rand) string {
-	others := v.others(v.waitLeader().c.ID)
+func (sim *simCluster) randomFollower(r *rand.Rand) string {
+	others := sim.idsExcept(sim.waitLeader().config.ID)
 	return others[r.IntN(len(others))]
 }
 
 // remove removes a node, as an operator does who saw to it that nobody asks it.
-func (v *virtual) remove(leader *Node, id string) {
-	v.t.Helper()
-	v.part(id, false)
-	must(v.t, leader.Members.Remove(within(v.t, v.elected()), id))
+func (sim *simCluster) removeNode(leader *Node, id string) {
+	sim.t.Helper()
+	sim.setParticipant(id, false)
+	must(sim.t, leader.Members.Remove(timeoutContext(sim.t, sim.electionDeadline()), id))
 }
 
 // wipe takes a node's disk away.
-func (v *virtual) wipe(id string) {
-	must(v.t, os.RemoveAll(v.data(id)))
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.forget(id)
-	for _, life := range v.keys {
-		delete(life.answered, id)
-		delete(life.retired, id)
+func (sim *simCluster) wipeDisk(id string) {
+	must(sim.t, os.RemoveAll(sim.dataDir(id)))
+	sim.mu.Lock()
+	defer sim.mu.Unlock()
+	sim.forgetNode(id)
+	for _, history := range sim.keyHistories {
+		delete(history.servedSince, id)
+		delete(history.retiredSince, id)
 	}
 }
 
 // join brings a host in by way of a member, with a token, which is good once.
-func (v *virtual) join(leader *Node, via, id string, voter bool) {
-	v.t.Helper()
-	v.wipe(id)
-	m := v.member(id)
+func (sim *simCluster) joinVia(leader *Node, via, id string, voter bool) {
+	sim.t.Helper()
+	sim.wipeDisk(id)
+	m := sim.member(id)
 	m.Voter = voter
-	token, _, err := leader.Invite(within(v.t, time.Minute), Actor{ID: "test"}, m, nil, time.Hour)
-	must(v.t, err)
-	key, csr := request(v.t)
-	ask := func() (JoinResult, error) {
-		return joinOver(within(v.t, time.Minute), v.wires.from(id), v.member(via).Address, JoinRequest{Token: token, CSR: csr})
+	token, _, err := leader.Invite(timeoutContext(sim.t, time.Minute), Actor{ID: "test"}, m, nil, time.Hour)
+	must(sim.t, err)
+	key, csr := newCSR(sim.t)
+	tryJoin := func() (JoinResult, error) {
+		return joinWithNetwork(timeoutContext(sim.t, time.Minute), sim.network.forHost(id), sim.member(via).Address, JoinRequest{Token: token, CSR: csr})
 	}
-	joined, err := ask()
-	must(v.t, err)
-	if _, err := ask(); err == nil || !strings.Contains(err.Error(), "used before") {
-		v.t.Errorf("%s: a join token was good twice: %v", v.now(), err)
+	joined, err := tryJoin()
+	must(sim.t, err)
+	if _, err := tryJoin(); err == nil || !strings.Contains(err.Error(), "used before") {
+		sim.t.Errorf("%s: a join token was good twice: %v", sim.elapsed(), err)
 	}
-	v.files[id] = identity(v.t, id, joined.Chain[1], joined.Chain, key)
-	v.joined[id] = true
-	began := leader.State().Index()
-	v.start(id)
-	n := v.nodes[id]
-	v.wait(id+" to open its listeners", v.elected(), n.Serving.listening.Load)
-	if at := n.State().Index(); at < began {
-		v.t.Errorf("%s: %s opened its listeners at %d, and the cluster was at %d when it joined", v.now(), id, at, began)
+	sim.identityFiles[id] = writeIdentityFiles(sim.t, id, joined.Chain[1], joined.Chain, key)
+	sim.joined[id] = true
+	joinIndex := leader.State().Index()
+	sim.start(id)
+	n := sim.nodes[id]
+	sim.wait(id+" to open its listeners", sim.electionDeadline(), n.Serving.listening.Load)
+	if index := n.State().Index(); index < joinIndex {
+		sim.t.Errorf("%s: %s opened its listeners at %d, and the cluster was at %d when it joined", sim.elapsed(), id, index, joinIndex)
 	}
-	v.part(id, true)
+	sim.setParticipant(id, true)
 }
 
 // allVote waits until all nodes that take part have votes. Nothing may be wrong with any of them.
-func (v *virtual) allVote() {
-	v.t.Helper()
-	v.wait("the votes of all", 6*v.tuning.promoteEvery+v.elected(), func() bool {
-		leader := v.leaderAmong(v.ids()...)
-		return leader != nil && !slices.ContainsFunc(v.ids(), func(id string) bool { return !leader.Members.votes(id) })
+func (sim *simCluster) waitAllVoters() {
+	sim.t.Helper()
+	sim.wait("the votes of all", 6*sim.tuning.promotionInterval+sim.electionDeadline(), func() bool {
+		leader := sim.leaderAmong(sim.ids()...)
+		return leader != nil && !slices.ContainsFunc(sim.ids(), func(id string) bool { return !leader.Members.isVoter(id) })
 	})
 }
 
 // A node dies for good, a day later another host takes its place.
-func (v *virtual) replaceTheDead(r *rand.Rand) {
-	dead, fresh := v.some(r), v.spare()
-	v.kill(dead)
-	v.count.faults++
+func (sim *simCluster) replaceDeadNode(r *rand.Rand) {
+	dead, newID := sim.randomFollower(r), sim.spareHost()
+	sim.kill(dead)
+	sim.counts.faults++
 	time.Sleep(day)
-	v.during(r, []string{dead}, func(leader *Node) {
-		v.remove(leader, dead)
-		v.join(leader, leader.c.ID, fresh, true)
+	sim.withRandomFault(r, []string{dead}, func(leader *Node) {
+		sim.removeNode(leader, dead)
+		sim.joinVia(leader, leader.config.ID, newID, true)
 	})
-	v.allVote()
-	v.wipe(dead)
+	sim.waitAllVoters()
+	sim.wipeDisk(dead)
 }
 
 // A node dies for good, and another host joins. It gets the vote, although the operator removes the dead one only hours later.
-func (v *virtual) joinsBeforeTheDeadIsRemoved(r *rand.Rand) {
-	dead, fresh := v.some(r), v.spare()
-	v.kill(dead)
-	v.part(dead, false)
-	v.count.faults++
-	leader := v.waitLeader()
-	v.join(leader, leader.c.ID, fresh, true)
-	v.allVote()
+func (sim *simCluster) joinBeforeRemovingDeadNode(r *rand.Rand) {
+	dead, newID := sim.randomFollower(r), sim.spareHost()
+	sim.kill(dead)
+	sim.setParticipant(dead, false)
+	sim.counts.faults++
+	leader := sim.waitLeader()
+	sim.joinVia(leader, leader.config.ID, newID, true)
+	sim.waitAllVoters()
 	time.Sleep(3 * time.Hour)
-	if leader = v.waitLeader(); leader.Members.votes(dead) || !strings.Contains(wrongOf(leader, "node_silent"), dead) {
-		v.t.Errorf("%s: %s is dead, and votes: %t. The leader says: %s", v.now(), dead, leader.Members.votes(dead), problemsOf(leader))
+	if leader = sim.waitLeader(); leader.Members.isVoter(dead) || !strings.Contains(issuesWithCode(leader, "node_silent"), dead) {
+		sim.t.Errorf("%s: %s is dead, and votes: %t. The leader says: %s", sim.elapsed(), dead, leader.Members.isVoter(dead), issueMessages(leader))
 	}
-	v.remove(leader, dead)
-	v.allVote()
-	v.wipe(dead)
+	sim.removeNode(leader, dead)
+	sim.waitAllVoters()
+	sim.wipeDisk(dead)
 }
 
 // A node is removed while it runs, and comes back on its disk: it must not answer, nor
 // have any part in what the others do; with a token and without the disk it may.
-func (v *virtual) returnsAfterItsRemoval(r *rand.Rand) {
-	id := v.some(r)
-	v.during(r, []string{id}, func(leader *Node) { v.remove(leader, id) })
+func (sim *simCluster) restartRemovedNode(r *rand.Rand) {
+	id := sim.randomFollower(r)
+	sim.withRandomFault(r, []string{id}, func(leader *Node) { sim.removeNode(leader, id) })
 	time.Sleep(6 * time.Hour)
-	v.stop(id)
-	elections := v.total().elections
+	sim.stop(id)
+	elections := sim.totals().elections
 	time.Sleep(6 * time.Hour)
-	v.start(id)
-	outcast := v.nodes[id]
-	delete(v.nodes, id)
+	sim.start(id)
+	removed := sim.nodes[id]
+	delete(sim.nodes, id)
 	time.Sleep(day)
-	if outcast.Serving.listening.Load() || outcast.leads() {
-		v.t.Errorf("%s: %s was removed and came back: it answers %t, leads %t", v.now(), id, outcast.Serving.listening.Load(), outcast.leads())
+	if removed.Serving.listening.Load() || removed.isLeader() {
+		sim.t.Errorf("%s: %s was removed and came back: it answers %t, leads %t", sim.elapsed(), id, removed.Serving.listening.Load(), removed.isLeader())
 	}
-	if n := v.total().elections - elections; n != 0 {
-		v.t.Errorf("%s: %d elections because of %s, which was removed", v.now(), n, id)
+	if n := sim.totals().elections - elections; n != 0 {
+		sim.t.Errorf("%s: %d elections because of %s, which was removed", sim.elapsed(), n, id)
 	}
-	if err := v.write(outcast, "outcast-"+time.Now().Format("0102"), time.Minute); err == nil {
-		v.t.Errorf("%s: %s was removed and takes writes", v.now(), id)
+	if err := sim.trackedWrite(removed, "outcast-"+time.Now().Format("0102"), time.Minute); err == nil {
+		sim.t.Errorf("%s: %s was removed and takes writes", sim.elapsed(), id)
 	}
-	v.nodes[id] = outcast
-	v.stop(id)
-	v.during(r, nil, func(leader *Node) { v.join(leader, leader.c.ID, id, true) })
-	v.allVote()
+	sim.nodes[id] = removed
+	sim.stop(id)
+	sim.withRandomFault(r, nil, func(leader *Node) { sim.joinVia(leader, leader.config.ID, id, true) })
+	sim.waitAllVoters()
 }
 
 // A voter that lost its disk does not start again as what it was; removed and invited
 // again it does.
-func (v *virtual) wipedNodeJoinsAgain(r *rand.Rand) {
-	id := v.some(r)
-	v.kill(id)
-	v.count.faults++
-	founder := !v.joined[id]
-	v.wipe(id)
-	if founder {
-		n := v.open(id)
+func (sim *simCluster) rejoinWipedNode(r *rand.Rand) {
+	id := sim.randomFollower(r)
+	sim.kill(id)
+	sim.counts.faults++
+	bootstrapped := !sim.joined[id]
+	sim.wipeDisk(id)
+	if bootstrapped {
+		n := sim.open(id)
 		if err := n.Start(); err == nil || !strings.Contains(err.Error(), "taken part in this cluster before") {
-			v.t.Errorf("%s: %s lost its disk and starts: %v", v.now(), id, err)
+			sim.t.Errorf("%s: %s lost its disk and starts: %v", sim.elapsed(), id, err)
 		}
-		must(v.t, n.Close(within(v.t, time.Minute)))
+		must(sim.t, n.Close(timeoutContext(sim.t, time.Minute)))
 	}
-	v.during(r, []string{id}, func(leader *Node) {
-		v.remove(leader, id)
-		follower := v.others(leader.c.ID)
-		via := follower[slices.IndexFunc(follower, func(id string) bool { return v.nodes[id] != nil && !v.wires.severed(id, leader.c.ID) })]
-		v.join(leader, via, id, true)
+	sim.withRandomFault(r, []string{id}, func(leader *Node) {
+		sim.removeNode(leader, id)
+		followers := sim.idsExcept(leader.config.ID)
+		via := followers[slices.IndexFunc(followers, func(id string) bool { return sim.nodes[id] != nil && !sim.network.isCut(id, leader.config.ID) })]
+		sim.joinVia(leader, via, id, true)
 	})
-	v.allVote()
+	sim.waitAllVoters()
 }
 
 // The leader removes itself; the others elect, and it comes back as one of them.
-func (v *virtual) leaderIsRemoved(r *rand.Rand) {
-	old := v.waitLeader()
-	id := old.c.ID
-	v.remove(old, id)
-	v.waitLeader()
-	must(v.t, v.write(v.waitLeader(), "without-"+id+time.Now().Format("0102"), v.elected()))
-	v.stop(id)
-	v.during(r, nil, func(leader *Node) { v.join(leader, leader.c.ID, id, true) })
-	v.allVote()
+func (sim *simCluster) removeLeader(r *rand.Rand) {
+	old := sim.waitLeader()
+	id := old.config.ID
+	sim.removeNode(old, id)
+	sim.waitLeader()
+	must(sim.t, sim.trackedWrite(sim.waitLeader(), "without-"+id+time.Now().Format("0102"), sim.electionDeadline()))
+	sim.stop(id)
+	sim.withRandomFault(r, nil, func(leader *Node) { sim.joinVia(leader, leader.config.ID, id, true) })
+	sim.waitAllVoters()
 }
 
 // A host answers without a vote: changes wait for it as for any other, until an operator
 // states that it is off. Then it gets its vote, and another that had one goes.
-func (v *virtual) anotherAnswersWithoutAVote(r *rand.Rand) {
-	fresh := v.spare()
-	v.during(r, nil, func(leader *Node) { v.join(leader, leader.c.ID, fresh, false) })
-	v.isolate(fresh)
-	v.count.faults++
-	index, err := v.newPool(v.waitLeader(v.others(fresh)...))
-	must(v.t, err)
-	leader := v.waitLeader(v.others(fresh)...)
-	soon, cancel := context.WithTimeout(context.Background(), time.Hour)
+func (sim *simCluster) addAndPromoteNonvoter(r *rand.Rand) {
+	newID := sim.spareHost()
+	sim.withRandomFault(r, nil, func(leader *Node) { sim.joinVia(leader, leader.config.ID, newID, false) })
+	sim.isolate(newID)
+	sim.counts.faults++
+	index, err := sim.addUniqueTenant(sim.waitLeader(sim.idsExcept(newID)...))
+	must(sim.t, err)
+	leader := sim.waitLeader(sim.idsExcept(newID)...)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
-	if err := leader.Serving.WaitPropagated(soon, index); err == nil {
-		v.t.Errorf("%s: all answer with %d, it is said, and %s is cut off", v.now(), index, fresh)
+	if err := leader.Serving.WaitPropagated(ctx, index); err == nil {
+		sim.t.Errorf("%s: all answer with %d, it is said, and %s is cut off", sim.elapsed(), index, newID)
 	}
-	v.say(leader, nodes.MarkDown{Node: fresh, Down: true})
-	must(v.t, leader.Serving.WaitPropagated(within(v.t, v.elected()), index))
-	v.heal()
-	v.wait(fresh+" to catch up", v.elected(), func() bool { return v.nodes[fresh].State().Index() >= leader.State().Index() })
-	v.say(leader, nodes.MarkDown{Node: fresh})
-	gone := v.some(r)
-	for gone == fresh {
-		gone = v.some(r)
+	sim.mustPropose(leader, nodes.MarkDown{Node: newID, Down: true})
+	must(sim.t, leader.Serving.WaitPropagated(timeoutContext(sim.t, sim.electionDeadline()), index))
+	sim.heal()
+	sim.wait(newID+" to catch up", sim.electionDeadline(), func() bool { return sim.nodes[newID].State().Index() >= leader.State().Index() })
+	sim.mustPropose(leader, nodes.MarkDown{Node: newID})
+	removedID := sim.randomFollower(r)
+	for removedID == newID {
+		removedID = sim.randomFollower(r)
 	}
-	v.during(r, []string{fresh, gone}, func(leader *Node) {
-		if leader.Members.votes(fresh) {
-			v.t.Errorf("%s: %s votes", v.now(), fresh)
+	sim.withRandomFault(r, []string{newID, removedID}, func(leader *Node) {
+		if leader.Members.isVoter(newID) {
+			sim.t.Errorf("%s: %s votes", sim.elapsed(), newID)
 		}
-		v.mayVote(leader, fresh)
-		v.remove(leader, gone)
+		sim.allowPromotion(leader, newID)
+		sim.removeNode(leader, removedID)
 	})
-	v.allVote()
-	v.stop(gone)
-	v.wipe(gone)
+	sim.waitAllVoters()
+	sim.stop(removedID)
+	sim.wipeDisk(removedID)
 }
 
 // mayVote lets a node vote that was added without a vote: it gets another invitation.
-func (v *virtual) mayVote(leader *Node, id string) {
-	v.t.Helper()
-	i := nodes.Invitation{ID: id, Address: v.member(id).Address, Voter: true, Hash: [32]byte{1}, ExpiresAt: leader.c.Now().Add(time.Hour).Unix()}
-	v.say(leader, nodes.InviteNode{Invitation: i})
-	v.say(leader, nodes.AdmitNode{ID: id, Hash: i.Hash})
+func (sim *simCluster) allowPromotion(leader *Node, id string) {
+	sim.t.Helper()
+	i := nodes.Invitation{ID: id, Address: sim.member(id).Address, Voter: true, Hash: [32]byte{1}, ExpiresAt: leader.config.Now().Add(time.Hour).Unix()}
+	sim.mustPropose(leader, nodes.InviteNode{Invitation: i})
+	sim.mustPropose(leader, nodes.AdmitNode{ID: id, Hash: i.Hash})
 }
 
-func (v *virtual) newPool(leader *Node) (index uint64, err error) {
-	_, index, err = leader.Propose(within(v.t, v.elected()), Actor{ID: "test"}, accounts.AddTenant{ID: fmt.Sprintf("p%d", time.Now().Unix()), Name: "x"})
+func (sim *simCluster) addUniqueTenant(leader *Node) (index uint64, err error) {
+	_, index, err = leader.Propose(timeoutContext(sim.t, sim.electionDeadline()), Actor{ID: "test"}, accounts.AddTenant{ID: fmt.Sprintf("p%d", time.Now().Unix()), Name: "x"})
 	return index, err
 }
 
-func (v *virtual) say(leader *Node, c state.Command) {
-	v.t.Helper()
-	results, _, err := leader.Propose(within(v.t, v.elected()), Actor{ID: "test"}, c)
-	must(v.t, err)
+func (sim *simCluster) mustPropose(leader *Node, c state.Command) {
+	sim.t.Helper()
+	results, _, err := leader.Propose(timeoutContext(sim.t, sim.electionDeadline()), Actor{ID: "test"}, c)
+	must(sim.t, err)
 	if r := results[0].Rejection; r != nil {
-		v.t.Fatal(r)
+		sim.t.Fatal(r)
 	}
 }

@@ -16,47 +16,47 @@ import (
 // -run FaultsForAMonth -v -timeout 2h. A seed makes the same schedule of faults each time,
 // whatever the cluster does.
 const (
-	virtualDays = 30
-	virtualSeed = 1
+	defaultSimDays = 30
+	defaultSimSeed = 1
 )
 
 // fault is something that happens to the cluster for a while.
-type fault struct {
+type simFault struct {
 	at, until time.Duration
 	kind      string
 	node      int // of the members; its number of members: whoever leads then
-	wrong     time.Duration
+	skew      time.Duration
 }
 
 // leaps are how wrong clocks go: as in a wrong zone, and as after a flat battery,
 // within the life of the cluster's CA and outside.
-var leaps = []time.Duration{time.Hour, -time.Hour, 200 * day, -200 * day, 10 * 365 * day, -10 * 365 * day}
+var clockJumps = []time.Duration{time.Hour, -time.Hour, 200 * day, -200 * day, 10 * 365 * day, -10 * 365 * day}
 
-func (f fault) String() string {
-	return fmt.Sprintf("%s to %s: %s of %d %s", f.at, f.until, f.kind, f.node+1, f.wrong)
+func (f simFault) String() string {
+	return fmt.Sprintf("%s to %s: %s of %d %s", f.at, f.until, f.kind, f.node+1, f.skew)
 }
 
 // faultsOver draws a schedule: on average one fault in half a day, most for
 // less than an hour, a few for days, which overlap as they come. One clock is
 // wrong at a time, since a majority of wrong clocks is what nodes call the time. A
 // node whose clock is wrong was restarted with it as often as not.
-func faultsOver(whole time.Duration, seed uint64, size int) (list []fault) {
+func randomFaults(duration time.Duration, seed uint64, size int) (list []simFault) {
 	kinds := []string{"stop", "kill", "isolate", "mute", "deaf", "flap", "clock", "reboot", "quorum", "compact"}
 	r := rand.New(rand.NewPCG(seed, 0))
-	below := func(d time.Duration) time.Duration { return time.Duration(r.Int64N(int64(d))) }
+	randDuration := func(d time.Duration) time.Duration { return time.Duration(r.Int64N(int64(d))) }
 	var clockUntil time.Duration
-	for at := time.Hour; at < whole; at += below(day) {
-		f := fault{at: at, kind: kinds[r.IntN(len(kinds))], node: r.IntN(size + 1)}
-		lasts := below(time.Hour)
+	for at := time.Hour; at < duration; at += randDuration(day) {
+		f := simFault{at: at, kind: kinds[r.IntN(len(kinds))], node: r.IntN(size + 1)}
+		length := randDuration(time.Hour)
 		if r.IntN(6) == 0 {
-			lasts = below(2 * day)
+			length = randDuration(2 * day)
 		}
-		f.until = at + lasts
+		f.until = at + length
 		if f.kind == "flap" {
-			f.until = at + lasts%(10*time.Minute)
+			f.until = at + length%(10*time.Minute)
 		}
 		if f.kind == "clock" || f.kind == "reboot" {
-			f.wrong = leaps[r.IntN(len(leaps))]
+			f.skew = clockJumps[r.IntN(len(clockJumps))]
 			if at < clockUntil {
 				continue
 			}
@@ -67,9 +67,9 @@ func faultsOver(whole time.Duration, seed uint64, size int) (list []fault) {
 	return list
 }
 
-func TestScheduleOfFaultsIsTheSeeds(t *testing.T) {
-	a, b := faultsOver(60*day, 1, 3), faultsOver(60*day, 1, 3)
-	if !slices.Equal(a, b) || slices.Equal(a, faultsOver(60*day, 2, 3)) {
+func TestFaultScheduleIsDeterministic(t *testing.T) {
+	a, b := randomFaults(60*day, 1, 3), randomFaults(60*day, 1, 3)
+	if !slices.Equal(a, b) || slices.Equal(a, randomFaults(60*day, 2, 3)) {
 		t.Error("a seed is not a schedule")
 	}
 	kinds := make(map[string]bool)
@@ -81,289 +81,289 @@ func TestScheduleOfFaultsIsTheSeeds(t *testing.T) {
 	}
 }
 
-func fromEnvironment(t *testing.T, name string, otherwise uint64) uint64 {
+func envUint(t *testing.T, name string, fallback uint64) uint64 {
 	text := os.Getenv(name)
 	if text == "" {
-		return otherwise
+		return fallback
 	}
-	v, err := strconv.ParseUint(text, 10, 32)
+	value, err := strconv.ParseUint(text, 10, 32)
 	if err != nil {
 		t.Fatalf("%s: %v", name, err)
 	}
-	return v
+	return value
 }
 
 func TestRotationsThroughFaultsForAMonth(t *testing.T) {
-	whole := time.Duration(fromEnvironment(t, "AUTHD_VIRTUAL_DAYS", virtualDays)) * day
-	seed := fromEnvironment(t, "AUTHD_VIRTUAL_SEED", virtualSeed)
-	schedule := faultsOver(whole, seed, 3)
+	duration := time.Duration(envUint(t, "AUTHD_VIRTUAL_DAYS", defaultSimDays)) * day
+	seed := envUint(t, "AUTHD_VIRTUAL_SEED", defaultSimSeed)
+	schedule := randomFaults(duration, seed, 3)
 	t.Logf("seed %d, %d faults", seed, len(schedule))
-	forMonths(t, func(t *testing.T, v *virtual) {
-		v.rotates()
-		v.live(whole, schedule)
-		v.settle()
+	runLongSim(t, func(t *testing.T, sim *simCluster) {
+		sim.addRotatingDomains()
+		sim.runFaults(duration, schedule)
+		sim.healAndVerify()
 		// Two minted rings turn every five days at most one way or the other of a
 		// tenth, and time lost to faults is little.
-		c := v.total()
-		if least := int(whole / (8 * day)); c.activated < least || c.retired < least-3 {
-			t.Errorf("only %d keys were activated and %d retired in %s", c.activated, c.retired, whole)
+		c := sim.totals()
+		if minCount := int(duration / (8 * day)); c.activated < minCount || c.revoked < minCount-3 {
+			t.Errorf("only %d keys were activated and %d retired in %s", c.activated, c.revoked, duration)
 		}
 	})
 }
 
 // live lets a schedule of faults happen, beside a write an hour.
-func (v *virtual) live(whole time.Duration, schedule []fault) {
-	began := time.Now()
-	var under []*happening
+func (sim *simCluster) runFaults(duration time.Duration, schedule []simFault) {
+	start := time.Now()
+	var active []*activeFault
 	writes, next := 0, 0
-	for hour := began; time.Since(began) < whole; {
-		now := time.Since(began)
-		v.wantNoneFenced()
-		under = slices.DeleteFunc(under, func(h *happening) bool {
-			if h.until <= now {
-				v.over(h)
+	for hour := start; time.Since(start) < duration; {
+		now := time.Since(start)
+		sim.wantNoneFenced()
+		active = slices.DeleteFunc(active, func(af *activeFault) bool {
+			if af.until <= now {
+				sim.endFault(af)
 				return true
 			}
 			return false
 		})
 		for ; next < len(schedule) && schedule[next].at <= now; next++ {
-			under = append(under, v.begin(schedule[next]))
+			active = append(active, sim.startFault(schedule[next]))
 		}
 		if !time.Now().Before(hour) {
 			hour = hour.Add(time.Hour)
-			ids := v.ids()
-			if n := v.nodes[ids[writes%len(ids)]]; n != nil {
+			ids := sim.ids()
+			if n := sim.nodes[ids[writes%len(ids)]]; n != nil {
 				tenant := fmt.Sprintf("t-%s-%d", hour.Format("0102-15"), writes)
-				v.writes.Go(func() { v.writeServed(n, tenant, time.Hour) })
+				sim.writes.Go(func() { sim.writeAndCheckServed(n, tenant, time.Hour) })
 			}
 			if writes++; writes%24 == 0 {
-				v.check()
+				sim.checkAnswers()
 			}
 		}
-		time.Sleep(min(time.Until(hour), v.nextChange(now, schedule[next:], under)))
+		time.Sleep(min(time.Until(hour), sim.timeToNextEvent(now, schedule[next:], active)))
 	}
 }
 
 // writeServed writes, and where all are said to answer with it checks whether they do.
-func (v *virtual) writeServed(n *Node, tenant string, patience time.Duration) {
-	ids := v.ids()
-	if v.write(n, tenant, patience) != nil {
+func (sim *simCluster) writeAndCheckServed(n *Node, tenant string, timeout time.Duration) {
+	ids := sim.ids()
+	if sim.trackedWrite(n, tenant, timeout) != nil {
 		return
 	}
-	v.mu.Lock()
-	index := v.acked[tenant]
-	v.mu.Unlock()
+	sim.mu.Lock()
+	index := sim.acked[tenant]
+	sim.mu.Unlock()
 	// A node that is away is asked again and again, which an hour of would be most of the run.
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	if n.Serving.WaitPropagated(ctx, index) != nil {
 		return
 	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.count.served++
+	sim.mu.Lock()
+	defer sim.mu.Unlock()
+	sim.counts.served++
 	for _, id := range ids {
-		other := v.running[id]
-		if other == nil || !slices.Contains(v.in, id) {
+		other := sim.running[id]
+		if other == nil || !slices.Contains(sim.participants, id) {
 			continue // it went since
 		}
-		if at := other.State().Index(); at < index {
-			v.t.Errorf("%s: %s was said to answer with %d, and is at %d", v.now(), id, index, at)
+		if applied := other.State().Index(); applied < index {
+			sim.t.Errorf("%s: %s was said to answer with %d, and is at %d", sim.elapsed(), id, index, applied)
 		}
 	}
 }
 
 // check compares what the nodes that run answer with their own machines.
-func (v *virtual) check() {
-	for _, id := range v.ids() {
-		if n := v.nodes[id]; n != nil {
-			wantNoDiff(v.t, n)
-			v.mu.Lock()
-			v.wantAnswers(id, n)
-			v.mu.Unlock()
+func (sim *simCluster) checkAnswers() {
+	for _, id := range sim.ids() {
+		if n := sim.nodes[id]; n != nil {
+			wantZoneIndexConsistent(sim.t, n)
+			sim.mu.Lock()
+			sim.wantKeysServed(id, n)
+			sim.mu.Unlock()
 		}
 	}
 }
 
-func (v *virtual) nextChange(now time.Duration, ahead []fault, under []*happening) time.Duration {
+func (sim *simCluster) timeToNextEvent(now time.Duration, upcoming []simFault, active []*activeFault) time.Duration {
 	next := time.Hour
-	if len(ahead) > 0 {
-		next = min(next, ahead[0].at-now)
+	if len(upcoming) > 0 {
+		next = min(next, upcoming[0].at-now)
 	}
-	for _, h := range under {
-		next = min(next, h.until-now)
+	for _, af := range active {
+		next = min(next, af.until-now)
 	}
 	return max(next, time.Second)
 }
 
 // happening is a fault that has begun, and whom it befell.
-type happening struct {
-	fault
+type activeFault struct {
+	simFault
 	id   string
-	ends chan struct{} // of what goes on and off
+	done chan struct{} // of what goes on and off
 }
 
 // begin lets a fault begin.
-func (v *virtual) begin(f fault) *happening {
-	ids := v.ids()
-	h := &happening{fault: f, id: ids[f.node%len(ids)], ends: make(chan struct{})}
-	if f.node == v.size {
-		if leader := v.leaderAmong(ids...); leader != nil {
-			h.id = leader.c.ID
+func (sim *simCluster) startFault(f simFault) *activeFault {
+	ids := sim.ids()
+	af := &activeFault{simFault: f, id: ids[f.node%len(ids)], done: make(chan struct{})}
+	if f.node == sim.size {
+		if leader := sim.leaderAmong(ids...); leader != nil {
+			af.id = leader.config.ID
 		}
 	}
 	if f.kind != "save" && f.kind != "restore" {
-		v.count.faults++
+		sim.counts.faults++
 	}
-	v.log.Write([]byte(fmt.Sprintf("%s: fault: %s: %s", v.now(), f, h.id)))
+	sim.log.Write([]byte(fmt.Sprintf("%s: fault: %s: %s", sim.elapsed(), f, af.id)))
 	switch f.kind {
 	case "stop":
-		v.pull(h.id, v.stop)
+		sim.stopIfRunning(af.id, sim.stop)
 	case "kill":
-		v.pull(h.id, v.kill)
+		sim.stopIfRunning(af.id, sim.kill)
 	case "quorum":
-		for _, id := range v.others(h.id) {
-			v.pull(id, v.stop)
+		for _, id := range sim.idsExcept(af.id) {
+			sim.stopIfRunning(id, sim.stop)
 		}
 	case "isolate":
-		v.isolate(h.id)
+		sim.isolate(af.id)
 	case "mute":
-		v.cutAll(h.id, true, false)
+		sim.partition(af.id, true, false)
 	case "deaf":
-		v.cutAll(h.id, false, true)
+		sim.partition(af.id, false, true)
 	case "flap":
-		v.writes.Go(func() { v.flap(h) })
+		sim.writes.Go(func() { sim.flap(af) })
 	case "clock":
-		v.clocks[h.id].set(f.wrong)
+		sim.clocks[af.id].setSkew(f.skew)
 	case "reboot":
-		v.clocks[h.id].set(f.wrong)
-		v.pull(h.id, v.kill)
-		v.bringBack(h.id)
+		sim.clocks[af.id].setSkew(f.skew)
+		sim.stopIfRunning(af.id, sim.kill)
+		sim.startIfStopped(af.id)
 	case "save":
-		v.save(h)
+		sim.operatorSave(af)
 	case "restore":
-		v.restore(h)
+		sim.operatorRestore(af)
 	case "compact":
-		for _, n := range v.nodes {
-			v.writes.Go(func() { compact(n) })
+		for _, n := range sim.nodes {
+			sim.writes.Go(func() { compactLog(n) })
 		}
 	}
-	return h
+	return af
 }
 
 // over lets it end. Two faults of the network end together.
-func (v *virtual) over(h *happening) {
-	switch h.kind {
+func (sim *simCluster) endFault(af *activeFault) {
+	switch af.kind {
 	case "stop", "kill":
-		v.bringBack(h.id)
+		sim.startIfStopped(af.id)
 	case "quorum":
-		for _, id := range v.others(h.id) {
-			v.bringBack(id)
+		for _, id := range sim.idsExcept(af.id) {
+			sim.startIfStopped(id)
 		}
 	case "isolate", "mute", "deaf":
-		v.heal()
+		sim.heal()
 	case "flap":
-		close(h.ends)
+		close(af.done)
 	case "clock", "reboot":
-		v.clocks[h.id].set(0)
+		sim.clocks[af.id].setSkew(0)
 	}
 }
 
-func (v *virtual) pull(id string, down func(string)) {
-	if v.nodes[id] != nil {
-		down(id)
+func (sim *simCluster) stopIfRunning(id string, stop func(string)) {
+	if sim.nodes[id] != nil {
+		stop(id)
 	}
 }
 
-func (v *virtual) bringBack(id string) {
-	if v.nodes[id] == nil {
-		v.mu.Lock()
-		v.count.restarts++
-		v.mu.Unlock()
-		v.start(id)
+func (sim *simCluster) startIfStopped(id string) {
+	if sim.nodes[id] == nil {
+		sim.mu.Lock()
+		sim.counts.restarts++
+		sim.mu.Unlock()
+		sim.start(id)
 	}
 }
 
 // flap cuts a node off and lets it go, again and again.
-func (v *virtual) flap(h *happening) {
-	for pause := time.Second; ; pause = pause%time.Minute + 7*time.Second {
-		v.isolate(h.id)
-		time.Sleep(pause)
-		v.heal()
+func (sim *simCluster) flap(af *activeFault) {
+	for interval := time.Second; ; interval = interval%time.Minute + 7*time.Second {
+		sim.isolate(af.id)
+		time.Sleep(interval)
+		sim.heal()
 		select {
-		case <-h.ends:
+		case <-af.done:
 			return
-		case <-time.After(pause):
+		case <-time.After(interval):
 		}
 	}
 }
 
-func TestClocksThatLeapRetireNothingEarly(t *testing.T) {
-	forMonths(t, func(t *testing.T, v *virtual) {
-		v.rotates()
+func TestClockJumpsRevokeNothingEarly(t *testing.T) {
+	runLongSim(t, func(t *testing.T, sim *simCluster) {
+		sim.addRotatingDomains()
 		time.Sleep(3 * day)
-		for i, wrong := range leaps {
-			leader := v.waitLeader()
-			v.leap(leader, leader.c.ID, wrong, i)
-			v.leap(v.waitLeader(), v.others(v.waitLeader().c.ID)[0], wrong, i)
+		for i, skew := range clockJumps {
+			leader := sim.waitLeader()
+			sim.skewClock(leader, leader.config.ID, skew, i)
+			sim.skewClock(sim.waitLeader(), sim.idsExcept(sim.waitLeader().config.ID)[0], skew, i)
 		}
-		leader := v.waitLeader()
-		for i, id := range v.ids() { // no two agree
-			v.clocks[id].set(time.Duration(i-1) * time.Hour)
+		leader := sim.waitLeader()
+		for i, id := range sim.ids() { // no two agree
+			sim.clocks[id].setSkew(time.Duration(i-1) * time.Hour)
 		}
-		v.stands(leader, true, "apart")
-		v.settle()
+		sim.checkClusterTime(leader, true, "apart")
+		sim.healAndVerify()
 		time.Sleep(20 * day)
-		if c := v.total(); c.activated < 6 || c.retired < 4 {
-			t.Errorf("%d keys activated and %d retired when the clocks were right again", c.activated, c.retired)
+		if c := sim.totals(); c.activated < 6 || c.revoked < 4 {
+			t.Errorf("%d keys activated and %d retired when the clocks were right again", c.activated, c.revoked)
 		}
 	})
 }
 
 // leap sets one node's clock wrong for hours.
-func (v *virtual) leap(leader *Node, id string, wrong time.Duration, i int) {
-	v.t.Helper()
-	v.count.faults++
-	v.clocks[id].set(wrong)
-	v.stands(leader, id == leader.c.ID, fmt.Sprintf("%s-%d", id, i))
-	v.clocks[id].set(0)
-	v.reconnect(id)
-	v.wait("machine time to be the time again", 3*time.Hour, func() bool {
-		leader = v.waitLeader()
-		v.write(leader, fmt.Sprintf("right-%s-%d-%d", id, i, time.Now().Unix()), time.Minute)
+func (sim *simCluster) skewClock(leader *Node, id string, skew time.Duration, i int) {
+	sim.t.Helper()
+	sim.counts.faults++
+	sim.clocks[id].setSkew(skew)
+	sim.checkClusterTime(leader, id == leader.config.ID, fmt.Sprintf("%s-%d", id, i))
+	sim.clocks[id].setSkew(0)
+	sim.reconnect(id)
+	sim.wait("machine time to be the time again", 3*time.Hour, func() bool {
+		leader = sim.waitLeader()
+		sim.trackedWrite(leader, fmt.Sprintf("right-%s-%d-%d", id, i, time.Now().Unix()), time.Minute)
 		return time.Now().Unix()-leader.State().Time() < 60
 	})
-	v.wait(id+" to take part over new connections", 3*time.Hour, func() bool { return v.nodes[id].State().Index() == leader.State().Index() })
+	sim.wait(id+" to take part over new connections", 3*time.Hour, func() bool { return sim.nodes[id].State().Index() == leader.State().Index() })
 }
 
 // reconnect ends all connections of a node.
-func (v *virtual) reconnect(id string) {
-	v.isolate(id)
-	time.Sleep(2 * deadAfter)
-	v.heal()
+func (sim *simCluster) reconnect(id string) {
+	sim.isolate(id)
+	time.Sleep(2 * deadConnTimeout)
+	sim.heal()
 }
 
 // stands says whether machine time stands, though the leader writes.
-func (v *virtual) stands(leader *Node, want bool, name string) {
-	v.t.Helper()
+func (sim *simCluster) checkClusterTime(leader *Node, wantFrozen bool, name string) {
+	sim.t.Helper()
 	time.Sleep(5 * time.Minute)
-	must(v.t, v.write(leader, "first-"+name, time.Minute))
-	from, before := leader.State().Time(), v.total()
+	must(sim.t, sim.trackedWrite(leader, "first-"+name, time.Minute))
+	from, before := leader.State().Time(), sim.totals()
 	const hours = 2 // a leader in doubt asks the others every second
 	for i := range hours {
 		time.Sleep(time.Hour)
-		must(v.t, v.write(leader, fmt.Sprintf("hour-%s-%d", name, i), time.Minute))
+		must(sim.t, sim.trackedWrite(leader, fmt.Sprintf("hour-%s-%d", name, i), time.Minute))
 	}
-	went := time.Duration(leader.State().Time()-from) * time.Second
-	after := v.total()
+	advanced := time.Duration(leader.State().Time()-from) * time.Second
+	after := sim.totals()
 	switch {
-	case !want && (went-hours*time.Hour).Abs() > time.Second: // of which stamps have whole ones
-		v.t.Errorf("%s: one follower's clock is wrong, and two hours later machine time has moved by %s", v.now(), went)
-	case want && went != 0:
-		v.t.Errorf("%s: nobody agrees with the leader's clock, and machine time has moved by %s", v.now(), went)
-	case want && (after.activated != before.activated || after.retired != before.retired):
-		v.t.Errorf("%s: time stands, and keys were activated or retired", v.now())
-	case want && !strings.Contains(problemsOf(leader), "clock is"):
-		v.t.Errorf("%s: nothing is said of the clock: %q", v.now(), problemsOf(leader))
+	case !wantFrozen && (advanced-hours*time.Hour).Abs() > time.Second: // of which stamps have whole ones
+		sim.t.Errorf("%s: one follower's clock is wrong, and two hours later machine time has moved by %s", sim.elapsed(), advanced)
+	case wantFrozen && advanced != 0:
+		sim.t.Errorf("%s: nobody agrees with the leader's clock, and machine time has moved by %s", sim.elapsed(), advanced)
+	case wantFrozen && (after.activated != before.activated || after.revoked != before.revoked):
+		sim.t.Errorf("%s: time stands, and keys were activated or retired", sim.elapsed())
+	case wantFrozen && !strings.Contains(issueMessages(leader), "clock is"):
+		sim.t.Errorf("%s: nothing is said of the clock: %q", sim.elapsed(), issueMessages(leader))
 	}
 }

@@ -18,168 +18,168 @@ import (
 // goroutines wait for in ways a bubble of testing/synctest knows. Each direction
 // between two hosts can be cut. What is sent meanwhile waits, as the kernel would
 // send it again; a connection that is cut for deadAfter is lost on both ends.
-type wires struct {
+type simNetwork struct {
 	// mu guards the fields below, and all connections.
 	mu        sync.Mutex
-	latency   time.Duration            // one way
-	listeners map[string]*wireListener // by address
-	cuts      map[direction]time.Time  // since when
-	ends      map[*wireEnd]bool
+	latency   time.Duration           // one way
+	listeners map[string]*simListener // by address
+	cuts      map[direction]time.Time // since when
+	conns     map[*simConn]bool
 }
 
 // deadAfter is when link gives a connection up whose other end is silent.
-const deadAfter = 15 * time.Second
+const deadConnTimeout = 15 * time.Second
 
 // address implements net.Addr.
-type address string
+type simAddr string
 
-func (address) Network() string  { return "wire" }
-func (a address) String() string { return string(a) }
+func (simAddr) Network() string  { return "wire" }
+func (a simAddr) String() string { return string(a) }
 
 type direction struct{ from, to string }
 
-func newWires(latency time.Duration) *wires {
-	return &wires{
-		latency: latency, listeners: make(map[string]*wireListener),
-		cuts: make(map[direction]time.Time), ends: make(map[*wireEnd]bool),
+func newSimNetwork(latency time.Duration) *simNetwork {
+	return &simNetwork{
+		latency: latency, listeners: make(map[string]*simListener),
+		cuts: make(map[direction]time.Time), conns: make(map[*simConn]bool),
 	}
 }
 
 // setLatency changes how long anything sent takes to arrive.
-func (w *wires) setLatency(latency time.Duration) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.latency = latency
+func (sn *simNetwork) setLatency(latency time.Duration) {
+	sn.mu.Lock()
+	defer sn.mu.Unlock()
+	sn.latency = latency
 }
 
 // cut drops what goes one way.
-func (w *wires) cut(from, to string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (sn *simNetwork) cut(from, to string) {
+	sn.mu.Lock()
+	defer sn.mu.Unlock()
 	d, since := direction{from, to}, time.Now()
-	if !w.cuts[d].IsZero() {
+	if !sn.cuts[d].IsZero() {
 		return
 	}
-	w.cuts[d] = since
-	time.AfterFunc(deadAfter, func() {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		if !w.cuts[d].Equal(since) {
+	sn.cuts[d] = since
+	time.AfterFunc(deadConnTimeout, func() {
+		sn.mu.Lock()
+		defer sn.mu.Unlock()
+		if !sn.cuts[d].Equal(since) {
 			return
 		}
-		for e := range w.ends {
-			if e.here == from && e.there == to || e.here == to && e.there == from {
-				e.lost = syscall.ETIMEDOUT
-				e.changed.Broadcast()
+		for c := range sn.conns {
+			if c.localHost == from && c.remoteHost == to || c.localHost == to && c.remoteHost == from {
+				c.err = syscall.ETIMEDOUT
+				c.changed.Broadcast()
 			}
 		}
 	})
 }
 
 // heal ends a cut.
-func (w *wires) heal(from, to string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	delete(w.cuts, direction{from, to})
-	for e := range w.ends {
-		e.changed.Broadcast()
+func (sn *simNetwork) heal(from, to string) {
+	sn.mu.Lock()
+	defer sn.mu.Unlock()
+	delete(sn.cuts, direction{from, to})
+	for c := range sn.conns {
+		c.changed.Broadcast()
 	}
 }
 
 // severed says whether anything between two hosts is lost.
-func (w *wires) severed(a, b string) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.severedLocked(a, b)
+func (sn *simNetwork) isCut(a, b string) bool {
+	sn.mu.Lock()
+	defer sn.mu.Unlock()
+	return sn.isCutLocked(a, b)
 }
 
-func (w *wires) severedLocked(a, b string) bool {
-	return !w.cuts[direction{a, b}].IsZero() || !w.cuts[direction{b, a}].IsZero()
+func (sn *simNetwork) isCutLocked(a, b string) bool {
+	return !sn.cuts[direction{a, b}].IsZero() || !sn.cuts[direction{b, a}].IsZero()
 }
 
 // from is the network as a host has it.
-func (w *wires) from(host string) peer.Network { return wireNetwork{w, host} }
+func (sn *simNetwork) forHost(host string) peer.Network { return simHostNetwork{sn, host} }
 
-type wireNetwork struct {
-	wires *wires
-	host  string
+type simHostNetwork struct {
+	network *simNetwork
+	host    string
 }
 
 // Listen implements peer.Network.
-func (n wireNetwork) Listen(_ context.Context, at string) (net.Listener, error) {
-	w := n.wires
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.listeners[at] != nil {
+func (n simHostNetwork) Listen(_ context.Context, addr string) (net.Listener, error) {
+	sn := n.network
+	sn.mu.Lock()
+	defer sn.mu.Unlock()
+	if sn.listeners[addr] != nil {
 		return nil, syscall.EADDRINUSE
 	}
-	l := &wireListener{wires: w, at: at, came: make(chan *wireEnd, 64), gone: make(chan struct{})}
-	w.listeners[at] = l
+	l := &simListener{network: sn, addr: addr, backlog: make(chan *simConn, 64), closed: make(chan struct{})}
+	sn.listeners[addr] = l
 	return l, nil
 }
 
 // Dial implements peer.Network. Over a cut it tries again until ctx is done.
-func (n wireNetwork) Dial(ctx context.Context, to string) (net.Conn, error) {
+func (n simHostNetwork) Dial(ctx context.Context, to string) (net.Conn, error) {
 	host, _, err := net.SplitHostPort(to)
 	if err != nil {
 		return nil, err
 	}
-	for n.wires.severed(n.host, host) {
+	for n.network.isCut(n.host, host) {
 		select {
 		case <-time.After(time.Second):
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
-	w := n.wires
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	l := w.listeners[to]
+	sn := n.network
+	sn.mu.Lock()
+	defer sn.mu.Unlock()
+	l := sn.listeners[to]
 	if l == nil {
 		return nil, syscall.ECONNREFUSED
 	}
-	here := &wireEnd{wires: w, here: n.host, there: host, changed: sync.NewCond(&w.mu)}
-	there := &wireEnd{wires: w, here: host, there: n.host, changed: sync.NewCond(&w.mu), other: here}
-	here.other = there
+	client := &simConn{network: sn, localHost: n.host, remoteHost: host, changed: sync.NewCond(&sn.mu)}
+	server := &simConn{network: sn, localHost: host, remoteHost: n.host, changed: sync.NewCond(&sn.mu), peer: client}
+	client.peer = server
 	select {
-	case l.came <- there:
+	case l.backlog <- server:
 	default:
 		return nil, syscall.ECONNREFUSED
 	}
-	w.ends[here], w.ends[there] = true, true
-	return here, nil
+	sn.conns[client], sn.conns[server] = true, true
+	return client, nil
 }
 
-type wireListener struct {
-	wires *wires
-	at    string
-	came  chan *wireEnd
-	gone  chan struct{}
+type simListener struct {
+	network *simNetwork
+	addr    string
+	backlog chan *simConn
+	closed  chan struct{}
 }
 
 // Accept implements net.Listener.
-func (l *wireListener) Accept() (net.Conn, error) {
+func (l *simListener) Accept() (net.Conn, error) {
 	select {
-	case e := <-l.came:
-		return e, nil
-	case <-l.gone:
+	case c := <-l.backlog:
+		return c, nil
+	case <-l.closed:
 		return nil, net.ErrClosed
 	}
 }
 
 // Close implements net.Listener.
-func (l *wireListener) Close() error {
-	l.wires.mu.Lock()
-	defer l.wires.mu.Unlock()
-	if l.wires.listeners[l.at] != l {
+func (l *simListener) Close() error {
+	l.network.mu.Lock()
+	defer l.network.mu.Unlock()
+	if l.network.listeners[l.addr] != l {
 		return net.ErrClosed
 	}
-	delete(l.wires.listeners, l.at)
-	close(l.gone)
+	delete(l.network.listeners, l.addr)
+	close(l.closed)
 	for {
 		select {
-		case e := <-l.came:
-			e.closeLocked()
+		case c := <-l.backlog:
+			c.closeLocked()
 		default:
 			return nil
 		}
@@ -187,190 +187,192 @@ func (l *wireListener) Close() error {
 }
 
 // Addr implements net.Listener.
-func (l *wireListener) Addr() net.Addr { return address(l.at) }
+func (l *simListener) Addr() net.Addr { return simAddr(l.addr) }
 
 // wireEnd is one end of a connection. The wires' lock guards it.
-type wireEnd struct {
-	wires       *wires
-	here, there string
-	other       *wireEnd
-	changed     *sync.Cond
+type simConn struct {
+	network               *simNetwork
+	localHost, remoteHost string
+	peer                  *simConn
+	changed               *sync.Cond
 
-	arriving []arriving
-	ended    bool // the other end has closed
-	closed   bool
-	lost     error
+	inbound    []simPacket
+	peerClosed bool // the other end has closed
+	closed     bool
+	err        error
 	// readBy and writeBy are deadlines, of which late wakes readers.
-	readBy, writeBy time.Time
-	late            *time.Timer
+	readDeadline, writeDeadline time.Time
+	readTimer                   *time.Timer
 }
 
 // arriving is what the other end has sent, and when it is here.
-type arriving struct {
-	data []byte
-	at   time.Time
+type simPacket struct {
+	data      []byte
+	arrivesAt time.Time
 }
 
-func passed(deadline time.Time) bool { return !deadline.IsZero() && !time.Now().Before(deadline) }
+func deadlinePassed(deadline time.Time) bool {
+	return !deadline.IsZero() && !time.Now().Before(deadline)
+}
 
 // Read implements net.Conn.
-func (e *wireEnd) Read(b []byte) (int, error) {
-	e.wires.mu.Lock()
-	defer e.wires.mu.Unlock()
+func (c *simConn) Read(b []byte) (int, error) {
+	c.network.mu.Lock()
+	defer c.network.mu.Unlock()
 	for {
-		switch open := e.wires.cuts[direction{e.there, e.here}].IsZero(); {
-		case e.closed:
+		switch open := c.network.cuts[direction{c.remoteHost, c.localHost}].IsZero(); {
+		case c.closed:
 			return 0, net.ErrClosed
-		case e.lost != nil:
-			return 0, e.lost
-		case passed(e.readBy):
+		case c.err != nil:
+			return 0, c.err
+		case deadlinePassed(c.readDeadline):
 			return 0, os.ErrDeadlineExceeded
-		case open && len(e.arriving) > 0 && !time.Now().Before(e.arriving[0].at):
-			first := &e.arriving[0]
+		case open && len(c.inbound) > 0 && !time.Now().Before(c.inbound[0].arrivesAt):
+			first := &c.inbound[0]
 			n := copy(b, first.data)
 			if first.data = first.data[n:]; len(first.data) == 0 {
-				e.arriving = e.arriving[1:]
+				c.inbound = c.inbound[1:]
 			}
 			return n, nil
-		case open && len(e.arriving) == 0 && e.ended:
+		case open && len(c.inbound) == 0 && c.peerClosed:
 			return 0, io.EOF
 		}
-		e.changed.Wait()
+		c.changed.Wait()
 	}
 }
 
 // Write implements net.Conn. The kernel's buffer takes everything.
-func (e *wireEnd) Write(b []byte) (int, error) {
-	e.wires.mu.Lock()
-	defer e.wires.mu.Unlock()
+func (c *simConn) Write(b []byte) (int, error) {
+	c.network.mu.Lock()
+	defer c.network.mu.Unlock()
 	switch {
-	case e.closed:
+	case c.closed:
 		return 0, net.ErrClosed
-	case e.lost != nil:
-		return 0, e.lost
-	case passed(e.writeBy):
+	case c.err != nil:
+		return 0, c.err
+	case deadlinePassed(c.writeDeadline):
 		return 0, os.ErrDeadlineExceeded
-	case e.other.closed:
+	case c.peer.closed:
 		return 0, syscall.ECONNRESET
 	}
-	o := e.other
-	o.arriving = append(o.arriving, arriving{append([]byte(nil), b...), time.Now().Add(e.wires.latency)})
-	if e.wires.latency == 0 {
-		o.changed.Broadcast()
+	peer := c.peer
+	peer.inbound = append(peer.inbound, simPacket{append([]byte(nil), b...), time.Now().Add(c.network.latency)})
+	if c.network.latency == 0 {
+		peer.changed.Broadcast()
 		return len(b), nil
 	}
-	time.AfterFunc(e.wires.latency, o.wake)
+	time.AfterFunc(c.network.latency, peer.wake)
 	return len(b), nil
 }
 
-func (e *wireEnd) wake() {
-	e.wires.mu.Lock()
-	defer e.wires.mu.Unlock()
-	e.changed.Broadcast()
+func (c *simConn) wake() {
+	c.network.mu.Lock()
+	defer c.network.mu.Unlock()
+	c.changed.Broadcast()
 }
 
 // Close implements net.Conn.
-func (e *wireEnd) Close() error {
-	e.wires.mu.Lock()
-	defer e.wires.mu.Unlock()
-	e.closeLocked()
+func (c *simConn) Close() error {
+	c.network.mu.Lock()
+	defer c.network.mu.Unlock()
+	c.closeLocked()
 	return nil
 }
 
-func (e *wireEnd) closeLocked() {
-	e.closed, e.other.ended = true, true
-	delete(e.wires.ends, e)
-	if e.late != nil {
-		e.late.Stop()
+func (c *simConn) closeLocked() {
+	c.closed, c.peer.peerClosed = true, true
+	delete(c.network.conns, c)
+	if c.readTimer != nil {
+		c.readTimer.Stop()
 	}
-	e.changed.Broadcast()
-	e.other.changed.Broadcast()
+	c.changed.Broadcast()
+	c.peer.changed.Broadcast()
 }
 
 // SetDeadline implements net.Conn.
-func (e *wireEnd) SetDeadline(t time.Time) error {
-	e.SetWriteDeadline(t)
-	return e.SetReadDeadline(t)
+func (c *simConn) SetDeadline(t time.Time) error {
+	c.SetWriteDeadline(t)
+	return c.SetReadDeadline(t)
 }
 
 // SetReadDeadline implements net.Conn.
-func (e *wireEnd) SetReadDeadline(t time.Time) error {
-	e.wires.mu.Lock()
-	defer e.wires.mu.Unlock()
-	if e.closed {
+func (c *simConn) SetReadDeadline(t time.Time) error {
+	c.network.mu.Lock()
+	defer c.network.mu.Unlock()
+	if c.closed {
 		return net.ErrClosed
 	}
-	e.readBy = t
-	if e.late != nil {
-		e.late.Stop()
+	c.readDeadline = t
+	if c.readTimer != nil {
+		c.readTimer.Stop()
 	}
 	if !t.IsZero() {
-		e.late = time.AfterFunc(time.Until(t), e.wake)
+		c.readTimer = time.AfterFunc(time.Until(t), c.wake)
 	}
-	e.changed.Broadcast()
+	c.changed.Broadcast()
 	return nil
 }
 
 // SetWriteDeadline implements net.Conn.
-func (e *wireEnd) SetWriteDeadline(t time.Time) error {
-	e.wires.mu.Lock()
-	defer e.wires.mu.Unlock()
-	e.writeBy = t
+func (c *simConn) SetWriteDeadline(t time.Time) error {
+	c.network.mu.Lock()
+	defer c.network.mu.Unlock()
+	c.writeDeadline = t
 	return nil
 }
 
 // LocalAddr implements net.Conn.
-func (e *wireEnd) LocalAddr() net.Addr { return address(e.here) }
+func (c *simConn) LocalAddr() net.Addr { return simAddr(c.localHost) }
 
 // RemoteAddr implements net.Conn.
-func (e *wireEnd) RemoteAddr() net.Addr { return address(e.there) }
+func (c *simConn) RemoteAddr() net.Addr { return simAddr(c.remoteHost) }
 
-func TestWiresCarryCutAndHeal(t *testing.T) {
+func TestSimNetworkCutAndHeal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWires(50 * time.Millisecond)
-		l, err := w.from("b").Listen(t.Context(), "b:1")
+		sn := newSimNetwork(50 * time.Millisecond)
+		l, err := sn.forHost("b").Listen(t.Context(), "b:1")
 		must(t, err)
-		a, err := w.from("a").Dial(t.Context(), "b:1")
+		a, err := sn.forHost("a").Dial(t.Context(), "b:1")
 		must(t, err)
 		b, err := l.Accept()
 		must(t, err)
-		arrives := func(within time.Duration) error {
-			must(t, b.SetReadDeadline(time.Now().Add(within)))
+		readWithin := func(timeout time.Duration) error {
+			must(t, b.SetReadDeadline(time.Now().Add(timeout)))
 			_, err := b.Read(make([]byte, 8))
 			return err
 		}
-		began := time.Now()
+		start := time.Now()
 		a.Write([]byte("one"))
-		if err := arrives(time.Minute); err != nil || time.Since(began) != w.latency {
-			t.Errorf("arrived after %s: %v", time.Since(began), err)
+		if err := readWithin(time.Minute); err != nil || time.Since(start) != sn.latency {
+			t.Errorf("arrived after %s: %v", time.Since(start), err)
 		}
-		w.cut("a", "b")
+		sn.cut("a", "b")
 		a.Write([]byte("two"))
-		if err := arrives(10 * time.Second); err == nil {
+		if err := readWithin(10 * time.Second); err == nil {
 			t.Error("arrived over a cut")
 		}
-		w.heal("a", "b")
-		if err := arrives(0 + time.Second); err != nil {
+		sn.heal("a", "b")
+		if err := readWithin(0 + time.Second); err != nil {
 			t.Errorf("not sent again: %v", err)
 		}
-		w.cut("b", "a") // the other way
+		sn.cut("b", "a") // the other way
 		a.Write([]byte("three"))
-		if err := arrives(time.Second); err != nil {
+		if err := readWithin(time.Second); err != nil {
 			t.Errorf("cut the wrong way: %v", err)
 		}
-		time.Sleep(deadAfter)
-		if err := arrives(time.Second); err != syscall.ETIMEDOUT {
+		time.Sleep(deadConnTimeout)
+		if err := readWithin(time.Second); err != syscall.ETIMEDOUT {
 			t.Errorf("a dead connection reads %v", err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if _, err := w.from("a").Dial(ctx, "b:1"); err == nil {
+		if _, err := sn.forHost("a").Dial(ctx, "b:1"); err == nil {
 			t.Error("dialled over a cut")
 		}
 		must(t, a.Close())
 		must(t, b.Close())
 		must(t, l.Close())
-		if _, err := w.from("b").Dial(t.Context(), "b:1"); err != syscall.ECONNREFUSED {
+		if _, err := sn.forHost("b").Dial(t.Context(), "b:1"); err != syscall.ECONNREFUSED {
 			t.Errorf("dialled nobody: %v", err)
 		}
 	})

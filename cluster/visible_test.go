@@ -18,47 +18,47 @@ import (
 //
 // Figures: bench/RESULTS.md, "From commit to visible".
 func BenchmarkVisibleOnAllThree(b *testing.B) {
-	for _, s := range []struct {
-		name    string
-		commit  time.Duration // the library's CommitTimeout
-		barrier bool          // a barrier entry follows each write
-		tell    bool          // the transport tells the followers, as in production
+	for _, bc := range []struct {
+		name          string
+		commitTimeout time.Duration // the library's CommitTimeout
+		barrier       bool          // a barrier entry follows each write
+		notify        bool          // the transport tells the followers, as in production
 	}{
 		{"library-50ms", 50 * time.Millisecond, false, false},
 		{"library-1ms", time.Millisecond, false, false},
 		{"barrier-entry", 50 * time.Millisecond, true, false},
 		{"told-by-transport", 50 * time.Millisecond, false, true},
 	} {
-		b.Run(s.name, func(b *testing.B) {
+		b.Run(bc.name, func(b *testing.B) {
 			c := newTestCluster(b, 3)
 			c.tuning = defaultTuning()
-			c.tuning.commit = s.commit
-			c.tuning.patience = 20 * time.Second
+			c.tuning.commitTimeout = bc.commitTimeout
+			c.tuning.leaderWaitTimeout = 20 * time.Second
 			c.startAll()
 			leader := c.leader()
-			if !s.tell {
-				leader.fsm.committed = func(uint64) {}
+			if !bc.notify {
+				leader.fsm.onCommit = func(uint64) {}
 			}
-			write(b, leader, "first")
-			var took []time.Duration
+			addTenant(b, leader, "first")
+			var latencies []time.Duration
 			for i := 0; b.Loop(); i++ {
 				b.StopTimer()
 				time.Sleep(20 * time.Millisecond) // so that each write meets an idle cluster
 				b.StartTimer()
-				began := time.Now()
+				start := time.Now()
 				_, index, err := leader.Propose(b.Context(), Actor{ID: "test"}, accounts.AddTenant{ID: fmt.Sprintf("t%d", i), Name: "x"})
 				must(b, err)
-				if s.barrier {
+				if bc.barrier {
 					leader.raft().Barrier(0)
 				}
-				c.waitAll(index)
-				took = append(took, time.Since(began))
+				c.waitAllApplied(index)
+				latencies = append(latencies, time.Since(start))
 			}
 			b.StopTimer()
-			slices.Sort(took)
-			b.ReportMetric(milliseconds(took[len(took)/2]), "p50-ms")
-			b.ReportMetric(milliseconds(took[len(took)*99/100]), "p99-ms")
-			b.ReportMetric(idleShare(5*time.Second)/3, "idle-%core/node")
+			slices.Sort(latencies)
+			b.ReportMetric(milliseconds(latencies[len(latencies)/2]), "p50-ms")
+			b.ReportMetric(milliseconds(latencies[len(latencies)*99/100]), "p99-ms")
+			b.ReportMetric(idleCPUPercent(5*time.Second)/3, "idle-%core/node")
 			b.ReportMetric(0, "ns/op")
 		})
 	}
@@ -67,14 +67,14 @@ func BenchmarkVisibleOnAllThree(b *testing.B) {
 func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
 // idleShare is how many percent of a core this process uses while it waits.
-func idleShare(d time.Duration) float64 {
-	before, began := processorTime(), time.Now()
+func idleCPUPercent(d time.Duration) float64 {
+	before, start := processCPUTime(), time.Now()
 	time.Sleep(d)
-	return 100 * float64(processorTime()-before) / float64(time.Since(began))
+	return 100 * float64(processCPUTime()-before) / float64(time.Since(start))
 }
 
 // processorTime is what this process has used.
-func processorTime() time.Duration {
+func processCPUTime() time.Duration {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
 		return 0
@@ -88,10 +88,10 @@ func BenchmarkGroupCommit(b *testing.B) {
 		b.Run(fmt.Sprintf("writers-%d", writers), func(b *testing.B) {
 			c := newTestCluster(b, 3)
 			c.tuning = defaultTuning()
-			c.tuning.patience = 20 * time.Second
+			c.tuning.leaderWaitTimeout = 20 * time.Second
 			c.startAll()
 			leader := c.leader()
-			write(b, leader, "first")
+			addTenant(b, leader, "first")
 			work := make(chan int)
 			done := make(chan struct{})
 			for range writers {

@@ -16,134 +16,134 @@ import (
 // replaces that machine. Nodes without a vote answer DNS like all others.
 
 // promoteLag is how close behind the leader a node must be before it gets a vote. It must have been so for tuning.promoteAfter.
-const promoteLag = 250
+const maxPromotionLag = 250
 
 // joins says whether a member has used its join token and was not yet seen to have caught
 // up: most often nobody has started it yet.
-func joins(m state.State, member Member) bool {
-	i, ok := m.Nodes().InvitationFor(member.ID)
+func isJoiningMember(st state.State, member Member) bool {
+	i, ok := st.Nodes().InvitationFor(member.ID)
 	return ok && i.AdmittedAt != 0 && !member.Voter
 }
 
 // catchUpTime is how long a new node may take to catch up before somebody is told.
-const catchUpTime = time.Hour
+const catchUpWarningDelay = time.Hour
 
 // lateNodes says, on the leader, which new nodes have not caught up for long. Only an operator ends that wait.
-func (ms *Members) lateNodes() (list []Issue) {
-	if !ms.leadership.leads() {
+func (ms *Members) slowJoinIssues() (list []Issue) {
+	if !ms.node.isLeader() {
 		return nil
 	}
-	m := ms.data.State()
-	for _, o := range ms.others() {
-		i, _ := m.Nodes().InvitationFor(o.ID)
-		if _, off := m.Nodes().MarkedDown(o.ID); !off && joins(m, o) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) >= catchUpTime {
-			message := fmt.Sprintf("the cluster waits for the new node %s to catch up and to answer DNS. To give it up: authd node remove %s", o.ID, o.ID)
-			list = append(list, Issue{Code: "waits", Subject: o.ID, Since: i.AdmittedAt, Message: message})
+	st := ms.replica.State()
+	for _, m := range ms.listOthers() {
+		i, _ := st.Nodes().InvitationFor(m.ID)
+		if _, down := st.Nodes().MarkedDown(m.ID); !down && isJoiningMember(st, m) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) >= catchUpWarningDelay {
+			message := fmt.Sprintf("the cluster waits for the new node %s to catch up and to answer DNS. To give it up: authd node remove %s", m.ID, m.ID)
+			list = append(list, Issue{Code: "waits", Subject: m.ID, Since: i.AdmittedAt, Message: message})
 		}
 	}
 	return list
 }
 
 // keepVotes gives and takes votes on the leader, and ends the invitations of nodes that have caught up.
-func (n *Node) keepVotes() {
-	tick := time.NewTicker(n.tuning.promoteEvery)
+func (n *Node) runVoterPromotion() {
+	tick := time.NewTicker(n.tuning.promotionInterval)
 	defer tick.Stop()
-	since, silentSince := map[string]time.Time{}, map[string]time.Time{}
+	caughtUpSince, unresponsiveSince := map[string]time.Time{}, map[string]time.Time{}
 	for {
 		select {
 		case <-tick.C:
 		case <-n.ctx.Done():
 			return
 		}
-		if !n.leads() {
-			clear(since)
-			clear(silentSince)
+		if !n.isLeader() {
+			clear(caughtUpSince)
+			clear(unresponsiveSince)
 			continue
 		}
-		near := n.Members.caughtUp(n.ctx)
-		if err := n.Members.settle(n.ctx, near); err != nil {
+		caughtUp := n.Members.caughtUpNonvoters(n.ctx)
+		if err := n.Members.completeInvitations(n.ctx, caughtUp); err != nil {
 			n.logger.Warn("ending the invitation of a node that has caught up", "error", err)
 		}
-		ready := n.steady(near, since)
-		silent := n.steady(n.Members.replaceable(n.ctx, near), silentSince)
-		if err := n.Members.balance(n.ctx, ready, silent); err != nil {
+		ready := n.stableMembers(caughtUp, caughtUpSince)
+		unresponsive := n.stableMembers(n.Members.replaceableVoters(n.ctx, caughtUp), unresponsiveSince)
+		if err := n.Members.balanceVoters(n.ctx, ready, unresponsive); err != nil {
 			n.logger.Warn("changing which nodes vote", "error", err)
 		}
 	}
 }
 
 // steady leaves those nodes of a list that have been in it for tuning.promoteAfter. since has when each one got in.
-func (n *Node) steady(near []Member, since map[string]time.Time) (steady []Member) {
+func (n *Node) stableMembers(members []Member, since map[string]time.Time) (stableMembers []Member) {
 	for id := range since {
-		if !contains(near, id) {
+		if !containsMember(members, id) {
 			delete(since, id)
 		}
 	}
-	for _, m := range near {
+	for _, m := range members {
 		if since[m.ID].IsZero() {
 			since[m.ID] = time.Now()
 		}
-		if time.Since(since[m.ID]) >= n.tuning.promoteAfter {
-			steady = append(steady, m)
+		if time.Since(since[m.ID]) >= n.tuning.promotionDelay {
+			stableMembers = append(stableMembers, m)
 		}
 	}
-	return steady
+	return stableMembers
 }
 
 // caughtUp lists the members without a vote that answer DNS, and have nearly all that this leader has.
-func (ms *Members) caughtUp(ctx context.Context) []Member {
-	near := slices.DeleteFunc(slices.Clone(ms.all()), func(m Member) bool { return m.Voter })
-	replies := ms.ask(ctx, near)
-	return slices.DeleteFunc(near, func(m Member) bool {
+func (ms *Members) caughtUpNonvoters(ctx context.Context) []Member {
+	nonvoters := slices.DeleteFunc(slices.Clone(ms.list()), func(m Member) bool { return m.Voter })
+	replies := ms.pollStatus(ctx, nonvoters)
+	return slices.DeleteFunc(nonvoters, func(m Member) bool {
 		r, ok := replies[m.ID]
-		return !ok || !r.Serving || r.Fenced || r.AppliedIndex+promoteLag < ms.data.State().Index()
+		return !ok || !r.Serving || r.Fenced || r.AppliedIndex+maxPromotionLag < ms.replica.State().Index()
 	})
 }
 
 // settle ends the invitations of nodes that have caught up.
-func (ms *Members) settle(ctx context.Context, near []Member) error {
-	var ended []state.Command
-	for _, i := range ms.data.State().Nodes().Invitations() {
-		if i.AdmittedAt != 0 && (contains(near, i.ID) || ms.votes(i.ID)) {
-			ended = append(ended, nodes.CloseInvitation{ID: i.ID})
+func (ms *Members) completeInvitations(ctx context.Context, caughtUp []Member) error {
+	var commands []state.Command
+	for _, i := range ms.replica.State().Nodes().Invitations() {
+		if i.AdmittedAt != 0 && (containsMember(caughtUp, i.ID) || ms.isVoter(i.ID)) {
+			commands = append(commands, nodes.CloseInvitation{ID: i.ID})
 		}
 	}
-	if len(ended) == 0 {
+	if len(commands) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, changeTime)
+	ctx, cancel := context.WithTimeout(ctx, membershipChangeTimeout)
 	defer cancel()
-	_, _, err := ms.data.Propose(ctx, Actor{ID: "members"}, ended...)
+	_, _, err := ms.replica.Propose(ctx, Actor{ID: "members"}, commands...)
 	return err
 }
 
 // replaceable lists the voters that do not answer, if a single node has caught up and wants a vote.
-func (ms *Members) replaceable(ctx context.Context, near []Member) []Member {
-	if len(ms.wantVotes(near)) != 1 {
+func (ms *Members) replaceableVoters(ctx context.Context, caughtUp []Member) []Member {
+	if len(ms.filterPromotable(caughtUp)) != 1 {
 		return nil
 	}
-	voters := slices.DeleteFunc(slices.Clone(ms.all()), func(m Member) bool { return !m.Voter || m.ID == ms.self })
-	replies := ms.ask(ctx, voters)
-	return slices.DeleteFunc(voters, func(m Member) bool { _, answers := replies[m.ID]; return answers })
+	voters := slices.DeleteFunc(slices.Clone(ms.list()), func(m Member) bool { return !m.Voter || m.ID == ms.self })
+	replies := ms.pollStatus(ctx, voters)
+	return slices.DeleteFunc(voters, func(m Member) bool { _, responded := replies[m.ID]; return responded })
 }
 
 // balance makes the number of votes odd. If it is odd, two nodes that are ready get votes, or a single one gets that of a silent node.
-func (ms *Members) balance(ctx context.Context, ready, silent []Member) error {
-	if err := ms.makeVotesOdd(ctx); err != nil {
+func (ms *Members) balanceVoters(ctx context.Context, ready, unresponsive []Member) error {
+	if err := ms.ensureOddVoters(ctx); err != nil {
 		return err
 	}
-	pair := ms.wantVotes(ready)
-	if len(pair) == 1 && len(silent) > 0 {
-		if err := ms.setVote(ctx, silent[0], false); err != nil {
+	candidates := ms.filterPromotable(ready)
+	if len(candidates) == 1 && len(unresponsive) > 0 {
+		if err := ms.setSuffrage(ctx, unresponsive[0], false); err != nil {
 			return err
 		}
-		return ms.setVote(ctx, pair[0], true)
+		return ms.setSuffrage(ctx, candidates[0], true)
 	}
-	if len(pair) < 2 {
+	if len(candidates) < 2 {
 		return nil
 	}
-	for _, m := range pair[:2] {
-		if err := ms.setVote(ctx, m, true); err != nil {
+	for _, m := range candidates[:2] {
+		if err := ms.setSuffrage(ctx, m, true); err != nil {
 			return err
 		}
 	}
@@ -151,41 +151,41 @@ func (ms *Members) balance(ctx context.Context, ready, silent []Member) error {
 }
 
 // makeVotesOdd gives one more node a vote. If none is ready, it takes one away.
-func (ms *Members) makeVotesOdd(ctx context.Context) error {
-	voters := slices.DeleteFunc(slices.Clone(ms.all()), func(m Member) bool { return !m.Voter })
+func (ms *Members) ensureOddVoters(ctx context.Context) error {
+	voters := slices.DeleteFunc(slices.Clone(ms.list()), func(m Member) bool { return !m.Voter })
 	if len(voters)%2 == 1 {
 		return nil
 	}
-	if near := ms.wantVotes(ms.caughtUp(ctx)); len(near) > 0 {
-		return ms.setVote(ctx, near[0], true)
+	if candidates := ms.filterPromotable(ms.caughtUpNonvoters(ctx)); len(candidates) > 0 {
+		return ms.setSuffrage(ctx, candidates[0], true)
 	}
-	return ms.setVote(ctx, ms.leastUseful(ctx, voters), false)
+	return ms.setSuffrage(ctx, ms.pickVoterToDemote(ctx, voters), false)
 }
 
 // wantVotes leaves out nodes that have a vote by now, and those that an operator added without one.
-func (ms *Members) wantVotes(ready []Member) []Member {
-	return slices.DeleteFunc(slices.Clone(ready), func(m Member) bool { return ms.votes(m.ID) || ms.data.State().Nodes().IsPermanentNonvoter(m.ID) })
+func (ms *Members) filterPromotable(ready []Member) []Member {
+	return slices.DeleteFunc(slices.Clone(ready), func(m Member) bool { return ms.isVoter(m.ID) || ms.replica.State().Nodes().IsPermanentNonvoter(m.ID) })
 }
 
 // leastUseful is the voter that the cluster misses least: one that does not answer, or else the one with the oldest data.
-func (ms *Members) leastUseful(ctx context.Context, voters []Member) (least Member) {
+func (ms *Members) pickVoterToDemote(ctx context.Context, voters []Member) (pick Member) {
 	voters = slices.DeleteFunc(voters, func(m Member) bool { return m.ID == ms.self })
-	replies := ms.ask(ctx, voters)
+	replies := ms.pollStatus(ctx, voters)
 	for _, m := range voters {
-		if least.ID == "" || replies[m.ID].AppliedIndex < replies[least.ID].AppliedIndex {
-			least = m
+		if pick.ID == "" || replies[m.ID].AppliedIndex < replies[pick.ID].AppliedIndex {
+			pick = m
 		}
 	}
-	return least
+	return pick
 }
 
-func (ms *Members) setVote(ctx context.Context, m Member, votes bool) error {
-	ctx, cancel := context.WithTimeout(ctx, changeTime)
+func (ms *Members) setSuffrage(ctx context.Context, m Member, voter bool) error {
+	ctx, cancel := context.WithTimeout(ctx, membershipChangeTimeout)
 	defer cancel()
-	m.Voter = votes
-	if err := ms.change(ctx, changeAsk{Op: changeAdd, Member: m}); err != nil {
+	m.Voter = voter
+	if err := ms.changeAsLeader(ctx, membershipRequest{Op: opAddMember, Member: m}); err != nil {
 		return err
 	}
-	ms.logger.Info("the number of votes must be odd: a node's vote changed", "peer", m.ID, "votes", votes)
+	ms.logger.Info("the number of votes must be odd: a node's vote changed", "peer", m.ID, "votes", voter)
 	return nil
 }

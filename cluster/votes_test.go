@@ -8,11 +8,11 @@ import (
 )
 
 // voters are the members with a vote, as the leader knows them.
-func (c *testCluster) voters() string { return votersAt(c.leader()) }
+func (c *testCluster) voters() string { return votersKnownBy(c.leader()) }
 
-func votersAt(n *Node) string {
+func votersKnownBy(n *Node) string {
 	var ids []string
-	for _, m := range n.Members.all() {
+	for _, m := range n.Members.list() {
 		if m.Voter {
 			ids = append(ids, m.ID)
 		}
@@ -28,7 +28,7 @@ func (c *testCluster) waitVoters(count int) {
 	eventually(c.t, "another number of voters", func() bool {
 		voters := c.voters()
 		for _, n := range c.nodes {
-			if votersAt(n) != voters {
+			if votersKnownBy(n) != voters {
 				return false
 			}
 		}
@@ -36,7 +36,7 @@ func (c *testCluster) waitVoters(count int) {
 	})
 }
 
-func (c *testCluster) waitSettled(id string) {
+func (c *testCluster) waitInvitationClosed(id string) {
 	c.t.Helper()
 	eventually(c.t, "the end of the invitation of "+id, func() bool {
 		_, open := c.leader().State().Nodes().InvitationFor(id)
@@ -45,40 +45,40 @@ func (c *testCluster) waitSettled(id string) {
 }
 
 // One machine becomes three, and two again.
-func TestVotesAreGivenInPairs(t *testing.T) {
+func TestVotersPromotedInPairs(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	c.withAuthority()
+	c.installCA()
 	c.join(t, "node-2", true)
-	c.waitSettled("node-2")
-	time.Sleep(3 * c.tuning.promoteAfter) // a vote that is not given has no moment to wait for
+	c.waitInvitationClosed("node-2")
+	time.Sleep(3 * c.tuning.promotionDelay) // a vote that is not given has no moment to wait for
 	if got := c.voters(); got != "node-1" {
 		t.Fatalf("with two nodes, these vote: %s", got)
 	}
 	c.kill("node-2")
-	write(t, c.nodes["node-1"], "without-the-second")
+	addTenant(t, c.nodes["node-1"], "without-the-second")
 
 	c.start("node-2")
 	c.nodes["node-2"].Serving.SetListening(true)
 	c.join(t, "node-3", true)
 	c.waitVoters(3)
-	write(t, c.leader(), "with-three")
-	dead := c.leader().c.ID
+	addTenant(t, c.leader(), "with-three")
+	dead := c.leader().config.ID
 	c.kill(dead)
-	write(t, c.leader(), "any-one-may-fail")
+	addTenant(t, c.leader(), "any-one-may-fail")
 
-	c.drop(dead)
+	c.removeMember(dead)
 	c.waitVoters(1)
-	c.kill(c.follower().c.ID)
-	write(t, c.leader(), "alone-again")
+	c.kill(c.follower().config.ID)
+	addTenant(t, c.leader(), "alone-again")
 }
 
 // An operator adds a new machine in place of one that is lost, and forgets to remove that one.
-func TestReplacementTakesTheVoteOfALostNode(t *testing.T) {
+func TestNewNodeReplacesUnresponsiveVoter(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	c.withAuthority()
-	lost := c.follower().c.ID
+	c.installCA()
+	lost := c.follower().config.ID
 	c.kill(lost)
 	c.join(t, "node-4", true)
 	eventually(t, "the vote of node-4", func() bool {
@@ -86,29 +86,29 @@ func TestReplacementTakesTheVoteOfALostNode(t *testing.T) {
 		return strings.Contains(voters, "node-4") && !strings.Contains(voters, lost) && len(strings.Fields(voters)) == 3
 	})
 	c.waitVoters(3)
-	write(t, c.leader(), "with-the-replacement")
-	c.kill(c.leader().c.ID)
-	write(t, c.leader(), "any-one-may-fail")
+	addTenant(t, c.leader(), "with-the-replacement")
+	c.kill(c.leader().config.ID)
+	addTenant(t, c.leader(), "any-one-may-fail")
 }
 
 // Founders may be two, by mistake or because the third comes later.
-func TestTwoFoundersAreOneVoter(t *testing.T) {
+func TestTwoBootstrapMembersKeepOneVoter(t *testing.T) {
 	c := newTestCluster(t, 2)
 	c.startAll()
 	c.waitVoters(1)
-	c.kill(c.follower().c.ID)
-	write(t, c.leader(), "without-the-second")
+	c.kill(c.follower().config.ID)
+	addTenant(t, c.leader(), "without-the-second")
 }
 
-func TestNodeAddedWithoutAVoteIsNoHalfOfAPair(t *testing.T) {
+func TestPermanentNonvoterIsNeverPromoted(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
-	c.withAuthority()
+	c.installCA()
 	c.join(t, "node-2", false)
 	c.join(t, "node-3", true)
-	c.waitSettled("node-2")
-	c.waitSettled("node-3")
-	time.Sleep(3 * c.tuning.promoteAfter)
+	c.waitInvitationClosed("node-2")
+	c.waitInvitationClosed("node-3")
+	time.Sleep(3 * c.tuning.promotionDelay)
 	if got := c.voters(); got != "node-1" {
 		t.Fatalf("these vote: %s", got)
 	}

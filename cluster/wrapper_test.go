@@ -23,60 +23,60 @@ import (
 // wrapper. Those of the fence are in fence_test.go.
 
 // plainStreams is a stream layer without TLS.
-type plainStreams struct{ net.Listener }
+type plainStreamLayer struct{ net.Listener }
 
-func (plainStreams) Dial(a raft.ServerAddress, d time.Duration) (net.Conn, error) {
+func (plainStreamLayer) Dial(a raft.ServerAddress, d time.Duration) (net.Conn, error) {
 	return net.DialTimeout("tcp", string(a), d)
 }
 
 // newWrapped is a transport of ours on a port of its own.
-func newWrapped(t *testing.T) *transport {
+func newTestTransport(t *testing.T) *transport {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
-	w := newTransport(newNetwork(plainStreams{l}, raftLogger(slog.New(slog.DiscardHandler))), newFence(slog.New(slog.DiscardHandler)))
-	t.Cleanup(func() { w.Close() })
-	go w.run()
-	return w
+	tr := newTransport(newNetworkTransport(plainStreamLayer{l}, newRaftLogger(slog.New(slog.DiscardHandler))), newFence(slog.New(slog.DiscardHandler)))
+	t.Cleanup(func() { tr.Close() })
+	go tr.run()
+	return tr
 }
 
-func (t *transport) at() raft.ServerAddress { return t.LocalAddr() }
+func (t *transport) address() raft.ServerAddress { return t.LocalAddr() }
 
 // A heartbeat that takes the library's fast path changes term and state beside a
 // running append (hashicorp/raft issue 695).
-func TestHeartbeatsTakeTheOrdinaryWay(t *testing.T) {
-	from, to := newWrapped(t), newWrapped(t)
+func TestHeartbeatFastPathDisabled(t *testing.T) {
+	from, to := newTestTransport(t), newTestTransport(t)
 	var _ raft.Transport = to // what the library calls
 	to.SetHeartbeatHandler(func(rpc raft.RPC) {
 		t.Error("a heartbeat took the fast path")
 		rpc.Respond(&raft.AppendEntriesResponse{}, nil)
 	})
-	answered := make(chan error, 1)
+	errc := make(chan error, 1)
 	go func() {
 		heartbeat := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, Addr: []byte("node-1")}, Term: 7}
-		answered <- from.AppendEntries("node-2", to.at(), heartbeat, new(raft.AppendEntriesResponse))
+		errc <- from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse))
 	}()
 	select {
 	case rpc := <-to.Consumer():
-		if q, ok := rpc.Command.(*raft.AppendEntriesRequest); !ok || q.Term != 7 {
+		if req, ok := rpc.Command.(*raft.AppendEntriesRequest); !ok || req.Term != 7 {
 			t.Errorf("got %+v", rpc.Command)
 		}
 		rpc.Respond(&raft.AppendEntriesResponse{Term: 7, Success: true}, nil)
-		must(t, <-answered)
-	case err := <-answered:
+		must(t, <-errc)
+	case err := <-errc:
 		t.Errorf("answered beside the main goroutine: %v", err)
 	}
 }
 
 // A leader whose disk hangs must fall silent: heartbeats come from goroutines of
 // their own (hashicorp/raft issue 503).
-func TestStalledLogHoldsHeartbeatsBack(t *testing.T) {
-	from, to := newWrapped(t), newWrapped(t)
+func TestStalledDiskSuppressesHeartbeats(t *testing.T) {
+	from, to := newTestTransport(t), newTestTransport(t)
 	stalled := true
-	from.stalled = func() bool { return stalled }
+	from.isDiskStalled = func() bool { return stalled }
 	header := raft.RPCHeader{ProtocolVersion: 3, Addr: []byte("node-1")}
 	heartbeat := &raft.AppendEntriesRequest{RPCHeader: header, Term: 7}
-	if err := from.AppendEntries("node-2", to.at(), heartbeat, new(raft.AppendEntriesResponse)); !errors.Is(err, errStalled) {
+	if err := from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse)); !errors.Is(err, errDiskStalled) {
 		t.Fatalf("sent with a stalled log: %v", err)
 	}
 	go func() {
@@ -87,15 +87,15 @@ func TestStalledLogHoldsHeartbeatsBack(t *testing.T) {
 	}()
 	// What is stored already goes on to the others, and heartbeats come back.
 	entries := &raft.AppendEntriesRequest{RPCHeader: header, Term: 7, Entries: []*raft.Log{{Index: 1, Term: 7}}}
-	must(t, from.AppendEntries("node-2", to.at(), entries, new(raft.AppendEntriesResponse)))
+	must(t, from.AppendEntries("node-2", to.address(), entries, new(raft.AppendEntriesResponse)))
 	stalled = false
-	must(t, from.AppendEntries("node-2", to.at(), heartbeat, new(raft.AppendEntriesResponse)))
+	must(t, from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse)))
 }
 
 // Replication over the library's pipeline never resumes after a follower's disk
 // hung (hashicorp/raft issue 612).
 func TestReplicationUsesNoPipeline(t *testing.T) {
-	if _, err := newWrapped(t).AppendEntriesPipeline("node-2", ""); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
+	if _, err := newTestTransport(t).AppendEntriesPipeline("node-2", ""); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
 		t.Errorf("%v", err)
 	}
 }
@@ -103,48 +103,48 @@ func TestReplicationUsesNoPipeline(t *testing.T) {
 // The hung disk of a leader costs at most ten seconds of writes, also where its word
 // to the others is lost: it falls silent, the others' patience ends, which the library
 // draws from up to twice the time, and they elect.
-func TestTimersReplaceAHungLeaderWithinTenSeconds(t *testing.T) {
+func TestDefaultTimersBoundStallFailover(t *testing.T) {
 	d := defaultTuning()
-	if worst := d.stall + 2*d.heartbeat + d.election; worst > 10*time.Second {
+	if worst := d.diskStallTimeout + 2*d.heartbeatTimeout + d.electionTimeout; worst > 10*time.Second {
 		t.Errorf("%s", worst)
 	}
 }
 
 // hangs are what a hanging disk holds up first: an append, or, where the last one was done
 // already, the note of how far the log is applied.
-var hangs = []struct {
+var stallPoints = []struct {
 	name  string
-	fault func(n *Node) *diskFault
+	fault func(n *Node) *diskFaultHook
 }{
-	{"append", func(n *Node) *diskFault { return &n.faults.log }},
-	{"applied index", func(n *Node) *diskFault { return &n.faults.applied }},
+	{"append", func(n *Node) *diskFaultHook { return &n.faults.log }},
+	{"applied index", func(n *Node) *diskFaultHook { return &n.faults.applied }},
 }
 
 // hold has the disk hang at a place until thaw.
-func hold(t *testing.T, at *diskFault) (thaw func()) {
-	frozen := make(chan struct{})
-	thaw = sync.OnceFunc(func() { close(frozen) })
-	t.Cleanup(thaw) // before the node is closed
-	hang := func() error { <-frozen; return nil }
-	at.Store(&hang)
-	return thaw
+func stallDisk(t *testing.T, hook *diskFaultHook) (resume func()) {
+	resumed := make(chan struct{})
+	resume = sync.OnceFunc(func() { close(resumed) })
+	t.Cleanup(resume) // before the node is closed
+	hang := func() error { <-resumed; return nil }
+	hook.Store(&hang)
+	return resume
 }
 
 // Both while its disk hangs: the old leader says so, takes no writes, and sends
 // those who ask it elsewhere, although the library still calls it the leader.
-func TestLeaderWhoseDiskHangsSaysSoAndTakesNoWrites(t *testing.T) {
-	for _, h := range hangs {
-		t.Run(h.name, func(t *testing.T) { leaderWhoseDiskHangs(t, h.fault) })
+func TestStalledLeaderRejectsWrites(t *testing.T) {
+	for _, point := range stallPoints {
+		t.Run(point.name, func(t *testing.T) { testStalledLeaderRejectsWrites(t, point.fault) })
 	}
 }
 
-func leaderWhoseDiskHangs(t *testing.T, fault func(*Node) *diskFault) {
+func testStalledLeaderRejectsWrites(t *testing.T, fault func(*Node) *diskFaultHook) {
 	c := newTestCluster(t, 3)
-	c.tuning.patience = 10 * time.Millisecond
+	c.tuning.leaderWaitTimeout = 10 * time.Millisecond
 	c.startAll()
 	old := c.leader()
-	write(t, old, "before")
-	thaw := hold(t, fault(old))
+	addTenant(t, old, "before")
+	resume := stallDisk(t, fault(old))
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	stuck := make(chan error, 1)
@@ -152,83 +152,83 @@ func leaderWhoseDiskHangs(t *testing.T, fault func(*Node) *diskFault) {
 		_, _, err := old.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
 		stuck <- err
 	}()
-	eventually(t, "the stall to be noticed", old.stalled)
-	if old.leads() || old.Leader() == old.c.ID {
+	eventually(t, "the stall to be noticed", old.isDiskStalled)
+	if old.isLeader() || old.Leader() == old.config.ID {
 		t.Error("it still takes itself for the leader")
 	}
-	if h := problemsOf(old); !strings.Contains(h, "a write to the disk of ") {
-		t.Errorf("health %q", h)
+	if issues := issueMessages(old); !strings.Contains(issues, "a write to the disk of ") {
+		t.Errorf("health %q", issues)
 	}
-	_, _, err := old.Propose(within(t, ample), Actor{ID: "test"}, accounts.AddTenant{ID: "late", Name: "x"})
+	_, _, err := old.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "late", Name: "x"})
 	if !errors.Is(err, ErrNoLeader) {
 		t.Errorf("a write meanwhile: %v", err)
 	}
-	if m := old.State(); m.DomainCount() != 0 || !has(old, "before") {
+	if st := old.State(); st.DomainCount() != 0 || !hasTenant(old, "before") {
 		t.Error("answers are gone")
 	}
-	c.anotherLeads(old)
-	thaw()
+	c.waitOtherLeader(old)
+	resume()
 	err = <-stuck
-	index := write(t, c.leader(), "after")
-	c.waitAll(index)
-	switch applied := has(old, "stuck"); {
+	index := addTenant(t, c.leader(), "after")
+	c.waitAllApplied(index)
+	switch applied := hasTenant(old, "stuck"); {
 	case errors.Is(err, ErrOutcomeUnknown):
 	case err == nil && applied:
 	case errors.Is(err, ErrNotCommitted) && !applied: // it was queued behind the entry that hung
 	default:
 		t.Errorf("stalled Propose = %v, applied = %t; want ErrUnknown or the true outcome", err, applied)
 	}
-	wantSame(t, old, c.leader())
+	wantSameState(t, old, c.leader())
 }
 
 // The others would not miss it before the test gives up: it is its own word that has
 // them elect, and those who wait for its disk hear of it too.
-func TestLeaderWhoseDiskHangsTellsAnotherToLead(t *testing.T) {
-	for _, h := range hangs {
-		t.Run(h.name, func(t *testing.T) { targetOfHangingDisk(t, h.fault) })
+func TestStalledLeaderSendsTimeoutNow(t *testing.T) {
+	for _, point := range stallPoints {
+		t.Run(point.name, func(t *testing.T) { testStalledLeaderSendsTimeoutNow(t, point.fault) })
 	}
 }
 
-func targetOfHangingDisk(t *testing.T, fault func(*Node) *diskFault) {
-	c := patient(t)
+func testStalledLeaderSendsTimeoutNow(t *testing.T, fault func(*Node) *diskFaultHook) {
+	c := newSlowElectionCluster(t)
 	old := c.leader()
-	c.waitAll(write(t, old, "before"))
-	thaw := hold(t, fault(old))
-	_, _, err := old.Propose(within(t, time.Minute), Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
+	c.waitAllApplied(addTenant(t, old, "before"))
+	resume := stallDisk(t, fault(old))
+	_, _, err := old.Propose(timeoutContext(t, time.Minute), Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
 	// Not committed, where it still waited for an entry before it.
 	if !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "the disk hangs") {
 		t.Errorf("the write that hung: %v", err)
 	}
-	c.anotherLeads(old)
-	thaw()
-	index := write(t, c.leader(), "after")
-	c.waitAll(index)
-	wantSame(t, old, c.leader())
+	c.waitOtherLeader(old)
+	resume()
+	index := addTenant(t, c.leader(), "after")
+	c.waitAllApplied(index)
+	wantSameState(t, old, c.leader())
 }
 
-func TestTransferTargetIsTheVoterWithMostOfTheLogWhereAMajorityFollows(t *testing.T) {
+func TestTransferTarget(t *testing.T) {
 	members := []Member{{"node-1", "1", true}, {"node-2", "2", true}, {"node-3", "3", true}, {"node-4", "4", false}}
-	has := func(term, last uint64) *follower { return &follower{term: term, last: last} }
-	for name, c := range map[string]struct {
-		followers map[raft.ServerID]*follower
+	progress := func(term, last uint64) *followerProgress { return &followerProgress{term: term, matchIndex: last} }
+	for name, tc := range map[string]struct {
+		followers map[raft.ServerID]*followerProgress
 		want      string
 	}{
-		"the furthest":             {map[raft.ServerID]*follower{"node-2": has(7, 90), "node-3": has(7, 91), "node-4": has(7, 99)}, "node-3"},
-		"one alone":                {map[raft.ServerID]*follower{"node-2": has(7, 90), "node-4": has(7, 99)}, ""},
-		"one of an earlier term":   {map[raft.ServerID]*follower{"node-2": has(7, 90), "node-3": has(6, 91)}, ""},
-		"one that was removed":     {map[raft.ServerID]*follower{"node-2": has(7, 90), "node-5": has(7, 91)}, ""},
-		"itself is no follower":    {map[raft.ServerID]*follower{"node-1": has(7, 99), "node-2": has(7, 90)}, ""},
-		"as far as one another is": {map[raft.ServerID]*follower{"node-2": has(7, 90), "node-3": has(7, 90)}, "node-3"},
+		"the furthest":             {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-3": progress(7, 91), "node-4": progress(7, 99)}, "node-3"},
+		"one alone":                {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-4": progress(7, 99)}, ""},
+		"one of an earlier term":   {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-3": progress(6, 91)}, ""},
+		"one that was removed":     {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-5": progress(7, 91)}, ""},
+		"itself is no follower":    {map[raft.ServerID]*followerProgress{"node-1": progress(7, 99), "node-2": progress(7, 90)}, ""},
+		"as far as one another is": {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-3": progress(7, 90)}, "node-3"},
 	} {
-		tr := &transport{followers: c.followers}
-		if target, ok := tr.transferTarget(7, "node-1", members); target.ID != c.want || ok != (c.want != "") {
+		tr := &transport{followers: tc.followers}
+		if target, ok := tr.transferTarget(7, "node-1", members); target.ID != tc.want || ok != (tc.want != "") {
 			t.Errorf("%s: %q, %t", name, target.ID, ok)
 		}
 	}
 }
 
 // install hands a node a snapshot as the library does.
-func install(t *testing.T, n *Node, snapshot []byte, index uint64) {
+func installSnapshot(t *testing.T, n *Node, snapshot []byte, index uint64) {
 	t.Helper()
 	sink, err := n.disk.Snapshots.Create(1, index, 1, raft.Configuration{}, 1, nil)
 	must(t, err)
@@ -249,29 +249,29 @@ func install(t *testing.T, n *Node, snapshot []byte, index uint64) {
 
 // A leader that sends one snapshot after the other never ends by itself
 // (hashicorp/raft issue 697).
-func TestSnapshotsOneAfterTheOtherEndInAFreshStart(t *testing.T) {
+func TestSnapshotLoopFencesNode(t *testing.T) {
 	c := newTestCluster(t, 1)
 	n := c.open("node-1")
-	t.Cleanup(n.fence.free)
+	t.Cleanup(n.fence.releaseParked)
 	var snapshot bytes.Buffer
 	must(t, state.Empty().WriteSnapshot(&snapshot))
-	for i := range uint64(maxInstalls) {
-		install(t, n, snapshot.Bytes(), 10+i)
+	for i := range uint64(maxConsecutiveInstalls) {
+		installSnapshot(t, n, snapshot.Bytes(), 10+i)
 	}
 	data, err := state.EncodeBatch([]state.Entry{{At: 1, Command: state.Reschedule{}}})
 	must(t, err)
 	n.fsm.Apply(&raft.Log{Index: 20, Type: raft.LogCommand, Data: data}) // progress: it counts from the start
-	for i := range uint64(maxInstalls) {
-		install(t, n, snapshot.Bytes(), 30+i)
+	for i := range uint64(maxConsecutiveInstalls) {
+		installSnapshot(t, n, snapshot.Bytes(), 30+i)
 	}
 	if n.fence.err() != nil {
 		t.Fatalf("fenced after progress: %v", n.fence.err())
 	}
-	install(t, n, snapshot.Bytes(), 40)
+	installSnapshot(t, n, snapshot.Bytes(), 40)
 	if err := n.fence.err(); err == nil || !strings.Contains(err.Error(), "one after the other") {
 		t.Fatalf("the fence: %v", err)
 	}
-	if _, err := os.Stat(filepath.Join(c.data("node-1"), divergedFile)); err != nil {
+	if _, err := os.Stat(filepath.Join(c.dataDir("node-1"), divergedFile)); err != nil {
 		t.Errorf("the successor would go on with it: %v", err)
 	}
 }
@@ -279,41 +279,41 @@ func TestSnapshotsOneAfterTheOtherEndInAFreshStart(t *testing.T) {
 // deadlineConn notes how long it may take, and is lost.
 type deadlineConn struct {
 	net.Conn
-	until *time.Time
+	deadline *time.Time
 }
 
 func (c deadlineConn) SetDeadline(t time.Time) error {
-	if t.After(*c.until) {
-		*c.until = t
+	if t.After(*c.deadline) {
+		*c.deadline = t
 	}
 	return c.Conn.SetDeadline(t)
 }
 
-type deadlineStreams struct {
-	plainStreams
-	until *time.Time
+type deadlineStreamLayer struct {
+	plainStreamLayer
+	deadline *time.Time
 }
 
-func (s deadlineStreams) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) {
+func (s deadlineStreamLayer) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) {
 	near, far := net.Pipe()
 	far.Close()
-	return deadlineConn{near, s.until}, nil
+	return deadlineConn{near, s.deadline}, nil
 }
 
 // The library would wait eleven hours for 1 GiB, with the replication of that
 // follower standing still.
-func TestSnapshotIsNotWaitedForWithoutBounds(t *testing.T) {
+func TestInstallSnapshotTimeoutIsBounded(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
-	var until time.Time
-	network := newNetwork(deadlineStreams{plainStreams{l}, &until}, raftLogger(slog.New(slog.DiscardHandler)))
+	var deadline time.Time
+	network := newNetworkTransport(deadlineStreamLayer{plainStreamLayer{l}, &deadline}, newRaftLogger(slog.New(slog.DiscardHandler)))
 	defer network.Close()
 	args := &raft.InstallSnapshotRequest{Size: 1 << 30}
 	err = network.InstallSnapshot("node-2", "x", args, new(raft.InstallSnapshotResponse), bytes.NewReader(nil))
 	if err == nil {
 		t.Fatal("sent to nobody")
 	}
-	if most := time.Until(until); most > 6*time.Minute || most < time.Minute {
-		t.Errorf("1 GiB may take %s", most)
+	if timeout := time.Until(deadline); timeout > 6*time.Minute || timeout < time.Minute {
+		t.Errorf("1 GiB may take %s", timeout)
 	}
 }
