@@ -4,19 +4,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A leader whose disk hangs cannot hand over through the library, because the library's
-// goroutine waits for the disk. So the leader stops its heartbeats (see transport). The others
-// would notice that only after the heartbeat timeout. To save that time, the leader also tells
-// the voter with most of its log to stand for election now (Raft dissertation, section 3.10).
-// This is safe: a voter that lacks a committed entry is not elected. If the message is lost,
-// the silence has the same effect.
+// A leader whose disk has stalled cannot use Raft's leadership transfer, because Raft's main
+// goroutine is blocked on the disk. It stops sending heartbeats instead (see [transport]). The
+// followers would notice that only after the heartbeat timeout, so the leader also sends TimeoutNow
+// to the voter with the longest log (Raft dissertation, section 3.10). This is safe, because a
+// voter that lacks a committed entry cannot be elected. If the RPC is lost, the missing heartbeats
+// have the same effect.
 //
-// A process that was suspended for a while believes that its disk hung. By then another node
-// may lead. So the node that gets the message stands for election only if nobody else leads.
+// A process that was suspended for a while also concludes that its disk stalled, and by then
+// another node may be the leader. The receiver of TimeoutNow therefore starts an election only if
+// it knows no other leader.
 
-// abdicate does that once for each time that the disk hangs. Writes that wait here for
-// the disk are told that their outcome is unknown: the next leader may have them.
-// detector.mu is held.
+// stepDownIfStalled gives up leadership if this node's disk has stalled, once per stall. Pending
+// writes fail with an unknown outcome, because the next leader may have them. The caller must hold
+// d.mu.
 func (d *failureDetector) stepDownIfStalled() {
 	n := d.node
 	if !n.isDiskStalled() {
@@ -45,9 +46,9 @@ func (d *failureDetector) stepDownIfStalled() {
 	})
 }
 
-// transferTarget is the voter that is known to have most of the log of this term's leader. There
-// is none where too few follow: a candidate that nobody can elect would only raise the
-// term.
+// transferTarget returns the voter that is known to have replicated the most of this leader's log
+// in term. It returns false if the voters that follow this leader are not a majority, because a
+// candidate that cannot win would only raise the term.
 func (t *transport) transferTarget(term uint64, self string, members []Member) (target Member, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -10,30 +10,30 @@ import (
 	"authd/zone"
 )
 
-// applier applies the log to a machine, entry by entry. The start from disk, Raft, and a
-// recovery all use it, so they get the same result from the same log.
+// An applier applies log entries to a state. Startup, the FSM and recovery all use it, so they get
+// the same result from the same log.
 type applier struct {
-	buildZoneIndex bool            // after a restore, a DNS tree is needed
-	pending        *pendingRestore // the restore that has begun and not ended; nil if there is none
+	buildZoneIndex bool            // whether a restore must also build a zone index
+	pending        *pendingRestore // the restore in progress, or nil
 
 	batch   *state.Applier
-	changes state.Delta // since begin, or since a restore
-	// If replaced is true, a restore has replaced the machine since begin: restored is the
-	// machine that it brought, tree its DNS tree. tree is nil if buildsTree is false. before has the events of the
-	// machine that was replaced.
+	changes state.Delta // since beginBatch or since the last restore
+	// didRestore is set if a restore has replaced the state since beginBatch. In that case
+	// auditBeforeRestore holds the events of the old state, restoredState is the state from the
+	// backup, and zoneIndex is its zone index, or nil if buildZoneIndex is false.
 	didRestore         bool
 	auditBeforeRestore audit.Log
 	restoredState      state.State
 	zoneIndex          *zone.Index
 }
 
-// begin starts a batch of entries on a machine.
+// beginBatch starts applying a batch of entries to st.
 func (a *applier) beginBatch(st state.State) {
 	a.batch, a.changes = st.NewApplier(), state.Delta{}
 	a.didRestore, a.restoredState, a.zoneIndex = false, state.State{}, nil
 }
 
-// end ends the batch, and returns the new machine.
+// endBatch ends the batch and returns the resulting state.
 func (a *applier) endBatch() state.State {
 	st, delta := a.batch.Finish()
 	a.batch = nil
@@ -41,15 +41,15 @@ func (a *applier) endBatch() state.State {
 	return st
 }
 
-// here returns the machine as it is after the last entry. The batch goes on.
+// currentState returns the state after the last applied entry without ending the batch.
 func (a *applier) currentState() state.State {
 	st := a.endBatch()
 	a.batch = st.NewApplier()
 	return st
 }
 
-// restoredTree returns the DNS tree of m, the machine after a restore and the entries behind
-// it.
+// zoneIndexAfterRestore returns the zone index of st, which is the restored state with any later
+// entries applied.
 func (a *applier) zoneIndexAfterRestore(st state.State) *zone.Index {
 	if a.zoneIndex == nil {
 		return st.BuildIndex()
@@ -60,14 +60,14 @@ func (a *applier) zoneIndexAfterRestore(st state.State) *zone.Index {
 	return a.zoneIndex
 }
 
-// giveUp drops the restore that has begun, if there is one.
+// abortRestore discards the restore in progress, if any.
 func (a *applier) abortRestore() {
 	a.pending.abort()
 	a.pending = nil
 }
 
-// take applies one entry. An error means that something is wrong with this node. If something
-// is wrong with the entry, the response is a refusal, and the same on every node.
+// applyEntry applies one log entry. An error means that this node is faulty. An invalid entry
+// instead yields a rejection in the response, which is the same on every node.
 func (a *applier) applyEntry(l *raft.Log, e entryContent) (response any, err error) {
 	if a.pending != nil && a.pending.term != l.Term {
 		a.abortRestore()
@@ -80,14 +80,14 @@ func (a *applier) applyEntry(l *raft.Log, e entryContent) (response any, err err
 	return restoreStepResult{l.Index, rejection, a.pending}, err
 }
 
-// content is what an entry of the log holds.
+// An entryContent is the decoded payload of a log entry.
 type entryContent struct {
 	commands []state.Entry
-	step     *restoreStep // of a restore; nil: none
+	step     *restoreStep // nil unless the entry is part of a restore
 }
 
-// decode reads an entry. An entry of the library itself has no content; it only moves the
-// index.
+// decodeEntry decodes the payload of a log entry. Raft's own entries have no payload and only
+// advance the index.
 func decodeEntry(l *raft.Log) (c entryContent, err error) {
 	switch {
 	case l.Type != raft.LogCommand || len(l.Data) == 0:

@@ -14,48 +14,48 @@ import (
 	"authd/cluster/state/audit"
 )
 
-// start is what a node built from its own disk, before Raft ran.
+// A bootState is the result of reading a node's own disk, before Raft starts.
 type bootState struct {
 	state state.State
-	// members is the configuration that the disk knows, empty on a new node.
+	// latestConfig is the last Raft configuration on disk. It is empty on a new node.
 	latestConfig raft.Configuration
-	// settled is the last of them that is surely committed.
+	// committedConfig is the last Raft configuration that is known to be committed.
 	committedConfig raft.Configuration
-	// fresh: the disk holds no state at all.
+	// isNew is set if the disk holds no Raft state at all.
 	isNew bool
-	// need is the index that the machine must reach before the node may answer DNS. It is 0
-	// if the disk still has everything that the node ever applied.
-	requiredIndex uint64
-	// read is how long reading the snapshot took.
+	// requiredIndex is the index that the state must reach before the node may answer DNS queries.
+	// It is 0 if the disk still has every entry that the node ever applied.
+	requiredIndex        uint64
 	snapshotReadDuration time.Duration
-	// tailEntries and tailBytes are what lies in the log after the snapshot;
-	// took is how long applying it took.
+	// tailEntries and tailBytes are the size of the log after the snapshot, and replayDuration is
+	// how long applying it took.
 	tailEntries    int
 	tailBytes      int64
 	replayDuration time.Duration
-	// open is an operator's restore that has begun in the log and not ended. restored: one was
-	// applied from the log.
+	// pendingRestore is the restore that is in progress at the end of the replayed log, if any.
+	// didRestore is set if the replay completed a restore.
 	pendingRestore     *pendingRestore
 	didRestore         bool
-	auditBeforeRestore audit.Log // of the machine that the restore replaced
+	auditBeforeRestore audit.Log // events of the state that the restore replaced
 }
 
-// replaceNode is the remedy for a disk that cannot be read.
+// replaceNodeRemedy tells the operator what to do about an unreadable data directory.
 const replaceNodeRemedy = "remove this node from the cluster, delete its data directory and add it again"
 
-// builder makes the machine from the newest valid snapshot, and from the node's own log up to
-// the applied index. It leaves the disk so that Raft can start: one snapshot, and no hole
-// between it and the log.
+// A stateBuilder builds the state from the newest valid snapshot and from the node's own log up to
+// the applied index. It leaves the disk in a condition from which Raft can start: one snapshot, and
+// no gap between it and the log.
 type stateBuilder struct {
 	disk   *disk.Store
 	dir    string
 	logger *slog.Logger
-	// recovers: an operator looks at what may be the last copy, and Raft will not start. A log with a hole stays.
+	// forRecovery is set when an operator inspects what may be the last copy of the data. Raft will
+	// not start, so a log with a gap is kept.
 	forRecovery bool
-	id          string // of this node
+	id          string // this node's ID
 	knownPeers  *knownPeers
 
-	snapshotIndex uint64 // index of the snapshot that was used, 0: none
+	snapshotIndex uint64 // index of the snapshot that was used, or 0
 	firstIndex    uint64
 	lastIndex     uint64
 }
@@ -111,14 +111,15 @@ func (b *stateBuilder) build() (bootState, error) {
 	return s, nil
 }
 
-// leadsAlone says whether this node would need no vote with these members, although it has met other nodes. They may vote by now.
+// couldElectItself reports whether config makes this node the only voter although it has known
+// other nodes, which may have become voters since.
 func (b *stateBuilder) couldElectItself(config raft.Configuration) bool {
 	voters := slices.DeleteFunc(slices.Clone(config.Servers), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
 	return len(voters) == 1 && string(voters[0].ID) == b.id && len(b.knownPeers.listExcept(b.id)) > 0
 }
 
-// checkCovered deletes a log that ends in a damaged entry, if the snapshot has all its
-// changes. When Raft starts, it reads the last entry, and would fail.
+// dropDamagedCoveredLog deletes the log if its last entry is damaged and the snapshot covers all of
+// it. Raft reads the last entry when it starts, and would fail.
 func (b *stateBuilder) dropDamagedCoveredLog() error {
 	if b.lastIndex == 0 || b.lastIndex > b.snapshotIndex {
 		return nil
@@ -134,7 +135,7 @@ func (b *stateBuilder) dropDamagedCoveredLog() error {
 	return b.readLogBounds()
 }
 
-// bounds reads which entries the log holds.
+// readLogBounds sets b.firstIndex and b.lastIndex from the log store.
 func (b *stateBuilder) readLogBounds() error {
 	var err error
 	if b.firstIndex, err = b.disk.Log.FirstIndex(); err == nil {
@@ -146,8 +147,9 @@ func (b *stateBuilder) readLogBounds() error {
 	return nil
 }
 
-// void clears a log that a leader's snapshot replaced, if the process died before Raft could
-// clear it. A log that Raft wrote afterwards begins after the snapshot's index, and stays.
+// dropSupersededLog deletes a log that a snapshot from the leader replaced, in case the process
+// died before Raft could delete it. A log that Raft wrote afterwards begins after the snapshot's
+// index and is kept.
 func (b *stateBuilder) dropSupersededLog() error {
 	base := b.disk.Applied.Get().RestoreIndex
 	if err := b.readLogBounds(); err != nil {
@@ -160,23 +162,22 @@ func (b *stateBuilder) dropSupersededLog() error {
 	return b.disk.Log.DeleteRange(b.firstIndex, b.lastIndex)
 }
 
-// replayed is an entry on its way to the machine.
+// A replayEntry is a log entry that has been read and decoded for replay at startup.
 type replayEntry struct {
 	raft.Log
 	entryContent
-	err error // of reading it; the last one
+	err error // read or decode error; no further entry follows
 }
 
-// replayBatch and replaySize bound what readLog passes to replay at a time: entries, and
-// roughly their bytes.
+// These limit the batches that readLog passes to replayLog. The limit on bytes is approximate.
 const (
 	maxReplayBatchEntries = 64
 	maxReplayBatchBytes   = 1 << 20
 )
 
-// replay applies the log up to the applied index. From the entries behind that, it takes only
-// the cluster's members. It stops at the first hole; whole says that there was none. One
-// goroutine reads and decodes entries while the other applies them.
+// replayLog applies the log up to appliedIndex. From later entries it takes only configuration
+// changes. It stops at the first missing or damaged entry, and reports whether there was none. A
+// second goroutine reads and decodes the entries while this one applies them.
 func (b *stateBuilder) replayLog(s *bootState, appliedIndex uint64) (contiguous bool, err error) {
 	start := time.Now()
 	batches, done := make(chan []replayEntry, 4), make(chan struct{})
@@ -188,7 +189,7 @@ func (b *stateBuilder) replayLog(s *bootState, appliedIndex uint64) (contiguous 
 		}
 		s.state, s.pendingRestore, s.didRestore, s.auditBeforeRestore = a.endBatch(), a.pending, a.didRestore, a.auditBeforeRestore
 		close(done)
-		for range batches { // until the reader has left the store
+		for range batches { // wait until the reader no longer uses the store
 		}
 		s.replayDuration = time.Since(start)
 	}()
@@ -228,8 +229,8 @@ func (b *stateBuilder) replayLog(s *bootState, appliedIndex uint64) (contiguous 
 	return true, nil
 }
 
-// readLog reads the entries after the snapshot and decodes those up to the applied index,
-// until the first that it cannot read.
+// readLog sends the entries after the snapshot to batches, and decodes those up to appliedIndex. It
+// stops after the first entry that it cannot read.
 func (b *stateBuilder) readLog(batches chan<- []replayEntry, done <-chan struct{}, appliedIndex uint64) {
 	batch, size := make([]replayEntry, 0, maxReplayBatchEntries), 0
 	for index := b.snapshotIndex + 1; index <= b.lastIndex; index++ {
@@ -258,9 +259,10 @@ func (b *stateBuilder) readLog(batches chan<- []replayEntry, done <-chan struct{
 	}
 }
 
-// forfeit is for a node that lost log entries which it may have acknowledged. The node neither
-// votes nor stands for election until it has all entries again. A log with a hole is deleted,
-// because Raft cannot start with it. To keep its first part would bring back the members of that time.
+// abstainUntilCaughtUp records that this node lost log entries that it may have acknowledged. The
+// node neither votes nor starts an election until it has them again. If the log has a gap, it is
+// deleted, because Raft cannot start with it and keeping only its first part would bring back an
+// old configuration.
 func (b *stateBuilder) abstainUntilCaughtUp(contiguous bool) error {
 	abstainUntil := max(b.disk.Applied.Get().CatchUpIndex, b.disk.Applied.Get().Index, b.lastIndex)
 	b.logger.Error("log entries are lost; the node takes no part in elections until it has caught up", "until", abstainUntil)
@@ -274,10 +276,11 @@ func (b *stateBuilder) abstainUntilCaughtUp(contiguous bool) error {
 	return b.disk.Log.DeleteRange(b.firstIndex, b.lastIndex)
 }
 
-// missing is the index the machine must reach before it serves.
+// catchUpIndex returns the index that the state must reach before the node may answer DNS queries,
+// or 0 if it has reached it.
 func (b *stateBuilder) catchUpIndex(s bootState, hasSnapshot bool, applied uint64) uint64 {
 	if applied == 0 && (hasSnapshot || b.lastIndex > 0) {
-		// The applied index is lost: anything in the log may have been served.
+		// The applied index was lost, so the node may have served any entry in the log.
 		applied = max(b.lastIndex, b.snapshotIndex)
 	}
 	if applied > s.state.Index() {

@@ -6,7 +6,8 @@ import (
 	"authd/cluster/peer"
 )
 
-// What calls between nodes ask. Values are spoken between releases: never renumber.
+// These are the RPCs between nodes, apart from Raft's own. Different releases exchange the values,
+// so never renumber them.
 const (
 	rpcPropose          peer.Kind = 1
 	rpcStatus           peer.Kind = 2
@@ -21,15 +22,16 @@ const (
 	rpcHelper           peer.Kind = 33
 )
 
-// Codes carry the kind of an error across. Values are spoken between releases: never renumber.
+// Error codes identify an error's class in an RPC response. Different releases exchange the values,
+// so never renumber them.
 const (
 	codeNotCommitted   uint8 = 1
 	codeOutcomeUnknown uint8 = 2
-	codeNoLeader       uint8 = 3 // the node asked does not lead
+	codeNoLeader       uint8 = 3 // the called node is not the leader
 	codeFailed         uint8 = 4
-	codeWritesStopped  uint8 = 60 // the leader takes no writes
-	codeBusy           uint8 = 61 // the leader has too many under way
-	codeStorageVersion uint8 = 62 // older nodes could not read it
+	codeWritesStopped  uint8 = 60 // the leader accepts no writes
+	codeBusy           uint8 = 61 // the leader has too many pending writes
+	codeStorageVersion uint8 = 62 // older nodes could not read the command
 )
 
 func errorToCode(err error) uint8 {
@@ -51,7 +53,7 @@ func errorToCode(err error) uint8 {
 	}
 }
 
-// errorOf is the error that another node gave a code for.
+// codeToError converts the error code and message of an RPC response to an error.
 func codeToError(code uint8, text string) error {
 	switch code {
 	case codeNotCommitted:
@@ -66,12 +68,13 @@ func codeToError(code uint8, text string) error {
 		return &remoteError{ErrBusy, text}
 	case codeStorageVersion:
 		return &remoteError{ErrStorageVersion, text}
-	default: // a code of a later release says nothing certain
+	default:
+		// A code from a later release does not reveal the outcome.
 		return classifiedError{ErrOutcomeUnknown, errors.New(text)}
 	}
 }
 
-// kindError is a cause with one of the kinds that callers tell apart.
+// A classifiedError combines a sentinel error, such as [ErrNotCommitted], with an optional cause.
 type classifiedError struct{ kind, cause error }
 
 func (e classifiedError) Error() string {
@@ -83,7 +86,8 @@ func (e classifiedError) Error() string {
 
 func (e classifiedError) Unwrap() []error { return []error{e.kind, e.cause} }
 
-// kindText is an error that came over the link, whose text names its kind already.
+// A remoteError is an error from another node whose text already includes that of the sentinel
+// kind.
 type remoteError struct {
 	kind error
 	text string

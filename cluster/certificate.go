@@ -19,28 +19,29 @@ import (
 	"authd/keys"
 )
 
-// The CA's key is in the machine, sealed under the key-encryption key. So certificates can be
-// short, nodes renew them by themselves, and a node joins without any other machine. The
-// price: whoever has the machine and the key-encryption key can issue certificates. He could
-// read every private key before, so a break-in meant a new key-encryption key anyway; now it
-// means a new CA too.
+// The CA's private key is part of the replicated state, sealed under the KEK. Certificates can
+// therefore be short-lived, nodes renew them on their own, and a node can join without any other
+// computer. In exchange, an attacker who has both the state and the KEK can issue certificates.
+// That attacker can also read every private key, so a break-in requires a new KEK anyway; it now
+// requires a new CA as well.
 
 const (
-	// CertificateLife is how long a node's certificate is good. It is renewed after
-	// two thirds of that by the node itself.
+	// CertificateLifetime is how long a node's certificate is valid. The node renews the
+	// certificate after two thirds of that time.
 	CertificateLifetime = 90 * 24 * time.Hour
-	// issueSlack: nodes' clocks may be behind the one that signed.
+	// certificateBackdateDuration allows for nodes whose clocks are behind the issuer's.
 	certificateBackdateDuration = time.Hour
 )
 
-// NewCertificateKey draws the key of a node's certificate.
+// NewCertificateKey generates the private key for a node's certificate.
 func NewCertificateKey() (*ecdsa.PrivateKey, error) {
 	return ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 }
 
-// IssueCertificate signs a certificate (DER) for a node. Its name is the node's id,
-// so that peers know whom they talk to; hosts are addresses and names under which
-// its API is reached. It is good from since until its end, or the CA's.
+// IssueCertificate returns a DER-encoded node certificate signed by ca. Its common name and first
+// DNS name are the node's id, by which peers identify the node. hosts lists the addresses and names
+// at which the node's API is reached. The certificate is valid from an hour before notBefore until
+// notAfter, or until the CA expires if that is earlier.
 func IssueCertificate(ca *x509.Certificate, signer crypto.Signer, pub crypto.PublicKey, id string, hosts []string, notBefore, notAfter time.Time) ([]byte, error) {
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
 	if err != nil {
@@ -73,7 +74,7 @@ func IssueCertificate(ca *x509.Certificate, signer crypto.Signer, pub crypto.Pub
 	return der, nil
 }
 
-// hostsOf are the hosts that a certificate is for besides its node's id.
+// certificateHosts returns the DNS names and IP addresses in c, except for the node ID.
 func certificateHosts(c *x509.Certificate) []string {
 	var hosts []string
 	if len(c.DNSNames) > 1 {
@@ -85,8 +86,8 @@ func certificateHosts(c *x509.Certificate) []string {
 	return hosts
 }
 
-// SealAuthority makes what the machine keeps of a CA: the key only sealed under
-// a version of the key-encryption key.
+// SealCA returns a CA in the form that the replicated state stores: its certificate, and its
+// private key sealed under the given KEK version.
 func SealCA(keks keys.KEKStore, version uint16, ca *x509.Certificate, key *ecdsa.PrivateKey) (nodes.CA, error) {
 	if !key.PublicKey.Equal(ca.PublicKey) {
 		return nodes.CA{}, errors.New("sealing the CA's key: it is not the key of that certificate")
@@ -106,10 +107,10 @@ func SealCA(keks keys.KEKStore, version uint16, ca *x509.Certificate, key *ecdsa
 	return nodes.CA{Certificate: ca.Raw, SealedKey: sealed}, nil
 }
 
-// errNoAuthority is a cluster that cannot issue certificates.
+// errNoCA is returned when the cluster cannot issue certificates.
 var errNoCA = errors.New("the cluster has no CA to issue certificates with: set one with authd node authority")
 
-// openAuthority opens the CA that the machine knows.
+// unsealCA returns the certificate and the decrypted private key of the stored CA a.
 func unsealCA(keks keys.KEKStore, a nodes.CA) (*x509.Certificate, *ecdsa.PrivateKey, error) {
 	if len(a.Certificate) == 0 {
 		return nil, nil, errNoCA

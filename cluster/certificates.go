@@ -16,20 +16,21 @@ import (
 	"authd/keys"
 )
 
-// Certificates issues the certificates of nodes, and renews this node's own. Safe for concurrent use.
+// Certificates issues node certificates and renews this node's own. It is safe for concurrent use.
 type Certificates struct {
 	self          string
-	identity      *Identity // nil: this node's certificate is not renewed
+	identity      *Identity // nil if this node does not renew its certificate
 	keks          keys.KEKStore
 	keyring       *keyring.Keyring
 	replica       replica
-	checkInterval time.Duration   // how often the certificate is checked
-	nodeCtx       context.Context // ends when the node closes
+	checkInterval time.Duration
+	nodeCtx       context.Context // canceled when the node closes
 	now           func() time.Time
 	logger        *slog.Logger
 }
 
-// authority is the certificate of the CA that nodes which join know by its fingerprint.
+// caCertificate returns the cluster's CA certificate in DER. A joining node recognizes it by its
+// fingerprint.
 func (c *Certificates) caCertificate() ([]byte, error) {
 	if ca := c.replica.State().Nodes().CA().Certificate; len(ca) > 0 {
 		return ca, nil
@@ -37,15 +38,15 @@ func (c *Certificates) caCertificate() ([]byte, error) {
 	return nil, errNoCA
 }
 
-// issue signs a certificate for a node with the cluster's CA. It is the chain that
-// peers are shown: the certificate, and the CA's, which a joining node pins.
+// issueChain signs a node certificate with the cluster's CA. It returns the chain that the node
+// presents to peers: the new certificate, and the CA's, which a joining node pins.
 func (c *Certificates) issueChain(pub crypto.PublicKey, id string, hosts []string) ([][]byte, error) {
 	ca, key, err := unsealCA(c.keks, c.replica.State().Nodes().CA())
 	if err != nil {
 		return nil, err
 	}
-	// Since machine time, which is never ahead: a certificate from a clock that runs
-	// ahead would not be valid yet for anybody else.
+	// Validity starts at cluster time, which is never ahead. A certificate dated by a fast clock
+	// would not be valid yet for the other nodes.
 	notBefore, now := c.now(), c.now()
 	if clusterTime := time.Unix(c.replica.State().Time(), 0); clusterTime.Unix() > 0 {
 		notBefore = clusterTime
@@ -60,8 +61,8 @@ func (c *Certificates) issueChain(pub crypto.PublicKey, id string, hosts []strin
 	return [][]byte{der, ca.Raw}, nil
 }
 
-// SetAuthority makes another CA the one that issues, given in PEM. Nodes that do
-// not trust it keep their certificates.
+// SetCA replaces the CA that issues node certificates. The certificate and the key are in PEM
+// format. Nodes that do not trust the new CA keep their current certificates.
 func (c *Certificates) SetCA(ctx context.Context, actor Actor, certPEM, keyPEM []byte) error {
 	pair, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil {
@@ -89,8 +90,8 @@ func (c *Certificates) SetCA(ctx context.Context, actor Actor, certPEM, keyPEM [
 	return err
 }
 
-// Expiry is when this node's certificate ends; zero where it has no
-// Identity to renew it.
+// Expiry returns when this node's certificate expires. It returns the zero time if the node has no
+// [Identity].
 func (c *Certificates) Expiry() time.Time {
 	if c.identity == nil {
 		return time.Time{}
@@ -98,12 +99,11 @@ func (c *Certificates) Expiry() time.Time {
 	return c.identity.Certificate().Leaf.NotAfter
 }
 
-// certificateWarning is how much of its life is left when a certificate that was
-// not renewed becomes a problem: a tenth, three weeks after it was due.
+// certificateWarningPeriod is the remaining validity at which an unrenewed certificate becomes an
+// issue. That is three weeks after its renewal was due.
 const certificateWarningPeriod = CertificateLifetime / 10
 
-// problem says what is wrong with this node's certificate, empty where
-// nothing is.
+// problem describes the problem with this node's certificate, or returns "" if there is none.
 func (c *Certificates) problem() string {
 	expiry := c.Expiry()
 	if expiry.IsZero() {
@@ -121,24 +121,25 @@ func (c *Certificates) problem() string {
 	return c.caExpiryProblem()
 }
 
-// authorityProblem says that the cluster's CA ends while a certificate that it issues now would still be valid.
+// caExpiryProblem returns a warning if the cluster's CA expires within [CertificateLifetime], and
+// "" otherwise.
 func (c *Certificates) caExpiryProblem() string {
 	ca, err := x509.ParseCertificate(c.replica.State().Nodes().CA().Certificate)
 	if err != nil || ca.NotAfter.Sub(c.now()) > CertificateLifetime {
-		return "" // none: its nodes' certificates come from elsewhere
+		return "" // the CA lasts long enough, or certificates are issued externally
 	}
 	return fmt.Sprintf("the cluster's CA ends on %s, and no certificate of a node lasts longer: make another CA, and move to it with authd node authority", ca.NotAfter.UTC().Format(time.DateOnly))
 }
 
-// renewal is when a certificate is to be renewed.
+// renewalTime returns when leaf is due for renewal.
 func renewalTime(leaf *x509.Certificate) time.Time {
 	return leaf.NotBefore.Add(leaf.NotAfter.Sub(leaf.NotBefore) * 2 / 3)
 }
 
-// keep reads changed files and renews the certificate when it is due,
-// or of another CA than the cluster's. The node issues it itself: it holds the
-// key-encryption key, so asking the leader would not keep anything from it, and
-// this way a node that is cut off does not lose its certificate on top.
+// runRenewal periodically reloads the identity files, and renews this node's certificate when it is
+// due or was not issued by the cluster's current CA. The node signs the certificate itself. It
+// holds the KEK, so involving the leader would add no security, and a partitioned node can still
+// renew.
 func (c *Certificates) runRenewal() {
 	tick := time.NewTicker(c.checkInterval)
 	defer tick.Stop()

@@ -14,75 +14,78 @@ import (
 )
 
 const (
-	// keptSums is how many places of the log a node remembers its sum of.
+	// maxRecentChecks limits the queued checkpoints, and the checksums and reports that a node
+	// keeps.
 	maxRecentChecks = 8
-	// sumPoll is how often a node checks whether it has come to a place.
+	// checksumPollInterval is how often a checksum RPC checks whether this node has reached the
+	// requested index.
 	checksumPollInterval = 20 * time.Millisecond
 )
 
-// checker compares the machines of all nodes at certain entries of the log. Equal machines have
-// equal sums. Each node judges for itself: if a majority of the voters has another sum, the node
-// stops taking part. If no majority agrees, the leader takes no more writes until a later
-// comparison finds a majority.
+// A consistencyChecker compares the checksums of all nodes' states at checkpoints, which are log
+// entries with a [state.CheckConsistency] command. Each node evaluates the result on its own. If a
+// majority of the voters has a different checksum, the node fences itself. If the checksums differ
+// and none has a majority, the leader accepts no writes until a later check finds one.
 //
-// We decided against hashing whole snapshots, because that reads gigabytes, and against a
-// cryptographic hash, because nobody attacks their own memory.
+// The checksum is maintained incrementally, because hashing a snapshot would read gigabytes. It is
+// not cryptographic, because it guards against bugs rather than attackers.
 type consistencyChecker struct {
 	node        *Node
 	checkpoints chan state.State
 
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu              sync.Mutex
-	checksums       []indexedChecksum // the last, oldest first
+	checksums       []indexedChecksum // this node's recent checksums, oldest first
 	reports         []ConsistencyReport
-	changed         chan struct{} // closed by the next report
-	lastCheckAt     time.Time     // of the last place
-	splitProblem    string        // why no more is written; empty: nothing
-	divergedProblem string        // others that are wrong; empty: none
-	memoryProblem   string        // why this node's own memory is not trusted; empty: it is
+	changed         chan struct{} // closed when the next report is added
+	lastCheckAt     time.Time     // when the last checkpoint was applied
+	splitProblem    string        // why writes are stopped, or ""
+	divergedProblem string        // describes the nodes that have diverged, or ""
+	memoryProblem   string        // describes corruption of this node's memory, or ""
 	counts          ConsistencyCounts
 }
 
-// ownSum is this node's sum at a place.
+// An indexedChecksum is the checksum of this node's state at a log index.
 type indexedChecksum struct {
 	index uint64
 	sum   apply.Checksum
 }
 
-// CheckReport is what one comparison found.
+// A ConsistencyReport is the result of comparing all nodes' states at one log index.
 type ConsistencyReport struct {
 	Index   uint64
 	Verdict ConsistencyVerdict
 	Nodes   []NodeChecksum
 }
 
-// NodeSum is one node in a comparison.
+// A NodeChecksum is one node's result in a [ConsistencyReport].
 type NodeChecksum struct {
 	ID string
-	// Sum is empty where the node did not answer.
+	// Checksum is in hexadecimal. It is empty if the node did not respond.
 	Checksum string
-	// Right: it agrees with the majority of the voters.
+	// MatchesMajority is set if a majority of the voters has the same checksum.
 	MatchesMajority bool
 }
 
-// Verdict is what a comparison came to.
+// A ConsistencyVerdict summarizes a [ConsistencyReport].
 type ConsistencyVerdict string
 
 const (
-	// Agreed: all that answered are equal, and a majority of the voters did.
+	// VerdictAgreed means that a majority of the voters responded, and all checksums are equal.
 	VerdictAgreed ConsistencyVerdict = "agreed"
-	// Diverged: a majority of the voters is equal, and some node differs.
+	// VerdictDiverged means that a majority of the voters agrees, and some other node differs.
 	VerdictDiverged ConsistencyVerdict = "diverged"
-	// Split: nodes differ, and no majority says who is right.
+	// VerdictSplit means that the checksums differ, and none has a majority of the voters.
 	VerdictSplit ConsistencyVerdict = "split"
-	// Unclear: too few answered to tell.
+	// VerdictInconclusive means that too few voters responded.
 	VerdictInconclusive ConsistencyVerdict = "unclear"
 )
 
-// CheckCounts counts the comparisons that found a difference.
+// ConsistencyCounts counts the consistency checks that found a difference, and the completed
+// scrubs.
 type ConsistencyCounts struct {
 	Diverged, Split uint64
-	// Scrubs are how often the node read its whole memory again.
+	// Scrubs is the number of times that the node recomputed the checksum of its whole state.
 	Scrubs uint64
 }
 
@@ -90,8 +93,8 @@ func newConsistencyChecker(n *Node) *consistencyChecker {
 	return &consistencyChecker{node: n, checkpoints: make(chan state.State, maxRecentChecks), changed: make(chan struct{}), lastCheckAt: time.Now()}
 }
 
-// take is called with the machine of a marked place, from the goroutine that
-// applies. Where too many wait already the place is left out.
+// addCheckpoint queues the state at a checkpoint for comparison. The FSM goroutine calls it. If the
+// queue is full, the checkpoint is skipped.
 func (c *consistencyChecker) addCheckpoint(st state.State) {
 	select {
 	case c.checkpoints <- st:
@@ -99,7 +102,7 @@ func (c *consistencyChecker) addCheckpoint(st state.State) {
 	}
 }
 
-// run sums the machines of marked places and compares.
+// run compares the checksum of each queued checkpoint with those of the other nodes.
 func (c *consistencyChecker) run() {
 	for {
 		select {
@@ -117,7 +120,7 @@ func (c *consistencyChecker) run() {
 	}
 }
 
-// propose marks places, on the leader.
+// runProposer periodically proposes a checkpoint while this node is the leader.
 func (c *consistencyChecker) runProposer() {
 	tick := time.NewTicker(c.node.tuning.consistencyRetryInterval / 4)
 	defer tick.Stop()
@@ -147,8 +150,7 @@ func (c *consistencyChecker) runProposer() {
 	}
 }
 
-// CheckState has all nodes compare their states now, and returns what this node
-// found.
+// CheckConsistency makes all nodes compare their states now, and returns this node's report.
 func (n *Node) CheckConsistency(ctx context.Context) (ConsistencyReport, error) {
 	_, index, err := n.Propose(ctx, Actor{ID: "checker"}, state.CheckConsistency{})
 	if err != nil {
@@ -185,7 +187,8 @@ type checksumResponse struct {
 	Checksum apply.Checksum `cbor:"2,keyasint"`
 }
 
-// answer waits until this node has the sum of a place.
+// handleChecksum waits until this node has computed its checksum at the requested index, and
+// returns it.
 func (c *consistencyChecker) handleChecksum(ctx context.Context, req checksumRequest) (checksumResponse, error) {
 	tick := time.NewTicker(checksumPollInterval)
 	defer tick.Stop()
@@ -208,14 +211,16 @@ func (c *consistencyChecker) handleChecksum(ctx context.Context, req checksumReq
 	}
 }
 
-// vote is one node's sum; nil where it did not answer.
+// A checksumVote is one node's checksum in a consistency check. sum is nil if the node did not
+// respond.
 type checksumVote struct {
 	id    string
 	voter bool
 	sum   *apply.Checksum
 }
 
-// compare asks all others for their sums of a place.
+// compareWithPeers fetches the other members' checksums at local.index and compares them with
+// local.
 func (c *consistencyChecker) compareWithPeers(local indexedChecksum) ConsistencyReport {
 	ctx, cancel := context.WithTimeout(c.node.ctx, c.node.tuning.checksumTimeout)
 	defer cancel()
@@ -239,7 +244,8 @@ func (c *consistencyChecker) compareWithPeers(local indexedChecksum) Consistency
 	return compareChecksums(local.index, votes)
 }
 
-// judge says who is right.
+// compareChecksums determines which checksum, if any, has a majority of the voters, and returns the
+// report.
 func compareChecksums(index uint64, votes []checksumVote) ConsistencyReport {
 	r := ConsistencyReport{Index: index, Verdict: VerdictInconclusive}
 	voters := 0
@@ -280,7 +286,7 @@ func compareChecksums(index uint64, votes []checksumVote) ConsistencyReport {
 	return r
 }
 
-// of finds a node in a report.
+// nodeResult returns the result of the node with the given ID.
 func (r ConsistencyReport) nodeResult(id string) NodeChecksum {
 	for _, n := range r.Nodes {
 		if n.ID == id {
@@ -290,7 +296,7 @@ func (r ConsistencyReport) nodeResult(id string) NodeChecksum {
 	return NodeChecksum{ID: id}
 }
 
-// String names who answered what.
+// String lists each node with its checksum.
 func (r ConsistencyReport) String() string {
 	var b strings.Builder
 	for i, n := range r.Nodes {
@@ -306,7 +312,7 @@ func (r ConsistencyReport) String() string {
 	return b.String()
 }
 
-// wrong lists the nodes that a majority contradicts.
+// divergedNodes returns the IDs of the nodes whose checksum differs from the majority's.
 func (r ConsistencyReport) divergedNodes() (ids []string) {
 	for _, n := range r.Nodes {
 		if r.Verdict == VerdictDiverged && n.Checksum != "" && !n.MatchesMajority {
@@ -316,7 +322,8 @@ func (r ConsistencyReport) divergedNodes() (ids []string) {
 	return ids
 }
 
-// settle acts on a comparison.
+// handleReport records the result of a consistency check. It fences this node if it has diverged,
+// and stops or resumes writes.
 func (c *consistencyChecker) handleReport(r ConsistencyReport) {
 	diverged := r.divergedNodes()
 	if slices.Contains(diverged, c.node.config.ID) {
@@ -342,7 +349,8 @@ func (c *consistencyChecker) handleReport(r ConsistencyReport) {
 	c.changed = make(chan struct{})
 }
 
-// stopped says why this leader takes no writes; empty: it does.
+// writesStoppedReason returns why this node would accept no writes as the leader, or "" if it
+// would.
 func (n *Node) writesStoppedReason() string {
 	n.checker.mu.Lock()
 	splitProblem := n.checker.splitProblem
@@ -353,8 +361,8 @@ func (n *Node) writesStoppedReason() string {
 	return n.diskMonitor.writesStoppedReason()
 }
 
-// checks says whether a batch only asks for a comparison. Such batches are taken even while
-// writes are stopped, because a comparison can end the stop.
+// isConsistencyCheck reports whether the batch contains only checkpoints. Such a batch is accepted
+// even while writes are stopped, because a new check can resume them.
 func (b commandBatch) isConsistencyCheck() bool {
 	return !slices.ContainsFunc(b.entries, func(e state.Entry) bool { _, ok := e.Command.(state.CheckConsistency); return !ok })
 }

@@ -14,8 +14,8 @@ import (
 	"authd/cluster/state/nodes"
 )
 
-// corrupt makes a node's machine differ from the others' without the log, as bad
-// memory or a defect would. Nothing may be under way.
+// corruptState changes a node's state without a log entry, as faulty memory or a bug would. No
+// write may be in progress.
 func corruptState(t testing.TB, n *Node) {
 	t.Helper()
 	st := n.State()
@@ -26,15 +26,16 @@ func corruptState(t testing.TB, n *Node) {
 	n.fsm.currentState.Store(&bad)
 }
 
-// quiet waits until nothing of the rotator's first round is under way any more,
-// and all nodes are equally far.
+// waitIdle waits until the leader has created its initial secrets and all nodes have applied the
+// same entries.
 func (c *testCluster) waitIdle(n *Node) {
 	c.t.Helper()
 	eventually(c.t, "the leader's first secrets", func() bool { return hasInitialSecrets(n) })
 	c.waitAllApplied(addTenant(c.t, n, "quiet"))
 }
 
-// hasSecrets says whether the leader has made all that a new cluster needs.
+// hasInitialSecrets reports whether the leader has created the root secret and the DNS cookie
+// secrets.
 func hasInitialSecrets(n *Node) bool {
 	_, root := n.State().Nodes().Secret(nodes.RootSecretName)
 	return root && n.State().Nodes().CookieSecrets().RotatedAt != 0
@@ -46,7 +47,8 @@ func TestConsistencyCheckAgrees(t *testing.T) {
 	leader := c.leader()
 	seedPlatform(t, leader)
 	addDomain(t, leader, "send.customer.test.")
-	for _, n := range c.nodes { // a follower may ask as well
+	for _, n := range c.nodes {
+		// Followers can start a check too.
 		r, err := n.CheckConsistency(timeoutContext(t, testTimeout))
 		must(t, err)
 		if r.Verdict != VerdictAgreed || len(r.Nodes) != 3 || r.Nodes[0].Checksum == "" || r.Nodes[0].Checksum != r.Nodes[2].Checksum {
@@ -61,7 +63,8 @@ func TestConsistencyCheckAgrees(t *testing.T) {
 	}
 }
 
-// checkMinority corrupts one of three and has the others find out.
+// testDivergedNode corrupts one node of three, and checks that it is fenced and recovers after a
+// restart.
 func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c *testCluster) *Node) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -75,7 +78,7 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	if wasLeader != wantLeader {
 		t.Fatalf("the bad one leads: %v", wasLeader)
 	}
-	go leader.CheckConsistency(timeoutContext(t, testTimeout)) // where it is the bad one it gets no answer
+	go leader.CheckConsistency(timeoutContext(t, testTimeout)) // a corrupted leader may get no result
 	eventually(t, "the fence of the one that differs", func() bool { return bad.fence.err() != nil })
 	if issues := issueMessages(bad); !strings.Contains(issues, "state check at index") || !strings.Contains(issues, "majority") {
 		t.Errorf("health %q does not say why", issues)
@@ -97,7 +100,7 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	}
 	must(t, bad.Close(timeoutContext(t, testTimeout)))
 
-	// Its successor takes nothing over of what had diverged.
+	// The restarted node discards the diverged state.
 	c.start(id)
 	restarted := c.nodes[id]
 	if restarted.MinServingIndex() == 0 || restarted.State().DomainCount() != 0 {
@@ -130,8 +133,8 @@ func TestDivergedLeaderStepsDownAndFences(t *testing.T) {
 	testDivergedNode(t, true, func(leader *Node, _ *testCluster) *Node { return leader })
 }
 
-// With one of three away, two that differ cannot say who is right: nobody is
-// fenced, no more is written, and the third brings the decision.
+// With one of three nodes down, two different checksums have no majority. No node is fenced and
+// writes stop until the third node returns.
 func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -170,7 +173,7 @@ func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 	if issues := issueMessages(leader); !strings.Contains(issues, "bring the missing nodes back") {
 		t.Errorf("health %q does not say what to do", issues)
 	}
-	c.start(down) // the check that failed runs again by itself
+	c.start(down) // the leader repeats the check on its own
 	eventually(t, "the fence of the one that differs", func() bool { return bad.fence.err() != nil })
 	c.stop(bad.config.ID)
 	eventually(t, "writes again", func() bool { return leader.writesStoppedReason() == "" })
@@ -180,7 +183,7 @@ func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 	}
 }
 
-// A comparison that too few took part in says nothing, of the one before either.
+// An inconclusive check leaves the effect of the previous verdict in place.
 func TestWritesStopUntilMajorityAgrees(t *testing.T) {
 	n := newTestCluster(t, 1).open("node-1")
 	for _, s := range []struct {
@@ -230,8 +233,8 @@ func TestCompareChecksums(t *testing.T) {
 	}
 }
 
-// A node finds that its own memory went bad, says so, and nobody is fenced: nothing
-// it compares with others has changed.
+// A node reports memory corruption but is not fenced, because the checksum that it compares with
+// other nodes is unchanged.
 func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.tuning.scrubInterval = 10 * time.Millisecond
@@ -249,7 +252,7 @@ func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	bad, err := state.ReadSnapshot(&snapshot)
 	must(t, err)
 	tenant, _ := bad.Accounts().Tenant("acme")
-	tenant.Name = "Acne" // where nobody may write
+	tenant.Name = "Acne" // modifies immutable data
 	n.fsm.currentState.Store(&bad)
 	eventually(t, "the alarm", func() bool { return issuesWithCode(n, "memory") != "" })
 	if issue := issuesWithCode(n, "memory"); !strings.Contains(issue, "test the machine's memory") {
@@ -260,7 +263,7 @@ func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	}
 }
 
-// CheckCounts says what the checks have found so far.
+// ConsistencyCounts returns the node's counts of consistency checks and scrubs.
 func (n *Node) ConsistencyCounts() ConsistencyCounts {
 	c := n.checker
 	c.mu.Lock()

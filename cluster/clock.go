@@ -11,52 +11,54 @@ import (
 )
 
 const (
-	// clockSlack is how far this node's clock may be behind machine time, and how
-	// far it may leap against the time that passed.
+	// maxClockJump is how far the wall clock may jump relative to the monotonic clock, and how far
+	// it may be behind cluster time, before the leader stops relying on it.
 	maxClockJump = 5 * time.Second
-	// clockApart is how far from this node's clock another one agrees with it. Two
-	// leaders in a row may thus be keys.ClockMargin apart.
+	// maxClockSkew is the largest difference at which two nodes' clocks count as agreeing. Two
+	// consecutive leaders can thus differ by up to [keys.ClockMargin].
 	maxClockSkew = keys.ClockMargin / 2 * time.Second
-	// clockEvery is how often a leader compares its clock with the others', and
-	// clockAgain how soon where it cannot move time: twice as long each time, up to
-	// clockMost.
+	// clockCheckInterval is how often the leader compares its clock with those of the other voters.
+	// While they disagree, it retries after minClockBackoff, doubling up to maxClockBackoff.
 	clockCheckInterval = time.Minute
 	minClockBackoff    = time.Second
 	maxClockBackoff    = 10 * time.Second
-	// doubtPause is for how long a doubt waits where this node does not lead.
+	// followerRecheckDelay delays a requested clock check on a node that is not the leader.
 	followerRecheckDelay = 100 * time.Millisecond
 )
 
-// timekeeper is the leader's clock. The leader moves machine time only while most nodes agree
-// with its clock. If the clock ran ahead, a new key would sign too early, while caches still say
-// that it does not exist; and machine time never goes back. Without agreement, machine time
-// stands still, and planned steps wait. Everything else goes on.
+// A leaderClock supplies cluster time, the timestamp in log entries. The leader advances cluster
+// time only while a majority of the voters agrees with its clock. With a fast clock, a new key
+// would sign while DNS caches still deny that it exists, and cluster time can never be set back.
+// Without agreement, cluster time stands still and planned steps wait, but all other writes
+// continue.
 type leaderClock struct {
 	node    *Node
-	recheck chan struct{} // wakes the comparison
-	// leapt is how much further a clock went than the time between two readings.
+	recheck chan struct{} // wakes run
+	// jumpBetween returns how far the wall clock jumped between two readings. Tests replace it.
 	jumpBetween func(from, to time.Time) time.Duration
 
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu                sync.Mutex
-	trusted           bool // most of the nodes agree with this one's clock
-	compared          bool // since this node leads, or its clock leapt
-	numJumps          int  // what was compared before the last says nothing
+	trusted           bool // a majority of the voters agrees with this clock
+	compared          bool // checked since the election or the last jump
+	numJumps          int  // a jump invalidates a check that is in progress
 	lastReading       time.Time
-	unreachableVoters string // the voters that did not answer, if they could have agreed
-	lastProblem       string // empty: none
+	unreachableVoters string // set only if they could have completed a majority
+	lastProblem       string // last result of canSchedule, or ""
 }
 
 func newLeaderClock(n *Node) *leaderClock {
 	return &leaderClock{node: n, recheck: make(chan struct{}, 1), jumpBetween: wallClockJump}
 }
 
-// wallLeap compares the wall clock with the monotonic one, where readings have both.
+// wallClockJump returns the elapsed wall-clock time minus the elapsed monotonic time. It returns 0
+// unless both times have a monotonic reading.
 func wallClockJump(from, to time.Time) time.Duration {
 	return to.Round(0).Sub(from.Round(0)) - to.Sub(from)
 }
 
-// read reads the clock, and stops trusting it where it leapt. mu is held.
+// readClock returns the current time. If the clock has jumped, it marks it as untrusted and
+// requests a check. The caller must hold c.mu.
 func (c *leaderClock) readClock() time.Time {
 	now := c.node.config.Now()
 	if !c.lastReading.IsZero() && c.jumpBetween(c.lastReading, now).Abs() > maxClockJump {
@@ -68,7 +70,7 @@ func (c *leaderClock) readClock() time.Time {
 	return now
 }
 
-// ask has the clocks compared soon.
+// requestCheck asks run to compare the clocks soon.
 func (c *leaderClock) requestCheck() {
 	select {
 	case c.recheck <- struct{}{}:
@@ -76,8 +78,8 @@ func (c *leaderClock) requestCheck() {
 	}
 }
 
-// stamp is the time that proposals carry, in seconds since 1970: this node's, or where
-// the others do not agree the machine's, so that time stands still.
+// proposalTime returns the timestamp for a proposal, in Unix seconds. It is this node's time,
+// unless the clock is untrusted and ahead of cluster time. In that case cluster time stands still.
 func (c *leaderClock) proposalTime() int64 {
 	clusterTime := c.node.State().Time()
 	c.mu.Lock()
@@ -92,7 +94,8 @@ func (c *leaderClock) proposalTime() int64 {
 	return max(now, 0)
 }
 
-// serves says whether this node's clock may decide what is due at machine time.
+// canSchedule reports whether this node's clock may decide which steps are due, given the current
+// cluster time in Unix seconds. It also updates the problem that the node reports.
 func (c *leaderClock) canSchedule(clusterTime int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -118,8 +121,8 @@ func (c *leaderClock) canSchedule(clusterTime int64) bool {
 	return problem == ""
 }
 
-// run compares the leader's clock with the others'. moved is called when time may
-// move again, or no more.
+// run periodically compares the leader's clock with those of the other voters. It calls onChange
+// when the clock becomes trusted or untrusted.
 func (c *leaderClock) run(onChange func()) {
 	backoff := minClockBackoff
 	for {
@@ -144,7 +147,8 @@ func (c *leaderClock) run(onChange func()) {
 		case <-time.After(delay):
 		case <-c.recheck:
 			if !c.node.isLeader() {
-				select { // a doubt can wait where this node does not lead
+				select {
+				// The check is not urgent on a follower.
 				case <-time.After(followerRecheckDelay):
 				case <-c.node.ctx.Done():
 				}
@@ -157,8 +161,8 @@ func (c *leaderClock) run(onChange func()) {
 	}
 }
 
-// compare compares the clocks, and says whether they agree and whether that is news. A
-// clock that leaps meanwhile is compared again.
+// updateTrust compares the clocks, and reports whether a majority agrees and whether that result is
+// new. If the clock jumps during the comparison, it reports no agreement, so the caller retries.
 func (c *leaderClock) updateTrust() (agrees, changed bool) {
 	c.mu.Lock()
 	c.readClock()
@@ -175,11 +179,13 @@ func (c *leaderClock) updateTrust() (agrees, changed bool) {
 	return agrees, changed
 }
 
-// agrees says whether a majority of the voters, this one included, answers with about
-// the same time: a minority can be wrong, whoever is down. Other nodes don't count: the leader reaches a majority of the
-// voters, and perhaps never reached a node that is new. If they did so far, all are
-// told it: what a node noted by a clock that was ahead counts as of now, and would count
-// as of the day on which it is asked about keys.
+// majorityAgrees reports whether a majority of the voters, including this node, has about the same
+// time as this node. Unreachable voters count as disagreeing. Nonvoters do not count, because the
+// leader always reaches a majority of the voters but may never have reached a new node.
+//
+// If the clock is already trusted, the request includes the time, so that every node can correct
+// key usage that it recorded with a fast clock. Otherwise such usage would count as current on
+// whichever day the node is next queried.
 func (c *leaderClock) majorityAgrees() bool {
 	var req statusRequest
 	c.mu.Lock()
@@ -213,7 +219,7 @@ func (c *leaderClock) majorityAgrees() bool {
 	return numAgreeing > voters/2
 }
 
-// health is what is wrong with the clock; empty: nothing.
+// problem describes the clock problem, or returns "" if there is none.
 func (c *leaderClock) problem() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -72,7 +72,7 @@ func TestNodeWithoutQuorumServesPropagatedWrites(t *testing.T) {
 		c.kill(m.ID)
 	}
 	for _, m := range c.members {
-		n := c.open(m.ID) // Raft does not exist yet
+		n := c.open(m.ID) // Raft has not started yet
 		wantTenants(t, n, want...)
 		wantZoneIndexConsistent(t, n)
 		if n.State().DomainCount() != 1 {
@@ -80,7 +80,7 @@ func TestNodeWithoutQuorumServesPropagatedWrites(t *testing.T) {
 		}
 		c.stop(m.ID)
 	}
-	// And goes on doing so with Raft running, but nobody to lead.
+	// The node keeps serving when Raft runs but has no quorum.
 	c.start("node-1")
 	n := c.nodes["node-1"]
 	if required := n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)); required != 0 {

@@ -12,56 +12,61 @@ import (
 	"authd/keys"
 )
 
-// Config is what Open needs. Every field is required unless it says otherwise.
+// Config configures a [Node]. Fields are required unless their comment describes the zero value.
 type Config struct {
-	// ID is this node's name, as in its certificate: "node-1".
+	// ID is this node's name, such as "node-1". It must match the node's certificate.
 	ID string
-	// DataDir holds raft.db, snapshots and the applied index. Created with mode 0700.
+	// DataDir holds the Raft log, the snapshots and the applied index. It is created with mode
+	// 0700.
 	DataDir string
-	// Bind is the address the node link listens on; Advertise is what peers dial
-	// (empty: Bind). The link carries Raft and forwarded writes over mutual TLS.
+	// Bind is the address on which the node listens for peers, and Advertise is the address that
+	// peers dial. If Advertise is empty, Bind is used. Peer connections carry Raft RPCs and
+	// forwarded writes over mutual TLS.
 	Bind, Advertise string
-	// Bootstrap are the founding members, this node among them; used only while
-	// the data directory is new.
+	// Bootstrap lists the initial members of a new cluster, including this node. It takes effect
+	// only while the data directory is new, and is empty on a node that joins an existing cluster.
 	Bootstrap []Member
-	// TLS authenticates both ends: its certificate's name is the node's ID and
-	// its pools hold the cluster's own CA.
+	// TLS authenticates both ends of a peer connection. The name in its certificate is the node's
+	// ID, and its pools hold the cluster's CA.
 	TLS *tls.Config
-	// Identity, where set, takes the place of TLS and is renewed by the node.
+	// Identity, if not nil, is used instead of TLS, and the node renews its certificate.
 	Identity *Identity
-	// KEKs seals and opens private keys.
+	// KEKs holds the key-encryption keys, which seal and unseal private keys.
 	KEKs keys.KEKStore
-	// KEKText reads the file with the key-encryption key, for nodes that join; nil: operators carry it there by hand.
+	// ReadKEKFile returns the contents of the KEK file, to be sent to joining nodes. If it is nil,
+	// operators must copy the file by hand.
 	ReadKEKFile func() ([]byte, error)
-	// Source gives new keys.
+	// KeySource supplies newly generated DKIM keys.
 	KeySource keys.PairSource
-	// DiskReserve is how many bytes must be free for the data directory; with less
-	// the node does not lead while another has room. 0: a twentieth of the file
-	// system, at most 1 GiB.
+	// DiskReserve is the number of bytes that must stay free on the file system of DataDir. Below
+	// that, the node transfers leadership to a voter that has space. Zero means 5% of the file
+	// system, but at most 1 GiB.
 	DiskReserve uint64
-	// Retention is how long audit files and the journal of key reads are kept.
+	// Retention limits how long the audit log and the key access log are kept. The zero value keeps
+	// them forever.
 	Retention auditlog.Retention
-	// Alone is closed once no other process answers DNS with an older state of this
-	// node, as a predecessor does for a moment while it hands over; nil: none does.
-	// Until then the node confirms to nobody what it answers with.
+	// PredecessorDone is closed once the previous process of this node has stopped answering DNS
+	// queries from its older state, as it does briefly during a handover. Until then, the node
+	// confirms no index. It is nil if there is no previous process.
 	PredecessorDone <-chan struct{}
-	// Release is the name of this program, such as v1.1.0, for messages; may be empty.
+	// Release is the version of this program, such as "v1.1.0". It is used in messages and may be
+	// empty.
 	Release string
-	// LastBackup is when somebody last saved a backup through this node, and the oldest version of the key-encryption key that the backup
-	// needs; zero: not known. nil: nobody remembers.
+	// LastBackup returns when a backup was last saved through this node, and the oldest KEK version
+	// that the backup needs. It returns the zero time if that is unknown. LastBackup may be nil.
 	LastBackup func() (time.Time, uint16)
-	// Logger takes what an operator must know.
+	// Logger receives messages for the operator.
 	Logger *slog.Logger
-	// Now is the clock of proposals.
+	// Now returns the current time, which is used to timestamp proposals.
 	Now func() time.Time
-	// Random is the entropy of tokens and nonces.
+	// Random is the source of randomness for tokens and nonces.
 	Random io.Reader
 }
 
-// Member is one node of the cluster.
+// A Member is a node in the Raft configuration.
 type Member struct {
 	ID      string
-	Address string // of the node link
+	Address string // host and port for peer connections
 	Voter   bool
 }
 
@@ -110,54 +115,58 @@ func checkBootstrap(c *Config) error {
 	return nil
 }
 
-// tuning is what tests change.
+// nodeTuning holds the timers and hooks that tests override.
 type nodeTuning struct {
 	heartbeatTimeout, electionTimeout, leaderLeaseTimeout time.Duration
-	// commit is the library's CommitTimeout. Followers learn of a commit from the
-	// transport; this is for those that could not be told then.
+	// commitTimeout is Raft's CommitTimeout. The transport notifies followers of each commit, so it
+	// matters only for a follower that missed the notification.
 	commitTimeout time.Duration
-	// patience is how long a write waits for a leader to be known.
+	// leaderWaitTimeout is how long a write waits for a leader to become known.
 	leaderWaitTimeout time.Duration
-	// trailing is the fewest entries kept behind a snapshot.
+	// minTrailingLogs is the smallest number of log entries kept before a snapshot's index.
 	minTrailingLogs uint64
-	// piece is how much of a restored snapshot one entry holds.
+	// restoreChunkSize is the number of snapshot bytes in each log entry of a restore.
 	restoreChunkSize int
-	// certificates is how often the certificate is checked, promoteEvery how often
-	// nodes that joined are, promoteAfter how long they must have kept up.
+	// certificateCheckInterval is how often this node's certificate is checked. promotionInterval
+	// is how often the leader looks for nonvoters to promote, and promotionDelay is how long they
+	// must have stayed caught up.
 	certificateCheckInterval, promotionInterval, promotionDelay time.Duration
-	// check is how often the nodes compare their machines, recheck how often while
-	// they differ and no majority says who is right, checkWait how long the others
-	// may take to come to the place.
+	// consistencyInterval is how often the nodes compare their states, and consistencyRetryInterval
+	// replaces it after a split verdict. checksumTimeout is how long the other nodes may take to
+	// reach the checkpoint.
 	consistencyInterval, consistencyRetryInterval, checksumTimeout time.Duration
-	// scrub is how often a node counts its own machine anew, clock how often a leader compares its clock with the others'.
+	// scrubInterval is the pause between recomputations of the state's checksum. clockCheckInterval
+	// is how often the leader compares its clock with those of the other voters.
 	scrubInterval, clockCheckInterval time.Duration
-	// storageVersionEvery is how often the leader asks which storage versions nodes know, storageVersionAfter for how long all
-	// must have known one before it rises.
+	// storageVersionInterval is how often the leader polls the members for the storage versions
+	// that they support. storageVersionDelay is how long all must have supported a version before
+	// the leader raises it.
 	storageVersionInterval, storageVersionDelay time.Duration
-	// removed is how long a node must seem to be removed before it believes it.
+	// removalGracePeriod is how long a node must appear to be removed before it stops serving.
 	removalGracePeriod time.Duration
-	// stall is how long an append may hang before a leader falls silent.
+	// diskStallTimeout is how long a disk write may block before a leader stops sending heartbeats.
 	diskStallTimeout time.Duration
-	// disk is how often free space is measured, statfs how.
+	// diskCheckInterval is how often statfs is called to measure the free disk space.
 	diskCheckInterval time.Duration
 	statfs            func(dir string) (free, total uint64, err error)
-	// reach is how often a leader finds out who reaches it.
+	// dialBackInterval is how often the leader checks that the other voters can connect to it.
 	dialBackInterval time.Duration
-	// reads is how often the end of the journal of key reads is told at most.
+	// accessLogHeadInterval is the shortest interval between proposals of the key access log's
+	// head.
 	accessLogHeadInterval time.Duration
-	// keep is how often the length of the log is checked, count how often what the
-	// DNS workers counted is added up.
+	// snapshotCheckInterval is how often the node checks whether a snapshot is due.
+	// keyUsageInterval is how often it collects the DNS workers' counts of key queries.
 	snapshotCheckInterval, keyUsageInterval time.Duration
-	// noSync leaves the log to the kernel, for tests that do not cut the power.
+	// noSync disables fsync of the log, for tests that do not simulate a power failure.
 	noSync bool
-	// network is what the node link runs over; nil: TCP.
+	// network carries the peer connections. If it is nil, TCP is used.
 	network peer.Network
-	// now is the clock that certificates are judged by; nil: time.Now.
+	// now is the clock for verifying certificates. If it is nil, time.Now is used.
 	now func() time.Time
 }
 
-// defaultTuning: heartbeats queue behind fsync (see transport), so the timers
-// are twice the library's.
+// defaultTuning returns the production settings. The Raft timeouts are twice the defaults of
+// hashicorp/raft, because heartbeats can queue behind an fsync (see [transport]).
 func defaultTuning() nodeTuning {
 	return nodeTuning{
 		heartbeatTimeout: 2 * time.Second, electionTimeout: 2 * time.Second, leaderLeaseTimeout: time.Second,

@@ -8,9 +8,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// CurrentAt is when this node last knew all changes, such as which tokens were revoked. It asks the leader at most once a second, and waits until it
-// has applied as much as the leader. Merely to hear from a leader is not enough: a node may have changes of minutes to apply, and a message that waited in its
-// socket while the machine stood still looks new.
+// LastCaughtUp returns the last time at which this node is known to have applied all committed
+// changes, such as token revocations. It returns the zero time if there is no such time or the node
+// is fenced.
+//
+// At most once a second, it fetches the leader's read index and waits until this node has applied
+// it. Recent contact with the leader would not be enough: the node may have minutes of entries to
+// apply, and a heartbeat that waited in a socket while the host was suspended looks new.
 func (n *Node) LastCaughtUp(ctx context.Context) time.Time {
 	if n.raft() == nil || n.fence.err() != nil {
 		return time.Time{}
@@ -20,7 +24,8 @@ func (n *Node) LastCaughtUp(ctx context.Context) time.Time {
 		defer cancel()
 		return n.catchUp(ctx) == nil
 	})
-	if time.Since(at) > maxFreshnessAge { // otherwise nobody has to wait for the answer
+	if time.Since(at) > maxFreshnessAge {
+		// A more recent result is returned without waiting.
 		select {
 		case <-done:
 		case <-ctx.Done():
@@ -31,18 +36,21 @@ func (n *Node) LastCaughtUp(ctx context.Context) time.Time {
 }
 
 const (
-	// currentFor is how long a node does not ask the leader again, and currentWait how long it goes by the last answer while it asks.
+	// freshnessCheckInterval is the shortest interval between successful checks with the leader.
+	// maxFreshnessAge is the age up to which the previous result is used while a check is running.
 	freshnessCheckInterval, maxFreshnessAge = time.Second, 5 * time.Second
 )
 
-// currency is when a node was current.
+// A freshnessTracker records when a node was last known to have applied all committed entries.
 type freshnessTracker struct {
-	mu         sync.Mutex // guards what follows
+	mu         sync.Mutex // guards the fields below
 	caughtUpAt time.Time
-	checkDone  chan struct{} // closed when the last question was answered; nil: there was none
+	checkDone  chan struct{} // closed when the latest check ends; nil before the first
 }
 
-// ask gives the last answer, and asks again if it is time: again says whether the node is current now. asked is closed when that is known.
+// refresh returns the last known result. If that is older than freshnessCheckInterval, no check is
+// running and check is not nil, it also runs check in the background. check reports whether the
+// node has caught up. The returned channel is closed when the latest check ends.
 func (c *freshnessTracker) refresh(check func() bool) (at time.Time, checkDone <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -67,7 +75,7 @@ func (c *freshnessTracker) refresh(check func() bool) (at time.Time, checkDone <
 	return c.caughtUpAt, c.checkDone
 }
 
-// catchUp waits until this node has applied all that was confirmed when it was called.
+// catchUp waits until this node has applied every entry that was committed before the call.
 func (n *Node) catchUp(ctx context.Context) (err error) {
 	var index uint64
 	if n.isLeader() {
@@ -81,7 +89,8 @@ func (n *Node) catchUp(ctx context.Context) (err error) {
 	return n.WaitApplied(ctx, index)
 }
 
-// confirmed is the index of the last change in this leader's log. All confirmed changes are up to there, if a majority still follows this leader.
+// readIndex verifies that this node is still the leader, and returns the index of the last command
+// in its log. No committed command has a higher index.
 func (n *Node) readIndex(ctx context.Context) (uint64, error) {
 	r := n.raft()
 	if r == nil || !n.isLeader() {
@@ -93,9 +102,10 @@ func (n *Node) readIndex(ctx context.Context) (uint64, error) {
 	var entry raft.Log
 	for i := r.LastIndex(); i > 0; i-- {
 		if err := n.disk.Log.GetLog(i, &entry); err != nil {
-			return n.State().Index(), nil // a snapshot has the entries before
+			return n.State().Index(), nil // a snapshot covers the earlier entries
 		}
-		if entry.Type == raft.LogCommand { // the library's own entries never reach the machine
+		if entry.Type == raft.LogCommand {
+			// Raft's own entries never reach the FSM.
 			return i, nil
 		}
 	}

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// A node that signs mail must know which tokens were revoked. To hear from the leader is not enough.
+// A node that signs mail must know which tokens were revoked, so contact with the leader alone is
+// not enough.
 func TestLastCaughtUpWaitsForCommittedEntries(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -13,7 +14,7 @@ func TestLastCaughtUpWaitsForCommittedEntries(t *testing.T) {
 	for i := range 30 {
 		index := addTenant(t, leader, fmt.Sprint("t", i))
 		for _, n := range c.nodes {
-			n.freshness = freshnessTracker{} // as if it had never asked
+			n.freshness = freshnessTracker{} // discard the cached result
 			if at := n.LastCaughtUp(t.Context()); at.IsZero() || n.State().Index() < index {
 				t.Fatalf("%s says that it is current (%v) at index %d, and %d was confirmed", n.config.ID, at, n.State().Index(), index)
 			}

@@ -15,8 +15,8 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// bbolt does not notice a byte that turned in the middle of an entry: it was
-// applied as it read, on that node alone.
+// bbolt does not detect a changed byte inside an entry. Without its own checksum, the node would
+// apply the damaged entry and diverge.
 func TestDamagedEntryIsNeverApplied(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -46,7 +46,8 @@ func TestDamagedEntryIsNeverApplied(t *testing.T) {
 	wantTenants(t, n, "damaged-0", "first", "last", "more")
 }
 
-// A look at the last survivor deleted its whole log for one damaged entry. The operator who recovered it later got only its snapshot back.
+// Opening a recovery without committing it once deleted the whole log because of one damaged entry.
+// A later recovery then got back only the snapshot.
 func TestOpenRecoveryKeepsDamagedLog(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
@@ -73,7 +74,8 @@ func TestOpenRecoveryKeepsDamagedLog(t *testing.T) {
 	wantTenants(t, c.leader(), "in-the-log", "in-the-snapshot", "more")
 }
 
-// With the log, the founder loses that others vote now. It would elect itself.
+// Without its log, the node that bootstrapped the cluster does not know that there are other
+// voters, and would elect itself.
 func TestBootstrapNodeWithLostLogDoesNotStart(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
@@ -85,7 +87,8 @@ func TestBootstrapNodeWithLostLogDoesNotStart(t *testing.T) {
 	eventually(t, "the founder to meet another node", func() bool { return len(c.nodes["node-1"].knownPeers.listExcept("node-1")) > 0 })
 	c.stop("node-1")
 	c.editLogEntry("node-1", damagedIndex, breakChecksum)
-	for range 2 { // the first start must not hide it from the second
+	for range 2 {
+		// The first attempt must not hide the problem from the second.
 		if _, err := Open(c.nodeConfig("node-1")); err == nil || !strings.Contains(err.Error(), "second cluster") {
 			t.Fatalf("start: %v", err)
 		}
@@ -98,7 +101,7 @@ func TestBootstrapNodeWithLostLogDoesNotStart(t *testing.T) {
 	must(t, r.Close())
 }
 
-// changeEntry changes the bytes of an entry in the log of a stopped node.
+// editLogEntry modifies the stored bytes of an entry in the log of a stopped node.
 func (c *testCluster) editLogEntry(id string, index uint64, edit func(raw []byte)) {
 	c.t.Helper()
 	db, err := bbolt.Open(filepath.Join(c.dataDir(id), "raft.db"), 0o600, nil)
@@ -112,13 +115,14 @@ func (c *testCluster) editLogEntry(id string, index uint64, edit func(raw []byte
 	must(c.t, db.Close())
 }
 
-// breakChecksum changes the last byte of the data: the field Extensions follows, behind one byte of length.
+// breakChecksum flips a bit in the last byte of an entry's data, which precedes the length byte of
+// the key "Extensions".
 func breakChecksum(raw []byte) { raw[bytes.LastIndex(raw, []byte("Extensions"))-2] ^= 1 }
 
-func breakEncoding(raw []byte) { raw[0] = 0xc1 } // MessagePack never uses it
+func breakEncoding(raw []byte) { raw[0] = 0xc1 } // an invalid byte in MessagePack
 
-// A damaged entry that a snapshot covers is of use to a follower only: it used to
-// fence the leader off when one asked for it.
+// A damaged entry that a snapshot covers is needed only by a lagging follower. Reading it for that
+// follower once fenced the leader.
 func TestDamagedCoveredEntryDoesNotFenceLeader(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -152,13 +156,13 @@ func TestDamagedCoveredEntryDoesNotFenceLeader(t *testing.T) {
 	if issue := issuesWithCode(leader, "log"); !strings.Contains(issue, "damaged") {
 		t.Errorf("/ready says %+v", issue)
 	}
-	c.compactLogs() // deletes what is damaged
+	c.compactLogs() // deletes the damaged entry
 	if _, at := leader.disk.Log.CorruptReads(); at > 0 && func() bool { first, _ := leader.disk.Log.FirstIndex(); return first > at }() {
 		t.Errorf("entry %d is gone and still told of", at)
 	}
 }
 
-// Raft asks for the last entry when it starts, also where a snapshot covers it.
+// Raft reads the last entry when it starts, even if a snapshot covers it.
 func TestStartWithDamagedCoveredLastEntry(t *testing.T) {
 	t.Run("checksum", func(t *testing.T) { testStartWithDamagedLastEntry(t, breakChecksum) })
 	t.Run("encoding", func(t *testing.T) { testStartWithDamagedLastEntry(t, breakEncoding) })
@@ -215,8 +219,8 @@ func TestLostAppliedIndexRequiresCatchUp(t *testing.T) {
 	wantTenants(t, n, append(names, "b")...)
 }
 
-// Only a start read a snapshot again. So the leader sent a damaged one until its log had grown enough for the next, and a quiet
-// cluster never got the follower back.
+// Snapshots were once verified only at startup. The leader kept sending a damaged one until its log
+// had grown enough for the next, so an idle cluster never got the follower back.
 func TestLeaderReplacesDamagedSnapshot(t *testing.T) {
 	for name, corrupt := range map[string]func(c *testCluster, id, snapshot string){
 		"a changed byte": (*testCluster).damageSnapshot,

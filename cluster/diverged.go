@@ -11,12 +11,13 @@ import (
 	"authd/cluster/disk"
 )
 
-// divergedFile, in the data directory, says that the data there differ from the other nodes'.
-// The next process deletes them, and gets the state from the others.
+// divergedFile is the name of a marker file in the data directory. It means that this node's state
+// differs from that of the others. The next process discards the data and receives the state from
+// the leader.
 const divergedFile = "diverged"
 
-// standDown takes this node out of the cluster because its data are wrong. It hands leadership
-// to a node that is right, marks its own data as void, and stops taking part.
+// fenceDiverged takes this node out of the cluster because its state has diverged. It marks the
+// data directory, transfers leadership to a voter in the majority, and fences the node.
 func (c *consistencyChecker) fenceDiverged(r ConsistencyReport) {
 	n := c.node
 	cause := fmt.Errorf("state check at index %d: this node's state differs from the majority's (%s)", r.Index, r)
@@ -40,7 +41,7 @@ func (c *consistencyChecker) fenceDiverged(r ConsistencyReport) {
 	n.fence.trip(cause)
 }
 
-// markDiverged notes that a data directory is void.
+// markDiverged writes reason to the divergedFile in dir.
 func markDiverged(dir, reason string) error {
 	f, err := os.OpenFile(filepath.Join(dir, divergedFile), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -50,9 +51,9 @@ func markDiverged(dir, reason string) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// discard gives up snapshots and log of a node whose state had diverged. It keeps
-// out of elections, and does not serve, until it has caught up with the others.
-// A crash in between finds the file again.
+// discardIfDiverged sets the snapshots aside and deletes the log if the data directory is marked as
+// diverged. The node then abstains from elections and answers no DNS queries until it has caught
+// up. The marker is removed last, so a crash only repeats the work.
 func (b *stateBuilder) discardIfDiverged() error {
 	path := filepath.Join(b.dir, divergedFile)
 	reason, err := os.ReadFile(path)

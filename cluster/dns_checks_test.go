@@ -15,14 +15,14 @@ import (
 	"authd/zone"
 )
 
-// parentZone plays the zones above delegated domains, as one node sees them.
+// A fakeParentZone simulates the parent zones of delegated domains.
 type fakeParentZone struct {
-	mu          sync.Mutex // guards what follows
+	mu          sync.Mutex // guards the fields below
 	delegations map[zone.Name][]zone.ServerName
-	queries     map[string]int // by node
+	queries     map[string]int // number of traces, by node ID
 }
 
-// parentSeen is a dnscheck.Prober.
+// A parentZoneProber is the [dnscheck.Prober] through which one node queries a fakeParentZone.
 type parentZoneProber struct {
 	*fakeParentZone
 	node string
@@ -52,7 +52,6 @@ func (p parentZoneProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Nam
 
 func (p parentZoneProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
-// Denial implements dnscheck.Prober.
 func (parentZoneProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
@@ -69,7 +68,7 @@ func (p *fakeParentZone) undelegate(d *state.Domain) {
 	delete(p.delegations, d.Name)
 }
 
-// askers are the nodes that asked since the last call.
+// takeQueryingNodes returns the sorted IDs of the nodes that sent queries since the last call.
 func (p *fakeParentZone) takeQueryingNodes() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -78,7 +77,8 @@ func (p *fakeParentZone) takeQueryingNodes() []string {
 	return ids
 }
 
-// A domain's records come and go while leaders do, and two nodes check before it loses its state.
+// A domain's delegation appears and disappears across a change of leader. One node's check verifies
+// the domain, but it takes two to degrade it.
 func TestDNSCheckFailureConfirmedBySecondNode(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -120,7 +120,7 @@ func TestDNSCheckFailureConfirmedBySecondNode(t *testing.T) {
 
 		v.kill(leader.config.ID)
 		leader = v.waitLeader(v.idsExcept(leader.config.ID)...)
-		leader.KeyUsage.RecordDelivery(id, 1, keyusage.Signer{Token: "mail"}) // so it is checked hourly
+		leader.KeyUsage.RecordDelivery(id, 1, keyusage.Signer{Token: "mail"}) // a domain in use is checked hourly
 		dns.undelegate(d)
 		v.wait("the degraded domain", 90*time.Minute, inState(state.DomainDegraded))
 		if queried := dns.takeQueryingNodes(); len(queried) != 2 {

@@ -15,29 +15,30 @@ import (
 	"authd/cluster/state"
 )
 
-// A recovery from one node begins a new epoch of the cluster. Its number is in the machine, and
-// nodes tell each other theirs first of all. Nodes of different epochs have different logs, so
+// Recovering the cluster from a single node starts a new epoch. The epoch number is part of the
+// state, and nodes exchange it in their hello. Nodes of different epochs have different logs, so
 // they neither vote for each other nor exchange entries.
 //
-// If a node meets a later epoch, and has heard no leader since it was started, it stops for
-// good: the old nodes must not elect a leader again. If it does hear a leader, its majority was
-// never lost, and there are two clusters. Only people can say which of them shall live, so the
-// node only raises an alarm.
+// If a node encounters a later epoch and has seen no leader since it started, it fences itself
+// permanently, because the old nodes must not elect a leader again. If it has seen a leader, its
+// quorum was never lost and there are now two clusters. Only an operator can decide which one to
+// keep, so the node only reports an issue.
 
-// supersededFile, in the data directory, says that what is in it is of an
-// epoch that was given up.
+// supersededFile is the name of a marker file in the data directory. It means that the data belongs
+// to an abandoned epoch.
 const supersededFile = "superseded"
 
-// rivalTime is for how long a node of another epoch is news after it was met.
+// peerConflictTTL is how long a [peerConflict] is reported after it was last recorded.
 const peerConflictTTL = time.Minute
 
-// admits says why a node may not connect that has shown its certificate; nil: it may.
+// authorizePeer returns an error if a peer with a valid certificate must not connect, given its
+// hello.
 func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 	local := n.newHello(peerID)
 	finding, err := compareEpochs(peerID, local, remote, n.Members.mayConnect)
 	switch finding {
 	case findingSelfRemoved:
-		n.recordRemovalClaim(notMemberError(peerID)) // the peer may be asked by others; it refuses by itself
+		n.recordRemovalClaim(notMemberError(peerID)) // keep the connection; the peer rejects it itself
 	case findingPeerOutdated:
 		n.epochConflict.record(err)
 	case findingSelfSuperseded:
@@ -54,18 +55,18 @@ func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 	return err
 }
 
-// learnt is what a node's first words say of the cluster.
+// A helloFinding is the conclusion that a node draws from a peer's hello.
 type helloFinding uint8
 
 const (
 	findingNone           helloFinding = iota
-	findingSelfRemoved                 // the peer, which has all that this node has, knows it for no member
-	findingPeerOutdated                // the peer is of an earlier epoch
-	findingSelfSuperseded              // the peer, a member, is of a later one
+	findingSelfRemoved                 // an up-to-date peer does not know this node as a member
+	findingPeerOutdated                // the peer belongs to an earlier epoch
+	findingSelfSuperseded              // the peer is a member and belongs to a later epoch
 )
 
-// compareEpochs says what a peer's first words mean, and why the two cannot talk; nil: they can,
-// because they are of one epoch, or one of them is of none yet.
+// compareEpochs interprets a peer's hello. It returns an error if the two nodes belong to different
+// epochs. A node that has no state yet is compatible with every epoch.
 func compareEpochs(peerID string, local, remote peer.Hello, isMember func(id string) bool) (helloFinding, error) {
 	switch {
 	case !local.HasState || !remote.HasState:
@@ -82,9 +83,10 @@ func compareEpochs(peerID string, local, remote peer.Hello, isMember func(id str
 	return findingSelfSuperseded, fmt.Errorf("node %q is of a later epoch of the cluster (epoch %d, here %d), which was recovered without this node: stop this node, delete its data directory and add it again", peerID, remote.Epoch, local.Epoch)
 }
 
-// rival is the last node of another epoch that was met.
+// A peerConflict records the most recent disagreement with a peer about the epoch or about this
+// node's membership.
 type peerConflict struct {
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	reason string
 	at     time.Time
 }
@@ -95,7 +97,7 @@ func (c *peerConflict) record(err error) {
 	c.reason, c.at = err.Error(), time.Now()
 }
 
-// problem says who was met recently; empty: nobody.
+// problem describes the conflict, or returns "" if none was recorded within peerConflictTTL.
 func (c *peerConflict) problem() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -105,7 +107,7 @@ func (c *peerConflict) problem() string {
 	return c.reason
 }
 
-// hello is what this node tells a peer first.
+// newHello returns the hello that this node sends to a peer at the start of a connection.
 func (n *Node) newHello(peerID string) peer.Hello {
 	st := n.State()
 	return peer.Hello{
@@ -114,12 +116,13 @@ func (n *Node) newHello(peerID string) peer.Hello {
 	}
 }
 
-// superseded is called when this node meets a later epoch of its cluster.
+// handleLaterEpoch handles a peer from a later epoch. It fences this node permanently, unless the
+// node has seen a leader since it started.
 func (n *Node) handleLaterEpoch(reason error) {
 	n.epochConflict.record(reason)
 	leader := n.Leader()
 	if tenure := n.tenure.Load(); tenure != nil && leader == "" {
-		leader = tenure.leader // gone for a moment; a majority lived since this process began
+		leader = tenure.leader // a quorum existed at some time since this process started
 	}
 	if leader != "" {
 		if suppressed, ok := n.logLimiter.Allow("two clusters"); ok {
@@ -138,17 +141,19 @@ func (n *Node) handleLaterEpoch(reason error) {
 	n.fence.trip(reason)
 }
 
-// removed is called when a peer says that this node is no member. The peer has at least as much
-// of the log as this node. While this node is still catching up, that proves nothing.
+// recordRemovalClaim records that a peer with at least as much of the log does not know this node
+// as a member. The claim is ignored while this node is joining or catching up, because it then
+// proves nothing.
 func (n *Node) recordRemovalClaim(reason error) {
 	if !n.isJoining() && n.fsm.current().Index() >= n.MinServingIndex() {
 		n.removalClaim.record(reason)
 	}
 }
 
-// CheckData says why this program must not use a data directory: another release wrote it
-// (state.ErrOtherRelease), or its cluster was recovered without it. nil: it may. CheckData changes
-// nothing, and needs no lock, so a new process asks before the old one lets go.
+// CheckDataDir returns an error if this program must not use the data directory, because an
+// incompatible release wrote it ([state.ErrOtherRelease]) or because its cluster was recovered
+// without it. It changes nothing and takes no lock, so a new process can call it while the old one
+// still runs.
 func CheckDataDir(dir string) error {
 	if err := disk.CheckStorageVersion(dir); err != nil {
 		return err
@@ -156,11 +161,12 @@ func CheckDataDir(dir string) error {
 	return CheckSuperseded(dir)
 }
 
-// HasData says whether a node has data from which it can answer DNS. It changes nothing, and needs no lock.
+// HasData reports whether dir holds data from which a node can answer DNS queries. It changes
+// nothing and takes no lock.
 func HasData(dir string) bool { return disk.HasData(dir) }
 
-// Superseded says why a data directory must not be used any more: its cluster was
-// recovered without it. nil: it may.
+// CheckSuperseded returns an error if the data directory must no longer be used because its cluster
+// was recovered without it.
 func CheckSuperseded(dir string) error {
 	path := filepath.Join(dir, supersededFile)
 	reason, err := os.ReadFile(path)

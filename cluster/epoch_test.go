@@ -13,8 +13,8 @@ import (
 	"authd/cluster/peer"
 )
 
-// recovered is a cluster of three of which node-3 was recovered alone, and runs.
-// What the others had acknowledged last, node-3 never received.
+// newRecoveredCluster returns a cluster of three in which only node-3 runs, after being recovered
+// on its own. It never received the last write that the other two acknowledged.
 func newRecoveredCluster(t *testing.T) *testCluster {
 	t.Helper()
 	c := newTestCluster(t, 3)
@@ -40,20 +40,20 @@ func newRecoveredCluster(t *testing.T) *testCluster {
 	return c
 }
 
-// Two of three that come back are a majority of what was: without the epoch they
-// elect a leader and answer beside the recovered one.
+// Two returning nodes are a majority of the old configuration. Without epochs, they would elect a
+// leader and serve alongside the recovered node.
 func TestOldEpochCannotReformCluster(t *testing.T) {
 	c := newRecoveredCluster(t)
 	survivor := c.nodes["node-3"]
 	index := addTenant(t, survivor, "after")
-	// They meet the recovered node before they elect one of theirs, also where nothing
-	// else has a processor: who led by then would be told of two clusters, and go on.
+	// Use long timeouts, so that they contact the recovered node before they elect a leader, even
+	// on a busy machine. With a leader, they would only report two clusters and keep running.
 	c.tuning.heartbeatTimeout, c.tuning.electionTimeout = 30*time.Second, 30*time.Second
 	c.start("node-1", "node-2")
 	for _, id := range []string{"node-1", "node-2"} {
 		n := c.nodes[id]
 		eventually(t, id+" to stand down", func() bool {
-			n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)) // as a process does when it starts
+			n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)) // as a starting process does
 			return n.fence.err() != nil
 		})
 		if err := n.fence.err().Error(); !strings.Contains(err, "epoch 1, here 0") || !strings.Contains(err, "delete its data directory") {
@@ -72,7 +72,7 @@ func TestOldEpochCannotReformCluster(t *testing.T) {
 	if stats := survivor.Stats(); survivor.State().Epoch() != 1 || stats.PeerRejections == 0 {
 		t.Errorf("figures: epoch %d, refused %d", survivor.State().Epoch(), stats.PeerRejections)
 	}
-	// It is for good: the node does not start again, not even with nobody there.
+	// The node stays superseded after a restart, even if no peer is running.
 	c.stop("node-1")
 	c.stop("node-3")
 	if _, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil || !strings.Contains(err.Error(), "add it again") {
@@ -84,8 +84,8 @@ func TestOldEpochCannotReformCluster(t *testing.T) {
 	must(t, n.Close(timeoutContext(t, testTimeout)))
 }
 
-// A name that was invited again is a member of the new cluster, so only the epoch
-// tells its old disk from an empty one.
+// A node that was added again under its old name is a member of the new cluster, so only the epoch
+// distinguishes its old disk from an empty one.
 func TestOldEpochDiskCannotRejoin(t *testing.T) {
 	c := newRecoveredCluster(t)
 	survivor := c.nodes["node-3"]
@@ -112,7 +112,7 @@ func TestOldEpochDiskCannotRejoin(t *testing.T) {
 	}
 }
 
-// A recovery by mistake must not take a majority down that was never lost.
+// A mistaken recovery must not take down a majority that is still running.
 func TestRunningMajorityIsNotSuperseded(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -139,7 +139,6 @@ func TestRunningMajorityIsNotSuperseded(t *testing.T) {
 	}
 }
 
-// An alarm of two clusters goes when the other one has not been met for a while.
 func TestPeerConflictExpires(t *testing.T) {
 	var r peerConflict
 	if problem := r.problem(); problem != "" {
@@ -154,8 +153,8 @@ func TestPeerConflictExpires(t *testing.T) {
 	}
 }
 
-// Nodes of two epochs of a cluster do not talk, and each is told why; one that has no state yet
-// belongs to either. A node that is no member ends no cluster, whatever it says of itself.
+// Nodes of different epochs do not connect, and a node without state is compatible with any epoch.
+// A nonmember cannot supersede a cluster, whichever epoch it claims.
 func TestCompareEpochs(t *testing.T) {
 	hello := func(epoch uint32, index uint64) peer.Hello {
 		return peer.Hello{Epoch: epoch, HasState: true, Index: index}

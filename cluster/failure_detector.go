@@ -9,38 +9,38 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// failureDetector lets followers notice soon that their leader is gone, and agree on which of
-// them stands for election.
+// A failureDetector lets followers notice quickly that their leader is gone, and agree on which of
+// them starts the election.
 //
-// The library alone is slow. It may need three heartbeat timeouts to notice a silent leader.
-// The first follower that notices is then refused, because the others still believe in the
-// leader, and waits for one or two election timeouts more.
+// hashicorp/raft is slow on its own. It may need three heartbeat timeouts to notice an unresponsive
+// leader. The first follower to notice is then denied its pre-vote, because the others still have a
+// leader, and waits one or two more election timeouts.
 //
-// The detector watches the last contact all the time. If the leader's connections have ended,
-// its process has probably ended, and a shorter silence is enough. If a node is asked for a
-// vote while its own leader is silent, it gives up the leader too, and lets the other node
-// stand first.
+// The detector monitors the time of the last contact continuously. If the leader's connections have
+// closed, its process has probably exited, and a shorter timeout applies. A node that receives a
+// pre-vote request while its own leader is unresponsive gives up on the leader too, and lets the
+// candidate go first.
 //
-// This only changes when an election begins, which is chance in Raft. Votes still decide who
-// wins.
+// This changes only when an election starts, which Raft leaves to chance. The votes still decide
+// the winner.
 //
-// With the library alone, the next write after a leader's death took 4.7 s (median), and 8.8 s
-// at the 99th percentile. Now it takes about one second.
+// Without the detector, the first write after a leader's crash took 4.7 s (median) and 8.8 s (99th
+// percentile). With it, the write takes about one second.
 type failureDetector struct {
 	node *Node
-	// connected says whether a node has connections of Raft to this one.
+	// isConnected reports whether the given node has an open Raft connection to this one.
 	isConnected func(id string) bool
 
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu             sync.Mutex
-	followerSince  time.Time                  // this node follows
-	timeoutLowered bool                       // the heartbeat timeout is
-	lastTriggerAt  time.Time                  // the library, last
-	jitter         time.Duration              // on top of the silence, so that not all ask at once
-	deferUntil     time.Time                  // until when another goes first
-	lastPreVote    raft.RequestPreVoteRequest // of this node, the last
+	followerSince  time.Time                  // when this node last became a follower
+	timeoutLowered bool                       // Raft's heartbeat timeout is shortened
+	lastTriggerAt  time.Time                  // when triggerElectionTimeout last took effect
+	jitter         time.Duration              // added to the timeout, so that followers do not all campaign at once
+	deferUntil     time.Time                  // until then, another candidate goes first
+	lastPreVote    raft.RequestPreVoteRequest // this node's most recent request
 	lastPreVoteAt  time.Time
-	// abdicated is set while this node's disk hangs and it has told another to lead.
+	// steppedDown is set once this node has given up leadership during the current disk stall.
 	steppedDown bool
 }
 
@@ -48,12 +48,12 @@ func newFailureDetector(n *Node) *failureDetector {
 	return &failureDetector{node: n, isConnected: n.peers.HasRaftConnFrom, followerSince: time.Now()}
 }
 
-// Fractions of the heartbeat timeout.
+// The failure detector derives its durations by dividing the heartbeat timeout by these values.
 const (
-	detectorTickDivisor      = 40 // between two checks
+	detectorTickDivisor      = 40 // interval between checks
 	detectorJitterDivisor    = 8
-	detectorRetriggerDivisor = 4  // before the library is woken again
-	detectorDeferDivisor     = 20 // how long another goes first, and a wish is under way
+	detectorRetriggerDivisor = 4  // shortest interval between triggered timeouts
+	detectorDeferDivisor     = 20 // how long to defer to a candidate, and how long a pre-vote counts as in flight
 )
 
 func (d *failureDetector) run() {
@@ -72,8 +72,8 @@ func (d *failureDetector) run() {
 	}
 }
 
-// check begins an election if the leader has been silent for too long. If this node leads and
-// its disk hangs, it hands leadership over.
+// checkLeader triggers an election if the leader has been unresponsive for too long. If this node
+// is the leader and its disk has stalled, it steps down.
 func (d *failureDetector) checkLeader() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -93,8 +93,8 @@ func (d *failureDetector) checkLeader() {
 	}
 }
 
-// silence returns how long this follower has not heard its leader, and the leader's ID. It is
-// 0 if this node is no follower. mu is held.
+// timeSinceContact returns the time since this follower last heard from its leader, and the
+// leader's ID. It returns 0 if this node is not a follower. The caller must hold d.mu.
 func (d *failureDetector) timeSinceContact() (time.Duration, string) {
 	r := d.node.raft()
 	if r.State() != raft.Follower {
@@ -109,20 +109,22 @@ func (d *failureDetector) timeSinceContact() (time.Duration, string) {
 	return time.Since(lastContact), string(id)
 }
 
-// wake has the library check its last contact now: a shorter heartbeat timeout
-// makes it. It must not be shorter than the leader's lease. mu is held.
+// triggerElectionTimeout makes Raft check its last contact with the leader now, which it does
+// whenever its heartbeat timeout is shortened. The timeout must not be shorter than the leader
+// lease. The caller must hold d.mu.
 func (d *failureDetector) triggerElectionTimeout() {
 	t := &d.node.tuning
 	if time.Since(d.lastTriggerAt) < t.heartbeatTimeout/detectorRetriggerDivisor {
 		return
 	}
 	d.lastTriggerAt, d.timeoutLowered = time.Now(), true
-	d.jitter = time.Duration(d.lastTriggerAt.Nanosecond()) % (t.heartbeatTimeout / detectorJitterDivisor) // chance enough
+	d.jitter = time.Duration(d.lastTriggerAt.Nanosecond()) % (t.heartbeatTimeout / detectorJitterDivisor) // random enough
 	d.setHeartbeatTimeout(t.heartbeatTimeout)
 	d.setHeartbeatTimeout(t.leaderLeaseTimeout)
 }
 
-// calm restores the timeout that wake shortened. mu is held.
+// restoreTimeout restores the heartbeat timeout that triggerElectionTimeout shortened. The caller
+// must hold d.mu.
 func (d *failureDetector) restoreTimeout() {
 	if d.timeoutLowered {
 		d.timeoutLowered, d.lastTriggerAt = false, time.Time{}
@@ -138,8 +140,8 @@ func (d *failureDetector) setHeartbeatTimeout(timeout time.Duration) {
 	}
 }
 
-// doubts says whether the leader has been silent for a suspicious time. Then a candidate's
-// question waits until this node has made up its mind.
+// suspectsLeader reports whether the leader has been unresponsive for at least half a lease. While
+// it has, incoming pre-vote requests are delayed.
 func (d *failureDetector) suspectsLeader() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -147,8 +149,9 @@ func (d *failureDetector) suspectsLeader() bool {
 	return leader != "" && elapsed >= d.node.tuning.leaderLeaseTimeout/2
 }
 
-// settle waits until the leader is given up or heard again. If the candidate has at least as
-// much of the log as this node, this node lets it stand first.
+// waitWhileSuspect waits until this node has either heard from its leader again or given up on it,
+// for at most one lease. If the candidate's log is at least as long as this node's, this node lets
+// the candidate go first.
 func (d *failureDetector) waitWhileSuspect(req *raft.RequestPreVoteRequest, stop <-chan struct{}) {
 	t := &d.node.tuning
 	tick := time.NewTicker(t.leaderLeaseTimeout / 100)
@@ -170,8 +173,8 @@ func (d *failureDetector) waitWhileSuspect(req *raft.RequestPreVoteRequest, stop
 	}
 }
 
-// asks says whether this node may ask for votes now. It may not while it lets another node
-// stand first.
+// allowPreVote reports whether this node may send the pre-vote request req, and records it if so.
+// It may not while it defers to another candidate, or while a majority cannot connect to it.
 func (d *failureDetector) allowPreVote(req *raft.RequestPreVoteRequest) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -182,8 +185,9 @@ func (d *failureDetector) allowPreVote(req *raft.RequestPreVoteRequest) bool {
 	return true
 }
 
-// beats says whether this node is a candidate itself, and goes before the one that sent q.
-// Without this order, two candidates could each vote for themselves, and neither would win.
+// outranksCandidate reports whether this node has a pre-vote of its own in flight that takes
+// priority over req. Without this order, two candidates could each vote for themselves, and neither
+// would win.
 func (d *failureDetector) outranksCandidate(req *raft.RequestPreVoteRequest) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()

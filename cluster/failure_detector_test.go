@@ -15,8 +15,8 @@ func slowElectionTuning() nodeTuning {
 	return t
 }
 
-// patient is a cluster whose heartbeat and election timeouts are longer than any
-// test waits, with a leader all the same.
+// newSlowElectionCluster returns a cluster of three whose heartbeat and election timeouts are 40
+// seconds. It forces the first election with TimeoutNow.
 func newSlowElectionCluster(t *testing.T) *testCluster {
 	t.Helper()
 	c := newTestCluster(t, 3)
@@ -28,7 +28,7 @@ func newSlowElectionCluster(t *testing.T) *testCluster {
 	return c
 }
 
-// callToAnElection has a node tell another to stand.
+// sendTimeoutNow makes one node ask another to start an election.
 func sendTimeoutNow(from, to *Node) error {
 	req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(from.config.ID)}}
 	return from.transport.TimeoutNow(raft.ServerID(to.config.ID), to.transport.LocalAddr(), req, new(raft.TimeoutNowResponse))
@@ -55,7 +55,7 @@ func TestFollowerCannotDeposeLeader(t *testing.T) {
 	}
 }
 
-// The library alone would not look for another leader before a test gives up.
+// Without the failure detector, Raft would wait for the long heartbeat timeout after each crash.
 func TestCrashedLeaderIsReplacedQuickly(t *testing.T) {
 	c := newSlowElectionCluster(t)
 	for i := range 3 {
@@ -69,7 +69,7 @@ func TestCrashedLeaderIsReplacedQuickly(t *testing.T) {
 	}
 }
 
-// Each would grant the other's wish, and then vote for itself.
+// Without a tie break, each candidate would grant the other's pre-vote and then vote for itself.
 func TestPreVoteTieBreak(t *testing.T) {
 	newCandidate := func(id string, term, index uint64) (*failureDetector, *raft.RequestPreVoteRequest) {
 		req := &raft.RequestPreVoteRequest{RPCHeader: raft.RPCHeader{ID: []byte(id)}, LastLogTerm: term, LastLogIndex: index}

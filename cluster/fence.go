@@ -9,17 +9,17 @@ import (
 	"sync/atomic"
 )
 
-// errFenced is what callers get that wait for Raft on a fenced node.
+// errFenced is returned to callers that wait for Raft on a fenced node.
 var errFenced = errors.New("this node is fenced off")
 
-// fence is what a node does instead of dying when its disk or its state fails:
-// Raft panics on a store's error, and DNS must go on. The first cause closes the
-// node link's Raft part, so that the others elect another leader; goroutines
-// that meet the fence inside the library are parked; every call into the library
-// gives up. A fenced process never revives: its supervisor starts a successor.
+// A fence isolates a node whose disk or state has failed. The node must keep answering DNS queries,
+// but Raft panics if a store returns an error. Tripping the fence closes the Raft transport, so
+// that the other nodes elect a new leader. Raft goroutines that run into the failure are parked,
+// and callers stop waiting for Raft. A fenced process never rejoins the cluster; its supervisor
+// starts a new one.
 type fence struct {
 	logger *slog.Logger
-	// tripped is closed by the first cause, released when the node is closed.
+	// tripped is closed by the first call of trip, and released when the node is closed.
 	tripped, released chan struct{}
 
 	// mu guards cause and onTrip.
@@ -34,7 +34,7 @@ func newFence(logger *slog.Logger) *fence {
 	return &fence{logger: logger, tripped: make(chan struct{}), released: make(chan struct{})}
 }
 
-// trip fences the node; only the first cause counts.
+// trip fences the node. Only the first call has an effect.
 func (f *fence) trip(cause error) {
 	f.mu.Lock()
 	if f.cause != nil {
@@ -48,12 +48,13 @@ func (f *fence) trip(cause error) {
 	f.logger.Error("node is fenced off: it still answers DNS, and gets no more changes; if no new process takes over, restart the node",
 		"cause", cause)
 	if onTrip != nil {
-		// Elsewhere, because the goroutine that trips may hold the library's locks.
+		// Use a new goroutine, because the caller may hold Raft's locks.
 		go onTrip()
 	}
 }
 
-// whenTripped sets what closes the transport.
+// setOnTrip sets the function that runs when the fence trips. If it has already tripped, fn is
+// started immediately.
 func (f *fence) setOnTrip(fn func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -63,30 +64,30 @@ func (f *fence) setOnTrip(fn func()) {
 	}
 }
 
-// err is the cause, nil where the node is not fenced.
+// err returns the reason why the node is fenced, or nil if it is not.
 func (f *fence) err() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.cause
 }
 
-// park never returns: neither an error nor a success would be true. It ends the
-// goroutine when the node is closed.
+// park blocks the calling goroutine until the node is closed, and then terminates it. It never
+// returns, because Raft could handle neither an error nor a false report of success.
 func (f *fence) park() {
 	<-f.released
 	runtime.Goexit()
 }
 
-// free lets parked goroutines end.
+// releaseParked lets the parked goroutines exit.
 func (f *fence) releaseParked() { f.releaseOnce.Do(func() { close(f.released) }) }
 
-// stop is trip and park.
+// tripAndPark fences the node with a formatted error and parks the calling goroutine.
 func (f *fence) tripAndPark(format string, args ...any) {
 	f.trip(fmt.Errorf(format, args...))
 	f.park()
 }
 
-// diskFault, in tests, comes before an operation on the disk, and fails it or holds it up.
+// A diskFaultHook lets tests fail or block a disk operation before it starts.
 type diskFaultHook struct{ atomic.Pointer[func() error] }
 
 func (f *diskFaultHook) inject() error {

@@ -34,7 +34,7 @@ func TestDiskErrorFencesLeader(t *testing.T) {
 	if !errors.Is(err, ErrNotCommitted) && !errors.Is(err, ErrNoLeader) {
 		t.Errorf("a write on a fenced node: %v", err)
 	}
-	wantZoneIndexConsistent(t, leader) // DNS goes on
+	wantZoneIndexConsistent(t, leader) // the node still answers DNS queries
 	if leader.State().DomainCount() != 1 {
 		t.Error("the fenced node lost its state")
 	}
@@ -44,7 +44,7 @@ func TestDiskErrorFencesLeader(t *testing.T) {
 	index := addTenant(t, next, "after")
 	must(t, leader.Close(timeoutContext(t, testTimeout)))
 
-	// A successor over the same directory catches up.
+	// A new process catches up from the same data directory.
 	c.start(id)
 	must(t, c.nodes[id].WaitApplied(timeoutContext(t, testTimeout), index))
 	wantSameState(t, c.nodes[id], next)
@@ -98,10 +98,11 @@ func TestStalledLeaderIsReplaced(t *testing.T) {
 	c.waitAllApplied(index)
 }
 
-// The append that failed never returns to the library: that is no disk that hangs.
+// wantNotStalled checks that a fenced node does not report a stalled disk, although its failed
+// append never returns to Raft.
 func wantNotStalled(t *testing.T, n *Node) {
 	t.Helper()
-	time.Sleep(n.tuning.diskStallTimeout + 10*time.Millisecond) // past which a write counts as hanging
+	time.Sleep(n.tuning.diskStallTimeout + 10*time.Millisecond) // longer than a write may block
 	if issue := issuesWithCode(n, "log"); issue != "" || n.isDiskStalled() {
 		t.Errorf("a full disk is called a hanging one: %+v", issue)
 	}

@@ -11,8 +11,8 @@ import (
 	"authd/keys"
 )
 
-// TestSignersOfAFleetAreFoundWhereverTheyFetched: who fetched an old key from one
-// node and the new one from another has the new one.
+// A signer that fetched the old key from one node and the new key from another counts as having the
+// new key.
 func TestRotationSignersMergedAcrossNodes(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it has a fleet: make test-all runs it")
@@ -38,7 +38,8 @@ func TestRotationSignersMergedAcrossNodes(t *testing.T) {
 
 	wantOnOldKeys := func(n *Node, want string) {
 		t.Helper()
-		eventually(t, fmt.Sprintf("%s to say that %q are on old keys", n.config.ID, want), func() bool { // it asks now and then
+		eventually(t, fmt.Sprintf("%s to say that %q are on old keys", n.config.ID, want), func() bool {
+			// The node polls its peers only occasionally.
 			found, ok := n.KeyUsage.RotationSigners(timeoutContext(t, testTimeout), id)
 			return ok && signerTokens(found.OnOldKeys) == want && len(found.UnreportedNodes) == 0
 		})
@@ -47,12 +48,12 @@ func TestRotationSignersMergedAcrossNodes(t *testing.T) {
 	for _, id := range ids {
 		node2.KeyUsage.RecordDelivery(id, 2, signerWithToken("moves-on"))
 	}
-	node1.KeyUsage.RecordDelivery(ids[0], 2, signerWithToken("stays-0")) // one of three
+	node1.KeyUsage.RecordDelivery(ids[0], 2, signerWithToken("stays-0")) // one of its three domains
 	wantOnOldKeys(node2, "stays-0 stays-1")
 	node1.KeyUsage.RecordDelivery(ids[2], 2, signerWithToken("stays-0"))
 	node2.KeyUsage.RecordDelivery(ids[4], 2, signerWithToken("stays-0"))
 	wantOnOldKeys(node3, "stays-1")
-	clock.add(24 * time.Hour) // signer_hold is over
+	clock.add(24 * time.Hour) // signer_hold has expired
 	wantOnOldKeys(node1, "")
 
 	c.kill("node-3")

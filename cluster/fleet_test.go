@@ -9,7 +9,8 @@ import (
 	"authd/keys"
 )
 
-// fleet has n domains with confirmed standbys.
+// addConfirmedDomains seeds the platform, adds n domains and waits until their standby keys are
+// confirmed.
 func (c *testCluster) addConfirmedDomains(leader *Node, n int) []state.ID {
 	c.t.Helper()
 	seedPlatform(c.t, leader)
@@ -34,7 +35,7 @@ func rotationByID(n *Node, id state.ID) state.BulkRotation {
 	return *r
 }
 
-// startRotation begins one and returns its id.
+// startRotation starts a bulk rotation and returns its ID.
 func startRotation(t testing.TB, n *Node, spec state.RotationSpec) state.ID {
 	t.Helper()
 	id, err := n.Keyring.NewID()
@@ -43,7 +44,7 @@ func startRotation(t testing.TB, n *Node, spec state.RotationSpec) state.ID {
 	return id
 }
 
-// TestRotationOfAFleetGoesOnAfterItsLeaderIsKilled, and switches every domain once.
+// A bulk rotation continues under a new leader, and switches each domain exactly once.
 func TestBulkRotationSurvivesLeaderCrash(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -71,7 +72,7 @@ func TestBulkRotationSurvivesLeaderCrash(t *testing.T) {
 			t.Errorf("domain %s: the leaked key is %s", id, k.Stage)
 		}
 	}
-	// The dead node holds every confirmation, but no publication: all get a key again.
+	// The dead node blocks confirmation of the new standby keys, but not their publication.
 	c.start(leader.config.ID)
 	eventually(t, "a standby for everyone", func() bool { return rotationByID(next, id).Refilled == 12 })
 	c.waitAllApplied(next.State().Index())
@@ -80,7 +81,7 @@ func TestBulkRotationSurvivesLeaderCrash(t *testing.T) {
 	}
 }
 
-// TestEmergencyOfAFleetNeedsNoClockToBeRight, which a planned rotation waits for.
+// With a wrong clock, a planned bulk rotation waits but an emergency rotation proceeds.
 func TestEmergencyBulkRotationIgnoresClockSkew(t *testing.T) {
 	c := newTestCluster(t, 1)
 	clock := c.useSharedClock()

@@ -18,59 +18,61 @@ import (
 	"authd/zone"
 )
 
-// fsm carries committed entries into the machine and the machine into the tree.
-// Raft calls its methods from one goroutine; readers come from anywhere.
+// An fsm implements [raft.FSM]. It applies committed entries to the state and publishes the result
+// to the zone index. Raft calls its methods from a single goroutine, but any goroutine may read the
+// current state.
 type fsm struct {
 	zoneIndex   *zone.Index
 	appliedFile *disk.Applied
 	fence       *fence
 	logger      *slog.Logger
-	// adopted is called when a leader's snapshot replaces the machine, restored after an
-	// operator's restore has replaced it. replaced is called for both, before readers see the
-	// new machine.
+	// onSnapshotInstalled is called when a snapshot from the leader replaces the state, and
+	// onBackupRestored after an operator's restore has replaced it. onStateReplaced is called in
+	// both cases, before readers see the new state.
 	onSnapshotInstalled func(*raft.SnapshotMeta) error
 	onBackupRestored    func()
 	onStateReplaced     func(before audit.Log)
-	// raised notes the storage version of the next machine, before anything of that storage version is on the disk.
+	// saveStorageVersion records the storage version of the next state, before that state is marked
+	// as applied on disk.
 	saveStorageVersion func(state.StorageVersion) error
-	// void notes that the next start must give up this node's data.
+	// markDiverged makes the next process discard this node's data.
 	markDiverged func(reason string) error
-	// committed is called when entries are known to be committed, before they are applied.
+	// onCommit is called with the index of committed entries, before they are applied.
 	onCommit func(index uint64)
-	// checks gets the machine after each entry at which all nodes compare their machines.
+	// onCheckpoint receives the state after each entry that requests a consistency check.
 	onCheckpoint func(state.State)
 
 	currentState atomic.Pointer[state.State]
-	// restoring: a whole state is being read in.
+	// loadingSnapshot is set while a whole state is being read.
 	loadingSnapshot atomic.Bool
-	// open: an operator's restore has begun in the log and not ended.
+	// restorePending is set while an operator's restore is in progress in the log.
 	restorePending atomic.Bool
-	// settled is the last committed list of members; nil if it is not known.
+	// committedConfig is the last committed Raft configuration, or nil if it is unknown.
 	committedConfig atomic.Pointer[raft.Configuration]
-	// history has the machines of before.
+	// history holds earlier states for incremental zone transfers.
 	history ixfrHistory
-	// installed counts the snapshots that replaced the machine.
+	// installCount counts the calls of Restore.
 	installCount atomic.Uint64
 
-	// Only Raft's goroutine uses the fields from here to applier.
+	// Only Raft's FSM goroutine uses the fields from here to applier.
 	//
-	// startedAt is the index of the machine that was built from disk, before Raft ran. Raft
-	// feeds the entries up to it once more, and they are skipped. A snapshot from the leader
-	// clears it (index contract, rule 4).
+	// bootIndex is the index of the state that was built from disk before Raft started. Raft
+	// delivers the entries up to it again, and they are skipped. A snapshot from the leader resets
+	// it to 0 (index contract, rule 4).
 	bootIndex           uint64
-	lastDeliveredIndex  uint64 // the last entry that Raft fed
-	consecutiveInstalls int    // how many snapshots replaced the machine since the last applied entry
+	lastDeliveredIndex  uint64 // index of the last entry that Raft delivered
+	consecutiveInstalls int    // snapshots installed since the last applied entry
 	applier             applier
 
-	// spent gets the time that applying took, for the snapshot policy.
+	// onApplyDuration receives the time that each batch took to apply, for the snapshot policy.
 	onApplyDuration func(time.Duration)
 
-	// mu guards changed, which is closed and replaced after every publication.
+	// mu guards changed, which is closed and replaced whenever a new state is published.
 	mu      sync.Mutex
 	changed chan struct{}
 }
 
-// newFSM continues from the machine that was built from disk.
+// newFSM returns an fsm that continues from the state that was built from disk.
 func newFSM(boot bootState, zoneIndex *zone.Index, applied *disk.Applied, fence *fence, logger *slog.Logger) *fsm {
 	s := &fsm{
 		zoneIndex: zoneIndex, appliedFile: applied, fence: fence, logger: logger,
@@ -88,7 +90,7 @@ func newFSM(boot bootState, zoneIndex *zone.Index, applied *disk.Applied, fence 
 	return s
 }
 
-// applied is what the proposer of a log entry gets.
+// An applyResult is the FSM's response to a log entry that contains commands.
 type applyResult struct {
 	index   uint64
 	results []state.Result
@@ -97,9 +99,9 @@ type applyResult struct {
 // Apply implements raft.FSM.
 func (s *fsm) Apply(l *raft.Log) any { return s.ApplyBatch([]*raft.Log{l})[0] }
 
-// ApplyBatch implements raft.BatchingFSM. It applies many entries, then writes the applied
-// index once, and publishes once. If an entry cannot be applied, the node stops taking part:
-// skipping the entry would make this replica differ from the others.
+// ApplyBatch implements [raft.BatchingFSM]. It applies all entries, and then writes the applied
+// index and publishes the state once. If an entry cannot be applied, it fences the node, because
+// skipping the entry would make this replica diverge.
 func (s *fsm) ApplyBatch(logs []*raft.Log) []any {
 	s.onCommit(logs[len(logs)-1].Index)
 	start := time.Now()
@@ -141,7 +143,8 @@ func (s *fsm) applyLogs(logs []*raft.Log) (responses []any, err error) {
 		if responses[i], err = a.applyEntry(l, e); err != nil {
 			return nil, err
 		}
-		if a.batch.ConsistencyCheckRequested() { // nodes compare their machines at this entry, not at the batch's end
+		if a.batch.ConsistencyCheckRequested() {
+			// Nodes compare their states at this entry, not at the end of the batch.
 			s.onCheckpoint(a.currentState())
 		}
 		if s.history.enabled {
@@ -153,8 +156,8 @@ func (s *fsm) applyLogs(logs []*raft.Log) (responses []any, err error) {
 	return responses, s.publish(old)
 }
 
-// publish makes the result of the entries visible: first it writes the applied index, then it
-// changes the DNS answers, and last it replaces the machine.
+// publish makes the applied entries visible. It first writes the applied index, then updates the
+// DNS answers, and finally replaces the current state.
 func (s *fsm) publish(old state.State) error {
 	st := s.applier.endBatch()
 	if st.Index() == old.Index() {
@@ -183,7 +186,8 @@ func (s *fsm) publish(old state.State) error {
 	return nil
 }
 
-// replace publishes a machine that may have nothing in common with the old one.
+// replaceState publishes a state that may have nothing in common with the old one. source names its
+// origin for the log.
 func (s *fsm) replaceState(source string, zoneIndex *zone.Index, old, st state.State) {
 	s.history.reset(st)
 	s.zoneIndex.ReplaceWith(zoneIndex)
@@ -193,17 +197,18 @@ func (s *fsm) replaceState(source string, zoneIndex *zone.Index, old, st state.S
 	s.logger.Info("state replaced by "+source, "index", st.Index(), "was", old.Index())
 }
 
-// show makes a machine the current one. It comes last, because whoever reads the machine's
-// index may rely on two things: DNS answers with this state, and a restart does not lose it.
+// setCurrent makes st the current state. It must be the last step of publishing, because a caller
+// that sees the state's index assumes that DNS answers reflect it and that a restart does not lose
+// it.
 func (s *fsm) setCurrent(st state.State) {
 	s.currentState.Store(&st)
 	s.notifyChanged()
 }
 
-// current is the machine as published.
+// current returns the most recently published state.
 func (s *fsm) current() state.State { return *s.currentState.Load() }
 
-// announce wakes the goroutines that wait for an index.
+// notifyChanged wakes the goroutines that wait on the channel from nextChange.
 func (s *fsm) notifyChanged() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -211,7 +216,7 @@ func (s *fsm) notifyChanged() {
 	s.changed = make(chan struct{})
 }
 
-// next is closed by the next publication.
+// nextChange returns a channel that is closed when the next state is published.
 func (s *fsm) nextChange() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -223,9 +228,9 @@ var (
 	errRestorePending   = errors.New("a restore is under way, and only the log has its snapshot; try again later")
 )
 
-// Snapshot implements raft.FSM. It copies a small struct. After a start, it refuses until Raft
-// has fed all entries that the machine already has. Before that, Raft would label the snapshot
-// with too low an index, and entries would be applied twice.
+// Snapshot implements [raft.FSM]. It only copies a small struct. After startup, it fails until Raft
+// has delivered all entries that the state already includes. Before that, Raft would label the
+// snapshot with too low an index, and entries would be applied twice.
 func (s *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if s.lastDeliveredIndex < s.bootIndex {
 		return nil, errReplayIncomplete
@@ -236,21 +241,21 @@ func (s *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	return &fsmSnapshot{state: s.current(), fsm: s, installCount: s.installCount.Load()}, nil
 }
 
-// Restore implements raft.FSM: it replaces the machine, whatever its index was.
+// Restore implements [raft.FSM]. It replaces the state, regardless of its index.
 func (s *fsm) Restore(r io.ReadCloser) error {
 	s.loadingSnapshot.Store(true)
 	s.installCount.Add(1)
 	defer s.loadingSnapshot.Store(false)
 	st, meta, err := disk.ReadSnapshot(r, s.current())
 	if err != nil {
-		return err // it says which snapshot
+		return err // the error already names the snapshot
 	}
 	s.consecutiveInstalls++
 	if s.consecutiveInstalls > maxConsecutiveInstalls {
 		s.fenceSnapshotLoop(meta)
 	}
-	// Write this before anybody sees the new state. From here on, the log up to this index is
-	// void, even if the process dies before Raft has cleared it.
+	// Record the snapshot before any reader sees the new state. From here on, the log up to this
+	// index is obsolete, even if the process dies before Raft has deleted it.
 	if err = s.saveStorageVersion(st.StorageVersion()); err == nil {
 		err = s.appliedFile.Update(func(v *disk.Position) { v.Index, v.RestoreIndex = meta.Index, meta.Index })
 	}
@@ -262,7 +267,7 @@ func (s *fsm) Restore(r io.ReadCloser) error {
 	}
 	s.committedConfig.Store(&meta.Configuration)
 	s.bootIndex, s.lastDeliveredIndex = 0, meta.Index
-	s.applier.abortRestore() // no node makes a snapshot while a restore is open
+	s.applier.abortRestore() // no node takes a snapshot during a restore, so this one has ended
 	s.restorePending.Store(false)
 	old := s.current()
 	s.onStateReplaced(*old.AuditLog())
@@ -270,14 +275,14 @@ func (s *fsm) Restore(r io.ReadCloser) error {
 	return nil
 }
 
-// maxInstalls is how many snapshots may replace the machine one after the other. If a
-// follower's log contradicts the leader's, the leader may send snapshots forever, each a long
-// transfer (hashicorp/raft issue 697). The known causes are fixed in cluster/disk (logBase).
-// This limit ends unknown ones.
+// maxConsecutiveInstalls limits the snapshots that are installed without an applied entry between
+// them. If a follower's log conflicts with the leader's, the leader may send snapshots forever
+// (hashicorp/raft issue 697). Package cluster/disk fixes the known causes, and this limit catches
+// the unknown ones.
 const maxConsecutiveInstalls = 3
 
-// livelocked stops this node's part in the cluster, and notes that its data are to be given up.
-// The next process begins with nothing, so its log cannot contradict the leader's.
+// fenceSnapshotLoop marks this node's data to be discarded and fences the node. The next process
+// starts with an empty log, which cannot conflict with the leader's.
 func (s *fsm) fenceSnapshotLoop(meta *raft.SnapshotMeta) {
 	cause := fmt.Errorf("%d snapshots were installed one after the other and no entry followed: snapshot %s is not taken", s.consecutiveInstalls-1, meta.ID)
 	if err := s.markDiverged(cause.Error()); err != nil {
@@ -286,20 +291,20 @@ func (s *fsm) fenceSnapshotLoop(meta *raft.SnapshotMeta) {
 	s.fence.tripAndPark("%w", cause)
 }
 
-// snapshot is a machine on its way into a snapshot.
+// An fsmSnapshot implements [raft.FSMSnapshot] for an immutable state.
 type fsmSnapshot struct {
 	state        state.State
 	fsm          *fsm
-	installCount uint64 // fsm.installed when the snapshot was made
+	installCount uint64 // value of fsm.installCount when the snapshot was taken
 }
 
 // Persist implements raft.FSMSnapshot.
 func (snap *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 	if err := disk.WriteSnapshot(sink, snap.state); err != nil {
-		return err // it says what
+		return err // the error already has context
 	}
-	// If the leader's snapshot has replaced the state meanwhile, this snapshot is too old. Raft
-	// would take it for the newest one and find a hole between it and the log.
+	// If a snapshot from the leader has replaced the state in the meantime, this one is obsolete.
+	// Raft would treat it as the newest and find a gap between it and the log.
 	if snap.fsm.installCount.Load() != snap.installCount {
 		return fmt.Errorf("writing snapshot %d: another has replaced the state meanwhile", snap.state.Index())
 	}

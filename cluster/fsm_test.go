@@ -14,8 +14,8 @@ import (
 	"authd/zone"
 )
 
-// Who finds an index in the machine may say that it is answered and will stay so: a
-// write's reply and a confirmation do.
+// Write responses and confirmations rely on the state's index. DNS answers and the applied index on
+// disk must therefore never be behind it.
 func TestStatePublishedAfterAnswersAndAppliedIndex(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
@@ -65,9 +65,9 @@ func TestStatePublishedAfterAnswersAndAppliedIndex(t *testing.T) {
 	}
 }
 
-// Who follows the machine, as the audit files do, would take one that knows less for one
-// that catches up, and check again after the next write. And no restart goes behind what was
-// shown.
+// An observer such as the audit log writer must be notified before the state is replaced. Otherwise
+// it would mistake a state with fewer events for one that is catching up. The new index must also
+// be durable first, so that a restart cannot go back behind a published state.
 func TestSnapshotInstallPersistsBeforePublishing(t *testing.T) {
 	c := newTestCluster(t, 1)
 	n := c.open("node-1")
@@ -87,8 +87,8 @@ func TestSnapshotInstallPersistsBeforePublishing(t *testing.T) {
 	}
 }
 
-// Where a node's log lacks what it had applied it is sent a snapshot of before that, and
-// what follows.
+// A node whose log lacks entries that it had applied may receive an older snapshot, followed by the
+// later entries.
 func TestEntriesAfterOlderSnapshotAreApplied(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()

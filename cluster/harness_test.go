@@ -31,7 +31,7 @@ import (
 	"authd/zone"
 )
 
-// authority is a CA of a test's own.
+// A testCA is a certificate authority created for one test.
 type testCA struct {
 	t    testing.TB
 	cert *x509.Certificate
@@ -57,7 +57,7 @@ func newTestCA(t testing.TB) *testCA {
 	return &testCA{t, cert, key, pool}
 }
 
-// tls is the configuration of a node with a certificate for name, and for others.
+// tlsConfig returns a mutual TLS configuration with a new certificate for name and extraNames.
 func (a *testCA) tlsConfig(name string, extraNames ...string) *tls.Config {
 	a.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -84,17 +84,18 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// ample is how long a busy machine may need for anything. Nobody waits for longer than it takes.
+// testTimeout limits waits that are expected to succeed. It is long enough for a heavily loaded
+// machine.
 const testTimeout = 2 * time.Minute
 
-// within is a context for something that must not take long.
+// timeoutContext returns a context that is canceled after d or at the end of the test.
 func timeoutContext(t testing.TB, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// quick is a tuning for tests: short timers, the rest as in production.
+// fastTuning returns the production settings with short timers.
 func fastTuning() nodeTuning {
 	t := defaultTuning()
 	t.heartbeatTimeout, t.electionTimeout, t.leaderLeaseTimeout = 600*time.Millisecond, 600*time.Millisecond, 500*time.Millisecond
@@ -104,11 +105,11 @@ func fastTuning() nodeTuning {
 	t.dialBackInterval = 200 * time.Millisecond
 	t.certificateCheckInterval, t.promotionInterval, t.promotionDelay = 50*time.Millisecond, 50*time.Millisecond, 200*time.Millisecond
 	t.consistencyRetryInterval, t.checksumTimeout = 200*time.Millisecond, time.Second
-	t.restoreChunkSize = 1 << 10 // snapshots of tests are small
+	t.restoreChunkSize = 1 << 10 // test snapshots are small
 	return t
 }
 
-// testCluster is nodes in this process, joined by TLS over loopback.
+// A testCluster runs several nodes in this process, connected by TLS over loopback.
 type testCluster struct {
 	t                testing.TB
 	ca               *testCA
@@ -117,21 +118,22 @@ type testCluster struct {
 	members          []Member
 	nodes            map[string]*Node
 	keks             keys.KEKStore
-	source           keys.PairSource // of all nodes: each pair is given once
-	editConfig       func(*Config)   // last changes
+	source           keys.PairSource // shared by all nodes, so that no key is used twice
+	editConfig       func(*Config)   // called on each node's configuration before it opens
 	editLeaderConfig func(*LeaderConfig)
-	leaderJobs       sync.Map // of nodes
+	leaderJobs       sync.Map // maps *Node to its TestingLeader
 }
 
 func newTestCluster(t testing.TB, size int) *testCluster {
 	t.Helper()
 	if t, ok := t.(*testing.T); ok {
-		t.Parallel() // they mostly wait for timers
+		t.Parallel() // cluster tests mostly wait for timers
 	}
 	return newExtraCluster(t, size)
 }
 
-// anotherCluster is a second one in a test.
+// newExtraCluster is like newTestCluster but does not call t.Parallel, so a test can use it for a
+// second cluster.
 func newExtraCluster(t testing.TB, size int) *testCluster {
 	t.Helper()
 	c := &testCluster{
@@ -147,13 +149,13 @@ func newExtraCluster(t testing.TB, size int) *testCluster {
 	return c
 }
 
-// usedAddresses holds every result of freeAddresses. The kernel may offer the port of a stopped node
-// again, and a test would mistake it for a new address.
+// usedAddresses holds every result of freeAddresses. The kernel may offer the port of a stopped
+// node again, and a test would mistake it for a new address.
 var usedAddresses sync.Map
 
-// freeAddresses are on a loopback address with ports that were free a moment ago.
-// Each test has an address of its own, so that neither other tests nor outgoing
-// connections take a port while its node is down.
+// freeAddresses returns count loopback addresses whose ports were free a moment ago. Each test has
+// its own IP address, so that neither other tests nor outgoing connections take a port while its
+// node is down.
 func freeAddresses(t testing.TB, count int) []string {
 	t.Helper()
 	h := fnv.New32a()
@@ -163,7 +165,7 @@ func freeAddresses(t testing.TB, count int) []string {
 	for len(addresses) < count {
 		l, err := net.Listen("tcp", fmt.Sprintf("127.%d.%d.%d:0", 1+ip>>24%254, ip>>16&0xff, ip&0xff))
 		must(t, err)
-		defer l.Close() // once all are found
+		defer l.Close() // keep the port in use until all are found
 		if _, used := usedAddresses.LoadOrStore(l.Addr().String(), true); !used {
 			addresses = append(addresses, l.Addr().String())
 		}
@@ -194,7 +196,7 @@ func (c *testCluster) nodeConfig(id string) Config {
 	return config
 }
 
-// diskOf opens what a stopped node has on its disk.
+// openDisk opens the stores of a stopped node.
 func (c *testCluster) openDisk(id string) *disk.Store {
 	c.t.Helper()
 	logger := slog.New(slog.DiscardHandler)
@@ -206,7 +208,7 @@ func (c *testCluster) openDisk(id string) *disk.Store {
 	return s
 }
 
-// logTo shows a node's log with a failing test.
+// A testLogWriter writes a node's log to the test's log.
 type testLogWriter struct {
 	t  testing.TB
 	id string
@@ -217,7 +219,7 @@ func (l testLogWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// open makes a node without starting it.
+// open opens a node without starting it.
 func (c *testCluster) open(id string) *Node {
 	c.t.Helper()
 	n, err := openWithTuning(c.nodeConfig(id), c.tuning)
@@ -249,7 +251,8 @@ func (c *testCluster) stop(id string) {
 	}
 }
 
-// kill ends a node without hand-over: as far as others can see, it dies.
+// kill stops a node without a leadership transfer, so that it appears to the others to have
+// crashed.
 func (c *testCluster) kill(id string) {
 	n := c.nodes[id]
 	n.fence.trip(errors.New("killed by the test"))
@@ -262,7 +265,7 @@ func (c *testCluster) stopAll() {
 	}
 }
 
-// eventually waits for a condition that others bring about.
+// eventually polls ok until it returns true, and fails the test after testTimeout.
 func eventually(t testing.TB, desc string, ok func() bool) {
 	t.Helper()
 	deadline := time.Now().Add(testTimeout)
@@ -274,7 +277,7 @@ func eventually(t testing.TB, desc string, ok func() bool) {
 	}
 }
 
-// anotherLeads waits until a node that is not the given one leads.
+// waitOtherLeader waits until a node other than old is the leader.
 func (c *testCluster) waitOtherLeader(old *Node) {
 	c.t.Helper()
 	eventually(c.t, "another leader", func() bool {
@@ -287,7 +290,7 @@ func (c *testCluster) waitOtherLeader(old *Node) {
 	})
 }
 
-// leader waits until all running nodes agree on a running leader.
+// leader waits until all running nodes agree on a running leader, and returns it.
 func (c *testCluster) leader() *Node {
 	c.t.Helper()
 	var leader *Node
@@ -323,7 +326,7 @@ func (c *testCluster) follower() *Node {
 	return nil
 }
 
-// drop removes a member, also if the leader falls that began it.
+// removeMember removes a member, retrying if the leader changes during the removal.
 func (c *testCluster) removeMember(id string) {
 	c.t.Helper()
 	eventually(c.t, "the removal of "+id, func() bool {
@@ -332,15 +335,15 @@ func (c *testCluster) removeMember(id string) {
 	})
 }
 
-// write adds a tenant through a node and returns the index.
+// addTenant adds a tenant through n and returns the log index.
 func addTenant(t testing.TB, n *Node, id string) uint64 {
 	t.Helper()
 	_, index := mustCommit(t, n, accounts.AddTenant{ID: id, Name: id})
 	return index
 }
 
-// settle proposes commands until it is known what they came to, and none is refused: on
-// a busy machine a leader may fall meanwhile. Each is done once.
+// mustCommit commits commands exactly once, and fails the test if any is rejected. It retries with
+// an idempotency key, because the leader may change on a busy machine.
 func mustCommit(t testing.TB, n *Node, commands ...state.Command) (results []state.Result, index uint64) {
 	t.Helper()
 	requestID, err := n.Keyring.NewID()
@@ -354,7 +357,8 @@ func mustCommit(t testing.TB, n *Node, commands ...state.Command) (results []sta
 	return results, index
 }
 
-// propose is settle for an actor with an idempotency of its own. Commands may be refused.
+// proposeWithRetry proposes commands until the outcome is known, at most five times. The actor
+// should have an idempotency key. Rejections are returned in the results.
 func proposeWithRetry(t testing.TB, n *Node, actor Actor, commands ...state.Command) (results []state.Result, index uint64) {
 	t.Helper()
 	var err error
@@ -390,8 +394,8 @@ func wantTenants(t testing.TB, n *Node, tenants ...string) {
 	}
 }
 
-// wantNoDiff compares the index with one built from the machine, at a moment at
-// which nothing is applied.
+// wantZoneIndexConsistent fails the test if the node's zone index differs from one built from its
+// state. It retries while an entry is being applied.
 func wantZoneIndexConsistent(t testing.TB, n *Node) {
 	t.Helper()
 	for {
@@ -400,7 +404,8 @@ func wantZoneIndexConsistent(t testing.TB, n *Node) {
 		if diff == nil {
 			return
 		}
-		if applied == st.Index() && n.disk.Applied.Get().Index == applied { // nothing was under way: the applied index is first
+		if applied == st.Index() && n.disk.Applied.Get().Index == applied {
+			// No entry was being published, because the applied index changes first.
 			t.Fatalf("%s: index differs from its machine at %d: %v", n.config.ID, st.Index(), diff)
 		}
 	}
@@ -413,7 +418,8 @@ func parseName(t testing.TB, text string) zone.Name {
 	return n
 }
 
-// seed sets up a platform with a pool and a tenant.
+// seedPlatform creates a platform zone with two name servers, the pool "default" and the tenant
+// "acme".
 func seedPlatform(t testing.TB, n *Node) {
 	t.Helper()
 	apex := parseName(t, "p-dns.test.")
@@ -433,7 +439,7 @@ func seedPlatform(t testing.TB, n *Node) {
 	mustCommit(t, n, commands...)
 }
 
-// claim adds a delegated domain and returns its ID.
+// addDomain adds a delegated domain for the tenant "acme" and returns its ID.
 func addDomain(t testing.TB, n *Node, name string) state.ID {
 	t.Helper()
 	return addDomainForTenant(t, n, "acme", name)

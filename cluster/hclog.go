@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// raftLogger carries the library's log into ours, one level lower: what an
-// operator must know is said by us.
+// newRaftLogger returns a logger that forwards the messages of hashicorp/raft to logger, one level
+// lower. This package itself logs the events that an operator needs to know about.
 func newRaftLogger(logger *slog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Name: "raft", Output: io.Discard, Level: hclog.Off})
 	l.RegisterSink(logSink{logger})
@@ -34,7 +34,7 @@ func (s logSink) Accept(name string, level hclog.Level, msg string, args ...any)
 			args[i] = fmt.Sprintf(fmt.Sprint(f[0]), f[1:]...)
 		}
 	}
-	// Under a name of their own: the library says "node" and "time" too, and a line of the
-	// log has each key once.
+	// Group the attributes, because Raft also uses the keys "node" and "time", and a log line must
+	// not repeat a key.
 	s.logger.Log(context.Background(), slogLevel, name+": "+msg, slog.Group(name, args...))
 }

@@ -11,12 +11,12 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// keysOnce fails a test whose node logs a line with one key twice: a reader of JSON takes
-// the first, the last, or refuses the line (RFC 8259 section 4).
+// A uniqueKeysHandler fails the test if a log record repeats a key. A JSON parser might use the
+// first value, use the last, or reject the line (RFC 8259, section 4).
 type uniqueKeysHandler struct {
 	slog.Handler
 	t    testing.TB
-	keys []string // keys that all lines have
+	keys []string // added by WithAttrs
 }
 
 func (h uniqueKeysHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
@@ -39,7 +39,7 @@ func (h uniqueKeysHandler) Handle(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, r)
 }
 
-// The library names itself as "node" and says "time", as each line of ours does.
+// Raft logs the keys "node" and "time", which every log line of a node already has.
 func TestRaftLogHasUniqueKeys(t *testing.T) {
 	var out bytes.Buffer
 	l := newRaftLogger(slog.New(uniqueKeysHandler{slog.NewJSONHandler(&out, nil), t, nil}).With("node", "node-1"))

@@ -8,37 +8,42 @@ import (
 	"authd/zone"
 )
 
-// maxHistory is how many machines of before a node keeps, one for each change of a platform zone or of the catalog. They share nearly
-// all memory with the present one. If many domains change, it keeps fewer (state.MaxChangedDomains). A secondary that is
-// further behind gets the whole zone.
+// maxHistoryStates limits the earlier states that a node keeps, one for each change of a platform
+// zone or of the catalog. They share nearly all their memory with the current state. If many
+// domains change, fewer are kept (see [state.MaxChangedDomains]). A secondary that is further
+// behind receives a full zone transfer.
 const maxHistoryStates = 1000
 
-// history has the machines that secondaries may have copies of. A machine never changes, so the difference between
-// two of them is what a secondary needs, and no journal of differences is kept.
+// An ixfrHistory keeps the earlier states that secondaries may have transferred. States are
+// immutable, so an incremental zone transfer (IXFR) is the difference between two of them, and no
+// journal is needed.
 //
-// It has the machine after each log entry, also of those entries that are published together: another node may have
-// published them one by one.
+// It records the state after each log entry, even within a batch, because another node may have
+// published the same entries one by one.
 type ixfrHistory struct {
-	// wanted: there are secondaries. It and noted are of Raft's goroutine alone.
+	// enabled is set if the state has any secondaries. Only Raft's FSM goroutine uses enabled and
+	// pending.
 	enabled bool
-	pending []state.State // since the last publication
+	pending []state.State // recorded since the last call of publish
 
-	mu             sync.Mutex // guards what follows
+	mu             sync.Mutex // guards the fields below
 	entries        []historyEntry
-	changedDomains int // how many changed since the first version
+	changedDomains int // sum over entries
 }
 
-// version is a machine, and how many domains changed since the one before it. The old answers of these are all that the
-// one before needs memory for.
+// A historyEntry is a state with the number of domains that changed since the previous entry. Only
+// the old answers of those domains make the previous entry use additional memory.
 type historyEntry struct {
 	state.State
 	changedDomains int
 }
 
-// note takes the machine after one log entry.
+// record adds the state after one log entry. It becomes visible with the next call of publish.
 func (h *ixfrHistory) record(st state.State) { h.pending = append(h.pending, st) }
 
-// publish shows what was noted, before m is shown. domains is how many changed since the last publication.
+// publish adds the recorded states and st to the history, and drops the oldest entries beyond the
+// limits. It must be called before st becomes the current state. changedDomains is the number of
+// domains that changed since the last call.
 func (h *ixfrHistory) publish(st state.State, changedDomains int) {
 	pending := append(h.pending, st)
 	h.pending = nil
@@ -67,7 +72,7 @@ func (h *ixfrHistory) publish(st state.State, changedDomains int) {
 	}
 }
 
-// restart forgets all, because m follows from none of them.
+// reset replaces the history with st, which does not derive from any earlier state.
 func (h *ixfrHistory) reset(st state.State) {
 	h.mu.Lock()
 	h.entries, h.changedDomains = nil, 0
@@ -76,7 +81,8 @@ func (h *ixfrHistory) reset(st state.State) {
 	h.publish(st, 0)
 }
 
-// sameSerials says whether neither a platform zone nor the catalog changed between two machines.
+// sameSerials reports whether the catalog and all platform zones have the same SOA serials in a and
+// b.
 func sameSerials(a, b state.State) bool {
 	return slices.Equal(zoneSerials(a), zoneSerials(b))
 }
@@ -91,7 +97,8 @@ func zoneSerials(st state.State) (list []zoneSerial) {
 	return list
 }
 
-// MachineWith is the machine in which a platform zone, or the catalog, had a serial, if this node still has it.
+// StateAtSerial returns the state in which the platform zone or catalog at apex had the given SOA
+// serial. It returns false if this node does not have that state.
 func (n *Node) StateAtSerial(apex zone.Name, serial uint32) (state.State, bool) {
 	h := &n.fsm.history
 	h.mu.Lock()

@@ -14,8 +14,8 @@ import (
 	"authd/zone"
 )
 
-// A secondary asks any node for what changed since its serial. Other nodes may have shown it a serial that this one
-// passed within one publication.
+// A secondary may ask any node for the changes since its serial, even if it got that serial from
+// another node.
 func TestStateAtSerial(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
@@ -47,7 +47,7 @@ func TestStateAtSerial(t *testing.T) {
 		t.Fatalf("no machine with serial %d", oldSerial)
 	}
 	removed, added, ok := n.State().ZoneChanges(st, apex)
-	isSerialRecord := func(r zone.RRset) bool { return strings.HasPrefix(r.Owner.String(), "_serial.") } // it changes with each serial
+	isSerialRecord := func(r zone.RRset) bool { return strings.HasPrefix(r.Owner.String(), "_serial.") } // changes with every serial
 	removed, added = slices.DeleteFunc(removed, isSerialRecord), slices.DeleteFunc(added, isSerialRecord)
 	if !ok || len(removed) != 1 || removed[0].Data[0][3] != 2 || len(added) != 1 || added[0].Data[0][3] != 3 {
 		t.Errorf("from %d to %d: %v, %v, %t", oldSerial, newSerial, removed, added, ok)
@@ -92,7 +92,7 @@ func TestIXFRHistoryIsBounded(t *testing.T) {
 	if len(h.entries) != maxHistoryStates || h.entries[maxHistoryStates-1].Index() != st.Index() {
 		t.Errorf("%d machines up to index %d, want %d up to %d", len(h.entries), h.entries[len(h.entries)-1].Index(), maxHistoryStates, st.Index())
 	}
-	// A large rotation changes so many domains that only its last steps are worth their memory.
+	// A bulk rotation changes so many domains that only its last steps are kept.
 	commit(state.RaiseSerial{Apex: apex, ReportedSerial: 1 << 20})
 	h.publish(st, state.MaxChangedDomains)
 	if len(h.entries) != 2 {

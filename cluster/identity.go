@@ -19,35 +19,35 @@ import (
 	"authd/cluster/peer"
 )
 
-// Identity is what a node shows its peers and whom it trusts. It is read again
-// while the node runs: a certificate is renewed, a CA is replaced, and no restart
-// is needed. Safe for concurrent use.
+// An Identity holds a node's certificate and the CAs that it trusts. The node reloads them while it
+// runs, so renewing the certificate or replacing a CA needs no restart. An Identity is safe for
+// concurrent use.
 type Identity struct {
 	config  IdentityConfig
 	current atomic.Pointer[credentials]
-	// fault is why the files cannot be used as they are now; nil: they can.
+	// loadProblem describes why the last reload failed. It is nil if the reload succeeded.
 	loadProblem atomic.Pointer[string]
 }
 
-// IdentityConfig are the files. All are required.
+// IdentityConfig configures an [Identity]. All fields are required.
 type IdentityConfig struct {
 	ID                        string
-	CAFile, CertFile, KeyFile string // the operator's, in PEM
-	// Renewed is where this node keeps the key and the certificate that it renewed
-	// itself; the later of it and CertFile is used.
+	CAFile, CertFile, KeyFile string // PEM files provided by the operator
+	// RenewedFile is where the node stores the key and the certificate that it renewed itself. The
+	// newer of that certificate and the one in CertFile is used.
 	RenewedFile string
-	// Now is the clock by which peers' certificates are judged.
+	// Now is the clock for verifying peers' certificates.
 	Now func() time.Time
 }
 
-// held is one reading of the files.
+// credentials holds the parsed contents of the identity files.
 type credentials struct {
 	pair         *tls.Certificate
 	roots        *x509.CertPool
-	fileContents []byte // of all files
+	fileContents []byte // all files concatenated, to detect changes
 }
 
-// OpenIdentity reads the files.
+// OpenIdentity loads an identity from the files named in config.
 func OpenIdentity(config IdentityConfig) (*Identity, error) {
 	if config.Now == nil {
 		return nil, errors.New("reading this node's certificate: Now is not set")
@@ -59,7 +59,9 @@ func OpenIdentity(config IdentityConfig) (*Identity, error) {
 	return i, nil
 }
 
-// LateIdentity is for a node that has data, and whose files cannot be read now. Other nodes refuse it until they can.
+// NewFallbackIdentity returns an identity for a node that has data but cannot currently read its
+// certificate files. It uses a self-signed certificate, which other nodes reject, until a reload
+// succeeds.
 func NewFallbackIdentity(config IdentityConfig) (*Identity, error) {
 	key, err := NewCertificateKey()
 	if err != nil {
@@ -76,18 +78,18 @@ func NewFallbackIdentity(config IdentityConfig) (*Identity, error) {
 	i := &Identity{config: config}
 	i.current.Store(&credentials{roots: x509.NewCertPool(), pair: &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: selfSigned}})
 	if _, err := i.reload(); err != nil {
-		return i, nil //nolint:nilerr // fault has it, and the files are read again
+		return i, nil // nolint:nilerr // loadProblem records the error, and the files are reloaded later
 	}
 	return i, nil
 }
 
-// Certificate is the pair in use. READ-ONLY.
+// Certificate returns the certificate and key in use. The caller must not modify them.
 func (i *Identity) Certificate() *tls.Certificate { return i.current.Load().pair }
 
-// Roots are the CAs trusted now.
+// Roots returns the CAs that are currently trusted.
 func (i *Identity) Roots() *x509.CertPool { return i.current.Load().roots }
 
-// TLS is the configuration of both ends of the node link.
+// TLSConfig returns a mutual TLS configuration for both ends of a peer connection.
 func (i *Identity) TLSConfig() *tls.Config {
 	roots := i.Roots()
 	return &tls.Config{
@@ -100,8 +102,8 @@ func (i *Identity) TLSConfig() *tls.Config {
 	}
 }
 
-// reload reads the files again and says whether anything changed. What cannot be
-// used is an error, and changes nothing.
+// reload reads the files again and reports whether they changed. If they are invalid, it returns an
+// error and keeps the current credentials.
 func (i *Identity) reload() (changed bool, err error) {
 	if changed, err = i.loadFiles(); err != nil {
 		text := err.Error()
@@ -145,8 +147,8 @@ func (i *Identity) loadFiles() (bool, error) {
 	if name := peer.NodeName(pair.Leaf); name != i.config.ID {
 		return false, fmt.Errorf("reading link.cert_file: %s is the certificate of node %q, this is node %q", i.config.CertFile, name, i.config.ID)
 	}
-	// One that was renewed for a CA that is not trusted any more, or for another node
-	// of this machine, is not used.
+	// Ignore a renewed certificate if it is older, if its CA is no longer trusted, or if it belongs
+	// to another node that ran on this host.
 	if renewedPair, err := tls.X509KeyPair(renewed, renewed); err == nil && peer.NodeName(renewedPair.Leaf) == i.config.ID &&
 		!renewedPair.Leaf.NotBefore.Before(pair.Leaf.NotBefore) && isSignedByRoots(renewedPair.Leaf, roots) {
 		creds.pair = &renewedPair
@@ -155,13 +157,13 @@ func (i *Identity) loadFiles() (bool, error) {
 	return true, nil
 }
 
-// trusted says whether one of the CAs signed a certificate, expired or not.
+// isSignedByRoots reports whether one of roots signed leaf, even if leaf has expired.
 func isSignedByRoots(leaf *x509.Certificate, roots *x509.CertPool) bool {
 	_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, CurrentTime: leaf.NotBefore.Add(time.Second), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
 	return err == nil
 }
 
-// install keeps a renewed certificate on disk and uses it from now on.
+// installRenewed writes a renewed certificate and its key to disk and starts using them.
 func (i *Identity) installRenewed(chain [][]byte, key crypto.Signer) error {
 	leaf, err := x509.ParseCertificate(chain[0])
 	if err != nil {
@@ -174,7 +176,8 @@ func (i *Identity) installRenewed(chain [][]byte, key crypto.Signer) error {
 	if err != nil {
 		return err
 	}
-	err = disk.ReplaceFile(i.config.RenewedFile, func(w io.Writer) error { // with mode 0600, as os.CreateTemp makes it
+	err = disk.ReplaceFile(i.config.RenewedFile, func(w io.Writer) error {
+		// The file gets mode 0600 from os.CreateTemp.
 		err := pem.Encode(w, &pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})
 		for _, der := range chain {
 			err = errors.Join(err, pem.Encode(w, &pem.Block{Type: "CERTIFICATE", Bytes: der}))

@@ -19,9 +19,9 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// The contract these tests hold is in doc.go, "The index contract".
+// These tests cover the rules under "The index contract" in the package documentation.
 
-// snapshotIDs are the snapshots on a node's disk, oldest first.
+// snapshotIDs returns the IDs of the snapshots on a node's disk, oldest first.
 func (c *testCluster) snapshotIDs(id string) []string {
 	c.t.Helper()
 	entries, err := os.ReadDir(filepath.Join(c.dataDir(id), "snapshots"))
@@ -34,14 +34,14 @@ func (c *testCluster) snapshotIDs(id string) []string {
 	return ids
 }
 
-// snapshotIndex reads "term-index-milliseconds".
+// snapshotIndex returns the index in a snapshot ID, which has the form "term-index-milliseconds".
 func snapshotIndex(id string) (index uint64) {
 	var term, millis uint64
 	fmt.Sscanf(id, "%d-%d-%d", &term, &index, &millis)
 	return index
 }
 
-// damage flips a bit in the middle of a snapshot.
+// damageSnapshot flips a bit in the middle of a snapshot file.
 func (c *testCluster) damageSnapshot(id, snapshot string) {
 	c.t.Helper()
 	path := filepath.Join(c.dataDir(id), "snapshots", snapshot, "state.bin")
@@ -51,7 +51,7 @@ func (c *testCluster) damageSnapshot(id, snapshot string) {
 	must(c.t, os.WriteFile(path, b, 0o600))
 }
 
-// writeMany adds count tenants and returns their names and the last index.
+// addTenants adds count tenants and returns their names and the last log index.
 func addTenants(t testing.TB, n *Node, prefix string, count int) (names []string, index uint64) {
 	t.Helper()
 	for i := range count {
@@ -71,8 +71,8 @@ func concatSorted(lists ...[]string) []string {
 	return all
 }
 
-// wantEverywhere waits for an index, and wants one state of all nodes, in machine
-// and DNS.
+// wantConverged waits until all nodes have applied index, and checks that they have the given
+// tenants, identical states and consistent zone indexes.
 func (c *testCluster) wantConverged(index uint64, tenants ...string) {
 	c.t.Helper()
 	c.waitAllApplied(index)
@@ -84,7 +84,8 @@ func (c *testCluster) wantConverged(index uint64, tenants ...string) {
 	}
 }
 
-// wantSame compares the machines of two nodes, once they are at one index.
+// wantSameState waits until a and b are at the same index, and checks that their snapshots are
+// identical.
 func wantSameState(t testing.TB, a, b *Node) {
 	t.Helper()
 	var stateA, stateB state.State
@@ -145,7 +146,7 @@ func TestDamagedSnapshotWithoutLogAbstains(t *testing.T) {
 	id := follower.config.ID
 	must(t, follower.takeSnapshot())
 	c.kill(id)
-	// The log behind the snapshot is gone, as after compaction or an install.
+	// Delete the log before the snapshot, as compaction or InstallSnapshot would.
 	stopped := c.openDisk(id)
 	last, err := stopped.Log.LastIndex()
 	must(t, err)
@@ -173,7 +174,8 @@ func TestDamagedSnapshotWithoutLogAbstains(t *testing.T) {
 	wantZoneIndexConsistent(t, n)
 }
 
-// Such a node would found its cluster anew, and answer that nothing exists.
+// A node with nothing but a damaged snapshot would bootstrap a new cluster and deny that any domain
+// exists.
 func TestOpenFailsWithOnlyDamagedSnapshot(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
@@ -188,7 +190,8 @@ func TestOpenFailsWithOnlyDamagedSnapshot(t *testing.T) {
 			must(t, os.RemoveAll(filepath.Join(c.dataDir("node-1"), e.Name())))
 		}
 	}
-	for range 2 { // it was set aside the first time
+	for range 2 {
+		// The first attempt sets the snapshot aside.
 		if n, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil {
 			n.Close(t.Context())
 			t.Fatal("the node started empty")
@@ -207,7 +210,7 @@ func TestNoSnapshotDuringLogReplay(t *testing.T) {
 		c.kill(m.ID)
 	}
 
-	// One alone: Raft feeds nothing, because nothing is known to be committed.
+	// Without a quorum, Raft knows of no committed entries and delivers none.
 	c.start("node-1")
 	n := c.nodes["node-1"]
 	wantTenants(t, n, names...)
@@ -217,7 +220,7 @@ func TestNoSnapshotDuringLogReplay(t *testing.T) {
 	if snaps := c.snapshotIDs("node-1"); len(snaps) != 0 {
 		t.Fatalf("snapshots %v, though Raft has fed nothing", snaps)
 	}
-	// In the middle of the skip it is refused: it would be labelled too low.
+	// During the replay, a snapshot would be labeled with too low an index.
 	replaying := &fsm{bootIndex: n.fsm.bootIndex, lastDeliveredIndex: n.fsm.bootIndex - 1, appliedFile: n.disk.Applied}
 	replaying.currentState.Store(n.fsm.currentState.Load())
 	if _, err := replaying.Snapshot(); !errors.Is(err, errReplayIncomplete) {
@@ -253,7 +256,8 @@ func TestPersistRejectsMismatchedIndex(t *testing.T) {
 	}
 }
 
-// A snapshot past it would not be trusted at the next start, and the log before it is gone.
+// A snapshot beyond the durable applied index would not be trusted at the next start, and the log
+// before it has been compacted.
 func TestSnapshotSyncsAppliedIndex(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
@@ -267,8 +271,8 @@ func TestSnapshotSyncsAppliedIndex(t *testing.T) {
 	}
 }
 
-// restoreInto restores a snapshot into a cluster, writes, restarts all, and
-// compares.
+// testRestoreAndRestart restores snapshot into a new cluster, and checks that all nodes agree after
+// further writes and after a restart.
 func testRestoreAndRestart(t *testing.T, snapshot []byte, wantFromSnapshot []string, longerLog bool) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -302,14 +306,15 @@ func testRestoreAndRestart(t *testing.T, snapshot []byte, wantFromSnapshot []str
 	c.wantConverged(index, concatSorted(want, more)...)
 }
 
-// snapshotAfter is a snapshot of another cluster with that many writes.
+// backupOfOtherCluster returns a backup of a separate cluster after the given number of writes, and
+// the tenants in it.
 func backupOfOtherCluster(t *testing.T, writes int) (snapshot []byte, tenants []string) {
 	c := newExtraCluster(t, 1)
 	defer c.stopAll()
 	c.startAll()
 	seedPlatform(t, c.leader())
 	addDomain(t, c.leader(), "send.customer.test.")
-	// A cluster that verifies domains accepts only the backup of one that does.
+	// A cluster that verifies domains accepts only backups from a cluster that does too.
 	_, _, err := c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
 	must(t, err)
 	tenants, _ = addTenants(t, c.leader(), "kept", writes)
@@ -319,10 +324,11 @@ func backupOfOtherCluster(t *testing.T, writes int) (snapshot []byte, tenants []
 	return b.Bytes(), append(tenants, "acme")
 }
 
-// To replay a restore is to read its snapshot again. The audit files have what happened in the moment before it.
+// Replaying a restore at startup loads its snapshot again, so a new snapshot must be due. The audit
+// log must still receive the events from just before the restore.
 func TestReplayedRestoreForcesSnapshotAndKeepsAudit(t *testing.T) {
 	c := newTestCluster(t, 1)
-	c.tuning.snapshotCheckInterval = time.Hour // no snapshot before
+	c.tuning.snapshotCheckInterval = time.Hour // take no snapshot before the restart
 	c.startAll()
 	snapshot := saveBackup(t, c.leader())
 	addTenant(t, c.leader(), "gone")
@@ -352,7 +358,7 @@ func TestRestoreIntoClusterWithHigherIndex(t *testing.T) {
 	testRestoreAndRestart(t, snapshot, tenants, true)
 }
 
-// calledBy says whether a function is among the callers.
+// calledBy reports whether a function with the given name is on the call stack.
 func calledBy(name string) bool {
 	var pcs [64]uintptr
 	frames := runtime.CallersFrames(pcs[:runtime.Callers(2, pcs[:])])
@@ -381,8 +387,8 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 	wantTenants(t, c.leader(), "kept", "later")
 }
 
-// divergent gives a stopped node a tail that nobody committed: entries of its
-// own term behind what it had applied.
+// appendUncommittedTail appends count entries to the log of a stopped node, in the term of its last
+// entry. No leader ever commits them.
 func (c *testCluster) appendUncommittedTail(id string, count int) {
 	c.t.Helper()
 	stopped := c.openDisk(id)
@@ -399,20 +405,21 @@ func (c *testCluster) appendUncommittedTail(id string, count int) {
 	}
 }
 
-// newTerm has the running nodes elect another leader, so that what was appended
-// in the term before and not committed is divergent.
+// forceNewTerm transfers leadership, so that uncommitted entries of the previous term conflict with
+// the new leader's log.
 func (c *testCluster) forceNewTerm() {
 	c.t.Helper()
 	must(c.t, c.leader().Members.TransferLeadership(timeoutContext(c.t, testTimeout), ""))
 	c.leader()
 }
 
-// onlySnapshots leaves the running nodes little but a snapshot to bring others up with.
+// compactLogs makes each running node take a snapshot and keep as little of its log as possible, so
+// that a lagging follower needs the snapshot.
 func (c *testCluster) compactLogs() {
 	c.t.Helper()
 	for _, n := range c.nodes {
 		n.logTail.mu.Lock()
-		n.logTail.bytes = 1 << 40 // so that the library keeps as little as it may
+		n.logTail.bytes = 1 << 40 // minimizes TrailingLogs
 		n.logTail.mu.Unlock()
 		must(c.t, n.takeSnapshot())
 	}
@@ -426,18 +433,18 @@ func TestDivergentTailStaysGoneAfterSnapshotDamage(t *testing.T) {
 	c.waitAllApplied(index)
 	follower := c.follower()
 	id := follower.config.ID
-	must(t, follower.takeSnapshot()) // the older one, to fall back to
+	must(t, follower.takeSnapshot()) // the older snapshot, used as the fallback below
 	c.kill(id)
 	c.appendUncommittedTail(id, 30)
 
-	// The others go on in another term, and compact.
+	// The other nodes continue in a new term and compact their logs.
 	c.forceNewTerm()
 	more, index := addTenants(t, c.leader(), "b", 10)
 	names = append(names, more...)
 	c.waitAllApplied(index)
 	c.compactLogs()
 
-	// The divergent tail is not replayed, and the install replaces it.
+	// The divergent tail is not replayed, and the installed snapshot replaces it.
 	n := c.open(id)
 	if hasTenant(n, "never-committed") {
 		t.Fatal("an entry was served that nobody committed")
@@ -454,8 +461,8 @@ func TestDivergentTailStaysGoneAfterSnapshotDamage(t *testing.T) {
 	wantTenants(t, n, concatSorted(names)...)
 	c.kill(id)
 
-	// Then the installed snapshot breaks. The one before it is still there, and
-	// what the log holds must not be replayed over it.
+	// Now damage the installed snapshot. The older one still exists, but the log must not be
+	// replayed on top of it.
 	snaps := c.snapshotIDs(id)
 	if len(snaps) != 2 {
 		t.Fatalf("snapshots %v, want the older one and the installed one", snaps)
@@ -486,8 +493,8 @@ func TestCrashAfterInstallDropsDivergentTail(t *testing.T) {
 	names = append(names, more...)
 	c.waitAllApplied(index)
 	c.compactLogs()
-	// What the library does up to the crash: the snapshot is on disk, the machine
-	// replaced, the log not yet cleared.
+	// Simulate a crash during InstallSnapshot: the snapshot is on disk and the state is replaced,
+	// but the log is not yet cleared.
 	leader := c.leader()
 	meta, r := newestSnapshot(t, leader)
 	n := c.open(id)
@@ -522,7 +529,7 @@ func TestUninstalledSnapshotIsSetAside(t *testing.T) {
 	c.startAll()
 	n := c.leader()
 	names, _ := addTenants(t, n, "a", 3)
-	// Written to the end, but the process dies before the machine was replaced.
+	// The snapshot is written completely, but the process dies before the state is replaced.
 	sink, err := n.disk.Snapshots.Create(1, n.State().Index()+100, 99, raft.Configuration{}, 1, n.transport)
 	must(t, err)
 	must(t, state.Empty().WriteSnapshot(sink))
@@ -538,7 +545,7 @@ func TestUninstalledSnapshotIsSetAside(t *testing.T) {
 	}
 }
 
-// newestSnapshot is the snapshot that a node would send to others.
+// newestSnapshot opens the snapshot that n would send to a follower.
 func newestSnapshot(t testing.TB, n *Node) (*raft.SnapshotMeta, io.ReadCloser) {
 	t.Helper()
 	metas, err := n.disk.Snapshots.List()
@@ -549,8 +556,8 @@ func newestSnapshot(t testing.TB, n *Node) (*raft.SnapshotMeta, io.ReadCloser) {
 	return meta, snapshot
 }
 
-// late are the messages of a leader that the network kept, for a node that hears nothing
-// else.
+// A delayedLeader delivers RPCs from a stopped leader to an isolated node, as if the network had
+// delayed them.
 type delayedLeader struct {
 	header raft.RPCHeader
 	term   uint64
@@ -590,8 +597,8 @@ func (l delayedLeader) appendEntries(t testing.TB, prevIndex, prevTerm uint64, c
 	return resp.(*raft.AppendEntriesResponse).Success
 }
 
-// A leader that was deposed, and whose log was cut, sends its last snapshot to who has not
-// heard of its successor. A node whose log goes further has no use for it.
+// A deposed leader with a compacted log may send its last snapshot to a node that has not heard of
+// the new leader. A node with a longer log must reject it.
 func TestOlderSnapshotDoesNotRollBackState(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -613,9 +620,9 @@ func TestOlderSnapshotDoesNotRollBackState(t *testing.T) {
 	wantTenants(t, sender.to, concatSorted(before, after)...)
 }
 
-// A follower whose own tail a snapshot superseded goes on believing in it. What a leader
-// said of a commit before it had sent the entries, or sent before the snapshot, must not
-// have it pass over what is still to come.
+// After a snapshot supersedes a follower's log, Raft still assumes the old last index. Neither a
+// commit index that arrives before its entries nor an RPC from before the snapshot may make the
+// follower skip entries.
 func TestSupersededTailIsNeverCommitted(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()

@@ -27,31 +27,33 @@ import (
 	"authd/cluster/state/nodes"
 )
 
-// A new node has nothing but a join token. It makes its own key and connects to the member that made the token. The
-// token has the fingerprint of the cluster's CA, by which the node recognises the member. It then
-// shows the token's secret, and asks for a certificate. The member first writes to the log that the
-// token is used, so each token works once in the whole cluster. Then it issues the certificate, and
-// the node is added.
+// A new node starts with only a join token. It generates its own key and connects to the member
+// that created the token. The token contains the fingerprint of the cluster's CA, by which the node
+// authenticates the member. The node then presents the token's secret and requests a certificate.
+// The member commits the use of the token to the log before it returns the certificate, so each
+// token works once in the whole cluster. It then adds the node.
 //
-// The member also hands over the key-encryption key, if root made the token on that machine (ShareKEK). An operator who makes
-// a token over the network carries the key by hand. So a stolen admin token opens no private keys of old backups.
+// The member also sends the KEK if root created the token on that host (see [Node.ShareKEK]). An
+// operator who creates a token over the network must copy the KEK by hand. A stolen admin token
+// therefore cannot decrypt the private keys in old backups.
 
 const (
-	// joinPatience is how long a member may be behind the one that made a token.
+	// invitationWaitTimeout is how long a member waits for an unknown invitation, in case it lags
+	// behind the node that created the token.
 	invitationWaitTimeout = time.Second
 
-	joinSecretSize   = 16 // bytes. Nobody guesses 128 bits within a token's life
-	fingerprintSize  = 16 // bytes. Nobody finds another CA with the same ones
-	joinChecksumSize = 3  // bytes, which find typing errors
+	joinSecretSize   = 16 // bytes; 128 bits cannot be guessed before a token expires
+	fingerprintSize  = 16 // bytes; enough to rule out another CA with the same fingerprint
+	joinChecksumSize = 3  // bytes; detects typing errors
 )
 
-// JoinToken lets one node join once.
+// A JoinToken allows one node to join the cluster once.
 type JoinToken struct {
 	Secret      [joinSecretSize]byte
-	Fingerprint [fingerprintSize]byte // the first bytes of the SHA-256 of the CA's certificate
+	Fingerprint [fingerprintSize]byte // prefix of the SHA-256 hash of the CA certificate
 }
 
-// Text is what is handed to the new node: 56 letters and digits.
+// Text returns the token, including its secret, as 56 letters and digits.
 func (t JoinToken) Text() string {
 	data := slices.Concat(t.Secret[:], t.Fingerprint[:])
 	return joinTokenEncoding.EncodeToString(append(data, joinTokenChecksum(data)...))
@@ -64,22 +66,23 @@ func joinTokenChecksum(data []byte) []byte {
 	return sum[:joinChecksumSize]
 }
 
-// String does not show the secret.
+// String returns a placeholder that does not reveal the secret.
 func (t JoinToken) String() string { return "join token" }
 
-// GoString is String.
+// GoString returns the same placeholder as String.
 func (t JoinToken) GoString() string { return t.String() }
 
-// Format is String, whatever the verb.
+// Format writes the same placeholder as String for every verb.
 func (t JoinToken) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, t.String()) }
 
-// LogValue is String.
+// LogValue returns the same placeholder as String.
 func (t JoinToken) LogValue() slog.Value { return slog.StringValue(t.String()) }
 
-// MarshalText is String: no encoding holds the secret but Text.
+// MarshalText returns the same placeholder as String. Only [JoinToken.Text] encodes the secret.
 func (t JoinToken) MarshalText() ([]byte, error) { return []byte(t.String()), nil }
 
-// ParseJoinToken reads Text, also in small letters. The error does not repeat it.
+// ParseJoinToken parses the output of [JoinToken.Text], ignoring case. Errors do not include the
+// input.
 func ParseJoinToken(text string) (t JoinToken, err error) {
 	const size = joinSecretSize + fingerprintSize + joinChecksumSize
 	text = strings.TrimSpace(text)
@@ -97,7 +100,8 @@ func ParseJoinToken(text string) (t JoinToken, err error) {
 
 func (t JoinToken) secretHash() [32]byte { return sha256.Sum256(t.Secret[:]) }
 
-// IsFor says whether the token is for the cluster of a CA, whose certificate is in DER.
+// MatchesCA reports whether the token was created for the cluster with the given DER-encoded CA
+// certificate.
 func (t JoinToken) MatchesCA(ca []byte) bool { return caFingerprint(ca) == t.Fingerprint }
 
 func caFingerprint(ca []byte) [fingerprintSize]byte {
@@ -105,9 +109,10 @@ func caFingerprint(ca []byte) [fingerprintSize]byte {
 	return [fingerprintSize]byte(sum[:])
 }
 
-// Invite makes a join token for a node at an address. If the node is a member already, the
-// token brings it a new certificate and nothing else. The certificate names the node's id, the
-// host of its address, and api: more addresses and names by which clients ask its API.
+// Invite creates a join token for the node m that is valid for ttl, and returns it with its expiry
+// time. If m is already a member, the token only gets it a new certificate. The certificate names
+// m.ID, the host of m.Address, and apiHosts, which are further addresses and names at which clients
+// reach the node's API.
 func (n *Node) Invite(ctx context.Context, actor Actor, m Member, apiHosts []string, ttl time.Duration) (JoinToken, time.Time, error) {
 	authority := n.State().Nodes().CA()
 	if len(authority.Certificate) == 0 {
@@ -130,14 +135,14 @@ func (n *Node) Invite(ctx context.Context, actor Actor, m Member, apiHosts []str
 	return t, expiry, nil
 }
 
-// shared are the join tokens whose nodes also get the key-encryption key from this node.
+// kekShares records the join tokens for which this node sends the KEK to the joining node.
 type kekShares struct {
-	mu           sync.Mutex             // guards until
-	expiryByHash map[[32]byte]time.Time // by the hash of the token
+	mu           sync.Mutex             // guards expiryByHash
+	expiryByHash map[[32]byte]time.Time // keyed by the hash of the token's secret
 }
 
-// ShareKEK has this node hand over the key-encryption key with a join token. It forgets that when it restarts, and no other node
-// does it.
+// ShareKEK makes this node send the KEK to the node that joins with t. The permission is kept only
+// in this node's memory, so it ends with a restart and does not apply to other members.
 func (n *Node) ShareKEK(t JoinToken, expiry time.Time) {
 	n.kekShares.mu.Lock()
 	defer n.kekShares.mu.Unlock()
@@ -148,7 +153,7 @@ func (n *Node) ShareKEK(t JoinToken, expiry time.Time) {
 	n.kekShares.expiryByHash[t.secretHash()] = expiry
 }
 
-// kekFor is the key-encryption key for a node that joins.
+// kekForToken returns the contents of the KEK file, provided that [Node.ShareKEK] was called for t.
 func (n *Node) kekForToken(t JoinToken) ([]byte, error) {
 	n.kekShares.mu.Lock()
 	_, ok := n.kekShares.expiryByHash[t.secretHash()]
@@ -167,8 +172,8 @@ func (n *Node) kekForToken(t JoinToken) ([]byte, error) {
 
 type joinRPCRequest struct {
 	Secret []byte `cbor:"2,keyasint"`
-	CSR    []byte `cbor:"3,keyasint"` // PKCS #10 (RFC 2986): its key; its names are not used
-	// StorageVersion is the highest storage version that the new node's program knows.
+	CSR    []byte `cbor:"3,keyasint"` // PKCS #10 (RFC 2986); only its public key is used
+	// StorageVersion is the highest storage version that the new node supports.
 	StorageVersion uint16 `cbor:"4,keyasint"`
 	WantsKEK       bool   `cbor:"5,keyasint"`
 	PreviousID     string `cbor:"6,keyasint"`
@@ -178,13 +183,13 @@ type joinRPCResponse struct {
 	Error     string   `cbor:"1,keyasint,omitempty"`
 	Chain     [][]byte `cbor:"2,keyasint"`
 	ClusterID string   `cbor:"3,keyasint"`
-	Address   string   `cbor:"4,keyasint"` // the node's own, as the operator gave it
-	APIHosts  []string `cbor:"5,keyasint"` // its API's, likewise
-	ID        string   `cbor:"6,keyasint"` // the node's
-	KEK       []byte   `cbor:"7,keyasint"` // the file with the key-encryption key
+	Address   string   `cbor:"4,keyasint"` // the new node's peer address, as the operator gave it
+	APIHosts  []string `cbor:"5,keyasint"` // the new node's API hosts, as the operator gave them
+	ID        string   `cbor:"6,keyasint"` // the new node's ID
+	KEK       []byte   `cbor:"7,keyasint"` // contents of the KEK file
 }
 
-// admit answers one request to join.
+// handleJoin handles a join request and returns a joinRPCResponse.
 func (n *Node) handleJoin(ctx context.Context, from string, body []byte) any {
 	var req joinRPCRequest
 	if err := cbor.Unmarshal(body, &req); err != nil {
@@ -192,7 +197,7 @@ func (n *Node) handleJoin(ctx context.Context, from string, body []byte) any {
 	}
 	reply, err := n.admitNode(ctx, req, from)
 	if err != nil {
-		host, _, _ := net.SplitHostPort(from) // the port is another each time
+		host, _, _ := net.SplitHostPort(from) // the port differs with each attempt
 		n.logRejectedPeer("a node was not let in", host, "from", from, "error", err)
 		return joinRPCResponse{Error: err.Error()}
 	}
@@ -205,7 +210,7 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 		return joinRPCResponse{}, errors.New("that is no join token")
 	}
 	t := JoinToken{Secret: [joinSecretSize]byte(req.Secret)}
-	// Looked up here first: a stranger must not be able to fill the log.
+	// Validate the token locally first, so that an attacker cannot fill the log with proposals.
 	invitation, ok := n.waitForInvitation(ctx, t)
 	if !ok {
 		return joinRPCResponse{}, invalidTokenError(invitation, n.config.Now())
@@ -228,7 +233,7 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 	if err != nil {
 		return joinRPCResponse{}, fmt.Errorf("address of %s: %w", invitation.ID, err)
 	}
-	// Before the token is spent: what can fail, fails now.
+	// Do everything that can fail before the token is used up.
 	chain, err := n.Certificates.issueChain(csr.PublicKey, invitation.ID, append([]string{host}, invitation.APIHosts...))
 	if err != nil {
 		return joinRPCResponse{}, err
@@ -247,7 +252,7 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 		return joinRPCResponse{}, fmt.Errorf("using the join token: %w", err)
 	}
 	if !containsMember(n.Members.list(), invitation.ID) {
-		// Without a vote until it has caught up, and there is another one (keepVotes).
+		// The node stays a nonvoter until it has caught up and runVoterPromotion promotes it.
 		if err := n.Members.Add(ctx, Member{ID: invitation.ID, Address: invitation.Address}); err != nil {
 			return joinRPCResponse{}, fmt.Errorf("adding %s: %w; ask for another join token", invitation.ID, err)
 		}
@@ -255,7 +260,8 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 	return joinRPCResponse{ID: invitation.ID, Chain: chain, ClusterID: n.State().Settings().ClusterID, Address: invitation.Address, APIHosts: invitation.APIHosts, KEK: kek}, nil
 }
 
-// refusedToken says why a join token is not good. invited is its invitation; without an ID, there is none.
+// invalidTokenError explains why the join token for invitation was rejected. An invitation without
+// an ID means that the token is unknown.
 func invalidTokenError(invitation nodes.Invitation, now time.Time) error {
 	switch {
 	case invitation.ID == "":
@@ -266,8 +272,8 @@ func invalidTokenError(invitation nodes.Invitation, now time.Time) error {
 	return fmt.Errorf("the join token expired %s ago: type authd node add again", now.Sub(time.Unix(invitation.ExpiresAt, 0)).Round(time.Second))
 }
 
-// awaitInvitation finds the invitation that a token is for, and says whether it is good. This node may be
-// a moment behind the one that made it.
+// waitForInvitation returns the invitation for t and reports whether it is still valid. It waits
+// briefly for an unknown one, because this node may lag behind the node that created it.
 func (n *Node) waitForInvitation(ctx context.Context, t JoinToken) (invitation nodes.Invitation, valid bool) {
 	ctx, cancel := context.WithTimeout(ctx, invitationWaitTimeout)
 	defer cancel()
@@ -285,26 +291,27 @@ func (n *Node) waitForInvitation(ctx context.Context, t JoinToken) (invitation n
 	}
 }
 
-// Joined is what a node gets that joins.
+// A JoinResult is the cluster's response to a successful [Join].
 type JoinResult struct {
 	ID        string
-	Chain     [][]byte // its certificate and the CA's, DER
+	Chain     [][]byte // the node's certificate and the CA's, in DER
 	ClusterID string
-	Address   string // of its node link
-	// API are the addresses and names of its API that authd node add was given; often none.
+	Address   string // the node's address for peer connections
+	// APIHosts lists the addresses and names of the node's API that were passed to authd node add.
+	// It is often empty.
 	APIHosts []string
-	KEK      []byte // the file with the key-encryption key; nil: it was not asked for
+	KEK      []byte // contents of the KEK file, or nil if it was not requested
 }
 
-// JoinRequest is what a new node asks for.
+// A JoinRequest holds the arguments of [Join].
 type JoinRequest struct {
 	Token      JoinToken
-	CSR        []byte // for its certificate
-	WantsKEK   bool   // nobody carried the key-encryption key there by hand
-	PreviousID string // the name in the files of a node that are there already; empty: there are none
+	CSR        []byte // certificate signing request, in DER
+	WantsKEK   bool   // set unless the operator copied the KEK by hand
+	PreviousID string // node ID in files that already exist on the host, or ""
 }
 
-// Join asks a member at an address for a certificate.
+// Join asks the member at address to admit this node and to issue its certificate.
 func Join(ctx context.Context, address string, r JoinRequest) (JoinResult, error) {
 	return joinWithNetwork(ctx, nil, address, r)
 }
@@ -329,7 +336,8 @@ func joinWithNetwork(ctx context.Context, network peer.Network, address string, 
 	return JoinResult{ID: reply.ID, KEK: reply.KEK, Chain: reply.Chain, ClusterID: reply.ClusterID, Address: reply.Address, APIHosts: reply.APIHosts}, nil
 }
 
-// verify accepts who shows the CA of the fingerprint and a certificate that it signed.
+// verifyChain returns an error unless chain contains the CA with the token's fingerprint, and that
+// CA signed the first certificate.
 func (t JoinToken) verifyChain(chain []*x509.Certificate) error {
 	for _, ca := range chain[1:] {
 		sum := caFingerprint(ca.Raw)

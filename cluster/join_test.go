@@ -19,7 +19,7 @@ import (
 	"authd/cluster/state/nodes"
 )
 
-// withAuthority gives the cluster its CA.
+// installCA stores the test's CA in the cluster, so that it can issue certificates.
 func (c *testCluster) installCA() {
 	c.t.Helper()
 	version, err := c.leader().Keyring.KEKVersion()
@@ -27,12 +27,13 @@ func (c *testCluster) installCA() {
 	a, err := SealCA(c.keks, version, c.ca.cert, c.ca.key)
 	must(c.t, err)
 	mustCommit(c.t, c.leader(), nodes.SetCA{CA: a})
-	for _, n := range c.nodes { // whoever joins may ask any of them
+	for _, n := range c.nodes {
+		// A joining node may contact any member.
 		must(c.t, n.WaitApplied(timeoutContext(c.t, testTimeout), c.leader().State().Index()))
 	}
 }
 
-// request is a new key and a request for its certificate.
+// newCSR returns a new key and a certificate signing request for it.
 func newCSR(t testing.TB) (*ecdsa.PrivateKey, []byte) {
 	t.Helper()
 	key, err := NewCertificateKey()
@@ -42,7 +43,8 @@ func newCSR(t testing.TB) (*ecdsa.PrivateKey, []byte) {
 	return key, csr
 }
 
-// identity writes a certificate and the CA into files.
+// writeIdentityFiles writes the CA certificate, the first certificate of chain and key to a
+// temporary directory.
 func writeIdentityFiles(t testing.TB, id string, ca []byte, chain [][]byte, key *ecdsa.PrivateKey) IdentityConfig {
 	t.Helper()
 	dir := t.TempDir()
@@ -58,7 +60,8 @@ func writeIdentityFiles(t testing.TB, id string, ca []byte, chain [][]byte, key 
 	return c
 }
 
-// identity is node-1's, by a certificate of the cluster's CA that begins at a time.
+// newIdentity returns an identity for node-1 with a certificate from the cluster's CA that is valid
+// from notBefore.
 func (c *testCluster) newIdentity(t *testing.T, hosts []string, notBefore time.Time) (*Identity, IdentityConfig) {
 	t.Helper()
 	key, err := NewCertificateKey()
@@ -71,14 +74,15 @@ func (c *testCluster) newIdentity(t *testing.T, hosts []string, notBefore time.T
 	return identity, files
 }
 
-// join brings a new node in with a token, and starts it.
+// join admits a new node with a join token and starts it.
 func (c *testCluster) join(t *testing.T, id string, voter bool) *Node {
 	t.Helper()
 	c.admitWithToken(t, id, voter)
 	return c.startJoined(t, id)
 }
 
-// admit lets a new node in with a token: it has its certificate, and does not run yet.
+// admitWithToken invites a new node and redeems its join token. The node then has its certificate
+// but is not running.
 func (c *testCluster) admitWithToken(t *testing.T, id string, voter bool, apiHosts ...string) {
 	t.Helper()
 	m := Member{ID: id, Address: freeAddresses(t, 1)[0], Voter: voter}
@@ -86,7 +90,8 @@ func (c *testCluster) admitWithToken(t *testing.T, id string, voter bool, apiHos
 	must(t, err)
 	key, csr := newCSR(t)
 	var via string
-	for id := range c.nodes { // any member will do
+	for id := range c.nodes {
+		// Any member can admit the node.
 		via = c.member(id).Address
 	}
 	joined, err := Join(timeoutContext(t, testTimeout), via, JoinRequest{Token: token, CSR: csr})
@@ -126,7 +131,7 @@ func TestJoinedNodeReceivesState(t *testing.T) {
 	c.waitInvitationClosed("node-4")
 }
 
-// What a client does that has ca.pem alone.
+// verifyHost verifies leaf for host, as a client that trusts only ca would.
 func verifyHost(t *testing.T, ca, leaf *x509.Certificate, host string) error {
 	t.Helper()
 	roots := x509.NewCertPool()
@@ -235,18 +240,18 @@ func TestLostVoterIsReplacedUnderSameName(t *testing.T) {
 	c.installCA()
 	addTenant(t, c.leader(), "acme")
 	for _, n := range c.nodes {
-		n.Serving.SetListening(true) // only nodes that answer DNS get votes
+		n.Serving.SetListening(true) // only nodes that answer DNS queries are promoted
 	}
 	c.kill("node-3")
 	c.removeMember("node-3")
 	must(t, os.RemoveAll(c.dataDir("node-3")))
 	c.members = slices.DeleteFunc(slices.Clone(c.members), func(m Member) bool { return m.ID == "node-3" })
-	c.admitWithToken(t, "node-3", true) // the same name, with nothing of the old one's
+	c.admitWithToken(t, "node-3", true) // same name, but a new address and an empty disk
 	leader := c.leader()
-	leader.Members.updateMemberAddresses(timeoutContext(t, testTimeout), c.member(leader.config.ID).Address) // it remembers where the old one was
+	leader.Members.updateMemberAddresses(timeoutContext(t, testTimeout), c.member(leader.config.ID).Address) // must not restore the old node's address
 	c.startJoined(t, "node-3")
 	eventually(t, "the vote of node-3", func() bool { return c.leader().Members.isVoter("node-3") })
-	// It counts: the cluster writes on without another one.
+	// The new voter counts toward the quorum, so writes continue without another node.
 	for id, n := range c.nodes {
 		if id != "node-3" && !n.isLeader() {
 			c.kill(id)
@@ -354,7 +359,7 @@ func TestOnlyInvitingNodeSharesKEK(t *testing.T) {
 	if _, err := tryJoin(c.leader().config.ID); err == nil || !strings.Contains(err.Error(), "--kek") {
 		t.Errorf("another node: %v", err)
 	}
-	joined, err := tryJoin(inviter.config.ID) // the token is still good
+	joined, err := tryJoin(inviter.config.ID) // the failed attempts did not use up the token
 	if err != nil || string(joined.KEK) != "1 secret\n" || joined.ID != "node-4" {
 		t.Errorf("%v: %s got %q", err, joined.ID, joined.KEK)
 	}
@@ -371,7 +376,7 @@ func TestCertificateRenewedBeforeExpiry(t *testing.T) {
 	}
 	c.installCA()
 	eventually(t, "a renewed certificate", func() bool { return identity.Certificate().Leaf.NotAfter.After(old.NotAfter) })
-	c.stopAll() // A running node would replace the broken file below.
+	c.stopAll() // a running node would replace the broken file below
 	leaf := identity.Certificate().Leaf
 	if peer.NodeName(leaf) != "node-1" || !slices.Equal(certificateHosts(leaf), certificateHosts(old)) || len(certificateHosts(leaf)) != 2 {
 		t.Errorf("renewed for %s and %v", peer.NodeName(leaf), certificateHosts(leaf))
@@ -384,7 +389,7 @@ func TestCertificateRenewedBeforeExpiry(t *testing.T) {
 	if !reopened.Certificate().Leaf.Equal(leaf) {
 		t.Error("after a restart the old certificate is used")
 	}
-	// A renewed file that is broken is not used, and stops nothing.
+	// A broken renewed file is ignored.
 	must(t, os.WriteFile(files.RenewedFile, []byte("no PEM"), 0o600))
 	if reopened, err = OpenIdentity(files); err != nil || !reopened.Certificate().Leaf.Equal(old) {
 		t.Errorf("with a broken renewed file: %v", err)
@@ -392,7 +397,7 @@ func TestCertificateRenewedBeforeExpiry(t *testing.T) {
 }
 
 func TestCertificateFromFastClockIsValidNow(t *testing.T) {
-	c := newTestCluster(t, 3) // one alone is the majority
+	c := newTestCluster(t, 3) // in a cluster of one, the fast clock would be the majority
 	identity, _ := c.newIdentity(t, nil, time.Now())
 	old := identity.Certificate().Leaf
 	var offset atomic.Int64
@@ -404,7 +409,9 @@ func TestCertificateFromFastClockIsValidNow(t *testing.T) {
 	}
 	c.startAll()
 	c.installCA()
-	if n := c.leader(); n.config.ID == "node-1" { // its leaps are found by the monotonic clock, which this one has none of
+	if n := c.leader(); n.config.ID == "node-1" {
+		// A leader detects clock jumps with the monotonic clock, but this fake clock shifts the
+		// monotonic reading too.
 		must(t, n.Members.transferAsLeader(timeoutContext(t, testTimeout), ""))
 		c.leader()
 	}
@@ -439,7 +446,8 @@ func TestExpiringCertificateIsReported(t *testing.T) {
 	}
 }
 
-// The way from one CA to the next (README, runbook): trust both, change, forget the old.
+// The test follows the runbook's steps for replacing the CA: trust both CAs, switch to the new one,
+// and remove the old one.
 func TestCARollover(t *testing.T) {
 	c := newTestCluster(t, 1)
 	identity, files := c.newIdentity(t, nil, time.Now())
@@ -449,7 +457,7 @@ func TestCARollover(t *testing.T) {
 	c.installCA()
 	next := newTestCA(t)
 	c.ca = next
-	c.installCA() // too early: nobody trusts it, so nothing changes
+	c.installCA() // too early: no node trusts the new CA, so nothing changes
 	time.Sleep(4 * c.tuning.certificateCheckInterval)
 	if identity.Certificate().Leaf.CheckSignatureFrom(next.cert) == nil {
 		t.Fatal("a certificate of a CA that is not trusted is in use")

@@ -12,39 +12,42 @@ import (
 )
 
 const (
-	// auditPause is how often the audit is written at most. What a kill takes away is written
-	// after the next start: the machine remembers far more.
+	// auditWriteInterval is the shortest interval between writes of the audit log. Events that are
+	// not written before a crash are written after the restart, because the state retains them for
+	// much longer.
 	auditWriteInterval = time.Second
-	// readsPause is how often the end of the key reads is told to the cluster at most.
+	// accessLogHeadInterval is the shortest interval between proposals of the key access log's
+	// head.
 	accessLogHeadInterval = time.Minute
-	// pruneEvery is how often old files are looked for.
+	// logPruneInterval is how often expired audit files are removed.
 	logPruneInterval = time.Hour
 )
 
-// journals keeps this node's files of changes and of key reads.
+// auditLogs maintains this node's audit log and key access log.
 type auditLogs struct {
 	audit *auditlog.EventWriter
-	// auditProblem is why the audit is not written; nil: it is.
+	// auditProblem describes why the last write of the audit log failed. It is nil if the write
+	// succeeded.
 	auditProblem atomic.Pointer[string]
 	keyAccess    *auditlog.KeyAccessLog
 
 	self, dir    string
 	retention    auditlog.Retention
 	replica      replica
-	nextChange   func() <-chan struct{} // closed by the next change of the data
+	nextChange   func() <-chan struct{} // returns a channel that the next change of the state closes
 	space        *diskMonitor
-	headInterval time.Duration // how often the end of the key reads is told at most
+	headInterval time.Duration // shortest interval between proposals of the key access log's head
 	nodeCtx      context.Context
 	now          func() time.Time
 	logger       *slog.Logger
 }
 
-// keepAudit is the goroutine that writes the files. A disk that does not take
-// them is a problem to be told, and no reason to stop answering.
+// runAuditWriter copies new events from the state to the audit log until the node closes. A write
+// error is reported as an issue and does not stop the node.
 func (a *auditLogs) runAuditWriter() {
 	for {
 		changed := a.nextChange()
-		// The machine remembers what waits here while the disk is short.
+		// While disk space is low, the events wait in the state.
 		var err error
 		if reason := a.space.problem(); reason != "" {
 			err = errors.New(reason)
@@ -76,7 +79,7 @@ func (a *auditLogs) runAuditWriter() {
 	}
 }
 
-// auditProblems says why changes are not written.
+// auditProblems describes why the audit log cannot be written, or returns nil if it can.
 func (a *auditLogs) auditProblems() []string {
 	if p := a.auditProblem.Load(); p != nil {
 		return []string{*p}
@@ -84,7 +87,7 @@ func (a *auditLogs) auditProblems() []string {
 	return nil
 }
 
-// keepFiles removes what is not to be kept any more.
+// runPruner periodically removes the audit and key access files that are past their retention.
 func (a *auditLogs) runPruner() {
 	if a.retention == (auditlog.Retention{}) {
 		return
@@ -107,13 +110,14 @@ func (a *auditLogs) runPruner() {
 	}
 }
 
-// keepReads is the goroutine that tells the cluster where the journal ends when that
-// changed, at most once a minute. After a minute's rest it tells at once, so that what a
-// thief read cannot be cut off before anybody knows. Without a quorum it is told later.
+// runAccessLogReporter commits the head of the key access log to the cluster when it changes, at
+// most once per headInterval. The first access after an idle interval is proposed immediately, so
+// that an attacker cannot truncate the log unnoticed. Without a quorum, the proposal is retried
+// later.
 func (a *auditLogs) runAccessLogReporter() {
 	tick := time.NewTicker(a.headInterval)
 	defer tick.Stop()
-	appended := a.keyAccess.Appended() // nil for a minute after the cluster was told
+	appended := a.keyAccess.Appended() // nil for one interval after a proposal
 	for {
 		if err := a.keyAccess.Check(); err != nil {
 			a.logger.Error("opening the journal of key reads", "error", err)
@@ -132,7 +136,8 @@ func (a *auditLogs) runAccessLogReporter() {
 	}
 }
 
-// tellReads proposes where the journal ends, and says whether that was news.
+// proposeAccessLogHead proposes the head of the key access log if it is ahead of the committed one,
+// and reports whether it made a proposal.
 func (a *auditLogs) proposeAccessLogHead() bool {
 	seq, hash, repeats := a.keyAccess.Head()
 	committed, _ := a.replica.State().Nodes().KeyAccessHead(a.self)

@@ -17,7 +17,8 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// Nothing may follow the restore that would have the files read again.
+// The restore itself must trigger a write of the audit log, so the test makes no further change
+// after it.
 func TestAuditLogRecordsRestoreOnEveryNode(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -37,7 +38,7 @@ func TestAuditLogRecordsRestoreOnEveryNode(t *testing.T) {
 	waitLogged(`"gap":`)
 }
 
-// The whole way: killed nodes lose nothing, and all nodes write the same.
+// Every node writes every event to its audit log, even if it was killed in between.
 func TestAuditLogCompleteOnEveryNode(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -63,7 +64,8 @@ func TestAuditLogCompleteOnEveryNode(t *testing.T) {
 	})
 }
 
-// The reply to a write is lost; the same request again comes to what it did.
+// The response to a write is lost. A retry with the same idempotency key returns the original
+// result.
 func TestIdempotentRetryAppliesOnce(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -84,7 +86,7 @@ func TestIdempotentRetryAppliesOnce(t *testing.T) {
 	cancel()
 	<-errc
 	mustCommit(t, n, accounts.PatchTenant{ID: "acme", Suspended: new(false)})
-	// Whichever node is asked.
+	// The result is the same through every node.
 	for _, id := range []string{"node-2", "node-3", "node-1"} {
 		results, _ := proposeWithRetry(t, c.nodes[id], actor, accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 		if results[0].OriginalIndex != original.OriginalIndex || !results[0].Changed {
@@ -121,8 +123,8 @@ func TestConcurrentDuplicatesApplyOnce(t *testing.T) {
 	}
 }
 
-// TestFirstReadAfterARestIsToldAtOnce: with a minute's grace a thief could cut the
-// file before anybody knew of his read.
+// If the first key access after an idle period were committed only after a minute, an attacker
+// could truncate the log before the cluster knew of the access.
 func TestFirstKeyAccessIsCommittedImmediately(t *testing.T) {
 	c := newTestCluster(t, 1)
 	if c.tuning.accessLogHeadInterval < 30*time.Second {
@@ -137,8 +139,8 @@ func TestFirstKeyAccessIsCommittedImmediately(t *testing.T) {
 	})
 }
 
-// TestClusterLearnsWhereTheJournalsEnd, also of a node that was read from while
-// there was no quorum.
+// The cluster learns the head of a node's key access log, even if the accesses happened without a
+// quorum.
 func TestKeyAccessLogHeadIsReplicated(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.tuning.accessLogHeadInterval = 200 * time.Millisecond
@@ -174,7 +176,7 @@ func TestKeyAccessLogHeadIsReplicated(t *testing.T) {
 	})
 }
 
-// written is the last event in a node's audit files, which are whole.
+// lastAuditSeq verifies the audit log in dir and returns the sequence number of its last event.
 func lastAuditSeq(t *testing.T, dir string) uint64 {
 	t.Helper()
 	var chain auditlog.Verifier

@@ -13,7 +13,7 @@ import (
 	"authd/zone"
 )
 
-// listen opens DNS for a node.
+// listenDNS starts a DNS server for n on a loopback port.
 func (c *testCluster) listenDNS(n *Node) *zone.Server {
 	c.t.Helper()
 	s, err := zone.Listen(zone.ServerConfig{
@@ -25,7 +25,7 @@ func (c *testCluster) listenDNS(n *Node) *zone.Server {
 	return s
 }
 
-// askTXT asks a server for a name's TXT over UDP and returns the reply.
+// queryTXT sends a TXT query for name to s over UDP and returns the raw response.
 func queryTXT(t testing.TB, s *zone.Server, name zone.Name) []byte {
 	t.Helper()
 	conn, err := net.Dial("udp", s.Addresses()[0].String())
@@ -41,8 +41,8 @@ func queryTXT(t testing.TB, s *zone.Server, name zone.Name) []byte {
 	return reply[:n]
 }
 
-// clusterWithRetiredKey is three nodes with one domain whose first key is retired since the
-// clock's time.
+// clusterWithRetiredKey returns a cluster of three with one domain, whose first key was retired at
+// the clock's current time.
 func clusterWithRetiredKey(t *testing.T) (c *testCluster, clock *testClock, id state.ID, old keys.Key) {
 	c = newTestCluster(t, 3)
 	clock = c.useSharedClock()
@@ -102,7 +102,7 @@ func TestQueryOnFollowerDelaysRevocation(t *testing.T) {
 		use := leader.KeyUsage.DomainKeyReports(timeoutContext(t, testTimeout), id, old.ID)[old.ID]
 		return use.LastQueryAt == queriedAt && use.DailyQueries[0] == 1 && len(use.UnreachableNodes) == 0
 	})
-	clock.add(day + time.Hour) // its time is over, but it was asked for yesterday
+	clock.add(day + time.Hour) // the key is due for revocation, but was queried a day ago
 	r := c.waitRing("the revocation put off", leader, id, func(r keys.Ring) bool { k, _ := r.KeyByID(old.ID); return k.InUseUntil != 0 })
 	if k, _ := r.KeyByID(old.ID); k.Stage != keys.Retired || k.InUseUntil != queriedAt+2*86400 {
 		t.Fatalf("%+v, want it put off until %d", k, queriedAt+2*86400)
@@ -111,7 +111,8 @@ func TestQueryOnFollowerDelaysRevocation(t *testing.T) {
 	c.waitRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
 }
 
-// A mail vendor that has the old key signs with it, whether its connector runs or not.
+// A mail vendor keeps signing with the old key until it has the new one, even if its connector is
+// not running.
 func TestVendorKeyUseDelaysRevocation(t *testing.T) {
 	c, clock, id, old := clusterWithRetiredKey(t)
 	leader := c.leader()
@@ -120,7 +121,8 @@ func TestVendorKeyUseDelaysRevocation(t *testing.T) {
 		c.waitAllApplied(index)
 	}
 	reportVendorKey(old.ID)
-	for range 2 { // much longer than any mail server may hold a key
+	for range 2 {
+		// This is much longer than any mail server may cache a key.
 		k, _ := keyRing(t, leader, id).KeyByID(old.ID)
 		clock.add(40 * day)
 		now := clock.now().Unix()
@@ -143,7 +145,7 @@ func TestUnreachableNodeBlocksOnlyRevocation(t *testing.T) {
 	c.kill(down)
 	leader = c.leader()
 	c.waitClockTrusted(leader)
-	clock.add(29 * day) // past the ceiling
+	clock.add(29 * day) // beyond the maximum retirement period
 	eventually(t, "a word on who is missing", func() bool {
 		return strings.Contains(issueMessages(leader), "retired keys wait: "+down)
 	})
@@ -153,14 +155,15 @@ func TestUnreachableNodeBlocksOnlyRevocation(t *testing.T) {
 	}
 	c.start(down)
 	c.leader()
-	// What it saw before it died is not known, but the ceiling is past.
+	// The node's key usage before the crash is unknown, but the maximum retirement period has
+	// passed.
 	c.waitRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
 	if text := issueMessages(leader); strings.Contains(text, "retired keys wait") {
 		t.Errorf("health goes on saying %q", text)
 	}
 }
 
-// restsShort has the leader try steps again soon that were refused or held.
+// useShortRejectionBackoff makes the leader retry rejected or blocked steps quickly.
 func (c *testCluster) useShortRejectionBackoff() {
 	c.editLeaderConfig = func(l *LeaderConfig) { l.RejectionBackoff = 100 * time.Millisecond }
 }
@@ -184,8 +187,8 @@ func TestRotationPausesWithoutQuorum(t *testing.T) {
 	dns := c.listenDNS(survivor)
 	clock.add(120 * day) // an activation, a revocation and a publication are due
 	eventually(t, "the loss of the leader", func() bool { return survivor.Leader() == "" })
-	survivor.fsm.notifyChanged()       // its leader looks for what is due
-	time.Sleep(500 * time.Millisecond) // and would find some
+	survivor.fsm.notifyChanged()       // would make a leader look for due steps
+	time.Sleep(500 * time.Millisecond) // long enough to find some
 	d, _ := survivor.State().Domain(domainID)
 	if after := d.Ring(); string(after.AppendEncoded(nil)) != string(before.AppendEncoded(nil)) {
 		t.Errorf("the keys changed without a quorum:\n%+v\n%+v", before.Keys, after.Keys)

@@ -10,7 +10,8 @@ import (
 	"authd/internal/leader"
 )
 
-// TestMain gives the tests of whole nodes their leader, which imports package cluster.
+// TestMain installs the real leader jobs for the tests in package cluster. Those cannot import
+// internal/leader, because it imports package cluster.
 func TestMain(m *testing.M) {
 	cluster.NewLeader = func(c cluster.LeaderConfig) (cluster.TestingLeader, error) {
 		var deliver func(context.Context, leader.Delivery) leader.DeliveryResult
@@ -32,7 +33,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// leading has the leader's answers in types of package cluster.
+// A leaderAdapter implements [cluster.TestingLeader] by converting the results of a
+// [leader.Leader].
 type leaderAdapter struct{ *leader.Leader }
 
 func (l leaderAdapter) DomainWaits(ctx context.Context, id state.ID) (waits []cluster.PropagationWait) {

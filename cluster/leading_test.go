@@ -12,13 +12,13 @@ import (
 	"authd/zone"
 )
 
-// Package internal/leader imports this one, and the tests of whole nodes need a leader. So
-// TestMain, which is of package cluster_test, puts it in here.
+// Tests of whole nodes need the leader's jobs, but internal/leader imports this package. TestMain,
+// in package cluster_test, therefore injects them through NewLeader.
 
-// NewLeader makes a leader.
+// NewLeader creates the leader's jobs for a node and attaches them to it. TestMain sets it.
 var NewLeader func(LeaderConfig) (TestingLeader, error)
 
-// LeaderConfig is what tests set of leader.Config.
+// LeaderConfig holds the fields of leader.Config that tests set.
 type LeaderConfig struct {
 	Node                               *Node
 	KEKs                               keys.KEKStore
@@ -27,30 +27,32 @@ type LeaderConfig struct {
 	Now                                func() time.Time
 	Random                             io.Reader
 	MaxRoundInterval, RejectionBackoff time.Duration
-	// Deliver is called for each event on its way to a webhook; nil: nobody gets any.
+	// Deliver is called for each webhook delivery and returns the HTTP status. If it is nil,
+	// nothing is delivered.
 	Deliver  func(WebhookDelivery) (status int)
 	QueryTXT func(ctx context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error)
 }
 
-// Delivered is what tests see of a leader.Delivery.
+// A WebhookDelivery holds the fields of a leader.Delivery that tests inspect.
 type WebhookDelivery struct {
-	Leader   string // the node that sends it
+	Leader   string // ID of the sending node
 	ID       string
 	Domain   string
 	Seq      uint64
 	From, To uint64
 }
 
-// Leading is a *leader.Leader.
+// TestingLeader is the part of *leader.Leader that tests use.
 type TestingLeader interface {
-	// Waits are the nodes that a domain's standbys wait for; of the zero token: all.
+	// DomainWaits returns the nodes for which a domain's standby keys are waiting. The zero ID
+	// selects all domains.
 	DomainWaits(ctx context.Context, id state.ID) []PropagationWait
-	// LastDNSCheck is when the leader last checked a domain's DNS and found something wrong, and when it
-	// checks again.
+	// LastDNSCheck returns when the leader's last check of a domain's DNS found a problem, and when
+	// the next check is due, in Unix seconds.
 	LastDNSCheck(ctx context.Context, id state.ID) (at, next int64, ok bool)
 }
 
-// Wait is leader.PropagationWait.
+// A PropagationWait mirrors leader.PropagationWait.
 type PropagationWait struct {
 	Domain state.ID
 	Key    uint32
@@ -59,7 +61,7 @@ type PropagationWait struct {
 	Reason string
 }
 
-// withLeader gives a node that is not started its leader.
+// attachLeaderJobs creates the leader's jobs for a node that has not started yet.
 func (c *testCluster) attachLeaderJobs(n *Node) {
 	c.t.Helper()
 	config := LeaderConfig{
@@ -71,7 +73,7 @@ func (c *testCluster) attachLeaderJobs(n *Node) {
 	c.leaderJobs.Store(n, l)
 }
 
-// leading is the leader of a node, which may not lead.
+// leaderJobsOf returns the jobs attached to n, whether or not n is the leader.
 func (c *testCluster) leaderJobsOf(n *Node) TestingLeader {
 	l, _ := c.leaderJobs.Load(n)
 	return l.(TestingLeader)

@@ -6,27 +6,28 @@ import (
 )
 
 const (
-	// logPause is between two lines of the log about one subject.
+	// logRepeatInterval is the shortest interval between two messages about one subject.
 	logRepeatInterval = time.Minute
-	// maxLogSubjects bounds the subjects that are told apart; the rest count as one.
+	// maxLogSubjects limits the subjects that are tracked separately. Any others share one limit.
 	maxLogSubjects = 256
 )
 
-// LogLimit keeps the log from filling with one thing: a peer that is turned away comes
-// again every second, for as long as nobody looks. Its zero value is ready, and it is safe
-// for concurrent use.
+// A LogLimiter limits repeated log messages to one per subject and minute. A rejected peer, for
+// example, retries every second until an operator intervenes. The zero value is ready to use, and a
+// LogLimiter is safe for concurrent use.
 type LogLimiter struct {
-	mu       sync.Mutex // guards about
+	mu       sync.Mutex // guards subjects
 	subjects map[string]*logSubject
 }
 
-// logged is when something was last said of a subject, and what was left out since.
+// A logSubject records when a subject was last logged, and how many messages were suppressed since.
 type logSubject struct {
 	lastLoggedAt time.Time
 	suppressed   int
 }
 
-// Allow is whether to say something of a subject now, and how often it was left out.
+// Allow reports whether a message about subject may be logged now. If so, it also returns the
+// number of messages that were suppressed since the last one.
 func (l *LogLimiter) Allow(subject string) (suppressed int, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -44,7 +45,8 @@ func (l *LogLimiter) Allow(subject string) (suppressed int, ok bool) {
 	return suppressed, true
 }
 
-// admit makes room for a subject. mu is held.
+// addSubject returns the entry for a new subject, evicting expired entries if the table is full.
+// The caller must hold l.mu.
 func (l *LogLimiter) addSubject(subject string, now time.Time) *logSubject {
 	if l.subjects == nil {
 		l.subjects = make(map[string]*logSubject)
@@ -57,7 +59,7 @@ func (l *LogLimiter) addSubject(subject string, now time.Time) *logSubject {
 		}
 	}
 	if len(l.subjects) >= maxLogSubjects {
-		subject = "" // one of many
+		subject = "" // the shared overflow entry
 	}
 	if l.subjects[subject] == nil {
 		l.subjects[subject] = new(logSubject)

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// An old disk asks every second for as long as nobody looks.
+// A node with an outdated disk reconnects every second until an operator intervenes.
 func TestRejectedPeersLoggedOncePerMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer

@@ -22,40 +22,41 @@ func toRaftServer(m Member) raft.Server {
 	return s
 }
 
-// leadership is what parts of a node must know of Raft's leader.
+// raftAccess is the interface through which a node's components use Raft.
 type raftAccess interface {
-	raft() *raft.Raft // nil before the node is started
+	raft() *raft.Raft // returns nil before the node is started
 	Leader() string
 	isLeader() bool
 	waitFuture(ctx context.Context, f raft.Future) error
 }
 
-// replica is how parts of a node read and change the replicated data.
+// A replica is the interface through which a node's components read and change the replicated
+// state.
 type replica interface {
 	State() state.State
 	Propose(ctx context.Context, actor Actor, commands ...state.Command) ([]state.Result, uint64, error)
 }
 
-// Members are the members of the cluster, as this node knows them. Any node can change them: the
-// leader does it. Safe for concurrent use.
+// Members provides this node's view of the cluster's membership. Any node can request a change,
+// which the leader carries out. Members is safe for concurrent use.
 type Members struct {
 	self             string
-	bootstrapMembers []Member           // of the configuration file
-	bootConfig       raft.Configuration // what the disk knew at the start
+	bootstrapMembers []Member           // from [Config.Bootstrap]
+	bootConfig       raft.Configuration // the latest configuration on disk at startup
 	node             raftAccess
 	replica          replica
 	peers            *peer.Transport
-	localStatus      func(peerID string) statusResponse // how this node is
+	localStatus      func(peerID string) statusResponse // returns this node's own status
 	knownPeers       *knownPeers
 	heartbeats       heartbeatTracker
 	vouched          vouchedMembers
-	nodeCtx          context.Context // ends when the node closes
+	nodeCtx          context.Context // canceled when the node closes
 	now              func() time.Time
 	logger           *slog.Logger
 }
 
-// all lists the members of the cluster as this node knows them: from Raft's latest configuration;
-// before Raft runs, from the disk; on a new founder, from its configuration file.
+// list returns the members in Raft's latest configuration. Before Raft starts, it uses the
+// configuration on disk, or the bootstrap members if the disk has none.
 func (ms *Members) list() []Member {
 	servers := ms.bootConfig.Servers
 	if ms.node.raft() != nil {
@@ -77,7 +78,7 @@ func containsMember(members []Member, id string) bool {
 	return slices.ContainsFunc(members, func(m Member) bool { return m.ID == id })
 }
 
-// at is the ID of the member with an address; empty: there is none.
+// idByAddress returns the ID of the member at address, or "" if there is none.
 func (ms *Members) idByAddress(address string) string {
 	for _, m := range ms.list() {
 		if m.Address == address {
@@ -91,7 +92,7 @@ func (ms *Members) isVoter(id string) bool {
 	return slices.ContainsFunc(ms.list(), func(m Member) bool { return m.ID == id && m.Voter })
 }
 
-// others are the members but this node.
+// listOthers returns all members except this node.
 func (ms *Members) listOthers() []Member {
 	var others []Member
 	for _, m := range ms.list() {
@@ -102,7 +103,7 @@ func (ms *Members) listOthers() []Member {
 	return others
 }
 
-// call asks a member by its ID.
+// call sends an RPC to the member with the given ID.
 func (ms *Members) call(ctx context.Context, id string, kind peer.Kind, req, reply any) error {
 	for _, m := range ms.list() {
 		if m.ID == id {
@@ -112,13 +113,13 @@ func (ms *Members) call(ctx context.Context, id string, kind peer.Kind, req, rep
 	return fmt.Errorf("%w: node %q is not a member", peer.ErrNotSent, id)
 }
 
-// ask asks other members how they are, all at once, for at most askTime.
-// Those that did not answer are missing from the reply.
+// pollStatus requests the status of members concurrently, waiting at most statusTimeout. The result
+// is keyed by ID and omits the members that did not respond.
 func (ms *Members) pollStatus(ctx context.Context, members []Member) map[string]statusResponse {
 	return ms.pollStatusWith(ctx, members, statusRequest{})
 }
 
-// askWith is ask, and the question has news for them.
+// pollStatusWith is like pollStatus but sends req.
 func (ms *Members) pollStatusWith(ctx context.Context, members []Member, req statusRequest) map[string]statusResponse {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -142,25 +143,25 @@ func (ms *Members) pollStatusWith(ctx context.Context, members []Member, req sta
 	return replies
 }
 
-// Status is one node as seen from here.
+// A MemberStatus describes a member as observed from this node.
 type MemberStatus struct {
 	Member
 	Leader       bool
-	Healthy      bool   // answered within a second
-	Joining      bool   // has used its join token and not yet caught up; where it is not Healthy, not started yet
+	Healthy      bool   // it responded within a second and is not fenced
+	Joining      bool   // it has used its join token but has not caught up, or if not Healthy has not started
 	Serving      bool   // its DNS listeners are open
-	AppliedIndex uint64 // index of its machine; 0 where not known
-	// KEKs are the versions of the key-encryption key that it holds; nil where it
-	// did not answer.
+	AppliedIndex uint64 // 0 if unknown
+	// KEKVersions lists the KEK versions that the member holds. It is nil if the member did not
+	// respond.
 	KEKVersions  []uint16
-	Issues       []Issue   // what it knows to be wrong
-	Release      string    // of its program; empty: it did not answer
-	LastBackupAt time.Time // when somebody last saved a backup through it; zero: not known
-	// BackupKEK is the oldest version of the key-encryption key that this backup needs.
+	Issues       []Issue   // issues that the member reports
+	Release      string    // version of its program, or "" if it did not respond
+	LastBackupAt time.Time // when a backup was last saved through it, or zero if unknown
+	// BackupKEKVersion is the oldest KEK version that the last backup needs.
 	BackupKEKVersion uint16
 }
 
-// Status asks all nodes, for at most a second, how they are.
+// Status returns the status of every member. It waits at most a second for their responses.
 func (ms *Members) Status(ctx context.Context) []MemberStatus {
 	members := ms.list()
 	replies := ms.pollStatus(ctx, ms.listOthers())

@@ -13,16 +13,16 @@ import (
 	"authd/cluster/state/nodes"
 )
 
-// changeTime bounds a change of membership or leadership.
+// membershipChangeTimeout limits a change of membership or a leadership transfer.
 const membershipChangeTimeout = 30 * time.Second
 
 const (
-	locateTimeout     = 15 * time.Second // how long a leader may take to be elected after a member was found
+	locateTimeout     = 15 * time.Second // includes the election after a member was located
 	maxLocateAttempts = 3
 )
 
-// changeOp is a change of membership or leadership. Values are spoken between
-// releases: never renumber.
+// A membershipOp is a kind of membership change, or a leadership transfer. Different releases
+// exchange the values, so never renumber them.
 type membershipOp uint8
 
 const (
@@ -36,7 +36,7 @@ type membershipRequest struct {
 	Member Member       `cbor:"2,keyasint"`
 }
 
-// Add adds a node as a voter or non-voter, or changes a member's address or vote.
+// Add adds m as a voter or nonvoter. If m is already a member, Add changes its address or suffrage.
 func (ms *Members) Add(ctx context.Context, m Member) error {
 	if m.ID == "" || m.Address == "" {
 		return fmt.Errorf("adding node %q at %q: both are needed", m.ID, m.Address)
@@ -49,8 +49,9 @@ func (ms *Members) Add(ctx context.Context, m Member) error {
 	return ms.requestChange(ctx, membershipRequest{Op: opAddMember, Member: m})
 }
 
-// find connects to a member at an address that may be new. If all nodes have moved, they elect a leader once a majority has found each other,
-// and find waits for that.
+// locateMember tells the peer transport that m may have a new address. If there is no leader, it
+// contacts m there and waits for an election. When all nodes have moved, they can elect a leader
+// once a majority knows each other's addresses.
 func (ms *Members) locateMember(ctx context.Context, m Member) error {
 	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
 	defer cancel()
@@ -58,7 +59,8 @@ func (ms *Members) locateMember(ctx context.Context, m Member) error {
 	tick := time.NewTicker(statusTimeout)
 	defer tick.Stop()
 	for failures := 0; ms.node.Leader() == ""; {
-		if len(ms.pollStatus(ctx, []Member{m})) == 0 { // otherwise both now know where the other is
+		if len(ms.pollStatus(ctx, []Member{m})) == 0 {
+			// After a successful RPC, each node knows the other's address.
 			failures++
 		}
 		if failures == maxLocateAttempts {
@@ -73,8 +75,8 @@ func (ms *Members) locateMember(ctx context.Context, m Member) error {
 	return nil
 }
 
-// Remove removes a node. Nothing waits for it any more, so it must be off, or out of
-// every address list, first.
+// Remove removes a member. Changes no longer wait for that node afterwards, so it must first be
+// shut down or taken out of every list of name server addresses.
 func (ms *Members) Remove(ctx context.Context, id string) error {
 	if !containsMember(ms.list(), id) {
 		return fmt.Errorf("removing node %q: not a member", id)
@@ -82,12 +84,14 @@ func (ms *Members) Remove(ctx context.Context, id string) error {
 	return ms.requestChange(ctx, membershipRequest{Op: opRemoveMember, Member: Member{ID: id}})
 }
 
-// TransferLeader hands leadership to another voter; empty: the best one.
+// TransferLeadership makes the voter with the given ID the leader. If id is empty, it picks the
+// healthy voter that is most up to date.
 func (ms *Members) TransferLeadership(ctx context.Context, id string) error {
 	return ms.requestChange(ctx, membershipRequest{Op: opTransferLeadership, Member: Member{ID: id}})
 }
 
-// changeAnywhere makes the change here or at the leader.
+// requestChange carries out req if this node is the leader, and forwards it to the leader
+// otherwise.
 func (ms *Members) requestChange(ctx context.Context, req membershipRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, membershipChangeTimeout)
 	defer cancel()
@@ -105,7 +109,7 @@ func (ms *Members) requestChange(ctx context.Context, req membershipRequest) err
 	return err
 }
 
-// change makes a change on the leader.
+// changeAsLeader carries out req. It returns [ErrNoLeader] if this node is not the leader.
 func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) error {
 	if !ms.node.isLeader() {
 		return classifiedError{ErrNoLeader, fmt.Errorf("node %s does not lead", ms.self)}
@@ -135,9 +139,11 @@ func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) er
 	if req.Op == opRemoveMember {
 		ms.peers.Disconnect(req.Member.ID)
 		if req.Member.ID == ms.self {
-			go ms.clearNodeRecords(req.Member.ID) // the next leader does it, once there is one
+			go ms.clearNodeRecords(req.Member.ID) // forwarded to the next leader, once there is one
 		} else {
-			ms.clearNodeRecords(req.Member.ID) // before anybody hears of the removal, and invites a new node with this name
+			// Do this before returning, because the caller may then invite a new node with the same
+			// name.
+			ms.clearNodeRecords(req.Member.ID)
 		}
 		ms.rebalanceAfterRemoval(ctx)
 		return ms.knownPeers.setKnown(req.Member.ID, false)
@@ -145,18 +151,19 @@ func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) er
 	return nil
 }
 
-// afterRemoval makes the number of votes odd at once. keepVotes would do it too, but by then another node may have failed.
+// rebalanceAfterRemoval makes the number of voters odd immediately. runVoterPromotion would do so
+// too, but another node might fail before then.
 func (ms *Members) rebalanceAfterRemoval(ctx context.Context) {
 	if !ms.node.isLeader() {
-		return // it removed itself: the next leader does it
+		return // this node removed itself, so the next leader rebalances
 	}
 	if err := ms.ensureOddVoters(ctx); err != nil {
 		ms.logger.Warn("changing which nodes vote after a removal", "error", err)
 	}
 }
 
-// forget removes from the machine what it says about a removed node: its invitation, that it is off, that it never votes. An operator may
-// give the same name to another node later.
+// clearNodeRecords removes a former member's invitation and its marks as down or as a permanent
+// nonvoter from the state. An operator may later give its name to another node.
 func (ms *Members) clearNodeRecords(id string) {
 	commands := []state.Command{nodes.CloseInvitation{ID: id, Removed: true}}
 	if _, ok := ms.replica.State().Nodes().MarkedDown(id); ok {
@@ -169,8 +176,9 @@ func (ms *Members) clearNodeRecords(id string) {
 	}
 }
 
-// transfer hands leadership to a voter. If none is named, it picks the one with most of the log
-// among those that answer. The library alone could pick a node that is down.
+// transferAsLeader transfers leadership from this node to the voter to. If to is empty, it picks
+// the healthy voter with the highest applied index, because Raft's own choice could be a node that
+// is down.
 func (ms *Members) transferAsLeader(ctx context.Context, to string) error {
 	if to == ms.self {
 		return nil

@@ -13,17 +13,18 @@ import (
 	"authd/cluster/disk"
 )
 
-// vouched are members that this node does not know yet, but other members do.
+// vouchedMembers caches the member IDs that other members report, which may include some that this
+// node does not know yet.
 type vouchedMembers struct {
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu         sync.Mutex
 	ids        map[string]bool
-	lastPollAt time.Time // when others were last asked whom they know
+	lastPollAt time.Time // when the other members were last polled
 }
 
-// mayConnect says whether a node that has shown a certificate of the cluster may connect.
-// A new node knows nobody and accepts every node that the CA vouches for. One that was
-// away may not know a member that was added meanwhile: it asks those that it knows.
+// mayConnect reports whether a node with a valid cluster certificate may connect. A new node has no
+// configuration and accepts all such nodes. A node that was down may not know a member that was
+// added in the meantime, so it polls the members that it knows.
 func (ms *Members) mayConnect(id string) bool {
 	members := ms.list()
 	if len(members) == 0 || containsMember(members, id) {
@@ -41,7 +42,7 @@ func (ms *Members) mayConnect(id string) bool {
 	applied := ms.replica.State().Index()
 	for _, r := range ms.pollStatus(ms.nodeCtx, ms.listOthers()) {
 		if r.AppliedIndex < applied {
-			continue // knows less than this node
+			continue // that node is behind this one
 		}
 		for _, m := range r.Members {
 			vouched[m.ID] = true
@@ -53,9 +54,9 @@ func (ms *Members) mayConnect(id string) bool {
 	return vouched[id]
 }
 
-// met remembers on disk which nodes have ever taken part with a log. If such a node comes back with
-// an empty disk, the others do not take it for a new founder. Otherwise it would vote, although it
-// has lost entries that it had acknowledged.
+// knownPeers is the persistent set of nodes that have ever taken part in Raft with a log. If such a
+// node returns with an empty disk, the others do not let it bootstrap again. Otherwise it would
+// vote although it has lost entries that it had acknowledged.
 type knownPeers struct {
 	path string
 	// mu guards ids.
@@ -81,7 +82,7 @@ func (k *knownPeers) contains(id string) bool {
 	return k.ids[id]
 }
 
-// others are all but one node, in order.
+// listExcept returns the sorted IDs of all known nodes other than id.
 func (k *knownPeers) listExcept(id string) (ids []string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -94,7 +95,7 @@ func (k *knownPeers) listExcept(id string) (ids []string) {
 	return ids
 }
 
-// set adds or removes a node; it touches the disk only when that is news.
+// setKnown adds or removes a node. It writes the file only if the set changes.
 func (k *knownPeers) setKnown(id string, known bool) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -114,7 +115,8 @@ func (k *knownPeers) setKnown(id string, known bool) error {
 	})
 }
 
-// checkUnknown refuses to found a cluster that this node was in before.
+// checkNeverJoined returns an error if another member remembers this node as a participant, in
+// which case the node must not bootstrap.
 func (ms *Members) checkNeverJoined() error {
 	for id, r := range ms.pollStatus(ms.nodeCtx, ms.listOthers()) {
 		if r.KnowsCaller {

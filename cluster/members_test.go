@@ -27,7 +27,7 @@ func TestJoiningNodeCatchesUpBeforeServing(t *testing.T) {
 	if !n.mustAbstain() {
 		t.Error("would vote with an empty log")
 	}
-	delete(c.nodes, "node-4") // not a member yet: it knows no leader
+	delete(c.nodes, "node-4") // it is not a member yet and knows no leader
 	must(t, c.follower().Members.Add(timeoutContext(t, testTimeout), joining))
 	c.nodes["node-4"] = n
 	required := n.QueryCatchUpIndex(timeoutContext(t, testTimeout))
@@ -41,7 +41,7 @@ func TestJoiningNodeCatchesUpBeforeServing(t *testing.T) {
 	wantTenants(t, n, names...)
 	wantZoneIndexConsistent(t, n)
 
-	// It is a non-voter that takes writes and confirms like the others.
+	// As a nonvoter, it accepts writes and confirms indexes like the other nodes.
 	last := addTenant(t, n, "through-the-new-one")
 	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), last))
 	for _, s := range n.Members.Status(timeoutContext(t, testTimeout)) {
@@ -60,13 +60,13 @@ func TestRemovedNodeIsRejected(t *testing.T) {
 	c.stop(id)
 	c.removeMember(id)
 	index := addTenant(t, c.leader(), "after")
-	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), index)) // nobody waits for it
+	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), index)) // does not wait for the removed node
 
 	n := c.open(id)
 	must(t, n.Start())
 	delete(c.nodes, id)
 	defer n.Close(timeoutContext(t, 10*time.Second))
-	// It still believes that it is a member; the others refuse it, and say why.
+	// The node still considers itself a member. The others reject it and tell it why.
 	if required := n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)); required != UnreachableIndex {
 		t.Errorf("it may answer from %d on, with what it had when it was removed", required)
 	}
@@ -166,7 +166,8 @@ func TestTransferLeadership(t *testing.T) {
 	c.startAll()
 	leader := c.leader()
 	var to string
-	eventually(t, "a hand-over", func() bool { // a busy machine may have elected another leader meanwhile
+	eventually(t, "a hand-over", func() bool {
+		// Retry, because an election may intervene on a busy machine.
 		follower := c.follower()
 		to = follower.config.ID
 		return follower.Members.TransferLeadership(timeoutContext(t, testTimeout), to) == nil
@@ -175,16 +176,16 @@ func TestTransferLeadership(t *testing.T) {
 	if err := leader.Members.TransferLeadership(timeoutContext(t, testTimeout), "nobody"); err == nil {
 		t.Error("handed over to a node that does not exist")
 	}
-	// A closing leader hands over as well: the others need not wait for a timeout.
+	// A closing leader also transfers leadership, so the others need not wait for a timeout.
 	start := time.Now()
 	c.stop(to)
 	c.leader()
 	t.Logf("a leader %s after the old one was closed", time.Since(start))
 }
 
-// While a predecessor hands over it answers from the same sockets, with what it
-// had when it let go. A disk that was full during a hand-over showed it: a change
-// that all had confirmed was answered as it was before.
+// During a handover, the previous process answers on the same sockets from its last state. A full
+// disk once prolonged a handover, and a change that all nodes had confirmed was still answered with
+// the old data.
 func TestNoConfirmationWhilePreviousProcessServes(t *testing.T) {
 	c := newTestCluster(t, 3)
 	predecessorDone := make(chan struct{})

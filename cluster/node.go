@@ -22,38 +22,40 @@ import (
 	"authd/zone"
 )
 
-// Errors that callers tell apart. A refusal is not among them: it is a Result.
+// These errors describe the outcome of a write. A command that the state machine rejects is not an
+// error; see [state.Result].
 var (
-	// ErrNotCommitted: the write certainly did not happen; try again.
+	// ErrNotCommitted means that the write certainly did not happen, so it is safe to retry.
 	ErrNotCommitted = errors.New("not committed")
-	// ErrUnknown: the write may or may not have happened; check before trying again.
+	// ErrOutcomeUnknown means that the write may or may not have happened. The caller should check
+	// before it retries.
 	ErrOutcomeUnknown = errors.New("outcome unknown")
-	// ErrStopped: the cluster takes no writes for now, for a reason that the text
-	// names; it did not happen. It is an ErrNotCommitted.
+	// ErrWritesStopped means that the cluster currently accepts no writes, for a reason that the
+	// returned error describes. It wraps [ErrNotCommitted].
 	ErrWritesStopped = fmt.Errorf("%w: writes are stopped", ErrNotCommitted)
-	// ErrBusy: more is asked of the leader than it can do; it did not happen. It is
-	// an ErrNotCommitted.
+	// ErrBusy means that the leader has too many pending writes. It wraps [ErrNotCommitted].
 	ErrBusy = fmt.Errorf("%w: too many writes at once", ErrNotCommitted)
-	// ErrStorageVersion: nodes with an older program could not read the write; it did not happen. It is an
-	// ErrNotCommitted.
+	// ErrStorageVersion means that nodes with an older release could not read the write. It wraps
+	// [ErrNotCommitted].
 	ErrStorageVersion = fmt.Errorf("%w: not before all nodes are upgraded", ErrNotCommitted)
-	// ErrNoLeader: there is no leader to take the write; it did not happen.
+	// ErrNoLeader means that no leader was available, so the write did not happen.
 	ErrNoLeader = errors.New("no leader")
 )
 
-// Node is one member of the cluster, with its machine, its DNS tree and Raft. Safe for concurrent
-// use once opened.
+// A Node is one member of the cluster. It owns the replicated state, the zone index from which DNS
+// queries are answered, and the Raft instance. [Open] sets all exported fields. A Node is safe for
+// concurrent use.
 type Node struct {
-	// Members are the members of the cluster, and Serving those that must answer DNS. Both are there
-	// from Open on.
+	// Members manages the cluster's membership, and Serving tracks the members that must answer DNS
+	// queries.
 	Members *Members
 	Serving *ServingNodes
-	// Usage says which keys are in use. It is there from Open on.
+	// KeyUsage records which DKIM keys are in use.
 	KeyUsage *keyusage.Tracker
-	// Material makes, encrypts and opens keys and secrets. It is there from Open on.
+	// Keyring generates, encrypts and decrypts keys and secrets.
 	Keyring *keyring.Keyring
-	// Reads is the journal that each private key passes before it leaves this node. Backups saves and
-	// restores all data, and Certificates issues those of nodes. They are there from Open on.
+	// KeyAccessLog records every private key before it leaves this node. Backups saves and restores
+	// the whole state, and Certificates issues node certificates.
 	KeyAccessLog *auditlog.KeyAccessLog
 	Backups      *Backups
 	Certificates *Certificates
@@ -69,24 +71,24 @@ type Node struct {
 	knownPeers *knownPeers
 	peers      *peer.Transport
 
-	// Set by Start.
+	// These fields belong to the running node, and most are set by Start.
 	raftInstance   atomic.Pointer[raft.Raft]
-	tenure         atomic.Pointer[leaderTenure] // of the last leader known
+	tenure         atomic.Pointer[leaderTenure] // of the most recently known leader
 	transport      *transport
 	batcher        *proposalBatcher
 	ctx            context.Context
 	cancel         context.CancelFunc
 	wg             sync.WaitGroup
-	pendingFutures atomic.Int64 // requests that the library has not answered yet
+	pendingFutures atomic.Int64 // Raft futures that waitFuture is waiting for
 
-	kekShares         kekShares   // join tokens that bring the key-encryption key
-	knowsCatchUpIndex atomic.Bool // this new node has learnt which index it must reach
+	kekShares         kekShares   // join tokens whose nodes receive the KEK
+	knowsCatchUpIndex atomic.Bool // set once a joining node knows which index it must reach
 	logTail           logTail
 	epochConflict     peerConflict
-	removalClaim      peerConflict // the last peer that said that this node is no member
+	removalClaim      peerConflict // the last peer's claim that this node is not a member
 	removal           removalTracker
-	peerRejections    atomic.Uint64 // connections and messages that were turned away
-	logLimiter        LogLimiter    // for log lines that would repeat every second
+	peerRejections    atomic.Uint64 // rejected connections and messages
+	logLimiter        LogLimiter    // for messages that would repeat every second
 	clock             *leaderClock
 	term              termRunner
 	auditLogs         *auditLogs
@@ -96,17 +98,18 @@ type Node struct {
 	reachability      leaderReachability
 	freshness         freshnessTracker
 
-	configProblem atomic.Value // a string, see SetConfigurationProblem
+	configProblem atomic.Value // a string; see SetConfigurationProblem
 	extraIssues   atomic.Pointer[func() []Issue]
 
-	faults struct{ log, applied, snapshots diskFaultHook } // in tests
+	faults struct{ log, applied, snapshots diskFaultHook } // used only by tests
 
 	closeOnce sync.Once
 	closeErr  error
 }
 
-// Open builds the machine and the tree from this node's own disk, without Raft
-// and without the network. An unreadable store is an error that says what to do.
+// Open builds the state and the zone index from this node's own disk, without using Raft or the
+// network. If the data directory is unreadable, the error includes the remedy. Call [Node.Start] to
+// take part in the cluster.
 func Open(c Config) (*Node, error) { return openWithTuning(c, defaultTuning()) }
 
 func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
@@ -137,8 +140,8 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	return n, nil
 }
 
-// openLink makes the node link, which asks the node about its peers. It does not listen
-// yet.
+// initPeers creates the peer transport and connects its callbacks to the node. It does not start
+// listening.
 func (n *Node) initPeers() (err error) {
 	c := peer.Config{
 		TLS: n.config.TLS, Network: n.tuning.network, Logger: n.logger,
@@ -157,7 +160,8 @@ func (n *Node) initPeers() (err error) {
 	return err
 }
 
-// refused counts what the node link turned away, and logs it once a minute for each peer.
+// logRejectedPeer counts a rejected connection or message, and logs it at most once a minute per
+// peer and message.
 func (n *Node) logRejectedPeer(msg, peerID string, attrs ...any) {
 	n.peerRejections.Add(1)
 	suppressed, ok := n.logLimiter.Allow(msg + " " + peerID)
@@ -170,7 +174,7 @@ func (n *Node) logRejectedPeer(msg, peerID string, attrs ...any) {
 	n.logger.Warn(msg, attrs...)
 }
 
-// buildTree publishes the machine that was built from disk.
+// buildZoneIndex returns the zone index of the state that was built from disk.
 func (n *Node) buildZoneIndex() *zone.Index {
 	start := time.Now()
 	zoneIndex := n.boot.state.BuildIndex()
@@ -179,7 +183,7 @@ func (n *Node) buildZoneIndex() *zone.Index {
 	return zoneIndex
 }
 
-// openMembers makes what knows the other nodes.
+// initMembers creates n.Members and n.Serving.
 func (n *Node) initMembers(zoneIndex *zone.Index) {
 	n.Members = &Members{
 		self: n.config.ID, bootstrapMembers: n.config.Bootstrap, bootConfig: n.boot.latestConfig, node: n, replica: n, peers: n.peers,
@@ -192,7 +196,7 @@ func (n *Node) initMembers(zoneIndex *zone.Index) {
 	}
 }
 
-// openUsage goes on with what this node remembers of keys in use.
+// openKeyUsage loads this node's record of the keys in use.
 func (n *Node) openKeyUsage() (err error) {
 	n.KeyUsage, err = keyusage.Open(keyusage.Config{
 		ID: n.config.ID, Dir: n.config.DataDir, Context: n.ctx,
@@ -211,14 +215,13 @@ func (n *Node) openKeyUsage() (err error) {
 	return err
 }
 
-// newMaterial makes the part that makes keys.
 func (n *Node) newKeyring() *keyring.Keyring {
 	return keyring.New(keyring.Config{
 		State: n.State, KEKs: n.config.KEKs, Source: n.config.KeySource, Now: n.config.Now, Random: n.config.Random,
 	})
 }
 
-// openParts makes the parts that Start will give goroutines.
+// initComponents creates the components whose goroutines Start launches.
 func (n *Node) initComponents() {
 	n.logTail.init(n.boot)
 	n.clock = newLeaderClock(n)
@@ -243,7 +246,7 @@ func (n *Node) initComponents() {
 	}
 }
 
-// connectMachine lets the state machine call the node's other parts.
+// setFSMCallbacks connects the FSM to the node's other components.
 func (n *Node) setFSMCallbacks() {
 	n.fsm.onApplyDuration, n.fsm.onCheckpoint = n.logTail.addReplayDuration, n.checker.addCheckpoint
 	n.fsm.markDiverged = func(reason string) error { return markDiverged(n.config.DataDir, reason) }
@@ -252,7 +255,8 @@ func (n *Node) setFSMCallbacks() {
 	n.fsm.onStateReplaced = n.auditLogs.audit.StateReplaced
 }
 
-// openStores opens what is on disk and builds the machine from it. For recovers, see builder.
+// openStores opens the data directory and builds the state from it. See [stateBuilder] for the
+// meaning of forRecovery.
 func (n *Node) openStores(forRecovery bool) (err error) {
 	dir := n.config.DataDir
 	if err := CheckDataDir(dir); err != nil {
@@ -290,11 +294,11 @@ func (n *Node) closeStores() error {
 	return n.disk.Close()
 }
 
-// Needs is the index that this node must reach before it may answer DNS; 0 if its disk still has
-// everything that it ever answered with.
+// MinServingIndex returns the index that this node must apply before it may answer DNS queries. It
+// is 0 if the disk still has everything that the node ever served.
 //
-// A new node must first get as far as the cluster was when it joined. Before that, it would answer
-// that existing names do not exist.
+// A new node must first reach the index that the cluster had when it joined. Otherwise it would
+// deny that existing names exist.
 func (n *Node) MinServingIndex() uint64 {
 	if len(n.config.Bootstrap) == 0 {
 		return max(n.boot.requiredIndex, n.disk.Applied.Get().CatchUpIndex)
@@ -302,60 +306,62 @@ func (n *Node) MinServingIndex() uint64 {
 	return n.boot.requiredIndex
 }
 
-// raft is the library once Start has started it, else nil.
+// raft returns the Raft instance, or nil before Start.
 func (n *Node) raft() *raft.Raft { return n.raftInstance.Load() }
 
-// Tree is what DNS queries read. It is the same tree for the life of the node.
+// ZoneIndex returns the index from which DNS queries are answered. It returns the same pointer for
+// the node's whole lifetime.
 func (n *Node) ZoneIndex() *zone.Index { return n.fsm.zoneIndex }
 
-// Machine is the state as applied here. READ-ONLY.
+// State returns the latest state that this node has applied. The caller must not modify it.
 func (n *Node) State() state.State { return n.fsm.current() }
 
-// meets notes that a node takes part in Raft.
+// recordKnownPeer records on disk that the node with the given ID takes part in Raft.
 func (n *Node) recordKnownPeer(id string) {
 	if err := n.Members.knownPeers.setKnown(id, true); err != nil {
 		n.logger.Error("noting a node that takes part", "peer", id, "error", err)
 	}
 }
 
-// Fenced is closed when the node is fenced off. This process then takes no part in the cluster any
-// more; only a new process can.
+// Fenced returns a channel that is closed when the node is fenced. The process then takes no
+// further part in the cluster, and only a new process can rejoin it.
 func (n *Node) Fenced() <-chan struct{} { return n.fence.tripped }
 
-// Leader is the leader's ID; empty where there is none.
+// Leader returns the ID of the current leader, or "" if none is known.
 func (n *Node) Leader() string {
 	if n.raft() == nil || n.fence.err() != nil {
 		return ""
 	}
 	_, id := n.raft().LeaderWithID()
 	if string(id) == n.config.ID && n.isDiskStalled() {
-		return "" // the others are electing another
+		return "" // the other nodes are electing a new leader
 	}
 	return string(id)
 }
 
-// leads says whether this node takes writes.
+// isLeader reports whether this node is the leader and is neither fenced nor stalled.
 func (n *Node) isLeader() bool {
 	return n.raft() != nil && n.fence.err() == nil && n.raft().State() == raft.Leader && !n.isDiskStalled()
 }
 
-// stalled says whether a write to the disk has been hanging for so long that this node must not
-// lead. The library itself would lead forever, because it notices a lost lease only when the disk
-// answers (hashicorp/raft issue 503). A fenced node never counts as stalled: its writes hang on
-// purpose.
+// isDiskStalled reports whether a disk write has blocked for so long that this node must not lead.
+// hashicorp/raft would remain the leader forever, because it notices a lost lease only after the
+// write returns (hashicorp/raft issue 503). A fenced node never counts as stalled, because its
+// writes block on purpose.
 func (n *Node) isDiskStalled() bool {
 	return n.fence.err() == nil && n.disk.IsStalled(n.tuning.diskStallTimeout)
 }
 
-// abstains says whether this node must keep out of elections.
+// mustAbstain reports whether this node must neither vote nor campaign, because its log is
+// incomplete.
 func (n *Node) mustAbstain() bool {
 	_, stale := n.disk.Log.StaleTail()
 	return stale || n.fsm.current().Index() < n.minVotingIndex()
 }
 
-// owed is the index that this node must reach before it takes part in elections. A node that joins
-// with an empty disk may be a voter that lost its data. So it also keeps out until it knows how far
-// the others are.
+// minVotingIndex returns the index that this node must apply before it takes part in elections. A
+// node that joins with an empty disk may be a voter that lost its data, so it also abstains until
+// it knows the other nodes' index.
 func (n *Node) minVotingIndex() uint64 {
 	if n.isJoining() && !n.knowsCatchUpIndex.Load() {
 		return UnreachableIndex
@@ -363,16 +369,18 @@ func (n *Node) minVotingIndex() uint64 {
 	return n.disk.Applied.Get().CatchUpIndex
 }
 
-// joining says whether this node began with an empty disk and is no founder of the cluster.
+// isJoining reports whether this process started with an empty disk and does not bootstrap the
+// cluster.
 func (n *Node) isJoining() bool { return n.boot.isNew && len(n.config.Bootstrap) == 0 }
 
-// Progress grows while this node receives what it lacks: log entries, or the bytes of a snapshot.
-// busy: it is reading a snapshot just now.
+// CatchUpProgress returns a counter that grows while this node receives log entries or snapshot
+// bytes. It also reports whether the node is currently loading a snapshot.
 func (n *Node) CatchUpProgress() (progress uint64, loading bool) {
 	return n.fsm.current().Index() + uint64(n.disk.Snapshots.BytesReceived()), n.fsm.loadingSnapshot.Load()
 }
 
-// WaitApplied waits until this node has applied an index.
+// WaitApplied waits until this node has applied index. It returns an error if ctx is done, or the
+// node is fenced or closed, before that.
 func (n *Node) WaitApplied(ctx context.Context, index uint64) error {
 	for {
 		changed := n.fsm.nextChange()

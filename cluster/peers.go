@@ -14,13 +14,14 @@ import (
 	"authd/cluster/state"
 )
 
-// askTime is how long a node may take to say how it is.
+// statusTimeout limits status requests and other short RPCs.
 const statusTimeout = time.Second
 
-// Never is an index that no node reaches. A node that must not answer DNS waits for it.
+// UnreachableIndex is a log index that no node ever reaches. A node that must not answer DNS
+// queries waits for it.
 const UnreachableIndex = math.MaxUint64
 
-// handle answers the calls of other members.
+// handleRPC dispatches an RPC from another member.
 func (n *Node) handleRPC(ctx context.Context, peerID string, kind peer.Kind, body []byte) (any, error) {
 	switch kind {
 	case rpcPropose:
@@ -61,48 +62,50 @@ func decodeAndHandle[A, R any](body []byte, handler func(A) (R, error)) (any, er
 	return reply, nil
 }
 
-// statusAsk asks a node how it is.
+// A statusRequest asks a node for its status.
 type statusRequest struct {
-	// Now is the time, in seconds since 1970, where the one who asks leads and most
-	// nodes agree with its clock; 0 otherwise.
+	// Now is the caller's time in Unix seconds if it is the leader and a majority agrees with its
+	// clock. Otherwise it is 0.
 	Now int64 `cbor:"1,keyasint,omitempty"`
 }
 
-// statusReply is how a node is.
+// A statusResponse is a node's report of its own status.
 type statusResponse struct {
 	AppliedIndex uint64   `cbor:"1,keyasint"`
 	Serving      bool     `cbor:"2,keyasint"`
 	Members      []Member `cbor:"3,keyasint"`
-	Clock        int64    `cbor:"4,keyasint"` // seconds since 1970
-	// Knows: the node that asks was a member here before, with a log.
+	Clock        int64    `cbor:"4,keyasint"` // in Unix seconds
+	// KnowsCaller is set if the caller has taken part in the cluster with a log before.
 	KnowsCaller bool `cbor:"5,keyasint"`
 	Fenced      bool `cbor:"6,keyasint"`
-	// KEKs are the versions of the key-encryption key that it holds.
+	// KEKVersions lists the KEK versions that the node holds.
 	KEKVersions []uint16 `cbor:"43,keyasint"`
-	// DiskShort: it has no room, and had better not lead.
+	// DiskLow is set if the node is low on disk space and should not become the leader.
 	DiskLow bool `cbor:"60,keyasint,omitempty"`
-	// DiskRoom is what is free beside its reserve, in bytes; 0: not known.
-	DiskAvailable uint64 `cbor:"61,keyasint,omitempty"`
-	// Wrong is what it knows to be wrong.
-	Issues []Issue `cbor:"70,keyasint,omitempty"`
-	// Stranger: the node that asks is surely no member.
+	// DiskAvailable is the free space beyond the reserve, in bytes. It is 0 if there is none or it
+	// is unknown.
+	DiskAvailable uint64  `cbor:"61,keyasint,omitempty"`
+	Issues        []Issue `cbor:"70,keyasint,omitempty"`
+	// CallerNotMember is set if the node is certain that the caller is not a member.
 	CallerNotMember bool `cbor:"71,keyasint,omitempty"`
-	// StorageVersion is the highest storage version that its program, Release, knows. StorageVersionRises is when the
-	// storage version rises, in seconds since 1970, if the node leads; 0: not known.
+	// MaxStorageVersion is the highest storage version that the node's release supports. If the
+	// node is the leader, StorageVersionRaiseAt is when it will raise the storage version, in Unix
+	// seconds, or 0 if it has no such plan.
 	MaxStorageVersion     uint16 `cbor:"72,keyasint,omitempty"`
 	Release               string `cbor:"73,keyasint,omitempty"`
 	StorageVersionRaiseAt int64  `cbor:"74,keyasint,omitempty"`
-	// BackupAt is when somebody last saved a backup through it, in seconds since 1970; 0: not known.
+	// LastBackupAt is when a backup was last saved through the node, in Unix seconds, or 0 if that
+	// is unknown.
 	LastBackupAt int64 `cbor:"75,keyasint,omitempty"`
-	// BackupKEK is the oldest version of the key-encryption key that this backup needs.
+	// BackupKEKVersion is the oldest KEK version that the last backup needs.
 	BackupKEKVersion uint16 `cbor:"79,keyasint,omitempty"`
 
-	// asked and heard are the times by this node's clock between which it was said.
+	// sentAt and receivedAt are the start and the end of the RPC by the caller's clock.
 	sentAt, receivedAt time.Time
 }
 
-// apart is how far the other node's clock differs from this one's, at least. The call took some
-// time, which may explain the rest of the difference.
+// clockSkew returns a lower bound on the difference between the responder's clock and the caller's.
+// It excludes the part that the duration of the RPC could explain.
 func (r *statusResponse) clockSkew() time.Duration {
 	switch {
 	case r.Clock < r.sentAt.Unix():
@@ -113,8 +116,8 @@ func (r *statusResponse) clockSkew() time.Duration {
 	return 0
 }
 
-// answerStatus answers another node's question about this node's status. If the question has the leader's
-// time, it also corrects this node's key usage.
+// handleStatus handles a status request. If the request includes the leader's time, it also
+// corrects future timestamps in this node's key usage.
 func (n *Node) handleStatus(peerID string, req statusRequest) statusResponse {
 	if n.raft() != nil {
 		n.transport.catchUp.markReachable(raft.ServerID(peerID))
@@ -149,10 +152,11 @@ func (n *Node) localStatus(peerID string) statusResponse {
 	return r
 }
 
-// AskPeers asks the other members how far they are, for at most a second. It returns the index that
-// this node must reach before its DNS listeners open. That is 0 if nobody answered and the disk has
-// everything that this node ever answered with. It is Never if this node was removed from the
-// cluster, or was not added yet. Call it after Start.
+// QueryCatchUpIndex polls the other members for at most a second, and returns the index that this
+// node must apply before it opens its DNS listeners. A joining node first waits until it learns its
+// membership. The result is 0 if no member responded and the disk has everything that this node
+// ever served. It is [UnreachableIndex] if this node was removed from the cluster or has not been
+// added yet. The node must have been started.
 func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 	required := n.boot.requiredIndex
 	if n.isJoining() && !n.waitForMembership(ctx) {
@@ -160,7 +164,8 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 	}
 	applied := n.fsm.current().Index()
 	for id, r := range n.Members.pollStatus(ctx, n.Members.listOthers()) {
-		if r.CallerNotMember && r.AppliedIndex >= applied && n.Leader() == "" { // whom a leader speaks to is a member
+		if r.CallerNotMember && r.AppliedIndex >= applied && n.Leader() == "" {
+			// A node that hears from a leader is a member.
 			n.logger.Error("not a member of the cluster any more: must not serve", "peer", id)
 			return UnreachableIndex
 		}
@@ -180,7 +185,8 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 	return required
 }
 
-// awaitMembership waits until a leader has told this node who is in the cluster.
+// waitForMembership waits until the Raft configuration includes this node, and reports whether it
+// does.
 func (n *Node) waitForMembership(ctx context.Context) bool {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()

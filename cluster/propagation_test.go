@@ -13,7 +13,7 @@ import (
 	"authd/zone"
 )
 
-// answers opens DNS for a node and tells the others where.
+// serveDNS starts a DNS server for n and advertises its address to the other nodes.
 func (c *testCluster) serveDNS(n *Node) *zone.Server {
 	c.t.Helper()
 	s := c.listenDNS(n)
@@ -26,7 +26,8 @@ func hasConfirmedStandby(r keys.Ring) bool {
 	return ok && k.ConfirmedAt > 0
 }
 
-// waitsFor waits until a domain's standby is seen to wait for one node alone.
+// waitBlockedBy waits until via reports that the domain's standby key is waiting only for node,
+// with a reason that contains the given text.
 func (c *testCluster) waitBlockedBy(via *Node, id state.ID, node, reason string) PropagationWait {
 	c.t.Helper()
 	var list []PropagationWait
@@ -48,7 +49,7 @@ func TestStaleListenerBlocksStandbyConfirmation(t *testing.T) {
 			c.serveDNS(n)
 		}
 	}
-	// Its machine applies everything; its listener has an index of nothing.
+	// The node applies all entries, but its listener serves an empty zone index.
 	emptyServer, err := zone.Listen(zone.ServerConfig{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: zone.NewIndex(), Logger: slog.New(slog.DiscardHandler),
 	})
@@ -78,8 +79,8 @@ func TestStaleListenerBlocksStandbyConfirmation(t *testing.T) {
 	eventually(t, "the end of the wait", func() bool { return len(c.leaderJobsOf(leader).DomainWaits(t.Context(), state.ID{})) == 0 })
 }
 
-// claimWithNodeDown makes a cluster of three, one of them down, and a domain whose
-// standby waits for that one alone.
+// addDomainWithNodeDown returns a cluster of three with one node down, and a domain whose standby
+// key waits only for that node.
 func addDomainWithNodeDown(t *testing.T) (c *testCluster, leader *Node, down string, domainID state.ID) {
 	t.Helper()
 	c = newTestCluster(t, 3)
@@ -102,7 +103,7 @@ func TestDownNodeBlocksStandbyConfirmation(t *testing.T) {
 	for _, outcome := range []string{"back", "removed"} {
 		t.Run(outcome, func(t *testing.T) {
 			c, leader, down, id := addDomainWithNodeDown(t)
-			addTenant(t, leader, "meanwhile") // and holds nothing else
+			addTenant(t, leader, "meanwhile") // other writes are not blocked
 			if hasConfirmedStandby(keyRing(t, leader, id)) {
 				t.Fatal("a standby was confirmed that one node was not asked about")
 			}
@@ -117,8 +118,8 @@ func TestDownNodeBlocksStandbyConfirmation(t *testing.T) {
 	}
 }
 
-// TestNodeSetOffHoldsNothing: what waits for it goes on at once, it says of itself
-// that it is not ready when it is back, and counts again when it is put back.
+// Marking a node down releases everything that waits for it. The node reports the mark as an issue
+// when it returns, and changes wait for it again once the mark is removed.
 func TestMarkedDownNodeBlocksNothing(t *testing.T) {
 	c, leader, down, id := addDomainWithNodeDown(t)
 	errc := make(chan error, 1)
@@ -133,7 +134,7 @@ func TestMarkedDownNodeBlocksNothing(t *testing.T) {
 	must(t, <-errc)
 	c.waitRing("all nodes answering", leader, id, hasConfirmedStandby)
 	eventually(t, "the end of the wait", func() bool { return len(c.leaderJobsOf(c.leader()).DomainWaits(t.Context(), state.ID{})) == 0 })
-	must(t, leader.WaitApplied(timeoutContext(t, testTimeout), markIndex)) // it may follow by now
+	must(t, leader.WaitApplied(timeoutContext(t, testTimeout), markIndex)) // it may be a follower by now
 	if issues := issueMessages(leader); !strings.Contains(issues, down+" is declared off") {
 		t.Errorf("an operator who forgets it is told %q", issues)
 	}
@@ -148,7 +149,7 @@ func TestMarkedDownNodeBlocksNothing(t *testing.T) {
 	markDown(false)
 	eventually(t, "the node counts again", func() bool { return issuesWithCode(restarted, "node_off") == "" })
 	c.kill(down)
-	leader = c.leader() // it may have been the one that was killed
+	leader = c.leader() // the killed node may have been the leader
 	index = addTenant(t, leader, "acme-3")
 	must(t, leader.WaitApplied(timeoutContext(t, testTimeout), index))
 	if err := leader.Serving.WaitPropagated(timeoutContext(t, 300*time.Millisecond), index); err == nil || !strings.Contains(err.Error(), down) {

@@ -15,41 +15,45 @@ import (
 )
 
 const (
-	// usualEntry is the size at which a log entry is closed, maxEntry what none
-	// exceeds: long entries delay heartbeats (raft.SuggestedMaxDataSize).
+	// targetEntrySize is the size in bytes at which a log entry is considered full, and
+	// maxEntrySize is the hard limit. Large entries delay heartbeats (see
+	// [raft.SuggestedMaxDataSize]).
 	targetEntrySize = 64 << 10
 	maxEntrySize    = 256 << 10
-	// maxQueue is how many proposals may wait, maxFlight how many entries are under
-	// way at most.
+	// maxQueuedProposals limits the proposals that wait on the leader. maxEntriesInFlight limits
+	// the log entries that have been passed to Raft but not applied yet.
 	maxQueuedProposals = 4096
 	maxEntriesInFlight = 4
-	// enqueueTime is how long Raft may take to accept an entry.
+	// enqueueTimeout is how long Raft may take to accept an entry.
 	enqueueTimeout = 2 * time.Second
-	// ownWriteTime bounds a write that a node proposes by itself.
+	// internalWriteTimeout limits a write that the node proposes on its own initiative.
 	internalWriteTimeout = time.Minute
-	// retryPause is the pause before a write looks for the leader again.
+	// proposeRetryDelay is the delay before a proposal is retried, for example while there is no
+	// leader.
 	proposeRetryDelay = 20 * time.Millisecond
 )
 
-// Actor is who asks for a write, for the audit.
+// An Actor identifies the originator of a write for the audit log, and carries the write's options.
 type Actor struct {
-	ID     string // token id
+	ID     string // token ID
 	Kind   state.ActorKind
 	Source string // client address
 	Reason string
-	// Idempotency makes the commands happen once however often they are proposed; the
-	// zero value: each time.
+	// Idempotency makes the commands take effect only once, however often they are proposed. The
+	// zero value disables that.
 	Idempotency state.Idempotency
-	// Undo is the request that undoes the commands, as a JSON object. The first command's event has it.
+	// Undo is the API request that reverts the commands, as a JSON object. It is stored in the
+	// event of the first command.
 	Undo []byte
-	// If is what the object of the command must be like; it is for one command alone.
+	// Precondition must hold for the object that the command changes. It may be used only with a
+	// single command.
 	Precondition state.Condition
 }
 
-// Propose sends commands to the leader, which adds the time and writes them to the log. When this
-// node has applied them, Propose returns their results and the log index. If there are too many
-// commands for one log entry, it uses several, one after the other. If a later one fails, Propose
-// returns the results of the earlier ones and an ErrUnknown.
+// Propose sends commands to the leader, which timestamps them and appends them to the log. Once
+// this node has applied them, Propose returns their results and the log index. If the commands do
+// not fit in one log entry, it proposes several entries in sequence. If a later one fails, Propose
+// returns the results of the earlier ones and an error that wraps [ErrOutcomeUnknown].
 func (n *Node) Propose(ctx context.Context, actor Actor, commands ...state.Command) ([]state.Result, uint64, error) {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
@@ -81,13 +85,13 @@ func (n *Node) Propose(ctx context.Context, actor Actor, commands ...state.Comma
 	return results, index, nil
 }
 
-// batch is entries that go into one log entry.
+// A commandBatch is a list of commands that must go into the same log entry.
 type commandBatch struct {
 	entries []state.Entry
 	size    int
 }
 
-// cut divides entries into batches within the bounds.
+// splitBatches divides entries into batches that each fit in one log entry.
 func splitBatches(entries []state.Entry) ([]commandBatch, error) {
 	var batches []commandBatch
 	var b commandBatch
@@ -110,7 +114,7 @@ func splitBatches(entries []state.Entry) ([]commandBatch, error) {
 	return batches, nil
 }
 
-// outcome is what became of a batch.
+// A batchOutcome is the result of proposing a commandBatch.
 type batchOutcome struct {
 	results []state.Result
 	index   uint64
@@ -121,8 +125,8 @@ func failedOutcome(kind, cause error) batchOutcome {
 	return batchOutcome{err: classifiedError{kind, cause}}
 }
 
-// proposeBatch finds the leader and hands it the batch. It tries again only where
-// the batch certainly was not taken.
+// proposeBatch submits b to the leader, forwarding it if necessary. It retries only when it is
+// certain that no leader accepted the batch.
 func (n *Node) proposeBatch(ctx context.Context, b commandBatch) batchOutcome {
 	if n.raft() == nil {
 		return failedOutcome(ErrNotCommitted, errors.New("the node is not started"))
@@ -165,7 +169,7 @@ type proposeResponse struct {
 	Index   uint64         `cbor:"2,keyasint"`
 }
 
-// forward hands a batch to the leader over the node link.
+// forwardToLeader sends b to the leader in an RPC.
 func (n *Node) forwardToLeader(ctx context.Context, leader string, b commandBatch) batchOutcome {
 	data, err := state.EncodeBatch(b.entries)
 	if err != nil {
@@ -189,16 +193,18 @@ func (n *Node) forwardToLeader(ctx context.Context, leader string, b commandBatc
 	}
 }
 
-// leaderTerm is the time of one leader, as this node sees it.
+// A leaderTenure is the period during which this node knows one particular node as the leader. Its
+// context is canceled when another leader becomes known.
 type leaderTenure struct {
 	leader string
 	ctx    context.Context
 	cancel context.CancelFunc
 }
 
-// followLeaders ends a term when another leader is known.
+// runLeaderObserver keeps n.tenure up to date, and cancels the old tenure when a different leader
+// becomes known.
 func (n *Node) runLeaderObserver() {
-	observations := make(chan raft.Observation, 1) // if it is full, the leader is checked anyway
+	observations := make(chan raft.Observation, 1) // a dropped observation is harmless, because the loop rereads the leader
 	observer := raft.NewObserver(observations, false, func(o *raft.Observation) bool {
 		_, ok := o.Data.(raft.LeaderObservation)
 		return ok
@@ -222,8 +228,9 @@ func (n *Node) runLeaderObserver() {
 	}
 }
 
-// during is a context that also ends when another node leads. The old leader hangs or is cut off and
-// will not answer soon, so the caller had better ask the new one.
+// withLeaderTenure returns a copy of ctx that is also canceled when a node other than leader
+// becomes the leader. The old leader is then probably hung or partitioned, so the caller should not
+// wait for its response.
 func (n *Node) withLeaderTenure(ctx context.Context, leader string) (context.Context, func()) {
 	tenure := n.tenure.Load()
 	if tenure == nil || tenure.leader != leader {
@@ -234,7 +241,7 @@ func (n *Node) withLeaderTenure(ctx context.Context, leader string) (context.Con
 	return ctx, func() { stop(); cancel() }
 }
 
-// takeForwarded is the leader's side of forward.
+// handlePropose handles a batch that a follower forwarded to this leader.
 func (n *Node) handlePropose(ctx context.Context, req proposeRequest) (proposeResponse, error) {
 	if !n.isLeader() {
 		return proposeResponse{}, classifiedError{ErrNoLeader, fmt.Errorf("node %s does not lead", n.config.ID)}
@@ -242,8 +249,8 @@ func (n *Node) handlePropose(ctx context.Context, req proposeRequest) (proposeRe
 	if len(req.Batch) > maxEntrySize {
 		return proposeResponse{}, classifiedError{ErrNotCommitted, fmt.Errorf("batch of %d bytes, at most %d", len(req.Batch), maxEntrySize)}
 	}
-	// Decode the batch before it goes to the log: an entry that this node cannot read would stop
-	// the node.
+	// Decode the batch before appending it to the log, because an entry that this node cannot read
+	// would fence it.
 	entries, err := state.DecodeBatch(req.Batch)
 	if errors.Is(err, state.ErrOtherRelease) {
 		return proposeResponse{}, classifiedError{ErrStorageVersion, fmt.Errorf("node %s leads, and its program does not know this: upgrade it", n.config.ID)}
@@ -255,21 +262,21 @@ func (n *Node) handlePropose(ctx context.Context, req proposeRequest) (proposeRe
 	return proposeResponse{Results: o.results, Index: o.index}, o.err
 }
 
-// proposal is a batch that waits for its turn on the leader.
+// A proposal is a batch of commands that is queued on the leader.
 type proposal struct {
 	commandBatch
-	claimed atomic.Bool // by the batcher, or by its owner who gave up
+	claimed atomic.Bool // set by the batcher, or by a submitter that stopped waiting
 	done    chan batchOutcome
 }
 
-// batcher turns proposals into log entries: those that wait at the same moment
-// share one, and one stamp.
+// A proposalBatcher turns proposals into log entries. Proposals that are queued at the same time
+// share one entry and one timestamp.
 type proposalBatcher struct {
 	node      *Node
 	queue     chan *proposal
-	entryDone chan struct{}                 // an entry is no longer under way
-	inFlight  atomic.Int32                  // entries under way; of run alone but for figures
-	stalled   atomic.Pointer[chan struct{}] // closed when this leader's disk is given up
+	entryDone chan struct{}                 // receives a value when an entry is no longer in flight
+	inFlight  atomic.Int32                  // number of entries in flight; only run changes it
+	stalled   atomic.Pointer[chan struct{}] // closed when this leader steps down because its disk stalled
 }
 
 func newProposalBatcher(n *Node) *proposalBatcher {
@@ -278,7 +285,7 @@ func newProposalBatcher(n *Node) *proposalBatcher {
 	return b
 }
 
-// giveUp tells all who wait for this leader's disk to wait no more.
+// failPending makes all waiting calls of submit fail because the disk has stalled.
 func (b *proposalBatcher) failPending() {
 	next := make(chan struct{})
 	if stalled := b.stalled.Swap(&next); stalled != nil {
@@ -286,7 +293,7 @@ func (b *proposalBatcher) failPending() {
 	}
 }
 
-// submit hands a batch to this leader and waits for what becomes of it.
+// submit queues batch on this leader and waits for its outcome.
 func (b *proposalBatcher) submit(ctx context.Context, batch commandBatch) batchOutcome {
 	p := &proposal{commandBatch: batch, done: make(chan batchOutcome, 1)}
 	if err := b.node.checkStorageVersion(batch.entries); err != nil {
@@ -305,7 +312,7 @@ func (b *proposalBatcher) submit(ctx context.Context, batch commandBatch) batchO
 	select {
 	case b.queue <- p:
 	default:
-		// Behind thousands of others, this one would time out before its turn.
+		// A proposal behind thousands of others would time out anyway.
 		return failedOutcome(ErrBusy, fmt.Errorf("%d writes wait already: try again in a second", maxQueuedProposals))
 	}
 	select {
@@ -322,9 +329,10 @@ func (b *proposalBatcher) submit(ctx context.Context, batch commandBatch) batchO
 	}
 }
 
-// run is the batcher's goroutine. While one log entry is on its way, new proposals gather for the
-// next one. An entry costs the same for one proposal as for many: a sync and some messages on every
-// node. Only full entries are sent without waiting for the one before.
+// run groups queued proposals into log entries until the node closes. While one entry is in flight,
+// new proposals accumulate for the next one, because an entry costs a sync and several messages on
+// every node regardless of its size. Only full entries are sent without waiting for the previous
+// one.
 func (b *proposalBatcher) run() {
 	var g proposalGroup
 	for {
@@ -357,11 +365,11 @@ func (b *proposalBatcher) run() {
 	}
 }
 
-// group is proposals that gather for an entry.
+// A proposalGroup accumulates the proposals for one log entry.
 type proposalGroup struct {
 	proposals         []*proposal
 	numCommands, size int
-	overflow          *proposal // the first that did not fit any more
+	overflow          *proposal // the first proposal that did not fit
 }
 
 func (g *proposalGroup) isFull() bool { return g.overflow != nil }
@@ -375,7 +383,8 @@ func (g *proposalGroup) add(p *proposal) {
 	g.numCommands, g.size = g.numCommands+len(p.entries), g.size+p.size
 }
 
-// take gives those whose owners still wait, and begins the next group.
+// drain claims and returns the proposals whose submitters are still waiting, and starts the next
+// group.
 func (g *proposalGroup) drain() []*proposal {
 	proposals := slices.DeleteFunc(g.proposals, func(p *proposal) bool { return !p.claimed.CompareAndSwap(false, true) })
 	overflow := g.overflow
@@ -386,10 +395,11 @@ func (g *proposalGroup) drain() []*proposal {
 	return proposals
 }
 
-// send stamps and proposes a group, and tells each proposal its outcome later.
+// proposeGroup timestamps the proposals and passes them to Raft as one entry. Each proposal
+// receives its outcome asynchronously.
 func (b *proposalBatcher) proposeGroup(group []*proposal) {
 	deliver := func(o batchOutcome) {
-		b.entryDone <- struct{}{} // which has room for all
+		b.entryDone <- struct{}{} // never blocks; the buffer holds maxEntriesInFlight values
 		for _, p := range group {
 			result := o
 			if o.err == nil {
@@ -415,7 +425,8 @@ func (b *proposalBatcher) proposeGroup(group []*proposal) {
 	b.node.wg.Go(func() { deliver(b.waitForEntry(future, len(entries))) })
 }
 
-// result waits for one log entry.
+// waitForEntry waits until the entry of f has been applied, and returns the results of its
+// numCommands commands.
 func (b *proposalBatcher) waitForEntry(f raft.ApplyFuture, numCommands int) batchOutcome {
 	if err := b.node.waitFuture(b.node.ctx, f); err != nil {
 		return batchOutcome{err: classifyRaftError(err)}
@@ -427,16 +438,17 @@ func (b *proposalBatcher) waitForEntry(f raft.ApplyFuture, numCommands int) batc
 	return batchOutcome{results: result.results, index: result.index}
 }
 
-// writeError sorts the library's errors: did the write certainly not happen?
+// classifyRaftError wraps an error from Raft with the sentinel that tells whether the write may
+// have happened.
 func classifyRaftError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
-		// Turned away before it was appended: another may take it.
+		// The entry was rejected before it was appended, so another leader may accept it.
 		return classifiedError{ErrNoLeader, err}
 	case errors.Is(err, raft.ErrEnqueueTimeout):
 		return classifiedError{ErrNotCommitted, err} // never appended
 	default:
-		// Leadership lost, node closed or fenced: the entry may be in the log of others.
+		// Leadership was lost, or the node was closed or fenced. Other nodes may have the entry.
 		return classifiedError{ErrOutcomeUnknown, err}
 	}
 }

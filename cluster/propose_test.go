@@ -116,8 +116,8 @@ func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	addTenant(t, c.leader(), "before")
-	// The write must reach the leader's log before the leader's lease ends. If it comes too late, it
-	// must never happen, and the test tries again with another tenant.
+	// The write must reach the leader's log before the leader's lease ends. If it comes too late,
+	// it must never happen, and the test tries again with another tenant.
 	var (
 		leader   *Node
 		others   []string
@@ -152,8 +152,8 @@ func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 	if hasTenant(leader, tenantID) {
 		t.Fatal("applied without a quorum")
 	}
-	// It did happen: the entry is in this log, and this log wins, because the one
-	// other node that comes back cannot be elected without it.
+	// The write takes effect after all. The old leader's log has the entry, so the one node that
+	// returns cannot win an election against it.
 	c.start(others[0])
 	addTenant(t, c.leader(), "after")
 	c.start(others[1])
@@ -176,7 +176,7 @@ func TestCanceledQueuedProposalIsNotCommitted(t *testing.T) {
 	c.startAll()
 	leader := c.leader()
 	ctx, cancel := context.WithCancel(context.Background())
-	// Nobody takes it: this batcher does not run.
+	// This batcher is not running, so the proposal stays queued.
 	idle := newProposalBatcher(leader)
 	done := make(chan batchOutcome)
 	go func() {
@@ -219,7 +219,7 @@ func TestProposalGroupOverflow(t *testing.T) {
 
 func TestFullQueueReturnsErrBusy(t *testing.T) {
 	c := newTestCluster(t, 1)
-	b := newProposalBatcher(c.open("node-1")) // nobody takes from its queue
+	b := newProposalBatcher(c.open("node-1")) // not running, so its queue is never drained
 	for range maxQueuedProposals {
 		b.queue <- &proposal{}
 	}
@@ -227,7 +227,7 @@ func TestFullQueueReturnsErrBusy(t *testing.T) {
 	if !errors.Is(o.err, ErrBusy) || !errors.Is(o.err, ErrNotCommitted) || errors.Is(o.err, ErrOutcomeUnknown) {
 		t.Errorf("%v", o.err)
 	}
-	remote := codeToError(errorToCode(o.err), o.err.Error()) // as a follower hears it
+	remote := codeToError(errorToCode(o.err), o.err.Error()) // as a follower receives it
 	if !errors.Is(remote, ErrBusy) || remote.Error() != o.err.Error() {
 		t.Errorf("over the link: %v", remote)
 	}
@@ -241,9 +241,8 @@ func TestProposeBeforeStart(t *testing.T) {
 	}
 }
 
-// A leader whose disk hangs takes what is forwarded to it and answers nothing.
-// Who waits for it is told when the leader gives up or another leads, and not when
-// its patience ends.
+// A leader with a stalled disk accepts a forwarded write and never responds. The write must fail as
+// soon as the leader steps down or is replaced, not only when its context expires.
 func TestForwardedWriteFailsWhenLeaderStalls(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()

@@ -8,23 +8,24 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// reach sends a peer the missing log entries as soon as the peer is back.
+// A peerCatchUp lets replication to a peer resume as soon as the peer is reachable again.
 //
-// The library alone would wait longer after each failed try, up to ten seconds. A node that
-// restarts would wait as long before it can open its DNS listeners. So while a peer is
-// unreachable, reach delays the library's next try. It ends the delay with the first heartbeat
-// that arrives, or when the peer asks this node something.
+// hashicorp/raft backs off after each failed attempt, for up to ten seconds. A restarted node would
+// wait that long before it could open its DNS listeners. The transport therefore blocks Raft's next
+// attempt while a peer is unreachable, and releases it when a heartbeat succeeds or the peer
+// requests this node's status.
 //
-// Snapshots are not delayed, because a delayed snapshot stays open and keeps its disk space.
+// Snapshots are not blocked, because a blocked snapshot would stay open and keep its disk space.
 type peerCatchUp struct {
-	// mu guards back. It has a channel for each unreachable peer, closed when the peer is back.
+	// mu guards unreachable, which has a channel for each unreachable peer. The channel is closed
+	// when the peer becomes reachable.
 	mu          sync.Mutex
 	unreachable map[raft.ServerID]chan struct{}
 }
 
 var errPeerUnreachable = errors.New("the peer was not reached again before this node's part ended")
 
-// tried notes how an exchange with a peer went.
+// recordResult marks a peer as reachable or unreachable according to the error of an RPC.
 func (c *peerCatchUp) recordResult(id raft.ServerID, err error) {
 	if err == nil {
 		c.markReachable(id)
@@ -37,7 +38,7 @@ func (c *peerCatchUp) recordResult(id raft.ServerID, err error) {
 	}
 }
 
-// reached notes that a peer is reachable again.
+// markReachable releases the RPCs that wait for the peer.
 func (c *peerCatchUp) markReachable(id raft.ServerID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -47,8 +48,8 @@ func (c *peerCatchUp) markReachable(id raft.ServerID) {
 	}
 }
 
-// hold waits while a peer is unreachable. It gives up when this node no longer leads, or no
-// longer has the peer as a member.
+// waitUntilReachable blocks while a peer is unreachable. It returns an error if this node stops
+// replicating to the peer, or is fenced or closed.
 func (t *transport) waitUntilReachable(id raft.ServerID, target raft.ServerAddress) error {
 	t.catchUp.mu.Lock()
 	reachable := t.catchUp.unreachable[id]
@@ -74,7 +75,7 @@ func (t *transport) waitUntilReachable(id raft.ServerID, target raft.ServerAddre
 	}
 }
 
-// feeds says whether this node leads and has a member at an address.
+// replicatesTo reports whether this node is the leader and id is a member with the address target.
 func (n *Node) replicatesTo(id raft.ServerID, target raft.ServerAddress) bool {
 	if !n.isLeader() {
 		return false

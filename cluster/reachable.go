@@ -10,28 +10,31 @@ import (
 	"time"
 )
 
-// Who leads must be reachable, and not only reach the others: they send it their changes. Raft alone doesn't notice the difference,
-// because a leader opens all of Raft's connections. So the leader has the others call it back. If a majority of the voters can't, it hands
-// over to one that a majority reaches, and keeps out of elections until it can be reached again.
+// Followers forward writes to the leader, so they must be able to connect to it. Raft does not
+// notice if they cannot, because the leader opens all of Raft's connections. The leader therefore
+// asks the other voters to dial it back. If a majority cannot, it transfers leadership to a voter
+// that a majority can reach, and does not campaign until it is reachable again.
 
-// reachable is what this node knows of who reaches it.
+// leaderReachability tracks whether a majority of the voters can connect to this node.
 type leaderReachability struct {
-	mu               sync.Mutex // guards what follows
-	failedRounds     int        // rounds in a row in which no majority reached this leader
-	abstaining       bool       // keeps out of elections
-	leaderlessRounds int        // rounds in a row without any leader, while it keeps out
+	mu               sync.Mutex // guards the fields below
+	failedRounds     int        // consecutive rounds in which no majority reached this leader
+	abstaining       bool       // this node does not start elections
+	leaderlessRounds int        // consecutive rounds without any leader while abstaining
 }
 
-// missesAllowed is how many rounds may miss a majority before a leader hands over, or a node that keeps out stands again.
+// maxDialBackRounds is the number of consecutive failed rounds after which a leader transfers
+// leadership, and of leaderless rounds after which an abstaining node campaigns again.
 const maxDialBackRounds = 2
 
-// reachReply is where the node that is asked reached the one that asks; empty: it did not. Led: it knows a leader.
+// A dialBackResponse is a node's report on connecting back to the caller. Address is where it
+// reached the caller, or "" if it could not. HasLeader is set if the node knows a leader.
 type dialBackResponse struct {
 	Address   string `cbor:"1,keyasint,omitempty"`
 	HasLeader bool   `cbor:"2,keyasint,omitempty"`
 }
 
-// callBack calls the node that asks.
+// handleDialBack tries to connect to the peer that requested a dial-back.
 func (ms *Members) handleDialBack(ctx context.Context, peerID string) dialBackResponse {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -44,19 +47,19 @@ func (ms *Members) handleDialBack(ctx context.Context, peerID string) dialBackRe
 	return r
 }
 
-// reachedBy is what the other voters say of one node.
+// A dialBackResult summarizes which voters can connect to this node.
 type dialBackResult struct {
-	voters    int    // all, with the node itself
-	reachedBy int    // how many reach it, itself included
-	address   string // where most of them reach it
-	hasLeader bool   // one of them knows a leader
+	voters    int    // all voters, including this node
+	reachedBy int    // voters that reached this node, including itself
+	address   string // the address at which most of them reached it
+	hasLeader bool   // at least one of them knows a leader
 }
 
-// reached has all other voters call this node.
+// requestDialBacks asks all other voters to connect to this node.
 func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 	ctx, cancel := context.WithTimeout(ctx, 2*statusTimeout)
 	defer cancel()
-	var mu sync.Mutex // guards r.by, r.led and places
+	var mu sync.Mutex // guards r.reachedBy, r.hasLeader and addressCounts
 	var wg sync.WaitGroup
 	addressCounts := make(map[string]int)
 	for _, m := range ms.list() {
@@ -94,7 +97,8 @@ func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 
 func (r dialBackResult) hasMajority() bool { return r.reachedBy > r.voters/2 }
 
-// keepReachable looks after who reaches this node, while it leads or keeps out of elections.
+// runDialBackChecks periodically checks which voters can connect to this node, while it is the
+// leader or is abstaining because it was unreachable.
 func (n *Node) runDialBackChecks() {
 	tick := time.NewTicker(n.tuning.dialBackInterval)
 	defer tick.Stop()
@@ -121,7 +125,8 @@ func (n *Node) checkReachable() {
 	}
 }
 
-// learn takes in the result of a round. It returns true if this node should hand over.
+// recordRound records the result of a round of dial-backs, and reports whether this node should
+// transfer leadership.
 func (r *leaderReachability) recordRound(isLeader bool, result dialBackResult) (shouldTransfer bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -133,7 +138,8 @@ func (r *leaderReachability) recordRound(isLeader bool, result dialBackResult) (
 		return r.failedRounds >= maxDialBackRounds
 	case result.hasLeader:
 		r.leaderlessRounds = 0
-	default: // better a leader that few reach than none
+	default:
+		// A leader that few nodes can reach is better than none.
 		if r.leaderlessRounds++; r.leaderlessRounds >= maxDialBackRounds {
 			r.leaderlessRounds, r.abstaining = 0, false
 		}
@@ -153,7 +159,8 @@ func (r *leaderReachability) startAbstaining() {
 	r.abstaining, r.failedRounds, r.leaderlessRounds = true, 0, 0
 }
 
-// problem says that too few nodes reach this leader.
+// problem returns a message if too few voters can connect to this leader at address, and ""
+// otherwise.
 func (r *leaderReachability) problem(address string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -164,7 +171,8 @@ func (r *leaderReachability) problem(address string) string {
 		"reached by a majority: let all nodes connect to %s (firewall, link.advertise)", address)
 }
 
-// handOverToReachable hands leadership to a voter that a majority reaches, if there is one.
+// transferToReachableVoter transfers leadership to a voter that a majority can connect to, if there
+// is one.
 func (n *Node) transferToReachableVoter() {
 	for _, m := range n.Members.listOthers() {
 		if !m.Voter {
@@ -185,7 +193,8 @@ func (n *Node) transferToReachableVoter() {
 	}
 }
 
-// correctAddresses enters new addresses of nodes into the configuration of Raft. own is where the others reach this leader.
+// updateMemberAddresses writes the new addresses of members that have moved to the Raft
+// configuration. selfAddress is where the other voters reach this leader.
 func (ms *Members) updateMemberAddresses(ctx context.Context, selfAddress string) {
 	for _, m := range ms.list() {
 		advertised, reached := ms.peers.PeerAddresses(m.ID)
@@ -197,7 +206,8 @@ func (ms *Members) updateMemberAddresses(ctx context.Context, selfAddress string
 		}
 		old := m.Address
 		m.Address = reached
-		// A removed node's name may have been given to a new one, which is elsewhere. Only a node that answers there has moved.
+		// A removed node's name may have been given to a new node at another address. Accept the
+		// address only if the member responds there.
 		if m.ID != ms.self && len(ms.pollStatus(ctx, []Member{m})) == 0 {
 			continue
 		}
@@ -209,7 +219,9 @@ func (ms *Members) updateMemberAddresses(ctx context.Context, selfAddress string
 	}
 }
 
-// guessPlaces notes where the others may be if all nodes moved while they were off. A wrong guess does no harm: see peer.Moved.
+// guessMovedAddresses gives the peer transport likely addresses for the other members, in case all
+// nodes moved while they were down. A wrong guess is harmless, because peers are identified by
+// their certificates.
 func (n *Node) guessMovedAddresses() {
 	address := cmp.Or(n.config.Advertise, n.config.Bind)
 	newSelf, _ := netip.ParseAddrPort(address)
@@ -224,7 +236,8 @@ func (n *Node) guessMovedAddresses() {
 			n.peers.SetPeerAddress(m.ID, netip.AddrPortFrom(renumberAddr(addr.Addr(), oldSelf.Addr(), newSelf.Addr()), addr.Port()).String())
 		}
 	}
-	// Whoever moves nodes may have edited this list. If it has this node at another address, it is that of the founding.
+	// The operator may have updated the bootstrap list after the move. If it does not have this
+	// node's current address, it is still the original list.
 	edited := slices.ContainsFunc(n.config.Bootstrap, func(m Member) bool { return m.ID == n.config.ID && m.Address == address })
 	for _, m := range n.config.Bootstrap {
 		if edited && containsMember(n.Members.list(), m.ID) && !slices.Contains(n.Members.list(), m) {
@@ -233,8 +246,9 @@ func (n *Node) guessMovedAddresses() {
 	}
 }
 
-// renumbered is where an address is if its network changed like that of another address, which was one and is another now: 10.1.0.12 is
-// 10.2.0.12 if 10.1.0.11 is 10.2.0.11.
+// renumberAddr applies the change from oldSelf to newSelf to the address a, for each byte that a
+// shares with oldSelf. For example, if 10.1.0.11 became 10.2.0.11, then 10.1.0.12 becomes
+// 10.2.0.12.
 func renumberAddr(a, oldSelf, newSelf netip.Addr) netip.Addr {
 	octets, from, to := a.AsSlice(), oldSelf.AsSlice(), newSelf.AsSlice()
 	if len(octets) != len(from) || len(octets) != len(to) {

@@ -13,11 +13,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// doors are a network in which nobody can connect to some addresses, as behind a firewall. Whoever is there still connects to others.
+// A firewallNetwork is a [peer.Network] that blocks incoming connections to some addresses. Nodes
+// at those addresses can still connect to others.
 type firewallNetwork struct {
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	blocked map[string]bool
-	dropAll bool // whoever connects waits for an answer
+	dropAll bool // every dial blocks until its context is done
 }
 
 func (fw *firewallNetwork) setBlocked(address string, blocked bool) {
@@ -56,7 +57,7 @@ func TestUnreachableLeaderTransfersLeadership(t *testing.T) {
 	old := c.leader()
 	fw.setBlocked(old.config.Bind, true)
 	for _, m := range old.Members.listOthers() {
-		old.peers.Disconnect(m.ID) // it connects again, and the others can't
+		old.peers.Disconnect(m.ID) // the leader can reconnect, but the others cannot
 	}
 	c.waitOtherLeader(old)
 	if !old.reachability.isAbstaining() && issuesWithCode(old, "leader_unreachable") == "" {
@@ -72,7 +73,7 @@ func TestUnreachableLeaderTransfersLeadership(t *testing.T) {
 	addTenant(t, old, "through-the-old-leader")
 }
 
-// A reload must not take as long as a connection to a node that has moved away.
+// A reload must not wait for a dial to a node that has moved away.
 func TestCloseDoesNotWaitForUnresponsivePeers(t *testing.T) {
 	c := newTestCluster(t, 3)
 	fw := &firewallNetwork{blocked: make(map[string]bool)}
@@ -84,7 +85,8 @@ func TestCloseDoesNotWaitForUnresponsivePeers(t *testing.T) {
 	fw.dropAll = true
 	fw.mu.Unlock()
 	eventually(t, "the node to ask for votes", func() bool {
-		for _, m := range n.Members.listOthers() { // again, because a connection may have been under way
+		for _, m := range n.Members.listOthers() {
+			// Disconnect on every attempt, because a dial may have been in progress.
 			n.peers.Disconnect(m.ID)
 			c.nodes[m.ID].peers.Disconnect(n.config.ID)
 		}
@@ -99,8 +101,8 @@ func TestCloseDoesNotWaitForUnresponsivePeers(t *testing.T) {
 	}
 }
 
-// A node that few reach leads if there is no other one, and says what is wrong. If it keeps out of elections, and nobody else can lead, it
-// stands again.
+// An unreachable node remains the leader and reports the problem if no other node can lead. If it
+// abstains and no leader is elected, it campaigns again.
 func TestUnreachableNodeLeadsAsLastResort(t *testing.T) {
 	r := new(leaderReachability)
 	for round := range 3 {
@@ -128,7 +130,8 @@ func TestUnreachableNodeLeadsAsLastResort(t *testing.T) {
 	}
 }
 
-// moved has nodes listen at new addresses from their next start on. Nobody else is told.
+// moveNodes makes the given nodes listen at new addresses after their next start, without telling
+// the other nodes. It returns the addresses by node ID.
 func (c *testCluster) moveNodes(ids ...string) map[string]string {
 	addresses := make(map[string]string)
 	for i, address := range freeAddresses(c.t, len(ids)) {
@@ -142,7 +145,7 @@ func (c *testCluster) moveNodes(ids ...string) map[string]string {
 	return addresses
 }
 
-// known waits until all nodes have these addresses in their configuration of Raft.
+// waitAddressesKnown waits until every node's Raft configuration has the given addresses.
 func (c *testCluster) waitAddressesKnown(addresses map[string]string) {
 	c.t.Helper()
 	eventually(c.t, "all nodes to know the new addresses", func() bool {
@@ -195,7 +198,7 @@ func TestAllNodesMoveAtOnce(t *testing.T) {
 	c.waitAddressesKnown(addresses)
 }
 
-// A network gets another number twice, and nobody has edited the list of founding members.
+// The network is renumbered twice, and the bootstrap list is never updated.
 func TestAllNodesMoveTwice(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()

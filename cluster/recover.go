@@ -14,26 +14,30 @@ import (
 	"authd/cluster/state"
 )
 
-// A recovery keeps the entries past the applied index, because other nodes may have acknowledged them.
+// A recovery keeps the entries after the applied index, because other nodes may have acknowledged
+// them.
 //
-// If most of the old nodes still run, and the recovered node only could not reach them, there are
-// two clusters. The old one misses a node, so no new key can be confirmed there, and no old key is
-// revoked. So each of its domains switches at most once, to a key that the recovered node answers
-// with, too, until it replaces that key (TestOldMembersOutOfReachRetireNothing).
+// If a majority of the old nodes is still running and was merely unreachable from the recovered
+// node, there are two clusters. The old one lacks a serving node, so it can neither confirm a new
+// key nor revoke an old one. Each of its domains therefore switches keys at most once, to a key
+// that the recovered node also serves until it replaces that key
+// (TestPartitionedOldEpochRevokesNoKeys).
 
-// Recovery makes a cluster of one out of the only node that is left. It holds the
-// node's stores open until Close; nothing changes before Commit.
+// A Recovery turns the only surviving node into a single-node cluster. It keeps the node's stores
+// open until Close is called. The recovery takes effect only with [Recovery.Commit].
 type Recovery struct {
-	// Member is the node, alone from then on; Lost are the others. One that only lost entries named has no address.
+	// Member is this node, which becomes the only member. LostMembers are the others. A member that
+	// appeared only in lost log entries has no address.
 	Member      Member
 	LostMembers []Member
-	// Applied is the last log entry that this node had applied. Last is the end of its log. Other
-	// nodes may have acknowledged the entries between the two, so they are kept. Entries that only
-	// other nodes had are lost.
+	// AppliedIndex is the last entry that this node had applied, and LastIndex is the end of its
+	// log. The entries between the two are kept, because other nodes may have acknowledged them.
+	// Entries that only other nodes had are lost.
 	AppliedIndex, LastIndex uint64
-	// Missing is the index that this node had reached, if its disk has lost entries since.
+	// RequiredIndex is the index that this node had reached before its disk lost entries, or 0 if
+	// it lost none.
 	RequiredIndex uint64
-	// Domains is how many domains the state has.
+	// NumDomains is the number of domains in the recovered state.
 	NumDomains int
 
 	dir   string
@@ -42,8 +46,8 @@ type Recovery struct {
 	term  uint64
 }
 
-// OpenRecovery reads a stopped node's directory. address is where its node link
-// will be; empty: as before.
+// OpenRecovery reads the data directory of a stopped node and prepares its recovery. address is the
+// node's new peer address, or "" to keep the old one.
 func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, err error) {
 	n := &Node{config: Config{ID: id, DataDir: dir}, tuning: defaultTuning(), logger: logger, fence: newFence(logger)}
 	defer func() {
@@ -70,7 +74,8 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 		}
 	}
 	for _, other := range n.knownPeers.listExcept(id) {
-		if r.RequiredIndex > 0 && !containsMember(r.LostMembers, other) { // the lost entries may have added it
+		if r.RequiredIndex > 0 && !containsMember(r.LostMembers, other) {
+			// The lost entries may have added this node.
 			r.LostMembers = append(r.LostMembers, Member{ID: other})
 		}
 	}
@@ -88,7 +93,8 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 	return r, nil
 }
 
-// readTail applies what the log holds past the applied index, up to the first hole.
+// applyLogTail applies the log entries after the applied index, up to the first missing or damaged
+// one.
 func (r *Recovery) applyLogTail() error {
 	n := r.node
 	r.LastIndex = n.boot.state.Index()
@@ -114,7 +120,7 @@ func (r *Recovery) applyLogTail() error {
 	for index := snapshotIndex + 1; index <= last; index++ {
 		var l raft.Log
 		if err := n.disk.Log.GetLog(index, &l); errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, disk.ErrCorrupt) {
-			break // Missing says so
+			break // RequiredIndex reports the loss
 		} else if err != nil {
 			return fmt.Errorf("entry %d: %w", index, err)
 		}
@@ -136,15 +142,17 @@ func (r *Recovery) applyLogTail() error {
 	return nil
 }
 
-// Commit writes the state, with the operator's statement about the nodes that are given
-// up, as a snapshot whose configuration is this node alone, moves the applied index to it, and
-// clears the log. If it is interrupted after the applied index, the next start clears what is left of the
-// log (index contract). If it is interrupted before, recover again.
+// Commit completes the recovery. It writes the state as a snapshot whose configuration contains
+// only this node, advances the applied index to it, and deletes the log. The operator's statement
+// about the lost members goes into the audit log.
+//
+// If Commit is interrupted after it has written the applied index, the next start deletes the rest
+// of the log (see the index contract). If it is interrupted earlier, the recovery must be repeated.
 func (r *Recovery) Commit(statement string) error {
 	n := r.node
 	st := r.recoveredState(statement, time.Now())
 	config := raft.Configuration{Servers: []raft.Server{toRaftServer(r.Member)}}
-	_, addrEncoder := raft.NewInmemTransport(raft.ServerAddress(r.Member.Address)) // encodes addresses
+	_, addrEncoder := raft.NewInmemTransport(raft.ServerAddress(r.Member.Address)) // used only to encode addresses
 	defer addrEncoder.Close()
 	sink, err := n.disk.Snapshots.Create(raft.SnapshotVersionMax, r.LastIndex, r.term, config, r.LastIndex, addrEncoder)
 	if err != nil {
@@ -173,9 +181,9 @@ func (r *Recovery) Commit(statement string) error {
 			return err
 		}
 	}
-	// Nodes that come back under an old name come with nothing.
+	// Clear the known peers, because nodes that return under an old name start with an empty disk.
 	return disk.ReplaceFile(filepath.Join(r.dir, "met"), func(io.Writer) error { return nil })
 }
 
-// Close closes the stores.
+// Close closes the node's stores.
 func (r *Recovery) Close() error { return r.node.closeStores() }

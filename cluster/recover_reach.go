@@ -15,16 +15,16 @@ import (
 	"authd/zone"
 )
 
-// Where most of the old members live they are a cluster, and go on as one: nothing in a
-// log can tell them that they were given up. So before a recovery everything that can
-// be asked is asked, and the rest an operator has to answer for.
+// If a majority of the old members is still running, it remains a cluster, and no log entry can
+// tell it that it was abandoned. A recovery therefore first probes every member and name server
+// that it can reach. The operator must vouch for the rest.
 
-// reachTime is how long something that lives may take to show it.
+// livenessProbeTimeout is how long a member or name server may take to respond to a probe.
 const livenessProbeTimeout = 5 * time.Second
 
-// Living lists what lives of the cluster that is to be given up, as far as it can be
-// reached from here: processes at the node links of the others that show certificates
-// of one of roots. Empty: nothing.
+// FindLiveMembers probes the peer addresses of the lost members. It returns a description of each
+// process that presents a certificate signed by one of roots, or that accepts the connection
+// without identifying itself.
 func (r *Recovery) FindLiveMembers(ctx context.Context, roots *x509.CertPool) []string {
 	return r.findLiveMembers(ctx, nil, roots)
 }
@@ -42,9 +42,10 @@ func (r *Recovery) findLiveMembers(ctx context.Context, network peer.Network, ro
 	})
 }
 
-// Answering lists the addresses of name servers that answer for a platform zone although
-// this node does not run: there the old cluster answers, or whatever took its place. Old
-// nodes may be reached there when their node links are not.
+// FindLiveNameServers returns a description of each of the cluster's name server addresses that
+// answers authoritatively for a platform zone. This node is stopped, so such an answer comes from
+// the old cluster or from its replacement. Old nodes may be reachable by DNS even if their peer
+// addresses are not.
 func (r *Recovery) FindLiveNameServers(ctx context.Context) []string {
 	client := zone.NewClient(zone.NewIndex())
 	defer client.Close()
@@ -71,7 +72,7 @@ func (r *Recovery) findLiveNameServers(ctx context.Context, query func(ctx conte
 		if err != nil || len(replies[0]) < 4 {
 			return ""
 		}
-		const authoritative, rcode = 4, 15 // RFC 1035 section 4.1.1
+		const authoritative, rcode = 4, 15 // RFC 1035, section 4.1.1
 		if replies[0][2]&authoritative == 0 || replies[0][3]&rcode != 0 {
 			return ""
 		}
@@ -79,7 +80,8 @@ func (r *Recovery) findLiveNameServers(ctx context.Context, query func(ctx conte
 	})
 }
 
-// askEach asks all at once, and gives what was found in order.
+// probeAll calls probe for all targets concurrently, and returns the nonempty results in the order
+// of targets.
 func probeAll[T any](ctx context.Context, targets []T, probe func(ctx context.Context, target T) string) []string {
 	ctx, cancel := context.WithTimeout(ctx, livenessProbeTimeout)
 	defer cancel()
@@ -92,8 +94,8 @@ func probeAll[T any](ctx context.Context, targets []T, probe func(ctx context.Co
 	return slices.DeleteFunc(found, func(s string) bool { return s == "" })
 }
 
-// recovered is the machine as it begins its next epoch: the audit has the operator's
-// statement, and nothing waits for the nodes that were given up.
+// recoveredState returns the first state of the next epoch. Its audit log has the operator's
+// statement, and it no longer waits for the lost members.
 func (r *Recovery) recoveredState(statement string, at time.Time) state.State {
 	newEntry := func(c state.Command) state.Entry {
 		return state.Entry{Actor: "operator recover", Reason: statement, Command: c}
@@ -108,7 +110,7 @@ func (r *Recovery) recoveredState(statement string, at time.Time) state.State {
 			newEntry(nodes.CloseInvitation{ID: m.ID, Removed: true}),
 			newEntry(nodes.MarkDown{Node: m.ID}))
 	}
-	// Entries of Raft's own move no machine's index; the snapshot stands for them too.
+	// Raft's own entries do not advance the state's index, but the snapshot covers them too.
 	st, _, _ := r.state.Apply(r.LastIndex, entries)
 	return st.NextEpoch(at.Unix())
 }

@@ -16,8 +16,7 @@ import (
 	"authd/zone"
 )
 
-// What lives at the addresses of those that are to be given up is told apart by what it
-// shows, not by what it says.
+// A recovery identifies the process at a lost member's address by its certificate.
 func TestFindLiveMembers(t *testing.T) {
 	ca, foreign := newTestCA(t), newTestCA(t)
 	listen := func(serve func(net.Conn)) string {
@@ -36,7 +35,8 @@ func TestFindLiveMembers(t *testing.T) {
 		return l.Addr().String()
 	}
 	unused := freeAddresses(t, 1)[0]
-	listenAsPeer := func(ca *testCA) string { // as a node's
+	listenAsPeer := func(ca *testCA) string {
+		// Listen as a node of that CA would.
 		config := ca.tlsConfig("node-2")
 		config.NextProtos, config.ClientAuth = []string{"authd-node/1"}, tls.RequireAndVerifyClientCert
 		return listen(func(c net.Conn) { tls.Server(c, config).Handshake(); c.Close() })
@@ -53,7 +53,7 @@ func TestFindLiveMembers(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := &Recovery{LostMembers: []Member{{ID: "node-2", Address: tc.address, Voter: true}}}
-			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // so long it waits for one that hangs
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // the unresponsive case takes this long
 			defer cancel()
 			got := r.FindLiveMembers(ctx, ca.pool)
 			if tc.want == "" && len(got) > 0 || tc.want != "" && (len(got) != 1 || !strings.Contains(got[0], tc.want)) {
@@ -63,7 +63,7 @@ func TestFindLiveMembers(t *testing.T) {
 	}
 }
 
-// Old nodes whose node links cannot be reached may still answer the world.
+// Old nodes may still answer DNS queries although their peer addresses are unreachable.
 func TestFindLiveNameServers(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
@@ -100,8 +100,8 @@ func TestFindLiveNameServers(t *testing.T) {
 	}
 }
 
-// What was said of nodes that are given up does not outlive them: another of the same
-// name would not be asked for its answers.
+// A recovery removes the marks of the lost members. Otherwise propagation checks would skip a new
+// node with the same name.
 func TestRecoveryClearsLostMembers(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()

@@ -19,10 +19,11 @@ import (
 	"authd/cluster/state"
 )
 
-// Levels as they stand in headers. Both have the same length.
+// These are storage versions as they appear in file headers. Both have the same length.
 var currentVersionLabel, futureVersionLabel = []byte(state.FirstStorageVersion.String()), []byte("storage version 9")
 
-// relabel changes the storage version in the headers of all snapshots below a directory.
+// relabelSnapshots replaces the storage version in the header of every snapshot in the data
+// directory dir.
 func relabelSnapshots(t *testing.T, dir string, from, to []byte) {
 	t.Helper()
 	snapshots, err := filepath.Glob(filepath.Join(dir, "snapshots", "*", "state.bin"))
@@ -37,7 +38,7 @@ func relabelSnapshots(t *testing.T, dir string, from, to []byte) {
 	}
 }
 
-// contents are the sums of all files below a directory.
+// fileHashes returns the SHA-256 hash of every file below dir, by path.
 func fileHashes(t *testing.T, dir string) map[string][sha256.Size]byte {
 	t.Helper()
 	hashes := make(map[string][sha256.Size]byte)
@@ -52,7 +53,8 @@ func fileHashes(t *testing.T, dir string) map[string][sha256.Size]byte {
 	return hashes
 }
 
-// stopped is a node with two snapshots and a log, which does not run any more.
+// newStoppedNode returns a cluster of one stopped node, which has two snapshots and a log, and the
+// node's data directory.
 func newStoppedNode(t *testing.T) (c *testCluster, dir string) {
 	c = newTestCluster(t, 1)
 	c.tuning.minTrailingLogs = 1
@@ -66,7 +68,7 @@ func newStoppedNode(t *testing.T) (c *testCluster, dir string) {
 	return c, c.dataDir("node-1")
 }
 
-// One start by the wrong program used to delete the newest snapshot and the log.
+// A single start of an older release once deleted the newest snapshot and the log.
 func TestNewerDataIsLeftUntouched(t *testing.T) {
 	c, dir := newStoppedNode(t)
 	storageVersionFile := filepath.Join(dir, "storage-version")
@@ -137,7 +139,8 @@ func TestNewerKeyUsageFileIsKept(t *testing.T) {
 	}
 }
 
-// A follower used to take the same snapshot again and again, and lost its own to it.
+// A follower once downloaded the same unreadable snapshot repeatedly, and deleted its own snapshots
+// to keep it.
 func TestFollowerRejectsNewerSnapshotByHeader(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.tuning.minTrailingLogs = 1

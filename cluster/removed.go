@@ -10,34 +10,36 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A removed node gets no more changes. If it still answered DNS, its records would be old for
-// ever. So it must stop when it learns that it was removed. But it must not stop by mistake,
-// because an old or confused peer says so. It believes:
+// A removed node receives no more changes, so its DNS answers would stay stale forever. It must
+// stop answering when it learns of its removal, but it must not stop merely because an outdated
+// peer claims so. It accepts two kinds of evidence:
 //
-//   - its own log, where the removal is committed;
-//   - a peer that has all that this node has, and the removal committed (epoch.go).
-//     A leader that was cut off with a removal that nobody else has says nothing.
+//   - The removal is committed in its own log.
+//   - The removal is committed on a peer that has applied at least as much (see [compareEpochs]). A
+//     partitioned leader whose removal entry was never committed makes no such claim.
 //
-// A node may have been added again, and meet a peer that does not know that yet. But then it
-// hears the leader. So the node stops only after removedTime without a leader.
+// A node that was added again may meet a peer that does not know that yet, but it then hears from
+// the leader. A node therefore stops only after removalGracePeriod without a leader.
 
 const (
-	// removedTime is for how long.
+	// removalGracePeriod is how long a node must appear to be removed, without hearing from a
+	// leader, before it stops serving.
 	removalGracePeriod = 30 * time.Second
-	// removedAsk is how often a node that hears no leader asks the others. The library does
-	// not always: one that has its own removal in its log and does not know whether that is
-	// committed stands for no election.
+	// removalPollInterval is how often a node without a leader asks the other members whether it
+	// was removed. Raft may not contact them at all: a node whose log ends in its own removal
+	// starts no election, even if it does not know whether that entry is committed.
 	removalPollInterval = 5 * time.Second
 )
 
-// removal is since when this node seems to be removed.
+// A removalTracker records since when this node appears to have been removed from the cluster.
 type removalTracker struct {
 	mu         sync.Mutex
-	since      time.Time // zero: it does not
+	since      time.Time // zero if it appears to be a member
 	lastPollAt time.Time
 }
 
-// askWhetherRemoved asks the others, now and then.
+// pollForRemoval asks the other members whether this node was removed, at most once per
+// removalPollInterval.
 func (n *Node) pollForRemoval() {
 	n.removal.mu.Lock()
 	due := time.Since(n.removal.lastPollAt) >= removalPollInterval
@@ -56,9 +58,9 @@ func (n *Node) pollForRemoval() {
 	}
 }
 
-// Removed says why this node must not answer DNS any more: it was removed from the cluster.
-// Empty: it was not, as far as it knows. Ask every second or so: it counts for how long that
-// has been so.
+// RemovalReason returns why this node must stop answering DNS queries because it was removed from
+// the cluster, or "" if it is not known to be removed. The caller should call it about once a
+// second, because the grace period is measured across calls.
 func (n *Node) RemovalReason() string {
 	if n.Leader() == "" {
 		n.pollForRemoval()
@@ -82,16 +84,16 @@ func (n *Node) RemovalReason() string {
 
 var errRemovedInLog = errors.New("this node's own log says that it was removed from the cluster: add it again, or stop it for good")
 
-// errStranger is what a peer says that has all that this node has.
+// notMemberError returns the error for an up-to-date peer's claim that this node is not a member.
 func notMemberError(peerID string) error {
 	return fmt.Errorf("node %q, which is at least as up to date, says that this node is not a member of the cluster: add it again, or stop it for good", peerID)
 }
 
-// isLeftOut says whether the members are known for sure and this node is none of them.
+// isRemovedInLog reports whether this node's own log shows that it is no longer a member.
 func (n *Node) isRemovedInLog() bool { return n.isKnownNonMember(n.config.ID) }
 
-// isStranger says whether a node is surely no member: neither by the last configuration
-// that is committed, as far as this node has the log, nor by a later one.
+// isKnownNonMember reports whether id is in neither the last committed configuration nor the latest
+// one. It returns false if no committed configuration is known.
 func (n *Node) isKnownNonMember(id string) bool {
 	committed := n.fsm.committedConfig.Load()
 	if committed == nil || len(committed.Servers) == 0 {

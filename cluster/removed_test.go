@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// believes waits until a node takes itself for removed, asking as a process does.
+// pollRemovalReason calls [Node.RemovalReason] once a second, as a node's process does, until it
+// returns a reason or timeout passes.
 func (v *simCluster) pollRemovalReason(n *Node, timeout time.Duration) (reason string) {
 	for deadline := time.Now().Add(timeout); reason == "" && time.Now().Before(deadline); time.Sleep(time.Second) {
 		reason = n.RemovalReason()
@@ -34,7 +35,7 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 		if issuesWithCode(removed, "member") == "" {
 			t.Error("it does not say that it is no member")
 		}
-		// Added again it hears the leader, and is a member at once.
+		// Once it is added again, the node hears from the leader and is a member immediately.
 		m := v.member(id)
 		must(t, v.waitLeader().Members.Add(timeoutContext(t, time.Minute), m))
 		v.setParticipant(id, true)
@@ -53,8 +54,8 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 	})
 }
 
-// A leader that is cut off with a few others may take a removal into its log that nobody
-// else will ever have: a node that believed it would stop for nothing.
+// A leader in a minority partition may append a removal that is never committed. A node that acted
+// on it would stop serving for no reason.
 func TestUncommittedRemovalIsIgnored(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -88,7 +89,7 @@ func TestUncommittedRemovalIsIgnored(t *testing.T) {
 	})
 }
 
-// A peer that lags behind may not know yet that a node was added again; the leader does.
+// A lagging peer may not know yet that a node was added again, but the leader does.
 func TestRemovalClaimIgnoredWithLeader(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, v *simCluster) {
 		n := v.nodes[v.idsExcept(v.waitLeader().config.ID)[0]]
@@ -105,13 +106,13 @@ func TestRemovalClaimIgnoredWithLeader(t *testing.T) {
 	})
 }
 
-// A peer that was cut off since a node was removed does not know that it was added again.
+// A peer that was partitioned after a node's removal does not know that the node was added again.
 func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {
 		leader := v.waitLeader()
 		others := v.idsExcept(leader.config.ID)
 		readded, stalePeer := v.nodes[others[0]], v.nodes[others[1]]
-		readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) // opens the connection that is left
+		readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) // opens the connection that is used below
 		v.removeNode(leader, readded.config.ID)
 		must(t, v.trackedWrite(v.waitLeader(), "after", time.Minute))
 		v.wait("the removal to be known", time.Minute, func() bool {
@@ -129,8 +130,8 @@ func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 		before := readded.fsm.currentState.Load()
 		must(t, v.waitLeader().Members.Add(timeoutContext(t, time.Minute), v.member(readded.config.ID)))
 		v.wait("the leader to be heard", time.Minute, func() bool { return readded.Leader() != "" })
-		time.Sleep(10 * time.Second)                     // until the leader has written what follows from the new member
-		current := readded.fsm.currentState.Swap(before) // as long as it catches up
+		time.Sleep(10 * time.Second)                     // wait for the entries that follow the new membership
+		current := readded.fsm.currentState.Swap(before) // pretend that the node is still catching up
 		if r := readded.Members.pollStatus(readded.ctx, readded.Members.listOthers())[stalePeer.config.ID]; !r.CallerNotMember || r.AppliedIndex < readded.fsm.current().Index() {
 			t.Fatalf("the peer that lags behind does not say what it should: %+v", r)
 		}

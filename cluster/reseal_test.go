@@ -16,8 +16,8 @@ import (
 	"authd/zone"
 )
 
-// TestAllPrivateHalvesAreSealedAnewAcrossLeaders: it goes on where the leader that
-// began is gone, and every key opens afterwards as before.
+// Resealing under a new KEK continues after the leader that started it crashes, and every private
+// key is unchanged afterwards.
 func TestResealContinuesAcrossLeaders(t *testing.T) {
 	c := newTestCluster(t, 3)
 	path := filepath.Join(c.dir, "kek")
@@ -69,8 +69,7 @@ func TestResealContinuesAcrossLeaders(t *testing.T) {
 	}
 }
 
-// TestOldKeyEncryptionKeyIsNotNeededForTheCA: once all is sealed anew its line may
-// go, and nodes join as before.
+// After resealing, the old KEK can be deleted from the file, and nodes can still join.
 func TestCAResealedUnderNewKEK(t *testing.T) {
 	c := newTestCluster(t, 1)
 	path := filepath.Join(c.dir, "kek")
@@ -105,7 +104,7 @@ func TestCAResealedUnderNewKEK(t *testing.T) {
 	c.join(t, "node-2", false)
 }
 
-// claim adds a domain in CNAME mode with keys of the source.
+// addCNAMEDomain adds a domain in CNAME mode and returns its ID.
 func (c *testCluster) addCNAMEDomain(n *Node, domain string) state.ID {
 	c.t.Helper()
 	name, err := zone.ParseName(domain)
@@ -120,7 +119,7 @@ func (c *testCluster) addCNAMEDomain(n *Node, domain string) state.ID {
 	return id
 }
 
-// opened is the active private key of a domain.
+// activePrivateKey returns a domain's active RSA key in PKCS #8 format.
 func (c *testCluster) activePrivateKey(n *Node, id state.ID) string {
 	c.t.Helper()
 	d, ok := n.State().Domain(id)
@@ -133,7 +132,8 @@ func (c *testCluster) activePrivateKey(n *Node, id state.ID) string {
 	return string(p.PKCS8())
 }
 
-// sharedKey is a key that all running nodes derive alike.
+// waitDerivedKey waits until all running nodes derive the same key from the root secret, and
+// returns it.
 func waitDerivedKey(t *testing.T, c *testCluster) (key [32]byte) {
 	t.Helper()
 	eventually(t, "all nodes derive the same key", func() bool {
@@ -187,7 +187,7 @@ func TestLeaderWithWrongKEKDoesNotReseal(t *testing.T) {
 	}
 }
 
-// countedKEKs counts the calls of Open.
+// countingKEKs is a KEK store that counts the calls of Open.
 type countingKEKs struct {
 	keys.KEKStore
 	opens *atomic.Int64

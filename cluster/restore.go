@@ -18,7 +18,8 @@ import (
 	"authd/cluster/state"
 )
 
-// Backups saves all data of the cluster, and replaces them by what was saved. Safe for concurrent use.
+// Backups saves the cluster's whole state and restores it from a backup. It is safe for concurrent
+// use.
 type Backups struct {
 	node        raftAccess
 	replica     replica
@@ -28,14 +29,14 @@ type Backups struct {
 	diskMonitor *diskMonitor
 	log         *disk.Log
 	fence       *fence
-	dir         string // where there is room for a snapshot
-	chunkSize   int    // how much of a snapshot one log entry holds
+	dir         string // directory for the staged snapshot
+	chunkSize   int    // snapshot bytes per log entry
 	nodeCtx     context.Context
 	logger      *slog.Logger
-	restoring   atomic.Bool // this node is running an operator's restore
+	restoring   atomic.Bool // set while this node runs a restore
 }
 
-// contextWriter ends a long write when nobody wants it any more.
+// A contextWriter is a writer that fails once its context is done.
 type contextWriter struct {
 	ctx context.Context
 	w   io.Writer
@@ -48,31 +49,34 @@ func (c contextWriter) Write(b []byte) (int, error) {
 	return c.w.Write(b)
 }
 
-// pieceFlight is how many pieces of a snapshot are under way at once: as much as other
-// writes have. Longer would be what those wait behind.
+// maxChunksInFlight limits the snapshot chunks that are in flight during a restore. Other writes
+// wait behind them, so they may add up to about as many bytes as ordinary entries in flight.
 const maxChunksInFlight = 8
 
-// restoreTime is how long a restore may take from its first entry to its last. What waits
-// for caches since the old state was answered last counts from then at the latest.
+// restoreTimeout limits the time from the first log entry of a restore to its last. Waits for
+// cached answers of the old state to expire are counted from that deadline at the latest.
 const restoreTimeout = 10 * time.Minute
 
-// pieceEnqueue is how long Raft may take to accept one. Nobody waits for it.
+// chunkEnqueueTimeout is how long Raft may take to accept a snapshot chunk. It is generous because
+// no interactive write waits for the chunk.
 const chunkEnqueueTimeout = 10 * time.Second
 
-// Accept says which backups are restored.
+// RestoreOptions relaxes the checks that [Backups.Restore] applies to a backup.
 type RestoreOptions struct {
-	// WithoutKeys: also one whose private keys a node cannot open. Then DNS works, and signing does not. If only other nodes cannot,
-	// they sign again once the leader has encrypted all keys anew.
+	// AllowMissingKeys accepts a backup whose private keys some node cannot decrypt. DNS then
+	// works, but signing does not. If the leader can decrypt them, the other nodes sign again once
+	// it has re-encrypted all keys.
 	AllowMissingKeys bool
-	// Unsealed: also one that somebody without the key-encryption key may have written.
+	// AllowUnsealed skips the check of the backup's seal, and so accepts a backup that an attacker
+	// without the KEK may have written.
 	AllowUnsealed bool
 }
 
-// Restore replaces the cluster's state by a snapshot, and returns the log index of the
-// change. All changes since the backup are lost. Serial numbers never decrease. Only the leader
-// can restore; another node's error names the leader.
+// Restore replaces the cluster's state with the backup read from r, and returns the log index of
+// the change. All changes since the backup are lost, but SOA serials never decrease. Only the
+// leader can restore. On another node, the error names the leader.
 //
-// If the outcome is unknown, either all nodes will have the restored state, or none.
+// Even if the outcome is unknown, either all nodes will have the restored state or none will.
 func (b *Backups) Restore(ctx context.Context, actor Actor, r io.Reader, opts RestoreOptions) (index uint64, err error) {
 	if !b.node.isLeader() {
 		return 0, classifiedError{ErrNoLeader, fmt.Errorf("restoring snapshot: ask the leader, which is %q", b.node.Leader())}
@@ -99,17 +103,17 @@ func (b *Backups) Restore(ctx context.Context, actor Actor, r io.Reader, opts Re
 	return index, nil
 }
 
-// logSnapshot is a snapshot on its way into the log.
+// A stagedSnapshot is a validated backup in a temporary file, ready to be sent through the log.
 type stagedSnapshot struct {
 	file  *os.File
 	size  int64
 	sum   [sha256.Size]byte
-	index uint64 // its own
+	index uint64 // the index recorded in the backup
 }
 
-// readSnapshot reads a snapshot whole, before anything is done with it, and writes it to a
-// file as this release has it: every answer made anew, so that others need not. The file
-// is nobody's once this process ends.
+// stageSnapshot reads and validates a whole backup, and writes it to a temporary file in this
+// release's format. All DNS answers are rebuilt here, so that the other nodes need not rebuild
+// them. The file is unlinked, so it disappears when the process exits.
 func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts RestoreOptions) (*stagedSnapshot, error) {
 	r := NewSealReader(src)
 	st, err := state.ReadSnapshotSharing(r, b.replica.State())
@@ -162,10 +166,10 @@ func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts Restore
 	return staged, nil
 }
 
-// roomToRestore says why a snapshot is not to be put into the log: a node whose disk or
-// store it fills is fenced off.
+// checkRestoreSpace returns an error if a snapshot of size bytes could fill the log store or any
+// node's disk, which would fence that node.
 func (b *Backups) checkRestoreSpace(ctx context.Context, size int64) error {
-	need := 2 * size // the log, and the snapshot that follows
+	need := 2 * size // once in the log, and once in the snapshot that follows
 	if reason := b.diskMonitor.spaceProblemFor(need); reason != "" {
 		return errors.New(reason)
 	}
@@ -186,8 +190,8 @@ func (b *Backups) checkRestoreSpace(ctx context.Context, size int64) error {
 	return nil
 }
 
-// restore replaces the state by a snapshot. If anything goes wrong before the last entry is sent,
-// the restore is dropped, and nothing has changed.
+// runRestore sends staged through the log. If it fails before the last entry is sent, the restore
+// is aborted and the state is unchanged.
 func (b *Backups) runRestore(ctx context.Context, actor Actor, staged *stagedSnapshot) (index uint64, err error) {
 	term := b.node.raft().CurrentTerm()
 	index, endSent, err := b.sendSnapshot(ctx, actor, staged)
@@ -202,7 +206,8 @@ func (b *Backups) runRestore(ctx context.Context, actor Actor, staged *stagedSna
 	return 0, err
 }
 
-// unproposed says what an error means for the restore as a whole.
+// classifyRestoreError converts the error of one step to the outcome of the whole restore. Unless
+// the last entry was sent, the restore is certainly not committed.
 func classifyRestoreError(err error, endSent bool) error {
 	var rejected stepRejectedError
 	switch {
@@ -218,8 +223,9 @@ func classifyRestoreError(err error, endSent bool) error {
 	return classified
 }
 
-// sendSnapshot sends all of a snapshot, each step once the one before it is taken or, of pieces,
-// some of them. sent: the end may be in the log.
+// sendSnapshot proposes the entries of a restore: the first entry, the chunks, and the last entry.
+// It waits for each phase to be applied before it starts the next. endSent reports whether the last
+// entry may be in the log.
 func (b *Backups) sendSnapshot(ctx context.Context, actor Actor, staged *stagedSnapshot) (index uint64, endSent bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, restoreTimeout)
 	defer cancel()
@@ -242,12 +248,13 @@ func (b *Backups) sendSnapshot(ctx context.Context, actor Actor, staged *stagedS
 	return last.index, true, err
 }
 
-// sendPieces sends the snapshot, and waits until this node has read it. The other nodes read it at the
-// same time, so the last entry will take little time. If the file was damaged in the meantime, the
-// nodes notice: they compare the pieces with the checksum in the first entry.
+// sendChunks proposes the snapshot in chunks, and waits until this node has loaded it. The other
+// nodes load it at the same time, so the last entry applies quickly. If the file has been damaged
+// since it was staged, the nodes notice when they compare the chunks with the checksum in the first
+// entry.
 func (b *Backups) sendChunks(ctx context.Context, id uint64, staged *stagedSnapshot) error {
 	var inFlight []raft.ApplyFuture
-	var lastResult restoreStepResult // to the last
+	var lastResult restoreStepResult
 	drainTo := func(limit int) (err error) {
 		for ; len(inFlight) > limit && err == nil; inFlight = inFlight[1:] {
 			lastResult, err = b.waitForStep(ctx, inFlight[0])
@@ -277,12 +284,12 @@ func (b *Backups) sendChunks(ctx context.Context, id uint64, staged *stagedSnaps
 	}
 }
 
-// notTaken is a step that every node refused.
+// A stepRejectedError is the reason why all nodes rejected an entry of a restore.
 type stepRejectedError string
 
 func (e stepRejectedError) Error() string { return "not taken: " + string(e) }
 
-// awaitStep waits for one entry of a restore.
+// waitForStep waits until one entry of a restore has been applied, and returns its result.
 func (b *Backups) waitForStep(ctx context.Context, f raft.ApplyFuture) (s restoreStepResult, err error) {
 	if err := b.node.waitFuture(ctx, f); err != nil {
 		return s, err
@@ -297,8 +304,9 @@ func (b *Backups) waitForStep(ctx context.Context, f raft.ApplyFuture) (s restor
 	return s, nil
 }
 
-// giveUp drops a restore that this leader began, so that nodes make snapshots again. If this
-// node no longer leads, the next leader's first entry does the same.
+// proposeAbort aborts the restore that this leader began in term, so that the nodes can take
+// snapshots again. If this node is no longer the leader, the next leader's first entry has the same
+// effect.
 func (b *Backups) proposeAbort(term uint64) {
 	for b.node.raft().State() == raft.Leader && b.node.raft().CurrentTerm() == term && b.fence.err() == nil {
 		if b.node.waitFuture(b.nodeCtx, b.node.raft().Apply(encodeAbortStep(), enqueueTimeout)) == nil {

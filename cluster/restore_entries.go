@@ -12,38 +12,40 @@ import (
 	"authd/cluster/state"
 )
 
-// An operator's restore is a series of log entries: one that begins it, the snapshot in pieces, and
-// one that ends it. At the last entry, every node replaces its machine by the snapshot. The restore's
-// id is the index of its first entry. If another restore begins, or another leader is elected,
-// the open restore is dropped.
+// An operator's restore is a series of log entries: a first entry, the snapshot in chunks, and a
+// last entry, at which every node replaces its state with the snapshot. The restore's ID is the
+// index of its first entry. A pending restore is aborted if another one begins or a new leader is
+// elected.
 //
-// While the pieces arrive, a goroutine already reads the snapshot (state.Restore), so that the last
-// entry takes little time. If a node is started in the middle, it reads the pieces from the log
-// again. So no node makes a snapshot while a restore is open: a snapshot would clear the log.
+// While the chunks arrive, a goroutine already loads the snapshot (see [state.Restore]), so that
+// the last entry applies quickly. A node that restarts in the middle reads the chunks from its log
+// again. No node therefore takes a snapshot during a restore, because that would truncate the log.
 //
-// One step would stop all changes for too long: 3.5 s with 100,000 domains (see state.Restore). In two steps, the
-// restore of a million domains takes 3 min 14 s, and changes stop for at most 0.69 s (bench/RESULTS.md).
+// Loading the snapshot in a single step would block all writes for too long: 3.5 s with 100,000
+// domains. In two steps, restoring a million domains takes 3 min 14 s and blocks writes for at most
+// 0.69 s (bench/RESULTS.md).
 //
-// We don't use the library's own restore. There the leader replaces its state first and the others
-// follow. For a while, the leader would answer with a state that may not last.
+// [raft.Raft.Restore] is not used, because it replaces the leader's state before the followers'.
+// For a while, the leader would answer from a state that may never be committed.
 //
-// The pieces are in the log and in no other file, which would have to be synced, checked and
-// removed. The price: the log's file grows by the size of the snapshot once.
+// The chunks are stored only in the log, because a separate file would have to be synced, verified
+// and removed. In exchange, the log file grows once by the size of the snapshot.
 
-// restoreEntry is the first byte of such an entry; a batch of commands begins with its
-// version (state.EncodeBatch).
+// restoreEntryTag is the first byte of a log entry that belongs to a restore. A batch of commands
+// starts with its version instead (see [state.EncodeBatch]).
 const restoreEntryTag = 'R'
 
-// What a step does, its second byte. What follows is in big-endian order. The gate that keeps later storage versions out of the log
-// (aboveStorageVersion) does not see these entries. So before a new step is used, RestoreSnapshot must ask for its storage version.
+// The second byte of a restore entry is the kind of step. The fields listed below follow it, with
+// integers in big-endian order. [Node.checkStorageVersion] does not see these entries, so
+// [Backups.Restore] must check the storage version itself before it uses a new kind of step.
 const (
-	stepBegin = 'b' // size of the snapshot, until when it may end, SHA-256
-	stepChunk = 'p' // id, where in the snapshot the piece belongs, the piece
-	stepEnd   = 'e' // id, a batch of commands for the state that was restored
+	stepBegin = 'b' // snapshot size, deadline, SHA-256 hash
+	stepChunk = 'p' // restore ID, offset in the snapshot, chunk
+	stepEnd   = 'e' // restore ID, batch of commands to apply to the restored state
 	stepAbort = 'x'
 )
 
-// pieceSize is the size of a usual entry, so restores need no larger buffers anywhere.
+// restoreChunkSize equals the size of an ordinary full entry, so restores need no larger buffers.
 const restoreChunkSize = targetEntrySize
 
 func encodeBeginStep(size, deadline int64, sum [sha256.Size]byte) []byte {
@@ -51,7 +53,7 @@ func encodeBeginStep(size, deadline int64, sum [sha256.Size]byte) []byte {
 	return append(binary.BigEndian.AppendUint64(b, uint64(deadline)), sum[:]...)
 }
 
-// encodePiece is the head of a piece, with room for it.
+// encodeChunkHeader returns the header of a chunk entry, with spare capacity for chunkSize bytes.
 func encodeChunkHeader(id uint64, offset int64, chunkSize int) []byte {
 	b := make([]byte, 0, 2+8+8+chunkSize)
 	b = binary.BigEndian.AppendUint64(append(b, restoreEntryTag, stepChunk), id)
@@ -64,24 +66,25 @@ func encodeEndStep(id uint64, batch []byte) []byte {
 
 func encodeAbortStep() []byte { return []byte{restoreEntryTag, stepAbort} }
 
-// restoreStep is one entry of a restore.
+// A restoreStep is one decoded log entry of a restore.
 type restoreStep struct {
 	kind     byte
 	id       uint64
-	size     int64             // begins
-	deadline int64             // begins
-	sum      [sha256.Size]byte // begins
-	offset   int64             // goes on
-	chunk    []byte            // goes on
-	commands []state.Entry     // ends
+	size     int64             // stepBegin only
+	deadline int64             // stepBegin only, in Unix seconds
+	sum      [sha256.Size]byte // stepBegin only
+	offset   int64             // stepChunk only
+	chunk    []byte            // stepChunk only
+	commands []state.Entry     // stepEnd only
 }
 
-// ends says whether this entry ends a restore. Applying it may wait until the snapshot is read.
+// isEnd reports whether s is the last entry of a restore. Applying that entry may block until the
+// snapshot is loaded. s may be nil.
 func (s *restoreStep) isEnd() bool { return s != nil && s.kind == stepEnd }
 
 var errUnknownRestoreStep = fmt.Errorf("%w: this program doesn't know this step of a restore", state.ErrOtherRelease)
 
-// decodeStep reads what follows restoreEntry.
+// decodeRestoreStep decodes the bytes that follow restoreEntryTag.
 func decodeRestoreStep(data []byte) (s restoreStep, err error) {
 	bad := false
 	readUint64 := func() uint64 {
@@ -117,23 +120,24 @@ func decodeRestoreStep(data []byte) (s restoreStep, err error) {
 	return s, err
 }
 
-// openRestore is a restore that has begun and not ended.
+// A pendingRestore is a restore whose first entry has been applied but whose last has not.
 type pendingRestore struct {
 	id, term       uint64
 	size, received int64
 	deadline       int64
 	sum            [sha256.Size]byte
-	chunks         chan []byte   // to load; closed after the last piece, or if the restore is dropped
+	chunks         chan []byte   // read by load; closed after the last chunk or on abort
 	loaded         chan struct{} // closed when load has set the fields below
 	receivedSum    [sha256.Size]byte
 	result         *state.Restore
 	err            error
 }
 
-// piecesAhead is how many pieces may wait to be read. If there are more, applying the log waits.
+// maxBufferedChunks limits the chunks that wait to be loaded. Beyond that, applying the log blocks.
 const maxBufferedChunks = 64
 
-// beginRestore begins a restore that will replace a machine. tree: build the DNS tree, too.
+// beginRestore starts loading a snapshot that will replace base. If buildIndex is set, it also
+// builds the zone index.
 func beginRestore(l *raft.Log, s *restoreStep, base state.State, buildIndex bool) *pendingRestore {
 	p := &pendingRestore{
 		id: l.Index, term: l.Term, size: s.size, deadline: s.deadline, sum: s.sum,
@@ -146,7 +150,7 @@ func beginRestore(l *raft.Log, s *restoreStep, base state.State, buildIndex bool
 	return p
 }
 
-// load reads the snapshot while its pieces come.
+// load decodes the snapshot while its chunks arrive.
 func (p *pendingRestore) load(base state.State, buildIndex bool) {
 	sum := sha256.New()
 	in := io.TeeReader(&chunkReader{chunks: p.chunks}, sum)
@@ -154,14 +158,14 @@ func (p *pendingRestore) load(base state.State, buildIndex bool) {
 		if r := recover(); r != nil {
 			p.err = fmt.Errorf("panic: %v\n%s", r, debug.Stack())
 		}
-		_, _ = io.Copy(io.Discard, in) // the log must not wait forever
+		_, _ = io.Copy(io.Discard, in) // drain the chunks, so that addChunk cannot block forever
 		sum.Sum(p.receivedSum[:0])
 		close(p.loaded)
 	}()
 	p.result, p.err = state.LoadRestore(in, base, p.deadline, buildIndex)
 }
 
-// feed takes the next piece.
+// addChunk passes the next chunk to the loading goroutine.
 func (p *pendingRestore) addChunk(chunk []byte) {
 	if len(chunk) == 0 {
 		return
@@ -172,14 +176,14 @@ func (p *pendingRestore) addChunk(chunk []byte) {
 	}
 }
 
-// drop ends the goroutine that reads the snapshot, if pieces are still missing.
+// abort stops the loading goroutine if it is still waiting for chunks. p may be nil.
 func (p *pendingRestore) abort() {
 	if p != nil && p.received < p.size {
 		close(p.chunks)
 	}
 }
 
-// pieces reads the pieces of a snapshot one after the other.
+// A chunkReader is an [io.Reader] for the chunks received from a channel.
 type chunkReader struct {
 	chunks <-chan []byte
 	unread []byte
@@ -196,14 +200,15 @@ func (r *chunkReader) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// stepAnswer is what the proposer of a restore's entry gets.
+// A restoreStepResult is the FSM's response to a log entry of a restore.
 type restoreStepResult struct {
 	index     uint64
-	rejection string          // why it did nothing; empty: it was taken
-	pending   *pendingRestore // the open restore after this entry
+	rejection string          // why the entry had no effect, or "" if it was accepted
+	pending   *pendingRestore // the restore in progress after this entry, or nil
 }
 
-// takeStep applies one entry of a restore.
+// applyRestoreStep applies one entry of a restore. It returns a nonempty rejection if the entry is
+// invalid, which is then the case on all nodes.
 func (a *applier) applyRestoreStep(l *raft.Log, s *restoreStep) (rejection string, err error) {
 	switch s.kind {
 	case stepBegin:
@@ -236,9 +241,9 @@ func (a *applier) applyRestoreStep(l *raft.Log, s *restoreStep) (rejection strin
 	return a.finishRestore(l, p, s.commands)
 }
 
-// endRestore replaces the machine by the snapshot. Serial numbers continue from their present
-// values, so none decreases. All nodes got the same snapshot, and the leader could read it. If this
-// node cannot, it must stop.
+// finishRestore replaces the state with the loaded snapshot and applies commands to it. SOA serials
+// continue from their current values, so none decreases. An error means that this node must be
+// fenced: all nodes received the same snapshot, and the leader was able to read it.
 func (a *applier) finishRestore(l *raft.Log, p *pendingRestore, commands []state.Entry) (rejection string, err error) {
 	old := a.currentState()
 	at := old.Time()

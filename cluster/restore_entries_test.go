@@ -14,20 +14,21 @@ import (
 	"authd/cluster/state"
 )
 
-// whenever is until when most restores of these tests may end.
+// farDeadline is a restore deadline, in Unix seconds, that the tests never reach.
 const farDeadline = 1 << 40
 
-// byHand is a restore that a test leads through its steps, in virtual time: a leader that
-// falls because the machine is busy ends it.
+// A manualRestore is a restore whose log entries a test proposes one by one. It runs in simulated
+// time, because an election on a busy machine would abort it.
 type manualRestore struct {
 	*simCluster
 	snapshot []byte
-	tenants  []string // of the snapshot
+	tenants  []string // the tenants in snapshot
 	id       uint64
 	sent     int
 }
 
-// restoreByHand runs a test with a restore of that many writes, which has not begun.
+// runManualRestore runs test with a restore that has not begun. Its snapshot comes from another
+// cluster with the given number of writes.
 func runManualRestore(t *testing.T, writes int, test func(t *testing.T, mr *manualRestore)) {
 	t.Helper()
 	mr := manualRestore{tenants: []string{"acme"}}
@@ -44,7 +45,7 @@ func runManualRestore(t *testing.T, writes int, test func(t *testing.T, mr *manu
 	})
 }
 
-// asWritten is a snapshot as a node would send it.
+// stripSeal returns the snapshot in a backup as the leader would send it through the log.
 func stripSeal(t testing.TB, snapshot []byte) []byte {
 	t.Helper()
 	st, err := state.ReadSnapshot(NewSealReader(bytes.NewReader(snapshot)))
@@ -69,7 +70,8 @@ func (mr *manualRestore) proposeStep(data []byte) restoreStepResult {
 	return f.Response().(restoreStepResult)
 }
 
-// send sends the next pieces, up to a place in the snapshot.
+// sendChunksUpTo proposes the next chunks of the snapshot up to offset, and returns the last
+// result.
 func (mr *manualRestore) sendChunksUpTo(offset int) restoreStepResult {
 	mr.t.Helper()
 	var s restoreStepResult
@@ -92,7 +94,7 @@ func (mr *manualRestore) eventBatch() []byte {
 	return batch
 }
 
-// finish sends what is left, and the end.
+// finish proposes the remaining chunks and the last entry.
 func (mr *manualRestore) finish() {
 	mr.t.Helper()
 	mr.sendChunksUpTo(len(mr.snapshot))
@@ -101,8 +103,8 @@ func (mr *manualRestore) finish() {
 	}
 }
 
-// Half of the snapshot is in the log alone. A node that is restarted reads it there, and none
-// makes a snapshot behind which it would be cleared.
+// During a restore, the chunks exist only in the log. A restarted node reads them from there, so no
+// node may take a snapshot that would compact them.
 func TestRestoreSurvivesFollowerRestart(t *testing.T) {
 	runManualRestore(t, 30, func(t *testing.T, mr *manualRestore) {
 		_, before := addTenants(t, mr.leader(), "gone", 5)
@@ -143,7 +145,7 @@ func TestRestoreSurvivesFollowerRestart(t *testing.T) {
 	})
 }
 
-// A restore that ended past the applied index may have been acknowledged elsewhere.
+// A restore whose last entry is beyond the applied index may have been acknowledged by other nodes.
 func TestRecoveryCompletesPendingRestore(t *testing.T) {
 	runManualRestore(t, 3, func(t *testing.T, mr *manualRestore) {
 		mr.waitAllApplied(addTenant(t, mr.leader(), "gone"))
@@ -168,13 +170,13 @@ func TestRecoveryCompletesPendingRestore(t *testing.T) {
 		if !slices.Equal(tenants, concatSorted(mr.tenants)) || r.state.Index() != last+1 {
 			t.Errorf("at %d of %d it has %v, want %v", r.state.Index(), last+1, tenants, mr.tenants)
 		}
-		must(t, r.node.disk.Log.DeleteRange(last+1, last+1)) // the others go on, without it
+		must(t, r.node.disk.Log.DeleteRange(last+1, last+1)) // the other nodes continue without this entry
 		must(t, r.Close())
 		mr.start(id)
 	})
 }
 
-// What one leader began another does not go on with.
+// A new leader does not continue a restore that its predecessor began.
 func TestNewTermAbortsRestore(t *testing.T) {
 	runManualRestore(t, 3, func(t *testing.T, mr *manualRestore) {
 		mr.sendBegin()
@@ -231,7 +233,7 @@ func TestFollowerCatchesUpAfterMissedRestore(t *testing.T) {
 				mr.sendChunksUpTo(len(mr.snapshot) / 2)
 				mr.waitAllApplied(addTenant(t, mr.leader(), "gone"))
 				down := mr.follower().config.ID
-				mr.kill(down) // in the middle
+				mr.kill(down) // in the middle of the restore
 				mr.finish()
 				after, index := addTenants(t, mr.leader(), "after", 10)
 				if compact {
@@ -254,8 +256,8 @@ func TestFollowerCatchesUpAfterMissedRestore(t *testing.T) {
 	}
 }
 
-// What is wrong with the entries is refused by all and changes nothing; what a node cannot
-// read, which others can, is its own error.
+// Invalid restore entries are rejected by all nodes and change nothing. A snapshot that arrives
+// intact but cannot be read is an error of this node.
 func TestInvalidRestoreChangesNothing(t *testing.T) {
 	snapshot, _ := backupOfOtherCluster(t, 2)
 	snapshot = stripSeal(t, snapshot)
@@ -274,7 +276,7 @@ func TestInvalidRestoreChangesNothing(t *testing.T) {
 	for name, tc := range map[string]struct {
 		entries [][]byte
 		terms   []uint64
-		want    string // how the end is refused; empty: it is not
+		want    string // part of the last entry's rejection, "error" for an error, or "" for success
 	}{
 		"whole":                   {entries: valid},
 		"in pieces of another id": {entries: replacing(2, chunk(7, half, snapshot[half:])), want: "bytes"},

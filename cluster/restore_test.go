@@ -21,7 +21,7 @@ import (
 	"authd/keys"
 )
 
-// saved is a node's snapshot.
+// saveBackup returns a backup of the state of n.
 func saveBackup(t testing.TB, n *Node) []byte {
 	t.Helper()
 	var b bytes.Buffer
@@ -30,7 +30,7 @@ func saveBackup(t testing.TB, n *Node) []byte {
 	return b.Bytes()
 }
 
-// restore restores a snapshot and returns the index at which it did.
+// mustRestore restores snapshot through n and returns the log index of the restore.
 func mustRestore(t testing.TB, n *Node, snapshot []byte) (index uint64) {
 	t.Helper()
 	index, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
@@ -38,7 +38,7 @@ func mustRestore(t testing.TB, n *Node, snapshot []byte) (index uint64) {
 	return index
 }
 
-// restore restores a snapshot at the leader, also if another one falls meanwhile.
+// restoreOnLeader restores snapshot through the leader, retrying if the leader changes.
 func (c *testCluster) restoreOnLeader(snapshot []byte) (index uint64) {
 	c.t.Helper()
 	eventually(c.t, "a restore", func() (ok bool) {
@@ -49,7 +49,8 @@ func (c *testCluster) restoreOnLeader(snapshot []byte) (index uint64) {
 	return index
 }
 
-// Whoever has the machine that saves backups can read them, and write others. Only the cluster can seal one.
+// An attacker who controls the host that saves backups can read and modify them, but only the
+// cluster can seal one.
 func TestRestoreRejectsInvalidSeal(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
@@ -87,7 +88,8 @@ func TestRestoreRejectsInvalidSeal(t *testing.T) {
 	must(t, tryRestore(snapshot, RestoreOptions{AllowUnsealed: true}))
 }
 
-// A backup of the demo contains domains that count as verified although nobody proved them.
+// A backup from authd dev contains domains that count as verified although their ownership was
+// never proved.
 func TestRestoreRejectsBackupWithoutVerification(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
@@ -107,7 +109,8 @@ func TestRestoreRejectsBackupWithoutVerification(t *testing.T) {
 	}
 }
 
-// What is restored has to be past all that was shown, the writes of its last moment too.
+// The serials after a restore must exceed all that were served before, including those of
+// concurrent writes.
 func TestSerialsIncreaseDuringConcurrentRestore(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
@@ -149,8 +152,8 @@ func TestSerialsIncreaseDuringConcurrentRestore(t *testing.T) {
 	<-done
 }
 
-// restoring restores the snapshot, and has something happen when the leader stores the second
-// of some appends.
+// restoreWithHook restores the snapshot with [Backups.Restore], and calls hook during the leader's
+// second append to its log.
 func (mr *manualRestore) restoreWithHook(ctx context.Context, hook func(leader *Node)) error {
 	leader := mr.leader()
 	var appends atomic.Int64
@@ -179,7 +182,7 @@ func TestConcurrentRestoreIsRejected(t *testing.T) {
 	})
 }
 
-// As when its leader lost the leadership meanwhile and leads again.
+// Another restore aborts this one, as would happen if the leader lost and regained leadership.
 func TestAbortedRestoreReturnsNotCommitted(t *testing.T) {
 	runManualRestore(t, 10, func(t *testing.T, mr *manualRestore) {
 		err := mr.restoreWithHook(timeoutContext(t, testTimeout), func(leader *Node) { leader.raft().Apply(encodeBeginStep(1, farDeadline, [32]byte{}), 0) })
@@ -190,8 +193,8 @@ func TestAbortedRestoreReturnsNotCommitted(t *testing.T) {
 	})
 }
 
-// A snapshot that is being written while the state is restored is of what was before, and
-// the log goes on behind it.
+// A snapshot that is being written while a restore completes holds the earlier state, and the log
+// continues after it.
 func TestSnapshotDuringRestoreStaysValid(t *testing.T) {
 	runManualRestore(t, 2, func(t *testing.T, mr *manualRestore) {
 		leader := mr.leader()
@@ -228,8 +231,8 @@ func TestSnapshotDuringRestoreStaysValid(t *testing.T) {
 	})
 }
 
-// A snapshot that another took the place of while it was written is none: the library
-// would take it for the newer.
+// A snapshot must fail if InstallSnapshot replaces the state while it is being written. Raft would
+// otherwise treat it as the newest.
 func TestPersistFailsAfterSnapshotInstall(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
@@ -251,8 +254,8 @@ func TestPersistFailsAfterSnapshotInstall(t *testing.T) {
 	}
 }
 
-// Whether a restore came to be is the same everywhere, wherever its leader is cut off: once
-// it has stored something, or once a follower has.
+// All nodes agree on whether a restore happened, whichever append of the leader or of a follower
+// the partition interrupts.
 func TestLeaderPartitionedDuringRestore(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -261,8 +264,8 @@ func TestLeaderPartitionedDuringRestore(t *testing.T) {
 	committed := 0
 	for _, where := range []string{"leader", "followers"} {
 		unknown, interrupted := 0, 0
-		// How many appends there are differs: some hold several pieces. So the last may be
-		// missed.
+		// The number of appends varies, because one may hold several chunks. A run may therefore
+		// miss the last append, and is then repeated.
 		for appendNum, tries := int64(1), 0; appendNum <= maxAppends && tries < 5; appendNum++ {
 			t.Run(fmt.Sprintf("append %d of the %s", appendNum, where), func(t *testing.T) {
 				tuning := hourScaleTuning()
@@ -294,8 +297,9 @@ func TestLeaderPartitionedDuringRestore(t *testing.T) {
 	}
 }
 
-// cutOffAt cuts a leader off that restores, in an append of its own or of the followers, and
-// says what it said of it.
+// partitionDuringRestore starts a restore and isolates the leader during the given append, counted
+// on the leader or on the followers. It checks the cluster against the reported outcome, and
+// returns the error of the restore.
 func (v *simCluster) partitionDuringRestore(appendNum int64, onLeader, kill bool) error {
 	t := v.t
 	addDomain(t, v.waitLeader(), "send.customer.test.")
@@ -336,7 +340,7 @@ func (v *simCluster) partitionDuringRestore(appendNum int64, onLeader, kill bool
 		}
 	}
 	must(t, v.trackedWrite(v.waitLeader(survivors...), "after", time.Minute))
-	v.healAndVerify() // holds all nodes against what was said
+	v.healAndVerify() // checks all nodes against the reported outcomes
 	for id, n := range v.nodes {
 		if n.fsm.restorePending.Load() {
 			t.Errorf("a restore is open at %s", id)
@@ -346,7 +350,7 @@ func (v *simCluster) partitionDuringRestore(appendNum int64, onLeader, kill bool
 	return err
 }
 
-// Who asked may go away. Before the end that gives the restore up, and snapshots are made
+// If the caller cancels before the last entry, the restore is aborted and snapshots are possible
 // again.
 func TestCanceledRestoreIsAborted(t *testing.T) {
 	runManualRestore(t, 10, func(t *testing.T, mr *manualRestore) {
@@ -368,7 +372,7 @@ func TestCanceledRestoreIsAborted(t *testing.T) {
 	})
 }
 
-// lateKEKs lacks a key-encryption key while its file is an old one.
+// outdatedKEKs is a KEK store that reports the wrong versions while outdated is set.
 type outdatedKEKs struct {
 	keys.KEKStore
 	outdated *atomic.Bool
@@ -381,7 +385,7 @@ func (k outdatedKEKs) Versions() []uint16 {
 	return k.KEKStore.Versions()
 }
 
-// Each node must be able to open the private keys of a backup, not only the one that reads it.
+// Every node must be able to decrypt the private keys in a backup, not only the node that reads it.
 func TestRestoreRequiresKEKOnAllNodes(t *testing.T) {
 	c := newTestCluster(t, 3)
 	outdated := make(map[string]*atomic.Bool)

@@ -16,7 +16,7 @@ import (
 	"authd/zone"
 )
 
-// testClock is a clock that stands until it is set.
+// A testClock is a fake clock that advances only when add is called.
 type testClock struct {
 	mu sync.Mutex
 	at time.Time
@@ -40,13 +40,14 @@ func newTestClock() *testClock {
 	return &testClock{at: time.Date(2026, 11, 20, 12, 0, 0, 0, time.UTC)}
 }
 
-// withClock gives all nodes one clock, withClocks each its own.
+// useSharedClock makes all nodes use one fake clock, and returns it.
 func (c *testCluster) useSharedClock() *testClock {
 	clock := newTestClock()
 	c.editConfig = func(config *Config) { config.Now = clock.now }
 	return clock
 }
 
+// usePerNodeClocks gives each node its own fake clock, and returns the clocks by node ID.
 func (c *testCluster) usePerNodeClocks() map[string]*testClock {
 	clocks := make(map[string]*testClock)
 	for _, m := range c.members {
@@ -219,7 +220,7 @@ func TestSlowClockIsReported(t *testing.T) {
 	}
 }
 
-// A firewall may keep a new node from the others. That says nothing about the leader's clock.
+// A firewall may block a new node, but that is no evidence against the leader's clock.
 func TestUnreachableNonvoterDoesNotStopClusterTime(t *testing.T) {
 	c := newTestCluster(t, 1)
 	clock := c.useSharedClock()
@@ -239,8 +240,8 @@ func TestUnreachableNonvoterDoesNotStopClusterTime(t *testing.T) {
 	}
 }
 
-// TestNodeThatStartedWithAClockAheadLearnsTheTimeSoon, and not on the day on which it is
-// asked what it knows of a key: what it does not know would count as of that day.
+// A node that recorded key usage with a fast clock must learn the correct time from the next clock
+// check. Otherwise that usage would count as current on whichever day the node is next queried.
 func TestLeaderCorrectsFutureKeyUsage(t *testing.T) {
 	c := newTestCluster(t, 3)
 	clocks := c.usePerNodeClocks()
@@ -263,7 +264,7 @@ func TestLeaderCorrectsFutureKeyUsage(t *testing.T) {
 	clocks[id].add(-10 * 365 * day)
 	eventually(t, "what it noted to count as of now", func() bool {
 		leader = c.leader()
-		leader.clock.requestCheck() // it compares clocks once a minute
+		leader.clock.requestCheck() // otherwise it checks only once a minute
 		return latest() <= clocks[leader.config.ID].now().Unix()+int64(maxClockSkew/time.Second)
 	})
 }
@@ -278,8 +279,8 @@ func TestLeaderClockJumpDoesNotAdvanceClusterTime(t *testing.T) {
 	lc := leader.clock
 	lc.mu.Lock()
 	clocks[leader.config.ID].add(10 * 365 * day)
-	lc.trusted = false // as the next comparison finds
-	lc.numJumps++      // and not the one that may be under way
+	lc.trusted = false // as the next check would find
+	lc.numJumps++      // invalidates a check that may be in progress
 	lc.mu.Unlock()
 	if lc.majorityAgrees() {
 		t.Fatal("agrees with the others ten years apart")
@@ -294,11 +295,12 @@ func TestLeaderClockJumpDoesNotAdvanceClusterTime(t *testing.T) {
 	})
 }
 
-// Then the others agree with what it was before.
+// If the clock jumps during a check, the other nodes' agreement applies only to the time before the
+// jump.
 func TestClockJumpDuringCheckIsNotTrusted(t *testing.T) {
 	c := newTestCluster(t, 3)
 	clocks := c.usePerNodeClocks()
-	var jumpNode atomic.Pointer[string] // whose clock does, as another answers what its own says
+	var jumpNode atomic.Pointer[string] // the node whose clock jumps when another node reads its own
 	c.editConfig = func(config *Config) {
 		id := config.ID
 		config.Now = func() time.Time {
@@ -313,7 +315,7 @@ func TestClockJumpDuringCheckIsNotTrusted(t *testing.T) {
 	lc := leader.clock
 	eventually(t, "trust in the clock", func() bool { lc.mu.Lock(); defer lc.mu.Unlock(); return lc.trusted })
 	lc.mu.Lock()
-	lc.jumpBetween = func(from, to time.Time) time.Duration { return to.Sub(from) } // no time passes but by leaps
+	lc.jumpBetween = func(from, to time.Time) time.Duration { return to.Sub(from) } // every change of the fake clock is a jump
 	before := lc.numJumps
 	lc.mu.Unlock()
 	jumpNode.Store(&leader.config.ID)
@@ -335,7 +337,7 @@ func TestClockJumpTrustedOnceMajorityAgrees(t *testing.T) {
 	addTenant(t, leader, "before")
 	before := leader.State().Time()
 	lc.mu.Lock()
-	lc.jumpBetween = func(from, to time.Time) time.Duration { return to.Sub(from) } // no time passes but by leaps
+	lc.jumpBetween = func(from, to time.Time) time.Duration { return to.Sub(from) } // every change of the fake clock is a jump
 	lc.mu.Unlock()
 	clocks[leader.config.ID].add(time.Hour)
 	addTenant(t, leader, "after")
@@ -370,11 +372,12 @@ func TestPendingDomainsExpire(t *testing.T) {
 	wantZoneIndexConsistent(t, n)
 }
 
-// repeatingSource gives a new domain one key, and none for a standby, which is the rotator's to make. Then it gives the same pair three
-// times more before it gives others.
+// A repeatingSource supplies a new domain's first key and fails for its standby key, so that the
+// leader must generate that one. It then returns the first key three more times before it supplies
+// new ones.
 type repeatingSource struct {
 	keys.PairSource
-	mu    sync.Mutex // guards what follows
+	mu    sync.Mutex // guards the fields below
 	first *keys.Pair
 	calls int
 }
@@ -402,14 +405,14 @@ func TestDuplicateStandbyKeyIsReplacedImmediately(t *testing.T) {
 	n := c.leader()
 	seedPlatform(t, n)
 	id := addDomain(t, n, "send.customer.test.")
-	// Sooner than a step that was refused is tried again.
+	// The leader must not wait for the backoff of a rejected step.
 	c.waitRing("a standby", n, id, func(r keys.Ring) bool {
 		_, ok := r.StandbyKey(keys.RSA2048)
 		return ok
 	})
 }
 
-// How long a node takes to answer says nothing of its clock.
+// The duration of a status RPC must not count as clock skew.
 func TestClockSkewExcludesRPCDuration(t *testing.T) {
 	const sent, received = 1000, 1040
 	for clock, want := range map[int64]time.Duration{

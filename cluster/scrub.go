@@ -5,19 +5,20 @@ import (
 	"time"
 )
 
-// The sums that nodes compare are updated with each change. So they say what was written, not
-// what the memory holds now. To find damaged memory, each node slowly computes the sum of its
-// whole machine anew. A difference only raises an alarm: if the cause were a defect in our
-// sums, stopping the node would stop all nodes at once.
+// The checksums that nodes compare are updated with each change, so they reflect the data that was
+// written, not the current contents of memory. To detect memory corruption, each node slowly
+// recomputes the checksum of its whole state. A mismatch only raises an issue: if a bug in the
+// checksums caused it, fencing would stop all nodes at once.
 const (
-	// scrubEvery is the rest between two counts.
+	// scrubInterval is the pause between two scrubs.
 	scrubInterval = 10 * time.Minute
-	// scrubShare is how many times as long as it counts it rests, domain by domain:
-	// a hundredth of a core, also while it counts.
+	// scrubIdleFactor is the ratio of sleep time to work time during a scrub. It limits the scrub
+	// to 1% of a core.
 	scrubIdleFactor = 100
 )
 
-// scrub counts this node's machine again and again.
+// runScrubber repeatedly recomputes the checksum of this node's state and compares it with the
+// stored one.
 func (c *consistencyChecker) runScrubber() {
 	n := c.node
 	for {

@@ -16,34 +16,36 @@ import (
 	"authd/cluster/state"
 )
 
-// A backup has a seal behind its snapshot, which only a node with the key-encryption key can make. Without it, whoever has the
-// machine that saves backups, or the store with them, could add an access token to one, and wait for a restore.
+// A backup ends with a seal, an HMAC of its snapshot that only a node with the KEK can compute.
+// Without it, an attacker who controls the host that saves backups, or their storage, could add an
+// access token to a backup and wait for a restore.
 
 const (
 	sealPrefix = "authd-seal "
-	sealLength = len(sealPrefix) + 2*sha256.Size + 1 // with the line feed at its end
+	sealLength = len(sealPrefix) + 2*sha256.Size + 1 // including the final newline
 )
 
-// SealReader reads the snapshot of a backup, without the seal behind it.
+// A SealReader reads the snapshot in a backup and strips the trailing seal.
 type SealReader struct {
 	r    *bufio.Reader
 	sum  hash.Hash
-	seal string // known at the end; empty: there is none
+	seal string // set at EOF; empty if the backup has no seal
 }
 
-// NewSealReader reads from a backup, with or without a seal.
+// NewSealReader returns a SealReader for the backup in r, which need not have a seal.
 func NewSealReader(r io.Reader) *SealReader {
 	return &SealReader{r: bufio.NewReaderSize(r, 64<<10), sum: sha256.New()}
 }
 
-// Read implements io.Reader. It holds back as many bytes as a seal has, until there are more.
+// Read implements [io.Reader]. It withholds the last sealLength bytes until it knows whether they
+// are the seal.
 func (s *SealReader) Read(b []byte) (n int, err error) {
 	peeked, err := s.r.Peek(sealLength + 1)
 	limit := s.r.Buffered() - sealLength
 	if err == io.EOF {
 		if limit = len(peeked); limit == sealLength && strings.HasPrefix(string(peeked), sealPrefix) {
 			s.seal = string(peeked)
-			_, _ = s.r.Discard(limit) // it is there
+			_, _ = s.r.Discard(limit) // cannot fail, because the bytes are buffered
 			limit = 0
 		}
 		if limit == 0 {
@@ -57,11 +59,12 @@ func (s *SealReader) Read(b []byte) (n int, err error) {
 	return n, err
 }
 
-// Save writes a consistent snapshot of the cluster's state, as this node has applied it, with a seal behind it. A cluster that
-// has no secrets yet makes no seal.
+// Save writes a consistent snapshot of the state that this node has applied, followed by a seal,
+// and returns the snapshot's index. If the cluster has no root secret yet, the seal is omitted.
 func (b *Backups) Save(ctx context.Context, w io.Writer) (index uint64, err error) {
 	st, sum := b.replica.State(), sha256.New()
-	// After the first byte, the API can no longer send an error to its client.
+	// Check the KEK first, because the API cannot report an error to its client after the first
+	// byte.
 	if _, err := b.keyring.KEKVersion(); err != nil {
 		return 0, fmt.Errorf("sealing snapshot: %w", err)
 	}
@@ -81,8 +84,8 @@ func (b *Backups) Save(ctx context.Context, w io.Writer) (index uint64, err erro
 	return st.Index(), nil
 }
 
-// sealOf makes the seal of a snapshot with a sum. The key comes from the snapshot's own root secret, which opens only with the
-// key-encryption key.
+// computeSeal returns the seal for a snapshot of st whose SHA-256 hash is sum. The HMAC key is
+// derived from the root secret in st, which can be decrypted only with the KEK.
 func (b *Backups) computeSeal(st state.State, sum []byte) (string, error) {
 	key, err := b.keyring.DerivedKeyFromState(st, "backups")
 	if err != nil {
@@ -93,7 +96,8 @@ func (b *Backups) computeSeal(st state.State, sum []byte) (string, error) {
 	return sealPrefix + hex.EncodeToString(mac.Sum(nil)) + "\n", nil
 }
 
-// checkSeal says why somebody without the key-encryption key may have written a backup; nil: nobody has.
+// verifySeal returns an error if the seal that r found is missing or invalid, in which case an
+// attacker without the KEK may have written the backup.
 func (b *Backups) verifySeal(st state.State, r *SealReader) error {
 	if r.seal == "" {
 		return errors.New("the backup has no seal, so a thief may have added an access token to it. If you know who wrote it: authd backup restore FILE --unsealed")

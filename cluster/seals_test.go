@@ -12,7 +12,7 @@ import (
 	"authd/keys/keystest"
 )
 
-// versions is a KEK store that says it holds others.
+// fixedVersionsKEKs is a KEK store that reports the given versions instead of its own.
 type fixedVersionsKEKs struct {
 	keys.KEKStore
 	versions []uint16
@@ -20,7 +20,7 @@ type fixedVersionsKEKs struct {
 
 func (k fixedVersionsKEKs) Versions() []uint16 { return k.versions }
 
-// problemsOf is what a node says is wrong with it.
+// issueMessages returns the messages of all issues of n, one per line.
 func issueMessages(n *Node) string {
 	text := ""
 	for _, issue := range n.Issues() {
@@ -29,7 +29,7 @@ func issueMessages(n *Node) string {
 	return text
 }
 
-// wrongOf is what a node says under a code; empty: nothing.
+// issuesWithCode returns the messages of the issues of n that have the given code, one per line.
 func issuesWithCode(n *Node, code string) (text string) {
 	for _, issue := range n.Issues() {
 		if issue.Code == code {
@@ -39,8 +39,8 @@ func issuesWithCode(n *Node, code string) (text string) {
 	return text
 }
 
-// The key-encryption key of another cluster, or one that lacks a version, is found
-// before a signer asks; DNS goes on.
+// A KEK from another cluster, or a missing KEK version, is reported before a signer requests a key.
+// The node keeps running.
 func TestWrongKEKIsReported(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
@@ -73,7 +73,7 @@ func TestWrongKEKIsReported(t *testing.T) {
 	}
 }
 
-// brokenGenerator is a source that makes nothing any more.
+// A brokenGenerator is a key source that reports a fault.
 type brokenGenerator struct{ keys.PairSource }
 
 func (brokenGenerator) Fault() error {
@@ -89,7 +89,7 @@ func TestKeyGeneratorFailureIsReported(t *testing.T) {
 	}
 }
 
-// A node lives on with the keys that it read, but a restart would lose them.
+// A running node keeps the KEKs that it has read, but a restart would lose them.
 func TestBrokenKEKFileIsReported(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kek")
 	if err := keys.CreateKEKFile(path, rand.Reader); err != nil {
@@ -124,7 +124,7 @@ func TestBrokenKEKFileIsReported(t *testing.T) {
 	}
 }
 
-// failedCommand is a KEK store whose command has failed.
+// failedCommandKEKs is a KEK store whose command has failed.
 type failedCommandKEKs struct{ keys.KEKStore }
 
 func (failedCommandKEKs) CommandError() error { return errors.New("exit status 7") }

@@ -16,24 +16,24 @@ import (
 )
 
 const (
-	// confirmTry is how long one question may take. After it, Wait checks again which nodes
-	// it must wait for.
+	// confirmAttemptTimeout limits one RPC or one round of DNS queries. Between attempts,
+	// WaitPropagated checks again which nodes it must wait for.
 	confirmAttemptTimeout = time.Second
-	// confirmPause is the pause before a node is asked again. Its DNS listener is asked again
-	// sooner at first, after firstPause, because it may be only a moment behind.
+	// maxConfirmBackoff is the delay before a node is asked to confirm again. Retries of DNS
+	// queries start at minConfirmBackoff and double, because the listener may be only a moment
+	// behind.
 	maxConfirmBackoff = 200 * time.Millisecond
 	minConfirmBackoff = time.Millisecond
 )
 
-// Wait waits until every serving node answers DNS with the change at an index. Each node
-// must confirm that it has applied the change, and that a restart would not lose it. Its DNS
-// listener must give the same answers to the questions as this node.
+// WaitPropagated waits until every serving node answers DNS queries with the change at index. Each
+// node must confirm that it has applied the change durably, and its DNS listener must answer
+// questions in the same way as this node.
 //
-// If a node cannot be reached, Wait waits until ctx is done, or until an operator takes
-// that the node is off. The error names the missing nodes, and says what is wrong
-// with each.
+// If a node is unreachable, WaitPropagated waits until ctx is done or an operator marks the node
+// down. The error lists the nodes that did not confirm, each with the reason.
 func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64, questions ...zone.Question) error {
-	// The others' answers are compared with this node's, so it must have the change first.
+	// The other nodes' answers are compared with this node's, so it must apply the change first.
 	if err := s.waitApplied(ctx, index); err != nil {
 		return fmt.Errorf("waiting for %s itself to serve index %d: %w", s.self, index, err)
 	}
@@ -61,7 +61,8 @@ func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64, questio
 	return nil
 }
 
-// awaitOne waits for one node. If it gives up, why says what was wrong with the node.
+// waitForNode waits until one node serves the change at index or is no longer a serving node, and
+// returns "". If it gives up, it returns the reason why the node failed the check.
 func (s *ServingNodes) waitForNode(ctx context.Context, id string, index uint64, questions []zone.Question) (reason string) {
 	var check *zone.PropagationCheck
 	backoff := maxConfirmBackoff
@@ -83,7 +84,8 @@ func (s *ServingNodes) waitForNode(ctx context.Context, id string, index uint64,
 				return ""
 			case err == nil:
 				reason = problem
-			case reason == "" || ctx.Err() == nil: // a wrong answer says more than a timeout
+			case reason == "" || ctx.Err() == nil:
+				// A wrong answer is more informative than a timeout.
 				reason = err.Error()
 			}
 		}
@@ -100,8 +102,8 @@ func (s *ServingNodes) waitForNode(ctx context.Context, id string, index uint64,
 	}
 }
 
-// confirmed asks a node whether it has the change. If so, it returns the check of the node's
-// DNS listener, which has no questions if the listener is closed.
+// newPropagationCheck asks m to confirm index, and returns a check of its DNS listener. The check
+// has no questions if the listener is closed. If m does not confirm, it returns nil and the reason.
 func (s *ServingNodes) newPropagationCheck(ctx context.Context, m Member, index uint64, questions []zone.Question) (*zone.PropagationCheck, string) {
 	ctx, cancel := context.WithTimeout(ctx, confirmAttemptTimeout)
 	defer cancel()
@@ -110,13 +112,14 @@ func (s *ServingNodes) newPropagationCheck(ctx context.Context, m Member, index 
 		return nil, err.Error()
 	}
 	if server == "" {
-		questions = nil // its listeners are closed, and open only once it is as far as its peers
+		questions = nil // its listeners open only after it has caught up with its peers
 	}
 	return s.client.NewPropagationCheck(server, questions), ""
 }
 
-// Confirm asks a member, or this node, whether it has applied an index and would still have it
-// after a crash. server is the address of its DNS server; empty if its listeners are closed.
+// ConfirmApplied asks m, which may be this node, to confirm that it has applied index and would
+// still have it after a crash. It returns the address of the member's DNS server, or "" if its
+// listeners are closed.
 func (s *ServingNodes) ConfirmApplied(ctx context.Context, m Member, index uint64) (server string, err error) {
 	r, err := s.callConfirm(ctx, m, index)
 	switch {
@@ -140,7 +143,7 @@ func runPropagationCheck(ctx context.Context, check *zone.PropagationCheck) (rea
 	return check.Poll(ctx)
 }
 
-// askConfirm asks a member, or this node, once.
+// rpcConfirmApplied sends one confirmation request to m, or handles it locally if m is this node.
 func (s *ServingNodes) callConfirm(ctx context.Context, m Member, index uint64) (r confirmResponse, err error) {
 	if m.ID == s.self {
 		return s.handleConfirm(ctx, confirmRequest{index})
@@ -149,12 +152,12 @@ func (s *ServingNodes) callConfirm(ctx context.Context, m Member, index uint64) 
 	return r, err
 }
 
-// AnswersAt tells the node at which address its DNS listener can be asked, by itself and
-// by other nodes. A wildcard stands for the host of the node link, the zero address for
-// no listener. Call it before SetListening.
+// SetDNSAddress sets the address at which this node and its peers can query its DNS listener. An
+// unspecified IP address stands for the host of the node's peer address, and the zero value means
+// that there is no listener. Call it before [ServingNodes.SetListening].
 func (s *ServingNodes) SetDNSAddress(address netip.AddrPort) { s.address.Store(&address) }
 
-// answersAt is where this node answers; empty where it does not.
+// dnsAddress returns the address of this node's DNS listener, or "" if there is none.
 func (s *ServingNodes) dnsAddress() string {
 	if a := s.address.Load(); a != nil && a.IsValid() {
 		return a.String()
@@ -162,7 +165,8 @@ func (s *ServingNodes) dnsAddress() string {
 	return ""
 }
 
-// reached is how a listener is reached: a wildcard has the host of the node link.
+// dialableAddress returns the address at which to query listener. It replaces an unspecified IP
+// address with the host of peerAddress.
 func dialableAddress(listener netip.AddrPort, peerAddress string) string {
 	if host, _, err := net.SplitHostPort(peerAddress); err == nil && host != "" && listener.Addr().IsUnspecified() {
 		return net.JoinHostPort(host, strconv.Itoa(int(listener.Port())))
@@ -176,11 +180,11 @@ type confirmRequest struct {
 
 type confirmResponse struct {
 	AppliedIndex uint64 `cbor:"1,keyasint"`
-	DNSAddress   string `cbor:"2,keyasint,omitempty"` // where its DNS listener is; empty: closed
+	DNSAddress   string `cbor:"2,keyasint,omitempty"` // empty if the listener is closed
 }
 
-// confirm returns once this node answers with an index applied, and would still
-// after a crash.
+// handleConfirm returns once this node serves the requested index and would still serve it after a
+// crash.
 func (s *ServingNodes) handleConfirm(ctx context.Context, req confirmRequest) (confirmResponse, error) {
 	if err := s.waitApplied(ctx, req.Index); err != nil {
 		return confirmResponse{}, err
@@ -195,7 +199,7 @@ func (s *ServingNodes) handleConfirm(ctx context.Context, req confirmRequest) (c
 	return confirmResponse{AppliedIndex: s.state().Index(), DNSAddress: s.dnsAddress()}, nil
 }
 
-// waitAlone waits until no predecessor answers beside this process.
+// waitForPredecessor waits until this node's previous process has stopped answering DNS queries.
 func (s *ServingNodes) waitForPredecessor(ctx context.Context) error {
 	if s.predecessorDone == nil {
 		return nil
@@ -212,7 +216,8 @@ func (s *ServingNodes) waitForPredecessor(ctx context.Context) error {
 	}
 }
 
-// isAlone says whether no predecessor answers beside this process.
+// isPredecessorDone reports whether this node's previous process, if any, has stopped answering DNS
+// queries.
 func (s *ServingNodes) isPredecessorDone() bool {
 	if s.predecessorDone == nil {
 		return true

@@ -15,8 +15,8 @@ import (
 	"authd/zone"
 )
 
-// shadow is a listener that answers from a tree of its own: what a node's would be
-// were it another process, or an index that was not told.
+// A staleListener is a DNS server with its own zone index, which does not follow its node's state.
+// It simulates a leftover process or a missed update.
 type staleListener struct {
 	t         testing.TB
 	zoneIndex *zone.Index
@@ -34,11 +34,11 @@ func newStaleListener(t testing.TB, n *Node) *staleListener {
 	return s
 }
 
-// follow makes it answer from a machine.
+// update makes the listener answer from st.
 func (s *staleListener) update(st state.State) { s.zoneIndex.ReplaceWith(st.BuildIndex()) }
 
-// TestListenerThatAnswersWhatWasBeforeHoldsWaitServed, whatever was changed: its
-// node has applied and confirmed the index each time.
+// For every kind of change, WaitPropagated must detect a listener that still serves the old
+// answers, although its node has applied and confirmed the index.
 func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -49,7 +49,7 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 	delegated := addDomain(t, leader, "send.customer.test.")
 	cname := c.addCNAMEDomain(leader, "customer-2.test")
 	deleted := addDomain(t, leader, "send-2.customer.test.")
-	// Their first keys are confirmed, so that nothing changes but what the test does.
+	// Wait for the first standby keys to be confirmed, so that only the test changes the state.
 	for _, n := range c.nodes {
 		c.serveDNS(n)
 	}
@@ -100,7 +100,8 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 			continue
 		}
 		must(t, stale.WaitApplied(ctx, index))
-		eventually(t, change.desc+" is waited for", func() bool { // on a busy machine some do not answer in time
+		eventually(t, change.desc+" is waited for", func() bool {
+			// Retry, because on a busy machine other nodes may time out too.
 			err := leader.Serving.WaitPropagated(timeoutContext(t, 100*time.Millisecond), index, questions...)
 			if err == nil {
 				t.Fatalf("%s, %v: confirmed by a listener that answers what was before", change.desc, questions)
@@ -115,7 +116,8 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 	}
 }
 
-// TestNameThatChangesAllTheTimeIsSeen: no node need be asked at the same moment.
+// WaitPropagated succeeds for a name that changes constantly, although the nodes are queried at
+// different moments.
 func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -152,8 +154,8 @@ func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
 	<-stopped
 }
 
-// BenchmarkServedOnAllThree is what ?wait=served adds to a write: the confirmation
-// of the index alone, and with the listeners of all three asked.
+// BenchmarkServedOnAllThree measures the latency of a write with ?wait=served on three nodes, with
+// only the index confirmed and with the DNS listeners queried as well.
 //
 //	go test ./cluster -run '^$' -bench Served -benchtime 300x
 func BenchmarkServedOnAllThree(b *testing.B) {

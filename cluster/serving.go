@@ -13,29 +13,29 @@ import (
 	"authd/zone"
 )
 
-// Serving knows which nodes must answer DNS with each change, and asks whether they do. Safe for
-// concurrent use.
+// ServingNodes tracks the members that must serve each change in DNS, and checks that they do. It
+// is safe for concurrent use.
 type ServingNodes struct {
 	self            string
 	members         *Members
 	state           func() state.State
-	waitApplied     func(ctx context.Context, index uint64) error // waits until this node has applied an index
+	waitApplied     func(ctx context.Context, index uint64) error
 	appliedFile     *disk.Applied
 	client          *zone.Client
-	predecessorDone <-chan struct{} // see Config.Alone
+	predecessorDone <-chan struct{} // see [Config.PredecessorDone]
 	fence           *fence
-	nodeCtx         context.Context // ends when the node closes
+	nodeCtx         context.Context // canceled when the node closes
 
 	listening atomic.Bool
-	address   atomic.Pointer[netip.AddrPort] // of this node's DNS listener; nil: none
+	address   atomic.Pointer[netip.AddrPort] // address of this node's DNS listener, or nil
 }
 
-// SetListening tells whether this node's DNS listeners are open.
+// SetListening records whether this node's DNS listeners are open.
 func (s *ServingNodes) SetListening(open bool) { s.listening.Store(open) }
 
-// Set lists the members that may answer DNS. A node that is cut off may still answer, so
-// only nodes that an operator stated to be off are left out. If that leaves nobody, all members
-// count: otherwise an empty list would prove everything.
+// List returns the members that may be answering DNS queries. A partitioned node may still answer,
+// so only nodes that an operator has marked down are omitted. If all are marked down, List returns
+// all members, because every propagation check would pass with an empty list.
 func (s *ServingNodes) List() []Member {
 	st, all := s.state(), s.members.list()
 	if len(st.Nodes().DownNodes()) == 0 {
@@ -51,8 +51,8 @@ func (s *ServingNodes) List() []Member {
 	return serving
 }
 
-// offProblem says, on a node that an operator declared off, that it may not be sent
-// traffic: changes do not wait for it.
+// markedDownProblem returns a warning if an operator has marked this node down, and "" otherwise.
+// Changes do not wait for such a node, so it must receive no traffic.
 func (s *ServingNodes) markedDownProblem() string {
 	o, down := s.state().Nodes().MarkedDown(s.self)
 	if !down {

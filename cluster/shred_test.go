@@ -17,7 +17,7 @@ import (
 	"authd/keys"
 )
 
-// holders are the files below a directory that hold bytes.
+// filesContaining returns the relative paths of the files below dir that contain data.
 func filesContaining(t *testing.T, dir string, data []byte) (names []string) {
 	t.Helper()
 	must(t, filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -26,7 +26,7 @@ func filesContaining(t *testing.T, dir string, data []byte) (names []string) {
 		}
 		text, err := os.ReadFile(path)
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil // a file that was being replaced
+			return nil // the file was being replaced
 		}
 		if err == nil && bytes.Contains(text, data) {
 			name, _ := filepath.Rel(dir, path)
@@ -37,10 +37,9 @@ func filesContaining(t *testing.T, dir string, data []byte) (names []string) {
 	return names
 }
 
-// TestSealedHalfOfADeletedKeyIsDestroyed: it leaves the machine with its key, what
-// is written of it afterwards, the log when that is compacted, and the snapshots of
-// before. What may linger are pages of the log's file that are free and not used
-// again yet: another key-encryption key makes them worthless.
+// The sealed private key of a deleted domain disappears from the state, from new snapshots, from
+// the log after compaction, and from the disk when old snapshots are dropped. It may remain in free
+// pages of the log file, but a KEK rotation makes those unreadable.
 func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	c := newTestCluster(t, 1)
 	path := filepath.Join(c.dir, "kek")
@@ -58,7 +57,7 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	if !ok || len(k.Sealed) < 100 {
 		t.Fatalf("%d bytes are sealed", len(k.Sealed))
 	}
-	ciphertext := bytes.Clone(k.Sealed[14:]) // without the version and nonce, which Reseal repeats
+	ciphertext := bytes.Clone(k.Sealed[14:]) // skip the KEK version and the nonce
 	binding := keys.SealBinding{Owner: id.String(), Selector: k.Selector, KeyID: k.ID}
 	sealed := bytes.Clone(k.Sealed)
 	compactions := 0
@@ -95,7 +94,8 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	if bytes.Contains(snapshot.Bytes(), ciphertext) {
 		t.Error("the half is in the snapshot of a machine without its key")
 	}
-	for range 2 { // as many snapshots are kept
+	for range 2 {
+		// Two snapshots are retained.
 		compact()
 	}
 	first, err := n.disk.Log.FirstIndex()
@@ -116,7 +116,7 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 		t.Log("a free page of raft.db holds the half")
 	}
 
-	// Another key-encryption key, and the old one's line is gone: nothing opens it.
+	// After a KEK rotation and the deletion of the old KEK, the ciphertext cannot be decrypted.
 	version, err := keys.AddKEKVersion(path)
 	must(t, err)
 	propose(state.SetKEK{Version: version})
@@ -128,7 +128,7 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	must(t, err)
 	lines := strings.SplitAfter(strings.TrimSpace(string(text)), "\n")
 	must(t, os.WriteFile(path, []byte(lines[len(lines)-1]), 0o600))
-	c.keks.Versions() // looks at the file
+	c.keks.Versions() // reloads the file
 	if _, err := c.keks.Open(binding, sealed); err == nil {
 		t.Error("a half that was sealed under the old key-encryption key opens without it")
 	}

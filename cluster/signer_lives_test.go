@@ -13,7 +13,7 @@ import (
 	"authd/keys"
 )
 
-// Each node knows the mail servers that asked it, also after a restart.
+// Each node remembers the signers that contacted it, even after a restart.
 func TestSignersGatheredFromAllNodes(t *testing.T) {
 	c := newTestCluster(t, 3)
 	clock := c.useSharedClock()
@@ -41,7 +41,7 @@ func TestSignersGatheredFromAllNodes(t *testing.T) {
 	}
 }
 
-// Staff are told of mail servers that may sign with a revoked key, for as long as they may.
+// A signer is reported as an issue for as long as it may sign with a revoked key.
 func TestSignerOnRevokedKeyIsReported(t *testing.T) {
 	c := newTestCluster(t, 1)
 	clock := c.useSharedClock()
@@ -56,8 +56,8 @@ func TestSignerOnRevokedKeyIsReported(t *testing.T) {
 	})
 	c.waitClockTrusted(n)
 	clock.add(2 * day)
-	fileSigner := keyusage.Signer{Token: "mta", Name: "mx-3"}                    // it reads files, and its reload fails
-	tenantSigner := keyusage.Signer{Token: "free", Name: "mx-9", Tenant: "acme"} // it can say what it likes
+	fileSigner := keyusage.Signer{Token: "mta", Name: "mx-3"}                    // reads key files, and its reload fails
+	tenantSigner := keyusage.Signer{Token: "free", Name: "mx-9", Tenant: "acme"} // a tenant's own reports are not trusted
 	for _, s := range []keyusage.Signer{numberedSigner(1), numberedSigner(2), fileSigner, tenantSigner} {
 		n.KeyUsage.RecordDelivery(id, 1, s)
 	}
@@ -65,7 +65,7 @@ func TestSignerOnRevokedKeyIsReported(t *testing.T) {
 	mustCommit(t, n, state.RotateKeys{Domain: id, To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
 	c.waitRing("the revocation", n, id, keyInStage(1, keys.Revoked))
 	clock.add(3 * time.Minute)
-	n.KeyUsage.RecordSignerRequest(numberedSigner(2), 0) // it had no mail of this customer since, and will ask before it signs
+	n.KeyUsage.RecordSignerRequest(numberedSigner(2), 0) // has not needed this key since, and will fetch it before it signs
 	n.KeyUsage.RecordSignerRequest(fileSigner, 0)
 	wantReported := func(want ...string) {
 		t.Helper()
@@ -82,15 +82,16 @@ func TestSignerOnRevokedKeyIsReported(t *testing.T) {
 			return true
 		})
 	}
-	wantReported("192.0.2.1 ", "mx-3 ") // the first was silent since: perhaps its token is not valid any more
+	wantReported("192.0.2.1 ", "mx-3 ") // the first has made no request since, perhaps because its token is invalid
 	n.KeyUsage.RecordDelivery(id, 2, numberedSigner(1))
 	wantReported("mx-3 ")
 	n.KeyUsage.RecordKeyDropped(id, 1, fileSigner)
 	wantReported()
 }
 
-// A mail server fetches a key. Later, another token appears at its address, and its own is not valid any more. That is the same server
-// with a new token, unless both were there at the same time. The node that gave it the key says so in all its lists.
+// A signer fetches a key. Later another token appears at its address, and the first token is no
+// longer valid. That counts as the same signer with a new token, unless both were active at the
+// same time. All three lists of signers must agree.
 func TestSignersSharingAddressStayDistinct(t *testing.T) {
 	for _, overlap := range []bool{false, true} {
 		t.Run(fmt.Sprint("both at once: ", overlap), func(t *testing.T) {
@@ -106,7 +107,7 @@ func TestSignersSharingAddressStayDistinct(t *testing.T) {
 			n.KeyUsage.RecordDelivery(id, 1, other)
 			clock.add(time.Minute)
 			if overlap {
-				n.KeyUsage.RecordSignerRequest(old, 0) // it follows changes, and has no mail of this customer
+				n.KeyUsage.RecordSignerRequest(old, 0) // still active, but has no mail for this domain
 			}
 			clock.add(time.Minute)
 			rotation := startRotation(t, n, state.RotationSpec{Scope: state.RotationScope{Domains: []state.ID{id}}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: 1})

@@ -14,7 +14,7 @@ import (
 	"authd/keys"
 )
 
-// mtaOf is a signer with a token and an address of its own.
+// signerWithToken returns a signer with the given token and an address derived from it.
 func signerWithToken(token string) keyusage.Signer {
 	sum := sha256.Sum256([]byte(token))
 	return keyusage.SignerFromAddr(token, netip.AddrFrom4([4]byte{10, sum[0], sum[1], sum[2]}))
@@ -32,9 +32,9 @@ func numberedSigner(n int) keyusage.Signer {
 	return keyusage.SignerFromAddr("mta", netip.MustParseAddr(fmt.Sprintf("192.0.2.%d", n)))
 }
 
-// TestEmergencyWaitsForEachMailServerOfAToken: three share one access token. One has the
-// new key at once, and what the others sign with the old one is still valid. The third has a name, so that
-// it counts by its word. A dead one keeps a stolen key alive for ten minutes at most.
+// Three signers share one token. The first fetches the new key immediately, but the old key stays
+// valid while the others use it. The third has a name, so it counts as switched only when it
+// reports that. A dead signer delays the revocation by at most ten minutes.
 func TestEmergencyRevocationWaitsForEachSigner(t *testing.T) {
 	for _, allSwitch := range []bool{true, false} {
 		t.Run(fmt.Sprintf("all use it: %t", allSwitch), func(t *testing.T) {
@@ -50,7 +50,7 @@ func TestEmergencyRevocationWaitsForEachSigner(t *testing.T) {
 				return ok && k.ConfirmedAt > 0
 			})
 			c.waitClockTrusted(leader)
-			clock.add(2 * day) // what nodes saw before they started no signer holds any more
+			clock.add(2 * day) // keys fetched before the nodes started have expired from signers' caches
 			nodes := []*Node{c.nodes["node-1"], c.nodes["node-2"], c.nodes["node-3"]}
 			named := keyusage.Signer{Token: "mta", Name: "mx-3"}
 			for i, s := range []keyusage.Signer{numberedSigner(1), numberedSigner(2), named} {
@@ -63,7 +63,8 @@ func TestEmergencyRevocationWaitsForEachSigner(t *testing.T) {
 			nodes[0].KeyUsage.RecordDelivery(id, 2, numberedSigner(1))
 			wantBlockedBy := func(want string) {
 				t.Helper()
-				for range 3 { // the leader asks again and again
+				for range 3 {
+					// The leader polls repeatedly.
 					leader.fsm.notifyChanged()
 					use := leader.KeyUsage.DomainKeyReports(timeoutContext(t, testTimeout), id, 1)[1]
 					var onOldKey []string
@@ -79,9 +80,9 @@ func TestEmergencyRevocationWaitsForEachSigner(t *testing.T) {
 				}
 			}
 			wantBlockedBy("192.0.2.2 mx-3")
-			nodes[0].KeyUsage.RecordDelivery(id, 2, numberedSigner(2)) // from another node than before
+			nodes[0].KeyUsage.RecordDelivery(id, 2, numberedSigner(2)) // from a different node than before
 			wantBlockedBy("mx-3")
-			nodes[1].KeyUsage.RecordDelivery(id, 2, named) // it has the new key, and has not reloaded
+			nodes[1].KeyUsage.RecordDelivery(id, 2, named) // it has the new key but has not reloaded
 			wantBlockedBy("mx-3")
 			if allSwitch {
 				nodes[1].KeyUsage.RecordKeyDropped(id, 1, named)

@@ -8,16 +8,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// silence is what a leader knows of the nodes that its heartbeats do not reach.
+// A heartbeatTracker records which members are failing to respond to this leader's heartbeats.
 type heartbeatTracker struct {
 	mu           sync.Mutex
-	failingSince map[string]time.Time // of the last contact, by node
-	added        map[string]bool      // nodes that this leader added: they may not have been started yet
+	failingSince map[string]time.Time // time of the first failed heartbeat, by node ID
+	added        map[string]bool      // nodes that this leader added, which may not have started yet
 }
 
-// add notes a new node, so that its silence does not count as a failure. It also forgets the
-// silence of a removed node with the same name, because the library would never report the end
-// of that.
+// markAdded records a new member, so that its failed heartbeats are not reported as an outage. It
+// also clears the failure of a removed node with the same name, because Raft would never report
+// that it ended.
 func (h *heartbeatTracker) markAdded(id string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -28,10 +28,11 @@ func (h *heartbeatTracker) markAdded(id string) {
 	h.added[id] = true
 }
 
-// watchSilence keeps the silence of members. It starts empty with each leader, whose heartbeats find
-// out within seconds.
+// runHeartbeatObserver feeds Raft's heartbeat observations to ms.heartbeats. The tracker is reset
+// whenever this node's Raft state changes, because a new leader's heartbeats detect failures within
+// seconds.
 func (ms *Members) runHeartbeatObserver() {
-	const bufferSize = 64 // if it is full, news are lost, but the next failed heartbeat repeats them
+	const bufferSize = 64 // if an observation is dropped, the next failed heartbeat repeats it
 	observations := make(chan raft.Observation, bufferSize)
 	observer := raft.NewObserver(observations, false, func(o *raft.Observation) bool {
 		switch o.Data.(type) {
@@ -70,13 +71,14 @@ func (h *heartbeatTracker) observe(event any, now time.Time) {
 	}
 }
 
-// silentFor is how long heartbeats must have failed before a node counts as away.
+// unresponsiveTimeout is how long heartbeats must fail before a node is reported as unresponsive.
 const unresponsiveTimeout = 5 * time.Second
 
-// startTime is how long a node may take to be started after it has joined.
+// joinStartupTimeout is how long a node may take to start after it has used its join token.
 const joinStartupTimeout = 2 * time.Minute
 
-// silentNodes are those that this leader does not reach. Nodes that an operator stated to be off are left out.
+// unresponsiveNodeIssues returns an issue for each member that this leader cannot reach, except for
+// those marked down. It returns nil on a follower.
 func (ms *Members) unresponsiveNodeIssues() (list []Issue) {
 	if !ms.node.isLeader() {
 		return nil

@@ -10,36 +10,39 @@ import (
 )
 
 const (
-	// maxTail and maxReplay are how much log may lie after the last snapshot: what
-	// a start has to read, and how long that may take.
+	// maxTailBytes and maxReplayDuration limit the log after the last snapshot: how much a restart
+	// has to read, and how long applying it may take.
 	maxTailBytes      = 256 << 20
 	maxReplayDuration = 3 * time.Second
-	// snapshotRest: after a snapshot, the node makes no other for this many times as long as the
-	// snapshot took. If a start would have to replay more than mostReplay, once as long is enough.
+	// After a snapshot, the node waits snapshotCooldownFactor times as long as it took before it
+	// takes the next. If replaying the log would take longer than urgentReplayDuration, the factor
+	// is 1.
 	snapshotCooldownFactor = 10
 	urgentReplayDuration   = 5 * time.Second
-	// apart keeps the nodes from writing snapshots at the same moment: each member begins with a
-	// log that is this many percent shorter than the one before it in the list.
+	// snapshotStaggerPercent keeps the nodes from taking snapshots at the same time. The limits are
+	// lower by this percentage on the second member, and by twice as much on all later ones.
 	snapshotStaggerPercent = 30
 
-	// minTrailing and maxTrailing bound how many entries are kept behind a
-	// snapshot for followers that lag, trailingSize how much.
+	// These bound the log that is kept before a snapshot's index for lagging followers, in entries
+	// and in bytes.
 	minTrailingLogs  = 1024
 	maxTrailingLogs  = 200_000
 	maxTrailingBytes = 512 << 20
 )
 
-// tail is what lies in the log after the last snapshot. Safe for concurrent use.
+// A logTail tracks the part of the log after the last snapshot, and decides when the next snapshot
+// is due. It is safe for concurrent use.
 type logTail struct {
 	mu sync.Mutex
 	tailSize
-	// No snapshot before rest, none at all before least.
+	// No regular snapshot is due before cooldownUntil, and no urgent one before
+	// urgentCooldownUntil.
 	cooldownUntil, urgentCooldownUntil time.Time
 }
 
-// tailSize is the size of that part of the log. replay is how long a start would need for it:
-// as long as applying the entries took. Their number says little, because an entry may be one
-// change or an import of a hundred domains.
+// A tailSize measures the log after the last snapshot. replayDuration estimates how long a restart
+// would need for it, from the time that applying the entries took. The number of entries would be a
+// poor estimate, because one entry may hold a single change or an import of a hundred domains.
 type tailSize struct {
 	entries, bytes int64
 	replayDuration time.Duration
@@ -59,25 +62,26 @@ func (t *logTail) add(entries int, size int64) {
 	t.bytes += size
 }
 
-// applied adds what applying cost.
+// addReplayDuration adds the time that a batch of entries took to apply.
 func (t *logTail) addReplayDuration(elapsed time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.replayDuration += elapsed
 }
 
-// restored makes a snapshot due: to replay a restore is to read its snapshot twice, and
-// behind the snapshot its pieces can go.
+// forceSnapshot makes a snapshot due after a restore. Replaying a restore would mean loading two
+// snapshots, and a new snapshot allows its chunks to be deleted from the log.
 func (t *logTail) forceSnapshot() { t.addReplayDuration(maxReplayDuration + 1) }
 
-// size is what there is now.
+// size returns the current size of the tail.
 func (t *logTail) size() tailSize {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.tailSize
 }
 
-// due says whether a snapshot is to be made by a node with so many members before it.
+// isSnapshotDue reports whether a node should take a snapshot now. rank is its position among the
+// members (see [Node.memberRank]).
 func (t *logTail) isSnapshotDue(now time.Time, rank int) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -91,8 +95,8 @@ func (t *logTail) isSnapshotDue(now time.Time, rank int) bool {
 	return !now.Before(t.cooldownUntil) && (t.bytes > maxTailBytes*percent/100 || t.replayDuration > maxReplayDuration*time.Duration(percent)/100)
 }
 
-// presses is how much the snapshot under way presses, for disk.Config.Hurry. Where the tail
-// grows meanwhile, as in a bulk import, being done soon matters more than commits.
+// snapshotUrgency returns how urgent the snapshot in progress is, from 0 to 2. If the tail keeps
+// growing, as in a bulk import, finishing the snapshot matters more than the latency of commits.
 func (t *logTail) snapshotUrgency() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -105,7 +109,8 @@ func (t *logTail) snapshotUrgency() int {
 	return 0
 }
 
-// trailing is how many entries to keep behind the next snapshot.
+// trailingLogs returns the value of Raft's TrailingLogs for the next snapshot, which is at least
+// minLogs.
 func (t *logTail) trailingLogs(minLogs uint64) uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -115,7 +120,8 @@ func (t *logTail) trailingLogs(minLogs uint64) uint64 {
 	return min(max(uint64(maxTrailingBytes/(t.bytes/t.entries+1)), minLogs), maxTrailingLogs)
 }
 
-// made counts a snapshot of the tail as it was when it began, which took so long.
+// recordSnapshot subtracts the part of the tail that a finished snapshot covers, and starts the
+// cooldown. elapsed is how long the snapshot took.
 func (t *logTail) recordSnapshot(covered tailSize, elapsed time.Duration, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -123,8 +129,8 @@ func (t *logTail) recordSnapshot(covered tailSize, elapsed time.Duration, now ti
 	t.cooldownUntil, t.urgentCooldownUntil = now.Add(snapshotCooldownFactor*elapsed), now.Add(elapsed)
 }
 
-// keepSnapshots makes snapshots when the tail of the log has grown too long to
-// be replayed quickly, whatever the number of its entries. It also replaces a damaged one.
+// runSnapshotter takes a snapshot whenever the tail of the log has grown too long to replay
+// quickly, regardless of its number of entries. It also replaces a damaged snapshot.
 func (n *Node) runSnapshotter() {
 	tick := time.NewTicker(n.tuning.snapshotCheckInterval)
 	defer tick.Stop()
@@ -143,7 +149,7 @@ func (n *Node) runSnapshotter() {
 	}
 }
 
-// before is how many members come before this node in order of their ids.
+// memberRank returns the number of members whose ID sorts before this node's.
 func (n *Node) memberRank() (count int) {
 	for _, m := range n.Members.list() {
 		if m.ID < n.config.ID {
@@ -153,7 +159,7 @@ func (n *Node) memberRank() (count int) {
 	return count
 }
 
-// snapshot makes one snapshot and lets Raft drop the log behind it.
+// takeSnapshot takes a snapshot and lets Raft compact the log.
 func (n *Node) takeSnapshot() error {
 	size := n.logTail.size()
 	start := time.Now()

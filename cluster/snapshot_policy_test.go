@@ -31,7 +31,7 @@ func TestSnapshotCooldown(t *testing.T) {
 	var tail logTail
 	tail.tailSize = long
 	covered := tail.size()
-	tail.add(5, 100) // while it is written
+	tail.add(5, 100) // appended while the snapshot is written
 	tail.addReplayDuration(time.Second)
 	tail.recordSnapshot(covered, took, now)
 	if remaining := tail.size(); remaining != (tailSize{5, 100, time.Second}) {
@@ -47,7 +47,7 @@ func TestSnapshotCooldown(t *testing.T) {
 			t.Errorf("%s after a snapshot of %s: due %t", tc.after, took, due)
 		}
 	}
-	// A start would be late: it need not rest so long.
+	// The cooldown is shorter when a restart would take too long.
 	tail.addReplayDuration(urgentReplayDuration)
 	for _, tc := range []struct {
 		after time.Duration
@@ -61,8 +61,8 @@ func TestSnapshotCooldown(t *testing.T) {
 
 func TestSnapshotsStaggeredByRank(t *testing.T) {
 	for _, tc := range []struct {
-		percent time.Duration // of the longest tail
-		minRank int           // of the members that are due
+		percent time.Duration // of maxReplayDuration
+		minRank int           // lowest rank at which a snapshot is due
 	}{{39, 9}, {41, 2}, {71, 1}, {101, 0}} {
 		tail := logTail{tailSize: tailSize{entries: 1, replayDuration: maxReplayDuration * tc.percent / 100}}
 		for rank := range 9 {

@@ -11,40 +11,41 @@ import (
 )
 
 const (
-	// diskShare and diskMost are the reserve where none is set: a twentieth of the
-	// file system, but no more than this.
+	// The default reserve is the size of the file system divided by defaultReserveDivisor, but at
+	// most maxDefaultReserve bytes.
 	defaultReserveDivisor = 20
 	maxDefaultReserve     = 1 << 30
-	// diskSlack is by how much more than the reserve must be free before a disk
-	// that was short counts as good again: a tenth.
+	// A disk that was low on space recovers only when the free space exceeds the reserve by the
+	// reserve divided by reserveHysteresisDivisor.
 	reserveHysteresisDivisor = 10
-	// diskPolls is how often a leader measures its own disk between two questions about the
-	// others', and between two attempts to hand over.
+	// peerDiskCheckRounds is how many times the leader measures its own disk between polls of the
+	// other voters' disks, and between attempts to transfer leadership.
 	peerDiskCheckRounds = 5
 )
 
-// space watches the free space of the data directory. If it gets short, the node writes no
-// more snapshots and audit files, and a leader hands over to a voter that has space. If too
-// few voters have space, the leader takes no more writes. DNS and reading keys keep working.
+// A diskMonitor watches the free space in the data directory. While space is low, the node writes
+// no snapshots or audit files, and a leader transfers leadership to a voter that has space. If too
+// few voters have space, the leader accepts no writes. DNS queries and key reads keep working.
 type diskMonitor struct {
 	node *Node
 
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu            sync.Mutex
 	current       DiskSpace
 	statErr       error
-	localProblem  string // what is wrong here; empty: nothing
-	quorumProblem string // why the leader takes no writes because of the others' disks
+	localProblem  string // describes the low space on this node, or ""
+	quorumProblem string // set if too few voters have space, which stops writes
 }
 
-// DiskState is the space of the file system that holds the data directory.
+// DiskSpace describes the file system that holds the data directory. Sizes are in bytes.
 type DiskSpace struct {
 	Free, Total, Reserve uint64
-	// Short: less is free than the reserve.
+	// Low is set if less than Reserve is free. It is cleared when 110% of Reserve is free.
 	Low bool
 }
 
-// statfs reads the space of a file system, as one without privileges has it.
+// statfs returns the bytes available to an unprivileged user and the total size of the file system
+// that holds dir.
 func statfs(dir string) (free, total uint64, err error) {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(dir, &fs); err != nil {
@@ -53,7 +54,7 @@ func statfs(dir string) (free, total uint64, err error) {
 	return fs.Bavail * uint64(fs.Bsize), fs.Blocks * uint64(fs.Bsize), nil
 }
 
-// watchDisk is the goroutine that measures free space.
+// runDiskMonitor periodically measures the free disk space until the node closes.
 func (n *Node) runDiskMonitor() {
 	tick := time.NewTicker(n.tuning.diskCheckInterval)
 	defer tick.Stop()
@@ -72,7 +73,7 @@ func (n *Node) runDiskMonitor() {
 	}
 }
 
-// measure reads how much is free.
+// measure updates the free space and logs when it becomes low or recovers.
 func (d *diskMonitor) measure() {
 	free, total, err := d.node.tuning.statfs(d.node.config.DataDir)
 	d.mu.Lock()
@@ -109,9 +110,9 @@ func (d *diskMonitor) measure() {
 	}
 }
 
-// lead is what a leader does besides. If its own disk is short and another voter's is not, it
-// hands over. If too few voters have space, it stops writes: otherwise their disks would fill
-// up, and all would fail together.
+// checkVoterDisks polls the voters' disk space on the leader. If the leader's own disk is low and
+// another voter's is not, it transfers leadership. If no majority of the voters has space, it stops
+// writes, because their disks would otherwise fill up and fail together.
 func (d *diskMonitor) checkVoterDisks() {
 	n := d.node
 	replies := n.Members.pollStatus(n.ctx, n.Members.listOthers())
@@ -135,7 +136,7 @@ func (d *diskMonitor) checkVoterDisks() {
 				target, highestIndex = m.ID, r.AppliedIndex
 			}
 		case !responded:
-			withSpace++ // not known to be short; whether it is there is the quorum's matter
+			withSpace++ // not known to be low; Raft deals with its absence
 		}
 	}
 	problem := ""
@@ -159,14 +160,15 @@ func (d *diskMonitor) checkVoterDisks() {
 
 func (d *diskMonitor) isLow() bool { return d.problem() != "" }
 
-// problem says that this node's disk is short; empty: it is not.
+// problem returns a message if this node's disk is low on space, and "" otherwise.
 func (d *diskMonitor) problem() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.localProblem
 }
 
-// stops says why a leader takes no writes; empty: it does.
+// writesStoppedReason returns why a lack of disk space stops writes on the leader, or "" if it does
+// not.
 func (d *diskMonitor) writesStoppedReason() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -176,7 +178,7 @@ func (d *diskMonitor) writesStoppedReason() string {
 	return d.quorumProblem
 }
 
-// problems are what the check "disk" says.
+// problems returns the messages for the issue with the code "disk".
 func (d *diskMonitor) problems() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -193,7 +195,8 @@ func (d *diskMonitor) problems() []string {
 	return list
 }
 
-// roomFor says why a file of a size should not be written now; empty: there is room.
+// spaceProblemFor returns why a file of size bytes should not be written now, or "" if there is
+// enough space.
 func (d *diskMonitor) spaceProblemFor(size int64) string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -206,7 +209,8 @@ func (d *diskMonitor) spaceProblemFor(size int64) string {
 	return ""
 }
 
-// room is what is free beside the reserve, in bytes; 0: not known, or nothing.
+// availableBytes returns the free space beyond the reserve. It returns 0 if there is none or it is
+// unknown.
 func (d *diskMonitor) availableBytes() uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -216,14 +220,14 @@ func (d *diskMonitor) availableBytes() uint64 {
 	return d.current.Free - d.current.Reserve
 }
 
-// Disk is the space for the data directory, as last measured.
+// DiskSpace returns the last measurement of the file system that holds the data directory.
 func (n *Node) DiskSpace() DiskSpace {
 	n.diskMonitor.mu.Lock()
 	defer n.diskMonitor.mu.Unlock()
 	return n.diskMonitor.current
 }
 
-// byteSize is a size for people.
+// formatBytes formats a size for display, as in "1.5 GiB".
 func formatBytes(n uint64) string {
 	const unit = 1 << 10
 	value, names := float64(n), []string{"KiB", "MiB", "GiB", "TiB"}

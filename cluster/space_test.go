@@ -21,8 +21,8 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// disks are the free bytes that nodes are told of, by data directory; 10 GiB
-// where nothing is set, of 100.
+// fakeDisks simulates the free space of data directories. Each has 100 GiB, of which 10 GiB are
+// free unless setFree was called.
 type fakeDisks struct {
 	mu   sync.Mutex
 	free map[string]uint64
@@ -58,7 +58,7 @@ func TestLowDiskLeaderTransfersLeadership(t *testing.T) {
 	seedPlatform(t, low)
 	d.setFree(low.config.DataDir, 100<<20)
 	eventually(t, "another leader", func() bool { l := low.Leader(); return l != "" && l != low.config.ID })
-	c.waitAllApplied(addTenant(t, low, "after")) // through the one that is short
+	c.waitAllApplied(addTenant(t, low, "after")) // through the node that is low on space
 	issues := issueMessages(low)
 	if !strings.Contains(issues, low.config.DataDir) || !strings.Contains(issues, "100.0 MiB free") || !strings.Contains(issues, "1.0 GiB are kept in reserve") {
 		t.Errorf("health %q does not name path and sizes", issues)
@@ -69,7 +69,7 @@ func TestLowDiskLeaderTransfersLeadership(t *testing.T) {
 	if low.fence.err() != nil {
 		t.Errorf("fenced: %v", low.fence.err())
 	}
-	d.setFree(low.config.DataDir, 1<<30+50<<20) // more than the reserve, but not by enough
+	d.setFree(low.config.DataDir, 1<<30+50<<20) // above the reserve, but within the hysteresis
 	eventually(t, "a measurement of the disk", func() bool { return low.DiskSpace().Free > 1<<30 })
 	if !low.DiskSpace().Low {
 		t.Error("it counts as good at once: it would flap")
@@ -97,7 +97,7 @@ func TestWritesStopWhenAllDisksAreLow(t *testing.T) {
 		}
 		return true
 	})
-	c.leader() // one that noticed first may have handed over
+	c.leader() // the first to notice may have transferred leadership
 	for _, n := range c.nodes {
 		_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
 		if !errors.Is(err, ErrWritesStopped) || !strings.Contains(err.Error(), "has 1.0 MiB free") || !strings.Contains(err.Error(), c.dir) {
@@ -117,8 +117,8 @@ func TestWritesStopWhenAllDisksAreLow(t *testing.T) {
 	})
 }
 
-// A majority that fills up would fence itself off together, and the quorum would
-// be gone: the leader stops before, although it has room itself.
+// If a majority of the disks filled up, those nodes would be fenced together and the quorum would
+// be lost. The leader stops writes before that, although it has space itself.
 func TestWritesStopWhenMajorityDisksAreLow(t *testing.T) {
 	c, d := newClusterWithFakeDisks(t, 3)
 	c.startAll()
@@ -139,10 +139,9 @@ func TestWritesStopWhenMajorityDisksAreLow(t *testing.T) {
 
 const fullDiskEnv = "AUTHD_TEST_FULL_DISK"
 
-// TestFullDiskLosesNothing fills a real file system, a small tmpfs in a mount
-// namespace of its own, with the guard set so low that the store meets the end of
-// it: the node fences itself off, does not panic, and everything acknowledged is
-// there after a start with more room.
+// TestFullDiskLosesNothing fills a small tmpfs in a private mount namespace, with the disk monitor
+// disabled. The node must fence itself instead of panicking, and must have every acknowledged write
+// after a restart with more space.
 func TestFullDiskLosesNothing(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -174,7 +173,7 @@ func fillDisk(t *testing.T, dir string) {
 	must(t, syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=40m"))
 	c := newExtraCluster(t, 1)
 	c.dir = dir
-	// The disk fills between two measurements.
+	// Simulate a disk that fills up between two measurements.
 	c.tuning.statfs = func(string) (free, total uint64, err error) { return 1 << 40, 1 << 40, nil }
 	c.startAll()
 	n := c.leader()
@@ -225,8 +224,8 @@ func fillDisk(t *testing.T, dir string) {
 	must(t, syscall.Unmount(dir, 0))
 }
 
-// A restore writes the state to the disk before anything is touched: where there is
-// no room, nothing is.
+// A restore stages the snapshot on disk before it changes anything, so it fails cleanly without
+// space.
 func TestRestoreWithLowDiskChangesNothing(t *testing.T) {
 	c, d := newClusterWithFakeDisks(t, 1)
 	c.startAll()
@@ -268,7 +267,7 @@ func TestLowDiskBlocksSnapshots(t *testing.T) {
 	}
 }
 
-// The snapshot goes into the log of every node, and then into a snapshot.
+// A restored snapshot is stored twice on every node: in the log, and in the next snapshot.
 func TestRestoreNeedsSpaceOnEveryNode(t *testing.T) {
 	c, d := newClusterWithFakeDisks(t, 3)
 	c.startAll()

@@ -12,21 +12,22 @@ import (
 )
 
 const (
-	// transportTime bounds one exchange of Raft; a snapshot has that for each
-	// transportScale bytes, the time to take it in included.
+	// raftRPCTimeout limits one Raft RPC. InstallSnapshot gets that much time for every
+	// snapshotTimeoutScale bytes, which includes loading the snapshot.
 	raftRPCTimeout       = 10 * time.Second
 	snapshotTimeoutScale = 32 << 20
-	// pooledConns is how many idle connections Raft keeps to a peer.
+	// maxPooledConns limits the idle connections that Raft keeps to each peer.
 	maxPooledConns = 3
-	// appendEntries is how many entries one exchange carries: 4 MiB of the usual ones.
+	// maxAppendEntries limits the entries in one AppendEntries RPC, to 4 MiB at targetEntrySize.
 	maxAppendEntries = 64
-	// cachedEntries is how many recent entries are kept decoded for followers.
+	// logCacheSize is the number of recent entries that are cached in memory for replication.
 	logCacheSize = 512
-	// handOver is how long a closing leader tries to hand over.
+	// leadershipTransferTimeout limits a leadership transfer that the node starts on its own, as
+	// when it closes.
 	leadershipTransferTimeout = 3 * time.Second
 )
 
-// Start starts Raft, the node link and all that the node does by itself.
+// Start starts listening for peers, and starts Raft and the node's background goroutines.
 func (n *Node) Start() error {
 	if err := n.startRaft(); err != nil {
 		n.cancel()
@@ -37,7 +38,7 @@ func (n *Node) Start() error {
 	n.wg.Go(n.Members.runHeartbeatObserver)
 	n.wg.Go(n.transport.detector.run)
 	n.wg.Go(n.batcher.run)
-	n.wg.Go(func() { n.clock.run(n.fsm.notifyChanged) }) // whoever waits for a change checks again
+	n.wg.Go(func() { n.clock.run(n.fsm.notifyChanged) }) // wake the goroutines that wait on Changed
 	n.wg.Go(n.KeyUsage.Run)
 	n.wg.Go(n.runSnapshotter)
 	n.wg.Go(n.auditLogs.runAuditWriter)
@@ -106,8 +107,8 @@ func (n *Node) startRaft() error {
 	return nil
 }
 
-// newNetwork makes the library's transport. By its own settings a snapshot of 1 GiB
-// that a peer has stopped reading would be waited for eleven hours.
+// newNetworkTransport returns a Raft network transport for stream. With the default timeout scale,
+// Raft would wait eleven hours for a peer that has stopped reading a snapshot of 1 GiB.
 func newNetworkTransport(stream raft.StreamLayer, logger hclog.Logger) *raft.NetworkTransport {
 	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream:          stream,
@@ -120,7 +121,7 @@ func newNetworkTransport(stream raft.StreamLayer, logger hclog.Logger) *raft.Net
 	return network
 }
 
-// newRaft makes the library's panics errors.
+// newRaft is like [raft.NewRaft] but converts a panic to an error.
 func newRaft(c *raft.Config, f raft.FSM, logs raft.LogStore, stable raft.StableStore, snaps raft.SnapshotStore, t raft.Transport) (r *raft.Raft, err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -144,16 +145,16 @@ func (n *Node) raftConfig() *raft.Config {
 	c.MaxAppendEntries = maxAppendEntries
 	c.BatchApplyCh = true
 	c.ShutdownOnRemove = false
-	c.NoSnapshotRestoreOnStart = true // the machine is built already (index contract, rule 3)
+	c.NoSnapshotRestoreOnStart = true // the state is already built (index contract, rule 3)
 	c.NoLegacyTelemetry = true
-	// Snapshots are asked for by keepSnapshots, never by a count of entries.
+	// runSnapshotter requests all snapshots, so disable Raft's own triggers.
 	c.SnapshotInterval = 24 * time.Hour
 	c.SnapshotThreshold = math.MaxUint64
 	c.TrailingLogs = minTrailingLogs
 	return c
 }
 
-// bootstrap writes the founding configuration, the same on every founder.
+// bootstrap writes the initial Raft configuration, which must be the same on all initial members.
 func (n *Node) bootstrap(c *raft.Config) error {
 	var config raft.Configuration
 	for _, m := range n.config.Bootstrap {
@@ -165,15 +166,16 @@ func (n *Node) bootstrap(c *raft.Config) error {
 	return nil
 }
 
-// lead follows every election won with an empty entry. No-ops are not fed to the
-// machine, so without it a node could wait for an index that never comes.
+// runElectionWatcher reacts when this node gains or loses leadership. After each election that it
+// wins, it appends an empty command. Raft's no-op entries do not reach the FSM, so a node could
+// otherwise wait for an index that it never applies.
 func (n *Node) runElectionWatcher() {
 	for {
 		select {
 		case won := <-n.raft().LeaderCh():
 			if won {
 				n.logger.Info("this node leads")
-				n.clock.requestCheck() // until its clock is compared nothing is due
+				n.clock.requestCheck() // no step is due until the clock has been checked
 				n.syncLeaderJobs()
 				n.appendEmptyCommand()
 			}
@@ -184,7 +186,7 @@ func (n *Node) runElectionWatcher() {
 	}
 }
 
-// openTerm appends the empty entry, again if need be while this node leads.
+// appendEmptyCommand commits an empty command, retrying while this node is the leader.
 func (n *Node) appendEmptyCommand() {
 	for n.isLeader() {
 		if n.waitFuture(n.ctx, n.raft().Apply(nil, enqueueTimeout)) == nil {
@@ -198,10 +200,10 @@ func (n *Node) appendEmptyCommand() {
 	}
 }
 
-// await waits for an answer of the library, and gives up when the node is fenced or closed. The
-// library never answers on a fenced node. It also never answers requests that are still in its
-// queues when it ends (raft v1.7.3, deferError.ShutdownCh). The goroutine that waits for such an
-// answer stays until the process ends. awaitAnswers prevents that on a node that works.
+// waitFuture waits for f, and gives up when ctx is done or the node is fenced. It fails immediately
+// if the node is closed. Raft never resolves a future on a fenced node, nor one that is still
+// queued when it shuts down (raft v1.7.3, deferError.ShutdownCh). The goroutine that waits for such
+// a future leaks. drainFutures prevents that on a healthy node.
 func (n *Node) waitFuture(ctx context.Context, f raft.Future) error {
 	n.pendingFutures.Add(1)
 	if err := n.ctx.Err(); err != nil {
@@ -224,21 +226,22 @@ func (n *Node) waitFuture(ctx context.Context, f raft.Future) error {
 }
 
 const (
-	// answerTime is how long the library may take to answer what it was handed before it
-	// is ended.
+	// futureDrainTimeout is how long a closing node waits for pending futures before it shuts Raft
+	// down.
 	futureDrainTimeout  = time.Second
 	futureDrainInterval = 5 * time.Millisecond
 )
 
-// awaitAnswers waits until the library has answered all requests. From now on, await refuses new
-// ones.
+// drainFutures waits until Raft has resolved all pending futures, for at most futureDrainTimeout.
+// n.ctx must already be canceled, so that waitFuture accepts no new ones.
 func (n *Node) drainFutures() {
 	for deadline := time.Now().Add(futureDrainTimeout); n.pendingFutures.Load() > 0 && time.Now().Before(deadline); {
 		time.Sleep(futureDrainInterval)
 	}
 }
 
-// Close stops taking part: transfers leadership, syncs the applied index, closes the stores.
+// Close shuts the node down. It transfers leadership if necessary, stops Raft, syncs the applied
+// index and closes the stores. Later calls return the result of the first.
 func (n *Node) Close(ctx context.Context) error {
 	n.closeOnce.Do(func() { n.closeErr = n.close(ctx) })
 	return n.closeErr
@@ -254,10 +257,10 @@ func (n *Node) close(ctx context.Context) error {
 	}
 	n.cancel()
 	n.drainFutures()
-	n.fence.releaseParked() // the library's goroutines that are parked end, and who waits for them
+	n.fence.releaseParked() // Shutdown waits for Raft's goroutines, including the parked ones
 	if n.raft() != nil {
 		shutdown := n.raft().Shutdown()
-		n.transport.Close() // it waits for its requests, also for those to nodes that don't answer
+		n.transport.Close() // Shutdown also waits for RPCs to unresponsive nodes
 		if err := shutdown.Error(); err != nil {
 			n.logger.Warn("stopping Raft", "error", err)
 		}
@@ -269,6 +272,6 @@ func (n *Node) close(ctx context.Context) error {
 	n.Serving.client.Close()
 	err := n.peers.Close()
 	n.wg.Wait()
-	clean := n.fence.err() == nil // otherwise nobody knows what happened
+	clean := n.fence.err() == nil // on a fenced node, the record of key usage may be incomplete
 	return errors.Join(err, n.KeyUsage.Close(clean), n.KeyAccessLog.Close(), n.closeStores())
 }

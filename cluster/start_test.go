@@ -8,11 +8,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// lateAnswer is what the library answers half of answerTime after the node began to close.
+// A slowFuture is a Raft future that resolves half of futureDrainTimeout after the node begins to
+// close.
 type slowFuture struct {
 	node    *Node
 	waiting chan struct{}
-	state   chan raft.RaftState // the library's when it answered
+	state   chan raft.RaftState // receives Raft's state when the future resolves
 }
 
 func (f slowFuture) Error() error {
@@ -23,8 +24,8 @@ func (f slowFuture) Error() error {
 	return nil
 }
 
-// TestClosingWaitsForWhatTheLibraryOwes: entries in its queue when it ends are never
-// answered, and who waits for one would never end.
+// Raft never resolves the futures that are queued when it shuts down, so their goroutines would
+// leak.
 func TestCloseDrainsPendingFutures(t *testing.T) {
 	runSimOfSize(t, 1, monthScaleTuning(), func(t *testing.T, v *simCluster) {
 		n := v.waitLeader()

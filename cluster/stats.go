@@ -2,17 +2,17 @@ package cluster
 
 import "time"
 
-// Stats are what the metrics show of a node's mechanisms.
+// Stats holds a node's internal measurements, for export as metrics.
 type Stats struct {
-	// TailEntries and TailBytes are what a start would replay.
+	// TailEntries and TailBytes are the size of the log that a restart would replay.
 	TailEntries, TailBytes int64
 	Disk                   DiskSpace
-	ClockOffset            time.Duration // of machine time; negative: behind
-	PeerRejections         uint64        // connections and messages of other nodes that were turned away
+	ClockOffset            time.Duration // this node's time minus cluster time
+	PeerRejections         uint64        // rejected connections and messages from other nodes
 	KeysReady              int
 }
 
-// Stats reads the figures as they are now.
+// Stats returns the node's current measurements.
 func (n *Node) Stats() Stats {
 	stats := Stats{Disk: n.DiskSpace(), PeerRejections: n.peerRejections.Load(), KeysReady: n.config.KeySource.NumReady()}
 	if clusterTime := n.fsm.current().Time(); clusterTime > 0 {

@@ -14,47 +14,52 @@ import (
 	"authd/cluster/state/nodes"
 )
 
-// While nodes are upgraded, two releases run side by side, and any of them may lead. What the older
-// one doesn't know must not reach the log, so the data have a storage version (state.StorageVersion). The leader raises
-// it when all members have known the next storage version for a day. Until then, the way back to the old
-// program is open on every node.
+// During a rolling upgrade, two releases run side by side, and either may be the leader. Commands
+// that the older one cannot read must not reach the log, so the state has a storage version (see
+// [state.StorageVersion]). The leader raises it once all members have supported the next version
+// for a day. Until then, every node can be downgraded.
 
 const (
-	// storageVersionEvery is how often the leader asks nodes which storage version they know.
+	// storageVersionInterval is how often the leader polls the members for the storage versions
+	// that they support.
 	storageVersionInterval = time.Minute
-	// storageVersionAfter is for how long all members must have known a storage version before the leader raises it.
+	// storageVersionDelay is how long all members must have supported a storage version before the
+	// leader raises it.
 	storageVersionDelay = 24 * time.Hour
 )
 
-// StorageVersionStatus is the storage version, and what keeps it from rising.
+// StorageVersionStatus describes the cluster's storage version and any pending raise of it.
 type StorageVersionStatus struct {
 	StorageVersion state.StorageVersion
-	Pinned         bool // by an operator
+	Pinned         bool // an operator has disabled automatic raises
 	Nodes          []NodeStorageVersion
-	// Next is the highest storage version that all members know. The leader raises the storage version to it at RisesAt;
-	// zero: not known, or not yet.
+	// Next is the highest storage version that all members support. RaiseAt is when the leader will
+	// raise the storage version to it, or zero if that is unknown or not scheduled.
 	Next    state.StorageVersion
 	RaiseAt time.Time
-	// Waits says what keeps the storage version from rising; empty: nothing, or there is no higher one.
+	// BlockedReason explains why the storage version cannot be raised. It is empty if nothing
+	// blocks a raise or there is no higher version.
 	BlockedReason string
 }
 
-// NodeStorageVersion is what a member's program knows.
+// A NodeStorageVersion describes the storage versions that one member supports.
 type NodeStorageVersion struct {
 	ID           string
-	MaxSupported uint16 // the highest storage version; 0: the node did not say
-	Release      string // its program
+	MaxSupported uint16 // 0 if the member did not respond
+	Release      string // version of the member's program
 }
 
-// storageVersions is what this node has learnt about the members' programs while it leads.
+// A storageVersionTracker records which storage versions the members support, while this node is
+// the leader.
 type storageVersionTracker struct {
-	mu     sync.Mutex                    // guards what follows
-	byNode map[string]NodeStorageVersion // by ID: what each member said last
-	next   uint16                        // all members know it
-	since  time.Time                     // and have since then; zero: the storage version doesn't rise
+	mu     sync.Mutex                    // guards the fields below
+	byNode map[string]NodeStorageVersion // each member's last response, by ID
+	next   uint16                        // the highest version that all members support
+	since  time.Time                     // since when they have supported next; zero if no raise is scheduled
 }
 
-// StorageVersion asks all members which storage version they know.
+// StorageVersion polls all members for the storage versions that they support, and returns the
+// resulting status.
 func (n *Node) StorageVersion(ctx context.Context) StorageVersionStatus {
 	st := n.State()
 	s := StorageVersionStatus{StorageVersion: st.StorageVersion(), Pinned: st.StorageVersionPinned()}
@@ -72,8 +77,8 @@ func (n *Node) StorageVersion(ctx context.Context) StorageVersionStatus {
 	return s
 }
 
-// judge finds out what the next storage version is, and what it waits for. known is the highest storage version of this
-// program.
+// evaluate sets s.Next.Number and s.BlockedReason from s.Nodes. localMax is the highest storage
+// version that this program supports.
 func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State, now time.Time) {
 	highest := s.StorageVersion.Number
 	s.Next.Number = localMax
@@ -107,7 +112,8 @@ func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State, now tim
 	}
 }
 
-// keepStorageVersion raises the storage version, on the leader.
+// runStorageVersionRaiser raises the storage version when that is due, while this node is the
+// leader.
 func (n *Node) runStorageVersionRaiser() {
 	tick := time.NewTicker(n.tuning.storageVersionInterval)
 	defer tick.Stop()
@@ -123,7 +129,7 @@ func (n *Node) runStorageVersionRaiser() {
 		}
 		st, delay := n.State(), n.tuning.storageVersionDelay
 		if st.DomainCount() == 0 {
-			delay = 0 // a new cluster, with which nobody wants to go back
+			delay = 0 // a new cluster has no reason to downgrade
 		}
 		next, due := n.storageVersions.recordStatus(state.MaxStorageVersion, n.StorageVersion(n.ctx), st, n.config.Now(), delay)
 		if !due {
@@ -143,15 +149,16 @@ func (n *Node) runStorageVersionRaiser() {
 	}
 }
 
-// forget is called on a node that doesn't lead. A new leader counts anew.
+// reset clears the tracker on a node that is not the leader. A new leader starts the delay over.
 func (t *storageVersionTracker) reset() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.byNode, t.since = nil, time.Time{}
 }
 
-// learn takes what members said. A member that is off counts with what it said last. It returns the
-// next storage version, and whether the time for it has come. known is as for judge.
+// recordStatus records the members' responses in s. For a member that did not respond, its previous
+// response counts. It returns the next storage version and reports whether all members have
+// supported it for delay. localMax is as for [StorageVersionStatus.evaluate].
 func (t *storageVersionTracker) recordStatus(localMax uint16, s StorageVersionStatus, st state.State, now time.Time, delay time.Duration) (next state.StorageVersion, due bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -176,7 +183,8 @@ func (t *storageVersionTracker) recordStatus(localMax uint16, s StorageVersionSt
 	return s.Next, now.Sub(t.since) >= delay
 }
 
-// rises is when the storage version will rise, in seconds since 1970; 0: it doesn't.
+// raiseTime returns when the storage version will be raised, in Unix seconds, or 0 if no raise is
+// scheduled.
 func (t *storageVersionTracker) raiseTime(delay time.Duration) int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -186,7 +194,8 @@ func (t *storageVersionTracker) raiseTime(delay time.Duration) int64 {
 	return t.since.Add(delay).Unix()
 }
 
-// behind lists the members that don't know a storage version, as far as this leader has heard.
+// outdatedNodes returns the sorted IDs of the members that this leader has not seen to support
+// version.
 func (t *storageVersionTracker) outdatedNodes(version uint16) (ids []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -199,8 +208,9 @@ func (t *storageVersionTracker) outdatedNodes(version uint16) (ids []string) {
 	return ids
 }
 
-// aboveStorageVersion says why entries must not be written to the log yet; nil: they may. The leader has
-// applied the present storage version, and every new entry comes after it, so no node gets what it can't read.
+// checkStorageVersion returns an error if entries need a higher storage version than the current
+// one. The leader has applied the current version, and every new entry follows it in the log, so no
+// node receives an entry that it cannot read.
 func (n *Node) checkStorageVersion(entries []state.Entry) error {
 	required, current := state.RequiredStorageVersion(entries), n.State().StorageVersion().Number
 	if required <= current {
@@ -213,8 +223,8 @@ func (n *Node) checkStorageVersion(entries []state.Entry) error {
 	return fmt.Errorf("this needs data of storage version %d, and they have storage version %d: %s", required, current, remedy)
 }
 
-// compareStorageVersions says why this node and a peer can't talk; nil: they can. An ErrOtherRelease means
-// that this node's program is too old, else the peer's is.
+// compareStorageVersions returns an error if either this node or a peer cannot read the other's
+// data. The error wraps [state.ErrOtherRelease] if this node's release is the one that is too old.
 func compareStorageVersions(peerID string, local, remote peer.Hello) error {
 	if remote.StorageVersion > local.MaxStorageVersion {
 		return fmt.Errorf("node %q says: %w", peerID, state.StorageVersion{Number: remote.StorageVersion, Release: remote.Release}.Check())
@@ -225,9 +235,9 @@ func compareStorageVersions(peerID string, local, remote peer.Hello) error {
 	return nil
 }
 
-// TooOld says that this node's program can't read the cluster's data, and names the release that
-// can. nil: it can, as far as the node knows. Such a node must not begin to answer DNS: its answers
-// would grow old.
+// CheckRelease returns an error if this node has found that its release cannot read the cluster's
+// data. The error names a release that can. Such a node must not start answering DNS queries,
+// because its answers would become stale.
 func (n *Node) CheckRelease() error {
 	if err := n.fence.err(); errors.Is(err, state.ErrOtherRelease) {
 		return err

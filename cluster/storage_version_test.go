@@ -59,9 +59,9 @@ func TestStorageVersionRaisedAfterDelay(t *testing.T) {
 	}{
 		{0, []uint16{2, 1}, false},
 		{time.Hour, []uint16{2, 2}, false},
-		{24 * time.Hour, []uint16{2, 0}, false}, // off, and it knew the storage version
+		{24 * time.Hour, []uint16{2, 0}, false}, // down, but its last response counts
 		{25 * time.Hour, []uint16{2, 0}, true},
-		{26 * time.Hour, []uint16{2, 1}, false}, // somebody went back to the old program
+		{26 * time.Hour, []uint16{2, 1}, false}, // downgraded
 		{27 * time.Hour, []uint16{2, 2}, false},
 		{51 * time.Hour, []uint16{2, 2}, true},
 	} {

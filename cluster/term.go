@@ -5,20 +5,22 @@ import (
 	"sync"
 )
 
-// Leader does what nobody requests while this node leads: see internal/leader.
+// LeaderJobs is the background work that runs on the leader. Package internal/leader implements it.
 type LeaderJobs interface {
-	// Lead works until the term ends, and returns when nothing of that work goes on.
+	// Lead runs the jobs until ctx is canceled at the end of the term. It returns only after all of
+	// them have stopped.
 	Lead(ctx context.Context)
-	// Answer answers a question that another node has for the leader, in CBOR.
+	// HandleLeaderCall handles a CBOR-encoded request that another node sent with
+	// [Node.CallLeader].
 	HandleLeaderCall(req []byte) (reply any, err error)
-	// Help does a part of the leader's work that another node has to do. It is asked where this
-	// node does not lead. Both are in CBOR.
+	// HandleHelperCall handles a CBOR-encoded request that the leader sent with [Node.CallHelper].
+	// It runs on a node that is not the leader.
 	HandleHelperCall(ctx context.Context, req []byte) (reply any, err error)
-	// Wrong is what only a leader can know to be wrong.
+	// Issues returns the issues that only the leader can detect.
 	Issues() []Issue
 }
 
-// nobody leads on a node that was given no leader.
+// noLeaderJobs is the default [LeaderJobs], which does nothing.
 type noLeaderJobs struct{}
 
 func (noLeaderJobs) Lead(ctx context.Context)             { <-ctx.Done() }
@@ -27,23 +29,25 @@ func (noLeaderJobs) Issues() []Issue                      { return nil }
 
 func (noLeaderJobs) HandleHelperCall(context.Context, []byte) (any, error) { return nil, nil }
 
-// Lead has a leader work in each term of this node. Call it before Start.
+// SetLeaderJobs sets the jobs that run whenever this node is the leader. It must be called before
+// [Node.Start].
 func (n *Node) SetLeaderJobs(jobs LeaderJobs) { n.term.jobs = jobs }
 
-// term is the time in which this node leads.
+// A termRunner runs the leader's jobs during each term in which this node is the leader.
 type termRunner struct {
 	jobs LeaderJobs
 
-	mu sync.Mutex // guards what follows
-	// end ends the term that goes on; nil: none does. done is closed when the work of the last
-	// one has ended, whose number in Raft is number.
+	mu sync.Mutex // guards the fields below
+	// cancel stops the running jobs, and is nil if there are none. done is closed when the most
+	// recently started jobs have returned, and raftTerm is the term in which they started.
 	cancel   context.CancelFunc
 	done     chan struct{}
 	raftTerm uint64
 }
 
-// lookTerm begins and ends terms. It is called after each election, and now and then: the
-// library tells neither of a disk that hangs nor of the fence.
+// syncLeaderJobs starts or stops the leader's jobs to match this node's role. It is called after
+// each election and also periodically, because Raft reports neither a stalled disk nor a tripped
+// fence.
 func (n *Node) syncLeaderJobs() {
 	t := &n.term
 	t.mu.Lock()
@@ -76,14 +80,17 @@ func (n *Node) syncLeaderJobs() {
 	})
 }
 
-// Changed is closed by the next change of the state, or of what the clock may decide.
+// Changed returns a channel that is closed when the state changes next, or when the result of
+// [Node.ClockTrusted] may have changed.
 func (n *Node) Changed() <-chan struct{} { return n.fsm.nextChange() }
 
-// TimeMoves says whether this leader's clock may decide what is due: most nodes agree with it.
+// ClockTrusted reports whether this leader's clock may decide which steps are due. That requires a
+// majority of the voters to agree with it, and it must not be behind cluster time.
 func (n *Node) ClockTrusted() bool { return n.clock.canSchedule(n.State().Time()) }
 
-// AskLeader asks another node, the leader, something that only the leader knows. It returns false
-// if there is no leader, or if the leader does not answer within a second.
+// CallLeader sends req to [LeaderJobs.HandleLeaderCall] on the leader and decodes the response into
+// reply. It returns false if there is no leader, if this node is the leader, or if the call does
+// not succeed within a second.
 func (n *Node) CallLeader(ctx context.Context, req, reply any) bool {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -91,9 +98,9 @@ func (n *Node) CallLeader(ctx context.Context, req, reply any) bool {
 	return leader != "" && leader != n.config.ID && n.Members.call(ctx, leader, rpcLeaderJobs, req, reply) == nil
 }
 
-// AskHelper asks one of the other members to do a part of this leader's work: Leader.Help there gets
-// the question. turn chooses the member, so that a caller that counts on asks all of them in turn. It
-// returns false if there is no other member, or if this one gives no answer.
+// CallHelper delegates part of the leader's work by sending req to [LeaderJobs.HandleHelperCall] on
+// another member. helperIndex selects the member, modulo their number, so incrementing it cycles
+// through all of them. CallHelper returns false if there is no other member or the call fails.
 func (n *Node) CallHelper(ctx context.Context, helperIndex int, req, reply any) bool {
 	others := n.Members.listOthers()
 	if len(others) == 0 {

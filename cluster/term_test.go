@@ -8,7 +8,7 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// termsSeen is a leader that tells of its terms.
+// A termRecorder is a [LeaderJobs] that signals when its jobs start and end.
 type termRecorder struct {
 	noLeaderJobs
 	started, ended chan struct{}
@@ -29,15 +29,15 @@ func (jobs termRecorder) wait(t *testing.T, desc string, c chan struct{}) {
 	}
 }
 
-// The library goes on to call a node the leader whose disk hangs, or that is fenced off.
+// Raft still considers a node the leader when its disk has stalled or it is fenced.
 func TestLeaderJobsStopOnStallAndFence(t *testing.T) {
-	c := newTestCluster(t, 1) // nobody else could be elected
+	c := newTestCluster(t, 1) // no other node can be elected
 	n := c.open("node-1")
 	jobs := termRecorder{started: make(chan struct{}, 10), ended: make(chan struct{}, 10)}
 	n.SetLeaderJobs(jobs)
 	must(t, n.Start())
 	jobs.wait(t, "the first term", jobs.started)
-	addTenant(t, n, "before") // so that the next operation on the log is an append
+	addTenant(t, n, "before") // ensures that the next log operation is an append
 	resume := stallDisk(t, &n.faults.log)
 	go n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
 	jobs.wait(t, "the end of the term whose disk hangs", jobs.ended)

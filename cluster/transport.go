@@ -9,81 +9,82 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// transport is Raft's network transport with some corrections.
+// A transport wraps [raft.NetworkTransport] to work around weaknesses of hashicorp/raft.
 //
-//   - Heartbeats take the ordinary way through the library's main goroutine: its
-//     fast path changes term and state beside a running append, and nodes can
-//     commit different data (hashicorp/raft issue 695).
-//   - A leader whose disk hangs falls silent, so that the others elect another:
-//     heartbeats come from goroutines of their own and would go on forever
+//   - Heartbeats go through Raft's main goroutine. The heartbeat fast path changes the term and
+//     state concurrently with an append, so nodes can commit different entries (hashicorp/raft
+//     issue 695).
+//   - A leader whose disk has stalled stops sending heartbeats, so that the others elect a new
+//     leader. Raft sends heartbeats from separate goroutines, which would continue forever
 //     (hashicorp/raft issue 503).
-//   - A node that lost entries it had acknowledged takes no part in elections.
-//   - Followers are told of a commit at once. The library tells them with the next
-//     entries or after CommitTimeout; a short one costs a share of a core forever,
-//     an entry of our own costs an fsync on every node.
-//   - A follower applies only entries that the leader has sent (Raft dissertation, figure
-//     3.1), and never old ones that a snapshot has replaced: see limitCommit.
-//   - A snapshot that would take this node's state back is refused.
-//   - Only the leader can ask this node to start an election. The library accepts that from
-//     any node, because the message names no term.
-//   - If this node suspects that its leader is gone, a candidate's question waits for a
-//     moment: see failureDetector.
-//   - A peer that returns gets at once what it missed: see reach.
-//   - A node can send messages only in its own name, the one in its certificate: see
-//     peer.Hear.
-//   - Messages of an election are sent again if the kept connection had ended, as after a
-//     peer's restart. The library tries only once, and the candidate would then wait for two
-//     to four seconds.
+//   - A node that lost entries that it had acknowledged takes no part in elections.
+//   - Followers are notified of a commit immediately. Raft notifies them only with the next entries
+//     or after CommitTimeout. A short timeout would use CPU time permanently, and an extra entry
+//     would cost an fsync on every node.
+//   - A follower applies only entries that the leader has sent (Raft dissertation, figure 3.1), and
+//     never old ones that a snapshot has replaced; see [transport.limitCommitIndex].
+//   - A snapshot that is older than this node's state is rejected.
+//   - TimeoutNow is accepted only from the current leader. Raft accepts it from any node, because
+//     the RPC has no term.
+//   - While this node suspects that its leader is gone, pre-vote requests are delayed briefly; see
+//     [failureDetector].
+//   - Replication resumes as soon as an unreachable peer returns; see [peerCatchUp].
+//   - A node can send RPCs only under the ID in its certificate, which package peer enforces.
+//   - Election RPCs are retried if the pooled connection was broken, as after a peer's restart.
+//     Raft tries only once, and the candidate would then wait for two to four seconds.
 type transport struct {
 	*raft.NetworkTransport
 	fence *fence
-	// stalled says whether the local disk has held up an append for too long.
+	// isDiskStalled reports whether a write to the local disk has blocked for too long.
 	isDiskStalled func() bool
-	// abstains says whether this node must keep out of elections.
+	// mustAbstain reports whether this node must take no part in elections.
 	mustAbstain func() bool
-	// roomFor says why a snapshot of a size cannot be taken; empty: it can.
+	// spaceProblemFor returns why a snapshot of size bytes cannot be stored, or "" if it can.
 	spaceProblemFor func(size int64) string
-	// leads says whether this node is the leader, and leader who is, empty: nobody known.
+	// isLeader reports whether this node is the leader. leaderID returns the leader's ID, or "" if
+	// none is known.
 	isLeader func() bool
 	leaderID func() string
-	// broken counts kept connections that had ended when they were used.
+	// brokenConns returns the number of pooled connections that turned out to be closed when they
+	// were used.
 	brokenConns func() uint64
-	// feeds says whether this node leads and has a member at an address. While hold waits, it
-	// asks again after each poll.
+	// replicatesTo reports whether this node is the leader and id is a member at target.
+	// waitUntilReachable calls it once per pollInterval.
 	replicatesTo func(id raft.ServerID, target raft.ServerAddress) bool
 	pollInterval time.Duration
-	nodeDone     <-chan struct{} // closed when this node's part ends
-	// ends is disk.Log.Ends.
+	nodeDone     <-chan struct{} // closed when the node closes
+	// logEnd returns the index at which the log really ends, and reports whether Raft still assumes
+	// a stale end that a snapshot has replaced.
 	logEnd func() (index uint64, stale bool)
-	// last is the log's last index as the library has it, applied the machine's index.
+	// lastIndex returns Raft's last log index, and appliedIndex returns the index of the state.
 	lastIndex, appliedIndex func() uint64
 	catchUp                 peerCatchUp
-	// detector may be nil: then every candidate's question goes straight to the library.
+	// detector may be nil, in which case pre-vote requests go straight to Raft.
 	detector *failureDetector
 
 	consumer      chan raft.RPC
-	authenticated chan raft.RPC // what peers said, each in its own name: see link.Hear
+	authenticated chan raft.RPC // incoming RPCs whose sender ID matches the peer's certificate
 	stop          chan struct{}
 
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu          sync.Mutex
-	commitIndex uint64 // what is known to be committed
+	commitIndex uint64 // highest index that is known to be committed
 	followers   map[raft.ServerID]*followerProgress
 }
 
-// follower is what this leader knows of a follower's log, in its present term.
+// A followerProgress is the leader's knowledge of one follower's log in the current term.
 type followerProgress struct {
 	address         raft.ServerAddress
-	template        raft.AppendEntriesRequest // the leader's last, without its entries
+	template        raft.AppendEntriesRequest // the last request to the follower, without its entries
 	term            uint64
-	matchIndex      uint64 // the last entry that it has as the leader has it
-	matchTerm       uint64 // the term of that
-	sentCommitIndex uint64 // of this commit
+	matchIndex      uint64 // last entry that is known to match the leader's log
+	matchTerm       uint64 // term of the entry at matchIndex
+	sentCommitIndex uint64 // highest commit index sent to the follower
 	notifyInFlight  bool
 }
 
-// maxInstall bounds the snapshots that are taken from a leader: some thirty
-// million domains, more than memory holds.
+// maxSnapshotSize limits the size in bytes of a snapshot from the leader. It allows about thirty
+// million domains, which is more than fits in memory.
 const maxSnapshotSize = 64 << 30
 
 var (
@@ -114,11 +115,11 @@ func newTransport(t *raft.NetworkTransport, f *fence) *transport {
 	}
 }
 
-// SetHeartbeatHandler does nothing: see transport.
+// SetHeartbeatHandler does nothing, which disables Raft's heartbeat fast path; see [transport].
 func (t *transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// AppendEntriesPipeline is not used: replication over a pipeline never resumes
-// after a follower's disk hung (hashicorp/raft issue 612).
+// AppendEntriesPipeline reports that pipelining is not supported. Pipelined replication never
+// resumes after a follower's disk has stalled (hashicorp/raft issue 612).
 func (t *transport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
@@ -142,7 +143,8 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	return err
 }
 
-// note remembers what a follower has after a round of replication.
+// recordReplication updates a follower's progress after an AppendEntries RPC. A failure discards
+// the progress.
 func (t *transport) recordReplication(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, success bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -165,7 +167,8 @@ func (t *transport) recordReplication(id raft.ServerID, target raft.ServerAddres
 	t.sendCommit(id, f)
 }
 
-// commit notes that entries are committed, and tells the followers.
+// advanceCommitIndex records that the entries up to index are committed, and notifies the
+// followers.
 func (t *transport) advanceCommitIndex(index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -175,9 +178,9 @@ func (t *transport) advanceCommitIndex(index uint64) {
 	}
 }
 
-// news is the commit index to tell a follower; 0 if there is nothing new. It never exceeds
-// the entries that the follower surely has: behind them, its log may have other entries than
-// the leader's.
+// commitIndexToSend returns the commit index to send to the follower, or 0 if it already has it.
+// The result never exceeds f.matchIndex, because the follower's later entries may differ from the
+// leader's.
 func (f *followerProgress) commitIndexToSend(commitIndex uint64) uint64 {
 	if index := min(commitIndex, f.matchIndex); index > f.sentCommitIndex {
 		return index
@@ -185,15 +188,16 @@ func (f *followerProgress) commitIndexToSend(commitIndex uint64) uint64 {
 	return 0
 }
 
-// sendCommit sends a follower the new commit index, in an ordinary message that the library does not
-// know of. At most one is under way. Called with mu held.
+// sendCommit sends the new commit index to a follower, in an empty AppendEntries RPC that the local
+// Raft instance does not know about. At most one such RPC per follower is in flight. The caller
+// must hold t.mu.
 func (t *transport) sendCommit(id raft.ServerID, f *followerProgress) {
 	index := f.commitIndexToSend(t.commitIndex)
 	if index == 0 || f.notifyInFlight || !t.isLeader() || t.isDiskStalled() {
 		return
 	}
 	f.notifyInFlight, f.sentCommitIndex = true, index
-	args := f.template // its term and leader are those of f
+	args := f.template // has the term and leader to which f's progress applies
 	args.PrevLogEntry, args.PrevLogTerm, args.LeaderCommitIndex = f.matchIndex, f.matchTerm, index
 	target := f.address
 	go func() {
@@ -232,8 +236,8 @@ func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args
 	return t.retryOnBrokenConn(func() error { return t.NetworkTransport.TimeoutNow(id, target, args, resp) })
 }
 
-// again repeats a request while it fails because a kept connection had ended. Each try takes
-// one such connection out of the library's pool. Only for requests that may arrive twice.
+// retryOnBrokenConn calls send again while it fails because a pooled connection was broken. Each
+// attempt removes one such connection from Raft's pool. The request must be safe to deliver twice.
 func (t *transport) retryOnBrokenConn(send func() error) (err error) {
 	for range maxPooledConns + 1 {
 		before := t.brokenConns()
@@ -247,8 +251,7 @@ func (t *transport) retryOnBrokenConn(send func() error) (err error) {
 // Consumer implements raft.Transport.
 func (t *transport) Consumer() <-chan raft.RPC { return t.consumer }
 
-// run passes requests of others on to Raft, and answers votes itself while this
-// node abstains. It ends with the transport.
+// run filters incoming RPCs and delivers them to Raft until the transport is closed.
 func (t *transport) run() {
 	for {
 		var rpc raft.RPC
@@ -273,13 +276,14 @@ func (t *transport) run() {
 	}
 }
 
-// limitCommit stops a follower from applying entries that are not the leader's. It returns
-// true if it has already replied to the message.
+// limitCommitIndex keeps a follower from applying entries that are not the leader's, by lowering
+// the commit index in req to the last entry that req covers. It reports whether it has already
+// responded to the RPC.
 //
-// The library applies entries up to the leader's commit index or the end of its own log,
-// whichever is lower. After a snapshot has replaced the log's end, the library still believes
-// in the old end. It would then skip entries that are yet to come, and never apply them. A
-// message that was under way when the snapshot came may even continue the old end.
+// Raft applies entries up to the leader's commit index or the end of its own log, whichever is
+// lower. After a snapshot has replaced the end of the log, Raft still assumes the old end. It would
+// then skip entries that have yet to arrive, and never apply them. An RPC that was in flight when
+// the snapshot arrived may even extend the old end.
 func (t *transport) limitCommitIndex(rpc raft.RPC, req *raft.AppendEntriesRequest) (answered bool) {
 	req.LeaderCommitIndex = min(req.LeaderCommitIndex, req.PrevLogEntry+uint64(len(req.Entries)))
 	end, stale := t.logEnd()
@@ -290,7 +294,7 @@ func (t *transport) limitCommitIndex(rpc raft.RPC, req *raft.AppendEntriesReques
 	return true
 }
 
-// weigh refuses a candidate's question, passes it on, or lets it wait.
+// handlePreVote rejects, delays or delivers a pre-vote request, as the failure detector decides.
 func (t *transport) handlePreVote(rpc raft.RPC, req *raft.RequestPreVoteRequest) {
 	switch {
 	case t.detector.outranksCandidate(req):
@@ -305,7 +309,7 @@ func (t *transport) handlePreVote(rpc raft.RPC, req *raft.RequestPreVoteRequest)
 	}
 }
 
-// pass gives a request to the library.
+// deliverToRaft passes an RPC to Raft, unless the transport is closed first.
 func (t *transport) deliverToRaft(rpc raft.RPC) {
 	select {
 	case t.consumer <- rpc:
@@ -313,6 +317,7 @@ func (t *transport) deliverToRaft(rpc raft.RPC) {
 	}
 }
 
+// checkRPC returns an error if an incoming RPC must be rejected without reaching Raft.
 func (t *transport) checkRPC(rpc raft.RPC) error {
 	switch c := rpc.Command.(type) {
 	case *raft.RequestVoteRequest, *raft.RequestPreVoteRequest:
@@ -323,21 +328,22 @@ func (t *transport) checkRPC(rpc raft.RPC) error {
 		if t.mustAbstain() {
 			return errAbstaining
 		}
-		// The message names no term. Without this check, an old leader whose process was
-		// suspended could depose the new leader as soon as it wakes up.
+		// TimeoutNow has no term. Without this check, a former leader whose process was suspended
+		// could depose the new leader as soon as it resumes.
 		if leader := t.leaderID(); leader != "" && leader != string(c.ID) {
 			return fmt.Errorf("%s cannot call to an election: %s leads", c.ID, leader)
 		}
 	case *raft.InstallSnapshotRequest:
-		// The snapshot's data are not read: the library closes the connection after an error.
+		// The snapshot's data need not be drained, because Raft closes the connection after an
+		// error.
 		if c.Size <= 0 || c.Size > maxSnapshotSize {
 			return fmt.Errorf("a snapshot of %d bytes is refused: want 1 to %d", c.Size, int64(maxSnapshotSize))
 		}
 		if reason := t.spaceProblemFor(c.Size); reason != "" {
 			return errors.New("a snapshot is refused: " + reason)
 		}
-		// A real leader never sends a snapshot that is older than this node's state. An old
-		// leader may try, and the state would go back.
+		// The current leader never sends a snapshot that is older than this node's state. A former
+		// leader might, and would roll the state back.
 		if _, stale := t.logEnd(); !stale && c.LastLogIndex < min(t.lastIndex(), t.appliedIndex()) {
 			return fmt.Errorf("a snapshot of index %d is refused: the state here is of %d", c.LastLogIndex, t.appliedIndex())
 		}

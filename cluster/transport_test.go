@@ -11,7 +11,7 @@ import (
 
 func TestFollowersLearnCommitImmediately(t *testing.T) {
 	c := newTestCluster(t, 3)
-	c.tuning.commitTimeout = time.Hour // so that the library never tells them
+	c.tuning.commitTimeout = time.Hour // so that Raft itself never notifies the followers
 	c.tuning.leaderLeaseTimeout = c.tuning.heartbeatTimeout
 	c.startAll()
 	leader := c.leader()
@@ -43,8 +43,8 @@ func TestFailedAppendResetsFollowerProgress(t *testing.T) {
 	}
 }
 
-// The library would try once: a node that led before, and asks for votes again, has
-// connections in its pool to the process that a peer was then.
+// Raft sends RequestVote only once. A former leader's pool may hold connections to a peer's
+// previous process, on which that attempt would fail.
 func TestRequestVoteRetriesBrokenConn(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -72,8 +72,8 @@ func TestRequestVoteRetriesBrokenConn(t *testing.T) {
 	}
 }
 
-// A node that lost entries it may have acknowledged neither votes nor stands,
-// whichever way it is asked.
+// A node that lost entries that it may have acknowledged neither votes nor campaigns, whichever RPC
+// is involved.
 func TestAbstainingNodeSkipsElections(t *testing.T) {
 	tr := &transport{mustAbstain: func() bool { return true }, spaceProblemFor: func(int64) string { return "" }}
 	for _, req := range []any{&raft.RequestVoteRequest{}, &raft.RequestPreVoteRequest{}, &raft.TimeoutNowRequest{}} {
@@ -92,8 +92,8 @@ func TestAbstainingNodeSkipsElections(t *testing.T) {
 	}
 }
 
-// A leader that was stopped, and goes on where another leads, takes its disk to have hung
-// and would have a third elect.
+// A leader that resumes after being suspended concludes that its disk stalled. It would then make a
+// follower start an election against the new leader.
 func TestTimeoutNowAcceptedOnlyFromLeader(t *testing.T) {
 	tr := newTransport(nil, nil)
 	for _, tc := range []struct {
@@ -129,8 +129,8 @@ func TestInstallSnapshotRejectsInvalidSize(t *testing.T) {
 	}
 }
 
-// Where this node's log lacks what it applied, a snapshot of before that is taken: the
-// entries after it follow.
+// A snapshot older than the state is rejected, unless the node's log lacks entries that it had
+// applied. In that case the later entries follow the snapshot.
 func TestInstallSnapshotRejectsOlderState(t *testing.T) {
 	tr := newTransport(nil, nil)
 	tr.appliedIndex = func() uint64 { return 383 }

@@ -11,10 +11,11 @@ import (
 	"authd/keys"
 )
 
-// Old members that do not reach the recovered node go on as a cluster: they cannot know.
-// They wait for the node that they miss, so they retire nothing and no key of theirs gets
-// past the propagation check, while the recovered one turns its keys alone. Once they meet both
-// raise the alarm; ended as the runbook says, an old disk does not come back.
+// Old members that cannot reach the recovered node do not know of the recovery and continue as a
+// cluster. They wait for the missing node, so they neither revoke a key nor confirm a new one,
+// while the recovered node rotates its keys on its own. When the partition heals, both sides report
+// the conflict. After the old cluster is shut down as the runbook describes, its nodes cannot
+// rejoin.
 func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
@@ -37,7 +38,7 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 		must(t, r.Commit("the disks are destroyed, I believe"))
 		must(t, r.Close())
 		sim.mu.Lock()
-		sim.splitBrain = true // two histories from here on
+		sim.splitBrain = true // the states diverge from here on
 		sim.mu.Unlock()
 		sim.start(id)
 		recovered, old := sim.waitLeader(id), sim.waitLeader(sim.idsExcept(id)...)
@@ -82,7 +83,8 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 			}
 			return reporting >= 2 && recovered.epochConflict.problem() != ""
 		})
-		// Nor does one that loses its leader for a moment: a majority lived with it.
+		// A node that loses its leader is not fenced, because it has seen a quorum since it
+		// started.
 		last := sim.idsExcept(id)[slices.IndexFunc(sim.idsExcept(id), func(other string) bool { return sim.nodes[other] != old })]
 		sim.stop(old.config.ID)
 		time.Sleep(day)
@@ -90,7 +92,7 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 			t.Errorf("%s gave up a cluster that worked: %v", last, err)
 		}
 		sim.stop(last)
-		// One of them is started all the same, and hears of no majority.
+		// An old node that is started again sees no leader, and fences itself.
 		restarted := sim.idsExcept(id)[0]
 		sim.start(restarted)
 		sim.wait(restarted+" to stand down", time.Hour, func() bool { return sim.nodes[restarted].fence.err() != nil })

@@ -7,14 +7,15 @@ import (
 	"time"
 )
 
-// Nodes may be on different continents: a change costs round trips and nothing else, and nobody takes a distant leader
-// for dead. The figures are in docs/sizes.md.
+// Nodes may be on different continents. A write then costs only the round trips, and no follower
+// mistakes a distant leader for a dead one. The results are in docs/sizes.md.
 func TestNodesMayBeFarApart(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	roundTrips := []time.Duration{160, 80, 40, 20, 2}
-	if !testing.Verbose() { // the shorter ones only fill the table in docs/sizes.md
+	if !testing.Verbose() {
+		// The shorter round trips only fill the table in docs/sizes.md.
 		roundTrips = roundTrips[:1]
 	}
 	for _, roundTrip := range roundTrips {

@@ -12,8 +12,8 @@ import (
 	"authd/zone"
 )
 
-// hourly is production's tuning for runs of hours. Followers that miss a commit
-// hear of it after a second: the library's timer would be most of the run.
+// hourScaleTuning returns the production settings for simulations that last hours. It raises Raft's
+// commit timeout to a second, because that timer would otherwise dominate the run time.
 func hourScaleTuning() nodeTuning {
 	t := defaultTuning()
 	t.commitTimeout = time.Second
@@ -21,7 +21,7 @@ func hourScaleTuning() nodeTuning {
 	return t
 }
 
-// rotates sets up domains of both modes whose keys turn as fast as a policy may.
+// addRotatingDomains adds domains of both modes whose keys rotate as often as a policy allows.
 func (sim *simCluster) addRotatingDomains() {
 	sim.t.Helper()
 	unique := keys.DefaultPolicy()
@@ -69,7 +69,7 @@ func TestPartitionedLeaderIsReplacedAndRejoins(t *testing.T) {
 			start := time.Now()
 			sim.writes.Go(func() { sim.trackedWrite(old, "at-once-"+name, time.Minute) })
 			newLeader := sim.waitLeader(sim.idsExcept(id)...)
-			// The followers wait up to 4 s for the old one, and may have to vote twice.
+			// The followers wait up to 4 s for the old leader, and may need two elections.
 			if took := time.Since(start); took > 15*time.Second {
 				t.Errorf("%s: a new leader after %s", name, took)
 			}
@@ -92,7 +92,7 @@ func TestPartitionedLeaderIsReplacedAndRejoins(t *testing.T) {
 
 func TestFlappingNetworkLosesNoWrites(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-		// Shorter than what a connection survives, and longer.
+		// The intervals are both shorter and longer than a connection survives.
 		for _, interval := range []time.Duration{time.Second, 5 * time.Second, 25 * time.Second} {
 			for i := range 60 {
 				id := sim.ids()[i%3]
@@ -109,7 +109,7 @@ func TestFlappingNetworkLosesNoWrites(t *testing.T) {
 	})
 }
 
-// compact makes a snapshot and keeps as little of the log behind it as may be.
+// compactLog takes a snapshot and keeps as little of the log as possible.
 func compactLog(n *Node) error {
 	n.logTail.mu.Lock()
 	n.logTail.bytes = 1 << 40
@@ -117,7 +117,7 @@ func compactLog(n *Node) error {
 	return n.takeSnapshot()
 }
 
-// cutAll cuts what a node sends, what it receives, or both.
+// partition drops a node's outgoing traffic, its incoming traffic, or both.
 func (sim *simCluster) partition(id string, outgoing, incoming bool) {
 	for _, other := range sim.members {
 		if outgoing && other.ID != id {
@@ -135,8 +135,8 @@ func TestSlowNetworkKeepsItsLeader(t *testing.T) {
 	}
 	tuning := hourScaleTuning()
 	runSim(t, tuning, func(t *testing.T, sim *simCluster) {
-		// As far as nodes can be apart: a heartbeat comes 400 ms after the last at most,
-		// it and its answer take 300 ms, and a leader gives up after a second without.
+		// This is about the highest latency that works. Heartbeats are at most 400 ms apart, a
+		// round trip takes 300 ms, and a leader steps down after a second without a response.
 		sim.network.setLatency(150 * time.Millisecond)
 		sim.healAndVerify()
 		leader, elections := sim.waitLeader(), sim.totals().elections
@@ -188,8 +188,8 @@ func TestLaggingFollowerInstallsSnapshot(t *testing.T) {
 	})
 }
 
-// Left alone the library tries less and less often, and a node that returns after ten
-// minutes waits for up to ten seconds, in which it opens no listener.
+// Raft's own backoff would make a returning node wait for up to ten seconds before it could open
+// its DNS listeners.
 func TestReturningNodeCatchesUpImmediately(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -207,7 +207,7 @@ func TestReturningNodeCatchesUpImmediately(t *testing.T) {
 			}
 			sim.start(id)
 			start = time.Now()
-			n := sim.nodes[id] // does as serve does before it opens listeners
+			n := sim.nodes[id] // wait as authd serve does before it opens the listeners
 			must(t, n.WaitApplied(timeoutContext(t, time.Minute), n.QueryCatchUpIndex(t.Context())))
 			if got, want := n.State().Index(), leader.State().Index(); got < want {
 				t.Errorf("after %s away it would serve %d, its leader is at %d", downtime, got, want)
@@ -222,7 +222,7 @@ func TestReturningNodeCatchesUpImmediately(t *testing.T) {
 func TestNoKeyChangesWithoutQuorum(t *testing.T) {
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
-		time.Sleep(12 * day) // keys are retired, and new ones wait
+		time.Sleep(12 * day) // some keys are now retired, and new ones are waiting
 		before, indexes := sim.totals(), make(map[string]uint64)
 		for id, n := range sim.nodes {
 			indexes[id] = n.State().Index()
@@ -254,8 +254,8 @@ func TestNoKeyChangesWithoutQuorum(t *testing.T) {
 	})
 }
 
-// Its listeners may be answering and its signers signing: what was retired
-// without it stays, and whoever is ready goes on.
+// A partitioned node may still answer queries and deliver keys, so keys that were retired without
+// it are not revoked. Standby keys that are already confirmed are still activated.
 func TestLongPartitionBlocksRevocation(t *testing.T) {
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()

@@ -17,7 +17,7 @@ import (
 	"authd/zone"
 )
 
-// pacedSource gives Ed25519 pairs, each after some time.
+// A slowKeySource supplies each key pair after a delay.
 type slowKeySource struct {
 	keys.PairSource
 	delay func() time.Duration
@@ -32,7 +32,7 @@ func (s *slowKeySource) TakePair(ctx context.Context, a keys.Algorithm) (*keys.P
 	}
 }
 
-// claimMany adds delegated domains that sign with Ed25519, whose keys cost nothing.
+// addManyDomains adds delegated domains with Ed25519 keys, which are cheap to generate.
 func addManyDomains(t testing.TB, n *Node, count int) {
 	t.Helper()
 	addManyDomainsForTenant(t, n, "acme", count)
@@ -60,7 +60,8 @@ func addManyDomainsForTenant(t testing.TB, n *Node, tenant string, count int) {
 	}
 }
 
-// found starts a cluster with so many domains whose standbys are confirmed.
+// bootstrapWithDomains starts the cluster, adds domains, and waits until their standby keys are
+// confirmed.
 func (sim *simCluster) bootstrapWithDomains(domains int) (leader *Node) {
 	sim.t.Helper()
 	sim.skipInvariants = true
@@ -76,7 +77,7 @@ func (sim *simCluster) bootstrapWithDomains(domains int) (leader *Node) {
 	return leader
 }
 
-// countKeys is how many keys are at a stage; of standbys, how many are confirmed.
+// countKeys returns the number of keys in stage. Standby keys count only if they are confirmed.
 func countKeys(n *Node, stage keys.Stage) (count int) {
 	for d := range n.State().Domains(state.ID{}) {
 		for _, k := range d.Ring().Keys {
@@ -88,13 +89,13 @@ func countKeys(n *Node, stage keys.Stage) (count int) {
 	return count
 }
 
-// TestDomainsSwitchWhileKeysOfOthersAreMade: of a leaked store each domain signs
-// with its new key as soon as caches allow, not when the last has its key.
+// After a leak of the key store, each domain switches to its new key as soon as caches allow,
+// without waiting until all domains have one.
 func TestBulkRotationSwitchesDuringKeyGeneration(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it has a fleet: make test-all runs it")
 	}
-	const domains, keyDelay = 700, 600 * time.Millisecond // with 420 s longer than caches hold what was there
+	const domains, keyDelay = 700, 600 * time.Millisecond // 420 s in total, which is longer than the wait for caches
 	synctest.Test(t, func(t *testing.T) {
 		sim := newSimCluster(t, 3, hourScaleTuning())
 		delay := time.Duration(0)
@@ -124,14 +125,14 @@ func TestBulkRotationSwitchesDuringKeyGeneration(t *testing.T) {
 	})
 }
 
-// TestDeadNodeDelaysNoDeadline: ten minutes after the switch the old keys of an
-// emergency are revoked whatever anybody saw of them, so nobody is waited for.
+// Ten minutes after an emergency switch, the old keys are revoked regardless of their usage, so a
+// dead node must not delay that.
 func TestDeadNodeDoesNotDelayEmergencyRevocation(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it has a fleet: make test-all runs it")
 	}
 	const domains = 2*keyusage.MaxKeysPerRequest + 1
-	const usageQueryTimeout = 5 * time.Second // for what a dead node knows of keys
+	const usageQueryTimeout = 5 * time.Second // spent waiting for the dead node's key usage
 	synctest.Test(t, func(t *testing.T) {
 		sim := newSimCluster(t, 3, hourScaleTuning())
 		leader := sim.bootstrapWithDomains(domains)

@@ -8,9 +8,10 @@ import (
 	"time"
 )
 
-// How long writes are away when a leader's process ends, as far as the protocol makes
-// it: virtual time has no busy processors. The long form: AUTHD_VIRTUAL_KILLS=500 go test
-// ./cluster -run KilledLeaders -v -timeout 1h.
+// The test measures how long the protocol blocks writes after the leader's process exits. Simulated
+// time excludes CPU load. For a longer run:
+//
+//	AUTHD_VIRTUAL_KILLS=500 go test ./cluster -run KilledLeaders -v -timeout 1h
 func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
 	const kills, seed = 20, 1
 	count, rngSeed := int(envUint(t, "AUTHD_VIRTUAL_KILLS", kills)), envUint(t, "AUTHD_VIRTUAL_SEED", seed)
@@ -25,7 +26,7 @@ func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
 				slices.Sort(gaps)
 				quantile := func(q float64) time.Duration { return gaps[int(q*float64(len(gaps)-1))].Round(time.Millisecond) }
 				t.Logf("%d kills of the leader of %d: writes are back after %s (p50), %s (p90), %s (p99), %s at most", count, size, quantile(.5), quantile(.9), quantile(.99), quantile(1))
-				// Of four that are left two and two may vote for one each, of two nobody.
+				// Four survivors can split their votes evenly, but two cannot.
 				limit := 2 * time.Second
 				if size > 3 {
 					limit = 6 * time.Second
@@ -38,8 +39,8 @@ func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
 	}
 }
 
-// killLeader kills the leader under load, brings it back soon, and says for how long
-// nobody's write was acknowledged.
+// killLeader kills the leader and restarts it shortly afterwards. It returns how long it took until
+// a write was acknowledged again.
 func (sim *simCluster) killLeader(round int, r *rand.Rand) time.Duration {
 	randDuration := func(d time.Duration) time.Duration { return time.Duration(r.Int64N(int64(d))) }
 	sim.network.setLatency(100*time.Microsecond + randDuration(3*time.Millisecond))

@@ -8,14 +8,15 @@ import (
 	"time"
 )
 
-// lastLines are the last lines of all nodes' logs, and how often some were seen.
+// A simLog keeps the most recent log lines of all nodes, and counts the lines that contain one of
+// countedMessages.
 type simLog struct {
 	mu     sync.Mutex
 	lines  []string
 	counts map[string]int
 }
 
-// countedLines are what a run is summed up by.
+// countedMessages are the log messages that appear in a simulation's statistics.
 var countedMessages = []string{"this node leads", "state replaced by a snapshot", "certificate renewed", "node let in"}
 
 func (l *simLog) writerFor(id string) io.Writer { return prefixWriter{l, id} }
@@ -59,7 +60,7 @@ func (l *simLog) String() string {
 	return strings.Join(l.lines, "\n")
 }
 
-// since are the lines that were written in the time since then.
+// since returns the lines that were logged at or after start.
 func (l *simLog) since(start time.Time) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

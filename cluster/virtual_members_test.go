@@ -15,12 +15,14 @@ import (
 	"authd/cluster/state/nodes"
 )
 
-// memberDays is how long members come and go; they do so for at least a month, since it
-// takes weeks until all has been tried and keys are retired again.
+// memberDays is the default minimum duration of the membership simulation. One round through all
+// scenarios always runs, and takes about a month.
 const memberDays = 1
 
-// Five voters, whose members come and go. Longer: AUTHD_VIRTUAL_DAYS=365
-// AUTHD_VIRTUAL_SEED=7 go test ./cluster -run MembersComeAndGo -v -timeout 1h.
+// The test adds and removes the members of a cluster of five voters while faults occur. For a
+// longer run:
+//
+//	AUTHD_VIRTUAL_DAYS=365 AUTHD_VIRTUAL_SEED=7 go test ./cluster -run MembersComeAndGo -v -timeout 1h
 func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 	duration := time.Duration(envUint(t, "AUTHD_VIRTUAL_DAYS", memberDays)) * day
 	rngSeed := envUint(t, "AUTHD_VIRTUAL_SEED", defaultSimSeed)
@@ -73,13 +75,12 @@ func TestStuckJoinIsReported(t *testing.T) {
 	})
 }
 
-// wantNoneOverdue waits until nothing is due, and looks at what holds retired keys: what
-// a node does not know, for as long as it was away, and no longer. A node that joined cannot
-// say what its host did before: keys that were retired by then are kept as if it had handed them
-// out at that moment.
+// wantNoOverdueKeys waits until no task is overdue, and checks that no retired key is kept for
+// longer than a node's downtime explains. A node that joined cannot report its host's earlier key
+// usage, so keys that were retired before changed count as delivered at that time.
 func (sim *simCluster) wantNoOverdueKeys(changed time.Time) {
 	sim.t.Helper()
-	const maxDowntime = 4 * day // what faults in a row may keep a node away
+	const maxDowntime = 4 * day // the longest downtime that consecutive faults can cause
 	sim.wait("all that is due", 6*time.Hour, func() bool {
 		st := sim.waitLeader().State()
 		return len(st.DueTasksAfter(state.DueTask{}, 1, time.Now().Add(-10*time.Minute).Unix())) == 0
@@ -100,7 +101,8 @@ func (sim *simCluster) wantNoOverdueKeys(changed time.Time) {
 	}
 }
 
-// wantNoWait fails if a node lacks its vote, if an invitation is open, or if anything else waits.
+// wantNothingPending fails the test if a node is not a voter, an invitation is open, or the leader
+// reports that it is waiting for something.
 func (sim *simCluster) wantNothingPending() {
 	sim.t.Helper()
 	sim.waitAllVoters()
@@ -115,8 +117,8 @@ func (sim *simCluster) wantNothingPending() {
 	}
 }
 
-// during lets a change happen while a node is away one way or the other, which five
-// voters can do without. It is none of those that the change is about.
+// withRandomFault runs change while a random node, which is not in exclude, is killed or
+// partitioned. Five voters can tolerate that. One time in four there is no fault.
 func (sim *simCluster) withRandomFault(r *rand.Rand, exclude []string, change func(leader *Node)) {
 	sim.t.Helper()
 	ids := slices.DeleteFunc(sim.ids(), func(id string) bool { return slices.Contains(exclude, id) })
@@ -131,14 +133,14 @@ func (sim *simCluster) withRandomFault(r *rand.Rand, exclude []string, change fu
 	case 2:
 		sim.partition(faulty, true, false)
 	default:
-		connected = append(connected, faulty) // a quiet day
+		connected = append(connected, faulty) // no fault
 	}
 	change(sim.waitLeader(connected...))
 	sim.heal()
 	sim.startIfStopped(faulty)
 }
 
-// part is who takes part from now on.
+// setParticipant adds a node to the expected members, or removes it.
 func (sim *simCluster) setParticipant(id string, participates bool) {
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
@@ -149,7 +151,7 @@ func (sim *simCluster) setParticipant(id string, participates bool) {
 	}
 }
 
-// spare is a host that takes no part.
+// spareHost returns the ID of a host that is not a member.
 func (sim *simCluster) spareHost() string {
 	participants := sim.ids()
 	for _, m := range sim.members {
@@ -161,20 +163,20 @@ func (sim *simCluster) spareHost() string {
 	return ""
 }
 
-// some is a node that does not lead.
+// randomFollower returns the ID of a random member other than the leader.
 func (sim *simCluster) randomFollower(r *rand.Rand) string {
 	others := sim.idsExcept(sim.waitLeader().config.ID)
 	return others[r.IntN(len(others))]
 }
 
-// remove removes a node, as an operator does who saw to it that nobody asks it.
+// removeNode removes a member, as an operator would after taking it out of service.
 func (sim *simCluster) removeNode(leader *Node, id string) {
 	sim.t.Helper()
 	sim.setParticipant(id, false)
 	must(sim.t, leader.Members.Remove(timeoutContext(sim.t, sim.electionDeadline()), id))
 }
 
-// wipe takes a node's disk away.
+// wipeDisk deletes a node's data directory and the simulation's observations of the node.
 func (sim *simCluster) wipeDisk(id string) {
 	must(sim.t, os.RemoveAll(sim.dataDir(id)))
 	sim.mu.Lock()
@@ -186,7 +188,8 @@ func (sim *simCluster) wipeDisk(id string) {
 	}
 }
 
-// join brings a host in by way of a member, with a token, which is good once.
+// joinVia wipes a host, admits it with a join token through the member via, and starts it. It also
+// checks that the token works only once.
 func (sim *simCluster) joinVia(leader *Node, via, id string, voter bool) {
 	sim.t.Helper()
 	sim.wipeDisk(id)
@@ -215,7 +218,7 @@ func (sim *simCluster) joinVia(leader *Node, via, id string, voter bool) {
 	sim.setParticipant(id, true)
 }
 
-// allVote waits until all nodes that take part have votes. Nothing may be wrong with any of them.
+// waitAllVoters waits until all participants are voters. All of them must be healthy.
 func (sim *simCluster) waitAllVoters() {
 	sim.t.Helper()
 	sim.wait("the votes of all", 6*sim.tuning.promotionInterval+sim.electionDeadline(), func() bool {
@@ -224,7 +227,7 @@ func (sim *simCluster) waitAllVoters() {
 	})
 }
 
-// A node dies for good, a day later another host takes its place.
+// replaceDeadNode kills a node permanently, and replaces it with another host a day later.
 func (sim *simCluster) replaceDeadNode(r *rand.Rand) {
 	dead, newID := sim.randomFollower(r), sim.spareHost()
 	sim.kill(dead)
@@ -238,7 +241,8 @@ func (sim *simCluster) replaceDeadNode(r *rand.Rand) {
 	sim.wipeDisk(dead)
 }
 
-// A node dies for good, and another host joins. It gets the vote, although the operator removes the dead one only hours later.
+// joinBeforeRemovingDeadNode kills a node permanently and adds another host. The new node must
+// become a voter, although the dead one is removed only hours later.
 func (sim *simCluster) joinBeforeRemovingDeadNode(r *rand.Rand) {
 	dead, newID := sim.randomFollower(r), sim.spareHost()
 	sim.kill(dead)
@@ -256,8 +260,8 @@ func (sim *simCluster) joinBeforeRemovingDeadNode(r *rand.Rand) {
 	sim.wipeDisk(dead)
 }
 
-// A node is removed while it runs, and comes back on its disk: it must not answer, nor
-// have any part in what the others do; with a token and without the disk it may.
+// restartRemovedNode removes a running node and restarts it with its old disk. It must neither
+// serve nor disturb the cluster. It then rejoins with a token and an empty disk.
 func (sim *simCluster) restartRemovedNode(r *rand.Rand) {
 	id := sim.randomFollower(r)
 	sim.withRandomFault(r, []string{id}, func(leader *Node) { sim.removeNode(leader, id) })
@@ -284,8 +288,8 @@ func (sim *simCluster) restartRemovedNode(r *rand.Rand) {
 	sim.waitAllVoters()
 }
 
-// A voter that lost its disk does not start again as what it was; removed and invited
-// again it does.
+// rejoinWipedNode deletes a voter's disk. The node must fail to bootstrap again, but can rejoin
+// after it is removed and invited.
 func (sim *simCluster) rejoinWipedNode(r *rand.Rand) {
 	id := sim.randomFollower(r)
 	sim.kill(id)
@@ -308,7 +312,8 @@ func (sim *simCluster) rejoinWipedNode(r *rand.Rand) {
 	sim.waitAllVoters()
 }
 
-// The leader removes itself; the others elect, and it comes back as one of them.
+// removeLeader makes the leader remove itself. The others elect a new leader, and the old one
+// rejoins.
 func (sim *simCluster) removeLeader(r *rand.Rand) {
 	old := sim.waitLeader()
 	id := old.config.ID
@@ -320,8 +325,8 @@ func (sim *simCluster) removeLeader(r *rand.Rand) {
 	sim.waitAllVoters()
 }
 
-// A host answers without a vote: changes wait for it as for any other, until an operator
-// states that it is off. Then it gets its vote, and another that had one goes.
+// addAndPromoteNonvoter adds a nonvoter. Changes wait for it like for any other node, until it is
+// marked down. It is then promoted in place of a voter that is removed.
 func (sim *simCluster) addAndPromoteNonvoter(r *rand.Rand) {
 	newID := sim.spareHost()
 	sim.withRandomFault(r, nil, func(leader *Node) { sim.joinVia(leader, leader.config.ID, newID, false) })
@@ -356,7 +361,8 @@ func (sim *simCluster) addAndPromoteNonvoter(r *rand.Rand) {
 	sim.wipeDisk(removedID)
 }
 
-// mayVote lets a node vote that was added without a vote: it gets another invitation.
+// allowPromotion makes a node eligible to become a voter, by committing a new invitation for it and
+// marking that as used.
 func (sim *simCluster) allowPromotion(leader *Node, id string) {
 	sim.t.Helper()
 	i := nodes.Invitation{ID: id, Address: sim.member(id).Address, Voter: true, Hash: [32]byte{1}, ExpiresAt: leader.config.Now().Add(time.Hour).Unix()}

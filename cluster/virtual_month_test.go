@@ -12,34 +12,35 @@ import (
 	"time"
 )
 
-// The long form: AUTHD_VIRTUAL_DAYS=3650 AUTHD_VIRTUAL_SEED=7 go test ./cluster
-// -run FaultsForAMonth -v -timeout 2h. A seed makes the same schedule of faults each time,
-// whatever the cluster does.
+// These are the defaults for the fault simulation. A seed always yields the same schedule of
+// faults, regardless of how the cluster behaves. For a longer run:
+//
+//	AUTHD_VIRTUAL_DAYS=3650 AUTHD_VIRTUAL_SEED=7 go test ./cluster -run FaultsForAMonth -v -timeout 2h
 const (
 	defaultSimDays = 30
 	defaultSimSeed = 1
 )
 
-// fault is something that happens to the cluster for a while.
+// A simFault is a scheduled fault or operator action. Its times are relative to the start of the
+// schedule.
 type simFault struct {
 	at, until time.Duration
 	kind      string
-	node      int // of the members; its number of members: whoever leads then
+	node      int // index of a member; the cluster's size selects the current leader
 	skew      time.Duration
 }
 
-// leaps are how wrong clocks go: as in a wrong zone, and as after a flat battery,
-// within the life of the cluster's CA and outside.
+// clockJumps are the simulated clock errors. They range from a wrong time zone to a dead battery,
+// both within and beyond the validity of the cluster's CA.
 var clockJumps = []time.Duration{time.Hour, -time.Hour, 200 * day, -200 * day, 10 * 365 * day, -10 * 365 * day}
 
 func (f simFault) String() string {
 	return fmt.Sprintf("%s to %s: %s of %d %s", f.at, f.until, f.kind, f.node+1, f.skew)
 }
 
-// faultsOver draws a schedule: on average one fault in half a day, most for
-// less than an hour, a few for days, which overlap as they come. One clock is
-// wrong at a time, since a majority of wrong clocks is what nodes call the time. A
-// node whose clock is wrong was restarted with it as often as not.
+// randomFaults returns a schedule with one fault per half day on average. Most last less than an
+// hour, a few last for days, and they may overlap. Only one clock is wrong at a time, because nodes
+// accept the time of a majority. Half of the clock faults also restart the node.
 func randomFaults(duration time.Duration, seed uint64, size int) (list []simFault) {
 	kinds := []string{"stop", "kill", "isolate", "mute", "deaf", "flap", "clock", "reboot", "quorum", "compact"}
 	r := rand.New(rand.NewPCG(seed, 0))
@@ -102,8 +103,8 @@ func TestRotationsThroughFaultsForAMonth(t *testing.T) {
 		sim.addRotatingDomains()
 		sim.runFaults(duration, schedule)
 		sim.healAndVerify()
-		// Two minted rings turn every five days at most one way or the other of a
-		// tenth, and time lost to faults is little.
+		// Two domains with unique selectors rotate every five days, give or take 10%, and faults
+		// cost little time.
 		c := sim.totals()
 		if minCount := int(duration / (8 * day)); c.activated < minCount || c.revoked < minCount-3 {
 			t.Errorf("only %d keys were activated and %d retired in %s", c.activated, c.revoked, duration)
@@ -111,7 +112,7 @@ func TestRotationsThroughFaultsForAMonth(t *testing.T) {
 	})
 }
 
-// live lets a schedule of faults happen, beside a write an hour.
+// runFaults runs schedule for duration, with one write per hour.
 func (sim *simCluster) runFaults(duration time.Duration, schedule []simFault) {
 	start := time.Now()
 	var active []*activeFault
@@ -144,7 +145,8 @@ func (sim *simCluster) runFaults(duration time.Duration, schedule []simFault) {
 	}
 }
 
-// writeServed writes, and where all are said to answer with it checks whether they do.
+// writeAndCheckServed adds a tenant through n. If WaitPropagated then succeeds, it checks that
+// every running member has applied the write.
 func (sim *simCluster) writeAndCheckServed(n *Node, tenant string, timeout time.Duration) {
 	ids := sim.ids()
 	if sim.trackedWrite(n, tenant, timeout) != nil {
@@ -153,7 +155,8 @@ func (sim *simCluster) writeAndCheckServed(n *Node, tenant string, timeout time.
 	sim.mu.Lock()
 	index := sim.acked[tenant]
 	sim.mu.Unlock()
-	// A node that is away is asked again and again, which an hour of would be most of the run.
+	// Use a short timeout, because polling an unreachable node for an hour would dominate the run
+	// time.
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	if n.Serving.WaitPropagated(ctx, index) != nil {
@@ -165,7 +168,7 @@ func (sim *simCluster) writeAndCheckServed(n *Node, tenant string, timeout time.
 	for _, id := range ids {
 		other := sim.running[id]
 		if other == nil || !slices.Contains(sim.participants, id) {
-			continue // it went since
+			continue // it was stopped or removed in the meantime
 		}
 		if applied := other.State().Index(); applied < index {
 			sim.t.Errorf("%s: %s was said to answer with %d, and is at %d", sim.elapsed(), id, index, applied)
@@ -173,7 +176,7 @@ func (sim *simCluster) writeAndCheckServed(n *Node, tenant string, timeout time.
 	}
 }
 
-// check compares what the nodes that run answer with their own machines.
+// checkAnswers checks that each running node's DNS answers match its own state.
 func (sim *simCluster) checkAnswers() {
 	for _, id := range sim.ids() {
 		if n := sim.nodes[id]; n != nil {
@@ -196,14 +199,14 @@ func (sim *simCluster) timeToNextEvent(now time.Duration, upcoming []simFault, a
 	return max(next, time.Second)
 }
 
-// happening is a fault that has begun, and whom it befell.
+// An activeFault is a fault that has started, with the ID of the affected node.
 type activeFault struct {
 	simFault
 	id   string
-	done chan struct{} // of what goes on and off
+	done chan struct{} // closed to end a flapping fault
 }
 
-// begin lets a fault begin.
+// startFault injects f into the cluster.
 func (sim *simCluster) startFault(f simFault) *activeFault {
 	ids := sim.ids()
 	af := &activeFault{simFault: f, id: ids[f.node%len(ids)], done: make(chan struct{})}
@@ -251,7 +254,7 @@ func (sim *simCluster) startFault(f simFault) *activeFault {
 	return af
 }
 
-// over lets it end. Two faults of the network end together.
+// endFault ends a fault. Ending one partition heals the whole network.
 func (sim *simCluster) endFault(af *activeFault) {
 	switch af.kind {
 	case "stop", "kill":
@@ -284,7 +287,7 @@ func (sim *simCluster) startIfStopped(id string) {
 	}
 }
 
-// flap cuts a node off and lets it go, again and again.
+// flap repeatedly isolates and reconnects a node until the fault ends.
 func (sim *simCluster) flap(af *activeFault) {
 	for interval := time.Second; ; interval = interval%time.Minute + 7*time.Second {
 		sim.isolate(af.id)
@@ -308,7 +311,8 @@ func TestClockJumpsRevokeNothingEarly(t *testing.T) {
 			sim.skewClock(sim.waitLeader(), sim.idsExcept(sim.waitLeader().config.ID)[0], skew, i)
 		}
 		leader := sim.waitLeader()
-		for i, id := range sim.ids() { // no two agree
+		for i, id := range sim.ids() {
+			// No two clocks agree.
 			sim.clocks[id].setSkew(time.Duration(i-1) * time.Hour)
 		}
 		sim.checkClusterTime(leader, true, "apart")
@@ -320,7 +324,7 @@ func TestClockJumpsRevokeNothingEarly(t *testing.T) {
 	})
 }
 
-// leap sets one node's clock wrong for hours.
+// skewClock makes one node's clock wrong for two hours, and then waits for the cluster to recover.
 func (sim *simCluster) skewClock(leader *Node, id string, skew time.Duration, i int) {
 	sim.t.Helper()
 	sim.counts.faults++
@@ -336,20 +340,21 @@ func (sim *simCluster) skewClock(leader *Node, id string, skew time.Duration, i 
 	sim.wait(id+" to take part over new connections", 3*time.Hour, func() bool { return sim.nodes[id].State().Index() == leader.State().Index() })
 }
 
-// reconnect ends all connections of a node.
+// reconnect breaks all connections of a node, so that it must open new ones.
 func (sim *simCluster) reconnect(id string) {
 	sim.isolate(id)
 	time.Sleep(2 * deadConnTimeout)
 	sim.heal()
 }
 
-// stands says whether machine time stands, though the leader writes.
+// checkClusterTime writes through leader for two hours, and checks that cluster time stands still
+// if wantFrozen is set and advances otherwise.
 func (sim *simCluster) checkClusterTime(leader *Node, wantFrozen bool, name string) {
 	sim.t.Helper()
 	time.Sleep(5 * time.Minute)
 	must(sim.t, sim.trackedWrite(leader, "first-"+name, time.Minute))
 	from, before := leader.State().Time(), sim.totals()
-	const hours = 2 // a leader in doubt asks the others every second
+	const hours = 2 // kept short, because a leader with an untrusted clock polls often
 	for i := range hours {
 		time.Sleep(time.Hour)
 		must(sim.t, sim.trackedWrite(leader, fmt.Sprintf("hour-%s-%d", name, i), time.Minute))
@@ -357,7 +362,8 @@ func (sim *simCluster) checkClusterTime(leader *Node, wantFrozen bool, name stri
 	advanced := time.Duration(leader.State().Time()-from) * time.Second
 	after := sim.totals()
 	switch {
-	case !wantFrozen && (advanced-hours*time.Hour).Abs() > time.Second: // of which stamps have whole ones
+	case !wantFrozen && (advanced-hours*time.Hour).Abs() > time.Second:
+		// Timestamps have a resolution of one second.
 		sim.t.Errorf("%s: one follower's clock is wrong, and two hours later machine time has moved by %s", sim.elapsed(), advanced)
 	case wantFrozen && advanced != 0:
 		sim.t.Errorf("%s: nobody agrees with the leader's clock, and machine time has moved by %s", sim.elapsed(), advanced)

@@ -16,25 +16,27 @@ import (
 	"authd/cluster/state"
 )
 
-// Days of restores in every run, and snapshots that the operator keeps.
+// restoreDays is the default duration of the restore simulation, and keptSnapshots is the number of
+// backups that the simulated operator keeps.
 const (
 	restoreDays   = 8
 	keptSnapshots = 4
-	// A leader whose disk would hang so long is cut off in the middle instead, or as well,
-	// for as long as others may take to elect another.
+	// If a restore's disk stall would exceed partitionThreshold, the leader is partitioned for
+	// partitionDuration instead, which is long enough for an election. Above
+	// partitionAndStallThreshold, it suffers both faults.
 	partitionThreshold         = 15 * time.Minute
 	partitionAndStallThreshold = 25 * time.Minute
 	partitionDuration          = 3 * time.Hour
 )
 
-// operator saves snapshots and restores them, one at a time.
+// A simOperator saves backups and restores them, one at a time.
 type simOperator struct {
 	snapshots  []savedSnapshot
-	foreign    savedSnapshot // of another cluster
+	foreign    savedSnapshot // from another cluster
 	busy       bool
 	tries      int
-	unresolved *restoreAttempt // what is said of it has not been held against the state
-	last       restoreAttempt  // the last that came to be
+	unresolved *restoreAttempt // a failed restore whose real outcome has not been checked yet
+	last       restoreAttempt  // the last restore that took effect
 }
 
 type savedSnapshot struct {
@@ -42,9 +44,9 @@ type savedSnapshot struct {
 	tenants map[string]bool
 }
 
-// tried is a restore. What was acknowledged before its index is gone but for what the
-// snapshot has; whether one of unknown outcome came to be shows in a tenant that was
-// acknowledged just before, and that no snapshot has.
+// A restoreAttempt records one restore. If it took effect, all tenants acknowledged before its
+// index are gone, except those in the snapshot. witnessTenant is added just before the restore and
+// is in no snapshot, so its absence shows that a restore with an unknown outcome took effect.
 type restoreAttempt struct {
 	index         uint64
 	tenants       map[string]bool
@@ -52,8 +54,9 @@ type restoreAttempt struct {
 	err           error
 }
 
-// Longer: AUTHD_VIRTUAL_DAYS=365 AUTHD_VIRTUAL_SEED=7 go test ./cluster -run
-// RestoresAmidFaults -v -timeout 1h.
+// For a longer run:
+//
+//	AUTHD_VIRTUAL_DAYS=365 AUTHD_VIRTUAL_SEED=7 go test ./cluster -run RestoresAmidFaults -v -timeout 1h
 func TestRestoresAmidFaultsForAWeek(t *testing.T) {
 	duration := time.Duration(envUint(t, "AUTHD_VIRTUAL_DAYS", restoreDays)) * day
 	rngSeed := envUint(t, "AUTHD_VIRTUAL_SEED", defaultSimSeed)
@@ -69,10 +72,10 @@ func TestRestoresAmidFaultsForAWeek(t *testing.T) {
 	})
 }
 
-// snapshotOfAnother is a snapshot of another cluster that serves the same names.
+// foreignSnapshot returns a backup of another cluster that serves the same names.
 func foreignSnapshot(t *testing.T) (snapshot savedSnapshot) {
 	if testing.Short() {
-		return snapshot // see forMonths
+		return snapshot // runLongSim skips the test
 	}
 	runSimOfSize(t, 1, monthScaleTuning(), func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
@@ -82,7 +85,7 @@ func foreignSnapshot(t *testing.T) (snapshot savedSnapshot) {
 	return snapshot
 }
 
-// withRestores adds an operator's acts to a schedule: three of them a day.
+// withRestores adds about three saves or restores per day to schedule.
 func withRestores(schedule []simFault, duration time.Duration, seed uint64) []simFault {
 	r := rand.New(rand.NewPCG(seed, 1))
 	for at := 2 * time.Hour; at < duration; at += time.Duration(r.Int64N(int64(16 * time.Hour))) {
@@ -91,7 +94,7 @@ func withRestores(schedule []simFault, duration time.Duration, seed uint64) []si
 			f.kind = "restore"
 		}
 		if r.IntN(2) == 0 {
-			f.skew = time.Duration(r.Int64N(int64(40 * time.Minute))) // how long the disk hangs
+			f.skew = time.Duration(r.Int64N(int64(40 * time.Minute))) // how long the disk stalls
 		}
 		schedule = append(schedule, f)
 	}
@@ -101,7 +104,7 @@ func withRestores(schedule []simFault, duration time.Duration, seed uint64) []si
 
 func withoutRestores(schedule []simFault, _ time.Duration, _ uint64) []simFault { return schedule }
 
-// snapshot saves one and reads it back.
+// saveAndVerify saves a backup through n and checks that it matches the node's state.
 func (sim *simCluster) saveAndVerify(n *Node) savedSnapshot {
 	var b bytes.Buffer
 	index, err := n.Backups.Save(timeoutContext(sim.t, time.Minute), &b)
@@ -121,7 +124,7 @@ func (sim *simCluster) saveAndVerify(n *Node) savedSnapshot {
 	return snapshot
 }
 
-// save keeps one more snapshot, of whoever runs.
+// operatorSave saves a backup through the selected node, if it is running.
 func (sim *simCluster) operatorSave(af *activeFault) {
 	n := sim.nodes[af.id]
 	if n == nil {
@@ -132,7 +135,8 @@ func (sim *simCluster) operatorSave(af *activeFault) {
 	o.snapshots = o.snapshots[max(0, len(o.snapshots)-keptSnapshots):]
 }
 
-// restore begins one on whoever leads, amid writes.
+// operatorRestore starts a restore on the current leader in the background, unless one is in
+// progress.
 func (sim *simCluster) operatorRestore(af *activeFault) {
 	o, n := &sim.operator, sim.leaderAmong(af.id)
 	if n == nil {
@@ -159,7 +163,7 @@ func (sim *simCluster) operatorRestore(af *activeFault) {
 	})
 }
 
-// leaderOfMost is a node that leads, as it believes.
+// anyLeader returns a node that considers itself the leader, or nil if there is none.
 func (sim *simCluster) anyLeader() *Node {
 	for _, id := range slices.Sorted(maps.Keys(sim.nodes)) {
 		if n := sim.nodes[id]; n.isLeader() {
@@ -175,7 +179,7 @@ func (sim *simCluster) restoreWithFaults(n *Node, snapshot savedSnapshot, attemp
 	}
 	sim.resolveLastRestore(n)
 	sim.exemptRestoredKeys(snapshot)
-	// In which of its first appends, some of which hold several pieces.
+	// Inject the fault in one of the first six appends, each of which may hold several chunks.
 	skipAppends := int64(stall/time.Second) % 6
 	var appends atomic.Int64
 	fault := func() error {
@@ -222,8 +226,8 @@ func (sim *simCluster) restoreWithFaults(n *Node, snapshot savedSnapshot, attemp
 	return attempt.err
 }
 
-// resolve finds out, by a node that has just acknowledged a write, what became of the
-// restore before.
+// resolveLastRestore determines whether the last failed restore took effect. n must have just
+// acknowledged a write, so that its state is current.
 func (sim *simCluster) resolveLastRestore(n *Node) {
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
@@ -243,9 +247,9 @@ func (sim *simCluster) resolveLastRestore(n *Node) {
 	sim.operator.last = *attempt
 }
 
-// excuse takes the keys of a snapshot for what they are in it: how long they were
-// answered before is none of this run's. And of one that retired, and signs or signed
-// once more by a restore, what was handed out is key usage; here it never is.
+// exemptRestoredKeys exempts the keys in snapshot from the timing checks. The simulation does not
+// know how long they were served before, and it records no key usage that would protect a retired
+// key that a restore reactivates.
 func (sim *simCluster) exemptRestoredKeys(snapshot savedSnapshot) {
 	st, err := state.ReadSnapshot(NewSealReader(bytes.NewReader(snapshot.data)))
 	must(sim.t, err)
@@ -262,8 +266,8 @@ func (sim *simCluster) exemptRestoredKeys(snapshot savedSnapshot) {
 	}
 }
 
-// wantTold holds a node against what was said of writes, by restores and without.
-// mu is held.
+// wantReportedOutcomes checks the tenants on n against the reported outcomes of all writes and
+// restores. The caller must hold sim.mu.
 func (sim *simCluster) wantReportedOutcomes(id string, n *Node) {
 	sim.t.Helper()
 	last := sim.operator.last
@@ -287,7 +291,8 @@ func (sim *simCluster) wantReportedOutcomes(id string, n *Node) {
 	}
 }
 
-// wantNoneFenced: nothing that these runs do fences a node off.
+// wantNoneFenced fails the test if any node is fenced, which none of the simulated faults should
+// cause.
 func (sim *simCluster) wantNoneFenced() {
 	sim.t.Helper()
 	for _, id := range slices.Sorted(maps.Keys(sim.nodes)) {
@@ -297,7 +302,7 @@ func (sim *simCluster) wantNoneFenced() {
 	}
 }
 
-// forget forgets what a node had shown. mu is held.
+// forgetNode discards the indexes and serials observed on a node. The caller must hold sim.mu.
 func (sim *simCluster) forgetNode(id string) {
 	delete(sim.highestIndex, id)
 	for key := range sim.serials {

@@ -24,12 +24,12 @@ import (
 	"authd/zone"
 )
 
-// A bubble of testing/synctest does not see who waits for a lock. So no code of a node may hold
-// a lock while it waits for the network.
+// A synctest bubble does not count a goroutine that waits for a mutex as blocked. A node must
+// therefore never hold a lock while it waits for the network.
 
-// virtual is a whole cluster in a bubble of testing/synctest: real nodes with real
-// stores, joined by wires, whose time passes as soon as all of them wait. What
-// they must never do is checked at every machine that any of them publishes.
+// A simCluster runs a whole cluster in a [testing/synctest] bubble. The nodes and their stores are
+// real, the network is simulated, and time advances whenever all goroutines are blocked. It checks
+// its invariants on the states that the nodes publish.
 type simCluster struct {
 	*testCluster
 	network        *simNetwork
@@ -37,30 +37,30 @@ type simCluster struct {
 	hosts          map[netip.AddrPort]string
 	identityFiles  map[string]IdentityConfig
 	log            *simLog
-	logContextOnce sync.Once // prints what came before the first complaint of a key
+	logContextOnce sync.Once // logs the context of the first key violation
 	startTime      time.Time
-	skipInvariants bool // so many domains that not every machine is compared
-	size           int  // of the cluster that was founded: the first of members, which are all hosts there are
+	skipInvariants bool // set if there are too many domains to check every state
+	size           int  // number of bootstrap members; the other members are spare hosts
 
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu           sync.Mutex
-	splitBrain   bool     // there are two clusters: what nodes have is not compared any more
-	participants []string // the nodes that take part, as their operator has it
+	splitBrain   bool     // there are two clusters, so states are no longer compared
+	participants []string // the nodes that the operator regards as members
 	joined       map[string]bool
 	running      map[string]*Node
 	serials      map[nodeZone]uint32
-	checksums    map[uint64]map[string]apply.Checksum // by index and node
-	highestIndex map[string]uint64                    // the furthest that a node was seen at
+	checksums    map[uint64]map[string]apply.Checksum // by index and node ID
+	highestIndex map[string]uint64                    // highest index observed, by node ID
 	keyHistories map[keyRef]*keyHistory
-	acked        map[string]uint64 // tenants by the index of their write
-	notCommitted map[string]bool   // tenants whose write did certainly not happen
+	acked        map[string]uint64 // log index of each acknowledged write, by tenant
+	notCommitted map[string]bool   // tenants whose write was reported as not committed
 	operator     simOperator
 	writes       sync.WaitGroup
 	watchers     sync.WaitGroup
 	counts       simCounts
 }
 
-// virtualCount is what a run came to.
+// simCounts holds the statistics of a simulation.
 type simCounts struct {
 	elections, restarts, installs, faults      int
 	restores, restoresUnknown                  int
@@ -75,25 +75,26 @@ type nodeZone struct {
 
 type keyRef struct {
 	domain    state.ID
-	id        uint32 // which comes again after a restore
+	id        uint32 // may be reused after a restore
 	createdAt int64
 }
 
-// keyLife is what was seen of a key, in the time that really passed.
+// A keyHistory records the observed life cycle of a key, in true simulated time rather than by any
+// node's clock.
 type keyHistory struct {
-	servedSince  map[string]time.Time // by node: since when it answers the record
-	confirmed    bool                 // the propagation check
+	servedSince  map[string]time.Time // when each node began to serve the record
+	confirmed    bool                 // it passed the propagation check
 	activeSince  time.Time
-	retiredSince map[string]time.Time // by node: since when it does not sign
+	retiredSince map[string]time.Time // when each node stopped signing with it
 	revoked      bool
-	restored     bool // it was in a snapshot that was restored
+	restored     bool // it was in a restored backup, so its timing is not checked
 }
 
 func newKeyHistory() *keyHistory {
 	return &keyHistory{servedSince: make(map[string]time.Time), retiredSince: make(map[string]time.Time)}
 }
 
-// steppedClock is a node's wall clock, which can be set wrong.
+// A skewedClock is a node's wall clock with an adjustable error.
 type skewedClock struct {
 	mu                 sync.Mutex
 	skew, reportedSkew time.Duration
@@ -111,7 +112,8 @@ func (c *skewedClock) setSkew(skew time.Duration) {
 	c.skew = skew
 }
 
-// leapt is what the monotonic clock, which virtual time lacks, would show.
+// jumpBetween returns the change in skew since the last call. It stands in for the monotonic clock,
+// which simulated time lacks.
 func (c *skewedClock) jumpBetween(_, _ time.Time) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -120,8 +122,8 @@ func (c *skewedClock) jumpBetween(_, _ time.Time) time.Duration {
 	return d
 }
 
-// calm is the tuning for months: the timers are long, so that little happens
-// while nothing happens. The rest is as in production.
+// monthScaleTuning returns the production settings with long timers, so that months of idle
+// simulated time are cheap.
 func monthScaleTuning() nodeTuning {
 	t := defaultTuning()
 	t.heartbeatTimeout, t.electionTimeout, t.leaderLeaseTimeout = 10*time.Minute, 10*time.Minute, 5*time.Minute
@@ -137,7 +139,8 @@ func monthScaleTuning() nodeTuning {
 	return t
 }
 
-// forMonths runs a test with the calm tuning.
+// runLongSim runs test on a simulated cluster of three with monthScaleTuning. It skips the test in
+// short mode.
 func runLongSim(t *testing.T, test func(t *testing.T, sim *simCluster)) {
 	runLongSimOfSize(t, 3, test)
 }
@@ -149,7 +152,8 @@ func runLongSimOfSize(t *testing.T, size int, test func(t *testing.T, sim *simCl
 	runSimOfSize(t, size, monthScaleTuning(), test)
 }
 
-// inVirtualTime runs a test with a cluster that founds itself and has a platform.
+// runSim runs test on a simulated cluster of three that has been bootstrapped and has a platform
+// zone and a CA.
 func runSim(t *testing.T, tuning nodeTuning, test func(t *testing.T, sim *simCluster)) {
 	t.Helper()
 	runSimOfSize(t, 3, tuning, test)
@@ -207,10 +211,10 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 		c.QueryTXT = func(ctx context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error) {
 			return sim.queryTXT(ctx, id, server, names)
 		}
-		c.MaxRoundInterval = min(tuning.heartbeatTimeout, 10*time.Minute) // of calm tests; others have seconds
+		c.MaxRoundInterval = min(tuning.heartbeatTimeout, 10*time.Minute) // minutes in long simulations, seconds otherwise
 	}
 	t.Cleanup(func() {
-		sim.stopAll() // where the test went wrong
+		sim.stopAll() // in case the test failed early
 		sim.watchers.Wait()
 		if t.Failed() {
 			t.Log(sim.log.String())
@@ -219,8 +223,8 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 	return sim
 }
 
-// certificate issues a node's first certificate. It is two thirds through its life
-// in some weeks, when the node has to have a new one.
+// issueInitialIdentity issues a node's first certificate, backdated so that it is due for renewal
+// after 20 days.
 func (sim *simCluster) issueInitialIdentity(t *testing.T, id string) IdentityConfig {
 	t.Helper()
 	key, err := NewCertificateKey()
@@ -230,8 +234,8 @@ func (sim *simCluster) issueInitialIdentity(t *testing.T, id string) IdentityCon
 	return writeIdentityFiles(t, id, sim.ca.cert.Raw, [][]byte{der}, key)
 }
 
-// memoryDir is in memory where there is room: months of virtual time are full of
-// syncs that a disk takes real time for.
+// memoryDir returns a temporary directory, in /dev/shm if that has enough space. Months of
+// simulated time involve many syncs, which take real time on a disk.
 func memoryDir(t *testing.T) string {
 	const minFree = 256 << 20
 	free, _, err := statfs("/dev/shm")
@@ -246,7 +250,7 @@ func memoryDir(t *testing.T) string {
 	return dir
 }
 
-// spareHosts may join a cluster.
+// spareHosts is the number of simulated hosts that are not initial members and can join later.
 const spareHosts = 2
 
 func simDNSAddress(i int) netip.AddrPort {
@@ -267,7 +271,7 @@ func (sim *simCluster) open(id string) *Node {
 	return n
 }
 
-// start opens nodes and starts them, as serve does.
+// start opens and starts nodes, as authd serve does.
 func (sim *simCluster) start(ids ...string) {
 	sim.t.Helper()
 	for _, id := range ids {
@@ -294,7 +298,7 @@ func (sim *simCluster) start(ids ...string) {
 	}
 }
 
-// openListeners lets a node answer once it has what its peers have.
+// openListeners marks the node's DNS listeners as open once it has caught up with its peers.
 func (sim *simCluster) openListeners(n *Node) {
 	if required := n.QueryCatchUpIndex(n.ctx); required != UnreachableIndex && n.WaitApplied(n.ctx, required) == nil {
 		n.Serving.SetListening(true)
@@ -303,7 +307,7 @@ func (sim *simCluster) openListeners(n *Node) {
 
 func (sim *simCluster) startAll() { sim.start(sim.ids()...) }
 
-// stop closes a node; kill has it die as far as the others see.
+// stop shuts a node down cleanly.
 func (sim *simCluster) stop(id string) {
 	n := sim.nodes[id]
 	sim.takeDown(id, sim.testCluster.stop)
@@ -318,8 +322,8 @@ func (sim *simCluster) takeDown(id string, stop func(string)) {
 	stop(id)
 }
 
-// end checks what must hold at last, and stops everything: a goroutine that is left
-// behind fails the test.
+// shutdown runs the final checks, stops all nodes and logs the statistics. A leaked goroutine fails
+// the test.
 func (sim *simCluster) shutdown() {
 	sim.t.Helper()
 	if !sim.splitBrain {
@@ -342,7 +346,7 @@ func (sim *simCluster) totals() simCounts {
 
 func (sim *simCluster) elapsed() string { return "after " + time.Since(sim.startTime).String() }
 
-// wait waits for something, a second at a time.
+// wait polls ok once per simulated second, and fails the test after timeout.
 func (sim *simCluster) wait(desc string, timeout time.Duration, ok func() bool) {
 	sim.t.Helper()
 	for start := time.Now(); !ok(); time.Sleep(time.Second) {
@@ -352,10 +356,11 @@ func (sim *simCluster) wait(desc string, timeout time.Duration, ok func() bool) 
 	}
 }
 
-// elected is how long an election may take where most nodes reach each other.
+// electionDeadline returns how long an election may take when a majority is connected.
 func (sim *simCluster) electionDeadline() time.Duration { return 12 * sim.tuning.electionTimeout }
 
-// leaderAmong is the leader that some nodes agree on; nil: they do not.
+// leaderAmong returns the leader on which the running nodes among ids agree, or nil if there is
+// none.
 func (sim *simCluster) leaderAmong(ids ...string) *Node {
 	var leader *Node
 	for _, id := range ids {
@@ -371,7 +376,7 @@ func (sim *simCluster) leaderAmong(ids ...string) *Node {
 	return leader
 }
 
-// ids are the nodes that take part, others those but one.
+// ids returns the IDs of the nodes that take part in the cluster.
 func (sim *simCluster) ids() []string {
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
@@ -382,7 +387,8 @@ func (sim *simCluster) idsExcept(id string) []string {
 	return slices.DeleteFunc(sim.ids(), func(other string) bool { return other == id })
 }
 
-// waitLeader waits for a leader of nodes, all where none are named.
+// waitLeader waits until the given nodes, or all if none are given, agree on a leader, and returns
+// it.
 func (sim *simCluster) waitLeader(ids ...string) (leader *Node) {
 	sim.t.Helper()
 	if len(ids) == 0 {
@@ -396,7 +402,7 @@ func (sim *simCluster) waitLeader(ids ...string) (leader *Node) {
 	return leader
 }
 
-// isolate cuts a node off from all others.
+// isolate partitions a node from all others.
 func (sim *simCluster) isolate(id string) {
 	sim.partition(id, true, true)
 }
@@ -409,7 +415,7 @@ func (sim *simCluster) heal() {
 	}
 }
 
-// write adds a tenant through a node and remembers what was said of it.
+// trackedWrite adds a tenant through n, and records the reported outcome for later verification.
 func (sim *simCluster) trackedWrite(n *Node, tenant string, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
@@ -433,7 +439,8 @@ func (sim *simCluster) trackedWrite(n *Node, tenant string, timeout time.Duratio
 	return err
 }
 
-// settle heals and starts everything, and holds all nodes against what was promised.
+// healAndVerify ends all faults and restarts all nodes. It then checks every node against the
+// reported outcomes of all writes and restores.
 func (sim *simCluster) healAndVerify() {
 	sim.t.Helper()
 	sim.heal()
@@ -469,7 +476,7 @@ func (sim *simCluster) healAndVerify() {
 	}
 }
 
-// ask is zone.Client.Texts in virtual time.
+// queryTXT is the equivalent of [zone.Client.QueryTXT] on the simulated network.
 func (sim *simCluster) queryTXT(ctx context.Context, caller, server string, names []zone.Name) ([]zone.TXTAnswer, error) {
 	address, err := netip.ParseAddrPort(server)
 	if err != nil {
@@ -497,7 +504,8 @@ func (sim *simCluster) queryTXT(ctx context.Context, caller, server string, name
 	return answers, nil
 }
 
-// askText is one question and its answer as bytes (RFC 1035 section 4).
+// lookupTXT passes a TXT query for name to dns in wire format, and parses the response (RFC 1035,
+// section 4).
 func lookupTXT(dns *zone.Responder, name zone.Name) zone.TXTAnswer {
 	q := []byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}
 	for label := range strings.SplitSeq(strings.TrimSuffix(name.String(), "."), ".") {
@@ -508,7 +516,7 @@ func lookupTXT(dns *zone.Responder, name zone.Name) zone.TXTAnswer {
 	if rcode := r[3] & 15; rcode != 0 || binary.BigEndian.Uint16(r[6:]) != 1 {
 		return zone.TXTAnswer{Problem: fmt.Sprintf("rcode %d, %d records", rcode, binary.BigEndian.Uint16(r[6:]))}
 	}
-	const fixed = 2 + 2 + 2 + 4 // a pointer to the question's name, type, class, TTL
+	const fixed = 2 + 2 + 2 + 4 // compressed name, type, class and TTL
 	r = r[len(q)+fixed:]
 	var text strings.Builder
 	for data := r[2 : 2+int(binary.BigEndian.Uint16(r))]; len(data) > 0; {

@@ -11,7 +11,7 @@ import (
 	"authd/zone"
 )
 
-// watch holds every machine that a node publishes against what must never be.
+// watchStates checks the invariants whenever n publishes a state, until n closes.
 func (sim *simCluster) watchStates(n *Node) {
 	for {
 		changed := n.fsm.nextChange()
@@ -47,7 +47,8 @@ func (sim *simCluster) checkState(n *Node, st state.State) {
 	}
 	for d := range st.Domains(state.ID{}) {
 		pool, _ := st.PlatformConfig().Pool(d.Pool)
-		if d.Mode == zone.ModeDelegated && d.State != state.DomainPending { // else no zone is answered
+		if d.Mode == zone.ModeDelegated && d.State != state.DomainPending {
+			// Only these domains have a zone that is served.
 			sim.checkSerial(nodeZone{id, d.Name}, d.Serial+pool.Serial)
 		}
 		for _, k := range d.Ring().Keys {
@@ -59,8 +60,8 @@ func (sim *simCluster) checkState(n *Node, st state.State) {
 	}
 }
 
-// sawSerial follows a zone at a node: to a secondary a serial that goes back (RFC 1982)
-// is a zone that does not change any more.
+// checkSerial checks that a zone's serial never decreases on a node (RFC 1982). A secondary would
+// otherwise stop transferring the zone.
 func (sim *simCluster) checkSerial(key nodeZone, serial uint32) {
 	if last, ok := sim.serials[key]; ok && int32(serial-last) < 0 {
 		sim.t.Errorf("%s: %s: serial of %s went from %d to %d", sim.elapsed(), key.node, key.zone, last, serial)
@@ -68,7 +69,8 @@ func (sim *simCluster) checkSerial(key nodeZone, serial uint32) {
 	sim.serials[key] = serial
 }
 
-// sawKey follows a key through its stages.
+// checkKey records a key's stage on node id, and checks the timing of its confirmation, activation
+// and revocation.
 func (sim *simCluster) checkKey(id string, st state.State, d *state.Domain, k keys.Key) {
 	ref := keyRef{d.ID, k.ID, k.CreatedAt}
 	history := sim.keyHistories[ref]
@@ -80,7 +82,7 @@ func (sim *simCluster) checkKey(id string, st state.State, d *state.Domain, k ke
 	if history.servedSince[id].IsZero() && k.Stage != keys.Revoked {
 		history.servedSince[id] = now
 		if !slices.Contains(sim.participants, id) {
-			history.servedSince[id] = sim.startTime // nobody has asked it yet, so nobody remembers that there was none
+			history.servedSince[id] = sim.startTime // the node has not been queried yet, so no cache has a negative answer
 		}
 	}
 	violation := func(format string, args ...any) {
@@ -91,13 +93,14 @@ func (sim *simCluster) checkKey(id string, st state.State, d *state.Domain, k ke
 		history.confirmed = true
 		for _, member := range sim.participants {
 			if _, down := st.Nodes().MarkedDown(member); down {
-				history.servedSince[member] = sim.startTime // nobody asks it, as an operator has stated
+				history.servedSince[member] = sim.startTime // an operator has stated that the node receives no queries
 			} else if history.servedSince[member].IsZero() {
 				violation("confirmed, and %s has never answered it", member)
 			}
 		}
 	}
-	if k.Stage == keys.Active && !history.retiredSince[id].IsZero() { // once more, by a restore
+	if k.Stage == keys.Active && !history.retiredSince[id].IsZero() {
+		// A restore has reactivated the key.
 		delete(history.retiredSince, id)
 		history.revoked = false
 	}
@@ -106,7 +109,7 @@ func (sim *simCluster) checkKey(id string, st state.State, d *state.Domain, k ke
 		history.activeSince = now
 		sim.counts.activated++
 		if k.PublishInterval == 0 || history.restored {
-			return // it came with the domain
+			return // the domain's first key is active from the start
 		}
 		for _, member := range sim.participants {
 			if since := history.servedSince[member]; since.IsZero() || now.Sub(since) < time.Duration(k.PublishInterval-keys.ClockMargin)*time.Second {
@@ -122,8 +125,8 @@ func (sim *simCluster) checkKey(id string, st state.State, d *state.Domain, k ke
 			return
 		}
 		pool, _ := st.PlatformConfig().Pool(d.Pool)
-		// The time of an entry is that of its proposal: it is with the others while its
-		// leader leads, at the latest.
+		// An entry's timestamp is the time of its proposal. It reaches the other nodes within one
+		// leader lease.
 		minRetired := pool.Policy.SignerCacheTTL + pool.Policy.RetireInterval - maxClockSkew - sim.tuning.leaderLeaseTimeout
 		first := now
 		for _, member := range sim.participants {
@@ -140,8 +143,8 @@ func (sim *simCluster) checkKey(id string, st state.State, d *state.Domain, k ke
 	}
 }
 
-// wantNoneRetiredLong looks for retired keys that wait for a time that no key usage from
-// the past can have led to.
+// wantBoundedRetirement checks that no retired key is kept for longer than any past key usage could
+// justify.
 func (sim *simCluster) wantBoundedRetirement(id string, n *Node) {
 	sim.t.Helper()
 	st := n.State()
@@ -156,7 +159,7 @@ func (sim *simCluster) wantBoundedRetirement(id string, n *Node) {
 	}
 }
 
-// wantAnswers asks a node for all keys that its machine has.
+// wantKeysServed checks that n answers the TXT query for every unrevoked key in its state.
 func (sim *simCluster) wantKeysServed(id string, n *Node) {
 	sim.t.Helper()
 	st, dns := n.State(), zone.NewResponder(n.ZoneIndex(), id)
@@ -169,7 +172,7 @@ func (sim *simCluster) wantKeysServed(id string, n *Node) {
 			must(sim.t, err)
 			want := k.Payload
 			if k.Stage == keys.Revoked {
-				continue // an empty p=, which the index compared has
+				continue // wantZoneIndexConsistent covers the record with an empty p= tag
 			}
 			if got := lookupTXT(dns, name); got.Text != want {
 				sim.t.Errorf("%s: %s answers %+v for %s, want %q", sim.elapsed(), id, got, name, want)

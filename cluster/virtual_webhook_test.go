@@ -13,9 +13,9 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// inbox is a receiver of webhooks.
+// A webhookReceiver is a fake webhook endpoint that can be made unavailable.
 type webhookReceiver struct {
-	mu        sync.Mutex // guards what follows
+	mu        sync.Mutex // guards the fields below
 	available bool
 	received  []WebhookDelivery
 	attempts  int
@@ -39,8 +39,9 @@ func (r *webhookReceiver) setAvailable(available bool) (attempts int) {
 	return r.attempts
 }
 
-// A receiver that fails for an hour gets all events afterwards, those of one domain in order, though the leader
-// dies meanwhile, and again while the receiver catches up. What comes twice has the same id.
+// A receiver that fails for an hour gets all events afterwards, in order for each domain. The
+// leader crashes once during the outage and once while the receiver catches up. A repeated delivery
+// has the same ID.
 func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -79,7 +80,7 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 		sim.wait("the receiver gets events again", 3*time.Hour, func() bool { return hook.setAvailable(true) > before })
 		sim.replaceLeader()
 
-		want := map[uint64]string{} // numbers of events, and their domains
+		want := map[uint64]string{} // domain of each event, by sequence number
 		st := sim.waitLeader().State()
 		h, _ := st.Accounts().Webhook("h1")
 		last := uint64(0)
@@ -101,7 +102,6 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 	})
 }
 
-// A receiver that takes its time has no other wait.
 func TestSlowWebhookDoesNotDelayOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sim, fast := newSimCluster(t, 3, hourScaleTuning()), &webhookReceiver{available: true}
@@ -138,7 +138,7 @@ func TestSlowWebhookDoesNotDelayOthers(t *testing.T) {
 	})
 }
 
-// replaceLeader kills the leader, and starts its node again when another leads.
+// replaceLeader kills the leader, and restarts it once another node has been elected.
 func (sim *simCluster) replaceLeader() {
 	sim.t.Helper()
 	id := sim.waitLeader().config.ID
@@ -148,7 +148,8 @@ func (sim *simCluster) replaceLeader() {
 	sim.waitLeader()
 }
 
-// requireInOrder holds what a receiver took, without what it had already, against what there was.
+// wantDeliveredInOrder checks that received contains every event in want, in order for each domain
+// and ignoring duplicates. It empties want.
 func wantDeliveredInOrder(t *testing.T, received []WebhookDelivery, want map[uint64]string) {
 	t.Helper()
 	ids, last := map[string]uint64{}, map[string]uint64{}

@@ -14,23 +14,24 @@ import (
 	"authd/cluster/peer"
 )
 
-// wires are the network between nodes in virtual time: connections in memory that
-// goroutines wait for in ways a bubble of testing/synctest knows. Each direction
-// between two hosts can be cut. What is sent meanwhile waits, as the kernel would
-// send it again; a connection that is cut for deadAfter is lost on both ends.
+// A simNetwork connects nodes in simulated time. Its connections are in memory, and block in ways
+// that [testing/synctest] recognizes. Each direction between two hosts can be cut. Data sent during
+// a cut is delayed, as if the kernel retransmitted it, and a connection that is cut for
+// deadConnTimeout fails at both ends.
 type simNetwork struct {
-	// mu guards the fields below, and all connections.
+	// mu guards the fields below and all connections.
 	mu        sync.Mutex
 	latency   time.Duration           // one way
 	listeners map[string]*simListener // by address
-	cuts      map[direction]time.Time // since when
+	cuts      map[direction]time.Time // when each cut began
 	conns     map[*simConn]bool
 }
 
-// deadAfter is when link gives a connection up whose other end is silent.
+// deadConnTimeout is how long a connection survives a cut. It simulates the TCP timeout that
+// package peer sets.
 const deadConnTimeout = 15 * time.Second
 
-// address implements net.Addr.
+// A simAddr implements [net.Addr].
 type simAddr string
 
 func (simAddr) Network() string  { return "wire" }
@@ -45,14 +46,14 @@ func newSimNetwork(latency time.Duration) *simNetwork {
 	}
 }
 
-// setLatency changes how long anything sent takes to arrive.
+// setLatency sets the one-way delay for data sent from now on.
 func (sn *simNetwork) setLatency(latency time.Duration) {
 	sn.mu.Lock()
 	defer sn.mu.Unlock()
 	sn.latency = latency
 }
 
-// cut drops what goes one way.
+// cut blocks the traffic in one direction between two hosts.
 func (sn *simNetwork) cut(from, to string) {
 	sn.mu.Lock()
 	defer sn.mu.Unlock()
@@ -76,7 +77,7 @@ func (sn *simNetwork) cut(from, to string) {
 	})
 }
 
-// heal ends a cut.
+// heal unblocks the traffic in one direction between two hosts.
 func (sn *simNetwork) heal(from, to string) {
 	sn.mu.Lock()
 	defer sn.mu.Unlock()
@@ -86,7 +87,7 @@ func (sn *simNetwork) heal(from, to string) {
 	}
 }
 
-// severed says whether anything between two hosts is lost.
+// isCut reports whether either direction between two hosts is cut.
 func (sn *simNetwork) isCut(a, b string) bool {
 	sn.mu.Lock()
 	defer sn.mu.Unlock()
@@ -97,7 +98,7 @@ func (sn *simNetwork) isCutLocked(a, b string) bool {
 	return !sn.cuts[direction{a, b}].IsZero() || !sn.cuts[direction{b, a}].IsZero()
 }
 
-// from is the network as a host has it.
+// forHost returns the network as seen from host.
 func (sn *simNetwork) forHost(host string) peer.Network { return simHostNetwork{sn, host} }
 
 type simHostNetwork struct {
@@ -118,7 +119,8 @@ func (n simHostNetwork) Listen(_ context.Context, addr string) (net.Listener, er
 	return l, nil
 }
 
-// Dial implements peer.Network. Over a cut it tries again until ctx is done.
+// Dial implements [peer.Network]. While the hosts are cut off from each other, it retries until ctx
+// is done.
 func (n simHostNetwork) Dial(ctx context.Context, to string) (net.Conn, error) {
 	host, _, err := net.SplitHostPort(to)
 	if err != nil {
@@ -189,7 +191,7 @@ func (l *simListener) Close() error {
 // Addr implements net.Listener.
 func (l *simListener) Addr() net.Addr { return simAddr(l.addr) }
 
-// wireEnd is one end of a connection. The wires' lock guards it.
+// A simConn is one end of a simulated connection. It is guarded by simNetwork.mu.
 type simConn struct {
 	network               *simNetwork
 	localHost, remoteHost string
@@ -197,15 +199,15 @@ type simConn struct {
 	changed               *sync.Cond
 
 	inbound    []simPacket
-	peerClosed bool // the other end has closed
+	peerClosed bool
 	closed     bool
 	err        error
-	// readBy and writeBy are deadlines, of which late wakes readers.
+	// readTimer wakes blocked readers at readDeadline.
 	readDeadline, writeDeadline time.Time
 	readTimer                   *time.Timer
 }
 
-// arriving is what the other end has sent, and when it is here.
+// A simPacket is the data of one Write, with the time at which it arrives.
 type simPacket struct {
 	data      []byte
 	arrivesAt time.Time
@@ -241,7 +243,7 @@ func (c *simConn) Read(b []byte) (int, error) {
 	}
 }
 
-// Write implements net.Conn. The kernel's buffer takes everything.
+// Write implements [net.Conn]. It never blocks, because the send buffer is unlimited.
 func (c *simConn) Write(b []byte) (int, error) {
 	c.network.mu.Lock()
 	defer c.network.mu.Unlock()
@@ -355,7 +357,7 @@ func TestSimNetworkCutAndHeal(t *testing.T) {
 		if err := readWithin(0 + time.Second); err != nil {
 			t.Errorf("not sent again: %v", err)
 		}
-		sn.cut("b", "a") // the other way
+		sn.cut("b", "a") // the opposite direction
 		a.Write([]byte("three"))
 		if err := readWithin(time.Second); err != nil {
 			t.Errorf("cut the wrong way: %v", err)

@@ -10,19 +10,18 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// BenchmarkVisibleOnAllThree measures how long a write takes from its proposal to
-// being answered by all three nodes, joined by TLS over loopback, with fsync, and
-// what the nodes cost while nothing happens:
+// BenchmarkVisibleOnAllThree measures the time from proposing a write until three nodes have
+// applied it, with TLS over loopback and with fsync. It also measures the CPU usage of idle nodes.
 //
 //	go test ./cluster -run '^$' -bench Visible -benchtime 300x
 //
-// Figures: bench/RESULTS.md, "From commit to visible".
+// The results are in bench/RESULTS.md, under "From commit to visible".
 func BenchmarkVisibleOnAllThree(b *testing.B) {
 	for _, bc := range []struct {
 		name          string
-		commitTimeout time.Duration // the library's CommitTimeout
+		commitTimeout time.Duration // Raft's CommitTimeout
 		barrier       bool          // a barrier entry follows each write
-		notify        bool          // the transport tells the followers, as in production
+		notify        bool          // the transport notifies followers of commits, as in production
 	}{
 		{"library-50ms", 50 * time.Millisecond, false, false},
 		{"library-1ms", time.Millisecond, false, false},
@@ -43,7 +42,7 @@ func BenchmarkVisibleOnAllThree(b *testing.B) {
 			var latencies []time.Duration
 			for i := 0; b.Loop(); i++ {
 				b.StopTimer()
-				time.Sleep(20 * time.Millisecond) // so that each write meets an idle cluster
+				time.Sleep(20 * time.Millisecond) // so that each write finds an idle cluster
 				b.StartTimer()
 				start := time.Now()
 				_, index, err := leader.Propose(b.Context(), Actor{ID: "test"}, accounts.AddTenant{ID: fmt.Sprintf("t%d", i), Name: "x"})
@@ -66,14 +65,15 @@ func BenchmarkVisibleOnAllThree(b *testing.B) {
 
 func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
-// idleShare is how many percent of a core this process uses while it waits.
+// idleCPUPercent sleeps for d and returns the percentage of one core that this process used
+// meanwhile.
 func idleCPUPercent(d time.Duration) float64 {
 	before, start := processCPUTime(), time.Now()
 	time.Sleep(d)
 	return 100 * float64(processCPUTime()-before) / float64(time.Since(start))
 }
 
-// processorTime is what this process has used.
+// processCPUTime returns the user and system CPU time that this process has used.
 func processCPUTime() time.Duration {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
@@ -82,7 +82,7 @@ func processCPUTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// BenchmarkGroupCommit measures writes a second with so many writers at once.
+// BenchmarkGroupCommit measures the write throughput with different numbers of concurrent writers.
 func BenchmarkGroupCommit(b *testing.B) {
 	for _, writers := range []int{1, 8, 64} {
 		b.Run(fmt.Sprintf("writers-%d", writers), func(b *testing.B) {

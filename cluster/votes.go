@@ -10,25 +10,31 @@ import (
 	"authd/cluster/state/nodes"
 )
 
-// Two voters are worse than one: both must run before anything can change. Likewise, four voters are no better than three. So the
-// leader keeps the number of votes odd. A second node gets no vote until there is a third. Then both get one. If a voter is removed,
-// another one loses its vote until there is a new pair. A single new node takes over the vote of one that does not answer: most often it
-// replaces that machine. Nodes without a vote answer DNS like all others.
+// Two voters are worse than one, because both must be running for any write. Likewise, four voters
+// are no better than three. The leader therefore keeps the number of voters odd. A second node
+// stays a nonvoter until there is a third, and then both are promoted. If a voter is removed,
+// another one is demoted until there is a new pair. A single new node replaces an unresponsive
+// voter, because it is most likely the replacement for that host. Nonvoters answer DNS queries like
+// all other nodes.
 
-// promoteLag is how close behind the leader a node must be before it gets a vote. It must have been so for tuning.promoteAfter.
+// maxPromotionLag is how many entries a nonvoter may be behind the leader and still count as caught
+// up. It must stay caught up for nodeTuning.promotionDelay to be promoted.
 const maxPromotionLag = 250
 
-// joins says whether a member has used its join token and was not yet seen to have caught
-// up: most often nobody has started it yet.
+// isJoiningMember reports whether member has used its join token but has not caught up yet. Usually
+// it has not been started.
 func isJoiningMember(st state.State, member Member) bool {
 	i, ok := st.Nodes().InvitationFor(member.ID)
 	return ok && i.AdmittedAt != 0 && !member.Voter
 }
 
-// catchUpTime is how long a new node may take to catch up before somebody is told.
+// catchUpWarningDelay is how long a new node may take to catch up before the leader reports an
+// issue.
 const catchUpWarningDelay = time.Hour
 
-// lateNodes says, on the leader, which new nodes have not caught up for long. Only an operator ends that wait.
+// slowJoinIssues returns an issue for each new node that has not caught up within
+// catchUpWarningDelay. The cluster waits for such a node until an operator removes it. It returns
+// nil on a follower.
 func (ms *Members) slowJoinIssues() (list []Issue) {
 	if !ms.node.isLeader() {
 		return nil
@@ -44,7 +50,8 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 	return list
 }
 
-// keepVotes gives and takes votes on the leader, and ends the invitations of nodes that have caught up.
+// runVoterPromotion promotes and demotes members while this node is the leader, and completes the
+// invitations of nodes that have caught up.
 func (n *Node) runVoterPromotion() {
 	tick := time.NewTicker(n.tuning.promotionInterval)
 	defer tick.Stop()
@@ -72,7 +79,8 @@ func (n *Node) runVoterPromotion() {
 	}
 }
 
-// steady leaves those nodes of a list that have been in it for tuning.promoteAfter. since has when each one got in.
+// stableMembers returns those of members that have been in the list of every call for
+// promotionDelay. It updates since, which records when each one first appeared.
 func (n *Node) stableMembers(members []Member, since map[string]time.Time) (stableMembers []Member) {
 	for id := range since {
 		if !containsMember(members, id) {
@@ -90,7 +98,8 @@ func (n *Node) stableMembers(members []Member, since map[string]time.Time) (stab
 	return stableMembers
 }
 
-// caughtUp lists the members without a vote that answer DNS, and have nearly all that this leader has.
+// caughtUpNonvoters returns the nonvoters that answer DNS queries and are at most maxPromotionLag
+// entries behind this leader.
 func (ms *Members) caughtUpNonvoters(ctx context.Context) []Member {
 	nonvoters := slices.DeleteFunc(slices.Clone(ms.list()), func(m Member) bool { return m.Voter })
 	replies := ms.pollStatus(ctx, nonvoters)
@@ -100,7 +109,7 @@ func (ms *Members) caughtUpNonvoters(ctx context.Context) []Member {
 	})
 }
 
-// settle ends the invitations of nodes that have caught up.
+// completeInvitations closes the used invitations of nodes that have caught up or are voters.
 func (ms *Members) completeInvitations(ctx context.Context, caughtUp []Member) error {
 	var commands []state.Command
 	for _, i := range ms.replica.State().Nodes().Invitations() {
@@ -117,7 +126,8 @@ func (ms *Members) completeInvitations(ctx context.Context, caughtUp []Member) e
 	return err
 }
 
-// replaceable lists the voters that do not answer, if a single node has caught up and wants a vote.
+// replaceableVoters returns the unresponsive voters, provided that exactly one of caughtUpNonvoters
+// can be promoted. Otherwise it returns nil.
 func (ms *Members) replaceableVoters(ctx context.Context, caughtUp []Member) []Member {
 	if len(ms.filterPromotable(caughtUp)) != 1 {
 		return nil
@@ -127,7 +137,8 @@ func (ms *Members) replaceableVoters(ctx context.Context, caughtUp []Member) []M
 	return slices.DeleteFunc(voters, func(m Member) bool { _, responded := replies[m.ID]; return responded })
 }
 
-// balance makes the number of votes odd. If it is odd, two nodes that are ready get votes, or a single one gets that of a silent node.
+// balanceVoters makes the number of voters odd. It then promotes two of the ready nodes or, if only
+// one is ready, swaps it for an unresponsive voter.
 func (ms *Members) balanceVoters(ctx context.Context, ready, unresponsive []Member) error {
 	if err := ms.ensureOddVoters(ctx); err != nil {
 		return err
@@ -150,7 +161,8 @@ func (ms *Members) balanceVoters(ctx context.Context, ready, unresponsive []Memb
 	return nil
 }
 
-// makeVotesOdd gives one more node a vote. If none is ready, it takes one away.
+// ensureOddVoters makes an even number of voters odd by promoting a nonvoter that has caught up. If
+// there is none, it demotes a voter.
 func (ms *Members) ensureOddVoters(ctx context.Context) error {
 	voters := slices.DeleteFunc(slices.Clone(ms.list()), func(m Member) bool { return !m.Voter })
 	if len(voters)%2 == 1 {
@@ -162,12 +174,14 @@ func (ms *Members) ensureOddVoters(ctx context.Context) error {
 	return ms.setSuffrage(ctx, ms.pickVoterToDemote(ctx, voters), false)
 }
 
-// wantVotes leaves out nodes that have a vote by now, and those that an operator added without one.
+// filterPromotable returns ready without the nodes that have become voters and those that an
+// operator added as permanent nonvoters.
 func (ms *Members) filterPromotable(ready []Member) []Member {
 	return slices.DeleteFunc(slices.Clone(ready), func(m Member) bool { return ms.isVoter(m.ID) || ms.replica.State().Nodes().IsPermanentNonvoter(m.ID) })
 }
 
-// leastUseful is the voter that the cluster misses least: one that does not answer, or else the one with the oldest data.
+// pickVoterToDemote returns an unresponsive voter, or else the one with the lowest applied index.
+// It never returns this node.
 func (ms *Members) pickVoterToDemote(ctx context.Context, voters []Member) (pick Member) {
 	voters = slices.DeleteFunc(voters, func(m Member) bool { return m.ID == ms.self })
 	replies := ms.pollStatus(ctx, voters)

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// voters are the members with a vote, as the leader knows them.
+// voters returns the sorted IDs of the voters in the leader's configuration, separated by spaces.
 func (c *testCluster) voters() string { return votersKnownBy(c.leader()) }
 
 func votersKnownBy(n *Node) string {
@@ -21,8 +21,9 @@ func votersKnownBy(n *Node) string {
 	return strings.Join(ids, " ")
 }
 
-// waitVoters waits until there are so many voters, and every running node knows them. A node votes only for those that it knows as voters, so if the
-// leader died before, there might be no other.
+// waitVoters waits until there are count voters and every running node knows them. A node votes
+// only for candidates that it knows as voters, so an earlier crash of the leader could prevent an
+// election.
 func (c *testCluster) waitVoters(count int) {
 	c.t.Helper()
 	eventually(c.t, "another number of voters", func() bool {
@@ -44,14 +45,14 @@ func (c *testCluster) waitInvitationClosed(id string) {
 	})
 }
 
-// One machine becomes three, and two again.
+// The cluster grows from one node to three, and shrinks to two.
 func TestVotersPromotedInPairs(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	c.installCA()
 	c.join(t, "node-2", true)
 	c.waitInvitationClosed("node-2")
-	time.Sleep(3 * c.tuning.promotionDelay) // a vote that is not given has no moment to wait for
+	time.Sleep(3 * c.tuning.promotionDelay) // there is no event to wait for if no promotion happens
 	if got := c.voters(); got != "node-1" {
 		t.Fatalf("with two nodes, these vote: %s", got)
 	}
@@ -73,7 +74,7 @@ func TestVotersPromotedInPairs(t *testing.T) {
 	addTenant(t, c.leader(), "alone-again")
 }
 
-// An operator adds a new machine in place of one that is lost, and forgets to remove that one.
+// An operator adds a replacement for a lost node but forgets to remove the old one.
 func TestNewNodeReplacesUnresponsiveVoter(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -91,7 +92,7 @@ func TestNewNodeReplacesUnresponsiveVoter(t *testing.T) {
 	addTenant(t, c.leader(), "any-one-may-fail")
 }
 
-// Founders may be two, by mistake or because the third comes later.
+// A cluster may be bootstrapped with two nodes, by mistake or because the third is added later.
 func TestTwoBootstrapMembersKeepOneVoter(t *testing.T) {
 	c := newTestCluster(t, 2)
 	c.startAll()

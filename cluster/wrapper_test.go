@@ -19,17 +19,17 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// The library's defects that we wrap, each with a test that fails without its
-// wrapper. Those of the fence are in fence_test.go.
+// Each test in this file fails without one of the workarounds for defects in hashicorp/raft. The
+// tests of the fence are in fence_test.go.
 
-// plainStreams is a stream layer without TLS.
+// A plainStreamLayer is a [raft.StreamLayer] without TLS.
 type plainStreamLayer struct{ net.Listener }
 
 func (plainStreamLayer) Dial(a raft.ServerAddress, d time.Duration) (net.Conn, error) {
 	return net.DialTimeout("tcp", string(a), d)
 }
 
-// newWrapped is a transport of ours on a port of its own.
+// newTestTransport returns a running transport on a new loopback port.
 func newTestTransport(t *testing.T) *transport {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -42,11 +42,11 @@ func newTestTransport(t *testing.T) *transport {
 
 func (t *transport) address() raft.ServerAddress { return t.LocalAddr() }
 
-// A heartbeat that takes the library's fast path changes term and state beside a
-// running append (hashicorp/raft issue 695).
+// A heartbeat on Raft's fast path changes the term and state concurrently with an append
+// (hashicorp/raft issue 695).
 func TestHeartbeatFastPathDisabled(t *testing.T) {
 	from, to := newTestTransport(t), newTestTransport(t)
-	var _ raft.Transport = to // what the library calls
+	var _ raft.Transport = to // the interface through which Raft sets the handler
 	to.SetHeartbeatHandler(func(rpc raft.RPC) {
 		t.Error("a heartbeat took the fast path")
 		rpc.Respond(&raft.AppendEntriesResponse{}, nil)
@@ -68,8 +68,8 @@ func TestHeartbeatFastPathDisabled(t *testing.T) {
 	}
 }
 
-// A leader whose disk hangs must fall silent: heartbeats come from goroutines of
-// their own (hashicorp/raft issue 503).
+// A leader whose disk has stalled must stop its heartbeats, which Raft sends from separate
+// goroutines (hashicorp/raft issue 503).
 func TestStalledDiskSuppressesHeartbeats(t *testing.T) {
 	from, to := newTestTransport(t), newTestTransport(t)
 	stalled := true
@@ -85,24 +85,24 @@ func TestStalledDiskSuppressesHeartbeats(t *testing.T) {
 			rpc.Respond(&raft.AppendEntriesResponse{Term: 7, Success: true}, nil)
 		}
 	}()
-	// What is stored already goes on to the others, and heartbeats come back.
+	// Stored entries are still replicated, and heartbeats resume after the stall.
 	entries := &raft.AppendEntriesRequest{RPCHeader: header, Term: 7, Entries: []*raft.Log{{Index: 1, Term: 7}}}
 	must(t, from.AppendEntries("node-2", to.address(), entries, new(raft.AppendEntriesResponse)))
 	stalled = false
 	must(t, from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse)))
 }
 
-// Replication over the library's pipeline never resumes after a follower's disk
-// hung (hashicorp/raft issue 612).
+// Pipelined replication never resumes after a follower's disk has stalled (hashicorp/raft issue
+// 612).
 func TestReplicationUsesNoPipeline(t *testing.T) {
 	if _, err := newTestTransport(t).AppendEntriesPipeline("node-2", ""); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
 		t.Errorf("%v", err)
 	}
 }
 
-// The hung disk of a leader costs at most ten seconds of writes, also where its word
-// to the others is lost: it falls silent, the others' patience ends, which the library
-// draws from up to twice the time, and they elect.
+// A stalled leader blocks writes for at most ten seconds, even if its TimeoutNow is lost. It stops
+// its heartbeats, the followers time out after up to twice the heartbeat timeout, and they hold an
+// election.
 func TestDefaultTimersBoundStallFailover(t *testing.T) {
 	d := defaultTuning()
 	if worst := d.diskStallTimeout + 2*d.heartbeatTimeout + d.electionTimeout; worst > 10*time.Second {
@@ -110,8 +110,8 @@ func TestDefaultTimersBoundStallFailover(t *testing.T) {
 	}
 }
 
-// hangs are what a hanging disk holds up first: an append, or, where the last one was done
-// already, the note of how far the log is applied.
+// stallPoints are the disk operations at which a stall can first block a leader: an append to the
+// log, or the write of the applied index.
 var stallPoints = []struct {
 	name  string
 	fault func(n *Node) *diskFaultHook
@@ -120,18 +120,18 @@ var stallPoints = []struct {
 	{"applied index", func(n *Node) *diskFaultHook { return &n.faults.applied }},
 }
 
-// hold has the disk hang at a place until thaw.
+// stallDisk blocks the disk operations of hook until resume is called.
 func stallDisk(t *testing.T, hook *diskFaultHook) (resume func()) {
 	resumed := make(chan struct{})
 	resume = sync.OnceFunc(func() { close(resumed) })
-	t.Cleanup(resume) // before the node is closed
+	t.Cleanup(resume) // runs before the node is closed
 	hang := func() error { <-resumed; return nil }
 	hook.Store(&hang)
 	return resume
 }
 
-// Both while its disk hangs: the old leader says so, takes no writes, and sends
-// those who ask it elsewhere, although the library still calls it the leader.
+// While its disk is stalled, the old leader reports the stall, accepts no writes and no longer
+// names itself as the leader, although Raft still does.
 func TestStalledLeaderRejectsWrites(t *testing.T) {
 	for _, point := range stallPoints {
 		t.Run(point.name, func(t *testing.T) { testStalledLeaderRejectsWrites(t, point.fault) })
@@ -174,15 +174,15 @@ func testStalledLeaderRejectsWrites(t *testing.T, fault func(*Node) *diskFaultHo
 	switch applied := hasTenant(old, "stuck"); {
 	case errors.Is(err, ErrOutcomeUnknown):
 	case err == nil && applied:
-	case errors.Is(err, ErrNotCommitted) && !applied: // it was queued behind the entry that hung
+	case errors.Is(err, ErrNotCommitted) && !applied: // it was queued behind the stalled entry
 	default:
 		t.Errorf("stalled Propose = %v, applied = %t; want ErrUnknown or the true outcome", err, applied)
 	}
 	wantSameState(t, old, c.leader())
 }
 
-// The others would not miss it before the test gives up: it is its own word that has
-// them elect, and those who wait for its disk hear of it too.
+// The followers' timeouts are long, so it is the stalled leader's TimeoutNow that starts the
+// election. The writes that wait for its disk fail at the same time.
 func TestStalledLeaderSendsTimeoutNow(t *testing.T) {
 	for _, point := range stallPoints {
 		t.Run(point.name, func(t *testing.T) { testStalledLeaderSendsTimeoutNow(t, point.fault) })
@@ -195,7 +195,7 @@ func testStalledLeaderSendsTimeoutNow(t *testing.T, fault func(*Node) *diskFault
 	c.waitAllApplied(addTenant(t, old, "before"))
 	resume := stallDisk(t, fault(old))
 	_, _, err := old.Propose(timeoutContext(t, time.Minute), Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
-	// Not committed, where it still waited for an entry before it.
+	// The write is not committed if it was still queued behind an earlier entry.
 	if !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "the disk hangs") {
 		t.Errorf("the write that hung: %v", err)
 	}
@@ -227,7 +227,8 @@ func TestTransferTarget(t *testing.T) {
 	}
 }
 
-// install hands a node a snapshot as the library does.
+// installSnapshot stores snapshot at index and restores it into the FSM of n, as Raft does for
+// InstallSnapshot.
 func installSnapshot(t *testing.T, n *Node, snapshot []byte, index uint64) {
 	t.Helper()
 	sink, err := n.disk.Snapshots.Create(1, index, 1, raft.Configuration{}, 1, nil)
@@ -239,7 +240,7 @@ func installSnapshot(t *testing.T, n *Node, snapshot []byte, index uint64) {
 	must(t, err)
 	defer r.Close()
 	done := make(chan error, 1)
-	go func() { done <- n.fsm.Restore(r) }() // the fence would park it
+	go func() { done <- n.fsm.Restore(r) }() // in a goroutine, because the fence may park it
 	select {
 	case err := <-done:
 		must(t, err)
@@ -247,8 +248,8 @@ func installSnapshot(t *testing.T, n *Node, snapshot []byte, index uint64) {
 	}
 }
 
-// A leader that sends one snapshot after the other never ends by itself
-// (hashicorp/raft issue 697).
+// A leader that sends one snapshot after another would never stop on its own (hashicorp/raft issue
+// 697).
 func TestSnapshotLoopFencesNode(t *testing.T) {
 	c := newTestCluster(t, 1)
 	n := c.open("node-1")
@@ -260,7 +261,7 @@ func TestSnapshotLoopFencesNode(t *testing.T) {
 	}
 	data, err := state.EncodeBatch([]state.Entry{{At: 1, Command: state.Reschedule{}}})
 	must(t, err)
-	n.fsm.Apply(&raft.Log{Index: 20, Type: raft.LogCommand, Data: data}) // progress: it counts from the start
+	n.fsm.Apply(&raft.Log{Index: 20, Type: raft.LogCommand, Data: data}) // an applied entry resets the count
 	for i := range uint64(maxConsecutiveInstalls) {
 		installSnapshot(t, n, snapshot.Bytes(), 30+i)
 	}
@@ -276,7 +277,7 @@ func TestSnapshotLoopFencesNode(t *testing.T) {
 	}
 }
 
-// deadlineConn notes how long it may take, and is lost.
+// A deadlineConn records the latest deadline that is set on it.
 type deadlineConn struct {
 	net.Conn
 	deadline *time.Time
@@ -300,8 +301,8 @@ func (s deadlineStreamLayer) Dial(raft.ServerAddress, time.Duration) (net.Conn, 
 	return deadlineConn{near, s.deadline}, nil
 }
 
-// The library would wait eleven hours for 1 GiB, with the replication of that
-// follower standing still.
+// By default, Raft would wait eleven hours for a snapshot of 1 GiB, and replication to that
+// follower would be blocked meanwhile.
 func TestInstallSnapshotTimeoutIsBounded(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)

@@ -6,17 +6,18 @@ import (
 	"strings"
 )
 
-// Wrong is one thing that is wrong, as the node says it that found out. How urgent it is, and what to do, is in internal/apiserver/wrong_kinds.go, by the code.
+// An Issue is an operational problem, as described by the node that detected it. Package
+// internal/apiserver maps its code to a severity and a remedy.
 type Issue struct {
 	Code       string `cbor:"1,keyasint"`
-	Subject    string `cbor:"2,keyasint,omitempty"` // the node, zone or other thing that it is about; empty: the node that says it, or all
+	Subject    string `cbor:"2,keyasint,omitempty"` // the affected node, zone or other object; empty for the reporting node or the whole cluster
 	Message    string `cbor:"3,keyasint"`
-	Since      int64  `cbor:"4,keyasint,omitempty"` // seconds since 1970; 0: not known
-	BreaksMail bool   `cbor:"5,keyasint,omitempty"` // mail that worked fails
+	Since      int64  `cbor:"4,keyasint,omitempty"` // in Unix seconds, or 0 if unknown
+	BreaksMail bool   `cbor:"5,keyasint,omitempty"` // mail that used to work now fails
 }
 
-// Wrong lists what this node knows to be wrong, always in the same order. To add something, add a line here; if only the
-// leader can know it, add it to Wrong in internal/leader.
+// Issues returns the issues that this node has detected, always in the same order. Add new kinds of
+// issue here or, if only the leader can detect them, to the implementation of [LeaderJobs.Issues].
 func (n *Node) Issues() (list []Issue) {
 	add := func(code, text string) {
 		if text != "" {
@@ -35,7 +36,8 @@ func (n *Node) Issues() (list []Issue) {
 	add("fence", messageIf(cause != nil, "this node has fenced itself off: %v. It still answers DNS, but its records grow old", cause))
 	members := n.Members.list()
 	memberProblem := messageIf(len(members) > 0 && !containsMember(members, n.config.ID), "this node is not a member of the cluster")
-	if memberProblem == "" && n.Leader() == "" { // if this node hears a leader, it is a member, whatever others say
+	if memberProblem == "" && n.Leader() == "" {
+		// A node that hears from a leader is a member, whatever other peers claim.
 		memberProblem = n.removalClaim.problem()
 	}
 	add("member", memberProblem)
@@ -78,16 +80,19 @@ func (n *Node) Issues() (list []Issue) {
 	return list
 }
 
-// Also adds for other nodes what something else on this machine knows to be wrong, such as the API.
+// SetExtraIssues sets a source of issues outside this package, such as the API server. The node
+// includes them in the status that it reports to its peers.
 func (n *Node) SetExtraIssues(issues func() []Issue) { n.extraIssues.Store(&issues) }
 
-// SetConfigurationProblem says which part of this machine's configuration has no effect; empty: all has.
+// SetConfigurationProblem sets a message about a part of this node's configuration that has not
+// taken effect. An empty string clears it.
 func (n *Node) SetConfigurationProblem(problem string) { n.configProblem.Store(problem) }
 
-// maxWrongText is how many bytes of a text other nodes get.
+// maxIssueMessageLen is the length in bytes to which an issue's message is truncated for other
+// nodes.
 const maxIssueMessageLen = 400
 
-// wrongForPeers is what other nodes hear of Wrong.
+// issuesForPeers returns this node's issues, including the extra ones, with truncated messages.
 func (n *Node) issuesForPeers() []Issue {
 	list := n.Issues()
 	if extra := n.extraIssues.Load(); extra != nil {
@@ -100,8 +105,8 @@ func (n *Node) issuesForPeers() []Issue {
 	return list
 }
 
-// offNodes says, on the leader, which nodes an operator declared off, so that
-// nobody forgets them.
+// markedDownIssues returns an issue for each node that an operator has marked down, as a reminder.
+// It returns nil on a follower.
 func (n *Node) markedDownIssues() (list []Issue) {
 	if !n.isLeader() {
 		return nil
