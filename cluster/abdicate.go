@@ -30,7 +30,7 @@ func (d *failureDetector) stepDownIfStalled() {
 	d.steppedDown = true
 	n.batcher.failPending()
 	target, ok := n.transport.transferTarget(n.raft().CurrentTerm(), n.config.ID, n.Members.list())
-	n.logger.Error("the disk hangs: this node leads no more", "for", n.tuning.diskStallTimeout, "to", target.ID)
+	n.logger.Error("disk stalled; stepping down as leader", "for", n.tuning.diskStallTimeout, "to", target.ID)
 	if !ok {
 		return
 	}
@@ -41,7 +41,7 @@ func (d *failureDetector) stepDownIfStalled() {
 		}}
 		err := n.transport.TimeoutNow(raft.ServerID(target.ID), raft.ServerAddress(target.Address), &req, new(raft.TimeoutNowResponse))
 		if err != nil {
-			n.logger.Warn("handing over with a hanging disk", "to", target.ID, "error", err)
+			n.logger.Warn("leadership transfer after disk stall failed", "to", target.ID, "error", err)
 		}
 	})
 }

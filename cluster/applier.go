@@ -99,7 +99,7 @@ func decodeEntry(l *raft.Log) (c entryContent, err error) {
 		c.commands, err = state.DecodeBatch(l.Data)
 	}
 	if err != nil {
-		return c, fmt.Errorf("reading entry %d, which stays in the log: %w", l.Index, err)
+		return c, fmt.Errorf("decoding entry %d, which stays in the log: %w", l.Index, err)
 	}
 	return c, nil
 }

@@ -86,7 +86,7 @@ func (b *stateBuilder) build() (bootState, error) {
 	}
 	s.isNew = !hasState && position.Index == 0
 	if b.lastIndex == 0 && !hasState && position.Index > 0 {
-		return s, fmt.Errorf("the log is gone, but this node had applied %d: a voter that lost its log must not vote; %s", position.Index, replaceNodeRemedy)
+		return s, fmt.Errorf("log is missing, but this node had applied index %d: a voter that lost its log must not vote; %s", position.Index, replaceNodeRemedy)
 	}
 	if err := b.dropDamagedCoveredLog(); err != nil {
 		return s, err
@@ -128,7 +128,7 @@ func (b *stateBuilder) dropDamagedCoveredLog() error {
 	if err == nil {
 		return nil
 	}
-	b.logger.Error("the log ends in a damaged entry that the snapshot covers: giving it up", "from", b.firstIndex, "to", b.lastIndex, "error", err)
+	b.logger.Error("last log entry is damaged but covered by the snapshot; deleting the log", "from", b.firstIndex, "to", b.lastIndex, "error", err)
 	if err := b.disk.Log.DeleteRange(b.firstIndex, b.lastIndex); err != nil {
 		return err
 	}
@@ -201,11 +201,11 @@ func (b *stateBuilder) replayLog(s *bootState, appliedIndex uint64) (contiguous 
 		for i := range batch {
 			e := &batch[i]
 			if errors.Is(e.err, raft.ErrLogNotFound) {
-				b.logger.Error("the log has a hole; entries after it are not used", "missing", e.Index, "last", b.lastIndex)
+				b.logger.Error("log has a gap; ignoring later entries", "missing", e.Index, "last", b.lastIndex)
 				return false, nil
 			}
 			if errors.Is(e.err, disk.ErrCorrupt) {
-				b.logger.Error("the log is damaged; entries from there on are not used", "error", e.err, "last", b.lastIndex)
+				b.logger.Error("log entry is damaged; ignoring it and later entries", "error", e.err, "last", b.lastIndex)
 				return false, nil
 			}
 			if e.err != nil {
@@ -265,14 +265,14 @@ func (b *stateBuilder) readLog(batches chan<- []replayEntry, done <-chan struct{
 // old configuration.
 func (b *stateBuilder) abstainUntilCaughtUp(contiguous bool) error {
 	abstainUntil := max(b.disk.Applied.Get().CatchUpIndex, b.disk.Applied.Get().Index, b.lastIndex)
-	b.logger.Error("log entries are lost; the node takes no part in elections until it has caught up", "until", abstainUntil)
+	b.logger.Error("log entries are lost; abstaining from elections until caught up", "until", abstainUntil)
 	if err := b.disk.Applied.Update(func(v *disk.Position) { v.CatchUpIndex = abstainUntil }); err != nil {
 		return err
 	}
 	if contiguous || b.lastIndex == 0 {
 		return nil
 	}
-	b.logger.Error("giving up the log", "from", b.firstIndex, "to", b.lastIndex)
+	b.logger.Error("deleting the log", "from", b.firstIndex, "to", b.lastIndex)
 	return b.disk.Log.DeleteRange(b.firstIndex, b.lastIndex)
 }
 

@@ -10,11 +10,11 @@ func TestErrorCodesRoundTrip(t *testing.T) {
 		got := codeToError(errorToCode(classifiedError{kind, errors.New("why")}), "why")
 		for _, other := range []error{ErrNotCommitted, ErrOutcomeUnknown, ErrNoLeader} {
 			if errors.Is(got, other) != (kind == other) {
-				t.Errorf("%v arrives as %v", kind, got)
+				t.Errorf("round trip of %v = %v, want an error of only that class", kind, got)
 			}
 		}
 	}
 	if err := codeToError(200, ""); !errors.Is(err, ErrOutcomeUnknown) {
-		t.Errorf("a code of a later release says %v, want nothing certain", err)
+		t.Errorf("codeToError(200) = %v, want ErrOutcomeUnknown", err)
 	}
 }

@@ -90,19 +90,19 @@ func certificateHosts(c *x509.Certificate) []string {
 // private key sealed under the given KEK version.
 func SealCA(keks keys.KEKStore, version uint16, ca *x509.Certificate, key *ecdsa.PrivateKey) (nodes.CA, error) {
 	if !key.PublicKey.Equal(ca.PublicKey) {
-		return nodes.CA{}, errors.New("sealing the CA's key: it is not the key of that certificate")
+		return nodes.CA{}, errors.New("sealing CA key: key does not match the certificate")
 	}
 	if !ca.IsCA {
-		return nodes.CA{}, errors.New("sealing the CA's key: the certificate is not a CA's")
+		return nodes.CA{}, errors.New("sealing CA key: not a CA certificate")
 	}
 	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
-		return nodes.CA{}, fmt.Errorf("sealing the CA's key: %w", err)
+		return nodes.CA{}, fmt.Errorf("sealing CA key: %w", err)
 	}
 	sealed, err := keks.SealWithVersion(rand.Reader, version, keyring.CABinding(), keyDER)
 	clear(keyDER)
 	if err != nil {
-		return nodes.CA{}, fmt.Errorf("sealing the CA's key: %w", err)
+		return nodes.CA{}, fmt.Errorf("sealing CA key: %w", err)
 	}
 	return nodes.CA{Certificate: ca.Raw, SealedKey: sealed}, nil
 }
@@ -117,20 +117,20 @@ func unsealCA(keks keys.KEKStore, a nodes.CA) (*x509.Certificate, *ecdsa.Private
 	}
 	ca, err := x509.ParseCertificate(a.Certificate)
 	if err != nil {
-		return nil, nil, fmt.Errorf("reading the CA's certificate: %w", err)
+		return nil, nil, fmt.Errorf("parsing CA certificate: %w", err)
 	}
 	keyDER, err := keks.Open(keyring.CABinding(), a.SealedKey)
 	if err != nil {
-		return nil, nil, fmt.Errorf("opening the CA's key: %w", err)
+		return nil, nil, fmt.Errorf("unsealing CA key: %w", err)
 	}
 	defer clear(keyDER)
 	parsed, err := x509.ParsePKCS8PrivateKey(keyDER)
 	if err != nil {
-		return nil, nil, fmt.Errorf("opening the CA's key: %w", err)
+		return nil, nil, fmt.Errorf("unsealing CA key: %w", err)
 	}
 	key, ok := parsed.(*ecdsa.PrivateKey)
 	if !ok || !key.PublicKey.Equal(ca.PublicKey) {
-		return nil, nil, errors.New("opening the CA's key: it is not the key of its certificate")
+		return nil, nil, errors.New("unsealing CA key: key does not match the certificate")
 	}
 	return ca, key, nil
 }

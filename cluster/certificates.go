@@ -167,7 +167,7 @@ func (c *Certificates) renewIfDue() error {
 	}
 	leaf := c.identity.Certificate().Leaf
 	if changed {
-		c.logger.Info("certificate or CA read anew", "until", leaf.NotAfter)
+		c.logger.Info("certificate or CA reloaded", "until", leaf.NotAfter)
 	}
 	authority := c.replica.State().Nodes().CA()
 	if len(authority.Certificate) == 0 {

@@ -206,7 +206,7 @@ func (c *consistencyChecker) handleChecksum(ctx context.Context, req checksumReq
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return checksumResponse{}, fmt.Errorf("node %s has no sum of index %d", c.node.config.ID, req.Index)
+			return checksumResponse{}, fmt.Errorf("node %s has no checksum for index %d", c.node.config.ID, req.Index)
 		}
 	}
 }

@@ -21,7 +21,7 @@ func corruptState(t testing.TB, n *Node) {
 	st := n.State()
 	bad, results, _ := st.Apply(st.Index(), []state.Entry{{At: st.Time(), Actor: "test", Command: accounts.AddTenant{ID: "ghost", Name: "Ghost"}}})
 	if results[0].Rejection != nil {
-		t.Fatal(results[0].Rejection)
+		t.Fatalf("AddTenant was rejected: %v", results[0].Rejection)
 	}
 	n.fsm.currentState.Store(&bad)
 }
@@ -52,14 +52,14 @@ func TestConsistencyCheckAgrees(t *testing.T) {
 		r, err := n.CheckConsistency(timeoutContext(t, testTimeout))
 		must(t, err)
 		if r.Verdict != VerdictAgreed || len(r.Nodes) != 3 || r.Nodes[0].Checksum == "" || r.Nodes[0].Checksum != r.Nodes[2].Checksum {
-			t.Errorf("%s found %+v", n.config.ID, r)
+			t.Errorf("%s: CheckConsistency() = %+v, want 3 equal checksums", n.config.ID, r)
 		}
 		if issue := issuesWithCode(n, "state_check"); n.fence.err() != nil || issue != "" {
-			t.Errorf("%s: %v %v", n.config.ID, n.fence.err(), issue)
+			t.Errorf("%s: fence error = %v, state_check issue = %q, want neither", n.config.ID, n.fence.err(), issue)
 		}
 	}
 	if head, _ := leader.State().AuditLog().Head(); head == 0 {
-		t.Error("no audit entries at all")
+		t.Error("audit log is empty, want events")
 	}
 }
 
@@ -76,18 +76,18 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	corruptState(t, bad)
 	wasLeader := bad.isLeader()
 	if wasLeader != wantLeader {
-		t.Fatalf("the bad one leads: %v", wasLeader)
+		t.Fatalf("corrupted node: isLeader() = %v, want %v", wasLeader, wantLeader)
 	}
 	go leader.CheckConsistency(timeoutContext(t, testTimeout)) // a corrupted leader may get no result
-	eventually(t, "the fence of the one that differs", func() bool { return bad.fence.err() != nil })
+	eventually(t, "the diverged node to be fenced", func() bool { return bad.fence.err() != nil })
 	if issues := issueMessages(bad); !strings.Contains(issues, "state check at index") || !strings.Contains(issues, "majority") {
-		t.Errorf("health %q does not say why", issues)
+		t.Errorf("issues = %q, want a state check that differs from the majority", issues)
 	}
 	if wasLeader && bad.raft().State().String() == "Leader" {
-		t.Error("the diverged leader did not hand over before it was fenced")
+		t.Error("diverged node is still the Raft leader, want a transfer before it is fenced")
 	}
 	if bad.State().DomainCount() != 1 {
-		t.Error("the fenced node stopped answering")
+		t.Error("fenced node lost its domain, want it to keep serving")
 	}
 	id := bad.config.ID
 	delete(c.nodes, id)
@@ -95,7 +95,7 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	index := addTenant(t, next, "after")
 	for _, n := range c.nodes {
 		if n.fence.err() != nil {
-			t.Errorf("%s is right and was fenced: %v", n.config.ID, n.fence.err())
+			t.Errorf("%s agrees with the majority but was fenced: %v", n.config.ID, n.fence.err())
 		}
 	}
 	must(t, bad.Close(timeoutContext(t, testTimeout)))
@@ -104,16 +104,16 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	c.start(id)
 	restarted := c.nodes[id]
 	if restarted.MinServingIndex() == 0 || restarted.State().DomainCount() != 0 {
-		t.Errorf("it began with %d domains and needs index %d", restarted.State().DomainCount(), restarted.MinServingIndex())
+		t.Errorf("after restart: %d domains, MinServingIndex() = %d, want no domains and a nonzero index", restarted.State().DomainCount(), restarted.MinServingIndex())
 	}
 	must(t, restarted.WaitApplied(timeoutContext(t, testTimeout), index))
 	if hasTenant(restarted, "ghost") {
-		t.Error("the divergence survived")
+		t.Error("restarted node still has the corrupt tenant")
 	}
 	r, err := next.CheckConsistency(timeoutContext(t, testTimeout))
 	must(t, err)
 	if r.Verdict != VerdictAgreed || r.nodeResult(id).Checksum == "" {
-		t.Errorf("afterwards: %+v", r)
+		t.Errorf("CheckConsistency() after restart = %+v, want agreement that includes the restarted node", r)
 	}
 	wantSameState(t, restarted, next)
 }
@@ -157,29 +157,29 @@ func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 	r, err := leader.CheckConsistency(timeoutContext(t, testTimeout))
 	must(t, err)
 	if r.Verdict != VerdictSplit {
-		t.Fatalf("found %+v", r)
+		t.Fatalf("CheckConsistency() = %+v, want a split verdict", r)
 	}
 	for _, n := range []*Node{leader, bad} {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		_, _, err := n.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
 		cancel()
 		if !errors.Is(err, ErrWritesStopped) || !errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrOutcomeUnknown) || !strings.Contains(err.Error(), "no majority agrees") {
-			t.Errorf("a write through %s: %v", n.config.ID, err)
+			t.Errorf("Propose through %s = %v, want ErrWritesStopped because no majority agrees", n.config.ID, err)
 		}
 		if n.fence.err() != nil {
 			t.Errorf("%s was fenced: %v", n.config.ID, n.fence.err())
 		}
 	}
 	if issues := issueMessages(leader); !strings.Contains(issues, "bring the missing nodes back") {
-		t.Errorf("health %q does not say what to do", issues)
+		t.Errorf("issues = %q, want the remedy to bring the missing nodes back", issues)
 	}
 	c.start(down) // the leader repeats the check on its own
-	eventually(t, "the fence of the one that differs", func() bool { return bad.fence.err() != nil })
+	eventually(t, "the diverged node to be fenced", func() bool { return bad.fence.err() != nil })
 	c.stop(bad.config.ID)
-	eventually(t, "writes again", func() bool { return leader.writesStoppedReason() == "" })
+	eventually(t, "writes to resume", func() bool { return leader.writesStoppedReason() == "" })
 	c.waitAppliedOn(addTenant(t, c.leader(), "after"), leader.config.ID, down)
 	if leader.fence.err() != nil || c.nodes[down].fence.err() != nil {
-		t.Error("a node that is right was fenced")
+		t.Error("a node in the majority was fenced")
 	}
 }
 
@@ -192,7 +192,7 @@ func TestWritesStopUntilMajorityAgrees(t *testing.T) {
 	}{{VerdictInconclusive, false}, {VerdictSplit, true}, {VerdictInconclusive, true}, {VerdictDiverged, false}, {VerdictSplit, true}, {VerdictAgreed, false}} {
 		n.checker.handleReport(ConsistencyReport{Verdict: s.verdict})
 		if (n.writesStoppedReason() != "") != s.wantStopped {
-			t.Errorf("after %s writes are stopped: %q", s.verdict, n.writesStoppedReason())
+			t.Errorf("after verdict %s: writesStoppedReason() = %q, want stopped = %t", s.verdict, n.writesStoppedReason(), s.wantStopped)
 		}
 	}
 }
@@ -213,22 +213,22 @@ func TestCompareChecksums(t *testing.T) {
 		verdict  ConsistencyVerdict
 		diverged string
 	}{
-		"one node":                           {[]checksumVote{v("1", true, a)}, VerdictAgreed, ""},
-		"all agree":                          {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, a)}, VerdictAgreed, ""},
-		"one away":                           {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil)}, VerdictAgreed, ""},
-		"two away":                           {[]checksumVote{v("1", true, a), v("2", true, nil), v("3", true, nil)}, VerdictInconclusive, ""},
-		"one differs":                        {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a)}, VerdictDiverged, "2"},
-		"one differs and one is away":        {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, nil)}, VerdictSplit, ""},
-		"two of five differ":                 {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a), v("4", true, d), v("5", true, a)}, VerdictDiverged, "2 4"},
-		"two voters differ":                  {[]checksumVote{v("1", true, a), v("2", true, b)}, VerdictSplit, ""},
-		"a non-voter differs":                {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil), v("4", false, b)}, VerdictDiverged, "4"},
-		"non-voters make no majority":        {[]checksumVote{v("1", true, a), v("2", true, b), v("3", false, b), v("4", false, b)}, VerdictSplit, ""},
-		"non-voters alone decide nothing":    {[]checksumVote{v("1", true, nil), v("2", true, nil), v("3", false, a), v("4", false, a)}, VerdictInconclusive, ""},
-		"three voters, three different sums": {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, d)}, VerdictSplit, ""},
+		"one node":                                {[]checksumVote{v("1", true, a)}, VerdictAgreed, ""},
+		"all agree":                               {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, a)}, VerdictAgreed, ""},
+		"one down":                                {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil)}, VerdictAgreed, ""},
+		"two down":                                {[]checksumVote{v("1", true, a), v("2", true, nil), v("3", true, nil)}, VerdictInconclusive, ""},
+		"one differs":                             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a)}, VerdictDiverged, "2"},
+		"one differs and one is down":             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, nil)}, VerdictSplit, ""},
+		"two of five differ":                      {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a), v("4", true, d), v("5", true, a)}, VerdictDiverged, "2 4"},
+		"two voters differ":                       {[]checksumVote{v("1", true, a), v("2", true, b)}, VerdictSplit, ""},
+		"a non-voter differs":                     {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil), v("4", false, b)}, VerdictDiverged, "4"},
+		"non-voters make no majority":             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", false, b), v("4", false, b)}, VerdictSplit, ""},
+		"non-voters alone decide nothing":         {[]checksumVote{v("1", true, nil), v("2", true, nil), v("3", false, a), v("4", false, a)}, VerdictInconclusive, ""},
+		"three voters, three different checksums": {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, d)}, VerdictSplit, ""},
 	} {
 		r := compareChecksums(7, tc.votes)
 		if r.Verdict != tc.verdict || strings.Join(r.divergedNodes(), " ") != tc.diverged {
-			t.Errorf("%s: %s, wrong %v", name, r.Verdict, r.divergedNodes())
+			t.Errorf("%s: verdict %s, diverged nodes %v, want %s, %q", name, r.Verdict, r.divergedNodes(), tc.verdict, tc.diverged)
 		}
 	}
 }
@@ -242,9 +242,9 @@ func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	n := c.leader()
 	seedPlatform(t, n)
 	addDomain(t, n, "send.customer.test.")
-	eventually(t, "a count", func() bool { return n.ConsistencyCounts().Scrubs > 1 })
+	eventually(t, "two scrubs", func() bool { return n.ConsistencyCounts().Scrubs > 1 })
 	if issue := issuesWithCode(n, "memory"); issue != "" {
-		t.Fatalf("before anything is wrong: %+v", issue)
+		t.Fatalf("memory issue before the corruption = %q, want none", issue)
 	}
 	c.waitIdle(n)
 	var snapshot bytes.Buffer
@@ -254,12 +254,12 @@ func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	tenant, _ := bad.Accounts().Tenant("acme")
 	tenant.Name = "Acne" // modifies immutable data
 	n.fsm.currentState.Store(&bad)
-	eventually(t, "the alarm", func() bool { return issuesWithCode(n, "memory") != "" })
+	eventually(t, "the memory issue", func() bool { return issuesWithCode(n, "memory") != "" })
 	if issue := issuesWithCode(n, "memory"); !strings.Contains(issue, "test the machine's memory") {
-		t.Errorf("%+v", issue)
+		t.Errorf("memory issue = %q, want the remedy to test the memory", issue)
 	}
 	if n.fence.err() != nil {
-		t.Errorf("%+v, %v", n.ConsistencyCounts(), n.fence.err())
+		t.Errorf("node with counts %+v was fenced: %v, want only an issue", n.ConsistencyCounts(), n.fence.err())
 	}
 }
 

@@ -115,7 +115,7 @@ func (c *leaderClock) canSchedule(clusterTime int64) bool {
 		problem = fmt.Sprintf("clock is %s ahead of the cluster's time, and most nodes differ from it by more than %s: correct it; until then no key is rotated", offset, maxClockSkew)
 	}
 	if problem != "" && c.lastProblem == "" {
-		c.node.logger.Error("rotator stands still", "reason", problem)
+		c.node.logger.Error("key rotation is paused", "reason", problem)
 	}
 	c.lastProblem = problem
 	return problem == ""

@@ -17,7 +17,7 @@ func TestThreeNodesAgreeOnEveryWrite(t *testing.T) {
 	must(t, leader.Serving.WaitPropagated(timeoutContext(t, testTimeout), index))
 	for _, s := range c.follower().Members.Status(timeoutContext(t, testTimeout)) {
 		if !s.Healthy || s.AppliedIndex < index || !s.Voter {
-			t.Errorf("status %+v", s)
+			t.Errorf("status = %+v, want a healthy voter at index %d or later", s, index)
 		}
 	}
 }
@@ -84,7 +84,7 @@ func TestNodeWithoutQuorumServesPropagatedWrites(t *testing.T) {
 	c.start("node-1")
 	n := c.nodes["node-1"]
 	if required := n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)); required != 0 {
-		t.Errorf("must wait for index %d though nobody answers", required)
+		t.Errorf("QueryCatchUpIndex() without peers = %d, want 0", required)
 	}
 	wantTenants(t, n, want...)
 }

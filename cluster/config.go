@@ -87,7 +87,7 @@ func (c *Config) validate() error {
 	case c.KEKs == nil:
 		return missing("KEKs")
 	case c.KeySource == nil:
-		return missing("Source")
+		return missing("KeySource")
 	case c.Logger == nil:
 		return missing("Logger")
 	case c.Now == nil:
@@ -102,7 +102,7 @@ func checkBootstrap(c *Config) error {
 	seen := make(map[string]bool)
 	for _, m := range c.Bootstrap {
 		if m.ID == "" || m.Address == "" {
-			return fmt.Errorf("opening node %s: Bootstrap: member %q at %q: both are needed", c.ID, m.ID, m.Address)
+			return fmt.Errorf("opening node %s: Bootstrap: member %q at %q: ID and address are required", c.ID, m.ID, m.Address)
 		}
 		if seen[m.ID] {
 			return fmt.Errorf("opening node %s: Bootstrap names %s twice", c.ID, m.ID)

@@ -16,7 +16,7 @@ func TestLeaderRotatesCookieSecrets(t *testing.T) {
 	c.editConfig = func(config *Config) { config.Now = func() time.Time { return time.Unix(clock.Load(), 0) } }
 	c.startAll()
 	waitSecrets := func(ok func(nodes.CookieSecrets) bool) (s nodes.CookieSecrets) {
-		eventually(t, "all nodes have the same cookie secrets", func() bool {
+		eventually(t, "all nodes to have the same cookie secrets", func() bool {
 			s = c.leader().State().Nodes().CookieSecrets()
 			for _, n := range c.nodes {
 				if n.State().Nodes().CookieSecrets() != s {
@@ -29,11 +29,11 @@ func TestLeaderRotatesCookieSecrets(t *testing.T) {
 	}
 	first := waitSecrets(func(s nodes.CookieSecrets) bool { return s.RotatedAt != 0 })
 	if first.RotatedAt != clock.Load() || first.Previous != (zone.CookieSecret{}) {
-		t.Errorf("first secret %+v at %d", first, clock.Load())
+		t.Errorf("first secrets = %+v, want no previous secret and rotation time %d", first, clock.Load())
 	}
 	clock.Add(24 * 3600)
 	second := waitSecrets(func(s nodes.CookieSecrets) bool { return s.RotatedAt != first.RotatedAt })
 	if second.Previous != first.Current || second.RotatedAt != clock.Load() {
-		t.Errorf("after a day %+v, before %+v", second, first)
+		t.Errorf("secrets after a day = %+v, want a rotation of %+v", second, first)
 	}
 }

@@ -16,7 +16,7 @@ func TestLastCaughtUpWaitsForCommittedEntries(t *testing.T) {
 		for _, n := range c.nodes {
 			n.freshness = freshnessTracker{} // discard the cached result
 			if at := n.LastCaughtUp(t.Context()); at.IsZero() || n.State().Index() < index {
-				t.Fatalf("%s says that it is current (%v) at index %d, and %d was confirmed", n.config.ID, at, n.State().Index(), index)
+				t.Fatalf("%s: LastCaughtUp() = %v at index %d, want a nonzero time at index %d or later", n.config.ID, at, n.State().Index(), index)
 			}
 		}
 	}
@@ -28,6 +28,6 @@ func TestLastCaughtUpWaitsForCommittedEntries(t *testing.T) {
 	}
 	follower.freshness = freshnessTracker{}
 	if at := follower.LastCaughtUp(t.Context()); !at.IsZero() {
-		t.Errorf("without a leader, it is current at %v", at)
+		t.Errorf("LastCaughtUp() without a leader = %v, want the zero time", at)
 	}
 }

@@ -30,16 +30,16 @@ func TestDamagedEntryIsNeverApplied(t *testing.T) {
 	text, err := os.ReadFile(path)
 	must(t, err)
 	if !bytes.Contains(text, []byte("damaged-0")) {
-		t.Fatal("the entry is not where it was expected")
+		t.Fatal("raft.db does not contain the entry to damage")
 	}
 	must(t, os.WriteFile(path, bytes.ReplaceAll(text, []byte("damaged-0"), []byte("damaged-1")), 0o600))
 
 	n := c.open(id)
 	if hasTenant(n, "damaged-1") {
-		t.Fatal("it applied what nobody wrote")
+		t.Fatal("node applied the damaged entry")
 	}
 	if n.MinServingIndex() < index {
-		t.Errorf("it would serve from %d on, it had served %d", n.MinServingIndex(), index)
+		t.Errorf("MinServingIndex() = %d, want at least %d", n.MinServingIndex(), index)
 	}
 	must(t, n.Start())
 	c.waitAllApplied(addTenant(t, c.leader(), "more"))
@@ -62,7 +62,7 @@ func TestOpenRecoveryKeepsDamagedLog(t *testing.T) {
 		r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
 		must(t, err)
 		if r.LastIndex != damagedIndex-1 || r.RequiredIndex < last {
-			t.Errorf("it has entries up to %d, and misses %d; entry %d of %d is damaged", r.LastIndex, r.RequiredIndex, damagedIndex, last)
+			t.Errorf("LastIndex = %d, RequiredIndex = %d, want %d and at least %d", r.LastIndex, r.RequiredIndex, damagedIndex-1, last)
 		}
 		if commit {
 			must(t, r.Commit("the others are gone"))
@@ -84,19 +84,19 @@ func TestBootstrapNodeWithLostLogDoesNotStart(t *testing.T) {
 	damagedIndex := addTenant(t, c.leader(), "damaged")
 	c.join(t, "node-2", true)
 	c.join(t, "node-3", true)
-	eventually(t, "the founder to meet another node", func() bool { return len(c.nodes["node-1"].knownPeers.listExcept("node-1")) > 0 })
+	eventually(t, "node-1 to record a known peer", func() bool { return len(c.nodes["node-1"].knownPeers.listExcept("node-1")) > 0 })
 	c.stop("node-1")
 	c.editLogEntry("node-1", damagedIndex, breakChecksum)
 	for range 2 {
 		// The first attempt must not hide the problem from the second.
 		if _, err := Open(c.nodeConfig("node-1")); err == nil || !strings.Contains(err.Error(), "second cluster") {
-			t.Fatalf("start: %v", err)
+			t.Fatalf("Open() = %v, want an error about a second cluster", err)
 		}
 	}
 	r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
 	if len(r.LostMembers) == 0 || len(r.FindLiveMembers(timeoutContext(t, testTimeout), nil)) > 0 {
-		t.Errorf("a recovery would give up %v: it must ask about nodes whose address it has lost", r.LostMembers)
+		t.Errorf("LostMembers = %v, want the known peers, with none found alive", r.LostMembers)
 	}
 	must(t, r.Close())
 }
@@ -151,14 +151,14 @@ func TestDamagedCoveredEntryDoesNotFenceLeader(t *testing.T) {
 		}
 	}
 	if damaged, _ := leader.disk.Log.CorruptReads(); damaged == 0 {
-		t.Fatal("nobody asked for the damaged entry")
+		t.Fatal("leader never read the damaged entry, so the test proves nothing")
 	}
 	if issue := issuesWithCode(leader, "log"); !strings.Contains(issue, "damaged") {
-		t.Errorf("/ready says %+v", issue)
+		t.Errorf("log issue = %q, want it to mention the damaged entry", issue)
 	}
 	c.compactLogs() // deletes the damaged entry
 	if _, at := leader.disk.Log.CorruptReads(); at > 0 && func() bool { first, _ := leader.disk.Log.FirstIndex(); return first > at }() {
-		t.Errorf("entry %d is gone and still told of", at)
+		t.Errorf("entry %d was deleted but is still reported as damaged", at)
 	}
 }
 
@@ -183,7 +183,7 @@ func testStartWithDamagedLastEntry(t *testing.T, damage func([]byte)) {
 	last, err := store.LastIndex()
 	must(t, err)
 	if len(list) == 0 || list[0].Index > last {
-		t.Fatalf("log to %d, snapshots %v", last, list)
+		t.Fatalf("log ends at %d, snapshots = %v, want a snapshot within the log", last, list)
 	}
 	if last > list[0].Index {
 		must(t, store.DeleteRange(list[0].Index+1, last))
@@ -211,7 +211,7 @@ func TestLostAppliedIndexRequiresCatchUp(t *testing.T) {
 	must(t, os.WriteFile(path, make([]byte, info.Size()), 0o600))
 	n := c.open(id)
 	if n.boot.requiredIndex < index {
-		t.Fatalf("may serve from index %d on, but had applied %d", n.boot.requiredIndex, index)
+		t.Fatalf("requiredIndex = %d, want at least %d", n.boot.requiredIndex, index)
 	}
 	must(t, n.Start())
 	last := addTenant(t, c.leader(), "b")
@@ -223,11 +223,11 @@ func TestLostAppliedIndexRequiresCatchUp(t *testing.T) {
 // had grown enough for the next, so an idle cluster never got the follower back.
 func TestLeaderReplacesDamagedSnapshot(t *testing.T) {
 	for name, corrupt := range map[string]func(c *testCluster, id, snapshot string){
-		"a changed byte": (*testCluster).damageSnapshot,
-		"cut short": func(c *testCluster, id, snapshot string) {
+		"changed byte": (*testCluster).damageSnapshot,
+		"truncated": func(c *testCluster, id, snapshot string) {
 			must(c.t, os.Truncate(filepath.Join(c.dataDir(id), "snapshots", snapshot, "state.bin"), 100))
 		},
-		"gone": func(c *testCluster, id, snapshot string) {
+		"deleted": func(c *testCluster, id, snapshot string) {
 			must(c.t, os.Remove(filepath.Join(c.dataDir(id), "snapshots", snapshot, "state.bin")))
 		},
 	} {

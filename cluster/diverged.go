@@ -22,7 +22,7 @@ func (c *consistencyChecker) fenceDiverged(r ConsistencyReport) {
 	n := c.node
 	cause := fmt.Errorf("state check at index %d: this node's state differs from the majority's (%s)", r.Index, r)
 	if err := markDiverged(n.config.DataDir, cause.Error()); err != nil {
-		n.logger.Error("noting that this node's state is void", "error", err)
+		n.logger.Error("marking this node's state as diverged", "error", err)
 	}
 	if n.isLeader() {
 		for _, m := range n.Members.list() {
@@ -35,7 +35,7 @@ func (c *consistencyChecker) fenceDiverged(r ConsistencyReport) {
 			if err == nil {
 				break
 			}
-			n.logger.Warn("handing leadership to a node that is right", "peer", m.ID, "error", err)
+			n.logger.Warn("transferring leadership to a node with the majority's state", "peer", m.ID, "error", err)
 		}
 	}
 	n.fence.trip(cause)
@@ -63,7 +63,7 @@ func (b *stateBuilder) discardIfDiverged() error {
 	if err != nil {
 		return fmt.Errorf("reading %s: %w", path, err)
 	}
-	b.logger.Error("what this node has on disk is void: it is given up, and taken anew from the others", "why", strings.TrimSpace(string(reason)))
+	b.logger.Error("local state has diverged; discarding it and fetching it from the other nodes", "why", strings.TrimSpace(string(reason)))
 	if err := b.disk.Applied.Update(func(v *disk.Position) { v.CatchUpIndex, v.RestoreIndex = max(v.CatchUpIndex, v.Index, b.lastIndex), 0 }); err != nil {
 		return err
 	}

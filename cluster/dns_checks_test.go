@@ -105,17 +105,17 @@ func TestDNSCheckFailureConfirmedBySecondNode(t *testing.T) {
 		time.Sleep(10 * time.Minute)
 		for _, node := range v.ids() {
 			if at, next, ok := v.leaderJobsOf(v.nodes[node]).LastDNSCheck(timeoutContext(t, time.Minute), id); !ok || at == 0 || next == 0 {
-				t.Errorf("%s says that the last check was at %d, and the next is at %d", node, at, next)
+				t.Errorf("%s: last check at %d, next check at %d, want both nonzero", node, at, next)
 			}
 		}
 		if queried := dns.takeQueryingNodes(); len(queried) != 3 {
-			t.Errorf("the leader finds no records, and only %v have checked", queried)
+			t.Errorf("nodes that checked the missing records = %v, want all 3", queried)
 		}
 		d, _ := leader.State().Domain(id)
 		dns.delegate(d)
 		v.wait("the verified domain", 5*time.Minute, inState(state.DomainVerified))
 		if queried := dns.takeQueryingNodes(); !slices.Equal(queried, []string{leader.config.ID}) {
-			t.Errorf("good news took the eyes of %v", queried)
+			t.Errorf("nodes that checked the correct records = %v, want only the leader", queried)
 		}
 
 		v.kill(leader.config.ID)
@@ -124,7 +124,7 @@ func TestDNSCheckFailureConfirmedBySecondNode(t *testing.T) {
 		dns.undelegate(d)
 		v.wait("the degraded domain", 90*time.Minute, inState(state.DomainDegraded))
 		if queried := dns.takeQueryingNodes(); len(queried) != 2 {
-			t.Errorf("bad news took the eyes of %v", queried)
+			t.Errorf("nodes that checked the removed records = %v, want 2", queried)
 		}
 		dns.delegate(d)
 		v.wait("the verified domain", 2*time.Hour, inState(state.DomainVerified))

@@ -126,7 +126,7 @@ func (n *Node) handleLaterEpoch(reason error) {
 	}
 	if leader != "" {
 		if suppressed, ok := n.logLimiter.Allow("two clusters"); ok {
-			n.logger.Error("two clusters of one name: end one of them", "leader", leader, "error", reason, "unsaid", suppressed)
+			n.logger.Error("two clusters have the same name; shut one of them down", "leader", leader, "error", reason, "unsaid", suppressed)
 		}
 		return
 	}
@@ -136,7 +136,7 @@ func (n *Node) handleLaterEpoch(reason error) {
 		return err
 	})
 	if err != nil {
-		n.logger.Error("noting that this node's cluster was given up", "error", err)
+		n.logger.Error("marking this node's data as superseded", "error", err)
 	}
 	n.fence.trip(reason)
 }
@@ -176,5 +176,5 @@ func CheckSuperseded(dir string) error {
 	if err != nil {
 		return fmt.Errorf("reading %s: %w", path, err)
 	}
-	return fmt.Errorf("%s (where the recovery was the mistake, end that cluster first, then delete %s)", strings.TrimSpace(string(reason)), path)
+	return fmt.Errorf("%s (if the recovery was a mistake, shut that cluster down first, then delete %s)", strings.TrimSpace(string(reason)), path)
 }

@@ -34,7 +34,7 @@ func newRecoveredCluster(t *testing.T) *testCluster {
 	c.members = slices.DeleteFunc(slices.Clone(old), func(m Member) bool { return m.ID != "node-3" })
 	c.start("node-3")
 	if e := c.leader().State().Epoch(); e != 1 {
-		t.Fatalf("epoch %d after a recovery", e)
+		t.Fatalf("epoch after a recovery = %d, want 1", e)
 	}
 	c.members = old
 	return c
@@ -52,31 +52,31 @@ func TestOldEpochCannotReformCluster(t *testing.T) {
 	c.start("node-1", "node-2")
 	for _, id := range []string{"node-1", "node-2"} {
 		n := c.nodes[id]
-		eventually(t, id+" to stand down", func() bool {
+		eventually(t, id+" to be fenced", func() bool {
 			n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)) // as a starting process does
 			return n.fence.err() != nil
 		})
 		if err := n.fence.err().Error(); !strings.Contains(err, "epoch 1, here 0") || !strings.Contains(err, "delete its data directory") {
-			t.Errorf("%s: %s", id, err)
+			t.Errorf("%s: fence error = %q, want both epochs and the remedy", id, err)
 		}
 		if hasTenant(n, "after") {
-			t.Errorf("%s took entries of another epoch", id)
+			t.Errorf("%s applied an entry from another epoch", id)
 		}
 	}
 	if n := survivor; n.fence.err() != nil || !hasTenant(n, "after") || n.State().Index() < index {
-		t.Errorf("the recovered node: %v, index %d", n.fence.err(), n.State().Index())
+		t.Errorf("recovered node: fence error %v at index %d, want none and the write at index %d", n.fence.err(), n.State().Index(), index)
 	}
 	if issue := issuesWithCode(survivor, "epoch"); !strings.Contains(issue, "before the cluster was recovered") {
-		t.Errorf("its operator reads %q", issue)
+		t.Errorf("epoch issue = %q, want it to mention the recovery", issue)
 	}
 	if stats := survivor.Stats(); survivor.State().Epoch() != 1 || stats.PeerRejections == 0 {
-		t.Errorf("figures: epoch %d, refused %d", survivor.State().Epoch(), stats.PeerRejections)
+		t.Errorf("epoch = %d, PeerRejections = %d, want epoch 1 and some rejections", survivor.State().Epoch(), stats.PeerRejections)
 	}
 	// The node stays superseded after a restart, even if no peer is running.
 	c.stop("node-1")
 	c.stop("node-3")
 	if _, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil || !strings.Contains(err.Error(), "add it again") {
-		t.Errorf("started again: %v", err)
+		t.Errorf("opening a superseded node = %v, want an error with the remedy", err)
 	}
 	must(t, os.Remove(filepath.Join(c.dataDir("node-1"), supersededFile)))
 	n, err := openWithTuning(c.nodeConfig("node-1"), c.tuning)
@@ -92,10 +92,10 @@ func TestOldEpochDiskCannotRejoin(t *testing.T) {
 	must(t, survivor.Members.Add(timeoutContext(t, testTimeout), Member{ID: "node-1", Address: c.member("node-1").Address}))
 	c.start("node-1")
 	old := c.nodes["node-1"]
-	eventually(t, "node-1 to stand down", func() bool { return old.fence.err() != nil })
+	eventually(t, "node-1 to be fenced", func() bool { return old.fence.err() != nil })
 	index := addTenant(t, survivor, "after")
 	if hasTenant(old, "after") {
-		t.Error("entries went on top of another history")
+		t.Error("node applied a new entry on top of the old epoch's log")
 	}
 	c.stop("node-1")
 	must(t, os.RemoveAll(c.dataDir("node-1")))
@@ -108,7 +108,7 @@ func TestOldEpochDiskCannotRejoin(t *testing.T) {
 	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 	wantTenants(t, n, "acme", "after")
 	if e := n.State().Epoch(); e != 1 {
-		t.Errorf("it joined in epoch %d", e)
+		t.Errorf("epoch of the rejoined node = %d, want 1", e)
 	}
 }
 
@@ -128,13 +128,13 @@ func TestRunningMajorityIsNotSuperseded(t *testing.T) {
 	majority := []*Node{c.nodes["node-1"], c.nodes["node-2"]}
 	delete(c.nodes, "node-3")
 	t.Cleanup(func() { recoveredNode.Close(timeoutContext(t, 10*time.Second)) })
-	eventually(t, "the alarm of both sides", func() bool {
+	eventually(t, "both sides to report the epoch conflict", func() bool {
 		return recoveredNode.epochConflict.problem() != "" && majority[0].epochConflict.problem()+majority[1].epochConflict.problem() != ""
 	})
 	c.waitAllApplied(addTenant(t, c.leader(), "goes-on"))
 	for _, n := range majority {
 		if n.fence.err() != nil || CheckSuperseded(n.config.DataDir) != nil {
-			t.Errorf("%s gave up a cluster that works: %v", n.config.ID, n.fence.err())
+			t.Errorf("%s in the running majority was fenced or superseded: %v", n.config.ID, n.fence.err())
 		}
 	}
 }
@@ -142,14 +142,14 @@ func TestRunningMajorityIsNotSuperseded(t *testing.T) {
 func TestPeerConflictExpires(t *testing.T) {
 	var r peerConflict
 	if problem := r.problem(); problem != "" {
-		t.Errorf("never met: %q", problem)
+		t.Errorf("problem() of the zero value = %q, want none", problem)
 	}
 	if r.record(errors.New("two clusters")); r.problem() != "two clusters" {
-		t.Errorf("met now: %q", r.problem())
+		t.Errorf("problem() after record = %q, want the recorded error", r.problem())
 	}
 	r.at = r.at.Add(-peerConflictTTL - time.Second)
 	if problem := r.problem(); problem != "" {
-		t.Errorf("met a while ago: %q", problem)
+		t.Errorf("problem() after peerConflictTTL = %q, want none", problem)
 	}
 }
 
@@ -166,18 +166,18 @@ func TestCompareEpochs(t *testing.T) {
 		finding       helloFinding
 		compatible    bool
 	}{
-		"the same":                              {hello(1, 5), hello(1, 9), true, findingNone, true},
-		"this one without state":                {peer.Hello{}, hello(1, 9), true, findingNone, true},
-		"the other without state":               {hello(1, 5), peer.Hello{}, true, findingNone, true},
-		"an earlier one":                        {hello(1, 5), hello(0, 9), true, findingPeerOutdated, false},
-		"a later one":                           {hello(1, 5), hello(2, 9), true, findingSelfSuperseded, false},
-		"a later one that is no member":         {hello(1, 5), hello(2, 9), false, findingNone, false},
-		"one that knows more, and not this one": {hello(1, 5), notMember(hello(1, 5)), true, findingSelfRemoved, true},
-		"one that knows less, and not this one": {hello(1, 5), notMember(hello(1, 4)), true, findingNone, true},
+		"same epoch":                        {hello(1, 5), hello(1, 9), true, findingNone, true},
+		"local node has no state":           {peer.Hello{}, hello(1, 9), true, findingNone, true},
+		"peer has no state":                 {hello(1, 5), peer.Hello{}, true, findingNone, true},
+		"peer in earlier epoch":             {hello(1, 5), hello(0, 9), true, findingPeerOutdated, false},
+		"peer in later epoch":               {hello(1, 5), hello(2, 9), true, findingSelfSuperseded, false},
+		"nonmember in later epoch":          {hello(1, 5), hello(2, 9), false, findingNone, false},
+		"up-to-date peer denies membership": {hello(1, 5), notMember(hello(1, 5)), true, findingSelfRemoved, true},
+		"lagging peer denies membership":    {hello(1, 5), notMember(hello(1, 4)), true, findingNone, true},
 	} {
 		finding, err := compareEpochs("node-2", tc.local, tc.remote, func(string) bool { return tc.isMember })
 		if finding != tc.finding || (err == nil) != tc.compatible {
-			t.Errorf("%s: learnt %d, %v", name, finding, err)
+			t.Errorf("%s: compareEpochs() = %d, %v, want %d, compatible = %t", name, finding, err, tc.finding, tc.compatible)
 		}
 	}
 }

@@ -136,7 +136,7 @@ func (d *failureDetector) setHeartbeatTimeout(timeout time.Duration) {
 	c := d.node.raft().ReloadableConfig()
 	c.HeartbeatTimeout = timeout
 	if err := d.node.raft().ReloadConfig(c); err != nil {
-		d.node.logger.Error("watching the leader", "error", err)
+		d.node.logger.Error("changing the heartbeat timeout", "error", err)
 	}
 }
 

@@ -44,14 +44,14 @@ func TestFollowerCannotDeposeLeader(t *testing.T) {
 			if from == leader || from == to {
 				continue
 			}
-			eventually(t, to.config.ID+" to know who leads", func() bool { return to.Leader() == leader.config.ID })
-			if err := sendTimeoutNow(from, to); err == nil || !strings.Contains(err.Error(), leader.config.ID+" leads") {
-				t.Errorf("%s tells %s to stand: %v", from.config.ID, to.config.ID, err)
+			eventually(t, to.config.ID+" to know the leader", func() bool { return to.Leader() == leader.config.ID })
+			if err := sendTimeoutNow(from, to); err == nil || !strings.Contains(err.Error(), "the leader is "+leader.config.ID) {
+				t.Errorf("TimeoutNow from %s to %s = %v, want an error that names the leader", from.config.ID, to.config.ID, err)
 			}
 		}
 	}
 	if !leader.isLeader() || leader.raft().CurrentTerm() != term {
-		t.Errorf("%s leads no more", leader.config.ID)
+		t.Errorf("%s lost leadership, want it to keep its term", leader.config.ID)
 	}
 }
 
@@ -75,28 +75,28 @@ func TestPreVoteTieBreak(t *testing.T) {
 		req := &raft.RequestPreVoteRequest{RPCHeader: raft.RPCHeader{ID: []byte(id)}, LastLogTerm: term, LastLogIndex: index}
 		d := &failureDetector{node: &Node{tuning: slowElectionTuning()}}
 		if !d.allowPreVote(req) {
-			t.Fatal("nobody goes first, and it does not ask")
+			t.Fatal("allowPreVote() = false without another candidate, want true")
 		}
 		return d, req
 	}
 	for name, tc := range map[string]struct{ term, index uint64 }{
-		"as long as the other's": {3, 100},
-		"longer":                 {3, 101},
-		"of a later term":        {4, 90},
+		"of equal length":   {3, 100},
+		"longer":            {3, 101},
+		"with a later term": {4, 90},
 	} {
 		a, qa := newCandidate("node-2", tc.term, tc.index)
 		b, qb := newCandidate("node-1", 3, 100)
 		if !a.outranksCandidate(qb) || b.outranksCandidate(qa) {
-			t.Errorf("log %s: %t and %t", name, a.outranksCandidate(qb), b.outranksCandidate(qa))
+			t.Errorf("log %s: outranksCandidate() = %t for node-2 and %t for node-1, want true and false", name, a.outranksCandidate(qb), b.outranksCandidate(qa))
 		}
 	}
 	a, _ := newCandidate("node-2", 3, 100)
 	a.lastPreVoteAt = time.Time{}
 	if _, req := newCandidate("node-1", 3, 100); a.outranksCandidate(req) {
-		t.Error("a wish of long ago is in the way")
+		t.Error("outranksCandidate() = true with an expired pre-vote, want false")
 	}
 	a.deferUntil = time.Now().Add(time.Minute)
 	if a.allowPreVote(&raft.RequestPreVoteRequest{}) {
-		t.Error("it asks where another goes first")
+		t.Error("allowPreVote() = true while deferring to another candidate, want false")
 	}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // errFenced is returned to callers that wait for Raft on a fenced node.
-var errFenced = errors.New("this node is fenced off")
+var errFenced = errors.New("this node is fenced")
 
 // A fence isolates a node whose disk or state has failed. The node must keep answering DNS queries,
 // but Raft panics if a store returns an error. Tripping the fence closes the Raft transport, so
@@ -45,7 +45,7 @@ func (f *fence) trip(cause error) {
 	close(f.tripped)
 	onTrip := f.onTrip
 	f.mu.Unlock()
-	f.logger.Error("node is fenced off: it still answers DNS, and gets no more changes; if no new process takes over, restart the node",
+	f.logger.Error("node is fenced: it still answers DNS but receives no more changes; if no new process takes over, restart the node",
 		"cause", cause)
 	if onTrip != nil {
 		// Use a new goroutine, because the caller may hold Raft's locks.

@@ -23,16 +23,16 @@ func TestDiskErrorFencesLeader(t *testing.T) {
 
 	_, _, err := leader.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "lost", Name: "x"})
 	if err == nil {
-		t.Fatal("a write succeeded on a full disk")
+		t.Fatal("Propose on a full disk succeeded, want an error")
 	}
-	eventually(t, "the fence", func() bool { return leader.fence.err() != nil })
+	eventually(t, "the node to be fenced", func() bool { return leader.fence.err() != nil })
 	if issues := issueMessages(leader); !strings.Contains(issues, "fenced itself off") || !strings.Contains(issues, "no space left") {
-		t.Errorf("health %q does not say why", issues)
+		t.Errorf("issues = %q, want the fence and its cause", issues)
 	}
 	wantNotStalled(t, leader)
 	_, _, err = leader.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "lost", Name: "x"})
 	if !errors.Is(err, ErrNotCommitted) && !errors.Is(err, ErrNoLeader) {
-		t.Errorf("a write on a fenced node: %v", err)
+		t.Errorf("Propose on a fenced node = %v, want ErrNotCommitted or ErrNoLeader", err)
 	}
 	wantZoneIndexConsistent(t, leader) // the node still answers DNS queries
 	if leader.State().DomainCount() != 1 {
@@ -59,10 +59,10 @@ func TestAppliedIndexWriteErrorFences(t *testing.T) {
 	n.faults.applied.Store(&fail)
 	_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
 	if !errors.Is(err, ErrOutcomeUnknown) {
-		t.Errorf("%v: the entry is in the log, so its outcome is unknown", err)
+		t.Errorf("Propose() = %v, want ErrOutcomeUnknown because the entry is in the log", err)
 	}
 	if n.fence.err() == nil {
-		t.Error("not fenced")
+		t.Error("node is not fenced after the applied index could not be written")
 	}
 }
 
@@ -72,12 +72,12 @@ func TestUnreadableEntryFencesNode(t *testing.T) {
 	n := c.leader()
 	addTenant(t, n, "before")
 	n.raft().Apply([]byte("no batch of this release"), time.Second)
-	eventually(t, "the fence", func() bool { return n.fence.err() != nil })
+	eventually(t, "the node to be fenced", func() bool { return n.fence.err() != nil })
 	if issues := issueMessages(n); !strings.Contains(issues, "install the release") {
-		t.Errorf("health %q does not say what to do", issues)
+		t.Errorf("issues = %q, want the remedy to install the release", issues)
 	}
 	if n.State().Index() >= n.raft().LastIndex() {
-		t.Error("the entry was skipped")
+		t.Error("unreadable entry was skipped, want the state to stay before it")
 	}
 }
 
@@ -104,12 +104,12 @@ func wantNotStalled(t *testing.T, n *Node) {
 	t.Helper()
 	time.Sleep(n.tuning.diskStallTimeout + 10*time.Millisecond) // longer than a write may block
 	if issue := issuesWithCode(n, "log"); issue != "" || n.isDiskStalled() {
-		t.Errorf("a full disk is called a hanging one: %+v", issue)
+		t.Errorf("fenced node counts as stalled or has log issue %q, want neither", issue)
 	}
 	if issues := issueMessages(n); strings.Contains(issues, "hangs") {
-		t.Errorf("a full disk is called a hanging one: %s", issues)
+		t.Errorf("issues = %q, want no stalled disk", issues)
 	}
 	if issue := issuesWithCode(n, "leader"); issue != "" {
-		t.Errorf("a fenced node says that the others have no majority: %s", issue)
+		t.Errorf("leader issue on a fenced node = %q, want none", issue)
 	}
 }

@@ -15,7 +15,7 @@ import (
 // new key.
 func TestRotationSignersMergedAcrossNodes(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it has a fleet: make test-all runs it")
+		t.Skip("skipping slow test in short mode")
 	}
 	c := newTestCluster(t, 3)
 	clock := c.useSharedClock()
@@ -38,7 +38,7 @@ func TestRotationSignersMergedAcrossNodes(t *testing.T) {
 
 	wantOnOldKeys := func(n *Node, want string) {
 		t.Helper()
-		eventually(t, fmt.Sprintf("%s to say that %q are on old keys", n.config.ID, want), func() bool {
+		eventually(t, fmt.Sprintf("%s to report %q on old keys", n.config.ID, want), func() bool {
 			// The node polls its peers only occasionally.
 			found, ok := n.KeyUsage.RotationSigners(timeoutContext(t, testTimeout), id)
 			return ok && signerTokens(found.OnOldKeys) == want && len(found.UnreportedNodes) == 0
@@ -57,11 +57,11 @@ func TestRotationSignersMergedAcrossNodes(t *testing.T) {
 	wantOnOldKeys(node1, "")
 
 	c.kill("node-3")
-	eventually(t, "the word that node-3 did not answer", func() bool {
+	eventually(t, "node-3 to be listed as unreported", func() bool {
 		found, _ := node1.KeyUsage.RotationSigners(timeoutContext(t, testTimeout), id)
 		return strings.Join(found.UnreportedNodes, " ") == "node-3"
 	})
 	if _, known := node1.KeyUsage.RotationSigners(timeoutContext(t, time.Second), state.ID{9}); known {
-		t.Error("an unknown rotation has signers")
+		t.Error("RotationSigners(unknown ID) returned true, want false")
 	}
 }

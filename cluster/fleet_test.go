@@ -56,25 +56,25 @@ func TestBulkRotationSurvivesLeaderCrash(t *testing.T) {
 	})
 	eventually(t, "the first stage", func() bool { return rotationByID(leader, id).State == state.RotationPaused })
 	if r := rotationByID(leader, id); r.Switched != 3 || r.Started != 3 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation after the first stage = %+v, want 3 started and switched", r)
 	}
 	c.waitAllApplied(leader.State().Index())
 	c.kill(leader.config.ID)
 	next := c.leader()
 	mustCommit(t, next, state.ControlRotation{ID: id, Verb: state.VerbResume})
-	eventually(t, "the rest", func() bool { return rotationByID(next, id).State == state.RotationDone })
+	eventually(t, "the rotation to finish", func() bool { return rotationByID(next, id).State == state.RotationDone })
 	if r := rotationByID(next, id); r.Switched != 12 || r.Started != 12 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("finished rotation = %+v, want 12 started and switched", r)
 	}
 	for _, id := range ids {
 		r := keyRing(t, next, id)
 		if k, _ := r.KeyByID(1); k.Stage != keys.Revoked {
-			t.Errorf("domain %s: the leaked key is %s", id, k.Stage)
+			t.Errorf("domain %s: leaked key is %s, want revoked", id, k.Stage)
 		}
 	}
 	// The dead node blocks confirmation of the new standby keys, but not their publication.
 	c.start(leader.config.ID)
-	eventually(t, "a standby for everyone", func() bool { return rotationByID(next, id).Refilled == 12 })
+	eventually(t, "a new standby key for every domain", func() bool { return rotationByID(next, id).Refilled == 12 })
 	c.waitAllApplied(next.State().Index())
 	for _, n := range c.nodes {
 		wantZoneIndexConsistent(t, n)
@@ -90,16 +90,16 @@ func TestEmergencyBulkRotationIgnoresClockSkew(t *testing.T) {
 	c.addConfirmedDomains(n, 2)
 	clock.add(-time.Hour)
 	n.fsm.notifyChanged()
-	eventually(t, "a word about the clock", func() bool { return !n.clock.canSchedule(n.State().Time()) })
+	eventually(t, "the clock to be distrusted", func() bool { return !n.clock.canSchedule(n.State().Time()) })
 	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, OldKeyAction: keys.ActionRetire, Total: 2}
 	planned := startRotation(t, n, spec)
 	spec.Emergency, spec.OldKeyAction = true, keys.ActionRevoke
 	emergency := startRotation(t, n, spec)
-	eventually(t, "the emergency", func() bool { return rotationByID(n, emergency).State == state.RotationDone })
+	eventually(t, "the emergency rotation to finish", func() bool { return rotationByID(n, emergency).State == state.RotationDone })
 	if r := rotationByID(n, emergency); r.Switched != 2 {
-		t.Errorf("%+v", r)
+		t.Errorf("emergency rotation = %+v, want 2 switched", r)
 	}
 	if r := rotationByID(n, planned); r.Started != 0 {
-		t.Errorf("a planned rotation goes on by a clock that is wrong: %+v", r)
+		t.Errorf("planned rotation with a wrong clock = %+v, want none started", r)
 	}
 }

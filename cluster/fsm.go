@@ -224,8 +224,8 @@ func (s *fsm) nextChange() <-chan struct{} {
 }
 
 var (
-	errReplayIncomplete = errors.New("the log was not fed past the index this node started at; try again later")
-	errRestorePending   = errors.New("a restore is under way, and only the log has its snapshot; try again later")
+	errReplayIncomplete = errors.New("log replay has not reached the index at which this node started; try again later")
+	errRestorePending   = errors.New("a restore is in progress, and only the log has its snapshot; try again later")
 )
 
 // Snapshot implements [raft.FSM]. It only copies a small struct. After startup, it fails until Raft
@@ -284,9 +284,9 @@ const maxConsecutiveInstalls = 3
 // fenceSnapshotLoop marks this node's data to be discarded and fences the node. The next process
 // starts with an empty log, which cannot conflict with the leader's.
 func (s *fsm) fenceSnapshotLoop(meta *raft.SnapshotMeta) {
-	cause := fmt.Errorf("%d snapshots were installed one after the other and no entry followed: snapshot %s is not taken", s.consecutiveInstalls-1, meta.ID)
+	cause := fmt.Errorf("%d consecutive snapshots were installed without a log entry: rejecting snapshot %s", s.consecutiveInstalls-1, meta.ID)
 	if err := s.markDiverged(cause.Error()); err != nil {
-		s.logger.Error("noting that this node's state is void", "error", err)
+		s.logger.Error("marking this node's state as diverged", "error", err)
 	}
 	s.fence.tripAndPark("%w", cause)
 }
@@ -306,7 +306,7 @@ func (snap *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 	// If a snapshot from the leader has replaced the state in the meantime, this one is obsolete.
 	// Raft would treat it as the newest and find a gap between it and the log.
 	if snap.fsm.installCount.Load() != snap.installCount {
-		return fmt.Errorf("writing snapshot %d: another has replaced the state meanwhile", snap.state.Index())
+		return fmt.Errorf("writing snapshot %d: another snapshot has replaced the state", snap.state.Index())
 	}
 	// A snapshot beyond the durable applied index would not be trusted at the next start.
 	return snap.fsm.appliedFile.Sync(snap.state.Index())

@@ -43,11 +43,11 @@ func TestStatePublishedAfterAnswersAndAppliedIndex(t *testing.T) {
 			st := n.State()
 			applied, answer := n.disk.Applied.Get().Index, lookupTXT(dns, owner)
 			if applied < st.Index() {
-				t.Errorf("the machine is at %d, the applied index at %d", st.Index(), applied)
+				t.Errorf("state is at index %d, but the applied index is only %d", st.Index(), applied)
 				return
 			}
 			if want := value(st); answer.Text < want {
-				t.Errorf("the machine at %d has %q, and %+v is answered", st.Index(), want, answer)
+				t.Errorf("state at index %d has %q, but the DNS answer is the older %+v", st.Index(), want, answer)
 				return
 			}
 		}
@@ -60,7 +60,7 @@ func TestStatePublishedAfterAnswersAndAppliedIndex(t *testing.T) {
 		results, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetRecords{Domain: id, Sets: []zone.RRset{r}})
 		must(t, err)
 		if results[0].Rejection != nil {
-			t.Fatal(results[0].Rejection)
+			t.Fatalf("SetRecords was rejected: %v", results[0].Rejection)
 		}
 	}
 }
@@ -78,12 +78,12 @@ func TestSnapshotInstallPersistsBeforePublishing(t *testing.T) {
 		calls++
 		pos := n.disk.Applied.Get()
 		if index := n.State().Index(); index == 10 || pos.Index != 10 || pos.RestoreIndex != 10 || n.disk.Applied.NumUnsynced() != 0 {
-			t.Errorf("the machine is at %d, and on disk is %+v", index, pos)
+			t.Errorf("in onStateReplaced: state index %d, disk position %+v, want the old state and a synced position at 10", index, pos)
 		}
 	}
 	installSnapshot(t, n, snapshot.Bytes(), 10)
 	if calls != 1 || n.State().Index() != 10 {
-		t.Errorf("told %d times, and the machine is at %d", calls, n.State().Index())
+		t.Errorf("onStateReplaced was called %d times, state index = %d, want 1 and 10", calls, n.State().Index())
 	}
 }
 

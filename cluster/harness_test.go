@@ -271,7 +271,7 @@ func eventually(t testing.TB, desc string, ok func() bool) {
 	deadline := time.Now().Add(testTimeout)
 	for !ok() {
 		if time.Now().After(deadline) {
-			t.Fatalf("waited in vain for: %s", desc)
+			t.Fatalf("timed out waiting for %s", desc)
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
@@ -351,7 +351,7 @@ func mustCommit(t testing.TB, n *Node, commands ...state.Command) (results []sta
 	results, index = proposeWithRetry(t, n, Actor{ID: "test", Reason: "test", Idempotency: state.NewIdempotency("test", requestID.String())}, commands...)
 	for i, r := range results {
 		if r.Rejection != nil {
-			t.Fatalf("%T: %v", commands[i], r.Rejection)
+			t.Fatalf("command %T was rejected: %v", commands[i], r.Rejection)
 		}
 	}
 	return results, index
@@ -406,7 +406,7 @@ func wantZoneIndexConsistent(t testing.TB, n *Node) {
 		}
 		if applied == st.Index() && n.disk.Applied.Get().Index == applied {
 			// No entry was being published, because the applied index changes first.
-			t.Fatalf("%s: index differs from its machine at %d: %v", n.config.ID, st.Index(), diff)
+			t.Fatalf("%s: zone index differs from the state at index %d: %v", n.config.ID, st.Index(), diff)
 		}
 	}
 }

@@ -45,11 +45,11 @@ func TestRaftLogHasUniqueKeys(t *testing.T) {
 	l := newRaftLogger(slog.New(uniqueKeysHandler{slog.NewJSONHandler(&out, nil), t, nil}).With("node", "node-1"))
 	l.Warn("entering candidate state", "node", "Node at 192.0.2.11:7301 [Candidate]", "time", 3, "term", 7)
 	if line := out.String(); strings.Count(line, `"node":"node-1"`) != 1 || !strings.Contains(line, `"raft":{"node":"Node at`) {
-		t.Error(line)
+		t.Errorf("log line = %s, want one top-level node key and Raft's attributes in a group", line)
 	}
 	out.Reset()
 	l.Warn("initial configuration", "servers", hclog.Fmt("%+v", []int{1, 2}))
 	if line := out.String(); !strings.Contains(line, `"servers":"[1 2]"`) {
-		t.Error(line)
+		t.Errorf("log line = %s, want servers formatted as [1 2]", line)
 	}
 }

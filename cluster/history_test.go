@@ -31,12 +31,12 @@ func TestStateAtSerial(t *testing.T) {
 		results, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, command)
 		must(t, err)
 		if results[0].Rejection != nil {
-			t.Fatal(results[0].Rejection)
+			t.Fatalf("command %T was rejected: %v", command, results[0].Rejection)
 		}
 		return serial()
 	}
 	if _, ok := n.StateAtSerial(apex, commit(record(1))); ok {
-		t.Error("machines are kept although nobody needs them")
+		t.Error("StateAtSerial() found a state without any secondary, want none kept")
 	}
 	commit(platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
 		Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 100)}})
@@ -44,25 +44,25 @@ func TestStateAtSerial(t *testing.T) {
 	newSerial := commit(record(3))
 	st, ok := n.StateAtSerial(apex, oldSerial)
 	if !ok {
-		t.Fatalf("no machine with serial %d", oldSerial)
+		t.Fatalf("StateAtSerial(%d) found no state, want one", oldSerial)
 	}
 	removed, added, ok := n.State().ZoneChanges(st, apex)
 	isSerialRecord := func(r zone.RRset) bool { return strings.HasPrefix(r.Owner.String(), "_serial.") } // changes with every serial
 	removed, added = slices.DeleteFunc(removed, isSerialRecord), slices.DeleteFunc(added, isSerialRecord)
 	if !ok || len(removed) != 1 || removed[0].Data[0][3] != 2 || len(added) != 1 || added[0].Data[0][3] != 3 {
-		t.Errorf("from %d to %d: %v, %v, %t", oldSerial, newSerial, removed, added, ok)
+		t.Errorf("ZoneChanges from serial %d to %d = %v, %v, %t, want 192.0.2.2 removed and 192.0.2.3 added", oldSerial, newSerial, removed, added, ok)
 	}
 	if _, ok := n.StateAtSerial(apex, newSerial+1); ok {
-		t.Error("a machine with a serial that never was")
+		t.Error("StateAtSerial() found a state for a future serial, want none")
 	}
 	var snapshot bytes.Buffer
 	must(t, n.State().WriteSnapshot(&snapshot))
 	installSnapshot(t, n, snapshot.Bytes(), n.State().Index()+10)
 	if _, ok := n.StateAtSerial(apex, oldSerial); ok {
-		t.Error("a machine from before the snapshot, from which the present one does not follow")
+		t.Error("StateAtSerial() found a state from before the snapshot, want none")
 	}
 	if _, ok := n.StateAtSerial(apex, newSerial); !ok {
-		t.Error("the machine of the snapshot is not there")
+		t.Error("StateAtSerial() did not find the snapshot's state")
 	}
 }
 
@@ -74,7 +74,7 @@ func TestIXFRHistoryIsBounded(t *testing.T) {
 		index++
 		next, results, _ := st.Apply(index, []state.Entry{{At: 1, Command: command}})
 		if results[0].Rejection != nil {
-			t.Fatal(results[0].Rejection)
+			t.Fatalf("command %T was rejected: %v", command, results[0].Rejection)
 		}
 		st = next
 	}
@@ -90,17 +90,17 @@ func TestIXFRHistoryIsBounded(t *testing.T) {
 		h.publish(st, 1)
 	}
 	if len(h.entries) != maxHistoryStates || h.entries[maxHistoryStates-1].Index() != st.Index() {
-		t.Errorf("%d machines up to index %d, want %d up to %d", len(h.entries), h.entries[len(h.entries)-1].Index(), maxHistoryStates, st.Index())
+		t.Errorf("history has %d states up to index %d, want %d up to %d", len(h.entries), h.entries[len(h.entries)-1].Index(), maxHistoryStates, st.Index())
 	}
 	// A bulk rotation changes so many domains that only its last steps are kept.
 	commit(state.RaiseSerial{Apex: apex, ReportedSerial: 1 << 20})
 	h.publish(st, state.MaxChangedDomains)
 	if len(h.entries) != 2 {
-		t.Errorf("%d machines after %d domains changed, want that one and the one before", len(h.entries), state.MaxChangedDomains)
+		t.Errorf("history has %d states after %d domains changed, want 2", len(h.entries), state.MaxChangedDomains)
 	}
 	commit(state.RaiseSerial{Apex: apex, ReportedSerial: 1 << 21})
 	h.publish(st, state.MaxChangedDomains+1)
 	if len(h.entries) != 1 || h.changedDomains != state.MaxChangedDomains+1 {
-		t.Errorf("%d machines with %d changed domains, want the present one alone", len(h.entries), h.changedDomains)
+		t.Errorf("history has %d states with %d changed domains, want only the current state", len(h.entries), h.changedDomains)
 	}
 }

@@ -78,7 +78,7 @@ func NewFallbackIdentity(config IdentityConfig) (*Identity, error) {
 	i := &Identity{config: config}
 	i.current.Store(&credentials{roots: x509.NewCertPool(), pair: &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: selfSigned}})
 	if _, err := i.reload(); err != nil {
-		return i, nil // nolint:nilerr // loadProblem records the error, and the files are reloaded later
+		return i, nil //nolint:nilerr // loadProblem records the error, and the files are reloaded later
 	}
 	return i, nil
 }
@@ -170,7 +170,7 @@ func (i *Identity) installRenewed(chain [][]byte, key crypto.Signer) error {
 		return err
 	}
 	if !isSignedByRoots(leaf, i.Roots()) {
-		return errors.New("the new certificate is of a CA that link.ca_file does not hold: add that one to the file on every node first")
+		return errors.New("the new certificate's CA is not in link.ca_file: add it to that file on every node first")
 	}
 	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {

@@ -89,7 +89,7 @@ func (c *testCluster) wantConverged(index uint64, tenants ...string) {
 func wantSameState(t testing.TB, a, b *Node) {
 	t.Helper()
 	var stateA, stateB state.State
-	eventually(t, "the same index on both", func() bool {
+	eventually(t, "both nodes to reach the same index", func() bool {
 		stateA, stateB = a.State(), b.State()
 		return stateA.Index() == stateB.Index()
 	})
@@ -125,12 +125,12 @@ func TestDamagedSnapshotFallsBackToOlder(t *testing.T) {
 	wantTenants(t, n, want...)
 	wantZoneIndexConsistent(t, n)
 	if n.boot.requiredIndex != 0 || n.State().Index() < index {
-		t.Fatalf("at index %d, need %d; everything up to %d is on disk", n.State().Index(), n.boot.requiredIndex, index)
+		t.Fatalf("state index = %d, requiredIndex = %d, want 0 required and index %d or later", n.State().Index(), n.boot.requiredIndex, index)
 	}
 	listed, err := n.disk.Snapshots.List()
 	must(t, err)
 	if len(listed) != 1 || listed[0].ID != snaps[0] {
-		t.Fatalf("listed snapshots %v, want only %s, which the machine was built from", listed, snaps[0])
+		t.Fatalf("listed snapshots = %v, want only %s, from which the state was built", listed, snaps[0])
 	}
 	must(t, n.Start())
 	c.wantConverged(addTenant(t, c.leader(), "later"), concatSorted(want, []string{"later"})...)
@@ -156,21 +156,21 @@ func TestDamagedSnapshotWithoutLogAbstains(t *testing.T) {
 
 	n := c.open(id)
 	if n.boot.requiredIndex < index {
-		t.Fatalf("node at index %d may serve from %d, but had applied %d", n.State().Index(), n.boot.requiredIndex, index)
+		t.Fatalf("node at index %d has requiredIndex %d, want at least %d", n.State().Index(), n.boot.requiredIndex, index)
 	}
 	if !n.mustAbstain() {
-		t.Fatal("a node that lost acknowledged entries would vote")
+		t.Fatal("mustAbstain() = false after losing acknowledged entries, want true")
 	}
 	if issues := issueMessages(n); !strings.Contains(issues, "has only applied") {
-		t.Errorf("health %q does not say that the state is not whole", issues)
+		t.Errorf("issues = %q, want one about unapplied entries", issues)
 	}
 	must(t, n.Start())
 	if required := n.QueryCatchUpIndex(timeoutContext(t, testTimeout)); required < index {
-		t.Errorf("peers say %d, want at least %d", required, index)
+		t.Errorf("QueryCatchUpIndex() = %d, want at least %d", required, index)
 	}
 	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 	wantTenants(t, n, names...)
-	eventually(t, "voting again", func() bool { return !n.mustAbstain() })
+	eventually(t, "the node to stop abstaining", func() bool { return !n.mustAbstain() })
 	wantZoneIndexConsistent(t, n)
 }
 
@@ -194,9 +194,9 @@ func TestOpenFailsWithOnlyDamagedSnapshot(t *testing.T) {
 		// The first attempt sets the snapshot aside.
 		if n, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil {
 			n.Close(t.Context())
-			t.Fatal("the node started empty")
+			t.Fatal("node opened with an empty state, want an error")
 		} else if !strings.Contains(err.Error(), "cannot be read") || !strings.Contains(err.Error(), "add it again") {
-			t.Fatalf("%v: names neither the snapshot nor the remedy", err)
+			t.Fatalf("open error = %v, want the unreadable snapshot and the remedy", err)
 		}
 	}
 }
@@ -215,16 +215,16 @@ func TestNoSnapshotDuringLogReplay(t *testing.T) {
 	n := c.nodes["node-1"]
 	wantTenants(t, n, names...)
 	if err := n.takeSnapshot(); err != nil {
-		t.Fatalf("snapshot of nothing: %v", err)
+		t.Fatalf("takeSnapshot() before any delivered entry = %v, want nil", err)
 	}
 	if snaps := c.snapshotIDs("node-1"); len(snaps) != 0 {
-		t.Fatalf("snapshots %v, though Raft has fed nothing", snaps)
+		t.Fatalf("snapshots = %v, want none before Raft has delivered an entry", snaps)
 	}
 	// During the replay, a snapshot would be labeled with too low an index.
 	replaying := &fsm{bootIndex: n.fsm.bootIndex, lastDeliveredIndex: n.fsm.bootIndex - 1, appliedFile: n.disk.Applied}
 	replaying.currentState.Store(n.fsm.currentState.Load())
 	if _, err := replaying.Snapshot(); !errors.Is(err, errReplayIncomplete) {
-		t.Fatalf("snapshot during the skip: %v, want it refused", err)
+		t.Fatalf("Snapshot() during the replay = %v, want errReplayIncomplete", err)
 	}
 
 	c.start("node-2", "node-3")
@@ -252,7 +252,7 @@ func TestPersistRejectsMismatchedIndex(t *testing.T) {
 	must(t, err)
 	defer sink.Cancel()
 	if err := (&fsmSnapshot{n.State(), n.fsm, 0}).Persist(sink); err == nil {
-		t.Fatal("a snapshot was written under a lower index: its entries would be applied twice")
+		t.Fatal("Persist under a lower index succeeded, want an error because entries would be applied twice")
 	}
 }
 
@@ -267,7 +267,7 @@ func TestSnapshotSyncsAppliedIndex(t *testing.T) {
 	metas, err := n.disk.Snapshots.List()
 	must(t, err)
 	if durable := n.disk.Applied.Get().Index - n.disk.Applied.NumUnsynced(); durable < metas[0].Index {
-		t.Errorf("a snapshot of %d, and durable is the applied index %d", metas[0].Index, durable)
+		t.Errorf("snapshot index = %d, want at most the durable applied index %d", metas[0].Index, durable)
 	}
 }
 
@@ -284,7 +284,7 @@ func testRestoreAndRestart(t *testing.T, snapshot []byte, wantFromSnapshot []str
 	_, before := addTenants(t, leader, "gone", count)
 	restored := c.restoreOnLeader(snapshot)
 	if restored <= before {
-		t.Fatalf("index %d after the restore, %d before: it must not go back", restored, before)
+		t.Fatalf("restore index = %d, want more than the previous index %d", restored, before)
 	}
 	after, index := addTenants(t, leader, "after", 3)
 	want := concatSorted(wantFromSnapshot, after)
@@ -336,15 +336,15 @@ func TestReplayedRestoreForcesSnapshotAndKeepsAudit(t *testing.T) {
 	c.kill("node-1")
 	n := c.open("node-1")
 	if !n.logTail.isSnapshotDue(time.Now(), 0) {
-		t.Error("no snapshot is due")
+		t.Error("isSnapshotDue() = false after replaying a restore, want true")
 	}
 	must(t, n.auditLogs.audit.WriteNew(n.State()))
 	files, err := filepath.Glob(filepath.Join(n.config.DataDir, "audit", "*"))
 	if err != nil || len(files) != 1 {
-		t.Fatal(files, err)
+		t.Fatalf("audit files = %v, %v, want exactly one", files, err)
 	}
 	if text, err := os.ReadFile(files[0]); err != nil || !strings.Contains(string(text), `"id":"gone"`) || !strings.Contains(string(text), `"cluster.restored"`) {
-		t.Errorf("the audit has %s (%v)", text, err)
+		t.Errorf("audit log = %s, %v, want the last tenant before the restore and the restore event", text, err)
 	}
 }
 
@@ -381,7 +381,7 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 	addTenant(t, c.leader(), "kept")
 	_, err := c.leader().Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) {
-		t.Fatalf("restoring a damaged snapshot: %v, want it not committed", err)
+		t.Fatalf("Restore(damaged snapshot) = %v, want ErrNotCommitted", err)
 	}
 	addTenant(t, c.leader(), "later")
 	wantTenants(t, c.leader(), "kept", "later")
@@ -447,13 +447,13 @@ func TestDivergentTailStaysGoneAfterSnapshotDamage(t *testing.T) {
 	// The divergent tail is not replayed, and the installed snapshot replaces it.
 	n := c.open(id)
 	if hasTenant(n, "never-committed") {
-		t.Fatal("an entry was served that nobody committed")
+		t.Fatal("node applied an uncommitted entry")
 	}
 	must(t, n.Start())
 	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 	wantTenants(t, n, concatSorted(names)...)
 	if base := n.disk.Applied.Get().RestoreIndex; base == 0 {
-		t.Fatal("the node caught up without an install: the test shows nothing")
+		t.Fatal("node caught up without InstallSnapshot, so the test proves nothing")
 	}
 	more, index = addTenants(t, c.leader(), "c", 3)
 	names = append(names, more...)
@@ -470,10 +470,10 @@ func TestDivergentTailStaysGoneAfterSnapshotDamage(t *testing.T) {
 	c.damageSnapshot(id, snaps[1])
 	n = c.open(id)
 	if hasTenant(n, "never-committed") {
-		t.Fatal("the divergent tail came back")
+		t.Fatal("node applied the divergent tail after the restart")
 	}
 	if n.boot.requiredIndex < index || !n.mustAbstain() {
-		t.Fatalf("at index %d: need %d (want %d), keeps out of elections: %v (want true)", n.State().Index(), n.boot.requiredIndex, index, n.mustAbstain())
+		t.Fatalf("at index %d: requiredIndex = %d, want at least %d; mustAbstain() = %v, want true", n.State().Index(), n.boot.requiredIndex, index, n.mustAbstain())
 	}
 	must(t, n.Start())
 	c.wantConverged(addTenant(t, c.leader(), "d"), concatSorted(names, []string{"d"})...)
@@ -515,7 +515,7 @@ func TestCrashAfterInstallDropsDivergentTail(t *testing.T) {
 	n = c.open(id)
 	wantTenants(t, n, concatSorted(names)...)
 	if first, err := n.disk.Log.FirstIndex(); err != nil || first != 0 {
-		t.Fatalf("the log begins at %d (%v), want it cleared", first, err)
+		t.Fatalf("FirstIndex() = %d, %v, want an empty log", first, err)
 	}
 	must(t, n.Start())
 	last := addTenant(t, c.leader(), "c")
@@ -535,13 +535,13 @@ func TestUninstalledSnapshotIsSetAside(t *testing.T) {
 	must(t, state.Empty().WriteSnapshot(sink))
 	must(t, sink.Close())
 	if listed, err := n.disk.Snapshots.List(); err != nil || len(listed) != 0 {
-		t.Fatalf("listed before it was taken over: %v, %v", listed, err)
+		t.Fatalf("Snapshots.List() before the install = %v, %v, want none", listed, err)
 	}
 	c.kill("node-1")
 	n = c.open("node-1")
 	wantTenants(t, n, names...)
 	if remaining := c.snapshotIDs("node-1"); len(remaining) != 0 {
-		t.Errorf("still in the store: %v", remaining)
+		t.Errorf("snapshots after the restart = %v, want none", remaining)
 	}
 }
 
@@ -583,7 +583,7 @@ func (l delayedLeader) installSnapshot(meta *raft.SnapshotMeta, snapshot io.Read
 		Configuration: raft.EncodeConfiguration(meta.Configuration), ConfigurationIndex: meta.ConfigurationIndex, Size: meta.Size,
 	}, snapshot)
 	if r, ok := resp.(*raft.InstallSnapshotResponse); err == nil && (!ok || !r.Success) {
-		return fmt.Errorf("answered %+v", resp)
+		return fmt.Errorf("InstallSnapshot failed with response %+v", resp)
 	}
 	return err
 }
@@ -614,8 +614,8 @@ func TestOlderSnapshotDoesNotRollBackState(t *testing.T) {
 	}
 	c.start(id)
 	sender.to = c.nodes[id]
-	if err := sender.installSnapshot(meta, snapshot); err == nil || !strings.Contains(err.Error(), "is refused") {
-		t.Errorf("a snapshot of %d at a node that had applied %d: %v", meta.Index, index, err)
+	if err := sender.installSnapshot(meta, snapshot); err == nil || !strings.Contains(err.Error(), "rejecting snapshot") {
+		t.Errorf("installing a snapshot at %d on a node at %d = %v, want a rejection", meta.Index, index, err)
 	}
 	wantTenants(t, sender.to, concatSorted(before, after)...)
 }
@@ -650,14 +650,14 @@ func TestSupersededTailIsNeverCommitted(t *testing.T) {
 	sender.to = n
 	must(t, sender.installSnapshot(meta, snapshot))
 	if _, stale := n.disk.Log.StaleTail(); !stale || n.raft().LastIndex() != index {
-		t.Fatalf("the superseded tail ends at %d, want %d: the test shows nothing", n.raft().LastIndex(), index)
+		t.Fatalf("stale tail ends at %d, want %d; the test proves nothing", n.raft().LastIndex(), index)
 	}
 	last := entries[len(entries)-1]
 	if sender.appendEntries(t, last.Index, last.Term, last.Index) {
-		t.Errorf("it says that it has %d, and the snapshot is of %d", last.Index, meta.Index)
+		t.Errorf("AppendEntries after stale entry %d succeeded with a snapshot at %d, want a failure", last.Index, meta.Index)
 	}
 	if !sender.appendEntries(t, meta.Index, meta.Term, last.Index) || !sender.appendEntries(t, meta.Index, meta.Term, last.Index, entries...) {
-		t.Error("what follows the snapshot is refused")
+		t.Error("AppendEntries after the snapshot's index failed, want success")
 	}
 	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 	wantTenants(t, n, concatSorted(before, after)...)

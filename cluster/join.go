@@ -87,7 +87,7 @@ func ParseJoinToken(text string) (t JoinToken, err error) {
 	const size = joinSecretSize + fingerprintSize + joinChecksumSize
 	text = strings.TrimSpace(text)
 	if want := joinTokenEncoding.EncodedLen(size); len(text) != want {
-		return t, fmt.Errorf("the join token has %d characters, and this has %d: copy the whole line that authd node add printed", want, len(text))
+		return t, fmt.Errorf("a join token has %d characters, but this one has %d: copy the whole line that authd node add printed", want, len(text))
 	}
 	data, err := joinTokenEncoding.DecodeString(strings.ToUpper(text))
 	if err != nil || !bytes.Equal(data[size-joinChecksumSize:], joinTokenChecksum(data[:size-joinChecksumSize])) {
@@ -198,16 +198,16 @@ func (n *Node) handleJoin(ctx context.Context, from string, body []byte) any {
 	reply, err := n.admitNode(ctx, req, from)
 	if err != nil {
 		host, _, _ := net.SplitHostPort(from) // the port differs with each attempt
-		n.logRejectedPeer("a node was not let in", host, "from", from, "error", err)
+		n.logRejectedPeer("join request rejected", host, "from", from, "error", err)
 		return joinRPCResponse{Error: err.Error()}
 	}
-	n.logger.Info("node let in", "peer", reply.ID, "from", from)
+	n.logger.Info("node admitted", "peer", reply.ID, "from", from)
 	return reply
 }
 
 func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (joinRPCResponse, error) {
 	if len(req.Secret) != joinSecretSize {
-		return joinRPCResponse{}, errors.New("that is no join token")
+		return joinRPCResponse{}, errors.New("malformed join token")
 	}
 	t := JoinToken{Secret: [joinSecretSize]byte(req.Secret)}
 	// Validate the token locally first, so that an attacker cannot fill the log with proposals.
@@ -265,7 +265,7 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 func invalidTokenError(invitation nodes.Invitation, now time.Time) error {
 	switch {
 	case invitation.ID == "":
-		return errors.New("this node does not know the join token: it was used before, or somebody made a later one for the same node. Type authd node add again")
+		return errors.New("this node does not know the join token: it was used before, or a later one was created for the same node. Type authd node add again")
 	case invitation.AdmittedAt != 0:
 		return errors.New("the join token was used before, and each works once: type authd node add again")
 	}
@@ -325,13 +325,13 @@ func joinWithNetwork(ctx context.Context, network peer.Network, address string, 
 		err = errors.New(reply.Error)
 	}
 	if err == nil && len(reply.Chain) != 2 {
-		err = errors.New("the answer holds no certificate")
+		err = errors.New("response contains no certificate")
 	}
 	if err != nil {
-		return JoinResult{}, fmt.Errorf("joining by way of %s: %w", address, err)
+		return JoinResult{}, fmt.Errorf("joining through %s: %w", address, err)
 	}
 	if caFingerprint(reply.Chain[1]) != r.Token.Fingerprint {
-		return JoinResult{}, fmt.Errorf("joining by way of %s: the certificate is of another CA than the join token names", address)
+		return JoinResult{}, fmt.Errorf("joining through %s: the certificate's CA does not match the join token", address)
 	}
 	return JoinResult{ID: reply.ID, KEK: reply.KEK, Chain: reply.Chain, ClusterID: reply.ClusterID, Address: reply.Address, APIHosts: reply.APIHosts}, nil
 }
@@ -349,5 +349,5 @@ func (t JoinToken) verifyChain(chain []*x509.Certificate) error {
 		_, err := chain[0].Verify(x509.VerifyOptions{Roots: roots})
 		return err
 	}
-	return errors.New("this is not the cluster that the join token is for: its CA is another one")
+	return errors.New("this is not the cluster that the join token is for: its CA differs")
 }

@@ -113,7 +113,7 @@ func (c *testCluster) startJoined(t *testing.T, id string) *Node {
 	c.start(id)
 	n := c.nodes[id]
 	if index := n.QueryCatchUpIndex(timeoutContext(t, testTimeout)); index == UnreachableIndex {
-		t.Fatalf("%s was not told that it is a member", id)
+		t.Fatalf("%s: QueryCatchUpIndex() = UnreachableIndex, want it to learn its membership", id)
 	} else {
 		must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 	}
@@ -159,16 +159,16 @@ func TestRenewedCertificateKeepsAPIHosts(t *testing.T) {
 		t.Helper()
 		for _, host := range []string{"node-4", peerHost, "10.0.0.14", "api.example.test"} {
 			if err := verifyHost(t, c.ca.cert, leaf, host); err != nil {
-				t.Errorf("at %s: %v", host, err)
+				t.Errorf("verifying the certificate for %s = %v, want nil", host, err)
 			}
 		}
 		for _, host := range []string{"node-1", "10.0.0.15"} {
 			if verifyHost(t, c.ca.cert, leaf, host) == nil {
-				t.Errorf("it is good for %s too", host)
+				t.Errorf("certificate is valid for %s, want it rejected", host)
 			}
 		}
 		if n := len(leaf.IPAddresses); n != 2 {
-			t.Errorf("%d addresses: %v", n, leaf.IPAddresses)
+			t.Errorf("certificate has %d IP addresses %v, want 2", n, leaf.IPAddresses)
 		}
 	}
 	check(first)
@@ -187,7 +187,7 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 	leader := c.leader()
 	added := Member{ID: "node-6", Address: freeAddresses(t, 1)[0]}
 	must(t, leader.Members.Add(timeoutContext(t, testTimeout), added))
-	eventually(t, "silence", func() bool {
+	eventually(t, "heartbeats to the new nodes to fail", func() bool {
 		leader.Members.heartbeats.mu.Lock()
 		defer leader.Members.heartbeats.mu.Unlock()
 		for _, id := range []string{"node-4", "node-5", "node-6"} {
@@ -199,27 +199,27 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 		return true
 	})
 	if issue := issuesWithCode(leader, "node_silent"); strings.Count(issue, " was added, and has not answered at ") != 3 {
-		t.Errorf("nodes that joined or were added, and are not reached: %s", issue)
+		t.Errorf("node_silent issues = %q, want 3 nodes that were added and have not answered", issue)
 	}
 	leader.Members.heartbeats.mu.Lock()
 	leader.Members.heartbeats.failingSince = map[string]time.Time{"node-4": leader.config.Now().Add(-joinStartupTimeout / 2)}
 	leader.Members.heartbeats.mu.Unlock()
 	if issue := issuesWithCode(leader, "node_silent"); strings.Contains(issue, "node-4") {
-		t.Errorf("a node that somebody may be about to start is called lost: %s", issue)
+		t.Errorf("node_silent issues = %q, want none for node-4 within joinStartupTimeout", issue)
 	}
 	for _, s := range leader.Members.Status(timeoutContext(t, testTimeout)) {
 		if joining := s.ID == "node-4" || s.ID == "node-5"; s.Joining != joining || joining == s.Healthy && s.ID != "node-6" {
-			t.Errorf("%+v", s)
+			t.Errorf("status = %+v, want node-4 and node-5 joining and unhealthy, and node-1 to node-3 healthy", s)
 		}
 	}
 	c.removeMember("node-6")
 	for _, id := range []string{"node-4", "node-5"} {
 		n := c.startJoined(t, id)
-		eventually(t, id+" to count as any other", func() bool { return !isJoiningMember(leader.State(), Member{ID: id}) })
+		eventually(t, id+" to finish joining", func() bool { return !isJoiningMember(leader.State(), Member{ID: id}) })
 		must(t, n.Close(timeoutContext(t, testTimeout)))
 		delete(c.nodes, id)
 	}
-	eventually(t, "silence of nodes that ran", func() bool {
+	eventually(t, "heartbeats to the stopped nodes to fail", func() bool {
 		leader.Members.heartbeats.mu.Lock()
 		defer leader.Members.heartbeats.mu.Unlock()
 		return !leader.Members.heartbeats.failingSince["node-4"].IsZero() && !leader.Members.heartbeats.failingSince["node-5"].IsZero()
@@ -230,7 +230,7 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 	}
 	leader.Members.heartbeats.mu.Unlock()
 	if issue := issuesWithCode(leader, "node_silent"); !strings.Contains(issue, "node-4 does not answer") || !strings.Contains(issue, "node-5 does not answer") {
-		t.Errorf("nodes that ran and are gone: %+v", issue)
+		t.Errorf("node_silent issues = %q, want node-4 and node-5 as not answering", issue)
 	}
 }
 
@@ -250,7 +250,7 @@ func TestLostVoterIsReplacedUnderSameName(t *testing.T) {
 	leader := c.leader()
 	leader.Members.updateMemberAddresses(timeoutContext(t, testTimeout), c.member(leader.config.ID).Address) // must not restore the old node's address
 	c.startJoined(t, "node-3")
-	eventually(t, "the vote of node-3", func() bool { return c.leader().Members.isVoter("node-3") })
+	eventually(t, "node-3 to become a voter", func() bool { return c.leader().Members.isVoter("node-3") })
 	// The new voter counts toward the quorum, so writes continue without another node.
 	for id, n := range c.nodes {
 		if id != "node-3" && !n.isLeader() {
@@ -267,14 +267,14 @@ func TestJoinRejectsInvalidAndReusedTokens(t *testing.T) {
 	c.startAll()
 	m := Member{ID: "node-4", Address: "127.0.0.1:7304"}
 	if _, _, err := c.leader().Invite(timeoutContext(t, testTimeout), Actor{}, m, nil, time.Hour); err == nil || !strings.Contains(err.Error(), "no CA") {
-		t.Errorf("without a CA: %v", err)
+		t.Errorf("Invite without a CA = %v, want an error about the missing CA", err)
 	}
 	c.installCA()
 	token, _, err := c.leader().Invite(timeoutContext(t, testTimeout), Actor{}, m, nil, time.Hour)
 	must(t, err)
 	parsed, err := ParseJoinToken(token.Text())
 	if err != nil || parsed != token {
-		t.Errorf("%v: %+v", err, parsed)
+		t.Errorf("ParseJoinToken(token.Text()) = %v, %v, want the same token", parsed, err)
 	}
 	_, csr := newCSR(t)
 	via := c.member("node-1").Address
@@ -285,40 +285,40 @@ func TestJoinRejectsInvalidAndReusedTokens(t *testing.T) {
 	wantError := func(desc string, err error, want string) {
 		t.Helper()
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v, want an error that says %q", desc, err, want)
+			t.Errorf("%s: Join() = %v, want an error containing %q", desc, err, want)
 		}
 	}
 	altered := token
 	altered.Secret[3]++
-	wantError("another secret", tryJoin(altered, csr), "does not know the join token")
+	wantError("wrong secret", tryJoin(altered, csr), "does not know the join token")
 	altered = token
 	altered.Fingerprint[3]++
-	wantError("another cluster", tryJoin(altered, csr), "its CA is another one")
-	wantError("no request", tryJoin(token, []byte("csr")), "certificate request")
+	wantError("wrong fingerprint", tryJoin(altered, csr), "its CA differs")
+	wantError("invalid CSR", tryJoin(token, []byte("csr")), "certificate request")
 	if containsMember(c.leader().Members.list(), "node-4") {
 		t.Fatal("a node was added with a bad token")
 	}
 	must(t, tryJoin(token, csr))
-	wantError("again", tryJoin(token, csr), "used before")
+	wantError("second use", tryJoin(token, csr), "used before")
 	snapshot := new(bytes.Buffer)
 	_, err = c.leader().Backups.Save(timeoutContext(t, testTimeout), snapshot)
 	must(t, err)
 	if bytes.Contains(snapshot.Bytes(), token.Secret[:]) {
-		t.Error("the secret of the token is in the state")
+		t.Error("backup contains the join token's secret")
 	}
 	keyBytes, err := c.ca.key.Bytes()
 	must(t, err)
 	if bytes.Contains(snapshot.Bytes(), keyBytes) {
-		t.Error("the CA's key is in the state, unsealed")
+		t.Error("backup contains the CA's private key in plaintext")
 	}
 	if lower, err := ParseJoinToken(" " + strings.ToLower(token.Text()) + "\n"); err != nil || lower != token {
-		t.Errorf("in small letters: %v", err)
+		t.Errorf("ParseJoinToken(lower case with spaces) = %v, want the same token", err)
 	}
 	text := token.Text()
 	mistyped := text[:10] + string('A'+(text[10]-'A'+1)%26) + text[11:]
 	for bad, want := range map[string]string{"": "whole line", text[1:]: "has 55", text + "A": "has 57", mistyped: "typing error", "0" + text[1:]: "typing error"} {
 		if _, err := ParseJoinToken(bad); err == nil || !strings.Contains(err.Error(), want) || bad != "" && strings.Contains(err.Error(), bad) {
-			t.Errorf("%q: %v", bad, err)
+			t.Errorf("ParseJoinToken(%q) = %v, want an error containing %q but not the input", bad, err, want)
 		}
 	}
 }
@@ -336,7 +336,7 @@ func TestJoinRejectsExpiredToken(t *testing.T) {
 	offset.Store(int64(time.Hour + time.Minute))
 	_, csr := newCSR(t)
 	if _, err := Join(timeoutContext(t, testTimeout), c.member("node-1").Address, JoinRequest{Token: token, CSR: csr}); err == nil || !strings.Contains(err.Error(), "the join token expired 1m") {
-		t.Errorf("%v", err)
+		t.Errorf("Join with an expired token = %v, want an error that it expired a minute ago", err)
 	}
 }
 
@@ -353,15 +353,15 @@ func TestOnlyInvitingNodeSharesKEK(t *testing.T) {
 		return Join(timeoutContext(t, testTimeout), c.member(via).Address, JoinRequest{Token: token, CSR: csr, WantsKEK: true})
 	}
 	if _, err := tryJoin(inviter.config.ID); err == nil || !strings.Contains(err.Error(), "--kek") {
-		t.Errorf("with a token that was made over the network: %v", err)
+		t.Errorf("Join before ShareKEK = %v, want an error that mentions --kek", err)
 	}
 	inviter.ShareKEK(token, expiry)
 	if _, err := tryJoin(c.leader().config.ID); err == nil || !strings.Contains(err.Error(), "--kek") {
-		t.Errorf("another node: %v", err)
+		t.Errorf("Join through another node = %v, want an error that mentions --kek", err)
 	}
 	joined, err := tryJoin(inviter.config.ID) // the failed attempts did not use up the token
 	if err != nil || string(joined.KEK) != "1 secret\n" || joined.ID != "node-4" {
-		t.Errorf("%v: %s got %q", err, joined.ID, joined.KEK)
+		t.Errorf("Join() = ID %q, KEK %q, %v, want node-4 and the KEK file", joined.ID, joined.KEK, err)
 	}
 }
 
@@ -372,27 +372,27 @@ func TestCertificateRenewedBeforeExpiry(t *testing.T) {
 	c.editConfig = func(config *Config) { config.Identity = identity }
 	c.startAll()
 	if identity.Certificate().Leaf != old {
-		t.Fatal("renewed without a CA")
+		t.Fatal("certificate was renewed without a CA")
 	}
 	c.installCA()
 	eventually(t, "a renewed certificate", func() bool { return identity.Certificate().Leaf.NotAfter.After(old.NotAfter) })
 	c.stopAll() // a running node would replace the broken file below
 	leaf := identity.Certificate().Leaf
 	if peer.NodeName(leaf) != "node-1" || !slices.Equal(certificateHosts(leaf), certificateHosts(old)) || len(certificateHosts(leaf)) != 2 {
-		t.Errorf("renewed for %s and %v", peer.NodeName(leaf), certificateHosts(leaf))
+		t.Errorf("renewed certificate is for %s and %v, want node-1 and %v", peer.NodeName(leaf), certificateHosts(leaf), certificateHosts(old))
 	}
 	if info, err := os.Stat(files.RenewedFile); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("%v %v", info, err)
+		t.Errorf("Stat(RenewedFile) = %v, %v, want mode 0600", info, err)
 	}
 	reopened, err := OpenIdentity(files)
 	must(t, err)
 	if !reopened.Certificate().Leaf.Equal(leaf) {
-		t.Error("after a restart the old certificate is used")
+		t.Error("reopened identity does not use the renewed certificate")
 	}
 	// A broken renewed file is ignored.
 	must(t, os.WriteFile(files.RenewedFile, []byte("no PEM"), 0o600))
 	if reopened, err = OpenIdentity(files); err != nil || !reopened.Certificate().Leaf.Equal(old) {
-		t.Errorf("with a broken renewed file: %v", err)
+		t.Errorf("OpenIdentity with a broken renewed file = %v, want the original certificate", err)
 	}
 }
 
@@ -418,7 +418,7 @@ func TestCertificateFromFastClockIsValidNow(t *testing.T) {
 	offset.Store(int64(200 * day))
 	eventually(t, "a renewed certificate", func() bool { return identity.Certificate().Leaf.NotAfter.After(old.NotAfter) })
 	if leaf := identity.Certificate().Leaf; leaf.NotBefore.After(time.Now()) {
-		t.Errorf("peers refuse it until %s", leaf.NotBefore)
+		t.Errorf("renewed certificate's NotBefore = %s, want a time in the past", leaf.NotBefore)
 	}
 }
 
@@ -438,10 +438,10 @@ func TestExpiringCertificateIsReported(t *testing.T) {
 			now = identity.Certificate().Leaf.NotAfter.Add(tc.after)
 		}
 		if got := n.Certificates.problem(); !strings.Contains(got, tc.want) || (got == "") != (tc.want == "") {
-			t.Errorf("%s from the end: %q", tc.after, got)
+			t.Errorf("problem() %s after expiry = %q, want %q", tc.after, got, tc.want)
 		}
 		if issue := issuesWithCode(n, "certificate"); (issue == "") != (tc.want == "") {
-			t.Errorf("%s from the end: /ready says %q", tc.after, issue)
+			t.Errorf("certificate issue %s after expiry = %q, want %q", tc.after, issue, tc.want)
 		}
 	}
 }
@@ -460,15 +460,15 @@ func TestCARollover(t *testing.T) {
 	c.installCA() // too early: no node trusts the new CA, so nothing changes
 	time.Sleep(4 * c.tuning.certificateCheckInterval)
 	if identity.Certificate().Leaf.CheckSignatureFrom(next.cert) == nil {
-		t.Fatal("a certificate of a CA that is not trusted is in use")
+		t.Fatal("node uses a certificate from an untrusted CA")
 	}
 	f, err := os.OpenFile(files.CAFile, os.O_APPEND|os.O_WRONLY, 0)
 	must(t, err)
 	must(t, pem.Encode(f, &pem.Block{Type: "CERTIFICATE", Bytes: next.cert.Raw}))
 	must(t, f.Close())
-	eventually(t, "a certificate of the new CA", func() bool { return identity.Certificate().Leaf.CheckSignatureFrom(next.cert) == nil })
+	eventually(t, "a certificate from the new CA", func() bool { return identity.Certificate().Leaf.CheckSignatureFrom(next.cert) == nil })
 	must(t, os.WriteFile(files.CAFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: next.cert.Raw}), 0o600))
-	eventually(t, "the old CA forgotten", func() bool { return !isSignedByRoots(old, identity.Roots()) })
+	eventually(t, "the old CA to be distrusted", func() bool { return !isSignedByRoots(old, identity.Roots()) })
 
 	later := *c.leader().Certificates
 	for _, tc := range []struct {
@@ -477,7 +477,7 @@ func TestCARollover(t *testing.T) {
 	}{{CertificateLifetime + time.Hour, false}, {CertificateLifetime - time.Hour, true}, {-time.Hour, true}} {
 		later.now = func() time.Time { return next.cert.NotAfter.Add(-tc.remaining) }
 		if p := later.caExpiryProblem(); (p != "") != tc.wantProblem {
-			t.Errorf("%s before the CA ends: %q", tc.remaining, p)
+			t.Errorf("caExpiryProblem() %s before expiry = %q, want a problem: %t", tc.remaining, p, tc.wantProblem)
 		}
 	}
 }

@@ -96,7 +96,7 @@ func (a *auditLogs) runPruner() {
 		for _, dir := range []string{auditlog.EventLogName, auditlog.KeyAccessLogName} {
 			removed, err := a.retention.Prune(a.dir, dir, a.now())
 			if len(removed) > 0 {
-				a.logger.Info("old files were removed, as the configuration has it", "directory", dir, "files", removed)
+				a.logger.Info("removed old files according to the retention settings", "directory", dir, "files", removed)
 			}
 			if err != nil {
 				a.logger.Error("removing old files, trying again", "directory", dir, "error", err)
@@ -120,7 +120,7 @@ func (a *auditLogs) runAccessLogReporter() {
 	appended := a.keyAccess.Appended() // nil for one interval after a proposal
 	for {
 		if err := a.keyAccess.Check(); err != nil {
-			a.logger.Error("opening the journal of key reads", "error", err)
+			a.logger.Error("opening the key access log", "error", err)
 		}
 		select {
 		case <-tick.C:
@@ -150,9 +150,9 @@ func (a *auditLogs) proposeAccessLogHead() bool {
 	results, _, err := a.replica.Propose(ctx, Actor{ID: "journal"}, c)
 	switch {
 	case err != nil:
-		a.logger.Debug("telling the cluster where the journal of key reads ends", "error", err)
+		a.logger.Debug("proposing the head of the key access log", "error", err)
 	case results[0].Rejection != nil:
-		a.logger.Error("the cluster does not take the end of this node's journal of key reads", "reason", results[0].Rejection.Message)
+		a.logger.Error("the cluster rejected the head of this node's key access log", "reason", results[0].Rejection.Message)
 	}
 	return true
 }

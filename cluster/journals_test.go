@@ -53,7 +53,7 @@ func TestAuditLogCompleteOnEveryNode(t *testing.T) {
 	c.start("node-3")
 	must(t, c.nodes["node-3"].WaitApplied(timeoutContext(t, testTimeout), last))
 	must(t, c.nodes["node-1"].WaitApplied(timeoutContext(t, testTimeout), last))
-	eventually(t, "all nodes have written", func() bool {
+	eventually(t, "all nodes to write their audit logs", func() bool {
 		for _, id := range []string{"node-1", "node-2", "node-3"} {
 			head, _ := c.nodes[id].State().AuditLog().Head()
 			if lastAuditSeq(t, c.dataDir(id)) < head || head < 2 {
@@ -79,7 +79,7 @@ func TestIdempotentRetryAppliesOnce(t *testing.T) {
 		errc <- err
 	}()
 	var original state.Result
-	eventually(t, "the write is committed", func() (ok bool) {
+	eventually(t, "the write to be committed", func() (ok bool) {
 		original, ok = n.State().PreviousResult(actor.Idempotency)
 		return ok
 	})
@@ -90,11 +90,11 @@ func TestIdempotentRetryAppliesOnce(t *testing.T) {
 	for _, id := range []string{"node-2", "node-3", "node-1"} {
 		results, _ := proposeWithRetry(t, c.nodes[id], actor, accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 		if results[0].OriginalIndex != original.OriginalIndex || !results[0].Changed {
-			t.Errorf("%s: %+v, want what %d did", id, results[0], original.OriginalIndex)
+			t.Errorf("retry through %s = %+v, want the result of index %d", id, results[0], original.OriginalIndex)
 		}
 	}
 	if tenant, _ := n.State().Accounts().Tenant("acme"); tenant.Suspended {
-		t.Error("the retry happened again")
+		t.Error("the retry was applied a second time")
 	}
 }
 
@@ -119,7 +119,7 @@ func TestConcurrentDuplicatesApplyOnce(t *testing.T) {
 		}
 	}
 	if numEvents != 1 || rejected.Load() > 0 {
-		t.Errorf("it happened %d times, and %d were refused", numEvents, rejected.Load())
+		t.Errorf("got %d tenant.added events and %d rejections, want 1 and 0", numEvents, rejected.Load())
 	}
 }
 
@@ -128,12 +128,12 @@ func TestConcurrentDuplicatesApplyOnce(t *testing.T) {
 func TestFirstKeyAccessIsCommittedImmediately(t *testing.T) {
 	c := newTestCluster(t, 1)
 	if c.tuning.accessLogHeadInterval < 30*time.Second {
-		t.Fatalf("told every %s: the test shows nothing", c.tuning.accessLogHeadInterval)
+		t.Fatalf("accessLogHeadInterval = %s, want at least 30s for the test to prove anything", c.tuning.accessLogHeadInterval)
 	}
 	c.startAll()
 	n := c.leader()
 	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{Token: "one", Key: 1}))
-	eventually(t, "the cluster knows", func() bool {
+	eventually(t, "the head of the key access log to be committed", func() bool {
 		h, ok := n.State().Nodes().KeyAccessHead("node-1")
 		return ok && h.Seq == 1
 	})
@@ -151,10 +151,10 @@ func TestKeyAccessLogHeadIsReplicated(t *testing.T) {
 	}
 	seq, hash, repeats := n.KeyAccessLog.Head()
 	if seq != 1 || repeats != 1 {
-		t.Fatalf("%d entries, %d repeats", seq, repeats)
+		t.Fatalf("key access log has %d entries and %d repeats, want 1 and 1", seq, repeats)
 	}
 	c.start("node-2", "node-3")
-	eventually(t, "all nodes know", func() bool {
+	eventually(t, "all nodes to know the head", func() bool {
 		for _, other := range c.nodes {
 			if h, ok := other.State().Nodes().KeyAccessHead("node-1"); !ok || h.Seq != seq || h.Head != hash || h.Repeats != repeats {
 				return false
@@ -166,11 +166,11 @@ func TestKeyAccessLogHeadIsReplicated(t *testing.T) {
 	must(t, os.RemoveAll(filepath.Join(c.dataDir("node-1"), auditlog.KeyAccessLogName)))
 	c.start("node-1")
 	n = c.nodes["node-1"]
-	eventually(t, "the loss is noticed", func() bool {
+	eventually(t, "the deleted log to be reported", func() bool {
 		return strings.Contains(issueMessages(n), "the cluster knows of 1 entries")
 	})
 	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{Token: "one", Key: 1}))
-	eventually(t, "the journal goes on", func() bool {
+	eventually(t, "the key access log to continue", func() bool {
 		h, _ := c.nodes["node-2"].State().Nodes().KeyAccessHead("node-1")
 		return h.Seq == 2
 	})
@@ -189,7 +189,7 @@ func lastAuditSeq(t *testing.T, dir string) uint64 {
 		}
 	}
 	if len(chain.Gaps) > 0 || chain.Count > 0 && chain.First != 1 {
-		t.Fatalf("%d events from %d on, gaps %+v", chain.Count, chain.First, chain.Gaps)
+		t.Fatalf("audit log has %d events from %d with gaps %+v, want no gaps from 1", chain.Count, chain.First, chain.Gaps)
 	}
 	seq, _ := chain.Head()
 	return seq

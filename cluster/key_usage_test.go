@@ -63,14 +63,14 @@ func clusterWithRetiredKey(t *testing.T) (c *testCluster, clock *testClock, id s
 	})
 	old, _ = r.KeyByID(1)
 	if old.Stage != keys.Retired {
-		t.Fatalf("%+v", old)
+		t.Fatalf("first key = %+v, want it retired", old)
 	}
 	return c, clock, id, old
 }
 
 func (c *testCluster) waitClockTrusted(leader *Node) {
 	c.t.Helper()
-	eventually(c.t, "trust in the clock", func() bool {
+	eventually(c.t, "the leader's clock to be trusted", func() bool {
 		leader.clock.mu.Lock()
 		defer leader.clock.mu.Unlock()
 		return leader.clock.trusted
@@ -98,14 +98,14 @@ func TestQueryOnFollowerDelaysRevocation(t *testing.T) {
 	must(t, follower.WaitApplied(timeoutContext(t, testTimeout), addTenant(t, leader, "later")))
 	queryTXT(t, c.listenDNS(follower), keyName(t, follower, id, old))
 	queriedAt := clock.now().Unix()
-	eventually(t, "the count", func() bool {
+	eventually(t, "the query to be counted", func() bool {
 		use := leader.KeyUsage.DomainKeyReports(timeoutContext(t, testTimeout), id, old.ID)[old.ID]
 		return use.LastQueryAt == queriedAt && use.DailyQueries[0] == 1 && len(use.UnreachableNodes) == 0
 	})
 	clock.add(day + time.Hour) // the key is due for revocation, but was queried a day ago
-	r := c.waitRing("the revocation put off", leader, id, func(r keys.Ring) bool { k, _ := r.KeyByID(old.ID); return k.InUseUntil != 0 })
+	r := c.waitRing("the revocation to be postponed", leader, id, func(r keys.Ring) bool { k, _ := r.KeyByID(old.ID); return k.InUseUntil != 0 })
 	if k, _ := r.KeyByID(old.ID); k.Stage != keys.Retired || k.InUseUntil != queriedAt+2*86400 {
-		t.Fatalf("%+v, want it put off until %d", k, queriedAt+2*86400)
+		t.Fatalf("key = %+v, want it retired and in use until %d", k, queriedAt+2*86400)
 	}
 	clock.add(day)
 	c.waitRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
@@ -126,7 +126,7 @@ func TestVendorKeyUseDelaysRevocation(t *testing.T) {
 		k, _ := keyRing(t, leader, id).KeyByID(old.ID)
 		clock.add(40 * day)
 		now := clock.now().Unix()
-		c.waitRing("the revocation put off", leader, id, func(r keys.Ring) bool {
+		c.waitRing("the revocation to be postponed", leader, id, func(r keys.Ring) bool {
 			current, _ := r.KeyByID(old.ID)
 			return current.Stage == keys.Retired && current.InUseUntil > max(k.InUseUntil, now)
 		})
@@ -146,12 +146,12 @@ func TestUnreachableNodeBlocksOnlyRevocation(t *testing.T) {
 	leader = c.leader()
 	c.waitClockTrusted(leader)
 	clock.add(29 * day) // beyond the maximum retirement period
-	eventually(t, "a word on who is missing", func() bool {
+	eventually(t, "an issue that names the unreachable node", func() bool {
 		return strings.Contains(issueMessages(leader), "retired keys wait: "+down)
 	})
 	addTenant(t, leader, "meanwhile")
 	if k, _ := keyRing(t, leader, id).KeyByID(old.ID); k.Stage != keys.Retired {
-		t.Fatalf("%s was revoked without the word of %s: %+v", k.Selector, down, k)
+		t.Fatalf("key %s without a report from %s = %+v, want it still retired", k.Selector, down, k)
 	}
 	c.start(down)
 	c.leader()
@@ -159,7 +159,7 @@ func TestUnreachableNodeBlocksOnlyRevocation(t *testing.T) {
 	// passed.
 	c.waitRing("the revocation", leader, id, keyInStage(old.ID, keys.Revoked))
 	if text := issueMessages(leader); strings.Contains(text, "retired keys wait") {
-		t.Errorf("health goes on saying %q", text)
+		t.Errorf("issues after the revocation = %q, want no waiting keys", text)
 	}
 }
 
@@ -195,12 +195,12 @@ func TestRotationPausesWithoutQuorum(t *testing.T) {
 	}
 	for _, k := range before.Keys {
 		if reply := queryTXT(t, dns, keyName(t, survivor, domainID, k)); reply[3]&0x0f != 0 || reply[7] != 1 || !strings.Contains(string(reply), k.Payload[:40]) {
-			t.Errorf("%s %s is not answered: %x", k.Stage, k.Selector, reply)
+			t.Errorf("response for %s key %s = %x, want its TXT record", k.Stage, k.Selector, reply)
 		}
 	}
 	active, _ := before.ActiveKey(keys.RSA2048)
 	if _, err := survivor.Keyring.OpenKey(d, active); err != nil {
-		t.Errorf("a signer cannot read its key: %v", err)
+		t.Errorf("OpenKey without a quorum = %v, want nil", err)
 	}
 	survivor.KeyUsage.RecordDelivery(domainID, active.ID, signerWithToken("signer"))
 
@@ -211,7 +211,7 @@ func TestRotationPausesWithoutQuorum(t *testing.T) {
 	}
 	leader = c.leader()
 	c.waitClockTrusted(leader)
-	eventually(t, "the rotation going on", func() bool {
+	eventually(t, "the rotation to resume", func() bool {
 		r := keyRing(t, leader, domainID)
 		current, _ := r.ActiveKey(keys.RSA2048)
 		k, ok := r.KeyByID(old.ID)

@@ -24,13 +24,13 @@ func TestRejectedPeersLoggedOncePerMinute(t *testing.T) {
 		}
 		lines := strings.Split(strings.TrimSpace(log.String()), "\n")
 		if len(lines) != 2*minutes {
-			t.Fatalf("%d lines in %d minutes of two peers", len(lines), minutes)
+			t.Fatalf("logged %d lines for two peers in %d minutes, want %d", len(lines), minutes, 2*minutes)
 		}
 		if strings.Contains(lines[0], "unsaid") || !strings.Contains(lines[2], "unsaid=59") || !strings.Contains(lines[2], "attempt 60") {
-			t.Errorf("told as\n%s\n%s", lines[0], lines[2])
+			t.Errorf("logged\n%s\n%s\nwant no suppressed count in the first line, and 59 with attempt 60 in the second", lines[0], lines[2])
 		}
 		if count := n.peerRejections.Load(); count != 2*minutes*60 {
-			t.Errorf("%d counted", count)
+			t.Errorf("peerRejections = %d, want %d", count, 2*minutes*60)
 		}
 	})
 }
@@ -45,11 +45,11 @@ func TestLogLimiterBoundsSubjects(t *testing.T) {
 			}
 		}
 		if allowed != maxLogSubjects+1 || len(l.subjects) != maxLogSubjects+1 {
-			t.Errorf("%d said, %d remembered", allowed, len(l.subjects))
+			t.Errorf("allowed %d messages and tracked %d subjects, want %d each", allowed, len(l.subjects), maxLogSubjects+1)
 		}
 		time.Sleep(logRepeatInterval)
 		if suppressed, ok := l.Allow("198.51.100.1"); !ok || suppressed != 0 || len(l.subjects) != 1 {
-			t.Errorf("a minute later: %t, %d left out, %d remembered", ok, suppressed, len(l.subjects))
+			t.Errorf("after a minute: allowed = %t, suppressed = %d, subjects = %d, want true, 0, 1", ok, suppressed, len(l.subjects))
 		}
 	})
 }

@@ -130,7 +130,7 @@ func (ms *Members) pollStatusWith(ctx context.Context, members []Member, req sta
 		wg.Go(func() {
 			r := statusResponse{sentAt: ms.now()}
 			if err := ms.peers.Call(ctx, m.ID, m.Address, rpcStatus, req, &r); err != nil {
-				ms.logger.Debug("asking node", "peer", m.ID, "error", err)
+				ms.logger.Debug("status request failed", "peer", m.ID, "error", err)
 				return
 			}
 			r.receivedAt = ms.now()

@@ -39,7 +39,7 @@ type membershipRequest struct {
 // Add adds m as a voter or nonvoter. If m is already a member, Add changes its address or suffrage.
 func (ms *Members) Add(ctx context.Context, m Member) error {
 	if m.ID == "" || m.Address == "" {
-		return fmt.Errorf("adding node %q at %q: both are needed", m.ID, m.Address)
+		return fmt.Errorf("adding node %q at %q: ID and address are required", m.ID, m.Address)
 	}
 	if containsMember(ms.list(), m.ID) && m.ID != ms.self {
 		if err := ms.locateMember(ctx, m); err != nil {
@@ -112,7 +112,7 @@ func (ms *Members) requestChange(ctx context.Context, req membershipRequest) err
 // changeAsLeader carries out req. It returns [ErrNoLeader] if this node is not the leader.
 func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) error {
 	if !ms.node.isLeader() {
-		return classifiedError{ErrNoLeader, fmt.Errorf("node %s does not lead", ms.self)}
+		return classifiedError{ErrNoLeader, fmt.Errorf("node %s is not the leader", ms.self)}
 	}
 	s := toRaftServer(req.Member)
 	if req.Op == opAddMember && !containsMember(ms.list(), req.Member.ID) {
@@ -131,7 +131,7 @@ func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) er
 	case req.Op == opTransferLeadership:
 		return ms.transferAsLeader(ctx, req.Member.ID)
 	default:
-		return fmt.Errorf("change %d is not known here; upgrade node %s", req.Op, ms.self)
+		return fmt.Errorf("unknown membership operation %d; upgrade node %s", req.Op, ms.self)
 	}
 	if err := ms.node.waitFuture(ctx, f); err != nil {
 		return classifyRaftError(err)
@@ -158,7 +158,7 @@ func (ms *Members) rebalanceAfterRemoval(ctx context.Context) {
 		return // this node removed itself, so the next leader rebalances
 	}
 	if err := ms.ensureOddVoters(ctx); err != nil {
-		ms.logger.Warn("changing which nodes vote after a removal", "error", err)
+		ms.logger.Warn("rebalancing voters after a removal", "error", err)
 	}
 }
 
@@ -172,7 +172,7 @@ func (ms *Members) clearNodeRecords(id string) {
 	ctx, cancel := context.WithTimeout(ms.nodeCtx, membershipChangeTimeout)
 	defer cancel()
 	if _, _, err := ms.replica.Propose(ctx, Actor{ID: "members"}, commands...); err != nil {
-		ms.logger.Warn("forgetting a node that was removed", "peer", id, "error", err)
+		ms.logger.Warn("clearing the records of a removed node", "peer", id, "error", err)
 	}
 }
 

@@ -120,7 +120,7 @@ func (k *knownPeers) setKnown(id string, known bool) error {
 func (ms *Members) checkNeverJoined() error {
 	for id, r := range ms.pollStatus(ms.nodeCtx, ms.listOthers()) {
 		if r.KnowsCaller {
-			return fmt.Errorf("node %s has taken part in this cluster before, says %s, but its data directory is empty: a voter that lost its log must not vote; remove it from the cluster and add it again", ms.self, id)
+			return fmt.Errorf("node %s has taken part in this cluster before, according to %s, but its data directory is empty: a voter that lost its log must not vote; remove it from the cluster and add it again", ms.self, id)
 		}
 	}
 	return nil

@@ -22,20 +22,20 @@ func TestJoiningNodeCatchesUpBeforeServing(t *testing.T) {
 	c.start("node-4")
 	n := c.nodes["node-4"]
 	if required := n.QueryCatchUpIndex(timeoutContext(t, 300*time.Millisecond)); required != UnreachableIndex {
-		t.Fatalf("may serve from index %d on, though nobody has added it", required)
+		t.Fatalf("QueryCatchUpIndex() before the node was added = %d, want UnreachableIndex", required)
 	}
 	if !n.mustAbstain() {
-		t.Error("would vote with an empty log")
+		t.Error("mustAbstain() = false with an empty log, want true")
 	}
 	delete(c.nodes, "node-4") // it is not a member yet and knows no leader
 	must(t, c.follower().Members.Add(timeoutContext(t, testTimeout), joining))
 	c.nodes["node-4"] = n
 	required := n.QueryCatchUpIndex(timeoutContext(t, testTimeout))
 	if n.MinServingIndex() < required {
-		t.Errorf("may serve what it has at %d, though those that it joined are at %d", n.MinServingIndex(), required)
+		t.Errorf("MinServingIndex() = %d, want at least the peers' index %d", n.MinServingIndex(), required)
 	}
 	if required < index || required == UnreachableIndex {
-		t.Fatalf("may serve from index %d on, want %d", required, index)
+		t.Fatalf("QueryCatchUpIndex() = %d, want a reachable index of at least %d", required, index)
 	}
 	must(t, n.WaitApplied(timeoutContext(t, testTimeout), required))
 	wantTenants(t, n, names...)
@@ -46,7 +46,7 @@ func TestJoiningNodeCatchesUpBeforeServing(t *testing.T) {
 	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), last))
 	for _, s := range n.Members.Status(timeoutContext(t, testTimeout)) {
 		if !s.Healthy || s.Voter == (s.ID == "node-4") {
-			t.Errorf("status %+v", s)
+			t.Errorf("status = %+v, want healthy, with only node-4 as a nonvoter", s)
 		}
 	}
 }
@@ -68,14 +68,14 @@ func TestRemovedNodeIsRejected(t *testing.T) {
 	defer n.Close(timeoutContext(t, 10*time.Second))
 	// The node still considers itself a member. The others reject it and tell it why.
 	if required := n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)); required != UnreachableIndex {
-		t.Errorf("it may answer from %d on, with what it had when it was removed", required)
+		t.Errorf("QueryCatchUpIndex() on a removed node = %d, want UnreachableIndex", required)
 	}
 	if issues := issueMessages(n); !strings.Contains(issues, "says that this node is not a member") {
-		t.Errorf("health %q", issues)
+		t.Errorf("issues = %q, want a peer's claim that this node is not a member", issues)
 	}
 	var r statusResponse
 	if err := n.Members.call(timeoutContext(t, testTimeout), c.leader().config.ID, rpcStatus, struct{}{}, &r); err == nil {
-		t.Error("a removed node was answered")
+		t.Error("status RPC from a removed node succeeded, want an error")
 	}
 }
 
@@ -90,7 +90,7 @@ func TestWipedVoterCannotBootstrapAgain(t *testing.T) {
 	n := c.open(id)
 	err := n.Start()
 	if err == nil || !strings.Contains(err.Error(), "remove it from the cluster and add it again") {
-		t.Fatalf("start with an empty disk: %v, want it refused with the remedy", err)
+		t.Fatalf("Start with an empty disk = %v, want an error with the remedy", err)
 	}
 	delete(c.nodes, id)
 	must(t, n.Close(timeoutContext(t, testTimeout)))
@@ -106,7 +106,7 @@ func TestWipedVoterCannotBootstrapAgain(t *testing.T) {
 	c.nodes[id] = n
 	required := n.QueryCatchUpIndex(timeoutContext(t, testTimeout))
 	must(t, n.WaitApplied(timeoutContext(t, testTimeout), required))
-	eventually(t, "voting again", func() bool { return !n.mustAbstain() })
+	eventually(t, "the node to stop abstaining", func() bool { return !n.mustAbstain() })
 	wantTenants(t, n, "before")
 }
 
@@ -115,7 +115,7 @@ func TestOpenRejectsLockedDataDir(t *testing.T) {
 	c.startAll()
 	_, err := Open(c.nodeConfig("node-1"))
 	if err == nil || !strings.Contains(err.Error(), "another process uses it") {
-		t.Errorf("%v, want the reason", err)
+		t.Errorf("second Open() = %v, want an error that another process uses the directory", err)
 	}
 }
 
@@ -126,7 +126,7 @@ func TestOpenRejectsOtherNodesDataDir(t *testing.T) {
 	config := c.nodeConfig("node-2")
 	config.DataDir = c.dataDir("node-1")
 	if _, err := Open(config); err == nil || !strings.Contains(err.Error(), `belongs to node "node-1"`) {
-		t.Errorf("%v, want the owner named", err)
+		t.Errorf("Open() = %v, want an error that names the directory's owner", err)
 	}
 }
 
@@ -136,8 +136,8 @@ func TestOpenRejectsMissingLog(t *testing.T) {
 	addTenant(t, c.leader(), "a")
 	c.stop("node-1")
 	must(t, os.Remove(c.dataDir("node-1")+"/"+"raft.db"))
-	if _, err := Open(c.nodeConfig("node-1")); err == nil || !strings.Contains(err.Error(), "the log is gone") {
-		t.Errorf("%v, want the loss named", err)
+	if _, err := Open(c.nodeConfig("node-1")); err == nil || !strings.Contains(err.Error(), "log is missing") {
+		t.Errorf("Open() = %v, want an error about the missing log", err)
 	}
 }
 
@@ -149,14 +149,14 @@ func TestOpenNamesMissingConfigField(t *testing.T) {
 		"Bind":      func(c *Config) { c.Bind = "" },
 		"TLS":       func(c *Config) { c.TLS = nil },
 		"KEKs":      func(c *Config) { c.KEKs = nil },
-		"Source":    func(c *Config) { c.KeySource = nil },
+		"KeySource": func(c *Config) { c.KeySource = nil },
 		"Logger":    func(c *Config) { c.Logger = nil },
 		"Bootstrap": func(c *Config) { c.Bootstrap = []Member{{ID: "other", Address: "127.0.0.1:1"}} },
 	} {
 		config := c.nodeConfig("node-1")
 		change(&config)
 		if _, err := Open(config); err == nil || !strings.Contains(err.Error(), field) {
-			t.Errorf("without %s: %v", field, err)
+			t.Errorf("Open with invalid %s = %v, want an error that names the field", field, err)
 		}
 	}
 }
@@ -166,7 +166,7 @@ func TestTransferLeadership(t *testing.T) {
 	c.startAll()
 	leader := c.leader()
 	var to string
-	eventually(t, "a hand-over", func() bool {
+	eventually(t, "a leadership transfer", func() bool {
 		// Retry, because an election may intervene on a busy machine.
 		follower := c.follower()
 		to = follower.config.ID
@@ -174,13 +174,13 @@ func TestTransferLeadership(t *testing.T) {
 	})
 	eventually(t, "the new leader", func() bool { return c.nodes[to].isLeader() })
 	if err := leader.Members.TransferLeadership(timeoutContext(t, testTimeout), "nobody"); err == nil {
-		t.Error("handed over to a node that does not exist")
+		t.Error("TransferLeadership to an unknown node succeeded, want an error")
 	}
 	// A closing leader also transfers leadership, so the others need not wait for a timeout.
 	start := time.Now()
 	c.stop(to)
 	c.leader()
-	t.Logf("a leader %s after the old one was closed", time.Since(start))
+	t.Logf("new leader elected %s after the old one was closed", time.Since(start))
 }
 
 // During a handover, the previous process answers on the same sockets from its last state. A full
@@ -200,7 +200,7 @@ func TestNoConfirmationWhilePreviousProcessServes(t *testing.T) {
 	for _, n := range c.nodes {
 		err := n.Serving.WaitPropagated(timeoutContext(t, 300*time.Millisecond), index)
 		if err == nil || !strings.Contains(err.Error(), "node-2") {
-			t.Errorf("%s: two processes answer for node-2: %v", n.config.ID, err)
+			t.Errorf("%s: WaitPropagated() = %v, want an error that names node-2", n.config.ID, err)
 		}
 	}
 	close(predecessorDone)
@@ -215,12 +215,12 @@ func TestWaitPropagatedNamesUnreachableNode(t *testing.T) {
 	index := addTenant(t, c.leader(), "a")
 	err := c.leader().Serving.WaitPropagated(timeoutContext(t, 500*time.Millisecond), index)
 	if err == nil || !strings.Contains(err.Error(), down) {
-		t.Fatalf("%v, want %s named", err, down)
+		t.Fatalf("WaitPropagated() = %v, want an error that names %s", err, down)
 	}
 	c.start(down)
 	must(t, c.leader().Serving.WaitPropagated(timeoutContext(t, testTimeout), index))
 	if applied := c.nodes[down].disk.Applied; applied.Get().Index-applied.NumUnsynced() < index {
-		t.Errorf("%s confirmed %d and is %d behind that on disk", down, index, applied.NumUnsynced())
+		t.Errorf("%s confirmed index %d with %d unsynced entries, want that index synced", down, index, applied.NumUnsynced())
 	}
 }
 
@@ -250,10 +250,10 @@ func TestRestoreAdvancesSerials(t *testing.T) {
 	before, beforePlatform := serial(), platformSerial()
 	mustRestore(t, n, snapshot.Bytes())
 	if int32(serial()-before) <= 0 {
-		t.Errorf("zone serial went from %d to %d", before, serial())
+		t.Errorf("zone serial went from %d to %d, want an increase", before, serial())
 	}
 	if int32(platformSerial()-beforePlatform) <= 0 {
-		t.Errorf("platform zone serial went from %d to %d", beforePlatform, platformSerial())
+		t.Errorf("platform zone serial went from %d to %d, want an increase", beforePlatform, platformSerial())
 	}
 	wantZoneIndexConsistent(t, n)
 }
@@ -263,6 +263,6 @@ func TestRestoreOnFollowerNamesLeader(t *testing.T) {
 	c.startAll()
 	_, err := c.follower().Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(nil), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNoLeader) || !strings.Contains(err.Error(), c.leader().config.ID) {
-		t.Errorf("%v, want the leader named", err)
+		t.Errorf("Restore on a follower = %v, want ErrNoLeader with the leader's ID", err)
 	}
 }

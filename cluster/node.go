@@ -319,7 +319,7 @@ func (n *Node) State() state.State { return n.fsm.current() }
 // recordKnownPeer records on disk that the node with the given ID takes part in Raft.
 func (n *Node) recordKnownPeer(id string) {
 	if err := n.Members.knownPeers.setKnown(id, true); err != nil {
-		n.logger.Error("noting a node that takes part", "peer", id, "error", err)
+		n.logger.Error("recording a known peer", "peer", id, "error", err)
 	}
 }
 

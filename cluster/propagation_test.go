@@ -31,7 +31,7 @@ func hasConfirmedStandby(r keys.Ring) bool {
 func (c *testCluster) waitBlockedBy(via *Node, id state.ID, node, reason string) PropagationWait {
 	c.t.Helper()
 	var list []PropagationWait
-	eventually(c.t, "a wait for "+node+": "+reason, func() bool {
+	eventually(c.t, "a key that waits for "+node+": "+reason, func() bool {
 		list = c.leaderJobsOf(via).DomainWaits(timeoutContext(c.t, statusTimeout), id)
 		return len(list) == 1 && list[0].Node == node && strings.Contains(list[0].Reason, reason)
 	})
@@ -60,22 +60,22 @@ func TestStaleListenerBlocksStandbyConfirmation(t *testing.T) {
 	id := addDomain(t, leader, "send.customer.test.")
 	first := c.waitBlockedBy(leader, id, stale.config.ID, "REFUSED")
 	if k, _ := keyRing(t, leader, id).StandbyKey(keys.RSA2048); first.Key != k.ID || first.Since == 0 {
-		t.Errorf("%+v, standby %d", first, k.ID)
+		t.Errorf("wait = %+v, want key %d and a start time", first, k.ID)
 	}
 	if hasConfirmedStandby(keyRing(t, leader, id)) {
-		t.Fatal("a standby was confirmed that one listener does not answer")
+		t.Fatal("standby key was confirmed although one listener does not serve it")
 	}
 	if _, ok := stale.State().Domain(id); !ok {
-		t.Error("the stale node has not applied the domain: the test shows nothing")
+		t.Error("stale node has not applied the domain, so the test proves nothing")
 	}
 	if got := c.waitBlockedBy(stale, id, stale.config.ID, "REFUSED"); got.Since != first.Since {
-		t.Errorf("a follower tells %+v, the leader %+v", got, first)
+		t.Errorf("wait reported by a follower = %+v, want the leader's %+v", got, first)
 	}
 	if text := issueMessages(leader); !strings.Contains(text, "standby keys wait: for "+stale.config.ID+" since") {
-		t.Errorf("health: %s", text)
+		t.Errorf("issues = %q, want standby keys waiting for the stale node", text)
 	}
 	c.serveDNS(stale)
-	c.waitRing("all nodes answering", leader, id, hasConfirmedStandby)
+	c.waitRing("a confirmed standby", leader, id, hasConfirmedStandby)
 	eventually(t, "the end of the wait", func() bool { return len(c.leaderJobsOf(leader).DomainWaits(t.Context(), state.ID{})) == 0 })
 }
 
@@ -95,7 +95,7 @@ func addDomainWithNodeDown(t *testing.T) (c *testCluster, leader *Node, down str
 	c.kill(down)
 	leader = c.leader()
 	domainID = addDomain(t, leader, "send.customer.test.")
-	c.waitBlockedBy(leader, domainID, down, "cannot be asked")
+	c.waitBlockedBy(leader, domainID, down, "no confirmation")
 	return c, leader, down, domainID
 }
 
@@ -105,7 +105,7 @@ func TestDownNodeBlocksStandbyConfirmation(t *testing.T) {
 			c, leader, down, id := addDomainWithNodeDown(t)
 			addTenant(t, leader, "meanwhile") // other writes are not blocked
 			if hasConfirmedStandby(keyRing(t, leader, id)) {
-				t.Fatal("a standby was confirmed that one node was not asked about")
+				t.Fatal("standby key was confirmed although one node is down")
 			}
 			if outcome == "back" {
 				c.start(down)
@@ -113,7 +113,7 @@ func TestDownNodeBlocksStandbyConfirmation(t *testing.T) {
 			} else {
 				c.removeMember(down)
 			}
-			c.waitRing("all nodes answering", leader, id, hasConfirmedStandby)
+			c.waitRing("a confirmed standby", leader, id, hasConfirmedStandby)
 		})
 	}
 }
@@ -132,33 +132,33 @@ func TestMarkedDownNodeBlocksNothing(t *testing.T) {
 	}
 	markIndex := markDown(true)
 	must(t, <-errc)
-	c.waitRing("all nodes answering", leader, id, hasConfirmedStandby)
+	c.waitRing("a confirmed standby", leader, id, hasConfirmedStandby)
 	eventually(t, "the end of the wait", func() bool { return len(c.leaderJobsOf(c.leader()).DomainWaits(t.Context(), state.ID{})) == 0 })
 	must(t, leader.WaitApplied(timeoutContext(t, testTimeout), markIndex)) // it may be a follower by now
 	if issues := issueMessages(leader); !strings.Contains(issues, down+" is declared off") {
-		t.Errorf("an operator who forgets it is told %q", issues)
+		t.Errorf("issues = %q, want a reminder of the node that is marked down", issues)
 	}
 
 	c.start(down)
 	restarted := c.nodes[down]
 	must(t, restarted.WaitApplied(timeoutContext(t, testTimeout), index))
-	eventually(t, "the node says that it does not count", func() bool {
+	eventually(t, "the node to report that it is marked down", func() bool {
 		return strings.Contains(issuesWithCode(restarted, "node_off"), "authd node on "+down)
 	})
 	leader = c.leader()
 	markDown(false)
-	eventually(t, "the node counts again", func() bool { return issuesWithCode(restarted, "node_off") == "" })
+	eventually(t, "the node_off issue to clear", func() bool { return issuesWithCode(restarted, "node_off") == "" })
 	c.kill(down)
 	leader = c.leader() // the killed node may have been the leader
 	index = addTenant(t, leader, "acme-3")
 	must(t, leader.WaitApplied(timeoutContext(t, testTimeout), index))
 	if err := leader.Serving.WaitPropagated(timeoutContext(t, 300*time.Millisecond), index); err == nil || !strings.Contains(err.Error(), down) {
-		t.Errorf("it was put back, and nothing waits for it: %v", err)
+		t.Errorf("WaitPropagated after the mark was removed = %v, want an error that names the node", err)
 	}
 	markDown(true)
 	c.removeMember(down)
 	leader = c.leader()
-	eventually(t, "nothing is kept of a node that was removed", func() bool { return len(leader.State().Nodes().DownNodes()) == 0 })
+	eventually(t, "the removed node's mark to be cleared", func() bool { return len(leader.State().Nodes().DownNodes()) == 0 })
 }
 
 func TestQueryTXTWithManyNames(t *testing.T) {
@@ -190,7 +190,7 @@ func TestQueryTXTWithManyNames(t *testing.T) {
 	}
 	for i, answer := range answers {
 		if answer.Text != texts[i%len(names)] {
-			t.Fatalf("%d: %+v", i, answer)
+			t.Fatalf("answer %d = %+v, want text %q", i, answer, texts[i%len(names)])
 		}
 	}
 }
@@ -201,7 +201,7 @@ func TestDialableAddress(t *testing.T) {
 		{"[::]:53", "node-1.test:7301", "node-1.test:53"}, {"192.0.2.9:53", "192.0.2.1:7301", "192.0.2.9:53"},
 	} {
 		if got := dialableAddress(netip.MustParseAddrPort(c[0]), c[1]); got != c[2] {
-			t.Errorf("%s behind %s is asked at %s, want %s", c[0], c[1], got, c[2])
+			t.Errorf("dialableAddress(%s, %s) = %s, want %s", c[0], c[1], got, c[2])
 		}
 	}
 }

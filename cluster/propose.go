@@ -80,7 +80,7 @@ func (n *Node) Propose(ctx context.Context, actor Actor, commands ...state.Comma
 		results, index = append(results, result.results...), result.index
 	}
 	if err := n.WaitApplied(ctx, index); err != nil {
-		return results, index, classifiedError{ErrOutcomeUnknown, fmt.Errorf("committed at %d, but not seen here yet: %w", index, err)}
+		return results, index, classifiedError{ErrOutcomeUnknown, fmt.Errorf("committed at %d, but not applied on this node yet: %w", index, err)}
 	}
 	return results, index, nil
 }
@@ -101,7 +101,7 @@ func splitBatches(entries []state.Entry) ([]commandBatch, error) {
 			return nil, fmt.Errorf("encoding command %d: %w", i+1, err)
 		}
 		if size > maxEntrySize {
-			return nil, fmt.Errorf("command %d has %d bytes, at most %d: cut it into smaller ones", i+1, size, maxEntrySize)
+			return nil, fmt.Errorf("command %d has %d bytes, at most %d are allowed: split it into smaller ones", i+1, size, maxEntrySize)
 		}
 		if len(b.entries) > 0 && (len(b.entries) >= state.MaxBatchCommands || b.size+size > targetEntrySize) {
 			batches, b = append(batches, b), commandBatch{}
@@ -183,13 +183,13 @@ func (n *Node) forwardToLeader(ctx context.Context, leader string, b commandBatc
 	case err == nil && len(reply.Results) == len(b.entries):
 		return batchOutcome{results: reply.Results, index: reply.Index}
 	case err == nil:
-		return failedOutcome(ErrOutcomeUnknown, fmt.Errorf("leader %s answered %d results for %d commands", leader, len(reply.Results), len(b.entries)))
+		return failedOutcome(ErrOutcomeUnknown, fmt.Errorf("leader %s returned %d results for %d commands", leader, len(reply.Results), len(b.entries)))
 	case errors.Is(err, peer.ErrNotSent):
 		return failedOutcome(ErrNoLeader, fmt.Errorf("leader %s cannot be reached: %w", leader, err))
 	case errors.Is(err, ErrNotCommitted), errors.Is(err, ErrNoLeader), errors.Is(err, ErrOutcomeUnknown):
 		return batchOutcome{err: err}
 	default:
-		return failedOutcome(ErrOutcomeUnknown, fmt.Errorf("asking leader %s: %w", leader, err))
+		return failedOutcome(ErrOutcomeUnknown, fmt.Errorf("forwarding to leader %s: %w", leader, err))
 	}
 }
 
@@ -244,16 +244,16 @@ func (n *Node) withLeaderTenure(ctx context.Context, leader string) (context.Con
 // handlePropose handles a batch that a follower forwarded to this leader.
 func (n *Node) handlePropose(ctx context.Context, req proposeRequest) (proposeResponse, error) {
 	if !n.isLeader() {
-		return proposeResponse{}, classifiedError{ErrNoLeader, fmt.Errorf("node %s does not lead", n.config.ID)}
+		return proposeResponse{}, classifiedError{ErrNoLeader, fmt.Errorf("node %s is not the leader", n.config.ID)}
 	}
 	if len(req.Batch) > maxEntrySize {
-		return proposeResponse{}, classifiedError{ErrNotCommitted, fmt.Errorf("batch of %d bytes, at most %d", len(req.Batch), maxEntrySize)}
+		return proposeResponse{}, classifiedError{ErrNotCommitted, fmt.Errorf("batch of %d bytes exceeds the limit of %d", len(req.Batch), maxEntrySize)}
 	}
 	// Decode the batch before appending it to the log, because an entry that this node cannot read
 	// would fence it.
 	entries, err := state.DecodeBatch(req.Batch)
 	if errors.Is(err, state.ErrOtherRelease) {
-		return proposeResponse{}, classifiedError{ErrStorageVersion, fmt.Errorf("node %s leads, and its program does not know this: upgrade it", n.config.ID)}
+		return proposeResponse{}, classifiedError{ErrStorageVersion, fmt.Errorf("leader %s runs a release that does not support this command: upgrade it", n.config.ID)}
 	}
 	if err != nil {
 		return proposeResponse{}, classifiedError{ErrNotCommitted, err}
@@ -313,13 +313,13 @@ func (b *proposalBatcher) submit(ctx context.Context, batch commandBatch) batchO
 	case b.queue <- p:
 	default:
 		// A proposal behind thousands of others would time out anyway.
-		return failedOutcome(ErrBusy, fmt.Errorf("%d writes wait already: try again in a second", maxQueuedProposals))
+		return failedOutcome(ErrBusy, fmt.Errorf("%d writes are already queued: try again in a second", maxQueuedProposals))
 	}
 	select {
 	case o := <-p.done:
 		return o
 	case <-stalled:
-		return abandon(errors.New("the disk hangs, and this node leads no more"))
+		return abandon(errors.New("disk stalled, and this node is no longer the leader"))
 	case <-ctx.Done():
 		return abandon(ctx.Err())
 	case <-b.node.fence.tripped:

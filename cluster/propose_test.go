@@ -22,7 +22,7 @@ func TestFollowerReadsItsOwnWrites(t *testing.T) {
 		id := fmt.Sprintf("t%d", i)
 		index := addTenant(t, n, id)
 		if !hasTenant(n, id) || n.State().Index() < index {
-			t.Fatalf("write %d returned at index %d, and the node is at %d without it", i, index, n.State().Index())
+			t.Fatalf("write %d returned index %d, but the follower at index %d does not have it", i, index, n.State().Index())
 		}
 	}
 }
@@ -33,10 +33,10 @@ func TestForwardedProposalReturnsRejections(t *testing.T) {
 	results, _ := proposeWithRetry(t, c.follower(), Actor{ID: "test", Idempotency: state.NewIdempotency("test", "once")},
 		accounts.AddTenant{ID: "good", Name: "Good"}, accounts.PatchTenant{ID: "nobody", Suspended: new(true)})
 	if len(results) != 2 || results[0].Rejection != nil || results[1].Rejection == nil {
-		t.Fatalf("results %+v", results)
+		t.Fatalf("results = %+v, want one success and one rejection", results)
 	}
 	if r := results[1].Rejection; r.Kind != apply.KindNotFound || r.Message == "" {
-		t.Errorf("refusal %+v", r)
+		t.Errorf("rejection = %+v, want KindNotFound with a message", r)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestConcurrentProposalsShareLogEntries(t *testing.T) {
 	entries := leader.State().Index() - before
 	t.Logf("%d writes in %d entries", writers*perWriter, entries)
 	if entries > writers*perWriter/2 {
-		t.Errorf("%d writes took %d log entries", writers*perWriter, entries)
+		t.Errorf("%d writes took %d log entries, want at most half as many", writers*perWriter, entries)
 	}
 	count := 0
 	for range leader.State().Accounts().Tenants("") {
@@ -80,11 +80,11 @@ func TestProposeSplitsManyCommands(t *testing.T) {
 	results, index, err := c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, commands...)
 	must(t, err)
 	if len(results) != len(commands) || c.leader().State().Index() < index {
-		t.Fatalf("%d results at %d, machine at %d", len(results), index, c.leader().State().Index())
+		t.Fatalf("Propose returned %d results at index %d with the state at %d, want %d applied results", len(results), index, c.leader().State().Index(), len(commands))
 	}
 	batches, err := splitBatches(make([]state.Entry, 0))
 	if err != nil || len(batches) != 0 {
-		t.Errorf("nothing is cut into %v, %v", batches, err)
+		t.Errorf("splitBatches(empty) = %v, %v, want no batches", batches, err)
 	}
 }
 
@@ -94,7 +94,7 @@ func TestProposeRejectsOversizeCommand(t *testing.T) {
 	_, _, err := c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"},
 		accounts.AddTenant{ID: "x", Name: strings.Repeat("x", maxEntrySize)})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "bytes") {
-		t.Errorf("%v, want not committed, with the size", err)
+		t.Errorf("Propose(oversize command) = %v, want ErrNotCommitted with the size", err)
 	}
 }
 
@@ -105,10 +105,10 @@ func TestProposeWithoutLeader(t *testing.T) {
 	start := time.Now()
 	_, _, err := c.nodes["node-1"].Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
 	if !errors.Is(err, ErrNoLeader) || errors.Is(err, ErrOutcomeUnknown) {
-		t.Errorf("%v, want no leader", err)
+		t.Errorf("Propose() = %v, want ErrNoLeader", err)
 	}
 	if took := time.Since(start); took > testTimeout/2 {
-		t.Errorf("took %s to say so", took)
+		t.Errorf("Propose took %s to fail, want at most %s", took, testTimeout/2)
 	}
 }
 
@@ -147,10 +147,10 @@ func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 		return leader.raft().LastIndex() > last
 	})
 	if !errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrNoLeader) {
-		t.Fatalf("%v, want unknown and nothing else", err)
+		t.Fatalf("Propose() = %v, want only ErrOutcomeUnknown", err)
 	}
 	if hasTenant(leader, tenantID) {
-		t.Fatal("applied without a quorum")
+		t.Fatal("write was applied without a quorum")
 	}
 	// The write takes effect after all. The old leader's log has the entry, so the one node that
 	// returns cannot win an election against it.
@@ -161,7 +161,7 @@ func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 	c.waitAllApplied(index)
 	for _, n := range c.nodes {
 		if !hasTenant(n, tenantID) {
-			t.Errorf("%s does not have the entry that the leader's log held", n.config.ID)
+			t.Errorf("%s lacks the entry from the old leader's log", n.config.ID)
 		}
 		for _, tenant := range rejected {
 			if hasTenant(n, tenant) {
@@ -185,12 +185,12 @@ func TestCanceledQueuedProposalIsNotCommitted(t *testing.T) {
 	p := <-idle.queue
 	cancel()
 	if o := <-done; !errors.Is(o.err, ErrNotCommitted) || errors.Is(o.err, ErrOutcomeUnknown) {
-		t.Errorf("%v, want not committed", o.err)
+		t.Errorf("submit after cancellation = %v, want ErrNotCommitted", o.err)
 	}
 	var g proposalGroup
 	g.add(p)
 	if list := g.drain(); len(list) != 0 {
-		t.Error("a proposal whose owner was told that it did not happen was taken")
+		t.Error("drain() returned a proposal that was reported as not committed")
 	}
 }
 
@@ -203,16 +203,16 @@ func TestProposalGroupOverflow(t *testing.T) {
 		var g proposalGroup
 		for range fit {
 			if g.isFull() {
-				t.Fatalf("full with %d of %d proposals of %d bytes", len(g.proposals), fit, size)
+				t.Fatalf("group is full with %d of %d proposals of %d bytes, want room", len(g.proposals), fit, size)
 			}
 			g.add(newProposal(size))
 		}
 		last := newProposal(size)
 		if g.add(last); !g.isFull() {
-			t.Errorf("%d proposals of %d bytes are not too many", fit+1, size)
+			t.Errorf("isFull() = false with %d proposals of %d bytes, want true", fit+1, size)
 		}
 		if list := g.drain(); len(list) != fit || g.isFull() || len(g.proposals) != 1 || g.proposals[0] != last || g.size != size {
-			t.Errorf("of %d proposals of %d bytes %d are taken, and %d stay", fit+1, size, len(list), len(g.proposals))
+			t.Errorf("of %d proposals of %d bytes, drain() returned %d and kept %d, want only the last kept", fit+1, size, len(list), len(g.proposals))
 		}
 	}
 }
@@ -225,11 +225,11 @@ func TestFullQueueReturnsErrBusy(t *testing.T) {
 	}
 	o := b.submit(context.Background(), commandBatch{})
 	if !errors.Is(o.err, ErrBusy) || !errors.Is(o.err, ErrNotCommitted) || errors.Is(o.err, ErrOutcomeUnknown) {
-		t.Errorf("%v", o.err)
+		t.Errorf("submit with a full queue = %v, want ErrBusy", o.err)
 	}
 	remote := codeToError(errorToCode(o.err), o.err.Error()) // as a follower receives it
 	if !errors.Is(remote, ErrBusy) || remote.Error() != o.err.Error() {
-		t.Errorf("over the link: %v", remote)
+		t.Errorf("error after an RPC round trip = %v, want %v", remote, o.err)
 	}
 }
 
@@ -237,7 +237,7 @@ func TestProposeBeforeStart(t *testing.T) {
 	c := newTestCluster(t, 1)
 	n := c.open("node-1")
 	if _, _, err := n.Propose(timeoutContext(t, time.Second), Actor{}, accounts.AddTenant{ID: "x", Name: "x"}); !errors.Is(err, ErrNotCommitted) {
-		t.Errorf("%v, want not committed", err)
+		t.Errorf("Propose before Start = %v, want ErrNotCommitted", err)
 	}
 }
 
@@ -248,7 +248,7 @@ func TestForwardedWriteFailsWhenLeaderStalls(t *testing.T) {
 	c.startAll()
 	old, follower := c.leader(), c.follower()
 	c.waitAllApplied(addTenant(t, old, "before"))
-	eventually(t, "a term", func() bool { r := follower.tenure.Load(); return r != nil && r.leader == old.config.ID })
+	eventually(t, "the follower to track the leader", func() bool { r := follower.tenure.Load(); return r != nil && r.leader == old.config.ID })
 
 	resume := make(chan struct{})
 	defer close(resume)
@@ -257,7 +257,7 @@ func TestForwardedWriteFailsWhenLeaderStalls(t *testing.T) {
 	ctx := timeoutContext(t, 60*time.Second)
 	_, _, err := follower.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "hangs", Name: "hangs"})
 	if !errors.Is(err, ErrOutcomeUnknown) || ctx.Err() != nil {
-		t.Fatalf("%v, context %v", err, ctx.Err())
+		t.Fatalf("Propose() = %v with context error %v, want ErrOutcomeUnknown before the deadline", err, ctx.Err())
 	}
 	eventually(t, "another leader", func() bool { current := follower.Leader(); return current != old.config.ID && current != "" })
 }

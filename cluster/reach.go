@@ -23,7 +23,7 @@ type peerCatchUp struct {
 	unreachable map[raft.ServerID]chan struct{}
 }
 
-var errPeerUnreachable = errors.New("the peer was not reached again before this node's part ended")
+var errPeerUnreachable = errors.New("replication ended while the peer was unreachable")
 
 // recordResult marks a peer as reachable or unreachable according to the error of an RPC.
 func (c *peerCatchUp) recordResult(id raft.ServerID, err error) {

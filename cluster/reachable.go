@@ -40,7 +40,7 @@ func (ms *Members) handleDialBack(ctx context.Context, peerID string) dialBackRe
 	defer cancel()
 	r := dialBackResponse{HasLeader: ms.node.Leader() != ""}
 	if err := ms.call(ctx, peerID, rpcStatus, statusRequest{}, nil); err != nil {
-		ms.logger.Debug("calling back", "peer", peerID, "error", err)
+		ms.logger.Debug("dial-back failed", "peer", peerID, "error", err)
 		return r
 	}
 	_, r.Address = ms.peers.PeerAddresses(peerID)
@@ -182,7 +182,7 @@ func (n *Node) transferToReachableVoter() {
 		var majority bool
 		err := n.Members.call(ctx, m.ID, rpcCheckReachable, struct{}{}, &majority)
 		if err == nil && majority {
-			n.logger.Warn("a majority of the voters can't connect to this node: handing over", "to", m.ID)
+			n.logger.Warn("a majority of the voters cannot connect to this node; transferring leadership", "to", m.ID)
 			err = n.Members.transferAsLeader(ctx, m.ID)
 		}
 		cancel()
@@ -212,7 +212,7 @@ func (ms *Members) updateMemberAddresses(ctx context.Context, selfAddress string
 			continue
 		}
 		if err := ms.changeAsLeader(ctx, membershipRequest{Op: opAddMember, Member: m}); err != nil {
-			ms.logger.Warn("entering a node's new address", "peer", m.ID, "from", old, "to", reached, "error", err)
+			ms.logger.Warn("updating a member's address", "peer", m.ID, "from", old, "to", reached, "error", err)
 			continue
 		}
 		ms.logger.Info("a node has a new address", "peer", m.ID, "from", old, "to", reached)

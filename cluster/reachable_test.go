@@ -61,7 +61,7 @@ func TestUnreachableLeaderTransfersLeadership(t *testing.T) {
 	}
 	c.waitOtherLeader(old)
 	if !old.reachability.isAbstaining() && issuesWithCode(old, "leader_unreachable") == "" {
-		t.Error("the old leader would lead again")
+		t.Error("old leader neither abstains nor reports that it is unreachable")
 	}
 	for id, n := range c.nodes {
 		if n != old {
@@ -97,7 +97,7 @@ func TestCloseDoesNotWaitForUnresponsivePeers(t *testing.T) {
 		t.Error(err)
 	}
 	if took := time.Since(start); took > raftRPCTimeout/2 {
-		t.Errorf("it took %s", took)
+		t.Errorf("Close took %s, want at most %s", took, raftRPCTimeout/2)
 	}
 }
 
@@ -107,26 +107,26 @@ func TestUnreachableNodeLeadsAsLastResort(t *testing.T) {
 	r := new(leaderReachability)
 	for round := range 3 {
 		if transfer := r.recordRound(true, dialBackResult{voters: 5, reachedBy: 2}); transfer != (round >= maxDialBackRounds-1) {
-			t.Errorf("round %d: hands over: %t", round, transfer)
+			t.Errorf("round %d: recordRound() = %t, want %t", round, transfer, !transfer)
 		}
 	}
 	if p := r.problem("192.0.2.1:7301"); !strings.Contains(p, "192.0.2.1:7301") {
-		t.Errorf("nobody else can lead, and the check says %q", p)
+		t.Errorf("problem() = %q, want it to name the address", p)
 	}
 	r.startAbstaining()
 	r.recordRound(false, dialBackResult{voters: 5, reachedBy: 2, hasLeader: true})
 	r.recordRound(false, dialBackResult{voters: 5, reachedBy: 2})
 	if !r.isAbstaining() {
-		t.Error("it stands although the next leader may be a moment away")
+		t.Error("isAbstaining() = false after one leaderless round, want true")
 	}
 	r.recordRound(false, dialBackResult{voters: 5, reachedBy: 2})
 	if r.isAbstaining() {
-		t.Error("it keeps out although nobody leads")
+		t.Error("isAbstaining() = true after two leaderless rounds, want false")
 	}
 	r.recordRound(true, dialBackResult{voters: 5, reachedBy: 2})
 	r.recordRound(true, dialBackResult{voters: 5, reachedBy: 3})
 	if p := r.problem(""); p != "" {
-		t.Errorf("a majority reaches it, and the check says %q", p)
+		t.Errorf("problem() after a majority connected = %q, want none", p)
 	}
 }
 
@@ -187,7 +187,7 @@ func TestAllNodesMoveAtOnce(t *testing.T) {
 	c.startAll()
 	n := c.nodes["node-1"]
 	if err := n.Members.Add(timeoutContext(t, 2*statusTimeout), Member{ID: "node-2", Address: "127.0.0.1:1", Voter: true}); err == nil {
-		t.Error("a wrong address was taken")
+		t.Error("Add with a wrong address succeeded, want an error")
 	}
 	for _, id := range []string{"node-2", "node-3"} {
 		must(t, n.Members.Add(timeoutContext(t, testTimeout), Member{ID: id, Address: addresses[id], Voter: true}))
@@ -228,7 +228,7 @@ func TestRenumberAddr(t *testing.T) {
 		{"10.1.0.12", "10.1.0.11", "2001:db8::1", "10.1.0.12"},
 	} {
 		if got := renumberAddr(netip.MustParseAddr(tc.addr), netip.MustParseAddr(tc.oldSelf), netip.MustParseAddr(tc.newSelf)); got.String() != tc.want {
-			t.Errorf("%s, while %s became %s: %s, want %s", tc.addr, tc.oldSelf, tc.newSelf, got, tc.want)
+			t.Errorf("renumberAddr(%s, %s, %s) = %s, want %s", tc.addr, tc.oldSelf, tc.newSelf, got, tc.want)
 		}
 	}
 }

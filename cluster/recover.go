@@ -80,7 +80,7 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 		}
 	}
 	if r.Member.ID == "" && address == "" {
-		return nil, errors.New("this node was removed from the cluster, by its own disk: give its address to make a cluster of it all the same")
+		return nil, errors.New("this node's own log says that it was removed from the cluster: give its address to recover from it anyway")
 	}
 	r.Member.ID, r.Member.Voter = id, true
 	if address != "" {
@@ -137,7 +137,7 @@ func (r *Recovery) applyLogTail() error {
 		}
 	}
 	if r.term == 0 {
-		return errors.New("the disk says nothing of a term: the log is lost")
+		return errors.New("no Raft term found on disk: the log is lost")
 	}
 	return nil
 }

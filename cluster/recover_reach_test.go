@@ -43,12 +43,12 @@ func TestFindLiveMembers(t *testing.T) {
 	}
 	node, foreignNode := listenAsPeer(ca), listenAsPeer(foreign)
 	for name, tc := range map[string]struct{ address, want string }{
-		"nobody":           {unused, ""},
-		"a node":           {node, "node node-2 lives at " + node},
-		"another CA's":     {foreignNode, ""},
-		"another protocol": {listen(func(c net.Conn) { io.WriteString(c, "220 mail.example ESMTP\r\n"); c.Close() }), ""},
-		"one that hangs":   {listen(func(c net.Conn) { io.Copy(io.Discard, c) }), "does not say what it is"},
-		"one with no room": {listen(func(c net.Conn) { c.Close() }), "does not say what it is"},
+		"no listener":           {unused, ""},
+		"cluster node":          {node, "node node-2 lives at " + node},
+		"node of another CA":    {foreignNode, ""},
+		"another protocol":      {listen(func(c net.Conn) { io.WriteString(c, "220 mail.example ESMTP\r\n"); c.Close() }), ""},
+		"unresponsive listener": {listen(func(c net.Conn) { io.Copy(io.Discard, c) }), "does not say what it is"},
+		"listener that closes":  {listen(func(c net.Conn) { c.Close() }), "does not say what it is"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -57,7 +57,7 @@ func TestFindLiveMembers(t *testing.T) {
 			defer cancel()
 			got := r.FindLiveMembers(ctx, ca.pool)
 			if tc.want == "" && len(got) > 0 || tc.want != "" && (len(got) != 1 || !strings.Contains(got[0], tc.want)) {
-				t.Errorf("%q", got)
+				t.Errorf("FindLiveMembers() = %q, want %q", got, tc.want)
 			}
 		})
 	}
@@ -79,15 +79,15 @@ func TestFindLiveNameServers(t *testing.T) {
 		err   error
 		want  []string
 	}{
-		"nobody":              {nil, errors.New("refused"), nil},
-		"an authority for it": {reply(0x84, 0), nil, []string{"192.0.2.53:53 answers DNS for p-dns.test."}},
-		"a resolver":          {reply(0x80, 0), nil, nil},
-		"another's authority": {reply(0x84, 5), nil, nil},
-		"not even a header":   {[]byte{0}, nil, nil},
+		"no server":            {nil, errors.New("refused"), nil},
+		"authoritative answer": {reply(0x84, 0), nil, []string{"192.0.2.53:53 answers DNS for p-dns.test."}},
+		"a resolver":           {reply(0x80, 0), nil, nil},
+		"REFUSED":              {reply(0x84, 5), nil, nil},
+		"truncated header":     {[]byte{0}, nil, nil},
 	} {
 		got := r.findLiveNameServers(t.Context(), func(_ context.Context, server string, q []zone.Question) ([][]byte, error) {
 			if len(q) != 1 || q[0].Name.String() != "p-dns.test." {
-				t.Errorf("asked for %v", q)
+				t.Errorf("questions = %v, want one for p-dns.test.", q)
 			}
 			if server != "192.0.2.53:53" {
 				return nil, errors.New("refused")
@@ -95,7 +95,7 @@ func TestFindLiveNameServers(t *testing.T) {
 			return [][]byte{tc.reply}, tc.err
 		})
 		if !slices.Equal(got, tc.want) {
-			t.Errorf("%s: %q", name, got)
+			t.Errorf("%s: findLiveNameServers() = %q, want %q", name, got, tc.want)
 		}
 	}
 }
@@ -118,13 +118,13 @@ func TestRecoveryClearsLostMembers(t *testing.T) {
 	c.start("node-3")
 	st := c.leader().State()
 	if down := st.Nodes().DownNodes(); len(down) > 0 {
-		t.Errorf("still off: %v", down)
+		t.Errorf("DownNodes() after the recovery = %v, want none", down)
 	}
 	logged := false
 	for event := range st.AuditLog().EventsAfter(0) {
 		logged = logged || event.Type == "cluster.recovered" && event.Reason == "both are shredded" && strings.HasSuffix(string(event.Data), `"node":"node-3","lost":["node-1","node-2"]}`)
 	}
 	if !logged {
-		t.Error("the audit does not say who was given up, and why")
+		t.Error("audit log has no cluster.recovered event with the lost members and the statement")
 	}
 }

@@ -24,10 +24,10 @@ func TestRecoverClusterFromOneNode(t *testing.T) {
 	r, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
 	if r.Member.ID != "node-3" || len(r.LostMembers) != 2 || r.AppliedIndex == 0 || r.LastIndex < r.AppliedIndex || r.RequiredIndex != 0 {
-		t.Errorf("%+v", r)
+		t.Errorf("OpenRecovery() = %+v, want node-3 with 2 lost members and a complete log", r)
 	}
 	if _, err := openWithTuning(c.nodeConfig("node-3"), c.tuning); err == nil || !strings.Contains(err.Error(), "another process") {
-		t.Errorf("a node starts beside its recovery: %v", err)
+		t.Errorf("opening the node during a recovery = %v, want an error about another process", err)
 	}
 	must(t, r.Commit("their disks are destroyed"))
 	must(t, r.Close())
@@ -37,7 +37,7 @@ func TestRecoverClusterFromOneNode(t *testing.T) {
 	n := c.leader()
 	wantTenants(t, n, want...)
 	if len(n.Members.list()) != 1 {
-		t.Errorf("members %v", n.Members.list())
+		t.Errorf("members after the recovery = %v, want only node-3", n.Members.list())
 	}
 	addTenant(t, n, "zeta")
 	want = append(want, "zeta")
@@ -62,14 +62,14 @@ func TestUncommittedRecoveryChangesNothing(t *testing.T) {
 	must(t, err)
 	must(t, r.Close())
 	if _, err := OpenRecovery("node-7", c.dataDir("node-2"), "", slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), "belongs to node") {
-		t.Errorf("another node's directory: %v", err)
+		t.Errorf("OpenRecovery(another node's directory) = %v, want an error that names the owner", err)
 	}
 	if _, err := OpenRecovery("node-2", t.TempDir(), "", slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), "no state") {
-		t.Errorf("an empty directory: %v", err)
+		t.Errorf("OpenRecovery(empty directory) = %v, want an error about missing state", err)
 	}
 	c.startAll()
 	addTenant(t, c.leader(), "zeta")
 	if n := len(c.leader().Members.list()); n != 3 {
-		t.Errorf("%d members", n)
+		t.Errorf("cluster has %d members, want 3", n)
 	}
 }

@@ -84,14 +84,14 @@ func TestNewerDataIsLeftUntouched(t *testing.T) {
 		_, recoverErr := OpenRecovery("node-1", dir, "", c.nodeConfig("node-1").Logger)
 		for op, err := range map[string]error{"start": openErr, "recovery": recoverErr, "check": CheckDataDir(dir)} {
 			if !errors.Is(err, state.ErrOtherRelease) || !strings.Contains(err.Error(), "install") {
-				t.Errorf("%s of another release, %s: %v", name, op, err)
+				t.Errorf("%s of a newer release: %s = %v, want ErrOtherRelease with the remedy", name, op, err)
 			}
 			if name == "the storage version file" && !strings.Contains(err.Error(), "v7.0.0") {
-				t.Errorf("%s does not name the release: %v", op, err)
+				t.Errorf("%s = %v, want an error that names v7.0.0", op, err)
 			}
 		}
 		if !maps.Equal(before, fileHashes(t, dir)) {
-			t.Errorf("%s of another release: the directory has changed", name)
+			t.Errorf("%s of a newer release: data directory changed, want it untouched", name)
 		}
 		relabel(futureVersionLabel, currentVersionLabel)
 	}
@@ -111,10 +111,10 @@ func TestNewerLogEntryIsKept(t *testing.T) {
 	must(t, store.Applied.Update(func(v *disk.Position) { v.Index = last }))
 	must(t, store.Close())
 	if _, err := Open(c.nodeConfig("node-1")); !errors.Is(err, state.ErrOtherRelease) || strings.Contains(err.Error(), "delete") {
-		t.Errorf("start: %v", err)
+		t.Errorf("Open() = %v, want ErrOtherRelease without advice to delete the data", err)
 	}
 	if _, err := OpenRecovery("node-1", dir, "", c.nodeConfig("node-1").Logger); !errors.Is(err, state.ErrOtherRelease) {
-		t.Errorf("recovery: %v", err)
+		t.Errorf("OpenRecovery() = %v, want ErrOtherRelease", err)
 	}
 	store = c.openDisk("node-1")
 	must(t, store.Log.StoreLog(&original))
@@ -132,10 +132,10 @@ func TestNewerKeyUsageFileIsKept(t *testing.T) {
 	text := append(sum[:], body...)
 	must(t, os.WriteFile(path, text, 0o600))
 	if _, err := Open(c.nodeConfig("node-1")); !errors.Is(err, state.ErrOtherRelease) {
-		t.Errorf("start: %v", err)
+		t.Errorf("Open() = %v, want ErrOtherRelease", err)
 	}
 	if got, err := os.ReadFile(path); err != nil || !bytes.Equal(got, text) {
-		t.Errorf("the file was replaced (%v)", err)
+		t.Errorf("key usage file changed (read error %v), want it untouched", err)
 	}
 }
 
@@ -161,19 +161,19 @@ func TestFollowerRejectsNewerSnapshotByHeader(t *testing.T) {
 	select {
 	case <-n.Fenced():
 	case <-time.After(testTimeout):
-		t.Fatal("it goes on without data")
+		t.Fatal("follower was not fenced after receiving an unreadable snapshot")
 	}
 	if err := n.fence.err(); !errors.Is(err, state.ErrOtherRelease) {
-		t.Errorf("it says: %v", err)
+		t.Errorf("fence error = %v, want ErrOtherRelease", err)
 	}
 	if n.disk.Snapshots.BytesReceived() != 0 {
-		t.Errorf("%d bytes were stored", n.disk.Snapshots.BytesReceived())
+		t.Errorf("BytesReceived() = %d, want 0", n.disk.Snapshots.BytesReceived())
 	}
 	c.stop(id)
 	if !maps.Equal(before, fileHashes(t, snapshots)) {
-		t.Error("its own snapshots have changed")
+		t.Error("follower's own snapshots changed, want them untouched")
 	}
 	if n = c.open(id); !hasTenant(n, "one") {
-		t.Error("it has lost its data")
+		t.Error("follower lost its data")
 	}
 }

@@ -25,30 +25,30 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 		id := v.idsExcept(leader.config.ID)[0]
 		removed := v.nodes[id]
 		if reason := v.pollRemovalReason(removed, 5*time.Minute); reason != "" {
-			t.Fatalf("a member believes that it was removed: %s", reason)
+			t.Fatalf("RemovalReason() of a member = %q, want none", reason)
 		}
 		v.removeNode(leader, id)
 		must(t, v.trackedWrite(v.waitLeader(), "after", time.Minute))
 		if reason := v.pollRemovalReason(removed, 5*time.Minute); !strings.Contains(reason, "not a member of the cluster") && reason != errRemovedInLog.Error() {
-			t.Errorf("a node that was removed and runs: %q", reason)
+			t.Errorf("RemovalReason() of a removed node = %q, want its removal", reason)
 		}
 		if issuesWithCode(removed, "member") == "" {
-			t.Error("it does not say that it is no member")
+			t.Error("removed node has no member issue, want one")
 		}
 		// Once it is added again, the node hears from the leader and is a member immediately.
 		m := v.member(id)
 		must(t, v.waitLeader().Members.Add(timeoutContext(t, time.Minute), m))
 		v.setParticipant(id, true)
-		v.wait("the leader to be heard", 5*time.Minute, func() bool { return removed.Leader() != "" })
+		v.wait("the node to hear from the leader", 5*time.Minute, func() bool { return removed.Leader() != "" })
 		if reason := removed.RemovalReason(); reason != "" {
-			t.Errorf("added again: %s", reason)
+			t.Errorf("RemovalReason() after being added again = %q, want none", reason)
 		}
 
 		old := v.waitLeader()
 		v.removeNode(old, old.config.ID)
 		v.waitLeader()
 		if reason := v.pollRemovalReason(old, 5*time.Minute); reason == "" {
-			t.Error("a leader that removed itself goes on answering")
+			t.Error("leader that removed itself has no RemovalReason, want one")
 		}
 		v.stop(old.config.ID)
 	})
@@ -73,18 +73,18 @@ func TestUncommittedRemovalIsIgnored(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
 		if err := leader.Members.Remove(ctx, target.config.ID); err == nil {
-			t.Fatal("two of five removed a member")
+			t.Fatal("Remove with two of five voters succeeded, want an error")
 		}
 		if leader.isKnownNonMember(target.config.ID) {
-			t.Error("a removal that is not committed is told")
+			t.Error("isKnownNonMember() = true for an uncommitted removal, want false")
 		}
 		if reason := v.pollRemovalReason(target, 10*time.Minute); reason != "" {
-			t.Errorf("it stops answering: %s", reason)
+			t.Errorf("RemovalReason() during the partition = %q, want none", reason)
 		}
 		v.heal()
 		v.waitLeader()
 		if reason := v.pollRemovalReason(target, time.Minute); reason != "" {
-			t.Errorf("back among the others: %s", reason)
+			t.Errorf("RemovalReason() after the partition = %q, want none", reason)
 		}
 	})
 }
@@ -96,12 +96,12 @@ func TestRemovalClaimIgnoredWithLeader(t *testing.T) {
 		for range 120 {
 			n.removalClaim.record(errRemovedInLog)
 			if reason := n.RemovalReason(); reason != "" {
-				t.Fatalf("an old peer is believed against the leader: %s", reason)
+				t.Fatalf("RemovalReason() while a leader is known = %q, want none", reason)
 			}
 			time.Sleep(time.Second)
 		}
 		if issue := issuesWithCode(n, "member"); issue != "" {
-			t.Errorf("%+v", issue)
+			t.Errorf("member issue = %q, want none", issue)
 		}
 	})
 }
@@ -123,20 +123,20 @@ func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 			v.network.cut(stalePeer.config.ID, id)
 		}
 		v.setParticipant(stalePeer.config.ID, false)
-		v.wait("the leader to fall silent", time.Minute, func() bool { return readded.Leader() == "" })
+		v.wait("the removed node to lose its leader", time.Minute, func() bool { return readded.Leader() == "" })
 		if readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) != UnreachableIndex {
-			t.Error("a node that was removed may serve")
+			t.Error("QueryCatchUpIndex() of a removed node is reachable, want UnreachableIndex")
 		}
 		before := readded.fsm.currentState.Load()
 		must(t, v.waitLeader().Members.Add(timeoutContext(t, time.Minute), v.member(readded.config.ID)))
-		v.wait("the leader to be heard", time.Minute, func() bool { return readded.Leader() != "" })
+		v.wait("the node to hear from the leader", time.Minute, func() bool { return readded.Leader() != "" })
 		time.Sleep(10 * time.Second)                     // wait for the entries that follow the new membership
 		current := readded.fsm.currentState.Swap(before) // pretend that the node is still catching up
 		if r := readded.Members.pollStatus(readded.ctx, readded.Members.listOthers())[stalePeer.config.ID]; !r.CallerNotMember || r.AppliedIndex < readded.fsm.current().Index() {
-			t.Fatalf("the peer that lags behind does not say what it should: %+v", r)
+			t.Fatalf("stale peer's status = %+v, want CallerNotMember at an index no lower than the node's", r)
 		}
 		if readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) == UnreachableIndex {
-			t.Error("a member that hears the leader is taken for removed")
+			t.Error("QueryCatchUpIndex() = UnreachableIndex for a member that hears from the leader")
 		}
 		readded.fsm.currentState.Store(current)
 		v.setParticipant(readded.config.ID, true)

@@ -42,29 +42,29 @@ func TestResealContinuesAcrossLeaders(t *testing.T) {
 	}
 	for _, s := range leader.Members.Status(timeoutContext(t, testTimeout)) {
 		if len(s.KEKVersions) != 2 || s.KEKVersions[1] != version {
-			t.Errorf("%s says it holds %v", s.ID, s.KEKVersions)
+			t.Errorf("%s: KEKVersions = %v, want 1 and %d", s.ID, s.KEKVersions, version)
 		}
 	}
 	mustCommit(t, leader, state.SetKEK{Version: version})
 	c.kill(leader.config.ID)
 	leader = c.leader()
-	eventually(t, "all is sealed anew", func() bool {
+	eventually(t, "all keys to be resealed", func() bool {
 		st := leader.State()
 		return st.KEKVersion() == version && st.ResealBacklog() == 0 && len(st.SealedCountByKEK()) == 1
 	})
 	for id, pem := range before {
 		if got := c.activePrivateKey(leader, id); got != pem {
-			t.Errorf("domain %s has another key now", id)
+			t.Errorf("domain %s: private key changed during resealing", id)
 		}
 	}
 	if got := waitDerivedKey(t, c); got != derived {
-		t.Error("links and sessions ended, because the root secret is another now")
+		t.Error("derived key changed during resealing, which would invalidate setup links and sessions")
 	}
 	id := c.addCNAMEDomain(leader, "later.test")
 	d, _ := leader.State().Domain(id)
 	for _, k := range d.Ring().Keys {
 		if keys.SealedVersion(k.Sealed) != version {
-			t.Errorf("a new key is sealed under version %d", keys.SealedVersion(k.Sealed))
+			t.Errorf("new key is sealed under KEK version %d, want %d", keys.SealedVersion(k.Sealed), version)
 		}
 	}
 }
@@ -86,7 +86,7 @@ func TestCAResealedUnderNewKEK(t *testing.T) {
 	must(t, err)
 	_, _, err = c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetKEK{Version: version})
 	must(t, err)
-	eventually(t, "the CA's key and the root secret are sealed anew", func() bool {
+	eventually(t, "the CA key and the root secret to be resealed", func() bool {
 		counts := c.leader().State().SealedCountByKEK()
 		return len(counts) == 1 && counts[version] == 2
 	})
@@ -97,7 +97,7 @@ func TestCAResealedUnderNewKEK(t *testing.T) {
 	c.kill("node-1")
 	open()
 	if versions := c.keks.Versions(); len(versions) != 1 || versions[0] != version {
-		t.Fatalf("the file holds %v still: the test shows nothing", versions)
+		t.Fatalf("KEK versions = %v, want only the new one for the test to prove anything", versions)
 	}
 	c.start("node-1")
 	c.leader()
@@ -136,7 +136,7 @@ func (c *testCluster) activePrivateKey(n *Node, id state.ID) string {
 // returns it.
 func waitDerivedKey(t *testing.T, c *testCluster) (key [32]byte) {
 	t.Helper()
-	eventually(t, "all nodes derive the same key", func() bool {
+	eventually(t, "all nodes to derive the same key", func() bool {
 		seen := map[[32]byte]bool{}
 		for _, n := range c.nodes {
 			k, err := n.Keyring.DerivedKey("a test")
@@ -166,7 +166,7 @@ func TestLeaderWithWrongKEKDoesNotReseal(t *testing.T) {
 	must(t, err)
 	mustCommit(t, c.leader(), state.SetKEK{Version: 2})
 	resealed := func() bool { return c.leader().State().ResealBacklog() == 0 }
-	eventually(t, "the root secret is resealed", resealed)
+	eventually(t, "the root secret to be resealed", resealed)
 
 	c.stop("node-1")
 	c.keks = wrongKEKs
@@ -175,13 +175,13 @@ func TestLeaderWithWrongKEKDoesNotReseal(t *testing.T) {
 	c.start("node-1")
 	mustCommit(t, c.leader(), nodes.PutSecret{Secret: late})
 	before := opens.Load()
-	eventually(t, "the leader tries to reseal", func() bool { return opens.Load() > before+2 || resealed() })
+	eventually(t, "the leader to attempt a reseal", func() bool { return opens.Load() > before+2 || resealed() })
 
 	c.stop("node-1")
 	c.keks = correctKEKs
 	c.start("node-1")
 	mustCommit(t, c.leader(), state.SetKEK{Version: 2})
-	eventually(t, "the late secret is resealed", resealed)
+	eventually(t, "the late secret to be resealed", resealed)
 	if _, err := c.leader().Keyring.OpenSecret(late.Name); err != nil {
 		t.Errorf("OpenSecret() = %v, want nil", err)
 	}

@@ -82,7 +82,7 @@ func (b *Backups) Restore(ctx context.Context, actor Actor, r io.Reader, opts Re
 		return 0, classifiedError{ErrNoLeader, fmt.Errorf("restoring snapshot: ask the leader, which is %q", b.node.Leader())}
 	}
 	if !b.restoring.CompareAndSwap(false, true) {
-		return 0, classifiedError{ErrNotCommitted, errors.New("restoring snapshot: another restore is under way: wait for its end")}
+		return 0, classifiedError{ErrNotCommitted, errors.New("restoring snapshot: another restore is in progress: wait for it to finish")}
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -183,7 +183,7 @@ func (b *Backups) checkRestoreSpace(ctx context.Context, size int64) error {
 	}
 	for id, r := range b.members.pollStatus(ctx, b.members.listOthers()) {
 		if r.DiskLow || r.DiskAvailable > 0 && r.DiskAvailable < uint64(need) {
-			return fmt.Errorf("node %s has %s on its disk beside its reserve, and a restore takes %s: free space there",
+			return fmt.Errorf("node %s has %s free on its disk beyond its reserve, and a restore needs %s: free space there",
 				id, formatBytes(r.DiskAvailable), formatBytes(uint64(need)))
 		}
 	}
@@ -287,7 +287,7 @@ func (b *Backups) sendChunks(ctx context.Context, id uint64, staged *stagedSnaps
 // A stepRejectedError is the reason why all nodes rejected an entry of a restore.
 type stepRejectedError string
 
-func (e stepRejectedError) Error() string { return "not taken: " + string(e) }
+func (e stepRejectedError) Error() string { return "rejected: " + string(e) }
 
 // waitForStep waits until one entry of a restore has been applied, and returns its result.
 func (b *Backups) waitForStep(ctx context.Context, f raft.ApplyFuture) (s restoreStepResult, err error) {

@@ -82,7 +82,7 @@ type restoreStep struct {
 // snapshot is loaded. s may be nil.
 func (s *restoreStep) isEnd() bool { return s != nil && s.kind == stepEnd }
 
-var errUnknownRestoreStep = fmt.Errorf("%w: this program doesn't know this step of a restore", state.ErrOtherRelease)
+var errUnknownRestoreStep = fmt.Errorf("%w: unknown restore step", state.ErrOtherRelease)
 
 // decodeRestoreStep decodes the bytes that follow restoreEntryTag.
 func decodeRestoreStep(data []byte) (s restoreStep, err error) {

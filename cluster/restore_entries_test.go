@@ -59,7 +59,7 @@ func (mr *manualRestore) sendBegin() {
 	mr.t.Helper()
 	s := mr.proposeStep(encodeBeginStep(int64(len(mr.snapshot)), farDeadline, sha256.Sum256(mr.snapshot)))
 	if mr.id = s.index; s.rejection != "" {
-		mr.t.Fatalf("a restore did not begin: %s", s.rejection)
+		mr.t.Fatalf("first entry of the restore was rejected: %s", s.rejection)
 	}
 }
 
@@ -99,7 +99,7 @@ func (mr *manualRestore) finish() {
 	mr.t.Helper()
 	mr.sendChunksUpTo(len(mr.snapshot))
 	if s := mr.sendEnd(); s.rejection != "" {
-		mr.t.Fatal(s.rejection)
+		mr.t.Fatalf("last entry of the restore was rejected: %s", s.rejection)
 	}
 }
 
@@ -115,14 +115,14 @@ func TestRestoreSurvivesFollowerRestart(t *testing.T) {
 		mr.waitAllApplied(addTenant(t, mr.leader(), "during"))
 		for id, n := range mr.nodes {
 			if err := n.takeSnapshot(); err == nil || !strings.Contains(err.Error(), errRestorePending.Error()) || !n.fsm.restorePending.Load() {
-				t.Errorf("%s made a snapshot in the middle of a restore: %v", id, err)
+				t.Errorf("%s: takeSnapshot() during a restore = %v, want errRestorePending", id, err)
 			}
 		}
 		id := mr.follower().config.ID
 		mr.kill(id)
 		n := mr.open(id)
 		if pending := n.boot.pendingRestore; pending == nil || pending.id != mr.id || pending.received != int64(mr.sent) || n.State().Index() < half.index {
-			t.Fatalf("started at %d with %+v open, want %d bytes of %d", n.State().Index(), pending, mr.sent, mr.id)
+			t.Fatalf("reopened at index %d with pending restore %+v, want %d bytes of restore %d", n.State().Index(), pending, mr.sent, mr.id)
 		}
 		must(t, n.Close(t.Context()))
 		mr.start(id)
@@ -132,7 +132,7 @@ func TestRestoreSurvivesFollowerRestart(t *testing.T) {
 		mr.wantConverged(index, want...)
 		for _, n := range mr.nodes {
 			if n.disk.Applied.Get().RestoreIndex > before {
-				t.Errorf("%s was sent a snapshot", n.config.ID)
+				t.Errorf("%s received a snapshot, want it to catch up from the log", n.config.ID)
 			}
 			must(t, n.takeSnapshot())
 		}
@@ -168,7 +168,7 @@ func TestRecoveryCompletesPendingRestore(t *testing.T) {
 			tenants = append(tenants, tenant.ID)
 		}
 		if !slices.Equal(tenants, concatSorted(mr.tenants)) || r.state.Index() != last+1 {
-			t.Errorf("at %d of %d it has %v, want %v", r.state.Index(), last+1, tenants, mr.tenants)
+			t.Errorf("recovered state has tenants %v at index %d, want %v at %d", tenants, r.state.Index(), mr.tenants, last+1)
 		}
 		must(t, r.node.disk.Log.DeleteRange(last+1, last+1)) // the other nodes continue without this entry
 		must(t, r.Close())
@@ -184,7 +184,7 @@ func TestNewTermAbortsRestore(t *testing.T) {
 		mr.waitAllApplied(addTenant(t, mr.leader(), "kept"))
 		mr.forceNewTerm()
 		if s := mr.sendEnd(); s.rejection == "" {
-			t.Error("a restore of the leader before was ended")
+			t.Error("last entry of the previous leader's restore was accepted, want a rejection")
 		}
 		mr.wantConverged(addTenant(t, mr.leader(), "later"), "acme", "kept", "later")
 		for _, n := range mr.nodes {
@@ -199,10 +199,10 @@ func TestNewRestoreAbortsPendingRestore(t *testing.T) {
 		mr.sendChunksUpTo(len(mr.snapshot) / 2)
 		index := mustRestore(t, mr.leader(), mr.snapshot)
 		if s := mr.sendChunksUpTo(len(mr.snapshot)); s.rejection == "" {
-			t.Error("a piece of the older one was taken")
+			t.Error("chunk of the older restore was accepted, want a rejection")
 		}
 		if s := mr.sendEnd(); s.rejection == "" {
-			t.Error("the older one was ended")
+			t.Error("last entry of the older restore was accepted, want a rejection")
 		}
 		mr.waitAllApplied(index)
 		event := ""
@@ -212,11 +212,11 @@ func TestNewRestoreAbortsPendingRestore(t *testing.T) {
 			}
 		}
 		if event != "test: cluster.restored" {
-			t.Errorf("the audit says %q", event)
+			t.Errorf("audit event = %q, want cluster.restored by test", event)
 		}
 		mr.wantConverged(addTenant(t, mr.leader(), "after"), concatSorted(mr.tenants, []string{"after"})...)
 		for _, n := range mr.nodes {
-			eventually(t, "a snapshot, behind which the pieces can go", func() bool {
+			eventually(t, "a snapshot that covers the restore", func() bool {
 				metas, err := n.disk.Snapshots.List()
 				must(t, err)
 				return len(metas) > 0 && metas[0].Index >= index
@@ -226,7 +226,7 @@ func TestNewRestoreAbortsPendingRestore(t *testing.T) {
 }
 
 func TestFollowerCatchesUpAfterMissedRestore(t *testing.T) {
-	for name, compact := range map[string]bool{"by the log": false, "by a snapshot": true} {
+	for name, compact := range map[string]bool{"from the log": false, "from a snapshot": true} {
 		t.Run(name, func(t *testing.T) {
 			runManualRestore(t, 20, func(t *testing.T, mr *manualRestore) {
 				mr.sendBegin()
@@ -244,12 +244,12 @@ func TestFollowerCatchesUpAfterMissedRestore(t *testing.T) {
 				n := mr.nodes[down]
 				must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 				if installed := n.disk.Applied.Get().RestoreIndex > 0; installed != compact {
-					t.Errorf("sent a snapshot: %v", installed)
+					t.Errorf("follower installed a snapshot = %v, want %v", installed, compact)
 				}
 				last := addTenant(t, mr.leader(), "last")
 				mr.wantConverged(last, concatSorted(mr.tenants, after, []string{"last"})...)
 				if n.fsm.restorePending.Load() {
-					t.Error("what was open before it was away still is")
+					t.Error("restore is still pending on the follower, want it finished")
 				}
 			})
 		})
@@ -278,23 +278,23 @@ func TestInvalidRestoreChangesNothing(t *testing.T) {
 		terms   []uint64
 		want    string // part of the last entry's rejection, "error" for an error, or "" for success
 	}{
-		"whole":                   {entries: valid},
-		"in pieces of another id": {entries: replacing(2, chunk(7, half, snapshot[half:])), want: "bytes"},
-		"a piece twice":           {entries: replacing(2, chunk(1, 0, snapshot[:half])), want: "given up"},
-		"a piece too long":        {entries: replacing(2, chunk(1, half, snapshot)), want: "given up"},
-		"a piece is missing":      {entries: replacing(2, nil), want: "bytes"},
-		"another snapshot":        {entries: replacing(2, chunk(1, half, damaged[half:])), want: "not what was sent"},
-		"no snapshot": {entries: [][]byte{encodeBeginStep(4, farDeadline, sha256.Sum256([]byte("none"))), chunk(1, 0, []byte("none")), encodeEndStep(1, batch)},
+		"complete":                 {entries: valid},
+		"chunk of another restore": {entries: replacing(2, chunk(7, half, snapshot[half:])), want: "bytes"},
+		"duplicate chunk":          {entries: replacing(2, chunk(1, 0, snapshot[:half])), want: "given up"},
+		"oversize chunk":           {entries: replacing(2, chunk(1, half, snapshot)), want: "given up"},
+		"missing chunk":            {entries: replacing(2, nil), want: "bytes"},
+		"checksum mismatch":        {entries: replacing(2, chunk(1, half, damaged[half:])), want: "not what was sent"},
+		"not a snapshot": {entries: [][]byte{encodeBeginStep(4, farDeadline, sha256.Sum256([]byte("none"))), chunk(1, 0, []byte("none")), encodeEndStep(1, batch)},
 			want: "error"},
-		"a snapshot that is damaged": {entries: [][]byte{encodeBeginStep(int64(len(damaged)), farDeadline, sha256.Sum256(damaged)), chunk(1, 0, damaged), encodeEndStep(1, batch)},
+		"damaged snapshot": {entries: [][]byte{encodeBeginStep(int64(len(damaged)), farDeadline, sha256.Sum256(damaged)), chunk(1, 0, damaged), encodeEndStep(1, batch)},
 			want: "error"},
-		"given up before": {entries: replacing(2, encodeAbortStep()), want: "given up"},
-		"another began":   {entries: replacing(2, begin), want: "given up"},
-		"another term":    {entries: valid, terms: terms(1, 1, 1, 2), want: "given up"},
-		"a term between":  {entries: replacing(2, nil), terms: terms(1, 1, 2, 2), want: "given up"},
-		"too late":        {entries: replacing(0, encodeBeginStep(int64(len(snapshot)), 0, sha256.Sum256(snapshot))), want: "try again"},
-		"an empty piece":  {entries: [][]byte{begin, chunk(1, 0, snapshot), chunk(1, len(snapshot), nil), encodeEndStep(1, batch)}},
-		"nothing at all":  {entries: [][]byte{encodeBeginStep(0, farDeadline, sha256.Sum256(nil)), chunk(1, 0, nil), encodeEndStep(1, batch)}, want: "error"},
+		"aborted":                    {entries: replacing(2, encodeAbortStep()), want: "given up"},
+		"superseded":                 {entries: replacing(2, begin), want: "given up"},
+		"new term at last entry":     {entries: valid, terms: terms(1, 1, 1, 2), want: "given up"},
+		"new term before last entry": {entries: replacing(2, nil), terms: terms(1, 1, 2, 2), want: "given up"},
+		"deadline passed":            {entries: replacing(0, encodeBeginStep(int64(len(snapshot)), 0, sha256.Sum256(snapshot))), want: "try again"},
+		"empty chunk":                {entries: [][]byte{begin, chunk(1, 0, snapshot), chunk(1, len(snapshot), nil), encodeEndStep(1, batch)}},
+		"empty snapshot":             {entries: [][]byte{encodeBeginStep(0, farDeadline, sha256.Sum256(nil)), chunk(1, 0, nil), encodeEndStep(1, batch)}, want: "error"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var a applier
@@ -310,22 +310,22 @@ func TestInvalidRestoreChangesNothing(t *testing.T) {
 				e, err := decodeEntry(l)
 				must(t, err)
 				if last, err = a.applyEntry(l, e); (err != nil) != (tc.want == "error" && i == len(tc.entries)-1) {
-					t.Fatalf("entry %d: %v", i+1, err)
+					t.Fatalf("applyEntry(entry %d) = %v, want an error only from the last entry of an unreadable snapshot", i+1, err)
 				}
 			}
 			st, rejection := a.endBatch(), last.(restoreStepResult).rejection
 			switch {
 			case tc.want == "error":
 			case tc.want == "" && (rejection != "" || !a.didRestore || st.DomainCount() == 0):
-				t.Errorf("%q, %d domains", rejection, st.DomainCount())
+				t.Errorf("rejection %q with %d domains, want a completed restore", rejection, st.DomainCount())
 			case tc.want != "" && (!strings.Contains(rejection, tc.want) || a.didRestore):
-				t.Errorf("%q, want %q", rejection, tc.want)
+				t.Errorf("rejection = %q, want %q and no restore", rejection, tc.want)
 			}
 			if tc.want != "" && st.WithIndex(0).Checksum() != before.Checksum() {
-				t.Error("it changed something")
+				t.Error("failed restore changed the state")
 			}
-			if st.Index() != uint64(len(tc.entries)) || (a.pending != nil) != (name == "another began") {
-				t.Errorf("at %d of %d, open: %+v", st.Index(), len(tc.entries), a.pending)
+			if st.Index() != uint64(len(tc.entries)) || (a.pending != nil) != (name == "superseded") {
+				t.Errorf("state index = %d, want %d; pending restore = %+v, want one only if superseded", st.Index(), len(tc.entries), a.pending)
 			}
 		})
 	}
@@ -349,7 +349,7 @@ func FuzzRestoreStep(f *testing.F) {
 			t.Fatal(err)
 		}
 		if st := a.endBatch(); st.Index() != 1 || a.pending != nil && a.pending.received > a.pending.size {
-			t.Errorf("at %d, open: %+v", st.Index(), a.pending)
+			t.Errorf("state index = %d, pending restore = %+v, want index 1 and no more bytes than announced", st.Index(), a.pending)
 		}
 	})
 }

@@ -78,11 +78,11 @@ func TestRestoreRejectsInvalidSeal(t *testing.T) {
 		"bytes behind":  append(bytes.Clone(sealed), '\n'),
 	} {
 		if err := tryRestore(bad, RestoreOptions{}); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v", want, err)
+			t.Errorf("Restore(invalid backup) = %v, want an error containing %q", err, want)
 		}
 	}
 	if _, ok := n.State().Accounts().Tenant("thief"); ok {
-		t.Error("the thief is in the cluster")
+		t.Error("state contains the tenant from the tampered backup")
 	}
 	must(t, tryRestore(sealed, RestoreOptions{}))
 	must(t, tryRestore(snapshot, RestoreOptions{AllowUnsealed: true}))
@@ -135,7 +135,7 @@ func TestSerialsIncreaseDuringConcurrentRestore(t *testing.T) {
 			changed := n.fsm.nextChange()
 			p, _ := n.State().PlatformConfig().ZoneByApex(parseName(t, "p-dns.test."))
 			if last != 0 && int32(p.Serial-last) < 0 {
-				t.Errorf("the serial went from %d to %d at index %d", last, p.Serial, n.State().Index())
+				t.Errorf("serial decreased from %d to %d at index %d", last, p.Serial, n.State().Index())
 			}
 			last = p.Serial
 			select {
@@ -175,8 +175,8 @@ func TestConcurrentRestoreIsRejected(t *testing.T) {
 		must(t, mr.restoreWithHook(timeoutContext(t, testTimeout), func(leader *Node) {
 			_, second = leader.Backups.Restore(timeoutContext(t, time.Second), Actor{}, bytes.NewReader(mr.snapshot), RestoreOptions{AllowUnsealed: true})
 		}))
-		if !errors.Is(second, ErrNotCommitted) || !strings.Contains(second.Error(), "under way") {
-			t.Errorf("amid another: %v", second)
+		if !errors.Is(second, ErrNotCommitted) || !strings.Contains(second.Error(), "in progress") {
+			t.Errorf("concurrent Restore() = %v, want ErrNotCommitted because another is in progress", second)
 		}
 		mr.wantConverged(addTenant(t, mr.leader(), "after"), concatSorted(mr.tenants, []string{"after"})...)
 	})
@@ -187,7 +187,7 @@ func TestAbortedRestoreReturnsNotCommitted(t *testing.T) {
 	runManualRestore(t, 10, func(t *testing.T, mr *manualRestore) {
 		err := mr.restoreWithHook(timeoutContext(t, testTimeout), func(leader *Node) { leader.raft().Apply(encodeBeginStep(1, farDeadline, [32]byte{}), 0) })
 		if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "given up before") {
-			t.Errorf("ended by another: %v", err)
+			t.Errorf("aborted Restore() = %v, want ErrNotCommitted with the rejection", err)
 		}
 		mr.wantConverged(addTenant(t, mr.leader(), "after"), "acme", "after")
 	})
@@ -216,7 +216,7 @@ func TestSnapshotDuringRestoreStaysValid(t *testing.T) {
 		close(release)
 		must(t, <-errc)
 		if meta, _ := newestSnapshot(t, leader); meta.Index >= restored {
-			t.Errorf("the snapshot is of %d, restored at %d", meta.Index, restored)
+			t.Errorf("snapshot index = %d, want less than the restore's index %d", meta.Index, restored)
 		}
 		after, index := addTenants(t, leader, "after", 3)
 		want := concatSorted(mr.tenants, after)
@@ -250,7 +250,7 @@ func TestPersistFailsAfterSnapshotInstall(t *testing.T) {
 	_, r := newestSnapshot(t, n)
 	must(t, n.fsm.Restore(r))
 	if err := pending.Persist(sink); err == nil {
-		t.Error("a snapshot of what was before an install was taken after it")
+		t.Error("Persist after a snapshot install succeeded, want an error")
 	}
 }
 
@@ -289,11 +289,11 @@ func TestLeaderPartitionedDuringRestore(t *testing.T) {
 			})
 		}
 		if interrupted < 3 || unknown == 0 {
-			t.Errorf("%s: %d were cut off, %d of them at the end", where, interrupted, unknown)
+			t.Errorf("%s: %d restores were interrupted, %d with an unknown outcome, want at least 3 and 1", where, interrupted, unknown)
 		}
 	}
 	if committed == 0 {
-		t.Error("no restore of unknown outcome came to be")
+		t.Error("no restore with an unknown outcome was committed, want at least one")
 	}
 }
 
@@ -330,9 +330,9 @@ func (v *simCluster) partitionDuringRestore(appendNum int64, onLeader, kill bool
 	case err == nil:
 		v.operator.last, survivors = restoreAttempt{index: index, tenants: snapshot.tenants}, v.ids()
 	case !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted):
-		t.Errorf("restored by a leader that was cut off: %v", err)
+		t.Errorf("Restore on a partitioned leader = %v, want ErrOutcomeUnknown or ErrNotCommitted", err)
 	case !hasTenant(old, "since"):
-		t.Error("it shows what it does not know of others")
+		t.Error("partitioned leader applied a restore that it does not know to be committed")
 	default:
 		v.operator.unresolved = &restoreAttempt{tenants: snapshot.tenants, witnessTenant: "since", err: err}
 		if kill {
@@ -343,7 +343,7 @@ func (v *simCluster) partitionDuringRestore(appendNum int64, onLeader, kill bool
 	v.healAndVerify() // checks all nodes against the reported outcomes
 	for id, n := range v.nodes {
 		if n.fsm.restorePending.Load() {
-			t.Errorf("a restore is open at %s", id)
+			t.Errorf("%s still has a pending restore", id)
 		}
 		must(t, n.takeSnapshot())
 	}
@@ -361,13 +361,13 @@ func TestCanceledRestoreIsAborted(t *testing.T) {
 			time.Sleep(time.Second)
 		})
 		if !errors.Is(err, ErrNotCommitted) {
-			t.Errorf("given up in the middle: %v", err)
+			t.Errorf("canceled Restore() = %v, want ErrNotCommitted", err)
 		}
 		leader := mr.leader()
-		mr.wait("the restore to be given up", time.Minute, func() bool { return !leader.fsm.restorePending.Load() && !leader.Backups.restoring.Load() })
+		mr.wait("the restore to be aborted", time.Minute, func() bool { return !leader.fsm.restorePending.Load() && !leader.Backups.restoring.Load() })
 		must(t, leader.takeSnapshot())
 		if !hasTenant(leader, "kept") {
-			t.Error("it was restored all the same")
+			t.Error("canceled restore replaced the state")
 		}
 	})
 }
@@ -402,7 +402,7 @@ func TestRestoreRequiresKEKOnAllNodes(t *testing.T) {
 	outdated[other].Store(true)
 	_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"}, bytes.NewReader(backup), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "node "+other+" holds [7]") {
-		t.Errorf("%s lacks the key-encryption key, and the restore says: %v", other, err)
+		t.Errorf("Restore while %s lacks the KEK = %v, want ErrNotCommitted that names the node", other, err)
 	}
 	outdated[other].Store(false)
 	c.restoreOnLeader(backup)

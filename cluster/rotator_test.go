@@ -85,7 +85,7 @@ func TestScheduledRotationCompletes(t *testing.T) {
 		return ok && k.ConfirmedAt > 0
 	})
 	standby, _ := first.StandbyKey(keys.RSA2048)
-	eventually(t, "trust in the clock", func() bool {
+	eventually(t, "the leader's clock to be trusted", func() bool {
 		leader.clock.mu.Lock()
 		defer leader.clock.mu.Unlock()
 		return leader.clock.trusted
@@ -99,7 +99,7 @@ func TestScheduledRotationCompletes(t *testing.T) {
 	})
 	next, _ := after.StandbyKey(keys.RSA2048)
 	if next.ID == standby.ID || after.ReadyAt(next) < next.ConfirmedAt+keys.UniquePublishInterval {
-		t.Errorf("next standby %+v: its name was absent, which caches may still say", next)
+		t.Errorf("next standby = %+v, want a new key that waits for negative caches to expire", next)
 	}
 	c.waitAllApplied(leader.State().Index())
 	for _, n := range c.nodes {
@@ -107,9 +107,9 @@ func TestScheduledRotationCompletes(t *testing.T) {
 		for _, k := range d.Ring().Keys {
 			p, err := n.Keyring.OpenKey(d, k)
 			if err != nil {
-				t.Errorf("%s: key %s: %v", n.config.ID, k.Selector, err)
+				t.Errorf("%s: OpenKey(%s) = %v, want nil", n.config.ID, k.Selector, err)
 			} else if p.Payload() != k.Payload {
-				t.Errorf("%s: key %s opens as another", n.config.ID, k.Selector)
+				t.Errorf("%s: private key of %s does not match its published record", n.config.ID, k.Selector)
 			}
 		}
 		wantZoneIndexConsistent(t, n)
@@ -138,7 +138,7 @@ func TestScheduledRotationWithFixedSlots(t *testing.T) {
 	must(t, err)
 	for _, r := range results {
 		if r.Rejection != nil {
-			t.Fatal(r.Rejection)
+			t.Fatalf("adding the pool and the domain was rejected: %v", r.Rejection)
 		}
 	}
 	c.waitRing("confirmed standbys", n, id, func(r keys.Ring) bool {
@@ -163,7 +163,7 @@ func TestScheduledRotationWithFixedSlots(t *testing.T) {
 	d, _ := n.State().Domain(id)
 	for _, k := range d.Ring().Keys {
 		if _, err := n.Keyring.OpenKey(d, k); err != nil {
-			t.Errorf("key %s: %v", k.Selector, err)
+			t.Errorf("OpenKey(%s) = %v, want nil", k.Selector, err)
 		}
 	}
 }
@@ -179,7 +179,7 @@ func TestUnreachableMemberBlocksOnlyConfirmation(t *testing.T) {
 		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ConfirmedAt > 0
 	})
-	eventually(t, "trust in the clock", func() bool {
+	eventually(t, "the leader's clock to be trusted", func() bool {
 		leader.clock.mu.Lock()
 		defer leader.clock.mu.Unlock()
 		return leader.clock.trusted
@@ -193,12 +193,12 @@ func TestUnreachableMemberBlocksOnlyConfirmation(t *testing.T) {
 		return ok && k.ConfirmedAt == 0
 	})
 	next, _ := blocked.StandbyKey(keys.RSA2048)
-	eventually(t, "health that names the node", func() bool { return strings.Contains(issueMessages(leader), "standby keys wait: for "+down) })
+	eventually(t, "an issue that names the node", func() bool { return strings.Contains(issueMessages(leader), "standby keys wait: for "+down) })
 	if k, _ := keyRing(t, leader, id).StandbyKey(keys.RSA2048); k.ConfirmedAt != 0 {
-		t.Fatalf("standby %s confirmed without %s", k.Selector, down)
+		t.Fatalf("standby %s was confirmed without %s", k.Selector, down)
 	}
 	c.start(down)
-	c.waitRing("its confirmation", leader, id, func(r keys.Ring) bool {
+	c.waitRing("the standby to be confirmed", leader, id, func(r keys.Ring) bool {
 		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ID == next.ID && k.ConfirmedAt > 0
 	})
@@ -213,10 +213,10 @@ func TestSlowClockIsReported(t *testing.T) {
 	before := n.State().Time()
 	clock.add(-time.Hour)
 	n.fsm.notifyChanged()
-	eventually(t, "a word about the clock", func() bool { return strings.Contains(issueMessages(n), "behind the cluster's time") })
+	eventually(t, "an issue about the clock", func() bool { return strings.Contains(issueMessages(n), "behind the cluster's time") })
 	addTenant(t, n, "after")
 	if got := n.State().Time(); got != before {
-		t.Errorf("machine time went from %d to %d", before, got)
+		t.Errorf("cluster time went from %d to %d, want no change", before, got)
 	}
 }
 
@@ -231,12 +231,12 @@ func TestUnreachableNonvoterDoesNotStopClusterTime(t *testing.T) {
 	addTenant(t, n, "before")
 	before := n.State().Time()
 	clock.add(time.Hour)
-	eventually(t, "the time to go on", func() bool {
+	eventually(t, "cluster time to advance", func() bool {
 		addTenant(t, n, "after")
 		return n.State().Time() >= before+3600
 	})
 	if issue := issuesWithCode(n, "clock"); issue != "" {
-		t.Errorf("the clock is blamed: %s", issue)
+		t.Errorf("clock issue = %q, want none", issue)
 	}
 }
 
@@ -259,10 +259,10 @@ func TestLeaderCorrectsFutureKeyUsage(t *testing.T) {
 		return signers[0].LastSeenAt
 	}
 	if now := clocks[leader.config.ID].now().Unix(); latest() < now+9*365*24*3600 {
-		t.Fatalf("noted %d s ahead, and this shows nothing", latest()-now)
+		t.Fatalf("key usage was recorded %d s ahead, want about ten years for the test to prove anything", latest()-now)
 	}
 	clocks[id].add(-10 * 365 * day)
-	eventually(t, "what it noted to count as of now", func() bool {
+	eventually(t, "the future timestamp to be corrected", func() bool {
 		leader = c.leader()
 		leader.clock.requestCheck() // otherwise it checks only once a minute
 		return latest() <= clocks[leader.config.ID].now().Unix()+int64(maxClockSkew/time.Second)
@@ -283,14 +283,14 @@ func TestLeaderClockJumpDoesNotAdvanceClusterTime(t *testing.T) {
 	lc.numJumps++      // invalidates a check that may be in progress
 	lc.mu.Unlock()
 	if lc.majorityAgrees() {
-		t.Fatal("agrees with the others ten years apart")
+		t.Fatal("majorityAgrees() = true with a clock ten years ahead, want false")
 	}
 	addTenant(t, leader, "after")
 	if got := leader.State().Time(); got != before {
-		t.Errorf("machine time leapt from %d to %d", before, got)
+		t.Errorf("cluster time went from %d to %d, want no change", before, got)
 	}
 	leader.fsm.notifyChanged()
-	eventually(t, "a word about the clock", func() bool {
+	eventually(t, "an issue about the clock", func() bool {
 		return strings.Contains(issueMessages(leader), "most nodes differ")
 	})
 }
@@ -313,7 +313,7 @@ func TestClockJumpDuringCheckIsNotTrusted(t *testing.T) {
 	c.startAll()
 	leader := c.leader()
 	lc := leader.clock
-	eventually(t, "trust in the clock", func() bool { lc.mu.Lock(); defer lc.mu.Unlock(); return lc.trusted })
+	eventually(t, "the leader's clock to be trusted", func() bool { lc.mu.Lock(); defer lc.mu.Unlock(); return lc.trusted })
 	lc.mu.Lock()
 	lc.jumpBetween = func(from, to time.Time) time.Duration { return to.Sub(from) } // every change of the fake clock is a jump
 	before := lc.numJumps
@@ -323,7 +323,7 @@ func TestClockJumpDuringCheckIsNotTrusted(t *testing.T) {
 	lc.mu.Lock()
 	defer lc.mu.Unlock()
 	if lc.trusted || lc.numJumps == before {
-		t.Errorf("trusted: %v, after %d leaps", lc.trusted, lc.numJumps-before)
+		t.Errorf("trusted = %v after %d jumps, want false after at least one", lc.trusted, lc.numJumps-before)
 	}
 }
 
@@ -333,7 +333,7 @@ func TestClockJumpTrustedOnceMajorityAgrees(t *testing.T) {
 	c.startAll()
 	leader := c.leader()
 	lc := leader.clock
-	eventually(t, "trust in the clock", func() bool { lc.mu.Lock(); defer lc.mu.Unlock(); return lc.trusted })
+	eventually(t, "the leader's clock to be trusted", func() bool { lc.mu.Lock(); defer lc.mu.Unlock(); return lc.trusted })
 	addTenant(t, leader, "before")
 	before := leader.State().Time()
 	lc.mu.Lock()
@@ -342,14 +342,14 @@ func TestClockJumpTrustedOnceMajorityAgrees(t *testing.T) {
 	clocks[leader.config.ID].add(time.Hour)
 	addTenant(t, leader, "after")
 	if got := leader.State().Time(); got != before {
-		t.Errorf("one node's clock leapt an hour, and machine time went from %d to %d", before, got)
+		t.Errorf("after the leader's clock jumped, cluster time went from %d to %d, want no change", before, got)
 	}
 	for _, n := range c.nodes {
 		if n != leader {
 			clocks[n.config.ID].add(time.Hour)
 		}
 	}
-	eventually(t, "the hour that has passed for all", func() bool {
+	eventually(t, "cluster time to advance by an hour", func() bool {
 		addTenant(t, leader, "later")
 		return leader.State().Time() == before+3600
 	})
@@ -365,10 +365,10 @@ func TestPendingDomainsExpire(t *testing.T) {
 	must(t, err)
 	id := addDomain(t, n, "send.customer.test.")
 	if d, _ := n.State().Domain(id); d.State != state.DomainPending {
-		t.Fatalf("state %d, want pending", d.State)
+		t.Fatalf("domain state = %v, want pending", d.State)
 	}
 	clock.add(15 * day)
-	eventually(t, "the domain's end", func() bool { _, exists := n.State().Domain(id); return !exists })
+	eventually(t, "the domain to be deleted", func() bool { _, exists := n.State().Domain(id); return !exists })
 	wantZoneIndexConsistent(t, n)
 }
 
@@ -420,7 +420,7 @@ func TestClockSkewExcludesRPCDuration(t *testing.T) {
 	} {
 		r := statusResponse{Clock: clock, sentAt: time.Unix(sent, 0), receivedAt: time.Unix(received, 0)}
 		if got := r.clockSkew(); got != want {
-			t.Errorf("a clock at %d, asked from %d to %d, is %s apart, want %s", clock, sent, received, got, want)
+			t.Errorf("clockSkew() for clock %d and an RPC from %d to %d = %s, want %s", clock, sent, received, got, want)
 		}
 	}
 }

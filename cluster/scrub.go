@@ -52,7 +52,7 @@ func (c *consistencyChecker) runScrubber() {
 		after := c.memoryProblem
 		c.mu.Unlock()
 		if after != "" && before == "" {
-			n.logger.Error("memory went bad", "problem", after)
+			n.logger.Error("memory corruption detected", "problem", after)
 		}
 	}
 }

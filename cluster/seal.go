@@ -100,14 +100,14 @@ func (b *Backups) computeSeal(st state.State, sum []byte) (string, error) {
 // attacker without the KEK may have written the backup.
 func (b *Backups) verifySeal(st state.State, r *SealReader) error {
 	if r.seal == "" {
-		return errors.New("the backup has no seal, so a thief may have added an access token to it. If you know who wrote it: authd backup restore FILE --unsealed")
+		return errors.New("the backup has no seal, so an attacker may have added an access token to it. If you know who wrote it: authd backup restore FILE --unsealed")
 	}
 	want, err := b.computeSeal(st, r.sum.Sum(nil))
 	if err != nil {
 		return fmt.Errorf("checking the seal of the backup: %w", err)
 	}
 	if !hmac.Equal([]byte(want), []byte(r.seal)) {
-		return errors.New("the seal of the backup is wrong: somebody changed the backup after it was saved. Take an older one, and find out who can write to your backups")
+		return errors.New("the seal of the backup is wrong: the backup was changed after it was saved. Use an older one, and find out who can write to your backups")
 	}
 	return nil
 }

@@ -47,13 +47,13 @@ func TestWrongKEKIsReported(t *testing.T) {
 	n := c.leader()
 	seedPlatform(t, n)
 	if issue := issuesWithCode(n, "kek"); issue != "" {
-		t.Errorf("without any key: %+v", issue)
+		t.Errorf("kek issue without any domain = %q, want none", issue)
 	}
 	for _, name := range []string{"a.customer.test.", "b.customer.test."} {
 		addDomain(t, n, name)
 	}
 	if issue := issuesWithCode(n, "kek"); issue != "" {
-		t.Errorf("with the right one: %+v", issue)
+		t.Errorf("kek issue with the correct KEK = %q, want none", issue)
 	}
 	correctKEKs := c.keks
 	for _, tc := range []struct {
@@ -68,7 +68,7 @@ func TestWrongKEKIsReported(t *testing.T) {
 		c.start("node-1")
 		n := c.leader()
 		if issue := issuesWithCode(n, "kek"); !strings.Contains(issue, tc.want) {
-			t.Errorf("%+v, want %s", issue, tc.want)
+			t.Errorf("kek issue = %q, want it to contain %q", issue, tc.want)
 		}
 	}
 }
@@ -85,7 +85,7 @@ func TestKeyGeneratorFailureIsReported(t *testing.T) {
 	c.source = brokenGenerator{keystest.NewSource()}
 	c.startAll()
 	if issue := issuesWithCode(c.leader(), "key_generator"); !strings.Contains(issue, "no entropy today") {
-		t.Errorf("%+v", issue)
+		t.Errorf("key_generator issue = %q, want the generator's error", issue)
 	}
 }
 
@@ -119,7 +119,7 @@ func TestBrokenKEKFileIsReported(t *testing.T) {
 		}
 		issue := issuesWithCode(n, "kek_file")
 		if (issue == "") != tc.ok || !tc.ok && !strings.Contains(issue, "copy the file of another node") {
-			t.Errorf("%q: %+v", tc.content, issue)
+			t.Errorf("kek_file issue for contents %q = %q, want an issue with the remedy: %t", tc.content, issue, !tc.ok)
 		}
 	}
 }

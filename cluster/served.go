@@ -124,7 +124,7 @@ func (s *ServingNodes) ConfirmApplied(ctx context.Context, m Member, index uint6
 	r, err := s.callConfirm(ctx, m, index)
 	switch {
 	case err != nil:
-		return "", fmt.Errorf("it cannot be asked: %w", err)
+		return "", fmt.Errorf("no confirmation: %w", err)
 	case r.AppliedIndex < index:
 		return "", fmt.Errorf("it is at index %d of %d", r.AppliedIndex, index)
 	case r.DNSAddress == "":
@@ -132,7 +132,7 @@ func (s *ServingNodes) ConfirmApplied(ctx context.Context, m Member, index uint6
 	}
 	address, err := netip.ParseAddrPort(r.DNSAddress)
 	if err != nil {
-		return "", errors.New("it says that it answers at no address")
+		return "", errors.New("it reported an invalid DNS address")
 	}
 	return dialableAddress(address, m.Address), nil
 }
@@ -208,7 +208,7 @@ func (s *ServingNodes) waitForPredecessor(ctx context.Context) error {
 	case <-s.predecessorDone:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("the process before this one may still be answering: %w", ctx.Err())
+		return fmt.Errorf("the previous process may still be answering: %w", ctx.Err())
 	case <-s.fence.tripped:
 		return errFenced
 	case <-s.nodeCtx.Done():

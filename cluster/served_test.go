@@ -77,41 +77,41 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 		desc    string
 		command state.Command
 	}{
-		{"a record of a platform zone", state.SetRecords{Apex: apex, Sets: []zone.RRset{www}}},
-		{"its removal", state.SetRecords{Apex: apex, Sets: []zone.RRset{{Owner: www.Owner, Type: www.Type}}}},
-		{"a contact", platform.PutZone{Apex: apex, Contact: parseName(t, "dns.p-dns.test.")}},
-		{"a name server's address", platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}}},
-		{"a name server", platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.56")}}},
-		{"its end", platform.RemoveNameServer{Label: "ns3"}},
-		{"a pool", platform.PutPool{ID: "default", Spec: spec}},
-		{"a record of a domain", state.SetRecords{Domain: delegated, Sets: []zone.RRset{extra}}},
-		{"the removal of that", state.SetRecords{Domain: delegated, Sets: []zone.RRset{{Owner: extra.Owner, Type: extra.Type}}}},
-		{"a policy", state.PatchDomain{ID: delegated, DMARC: &policy}},
-		{"a key that is revoked", state.RevokeKey{Domain: delegated, Selector: selector(delegated), Force: true}},
-		{"a key in a slot that is revoked", state.RevokeKey{Domain: cname, Selector: selector(cname), Force: true}},
-		{"the end of a domain", state.DeleteDomain{ID: deleted, Immediate: true}},
-		{"the end of targets", state.DeleteDomain{ID: cname, Immediate: true}},
+		{"add platform zone record", state.SetRecords{Apex: apex, Sets: []zone.RRset{www}}},
+		{"remove platform zone record", state.SetRecords{Apex: apex, Sets: []zone.RRset{{Owner: www.Owner, Type: www.Type}}}},
+		{"change zone contact", platform.PutZone{Apex: apex, Contact: parseName(t, "dns.p-dns.test.")}},
+		{"change name server address", platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}}},
+		{"add name server", platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.56")}}},
+		{"remove name server", platform.RemoveNameServer{Label: "ns3"}},
+		{"change pool", platform.PutPool{ID: "default", Spec: spec}},
+		{"add domain record", state.SetRecords{Domain: delegated, Sets: []zone.RRset{extra}}},
+		{"remove domain record", state.SetRecords{Domain: delegated, Sets: []zone.RRset{{Owner: extra.Owner, Type: extra.Type}}}},
+		{"change DMARC policy", state.PatchDomain{ID: delegated, DMARC: &policy}},
+		{"revoke key", state.RevokeKey{Domain: delegated, Selector: selector(delegated), Force: true}},
+		{"revoke key in slot", state.RevokeKey{Domain: cname, Selector: selector(cname), Force: true}},
+		{"delete delegated domain", state.DeleteDomain{ID: deleted, Immediate: true}},
+		{"delete CNAME domain", state.DeleteDomain{ID: cname, Immediate: true}},
 	} {
 		before := leader.State()
 		results, index := mustCommit(t, leader, change.command)
 		questions := state.ChangedQuestions(before, leader.State(), change.command, results[0])
 		if len(questions) == 0 {
-			t.Errorf("%s: nothing to ask", change.desc)
+			t.Errorf("%s: ChangedQuestions() is empty, want at least one", change.desc)
 			continue
 		}
 		must(t, stale.WaitApplied(ctx, index))
-		eventually(t, change.desc+" is waited for", func() bool {
+		eventually(t, change.desc+" to be blocked by the stale listener", func() bool {
 			// Retry, because on a busy machine other nodes may time out too.
 			err := leader.Serving.WaitPropagated(timeoutContext(t, 100*time.Millisecond), index, questions...)
 			if err == nil {
-				t.Fatalf("%s, %v: confirmed by a listener that answers what was before", change.desc, questions)
+				t.Fatalf("%s: WaitPropagated(%v) succeeded with a stale listener, want an error", change.desc, questions)
 			}
 			msg := err.Error()
 			return strings.Contains(msg, stale.config.ID+" (") && strings.Contains(msg, "answers otherwise to") && !strings.Contains(msg, leader.config.ID)
 		})
 		s.update(leader.State())
 		if err := leader.Serving.WaitPropagated(ctx, index, questions...); err != nil {
-			t.Errorf("%s: %v", change.desc, err)
+			t.Errorf("%s: WaitPropagated after the listener's update = %v, want nil", change.desc, err)
 		}
 	}
 }

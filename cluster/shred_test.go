@@ -55,7 +55,7 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	d, _ := n.State().Domain(id)
 	k, ok := d.Ring().ActiveKey(keys.RSA2048)
 	if !ok || len(k.Sealed) < 100 {
-		t.Fatalf("%d bytes are sealed", len(k.Sealed))
+		t.Fatalf("sealed key has %d bytes, want at least 100", len(k.Sealed))
 	}
 	ciphertext := bytes.Clone(k.Sealed[14:]) // skip the KEK version and the nonce
 	binding := keys.SealBinding{Owner: id.String(), Selector: k.Selector, KeyID: k.ID}
@@ -73,7 +73,7 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	wantStoredIn := func(name string) {
 		t.Helper()
 		if found := strings.Join(filesContaining(t, c.dataDir("node-1"), ciphertext), " "); !strings.Contains(found, name) {
-			t.Fatalf("the half is in %q while the key signs, not in %s: the test looks for the wrong thing", found, name)
+			t.Fatalf("active key's ciphertext is in %q, want it in %s for the test to prove anything", found, name)
 		}
 	}
 	wantStoredIn("raft.db")
@@ -85,14 +85,14 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 		results, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test", Reason: "test"}, command)
 		must(t, err)
 		if results[0].Rejection != nil {
-			t.Fatal(results[0].Rejection)
+			t.Fatalf("command %T was rejected: %v", command, results[0].Rejection)
 		}
 	}
 	propose(state.DeleteDomain{ID: id, Immediate: true})
 	var snapshot bytes.Buffer
 	must(t, n.State().WriteSnapshot(&snapshot))
 	if bytes.Contains(snapshot.Bytes(), ciphertext) {
-		t.Error("the half is in the snapshot of a machine without its key")
+		t.Error("snapshot contains the ciphertext of a deleted key")
 	}
 	for range 2 {
 		// Two snapshots are retained.
@@ -105,24 +105,24 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	for i := first; i <= last; i++ {
 		var l raft.Log
 		if must(t, n.disk.Log.GetLog(i, &l)); bytes.Contains(l.Data, ciphertext) {
-			t.Errorf("entry %d of the log holds the half", i)
+			t.Errorf("log entry %d contains the ciphertext of a deleted key", i)
 		}
 	}
 	for _, name := range filesContaining(t, c.dataDir("node-1"), ciphertext) {
 		if name != "raft.db" {
-			t.Errorf("%s holds the half", name)
+			t.Errorf("%s contains the ciphertext of a deleted key", name)
 			continue
 		}
-		t.Log("a free page of raft.db holds the half")
+		t.Log("a free page of raft.db still contains the ciphertext")
 	}
 
 	// After a KEK rotation and the deletion of the old KEK, the ciphertext cannot be decrypted.
 	version, err := keys.AddKEKVersion(path)
 	must(t, err)
 	propose(state.SetKEK{Version: version})
-	eventually(t, "all is sealed anew", func() bool { return len(n.State().SealedCountByKEK()) == 1 && n.State().ResealBacklog() == 0 })
+	eventually(t, "all keys to be resealed", func() bool { return len(n.State().SealedCountByKEK()) == 1 && n.State().ResealBacklog() == 0 })
 	if _, err := c.keks.Open(binding, sealed); err != nil {
-		t.Fatalf("while the old key is there: %v", err)
+		t.Fatalf("Open while the old KEK exists = %v, want nil", err)
 	}
 	text, err := os.ReadFile(path)
 	must(t, err)
@@ -130,7 +130,7 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	must(t, os.WriteFile(path, []byte(lines[len(lines)-1]), 0o600))
 	c.keks.Versions() // reloads the file
 	if _, err := c.keks.Open(binding, sealed); err == nil {
-		t.Error("a half that was sealed under the old key-encryption key opens without it")
+		t.Error("Open without the old KEK succeeded, want an error")
 	}
 	c.activePrivateKey(n, kept)
 }

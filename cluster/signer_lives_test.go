@@ -27,17 +27,17 @@ func TestSignersGatheredFromAllNodes(t *testing.T) {
 	follower.KeyUsage.RecordSignerRequest(mx1, 0)
 	want := []keyusage.SignerStatus{{Signer: mx2, SignerActivity: keyusage.SignerActivity{LastSeenAt: start, FirstSeenAt: start}}, {Signer: mx1, SignerActivity: keyusage.SignerActivity{LastSeenAt: start + 60, SyncedAt: start - 30, FirstSeenAt: start}}}
 	if got, unreachable := leader.KeyUsage.Signers(timeoutContext(t, testTimeout)); !slices.Equal(got, want) || len(unreachable) > 0 {
-		t.Errorf("%+v, want %+v; %v did not answer", got, want, unreachable)
+		t.Errorf("Signers() = %+v, unreachable %v, want %+v and none", got, unreachable, want)
 	}
 	id := follower.config.ID
 	c.stop(id)
 	got, unreachable := leader.KeyUsage.Signers(timeoutContext(t, testTimeout))
 	if !slices.Equal(unreachable, []string{id}) || len(got) != 2 || got[1].LastSeenAt != start {
-		t.Errorf("without %s: %+v, %v did not answer", id, got, unreachable)
+		t.Errorf("Signers() with %s down = %+v, unreachable %v, want the leader's two signers and that node", id, got, unreachable)
 	}
 	c.start(id)
 	if got, _ := c.nodes[id].KeyUsage.Signers(timeoutContext(t, testTimeout)); !slices.Equal(got, want) {
-		t.Errorf("after a restart: %+v", got)
+		t.Errorf("Signers() after a restart = %+v, want %+v", got, want)
 	}
 }
 
@@ -69,10 +69,10 @@ func TestSignerOnRevokedKeyIsReported(t *testing.T) {
 	n.KeyUsage.RecordSignerRequest(fileSigner, 0)
 	wantReported := func(want ...string) {
 		t.Helper()
-		eventually(t, "the mail servers "+strings.Join(want, " and "), func() bool {
+		eventually(t, "issues for exactly the signers "+strings.Join(want, " and "), func() bool {
 			text := issueMessages(n)
 			if strings.Contains(text, "mx-9") {
-				t.Fatalf("a tenant calls the staff out: %s", text)
+				t.Fatalf("issues = %q, want none for a tenant's signer", text)
 			}
 			for _, server := range []string{"192.0.2.1 ", "192.0.2.2 ", "mx-3 "} {
 				if strings.Contains(text, server+"(token mta)") != slices.Contains(want, server) {
@@ -94,7 +94,7 @@ func TestSignerOnRevokedKeyIsReported(t *testing.T) {
 // same time. All three lists of signers must agree.
 func TestSignersSharingAddressStayDistinct(t *testing.T) {
 	for _, overlap := range []bool{false, true} {
-		t.Run(fmt.Sprint("both at once: ", overlap), func(t *testing.T) {
+		t.Run(fmt.Sprint("overlap: ", overlap), func(t *testing.T) {
 			c := newTestCluster(t, 1)
 			clock := c.useSharedClock()
 			c.startAll()
@@ -118,7 +118,7 @@ func TestSignersSharingAddressStayDistinct(t *testing.T) {
 			rotationSigners, _ := n.KeyUsage.RotationSigners(timeoutContext(t, testTimeout), rotation)
 			for view, list := range map[string]any{"all mail servers": all, "the key": n.KeyUsage.DomainKeyReports(timeoutContext(t, testTimeout), id, 1)[1].Signers, "the rotation": rotationSigners.OnOldKeys} {
 				if text := fmt.Sprint(list); strings.Contains(text, old.Token) != overlap {
-					t.Errorf("%s: %s", view, text)
+					t.Errorf("signers of %s = %s, want the old token listed: %t", view, text, overlap)
 				}
 			}
 		})

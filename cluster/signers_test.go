@@ -37,7 +37,7 @@ func numberedSigner(n int) keyusage.Signer {
 // reports that. A dead signer delays the revocation by at most ten minutes.
 func TestEmergencyRevocationWaitsForEachSigner(t *testing.T) {
 	for _, allSwitch := range []bool{true, false} {
-		t.Run(fmt.Sprintf("all use it: %t", allSwitch), func(t *testing.T) {
+		t.Run(fmt.Sprintf("all switch: %t", allSwitch), func(t *testing.T) {
 			c := newTestCluster(t, 3)
 			clock := c.useSharedClock()
 			c.useShortRejectionBackoff()
@@ -72,11 +72,11 @@ func TestEmergencyRevocationWaitsForEachSigner(t *testing.T) {
 						onOldKey = append(onOldKey, cmp.Or(s.Signer.Name, s.Signer.AddressString()))
 					}
 					if got := strings.Join(onOldKey, " "); got != want {
-						t.Fatalf("on the old key: %q, want %q", got, want)
+						t.Fatalf("signers on the old key = %q, want %q", got, want)
 					}
 				}
 				if k, _ := keyRing(t, leader, id).KeyByID(1); k.Stage != keys.Retired {
-					t.Fatalf("the old key is %s while %s sign with it", k.Stage, want)
+					t.Fatalf("old key is %s while %s sign with it, want retired", k.Stage, want)
 				}
 			}
 			wantBlockedBy("192.0.2.2 mx-3")

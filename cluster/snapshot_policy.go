@@ -184,7 +184,7 @@ func (n *Node) takeSnapshot() error {
 	case errors.Is(err, raft.ErrNothingNewToSnapshot):
 		size, err = tailSize{}, nil
 	case err != nil:
-		n.logger.Warn("making snapshot", "error", err)
+		n.logger.Warn("taking snapshot", "error", err)
 		size, elapsed = tailSize{}, max(elapsed, n.tuning.snapshotCheckInterval)
 	default:
 		n.logger.Info("snapshot made", "index", n.fsm.current().Index(), "took", elapsed)

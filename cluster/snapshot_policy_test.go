@@ -11,15 +11,15 @@ func TestSnapshotDueBySizeAndReplayTime(t *testing.T) {
 		tail tailSize
 		due  bool
 	}{
-		"nothing":                  {tailSize{}, false},
-		"a million quick entries":  {tailSize{1_000_000, maxTailBytes, maxReplayDuration}, false},
-		"more bytes":               {tailSize{1, maxTailBytes + 1, 0}, true},
-		"a few that are slow":      {tailSize{3, 300, maxReplayDuration + 1}, true},
-		"time without any entries": {tailSize{0, 0, urgentReplayDuration + 1}, false},
+		"empty tail":                 {tailSize{}, false},
+		"many entries within limits": {tailSize{1_000_000, maxTailBytes, maxReplayDuration}, false},
+		"too many bytes":             {tailSize{1, maxTailBytes + 1, 0}, true},
+		"replay too slow":            {tailSize{3, 300, maxReplayDuration + 1}, true},
+		"time without any entries":   {tailSize{0, 0, urgentReplayDuration + 1}, false},
 	} {
 		tail := logTail{tailSize: tc.tail}
 		if due := tail.isSnapshotDue(now, 0); due != tc.due {
-			t.Errorf("%s: due %t", name, due)
+			t.Errorf("%s: isSnapshotDue() = %t, want %t", name, due, tc.due)
 		}
 	}
 }
@@ -35,7 +35,7 @@ func TestSnapshotCooldown(t *testing.T) {
 	tail.addReplayDuration(time.Second)
 	tail.recordSnapshot(covered, took, now)
 	if remaining := tail.size(); remaining != (tailSize{5, 100, time.Second}) {
-		t.Fatalf("after the snapshot the tail is %+v", remaining)
+		t.Fatalf("tail after the snapshot = %+v, want 5 entries, 100 bytes and 1s", remaining)
 	}
 	tail.add(10, maxTailBytes)
 	tail.addReplayDuration(maxReplayDuration)
@@ -44,7 +44,7 @@ func TestSnapshotCooldown(t *testing.T) {
 		due   bool
 	}{{0, false}, {took, false}, {snapshotCooldownFactor*took - 1, false}, {snapshotCooldownFactor * took, true}} {
 		if due := tail.isSnapshotDue(now.Add(tc.after), 0); due != tc.due {
-			t.Errorf("%s after a snapshot of %s: due %t", tc.after, took, due)
+			t.Errorf("isSnapshotDue() %s after a snapshot that took %s = %t, want %t", tc.after, took, due, tc.due)
 		}
 	}
 	// The cooldown is shorter when a restart would take too long.
@@ -54,7 +54,7 @@ func TestSnapshotCooldown(t *testing.T) {
 		due   bool
 	}{{took - 1, false}, {took, true}} {
 		if due := tail.isSnapshotDue(now.Add(tc.after), 0); due != tc.due {
-			t.Errorf("with a tail of %s, %s after a snapshot of %s: due %t", tail.size().replayDuration, tc.after, took, due)
+			t.Errorf("isSnapshotDue() with replay time %s, %s after a snapshot that took %s = %t, want %t", tail.size().replayDuration, tc.after, took, due, tc.due)
 		}
 	}
 }
@@ -67,7 +67,7 @@ func TestSnapshotsStaggeredByRank(t *testing.T) {
 		tail := logTail{tailSize: tailSize{entries: 1, replayDuration: maxReplayDuration * tc.percent / 100}}
 		for rank := range 9 {
 			if due := tail.isSnapshotDue(time.Now(), rank); due != (rank >= tc.minRank) {
-				t.Errorf("with %d %% of the longest tail and %d members before it: due %t", tc.percent, rank, due)
+				t.Errorf("isSnapshotDue() at %d%% of the limit and rank %d = %t, want %t", tc.percent, rank, due, !due)
 			}
 		}
 	}
@@ -86,7 +86,7 @@ func TestSnapshotUrgency(t *testing.T) {
 	} {
 		tail := logTail{tailSize: tc.size}
 		if got := tail.snapshotUrgency(); got != tc.want {
-			t.Errorf("%+v: presses by %d, want %d", tc.size, got, tc.want)
+			t.Errorf("snapshotUrgency() for %+v = %d, want %d", tc.size, got, tc.want)
 		}
 	}
 }
@@ -103,7 +103,7 @@ func TestTrailingLogsBounds(t *testing.T) {
 	} {
 		tail := logTail{tailSize: tc.size}
 		if got := tail.trailingLogs(minTrailingLogs); got != tc.want {
-			t.Errorf("%+v: %d entries stay, want %d", tc.size, got, tc.want)
+			t.Errorf("trailingLogs() for %+v = %d, want %d", tc.size, got, tc.want)
 		}
 	}
 }

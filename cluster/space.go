@@ -103,10 +103,10 @@ func (d *diskMonitor) measure() {
 	}
 	switch {
 	case d.current.Low && !wasLow:
-		d.node.logger.Error("the disk is nearly full: snapshots and audit files wait, and this node does not lead while another has room",
+		d.node.logger.Error("disk is nearly full: snapshots and audit files are paused, and this node does not lead while another has space",
 			"path", d.node.config.DataDir, "free", free, "reserve", reserve)
 	case !d.current.Low && wasLow:
-		d.node.logger.Info("the disk has room again", "path", d.node.config.DataDir, "free", free)
+		d.node.logger.Info("disk has enough space again", "path", d.node.config.DataDir, "free", free)
 	}
 }
 
@@ -152,10 +152,10 @@ func (d *diskMonitor) checkVoterDisks() {
 	ctx, cancel := context.WithTimeout(n.ctx, leadershipTransferTimeout)
 	defer cancel()
 	if err := n.Members.transferAsLeader(ctx, target); err != nil {
-		n.logger.Warn("handing leadership to a node with room on its disk", "to", target, "error", err)
+		n.logger.Warn("transferring leadership to a node with disk space", "to", target, "error", err)
 		return
 	}
-	n.logger.Info("leadership handed to a node with room on its disk", "to", target)
+	n.logger.Info("leadership transferred to a node with disk space", "to", target)
 }
 
 func (d *diskMonitor) isLow() bool { return d.problem() != "" }

@@ -61,21 +61,21 @@ func TestLowDiskLeaderTransfersLeadership(t *testing.T) {
 	c.waitAllApplied(addTenant(t, low, "after")) // through the node that is low on space
 	issues := issueMessages(low)
 	if !strings.Contains(issues, low.config.DataDir) || !strings.Contains(issues, "100.0 MiB free") || !strings.Contains(issues, "1.0 GiB are kept in reserve") {
-		t.Errorf("health %q does not name path and sizes", issues)
+		t.Errorf("issues = %q, want the path, the free space and the reserve", issues)
 	}
 	if err := low.takeSnapshot(); err == nil || !strings.Contains(err.Error(), low.config.DataDir) {
-		t.Errorf("a snapshot on a short disk: %v", err)
+		t.Errorf("takeSnapshot() with low space = %v, want an error that names the directory", err)
 	}
 	if low.fence.err() != nil {
-		t.Errorf("fenced: %v", low.fence.err())
+		t.Errorf("node with low space was fenced: %v", low.fence.err())
 	}
 	d.setFree(low.config.DataDir, 1<<30+50<<20) // above the reserve, but within the hysteresis
 	eventually(t, "a measurement of the disk", func() bool { return low.DiskSpace().Free > 1<<30 })
 	if !low.DiskSpace().Low {
-		t.Error("it counts as good at once: it would flap")
+		t.Error("DiskSpace().Low = false just above the reserve, want true to avoid flapping")
 	}
 	d.setFree(low.config.DataDir, 2<<30)
-	eventually(t, "room", func() bool { return !low.DiskSpace().Low })
+	eventually(t, "the disk to recover", func() bool { return !low.DiskSpace().Low })
 	must(t, low.takeSnapshot())
 }
 
@@ -89,7 +89,7 @@ func TestWritesStopWhenAllDisksAreLow(t *testing.T) {
 	for _, n := range c.nodes {
 		d.setFree(n.config.DataDir, 1<<20)
 	}
-	eventually(t, "all to notice", func() bool {
+	eventually(t, "all nodes to notice the low space", func() bool {
 		for _, n := range c.nodes {
 			if !n.DiskSpace().Low {
 				return false
@@ -101,17 +101,17 @@ func TestWritesStopWhenAllDisksAreLow(t *testing.T) {
 	for _, n := range c.nodes {
 		_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
 		if !errors.Is(err, ErrWritesStopped) || !strings.Contains(err.Error(), "has 1.0 MiB free") || !strings.Contains(err.Error(), c.dir) {
-			t.Errorf("a write through %s: %v", n.config.ID, err)
+			t.Errorf("Propose through %s = %v, want ErrWritesStopped with the path and the free space", n.config.ID, err)
 		}
 		wantZoneIndexConsistent(t, n)
 		if n.State().DomainCount() != 1 || n.fence.err() != nil {
-			t.Errorf("%s: %v", n.config.ID, n.fence.err())
+			t.Errorf("%s: %d domains, fence error %v, want 1 and none", n.config.ID, n.State().DomainCount(), n.fence.err())
 		}
 	}
 	for _, n := range c.nodes {
 		d.setFree(n.config.DataDir, 10<<30)
 	}
-	eventually(t, "room for writes", func() bool {
+	eventually(t, "writes to resume", func() bool {
 		_, _, err := leader.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "after", Name: "x"})
 		return err == nil
 	})
@@ -130,10 +130,10 @@ func TestWritesStopWhenMajorityDisksAreLow(t *testing.T) {
 	}
 	eventually(t, "the leader to notice", func() bool { return leader.writesStoppedReason() != "" })
 	if reason := leader.writesStoppedReason(); !strings.Contains(reason, "of 3 voters only 1 have room") {
-		t.Errorf("%q", reason)
+		t.Errorf("writesStoppedReason() = %q, want 1 of 3 voters with space", reason)
 	}
 	if !leader.isLeader() {
-		t.Error("the only one with room does not lead")
+		t.Error("the only node with space lost leadership")
 	}
 }
 
@@ -164,7 +164,7 @@ func TestFullDiskLosesNothing(t *testing.T) {
 	runtime.LockOSThread() // Pdeathsig fires when this thread ends
 	defer runtime.UnlockOSThread()
 	if err := cmd.Run(); err != nil {
-		t.Fatalf("in a mount namespace of its own: %v\n%s", err, out.String())
+		t.Fatalf("test in a private mount namespace failed: %v\n%s", err, out.String())
 	}
 }
 
@@ -181,7 +181,7 @@ func fillDisk(t *testing.T, dir string) {
 	long := strings.Repeat("x", 250)
 	for i := 0; n.fence.err() == nil; i++ {
 		if i > 5000 {
-			t.Fatal("the disk does not fill")
+			t.Fatal("disk is not full after 5000 batches")
 		}
 		var commands []state.Command
 		var ids []string
@@ -197,14 +197,14 @@ func fillDisk(t *testing.T, dir string) {
 		}
 	}
 	if cause := n.fence.err(); !errors.Is(cause, syscall.ENOSPC) {
-		t.Fatalf("fenced for another reason: %v", cause)
+		t.Fatalf("fence error = %v, want ENOSPC", cause)
 	}
 	if len(acked) < 1000 {
-		t.Fatalf("only %d writes before the disk was full: the test shows nothing", len(acked))
+		t.Fatalf("%d writes succeeded before the disk was full, want at least 1000", len(acked))
 	}
 	for _, id := range acked {
 		if !hasTenant(n, id) {
-			t.Fatalf("the fenced node does not know %s", id)
+			t.Fatalf("fenced node lacks the acknowledged tenant %s", id)
 		}
 	}
 	c.stop("node-1")
@@ -213,7 +213,7 @@ func fillDisk(t *testing.T, dir string) {
 	n = c.leader()
 	for _, id := range acked {
 		if !hasTenant(n, id) {
-			t.Fatalf("%s was acknowledged and is lost", id)
+			t.Fatalf("acknowledged tenant %s was lost in the restart", id)
 		}
 	}
 	addTenant(t, n, "after")
@@ -235,19 +235,19 @@ func TestRestoreWithLowDiskChangesNothing(t *testing.T) {
 	must(t, err)
 	addTenant(t, n, "since")
 	d.setFree(n.config.DataDir, 1)
-	eventually(t, "the disk", func() bool { return n.DiskSpace().Low })
+	eventually(t, "the node to notice the low space", func() bool { return n.DiskSpace().Low })
 	_, err = n.Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(snapshot.Bytes()), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "free") {
-		t.Errorf("%v", err)
+		t.Errorf("Restore with low space = %v, want ErrNotCommitted with the free space", err)
 	}
 	if !hasTenant(n, "since") || n.fence.err() != nil {
-		t.Errorf("it changed something: %v", n.fence.err())
+		t.Errorf("failed restore changed the state or fenced the node (fence error %v)", n.fence.err())
 	}
 	d.setFree(n.config.DataDir, 10<<30)
-	eventually(t, "room", func() bool { return !n.DiskSpace().Low })
+	eventually(t, "the disk to recover", func() bool { return !n.DiskSpace().Low })
 	mustRestore(t, n, snapshot.Bytes())
 	if hasTenant(n, "since") {
-		t.Error("not restored")
+		t.Error("state still has a tenant from after the backup")
 	}
 }
 
@@ -258,12 +258,12 @@ func TestLowDiskBlocksSnapshots(t *testing.T) {
 	install := raft.RPC{Command: &raft.InstallSnapshotRequest{Size: 1, LastLogIndex: addTenant(t, n, "a") + 1}}
 	must(t, n.transport.checkRPC(install))
 	d.setFree(n.config.DataDir, 1)
-	eventually(t, "the disk", func() bool { return n.DiskSpace().Low })
+	eventually(t, "the node to notice the low space", func() bool { return n.DiskSpace().Low })
 	if err := n.transport.checkRPC(install); err == nil || !strings.Contains(err.Error(), "free") {
-		t.Errorf("it takes one: %v", err)
+		t.Errorf("checkRPC(InstallSnapshot) = %v, want an error about free space", err)
 	}
 	if err := n.takeSnapshot(); err == nil || !strings.Contains(err.Error(), "free") {
-		t.Errorf("it makes one: %v", err)
+		t.Errorf("takeSnapshot() = %v, want an error about free space", err)
 	}
 }
 
@@ -274,26 +274,26 @@ func TestRestoreNeedsSpaceOnEveryNode(t *testing.T) {
 	leader, follower := c.leader(), c.follower()
 	must(t, leader.Backups.checkRestoreSpace(t.Context(), 4<<30))
 	if err := leader.Backups.checkRestoreSpace(t.Context(), 5<<30); err == nil || !strings.Contains(err.Error(), leader.config.DataDir) {
-		t.Errorf("more than the leader has room for: %v", err)
+		t.Errorf("checkRestoreSpace(5 GiB) = %v, want an error that names the leader's directory", err)
 	}
 	d.setFree(follower.config.DataDir, 3<<30)
-	eventually(t, "the follower's disk", func() bool { return follower.DiskSpace().Free == 3<<30 })
+	eventually(t, "a measurement of the follower's disk", func() bool { return follower.DiskSpace().Free == 3<<30 })
 	must(t, leader.Backups.checkRestoreSpace(t.Context(), 1<<30))
 	if err := leader.Backups.checkRestoreSpace(t.Context(), 2<<30); err == nil || !strings.Contains(err.Error(), follower.config.ID) {
-		t.Errorf("more than a follower has room for: %v", err)
+		t.Errorf("checkRestoreSpace(2 GiB) = %v, want an error that names the follower", err)
 	}
 	snapshot := saveBackup(t, leader)
 	d.setFree(follower.config.DataDir, 1)
-	eventually(t, "the follower to be short", func() bool { return follower.DiskSpace().Low })
+	eventually(t, "the follower to notice the low space", func() bool { return follower.DiskSpace().Low })
 	_, err := leader.Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), follower.config.ID) {
-		t.Errorf("with a follower that is short: %v", err)
+		t.Errorf("Restore with a follower low on space = %v, want ErrNotCommitted that names it", err)
 	}
 	for _, n := range c.nodes {
 		d.setFree(n.config.DataDir, 90<<30)
-		eventually(t, "room", func() bool { return n.DiskSpace().Free == 90<<30 })
+		eventually(t, "a measurement of the disk", func() bool { return n.DiskSpace().Free == 90<<30 })
 	}
 	if err := leader.Backups.checkRestoreSpace(t.Context(), 15<<30); err == nil || !strings.Contains(err.Error(), "the log holds") {
-		t.Errorf("more than the log holds: %v", err)
+		t.Errorf("checkRestoreSpace(15 GiB) = %v, want an error about the log's size limit", err)
 	}
 }

@@ -161,7 +161,7 @@ func (n *Node) bootstrap(c *raft.Config) error {
 		config.Servers = append(config.Servers, toRaftServer(m))
 	}
 	if err := raft.BootstrapCluster(c, n.disk.Log, n.disk.Log, n.disk.Snapshots, n.transport, config); err != nil {
-		return fmt.Errorf("founding the cluster: %w", err)
+		return fmt.Errorf("bootstrapping the cluster: %w", err)
 	}
 	return nil
 }
@@ -251,7 +251,7 @@ func (n *Node) close(ctx context.Context) error {
 	if n.raft() != nil && n.isLeader() && len(n.Members.list()) > 1 {
 		ctx, cancel := context.WithTimeout(ctx, leadershipTransferTimeout)
 		if err := n.Members.transferAsLeader(ctx, ""); err != nil {
-			n.logger.Warn("handing over leadership", "error", err)
+			n.logger.Warn("transferring leadership", "error", err)
 		}
 		cancel()
 	}

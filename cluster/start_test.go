@@ -34,10 +34,10 @@ func TestCloseDrainsPendingFutures(t *testing.T) {
 		<-future.waiting
 		v.stop(n.config.ID)
 		if s := <-future.state; s == raft.Shutdown {
-			t.Error("the library was ended while it owed an answer")
+			t.Error("Raft was shut down while a future was pending")
 		}
 		if err := n.waitFuture(context.Background(), nil); err == nil || n.pendingFutures.Load() != 0 {
-			t.Errorf("on a closed node: %v, and %d awaited", err, n.pendingFutures.Load())
+			t.Errorf("waitFuture on a closed node = %v with %d pending futures, want an error and 0", err, n.pendingFutures.Load())
 		}
 	})
 }

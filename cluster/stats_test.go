@@ -17,16 +17,16 @@ func TestNodeReportsIssues(t *testing.T) {
 	n := c.leader()
 	addTenant(t, n, "x")
 	if issues := issueMessages(n); issues != "" {
-		t.Errorf("wrong: %s", issues)
+		t.Errorf("issues of a healthy node = %q, want none", issues)
 	}
 	if stats := n.Stats(); stats.Disk.Total == 0 {
-		t.Errorf("%+v", stats)
+		t.Errorf("Stats() = %+v, want a nonzero disk size", stats)
 	}
 	d.setFree(n.config.DataDir, 1)
-	eventually(t, "the disk", func() bool { return issuesWithCode(n, "disk") != "" })
+	eventually(t, "the disk issue", func() bool { return issuesWithCode(n, "disk") != "" })
 	n.fence.trip(errors.New("a test"))
 	if issuesWithCode(n, "fence") == "" {
-		t.Errorf("wrong: %s", issueMessages(n))
+		t.Errorf("issues = %q, want a fence issue", issueMessages(n))
 	}
 }
 
@@ -42,36 +42,36 @@ func TestLeaderReportsUnresponsiveNode(t *testing.T) {
 		}
 	}
 	if issues := issuesWithCode(leader, "node_silent"); issues != "" {
-		t.Error(issues)
+		t.Errorf("node_silent issue with all nodes running = %q, want none", issues)
 	}
 	if err := stopped.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "silence", func() bool {
+	eventually(t, "a failed heartbeat", func() bool {
 		leader.Members.heartbeats.mu.Lock()
 		defer leader.Members.heartbeats.mu.Unlock()
 		return !leader.Members.heartbeats.failingSince[stopped.config.ID].IsZero()
 	})
 	if issues := issuesWithCode(leader, "node_silent"); issues != "" {
-		t.Errorf("before %s: %s", unresponsiveTimeout, issues)
+		t.Errorf("node_silent issue before %s = %q, want none", unresponsiveTimeout, issues)
 	}
 	leader.Members.heartbeats.mu.Lock()
 	leader.Members.heartbeats.failingSince[stopped.config.ID] = leader.config.Now().Add(-unresponsiveTimeout)
 	leader.Members.heartbeats.mu.Unlock()
 	if issues := issuesWithCode(leader, "node_silent"); !strings.HasPrefix(issues, stopped.config.ID+" ") || strings.Contains(issues, other.config.ID) {
-		t.Errorf("%q is silent, want %s", issues, stopped.config.ID)
+		t.Errorf("node_silent issue = %q, want only %s", issues, stopped.config.ID)
 	}
 	if issues := issuesWithCode(other, "node_silent"); issues != "" {
-		t.Errorf("a follower says %q", issues)
+		t.Errorf("node_silent issue on a follower = %q, want none", issues)
 	}
 	for _, s := range other.Members.Status(t.Context()) {
 		if reported := len(s.Issues) == 1 && s.Issues[0].Subject == stopped.config.ID; reported != (s.ID == leader.config.ID) {
-			t.Errorf("%s: %+v", s.ID, s.Issues)
+			t.Errorf("%s reports issues %+v, want only the leader to report the stopped node", s.ID, s.Issues)
 		}
 	}
 	mustCommit(t, leader, nodes.MarkDown{Node: stopped.config.ID, Down: true})
 	if issues := issuesWithCode(leader, "node_silent"); issues != "" {
-		t.Errorf("stated to be off: %s", issues)
+		t.Errorf("node_silent issue for a node marked down = %q, want none", issues)
 	}
 }
 
@@ -79,9 +79,9 @@ func TestMarkAddedClearsHeartbeatFailure(t *testing.T) {
 	var s heartbeatTracker
 	s.observe(raft.FailedHeartbeatObservation{PeerID: "node-2"}, time.Unix(1, 0))
 	if s.failingSince["node-2"].IsZero() {
-		t.Fatal("the silence is not noted")
+		t.Fatal("failed heartbeat was not recorded")
 	}
 	if s.markAdded("node-2"); !s.failingSince["node-2"].IsZero() {
-		t.Error("it has the silence of the one before it")
+		t.Error("markAdded kept the failure of the previous node with that name")
 	}
 }

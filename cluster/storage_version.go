@@ -142,9 +142,9 @@ func (n *Node) runStorageVersionRaiser() {
 		case err != nil:
 			n.logger.Warn("raising the storage version, trying again", "storage_version", next.Number, "error", err)
 		case results[0].Rejection != nil:
-			n.logger.Warn("the storage version does not rise", "storage_version", next.Number, "reason", results[0].Rejection.Message)
+			n.logger.Warn("raising the storage version was rejected", "storage_version", next.Number, "reason", results[0].Rejection.Message)
 		default:
-			n.logger.Info("the storage version was raised: programs that don't know it can't read the data", "storage_version", next.Number)
+			n.logger.Info("the storage version was raised: older programs can no longer read the data", "storage_version", next.Number)
 		}
 	}
 }

@@ -25,10 +25,10 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 		supported  [3]uint16
 		wantReason string
 	}{
-		{"all know it", st, [3]uint16{2, 2, 2}, ""},
-		{"one has the old program", st, [3]uint16{2, 1, 2}, "node-2 has an older program"},
-		{"one never answered", st, [3]uint16{2, 2, 0}, "node-3 did not say"},
-		{"a node joins", invited, [3]uint16{2, 2, 2}, "was invited"},
+		{"all upgraded", st, [3]uint16{2, 2, 2}, ""},
+		{"one outdated", st, [3]uint16{2, 1, 2}, "node-2 has an older program"},
+		{"one unresponsive", st, [3]uint16{2, 2, 0}, "node-3 did not say"},
+		{"join pending", invited, [3]uint16{2, 2, 2}, "was invited"},
 		{"pinned", pinned, [3]uint16{2, 2, 2}, "operator"},
 	} {
 		s := StorageVersionStatus{StorageVersion: tc.state.StorageVersion(), Pinned: tc.state.StorageVersionPinned()}
@@ -37,7 +37,7 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 		}
 		s.evaluate(2, tc.state, now)
 		if tc.wantReason == "" && (s.BlockedReason != "" || s.Next.Number != 2) || !strings.Contains(s.BlockedReason, tc.wantReason) {
-			t.Errorf("%s: next %d, waits for %q", tc.name, s.Next.Number, s.BlockedReason)
+			t.Errorf("%s: Next = %d, BlockedReason = %q, want reason %q, or version 2 if there is none", tc.name, s.Next.Number, s.BlockedReason, tc.wantReason)
 		}
 	}
 }
@@ -66,11 +66,11 @@ func TestStorageVersionRaisedAfterDelay(t *testing.T) {
 		{51 * time.Hour, []uint16{2, 2}, true},
 	} {
 		if _, due := tracker.recordStatus(2, newStatus(tc.supported...), state.Empty(), now.Add(tc.after), storageVersionDelay); due != tc.due {
-			t.Errorf("after %s, nodes know %v: due %t", tc.after, tc.supported, due)
+			t.Errorf("after %s with supported versions %v: due = %t, want %t", tc.after, tc.supported, due, tc.due)
 		}
 	}
 	if _, due := new(storageVersionTracker).recordStatus(1, newStatus(1, 1), state.Empty(), now, 0); due {
-		t.Error("there is no higher storage version, and it is due")
+		t.Error("due = true without a higher storage version, want false")
 	}
 }
 
@@ -84,11 +84,11 @@ func TestOutdatedJoinDoesNotUseToken(t *testing.T) {
 	_, csr := newCSR(t)
 	req := joinRPCRequest{Secret: token.Secret[:], CSR: csr, StorageVersion: state.FirstStorageVersion.Number - 1}
 	if _, err := n.admitNode(t.Context(), req, "192.0.2.14:50000"); err == nil || !strings.Contains(err.Error(), "install authd") {
-		t.Errorf("the old program: %v", err)
+		t.Errorf("admitNode(outdated release) = %v, want an error with the release to install", err)
 	}
 	req.StorageVersion++
 	if _, err := n.admitNode(t.Context(), req, "192.0.2.14:50000"); err != nil {
-		t.Errorf("the right program with the same token: %v", err)
+		t.Errorf("admitNode(current release, same token) = %v, want nil", err)
 	}
 }
 
@@ -97,12 +97,12 @@ func TestCompareStorageVersions(t *testing.T) {
 	raised := peer.Hello{StorageVersion: state.MaxStorageVersion + 1, MaxStorageVersion: state.MaxStorageVersion + 1, Release: "v1.1.0"}
 	upgraded := peer.Hello{StorageVersion: 1, MaxStorageVersion: state.MaxStorageVersion + 1}
 	if err := compareStorageVersions("node-2", old, raised); !errors.Is(err, state.ErrOtherRelease) || !strings.Contains(err.Error(), "install authd v1.1.0") {
-		t.Errorf("the old node hears: %v", err)
+		t.Errorf("compareStorageVersions on the outdated node = %v, want ErrOtherRelease with the release to install", err)
 	}
 	if err := compareStorageVersions("node-1", raised, old); err == nil || errors.Is(err, state.ErrOtherRelease) {
-		t.Errorf("the new node says: %v", err)
+		t.Errorf("compareStorageVersions on the upgraded node = %v, want an error other than ErrOtherRelease", err)
 	}
 	if err := errors.Join(compareStorageVersions("node-2", old, upgraded), compareStorageVersions("node-1", upgraded, old)); err != nil {
-		t.Errorf("before the storage version rises: %v", err)
+		t.Errorf("compareStorageVersions before the raise = %v, want nil", err)
 	}
 }

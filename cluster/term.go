@@ -108,7 +108,7 @@ func (n *Node) CallHelper(ctx context.Context, helperIndex int, req, reply any) 
 	}
 	m := others[helperIndex%len(others)]
 	if err := n.peers.Call(ctx, m.ID, m.Address, rpcHelper, req, reply); err != nil {
-		n.logger.Info("a node did not help the leader", "peer", m.ID, "error", err)
+		n.logger.Info("helper call failed", "peer", m.ID, "error", err)
 		return false
 	}
 	return true

@@ -25,7 +25,7 @@ func (jobs termRecorder) wait(t *testing.T, desc string, c chan struct{}) {
 	select {
 	case <-c:
 	case <-time.After(testTimeout):
-		t.Fatalf("waited in vain for %s", desc)
+		t.Fatalf("timed out waiting for %s", desc)
 	}
 }
 
@@ -36,19 +36,19 @@ func TestLeaderJobsStopOnStallAndFence(t *testing.T) {
 	jobs := termRecorder{started: make(chan struct{}, 10), ended: make(chan struct{}, 10)}
 	n.SetLeaderJobs(jobs)
 	must(t, n.Start())
-	jobs.wait(t, "the first term", jobs.started)
+	jobs.wait(t, "the jobs to start", jobs.started)
 	addTenant(t, n, "before") // ensures that the next log operation is an append
 	resume := stallDisk(t, &n.faults.log)
 	go n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
-	jobs.wait(t, "the end of the term whose disk hangs", jobs.ended)
+	jobs.wait(t, "the jobs to stop after the disk stalled", jobs.ended)
 	if n.raft().State().String() != "Leader" {
-		t.Error("the library ended it: the test shows nothing")
+		t.Error("Raft stepped down by itself, so the test proves nothing")
 	}
 	resume()
-	jobs.wait(t, "another term, when the disk works again", jobs.started)
+	jobs.wait(t, "the jobs to restart after the disk recovered", jobs.started)
 	n.fence.trip(context.Canceled)
-	jobs.wait(t, "the end of the term of a fenced node", jobs.ended)
+	jobs.wait(t, "the jobs to stop after the node was fenced", jobs.ended)
 	if len(jobs.started) > 0 {
-		t.Error("a fenced node began a term")
+		t.Error("jobs started on a fenced node")
 	}
 }

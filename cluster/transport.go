@@ -88,9 +88,9 @@ type followerProgress struct {
 const maxSnapshotSize = 64 << 30
 
 var (
-	errDiskStalled       = errors.New("withheld: the local log store is stalled")
-	errDeferringElection = errors.New("another node that noticed the leader's silence goes first")
-	errAbstaining        = errors.New("this node lost log entries and keeps out of elections until it has caught up")
+	errDiskStalled       = errors.New("heartbeat withheld: the local log store is stalled")
+	errDeferringElection = errors.New("deferring to another candidate")
+	errAbstaining        = errors.New("this node lost log entries and abstains from elections until it has caught up")
 )
 
 func newTransport(t *raft.NetworkTransport, f *fence) *transport {
@@ -331,21 +331,21 @@ func (t *transport) checkRPC(rpc raft.RPC) error {
 		// TimeoutNow has no term. Without this check, a former leader whose process was suspended
 		// could depose the new leader as soon as it resumes.
 		if leader := t.leaderID(); leader != "" && leader != string(c.ID) {
-			return fmt.Errorf("%s cannot call to an election: %s leads", c.ID, leader)
+			return fmt.Errorf("rejecting TimeoutNow from %s: the leader is %s", c.ID, leader)
 		}
 	case *raft.InstallSnapshotRequest:
 		// The snapshot's data need not be drained, because Raft closes the connection after an
 		// error.
 		if c.Size <= 0 || c.Size > maxSnapshotSize {
-			return fmt.Errorf("a snapshot of %d bytes is refused: want 1 to %d", c.Size, int64(maxSnapshotSize))
+			return fmt.Errorf("rejecting snapshot of %d bytes: want 1 to %d", c.Size, int64(maxSnapshotSize))
 		}
 		if reason := t.spaceProblemFor(c.Size); reason != "" {
-			return errors.New("a snapshot is refused: " + reason)
+			return errors.New("rejecting snapshot: " + reason)
 		}
 		// The current leader never sends a snapshot that is older than this node's state. A former
 		// leader might, and would roll the state back.
 		if _, stale := t.logEnd(); !stale && c.LastLogIndex < min(t.lastIndex(), t.appliedIndex()) {
-			return fmt.Errorf("a snapshot of index %d is refused: the state here is of %d", c.LastLogIndex, t.appliedIndex())
+			return fmt.Errorf("rejecting snapshot at index %d: this node has applied index %d", c.LastLogIndex, t.appliedIndex())
 		}
 	}
 	return nil

@@ -25,7 +25,7 @@ func TestCommitIndexCappedAtMatchIndex(t *testing.T) {
 	f := &followerProgress{term: 3, matchIndex: 10, sentCommitIndex: 7}
 	for committed, want := range map[uint64]uint64{6: 0, 7: 0, 9: 9, 10: 10, 25: 10} {
 		if got := f.commitIndexToSend(committed); got != want {
-			t.Errorf("with %d committed told %d, want %d", committed, got, want)
+			t.Errorf("commitIndexToSend(%d) = %d, want %d", committed, got, want)
 		}
 	}
 }
@@ -35,11 +35,11 @@ func TestFailedAppendResetsFollowerProgress(t *testing.T) {
 	args := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 9, PrevLogTerm: 2, Entries: []*raft.Log{{Index: 10, Term: 3}}, LeaderCommitIndex: 9}
 	tr.recordReplication("node-2", "", args, true)
 	if f := tr.followers["node-2"]; f == nil || f.matchIndex != 10 || f.matchTerm != 3 || f.sentCommitIndex != 9 {
-		t.Fatalf("noted %+v", f)
+		t.Fatalf("progress = %+v, want match index 10, term 3 and sent commit index 9", f)
 	}
 	tr.recordReplication("node-2", "", args, false)
 	if tr.followers["node-2"] != nil {
-		t.Error("still taken to have the entry")
+		t.Error("follower's progress was kept after a failure, want it discarded")
 	}
 }
 
@@ -65,10 +65,10 @@ func TestRequestVoteRetriesBrokenConn(t *testing.T) {
 	address := raft.ServerAddress(c.member(restarted).Address)
 	connErrors := oldLeader.peers.ConnErrors()
 	if err := oldLeader.transport.RequestVote(raft.ServerID(restarted), address, &raft.RequestVoteRequest{RPCHeader: header}, new(raft.RequestVoteResponse)); err != nil {
-		t.Errorf("asking for a vote: %v", err)
+		t.Errorf("RequestVote to a restarted peer = %v, want nil", err)
 	}
 	if oldLeader.peers.ConnErrors() == connErrors {
-		t.Error("no connection had ended: the test shows nothing")
+		t.Error("no pooled connection was broken, so the test proves nothing")
 	}
 }
 
@@ -78,17 +78,17 @@ func TestAbstainingNodeSkipsElections(t *testing.T) {
 	tr := &transport{mustAbstain: func() bool { return true }, spaceProblemFor: func(int64) string { return "" }}
 	for _, req := range []any{&raft.RequestVoteRequest{}, &raft.RequestPreVoteRequest{}, &raft.TimeoutNowRequest{}} {
 		if err := tr.checkRPC(raft.RPC{Command: req}); !errors.Is(err, errAbstaining) {
-			t.Errorf("asked with a %T: %v", req, err)
+			t.Errorf("checkRPC(%T) = %v, want errAbstaining", req, err)
 		}
 	}
 	if err := tr.checkRPC(raft.RPC{Command: &raft.AppendEntriesRequest{}}); err != nil {
-		t.Errorf("entries, which it needs: %v", err)
+		t.Errorf("checkRPC(AppendEntries) = %v, want nil", err)
 	}
 	if err := tr.RequestVote("node-2", "x", nil, nil); !errors.Is(err, errAbstaining) {
-		t.Errorf("it stands: %v", err)
+		t.Errorf("RequestVote() = %v, want errAbstaining", err)
 	}
 	if err := tr.RequestPreVote("node-2", "x", nil, nil); !errors.Is(err, errAbstaining) {
-		t.Errorf("it wishes to stand: %v", err)
+		t.Errorf("RequestPreVote() = %v, want errAbstaining", err)
 	}
 }
 
@@ -103,7 +103,7 @@ func TestTimeoutNowAcceptedOnlyFromLeader(t *testing.T) {
 		tr.leaderID = func() string { return tc.leader }
 		req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ID: []byte("node-1")}}
 		if err := tr.checkRPC(raft.RPC{Command: req}); (err == nil) != tc.accepted {
-			t.Errorf("node-1 calls where %q leads: %v", tc.leader, err)
+			t.Errorf("checkRPC(TimeoutNow from node-1) with leader %q = %v, want accepted = %t", tc.leader, err, tc.accepted)
 		}
 	}
 }
@@ -117,14 +117,14 @@ func TestInstallSnapshotRejectsInvalidSize(t *testing.T) {
 		return ""
 	}
 	for size, want := range map[int64]string{
-		-1: "refused", 0: "refused", maxSnapshotSize + 1: "refused", 2 << 30: "1 GiB free", 1 << 30: "",
+		-1: "rejecting", 0: "rejecting", maxSnapshotSize + 1: "rejecting", 2 << 30: "1 GiB free", 1 << 30: "",
 	} {
 		err := tr.checkRPC(raft.RPC{Command: &raft.InstallSnapshotRequest{Size: size}})
 		switch {
 		case want == "" && err != nil:
-			t.Errorf("a snapshot of %d bytes: %v", size, err)
+			t.Errorf("checkRPC(snapshot of %d bytes) = %v, want nil", size, err)
 		case want != "" && (err == nil || !strings.Contains(err.Error(), want)):
-			t.Errorf("a snapshot of %d bytes: %v, want %q", size, err, want)
+			t.Errorf("checkRPC(snapshot of %d bytes) = %v, want an error containing %q", size, err, want)
 		}
 	}
 }
@@ -144,7 +144,7 @@ func TestInstallSnapshotRejectsOlderState(t *testing.T) {
 		tr.lastIndex, tr.logEnd = func() uint64 { return tc.lastIndex }, func() (uint64, bool) { return 0, tc.stale }
 		err := tr.checkRPC(raft.RPC{Command: &raft.InstallSnapshotRequest{Size: 1, LastLogIndex: tc.snapshotIndex}})
 		if (err == nil) != tc.accepted {
-			t.Errorf("%+v: %v", tc, err)
+			t.Errorf("checkRPC(InstallSnapshot) for %+v = %v, want accepted = %t", tc, err, tc.accepted)
 		}
 	}
 }

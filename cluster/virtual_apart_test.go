@@ -28,12 +28,12 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 			return r.findLiveMembers(timeoutContext(t, time.Minute), sim.network.forHost(id), sim.ca.pool)
 		}
 		if found := findLive(); len(found) != 2 {
-			t.Fatalf("a recovery beside two nodes that live finds %q", found)
+			t.Fatalf("findLiveMembers() = %q, want 2 live nodes", found)
 		}
 		sim.isolate(id)
 		sim.counts.faults++
 		if found := findLive(); len(found) != 0 {
-			t.Fatalf("over a cut it finds %q", found)
+			t.Fatalf("findLiveMembers() across a partition = %q, want none", found)
 		}
 		must(t, r.Commit("the disks are destroyed, I believe"))
 		must(t, r.Close())
@@ -56,25 +56,25 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 					switched++
 				}
 				if known && before.Stage != keys.Revoked && k.Stage == keys.Revoked || !known && k.ConfirmedAt != 0 {
-					t.Errorf("%s: the old half took key %s of %s to %v (confirmed %d) without %s", sim.elapsed(), k.Selector, d.Name, k.Stage, k.ConfirmedAt, id)
+					t.Errorf("%s: the old cluster advanced key %s of %s to %v (confirmed at %d) without %s", sim.elapsed(), k.Selector, d.Name, k.Stage, k.ConfirmedAt, id)
 				}
 			}
 			if switched > 1 {
-				t.Errorf("%s: the old half switched %s %d times", sim.elapsed(), d.Name, switched)
+				t.Errorf("%s: the old cluster switched the key of %s %d times, want at most once", sim.elapsed(), d.Name, switched)
 			}
 			recoveredDomain, _ := recovered.State().Domain(d.ID)
 			recoveredKey, _ := recoveredDomain.Ring().ActiveKey(keys.RSA2048)
 			oldKey, _ := d.Ring().ActiveKey(keys.RSA2048)
 			if recoveredKey.Selector == oldKey.Selector {
-				t.Errorf("%s: the recovered half does not turn the keys of %s", sim.elapsed(), d.Name)
+				t.Errorf("%s: the recovered cluster did not rotate the keys of %s", sim.elapsed(), d.Name)
 			}
 		}
 		if issues := issueMessages(old); !strings.Contains(issues, id) {
-			t.Errorf("the operator of the old half reads nothing of %s: %q", id, issues)
+			t.Errorf("old cluster's issues do not mention %s: %q", id, issues)
 		}
 
 		sim.heal()
-		sim.wait("the alarm of both halves", time.Hour, func() bool {
+		sim.wait("both clusters to report the epoch conflict", time.Hour, func() bool {
 			reporting := 0
 			for _, n := range sim.nodes {
 				if n.epochConflict.problem() != "" {
@@ -89,13 +89,13 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 		sim.stop(old.config.ID)
 		time.Sleep(day)
 		if err := sim.nodes[last].fence.err(); err != nil {
-			t.Errorf("%s gave up a cluster that worked: %v", last, err)
+			t.Errorf("%s was fenced although its cluster had a quorum: %v", last, err)
 		}
 		sim.stop(last)
 		// An old node that is started again sees no leader, and fences itself.
 		restarted := sim.idsExcept(id)[0]
 		sim.start(restarted)
-		sim.wait(restarted+" to stand down", time.Hour, func() bool { return sim.nodes[restarted].fence.err() != nil })
+		sim.wait(restarted+" to be fenced", time.Hour, func() bool { return sim.nodes[restarted].fence.err() != nil })
 		must(t, sim.trackedWrite(recovered, "goes-on", time.Minute))
 	})
 }

@@ -42,14 +42,14 @@ func TestNodesMayBeFarApart(t *testing.T) {
 				storedFar, visibleFar := measure("far", follower)
 				time.Sleep(time.Hour)
 				if n := sim.totals().elections - elections; n > 0 {
-					t.Errorf("%d elections in a calm hour", n)
+					t.Errorf("%d elections in an hour without faults, want 0", n)
 				}
 				sim.kill(leader.config.ID)
 				start := time.Now()
 				for i := 0; sim.trackedWrite(follower, fmt.Sprintf("after-%d", i), time.Minute) != nil; i++ {
 				}
 				failover := time.Since(start)
-				t.Logf("round trip %s: at the leader stored after %s, visible on all nodes after %s; at another node %s, %s; without a leader for %s",
+				t.Logf("round trip %s: through the leader committed after %s, visible on all nodes after %s; through a follower %s, %s; failover took %s",
 					roundTrip, stored, visible, storedFar, visibleFar, failover)
 			})
 		})

@@ -35,7 +35,7 @@ func (sim *simCluster) addRotatingDomains() {
 		}})
 		must(sim.t, err)
 		if r := results[0].Rejection; r != nil {
-			sim.t.Fatal(r)
+			sim.t.Fatalf("PutPool(%s) was rejected: %v", id, r)
 		}
 	}
 	addDomain(sim.t, leader, "send.customer.test.")
@@ -50,7 +50,7 @@ func (sim *simCluster) addRotatingDomains() {
 	})
 	must(sim.t, err)
 	if r := results[0].Rejection; r != nil {
-		sim.t.Fatal(r)
+		sim.t.Fatalf("AddDomain was rejected: %v", r)
 	}
 }
 
@@ -60,24 +60,24 @@ func TestPartitionedLeaderIsReplacedAndRejoins(t *testing.T) {
 	}
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 		addDomain(t, sim.waitLeader(), "send.customer.test.")
-		for _, name := range []string{"apart", "mute", "deaf"} {
+		for _, name := range []string{"isolated", "no-send", "no-receive"} {
 			old := sim.waitLeader()
 			id := old.config.ID
 			must(t, sim.trackedWrite(old, "before-"+name, time.Minute))
 			sim.counts.faults++
-			sim.partition(id, name != "deaf", name != "mute")
+			sim.partition(id, name != "no-receive", name != "no-send")
 			start := time.Now()
 			sim.writes.Go(func() { sim.trackedWrite(old, "at-once-"+name, time.Minute) })
 			newLeader := sim.waitLeader(sim.idsExcept(id)...)
 			// The followers wait up to 4 s for the old leader, and may need two elections.
 			if took := time.Since(start); took > 15*time.Second {
-				t.Errorf("%s: a new leader after %s", name, took)
+				t.Errorf("%s: electing a new leader took %s, want at most 15s", name, took)
 			}
 			must(t, sim.trackedWrite(newLeader, "after-"+name, time.Minute))
 			for i := range 60 {
 				time.Sleep(time.Minute)
-				if old.isLeader() || old.Leader() != "" && name != "mute" {
-					t.Errorf("%s: %s cut off for %s: leads %v, takes %q for the leader", name, id, time.Since(start), old.isLeader(), old.Leader())
+				if old.isLeader() || old.Leader() != "" && name != "no-send" {
+					t.Errorf("%s: %s, partitioned for %s: isLeader() = %v, Leader() = %q, want no leader", name, id, time.Since(start), old.isLeader(), old.Leader())
 				}
 				if err := sim.trackedWrite(old, fmt.Sprintf("lost-%s-%d", name, i), 10*time.Second); err == nil {
 					t.Errorf("%s: %s acknowledged a write that it cannot have replicated", name, id)
@@ -148,12 +148,12 @@ func TestSlowNetworkKeepsItsLeader(t *testing.T) {
 					continue
 				}
 				if sinceContact := time.Since(n.raft().LastContact()); sinceContact > tuning.heartbeatTimeout {
-					t.Errorf("%s: %s heard nothing of its leader for %s", sim.elapsed(), n.config.ID, sinceContact)
+					t.Errorf("%s: %s had no contact with its leader for %s, want less than the heartbeat timeout", sim.elapsed(), n.config.ID, sinceContact)
 				}
 			}
 		}
 		if after := sim.totals().elections; after != elections {
-			t.Errorf("%d elections in two quiet hours", after-elections)
+			t.Errorf("%d elections in two hours without faults, want 0", after-elections)
 		}
 	})
 }
@@ -179,10 +179,10 @@ func TestLaggingFollowerInstallsSnapshot(t *testing.T) {
 			before := sim.totals().installs
 			sim.start(down)
 			sim.wait("the snapshot", time.Minute, func() bool { return sim.totals().installs > before })
-			sim.wait("what came after it", time.Minute, func() bool { return sim.nodes[down].State().Index() >= leader.State().Index() })
+			sim.wait("the entries after the snapshot", time.Minute, func() bool { return sim.nodes[down].State().Index() >= leader.State().Index() })
 			sim.healAndVerify()
 			if got := sim.totals().installs; got != before+1 {
-				t.Errorf("%d installs, want one", got-before)
+				t.Errorf("%d snapshot installs, want 1", got-before)
 			}
 		}
 	})
@@ -210,10 +210,10 @@ func TestReturningNodeCatchesUpImmediately(t *testing.T) {
 			n := sim.nodes[id] // wait as authd serve does before it opens the listeners
 			must(t, n.WaitApplied(timeoutContext(t, time.Minute), n.QueryCatchUpIndex(t.Context())))
 			if got, want := n.State().Index(), leader.State().Index(); got < want {
-				t.Errorf("after %s away it would serve %d, its leader is at %d", downtime, got, want)
+				t.Errorf("after %s of downtime, the node would serve index %d, want the leader's %d", downtime, got, want)
 			}
 			if took := time.Since(start); took > 200*time.Millisecond {
-				t.Errorf("after %s away it took %s to be sent what it had missed", downtime, took)
+				t.Errorf("after %s of downtime, catching up took %s, want at most 200ms", downtime, took)
 			}
 		}
 	})
@@ -233,21 +233,21 @@ func TestNoKeyChangesWithoutQuorum(t *testing.T) {
 			time.Sleep(day)
 			for id, n := range sim.nodes {
 				if err := sim.trackedWrite(n, fmt.Sprintf("alone-%s-%d", id, i), time.Minute); err == nil {
-					t.Errorf("%s: %s acknowledged a write alone", sim.elapsed(), id)
+					t.Errorf("%s: %s acknowledged a write without a quorum", sim.elapsed(), id)
 				}
 				sim.wantKeysServed(id, n)
 			}
 		}
 		for id, n := range sim.nodes {
 			if applied := n.State().Index() - indexes[id]; applied > 8 {
-				t.Errorf("%s applied %d entries alone", id, applied)
+				t.Errorf("%s applied %d entries without a quorum, want at most 8", id, applied)
 			}
 		}
 		if after := sim.totals(); after.revoked != before.revoked || after.activated != before.activated {
-			t.Errorf("without a quorum %d keys were retired and %d activated", after.revoked-before.revoked, after.activated-before.activated)
+			t.Errorf("without a quorum, %d keys were revoked and %d activated, want none", after.revoked-before.revoked, after.activated-before.activated)
 		}
 		sim.heal()
-		sim.wait("rotation by itself", 3*day, func() bool {
+		sim.wait("rotation to resume", 3*day, func() bool {
 			after := sim.totals()
 			return after.revoked > before.revoked && after.activated > before.activated
 		})
@@ -266,10 +266,10 @@ func TestLongPartitionBlocksRevocation(t *testing.T) {
 		time.Sleep(16 * day)
 		during := sim.totals()
 		if during.activated <= before.activated || during.revoked != before.revoked {
-			t.Errorf("%d keys activated and %d retired while a node was away", during.activated-before.activated, during.revoked-before.revoked)
+			t.Errorf("%d keys were activated and %d revoked during the partition, want some and none", during.activated-before.activated, during.revoked-before.revoked)
 		}
 		sim.wantKeysServed(isolated, sim.nodes[isolated])
 		sim.heal()
-		sim.wait("what was held to go", 2*day, func() bool { return sim.totals().revoked > during.revoked })
+		sim.wait("the blocked revocations", 2*day, func() bool { return sim.totals().revoked > during.revoked })
 	})
 }

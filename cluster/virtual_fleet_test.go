@@ -93,7 +93,7 @@ func countKeys(n *Node, stage keys.Stage) (count int) {
 // without waiting until all domains have one.
 func TestBulkRotationSwitchesDuringKeyGeneration(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it has a fleet: make test-all runs it")
+		t.Skip("skipping slow test in short mode")
 	}
 	const domains, keyDelay = 700, 600 * time.Millisecond // 420 s in total, which is longer than the wait for caches
 	synctest.Test(t, func(t *testing.T) {
@@ -107,7 +107,7 @@ func TestBulkRotationSwitchesDuringKeyGeneration(t *testing.T) {
 		id := startRotation(t, leader, spec)
 		start := time.Now()
 		var first time.Duration
-		sim.wait("the end", time.Hour, func() bool {
+		sim.wait("the rotation to finish", time.Hour, func() bool {
 			r := rotationByID(leader, id)
 			if first == 0 && r.Switched > 0 {
 				first = time.Since(start)
@@ -116,10 +116,10 @@ func TestBulkRotationSwitchesDuringKeyGeneration(t *testing.T) {
 		})
 		r := rotationByID(leader, id)
 		if limit := time.Duration(keys.UniquePublishInterval)*time.Second + 20*time.Second; first > limit {
-			t.Errorf("the first domain switched after %s, want %s", first, limit)
+			t.Errorf("the first domain switched after %s, want at most %s", first, limit)
 		}
 		if r.Switched != domains {
-			t.Errorf("%+v", r)
+			t.Errorf("rotation = %+v, want %d switched", r, domains)
 		}
 		sim.shutdown()
 	})
@@ -129,7 +129,7 @@ func TestBulkRotationSwitchesDuringKeyGeneration(t *testing.T) {
 // dead node must not delay that.
 func TestDeadNodeDoesNotDelayEmergencyRevocation(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it has a fleet: make test-all runs it")
+		t.Skip("skipping slow test in short mode")
 	}
 	const domains = 2*keyusage.MaxKeysPerRequest + 1
 	const usageQueryTimeout = 5 * time.Second // spent waiting for the dead node's key usage
@@ -140,9 +140,9 @@ func TestDeadNodeDoesNotDelayEmergencyRevocation(t *testing.T) {
 		id := startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeWhenSwitched, Total: domains})
 		sim.wait("the switch", time.Minute, func() bool { return rotationByID(leader, id).State == state.RotationDone })
 		switched := time.Now()
-		sim.wait("the end of the old keys", time.Hour, func() bool { return countKeys(leader, keys.Revoked) == domains })
+		sim.wait("all old keys to be revoked", time.Hour, func() bool { return countKeys(leader, keys.Revoked) == domains })
 		if took := time.Since(switched); took > keys.DefaultPolicy().EmergencyTimeout+usageQueryTimeout+2*time.Second {
-			t.Errorf("the last old key was revoked %s after the switch", took)
+			t.Errorf("the last old key was revoked %s after the switch, want about the emergency timeout", took)
 		}
 		sim.shutdown()
 	})

@@ -16,7 +16,7 @@ func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
 	const kills, seed = 20, 1
 	count, rngSeed := int(envUint(t, "AUTHD_VIRTUAL_KILLS", kills)), envUint(t, "AUTHD_VIRTUAL_SEED", seed)
 	for _, size := range []int{3, 5} {
-		t.Run(fmt.Sprintf("of %d", size), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%d nodes", size), func(t *testing.T) {
 			runSimOfSize(t, size, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 				r := rand.New(rand.NewPCG(rngSeed, uint64(size)))
 				var gaps []time.Duration
@@ -25,14 +25,14 @@ func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
 				}
 				slices.Sort(gaps)
 				quantile := func(q float64) time.Duration { return gaps[int(q*float64(len(gaps)-1))].Round(time.Millisecond) }
-				t.Logf("%d kills of the leader of %d: writes are back after %s (p50), %s (p90), %s (p99), %s at most", count, size, quantile(.5), quantile(.9), quantile(.99), quantile(1))
+				t.Logf("%d leader kills with %d nodes: writes resumed after %s (p50), %s (p90), %s (p99), %s (max)", count, size, quantile(.5), quantile(.9), quantile(.99), quantile(1))
 				// Four survivors can split their votes evenly, but two cannot.
 				limit := 2 * time.Second
 				if size > 3 {
 					limit = 6 * time.Second
 				}
 				if quantile(1) > limit {
-					t.Errorf("a leader was replaced after %s", quantile(1))
+					t.Errorf("slowest failover took %s, want at most %s", quantile(1), limit)
 				}
 			})
 		})
@@ -68,7 +68,7 @@ func (sim *simCluster) killLeader(round int, r *rand.Rand) time.Duration {
 	}
 	took := time.Since(start)
 	if took > 2*time.Second && testing.Verbose() {
-		sim.t.Logf("kill %d: of %s, back after %s: writes after %s\n%s", round, id, downtime, took, sim.log.since(start))
+		sim.t.Logf("kill %d: %s, restarted after %s: writes resumed after %s\n%s", round, id, downtime, took, sim.log.since(start))
 	}
 	sim.writes.Wait()
 	return took

@@ -17,7 +17,7 @@ type simLog struct {
 }
 
 // countedMessages are the log messages that appear in a simulation's statistics.
-var countedMessages = []string{"this node leads", "state replaced by a snapshot", "certificate renewed", "node let in"}
+var countedMessages = []string{"this node leads", "state replaced by a snapshot", "certificate renewed", "node admitted"}
 
 func (l *simLog) writerFor(id string) io.Writer { return prefixWriter{l, id} }
 

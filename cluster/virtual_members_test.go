@@ -45,17 +45,17 @@ func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 			before, changed := sim.totals(), time.Now()
 			runPhase(14*day, withoutRestores)
 			if after := sim.totals(); after.activated == before.activated {
-				t.Errorf("%s: since members last changed no key was activated", sim.elapsed())
+				t.Errorf("%s: no key was activated since the last membership change", sim.elapsed())
 			}
 			sim.wantNoOverdueKeys(changed)
 			sim.wantNothingPending()
 		}
 		for _, id := range sim.ids() {
 			if remaining := time.Until(sim.nodes[id].Certificates.Expiry()); remaining < CertificateLifetime/3-2*day {
-				t.Errorf("the certificate of %s ends in %s and was not renewed", id, remaining)
+				t.Errorf("certificate of %s expires in %s, want it renewed", id, remaining)
 			}
 		}
-		t.Logf("%d certificates renewed, %d nodes let in", sim.log.countOf("certificate renewed"), sim.log.countOf("node let in"))
+		t.Logf("%d certificates renewed, %d nodes admitted", sim.log.countOf("certificate renewed"), sim.log.countOf("node admitted"))
 	})
 }
 
@@ -67,7 +67,7 @@ func TestStuckJoinIsReported(t *testing.T) {
 		for _, wantIssue := range []bool{false, true} {
 			time.Sleep(catchUpWarningDelay * 2 / 3)
 			if issues := issuesWithCode(leader, "waits"); strings.Contains(issues, "authd node remove "+newID) != wantIssue {
-				t.Errorf("%s: the leader says %q", sim.elapsed(), issues)
+				t.Errorf("%s: waits issue = %q, want the new node reported: %t", sim.elapsed(), issues, wantIssue)
 			}
 		}
 		sim.removeNode(leader, newID)
@@ -81,7 +81,7 @@ func TestStuckJoinIsReported(t *testing.T) {
 func (sim *simCluster) wantNoOverdueKeys(changed time.Time) {
 	sim.t.Helper()
 	const maxDowntime = 4 * day // the longest downtime that consecutive faults can cause
-	sim.wait("all that is due", 6*time.Hour, func() bool {
+	sim.wait("all overdue tasks to run", 6*time.Hour, func() bool {
 		st := sim.waitLeader().State()
 		return len(st.DueTasksAfter(state.DueTask{}, 1, time.Now().Add(-10*time.Minute).Unix())) == 0
 	})
@@ -95,7 +95,7 @@ func (sim *simCluster) wantNoOverdueKeys(changed time.Time) {
 			}
 			limit := since.Add(maxDowntime + pool.Policy.SignerCacheTTL + pool.Policy.MinRetireInterval)
 			if until := time.Unix(k.InUseUntil, 0); until.After(limit) {
-				sim.t.Errorf("%s: key %s of %s is retired since %s and until %s, at most until %s", sim.elapsed(), k.Selector, d.Name, time.Unix(k.RetiredAt, 0).UTC(), until.UTC(), limit.UTC())
+				sim.t.Errorf("%s: key %s of %s was retired at %s and is kept until %s, want at most %s", sim.elapsed(), k.Selector, d.Name, time.Unix(k.RetiredAt, 0).UTC(), until.UTC(), limit.UTC())
 			}
 		}
 	}
@@ -108,11 +108,11 @@ func (sim *simCluster) wantNothingPending() {
 	sim.waitAllVoters()
 	leader := sim.waitLeader()
 	if issues := issuesWithCode(leader, "waits") + issuesWithCode(leader, "rotation") + issuesWithCode(leader, "node_silent"); issues != "" {
-		sim.t.Errorf("%s: all nodes run, and the leader says: %s", sim.elapsed(), issues)
+		sim.t.Errorf("%s: leader's issues with all nodes running = %q, want none", sim.elapsed(), issues)
 	}
 	for _, m := range leader.Members.list() {
 		if _, open := leader.State().Nodes().InvitationFor(m.ID); open || !slices.Contains(sim.ids(), m.ID) {
-			sim.t.Errorf("%s: %s is still invited, or should be no member", sim.elapsed(), m.ID)
+			sim.t.Errorf("%s: %s still has an invitation or should not be a member", sim.elapsed(), m.ID)
 		}
 	}
 }
@@ -204,7 +204,7 @@ func (sim *simCluster) joinVia(leader *Node, via, id string, voter bool) {
 	joined, err := tryJoin()
 	must(sim.t, err)
 	if _, err := tryJoin(); err == nil || !strings.Contains(err.Error(), "used before") {
-		sim.t.Errorf("%s: a join token was good twice: %v", sim.elapsed(), err)
+		sim.t.Errorf("%s: second use of a join token = %v, want an error that it was used before", sim.elapsed(), err)
 	}
 	sim.identityFiles[id] = writeIdentityFiles(sim.t, id, joined.Chain[1], joined.Chain, key)
 	sim.joined[id] = true
@@ -213,7 +213,7 @@ func (sim *simCluster) joinVia(leader *Node, via, id string, voter bool) {
 	n := sim.nodes[id]
 	sim.wait(id+" to open its listeners", sim.electionDeadline(), n.Serving.listening.Load)
 	if index := n.State().Index(); index < joinIndex {
-		sim.t.Errorf("%s: %s opened its listeners at %d, and the cluster was at %d when it joined", sim.elapsed(), id, index, joinIndex)
+		sim.t.Errorf("%s: %s opened its listeners at index %d, want at least %d, the index when it joined", sim.elapsed(), id, index, joinIndex)
 	}
 	sim.setParticipant(id, true)
 }
@@ -221,7 +221,7 @@ func (sim *simCluster) joinVia(leader *Node, via, id string, voter bool) {
 // waitAllVoters waits until all participants are voters. All of them must be healthy.
 func (sim *simCluster) waitAllVoters() {
 	sim.t.Helper()
-	sim.wait("the votes of all", 6*sim.tuning.promotionInterval+sim.electionDeadline(), func() bool {
+	sim.wait("all nodes to become voters", 6*sim.tuning.promotionInterval+sim.electionDeadline(), func() bool {
 		leader := sim.leaderAmong(sim.ids()...)
 		return leader != nil && !slices.ContainsFunc(sim.ids(), func(id string) bool { return !leader.Members.isVoter(id) })
 	})
@@ -253,7 +253,7 @@ func (sim *simCluster) joinBeforeRemovingDeadNode(r *rand.Rand) {
 	sim.waitAllVoters()
 	time.Sleep(3 * time.Hour)
 	if leader = sim.waitLeader(); leader.Members.isVoter(dead) || !strings.Contains(issuesWithCode(leader, "node_silent"), dead) {
-		sim.t.Errorf("%s: %s is dead, and votes: %t. The leader says: %s", sim.elapsed(), dead, leader.Members.isVoter(dead), issueMessages(leader))
+		sim.t.Errorf("%s: dead node %s: isVoter() = %t, want a nonvoter that is reported as unresponsive; issues: %s", sim.elapsed(), dead, leader.Members.isVoter(dead), issueMessages(leader))
 	}
 	sim.removeNode(leader, dead)
 	sim.waitAllVoters()
@@ -274,13 +274,13 @@ func (sim *simCluster) restartRemovedNode(r *rand.Rand) {
 	delete(sim.nodes, id)
 	time.Sleep(day)
 	if removed.Serving.listening.Load() || removed.isLeader() {
-		sim.t.Errorf("%s: %s was removed and came back: it answers %t, leads %t", sim.elapsed(), id, removed.Serving.listening.Load(), removed.isLeader())
+		sim.t.Errorf("%s: removed node %s: listening = %t, isLeader() = %t, want false for both", sim.elapsed(), id, removed.Serving.listening.Load(), removed.isLeader())
 	}
 	if n := sim.totals().elections - elections; n != 0 {
-		sim.t.Errorf("%s: %d elections because of %s, which was removed", sim.elapsed(), n, id)
+		sim.t.Errorf("%s: %d elections after removed node %s restarted, want 0", sim.elapsed(), n, id)
 	}
 	if err := sim.trackedWrite(removed, "outcast-"+time.Now().Format("0102"), time.Minute); err == nil {
-		sim.t.Errorf("%s: %s was removed and takes writes", sim.elapsed(), id)
+		sim.t.Errorf("%s: removed node %s accepted a write", sim.elapsed(), id)
 	}
 	sim.nodes[id] = removed
 	sim.stop(id)
@@ -299,7 +299,7 @@ func (sim *simCluster) rejoinWipedNode(r *rand.Rand) {
 	if bootstrapped {
 		n := sim.open(id)
 		if err := n.Start(); err == nil || !strings.Contains(err.Error(), "taken part in this cluster before") {
-			sim.t.Errorf("%s: %s lost its disk and starts: %v", sim.elapsed(), id, err)
+			sim.t.Errorf("%s: %s: Start with an empty disk = %v, want an error that it took part before", sim.elapsed(), id, err)
 		}
 		must(sim.t, n.Close(timeoutContext(sim.t, time.Minute)))
 	}
@@ -338,7 +338,7 @@ func (sim *simCluster) addAndPromoteNonvoter(r *rand.Rand) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
 	if err := leader.Serving.WaitPropagated(ctx, index); err == nil {
-		sim.t.Errorf("%s: all answer with %d, it is said, and %s is cut off", sim.elapsed(), index, newID)
+		sim.t.Errorf("%s: WaitPropagated(%d) succeeded while %s is partitioned, want an error", sim.elapsed(), index, newID)
 	}
 	sim.mustPropose(leader, nodes.MarkDown{Node: newID, Down: true})
 	must(sim.t, leader.Serving.WaitPropagated(timeoutContext(sim.t, sim.electionDeadline()), index))
@@ -351,7 +351,7 @@ func (sim *simCluster) addAndPromoteNonvoter(r *rand.Rand) {
 	}
 	sim.withRandomFault(r, []string{newID, removedID}, func(leader *Node) {
 		if leader.Members.isVoter(newID) {
-			sim.t.Errorf("%s: %s votes", sim.elapsed(), newID)
+			sim.t.Errorf("%s: %s is a voter, want a nonvoter", sim.elapsed(), newID)
 		}
 		sim.allowPromotion(leader, newID)
 		sim.removeNode(leader, removedID)
@@ -380,6 +380,6 @@ func (sim *simCluster) mustPropose(leader *Node, c state.Command) {
 	results, _, err := leader.Propose(timeoutContext(sim.t, sim.electionDeadline()), Actor{ID: "test"}, c)
 	must(sim.t, err)
 	if r := results[0].Rejection; r != nil {
-		sim.t.Fatal(r)
+		sim.t.Fatalf("command %T was rejected: %v", c, r)
 	}
 }

@@ -71,14 +71,14 @@ func randomFaults(duration time.Duration, seed uint64, size int) (list []simFaul
 func TestFaultScheduleIsDeterministic(t *testing.T) {
 	a, b := randomFaults(60*day, 1, 3), randomFaults(60*day, 1, 3)
 	if !slices.Equal(a, b) || slices.Equal(a, randomFaults(60*day, 2, 3)) {
-		t.Error("a seed is not a schedule")
+		t.Error("randomFaults does not yield equal schedules for equal seeds and different ones for different seeds")
 	}
 	kinds := make(map[string]bool)
 	for _, f := range a {
 		kinds[f.kind] = true
 	}
 	if len(kinds) != 10 {
-		t.Errorf("%d kinds of fault in two months", len(kinds))
+		t.Errorf("schedule for two months has %d kinds of fault, want 10", len(kinds))
 	}
 }
 
@@ -89,7 +89,7 @@ func envUint(t *testing.T, name string, fallback uint64) uint64 {
 	}
 	value, err := strconv.ParseUint(text, 10, 32)
 	if err != nil {
-		t.Fatalf("%s: %v", name, err)
+		t.Fatalf("parsing $%s: %v", name, err)
 	}
 	return value
 }
@@ -107,7 +107,7 @@ func TestRotationsThroughFaultsForAMonth(t *testing.T) {
 		// cost little time.
 		c := sim.totals()
 		if minCount := int(duration / (8 * day)); c.activated < minCount || c.revoked < minCount-3 {
-			t.Errorf("only %d keys were activated and %d retired in %s", c.activated, c.revoked, duration)
+			t.Errorf("%d keys were activated and %d revoked in %s, want at least %d and %d", c.activated, c.revoked, duration, minCount, minCount-3)
 		}
 	})
 }
@@ -171,7 +171,7 @@ func (sim *simCluster) writeAndCheckServed(n *Node, tenant string, timeout time.
 			continue // it was stopped or removed in the meantime
 		}
 		if applied := other.State().Index(); applied < index {
-			sim.t.Errorf("%s: %s was said to answer with %d, and is at %d", sim.elapsed(), id, index, applied)
+			sim.t.Errorf("%s: %s confirmed index %d but is at %d", sim.elapsed(), id, index, applied)
 		}
 	}
 }
@@ -319,7 +319,7 @@ func TestClockJumpsRevokeNothingEarly(t *testing.T) {
 		sim.healAndVerify()
 		time.Sleep(20 * day)
 		if c := sim.totals(); c.activated < 6 || c.revoked < 4 {
-			t.Errorf("%d keys activated and %d retired when the clocks were right again", c.activated, c.revoked)
+			t.Errorf("%d keys were activated and %d revoked after the clocks were corrected, want at least 6 and 4", c.activated, c.revoked)
 		}
 	})
 }
@@ -332,12 +332,12 @@ func (sim *simCluster) skewClock(leader *Node, id string, skew time.Duration, i 
 	sim.checkClusterTime(leader, id == leader.config.ID, fmt.Sprintf("%s-%d", id, i))
 	sim.clocks[id].setSkew(0)
 	sim.reconnect(id)
-	sim.wait("machine time to be the time again", 3*time.Hour, func() bool {
+	sim.wait("cluster time to match the true time", 3*time.Hour, func() bool {
 		leader = sim.waitLeader()
 		sim.trackedWrite(leader, fmt.Sprintf("right-%s-%d-%d", id, i, time.Now().Unix()), time.Minute)
 		return time.Now().Unix()-leader.State().Time() < 60
 	})
-	sim.wait(id+" to take part over new connections", 3*time.Hour, func() bool { return sim.nodes[id].State().Index() == leader.State().Index() })
+	sim.wait(id+" to catch up over new connections", 3*time.Hour, func() bool { return sim.nodes[id].State().Index() == leader.State().Index() })
 }
 
 // reconnect breaks all connections of a node, so that it must open new ones.
@@ -364,12 +364,12 @@ func (sim *simCluster) checkClusterTime(leader *Node, wantFrozen bool, name stri
 	switch {
 	case !wantFrozen && (advanced-hours*time.Hour).Abs() > time.Second:
 		// Timestamps have a resolution of one second.
-		sim.t.Errorf("%s: one follower's clock is wrong, and two hours later machine time has moved by %s", sim.elapsed(), advanced)
+		sim.t.Errorf("%s: with one follower's clock wrong, cluster time advanced by %s, want 2h", sim.elapsed(), advanced)
 	case wantFrozen && advanced != 0:
-		sim.t.Errorf("%s: nobody agrees with the leader's clock, and machine time has moved by %s", sim.elapsed(), advanced)
+		sim.t.Errorf("%s: with an untrusted leader clock, cluster time advanced by %s, want 0", sim.elapsed(), advanced)
 	case wantFrozen && (after.activated != before.activated || after.revoked != before.revoked):
-		sim.t.Errorf("%s: time stands, and keys were activated or retired", sim.elapsed())
+		sim.t.Errorf("%s: keys were activated or revoked while cluster time stood still", sim.elapsed())
 	case wantFrozen && !strings.Contains(issueMessages(leader), "clock is"):
-		sim.t.Errorf("%s: nothing is said of the clock: %q", sim.elapsed(), issueMessages(leader))
+		sim.t.Errorf("%s: issues = %q, want one about the clock", sim.elapsed(), issueMessages(leader))
 	}
 }

@@ -67,7 +67,7 @@ func TestRestoresAmidFaultsForAWeek(t *testing.T) {
 		sim.runFaults(duration, withRestores(randomFaults(duration, rngSeed, 3), duration, rngSeed))
 		sim.healAndVerify()
 		if c := sim.totals(); c.restores < int(duration/(4*day)) {
-			t.Errorf("only %d restores in %s", c.restores, duration)
+			t.Errorf("%d restores succeeded in %s, want at least one per four days", c.restores, duration)
 		}
 	})
 }
@@ -115,7 +115,7 @@ func (sim *simCluster) saveAndVerify(n *Node) savedSnapshot {
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
 	if sum, ok := sim.checksums[index][n.config.ID]; st.Index() != index || ok && sum != st.Checksum() {
-		sim.t.Errorf("%s: the snapshot of %s at %d is of %d, or differs", sim.elapsed(), n.config.ID, index, st.Index())
+		sim.t.Errorf("%s: backup of %s at index %d has index %d or a different checksum", sim.elapsed(), n.config.ID, index, st.Index())
 	}
 	snapshot := savedSnapshot{text, make(map[string]bool)}
 	for tenant := range st.Accounts().Tenants("") {
@@ -221,7 +221,7 @@ func (sim *simCluster) restoreWithFaults(n *Node, snapshot savedSnapshot, attemp
 	case errors.Is(attempt.err, ErrNotCommitted), errors.Is(attempt.err, ErrNoLeader):
 		sim.operator.unresolved = attempt
 	default:
-		sim.t.Errorf("%s: restoring: an error of no kind: %v", sim.elapsed(), attempt.err)
+		sim.t.Errorf("%s: Restore() = %v, want ErrOutcomeUnknown, ErrNotCommitted or ErrNoLeader", sim.elapsed(), attempt.err)
 	}
 	return attempt.err
 }
@@ -237,7 +237,7 @@ func (sim *simCluster) resolveLastRestore(n *Node) {
 		return
 	}
 	if !errors.Is(attempt.err, ErrOutcomeUnknown) {
-		sim.t.Errorf("%s: a restore came to be of which was said: %v", sim.elapsed(), attempt.err)
+		sim.t.Errorf("%s: a restore took effect although it returned %v", sim.elapsed(), attempt.err)
 	}
 	for e := range n.State().AuditLog().EventsAfter(0) {
 		if e.Actor == "test" && e.Type == "cluster.restored" {
@@ -273,20 +273,20 @@ func (sim *simCluster) wantReportedOutcomes(id string, n *Node) {
 	last := sim.operator.last
 	for tenant := range last.tenants {
 		if !hasTenant(n, tenant) {
-			sim.t.Errorf("%s: %s has not %s, which was in the snapshot that was restored at %d", sim.elapsed(), id, tenant, last.index)
+			sim.t.Errorf("%s: %s lacks tenant %s from the snapshot restored at index %d", sim.elapsed(), id, tenant, last.index)
 		}
 	}
 	for tenant, index := range sim.acked {
 		switch want := index > last.index || last.tenants[tenant]; {
 		case want && !hasTenant(n, tenant):
-			sim.t.Errorf("%s: %s has lost the acknowledged %s", sim.elapsed(), id, tenant)
+			sim.t.Errorf("%s: %s lost the acknowledged tenant %s", sim.elapsed(), id, tenant)
 		case !want && hasTenant(n, tenant):
-			sim.t.Errorf("%s: %s has %s of %d, and a snapshot without it was restored at %d", sim.elapsed(), id, tenant, index, last.index)
+			sim.t.Errorf("%s: %s has tenant %s from index %d, although a snapshot without it was restored at %d", sim.elapsed(), id, tenant, index, last.index)
 		}
 	}
 	for tenant := range sim.notCommitted {
 		if hasTenant(n, tenant) {
-			sim.t.Errorf("%s: %s has %s, whose write was said not to have happened", sim.elapsed(), id, tenant)
+			sim.t.Errorf("%s: %s has tenant %s, whose write was reported as not committed", sim.elapsed(), id, tenant)
 		}
 	}
 }
@@ -297,7 +297,7 @@ func (sim *simCluster) wantNoneFenced() {
 	sim.t.Helper()
 	for _, id := range slices.Sorted(maps.Keys(sim.nodes)) {
 		if err := sim.nodes[id].fence.err(); err != nil {
-			sim.t.Fatalf("%s: %s is fenced off: %v", sim.elapsed(), id, err)
+			sim.t.Fatalf("%s: %s is fenced: %v", sim.elapsed(), id, err)
 		}
 	}
 }

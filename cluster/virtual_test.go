@@ -147,7 +147,7 @@ func runLongSim(t *testing.T, test func(t *testing.T, sim *simCluster)) {
 
 func runLongSimOfSize(t *testing.T, size int, test func(t *testing.T, sim *simCluster)) {
 	if testing.Short() {
-		t.Skip("months are not short, with the race detector least of all; make test-all runs them")
+		t.Skip("skipping long simulation in short mode")
 	}
 	runSimOfSize(t, size, monthScaleTuning(), test)
 }
@@ -278,7 +278,7 @@ func (sim *simCluster) start(ids ...string) {
 		n := sim.open(id)
 		sim.mu.Lock()
 		if index := n.State().Index(); index < sim.highestIndex[id] {
-			sim.t.Errorf("%s: %s starts at %d and had been at %d", sim.elapsed(), id, index, sim.highestIndex[id])
+			sim.t.Errorf("%s: %s restarted at index %d, want at least its earlier index %d", sim.elapsed(), id, index, sim.highestIndex[id])
 		}
 		sim.mu.Unlock()
 		must(sim.t, n.Start())
@@ -332,7 +332,7 @@ func (sim *simCluster) shutdown() {
 	sim.stopAll()
 	sim.watchers.Wait()
 	c := sim.totals()
-	sim.t.Logf("%s of virtual time: %d faults, %d elections, %d restarts, %d installs; %d restores, %d of unknown outcome; writes: %d acknowledged, %d of them served by all, %d refused, %d unknown; keys: %d activated, %d retired, %d answers; %d machines compared",
+	sim.t.Logf("%s of simulated time: %d faults, %d elections, %d restarts, %d snapshot installs; %d restores, %d with unknown outcome; writes: %d acknowledged, %d of them served by all, %d not committed, %d unknown; keys: %d activated, %d revoked, %d answers; %d states compared",
 		time.Since(sim.startTime).Round(time.Minute), c.faults, c.elections, c.restarts, c.installs, c.restores, c.restoresUnknown, c.acked, c.served, c.notCommitted, c.unknown, c.activated, c.revoked, c.answersChecked, c.states)
 }
 
@@ -351,7 +351,7 @@ func (sim *simCluster) wait(desc string, timeout time.Duration, ok func() bool) 
 	sim.t.Helper()
 	for start := time.Now(); !ok(); time.Sleep(time.Second) {
 		if time.Since(start) > timeout {
-			sim.t.Fatalf("%s: waited %s in vain for: %s", sim.elapsed(), timeout, desc)
+			sim.t.Fatalf("%s: timed out after %s waiting for %s", sim.elapsed(), timeout, desc)
 		}
 	}
 }
@@ -424,7 +424,7 @@ func (sim *simCluster) trackedWrite(n *Node, tenant string, timeout time.Duratio
 	defer sim.mu.Unlock()
 	switch {
 	case err == nil && results[0].Rejection != nil:
-		sim.t.Errorf("%s: adding tenant %s: %v", sim.elapsed(), tenant, results[0].Rejection)
+		sim.t.Errorf("%s: adding tenant %s was rejected: %v", sim.elapsed(), tenant, results[0].Rejection)
 	case err == nil:
 		sim.counts.acked++
 		sim.acked[tenant] = index
@@ -434,7 +434,7 @@ func (sim *simCluster) trackedWrite(n *Node, tenant string, timeout time.Duratio
 		sim.counts.notCommitted++
 		sim.notCommitted[tenant] = true
 	default:
-		sim.t.Errorf("%s: adding tenant %s: an error of no kind: %v", sim.elapsed(), tenant, err)
+		sim.t.Errorf("%s: adding tenant %s = %v, want ErrOutcomeUnknown, ErrNotCommitted or ErrNoLeader", sim.elapsed(), tenant, err)
 	}
 	return err
 }
@@ -455,7 +455,7 @@ func (sim *simCluster) healAndVerify() {
 	sim.wait("a write", sim.electionDeadline(), func() bool {
 		return sim.trackedWrite(sim.waitLeader(), fmt.Sprintf("settled-%d", len(sim.acked)), sim.electionDeadline()) == nil
 	})
-	sim.wait("all to answer with it", sim.electionDeadline(), func() bool {
+	sim.wait("all nodes to serve the write", sim.electionDeadline(), func() bool {
 		leader := sim.waitLeader()
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
@@ -469,7 +469,7 @@ func (sim *simCluster) healAndVerify() {
 		wantZoneIndexConsistent(sim.t, n)
 		sim.wantBoundedRetirement(id, n)
 		if c := n.ConsistencyCounts(); c.Diverged+c.Split > 0 {
-			sim.t.Errorf("%s: %s compared states: %+v", sim.elapsed(), id, c)
+			sim.t.Errorf("%s: %s has consistency counts %+v, want no diverged or split check", sim.elapsed(), id, c)
 		}
 		sim.wantKeysServed(id, n)
 		sim.wantReportedOutcomes(id, n)

@@ -39,11 +39,11 @@ func (sim *simCluster) checkState(n *Node, st state.State) {
 	sim.checksums[index][id] = st.Checksum()
 	for other, sum := range sim.checksums[index] {
 		if sum != st.Checksum() {
-			sim.t.Errorf("%s: %s and %s differ at index %d", sim.elapsed(), id, other, index)
+			sim.t.Errorf("%s: checksums of %s and %s differ at index %d", sim.elapsed(), id, other, index)
 		}
 	}
 	if ahead := time.Duration(st.Time()-time.Now().Unix()) * time.Second; ahead > maxClockSkew {
-		sim.t.Errorf("%s: machine time is %s ahead", sim.elapsed(), ahead)
+		sim.t.Errorf("%s: cluster time is %s ahead of the true time, want at most maxClockSkew", sim.elapsed(), ahead)
 	}
 	for d := range st.Domains(state.ID{}) {
 		pool, _ := st.PlatformConfig().Pool(d.Pool)
@@ -64,7 +64,7 @@ func (sim *simCluster) checkState(n *Node, st state.State) {
 // otherwise stop transferring the zone.
 func (sim *simCluster) checkSerial(key nodeZone, serial uint32) {
 	if last, ok := sim.serials[key]; ok && int32(serial-last) < 0 {
-		sim.t.Errorf("%s: %s: serial of %s went from %d to %d", sim.elapsed(), key.node, key.zone, last, serial)
+		sim.t.Errorf("%s: %s: serial of %s decreased from %d to %d", sim.elapsed(), key.node, key.zone, last, serial)
 	}
 	sim.serials[key] = serial
 }
@@ -95,7 +95,7 @@ func (sim *simCluster) checkKey(id string, st state.State, d *state.Domain, k ke
 			if _, down := st.Nodes().MarkedDown(member); down {
 				history.servedSince[member] = sim.startTime // an operator has stated that the node receives no queries
 			} else if history.servedSince[member].IsZero() {
-				violation("confirmed, and %s has never answered it", member)
+				violation("confirmed, but %s has never served it", member)
 			}
 		}
 	}
@@ -113,7 +113,7 @@ func (sim *simCluster) checkKey(id string, st state.State, d *state.Domain, k ke
 		}
 		for _, member := range sim.participants {
 			if since := history.servedSince[member]; since.IsZero() || now.Sub(since) < time.Duration(k.PublishInterval-keys.ClockMargin)*time.Second {
-				violation("active, and %s answers it since %s", member, since)
+				violation("activated too early: %s has served it only since %s", member, since)
 			}
 		}
 	case k.Stage == keys.Retired && history.retiredSince[id].IsZero():
@@ -132,13 +132,13 @@ func (sim *simCluster) checkKey(id string, st state.State, d *state.Domain, k ke
 		for _, member := range sim.participants {
 			since := history.retiredSince[member]
 			if since.IsZero() {
-				violation("revoked before %s knew that it is retired", member)
+				violation("revoked before %s knew that it was retired", member)
 			} else if since.Before(first) {
 				first = since
 			}
 		}
 		if now.Sub(first) < minRetired {
-			violation("revoked %s after it was retired", now.Sub(first))
+			violation("revoked %s after it was retired, want at least %s", now.Sub(first), minRetired)
 		}
 	}
 }
@@ -153,7 +153,7 @@ func (sim *simCluster) wantBoundedRetirement(id string, n *Node) {
 		limit := time.Now().Add(pool.Policy.SignerCacheTTL + max(pool.Policy.MinRetireInterval, pool.Policy.MaxRetireInterval) + time.Minute)
 		for _, k := range d.Ring().Keys {
 			if until := time.Unix(k.InUseUntil, 0); k.Stage == keys.Retired && until.After(limit) {
-				sim.t.Errorf("%s: %s, key %s of %s: is retired until %s, %s from now", sim.elapsed(), id, k.Selector, d.Name, until.UTC(), time.Until(until))
+				sim.t.Errorf("%s: %s, key %s of %s: stays retired until %s, %s from now, want at most the policy's maximum", sim.elapsed(), id, k.Selector, d.Name, until.UTC(), time.Until(until))
 			}
 		}
 	}

@@ -77,7 +77,7 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 			time.Sleep(time.Hour / (rounds - 1))
 		}
 		before := hook.setAvailable(true)
-		sim.wait("the receiver gets events again", 3*time.Hour, func() bool { return hook.setAvailable(true) > before })
+		sim.wait("deliveries to resume", 3*time.Hour, func() bool { return hook.setAvailable(true) > before })
 		sim.replaceLeader()
 
 		want := map[uint64]string{} // domain of each event, by sequence number
@@ -93,9 +93,9 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 		})
 		hook.mu.Lock()
 		defer hook.mu.Unlock()
-		t.Logf("%d events, %d taken, %d attempts", len(want), len(hook.received), hook.attempts)
+		t.Logf("%d events, %d received, %d attempts", len(want), len(hook.received), hook.attempts)
 		if len(want) < domains*rounds {
-			t.Errorf("%d events, want %d at least", len(want), domains*rounds)
+			t.Errorf("%d events, want at least %d", len(want), domains*rounds)
 		}
 		wantDeliveredInOrder(t, hook.received, want)
 		sim.shutdown()
@@ -130,7 +130,7 @@ func TestSlowWebhookDoesNotDelayOthers(t *testing.T) {
 			time.Sleep(time.Second)
 			fast.mu.Lock()
 			if got := len(fast.received); got != i+1 {
-				t.Errorf("a second after event %d, %d have arrived", i+1, got)
+				t.Errorf("a second after event %d, the fast receiver has %d events, want %d", i+1, got, i+1)
 			}
 			fast.mu.Unlock()
 		}
@@ -156,20 +156,20 @@ func wantDeliveredInOrder(t *testing.T, received []WebhookDelivery, want map[uin
 	for _, d := range received {
 		if seq, duplicate := ids[d.ID]; duplicate {
 			if seq != d.Seq {
-				t.Errorf("%s is of event %d and of %d", d.ID, seq, d.Seq)
+				t.Errorf("delivery ID %s was used for events %d and %d", d.ID, seq, d.Seq)
 			}
 			continue
 		}
 		if ids[d.ID] = d.Seq; want[d.Seq] != d.Domain {
-			t.Errorf("event %d is of %q, not of %q", d.Seq, want[d.Seq], d.Domain)
+			t.Errorf("event %d has domain %q, want %q", d.Seq, d.Domain, want[d.Seq])
 		}
 		if d.Seq < last[d.Domain] {
-			t.Errorf("%s: event %d came after %d", d.Domain, d.Seq, last[d.Domain])
+			t.Errorf("%s: event %d arrived after event %d, want ascending order", d.Domain, d.Seq, last[d.Domain])
 		}
 		last[d.Domain] = d.Seq
 		delete(want, d.Seq)
 	}
 	for seq, domain := range want {
-		t.Errorf("event %d of %s is lost", seq, domain)
+		t.Errorf("event %d of %s was never delivered", seq, domain)
 	}
 }

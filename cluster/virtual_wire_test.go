@@ -346,36 +346,36 @@ func TestSimNetworkCutAndHeal(t *testing.T) {
 		start := time.Now()
 		a.Write([]byte("one"))
 		if err := readWithin(time.Minute); err != nil || time.Since(start) != sn.latency {
-			t.Errorf("arrived after %s: %v", time.Since(start), err)
+			t.Errorf("Read returned %v after %s, want nil after %s", err, time.Since(start), sn.latency)
 		}
 		sn.cut("a", "b")
 		a.Write([]byte("two"))
 		if err := readWithin(10 * time.Second); err == nil {
-			t.Error("arrived over a cut")
+			t.Error("Read across a cut succeeded, want a timeout")
 		}
 		sn.heal("a", "b")
 		if err := readWithin(0 + time.Second); err != nil {
-			t.Errorf("not sent again: %v", err)
+			t.Errorf("Read after heal = %v, want the delayed data", err)
 		}
 		sn.cut("b", "a") // the opposite direction
 		a.Write([]byte("three"))
 		if err := readWithin(time.Second); err != nil {
-			t.Errorf("cut the wrong way: %v", err)
+			t.Errorf("Read with only the opposite direction cut = %v, want nil", err)
 		}
 		time.Sleep(deadConnTimeout)
 		if err := readWithin(time.Second); err != syscall.ETIMEDOUT {
-			t.Errorf("a dead connection reads %v", err)
+			t.Errorf("Read after deadConnTimeout = %v, want ETIMEDOUT", err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if _, err := sn.forHost("a").Dial(ctx, "b:1"); err == nil {
-			t.Error("dialled over a cut")
+			t.Error("Dial across a cut succeeded, want an error")
 		}
 		must(t, a.Close())
 		must(t, b.Close())
 		must(t, l.Close())
 		if _, err := sn.forHost("b").Dial(t.Context(), "b:1"); err != syscall.ECONNREFUSED {
-			t.Errorf("dialled nobody: %v", err)
+			t.Errorf("Dial without a listener = %v, want ECONNREFUSED", err)
 		}
 	})
 }

@@ -69,12 +69,12 @@ func (n *Node) runVoterPromotion() {
 		}
 		caughtUp := n.Members.caughtUpNonvoters(n.ctx)
 		if err := n.Members.completeInvitations(n.ctx, caughtUp); err != nil {
-			n.logger.Warn("ending the invitation of a node that has caught up", "error", err)
+			n.logger.Warn("completing the invitation of a node that has caught up", "error", err)
 		}
 		ready := n.stableMembers(caughtUp, caughtUpSince)
 		unresponsive := n.stableMembers(n.Members.replaceableVoters(n.ctx, caughtUp), unresponsiveSince)
 		if err := n.Members.balanceVoters(n.ctx, ready, unresponsive); err != nil {
-			n.logger.Warn("changing which nodes vote", "error", err)
+			n.logger.Warn("rebalancing voters", "error", err)
 		}
 	}
 }
@@ -200,6 +200,6 @@ func (ms *Members) setSuffrage(ctx context.Context, m Member, voter bool) error 
 	if err := ms.changeAsLeader(ctx, membershipRequest{Op: opAddMember, Member: m}); err != nil {
 		return err
 	}
-	ms.logger.Info("the number of votes must be odd: a node's vote changed", "peer", m.ID, "votes", voter)
+	ms.logger.Info("changed a node's suffrage to keep the number of voters odd", "peer", m.ID, "votes", voter)
 	return nil
 }

@@ -26,7 +26,7 @@ func votersKnownBy(n *Node) string {
 // election.
 func (c *testCluster) waitVoters(count int) {
 	c.t.Helper()
-	eventually(c.t, "another number of voters", func() bool {
+	eventually(c.t, "the expected number of voters", func() bool {
 		voters := c.voters()
 		for _, n := range c.nodes {
 			if votersKnownBy(n) != voters {
@@ -39,7 +39,7 @@ func (c *testCluster) waitVoters(count int) {
 
 func (c *testCluster) waitInvitationClosed(id string) {
 	c.t.Helper()
-	eventually(c.t, "the end of the invitation of "+id, func() bool {
+	eventually(c.t, "the completed invitation of "+id, func() bool {
 		_, open := c.leader().State().Nodes().InvitationFor(id)
 		return !open
 	})
@@ -54,7 +54,7 @@ func TestVotersPromotedInPairs(t *testing.T) {
 	c.waitInvitationClosed("node-2")
 	time.Sleep(3 * c.tuning.promotionDelay) // there is no event to wait for if no promotion happens
 	if got := c.voters(); got != "node-1" {
-		t.Fatalf("with two nodes, these vote: %s", got)
+		t.Fatalf("voters with two nodes = %q, want node-1", got)
 	}
 	c.kill("node-2")
 	addTenant(t, c.nodes["node-1"], "without-the-second")
@@ -82,7 +82,7 @@ func TestNewNodeReplacesUnresponsiveVoter(t *testing.T) {
 	lost := c.follower().config.ID
 	c.kill(lost)
 	c.join(t, "node-4", true)
-	eventually(t, "the vote of node-4", func() bool {
+	eventually(t, "node-4 to replace the lost voter", func() bool {
 		voters := c.voters()
 		return strings.Contains(voters, "node-4") && !strings.Contains(voters, lost) && len(strings.Fields(voters)) == 3
 	})
@@ -111,11 +111,11 @@ func TestPermanentNonvoterIsNeverPromoted(t *testing.T) {
 	c.waitInvitationClosed("node-3")
 	time.Sleep(3 * c.tuning.promotionDelay)
 	if got := c.voters(); got != "node-1" {
-		t.Fatalf("these vote: %s", got)
+		t.Fatalf("voters = %q, want node-1", got)
 	}
 	c.join(t, "node-4", true)
 	c.waitVoters(3)
 	if got := c.voters(); got != "node-1 node-3 node-4" {
-		t.Errorf("these vote: %s", got)
+		t.Errorf("voters = %q, want node-1 node-3 node-4", got)
 	}
 }

@@ -59,12 +59,12 @@ func TestHeartbeatFastPathDisabled(t *testing.T) {
 	select {
 	case rpc := <-to.Consumer():
 		if req, ok := rpc.Command.(*raft.AppendEntriesRequest); !ok || req.Term != 7 {
-			t.Errorf("got %+v", rpc.Command)
+			t.Errorf("received %+v, want the heartbeat for term 7", rpc.Command)
 		}
 		rpc.Respond(&raft.AppendEntriesResponse{Term: 7, Success: true}, nil)
 		must(t, <-errc)
 	case err := <-errc:
-		t.Errorf("answered beside the main goroutine: %v", err)
+		t.Errorf("heartbeat returned %v without reaching the consumer channel", err)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestStalledDiskSuppressesHeartbeats(t *testing.T) {
 	header := raft.RPCHeader{ProtocolVersion: 3, Addr: []byte("node-1")}
 	heartbeat := &raft.AppendEntriesRequest{RPCHeader: header, Term: 7}
 	if err := from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse)); !errors.Is(err, errDiskStalled) {
-		t.Fatalf("sent with a stalled log: %v", err)
+		t.Fatalf("heartbeat with a stalled disk = %v, want errDiskStalled", err)
 	}
 	go func() {
 		for range 2 {
@@ -96,7 +96,7 @@ func TestStalledDiskSuppressesHeartbeats(t *testing.T) {
 // 612).
 func TestReplicationUsesNoPipeline(t *testing.T) {
 	if _, err := newTestTransport(t).AppendEntriesPipeline("node-2", ""); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
-		t.Errorf("%v", err)
+		t.Errorf("AppendEntriesPipeline() = %v, want ErrPipelineReplicationNotSupported", err)
 	}
 }
 
@@ -106,7 +106,7 @@ func TestReplicationUsesNoPipeline(t *testing.T) {
 func TestDefaultTimersBoundStallFailover(t *testing.T) {
 	d := defaultTuning()
 	if worst := d.diskStallTimeout + 2*d.heartbeatTimeout + d.electionTimeout; worst > 10*time.Second {
-		t.Errorf("%s", worst)
+		t.Errorf("worst-case failover = %s, want at most 10s", worst)
 	}
 }
 
@@ -154,17 +154,17 @@ func testStalledLeaderRejectsWrites(t *testing.T, fault func(*Node) *diskFaultHo
 	}()
 	eventually(t, "the stall to be noticed", old.isDiskStalled)
 	if old.isLeader() || old.Leader() == old.config.ID {
-		t.Error("it still takes itself for the leader")
+		t.Error("stalled node still considers itself the leader")
 	}
 	if issues := issueMessages(old); !strings.Contains(issues, "a write to the disk of ") {
-		t.Errorf("health %q", issues)
+		t.Errorf("issues = %q, want the stalled disk", issues)
 	}
 	_, _, err := old.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "late", Name: "x"})
 	if !errors.Is(err, ErrNoLeader) {
-		t.Errorf("a write meanwhile: %v", err)
+		t.Errorf("Propose during the stall = %v, want ErrNoLeader", err)
 	}
 	if st := old.State(); st.DomainCount() != 0 || !hasTenant(old, "before") {
-		t.Error("answers are gone")
+		t.Error("stalled node lost its state")
 	}
 	c.waitOtherLeader(old)
 	resume()
@@ -176,7 +176,7 @@ func testStalledLeaderRejectsWrites(t *testing.T, fault func(*Node) *diskFaultHo
 	case err == nil && applied:
 	case errors.Is(err, ErrNotCommitted) && !applied: // it was queued behind the stalled entry
 	default:
-		t.Errorf("stalled Propose = %v, applied = %t; want ErrUnknown or the true outcome", err, applied)
+		t.Errorf("stalled Propose = %v, applied = %t; want ErrOutcomeUnknown or the true outcome", err, applied)
 	}
 	wantSameState(t, old, c.leader())
 }
@@ -196,8 +196,8 @@ func testStalledLeaderSendsTimeoutNow(t *testing.T, fault func(*Node) *diskFault
 	resume := stallDisk(t, fault(old))
 	_, _, err := old.Propose(timeoutContext(t, time.Minute), Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
 	// The write is not committed if it was still queued behind an earlier entry.
-	if !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "the disk hangs") {
-		t.Errorf("the write that hung: %v", err)
+	if !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "disk stalled") {
+		t.Errorf("stalled Propose = %v, want ErrOutcomeUnknown or ErrNotCommitted because the disk stalled", err)
 	}
 	c.waitOtherLeader(old)
 	resume()
@@ -213,16 +213,16 @@ func TestTransferTarget(t *testing.T) {
 		followers map[raft.ServerID]*followerProgress
 		want      string
 	}{
-		"the furthest":             {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-3": progress(7, 91), "node-4": progress(7, 99)}, "node-3"},
-		"one alone":                {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-4": progress(7, 99)}, ""},
-		"one of an earlier term":   {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-3": progress(6, 91)}, ""},
-		"one that was removed":     {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-5": progress(7, 91)}, ""},
-		"itself is no follower":    {map[raft.ServerID]*followerProgress{"node-1": progress(7, 99), "node-2": progress(7, 90)}, ""},
-		"as far as one another is": {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-3": progress(7, 90)}, "node-3"},
+		"highest match index":        {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-3": progress(7, 91), "node-4": progress(7, 99)}, "node-3"},
+		"no majority":                {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-4": progress(7, 99)}, ""},
+		"follower from earlier term": {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-3": progress(6, 91)}, ""},
+		"removed follower":           {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-5": progress(7, 91)}, ""},
+		"leader itself":              {map[raft.ServerID]*followerProgress{"node-1": progress(7, 99), "node-2": progress(7, 90)}, ""},
+		"equal match index":          {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-3": progress(7, 90)}, "node-3"},
 	} {
 		tr := &transport{followers: tc.followers}
 		if target, ok := tr.transferTarget(7, "node-1", members); target.ID != tc.want || ok != (tc.want != "") {
-			t.Errorf("%s: %q, %t", name, target.ID, ok)
+			t.Errorf("%s: transferTarget() = %q, %t, want %q", name, target.ID, ok, tc.want)
 		}
 	}
 }
@@ -266,14 +266,14 @@ func TestSnapshotLoopFencesNode(t *testing.T) {
 		installSnapshot(t, n, snapshot.Bytes(), 30+i)
 	}
 	if n.fence.err() != nil {
-		t.Fatalf("fenced after progress: %v", n.fence.err())
+		t.Fatalf("node was fenced although an entry was applied between the snapshots: %v", n.fence.err())
 	}
 	installSnapshot(t, n, snapshot.Bytes(), 40)
-	if err := n.fence.err(); err == nil || !strings.Contains(err.Error(), "one after the other") {
-		t.Fatalf("the fence: %v", err)
+	if err := n.fence.err(); err == nil || !strings.Contains(err.Error(), "consecutive snapshots") {
+		t.Fatalf("fence error = %v, want one about consecutive snapshots", err)
 	}
 	if _, err := os.Stat(filepath.Join(c.dataDir("node-1"), divergedFile)); err != nil {
-		t.Errorf("the successor would go on with it: %v", err)
+		t.Errorf("Stat(divergedFile) = %v, want the marker to exist", err)
 	}
 }
 
@@ -312,9 +312,9 @@ func TestInstallSnapshotTimeoutIsBounded(t *testing.T) {
 	args := &raft.InstallSnapshotRequest{Size: 1 << 30}
 	err = network.InstallSnapshot("node-2", "x", args, new(raft.InstallSnapshotResponse), bytes.NewReader(nil))
 	if err == nil {
-		t.Fatal("sent to nobody")
+		t.Fatal("InstallSnapshot on a closed connection succeeded, want an error")
 	}
 	if timeout := time.Until(deadline); timeout > 6*time.Minute || timeout < time.Minute {
-		t.Errorf("1 GiB may take %s", timeout)
+		t.Errorf("timeout for a snapshot of 1 GiB = %s, want between 1 and 6 minutes", timeout)
 	}
 }
