@@ -20,22 +20,22 @@ const (
 	EventLogName = "audit"
 	// auditFile is the size at which a file is closed and the next one begun. Retention
 	// says when files are removed.
-	auditFile = 64 << 20
+	maxEventFileSize = 64 << 20
 	// auditChunk is how much is written at once, in bytes.
-	auditChunk = 256 << 10
+	writeChunkSize = 256 << 10
 	// maxFirst is room for the first line of a file, in bytes.
-	maxFirst = 128
+	maxHeaderLineSize = 128
 )
 
 // Audit writes the events of the machine to files: all, in order, each once. It belongs to one
 // goroutine, Replaced apart.
 type EventWriter struct {
-	files
+	fileSeries
 	// restored: another machine took the place of the one before, and may know less.
 	restored atomic.Bool
 	// mu guards left: events of machines that were replaced. The last ones may not be written yet.
-	mu   sync.Mutex
-	left []audit.Log
+	mu       sync.Mutex
+	replaced []audit.Log
 
 	seq  uint64     // of the last event written
 	hash audit.Hash // and its hash
@@ -43,69 +43,69 @@ type EventWriter struct {
 
 // NewAudit makes the writer of a node. Follow opens the files.
 func NewEventWriter(dataDir string) *EventWriter {
-	return &EventWriter{files: newFiles(dataDir, EventLogName, auditFile)}
+	return &EventWriter{fileSeries: newFileSeries(dataDir, EventLogName, maxEventFileSize)}
 }
 
 // maxLeft is how many replaced machines' events wait to be written. Usually it is one, for a second.
-const maxLeft = 4
+const maxReplacedLogs = 4
 
 // Replaced says that another machine takes the place of the one with these events, as after a restore.
-func (a *EventWriter) StateReplaced(events audit.Log) {
-	a.restored.Store(true)
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.left = append(a.left, events); len(a.left) > maxLeft {
-		a.left = a.left[1:]
+func (w *EventWriter) StateReplaced(events audit.Log) {
+	w.restored.Store(true)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.replaced = append(w.replaced, events); len(w.replaced) > maxReplacedLogs {
+		w.replaced = w.replaced[1:]
 	}
 }
 
 // Follow writes the events that are not written yet: those of replaced machines, and then those of m.
-func (a *EventWriter) WriteNew(m state.State) error {
+func (w *EventWriter) WriteNew(st state.State) error {
 	for {
-		a.mu.Lock()
-		left := a.left
-		a.mu.Unlock()
-		if len(left) == 0 {
-			return a.follow(m.AuditLog())
+		w.mu.Lock()
+		replaced := w.replaced
+		w.mu.Unlock()
+		if len(replaced) == 0 {
+			return w.writeEvents(st.AuditLog())
 		}
-		if err := a.follow(&left[0]); err != nil {
+		if err := w.writeEvents(&replaced[0]); err != nil {
 			return err
 		}
-		a.mu.Lock()
-		a.left = a.left[min(1, len(a.left)):]
-		a.mu.Unlock()
+		w.mu.Lock()
+		w.replaced = w.replaced[min(1, len(w.replaced)):]
+		w.mu.Unlock()
 	}
 }
 
-func (a *EventWriter) follow(events *audit.Log) error {
-	if a.file == nil {
-		if err := a.find(); err != nil {
+func (w *EventWriter) writeEvents(events *audit.Log) error {
+	if w.file == nil {
+		if err := w.openFiles(); err != nil {
 			return err
 		}
 	}
 	head, _ := events.Head()
-	if head < a.seq && !a.restored.Load() {
+	if head < w.seq && !w.restored.Load() {
 		return nil // the machine was built from less than this node had applied: it catches up
 	}
-	if why := a.missing(events); why != "" {
+	if reason := w.gapReason(events); reason != "" {
 		base, hash := events.Base()
-		line, err := appendLine(nil, Line{Gap: &Gap{After: a.seq, Until: base, Reason: why}, Hash: hash.String()})
+		line, err := appendLine(nil, Line{Gap: &Gap{After: w.seq, Until: base, Reason: reason}, Hash: hash.String()})
 		if err != nil {
 			return err
 		}
-		if err := a.write(line, base, hash); err != nil {
+		if err := w.write(line, base, hash); err != nil {
 			return err
 		}
 	}
 	var chunk, line []byte
 	var err error
-	seq, hash := a.seq, a.hash
-	for e := range events.EventsAfter(a.seq) {
+	seq, hash := w.seq, w.hash
+	for e := range events.EventsAfter(w.seq) {
 		if line, err = appendEvent(line[:0], e); err != nil {
 			return err
 		}
-		if more := len(chunk) + len(line) + 1; len(chunk) > 0 && (more > auditChunk || a.size+int64(more) > a.limit-maxFirst) {
-			if err := a.write(chunk, seq, hash); err != nil {
+		if size := len(chunk) + len(line) + 1; len(chunk) > 0 && (size > writeChunkSize || w.size+int64(size) > w.maxFileSize-maxHeaderLineSize) {
+			if err := w.write(chunk, seq, hash); err != nil {
 				return err
 			}
 			chunk = chunk[:0]
@@ -119,64 +119,64 @@ func (a *EventWriter) follow(events *audit.Log) error {
 	if len(chunk) == 0 {
 		return nil
 	}
-	return a.write(chunk, seq, hash)
+	return w.write(chunk, seq, hash)
 }
 
 // missing says why the files cannot go on with the next event; empty: they can.
-func (a *EventWriter) missing(events *audit.Log) string {
-	if base, _ := events.Base(); a.seq < base {
+func (w *EventWriter) gapReason(events *audit.Log) string {
+	if base, _ := events.Base(); w.seq < base {
 		return "this node was away for longer than the cluster remembers: another node's files have these"
 	}
-	if had, ok := events.HashAt(a.seq); ok && had == a.hash {
+	if hash, ok := events.HashAt(w.seq); ok && hash == w.hash {
 		return ""
 	}
 	return "the state was replaced by a backup: what follows is another history"
 }
 
 // write adds whole lines, which end with the event seq.
-func (a *EventWriter) write(lines []byte, seq uint64, hash audit.Hash) error {
-	var first []byte
-	if a.seq > 0 {
+func (w *EventWriter) write(lines []byte, seq uint64, hash audit.Hash) error {
+	var header []byte
+	if w.seq > 0 {
 		var err error
-		if first, err = appendLine(nil, Line{PreviousSeq: a.seq, Hash: a.hash.String()}); err != nil {
+		if header, err = appendLine(nil, Line{PreviousSeq: w.seq, Hash: w.hash.String()}); err != nil {
 			return err
 		}
 	}
-	if err := a.put(lines, first); err != nil {
+	if err := w.appendLines(lines, header); err != nil {
 		return err
 	}
-	a.seq, a.hash = seq, hash
+	w.seq, w.hash = seq, hash
 	return nil
 }
 
 // find opens the files where earlier processes ended. A line cut short, by a kill, is written
 // again.
-func (a *EventWriter) find() error {
-	if err := os.MkdirAll(a.dir, 0o700); err != nil {
+func (w *EventWriter) openFiles() error {
+	if err := os.MkdirAll(w.dir, 0o700); err != nil {
 		return err
 	}
-	all, err := numbered(a.dir, a.name)
+	existing, err := listSeries(w.dir, w.name)
 	if err != nil {
 		return err
 	}
 	last, size := 1, int64(0)
-	a.seq, a.hash = 0, audit.Hash{}
+	w.seq, w.hash = 0, audit.Hash{}
 	// A new file may have been begun without a line in it.
-	for i := len(all) - 1; i >= 0 && a.seq == 0; i-- {
-		whole, err := a.readEnd(all[i].number)
+	for i := len(existing) - 1; i >= 0 && w.seq == 0; i-- {
+		validSize, err := w.resumeFromFile(existing[i].number)
 		if err != nil {
-			return fmt.Errorf("%s: %w; move the file away, and the gap will be noted", a.path(all[i].number), err)
+			return fmt.Errorf("%s: %w; move the file away, and the gap will be noted", w.path(existing[i].number), err)
 		}
-		if i == len(all)-1 {
-			last, size = all[i].number, whole
+		if i == len(existing)-1 {
+			last, size = existing[i].number, validSize
 		}
 	}
-	return a.open(last, size)
+	return w.open(last, size)
 }
 
 // readEnd takes over the last whole line of a file, and gives how many bytes its whole lines are.
-func (a *EventWriter) readEnd(number int) (size int64, err error) {
-	file, err := os.Open(a.path(number))
+func (w *EventWriter) resumeFromFile(number int) (size int64, err error) {
+	file, err := os.Open(w.path(number))
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, nil // archived
 	}
@@ -188,23 +188,23 @@ func (a *EventWriter) readEnd(number int) (size int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	from := max(info.Size()-2*maxLine, 0)
-	end, err := io.ReadAll(io.NewSectionReader(file, from, info.Size()-from))
+	offset := max(info.Size()-2*maxLineSize, 0)
+	tail, err := io.ReadAll(io.NewSectionReader(file, offset, info.Size()-offset))
 	if err != nil {
 		return 0, err
 	}
-	whole := bytes.LastIndexByte(end, '\n') + 1
-	if whole == 0 {
-		if from > 0 {
+	validEnd := bytes.LastIndexByte(tail, '\n') + 1
+	if validEnd == 0 {
+		if offset > 0 {
 			return 0, errors.New("no line ends where one should")
 		}
 		return 0, nil
 	}
-	last := end[:whole-1]
-	return from + int64(whole), a.takeOver(last[bytes.LastIndexByte(last, '\n')+1:])
+	last := tail[:validEnd-1]
+	return offset + int64(validEnd), w.resumeFromLine(last[bytes.LastIndexByte(last, '\n')+1:])
 }
 
-func (a *EventWriter) takeOver(line []byte) error {
+func (w *EventWriter) resumeFromLine(line []byte) error {
 	var l Line
 	if err := json.Unmarshal(line, &l); err != nil {
 		return err
@@ -213,17 +213,17 @@ func (a *EventWriter) takeOver(line []byte) error {
 	if err != nil {
 		return err
 	}
-	a.hash = hash
+	w.hash = hash
 	switch {
 	case l.Gap != nil:
-		a.seq = l.Gap.Until
+		w.seq = l.Gap.Until
 	case l.PreviousSeq != 0:
-		a.seq = l.PreviousSeq
+		w.seq = l.PreviousSeq
 	case l.Event != nil:
-		a.seq = l.Seq
+		w.seq = l.Seq
 	}
 	return nil
 }
 
 // Close closes the files. Follow opens them again.
-func (a *EventWriter) Close() error { return a.close() }
+func (w *EventWriter) Close() error { return w.close() }

@@ -9,10 +9,10 @@ import (
 
 // files is a series of files, such as audit-0001.jsonl, of which the last one grows. What a
 // method wrote without an error is on the disk.
-type files struct {
-	dir, name string
-	limit     int64                // at which the next file is begun, in bytes
-	sync      func(*os.File) error // os.File.Sync, except in tests
+type fileSeries struct {
+	dir, name   string
+	maxFileSize int64                // at which the next file is begun, in bytes
+	sync        func(*os.File) error // os.File.Sync, except in tests
 
 	file   *os.File // nil: not opened yet
 	number int
@@ -20,17 +20,17 @@ type files struct {
 	dirty  bool  // there may be more in the file than that
 }
 
-func newFiles(dataDir, name string, limit int64) files {
-	return files{dir: filepath.Join(dataDir, name), name: name, limit: limit, sync: (*os.File).Sync}
+func newFileSeries(dataDir, name string, maxFileSize int64) fileSeries {
+	return fileSeries{dir: filepath.Join(dataDir, name), name: name, maxFileSize: maxFileSize, sync: (*os.File).Sync}
 }
 
-func (f *files) path(number int) string {
+func (f *fileSeries) path(number int) string {
 	return filepath.Join(f.dir, fmt.Sprintf("%s-%04d.jsonl", f.name, number))
 }
 
 // open goes on in a file behind its first size bytes, which an earlier process may have left
 // without a sync.
-func (f *files) open(number int, size int64) error {
+func (f *fileSeries) open(number int, size int64) error {
 	file, err := os.OpenFile(f.path(number), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
@@ -43,17 +43,17 @@ func (f *files) open(number int, size int64) error {
 }
 
 // put adds whole lines. first is the line with which a new file begins; nil: none.
-func (f *files) put(lines, first []byte) error {
-	if err := f.clean(); err != nil {
+func (f *fileSeries) appendLines(lines, header []byte) error {
+	if err := f.truncateFailedWrite(); err != nil {
 		return err
 	}
-	if f.size > 0 && f.size+int64(len(lines)) > f.limit {
+	if f.size > 0 && f.size+int64(len(lines)) > f.maxFileSize {
 		if err := f.rotate(); err != nil {
 			return err
 		}
 	}
-	if f.size == 0 && len(first) > 0 {
-		lines = append(first, lines...)
+	if f.size == 0 && len(header) > 0 {
+		lines = append(header, lines...)
 	}
 	f.dirty = true
 	_, err := f.file.WriteAt(lines, f.size)
@@ -72,7 +72,7 @@ func (f *files) put(lines, first []byte) error {
 // clean removes what a failed put left behind the last good line. Those lines must be written
 // again: the kernel reports a failed write only once, so a second sync would succeed and prove
 // nothing.
-func (f *files) clean() error {
+func (f *fileSeries) truncateFailedWrite() error {
 	if !f.dirty {
 		return nil
 	}
@@ -84,7 +84,7 @@ func (f *files) clean() error {
 }
 
 // rotate goes on in a new file.
-func (f *files) rotate() error {
+func (f *fileSeries) rotate() error {
 	next, err := os.OpenFile(f.path(f.number+1), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
@@ -97,7 +97,7 @@ func (f *files) rotate() error {
 	return nil
 }
 
-func (f *files) close() error {
+func (f *fileSeries) close() error {
 	if f.file == nil {
 		return nil
 	}

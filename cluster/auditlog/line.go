@@ -11,7 +11,7 @@ import (
 )
 
 // maxLine is longer than any line, in bytes.
-const maxLine = 64 << 10
+const maxLineSize = 64 << 10
 
 // Line is one line of a file, as JSON. It is one of four things: an event of the audit, a key
 // read, a gap, or what a file follows.
@@ -50,16 +50,16 @@ type KeyRead struct {
 
 // Next is the hash of a key read that follows an entry with the hash before: SHA-256 of that
 // hash and the JSON of the read as it stands in its line.
-func (r *KeyRead) HashAfter(before audit.Hash) (audit.Hash, error) {
+func (r *KeyRead) HashAfter(prev audit.Hash) (audit.Hash, error) {
 	text, err := marshal(r)
 	if err != nil {
-		return before, err
+		return prev, err
 	}
-	return nextRead(before, text), nil
+	return hashKeyRead(prev, text), nil
 }
 
-func nextRead(before audit.Hash, text []byte) audit.Hash {
-	return sha256.Sum256(append(before[:], text...))
+func hashKeyRead(prev audit.Hash, text []byte) audit.Hash {
+	return sha256.Sum256(append(prev[:], text...))
 }
 
 // marshal is json.Marshal that leaves <, > and & as they are: what is hashed of an event's
@@ -96,7 +96,7 @@ func appendEvent(b []byte, e *audit.Event) ([]byte, error) {
 			continue
 		}
 		b = append(b, f.name...)
-		if plainJSON(f.text) {
+		if needsNoEscaping(f.text) {
 			b = append(append(append(b, '"'), f.text...), '"')
 			continue
 		}
@@ -111,7 +111,7 @@ func appendEvent(b []byte, e *audit.Event) ([]byte, error) {
 }
 
 // plainJSON says whether encoding/json writes a text as it is.
-func plainJSON(text string) bool {
+func needsNoEscaping(text string) bool {
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {
 		case c < ' ' || c > '~' || c == '"' || c == '\\':

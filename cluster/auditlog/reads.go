@@ -17,10 +17,10 @@ const (
 	KeyAccessLogName = "reads"
 	// readsFile is the size at which a file is closed and the next one begun, some
 	// 100,000 entries. Retention says when files are removed.
-	readsFile = 32 << 20
+	maxKeyAccessFileSize = 32 << 20
 	// maxReleased bounds what a node remembers as released, at some 40 bytes each.
 	// Past it the journal begins to have entries again for keys that it had.
-	maxReleased = 2_000_000
+	maxRememberedReads = 2_000_000
 )
 
 // ErrJournal: the key must not leave, because that cannot be written down.
@@ -36,21 +36,21 @@ var ErrKeyAccessLog = errors.New("the journal of key reads cannot be written")
 // goes is written to the log once a minute, so that nobody can cut off its end unseen.
 type KeyAccessLog struct {
 	// files is the writer's alone, or of who holds mu while nobody writes.
-	files
+	fileSeries
 	node string
 	now  func() time.Time
 	// committed is where the cluster says that the journal ended, and from when on.
 	committed func() (nodes.KeyAccessHead, bool)
-	grew      chan struct{} // has a value once there are entries that nobody was told of
+	appended  chan struct{} // has a value once there are entries that nobody was told of
 
-	mu      sync.Mutex // guards all below
-	known   map[readID]struct{}
-	repeats uint64
-	batch   *readBatch // waits to be written; nil: none
-	current *readBatch // is being written; nil: none
-	writing bool
-	failed  error // of the last write or opening; nil: none
-	cut     error // entries are missing from the files; stays until the next start
+	mu           sync.Mutex // guards all below
+	recorded     map[readID]struct{}
+	repeats      uint64
+	nextBatch    *readBatch // waits to be written; nil: none
+	currentBatch *readBatch // is being written; nil: none
+	writing      bool
+	lastErr      error // of the last write or opening; nil: none
+	gapErr       error // entries are missing from the files; stays until the next start
 
 	opened bool
 	seq    uint64 // of the last entry
@@ -61,7 +61,7 @@ type KeyAccessLog struct {
 // since whoever holds a token chooses nothing that goes into it.
 type readID [16]byte
 
-func idOf(r *KeyRead) (id readID) {
+func readIDOf(r *KeyRead) (id readID) {
 	text := strconv.AppendQuote(make([]byte, 0, 100), r.Token) // each request of a mail server comes by here
 	text = strconv.AppendQuote(text, r.DomainID)
 	sum := sha256.Sum256(strconv.AppendUint(text, uint64(r.Key), 10))
@@ -81,35 +81,35 @@ type readBatch struct {
 // ended, and false where the cluster knows nothing.
 func NewKeyAccessLog(dataDir, node string, now func() time.Time, committed func() (nodes.KeyAccessHead, bool)) *KeyAccessLog {
 	return &KeyAccessLog{
-		files: newFiles(dataDir, KeyAccessLogName, readsFile), node: node, now: now,
-		committed: committed, known: make(map[readID]struct{}), grew: make(chan struct{}, 1),
+		fileSeries: newFileSeries(dataDir, KeyAccessLogName, maxKeyAccessFileSize), node: node, now: now,
+		committed: committed, recorded: make(map[readID]struct{}), appended: make(chan struct{}, 1),
 	}
 }
 
 // Grew has a value once there are entries that nobody was told of.
-func (j *KeyAccessLog) Appended() <-chan struct{} { return j.grew }
+func (log *KeyAccessLog) Appended() <-chan struct{} { return log.appended }
 
 // Release notes that a private key is about to leave this node. It waits until a first release
 // is on the disk; others are counted. Where it fails the key must not leave: ErrJournal.
-func (j *KeyAccessLog) RecordKeyRead(r KeyRead) error {
-	r.Node, r.At = j.node, j.now().UTC().Truncate(time.Second)
-	id := idOf(&r)
-	j.mu.Lock()
-	if err := j.ready(); err != nil {
-		j.mu.Unlock()
+func (log *KeyAccessLog) RecordKeyRead(r KeyRead) error {
+	r.Node, r.At = log.node, log.now().UTC().Truncate(time.Second)
+	id := readIDOf(&r)
+	log.mu.Lock()
+	if err := log.ensureOpen(); err != nil {
+		log.mu.Unlock()
 		return fmt.Errorf("%w: %w", ErrKeyAccessLog, err)
 	}
-	if _, ok := j.known[id]; ok {
-		j.repeats++
-		j.mu.Unlock()
+	if _, ok := log.recorded[id]; ok {
+		log.repeats++
+		log.mu.Unlock()
 		return nil
 	}
-	b := j.join(&r, id)
-	if !j.writing {
-		j.writing = true
-		go j.write()
+	b := log.addToBatch(&r, id)
+	if !log.writing {
+		log.writing = true
+		go log.writeBatches()
 	}
-	j.mu.Unlock()
+	log.mu.Unlock()
 	<-b.done
 	if b.err != nil {
 		return fmt.Errorf("%w: %w", ErrKeyAccessLog, b.err)
@@ -118,63 +118,63 @@ func (j *KeyAccessLog) RecordKeyRead(r KeyRead) error {
 }
 
 // join puts a first release into the batch that is to be written with it.
-func (j *KeyAccessLog) join(r *KeyRead, id readID) *readBatch {
-	for _, b := range []*readBatch{j.current, j.batch} {
+func (log *KeyAccessLog) addToBatch(r *KeyRead, id readID) *readBatch {
+	for _, b := range []*readBatch{log.currentBatch, log.nextBatch} {
 		if b == nil {
 			continue
 		}
 		if _, ok := b.ids[id]; ok {
-			j.repeats++
+			log.repeats++
 			return b
 		}
 	}
-	if j.batch == nil {
-		j.batch = &readBatch{ids: make(map[readID]struct{}), done: make(chan struct{})}
+	if log.nextBatch == nil {
+		log.nextBatch = &readBatch{ids: make(map[readID]struct{}), done: make(chan struct{})}
 	}
-	j.batch.ids[id] = struct{}{}
-	j.batch.reads = append(j.batch.reads, r)
-	return j.batch
+	log.nextBatch.ids[id] = struct{}{}
+	log.nextBatch.reads = append(log.nextBatch.reads, r)
+	return log.nextBatch
 }
 
 // ready opens the files. What was released before is in them, so that without
 // them nothing is known to be a repeat.
-func (j *KeyAccessLog) ready() error {
-	if j.opened {
+func (log *KeyAccessLog) ensureOpen() error {
+	if log.opened {
 		return nil
 	}
-	j.failed = j.find()
-	j.opened = j.failed == nil
-	return j.failed
+	log.lastErr = log.openFiles()
+	log.opened = log.lastErr == nil
+	return log.lastErr
 }
 
 // write writes batches until none waits. It holds mu but while the disk works.
-func (j *KeyAccessLog) write() {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	for j.batch != nil {
-		b := j.batch
-		j.batch, j.current = nil, b
-		j.mu.Unlock()
-		b.err = j.add(b.reads)
-		j.mu.Lock()
-		j.current, j.failed = nil, b.err
+func (log *KeyAccessLog) writeBatches() {
+	log.mu.Lock()
+	defer log.mu.Unlock()
+	for log.nextBatch != nil {
+		b := log.nextBatch
+		log.nextBatch, log.currentBatch = nil, b
+		log.mu.Unlock()
+		b.err = log.writeEntries(b.reads)
+		log.mu.Lock()
+		log.currentBatch, log.lastErr = nil, b.err
 		if b.err == nil {
-			if len(j.known)+len(b.ids) > maxReleased {
-				clear(j.known)
+			if len(log.recorded)+len(b.ids) > maxRememberedReads {
+				clear(log.recorded)
 			}
 			for id := range b.ids {
-				j.known[id] = struct{}{}
+				log.recorded[id] = struct{}{}
 			}
 		}
 		close(b.done)
 	}
-	j.writing = false
+	log.writing = false
 }
 
 // add writes entries. Of seq and hash the writer is the only user but for Head.
-func (j *KeyAccessLog) add(reads []*KeyRead) error {
+func (log *KeyAccessLog) writeEntries(reads []*KeyRead) error {
 	var lines []byte
-	seq, hash := j.seq, j.hash
+	seq, hash := log.seq, log.hash
 	for _, r := range reads {
 		seq++
 		r.Seq = seq
@@ -187,42 +187,42 @@ func (j *KeyAccessLog) add(reads []*KeyRead) error {
 			return err
 		}
 	}
-	var first []byte
-	if j.seq > 0 {
+	var header []byte
+	if log.seq > 0 {
 		var err error
-		if first, err = appendLine(nil, Line{PreviousSeq: j.seq, Hash: j.hash.String()}); err != nil {
+		if header, err = appendLine(nil, Line{PreviousSeq: log.seq, Hash: log.hash.String()}); err != nil {
 			return err
 		}
 	}
-	if err := j.put(lines, first); err != nil {
+	if err := log.appendLines(lines, header); err != nil {
 		return err
 	}
-	j.mu.Lock()
-	j.seq, j.hash = seq, hash
-	j.mu.Unlock()
+	log.mu.Lock()
+	log.seq, log.hash = seq, hash
+	log.mu.Unlock()
 	select {
-	case j.grew <- struct{}{}:
+	case log.appended <- struct{}{}:
 	default:
 	}
 	return nil
 }
 
 // Head is where the journal ends, and how often what it has was read again.
-func (j *KeyAccessLog) Head() (seq uint64, hash audit.Hash, repeats uint64) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return j.seq, j.hash, j.repeats
+func (log *KeyAccessLog) Head() (seq uint64, hash audit.Hash, repeats uint64) {
+	log.mu.Lock()
+	defer log.mu.Unlock()
+	return log.seq, log.hash, log.repeats
 }
 
 // Problems says why first releases are refused, and what is missing.
-func (j *KeyAccessLog) Problems() (list []string) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if j.failed != nil {
-		list = append(list, "journal of key reads: "+j.failed.Error()+"; keys that a signer has not read here before are refused")
+func (log *KeyAccessLog) Problems() (list []string) {
+	log.mu.Lock()
+	defer log.mu.Unlock()
+	if log.lastErr != nil {
+		list = append(list, "journal of key reads: "+log.lastErr.Error()+"; keys that a signer has not read here before are refused")
 	}
-	if j.cut != nil {
-		list = append(list, "journal of key reads: "+j.cut.Error())
+	if log.gapErr != nil {
+		list = append(list, "journal of key reads: "+log.gapErr.Error())
 	}
 	return list
 }

@@ -13,31 +13,31 @@ import (
 
 // find reads what the last files have and opens them where they end. A line cut short, by a
 // kill, was never released. Called with mu held.
-func (j *KeyAccessLog) find() (err error) {
-	if err := os.MkdirAll(j.dir, 0o700); err != nil {
+func (log *KeyAccessLog) openFiles() (err error) {
+	if err := os.MkdirAll(log.dir, 0o700); err != nil {
 		return err
 	}
-	all, err := numbered(j.dir, j.name)
+	existing, err := listSeries(log.dir, log.name)
 	if err != nil {
 		return err
 	}
-	committed, _ := j.committed()
-	j.repeats = max(j.repeats, committed.Repeats)
-	j.seq, j.hash = 0, audit.Hash{}
-	number, size, damaged, agrees := j.readEnd(all, committed)
-	if damaged { // the file stays as it is, as proof
+	committed, _ := log.committed()
+	log.repeats = max(log.repeats, committed.Repeats)
+	log.seq, log.hash = 0, audit.Hash{}
+	number, size, corrupt, matchesCommitted := log.scanLastFiles(existing, committed)
+	if corrupt { // the file stays as it is, as proof
 		number, size = number+1, 0
 	}
-	if err := j.open(number, size); err != nil {
+	if err := log.open(number, size); err != nil {
 		return err
 	}
-	if damaged {
-		err = j.goOn(committed, j.cut)
-	} else if !agrees {
-		err = j.goOn(committed, fmt.Errorf("the cluster knows of %d entries, the last with hash %s, and the files of this node do not have it: they end with entry %d", committed.Seq, committed.Head, j.seq))
+	if corrupt {
+		err = log.recordGap(committed, log.gapErr)
+	} else if !matchesCommitted {
+		err = log.recordGap(committed, fmt.Errorf("the cluster knows of %d entries, the last with hash %s, and the files of this node do not have it: they end with entry %d", committed.Seq, committed.Head, log.seq))
 	}
 	if err != nil {
-		return errors.Join(err, j.close())
+		return errors.Join(err, log.close())
 	}
 	return nil
 }
@@ -45,98 +45,98 @@ func (j *KeyAccessLog) find() (err error) {
 // readEnd reads the last two files, and says whether the newest is damaged and
 // whether the entry that the cluster knows of is among what was read, as it was.
 // Of older files nothing is remembered: their keys are noted anew when read.
-func (j *KeyAccessLog) readEnd(all []numberedFile, committed nodes.KeyAccessHead) (last int, size int64, damaged, agrees bool) {
+func (log *KeyAccessLog) scanLastFiles(existing []numberedFile, committed nodes.KeyAccessHead) (last int, size int64, corrupt, matchesCommitted bool) {
 	last = 1
-	agrees = committed.Seq == 0
-	chain := Verifier{}
-	for i, f := range all[max(0, len(all)-2):] {
+	matchesCommitted = committed.Seq == 0
+	verifier := Verifier{}
+	for i, f := range existing[max(0, len(existing)-2):] {
 		var err error
 		last = f.number
-		size, err = j.read(last, &chain, func(l *Line) {
-			earlier := l.Read != nil && chain.Count == 1 && i == 0 && committed.Seq < l.Read.Seq
-			agrees = agrees || earlier || chain.seq == committed.Seq && chain.hash == committed.Head
+		size, err = log.scanFile(last, &verifier, func(l *Line) {
+			earlier := l.Read != nil && verifier.Count == 1 && i == 0 && committed.Seq < l.Read.Seq
+			matchesCommitted = matchesCommitted || earlier || verifier.seq == committed.Seq && verifier.hash == committed.Head
 		})
-		if damaged = err != nil; damaged {
-			j.cut = fmt.Errorf("%s: %w", j.path(last), err)
-			chain = Verifier{seq: chain.seq, hash: chain.hash}
+		if corrupt = err != nil; corrupt {
+			log.gapErr = fmt.Errorf("%s: %w", log.path(last), err)
+			verifier = Verifier{seq: verifier.seq, hash: verifier.hash}
 		}
-		j.seq, j.hash = chain.seq, chain.hash
+		log.seq, log.hash = verifier.seq, verifier.hash
 	}
-	return last, size, damaged, agrees
+	return last, size, corrupt, matchesCommitted
 }
 
 // goOn notes that entries are missing, and goes on behind all that the cluster knows
 // of. Keys are released all the same: that is what the node is for, and nothing can
 // undo what happened. Called with mu held.
-func (j *KeyAccessLog) goOn(committed nodes.KeyAccessHead, why error) error {
-	gap := Gap{After: j.seq, Until: max(j.seq, committed.Seq), Reason: why.Error()}
-	hash := j.hash
-	if committed.Seq >= j.seq {
+func (log *KeyAccessLog) recordGap(committed nodes.KeyAccessHead, reason error) error {
+	gap := Gap{After: log.seq, Until: max(log.seq, committed.Seq), Reason: reason.Error()}
+	hash := log.hash
+	if committed.Seq >= log.seq {
 		hash = committed.Head
 	}
 	line, err := appendLine(nil, Line{Gap: &gap, Hash: hash.String()})
 	if err != nil {
 		return err
 	}
-	if err := j.put(line, nil); err != nil {
+	if err := log.appendLines(line, nil); err != nil {
 		return err
 	}
-	j.seq, j.hash, j.cut = gap.Until, hash, why
+	log.seq, log.hash, log.gapErr = gap.Until, hash, reason
 	return nil
 }
 
 // Check opens the files, and notes where the cluster came to know of more than
 // they have: a node that starts may learn that only later.
-func (j *KeyAccessLog) Check() error {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if err := j.ready(); err != nil || j.writing {
+func (log *KeyAccessLog) Check() error {
+	log.mu.Lock()
+	defer log.mu.Unlock()
+	if err := log.ensureOpen(); err != nil || log.writing {
 		return err
 	}
-	if committed, _ := j.committed(); committed.Seq > j.seq || committed.Seq == j.seq && committed.Head != j.hash {
-		j.failed = j.goOn(committed, fmt.Errorf("the cluster knows of %d entries, the last with hash %s, and the files of this node end with entry %d", committed.Seq, committed.Head, j.seq))
+	if committed, _ := log.committed(); committed.Seq > log.seq || committed.Seq == log.seq && committed.Head != log.hash {
+		log.lastErr = log.recordGap(committed, fmt.Errorf("the cluster knows of %d entries, the last with hash %s, and the files of this node end with entry %d", committed.Seq, committed.Head, log.seq))
 	}
-	return j.failed
+	return log.lastErr
 }
 
 // Close closes the files, unless they are being written to. The next release opens them again.
-func (j *KeyAccessLog) Close() error {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if !j.opened || j.writing {
+func (log *KeyAccessLog) Close() error {
+	log.mu.Lock()
+	defer log.mu.Unlock()
+	if !log.opened || log.writing {
 		return nil
 	}
-	j.opened = false
-	return j.close()
+	log.opened = false
+	return log.close()
 }
 
 // read follows the whole lines of a file, and gives how many bytes they are.
-func (j *KeyAccessLog) read(number int, chain *Verifier, each func(*Line)) (size int64, err error) {
-	file, err := os.Open(j.path(number))
+func (log *KeyAccessLog) scanFile(number int, verifier *Verifier, visit func(*Line)) (size int64, err error) {
+	file, err := os.Open(log.path(number))
 	if err != nil {
 		return 0, err
 	}
 	defer file.Close()
-	text, err := io.ReadAll(io.LimitReader(file, 2*readsFile))
+	text, err := io.ReadAll(io.LimitReader(file, 2*maxKeyAccessFileSize))
 	if err != nil {
 		return 0, err
 	}
 	for {
 		end := bytes.IndexByte(text, '\n')
-		if end < 0 && len(text) >= maxLine {
-			return size, fmt.Errorf("behind entry %d: %d bytes without an end of line", chain.seq, len(text))
+		if end < 0 && len(text) >= maxLineSize {
+			return size, fmt.Errorf("behind entry %d: %d bytes without an end of line", verifier.seq, len(text))
 		}
 		if end < 0 {
 			return size, nil
 		}
-		l, err := chain.VerifyLine(text[:end])
+		l, err := verifier.VerifyLine(text[:end])
 		if err != nil {
 			return size, err
 		}
-		if l.Read != nil && len(j.known) < maxReleased {
-			j.known[idOf(l.Read)] = struct{}{}
+		if l.Read != nil && len(log.recorded) < maxRememberedReads {
+			log.recorded[readIDOf(l.Read)] = struct{}{}
 		}
-		each(l)
+		visit(l)
 		size += int64(end) + 1
 		text = text[end+1:]
 	}

@@ -19,7 +19,7 @@ import (
 
 // keptFiles are never removed: the newest file may have no line yet, and the journal of
 // key reads knows by the last two which keys were read before.
-const keptFiles = 2
+const minRetainedFiles = 2
 
 // Retention is how long a node keeps its audit files and its journal of key reads. The
 // zero value keeps all, forever.
@@ -33,9 +33,9 @@ type Retention struct {
 // Prune removes the oldest files of a directory, one after the other, so that what is left
 // has no hole. Of a file that somebody copied back the time is later than it was: it is
 // kept for longer.
-func (r Retention) Prune(dataDir, name string, now time.Time) (gone []string, err error) {
+func (r Retention) Prune(dataDir, name string, now time.Time) (removed []string, err error) {
 	dir := filepath.Join(dataDir, name)
-	files, err := numbered(dir, name)
+	files, err := listSeries(dir, name)
 	if err != nil {
 		return nil, err
 	}
@@ -43,17 +43,17 @@ func (r Retention) Prune(dataDir, name string, now time.Time) (gone []string, er
 	for _, f := range files {
 		total += f.info.Size()
 	}
-	for _, f := range files[:max(0, len(files)-keptFiles)] {
-		old := r.MaxAge > 0 && now.Sub(f.info.ModTime()) > r.MaxAge
-		if !old && (r.MaxBytes == 0 || total <= r.MaxBytes) {
+	for _, f := range files[:max(0, len(files)-minRetainedFiles)] {
+		expired := r.MaxAge > 0 && now.Sub(f.info.ModTime()) > r.MaxAge
+		if !expired && (r.MaxBytes == 0 || total <= r.MaxBytes) {
 			break
 		}
 		if err := os.Remove(filepath.Join(dir, f.info.Name())); err != nil {
-			return gone, err
+			return removed, err
 		}
-		gone, total = append(gone, f.info.Name()), total-f.info.Size()
+		removed, total = append(removed, f.info.Name()), total-f.info.Size()
 	}
-	return gone, nil
+	return removed, nil
 }
 
 // numberedFile is one of a series, such as audit-0001.jsonl.
@@ -63,7 +63,7 @@ type numberedFile struct {
 }
 
 // numbered lists the files of a series, the oldest first.
-func numbered(dir, name string) (files []numberedFile, err error) {
+func listSeries(dir, name string) (files []numberedFile, err error) {
 	entries, err := os.ReadDir(dir)
 	if os.IsNotExist(err) {
 		return nil, nil // nothing was written yet

@@ -13,28 +13,28 @@ import (
 )
 
 // aged writes files of 100 bytes, the oldest a day for each older than now.
-func aged(t *testing.T, now time.Time, names ...string) (dir string) {
+func writeAgedFiles(t *testing.T, now time.Time, names ...string) (dir string) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "audit")
 	must(t, os.Mkdir(dir, 0o700))
 	for i, name := range names {
 		path := filepath.Join(dir, name)
 		must(t, os.WriteFile(path, make([]byte, 100), 0o600))
-		at := now.Add(-time.Duration(len(names)-i) * 24 * time.Hour)
-		must(t, os.Chtimes(path, at, at))
+		mtime := now.Add(-time.Duration(len(names)-i) * 24 * time.Hour)
+		must(t, os.Chtimes(path, mtime, mtime))
 	}
 	return dir
 }
 
-func TestOldFilesAreRemovedByAgeAndBySize(t *testing.T) {
+func TestPruneByAgeAndSize(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	var series []string
 	for i := range 8 {
 		series = append(series, fmt.Sprintf("audit-%04d.jsonl", 9996+i)) // on past 9999
 	}
 	for name, c := range map[string]struct {
-		keep Retention
-		gone int
+		retention Retention
+		removed   int
 	}{
 		"nothing unless asked":           {Retention{}, 0},
 		"older than five days":           {Retention{MaxAge: 5*24*time.Hour + time.Hour}, 3},
@@ -45,37 +45,37 @@ func TestOldFilesAreRemovedByAgeAndBySize(t *testing.T) {
 		"the two newest stay, how large": {Retention{MaxBytes: 1}, 6},
 	} {
 		t.Run(name, func(t *testing.T) {
-			dir := aged(t, now, series...)
+			dir := writeAgedFiles(t, now, series...)
 			others := []string{"audit-0001.jsonl.gz", "reads-0001.jsonl", "notes.txt", "audit-1.jsonl"}
 			for _, other := range others {
 				must(t, os.WriteFile(filepath.Join(dir, other), nil, 0o600))
 			}
-			gone, err := c.keep.Prune(filepath.Dir(dir), "audit", now)
-			if err != nil || !slices.Equal(gone, series[:c.gone]) {
-				t.Errorf("removed %q, %v; want %d", gone, err, c.gone)
+			removed, err := c.retention.Prune(filepath.Dir(dir), "audit", now)
+			if err != nil || !slices.Equal(removed, series[:c.removed]) {
+				t.Errorf("removed %q, %v; want %d", removed, err, c.removed)
 			}
-			left, err := filepath.Glob(filepath.Join(dir, "*"))
-			if must(t, err); len(left) != len(series)-c.gone+len(others) {
-				t.Errorf("left are %q", left)
+			remaining, err := filepath.Glob(filepath.Join(dir, "*"))
+			if must(t, err); len(remaining) != len(series)-c.removed+len(others) {
+				t.Errorf("left are %q", remaining)
 			}
 		})
 	}
-	if gone, err := (Retention{MaxBytes: 1}).Prune(t.TempDir(), "audit", now); err != nil || gone != nil {
-		t.Errorf("no directory: %q, %v", gone, err)
+	if removed, err := (Retention{MaxBytes: 1}).Prune(t.TempDir(), "audit", now); err != nil || removed != nil {
+		t.Errorf("no directory: %q, %v", removed, err)
 	}
 }
 
 // A node goes on writing beside what is removed, and after a restart.
-func TestAuditFilesGoOnWhereOldOnesAreRemoved(t *testing.T) {
+func TestEventWriterContinuesAfterPrune(t *testing.T) {
 	dir := t.TempDir()
-	m := state.Empty()
+	st := state.Empty()
 	for range 20 {
-		m = changing(t, m, 5)
-		followed(t, dir, 2000, m)
+		st = applyChanges(t, st, 5)
+		writeEventFiles(t, dir, 2000, st)
 		_, err := Retention{MaxBytes: 5000}.Prune(dir, "audit", time.Now())
 		must(t, err)
 	}
-	files, err := numbered(filepath.Join(dir, EventLogName), "audit")
+	files, err := listSeries(filepath.Join(dir, EventLogName), "audit")
 	if must(t, err); len(files) < 2 || len(files) > 3 || files[0].number == 1 {
 		t.Fatalf("%d files, the first %d", len(files), files[0].number)
 	}
@@ -83,41 +83,41 @@ func TestAuditFilesGoOnWhereOldOnesAreRemoved(t *testing.T) {
 	if must(t, err); !strings.HasPrefix(string(text), `{"follows":`) {
 		t.Errorf("the first file that is left does not say what it follows: %.80s", text)
 	}
-	if changes, gaps := readAudit(t, dir); changes < 10 || len(gaps) != 0 {
+	if changes, gaps := verifyEventFiles(t, dir); changes < 10 || len(gaps) != 0 {
 		t.Errorf("%d changes, %d gaps", changes, len(gaps))
 	}
 }
 
-func TestJournalOfKeyReadsIsWholeFromItsFirstFileOn(t *testing.T) {
-	d := newDiary(t)
-	d.limit = 1000
+func TestKeyAccessLogVerifiesAfterPrune(t *testing.T) {
+	log := newTestAccessLog(t)
+	log.maxFileSize = 1000
 	for n := range uint32(20) {
-		d.read("one", n)
+		log.mustRecord("one", n)
 	}
-	d.told()
-	gone, err := Retention{MaxBytes: 3000}.Prune(filepath.Dir(d.dir), "reads", time.Now())
-	if err != nil || len(gone) == 0 {
-		t.Fatalf("removed %q, %v", gone, err)
+	log.commitHead()
+	removed, err := Retention{MaxBytes: 3000}.Prune(filepath.Dir(log.dir), "reads", time.Now())
+	if err != nil || len(removed) == 0 {
+		t.Fatalf("removed %q, %v", removed, err)
 	}
-	d.again()
-	d.read("one", 100)
-	if n, gaps, err := d.verify(); err != nil || len(gaps) != 0 || n >= 21 || len(d.Problems()) > 0 {
-		t.Errorf("%d entries, gaps %v, %v, %q", n, gaps, err, d.Problems())
+	log.restart()
+	log.mustRecord("one", 100)
+	if n, gaps, err := log.verify(); err != nil || len(gaps) != 0 || n >= 21 || len(log.Problems()) > 0 {
+		t.Errorf("%d entries, gaps %v, %v, %q", n, gaps, err, log.Problems())
 	}
 
 	// The first entry that is left is checked as well.
-	files, err := numbered(d.dir, "reads")
+	files, err := listSeries(log.dir, "reads")
 	must(t, err)
-	first := d.path(files[0].number)
+	first := log.path(files[0].number)
 	text, err := os.ReadFile(first)
 	must(t, err)
 	must(t, os.WriteFile(first, []byte(strings.Replace(string(text), "192.0.2.1", "192.0.2.2", 1)), 0o600))
-	if _, _, err := d.verify(); err == nil || !strings.Contains(err.Error(), "is not what it was") {
+	if _, _, err := log.verify(); err == nil || !strings.Contains(err.Error(), "is not what it was") {
 		t.Errorf("an altered first entry: %v", err)
 	}
 	must(t, os.WriteFile(first, text, 0o600))
-	must(t, os.Remove(d.path(files[1].number)))
-	if _, _, err := d.verify(); err == nil || !strings.Contains(err.Error(), "between them is missing") {
+	must(t, os.Remove(log.path(files[1].number)))
+	if _, _, err := log.verify(); err == nil || !strings.Contains(err.Error(), "between them is missing") {
 		t.Errorf("a file is missing in the middle: %v", err)
 	}
 }
