@@ -16,40 +16,45 @@ import (
 )
 
 const (
-	// AuditName names the audit's directory in the data directory, and its files.
+	// EventLogName is the name of the audit events' subdirectory of the data directory, and the
+	// prefix of the files in it.
 	EventLogName = "audit"
-	// auditFile is the size at which a file is closed and the next one begun. Retention
-	// says when files are removed.
+	// maxEventFileSize is the size in bytes at which a new file is started. [Retention] determines
+	// when old files are removed.
 	maxEventFileSize = 64 << 20
-	// auditChunk is how much is written at once, in bytes.
+	// writeChunkSize is how many bytes are written at once.
 	writeChunkSize = 256 << 10
-	// maxFirst is room for the first line of a file, in bytes.
+	// maxHeaderLineSize is the space in bytes that is reserved for the first line of a file.
 	maxHeaderLineSize = 128
 )
 
-// Audit writes the events of the machine to files: all, in order, each once. It belongs to one
-// goroutine, Replaced apart.
+// An EventWriter writes the audit events of the replicated state to files, in order and exactly
+// once. Except for [EventWriter.StateReplaced], its methods must be called from a single goroutine.
 type EventWriter struct {
 	fileSeries
-	// restored: another machine took the place of the one before, and may know less.
+	// restored is set once the state has been replaced by another, which may have fewer events.
 	restored atomic.Bool
-	// mu guards left: events of machines that were replaced. The last ones may not be written yet.
+	// mu guards replaced, the event logs of replaced states. Their last events may not have been
+	// written yet.
 	mu       sync.Mutex
 	replaced []audit.Log
 
-	seq  uint64     // of the last event written
-	hash audit.Hash // and its hash
+	seq  uint64     // sequence number of the last event written
+	hash audit.Hash // hash of that event
 }
 
-// NewAudit makes the writer of a node. Follow opens the files.
+// NewEventWriter returns a writer for the given data directory. [EventWriter.WriteNew] opens the
+// files.
 func NewEventWriter(dataDir string) *EventWriter {
 	return &EventWriter{fileSeries: newFileSeries(dataDir, EventLogName, maxEventFileSize)}
 }
 
-// maxLeft is how many replaced machines' events wait to be written. Usually it is one, for a second.
+// maxReplacedLogs limits how many event logs of replaced states may wait to be written. Usually
+// there is at most one, for about a second.
 const maxReplacedLogs = 4
 
-// Replaced says that another machine takes the place of the one with these events, as after a restore.
+// StateReplaced tells w that the state with the given events is being replaced, for example by a
+// restore.
 func (w *EventWriter) StateReplaced(events audit.Log) {
 	w.restored.Store(true)
 	w.mu.Lock()
@@ -59,7 +64,8 @@ func (w *EventWriter) StateReplaced(events audit.Log) {
 	}
 }
 
-// Follow writes the events that are not written yet: those of replaced machines, and then those of m.
+// WriteNew writes the events that are not yet in the files: first those of replaced states, then
+// those of st.
 func (w *EventWriter) WriteNew(st state.State) error {
 	for {
 		w.mu.Lock()
@@ -85,7 +91,7 @@ func (w *EventWriter) writeEvents(events *audit.Log) error {
 	}
 	head, _ := events.Head()
 	if head < w.seq && !w.restored.Load() {
-		return nil // the machine was built from less than this node had applied: it catches up
+		return nil // the state was rebuilt to an earlier index and will catch up
 	}
 	if reason := w.gapReason(events); reason != "" {
 		base, hash := events.Base()
@@ -122,7 +128,8 @@ func (w *EventWriter) writeEvents(events *audit.Log) error {
 	return w.write(chunk, seq, hash)
 }
 
-// missing says why the files cannot go on with the next event; empty: they can.
+// gapReason returns the reason why events cannot continue the files without a gap, or "" if they
+// can.
 func (w *EventWriter) gapReason(events *audit.Log) string {
 	if base, _ := events.Base(); w.seq < base {
 		return "this node was away for longer than the cluster remembers: another node's files have these"
@@ -133,7 +140,7 @@ func (w *EventWriter) gapReason(events *audit.Log) string {
 	return "the state was replaced by a backup: what follows is another history"
 }
 
-// write adds whole lines, which end with the event seq.
+// write appends complete lines, the last of which is for the event with the given seq and hash.
 func (w *EventWriter) write(lines []byte, seq uint64, hash audit.Hash) error {
 	var header []byte
 	if w.seq > 0 {
@@ -149,8 +156,8 @@ func (w *EventWriter) write(lines []byte, seq uint64, hash audit.Hash) error {
 	return nil
 }
 
-// find opens the files where earlier processes ended. A line cut short, by a kill, is written
-// again.
+// openFiles opens the newest file at the point where the previous process stopped. A partial last
+// line, left by a kill, is discarded and written again.
 func (w *EventWriter) openFiles() error {
 	if err := os.MkdirAll(w.dir, 0o700); err != nil {
 		return err
@@ -161,7 +168,7 @@ func (w *EventWriter) openFiles() error {
 	}
 	last, size := 1, int64(0)
 	w.seq, w.hash = 0, audit.Hash{}
-	// A new file may have been begun without a line in it.
+	// The newest file may still be empty, so search backward.
 	for i := len(existing) - 1; i >= 0 && w.seq == 0; i-- {
 		validSize, err := w.resumeFromFile(existing[i].number)
 		if err != nil {
@@ -174,11 +181,12 @@ func (w *EventWriter) openFiles() error {
 	return w.open(last, size)
 }
 
-// readEnd takes over the last whole line of a file, and gives how many bytes its whole lines are.
+// resumeFromFile sets w.seq and w.hash from the last complete line of a file, and returns the size
+// of the file's complete lines.
 func (w *EventWriter) resumeFromFile(number int) (size int64, err error) {
 	file, err := os.Open(w.path(number))
 	if errors.Is(err, fs.ErrNotExist) {
-		return 0, nil // archived
+		return 0, nil // the file has been archived
 	}
 	if err != nil {
 		return 0, err
@@ -225,5 +233,5 @@ func (w *EventWriter) resumeFromLine(line []byte) error {
 	return nil
 }
 
-// Close closes the files. Follow opens them again.
+// Close closes the current file. [EventWriter.WriteNew] reopens it.
 func (w *EventWriter) Close() error { return w.close() }

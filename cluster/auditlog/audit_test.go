@@ -16,7 +16,8 @@ import (
 	"authd/cluster/state/audit"
 )
 
-// changing is a machine with some changes.
+// applyChanges returns st after applying the given number of commands, each of which emits one
+// event.
 func applyChanges(t *testing.T, st state.State, changes int) state.State {
 	t.Helper()
 	for i := range changes {
@@ -31,7 +32,8 @@ func applyChanges(t *testing.T, st state.State, changes int) state.State {
 	return st
 }
 
-// readAudit checks all files, and gives how many events and gaps they have.
+// verifyEventFiles verifies the audit files in a data directory, and returns the number of events
+// and the gaps.
 func verifyEventFiles(t testing.TB, dir string) (events int, gaps []Gap) {
 	t.Helper()
 	c, err := verifyDir(filepath.Join(dir, EventLogName))
@@ -39,7 +41,7 @@ func verifyEventFiles(t testing.TB, dir string) (events int, gaps []Gap) {
 	return c.Count, c.Gaps
 }
 
-// chainOf follows the files of a directory as an auditor would.
+// verifyDir verifies all log files in dir, as an auditor would.
 func verifyDir(dir string) (*Verifier, error) {
 	c := new(Verifier)
 	files, _ := filepath.Glob(filepath.Join(dir, "*.jsonl"))
@@ -64,6 +66,8 @@ func must(t testing.TB, err error) {
 	}
 }
 
+// writeEventFiles writes the events of st with a new writer that rotates files at limit bytes, and
+// returns the writer without closing it.
 func writeEventFiles(t *testing.T, dir string, limit int64, st state.State) *EventWriter {
 	t.Helper()
 	w := NewEventWriter(dir)
@@ -75,7 +79,7 @@ func writeEventFiles(t *testing.T, dir string, limit int64, st state.State) *Eve
 func TestEventWriterResumesWithoutGapOrDuplicate(t *testing.T) {
 	dir := t.TempDir()
 	st := applyChanges(t, state.Empty(), 10)
-	// Killed, without closing; then cut in the middle of a line.
+	// Simulate a kill in the middle of a line, without closing the writer.
 	w := writeEventFiles(t, dir, maxEventFileSize, st)
 	must(t, os.Truncate(w.path(1), w.size-7))
 	st = applyChanges(t, st, 10)
@@ -88,8 +92,8 @@ func TestEventWriterResumesWithoutGapOrDuplicate(t *testing.T) {
 	}
 }
 
-// TestWhatAFailedSyncLostIsWrittenAgain: the kernel may take pages for written that are
-// not, so they are gone after the failure, in whichever file it was.
+// After a failed sync, the kernel may treat unwritten pages as clean, so their data is lost. The
+// writer must write it again, whichever file it belonged to.
 func TestEventsAreRewrittenAfterFailedSync(t *testing.T) {
 	for failAt := 1; failAt <= 12; failAt++ {
 		dir := t.TempDir()
@@ -100,7 +104,9 @@ func TestEventsAreRewrittenAfterFailedSync(t *testing.T) {
 			info, err := f.Stat()
 			must(t, err)
 			if syncs++; syncs == failAt {
-				if failAt%2 == 0 { // or they are still read, which proves nothing
+				if failAt%2 == 0 {
+					// Lose the data in half of the cases. In the others it stays readable, which
+					// does not prove that it is on disk.
 					must(t, os.Truncate(f.Name(), good[f.Name()]))
 				}
 				return errors.New("input/output error")
@@ -147,7 +153,7 @@ func TestAuditFilesRotate(t *testing.T) {
 	if changes, gaps := verifyEventFiles(t, dir); changes != 100 || len(gaps) != 0 {
 		t.Errorf("%d changes, %d gaps", changes, len(gaps))
 	}
-	// Archived files are not missed, and a new one without a line is gone over.
+	// The writer must tolerate archived files, and skip an empty newest file when it resumes.
 	must(t, os.Remove(files[0]))
 	w := writeEventFiles(t, dir, 2000, st)
 	must(t, w.rotate())
@@ -165,7 +171,7 @@ func TestEventWriterRecordsGapAfterLongOutage(t *testing.T) {
 	dir := t.TempDir()
 	st := applyChanges(t, state.Empty(), 5)
 	writeEventFiles(t, dir, maxEventFileSize, st)
-	// Away for longer than the machine remembers.
+	// Apply more changes than the state retains events for, as if the node had been down.
 	for n := 0; n < audit.MaxEvents+10; n += state.MaxBatchCommands {
 		entries := make([]state.Entry, state.MaxBatchCommands)
 		for i := range entries {
@@ -190,12 +196,12 @@ func TestEventWriterRecordsGapAfterRestore(t *testing.T) {
 	common := applyChanges(t, state.Empty(), 3)
 	written := applyChanges(t, common, 5)
 	w := writeEventFiles(t, dir, maxEventFileSize, written)
-	// Behind, as after a power cut: it catches up.
+	// A state that lags behind the files, as after a power failure, is ignored until it catches up.
 	must(t, w.WriteNew(applyChanges(t, common, 2)))
 	if w.seq != 8 {
 		t.Fatalf("it went back to %d", w.seq)
 	}
-	// In the second before a restore, two more events came. They belong into the files too.
+	// Two more events arrive just before a restore. They must be written too.
 	w.StateReplaced(*applyChanges(t, written, 2).AuditLog())
 	must(t, w.WriteNew(common))
 	other, _, _ := common.Apply(common.Index()+1, []state.Entry{{At: 1_900_000_000, Command: accounts.AddTenant{ID: "other", Name: "O"}}})

@@ -9,30 +9,31 @@ import (
 	"authd/cluster/state/audit"
 )
 
-// Chain checks the lines of files one after the other. The zero value begins with whatever line
-// comes first: older files may be archived elsewhere.
+// A Verifier checks the hash chain of a log, one line at a time. The zero value trusts the first
+// line that it sees as the starting point, because older files may have been archived.
 type Verifier struct {
 	seq     uint64
 	hash    audit.Hash
 	started bool
-	// Gaps are where lines say that entries are missing.
+	// Gaps lists the ranges that the log itself declares to be missing.
 	Gaps []Gap
-	// Count is the number of entries seen, First that of the first one, and Reads says that they
-	// are key reads.
+	// Count is the number of entries seen, and First is the sequence number of the first one.
+	// HasKeyReads reports whether the entries are key reads instead of events.
 	Count       int
 	First       uint64
 	HasKeyReads bool
 }
 
-// After is a chain that goes on behind an entry.
+// NewVerifierAfter returns a Verifier that expects the successor of the entry with the given
+// sequence number and hash.
 func NewVerifierAfter(seq uint64, hash audit.Hash) Verifier {
 	return Verifier{seq: seq, hash: hash, started: true}
 }
 
-// End is the last entry's number, and the hash that the chain has with it.
+// Head returns the sequence number and hash of the last verified entry.
 func (v *Verifier) Head() (uint64, audit.Hash) { return v.seq, v.hash }
 
-// Line checks one line, to the byte, without its end.
+// VerifyLine parses the next line, given without its newline, and verifies it byte for byte.
 func (v *Verifier) VerifyLine(line []byte) (*Line, error) {
 	if len(line) >= maxLineSize {
 		return nil, fmt.Errorf("behind entry %d: a line of %d bytes", v.seq, len(line))
@@ -65,9 +66,9 @@ func (v *Verifier) VerifyLine(line []byte) (*Line, error) {
 	return &l, err
 }
 
-// rawRead is the key read in a line as it stands there, with fields that a later release may have
-// added: a new field is no tampering. nil: the line has none. (What is new in an event goes into its
-// data, whose text is hashed.)
+// rawKeyRead returns the JSON of the key read in line exactly as written, or nil if the line holds
+// none. Hashing the raw text keeps a field added by a later release from looking like tampering.
+// Events need no such treatment, because new fields go into their data, which is hashed as text.
 func rawKeyRead(line []byte) []byte {
 	const prefix, hashKey, suffix = `{"read":`, `,"hash":"`, `"}`
 	rest, ok := bytes.CutPrefix(line, []byte(prefix))
@@ -78,7 +79,7 @@ func rawKeyRead(line []byte) []byte {
 	return rest[:size]
 }
 
-// one says whether a line is one thing.
+// hasOneKind reports whether l is exactly one of an event, a key read, a gap and a file header.
 func (l *Line) hasOneKind() bool {
 	n := 0
 	for _, present := range []bool{l.Event != nil, l.Read != nil, l.Gap != nil, l.PreviousSeq != 0} {
@@ -89,7 +90,7 @@ func (l *Line) hasOneKind() bool {
 	return n == 1
 }
 
-// Event checks an event that did not come as a line.
+// VerifyEvent verifies the next event, for events that were not read from a file.
 func (v *Verifier) VerifyEvent(e *audit.Event) error {
 	hash, err := audit.ParseHash(e.Hash)
 	if err != nil {
@@ -102,7 +103,8 @@ func (v *Verifier) verifyEntry(seq uint64, hash audit.Hash, hashAfter func(prev 
 	if seq == 0 || v.started && seq != v.seq+1 {
 		return fmt.Errorf("entry %d follows entry %d: entries were added or taken away", seq, v.seq)
 	}
-	// The first entry ever follows nothing; of another the one before is not given.
+	// Entry 1 follows the zero hash. Any other first entry cannot be checked, because its
+	// predecessor is unknown.
 	if v.started || seq == 1 {
 		want, err := hashAfter(v.hash)
 		if err != nil {
@@ -119,7 +121,8 @@ func (v *Verifier) verifyEntry(seq uint64, hash audit.Hash, hashAfter func(prev 
 	return nil
 }
 
-// gap goes on behind what is missing. After a restore of a backup that is an earlier place.
+// verifyGap checks that g starts at the last entry, and continues the chain at its end. After a
+// backup has been restored, the end may lie before the start.
 func (v *Verifier) verifyGap(g *Gap, hash audit.Hash) error {
 	if v.started && g.After != v.seq || g.Until > 1<<62 {
 		return fmt.Errorf("a gap after entry %d follows entry %d", g.After, v.seq)
@@ -129,7 +132,8 @@ func (v *Verifier) verifyGap(g *Gap, hash audit.Hash) error {
 	return nil
 }
 
-// follows checks that no file is missing between two.
+// verifyHeader checks the first line of a file against the end of the previous file, to detect a
+// missing file.
 func (v *Verifier) verifyHeader(seq uint64, hash audit.Hash) error {
 	if seq > 1<<62 || v.started && (seq != v.seq || hash != v.hash) {
 		return fmt.Errorf("this file follows entry %d, the one before it ends with entry %d: a file between them is missing, or was altered", seq, v.seq)
@@ -138,7 +142,7 @@ func (v *Verifier) verifyHeader(seq uint64, hash audit.Hash) error {
 	return nil
 }
 
-// Empty says that there was nothing to check.
+// CheckNotEmpty returns an error if v has seen neither entries nor gaps.
 func (v *Verifier) CheckNotEmpty() error {
 	if v.Count == 0 && len(v.Gaps) == 0 {
 		return errors.New("no entries in the files given")

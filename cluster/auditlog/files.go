@@ -7,17 +7,17 @@ import (
 	"path/filepath"
 )
 
-// files is a series of files, such as audit-0001.jsonl, of which the last one grows. What a
-// method wrote without an error is on the disk.
+// A fileSeries is a sequence of numbered files, such as audit-0001.jsonl, of which the last is
+// being appended to. Data is on disk once a method has returned without error.
 type fileSeries struct {
 	dir, name   string
-	maxFileSize int64                // at which the next file is begun, in bytes
+	maxFileSize int64                // size in bytes at which the next file is started
 	sync        func(*os.File) error // os.File.Sync, except in tests
 
-	file   *os.File // nil: not opened yet
+	file   *os.File // nil until opened
 	number int
-	size   int64 // of whole lines that are on the disk
-	dirty  bool  // there may be more in the file than that
+	size   int64 // bytes of complete lines that are on disk
+	dirty  bool  // the file may have more than size bytes
 }
 
 func newFileSeries(dataDir, name string, maxFileSize int64) fileSeries {
@@ -28,8 +28,8 @@ func (f *fileSeries) path(number int) string {
 	return filepath.Join(f.dir, fmt.Sprintf("%s-%04d.jsonl", f.name, number))
 }
 
-// open goes on in a file behind its first size bytes, which an earlier process may have left
-// without a sync.
+// open opens the file with the given number for appending after its first size bytes. It syncs
+// those bytes, which the previous process may not have done.
 func (f *fileSeries) open(number int, size int64) error {
 	file, err := os.OpenFile(f.path(number), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -42,7 +42,8 @@ func (f *fileSeries) open(number int, size int64) error {
 	return nil
 }
 
-// put adds whole lines. first is the line with which a new file begins; nil: none.
+// appendLines appends complete lines and syncs them. If they begin a new file, it writes header
+// first, which may be nil.
 func (f *fileSeries) appendLines(lines, header []byte) error {
 	if err := f.truncateFailedWrite(); err != nil {
 		return err
@@ -61,7 +62,8 @@ func (f *fileSeries) appendLines(lines, header []byte) error {
 		err = f.sync(f.file)
 	}
 	if err != nil {
-		// So that no successor reads what was never promised, after the next kill; clean makes sure.
+		// Remove the failed write now, so that the next process does not read it if this one is
+		// killed. If that fails too, truncateFailedWrite retries.
 		f.file.Truncate(f.size)
 		return err
 	}
@@ -69,9 +71,9 @@ func (f *fileSeries) appendLines(lines, header []byte) error {
 	return nil
 }
 
-// clean removes what a failed put left behind the last good line. Those lines must be written
-// again: the kernel reports a failed write only once, so a second sync would succeed and prove
-// nothing.
+// truncateFailedWrite removes anything that a failed appendLines left after the last good line.
+// Those lines must be written again: the kernel reports a failed write only once, so a second sync
+// would succeed and prove nothing.
 func (f *fileSeries) truncateFailedWrite() error {
 	if !f.dirty {
 		return nil
@@ -83,7 +85,7 @@ func (f *fileSeries) truncateFailedWrite() error {
 	return nil
 }
 
-// rotate goes on in a new file.
+// rotate switches to a new, empty file.
 func (f *fileSeries) rotate() error {
 	next, err := os.OpenFile(f.path(f.number+1), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -92,7 +94,7 @@ func (f *fileSeries) rotate() error {
 	if err := syncDir(f.dir); err != nil {
 		return errors.Join(err, next.Close())
 	}
-	f.file.Close() // it is synced
+	f.file.Close() // already synced
 	f.file, f.number, f.size = next, f.number+1, 0
 	return nil
 }

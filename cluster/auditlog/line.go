@@ -10,37 +10,38 @@ import (
 	"authd/cluster/state/audit"
 )
 
-// maxLine is longer than any line, in bytes.
+// maxLineSize is an exclusive upper bound on the length of a line, in bytes.
 const maxLineSize = 64 << 10
 
-// Line is one line of a file, as JSON. It is one of four things: an event of the audit, a key
-// read, a gap, or what a file follows.
+// A Line is one JSON line of a log file. It holds exactly one of an audit event, a key read, a gap,
+// or a file header (PreviousSeq).
 type Line struct {
 	*audit.Event
 	Read *KeyRead `json:"read,omitempty"`
 	Gap  *Gap     `json:"gap,omitempty"`
-	// Follows is the number of the last entry of the files before. It begins a file, so that the
-	// file can be checked without them.
+	// PreviousSeq is the sequence number of the last entry in the preceding files. It appears in
+	// the first line of a file, so that the file can be verified without them.
 	PreviousSeq uint64 `json:"follows,omitempty"`
-	// Hash is the chain's: of an entry SHA-256 of the hash before it and the entry (Next), of
-	// the others that of the last entry before the next one.
+	// Hash is the chain's hash after this line. For an entry, it is the SHA-256 of the previous
+	// hash and the entry. For a gap or a header, it is the hash of the entry that precedes the next
+	// one.
 	Hash string `json:"hash"`
 }
 
-// Gap says that the entries between (After, Until] are not in the files, or are not what they
-// were.
+// A Gap declares that the entries in the range (After, Until] are missing from the files or have
+// been altered.
 type Gap struct {
 	After  uint64 `json:"after"`
 	Until  uint64 `json:"until"`
 	Reason string `json:"why"`
 }
 
-// KeyRead is the first release of a private key to an access token on a node.
+// A KeyRead records the first time that a node delivered a private key to an access token.
 type KeyRead struct {
 	Seq      uint64    `json:"seq"`
 	At       time.Time `json:"at"`
 	Node     string    `json:"node"`
-	Token    string    `json:"token"`     // id of the access token
+	Token    string    `json:"token"`     // ID of the access token
 	Source   string    `json:"source"`    // client address
 	DomainID string    `json:"domain_id"` // ID of the domain
 	Domain   string    `json:"domain"`
@@ -48,8 +49,8 @@ type KeyRead struct {
 	Key      uint32    `json:"key"`
 }
 
-// Next is the hash of a key read that follows an entry with the hash before: SHA-256 of that
-// hash and the JSON of the read as it stands in its line.
+// HashAfter returns the hash of r when it follows an entry with hash prev. That is the SHA-256 of
+// prev and the JSON of r as it appears in its line.
 func (r *KeyRead) HashAfter(prev audit.Hash) (audit.Hash, error) {
 	text, err := marshal(r)
 	if err != nil {
@@ -62,8 +63,8 @@ func hashKeyRead(prev audit.Hash, text []byte) audit.Hash {
 	return sha256.Sum256(append(prev[:], text...))
 }
 
-// marshal is json.Marshal that leaves <, > and & as they are: what is hashed of an event's
-// data is its text.
+// marshal is like json.Marshal, but does not escape <, > and &, because an event's data is hashed
+// as text.
 func marshal(v any) ([]byte, error) {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
@@ -72,14 +73,14 @@ func marshal(v any) ([]byte, error) {
 	return bytes.TrimSuffix(b.Bytes(), []byte("\n")), err
 }
 
-// appendLine appends a line with its end.
+// appendLine appends the JSON encoding of l and a newline to b.
 func appendLine(b []byte, l Line) ([]byte, error) {
 	text, err := marshal(l)
 	return append(append(b, text...), '\n'), err
 }
 
-// appendEvent appends an event as encoding/json has it. Each node writes one for
-// every change, so what is plain text is put together here.
+// appendEvent appends the same encoding of e that marshal produces. It is written by hand for
+// speed, because every node encodes an event for every change.
 func appendEvent(b []byte, e *audit.Event) ([]byte, error) {
 	b = strconv.AppendUint(append(b, `{"seq":`...), e.Seq, 10)
 	b = strconv.AppendUint(append(b, `,"index":`...), e.Index, 10)
@@ -110,7 +111,8 @@ func appendEvent(b []byte, e *audit.Event) ([]byte, error) {
 	return append(append(append(b, `,"hash":"`...), e.Hash...), `"}`...), nil
 }
 
-// plainJSON says whether encoding/json writes a text as it is.
+// needsNoEscaping reports whether text is printable ASCII that can appear in a JSON string
+// unchanged.
 func needsNoEscaping(text string) bool {
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {

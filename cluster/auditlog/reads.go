@@ -13,72 +13,75 @@ import (
 )
 
 const (
-	// ReadsName names the directory of key reads in the data directory, and its files.
+	// KeyAccessLogName is the name of the key access log's subdirectory of the data directory, and
+	// the prefix of the files in it.
 	KeyAccessLogName = "reads"
-	// readsFile is the size at which a file is closed and the next one begun, some
-	// 100,000 entries. Retention says when files are removed.
+	// maxKeyAccessFileSize is the size in bytes at which a new file is started, after about 100,000
+	// entries. [Retention] determines when old files are removed.
 	maxKeyAccessFileSize = 32 << 20
-	// maxReleased bounds what a node remembers as released, at some 40 bytes each.
-	// Past it the journal begins to have entries again for keys that it had.
+	// maxRememberedReads limits the set of recorded key reads, which uses about 40 bytes per entry.
+	// At the limit the set is cleared, and repeated reads are logged again.
 	maxRememberedReads = 2_000_000
 )
 
-// ErrJournal: the key must not leave, because that cannot be written down.
+// ErrKeyAccessLog indicates that a key read could not be recorded, so the key must not be
+// delivered.
 var ErrKeyAccessLog = errors.New("the journal of key reads cannot be written")
 
-// Reads writes down which key was first released to whom, before it leaves.
-// Whoever takes a node's disk or a token can read keys, and this is how one finds
-// out afterwards which; so a first release waits for the disk, and where the disk
-// does not take it there is none. What was released before goes on: nothing new
-// would be learnt, and mail would be sent without signatures.
+// A KeyAccessLog records the first delivery of each private key to each access token, before the
+// key leaves the node. After a token has been stolen, the log shows which keys were exposed. A
+// first delivery therefore waits for the disk, and is denied if the write fails. Repeated
+// deliveries continue, because they reveal nothing new and mail would otherwise go out unsigned.
 //
-// The journal is the node's own, so that mail servers get keys without a quorum. How far it
-// goes is written to the log once a minute, so that nobody can cut off its end unseen.
+// The log is local to the node, so that mail servers can fetch keys without a quorum. Its head is
+// committed to the Raft log once a minute, so that truncation can be detected.
 type KeyAccessLog struct {
-	// files is the writer's alone, or of who holds mu while nobody writes.
+	// fileSeries belongs to the writer goroutine while writing is set, and is otherwise guarded by
+	// mu.
 	fileSeries
 	node string
 	now  func() time.Time
-	// committed is where the cluster says that the journal ended, and from when on.
+	// committed returns the head of this log as recorded in the replicated state, and false if none
+	// is recorded.
 	committed func() (nodes.KeyAccessHead, bool)
-	appended  chan struct{} // has a value once there are entries that nobody was told of
+	appended  chan struct{} // see Appended
 
-	mu           sync.Mutex // guards all below
+	mu           sync.Mutex // guards the fields below
 	recorded     map[readID]struct{}
 	repeats      uint64
-	nextBatch    *readBatch // waits to be written; nil: none
-	currentBatch *readBatch // is being written; nil: none
+	nextBatch    *readBatch // waiting to be written, or nil
+	currentBatch *readBatch // being written, or nil
 	writing      bool
-	lastErr      error // of the last write or opening; nil: none
-	gapErr       error // entries are missing from the files; stays until the next start
+	lastErr      error // result of the last write or open
+	gapErr       error // why entries are missing from the files; kept until restart
 
 	opened bool
-	seq    uint64 // of the last entry
+	seq    uint64 // sequence number of the last entry
 	hash   audit.Hash
 }
 
-// readID stands for a key and the access token it was released to: half of a SHA-256,
-// since whoever holds a token chooses nothing that goes into it.
+// A readID identifies a key together with the access token that received it. It is a SHA-256
+// truncated to 128 bits, which suffices because a token's holder cannot choose the input.
 type readID [16]byte
 
 func readIDOf(r *KeyRead) (id readID) {
-	text := strconv.AppendQuote(make([]byte, 0, 100), r.Token) // each request of a mail server comes by here
+	text := strconv.AppendQuote(make([]byte, 0, 100), r.Token) // presized, because this runs for every key request
 	text = strconv.AppendQuote(text, r.DomainID)
 	sum := sha256.Sum256(strconv.AppendUint(text, uint64(r.Key), 10))
 	copy(id[:], sum[:])
 	return id
 }
 
-// readBatch are first releases that are written and synced together.
+// A readBatch is a group of key reads that are written and synced together.
 type readBatch struct {
 	reads []*KeyRead
 	ids   map[readID]struct{}
-	done  chan struct{} // closed once err stands
+	done  chan struct{} // closed once err is set
 	err   error
 }
 
-// NewReads makes the journal of a node. committed says where the cluster knows that the journal
-// ended, and false where the cluster knows nothing.
+// NewKeyAccessLog returns the key access log of a node. The committed function returns the log's
+// head as recorded in the replicated state, and false if none is recorded.
 func NewKeyAccessLog(dataDir, node string, now func() time.Time, committed func() (nodes.KeyAccessHead, bool)) *KeyAccessLog {
 	return &KeyAccessLog{
 		fileSeries: newFileSeries(dataDir, KeyAccessLogName, maxKeyAccessFileSize), node: node, now: now,
@@ -86,11 +89,13 @@ func NewKeyAccessLog(dataDir, node string, now func() time.Time, committed func(
 	}
 }
 
-// Grew has a value once there are entries that nobody was told of.
+// Appended returns a channel that has a value when entries have been written since the last
+// receive.
 func (log *KeyAccessLog) Appended() <-chan struct{} { return log.appended }
 
-// Release notes that a private key is about to leave this node. It waits until a first release
-// is on the disk; others are counted. Where it fails the key must not leave: ErrJournal.
+// RecordKeyRead records that a private key is about to be delivered. For the first read of a key by
+// a token, it waits until the entry is on disk; repeats are only counted. If it returns an error,
+// which wraps [ErrKeyAccessLog], the caller must not deliver the key.
 func (log *KeyAccessLog) RecordKeyRead(r KeyRead) error {
 	r.Node, r.At = log.node, log.now().UTC().Truncate(time.Second)
 	id := readIDOf(&r)
@@ -117,7 +122,8 @@ func (log *KeyAccessLog) RecordKeyRead(r KeyRead) error {
 	return nil
 }
 
-// join puts a first release into the batch that is to be written with it.
+// addToBatch adds r to the next batch, unless an unfinished batch already has the same read. It
+// returns the batch to wait for.
 func (log *KeyAccessLog) addToBatch(r *KeyRead, id readID) *readBatch {
 	for _, b := range []*readBatch{log.currentBatch, log.nextBatch} {
 		if b == nil {
@@ -136,8 +142,8 @@ func (log *KeyAccessLog) addToBatch(r *KeyRead, id readID) *readBatch {
 	return log.nextBatch
 }
 
-// ready opens the files. What was released before is in them, so that without
-// them nothing is known to be a repeat.
+// ensureOpen opens the files if necessary. Until that succeeds, no read can be recognized as a
+// repeat, because the earlier reads are loaded from them.
 func (log *KeyAccessLog) ensureOpen() error {
 	if log.opened {
 		return nil
@@ -147,7 +153,7 @@ func (log *KeyAccessLog) ensureOpen() error {
 	return log.lastErr
 }
 
-// write writes batches until none waits. It holds mu but while the disk works.
+// writeBatches writes batches until none is waiting. It holds mu except during disk I/O.
 func (log *KeyAccessLog) writeBatches() {
 	log.mu.Lock()
 	defer log.mu.Unlock()
@@ -171,7 +177,8 @@ func (log *KeyAccessLog) writeBatches() {
 	log.writing = false
 }
 
-// add writes entries. Of seq and hash the writer is the only user but for Head.
+// writeEntries appends reads to the files. It may read seq and hash without holding mu, because
+// nothing else modifies them while the writer is running.
 func (log *KeyAccessLog) writeEntries(reads []*KeyRead) error {
 	var lines []byte
 	seq, hash := log.seq, log.hash
@@ -207,14 +214,15 @@ func (log *KeyAccessLog) writeEntries(reads []*KeyRead) error {
 	return nil
 }
 
-// Head is where the journal ends, and how often what it has was read again.
+// Head returns the sequence number and hash of the last entry, and the number of repeated reads.
 func (log *KeyAccessLog) Head() (seq uint64, hash audit.Hash, repeats uint64) {
 	log.mu.Lock()
 	defer log.mu.Unlock()
 	return log.seq, log.hash, log.repeats
 }
 
-// Problems says why first releases are refused, and what is missing.
+// Problems describes why first reads are being denied and why entries are missing. It returns nil
+// if the log is healthy.
 func (log *KeyAccessLog) Problems() (list []string) {
 	log.mu.Lock()
 	defer log.mu.Unlock()

@@ -11,8 +11,8 @@ import (
 	"authd/cluster/state/nodes"
 )
 
-// find reads what the last files have and opens them where they end. A line cut short, by a
-// kill, was never released. Called with mu held.
+// openFiles reads the last files and opens the newest for appending. A partial last line, left by a
+// kill, is discarded: its key was never delivered. The caller must hold mu.
 func (log *KeyAccessLog) openFiles() (err error) {
 	if err := os.MkdirAll(log.dir, 0o700); err != nil {
 		return err
@@ -25,7 +25,8 @@ func (log *KeyAccessLog) openFiles() (err error) {
 	log.repeats = max(log.repeats, committed.Repeats)
 	log.seq, log.hash = 0, audit.Hash{}
 	number, size, corrupt, matchesCommitted := log.scanLastFiles(existing, committed)
-	if corrupt { // the file stays as it is, as proof
+	if corrupt {
+		// Keep the corrupt file as evidence, and start a new one.
 		number, size = number+1, 0
 	}
 	if err := log.open(number, size); err != nil {
@@ -42,9 +43,9 @@ func (log *KeyAccessLog) openFiles() (err error) {
 	return nil
 }
 
-// readEnd reads the last two files, and says whether the newest is damaged and
-// whether the entry that the cluster knows of is among what was read, as it was.
-// Of older files nothing is remembered: their keys are noted anew when read.
+// scanLastFiles reads the last two files. It returns the number and valid size of the newest,
+// whether that file is corrupt, and whether the files are consistent with the committed head. Reads
+// in older files are not remembered, so they are logged again if they recur.
 func (log *KeyAccessLog) scanLastFiles(existing []numberedFile, committed nodes.KeyAccessHead) (last int, size int64, corrupt, matchesCommitted bool) {
 	last = 1
 	matchesCommitted = committed.Seq == 0
@@ -65,9 +66,9 @@ func (log *KeyAccessLog) scanLastFiles(existing []numberedFile, committed nodes.
 	return last, size, corrupt, matchesCommitted
 }
 
-// goOn notes that entries are missing, and goes on behind all that the cluster knows
-// of. Keys are released all the same: that is what the node is for, and nothing can
-// undo what happened. Called with mu held.
+// recordGap writes a gap line and continues the log after the last entry that either the files or
+// the replicated state have. Keys are still delivered, because that is the node's purpose and
+// denying them would undo nothing. The caller must hold mu.
 func (log *KeyAccessLog) recordGap(committed nodes.KeyAccessHead, reason error) error {
 	gap := Gap{After: log.seq, Until: max(log.seq, committed.Seq), Reason: reason.Error()}
 	hash := log.hash
@@ -85,8 +86,9 @@ func (log *KeyAccessLog) recordGap(committed nodes.KeyAccessHead, reason error) 
 	return nil
 }
 
-// Check opens the files, and notes where the cluster came to know of more than
-// they have: a node that starts may learn that only later.
+// Check opens the files if necessary, and records a gap if the committed head is ahead of them or
+// differs from them. A starting node may learn the committed head only after it has opened the
+// files.
 func (log *KeyAccessLog) Check() error {
 	log.mu.Lock()
 	defer log.mu.Unlock()
@@ -99,7 +101,7 @@ func (log *KeyAccessLog) Check() error {
 	return log.lastErr
 }
 
-// Close closes the files, unless they are being written to. The next release opens them again.
+// Close closes the current file, unless a write is in progress. The next key read reopens it.
 func (log *KeyAccessLog) Close() error {
 	log.mu.Lock()
 	defer log.mu.Unlock()
@@ -110,7 +112,8 @@ func (log *KeyAccessLog) Close() error {
 	return log.close()
 }
 
-// read follows the whole lines of a file, and gives how many bytes they are.
+// scanFile verifies the complete lines of a file, remembers their key reads, and calls visit for
+// each line. It returns the total size of the valid lines.
 func (log *KeyAccessLog) scanFile(number int, verifier *Verifier, visit func(*Line)) (size int64, err error) {
 	file, err := os.Open(log.path(number))
 	if err != nil {

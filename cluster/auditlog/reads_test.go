@@ -16,7 +16,7 @@ import (
 	"authd/cluster/state/nodes"
 )
 
-// diary is a journal in a directory of its own, with what the cluster knows of it.
+// A testAccessLog is a key access log in a temporary directory, together with its committed head.
 type testAccessLog struct {
 	*KeyAccessLog
 	t         testing.TB
@@ -35,7 +35,7 @@ func (log *testAccessLog) open(dir string) *KeyAccessLog {
 		func() (nodes.KeyAccessHead, bool) { return log.committed, log.committed.Seq > 0 })
 }
 
-// again is the same directory after a restart.
+// restart closes the log and opens a new one on the same directory.
 func (log *testAccessLog) restart() {
 	log.t.Helper()
 	if err := log.Close(); err != nil {
@@ -55,13 +55,13 @@ func testKeyRead(token string, key uint32) KeyRead {
 	return KeyRead{Token: token, Source: "192.0.2.1", DomainID: "b6tk3kfkxn4hnxvvwmrgjm4jwa", Domain: "send.customer.test.", Selector: "2601-aaaaaa", Key: key}
 }
 
-// told is that the cluster was told where the journal ends.
+// commitHead simulates committing the log's current head to the replicated state.
 func (log *testAccessLog) commitHead() {
 	log.committed.Node = "node-1"
 	log.committed.Seq, log.committed.Head, log.committed.Repeats = log.Head()
 }
 
-// verify gives the number of entries.
+// verify verifies the files and returns the number of entries and the gaps.
 func (log *testAccessLog) verify() (entries int, gaps []Gap, err error) {
 	c, err := verifyDir(log.dir)
 	return c.Count, c.Gaps, err
@@ -105,7 +105,8 @@ func TestFirstReadIsSyncedAndRepeatsAreCounted(t *testing.T) {
 	}
 }
 
-// TestWhatAFailedSyncLeftIsNoEntryOfAFileThatIsFull, for the next one begins with it anew.
+// Data from a failed sync must not remain in a full file, because the next file reuses its sequence
+// number.
 func TestFailedWriteIsTruncatedBeforeRotation(t *testing.T) {
 	log := newTestAccessLog(t)
 	log.mustRecord("one", 1)
@@ -127,7 +128,8 @@ func TestFailedWriteIsTruncatedBeforeRotation(t *testing.T) {
 	log.checkCounts(3, 0)
 }
 
-// A repeat is not synced, so what counts as released has to be on disk.
+// A repeated read is not synced, so the entry for the first read must be known to be on disk, even
+// if a killed process wrote it.
 func TestExistingEntriesAreSyncedOnOpen(t *testing.T) {
 	log := newTestAccessLog(t)
 	log.mustRecord("one", 1)
@@ -141,7 +143,8 @@ func TestExistingEntriesAreSyncedOnOpen(t *testing.T) {
 	log.checkCounts(1, 0)
 }
 
-// Nor does a process that begins where this one ends find what was never released.
+// A line whose sync failed must be removed at once, so that the next process does not find an entry
+// for a key that was never delivered.
 func TestFailedSyncTruncatesFile(t *testing.T) {
 	for name, op := range map[string]func(log *testAccessLog) error{
 		"an entry": func(log *testAccessLog) error { return log.RecordKeyRead(testKeyRead("two", 1)) },
@@ -184,8 +187,8 @@ func TestConcurrentKeyReadsAreWrittenOnce(t *testing.T) {
 	log.checkCounts(20, 0)
 }
 
-// TestFullDiskStopsFirstReleasesAndNoOthers: and what could be written only in
-// part is not taken for an entry afterwards.
+// A full disk must block first reads but not repeats, and a partial write must not count as an
+// entry afterwards.
 func TestFullDiskDeniesOnlyFirstKeyReads(t *testing.T) {
 	log := newTestAccessLog(t)
 	log.mustRecord("one", 1)
@@ -239,7 +242,8 @@ func TestKeyAccessLogRotates(t *testing.T) {
 	if log.number < 3 {
 		t.Errorf("%d files", log.number)
 	}
-	if err := os.Remove(log.path(1)); err != nil { // archived
+	if err := os.Remove(log.path(1)); err != nil {
+		// Simulate archiving the oldest file.
 		t.Fatal(err)
 	}
 	log.restart()
@@ -249,8 +253,8 @@ func TestKeyAccessLogRotates(t *testing.T) {
 	}
 }
 
-// TestWhatIsMissingShows: every way to take something out of the journal leaves a
-// trace, and none stops keys from being given.
+// Every way of removing entries from the log must be reported, and none may stop keys from being
+// delivered.
 func TestKeyAccessLogDetectsTampering(t *testing.T) {
 	lines := func(text []byte) [][]byte {
 		return bytes.SplitAfter(bytes.TrimSuffix(text, []byte("\n")), []byte("\n"))
@@ -296,7 +300,7 @@ func TestKeyAccessLogDetectsTampering(t *testing.T) {
 			if seq, _, _ := log.Head(); seq != 4 {
 				t.Errorf("it goes on with entry %d: the cluster would not take that", seq)
 			}
-			// Damage is there once: the next start goes on from what is whole.
+			// The damage is recorded only once. The next start resumes from the intact part.
 			before, gaps, _ := log.verify()
 			log.commitHead()
 			log.restart()
@@ -322,8 +326,8 @@ func TestCheckRecordsGapUpToCommittedHead(t *testing.T) {
 	}
 }
 
-// FuzzJournal: whatever is in the file, the journal opens, goes on, and what it
-// wrote itself is found again.
+// FuzzJournal checks that the key access log opens and accepts entries whatever its file contains,
+// and that it finds its own entries after a restart.
 func FuzzJournal(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text []byte) {
 		log := newTestAccessLog(t)
@@ -344,8 +348,8 @@ func FuzzJournal(f *testing.F) {
 	})
 }
 
-// The hash is of the bytes as they stand, so a field that only a later release knows is no
-// tampering, and a changed one is.
+// The hash covers the raw bytes, so a field that only a later release knows is accepted, and a
+// change to that field is detected.
 func TestVerifierAcceptsUnknownKeyReadField(t *testing.T) {
 	hash := audit.Hash{}
 	line := func(read string) []byte {

@@ -11,28 +11,28 @@ import (
 	"time"
 )
 
-// A node removes old files only if its configuration says so. They are the only full history
-// that there is, and how long it must be kept is for the operator to know. The oldest files
-// go first. Each file begins with the number and hash of the change before it, so what is left
-// can still be verified. The files cannot show who removed the older ones: compare them with
-// those of another node.
+// A node removes old files only if it is configured to. They are the only complete history, and
+// only the operator knows how long that must be kept. The oldest files are removed first. Each file
+// begins with the sequence number and hash of the preceding entry, so the remainder can still be
+// verified. The files cannot show who removed the older ones; to find out, compare them with
+// another node's.
 
-// keptFiles are never removed: the newest file may have no line yet, and the journal of
-// key reads knows by the last two which keys were read before.
+// minRetainedFiles is the number of newest files that are never removed. The newest may still be
+// empty, and the key access log loads the earlier reads from the last two.
 const minRetainedFiles = 2
 
-// Retention is how long a node keeps its audit files and its journal of key reads. The
-// zero value keeps all, forever.
+// A Retention determines how long a node keeps the files of its audit log and key access log. The
+// zero value keeps them forever.
 type Retention struct {
-	// Age removes a file once its last line is older; 0: none is too old.
+	// MaxAge is how long a file is kept after its last write. Zero means no limit.
 	MaxAge time.Duration
-	// Bytes removes the oldest files of a directory that has more; 0: as many as come.
+	// MaxBytes limits the total size of one log's files. Zero means no limit.
 	MaxBytes int64
 }
 
-// Prune removes the oldest files of a directory, one after the other, so that what is left
-// has no hole. Of a file that somebody copied back the time is later than it was: it is
-// kept for longer.
+// Prune removes the files of the named log that exceed the limits, and returns their names. It
+// removes the oldest first, so that the remaining files have no hole. Age is measured by
+// modification time, so a file that was copied back from an archive is kept longer.
 func (r Retention) Prune(dataDir, name string, now time.Time) (removed []string, err error) {
 	dir := filepath.Join(dataDir, name)
 	files, err := listSeries(dir, name)
@@ -56,17 +56,17 @@ func (r Retention) Prune(dataDir, name string, now time.Time) (removed []string,
 	return removed, nil
 }
 
-// numberedFile is one of a series, such as audit-0001.jsonl.
+// A numberedFile is one file of a series, such as audit-0001.jsonl.
 type numberedFile struct {
 	number int
 	info   fs.FileInfo
 }
 
-// numbered lists the files of a series, the oldest first.
+// listSeries returns the files of the named series in dir, oldest first.
 func listSeries(dir, name string) (files []numberedFile, err error) {
 	entries, err := os.ReadDir(dir)
 	if os.IsNotExist(err) {
-		return nil, nil // nothing was written yet
+		return nil, nil // nothing has been written yet
 	}
 	if err != nil {
 		return nil, err
@@ -75,7 +75,7 @@ func listSeries(dir, name string) (files []numberedFile, err error) {
 		digits, ok := strings.CutPrefix(strings.TrimSuffix(e.Name(), ".jsonl"), name+"-")
 		number, err := strconv.Atoi(digits)
 		if !ok || err != nil || e.Name() != fmt.Sprintf("%s-%04d.jsonl", name, number) {
-			continue // somebody else's
+			continue // not part of the series
 		}
 		info, err := e.Info()
 		if err != nil {

@@ -12,7 +12,8 @@ import (
 	"authd/cluster/state"
 )
 
-// aged writes files of 100 bytes, the oldest a day for each older than now.
+// writeAgedFiles creates files of 100 bytes with modification times one day apart. The last one is
+// a day older than now.
 func writeAgedFiles(t *testing.T, now time.Time, names ...string) (dir string) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "audit")
@@ -30,7 +31,7 @@ func TestPruneByAgeAndSize(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	var series []string
 	for i := range 8 {
-		series = append(series, fmt.Sprintf("audit-%04d.jsonl", 9996+i)) // on past 9999
+		series = append(series, fmt.Sprintf("audit-%04d.jsonl", 9996+i)) // crosses from four to five digits
 	}
 	for name, c := range map[string]struct {
 		retention Retention
@@ -65,7 +66,7 @@ func TestPruneByAgeAndSize(t *testing.T) {
 	}
 }
 
-// A node goes on writing beside what is removed, and after a restart.
+// Writing must continue after old files have been pruned, also across restarts.
 func TestEventWriterContinuesAfterPrune(t *testing.T) {
 	dir := t.TempDir()
 	st := state.Empty()
@@ -105,7 +106,7 @@ func TestKeyAccessLogVerifiesAfterPrune(t *testing.T) {
 		t.Errorf("%d entries, gaps %v, %v, %q", n, gaps, err, log.Problems())
 	}
 
-	// The first entry that is left is checked as well.
+	// The first remaining entry is verified too.
 	files, err := listSeries(log.dir, "reads")
 	must(t, err)
 	first := log.path(files[0].number)
