@@ -172,7 +172,7 @@ func (w *EventWriter) openFiles() error {
 	for i := len(existing) - 1; i >= 0 && w.seq == 0; i-- {
 		validSize, err := w.resumeFromFile(existing[i].number)
 		if err != nil {
-			return fmt.Errorf("%s: %w; move the file away, and the gap will be noted", w.path(existing[i].number), err)
+			return fmt.Errorf("%s: %w; move the file away, and the gap will be recorded", w.path(existing[i].number), err)
 		}
 		if i == len(existing)-1 {
 			last, size = existing[i].number, validSize
@@ -204,7 +204,7 @@ func (w *EventWriter) resumeFromFile(number int) (size int64, err error) {
 	validEnd := bytes.LastIndexByte(tail, '\n') + 1
 	if validEnd == 0 {
 		if offset > 0 {
-			return 0, errors.New("no line ends where one should")
+			return 0, errors.New("no newline near the end of the file")
 		}
 		return 0, nil
 	}

@@ -88,7 +88,7 @@ func TestEventWriterResumesWithoutGapOrDuplicate(t *testing.T) {
 	must(t, w.Close())
 	writeEventFiles(t, dir, maxEventFileSize, st)
 	if changes, gaps := verifyEventFiles(t, dir); changes != 20 || len(gaps) != 0 {
-		t.Errorf("%d changes, %d gaps", changes, len(gaps))
+		t.Errorf("files have %d events and %d gaps, want 20 and 0", changes, len(gaps))
 	}
 }
 
@@ -122,13 +122,13 @@ func TestEventsAreRewrittenAfterFailedSync(t *testing.T) {
 			}
 			failed++
 			if info, err := os.Stat(w.path(w.number)); err == nil && info.Size() > good[w.path(w.number)] {
-				t.Errorf("sync %d failed: a successor would read %d bytes, of which %d are kept", failAt, info.Size(), good[w.path(w.number)])
+				t.Errorf("after sync %d failed, the file has %d bytes, want at most the %d synced bytes", failAt, info.Size(), good[w.path(w.number)])
 			}
 			must(t, w.WriteNew(st))
 		}
 		must(t, w.Close())
 		if changes, gaps := verifyEventFiles(t, dir); failed != 1 || changes != 40 || len(gaps) != 0 {
-			t.Errorf("sync %d failed: %d failures, %d changes, %d gaps", failAt, failed, changes, len(gaps))
+			t.Errorf("after sync %d failed: got %d errors, %d events and %d gaps, want 1, 40 and 0", failAt, failed, changes, len(gaps))
 		}
 	}
 }
@@ -143,15 +143,15 @@ func TestAuditFilesRotate(t *testing.T) {
 	files, err := filepath.Glob(filepath.Join(dir, EventLogName, "*"))
 	must(t, err)
 	if len(files) < 5 {
-		t.Errorf("%d files", len(files))
+		t.Errorf("got %d files, want at least 5", len(files))
 	}
 	for _, f := range files {
 		if info, err := os.Stat(f); err != nil || info.Size() > 2000 {
-			t.Errorf("%s: %v, %d bytes", f, err, info.Size())
+			t.Errorf("%s: error %v, size %d; want at most 2000 bytes", f, err, info.Size())
 		}
 	}
 	if changes, gaps := verifyEventFiles(t, dir); changes != 100 || len(gaps) != 0 {
-		t.Errorf("%d changes, %d gaps", changes, len(gaps))
+		t.Errorf("files have %d events and %d gaps, want 100 and 0", changes, len(gaps))
 	}
 	// The writer must tolerate archived files, and skip an empty newest file when it resumes.
 	must(t, os.Remove(files[0]))
@@ -160,7 +160,7 @@ func TestAuditFilesRotate(t *testing.T) {
 	st = applyChanges(t, st, 1)
 	w = writeEventFiles(t, dir, 2000, st)
 	if w.seq != 101 {
-		t.Errorf("it goes on at %d", w.seq)
+		t.Errorf("seq after resuming = %d, want 101", w.seq)
 	}
 }
 
@@ -183,11 +183,11 @@ func TestEventWriterRecordsGapAfterLongOutage(t *testing.T) {
 	base, _ := st.AuditLog().Base()
 	changes, gaps := verifyEventFiles(t, dir)
 	if changes != audit.MaxEvents+5 || len(gaps) != 1 || gaps[0].After != 5 || gaps[0].Until != base || gaps[0].Reason == "" {
-		t.Errorf("%d changes, %+v", changes, gaps)
+		t.Errorf("files have %d events and gaps %+v, want %d events and one gap from 5 to %d with a reason", changes, gaps, audit.MaxEvents+5, base)
 	}
 	must(t, w.WriteNew(st))
 	if after, _ := verifyEventFiles(t, dir); after != changes {
-		t.Error("written twice")
+		t.Errorf("files have %d events after a second WriteNew, want still %d", after, changes)
 	}
 }
 
@@ -199,7 +199,7 @@ func TestEventWriterRecordsGapAfterRestore(t *testing.T) {
 	// A state that lags behind the files, as after a power failure, is ignored until it catches up.
 	must(t, w.WriteNew(applyChanges(t, common, 2)))
 	if w.seq != 8 {
-		t.Fatalf("it went back to %d", w.seq)
+		t.Fatalf("seq after WriteNew with a lagging state = %d, want 8", w.seq)
 	}
 	// Two more events arrive just before a restore. They must be written too.
 	w.StateReplaced(*applyChanges(t, written, 2).AuditLog())
@@ -208,7 +208,7 @@ func TestEventWriterRecordsGapAfterRestore(t *testing.T) {
 	must(t, w.WriteNew(other))
 	changes, gaps := verifyEventFiles(t, dir)
 	if changes != 8+2+3+1 || len(gaps) != 1 || gaps[0].After != 10 || gaps[0].Until != 0 {
-		t.Errorf("%d changes, %+v", changes, gaps)
+		t.Errorf("files have %d events and gaps %+v, want 14 events and one gap from 10 to 0", changes, gaps)
 	}
 }
 
@@ -216,7 +216,7 @@ func TestEventWriterReportsUnwritableDirectory(t *testing.T) {
 	dir := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(dir, EventLogName), nil, 0o600))
 	if err := NewEventWriter(dir).WriteNew(applyChanges(t, state.Empty(), 1)); err == nil {
-		t.Error("nothing was wrong")
+		t.Error("WriteNew succeeded although its directory cannot be created, want error")
 	}
 }
 
@@ -233,7 +233,7 @@ func TestAppendEventMatchesEncodingJSON(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got, err := appendEvent(nil, e); err != nil || string(got) != string(want) {
-				t.Errorf("text %q to field %d: %s, %v\nwant %s", text, j, got, err, want)
+				t.Errorf("with %q in the fields up to %d: appendEvent() = %s, %v\nwant %s", text, j, got, err, want)
 			}
 		}
 	}

@@ -36,20 +36,20 @@ func (v *Verifier) Head() (uint64, audit.Hash) { return v.seq, v.hash }
 // VerifyLine parses the next line, given without its newline, and verifies it byte for byte.
 func (v *Verifier) VerifyLine(line []byte) (*Line, error) {
 	if len(line) >= maxLineSize {
-		return nil, fmt.Errorf("behind entry %d: a line of %d bytes", v.seq, len(line))
+		return nil, fmt.Errorf("after entry %d: line of %d bytes is too long", v.seq, len(line))
 	}
 	var l Line
 	if err := json.Unmarshal(line, &l); err != nil {
-		return nil, fmt.Errorf("behind entry %d: not a line that authd wrote: %w", v.seq, err)
+		return nil, fmt.Errorf("after entry %d: malformed line: %w", v.seq, err)
 	}
 	read := rawKeyRead(line)
 	encoded, err := marshal(l)
 	if err != nil || read == nil && !bytes.Equal(encoded, line) || !l.hasOneKind() {
-		return nil, fmt.Errorf("behind entry %d: not a line that authd wrote, as far as this release knows", v.seq)
+		return nil, fmt.Errorf("after entry %d: line is not in a format that this release of authd writes", v.seq)
 	}
 	hash, err := audit.ParseHash(l.Hash)
 	if err != nil {
-		return nil, fmt.Errorf("behind entry %d: %w", v.seq, err)
+		return nil, fmt.Errorf("after entry %d: %w", v.seq, err)
 	}
 	switch {
 	case l.Gap != nil:
@@ -101,7 +101,7 @@ func (v *Verifier) VerifyEvent(e *audit.Event) error {
 
 func (v *Verifier) verifyEntry(seq uint64, hash audit.Hash, hashAfter func(prev audit.Hash) (audit.Hash, error)) error {
 	if seq == 0 || v.started && seq != v.seq+1 {
-		return fmt.Errorf("entry %d follows entry %d: entries were added or taken away", seq, v.seq)
+		return fmt.Errorf("entry %d follows entry %d: entries were added or removed", seq, v.seq)
 	}
 	// Entry 1 follows the zero hash. Any other first entry cannot be checked, because its
 	// predecessor is unknown.
@@ -111,7 +111,7 @@ func (v *Verifier) verifyEntry(seq uint64, hash audit.Hash, hashAfter func(prev 
 			return err
 		}
 		if want != hash {
-			return fmt.Errorf("entry %d is not what it was: its hash should be %s", seq, want)
+			return fmt.Errorf("entry %d has been altered: its hash should be %s", seq, want)
 		}
 	}
 	v.seq, v.hash, v.started = seq, hash, true

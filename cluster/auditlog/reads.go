@@ -26,7 +26,7 @@ const (
 
 // ErrKeyAccessLog indicates that a key read could not be recorded, so the key must not be
 // delivered.
-var ErrKeyAccessLog = errors.New("the journal of key reads cannot be written")
+var ErrKeyAccessLog = errors.New("cannot write key access log")
 
 // A KeyAccessLog records the first delivery of each private key to each access token, before the
 // key leaves the node. After a token has been stolen, the log shows which keys were exposed. A

@@ -127,7 +127,7 @@ func (log *KeyAccessLog) scanFile(number int, verifier *Verifier, visit func(*Li
 	for {
 		end := bytes.IndexByte(text, '\n')
 		if end < 0 && len(text) >= maxLineSize {
-			return size, fmt.Errorf("behind entry %d: %d bytes without an end of line", verifier.seq, len(text))
+			return size, fmt.Errorf("after entry %d: %d bytes without a newline", verifier.seq, len(text))
 		}
 		if end < 0 {
 			return size, nil

@@ -71,10 +71,10 @@ func (log *testAccessLog) checkCounts(entries, gaps int) {
 	log.t.Helper()
 	n, found, err := log.verify()
 	if err != nil || n != entries || len(found) != gaps {
-		log.t.Errorf("%d entries and gaps %+v, %v; want %d and %d", n, found, err, entries, gaps)
+		log.t.Errorf("verify() = %d entries, gaps %+v, %v; want %d entries and %d gaps", n, found, err, entries, gaps)
 	}
 	if p := log.Problems(); (len(p) > 0) != (gaps > 0) {
-		log.t.Errorf("problems %q with %d gaps", p, gaps)
+		log.t.Errorf("Problems() = %q with %d gaps, want problems exactly if there are gaps", p, gaps)
 	}
 }
 
@@ -88,7 +88,7 @@ func TestFirstReadIsSyncedAndRepeatsAreCounted(t *testing.T) {
 		log.mustRecord("one", 2)
 	}
 	if seq, _, repeats := log.Head(); seq != 3 || repeats != 6 || syncs.Load() != 1+3 {
-		t.Errorf("%d entries, %d repeats, %d syncs, one of them of the opening", seq, repeats, syncs.Load())
+		t.Errorf("got %d entries, %d repeats and %d syncs, want 3, 6 and 4 (including one on open)", seq, repeats, syncs.Load())
 	}
 	log.checkCounts(3, 0)
 	log.commitHead()
@@ -96,12 +96,12 @@ func TestFirstReadIsSyncedAndRepeatsAreCounted(t *testing.T) {
 	log.mustRecord("two", 1)
 	log.mustRecord("two", 2)
 	if seq, _, repeats := log.Head(); seq != 4 || repeats != 7 {
-		t.Errorf("after a restart: %d entries, %d repeats", seq, repeats)
+		t.Errorf("after a restart: got %d entries and %d repeats, want 4 and 7", seq, repeats)
 	}
 	log.checkCounts(4, 0)
 	info, err := os.Stat(log.path(1))
 	if err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("%v %v", info.Mode(), err)
+		t.Errorf("file mode = %v, %v; want 0600", info.Mode(), err)
 	}
 }
 
@@ -112,7 +112,7 @@ func TestFailedWriteIsTruncatedBeforeRotation(t *testing.T) {
 	log.mustRecord("one", 1)
 	log.sync = func(*os.File) error { return errors.New("input/output error") }
 	if err := log.RecordKeyRead(testKeyRead("two", 1)); !errors.Is(err, ErrKeyAccessLog) {
-		t.Fatalf("%v", err)
+		t.Fatalf("RecordKeyRead() = %v, want ErrKeyAccessLog", err)
 	}
 	log.sync = (*os.File).Sync
 	log.maxFileSize = log.size + 1
@@ -123,7 +123,7 @@ func TestFailedWriteIsTruncatedBeforeRotation(t *testing.T) {
 	log.restart()
 	log.mustRecord("two", 1)
 	if seq, _, repeats := log.Head(); seq != 3 || repeats != 1 {
-		t.Errorf("after a restart: %d entries, %d repeats", seq, repeats)
+		t.Errorf("after a restart: got %d entries and %d repeats, want 3 and 1", seq, repeats)
 	}
 	log.checkCounts(3, 0)
 }
@@ -136,7 +136,7 @@ func TestExistingEntriesAreSyncedOnOpen(t *testing.T) {
 	log.restart()
 	log.sync = func(*os.File) error { return errors.New("input/output error") }
 	if err := log.RecordKeyRead(testKeyRead("one", 1)); !errors.Is(err, ErrKeyAccessLog) {
-		t.Errorf("released as a repeat, of which nobody knows whether it is on disk: %v", err)
+		t.Errorf("RecordKeyRead() of a repeat whose entry may not be on disk = %v, want ErrKeyAccessLog", err)
 	}
 	log.sync = (*os.File).Sync
 	log.mustRecord("one", 1)
@@ -157,10 +157,10 @@ func TestFailedSyncTruncatesFile(t *testing.T) {
 		log.mustRecord("one", 1)
 		log.sync = func(*os.File) error { return errors.New("input/output error") }
 		if op(log) == nil {
-			t.Fatalf("%s: written", name)
+			t.Fatalf("%s: write succeeded although sync failed, want error", name)
 		}
 		if info, err := os.Stat(log.path(1)); err != nil || info.Size() != log.size {
-			t.Errorf("%s: the file has %d bytes, of which %d count (%v)", name, info.Size(), log.size, err)
+			t.Errorf("%s: file has %d bytes, want %d (error %v)", name, info.Size(), log.size, err)
 		}
 		log.sync, log.committed = (*os.File).Sync, nodes.KeyAccessHead{}
 		log.mustRecord("three", 1)
@@ -182,7 +182,7 @@ func TestConcurrentKeyReadsAreWrittenOnce(t *testing.T) {
 	}
 	wg.Wait()
 	if seq, _, repeats := log.Head(); seq != 20 || repeats != 380 {
-		t.Errorf("%d entries, %d repeats", seq, repeats)
+		t.Errorf("got %d entries and %d repeats, want 20 and 380", seq, repeats)
 	}
 	log.checkCounts(20, 0)
 }
@@ -197,11 +197,11 @@ func TestFullDiskDeniesOnlyFirstKeyReads(t *testing.T) {
 	long := testKeyRead("two", 1)
 	long.Domain = strings.Repeat("a.", 100) + "test."
 	if err := log.RecordKeyRead(long); !errors.Is(err, ErrKeyAccessLog) || !errors.Is(err, full) {
-		t.Fatalf("%v", err)
+		t.Fatalf("RecordKeyRead() = %v, want ErrKeyAccessLog wrapping the disk error", err)
 	}
 	log.mustRecord("one", 1)
 	if p := log.Problems(); len(p) != 1 || !strings.Contains(p[0], "no space") {
-		t.Errorf("%q", p)
+		t.Errorf("Problems() = %q, want one that mentions the full disk", p)
 	}
 	log.sync = (*os.File).Sync
 	log.mustRecord("three", 1)
@@ -240,7 +240,7 @@ func TestKeyAccessLogRotates(t *testing.T) {
 	log.mustRecord("one", 19)
 	log.checkCounts(20, 0)
 	if log.number < 3 {
-		t.Errorf("%d files", log.number)
+		t.Errorf("got %d files, want at least 3", log.number)
 	}
 	if err := os.Remove(log.path(1)); err != nil {
 		// Simulate archiving the oldest file.
@@ -249,7 +249,7 @@ func TestKeyAccessLogRotates(t *testing.T) {
 	log.restart()
 	log.mustRecord("one", 100)
 	if p := log.Problems(); len(p) > 0 {
-		t.Errorf("%q", p)
+		t.Errorf("Problems() = %q, want none", p)
 	}
 }
 
@@ -260,19 +260,19 @@ func TestKeyAccessLogDetectsTampering(t *testing.T) {
 		return bytes.SplitAfter(bytes.TrimSuffix(text, []byte("\n")), []byte("\n"))
 	}
 	for name, damage := range map[string]func(path string, text []byte) error{
-		"the file is gone":      func(path string, _ []byte) error { return os.Remove(path) },
-		"it is empty":           func(path string, _ []byte) error { return os.Truncate(path, 0) },
-		"the last line is gone": func(path string, text []byte) error { return os.WriteFile(path, lines(text)[0], 0o600) },
-		"a line is altered": func(path string, text []byte) error {
+		"file removed":       func(path string, _ []byte) error { return os.Remove(path) },
+		"file emptied":       func(path string, _ []byte) error { return os.Truncate(path, 0) },
+		"last lines removed": func(path string, text []byte) error { return os.WriteFile(path, lines(text)[0], 0o600) },
+		"line altered": func(path string, text []byte) error {
 			return os.WriteFile(path, bytes.Replace(text, []byte("192.0.2.1"), []byte("192.0.2.2"), 1), 0o600)
 		},
-		"a line is taken out": func(path string, text []byte) error {
+		"middle line removed": func(path string, text []byte) error {
 			return os.WriteFile(path, append(bytes.Clone(lines(text)[0]), lines(text)[2]...), 0o600)
 		},
-		"it is another's": func(path string, text []byte) error {
+		"foreign contents": func(path string, text []byte) error {
 			return os.WriteFile(path, bytes.Repeat([]byte("{}\n"), 3), 0o600)
 		},
-		"it is a long line": func(path string, text []byte) error {
+		"overlong line": func(path string, text []byte) error {
 			return os.WriteFile(path, bytes.Repeat([]byte("x"), maxLineSize), 0o600)
 		},
 	} {
@@ -295,10 +295,10 @@ func TestKeyAccessLogDetectsTampering(t *testing.T) {
 			log.KeyAccessLog = log.open(filepath.Dir(log.dir))
 			log.mustRecord("two", 7)
 			if p := log.Problems(); len(p) != 1 {
-				t.Errorf("problems: %q", p)
+				t.Errorf("Problems() = %q, want one", p)
 			}
 			if seq, _, _ := log.Head(); seq != 4 {
-				t.Errorf("it goes on with entry %d: the cluster would not take that", seq)
+				t.Errorf("seq = %d, want 4, which follows the committed head", seq)
 			}
 			// The damage is recorded only once. The next start resumes from the intact part.
 			before, gaps, _ := log.verify()
@@ -306,7 +306,7 @@ func TestKeyAccessLogDetectsTampering(t *testing.T) {
 			log.restart()
 			log.mustRecord("two", 7)
 			if after, gapsAfter, _ := log.verify(); after != before || len(gapsAfter) != len(gaps) {
-				t.Errorf("the next start found more: %d entries, %+v", after, gapsAfter)
+				t.Errorf("after another restart: got %d entries and gaps %+v, want %d and %+v", after, gapsAfter, before, gaps)
 			}
 		})
 	}
@@ -322,7 +322,7 @@ func TestCheckRecordsGapUpToCommittedHead(t *testing.T) {
 	log.mustRecord("one", 2)
 	log.checkCounts(2, 1)
 	if seq, _, _ := log.Head(); seq != 10 {
-		t.Errorf("entry %d", seq)
+		t.Errorf("seq = %d, want 10", seq)
 	}
 }
 
@@ -343,7 +343,7 @@ func FuzzJournal(f *testing.F) {
 		log.restart()
 		log.mustRecord("fuzz", 7)
 		if gotSeq, gotHash, _ := log.Head(); gotSeq != seq || gotHash != hash {
-			t.Fatalf("after a restart: entry %d, before it %d: %q", gotSeq, seq, log.Problems())
+			t.Fatalf("after a restart: seq = %d, want %d and the same hash; problems: %q", gotSeq, seq, log.Problems())
 		}
 	})
 }
@@ -360,12 +360,12 @@ func TestVerifierAcceptsUnknownKeyReadField(t *testing.T) {
 	var c Verifier
 	for _, l := range [][]byte{first, second} {
 		if _, err := c.VerifyLine(l); err != nil {
-			t.Errorf("%s: %v", l, err)
+			t.Errorf("VerifyLine(%s) = %v, want nil", l, err)
 		}
 	}
 	for _, bad := range []string{strings.Replace(string(first), "Mars", "Moon", 1), strings.Replace(string(first), `,"hash"`, `,"follows":9,"hash"`, 1)} {
 		if _, err := new(Verifier).VerifyLine([]byte(bad)); err == nil {
-			t.Errorf("%s was taken", bad)
+			t.Errorf("VerifyLine(%s) succeeded, want error", bad)
 		}
 	}
 }

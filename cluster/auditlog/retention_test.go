@@ -37,13 +37,13 @@ func TestPruneByAgeAndSize(t *testing.T) {
 		retention Retention
 		removed   int
 	}{
-		"nothing unless asked":           {Retention{}, 0},
-		"older than five days":           {Retention{MaxAge: 5*24*time.Hour + time.Hour}, 3},
-		"more than 450 bytes":            {Retention{MaxBytes: 450}, 4},
-		"exactly 400 bytes":              {Retention{MaxBytes: 400}, 4},
-		"either":                         {Retention{MaxAge: 7*24*time.Hour + time.Hour, MaxBytes: 650}, 2},
-		"the two newest stay, how old":   {Retention{MaxAge: time.Second}, 6},
-		"the two newest stay, how large": {Retention{MaxBytes: 1}, 6},
+		"no limits":                         {Retention{}, 0},
+		"older than five days":              {Retention{MaxAge: 5*24*time.Hour + time.Hour}, 3},
+		"more than 450 bytes":               {Retention{MaxBytes: 450}, 4},
+		"exactly 400 bytes":                 {Retention{MaxBytes: 400}, 4},
+		"both limits":                       {Retention{MaxAge: 7*24*time.Hour + time.Hour, MaxBytes: 650}, 2},
+		"two newest survive any age limit":  {Retention{MaxAge: time.Second}, 6},
+		"two newest survive any size limit": {Retention{MaxBytes: 1}, 6},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := writeAgedFiles(t, now, series...)
@@ -53,16 +53,16 @@ func TestPruneByAgeAndSize(t *testing.T) {
 			}
 			removed, err := c.retention.Prune(filepath.Dir(dir), "audit", now)
 			if err != nil || !slices.Equal(removed, series[:c.removed]) {
-				t.Errorf("removed %q, %v; want %d", removed, err, c.removed)
+				t.Errorf("Prune() = %q, %v; want the oldest %d files", removed, err, c.removed)
 			}
 			remaining, err := filepath.Glob(filepath.Join(dir, "*"))
 			if must(t, err); len(remaining) != len(series)-c.removed+len(others) {
-				t.Errorf("left are %q", remaining)
+				t.Errorf("remaining files = %q, want %d files", remaining, len(series)-c.removed+len(others))
 			}
 		})
 	}
 	if removed, err := (Retention{MaxBytes: 1}).Prune(t.TempDir(), "audit", now); err != nil || removed != nil {
-		t.Errorf("no directory: %q, %v", removed, err)
+		t.Errorf("Prune() without a directory = %q, %v; want nil, nil", removed, err)
 	}
 }
 
@@ -78,14 +78,14 @@ func TestEventWriterContinuesAfterPrune(t *testing.T) {
 	}
 	files, err := listSeries(filepath.Join(dir, EventLogName), "audit")
 	if must(t, err); len(files) < 2 || len(files) > 3 || files[0].number == 1 {
-		t.Fatalf("%d files, the first %d", len(files), files[0].number)
+		t.Fatalf("got %d files starting at number %d, want 2 or 3 files starting after number 1", len(files), files[0].number)
 	}
 	text, err := os.ReadFile(filepath.Join(dir, EventLogName, files[0].info.Name()))
 	if must(t, err); !strings.HasPrefix(string(text), `{"follows":`) {
-		t.Errorf("the first file that is left does not say what it follows: %.80s", text)
+		t.Errorf("first remaining file begins with %.80s, want a follows line", text)
 	}
 	if changes, gaps := verifyEventFiles(t, dir); changes < 10 || len(gaps) != 0 {
-		t.Errorf("%d changes, %d gaps", changes, len(gaps))
+		t.Errorf("files have %d events and %d gaps, want at least 10 events and no gaps", changes, len(gaps))
 	}
 }
 
@@ -98,12 +98,12 @@ func TestKeyAccessLogVerifiesAfterPrune(t *testing.T) {
 	log.commitHead()
 	removed, err := Retention{MaxBytes: 3000}.Prune(filepath.Dir(log.dir), "reads", time.Now())
 	if err != nil || len(removed) == 0 {
-		t.Fatalf("removed %q, %v", removed, err)
+		t.Fatalf("Prune() = %q, %v; want some files removed", removed, err)
 	}
 	log.restart()
 	log.mustRecord("one", 100)
 	if n, gaps, err := log.verify(); err != nil || len(gaps) != 0 || n >= 21 || len(log.Problems()) > 0 {
-		t.Errorf("%d entries, gaps %v, %v, %q", n, gaps, err, log.Problems())
+		t.Errorf("got %d entries, gaps %v, error %v and problems %q; want fewer than 21 entries and nothing else", n, gaps, err, log.Problems())
 	}
 
 	// The first remaining entry is verified too.
@@ -113,12 +113,12 @@ func TestKeyAccessLogVerifiesAfterPrune(t *testing.T) {
 	text, err := os.ReadFile(first)
 	must(t, err)
 	must(t, os.WriteFile(first, []byte(strings.Replace(string(text), "192.0.2.1", "192.0.2.2", 1)), 0o600))
-	if _, _, err := log.verify(); err == nil || !strings.Contains(err.Error(), "is not what it was") {
-		t.Errorf("an altered first entry: %v", err)
+	if _, _, err := log.verify(); err == nil || !strings.Contains(err.Error(), "has been altered") {
+		t.Errorf("verify() with an altered first entry = %v, want a hash mismatch", err)
 	}
 	must(t, os.WriteFile(first, text, 0o600))
 	must(t, os.Remove(log.path(files[1].number)))
 	if _, _, err := log.verify(); err == nil || !strings.Contains(err.Error(), "between them is missing") {
-		t.Errorf("a file is missing in the middle: %v", err)
+		t.Errorf("verify() with a file missing in the middle = %v, want an error that reports it", err)
 	}
 }
