@@ -25,15 +25,15 @@ import (
 const (
 	appliedFile = "applied"
 
-	slots       = 3
-	slotSpacing = 4096 // a page each: no write touches two slots
-	slotSize    = 48
-	slotWord    = "authdap" // in all releases, and behind it the version
-	slotMagic   = slotWord + "1"
+	numSlots        = 3
+	slotSpacing     = 4096 // a page each: no write touches two slots
+	slotSize        = 48
+	slotMagicPrefix = "authdap" // in all releases, and behind it the version
+	slotMagic       = slotMagicPrefix + "1"
 
 	// syncDelay is the longest that an applied entry may be ahead of what is durable.
 	// What a node confirmed to others is always durable.
-	syncDelay = time.Second
+	maxSyncDelay = time.Second
 )
 
 // Position is how far a node has come along the log.
@@ -55,37 +55,37 @@ type Applied struct {
 
 	// writes is held for a pwrite, which a hanging disk may hold up, never for a sync.
 	// It comes before mu.
-	writes sync.Mutex
-	under  hang // the write under way: nothing is applied meanwhile
+	writeMu sync.Mutex
+	stall   stallTimer // the write under way: nothing is applied meanwhile
 
 	// mu guards what follows; never held for the disk.
-	mu       sync.Mutex
-	value    Position
-	sequence uint64
-	writing  int      // slot of the next write
-	durable  int      // slot known to be on disk
-	synced   Position // what that slot holds at least
-	dirty    bool
-	timer    *time.Timer
-	closed   bool
-	broken   error // of the first sync that did not work
+	mu          sync.Mutex
+	value       Position
+	sequence    uint64
+	writeSlot   int      // slot of the next write
+	durableSlot int      // slot known to be on disk
+	synced      Position // what that slot holds at least
+	dirty       bool
+	timer       *time.Timer
+	closed      bool
+	syncErr     error // of the first sync that did not work
 
 	// syncing serialises syncs.
-	syncing sync.Mutex
+	syncMu sync.Mutex
 	// failed is told of a sync in the background that did not work.
-	failed func(error)
+	onSyncError func(error)
 
 	fault func() error // before every write
 }
 
 // openApplied opens or makes the file. failed is called, once or more, when a
 // background sync does not work.
-func openApplied(path string, fault func() error, failed func(error)) (*Applied, error) {
+func openApplied(path string, fault func() error, onSyncError func(error)) (*Applied, error) {
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("opening applied index: %w", err)
 	}
-	a := &Applied{file: file, fault: fault, failed: failed}
+	a := &Applied{file: file, fault: fault, onSyncError: onSyncError}
 	if err := a.load(); err != nil {
 		file.Close()
 		return nil, fmt.Errorf("reading applied index in %s: %w", path, err)
@@ -96,10 +96,10 @@ func openApplied(path string, fault func() error, failed func(error)) (*Applied,
 // HasData says whether a node with this data directory has ever applied an entry. It changes nothing, and needs no lock.
 func HasData(dir string) bool {
 	content, err := os.ReadFile(filepath.Join(dir, appliedFile))
-	if err != nil || len(content) < slots*slotSpacing {
+	if err != nil || len(content) < numSlots*slotSpacing {
 		return false
 	}
-	for slot := range slots {
+	for slot := range numSlots {
 		if v, _, ok := decodeSlot(content[slot*slotSpacing:][:slotSize]); ok && v.Index > 0 {
 			return true
 		}
@@ -109,7 +109,7 @@ func HasData(dir string) bool {
 
 // load reads the slots, or preallocates a new file.
 func (a *Applied) load() error {
-	content := make([]byte, slots*slotSpacing)
+	content := make([]byte, numSlots*slotSpacing)
 	n, err := a.file.ReadAt(content, 0)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
@@ -120,34 +120,34 @@ func (a *Applied) load() error {
 			return err
 		}
 	}
-	for slot := range slots {
-		text := content[slot*slotSpacing:][:slotSize]
-		if ofOtherRelease(text) {
-			return fmt.Errorf("%w: it is %q, and this program reads %q: install the release that the other nodes run", state.ErrOtherRelease, text[:len(slotMagic)], slotMagic)
+	for slot := range numSlots {
+		raw := content[slot*slotSpacing:][:slotSize]
+		if hasOtherVersion(raw) {
+			return fmt.Errorf("%w: it is %q, and this program reads %q: install the release that the other nodes run", state.ErrOtherRelease, raw[:len(slotMagic)], slotMagic)
 		}
-		v, sequence, ok := decodeSlot(text)
+		v, sequence, ok := decodeSlot(raw)
 		if ok && sequence >= a.sequence {
-			a.value, a.sequence, a.durable = v, sequence, slot
+			a.value, a.sequence, a.durableSlot = v, sequence, slot
 		}
 	}
 	a.synced = a.value
-	a.writing = (a.durable + 1) % slots
+	a.writeSlot = (a.durableSlot + 1) % numSlots
 	// What was read may have been in memory alone: the process before this one was
 	// killed between a write and its sync.
 	return a.file.Sync()
 }
 
 // ofOtherRelease says whether a slot has another version. If its checksum fits this version, the version byte is damaged instead.
-func ofOtherRelease(slot []byte) bool {
-	_, _, ours := decodeSlot(append([]byte(slotMagic), slot[len(slotMagic):]...))
-	return !ours && string(slot[:len(slotWord)]) == slotWord && string(slot[:len(slotMagic)]) != slotMagic
+func hasOtherVersion(slot []byte) bool {
+	_, _, valid := decodeSlot(append([]byte(slotMagic), slot[len(slotMagic):]...))
+	return !valid && string(slot[:len(slotMagicPrefix)]) == slotMagicPrefix && string(slot[:len(slotMagic)]) != slotMagic
 }
 
 func (a *Applied) preallocate() error {
-	if err := a.file.Truncate(slots * slotSpacing); err != nil {
+	if err := a.file.Truncate(numSlots * slotSpacing); err != nil {
 		return err
 	}
-	if err := allocate(a.file, slots*slotSpacing); err != nil {
+	if err := allocate(a.file, numSlots*slotSpacing); err != nil {
 		return fmt.Errorf("preallocating: %w", err)
 	}
 	return a.file.Sync()
@@ -197,28 +197,28 @@ func (a *Applied) Advance(index uint64) error {
 }
 
 // Set changes the position and returns once it is on disk.
-func (a *Applied) Update(change func(*Position)) error {
-	if err := a.write(change); err != nil {
+func (a *Applied) Update(update func(*Position)) error {
+	if err := a.write(update); err != nil {
 		return err
 	}
 	return a.Sync(0)
 }
 
-func (a *Applied) write(change func(*Position)) error {
-	a.writes.Lock()
-	defer a.writes.Unlock()
+func (a *Applied) write(update func(*Position)) error {
+	a.writeMu.Lock()
+	defer a.writeMu.Unlock()
 	a.mu.Lock()
 	if a.closed {
 		a.mu.Unlock()
 		return fmt.Errorf("writing applied index: %w", os.ErrClosed)
 	}
-	change(&a.value)
+	update(&a.value)
 	a.sequence++
-	slot, at := encodeSlot(a.value, a.sequence), int64(a.writing)*slotSpacing
+	slot, offset := encodeSlot(a.value, a.sequence), int64(a.writeSlot)*slotSpacing
 	a.mu.Unlock()
-	a.under.begin()
-	err := a.put(slot, at)
-	a.under.end()
+	a.stall.begin()
+	err := a.writeSlotAt(slot, offset)
+	a.stall.end()
 	if err != nil {
 		return fmt.Errorf("writing applied index: %w", err)
 	}
@@ -226,45 +226,45 @@ func (a *Applied) write(change func(*Position)) error {
 	defer a.mu.Unlock()
 	if !a.dirty {
 		a.dirty = true
-		a.timer = time.AfterFunc(syncDelay, a.late)
+		a.timer = time.AfterFunc(maxSyncDelay, a.syncInBackground)
 	}
 	return nil
 }
 
-func (a *Applied) put(slot []byte, at int64) error {
-	if err := meet(a.fault); err != nil {
+func (a *Applied) writeSlotAt(slot []byte, offset int64) error {
+	if err := injectFault(a.fault); err != nil {
 		return err
 	}
-	_, err := a.file.WriteAt(slot, at)
+	_, err := a.file.WriteAt(slot, offset)
 	return err
 }
 
 // late is the sync that a quiet node owes its last writes.
-func (a *Applied) late() {
-	if err := a.Sync(0); err != nil && a.failed != nil {
-		a.failed(err)
+func (a *Applied) syncInBackground() {
+	if err := a.Sync(0); err != nil && a.onSyncError != nil {
+		a.onSyncError(err)
 	}
 }
 
 // Sync returns once an index, and everything written before the call where
 // index is 0, is on disk.
 func (a *Applied) Sync(index uint64) error {
-	a.syncing.Lock()
-	defer a.syncing.Unlock()
+	a.syncMu.Lock()
+	defer a.syncMu.Unlock()
 
-	a.writes.Lock() // the slot changes between two writes
+	a.writeMu.Lock() // the slot changes between two writes
 	a.mu.Lock()
-	if a.broken != nil || a.closed || !a.dirty || index != 0 && a.synced.Index >= index {
-		defer a.writes.Unlock()
+	if a.syncErr != nil || a.closed || !a.dirty || index != 0 && a.synced.Index >= index {
+		defer a.writeMu.Unlock()
 		defer a.mu.Unlock()
-		return a.broken
+		return a.syncErr
 	}
-	slot, value := a.writing, a.value
-	a.writing = 3 - slot - a.durable // the slot that is neither
+	slot, value := a.writeSlot, a.value
+	a.writeSlot = 3 - slot - a.durableSlot // the slot that is neither
 	a.dirty = false
 	a.timer.Stop()
 	a.mu.Unlock()
-	a.writes.Unlock()
+	a.writeMu.Unlock()
 
 	err := syncData(a.file)
 	a.mu.Lock()
@@ -272,18 +272,18 @@ func (a *Applied) Sync(index uint64) error {
 	if err != nil {
 		// For good: the kernel reports a lost page once, and the next sync would
 		// succeed without it.
-		a.broken = fmt.Errorf("syncing applied index: %w", err)
-		return a.broken
+		a.syncErr = fmt.Errorf("syncing applied index: %w", err)
+		return a.syncErr
 	}
-	a.durable, a.synced = slot, value
+	a.durableSlot, a.synced = slot, value
 	return nil
 }
 
 // close syncs and closes.
 func (a *Applied) close() error {
 	err := a.Sync(0)
-	a.writes.Lock()
-	defer a.writes.Unlock()
+	a.writeMu.Lock()
+	defer a.writeMu.Unlock()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.closed {

@@ -13,19 +13,19 @@ import (
 func newApplied(t *testing.T) (*Applied, string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), appliedFile)
-	return reopen(t, path), path
+	return mustOpenApplied(t, path), path
 }
 
-func reopen(t *testing.T, path string) *Applied {
+func mustOpenApplied(t *testing.T, path string) *Applied {
 	t.Helper()
-	m, err := openApplied(path, nil, func(err error) { t.Errorf("late sync: %v", err) })
+	a, err := openApplied(path, nil, func(err error) { t.Errorf("late sync: %v", err) })
 	must(t, err)
-	t.Cleanup(func() { m.close() })
-	return m
+	t.Cleanup(func() { a.close() })
+	return a
 }
 
 // tear overwrites the second half of a slot.
-func tear(t *testing.T, path string, slot int) {
+func tearSlot(t *testing.T, path string, slot int) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	must(t, err)
@@ -34,110 +34,110 @@ func tear(t *testing.T, path string, slot int) {
 	must(t, f.Close())
 }
 
-func TestAppliedIndexSurvivesTheProcessWithoutASync(t *testing.T) {
-	m, path := newApplied(t)
+func TestAppliedIndexSurvivesKillWithoutSync(t *testing.T) {
+	a, path := newApplied(t)
 	for i := range uint64(10) {
-		must(t, m.Advance(i+1))
+		must(t, a.Advance(i+1))
 	}
-	if got := reopen(t, path).Get().Index; got != 10 {
+	if got := mustOpenApplied(t, path).Get().Index; got != 10 {
 		t.Errorf("index %d, want 10", got)
 	}
 }
 
-func TestTornWriteNeverReachesTheLastSyncedIndex(t *testing.T) {
-	m, path := newApplied(t)
+func TestTornWritePreservesSyncedIndex(t *testing.T) {
+	a, path := newApplied(t)
 	for round := range uint64(7) {
-		must(t, m.Advance(round*10+1))
-		must(t, m.Sync(round*10+1))
-		must(t, m.Advance(round*10+2))
-		must(t, m.Advance(round*10+3))
-		m.mu.Lock()
-		slot := m.writing
-		m.mu.Unlock()
-		tear(t, path, slot)
-		if got := reopen(t, path).Get().Index; got != round*10+1 {
+		must(t, a.Advance(round*10+1))
+		must(t, a.Sync(round*10+1))
+		must(t, a.Advance(round*10+2))
+		must(t, a.Advance(round*10+3))
+		a.mu.Lock()
+		slot := a.writeSlot
+		a.mu.Unlock()
+		tearSlot(t, path, slot)
+		if got := mustOpenApplied(t, path).Get().Index; got != round*10+1 {
 			t.Fatalf("round %d: index %d after a torn write, want the synced %d", round, got, round*10+1)
 		}
 	}
 }
 
-func TestAppliedIndexWrittenDuringASyncSparesBothOtherSlots(t *testing.T) {
-	m, _ := newApplied(t)
-	must(t, m.Advance(1))
-	must(t, m.Sync(1))
-	must(t, m.Advance(2))
+func TestSyncRedirectsWritesToThirdSlot(t *testing.T) {
+	a, _ := newApplied(t)
+	must(t, a.Advance(1))
+	must(t, a.Sync(1))
+	must(t, a.Advance(2))
 	// What sync does before it waits for the disk.
-	m.mu.Lock()
-	syncing, durable := m.writing, m.durable
-	m.mu.Unlock()
-	must(t, m.Sync(2))
-	if m.writing == syncing || m.writing == durable {
-		t.Errorf("writes go to slot %d, while %d is synced and %d is the last known on disk", m.writing, syncing, durable)
+	a.mu.Lock()
+	syncing, durable := a.writeSlot, a.durableSlot
+	a.mu.Unlock()
+	must(t, a.Sync(2))
+	if a.writeSlot == syncing || a.writeSlot == durable {
+		t.Errorf("writes go to slot %d, while %d is synced and %d is the last known on disk", a.writeSlot, syncing, durable)
 	}
 }
 
-func TestDestroyedAppliedIndexSaysThatNothingIsKnown(t *testing.T) {
-	m, path := newApplied(t)
-	must(t, m.Advance(7))
-	must(t, m.close())
-	for slot := range slots {
-		tear(t, path, slot)
+func TestDestroyedAppliedIndexReadsAsZero(t *testing.T) {
+	a, path := newApplied(t)
+	must(t, a.Advance(7))
+	must(t, a.close())
+	for slot := range numSlots {
+		tearSlot(t, path, slot)
 	}
-	if got := reopen(t, path).Get(); got != (Position{}) {
+	if got := mustOpenApplied(t, path).Get(); got != (Position{}) {
 		t.Errorf("read %+v from a destroyed file", got)
 	}
 }
 
-func TestNoChangedByteOfTheAppliedIndexStopsANode(t *testing.T) {
-	m, path := newApplied(t)
+func TestAppliedIndexToleratesAnyCorruptByte(t *testing.T) {
+	a, path := newApplied(t)
 	for _, index := range []uint64{6, 7} { // each in a slot of its own
-		must(t, m.Advance(index))
-		must(t, m.Sync(index))
+		must(t, a.Advance(index))
+		must(t, a.Sync(index))
 	}
-	must(t, m.close())
+	must(t, a.close())
 	good, err := os.ReadFile(path)
 	must(t, err)
-	for slot := range slots {
-		for at := range slotSize {
+	for slot := range numSlots {
+		for offset := range slotSize {
 			damaged := slices.Clone(good)
-			damaged[slot*slotSpacing+at] ^= 2
+			damaged[slot*slotSpacing+offset] ^= 2
 			must(t, os.WriteFile(path, damaged, 0o600))
-			if got := reopen(t, path).Get().Index; got != 6 && got != 7 {
-				t.Errorf("byte %d of slot %d: index %d", at, slot, got)
+			if got := mustOpenApplied(t, path).Get().Index; got != 6 && got != 7 {
+				t.Errorf("byte %d of slot %d: index %d", offset, slot, got)
 			}
 		}
 	}
 }
 
-func TestAppliedIndexOfAnotherReleaseIsRefused(t *testing.T) {
+func TestAppliedIndexRejectsOtherVersion(t *testing.T) {
 	path := filepath.Join(t.TempDir(), appliedFile)
-	content := make([]byte, slots*slotSpacing)
-	copy(content, slotWord+"2 and a layout of its own")
+	content := make([]byte, numSlots*slotSpacing)
+	copy(content, slotMagicPrefix+"2 and a layout of its own")
 	must(t, os.WriteFile(path, content, 0o600))
 	if _, err := openApplied(path, nil, nil); !errors.Is(err, state.ErrOtherRelease) {
 		t.Errorf("opening it: %v", err)
 	}
 }
 
-func TestAppliedIndexKeepsBaseAndDebt(t *testing.T) {
-	m, path := newApplied(t)
+func TestAdvancePreservesOtherPositionFields(t *testing.T) {
+	a, path := newApplied(t)
 	want := Position{Index: 9, RestoreIndex: 8, CatchUpIndex: 12}
-	must(t, m.Update(func(v *Position) { *v = want }))
-	must(t, m.Advance(10))
+	must(t, a.Update(func(v *Position) { *v = want }))
+	must(t, a.Advance(10))
 	want.Index = 10
-	if got := reopen(t, path).Get(); got != want {
+	if got := mustOpenApplied(t, path).Get(); got != want {
 		t.Errorf("read %+v, want %+v", got, want)
 	}
 }
 
-func TestAppliedIndexThatFailedToSyncNeverSaysThatItDid(t *testing.T) {
-	m, err := openApplied(filepath.Join(t.TempDir(), appliedFile), nil, func(error) {})
+func TestAppliedIndexSyncErrorIsPermanent(t *testing.T) {
+	a, err := openApplied(filepath.Join(t.TempDir(), appliedFile), nil, func(error) {})
 	must(t, err)
-	must(t, m.Advance(1))
-	must(t, m.file.Close()) // as a disk that is gone
-	for try := range 2 {
-		if err := m.Sync(1); err == nil {
-			t.Fatalf("sync %d: index 1 is on disk, it says", try+1)
+	must(t, a.Advance(1))
+	must(t, a.file.Close()) // as a disk that is gone
+	for attempt := range 2 {
+		if err := a.Sync(1); err == nil {
+			t.Fatalf("sync %d: index 1 is on disk, it says", attempt+1)
 		}
 	}
 }

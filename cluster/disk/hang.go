@@ -7,23 +7,23 @@ import (
 
 // hang notes how long an operation has been waiting for the disk: one at a time is
 // under way.
-type hang struct {
+type stallTimer struct {
 	mu    sync.Mutex
 	since time.Time // zero: none
 }
 
-func (h *hang) begin() { h.set(time.Now()) }
-func (h *hang) end()   { h.set(time.Time{}) }
+func (t *stallTimer) begin() { t.set(time.Now()) }
+func (t *stallTimer) end()   { t.set(time.Time{}) }
 
-func (h *hang) set(since time.Time) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.since = since
+func (t *stallTimer) set(since time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.since = since
 }
 
 // longer says whether one has been under way longer than limit.
-func (h *hang) longer(limit time.Duration) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return !h.since.IsZero() && time.Since(h.since) > limit
+func (t *stallTimer) exceeds(limit time.Duration) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return !t.since.IsZero() && time.Since(t.since) > limit
 }

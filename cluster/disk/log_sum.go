@@ -17,50 +17,50 @@ import (
 // ErrDamaged marks what is not as it was written.
 var ErrCorrupt = errors.New("damaged on disk")
 
-const sumSize = 4
+const checksumSize = 4
 
-func entrySum(l *raft.Log) []byte {
+func entryChecksum(l *raft.Log) []byte {
 	table := crc32.MakeTable(crc32.Castagnoli)
-	var head [17]byte
-	binary.BigEndian.PutUint64(head[:], l.Index)
-	binary.BigEndian.PutUint64(head[8:], l.Term)
-	head[16] = byte(l.Type)
-	return binary.BigEndian.AppendUint32(nil, crc32.Update(crc32.Checksum(head[:], table), table, l.Data))
+	var header [17]byte
+	binary.BigEndian.PutUint64(header[:], l.Index)
+	binary.BigEndian.PutUint64(header[8:], l.Term)
+	header[16] = byte(l.Type)
+	return binary.BigEndian.AppendUint32(nil, crc32.Update(crc32.Checksum(header[:], table), table, l.Data))
 }
 
 // summed are entries as they are stored. The library's own are not touched: it
 // sends them to others.
-func summed(logs []*raft.Log) []*raft.Log {
+func withChecksums(logs []*raft.Log) []*raft.Log {
 	entries := make([]raft.Log, len(logs))
 	stored := make([]*raft.Log, len(logs))
 	for i, l := range logs {
 		entries[i] = *l
-		entries[i].Extensions = entrySum(l)
+		entries[i].Extensions = entryChecksum(l)
 		stored[i] = &entries[i]
 	}
 	return stored
 }
 
 // checkEntry takes the sum off an entry that was read.
-func checkEntry(index uint64, l *raft.Log) error {
+func verifyEntry(index uint64, l *raft.Log) error {
 	sum := l.Extensions
 	l.Extensions = nil
-	if l.Index != index || string(sum) != string(entrySum(l)) {
+	if l.Index != index || string(sum) != string(entryChecksum(l)) {
 		return fmt.Errorf("entry %d: %w", index, ErrCorrupt)
 	}
 	return nil
 }
 
 // sumValue and checkValue are the same for a key's value.
-func sumValue(key, value []byte) []byte {
+func valueWithChecksum(key, value []byte) []byte {
 	table := crc32.MakeTable(crc32.Castagnoli)
 	sum := crc32.Update(crc32.Checksum(key, table), table, value)
-	return binary.BigEndian.AppendUint32(append(make([]byte, 0, len(value)+sumSize), value...), sum)
+	return binary.BigEndian.AppendUint32(append(make([]byte, 0, len(value)+checksumSize), value...), sum)
 }
 
-func checkValue(key, stored []byte) ([]byte, error) {
-	n := len(stored) - sumSize
-	if n < 0 || string(sumValue(key, stored[:n])) != string(stored) {
+func verifyValue(key, stored []byte) ([]byte, error) {
+	n := len(stored) - checksumSize
+	if n < 0 || string(valueWithChecksum(key, stored[:n])) != string(stored) {
 		return nil, fmt.Errorf("value of %q: %w", key, ErrCorrupt)
 	}
 	return stored[:n], nil
@@ -68,15 +68,15 @@ func checkValue(key, stored []byte) ([]byte, error) {
 
 // Set implements raft.StableStore.
 func (s *Log) Set(key, value []byte) error {
-	return s.guard("writing state", func() error { return s.bolt.Set(key, sumValue(key, value)) })
+	return s.runOrFence("writing state", func() error { return s.bolt.Set(key, valueWithChecksum(key, value)) })
 }
 
 // Get implements raft.StableStore.
 func (s *Log) Get(key []byte) (value []byte, err error) {
-	err = s.guard("reading state", func() error {
+	err = s.runOrFence("reading state", func() error {
 		stored, err := s.bolt.Get(key)
 		if err == nil {
-			value, err = checkValue(key, stored)
+			value, err = verifyValue(key, stored)
 		}
 		return err
 	})
@@ -95,7 +95,7 @@ func (s *Log) GetUint64(key []byte) (uint64, error) {
 		return 0, err
 	}
 	if len(value) != 8 {
-		return 0, s.guard("reading state", func() error { return fmt.Errorf("value of %q: %w", key, ErrCorrupt) })
+		return 0, s.runOrFence("reading state", func() error { return fmt.Errorf("value of %q: %w", key, ErrCorrupt) })
 	}
 	return binary.BigEndian.Uint64(value), nil
 }

@@ -19,7 +19,7 @@ func testConfig(t *testing.T) Config {
 	}
 }
 
-func TestADamagedVoteIsNoVote(t *testing.T) {
+func TestStableStoreDetectsCorruptValue(t *testing.T) {
 	s, err := openLog(testConfig(t))
 	must(t, err)
 	defer s.close()
@@ -38,19 +38,19 @@ func TestADamagedVoteIsNoVote(t *testing.T) {
 }
 
 // A snapshot that this node wrote may be ready a moment after another was taken over.
-func TestASnapshotWrittenLateDoesNotTakeTheLogBack(t *testing.T) {
+func TestLateSnapshotDoesNotRewindLogBase(t *testing.T) {
 	s, err := openLog(testConfig(t))
 	must(t, err)
 	defer s.close()
-	must(t, s.superseded(10, 2))
-	s.continues(9, 1)
+	must(t, s.supersede(10, 2))
+	s.setBase(9, 1)
 	if base := s.base.Load(); base.index != 10 {
 		t.Errorf("the log continues %d, installed was 10", base.index)
 	}
 }
 
 // The library compacts from entry 0 where an install has left no log.
-func TestClearingAnEmptyLogEnds(t *testing.T) {
+func TestDeleteRangeFromZeroTerminates(t *testing.T) {
 	s, err := openLog(testConfig(t))
 	must(t, err)
 	defer s.close()
@@ -64,7 +64,7 @@ func TestClearingAnEmptyLogEnds(t *testing.T) {
 
 // Whichever byte changes in an entry that the snapshot covers, the entry is not found, or reads as it was written. Damage that broke the
 // encoding once fenced off a leader again and again.
-func TestNoChangedByteOfACoveredEntryStopsANode(t *testing.T) {
+func TestCorruptCompactableEntryDoesNotFence(t *testing.T) {
 	c := testConfig(t)
 	c.ExitGoroutine = func() {}
 	written := &raft.Log{Index: 5, Term: 2, Data: []byte("a change")}
@@ -72,7 +72,7 @@ func TestNoChangedByteOfACoveredEntryStopsANode(t *testing.T) {
 	must(t, err)
 	must(t, s.StoreLog(written))
 	must(t, s.close())
-	for at, size := 0, 1; at < size; at++ {
+	for offset, size := 0, 1; offset < size; offset++ {
 		flip := func() {
 			db, err := bbolt.Open(s.path, 0o600, &bbolt.Options{NoSync: true})
 			must(t, err)
@@ -80,7 +80,7 @@ func TestNoChangedByteOfACoveredEntryStopsANode(t *testing.T) {
 				logs := tx.Bucket([]byte("logs"))
 				key, value := logs.Cursor().First()
 				value, size = bytes.Clone(value), len(value)
-				value[at] ^= 0xa5
+				value[offset] ^= 0xa5
 				return logs.Put(key, value)
 			}))
 			must(t, db.Close())
@@ -88,13 +88,13 @@ func TestNoChangedByteOfACoveredEntryStopsANode(t *testing.T) {
 		flip()
 		s, err = openLog(c)
 		must(t, err)
-		var read raft.Log
-		s.continues(written.Index+1, written.Term)
+		var got raft.Log
+		s.setBase(written.Index+1, written.Term)
 		s.EnableFencing()
-		err = s.GetLog(written.Index, &read)
-		same := err == nil && read.Term == written.Term && read.Type == written.Type && bytes.Equal(read.Data, written.Data)
+		err = s.GetLog(written.Index, &got)
+		same := err == nil && got.Term == written.Term && got.Type == written.Type && bytes.Equal(got.Data, written.Data)
 		if !same && !errors.Is(err, raft.ErrLogNotFound) {
-			t.Errorf("byte %d: %v, %+v", at, err, read)
+			t.Errorf("byte %d: %v, %+v", offset, err, got)
 		}
 		must(t, s.close())
 		flip()

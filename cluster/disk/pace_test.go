@@ -9,33 +9,33 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-func TestSnapshotReachesTheDiskPieceByPiece(t *testing.T) {
+func TestThrottleFlushesSnapshotInChunks(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state")
 	f, err := os.Create(path)
 	must(t, err)
 	defer f.Close()
-	p, err := newPace(path)
+	p, err := newWriteThrottle(path)
 	must(t, err)
-	piece := make([]byte, paceStep/4)
+	piece := make([]byte, flushChunkSize/4)
 	for i := range 10 {
 		_, err := f.Write(piece)
 		must(t, err)
-		must(t, p.wrote(len(piece), func() int { return 0 }))
-		if behind := p.size - p.synced; behind >= paceStep {
-			t.Errorf("after %d pieces the disk lacks %d bytes", i+1, behind)
+		must(t, p.afterWrite(len(piece), func() int { return 0 }))
+		if unflushed := p.size - p.synced; unflushed >= flushChunkSize {
+			t.Errorf("after %d pieces the disk lacks %d bytes", i+1, unflushed)
 		}
 	}
-	if p.synced != 2*paceStep {
+	if p.synced != 2*flushChunkSize {
 		t.Errorf("the disk was waited for up to %d", p.synced)
 	}
 	p.close()
 	p.close()
-	if _, err := newPace(path + "-gone"); err == nil || !strings.Contains(err.Error(), "gone") {
+	if _, err := newWriteThrottle(path + "-gone"); err == nil || !strings.Contains(err.Error(), "gone") {
 		t.Errorf("a file that is not there: %v", err)
 	}
 }
 
-func TestOldSnapshotsGoAStepAtATime(t *testing.T) {
+func TestOldSnapshotsAreReaped(t *testing.T) {
 	dir := t.TempDir()
 	c := testConfig(t)
 	c.Dir = dir
@@ -44,19 +44,19 @@ func TestOldSnapshotsGoAStepAtATime(t *testing.T) {
 	for index := range uint64(4) {
 		sink, err := s.Create(1, index+1, 1, raft.Configuration{}, 0, nil)
 		must(t, err)
-		own := sink.(*snapshotSink)
-		own.own = true
-		_, err = own.Write(make([]byte, 100))
+		local := sink.(*snapshotSink)
+		local.isLocal = true
+		_, err = local.Write(make([]byte, 100))
 		must(t, err)
 		// Longer than a step, and nothing on the disk.
-		must(t, os.Truncate(filepath.Join(dir, snapshotDir, sink.ID()+unfinished, stateFile), 3*dropStep))
-		must(t, own.Close())
+		must(t, os.Truncate(filepath.Join(dir, snapshotDir, sink.ID()+tmpSuffix, stateFile), 3*truncateChunkSize))
+		must(t, local.Close())
 	}
 	entries, err := os.ReadDir(filepath.Join(dir, snapshotDir))
 	must(t, err)
 	metas, err := s.List()
 	must(t, err)
-	if len(entries) != keptSnapshots || len(metas) != keptSnapshots || metas[0].Index != 4 || metas[1].Index != 3 {
+	if len(entries) != numRetainedSnapshots || len(metas) != numRetainedSnapshots || metas[0].Index != 4 || metas[1].Index != 3 {
 		t.Errorf("left are %v, listed %v", entries, metas)
 	}
 }

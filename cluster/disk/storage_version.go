@@ -28,7 +28,7 @@ func CheckStorageVersion(dir string) error {
 		err = version.Check()
 	}
 	if err == nil {
-		err = checkSnapshots(dir)
+		err = checkSnapshotVersions(dir)
 	}
 	if err != nil {
 		return fmt.Errorf("data directory %s, which stays as it is: %w", dir, err)
@@ -49,7 +49,7 @@ func readStorageVersion(dir string) (state.StorageVersion, error) {
 }
 
 // checkSnapshots checks the storage versions in the headers of all snapshots. A damaged header says none.
-func checkSnapshots(dir string) error {
+func checkSnapshotVersions(dir string) error {
 	snapshots, err := filepath.Glob(filepath.Join(dir, snapshotDir, "*", stateFile))
 	if err != nil {
 		return err
@@ -72,18 +72,18 @@ func snapshotStorageVersion(path string) (state.StorageVersion, error) {
 		return state.StorageVersion{}, err
 	}
 	defer f.Close()
-	head := make([]byte, state.MaxSnapshotHeaderSize)
-	n, err := io.ReadFull(f, head)
+	header := make([]byte, state.MaxSnapshotHeaderSize)
+	n, err := io.ReadFull(f, header)
 	if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
 		return state.StorageVersion{}, err
 	}
-	return state.SnapshotStorageVersion(head[:n])
+	return state.SnapshotStorageVersion(header[:n])
 }
 
 // SetStorageVersion notes the storage version of what is in the data directory. Call it before anything of a new
 // version is written there.
 func (s *Store) SetStorageVersion(version state.StorageVersion) error {
-	if had, err := readStorageVersion(s.dir); err == nil && had == version {
+	if current, err := readStorageVersion(s.dir); err == nil && current == version {
 		return nil
 	}
 	err := ReplaceFile(filepath.Join(s.dir, storageVersionFile), func(w io.Writer) error {

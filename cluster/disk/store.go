@@ -46,7 +46,7 @@ type Config struct {
 // index, and before a snapshot is begun; nil: none.
 type Faults struct{ Log, Applied, Snapshots func() error }
 
-func meet(fault func() error) error {
+func injectFault(fault func() error) error {
 	if fault == nil {
 		return nil
 	}
@@ -64,30 +64,30 @@ type Store struct {
 
 // Open opens what a node has on its disk, or begins it. It touches nothing if another release wrote
 // the data and this program can't read them: state.ErrOtherRelease.
-func Open(c Config) (_ *Store, err error) {
-	if err := CheckStorageVersion(c.Dir); err != nil {
+func Open(cfg Config) (_ *Store, err error) {
+	if err := CheckStorageVersion(cfg.Dir); err != nil {
 		return nil, err
 	}
-	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
+	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("making data directory: %w", err)
 	}
-	s := &Store{dir: c.Dir}
+	s := &Store{dir: cfg.Dir}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, s.Close())
 		}
 	}()
 	// The log's lock comes first: it keeps other processes out of the rest.
-	if s.Log, err = openLog(c); err != nil {
+	if s.Log, err = openLog(cfg); err != nil {
 		return nil, err
 	}
-	if err := s.Log.checkOwner(c.Dir, c.ID); err != nil {
+	if err := s.Log.checkOwner(cfg.Dir, cfg.ID); err != nil {
 		return nil, err
 	}
-	if s.Applied, err = openApplied(filepath.Join(c.Dir, appliedFile), c.Faults.Applied, c.OnFailure); err != nil {
+	if s.Applied, err = openApplied(filepath.Join(cfg.Dir, appliedFile), cfg.Faults.Applied, cfg.OnFailure); err != nil {
 		return nil, err
 	}
-	if s.Snapshots, err = openSnapshots(c, s.Log.continues); err != nil {
+	if s.Snapshots, err = openSnapshots(cfg, s.Log.setBase); err != nil {
 		return nil, err
 	}
 	return s, nil
@@ -96,24 +96,24 @@ func Open(c Config) (_ *Store, err error) {
 // Newest finds the newest snapshot that can be read and that this node took over: its index is
 // at most applied (0: any). It sets others aside, and lists the one it returns from then on.
 // ok is false where there is none.
-func (s *Store) LoadNewestSnapshot(applied uint64) (m state.State, meta *raft.SnapshotMeta, ok bool, err error) {
-	if m, meta, ok, err = s.Snapshots.newest(applied); ok {
-		s.Log.continues(meta.Index, meta.Term)
+func (s *Store) LoadNewestSnapshot(applied uint64) (st state.State, meta *raft.SnapshotMeta, ok bool, err error) {
+	if st, meta, ok, err = s.Snapshots.loadNewest(applied); ok {
+		s.Log.setBase(meta.Index, meta.Term)
 	}
-	return m, meta, ok, err
+	return st, meta, ok, err
 }
 
 // TakeOver notes that a snapshot that came from elsewhere has replaced the machine, and the log
 // up to it.
 func (s *Store) MarkInstalled(meta *raft.SnapshotMeta) error {
-	s.Snapshots.adopt(meta.ID)
-	return s.Log.superseded(meta.Index, meta.Term)
+	s.Snapshots.markUsable(meta.ID)
+	return s.Log.supersede(meta.Index, meta.Term)
 }
 
 // Hangs says whether an append, or a write of the applied index, has been waiting for the disk
 // longer than limit.
 func (s *Store) IsStalled(limit time.Duration) bool {
-	return s.Log.under.longer(limit) || s.Applied.under.longer(limit)
+	return s.Log.stall.exceeds(limit) || s.Applied.stall.exceeds(limit)
 }
 
 // Close syncs the applied index and closes everything.
