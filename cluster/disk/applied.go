@@ -14,72 +14,71 @@ import (
 	"authd/cluster/state"
 )
 
-// The file of the applied index says how far this node has applied the log. Raft's own log does not
-// say which of its entries are committed, so a node that restarts without a
-// quorum would not know what it had served; this file does.
+// The applied index file records how much of the log this node has applied. Raft's log does not
+// mark which entries are committed, so without this file a node that restarts without a quorum
+// would not know which state it had been serving.
 //
-// The file is preallocated and has three slots a page apart: one is known to be
-// on disk, one may be on its way there, one is written after every applied batch.
-// A torn write therefore never reaches the last value that was synced, and a
-// sync never stops an apply.
+// The file is preallocated and has three slots, one page apart. One is known to be on disk, one may
+// be in the middle of a sync, and one is written after each applied batch. A torn write therefore
+// never damages the last synced value, and a sync never blocks an apply.
 const (
 	appliedFile = "applied"
 
 	numSlots        = 3
-	slotSpacing     = 4096 // a page each: no write touches two slots
+	slotSpacing     = 4096 // one page, so that no write touches two slots
 	slotSize        = 48
-	slotMagicPrefix = "authdap" // in all releases, and behind it the version
+	slotMagicPrefix = "authdap" // the same in all releases; the version follows it
 	slotMagic       = slotMagicPrefix + "1"
 
-	// syncDelay is the longest that an applied entry may be ahead of what is durable.
-	// What a node confirmed to others is always durable.
+	// maxSyncDelay is the longest time for which an applied index may remain unsynced. An index
+	// that the node has confirmed to other nodes is always durable.
 	maxSyncDelay = time.Second
 )
 
-// Position is how far a node has come along the log.
+// A Position records a node's progress through the Raft log.
 type Position struct {
-	// Index is the last index applied; 0 where nothing was, or nothing is known.
+	// Index is the last applied index. It is 0 if nothing has been applied or the index is unknown.
 	Index uint64
-	// Base is the index of the last snapshot that replaced the machine at run
-	// time. Log entries up to it were superseded by that snapshot, and may even
-	// be of a tail that never was committed: they are not to be replayed.
+	// RestoreIndex is the index of the last snapshot that replaced the state at run time. Log
+	// entries up to it must not be replayed: the snapshot superseded them, and they may belong to a
+	// tail that was never committed.
 	RestoreIndex uint64
-	// Owed is set where this node lost entries that it may have acknowledged:
-	// it neither votes nor stands until its machine has reached this index.
+	// CatchUpIndex is nonzero if this node lost entries that it may have acknowledged. The node
+	// neither votes nor stands for election until its state has reached this index.
 	CatchUpIndex uint64
 }
 
-// Applied is the open file of the applied index.
+// Applied is the open file that stores a node's applied index.
 type Applied struct {
 	file *os.File
 
-	// writes is held for a pwrite, which a hanging disk may hold up, never for a sync.
-	// It comes before mu.
+	// writeMu is held during a write, which a stalled disk may block, but never during a sync. It
+	// is acquired before mu.
 	writeMu sync.Mutex
-	stall   stallTimer // the write under way: nothing is applied meanwhile
+	stall   stallTimer // times the write in progress, which blocks applying
 
-	// mu guards what follows; never held for the disk.
+	// mu guards the fields below. It is not held while writing or syncing.
 	mu          sync.Mutex
 	value       Position
 	sequence    uint64
-	writeSlot   int      // slot of the next write
+	writeSlot   int      // slot for the next write
 	durableSlot int      // slot known to be on disk
-	synced      Position // what that slot holds at least
+	synced      Position // durableSlot holds this position or a later one
 	dirty       bool
 	timer       *time.Timer
 	closed      bool
-	syncErr     error // of the first sync that did not work
+	syncErr     error // error of the first failed sync
 
-	// syncing serialises syncs.
+	// syncMu serializes syncs.
 	syncMu sync.Mutex
-	// failed is told of a sync in the background that did not work.
+	// onSyncError is called when a background sync fails.
 	onSyncError func(error)
 
-	fault func() error // before every write
+	fault func() error // test hook, called before every write
 }
 
-// openApplied opens or makes the file. failed is called, once or more, when a
-// background sync does not work.
+// openApplied opens or creates the applied index file. It arranges for onSyncError to be called,
+// possibly more than once, if a background sync fails.
 func openApplied(path string, fault func() error, onSyncError func(error)) (*Applied, error) {
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -93,7 +92,8 @@ func openApplied(path string, fault func() error, onSyncError func(error)) (*App
 	return a, nil
 }
 
-// HasData says whether a node with this data directory has ever applied an entry. It changes nothing, and needs no lock.
+// HasData reports whether the node with data directory dir has ever applied an entry. It modifies
+// nothing and needs no lock.
 func HasData(dir string) bool {
 	content, err := os.ReadFile(filepath.Join(dir, appliedFile))
 	if err != nil || len(content) < numSlots*slotSpacing {
@@ -115,7 +115,7 @@ func (a *Applied) load() error {
 		return err
 	}
 	if n < len(content) {
-		// New, or the crash came while it was made.
+		// The file is new, or a crash interrupted its creation.
 		if err := a.preallocate(); err != nil {
 			return err
 		}
@@ -132,12 +132,14 @@ func (a *Applied) load() error {
 	}
 	a.synced = a.value
 	a.writeSlot = (a.durableSlot + 1) % numSlots
-	// What was read may have been in memory alone: the process before this one was
-	// killed between a write and its sync.
+	// The data may exist only in the page cache, if the previous process was killed between a write
+	// and its sync.
 	return a.file.Sync()
 }
 
-// ofOtherRelease says whether a slot has another version. If its checksum fits this version, the version byte is damaged instead.
+// hasOtherVersion reports whether slot was written in another version of the format. If the
+// checksum is valid for the current version, the version byte is merely corrupt, and the result is
+// false.
 func hasOtherVersion(slot []byte) bool {
 	_, _, valid := decodeSlot(append([]byte(slotMagic), slot[len(slotMagic):]...))
 	return !valid && string(slot[:len(slotMagicPrefix)]) == slotMagicPrefix && string(slot[:len(slotMagic)]) != slotMagic
@@ -153,7 +155,8 @@ func (a *Applied) preallocate() error {
 	return a.file.Sync()
 }
 
-// Slot layout: magic, sequence, index, base, owed, CRC-32C of all before.
+// encodeSlot returns the contents of a slot: the magic string, the sequence number, the three
+// indexes of v, and a CRC-32C of all those.
 func encodeSlot(v Position, sequence uint64) []byte {
 	b := make([]byte, 0, slotSize)
 	b = append(b, slotMagic...)
@@ -176,27 +179,28 @@ func decodeSlot(b []byte) (v Position, sequence uint64, ok bool) {
 	return v, binary.BigEndian.Uint64(b[8:]), true
 }
 
-// Get is what was written last.
+// Get returns the most recently written position.
 func (a *Applied) Get() Position {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.value
 }
 
-// Behind is how many applied entries would be forgotten if the machine lost power now.
+// NumUnsynced returns the number of applied entries that the node would forget if it lost power
+// now.
 func (a *Applied) NumUnsynced() uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.value.Index - min(a.synced.Index, a.value.Index)
 }
 
-// Advance records an applied index: written now, so that a killed process loses
-// nothing, and on disk within syncDelay.
+// Advance records an applied index. It writes the index immediately, so that killing the process
+// loses nothing, and syncs it within maxSyncDelay.
 func (a *Applied) Advance(index uint64) error {
 	return a.write(func(v *Position) { v.Index = index })
 }
 
-// Set changes the position and returns once it is on disk.
+// Update modifies the position with the given function and returns once the result is on disk.
 func (a *Applied) Update(update func(*Position)) error {
 	if err := a.write(update); err != nil {
 		return err
@@ -239,20 +243,20 @@ func (a *Applied) writeSlotAt(slot []byte, offset int64) error {
 	return err
 }
 
-// late is the sync that a quiet node owes its last writes.
+// syncInBackground syncs the last writes of a node that has not called Sync for maxSyncDelay.
 func (a *Applied) syncInBackground() {
 	if err := a.Sync(0); err != nil && a.onSyncError != nil {
 		a.onSyncError(err)
 	}
 }
 
-// Sync returns once an index, and everything written before the call where
-// index is 0, is on disk.
+// Sync returns once index is on disk. If index is 0, it waits for everything written before the
+// call.
 func (a *Applied) Sync(index uint64) error {
 	a.syncMu.Lock()
 	defer a.syncMu.Unlock()
 
-	a.writeMu.Lock() // the slot changes between two writes
+	a.writeMu.Lock() // switch slots only between writes
 	a.mu.Lock()
 	if a.syncErr != nil || a.closed || !a.dirty || index != 0 && a.synced.Index >= index {
 		defer a.writeMu.Unlock()
@@ -260,7 +264,7 @@ func (a *Applied) Sync(index uint64) error {
 		return a.syncErr
 	}
 	slot, value := a.writeSlot, a.value
-	a.writeSlot = 3 - slot - a.durableSlot // the slot that is neither
+	a.writeSlot = 3 - slot - a.durableSlot // the remaining slot
 	a.dirty = false
 	a.timer.Stop()
 	a.mu.Unlock()
@@ -270,8 +274,8 @@ func (a *Applied) Sync(index uint64) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if err != nil {
-		// For good: the kernel reports a lost page once, and the next sync would
-		// succeed without it.
+		// The error is permanent. The kernel reports a lost page only once, so the next sync would
+		// succeed without having written it.
 		a.syncErr = fmt.Errorf("syncing applied index: %w", err)
 		return a.syncErr
 	}
@@ -279,7 +283,7 @@ func (a *Applied) Sync(index uint64) error {
 	return nil
 }
 
-// close syncs and closes.
+// close syncs and closes the file.
 func (a *Applied) close() error {
 	err := a.Sync(0)
 	a.writeMu.Lock()

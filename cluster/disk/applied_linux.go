@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// allocate has the file system keep room for a whole file, if it can do that.
+// allocate reserves disk space for the first size bytes of f, if the file system supports that.
 func allocate(f *os.File, size int64) error {
 	if err := unix.Fallocate(int(f.Fd()), 0, 0, size); err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
 		return err
@@ -15,5 +15,5 @@ func allocate(f *os.File, size int64) error {
 	return nil
 }
 
-// syncData is a Sync that leaves out times that nobody needs.
+// syncData is like f.Sync, but does not flush timestamps.
 func syncData(f *os.File) error { return unix.Fdatasync(int(f.Fd())) }

@@ -4,7 +4,7 @@ package disk
 
 import "os"
 
-// allocate does nothing: without Linux, authd only runs to be tried.
+// allocate does nothing. On systems other than Linux, authd is only meant for evaluation.
 func allocate(*os.File, int64) error { return nil }
 
 func syncData(f *os.File) error { return f.Sync() }

@@ -24,7 +24,7 @@ func mustOpenApplied(t *testing.T, path string) *Applied {
 	return a
 }
 
-// tear overwrites the second half of a slot.
+// tearSlot simulates a torn write by zeroing the second half of a slot.
 func tearSlot(t *testing.T, path string, slot int) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
@@ -66,7 +66,7 @@ func TestSyncRedirectsWritesToThirdSlot(t *testing.T) {
 	must(t, a.Advance(1))
 	must(t, a.Sync(1))
 	must(t, a.Advance(2))
-	// What sync does before it waits for the disk.
+	// Note the slot that the next Sync will flush, and the one that is durable until then.
 	a.mu.Lock()
 	syncing, durable := a.writeSlot, a.durableSlot
 	a.mu.Unlock()
@@ -90,7 +90,8 @@ func TestDestroyedAppliedIndexReadsAsZero(t *testing.T) {
 
 func TestAppliedIndexToleratesAnyCorruptByte(t *testing.T) {
 	a, path := newApplied(t)
-	for _, index := range []uint64{6, 7} { // each in a slot of its own
+	for _, index := range []uint64{6, 7} {
+		// Each index goes to a different slot.
 		must(t, a.Advance(index))
 		must(t, a.Sync(index))
 	}
@@ -134,7 +135,7 @@ func TestAppliedIndexSyncErrorIsPermanent(t *testing.T) {
 	a, err := openApplied(filepath.Join(t.TempDir(), appliedFile), nil, func(error) {})
 	must(t, err)
 	must(t, a.Advance(1))
-	must(t, a.file.Close()) // as a disk that is gone
+	must(t, a.file.Close()) // simulate a failed disk
 	for attempt := range 2 {
 		if err := a.Sync(1); err == nil {
 			t.Fatalf("sync %d: index 1 is on disk, it says", attempt+1)

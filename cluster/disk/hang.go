@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// hang notes how long an operation has been waiting for the disk: one at a time is
-// under way.
+// A stallTimer measures how long a disk operation has been in progress. It tracks one operation at
+// a time.
 type stallTimer struct {
 	mu    sync.Mutex
-	since time.Time // zero: none
+	since time.Time // zero if no operation is in progress
 }
 
 func (t *stallTimer) begin() { t.set(time.Now()) }
@@ -21,7 +21,7 @@ func (t *stallTimer) set(since time.Time) {
 	t.since = since
 }
 
-// longer says whether one has been under way longer than limit.
+// exceeds reports whether an operation has been in progress for longer than limit.
 func (t *stallTimer) exceeds(limit time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -21,38 +21,40 @@ import (
 
 const (
 	raftFile = "raft.db"
-	// lockPatience is how long a start waits for another process that holds raft.db.
+	// fileLockTimeout is how long Open waits for another process to release raft.db.
 	fileLockTimeout = 2 * time.Second
-	// mapSize is address space, not memory: growing the map would stall commits.
+	// initialMmapSize reserves address space, not memory. It is large because growing the mapping
+	// would stall commits.
 	initialMmapSize = 1 << 30
-	// MaxLog bounds the log's file, in bytes: bbolt fails, and the node stops taking part,
-	// before the disk is full of log that compaction did not keep up with. It has room for the
-	// snapshot of an operator's restore beside that.
+	// MaxLogSize limits the log file, in bytes. If compaction falls behind, bbolt fails and the
+	// node is fenced before the log fills the disk. The limit leaves room for the snapshot of a
+	// restore by an operator.
 	MaxLogSize = 16 << 30
 )
 
-// Log is Raft's log, and what Raft keeps beside it (its stable store), in bbolt. Once Raft
-// runs, none of its methods returns an error of the disk, because the library would panic:
-// see Config.Failed.
+// Log implements Raft's log store and stable store on top of bbolt. After [Log.EnableFencing], its
+// methods never return a disk error, because hashicorp/raft would panic. They call
+// [Config.OnFailure] instead.
 type Log struct {
 	bolt *raftboltdb.BoltStore
 	path string
 	cfg  Config
 
-	stall stallTimer // the append under way
+	stall stallTimer // times the append in progress
 
-	// mu guards what follows.
+	// mu guards numCorruptReads and corruptIndex.
 	mu              sync.Mutex
-	numCorruptReads uint64 // how often a damaged entry was read whose changes the snapshot has
-	corruptIndex    uint64 // the highest of them that is still in the log; 0: none
+	numCorruptReads uint64 // reads of corrupt entries that the snapshot covers
+	corruptIndex    uint64 // highest such entry still in the log, or 0
 
 	base atomic.Pointer[logBase]
 
-	// running: Raft uses the log. Before, errors are returned as they are.
+	// fencingEnabled is set once Raft uses the log. Until then, disk errors are returned to the
+	// caller.
 	fencingEnabled atomic.Bool
 }
 
-// openLog opens raft.db. Another process that holds it is named as the reason.
+// openLog opens raft.db. If another process holds the file, the error says so.
 func openLog(cfg Config) (*Log, error) {
 	path := filepath.Join(cfg.Dir, raftFile)
 	bolt, err := raftboltdb.New(raftboltdb.Options{
@@ -60,7 +62,7 @@ func openLog(cfg Config) (*Log, error) {
 		NoSync: cfg.NoSync,
 		BoltOptions: &bbolt.Options{
 			Timeout:         fileLockTimeout,
-			NoFreelistSync:  true, // otherwise every commit writes the whole list
+			NoFreelistSync:  true, // otherwise every commit writes the whole freelist
 			FreelistType:    bbolt.FreelistMapType,
 			InitialMmapSize: initialMmapSize,
 			MaxSize:         MaxLogSize,
@@ -78,11 +80,12 @@ func openLog(cfg Config) (*Log, error) {
 	return &Log{bolt: bolt, path: path, cfg: cfg}, nil
 }
 
-// ForRaft is called when Raft begins to use the log: from then on an error of the disk ends
-// the node's part in the cluster.
+// EnableFencing makes later disk errors fence the node instead of being returned. Call it when Raft
+// starts to use the log.
 func (s *Log) EnableFencing() { s.fencingEnabled.Store(true) }
 
-// guard runs one operation of bbolt. An error of the disk never returns to Raft.
+// runOrFence runs one bbolt operation. If fencing is enabled, a disk error fences the node and ends
+// the calling goroutine, so that Raft never sees the error.
 func (s *Log) runOrFence(op string, fn func() error) error {
 	err := s.runRecovering(fn)
 	if err == nil || errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, raftboltdb.ErrKeyNotFound) {
@@ -96,8 +99,8 @@ func (s *Log) runOrFence(op string, fn func() error) error {
 	return err
 }
 
-// try runs one operation of bbolt. Faults of its memory map and its panics come
-// back as errors.
+// runRecovering runs one bbolt operation, and converts panics and faults in the memory mapping to
+// errors.
 func (s *Log) runRecovering(fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -112,8 +115,8 @@ func (s *Log) runRecovering(fn func() error) (err error) {
 }
 
 // IsMonotonic implements raft.MonotonicLogStore. It makes Raft clear the log when a leader's
-// snapshot replaces the state, so that no entry of before can be replayed over it (index
-// contract, rule 6).
+// snapshot replaces the state, so that no earlier entry can be replayed on top of it. See rule 6 of
+// the index contract in package cluster.
 func (s *Log) IsMonotonic() bool { return true }
 
 // FirstIndex implements raft.LogStore.
@@ -136,7 +139,9 @@ func (s *Log) GetLog(index uint64, l *raft.Log) error {
 		switch {
 		case errors.Is(err, raft.ErrLogNotFound), errors.Is(err, berrors.ErrDatabaseNotOpen):
 			return err
-		case err != nil: // it can't be decoded. Not ErrDamaged, for which a start gives up the log: the disk may only have failed to read
+		case err != nil:
+			// The entry cannot be decoded. Do not return ErrCorrupt, which makes a starting node
+			// discard its log: this may be only a read error.
 			err = fmt.Errorf("entry %d: %w", index, err)
 		default:
 			err = verifyEntry(index, l)
@@ -148,7 +153,7 @@ func (s *Log) GetLog(index uint64, l *raft.Log) error {
 		return err
 	})
 	if dispensable {
-		return err // no substitute as below: the library would send it to other nodes
+		return err // do not synthesize an entry, because Raft would send it to other nodes
 	}
 	if base := s.base.Load(); base != nil && errors.Is(err, raft.ErrLogNotFound) && base.synthesize(index, l) {
 		return nil
@@ -156,15 +161,16 @@ func (s *Log) GetLog(index uint64, l *raft.Log) error {
 	return err
 }
 
-// spare says whether this node can do without an entry, because its snapshot has the entry's
-// changes. Only other nodes may still need the entry. If it is not found, the library sends
-// them the snapshot instead. So a damaged entry of this kind is no reason to stop the node.
+// coveredBySnapshot reports whether Raft is running and the latest snapshot includes the entry at
+// index. Only other nodes can still need such an entry, and Raft sends them the snapshot if the
+// entry is not found. Corruption in it is therefore no reason to fence the node.
 func (s *Log) coveredBySnapshot(index uint64) bool {
 	base := s.base.Load()
 	return s.fencingEnabled.Load() && base != nil && index <= base.index
 }
 
-// damage remembers a damaged entry that was not sent to other nodes.
+// recordCorruption counts a read of a corrupt entry that the snapshot covers, and logs it if its
+// index is the highest so far.
 func (s *Log) recordCorruption(index uint64, cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -175,31 +181,32 @@ func (s *Log) recordCorruption(index uint64, cause error) {
 	}
 }
 
-// Damages is how often damaged entries were read, and the highest index of one that is still
-// in the log; 0 if there is none.
+// CorruptReads returns how often corrupt entries have been read, and the highest index of one that
+// is still in the log, or 0 if there is none.
 func (s *Log) CorruptReads() (count, index uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.numCorruptReads, s.corruptIndex
 }
 
-// logBase is the snapshot that the log continues. It fixes two defects of the library, in
-// which a follower refuses all entries and gets the same snapshot again, forever:
+// A logBase identifies the snapshot that precedes the log. It works around two defects in
+// hashicorp/raft, each of which makes a follower reject all entries and receive the same snapshot
+// forever:
 //
-//   - The leader names the entry before those that it sends. The library looks for that entry
+//   - The leader names the entry that precedes those it sends. The library looks for that entry
 //     only in the log, but the follower may have it only in its snapshot.
-//   - A snapshot cleared a log that was longer than the snapshot. The library still believes
-//     in the old end (hashicorp/raft issue 697).
+//   - After a snapshot has cleared a log that extended beyond it, the library keeps the old last
+//     index (hashicorp/raft issue 697).
 //
-// So GetLog makes up these entries. They are never sent to other nodes: a leader sends an
-// entry only if it finds the one before it, and before these there is none.
+// [Log.GetLog] therefore synthesizes these entries. They are never sent to other nodes, because a
+// leader sends an entry only if it finds the preceding one, and these have none.
 type logBase struct {
 	index, term uint64
-	staleEnd    uint64 // where a superseded tail ended, until entries are appended; 0: none
+	staleEnd    uint64 // last index of a superseded tail; 0 after the next append
 }
 
-// stand makes up an entry that is not in the log: the snapshot's last one, or one of the old
-// end. The latter gets term 0, which no leader has, so the library deletes it.
+// synthesize fills in l and returns true if index is the snapshot's last entry or belongs to the
+// superseded tail. An entry of the tail gets term 0, which no leader has, so Raft deletes it.
 func (b *logBase) synthesize(index uint64, l *raft.Log) bool {
 	switch {
 	case index == b.index && index > 1:
@@ -212,8 +219,8 @@ func (b *logBase) synthesize(index uint64, l *raft.Log) bool {
 	return false
 }
 
-// Used is how many bytes of the log's file are in use. The file never gets smaller; what is
-// free in it is used again.
+// UsedBytes returns how many bytes of the log file are in use. The file never shrinks, but its free
+// pages are reused.
 func (s *Log) UsedBytes() (bytes int64, err error) {
 	info, err := os.Stat(s.path)
 	if err != nil {
@@ -242,19 +249,18 @@ func (s *Log) StoreLogs(logs []*raft.Log) error {
 	return err
 }
 
-// deleteStep bounds how many entries one transaction deletes, so that clearing a
-// long log does not hold up a commit.
+// maxDeleteBatch limits the entries deleted in one transaction, so that clearing a long log does
+// not delay a commit.
 const maxDeleteBatch = 256
 
-// DeleteRange implements raft.LogStore, in steps. The end of the log is deleted
-// from its end and the beginning from its beginning, so that a crash between two
-// steps leaves no hole.
+// DeleteRange implements raft.LogStore. It deletes in batches, backward for a suffix of the log and
+// forward for a prefix, so that a crash between batches leaves no hole.
 func (s *Log) DeleteRange(low, high uint64) error {
 	last, err := s.LastIndex()
 	if err != nil {
 		return err
 	}
-	low = max(low, 1) // if there is no log at all, the library begins with 0
+	low = max(low, 1) // Raft passes 0 if the log is empty
 	fromEnd := high >= last
 	if fromEnd {
 		high = last
@@ -273,14 +279,14 @@ func (s *Log) DeleteRange(low, high uint64) error {
 			high = from - 1
 		} else {
 			low = to + 1
-			// Nobody waits for this, but commits would wait behind it.
+			// Compaction is not urgent, so pause to let commits through.
 			time.Sleep(min(pauseFactor*time.Since(start), maxThrottlePause))
 		}
 	}
 	return nil
 }
 
-// repaired forgets a damaged entry that was deleted.
+// clearCorruption resets corruptIndex if that entry is in the deleted range.
 func (s *Log) clearCorruption(from, to uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -289,19 +295,19 @@ func (s *Log) clearCorruption(from, to uint64) {
 	}
 }
 
-// continues notes which snapshot the log continues.
+// setBase records the snapshot that precedes the log, unless a later one is already recorded.
 func (s *Log) setBase(index, term uint64) {
 	base := &logBase{index: index, term: term}
 	if old := s.base.Load(); old != nil {
 		if old.index > index {
-			return // another was taken over while this one was written
+			return // a later snapshot was installed while this one was being written
 		}
 		base.staleEnd = old.staleEnd
 	}
 	s.base.Store(base)
 }
 
-// superseded notes that a snapshot of the leader replaced the whole log.
+// supersede records that a snapshot from the leader has replaced the whole log.
 func (s *Log) supersede(index, term uint64) error {
 	last, err := s.LastIndex()
 	if err != nil {
@@ -315,9 +321,8 @@ func (s *Log) supersede(index, term uint64) error {
 	return nil
 }
 
-// Ends finds out whether Raft's library still believes in old entries at the log's end that a
-// snapshot has replaced. If stale is true, it does, and index is the log's real end. If stale
-// is false, index has no meaning.
+// StaleTail reports whether Raft's cached last index still refers to entries that a snapshot has
+// replaced. If so, index is the real last index; otherwise it is meaningless.
 func (s *Log) StaleTail() (index uint64, stale bool) {
 	base := s.base.Load()
 	if base == nil || base.staleEnd == 0 {
@@ -333,11 +338,11 @@ func (s *Log) close() error {
 	return nil
 }
 
-// ownerKey holds the ID of the node that the data directory belongs to.
+// ownerKey is the stable store key for the ID of the node that owns the data directory.
 const ownerKey = "authd-node"
 
-// checkOwner refuses the data directory of another node: two nodes that answer
-// to one identity would vote twice.
+// checkOwner returns an error if the data directory belongs to another node, and claims it if it
+// has no owner. Two nodes with one identity could vote twice.
 func (s *Log) checkOwner(dir, id string) error {
 	owner, err := s.bolt.Get([]byte(ownerKey))
 	switch {

@@ -9,12 +9,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// bbolt checks only its meta pages. If a byte of an entry changed on the disk, this node would
-// apply the wrong data, and differ from the others forever. So every entry has a checksum (in
-// Extensions, which the library leaves to stores). Raft's votes have one, too: a damaged vote could
-// be counted for another node.
+// bbolt verifies only its meta pages. If a byte of an entry changed on disk, this node would apply
+// the wrong data and diverge from the others forever. Every entry therefore has a checksum in its
+// Extensions field, which hashicorp/raft does not use. The values of the stable store have one too,
+// because a corrupt vote could be counted for another node.
 
-// ErrDamaged marks what is not as it was written.
+// ErrCorrupt indicates that stored data does not match its checksum.
 var ErrCorrupt = errors.New("damaged on disk")
 
 const checksumSize = 4
@@ -28,8 +28,8 @@ func entryChecksum(l *raft.Log) []byte {
 	return binary.BigEndian.AppendUint32(nil, crc32.Update(crc32.Checksum(header[:], table), table, l.Data))
 }
 
-// summed are entries as they are stored. The library's own are not touched: it
-// sends them to others.
+// withChecksums returns copies of logs with their checksums set. It does not modify the originals,
+// which Raft sends to other nodes.
 func withChecksums(logs []*raft.Log) []*raft.Log {
 	entries := make([]raft.Log, len(logs))
 	stored := make([]*raft.Log, len(logs))
@@ -41,7 +41,7 @@ func withChecksums(logs []*raft.Log) []*raft.Log {
 	return stored
 }
 
-// checkEntry takes the sum off an entry that was read.
+// verifyEntry verifies the index and checksum of an entry that was read, and removes the checksum.
 func verifyEntry(index uint64, l *raft.Log) error {
 	sum := l.Extensions
 	l.Extensions = nil
@@ -51,7 +51,8 @@ func verifyEntry(index uint64, l *raft.Log) error {
 	return nil
 }
 
-// sumValue and checkValue are the same for a key's value.
+// valueWithChecksum returns value followed by a checksum of key and value. [verifyValue] is its
+// inverse.
 func valueWithChecksum(key, value []byte) []byte {
 	table := crc32.MakeTable(crc32.Castagnoli)
 	sum := crc32.Update(crc32.Checksum(key, table), table, value)

@@ -37,7 +37,7 @@ func TestStableStoreDetectsCorruptValue(t *testing.T) {
 	}
 }
 
-// A snapshot that this node wrote may be ready a moment after another was taken over.
+// A local snapshot may finish just after a later one from the leader has been installed.
 func TestLateSnapshotDoesNotRewindLogBase(t *testing.T) {
 	s, err := openLog(testConfig(t))
 	must(t, err)
@@ -49,7 +49,7 @@ func TestLateSnapshotDoesNotRewindLogBase(t *testing.T) {
 	}
 }
 
-// The library compacts from entry 0 where an install has left no log.
+// Raft compacts from index 0 if installing a snapshot has left the log empty.
 func TestDeleteRangeFromZeroTerminates(t *testing.T) {
 	s, err := openLog(testConfig(t))
 	must(t, err)
@@ -62,8 +62,9 @@ func TestDeleteRangeFromZeroTerminates(t *testing.T) {
 	}
 }
 
-// Whichever byte changes in an entry that the snapshot covers, the entry is not found, or reads as it was written. Damage that broke the
-// encoding once fenced off a leader again and again.
+// Whichever byte is corrupted in an entry that the snapshot covers, the entry must either be
+// reported as not found or read back intact. Corruption that broke the encoding used to fence the
+// leader repeatedly.
 func TestCorruptCompactableEntryDoesNotFence(t *testing.T) {
 	c := testConfig(t)
 	c.ExitGoroutine = func() {}

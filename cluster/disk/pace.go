@@ -7,26 +7,27 @@ import (
 )
 
 const (
-	// paceStep is how much of a snapshot is written before the disk is waited for:
-	// the log's next fsync waits behind no more than that, and a commit that wants a
-	// core waits a millisecond or two.
+	// flushChunkSize is how many bytes of a snapshot are written between flushes. The log's next
+	// fsync waits behind at most that much data, and a commit waits a millisecond or two for a
+	// core.
 	flushChunkSize = 1 << 20
-	// paceRest is how long the writer rests after a step, in durations of the step,
-	// where nothing presses: it takes a third of the disk, and less of a core.
+	// pauseFactor is the pause after a chunk of background work, as a multiple of the time that the
+	// chunk took. Work that is not urgent thus uses a third of the disk's time, and less of a core.
 	pauseFactor = 2
-	// mostRest bounds a rest, so that a slow disk does not make it slower still.
+	// maxThrottlePause limits the pause after a chunk, so that a slow disk is not slowed much
+	// further.
 	maxThrottlePause = 100 * time.Millisecond
-	// dropStep is how much of an old snapshot is given back to the file system at a
-	// time. It frees gigabytes in one commit of its journal otherwise.
+	// truncateChunkSize is how many bytes of an old snapshot are freed at a time. Otherwise the
+	// file system would free gigabytes in a single journal commit.
 	truncateChunkSize = 32 << 20
 )
 
-// pace writes a snapshot slowly, so that it does not delay commits. It syncs the file piece by
-// piece, not once at the end, and rests between two pieces.
+// A writeThrottle slows down the writing of a snapshot so that it does not delay commits. It
+// flushes the file in chunks instead of once at the end, and pauses between them.
 type writeThrottle struct {
-	file       *os.File // the same file as the sink's
-	size       int64    // written
-	synced     int64    // of those, what the disk has
+	file       *os.File // a second handle for the sink's file
+	size       int64    // bytes written
+	synced     int64    // bytes flushed to disk
 	chunkStart time.Time
 }
 
@@ -38,7 +39,8 @@ func newWriteThrottle(path string) (*writeThrottle, error) {
 	return &writeThrottle{file: f, chunkStart: time.Now()}, nil
 }
 
-// wrote counts bytes; the writer rests so many durations of a step after each.
+// afterWrite records that n bytes were written. If that completes a chunk, it flushes the chunk and
+// then sleeps for factor() times as long as the chunk took, up to maxThrottlePause.
 func (t *writeThrottle) afterWrite(n int, factor func() int) error {
 	t.size += int64(n)
 	if t.size-t.synced < flushChunkSize || t.file == nil {
@@ -60,7 +62,7 @@ func (t *writeThrottle) close() {
 	}
 }
 
-// dropFile removes a file a step at a time.
+// removeGradually truncates a file in chunks, with pauses between them, and then removes it.
 func removeGradually(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {

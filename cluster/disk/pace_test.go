@@ -48,7 +48,7 @@ func TestOldSnapshotsAreReaped(t *testing.T) {
 		local.isLocal = true
 		_, err = local.Write(make([]byte, 100))
 		must(t, err)
-		// Longer than a step, and nothing on the disk.
+		// Make the file sparse and longer than truncateChunkSize.
 		must(t, os.Truncate(filepath.Join(dir, snapshotDir, sink.ID()+tmpSuffix, stateFile), 3*truncateChunkSize))
 		must(t, local.Close())
 	}

@@ -7,7 +7,8 @@ import (
 	"path/filepath"
 )
 
-// ReplaceFile writes a file so that after a crash the old or the new one is there.
+// ReplaceFile atomically replaces the file at path with the output of write. After a crash, the
+// file has either its old or its new contents.
 func ReplaceFile(path string, write func(io.Writer) error) error {
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
 	if err != nil {

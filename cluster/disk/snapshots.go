@@ -18,28 +18,28 @@ import (
 )
 
 const (
-	// As the library's file store names them.
+	// These names match those used by raft.FileSnapshotStore.
 	snapshotDir = "snapshots"
 	stateFile   = "state.bin"
-	tmpSuffix   = ".tmp" // behind the name of a snapshot in the making
+	tmpSuffix   = ".tmp" // marks a snapshot that is being written or removed
 
-	quarantineDir = "broken" // where an unusable snapshot is kept to be examined, one at a time
-	// keptSnapshots is how many are kept: the newest and the one before.
+	quarantineDir = "broken" // holds the last unusable snapshot for inspection
+	// numRetainedSnapshots is the number of snapshots kept: the newest and its predecessor.
 	numRetainedSnapshots = 2
 )
 
-// Snapshots is Raft's snapshot store. It lists only snapshots that this node has read, or written
-// itself (index contract, rule 3). The library believes that the newest listed snapshot is applied,
-// and never opens it. So a snapshot that cannot be read must not be listed.
+// Snapshots implements raft.SnapshotStore. It lists only snapshots that this node has loaded or
+// written itself (rule 3 of the index contract in package cluster). Raft assumes that the newest
+// listed snapshot has been applied and never opens it, so an unreadable one must not be listed.
 type Snapshots struct {
 	files *raft.FileSnapshotStore
 	dir   string
 	cfg   Config
-	// written is told of snapshots that this node wrote itself.
+	// onWritten is called after this node has written a snapshot of its own state.
 	onWritten func(index, term uint64)
 
-	bytesReceived atomic.Int64 // see Arrived
-	corrupt       atomic.Bool  // see Damaged
+	bytesReceived atomic.Int64 // see BytesReceived
+	corrupt       atomic.Bool  // see IsCorrupt
 
 	// mu guards usable.
 	mu     sync.Mutex
@@ -47,7 +47,7 @@ type Snapshots struct {
 }
 
 func openSnapshots(cfg Config, onWritten func(index, term uint64)) (*Snapshots, error) {
-	files, err := raft.NewFileSnapshotStoreWithLogger(cfg.Dir, numRetainedSnapshots+1, cfg.RaftLogger) // see reap
+	files, err := raft.NewFileSnapshotStoreWithLogger(cfg.Dir, numRetainedSnapshots+1, cfg.RaftLogger) // one extra; see reap
 	if err != nil {
 		return nil, fmt.Errorf("opening snapshots in %s: %w", cfg.Dir, err)
 	}
@@ -55,7 +55,7 @@ func openSnapshots(cfg Config, onWritten func(index, term uint64)) (*Snapshots, 
 	return s, s.removeUnfinished()
 }
 
-// sweep removes what writes left that never ended.
+// removeUnfinished removes snapshots whose writing or removal was interrupted.
 func (s *Snapshots) removeUnfinished() error {
 	entries, err := os.ReadDir(filepath.Join(s.dir, snapshotDir))
 	if err != nil {
@@ -71,12 +71,12 @@ func (s *Snapshots) removeUnfinished() error {
 	return nil
 }
 
-// newest finds the newest snapshot that can be read and that this node adopted:
-// its index is at most adopted (0: any). It sets damaged ones aside, and lists the one
-// it returns from then on. ok is false where there is none. One of another release is no damage,
-// but an error: state.ErrOtherRelease.
+// loadNewest loads the newest readable snapshot whose index is at most maxIndex, and marks it as
+// usable. A maxIndex of 0 means no limit. Snapshots that are passed over are quarantined, and ok is
+// false if none remains. A snapshot from an incompatible release is left in place and results in
+// [state.ErrOtherRelease].
 func (s *Snapshots) loadNewest(maxIndex uint64) (st state.State, meta *raft.SnapshotMeta, ok bool, err error) {
-	// A snapshot set aside makes room for an older one in the store's list.
+	// The store lists only a few snapshots, so quarantining one may reveal an older one.
 	for {
 		metas, err := s.files.List()
 		if err != nil {
@@ -118,8 +118,9 @@ func (s *Snapshots) load(meta *raft.SnapshotMeta, maxIndex uint64) (state.State,
 	return loadSnapshot(r, meta.Index, state.State{})
 }
 
-// loadSnapshot reads a snapshot and gives it the index that Raft gave the snapshot.
-// The snapshot's own is that of the cluster and the moment it was written in.
+// loadSnapshot reads a state from r and sets its index to the one that Raft assigned to the
+// snapshot. The index stored in the snapshot is only valid for the cluster and the moment in which
+// it was written.
 func loadSnapshot(r io.Reader, index uint64, similar state.State) (state.State, error) {
 	st, err := state.LoadSnapshot(r, similar)
 	if err != nil {
@@ -128,14 +129,14 @@ func loadSnapshot(r io.Reader, index uint64, similar state.State) (state.State, 
 	return st.WithIndex(index), nil
 }
 
-// adopt lists a snapshot from now on.
+// markUsable makes [Snapshots.List] include the snapshot from now on.
 func (s *Snapshots) markUsable(id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.usable[id] = true
 }
 
-// setAside moves a snapshot out of the store. Only the last one is kept.
+// quarantine moves a snapshot out of the store, replacing any previously quarantined one.
 func (s *Snapshots) quarantine(id string) error {
 	dest := filepath.Join(s.dir, quarantineDir)
 	if err := os.RemoveAll(dest); err != nil {
@@ -147,8 +148,8 @@ func (s *Snapshots) quarantine(id string) error {
 	return nil
 }
 
-// Broken is where a snapshot lies that was set aside, now or at an earlier start; empty: none
-// was.
+// QuarantinePath returns the path of the snapshot that this or an earlier process moved out of the
+// store as unusable, or "" if there is none.
 func (s *Snapshots) QuarantinePath() string {
 	path := filepath.Join(s.dir, quarantineDir)
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
@@ -157,7 +158,7 @@ func (s *Snapshots) QuarantinePath() string {
 	return path
 }
 
-// SetAllAside moves every snapshot out of the store.
+// QuarantineAll moves every snapshot out of the store. Only the last one moved is kept on disk.
 func (s *Snapshots) QuarantineAll() error {
 	for {
 		metas, err := s.files.List()
@@ -192,7 +193,7 @@ func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 	return kept, nil
 }
 
-// LastSize is the size of the newest snapshot; 0: there is none.
+// LastSize returns the size of the newest snapshot in bytes, or 0 if there is none.
 func (s *Snapshots) LastSize() int64 {
 	metas, err := s.List()
 	if err != nil || len(metas) == 0 {
@@ -201,11 +202,12 @@ func (s *Snapshots) LastSize() int64 {
 	return metas[0].Size
 }
 
-// Arrived counts the bytes of snapshots that came from elsewhere.
+// BytesReceived returns the total size of the snapshot data that was received from the leader or
+// from a restore.
 func (s *Snapshots) BytesReceived() int64 { return s.bytesReceived.Load() }
 
-// openSnapshot carries the metadata to Read, because the library gives the state machine
-// a reader alone (index contract, rule 5).
+// A snapshotReader carries a snapshot's metadata to [ReadSnapshot], because Raft passes only a
+// reader to the state machine (rule 5 of the index contract in package cluster).
 type snapshotReader struct {
 	io.ReadCloser
 	meta *raft.SnapshotMeta
@@ -232,16 +234,19 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	return nil, nil, fmt.Errorf("opening snapshot %s: it is gone", id)
 }
 
-// check reads a listed snapshot before the leader sends it. The disk may have damaged it since it was written, and the follower
-// would refuse it again and again. It stays listed, because the log after the older one may be gone.
+// verifyBeforeSend verifies a listed snapshot before the leader sends it. If it has been corrupted
+// on disk, the follower would reject it again and again. A corrupt snapshot stays listed, because
+// the log that follows the older one may have been compacted.
 func (s *Snapshots) verifyBeforeSend(meta *raft.SnapshotMeta) error {
 	s.mu.Lock()
 	listed := s.usable[meta.ID]
 	s.mu.Unlock()
-	if !listed { // it has just arrived, and Read checks it
+	if !listed {
+		// The snapshot has just been received, and ReadSnapshot verifies it.
 		return nil
 	}
-	if s.IsCorrupt() { // the library asks many times a second
+	if s.IsCorrupt() {
+		// Raft retries many times a second, so do not read the file again.
 		return fmt.Errorf("snapshot %s is not sent: this node makes a new one", meta.ID)
 	}
 	r, err := s.openStateFile(meta)
@@ -249,18 +254,21 @@ func (s *Snapshots) verifyBeforeSend(meta *raft.SnapshotMeta) error {
 		defer r.Close()
 		err = state.CheckSnapshot(r)
 	}
-	if err == nil || errors.Is(err, state.ErrOtherRelease) { // the follower names the release that it needs
+	if err == nil || errors.Is(err, state.ErrOtherRelease) {
+		// In the latter case, the follower reports which release it needs.
 		return nil
 	}
 	s.corrupt.Store(true)
 	return fmt.Errorf("snapshot %s cannot be sent, so this node makes a new one: %w", meta.ID, err)
 }
 
-// Damaged says whether a follower needs a snapshot that cannot be read any more. That ends when this node has written a new one.
+// IsCorrupt reports whether a snapshot that a follower needs has turned out to be unreadable. The
+// condition clears when this node writes a new snapshot.
 func (s *Snapshots) IsCorrupt() bool { return s.corrupt.Load() }
 
-// snapshot opens the state in a snapshot. The library would read the file twice, the
-// first time for a checksum of its own: every frame of a snapshot has one.
+// openStateFile opens the state file of a snapshot and checks its size. It bypasses
+// raft.FileSnapshotStore, which would read the file an extra time to verify its own checksum. Every
+// frame of a snapshot already has one.
 func (s *Snapshots) openStateFile(meta *raft.SnapshotMeta) (*os.File, error) {
 	f, err := os.Open(filepath.Join(s.dir, snapshotDir, meta.ID, stateFile))
 	if err != nil {
@@ -277,8 +285,8 @@ func (s *Snapshots) openStateFile(meta *raft.SnapshotMeta) (*os.File, error) {
 	return f, nil
 }
 
-// Read reads the machine from a snapshot that Open gave, near another that has much in common
-// with it: see state.LoadSnapshot.
+// ReadSnapshot reads the state from a reader returned by [Snapshots.Open]. The result shares memory
+// with similar where possible; see [state.LoadSnapshot].
 func ReadSnapshot(r io.ReadCloser, similar state.State) (st state.State, meta *raft.SnapshotMeta, err error) {
 	meta, ok := snapshotMetaOf(r)
 	if !ok {
@@ -290,8 +298,8 @@ func ReadSnapshot(r io.ReadCloser, similar state.State) (st state.State, meta *r
 	return st, meta, nil
 }
 
-// Write writes a machine of this node's own into a snapshot that Create began, which must be of
-// the machine's index: otherwise entries would be applied twice after a restore.
+// WriteSnapshot writes this node's state to a sink returned by [Snapshots.Create]. The sink must
+// have the same index as st; otherwise entries would be applied twice after a restore.
 func WriteSnapshot(sink raft.SnapshotSink, st state.State) error {
 	if ours, ok := sink.(*snapshotSink); ok {
 		if ours.index != st.Index() {
@@ -305,7 +313,7 @@ func WriteSnapshot(sink raft.SnapshotSink, st state.State) error {
 	return nil
 }
 
-// metaOf finds what Open put around a reader.
+// snapshotMetaOf returns the metadata that [Snapshots.Open] attached to r.
 func snapshotMetaOf(r io.ReadCloser) (*raft.SnapshotMeta, bool) {
 	for {
 		switch w := r.(type) {
@@ -319,8 +327,8 @@ func snapshotMetaOf(r io.ReadCloser) (*raft.SnapshotMeta, bool) {
 	}
 }
 
-// snapshotSink knows the index that Raft gave it, and whether this node wrote it
-// from its own machine.
+// A snapshotSink is a throttled raft.SnapshotSink. It records the index that Raft assigned to the
+// snapshot, and whether the data is this node's own state (isLocal) or was received.
 type snapshotSink struct {
 	raft.SnapshotSink
 	store         *Snapshots
@@ -328,13 +336,13 @@ type snapshotSink struct {
 	term          uint64
 	isLocal       bool
 	throttle      *writeThrottle
-	header        []byte // what arrived first, until it is read
-	headerChecked bool   // this program can read what arrives
+	header        []byte // received bytes, buffered until the header is complete
+	headerChecked bool   // the header names a supported storage version
 }
 
-// Write implements raft.SnapshotSink. A snapshot that this program can't read is refused by its
-// header, before any of it is stored. The node then takes no part in the cluster any more: it would
-// get the same snapshot again and again.
+// Write implements raft.SnapshotSink. It checks the header of a received snapshot before storing
+// anything. If this release cannot read the snapshot, Write fails and fences the node, which would
+// otherwise be sent the same snapshot again and again.
 func (s *snapshotSink) Write(b []byte) (int, error) {
 	if s.isLocal || s.headerChecked {
 		return s.write(b)
@@ -372,10 +380,11 @@ func (s *snapshotSink) write(b []byte) (int, error) {
 	return n, err
 }
 
-// rests is how long to rest between the steps of writing it, in durations of a step.
+// currentPauseFactor returns the pause after each chunk, as a multiple of the time that the chunk
+// took.
 func (s *snapshotSink) currentPauseFactor() int {
 	if !s.isLocal {
-		return 0 // the leader waits
+		return 0 // the leader is waiting for the transfer
 	}
 	return max(pauseFactor-s.store.cfg.SnapshotUrgency(), 0)
 }
@@ -388,8 +397,8 @@ func (s *snapshotSink) Cancel() error {
 
 // Create implements raft.SnapshotStore.
 func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64, t raft.Transport) (raft.SnapshotSink, error) {
-	// One that comes from the leader is refused too: it would fill the disk, and the
-	// log with it.
+	// These checks also apply to a snapshot from the leader, which could fill the disk and leave no
+	// space for the log.
 	if err := injectFault(s.cfg.Faults.Snapshots); err != nil {
 		return nil, err
 	}
@@ -407,14 +416,14 @@ func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 	return &snapshotSink{SnapshotSink: sink, store: s, index: index, term: term, throttle: p}, nil
 }
 
-// Close lists the snapshot if it is the node's own; one that came from elsewhere
-// is listed once the machine was replaced by it.
+// Close implements raft.SnapshotSink. It marks a local snapshot as usable. A received one becomes
+// usable only after it has replaced the state; see [Store.MarkInstalled].
 func (s *snapshotSink) Close() error {
 	s.throttle.close()
 	if !s.isLocal {
 		return s.SnapshotSink.Close()
 	}
-	s.store.markUsable(s.ID()) // before Close, which may be interrupted after
+	s.store.markUsable(s.ID()) // first, because Close can fail after publishing the snapshot
 	if err := s.SnapshotSink.Close(); err != nil {
 		return err
 	}
@@ -423,16 +432,16 @@ func (s *snapshotSink) Close() error {
 	return s.store.reap()
 }
 
-// reap removes the snapshots that are one too many, each a step at a time: the
-// library would remove them at once, so it is told to keep one more. A
-// follower that is being sent one of them is sent the newest then.
+// reap gradually removes the snapshots beyond numRetainedSnapshots. The underlying store would
+// remove them in one step, so it is configured to retain one more. A follower that is receiving a
+// removed snapshot is sent the newest one instead.
 func (s *Snapshots) reap() error {
 	metas, err := s.files.List()
 	if err != nil {
 		return fmt.Errorf("listing snapshots: %w", err)
 	}
 	for _, meta := range metas[min(numRetainedSnapshots, len(metas)):] {
-		// So named it is nobody's, should this be interrupted; see sweep.
+		// Rename first, so that removeUnfinished cleans up if the removal is interrupted.
 		path := filepath.Join(s.dir, snapshotDir, meta.ID+tmpSuffix)
 		if err := os.Rename(filepath.Join(s.dir, snapshotDir, meta.ID), path); err != nil {
 			return fmt.Errorf("removing old snapshot: %w", err)

@@ -12,13 +12,14 @@ import (
 	"authd/cluster/state"
 )
 
-// storageVersionFile says the storage version of what is in a data directory. Programs read it before anything else,
-// because a later release may write any other file in another form. It never gets another form.
+// storageVersionFile holds the storage version of a data directory. It is read before anything
+// else, because a later release may change the format of any other file. Its own format never
+// changes.
 const storageVersionFile = "storage-version"
 
-// CheckStorageVersion returns a state.ErrOtherRelease if this program can't read a data directory. It reads
-// the file with the storage version, and the headers of snapshots, which may have come since. It changes
-// nothing, and needs no lock.
+// CheckStorageVersion returns an error wrapping [state.ErrOtherRelease] if this release cannot read
+// the data directory. It reads the storage version file and the headers of the snapshots, which may
+// be newer than that file. It modifies nothing and needs no lock.
 func CheckStorageVersion(dir string) error {
 	version, err := readStorageVersion(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -48,7 +49,8 @@ func readStorageVersion(dir string) (state.StorageVersion, error) {
 	return version, nil
 }
 
-// checkSnapshots checks the storage versions in the headers of all snapshots. A damaged header says none.
+// checkSnapshotVersions checks the storage version in the header of every snapshot. It skips
+// unreadable headers.
 func checkSnapshotVersions(dir string) error {
 	snapshots, err := filepath.Glob(filepath.Join(dir, snapshotDir, "*", stateFile))
 	if err != nil {
@@ -80,8 +82,8 @@ func snapshotStorageVersion(path string) (state.StorageVersion, error) {
 	return state.SnapshotStorageVersion(header[:n])
 }
 
-// SetStorageVersion notes the storage version of what is in the data directory. Call it before anything of a new
-// version is written there.
+// SetStorageVersion records the storage version of the data directory. Call it before writing any
+// data in a new version.
 func (s *Store) SetStorageVersion(version state.StorageVersion) error {
 	if current, err := readStorageVersion(s.dir); err == nil && current == version {
 		return nil

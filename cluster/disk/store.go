@@ -14,36 +14,38 @@ import (
 	"authd/cluster/state"
 )
 
-// Config is what Open needs. Every field is required unless it says otherwise.
+// Config configures a [Store]. All fields are required unless noted otherwise.
 type Config struct {
-	// Dir is the node's data directory, which is made with mode 0700 where there is none.
-	// ID is the node that it must belong to.
+	// Dir is the node's data directory, which is created with mode 0700 if necessary. ID is the
+	// node that must own it.
 	Dir, ID string
-	// NoSync leaves the log to the kernel, for tests that do not cut the power.
+	// NoSync disables fsync for the log. It is for tests that do not simulate power loss.
 	NoSync bool
 	Logger *slog.Logger
-	// Library takes what the library's own file store logs.
+	// RaftLogger receives the log output of raft.FileSnapshotStore.
 	RaftLogger hclog.Logger
 
-	// Failed is told of a disk that fails while Raft runs. Park is called next, and must end
-	// the goroutine: Raft panics on an error of its store, and a success would be untrue.
+	// OnFailure is called when the disk fails while Raft is running. After a failure of the log,
+	// ExitGoroutine is called next and must not return: Raft panics if its store returns an error,
+	// and reporting success would be false.
 	OnFailure     func(cause error)
 	ExitGoroutine func()
 
-	// Appended is told of entries that were stored.
+	// OnAppend is called after entries have been appended to the log.
 	OnAppend func(entries int, bytes int64)
-	// RoomFor says why a file of a size should not be written now; empty: there is room.
+	// SpaceProblem returns the reason why a file of the given size should not be written now, or ""
+	// if there is enough disk space.
 	SpaceProblem func(size int64) string
-	// Hurry is how much a snapshot presses while it is written: 0 not at all, so that commits
-	// hardly feel it; from 2 on it is written without a rest.
+	// SnapshotUrgency returns how urgent the snapshot in progress is. At 0 it is written slowly
+	// enough that commits are hardly affected. At 2 or more it is written without pauses.
 	SnapshotUrgency func() int
 
-	// Faults, in tests, come before operations on the disk, and fail them or hold them up.
+	// Faults lets tests fail or delay disk operations. It is optional.
 	Faults Faults
 }
 
-// Faults come before an append or another operation on the log, before a write of the applied
-// index, and before a snapshot is begun; nil: none.
+// Faults holds test hooks that run before each log operation, before each write of the applied
+// index, and before a snapshot is created. Any of them may be nil.
 type Faults struct{ Log, Applied, Snapshots func() error }
 
 func injectFault(fault func() error) error {
@@ -53,7 +55,7 @@ func injectFault(fault func() error) error {
 	return fault()
 }
 
-// Store is what is in a data directory. Its parts are safe for concurrent use.
+// A Store is an open data directory. Its components are safe for concurrent use.
 type Store struct {
 	Log       *Log
 	Applied   *Applied
@@ -62,8 +64,9 @@ type Store struct {
 	dir string
 }
 
-// Open opens what a node has on its disk, or begins it. It touches nothing if another release wrote
-// the data and this program can't read them: state.ErrOtherRelease.
+// Open opens a node's data directory, creating it if necessary. If the data was written by an
+// incompatible release, Open modifies nothing and returns an error wrapping
+// [state.ErrOtherRelease].
 func Open(cfg Config) (_ *Store, err error) {
 	if err := CheckStorageVersion(cfg.Dir); err != nil {
 		return nil, err
@@ -77,7 +80,7 @@ func Open(cfg Config) (_ *Store, err error) {
 			err = errors.Join(err, s.Close())
 		}
 	}()
-	// The log's lock comes first: it keeps other processes out of the rest.
+	// Open the log first, because its lock keeps other processes away from the remaining files.
 	if s.Log, err = openLog(cfg); err != nil {
 		return nil, err
 	}
@@ -93,9 +96,9 @@ func Open(cfg Config) (_ *Store, err error) {
 	return s, nil
 }
 
-// Newest finds the newest snapshot that can be read and that this node took over: its index is
-// at most applied (0: any). It sets others aside, and lists the one it returns from then on.
-// ok is false where there is none.
+// LoadNewestSnapshot loads the newest readable snapshot whose index is at most applied, or of any
+// index if applied is 0. It quarantines the snapshots that it passes over, and lists the returned
+// one to Raft from then on. If there is no such snapshot, ok is false.
 func (s *Store) LoadNewestSnapshot(applied uint64) (st state.State, meta *raft.SnapshotMeta, ok bool, err error) {
 	if st, meta, ok, err = s.Snapshots.loadNewest(applied); ok {
 		s.Log.setBase(meta.Index, meta.Term)
@@ -103,20 +106,19 @@ func (s *Store) LoadNewestSnapshot(applied uint64) (st state.State, meta *raft.S
 	return st, meta, ok, err
 }
 
-// TakeOver notes that a snapshot that came from elsewhere has replaced the machine, and the log
-// up to it.
+// MarkInstalled records that a received snapshot has replaced the state and superseded the log.
 func (s *Store) MarkInstalled(meta *raft.SnapshotMeta) error {
 	s.Snapshots.markUsable(meta.ID)
 	return s.Log.supersede(meta.Index, meta.Term)
 }
 
-// Hangs says whether an append, or a write of the applied index, has been waiting for the disk
-// longer than limit.
+// IsStalled reports whether a log append or a write of the applied index has been waiting for the
+// disk for longer than limit.
 func (s *Store) IsStalled(limit time.Duration) bool {
 	return s.Log.stall.exceeds(limit) || s.Applied.stall.exceeds(limit)
 }
 
-// Close syncs the applied index and closes everything.
+// Close syncs the applied index and closes all files.
 func (s *Store) Close() error {
 	var errs []error
 	if s.Applied != nil {
