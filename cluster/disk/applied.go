@@ -123,7 +123,7 @@ func (a *Applied) load() error {
 	for slot := range numSlots {
 		raw := content[slot*slotSpacing:][:slotSize]
 		if hasOtherVersion(raw) {
-			return fmt.Errorf("%w: it is %q, and this program reads %q: install the release that the other nodes run", state.ErrOtherRelease, raw[:len(slotMagic)], slotMagic)
+			return fmt.Errorf("%w: format is %q, but this program reads %q: install the release that the other nodes run", state.ErrOtherRelease, raw[:len(slotMagic)], slotMagic)
 		}
 		v, sequence, ok := decodeSlot(raw)
 		if ok && sequence >= a.sequence {

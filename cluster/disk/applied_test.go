@@ -18,7 +18,7 @@ func newApplied(t *testing.T) (*Applied, string) {
 
 func mustOpenApplied(t *testing.T, path string) *Applied {
 	t.Helper()
-	a, err := openApplied(path, nil, func(err error) { t.Errorf("late sync: %v", err) })
+	a, err := openApplied(path, nil, func(err error) { t.Errorf("background sync: %v", err) })
 	must(t, err)
 	t.Cleanup(func() { a.close() })
 	return a
@@ -40,7 +40,7 @@ func TestAppliedIndexSurvivesKillWithoutSync(t *testing.T) {
 		must(t, a.Advance(i+1))
 	}
 	if got := mustOpenApplied(t, path).Get().Index; got != 10 {
-		t.Errorf("index %d, want 10", got)
+		t.Errorf("index after reopening = %d, want 10", got)
 	}
 }
 
@@ -72,7 +72,7 @@ func TestSyncRedirectsWritesToThirdSlot(t *testing.T) {
 	a.mu.Unlock()
 	must(t, a.Sync(2))
 	if a.writeSlot == syncing || a.writeSlot == durable {
-		t.Errorf("writes go to slot %d, while %d is synced and %d is the last known on disk", a.writeSlot, syncing, durable)
+		t.Errorf("writeSlot = %d, want neither the slot being synced (%d) nor the previous durable slot (%d)", a.writeSlot, syncing, durable)
 	}
 }
 
@@ -84,7 +84,7 @@ func TestDestroyedAppliedIndexReadsAsZero(t *testing.T) {
 		tearSlot(t, path, slot)
 	}
 	if got := mustOpenApplied(t, path).Get(); got != (Position{}) {
-		t.Errorf("read %+v from a destroyed file", got)
+		t.Errorf("Get() = %+v after destroying all slots, want the zero Position", got)
 	}
 }
 
@@ -104,7 +104,7 @@ func TestAppliedIndexToleratesAnyCorruptByte(t *testing.T) {
 			damaged[slot*slotSpacing+offset] ^= 2
 			must(t, os.WriteFile(path, damaged, 0o600))
 			if got := mustOpenApplied(t, path).Get().Index; got != 6 && got != 7 {
-				t.Errorf("byte %d of slot %d: index %d", offset, slot, got)
+				t.Errorf("after corrupting byte %d of slot %d: index = %d, want 6 or 7", offset, slot, got)
 			}
 		}
 	}
@@ -116,7 +116,7 @@ func TestAppliedIndexRejectsOtherVersion(t *testing.T) {
 	copy(content, slotMagicPrefix+"2 and a layout of its own")
 	must(t, os.WriteFile(path, content, 0o600))
 	if _, err := openApplied(path, nil, nil); !errors.Is(err, state.ErrOtherRelease) {
-		t.Errorf("opening it: %v", err)
+		t.Errorf("openApplied() error = %v, want ErrOtherRelease", err)
 	}
 }
 
@@ -127,7 +127,7 @@ func TestAdvancePreservesOtherPositionFields(t *testing.T) {
 	must(t, a.Advance(10))
 	want.Index = 10
 	if got := mustOpenApplied(t, path).Get(); got != want {
-		t.Errorf("read %+v, want %+v", got, want)
+		t.Errorf("Get() = %+v, want %+v", got, want)
 	}
 }
 
@@ -138,7 +138,7 @@ func TestAppliedIndexSyncErrorIsPermanent(t *testing.T) {
 	must(t, a.file.Close()) // simulate a failed disk
 	for attempt := range 2 {
 		if err := a.Sync(1); err == nil {
-			t.Fatalf("sync %d: index 1 is on disk, it says", attempt+1)
+			t.Fatalf("attempt %d: Sync(1) succeeded, want error", attempt+1)
 		}
 	}
 }
@@ -159,7 +159,7 @@ func FuzzDecodeSlot(f *testing.F) {
 		}
 		v, sequence, ok := decodeSlot(b[:slotSize])
 		if ok && string(encodeSlot(v, sequence)[:44]) != string(b[:44]) {
-			t.Errorf("slot %x reads as %+v, %d", b[:slotSize], v, sequence)
+			t.Errorf("slot %x decodes to %+v with sequence %d, which does not encode to the same bytes", b[:slotSize], v, sequence)
 		}
 	})
 }

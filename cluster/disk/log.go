@@ -72,7 +72,7 @@ func openLog(cfg Config) (*Log, error) {
 		return nil, fmt.Errorf("opening %s: another process uses it; stop that one first, or give this node a data directory of its own", cfg.Dir)
 	}
 	if errors.Is(err, berrors.ErrVersionMismatch) {
-		return nil, fmt.Errorf("opening %s, which stays as it is: %w: install the release that the other nodes run", path, state.ErrOtherRelease)
+		return nil, fmt.Errorf("opening %s (left unchanged): %w: install the release that the other nodes run", path, state.ErrOtherRelease)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("opening %s: %w; remove this node from the cluster, delete its data directory and add it again", path, err)
@@ -177,7 +177,7 @@ func (s *Log) recordCorruption(index uint64, cause error) {
 	s.numCorruptReads++
 	if index > s.corruptIndex {
 		s.corruptIndex = index
-		s.cfg.Logger.Error("an entry of the log is damaged; the snapshot has its changes, and nodes that need the entry get the snapshot", "error", cause)
+		s.cfg.Logger.Error("corrupt log entry is covered by the snapshot; nodes that need the entry will receive the snapshot", "error", cause)
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 // because a corrupt vote could be counted for another node.
 
 // ErrCorrupt indicates that stored data does not match its checksum.
-var ErrCorrupt = errors.New("damaged on disk")
+var ErrCorrupt = errors.New("corrupt data on disk")
 
 const checksumSize = 4
 

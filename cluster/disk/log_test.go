@@ -14,7 +14,7 @@ import (
 func testConfig(t *testing.T) Config {
 	return Config{
 		Dir: t.TempDir(), ID: "node-1", NoSync: true, Logger: slog.New(slog.DiscardHandler), RaftLogger: hclog.NewNullLogger(),
-		OnFailure: func(err error) { t.Errorf("the disk failed: %v", err) },
+		OnFailure: func(err error) { t.Errorf("unexpected disk failure: %v", err) },
 		OnAppend:  func(int, int64) {}, SpaceProblem: func(int64) string { return "" }, SnapshotUrgency: func() int { return 0 },
 	}
 }
@@ -25,7 +25,7 @@ func TestStableStoreDetectsCorruptValue(t *testing.T) {
 	defer s.close()
 	must(t, s.SetUint64([]byte("term"), 7))
 	if term, err := s.GetUint64([]byte("term")); term != 7 || err != nil {
-		t.Fatalf("%d, %v", term, err)
+		t.Fatalf("GetUint64() = %d, %v; want 7, nil", term, err)
 	}
 	stored, err := s.bolt.Get([]byte("term"))
 	must(t, err)
@@ -33,7 +33,7 @@ func TestStableStoreDetectsCorruptValue(t *testing.T) {
 	stored[7] ^= 1
 	must(t, s.bolt.Set([]byte("term"), stored))
 	if term, err := s.GetUint64([]byte("term")); !errors.Is(err, ErrCorrupt) {
-		t.Errorf("%d, %v", term, err)
+		t.Errorf("GetUint64() of a corrupt value = %d, %v; want ErrCorrupt", term, err)
 	}
 }
 
@@ -45,7 +45,7 @@ func TestLateSnapshotDoesNotRewindLogBase(t *testing.T) {
 	must(t, s.supersede(10, 2))
 	s.setBase(9, 1)
 	if base := s.base.Load(); base.index != 10 {
-		t.Errorf("the log continues %d, installed was 10", base.index)
+		t.Errorf("log base index = %d, want 10, the index of the installed snapshot", base.index)
 	}
 }
 
@@ -58,7 +58,7 @@ func TestDeleteRangeFromZeroTerminates(t *testing.T) {
 	must(t, s.StoreLogs([]*raft.Log{{Index: 1, Term: 1}, {Index: 2, Term: 1}}))
 	must(t, s.DeleteRange(0, 652))
 	if last, err := s.LastIndex(); err != nil || last != 0 {
-		t.Errorf("the log ends at %d: %v", last, err)
+		t.Errorf("LastIndex() = %d, %v; want 0, nil", last, err)
 	}
 }
 
@@ -95,7 +95,7 @@ func TestCorruptCompactableEntryDoesNotFence(t *testing.T) {
 		err = s.GetLog(written.Index, &got)
 		same := err == nil && got.Term == written.Term && got.Type == written.Type && bytes.Equal(got.Data, written.Data)
 		if !same && !errors.Is(err, raft.ErrLogNotFound) {
-			t.Errorf("byte %d: %v, %+v", offset, err, got)
+			t.Errorf("after corrupting byte %d: GetLog() = %v with entry %+v, want the original entry or ErrLogNotFound", offset, err, got)
 		}
 		must(t, s.close())
 		flip()

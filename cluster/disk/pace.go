@@ -34,7 +34,7 @@ type writeThrottle struct {
 func newWriteThrottle(path string) (*writeThrottle, error) {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
-		return nil, fmt.Errorf("opening snapshot to pace it: %w", err)
+		return nil, fmt.Errorf("opening snapshot for throttling: %w", err)
 	}
 	return &writeThrottle{file: f, chunkStart: time.Now()}, nil
 }
@@ -47,7 +47,7 @@ func (t *writeThrottle) afterWrite(n int, factor func() int) error {
 		return nil
 	}
 	if err := flushRange(t.file, t.synced, t.size-t.synced); err != nil {
-		return fmt.Errorf("writing snapshot to the disk: %w", err)
+		return fmt.Errorf("flushing snapshot: %w", err)
 	}
 	t.synced = t.size
 	time.Sleep(min(time.Duration(factor())*time.Since(t.chunkStart), maxThrottlePause))

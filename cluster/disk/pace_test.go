@@ -22,16 +22,16 @@ func TestThrottleFlushesSnapshotInChunks(t *testing.T) {
 		must(t, err)
 		must(t, p.afterWrite(len(piece), func() int { return 0 }))
 		if unflushed := p.size - p.synced; unflushed >= flushChunkSize {
-			t.Errorf("after %d pieces the disk lacks %d bytes", i+1, unflushed)
+			t.Errorf("after %d writes, %d bytes are unflushed, want less than flushChunkSize", i+1, unflushed)
 		}
 	}
 	if p.synced != 2*flushChunkSize {
-		t.Errorf("the disk was waited for up to %d", p.synced)
+		t.Errorf("flushed %d bytes, want %d", p.synced, 2*flushChunkSize)
 	}
 	p.close()
 	p.close()
 	if _, err := newWriteThrottle(path + "-gone"); err == nil || !strings.Contains(err.Error(), "gone") {
-		t.Errorf("a file that is not there: %v", err)
+		t.Errorf("newWriteThrottle() of a missing file: error = %v, want one that names the file", err)
 	}
 }
 
@@ -57,6 +57,6 @@ func TestOldSnapshotsAreReaped(t *testing.T) {
 	metas, err := s.List()
 	must(t, err)
 	if len(entries) != numRetainedSnapshots || len(metas) != numRetainedSnapshots || metas[0].Index != 4 || metas[1].Index != 3 {
-		t.Errorf("left are %v, listed %v", entries, metas)
+		t.Errorf("directory has %v and List() = %v, want only the snapshots at indexes 4 and 3", entries, metas)
 	}
 }

@@ -90,7 +90,7 @@ func (s *Snapshots) loadNewest(maxIndex uint64) (st state.State, meta *raft.Snap
 				return st, meta, true, nil
 			}
 			if errors.Is(err, state.ErrOtherRelease) {
-				return st, nil, false, fmt.Errorf("snapshot %s, which stays where it is: %w", meta.ID, err)
+				return st, nil, false, fmt.Errorf("loading snapshot %s (left in place): %w", meta.ID, err)
 			}
 			s.cfg.Logger.Error("snapshot cannot be used", "id", meta.ID, "index", meta.Index, "error", err)
 			if err := s.quarantine(meta.ID); err != nil {
@@ -104,7 +104,7 @@ func (s *Snapshots) loadNewest(maxIndex uint64) (st state.State, meta *raft.Snap
 	}
 }
 
-var errNotInstalled = errors.New("it was received or restored, but the node stopped before it took it over")
+var errNotInstalled = errors.New("snapshot was received or restored, but the node stopped before installing it")
 
 func (s *Snapshots) load(meta *raft.SnapshotMeta, maxIndex uint64) (state.State, error) {
 	if maxIndex != 0 && meta.Index > maxIndex {
@@ -140,10 +140,10 @@ func (s *Snapshots) markUsable(id string) {
 func (s *Snapshots) quarantine(id string) error {
 	dest := filepath.Join(s.dir, quarantineDir)
 	if err := os.RemoveAll(dest); err != nil {
-		return fmt.Errorf("setting snapshot %s aside: %w", id, err)
+		return fmt.Errorf("quarantining snapshot %s: %w", id, err)
 	}
 	if err := os.Rename(filepath.Join(s.dir, snapshotDir, id), dest); err != nil {
-		return fmt.Errorf("setting snapshot %s aside: %w", id, err)
+		return fmt.Errorf("quarantining snapshot %s: %w", id, err)
 	}
 	return nil
 }
@@ -231,7 +231,7 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 			return meta, snapshotReader{ReadCloser: r, meta: meta}, nil
 		}
 	}
-	return nil, nil, fmt.Errorf("opening snapshot %s: it is gone", id)
+	return nil, nil, fmt.Errorf("opening snapshot %s: not found", id)
 }
 
 // verifyBeforeSend verifies a listed snapshot before the leader sends it. If it has been corrupted
@@ -247,7 +247,7 @@ func (s *Snapshots) verifyBeforeSend(meta *raft.SnapshotMeta) error {
 	}
 	if s.IsCorrupt() {
 		// Raft retries many times a second, so do not read the file again.
-		return fmt.Errorf("snapshot %s is not sent: this node makes a new one", meta.ID)
+		return fmt.Errorf("not sending corrupt snapshot %s: this node will write a new one", meta.ID)
 	}
 	r, err := s.openStateFile(meta)
 	if err == nil {
@@ -259,7 +259,7 @@ func (s *Snapshots) verifyBeforeSend(meta *raft.SnapshotMeta) error {
 		return nil
 	}
 	s.corrupt.Store(true)
-	return fmt.Errorf("snapshot %s cannot be sent, so this node makes a new one: %w", meta.ID, err)
+	return fmt.Errorf("cannot send snapshot %s, so this node will write a new one: %w", meta.ID, err)
 }
 
 // IsCorrupt reports whether a snapshot that a follower needs has turned out to be unreadable. The
@@ -276,7 +276,7 @@ func (s *Snapshots) openStateFile(meta *raft.SnapshotMeta) (*os.File, error) {
 	}
 	info, err := f.Stat()
 	if err == nil && info.Size() != meta.Size {
-		err = fmt.Errorf("%d bytes, %d were written: cut short", info.Size(), meta.Size)
+		err = fmt.Errorf("snapshot is cut short: has %d bytes, want %d", info.Size(), meta.Size)
 	}
 	if err != nil {
 		f.Close()
@@ -290,7 +290,7 @@ func (s *Snapshots) openStateFile(meta *raft.SnapshotMeta) (*os.File, error) {
 func ReadSnapshot(r io.ReadCloser, similar state.State) (st state.State, meta *raft.SnapshotMeta, err error) {
 	meta, ok := snapshotMetaOf(r)
 	if !ok {
-		return st, nil, errors.New("restoring snapshot: its metadata is not known")
+		return st, nil, errors.New("restoring snapshot: reader has no metadata")
 	}
 	if st, err = loadSnapshot(r, meta.Index, similar); err != nil {
 		return st, nil, fmt.Errorf("restoring snapshot %s: %w", meta.ID, err)
@@ -303,7 +303,7 @@ func ReadSnapshot(r io.ReadCloser, similar state.State) (st state.State, meta *r
 func WriteSnapshot(sink raft.SnapshotSink, st state.State) error {
 	if ours, ok := sink.(*snapshotSink); ok {
 		if ours.index != st.Index() {
-			return fmt.Errorf("writing snapshot: Raft calls it %d, the machine is at %d", ours.index, st.Index())
+			return fmt.Errorf("writing snapshot: Raft's index is %d, but the state is at %d", ours.index, st.Index())
 		}
 		ours.isLocal = true
 	}
@@ -356,7 +356,7 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 		err = version.Check()
 	}
 	if errors.Is(err, state.ErrOtherRelease) {
-		s.store.cfg.OnFailure(fmt.Errorf("a snapshot came from the leader: %w", err))
+		s.store.cfg.OnFailure(fmt.Errorf("receiving snapshot from the leader: %w", err))
 	}
 	if err != nil {
 		return 0, err
@@ -403,7 +403,7 @@ func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 		return nil, err
 	}
 	if reason := s.cfg.SpaceProblem(0); reason != "" {
-		return nil, fmt.Errorf("making room for snapshot: %s", reason)
+		return nil, fmt.Errorf("checking disk space for snapshot: %s", reason)
 	}
 	sink, err := s.files.Create(version, index, term, c, configIndex, t)
 	if err != nil {

@@ -32,7 +32,7 @@ func CheckStorageVersion(dir string) error {
 		err = checkSnapshotVersions(dir)
 	}
 	if err != nil {
-		return fmt.Errorf("data directory %s, which stays as it is: %w", dir, err)
+		return fmt.Errorf("data directory %s (left unchanged): %w", dir, err)
 	}
 	return nil
 }

@@ -72,7 +72,7 @@ func Open(cfg Config) (_ *Store, err error) {
 		return nil, err
 	}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
-		return nil, fmt.Errorf("making data directory: %w", err)
+		return nil, fmt.Errorf("creating data directory: %w", err)
 	}
 	s := &Store{dir: cfg.Dir}
 	defer func() {
