@@ -29,106 +29,106 @@ type Flow struct {
 // Queue lets a few do something at a time, such as make a key. Flows take turns: if an account asks for a thousand keys at once, another
 // one waits for one of them, not for all. Emergencies go first, unless their flow had many lately. Safe for concurrent use.
 type Queue struct {
-	mu      sync.Mutex  // guards what follows
-	free    int         // places that nobody has; 0 while somebody waits
-	waiting []*turn     // in the order in which they came
-	given   uint64      // counts the turns
-	urgent  RecentUsage // emergencies that went first
+	mu          sync.Mutex  // guards what follows
+	free        int         // places that nobody has; 0 while somebody waits
+	waiters     []*waiter   // in the order in which they came
+	numGranted  uint64      // counts the turns
+	urgentUsage RecentUsage // emergencies that went first
 }
 
 // turn is one who waits.
-type turn struct {
+type waiter struct {
 	flow   Flow
 	urgent bool
-	come   chan struct{} // closed when it has a place
+	ready  chan struct{} // closed when it has a place
 	// share and account are the numbers of the last turns that these had while the turn waited; at first, that of the last turn of all.
-	share, account uint64
+	bucketTurn, accountTurn uint64
 }
 
 // New has as many places as do something at a time.
-func New(places int) *Queue { return &Queue{free: places, urgent: RecentUsage{}} }
+func New(slots int) *Queue { return &Queue{free: slots, urgentUsage: RecentUsage{}} }
 
 // Take waits for a place until ctx is done. After use, give the place back with Give.
-func (t *Queue) Acquire(ctx context.Context, of Flow, urgent bool) error {
-	own := t.join(of, urgent)
-	if own == nil {
+func (q *Queue) Acquire(ctx context.Context, flow Flow, urgent bool) error {
+	w := q.enqueue(flow, urgent)
+	if w == nil {
 		return nil
 	}
 	select {
-	case <-own.come:
+	case <-w.ready:
 		return nil
 	case <-ctx.Done():
 	}
-	if !t.leave(own) {
-		t.Release() // it came at the same moment
+	if !q.removeWaiter(w) {
+		q.Release() // it came at the same moment
 	}
 	return fmt.Errorf("waiting for a turn behind others: %w", ctx.Err())
 }
 
 // join takes a place, or begins to wait for one.
-func (t *Queue) join(of Flow, urgent bool) *turn {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (q *Queue) enqueue(flow Flow, urgent bool) *waiter {
+	q.mu.Lock()
+	defer q.mu.Unlock()
 	if now := time.Now(); urgent {
-		urgent = !t.urgent.OverQuota(of.Bucket, now)
-		t.urgent.Record(of.Bucket, now)
+		urgent = !q.urgentUsage.OverQuota(flow.Bucket, now)
+		q.urgentUsage.Record(flow.Bucket, now)
 	}
-	if t.free > 0 {
-		t.free--
+	if q.free > 0 {
+		q.free--
 		return nil
 	}
-	own := &turn{flow: of, urgent: urgent, come: make(chan struct{}), share: t.given, account: t.given}
-	t.waiting = append(t.waiting, own)
-	return own
+	w := &waiter{flow: flow, urgent: urgent, ready: make(chan struct{}), bucketTurn: q.numGranted, accountTurn: q.numGranted}
+	q.waiters = append(q.waiters, w)
+	return w
 }
 
 // leave waits no more; false where the place has come already.
-func (t *Queue) leave(own *turn) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	at := slices.Index(t.waiting, own)
-	if at >= 0 {
-		t.waiting = slices.Delete(t.waiting, at, at+1)
+func (q *Queue) removeWaiter(w *waiter) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	i := slices.Index(q.waiters, w)
+	if i >= 0 {
+		q.waiters = slices.Delete(q.waiters, i, i+1)
 	}
-	return at >= 0
+	return i >= 0
 }
 
 // Give gives a place back, to the next who waits.
-func (t *Queue) Release() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if len(t.waiting) == 0 {
-		t.free++
+func (q *Queue) Release() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if len(q.waiters) == 0 {
+		q.free++
 		return
 	}
-	next := slices.MinFunc(t.waiting, (*turn).compare) // the first of those that are equal
-	t.waiting = slices.DeleteFunc(t.waiting, func(w *turn) bool { return w == next })
-	t.given++
-	for _, w := range t.waiting {
+	next := slices.MinFunc(q.waiters, (*waiter).compare) // the first of those that are equal
+	q.waiters = slices.DeleteFunc(q.waiters, func(w *waiter) bool { return w == next })
+	q.numGranted++
+	for _, w := range q.waiters {
 		if w.flow.Bucket == next.flow.Bucket {
-			w.share = t.given
+			w.bucketTurn = q.numGranted
 		}
 		if w.flow == next.flow {
-			w.account = t.given
+			w.accountTurn = q.numGranted
 		}
 	}
-	close(next.come)
+	close(next.ready)
 }
 
 // compare is less than 0 if a turn comes before another one: emergencies, then the share that has waited longest, and of it the account.
-func (w *turn) compare(o *turn) int {
-	if w.urgent != o.urgent {
+func (w *waiter) compare(other *waiter) int {
+	if w.urgent != other.urgent {
 		if w.urgent {
 			return -1
 		}
 		return 1
 	}
-	return cmp.Or(cmp.Compare(w.share, o.share), cmp.Compare(w.account, o.account))
+	return cmp.Or(cmp.Compare(w.bucketTurn, other.bucketTurn), cmp.Compare(w.accountTurn, other.accountTurn))
 }
 
 // OthersWait says whether anybody else than an account waits.
-func (t *Queue) HasOtherWaiters(than Flow) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return slices.ContainsFunc(t.waiting, func(w *turn) bool { return w.flow != than })
+func (q *Queue) HasOtherWaiters(flow Flow) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return slices.ContainsFunc(q.waiters, func(w *waiter) bool { return w.flow != flow })
 }

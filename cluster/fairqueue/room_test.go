@@ -6,11 +6,11 @@ import (
 	"testing"
 )
 
-func TestThereIsRoomBehindAnyFlood(t *testing.T) {
+func TestSemaphoreKeepsCapacityForNewBuckets(t *testing.T) {
 	const limit = 1000
-	r := NewSemaphore(limit)
-	fill := func(share string) (n int) {
-		for r.TryAcquire(share, 1) {
+	sem := NewSemaphore(limit)
+	fill := func(bucket string) (n int) {
+		for sem.TryAcquire(bucket, 1) {
 			n++
 		}
 		return n
@@ -24,35 +24,35 @@ func TestThereIsRoomBehindAnyFlood(t *testing.T) {
 	if n := fill("customer"); n < 3 {
 		t.Errorf("behind 21 others, there is room for %d", n)
 	}
-	for share := range r.by {
-		r.Release(share, r.HeldBy(share))
+	for bucket := range sem.byBucket {
+		sem.Release(bucket, sem.HeldBy(bucket))
 	}
-	if r.Available() != limit || len(r.by) != 0 {
-		t.Errorf("left behind: %+v", r)
+	if sem.Available() != limit || len(sem.byBucket) != 0 {
+		t.Errorf("left behind: %+v", sem)
 	}
-	if r.TryAcquire("a", limit+1) || r.TryAcquireReserving(1, "a", limit) || !r.CanAcquire("a", limit) || !r.TryAcquire("a", limit) || r.TryAcquire("b", 1) || !r.TryAcquire("b", 0) {
+	if sem.TryAcquire("a", limit+1) || sem.TryAcquireReserving(1, "a", limit) || !sem.CanAcquire("a", limit) || !sem.TryAcquire("a", limit) || sem.TryAcquire("b", 1) || !sem.TryAcquire("b", 0) {
 		t.Error("what fits and what does not")
 	}
-	r.Release("a", limit)
-	r.ForceAcquire("a", limit+5) // it was there before, such as domains at a vendor
-	if r.Available() != -5 || r.TryAcquire("b", 1) {
-		t.Errorf("%+v", r)
+	sem.Release("a", limit)
+	sem.ForceAcquire("a", limit+5) // it was there before, such as domains at a vendor
+	if sem.Available() != -5 || sem.TryAcquire("b", 1) {
+		t.Errorf("%+v", sem)
 	}
 }
 
-func TestTheLargestShareMakesRoom(t *testing.T) {
-	type guest struct {
-		share string
-		since int64
+func TestVictimComesFromLargestBucket(t *testing.T) {
+	type item struct {
+		bucket    string
+		idleSince int64
 	}
-	about := func(g guest) (string, int64) { return g.share, g.since }
-	for want, all := range map[guest][]guest{
+	describe := func(it item) (string, int64) { return it.bucket, it.idleSince }
+	for want, items := range map[item][]item{
 		{}:       nil,
 		{"a", 1}: {{"b", 2}, {"a", 1}},
 		{"b", 3}: {{"a", 1}, {"b", 4}, {"b", 3}, {"c", 2}},
 		{"c", 5}: {{"a", 1}, {"c", 7}, {"b", 3}, {"c", 5}, {"c", 6}, {"b", 2}},
 	} {
-		if got := ChooseVictim(slices.Values(all), about); got != want {
+		if got := ChooseVictim(slices.Values(items), describe); got != want {
 			t.Errorf("%v leaves, and not %v", got, want)
 		}
 	}
