@@ -1,11 +1,14 @@
-// Package fairqueue divides what is scarce between those who want it, such as new keys, connections, or places at a mail vendor. It does not
-// know what it divides. Two things have rules of their own: queries to other people's name servers (internal/dnsprobe/turns.go), and how many
-// changes an hour a tenant makes (internal/apiserver/request/limits.go).
+// Package fairqueue divides a scarce resource, such as key generation, connections or capacity at a
+// mail vendor, fairly among its users. It does not know what the resource is. It does not limit
+// queries to other name servers (see package dnsprobe) or the rate of a tenant's changes (see
+// package request).
 //
-//   - Queue: a few do something at a time, and the others wait. Flows take turns.
-//   - Room: there is so much of something. No flow gets more than is left for others.
-//   - Recent: who had more than a share lately comes after the others.
-//   - Leaves: all places are taken, and somebody else comes. Somebody of the largest flow makes room.
+// Read [Flow] first. The package has four mechanisms:
+//
+//   - A [Queue] limits concurrency, and serves waiting flows in round-robin order.
+//   - A [Semaphore] limits a quantity, and keeps one bucket from using all of it.
+//   - A [RecentUsage] identifies the buckets that have recently exceeded their quota.
+//   - [ChooseVictim] picks an item of the largest bucket to evict when capacity has run out.
 package fairqueue
 
 import (
@@ -17,38 +20,45 @@ import (
 	"time"
 )
 
-// Flow is for whom something is. Accounts are free, so somebody may have hundreds. Registered domains cost money. So each share is for
-// something that somebody pays for, and all accounts behind it divide the share.
+// A Flow identifies the user of a resource for fair scheduling. Accounts are free, so an attacker
+// may have hundreds, but registered domains cost money. Resources are therefore divided among
+// buckets that stand for something paid for, and the accounts in one bucket split its portion.
 type Flow struct {
-	// Share is a registered domain, a contract, or a network. All who have nothing like that have the same.
+	// Bucket names a registered domain, a contract or a network. All users who have none of these
+	// share one bucket.
 	Bucket string
-	// Account is one of those with this share; empty: there is only one.
+	// Account identifies an account within the bucket. It is empty if the bucket has only one.
 	Account string
 }
 
-// Queue lets a few do something at a time, such as make a key. Flows take turns: if an account asks for a thousand keys at once, another
-// one waits for one of them, not for all. Emergencies go first, unless their flow had many lately. Safe for concurrent use.
+// A Queue limits how many callers do something at once, such as generating a key. Waiting flows are
+// served in round-robin order: if one account requests a thousand keys, another account waits for
+// one of them, not for all. Urgent requests go first, unless their bucket has made many recently. A
+// Queue is safe for concurrent use.
 type Queue struct {
-	mu          sync.Mutex  // guards what follows
-	free        int         // places that nobody has; 0 while somebody waits
-	waiters     []*waiter   // in the order in which they came
-	numGranted  uint64      // counts the turns
-	urgentUsage RecentUsage // emergencies that went first
+	mu          sync.Mutex  // guards the fields below
+	free        int         // unused slots; 0 while there are waiters
+	waiters     []*waiter   // in order of arrival
+	numGranted  uint64      // slots granted to waiters so far
+	urgentUsage RecentUsage // recent urgent requests, by bucket
 }
 
-// turn is one who waits.
+// A waiter is a caller that is blocked in [Queue.Acquire].
 type waiter struct {
 	flow   Flow
 	urgent bool
-	ready  chan struct{} // closed when it has a place
-	// share and account are the numbers of the last turns that these had while the turn waited; at first, that of the last turn of all.
+	ready  chan struct{} // closed when the waiter is granted a slot
+	// bucketTurn and accountTurn hold the queue's numGranted at the time when the waiter's bucket
+	// or account was last served, or when the waiter arrived if that is later. Lower values go
+	// first.
 	bucketTurn, accountTurn uint64
 }
 
-// New has as many places as do something at a time.
+// New returns a Queue that admits up to slots callers at a time.
 func New(slots int) *Queue { return &Queue{free: slots, urgentUsage: RecentUsage{}} }
 
-// Take waits for a place until ctx is done. After use, give the place back with Give.
+// Acquire blocks until a slot is available or ctx is done. If it returns nil, the caller must call
+// [Queue.Release] after use.
 func (q *Queue) Acquire(ctx context.Context, flow Flow, urgent bool) error {
 	w := q.enqueue(flow, urgent)
 	if w == nil {
@@ -60,12 +70,12 @@ func (q *Queue) Acquire(ctx context.Context, flow Flow, urgent bool) error {
 	case <-ctx.Done():
 	}
 	if !q.removeWaiter(w) {
-		q.Release() // it came at the same moment
+		q.Release() // a slot was granted just as ctx ended
 	}
 	return fmt.Errorf("waiting for a turn behind others: %w", ctx.Err())
 }
 
-// join takes a place, or begins to wait for one.
+// enqueue takes a free slot and returns nil. If no slot is free, it adds a waiter and returns it.
 func (q *Queue) enqueue(flow Flow, urgent bool) *waiter {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -82,7 +92,7 @@ func (q *Queue) enqueue(flow Flow, urgent bool) *waiter {
 	return w
 }
 
-// leave waits no more; false where the place has come already.
+// removeWaiter removes w from the queue. It returns false if w has already been granted a slot.
 func (q *Queue) removeWaiter(w *waiter) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -93,7 +103,7 @@ func (q *Queue) removeWaiter(w *waiter) bool {
 	return i >= 0
 }
 
-// Give gives a place back, to the next who waits.
+// Release returns a slot and passes it to the next waiter, if there is one.
 func (q *Queue) Release() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -101,7 +111,7 @@ func (q *Queue) Release() {
 		q.free++
 		return
 	}
-	next := slices.MinFunc(q.waiters, (*waiter).compare) // the first of those that are equal
+	next := slices.MinFunc(q.waiters, (*waiter).compare) // ties go to the earliest arrival
 	q.waiters = slices.DeleteFunc(q.waiters, func(w *waiter) bool { return w == next })
 	q.numGranted++
 	for _, w := range q.waiters {
@@ -115,7 +125,8 @@ func (q *Queue) Release() {
 	close(next.ready)
 }
 
-// compare is less than 0 if a turn comes before another one: emergencies, then the share that has waited longest, and of it the account.
+// compare returns a negative number if w is served before other. Urgent waiters go first, then the
+// bucket that has waited longest, and within it the account that has waited longest.
 func (w *waiter) compare(other *waiter) int {
 	if w.urgent != other.urgent {
 		if w.urgent {
@@ -126,7 +137,7 @@ func (w *waiter) compare(other *waiter) int {
 	return cmp.Or(cmp.Compare(w.bucketTurn, other.bucketTurn), cmp.Compare(w.accountTurn, other.accountTurn))
 }
 
-// OthersWait says whether anybody else than an account waits.
+// HasOtherWaiters reports whether any flow other than the given one is waiting.
 func (q *Queue) HasOtherWaiters(flow Flow) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -15,8 +15,9 @@ func parseFlow(name string) Flow {
 	return Flow{bucket, account}
 }
 
-// queue has many wait for one place, one after the other, and gives the order in which
-// they had it. A name is that of an account, behind the share's and a slash if others have the same share. With "!", it is an emergency.
+// startWaiters adds one waiter to q for each name, in order. The returned function releases a slot
+// and returns the names in the order in which they were served. A name has the form "bucket" or
+// "bucket/account", followed by "!" if the request is urgent.
 func startWaiters(t *testing.T, q *Queue, names ...string) func() string {
 	t.Helper()
 	order := make(chan string, len(names))
@@ -27,7 +28,7 @@ func startWaiters(t *testing.T, q *Queue, names ...string) func() string {
 				q.Release()
 			}
 		}()
-		synctest.Wait() // it waits now
+		synctest.Wait() // until the goroutine is blocked in Acquire
 	}
 	return func() string {
 		q.Release()
@@ -57,7 +58,7 @@ func TestQueueServesFlowsRoundRobin(t *testing.T) {
 	})
 }
 
-// Somebody has many accounts. Together they have the turns of one, and take turns among themselves.
+// The accounts of one bucket together get the turns of one account, and alternate among themselves.
 func TestAccountsInOneBucketSplitItsTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := New(1)
@@ -70,8 +71,8 @@ func TestAccountsInOneBucketSplitItsTurns(t *testing.T) {
 	})
 }
 
-// An import makes many domains at once. They do not keep each other from a second key: a
-// standby that comes later must wait for caches before it signs.
+// An import creates many domains at once. Their requests must not keep each other from getting a
+// second key, because a standby key that is added later has to wait for caches before it can sign.
 func TestHasOtherWaitersIgnoresOwnFlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := New(1)
@@ -129,7 +130,7 @@ func TestCanceledWaiterHoldsNoSlot(t *testing.T) {
 	})
 }
 
-// A place that comes while its owner gives up is passed on.
+// A slot that is granted just as its waiter is canceled must be passed on.
 func TestConcurrentCancellationLeaksNoSlots(t *testing.T) {
 	const slots, waiters = 3, 200
 	q := New(slots)
@@ -155,7 +156,8 @@ func TestConcurrentCancellationLeaksNoSlots(t *testing.T) {
 	}
 }
 
-// Anybody may say that all of their keys were stolen, again and again. Somebody else's emergency does not wait for that.
+// A tenant can claim again and again that all its keys were stolen. That must not delay another
+// tenant's urgent request.
 func TestFrequentUrgentRequestsLosePriority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := New(1)

@@ -5,26 +5,29 @@ import (
 	"time"
 )
 
-// Recent counts how many turns each share had lately. A share that had more than its part waits until the others had theirs, whatever it
-// needs: anybody may say that all of their keys were stolen, again and again. Not safe for concurrent use.
+// RecentUsage counts the recent uses of a resource by each bucket, with exponential decay. Callers
+// deny priority to a bucket that is over its quota, because any tenant can claim again and again
+// that all its keys were stolen. It is not safe for concurrent use.
 type RecentUsage map[string]decayingCount
 
 type decayingCount struct {
 	count     float64
-	updatedAt time.Time // when turns was right: half of them are forgotten after recentLife
+	updatedAt time.Time // when count was last brought up to date
 }
 
 const (
-	maxRecentUses     = 30 // lately, before others go first
-	usageHalfLife     = 10 * time.Minute
-	maxTrackedBuckets = 10_000 // of shares, before the oldest are forgotten
+	// maxRecentUses is the decayed count above which a bucket loses its priority.
+	maxRecentUses = 30
+	usageHalfLife = 10 * time.Minute
+	// maxTrackedBuckets is the number of buckets at which idle ones are dropped.
+	maxTrackedBuckets = 10_000
 )
 
 func (c decayingCount) valueAt(valueAt time.Time) float64 {
 	return c.count * math.Exp2(-valueAt.Sub(c.updatedAt).Seconds()/usageHalfLife.Seconds())
 }
 
-// Took counts a turn of a share.
+// Record counts one use by bucket.
 func (r RecentUsage) Record(bucket string, now time.Time) {
 	if len(r) >= maxTrackedBuckets {
 		for name, usage := range r {
@@ -36,7 +39,7 @@ func (r RecentUsage) Record(bucket string, now time.Time) {
 	r[bucket] = decayingCount{r[bucket].valueAt(now) + 1, now}
 }
 
-// Over says whether a share had more than its part.
+// OverQuota reports whether bucket has recently had more than its quota of uses.
 func (r RecentUsage) OverQuota(bucket string, now time.Time) bool {
 	return r[bucket].valueAt(now) > maxRecentUses
 }

@@ -5,34 +5,38 @@ import (
 	"sync"
 )
 
-// Room is a bounded amount of something, such as memory or places at a mail vendor. Half of it is for whoever comes. Of the rest, each share
-// gets an eighth of what is left at that moment. So behind a flood of twenty shares there is still room for the next one, and while there
-// is plenty, nobody is refused anything. Safe for concurrent use.
+// A Semaphore is a non-blocking weighted semaphore that divides a limited quantity, such as memory
+// or capacity at a mail vendor, among buckets. The first half is first come, first served. Beyond
+// that, a bucket may hold at most an eighth of what is still free. Nothing is denied while there is
+// plenty, and after twenty greedy buckets there is still capacity for the next one. A Semaphore is
+// safe for concurrent use.
 type Semaphore struct {
 	limit int64
 
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // guards the fields below
 	used     int64
-	byBucket map[string]int64 // by share
+	byBucket map[string]int64 // amount held by each bucket
 }
 
-// part is how many times as much as a share has must be left, if half of the room is taken.
+// fairShareDivisor applies once half of a [Semaphore] is in use: a bucket may then hold at most the
+// free capacity divided by fairShareDivisor.
 const fairShareDivisor = 8
 
-// NewRoom has room for so much.
+// NewSemaphore returns a Semaphore with the given capacity.
 func NewSemaphore(limit int64) *Semaphore {
 	return &Semaphore{limit: limit, byBucket: map[string]int64{}}
 }
 
-// Limit is how much there is of it.
+// Limit returns the total capacity of the semaphore.
 func (s *Semaphore) Limit() int64 { return s.limit }
 
-// Take takes n for a share, if there is room for it.
+// TryAcquire acquires n units for bucket without blocking, and reports whether it succeeded.
 func (s *Semaphore) TryAcquire(bucket string, n int64) bool {
 	return s.TryAcquireReserving(0, bucket, n)
 }
 
-// TakeBut is Take that leaves something for others alone.
+// TryAcquireReserving is like [Semaphore.TryAcquire], but treats the capacity as smaller by reserve
+// units, which stay available to other callers.
 func (s *Semaphore) TryAcquireReserving(reserve int64, bucket string, n int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -43,28 +47,29 @@ func (s *Semaphore) TryAcquireReserving(reserve int64, bucket string, n int64) b
 	return true
 }
 
-// Fits says what Take would say, and takes nothing.
+// CanAcquire reports whether [Semaphore.TryAcquire] would succeed. It acquires nothing.
 func (s *Semaphore) CanAcquire(bucket string, n int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.fits(0, bucket, n)
 }
 
-// fits lets each share begin, whatever the others have.
+// fits reports whether bucket may acquire n more units. A bucket that holds nothing yet may acquire
+// any amount that is free.
 func (s *Semaphore) fits(reserve int64, bucket string, n int64) bool {
 	limit, held := s.limit-reserve, s.byBucket[bucket]
 	free := limit - s.used
 	return n == 0 || n <= free && (held == 0 || s.used+n <= limit/2 || fairShareDivisor*(held+n) <= free)
 }
 
-// Has notes what a share has already, whether or not there is room.
+// ForceAcquire records that bucket holds n more units, even if that exceeds the capacity.
 func (s *Semaphore) ForceAcquire(bucket string, n int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.add(bucket, n)
 }
 
-// Give gives n back.
+// Release returns n units that bucket has acquired.
 func (s *Semaphore) Release(bucket string, n int64) { s.ForceAcquire(bucket, -n) }
 
 func (s *Semaphore) add(bucket string, n int64) {
@@ -74,22 +79,24 @@ func (s *Semaphore) add(bucket string, n int64) {
 	}
 }
 
-// Of is how much a share has.
+// HeldBy returns the number of units that bucket holds.
 func (s *Semaphore) HeldBy(bucket string) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.byBucket[bucket]
 }
 
-// Free is how much nobody has.
+// Available returns the number of units that are not held. It can be negative after
+// [Semaphore.ForceAcquire].
 func (s *Semaphore) Available() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.limit - s.used
 }
 
-// Leaves says who makes room for a newcomer where all places are taken: one of the share that has most of them. Of these, it is the one that
-// has been idle longest. about gives the share of one, and since when it is idle. The result is the zero value if there is nobody.
+// ChooseVictim returns the item to evict to make room for a new one: among the items of the largest
+// buckets, the one that has been idle longest. The describe function returns an item's bucket and
+// the time since which it has been idle. ChooseVictim returns the zero value if there are no items.
 func ChooseVictim[T any](items iter.Seq[T], describe func(T) (bucket string, idleSince int64)) (victim T) {
 	count, maxCount, oldest := map[string]int{}, 0, int64(0)
 	for item := range items {

@@ -34,7 +34,7 @@ func TestSemaphoreKeepsCapacityForNewBuckets(t *testing.T) {
 		t.Error("what fits and what does not")
 	}
 	sem.Release("a", limit)
-	sem.ForceAcquire("a", limit+5) // it was there before, such as domains at a vendor
+	sem.ForceAcquire("a", limit+5) // existing usage, such as domains already at a vendor
 	if sem.Available() != -5 || sem.TryAcquire("b", 1) {
 		t.Errorf("%+v", sem)
 	}
