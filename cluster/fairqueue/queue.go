@@ -72,7 +72,7 @@ func (q *Queue) Acquire(ctx context.Context, flow Flow, urgent bool) error {
 	if !q.removeWaiter(w) {
 		q.Release() // a slot was granted just as ctx ended
 	}
-	return fmt.Errorf("waiting for a turn behind others: %w", ctx.Err())
+	return fmt.Errorf("wait in queue: %w", ctx.Err())
 }
 
 // enqueue takes a free slot and returns nil. If no slot is free, it adds a waiter and returns it.

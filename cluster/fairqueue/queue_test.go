@@ -50,10 +50,10 @@ func TestQueueServesFlowsRoundRobin(t *testing.T) {
 		}
 		run := startWaiters(t, q, "a", "a", "a", "a", "b", "a", "b", "c")
 		if got := run(); got != "a b c a b a a a" {
-			t.Error(got)
+			t.Errorf("service order = %q, want %q", got, "a b c a b a a a")
 		}
 		if q.free != 1 || len(q.waiters) != 0 || q.HasOtherWaiters(Flow{}) {
-			t.Errorf("left behind: %+v", q)
+			t.Errorf("queue = %+v, want 1 free slot and no waiters", q)
 		}
 	})
 }
@@ -66,7 +66,7 @@ func TestAccountsInOneBucketSplitItsTurns(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := startWaiters(t, q, "a/1", "a/1", "a/2", "a/3", "b", "b", "c")(); got != "a/1 b c a/2 b a/3 a/1" {
-			t.Error(got)
+			t.Errorf("service order = %q, want %q", got, "a/1 b c a/2 b a/3 a/1")
 		}
 	})
 }
@@ -81,7 +81,7 @@ func TestHasOtherWaitersIgnoresOwnFlow(t *testing.T) {
 		}
 		run := startWaiters(t, q, "acme", "acme")
 		if q.HasOtherWaiters(parseFlow("acme")) || !q.HasOtherWaiters(parseFlow("globex")) {
-			t.Error("only acme waits")
+			t.Error("only acme is waiting: want HasOtherWaiters to be false for acme and true for globex")
 		}
 		run()
 	})
@@ -94,7 +94,7 @@ func TestUrgentRequestsGoFirst(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := startWaiters(t, q, "a", "a", "b", "a!", "c!")(); got != "a! c! b a a" {
-			t.Error(got)
+			t.Errorf("service order = %q, want %q", got, "a! c! b a a")
 		}
 	})
 }
@@ -117,15 +117,15 @@ func TestCanceledWaiterHoldsNoSlot(t *testing.T) {
 		cancel()
 		for range 4 {
 			if err := <-errs; !errors.Is(err, context.Canceled) {
-				t.Error(err)
+				t.Errorf("Acquire() = %v, want context.Canceled", err)
 			}
 		}
 		if got := run(); got != "a" {
-			t.Errorf("served: %q", got)
+			t.Errorf("service order = %q, want %q", got, "a")
 		}
 		q.Release()
 		if q.free != 2 || q.HasOtherWaiters(Flow{}) {
-			t.Errorf("left behind: %+v", q)
+			t.Errorf("queue = %+v, want 2 free slots and no waiters", q)
 		}
 	})
 }
@@ -152,7 +152,7 @@ func TestConcurrentCancellationLeaksNoSlots(t *testing.T) {
 		<-done
 	}
 	if q.free != slots || q.HasOtherWaiters(Flow{}) {
-		t.Errorf("%d of %d places are free: %+v", q.free, slots, q)
+		t.Errorf("%d slots are free, want %d and no waiters; queue = %+v", q.free, slots, q)
 	}
 }
 
@@ -171,14 +171,14 @@ func TestFrequentUrgentRequestsLosePriority(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := startWaiters(t, q, "greedy/2!", "greedy/3!", "a", "b!")(); got != "b! greedy/2! a greedy/3!" {
-			t.Error(got)
+			t.Errorf("service order = %q, want %q", got, "b! greedy/2! a greedy/3!")
 		}
 		time.Sleep(time.Hour)
 		if err := q.Acquire(t.Context(), parseFlow("first"), false); err != nil {
 			t.Fatal(err)
 		}
 		if got := startWaiters(t, q, "a", "greedy/2!")(); got != "greedy/2! a" {
-			t.Errorf("an hour later: %s", got)
+			t.Errorf("service order an hour later = %q, want %q", got, "greedy/2! a")
 		}
 	})
 }

@@ -23,8 +23,8 @@ const (
 	maxTrackedBuckets = 10_000
 )
 
-func (c decayingCount) valueAt(valueAt time.Time) float64 {
-	return c.count * math.Exp2(-valueAt.Sub(c.updatedAt).Seconds()/usageHalfLife.Seconds())
+func (c decayingCount) valueAt(t time.Time) float64 {
+	return c.count * math.Exp2(-t.Sub(c.updatedAt).Seconds()/usageHalfLife.Seconds())
 }
 
 // Record counts one use by bucket.

@@ -16,27 +16,27 @@ func TestSemaphoreKeepsCapacityForNewBuckets(t *testing.T) {
 		return n
 	}
 	if n := fill("greedy"); n != limit/2 {
-		t.Errorf("alone it took %d of %d", n, limit)
+		t.Errorf("a single bucket acquired %d units, want half of %d", n, limit)
 	}
 	for i := range 20 {
 		fill(fmt.Sprint("greedy ", i))
 	}
 	if n := fill("customer"); n < 3 {
-		t.Errorf("behind 21 others, there is room for %d", n)
+		t.Errorf("after 21 greedy buckets, a new one acquired %d units, want at least 3", n)
 	}
 	for bucket := range sem.byBucket {
 		sem.Release(bucket, sem.HeldBy(bucket))
 	}
 	if sem.Available() != limit || len(sem.byBucket) != 0 {
-		t.Errorf("left behind: %+v", sem)
+		t.Errorf("semaphore = %+v after releasing everything, want it empty", sem)
 	}
 	if sem.TryAcquire("a", limit+1) || sem.TryAcquireReserving(1, "a", limit) || !sem.CanAcquire("a", limit) || !sem.TryAcquire("a", limit) || sem.TryAcquire("b", 1) || !sem.TryAcquire("b", 0) {
-		t.Error("what fits and what does not")
+		t.Error("want requests to succeed up to the limit minus the reserve, and to fail beyond it")
 	}
 	sem.Release("a", limit)
 	sem.ForceAcquire("a", limit+5) // existing usage, such as domains already at a vendor
 	if sem.Available() != -5 || sem.TryAcquire("b", 1) {
-		t.Errorf("%+v", sem)
+		t.Errorf("semaphore = %+v, want Available() = -5 and TryAcquire to fail", sem)
 	}
 }
 
@@ -53,7 +53,7 @@ func TestVictimComesFromLargestBucket(t *testing.T) {
 		{"c", 5}: {{"a", 1}, {"c", 7}, {"b", 3}, {"c", 5}, {"c", 6}, {"b", 2}},
 	} {
 		if got := ChooseVictim(slices.Values(items), describe); got != want {
-			t.Errorf("%v leaves, and not %v", got, want)
+			t.Errorf("ChooseVictim() = %v, want %v", got, want)
 		}
 	}
 }
