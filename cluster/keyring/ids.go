@@ -19,8 +19,8 @@ import (
 //
 // Nobody can try IDs: only a recovery compares them. So 5 bytes are enough.
 const (
-	idRandom = 6
-	idProof  = 5
+	idRandomSize = 6
+	idMACSize    = 5
 )
 
 // Proof is what an ID says about a name and a tenant.
@@ -28,67 +28,67 @@ type IDProof uint8
 
 const (
 	// provesNothing: the ID is another name's, or the key-encryption key from that time is not here.
-	provesNothing IDProof = iota
+	proofNone IDProof = iota
 	// provesName: the ID was made for the name, and for another tenant. The domain may have moved.
-	provesName
+	proofName
 	// provesTenant: the ID was made for the name and the tenant.
-	provesTenant
+	proofTenant
 )
 
 // String is the word that the API has.
 func (p IDProof) String() string { return [...]string{"none", "name", "tenant"}[p] }
 
 // NewDomainID draws the ID of a new domain.
-func (mk *Keyring) NewDomainID(n zone.Name, tenant string) (state.ID, error) {
+func (kr *Keyring) NewDomainID(n zone.Name, tenant string) (state.ID, error) {
 	var id state.ID
-	if _, err := io.ReadFull(mk.c.Random, id[:idRandom]); err != nil {
+	if _, err := io.ReadFull(kr.config.Random, id[:idRandomSize]); err != nil {
 		return id, fmt.Errorf("drawing ID: %w", err)
 	}
-	version, err := mk.sealer.version()
+	version, err := kr.sealer.sealVersion()
 	if err != nil {
 		return id, err
 	}
-	id, err = mk.proving(version, id, n, tenant)
+	id, err = kr.addIDMACs(version, id, n, tenant)
 	if err != nil {
 		return id, fmt.Errorf("making a domain's ID: %w", err)
 	}
-	return id, mk.unused(id)
+	return id, kr.checkIDUnused(id)
 }
 
 // proving gives an ID the proof behind its random bytes.
-func (mk *Keyring) proving(version uint16, id state.ID, n zone.Name, tenant string) (state.ID, error) {
-	text := append([]byte("authd domain ID\x00"), id[:idRandom]...)
+func (kr *Keyring) addIDMACs(version uint16, id state.ID, n zone.Name, tenant string) (state.ID, error) {
+	text := append([]byte("authd domain ID\x00"), id[:idRandomSize]...)
 	n = platform.FromDomainOf(n) // the customer may choose the other mode
 	text = append(binary.BigEndian.AppendUint16(text, uint16(len(n))), n...)
-	ofName, err := mk.c.KEKs.MAC(version, text)
+	nameMAC, err := kr.config.KEKs.MAC(version, text)
 	if err != nil {
 		return id, err
 	}
-	ofTenant, err := mk.c.KEKs.MAC(version, append(text, tenant...))
-	copy(id[idRandom:], ofName[:idProof])
-	copy(id[idRandom+idProof:], ofTenant[:idProof])
+	tenantMAC, err := kr.config.KEKs.MAC(version, append(text, tenant...))
+	copy(id[idRandomSize:], nameMAC[:idMACSize])
+	copy(id[idRandomSize+idMACSize:], tenantMAC[:idMACSize])
 	return id, err
 }
 
 // Proves says whether an ID was made for a name and a tenant. It tries all key-encryption keys that this node has.
-func (mk *Keyring) VerifyDomainID(id state.ID, n zone.Name, tenant string) (best IDProof) {
-	for _, version := range mk.c.KEKs.Versions() {
-		made, err := mk.proving(version, id, n, tenant)
+func (kr *Keyring) VerifyDomainID(id state.ID, n zone.Name, tenant string) (best IDProof) {
+	for _, version := range kr.config.KEKs.Versions() {
+		want, err := kr.addIDMACs(version, id, n, tenant)
 		switch {
-		case err != nil || subtle.ConstantTimeCompare(made[:idRandom+idProof], id[:idRandom+idProof]) == 0:
-		case made == id:
-			return provesTenant
+		case err != nil || subtle.ConstantTimeCompare(want[:idRandomSize+idMACSize], id[:idRandomSize+idMACSize]) == 0:
+		case want == id:
+			return proofTenant
 		default:
-			best = provesName
+			best = proofName
 		}
 	}
 	return best
 }
 
 // unused refuses an ID that was drawn before.
-func (mk *Keyring) unused(id state.ID) error {
-	m := mk.c.State()
-	if _, used := m.Domain(id); used || m.IsTombstoned(id) {
+func (kr *Keyring) checkIDUnused(id state.ID) error {
+	st := kr.config.State()
+	if _, used := st.Domain(id); used || st.IsTombstoned(id) {
 		return errors.New("making an ID: the new one is in use already, so this machine's random numbers are broken")
 	}
 	return nil

@@ -10,47 +10,47 @@ import (
 	"authd/zone"
 )
 
-func TestIDProvesForWhichNameAndTenantItWasMade(t *testing.T) {
-	n := newNode(t, keystest.NewSource())
-	host := func(text string) zone.Name {
+func TestDomainIDAuthenticatesNameAndTenant(t *testing.T) {
+	n := newTestNode(t, keystest.NewSource())
+	parseName := func(text string) zone.Name {
 		name, err := zone.ParseName(text)
 		must(t, err)
 		return name
 	}
 	path := filepath.Join(t.TempDir(), "kek")
-	must(t, keys.CreateKEKFile(path, n.c.Random))
-	open := func(path string) {
+	must(t, keys.CreateKEKFile(path, n.config.Random))
+	loadKEKs := func(path string) {
 		t.Helper()
 		keks, err := keys.OpenKEKFile(path)
 		must(t, err)
-		n.c.KEKs, n.sealer.c.KEKs = keks, keks
+		n.config.KEKs, n.sealer.config.KEKs = keks, keks
 	}
-	proves := func(when string, id state.ID, name, tenant string, want IDProof) {
+	checkProof := func(when string, id state.ID, name, tenant string, want IDProof) {
 		t.Helper()
-		if got := n.VerifyDomainID(id, host(name), tenant); got != want {
+		if got := n.VerifyDomainID(id, parseName(name), tenant); got != want {
 			t.Errorf("%s: to %s of %s, the ID proves %s, want %s", when, name, tenant, got, want)
 		}
 	}
-	open(path)
-	id, err := n.NewDomainID(host("send.customer.test."), "acme")
+	loadKEKs(path)
+	id, err := n.NewDomainID(parseName("send.customer.test."), "acme")
 	must(t, err)
-	if other, _ := n.NewDomainID(host("send.customer.test."), "acme"); other == id {
+	if other, _ := n.NewDomainID(parseName("send.customer.test."), "acme"); other == id {
 		t.Error("two domains have one ID")
 	}
 	_, err = keys.AddKEKVersion(path)
 	must(t, err)
 	for _, when := range []string{"at once", "after a new key-encryption key"} {
-		proves(when, id, "send.customer.test.", "acme", provesTenant)
-		proves(when, id, "send.customer.test.", "evil", provesName)
-		proves(when, id, "send.stranger.test.", "acme", provesNothing)
-		proves(when, id, "customer.test.", "acme", provesTenant) // with CNAMEs, this customer's domain
-		open(path)
+		checkProof(when, id, "send.customer.test.", "acme", proofTenant)
+		checkProof(when, id, "send.customer.test.", "evil", proofName)
+		checkProof(when, id, "send.stranger.test.", "acme", proofNone)
+		checkProof(when, id, "customer.test.", "acme", proofTenant) // with CNAMEs, this customer's domain
+		loadKEKs(path)
 	}
 	random, err := n.NewID()
 	must(t, err)
-	proves("a random ID", random, "send.customer.test.", "acme", provesNothing)
-	lost := filepath.Join(t.TempDir(), "kek")
-	must(t, keys.CreateKEKFile(lost, n.c.Random))
-	open(lost)
-	proves("with another key-encryption key", id, "send.customer.test.", "acme", provesNothing)
+	checkProof("a random ID", random, "send.customer.test.", "acme", proofNone)
+	otherPath := filepath.Join(t.TempDir(), "kek")
+	must(t, keys.CreateKEKFile(otherPath, n.config.Random))
+	loadKEKs(otherPath)
+	checkProof("with another key-encryption key", id, "send.customer.test.", "acme", proofNone)
 }

@@ -25,40 +25,40 @@ type Config struct {
 
 // Maker makes, encrypts and opens keys and secrets. Safe for concurrent use.
 type Keyring struct {
-	c      Config
-	turns  *fairqueue.Queue // who gets the next key
-	sealer *sealer
+	config    Config
+	pairQueue *fairqueue.Queue // who gets the next key
+	sealer    *sealer
 }
 
 // New returns a Maker.
-func New(c Config) *Keyring {
-	return &Keyring{c: c, turns: fairqueue.New(1), sealer: &sealer{c: c}}
+func New(config Config) *Keyring {
+	return &Keyring{config: config, pairQueue: fairqueue.New(1), sealer: &sealer{config: config}}
 }
 
 // NewID draws an ID that proves nothing: for all that has one beside domains. See NewDomainID.
-func (mk *Keyring) NewID() (state.ID, error) {
+func (kr *Keyring) NewID() (state.ID, error) {
 	var id state.ID
-	if _, err := io.ReadFull(mk.c.Random, id[:]); err != nil {
+	if _, err := io.ReadFull(kr.config.Random, id[:]); err != nil {
 		return id, fmt.Errorf("drawing ID: %w", err)
 	}
-	return id, mk.unused(id)
+	return id, kr.checkIDUnused(id)
 }
 
 // takePair takes a pair from the source. RSA pairs take time to make, so who wants one
 // waits for its turn: see Turns.
-func (mk *Keyring) takePair(ctx context.Context, of fairqueue.Flow, a keys.Algorithm, emergency bool) (*keys.Pair, error) {
+func (kr *Keyring) takePair(ctx context.Context, flow fairqueue.Flow, a keys.Algorithm, emergency bool) (*keys.Pair, error) {
 	if a == keys.RSA2048 {
-		if err := mk.turns.Acquire(ctx, of, emergency); err != nil {
+		if err := kr.pairQueue.Acquire(ctx, flow, emergency); err != nil {
 			return nil, fmt.Errorf("taking a key of %s: %w", a, err)
 		}
-		defer mk.turns.Release()
+		defer kr.pairQueue.Release()
 	}
 	var p *keys.Pair
 	var err error
-	if urgent, ok := mk.c.Source.(keys.UrgentPairSource); ok && emergency {
+	if urgent, ok := kr.config.Source.(keys.UrgentPairSource); ok && emergency {
 		p, err = urgent.TakePairNow(a) // on a busy host, Take yields only one pair a second
 	} else {
-		p, err = mk.c.Source.TakePair(ctx, a)
+		p, err = kr.config.Source.TakePair(ctx, a)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("taking a key of %s: %w", a, err)
@@ -67,36 +67,36 @@ func (mk *Keyring) takePair(ctx context.Context, of fairqueue.Flow, a keys.Algor
 }
 
 // standbyPatience is how long a new domain waits for its second keys. A busy machine makes a key in one to two seconds.
-const standbyPatience = 3 * time.Second
+const standbyTimeout = 3 * time.Second
 
 // FirstKeys makes the first keys of a new domain: an active one for each
 // algorithm, waiting for the source, and a standby for each, unless others wait for a
 // key or the source has none within standbyPatience. A standby that comes with the domain needs no
 // ready time, because its name was never answered before. Each key takes a turn of a flow.
-func (mk *Keyring) GenerateInitialKeys(ctx context.Context, of fairqueue.Flow, t state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error) {
+func (kr *Keyring) GenerateInitialKeys(ctx context.Context, flow fairqueue.Flow, domainID state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error) {
 	id := uint32(1) // keys.Start counts through active, then standby
 	for _, a := range algorithms {
-		p, err := mk.takePair(ctx, of, a, false)
+		p, err := kr.takePair(ctx, flow, a, false)
 		if err != nil {
 			return nil, nil, err
 		}
-		m, err := mk.seal(t, firstPlace(mode, id, a, 1), p)
+		m, err := kr.sealPair(domainID, initialPlacement(mode, id, a, 1), p)
 		if err != nil {
 			return nil, nil, err
 		}
 		active, id = append(active, m), id+1
 	}
-	soon, cancel := context.WithTimeout(ctx, standbyPatience)
+	standbyCtx, cancel := context.WithTimeout(ctx, standbyTimeout)
 	defer cancel()
 	for _, a := range algorithms {
-		if a == keys.RSA2048 && mk.turns.HasOtherWaiters(of) {
+		if a == keys.RSA2048 && kr.pairQueue.HasOtherWaiters(flow) {
 			continue
 		}
-		p, err := mk.takePair(soon, of, a, false)
+		p, err := kr.takePair(standbyCtx, flow, a, false)
 		if err != nil {
 			continue
 		}
-		m, err := mk.seal(t, firstPlace(mode, id, a, 2), p)
+		m, err := kr.sealPair(domainID, initialPlacement(mode, id, a, 2), p)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -106,7 +106,7 @@ func (mk *Keyring) GenerateInitialKeys(ctx context.Context, of fairqueue.Flow, t
 }
 
 // firstPlace is where keys.Start puts a key of a new ring.
-func firstPlace(mode keys.SelectorMode, id uint32, a keys.Algorithm, slot uint8) keys.Placement {
+func initialPlacement(mode keys.SelectorMode, id uint32, a keys.Algorithm, slot uint8) keys.Placement {
 	p := keys.Placement{ID: id}
 	if mode == keys.FixedSlots {
 		p.Selector = keys.SlotLabel(a, slot)
@@ -118,29 +118,29 @@ func firstPlace(mode keys.SelectorMode, id uint32, a keys.Algorithm, slot uint8)
 // put into its ring by one command in that order: takes checked pairs from the
 // source, mints selectors (in minted mode) and seals for the next places in the
 // ring as it is now. It takes a turn of a flow. In an emergency, that is one of the registered domain, and goes before the others.
-func (mk *Keyring) GenerateNextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
-	d, ok := mk.c.State().Domain(id)
+func (kr *Keyring) GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
+	d, ok := kr.config.State().Domain(id)
 	if !ok {
 		return nil, fmt.Errorf("making keys: no domain %s", id)
 	}
 	ring := d.Ring()
-	at := mk.c.Now().Unix()
+	at := kr.config.Now().Unix()
 	list := make([]keys.Material, len(algorithms))
 	for i, a := range algorithms {
-		place, err := ring.NextPlacement(a, max(at, mk.c.State().Time()))
+		placement, err := ring.NextPlacement(a, max(at, kr.config.State().Time()))
 		if err != nil {
 			return nil, fmt.Errorf("finding a place for a key of %s: %w", a, err)
 		}
-		place.ID += uint32(i)
+		placement.ID += uint32(i)
 		_, emergency := ring.PendingSwitch[a]
 		if emergency = emergency && d.State != state.DomainPending; emergency {
-			of = fairqueue.Flow{Bucket: string(cmp.Or(d.PaidDomain, d.Name)), Account: d.Tenant}
+			flow = fairqueue.Flow{Bucket: string(cmp.Or(d.PaidDomain, d.Name)), Account: d.Tenant}
 		}
-		p, err := mk.takePair(ctx, of, a, emergency)
+		p, err := kr.takePair(ctx, flow, a, emergency)
 		if err != nil {
 			return nil, err
 		}
-		if list[i], err = mk.seal(id, place, p); err != nil {
+		if list[i], err = kr.sealPair(id, placement, p); err != nil {
 			return nil, err
 		}
 	}
@@ -149,40 +149,40 @@ func (mk *Keyring) GenerateNextKeys(ctx context.Context, of fairqueue.Flow, id s
 
 // Import makes sealed key material from a pair that the operator brings with a
 // new domain, as its id-th key counted from 1. In slots mode selector is the slot.
-func (mk *Keyring) SealImportedKey(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
+func (kr *Keyring) SealImportedKey(domainID state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
 	if err := p.SelfTest(); err != nil {
 		return keys.Material{}, fmt.Errorf("checking the key of selector %q: %w", selector, err)
 	}
-	m, err := mk.seal(t, keys.Placement{ID: id, Selector: selector}, p)
+	m, err := kr.sealPair(domainID, keys.Placement{ID: id, Selector: selector}, p)
 	m.Imported = true
 	return m, err
 }
 
 // seal seals a pair for a place, minting its selector where the place has none.
 // Pairs of a keys.Source were checked by signing already.
-func (mk *Keyring) seal(id state.ID, place keys.Placement, p *keys.Pair) (keys.Material, error) {
+func (kr *Keyring) sealPair(id state.ID, placement keys.Placement, p *keys.Pair) (keys.Material, error) {
 	var err error
-	if place.Selector == "" {
-		if place.Selector, err = keys.NewUniqueSelector(mk.c.Random, mk.c.Now()); err != nil {
+	if placement.Selector == "" {
+		if placement.Selector, err = keys.NewUniqueSelector(kr.config.Random, kr.config.Now()); err != nil {
 			return keys.Material{}, err
 		}
 	}
-	sealed, err := mk.sealer.seal(keys.SealBinding{Owner: id.String(), Selector: place.Selector, KeyID: place.ID}, p.CompactPrivateKey())
+	sealed, err := kr.sealer.seal(keys.SealBinding{Owner: id.String(), Selector: placement.Selector, KeyID: placement.ID}, p.CompactPrivateKey())
 	if err != nil {
-		return keys.Material{}, fmt.Errorf("sealing key %q: %w", place.Selector, err)
+		return keys.Material{}, fmt.Errorf("sealing key %q: %w", placement.Selector, err)
 	}
 	return keys.Material{
-		Algorithm: p.Algorithm(), Selector: place.Selector, ID: place.ID,
+		Algorithm: p.Algorithm(), Selector: placement.Selector, ID: placement.ID,
 		Sealed: sealed, Payload: p.Payload(),
 	}, nil
 }
 
 // OpenKey opens the sealed key for a signer.
-func (mk *Keyring) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
+func (kr *Keyring) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 	if k.PublicOnly {
 		return nil, fmt.Errorf("opening key %q: its private key is kept elsewhere", k.Selector)
 	}
-	compact, err := mk.c.KEKs.Open(keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}, k.Sealed)
+	compact, err := kr.config.KEKs.Open(keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}, k.Sealed)
 	if err != nil {
 		return nil, fmt.Errorf("opening key %q: %w", k.Selector, err)
 	}

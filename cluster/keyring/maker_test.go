@@ -19,16 +19,16 @@ import (
 )
 
 // node is a Maker of a node without a cluster.
-type node struct {
+type testNode struct {
 	*Keyring
-	t       testing.TB
-	machine state.State
+	t  testing.TB
+	st state.State
 }
 
-func newNode(t testing.TB, source keys.PairSource) *node {
-	n := &node{t: t, machine: state.Empty()}
+func newTestNode(t testing.TB, source keys.PairSource) *testNode {
+	n := &testNode{t: t, st: state.Empty()}
 	n.Keyring = New(Config{
-		State: func() state.State { return n.machine },
+		State: func() state.State { return n.st },
 		KEKs:  keys.NewMemoryKEKs([32]byte{1}), Source: source, Now: time.Now, Random: rand.Reader,
 	})
 	return n
@@ -49,44 +49,44 @@ func (s chanSource) TakePair(ctx context.Context, _ keys.Algorithm) (*keys.Pair,
 func (s chanSource) NumReady() int { return len(s) }
 
 // addDomain adds a domain with its first keys.
-func (n *node) addDomain(name string) *state.Domain {
+func (n *testNode) addDomain(name string) *state.Domain {
 	n.t.Helper()
 	id, err := n.NewID()
 	must(n.t, err)
 	active, standby, err := n.GenerateInitialKeys(n.t.Context(), fairqueue.Flow{Bucket: "acme"}, id, keys.UniqueSelectors, []keys.Algorithm{keys.RSA2048})
 	must(n.t, err)
-	host := func(text string) zone.Name {
+	parseName := func(text string) zone.Name {
 		name, err := zone.ParseName(text)
 		must(n.t, err)
 		return name
 	}
 	commands := []state.Command{
 		state.SetSettings{Settings: state.Settings{VerificationDisabled: true, ClusterID: "test"}},
-		platform.PutZone{Apex: host("p-dns.test."), Contact: host("hostmaster.p-dns.test.")},
+		platform.PutZone{Apex: parseName("p-dns.test."), Contact: parseName("hostmaster.p-dns.test.")},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
 	}
-	if n.machine.DomainCount() > 0 {
+	if n.st.DomainCount() > 0 {
 		commands = nil // the platform is there
 	}
 	commands = append(commands, state.AddDomain{
-		ID: id, Name: host(name), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", RegisteredDomain: host("customer.test."),
+		ID: id, Name: parseName(name), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", RegisteredDomain: parseName("customer.test."),
 		Active: active, Standby: standby,
 	})
 	var entries []state.Entry
 	for _, c := range commands {
 		entries = append(entries, state.Entry{At: time.Now().Unix(), Actor: "test", Command: c})
 	}
-	m, results, _ := n.machine.Apply(n.machine.Index()+1, entries)
+	next, results, _ := n.st.Apply(n.st.Index()+1, entries)
 	for i, r := range results {
 		if r.Rejection != nil {
 			n.t.Fatalf("%T: %v", entries[i].Command, r.Rejection)
 		}
 	}
-	n.machine = m
-	d, _ := m.Domain(id)
+	n.st = next
+	d, _ := next.Domain(id)
 	return d
 }
 
@@ -98,70 +98,70 @@ func must(t testing.TB, err error) {
 }
 
 // One tenant's many domains hold up another's for a key or two, not for all of theirs.
-func TestNewKeysAreGivenInTurnByTenant(t *testing.T) {
-	const many = 12
+func TestKeyGenerationIsFairAcrossTenants(t *testing.T) {
+	const numRequests = 12
 	synctest.Test(t, func(t *testing.T) {
 		source := make(chanSource, keystest.NumPairs)
-		n := newNode(t, source)
-		done := make(chan string, many+1)
-		ask := func(who string) {
-			active, standby, err := n.GenerateInitialKeys(t.Context(), fairqueue.Flow{Bucket: who}, state.ID{1}, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
+		n := newTestNode(t, source)
+		done := make(chan string, numRequests+1)
+		requestKeys := func(tenantID string) {
+			active, standby, err := n.GenerateInitialKeys(t.Context(), fairqueue.Flow{Bucket: tenantID}, state.ID{1}, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
 			if err != nil || len(active) != 1 {
-				t.Errorf("%s: %d keys, %v", who, len(active), err)
+				t.Errorf("%s: %d keys, %v", tenantID, len(active), err)
 			}
-			if len(standby) > 0 && n.turns.HasOtherWaiters(fairqueue.Flow{Bucket: who}) {
-				t.Errorf("%s has a second key while others wait for a first", who)
+			if len(standby) > 0 && n.pairQueue.HasOtherWaiters(fairqueue.Flow{Bucket: tenantID}) {
+				t.Errorf("%s has a second key while others wait for a first", tenantID)
 			}
-			done <- who
+			done <- tenantID
 		}
-		for range many {
-			go ask("acme")
+		for range numRequests {
+			go requestKeys("acme")
 		}
 		synctest.Wait() // the first waits for the source, and the others for their turns
-		go ask("globex")
+		go requestKeys("globex")
 		synctest.Wait()
-		served := 0
-		for i := range 2 * (many + 1) {
+		position := 0
+		for i := range 2 * (numRequests + 1) {
 			source <- keystest.Pair(i)
-			if i > many {
+			if i > numRequests {
 				continue // there may have been standbys
 			}
-			if who := <-done; who == "globex" {
-				served = i + 1
+			if tenantID := <-done; tenantID == "globex" {
+				position = i + 1
 			}
 		}
-		if served == 0 || served > 3 {
-			t.Errorf("globex had the key number %d, behind %d domains of acme", served, many)
+		if position == 0 || position > 3 {
+			t.Errorf("globex had the key number %d, behind %d domains of acme", position, numRequests)
 		}
 	})
 }
 
 // Two hundred new accounts wait for a key each. A customer with an account of longer standing does not wait for all of them.
-func TestManyNewAccountsHoldUpNobodysKeys(t *testing.T) {
-	const many = 200
+func TestNewAccountsDoNotStarveEstablishedTenant(t *testing.T) {
+	const numRequests = 200
 	synctest.Test(t, func(t *testing.T) {
 		source := make(chanSource, keystest.NumPairs)
-		n := newNode(t, source)
+		n := newTestNode(t, source)
 		var entries []state.Entry
-		for i := range many {
+		for i := range numRequests {
 			entries = append(entries, state.Entry{At: time.Now().Unix(), Actor: "test", Command: accounts.AddTenant{ID: fmt.Sprint("free", i)}})
 		}
 		entries = append(entries, state.Entry{At: time.Now().Unix(), Actor: "test", Command: accounts.AddTenant{ID: "agency", MaxChanges: 3600}})
-		n.machine, _, _ = n.machine.Apply(1, entries)
+		n.st, _, _ = n.st.Apply(1, entries)
 		ctx, cancel := context.WithCancel(t.Context())
-		done := make(chan string, many+1)
-		ask := func(who string) {
-			tenant, _ := n.machine.Accounts().Tenant(who)
-			flow := fairqueue.Flow{Bucket: tenant.QuotaBucket(), Account: who}
+		done := make(chan string, numRequests+1)
+		requestKeys := func(tenantID string) {
+			tenant, _ := n.st.Accounts().Tenant(tenantID)
+			flow := fairqueue.Flow{Bucket: tenant.QuotaBucket(), Account: tenantID}
 			if _, _, err := n.GenerateInitialKeys(ctx, flow, state.ID{1}, keys.FixedSlots, []keys.Algorithm{keys.RSA2048}); err == nil {
-				done <- who
+				done <- tenantID
 			}
 		}
-		for i := range many {
-			go ask(fmt.Sprint("free", i))
+		for i := range numRequests {
+			go requestKeys(fmt.Sprint("free", i))
 		}
 		synctest.Wait()
-		go ask("agency")
+		go requestKeys("agency")
 		synctest.Wait()
 		for i := range 3 {
 			source <- keystest.Pair(i)
@@ -171,8 +171,8 @@ func TestManyNewAccountsHoldUpNobodysKeys(t *testing.T) {
 		synctest.Wait()
 		close(done)
 		served := false
-		for who := range done {
-			served = served || who == "agency"
+		for tenantID := range done {
+			served = served || tenantID == "agency"
 		}
 		if !served {
 			t.Error("the agency has none of the first three keys")
@@ -187,7 +187,7 @@ func (starvedSource) TakePairNow(keys.Algorithm) (*keys.Pair, error) { return ke
 
 func TestOnlyEmergenciesBypassTheGenerator(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := newNode(t, starvedSource{})
+		n := newTestNode(t, starvedSource{})
 		for _, emergency := range []bool{true, false} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			_, err := n.takePair(ctx, fairqueue.Flow{Bucket: "acme"}, keys.RSA2048, emergency)

@@ -17,45 +17,45 @@ import (
 )
 
 // Each check tries the key of another domain, so one that cannot be opened is found in time.
-func TestAKeyThatCannotBeOpenedIsFoundInTime(t *testing.T) {
-	n := newNode(t, keystest.NewSource())
+func TestSealingProblemFindsUndecryptableKey(t *testing.T) {
+	n := newTestNode(t, keystest.NewSource())
 	n.addDomain("a.customer.test.")
 	n.addDomain("b.customer.test.")
 	check := func() string {
-		n.sealer.tried = time.Time{}
+		n.sealer.lastCheckAt = time.Time{}
 		return n.SealingProblem()
 	}
 	for range 5 { // round and round
-		if why := check(); why != "" {
-			t.Fatal(why)
+		if problem := check(); problem != "" {
+			t.Fatal(problem)
 		}
 	}
-	c := n.c
+	c := n.config
 	c.KEKs = keys.NewMemoryKEKs([32]byte{2})
-	strange := &node{Keyring: New(c), t: t, machine: state.Empty()}
-	strange.addDomain("alone.customer.test.")
-	if why := n.DecryptionProblem(strange.machine); !strings.Contains(why, "cannot be opened") {
-		t.Errorf("a backup of another cluster: %q", why)
+	foreign := &testNode{Keyring: New(c), t: t, st: state.Empty()}
+	foreign.addDomain("alone.customer.test.")
+	if problem := n.DecryptionProblem(foreign.st); !strings.Contains(problem, "cannot be opened") {
+		t.Errorf("a backup of another cluster: %q", problem)
 	}
-	strange.machine = n.machine
-	d := strange.addDomain("c.customer.test.")
-	n.machine = strange.machine
+	foreign.st = n.st
+	d := foreign.addDomain("c.customer.test.")
+	n.st = foreign.st
 	found := 0
-	for range 2 * n.machine.DomainCount() {
-		if why := check(); strings.Contains(why, d.Name.String()) {
+	for range 2 * n.st.DomainCount() {
+		if problem := check(); strings.Contains(problem, d.Name.String()) {
 			found++
 		}
 	}
 	if found == 0 {
 		t.Error("the key of another cluster was not found")
 	}
-	if why := n.DecryptionProblem(state.Empty()); why != "" {
-		t.Errorf("a backup without keys: %q", why)
+	if problem := n.DecryptionProblem(state.Empty()); problem != "" {
+		t.Errorf("a backup without keys: %q", problem)
 	}
 }
 
 // withKEKs returns a Maker for the state of n whose version i+1 is derived from seeds[i].
-func (n *node) withKEKs(seeds ...byte) *Keyring {
+func (n *testNode) withKEKs(seeds ...byte) *Keyring {
 	var text []byte
 	for i, seed := range seeds {
 		key := [32]byte{seed}
@@ -63,41 +63,41 @@ func (n *node) withKEKs(seeds ...byte) *Keyring {
 	}
 	store, err := keys.ParseKEKs(text)
 	must(n.t, err)
-	c := n.c
+	c := n.config
 	c.KEKs = store
 	return New(c)
 }
 
-func (n *node) apply(c state.Command) {
+func (n *testNode) apply(c state.Command) {
 	n.t.Helper()
-	m, results, _ := n.machine.Apply(n.machine.Index()+1, []state.Entry{{At: time.Now().Unix(), Actor: "test", Command: c}})
+	next, results, _ := n.st.Apply(n.st.Index()+1, []state.Entry{{At: time.Now().Unix(), Actor: "test", Command: c}})
 	if r := results[0].Rejection; r != nil {
 		n.t.Fatalf("Apply(%T) = %v", c, r)
 	}
-	n.machine = m
+	n.st = next
 }
 
-func (n *node) addRootSecret() {
+func (n *testNode) addRootSecret() {
 	root, err := n.NewRootSecret(rand.Reader)
 	must(n.t, err)
 	n.apply(root)
 }
 
 func TestWrongKEKSealsNothing(t *testing.T) {
-	n := newNode(t, keystest.NewSource())
+	n := newTestNode(t, keystest.NewSource())
 	n.addRootSecret()
-	wrong := n.withKEKs(9)
-	if wrong.SealingProblem() == "" || wrong.DecryptionProblem(n.machine) == "" {
-		t.Errorf("without domains, SealingProblem() = %q and Opens() = %q, want problems", wrong.SealingProblem(), wrong.DecryptionProblem(n.machine))
+	wrongKEK := n.withKEKs(9)
+	if wrongKEK.SealingProblem() == "" || wrongKEK.DecryptionProblem(n.st) == "" {
+		t.Errorf("without domains, SealingProblem() = %q and Opens() = %q, want problems", wrongKEK.SealingProblem(), wrongKEK.DecryptionProblem(n.st))
 	}
 	d := n.addDomain("a.customer.test.")
 	algorithms := []keys.Algorithm{keys.RSA2048}
 	errs := make(map[string]error)
-	_, _, errs["FirstKeys"] = wrong.GenerateInitialKeys(t.Context(), fairqueue.Flow{}, state.ID{1}, keys.UniqueSelectors, algorithms)
-	_, errs["Import"] = wrong.SealImportedKey(d.ID, 9, "old", keystest.Pair(0))
-	_, errs["SealSecret"] = wrong.SealSecret("other", []byte("secret"))
-	_, errs["NewDomainID"] = wrong.NewDomainID(d.Name, "acme")
-	_, errs["KEKVersion"] = wrong.KEKVersion()
+	_, _, errs["FirstKeys"] = wrongKEK.GenerateInitialKeys(t.Context(), fairqueue.Flow{}, state.ID{1}, keys.UniqueSelectors, algorithms)
+	_, errs["Import"] = wrongKEK.SealImportedKey(d.ID, 9, "old", keystest.Pair(0))
+	_, errs["SealSecret"] = wrongKEK.SealSecret("other", []byte("secret"))
+	_, errs["NewDomainID"] = wrongKEK.NewDomainID(d.Name, "acme")
+	_, errs["KEKVersion"] = wrongKEK.KEKVersion()
 	for name, err := range errs {
 		if !errors.Is(err, ErrWrongKEK) {
 			t.Errorf("%s() = %v, want %v", name, err, ErrWrongKEK)
@@ -107,49 +107,49 @@ func TestWrongKEKSealsNothing(t *testing.T) {
 
 // A node cannot check a new version until the leader has resealed the root secret.
 func TestUncheckedKEKVersionIsNotUsed(t *testing.T) {
-	n := newNode(t, keystest.NewSource())
+	n := newTestNode(t, keystest.NewSource())
 	n.addRootSecret()
 	n.apply(state.SetKEK{Version: 2})
 	s, err := n.withKEKs(1, 9).SealSecret("other", []byte("secret"))
 	must(t, err)
-	if _, err := n.withKEKs(1, 2).c.KEKs.Open(SecretBinding(s.Name), s.Sealed); err != nil {
+	if _, err := n.withKEKs(1, 2).config.KEKs.Open(SecretBinding(s.Name), s.Sealed); err != nil {
 		t.Errorf("Open() with the cluster's keys = %v, want nil", err)
 	}
 }
 
 // After a restore without keys, the domains' keys are under another cluster's version 1.
 func TestSealsAfterRestoreWithoutKeys(t *testing.T) {
-	n := newNode(t, keystest.NewSource())
+	n := newTestNode(t, keystest.NewSource())
 	n.addDomain("a.customer.test.")
 	n.Keyring = n.withKEKs(9)
 	n.addRootSecret()
 	n.addDomain("b.customer.test.")
 }
 
-func TestRootSecretNeedsKEKOfAuthority(t *testing.T) {
-	n := newNode(t, keystest.NewSource())
-	sealed, err := n.c.KEKs.Seal(rand.Reader, CABinding(), []byte("key"))
+func TestRootSecretRequiresKEKThatOpensCA(t *testing.T) {
+	n := newTestNode(t, keystest.NewSource())
+	sealed, err := n.config.KEKs.Seal(rand.Reader, CABinding(), []byte("key"))
 	must(t, err)
 	n.apply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: sealed}})
-	wrong := n.withKEKs(9)
-	if _, err := wrong.NewRootSecret(rand.Reader); !errors.Is(err, ErrWrongKEK) {
+	wrongKEK := n.withKEKs(9)
+	if _, err := wrongKEK.NewRootSecret(rand.Reader); !errors.Is(err, ErrWrongKEK) {
 		t.Errorf("NewRootSecret() = %v, want %v", err, ErrWrongKEK)
 	}
-	if wrong.SealingProblem() == "" {
+	if wrongKEK.SealingProblem() == "" {
 		t.Error(`SealingProblem() = "", want a problem`)
 	}
 	n.addRootSecret()
 }
 
-func TestOpensVersionTriesDomainKeys(t *testing.T) {
-	n := newNode(t, keystest.NewSource())
+func TestCanOpenVersionTriesDomainKeys(t *testing.T) {
+	n := newTestNode(t, keystest.NewSource())
 	n.addDomain("a.customer.test.")
 	for _, tt := range []struct {
 		seeds   []byte
 		version uint16
 		want    bool
 	}{{[]byte{1, 2}, 1, true}, {[]byte{1, 2}, 2, false}, {[]byte{9, 2}, 1, false}} {
-		if got := CanOpenVersion(n.machine, n.withKEKs(tt.seeds...).c.KEKs, tt.version); got != tt.want {
+		if got := CanOpenVersion(n.st, n.withKEKs(tt.seeds...).config.KEKs, tt.version); got != tt.want {
 			t.Errorf("OpensVersion(%v, %d) = %t, want %t", tt.seeds, tt.version, got, tt.want)
 		}
 	}

@@ -19,13 +19,13 @@ var ErrNoSecret = errors.New("the cluster has no such secret yet")
 // DerivedKey is a key for one purpose, the same on all nodes for as long as the platform's root
 // secret stays (RFC 5869). So nothing is stored for what it signs or seals. Purposes are constants
 // of the callers, such as "set-up links".
-func (mk *Keyring) DerivedKey(purpose string) (key [32]byte, err error) {
-	return mk.DerivedKeyFromState(mk.c.State(), purpose)
+func (kr *Keyring) DerivedKey(purpose string) (key [32]byte, err error) {
+	return kr.DerivedKeyFromState(kr.config.State(), purpose)
 }
 
 // DerivedKeyOf is DerivedKey with the root secret of another machine, such as that of a backup.
-func (mk *Keyring) DerivedKeyFromState(m state.State, purpose string) (key [32]byte, err error) {
-	root, err := mk.openSecret(m, nodes.RootSecretName)
+func (kr *Keyring) DerivedKeyFromState(st state.State, purpose string) (key [32]byte, err error) {
+	root, err := kr.openSecret(st, nodes.RootSecretName)
 	if err != nil {
 		return key, err
 	}
@@ -39,14 +39,16 @@ func (mk *Keyring) DerivedKeyFromState(m state.State, purpose string) (key [32]b
 }
 
 // OpenSecret decrypts one of the platform's secrets. The error is ErrNoSecret where there is none.
-func (mk *Keyring) OpenSecret(name string) ([]byte, error) { return mk.openSecret(mk.c.State(), name) }
+func (kr *Keyring) OpenSecret(name string) ([]byte, error) {
+	return kr.openSecret(kr.config.State(), name)
+}
 
-func (mk *Keyring) openSecret(m state.State, name string) ([]byte, error) {
-	s, ok := m.Nodes().Secret(name)
+func (kr *Keyring) openSecret(st state.State, name string) ([]byte, error) {
+	s, ok := st.Nodes().Secret(name)
 	if !ok {
 		return nil, fmt.Errorf("opening the secret %q: %w", name, ErrNoSecret)
 	}
-	plain, err := mk.c.KEKs.Open(SecretBinding(name), s.Sealed)
+	plain, err := kr.config.KEKs.Open(SecretBinding(name), s.Sealed)
 	if err != nil {
 		return nil, fmt.Errorf("opening the secret %q: %w", name, err)
 	}
@@ -54,19 +56,19 @@ func (mk *Keyring) openSecret(m state.State, name string) ([]byte, error) {
 }
 
 // NewRootSecret makes the command that gives a cluster its root secret, if there is none yet.
-func (mk *Keyring) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
+func (kr *Keyring) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
 	plain := make([]byte, 32)
 	defer clear(plain)
 	if _, err := io.ReadFull(random, plain); err != nil {
 		return nodes.PutSecret{}, fmt.Errorf("drawing the platform's root secret: %w", err)
 	}
-	s, err := mk.SealSecret(nodes.RootSecretName, plain)
+	s, err := kr.SealSecret(nodes.RootSecretName, plain)
 	return nodes.PutSecret{Secret: s}, err
 }
 
 // SealSecret encrypts a secret of the platform, for nodes.PutSecret.
-func (mk *Keyring) SealSecret(name string, plain []byte) (nodes.Secret, error) {
-	sealed, err := mk.sealer.seal(SecretBinding(name), plain)
+func (kr *Keyring) SealSecret(name string, plain []byte) (nodes.Secret, error) {
+	sealed, err := kr.sealer.seal(SecretBinding(name), plain)
 	if err != nil {
 		return nodes.Secret{}, fmt.Errorf("sealing the secret %q: %w", name, err)
 	}
