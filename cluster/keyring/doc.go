@@ -1,16 +1,18 @@
-// Package keyring makes what a command needs and the replicated machine must not make: IDs, new
-// keys, and encrypted secrets. It also opens keys and secrets again, for those who may have them.
+// Package keyring generates the values that commands need but the deterministic state machine
+// cannot produce: IDs, new DKIM keys and encrypted secrets. It also decrypts keys and secrets. It
+// does not authorize callers.
 //
-// A private key reaches the log only encrypted. The key for that, the key-encryption key, is in a file
-// on each node, and never in the replicated data. Several versions of it may be in use, while an
-// operator replaces it.
+// A private key reaches the log only after it is sealed (encrypted) with the key-encryption key, or
+// KEK. Each node reads the KEK from a file or a program, and it is never in the replicated data.
+// Several versions of it may be in use while an operator rotates it.
 //
-// maker.go makes and opens keys, ids.go makes IDs of domains, and secrets.go does this with the platform's secrets. sealer.go
-// encrypts, and finds out whether this node can decrypt what the cluster has.
+// Start with [Keyring]. [CheckKEK] and [Keyring.SealingProblem] check that a node can decrypt the
+// cluster's data.
 //
-// Package keys says what a key is, and when a ring needs the next one. Its Source makes key pairs.
+// Package keys defines the key life cycle, and its [keys.PairSource] supplies key pairs.
 //
 // # Decisions
 //
-//   - A separate process generates keys. An RSA key takes 50 ms of processor time, and Go cannot run that at a low priority.
+//   - A separate process generates keys. An RSA key takes 50 ms of CPU time, and Go cannot run a
+//     goroutine at a low priority.
 package keyring

@@ -12,33 +12,37 @@ import (
 	"authd/zone"
 )
 
-// A domain's ID proves whose it is: 6 random bytes, 5 bytes of a MAC over them and the domain's name, and 5 bytes of a MAC
-// that has the tenant too. The customer's DNS has the ID. So after a loss of all data, the ID says to whom the DNS
-// records belong, and a stranger gains nothing by copying them. The key for the MACs follows from the key-encryption
-// key, so nobody else can tell from an ID whose it is.
+// A domain's ID proves its owner. It consists of 6 random bytes, 5 bytes of a MAC over those and
+// the domain's name, and 5 bytes of a MAC that also covers the tenant. The customer's DNS records
+// contain the ID, so they identify their tenant even after all data is lost, and an attacker gains
+// nothing by copying them. The MAC key is derived from the KEK, so an outsider cannot link an ID to
+// a tenant.
 //
-// Nobody can try IDs: only a recovery compares them. So 5 bytes are enough.
+// Five bytes suffice because an attacker cannot test guesses: only disaster recovery verifies IDs.
 const (
 	idRandomSize = 6
 	idMACSize    = 5
 )
 
-// Proof is what an ID says about a name and a tenant.
+// An IDProof is the result of verifying a domain ID against a name and a tenant.
 type IDProof uint8
 
 const (
-	// provesNothing: the ID is another name's, or the key-encryption key from that time is not here.
+	// proofNone means that the ID belongs to another name, or that this node lacks the KEK that
+	// generated it.
 	proofNone IDProof = iota
-	// provesName: the ID was made for the name, and for another tenant. The domain may have moved.
+	// proofName means that the ID was generated for the name, but for another tenant. The domain
+	// may have been transferred.
 	proofName
-	// provesTenant: the ID was made for the name and the tenant.
+	// proofTenant means that the ID was generated for both the name and the tenant.
 	proofTenant
 )
 
-// String is the word that the API has.
+// String returns the proof's name in the API.
 func (p IDProof) String() string { return [...]string{"none", "name", "tenant"}[p] }
 
-// NewDomainID draws the ID of a new domain.
+// NewDomainID generates an ID for a new domain that authenticates its name and tenant. See
+// [Keyring.VerifyDomainID].
 func (kr *Keyring) NewDomainID(n zone.Name, tenant string) (state.ID, error) {
 	var id state.ID
 	if _, err := io.ReadFull(kr.config.Random, id[:idRandomSize]); err != nil {
@@ -55,10 +59,10 @@ func (kr *Keyring) NewDomainID(n zone.Name, tenant string) (state.ID, error) {
 	return id, kr.checkIDUnused(id)
 }
 
-// proving gives an ID the proof behind its random bytes.
+// addIDMACs returns id with the MACs for n and tenant written after its random bytes.
 func (kr *Keyring) addIDMACs(version uint16, id state.ID, n zone.Name, tenant string) (state.ID, error) {
 	text := append([]byte("authd domain ID\x00"), id[:idRandomSize]...)
-	n = platform.FromDomainOf(n) // the customer may choose the other mode
+	n = platform.FromDomainOf(n) // the ID must stay valid if the customer changes the mode
 	text = append(binary.BigEndian.AppendUint16(text, uint16(len(n))), n...)
 	nameMAC, err := kr.config.KEKs.MAC(version, text)
 	if err != nil {
@@ -70,7 +74,8 @@ func (kr *Keyring) addIDMACs(version uint16, id state.ID, n zone.Name, tenant st
 	return id, err
 }
 
-// Proves says whether an ID was made for a name and a tenant. It tries all key-encryption keys that this node has.
+// VerifyDomainID checks whether id was generated for the given name and tenant. It tries every KEK
+// version that this node has.
 func (kr *Keyring) VerifyDomainID(id state.ID, n zone.Name, tenant string) (best IDProof) {
 	for _, version := range kr.config.KEKs.Versions() {
 		want, err := kr.addIDMACs(version, id, n, tenant)
@@ -85,7 +90,7 @@ func (kr *Keyring) VerifyDomainID(id state.ID, n zone.Name, tenant string) (best
 	return best
 }
 
-// unused refuses an ID that was drawn before.
+// checkIDUnused returns an error if id belongs to an existing or deleted domain.
 func (kr *Keyring) checkIDUnused(id state.ID) error {
 	st := kr.config.State()
 	if _, used := st.Domain(id); used || st.IsTombstoned(id) {

@@ -43,7 +43,7 @@ func TestDomainIDAuthenticatesNameAndTenant(t *testing.T) {
 		checkProof(when, id, "send.customer.test.", "acme", proofTenant)
 		checkProof(when, id, "send.customer.test.", "evil", proofName)
 		checkProof(when, id, "send.stranger.test.", "acme", proofNone)
-		checkProof(when, id, "customer.test.", "acme", proofTenant) // with CNAMEs, this customer's domain
+		checkProof(when, id, "customer.test.", "acme", proofTenant) // the same domain in CNAME mode
 		loadKEKs(path)
 	}
 	random, err := n.NewID()

@@ -12,30 +12,32 @@ import (
 	"authd/keys"
 )
 
-// Config is what New needs. All fields are required.
+// A Config configures a [Keyring]. All fields are required.
 type Config struct {
-	// Machine is the state as applied here.
+	// State returns the state that this node has applied.
 	State func() state.State
-	// KEKs encrypts and decrypts, Source makes key pairs.
+	// KEKs seals and opens keys and secrets, and Source supplies key pairs.
 	KEKs   keys.KEKStore
 	Source keys.PairSource
 	Now    func() time.Time
 	Random io.Reader
 }
 
-// Maker makes, encrypts and opens keys and secrets. Safe for concurrent use.
+// A Keyring generates IDs, DKIM keys and secrets, and seals and opens the latter two. It is safe
+// for concurrent use.
 type Keyring struct {
 	config    Config
-	pairQueue *fairqueue.Queue // who gets the next key
+	pairQueue *fairqueue.Queue // orders the callers that wait for an RSA pair
 	sealer    *sealer
 }
 
-// New returns a Maker.
+// New returns a Keyring with the given configuration.
 func New(config Config) *Keyring {
 	return &Keyring{config: config, pairQueue: fairqueue.New(1), sealer: &sealer{config: config}}
 }
 
-// NewID draws an ID that proves nothing: for all that has one beside domains. See NewDomainID.
+// NewID generates a random ID for an object other than a domain. For domains, use
+// [Keyring.NewDomainID].
 func (kr *Keyring) NewID() (state.ID, error) {
 	var id state.ID
 	if _, err := io.ReadFull(kr.config.Random, id[:]); err != nil {
@@ -44,8 +46,8 @@ func (kr *Keyring) NewID() (state.ID, error) {
 	return id, kr.checkIDUnused(id)
 }
 
-// takePair takes a pair from the source. RSA pairs take time to make, so who wants one
-// waits for its turn: see Turns.
+// takePair takes a pair from the source. RSA pairs are slow to generate, so callers wait for them
+// in a fair queue, in which emergencies have priority.
 func (kr *Keyring) takePair(ctx context.Context, flow fairqueue.Flow, a keys.Algorithm, emergency bool) (*keys.Pair, error) {
 	if a == keys.RSA2048 {
 		if err := kr.pairQueue.Acquire(ctx, flow, emergency); err != nil {
@@ -56,7 +58,7 @@ func (kr *Keyring) takePair(ctx context.Context, flow fairqueue.Flow, a keys.Alg
 	var p *keys.Pair
 	var err error
 	if urgent, ok := kr.config.Source.(keys.UrgentPairSource); ok && emergency {
-		p, err = urgent.TakePairNow(a) // on a busy host, Take yields only one pair a second
+		p, err = urgent.TakePairNow(a) // on a busy host, TakePair yields only one pair a second
 	} else {
 		p, err = kr.config.Source.TakePair(ctx, a)
 	}
@@ -66,15 +68,17 @@ func (kr *Keyring) takePair(ctx context.Context, flow fairqueue.Flow, a keys.Alg
 	return p, nil
 }
 
-// standbyPatience is how long a new domain waits for its second keys. A busy machine makes a key in one to two seconds.
+// standbyTimeout is how long a new domain waits for its standby keys. A busy host generates a key
+// in one to two seconds.
 const standbyTimeout = 3 * time.Second
 
-// FirstKeys makes the first keys of a new domain: an active one for each
-// algorithm, waiting for the source, and a standby for each, unless others wait for a
-// key or the source has none within standbyPatience. A standby that comes with the domain needs no
-// ready time, because its name was never answered before. Each key takes a turn of a flow.
+// GenerateInitialKeys returns the sealed keys for a new domain. It waits for one active key per
+// algorithm. It also returns a standby for each, unless other callers are waiting for a key or the
+// source has none within standbyTimeout. A standby that is created with its domain need not wait
+// for caches, because its selector has never been queried. Each RSA key is queued separately under
+// flow.
 func (kr *Keyring) GenerateInitialKeys(ctx context.Context, flow fairqueue.Flow, domainID state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error) {
-	id := uint32(1) // keys.Start counts through active, then standby
+	id := uint32(1) // keys.NewRing numbers the active keys first, then the standbys
 	for _, a := range algorithms {
 		p, err := kr.takePair(ctx, flow, a, false)
 		if err != nil {
@@ -105,7 +109,7 @@ func (kr *Keyring) GenerateInitialKeys(ctx context.Context, flow fairqueue.Flow,
 	return active, standby, nil
 }
 
-// firstPlace is where keys.Start puts a key of a new ring.
+// initialPlacement returns the placement that [keys.NewRing] assigns to a key.
 func initialPlacement(mode keys.SelectorMode, id uint32, a keys.Algorithm, slot uint8) keys.Placement {
 	p := keys.Placement{ID: id}
 	if mode == keys.FixedSlots {
@@ -114,10 +118,13 @@ func initialPlacement(mode keys.SelectorMode, id uint32, a keys.Algorithm, slot 
 	return p
 }
 
-// NextKeys makes sealed key material for a domain, a key of each algorithm, to be
-// put into its ring by one command in that order: takes checked pairs from the
-// source, mints selectors (in minted mode) and seals for the next places in the
-// ring as it is now. It takes a turn of a flow. In an emergency, that is one of the registered domain, and goes before the others.
+// GenerateNextKeys returns one new key per algorithm for an existing domain. The keys are sealed
+// for the next placements in the domain's current ring, so a single command must add them in the
+// same order.
+//
+// RSA keys are queued under flow. If a key switch is pending and the domain's state is not
+// [state.DomainPending], they are instead queued with priority, under the flow of the registered
+// domain.
 func (kr *Keyring) GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
 	d, ok := kr.config.State().Domain(id)
 	if !ok {
@@ -147,8 +154,8 @@ func (kr *Keyring) GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id
 	return list, nil
 }
 
-// Import makes sealed key material from a pair that the operator brings with a
-// new domain, as its id-th key counted from 1. In slots mode selector is the slot.
+// SealImportedKey tests a pair that the operator supplied, and seals it for the given domain, key
+// ID and selector. Key IDs count from 1. With fixed slots, selector is the slot's label.
 func (kr *Keyring) SealImportedKey(domainID state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
 	if err := p.SelfTest(); err != nil {
 		return keys.Material{}, fmt.Errorf("checking the key of selector %q: %w", selector, err)
@@ -158,8 +165,8 @@ func (kr *Keyring) SealImportedKey(domainID state.ID, id uint32, selector string
 	return m, err
 }
 
-// seal seals a pair for a place, minting its selector where the place has none.
-// Pairs of a keys.Source were checked by signing already.
+// sealPair seals p for a placement in the ring of domain id, and generates a unique selector if the
+// placement has none. The caller or the [keys.PairSource] must have tested p.
 func (kr *Keyring) sealPair(id state.ID, placement keys.Placement, p *keys.Pair) (keys.Material, error) {
 	var err error
 	if placement.Selector == "" {
@@ -177,7 +184,7 @@ func (kr *Keyring) sealPair(id state.ID, placement keys.Placement, p *keys.Pair)
 	}, nil
 }
 
-// OpenKey opens the sealed key for a signer.
+// OpenKey decrypts the private key of k, which must be a key of domain d.
 func (kr *Keyring) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 	if k.PublicOnly {
 		return nil, fmt.Errorf("opening key %q: its private key is kept elsewhere", k.Selector)

@@ -18,7 +18,7 @@ import (
 	"authd/zone"
 )
 
-// node is a Maker of a node without a cluster.
+// A testNode is a Keyring with a local state and no cluster.
 type testNode struct {
 	*Keyring
 	t  testing.TB
@@ -34,7 +34,7 @@ func newTestNode(t testing.TB, source keys.PairSource) *testNode {
 	return n
 }
 
-// A chanSource is a [keys.Source] that has only the pairs that a test sends to it.
+// A chanSource is a [keys.PairSource] that has only the pairs that a test sends to it.
 type chanSource chan *keys.Pair
 
 func (s chanSource) TakePair(ctx context.Context, _ keys.Algorithm) (*keys.Pair, error) {
@@ -48,7 +48,8 @@ func (s chanSource) TakePair(ctx context.Context, _ keys.Algorithm) (*keys.Pair,
 
 func (s chanSource) NumReady() int { return len(s) }
 
-// addDomain adds a domain with its first keys.
+// addDomain adds a domain with its initial keys, and sets up the platform if it is the first
+// domain.
 func (n *testNode) addDomain(name string) *state.Domain {
 	n.t.Helper()
 	id, err := n.NewID()
@@ -69,7 +70,7 @@ func (n *testNode) addDomain(name string) *state.Domain {
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
 	}
 	if n.st.DomainCount() > 0 {
-		commands = nil // the platform is there
+		commands = nil // the platform is already set up
 	}
 	commands = append(commands, state.AddDomain{
 		ID: id, Name: parseName(name), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", RegisteredDomain: parseName("customer.test."),
@@ -97,7 +98,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// One tenant's many domains hold up another's for a key or two, not for all of theirs.
+// A tenant that adds many domains delays another tenant by at most two keys.
 func TestKeyGenerationIsFairAcrossTenants(t *testing.T) {
 	const numRequests = 12
 	synctest.Test(t, func(t *testing.T) {
@@ -117,14 +118,14 @@ func TestKeyGenerationIsFairAcrossTenants(t *testing.T) {
 		for range numRequests {
 			go requestKeys("acme")
 		}
-		synctest.Wait() // the first waits for the source, and the others for their turns
+		synctest.Wait() // the first request waits for the source, and the others in the queue
 		go requestKeys("globex")
 		synctest.Wait()
 		position := 0
 		for i := range 2 * (numRequests + 1) {
 			source <- keystest.Pair(i)
 			if i > numRequests {
-				continue // there may have been standbys
+				continue // the remaining pairs are for possible standbys
 			}
 			if tenantID := <-done; tenantID == "globex" {
 				position = i + 1
@@ -136,7 +137,7 @@ func TestKeyGenerationIsFairAcrossTenants(t *testing.T) {
 	})
 }
 
-// Two hundred new accounts wait for a key each. A customer with an account of longer standing does not wait for all of them.
+// An established tenant does not have to wait behind 200 new accounts that each request a key.
 func TestNewAccountsDoNotStarveEstablishedTenant(t *testing.T) {
 	const numRequests = 200
 	synctest.Test(t, func(t *testing.T) {

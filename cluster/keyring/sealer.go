@@ -14,36 +14,37 @@ import (
 )
 
 const (
-	// sealsEvery is how often the key-encryption key is tried at most.
+	// kekCheckInterval is how long the result of a KEK check is cached.
 	kekCheckInterval = 10 * time.Second
-	// sealsWalk is how many domains are searched for a half to try it on.
+	// maxDomainsPerKEKCheck limits the domains that one check scans for a sealed key to open.
 	maxDomainsPerKEKCheck = 256
 )
 
-// sealer encrypts with this node's key-encryption key. It also checks whether this node can open
-// private keys: its file of key-encryption keys may belong to another cluster, or lack the newest
-// version. Each check tries the key of another domain, so in time it also finds a damaged one.
+// A sealer encrypts with this node's KEK. It also checks that the node can open private keys,
+// because its KEK file may belong to another cluster or lack the newest version. Each check opens a
+// key of a different domain, so a damaged key is eventually found too.
 type sealer struct {
 	config Config
 
-	mu          sync.Mutex // guards what follows
+	mu          sync.Mutex // guards the fields below
 	lastCheckAt time.Time
-	versions    []uint16 // the versions at that time
+	versions    []uint16 // the node's KEK versions at lastCheckAt
 	scanCursor  state.ID
 	problem     string
 }
 
-// ErrWrongKEK means that a node lacks the cluster's key-encryption key.
+// ErrWrongKEK indicates that a node lacks the cluster's key-encryption key.
 var ErrWrongKEK = errors.New("the key-encryption key is wrong or missing")
 
-// AuthorityBinding binds the sealed key of the cluster's CA to its place.
+// CABinding returns the binding with which the private key of the cluster's CA is sealed.
 func CABinding() keys.SealBinding { return keys.SealBinding{Selector: "cluster-authority"} }
 
-// CheckKEK returns the version of the key-encryption key that seals the root secret of m. It returns
-// an error that wraps [ErrWrongKEK] if k does not open that secret. While m has no root secret, the
-// CA's key takes its place. If m has neither, the version is 0.
+// CheckKEK returns the version of the key-encryption key that seals the root secret in st. It
+// returns an error that wraps [ErrWrongKEK] if k does not open that secret. While st has no root
+// secret, the CA's key takes its place. If st has neither, the version is 0.
 //
-// Other sealed data prove nothing: after a restore without keys, no node can open the domains' keys.
+// Other sealed data proves nothing: after a restore without keys, no node can open the domains'
+// keys.
 func CheckKEK(st state.State, k keys.KEKStore) (version uint16, err error) {
 	root, ok := st.Nodes().Secret(nodes.RootSecretName)
 	if !ok {
@@ -52,7 +53,8 @@ func CheckKEK(st state.State, k keys.KEKStore) (version uint16, err error) {
 	return checkCanOpen(k, "the root secret", SecretBinding(root.Name), root.Sealed)
 }
 
-// CheckAuthorityKEK is like [CheckKEK] for the key of a. It returns 0 if a has no key.
+// CheckKEKOpensCA is like [CheckKEK], but checks the private key of the CA a. It returns 0 if a has
+// no key.
 func CheckKEKOpensCA(a nodes.CA, k keys.KEKStore) (version uint16, err error) {
 	if len(a.SealedKey) == 0 {
 		return 0, nil
@@ -70,8 +72,8 @@ func checkCanOpen(k keys.KEKStore, name string, b keys.SealBinding, sealed []byt
 	return version, nil
 }
 
-// OpensVersion reports whether k opens anything in m that is sealed under version. It may visit
-// every domain.
+// CanOpenVersion reports whether k opens any key or secret in st that is sealed with the given KEK
+// version. It may scan every domain.
 func CanOpenVersion(st state.State, k keys.KEKStore, version uint16) bool {
 	canOpen := func(b keys.SealBinding, sealed []byte) bool {
 		if len(sealed) == 0 || keys.SealedVersion(sealed) != version {
@@ -107,8 +109,8 @@ func (s *sealer) seal(b keys.SealBinding, plain []byte) ([]byte, error) {
 	return s.config.KEKs.SealWithVersion(s.config.Random, version, b, plain)
 }
 
-// version returns the version to seal under. It is that of the root secret, the only one that the
-// node can check. A rotation reseals the root secret first.
+// sealVersion returns the KEK version to seal with. That is the root secret's version, the only one
+// that the node can check. A KEK rotation reseals the root secret first.
 func (s *sealer) sealVersion() (uint16, error) {
 	st := s.config.State()
 	if v, err := CheckKEK(st, s.config.KEKs); v != 0 || err != nil {
@@ -117,9 +119,9 @@ func (s *sealer) sealVersion() (uint16, error) {
 	return s.bootstrapVersion(st), nil
 }
 
-// firstVersion returns the version to seal under while m has no root secret and no CA: the chosen
-// one, or else the one that is used most. Other nodes may lack a version that was only added to this
-// node's file.
+// bootstrapVersion returns the KEK version to seal with while st has no root secret and no CA: the
+// one that the operator selected, or else the most used one. Other nodes may lack a version that
+// was only added to this node's file.
 func (s *sealer) bootstrapVersion(st state.State) uint16 {
 	if v := st.KEKVersion(); v != 0 {
 		return v
@@ -137,7 +139,8 @@ func (s *sealer) bootstrapVersion(st state.State) uint16 {
 	return mostUsed
 }
 
-// problemNow is what is wrong, of the last sealsEvery; empty: nothing.
+// cachedProblem describes why this node cannot open private keys, or returns "" if it can. It
+// repeats the check after kekCheckInterval, or when the KEK versions change.
 func (s *sealer) cachedProblem() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -164,12 +167,13 @@ func (s *sealer) findProblem() string {
 	case problem != "":
 		return problem + ": is this node's key-encryption key that of this cluster? Signers that ask this node get no key"
 	case !found && next != (state.ID{}):
-		return s.problem // nothing to try it on was found this time
+		return s.problem // this scan found no key to open, so keep the last result
 	}
 	return ""
 }
 
-// Unheld says which version of the key-encryption key a machine needs that a node does not hold; empty: none.
+// MissingKEKProblem describes a KEK version that keys in st are sealed with, but that is not among
+// the versions of the named node. It returns "" if no version is missing.
 func MissingKEKProblem(st state.State, versions []uint16, node string) string {
 	counts := st.SealedCountByKEK()
 	for _, v := range slices.Sorted(maps.Keys(counts)) {
@@ -180,8 +184,9 @@ func MissingKEKProblem(st state.State, versions []uint16, node string) string {
 	return ""
 }
 
-// openOne opens one private key of a machine, of the first domain from an ID on
-// that has any, and says where to go on: after it, or with it where it does not open.
+// openNextKey tries to open the first sealed key in the domains from ID from on, scanning at most
+// maxDomains. It returns the ID at which the next scan should start, whether it found a key, and a
+// description of any failure. After a failure, the next scan starts at the same domain.
 func openNextKey(st state.State, k keys.KEKStore, from state.ID, maxDomains int) (next state.ID, found bool, problem string) {
 	scanned := 0
 	for d := range st.Domains(from) {
@@ -203,7 +208,8 @@ func openNextKey(st state.State, k keys.KEKStore, from state.ID, maxDomains int)
 	return state.ID{}, false, ""
 }
 
-// Opens says why this node could give the keys of a machine to no mail server; empty: it can.
+// DecryptionProblem describes why this node could not decrypt the private keys in st, such as the
+// state in a backup. It returns "" if there is no problem.
 func (kr *Keyring) DecryptionProblem(st state.State) string {
 	k := kr.config.KEKs
 	if problem := MissingKEKProblem(st, k.Versions(), "this node"); problem != "" {
@@ -218,21 +224,22 @@ func (kr *Keyring) DecryptionProblem(st state.State) string {
 	return ""
 }
 
-// Try opens one private key of a machine, and says why that fails; empty: it does not. Found is false if there is no key.
+// TryOpenKey tries to open one private key in st. It reports whether st has such a key, and
+// describes the failure, if any.
 func TryOpenKey(st state.State, k keys.KEKStore) (found bool, problem string) {
 	_, found, problem = openNextKey(st, k, state.ID{}, st.DomainCount())
 	return found, problem
 }
 
-// KEKVersion returns the version of the key-encryption key to seal under, or an error that wraps
+// KEKVersion returns the version of the key-encryption key to seal with, or an error that wraps
 // [ErrWrongKEK] if this node must not seal.
 func (kr *Keyring) KEKVersion() (uint16, error) { return kr.sealer.sealVersion() }
 
-// SealingProblem says why this node can open no private keys; empty: it can.
+// SealingProblem describes why this node cannot seal or open private keys, or returns "" if it can.
 func (kr *Keyring) SealingProblem() string { return kr.sealer.cachedProblem() }
 
-// GeneratorProblem says what is wrong with the key generator; empty if nothing is, or if it
-// cannot tell.
+// GeneratorProblem describes a failure of the key generator. It returns "" if there is none, or if
+// the source does not report failures.
 func (kr *Keyring) GeneratorProblem() string {
 	s, ok := kr.config.Source.(keys.FaultReporter)
 	if !ok {
@@ -244,7 +251,8 @@ func (kr *Keyring) GeneratorProblem() string {
 	return ""
 }
 
-// FileProblem says that the file of key-encryption keys cannot be read any more.
+// KEKFileProblem describes why the KEK file cannot be read. It returns "" if the file is readable,
+// or if the keys do not come from a file.
 func (kr *Keyring) KEKFileProblem() string {
 	if k, ok := kr.config.KEKs.(keys.FaultReporter); ok {
 		if err := k.Fault(); err != nil && len(kr.config.KEKs.Versions()) == 0 {

@@ -16,7 +16,7 @@ import (
 	"authd/keys/keystest"
 )
 
-// Each check tries the key of another domain, so one that cannot be opened is found in time.
+// Each check opens a key of a different domain, so a key that cannot be opened is eventually found.
 func TestSealingProblemFindsUndecryptableKey(t *testing.T) {
 	n := newTestNode(t, keystest.NewSource())
 	n.addDomain("a.customer.test.")
@@ -25,7 +25,8 @@ func TestSealingProblemFindsUndecryptableKey(t *testing.T) {
 		n.sealer.lastCheckAt = time.Time{}
 		return n.SealingProblem()
 	}
-	for range 5 { // round and round
+	for range 5 {
+		// Cycle through all domains more than once.
 		if problem := check(); problem != "" {
 			t.Fatal(problem)
 		}
@@ -54,7 +55,7 @@ func TestSealingProblemFindsUndecryptableKey(t *testing.T) {
 	}
 }
 
-// withKEKs returns a Maker for the state of n whose version i+1 is derived from seeds[i].
+// withKEKs returns a Keyring for the state of n whose KEK version i+1 is derived from seeds[i].
 func (n *testNode) withKEKs(seeds ...byte) *Keyring {
 	var text []byte
 	for i, seed := range seeds {
@@ -117,7 +118,8 @@ func TestUncheckedKEKVersionIsNotUsed(t *testing.T) {
 	}
 }
 
-// After a restore without keys, the domains' keys are under another cluster's version 1.
+// After a restore without keys, the domains' keys are sealed with another cluster's KEK version 1.
+// That must not prevent sealing new keys.
 func TestSealsAfterRestoreWithoutKeys(t *testing.T) {
 	n := newTestNode(t, keystest.NewSource())
 	n.addDomain("a.customer.test.")

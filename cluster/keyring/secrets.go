@@ -12,18 +12,19 @@ import (
 	"authd/keys"
 )
 
-// ErrNoSecret says that the cluster has no such secret yet. The leader makes the root secret within
-// moments of its start.
+// ErrNoSecret indicates that the requested secret does not exist yet. The leader creates the root
+// secret shortly after it starts.
 var ErrNoSecret = errors.New("the cluster has no such secret yet")
 
-// DerivedKey is a key for one purpose, the same on all nodes for as long as the platform's root
-// secret stays (RFC 5869). So nothing is stored for what it signs or seals. Purposes are constants
-// of the callers, such as "set-up links".
+// DerivedKey derives a key for the given purpose from the cluster's root secret, using HKDF (RFC
+// 5869). The key is the same on all nodes until the root secret changes, so it need not be stored.
+// The purpose should be a constant, such as "set-up links".
 func (kr *Keyring) DerivedKey(purpose string) (key [32]byte, err error) {
 	return kr.DerivedKeyFromState(kr.config.State(), purpose)
 }
 
-// DerivedKeyOf is DerivedKey with the root secret of another machine, such as that of a backup.
+// DerivedKeyFromState is like [Keyring.DerivedKey], but uses the root secret in st, such as the
+// state in a backup.
 func (kr *Keyring) DerivedKeyFromState(st state.State, purpose string) (key [32]byte, err error) {
 	root, err := kr.openSecret(st, nodes.RootSecretName)
 	if err != nil {
@@ -38,7 +39,7 @@ func (kr *Keyring) DerivedKeyFromState(st state.State, purpose string) (key [32]
 	return key, nil
 }
 
-// OpenSecret decrypts one of the platform's secrets. The error is ErrNoSecret where there is none.
+// OpenSecret decrypts the named secret. The error wraps [ErrNoSecret] if the secret does not exist.
 func (kr *Keyring) OpenSecret(name string) ([]byte, error) {
 	return kr.openSecret(kr.config.State(), name)
 }
@@ -55,7 +56,8 @@ func (kr *Keyring) openSecret(st state.State, name string) ([]byte, error) {
 	return plain, nil
 }
 
-// NewRootSecret makes the command that gives a cluster its root secret, if there is none yet.
+// NewRootSecret generates a root secret, and returns the command that stores it unless the cluster
+// already has one.
 func (kr *Keyring) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
 	plain := make([]byte, 32)
 	defer clear(plain)
@@ -66,7 +68,7 @@ func (kr *Keyring) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
 	return nodes.PutSecret{Secret: s}, err
 }
 
-// SealSecret encrypts a secret of the platform, for nodes.PutSecret.
+// SealSecret encrypts a named secret for use in [nodes.PutSecret].
 func (kr *Keyring) SealSecret(name string, plain []byte) (nodes.Secret, error) {
 	sealed, err := kr.sealer.seal(SecretBinding(name), plain)
 	if err != nil {
@@ -75,7 +77,7 @@ func (kr *Keyring) SealSecret(name string, plain []byte) (nodes.Secret, error) {
 	return nodes.Secret{Name: name, Sealed: sealed}, nil
 }
 
-// SecretBinding binds a sealed secret to its name.
+// SecretBinding returns the binding with which the named secret is sealed.
 func SecretBinding(name string) keys.SealBinding {
 	return keys.SealBinding{Owner: name, Selector: "platform-secret"}
 }
