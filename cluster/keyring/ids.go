@@ -46,7 +46,7 @@ func (p IDProof) String() string { return [...]string{"none", "name", "tenant"}[
 func (kr *Keyring) NewDomainID(n zone.Name, tenant string) (state.ID, error) {
 	var id state.ID
 	if _, err := io.ReadFull(kr.config.Random, id[:idRandomSize]); err != nil {
-		return id, fmt.Errorf("drawing ID: %w", err)
+		return id, fmt.Errorf("generating ID: %w", err)
 	}
 	version, err := kr.sealer.sealVersion()
 	if err != nil {
@@ -54,7 +54,7 @@ func (kr *Keyring) NewDomainID(n zone.Name, tenant string) (state.ID, error) {
 	}
 	id, err = kr.addIDMACs(version, id, n, tenant)
 	if err != nil {
-		return id, fmt.Errorf("making a domain's ID: %w", err)
+		return id, fmt.Errorf("generating domain ID: %w", err)
 	}
 	return id, kr.checkIDUnused(id)
 }
@@ -94,7 +94,7 @@ func (kr *Keyring) VerifyDomainID(id state.ID, n zone.Name, tenant string) (best
 func (kr *Keyring) checkIDUnused(id state.ID) error {
 	st := kr.config.State()
 	if _, used := st.Domain(id); used || st.IsTombstoned(id) {
-		return errors.New("making an ID: the new one is in use already, so this machine's random numbers are broken")
+		return errors.New("generating ID: the ID is already in use, so this host's random number generator is broken")
 	}
 	return nil
 }

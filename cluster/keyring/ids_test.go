@@ -28,14 +28,14 @@ func TestDomainIDAuthenticatesNameAndTenant(t *testing.T) {
 	checkProof := func(when string, id state.ID, name, tenant string, want IDProof) {
 		t.Helper()
 		if got := n.VerifyDomainID(id, parseName(name), tenant); got != want {
-			t.Errorf("%s: to %s of %s, the ID proves %s, want %s", when, name, tenant, got, want)
+			t.Errorf("%s: VerifyDomainID(%s, %s) = %s, want %s", when, name, tenant, got, want)
 		}
 	}
 	loadKEKs(path)
 	id, err := n.NewDomainID(parseName("send.customer.test."), "acme")
 	must(t, err)
 	if other, _ := n.NewDomainID(parseName("send.customer.test."), "acme"); other == id {
-		t.Error("two domains have one ID")
+		t.Error("NewDomainID returned the same ID twice, want distinct IDs")
 	}
 	_, err = keys.AddKEKVersion(path)
 	must(t, err)

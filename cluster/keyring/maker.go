@@ -41,7 +41,7 @@ func New(config Config) *Keyring {
 func (kr *Keyring) NewID() (state.ID, error) {
 	var id state.ID
 	if _, err := io.ReadFull(kr.config.Random, id[:]); err != nil {
-		return id, fmt.Errorf("drawing ID: %w", err)
+		return id, fmt.Errorf("generating ID: %w", err)
 	}
 	return id, kr.checkIDUnused(id)
 }
@@ -128,7 +128,7 @@ func initialPlacement(mode keys.SelectorMode, id uint32, a keys.Algorithm, slot 
 func (kr *Keyring) GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
 	d, ok := kr.config.State().Domain(id)
 	if !ok {
-		return nil, fmt.Errorf("making keys: no domain %s", id)
+		return nil, fmt.Errorf("generating keys: no domain %s", id)
 	}
 	ring := d.Ring()
 	at := kr.config.Now().Unix()
@@ -136,7 +136,7 @@ func (kr *Keyring) GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id
 	for i, a := range algorithms {
 		placement, err := ring.NextPlacement(a, max(at, kr.config.State().Time()))
 		if err != nil {
-			return nil, fmt.Errorf("finding a place for a key of %s: %w", a, err)
+			return nil, fmt.Errorf("choosing a slot for a new %s key: %w", a, err)
 		}
 		placement.ID += uint32(i)
 		_, emergency := ring.PendingSwitch[a]

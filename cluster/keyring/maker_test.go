@@ -83,7 +83,7 @@ func (n *testNode) addDomain(name string) *state.Domain {
 	next, results, _ := n.st.Apply(n.st.Index()+1, entries)
 	for i, r := range results {
 		if r.Rejection != nil {
-			n.t.Fatalf("%T: %v", entries[i].Command, r.Rejection)
+			n.t.Fatalf("Apply(%T) = %v, want no rejection", entries[i].Command, r.Rejection)
 		}
 	}
 	n.st = next
@@ -108,10 +108,10 @@ func TestKeyGenerationIsFairAcrossTenants(t *testing.T) {
 		requestKeys := func(tenantID string) {
 			active, standby, err := n.GenerateInitialKeys(t.Context(), fairqueue.Flow{Bucket: tenantID}, state.ID{1}, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
 			if err != nil || len(active) != 1 {
-				t.Errorf("%s: %d keys, %v", tenantID, len(active), err)
+				t.Errorf("GenerateInitialKeys for %s = %d active keys, %v; want 1, nil", tenantID, len(active), err)
 			}
 			if len(standby) > 0 && n.pairQueue.HasOtherWaiters(fairqueue.Flow{Bucket: tenantID}) {
-				t.Errorf("%s has a second key while others wait for a first", tenantID)
+				t.Errorf("%s got a standby while others wait for an active key, want no standby", tenantID)
 			}
 			done <- tenantID
 		}
@@ -132,7 +132,7 @@ func TestKeyGenerationIsFairAcrossTenants(t *testing.T) {
 			}
 		}
 		if position == 0 || position > 3 {
-			t.Errorf("globex had the key number %d, behind %d domains of acme", position, numRequests)
+			t.Errorf("globex was served at position %d with %d acme requests queued, want 1 to 3", position, numRequests)
 		}
 	})
 }
@@ -176,7 +176,7 @@ func TestNewAccountsDoNotStarveEstablishedTenant(t *testing.T) {
 			served = served || tenantID == "agency"
 		}
 		if !served {
-			t.Error("the agency has none of the first three keys")
+			t.Error("the established tenant got none of the first three keys, want one")
 		}
 	})
 }

@@ -28,7 +28,7 @@ func TestSealingProblemFindsUndecryptableKey(t *testing.T) {
 	for range 5 {
 		// Cycle through all domains more than once.
 		if problem := check(); problem != "" {
-			t.Fatal(problem)
+			t.Fatalf("SealingProblem() = %q, want none", problem)
 		}
 	}
 	c := n.config
@@ -36,7 +36,7 @@ func TestSealingProblemFindsUndecryptableKey(t *testing.T) {
 	foreign := &testNode{Keyring: New(c), t: t, st: state.Empty()}
 	foreign.addDomain("alone.customer.test.")
 	if problem := n.DecryptionProblem(foreign.st); !strings.Contains(problem, "cannot be opened") {
-		t.Errorf("a backup of another cluster: %q", problem)
+		t.Errorf("DecryptionProblem(another cluster's state) = %q, want it to contain \"cannot be opened\"", problem)
 	}
 	foreign.st = n.st
 	d := foreign.addDomain("c.customer.test.")
@@ -48,10 +48,10 @@ func TestSealingProblemFindsUndecryptableKey(t *testing.T) {
 		}
 	}
 	if found == 0 {
-		t.Error("the key of another cluster was not found")
+		t.Error("SealingProblem never named the domain sealed with a foreign KEK, want it reported")
 	}
 	if problem := n.DecryptionProblem(state.Empty()); problem != "" {
-		t.Errorf("a backup without keys: %q", problem)
+		t.Errorf("DecryptionProblem(empty state) = %q, want none", problem)
 	}
 }
 
@@ -73,7 +73,7 @@ func (n *testNode) apply(c state.Command) {
 	n.t.Helper()
 	next, results, _ := n.st.Apply(n.st.Index()+1, []state.Entry{{At: time.Now().Unix(), Actor: "test", Command: c}})
 	if r := results[0].Rejection; r != nil {
-		n.t.Fatalf("Apply(%T) = %v", c, r)
+		n.t.Fatalf("Apply(%T) = %v, want no rejection", c, r)
 	}
 	n.st = next
 }
@@ -89,13 +89,13 @@ func TestWrongKEKSealsNothing(t *testing.T) {
 	n.addRootSecret()
 	wrongKEK := n.withKEKs(9)
 	if wrongKEK.SealingProblem() == "" || wrongKEK.DecryptionProblem(n.st) == "" {
-		t.Errorf("without domains, SealingProblem() = %q and Opens() = %q, want problems", wrongKEK.SealingProblem(), wrongKEK.DecryptionProblem(n.st))
+		t.Errorf("without domains, SealingProblem() = %q and DecryptionProblem() = %q, want problems", wrongKEK.SealingProblem(), wrongKEK.DecryptionProblem(n.st))
 	}
 	d := n.addDomain("a.customer.test.")
 	algorithms := []keys.Algorithm{keys.RSA2048}
 	errs := make(map[string]error)
-	_, _, errs["FirstKeys"] = wrongKEK.GenerateInitialKeys(t.Context(), fairqueue.Flow{}, state.ID{1}, keys.UniqueSelectors, algorithms)
-	_, errs["Import"] = wrongKEK.SealImportedKey(d.ID, 9, "old", keystest.Pair(0))
+	_, _, errs["GenerateInitialKeys"] = wrongKEK.GenerateInitialKeys(t.Context(), fairqueue.Flow{}, state.ID{1}, keys.UniqueSelectors, algorithms)
+	_, errs["SealImportedKey"] = wrongKEK.SealImportedKey(d.ID, 9, "old", keystest.Pair(0))
 	_, errs["SealSecret"] = wrongKEK.SealSecret("other", []byte("secret"))
 	_, errs["NewDomainID"] = wrongKEK.NewDomainID(d.Name, "acme")
 	_, errs["KEKVersion"] = wrongKEK.KEKVersion()
@@ -152,7 +152,7 @@ func TestCanOpenVersionTriesDomainKeys(t *testing.T) {
 		want    bool
 	}{{[]byte{1, 2}, 1, true}, {[]byte{1, 2}, 2, false}, {[]byte{9, 2}, 1, false}} {
 		if got := CanOpenVersion(n.st, n.withKEKs(tt.seeds...).config.KEKs, tt.version); got != tt.want {
-			t.Errorf("OpensVersion(%v, %d) = %t, want %t", tt.seeds, tt.version, got, tt.want)
+			t.Errorf("CanOpenVersion(%v, %d) = %t, want %t", tt.seeds, tt.version, got, tt.want)
 		}
 	}
 }

@@ -62,7 +62,7 @@ func (kr *Keyring) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
 	plain := make([]byte, 32)
 	defer clear(plain)
 	if _, err := io.ReadFull(random, plain); err != nil {
-		return nodes.PutSecret{}, fmt.Errorf("drawing the platform's root secret: %w", err)
+		return nodes.PutSecret{}, fmt.Errorf("generating the root secret: %w", err)
 	}
 	s, err := kr.SealSecret(nodes.RootSecretName, plain)
 	return nodes.PutSecret{Secret: s}, err
