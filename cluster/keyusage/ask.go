@@ -9,57 +9,57 @@ import (
 )
 
 // gatherTime is how long nodes have to answer.
-const gatherTime = 5 * time.Second
+const replyTimeout = 5 * time.Second
 
 // question is what one node asks another about its Record. Without a field, it asks which mail
 // servers the node knows.
-type question struct {
-	Keys       *keysAsk   `cbor:"1,keyasint,omitempty"`
-	Deliveries *handedAsk `cbor:"2,keyasint,omitempty"`
-	Signatures *signedAsk `cbor:"3,keyasint,omitempty"`
+type request struct {
+	Keys       *keysRequest       `cbor:"1,keyasint,omitempty"`
+	Deliveries *deliveriesRequest `cbor:"2,keyasint,omitempty"`
+	Signatures *signaturesRequest `cbor:"3,keyasint,omitempty"`
 }
 
 // Answer answers what another node's Record asks.
-func (r *Tracker) HandleRequest(ctx context.Context, ask []byte) (any, error) {
-	var q question
-	if err := cbor.Unmarshal(ask, &q); err != nil {
+func (t *Tracker) HandleRequest(ctx context.Context, body []byte) (any, error) {
+	var req request
+	if err := cbor.Unmarshal(body, &req); err != nil {
 		return nil, err
 	}
-	return r.answer(ctx, q)
+	return t.handle(ctx, req)
 }
 
-func (r *Tracker) answer(ctx context.Context, q question) (any, error) {
+func (t *Tracker) handle(ctx context.Context, req request) (any, error) {
 	switch {
-	case q.Keys != nil:
-		return r.tellKeys(ctx, *q.Keys)
-	case q.Deliveries != nil:
-		return r.tellHanded(ctx, *q.Deliveries)
-	case q.Signatures != nil:
-		return r.tellSigned(ctx, *q.Signatures)
+	case req.Keys != nil:
+		return t.handleKeysRequest(ctx, *req.Keys)
+	case req.Deliveries != nil:
+		return t.handleDeliveriesRequest(ctx, *req.Deliveries)
+	case req.Signatures != nil:
+		return t.handleSignaturesRequest(ctx, *req.Signatures)
 	}
-	return r.tellSigners(), nil
+	return t.handleSignersRequest(), nil
 }
 
 // askAll asks every serving node, this one included. take gets one answer after the other.
-func askAll[Reply any](ctx context.Context, r *Tracker, q question, take func(node string, reply Reply, err error)) {
-	ctx, cancel := context.WithTimeout(ctx, gatherTime)
+func queryAllNodes[Reply any](ctx context.Context, t *Tracker, req request, onReply func(node string, reply Reply, err error)) {
+	ctx, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
 	var mu sync.Mutex // held while take runs
 	var wg sync.WaitGroup
-	for _, node := range r.c.ServingNodes() {
+	for _, node := range t.config.ServingNodes() {
 		wg.Go(func() {
 			var reply Reply
 			var err error
-			if node == r.c.ID {
-				var own any
-				own, err = r.answer(ctx, q)
-				reply, _ = own.(Reply)
+			if node == t.config.ID {
+				var local any
+				local, err = t.handle(ctx, req)
+				reply, _ = local.(Reply)
 			} else {
-				err = r.c.CallNode(ctx, node, q, &reply)
+				err = t.config.CallNode(ctx, node, req, &reply)
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			take(node, reply, err)
+			onReply(node, reply, err)
 		})
 	}
 	wg.Wait()

@@ -18,58 +18,58 @@ import (
 // its parts are those of the memory; there is no other reader. Hand-outs are encoded one
 // share at a time, so that no mail server waits for all of them.
 type usageFile struct {
-	Version      int               `cbor:"1,keyasint"`
-	Completeness savedAs           `cbor:"2,keyasint"`
-	StateTime    int64             `cbor:"3,keyasint"` // machine time of the node when it was written
-	Since        int64             `cbor:"4,keyasint"`
-	Gaps         []gap             `cbor:"5,keyasint"`
-	Queries      map[uint64]asked  `cbor:"6,keyasint"`
-	Deliveries   []cbor.RawMessage `cbor:"7,keyasint"` // handedBy
-	Latest       int64             `cbor:"8,keyasint"`
-	Signers      []Signer          `cbor:"9,keyasint"` // by the numbers of Handed
-	Activity     []SignerActivity  `cbor:"10,keyasint"`
+	Version      int                    `cbor:"1,keyasint"`
+	Completeness completeness           `cbor:"2,keyasint"`
+	StateTime    int64                  `cbor:"3,keyasint"` // machine time of the node when it was written
+	Since        int64                  `cbor:"4,keyasint"`
+	Gaps         []dataGap              `cbor:"5,keyasint"`
+	Queries      map[uint64]queryCounts `cbor:"6,keyasint"`
+	Deliveries   []cbor.RawMessage      `cbor:"7,keyasint"` // handedBy
+	Latest       int64                  `cbor:"8,keyasint"`
+	Signers      []Signer               `cbor:"9,keyasint"` // by the numbers of Handed
+	Activity     []SignerActivity       `cbor:"10,keyasint"`
 }
 
 // savedAs says what happened after a file was written.
-type savedAs uint8
+type completeness uint8
 
 const (
-	savedSome   savedAs = 0 // anything
-	savedHanded savedAs = 1 // the node gave no key; it may have answered DNS
-	savedAll    savedAs = 2 // nothing
+	completeNone       completeness = 0 // anything
+	completeDeliveries completeness = 1 // the node gave no key; it may have answered DNS
+	completeAll        completeness = 2 // nothing
 )
 
 const (
-	usageVersion = 5
+	usageFileVersion = 5
 	// maxUsageFile bounds what a broken file makes us read.
-	maxUsageFile = 512 << 20
+	maxUsageFileSize = 512 << 20
 )
 
 // save writes the counts. The machine's time is read first: what it says was
 // applied when the counts were taken.
-func (e *Tracker) save(as savedAs) error {
-	f := usageFile{Version: usageVersion, Completeness: as, StateTime: e.c.State().Time()}
-	for i := range e.handed {
-		e.mu.Lock()
-		share, err := cbor.Marshal(e.handed[i])
-		e.mu.Unlock()
+func (t *Tracker) save(level completeness) error {
+	f := usageFile{Version: usageFileVersion, Completeness: level, StateTime: t.config.State().Time()}
+	for i := range t.deliveries {
+		t.mu.Lock()
+		shard, err := cbor.Marshal(t.deliveries[i])
+		t.mu.Unlock()
 		if err != nil {
 			return fmt.Errorf("encoding key usage: %w", err)
 		}
-		f.Deliveries = append(f.Deliveries, share)
+		f.Deliveries = append(f.Deliveries, shard)
 	}
-	e.mu.Lock()
-	f.Since, f.Gaps, f.Queries, f.Latest, f.Signers, f.Activity = e.since, e.gaps, e.asked, e.latest, e.signers.list, e.signers.lives
+	t.mu.Lock()
+	f.Since, f.Gaps, f.Queries, f.Latest, f.Signers, f.Activity = t.countedSince, t.gaps, t.queries, t.latestTime, t.signers.byNumber, t.signers.activities
 	body, err := cbor.Marshal(f)
-	e.mu.Unlock()
+	t.mu.Unlock()
 	if err != nil {
 		return fmt.Errorf("encoding key usage: %w", err)
 	}
-	sum := sha256.Sum256(body)
-	err = disk.ReplaceFile(e.path, func(w io.Writer) error {
-		_, first := w.Write(sum[:])
-		_, second := w.Write(body)
-		return errors.Join(first, second)
+	checksum := sha256.Sum256(body)
+	err = disk.ReplaceFile(t.path, func(w io.Writer) error {
+		_, checksumErr := w.Write(checksum[:])
+		_, bodyErr := w.Write(body)
+		return errors.Join(checksumErr, bodyErr)
 	})
 	if err != nil {
 		return fmt.Errorf("writing key usage: %w", err)
@@ -78,62 +78,62 @@ func (e *Tracker) save(as savedAs) error {
 }
 
 // load reads the saved counts. If the file is not complete, the time since it was saved is unknown.
-func (e *Tracker) load(now int64) error {
-	info, err := os.Stat(e.path)
+func (t *Tracker) load(now int64) error {
+	info, err := os.Stat(t.path)
 	if errors.Is(err, os.ErrNotExist) {
-		e.lost(0, now)
+		t.recordGap(0, now)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	if info.Size() > maxUsageFile {
-		return fmt.Errorf("%d bytes, at most %d", info.Size(), maxUsageFile)
+	if info.Size() > maxUsageFileSize {
+		return fmt.Errorf("%d bytes, at most %d", info.Size(), maxUsageFileSize)
 	}
-	data, err := os.ReadFile(e.path)
+	data, err := os.ReadFile(t.path)
 	if err != nil {
 		return err
 	}
-	f, err := parseUsage(data)
+	f, err := parseUsageFile(data)
 	if err != nil {
 		return err
 	}
-	e.since, e.gaps, e.latest = f.Since, f.Gaps, f.Latest
+	t.countedSince, t.gaps, t.latestTime = f.Since, f.Gaps, f.Latest
 	if f.Queries != nil {
-		e.asked = f.Queries
+		t.queries = f.Queries
 	}
-	if e.handed, e.signers, e.entries, err = f.handed(); err != nil {
+	if t.deliveries, t.signers, t.numDeliveries, err = f.decodeDeliveries(); err != nil {
 		return err
 	}
 	switch f.Completeness {
-	case savedAll:
-	case savedHanded:
-		e.since, e.latest = now, max(e.latest, now)
+	case completeAll:
+	case completeDeliveries:
+		t.countedSince, t.latestTime = now, max(t.latestTime, now)
 	default:
-		e.lost(f.StateTime, now)
+		t.recordGap(f.StateTime, now)
 	}
 	return nil
 }
 
-func parseUsage(data []byte) (f usageFile, err error) {
+func parseUsageFile(data []byte) (f usageFile, err error) {
 	if len(data) < sha256.Size {
 		return f, errors.New("cut short")
 	}
 	body := data[sha256.Size:]
-	if sum := sha256.Sum256(body); !bytes.Equal(sum[:], data[:sha256.Size]) {
+	if checksum := sha256.Sum256(body); !bytes.Equal(checksum[:], data[:sha256.Size]) {
 		return f, errors.New("its checksum is wrong")
 	}
-	if err := usageMode().Unmarshal(body, &f); err != nil && f.Version == usageVersion {
+	if err := usageDecMode().Unmarshal(body, &f); err != nil && f.Version == usageFileVersion {
 		return f, err
 	}
-	if f.Version != usageVersion {
-		return f, fmt.Errorf("%w: version %d, this program reads %d: install the release that ran here before", state.ErrOtherRelease, f.Version, usageVersion)
+	if f.Version != usageFileVersion {
+		return f, fmt.Errorf("%w: version %d, this program reads %d: install the release that ran here before", state.ErrOtherRelease, f.Version, usageFileVersion)
 	}
 	return f, nil
 }
 
-func usageMode() cbor.DecMode {
-	mode, err := cbor.DecOptions{MaxMapPairs: maxHanded, MaxArrayElements: maxHanded}.DecMode()
+func usageDecMode() cbor.DecMode {
+	mode, err := cbor.DecOptions{MaxMapPairs: maxDeliveries, MaxArrayElements: maxDeliveries}.DecMode()
 	if err != nil {
 		panic("key usage: " + err.Error())
 	}
@@ -141,25 +141,25 @@ func usageMode() cbor.DecMode {
 }
 
 // handed decodes the hand-outs. It refuses those to signers that are not in the list.
-func (f *usageFile) handed() (by handedBy, signers signerTable, entries int, err error) {
-	by = newHanded()
-	signers, ok := tableOf(f.Signers, f.Activity)
-	if !ok || len(f.Deliveries) != handedShares {
-		return by, signers, 0, errors.New("a signer is there twice, or hand-outs are missing")
+func (f *usageFile) decodeDeliveries() (table deliveryTable, signers signerTable, entries int, err error) {
+	table = newDeliveryTable()
+	signers, ok := newSignerTable(f.Signers, f.Activity)
+	if !ok || len(f.Deliveries) != numShards {
+		return table, signers, 0, errors.New("a signer is there twice, or hand-outs are missing")
 	}
-	mode := usageMode()
-	for i, share := range f.Deliveries {
-		if err := mode.Unmarshal(share, &by[i]); err != nil {
-			return by, signers, 0, err
+	mode := usageDecMode()
+	for i, shard := range f.Deliveries {
+		if err := mode.Unmarshal(shard, &table[i]); err != nil {
+			return table, signers, 0, err
 		}
-		for _, list := range by[i] {
+		for _, list := range table[i] {
 			entries += len(list)
-			for _, h := range list {
-				if int(h.Signer) >= len(f.Signers) || f.Signers[h.Signer] == (Signer{}) {
-					return by, signers, 0, fmt.Errorf("signer %d is not there", h.Signer)
+			for _, d := range list {
+				if int(d.Signer) >= len(f.Signers) || f.Signers[d.Signer] == (Signer{}) {
+					return table, signers, 0, fmt.Errorf("signer %d is not there", d.Signer)
 				}
 			}
 		}
 	}
-	return by, signers, entries, nil
+	return table, signers, entries, nil
 }

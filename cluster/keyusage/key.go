@@ -14,11 +14,11 @@ const (
 	MaxKeysPerRequest = 256
 	// maxSignerRows bounds the signers of all keys of one call, at
 	// some 40 bytes each.
-	maxSignerRows = 1 << 16
+	maxSignersPerReply = 1 << 16
 )
 
 // keyAsk is a key that nodes are asked about.
-type keyAsk struct {
+type keyQuery struct {
 	Domain    state.ID `cbor:"1,keyasint"`
 	Key       uint32   `cbor:"2,keyasint"`
 	NameHash  uint64   `cbor:"3,keyasint"` // zone.NameHash of where it is answered
@@ -28,20 +28,20 @@ type keyAsk struct {
 	CreatedAt int64    `cbor:"7,keyasint"` // nobody had it before
 }
 
-type keysAsk struct {
-	Index uint64   `cbor:"1,keyasint"` // to have been applied before the answer
-	Keys  []keyAsk `cbor:"2,keyasint"`
+type keysRequest struct {
+	Index uint64     `cbor:"1,keyasint"` // to have been applied before the answer
+	Keys  []keyQuery `cbor:"2,keyasint"`
 	// Now is the time, in seconds since 1970, where the one who asks leads and most
 	// nodes agree with its clock; 0 otherwise.
 	Now int64 `cbor:"3,keyasint,omitempty"`
 }
 
 type keysReply struct {
-	Keys []keyRow `cbor:"1,keyasint"`
+	Keys []nodeKeyReport `cbor:"1,keyasint"`
 }
 
 // keyRow is what one node knows of a key.
-type keyRow struct {
+type nodeKeyReport struct {
 	CountedSince      int64                    `cbor:"1,keyasint"` // its count of queries is whole since
 	LastQueryAt       int64                    `cbor:"2,keyasint"` // last query; 0: none
 	Day               int64                    `cbor:"3,keyasint"`
@@ -69,42 +69,42 @@ type SignerFetch struct {
 
 // onOld says whether the mail server may still sign with the key: it fetched the key not too long
 // ago, and no newer key after that.
-func (s SignerFetch) onOld(hold, now int64) bool {
-	return s.FetchedAt != 0 && s.FetchedAt >= now-hold && (s.FetchedAt > s.SwitchedAt || s.Signer.Overflow)
+func (s SignerFetch) usesOldKey(cacheTTL, now int64) bool {
+	return s.FetchedAt != 0 && s.FetchedAt >= now-cacheTTL && (s.FetchedAt > s.SwitchedAt || s.Signer.Overflow)
 }
 
 // note takes a hand-out into account that concerns the key or a later one.
-func (s *SignerFetch) note(k *keyAsk, h handed) {
+func (s *SignerFetch) addDelivery(k *keyQuery, d delivery) {
 	switch {
-	case h.Key == k.Key && !h.Dropped:
-		s.FetchedAt = max(s.FetchedAt, h.At)
-	case h.Key == k.Key, !h.Dropped && s.Signer.Name == "" && slices.Contains(k.NewerKeys, h.Key):
-		s.SwitchedAt = max(s.SwitchedAt, h.At)
+	case d.Key == k.Key && !d.Dropped:
+		s.FetchedAt = max(s.FetchedAt, d.At)
+	case d.Key == k.Key, !d.Dropped && s.Signer.Name == "" && slices.Contains(k.NewerKeys, d.Key):
+		s.SwitchedAt = max(s.SwitchedAt, d.At)
 	}
 }
 
 // whole waits until this Record has all that happened here before an index.
-func (e *Tracker) whole(ctx context.Context, index uint64) error {
-	if err := e.c.WaitApplied(ctx, index); err != nil {
+func (t *Tracker) waitUpToDate(ctx context.Context, index uint64) error {
+	if err := t.config.WaitApplied(ctx, index); err != nil {
 		return err
 	}
-	return e.c.WaitSoleProcess(ctx)
+	return t.config.WaitSoleProcess(ctx)
 }
 
 // tellKeys says what this node knows of keys.
-func (e *Tracker) tellKeys(ctx context.Context, a keysAsk) (keysReply, error) {
-	if err := e.whole(ctx, a.Index); err != nil {
+func (t *Tracker) handleKeysRequest(ctx context.Context, req keysRequest) (keysReply, error) {
+	if err := t.waitUpToDate(ctx, req.Index); err != nil {
 		return keysReply{}, err
 	}
-	now := e.now()
-	if a.Now != 0 {
-		e.CorrectFutureTimes(a.Now)
-		now = a.Now
+	now := t.now()
+	if req.Now != 0 {
+		t.CorrectFutureTimes(req.Now)
+		now = req.Now
 	}
 	var r keysReply
-	room := maxSignerRows
-	for _, k := range a.Keys[:min(len(a.Keys), MaxKeysPerRequest)] {
-		room = r.add(e.of(k, now), room)
+	capacity := maxSignersPerReply
+	for _, k := range req.Keys[:min(len(req.Keys), MaxKeysPerRequest)] {
+		capacity = r.add(t.localKeyReport(k, now), capacity)
 	}
 	return r, nil
 }
@@ -112,50 +112,50 @@ func (e *Tracker) tellKeys(ctx context.Context, a keysAsk) (keysReply, error) {
 // add adds what is known of a key, and returns how many mail servers still fit into the reply. If
 // the key has more than that, add leaves them out and marks the key as unsure. That only delays
 // its revocation: the other keys are revoked first, and then there is room.
-func (r *keysReply) add(t keyRow, room int) int {
-	if len(t.Signers) > room {
-		t.Signers, t.SignersIncomplete = nil, true
+func (r *keysReply) add(row nodeKeyReport, capacity int) int {
+	if len(row.Signers) > capacity {
+		row.Signers, row.SignersIncomplete = nil, true
 	}
-	r.Keys = append(r.Keys, t)
-	return room - len(t.Signers)
+	r.Keys = append(r.Keys, row)
+	return capacity - len(row.Signers)
 }
 
 // of is what is known of one key.
-func (e *Tracker) of(k keyAsk, now int64) keyRow {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	a := e.asked[k.NameHash].on(now / secondsOfDay)
-	t := keyRow{CountedSince: e.since, LastQueryAt: a.Last, Day: a.Day, DailyQueries: a.Days}
-	for _, g := range e.gaps {
+func (t *Tracker) localKeyReport(k keyQuery, now int64) nodeKeyReport {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	queries := t.queries[k.NameHash].shiftToDay(now / secondsPerDay)
+	row := nodeKeyReport{CountedSince: t.countedSince, LastQueryAt: queries.Last, Day: queries.Day, DailyQueries: queries.Days}
+	for _, g := range t.gaps {
 		// Keys that stopped signing before From are not concerned: see gap.
-		if k.RetiredAt != 0 && g.From <= k.RetiredAt && k.RetiredAt <= g.Until+clocksApart {
-			t.LastDeliveryAt = max(t.LastDeliveryAt, g.Until)
+		if k.RetiredAt != 0 && g.From <= k.RetiredAt && k.RetiredAt <= g.Until+maxClockSkew {
+			row.LastDeliveryAt = max(row.LastDeliveryAt, g.Until)
 		}
 		// A node that starts has applied all that it had applied before, so a key that it may
 		// have given out and forgotten is no younger than the gap.
-		t.SignersIncomplete = t.SignersIncomplete || g.Until >= max(now-k.CacheTTL, k.CreatedAt)
+		row.SignersIncomplete = row.SignersIncomplete || g.Until >= max(now-k.CacheTTL, k.CreatedAt)
 	}
-	place := make(map[uint32]int) // of a signer in the reply
-	for _, h := range e.handed.of(k.Domain)[k.Domain] {
-		if h.Key != k.Key && !slices.Contains(k.NewerKeys, h.Key) {
+	signerIndex := make(map[uint32]int) // of a signer in the reply
+	for _, d := range t.deliveries.shardFor(k.Domain)[k.Domain] {
+		if d.Key != k.Key && !slices.Contains(k.NewerKeys, d.Key) {
 			continue // an earlier one, or one of another algorithm
 		}
-		if h.Signatures > 0 { // a node signed with it, so nobody else has the key. But mail may be under way
-			if h.Key == k.Key {
-				t.LastDeliveryAt = max(t.LastDeliveryAt, h.At)
+		if d.Signatures > 0 { // a node signed with it, so nobody else has the key. But mail may be under way
+			if d.Key == k.Key {
+				row.LastDeliveryAt = max(row.LastDeliveryAt, d.At)
 			}
 			continue
 		}
-		i, ok := place[h.Signer]
+		i, ok := signerIndex[d.Signer]
 		if !ok {
-			i = len(t.Signers)
-			life := e.signers.lives[h.Signer]
-			place[h.Signer], t.Signers = i, append(t.Signers, SignerFetch{Signer: e.signers.list[h.Signer], FirstRequestAt: life.FirstSeenAt, LastRequestAt: life.LastSeenAt})
+			i = len(row.Signers)
+			activity := t.signers.activities[d.Signer]
+			signerIndex[d.Signer], row.Signers = i, append(row.Signers, SignerFetch{Signer: t.signers.byNumber[d.Signer], FirstRequestAt: activity.FirstSeenAt, LastRequestAt: activity.LastSeenAt})
 		}
-		t.Signers[i].note(&k, h)
-		t.LastDeliveryAt = max(t.LastDeliveryAt, t.Signers[i].FetchedAt)
+		row.Signers[i].addDelivery(&k, d)
+		row.LastDeliveryAt = max(row.LastDeliveryAt, row.Signers[i].FetchedAt)
 	}
-	return t
+	return row
 }
 
 // KeyUse is what all nodes know of one key.
@@ -171,86 +171,86 @@ type KeyReport struct {
 }
 
 // Usage is what a revocation may rest on.
-func (u *KeyReport) Usage(hold, now int64) keys.Usage {
-	e := keys.Usage{
-		Complete: len(u.UnreachableNodes) == 0, LastQueryAt: max(u.LastQueryAt, u.CountedSince), LastDeliveryAt: u.LastDeliveryAt,
+func (r *KeyReport) Usage(cacheTTL, now int64) keys.Usage {
+	usage := keys.Usage{
+		Complete: len(r.UnreachableNodes) == 0, LastQueryAt: max(r.LastQueryAt, r.CountedSince), LastDeliveryAt: r.LastDeliveryAt,
 	}
-	e.SignersSwitched = e.Complete && !u.SignersIncomplete && len(u.SignersOnOldKey(hold, now)) == 0
-	return e
+	usage.SignersSwitched = usage.Complete && !r.SignersIncomplete && len(r.SignersOnOldKey(cacheTTL, now)) == 0
+	return usage
 }
 
 // OnOld are the signers that fetched the key within a time and no later one since.
-func (u *KeyReport) SignersOnOldKey(hold, now int64) []SignerFetch {
-	var on []SignerFetch
-	for _, s := range u.Signers {
-		if s.onOld(hold, now) {
-			on = append(on, s)
+func (r *KeyReport) SignersOnOldKey(cacheTTL, now int64) []SignerFetch {
+	var signers []SignerFetch
+	for _, s := range r.Signers {
+		if s.usesOldKey(cacheTTL, now) {
+			signers = append(signers, s)
 		}
 	}
-	return on
+	return signers
 }
 
-func (u *KeyReport) add(t keyRow) {
-	u.CountedSince, u.LastQueryAt = max(u.CountedSince, t.CountedSince), max(u.LastQueryAt, t.LastQueryAt)
-	u.LastDeliveryAt, u.SignersIncomplete = max(u.LastDeliveryAt, t.LastDeliveryAt), u.SignersIncomplete || t.SignersIncomplete
-	a := asked{Day: u.Day, Days: u.DailyQueries}.on(t.Day)
-	b := asked{Day: t.Day, Days: t.DailyQueries}.on(a.Day)
-	for i := range a.Days {
-		a.Days[i] = uint32(min(uint64(a.Days[i])+uint64(b.Days[i]), 1<<32-1))
+func (r *KeyReport) merge(row nodeKeyReport) {
+	r.CountedSince, r.LastQueryAt = max(r.CountedSince, row.CountedSince), max(r.LastQueryAt, row.LastQueryAt)
+	r.LastDeliveryAt, r.SignersIncomplete = max(r.LastDeliveryAt, row.LastDeliveryAt), r.SignersIncomplete || row.SignersIncomplete
+	total := queryCounts{Day: r.Day, Days: r.DailyQueries}.shiftToDay(row.Day)
+	other := queryCounts{Day: row.Day, Days: row.DailyQueries}.shiftToDay(total.Day)
+	for i := range total.Days {
+		total.Days[i] = uint32(min(uint64(total.Days[i])+uint64(other.Days[i]), 1<<32-1))
 	}
-	u.Day, u.DailyQueries = a.Day, a.Days
-	for _, s := range t.Signers {
-		i := slices.IndexFunc(u.Signers, func(have SignerFetch) bool { return have.Signer == s.Signer })
+	r.Day, r.DailyQueries = total.Day, total.Days
+	for _, s := range row.Signers {
+		i := slices.IndexFunc(r.Signers, func(existing SignerFetch) bool { return existing.Signer == s.Signer })
 		if i < 0 {
-			u.Signers = append(u.Signers, s)
+			r.Signers = append(r.Signers, s)
 			continue
 		}
-		have := &u.Signers[i]
-		have.FetchedAt, have.SwitchedAt = max(have.FetchedAt, s.FetchedAt), max(have.SwitchedAt, s.SwitchedAt)
-		have.FirstRequestAt, have.LastRequestAt = earlier(have.FirstRequestAt, s.FirstRequestAt), max(have.LastRequestAt, s.LastRequestAt)
+		existing := &r.Signers[i]
+		existing.FetchedAt, existing.SwitchedAt = max(existing.FetchedAt, s.FetchedAt), max(existing.SwitchedAt, s.SwitchedAt)
+		existing.FirstRequestAt, existing.LastRequestAt = earlierNonzero(existing.FirstRequestAt, s.FirstRequestAt), max(existing.LastRequestAt, s.LastRequestAt)
 	}
 }
 
 // addVendors has each mail vendor that has the key use it now, however long its connector has been silent: nodes forget mail
 // servers, and a vendor signs on.
-func (u *KeyReport) addVendors(m state.State, k keyAsk, now int64) {
-	d, ok := m.Domain(k.Domain)
+func (r *KeyReport) addVendors(st state.State, k keyQuery, now int64) {
+	d, ok := st.Domain(k.Domain)
 	if !ok {
 		return
 	}
-	for v, at := range m.VendorStatuses(d) {
-		if !slices.Contains(at.Keys, k.Key) {
+	for v, vendorState := range st.VendorStatuses(d) {
+		if !slices.Contains(vendorState.Keys, k.Key) {
 			continue
 		}
-		u.LastDeliveryAt = max(u.LastDeliveryAt, now)
-		i := slices.IndexFunc(u.Signers, func(s SignerFetch) bool { return s.Signer.Name == v.Name && s.Signer.Tenant == "" })
+		r.LastDeliveryAt = max(r.LastDeliveryAt, now)
+		i := slices.IndexFunc(r.Signers, func(s SignerFetch) bool { return s.Signer.Name == v.Name && s.Signer.Tenant == "" })
 		if i < 0 {
-			i, u.Signers = len(u.Signers), append(u.Signers, SignerFetch{Signer: Signer{Name: v.Name}})
+			i, r.Signers = len(r.Signers), append(r.Signers, SignerFetch{Signer: Signer{Name: v.Name}})
 		}
-		u.Signers[i].FetchedAt, u.Signers[i].SwitchedAt = now, 0
+		r.Signers[i].FetchedAt, r.Signers[i].SwitchedAt = now, 0
 	}
 }
 
 // KeyUse asks every serving node about keys of a domain. The result has key IDs as its keys, and
 // names the nodes that did not answer within a few seconds.
-func (e *Tracker) DomainKeyReports(ctx context.Context, t state.ID, ids ...uint32) map[uint32]KeyReport {
-	m := e.c.State()
-	d, ok := m.Domain(t)
+func (t *Tracker) DomainKeyReports(ctx context.Context, domainID state.ID, ids ...uint32) map[uint32]KeyReport {
+	st := t.config.State()
+	d, ok := st.Domain(domainID)
 	if !ok {
 		return nil
 	}
 	ring := d.Ring()
-	var asks []keyAsk
+	var queries []keyQuery
 	for _, id := range ids {
-		if k, ok := ring.KeyByID(id); ok && len(asks) < MaxKeysPerRequest {
-			asks = append(asks, askOf(m, d, ring, k))
+		if k, ok := ring.KeyByID(id); ok && len(queries) < MaxKeysPerRequest {
+			queries = append(queries, newKeyQuery(st, d, ring, k))
 		}
 	}
-	uses := make(map[uint32]KeyReport)
-	for i, u := range e.gather(ctx, keysAsk{Index: m.Index(), Keys: asks}) {
-		uses[asks[i].Key] = u
+	reports := make(map[uint32]KeyReport)
+	for i, r := range t.collectKeyReports(ctx, keysRequest{Index: st.Index(), Keys: queries}) {
+		reports[queries[i].Key] = r
 	}
-	return uses
+	return reports
 }
 
 // KeyOf is a key of a domain.
@@ -261,61 +261,61 @@ type KeyRef struct {
 
 // UseAt is KeyUse for the keys of many domains, at most MaxUses. Only a leader whose clock most
 // nodes agree with may call it; now is its time.
-func (e *Tracker) KeyReportsAt(ctx context.Context, now int64, of []KeyRef) []KeyReport {
-	m := e.c.State()
-	ask := keysAsk{Index: m.Index(), Now: now}
-	uses, at := make([]KeyReport, len(of)), []int(nil)
-	for i, o := range of {
-		uses[i].UnreachableNodes = []string{e.c.ID} // where the key is gone
-		if d, ok := m.Domain(o.Domain); ok {
+func (t *Tracker) KeyReportsAt(ctx context.Context, now int64, refs []KeyRef) []KeyReport {
+	st := t.config.State()
+	req := keysRequest{Index: st.Index(), Now: now}
+	reports, positions := make([]KeyReport, len(refs)), []int(nil)
+	for i, ref := range refs {
+		reports[i].UnreachableNodes = []string{t.config.ID} // where the key is gone
+		if d, ok := st.Domain(ref.Domain); ok {
 			ring := d.Ring()
-			if k, ok := ring.KeyByID(o.Key); ok {
-				ask.Keys, at = append(ask.Keys, askOf(m, d, ring, k)), append(at, i)
+			if k, ok := ring.KeyByID(ref.Key); ok {
+				req.Keys, positions = append(req.Keys, newKeyQuery(st, d, ring, k)), append(positions, i)
 			}
 		}
 	}
-	for i, use := range e.gather(ctx, ask) {
-		uses[at[i]] = use
+	for i, report := range t.collectKeyReports(ctx, req) {
+		reports[positions[i]] = report
 	}
-	return uses
+	return reports
 }
 
 // askOf is how nodes are asked about a key.
-func askOf(m state.State, d *state.Domain, ring keys.Ring, k keys.Key) keyAsk {
+func newKeyQuery(st state.State, d *state.Domain, ring keys.Ring, k keys.Key) keyQuery {
 	name, err := d.KeyName(k)
 	if err != nil {
 		panic("a key without a name: " + err.Error())
 	}
-	ask := keyAsk{Domain: d.ID, Key: k.ID, NameHash: zone.NameHash(name), RetiredAt: k.RetiredAt, CreatedAt: k.CreatedAt}
+	query := keyQuery{Domain: d.ID, Key: k.ID, NameHash: zone.NameHash(name), RetiredAt: k.RetiredAt, CreatedAt: k.CreatedAt}
 	for i := range ring.Keys {
-		if o := &ring.Keys[i]; o.ID > k.ID && o.Algorithm == k.Algorithm {
-			ask.NewerKeys = append(ask.NewerKeys, o.ID)
+		if other := &ring.Keys[i]; other.ID > k.ID && other.Algorithm == k.Algorithm {
+			query.NewerKeys = append(query.NewerKeys, other.ID)
 		}
 	}
-	if pool, ok := m.PlatformConfig().Pool(d.Pool); ok {
-		ask.CacheTTL = pool.Policy.EffectiveCacheTTL(m.Time())
+	if pool, ok := st.PlatformConfig().Pool(d.Pool); ok {
+		query.CacheTTL = pool.Policy.EffectiveCacheTTL(st.Time())
 	}
-	return ask
+	return query
 }
 
 // gather asks every serving node about keys.
-func (e *Tracker) gather(ctx context.Context, ask keysAsk) []KeyReport {
-	uses := make([]KeyReport, len(ask.Keys))
-	askAll(ctx, e, question{Keys: &ask}, func(node string, r keysReply, err error) {
-		for i := range uses {
-			if err != nil || len(r.Keys) != len(uses) {
-				uses[i].UnreachableNodes = append(uses[i].UnreachableNodes, node)
+func (t *Tracker) collectKeyReports(ctx context.Context, req keysRequest) []KeyReport {
+	reports := make([]KeyReport, len(req.Keys))
+	queryAllNodes(ctx, t, request{Keys: &req}, func(node string, r keysReply, err error) {
+		for i := range reports {
+			if err != nil || len(r.Keys) != len(reports) {
+				reports[i].UnreachableNodes = append(reports[i].UnreachableNodes, node)
 			} else {
-				uses[i].add(r.Keys[i])
+				reports[i].merge(r.Keys[i])
 			}
 		}
 	})
-	now := e.c.State()
-	for i := range uses {
-		uses[i].Signers = withoutReplaced(now, uses[i].Signers)
-		uses[i].addVendors(now, ask.Keys[i], max(ask.Now, e.now()))
-		slices.Sort(uses[i].UnreachableNodes)
-		slices.SortFunc(uses[i].Signers, func(a, b SignerFetch) int { return a.Signer.Compare(b.Signer) })
+	st := t.config.State()
+	for i := range reports {
+		reports[i].Signers = removeReplacedSigners(st, reports[i].Signers)
+		reports[i].addVendors(st, req.Keys[i], max(req.Now, t.now()))
+		slices.Sort(reports[i].UnreachableNodes)
+		slices.SortFunc(reports[i].Signers, func(a, b SignerFetch) int { return a.Signer.Compare(b.Signer) })
 	}
-	return uses
+	return reports
 }

@@ -22,23 +22,23 @@ type signersReply struct {
 
 // NoteSigner notes a request of a mail server. current is until when it knows all changes of the keys that sign, in seconds
 // since 1970; 0: the request does not say that.
-func (e *Tracker) RecordSignerRequest(s Signer, current int64) {
-	now := e.now()
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.latest = max(e.latest, now)
-	if number, ok := e.signers.number(s); ok {
-		e.signers.lives[number].add(SignerActivity{LastSeenAt: now, SyncedAt: min(current, now), FirstSeenAt: now})
+func (t *Tracker) RecordSignerRequest(s Signer, syncedAt int64) {
+	now := t.now()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.latestTime = max(t.latestTime, now)
+	if number, ok := t.signers.numberFor(s); ok {
+		t.signers.activities[number].merge(SignerActivity{LastSeenAt: now, SyncedAt: min(syncedAt, now), FirstSeenAt: now})
 	}
 }
 
 // tellSigners lists the mail servers that this node knows.
-func (e *Tracker) tellSigners() (r signersReply) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	for i, s := range e.signers.list {
+func (t *Tracker) handleSignersRequest() (r signersReply) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for i, s := range t.signers.byNumber {
 		if s != (Signer{}) {
-			r.Signers, r.Activity = append(r.Signers, s), append(r.Activity, e.signers.lives[i])
+			r.Signers, r.Activity = append(r.Signers, s), append(r.Activity, t.signers.activities[i])
 		}
 	}
 	return r
@@ -47,30 +47,30 @@ func (e *Tracker) tellSigners() (r signersReply) {
 // Signers asks every serving node which mail servers it has heard of in the last 70 days. A server that came with a new token
 // after its old one ended is there once. silent are nodes that did not
 // answer within a few seconds.
-func (e *Tracker) Signers(ctx context.Context) (list []SignerStatus, silent []string) {
+func (t *Tracker) Signers(ctx context.Context) (list []SignerStatus, unreachable []string) {
 	all := make(map[Signer]SignerActivity)
-	askAll(ctx, e, question{}, func(node string, r signersReply, err error) {
+	queryAllNodes(ctx, t, request{}, func(node string, r signersReply, err error) {
 		if err != nil || len(r.Signers) != len(r.Activity) {
-			silent = append(silent, node)
+			unreachable = append(unreachable, node)
 			return
 		}
 		for i, s := range r.Signers {
-			life := all[s]
-			life.add(r.Activity[i])
-			all[s] = life
+			activity := all[s]
+			activity.merge(r.Activity[i])
+			all[s] = activity
 		}
 	})
-	machine := e.c.State()
-	for s := range replacedSigners(machine, all) {
-		if !validToken(machine, s.Token) { // otherwise two mail servers may have the same name, which people should see
+	st := t.config.State()
+	for s := range replacedSigners(st, all) {
+		if !isValidToken(st, s.Token) { // otherwise two mail servers may have the same name, which people should see
 			delete(all, s)
 		}
 	}
 	for _, s := range slices.SortedFunc(maps.Keys(all), Signer.Compare) {
 		list = append(list, SignerStatus{s, all[s]})
 	}
-	slices.Sort(silent)
-	return list, silent
+	slices.Sort(unreachable)
+	return list, unreachable
 }
 
 // replacedSigners are the mail servers that have a newer token now, given when each was heard of. An emergency must not
@@ -78,38 +78,38 @@ func (e *Tracker) Signers(ctx context.Context) (list []SignerStatus, silent []st
 //
 // A name is enough to know a mail server again, because each has its own. An address is not: several may share one, each
 // with a token of its own. So there, the old token must be invalid, and the new one must come after its last request.
-func replacedSigners(m state.State, all map[Signer]SignerActivity) map[Signer]bool {
+func replacedSigners(st state.State, all map[Signer]SignerActivity) map[Signer]bool {
 	type host struct {
 		name    string
 		address netip.Addr
 	}
-	latest, newest := make(map[host]Signer, len(all)), make(map[host]Signer, len(all)) // by the last and by the first request
-	for s, life := range all {
-		of := host{s.Name, s.Address}
-		if o, ok := latest[of]; !s.Overflow && (!ok || life.LastSeenAt > all[o].LastSeenAt) {
-			latest[of] = s
+	lastSeen, newest := make(map[host]Signer, len(all)), make(map[host]Signer, len(all)) // by the last and by the first request
+	for s, activity := range all {
+		h := host{s.Name, s.Address}
+		if other, ok := lastSeen[h]; !s.Overflow && (!ok || activity.LastSeenAt > all[other].LastSeenAt) {
+			lastSeen[h] = s
 		}
-		if o, ok := newest[of]; !ok || life.FirstSeenAt > all[o].FirstSeenAt {
-			newest[of] = s
+		if other, ok := newest[h]; !ok || activity.FirstSeenAt > all[other].FirstSeenAt {
+			newest[h] = s
 		}
 	}
 	replaced := make(map[Signer]bool)
-	for s, life := range all {
-		of := host{s.Name, s.Address}
-		now, ok := latest[of]
-		if !ok || s.Overflow || life.LastSeenAt >= all[now].LastSeenAt || s.Token == now.Token {
+	for s, activity := range all {
+		h := host{s.Name, s.Address}
+		successor, ok := lastSeen[h]
+		if !ok || s.Overflow || activity.LastSeenAt >= all[successor].LastSeenAt || s.Token == successor.Token {
 			continue
 		}
-		if s.Name != "" || !validToken(m, s.Token) && newest[of] != s && all[newest[of]].FirstSeenAt >= life.LastSeenAt {
+		if s.Name != "" || !isValidToken(st, s.Token) && newest[h] != s && all[newest[h]].FirstSeenAt >= activity.LastSeenAt {
 			replaced[s] = true
 		}
 	}
 	return replaced
 }
 
-func validToken(m state.State, id string) bool {
-	token, ok := m.Accounts().Token(id)
-	return ok && (token.ExpiresAt == 0 || token.ExpiresAt > m.Time())
+func isValidToken(st state.State, id string) bool {
+	token, ok := st.Accounts().Token(id)
+	return ok && (token.ExpiresAt == 0 || token.ExpiresAt > st.Time())
 }
 
 // lifeFor says when a mail server was heard of, as far as one domain is concerned. used is its last request about that domain's keys.
@@ -117,34 +117,34 @@ func validToken(m state.State, id string) bool {
 //
 // For a server without a name, any request shows that it ran beside a newer one. For a server with a name, only used counts. Two
 // servers may have the same name by mistake, and a request of one must not hide that the other still signs with a key.
-func lifeFor(s Signer, first, last, used int64) SignerActivity {
+func activityForDomain(s Signer, first, last, lastKeyRequest int64) SignerActivity {
 	if s.Name != "" {
 		last = 0
 	}
-	return SignerActivity{FirstSeenAt: first, LastSeenAt: max(last, used)}
+	return SignerActivity{FirstSeenAt: first, LastSeenAt: max(last, lastKeyRequest)}
 }
 
 // withoutReplaced leaves out mail servers that have a newer token now.
-func withoutReplaced(m state.State, list []SignerFetch) []SignerFetch {
+func removeReplacedSigners(st state.State, list []SignerFetch) []SignerFetch {
 	all := make(map[Signer]SignerActivity, len(list))
 	for _, s := range list {
-		all[s.Signer] = lifeFor(s.Signer, s.FirstRequestAt, s.LastRequestAt, max(s.FetchedAt, s.SwitchedAt))
+		all[s.Signer] = activityForDomain(s.Signer, s.FirstRequestAt, s.LastRequestAt, max(s.FetchedAt, s.SwitchedAt))
 	}
-	replaced := replacedSigners(m, all)
+	replaced := replacedSigners(st, all)
 	return slices.DeleteFunc(list, func(s SignerFetch) bool { return replaced[s.Signer] })
 }
 
 // dropReplaced is withoutReplaced for all that mail servers got of one domain. lives is when each was heard of.
-func dropReplaced(m state.State, by map[Signer][]handed, lives map[Signer]SignerActivity) {
-	all := make(map[Signer]SignerActivity, len(by))
-	for s, list := range by {
-		var used int64
-		for _, h := range list {
-			used = max(used, h.At)
+func deleteReplacedSigners(st state.State, bySigner map[Signer][]delivery, activities map[Signer]SignerActivity) {
+	all := make(map[Signer]SignerActivity, len(bySigner))
+	for s, list := range bySigner {
+		var lastKeyRequest int64
+		for _, d := range list {
+			lastKeyRequest = max(lastKeyRequest, d.At)
 		}
-		all[s] = lifeFor(s, lives[s].FirstSeenAt, lives[s].LastSeenAt, used)
+		all[s] = activityForDomain(s, activities[s].FirstSeenAt, activities[s].LastSeenAt, lastKeyRequest)
 	}
-	for s := range replacedSigners(m, all) {
-		delete(by, s)
+	for s := range replacedSigners(st, all) {
+		delete(bySigner, s)
 	}
 }

@@ -8,14 +8,14 @@ import (
 const (
 	// maxAddresses bounds the addresses that are told apart for one access token. A fleet
 	// whose machines come and go has many in usageKept.
-	maxAddresses = 256
+	maxSignersPerToken = 256
 	// maxTenantAddresses is the same for a token of a tenant. Anybody may have hundreds of accounts, and
 	// a mail server may call itself what it likes.
-	maxTenantAddresses = 8
+	maxSignersPerTenantToken = 8
 	// maxSigners bounds all signers that a node remembers, at some 150 bytes each.
 	maxSigners = 1 << 16
 	// signerNet is how much of an IPv6 address counts: a host may use all of its /64.
-	signerNet = 64
+	ipv6SignerPrefixLen = 64
 )
 
 // Signer is a mail server, as far as nodes tell them apart: by its access token and its name, or the
@@ -40,12 +40,12 @@ type Signer struct {
 }
 
 // SignerAt is the signer with an access token at a client address.
-func SignerFromAddr(token string, from netip.Addr) Signer {
-	if from.Is6() && !from.Is4In6() {
-		net, _ := from.Prefix(signerNet) // it has no zone, and so many bits
-		from = net.Addr()
+func SignerFromAddr(token string, addr netip.Addr) Signer {
+	if addr.Is6() && !addr.Is4In6() {
+		prefix, _ := addr.Prefix(ipv6SignerPrefixLen) // it has no zone, and so many bits
+		addr = prefix.Addr()
 	}
-	return Signer{Token: token, Address: from.Unmap()}
+	return Signer{Token: token, Address: addr.Unmap()}
 }
 
 // From is the address in words; empty for the node's own socket.
@@ -54,7 +54,7 @@ func (s Signer) AddressString() string {
 	case s.Overflow:
 		return "others"
 	case s.Address.Is6():
-		return netip.PrefixFrom(s.Address, signerNet).String()
+		return netip.PrefixFrom(s.Address, ipv6SignerPrefixLen).String()
 	case s.Address.IsValid():
 		return s.Address.String()
 	}
@@ -62,8 +62,8 @@ func (s Signer) AddressString() string {
 }
 
 // Compare orders signers by token, then by name and address.
-func (s Signer) Compare(o Signer) int {
-	return cmp.Or(cmp.Compare(s.Token, o.Token), cmp.Compare(s.Name, o.Name), s.Address.Compare(o.Address), cmp.Compare(s.AddressString(), o.AddressString()))
+func (s Signer) Compare(other Signer) int {
+	return cmp.Or(cmp.Compare(s.Token, other.Token), cmp.Compare(s.Name, other.Name), s.Address.Compare(other.Address), cmp.Compare(s.AddressString(), other.AddressString()))
 }
 
 // SignerLife is when a mail server was last heard of, in seconds since 1970.
@@ -78,12 +78,12 @@ type SignerActivity struct {
 }
 
 // add takes what another node, or a later request, says.
-func (l *SignerActivity) add(o SignerActivity) {
-	l.LastSeenAt, l.SyncedAt, l.FirstSeenAt = max(l.LastSeenAt, o.LastSeenAt), max(l.SyncedAt, o.SyncedAt), earlier(l.FirstSeenAt, o.FirstSeenAt)
+func (a *SignerActivity) merge(other SignerActivity) {
+	a.LastSeenAt, a.SyncedAt, a.FirstSeenAt = max(a.LastSeenAt, other.LastSeenAt), max(a.SyncedAt, other.SyncedAt), earlierNonzero(a.FirstSeenAt, other.FirstSeenAt)
 }
 
 // earlier is the first of two times. 0 is no time.
-func earlier(a, b int64) int64 {
+func earlierNonzero(a, b int64) int64 {
 	if a == 0 || b == 0 {
 		return max(a, b)
 	}
@@ -92,21 +92,21 @@ func earlier(a, b int64) int64 {
 
 // signerTable gives signers numbers, so that a hand-out takes 16 bytes.
 type signerTable struct {
-	list      []Signer // by number; zero: free
-	lives     []SignerActivity
-	numbers   map[Signer]uint32
-	free      []uint32
-	addresses map[string]int // by access token
+	byNumber     []Signer // by number; zero: free
+	activities   []SignerActivity
+	numbers      map[Signer]uint32
+	free         []uint32
+	countByToken map[string]int // by access token
 }
 
 // tableOf is the table with these signers at their numbers; false where one is there twice.
-func tableOf(list []Signer, lives []SignerActivity) (signerTable, bool) {
-	t := signerTable{list: list, lives: lives, numbers: make(map[Signer]uint32), addresses: make(map[string]int)}
-	if len(list) != len(lives) {
+func newSignerTable(byNumber []Signer, activities []SignerActivity) (signerTable, bool) {
+	t := signerTable{byNumber: byNumber, activities: activities, numbers: make(map[Signer]uint32), countByToken: make(map[string]int)}
+	if len(byNumber) != len(activities) {
 		return t, false
 	}
-	for i, s := range list {
-		if _, twice := t.numbers[s]; twice {
+	for i, s := range byNumber {
+		if _, dup := t.numbers[s]; dup {
 			return t, false
 		}
 		if s == (Signer{}) {
@@ -114,50 +114,50 @@ func tableOf(list []Signer, lives []SignerActivity) (signerTable, bool) {
 			continue
 		}
 		t.numbers[s] = uint32(i)
-		t.addresses[s.Token]++
+		t.countByToken[s.Token]++
 	}
 	return t, true
 }
 
 // number is that of a signer, new or not. One that finds no room counts among the others
 // of its token; false where there is none for these either.
-func (t *signerTable) number(s Signer) (uint32, bool) {
+func (t *signerTable) numberFor(s Signer) (uint32, bool) {
 	if n, ok := t.numbers[s]; ok {
 		return n, true
 	}
-	most, room := maxAddresses, maxSigners
+	tokenLimit, totalLimit := maxSignersPerToken, maxSigners
 	if s.Tenant != "" {
-		most, room = maxTenantAddresses, maxSigners/2
+		tokenLimit, totalLimit = maxSignersPerTenantToken, maxSigners/2
 	}
-	if full := t.addresses[s.Token] >= most || len(t.numbers) >= room; full && !s.Overflow {
-		return t.number(Signer{Token: s.Token, Overflow: true, Tenant: s.Tenant})
+	if full := t.countByToken[s.Token] >= tokenLimit || len(t.numbers) >= totalLimit; full && !s.Overflow {
+		return t.numberFor(Signer{Token: s.Token, Overflow: true, Tenant: s.Tenant})
 	}
 	if len(t.numbers) >= 2*maxSigners {
 		return 0, false
 	}
-	n := uint32(len(t.list))
+	n := uint32(len(t.byNumber))
 	if last := len(t.free) - 1; last >= 0 {
 		n, t.free = t.free[last], t.free[:last]
-		t.list[n], t.lives[n] = s, SignerActivity{}
+		t.byNumber[n], t.activities[n] = s, SignerActivity{}
 	} else {
-		t.list, t.lives = append(t.list, s), append(t.lives, SignerActivity{})
+		t.byNumber, t.activities = append(t.byNumber, s), append(t.activities, SignerActivity{})
 	}
 	t.numbers[s] = n
-	t.addresses[s.Token]++
+	t.countByToken[s.Token]++
 	return n, true
 }
 
 // keep forgets the signers whose numbers are not in use, and that were last heard of before a time.
-func (t *signerTable) keep(used []bool, since int64) {
-	for i, s := range t.list {
-		if s == (Signer{}) || i < len(used) && used[i] || t.lives[i].LastSeenAt >= since {
+func (t *signerTable) prune(used []bool, cutoff int64) {
+	for i, s := range t.byNumber {
+		if s == (Signer{}) || i < len(used) && used[i] || t.activities[i].LastSeenAt >= cutoff {
 			continue
 		}
 		delete(t.numbers, s)
-		if t.addresses[s.Token]--; t.addresses[s.Token] == 0 {
-			delete(t.addresses, s.Token)
+		if t.countByToken[s.Token]--; t.countByToken[s.Token] == 0 {
+			delete(t.countByToken, s.Token)
 		}
-		t.list[i], t.lives[i] = Signer{}, SignerActivity{}
+		t.byNumber[i], t.activities[i] = Signer{}, SignerActivity{}
 		t.free = append(t.free, uint32(i))
 	}
 }
