@@ -8,18 +8,18 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// gatherTime is how long nodes have to answer.
+// replyTimeout is how long queryAllNodes waits for the nodes to reply.
 const replyTimeout = 5 * time.Second
 
-// question is what one node asks another about its Record. Without a field, it asks which mail
-// servers the node knows.
+// A request is a query to another node's Tracker. At most one field is set. An empty request asks
+// for the signers that the node knows.
 type request struct {
 	Keys       *keysRequest       `cbor:"1,keyasint,omitempty"`
 	Deliveries *deliveriesRequest `cbor:"2,keyasint,omitempty"`
 	Signatures *signaturesRequest `cbor:"3,keyasint,omitempty"`
 }
 
-// Answer answers what another node's Record asks.
+// HandleRequest decodes a request from another node's Tracker and returns the reply.
 func (t *Tracker) HandleRequest(ctx context.Context, body []byte) (any, error) {
 	var req request
 	if err := cbor.Unmarshal(body, &req); err != nil {
@@ -40,11 +40,12 @@ func (t *Tracker) handle(ctx context.Context, req request) (any, error) {
 	return t.handleSignersRequest(), nil
 }
 
-// askAll asks every serving node, this one included. take gets one answer after the other.
+// queryAllNodes sends req to every serving node concurrently, including this one. It calls onReply
+// once per node, and never concurrently.
 func queryAllNodes[Reply any](ctx context.Context, t *Tracker, req request, onReply func(node string, reply Reply, err error)) {
 	ctx, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
-	var mu sync.Mutex // held while take runs
+	var mu sync.Mutex // serializes calls to onReply
 	var wg sync.WaitGroup
 	for _, node := range t.config.ServingNodes() {
 		wg.Go(func() {

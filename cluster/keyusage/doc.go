@@ -1,15 +1,16 @@
-// Package keyusage says which keys are in use: which mail servers got the private key, and
-// whether resolvers still ask for its public key. An old key is revoked only when nobody uses it
-// any more, so what this package says may be too careful, and never too hopeful.
+// Package keyusage tracks which DKIM keys are in use: which signers (mail servers and vendor
+// connectors) have fetched a private key, and whether resolvers still query its public key. A
+// retired key is revoked only when it is unused, so the package may overstate usage but never
+// understates it.
 //
-// Each node keeps a Record of what it saw itself, in a file beside its log. To learn about a key, a
-// node asks all others. A node that doesn't answer, or that lost a part of its record, is named:
-// what is not known counts as used.
+// Each node has a [Tracker], which records the node's own observations in a file next to its log.
+// To report on a key, a node queries all serving nodes. The result names any node that did not
+// reply or has lost data, and unknown usage counts as use.
 //
-// record.go is what a node remembers, and file.go how that is stored. signer.go says how mail
-// servers are told apart. ask.go asks all nodes: about keys (key.go), about mail servers (lives.go),
-// about all that a rotation of many domains replaces (fleet.go), and about signatures that nodes made
-// for mail servers without keys (signed.go).
+// Start with [Tracker] and [Signer]. [Tracker.DomainKeyReports] reports on keys, [Tracker.Signers]
+// on signers, [Tracker.RotationSigners] on the keys that a bulk rotation replaces, and
+// [Tracker.SignatureCounts] on the signatures that nodes created for signers without keys.
 //
-// This package does not decide when a key is revoked: keys does, and internal/leader asks for it.
+// The package does not decide when a key is revoked. Package keys does, and internal/leader
+// proposes the step.
 package keyusage

@@ -14,39 +14,40 @@ import (
 	"authd/cluster/state"
 )
 
-// usageFile is the content of the file: CBOR behind its SHA-256. The forms of
-// its parts are those of the memory; there is no other reader. Hand-outs are encoded one
-// share at a time, so that no mail server waits for all of them.
+// A usageFile is a Tracker's state on disk, stored as a SHA-256 checksum followed by CBOR. It
+// reuses the in-memory types, because no other program reads it. Deliveries are encoded one shard
+// at a time, so that saving does not block signers for long.
 type usageFile struct {
 	Version      int                    `cbor:"1,keyasint"`
 	Completeness completeness           `cbor:"2,keyasint"`
-	StateTime    int64                  `cbor:"3,keyasint"` // machine time of the node when it was written
+	StateTime    int64                  `cbor:"3,keyasint"` // the replicated state's time when the file was written
 	Since        int64                  `cbor:"4,keyasint"`
 	Gaps         []dataGap              `cbor:"5,keyasint"`
 	Queries      map[uint64]queryCounts `cbor:"6,keyasint"`
-	Deliveries   []cbor.RawMessage      `cbor:"7,keyasint"` // handedBy
+	Deliveries   []cbor.RawMessage      `cbor:"7,keyasint"` // one element per shard of a deliveryTable
 	Latest       int64                  `cbor:"8,keyasint"`
-	Signers      []Signer               `cbor:"9,keyasint"` // by the numbers of Handed
+	Signers      []Signer               `cbor:"9,keyasint"` // indexed by delivery.Signer
 	Activity     []SignerActivity       `cbor:"10,keyasint"`
 }
 
-// savedAs says what happened after a file was written.
+// A completeness value indicates which data in a usage file is final, meaning that the node
+// observed no more of it after the file was written.
 type completeness uint8
 
 const (
-	completeNone       completeness = 0 // anything
-	completeDeliveries completeness = 1 // the node gave no key; it may have answered DNS
-	completeAll        completeness = 2 // nothing
+	completeNone       completeness = 0 // the node may have delivered keys and answered queries since
+	completeDeliveries completeness = 1 // the node has delivered no key since, but may have answered queries
+	completeAll        completeness = 2 // the node has done neither since
 )
 
 const (
 	usageFileVersion = 5
-	// maxUsageFile bounds what a broken file makes us read.
+	// maxUsageFileSize limits the bytes that are read from a corrupt file.
 	maxUsageFileSize = 512 << 20
 )
 
-// save writes the counts. The machine's time is read first: what it says was
-// applied when the counts were taken.
+// save writes the tracker's data to disk. It reads the state's time first, so that the node had
+// applied everything up to that time when the data was collected.
 func (t *Tracker) save(level completeness) error {
 	f := usageFile{Version: usageFileVersion, Completeness: level, StateTime: t.config.State().Time()}
 	for i := range t.deliveries {
@@ -77,7 +78,8 @@ func (t *Tracker) save(level completeness) error {
 	return nil
 }
 
-// load reads the saved counts. If the file is not complete, the time since it was saved is unknown.
+// load reads the saved data. Unless the file is marked as complete, it treats usage since the file
+// was written as unknown.
 func (t *Tracker) load(now int64) error {
 	info, err := os.Stat(t.path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -140,7 +142,8 @@ func usageDecMode() cbor.DecMode {
 	return mode
 }
 
-// handed decodes the hand-outs. It refuses those to signers that are not in the list.
+// decodeDeliveries decodes the file's deliveries and signers, and counts the deliveries. It returns
+// an error if a delivery refers to an unknown signer.
 func (f *usageFile) decodeDeliveries() (table deliveryTable, signers signerTable, entries int, err error) {
 	table = newDeliveryTable()
 	signers, ok := newSignerTable(f.Signers, f.Activity)

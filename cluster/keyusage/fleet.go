@@ -13,40 +13,41 @@ import (
 )
 
 const (
-	// maxHandedRows bounds the hand-outs of one reply, some 30 bytes each.
+	// maxDeliveryRows limits the deliveries in one reply, which take about 30 bytes each.
 	maxDeliveryRows = 1 << 16
-	// handedAim is how many are to be in memory at a time.
+	// targetDeliveriesPerBatch is the number of deliveries that a scan aims to hold in memory at
+	// once.
 	targetDeliveriesPerBatch = 4096
-	// handedFirst is how many shares are asked for at first; then as many as have
-	// about handedAim hand-outs.
+	// initialShardsPerBatch is the number of shards in a scan's first request. Later requests are
+	// sized to return about targetDeliveriesPerBatch deliveries.
 	initialShardsPerBatch = 8
-	// givenOn is longer than a key can be fetched by its selector after its successor
-	// signs, with what clocks may be apart, in seconds.
+	// oldKeyFetchPeriod is an upper bound, in seconds and including clock skew, on how long a key
+	// can still be fetched by selector after its successor was activated.
 	oldKeyFetchPeriod = 20 * 60
-	// walkTime bounds a walk over all hand-outs. Another begins walkRest, and
-	// walkShare times as long as it took, after it at the earliest.
+	// scanTimeout limits a scan of all deliveries. The next scan starts no sooner than
+	// minScanInterval after it, and no sooner than scanCooldownFactor times its duration.
 	scanTimeout        = time.Minute
 	minScanInterval    = 2 * time.Second
 	scanCooldownFactor = 20
 )
 
-// handedAsk asks for the hand-outs of the domains in a range of shares.
+// A deliveriesRequest asks a node for its key deliveries for the domains in a range of shards.
 type deliveriesRequest struct {
-	Index      uint64 `cbor:"1,keyasint"` // to have been applied before the answer
+	Index      uint64 `cbor:"1,keyasint"` // log index to apply before replying
 	FirstShard int    `cbor:"2,keyasint"`
-	EndShard   int    `cbor:"3,keyasint"` // the share behind the last
-	Since      int64  `cbor:"4,keyasint"` // earlier ones do not matter
+	EndShard   int    `cbor:"3,keyasint"` // exclusive
+	Since      int64  `cbor:"4,keyasint"` // omit deliveries before this Unix time
 }
 
 type deliveriesReply struct {
 	Signers         []Signer      `cbor:"1,keyasint"`
-	FirstSeenAt     []int64       `cbor:"4,keyasint"` // the first request of each
-	LastSeenAt      []int64       `cbor:"5,keyasint"` // and the last
+	FirstSeenAt     []int64       `cbor:"4,keyasint"` // time of each signer's first request
+	LastSeenAt      []int64       `cbor:"5,keyasint"` // time of each signer's last request
 	Rows            []deliveryRow `cbor:"2,keyasint"`
-	IncompleteUntil int64         `cbor:"3,keyasint"` // there may have been more until then
+	IncompleteUntil int64         `cbor:"3,keyasint"` // deliveries up to this time may be missing
 }
 
-// handedRow is a hand-out to a signer, by its place in the list.
+// A deliveryRow is one delivery in a deliveriesReply. Signer is an index into the reply's Signers.
 type deliveryRow struct {
 	_       struct{} `cbor:",toarray"`
 	Domain  state.ID
@@ -54,10 +55,10 @@ type deliveryRow struct {
 	Key     uint32
 	At      int64
 	Dropped bool
-	Signed  bool // by a node: the signer has no keys
+	Signed  bool // the node signed for the signer, which holds no keys
 }
 
-// tellHanded says whom this node gave keys to.
+// handleDeliveriesRequest returns this node's key deliveries in the requested shards.
 func (t *Tracker) handleDeliveriesRequest(ctx context.Context, req deliveriesRequest) (deliveriesReply, error) {
 	if err := t.waitUpToDate(ctx, req.Index); err != nil {
 		return deliveriesReply{}, err
@@ -97,32 +98,33 @@ func (t *Tracker) appendShardDeliveries(shard int, since int64, signerIndex map[
 	}
 }
 
-// FleetSigners is who signs with keys that a rotation replaces.
+// RotationSigners lists the signers that still use keys that a bulk rotation replaces.
 type RotationSigners struct {
 	At        time.Time
-	OnOldKeys []Signer // in order
-	// SilentNodes are nodes that did not say, or do not know, whom they gave keys to.
+	OnOldKeys []Signer // sorted by Signer.Compare
+	// UnreportedNodes lists the nodes that did not reply, or whose record of deliveries is
+	// incomplete.
 	UnreportedNodes []string
 }
 
-// signersWalk is what is known of one rotation's signers, as of the last walk.
+// A signerScan holds the progress and the last result of the scans for one bulk rotation.
 type signerScan struct {
-	running    chan struct{} // closed at the end of the walk that is under way; nil: none
+	running    chan struct{} // closed when the current scan ends; nil if none is running
 	hasResult  bool
 	result     RotationSigners
-	nextScanAt time.Time // the earliest that another walk begins
+	nextScanAt time.Time // earliest start of the next scan
 }
 
-// walks are those of all rotations.
+// signerScans holds the signerScan of each bulk rotation.
 type signerScans struct {
-	mu         sync.Mutex // guards of and what it holds
+	mu         sync.Mutex // guards byRotation and its values
 	byRotation map[state.ID]*signerScan
 }
 
-// FleetSigners lists the mail servers that still use old keys of a rotation. For that, it asks all
-// nodes which keys they gave out. That takes long, so it happens only now and then, and takes at
-// most a twentieth of the time. In between, FleetSigners returns the last result. False: there is
-// no result yet.
+// RotationSigners returns the signers that still use the old keys of bulk rotation id. That
+// requires a slow scan of all nodes' deliveries, so scans are limited to about 5% of the time, and
+// calls in between return the last result. It reports false if the rotation does not exist or there
+// is no result yet.
 func (t *Tracker) RotationSigners(ctx context.Context, id state.ID) (RotationSigners, bool) {
 	s := &t.scans
 	s.mu.Lock()
@@ -143,7 +145,7 @@ func (t *Tracker) RotationSigners(ctx context.Context, id state.ID) (RotationSig
 	}
 	if scan.running == nil && !time.Now().Before(scan.nextScanAt) {
 		scan.running = make(chan struct{})
-		go t.runSignerScan(scan, st, r) // bounded by walkTime; a node that closes waits for none
+		go t.runSignerScan(scan, st, r) // bounded by scanTimeout; Close does not wait for it
 	}
 	running := scan.running
 	s.mu.Unlock()
@@ -170,7 +172,8 @@ func (t *Tracker) runSignerScan(scan *signerScan, st state.State, r *state.BulkR
 	scan.nextScanAt = time.Now().Add(max(minScanInterval, scanCooldownFactor*time.Since(start)))
 }
 
-// signersOn asks all nodes for what they handed out, some domains at a time.
+// findSignersOnOldKeys scans the deliveries of all nodes, in batches of shards, for signers that
+// use a key that r replaces.
 func (t *Tracker) findSignersOnOldKeys(ctx context.Context, st state.State, r *state.BulkRotation) RotationSigners {
 	now := t.config.Now()
 	s := signerSearch{st: st, r: r, now: now.Unix(), onOldKeys: make(map[Signer]bool), activities: make(map[Signer]SignerActivity), unreported: make(map[string]bool)}
@@ -185,12 +188,13 @@ func (t *Tracker) findSignersOnOldKeys(ctx context.Context, st state.State, r *s
 		first, batchSize = until, max(1, min(4*batchSize, batchSize*targetDeliveriesPerBatch/max(rows, 1)))
 	}
 	if ctx.Err() != nil {
-		s.unreported[t.config.ID] = true // there was no time to ask for all
+		s.unreported[t.config.ID] = true // the scan did not finish in time
 	}
 	return RotationSigners{At: now, OnOldKeys: slices.SortedFunc(maps.Keys(s.onOldKeys), Signer.Compare), UnreportedNodes: slices.Sorted(maps.Keys(s.unreported))}
 }
 
-// LongestHold is for how long, in seconds, any mail server may use what it fetched.
+// MaxSignerCacheTTL returns the longest time, in seconds, for which any pool lets a signer cache a
+// key. It is at least that of the default policy.
 func MaxSignerCacheTTL(st state.State) int64 {
 	ttl := keys.DefaultPolicy().EffectiveCacheTTL(st.Time())
 	for p := range st.PlatformConfig().Pools() {
@@ -199,8 +203,9 @@ func MaxSignerCacheTTL(st state.State) int64 {
 	return ttl
 }
 
-// gatherHanded is what all nodes handed out of the domains in a range, by signer.
-// What a node lost before a time does not matter. lives gets when each signer was heard of.
+// collectDeliveries returns the deliveries of all nodes that match req, by domain and signer. It
+// merges the signers' request times into activities. It adds to unreported each node that did not
+// reply, or that may have lost deliveries after relevantSince.
 func (t *Tracker) collectDeliveries(ctx context.Context, req deliveriesRequest, relevantSince int64, activities map[Signer]SignerActivity, unreported map[string]bool) map[state.ID]map[Signer][]delivery {
 	all := make(map[state.ID]map[Signer][]delivery)
 	queryAllNodes(ctx, t, request{Deliveries: &req}, func(node string, r deliveriesReply, err error) {
@@ -231,18 +236,18 @@ func (t *Tracker) collectDeliveries(ctx context.Context, req deliveriesRequest, 
 	return all
 }
 
-// HandedShares is the number of parts in which Fetched lists the domains.
+// NumShards is the number of shards into which [Tracker.FetchedDomains] divides the domains.
 const NumShards = numShards
 
-// Fetched lists the domains of which a mail server got a key since a time, from any node. It lists those in the
-// shares from first on and before until. A share has the domains whose IDs begin with that byte. Nodes that do not
-// answer are left out.
+// FetchedDomains returns the domains for which a signer has fetched a key from any node since the
+// given Unix time. It covers the shards from first up to but not including until. A domain's shard
+// is the first byte of its ID. Nodes that do not reply are ignored.
 func (t *Tracker) FetchedDomains(ctx context.Context, first, until int, since int64) []state.ID {
 	req := deliveriesRequest{Index: t.config.State().Index(), FirstShard: first, EndShard: until, Since: since}
 	return slices.Collect(maps.Keys(t.collectDeliveries(ctx, req, since, make(map[Signer]SignerActivity), make(map[string]bool))))
 }
 
-// signerSearch looks for signers that are on the old key of any domain.
+// A signerSearch accumulates the signers that use an old key of any domain in a bulk rotation.
 type signerSearch struct {
 	st         state.State
 	r          *state.BulkRotation
@@ -252,8 +257,8 @@ type signerSearch struct {
 	unreported map[string]bool
 }
 
-// weigh looks at what signers got of one domain. A ring is looked into only for a
-// signer of whom nothing is known yet.
+// checkDomain adds the signers that use an old key of one domain to s.onOldKeys. It decodes the
+// domain's ring only if the status of some signer is still undecided.
 func (s *signerSearch) checkDomain(domainID state.ID, bySigner map[Signer][]delivery) {
 	deleteReplacedSigners(s.st, bySigner, s.activities)
 	maps.DeleteFunc(bySigner, func(id Signer, list []delivery) bool {
@@ -274,14 +279,14 @@ func (s *signerSearch) checkDomain(domainID state.ID, bySigner map[Signer][]deli
 	}
 }
 
-// fetchedSince says whether a signer fetched a key when every domain had switched
-// and no key before was given any more.
+// fetchedAfterRotation reports whether list has a delivery from after the rotation had finished and
+// its old keys could no longer be fetched.
 func (s *signerSearch) fetchedAfterRotation(list []delivery) bool {
 	return s.r.State == state.RotationDone && slices.ContainsFunc(list, func(d delivery) bool { return d.At > s.r.EndedAt+oldKeyFetchPeriod })
 }
 
-// onOld says whether a signer has an old key and no later one since, as
-// KeyUse.OnOld does.
+// signerUsesOldKey reports whether the deliveries in list show that a signer may still use the old
+// key, by the same rule as [KeyReport.SignersOnOldKey].
 func signerUsesOldKey(id Signer, list []delivery, old keyQuery, now int64) bool {
 	fetch := SignerFetch{Signer: id}
 	for _, d := range list {

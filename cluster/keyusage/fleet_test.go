@@ -7,8 +7,7 @@ import (
 	"authd/keys"
 )
 
-// A rotation was rolled back: every signer fetched a later key once, and signs with
-// the one before again.
+// After a rollback, a signer that once fetched a newer key counts as using the old key again.
 func TestSignerUsesOldKeyFollowsLastFetch(t *testing.T) {
 	query := keyQuery{Key: 1, CacheTTL: 100, NewerKeys: []uint32{2, 3}}
 	for name, tt := range map[string]struct {
@@ -30,7 +29,7 @@ func TestSignerUsesOldKeyFollowsLastFetch(t *testing.T) {
 	}
 }
 
-// To ask all nodes for all that they gave out takes long, so a page that is loaded again gets the last result.
+// Scanning all nodes' deliveries is slow, so an immediate second call returns the last result.
 func TestRotationSignersCachesLastScan(t *testing.T) {
 	n := newTestNode(t, 1_800_000_000)
 	id := state.ID{5}

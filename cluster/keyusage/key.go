@@ -10,29 +10,29 @@ import (
 )
 
 const (
-	// MaxUses bounds the keys that nodes are asked about at once.
+	// MaxKeysPerRequest limits the keys that nodes are asked about in one request.
 	MaxKeysPerRequest = 256
-	// maxSignerRows bounds the signers of all keys of one call, at
-	// some 40 bytes each.
+	// maxSignersPerReply limits the signer entries of all keys in one reply, which take about 40
+	// bytes each.
 	maxSignersPerReply = 1 << 16
 )
 
-// keyAsk is a key that nodes are asked about.
+// A keyQuery identifies a key whose usage is requested. Times are in Unix seconds.
 type keyQuery struct {
 	Domain    state.ID `cbor:"1,keyasint"`
 	Key       uint32   `cbor:"2,keyasint"`
-	NameHash  uint64   `cbor:"3,keyasint"` // zone.NameHash of where it is answered
-	RetiredAt int64    `cbor:"4,keyasint"` // since when it signs no more; 0: it signs
-	CacheTTL  int64    `cbor:"5,keyasint"` // the policy's SignerHold, in seconds
-	NewerKeys []uint32 `cbor:"6,keyasint"` // keys of its algorithm that came after it
-	CreatedAt int64    `cbor:"7,keyasint"` // nobody had it before
+	NameHash  uint64   `cbor:"3,keyasint"` // zone.NameHash of the key record's owner name
+	RetiredAt int64    `cbor:"4,keyasint"` // 0 if the key has not been retired
+	CacheTTL  int64    `cbor:"5,keyasint"` // how long a signer may cache the key, in seconds
+	NewerKeys []uint32 `cbor:"6,keyasint"` // IDs of later keys of the same algorithm
+	CreatedAt int64    `cbor:"7,keyasint"` // no delivery can be older than this
 }
 
 type keysRequest struct {
-	Index uint64     `cbor:"1,keyasint"` // to have been applied before the answer
+	Index uint64     `cbor:"1,keyasint"` // log index to apply before replying
 	Keys  []keyQuery `cbor:"2,keyasint"`
-	// Now is the time, in seconds since 1970, where the one who asks leads and most
-	// nodes agree with its clock; 0 otherwise.
+	// Now is the current Unix time if the sender is the leader and a majority of the nodes agrees
+	// with its clock. Otherwise it is 0.
 	Now int64 `cbor:"3,keyasint,omitempty"`
 }
 
@@ -40,40 +40,41 @@ type keysReply struct {
 	Keys []nodeKeyReport `cbor:"1,keyasint"`
 }
 
-// keyRow is what one node knows of a key.
+// A nodeKeyReport is one node's usage data for one key.
 type nodeKeyReport struct {
-	CountedSince      int64                    `cbor:"1,keyasint"` // its count of queries is whole since
-	LastQueryAt       int64                    `cbor:"2,keyasint"` // last query; 0: none
+	CountedSince      int64                    `cbor:"1,keyasint"` // the node has counted all queries since this time
+	LastQueryAt       int64                    `cbor:"2,keyasint"` // 0 if there was no query
 	Day               int64                    `cbor:"3,keyasint"`
 	DailyQueries      [QueryHistoryDays]uint32 `cbor:"4,keyasint"`
-	LastDeliveryAt    int64                    `cbor:"5,keyasint"` // last handing out, or when one may have been lost
+	LastDeliveryAt    int64                    `cbor:"5,keyasint"` // last delivery, recorded or possibly lost
 	Signers           []SignerFetch            `cbor:"6,keyasint"`
-	SignersIncomplete bool                     `cbor:"7,keyasint"` // signers may be missing
+	SignersIncomplete bool                     `cbor:"7,keyasint"` // Signers may lack entries
 }
 
-// SignerSeen is when a mail server last fetched a key (At), and a newer key of the same domain
-// (Later); 0 is never. After a rollback, a mail server fetches the older key last. Then it counts
-// as using the older key.
+// A SignerFetch records when a signer last fetched a key (FetchedAt) and when it last fetched a
+// newer key of the same domain (SwitchedAt). Zero means never. After a rollback, a signer fetches
+// the older key last, and so counts as using it.
 //
-// A mail server with a name says which keys it signs with, because it may sign with an old key for long
-// after it fetched the next one. At is then also when it last said that it uses the key, and Later when it last said
-// that it does not.
+// A named signer reports which keys it signs with, because it may keep using an old key long after
+// fetching the next one. For such a signer, FetchedAt also covers its last report that it uses the
+// key, and SwitchedAt is its last report that it does not.
 type SignerFetch struct {
 	Signer     Signer `cbor:"1,keyasint"`
 	FetchedAt  int64  `cbor:"2,keyasint"`
 	SwitchedAt int64  `cbor:"3,keyasint"`
-	// First and Last are its first and its last request of all, at the nodes that gave it one of these keys.
+	// FirstRequestAt and LastRequestAt are the times of the signer's first and last request of any
+	// kind, at the nodes that delivered one of these keys to it.
 	FirstRequestAt int64 `cbor:"4,keyasint"`
 	LastRequestAt  int64 `cbor:"5,keyasint,omitempty"`
 }
 
-// onOld says whether the mail server may still sign with the key: it fetched the key not too long
-// ago, and no newer key after that.
+// usesOldKey reports whether the signer may still sign with the key, because it fetched the key
+// within cacheTTL and has not switched since. An overflow signer never counts as switched.
 func (s SignerFetch) usesOldKey(cacheTTL, now int64) bool {
 	return s.FetchedAt != 0 && s.FetchedAt >= now-cacheTTL && (s.FetchedAt > s.SwitchedAt || s.Signer.Overflow)
 }
 
-// note takes a hand-out into account that concerns the key or a later one.
+// addDelivery updates s with d if d concerns the key k or a newer one.
 func (s *SignerFetch) addDelivery(k *keyQuery, d delivery) {
 	switch {
 	case d.Key == k.Key && !d.Dropped:
@@ -83,7 +84,8 @@ func (s *SignerFetch) addDelivery(k *keyQuery, d delivery) {
 	}
 }
 
-// whole waits until this Record has all that happened here before an index.
+// waitUpToDate waits until this node has applied index and no other process serves for it, so that
+// the tracker has all of the node's data.
 func (t *Tracker) waitUpToDate(ctx context.Context, index uint64) error {
 	if err := t.config.WaitApplied(ctx, index); err != nil {
 		return err
@@ -91,7 +93,7 @@ func (t *Tracker) waitUpToDate(ctx context.Context, index uint64) error {
 	return t.config.WaitSoleProcess(ctx)
 }
 
-// tellKeys says what this node knows of keys.
+// handleKeysRequest returns this node's usage data for the requested keys.
 func (t *Tracker) handleKeysRequest(ctx context.Context, req keysRequest) (keysReply, error) {
 	if err := t.waitUpToDate(ctx, req.Index); err != nil {
 		return keysReply{}, err
@@ -109,9 +111,9 @@ func (t *Tracker) handleKeysRequest(ctx context.Context, req keysRequest) (keysR
 	return r, nil
 }
 
-// add adds what is known of a key, and returns how many mail servers still fit into the reply. If
-// the key has more than that, add leaves them out and marks the key as unsure. That only delays
-// its revocation: the other keys are revoked first, and then there is room.
+// add appends row to the reply and returns the remaining capacity for signers. If row has more
+// signers than capacity, add omits them and marks the row as incomplete. That only delays the key's
+// revocation: the other keys are revoked first, which frees capacity.
 func (r *keysReply) add(row nodeKeyReport, capacity int) int {
 	if len(row.Signers) > capacity {
 		row.Signers, row.SignersIncomplete = nil, true
@@ -120,27 +122,29 @@ func (r *keysReply) add(row nodeKeyReport, capacity int) int {
 	return capacity - len(row.Signers)
 }
 
-// of is what is known of one key.
+// localKeyReport returns this node's usage data for one key.
 func (t *Tracker) localKeyReport(k keyQuery, now int64) nodeKeyReport {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	queries := t.queries[k.NameHash].shiftToDay(now / secondsPerDay)
 	row := nodeKeyReport{CountedSince: t.countedSince, LastQueryAt: queries.Last, Day: queries.Day, DailyQueries: queries.Days}
 	for _, g := range t.gaps {
-		// Keys that stopped signing before From are not concerned: see gap.
+		// A gap does not affect keys that were retired before it began; see [dataGap].
 		if k.RetiredAt != 0 && g.From <= k.RetiredAt && k.RetiredAt <= g.Until+maxClockSkew {
 			row.LastDeliveryAt = max(row.LastDeliveryAt, g.Until)
 		}
-		// A node that starts has applied all that it had applied before, so a key that it may
-		// have given out and forgotten is no younger than the gap.
+		// A restarted node reapplies everything that it had applied before, so a key whose delivery
+		// it may have lost was created no later than the end of the gap.
 		row.SignersIncomplete = row.SignersIncomplete || g.Until >= max(now-k.CacheTTL, k.CreatedAt)
 	}
-	signerIndex := make(map[uint32]int) // of a signer in the reply
+	signerIndex := make(map[uint32]int) // index in row.Signers, by signer number
 	for _, d := range t.deliveries.shardFor(k.Domain)[k.Domain] {
 		if d.Key != k.Key && !slices.Contains(k.NewerKeys, d.Key) {
-			continue // an earlier one, or one of another algorithm
+			continue // an older key, or one of another algorithm
 		}
-		if d.Signatures > 0 { // a node signed with it, so nobody else has the key. But mail may be under way
+		if d.Signatures > 0 {
+			// The node signed for the signer, which never had the key. But signed mail may be in
+			// transit.
 			if d.Key == k.Key {
 				row.LastDeliveryAt = max(row.LastDeliveryAt, d.At)
 			}
@@ -158,19 +162,20 @@ func (t *Tracker) localKeyReport(k keyQuery, now int64) nodeKeyReport {
 	return row
 }
 
-// KeyUse is what all nodes know of one key.
+// A KeyReport is the usage data for one key, merged from all nodes. Times are in Unix seconds.
 type KeyReport struct {
-	UnreachableNodes  []string // nodes that did not say; empty: all said
-	CountedSince      int64    // the counts of all that said are whole since
-	LastQueryAt       int64    // 0: never
-	Day               int64    // days since 1970, of Days[0]
+	UnreachableNodes  []string // nodes that did not report
+	CountedSince      int64    // the reporting nodes have counted all queries since this time
+	LastQueryAt       int64    // 0 if there was no query
+	Day               int64    // the day of DailyQueries[0], in days since 1970
 	DailyQueries      [QueryHistoryDays]uint32
-	LastDeliveryAt    int64 // 0: never; or when a hand-out may have been lost
+	LastDeliveryAt    int64 // last delivery, recorded or possibly lost; 0 if there was none
 	Signers           []SignerFetch
-	SignersIncomplete bool // signers may be missing
+	SignersIncomplete bool // Signers may lack entries
 }
 
-// Usage is what a revocation may rest on.
+// Usage summarizes the report as the evidence that [keys.StepRevoke] needs. Signers may cache a key
+// for cacheTTL seconds.
 func (r *KeyReport) Usage(cacheTTL, now int64) keys.Usage {
 	usage := keys.Usage{
 		Complete: len(r.UnreachableNodes) == 0, LastQueryAt: max(r.LastQueryAt, r.CountedSince), LastDeliveryAt: r.LastDeliveryAt,
@@ -179,7 +184,8 @@ func (r *KeyReport) Usage(cacheTTL, now int64) keys.Usage {
 	return usage
 }
 
-// OnOld are the signers that fetched the key within a time and no later one since.
+// SignersOnOldKey returns the signers that fetched the key within the last cacheTTL seconds and
+// have not switched to a newer one.
 func (r *KeyReport) SignersOnOldKey(cacheTTL, now int64) []SignerFetch {
 	var signers []SignerFetch
 	for _, s := range r.Signers {
@@ -211,8 +217,8 @@ func (r *KeyReport) merge(row nodeKeyReport) {
 	}
 }
 
-// addVendors has each mail vendor that has the key use it now, however long its connector has been silent: nodes forget mail
-// servers, and a vendor signs on.
+// addVendors records a current use of the key by each mail vendor that has it. A vendor keeps
+// signing even if its connector has been offline for so long that the nodes have forgotten it.
 func (r *KeyReport) addVendors(st state.State, k keyQuery, now int64) {
 	d, ok := st.Domain(k.Domain)
 	if !ok {
@@ -231,8 +237,9 @@ func (r *KeyReport) addVendors(st state.State, k keyQuery, now int64) {
 	}
 }
 
-// KeyUse asks every serving node about keys of a domain. The result has key IDs as its keys, and
-// names the nodes that did not answer within a few seconds.
+// DomainKeyReports asks every serving node about the given keys of a domain, and returns the
+// reports by key ID. It omits unknown keys, and returns nil for an unknown domain. Each report
+// names the nodes that did not reply within a few seconds.
 func (t *Tracker) DomainKeyReports(ctx context.Context, domainID state.ID, ids ...uint32) map[uint32]KeyReport {
 	st := t.config.State()
 	d, ok := st.Domain(domainID)
@@ -253,20 +260,21 @@ func (t *Tracker) DomainKeyReports(ctx context.Context, domainID state.ID, ids .
 	return reports
 }
 
-// KeyOf is a key of a domain.
+// A KeyRef identifies a key by its domain and key ID.
 type KeyRef struct {
 	Domain state.ID
 	Key    uint32
 }
 
-// UseAt is KeyUse for the keys of many domains, at most MaxUses. Only a leader whose clock most
-// nodes agree with may call it; now is its time.
+// KeyReportsAt is like [Tracker.DomainKeyReports] for up to [MaxKeysPerRequest] keys of any
+// domains. It returns the reports in the order of refs. Only a leader whose clock agrees with a
+// majority of the nodes may call it, because every node corrects its recorded times to now.
 func (t *Tracker) KeyReportsAt(ctx context.Context, now int64, refs []KeyRef) []KeyReport {
 	st := t.config.State()
 	req := keysRequest{Index: st.Index(), Now: now}
 	reports, positions := make([]KeyReport, len(refs)), []int(nil)
 	for i, ref := range refs {
-		reports[i].UnreachableNodes = []string{t.config.ID} // where the key is gone
+		reports[i].UnreachableNodes = []string{t.config.ID} // overwritten below if the key still exists
 		if d, ok := st.Domain(ref.Domain); ok {
 			ring := d.Ring()
 			if k, ok := ring.KeyByID(ref.Key); ok {
@@ -280,7 +288,7 @@ func (t *Tracker) KeyReportsAt(ctx context.Context, now int64, refs []KeyRef) []
 	return reports
 }
 
-// askOf is how nodes are asked about a key.
+// newKeyQuery returns the query that asks nodes about the key k of domain d.
 func newKeyQuery(st state.State, d *state.Domain, ring keys.Ring, k keys.Key) keyQuery {
 	name, err := d.KeyName(k)
 	if err != nil {
@@ -298,7 +306,7 @@ func newKeyQuery(st state.State, d *state.Domain, ring keys.Ring, k keys.Key) ke
 	return query
 }
 
-// gather asks every serving node about keys.
+// collectKeyReports sends req to every serving node and merges their replies.
 func (t *Tracker) collectKeyReports(ctx context.Context, req keysRequest) []KeyReport {
 	reports := make([]KeyReport, len(req.Keys))
 	queryAllNodes(ctx, t, request{Keys: &req}, func(node string, r keysReply, err error) {

@@ -33,9 +33,8 @@ func TestKeyReportListsSignersOnOldKey(t *testing.T) {
 	}
 }
 
-// Before its count was whole a node may have missed a query: the key counts as
-// asked for until then. Who signs with a key is known where all said it, and for
-// as long as a signer may hold it.
+// A node may have missed queries before it began counting, so the key counts as queried until then.
+// Signers count as switched only if all nodes reported, and none may still have the key cached.
 func TestUsageIsConservativeWithIncompleteData(t *testing.T) {
 	const cacheTTL, now = 50, 1000
 	for name, tt := range map[string]struct {
@@ -68,7 +67,7 @@ func TestUsageIsConservativeWithIncompleteData(t *testing.T) {
 	}
 }
 
-// One key with many signers costs the keys after it nothing.
+// A key with too many signers for the reply does not affect the keys after it.
 func TestTooManySignersMarksOnlyThatKeyIncomplete(t *testing.T) {
 	var r keysReply
 	capacity := 3
@@ -84,7 +83,7 @@ func TestTooManySignersMarksOnlyThatKeyIncomplete(t *testing.T) {
 	}
 }
 
-// withDomain is a node with a domain that has the active key 1 and the standby 2.
+// newNodeWithDomain returns a node with one domain, whose active key is 1 and whose standby is 2.
 func newNodeWithDomain(t *testing.T) (*testNode, state.ID) {
 	t.Helper()
 	n := newTestNode(t, 1_800_000_000)
@@ -112,7 +111,8 @@ func newNodeWithDomain(t *testing.T) (*testNode, state.ID) {
 	return n, id
 }
 
-// A signer gets both keys of a domain that signs twice, and the second is not the first's successor.
+// A signer fetches both keys of a domain that signs with two algorithms. Neither is the other's
+// successor.
 func TestNewerKeyMustHaveSameAlgorithm(t *testing.T) {
 	n, id := newNodeWithDomain(t)
 	d, _ := n.st.Domain(id)
@@ -132,7 +132,8 @@ func TestNewerKeyMustHaveSameAlgorithm(t *testing.T) {
 	}
 }
 
-// Nodes forget a mail server that is silent for longer than it may hold a key. A mail vendor signs on, whoever is silent.
+// Nodes forget a signer that is inactive for too long, but a mail vendor keeps signing even while
+// its connector is offline.
 func TestVendorUsesKeyUntilItReportsOtherwise(t *testing.T) {
 	n, id := newNodeWithDomain(t)
 	reportVendorKeys := func(keys ...uint32) {
@@ -150,7 +151,7 @@ func TestVendorUsesKeyUntilItReportsOtherwise(t *testing.T) {
 	if usage := next.Usage(cacheTTL, n.clock); !usage.SignersSwitched || usage.LastDeliveryAt != 0 {
 		t.Errorf("the key that it does not have: %+v", usage)
 	}
-	reportVendorKeys(1, 2) // from the call until the vendor has found the next key's record, both are in use
+	reportVendorKeys(1, 2) // both keys are in use until the vendor has found the new key's record
 	old = n.DomainKeyReports(t.Context(), id, 1)[1]
 	if onOldKey := old.SignersOnOldKey(cacheTTL, n.clock); len(onOldKey) != 1 || onOldKey[0].Signer.Name != "ses" {
 		t.Errorf("it has both: %+v", onOldKey)

@@ -9,7 +9,7 @@ import (
 	"authd/cluster/state"
 )
 
-// SignerState is what all nodes know of a mail server.
+// A SignerStatus is a signer and its activity, merged from all nodes.
 type SignerStatus struct {
 	Signer Signer
 	SignerActivity
@@ -20,8 +20,8 @@ type signersReply struct {
 	Activity []SignerActivity `cbor:"2,keyasint"`
 }
 
-// NoteSigner notes a request of a mail server. current is until when it knows all changes of the keys that sign, in seconds
-// since 1970; 0: the request does not say that.
+// RecordSignerRequest records a request from signer s. The argument syncedAt is the Unix time up to
+// which the signer knows all changes of active keys, or 0 if the request does not indicate that.
 func (t *Tracker) RecordSignerRequest(s Signer, syncedAt int64) {
 	now := t.now()
 	t.mu.Lock()
@@ -32,7 +32,7 @@ func (t *Tracker) RecordSignerRequest(s Signer, syncedAt int64) {
 	}
 }
 
-// tellSigners lists the mail servers that this node knows.
+// handleSignersRequest returns the signers that this node knows.
 func (t *Tracker) handleSignersRequest() (r signersReply) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -44,9 +44,9 @@ func (t *Tracker) handleSignersRequest() (r signersReply) {
 	return r
 }
 
-// Signers asks every serving node which mail servers it has heard of in the last 70 days. A server that came with a new token
-// after its old one ended is there once. silent are nodes that did not
-// answer within a few seconds.
+// Signers returns the signers that any serving node has seen in the last 70 days. A signer that
+// replaced an invalid token with a new one is listed once. The second result lists the nodes that
+// did not reply within a few seconds.
 func (t *Tracker) Signers(ctx context.Context) (list []SignerStatus, unreachable []string) {
 	all := make(map[Signer]SignerActivity)
 	queryAllNodes(ctx, t, request{}, func(node string, r signersReply, err error) {
@@ -62,7 +62,8 @@ func (t *Tracker) Signers(ctx context.Context) (list []SignerStatus, unreachable
 	})
 	st := t.config.State()
 	for s := range replacedSigners(st, all) {
-		if !isValidToken(st, s.Token) { // otherwise two mail servers may have the same name, which people should see
+		if !isValidToken(st, s.Token) {
+			// If both tokens are valid, two signers may share a name, which operators should see.
 			delete(all, s)
 		}
 	}
@@ -73,17 +74,18 @@ func (t *Tracker) Signers(ctx context.Context) (list []SignerStatus, unreachable
 	return list, unreachable
 }
 
-// replacedSigners are the mail servers that have a newer token now, given when each was heard of. An emergency must not
-// wait for them.
+// replacedSigners returns the signers in all that have since moved to a newer token. An emergency
+// rotation must not wait for them.
 //
-// A name is enough to know a mail server again, because each has its own. An address is not: several may share one, each
-// with a token of its own. So there, the old token must be invalid, and the new one must come after its last request.
+// A name identifies a signer, because names are unique. An address does not, because several
+// signers with their own tokens may share one. An unnamed signer therefore counts as replaced only
+// if its token is invalid and the new token first appeared after its last request.
 func replacedSigners(st state.State, all map[Signer]SignerActivity) map[Signer]bool {
 	type host struct {
 		name    string
 		address netip.Addr
 	}
-	lastSeen, newest := make(map[host]Signer, len(all)), make(map[host]Signer, len(all)) // by the last and by the first request
+	lastSeen, newest := make(map[host]Signer, len(all)), make(map[host]Signer, len(all)) // by last request and by first request
 	for s, activity := range all {
 		h := host{s.Name, s.Address}
 		if other, ok := lastSeen[h]; !s.Overflow && (!ok || activity.LastSeenAt > all[other].LastSeenAt) {
@@ -112,11 +114,13 @@ func isValidToken(st state.State, id string) bool {
 	return ok && (token.ExpiresAt == 0 || token.ExpiresAt > st.Time())
 }
 
-// lifeFor says when a mail server was heard of, as far as one domain is concerned. used is its last request about that domain's keys.
-// last is its last request of any kind.
+// activityForDomain returns a signer's activity as it applies to one domain. The arguments first
+// and last are the times of its requests of any kind, and lastKeyRequest is that of its last
+// request for the domain's keys.
 //
-// For a server without a name, any request shows that it ran beside a newer one. For a server with a name, only used counts. Two
-// servers may have the same name by mistake, and a request of one must not hide that the other still signs with a key.
+// For an unnamed signer, any request shows that it ran alongside a newer one. For a named signer,
+// only lastKeyRequest counts: two signers may share a name by mistake, and a request from one must
+// not hide that the other still uses a key.
 func activityForDomain(s Signer, first, last, lastKeyRequest int64) SignerActivity {
 	if s.Name != "" {
 		last = 0
@@ -124,7 +128,7 @@ func activityForDomain(s Signer, first, last, lastKeyRequest int64) SignerActivi
 	return SignerActivity{FirstSeenAt: first, LastSeenAt: max(last, lastKeyRequest)}
 }
 
-// withoutReplaced leaves out mail servers that have a newer token now.
+// removeReplacedSigners removes from list, in place, the signers that have moved to a newer token.
 func removeReplacedSigners(st state.State, list []SignerFetch) []SignerFetch {
 	all := make(map[Signer]SignerActivity, len(list))
 	for _, s := range list {
@@ -134,7 +138,8 @@ func removeReplacedSigners(st state.State, list []SignerFetch) []SignerFetch {
 	return slices.DeleteFunc(list, func(s SignerFetch) bool { return replaced[s.Signer] })
 }
 
-// dropReplaced is withoutReplaced for all that mail servers got of one domain. lives is when each was heard of.
+// deleteReplacedSigners is like [removeReplacedSigners] for the deliveries of one domain, grouped
+// by signer.
 func deleteReplacedSigners(st state.State, bySigner map[Signer][]delivery, activities map[Signer]SignerActivity) {
 	all := make(map[Signer]SignerActivity, len(bySigner))
 	for s, list := range bySigner {

@@ -9,7 +9,8 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// An emergency waits for a mail server under its old token until the same server comes with a new one.
+// An emergency rotation waits for a signer under its old token only until the same signer appears
+// with a new one.
 func TestSignerWithNewTokenReplacesOldEntry(t *testing.T) {
 	n := newTestNode(t, 1_800_000_000)
 	for _, token := range []string{"valid-1", "valid-2"} {

@@ -16,100 +16,102 @@ import (
 )
 
 const (
-	// usageSave is how often the sum is written down.
+	// saveInterval is how often the tracker's data is written to disk.
 	saveInterval = time.Minute
-	// usageKept is how long this node remembers queries for a key, and which mail servers fetched
-	// it. It is longer than any policy can delay a revocation.
+	// retentionPeriod is how long, in seconds, a node remembers queries and key deliveries. It is
+	// longer than any policy can postpone a revocation.
 	retentionPeriod = 70 * 24 * 3600
-	// maxAsked bounds the names that are remembered, at some 100 bytes each.
+	// maxQueriedNames limits the names whose queries are counted, which use about 100 bytes each.
 	maxQueriedNames = 1 << 20
-	// maxHanded bounds the hand-outs, at 24 bytes each and some 70 for a domain: four mail
-	// servers for each of a million domains.
+	// maxDeliveries limits the recorded deliveries, which use 32 bytes each plus about 70 per
+	// domain. It allows four signers for each of a million domains.
 	maxDeliveries = 1 << 22
-	// maxGaps bounds the list of times in which hand-outs may have been lost.
+	// maxGaps limits the recorded periods in which deliveries may have been lost.
 	maxGaps = 32
-	// handedShares is the number of parts in which hand-outs are kept, by the first byte of the
-	// domain's ID. So reading all of them locks only one part at a time.
+	// numShards is the number of shards in a deliveryTable, one per value of the first byte of a
+	// domain's ID. A scan of all deliveries holds the lock for only one shard at a time.
 	numShards = 256
 
 	secondsPerDay = 24 * 3600
-	// clocksApart is how far the clocks of two nodes may differ, in seconds, before one of them counts
-	// as wrong.
+	// maxClockSkew is the largest difference between two nodes' clocks, in seconds, at which both
+	// still count as correct.
 	maxClockSkew = keys.ClockMargin / 2
 )
 
-// AskedDays is for how many days queries are counted.
+// QueryHistoryDays is the number of days for which daily query counts are kept.
 const QueryHistoryDays = 7
 
-// Config is what Open needs. All fields are required.
+// A Config configures a [Tracker]. All fields are required.
 type Config struct {
 	// ID is this node's name, and Dir its data directory.
 	ID, Dir string
-	// Life ends when the node closes.
+	// Context is canceled when the node closes.
 	Context context.Context
-	// Machine is the state as applied here.
+	// State returns the state that this node has applied.
 	State func() state.State
-	// Applied waits until this node has applied an index.
+	// WaitApplied waits until this node has applied the given log index.
 	WaitApplied func(ctx context.Context, index uint64) error
-	// Alone says whether no other process answers for this node, as its predecessor does for a moment
-	// while it hands over. AwaitAlone waits for that.
+	// IsSoleProcess reports whether no other process serves for this node, as its predecessor does
+	// briefly during a handover. WaitSoleProcess waits until that is true.
 	IsSoleProcess   func() bool
 	WaitSoleProcess func(ctx context.Context) error
-	// Serving lists the nodes that may answer DNS and give out keys, this one included. Ask asks the
-	// Record of another one: see Record.Answer.
+	// ServingNodes returns the nodes that may answer DNS queries and deliver keys, including this
+	// one. CallNode sends a request to [Tracker.HandleRequest] on another node.
 	ServingNodes func() []string
 	CallNode     func(ctx context.Context, node string, req, reply any) error
-	// Count is how often the counts of the DNS workers are added up.
+	// CollectInterval is how often the DNS workers' query counts are collected.
 	CollectInterval time.Duration
 	Now             func() time.Time
 	Logger          *slog.Logger
 }
 
-// Record is what this node saw of keys in use: DNS queries for old keys, and which mail server
-// fetched which private key. It keeps the addresses of mail servers, so that an operator can find
-// the one that still uses an old key. It keeps no addresses of DNS clients. Safe for concurrent use.
+// A Tracker records the key usage that one node observes: DNS queries for retired and revoked keys,
+// and deliveries of private keys to signers. It stores signers' addresses, so that an operator can
+// find one that still uses an old key, but not the addresses of DNS clients. A Tracker is safe for
+// concurrent use.
 //
-// Its size is bounded. If something finds no room, the count is unknown from then on, which
-// delays revocations. It is never taken for "not used".
+// Its size is bounded. If an observation does not fit, usage up to that time counts as unknown,
+// which delays revocations. It never counts as unused.
 type Tracker struct {
 	config       Config
 	path         string
 	queryCounter *zone.KeyQueryCounter
 	scans        signerScans
 
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu            sync.Mutex
-	countedSince  int64 // the count of queries is whole since then
+	countedSince  int64 // all queries since this time have been counted
 	gaps          []dataGap
 	queries       map[uint64]queryCounts
 	deliveries    deliveryTable
 	signers       signerTable
-	numDeliveries int   // of handed, all domains together
-	latestTime    int64 // the latest time that is noted here
+	numDeliveries int   // total for all domains
+	latestTime    int64 // the latest time recorded anywhere in the tracker
 	saveProblem   string
-	clockAhead    bool // the clock was ahead when a leader last said what time it is
+	clockAhead    bool // the last comparison with the leader's time found future times
 }
 
-// asked are the queries for one name.
+// queryCounts holds the DNS query counts for one name. Its field names are part of the file format.
 type queryCounts struct {
 	Last int64
-	Day  int64                    // since 1970, of Days[0]
-	Days [QueryHistoryDays]uint32 // the latest first
+	Day  int64                    // the day of Days[0], in days since 1970
+	Days [QueryHistoryDays]uint32 // queries per day, most recent first
 }
 
-// handed is when a signer last got a key, or said that it signs with it.
+// A delivery records when a signer last fetched a key or reported that it signs with it.
 type delivery struct {
 	_      struct{} `cbor:",toarray"`
-	Signer uint32   // in the table
+	Signer uint32   // number in the signerTable
 	Key    uint32
 	At     int64
-	// Dropped: it is when the signer last said that it does not sign with the key.
+	// Dropped is set if At is instead the signer's last report that it does not sign with the key.
 	Dropped bool
-	// Signed is how many signatures this node made for it, because it has no private keys.
+	// Signatures is the number of signatures that this node created with the key for a signer that
+	// holds no keys.
 	Signatures uint64
 }
 
-// handedBy is who got keys, by domain; of returns the part that a domain is in.
+// A deliveryTable holds deliveries by domain, sharded by the first byte of the domain's ID.
 type deliveryTable [numShards]map[state.ID][]delivery
 
 func (dt *deliveryTable) shardFor(id state.ID) map[state.ID][]delivery { return dt[id[0]] }
@@ -121,19 +123,21 @@ func newDeliveryTable() (dt deliveryTable) {
 	return dt
 }
 
-// gap is a period for which this node may have lost the record of who got keys. It matters only
-// for keys that stopped signing after From: the disk had what happened to older ones.
+// A dataGap is a period in which this node may have lost records of deliveries. It affects only
+// keys that were retired at or after From, because the data for older ones was on disk. Its field
+// names are part of the file format.
 type dataGap struct{ From, Until int64 }
 
-// Open goes on with what the file has. If that is damaged, the count begins anew. A file of
-// another release is not touched: state.ErrOtherRelease.
+// Open returns a Tracker with the data saved in c.Dir. If the file is corrupt, the tracker starts
+// empty and treats earlier usage as unknown. If the file is from an incompatible release, Open
+// leaves it alone and returns an error that wraps [state.ErrOtherRelease].
 func Open(c Config) (*Tracker, error) {
 	t := newTracker(c)
 	now := t.now()
 	if err := t.load(now); errors.Is(err, state.ErrOtherRelease) {
 		return nil, fmt.Errorf("%s, which stays as it is: %w", t.path, err)
 	} else if err != nil {
-		// What the file held is unknown now. That only delays revocations.
+		// Usage until now is unknown, which only delays revocations.
 		c.Logger.Warn("key usage is lost: the count begins anew", "file", t.path, "error", err)
 		t.queries, t.deliveries, t.numDeliveries = make(map[uint64]queryCounts), newDeliveryTable(), 0
 		t.signers, _ = newSignerTable(nil, nil)
@@ -154,13 +158,13 @@ func newTracker(c Config) *Tracker {
 	return t
 }
 
-// now is this node's clock, or machine time if that is later. If a use were noted with too early
-// a time, the key could be revoked too early.
+// now returns the later of this node's clock and the replicated state's time, in Unix seconds.
+// Recording a use with too early a time could cause the key to be revoked too early.
 func (t *Tracker) now() int64 { return max(t.config.Now().Unix(), t.config.State().Time()) }
 
-// CorrectFutureTimes changes all recorded times that lie in the future to now. They were noted
-// while this node's clock ran ahead, and would delay revocations until then. now is the leader's
-// time, which most nodes agree with.
+// CorrectFutureTimes clamps all recorded times to now plus the allowed clock skew. Later times were
+// recorded while this node's clock was ahead, and would delay revocations. The argument must be the
+// leader's time, which a majority of the nodes agrees with.
 func (t *Tracker) CorrectFutureTimes(now int64) {
 	limit := now + maxClockSkew
 	t.mu.Lock()
@@ -169,7 +173,8 @@ func (t *Tracker) CorrectFutureTimes(now int64) {
 		t.clockAhead = false
 		return
 	}
-	if !t.clockAhead { // else it still is, and this is said once a minute
+	if !t.clockAhead {
+		// Warn only once, because this repeats every minute while the clock stays ahead.
 		t.config.Logger.Warn("key usage was noted by a clock that ran ahead; it counts as of now", "ahead", time.Duration(t.latestTime-limit)*time.Second)
 	}
 	t.clockAhead = true
@@ -181,7 +186,8 @@ func (t *Tracker) CorrectFutureTimes(now int64) {
 		q.Last, q.Day = min(q.Last, limit), min(q.Day, limit/secondsPerDay)
 		t.queries[hash] = q
 	}
-	for _, shard := range t.deliveries { // all at once: this is rare
+	for _, shard := range t.deliveries {
+		// This is rare, so holding the lock for all shards is acceptable.
 		for _, list := range shard {
 			for i := range list {
 				list[i].At = min(list[i].At, limit)
@@ -193,7 +199,7 @@ func (t *Tracker) CorrectFutureTimes(now int64) {
 	}
 }
 
-// lost notes that the record of key usage has a gap that ends now.
+// recordGap records that usage data between from and now may be missing. The caller must hold t.mu.
 func (t *Tracker) recordGap(from, now int64) {
 	t.countedSince, t.latestTime = now, max(t.latestTime, now)
 	if len(t.gaps) == maxGaps {
@@ -202,7 +208,8 @@ func (t *Tracker) recordGap(from, now int64) {
 	t.gaps = append(t.gaps, dataGap{from, now})
 }
 
-// Run adds up and writes down until the node closes.
+// Run periodically collects query counts, prunes old data and saves the tracker, until the node
+// closes.
 func (t *Tracker) Run() {
 	ticker := time.NewTicker(t.config.CollectInterval)
 	defer ticker.Stop()
@@ -223,7 +230,8 @@ func (t *Tracker) Run() {
 	}
 }
 
-// note keeps what is wrong with the file, for the check "key_usage".
+// setSaveError records the result of the last save for [Tracker.Problems], and logs the first of
+// consecutive failures.
 func (t *Tracker) setSaveError(err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -237,7 +245,8 @@ func (t *Tracker) setSaveError(err error) {
 	t.saveProblem = fmt.Sprintf("key usage is not written down: %v; after a restart keys stay retired longer", err)
 }
 
-// Problems are what the check "key_usage" says.
+// Problems returns the messages for the "key_usage" health check, or nil if the last save
+// succeeded.
 func (t *Tracker) Problems() []string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -247,7 +256,7 @@ func (t *Tracker) Problems() []string {
 	return []string{t.saveProblem}
 }
 
-// add takes what the DNS workers counted.
+// collectQueryCounts moves the DNS workers' query counts into the tracker.
 func (t *Tracker) collectQueryCounts() {
 	now := t.now()
 	t.mu.Lock()
@@ -266,7 +275,7 @@ func (t *Tracker) collectQueryCounts() {
 	}
 }
 
-// plus counts queries of a moment.
+// addQueries returns q with count queries added at the given time.
 func (q queryCounts) addQueries(now int64, count uint64) queryCounts {
 	q = q.shiftToDay(now / secondsPerDay)
 	q.Last = max(q.Last, now)
@@ -274,8 +283,8 @@ func (q queryCounts) addQueries(now int64, count uint64) queryCounts {
 	return q
 }
 
-// on returns the count with its days moved, so that day is the first. An earlier day changes
-// nothing.
+// shiftToDay returns q with its daily counts shifted so that day is the most recent. It returns q
+// unchanged for an earlier day.
 func (q queryCounts) shiftToDay(day int64) queryCounts {
 	if day <= q.Day {
 		return q
@@ -288,7 +297,7 @@ func (q queryCounts) shiftToDay(day int64) queryCounts {
 	return q
 }
 
-// forget drops what is too old to matter.
+// pruneExpired removes all data that is older than retentionPeriod.
 func (t *Tracker) pruneExpired() {
 	cutoff := t.now() - retentionPeriod
 	t.mu.Lock()
@@ -308,7 +317,7 @@ func (t *Tracker) pruneExpired() {
 			if t.numDeliveries -= len(list) - len(kept); len(kept) == 0 {
 				delete(shard, id)
 			} else if len(kept) < len(list) {
-				shard[id] = slices.Clone(kept) // let go of the room
+				shard[id] = slices.Clone(kept) // release the unused capacity
 			}
 		}
 	}
@@ -318,17 +327,18 @@ func (t *Tracker) pruneExpired() {
 	}
 }
 
-// HandedOut notes that a signer got the private key from this node, or says that it signs with the key.
+// RecordDelivery records that signer s fetched a private key from this node, or reported that it
+// signs with the key.
 func (t *Tracker) RecordDelivery(id state.ID, key uint32, s Signer) {
 	t.recordUse(id, key, s, false, 0)
 }
 
-// Signed notes that this node made a signature for a signer without keys.
+// RecordSignature records that this node created a signature for signer s, which holds no keys.
 func (t *Tracker) RecordSignature(id state.ID, key uint32, s Signer) {
 	t.recordUse(id, key, s, false, 1)
 }
 
-// Dropped notes that a signer with a name says that it does not sign with a key.
+// RecordKeyDropped records that the named signer s reported that it does not sign with a key.
 func (t *Tracker) RecordKeyDropped(id state.ID, key uint32, s Signer) {
 	t.recordUse(id, key, s, true, 0)
 }
@@ -351,7 +361,8 @@ func (t *Tracker) recordUse(id state.ID, key uint32, s Signer, dropped bool, sig
 		}
 	}
 	if !ok || t.numDeliveries >= maxDeliveries {
-		if !dropped { // otherwise the key only counts as used for longer
+		if !dropped {
+			// Losing a report of a dropped key is safe: the key only counts as used for longer.
 			t.recordGap(0, now)
 		}
 		return
@@ -360,11 +371,12 @@ func (t *Tracker) recordUse(id state.ID, key uint32, s Signer, dropped bool, sig
 	t.numDeliveries++
 }
 
-// KeyQueries counts queries for this node; the DNS server is told to use it.
+// QueryCounter returns the counter that this node's DNS server must use to count queries for keys.
 func (t *Tracker) QueryCounter() *zone.KeyQueryCounter { return t.queryCounter }
 
-// Close writes the last counts to disk, when the node gives out no more keys. Its DNS listeners may
-// still answer. surely: it is known what happened until now, because the node did not fail.
+// Close saves the tracker's data. Call it when the node has stopped delivering keys; its DNS
+// listeners may still be running. The argument clean indicates that the node did not fail, so that
+// the record of deliveries is complete.
 func (t *Tracker) Close(clean bool) error {
 	t.collectQueryCounts()
 	if !clean {
@@ -373,11 +385,11 @@ func (t *Tracker) Close(clean bool) error {
 	return t.save(completeDeliveries)
 }
 
-// Complete writes the counts once more, and notes that nothing happened since. Call it when the node
-// and its DNS listeners have closed, and no other process has taken over. Without this call, the next
-// start takes the time until then for unknown.
+// MarkCleanShutdown saves the tracker's data and marks it as complete. Call it after the node and
+// its DNS listeners have closed, unless another process has taken over. Without this call, the next
+// start treats queries up to that start as unknown.
 func (t *Tracker) MarkCleanShutdown() error {
-	t.collectQueryCounts() // once for the tables that were left before, once for those in use
+	t.collectQueryCounts() // twice: first for the tables swapped out earlier, then for those in use
 	t.collectQueryCounts()
 	return t.save(completeAll)
 }

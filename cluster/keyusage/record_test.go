@@ -12,7 +12,7 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// node is a Record of a node without a cluster. The test moves its clock and its machine.
+// A testNode is a Tracker without a cluster. The test controls its clock and its state.
 type testNode struct {
 	*Tracker
 	t     testing.TB
@@ -21,7 +21,7 @@ type testNode struct {
 	st    state.State
 }
 
-// newNode is one that nobody has used yet.
+// newTestNode returns a node with an empty tracker and its clock set to at.
 func newTestNode(t testing.TB, at int64) *testNode {
 	n := &testNode{t: t, clock: at, st: state.Empty()}
 	n.c = Config{
@@ -36,7 +36,7 @@ func newTestNode(t testing.TB, at int64) *testNode {
 	return n
 }
 
-// open starts the node with what is on its disk.
+// open replaces the tracker with one loaded from disk, as in a restart.
 func (n *testNode) open() {
 	n.t.Helper()
 	r, err := Open(n.c)
@@ -77,7 +77,7 @@ func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 	n.clock += day
 	n.apply(accounts.AddTenant{ID: "later", Name: "later"})
 	must(t, n.Close(true))
-	must(t, n.MarkCleanShutdown()) // as the server does when it is the last to go
+	must(t, n.MarkCleanShutdown()) // as the server does when no other process takes over
 	n.clock += day
 	n.open()
 	got := n.localKeyReport(query, n.clock)
@@ -85,7 +85,8 @@ func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 		t.Errorf("after a clean stop %+v", got)
 	}
 
-	// A reload: the process before answers DNS until the next one does, and gives no keys any more.
+	// During a reload, the old process delivers no more keys, but answers DNS until the new one
+	// starts.
 	must(t, n.Close(true))
 	n.clock += 60
 	n.open()
@@ -100,11 +101,11 @@ func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 	if got.CountedSince != n.clock || got.LastQueryAt != start || !got.SignersIncomplete {
 		t.Errorf("after a crash %+v", got)
 	}
-	query.RetiredAt = n.clock - 60 // which this node had not applied when it wrote last
+	query.RetiredAt = n.clock - 60 // after the node's last save
 	if got = n.localKeyReport(query, n.clock); got.LastDeliveryAt != n.clock {
 		t.Errorf("a key that was retired unseen: %+v", got)
 	}
-	query.RetiredAt = start // which it had
+	query.RetiredAt = start // before the node's last save
 	if got = n.localKeyReport(query, n.clock); got.LastDeliveryAt != start {
 		t.Errorf("a key known to retire: %+v", got)
 	}
@@ -122,10 +123,10 @@ func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 func TestCorrectFutureTimesClampsRecordedTimes(t *testing.T) {
 	const today, ahead = 1000 * secondsPerDay, 200 * secondsPerDay
 	n := newTestNode(t, today+ahead)
-	n.recordGap(today-60, n.clock) // restarted with that clock
+	n.recordGap(today-60, n.clock) // a restart while the clock was ahead
 	n.RecordDelivery(state.ID{1}, 1, signerWithToken("signer"))
 	n.queries[7] = queryCounts{}.addQueries(n.clock, 3)
-	n.clock = today // set right
+	n.clock = today // the clock is corrected
 
 	query := keyQuery{Domain: state.ID{1}, Key: 1, NameHash: 7, RetiredAt: today + secondsPerDay}
 	if got := n.localKeyReport(query, today); got.LastDeliveryAt != today+ahead {
@@ -157,7 +158,8 @@ func TestDeliveriesAndGapsAreBounded(t *testing.T) {
 	}
 }
 
-// A mail server that says which keys it signs with may use an old key for long after it fetched the next one.
+// A named signer may use an old key long after it fetched the next one, so only its own reports
+// count.
 func TestNamedSignerUsageFollowsItsReports(t *testing.T) {
 	n := newTestNode(t, 1000)
 	id, named := state.ID{1}, Signer{Token: "mta", Name: "mx-1"}
@@ -186,7 +188,7 @@ func TestNamedSignerUsageFollowsItsReports(t *testing.T) {
 	}
 }
 
-// After a theft, the counts say what was signed for the token, also after a restart.
+// After a token is stolen, the counts show what was signed with it, even after a restart.
 func TestSignaturesAreCountedByToken(t *testing.T) {
 	const start = 1_800_000_000
 	n := newTestNode(t, start)
@@ -206,7 +208,8 @@ func TestSignaturesAreCountedByToken(t *testing.T) {
 		t.Errorf("signed was %v, not %v; unheard %v", list, want, unreported)
 	}
 
-	// Whatever others do, the counts stay, and a lost disk is named.
+	// Other tokens' deliveries do not displace the counts, and a node that lost its file is
+	// reported.
 	for i := range maxSignatureRows + 1 {
 		n.RecordDelivery(state.ID{byte(i), byte(i >> 8), byte(i >> 16)}, 1, honest)
 	}

@@ -10,10 +10,11 @@ import (
 	"authd/cluster/state"
 )
 
-// maxSignedRows bounds the domains of one reply, some 30 bytes each.
+// maxSignatureRows limits the domains in one reply, which take about 30 bytes each.
 const maxSignatureRows = 1 << 16
 
-// SignedFor is how many signatures nodes made for an access token with the keys of a domain, and when they made the last one.
+// A SignatureCount is the number of signatures that nodes created with one domain's keys for an
+// access token, and the Unix time of the last one.
 type SignatureCount struct {
 	_            struct{} `cbor:",toarray"`
 	Domain       state.ID
@@ -21,19 +22,19 @@ type SignatureCount struct {
 	LastSignedAt int64
 }
 
-// signedAsk asks what a node signed for an access token.
+// A signaturesRequest asks a node for the signatures that it created for an access token.
 type signaturesRequest struct {
-	Index uint64 `cbor:"1,keyasint"` // to have been applied before the answer
+	Index uint64 `cbor:"1,keyasint"` // log index to apply before replying
 	Token string `cbor:"2,keyasint"`
 }
 
 type signaturesReply struct {
 	Rows            []SignatureCount `cbor:"1,keyasint"`
-	FirstSeenAt     int64            `cbor:"2,keyasint"` // the token's first request here; 0: none is known
-	IncompleteUntil int64            `cbor:"3,keyasint"` // counts from before then may be gone
+	FirstSeenAt     int64            `cbor:"2,keyasint"` // the token's first request to this node, or 0 if unknown
+	IncompleteUntil int64            `cbor:"3,keyasint"` // counts up to this time may be missing
 }
 
-// tellSigned says what this node signed for a token.
+// handleSignaturesRequest returns this node's signature counts for the requested token.
 func (t *Tracker) handleSignaturesRequest(ctx context.Context, req signaturesRequest) (r signaturesReply, err error) {
 	if err := t.waitUpToDate(ctx, req.Index); err != nil {
 		return r, err
@@ -68,8 +69,10 @@ func (t *Tracker) appendShardSignatures(shard int, token string, r *signaturesRe
 	}
 }
 
-// SignedBy says what all nodes signed for an access token whose mail servers have no keys. unheard are nodes that did not answer, or may have
-// lost counts since the token was made; 0: it is revoked, so since its first request.
+// SignatureCounts returns, by domain, the signatures that all nodes created for an access token,
+// with the highest count first. The second result lists the nodes that did not reply, or may have
+// lost counts since the token was created. For a revoked token, createdAt is 0 and the token's
+// first request takes its place.
 func (t *Tracker) SignatureCounts(ctx context.Context, token string, createdAt int64) (list []SignatureCount, unreported []string) {
 	totals, incompleteUntil := map[state.ID]SignatureCount{}, map[string]int64{}
 	queryAllNodes(ctx, t, request{Signatures: &signaturesRequest{t.config.State().Index(), token}}, func(node string, r signaturesReply, err error) {
@@ -91,7 +94,7 @@ func (t *Tracker) SignatureCounts(ctx context.Context, token string, createdAt i
 	return slices.SortedFunc(maps.Values(totals), SignatureCount.compare), unreported
 }
 
-// compare puts the domain with the most signatures first.
+// compare orders counts by descending number of signatures, and then by domain.
 func (s SignatureCount) compare(other SignatureCount) int {
 	return cmp.Or(cmp.Compare(other.Signatures, s.Signatures), cmp.Compare(s.Domain.String(), other.Domain.String()))
 }

@@ -6,49 +6,52 @@ import (
 )
 
 const (
-	// maxAddresses bounds the addresses that are told apart for one access token. A fleet
-	// whose machines come and go has many in usageKept.
+	// maxSignersPerToken limits the signers that are distinguished for one access token. A platform
+	// with short-lived hosts uses many addresses within retentionPeriod.
 	maxSignersPerToken = 256
-	// maxTenantAddresses is the same for a token of a tenant. Anybody may have hundreds of accounts, and
-	// a mail server may call itself what it likes.
+	// maxSignersPerTenantToken replaces maxSignersPerToken for tenants' tokens. It is low because
+	// an attacker can create hundreds of accounts, and a signer chooses its own name.
 	maxSignersPerTenantToken = 8
-	// maxSigners bounds all signers that a node remembers, at some 150 bytes each.
+	// maxSigners limits the signers that a node distinguishes, which use about 150 bytes each.
 	maxSigners = 1 << 16
-	// signerNet is how much of an IPv6 address counts: a host may use all of its /64.
+	// ipv6SignerPrefixLen is the number of leading bits of an IPv6 address that identify a signer.
+	// A host may use its whole /64.
 	ipv6SignerPrefixLen = 64
 )
 
-// Signer is a mail server, as far as nodes tell them apart: by its access token and its name, or the
-// address it comes from. Mail servers behind one address look like one; with a token for
-// each they do not.
+// A Signer identifies a mail server or vendor connector by its access token and either its name or
+// its address. Unnamed servers that share both an address and a token count as one.
 //
-// The token alone would not do: platforms often give all mail servers the same one, and then
-// one server's fetch would let the key be revoked that the others still use. The address is
-// kept and not a hash of it: after a leak, an operator has to find the server that lags.
+// The token alone would not suffice. Platforms often use one token for all their mail servers, and
+// one server's fetch would then allow the revocation of a key that the others still use. The
+// address is stored unhashed, because after a leak an operator must find the server that has not
+// switched.
 type Signer struct {
-	Token   string     `cbor:"1,keyasint"` // id of the access token
-	Address netip.Addr `cbor:"2,keyasint"` // of IPv6 the first of its /64; zero: the node's own socket
-	// Others: further addresses of the token, for which there was no room. Nobody can say
-	// that all of them have fetched a key.
+	Token   string     `cbor:"1,keyasint"` // ID of the access token
+	Address netip.Addr `cbor:"2,keyasint"` // masked to /64 for IPv6; zero for the node's local socket
+	// Overflow marks the entry that stands for all signers of the token beyond the limit. It never
+	// counts as switched, because it is unknown whether all of them have fetched a newer key.
 	Overflow bool `cbor:"3,keyasint,omitempty"`
-	// Name is what a mail server calls itself that says which keys it uses. Such a server has no
-	// Address: several may share one. Empty: it does not say.
+	// Name is the self-assigned name of a signer that reports which keys it uses, and is empty for
+	// other signers. A named signer has no Address, because several may share one.
 	Name string `cbor:"4,keyasint,omitempty"`
-	// Tenant is whose access token it is; empty: it is the platform's. What a tenant says of its own mail
-	// servers concerns its own domains alone.
+	// Tenant is the owner of the access token, or "" for a platform token. A tenant's signers
+	// affect only that tenant's domains.
 	Tenant string `cbor:"5,keyasint,omitempty"`
 }
 
-// SignerAt is the signer with an access token at a client address.
+// SignerFromAddr returns the unnamed signer that uses the given access token from the given client
+// address.
 func SignerFromAddr(token string, addr netip.Addr) Signer {
 	if addr.Is6() && !addr.Is4In6() {
-		prefix, _ := addr.Prefix(ipv6SignerPrefixLen) // it has no zone, and so many bits
+		prefix, _ := addr.Prefix(ipv6SignerPrefixLen) // cannot fail for an IPv6 address
 		addr = prefix.Addr()
 	}
 	return Signer{Token: token, Address: addr.Unmap()}
 }
 
-// From is the address in words; empty for the node's own socket.
+// AddressString returns the signer's address or IPv6 prefix as text. It returns "others" for an
+// overflow entry, and "" if the signer has no address.
 func (s Signer) AddressString() string {
 	switch {
 	case s.Overflow:
@@ -66,23 +69,24 @@ func (s Signer) Compare(other Signer) int {
 	return cmp.Or(cmp.Compare(s.Token, other.Token), cmp.Compare(s.Name, other.Name), s.Address.Compare(other.Address), cmp.Compare(s.AddressString(), other.AddressString()))
 }
 
-// SignerLife is when a mail server was last heard of, in seconds since 1970.
+// SignerActivity holds the times of a signer's requests, in Unix seconds.
 type SignerActivity struct {
 	_ struct{} `cbor:",toarray"`
-	// SeenAt is its last request with a valid token.
+	// LastSeenAt is the time of the signer's last request with a valid token.
 	LastSeenAt int64
-	// CurrentAt is until when it knows all changes of the keys that sign; 0: it does not follow them.
+	// SyncedAt is the time up to which the signer knows all changes of active keys, or 0 if it does
+	// not follow them.
 	SyncedAt int64
-	// FirstAt is its first request.
+	// FirstSeenAt is the time of the signer's first request.
 	FirstSeenAt int64
 }
 
-// add takes what another node, or a later request, says.
+// merge updates a with the activity from another node or a later request.
 func (a *SignerActivity) merge(other SignerActivity) {
 	a.LastSeenAt, a.SyncedAt, a.FirstSeenAt = max(a.LastSeenAt, other.LastSeenAt), max(a.SyncedAt, other.SyncedAt), earlierNonzero(a.FirstSeenAt, other.FirstSeenAt)
 }
 
-// earlier is the first of two times. 0 is no time.
+// earlierNonzero returns the earlier of two times, ignoring a time that is 0.
 func earlierNonzero(a, b int64) int64 {
 	if a == 0 || b == 0 {
 		return max(a, b)
@@ -90,16 +94,17 @@ func earlierNonzero(a, b int64) int64 {
 	return min(a, b)
 }
 
-// signerTable gives signers numbers, so that a hand-out takes 16 bytes.
+// A signerTable assigns numbers to signers, which keeps each delivery small.
 type signerTable struct {
-	byNumber     []Signer // by number; zero: free
+	byNumber     []Signer // the zero Signer marks a free number
 	activities   []SignerActivity
 	numbers      map[Signer]uint32
 	free         []uint32
-	countByToken map[string]int // by access token
+	countByToken map[string]int // number of signers per access token
 }
 
-// tableOf is the table with these signers at their numbers; false where one is there twice.
+// newSignerTable returns a table in which each signer's number is its index in byNumber. It reports
+// false if a signer occurs twice or the slices differ in length.
 func newSignerTable(byNumber []Signer, activities []SignerActivity) (signerTable, bool) {
 	t := signerTable{byNumber: byNumber, activities: activities, numbers: make(map[Signer]uint32), countByToken: make(map[string]int)}
 	if len(byNumber) != len(activities) {
@@ -119,8 +124,9 @@ func newSignerTable(byNumber []Signer, activities []SignerActivity) (signerTable
 	return t, true
 }
 
-// number is that of a signer, new or not. One that finds no room counts among the others
-// of its token; false where there is none for these either.
+// numberFor returns the number of s, adding s to the table if necessary. A signer beyond the limits
+// gets the number of its token's overflow entry. It reports false if that entry cannot be added
+// either.
 func (t *signerTable) numberFor(s Signer) (uint32, bool) {
 	if n, ok := t.numbers[s]; ok {
 		return n, true
@@ -147,7 +153,8 @@ func (t *signerTable) numberFor(s Signer) (uint32, bool) {
 	return n, true
 }
 
-// keep forgets the signers whose numbers are not in use, and that were last heard of before a time.
+// prune removes the signers that were last seen before cutoff and whose numbers are not marked in
+// used.
 func (t *signerTable) prune(used []bool, cutoff int64) {
 	for i, s := range t.byNumber {
 		if s == (Signer{}) || i < len(used) && used[i] || t.activities[i].LastSeenAt >= cutoff {

@@ -10,7 +10,7 @@ import (
 	"authd/cluster/state"
 )
 
-// mtaOf is a signer with a token and an address of its own.
+// signerWithToken returns a signer with the given token and an address derived from it.
 func signerWithToken(token string) Signer {
 	sum := sha256.Sum256([]byte(token))
 	return SignerFromAddr(token, netip.AddrFrom4([4]byte{10, sum[0], sum[1], sum[2]}))
@@ -36,7 +36,8 @@ func signerAtHost(n int) Signer {
 	return SignerFromAddr("mta", netip.MustParseAddr(fmt.Sprintf("192.0.2.%d", n)))
 }
 
-// Nobody can say that all of them have the new key.
+// The overflow entry stands for many signers, so it is unknown whether all of them have the new
+// key.
 func TestOverflowSignersNeverCountAsSwitched(t *testing.T) {
 	n := newTestNode(t, 100_000)
 	for i := range maxSignersPerToken + 3 {
@@ -78,7 +79,7 @@ func TestSignersExpireWithTheirLastDelivery(t *testing.T) {
 	n.RecordDelivery(state.ID{2}, 1, signerAtHost(2))
 	n.clock += 20
 	n.pruneExpired()
-	n.RecordDelivery(state.ID{3}, 1, signerAtHost(3)) // takes the number that is free
+	n.RecordDelivery(state.ID{3}, 1, signerAtHost(3)) // reuses the freed number
 	if len(n.signers.byNumber) != 2 || n.signers.countByToken["mta"] != 2 || n.numDeliveries != 2 {
 		t.Errorf("%+v, %d hand-outs", n.signers, n.numDeliveries)
 	}
@@ -87,7 +88,7 @@ func TestSignersExpireWithTheirLastDelivery(t *testing.T) {
 	}
 }
 
-// Anybody may have hundreds of accounts, and call thousands of programs mail servers.
+// An attacker can create hundreds of accounts and register thousands of signers.
 func TestTenantSignersCannotDisplacePlatformSigners(t *testing.T) {
 	n := newTestNode(t, 100_000)
 	for account := range maxSigners / maxSignersPerTenantToken {
