@@ -90,7 +90,7 @@ func (t *Tracker) load(now int64) error {
 		return err
 	}
 	if info.Size() > maxUsageFileSize {
-		return fmt.Errorf("%d bytes, at most %d", info.Size(), maxUsageFileSize)
+		return fmt.Errorf("file size %d exceeds the limit of %d bytes", info.Size(), maxUsageFileSize)
 	}
 	data, err := os.ReadFile(t.path)
 	if err != nil {
@@ -119,11 +119,11 @@ func (t *Tracker) load(now int64) error {
 
 func parseUsageFile(data []byte) (f usageFile, err error) {
 	if len(data) < sha256.Size {
-		return f, errors.New("cut short")
+		return f, errors.New("file is truncated")
 	}
 	body := data[sha256.Size:]
 	if checksum := sha256.Sum256(body); !bytes.Equal(checksum[:], data[:sha256.Size]) {
-		return f, errors.New("its checksum is wrong")
+		return f, errors.New("checksum mismatch")
 	}
 	if err := usageDecMode().Unmarshal(body, &f); err != nil && f.Version == usageFileVersion {
 		return f, err
@@ -148,7 +148,7 @@ func (f *usageFile) decodeDeliveries() (table deliveryTable, signers signerTable
 	table = newDeliveryTable()
 	signers, ok := newSignerTable(f.Signers, f.Activity)
 	if !ok || len(f.Deliveries) != numShards {
-		return table, signers, 0, errors.New("a signer is there twice, or hand-outs are missing")
+		return table, signers, 0, errors.New("invalid signer table or missing delivery shards")
 	}
 	mode := usageDecMode()
 	for i, shard := range f.Deliveries {
@@ -159,7 +159,7 @@ func (f *usageFile) decodeDeliveries() (table deliveryTable, signers signerTable
 			entries += len(list)
 			for _, d := range list {
 				if int(d.Signer) >= len(f.Signers) || f.Signers[d.Signer] == (Signer{}) {
-					return table, signers, 0, fmt.Errorf("signer %d is not there", d.Signer)
+					return table, signers, 0, fmt.Errorf("delivery refers to unknown signer %d", d.Signer)
 				}
 			}
 		}

@@ -14,17 +14,17 @@ func TestSignerUsesOldKeyFollowsLastFetch(t *testing.T) {
 		list []delivery
 		want bool
 	}{
-		"has it alone":         {[]delivery{{Key: 1, At: 950}}, true},
-		"has the next":         {[]delivery{{Key: 1, At: 950}, {Key: 2, At: 960}}, false},
-		"went back":            {[]delivery{{Key: 2, At: 940}, {Key: 1, At: 950}}, true},
-		"went back and forth":  {[]delivery{{Key: 2, At: 940}, {Key: 1, At: 950}, {Key: 3, At: 951}}, false},
-		"both in one second":   {[]delivery{{Key: 2, At: 950}, {Key: 1, At: 950}}, false},
-		"let go of it":         {[]delivery{{Key: 2, At: 100}, {Key: 1, At: 899}}, false},
-		"never had it":         {[]delivery{{Key: 2, At: 950}}, false},
-		"has an earlier alone": {[]delivery{{Key: 7, At: 950}}, false},
+		"fetched only the old key":        {[]delivery{{Key: 1, At: 950}}, true},
+		"fetched the next key":            {[]delivery{{Key: 1, At: 950}, {Key: 2, At: 960}}, false},
+		"rolled back":                     {[]delivery{{Key: 2, At: 940}, {Key: 1, At: 950}}, true},
+		"rolled back and rotated again":   {[]delivery{{Key: 2, At: 940}, {Key: 1, At: 950}, {Key: 3, At: 951}}, false},
+		"fetched both in the same second": {[]delivery{{Key: 2, At: 950}, {Key: 1, At: 950}}, false},
+		"cached key expired":              {[]delivery{{Key: 2, At: 100}, {Key: 1, At: 899}}, false},
+		"never fetched the old key":       {[]delivery{{Key: 2, At: 950}}, false},
+		"fetched only an unrelated key":   {[]delivery{{Key: 7, At: 950}}, false},
 	} {
 		if got := signerUsesOldKey(signerWithToken("s"), tt.list, query, 1000); got != tt.want {
-			t.Errorf("%s: on it %t", name, got)
+			t.Errorf("%s: signerUsesOldKey() = %t, want %t", name, got, tt.want)
 		}
 	}
 }
@@ -38,6 +38,6 @@ func TestRotationSignersCachesLastScan(t *testing.T) {
 	n.clock += 60
 	second, _ := n.RotationSigners(t.Context(), id)
 	if !ok || !second.At.Equal(first.At) {
-		t.Errorf("%+v (%t), and at once after that %+v", first, ok, second)
+		t.Errorf("RotationSigners() = %+v, %t, then %+v; want true and the same result twice", first, ok, second)
 	}
 }

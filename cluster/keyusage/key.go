@@ -292,7 +292,7 @@ func (t *Tracker) KeyReportsAt(ctx context.Context, now int64, refs []KeyRef) []
 func newKeyQuery(st state.State, d *state.Domain, ring keys.Ring, k keys.Key) keyQuery {
 	name, err := d.KeyName(k)
 	if err != nil {
-		panic("a key without a name: " + err.Error())
+		panic("keyusage: key has no owner name: " + err.Error())
 	}
 	query := keyQuery{Domain: d.ID, Key: k.ID, NameHash: zone.NameHash(name), RetiredAt: k.RetiredAt, CreatedAt: k.CreatedAt}
 	for i := range ring.Keys {

@@ -18,18 +18,18 @@ func TestKeyReportListsSignersOnOldKey(t *testing.T) {
 	report.merge(nodeKeyReport{Signers: []SignerFetch{{Signer: signerWithToken("a"), FetchedAt: 100}, {Signer: signerWithToken("b"), FetchedAt: 100}, {Signer: signerWithToken("c"), FetchedAt: 10}, {Signer: signerWithToken("d"), SwitchedAt: 120}}})
 	report.merge(nodeKeyReport{Signers: []SignerFetch{{Signer: signerWithToken("b"), SwitchedAt: 120}, {Signer: signerWithToken("d"), FetchedAt: 90}}})
 	if onOldKey := joinFetchTokens(report.SignersOnOldKey(50, 130)); onOldKey != "a" {
-		t.Errorf("on the old key: %q, want a alone: b and d have the next, c let go of it", onOldKey)
+		t.Errorf("SignersOnOldKey() = %q, want a: b and d have switched, and c's cached key has expired", onOldKey)
 	}
 	if usage := report.Usage(50, 130); !usage.Complete || usage.SignersSwitched {
-		t.Errorf("%+v", usage)
+		t.Errorf("Usage() = %+v, want complete and not switched", usage)
 	}
 	report.merge(nodeKeyReport{Signers: []SignerFetch{{Signer: signerWithToken("a"), SwitchedAt: 125}}})
 	if usage := report.Usage(50, 130); !usage.SignersSwitched {
-		t.Errorf("all have the next: %+v", usage)
+		t.Errorf("after all signers fetched the next key, Usage() = %+v, want switched", usage)
 	}
 	report.UnreachableNodes = []string{"node-3"}
 	if usage := report.Usage(50, 130); usage.SignersSwitched || usage.Complete {
-		t.Errorf("one node did not say: %+v", usage)
+		t.Errorf("with an unreachable node, Usage() = %+v, want neither complete nor switched", usage)
 	}
 }
 
@@ -44,26 +44,26 @@ func TestUsageIsConservativeWithIncompleteData(t *testing.T) {
 		switched    bool
 		onOldKey    string
 	}{
-		"counted since after the last query": {report: KeyReport{CountedSince: 100, LastQueryAt: 40}, complete: true, lastQueryAt: 100, switched: true},
-		"asked for since":                    {report: KeyReport{CountedSince: 100, LastQueryAt: 140}, complete: true, lastQueryAt: 140, switched: true},
-		"a node that said nothing":           {report: KeyReport{UnreachableNodes: []string{"node-3"}}},
-		"signers that may be missing":        {report: KeyReport{SignersIncomplete: true}, complete: true},
-		"one who may hold it still":          {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now - cacheTTL}}}, complete: true, onOldKey: "s"},
-		"one who may not any more":           {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now - cacheTTL - 1}}}, complete: true, switched: true},
-		"one who fetched a later one":        {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now, SwitchedAt: now}}}, complete: true, switched: true},
-		"one who went back to it":            {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now, SwitchedAt: now - 1}}}, complete: true, onOldKey: "s"},
-		"one who fetched only a later one":   {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), SwitchedAt: now}}}, complete: true, switched: true},
+		"counting began after the last query": {report: KeyReport{CountedSince: 100, LastQueryAt: 40}, complete: true, lastQueryAt: 100, switched: true},
+		"queried after counting began":        {report: KeyReport{CountedSince: 100, LastQueryAt: 140}, complete: true, lastQueryAt: 140, switched: true},
+		"unreachable node":                    {report: KeyReport{UnreachableNodes: []string{"node-3"}}},
+		"incomplete signer list":              {report: KeyReport{SignersIncomplete: true}, complete: true},
+		"signer within the cache TTL":         {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now - cacheTTL}}}, complete: true, onOldKey: "s"},
+		"signer past the cache TTL":           {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now - cacheTTL - 1}}}, complete: true, switched: true},
+		"signer fetched a newer key":          {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now, SwitchedAt: now}}}, complete: true, switched: true},
+		"signer rolled back":                  {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: now, SwitchedAt: now - 1}}}, complete: true, onOldKey: "s"},
+		"signer fetched only a newer key":     {report: KeyReport{Signers: []SignerFetch{{Signer: signerWithToken("s"), SwitchedAt: now}}}, complete: true, switched: true},
 	} {
 		usage := tt.report.Usage(cacheTTL, now)
 		if usage.Complete != tt.complete || usage.LastQueryAt != tt.lastQueryAt || usage.SignersSwitched != tt.switched || joinFetchTokens(tt.report.SignersOnOldKey(cacheTTL, now)) != tt.onOldKey {
-			t.Errorf("%s: %+v, on it %v", name, usage, tt.report.SignersOnOldKey(cacheTTL, now))
+			t.Errorf("%s: Usage() = %+v, SignersOnOldKey() = %v; want complete %t, last query %d, switched %t, signers %q", name, usage, tt.report.SignersOnOldKey(cacheTTL, now), tt.complete, tt.lastQueryAt, tt.switched, tt.onOldKey)
 		}
 	}
 	var report KeyReport
 	report.merge(nodeKeyReport{CountedSince: 7, LastQueryAt: 5, LastDeliveryAt: 3, SignersIncomplete: true, Signers: []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: 2}}})
 	report.merge(nodeKeyReport{CountedSince: 6, LastQueryAt: 8, LastDeliveryAt: 1, Signers: []SignerFetch{{Signer: signerWithToken("s"), SwitchedAt: 4}}})
 	if report.CountedSince != 7 || report.LastQueryAt != 8 || report.LastDeliveryAt != 3 || !report.SignersIncomplete || !slices.Equal(report.Signers, []SignerFetch{{Signer: signerWithToken("s"), FetchedAt: 2, SwitchedAt: 4}}) {
-		t.Errorf("two nodes together: %+v", report)
+		t.Errorf("merged report = %+v, want the later of each time, and incomplete signers", report)
 	}
 }
 
@@ -79,7 +79,7 @@ func TestTooManySignersMarksOnlyThatKeyIncomplete(t *testing.T) {
 		incomplete = append(incomplete, k.SignersIncomplete)
 	}
 	if want := []bool{false, true, false, true, false}; !slices.Equal(incomplete, want) || capacity != 0 {
-		t.Errorf("unsure are %v with room for %d more, want %v and none", incomplete, capacity, want)
+		t.Errorf("SignersIncomplete = %v with remaining capacity %d, want %v and 0", incomplete, capacity, want)
 	}
 }
 
@@ -124,11 +124,11 @@ func TestNewerKeyMustHaveSameAlgorithm(t *testing.T) {
 	n.RecordDelivery(id, 8, signerWithToken("signer"))
 	got := n.localKeyReport(query, n.clock)
 	if len(got.Signers) != 1 || got.Signers[0].SwitchedAt != 0 {
-		t.Errorf("%+v", got.Signers)
+		t.Errorf("after a fetch of another algorithm's key, Signers = %+v, want one signer that has not switched", got.Signers)
 	}
 	n.RecordDelivery(id, 2, signerWithToken("signer"))
 	if got = n.localKeyReport(query, n.clock); got.Signers[0].SwitchedAt == 0 {
-		t.Errorf("with its successor: %+v", got.Signers)
+		t.Errorf("after a fetch of the successor, Signers = %+v, want a signer that has switched", got.Signers)
 	}
 }
 
@@ -146,25 +146,25 @@ func TestVendorUsesKeyUntilItReportsOtherwise(t *testing.T) {
 	reports := n.DomainKeyReports(t.Context(), id, 1, 2)
 	old, next := reports[1], reports[2]
 	if usage := old.Usage(cacheTTL, n.clock); usage.SignersSwitched || usage.LastDeliveryAt != n.clock || len(old.Signers) != 1 || old.Signers[0].Signer.Token != "a" {
-		t.Errorf("the key that it has: %+v, %+v", usage, old.Signers)
+		t.Errorf("the vendor's key: usage = %+v, signers = %+v; want a current use by token a", usage, old.Signers)
 	}
 	if usage := next.Usage(cacheTTL, n.clock); !usage.SignersSwitched || usage.LastDeliveryAt != 0 {
-		t.Errorf("the key that it does not have: %+v", usage)
+		t.Errorf("the key that the vendor lacks: usage = %+v, want switched and never delivered", usage)
 	}
 	reportVendorKeys(1, 2) // both keys are in use until the vendor has found the new key's record
 	old = n.DomainKeyReports(t.Context(), id, 1)[1]
 	if onOldKey := old.SignersOnOldKey(cacheTTL, n.clock); len(onOldKey) != 1 || onOldKey[0].Signer.Name != "ses" {
-		t.Errorf("it has both: %+v", onOldKey)
+		t.Errorf("with both keys at the vendor, SignersOnOldKey() = %+v, want only ses", onOldKey)
 	}
 	reportVendorKeys(2)
 	old = n.DomainKeyReports(t.Context(), id, 1)[1]
 	if usage := old.Usage(cacheTTL, n.clock); !usage.SignersSwitched || usage.LastDeliveryAt == n.clock {
-		t.Errorf("it has the next one: %+v", usage)
+		t.Errorf("with only the new key at the vendor, Usage() = %+v, want switched and no current delivery", usage)
 	}
 	reportVendorKeys(1)
 	n.apply(state.ForgetVendor{Name: "ses"})
 	old = n.DomainKeyReports(t.Context(), id, 1)[1]
 	if usage := old.Usage(cacheTTL, n.clock); !usage.SignersSwitched {
-		t.Errorf("it was forgotten: %+v", usage)
+		t.Errorf("after the vendor was removed, Usage() = %+v, want switched", usage)
 	}
 }

@@ -28,26 +28,26 @@ func TestSignerWithNewTokenReplacesOldEntry(t *testing.T) {
 		fetches []SignerFetch
 		want    string
 	}{
-		"a name with a new token":                          {[]SignerFetch{fetch(named("valid-1", "mx2"), 5, 0), fetch(named("valid-2", "mx2"), 0, 9)}, "valid-2"},
-		"another name":                                     {[]SignerFetch{fetch(named("valid-1", "mx1"), 5, 0), fetch(named("valid-2", "mx2"), 0, 9)}, "valid-1 valid-2"},
-		"the new token was not used since":                 {[]SignerFetch{fetch(named("valid-1", "mx2"), 9, 0), fetch(named("valid-2", "mx2"), 5, 0)}, "valid-1"},
-		"a namesake that asked for something else":         {[]SignerFetch{fetch(named("valid-1", "mx2"), 9, 0), lastSeen(12, fetch(named("valid-2", "mx2"), 0, 5))}, "valid-1"},
-		"a revoked token that was used beside the new one": {[]SignerFetch{lastSeen(8, fetch(unnamed("revoked"), 5, 0)), firstSeen(7, fetch(unnamed("valid-2"), 0, 9))}, "revoked valid-2"},
-		"two valid tokens at one address":                  {[]SignerFetch{fetch(unnamed("valid-1"), 5, 0), fetch(unnamed("valid-2"), 0, 9)}, "valid-1 valid-2"},
-		"a revoked token at an address":                    {[]SignerFetch{fetch(unnamed("revoked"), 5, 0), fetch(unnamed("valid-2"), 0, 9)}, "valid-2"},
-		"another server at a revoked token's address":      {[]SignerFetch{fetch(unnamed("revoked"), 5, 0), firstSeen(2, fetch(unnamed("valid-2"), 0, 9))}, "revoked valid-2"},
-		"a revoked token and no new one":                   {[]SignerFetch{fetch(unnamed("revoked"), 5, 0)}, "revoked"},
-		"further addresses of another token":               {[]SignerFetch{fetch(Signer{Token: "revoked", Overflow: true}, 5, 0), fetch(Signer{Token: "valid-1", Overflow: true}, 9, 0)}, "revoked valid-1"},
+		"a name with a new token":                     {[]SignerFetch{fetch(named("valid-1", "mx2"), 5, 0), fetch(named("valid-2", "mx2"), 0, 9)}, "valid-2"},
+		"another name":                                {[]SignerFetch{fetch(named("valid-1", "mx1"), 5, 0), fetch(named("valid-2", "mx2"), 0, 9)}, "valid-1 valid-2"},
+		"the new token was not used since":            {[]SignerFetch{fetch(named("valid-1", "mx2"), 9, 0), fetch(named("valid-2", "mx2"), 5, 0)}, "valid-1"},
+		"same name with only an unrelated request":    {[]SignerFetch{fetch(named("valid-1", "mx2"), 9, 0), lastSeen(12, fetch(named("valid-2", "mx2"), 0, 5))}, "valid-1"},
+		"revoked token used alongside the new one":    {[]SignerFetch{lastSeen(8, fetch(unnamed("revoked"), 5, 0)), firstSeen(7, fetch(unnamed("valid-2"), 0, 9))}, "revoked valid-2"},
+		"two valid tokens at one address":             {[]SignerFetch{fetch(unnamed("valid-1"), 5, 0), fetch(unnamed("valid-2"), 0, 9)}, "valid-1 valid-2"},
+		"a revoked token at an address":               {[]SignerFetch{fetch(unnamed("revoked"), 5, 0), fetch(unnamed("valid-2"), 0, 9)}, "valid-2"},
+		"another server at a revoked token's address": {[]SignerFetch{fetch(unnamed("revoked"), 5, 0), firstSeen(2, fetch(unnamed("valid-2"), 0, 9))}, "revoked valid-2"},
+		"a revoked token and no new one":              {[]SignerFetch{fetch(unnamed("revoked"), 5, 0)}, "revoked"},
+		"overflow entry of another token":             {[]SignerFetch{fetch(Signer{Token: "revoked", Overflow: true}, 5, 0), fetch(Signer{Token: "valid-1", Overflow: true}, 9, 0)}, "revoked valid-1"},
 	} {
 		if got := joinFetchTokens(removeReplacedSigners(st, slices.Clone(tt.fetches))); got != tt.want {
-			t.Errorf("%s: %s count, want %s", name, got, tt.want)
+			t.Errorf("%s: removeReplacedSigners() kept %s, want %s", name, got, tt.want)
 		}
 		bySigner, activities := map[Signer][]delivery{}, map[Signer]SignerActivity{}
 		for _, s := range tt.fetches {
 			bySigner[s.Signer], activities[s.Signer] = []delivery{{At: max(s.FetchedAt, s.SwitchedAt)}}, SignerActivity{FirstSeenAt: s.FirstRequestAt, LastSeenAt: s.LastRequestAt}
 		}
 		if deleteReplacedSigners(st, bySigner, activities); joinTokens(slices.SortedFunc(maps.Keys(bySigner), Signer.Compare)) != tt.want {
-			t.Errorf("%s: in a rotation of many domains, %v count", name, bySigner)
+			t.Errorf("%s: deleteReplacedSigners() kept %v, want %s", name, bySigner, tt.want)
 		}
 	}
 }

@@ -135,16 +135,16 @@ func Open(c Config) (*Tracker, error) {
 	t := newTracker(c)
 	now := t.now()
 	if err := t.load(now); errors.Is(err, state.ErrOtherRelease) {
-		return nil, fmt.Errorf("%s, which stays as it is: %w", t.path, err)
+		return nil, fmt.Errorf("%s was left unchanged: %w", t.path, err)
 	} else if err != nil {
 		// Usage until now is unknown, which only delays revocations.
-		c.Logger.Warn("key usage is lost: the count begins anew", "file", t.path, "error", err)
+		c.Logger.Warn("key usage data is lost; starting with empty counts", "file", t.path, "error", err)
 		t.queries, t.deliveries, t.numDeliveries = make(map[uint64]queryCounts), newDeliveryTable(), 0
 		t.signers, _ = newSignerTable(nil, nil)
 		t.countedSince, t.gaps = now, []dataGap{{0, now}}
 	}
 	if err := t.save(completeNone); err != nil {
-		c.Logger.Error("key usage is not written down", "error", err)
+		c.Logger.Error("saving key usage failed", "error", err)
 	}
 	return t, nil
 }
@@ -175,7 +175,7 @@ func (t *Tracker) CorrectFutureTimes(now int64) {
 	}
 	if !t.clockAhead {
 		// Warn only once, because this repeats every minute while the clock stays ahead.
-		t.config.Logger.Warn("key usage was noted by a clock that ran ahead; it counts as of now", "ahead", time.Duration(t.latestTime-limit)*time.Second)
+		t.config.Logger.Warn("key usage was recorded while the clock was ahead; clamping it to the current time", "ahead", time.Duration(t.latestTime-limit)*time.Second)
 	}
 	t.clockAhead = true
 	t.latestTime, t.countedSince = limit, min(t.countedSince, limit)
@@ -240,7 +240,7 @@ func (t *Tracker) setSaveError(err error) {
 		return
 	}
 	if t.saveProblem == "" {
-		t.config.Logger.Error("key usage is not written down", "error", err)
+		t.config.Logger.Error("saving key usage failed", "error", err)
 	}
 	t.saveProblem = fmt.Sprintf("key usage is not written down: %v; after a restart keys stay retired longer", err)
 }

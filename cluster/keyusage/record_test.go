@@ -53,7 +53,7 @@ func (n *testNode) apply(commands ...state.Command) {
 	next, results, _ := n.st.Apply(n.st.Index()+1, entries)
 	for i, r := range results {
 		if r.Rejection != nil {
-			n.t.Fatalf("%T: %v", commands[i], r.Rejection)
+			n.t.Fatalf("Apply(%T) = %v, want no rejection", commands[i], r.Rejection)
 		}
 	}
 	n.st = next
@@ -82,7 +82,7 @@ func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 	n.open()
 	got := n.localKeyReport(query, n.clock)
 	if got.CountedSince != start || got.LastQueryAt != start || got.DailyQueries[2] != 7 || got.LastDeliveryAt != start || len(got.Signers) != 1 {
-		t.Errorf("after a clean stop %+v", got)
+		t.Errorf("after a clean shutdown, report = %+v, want all counts and the delivery preserved", got)
 	}
 
 	// During a reload, the old process delivers no more keys, but answers DNS until the new one
@@ -91,7 +91,7 @@ func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 	n.clock += 60
 	n.open()
 	if got = n.localKeyReport(query, n.clock); got.CountedSince != n.clock || got.LastDeliveryAt != start || got.SignersIncomplete {
-		t.Errorf("after a reload %+v", got)
+		t.Errorf("after a reload, report = %+v, want query counting restarted and deliveries complete", got)
 	}
 
 	must(t, n.Close(false))
@@ -99,15 +99,15 @@ func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 	n.open()
 	got = n.localKeyReport(query, n.clock)
 	if got.CountedSince != n.clock || got.LastQueryAt != start || !got.SignersIncomplete {
-		t.Errorf("after a crash %+v", got)
+		t.Errorf("after a crash, report = %+v, want query counting restarted, the last query kept and signers incomplete", got)
 	}
 	query.RetiredAt = n.clock - 60 // after the node's last save
 	if got = n.localKeyReport(query, n.clock); got.LastDeliveryAt != n.clock {
-		t.Errorf("a key that was retired unseen: %+v", got)
+		t.Errorf("for a key retired during the gap, report = %+v, want a possible delivery at the end of the gap", got)
 	}
 	query.RetiredAt = start // before the node's last save
 	if got = n.localKeyReport(query, n.clock); got.LastDeliveryAt != start {
-		t.Errorf("a key known to retire: %+v", got)
+		t.Errorf("for a key retired before the gap, report = %+v, want the recorded delivery time", got)
 	}
 
 	data, err := os.ReadFile(n.path)
@@ -116,7 +116,7 @@ func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 	must(t, os.WriteFile(n.path, data, 0o600))
 	n.open()
 	if got = n.localKeyReport(query, n.clock); got.CountedSince != n.clock || got.LastQueryAt != 0 || got.LastDeliveryAt != n.clock || len(got.Signers) != 0 {
-		t.Errorf("after the file was damaged %+v", got)
+		t.Errorf("after file corruption, report = %+v, want no data and a possible delivery now", got)
 	}
 }
 
@@ -130,16 +130,16 @@ func TestCorrectFutureTimesClampsRecordedTimes(t *testing.T) {
 
 	query := keyQuery{Domain: state.ID{1}, Key: 1, NameHash: 7, RetiredAt: today + secondsPerDay}
 	if got := n.localKeyReport(query, today); got.LastDeliveryAt != today+ahead {
-		t.Fatalf("%+v: the clock was not ahead, and this shows nothing", got)
+		t.Fatalf("before the correction, report = %+v, want a delivery in the future", got)
 	}
 	n.CorrectFutureTimes(today)
 	got := n.localKeyReport(query, today)
 	if got.LastDeliveryAt != today+30 || got.LastQueryAt != today+30 || got.CountedSince != today+30 || got.Signers[0].FetchedAt != today+30 || got.DailyQueries[0] != 3 {
-		t.Errorf("%+v, want all at the latest that it can have been", got)
+		t.Errorf("after CorrectFutureTimes, report = %+v, want all times clamped to 30s from now", got)
 	}
 	n.CorrectFutureTimes(today + 60)
 	if again := n.localKeyReport(query, today); again.LastDeliveryAt != got.LastDeliveryAt {
-		t.Errorf("it moves on: %+v", again)
+		t.Errorf("after a second CorrectFutureTimes, report = %+v, want the delivery time unchanged", again)
 	}
 }
 
@@ -148,13 +148,13 @@ func TestDeliveriesAndGapsAreBounded(t *testing.T) {
 	n.numDeliveries = maxDeliveries
 	n.RecordDelivery(state.ID{1}, 1, signerWithToken("one too many"))
 	if len(n.deliveries.shardFor(state.ID{1})) != 0 || n.countedSince != 1000 || len(n.gaps) != 1 {
-		t.Errorf("what found no room is not unknown: %+v", n.gaps)
+		t.Errorf("after a delivery beyond the limit, gaps = %+v, want one gap, no stored delivery and query counting restarted", n.gaps)
 	}
 	for i := range int64(3 * maxGaps) {
 		n.recordGap(i, i+1)
 	}
 	if len(n.gaps) > maxGaps || n.gaps[0].From != 0 || n.gaps[len(n.gaps)-1].Until != 3*maxGaps {
-		t.Errorf("%d gaps: %v", len(n.gaps), n.gaps)
+		t.Errorf("got %d gaps %v, want at most maxGaps that span the whole period", len(n.gaps), n.gaps)
 	}
 }
 
@@ -170,20 +170,20 @@ func TestNamedSignerUsageFollowsItsReports(t *testing.T) {
 		wantInUse      bool
 		wantDeliveryAt int64
 	}{
-		{"it fetches the key", func() { n.RecordDelivery(id, 1, named) }, true, 1010},
-		{"it fetches the next one", func() { n.RecordDelivery(id, 2, named) }, true, 1010},
-		{"it says that it uses the next one", func() { n.RecordKeyDropped(id, 1, named) }, false, 1010},
-		{"it goes back, as after a failed reload", func() { n.RecordDelivery(id, 1, named) }, true, 1040},
-		{"it says again that it does not", func() { n.RecordKeyDropped(id, 1, named) }, false, 1040},
+		{"fetches the key", func() { n.RecordDelivery(id, 1, named) }, true, 1010},
+		{"fetches the next key", func() { n.RecordDelivery(id, 2, named) }, true, 1010},
+		{"reports that it dropped the key", func() { n.RecordKeyDropped(id, 1, named) }, false, 1010},
+		{"reverts, as after a failed reload", func() { n.RecordDelivery(id, 1, named) }, true, 1040},
+		{"reports again that it dropped the key", func() { n.RecordKeyDropped(id, 1, named) }, false, 1040},
 	} {
 		n.clock += 10
 		step.do()
 		got := n.localKeyReport(query, n.clock)
 		if len(got.Signers) != 1 || got.Signers[0].usesOldKey(query.CacheTTL, n.clock) != step.wantInUse || got.LastDeliveryAt != step.wantDeliveryAt {
-			t.Errorf("%s: %+v", step.name, got)
+			t.Errorf("%s: report = %+v, want one signer, in use %t, last delivery %d", step.name, got, step.wantInUse, step.wantDeliveryAt)
 		}
 		if signerUsesOldKey(named, slices.Clone(n.deliveries.shardFor(id)[id]), query, n.clock) != step.wantInUse {
-			t.Errorf("%s: a rotation of many domains sees it otherwise", step.name)
+			t.Errorf("%s: signerUsesOldKey() = %t, want %t", step.name, !step.wantInUse, step.wantInUse)
 		}
 	}
 }
@@ -205,7 +205,7 @@ func TestSignaturesAreCountedByToken(t *testing.T) {
 	n.open()
 	list, unreported := n.SignatureCounts(t.Context(), "stolen", start)
 	if want := []SignatureCount{{Domain: domainB, Signatures: 3, LastSignedAt: start}, {Domain: domainA, Signatures: 2, LastSignedAt: start}}; !slices.Equal(list, want) || len(unreported) > 0 {
-		t.Errorf("signed was %v, not %v; unheard %v", list, want, unreported)
+		t.Errorf("SignatureCounts() = %v, want %v; unreported nodes = %v, want none", list, want, unreported)
 	}
 
 	// Other tokens' deliveries do not displace the counts, and a node that lost its file is
@@ -214,13 +214,13 @@ func TestSignaturesAreCountedByToken(t *testing.T) {
 		n.RecordDelivery(state.ID{byte(i), byte(i >> 8), byte(i >> 16)}, 1, honest)
 	}
 	if list, _ := n.SignatureCounts(t.Context(), "stolen", 0); len(list) != 2 {
-		t.Errorf("beside many keys of others, signed was %v", list)
+		t.Errorf("with many deliveries to other tokens, SignatureCounts() = %v, want 2 domains", list)
 	}
 	must(t, os.Remove(n.path))
 	n.clock += 60
 	n.open()
 	n.RecordSignature(domainA, 1, stolen)
 	if _, unreported := n.SignatureCounts(t.Context(), "stolen", start); len(unreported) != 1 {
-		t.Error("nobody says that counts are lost")
+		t.Errorf("after the file was lost, unreported nodes = %v, want one", unreported)
 	}
 }

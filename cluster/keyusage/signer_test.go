@@ -49,26 +49,26 @@ func TestOverflowSignersNeverCountAsSwitched(t *testing.T) {
 	var report KeyReport
 	report.merge(n.localKeyReport(keyQuery{Domain: state.ID{1}, Key: 1, CacheTTL: 60, NewerKeys: []uint32{2}}, 100_000))
 	if got := report.SignersOnOldKey(60, 100_000); len(got) != 2 || got[0].Signer.AddressString() != "others" || got[1].Signer != signerWithToken("other") {
-		t.Errorf("on the old key: %+v", got)
+		t.Errorf("SignersOnOldKey() = %+v, want the overflow entry and the signer with token other", got)
 	}
 	if len(n.signers.byNumber) != maxSignersPerToken+2 || len(n.gaps) != 0 {
-		t.Errorf("%d signers are kept, %d gaps", len(n.signers.byNumber), len(n.gaps))
+		t.Errorf("tracker has %d signers and %d gaps, want %d and 0", len(n.signers.byNumber), len(n.gaps), maxSignersPerToken+2)
 	}
 }
 
 func TestIPv6HostsInOnePrefixAreOneSigner(t *testing.T) {
 	a, b := SignerFromAddr("mta", netip.MustParseAddr("2001:db8:0:1::1")), SignerFromAddr("mta", netip.MustParseAddr("2001:db8:0:1:2::3"))
 	if a != b || a.AddressString() != "2001:db8:0:1::/64" {
-		t.Errorf("%s and %s", a.AddressString(), b.AddressString())
+		t.Errorf("signer addresses = %s and %s, want 2001:db8:0:1::/64 for both", a.AddressString(), b.AddressString())
 	}
 	if other := SignerFromAddr("mta", netip.MustParseAddr("2001:db8:0:2::1")); other == a {
-		t.Error("another network is the same signer")
+		t.Error("hosts in different /64 prefixes are the same signer, want different signers")
 	}
 	if mapped := SignerFromAddr("mta", netip.MustParseAddr("::ffff:192.0.2.1")); mapped != signerAtHost(1) {
-		t.Errorf("an IPv4 address in IPv6 is %s", mapped.AddressString())
+		t.Errorf("address of an IPv4-mapped signer = %s, want 192.0.2.1", mapped.AddressString())
 	}
 	if local := SignerFromAddr("local", netip.Addr{}); local.AddressString() != "" {
-		t.Errorf("the node's own socket is %q", local.AddressString())
+		t.Errorf("address of a signer on the local socket = %q, want empty", local.AddressString())
 	}
 }
 
@@ -81,10 +81,10 @@ func TestSignersExpireWithTheirLastDelivery(t *testing.T) {
 	n.pruneExpired()
 	n.RecordDelivery(state.ID{3}, 1, signerAtHost(3)) // reuses the freed number
 	if len(n.signers.byNumber) != 2 || n.signers.countByToken["mta"] != 2 || n.numDeliveries != 2 {
-		t.Errorf("%+v, %d hand-outs", n.signers, n.numDeliveries)
+		t.Errorf("signer table = %+v with %d deliveries, want 2 signers and 2 deliveries", n.signers, n.numDeliveries)
 	}
 	if got := n.localKeyReport(keyQuery{Domain: state.ID{3}, Key: 1}, n.clock); len(got.Signers) != 1 || got.Signers[0].Signer != signerAtHost(3) {
-		t.Errorf("%+v", got.Signers)
+		t.Errorf("Signers = %+v, want only the signer that reused the number", got.Signers)
 	}
 }
 
@@ -100,10 +100,10 @@ func TestTenantSignersCannotDisplacePlatformSigners(t *testing.T) {
 		n.RecordDelivery(state.ID{1}, 1, Signer{Token: "one", Name: fmt.Sprint("mx", server), Tenant: "one"})
 	}
 	if n.numDeliveries != 1 {
-		t.Errorf("%d hand-outs are kept of one tenant's key", n.numDeliveries)
+		t.Errorf("stored %d deliveries for the tenant's key, want 1", n.numDeliveries)
 	}
 	n.RecordDelivery(state.ID{2}, 1, signerAtHost(1))
 	if got := n.localKeyReport(keyQuery{Domain: state.ID{2}, Key: 1}, n.clock); len(got.Signers) != 1 || got.Signers[0].Signer != signerAtHost(1) {
-		t.Errorf("the platform's mail server is one of %+v", got.Signers)
+		t.Errorf("Signers = %+v, want only the platform's signer with its own entry", got.Signers)
 	}
 }
