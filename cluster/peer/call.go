@@ -19,13 +19,13 @@ import (
 // bytes, any number under way on one connection.
 const (
 	// maxFrame holds a log entry, or what came of it.
-	maxFrame = 4 << 20
+	maxFrameSize = 4 << 20
 	// maxCalls bounds the calls of one connection that are worked on.
-	maxCalls = 128
+	maxConcurrentCalls = 128
 	// writeTime is how long a frame may take to be taken by the kernel.
-	writeTime = 5 * time.Second
+	writeTimeout = 5 * time.Second
 	// callTime bounds a call whose caller set no limit.
-	callTime = time.Minute
+	maxCallTimeout = time.Minute
 )
 
 // Kind is what a call asks. Callers give the values their meaning.
@@ -50,10 +50,10 @@ func writeFrame(c net.Conn, w *bufio.Writer, v any) error {
 	if err != nil {
 		return err
 	}
-	if len(body) > maxFrame {
-		return fmt.Errorf("frame of %d bytes, at most %d", len(body), maxFrame)
+	if len(body) > maxFrameSize {
+		return fmt.Errorf("frame of %d bytes, at most %d", len(body), maxFrameSize)
 	}
-	if err := c.SetWriteDeadline(time.Now().Add(writeTime)); err != nil {
+	if err := c.SetWriteDeadline(time.Now().Add(writeTimeout)); err != nil {
 		return err
 	}
 	var size [4]byte
@@ -63,16 +63,16 @@ func writeFrame(c net.Conn, w *bufio.Writer, v any) error {
 	return w.Flush()
 }
 
-func readFrame(r *bufio.Reader, v any) error { return readFrameOf(r, v, maxFrame) }
+func readFrame(r *bufio.Reader, v any) error { return readFrameLimit(r, v, maxFrameSize) }
 
-func readFrameOf(r *bufio.Reader, v any, most uint32) error {
+func readFrameLimit(r *bufio.Reader, v any, limit uint32) error {
 	var size [4]byte
 	if _, err := io.ReadFull(r, size[:]); err != nil {
 		return err
 	}
 	n := binary.BigEndian.Uint32(size[:])
-	if n > most {
-		return fmt.Errorf("frame of %d bytes, at most %d", n, most)
+	if n > limit {
+		return fmt.Errorf("frame of %d bytes, at most %d", n, limit)
 	}
 	body := make([]byte, n)
 	if _, err := io.ReadFull(r, body); err != nil {
@@ -85,25 +85,25 @@ func readFrameOf(r *bufio.Reader, v any, most uint32) error {
 type Handler func(ctx context.Context, peer string, kind Kind, body []byte) (reply any, err error)
 
 // serveCalls answers calls on a connection until it ends.
-func (l *Transport) serveCalls(peer string, c net.Conn) {
-	ctx, cancel := context.WithCancel(l.ctx)
+func (t *Transport) serveCalls(peer string, c net.Conn) {
+	ctx, cancel := context.WithCancel(t.ctx)
 	r, w := bufio.NewReader(c), bufio.NewWriter(c)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	var writing sync.Mutex
-	slots := make(chan struct{}, maxCalls)
+	var writeMu sync.Mutex
+	sem := make(chan struct{}, maxConcurrentCalls)
 	for {
-		var q callRequest
-		if err := readFrame(r, &q); err != nil {
+		var req callRequest
+		if err := readFrame(r, &req); err != nil {
 			return
 		}
-		slots <- struct{}{}
+		sem <- struct{}{}
 		wg.Go(func() {
-			defer func() { <-slots }()
-			reply := l.answer(ctx, peer, q)
-			writing.Lock()
-			defer writing.Unlock()
+			defer func() { <-sem }()
+			reply := t.handleCall(ctx, peer, req)
+			writeMu.Lock()
+			defer writeMu.Unlock()
 			if writeFrame(c, w, reply) != nil {
 				c.Close()
 			}
@@ -111,61 +111,61 @@ func (l *Transport) serveCalls(peer string, c net.Conn) {
 	}
 }
 
-func (l *Transport) answer(ctx context.Context, peer string, q callRequest) callReply {
-	wait := min(max(time.Duration(q.TimeoutMillis)*time.Millisecond, 0), callTime)
-	ctx, cancel := context.WithTimeout(ctx, wait)
+func (t *Transport) handleCall(ctx context.Context, peer string, req callRequest) callReply {
+	timeout := min(max(time.Duration(req.TimeoutMillis)*time.Millisecond, 0), maxCallTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	reply := callReply{ID: q.ID}
-	body, err := l.c.Handler(ctx, peer, q.Kind, q.Body)
+	reply := callReply{ID: req.ID}
+	body, err := t.cfg.Handler(ctx, peer, req.Kind, req.Body)
 	if err == nil && body != nil {
 		reply.Body, err = cbor.Marshal(body)
 	}
 	if err != nil {
-		reply.Code, reply.Text, reply.Body = l.c.EncodeError(err), err.Error(), nil
+		reply.Code, reply.Text, reply.Body = t.cfg.EncodeError(err), err.Error(), nil
 	}
 	return reply
 }
 
 // Call asks the node that is reached at an address, and waits. The error is or wraps ErrNotSent
 // where that node certainly did not get the request.
-func (l *Transport) Call(ctx context.Context, id, address string, kind Kind, ask, reply any) error {
-	c, err := l.caller(id, address)
+func (t *Transport) Call(ctx context.Context, id, address string, kind Kind, args, reply any) error {
+	c, err := t.clientFor(id, address)
 	if err != nil {
 		return err
 	}
-	r, err := c.call(ctx, kind, ask)
+	r, err := c.call(ctx, kind, args)
 	switch {
 	case err != nil:
 		return err
 	case r.Code != 0:
-		return l.c.DecodeError(r.Code, r.Text)
+		return t.cfg.DecodeError(r.Code, r.Text)
 	case reply == nil:
 		return nil
 	}
 	return cbor.Unmarshal(r.Body, reply)
 }
 
-func (l *Transport) caller(id, address string) (*caller, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.callers == nil {
+func (t *Transport) clientFor(id, address string) (*callClient, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.clients == nil {
 		return nil, fmt.Errorf("%w: node closed", ErrNotSent)
 	}
 	key := id + " " + address
-	c := l.callers[key]
+	c := t.clients[key]
 	if c == nil {
-		c = newCaller(func(ctx context.Context) (net.Conn, error) { return l.connect(ctx, id, address, protocolCall) })
-		l.callers[key] = c
+		c = newCallClient(func(ctx context.Context) (net.Conn, error) { return t.connect(ctx, id, address, protocolCall) })
+		t.clients[key] = c
 	}
 	return c, nil
 }
 
-func (l *Transport) closeCallers() {
-	l.mu.Lock()
-	callers := l.callers
-	l.callers = nil
-	l.mu.Unlock()
-	for _, c := range callers {
+func (t *Transport) closeClients() {
+	t.mu.Lock()
+	clients := t.clients
+	t.clients = nil
+	t.mu.Unlock()
+	for _, c := range clients {
 		c.Close()
 	}
 }
@@ -174,62 +174,62 @@ func (l *Transport) closeCallers() {
 var ErrNotSent = errors.New("not sent")
 
 // caller makes calls to one peer over one connection, dialled when needed.
-type caller struct {
+type callClient struct {
 	dial func(ctx context.Context) (net.Conn, error)
 
-	dialing chan struct{} // holds one: a dial at a time
+	dialSem chan struct{} // holds one: a dial at a time
 
 	// mu guards conn.
 	mu   sync.Mutex
 	conn *callConn
 }
 
-func newCaller(dial func(ctx context.Context) (net.Conn, error)) *caller {
-	return &caller{dial: dial, dialing: make(chan struct{}, 1)}
+func newCallClient(dial func(ctx context.Context) (net.Conn, error)) *callClient {
+	return &callClient{dial: dial, dialSem: make(chan struct{}, 1)}
 }
 
 // call asks and waits, as Link.Call does.
-func (c *caller) call(ctx context.Context, kind Kind, ask any) (*callReply, error) {
-	body, err := cbor.Marshal(ask)
+func (c *callClient) call(ctx context.Context, kind Kind, args any) (*callReply, error) {
+	body, err := cbor.Marshal(args)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
-	conn, err := c.connection(ctx)
+	conn, err := c.getConn(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
-	wait := callTime
+	timeout := maxCallTimeout
 	if deadline, ok := ctx.Deadline(); ok {
-		wait = time.Until(deadline)
+		timeout = time.Until(deadline)
 	}
-	return conn.exchange(ctx, callRequest{Kind: kind, TimeoutMillis: wait.Milliseconds(), Body: body})
+	return conn.roundTrip(ctx, callRequest{Kind: kind, TimeoutMillis: timeout.Milliseconds(), Body: body})
 }
 
-func (c *caller) live() *callConn {
+func (c *callClient) liveConn() *callConn {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.conn == nil {
 		return nil
 	}
 	select {
-	case <-c.conn.gone:
+	case <-c.conn.done:
 		return nil
 	default:
 		return c.conn
 	}
 }
 
-func (c *caller) connection(ctx context.Context) (*callConn, error) {
-	if conn := c.live(); conn != nil {
+func (c *callClient) getConn(ctx context.Context) (*callConn, error) {
+	if conn := c.liveConn(); conn != nil {
 		return conn, nil
 	}
 	select {
-	case c.dialing <- struct{}{}:
-		defer func() { <-c.dialing }()
+	case c.dialSem <- struct{}{}:
+		defer func() { <-c.dialSem }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	if conn := c.live(); conn != nil {
+	if conn := c.liveConn(); conn != nil {
 		return conn, nil
 	}
 	raw, err := c.dial(ctx)
@@ -238,9 +238,9 @@ func (c *caller) connection(ctx context.Context) (*callConn, error) {
 	}
 	conn := &callConn{
 		conn: raw, w: bufio.NewWriter(raw),
-		pending: make(map[uint64]chan *callReply), gone: make(chan struct{}),
+		pending: make(map[uint64]chan *callReply), done: make(chan struct{}),
 	}
-	go conn.read()
+	go conn.readLoop()
 	c.mu.Lock()
 	c.conn = conn
 	c.mu.Unlock()
@@ -248,21 +248,21 @@ func (c *caller) connection(ctx context.Context) (*callConn, error) {
 }
 
 // Close ends the connection.
-func (c *caller) Close() {
-	if conn := c.live(); conn != nil {
+func (c *callClient) Close() {
+	if conn := c.liveConn(); conn != nil {
 		conn.conn.Close()
-		<-conn.gone
+		<-conn.done
 	}
 }
 
 // callConn is a connection with calls under way.
 type callConn struct {
-	conn net.Conn
-	last atomic.Uint64
-	gone chan struct{} // closed when the connection has ended
+	conn   net.Conn
+	lastID atomic.Uint64
+	done   chan struct{} // closed when the connection has ended
 
 	// writing guards w.
-	writing sync.Mutex
+	writeMu sync.Mutex
 	w       *bufio.Writer
 
 	// mu guards pending.
@@ -272,33 +272,33 @@ type callConn struct {
 
 var errConnectionLost = errors.New("connection lost before the answer came")
 
-func (c *callConn) exchange(ctx context.Context, q callRequest) (*callReply, error) {
-	q.ID = c.last.Add(1)
-	answer := make(chan *callReply, 1)
+func (c *callConn) roundTrip(ctx context.Context, req callRequest) (*callReply, error) {
+	req.ID = c.lastID.Add(1)
+	replyCh := make(chan *callReply, 1)
 	c.mu.Lock()
-	c.pending[q.ID] = answer
+	c.pending[req.ID] = replyCh
 	c.mu.Unlock()
 	defer func() {
 		c.mu.Lock()
-		delete(c.pending, q.ID)
+		delete(c.pending, req.ID)
 		c.mu.Unlock()
 	}()
-	c.writing.Lock()
-	err := writeFrame(c.conn, c.w, q)
-	c.writing.Unlock()
+	c.writeMu.Lock()
+	err := writeFrame(c.conn, c.w, req)
+	c.writeMu.Unlock()
 	if err != nil {
 		// How much of it went out is not known.
 		c.conn.Close()
 		return nil, fmt.Errorf("sending call: %w", err)
 	}
 	select {
-	case r := <-answer:
+	case r := <-replyCh:
 		return r, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
-	case <-c.gone:
+	case <-c.done:
 		select {
-		case r := <-answer:
+		case r := <-replyCh:
 			return r, nil
 		default:
 			return nil, errConnectionLost
@@ -307,8 +307,8 @@ func (c *callConn) exchange(ctx context.Context, q callRequest) (*callReply, err
 }
 
 // read hands answers to those who wait.
-func (c *callConn) read() {
-	defer close(c.gone)
+func (c *callConn) readLoop() {
+	defer close(c.done)
 	defer c.conn.Close()
 	r := bufio.NewReader(c.conn)
 	for {
@@ -317,11 +317,11 @@ func (c *callConn) read() {
 			return
 		}
 		c.mu.Lock()
-		answer := c.pending[reply.ID]
+		replyCh := c.pending[reply.ID]
 		delete(c.pending, reply.ID)
 		c.mu.Unlock()
-		if answer != nil {
-			answer <- reply
+		if replyCh != nil {
+			replyCh <- reply
 		}
 	}
 }

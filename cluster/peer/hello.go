@@ -29,25 +29,25 @@ type Hello struct {
 // the release, and the address. Later releases may add something behind that, which older ones don't read:
 // they must understand that they are too old.
 const (
-	helloFixed = 1 + 4 + 8 + 2 + 2 + 1 // up to the release, whose length is the last byte
-	maxHello   = 1 << 10
+	helloFixedSize = 1 + 4 + 8 + 2 + 2 + 1 // up to the release, whose length is the last byte
+	maxHelloSize   = 1 << 10
 )
 
 const (
-	helloState    = 1
-	helloStranger = 2
+	flagHasState      = 1
+	flagPeerNotMember = 2
 )
 
 func (h Hello) encode() []byte {
 	flags := byte(0)
 	if h.HasState {
-		flags |= helloState
+		flags |= flagHasState
 	}
 	if h.PeerNotMember {
-		flags |= helloStranger
+		flags |= flagPeerNotMember
 	}
 	release, address := h.Release[:min(len(h.Release), 255)], h.Address[:min(len(h.Address), 255)]
-	b := binary.BigEndian.AppendUint16(nil, uint16(helloFixed+len(release)+1+len(address)))
+	b := binary.BigEndian.AppendUint16(nil, uint16(helloFixedSize+len(release)+1+len(address)))
 	b = binary.BigEndian.AppendUint32(append(b, flags), h.Epoch)
 	b = binary.BigEndian.AppendUint64(b, h.Index)
 	b = binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(b, h.StorageVersion), h.MaxStorageVersion)
@@ -61,24 +61,24 @@ func readHello(r io.Reader) (h Hello, err error) {
 		return h, err
 	}
 	b := make([]byte, binary.BigEndian.Uint16(size[:]))
-	if len(b) < helloFixed || len(b) > maxHello {
+	if len(b) < helloFixedSize || len(b) > maxHelloSize {
 		return h, fmt.Errorf("a greeting of %d bytes", len(b))
 	}
 	if _, err := io.ReadFull(r, b); err != nil {
 		return h, err
 	}
-	release, rest := text(b[helloFixed-1:])
-	address, _ := text(rest)
+	release, rest := cutString(b[helloFixedSize-1:])
+	address, _ := cutString(rest)
 	return Hello{
 		Epoch: binary.BigEndian.Uint32(b[1:]), Index: binary.BigEndian.Uint64(b[5:]),
-		HasState: b[0]&helloState != 0, PeerNotMember: b[0]&helloStranger != 0,
+		HasState: b[0]&flagHasState != 0, PeerNotMember: b[0]&flagPeerNotMember != 0,
 		StorageVersion: binary.BigEndian.Uint16(b[13:]), MaxStorageVersion: binary.BigEndian.Uint16(b[15:]),
 		Release: release, Address: address,
 	}, nil
 }
 
 // text reads a text behind its length of one byte. What is cut off is missing.
-func text(b []byte) (s string, rest []byte) {
+func cutString(b []byte) (s string, rest []byte) {
 	if len(b) == 0 {
 		return "", nil
 	}
@@ -88,31 +88,31 @@ func text(b []byte) (s string, rest []byte) {
 
 // hello exchanges what nodes tell each other. The client speaks first: both at once would wait
 // forever where nothing is buffered.
-func (l *Transport) hello(ctx context.Context, c net.Conn, peer string, client bool) (theirs Hello, err error) {
-	if until, ok := ctx.Deadline(); ok {
-		c.SetDeadline(until)
+func (t *Transport) exchangeHello(ctx context.Context, c net.Conn, peer string, isClient bool) (remote Hello, err error) {
+	if deadline, ok := ctx.Deadline(); ok {
+		c.SetDeadline(deadline)
 	}
 	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	own := l.c.LocalHello(peer)
-	if l.advertise != nil {
-		own.Address = l.advertise.String()
+	local := t.cfg.LocalHello(peer)
+	if t.advertise != nil {
+		local.Address = t.advertise.String()
 	}
-	greeting := own.encode()
-	if client {
-		_, err = c.Write(greeting)
+	msg := local.encode()
+	if isClient {
+		_, err = c.Write(msg)
 	}
 	if err == nil {
-		theirs, err = readHello(c)
+		remote, err = readHello(c)
 	}
-	if err == nil && !client {
-		_, err = c.Write(greeting)
+	if err == nil && !isClient {
+		_, err = c.Write(msg)
 	}
 	if err != nil {
-		return theirs, fmt.Errorf("exchanging epochs: %w", err)
+		return remote, fmt.Errorf("exchanging epochs: %w", err)
 	}
 	if !stop() {
-		return theirs, ctx.Err()
+		return remote, ctx.Err()
 	}
-	return theirs, c.SetDeadline(time.Time{})
+	return remote, c.SetDeadline(time.Time{})
 }

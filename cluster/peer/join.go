@@ -17,20 +17,20 @@ import (
 const (
 	// joinTime bounds a join, maxJoins how many are under way, maxJoinFrame what a
 	// stranger may send.
-	joinTime     = 20 * time.Second
-	maxJoins     = 4
-	maxJoinFrame = 16 << 10
+	joinTimeout        = 20 * time.Second
+	maxConcurrentJoins = 4
+	maxJoinFrameSize   = 16 << 10
 )
 
 // Join asks a member at an address to be let in, over a network (nil: TCP). verify accepts the
 // certificates that the member shows, its own first; nothing is sent before.
-func Join(ctx context.Context, over Network, address string, verify func(shown []*x509.Certificate) error, ask, reply any) error {
-	ctx, cancel := context.WithTimeout(ctx, joinTime)
+func Join(ctx context.Context, network Network, address string, verify func(chain []*x509.Certificate) error, req, reply any) error {
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
-	if over == nil {
-		over = tcp{}
+	if network == nil {
+		network = tcpNetwork{}
 	}
-	conn, err := over.Dial(ctx, address)
+	conn, err := network.Dial(ctx, address)
 	if err != nil {
 		return err
 	}
@@ -45,61 +45,61 @@ func Join(ctx context.Context, over Network, address string, verify func(shown [
 	if err := c.HandshakeContext(ctx); err != nil {
 		return err
 	}
-	if err := writeFrame(c, bufio.NewWriter(c), ask); err != nil {
+	if err := writeFrame(c, bufio.NewWriter(c), req); err != nil {
 		return err
 	}
-	return readFrameOf(bufio.NewReader(c), reply, maxJoinFrame)
+	return readFrameLimit(bufio.NewReader(c), reply, maxJoinFrameSize)
 }
 
 // welcomeJoin answers a node that has no certificate yet. Until its request is there, it is a stranger like any other: if there are
 // too many, the oldest has to go. So connections that say nothing keep no new node out. met ends that.
-func (l *Transport) welcomeJoin(c net.Conn, met func()) {
+func (t *Transport) serveJoin(c net.Conn, removePending func()) {
 	defer c.Close()
-	ctx, cancel := context.WithTimeout(l.ctx, joinTime)
+	ctx, cancel := context.WithTimeout(t.ctx, joinTimeout)
 	defer cancel()
-	defer context.AfterFunc(l.ctx, func() { c.Close() })()
+	defer context.AfterFunc(t.ctx, func() { c.Close() })()
 	from := c.RemoteAddr().String()
-	c.SetDeadline(time.Now().Add(l.patience)) // the request comes right behind the handshake
-	var ask cbor.RawMessage
-	err := readFrameOf(bufio.NewReader(c), &ask, maxJoinFrame)
-	met()
-	c.SetDeadline(time.Now().Add(joinTime))
+	c.SetDeadline(time.Now().Add(t.handshakeTimeout)) // the request comes right behind the handshake
+	var req cbor.RawMessage
+	err := readFrameLimit(bufio.NewReader(c), &req, maxJoinFrameSize)
+	removePending()
+	c.SetDeadline(time.Now().Add(joinTimeout))
 	if err != nil {
-		l.c.OnReject("reading a request to join", hostOf(c), "from", from, "error", err)
+		t.cfg.OnReject("reading a request to join", remoteHost(c), "from", from, "error", err)
 		return
 	}
 	select {
-	case l.joins <- struct{}{}:
-		defer func() { <-l.joins }()
+	case t.joinSem <- struct{}{}:
+		defer func() { <-t.joinSem }()
 	default:
 		return // it tries again
 	}
-	if err := writeFrame(c, bufio.NewWriter(c), l.c.HandleJoin(ctx, from, ask)); err != nil {
-		l.c.Logger.Warn("answering a request to join", "from", from, "error", err)
+	if err := writeFrame(c, bufio.NewWriter(c), t.cfg.HandleJoin(ctx, from, req)); err != nil {
+		t.cfg.Logger.Warn("answering a request to join", "from", from, "error", err)
 	}
 }
 
 // joinConfig asks for no certificate and shows the CA's behind our own.
-func (l *Transport) joinConfig(t *tls.Config, hello *tls.ClientHelloInfo) (*tls.Config, error) {
-	j := t.Clone()
-	j.GetConfigForClient = nil
-	j.ClientAuth = tls.NoClientCert
-	j.NextProtos = []string{protocolJoin}
-	ca, err := l.c.CACert()
+func (t *Transport) joinTLSConfig(base *tls.Config, hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	cfg := base.Clone()
+	cfg.GetConfigForClient = nil
+	cfg.ClientAuth = tls.NoClientCert
+	cfg.NextProtos = []string{protocolJoin}
+	ca, err := t.cfg.CACert()
 	if err != nil {
 		return nil, err
 	}
-	var own tls.Certificate
-	if t.GetCertificate != nil {
-		pair, err := t.GetCertificate(hello)
+	var cert tls.Certificate
+	if base.GetCertificate != nil {
+		pair, err := base.GetCertificate(hello)
 		if err != nil {
 			return nil, err
 		}
-		own = *pair
+		cert = *pair
 	} else {
-		own = t.Certificates[0]
+		cert = base.Certificates[0]
 	}
-	own.Certificate = [][]byte{own.Certificate[0], ca}
-	j.GetCertificate, j.Certificates = nil, []tls.Certificate{own}
-	return j, nil
+	cert.Certificate = [][]byte{cert.Certificate[0], ca}
+	cfg.GetCertificate, cfg.Certificates = nil, []tls.Certificate{cert}
+	return cfg, nil
 }

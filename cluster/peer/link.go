@@ -24,16 +24,16 @@ const (
 
 const (
 	// listenPause is how long the link waits before it tries again to bind its address.
-	listenPause = time.Second
+	listenRetryInterval = time.Second
 	// handshakeTime is how long a connection may take to say who it is.
-	handshakeTime = 3 * time.Second
+	defaultHandshakeTimeout = 3 * time.Second
 	// maxStrangers bounds connections that have not yet said who they are. The oldest
 	// makes room for another: a member says it in some milliseconds, and is kept away
 	// only by somebody who opens this many connections in that time.
-	maxStrangers = 64
+	maxPendingConns = 64
 	// maxPerPeer bounds the connections of one peer: Raft keeps three, and opens
 	// more for votes and snapshots; calls use one.
-	maxPerPeer = 24
+	maxConnsPerPeer = 24
 )
 
 // Config is what New needs. Every field is required unless it says otherwise.
@@ -52,14 +52,14 @@ type Config struct {
 	LocalHello func(peer string) Hello
 	// Admits says why a peer may not connect that has shown its certificate and said hello;
 	// nil: it may.
-	Authorize func(peer string, theirs Hello) error
+	Authorize func(peer string, remote Hello) error
 	// Meets is told of every node that takes part in Raft.
 	OnRaftPeer func(peer string)
 	// MemberAt is the node that is reached at an address; empty: not known.
 	MemberAt func(address string) string
 	// Refused is told of a connection or a message that was turned away, with attributes for
 	// the log. peer is a node, or the host of one that did not say who it is.
-	OnReject func(what, peer string, about ...any)
+	OnReject func(msg, peer string, attrs ...any)
 
 	// Answer answers the calls of peers.
 	Handler Handler
@@ -69,230 +69,230 @@ type Config struct {
 
 	// Join answers a node that has no certificate yet; nil: none can join here. Authority is
 	// the certificate of the CA that issues, which such a node knows by its fingerprint.
-	HandleJoin func(ctx context.Context, from string, ask []byte) (reply any)
+	HandleJoin func(ctx context.Context, from string, req []byte) (reply any)
 	CACert     func() ([]byte, error)
 }
 
 // Link is one TLS listener for Raft and for calls between nodes, and the dialer to the
 // others. Both ends show certificates of the cluster's CA. Safe for concurrent use.
 type Transport struct {
-	c   Config
-	tls *tls.Config
+	cfg     Config
+	baseTLS *tls.Config
 	// broken counts connections that turned out to have ended when they were used.
-	broken atomic.Uint64
+	connErrors atomic.Uint64
 
-	patience  time.Duration // handshakeTime; tests set it shorter
-	listener  net.Listener  // nil: the address cannot be bound yet; Accept sets it, with mu held
-	bind      string
-	problem   atomic.Pointer[string] // why there is no listener
-	advertise net.Addr
-	ctx       context.Context
-	cancel    context.CancelFunc
-	wg        sync.WaitGroup
-	raft      chan *trackedConn
-	raftCtx   context.Context // until Raft's part of the link ends
-	endRaft   context.CancelFunc
-	joins     chan struct{}
+	handshakeTimeout time.Duration // handshakeTime; tests set it shorter
+	listener         net.Listener  // nil: the address cannot be bound yet; Accept sets it, with mu held
+	bindAddr         string
+	listenErr        atomic.Pointer[string] // why there is no listener
+	advertise        net.Addr
+	ctx              context.Context
+	cancel           context.CancelFunc
+	wg               sync.WaitGroup
+	raftConns        chan *trackedConn
+	raftCtx          context.Context // until Raft's part of the link ends
+	cancelRaft       context.CancelFunc
+	joinSem          chan struct{}
 
 	// mu guards what follows.
-	mu        sync.Mutex
-	open      map[net.Conn]peerConn
-	strangers []net.Conn         // oldest first
-	callers   map[string]*caller // by ID and address; nil: closed
+	mu      sync.Mutex
+	conns   map[net.Conn]connInfo
+	pending []net.Conn             // oldest first
+	clients map[string]*callClient // by ID and address; nil: closed
 
-	places places
+	addrs addressBook
 }
 
-type peerConn struct {
+type connInfo struct {
 	peer     string
 	protocol string
-	incoming bool
+	inbound  bool
 }
 
 // New checks the TLS configuration. The link does not listen yet.
-func New(c Config) (*Transport, error) {
-	if c.TLS.RootCAs == nil {
+func New(cfg Config) (*Transport, error) {
+	if cfg.TLS.RootCAs == nil {
 		return nil, errors.New("TLS: RootCAs is not set; it must hold the cluster's own CA")
 	}
-	if len(c.TLS.Certificates) == 0 && (c.TLS.GetCertificate == nil || c.TLS.GetClientCertificate == nil) {
+	if len(cfg.TLS.Certificates) == 0 && (cfg.TLS.GetCertificate == nil || cfg.TLS.GetClientCertificate == nil) {
 		return nil, errors.New("TLS: no certificate of this node")
 	}
-	if c.Network == nil {
-		c.Network = tcp{}
+	if cfg.Network == nil {
+		cfg.Network = tcpNetwork{}
 	}
-	t := c.TLS.Clone()
-	t.MinVersion = tls.VersionTLS13
-	t.ClientAuth = tls.RequireAndVerifyClientCert
-	if t.ClientCAs == nil {
-		t.ClientCAs = t.RootCAs
+	tc := cfg.TLS.Clone()
+	tc.MinVersion = tls.VersionTLS13
+	tc.ClientAuth = tls.RequireAndVerifyClientCert
+	if tc.ClientCAs == nil {
+		tc.ClientCAs = tc.RootCAs
 	}
-	t.InsecureSkipVerify = false
+	tc.InsecureSkipVerify = false
 	// The name is checked at every connection; a resumed one would skip the chain.
-	t.SessionTicketsDisabled = true
-	t.ClientSessionCache = nil
+	tc.SessionTicketsDisabled = true
+	tc.ClientSessionCache = nil
 	ctx, cancel := context.WithCancel(context.Background())
-	raftCtx, endRaft := context.WithCancel(ctx)
+	raftCtx, cancelRaft := context.WithCancel(ctx)
 	return &Transport{
-		c: c, tls: t, ctx: ctx, cancel: cancel, raftCtx: raftCtx, endRaft: endRaft, patience: handshakeTime,
-		raft:    make(chan *trackedConn),
-		joins:   make(chan struct{}, maxJoins),
-		open:    make(map[net.Conn]peerConn),
-		callers: make(map[string]*caller),
-		places:  places{given: make(map[string]string), reached: make(map[string]string)},
+		cfg: cfg, baseTLS: tc, ctx: ctx, cancel: cancel, raftCtx: raftCtx, cancelRaft: cancelRaft, handshakeTimeout: defaultHandshakeTimeout,
+		raftConns: make(chan *trackedConn),
+		joinSem:   make(chan struct{}, maxConcurrentJoins),
+		conns:     make(map[net.Conn]connInfo),
+		clients:   make(map[string]*callClient),
+		addrs:     addressBook{advertised: make(map[string]string), lastDialed: make(map[string]string)},
 	}, nil
 }
 
 // Listen binds the address that the node listens on. advertise is what peers dial; empty: the
 // same. Accept starts taking connections. If late is set and the address cannot be bound now, that is no error:
 // Accept tries again until it can.
-func (l *Transport) Listen(bind, advertise string, late bool) error {
-	listener, err := l.c.Network.Listen(l.ctx, bind)
+func (t *Transport) Listen(bind, advertise string, retry bool) error {
+	listener, err := t.cfg.Network.Listen(t.ctx, bind)
 	if err != nil {
 		err = fmt.Errorf("listening for nodes: %w", err)
 	}
-	if err != nil && !late {
+	if err != nil && !retry {
 		return err
 	}
-	l.listener, l.bind = listener, bind
-	l.deaf(err)
+	t.listener, t.bindAddr = listener, bind
+	t.setListenError(err)
 	switch {
 	case advertise != "":
-		l.advertise = address(advertise)
+		t.advertise = tcpAddr(advertise)
 	case err != nil:
-		l.advertise = address(bind)
+		t.advertise = tcpAddr(bind)
 	default:
-		l.advertise = listener.Addr()
+		t.advertise = listener.Addr()
 	}
 	return nil
 }
 
 // deaf notes why the link does not listen; nil: it does.
-func (l *Transport) deaf(why error) {
-	if why == nil {
-		l.problem.Store(nil)
+func (t *Transport) setListenError(err error) {
+	if err == nil {
+		t.listenErr.Store(nil)
 		return
 	}
-	text := why.Error()
-	if l.problem.Swap(&text) == nil {
-		l.c.Logger.Error("other nodes cannot connect to this node, trying again", "error", why)
+	text := err.Error()
+	if t.listenErr.Swap(&text) == nil {
+		t.cfg.Logger.Error("other nodes cannot connect to this node, trying again", "error", err)
 	}
 }
 
 // Problem says why other nodes cannot connect to this node; empty: it listens.
-func (l *Transport) ListenProblem() string {
-	if why := l.problem.Load(); why != nil {
-		return *why
+func (t *Transport) ListenProblem() string {
+	if text := t.listenErr.Load(); text != nil {
+		return *text
 	}
 	return ""
 }
 
 // listenLate tries to bind the address until it can, or the link closes: false.
-func (l *Transport) listenLate() bool {
-	for l.listener == nil {
+func (t *Transport) retryListen() bool {
+	for t.listener == nil {
 		select {
-		case <-time.After(listenPause):
-		case <-l.ctx.Done():
+		case <-time.After(listenRetryInterval):
+		case <-t.ctx.Done():
 			return false
 		}
-		listener, err := l.c.Network.Listen(l.ctx, l.bind)
+		listener, err := t.cfg.Network.Listen(t.ctx, t.bindAddr)
 		if err != nil {
-			l.deaf(fmt.Errorf("listening for nodes: %w", err))
+			t.setListenError(fmt.Errorf("listening for nodes: %w", err))
 			continue
 		}
-		l.mu.Lock()
-		l.listener = listener // from here on, Close closes it
-		l.mu.Unlock()
-		if l.ctx.Err() != nil {
+		t.mu.Lock()
+		t.listener = listener // from here on, Close closes it
+		t.mu.Unlock()
+		if t.ctx.Err() != nil {
 			listener.Close()
 			return false
 		}
-		l.deaf(nil)
+		t.setListenError(nil)
 	}
 	return true
 }
 
 // Accept takes connections from now on.
-func (l *Transport) Start() {
-	l.wg.Add(1)
+func (t *Transport) Start() {
+	t.wg.Add(1)
 	go func() {
-		defer l.wg.Done()
-		if !l.listenLate() {
+		defer t.wg.Done()
+		if !t.retryListen() {
 			return
 		}
 		for {
-			c, err := l.listener.Accept()
-			if l.ctx.Err() != nil {
+			c, err := t.listener.Accept()
+			if t.ctx.Err() != nil {
 				return
 			}
 			if err != nil {
-				l.c.Logger.Warn("accepting node connection", "error", err)
+				t.cfg.Logger.Warn("accepting node connection", "error", err)
 				select {
 				case <-time.After(100 * time.Millisecond): // out of descriptors, most likely
-				case <-l.ctx.Done():
+				case <-t.ctx.Done():
 				}
 				continue
 			}
-			l.meet(c)
-			l.wg.Add(1)
-			go l.welcome(c)
+			t.addPending(c)
+			t.wg.Add(1)
+			go t.serveConn(c)
 		}
 	}()
 }
 
 // meet counts a stranger in, for whom the oldest may have to go.
-func (l *Transport) meet(c net.Conn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.strangers = append(l.strangers, c)
-	if len(l.strangers) > maxStrangers {
-		l.strangers[0].Close()
-		l.strangers = slices.Delete(l.strangers, 0, 1)
+func (t *Transport) addPending(c net.Conn) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.pending = append(t.pending, c)
+	if len(t.pending) > maxPendingConns {
+		t.pending[0].Close()
+		t.pending = slices.Delete(t.pending, 0, 1)
 	}
 }
 
 // met counts out who is none any more.
-func (l *Transport) met(c net.Conn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.strangers = slices.DeleteFunc(l.strangers, func(s net.Conn) bool { return s == c })
+func (t *Transport) removePending(c net.Conn) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.pending = slices.DeleteFunc(t.pending, func(p net.Conn) bool { return p == c })
 }
 
 // welcome finds out who connects, and what for.
-func (l *Transport) welcome(c net.Conn) {
-	defer l.wg.Done()
-	server := tls.Server(c, l.serverConfig())
-	peer, err := l.handshake(server, false)
+func (t *Transport) serveConn(c net.Conn) {
+	defer t.wg.Done()
+	server := tls.Server(c, t.serverTLSConfig())
+	peer, err := t.handshake(server, false)
 	if err == nil && server.ConnectionState().NegotiatedProtocol == protocolJoin {
-		l.welcomeJoin(server, func() { l.met(c) })
+		t.serveJoin(server, func() { t.removePending(c) })
 		return
 	}
-	l.met(c)
+	t.removePending(c)
 	if err != nil {
-		l.c.OnReject("node connection refused", hostOf(c), "from", c.RemoteAddr().String(), "error", err)
+		t.cfg.OnReject("node connection refused", remoteHost(c), "from", c.RemoteAddr().String(), "error", err)
 		c.Close()
 		return
 	}
 	protocol := server.ConnectionState().NegotiatedProtocol
-	if err := l.track(server, peerConn{peer, protocol, true}); err != nil {
-		l.c.OnReject("node connection refused", peer, "from", c.RemoteAddr().String(), "peer", peer, "error", err)
+	if err := t.track(server, connInfo{peer, protocol, true}); err != nil {
+		t.cfg.OnReject("node connection refused", peer, "from", c.RemoteAddr().String(), "peer", peer, "error", err)
 		c.Close()
 		return
 	}
 	if protocol == protocolCall {
-		defer l.forget(server)
-		l.serveCalls(peer, server)
+		defer t.closeConn(server)
+		t.serveCalls(peer, server)
 		return
 	}
-	l.c.OnRaftPeer(peer)
+	t.cfg.OnRaftPeer(peer)
 	select {
-	case l.raft <- &trackedConn{Conn: server, link: l, peer: peer}:
-	case <-l.ctx.Done():
-		l.forget(server)
+	case t.raftConns <- &trackedConn{Conn: server, transport: t, peer: peer}:
+	case <-t.ctx.Done():
+		t.closeConn(server)
 	}
 }
 
 // hostOf is the other end without its port, which is another each time.
-func hostOf(c net.Conn) string {
+func remoteHost(c net.Conn) string {
 	host, _, err := net.SplitHostPort(c.RemoteAddr().String())
 	if err != nil {
 		return c.RemoteAddr().String()
@@ -301,30 +301,30 @@ func hostOf(c net.Conn) string {
 }
 
 // config is the TLS configuration with the CAs trusted now.
-func (l *Transport) config() *tls.Config {
-	t := l.tls.Clone()
-	if l.c.RootCAs != nil {
-		t.RootCAs = l.c.RootCAs()
-		t.ClientCAs = t.RootCAs
+func (t *Transport) tlsConfig() *tls.Config {
+	tc := t.baseTLS.Clone()
+	if t.cfg.RootCAs != nil {
+		tc.RootCAs = t.cfg.RootCAs()
+		tc.ClientCAs = tc.RootCAs
 	}
-	return t
+	return tc
 }
 
-func (l *Transport) serverConfig() *tls.Config {
-	t := l.config()
-	t.NextProtos = []string{protocolRaft, protocolCall}
-	t.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if len(hello.SupportedProtos) != 1 || hello.SupportedProtos[0] != protocolJoin || l.c.HandleJoin == nil {
+func (t *Transport) serverTLSConfig() *tls.Config {
+	tc := t.tlsConfig()
+	tc.NextProtos = []string{protocolRaft, protocolCall}
+	tc.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if len(hello.SupportedProtos) != 1 || hello.SupportedProtos[0] != protocolJoin || t.cfg.HandleJoin == nil {
 			return nil, nil
 		}
-		return l.joinConfig(t, hello)
+		return t.joinTLSConfig(tc, hello)
 	}
-	return t
+	return tc
 }
 
 // handshake says whose certificate the other end has shown.
-func (l *Transport) handshake(c *tls.Conn, client bool) (peer string, err error) {
-	ctx, cancel := context.WithTimeout(l.ctx, l.patience)
+func (t *Transport) handshake(c *tls.Conn, isClient bool) (peer string, err error) {
+	ctx, cancel := context.WithTimeout(t.ctx, t.handshakeTimeout)
 	defer cancel()
 	if err := c.HandshakeContext(ctx); err != nil {
 		return "", err
@@ -340,15 +340,15 @@ func (l *Transport) handshake(c *tls.Conn, client bool) (peer string, err error)
 	if peer == "" {
 		return "", errors.New("certificate has no name")
 	}
-	theirs, err := l.hello(ctx, c, peer, client)
+	remote, err := t.exchangeHello(ctx, c, peer, isClient)
 	if err != nil {
 		return "", err
 	}
-	if err := l.c.Authorize(peer, theirs); err != nil {
+	if err := t.cfg.Authorize(peer, remote); err != nil {
 		return "", err
 	}
-	if theirs.Address != "" {
-		l.SetPeerAddress(peer, theirs.Address)
+	if remote.Address != "" {
+		t.SetPeerAddress(peer, remote.Address)
 	}
 	return peer, nil
 }
@@ -362,84 +362,84 @@ func NodeName(c *x509.Certificate) string {
 }
 
 // dial connects to a node at one address. An empty id is any member.
-func (l *Transport) dial(ctx context.Context, id, target, protocol string) (*trackedConn, error) {
-	t := l.config()
-	t.NextProtos = []string{protocol}
-	t.ServerName = id
+func (t *Transport) dial(ctx context.Context, id, target, protocol string) (*trackedConn, error) {
+	tc := t.tlsConfig()
+	tc.NextProtos = []string{protocol}
+	tc.ServerName = id
 	if id == "" {
-		t.InsecureSkipVerify = true // the name alone: the chain is checked here
-		t.VerifyConnection = func(s tls.ConnectionState) error { return verifyChain(s, t.RootCAs) }
+		tc.InsecureSkipVerify = true // the name alone: the chain is checked here
+		tc.VerifyConnection = func(s tls.ConnectionState) error { return verifyChain(s, tc.RootCAs) }
 	}
-	c, err := l.c.Network.Dial(ctx, target)
+	c, err := t.cfg.Network.Dial(ctx, target)
 	if err != nil {
 		return nil, err
 	}
-	client := tls.Client(c, t)
-	peer, err := l.handshake(client, true)
+	client := tls.Client(c, tc)
+	peer, err := t.handshake(client, true)
 	if err == nil && id != "" && peer != id {
 		err = fmt.Errorf("the certificate is node %q's", peer)
 	}
 	if err == nil {
-		err = l.track(client, peerConn{peer, protocol, false})
+		err = t.track(client, connInfo{peer, protocol, false})
 	}
 	if err != nil {
 		c.Close()
 		return nil, fmt.Errorf("connecting to node %q at %s: %w", id, target, err)
 	}
-	l.reachedAt(peer, target)
+	t.setLastDialed(peer, target)
 	if protocol == protocolRaft {
-		l.c.OnRaftPeer(peer)
+		t.cfg.OnRaftPeer(peer)
 	}
-	return &trackedConn{Conn: client, link: l, peer: peer}, nil
+	return &trackedConn{Conn: client, transport: t, peer: peer}, nil
 }
 
 func verifyChain(s tls.ConnectionState, roots *x509.CertPool) error {
-	between := x509.NewCertPool()
+	intermediates := x509.NewCertPool()
 	for _, c := range s.PeerCertificates[1:] {
-		between.AddCert(c)
+		intermediates.AddCert(c)
 	}
-	_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: between})
+	_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates})
 	return err
 }
 
 // closeRaft ends Raft's part of the link, for good.
-func (l *Transport) closeRaft() {
-	l.endRaft()
-	l.end(func(p peerConn) bool { return p.protocol == protocolRaft })
+func (t *Transport) closeRaft() {
+	t.cancelRaft()
+	t.closeConns(func(p connInfo) bool { return p.protocol == protocolRaft })
 }
 
 // Disconnect ends all connections of a peer that is no member any more.
-func (l *Transport) Disconnect(peer string) {
-	l.end(func(p peerConn) bool { return p.peer == peer })
+func (t *Transport) Disconnect(peer string) {
+	t.closeConns(func(p connInfo) bool { return p.peer == peer })
 }
 
 // end closes those connections that are now open.
-func (l *Transport) end(those func(peerConn) bool) {
-	var gone []net.Conn
-	l.mu.Lock()
-	for c, p := range l.open {
-		if those(p) {
-			gone = append(gone, c)
+func (t *Transport) closeConns(match func(connInfo) bool) {
+	var matched []net.Conn
+	t.mu.Lock()
+	for c, p := range t.conns {
+		if match(p) {
+			matched = append(matched, c)
 		}
 	}
-	l.mu.Unlock()
-	for _, c := range gone {
-		l.forget(c)
+	t.mu.Unlock()
+	for _, c := range matched {
+		t.closeConn(c)
 	}
 }
 
 // Close ends everything and waits for it.
-func (l *Transport) Close() error {
-	l.closeCallers()
-	l.cancel()
+func (t *Transport) Close() error {
+	t.closeClients()
+	t.cancel()
 	var err error
-	l.mu.Lock()
-	listener := l.listener
-	l.mu.Unlock()
+	t.mu.Lock()
+	listener := t.listener
+	t.mu.Unlock()
 	if listener != nil {
 		err = listener.Close()
 	}
-	l.end(func(peerConn) bool { return true })
-	l.wg.Wait()
+	t.closeConns(func(connInfo) bool { return true })
+	t.wg.Wait()
 	return err
 }

@@ -16,81 +16,81 @@ import (
 // header that names another is refused.
 
 // ForRaft is the stream layer of a transport that only sends: see Hear.
-func (l *Transport) RaftStreamLayer() raft.StreamLayer { return outgoing{l} }
+func (t *Transport) RaftStreamLayer() raft.StreamLayer { return outboundLayer{t} }
 
 // outgoing implements raft.StreamLayer over the link.
-type outgoing struct{ link *Transport }
+type outboundLayer struct{ transport *Transport }
 
 // Accept implements net.Listener.
-func (s outgoing) Accept() (net.Conn, error) {
-	<-s.link.ctx.Done()
+func (s outboundLayer) Accept() (net.Conn, error) {
+	<-s.transport.ctx.Done()
 	return nil, net.ErrClosed
 }
 
 // Addr implements net.Listener: what peers dial.
-func (s outgoing) Addr() net.Addr { return s.link.advertise }
+func (s outboundLayer) Addr() net.Addr { return s.transport.advertise }
 
 // Close implements net.Listener. It ends Raft's part of the link, for good.
-func (s outgoing) Close() error {
-	s.link.closeRaft()
+func (s outboundLayer) Close() error {
+	s.transport.closeRaft()
 	return nil
 }
 
 // Dial implements raft.StreamLayer.
-func (s outgoing) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(s.link.raftCtx, timeout)
+func (s outboundLayer) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(s.transport.raftCtx, timeout)
 	defer cancel()
-	return s.link.connect(ctx, "", string(target), protocolRaft)
+	return s.transport.connect(ctx, "", string(target), protocolRaft)
 }
 
 // sender is the connections of one peer: the stream layer of a transport that only receives.
-type sender struct {
-	outgoing
+type inboundLayer struct {
+	outboundLayer
 	conns chan net.Conn
 }
 
 // Accept implements net.Listener.
-func (s sender) Accept() (net.Conn, error) {
+func (s inboundLayer) Accept() (net.Conn, error) {
 	select {
 	case c := <-s.conns:
 		return c, nil
-	case <-s.link.ctx.Done():
+	case <-s.transport.ctx.Done():
 		return nil, net.ErrClosed
 	}
 }
 
 // Close implements net.Listener. The connections are closed with the link's.
-func (s sender) Close() error { return nil }
+func (s inboundLayer) Close() error { return nil }
 
 // Hear passes on what peers say of Raft, each in its own name, until stop is closed or the link
 // is. It makes a transport over the connections of each peer; how many there are is bounded by
 // how many members the cluster had.
-func (l *Transport) ServeRaft(over func(raft.StreamLayer) *raft.NetworkTransport, checked chan<- raft.RPC, stop <-chan struct{}) {
-	ctx, cancel := context.WithCancel(l.ctx)
+func (t *Transport) ServeRaft(newTransport func(raft.StreamLayer) *raft.NetworkTransport, verified chan<- raft.RPC, stop <-chan struct{}) {
+	ctx, cancel := context.WithCancel(t.ctx)
 	defer cancel()
-	senders := make(map[string]sender)
+	layers := make(map[string]inboundLayer)
 	for {
 		var c *trackedConn
 		select {
-		case c = <-l.raft:
+		case c = <-t.raftConns:
 		case <-stop:
 			return
 		case <-ctx.Done():
 			return
 		}
-		from, known := senders[c.peer]
-		if !known {
-			from = sender{outgoing{l}, make(chan net.Conn)}
-			senders[c.peer] = from
-			network := over(from)
+		layer, ok := layers[c.peer]
+		if !ok {
+			layer = inboundLayer{outboundLayer{t}, make(chan net.Conn)}
+			layers[c.peer] = layer
+			raftTransport := newTransport(layer)
 			defer func() { // at the end of all
-				network.Close() // it has nothing to say
-				network.CloseStreams()
+				raftTransport.Close() // it has nothing to say
+				raftTransport.CloseStreams()
 			}()
-			go l.vouch(ctx, c.peer, network.Consumer(), checked)
+			go t.forwardVerified(ctx, c.peer, raftTransport.Consumer(), verified)
 		}
 		select {
-		case from.conns <- c:
+		case layer.conns <- c:
 		case <-stop:
 			c.Close()
 		case <-ctx.Done():
@@ -100,17 +100,17 @@ func (l *Transport) ServeRaft(over func(raft.StreamLayer) *raft.NetworkTransport
 }
 
 // vouch passes on what a peer says in its own name.
-func (l *Transport) vouch(ctx context.Context, peer string, received <-chan raft.RPC, checked chan<- raft.RPC) {
+func (t *Transport) forwardVerified(ctx context.Context, peer string, received <-chan raft.RPC, verified chan<- raft.RPC) {
 	for {
 		select {
 		case rpc := <-received:
-			if err := l.speaksFor(peer, rpc); err != nil {
-				l.c.OnReject("message of Raft refused", peer, "peer", peer, "error", err)
+			if err := t.verifySender(peer, rpc); err != nil {
+				t.cfg.OnReject("message of Raft refused", peer, "peer", peer, "error", err)
 				rpc.Respond(nil, err)
 				continue
 			}
 			select {
-			case checked <- rpc:
+			case verified <- rpc:
 			case <-ctx.Done():
 				return
 			}
@@ -122,7 +122,7 @@ func (l *Transport) vouch(ctx context.Context, peer string, received <-chan raft
 
 // speaksFor is nil where the header of a message names the node that sent it, at
 // an address that is no other member's.
-func (l *Transport) speaksFor(peer string, rpc raft.RPC) error {
+func (t *Transport) verifySender(peer string, rpc raft.RPC) error {
 	message, ok := rpc.Command.(raft.WithRPCHeader)
 	if !ok {
 		return fmt.Errorf("message %T has no header", rpc.Command)
@@ -131,7 +131,7 @@ func (l *Transport) speaksFor(peer string, rpc raft.RPC) error {
 	if string(h.ID) != peer {
 		return fmt.Errorf("a message of node %q came with the certificate of node %q", h.ID, peer)
 	}
-	if owner := l.ownerOf(string(h.Addr)); owner != "" && owner != peer {
+	if owner := t.addressOwner(string(h.Addr)); owner != "" && owner != peer {
 		return fmt.Errorf("node %q gives the address of node %q, %s, as its own: check link.advertise", peer, owner, h.Addr)
 	}
 	return nil

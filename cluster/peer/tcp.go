@@ -8,13 +8,13 @@ import (
 
 // deadAfter is how long unacknowledged data may be under way before a connection
 // counts as dead.
-const deadAfter = 15 * time.Second
+const tcpUserTimeout = 15 * time.Second
 
 // address is a net.Addr of what peers dial.
-type address string
+type tcpAddr string
 
-func (address) Network() string  { return "tcp" }
-func (a address) String() string { return string(a) }
+func (tcpAddr) Network() string  { return "tcp" }
+func (a tcpAddr) String() string { return string(a) }
 
 // Network is what the node link runs over: TCP, except in tests of virtual time.
 type Network interface {
@@ -23,18 +23,18 @@ type Network interface {
 }
 
 // tcp finds out soon when the other end is gone without a word.
-type tcp struct{}
+type tcpNetwork struct{}
 
 // Listen implements Network.
-func (tcp) Listen(ctx context.Context, address string) (net.Listener, error) {
-	config := net.ListenConfig{Control: control}
+func (tcpNetwork) Listen(ctx context.Context, address string) (net.Listener, error) {
+	config := net.ListenConfig{Control: setUserTimeout}
 	return config.Listen(ctx, "tcp", address)
 }
 
 // Dial implements Network.
-func (tcp) Dial(ctx context.Context, address string) (net.Conn, error) {
+func (tcpNetwork) Dial(ctx context.Context, address string) (net.Conn, error) {
 	dialer := net.Dialer{
-		Control:         control,
+		Control:         setUserTimeout,
 		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 5 * time.Second, Count: 3},
 	}
 	return dialer.DialContext(ctx, "tcp", address)

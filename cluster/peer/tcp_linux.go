@@ -8,10 +8,10 @@ import (
 )
 
 // control has the kernel close a connection whose data nobody acknowledges for deadAfter.
-func control(_, _ string, c syscall.RawConn) error {
-	var failed error
+func setUserTimeout(_, _ string, c syscall.RawConn) error {
+	var sockErr error
 	err := c.Control(func(fd uintptr) {
-		failed = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(deadAfter.Milliseconds()))
+		sockErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(tcpUserTimeout.Milliseconds()))
 	})
-	return errors.Join(err, failed)
+	return errors.Join(err, sockErr)
 }

@@ -5,4 +5,4 @@ package peer
 import "syscall"
 
 // control does nothing: keep-alive probes notice a dead connection too, only later.
-func control(string, string, syscall.RawConn) error { return nil }
+func setUserTimeout(string, string, syscall.RawConn) error { return nil }
