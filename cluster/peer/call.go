@@ -15,26 +15,27 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// Calls between nodes are frames of CBOR (RFC 8949) behind a length of four
-// bytes, any number under way on one connection.
+// Requests and replies are CBOR (RFC 8949) frames with a four-byte length prefix. Many calls can be
+// in flight on one connection.
 const (
-	// maxFrame holds a log entry, or what came of it.
+	// maxFrameSize is large enough for a Raft log entry or its result.
 	maxFrameSize = 4 << 20
-	// maxCalls bounds the calls of one connection that are worked on.
+	// maxConcurrentCalls limits the handlers running for one connection.
 	maxConcurrentCalls = 128
-	// writeTime is how long a frame may take to be taken by the kernel.
+	// writeTimeout limits how long writing a frame to the socket may block.
 	writeTimeout = 5 * time.Second
-	// callTime bounds a call whose caller set no limit.
+	// maxCallTimeout caps the deadline of a handler. It also applies when the caller has set no
+	// deadline.
 	maxCallTimeout = time.Minute
 )
 
-// Kind is what a call asks. Callers give the values their meaning.
+// Kind identifies the operation that a call requests. Users of the package define the values.
 type Kind uint8
 
 type callRequest struct {
 	ID            uint64          `cbor:"1,keyasint"`
 	Kind          Kind            `cbor:"2,keyasint"`
-	TimeoutMillis int64           `cbor:"3,keyasint"` // milliseconds that the caller waits
+	TimeoutMillis int64           `cbor:"3,keyasint"` // time until the caller's deadline
 	Body          cbor.RawMessage `cbor:"4,keyasint"`
 }
 
@@ -58,7 +59,7 @@ func writeFrame(c net.Conn, w *bufio.Writer, v any) error {
 	}
 	var size [4]byte
 	binary.BigEndian.PutUint32(size[:], uint32(len(body)))
-	w.Write(size[:]) // a bufio.Writer keeps its first error for Flush
+	w.Write(size[:]) // errors are sticky and returned by Flush
 	w.Write(body)
 	return w.Flush()
 }
@@ -81,10 +82,10 @@ func readFrameLimit(r *bufio.Reader, v any, limit uint32) error {
 	return cbor.Unmarshal(body, v)
 }
 
-// Handler answers one call. The reply is encoded as CBOR.
+// A Handler serves one call from peer. Its reply is encoded as CBOR.
 type Handler func(ctx context.Context, peer string, kind Kind, body []byte) (reply any, err error)
 
-// serveCalls answers calls on a connection until it ends.
+// serveCalls serves calls on c until the connection fails or is closed.
 func (t *Transport) serveCalls(peer string, c net.Conn) {
 	ctx, cancel := context.WithCancel(t.ctx)
 	r, w := bufio.NewReader(c), bufio.NewWriter(c)
@@ -126,8 +127,8 @@ func (t *Transport) handleCall(ctx context.Context, peer string, req callRequest
 	return reply
 }
 
-// Call asks the node that is reached at an address, and waits. The error is or wraps ErrNotSent
-// where that node certainly did not get the request.
+// Call sends args to node id at address, waits for the response and decodes it into reply, unless
+// reply is nil. If the error wraps [ErrNotSent], the node definitely did not receive the request.
 func (t *Transport) Call(ctx context.Context, id, address string, kind Kind, args, reply any) error {
 	c, err := t.clientFor(id, address)
 	if err != nil {
@@ -170,14 +171,14 @@ func (t *Transport) closeClients() {
 	}
 }
 
-// ErrNotSent is a call that never left this node.
+// ErrNotSent indicates that a request never left this node.
 var ErrNotSent = errors.New("not sent")
 
-// caller makes calls to one peer over one connection, dialled when needed.
+// A callClient makes calls to one peer over a single connection, which it dials on demand.
 type callClient struct {
 	dial func(ctx context.Context) (net.Conn, error)
 
-	dialSem chan struct{} // holds one: a dial at a time
+	dialSem chan struct{} // allows one dial at a time
 
 	// mu guards conn.
 	mu   sync.Mutex
@@ -188,7 +189,7 @@ func newCallClient(dial func(ctx context.Context) (net.Conn, error)) *callClient
 	return &callClient{dial: dial, dialSem: make(chan struct{}, 1)}
 }
 
-// call asks and waits, as Link.Call does.
+// call sends a request and waits for the reply. Its errors are those of [Transport.Call].
 func (c *callClient) call(ctx context.Context, kind Kind, args any) (*callReply, error) {
 	body, err := cbor.Marshal(args)
 	if err != nil {
@@ -247,7 +248,7 @@ func (c *callClient) getConn(ctx context.Context) (*callConn, error) {
 	return conn, nil
 }
 
-// Close ends the connection.
+// Close closes the current connection, if any, and waits for its read loop to exit.
 func (c *callClient) Close() {
 	if conn := c.liveConn(); conn != nil {
 		conn.conn.Close()
@@ -255,13 +256,13 @@ func (c *callClient) Close() {
 	}
 }
 
-// callConn is a connection with calls under way.
+// A callConn multiplexes calls over one connection.
 type callConn struct {
 	conn   net.Conn
 	lastID atomic.Uint64
-	done   chan struct{} // closed when the connection has ended
+	done   chan struct{} // closed when readLoop exits
 
-	// writing guards w.
+	// writeMu guards w.
 	writeMu sync.Mutex
 	w       *bufio.Writer
 
@@ -287,7 +288,7 @@ func (c *callConn) roundTrip(ctx context.Context, req callRequest) (*callReply, 
 	err := writeFrame(c.conn, c.w, req)
 	c.writeMu.Unlock()
 	if err != nil {
-		// How much of it went out is not known.
+		// Part or all of the request may have been sent, so this is not ErrNotSent.
 		c.conn.Close()
 		return nil, fmt.Errorf("sending call: %w", err)
 	}
@@ -306,7 +307,7 @@ func (c *callConn) roundTrip(ctx context.Context, req callRequest) (*callReply, 
 	}
 }
 
-// read hands answers to those who wait.
+// readLoop delivers replies to the pending calls until the connection fails or is closed.
 func (c *callConn) readLoop() {
 	defer close(c.done)
 	defer c.conn.Close()

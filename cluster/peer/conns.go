@@ -7,7 +7,8 @@ import (
 	"os"
 )
 
-// track counts a connection in, within the bound for one peer.
+// track registers an authenticated connection. It fails if the peer already has maxConnsPerPeer
+// connections, or if the transport (for a Raft connection, its Raft layer) is closed.
 func (t *Transport) track(c net.Conn, info connInfo) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -27,8 +28,8 @@ func (t *Transport) track(c net.Conn, info connInfo) error {
 	return nil
 }
 
-// ConnectedFrom says whether a peer has connections of Raft to this node. A process that
-// leads has, and all of them end with it.
+// HasRaftConnFrom reports whether peer has an inbound Raft connection to this node. A running
+// leader has at least one, and all of them close when its process exits.
 func (t *Transport) HasRaftConnFrom(peer string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -40,16 +41,19 @@ func (t *Transport) HasRaftConnFrom(peer string) bool {
 	return false
 }
 
-// Broken counts kept connections that had ended when they were used.
+// ConnErrors returns the number of reads and writes that have failed, other than by timeout, on
+// Raft connections and outbound call connections. An increase during a request suggests that a
+// pooled connection was dead.
 func (t *Transport) ConnErrors() uint64 { return t.connErrors.Load() }
 
-// note counts an error of a connection that is not only slow.
+// countError counts err in ConnErrors unless it is nil or a timeout.
 func (t *Transport) countError(err error) {
 	if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.connErrors.Add(1)
 	}
 }
 
+// closeConn unregisters and closes c.
 func (t *Transport) closeConn(c net.Conn) {
 	t.mu.Lock()
 	delete(t.conns, c)
@@ -57,7 +61,7 @@ func (t *Transport) closeConn(c net.Conn) {
 	c.Close()
 }
 
-// trackedConn leaves the count when it is closed.
+// A trackedConn counts its I/O errors and unregisters itself from the transport when it is closed.
 type trackedConn struct {
 	net.Conn
 	transport *Transport

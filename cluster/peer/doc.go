@@ -1,20 +1,16 @@
-// Package peer carries calls between the nodes of a cluster, and the messages of Raft, over
-// mutual TLS.
+// Package peer carries calls and Raft messages between the nodes of a cluster over mutual TLS.
 //
-// Each end shows a certificate of the cluster's CA, and says first how far it is (Hello). What
-// comes over a connection counts as said by the node that its certificate names, and by no other.
-// Connections that don't say who they are, and those of one peer, are bounded.
+// Both ends of a connection present a certificate issued by the cluster CA and then exchange a
+// [Hello] that describes their state. Everything received on a connection is attributed to the node
+// named in its certificate. The number of unauthenticated connections is limited, and so is the
+// number of connections per peer.
 //
-// It doesn't know what a call means, who is a member, or who leads: its Config asks. It keeps no
-// certificates and issues none. If a call fails, it says whether the request certainly never left
-// (ErrNotSent); what that means for a write is for the caller to decide.
+// The package does not interpret calls and knows nothing about membership or leadership; it relies
+// on the callbacks in [Config] for those. It neither stores nor issues certificates. If a call
+// fails, the error tells whether the request was definitely not sent ([ErrNotSent]); the caller
+// decides what that means for a write.
 //
-// # Where things are
-//
-//   - link.go accepts and dials, conns.go counts connections, tcp.go is the network below.
-//   - hello.go is what nodes say first, call.go calls and answers.
-//   - raft.go carries Raft's messages, each in the name of the node that sent it.
-//   - join.go lets a node ask for its first certificate, identify.go asks who lives at an address.
-//
-// Read cluster next, which says what the calls ask and who may connect.
+// Read [Config] and [Transport] first, then [Transport.Call] and [Transport.ServeRaft]. [Join] lets
+// a new node request its first certificate, and [Identify] finds out which node is listening at an
+// address. Read package cluster next. It defines the calls and decides who may connect.
 package peer

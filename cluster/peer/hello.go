@@ -9,27 +9,27 @@ import (
 	"time"
 )
 
-// Hello is what nodes tell each other first.
+// A Hello is the first message that each node sends after the TLS handshake.
 type Hello struct {
-	Epoch uint32 // of the cluster
-	// State: the node has any. A new node belongs to whichever cluster it joins.
+	Epoch uint32 // cluster epoch
+	// HasState is false for a new node, which belongs to whichever cluster it joins.
 	HasState bool
-	Index    uint64 // of its state
-	// Stranger: the node that is told this is no member, as far as the other knows.
+	Index    uint64 // log index of the sender's state
+	// PeerNotMember is set if the sender believes that the recipient is not a cluster member.
 	PeerNotMember bool
-	// StorageVersion is that of the node's data, and Knows the highest that its program knows. Release is a
-	// program that knows StorageVersion.
+	// StorageVersion is the version of the sender's data, and MaxStorageVersion is the highest
+	// version that its binary supports. Release names a release that supports StorageVersion.
 	StorageVersion, MaxStorageVersion uint16
 	Release                           string
-	// Address is where peers reach the node, as it says.
+	// Address is the sender's advertised address.
 	Address string
 }
 
-// A hello begins with its length, of two bytes. Then come flags, the epoch, the index, the storage versions,
-// the release, and the address. Later releases may add something behind that, which older ones don't read:
-// they must understand that they are too old.
+// On the wire, a Hello is a two-byte length followed by the flags, epoch, index, storage versions,
+// release and address. Later releases may append fields. Older releases ignore those, so that they
+// can still parse the message and find out that they are too old.
 const (
-	helloFixedSize = 1 + 4 + 8 + 2 + 2 + 1 // up to the release, whose length is the last byte
+	helloFixedSize = 1 + 4 + 8 + 2 + 2 + 1 // up to and including the length of Release
 	maxHelloSize   = 1 << 10
 )
 
@@ -77,7 +77,8 @@ func readHello(r io.Reader) (h Hello, err error) {
 	}, nil
 }
 
-// text reads a text behind its length of one byte. What is cut off is missing.
+// cutString splits a string with a one-byte length prefix off the front of b. If b is too short, it
+// returns as much of the string as is present.
 func cutString(b []byte) (s string, rest []byte) {
 	if len(b) == 0 {
 		return "", nil
@@ -86,8 +87,8 @@ func cutString(b []byte) (s string, rest []byte) {
 	return string(b[1:end]), b[end:]
 }
 
-// hello exchanges what nodes tell each other. The client speaks first: both at once would wait
-// forever where nothing is buffered.
+// exchangeHello sends this node's Hello and returns the peer's. The client writes first, because
+// simultaneous writes would deadlock on an unbuffered connection.
 func (t *Transport) exchangeHello(ctx context.Context, c net.Conn, peer string, isClient bool) (remote Hello, err error) {
 	if deadline, ok := ctx.Deadline(); ok {
 		c.SetDeadline(deadline)

@@ -10,24 +10,27 @@ import (
 	"syscall"
 )
 
-// Identify finds out who accepts connections at an address, over a network (nil: TCP). A node
-// shows its certificate before it asks for one; an expired one lives as well. silent: something
-// accepts and doesn't say what it is. It may be a process that was stopped, or one that has too
-// much to do.
+// Identify returns the certificate of the server listening at address, or nil if it gets none. A
+// nil network means TCP. The certificate is not verified: an expired one still shows that a node is
+// running. Identify needs no certificate of its own, because a node presents its certificate before
+// it checks the client's.
+//
+// The unresponsive result is true if something accepted the connection but timed out or hung up
+// without presenting a certificate, as a stopped or overloaded process would.
 func Identify(ctx context.Context, network Network, address string) (cert *x509.Certificate, unresponsive bool) {
 	if network == nil {
 		network = tcpNetwork{}
 	}
 	c, err := network.Dial(ctx, address)
 	if err != nil {
-		return nil, false // nobody, as far as can be told from here
+		return nil, false // nothing is reachable from here
 	}
 	defer c.Close()
 	deadline, _ := ctx.Deadline()
 	c.SetDeadline(deadline)
 	client := tls.Client(c, &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{protocolCall},
-		InsecureSkipVerify: true, // the caller looks at what is shown
+		InsecureSkipVerify: true, // the caller inspects the certificate
 		VerifyConnection: func(s tls.ConnectionState) error {
 			cert = s.PeerCertificates[0]
 			return nil

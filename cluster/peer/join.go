@@ -11,19 +11,20 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// A node that joins has no certificate yet. It accepts a member by the CA that the member
-// shows, and sends one request.
+// A joining node has no certificate yet. It authenticates a member by the CA certificate that the
+// member presents, and then sends a single request.
 
 const (
-	// joinTime bounds a join, maxJoins how many are under way, maxJoinFrame what a
-	// stranger may send.
+	// These limit the duration of a join, the number of joins in progress, and the size of a
+	// request. The size is small because the sender is unauthenticated.
 	joinTimeout        = 20 * time.Second
 	maxConcurrentJoins = 4
 	maxJoinFrameSize   = 16 << 10
 )
 
-// Join asks a member at an address to be let in, over a network (nil: TCP). verify accepts the
-// certificates that the member shows, its own first; nothing is sent before.
+// Join sends req to the member at address to ask for admission to the cluster, and decodes the
+// response into reply. A nil network means TCP. The request is sent only after verify has accepted
+// the member's certificate chain, which starts with the leaf.
 func Join(ctx context.Context, network Network, address string, verify func(chain []*x509.Certificate) error, req, reply any) error {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
@@ -39,7 +40,7 @@ func Join(ctx context.Context, network Network, address string, verify func(chai
 	conn.SetDeadline(deadline)
 	c := tls.Client(conn, &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{protocolJoin},
-		InsecureSkipVerify: true, // by verify instead: a name says nothing here
+		InsecureSkipVerify: true, // verify replaces the host name check, which is useless here
 		VerifyConnection:   func(s tls.ConnectionState) error { return verify(s.PeerCertificates) },
 	})
 	if err := c.HandshakeContext(ctx); err != nil {
@@ -51,15 +52,16 @@ func Join(ctx context.Context, network Network, address string, verify func(chai
 	return readFrameLimit(bufio.NewReader(c), reply, maxJoinFrameSize)
 }
 
-// welcomeJoin answers a node that has no certificate yet. Until its request is there, it is a stranger like any other: if there are
-// too many, the oldest has to go. So connections that say nothing keep no new node out. met ends that.
+// serveJoin serves a join request from a node that has no certificate yet. The connection stays
+// pending, and so can be evicted, until the request has been read; serveJoin then calls
+// removePending. That way idle connections cannot keep a new node from joining.
 func (t *Transport) serveJoin(c net.Conn, removePending func()) {
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(t.ctx, joinTimeout)
 	defer cancel()
 	defer context.AfterFunc(t.ctx, func() { c.Close() })()
 	from := c.RemoteAddr().String()
-	c.SetDeadline(time.Now().Add(t.handshakeTimeout)) // the request comes right behind the handshake
+	c.SetDeadline(time.Now().Add(t.handshakeTimeout)) // the request follows the handshake at once
 	var req cbor.RawMessage
 	err := readFrameLimit(bufio.NewReader(c), &req, maxJoinFrameSize)
 	removePending()
@@ -72,14 +74,15 @@ func (t *Transport) serveJoin(c net.Conn, removePending func()) {
 	case t.joinSem <- struct{}{}:
 		defer func() { <-t.joinSem }()
 	default:
-		return // it tries again
+		return // the joining node retries
 	}
 	if err := writeFrame(c, bufio.NewWriter(c), t.cfg.HandleJoin(ctx, from, req)); err != nil {
 		t.cfg.Logger.Warn("answering a request to join", "from", from, "error", err)
 	}
 }
 
-// joinConfig asks for no certificate and shows the CA's behind our own.
+// joinTLSConfig returns a copy of base that requests no client certificate and presents the CA
+// certificate after this node's own.
 func (t *Transport) joinTLSConfig(base *tls.Config, hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	cfg := base.Clone()
 	cfg.GetConfigForClient = nil

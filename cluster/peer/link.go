@@ -14,102 +14,105 @@ import (
 	"time"
 )
 
-// The protocols of the node link, told apart by ALPN (RFC 7301).
+// The protocols between nodes, negotiated with ALPN (RFC 7301).
 const (
 	protocolRaft = "authd-raft/1"
 	protocolCall = "authd-node/1"
-	// protocolJoin is without a certificate of the client.
+	// protocolJoin requires no client certificate.
 	protocolJoin = "authd-join/1"
 )
 
 const (
-	// listenPause is how long the link waits before it tries again to bind its address.
+	// listenRetryInterval is the delay between attempts to bind the listener.
 	listenRetryInterval = time.Second
-	// handshakeTime is how long a connection may take to say who it is.
+	// defaultHandshakeTimeout limits the TLS handshake and Hello exchange together.
 	defaultHandshakeTimeout = 3 * time.Second
-	// maxStrangers bounds connections that have not yet said who they are. The oldest
-	// makes room for another: a member says it in some milliseconds, and is kept away
-	// only by somebody who opens this many connections in that time.
+	// maxPendingConns limits inbound connections that are not yet authenticated. At the limit, the
+	// oldest is evicted. A member authenticates within milliseconds, so an attacker would have to
+	// open this many connections in that time to lock it out.
 	maxPendingConns = 64
-	// maxPerPeer bounds the connections of one peer: Raft keeps three, and opens
-	// more for votes and snapshots; calls use one.
+	// maxConnsPerPeer limits the connections to and from one peer. Raft pools three and opens more
+	// for votes and snapshots; calls use one.
 	maxConnsPerPeer = 24
 )
 
-// Config is what New needs. Every field is required unless it says otherwise.
+// Config configures a [Transport]. All fields are required unless noted otherwise.
 type Config struct {
-	// TLS authenticates both ends: the first name of its certificate is the node's ID, and
-	// its pools hold the cluster's own CA.
+	// TLS authenticates both ends. The first DNS name in its certificate is the node's ID, and its
+	// pools must hold the cluster CA.
 	TLS *tls.Config
-	// Roots are the CAs trusted now; nil: those of TLS.
+	// RootCAs returns the currently trusted CAs. If it is nil, the pools in TLS are used.
 	RootCAs func() *x509.CertPool
-	// Over is what the link runs over; nil: TCP.
+	// Network is the underlying network. If it is nil, TCP is used.
 	Network Network
-	// Logger takes what an operator must know.
+	// Logger receives messages for the operator.
 	Logger *slog.Logger
 
-	// Hello is what this node tells a peer of itself, before anything else.
+	// LocalHello returns the Hello to send to peer.
 	LocalHello func(peer string) Hello
-	// Admits says why a peer may not connect that has shown its certificate and said hello;
-	// nil: it may.
+	// Authorize is called after peer has presented its certificate and its Hello. A non-nil error
+	// rejects the connection.
 	Authorize func(peer string, remote Hello) error
-	// Meets is told of every node that takes part in Raft.
+	// OnRaftPeer is called for every Raft connection, inbound or outbound.
 	OnRaftPeer func(peer string)
-	// MemberAt is the node that is reached at an address; empty: not known.
+	// MemberAt returns the ID of the member configured at address, or "" if there is none.
 	MemberAt func(address string) string
-	// Refused is told of a connection or a message that was turned away, with attributes for
-	// the log. peer is a node, or the host of one that did not say who it is.
+	// OnReject is called with a log message and attributes when a connection or Raft message is
+	// rejected. The peer argument is a node ID, or the remote host if the ID is unknown.
 	OnReject func(msg, peer string, attrs ...any)
 
-	// Answer answers the calls of peers.
+	// Handler serves calls from peers.
 	Handler Handler
-	// Code and Error carry an error to the node that called: 0 is for nil alone.
+	// EncodeError maps a handler's error to a nonzero code, and DecodeError reconstructs the error
+	// on the calling node. Code 0 is reserved for success.
 	EncodeError func(err error) uint8
 	DecodeError func(code uint8, text string) error
 
-	// Join answers a node that has no certificate yet; nil: none can join here. Authority is
-	// the certificate of the CA that issues, which such a node knows by its fingerprint.
+	// HandleJoin serves a request from a node that has no certificate yet. If it is nil, this node
+	// accepts no joins. CACert returns the DER certificate of the issuing CA, which a joining node
+	// recognizes by its fingerprint.
 	HandleJoin func(ctx context.Context, from string, req []byte) (reply any)
 	CACert     func() ([]byte, error)
 }
 
-// Link is one TLS listener for Raft and for calls between nodes, and the dialer to the
-// others. Both ends show certificates of the cluster's CA. Safe for concurrent use.
+// A Transport accepts Raft connections and calls on a single TLS listener, and dials other nodes.
+// Both ends present certificates issued by the cluster CA. A Transport is safe for concurrent use.
 type Transport struct {
 	cfg     Config
 	baseTLS *tls.Config
-	// broken counts connections that turned out to have ended when they were used.
+	// connErrors counts failed reads and writes; see [Transport.ConnErrors].
 	connErrors atomic.Uint64
 
-	handshakeTimeout time.Duration // handshakeTime; tests set it shorter
-	listener         net.Listener  // nil: the address cannot be bound yet; Accept sets it, with mu held
+	handshakeTimeout time.Duration // defaultHandshakeTimeout, except in tests
+	listener         net.Listener  // nil until bound; retryListen sets it with mu held
 	bindAddr         string
-	listenErr        atomic.Pointer[string] // why there is no listener
+	listenErr        atomic.Pointer[string] // why listener is nil
 	advertise        net.Addr
 	ctx              context.Context
 	cancel           context.CancelFunc
 	wg               sync.WaitGroup
 	raftConns        chan *trackedConn
-	raftCtx          context.Context // until Raft's part of the link ends
+	raftCtx          context.Context // canceled by closeRaft and Close
 	cancelRaft       context.CancelFunc
 	joinSem          chan struct{}
 
-	// mu guards what follows.
+	// mu guards conns, pending and clients.
 	mu      sync.Mutex
 	conns   map[net.Conn]connInfo
-	pending []net.Conn             // oldest first
-	clients map[string]*callClient // by ID and address; nil: closed
+	pending []net.Conn             // not yet authenticated, oldest first
+	clients map[string]*callClient // by ID and address; nil after Close
 
 	addrs addressBook
 }
 
+// connInfo describes an authenticated connection.
 type connInfo struct {
 	peer     string
 	protocol string
 	inbound  bool
 }
 
-// New checks the TLS configuration. The link does not listen yet.
+// New validates the TLS configuration and returns a Transport that is not yet listening.
 func New(cfg Config) (*Transport, error) {
 	if cfg.TLS.RootCAs == nil {
 		return nil, errors.New("TLS: RootCAs is not set; it must hold the cluster's own CA")
@@ -127,7 +130,8 @@ func New(cfg Config) (*Transport, error) {
 		tc.ClientCAs = tc.RootCAs
 	}
 	tc.InsecureSkipVerify = false
-	// The name is checked at every connection; a resumed one would skip the chain.
+	// Disable session resumption, which would skip verifying the certificate chain. The peer's
+	// identity must be checked on every connection.
 	tc.SessionTicketsDisabled = true
 	tc.ClientSessionCache = nil
 	ctx, cancel := context.WithCancel(context.Background())
@@ -142,9 +146,9 @@ func New(cfg Config) (*Transport, error) {
 	}, nil
 }
 
-// Listen binds the address that the node listens on. advertise is what peers dial; empty: the
-// same. Accept starts taking connections. If late is set and the address cannot be bound now, that is no error:
-// Accept tries again until it can.
+// Listen binds the listener to bind; call [Transport.Start] to accept connections. Peers dial
+// advertise, or the bound address if advertise is empty. If retry is true, a failure to bind is not
+// an error, and Start keeps trying until it succeeds.
 func (t *Transport) Listen(bind, advertise string, retry bool) error {
 	listener, err := t.cfg.Network.Listen(t.ctx, bind)
 	if err != nil {
@@ -166,7 +170,8 @@ func (t *Transport) Listen(bind, advertise string, retry bool) error {
 	return nil
 }
 
-// deaf notes why the link does not listen; nil: it does.
+// setListenError records why the transport is not listening, and logs the first of consecutive
+// failures. A nil err clears the problem.
 func (t *Transport) setListenError(err error) {
 	if err == nil {
 		t.listenErr.Store(nil)
@@ -178,7 +183,8 @@ func (t *Transport) setListenError(err error) {
 	}
 }
 
-// Problem says why other nodes cannot connect to this node; empty: it listens.
+// ListenProblem returns the reason why other nodes cannot connect to this node, or "" if it is
+// listening.
 func (t *Transport) ListenProblem() string {
 	if text := t.listenErr.Load(); text != nil {
 		return *text
@@ -186,7 +192,8 @@ func (t *Transport) ListenProblem() string {
 	return ""
 }
 
-// listenLate tries to bind the address until it can, or the link closes: false.
+// retryListen tries to bind the listener until it succeeds. It returns false if the transport is
+// closed first.
 func (t *Transport) retryListen() bool {
 	for t.listener == nil {
 		select {
@@ -200,7 +207,7 @@ func (t *Transport) retryListen() bool {
 			continue
 		}
 		t.mu.Lock()
-		t.listener = listener // from here on, Close closes it
+		t.listener = listener // Close is now responsible for closing it
 		t.mu.Unlock()
 		if t.ctx.Err() != nil {
 			listener.Close()
@@ -211,7 +218,7 @@ func (t *Transport) retryListen() bool {
 	return true
 }
 
-// Accept takes connections from now on.
+// Start starts accepting connections in the background.
 func (t *Transport) Start() {
 	t.wg.Add(1)
 	go func() {
@@ -227,7 +234,7 @@ func (t *Transport) Start() {
 			if err != nil {
 				t.cfg.Logger.Warn("accepting node connection", "error", err)
 				select {
-				case <-time.After(100 * time.Millisecond): // out of descriptors, most likely
+				case <-time.After(100 * time.Millisecond): // most likely out of file descriptors
 				case <-t.ctx.Done():
 				}
 				continue
@@ -239,7 +246,8 @@ func (t *Transport) Start() {
 	}()
 }
 
-// meet counts a stranger in, for whom the oldest may have to go.
+// addPending tracks a connection that is not yet authenticated, and evicts the oldest one if there
+// are too many.
 func (t *Transport) addPending(c net.Conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -250,14 +258,13 @@ func (t *Transport) addPending(c net.Conn) {
 	}
 }
 
-// met counts out who is none any more.
 func (t *Transport) removePending(c net.Conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.pending = slices.DeleteFunc(t.pending, func(p net.Conn) bool { return p == c })
 }
 
-// welcome finds out who connects, and what for.
+// serveConn authenticates an inbound connection and dispatches it by protocol.
 func (t *Transport) serveConn(c net.Conn) {
 	defer t.wg.Done()
 	server := tls.Server(c, t.serverTLSConfig())
@@ -291,7 +298,7 @@ func (t *Transport) serveConn(c net.Conn) {
 	}
 }
 
-// hostOf is the other end without its port, which is another each time.
+// remoteHost returns the remote address of c without the port, which differs per connection.
 func remoteHost(c net.Conn) string {
 	host, _, err := net.SplitHostPort(c.RemoteAddr().String())
 	if err != nil {
@@ -300,7 +307,7 @@ func remoteHost(c net.Conn) string {
 	return host
 }
 
-// config is the TLS configuration with the CAs trusted now.
+// tlsConfig returns a copy of the TLS configuration with the currently trusted CAs.
 func (t *Transport) tlsConfig() *tls.Config {
 	tc := t.baseTLS.Clone()
 	if t.cfg.RootCAs != nil {
@@ -322,7 +329,8 @@ func (t *Transport) serverTLSConfig() *tls.Config {
 	return tc
 }
 
-// handshake says whose certificate the other end has shown.
+// handshake performs the TLS handshake and the Hello exchange, authorizes the peer and returns its
+// node ID. For a join connection it performs only the TLS handshake and returns "".
 func (t *Transport) handshake(c *tls.Conn, isClient bool) (peer string, err error) {
 	ctx, cancel := context.WithTimeout(t.ctx, t.handshakeTimeout)
 	defer cancel()
@@ -331,7 +339,7 @@ func (t *Transport) handshake(c *tls.Conn, isClient bool) (peer string, err erro
 	}
 	state := c.ConnectionState()
 	if state.NegotiatedProtocol == protocolJoin && len(state.PeerCertificates) == 0 {
-		return "", nil // nobody yet
+		return "", nil // a joining node has no identity yet
 	}
 	if p := state.NegotiatedProtocol; p != protocolRaft && p != protocolCall {
 		return "", fmt.Errorf("protocol %q is not one of the node link", p)
@@ -353,7 +361,8 @@ func (t *Transport) handshake(c *tls.Conn, isClient bool) (peer string, err erro
 	return peer, nil
 }
 
-// NodeName is the node that a certificate is for: its first DNS name.
+// NodeName returns the ID of the node that c was issued to, which is its first DNS name, or "" if
+// it has none.
 func NodeName(c *x509.Certificate) string {
 	if len(c.DNSNames) == 0 {
 		return ""
@@ -361,13 +370,13 @@ func NodeName(c *x509.Certificate) string {
 	return c.DNSNames[0]
 }
 
-// dial connects to a node at one address. An empty id is any member.
+// dial connects to node id at target. If id is empty, it accepts any member.
 func (t *Transport) dial(ctx context.Context, id, target, protocol string) (*trackedConn, error) {
 	tc := t.tlsConfig()
 	tc.NextProtos = []string{protocol}
 	tc.ServerName = id
 	if id == "" {
-		tc.InsecureSkipVerify = true // the name alone: the chain is checked here
+		tc.InsecureSkipVerify = true // skip only the name check; VerifyConnection checks the chain
 		tc.VerifyConnection = func(s tls.ConnectionState) error { return verifyChain(s, tc.RootCAs) }
 	}
 	c, err := t.cfg.Network.Dial(ctx, target)
@@ -402,18 +411,18 @@ func verifyChain(s tls.ConnectionState, roots *x509.CertPool) error {
 	return err
 }
 
-// closeRaft ends Raft's part of the link, for good.
+// closeRaft closes all Raft connections and permanently refuses new ones.
 func (t *Transport) closeRaft() {
 	t.cancelRaft()
 	t.closeConns(func(p connInfo) bool { return p.protocol == protocolRaft })
 }
 
-// Disconnect ends all connections of a peer that is no member any more.
+// Disconnect closes all connections to and from peer. Call it when peer leaves the cluster.
 func (t *Transport) Disconnect(peer string) {
 	t.closeConns(func(p connInfo) bool { return p.peer == peer })
 }
 
-// end closes those connections that are now open.
+// closeConns closes the open connections for which match returns true.
 func (t *Transport) closeConns(match func(connInfo) bool) {
 	var matched []net.Conn
 	t.mu.Lock()
@@ -428,7 +437,7 @@ func (t *Transport) closeConns(match func(connInfo) bool) {
 	}
 }
 
-// Close ends everything and waits for it.
+// Close closes the listener and all connections, and waits for their handlers to return.
 func (t *Transport) Close() error {
 	t.closeClients()
 	t.cancel()

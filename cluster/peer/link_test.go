@@ -24,7 +24,7 @@ import (
 	"time"
 )
 
-// authority is a CA of a test's own.
+// A testCA issues certificates for one test.
 type testCA struct {
 	t    testing.TB
 	cert *x509.Certificate
@@ -40,7 +40,7 @@ func newTestCA(t testing.TB) *testCA {
 	return a
 }
 
-// issue signs a certificate: by itself where there is no CA yet.
+// issue signs c with the CA's key, or self-signs it if the CA has no certificate yet.
 func (a *testCA) issue(c *x509.Certificate) (*x509.Certificate, *ecdsa.PrivateKey) {
 	a.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -57,7 +57,7 @@ func (a *testCA) issue(c *x509.Certificate) (*x509.Certificate, *ecdsa.PrivateKe
 	return issued, key
 }
 
-// tls is the configuration of a node with a certificate for name, and for others.
+// tlsConfig returns the configuration of a node whose certificate lists name, then extraNames.
 func (a *testCA) tlsConfig(name string, extraNames ...string) *tls.Config {
 	a.t.Helper()
 	cert, key := a.issue(&x509.Certificate{
@@ -77,26 +77,27 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// within is a context for something that must not take long.
+// timeoutContext returns a context that ends after d or with the test.
 func timeoutContext(t testing.TB, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// testLink is one end of a node link, and counts what it refuses.
+// A testTransport is a Transport that counts rejections.
 type testTransport struct {
 	*Transport
 	rejected atomic.Int64
 }
 
-// newLink is an end that admits members.
+// startTransport returns a running transport that authorizes the given members.
 func startTransport(t *testing.T, c *tls.Config, members ...string) *testTransport {
 	t.Helper()
 	return startTransportWith(t, c, func(*Transport) {}, members...)
 }
 
-// newLinkWith is one that is changed before it listens.
+// startTransportWith is like startTransport, but calls configure before the transport starts
+// listening.
 func startTransportWith(t *testing.T, c *tls.Config, configure func(*Transport), members ...string) *testTransport {
 	t.Helper()
 	tr := &testTransport{}
@@ -124,7 +125,7 @@ func startTransportWith(t *testing.T, c *tls.Config, configure func(*Transport),
 	return tr
 }
 
-// ask calls over a link and says who the other end took the caller for.
+// callWhoAmI makes a call and returns the caller's ID as seen by the other end.
 func callWhoAmI(t *testing.T, from, to *testTransport, id string) (callerID string, err error) {
 	t.Helper()
 	err = from.Call(timeoutContext(t, time.Minute), id, to.listener.Addr().String(), 1, struct{}{}, &callerID)
@@ -150,7 +151,7 @@ func TestBothEndsRejectForeignCA(t *testing.T) {
 	if _, err := callWhoAmI(t, ours, theirs, "node-2"); err == nil {
 		t.Error("a node of another CA was asked")
 	}
-	// The dialler trusts us: it is our side that refuses.
+	// This client trusts our CA, so the rejection must come from our side.
 	trusting := foreign.tlsConfig("node-2")
 	trusting.RootCAs = ca.pool
 	if _, err := callWhoAmI(t, startTransport(t, trusting, "node-1"), ours, "node-1"); err == nil {
@@ -176,7 +177,7 @@ func TestDialRejectsWrongNode(t *testing.T) {
 	}
 }
 
-// A certificate that has a node's name among others is not that node's.
+// Only the first DNS name of a certificate identifies a node.
 func TestPeerIDIsFirstDNSName(t *testing.T) {
 	ca := newTestCA(t)
 	a := startTransport(t, ca.tlsConfig("node-1"), "node-1", "node-2", "node-3")
@@ -189,7 +190,7 @@ func TestPeerIDIsFirstDNSName(t *testing.T) {
 	}
 }
 
-// Each end hears what the other says of itself, and either may refuse.
+// Each end receives the other's Hello, and either may reject the connection.
 func TestEitherEndCanRejectHello(t *testing.T) {
 	ca := newTestCA(t)
 	newNode := func(id string, hello Hello, wantEpoch uint32) *testTransport {
@@ -204,7 +205,7 @@ func TestEitherEndCanRejectHello(t *testing.T) {
 		})
 	}
 	for name, c := range map[string]struct {
-		clientWants, serverWants uint32 // the epoch that each wants
+		clientWants, serverWants uint32 // epoch that each end requires of the other
 		ok                       bool
 	}{
 		"both agree":           {2, 1, true},
@@ -244,10 +245,10 @@ func TestRejectsBadTLSParameters(t *testing.T) {
 			}
 			defer conn.Close()
 			must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
-			// With TLS 1.3 a client learns of its refusal when it reads. A node would say
-			// this, and be answered.
+			// In TLS 1.3 a client only learns of a rejection when it reads. Send a Hello, which the
+			// server would answer if it had accepted the connection.
 			hello := Hello{}.encode()
-			_, _ = conn.Write(hello[:]) // it may be refused already
+			_, _ = conn.Write(hello[:]) // fails if the connection is already closed
 			if _, err := conn.Read(make([]byte, 1)); err == nil || isTimeout(err) {
 				t.Errorf("the connection is kept: %v", err)
 			}
@@ -277,14 +278,14 @@ func TestIdleHandshakesAreClosed(t *testing.T) {
 			t.Fatalf("a connection that says nothing is still open after %s", time.Since(start))
 		}
 	}
-	// And members get through again.
+	// Members can still connect afterwards.
 	b := startTransport(t, ca.tlsConfig("node-2"), "node-1", "node-2")
 	if _, err := callWhoAmI(t, b, tr, "node-1"); err != nil {
 		t.Error(err)
 	}
 }
 
-// Strangers who say nothing keep no member away, and do not fill memory.
+// Idle unauthenticated connections must neither lock out members nor accumulate.
 func TestMemberConnectsDuringFlood(t *testing.T) {
 	ca := newTestCA(t)
 	tr := startTransportWith(t, ca.tlsConfig("node-1"), func(tr *Transport) { tr.handshakeTimeout = time.Minute }, "node-1", "node-2")
@@ -310,7 +311,7 @@ func TestMemberConnectsDuringFlood(t *testing.T) {
 	}
 }
 
-// Strangers who want to join, and say nothing, keep no new node out.
+// Idle join connections must not lock out a new node.
 func TestJoinSucceedsDuringConnectionFlood(t *testing.T) {
 	ca := newTestCA(t)
 	tr := startTransportWith(t, ca.tlsConfig("node-1"), func(tr *Transport) {
@@ -385,7 +386,7 @@ func TestLostReplyIsNotErrNotSent(t *testing.T) {
 	c := newCallClient(func(context.Context) (net.Conn, error) { return client, nil })
 	go func() {
 		var req callRequest
-		readFrame(bufio.NewReader(server), &req) // it was understood, and maybe done
+		readFrame(bufio.NewReader(server), &req) // the peer has the request and may have executed it
 		server.Close()
 	}()
 	_, err := c.call(timeoutContext(t, time.Minute), 1, struct{}{})
@@ -418,7 +419,7 @@ func FuzzReadFrame(f *testing.F) {
 func TestCallTimesOutWaitingForDial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCallClient(func(ctx context.Context) (net.Conn, error) {
-			<-ctx.Done() // nobody is there
+			<-ctx.Done() // the peer never answers
 			return nil, ctx.Err()
 		})
 		go c.call(timeoutContext(t, time.Hour), 1, struct{}{})

@@ -7,26 +7,29 @@ import (
 	"time"
 )
 
-// headStart is how long a node's configured address may take to answer before the one that the node gave itself is tried, too.
+// fallbackDelay is how long connect waits for a peer's configured address before it also tries the
+// address that the peer advertised.
 const fallbackDelay = 250 * time.Millisecond
 
-// places remembers where peers are. Nodes know each other by their certificates, and an address is only news: each node gives its own
-// whenever it connects.
+// An addressBook remembers the addresses of peers. A node is identified by its certificate, so an
+// address is only a hint. Each node advertises its own on every connection.
 type addressBook struct {
-	mu         sync.Mutex        // guards what follows
-	advertised map[string]string // by peer: the last address that it gave as its own, or that an operator gave
-	lastDialed map[string]string // by peer: where this node reached it last
+	mu         sync.Mutex        // guards the fields below
+	advertised map[string]string // by peer: last address from its Hello or from SetPeerAddress
+	lastDialed map[string]string // by peer: last address dialed successfully
 }
 
-// Moved notes where a peer is, as an operator says. A wrong address does no harm, because whoever answers there needs the peer's
-// certificate.
+// SetPeerAddress records an address at which peer may be reachable, such as one supplied by an
+// operator. A wrong address is harmless, because the node that answers there must present the
+// peer's certificate.
 func (t *Transport) SetPeerAddress(peer, address string) {
 	t.addrs.mu.Lock()
 	defer t.addrs.mu.Unlock()
 	t.addrs.advertised[peer] = address
 }
 
-// Place is the address that a peer gave last as its own, and the one where this node reached it last; both may be empty.
+// PeerAddresses returns the address that peer last advertised (or that was set with SetPeerAddress)
+// and the address at which this node last reached it. Either may be empty.
 func (t *Transport) PeerAddresses(peer string) (advertised, lastDialed string) {
 	t.addrs.mu.Lock()
 	defer t.addrs.mu.Unlock()
@@ -39,8 +42,10 @@ func (t *Transport) setLastDialed(peer, address string) {
 	t.addrs.lastDialed[peer] = address
 }
 
-// connect connects to a node at its configured address. If that fails or takes long, it also tries the address that the node gave last.
-// id may be empty if only the address is known: then any member may answer there.
+// connect dials node id at target, its configured address. If that fails or takes longer than
+// fallbackDelay, it also tries the node's advertised address and returns the first connection that
+// succeeds. If id is empty, connect looks it up by target; if no member is known there, any member
+// may answer.
 func (t *Transport) connect(ctx context.Context, id, target, protocol string) (*trackedConn, error) {
 	if id == "" {
 		id = t.cfg.MemberAt(target)
@@ -86,7 +91,8 @@ func (t *Transport) connect(ctx context.Context, id, target, protocol string) (*
 	return first.conn, nil
 }
 
-// ownerOf is the member that is known at an address; empty: none, or one that has moved away.
+// addressOwner returns the ID of the member configured at address. It returns "" if there is none
+// or if that member now advertises a different address.
 func (t *Transport) addressOwner(address string) string {
 	owner := t.cfg.MemberAt(address)
 	if advertised, _ := t.PeerAddresses(owner); advertised != "" && advertised != address {

@@ -9,28 +9,29 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Who sends what. The library's transport decodes messages where no connection is
-// in sight, and the library believes what their headers say: whose vote it is asked
-// for, who leads. So the connections of each peer have a transport of their own:
-// what comes out of it was sent by the node whose certificate opened them, and a
-// header that names another is refused.
+// The Raft library trusts the sender named in a message header, such as the candidate in a vote
+// request or the leader in an append, and its transport does not expose the connection that a
+// message arrived on. To authenticate senders, each peer's connections get a raft.NetworkTransport
+// of their own. Every message from it was sent by the node whose certificate opened the
+// connections, and is rejected if its header names another node.
 
-// ForRaft is the stream layer of a transport that only sends: see Hear.
+// RaftStreamLayer returns the stream layer for a raft.NetworkTransport that only sends. Inbound
+// messages are delivered by [Transport.ServeRaft].
 func (t *Transport) RaftStreamLayer() raft.StreamLayer { return outboundLayer{t} }
 
-// outgoing implements raft.StreamLayer over the link.
+// outboundLayer is a raft.StreamLayer that dials peers and never accepts.
 type outboundLayer struct{ transport *Transport }
 
-// Accept implements net.Listener.
+// Accept implements net.Listener. It blocks until the transport is closed.
 func (s outboundLayer) Accept() (net.Conn, error) {
 	<-s.transport.ctx.Done()
 	return nil, net.ErrClosed
 }
 
-// Addr implements net.Listener: what peers dial.
+// Addr implements net.Listener. It returns the advertised address.
 func (s outboundLayer) Addr() net.Addr { return s.transport.advertise }
 
-// Close implements net.Listener. It ends Raft's part of the link, for good.
+// Close implements net.Listener. It permanently shuts down Raft traffic on the transport.
 func (s outboundLayer) Close() error {
 	s.transport.closeRaft()
 	return nil
@@ -43,7 +44,8 @@ func (s outboundLayer) Dial(target raft.ServerAddress, timeout time.Duration) (n
 	return s.transport.connect(ctx, "", string(target), protocolRaft)
 }
 
-// sender is the connections of one peer: the stream layer of a transport that only receives.
+// inboundLayer is the raft.StreamLayer of a raft.NetworkTransport that only receives. It accepts
+// the connections of a single peer.
 type inboundLayer struct {
 	outboundLayer
 	conns chan net.Conn
@@ -59,12 +61,12 @@ func (s inboundLayer) Accept() (net.Conn, error) {
 	}
 }
 
-// Close implements net.Listener. The connections are closed with the link's.
+// Close implements net.Listener. It does nothing, because the [Transport] closes the connections.
 func (s inboundLayer) Close() error { return nil }
 
-// Hear passes on what peers say of Raft, each in its own name, until stop is closed or the link
-// is. It makes a transport over the connections of each peer; how many there are is bounded by
-// how many members the cluster had.
+// ServeRaft sends inbound Raft messages to verified after checking their sender. It returns when
+// stop or t is closed. It calls newTransport once per peer and keeps the results until it returns,
+// so their number is bounded by the number of members that the cluster has had.
 func (t *Transport) ServeRaft(newTransport func(raft.StreamLayer) *raft.NetworkTransport, verified chan<- raft.RPC, stop <-chan struct{}) {
 	ctx, cancel := context.WithCancel(t.ctx)
 	defer cancel()
@@ -83,8 +85,8 @@ func (t *Transport) ServeRaft(newTransport func(raft.StreamLayer) *raft.NetworkT
 			layer = inboundLayer{outboundLayer{t}, make(chan net.Conn)}
 			layers[c.peer] = layer
 			raftTransport := newTransport(layer)
-			defer func() { // at the end of all
-				raftTransport.Close() // it has nothing to say
+			defer func() { // runs when ServeRaft returns, not per iteration
+				raftTransport.Close() // never fails
 				raftTransport.CloseStreams()
 			}()
 			go t.forwardVerified(ctx, c.peer, raftTransport.Consumer(), verified)
@@ -99,7 +101,8 @@ func (t *Transport) ServeRaft(newTransport func(raft.StreamLayer) *raft.NetworkT
 	}
 }
 
-// vouch passes on what a peer says in its own name.
+// forwardVerified forwards the messages from peer that pass verifySender, and responds to the
+// others with an error.
 func (t *Transport) forwardVerified(ctx context.Context, peer string, received <-chan raft.RPC, verified chan<- raft.RPC) {
 	for {
 		select {
@@ -120,8 +123,8 @@ func (t *Transport) forwardVerified(ctx context.Context, peer string, received <
 	}
 }
 
-// speaksFor is nil where the header of a message names the node that sent it, at
-// an address that is no other member's.
+// verifySender checks that the header of rpc names peer as the sender, with an address that does
+// not belong to another member.
 func (t *Transport) verifySender(peer string, rpc raft.RPC) error {
 	message, ok := rpc.Command.(raft.WithRPCHeader)
 	if !ok {

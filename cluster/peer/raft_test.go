@@ -15,8 +15,8 @@ func newRaftTransport(s raft.StreamLayer) *raft.NetworkTransport {
 	return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: s, Logger: hclog.NewNullLogger(), MaxPool: 3, MaxRPCsInFlight: 1, Timeout: 10 * time.Second})
 }
 
-// A node with a certificate of the cluster cannot vote, lead or send snapshots in
-// another's name.
+// A node with a valid cluster certificate must not be able to vote, lead or send snapshots under
+// another node's identity.
 func TestRejectsSpoofedRaftHeader(t *testing.T) {
 	ca := newTestCA(t)
 	members := []string{"node-1", "node-2", "node-3"}

@@ -6,23 +6,24 @@ import (
 	"time"
 )
 
-// deadAfter is how long unacknowledged data may be under way before a connection
-// counts as dead.
+// tcpUserTimeout is how long sent data may remain unacknowledged before the connection is
+// considered dead.
 const tcpUserTimeout = 15 * time.Second
 
-// address is a net.Addr of what peers dial.
+// tcpAddr is a net.Addr for an advertised address.
 type tcpAddr string
 
 func (tcpAddr) Network() string  { return "tcp" }
 func (a tcpAddr) String() string { return string(a) }
 
-// Network is what the node link runs over: TCP, except in tests of virtual time.
+// A Network provides the connections that a [Transport] runs over. It is TCP except in tests that
+// use virtual time.
 type Network interface {
 	Listen(ctx context.Context, address string) (net.Listener, error)
 	Dial(ctx context.Context, address string) (net.Conn, error)
 }
 
-// tcp finds out soon when the other end is gone without a word.
+// tcpNetwork is a Network that quickly detects peers that vanish without closing the connection.
 type tcpNetwork struct{}
 
 // Listen implements Network.

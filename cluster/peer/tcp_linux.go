@@ -7,7 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// control has the kernel close a connection whose data nobody acknowledges for deadAfter.
+// setUserTimeout sets TCP_USER_TIMEOUT, so that the kernel closes a connection whose data remains
+// unacknowledged for tcpUserTimeout.
 func setUserTimeout(_, _ string, c syscall.RawConn) error {
 	var sockErr error
 	err := c.Control(func(fd uintptr) {

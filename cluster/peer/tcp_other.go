@@ -4,5 +4,6 @@ package peer
 
 import "syscall"
 
-// control does nothing: keep-alive probes notice a dead connection too, only later.
+// setUserTimeout does nothing on this platform. Keep-alive probes also detect a dead connection,
+// but later.
 func setUserTimeout(string, string, syscall.RawConn) error { return nil }
