@@ -52,7 +52,7 @@ func writeFrame(c net.Conn, w *bufio.Writer, v any) error {
 		return err
 	}
 	if len(body) > maxFrameSize {
-		return fmt.Errorf("frame of %d bytes, at most %d", len(body), maxFrameSize)
+		return fmt.Errorf("frame size %d exceeds limit of %d bytes", len(body), maxFrameSize)
 	}
 	if err := c.SetWriteDeadline(time.Now().Add(writeTimeout)); err != nil {
 		return err
@@ -73,7 +73,7 @@ func readFrameLimit(r *bufio.Reader, v any, limit uint32) error {
 	}
 	n := binary.BigEndian.Uint32(size[:])
 	if n > limit {
-		return fmt.Errorf("frame of %d bytes, at most %d", n, limit)
+		return fmt.Errorf("frame size %d exceeds limit of %d bytes", n, limit)
 	}
 	body := make([]byte, n)
 	if _, err := io.ReadFull(r, body); err != nil {
@@ -271,7 +271,7 @@ type callConn struct {
 	pending map[uint64]chan *callReply
 }
 
-var errConnectionLost = errors.New("connection lost before the answer came")
+var errConnectionLost = errors.New("connection lost before the reply arrived")
 
 func (c *callConn) roundTrip(ctx context.Context, req callRequest) (*callReply, error) {
 	req.ID = c.lastID.Add(1)

@@ -22,7 +22,7 @@ func (t *Transport) track(c net.Conn, info connInfo) error {
 		}
 	}
 	if n >= maxConnsPerPeer {
-		return fmt.Errorf("node %q has %d connections already", info.peer, n)
+		return fmt.Errorf("node %q already has %d connections", info.peer, n)
 	}
 	t.conns[c] = info
 	return nil

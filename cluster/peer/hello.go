@@ -62,7 +62,7 @@ func readHello(r io.Reader) (h Hello, err error) {
 	}
 	b := make([]byte, binary.BigEndian.Uint16(size[:]))
 	if len(b) < helloFixedSize || len(b) > maxHelloSize {
-		return h, fmt.Errorf("a greeting of %d bytes", len(b))
+		return h, fmt.Errorf("invalid hello size %d", len(b))
 	}
 	if _, err := io.ReadFull(r, b); err != nil {
 		return h, err
@@ -110,7 +110,7 @@ func (t *Transport) exchangeHello(ctx context.Context, c net.Conn, peer string, 
 		_, err = c.Write(msg)
 	}
 	if err != nil {
-		return remote, fmt.Errorf("exchanging epochs: %w", err)
+		return remote, fmt.Errorf("exchanging hello: %w", err)
 	}
 	if !stop() {
 		return remote, ctx.Err()

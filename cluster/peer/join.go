@@ -67,7 +67,7 @@ func (t *Transport) serveJoin(c net.Conn, removePending func()) {
 	removePending()
 	c.SetDeadline(time.Now().Add(joinTimeout))
 	if err != nil {
-		t.cfg.OnReject("reading a request to join", remoteHost(c), "from", from, "error", err)
+		t.cfg.OnReject("reading join request", remoteHost(c), "from", from, "error", err)
 		return
 	}
 	select {
@@ -77,7 +77,7 @@ func (t *Transport) serveJoin(c net.Conn, removePending func()) {
 		return // the joining node retries
 	}
 	if err := writeFrame(c, bufio.NewWriter(c), t.cfg.HandleJoin(ctx, from, req)); err != nil {
-		t.cfg.Logger.Warn("answering a request to join", "from", from, "error", err)
+		t.cfg.Logger.Warn("answering join request", "from", from, "error", err)
 	}
 }
 

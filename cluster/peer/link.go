@@ -118,7 +118,7 @@ func New(cfg Config) (*Transport, error) {
 		return nil, errors.New("TLS: RootCAs is not set; it must hold the cluster's own CA")
 	}
 	if len(cfg.TLS.Certificates) == 0 && (cfg.TLS.GetCertificate == nil || cfg.TLS.GetClientCertificate == nil) {
-		return nil, errors.New("TLS: no certificate of this node")
+		return nil, errors.New("TLS: node certificate is not set")
 	}
 	if cfg.Network == nil {
 		cfg.Network = tcpNetwork{}
@@ -342,11 +342,11 @@ func (t *Transport) handshake(c *tls.Conn, isClient bool) (peer string, err erro
 		return "", nil // a joining node has no identity yet
 	}
 	if p := state.NegotiatedProtocol; p != protocolRaft && p != protocolCall {
-		return "", fmt.Errorf("protocol %q is not one of the node link", p)
+		return "", fmt.Errorf("unsupported protocol %q", p)
 	}
 	peer = NodeName(state.PeerCertificates[0])
 	if peer == "" {
-		return "", errors.New("certificate has no name")
+		return "", errors.New("certificate has no DNS name")
 	}
 	remote, err := t.exchangeHello(ctx, c, peer, isClient)
 	if err != nil {
@@ -386,7 +386,7 @@ func (t *Transport) dial(ctx context.Context, id, target, protocol string) (*tra
 	client := tls.Client(c, tc)
 	peer, err := t.handshake(client, true)
 	if err == nil && id != "" && peer != id {
-		err = fmt.Errorf("the certificate is node %q's", peer)
+		err = fmt.Errorf("certificate belongs to node %q", peer)
 	}
 	if err == nil {
 		err = t.track(client, connInfo{peer, protocol, false})

@@ -107,7 +107,7 @@ func startTransportWith(t *testing.T, c *tls.Config, configure func(*Transport),
 		LocalHello: func(string) Hello { return Hello{} },
 		Authorize: func(peer string, _ Hello) error {
 			if !slices.Contains(members, peer) {
-				return errors.New("no member")
+				return errors.New("not a member")
 			}
 			return nil
 		},
@@ -137,7 +137,7 @@ func TestCallBetweenMembers(t *testing.T) {
 	a := startTransport(t, ca.tlsConfig("node-1"), "node-1", "node-2")
 	b := startTransport(t, ca.tlsConfig("node-2"), "node-1", "node-2")
 	if callerID, err := callWhoAmI(t, a, b, "node-2"); err != nil || callerID != "node-1" {
-		t.Errorf("%q, %v", callerID, err)
+		t.Errorf("callWhoAmI() = %q, %v; want node-1, nil", callerID, err)
 	}
 }
 
@@ -146,16 +146,16 @@ func TestBothEndsRejectForeignCA(t *testing.T) {
 	ours := startTransport(t, ca.tlsConfig("node-1"), "node-1", "node-2")
 	theirs := startTransport(t, foreign.tlsConfig("node-2"), "node-1", "node-2")
 	if _, err := callWhoAmI(t, theirs, ours, "node-1"); err == nil {
-		t.Error("a node of another CA was served")
+		t.Error("call from a node of a foreign CA succeeded, want error")
 	}
 	if _, err := callWhoAmI(t, ours, theirs, "node-2"); err == nil {
-		t.Error("a node of another CA was asked")
+		t.Error("call to a node of a foreign CA succeeded, want error")
 	}
 	// This client trusts our CA, so the rejection must come from our side.
 	trusting := foreign.tlsConfig("node-2")
 	trusting.RootCAs = ca.pool
 	if _, err := callWhoAmI(t, startTransport(t, trusting, "node-1"), ours, "node-1"); err == nil {
-		t.Error("a certificate of another CA was accepted")
+		t.Error("client certificate from a foreign CA was accepted")
 	}
 }
 
@@ -164,7 +164,7 @@ func TestRejectsNonMember(t *testing.T) {
 	a := startTransport(t, ca.tlsConfig("node-9"), "node-1")
 	b := startTransport(t, ca.tlsConfig("node-1"), "node-1", "node-2")
 	if _, err := callWhoAmI(t, a, b, "node-1"); err == nil {
-		t.Error("a node outside the configuration was served")
+		t.Error("call from a non-member succeeded, want error")
 	}
 }
 
@@ -173,7 +173,7 @@ func TestDialRejectsWrongNode(t *testing.T) {
 	a := startTransport(t, ca.tlsConfig("node-1"), "node-1", "node-2", "node-3")
 	b := startTransport(t, ca.tlsConfig("node-2"), "node-1", "node-2", "node-3")
 	if _, err := callWhoAmI(t, a, b, "node-3"); err == nil || !errors.Is(err, ErrNotSent) {
-		t.Errorf("asking node-3 at node-2's address: %v, want it not sent", err)
+		t.Errorf("call to node-3 at node-2's address: got %v, want ErrNotSent", err)
 	}
 }
 
@@ -183,10 +183,10 @@ func TestPeerIDIsFirstDNSName(t *testing.T) {
 	a := startTransport(t, ca.tlsConfig("node-1"), "node-1", "node-2", "node-3")
 	b := startTransport(t, ca.tlsConfig("node-3", "node-2"), "node-1", "node-2", "node-3")
 	if callerID, err := callWhoAmI(t, a, b, "node-3"); err != nil || callerID != "node-1" {
-		t.Errorf("%q, %v", callerID, err)
+		t.Errorf("callWhoAmI() = %q, %v; want node-1, nil", callerID, err)
 	}
 	if _, err := callWhoAmI(t, a, b, "node-2"); err == nil || !errors.Is(err, ErrNotSent) {
-		t.Errorf("asking node-2 where node-3 has its name too: %v, want it not sent", err)
+		t.Errorf("call to node-2, an extra name of node-3: got %v, want ErrNotSent", err)
 	}
 }
 
@@ -208,20 +208,20 @@ func TestEitherEndCanRejectHello(t *testing.T) {
 		clientWants, serverWants uint32 // epoch that each end requires of the other
 		ok                       bool
 	}{
-		"both agree":           {2, 1, true},
-		"who calls refuses":    {1, 1, false},
-		"who is called does":   {2, 2, false},
-		"neither is contented": {1, 2, false},
+		"both accept":    {2, 1, true},
+		"client rejects": {1, 1, false},
+		"server rejects": {2, 2, false},
+		"both reject":    {1, 2, false},
 	} {
 		client := newNode("node-1", Hello{Epoch: 1, HasState: true, Index: 7}, c.clientWants)
 		_, err := callWhoAmI(t, client, newNode("node-2", Hello{Epoch: 2, HasState: true, PeerNotMember: true}, c.serverWants), "node-2")
 		if (err == nil) != c.ok {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: call error = %v, want success = %t", name, err, c.ok)
 		}
 	}
 	for _, h := range []Hello{{}, {Epoch: 1 << 31, HasState: true, Index: 1 << 63, PeerNotMember: true}, {HasState: true}, {PeerNotMember: true}, {StorageVersion: 1, MaxStorageVersion: 2, Release: "v1.1.0"}} {
 		if got, err := readHello(bytes.NewReader(append(h.encode(), "more"...))); err != nil || got != h {
-			t.Errorf("%+v arrives as %+v", h, got)
+			t.Errorf("round trip of %+v = %+v, want it unchanged", h, got)
 		}
 	}
 }
@@ -250,7 +250,7 @@ func TestRejectsBadTLSParameters(t *testing.T) {
 			hello := Hello{}.encode()
 			_, _ = conn.Write(hello[:]) // fails if the connection is already closed
 			if _, err := conn.Read(make([]byte, 1)); err == nil || isTimeout(err) {
-				t.Errorf("the connection is kept: %v", err)
+				t.Errorf("Read() error = %v, want connection closed", err)
 			}
 		})
 	}
@@ -275,7 +275,7 @@ func TestIdleHandshakesAreClosed(t *testing.T) {
 	for _, c := range conns {
 		must(t, c.SetReadDeadline(start.Add(time.Minute)))
 		if _, err := io.ReadAll(c); err != nil && isTimeout(err) {
-			t.Fatalf("a connection that says nothing is still open after %s", time.Since(start))
+			t.Fatalf("idle connection is still open after %s", time.Since(start))
 		}
 	}
 	// Members can still connect afterwards.
@@ -297,7 +297,7 @@ func TestMemberConnectsDuringFlood(t *testing.T) {
 	}
 	b := startTransport(t, ca.tlsConfig("node-2"), "node-1", "node-2")
 	if callerID, err := callWhoAmI(t, b, tr, "node-1"); err != nil || callerID != "node-2" {
-		t.Errorf("%q, %v", callerID, err)
+		t.Errorf("callWhoAmI() = %q, %v; want node-2, nil", callerID, err)
 	}
 	for ctx := timeoutContext(t, time.Minute); tr.rejected.Load() <= floodSize-maxPendingConns; time.Sleep(time.Millisecond) {
 		must(t, ctx.Err())
@@ -307,7 +307,7 @@ func TestMemberConnectsDuringFlood(t *testing.T) {
 	tr.mu.Unlock()
 	must(t, tr.Close())
 	if pending != maxPendingConns-1 || len(tr.pending) != 0 {
-		t.Errorf("%d strangers wait, %d after the end", pending, len(tr.pending))
+		t.Errorf("%d pending connections, %d after Close; want maxPendingConns-1 and 0", pending, len(tr.pending))
 	}
 }
 
@@ -328,7 +328,7 @@ func TestJoinSucceedsDuringConnectionFlood(t *testing.T) {
 	var reply string
 	err := Join(timeoutContext(t, time.Minute), nil, addr, func([]*x509.Certificate) error { return nil }, "a request", &reply)
 	if err != nil || reply != "welcome" {
-		t.Errorf("%q, %v", reply, err)
+		t.Errorf("Join() = %q, %v; want welcome, nil", reply, err)
 	}
 }
 
@@ -341,7 +341,7 @@ func TestConnLimitPerPeer(t *testing.T) {
 		must(t, err)
 	}
 	if _, err := a.dial(timeoutContext(t, time.Minute), "node-2", b.listener.Addr().String(), protocolCall); err == nil {
-		t.Errorf("connection %d to one peer", maxConnsPerPeer+1)
+		t.Errorf("connection %d to one peer succeeded, want error", maxConnsPerPeer+1)
 	}
 }
 
@@ -349,7 +349,7 @@ func TestNewRequiresRootCAs(t *testing.T) {
 	c := newTestCA(t).tlsConfig("node-1")
 	c.RootCAs = nil
 	if _, err := New(Config{TLS: c}); err == nil || !strings.Contains(err.Error(), "RootCAs") {
-		t.Errorf("%v, want the missing field named", err)
+		t.Errorf("New() error = %v, want it to mention RootCAs", err)
 	}
 }
 
@@ -391,7 +391,7 @@ func TestLostReplyIsNotErrNotSent(t *testing.T) {
 	}()
 	_, err := c.call(timeoutContext(t, time.Minute), 1, struct{}{})
 	if err == nil || errors.Is(err, ErrNotSent) {
-		t.Errorf("%v: the peer had the request", err)
+		t.Errorf("call() error = %v, want an error other than ErrNotSent", err)
 	}
 }
 
@@ -410,7 +410,7 @@ func FuzzReadFrame(f *testing.F) {
 		var req callRequest
 		var r callReply
 		if err := readFrame(bufio.NewReader(bytes.NewReader(b)), &req); err == nil && len(req.Body) > len(b) {
-			t.Errorf("body of %d bytes from %d", len(req.Body), len(b))
+			t.Errorf("decoded a body of %d bytes from an input of only %d", len(req.Body), len(b))
 		}
 		_ = readFrame(bufio.NewReader(bytes.NewReader(b)), &r)
 	})
@@ -427,7 +427,7 @@ func TestCallTimesOutWaitingForDial(t *testing.T) {
 		start := time.Now()
 		_, err := c.call(timeoutContext(t, time.Second), 1, struct{}{})
 		if took := time.Since(start); !errors.Is(err, ErrNotSent) || took != time.Second {
-			t.Errorf("after %s: %v", took, err)
+			t.Errorf("call() returned after %s with %v, want ErrNotSent after 1s", took, err)
 		}
 	})
 }

@@ -108,7 +108,7 @@ func (t *Transport) forwardVerified(ctx context.Context, peer string, received <
 		select {
 		case rpc := <-received:
 			if err := t.verifySender(peer, rpc); err != nil {
-				t.cfg.OnReject("message of Raft refused", peer, "peer", peer, "error", err)
+				t.cfg.OnReject("Raft message rejected", peer, "peer", peer, "error", err)
 				rpc.Respond(nil, err)
 				continue
 			}
@@ -132,10 +132,10 @@ func (t *Transport) verifySender(peer string, rpc raft.RPC) error {
 	}
 	h := message.GetRPCHeader()
 	if string(h.ID) != peer {
-		return fmt.Errorf("a message of node %q came with the certificate of node %q", h.ID, peer)
+		return fmt.Errorf("message from node %q arrived with the certificate of node %q", h.ID, peer)
 	}
 	if owner := t.addressOwner(string(h.Addr)); owner != "" && owner != peer {
-		return fmt.Errorf("node %q gives the address of node %q, %s, as its own: check link.advertise", peer, owner, h.Addr)
+		return fmt.Errorf("node %q advertises the address of node %q, %s, as its own: check link.advertise", peer, owner, h.Addr)
 	}
 	return nil
 }

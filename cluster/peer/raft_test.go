@@ -33,19 +33,19 @@ func TestRejectsSpoofedRaftHeader(t *testing.T) {
 	addr := raft.ServerAddress(receiver.listener.Addr().String())
 
 	send := map[string]func(raft.RPCHeader) error{
-		"entries": func(h raft.RPCHeader) error {
+		"AppendEntries": func(h raft.RPCHeader) error {
 			return sender.AppendEntries("node-1", addr, &raft.AppendEntriesRequest{RPCHeader: h, Term: 7}, new(raft.AppendEntriesResponse))
 		},
-		"a vote": func(h raft.RPCHeader) error {
+		"RequestVote": func(h raft.RPCHeader) error {
 			return sender.RequestVote("node-1", addr, &raft.RequestVoteRequest{RPCHeader: h, Term: 7}, new(raft.RequestVoteResponse))
 		},
-		"a vote before the vote": func(h raft.RPCHeader) error {
+		"RequestPreVote": func(h raft.RPCHeader) error {
 			return sender.RequestPreVote("node-1", addr, &raft.RequestPreVoteRequest{RPCHeader: h, Term: 7}, new(raft.RequestPreVoteResponse))
 		},
-		"a call to stand": func(h raft.RPCHeader) error {
+		"TimeoutNow": func(h raft.RPCHeader) error {
 			return sender.TimeoutNow("node-1", addr, &raft.TimeoutNowRequest{RPCHeader: h}, new(raft.TimeoutNowResponse))
 		},
-		"a snapshot": func(h raft.RPCHeader) error {
+		"InstallSnapshot": func(h raft.RPCHeader) error {
 			return sender.InstallSnapshot("node-1", addr, &raft.InstallSnapshotRequest{RPCHeader: h, Term: 7, Size: 5}, new(raft.InstallSnapshotResponse), strings.NewReader("state"))
 		},
 	}
@@ -58,39 +58,39 @@ func TestRejectsSpoofedRaftHeader(t *testing.T) {
 			header  raft.RPCHeader
 			wantErr string
 		}{
-			{header("node-3", "192.0.2.2:7301"), `of node "node-3" came with the certificate of node "node-2"`},
-			{header("", "192.0.2.2:7301"), `of node "" came with`},
+			{header("node-3", "192.0.2.2:7301"), `from node "node-3" arrived with the certificate of node "node-2"`},
+			{header("", "192.0.2.2:7301"), `from node "" arrived with`},
 			{header("node-2", "192.0.2.3:7301"), `the address of node "node-3"`},
 		} {
 			if err := sendRPC(spoof.header); err == nil || !strings.Contains(err.Error(), spoof.wantErr) {
-				t.Errorf("%s as %q at %q: %v", name, spoof.header.ID, spoof.header.Addr, err)
+				t.Errorf("%s as %q at %q: error = %v, want it to contain %q", name, spoof.header.ID, spoof.header.Addr, err, spoof.wantErr)
 			}
 		}
 		if n := receiver.rejected.Load() - before; n != 3 {
-			t.Errorf("%s: %d refusals counted", name, n)
+			t.Errorf("%s: got %d rejections, want 3", name, n)
 		}
 		done := make(chan error, 1)
 		go func() { done <- sendRPC(header("node-2", "192.0.2.2:7301")) }()
 		select {
 		case rpc := <-received:
 			if h := rpc.Command.(raft.WithRPCHeader).GetRPCHeader(); !bytes.Equal(h.ID, []byte("node-2")) {
-				t.Errorf("%s: heard of %q", name, h.ID)
+				t.Errorf("%s: sender = %q, want node-2", name, h.ID)
 			}
 			if rpc.Reader != nil {
 				io.Copy(io.Discard, rpc.Reader)
 			}
 			rpc.Respond(map[string]func() any{
-				"entries":                func() any { return &raft.AppendEntriesResponse{} },
-				"a vote":                 func() any { return &raft.RequestVoteResponse{} },
-				"a vote before the vote": func() any { return &raft.RequestPreVoteResponse{} },
-				"a call to stand":        func() any { return &raft.TimeoutNowResponse{} },
-				"a snapshot":             func() any { return &raft.InstallSnapshotResponse{} },
+				"AppendEntries":   func() any { return &raft.AppendEntriesResponse{} },
+				"RequestVote":     func() any { return &raft.RequestVoteResponse{} },
+				"RequestPreVote":  func() any { return &raft.RequestPreVoteResponse{} },
+				"TimeoutNow":      func() any { return &raft.TimeoutNowResponse{} },
+				"InstallSnapshot": func() any { return &raft.InstallSnapshotResponse{} },
 			}[name](), nil)
 			must(t, <-done)
 		case err := <-done:
-			t.Errorf("%s in its own name: %v", name, err)
+			t.Errorf("%s with a valid header returned before delivery: %v", name, err)
 		case <-time.After(10 * time.Second):
-			t.Fatalf("%s in its own name was not heard", name)
+			t.Fatalf("%s with a valid header was not delivered", name)
 		}
 	}
 }
