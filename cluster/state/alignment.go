@@ -43,11 +43,11 @@ type MailDomains struct {
 // until the domain is gone. A claim never owns a name, and never blocks an active domain's tenant.
 //
 // The cost does not depend on the total number of domains.
-func (m State) CheckAlignment(tenant string, mail MailDomains) Alignment {
-	t := m.tables()
-	own := "" // the tenant's key in byOrg
-	if who, ok := t.accounts.Tenant(tenant); ok && !who.Suspended {
-		own = tenantKey(who.Number)
+func (st State) CheckAlignment(tenant string, mail MailDomains) Alignment {
+	t := st.tables()
+	ownKey := "" // the tenant's key in byOrg
+	if account, ok := t.accounts.Tenant(tenant); ok && !account.Suspended {
+		ownKey = tenantKey(account.Number)
 	} else {
 		tenant = ""
 	}
@@ -55,7 +55,7 @@ func (m State) CheckAlignment(tenant string, mail MailDomains) Alignment {
 	result := AlignmentOwnFrom
 	switch owners := t.closestOwners(mail.From); {
 	case slices.Contains(owners, tenant):
-	case len(owners) > 0, t.hasOtherTenant(mail.From, own), t.hasPlatformZoneIn(mail.FromOrg):
+	case len(owners) > 0, t.hasOtherTenant(mail.From, ownKey), t.hasPlatformZoneIn(mail.FromOrg):
 		return AlignmentForeignFrom
 	default:
 		result = AlignmentUnknownFrom
@@ -69,16 +69,16 @@ func (m State) CheckAlignment(tenant string, mail MailDomains) Alignment {
 		owners = t.closestOwners(mail.MailFrom)
 	}
 	if d := t.domainOfBounceTarget(mail.MailFrom); d != nil {
-		owners = []string{d.sendingTenant()}
+		owners = []string{d.effectiveTenant()}
 	}
-	if !slices.Contains(owners, tenant) && (len(owners) > 0 || t.hasOtherTenant(mail.MailFrom, own)) {
+	if !slices.Contains(owners, tenant) && (len(owners) > 0 || t.hasOtherTenant(mail.MailFrom, ownKey)) {
 		return AlignmentForeignMailFrom
 	}
 	return result
 }
 
 // sendingTenant returns the tenant that sends as d. For a [Rewrite], that is not d's own tenant.
-func (d *Domain) sendingTenant() string { return cmp.Or(d.SendingTenant, d.Tenant) }
+func (d *Domain) effectiveTenant() string { return cmp.Or(d.SendingTenant, d.Tenant) }
 
 // closestOwners returns the sending tenants of the verified or degraded domains that are closest to
 // n. Those are the domains named n, or else those below n that sign for it, or else the nearest
@@ -97,22 +97,22 @@ func (t *tables) closestOwners(n zone.Name) []string {
 				continue // the platform lends the tenant one name, not the domain above it
 			}
 			if d.State == DomainDegraded {
-				degraded = append(degraded, d.sendingTenant())
+				degraded = append(degraded, d.effectiveTenant())
 			} else {
-				owners = append(owners, d.sendingTenant())
+				owners = append(owners, d.effectiveTenant())
 			}
 		}
 		if len(owners) == 0 {
 			owners = degraded
 		}
 	}
-	add(t.indexes[byName].at(n), false)
+	add(t.indexes[byName].lookup(n), false)
 	if len(owners) == 0 {
-		add(t.indexes[bySigned].some(n, maxBelow), true)
+		add(t.indexes[bySigningScope].lookupN(n, maxSubtreeScan), true)
 	}
 	for len(owners) == 0 && n != zone.Root {
 		n = n.Parent()
-		add(t.indexes[byName].at(n), false)
+		add(t.indexes[byName].lookup(n), false)
 	}
 	return owners
 }
@@ -121,7 +121,7 @@ func (t *tables) closestOwners(n zone.Name) []string {
 // n. Other tenants with a domain of the same name must not use its SPF record.
 func (t *tables) bounceHostOwners(n zone.Name) []string {
 	var owners []string
-	for _, id := range t.indexes[byName].at(n.Parent()) {
+	for _, id := range t.indexes[byName].lookup(n.Parent()) {
 		if head, _ := t.headOf(id); head.Mode != zone.ModeCNAME || head.State != DomainVerified && head.State != DomainDegraded {
 			continue
 		}
@@ -160,7 +160,7 @@ func (d *Domain) orgRank() string {
 
 // hasOtherTenant reports whether n is in an organizational domain in which a tenant whose key is
 // not own has a domain. Claims count only where no domain is active.
-func (t *tables) hasOtherTenant(n zone.Name, own string) bool {
+func (t *tables) hasOtherTenant(n zone.Name, ownKey string) bool {
 	firstKey := func(start, prefix string) (first string) {
 		t.indexes[byOrg].Ascend(start, func(key string, _ struct{}) bool {
 			if strings.HasPrefix(key, prefix) {
@@ -172,13 +172,13 @@ func (t *tables) hasOtherTenant(n zone.Name, own string) bool {
 	}
 	for ; n != zone.Root; n = n.Parent() {
 		for _, rank := range [...]string{rankFormer, rankActive, rankBounce} {
-			prefix := n.SortKey() + atName + rank
+			prefix := n.SortKey() + exactNameSep + rank
 			first := firstKey(prefix, prefix)
 			if first == "" {
 				continue
 			}
 			// Each tenant's keys are one range, so any other tenant's are before or after it.
-			if own == "" || !strings.HasPrefix(first, prefix+own) || firstKey(prefix+own+afterAllIDs, prefix) != "" {
+			if ownKey == "" || !strings.HasPrefix(first, prefix+ownKey) || firstKey(prefix+ownKey+afterAllIDs, prefix) != "" {
 				return true
 			}
 			if rank == rankActive {
@@ -195,7 +195,7 @@ const afterAllIDs = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xf
 // hasPlatformZoneIn reports whether a platform zone is at or below org. The bounce targets in such
 // a zone have SPF records, and would let any tenant pass DMARC as the platform.
 func (t *tables) hasPlatformZoneIn(org zone.Name) bool {
-	for p := range t.zones.AllZones() {
+	for p := range t.platformConfig.AllZones() {
 		if p.Apex.In(org) {
 			return true
 		}
@@ -206,7 +206,7 @@ func (t *tables) hasPlatformZoneIn(org zone.Name) bool {
 // domainOfBounceTarget returns the domain whose bounce record points to n, or nil. Mail servers use
 // n as MAIL FROM until the customer has added that record (see [Domain.UsedHost]).
 func (t *tables) domainOfBounceTarget(n zone.Name) *Domain {
-	ids := t.indexes[byBound].at(n)
+	ids := t.indexes[byBoundName].lookup(n)
 	if id, err := ParseID(n.FirstLabel()); err == nil {
 		ids = append(ids, id)
 	}

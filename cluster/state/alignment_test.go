@@ -13,25 +13,25 @@ import (
 )
 
 func mailDomains(from, mailFrom zone.Name) MailDomains {
-	return MailDomains{From: from, FromOrg: registrable(from), MailFrom: mailFrom}
+	return MailDomains{From: from, FromOrg: lastTwoLabels(from), MailFrom: mailFrom}
 }
 
 func TestCheckAlignment(t *testing.T) {
-	w := unverified(t)
+	f := newVerifyingFixture(t)
 	check := func(tenant, from, mailFrom string, want Alignment) {
 		t.Helper()
-		mail := mailDomains(name(from), "")
+		mail := mailDomains(mustName(from), "")
 		if mailFrom != "" {
-			mail.MailFrom = name(mailFrom)
+			mail.MailFrom = mustName(mailFrom)
 		}
-		if got := w.m.CheckAlignment(tenant, mail); got != want {
+		if got := f.st.CheckAlignment(tenant, mail); got != want {
 			t.Errorf("CheckAlignment(%q, From %s, MAIL FROM %q) = %d, want %d", tenant, from, mailFrom, got, want)
 		}
 	}
-	bank := tok(1)
-	w.must(domainOf(bank, "send.bank.test", zone.ModeDelegated, "acme"))
-	w.prove(bank)
-	shop := w.domainAt(2, "shop.test", "zeta", "shop.test")
+	bank := testID(1)
+	f.mustApply(newAddDomain(bank, "send.bank.test", zone.ModeDelegated, "acme"))
+	f.verifyDomain(bank)
+	shop := f.addVerifiedDomain(2, "shop.test", "zeta", "shop.test")
 
 	// A delegated subdomain aligns with its parent and its siblings.
 	check("acme", "bank.test", "bounce.send.bank.test", AlignmentOwnFrom)
@@ -46,80 +46,80 @@ func TestCheckAlignment(t *testing.T) {
 	}
 
 	// A bounce target in a platform zone belongs to its domain's tenant.
-	target := w.domain(shop).Targets.Bounce.Name.Host()
+	target := f.domain(shop).Targets.Bounce.Name.Host()
 	check("zeta", "shop.test", target, AlignmentOwnFrom)
 	check("zeta", target, target, AlignmentForeignFrom)
 	check("acme", "bank.test", target, AlignmentForeignMailFrom)
 
 	// A claim neither blocks the owner nor helps the claimant.
-	w.must(domainOf(tok(3), "news.bank.test", zone.ModeCNAME, "zeta"))
-	w.must(domainOf(tok(4), "unknown.test", zone.ModeCNAME, "zeta"))
+	f.mustApply(newAddDomain(testID(3), "news.bank.test", zone.ModeCNAME, "zeta"))
+	f.mustApply(newAddDomain(testID(4), "unknown.test", zone.ModeCNAME, "zeta"))
 	check("acme", "news.bank.test", "", AlignmentUnknownFrom)
 	check("zeta", "news.bank.test", "", AlignmentForeignFrom)
 	check("acme", "unknown.test", "", AlignmentUnknownFrom)
 
 	// A bounce record alone makes SPF pass, so it protects a domain that is still pending.
 	claimWithBounce := func(id ID, domain, tenant string) {
-		w.must(domainOf(id, domain, zone.ModeCNAME, tenant))
-		seen := w.seen(id, StatusWrong)
-		seen.Records[len(w.domain(id).Targets.Keys)] = ObservedRecord{Status: StatusFound}
-		w.must(seen)
+		f.mustApply(newAddDomain(id, domain, zone.ModeCNAME, tenant))
+		dnsCheck := f.newDNSCheck(id, StatusWrong)
+		dnsCheck.Records[len(f.domain(id).Targets.Keys)] = ObservedRecord{Status: StatusFound}
+		f.mustApply(dnsCheck)
 	}
-	claimWithBounce(tok(5), "half.test", "acme")
-	claimWithBounce(tok(7), "send.bank.test", "zeta")
+	claimWithBounce(testID(5), "half.test", "acme")
+	claimWithBounce(testID(7), "send.bank.test", "zeta")
 	check("acme", "news.bank.test", "", AlignmentUnknownFrom)
 	check("zeta", "half.test", "", AlignmentForeignFrom)
 	check("acme", "half.test", "", AlignmentUnknownFrom)
 
 	// A former tenant's removed domain does not lift that protection.
-	w.must(DeleteDomain{ID: w.domainAt(8, "old.half.test", "zeta", "half.test")})
+	f.mustApply(DeleteDomain{ID: f.addVerifiedDomain(8, "old.half.test", "zeta", "half.test")})
 	check("zeta", "half.test", "", AlignmentForeignFrom)
 
 	// In a shared organizational domain, the closest domain decides.
-	w.domainAt(6, "team.shop.test", "acme", "shop.test")
+	f.addVerifiedDomain(6, "team.shop.test", "acme", "shop.test")
 	check("acme", "team.shop.test", "b.team.shop.test", AlignmentOwnFrom)
 	check("acme", "shop.test", "b.team.shop.test", AlignmentForeignFrom)
 	check("zeta", "team.shop.test", "", AlignmentForeignFrom)
 	check("zeta", "news.shop.test", "shop.test", AlignmentOwnFrom)
 
 	// The SPF record outlasts a suspension and a removal.
-	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	check("zeta", "bank.test", "", AlignmentForeignFrom)
 	check("acme", "news.bank.test", "bounce.send.bank.test", AlignmentForeignFrom)
-	w.must(DeleteDomain{ID: bank})
+	f.mustApply(DeleteDomain{ID: bank})
 	check("zeta", "bank.test", "", AlignmentForeignFrom)
-	w.who.Reason = "test"
-	w.must(DeleteDomain{ID: bank, Immediate: true})
+	f.author.Reason = "test"
+	f.mustApply(DeleteDomain{ID: bank, Immediate: true})
 	check("zeta", "bank.test", "", AlignmentUnknownFrom)
 }
 
 // A customer who changes tenants withdraws the former tenant's right to send.
 func TestCheckAlignmentAfterChangeOfTenant(t *testing.T) {
-	w := unverified(t)
-	former := w.domainAt(1, "shop.test", "acme", "shop.test")
-	bounce, _ := w.domain(w.domainAt(2, "shop.test", "zeta", "shop.test")).EffectiveHost(PurposeBounce)
-	mail := mailDomains(name("shop.test"), name(bounce))
+	f := newVerifyingFixture(t)
+	former := f.addVerifiedDomain(1, "shop.test", "acme", "shop.test")
+	bounce, _ := f.domain(f.addVerifiedDomain(2, "shop.test", "zeta", "shop.test")).EffectiveHost(PurposeBounce)
+	mail := mailDomains(mustName("shop.test"), mustName(bounce))
 	check := func(when, tenant string, want Alignment) {
 		t.Helper()
-		if got := w.m.CheckAlignment(tenant, mail); got != want {
+		if got := f.st.CheckAlignment(tenant, mail); got != want {
 			t.Errorf("%s: CheckAlignment(%q) with the new tenant's bounce host = %d, want %d", when, tenant, got, want)
 		}
 	}
 	check("both verified", "acme", AlignmentForeignMailFrom)
 	check("both verified", "zeta", AlignmentOwnFrom)
-	w.must(DeleteDomain{ID: former})
-	w.must(RestoreDomain{ID: former})
+	f.mustApply(DeleteDomain{ID: former})
+	f.mustApply(RestoreDomain{ID: former})
 	check("removed and restored", "acme", AlignmentForeignFrom)
 	check("removed and restored", "zeta", AlignmentOwnFrom)
 }
 
 // alignmentByScan is the oracle for CheckAlignment. It looks at every domain and uses no index.
-func alignmentByScan(m State, all []*Domain, tenant string, mail MailDomains) Alignment {
-	if who, ok := m.Accounts().Tenant(tenant); !ok || who.Suspended {
+func alignmentByScan(st State, all []*Domain, tenant string, mail MailDomains) Alignment {
+	if account, ok := st.Accounts().Tenant(tenant); !ok || account.Suspended {
 		tenant = "no tenant"
 	}
 	org := func(d *Domain) zone.Name { return cmp.Or(d.RegisteredDomain, d.Name) }
-	judge := func(n zone.Name) (own, foreign bool) {
+	classify := func(n zone.Name) (own, foreign bool) {
 		const far = 1000
 		best := far
 		for _, d := range all {
@@ -140,7 +140,7 @@ func alignmentByScan(m State, all []*Domain, tenant string, mail MailDomains) Al
 				distance = 1
 			}
 			if distance < far {
-				distance = 2*distance + either(d.State == DomainDegraded, 1, 0)
+				distance = 2*distance + ifElse(d.State == DomainDegraded, 1, 0)
 			}
 			isOwn := d.SendingTenant == tenant || d.SendingTenant == "" && d.Tenant == tenant
 			if distance < best {
@@ -151,15 +151,15 @@ func alignmentByScan(m State, all []*Domain, tenant string, mail MailDomains) Al
 		}
 		return own, !own && (foreign || best < far)
 	}
-	own, foreign := judge(mail.From)
-	for p := range m.PlatformConfig().AllZones() {
-		foreign = foreign || !own && registrable(p.Apex) == mail.FromOrg
+	own, foreign := classify(mail.From)
+	for p := range st.PlatformConfig().AllZones() {
+		foreign = foreign || !own && lastTwoLabels(p.Apex) == mail.FromOrg
 	}
 	if foreign {
 		return AlignmentForeignFrom
 	}
 	if mail.MailFrom != "" {
-		_, foreign = judge(mail.MailFrom)
+		_, foreign = classify(mail.MailFrom)
 		var users []string
 		for _, d := range all {
 			host, isFound := d.EffectiveHost(PurposeBounce)
@@ -188,17 +188,17 @@ func alignmentByScan(m State, all []*Domain, tenant string, mail MailDomains) Al
 func TestCheckAlignmentMatchesScan(t *testing.T) {
 	results := map[Alignment]int{}
 	rapid.Check(t, func(t *rapid.T) {
-		r := newRun(t)
+		r := newRandomRun(t)
 		for range 6 {
-			r.batch()
+			r.applyRandomBatch()
 		}
-		m := r.machines[1] // it may have been restored from a snapshot
-		all := slices.Collect(m.Domains(ID{}))
-		tenants, names := []string{"", "acme", "zeta"}, []zone.Name{name("unknown.test")}
+		st := r.replicas[1] // it may have been restored from a snapshot
+		all := slices.Collect(st.Domains(ID{}))
+		tenants, names := []string{"", "acme", "zeta"}, []zone.Name{mustName("unknown.test")}
 		for _, d := range all {
 			tenants = append(tenants, d.Tenant)
 			if target := d.Targets.Bounce.Name; target != "" {
-				names = append(names, target, name(d.Names.Bounce+"."+d.Name.Host()))
+				names = append(names, target, mustName(d.Names.Bounce+"."+d.Name.Host()))
 			}
 			for n := d.Name; n.NumLabels() >= 2; n = n.Parent() {
 				names = append(names, n)
@@ -212,8 +212,8 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 		names = slices.Compact(names)
 		for _, tenant := range slices.Compact(tenants) {
 			for _, n := range names {
-				for _, mail := range []MailDomains{mailDomains(n, ""), mailDomains(n, n), mailDomains(name("unknown.test"), n)} {
-					got, want := m.CheckAlignment(tenant, mail), alignmentByScan(m, all, tenant, mail)
+				for _, mail := range []MailDomains{mailDomains(n, ""), mailDomains(n, n), mailDomains(mustName("unknown.test"), n)} {
+					got, want := st.CheckAlignment(tenant, mail), alignmentByScan(st, all, tenant, mail)
 					if got != want {
 						t.Fatalf("CheckAlignment(%q, From %s, MAIL FROM %q) = %d, want %d", tenant, mail.From, mail.MailFrom, got, want)
 					}
@@ -229,18 +229,18 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 
 // A tenant cannot hide another tenant's domain behind many of its own.
 func TestCheckAlignmentSkipsOwnDomains(t *testing.T) {
-	w := unverified(t)
+	f := newVerifyingFixture(t)
 	for i := range uint64(5) {
 		domain := fmt.Sprintf("d%d.uni.test", i)
-		w.domainAt(i+1, domain, "acme", domain)
+		f.addVerifiedDomain(i+1, domain, "acme", domain)
 	}
-	mail := mailDomains(name("uni.test"), "")
-	if got := w.m.CheckAlignment("acme", mail); got != AlignmentUnknownFrom {
+	mail := mailDomains(mustName("uni.test"), "")
+	if got := f.st.CheckAlignment("acme", mail); got != AlignmentUnknownFrom {
 		t.Errorf("CheckAlignment as the only tenant = %d, want %d", got, AlignmentUnknownFrom)
 	}
-	w.domainAt(9, "law.uni.test", "zeta", "law.uni.test")
+	f.addVerifiedDomain(9, "law.uni.test", "zeta", "law.uni.test")
 	for _, tenant := range []string{"acme", "zeta"} {
-		if got := w.m.CheckAlignment(tenant, mail); got != AlignmentForeignFrom {
+		if got := f.st.CheckAlignment(tenant, mail); got != AlignmentForeignFrom {
 			t.Errorf("CheckAlignment(%q) = %d, want %d", tenant, got, AlignmentForeignFrom)
 		}
 	}

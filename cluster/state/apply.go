@@ -14,8 +14,8 @@ import (
 // Apply gives the machine after the entries of one log entry, with a result
 // each, and what changed. It depends on nothing but its arguments. An entry
 // that cannot be applied at all (a defect or a divergence) panics.
-func (m State) Apply(index uint64, entries []Entry) (State, []Result, Delta) {
-	a := m.NewApplier()
+func (st State) Apply(index uint64, entries []Entry) (State, []Result, Delta) {
+	a := st.NewApplier()
 	results := a.Apply(index, entries)
 	next, delta := a.Finish()
 	return next, results, delta
@@ -26,14 +26,14 @@ func (m State) Apply(index uint64, entries []Entry) (State, []Result, Delta) {
 type Applier struct{ w *writer }
 
 // Applier begins after a machine, which stays as it is.
-func (m State) NewApplier() *Applier {
-	return &Applier{&writer{tables: m.tables().fork()}}
+func (st State) NewApplier() *Applier {
+	return &Applier{&writer{tables: st.tables().fork()}}
 }
 
 // Apply applies the entries of one log entry.
 func (a *Applier) Apply(index uint64, entries []Entry) []Result {
 	w := a.w
-	w.index, w.rotated = index, 0
+	w.index, w.numRotated = index, 0
 	w.beginEntry()
 	results := make([]Result, len(entries))
 	for i, e := range entries {
@@ -55,22 +55,22 @@ func (a *Applier) Finish() (State, Delta) {
 func (a *Applier) Index() uint64 { return a.w.index }
 
 // Checks says whether nodes compare their machines after the last entry.
-func (a *Applier) ConsistencyCheckRequested() bool { return a.w.delta.check }
+func (a *Applier) ConsistencyCheckRequested() bool { return a.w.delta.checkRequested }
 
 // writer is a fork of the machine's tables while one batch is applied. Each
 // method named for a command checks everything first and then writes, so that a
 // refused command leaves no trace.
 type writer struct {
 	*tables
-	delta  Delta
-	entry  Entry
-	before before
-	cause  cause // of what happens to keys now
+	delta    Delta
+	entry    Entry
+	baseline entryBaseline
+	eventCtx eventContext // of what happens to keys now
 	// rotated is how many domains of rotations this log entry has dealt with.
-	rotated int
+	numRotated int
 	// keysWas and keysAre are memory for reindex.
-	keysWas, keysAre indexKeys
-	chain            *audit.Chain // of a snapshot that is read
+	oldIndexKeys, newIndexKeys indexKeys
+	loadedChain                *audit.Chain // of a snapshot that is read
 }
 
 // Each command is applied by the rules of its subject. What the rules of several subjects need is the writer's: the
@@ -83,38 +83,38 @@ type (
 )
 
 // in makes a rule of a subject one that the table of commands can have.
-func in[R ~struct{ *writer }, C Command](rule func(R, C) Result) func(*writer, C) Result {
+func bindRule[R ~struct{ *writer }, C Command](rule func(R, C) Result) func(*writer, C) Result {
 	return func(w *writer, c C) Result { return rule(R{w}, c) }
 }
 
 // ofAccounts, ofNodes and ofZones make a rule of a subject with a package of its own one that the table of commands can have.
-func ofAccounts[C Command](apply func(*accounts.Accounts, apply.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
+func accountsRule[C Command](apply func(*accounts.Accounts, apply.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
 		changed, r := apply(&w.accounts, w, c)
 		return Result{Changed: changed, Rejection: r}
 	}
 }
 
-func ofNodes[C Command](apply func(*nodes.Nodes, apply.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
+func nodesRule[C Command](apply func(*nodes.Nodes, apply.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
 		changed, r := apply(&w.nodes, w, c)
 		return Result{Changed: changed, Rejection: r}
 	}
 }
 
-func ofZones[C Command](apply func(*platform.Config, platform.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
+func platformRule[C Command](apply func(*platform.Config, platform.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
-		changed, r := apply(&w.zones, w, c)
+		changed, r := apply(&w.platformConfig, w, c)
 		return Result{Changed: changed, Rejection: r}
 	}
 }
 
 // telling has a rule tell an event with the settings of the cluster, if it changes something.
-func telling[C Command](kind string, apply func(*writer, C) Result) func(*writer, C) Result {
+func withClusterEvent[C Command](eventType string, apply func(*writer, C) Result) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
 		result := apply(w, c)
 		if result.Changed {
-			w.tellCluster(kind)
+			w.emitClusterEvent(eventType)
 		}
 		return result
 	}
@@ -122,11 +122,11 @@ func telling[C Command](kind string, apply func(*writer, C) Result) func(*writer
 
 // done and same are the results of commands that concern no domain.
 var (
-	done = Result{Changed: true}
-	same = Result{}
+	resultChanged   = Result{Changed: true}
+	resultUnchanged = Result{}
 )
 
-func refused(r *apply.Rejection) Result { return Result{Rejection: r} }
+func rejected(r *apply.Rejection) Result { return Result{Rejection: r} }
 
 // apply carries out one command, unless the same request was done already, and keeps the
 // result for a repeated request. What changes something tells its events itself.
@@ -134,79 +134,79 @@ func (w *writer) apply(e Entry) Result {
 	if e.At > w.time {
 		w.time = e.At
 	}
-	if first, ok := w.resultOf(e.Idempotency); ok {
-		return first
+	if previous, ok := w.previousResult(e.Idempotency); ok {
+		return previous
 	}
-	kind, ok := commandOf(e.Command.Code())
+	info, ok := lookupCommand(e.Command.Code())
 	if !ok {
 		panic(fmt.Sprintf("log index %d holds a command of type %T that this program can't apply: install the release that the other nodes run", w.index, e.Command))
 	}
-	w.entry, w.cause = e, cause{}
+	w.entry, w.eventCtx = e, eventContext{}
 	if r := w.checkActor(); r != nil {
-		return refused(r)
+		return rejected(r)
 	}
-	if r := w.meets(e.If, kind, e.Command); r != nil {
-		return refused(r)
+	if r := w.checkCondition(e.If, info, e.Command); r != nil {
+		return rejected(r)
 	}
-	result := kind.apply(w, e.Command)
+	result := info.apply(w, e.Command)
 	if result.Rejection != nil {
 		return result
 	}
-	w.before.at = w.time
-	result.ETag = w.tagAfter(kind, e.Command)
-	w.remember(e.Idempotency, result)
+	w.baseline.at = w.time
+	result.ETag = w.etagAfter(info, e.Command)
+	w.cacheResult(e.Idempotency, result)
 	return result
 }
 
 // checkState marks the place at which nodes compare their machines.
-func (w clusterRules) checkState(CheckConsistency) Result {
-	w.delta.check = true
-	return same
+func (w clusterRules) checkConsistency(CheckConsistency) Result {
+	w.delta.checkRequested = true
+	return resultUnchanged
 }
 
 // put stores a domain whose branch is made, and when the rotator has to look at
 // it. old is the domain as it was, nil for a new one; ring is its keys.
-func (w *writer) put(old, d *Domain, ring keys.Ring) {
+func (w *writer) scheduleAndStore(old, d *Domain, ring keys.Ring) {
 	d.DueAt, d.Priority = w.dueAt(d, ring)
 	d.exposureRank = w.rankExposure(d, ring)
-	w.store(old, d)
+	w.storeDomain(old, d)
 }
 
 // store is put where the keys stay as they are, and with them DueAt.
-func (w *writer) store(old, d *Domain) {
-	w.settleVendors(old, d)
-	r := recordOf(d)
-	was := w.setDomain(r)
-	w.accounts.AdjustTenantUsage(d.Tenant, 0, r.unusual()-was.unusual())
+func (w *writer) storeDomain(old, d *Domain) {
+	w.updateVendorCounts(old, d)
+	r := encodeDomain(d)
+	prev := w.setDomain(r)
+	w.accounts.AdjustTenantUsage(d.Tenant, 0, r.excessSize()-prev.excessSize())
 	w.reindex(old, d)
-	w.countListed(old, d)
+	w.updateGroupCounts(old, d)
 	if old == nil || old.Answers != d.Answers {
-		w.delta.domain(d.ID)
-		keepFirst(w.before.branches, d.ID, was.branch)
+		w.delta.addDomain(d.ID)
+		setIfAbsent(w.baseline.answers, d.ID, prev.answers)
 	}
 }
 
 // wakeAt is when the rotator has to look at a domain: the earlier of its ring's
 // next step and its own end; 0: never.
-func (d *Domain) wakeAt() int64 {
+func (d *Domain) dueQueueTime() int64 {
 	if d.DeleteAt != 0 && (d.DueAt == 0 || d.DeleteAt < d.DueAt) {
 		return d.DeleteAt
 	}
-	return d.DueAt + int64(d.Priority)*turnAfter
+	return d.DueAt + int64(d.Priority)*priorityOffset
 }
 
 // touched advances a domain's own counter, for a visible change. With its pool's, it makes the serial of a
 // delegated zone.
-func touched(d *Domain) { d.Serial++ }
+func bumpSerial(d *Domain) { d.Serial++ }
 
 // platformNumbers lists the platform zones that hold names of a domain, each once.
-func (d *Domain) platformNumbers() (numbers []uint32) {
+func (d *Domain) platformZoneNumbers() (numbers []uint32) {
 	add := func(number uint32) {
 		if number == 0 {
 			return
 		}
-		for _, have := range numbers {
-			if have == number {
+		for _, existing := range numbers {
+			if existing == number {
 				return
 			}
 		}
@@ -226,4 +226,4 @@ func (d *Domain) platformNumbers() (numbers []uint32) {
 
 // firstSerial is where a counter begins: at the time, so that an object that
 // comes after another of the same name begins past where that one ended.
-func (w *writer) firstSerial() uint32 { return uint32(w.time) }
+func (w *writer) initialSerial() uint32 { return uint32(w.time) }

@@ -16,58 +16,58 @@ import (
 func (w domainRules) addDomain(c AddDomain) Result {
 	d, r := w.newDomain(c)
 	if r == nil {
-		r = w.begin(d, c)
+		r = w.insertDomain(d, c)
 	}
 	if r != nil {
-		return refused(r)
+		return rejected(r)
 	}
-	w.tellDomain("domain.added", d)
-	w.tellReady(nil, d, keys.Ring{}, d.Ring())
+	w.emitDomainEvent("domain.added", d)
+	w.emitIfReady(nil, d, keys.Ring{}, d.Ring())
 	return Result{ID: d.ID, Changed: true}
 }
 
 // begin stores a new domain with its first keys; a refusal stores nothing.
-func (w domainRules) begin(d *Domain, c AddDomain) *apply.Rejection {
-	if r := w.zones.CheckMode(d.Mode); r != nil {
+func (w domainRules) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
+	if r := w.platformConfig.CheckMode(d.Mode); r != nil {
 		return r
 	}
 	active, standby := c.Active, c.Standby
 	if d.Mode == zone.ModeCNAME && d.State == DomainPending {
 		active, standby = nil, slices.Concat(active, standby) // the customer's DNS decides which one signs first
 	}
-	ring, err := keys.NewRing(d.ringMode(), keys.JitterForID(d.ID[:]), w.time, active, standby)
+	ring, err := keys.NewRing(d.keyRingMode(), keys.JitterForID(d.ID[:]), w.time, active, standby)
 	if err != nil {
 		return apply.Invalid("keys", "%v", err)
 	}
 	if d.VerifiedAt != 0 && !c.AlreadyInUse {
-		ring = w.copiedFirst(d, ring, w.time)
+		ring = w.awaitSecondaries(d, ring, w.time)
 	}
-	ring.Observed = d.seenByKeys(ring)
-	if r := w.checkMaterial(d, keys.Ring{}, ring, c.AlreadyInUse); r != nil {
+	ring.Observed = d.observedForRing(ring)
+	if r := w.checkNewKeys(d, keys.Ring{}, ring, c.AlreadyInUse); r != nil {
 		return r
 	}
-	losers := w.takeZone(d) // only lost domains: others are in the way
+	displaced := w.takeOverZone(d) // only lost domains: others are in the way
 	if d.Answers, err = w.render(d, ring); err != nil {
 		return apply.Invalid("domain", "%v", err)
 	}
-	if r := w.roomIn(d); r != nil {
+	if r := w.checkMemoryQuota(d); r != nil {
 		return r
 	}
-	w.disownAll(losers)
-	if d.owns() && c.AlreadyInUse {
-		w.disownForeign(d)
+	w.unverifyAll(displaced)
+	if d.ownsZone() && c.AlreadyInUse {
+		w.unverifyForeignDomains(d)
 	}
-	if domains := w.domainsNamed(d.Name); len(domains) >= maxSameName {
-		w.withoutActor(func() { w.giveWay(weakest(w.tables, domains)) })
+	if domains := w.domainsNamed(d.Name); len(domains) >= maxDomainsPerName {
+		w.withoutActor(func() { w.deleteClaim(claimToEvict(w.tables, domains)) })
 	}
-	w.link(d, useOf(ring, keys.Ring{}))
-	w.put(nil, d, ring)
+	w.registerDomain(d, indexDataOf(ring, keys.Ring{}))
+	w.scheduleAndStore(nil, d, ring)
 	return nil
 }
 
 // newDomain checks what is asked for and makes the domain of it, still without keys.
 func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
-	if r := w.checkID(c.ID); r != nil {
+	if r := w.checkIDUnused(c.ID); r != nil {
 		return nil, r
 	}
 	if r := w.checkNewDomain(c); r != nil {
@@ -79,41 +79,41 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 	if r := apply.CheckDMARC("dmarc", c.DMARC); r != nil {
 		return nil, r
 	}
-	pool, _ := w.zones.Pool(c.Pool)
+	pool, _ := w.platformConfig.Pool(c.Pool)
 	d := &Domain{
 		ID: c.ID, Name: c.Name, Mode: c.Mode, State: DomainPending, Tenant: c.Tenant, Pool: c.Pool,
 		Labels: maps.Clone(c.Labels), DMARC: c.DMARC, Algorithms: slices.Clone(pool.Policy.Algorithms),
-		Serial: w.firstSerial(), RegisteredDomain: c.RegisteredDomain, PaidDomain: c.PaidDomain, OverrideSuffixCheck: c.OverrideSuffixCheck, SendingTenant: c.SendingTenant, CreatedAt: w.time, DeleteAt: w.time + pendingFor,
+		Serial: w.initialSerial(), RegisteredDomain: c.RegisteredDomain, PaidDomain: c.PaidDomain, OverrideSuffixCheck: c.OverrideSuffixCheck, SendingTenant: c.SendingTenant, CreatedAt: w.time, DeleteAt: w.time + pendingTimeout,
 		poolWildcard: pool.NeedsWildcard(),
 	}
 	if len(d.Labels) == 0 {
 		d.Labels = nil
 	}
-	if r := checkFirstKeys(c, d.Algorithms); r != nil {
+	if r := checkInitialKeys(c, d.Algorithms); r != nil {
 		return nil, r
 	}
 	if c.Mode == zone.ModeCNAME {
-		if r := w.giveTargets(d, c, pool.Names); r != nil {
+		if r := w.assignTargets(d, c, pool.Names); r != nil {
 			return nil, r
 		}
 	} else {
 		if len(c.BoundTargets.Keys) > 0 || c.BoundTargets.Bounce != "" || c.BoundTargets.Tracking != "" || c.BoundTargets.DMARC != "" {
 			return nil, apply.Invalid("targets", "a delegated domain has no targets: they belong to mode cname")
 		}
-		if !c.Names.empty() {
+		if !c.Names.isEmpty() {
 			return nil, apply.Invalid("names", "a delegated domain has no names to choose: they belong to mode cname")
 		}
-		if r := w.giveServers(d, c); r != nil {
+		if r := w.assignServers(d, c); r != nil {
 			return nil, r
 		}
 	}
-	return d, w.countAsVerified(d, c)
+	return d, w.verifyWithoutCheck(d, c)
 }
 
 // countAsVerified makes a new domain verified without a DNS check: verification is off, an admin moves in with a
 // domain that is in use, or authd answers the zone above, which is the same tenant's.
-func (w domainRules) countAsVerified(d *Domain, c AddDomain) *apply.Rejection {
-	if w.settings().RequiresVerification(d) && !c.AlreadyInUse && !w.answersAbove(d) {
+func (w domainRules) verifyWithoutCheck(d *Domain, c AddDomain) *apply.Rejection {
+	if w.settings().RequiresVerification(d) && !c.AlreadyInUse && !w.tenantOwnsParentZone(d) {
 		return nil
 	}
 	if d.Mode == zone.ModeDelegated {
@@ -121,9 +121,9 @@ func (w domainRules) countAsVerified(d *Domain, c AddDomain) *apply.Rejection {
 			return r
 		}
 	}
-	d.State, d.VerifiedAt, d.DeleteAt, d.Observed = DomainVerified, w.time, 0, d.allFound(w.time)
+	d.State, d.VerifiedAt, d.DeleteAt, d.Observed = DomainVerified, w.time, 0, d.assumeAllFound(w.time)
 	if !c.AlreadyInUse {
-		d.ScopeLabels = reachOf(d, either(w.settings().RequiresVerification(d), d.Name, d.RegisteredDomain))
+		d.ScopeLabels = scopeLabelsOf(d, ifElse(w.settings().RequiresVerification(d), d.Name, d.RegisteredDomain))
 		return nil
 	}
 	if len(c.Active) == 0 {
@@ -134,33 +134,33 @@ func (w domainRules) countAsVerified(d *Domain, c AddDomain) *apply.Rejection {
 	}
 	if d.Mode == zone.ModeCNAME { // of the others nothing is known yet
 		for i := range d.Observed {
-			at := slices.IndexFunc(c.Active, func(m keys.Material) bool { return d.slotLabel(i) == firstSlot(m) })
+			keyIndex := slices.IndexFunc(c.Active, func(m keys.Material) bool { return d.slotLabelAt(i) == initialSlotLabel(m) })
 			switch {
-			case at < 0:
+			case keyIndex < 0:
 				d.Observed[i] = ObservedRecord{}
 			case i >= len(c.BoundTargets.Keys) || c.BoundTargets.Keys[i] == "":
 				// The record is not an alias of ours. So receivers get this very key, until the customer
 				// changes the record.
-				d.Observed[i].TXTKeyID = uint32(at) + 1
+				d.Observed[i].TXTKeyID = uint32(keyIndex) + 1
 			}
 		}
 	}
 	if c.SigningScope != "" && (!apply.IsCanonicalName(c.SigningScope) || !d.Name.In(c.SigningScope) || c.SigningScope.NumLabels() == 0) {
 		return apply.Invalid("signs_up_to", "%s is not %s or above it", apply.QuoteName(c.SigningScope), apply.QuoteName(d.Name))
 	}
-	d.ScopeLabels = reachOf(d, c.SigningScope)
+	d.ScopeLabels = scopeLabelsOf(d, c.SigningScope)
 	return nil
 }
 
 // answersAbove says whether a delegated domain needs no record of anybody's: its name is in a zone that authd
 // answers for the same tenant.
-func (w domainRules) answersAbove(d *Domain) bool {
-	above := w.ownerAbove(d.Name.Parent())
-	return d.Mode == zone.ModeDelegated && above != nil && above.Tenant == d.Tenant && above.State == DomainVerified
+func (w domainRules) tenantOwnsParentZone(d *Domain) bool {
+	parent := w.ownerAbove(d.Name.Parent())
+	return d.Mode == zone.ModeDelegated && parent != nil && parent.Tenant == d.Tenant && parent.State == DomainVerified
 }
 
 // firstSlot is the slot that a new domain's active key gets.
-func firstSlot(m keys.Material) string {
+func initialSlotLabel(m keys.Material) string {
 	if m.Selector == "" {
 		return keys.SlotLabel(m.Algorithm, 1)
 	}
@@ -168,7 +168,7 @@ func firstSlot(m keys.Material) string {
 }
 
 // reachOf is Domain.Reach for the highest name that a domain signs for; empty: its own.
-func reachOf(d *Domain, top zone.Name) uint8 {
+func scopeLabelsOf(d *Domain, top zone.Name) uint8 {
 	if top == "" {
 		top = d.Name
 	}
@@ -176,7 +176,7 @@ func reachOf(d *Domain, top zone.Name) uint8 {
 }
 
 // limit is the highest name that the domain's tenant lets it sign for; empty: it sets no limit.
-func (d *Domain) limit() zone.Name {
+func (d *Domain) scopeLimit() zone.Name {
 	if d.ScopeLimitLabels == 0 {
 		return ""
 	}
@@ -188,18 +188,18 @@ func (d *Domain) limit() zone.Name {
 }
 
 // checkID refuses an ID that was ever used.
-func (w domainRules) checkID(id ID) *apply.Rejection {
+func (w domainRules) checkIDUnused(id ID) *apply.Rejection {
 	if id == (ID{}) {
 		return apply.Invalid("token", "a domain needs an ID")
 	}
-	switch w.startingWith(id.start()) {
+	switch w.idWithPrefix(id.prefix()) {
 	case ID{}:
 	case id:
-		return inTheWay([]ID{id}, "token", "ID %s is in use", id)
+		return domainConflict([]ID{id}, "token", "ID %s is in use", id)
 	default:
 		return apply.Conflict("token", "ID %s begins like another domain's: draw another", id)
 	}
-	if w.gone.Has(id) {
+	if w.tombstones.Has(id) {
 		return apply.Conflict("token", "ID %s belonged to a domain that ended: it is never used again", id)
 	}
 	return nil
@@ -227,7 +227,7 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 			return r
 		}
 	}
-	pool, r := w.zones.PoolForTenant(c.Pool, c.Tenant, w.accounts.TenantOfToken(w.entry.Actor) != "")
+	pool, r := w.platformConfig.PoolForTenant(c.Pool, c.Tenant, w.accounts.TenantOfToken(w.entry.Actor) != "")
 	if r != nil {
 		return r
 	}
@@ -236,39 +236,39 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 			return apply.Invalid("pool", "pool %s rotates too fast for mode cname: %s", apply.Quote(c.Pool), r.Message)
 		}
 	}
-	if p := w.zones.OverlappingZone(c.Name); p != nil {
+	if p := w.platformConfig.OverlappingZone(c.Name); p != nil {
 		return apply.Conflict("domain", "%s: the platform zone %s is there", apply.QuoteName(c.Name), p.Apex.Host())
 	}
 	if r := checkSuffix(c); r != nil {
 		return r
 	}
-	if r := roomForDomain(w.domains.Len(), w.gone.Len()); r != nil {
+	if r := checkDomainCapacity(w.domains.Len(), w.tombstones.Len()); r != nil {
 		return r
 	}
 	domains := w.domainsNamed(c.Name)
-	for _, o := range domains {
-		if o.Tenant != c.Tenant || o.Mode != c.Mode {
+	for _, other := range domains {
+		if other.Tenant != c.Tenant || other.Mode != c.Mode {
 			continue
 		}
-		if o.State == DomainDeleting {
-			return inTheWay([]ID{o.ID}, "domain", "%s was removed, and can still be restored: POST /v1/domains/%s/restore", apply.QuoteName(c.Name), o.ID)
+		if other.State == DomainDeleting {
+			return domainConflict([]ID{other.ID}, "domain", "%s was removed, and can still be restored: POST /v1/domains/%s/restore", apply.QuoteName(c.Name), other.ID)
 		}
-		return inTheWay([]ID{o.ID}, "domain", "%s is claimed by tenant %s already: domain %s", apply.QuoteName(c.Name), apply.Quote(c.Tenant), o.ID)
+		return domainConflict([]ID{other.ID}, "domain", "%s is claimed by tenant %s already: domain %s", apply.QuoteName(c.Name), apply.Quote(c.Tenant), other.ID)
 	}
-	if len(domains) >= maxSameName && weakest(w.tables, domains) == nil {
-		return apply.Conflict("domain", "%s has %d verified domains already: at most %d", apply.QuoteName(c.Name), len(domains), maxSameName)
+	if len(domains) >= maxDomainsPerName && claimToEvict(w.tables, domains) == nil {
+		return apply.Conflict("domain", "%s has %d verified domains already: at most %d", apply.QuoteName(c.Name), len(domains), maxDomainsPerName)
 	}
 	return nil
 }
 
 // roomForDomain bounds the domains that there are, and those that there ever were: of
 // each the ID stays.
-func roomForDomain(domains, ended int) *apply.Rejection {
+func checkDomainCapacity(domains, tombstones int) *apply.Rejection {
 	if domains >= maxDomains {
 		return apply.Invalid("domain", "%d domains already: at most %d", domains, maxDomains)
 	}
-	if domains+ended >= maxTombstones {
-		return apply.Invalid("domain", "the cluster has %d domains and remembers %d removed ones, at most %d in all: restore a removed domain, or use another cluster", domains, ended, maxTombstones)
+	if domains+tombstones >= maxTombstones {
+		return apply.Invalid("domain", "the cluster has %d domains and remembers %d removed ones, at most %d in all: restore a removed domain, or use another cluster", domains, tombstones, maxTombstones)
 	}
 	return nil
 }
@@ -296,54 +296,54 @@ func checkSuffix(c AddDomain) *apply.Rejection {
 
 // patchDomain changes what is not nil.
 func (w domainRules) patchDomain(c PatchDomain) Result {
-	old, r := w.existing(c.ID)
+	old, r := w.requireDomain(c.ID)
 	if r != nil {
-		return refused(r)
+		return rejected(r)
 	}
 	d := *old
-	if r := w.patch(&d, old, c); r != nil {
+	if r := w.applyPatch(&d, old, c); r != nil {
 		return Result{ID: c.ID, Rejection: r}
 	}
 	visible := d.Pool != old.Pool || d.DMARC != old.DMARC
-	if !visible && maps.Equal(d.Labels, old.Labels) && d.ScopeLimitLabels == old.ScopeLimitLabels && slices.Equal(d.Names.list(), old.Names.list()) {
+	if !visible && maps.Equal(d.Labels, old.Labels) && d.ScopeLimitLabels == old.ScopeLimitLabels && slices.Equal(d.Names.relativeNames(), old.Names.relativeNames()) {
 		return Result{ID: c.ID}
 	}
 	if visible {
-		d.Serial = w.serialFor(old, d.Pool)
+		d.Serial = w.serialInPool(old, d.Pool)
 	}
-	was := old.Ring()
-	ring := was
+	oldRing := old.Ring()
+	ring := oldRing
 	if d.Pool != old.Pool {
 		ring = ring.ChangePool(w.policy(old), w.policy(&d), w.time)
-		if !d.isNewClaim(was) {
-			ring = renewAfterPoolChange(&d, was, ring)
+		if !d.isNewClaim(oldRing) {
+			ring = renewAfterPoolChange(&d, oldRing, ring)
 		}
 	}
-	branch, err := w.render(&d, ring)
+	answers, err := w.render(&d, ring)
 	if err != nil {
 		return Result{ID: c.ID, Rejection: apply.Invalid("dmarc", "%v", err)}
 	}
-	d.Answers = branch
-	if r := w.roomIn(&d); r != nil {
+	d.Answers = answers
+	if r := w.checkMemoryQuota(&d); r != nil {
 		return Result{ID: c.ID, Rejection: r}
 	}
 	if old.Pool != d.Pool {
-		w.countPool(old, -1)
-		w.countPool(&d, 1)
+		w.adjustPoolUsage(old, -1)
+		w.adjustPoolUsage(&d, 1)
 	}
-	w.tellDomain("domain.changed", &d)
+	w.emitDomainEvent("domain.changed", &d)
 	if old.Pool != d.Pool {
-		w.keepBranch(old, &d, was, ring)
+		w.storeRendered(old, &d, oldRing, ring)
 	} else {
-		w.put(old, &d, ring)
+		w.scheduleAndStore(old, &d, ring)
 	}
 	return Result{ID: c.ID, Changed: true}
 }
 
 // patch writes what changes into d, a copy of old.
-func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {
+func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {
 	if c.Pool != nil && *c.Pool != old.Pool {
-		pool, r := w.zones.PoolForTenant(*c.Pool, old.Tenant, w.accounts.TenantOfToken(w.entry.Actor) != "")
+		pool, r := w.platformConfig.PoolForTenant(*c.Pool, old.Tenant, w.accounts.TenantOfToken(w.entry.Actor) != "")
 		if r != nil {
 			return r
 		}
@@ -352,7 +352,7 @@ func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {
 				return apply.Invalid("pool", "pool %s rotates too fast for mode cname: %s", apply.Quote(*c.Pool), r.Message)
 			}
 		}
-		w.moves(d)
+		w.recordPoolChange(d)
 		d.Pool = *c.Pool
 		d.poolWildcard = pool.NeedsWildcard()
 	}
@@ -387,21 +387,21 @@ func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {
 
 // patchedNames are the names of a domain after some were replaced. Once the customer's DNS has them,
 // they stay.
-func (w domainRules) patchedNames(d *Domain, asked CustomerNames) (CustomerNames, *apply.Rejection) {
+func (w domainRules) patchedNames(d *Domain, requested CustomerNames) (CustomerNames, *apply.Rejection) {
 	if d.Mode != zone.ModeCNAME {
 		return d.Names, apply.Invalid("names", "a delegated domain has no names to choose: they belong to mode cname")
 	}
 	if d.VerifiedAt != 0 {
 		return d.Names, apply.Conflict("names", "the customer's DNS has the names of %s already, so they stay", apply.QuoteName(d.Name))
 	}
-	return w.withAsked(d, d.Names, asked, w.namesTaken(d), d.SlotCount())
+	return w.withRequestedNames(d, d.Names, requested, w.takenNames(d), d.SlotCount())
 }
 
 // serialFor is the domain's counter in another pool: high enough that the sum of
 // both counters, which is the zone's serial, rises (RFC 1982).
-func (w domainRules) serialFor(d *Domain, pool string) uint32 {
-	from, _ := w.zones.Pool(d.Pool)
-	to, _ := w.zones.Pool(pool)
+func (w domainRules) serialInPool(d *Domain, pool string) uint32 {
+	from, _ := w.platformConfig.Pool(d.Pool)
+	to, _ := w.platformConfig.Pool(pool)
 	if from.Serial > to.Serial {
 		return d.Serial + (from.Serial - to.Serial) + 1
 	}
@@ -409,11 +409,11 @@ func (w domainRules) serialFor(d *Domain, pool string) uint32 {
 }
 
 // existing finds the domain that a command is about.
-func (w *writer) existing(id ID) (*Domain, *apply.Rejection) {
+func (w *writer) requireDomain(id ID) (*Domain, *apply.Rejection) {
 	if d, ok := w.find(id); ok {
 		return d, nil
 	}
-	if w.gone.Has(id) {
+	if w.tombstones.Has(id) {
 		return nil, apply.NotFound("domain", "domain %s has ended: its names are never given again", id)
 	}
 	return nil, apply.NotFound("domain", "no domain %s", id)

@@ -10,20 +10,20 @@ import (
 
 // giveServers chooses the NS set of a delegated domain: one name a name server,
 // over the platform zones in turn, ideally under several TLDs. It never changes.
-func (w domainRules) giveServers(d *Domain, c AddDomain) *apply.Rejection {
-	platforms := w.zones.ZonesForCustomers()
-	servers := slices.Collect(w.zones.NameServers())
-	if len(servers) == 0 || len(platforms) == 0 {
+func (w domainRules) assignServers(d *Domain, c AddDomain) *apply.Rejection {
+	zones := w.platformConfig.ZonesForCustomers()
+	servers := slices.Collect(w.platformConfig.NameServers())
+	if len(servers) == 0 || len(zones) == 0 {
 		return apply.Conflict("domain", "a delegated domain needs a name server and a platform zone: add them first")
 	}
-	id := d.ID.text()
+	id := d.ID.label()
 	for i, s := range servers {
-		p := w.copiedIn(c, s.Label)
+		p := w.zoneOfExistingTarget(c, s.Label)
 		if p == nil && len(c.ExistingTargets) > 1 {
 			continue // this name server is newer than the customer's records
 		}
 		if p == nil {
-			p = platforms[i%len(platforms)]
+			p = zones[i%len(zones)]
 		}
 		n, err := id.name(p.Apex, s.Label)
 		if err != nil {
@@ -41,12 +41,12 @@ func (w domainRules) giveServers(d *Domain, c AddDomain) *apply.Rejection {
 
 // copiedIn is the platform zone that has the name with a new domain's ID and these labels to which its customer's records
 // point already; nil: they point to none.
-func (w domainRules) copiedIn(c AddDomain, labels ...string) *platform.Zone {
+func (w domainRules) zoneOfExistingTarget(c AddDomain, labels ...string) *platform.Zone {
 	if len(c.ExistingTargets) == 0 {
 		return nil
 	}
-	id := c.ID.text()
-	for p := range w.zones.AllZones() {
+	id := c.ID.label()
+	for p := range w.platformConfig.AllZones() {
 		if n, err := id.name(p.Apex, labels...); err == nil && slices.Contains(c.ExistingTargets, n) {
 			return p
 		}
@@ -59,37 +59,37 @@ func (w domainRules) copiedIn(c AddDomain, labels ...string) *platform.Zone {
 //
 // The slots 1 and 3 and the bounce host lie in the first platform zone, slot 2 and the click host in
 // the second. So if one of the zones does not resolve, signing moves to the other.
-func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern platform.NamePattern) *apply.Rejection {
-	platforms := w.zones.ZonesForCustomers()
-	if len(platforms) == 0 {
+func (w domainRules) assignTargets(d *Domain, c AddDomain, pattern platform.NamePattern) *apply.Rejection {
+	zones := w.platformConfig.ZonesForCustomers()
+	if len(zones) == 0 {
 		return apply.Conflict("domain", "a domain in mode cname needs a platform zone: add one first")
 	}
 	b, slots := c.BoundTargets, platform.DefaultSlotCount
-	for _, of := range []struct {
+	for _, list := range []struct {
 		field string
-		given int
+		count int
 	}{{"targets.keys", len(b.Keys)}, {"names.dkim", len(c.Names.DKIM)}} {
-		if of.given == 0 {
+		if list.count == 0 {
 			continue
 		}
-		if slots = of.given / len(d.Algorithms); slots*len(d.Algorithms) != of.given || slots != 2 && slots != platform.DefaultSlotCount {
-			return apply.Invalid(of.field, "%d names: want 2 or 3 for each of the pool's %d algorithms", of.given, len(d.Algorithms))
+		if slots = list.count / len(d.Algorithms); slots*len(d.Algorithms) != list.count || slots != 2 && slots != platform.DefaultSlotCount {
+			return apply.Invalid(list.field, "%d names: want 2 or 3 for each of the pool's %d algorithms", list.count, len(d.Algorithms))
 		}
 	}
 	if n := len(c.Names.DKIM); n > 0 && len(b.Keys) > 0 && n != len(b.Keys) {
 		return apply.Invalid("names.dkim", "%d selectors for %d targets", n, len(b.Keys))
 	}
 	var r *apply.Rejection
-	if d.Names, r = w.namesFor(d, c, pattern, slots); r != nil {
+	if d.Names, r = w.chooseCustomerNames(d, c, pattern, slots); r != nil {
 		return r
 	}
 	var taken []zone.Name
-	id := d.ID.text()
-	give := func(field string, bound zone.Name, nth int, labels ...string) (zone.Target, *apply.Rejection) {
+	id := d.ID.label()
+	assign := func(field string, bound zone.Name, nth int, labels ...string) (zone.Target, *apply.Rejection) {
 		if bound == "" {
-			p := w.copiedIn(c, labels...)
+			p := w.zoneOfExistingTarget(c, labels...)
 			if p == nil {
-				p = platforms[nth%min(len(platforms), 2)]
+				p = zones[nth%min(len(zones), 2)]
 			}
 			n, err := id.name(p.Apex, labels...)
 			if err != nil {
@@ -97,7 +97,7 @@ func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern platform.NamePa
 			}
 			return zone.Target{Name: n, Platform: p.Number}, nil
 		}
-		p, r := w.checkBound(field, bound)
+		p, r := w.checkBindable(field, bound)
 		if r != nil {
 			return zone.Target{}, r
 		}
@@ -112,28 +112,28 @@ func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern platform.NamePa
 		if len(b.Keys) > 0 {
 			bound = b.Keys[i]
 		}
-		t, r := give(apply.IndexedField("targets.keys", i), bound, i%slots, slotLabelOf(d.Algorithms, slots, i), platform.LabelDKIM)
+		t, r := assign(apply.IndexedField("targets.keys", i), bound, i%slots, labelOfSlot(d.Algorithms, slots, i), platform.LabelDKIM)
 		if r != nil {
 			return r
 		}
 		d.Targets.Keys = append(d.Targets.Keys, t)
 	}
-	if d.Targets.Bounce, r = give("targets.bounce", b.Bounce, 0, platform.LabelBounce); r != nil {
+	if d.Targets.Bounce, r = assign("targets.bounce", b.Bounce, 0, platform.LabelBounce); r != nil {
 		return r
 	}
-	if d.Targets.Tracking, r = give("targets.click", b.Tracking, 1, platform.LabelTracking); r != nil {
+	if d.Targets.Tracking, r = assign("targets.click", b.Tracking, 1, platform.LabelTracking); r != nil {
 		return r
 	}
-	d.Targets.DMARC, r = give("targets.dmarc", b.DMARC, 0, platform.LabelDMARC)
+	d.Targets.DMARC, r = assign("targets.dmarc", b.DMARC, 0, platform.LabelDMARC)
 	return r
 }
 
 // checkBound checks one owner name that an admin binds to a domain.
-func (w domainRules) checkBound(field string, n zone.Name) (*platform.Zone, *apply.Rejection) {
+func (w domainRules) checkBindable(field string, n zone.Name) (*platform.Zone, *apply.Rejection) {
 	if !apply.IsCanonicalName(n) {
 		return nil, apply.Invalid(field, "%s is not a domain name", apply.Quote(string(n)))
 	}
-	p := w.zones.EnclosingZone(n)
+	p := w.platformConfig.EnclosingZone(n)
 	if p == nil || p.Apex == n {
 		return nil, apply.Invalid(field, "%s is not below a platform zone", apply.QuoteName(n))
 	}
@@ -144,7 +144,7 @@ func (w domainRules) checkBound(field string, n zone.Name) (*platform.Zone, *app
 	if reports := w.settings().DMARCReportHost; n == serial || reports != "" && n.In(reports) || slices.ContainsFunc(platform.WebNames(p.Apex), n.In) {
 		return nil, apply.Conflict(field, "authd itself answers %s: choose another name", apply.QuoteName(n))
 	}
-	if s := w.zones.SecondaryOwningName(n, p.Apex); s != nil {
+	if s := w.platformConfig.SecondaryOwningName(n, p.Apex); s != nil {
 		return nil, apply.Conflict(field, "%s belongs to the secondary %s", apply.QuoteName(n), s.Name)
 	}
 	for rest := n; rest != p.Apex; rest = rest.Parent() {
@@ -153,10 +153,10 @@ func (w domainRules) checkBound(field string, n zone.Name) (*platform.Zone, *app
 			return nil, apply.Invalid(field, "%s: bind a name that exists, without wildcards or labels of %d base32 characters", apply.QuoteName(n), IDLength)
 		}
 	}
-	if holder := w.indexes[byBound].at(n); holder != nil {
-		return nil, inTheWay(holder, field, "%s is bound to domain %s", apply.QuoteName(n), idList(holder))
+	if holders := w.indexes[byBoundName].lookup(n); holders != nil {
+		return nil, domainConflict(holders, field, "%s is bound to domain %s", apply.QuoteName(n), formatIDs(holders))
 	}
-	if w.goneBound.Has(hash16(string(n))) {
+	if w.nameTombstones.Has(hash16(string(n))) {
 		return nil, apply.Conflict(field, "%s was bound to a domain that ended: it is never given again", apply.QuoteName(n))
 	}
 	for i := range p.Records {

@@ -12,20 +12,20 @@ const MaxResealBatch = 200
 
 // KEKVersion is the version of the key-encryption key that private keys are to
 // be sealed under; 0 while none was ever chosen.
-func (m State) KEKVersion() uint16 { return m.tables().kek }
+func (st State) KEKVersion() uint16 { return st.tables().kekVersion }
 
 // ToReseal is how many private keys are not sealed under the chosen version.
-func (m State) ResealBacklog() (left int) {
-	t := m.tables()
-	if t.kek == 0 {
+func (st State) ResealBacklog() (backlog int) {
+	t := st.tables()
+	if t.kekVersion == 0 {
 		return 0
 	}
-	for v, count := range m.SealedCountByKEK() {
-		if v != t.kek {
-			left += count
+	for v, count := range st.SealedCountByKEK() {
+		if v != t.kekVersion {
+			backlog += count
 		}
 	}
-	return left
+	return backlog
 }
 
 // setKEK chooses the version that private keys are sealed under from now on.
@@ -33,14 +33,14 @@ func (m State) ResealBacklog() (left int) {
 // not, but that node gives no keys.
 func (w clusterRules) setKEK(c SetKEK) Result {
 	if c.Version == 0 {
-		return refused(apply.Invalid("version", "want the version of a key-encryption key, from 1"))
+		return rejected(apply.Invalid("version", "want the version of a key-encryption key, from 1"))
 	}
-	if w.kek == c.Version {
-		return same
+	if w.kekVersion == c.Version {
+		return resultUnchanged
 	}
-	w.kek = c.Version
-	w.tellCluster("cluster.kek_changed")
-	return done
+	w.kekVersion = c.Version
+	w.emitClusterEvent("cluster.kek_changed")
+	return resultChanged
 }
 
 // reseal replaces private keys by the same sealed under another version: those
@@ -48,32 +48,32 @@ func (w clusterRules) setKEK(c SetKEK) Result {
 // are looked at again.
 func (w clusterRules) reseal(c Reseal) Result {
 	if len(c.Keys) > MaxResealBatch {
-		return refused(apply.Invalid("halves", "%d halves, at most %d", len(c.Keys), MaxResealBatch))
+		return rejected(apply.Invalid("halves", "%d halves, at most %d", len(c.Keys), MaxResealBatch))
 	}
 	changed := false
 	for i := range c.Keys {
-		changed = w.resealOne(&c.Keys[i]) || changed
+		changed = w.resealKey(&c.Keys[i]) || changed
 	}
 	return Result{Changed: changed}
 }
 
-func (w clusterRules) resealOne(h *ResealedKey) bool {
-	if keys.SealedVersion(h.Sealed) != w.kek || len(h.OldPrefix) == 0 {
+func (w clusterRules) resealKey(item *ResealedKey) bool {
+	if keys.SealedVersion(item.Sealed) != w.kekVersion || len(item.OldPrefix) == 0 {
 		return false
 	}
-	if h.Domain == (ID{}) {
-		return w.nodes.Reseal(h.Secret, h.OldPrefix, h.Sealed)
+	if item.Domain == (ID{}) {
+		return w.nodes.Reseal(item.Secret, item.OldPrefix, item.Sealed)
 	}
-	old, ok := w.find(h.Domain)
+	old, ok := w.find(item.Domain)
 	if !ok {
 		return false
 	}
-	was := old.Ring()
-	key, ok := was.KeyByID(h.Key)
-	if !ok || len(h.Sealed) > apply.MaxSealedKeySize || len(key.Sealed) != len(h.Sealed) || !bytes.HasPrefix(key.Sealed, h.OldPrefix) {
+	oldRing := old.Ring()
+	key, ok := oldRing.KeyByID(item.Key)
+	if !ok || len(item.Sealed) > apply.MaxSealedKeySize || len(key.Sealed) != len(item.Sealed) || !bytes.HasPrefix(key.Sealed, item.OldPrefix) {
 		return false
 	}
-	ring := was.WithSealedKey(h.Key, h.Sealed)
+	ring := oldRing.WithSealedKey(item.Key, item.Sealed)
 	d := *old
-	return w.keep(old, &d, was, ring) == nil
+	return w.renderAndStore(old, &d, oldRing, ring) == nil
 }

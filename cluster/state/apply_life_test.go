@@ -12,146 +12,146 @@ import (
 )
 
 // leaving has a domain that was proven and leaves.
-func leaving(t *testing.T) *world {
+func newFixtureWithDeletingDomain(t *testing.T) *fixture {
 	t.Helper()
-	w := newWorld(t)
-	w.claim(1, "send.customer.test", "acme")
-	w.must(DeleteDomain{ID: tok(1)})
-	return w
+	f := newFixture(t)
+	f.addDelegated(1, "send.customer.test", "acme")
+	f.mustApply(DeleteDomain{ID: testID(1)})
+	return f
 }
 
-func TestLeavingIsNotInstantAndRestoreKeepsTheID(t *testing.T) {
-	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	before := w.domain(tok(1))
-	w.later(100 * day)
-	w.must(DeleteDomain{ID: tok(1)})
-	d := w.domain(tok(1))
-	if d.State != DomainDeleting || d.DeleteAt != w.at+leavingFor {
+func TestDeleteDomainIsDelayedAndReversible(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	before := f.domain(testID(1))
+	f.advanceClock(100 * day)
+	f.mustApply(DeleteDomain{ID: testID(1)})
+	d := f.domain(testID(1))
+	if d.State != DomainDeleting || d.DeleteAt != f.now+deletionDelay {
 		t.Fatalf("%+v", d)
 	}
 	if int32(d.Serial-before.Serial) <= 0 {
 		t.Errorf("serial went from %d to %d", before.Serial, d.Serial)
 	}
-	if ok, _ := w.m.SigningDomainFor(name("send.customer.test"), AnySender()); ok != nil {
+	if signer, _ := f.st.SigningDomainFor(mustName("send.customer.test"), AnySender()); signer != nil {
 		t.Error("a leaving domain signs")
 	}
-	if _, ok := w.served(tok(1), "bounce.send.customer.test", zone.TypeMX); !ok {
+	if _, ok := f.servedRRset(testID(1), "bounce.send.customer.test", zone.TypeMX); !ok {
 		t.Error("the bounce MX of a leaving domain is gone")
 	}
-	if r := w.must(DeleteDomain{ID: tok(1)}); r.Changed {
+	if r := f.mustApply(DeleteDomain{ID: testID(1)}); r.Changed {
 		t.Error("leaving twice changed something")
 	}
-	w.refuse(ExpireDomain{tok(1)}, apply.KindTooEarly, "domain")
-	w.later(3 * day)
-	w.must(RestoreDomain{ID: tok(1)})
-	d = w.domain(tok(1))
-	if d.State != DomainVerified || d.VerifiedAt != start || d.DeleteAt != 0 || d.DeletingSince != 0 {
+	f.mustReject(ExpireDomain{testID(1)}, apply.KindTooEarly, "domain")
+	f.advanceClock(3 * day)
+	f.mustApply(RestoreDomain{ID: testID(1)})
+	d = f.domain(testID(1))
+	if d.State != DomainVerified || d.VerifiedAt != startTime || d.DeleteAt != 0 || d.DeletingSince != 0 {
 		t.Fatalf("restored as %+v", d)
 	}
 	if k, ok := d.Ring().ActiveKey(keys.RSA2048); !ok || k.Selector != "2601-aaaaaa" {
 		t.Errorf("the key that signs again is %v", k.Selector)
 	}
-	if r := w.must(RestoreDomain{ID: tok(1)}); r.Changed {
+	if r := f.mustApply(RestoreDomain{ID: testID(1)}); r.Changed {
 		t.Error("restoring twice changed something")
 	}
-	w.refuse(ExpireDomain{tok(1)}, apply.KindStale, "domain")
+	f.mustReject(ExpireDomain{testID(1)}, apply.KindStale, "domain")
 }
 
-func TestRestoreAfterTheKeysAreGoneNeedsNewOnes(t *testing.T) {
-	w := newWorld(t)
-	short := spec()
+func TestRestoreDomainAfterRevocationNeedsNewKey(t *testing.T) {
+	f := newFixture(t)
+	short := testPoolSpec()
 	short.Policy.MinRetireInterval, short.Policy.RetireInterval = 7*24*time.Hour, 7*24*time.Hour
-	w.must(platform.PutPool{ID: "default", Spec: short})
-	w.claim(1, "send.customer.test", "acme")
-	w.must(DeleteDomain{ID: tok(1)})
-	w.later(9 * day)
-	w.runDue()
-	w.refuse(RestoreDomain{ID: tok(1)}, apply.KindInvalid, "keys", "rsa2048")
-	m := material(3, "2601-cccccc", "CCCC")
-	w.must(RestoreDomain{ID: tok(1), Active: []keys.Material{m}})
-	if k, ok := w.domain(tok(1)).Ring().ActiveKey(keys.RSA2048); !ok || k.Payload != m.Payload {
+	f.mustApply(platform.PutPool{ID: "default", Spec: short})
+	f.addDelegated(1, "send.customer.test", "acme")
+	f.mustApply(DeleteDomain{ID: testID(1)})
+	f.advanceClock(9 * day)
+	f.runDueTasks()
+	f.mustReject(RestoreDomain{ID: testID(1)}, apply.KindInvalid, "keys", "rsa2048")
+	m := fakeMaterial(3, "2601-cccccc", "CCCC")
+	f.mustApply(RestoreDomain{ID: testID(1), Active: []keys.Material{m}})
+	if k, ok := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048); !ok || k.Payload != m.Payload {
 		t.Errorf("active is %+v", k)
 	}
 }
 
-func TestGoneIsForEver(t *testing.T) {
-	w := leaving(t)
-	w.later(leavingFor)
-	w.runDue()
-	if _, ok := w.m.Domain(tok(1)); ok || !w.m.IsTombstoned(tok(1)) || len(w.m.DomainsNamed(name("send.customer.test"))) != 0 {
+func TestExpiredDomainLeavesTombstone(t *testing.T) {
+	f := newFixtureWithDeletingDomain(t)
+	f.advanceClock(deletionDelay)
+	f.runDueTasks()
+	if _, ok := f.st.Domain(testID(1)); ok || !f.st.IsTombstoned(testID(1)) || len(f.st.DomainsNamed(mustName("send.customer.test"))) != 0 {
 		t.Fatal("the domain is still there or has no tombstone")
 	}
-	w.refuse(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"), apply.KindConflict, "token", "never")
-	w.refuse(RestoreDomain{ID: tok(1)}, apply.KindNotFound, "domain", "ended")
-	if r := w.must(ExpireDomain{tok(1)}); r.Changed {
+	f.mustReject(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"), apply.KindConflict, "token", "never")
+	f.mustReject(RestoreDomain{ID: testID(1)}, apply.KindNotFound, "domain", "ended")
+	if r := f.mustApply(ExpireDomain{testID(1)}); r.Changed {
 		t.Error("ending twice changed something")
 	}
-	if tasks := w.m.Due(10, w.at+1000*day); len(tasks) != 0 {
+	if tasks := f.st.Due(10, f.now+1000*day); len(tasks) != 0 {
 		t.Errorf("the queue still holds %v", tasks)
 	}
-	w.must(domainOf(tok(2), "send.customer.test", zone.ModeDelegated, "zeta"))
+	f.mustApply(newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "zeta"))
 }
 
 func TestPendingDomainExpires(t *testing.T) {
-	w := unverified(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	w.later(14*day - 1)
-	w.refuse(ExpireDomain{tok(1)}, apply.KindTooEarly, "domain")
-	w.later(1)
-	tasks := w.m.Due(10, w.at)
-	if len(tasks) != 1 || !tasks[0].Expire || tasks[0].Domain != tok(1) {
+	f := newVerifyingFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	f.advanceClock(14*day - 1)
+	f.mustReject(ExpireDomain{testID(1)}, apply.KindTooEarly, "domain")
+	f.advanceClock(1)
+	tasks := f.st.Due(10, f.now)
+	if len(tasks) != 1 || !tasks[0].Expire || tasks[0].Domain != testID(1) {
 		t.Fatalf("due are %+v", tasks)
 	}
-	w.must(ExpireDomain{tok(1)})
-	if _, ok := w.m.Domain(tok(1)); ok || w.m.IsTombstoned(tok(1)) {
+	f.mustApply(ExpireDomain{testID(1)})
+	if _, ok := f.st.Domain(testID(1)); ok || f.st.IsTombstoned(testID(1)) {
 		t.Error("the domain is still there, or takes memory for ever")
 	}
-	if r := w.must(ExpireDomain{tok(1)}); r.Changed {
+	if r := f.mustApply(ExpireDomain{testID(1)}); r.Changed {
 		t.Error("ending twice changed something")
 	}
 }
 
-func TestEndingAtOnceNeedsAReason(t *testing.T) {
-	w := newWorld(t)
-	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
-	w.refuse(DeleteDomain{ID: tok(1), Immediate: true}, apply.KindInvalid, "reason")
-	w.who.Reason = "fraud"
-	w.must(DeleteDomain{ID: tok(1), Immediate: true})
-	if r := w.must(DeleteDomain{ID: tok(1), Immediate: true}); r.Changed {
+func TestImmediateDeletionRequiresReason(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
+	f.mustReject(DeleteDomain{ID: testID(1), Immediate: true}, apply.KindInvalid, "reason")
+	f.author.Reason = "fraud"
+	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
+	if r := f.mustApply(DeleteDomain{ID: testID(1), Immediate: true}); r.Changed {
 		t.Error("ending twice changed something")
 	}
-	w.refuse(DeleteDomain{ID: tok(7)}, apply.KindNotFound, "domain", tok(7).String())
+	f.mustReject(DeleteDomain{ID: testID(7)}, apply.KindNotFound, "domain", testID(7).String())
 }
 
 // A domain that leaves is gone at its time, also where its keys have steps that
 // would come later; and never before its last signature is past its floor.
-func TestLeavingDomainIsGoneInTime(t *testing.T) {
-	w := newWorld(t)
-	slow := spec()
+func TestDeletingDomainExpiresOnSchedule(t *testing.T) {
+	f := newFixture(t)
+	slow := testPoolSpec()
 	slow.Policy.SignerCacheTTL, slow.Policy.MinRetireInterval, slow.Policy.RetireInterval = 7*24*time.Hour, 20*24*time.Hour, 21*24*time.Hour
-	w.must(platform.PutPool{ID: "slow", Spec: slow})
+	f.mustApply(platform.PutPool{ID: "slow", Spec: slow})
 	for n, pool := range []string{"default", "slow"} {
-		c := domainOf(tok(uint64(n+1)), fmt.Sprintf("send.customer%d.example", n+1), zone.ModeDelegated, "acme")
+		c := newAddDomain(testID(uint64(n+1)), fmt.Sprintf("send.customer%d.example", n+1), zone.ModeDelegated, "acme")
 		c.Pool = pool
-		w.must(c)
-		w.must(DeleteDomain{ID: c.ID})
+		f.mustApply(c)
+		f.mustApply(DeleteDomain{ID: c.ID})
 	}
-	left := w.at
-	if first, second := w.domain(tok(1)).DeleteAt, w.domain(tok(2)).DeleteAt; first != left+leavingFor || second != left+27*day {
-		t.Errorf("gone after %d and %d s", first-left, second-left)
+	deletedAt := f.now
+	if first, second := f.domain(testID(1)).DeleteAt, f.domain(testID(2)).DeleteAt; first != deletedAt+deletionDelay || second != deletedAt+27*day {
+		t.Errorf("gone after %d and %d s", first-deletedAt, second-deletedAt)
 	}
-	w.at = left + leavingFor - 1
-	w.runDue() // its key is revoked, and would be removed a month later
-	w.refuse(ExpireDomain{tok(1)}, apply.KindTooEarly, "domain")
-	w.later(1)
-	w.runDue()
-	if _, ok := w.m.Domain(tok(1)); ok {
+	f.now = deletedAt + deletionDelay - 1
+	f.runDueTasks() // its key is revoked, and would be removed a month later
+	f.mustReject(ExpireDomain{testID(1)}, apply.KindTooEarly, "domain")
+	f.advanceClock(1)
+	f.runDueTasks()
+	if _, ok := f.st.Domain(testID(1)); ok {
 		t.Error("it is there after its time")
 	}
-	w.at = left + 27*day
-	w.runDue()
-	if _, ok := w.m.Domain(tok(2)); ok {
+	f.now = deletedAt + 27*day
+	f.runDueTasks()
+	if _, ok := f.st.Domain(testID(2)); ok {
 		t.Error("the second is there after its time")
 	}
 }

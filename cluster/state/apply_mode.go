@@ -12,74 +12,74 @@ import (
 // changeMode has the customer of a domain add other records than planned. Almost everything of a domain
 // depends on its mode. So the domain is made anew, with the same ID. Its keys are made later.
 func (w domainRules) changeMode(c ChangeMode) Result {
-	old, r := w.existing(c.Domain)
+	old, r := w.requireDomain(c.Domain)
 	if r != nil {
-		return refused(r)
+		return rejected(r)
 	}
 	result := Result{ID: c.Domain}
 	if old.Mode == c.Mode {
 		return result
 	}
-	if result.Rejection = w.checkRemake(old); result.Rejection != nil {
+	if result.Rejection = w.checkModeChange(old); result.Rejection != nil {
 		return result
 	}
 	name := old.Name
 	if c.Mode == zone.ModeCNAME {
 		name = platform.FromDomainOf(name)
 	}
-	if pool, ok := w.zones.Pool(old.Pool); ok {
+	if pool, ok := w.platformConfig.Pool(old.Pool); ok {
 		if name, result.Rejection = pool.SetupNameFor(name, old.RegisteredDomain, c.Mode); result.Rejection != nil {
 			return result
 		}
 	}
 	// What is refused must leave no trace. So the changes are made in a copy.
-	before, delta := w.tables, w.delta
-	w.tables, w.delta = before.fork(), Delta{}
-	w.unlink(old)
-	anew := AddDomain{
+	savedTables, savedDelta := w.tables, w.delta
+	w.tables, w.delta = savedTables.fork(), Delta{}
+	w.unregisterDomain(old)
+	add := AddDomain{
 		ID: old.ID, Name: name, Mode: c.Mode, Tenant: old.Tenant, Pool: old.Pool, Labels: old.Labels, DMARC: old.DMARC,
 		RegisteredDomain: old.RegisteredDomain, PaidDomain: old.PaidDomain, OverrideSuffixCheck: old.OverrideSuffixCheck,
 	}
-	d, r := w.newDomain(anew)
+	d, r := w.newDomain(add)
 	if r == nil {
 		d.CreatedAt, d.LinkGeneration, d.Serial = old.CreatedAt, old.LinkGeneration, max(d.Serial, old.Serial+1)
 		d.ScopeLimitLabels = min(old.ScopeLimitLabels, uint8(d.Name.NumLabels())) // The new name may be shorter.
-		r = w.begin(d, anew)
+		r = w.insertDomain(d, add)
 	}
 	if r != nil {
-		w.tables, w.delta = before, delta
+		w.tables, w.delta = savedTables, savedDelta
 		result.Rejection = r
 		return result
 	}
-	w.delta.Merge(delta)
-	w.tellDomain("domain.changed", d)
-	w.tellReady(old, d, old.Ring(), d.Ring())
+	w.delta.Merge(savedDelta)
+	w.emitDomainEvent("domain.changed", d)
+	w.emitIfReady(old, d, old.Ring(), d.Ring())
 	result.Changed = true
 	return result
 }
 
 // checkRemake refuses to make a domain anew if the customer's DNS points to it already, or if something would
 // be lost that somebody gave it.
-func (w domainRules) checkRemake(d *Domain) *apply.Rejection {
-	brought := func(k keys.Key) bool { return k.Imported || k.PublicOnly }
+func (w domainRules) checkModeChange(d *Domain) *apply.Rejection {
+	isImported := func(k keys.Key) bool { return k.Imported || k.PublicOnly }
 	switch {
 	case d.State != DomainPending || d.VerifiedAt != 0:
-		return inTheWay([]ID{d.ID}, "mode", "%s has been verified, so its mode stays: add the name in the other mode as another domain", apply.QuoteName(d.Name))
+		return domainConflict([]ID{d.ID}, "mode", "%s has been verified, so its mode stays: add the name in the other mode as another domain", apply.QuoteName(d.Name))
 	case len(d.boundNames()) > 0:
-		return inTheWay([]ID{d.ID}, "mode", "%s has targets that an admin chose, so its mode stays", apply.QuoteName(d.Name))
-	case slices.ContainsFunc(d.Ring().Keys, brought):
-		return inTheWay([]ID{d.ID}, "mode", "%s has keys that somebody brought, so its mode stays", apply.QuoteName(d.Name))
+		return domainConflict([]ID{d.ID}, "mode", "%s has targets that an admin chose, so its mode stays", apply.QuoteName(d.Name))
+	case slices.ContainsFunc(d.Ring().Keys, isImported):
+		return domainConflict([]ID{d.ID}, "mode", "%s has keys that somebody brought, so its mode stays", apply.QuoteName(d.Name))
 	case len(d.Records) > 0:
-		return inTheWay([]ID{d.ID}, "mode", "%s has extra records, which only a delegated domain can have: remove them first", apply.QuoteName(d.Name))
+		return domainConflict([]ID{d.ID}, "mode", "%s has extra records, which only a delegated domain can have: remove them first", apply.QuoteName(d.Name))
 	}
 	return nil
 }
 
 // Modes are those in which the customer can set a domain up, the domain's own among them.
-func (m State) AvailableModes(d *Domain) []zone.Mode {
+func (st State) AvailableModes(d *Domain) []zone.Mode {
 	modes := make([]zone.Mode, 0, 2)
 	for _, mode := range [...]zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {
-		if _, results, _ := m.Apply(m.Index()+1, []Entry{{Command: ChangeMode{d.ID, mode}}}); results[0].Rejection == nil {
+		if _, results, _ := st.Apply(st.Index()+1, []Entry{{Command: ChangeMode{d.ID, mode}}}); results[0].Rejection == nil {
 			modes = append(modes, mode)
 		}
 	}

@@ -6,10 +6,10 @@ import (
 
 // moveDomain gives a domain to another tenant and ends all its grants. The records in the customer's
 // own DNS remain valid.
-func (w domainRules) moveDomain(c TransferDomain) Result {
-	old, r := w.existing(c.ID)
+func (w domainRules) transferDomain(c TransferDomain) Result {
+	old, r := w.requireDomain(c.ID)
 	if r != nil {
-		return refused(r)
+		return rejected(r)
 	}
 	result := Result{ID: c.ID}
 	if old.Tenant == c.Tenant {
@@ -18,48 +18,48 @@ func (w domainRules) moveDomain(c TransferDomain) Result {
 	d := *old
 	d.Tenant, d.SendingTenant, d.DMARCTotals, d.LinkRequestedAt, d.RecordRequestedAt = c.Tenant, "", DMARCTotals{}, 0, 0
 	d.LinkGeneration++ // links of the former tenant stay dead, also if the domain comes back
-	if result.Rejection = w.checkMove(old, &d); result.Rejection != nil {
+	if result.Rejection = w.checkTransfer(old, &d); result.Rejection != nil {
 		return result
 	}
 	ring := old.Ring()
 	e, err := w.endGrants(&d, ring, d.Grants(ring), 0)
 	if err != nil {
-		result.Rejection = keyRefusal(old, "domain", err)
+		result.Rejection = keyRejection(old, "domain", err)
 		return result
 	}
-	held, _ := w.domains.Get(d.ID.key())
-	w.accounts.AdjustTenantUsage(old.Tenant, -1, -held.unusual())
-	w.accounts.AdjustTenantUsage(d.Tenant, 1, held.unusual())
-	w.cause.emergency = true
-	w.tellDomain("domain.given_away", old) // to the tenant that had it
-	w.tellDomain("domain.moved", e.domain)
-	w.storeEnding(old, ring, e)
-	if d.owns() {
-		w.disownForeign(e.domain)
+	stored, _ := w.domains.Get(d.ID.key())
+	w.accounts.AdjustTenantUsage(old.Tenant, -1, -stored.excessSize())
+	w.accounts.AdjustTenantUsage(d.Tenant, 1, stored.excessSize())
+	w.eventCtx.emergency = true
+	w.emitDomainEvent("domain.given_away", old) // to the tenant that had it
+	w.emitDomainEvent("domain.moved", e.domain)
+	w.storeEndedGrants(old, ring, e)
+	if d.ownsZone() {
+		w.unverifyForeignDomains(e.domain)
 	}
-	w.tellReady(nil, e.domain, ring, e.ring) // its new tenant has not heard of it
+	w.emitIfReady(nil, e.domain, ring, e.ring) // its new tenant has not heard of it
 	result.Changed = true
 	result.Removed = e.removed
 	return result
 }
 
 // checkMove refuses a move to a tenant that cannot have the domain.
-func (w domainRules) checkMove(old, d *Domain) *apply.Rejection {
+func (w domainRules) checkTransfer(old, d *Domain) *apply.Rejection {
 	if _, ok := w.accounts.Tenant(d.Tenant); !ok {
 		return apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(d.Tenant))
 	}
 	if old.State == DomainDeleting {
-		return inTheWay([]ID{d.ID}, "domain", "domain %s of %s is leaving: restore it first", d.ID, apply.QuoteName(d.Name))
+		return domainConflict([]ID{d.ID}, "domain", "domain %s of %s is leaving: restore it first", d.ID, apply.QuoteName(d.Name))
 	}
-	if _, r := w.zones.PoolForTenant(d.Pool, d.Tenant, false); r != nil {
+	if _, r := w.platformConfig.PoolForTenant(d.Pool, d.Tenant, false); r != nil {
 		return r
 	}
-	for _, o := range w.domainsNamed(d.Name) {
-		if o.Tenant == d.Tenant && o.Mode == d.Mode {
-			return inTheWay([]ID{o.ID}, "tenant", "tenant %s has %s already: domain %s", apply.Quote(d.Tenant), apply.QuoteName(d.Name), o.ID)
+	for _, other := range w.domainsNamed(d.Name) {
+		if other.Tenant == d.Tenant && other.Mode == d.Mode {
+			return domainConflict([]ID{other.ID}, "tenant", "tenant %s has %s already: domain %s", apply.Quote(d.Tenant), apply.QuoteName(d.Name), other.ID)
 		}
 	}
-	if d.owns() {
+	if d.ownsZone() {
 		return w.checkOwnership(d, old)
 	}
 	return nil

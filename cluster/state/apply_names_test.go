@@ -11,147 +11,149 @@ import (
 
 // placed is a command's apex or domain, and an owner there, for a platform zone and for a
 // delegated domain: both have the same rules.
-type placed struct {
+type recordSite struct {
 	apex  zone.Name
 	id    ID
 	owner string
 }
 
-func inBothPlaces(t *testing.T, run func(t *testing.T, w *world, p placed)) {
-	for what, p := range map[string]placed{
-		"platform zone": {apex: name("p-dns.test"), owner: "www.p-dns.test"},
-		"domain":        {id: tok(1), owner: "www.send.customer.test"},
+func forEachRecordSite(t *testing.T, run func(t *testing.T, f *fixture, site recordSite)) {
+	for name, site := range map[string]recordSite{
+		"platform zone": {apex: mustName("p-dns.test"), owner: "www.p-dns.test"},
+		"domain":        {id: testID(1), owner: "www.send.customer.test"},
 	} {
-		t.Run(what, func(t *testing.T) {
-			w := newWorld(t)
-			w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
-			run(t, w, p)
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+			run(t, f, site)
 		})
 	}
 }
 
 // sameTTL makes an RRset that leaves the TTL as it is.
-func sameTTL(s zone.RRset) zone.RRset {
+func withoutTTL(s zone.RRset) zone.RRset {
 	s.TTL = 0
 	return s
 }
 
-func (w *world) held(p placed, want ...zone.RRset) {
-	w.t.Helper()
+func (f *fixture) checkRecords(site recordSite, want ...zone.RRset) {
+	f.t.Helper()
 	var got []zone.RRset
-	for _, s := range w.m.tables().recordsOf(p.apex, p.id) {
-		if s.Owner == name(p.owner) {
+	for _, s := range f.st.tables().extraRecords(site.apex, site.id) {
+		if s.Owner == mustName(site.owner) {
 			got = append(got, s)
 		}
 	}
 	if fmt.Sprint(got) != fmt.Sprint(want) {
-		w.t.Errorf("%s has %v, want %v", p.owner, got, want)
+		f.t.Errorf("%s has %v, want %v", site.owner, got, want)
 	}
 }
 
 // Two clients that each prove a name at the same moment need both values there (RFC 8555
 // section 8.4).
-func TestValuesComeAndGoAlone(t *testing.T) {
-	inBothPlaces(t, func(t *testing.T, w *world, p placed) {
-		txt := func(ttl uint32, values ...string) zone.RRset { return rrset(p.owner, zone.TypeTXT, ttl, values...) }
-		some := func(values ...string) zone.RRset { return sameTTL(txt(300, values...)) }
+func TestAddAndRemoveIndividualValues(t *testing.T) {
+	forEachRecordSite(t, func(t *testing.T, f *fixture, site recordSite) {
+		txt := func(ttl uint32, values ...string) zone.RRset {
+			return mustRRset(site.owner, zone.TypeTXT, ttl, values...)
+		}
+		txtNoTTL := func(values ...string) zone.RRset { return withoutTTL(txt(300, values...)) }
 		add := func(s zone.RRset) SetRecords {
-			return SetRecords{Apex: p.apex, Domain: p.id, Replace: ReplaceListedValues, Sets: []zone.RRset{s}}
+			return SetRecords{Apex: site.apex, Domain: site.id, Replace: ReplaceListedValues, Sets: []zone.RRset{s}}
 		}
 		drop := func(values ...string) SetRecords {
-			s := some(values...)
-			return SetRecords{Apex: p.apex, Domain: p.id, Replace: ReplaceListedValues, Sets: []zone.RRset{{Owner: s.Owner, Type: s.Type}}, Remove: s.Data}
+			s := txtNoTTL(values...)
+			return SetRecords{Apex: site.apex, Domain: site.id, Replace: ReplaceListedValues, Sets: []zone.RRset{{Owner: s.Owner, Type: s.Type}}, Remove: s.Data}
 		}
-		w.must(add(some("name")))
-		w.held(p, txt(newTTL, "name"))
-		w.must(add(txt(60, "name", "wildcard")))
-		w.held(p, txt(60, "name", "wildcard"))
-		w.must(add(some("third")))
-		w.held(p, txt(60, "name", "third", "wildcard"))
-		if r := w.must(add(some("third"))); r.Changed {
+		f.mustApply(add(txtNoTTL("name")))
+		f.checkRecords(site, txt(defaultAddedTTL, "name"))
+		f.mustApply(add(txt(60, "name", "wildcard")))
+		f.checkRecords(site, txt(60, "name", "wildcard"))
+		f.mustApply(add(txtNoTTL("third")))
+		f.checkRecords(site, txt(60, "name", "third", "wildcard"))
+		if r := f.mustApply(add(txtNoTTL("third"))); r.Changed {
 			t.Error("a value that was there was added")
 		}
-		if r := w.must(drop("fourth")); r.Changed {
+		if r := f.mustApply(drop("fourth")); r.Changed {
 			t.Error("a value that was not there was removed")
 		}
-		w.must(drop("name"))
-		w.held(p, txt(60, "third", "wildcard"))
+		f.mustApply(drop("name"))
+		f.checkRecords(site, txt(60, "third", "wildcard"))
 		swap := drop("third")
-		swap.Sets = []zone.RRset{some("fifth")}
-		w.must(swap)
-		w.held(p, txt(60, "fifth", "wildcard"))
-		if r := w.must(drop("fifth", "wildcard")); r.ETag != 0 {
+		swap.Sets = []zone.RRset{txtNoTTL("fifth")}
+		f.mustApply(swap)
+		f.checkRecords(site, txt(60, "fifth", "wildcard"))
+		if r := f.mustApply(drop("fifth", "wildcard")); r.ETag != 0 {
 			t.Errorf("nothing has the tag %s", r.ETag)
 		}
-		w.held(p)
-		if r := w.must(drop("wildcard")); r.Changed {
+		f.checkRecords(site)
+		if r := f.mustApply(drop("wildcard")); r.Changed {
 			t.Error("a value was removed where there was none")
 		}
 	})
 }
 
-func TestAddedValuesHaveTheRulesOfTheRecordsTheyJoin(t *testing.T) {
-	inBothPlaces(t, func(t *testing.T, w *world, p placed) {
+func TestAddedValuesAreValidatedWithTheirRRset(t *testing.T) {
+	forEachRecordSite(t, func(t *testing.T, f *fixture, site recordSite) {
 		change := func(s zone.RRset) SetRecords {
-			return SetRecords{Apex: p.apex, Domain: p.id, Replace: ReplaceListedValues, Sets: []zone.RRset{s}}
+			return SetRecords{Apex: site.apex, Domain: site.id, Replace: ReplaceListedValues, Sets: []zone.RRset{s}}
 		}
-		full := zone.RRset{Owner: name(p.owner), Type: zone.TypeA, TTL: 300}
+		full := zone.RRset{Owner: mustName(site.owner), Type: zone.TypeA, TTL: 300}
 		for i := range apply.MaxRecordsPerRRset {
 			full.Data = append(full.Data, []byte{192, 0, 2, byte(i)})
 		}
-		w.must(change(full))
-		w.refuse(change(rrset(p.owner, zone.TypeA, 300, "198.51.100.1")), apply.KindInvalid, "values", "at most")
-		w.refuse(change(rrset(p.owner, zone.TypeCNAME, 300, "cdn.example.")), apply.KindInvalid, "type", "CNAME stands alone", "in one request")
-		short := rrset(p.owner, zone.TypeA, 300, "192.0.2.1")
+		f.mustApply(change(full))
+		f.mustReject(change(mustRRset(site.owner, zone.TypeA, 300, "198.51.100.1")), apply.KindInvalid, "values", "at most")
+		f.mustReject(change(mustRRset(site.owner, zone.TypeCNAME, 300, "cdn.example.")), apply.KindInvalid, "type", "CNAME stands alone", "in one request")
+		short := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1")
 		short.TTL = 59
-		w.refuse(change(short), apply.KindInvalid, "ttl", "59")
-		w.refuse(change(rrset("www.elsewhere.test", zone.TypeA, 300, "192.0.2.1")), apply.KindInvalid, "name", "not in")
+		f.mustReject(change(short), apply.KindInvalid, "ttl", "59")
+		f.mustReject(change(mustRRset("www.elsewhere.test", zone.TypeA, 300, "192.0.2.1")), apply.KindInvalid, "name", "not in")
 	})
-	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	w.must(SetRecords{Domain: tok(1), Replace: ReplaceListedValues, Sets: []zone.RRset{sameTTL(rrset("send.customer.test", zone.TypeTXT, 300, "site-proof"))}})
-	w.held(placed{id: tok(1), owner: "send.customer.test"}, rrset("send.customer.test", zone.TypeTXT, zone.TTLMail, "site-proof"))
-	w.refuse(SetRecords{Apex: name("p-dns.test"), Replace: ReplaceListedValues, Sets: []zone.RRset{sameTTL(rrset("spf.p-dns.test", zone.TypeTXT, 300, "x"))}}, apply.KindInvalid, "name", "managed")
-	w.refuse(SetRecords{Apex: name("none.test"), Replace: ReplaceListedValues, Sets: []zone.RRset{sameTTL(rrset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "zone")
-	w.refuse(SetRecords{Domain: tok(9), Replace: ReplaceListedValues, Sets: []zone.RRset{sameTTL(rrset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "domain")
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	f.mustApply(SetRecords{Domain: testID(1), Replace: ReplaceListedValues, Sets: []zone.RRset{withoutTTL(mustRRset("send.customer.test", zone.TypeTXT, 300, "site-proof"))}})
+	f.checkRecords(recordSite{id: testID(1), owner: "send.customer.test"}, mustRRset("send.customer.test", zone.TypeTXT, zone.TTLMail, "site-proof"))
+	f.mustReject(SetRecords{Apex: mustName("p-dns.test"), Replace: ReplaceListedValues, Sets: []zone.RRset{withoutTTL(mustRRset("spf.p-dns.test", zone.TypeTXT, 300, "x"))}}, apply.KindInvalid, "name", "managed")
+	f.mustReject(SetRecords{Apex: mustName("none.test"), Replace: ReplaceListedValues, Sets: []zone.RRset{withoutTTL(mustRRset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "zone")
+	f.mustReject(SetRecords{Domain: testID(9), Replace: ReplaceListedValues, Sets: []zone.RRset{withoutTTL(mustRRset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "domain")
 }
 
 // A host that moves from addresses to a CDN and back is never without records.
-func TestANameChangesItsTypeAtOnce(t *testing.T) {
-	inBothPlaces(t, func(t *testing.T, w *world, p placed) {
-		a, cname := rrset(p.owner, zone.TypeA, 300, "192.0.2.1"), rrset(p.owner, zone.TypeCNAME, 300, "cdn.example.")
+func TestReplaceAllTypesIsAtomic(t *testing.T) {
+	forEachRecordSite(t, func(t *testing.T, f *fixture, site recordSite) {
+		a, cname := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1"), mustRRset(site.owner, zone.TypeCNAME, 300, "cdn.example.")
 		set := func(sets ...zone.RRset) SetRecords {
-			return SetRecords{Apex: p.apex, Domain: p.id, Replace: ReplaceAllTypes, Sets: sets}
+			return SetRecords{Apex: site.apex, Domain: site.id, Replace: ReplaceAllTypes, Sets: sets}
 		}
-		w.must(SetRecords{Apex: p.apex, Domain: p.id, Sets: []zone.RRset{a}})
-		w.must(SetRecords{Apex: p.apex, Domain: p.id, Sets: []zone.RRset{rrset(p.owner, zone.TypeAAAA, 300, "2001:db8::1")}})
-		w.must(set(cname))
-		w.held(p, cname)
-		if r := w.must(set(cname)); r.Changed {
+		f.mustApply(SetRecords{Apex: site.apex, Domain: site.id, Sets: []zone.RRset{a}})
+		f.mustApply(SetRecords{Apex: site.apex, Domain: site.id, Sets: []zone.RRset{mustRRset(site.owner, zone.TypeAAAA, 300, "2001:db8::1")}})
+		f.mustApply(set(cname))
+		f.checkRecords(site, cname)
+		if r := f.mustApply(set(cname)); r.Changed {
 			t.Error("the same again changed something")
 		}
-		w.must(set(a))
-		w.held(p, a)
-		w.refuse(set(), apply.KindInvalid, "values")
-		w.refuse(set(a, cname), apply.KindInvalid, "values")
-		w.refuse(set(zone.RRset{Owner: a.Owner, Type: a.Type}), apply.KindInvalid, "values")
+		f.mustApply(set(a))
+		f.checkRecords(site, a)
+		f.mustReject(set(), apply.KindInvalid, "values")
+		f.mustReject(set(a, cname), apply.KindInvalid, "values")
+		f.mustReject(set(zone.RRset{Owner: a.Owner, Type: a.Type}), apply.KindInvalid, "values")
 	})
 }
 
 // NS records that an admin set stay if a tenant wants to replace them.
-func TestWhoReplacesANameNeedsTheScopeOfEachChange(t *testing.T) {
-	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	p := placed{id: tok(1), owner: "sub.send.customer.test"}
-	ns, a := rrset(p.owner, zone.TypeNS, 300, "ns.other.test."), rrset(p.owner, zone.TypeA, 300, "192.0.2.1")
+func TestReplaceAllTypesAuthorizesEachChange(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	site := recordSite{id: testID(1), owner: "sub.send.customer.test"}
+	ns, a := mustRRset(site.owner, zone.TypeNS, 300, "ns.other.test."), mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1")
 	set := func(set zone.RRset) SetRecords {
-		return SetRecords{Domain: tok(1), Replace: ReplaceAllTypes, Sets: []zone.RRset{set}}
+		return SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, Sets: []zone.RRset{set}}
 	}
-	tenant := w.addToken("own", accounts.AccessToken{Scope: "tenant:acme"})
-	w.as(tenant, func() { w.refuse(set(ns), apply.KindForbidden, "type", "admin") })
-	w.must(set(ns))
-	w.as(tenant, func() { w.refuse(set(a), apply.KindForbidden, "type", "admin") })
-	w.held(p, ns)
-	w.must(set(a))
-	w.held(p, a)
+	tenant := f.addToken("own", accounts.AccessToken{Scope: "tenant:acme"})
+	f.withActor(tenant, func() { f.mustReject(set(ns), apply.KindForbidden, "type", "admin") })
+	f.mustApply(set(ns))
+	f.withActor(tenant, func() { f.mustReject(set(a), apply.KindForbidden, "type", "admin") })
+	f.checkRecords(site, ns)
+	f.mustApply(set(a))
+	f.checkRecords(site, a)
 }

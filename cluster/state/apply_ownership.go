@@ -13,20 +13,20 @@ import (
 
 // takeZone gives a delegated domain that is verified now its zone, and returns the domains that answered
 // the zone until now: disown them. The zone goes on with other answers, so its serial must not fall.
-func (w *writer) takeZone(d *Domain) (losers []*Domain) {
-	if !d.owns() {
+func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
+	if !d.ownsZone() {
 		return nil
 	}
-	for _, o := range w.domainsNamed(d.Name) {
-		if o.ID == d.ID || o.Mode != zone.ModeDelegated || o.VerifiedAt == 0 {
+	for _, other := range w.domainsNamed(d.Name) {
+		if other.ID == d.ID || other.Mode != zone.ModeDelegated || other.VerifiedAt == 0 {
 			continue
 		}
-		losers = append(losers, o)
-		if is, was := w.zoneSerial(d), w.zoneSerial(o); int32(was-is) >= 0 {
-			d.Serial += was - is + 1
+		displaced = append(displaced, other)
+		if newSerial, oldSerial := w.zoneSerial(d), w.zoneSerial(other); int32(oldSerial-newSerial) >= 0 {
+			d.Serial += oldSerial - newSerial + 1
 		}
 	}
-	return losers
+	return displaced
 }
 
 // overruled are the zones of other tenants that end because a DNS check has found a domain's delegation.
@@ -37,32 +37,32 @@ func (w *writer) takeZone(d *Domain) (losers []*Domain) {
 //
 // One command ends all of them. If it ended only some, their tenant could add new ones faster.
 // Each was added by a command of its own, which cost as much as ending it does.
-func (w domainRules) overruled(d *Domain) (list []*Domain, r *apply.Rejection) {
+func (w domainRules) supersededZones(d *Domain) (list []*Domain, r *apply.Rejection) {
 	for n := d.Name.Parent(); n != zone.Root; n = n.Parent() {
-		o := w.ownerOf(n)
-		if o == nil {
+		other := w.ownerOf(n)
+		if other == nil {
 			continue
 		}
-		if o.Tenant == d.Tenant {
+		if other.Tenant == d.Tenant {
 			break // nobody else's is above it
 		}
-		if o.State != DomainDeleting && o.shown() {
+		if other.State != DomainDeleting && other.hasOwnershipProof() {
 			return nil, w.checkOwnership(d, w.ownerOf(d.Name))
 		}
-		list = append(list, o)
+		list = append(list, other)
 	}
 	prefix := d.Name.SortKey()
-	for from := prefix + belowName; ; {
-		below := w.indexes[byOwned].first(from, prefix)
+	for from := prefix + subtreeSep; ; {
+		below := w.indexes[byOwnedZone].firstFrom(from, prefix)
 		if len(below) == 0 {
 			return list, nil
 		}
-		o, _ := w.find(below[0])
-		if from = o.Name.SortKey() + belowName; o.Tenant == d.Tenant {
-			from = afterSubtree(o.Name)
+		other, _ := w.find(below[0])
+		if from = other.Name.SortKey() + subtreeSep; other.Tenant == d.Tenant {
+			from = afterSubtree(other.Name)
 			continue
 		}
-		list = append(list, o)
+		list = append(list, other)
 	}
 }
 
@@ -72,30 +72,30 @@ func (w domainRules) overruled(d *Domain) (list []*Domain, r *apply.Rejection) {
 // It is called when a tenant gets the zone, or when the zone's records end. Such a domain was proven
 // by records that no longer exist. Yet authd would go on serving it, if it is a lost zone, or let
 // its tenant send for three days, if it is in CNAME mode. A DNS check can prove it again.
-func (w *writer) disownForeign(d *Domain) {
+func (w *writer) unverifyForeignDomains(d *Domain) {
 	var list []*Domain
 	prefix := d.Name.SortKey()
 	w.indexes[byName].Ascend(prefix, func(key string, _ struct{}) bool {
 		if !strings.HasPrefix(key, prefix) {
 			return false
 		}
-		r, _ := w.domains.Get(idIn(key).key())
-		if head := r.head(); head.ID == d.ID || head.Tenant == d.Tenant || r.provenAt() == 0 {
+		r, _ := w.domains.Get(idAtEndOfKey(key).key())
+		if head := r.decodeHead(); head.ID == d.ID || head.Tenant == d.Tenant || r.verifiedAt() == 0 {
 			return true
 		}
-		o := w.domain(r)
-		if o.Mode == zone.ModeDelegated && (o.owns() || o.Name == d.Name) { // See overruled and takeZone.
+		other := w.decodeDomain(r)
+		if other.Mode == zone.ModeDelegated && (other.ownsZone() || other.Name == d.Name) { // See overruled and takeZone.
 			return true
 		}
-		list = append(list, o)
+		list = append(list, other)
 		return true
 	})
-	w.disownAll(list)
+	w.unverifyAll(list)
 }
 
 // checkFreshProof rejects the proof of a CNAME domain inside another tenant's zone while records
 // that ended in that zone may be cached. The DNS check may have started before they ended.
-func (w domainRules) checkFreshProof(d *Domain) *apply.Rejection {
+func (w domainRules) checkProofNotCached(d *Domain) *apply.Rejection {
 	owner := w.ownerAbove(d.Name)
 	if owner == nil || owner.Tenant == d.Tenant {
 		return nil
@@ -115,39 +115,39 @@ func (w domainRules) checkFreshProof(d *Domain) *apply.Rejection {
 // cost is bounded by the zones that the same tenant has proven directly below.
 // Tenants read what it says, so it names no other: an admin finds it by the domain.
 func (t *tables) checkOwnership(d *Domain, owner *Domain) *apply.Rejection {
-	if o := t.ownerAbove(d.Name); o != nil && o.Tenant != d.Tenant && (owner == nil || o.ID != owner.ID) {
-		return inTheWay([]ID{o.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(o.Name), o.ID)
+	if other := t.ownerAbove(d.Name); other != nil && other.Tenant != d.Tenant && (owner == nil || other.ID != owner.ID) {
+		return domainConflict([]ID{other.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
 	}
 	if owner != nil {
 		// It hides what is above it: look from the parent on.
-		if o := t.ownerAbove(d.Name.Parent()); o != nil && o.Tenant != d.Tenant {
-			return inTheWay([]ID{o.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(o.Name), o.ID)
+		if other := t.ownerAbove(d.Name.Parent()); other != nil && other.Tenant != d.Tenant {
+			return domainConflict([]ID{other.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
 		}
 	}
 	prefix := d.Name.SortKey()
-	for from := prefix + belowName; ; {
-		below := t.indexes[byOwned].first(from, prefix)
+	for from := prefix + subtreeSep; ; {
+		below := t.indexes[byOwnedZone].firstFrom(from, prefix)
 		if len(below) == 0 {
 			return nil
 		}
 		r, _ := t.domains.Get(below[0].key())
-		o := r.head()
-		if o.Tenant != d.Tenant {
-			return inTheWay([]ID{o.ID}, "domain", "%s lies above %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(o.Name), o.ID)
+		other := r.decodeHead()
+		if other.Tenant != d.Tenant {
+			return domainConflict([]ID{other.ID}, "domain", "%s lies above %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
 		}
-		from = afterSubtree(o.Name)
+		from = afterSubtree(other.Name)
 	}
 }
 
 // owns says whether the domain is the proven owner of its name. A leaving domain stays the owner
 // until it is gone, or until the parent zone delegates to another. A lost one is in nobody's way.
-func (d *Domain) owns() bool {
+func (d *Domain) ownsZone() bool {
 	return d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 && d.State != DomainLost
 }
 
 // ownerOf is the proven domain with exactly a name.
 func (t *tables) ownerOf(n zone.Name) *Domain {
-	owner := t.all(t.indexes[byOwned].at(n))
+	owner := t.findAll(t.indexes[byOwnedZone].lookup(n))
 	if len(owner) == 0 {
 		return nil
 	}
@@ -166,22 +166,22 @@ func (t *tables) ownerAbove(n zone.Name) *Domain {
 
 // zoneSerial is what the SOA of a delegated zone says.
 func (t *tables) zoneSerial(d *Domain) uint32 {
-	pool, _ := t.zones.Pool(d.Pool)
+	pool, _ := t.platformConfig.Pool(d.Pool)
 	return d.Serial + pool.Serial
 }
 
 // disownAll is disown for domains that are perhaps other tenants'.
-func (w *writer) disownAll(losers []*Domain) {
+func (w *writer) unverifyAll(displaced []*Domain) {
 	w.withoutActor(func() {
-		for _, o := range losers {
-			w.disown(o)
+		for _, other := range displaced {
+			w.unverify(other)
 		}
 	})
 }
 
 // disown takes the proof from a domain to which DNS no longer leads, and with it the zone of a
 // delegated domain. The domain is lost until a DNS check proves it again, unless it is leaving.
-func (w *writer) disown(old *Domain) {
+func (w *writer) unverify(old *Domain) {
 	d := *old
 	d.VerifiedAt, d.ScopeLabels = 0, 0
 	d.Observed = []ObservedRecord{{Status: StatusWrong, CacheTTL: zone.TTLNS, Since: w.time}}
@@ -191,22 +191,22 @@ func (w *writer) disown(old *Domain) {
 	if d.Mode == zone.ModeCNAME { // Its targets are served whether or not it is proven.
 		d.Observed = slices.Repeat([]ObservedRecord{{Status: StatusMissing, CacheTTL: zone.TTLNS, Since: w.time}}, d.ObservedCount())
 	} else {
-		touched(&d)
-		branch, err := w.renderWithKeys(&d)
+		bumpSerial(&d)
+		answers, err := w.renderWithKeys(&d)
 		if err != nil {
 			panic("domain " + d.ID.String() + " does not render without its zone: " + err.Error() + ": this is a defect: stop this node and report it")
 		}
-		d.Answers = branch
+		d.Answers = answers
 	}
 	ring := d.Ring()
-	w.countPasted(old, &d, old.Ring(), ring)
-	w.tally(old.Ring(), ring)
-	w.put(old, &d, ring)
+	w.updatePastedCounts(old, &d, old.Ring(), ring)
+	w.updateRotationCounts(old.Ring(), ring)
+	w.scheduleAndStore(old, &d, ring)
 	switch old.State {
 	case DomainLost: // its own DNS check was first, and told of it
 	case DomainDeleting:
-		w.tellDomain("domain.dns_changed", &d) // somebody removed it, and expects to lose the name
+		w.emitDomainEvent("domain.dns_changed", &d) // somebody removed it, and expects to lose the name
 	default:
-		w.tellDomain("domain.lost", &d)
+		w.emitDomainEvent("domain.lost", &d)
 	}
 }

@@ -10,54 +10,54 @@ import (
 	"authd/zone"
 )
 
-func TestKeysInAPlatformZoneThatIsDownAreNotFound(t *testing.T) {
-	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.ModeCNAME, "acme"))
-	w.must(domainOf(tok(2), "mail.customer.test", zone.ModeDelegated, "acme"))
-	found := func(id ID, slot int) bool { return w.domain(id).Ring().Observed.Records[0][slot].Found }
-	first := name("p-dns.test")
-	w.later(day)
-	w.must(platform.RecordZoneStatus{Apex: first, Unresolvable: true})
-	if found(tok(1), 0) || !found(tok(1), 1) || found(tok(1), 2) {
+func TestUnresolvableZoneHidesItsKeys(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeCNAME, "acme"))
+	f.mustApply(newAddDomain(testID(2), "mail.customer.test", zone.ModeDelegated, "acme"))
+	found := func(id ID, slot int) bool { return f.domain(id).Ring().Observed.Records[0][slot].Found }
+	first := mustName("p-dns.test")
+	f.advanceClock(day)
+	f.mustApply(platform.RecordZoneStatus{Apex: first, Unresolvable: true})
+	if found(testID(1), 0) || !found(testID(1), 1) || found(testID(1), 2) {
 		t.Error("slots 1 and 3 are in the zone that is down, and slot 2 is not")
 	}
-	if !found(tok(2), 0) {
+	if !found(testID(2), 0) {
 		t.Error("a delegated domain has name servers in the other zone")
 	}
-	if p, _ := w.m.PlatformConfig().ZoneByApex(first); p.UnresolvableSince != w.at {
-		t.Errorf("down since %d, want %d", p.UnresolvableSince, w.at)
+	if p, _ := f.st.PlatformConfig().ZoneByApex(first); p.UnresolvableSince != f.now {
+		t.Errorf("down since %d, want %d", p.UnresolvableSince, f.now)
 	}
-	if r := w.must(platform.RecordZoneStatus{Apex: first, Unresolvable: true}); r.Changed {
+	if r := f.mustApply(platform.RecordZoneStatus{Apex: first, Unresolvable: true}); r.Changed {
 		t.Error("it was down already")
 	}
-	read, err := ReadSnapshot(bytes.NewReader(snapshot(t, w.m)))
+	reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d, _ := read.Domain(tok(1)); d.Ring().Observed.Records[0][0].Found || !read.IsRescheduling() {
+	if d, _ := reloaded.Domain(testID(1)); d.Ring().Observed.Records[0][0].Found || !reloaded.IsRescheduling() {
 		t.Error("the snapshot has lost it")
 	}
-	for w.m.IsRescheduling() {
-		w.must(Reschedule{})
+	for f.st.IsRescheduling() {
+		f.mustApply(Reschedule{})
 	}
-	d := w.domain(tok(1))
-	if due, turn := w.m.tables().dueAt(d, d.Ring()); d.DueAt != due || d.Priority != turn {
+	d := f.domain(testID(1))
+	if due, priority := f.st.tables().dueAt(d, d.Ring()); d.DueAt != due || d.Priority != priority {
 		t.Error("the domain's keys are not due when its ring says")
 	}
-	w.must(platform.RecordZoneStatus{Apex: first})
-	if !found(tok(1), 0) || !found(tok(1), 2) {
+	f.mustApply(platform.RecordZoneStatus{Apex: first})
+	if !found(testID(1), 0) || !found(testID(1), 2) {
 		t.Error("the zone is found again, and its keys are not")
 	}
-	w.refuse(platform.RecordZoneStatus{Apex: name("elsewhere.test")}, apply.KindNotFound, "zone")
-	w.refuse(platform.RecordZoneStatus{Apex: "\x07"}, apply.KindNotFound, "zone")
+	f.mustReject(platform.RecordZoneStatus{Apex: mustName("elsewhere.test")}, apply.KindNotFound, "zone")
+	f.mustReject(platform.RecordZoneStatus{Apex: "\x07"}, apply.KindNotFound, "zone")
 }
 
 // A TXT record in the customer's DNS does not lead into any platform zone.
-func TestPastedKeyIsFoundWhilePlatformZonesAreDown(t *testing.T) {
-	w, id := aliased(t)
-	w.saw(id, pasted(1), ObservedRecord{Status: StatusFound, ProvesOwnership: true})
-	w.must(platform.RecordZoneStatus{Apex: name("p-dns.test"), Unresolvable: true})
-	ring := w.domain(id).Ring()
+func TestPastedKeySurvivesUnresolvableZone(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
+	f.observeKeyRecords(id, pastedRecord(1), ObservedRecord{Status: StatusFound, ProvesOwnership: true})
+	f.mustApply(platform.RecordZoneStatus{Apex: mustName("p-dns.test"), Unresolvable: true})
+	ring := f.domain(id).Ring()
 	if active, _ := ring.ActiveKey(keys.RSA2048); active.Selector != "k1" || !ring.IsResolvable(active) {
 		t.Errorf("the customer pasted %s, and it counts as missing", active.Selector)
 	}
@@ -65,21 +65,21 @@ func TestPastedKeyIsFoundWhilePlatformZonesAreDown(t *testing.T) {
 
 // The customer can do nothing about a platform zone that is down. So domains do not begin to wait for their
 // customers, and a rotation counts them right.
-func TestPlatformZoneThatIsDownIsNotTheCustomersToMend(t *testing.T) {
-	w, id := aliased(t)
+func TestUnresolvableZoneNeedsNoCustomerAction(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
 	alias := ObservedRecord{Status: StatusFound, ProvesOwnership: true}
-	w.saw(id, alias, alias)
-	w.must(RevokeKey{Domain: id, Selector: "k2"}) // there is no next key now
-	w.must(start1(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Total: 1}))
-	if r := w.advance(); r.Waiting != 1 || r.NeedsRecord != 0 {
+	f.observeKeyRecords(id, alias, alias)
+	f.mustApply(RevokeKey{Domain: id, Selector: "k2"}) // there is no next key now
+	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Total: 1}))
+	if r := f.advanceRotation(); r.Waiting != 1 || r.NeedsRecord != 0 {
 		t.Fatalf("%+v", r)
 	}
-	w.must(platform.RecordZoneStatus{Apex: name("p-dns.example"), Unresolvable: true}) // slot 2 leads there
-	if ring := w.domain(id).Ring(); ring.NeedsCustomerRecord(keys.RSA2048) || ring.Observed.Records[0][1].Found {
+	f.mustApply(platform.RecordZoneStatus{Apex: mustName("p-dns.example"), Unresolvable: true}) // slot 2 leads there
+	if ring := f.domain(id).Ring(); ring.NeedsCustomerRecord(keys.RSA2048) || ring.Observed.Records[0][1].Found {
 		t.Errorf("%+v", ring.Observed)
 	}
-	w.saw(id, alias, alias, alias)
-	if r := w.rotation(); r.Waiting != 1 || r.NeedsRecord != 0 {
+	f.observeKeyRecords(id, alias, alias, alias)
+	if r := f.bulkRotation(); r.Waiting != 1 || r.NeedsRecord != 0 {
 		t.Errorf("%d domains wait, %d of them for their customers", r.Waiting, r.NeedsRecord)
 	}
 }

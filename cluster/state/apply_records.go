@@ -12,17 +12,17 @@ func (w recordRules) setRecords(c SetRecords) Result {
 	switch c.Replace {
 	case ReplaceSameType:
 	case ReplaceListedValues:
-		sets, r = w.changedValues(c)
+		sets, r = w.mergeValues(c)
 	case ReplaceAllTypes:
-		sets, r = w.changedName(c)
+		sets, r = w.replaceAllTypes(c)
 	default:
 		r = apply.Invalid("replace", "%d: unknown", c.Replace)
 	}
 	switch {
 	case r != nil:
-		return refused(r)
+		return rejected(r)
 	case c.Apex != "":
-		changed, r := w.zones.PutRecords(w, c.Apex, sets...)
+		changed, r := w.platformConfig.PutRecords(w, c.Apex, sets...)
 		return Result{Changed: changed, Rejection: r}
 	}
 	return w.putDomainRecords(c.Domain, sets...)
@@ -31,64 +31,64 @@ func (w recordRules) setRecords(c SetRecords) Result {
 // storeRecords renders a domain whose records changed, and stores it; field is where
 // records that do not render came from. sets are those that changed.
 func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRset) *apply.Rejection {
-	touched(d)
-	d.SelectorCacheExpiry = max(d.SelectorCacheExpiry, w.forgottenAt(old, d))
+	bumpSerial(d)
+	d.SelectorCacheExpiry = max(d.SelectorCacheExpiry, w.selectorCacheExpiry(old, d))
 	var err error
 	if d.Answers, err = w.renderWithKeys(d); err != nil {
 		return apply.RejectRenderError(field, err)
 	}
-	if r := w.roomIn(d); r != nil {
+	if r := w.checkMemoryQuota(d); r != nil {
 		return r
 	}
-	w.store(old, d)
-	f := apply.NewEventData()
-	f.AddRRsets(sets)
-	w.tellOf("domain.records_changed", d, f)
+	w.storeDomain(old, d)
+	data := apply.NewEventData()
+	data.AddRRsets(sets)
+	w.emitForDomain("domain.records_changed", d, data)
 	return nil
 }
 
 // forgottenAt is when the last cache forgets the records at selectors that a domain had and
 // has no more; 0 where there are none.
-func (w recordRules) forgottenAt(old, d *Domain) (at int64) {
-	below, err := d.Name.Child("_domainkey")
+func (w recordRules) selectorCacheExpiry(old, d *Domain) (expiry int64) {
+	keysName, err := d.Name.Child("_domainkey")
 	if err != nil {
 		return 0
 	}
-	atSelector := func(s zone.RRset) bool { return s.Owner.In(below) }
-	for _, s := range lacking(d.Records, old.Records, atSelector) {
-		at = max(at, w.time+int64(s.TTL))
+	isAtSelector := func(s zone.RRset) bool { return s.Owner.In(keysName) }
+	for _, s := range missingRRsets(d.Records, old.Records, isAtSelector) {
+		expiry = max(expiry, w.time+int64(s.TTL))
 	}
-	return at
+	return expiry
 }
 
 // lacking are the RRsets of others that a list does not have, or has with another TTL or
 // other data. Only those that are chosen count. It looks at each RRset once: a domain may
 // have a thousand, and all nodes wait while a command is applied.
-func lacking(list, others []zone.RRset, chosen func(zone.RRset) bool) (lacks []zone.RRset) {
-	type place struct {
+func missingRRsets(list, others []zone.RRset, include func(zone.RRset) bool) (missing []zone.RRset) {
+	type key struct {
 		owner zone.Name
 		t     zone.Type
 	}
-	there := make(map[place]zone.RRset)
+	present := make(map[key]zone.RRset)
 	for _, s := range list {
-		if chosen(s) {
-			there[place{s.Owner, s.Type}] = s
+		if include(s) {
+			present[key{s.Owner, s.Type}] = s
 		}
 	}
 	for _, s := range others {
-		if chosen(s) && !apply.EqualRRsets(s, there[place{s.Owner, s.Type}]) {
-			lacks = append(lacks, s)
+		if include(s) && !apply.EqualRRsets(s, present[key{s.Owner, s.Type}]) {
+			missing = append(missing, s)
 		}
 	}
-	return lacks
+	return missing
 }
 
 // putDomainRecords sets extra RRsets of a delegated domain, or removes those without
 // data: all or none.
 func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
-	old, r := w.existing(id)
+	old, r := w.requireDomain(id)
 	if r != nil {
-		return refused(r)
+		return rejected(r)
 	}
 	d := *old
 	result := Result{ID: id}
@@ -98,7 +98,7 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 	}
 	size, changed := apply.TotalRRsetSize(d.Records), false
 	for _, set := range sets {
-		if r := checkExtra(set, d.Name); r != nil {
+		if r := checkExtraRRset(set, d.Name); r != nil {
 			result.Rejection = r.WithRRset(set)
 			return result
 		}
@@ -106,7 +106,7 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 			result.Rejection = r.WithRRset(set)
 			return result
 		}
-		edited, r := apply.UpdateRRsets(&d.Records, &size, set, MaxDomainRRsets, maxDomainSize)
+		edited, r := apply.UpdateRRsets(&d.Records, &size, set, MaxDomainRRsets, maxDomainRecordBytes)
 		if r != nil {
 			result.Rejection = r.WithRRset(set)
 			return result
@@ -124,7 +124,7 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 }
 
 // checkExtra refuses what cannot be among the extra records of a delegated domain.
-func checkExtra(s zone.RRset, apex zone.Name) *apply.Rejection {
+func checkExtraRRset(s zone.RRset, apex zone.Name) *apply.Rejection {
 	if r := apply.CheckRRset(s, apex); r != nil {
 		return r
 	}

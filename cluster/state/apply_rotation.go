@@ -17,14 +17,14 @@ const (
 
 // startRotation takes a rotation up; AdvanceRotation carries it out.
 func (w keyRules) startRotation(c StartRotation) Result {
-	if _, twice := w.rotations.Get(c.ID); twice {
+	if _, exists := w.rotations.Get(c.ID); exists {
 		return Result{ID: c.ID}
 	}
 	if r := w.checkRotation(c); r != nil {
-		return refused(r)
+		return rejected(r)
 	}
-	if r := w.makeRoom(c); r != nil {
-		return refused(r)
+	if r := w.reserveRotationSlot(c); r != nil {
+		return rejected(r)
 	}
 	w.rotations.last++
 	spec := c.RotationSpec
@@ -34,14 +34,14 @@ func (w keyRules) startRotation(c StartRotation) Result {
 	if len(spec.CanaryStages) == 0 {
 		spec.CanaryStages = []uint8{100}
 	}
-	begun := &BulkRotation{
+	rotation := &BulkRotation{
 		ID: c.ID, Number: w.rotations.last, RotationSpec: spec,
-		Actor: plain(w.entry.Actor, maxActor), Reason: plain(w.entry.Reason, apply.MaxReasonLen),
+		Actor: sanitizeText(w.entry.Actor, maxActorLen), Reason: sanitizeText(w.entry.Reason, apply.MaxReasonLen),
 		StartedAt: w.time, State: RotationRunning, Tenant: w.scopeTenant(&spec.Scope), StartedByTenant: w.accounts.TenantOfToken(w.entry.Actor),
 		MarkingCompromised: spec.Emergency && !spec.Drill,
 	}
-	w.rotations.byNumber.Set(begun.Number, begun)
-	w.tellRotation("rotation.started", begun)
+	w.rotations.byNumber.Set(rotation.Number, rotation)
+	w.emitRotationEvent("rotation.started", rotation)
 	return Result{ID: c.ID, Changed: true}
 }
 
@@ -72,28 +72,28 @@ func (w keyRules) checkRotation(c StartRotation) *apply.Rejection {
 		return apply.Invalid("compromised", "a rotation for a stolen token must be a plain emergency")
 	case c.StoreCompromised && (!emergency || c.Drill):
 		return apply.Invalid("compromised", "store is possible only in an emergency, and not in a drill")
-	case len(c.CanaryStages) > maxStages || len(c.CanaryStages) > 0 && c.CanaryStages[len(c.CanaryStages)-1] != 100:
-		return apply.Invalid("canary", "want at most %d stages in percent, rising, the last of them 100", maxStages)
-	case c.PauseDuration < 0 || c.PauseDuration > maxPause:
-		return apply.Invalid("pause", "%d s, want 0 to %d", c.PauseDuration, maxPause)
+	case len(c.CanaryStages) > maxCanaryStages || len(c.CanaryStages) > 0 && c.CanaryStages[len(c.CanaryStages)-1] != 100:
+		return apply.Invalid("canary", "want at most %d stages in percent, rising, the last of them 100", maxCanaryStages)
+	case c.PauseDuration < 0 || c.PauseDuration > maxPauseDuration:
+		return apply.Invalid("pause", "%d s, want 0 to %d", c.PauseDuration, maxPauseDuration)
 	}
-	for i, share := range c.CanaryStages {
-		if share == 0 || share > 100 || i > 0 && share <= c.CanaryStages[i-1] {
-			return apply.Invalid("canary", "stage %d is %d %%: want percents that rise to 100", i+1, share)
+	for i, percent := range c.CanaryStages {
+		if percent == 0 || percent > 100 || i > 0 && percent <= c.CanaryStages[i-1] {
+			return apply.Invalid("canary", "stage %d is %d %%: want percents that rise to 100", i+1, percent)
 		}
 	}
 	return nil
 }
 
 func (w keyRules) checkRotationScope(s *RotationScope) *apply.Rejection {
-	given := 0
-	for _, is := range []bool{s.Tenant != "", s.Pool != "", len(s.Domains) > 0, s.All} {
-		if is {
-			given++
+	numSet := 0
+	for _, isSet := range []bool{s.Tenant != "", s.Pool != "", len(s.Domains) > 0, s.All} {
+		if isSet {
+			numSet++
 		}
 	}
-	if given != 1 {
-		return apply.Invalid("scope", "choose one: a tenant, a pool, a list of domains, or all domains. %d are given", given)
+	if numSet != 1 {
+		return apply.Invalid("scope", "choose one: a tenant, a pool, a list of domains, or all domains. %d are given", numSet)
 	}
 	if s.Tenant != "" {
 		if _, ok := w.accounts.Tenant(s.Tenant); !ok {
@@ -101,12 +101,12 @@ func (w keyRules) checkRotationScope(s *RotationScope) *apply.Rejection {
 		}
 	}
 	if s.Pool != "" {
-		if _, ok := w.zones.Pool(s.Pool); !ok {
+		if _, ok := w.platformConfig.Pool(s.Pool); !ok {
 			return apply.NotFound("scope.pool", "no pool %s", apply.Quote(s.Pool))
 		}
 	}
-	if len(s.Domains) > maxRotationList {
-		return apply.Invalid("scope.domains", "%d domains, at most %d in a list: use a tenant or a pool", len(s.Domains), maxRotationList)
+	if len(s.Domains) > maxRotationDomainList {
+		return apply.Invalid("scope.domains", "%d domains, at most %d in a list: use a tenant or a pool", len(s.Domains), maxRotationDomainList)
 	}
 	for i, id := range s.Domains {
 		if _, ok := w.domains.Get(id.key()); !ok {
@@ -126,22 +126,22 @@ func (w keyRules) checkRotationScope(s *RotationScope) *apply.Rejection {
 // emergency of the platform needs. Emergencies and planned rotations have places of their own: a stranger can pause an
 // emergency for as long as they like. If tenants have all places of a kind, the rotation of that kind ends that has the
 // fewest domains left to begin with. Those that it began with go on.
-func (w keyRules) makeRoom(c StartRotation) *apply.Rejection {
-	most, places := MaxRotations, (MaxRotations-maxPlainRotations)/2
+func (w keyRules) reserveRotationSlot(c StartRotation) *apply.Rejection {
+	limit, tenantLimit := MaxRotations, (MaxRotations-maxPlannedRotations)/2
 	if !c.Emergency {
-		most, places = maxPlainRotations, maxPlainRotations/2
+		limit, tenantLimit = maxPlannedRotations, maxPlannedRotations/2
 	}
-	all, tenants, own := keptRotations{}, keptRotations{}, keptRotations{}
+	all, tenants, own := rotationCounts{}, rotationCounts{}, rotationCounts{}
 	tenant := w.accounts.TenantOfToken(w.entry.Actor)
-	alike := 0              // those of tenants under way that are of the new one's kind
-	var least *BulkRotation // of them
+	numSameKind := 0         // those of tenants under way that are of the new one's kind
+	var victim *BulkRotation // of them
 	w.rotations.byNumber.Scan(func(number uint32, r *BulkRotation) bool {
 		all.add(number, r)
 		if r.StartedByTenant != "" {
 			tenants.add(number, r)
 			if !r.HasEnded() && r.Emergency == c.Emergency {
-				if alike++; least == nil || r.left() < least.left() {
-					least = r
+				if numSameKind++; victim == nil || r.numUnstarted() < victim.numUnstarted() {
+					victim = r
 				}
 			}
 		}
@@ -155,48 +155,48 @@ func (w keyRules) makeRoom(c StartRotation) *apply.Rejection {
 		running -= tenants.open
 	}
 	if c.Emergency && !w.actorIsAdmin() {
-		running, most = all.open-tenants.open, maxAppRotations
+		running, limit = all.open-tenants.open, maxNonAdminRotations
 	}
 	switch {
 	case own.open >= maxTenantRotations:
 		return apply.Conflict("scope", "%d rotations of tenant %s are under way, at most %d at a time: let one end, or abort it", own.open, apply.Quote(tenant), maxTenantRotations)
-	case tenant == "" && running >= most:
-		return apply.Conflict("scope", "%d rotations are under way, at most %d at a time: let one end, or abort it", running, most)
-	case tenant != "" && alike >= places:
-		w.withoutActor(func() { w.abort(least) })
-		tenants.oldest = cmp.Or(tenants.oldest, least.Number)
+	case tenant == "" && running >= limit:
+		return apply.Conflict("scope", "%d rotations are under way, at most %d at a time: let one end, or abort it", running, limit)
+	case tenant != "" && numSameKind >= tenantLimit:
+		w.withoutActor(func() { w.abortRotation(victim) })
+		tenants.oldestEnded = cmp.Or(tenants.oldestEnded, victim.Number)
 	}
 	switch {
-	case own.all >= maxTenantRotations:
-		w.rotations.byNumber.Delete(own.oldest)
-	case tenants.oldest != 0 && (all.all >= MaxRotations || tenant != "" && tenants.all >= MaxRotations/2):
-		w.rotations.byNumber.Delete(tenants.oldest)
-	case all.all >= MaxRotations:
-		w.rotations.byNumber.Delete(all.oldest)
+	case own.total >= maxTenantRotations:
+		w.rotations.byNumber.Delete(own.oldestEnded)
+	case tenants.oldestEnded != 0 && (all.total >= MaxRotations || tenant != "" && tenants.total >= MaxRotations/2):
+		w.rotations.byNumber.Delete(tenants.oldestEnded)
+	case all.total >= MaxRotations:
+		w.rotations.byNumber.Delete(all.oldestEnded)
 	}
 	return nil
 }
 
 // abort ends a rotation. Nothing more of it is begun.
-func (w keyRules) abort(r *BulkRotation) {
+func (w keyRules) abortRotation(r *BulkRotation) {
 	next := *r
 	next.State, next.EndedAt = RotationAborted, w.time
 	w.rotations.byNumber.Set(next.Number, &next)
-	w.tellRotation("rotation.aborted", &next)
+	w.emitRotationEvent("rotation.aborted", &next)
 }
 
 // keptRotations counts rotations that are kept.
-type keptRotations struct {
-	all, open int
-	oldest    uint32 // of those that have ended
+type rotationCounts struct {
+	total, open int
+	oldestEnded uint32 // of those that have ended
 }
 
-func (h *keptRotations) add(number uint32, r *BulkRotation) {
-	h.all++
+func (c *rotationCounts) add(number uint32, r *BulkRotation) {
+	c.total++
 	if !r.HasEnded() {
-		h.open++
-	} else if h.oldest == 0 {
-		h.oldest = number
+		c.open++
+	} else if c.oldestEnded == 0 {
+		c.oldestEnded = number
 	}
 }
 
@@ -204,20 +204,20 @@ func (h *keptRotations) add(number uint32, r *BulkRotation) {
 func (w keyRules) controlRotation(c ControlRotation) Result {
 	old, ok := w.rotations.Get(c.ID)
 	if !ok {
-		return refused(apply.NotFound("id", "no rotation %s: it never existed, or %d newer ones replaced it", c.ID, MaxRotations))
+		return rejected(apply.NotFound("id", "no rotation %s: it never existed, or %d newer ones replaced it", c.ID, MaxRotations))
 	}
 	next, result := *old, Result{ID: c.ID}
-	ended := apply.Conflict("id", "rotation %s is %s: it starts no more domains", c.ID, old.State)
+	endedRejection := apply.Conflict("id", "rotation %s is %s: it starts no more domains", c.ID, old.State)
 	mayStop := !old.Emergency || old.Drill || old.Actor == w.entry.Actor || w.actorIsAdmin()
 	switch {
 	case c.Verb != VerbResume && !mayStop:
 		result.Rejection = apply.Forbidden("state", "rotation %s is an emergency, so only an admin or the token that started it can stop it", c.ID)
 	case c.Verb == VerbPause && old.HasEnded(), c.Verb == VerbResume && old.HasEnded():
-		result.Rejection = ended
+		result.Rejection = endedRejection
 	case c.Verb == VerbPause:
 		next.State, next.PausedAt = RotationPaused, 0 // a pause between stages would end by itself
 	case c.Verb == VerbResume:
-		next.goOn()
+		next.resume()
 	case c.Verb == VerbAbort && old.State == RotationDone:
 		result.Rejection = apply.Conflict("id", "rotation %s is done: roll it back instead", c.ID)
 	case c.Verb == VerbAbort:
@@ -226,21 +226,21 @@ func (w keyRules) controlRotation(c ControlRotation) Result {
 			next.EndedAt = w.time
 		}
 	case c.Verb == VerbRollback:
-		result.Rejection = next.turnBack()
+		result.Rejection = next.startRollback()
 	default:
 		result.Rejection = apply.Invalid("verb", "verb %d is unknown", c.Verb)
 	}
-	if result.Rejection != nil || sameRotation(&next, old) {
+	if result.Rejection != nil || sameControlState(&next, old) {
 		return result
 	}
 	w.rotations.byNumber.Set(next.Number, &next)
-	w.tellRotation(verbEvent(c.Verb), &next)
-	w.settleRotation(next.Number)
+	w.emitRotationEvent(eventTypeOfVerb(c.Verb), &next)
+	w.finishStageIfDone(next.Number)
 	result.Changed = true
 	return result
 }
 
-func verbEvent(verb uint8) string {
+func eventTypeOfVerb(verb uint8) string {
 	switch verb {
 	case VerbPause:
 		return "rotation.paused"
@@ -253,13 +253,13 @@ func verbEvent(verb uint8) string {
 }
 
 // sameRotation compares what a verb changes.
-func sameRotation(a, b *BulkRotation) bool {
+func sameControlState(a, b *BulkRotation) bool {
 	return a.State == b.State && a.PausedAt == b.PausedAt && a.Stage == b.Stage && a.RollingBack == b.RollingBack
 }
 
 // goOn ends a pause, a hold, or a stage that waits for its last domains.
-func (r *BulkRotation) goOn() {
-	stageOver := r.PausedAt != 0 || r.passed() >= r.limit() && (r.State == RotationRunning || r.BlockingCount() == 0)
+func (r *BulkRotation) resume() {
+	stageOver := r.PausedAt != 0 || r.numProcessed() >= r.stageLimit() && (r.State == RotationRunning || r.BlockingCount() == 0)
 	if stageOver && int(r.Stage)+1 < len(r.CanaryStages) {
 		r.Stage++
 	}
@@ -267,7 +267,7 @@ func (r *BulkRotation) goOn() {
 }
 
 // turnBack begins the way back over what was begun.
-func (r *BulkRotation) turnBack() *apply.Rejection {
+func (r *BulkRotation) startRollback() *apply.Rejection {
 	switch {
 	case r.RollingBack && r.State == RotationAborted:
 		r.State, r.EndedAt = RotationRunning, 0 // where it was
@@ -300,7 +300,7 @@ func (w *writer) editRotation(number uint32, change func(*BulkRotation)) {
 }
 
 // settleRotation ends a rotation, or its present stage, when nothing is left to do there.
-func (w *writer) settleRotation(number uint32) {
+func (w *writer) finishStageIfDone(number uint32) {
 	r, ok := w.rotations.byNumber.Get(number)
 	if !ok || r.State != RotationRunning || r.BlockingCount() > 0 && !r.RollingBack {
 		return
@@ -309,16 +309,16 @@ func (w *writer) settleRotation(number uint32) {
 	case r.ScanDone && r.RemainingTXTKeys > 0 && !r.RollingBack: // whoever stole these keys can still sign
 	case r.ScanDone:
 		w.editRotation(number, func(r *BulkRotation) { r.State, r.EndedAt = RotationDone, w.time })
-		w.tellNow("rotation.done", number)
-	case r.passed() >= r.limit():
+		w.emitRotationByNumber("rotation.done", number)
+	case r.numProcessed() >= r.stageLimit():
 		w.editRotation(number, func(r *BulkRotation) { r.State, r.PausedAt = RotationPaused, max(w.time, 1) })
-		w.tellNow("rotation.paused", number)
+		w.emitRotationByNumber("rotation.paused", number)
 	}
 }
 
 // tellNow tells what a rotation is now.
-func (w *writer) tellNow(kind string, number uint32) {
+func (w *writer) emitRotationByNumber(eventType string, number uint32) {
 	if r, ok := w.rotations.byNumber.Get(number); ok {
-		w.tellRotation(kind, r)
+		w.emitRotationEvent(eventType, r)
 	}
 }

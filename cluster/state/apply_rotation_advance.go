@@ -8,8 +8,8 @@ import (
 const (
 	// rotateShare is how many domains one log entry rotates, and rotateWalk how many
 	// it looks at: what takes well under 20 ms, during which nothing else applies.
-	rotateShare = 128
-	rotateWalk  = 4000
+	maxRotatedPerEntry = 128
+	maxScannedPerEntry = 4000
 )
 
 // advanceRotation goes on with the next domains. It may be proposed more often
@@ -19,75 +19,75 @@ func (w keyRules) advanceRotation(c AdvanceRotation) Result {
 	if !ok || !r.IsDue(w.time) {
 		return Result{ID: c.ID}
 	}
-	if !r.switchDue(w.time) {
-		w.markNext(r)
+	if !r.isSwitchDue(w.time) {
+		w.markNextBatch(r)
 		return Result{ID: c.ID, Changed: true}
 	}
 	if r.State == RotationPaused {
 		next := *r
-		next.goOn()
+		next.resume()
 		w.rotations.byNumber.Set(next.Number, &next)
-		w.tellRotation("rotation.resumed", &next)
+		w.emitRotationEvent("rotation.resumed", &next)
 		r = &next
 	}
-	list, cursor, walked := w.nextInRotation(r)
+	list, cursor, scanDone := w.nextRotationBatch(r)
 	for _, d := range list {
 		if r.RollingBack {
-			w.returnOne(r, d)
+			w.rollBackDomain(r, d)
 		} else {
-			w.rotateOne(r, d)
+			w.rotateDomain(r, d)
 		}
 	}
 	w.editRotation(r.Number, func(r *BulkRotation) {
-		r.Cursor, r.ScanDone = cursor, walked
+		r.Cursor, r.ScanDone = cursor, scanDone
 		if !r.RollingBack {
-			r.advanceMarks(cursor, walked)
+			r.advanceMarkCursor(cursor, scanDone)
 		}
 	})
-	w.settleRotation(r.Number)
+	w.finishStageIfDone(r.Number)
 	return Result{ID: c.ID, Changed: true}
 }
 
 // nextInRotation are the next domains, as many as this log entry may still rotate.
-func (w keyRules) nextInRotation(r *BulkRotation) (list []*Domain, cursor string, walked bool) {
-	room := min(int64(rotateShare-w.rotated), int64(r.limit())-int64(r.passed()))
-	seen := 0
-	cursor, walked = r.Cursor, true
-	if room <= 0 {
+func (w keyRules) nextRotationBatch(r *BulkRotation) (list []*Domain, cursor string, scanDone bool) {
+	capacity := min(int64(maxRotatedPerEntry-w.numRotated), int64(r.stageLimit())-int64(r.numProcessed()))
+	scanned := 0
+	cursor, scanDone = r.Cursor, true
+	if capacity <= 0 {
 		return nil, cursor, false
 	}
-	w.inRotation(r, r.Cursor, func(d *Domain, in bool) bool {
+	w.scanRotation(r, r.Cursor, func(d *Domain, included bool) bool {
 		key := d.ID.key()
 		if r.RollbackEnd != "" && key >= r.RollbackEnd {
 			return false
 		}
-		if int64(len(list)) == room || seen == rotateWalk {
-			walked = false
+		if int64(len(list)) == capacity || scanned == maxScannedPerEntry {
+			scanDone = false
 			return false
 		}
-		seen++
+		scanned++
 		cursor = key + "\x00"
-		if in {
+		if included {
 			list = append(list, d)
 		}
 		return true
 	})
-	w.rotated += len(list)
-	return list, cursor, walked
+	w.numRotated += len(list)
+	return list, cursor, scanDone
 }
 
 // rotateOne begins with one domain.
-func (w keyRules) rotateOne(r *BulkRotation, old *Domain) {
+func (w keyRules) rotateDomain(r *BulkRotation, old *Domain) {
 	ring := old.Ring()
 	skipped := true
 	if r.CompromisedToken != nil {
-		skipped = !w.endStolenGrants(r, old)
-	} else if next, turned := w.turned(r, old, w.mark(r, old, ring)); turned {
+		skipped = !w.endCompromisedGrants(r, old)
+	} else if next, changed := w.rotatedRing(r, old, w.markCompromised(r, old, ring)); changed {
 		next = next.JoinBulkRotation(r.Number, ring)
-		refusal := w.keepRotated(r, old, ring, next)
-		skipped = refusal != nil || next.BulkRotation == 0 // nothing signs, and the next key does already all it can
-	} else if r.mustMark(old) {
-		w.turn(old, ring, w.mark(r, old, ring))
+		rejection := w.storeRotated(r, old, ring, next)
+		skipped = rejection != nil || next.BulkRotation == 0 // nothing signs, and the next key does already all it can
+	} else if r.hasYetToMark(old) {
+		w.storeRingIfChanged(old, ring, w.markCompromised(r, old, ring))
 	}
 	w.editRotation(r.Number, func(r *BulkRotation) {
 		r.Started++
@@ -101,7 +101,7 @@ func (w keyRules) rotateOne(r *BulkRotation, old *Domain) {
 
 // turned is the ring of one domain after its rotation or with the wish for it,
 // and false where it is skipped.
-func (w keyRules) turned(r *BulkRotation, d *Domain, ring keys.Ring) (next keys.Ring, turned bool) {
+func (w keyRules) rotatedRing(r *BulkRotation, d *Domain, ring keys.Ring) (next keys.Ring, rotatedRing bool) {
 	emergency, p := r.Emergency || r.Drill, w.policy(d)
 	switch {
 	case d.State == DomainDeleting && r.Emergency && !r.Drill:
@@ -110,10 +110,10 @@ func (w keyRules) turned(r *BulkRotation, d *Domain, ring keys.Ring) (next keys.
 			next = next.RevokeCompromisedWhileDeleting(a, r.OldKeyAction, w.time, p)
 		}
 		return next, true
-	case d.State == DomainDeleting || !emergency && w.suspended(d):
+	case d.State == DomainDeleting || !emergency && w.isSuspended(d):
 		return ring, false
 	}
-	if r.OldKeyAction == keys.ActionRetire && !r.StoreCompromised && waitsSeriously(ring) {
+	if r.OldKeyAction == keys.ActionRetire && !r.StoreCompromised && hasPendingEmergency(ring) {
 		return ring, false // it would make less of the emergency, and its way back withdraw it
 	}
 	next = ring
@@ -125,26 +125,26 @@ func (w keyRules) turned(r *BulkRotation, d *Domain, ring keys.Ring) (next keys.
 		var after keys.Ring
 		var err error
 		if emergency {
-			how := r.RotationSpec
-			if pending := next.PendingSwitch[a]; pending.IsEmergency() && how.OldKeyAction == keys.ActionRetire {
-				how.OldKeyAction = pending.OldKeyAction // The key is already due to be revoked.
+			spec := r.RotationSpec
+			if pending := next.PendingSwitch[a]; pending.IsEmergency() && spec.OldKeyAction == keys.ActionRetire {
+				spec.OldKeyAction = pending.OldKeyAction // The key is already due to be revoked.
 			}
-			after, err = inEmergency(next, a, active.ID, &how, w.time, p)
+			after, err = switchInEmergency(next, a, active.ID, &spec, w.time, p)
 		} else {
 			after, err = next.RequestRotation(a)
 		}
 		if err != nil {
 			continue // its private key is elsewhere, or it has no place for a key
 		}
-		next, turned = after, true
+		next, rotatedRing = after, true
 	}
-	return next, turned
+	return next, rotatedRing
 }
 
 // waitsSeriously says whether an emergency, no drill, waits for its standby.
-func waitsSeriously(ring keys.Ring) bool {
-	for _, wish := range ring.PendingSwitch {
-		if wish.IsEmergency() {
+func hasPendingEmergency(ring keys.Ring) bool {
+	for _, pending := range ring.PendingSwitch {
+		if pending.IsEmergency() {
 			return true
 		}
 	}
@@ -153,12 +153,12 @@ func waitsSeriously(ring keys.Ring) bool {
 
 // returnOne rolls one domain back. If its switch still waits, the switch is cancelled. If it has
 // switched, the previous key signs again, if that is still possible.
-func (w keyRules) returnOne(r *BulkRotation, old *Domain) {
+func (w keyRules) rollBackDomain(r *BulkRotation, old *Domain) {
 	ring := old.Ring()
-	next, kept, turned := ring, false, false
+	next, notRolledBack, changed := ring, false, false
 	for _, a := range old.Algorithms {
 		if next.BulkRotation == r.Number && next.PendingSwitch[a].KeyID != 0 {
-			next, turned = next.CancelPendingSwitch(a), true
+			next, changed = next.CancelPendingSwitch(a), true
 			continue
 		}
 		active, ok := next.ActiveKey(a)
@@ -167,25 +167,25 @@ func (w keyRules) returnOne(r *BulkRotation, old *Domain) {
 		}
 		after, err := next.Rollback(a, 0, w.time, w.policy(old))
 		if err != nil {
-			kept = true
+			notRolledBack = true
 			continue
 		}
-		next, turned = after, true
+		next, changed = after, true
 	}
 	if next.BulkRotation == r.Number {
 		next.BulkRotation = 0
 	}
-	if turned {
+	if changed {
 		next = renewAfterPoolChange(old, ring, next)
 	}
 	switch {
-	case turned:
-		kept = w.keepRotated(r, old, ring, next) != nil || kept
-	case !kept:
-		kept = true // it never switched
+	case changed:
+		notRolledBack = w.storeRotated(r, old, ring, next) != nil || notRolledBack
+	case !notRolledBack:
+		notRolledBack = true // it never switched
 	}
 	w.editRotation(r.Number, func(r *BulkRotation) {
-		if kept {
+		if notRolledBack {
 			r.NotRolledBack++
 		} else {
 			r.RolledBack++
@@ -194,16 +194,16 @@ func (w keyRules) returnOne(r *BulkRotation, old *Domain) {
 }
 
 // keepRotated stores one domain. The events of its keys are by whoever began the rotation.
-func (w keyRules) keepRotated(r *BulkRotation, old *Domain, ring, next keys.Ring) (refusal *apply.Rejection) {
-	w.asRotation(r, func() { refusal = w.turn(old, ring, next).Rejection })
-	return refusal
+func (w keyRules) storeRotated(r *BulkRotation, old *Domain, ring, next keys.Ring) (rejection *apply.Rejection) {
+	w.asRotation(r, func() { rejection = w.storeRingIfChanged(old, ring, next).Rejection })
+	return rejection
 }
 
 // asRotation calls f, and attributes the events of f to r and to the actor who started r.
 func (w keyRules) asRotation(r *BulkRotation, f func()) {
-	by := w.entry
+	saved := w.entry
 	w.entry.Actor, w.entry.Source, w.entry.Reason = r.Actor, "", r.Reason
-	w.cause = cause{emergency: r.Emergency, rotation: r.ID.String()}
+	w.eventCtx = eventContext{emergency: r.Emergency, rotation: r.ID.String()}
 	f()
-	w.entry, w.cause = by, cause{}
+	w.entry, w.eventCtx = saved, eventContext{}
 }

@@ -19,42 +19,42 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 		pinned = *c.Pin
 	}
 	switch {
-	case len(c.StorageVersion.Release) > maxReleaseName:
-		return refused(apply.Invalid("release", "%d bytes, at most %d", len(c.StorageVersion.Release), maxReleaseName))
+	case len(c.StorageVersion.Release) > maxReleaseNameLen:
+		return rejected(apply.Invalid("release", "%d bytes, at most %d", len(c.StorageVersion.Release), maxReleaseNameLen))
 	case raises && pinned:
-		return refused(apply.Conflict("storage_version", "the storage version is pinned at %d: authd node storage-version --unpin", w.storageVersion()))
+		return rejected(apply.Conflict("storage_version", "the storage version is pinned at %d: authd node storage-version --unpin", w.storageVersion()))
 	case !raises && pinned == w.versionPinned:
-		return same
+		return resultUnchanged
 	}
 	if raises {
 		if r := w.raiseStorageVersion(c.StorageVersion); r != nil {
-			return refused(r)
+			return rejected(r)
 		}
 	}
 	w.versionPinned = pinned
-	f := apply.NewEventData()
-	f.AddInt("storage_version", int64(w.storageVersion()))
-	f.AddBool("pinned", pinned)
-	w.Emit("cluster.storage_version_changed", "", f)
-	return done
+	data := apply.NewEventData()
+	data.AddInt("storage_version", int64(w.storageVersion()))
+	data.AddBool("pinned", pinned)
+	w.Emit("cluster.storage_version_changed", "", data)
+	return resultChanged
 }
 
 // raiseStorageVersion makes the answers of pools and platform zones by the rules of the new storage version, because
 // every node makes them anew when it starts. Domains keep their answers until they change: there
 // may be a million. When their keys are due is looked up again, in parts.
-func (w *writer) raiseStorageVersion(l StorageVersion) *apply.Rejection {
-	before := w.tables
-	w.tables = before.fork()
-	w.version = l
-	if r := w.zones.RaiseStorageVersion(w); r != nil {
-		w.tables = before
+func (w *writer) raiseStorageVersion(version StorageVersion) *apply.Rejection {
+	saved := w.tables
+	w.tables = saved.fork()
+	w.version = version
+	if r := w.platformConfig.RaiseStorageVersion(w); r != nil {
+		w.tables = saved
 		return r
 	}
-	w.sweep(sweepAll)
+	w.queueReschedule(allPools)
 	return nil
 }
 
 func (t *tables) storageVersion() uint16 { return max(t.version.Number, FirstStorageVersion.Number) }
 
 // StorageVersionPinned says whether an operator pinned the storage version.
-func (m State) StorageVersionPinned() bool { return m.tables().versionPinned }
+func (st State) StorageVersionPinned() bool { return st.tables().versionPinned }

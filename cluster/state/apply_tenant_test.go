@@ -11,145 +11,145 @@ import (
 )
 
 // numbered is a domain of acme with a name of its own.
-func numbered(n uint64) AddDomain {
-	return domainOf(tok(n), fmt.Sprintf("send.customer%d.example", n), zone.ModeCNAME, "acme")
+func newNumberedDomain(n uint64) AddDomain {
+	return newAddDomain(testID(n), fmt.Sprintf("send.customer%d.example", n), zone.ModeCNAME, "acme")
 }
 
 // atMost sets the number of domains.
-func atMost(tenant string, domains uint32) accounts.PatchTenant {
+func setMaxDomains(tenant string, domains uint32) accounts.PatchTenant {
 	return accounts.PatchTenant{ID: tenant, MaxDomains: &domains}
 }
 
-func TestATenantsOwnTokensAddDomainsUpToItsBound(t *testing.T) {
-	w := newWorld(t)
-	w.must(accounts.AddAccessToken{Token: accounts.AccessToken{ID: "own", Hash: [32]byte{1}, Scope: "tenant:acme"}})
-	w.must(atMost("acme", 2))
-	by := func(actor string) *world {
-		w.who = Entry{Actor: actor, Reason: "a test"}
-		return w
+func TestDomainQuotaAppliesToTenantTokens(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(accounts.AddAccessToken{Token: accounts.AccessToken{ID: "own", Hash: [32]byte{1}, Scope: "tenant:acme"}})
+	f.mustApply(setMaxDomains("acme", 2))
+	withActor := func(actor string) *fixture {
+		f.author = Entry{Actor: actor, Reason: "a test"}
+		return f
 	}
-	full := func(n uint64, has, most string) {
+	checkQuotaExceeded := func(n uint64, count, limit string) {
 		t.Helper()
-		by("own").refuse(numbered(n), apply.KindConflict, "tenant", `"acme"`, has+" domains", "at most "+most, "ask the operator")
+		withActor("own").mustReject(newNumberedDomain(n), apply.KindConflict, "tenant", `"acme"`, count+" domains", "at most "+limit, "ask the operator")
 	}
-	by("own").must(numbered(1))
-	by("own").must(numbered(2))
-	full(3, "2", "2")
-	by("own").must(PatchDomain{ID: tok(1), Labels: &map[string]string{"a": "1"}}) // what is there goes on
-	by("admin-1").must(numbered(3))
-	w.must(domainOf(tok(30), "send.customer30.example", zone.ModeCNAME, "zeta")) // another's does not count
-	full(4, "3", "2")
+	withActor("own").mustApply(newNumberedDomain(1))
+	withActor("own").mustApply(newNumberedDomain(2))
+	checkQuotaExceeded(3, "2", "2")
+	withActor("own").mustApply(PatchDomain{ID: testID(1), Labels: &map[string]string{"a": "1"}}) // what is there goes on
+	withActor("admin-1").mustApply(newNumberedDomain(3))
+	f.mustApply(newAddDomain(testID(30), "send.customer30.example", zone.ModeCNAME, "zeta")) // another's does not count
+	checkQuotaExceeded(4, "3", "2")
 
-	w.must(atMost("acme", 4))
-	by("own").must(numbered(4))
-	full(5, "4", "4")
+	f.mustApply(setMaxDomains("acme", 4))
+	withActor("own").mustApply(newNumberedDomain(4))
+	checkQuotaExceeded(5, "4", "4")
 
 	// One that leaves counts until it is gone.
-	by("own").must(DeleteDomain{ID: tok(1)})
-	full(5, "4", "4")
-	by("own").must(RestoreDomain{ID: tok(1)})
-	full(5, "4", "4")
-	by("own").must(DeleteDomain{ID: tok(1)})
-	w.later(w.domain(tok(1)).DeleteAt - w.at)
-	by("rotator").must(ExpireDomain{tok(1)})
-	by("own").must(numbered(5))
-	full(6, "4", "4")
+	withActor("own").mustApply(DeleteDomain{ID: testID(1)})
+	checkQuotaExceeded(5, "4", "4")
+	withActor("own").mustApply(RestoreDomain{ID: testID(1)})
+	checkQuotaExceeded(5, "4", "4")
+	withActor("own").mustApply(DeleteDomain{ID: testID(1)})
+	f.advanceClock(f.domain(testID(1)).DeleteAt - f.now)
+	withActor("rotator").mustApply(ExpireDomain{testID(1)})
+	withActor("own").mustApply(newNumberedDomain(5))
+	checkQuotaExceeded(6, "4", "4")
 
 	// A bound below what it has takes nothing away.
-	w.must(atMost("acme", 1))
-	full(6, "4", "1")
-	if tenant, _ := w.m.Accounts().Tenant("acme"); tenant.DomainCount != 4 || tenant.DomainLimit() != 1 {
+	f.mustApply(setMaxDomains("acme", 1))
+	checkQuotaExceeded(6, "4", "1")
+	if tenant, _ := f.st.Accounts().Tenant("acme"); tenant.DomainCount != 4 || tenant.DomainLimit() != 1 {
 		t.Errorf("%+v", tenant)
 	}
-	w.checkIndexes()
+	f.checkInvariants()
 }
 
 // deep is a record under a name of so many labels that it fills a zone with the names
 // above it: a few hundred bytes that nodes hold as ten thousand.
-func deep(label, domain string) zone.RRset {
-	return rrset(label+strings.Repeat(".x", 100)+"."+domain, zone.TypeA, 300, "192.0.2.1")
+func deepRRset(label, domain string) zone.RRset {
+	return mustRRset(label+strings.Repeat(".x", 100)+"."+domain, zone.TypeA, 300, "192.0.2.1")
 }
 
-func TestATenantsOwnTokensFillMemoryUpToItsBound(t *testing.T) {
+func TestMemoryQuotaAppliesToTenantTokens(t *testing.T) {
 	const domain = "send.customer.test"
-	w := newWorld(t)
-	w.must(accounts.AddAccessToken{Token: accounts.AccessToken{ID: "own", Hash: [32]byte{1}, Scope: "tenant:acme"}})
-	w.must(domainOf(tok(1), domain, zone.ModeDelegated, "acme"))
+	f := newFixture(t)
+	f.mustApply(accounts.AddAccessToken{Token: accounts.AccessToken{ID: "own", Hash: [32]byte{1}, Scope: "tenant:acme"}})
+	f.mustApply(newAddDomain(testID(1), domain, zone.ModeDelegated, "acme"))
 	size := func() int {
-		of, _ := w.m.Accounts().Tenant("acme")
-		return of.ExcessBytes
+		account, _ := f.st.Accounts().Tenant("acme")
+		return account.ExcessBytes
 	}
 	if n := size(); n != 0 {
 		t.Fatalf("a usual domain counts %d bytes", n)
 	}
-	w.must(SetRecords{Domain: tok(1), Sets: []zone.RRset{deep("a", domain)}})
-	one := size()
-	w.must(SetRecords{Domain: tok(1), Sets: []zone.RRset{deep("b", domain)}})
-	if two := size(); one == 0 || two <= one {
-		t.Fatalf("%d bytes, then %d", one, two)
+	f.mustApply(SetRecords{Domain: testID(1), Sets: []zone.RRset{deepRRset("a", domain)}})
+	sizeOne := size()
+	f.mustApply(SetRecords{Domain: testID(1), Sets: []zone.RRset{deepRRset("b", domain)}})
+	if sizeTwo := size(); sizeOne == 0 || sizeTwo <= sizeOne {
+		t.Fatalf("%d bytes, then %d", sizeOne, sizeTwo)
 	}
-	bound := uint32(size())
-	w.must(accounts.PatchTenant{ID: "acme", MaxBytes: &bound})
+	limit := uint32(size())
+	f.mustApply(accounts.PatchTenant{ID: "acme", MaxBytes: &limit})
 
-	by := func(actor string) *world {
-		w.who = Entry{Actor: actor, Reason: "a test"}
-		return w
+	withActor := func(actor string) *fixture {
+		f.author = Entry{Actor: actor, Reason: "a test"}
+		return f
 	}
 	labels := map[string]string{"a": "1"}
-	heavy := domainOf(tok(2), "send2.customer.test", zone.ModeDelegated, "acme")
+	heavy := newAddDomain(testID(2), "send2.customer.test", zone.ModeDelegated, "acme")
 	heavy.Labels = make(map[string]string)
 	for n := range apply.MaxLabels {
 		heavy.Labels[fmt.Sprintf("label%d", n)] = strings.Repeat("x", apply.MaxLabelValueLen)
 	}
-	more := []Command{
-		SetRecords{Domain: tok(1), Sets: []zone.RRset{rrset("www."+domain, zone.TypeA, 300, "192.0.2.1")}},
-		SetRecords{Domain: tok(1), Sets: []zone.RRset{deep("c", domain)}},
-		PatchDomain{ID: tok(1), Labels: &labels},
+	growing := []Command{
+		SetRecords{Domain: testID(1), Sets: []zone.RRset{mustRRset("www."+domain, zone.TypeA, 300, "192.0.2.1")}},
+		SetRecords{Domain: testID(1), Sets: []zone.RRset{deepRRset("c", domain)}},
+		PatchDomain{ID: testID(1), Labels: &labels},
 		heavy,
 	}
-	for _, c := range more {
-		by("own").refuse(c, apply.KindConflict, "tenant", `"acme"`, fmt.Sprintf("at most %d", bound), "remove records", "ask the operator")
+	for _, c := range growing {
+		withActor("own").mustReject(c, apply.KindConflict, "tenant", `"acme"`, fmt.Sprintf("at most %d", limit), "remove records", "ask the operator")
 	}
-	if size() != int(bound) {
+	if size() != int(limit) {
 		t.Errorf("refusals made it %d bytes", size())
 	}
-	by("own").must(domainOf(tok(3), "send3.customer.test", zone.ModeCNAME, "acme")) // a usual one has room
-	for _, c := range more {
-		by("admin-1").must(c)
+	withActor("own").mustApply(newAddDomain(testID(3), "send3.customer.test", zone.ModeCNAME, "acme")) // a usual one has room
+	for _, c := range growing {
+		withActor("admin-1").mustApply(c)
 	}
-	w.checkIndexes()
+	f.checkInvariants()
 
 	// What takes away is never refused, and what was taken counts no more.
-	none := SetRecords{Domain: tok(1)}
-	for _, s := range w.domain(tok(1)).Records {
-		none.Sets = append(none.Sets, zone.RRset{Owner: s.Owner, Type: s.Type})
+	removeAll := SetRecords{Domain: testID(1)}
+	for _, s := range f.domain(testID(1)).Records {
+		removeAll.Sets = append(removeAll.Sets, zone.RRset{Owner: s.Owner, Type: s.Type})
 	}
-	by("own").must(none)
-	by("own").must(DeleteDomain{ID: tok(2)})
-	by("admin-1").must(DeleteDomain{ID: tok(2), Immediate: true})
+	withActor("own").mustApply(removeAll)
+	withActor("own").mustApply(DeleteDomain{ID: testID(2)})
+	withActor("admin-1").mustApply(DeleteDomain{ID: testID(2), Immediate: true})
 	if n := size(); n != 0 {
 		t.Errorf("nothing unusual is left, and counts %d bytes", n)
 	}
-	by("own").must(more[0])
-	w.checkIndexes()
+	withActor("own").mustApply(growing[0])
+	f.checkInvariants()
 }
 
 // established makes a tenant one that has proven names of many customers.
-func (w *writer) established(tenant string) {
+func (w *writer) markEstablished(tenant string) {
 	for n := range 3000 {
-		w.accounts.AddRegisteredDomain(tenant, name(fmt.Sprintf("customer%d.example", n)))
+		w.accounts.AddRegisteredDomain(tenant, mustName(fmt.Sprintf("customer%d.example", n)))
 	}
 }
 
-func TestTenantsMemoryHasABoundByDefault(t *testing.T) {
-	w := newWorld(t)
-	w.must(accounts.AddAccessToken{Token: accounts.AccessToken{ID: "own", Hash: [32]byte{1}, Scope: "tenant:acme"}})
-	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	w.who.Actor = "own"
-	forged := w.m.tables().fork()
-	f := &writer{tables: forged}
-	f.accounts.AdjustTenantUsage("acme", 0, 16<<20)
-	f.established("acme")
-	w.m = State{t: forged}
-	w.refuse(SetRecords{Domain: tok(1), Sets: []zone.RRset{deep("a", "send.customer.test")}}, apply.KindConflict, "tenant", "at most 16777216")
+func TestDefaultMemoryQuota(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(accounts.AddAccessToken{Token: accounts.AccessToken{ID: "own", Hash: [32]byte{1}, Scope: "tenant:acme"}})
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	f.author.Actor = "own"
+	forged := f.st.tables().fork()
+	wr := &writer{tables: forged}
+	wr.accounts.AdjustTenantUsage("acme", 0, 16<<20)
+	wr.markEstablished("acme")
+	f.st = State{t: forged}
+	f.mustReject(SetRecords{Domain: testID(1), Sets: []zone.RRset{deepRRset("a", "send.customer.test")}}, apply.KindConflict, "tenant", "at most 16777216")
 }

@@ -7,17 +7,17 @@ import (
 	"authd/zone"
 )
 
-func TestPoolNamesCAsForItsLinkHosts(t *testing.T) {
-	w := newWorld(t)
-	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
-	s := spec()
+func TestPoolCAAServedForTrackingHosts(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
+	s := testPoolSpec()
 	s.CAA = []string{"other.example", "ca.example; accounturi=https://ca.example/1"}
-	w.must(platform.PutPool{ID: "default", Spec: s})
-	target := w.domain(tok(1)).Targets.Tracking.Name.String()
-	if set, ok := w.served(tok(1), target, zone.TypeCAA); !ok || len(set.Data) != 2 {
+	f.mustApply(platform.PutPool{ID: "default", Spec: s})
+	target := f.domain(testID(1)).Targets.Tracking.Name.String()
+	if set, ok := f.servedRRset(testID(1), target, zone.TypeCAA); !ok || len(set.Data) != 2 {
 		t.Errorf("the link host has %v", set)
 	}
-	if w.do(platform.PutPool{ID: "default", Spec: s}).Changed {
+	if f.apply(platform.PutPool{ID: "default", Spec: s}).Changed {
 		t.Error("the same CAs are a change")
 	}
 }

@@ -16,31 +16,31 @@ import (
 	"authd/zone"
 )
 
-func addCopier(w *world) {
-	w.t.Helper()
-	c := secondaryOf("copier", "203.0.113.77")
+func addDelegatedSecondary(f *fixture) {
+	f.t.Helper()
+	c := newPutSecondary("copier", "203.0.113.77")
 	c.ServesDelegated = true
-	w.must(c)
+	f.mustApply(c)
 }
 
-func catalogOf(m State) zoneData {
-	all := make(zoneData)
-	for s := range m.CatalogRecords() {
+func catalogData(st State) recordSet {
+	all := make(recordSet)
+	for s := range st.CatalogRecords() {
 		all.add(s)
 	}
 	return all
 }
 
 // delegatedOf are all delegated zones by apex.
-func delegatedOf(m State) map[zone.Name]zoneData {
-	all := make(map[zone.Name]zoneData)
-	for d := range m.Domains(ID{}) {
+func delegatedZoneData(st State) map[zone.Name]recordSet {
+	all := make(map[zone.Name]recordSet)
+	for d := range st.Domains(ID{}) {
 		apex := d.Answers.Zone()
 		if apex == "" {
 			continue
 		}
-		_, records, _ := m.DelegatedZone(apex)
-		all[apex] = make(zoneData)
+		_, records, _ := st.DelegatedZone(apex)
+		all[apex] = make(recordSet)
 		for _, s := range records {
 			all[apex].add(s)
 		}
@@ -50,68 +50,68 @@ func delegatedOf(m State) map[zone.Name]zoneData {
 
 // checkDelegated holds the catalog and the delegated zones to the rules after one log entry: what changed has a later
 // serial, and is among the changes that secondaries are told of.
-func checkDelegated(t failer, before, after State) {
+func checkDelegatedZoneChanges(t fataler, before, after State) {
 	t.Helper()
-	had, has := catalogOf(before), catalogOf(after)
+	oldCatalog, newCatalog := catalogData(before), catalogData(after)
 	if removed, added, ok := after.CatalogChanges(before); ok {
-		checkChanges(t, had, has, removed, added)
+		checkZoneDiff(t, oldCatalog, newCatalog, removed, added)
 	}
-	if rose := int32(after.PlatformConfig().CatalogSerial() - before.PlatformConfig().CatalogSerial()); before.PlatformConfig().CatalogSerial() != 0 && (rose < 0 || (rose > 0) != !maps.Equal(had, has)) {
-		t.Fatalf("the catalog's serial rose by %d; changed: %t", rose, !maps.Equal(had, has))
+	if increase := int32(after.PlatformConfig().CatalogSerial() - before.PlatformConfig().CatalogSerial()); before.PlatformConfig().CatalogSerial() != 0 && (increase < 0 || (increase > 0) != !maps.Equal(oldCatalog, newCatalog)) {
+		t.Fatalf("the catalog's serial rose by %d; changed: %t", increase, !maps.Equal(oldCatalog, newCatalog))
 	}
 	if before.PlatformConfig().CatalogSerial() == 0 {
 		return // nobody copies these zones yet, and whoever begins to copies all of them
 	}
-	told := make(map[zone.Name]uint32)
+	notified := make(map[zone.Name]uint32)
 	for _, z := range after.DelegatedZonesChangedSince(before) {
-		told[z.Apex] = z.Serial
+		notified[z.Apex] = z.Serial
 	}
-	old := delegatedOf(before)
-	for apex, records := range delegatedOf(after) {
+	old := delegatedZoneData(before)
+	for apex, records := range delegatedZoneData(after) {
 		soa, _, _ := after.DelegatedZone(apex)
-		was, _, there := before.DelegatedZone(apex)
-		if there && maps.Equal(old[apex], records) {
+		oldSOA, _, existed := before.DelegatedZone(apex)
+		if existed && maps.Equal(old[apex], records) {
 			continue
 		}
-		if serial, ok := told[apex]; !ok || serial != serialIn(soa) {
-			t.Fatalf("%s changed and has serial %d, and secondaries are told of %d", apex.Host(), serialIn(soa), serial)
+		if serial, ok := notified[apex]; !ok || serial != soaSerial(soa) {
+			t.Fatalf("%s changed and has serial %d, and secondaries are told of %d", apex.Host(), soaSerial(soa), serial)
 		}
-		if there && int32(serialIn(soa)-serialIn(was)) <= 0 {
-			t.Fatalf("%s changed, and its serial went from %d to %d", apex.Host(), serialIn(was), serialIn(soa))
+		if existed && int32(soaSerial(soa)-soaSerial(oldSOA)) <= 0 {
+			t.Fatalf("%s changed, and its serial went from %d to %d", apex.Host(), soaSerial(oldSOA), soaSerial(soa))
 		}
 	}
 }
 
-func TestCustomersZonesAreListedAndTheirNameServersHaveTheSecondarysAddress(t *testing.T) {
-	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.a.test", zone.ModeDelegated, "acme"))
-	w.must(domainOf(tok(2), "send.b.test", zone.ModeCNAME, "acme"))
-	if w.m.PlatformConfig().CatalogSerial() != 0 {
+func TestSecondaryServesDelegatedZonesViaCatalog(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.a.test", zone.ModeDelegated, "acme"))
+	f.mustApply(newAddDomain(testID(2), "send.b.test", zone.ModeCNAME, "acme"))
+	if f.st.PlatformConfig().CatalogSerial() != 0 {
 		t.Error("nobody copies delegated zones, and there is a catalog")
 	}
-	addCopier(w)
-	member := memberRecord(name("send.a.test"))
-	if all := catalogOf(w.m); len(all) != 3 || !all[recordData(member, member.Data[0])] {
+	addDelegatedSecondary(f)
+	member := memberRecord(mustName("send.a.test"))
+	if all := catalogData(f.st); len(all) != 3 || !all[encodeRecord(member, member.Data[0])] {
 		t.Errorf("%d records, want the version, NS, and one zone", len(all))
 	}
-	server := w.domain(tok(1)).Servers[0].Name
-	addresses := func() []string { return answered(t, zone.NewResponder(w.m.BuildIndex(), ""), server, zone.TypeA) }
+	server := f.domain(testID(1)).Servers[0].Name
+	addresses := func() []string { return queryValues(t, zone.NewResponder(f.st.BuildIndex(), ""), server, zone.TypeA) }
 	if got := addresses(); slices.Contains(got, "3600 203.0.113.77") {
 		t.Errorf("it has no zone yet, and resolvers get %q", got)
 	}
-	w.must(platform.RecordSecondaryStatus{Name: "copier", Listed: new(true)})
+	f.mustApply(platform.RecordSecondaryStatus{Name: "copier", Listed: new(true)})
 	if got := addresses(); len(got) != 2 || !slices.Contains(got, "3600 203.0.113.77") {
 		t.Errorf("it serves, and resolvers get %q", got)
 	}
-	if got := platformSet(t, w.m, "p-dns.test", "ns1.p-dns.test", zone.TypeA); got != "192.0.2.53" {
+	if got := platformRRsetText(t, f.st, "p-dns.test", "ns1.p-dns.test", zone.TypeA); got != "192.0.2.53" {
 		t.Errorf("the registrar's glue is of nodes alone, and ns1 has %s", got)
 	}
-	checkZones(t, w.m, w.m.BuildIndex())
-	if !w.m.HasUncountedQueries(w.domain(tok(1))) {
+	checkTransferMatchesAnswers(t, f.st, f.st.BuildIndex())
+	if !f.st.HasUncountedQueries(f.domain(testID(1))) {
 		t.Error("nobody counts the queries that it gets, and old keys end as if somebody did")
 	}
-	w.refuse(platform.PutSecondary{Name: "copier", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.77")}}, apply.KindConflict, "delegated", "add another secondary")
-	w.must(platform.RemoveSecondary{Name: "copier"})
+	f.mustReject(platform.PutSecondary{Name: "copier", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.77")}}, apply.KindConflict, "delegated", "add another secondary")
+	f.mustApply(platform.RemoveSecondary{Name: "copier"})
 	if got := addresses(); len(got) != 1 {
 		t.Errorf("it leaves, and resolvers get %q", got)
 	}
@@ -119,136 +119,136 @@ func TestCustomersZonesAreListedAndTheirNameServersHaveTheSecondarysAddress(t *t
 
 // A secondary that has not copied a zone yet may say that a name in it doesn't exist: it has the zone above it, or the zone
 // as another tenant had it.
-func TestFirstKeyOfADelegatedDomainWaitsForSecondaries(t *testing.T) {
-	w := unverified(t)
-	addCopier(w)
-	signs := func(id ID) int {
-		ring := w.domain(id).Ring()
+func TestFirstDelegatedKeyWaitsForSecondaries(t *testing.T) {
+	f := newVerifyingFixture(t)
+	addDelegatedSecondary(f)
+	numActive := func(id ID) int {
+		ring := f.domain(id).Ring()
 		return len(slices.DeleteFunc(ring.Keys, func(k keys.Key) bool { return k.Stage != keys.Active }))
 	}
-	begins := func(id ID, when string) {
+	checkStartsSigning := func(id ID, when string) {
 		t.Helper()
-		w.requireState(id, DomainVerified)
-		if signs(id) != 0 {
+		f.mustHaveState(id, DomainVerified)
+		if numActive(id) != 0 {
 			t.Errorf("%s: a key signs, and no secondary was asked for it", when)
 		}
-		w.later(1) // what the servers said before does not count
-		w.confirm(id)
-		w.later(keys.UniquePublishInterval) // a second key waits for caches
-		w.dueAll()
-		if signs(id) != 1 {
-			t.Errorf("%s: all answer, and %d keys sign", when, signs(id))
+		f.advanceClock(1) // what the servers said before does not count
+		f.confirmKeys(id)
+		f.advanceClock(keys.UniquePublishInterval) // a second key waits for caches
+		f.runDueBatch()
+		if numActive(id) != 1 {
+			t.Errorf("%s: all answer, and %d keys sign", when, numActive(id))
 		}
 	}
-	first, below, other := tok(1), tok(2), tok(3)
-	w.must(domainOf(first, "send.customer.test", zone.ModeDelegated, "acme"))
-	w.prove(first)
-	begins(first, "the customer delegated")
-	w.must(domainOf(below, "x.send.customer.test", zone.ModeDelegated, "acme"))
-	begins(below, "authd answers the zone above")
-	w.who.Reason = "test"
-	w.must(DeleteDomain{ID: below, Immediate: true})
-	w.must(domainOf(other, "send.customer.test", zone.ModeDelegated, "zeta"))
-	w.prove(other)
-	begins(other, "another tenant had the zone")
-	w.requireState(first, DomainLost)
-	w.prove(first)
-	begins(first, "it is back")
+	first, below, other := testID(1), testID(2), testID(3)
+	f.mustApply(newAddDomain(first, "send.customer.test", zone.ModeDelegated, "acme"))
+	f.verifyDomain(first)
+	checkStartsSigning(first, "the customer delegated")
+	f.mustApply(newAddDomain(below, "x.send.customer.test", zone.ModeDelegated, "acme"))
+	checkStartsSigning(below, "authd answers the zone above")
+	f.author.Reason = "test"
+	f.mustApply(DeleteDomain{ID: below, Immediate: true})
+	f.mustApply(newAddDomain(other, "send.customer.test", zone.ModeDelegated, "zeta"))
+	f.verifyDomain(other)
+	checkStartsSigning(other, "another tenant had the zone")
+	f.mustHaveState(first, DomainLost)
+	f.verifyDomain(first)
+	checkStartsSigning(first, "it is back")
 }
 
 // Somebody else had the zone meanwhile, and mail servers still have the key.
-func TestAKeyThatSignedEndsWhenItsZoneComesBack(t *testing.T) {
-	w := unverified(t)
-	id, other := tok(1), tok(2)
-	w.must(domainOf(id, "send.customer.test", zone.ModeDelegated, "acme"))
-	w.prove(id)
-	old, _ := w.domain(id).Ring().ActiveKey(keys.RSA2048)
-	addCopier(w)
-	w.must(start1(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Total: 1}))
-	if r := w.advance(); r.Waiting != 1 {
+func TestRegainedZoneRevokesFormerKey(t *testing.T) {
+	f := newVerifyingFixture(t)
+	id, other := testID(1), testID(2)
+	f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
+	f.verifyDomain(id)
+	old, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048)
+	addDelegatedSecondary(f)
+	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Total: 1}))
+	if r := f.advanceRotation(); r.Waiting != 1 {
 		t.Fatalf("%+v", r)
 	}
-	w.must(domainOf(other, "send.customer.test", zone.ModeDelegated, "zeta"))
-	w.prove(other)
-	w.requireState(id, DomainLost)
-	w.later(5)
-	w.prove(id)
-	ring := w.domain(id).Ring()
+	f.mustApply(newAddDomain(other, "send.customer.test", zone.ModeDelegated, "zeta"))
+	f.verifyDomain(other)
+	f.mustHaveState(id, DomainLost)
+	f.advanceClock(5)
+	f.verifyDomain(id)
+	ring := f.domain(id).Ring()
 	if k, _ := ring.KeyByID(old.ID); k.Stage != keys.Revoked {
 		t.Errorf("the zone is back, and the key that signed is %s", k.Stage)
 	}
 	if k, ok := ring.ActiveKey(keys.RSA2048); ok {
 		t.Errorf("%s signs, and no secondary was asked for it", k.Selector)
 	}
-	if r := w.rotation(); r.Waiting != 0 {
+	if r := f.bulkRotation(); r.Waiting != 0 {
 		t.Errorf("%d domains wait for a key that another replaced", r.Waiting)
 	}
-	w.later(1)
-	w.confirm(id)
-	w.later(keys.UniquePublishInterval)
-	w.dueAll()
-	if k, ok := w.domain(id).Ring().ActiveKey(keys.RSA2048); !ok || k.ID == old.ID {
+	f.advanceClock(1)
+	f.confirmKeys(id)
+	f.advanceClock(keys.UniquePublishInterval)
+	f.runDueBatch()
+	if k, ok := f.domain(id).Ring().ActiveKey(keys.RSA2048); !ok || k.ID == old.ID {
 		t.Errorf("all answer, and %d signs (%t)", k.ID, ok)
 	}
-	checkMachine(t, w.m)
+	checkStateInvariants(t, f.st)
 }
 
 // The leader may have asked the servers for a key just before the customer delegated: no zone had it then.
-func TestConfirmationFromBeforeTheDelegationIsRefused(t *testing.T) {
-	w := unverified(t)
-	addCopier(w)
-	id := tok(1)
-	w.must(domainOf(id, "send.customer.test", zone.ModeDelegated, "acme"))
-	var underWay []StepKey
-	for _, p := range w.domain(id).Ring().PlannedSteps(w.m.Policy(w.domain(id))) {
+func TestConfirmationBeforeDelegationIsStale(t *testing.T) {
+	f := newVerifyingFixture(t)
+	addDelegatedSecondary(f)
+	id := testID(1)
+	f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
+	var inFlight []StepKey
+	for _, p := range f.domain(id).Ring().PlannedSteps(f.st.Policy(f.domain(id))) {
 		if p.Kind == keys.StepConfirm {
-			underWay = append(underWay, StepKey{Domain: id, Step: p.Step})
+			inFlight = append(inFlight, StepKey{Domain: id, Step: p.Step})
 		}
 	}
-	if len(underWay) == 0 {
+	if len(inFlight) == 0 {
 		t.Fatal("no key waits")
 	}
-	w.prove(id)
-	for _, c := range underWay {
-		w.refuse(c, apply.KindStale, "key")
+	f.verifyDomain(id)
+	for _, c := range inFlight {
+		f.mustReject(c, apply.KindStale, "key")
 	}
 }
 
-func TestSerialsOfDelegatedZonesPassThoseOfALostCluster(t *testing.T) {
-	w := newWorld(t)
-	addCopier(w)
-	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	backup := w.m
+func TestRestoreAdvancesDelegatedZoneSerials(t *testing.T) {
+	f := newFixture(t)
+	addDelegatedSecondary(f)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	backup := f.st
 	for range 3 {
-		pool := spec()
-		pool.SPF = []string{"ip4:198.51.100." + strconv.Itoa(int(w.m.Index()))}
-		w.must(platform.PutPool{ID: "default", Spec: pool})
+		pool := testPoolSpec()
+		pool.SPF = []string{"ip4:198.51.100." + strconv.Itoa(int(f.st.Index()))}
+		f.mustApply(platform.PutPool{ID: "default", Spec: pool})
 	}
-	w.must(domainOf(tok(2), "send.other.test", zone.ModeDelegated, "acme"))
-	lost, _, _ := w.m.DelegatedZone(name("send.customer.test"))
+	f.mustApply(newAddDomain(testID(2), "send.other.test", zone.ModeDelegated, "acme"))
+	lost, _, _ := f.st.DelegatedZone(mustName("send.customer.test"))
 	empty := State{t: new(tables)}
-	next := succeed(t, backup, empty, empty)
-	now, _, _ := next.DelegatedZone(name("send.customer.test"))
-	if int32(serialIn(now)-serialIn(lost)) <= 0 || int32(next.PlatformConfig().CatalogSerial()-w.m.PlatformConfig().CatalogSerial()) <= 0 {
-		t.Errorf("the zone's serial went from %d to %d, the catalog's from %d to %d", serialIn(lost), serialIn(now), w.m.PlatformConfig().CatalogSerial(), next.PlatformConfig().CatalogSerial())
+	next := mustRestore(t, backup, empty, empty)
+	restored, _, _ := next.DelegatedZone(mustName("send.customer.test"))
+	if int32(soaSerial(restored)-soaSerial(lost)) <= 0 || int32(next.PlatformConfig().CatalogSerial()-f.st.PlatformConfig().CatalogSerial()) <= 0 {
+		t.Errorf("the zone's serial went from %d to %d, the catalog's from %d to %d", soaSerial(lost), soaSerial(restored), f.st.PlatformConfig().CatalogSerial(), next.PlatformConfig().CatalogSerial())
 	}
 }
 
-func serialIn(soa zone.RRset) uint32 {
-	const numbers = 20 // octets behind the names
-	return binary.BigEndian.Uint32(soa.Data[0][len(soa.Data[0])-numbers:])
+func soaSerial(soa zone.RRset) uint32 {
+	const fixedFieldsLen = 20 // octets behind the names
+	return binary.BigEndian.Uint32(soa.Data[0][len(soa.Data[0])-fixedFieldsLen:])
 }
 
 // A secondary copies each zone again whose serial rises. So that of a pool's zones rises only with what DNS answers.
-func TestZonesOfAPoolChangeWithItsAnswersAlone(t *testing.T) {
-	w := newWorld(t)
-	s := spec()
+func TestPoolChangeAdvancesSerialsOnlyIfVisible(t *testing.T) {
+	f := newFixture(t)
+	s := testPoolSpec()
 	s.Tenants = []string{"acme"}
-	w.must(platform.PutPool{ID: "default", Spec: s})
-	other := spec()
-	w.must(platform.PutPool{ID: "other", Spec: other})
+	f.mustApply(platform.PutPool{ID: "default", Spec: s})
+	other := testPoolSpec()
+	f.mustApply(platform.PutPool{ID: "other", Spec: other})
 	for n := range uint64(3) {
-		w.must(domainOf(tok(n+1), fmt.Sprintf("send.customer%d.test", n), zone.ModeDelegated, "acme"))
+		f.mustApply(newAddDomain(testID(n+1), fmt.Sprintf("send.customer%d.test", n), zone.ModeDelegated, "acme"))
 	}
 	slower := s
 	slower.Policy.MaxRetireInterval += time.Hour
@@ -257,20 +257,20 @@ func TestZonesOfAPoolChangeWithItsAnswersAlone(t *testing.T) {
 	moved.SPF = []string{"ip4:198.51.100.0/24"}
 	other.SPF = moved.SPF
 	for _, c := range []struct {
-		what    string
-		command Command
-		changed int
+		name        string
+		command     Command
+		wantChanged int
 	}{
 		{"another tenant is admitted", platform.SetPoolTenant{Pool: "default", Tenant: "zeta"}, 0},
 		{"keys retire later", platform.PutPool{ID: "default", Spec: slower}, 0},
 		{"another pool has other addresses", platform.PutPool{ID: "other", Spec: other}, 0},
 		{"the pool has other addresses", platform.PutPool{ID: "default", Spec: moved}, 3},
 	} {
-		before := w.m
-		w.later(60)
-		w.must(c.command)
-		if list := w.m.DelegatedZonesChangedSince(before); len(list) != c.changed {
-			t.Errorf("%s: %d of 3 zones are to be copied again, want %d", c.what, len(list), c.changed)
+		before := f.st
+		f.advanceClock(60)
+		f.mustApply(c.command)
+		if list := f.st.DelegatedZonesChangedSince(before); len(list) != c.wantChanged {
+			t.Errorf("%s: %d of 3 zones are to be copied again, want %d", c.name, len(list), c.wantChanged)
 		}
 	}
 }

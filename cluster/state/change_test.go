@@ -11,73 +11,73 @@ import (
 )
 
 // fleet is a machine with its published tree, changed as a node changes them.
-type fleet struct {
+type publishedState struct {
 	testing.TB
-	m    State
-	tree *zone.Index
-	next uint64 // number of the last domain
+	st         State
+	index      *zone.Index
+	lastDomain uint64 // number of the last domain
 }
 
-func newFleet(t testing.TB, domains int) *fleet {
-	f := &fleet{TB: t, m: newWorld(t).m, tree: zone.NewIndex()}
-	e := f.tree.Edit()
-	f.m.PublishAll(e)
+func newPublishedState(t testing.TB, domains int) *publishedState {
+	p := &publishedState{TB: t, st: newFixture(t).st, index: zone.NewIndex()}
+	e := p.index.Edit()
+	p.st.PublishAll(e)
 	e.Commit()
-	f.apply(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
+	p.apply(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
 	for domains > 0 {
 		var batch []Command
 		for range min(domains, MaxBatchCommands) {
-			batch = append(batch, f.claim())
+			batch = append(batch, p.nextDomain())
 		}
 		domains -= len(batch)
-		f.apply(batch...)
+		p.apply(batch...)
 	}
-	return f
+	return p
 }
 
 // claim is the next domain, every tenth a zone of its own.
-func (f *fleet) claim() AddDomain {
-	f.next++
+func (p *publishedState) nextDomain() AddDomain {
+	p.lastDomain++
 	mode := zone.ModeCNAME
-	if f.next%10 == 0 {
+	if p.lastDomain%10 == 0 {
 		mode = zone.ModeDelegated
 	}
-	return domainOf(tok(f.next), fmt.Sprintf("send.customer-%09d.test", f.next), mode, "acme")
+	return newAddDomain(testID(p.lastDomain), fmt.Sprintf("send.customer-%09d.test", p.lastDomain), mode, "acme")
 }
 
 // apply applies commands as one batch and publishes what came of it.
-func (f *fleet) apply(commands ...Command) {
-	f.Helper()
+func (p *publishedState) apply(commands ...Command) {
+	p.Helper()
 	entries := make([]Entry, len(commands))
 	for i, c := range commands {
-		entries[i] = Entry{At: start + 30*day, Actor: "admin-1", Reason: "a test", Command: c}
+		entries[i] = Entry{At: startTime + 30*day, Actor: "admin-1", Reason: "a test", Command: c}
 	}
-	next, results, delta := f.m.Apply(f.m.Index()+1, entries)
+	next, results, delta := p.st.Apply(p.st.Index()+1, entries)
 	for i, r := range results {
 		if r.Rejection != nil {
-			f.Fatalf("%T: %s", commands[i], r.Rejection.Message)
+			p.Fatalf("%T: %s", commands[i], r.Rejection.Message)
 		}
 	}
-	e := f.tree.Edit()
-	next.Publish(e, f.m, delta)
+	e := p.index.Edit()
+	next.Publish(e, p.st, delta)
 	e.Commit()
-	f.m = next
+	p.st = next
 }
 
 // work is what changes cost: bytes allocated, and how often.
-type work struct{ size, times float64 }
+type allocStats struct{ bytes, allocs float64 }
 
 // measure counts the work of one command each.
-func (f *fleet) measure(commands []Command) work {
-	f.Helper()
+func (p *publishedState) measure(commands []Command) allocStats {
+	p.Helper()
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	for _, c := range commands {
-		f.apply(c)
+		p.apply(c)
 	}
 	runtime.ReadMemStats(&after)
 	n := float64(len(commands))
-	return work{float64(after.TotalAlloc-before.TotalAlloc) / n, float64(after.Mallocs-before.Mallocs) / n}
+	return allocStats{float64(after.TotalAlloc-before.TotalAlloc) / n, float64(after.Mallocs-before.Mallocs) / n}
 }
 
 // What a change may cost in a fleet of 100,000 domains, as multiples of what it
@@ -87,48 +87,48 @@ func (f *fleet) measure(commands []Command) work {
 // 1.07 times the allocations with 100,000, 1.24 and 1.12 with a million, where
 // removing is the most. What grows with the fleet itself would be 10,000 times.
 const (
-	smallFleet  = 10
-	largeFleet  = 100_000
-	maxBytes    = 1.15
-	maxTimes    = 1.1
-	fleetSample = 200 // changes of each kind
+	smallDomainCount = 10
+	largeDomainCount = 100_000
+	maxBytesRatio    = 1.15
+	maxAllocsRatio   = 1.1
+	changesPerKind   = 200 // changes of each kind
 )
 
-func TestChangeCostsNearlyTheSameInAnyFleet(t *testing.T) {
+func TestChangeCostIndependentOfDomainCount(t *testing.T) {
 	if testing.Short() {
 		t.Skip("claims 100,000 domains: make test-all runs it")
 	}
-	compareChanges(t, largeFleet, maxBytes, maxTimes)
+	compareChangeCosts(t, largeDomainCount, maxBytesRatio, maxAllocsRatio)
 }
 
 // compareChanges holds changes in a large fleet to what they cost in a small one.
-func compareChanges(t *testing.T, size int, maxBytes, maxTimes float64) {
+func compareChangeCosts(t *testing.T, domains int, maxBytesRatio, maxAllocsRatio float64) {
 	kinds := [...]string{"add", "rotate", "remove", "pool"}
-	small, large := changeWork(t, smallFleet), changeWork(t, size)
+	small, large := measureChangeCosts(t, smallDomainCount), measureChangeCosts(t, domains)
 	for i, kind := range kinds {
 		a, b := small[i], large[i]
-		t.Logf("%s: %.0f bytes in %.0f allocations with %d domains, %.0f in %.0f with %d: %.2f and %.2f times", kind, a.size, a.times, smallFleet, b.size, b.times, size,
-			b.size/a.size, b.times/a.times)
-		if b.size > maxBytes*a.size || b.times > maxTimes*a.times {
+		t.Logf("%s: %.0f bytes in %.0f allocations with %d domains, %.0f in %.0f with %d: %.2f and %.2f times", kind, a.bytes, a.allocs, smallDomainCount, b.bytes, b.allocs, domains,
+			b.bytes/a.bytes, b.allocs/a.allocs)
+		if b.bytes > maxBytesRatio*a.bytes || b.allocs > maxAllocsRatio*a.allocs {
 			t.Errorf("%s costs %.2f times the bytes and %.2f times the allocations in the large fleet, at most %.2f and %.2f",
-				kind, b.size/a.size, b.times/a.times, maxBytes, maxTimes)
+				kind, b.bytes/a.bytes, b.allocs/a.allocs, maxBytesRatio, maxAllocsRatio)
 		}
 	}
 }
 
 // changeWork measures adding a domain, a step of its rotation, removing it, and
 // changing what a pool says of all.
-func changeWork(t *testing.T, size int) [4]work {
-	f := newFleet(t, size)
+func measureChangeCosts(t *testing.T, domains int) [4]allocStats {
+	p := newPublishedState(t, domains)
 	var add, rotate, remove, pool []Command
-	for i := range fleetSample {
-		c := f.claim()
+	for i := range changesPerKind {
+		c := p.nextDomain()
 		add = append(add, c)
 		rotate = append(rotate, StepKey{Domain: c.ID, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 		remove = append(remove, DeleteDomain{ID: c.ID, Immediate: true})
-		says := spec()
-		says.SPF = append(says.SPF, fmt.Sprintf("ip4:198.51.100.%d", i))
-		pool = append(pool, platform.PutPool{ID: "default", Spec: says})
+		spec := testPoolSpec()
+		spec.SPF = append(spec.SPF, fmt.Sprintf("ip4:198.51.100.%d", i))
+		pool = append(pool, platform.PutPool{ID: "default", Spec: spec})
 	}
-	return [...]work{f.measure(add), f.measure(rotate), f.measure(remove), f.measure(pool)}
+	return [...]allocStats{p.measure(add), p.measure(rotate), p.measure(remove), p.measure(pool)}
 }

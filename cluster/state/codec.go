@@ -14,10 +14,10 @@ import (
 //
 // After the first failure it reads zero values; err says so at the end.
 type codec struct {
-	reads bool
-	b     []byte // what was written
-	s     string // what is still to be read; texts alias it
-	err   error
+	decoding bool
+	out      []byte // what was written
+	in       string // what is still to be read; texts alias it
+	err      error
 	// version is that of the record: see recordVersion.
 	version byte
 	// id is that of the domain, and tables has the platform zones when reading: names that follow from both are not
@@ -27,30 +27,30 @@ type codec struct {
 }
 
 // maxMetaItems bounds counts read from a snapshot before anything is allocated.
-const maxMetaItems = 1 << 16
+const maxCodecListLen = 1 << 16
 
-func reading(s string) codec { return codec{reads: true, s: s} }
+func newDecoder(s string) codec { return codec{decoding: true, in: s} }
 
 func (c *codec) fail() {
 	if c.err == nil {
 		c.err = apply.ErrCorrupt
 	}
-	c.s = ""
+	c.in = ""
 }
 
 func (c *codec) byte(v *byte) {
 	switch {
-	case !c.reads:
-		c.b = append(c.b, *v)
-	case c.s == "":
+	case !c.decoding:
+		c.out = append(c.out, *v)
+	case c.in == "":
 		*v = 0
 		c.fail()
 	default:
-		*v, c.s = c.s[0], c.s[1:]
+		*v, c.in = c.in[0], c.in[1:]
 	}
 }
 
-func (c *codec) flag(v *bool) {
+func (c *codec) bool(v *bool) {
 	var b byte
 	if *v {
 		b = 1
@@ -60,8 +60,8 @@ func (c *codec) flag(v *bool) {
 }
 
 func (c *codec) uint32(v *uint32) {
-	if !c.reads {
-		c.b = binary.AppendUvarint(c.b, uint64(*v))
+	if !c.decoding {
+		c.out = binary.AppendUvarint(c.out, uint64(*v))
 		return
 	}
 	n := c.uvarint()
@@ -73,8 +73,8 @@ func (c *codec) uint32(v *uint32) {
 }
 
 func (c *codec) time(v *int64) {
-	if !c.reads {
-		c.b = binary.AppendUvarint(c.b, uint64(*v))
+	if !c.decoding {
+		c.out = binary.AppendUvarint(c.out, uint64(*v))
 		return
 	}
 	n := c.uvarint()
@@ -85,22 +85,22 @@ func (c *codec) time(v *int64) {
 	*v = int64(n)
 }
 
-func (c *codec) text(v *string) {
-	if c.reads {
-		*v = c.next()
+func (c *codec) string(v *string) {
+	if c.decoding {
+		*v = c.readString()
 	} else {
-		c.b = apply.AppendLengthPrefixed(c.b, *v)
+		c.out = apply.AppendLengthPrefixed(c.out, *v)
 	}
 }
 
 // count gives the length of a list that is written, or of one that follows. Each element takes at least one byte.
 func (c *codec) count(length int) int {
-	if !c.reads {
-		c.b = binary.AppendUvarint(c.b, uint64(length))
+	if !c.decoding {
+		c.out = binary.AppendUvarint(c.out, uint64(length))
 		return length
 	}
 	n := c.uvarint()
-	if n > uint64(len(c.s)) || n > maxMetaItems {
+	if n > uint64(len(c.in)) || n > maxCodecListLen {
 		c.fail()
 		return 0
 	}
@@ -108,50 +108,50 @@ func (c *codec) count(length int) int {
 }
 
 // sized gives the elements of a list to write, or makes those to read.
-func sized[T any](c *codec, list *[]T) []T {
-	if n := c.count(len(*list)); c.reads && n > 0 {
+func codeSliceLen[T any](c *codec, list *[]T) []T {
+	if n := c.count(len(*list)); c.decoding && n > 0 {
 		*list = make([]T, n)
 	}
 	return *list
 }
 
 // labels are in order of their names.
-func (c *codec) labels(all *map[string]string) {
+func (c *codec) labels(m *map[string]string) {
 	var names []string
-	if !c.reads && len(*all) > 0 {
-		names = slices.Sorted(maps.Keys(*all))
+	if !c.decoding && len(*m) > 0 {
+		names = slices.Sorted(maps.Keys(*m))
 	}
 	n := c.count(len(names))
-	if c.reads && n > 0 {
-		*all = make(map[string]string, n)
+	if c.decoding && n > 0 {
+		*m = make(map[string]string, n)
 	}
 	for i := range n {
 		var name, value string
-		if !c.reads {
-			name, value = names[i], (*all)[names[i]]
+		if !c.decoding {
+			name, value = names[i], (*m)[names[i]]
 		}
-		c.text(&name)
-		if c.text(&value); c.reads {
-			(*all)[name] = value
+		c.string(&name)
+		if c.string(&value); c.decoding {
+			(*m)[name] = value
 		}
 	}
 }
 
 func (c *codec) rrsets(sets *[]zone.RRset) {
-	all := sized(c, sets)
-	for i := range all {
-		s := &all[i]
-		c.text((*string)(&s.Owner))
-		kind := uint32(s.Type)
-		c.uint32(&kind)
-		s.Type = zone.Type(kind)
+	list := codeSliceLen(c, sets)
+	for i := range list {
+		s := &list[i]
+		c.string((*string)(&s.Owner))
+		typ := uint32(s.Type)
+		c.uint32(&typ)
+		s.Type = zone.Type(typ)
 		c.uint32(&s.TTL)
-		data := sized(c, &s.Data)
+		data := codeSliceLen(c, &s.Data)
 		for j := range data {
-			if c.reads {
-				data[j] = []byte(c.next())
+			if c.decoding {
+				data[j] = []byte(c.readString())
 			} else {
-				c.b = append(binary.AppendUvarint(c.b, uint64(len(data[j]))), data[j]...)
+				c.out = append(binary.AppendUvarint(c.out, uint64(len(data[j]))), data[j]...)
 			}
 		}
 	}
@@ -159,9 +159,9 @@ func (c *codec) rrsets(sets *[]zone.RRset) {
 
 // uvarint reads one number. Most are short: for them, no other function is called.
 func (c *codec) uvarint() uint64 {
-	if c.s != "" && c.s[0] < 0x80 {
-		v := c.s[0]
-		c.s = c.s[1:]
+	if c.in != "" && c.in[0] < 0x80 {
+		v := c.in[0]
+		c.in = c.in[1:]
 		return uint64(v)
 	}
 	return c.longUvarint()
@@ -170,13 +170,13 @@ func (c *codec) uvarint() uint64 {
 // longUvarint reads any number; only its shortest form is accepted.
 func (c *codec) longUvarint() uint64 {
 	var v uint64
-	for i := 0; i < len(c.s) && i < binary.MaxVarintLen64; i++ {
-		b := c.s[i]
+	for i := 0; i < len(c.in) && i < binary.MaxVarintLen64; i++ {
+		b := c.in[i]
 		if b < 0x80 {
 			if i == binary.MaxVarintLen64-1 && b > 1 || i > 0 && b == 0 {
 				break
 			}
-			c.s = c.s[i+1:]
+			c.in = c.in[i+1:]
 			return v | uint64(b)<<(7*i)
 		}
 		v |= uint64(b&0x7f) << (7 * i)
@@ -186,13 +186,13 @@ func (c *codec) longUvarint() uint64 {
 }
 
 // next reads a text, which aliases the input.
-func (c *codec) next() string {
+func (c *codec) readString() string {
 	n := c.uvarint()
-	if n > uint64(len(c.s)) {
+	if n > uint64(len(c.in)) {
 		c.fail()
 		return ""
 	}
-	s := c.s[:n]
-	c.s = c.s[n:]
+	s := c.in[:n]
+	c.in = c.in[n:]
 	return s
 }

@@ -20,7 +20,7 @@ import (
 
 // pinned is every command that was ever in a release. Codes are in logs and
 // snapshots of running clusters.
-var pinned = map[apply.Code]string{
+var pinnedCommandNames = map[apply.Code]string{
 	1: "SetSettings", 2: "Reschedule", 3: "CheckState", 4: "SetCookieSecret", 5: "SetKEK", 6: "SetStorageVersion",
 	7: "SetAppearance", 8: "PutSecret", 9: "Reseal", 10: "SetReads", 11: "Note", 12: "SetAuthority", 13: "InviteNode",
 	14: "AdmitNode", 15: "SettleNode", 16: "SetOff", 17: "PutPlatform", 18: "DropPlatform", 19: "NoteZone",
@@ -35,65 +35,65 @@ var pinned = map[apply.Code]string{
 }
 
 // examples has one command of each code with every field set.
-func examples() []Command {
-	text, labels, names := "x", map[string]string{"b": "2", "a": "1"}, []zone.Name{name("customer.test")}
-	called := CustomerNames{[]string{"acme1", "acme2"}, "bounce", "links"}
-	m := material(1, "2601-aaaaaa", "AAAA")
+func exampleCommands() []Command {
+	text, labels, names := "x", map[string]string{"b": "2", "a": "1"}, []zone.Name{mustName("customer.test")}
+	customerNames := CustomerNames{[]string{"acme1", "acme2"}, "bounce", "links"}
+	m := fakeMaterial(1, "2601-aaaaaa", "AAAA")
 	m.PublicOnly, m.Imported = true, true
 	addresses := []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}
-	settings := Settings{VerificationDisabled: true, ClusterID: "c", Brand: "acme", FallbackParent: name("notify.test"), FallbackTenant: "platform", DemoTenant: "initech",
-		Settings: platform.Settings{HiddenNodes: true, DMARCReportHost: name("reports.p-dns.test"), DMARCPolicyName: name("_dmarc.reports.p-dns.test"), ACMEDirectoryURL: "https://ca.example/directory"}}
+	settings := Settings{VerificationDisabled: true, ClusterID: "c", Brand: "acme", FallbackParent: mustName("notify.test"), FallbackTenant: "platform", DemoTenant: "initech",
+		Settings: platform.Settings{HiddenNodes: true, DMARCReportHost: mustName("reports.p-dns.test"), DMARCPolicyName: mustName("_dmarc.reports.p-dns.test"), ACMEDirectoryURL: "https://ca.example/directory"}}
 	pool := platform.PoolSpec{
 		KeepPending:     true,
-		CosigningDomain: name("platform.test"), CosigningTenant: "platform", ReplyHost: name("mx2.p-dns.test"), CAA: []string{"ca.example"},
-		SPF: []string{"include:vendor.example"}, SPFIncludes: true, SPFAll: "~all", Vendor: "ses", RequiresExactFrom: true, PrefersDelegation: true, Wildcard: true, VendorWildcard: true, MX: []zone.MX{{Preference: 10, Host: name("mx1.p-dns.test")}},
-		TrackingAddresses: addresses, TrackingCNAME: name("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, Tenants: []string{text}, Names: platform.NamePattern{DKIM: "acme{n}", Bounce: "bounce", Tracking: "links"}, Policy: keys.DefaultPolicy().Supersede(keys.Policy{SignerCacheTTL: 2 * keys.DefaultPolicy().SignerCacheTTL}, start),
+		CosigningDomain: mustName("platform.test"), CosigningTenant: "platform", ReplyHost: mustName("mx2.p-dns.test"), CAA: []string{"ca.example"},
+		SPF: []string{"include:vendor.example"}, SPFIncludes: true, SPFAll: "~all", Vendor: "ses", RequiresExactFrom: true, PrefersDelegation: true, Wildcard: true, VendorWildcard: true, MX: []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
+		TrackingAddresses: addresses, TrackingCNAME: mustName("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, Tenants: []string{text}, Names: platform.NamePattern{DKIM: "acme{n}", Bounce: "bounce", Tracking: "links"}, Policy: keys.DefaultPolicy().Supersede(keys.Policy{SignerCacheTTL: 2 * keys.DefaultPolicy().SignerCacheTTL}, startTime),
 	}
-	shown := accounts.Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", Help: "help@acme.example", Tagline: "It is yours.", Address: "https://setup.acme.example", TaglineLanguage: "en"}
+	appearance := accounts.Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", Help: "help@acme.example", Tagline: "It is yours.", Address: "https://setup.acme.example", TaglineLanguage: "en"}
 	return []Command{
 		SetSettings{Settings: settings, Base: &settings},
-		platform.PutZone{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test"), Internal: true},
+		platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("hostmaster.p-dns.test"), Internal: true},
 		platform.PutNameServer{Label: "ns1", Addresses: addresses},
 		platform.PutPool{ID: "default", Spec: pool, Base: &pool},
 		accounts.AddTenant{ID: "acme", Name: "Acmé", MaxDomains: 7, MaxBytes: 8, MaxChanges: 9},
 		accounts.PatchTenant{ID: "acme", Suspended: new(true), MaxDomains: new(uint32(7)), MaxBytes: new(uint32(8)), MaxChanges: new(uint32(9)), FrameAncestors: &text, Language: &text, Name: &text},
 		AddDomain{
-			ID: tok(1), Name: name("send.customer.test"), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", Labels: labels,
-			DMARC: "v=DMARC1; p=none", RegisteredDomain: name("customer.test"), IsPublicSuffix: true, OverrideSuffixCheck: true,
+			ID: testID(1), Name: mustName("send.customer.test"), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", Labels: labels,
+			DMARC: "v=DMARC1; p=none", RegisteredDomain: mustName("customer.test"), IsPublicSuffix: true, OverrideSuffixCheck: true,
 			BoundTargets: BoundTargets{Keys: names, Bounce: names[0], Tracking: names[0], DMARC: names[0]},
-			Active:       []keys.Material{m}, Standby: []keys.Material{m}, Names: called, AlreadyInUse: true, SigningScope: names[0], SendingTenant: "zeta", PaidDomain: name("customer.test"), ExistingTargets: names,
+			Active:       []keys.Material{m}, Standby: []keys.Material{m}, Names: customerNames, AlreadyInUse: true, SigningScope: names[0], SendingTenant: "zeta", PaidDomain: mustName("customer.test"), ExistingTargets: names,
 		},
-		PatchDomain{ID: tok(1), Pool: &text, Labels: &labels, DMARC: &text, SigningScope: &names[0], Names: &called},
-		RecordDNSCheck{tok(1), []ObservedRecord{{Status: StatusWrong, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 2, CacheTTL: 3, Since: 4, CacheExpiry: 5}}, []string{"192.0.2.1:53"}, 2, true, 7, MisconfigurationFound, 3600, 2},
-		TransferDomain{tok(1), "zeta"},
-		platform.RecordZoneStatus{Apex: name("p-dns.test"), Unresolvable: true},
-		platform.RecordParentStatus{Apex: name("p-dns.test"), HasDS: true, FullySigned: true, Resolvable: true},
-		AddSetupLink{tok(1), 5},
-		RevokeSetupLinks{tok(1)},
-		RequestSetupLink{tok(1)},
-		ChangeMode{tok(1), zone.ModeCNAME},
-		accounts.SetAppearance{Appearance: shown, Tenant: "acme", Base: &shown},
-		DeleteDomain{tok(1), true},
-		RestoreDomain{tok(1), []keys.Material{m}},
-		ExpireDomain{tok(1)},
-		RecordVendorStatus{"ses", []VendorDomainReport{{tok(1), VendorReport{VendorFailed, "é", []uint32{1, 2}}}}, &VendorQueue{7, 8}, &VendorAccount{"ses", "access_key", "é"}, 9, "t"},
+		PatchDomain{ID: testID(1), Pool: &text, Labels: &labels, DMARC: &text, SigningScope: &names[0], Names: &customerNames},
+		RecordDNSCheck{testID(1), []ObservedRecord{{Status: StatusWrong, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 2, CacheTTL: 3, Since: 4, CacheExpiry: 5}}, []string{"192.0.2.1:53"}, 2, true, 7, MisconfigurationFound, 3600, 2},
+		TransferDomain{testID(1), "zeta"},
+		platform.RecordZoneStatus{Apex: mustName("p-dns.test"), Unresolvable: true},
+		platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, FullySigned: true, Resolvable: true},
+		AddSetupLink{testID(1), 5},
+		RevokeSetupLinks{testID(1)},
+		RequestSetupLink{testID(1)},
+		ChangeMode{testID(1), zone.ModeCNAME},
+		accounts.SetAppearance{Appearance: appearance, Tenant: "acme", Base: &appearance},
+		DeleteDomain{testID(1), true},
+		RestoreDomain{testID(1), []keys.Material{m}},
+		ExpireDomain{testID(1)},
+		RecordVendorStatus{"ses", []VendorDomainReport{{testID(1), VendorReport{VendorFailed, "é", []uint32{1, 2}}}}, &VendorQueue{7, 8}, &VendorAccount{"ses", "access_key", "é"}, 9, "t"},
 		ForgetVendor{"ses"},
-		RecordDMARCReport{1, start, start + 1, []ReportedDomain{{tok(1), []ReportedKey{{1, 2, 3, 4, VerdictPassing}}, 4, []FailureSource{{addresses[0], 4}}}}, "a@b.test", 1},
+		RecordDMARCReport{1, startTime, startTime + 1, []ReportedDomain{{testID(1), []ReportedKey{{1, 2, 3, 4, VerdictPassing}}, 4, []FailureSource{{addresses[0], 4}}}}, "a@b.test", 1},
 		RecordClusterEvent{"node.added", "node-4", "192.0.2.14:7301", true, []string{"node-3"}},
-		SetRecords{name("p-dns.test"), tok(1), []zone.RRset{rrset(`a\200\000b.p-dns.test`, zone.TypeTXT, 300, "x")}, ReplaceAllTypes, [][]byte{{1}}},
-		StepKey{tok(1), keys.Step{Kind: keys.StepPublish, Algorithm: keys.Ed25519, KeyID: 3, Usage: &keys.Usage{Complete: true, LastQueryAt: 1, LastDeliveryAt: 2, SignersSwitched: true}, CreatedAt: 4}, &m},
-		RevokeKey{tok(1), "2601-aaaaaa", true},
-		RotateKeys{tok(1), RotateEmergency, "2601-aaaaaa", []uint32{1}, keys.ActionRevoke, true},
-		ImportKey{tok(1), m},
-		StartRotation{tok(1), RotationSpec{
-			Scope: RotationScope{"acme", "default", []ID{tok(1)}, true}, Emergency: true, Drill: true, StoreCompromised: true,
+		SetRecords{mustName("p-dns.test"), testID(1), []zone.RRset{mustRRset(`a\200\000b.p-dns.test`, zone.TypeTXT, 300, "x")}, ReplaceAllTypes, [][]byte{{1}}},
+		StepKey{testID(1), keys.Step{Kind: keys.StepPublish, Algorithm: keys.Ed25519, KeyID: 3, Usage: &keys.Usage{Complete: true, LastQueryAt: 1, LastDeliveryAt: 2, SignersSwitched: true}, CreatedAt: 4}, &m},
+		RevokeKey{testID(1), "2601-aaaaaa", true},
+		RotateKeys{testID(1), RotateEmergency, "2601-aaaaaa", []uint32{1}, keys.ActionRevoke, true},
+		ImportKey{testID(1), m},
+		StartRotation{testID(1), RotationSpec{
+			Scope: RotationScope{"acme", "default", []ID{testID(1)}, true}, Emergency: true, Drill: true, StoreCompromised: true,
 			OldKeyAction: keys.ActionRevoke, CanaryStages: []uint8{1, 100}, PauseDuration: 60, Total: 7, ExpectedEndAt: 8, CompromisedToken: &CompromisedToken{Token: accounts.AccessToken{ID: "a1", Pools: []string{"default"}}, CosigningDomains: names},
 		}},
-		AdvanceRotation{tok(1)},
-		ControlRotation{tok(1), VerbRollback},
+		AdvanceRotation{testID(1)},
+		ControlRotation{testID(1), VerbRollback},
 		SetKEK{2},
 		SetStorageVersion{StorageVersion{1, "v1.1.0"}, new(true)},
-		Reseal{[]ResealedKey{{tok(1), 1, []byte{0, 1}, []byte{0, 2}, "root"}}},
+		Reseal{[]ResealedKey{{testID(1), 1, []byte{0, 1}, []byte{0, 2}, "root"}}},
 		nodes.PutSecret{Secret: nodes.Secret{Name: "root", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, Replace: true},
 		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, Head: audit.Hash{1}, Repeats: 7},
 		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/", Tenant: "acme", Types: []string{"domain.*"}, Note: "note", After: 5, Generation: 6, RotatedAt: 7, CreatedAt: 8, FailingSince: 9, DisabledReason: "gone", DisabledAt: 10, Revision: 11, RestoreNoticePending: true}},
@@ -103,16 +103,16 @@ func examples() []Command {
 		accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: "h1", Revision: 1, After: 5, FailingSince: 6, RestoreAnnounced: true}}},
 		platform.PutSecondary{Name: "backup", Addresses: addresses, Secret: &nodes.Secret{Name: "secondary-backup", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, ServesDelegated: true, SignsZones: true, Notify: addresses, Base: &platform.PutSecondary{Name: "backup"}},
 		platform.RemoveSecondary{Name: "backup", Immediate: true},
-		platform.RecordSecondaryStatus{Name: "backup", Listed: new(true), MarkedDown: new(true), VerifiedAddresses: addresses, LoadedZone: name("p-dns.test"), PendingZones: []zone.Name{name("q-dns.test")}},
-		RaiseSerial{name("p-dns.test"), 7},
+		platform.RecordSecondaryStatus{Name: "backup", Listed: new(true), MarkedDown: new(true), VerifiedAddresses: addresses, LoadedZone: mustName("p-dns.test"), PendingZones: []zone.Name{mustName("q-dns.test")}},
+		RaiseSerial{mustName("p-dns.test"), 7},
 		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenant: "acme", Pools: []string{"default"}, EnforcesFrom: true, RemoteSigningOnly: true, MaxSignaturesPerMinute: 600, Vendor: "postmark"}},
 		accounts.RevokeAccessToken{ID: "a1"},
 		accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{1}, ExpiresAt: 5}},
-		platform.RemoveZone{Apex: name("p-dns.test")},
+		platform.RemoveZone{Apex: mustName("p-dns.test")},
 		platform.RemovePool{ID: "default"}, platform.SetPoolTenant{Pool: "default", Tenant: "acme", Remove: true},
 		platform.RemoveNameServer{Label: "ns1"},
 		Reschedule{},
-		nodes.SetCookieSecret{Secret: secretOf(1)},
+		nodes.SetCookieSecret{Secret: fakeCookieSecret(1)},
 		CheckConsistency{},
 		nodes.SetCA{CA: nodes.CA{Certificate: []byte{1}, SealedKey: []byte{2}}},
 		nodes.InviteNode{Invitation: nodes.Invitation{ID: "node-4", Address: "192.0.2.14:7301", Voter: true, Hash: [32]byte{1}, ExpiresAt: 5, AdmittedAt: 6, APIHosts: []string{"10.0.0.14"}}},
@@ -123,42 +123,42 @@ func examples() []Command {
 }
 
 // secretOf has no zero byte, as an example must.
-func secretOf(n byte) (s zone.CookieSecret) {
+func fakeCookieSecret(n byte) (s zone.CookieSecret) {
 	for i := range s {
 		s[i] = n
 	}
 	return s
 }
 
-func TestCommandsArePinned(t *testing.T) {
-	found, shown := make(map[apply.Code]string), make(map[apply.Code]string)
+func TestCommandCodesArePinned(t *testing.T) {
+	inTable, inExamples := make(map[apply.Code]string), make(map[apply.Code]string)
 	for code, c := range commands {
 		if c.name != "" {
-			found[apply.Code(code)] = c.name
+			inTable[apply.Code(code)] = c.name
 		}
 	}
-	for _, c := range examples() {
-		shown[c.Code()] = reflect.TypeOf(c).Name()
+	for _, c := range exampleCommands() {
+		inExamples[c.Code()] = reflect.TypeOf(c).Name()
 	}
-	if !maps.Equal(found, pinned) || !maps.Equal(shown, pinned) {
+	if !maps.Equal(inTable, pinnedCommandNames) || !maps.Equal(inExamples, pinnedCommandNames) {
 		t.Errorf("the table of commands has\n%v\nthe examples are of\n%v\nbut the log's codes are pinned as\n%v\n"+
 			"A new command needs a type with a Code method (command.go) and one entry in the table (commands.go). It also needs: its code, pinned here; "+
 			"an example here; a generator in generator_test.go; a line in CHANGELOG.md; and the "+
-			"next storage version in its entry of the table. Existing codes stay as they are for ever.", found, shown, pinned)
+			"next storage version in its entry of the table. Existing codes stay as they are for ever.", inTable, inExamples, pinnedCommandNames)
 	}
 }
 
-func TestEveryCommandSurvivesTheLog(t *testing.T) {
-	for _, c := range examples() {
+func TestCommandEncodingRoundTrip(t *testing.T) {
+	for _, c := range exampleCommands() {
 		t.Run(reflect.TypeOf(c).Name(), func(t *testing.T) {
-			requireEveryFieldSet(t, reflect.ValueOf(c), reflect.TypeOf(c).Name())
-			want := Entry{At: start, Actor: "admin-1", ActorKind: ActorToken, Source: "192.0.2.9:1234", Reason: "é", Idempotency: NewIdempotency("admin-1", "key", []byte("x")), If: Condition{Exists: true, Absent: true, ETags: []apply.ETag{1, 1 << 63}}, Command: c}
+			checkAllFieldsSet(t, reflect.ValueOf(c), reflect.TypeOf(c).Name())
+			want := Entry{At: startTime, Actor: "admin-1", ActorKind: ActorToken, Source: "192.0.2.9:1234", Reason: "é", Idempotency: NewIdempotency("admin-1", "key", []byte("x")), If: Condition{Exists: true, Absent: true, ETags: []apply.ETag{1, 1 << 63}}, Command: c}
 			data, err := EncodeBatch([]Entry{want, want})
 			if err != nil {
 				t.Fatal(err)
 			}
-			again, err := EncodeBatch([]Entry{want, want})
-			if err != nil || !bytes.Equal(data, again) {
+			second, err := EncodeBatch([]Entry{want, want})
+			if err != nil || !bytes.Equal(data, second) {
 				t.Fatalf("equal entries encode differently: %v", err)
 			}
 			got, err := DecodeBatch(data)
@@ -174,7 +174,7 @@ func TestEveryCommandSurvivesTheLog(t *testing.T) {
 
 // requireEveryFieldSet keeps the examples honest: a field left out would not be
 // seen to be lost.
-func requireEveryFieldSet(t *testing.T, v reflect.Value, path string) {
+func checkAllFieldsSet(t *testing.T, v reflect.Value, path string) {
 	t.Helper()
 	switch v.Kind() {
 	case reflect.Struct:
@@ -185,7 +185,7 @@ func requireEveryFieldSet(t *testing.T, v reflect.Value, path string) {
 			if v.Type().Field(i).Tag.Get("cbor") == "-" {
 				continue // the log has no such field
 			}
-			requireEveryFieldSet(t, v.Field(i), path+"."+v.Type().Field(i).Name)
+			checkAllFieldsSet(t, v.Field(i), path+"."+v.Type().Field(i).Name)
 		}
 	case reflect.Slice, reflect.Map, reflect.String:
 		if v.Len() == 0 {
@@ -202,8 +202,8 @@ func requireEveryFieldSet(t *testing.T, v reflect.Value, path string) {
 	}
 }
 
-func TestLogRefusesWhatThisReleaseDoesNotKnow(t *testing.T) {
-	good, err := EncodeBatch([]Entry{{At: 1, Command: ExpireDomain{tok(1)}}})
+func TestDecodeBatchRejectsInvalidInput(t *testing.T) {
+	valid, err := EncodeBatch([]Entry{{At: 1, Command: ExpireDomain{testID(1)}}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -214,11 +214,11 @@ func TestLogRefusesWhatThisReleaseDoesNotKnow(t *testing.T) {
 		}
 		return append([]byte{batchVersion}, b...)
 	}
-	for what, data := range map[string][]byte{
+	for name, data := range map[string][]byte{
 		"no data":                 {},
-		"another version":         append([]byte{batchVersion + 1}, good[1:]...),
-		"cut short":               good[:len(good)-1],
-		"bytes behind":            append(bytes.Clone(good), 0),
+		"another version":         append([]byte{batchVersion + 1}, valid[1:]...),
+		"cut short":               valid[:len(valid)-1],
+		"bytes behind":            append(bytes.Clone(valid), 0),
 		"no entries":              raw([]any{}),
 		"not an array":            raw(map[int]int{}),
 		"an envelope too short":   raw([]any{[]any{ExpireDomain{}.Code(), 1, "", ""}}),
@@ -232,7 +232,7 @@ func TestLogRefusesWhatThisReleaseDoesNotKnow(t *testing.T) {
 		"a reason without bounds": raw([]any{[]any{Reschedule{}.Code(), 1, "", "", strings.Repeat("x", apply.MaxReasonLen+1), map[int]any{}, nil, nil, nil, 0}}),
 	} {
 		if entries, err := DecodeBatch(data); err == nil {
-			t.Errorf("%s: decoded as %+v", what, entries)
+			t.Errorf("%s: decoded as %+v", name, entries)
 		}
 	}
 	if _, err := DecodeBatch(raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, nil, 0}})); err == nil || !strings.Contains(err.Error(), "install the release") {
@@ -240,13 +240,13 @@ func TestLogRefusesWhatThisReleaseDoesNotKnow(t *testing.T) {
 	}
 }
 
-func TestBatchIsBounded(t *testing.T) {
+func TestBatchLimits(t *testing.T) {
 	e := Entry{At: 1, Command: Reschedule{}}
-	many := make([]Entry, MaxBatchCommands+1)
-	for i := range many {
-		many[i] = e
+	tooMany := make([]Entry, MaxBatchCommands+1)
+	for i := range tooMany {
+		tooMany[i] = e
 	}
-	if _, err := EncodeBatch(many); err == nil {
+	if _, err := EncodeBatch(tooMany); err == nil {
 		t.Error("a batch of too many commands was encoded")
 	}
 	if _, err := EncodeBatch(nil); err == nil {
@@ -255,8 +255,8 @@ func TestBatchIsBounded(t *testing.T) {
 	if _, err := EncodeBatch([]Entry{{At: 1}}); err == nil {
 		t.Error("an entry without a command was encoded")
 	}
-	big := Entry{At: 1, Command: accounts.AddTenant{ID: "a", Name: strings.Repeat("x", maxBatchBytes)}}
-	if _, err := EncodeBatch([]Entry{big}); err == nil {
+	tooLarge := Entry{At: 1, Command: accounts.AddTenant{ID: "a", Name: strings.Repeat("x", maxBatchBytes)}}
+	if _, err := EncodeBatch([]Entry{tooLarge}); err == nil {
 		t.Error("a batch of too many bytes was encoded")
 	}
 	if _, err := DecodeBatch(append([]byte{batchVersion}, make([]byte, maxBatchBytes)...)); err == nil {
@@ -265,17 +265,17 @@ func TestBatchIsBounded(t *testing.T) {
 }
 
 // alien is a command of no release.
-type alien struct{}
+type unknownCommand struct{}
 
-func (alien) Code() apply.Code { return 9999 }
+func (unknownCommand) Code() apply.Code { return 9999 }
 
-func TestApplyStopsTheNodeAtACommandItDoesNotKnow(t *testing.T) {
+func TestApplyPanicsOnUnknownCommand(t *testing.T) {
 	defer func() {
-		said := fmt.Sprint(recover())
-		if !strings.Contains(said, "install the release") {
-			t.Errorf("it said %q, which is no word for an operator", said)
+		msg := fmt.Sprint(recover())
+		if !strings.Contains(msg, "install the release") {
+			t.Errorf("it said %q, which is no word for an operator", msg)
 		}
 	}()
-	Empty().Apply(1, []Entry{{At: 1, Command: alien{}}})
+	Empty().Apply(1, []Entry{{At: 1, Command: unknownCommand{}}})
 	t.Error("it went on")
 }

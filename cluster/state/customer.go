@@ -23,61 +23,61 @@ type CustomerNames struct {
 	Tracking string   `cbor:"3,keyasint,omitempty"`
 }
 
-func (n CustomerNames) empty() bool { return len(n.DKIM) == 0 && n.Bounce == "" && n.Tracking == "" }
+func (n CustomerNames) isEmpty() bool { return len(n.DKIM) == 0 && n.Bounce == "" && n.Tracking == "" }
 
 // list has all names as they are below the domain.
-func (n CustomerNames) list() []string {
+func (n CustomerNames) relativeNames() []string {
 	var list []string
 	for _, s := range n.DKIM {
-		list = append(list, s+"."+labelKeys)
+		list = append(list, s+"."+domainKeyLabel)
 	}
 	return append(list, n.Bounce, n.Tracking)
 }
 
 // labelKeys is the label below which keys are (RFC 6376 section 3.6.2.1).
-const labelKeys = "_domainkey"
+const domainKeyLabel = "_domainkey"
 
-func plainLabel(s string) bool { return apply.CheckID("", s) == nil }
+func isValidLabel(s string) bool { return apply.CheckID("", s) == nil }
 
 // brand is the platform's word.
 func (t *tables) brand() string {
 	if t.settings().Brand != "" {
 		return t.settings().Brand
 	}
-	if first, ok := t.zones.FirstZone(); ok {
+	if first, ok := t.platformConfig.FirstZone(); ok {
 		return first.Apex.FirstLabel()
 	}
 	return "mail"
 }
 
 // Brand is the platform's word.
-func (m State) Brand() string { return m.tables().brand() }
+func (st State) Brand() string { return st.tables().brand() }
 
 // namesFor gives a new domain in mode cname the names that its customer adds: those that were asked for, or those of the pool with a tail
 // that nobody else has. So they never change, whatever the customer's DNS has or gets.
-func (w domainRules) namesFor(d *Domain, c AddDomain, pattern platform.NamePattern, slots int) (CustomerNames, *apply.Rejection) {
-	names := namesBy(pattern, w.brand(), d.Algorithms, slots).ending(tail(d.Name, d.Tenant))
-	return w.withAsked(d, names, c.Names, w.namesTaken(d), slots)
+func (w domainRules) chooseCustomerNames(d *Domain, c AddDomain, pattern platform.NamePattern, slots int) (CustomerNames, *apply.Rejection) {
+	names := namesFromPattern(pattern, w.brand(), d.Algorithms, slots).withSuffix(nameSuffix(d.Name, d.Tenant))
+	return w.withRequestedNames(d, names, c.Names, w.takenNames(d), slots)
 }
 
 // tail ends the names that a customer adds for a tenant. It follows from what everybody concerned knows. So after a loss of all data, authd
 // finds the records.
-func tail(domain zone.Name, tenant string) string {
+func nameSuffix(domain zone.Name, tenant string) string {
 	sum := sha256.Sum256([]byte(domain.Host() + " " + tenant))
 	return "-" + strings.ToLower(base32.StdEncoding.EncodeToString(sum[:])[:4])
 }
 
 // ending is the same names with a tail.
-func (n CustomerNames) ending(tail string) CustomerNames {
-	out := CustomerNames{Bounce: n.Bounce + tail, Tracking: n.Tracking + tail}
+func (n CustomerNames) withSuffix(suffix string) CustomerNames {
+	out := CustomerNames{Bounce: n.Bounce + suffix, Tracking: n.Tracking + suffix}
 	for _, s := range n.DKIM {
-		out.DKIM = append(out.DKIM, s+tail)
+		out.DKIM = append(out.DKIM, s+suffix)
 	}
 	return out
 }
 
 // namesBy are what a pool's pattern gives a domain.
-func namesBy(p platform.NamePattern, brand string, algorithms []keys.Algorithm, slots int) CustomerNames {
+func namesFromPattern(p platform.NamePattern, brand string, algorithms []keys.Algorithm, slots int) CustomerNames {
 	names := CustomerNames{Bounce: p.Bounce, Tracking: p.Tracking}
 	if names.Bounce == "" {
 		names.Bounce = brand + "-bounce"
@@ -87,7 +87,7 @@ func namesBy(p platform.NamePattern, brand string, algorithms []keys.Algorithm, 
 	}
 	for _, a := range algorithms {
 		for slot := range slots {
-			names.DKIM = append(names.DKIM, p.Selector(brand, either(a == keys.Ed25519, "-ed", "")+strconv.Itoa(slot+1)))
+			names.DKIM = append(names.DKIM, p.Selector(brand, ifElse(a == keys.Ed25519, "-ed", "")+strconv.Itoa(slot+1)))
 		}
 	}
 	return names
@@ -96,37 +96,37 @@ func namesBy(p platform.NamePattern, brand string, algorithms []keys.Algorithm, 
 // withAsked puts the names that were asked for in place of the others.
 //
 // Whoever asks for names may have them, unless the customer's DNS has them for another domain.
-func (w domainRules) withAsked(d *Domain, names, asked CustomerNames, taken map[string]*Domain, slots int) (CustomerNames, *apply.Rejection) {
-	if n := len(asked.DKIM); n > 0 {
+func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerNames, taken map[string]*Domain, slots int) (CustomerNames, *apply.Rejection) {
+	if n := len(requested.DKIM); n > 0 {
 		if n != slots*len(d.Algorithms) {
 			return names, apply.Invalid("names.dkim", "%d selectors: want %d for each of the pool's %d algorithms", n, slots, len(d.Algorithms))
 		}
-		for i, s := range asked.DKIM {
+		for i, s := range requested.DKIM {
 			if err := keys.CheckSelector(s); err != nil {
 				return names, apply.Invalid(apply.IndexedField("names.dkim", i), "%v", err)
 			}
 		}
-		names.DKIM = slices.Clone(asked.DKIM)
+		names.DKIM = slices.Clone(requested.DKIM)
 	}
-	for _, of := range []struct {
+	for _, host := range []struct {
 		field, name string
-		to          *string
-	}{{"names.bounce", asked.Bounce, &names.Bounce}, {"names.click", asked.Tracking, &names.Tracking}} {
-		if of.name == "" {
+		dst         *string
+	}{{"names.bounce", requested.Bounce, &names.Bounce}, {"names.click", requested.Tracking, &names.Tracking}} {
+		if host.name == "" {
 			continue
 		}
-		if !plainLabel(of.name) {
-			return names, apply.Invalid(of.field, "%s: want one label of a-z, 0-9 and hyphens", apply.Quote(of.name))
+		if !isValidLabel(host.name) {
+			return names, apply.Invalid(host.field, "%s: want one label of a-z, 0-9 and hyphens", apply.Quote(host.name))
 		}
-		*of.to = of.name
+		*host.dst = host.name
 	}
-	list := names.list()
+	list := names.relativeNames()
 	for i, n := range list {
 		if slices.Contains(list[:i], n) {
 			return names, apply.Invalid("names", "%s is there twice", apply.Quote(n))
 		}
-		if o := taken[n]; o != nil {
-			return names, inTheWay([]ID{o.ID}, "names", "domain %s has the name %s at %s already: choose another", o.ID, apply.Quote(n), apply.QuoteName(d.Name))
+		if other := taken[n]; other != nil {
+			return names, domainConflict([]ID{other.ID}, "names", "domain %s has the name %s at %s already: choose another", other.ID, apply.Quote(n), apply.QuoteName(d.Name))
 		}
 		if _, err := d.Name.Child(strings.Split(n, ".")...); err != nil {
 			return names, apply.Invalid("domain", "%s is too long for the names below it: %v", apply.QuoteName(d.Name), err)
@@ -137,12 +137,12 @@ func (w domainRules) withAsked(d *Domain, names, asked CustomerNames, taken map[
 
 // namesTaken are the customer-side names of other domains with the same name that the customer's DNS shows, and whose
 // they are.
-func (t *tables) namesTaken(d *Domain) map[string]*Domain {
+func (t *tables) takenNames(d *Domain) map[string]*Domain {
 	taken := make(map[string]*Domain)
-	for _, o := range t.domainsNamed(d.Name) {
-		if o.Mode == zone.ModeCNAME && o.ID != d.ID && o.shown() {
-			for _, n := range o.Names.list() {
-				taken[n] = o
+	for _, other := range t.domainsNamed(d.Name) {
+		if other.Mode == zone.ModeCNAME && other.ID != d.ID && other.hasOwnershipProof() {
+			for _, n := range other.Names.relativeNames() {
+				taken[n] = other
 			}
 		}
 	}
@@ -192,16 +192,16 @@ func (d *Domain) CustomerRecords() []CustomerRecord {
 		return records
 	}
 	var records []CustomerRecord
-	add := func(p Purpose, seen int, t zone.Target, name string) {
+	add := func(p Purpose, index int, t zone.Target, name string) {
 		if t.Name == "" {
 			return
 		}
 		if n, err := d.Name.Child(strings.Split(name, ".")...); err == nil { // AddDomain refuses names without room
-			records = append(records, CustomerRecord{Owner: n, Type: "CNAME", Value: t.Name.String(), TTL: CustomerTTL, Purpose: p, Target: t.Name, ObservedIndex: seen})
+			records = append(records, CustomerRecord{Owner: n, Type: "CNAME", Value: t.Name.String(), TTL: CustomerTTL, Purpose: p, Target: t.Name, ObservedIndex: index})
 		}
 	}
 	for i, t := range d.Targets.Keys {
-		add(PurposeDKIM, i, t, d.Names.DKIM[i]+"."+labelKeys)
+		add(PurposeDKIM, i, t, d.Names.DKIM[i]+"."+domainKeyLabel)
 	}
 	add(PurposeBounce, len(d.Targets.Keys), d.Targets.Bounce, d.Names.Bounce)
 	add(PurposeTracking, len(d.Targets.Keys)+1, d.Targets.Tracking, d.Names.Tracking)
@@ -223,9 +223,9 @@ func (d *Domain) Observation(r CustomerRecord) ObservedRecord {
 }
 
 // slotAt is the place of a slot among the targets of keys, by its label in the ring: "k1"; -1: none.
-func (d *Domain) slotAt(label string) int {
+func (d *Domain) slotIndex(label string) int {
 	for i := range d.Targets.Keys {
-		if d.slotLabel(i) == label {
+		if d.slotLabelAt(i) == label {
 			return i
 		}
 	}
@@ -233,11 +233,11 @@ func (d *Domain) slotAt(label string) int {
 }
 
 // slotLabel is the ring's name of the i-th key target.
-func (d *Domain) slotLabel(i int) string {
-	return slotLabelOf(d.Algorithms, d.SlotCount(), i)
+func (d *Domain) slotLabelAt(i int) string {
+	return labelOfSlot(d.Algorithms, d.SlotCount(), i)
 }
 
-func slotLabelOf(algorithms []keys.Algorithm, slots, i int) string {
+func labelOfSlot(algorithms []keys.Algorithm, slots, i int) string {
 	if slots == 0 || i/slots >= len(algorithms) {
 		return ""
 	}
@@ -260,8 +260,8 @@ func (d *Domain) Selector(k keys.Key) string {
 	if d.Mode != zone.ModeCNAME {
 		return k.Selector
 	}
-	if at := d.slotAt(k.Selector); at >= 0 && at < len(d.Names.DKIM) {
-		return d.Names.DKIM[at]
+	if pos := d.slotIndex(k.Selector); pos >= 0 && pos < len(d.Names.DKIM) {
+		return d.Names.DKIM[pos]
 	}
 	panic(fmt.Sprintf("key %s of domain %s has no slot", k.Selector, d.ID))
 }
@@ -269,16 +269,16 @@ func (d *Domain) Selector(k keys.Key) string {
 // SlotLabel is the ring's name of the slot that a record of a key points to: "k1".
 func (d *Domain) SlotLabel(r CustomerRecord) string {
 	if r.Purpose == PurposeWildcard {
-		return d.slotLabel(d.wildcardSlot())
+		return d.slotLabelAt(d.wildcardSlot())
 	}
-	return d.slotLabel(r.ObservedIndex)
+	return d.slotLabelAt(r.ObservedIndex)
 }
 
 // TargetOf finds the domain whose customers' records point to a name in a platform zone.
-func (m State) DomainOfTarget(n zone.Name) (*Domain, bool) {
-	t := m.tables()
-	if holder := t.indexes[byBound].at(n); len(holder) > 0 {
-		return t.find(holder[0])
+func (st State) DomainOfTarget(n zone.Name) (*Domain, bool) {
+	t := st.tables()
+	if holders := t.indexes[byBoundName].lookup(n); len(holders) > 0 {
+		return t.find(holders[0])
 	}
 	if id, ok := FindIDInName(n); ok {
 		return t.find(id)
@@ -298,7 +298,7 @@ func FindIDInName(n zone.Name) (ID, bool) {
 
 // Lacks says what a name that authd once gave to a customer needs, and is not there: a platform zone, or a name server's
 // label. Both empty: nothing is missing.
-func (m State) MissingPrerequisites(n zone.Name) (apex zone.Name, server string) {
+func (st State) MissingPrerequisites(n zone.Name) (apex zone.Name, server string) {
 	for ; n != zone.Root; n = n.Parent() {
 		if _, err := ParseID(n.FirstLabel()); err != nil {
 			continue
@@ -306,10 +306,10 @@ func (m State) MissingPrerequisites(n zone.Name) (apex zone.Name, server string)
 		if n = n.Parent(); n == zone.Root { // one label follows the ID, and then the zone
 			break
 		}
-		if _, ok := m.PlatformConfig().ZoneByApex(n.Parent()); !ok {
+		if _, ok := st.PlatformConfig().ZoneByApex(n.Parent()); !ok {
 			apex = n.Parent()
 		}
-		if _, ok := m.PlatformConfig().NameServer(n.FirstLabel()); !ok && platform.IsServerLabel(n.FirstLabel()) {
+		if _, ok := st.PlatformConfig().NameServer(n.FirstLabel()); !ok && platform.IsServerLabel(n.FirstLabel()) {
 			server = n.FirstLabel()
 		}
 		break
@@ -323,19 +323,19 @@ func (m State) MissingPrerequisites(n zone.Name) (apex zone.Name, server string)
 // Awaited are the records of which the customer has to add one, so that the next key can sign; none: it
 // does not wait for the customer. ring is the domain's.
 func (d *Domain) AwaitedRecords(ring keys.Ring) []CustomerRecord {
-	needs := func(a keys.Algorithm) bool { return ring.NeedsCustomerRecord(a) }
-	if !slices.ContainsFunc(d.Algorithms, needs) {
+	needsRecord := func(a keys.Algorithm) bool { return ring.NeedsCustomerRecord(a) }
+	if !slices.ContainsFunc(d.Algorithms, needsRecord) {
 		return nil
 	}
 	return slices.DeleteFunc(d.CustomerRecords(), func(r CustomerRecord) bool {
 		switch {
 		case r.Purpose == PurposeDelegation:
-			return !d.Observation(r).bad()
-		case r.Purpose != PurposeDKIM || !needs(d.Algorithms[r.ObservedIndex/d.SlotCount()]):
+			return !d.Observation(r).isMissingOrWrong()
+		case r.Purpose != PurposeDKIM || !needsRecord(d.Algorithms[r.ObservedIndex/d.SlotCount()]):
 			return true
 		}
 		active, _ := ring.ActiveKey(d.Algorithms[r.ObservedIndex/d.SlotCount()])
-		return d.SlotLabel(r) == active.Selector || !d.Observation(r).bad() && !d.SafeToRemove(r, ring)
+		return d.SlotLabel(r) == active.Selector || !d.Observation(r).isMissingOrWrong() && !d.SafeToRemove(r, ring)
 	})
 }
 
@@ -350,11 +350,11 @@ func OwnerNames(records []CustomerRecord) (names []string) {
 // SafeToRemove says whether the customer can delete a record: it is a TXT record with a key that is not
 // valid any more.
 func (d *Domain) SafeToRemove(r CustomerRecord, ring keys.Ring) bool {
-	seen := d.Observation(r)
-	if r.Purpose != PurposeDKIM || seen.Status != StatusFound || seen.TXTKeyID == 0 {
+	observed := d.Observation(r)
+	if r.Purpose != PurposeDKIM || observed.Status != StatusFound || observed.TXTKeyID == 0 {
 		return false
 	}
-	k, ok := ring.KeyByID(seen.TXTKeyID)
+	k, ok := ring.KeyByID(observed.TXTKeyID)
 	return !ok || k.Stage == keys.Revoked
 }
 
@@ -371,21 +371,21 @@ func (d *Domain) CompromisedTXTKeyRecords(ring keys.Ring) []CustomerRecord {
 
 // HasPasted says whether the customer has keys as TXT records.
 func (d *Domain) HasTXTKeys() bool {
-	return d.Mode == zone.ModeCNAME && slices.ContainsFunc(d.proofs(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.TXTKeyID != 0 })
+	return d.Mode == zone.ModeCNAME && slices.ContainsFunc(d.proofRecords(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.TXTKeyID != 0 })
 }
 
 // Pastes says whether the customer pastes keys because they cannot add aliases: authd asked for aliases, and there are only TXT
 // records. One that is older than the domain says nothing, because authd had not asked for anything yet.
 func (d *Domain) UsesTXTKeys() bool {
-	alias := func(s ObservedRecord) bool { return s.Status == StatusFound && s.TXTKeyID == 0 }
-	chosen := func(s ObservedRecord) bool { return s.Status == StatusFound && s.Since >= d.CreatedAt }
-	return d.HasTXTKeys() && !slices.ContainsFunc(d.proofs(), alias) && slices.ContainsFunc(d.proofs(), chosen)
+	isAlias := func(s ObservedRecord) bool { return s.Status == StatusFound && s.TXTKeyID == 0 }
+	addedLater := func(s ObservedRecord) bool { return s.Status == StatusFound && s.Since >= d.CreatedAt }
+	return d.HasTXTKeys() && !slices.ContainsFunc(d.proofRecords(), isAlias) && slices.ContainsFunc(d.proofRecords(), addedLater)
 }
 
 // HadBefore says whether the customer had a record before the domain was added: it was imported.
 func (d *Domain) IsPreexisting(r CustomerRecord) bool {
-	seen := d.Observation(r)
-	return seen.Status == StatusFound && seen.Since < d.CreatedAt
+	observed := d.Observation(r)
+	return observed.Status == StatusFound && observed.Since < d.CreatedAt
 }
 
 // KeyText is the value of a TXT record that a customer can add in place of the alias to a key; empty:
@@ -403,18 +403,18 @@ func (d *Domain) KeyTXTValue(r CustomerRecord, ring keys.Ring) string {
 
 // UsedHost is the host for bounces or for links that works now, and whether it is the customer's: their
 // record was found. Otherwise it is one of ours.
-func (d *Domain) EffectiveHost(p Purpose) (host string, customers bool) {
+func (d *Domain) EffectiveHost(p Purpose) (host string, isCustomers bool) {
 	if d.Mode == zone.ModeDelegated {
 		if len(d.Observed) == 0 || d.Observed[0].Status != StatusFound {
 			return "", false
 		}
-		return either(p == PurposeBounce, platform.LabelBounce, platform.LabelTracking) + "." + d.Name.Host(), true
+		return ifElse(p == PurposeBounce, platform.LabelBounce, platform.LabelTracking) + "." + d.Name.Host(), true
 	}
-	at, name, target := len(d.Targets.Keys), d.Names.Bounce, d.Targets.Bounce
+	pos, name, target := len(d.Targets.Keys), d.Names.Bounce, d.Targets.Bounce
 	if p == PurposeTracking {
-		at, name, target = at+1, d.Names.Tracking, d.Targets.Tracking
+		pos, name, target = pos+1, d.Names.Tracking, d.Targets.Tracking
 	}
-	if target.Name != "" && at < len(d.Observed) && d.Observed[at].Status == StatusFound {
+	if target.Name != "" && pos < len(d.Observed) && d.Observed[pos].Status == StatusFound {
 		return name + "." + d.Name.Host(), true
 	}
 	return target.Name.Host(), false

@@ -12,108 +12,108 @@ import (
 	"authd/zone"
 )
 
-func (w *world) requireNames(id ID, want CustomerNames) {
-	w.t.Helper()
-	if got := w.domain(id).Names; !slices.Equal(got.list(), want.list()) {
-		w.t.Errorf("the customer adds %v, want %v", got, want)
+func (f *fixture) checkCustomerNames(id ID, want CustomerNames) {
+	f.t.Helper()
+	if got := f.domain(id).Names; !slices.Equal(got.relativeNames(), want.relativeNames()) {
+		f.t.Errorf("the customer adds %v, want %v", got, want)
 	}
 }
 
-func TestNamesComeFromTheBrandThePoolOrTheRequest(t *testing.T) {
-	w := unverified(t)
-	two := spec()
-	two.Names = platform.NamePattern{DKIM: "s{n}.mail", Bounce: "rp"}
-	w.must(platform.PutPool{ID: "two", Spec: two})
+func TestCustomerNamesFromBrandPoolOrRequest(t *testing.T) {
+	f := newVerifyingFixture(t)
+	patterned := testPoolSpec()
+	patterned.Names = platform.NamePattern{DKIM: "s{n}.mail", Bounce: "rp"}
+	f.mustApply(platform.PutPool{ID: "two", Spec: patterned})
 	add := func(n uint64, domain string, edit func(*AddDomain)) ID {
-		c := domainOf(tok(n), domain, zone.ModeCNAME, "acme")
+		c := newAddDomain(testID(n), domain, zone.ModeCNAME, "acme")
 		edit(&c)
-		w.must(c)
+		f.mustApply(c)
 		return c.ID
 	}
 	brand := add(1, "a.test", func(*AddDomain) {})
-	w.requireNames(brand, CustomerNames{[]string{"acme1-wjkd", "acme2-wjkd", "acme3-wjkd"}, "acme-bounce-wjkd", "links-wjkd"})
+	f.checkCustomerNames(brand, CustomerNames{[]string{"acme1-wjkd", "acme2-wjkd", "acme3-wjkd"}, "acme-bounce-wjkd", "links-wjkd"})
 	pool := add(2, "b.test", func(c *AddDomain) { c.Pool = "two" })
-	w.requireNames(pool, CustomerNames{[]string{"s1.mail-sqld", "s2.mail-sqld", "s3.mail-sqld"}, "rp-sqld", "links-sqld"})
-	asked := add(3, "c.test", func(c *AddDomain) { c.Names = CustomerNames{DKIM: []string{"s1", "s2"}, Bounce: "em77"} })
-	w.requireNames(asked, CustomerNames{[]string{"s1", "s2"}, "em77", "links-27t3"})
-	if d := w.domain(asked); d.SlotCount() != 2 || d.ObservedCount() != 4 {
+	f.checkCustomerNames(pool, CustomerNames{[]string{"s1.mail-sqld", "s2.mail-sqld", "s3.mail-sqld"}, "rp-sqld", "links-sqld"})
+	requested := add(3, "c.test", func(c *AddDomain) { c.Names = CustomerNames{DKIM: []string{"s1", "s2"}, Bounce: "em77"} })
+	f.checkCustomerNames(requested, CustomerNames{[]string{"s1", "s2"}, "em77", "links-27t3"})
+	if d := f.domain(requested); d.SlotCount() != 2 || d.ObservedCount() != 4 {
 		t.Errorf("%d slots, %d records to check", d.SlotCount(), d.ObservedCount())
 	}
-	w.must(SetSettings{Settings: Settings{ClusterID: "test"}})
-	w.requireNames(add(4, "d.test", func(*AddDomain) {}), CustomerNames{[]string{"p-dns1-bpjg", "p-dns2-bpjg", "p-dns3-bpjg"}, "p-dns-bounce-bpjg", "links-bpjg"})
-	w.checkIndexes()
+	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test"}})
+	f.checkCustomerNames(add(4, "d.test", func(*AddDomain) {}), CustomerNames{[]string{"p-dns1-bpjg", "p-dns2-bpjg", "p-dns3-bpjg"}, "p-dns-bounce-bpjg", "links-bpjg"})
+	f.checkInvariants()
 }
 
-func TestTwoAlgorithmsHaveSlotsAndNamesOfTheirOwn(t *testing.T) {
-	w := unverified(t)
-	both := spec()
+func TestEachAlgorithmHasOwnSelectors(t *testing.T) {
+	f := newVerifyingFixture(t)
+	both := testPoolSpec()
 	both.Policy.Algorithms = append(both.Policy.Algorithms, keys.Ed25519)
-	w.must(platform.PutPool{ID: "both", Spec: both})
-	c := domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme")
+	f.mustApply(platform.PutPool{ID: "both", Spec: both})
+	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
 	c.Pool, c.Standby = "both", nil
 	c.Active = append(c.Active, keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=E", Sealed: []byte("sealed")})
-	w.must(c)
-	d := w.domain(tok(1))
-	w.requireNames(d.ID, CustomerNames{[]string{"acme1-cxas", "acme2-cxas", "acme3-cxas", "acme-ed1-cxas", "acme-ed2-cxas", "acme-ed3-cxas"}, "acme-bounce-cxas", "links-cxas"})
+	f.mustApply(c)
+	d := f.domain(testID(1))
+	f.checkCustomerNames(d.ID, CustomerNames{[]string{"acme1-cxas", "acme2-cxas", "acme3-cxas", "acme-ed1-cxas", "acme-ed2-cxas", "acme-ed3-cxas"}, "acme-bounce-cxas", "links-cxas"})
 	for _, k := range d.Ring().Keys {
 		want := map[keys.Algorithm]string{keys.RSA2048: "acme1-cxas", keys.Ed25519: "acme-ed1-cxas"}[k.Algorithm]
 		if got := d.Selector(k); got != want {
 			t.Errorf("the key of %s has the selector %s, want %s", k.Algorithm, got, want)
 		}
 	}
-	w.must(w.seen(d.ID, StatusMissing, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing, StatusMissing, StatusMissing))
-	if d = w.domain(tok(1)); d.State != DomainVerified || !d.IsVerifiable() || d.Ring().Observed.NumSlots != 3 {
+	f.mustApply(f.newDNSCheck(d.ID, StatusMissing, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing, StatusMissing, StatusMissing))
+	if d = f.domain(testID(1)); d.State != DomainVerified || !d.IsVerifiable() || d.Ring().Observed.NumSlots != 3 {
 		t.Errorf("%s, verifiable: %t", d.State, d.IsVerifiable())
 	}
 }
 
 // Two accounts have the same customer, or a stranger claims the name. Nobody's records ever change for that.
-func TestEachAccountHasNamesOfItsOwn(t *testing.T) {
-	w := unverified(t)
-	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "zeta"))
-	w.must(domainOf(tok(2), "customer.test", zone.ModeCNAME, "acme"))
-	first, second := w.domain(tok(1)).Names, w.domain(tok(2)).Names
-	for _, n := range first.list() {
-		if slices.Contains(second.list(), n) {
+func TestTenantsGetDistinctCustomerNames(t *testing.T) {
+	f := newVerifyingFixture(t)
+	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "zeta"))
+	f.mustApply(newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme"))
+	first, second := f.domain(testID(1)).Names, f.domain(testID(2)).Names
+	for _, n := range first.relativeNames() {
+		if slices.Contains(second.relativeNames(), n) {
 			t.Errorf("both accounts have the name %s", n)
 		}
 	}
-	w.prove(tok(2))
-	w.prove(tok(1))
-	w.requireNames(tok(1), first)
-	w.requireNames(tok(2), second)
-	w.checkIndexes()
+	f.verifyDomain(testID(2))
+	f.verifyDomain(testID(1))
+	f.checkCustomerNames(testID(1), first)
+	f.checkCustomerNames(testID(2), second)
+	f.checkInvariants()
 
-	c := domainOf(tok(4), "customer.test", zone.ModeCNAME, "fourth")
-	w.must(accounts.AddTenant{ID: "fourth"})
+	c := newAddDomain(testID(4), "customer.test", zone.ModeCNAME, "fourth")
+	f.mustApply(accounts.AddTenant{ID: "fourth"})
 	c.Names = CustomerNames{Bounce: second.Bounce}
-	w.refuse(c, apply.KindConflict, "names", tok(2).String(), second.Bounce, "choose another")
+	f.mustReject(c, apply.KindConflict, "names", testID(2).String(), second.Bounce, "choose another")
 }
 
 // A stranger adds the victim's domain with the names that the victim's DNS has had for years. It proves nothing, so the
 // victim can still move in with these names.
-func TestNamesOfDomainsThatProveNothingAreFree(t *testing.T) {
-	w := unverified(t)
+func TestUnprovenDomainReservesNoCustomerNames(t *testing.T) {
+	f := newVerifyingFixture(t)
 	names := CustomerNames{DKIM: []string{"s1", "s2", "s3"}, Bounce: "em77", Tracking: "go"}
-	stranger, victim := domainOf(tok(1), "customer.test", zone.ModeCNAME, "zeta"), domainOf(tok(2), "customer.test", zone.ModeCNAME, "acme")
-	stranger.Names, victim.Names = names, names
-	w.must(stranger)
-	w.must(victim)
-	w.requireNames(tok(2), names)
-	w.prove(tok(2))
-	w.must(accounts.AddTenant{ID: "third"})
-	late := domainOf(tok(3), "customer.test", zone.ModeCNAME, "third")
+	attacker, victim := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "zeta"), newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme")
+	attacker.Names, victim.Names = names, names
+	f.mustApply(attacker)
+	f.mustApply(victim)
+	f.checkCustomerNames(testID(2), names)
+	f.verifyDomain(testID(2))
+	f.mustApply(accounts.AddTenant{ID: "third"})
+	late := newAddDomain(testID(3), "customer.test", zone.ModeCNAME, "third")
 	late.Names = CustomerNames{Bounce: "em77"}
-	w.refuse(late, apply.KindConflict, "names", "em77", "choose another")
-	w.checkIndexes()
+	f.mustReject(late, apply.KindConflict, "names", "em77", "choose another")
+	f.checkInvariants()
 }
 
-func TestBadNamesAreRefused(t *testing.T) {
-	w := unverified(t)
+func TestCustomerNamesValidation(t *testing.T) {
+	f := newVerifyingFixture(t)
 	for _, c := range []struct {
-		names CustomerNames
-		field string
-		says  string
+		names    CustomerNames
+		field    string
+		wantText string
 	}{
 		{CustomerNames{DKIM: []string{"a", "b", "c", "d"}}, "names.dkim", "2 or 3"},
 		{CustomerNames{DKIM: []string{"a"}}, "names.dkim", "2 or 3"},
@@ -124,13 +124,13 @@ func TestBadNamesAreRefused(t *testing.T) {
 		{CustomerNames{Tracking: "_x"}, "names.click", "one label"},
 		{CustomerNames{Bounce: "links", Tracking: "links"}, "names", "twice"},
 	} {
-		add := domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme")
+		add := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
 		add.Names = c.names
-		w.refuse(add, apply.KindInvalid, c.field, c.says)
+		f.mustReject(add, apply.KindInvalid, c.field, c.wantText)
 	}
-	delegated := domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme")
+	delegated := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
 	delegated.Names.Bounce = "rp"
-	w.refuse(delegated, apply.KindInvalid, "names", "cname")
+	f.mustReject(delegated, apply.KindInvalid, "names", "cname")
 	for _, c := range []struct {
 		pattern platform.NamePattern
 		field   string
@@ -138,50 +138,50 @@ func TestBadNamesAreRefused(t *testing.T) {
 		{platform.NamePattern{DKIM: "s"}, "names.dkim"}, {platform.NamePattern{DKIM: "{n}{n}"}, "names.dkim"}, {platform.NamePattern{DKIM: "-{n}"}, "names.dkim"},
 		{platform.NamePattern{Bounce: "a.b"}, "names.bounce"}, {platform.NamePattern{Tracking: "*"}, "names.click"},
 	} {
-		pool := spec()
+		pool := testPoolSpec()
 		pool.Names = c.pattern
-		w.refuse(platform.PutPool{ID: "odd", Spec: pool}, apply.KindInvalid, c.field)
+		f.mustReject(platform.PutPool{ID: "odd", Spec: pool}, apply.KindInvalid, c.field)
 	}
 }
 
 // A name that does not fit is refused when the domain is added, not when the customer adds it.
-func TestNamesThatDoNotFitAreRefused(t *testing.T) {
-	w := unverified(t)
+func TestAddDomainRejectsOverlongRecordNames(t *testing.T) {
+	f := newVerifyingFixture(t)
 	long := strings.Repeat(strings.Repeat("x", 59)+".", 4) + "test"
-	w.refuse(domainOf(tok(1), long, zone.ModeCNAME, "acme"), apply.KindInvalid, "domain", "too long")
+	f.mustReject(newAddDomain(testID(1), long, zone.ModeCNAME, "acme"), apply.KindInvalid, "domain", "too long")
 }
 
-func TestNamesChangeUntilTheDomainIsFirstVerified(t *testing.T) {
-	w := unverified(t)
-	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
-	w.must(domainOf(tok(2), "customer.test", zone.ModeCNAME, "zeta"))
-	w.must(w.seen(tok(1), StatusMissing))
-	w.must(PatchDomain{ID: tok(1), Names: &CustomerNames{DKIM: []string{"x1", "x2", "x3"}, Tracking: "go"}})
-	w.requireNames(tok(1), CustomerNames{[]string{"x1", "x2", "x3"}, "acme-bounce-cxas", "go"})
-	w.refuse(PatchDomain{ID: tok(1), Names: &CustomerNames{DKIM: []string{"x1", "x2"}}}, apply.KindInvalid, "names.dkim", "want 3")
-	w.prove(tok(1))
-	w.refuse(PatchDomain{ID: tok(2), Names: &CustomerNames{Tracking: "go"}}, apply.KindConflict, "names", tok(1).String())
-	w.refuse(PatchDomain{ID: tok(1), Names: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "names", "stay")
-	w.must(w.seen(tok(1), StatusMissing))
-	w.refuse(PatchDomain{ID: tok(1), Names: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "names", "stay")
+func TestCustomerNamesFixedAfterVerification(t *testing.T) {
+	f := newVerifyingFixture(t)
+	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
+	f.mustApply(newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "zeta"))
+	f.mustApply(f.newDNSCheck(testID(1), StatusMissing))
+	f.mustApply(PatchDomain{ID: testID(1), Names: &CustomerNames{DKIM: []string{"x1", "x2", "x3"}, Tracking: "go"}})
+	f.checkCustomerNames(testID(1), CustomerNames{[]string{"x1", "x2", "x3"}, "acme-bounce-cxas", "go"})
+	f.mustReject(PatchDomain{ID: testID(1), Names: &CustomerNames{DKIM: []string{"x1", "x2"}}}, apply.KindInvalid, "names.dkim", "want 3")
+	f.verifyDomain(testID(1))
+	f.mustReject(PatchDomain{ID: testID(2), Names: &CustomerNames{Tracking: "go"}}, apply.KindConflict, "names", testID(1).String())
+	f.mustReject(PatchDomain{ID: testID(1), Names: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "names", "stay")
+	f.mustApply(f.newDNSCheck(testID(1), StatusMissing))
+	f.mustReject(PatchDomain{ID: testID(1), Names: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "names", "stay")
 }
 
-func TestOnePlatformZoneIsEnough(t *testing.T) {
-	w := unverified(t)
-	w.must(platform.RemoveZone{Apex: name("p-dns.example")})
-	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
-	for _, r := range w.domain(tok(1)).CustomerRecords() {
-		if !r.Target.In(name("p-dns.test")) {
+func TestTargetsUseOneOrTwoPlatformZones(t *testing.T) {
+	f := newVerifyingFixture(t)
+	f.mustApply(platform.RemoveZone{Apex: mustName("p-dns.example")})
+	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
+	for _, r := range f.domain(testID(1)).CustomerRecords() {
+		if !r.Target.In(mustName("p-dns.test")) {
 			t.Errorf("%s leads to %s", r.Owner, r.Target)
 		}
 	}
 	// More than two are of no use to a customer who adds five records.
 	for _, apex := range []string{"p-dns.example", "third.test"} {
-		w.must(platform.PutZone{Apex: name(apex), Contact: name("hostmaster.p-dns.test"), Internal: false})
+		f.mustApply(platform.PutZone{Apex: mustName(apex), Contact: mustName("hostmaster.p-dns.test"), Internal: false})
 	}
-	w.must(domainOf(tok(2), "other.test", zone.ModeCNAME, "acme"))
+	f.mustApply(newAddDomain(testID(2), "other.test", zone.ModeCNAME, "acme"))
 	var numbers []uint32
-	for _, k := range w.domain(tok(2)).Targets.Keys {
+	for _, k := range f.domain(testID(2)).Targets.Keys {
 		numbers = append(numbers, k.Platform)
 	}
 	if !slices.Equal(numbers, []uint32{1, 3, 1}) {
@@ -190,77 +190,77 @@ func TestOnePlatformZoneIsEnough(t *testing.T) {
 }
 
 // An import brings a customer whose records have stood for years.
-func TestDomainInUseIsVerifiedFromTheStart(t *testing.T) {
-	w := unverified(t)
-	live := domainOf(tok(1), "send.customer.test", zone.ModeCNAME, "acme")
+func TestDomainAlreadyInUseStartsVerified(t *testing.T) {
+	f := newVerifyingFixture(t)
+	live := newAddDomain(testID(1), "send.customer.test", zone.ModeCNAME, "acme")
 	live.AlreadyInUse = true
-	w.must(live)
-	d := w.domain(tok(1))
+	f.mustApply(live)
+	d := f.domain(testID(1))
 	if d.State != DomainVerified || !d.IsVerifiable() || d.SigningScope() != d.Name || d.Observed[1] != (ObservedRecord{}) {
 		t.Errorf("%+v", d)
 	}
-	third := domainOf(tok(2), "send.customer2.test", zone.ModeCNAME, "acme")
-	third.AlreadyInUse, third.Active[0].Selector, third.SigningScope = true, "k3", name("customer2.test")
-	w.must(third)
-	if d := w.domain(tok(2)); !d.IsVerifiable() || d.SigningScope() != name("customer2.test") || d.Observed[0] != (ObservedRecord{}) {
+	thirdSlot := newAddDomain(testID(2), "send.customer2.test", zone.ModeCNAME, "acme")
+	thirdSlot.AlreadyInUse, thirdSlot.Active[0].Selector, thirdSlot.SigningScope = true, "k3", mustName("customer2.test")
+	f.mustApply(thirdSlot)
+	if d := f.domain(testID(2)); !d.IsVerifiable() || d.SigningScope() != mustName("customer2.test") || d.Observed[0] != (ObservedRecord{}) {
 		t.Errorf("%+v", d)
 	}
-	odd := domainOf(tok(3), "send.customer3.test", zone.ModeCNAME, "acme")
-	odd.AlreadyInUse, odd.SigningScope = true, name("customer2.test")
-	w.refuse(odd, apply.KindInvalid, "signs_up_to", "customer2.test")
-	odd.SigningScope, odd.Active, odd.Standby = "", nil, nil
-	w.refuse(odd, apply.KindInvalid, "live", "key")
-	w.checkIndexes()
+	invalid := newAddDomain(testID(3), "send.customer3.test", zone.ModeCNAME, "acme")
+	invalid.AlreadyInUse, invalid.SigningScope = true, mustName("customer2.test")
+	f.mustReject(invalid, apply.KindInvalid, "signs_up_to", "customer2.test")
+	invalid.SigningScope, invalid.Active, invalid.Standby = "", nil, nil
+	f.mustReject(invalid, apply.KindInvalid, "live", "key")
+	f.checkInvariants()
 }
 
 // A domain that is in use takes its zone from one that was lost.
-func TestDomainInUseTakesTheZoneOfALostOne(t *testing.T) {
-	w := unverified(t)
-	old := w.claim(1, "send.customer.test", "acme")
-	w.prove(old)
-	w.must(w.seen(old, StatusMissing))
-	live := domainOf(tok(2), "send.customer.test", zone.ModeDelegated, "zeta")
+func TestDomainAlreadyInUseReplacesLostDomain(t *testing.T) {
+	f := newVerifyingFixture(t)
+	old := f.addDelegated(1, "send.customer.test", "acme")
+	f.verifyDomain(old)
+	f.mustApply(f.newDNSCheck(old, StatusMissing))
+	live := newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "zeta")
 	live.AlreadyInUse = true
-	w.refuse(live, apply.KindConflict, "domain", old.String())
-	w.later(lostAfter)
-	w.must(w.seen(old, StatusMissing))
-	w.must(live)
-	if _, ok := w.served(old, "send.customer.test", zone.TypeMX); ok || w.domain(old).VerifiedAt != 0 {
+	f.mustReject(live, apply.KindConflict, "domain", old.String())
+	f.advanceClock(lostTimeout)
+	f.mustApply(f.newDNSCheck(old, StatusMissing))
+	f.mustApply(live)
+	if _, ok := f.servedRRset(old, "send.customer.test", zone.TypeMX); ok || f.domain(old).VerifiedAt != 0 {
 		t.Error("two domains answer one zone")
 	}
-	w.checkIndexes()
+	f.checkInvariants()
 }
 
 // A customer's k2 may be the first slot's name. Then k2 is that key, for everybody.
-func TestKeyIsFoundByTheSelectorThatSignersUse(t *testing.T) {
-	w := newWorld(t)
-	c := domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme")
+func TestCustomerSelectorTakesPrecedenceOverSlotName(t *testing.T) {
+	f := newFixture(t)
+	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
 	c.Names.DKIM = []string{"k2", "k3", "k1"}
-	w.must(c)
-	w.must(RevokeKey{Domain: tok(1), Selector: "k3"})
-	ring := w.domain(tok(1)).Ring()
+	f.mustApply(c)
+	f.mustApply(RevokeKey{Domain: testID(1), Selector: "k3"})
+	ring := f.domain(testID(1)).Ring()
 	if k, ok := ring.KeyBySelector("k2"); !ok || k.Stage != keys.Revoked {
 		t.Errorf("the key in the second slot is %s", k.Stage)
 	}
-	w.refuse(RevokeKey{Domain: tok(1), Selector: "k2"}, apply.KindTooEarly, "selector", `"k2"`) // it signs
+	f.mustReject(RevokeKey{Domain: testID(1), Selector: "k2"}, apply.KindTooEarly, "selector", `"k2"`) // it signs
 }
 
 // An import of many customers does not wait for their keys.
-func TestDomainWithoutKeysGetsThemAndSigns(t *testing.T) {
+func TestDomainAddedWithoutKeysGetsKeys(t *testing.T) {
 	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
-		w := unverified(t)
-		c := domainOf(tok(1), "send.customer.test", mode, "acme")
+		f := newVerifyingFixture(t)
+		c := newAddDomain(testID(1), "send.customer.test", mode, "acme")
 		c.Active, c.Standby = nil, nil
-		w.must(c)
-		w.prove(tok(1))
-		if d := w.domain(tok(1)); d.State != DomainVerified || d.IsVerifiable() {
+		f.mustApply(c)
+		f.verifyDomain(testID(1))
+		if d := f.domain(testID(1)); d.State != DomainVerified || d.IsVerifiable() {
 			t.Errorf("%s, verifiable: %t", d.State, d.IsVerifiable())
 		}
-		w.checkIndexes()
-		w.runDue()
-		if d := w.domain(tok(1)); !d.IsVerifiable() {
+		f.checkInvariants()
+		f.runDueTasks()
+		if d := f.domain(testID(1)); !d.IsVerifiable() {
 			t.Errorf("in mode %d its keys are %+v", mode, d.Ring().Keys)
 		}
-		w.checkIndexes()
+		f.checkInvariants()
 	}
 }

@@ -27,13 +27,13 @@ func (t *tables) skipKeyCacheWait(ring keys.Ring) keys.Ring {
 
 // skipRecordCacheWait returns seen unchanged, except in the demo, where keys do not wait for caches
 // to drop the previous answer of the customer's DNS.
-func (t *tables) skipRecordCacheWait(seen []ObservedRecord) []ObservedRecord {
+func (t *tables) skipRecordCacheWait(observed []ObservedRecord) []ObservedRecord {
 	if !t.settings().SkipsCacheWait() {
-		return seen
+		return observed
 	}
-	seen = slices.Clone(seen)
-	for i := range seen {
-		seen[i].CacheExpiry = 0
+	observed = slices.Clone(observed)
+	for i := range observed {
+		observed[i].CacheExpiry = 0
 	}
-	return seen
+	return observed
 }

@@ -14,39 +14,39 @@ var (
 )
 
 // withNewCustomer returns a cluster with one CNAME domain, tok(1), whose records were found just now.
-func withNewCustomer(t *testing.T, s Settings) *world {
-	w := newWorld(t)
-	w.must(SetSettings{Settings: s})
-	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
-	w.prove(tok(1))
-	w.runDue()
-	return w
+func newFixtureWithNewCustomer(t *testing.T, s Settings) *fixture {
+	f := newFixture(t)
+	f.mustApply(SetSettings{Settings: s})
+	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
+	f.verifyDomain(testID(1))
+	f.runDueTasks()
+	return f
 }
 
 func TestDemoSkipsCacheWait(t *testing.T) {
-	w := withNewCustomer(t, demoSettings)
-	rotate := RotateKeys{Domain: tok(1), To: RotateToNext}
+	f := newFixtureWithNewCustomer(t, demoSettings)
+	rotate := RotateKeys{Domain: testID(1), To: RotateToNext}
 	for _, want := range []string{"k2", "k3"} {
-		w.must(rotate)
-		ring := w.domain(tok(1)).Ring()
+		f.mustApply(rotate)
+		ring := f.domain(testID(1)).Ring()
 		if got, _ := ring.ActiveKey(keys.RSA2048); got.Selector != want {
 			t.Fatalf("active key = %q, want %q", got.Selector, want)
 		}
-		if !ring.IsVerifiable(w.at) {
+		if !ring.IsVerifiable(f.now) {
 			t.Errorf("Verifiable(now) = false with %s active, want true", want)
 		}
-		w.runDue()
+		f.runDueTasks()
 	}
 	// Old keys stay published as long as in production.
-	w.refuse(rotate, apply.KindTooEarly, "key", "all 3 selectors", "authd key list customer.test")
+	f.mustReject(rotate, apply.KindTooEarly, "key", "all 3 selectors", "authd key list customer.test")
 }
 
 func TestDemoWaitsForAllNodes(t *testing.T) {
-	w := withNewCustomer(t, demoSettings)
-	rotate := RotateKeys{Domain: tok(1), To: RotateToNext}
-	w.must(rotate)
-	w.must(w.stepOf(w.m.Due(1, w.at)[0])) // publishes the next key
-	w.refuse(rotate, apply.KindTooEarly, "key", "not every serving node has confirmed")
+	f := newFixtureWithNewCustomer(t, demoSettings)
+	rotate := RotateKeys{Domain: testID(1), To: RotateToNext}
+	f.mustApply(rotate)
+	f.mustApply(f.commandForTask(f.st.Due(1, f.now)[0])) // publishes the next key
+	f.mustReject(rotate, apply.KindTooEarly, "key", "not every serving node has confirmed")
 }
 
 func TestCacheWaitIsEnforcedOutsideDemo(t *testing.T) {
@@ -58,14 +58,14 @@ func TestCacheWaitIsEnforcedOutsideDemo(t *testing.T) {
 		"dev --examples mode": {ClusterID: "test", Brand: "acme", VerificationDisabled: true, DemoTenant: "acme"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := withNewCustomer(t, s)
-			rotate := RotateKeys{Domain: tok(1), To: RotateToNext}
+			f := newFixtureWithNewCustomer(t, s)
+			rotate := RotateKeys{Domain: testID(1), To: RotateToNext}
 			for range 2 {
-				w.at += wait - 1
-				w.refuse(rotate, apply.KindTooEarly, "key")
-				w.at += 1 + keys.ClockMargin
-				w.must(rotate)
-				w.runDue()
+				f.now += wait - 1
+				f.mustReject(rotate, apply.KindTooEarly, "key")
+				f.now += 1 + keys.ClockMargin
+				f.mustApply(rotate)
+				f.runDueTasks()
 			}
 		})
 	}

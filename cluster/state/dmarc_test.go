@@ -10,12 +10,12 @@ import (
 )
 
 // recordsAt shows the records of a platform zone at a name and below it.
-func (w *world) recordsAt(host string) string {
-	w.t.Helper()
-	p, _ := w.m.PlatformConfig().ZoneByApex(name("p-dns.test"))
+func (f *fixture) platformRecordsUnder(host string) string {
+	f.t.Helper()
+	p, _ := f.st.PlatformConfig().ZoneByApex(mustName("p-dns.test"))
 	var list []string
 	for _, s := range p.ServedRRsets() {
-		if s.Owner.In(name(host)) {
+		if s.Owner.In(mustName(host)) {
 			for _, data := range s.Data {
 				list = append(list, fmt.Sprintf("%s %s %q", s.Owner.Host(), s.Type, data))
 			}
@@ -26,40 +26,40 @@ func (w *world) recordsAt(host string) string {
 }
 
 // Customers copy the name of their own domain. It has the shared policy until somebody sets another, and goes on if no host takes reports.
-func TestEachDomainHasANameForItsPolicy(t *testing.T) {
+func TestEachDomainHasOwnDMARCTarget(t *testing.T) {
 	for _, c := range []struct {
 		domain string
 		mode   zone.Mode
 	}{{"customer.test", zone.ModeCNAME}, {"send.customer.test", zone.ModeDelegated}} {
-		w := newWorld(t)
-		w.must(domainOf(tok(1), c.domain, c.mode, "acme"))
-		if offered := w.m.OfferedDMARCTarget(w.domain(tok(1))); offered != "" {
+		f := newFixture(t)
+		f.mustApply(newAddDomain(testID(1), c.domain, c.mode, "acme"))
+		if offered := f.st.OfferedDMARCTarget(f.domain(testID(1))); offered != "" {
 			t.Errorf("without a host for reports, customers are offered %s", offered)
 		}
-		chosen := w.m.Settings()
-		chosen.DMARCReportHost = name("reports.p-dns.test")
-		w.must(SetSettings{Settings: chosen})
+		settings := f.st.Settings()
+		settings.DMARCReportHost = mustName("reports.p-dns.test")
+		f.mustApply(SetSettings{Settings: settings})
 		const shared = `*.dmarc.p-dns.test CNAME "\x06_dmarc\areports\x05p-dns\x04test\x00"`
-		own := w.m.OfferedDMARCTarget(w.domain(tok(1)))
-		if own != name(tok(1).String()+".dmarc.p-dns.test") || w.recordsAt("dmarc.p-dns.test") != shared {
-			t.Errorf("%s is offered %s, of\n%s", c.domain, own, w.recordsAt("dmarc.p-dns.test"))
+		target := f.st.OfferedDMARCTarget(f.domain(testID(1)))
+		if target != mustName(testID(1).String()+".dmarc.p-dns.test") || f.platformRecordsUnder("dmarc.p-dns.test") != shared {
+			t.Errorf("%s is offered %s, of\n%s", c.domain, target, f.platformRecordsUnder("dmarc.p-dns.test"))
 		}
 		policy := "v=DMARC1; p=reject"
-		w.must(PatchDomain{ID: tok(1), DMARC: &policy})
-		if is := w.m.OfferedDMARCTarget(w.domain(tok(1))); is != own {
-			t.Errorf("with a policy of its own, %s is offered %s", c.domain, is)
+		f.mustApply(PatchDomain{ID: testID(1), DMARC: &policy})
+		if got := f.st.OfferedDMARCTarget(f.domain(testID(1))); got != target {
+			t.Errorf("with a policy of its own, %s is offered %s", c.domain, got)
 		}
-		if text, ok := w.domain(tok(1)).Answers.LookupTXT(own); text != policy {
+		if text, ok := f.domain(testID(1)).Answers.LookupTXT(target); text != policy {
 			t.Errorf("%s has %q there, %t", c.domain, text, ok)
 		}
-		none := ""
-		w.must(PatchDomain{ID: tok(1), DMARC: &none})
-		if text, ok := w.domain(tok(1)).Answers.LookupTXT(own); ok {
+		empty := ""
+		f.mustApply(PatchDomain{ID: testID(1), DMARC: &empty})
+		if text, ok := f.domain(testID(1)).Answers.LookupTXT(target); ok {
 			t.Errorf("%s hides the shared policy with %q", c.domain, text)
 		}
-		chosen.DMARCReportHost = ""
-		w.must(SetSettings{Settings: chosen})
-		if got := w.recordsAt("dmarc.p-dns.test"); got != shared {
+		settings.DMARCReportHost = ""
+		f.mustApply(SetSettings{Settings: settings})
+		if got := f.platformRecordsUnder("dmarc.p-dns.test"); got != shared {
 			t.Errorf("without reports, customers' records point to\n%s", got)
 		}
 	}

@@ -15,11 +15,11 @@ const (
 	PriorityNormal        Priority = iota // everything else, in order of time
 	PriorityStandbyKey                    // the next key of a domain that has one already
 	PriorityPendingDomain                 // keys of a domain whose customer has not added the records yet
-	turns
+	numPriorities
 )
 
 // turnAfter separates the parts of the queue. It is later than any time.
-const turnAfter = 1 << 40
+const priorityOffset = 1 << 40
 
 // Task is one step that is due, as DueAfter found it.
 type DueTask struct {
@@ -28,34 +28,34 @@ type DueTask struct {
 	Expire bool      // the domain itself ends (ExpireDomain)
 	Step   keys.Step // otherwise
 
-	wake int64 // where the domain stands in the queue
+	queueTime int64 // where the domain stands in the queue
 }
 
 // CanWait says that a task's domain waits for a key that nobody misses yet.
-func (t DueTask) IsLowPriority() bool { return t.wake >= turnAfter }
+func (t DueTask) IsLowPriority() bool { return t.queueTime >= priorityOffset }
 
 // Behind says whether a task's domain stands behind another's in the queue.
 func (t DueTask) IsQueuedAfter(other DueTask) bool {
-	return dueKey(t.wake, t.Domain) > dueKey(other.wake, other.Domain)
+	return timeKey(t.queueTime, t.Domain) > timeKey(other.queueTime, other.Domain)
 }
 
 // DueAfter lists tasks that are due at a time, the earliest first, and keys that can wait after all
 // others. It begins behind the domain of
 // the given task, so that a caller can get past tasks that have to wait. The zero Task is the
 // beginning. The list has at most limit tasks, and the remaining tasks of its last domain.
-func (m State) DueTasksAfter(last DueTask, limit int, at int64) (list []DueTask) {
-	t := m.tables()
+func (st State) DueTasksAfter(last DueTask, limit int, at int64) (list []DueTask) {
+	t := st.tables()
 	from := ""
 	if last != (DueTask{}) {
-		from = dueKey(last.wake, last.Domain) + "\x00"
+		from = timeKey(last.queueTime, last.Domain) + "\x00"
 	}
-	for turn := Priority(last.wake / turnAfter); turn < turns; turn++ {
-		t.indexes[byDue].Ascend(max(from, dueKey(int64(turn)*turnAfter, ID{})), func(key string, _ struct{}) bool {
-			wake := wakeOf(key)
-			if wake > at+int64(turn)*turnAfter || len(list) >= limit {
+	for priority := Priority(last.queueTime / priorityOffset); priority < numPriorities; priority++ {
+		t.indexes[byDueTime].Ascend(max(from, timeKey(int64(priority)*priorityOffset, ID{})), func(key string, _ struct{}) bool {
+			queueTime := timeOfKey(key)
+			if queueTime > at+int64(priority)*priorityOffset || len(list) >= limit {
 				return false
 			}
-			list = append(list, t.tasks(idOf(key[8:]), wake, at)...)
+			list = append(list, t.dueTasks(idFromKey(key[8:]), queueTime, at)...)
 			return true
 		})
 	}
@@ -63,30 +63,30 @@ func (m State) DueTasksAfter(last DueTask, limit int, at int64) (list []DueTask)
 }
 
 // wakeOf is the time in a key of the queue.
-func wakeOf(key string) int64 { return int64(binary.BigEndian.Uint64([]byte(key[:8]))) }
+func timeOfKey(key string) int64 { return int64(binary.BigEndian.Uint64([]byte(key[:8]))) }
 
 // AwaitsFirstKey says whether the first key of a domain is not made yet.
-func (m State) AwaitsFirstKey(d *Domain) bool {
+func (st State) AwaitsFirstKey(d *Domain) bool {
 	ring := d.Ring()
-	step, _, ok := ring.NextStep(m.tables().policy(d))
-	_, signs := ring.ActiveKey(step.Algorithm)
-	return ok && !signs && step.Kind == keys.StepPublish
+	step, _, ok := ring.NextStep(st.tables().policy(d))
+	_, hasActive := ring.ActiveKey(step.Algorithm)
+	return ok && !hasActive && step.Kind == keys.StepPublish
 }
 
 // KeysBefore is how many keys are made before the first one of a domain. False: the domain does not
 // wait for its first key.
-func (m State) FirstKeyQueuePosition(d *Domain) (n int, waits bool) {
-	t := m.tables()
-	if !m.AwaitsFirstKey(d) {
+func (st State) FirstKeyQueuePosition(d *Domain) (n int, ok bool) {
+	t := st.tables()
+	if !st.AwaitsFirstKey(d) {
 		return 0, false
 	}
 	if d.Priority == PriorityNormal {
 		return 0, true
 	}
-	own := dueKey(d.wakeAt(), d.ID)
-	for turn := PriorityStandbyKey; turn <= d.Priority; turn++ {
-		t.indexes[byDue].Ascend(dueKey(int64(turn)*turnAfter, ID{}), func(key string, _ struct{}) bool {
-			if key >= own || wakeOf(key) > t.time+int64(turn)*turnAfter {
+	ownKey := timeKey(d.dueQueueTime(), d.ID)
+	for priority := PriorityStandbyKey; priority <= d.Priority; priority++ {
+		t.indexes[byDueTime].Ascend(timeKey(int64(priority)*priorityOffset, ID{}), func(key string, _ struct{}) bool {
+			if key >= ownKey || timeOfKey(key) > t.time+int64(priority)*priorityOffset {
 				return false
 			}
 			n++
@@ -97,25 +97,25 @@ func (m State) FirstKeyQueuePosition(d *Domain) (n int, waits bool) {
 }
 
 // tasks are what is due for one domain.
-func (t *tables) tasks(id ID, wake, at int64) []DueTask {
+func (t *tables) dueTasks(id ID, queueTime, at int64) []DueTask {
 	d, ok := t.find(id)
 	if !ok {
 		panic("the queue names domain " + id.String() + " which is not there: stop this node and restore it from a snapshot")
 	}
 	if d.DeleteAt != 0 && d.DeleteAt <= at {
-		return []DueTask{{Domain: id, Expire: true, wake: wake}}
+		return []DueTask{{Domain: id, Expire: true, queueTime: queueTime}}
 	}
 	var list []DueTask
 	planned := d.Ring().PlannedSteps(t.policy(d))
 	for _, p := range planned {
 		if p.Due <= at {
-			list = append(list, DueTask{Domain: id, Tenant: d.Tenant, Step: p.Step, wake: wake})
+			list = append(list, DueTask{Domain: id, Tenant: d.Tenant, Step: p.Step, queueTime: queueTime})
 		}
 	}
 	if len(list) == 0 && len(planned) > 0 {
 		// The pool's policy was slowed down meanwhile. The command is refused as too
 		// early and puts the domain where it belongs now.
-		list = append(list, DueTask{Domain: id, Tenant: d.Tenant, Step: planned[0].Step, wake: wake})
+		list = append(list, DueTask{Domain: id, Tenant: d.Tenant, Step: planned[0].Step, queueTime: queueTime})
 	}
 	return list
 }
@@ -126,13 +126,13 @@ func (t *tables) dueAt(d *Domain, ring keys.Ring) (int64, Priority) {
 	if !ok {
 		return 0, PriorityNormal
 	}
-	return max(due, 1), turnOf(d, ring, step)
+	return max(due, 1), stepPriority(d, ring, step)
 }
 
 // turnOf is the part of the queue in which a domain waits for a step.
-func turnOf(d *Domain, ring keys.Ring, step keys.Step) Priority {
+func stepPriority(d *Domain, ring keys.Ring, step keys.Step) Priority {
 	_, urgent := ring.PendingSwitch[step.Algorithm]
-	active, signs := ring.ActiveKey(step.Algorithm)
+	active, hasActive := ring.ActiveKey(step.Algorithm)
 	switch {
 	case step.Kind != keys.StepPublish:
 		return PriorityNormal
@@ -140,60 +140,60 @@ func turnOf(d *Domain, ring keys.Ring, step keys.Step) Priority {
 		return PriorityPendingDomain
 	case urgent:
 		return PriorityNormal
-	case signs && ring.IsResolvable(active):
+	case hasActive && ring.IsResolvable(active):
 		return PriorityStandbyKey
 	}
 	return PriorityNormal // receivers can verify nothing before
 }
 
 // sweepShare is how many domains one Reschedule looks at: some milliseconds' work.
-const sweepShare = 1000
+const maxDomainsPerReschedule = 1000
 
 // sweepAll, in place of a pool's number, has all domains rescheduled.
-const sweepAll = 0
+const allPools = 0
 
 // sweep notes that a pool's domains have to be rescheduled.
-func (w *writer) sweep(pool uint32) {
-	w.sweeps = slices.DeleteFunc(slices.Clone(w.sweeps), func(s sweep) bool { return s.Pool == pool })
-	w.sweeps = append(w.sweeps, sweep{Pool: pool})
+func (w *writer) queueReschedule(pool uint32) {
+	w.rescheduleScans = slices.DeleteFunc(slices.Clone(w.rescheduleScans), func(s rescheduleScan) bool { return s.Pool == pool })
+	w.rescheduleScans = append(w.rescheduleScans, rescheduleScan{Pool: pool})
 }
 
 // reschedule goes on with the oldest sweep.
 func (w clusterRules) reschedule(Reschedule) Result {
-	if len(w.sweeps) == 0 {
-		return same
+	if len(w.rescheduleScans) == 0 {
+		return resultUnchanged
 	}
-	s := w.sweeps[0]
-	rest := slices.Clone(w.sweeps[1:])
+	s := w.rescheduleScans[0]
+	rest := slices.Clone(w.rescheduleScans[1:])
 	id := ""
-	if pool, ok := w.zones.PoolByNumber(s.Pool); ok {
+	if pool, ok := w.platformConfig.PoolByNumber(s.Pool); ok {
 		id = pool.ID
 	}
-	walked, next := 0, ""
+	scanned, next := 0, ""
 	var moved []*Domain
-	w.domains.Ascend(s.Cursor, func(key string, r record) bool {
-		if walked == sweepShare {
+	w.domains.Ascend(s.Cursor, func(key string, r storedDomain) bool {
+		if scanned == maxDomainsPerReschedule {
 			next = key
 			return false
 		}
-		walked++
-		d := w.domain(r)
-		if s.Pool != sweepAll && d.Pool != id {
+		scanned++
+		d := w.decodeDomain(r)
+		if s.Pool != allPools && d.Pool != id {
 			return true
 		}
 		ring := d.Ring()
-		if due, turn := w.dueAt(d, ring); due != d.DueAt || turn != d.Priority || w.rankExposure(d, ring) != d.exposureRank {
+		if due, priority := w.dueAt(d, ring); due != d.DueAt || priority != d.Priority || w.rankExposure(d, ring) != d.exposureRank {
 			moved = append(moved, d)
 		}
 		return true
 	})
 	for _, d := range moved {
 		old := *d
-		w.put(&old, d, d.Ring())
+		w.scheduleAndStore(&old, d, d.Ring())
 	}
 	if next != "" {
-		rest = append([]sweep{{Pool: s.Pool, Cursor: next}}, rest...)
+		rest = append([]rescheduleScan{{Pool: s.Pool, Cursor: next}}, rest...)
 	}
-	w.sweeps = rest
-	return done
+	w.rescheduleScans = rest
+	return resultChanged
 }

@@ -31,8 +31,8 @@ type envelope struct {
 // envelopeSize bounds what an entry takes beside its texts, tags and its command, in
 // bytes; tagSize what a tag takes.
 const (
-	envelopeSize = 114
-	tagSize      = 9
+	maxEnvelopeOverhead = 114
+	maxEncodedETagSize  = 9
 )
 
 // MaxUndo bounds Entry.Undo, in bytes. A part of it would do harm, so a longer one is left out.
@@ -52,7 +52,7 @@ func (e *Entry) Encode() (size int, err error) {
 			return 0, fmt.Errorf("code %d: %w", e.Command.Code(), err)
 		}
 	}
-	return len(e.body) + len(e.Actor) + len(e.Source) + len(e.Reason) + len(e.Undo) + len(e.If.ETags)*tagSize + envelopeSize, nil
+	return len(e.body) + len(e.Actor) + len(e.Source) + len(e.Reason) + len(e.Undo) + len(e.If.ETags)*maxEncodedETagSize + maxEnvelopeOverhead, nil
 }
 
 // EncodeBatch packs entries into one log entry's data. Equal entries encode to
@@ -68,10 +68,10 @@ func EncodeBatch(entries []Entry) ([]byte, error) {
 			return nil, fmt.Errorf("encoding batch: entry %d: %w", i, err)
 		}
 		out[i] = envelope{Code: e.Command.Code(), At: e.At, Actor: e.Actor, Source: e.Source, Reason: e.Reason, Body: e.body, Undo: e.Undo, Kind: e.ActorKind}
-		if e.Idempotency.asked() {
+		if e.Idempotency.isSet() {
 			out[i].Idempotency = &entries[i].Idempotency
 		}
-		if e.If.asked() {
+		if e.If.isSet() {
 			out[i].If = &entries[i].If
 		}
 	}
@@ -90,12 +90,12 @@ func (e Entry) check() error {
 	switch {
 	case e.At < 0:
 		return fmt.Errorf("time %d is before 1970", e.At)
-	case len(e.Actor) > maxActor:
-		return fmt.Errorf("actor of %d bytes, at most %d", len(e.Actor), maxActor)
+	case len(e.Actor) > maxActorLen:
+		return fmt.Errorf("actor of %d bytes, at most %d", len(e.Actor), maxActorLen)
 	case e.ActorKind > ActorSetupLink:
 		return fmt.Errorf("unknown actor kind %d", e.ActorKind)
-	case len(e.Source) > maxSource:
-		return fmt.Errorf("source of %d bytes, at most %d", len(e.Source), maxSource)
+	case len(e.Source) > maxSourceLen:
+		return fmt.Errorf("source of %d bytes, at most %d", len(e.Source), maxSourceLen)
 	case len(e.Reason) > apply.MaxReasonLen:
 		return fmt.Errorf("reason of %d bytes, at most %d", len(e.Reason), apply.MaxReasonLen)
 	case len(e.Undo) > MaxUndoSize:
@@ -116,31 +116,31 @@ func DecodeBatch(data []byte) ([]Entry, error) {
 		return nil, fmt.Errorf("decoding batch: %d bytes, at most %d", len(data), maxBatchBytes)
 	}
 	if data[0] != batchVersion {
-		return nil, fmt.Errorf("decoding batch: %w", otherRelease("version %d, and this program reads %d", data[0], batchVersion))
+		return nil, fmt.Errorf("decoding batch: %w", otherReleaseError("version %d, and this program reads %d", data[0], batchVersion))
 	}
 	var in []envelope
 	if err := apply.Unmarshal(data[1:], &in); err != nil {
-		return nil, fmt.Errorf("decoding batch: %w", otherRelease("%w", err))
+		return nil, fmt.Errorf("decoding batch: %w", otherReleaseError("%w", err))
 	}
 	if len(in) == 0 || len(in) > MaxBatchCommands {
 		return nil, fmt.Errorf("decoding batch: %d commands, want 1 to %d", len(in), MaxBatchCommands)
 	}
 	entries := make([]Entry, len(in))
-	for i, v := range in {
-		kind, ok := commandOf(v.Code)
+	for i, env := range in {
+		info, ok := lookupCommand(env.Code)
 		if !ok {
-			return nil, fmt.Errorf("decoding batch: entry %d: %w", i, otherRelease("this program doesn't know command code %d", v.Code))
+			return nil, fmt.Errorf("decoding batch: entry %d: %w", i, otherReleaseError("this program doesn't know command code %d", env.Code))
 		}
-		c, err := kind.decode(v.Body)
+		c, err := info.decode(env.Body)
 		if err != nil {
 			return nil, fmt.Errorf("decoding batch: entry %d: %w", i, err)
 		}
-		entries[i] = Entry{At: v.At, Actor: v.Actor, ActorKind: v.Kind, Source: v.Source, Reason: v.Reason, Undo: v.Undo, Command: c}
-		if v.Idempotency != nil {
-			entries[i].Idempotency = *v.Idempotency
+		entries[i] = Entry{At: env.At, Actor: env.Actor, ActorKind: env.Kind, Source: env.Source, Reason: env.Reason, Undo: env.Undo, Command: c}
+		if env.Idempotency != nil {
+			entries[i].Idempotency = *env.Idempotency
 		}
-		if v.If != nil {
-			entries[i].If = *v.If
+		if env.If != nil {
+			entries[i].If = *env.If
 		}
 		if err := entries[i].check(); err != nil {
 			return nil, fmt.Errorf("decoding batch: entry %d: %w", i, err)

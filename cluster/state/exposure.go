@@ -12,14 +12,14 @@ import (
 //
 // It does not matter whether d is leaving or its tenant is suspended: an attacker needs only the
 // public key in DNS.
-func (m State) Exposures(d *Domain, at int64) []keys.Exposure {
-	t := m.tables()
-	if !d.reachable() {
+func (st State) Exposures(d *Domain, at int64) []keys.Exposure {
+	t := st.tables()
+	if !d.wasEverResolvable() {
 		return nil
 	}
 	var marking []*BulkRotation
 	for r := range t.rotations.All() {
-		if r.mustMark(d) {
+		if r.hasYetToMark(d) {
 			marking = append(marking, r)
 		}
 	}
@@ -28,16 +28,16 @@ func (m State) Exposures(d *Domain, at int64) []keys.Exposure {
 	}
 	ring := d.Ring()
 	for _, r := range marking {
-		ring = t.mark(r, d, ring)
+		ring = t.markCompromised(r, d, ring)
 	}
 	return ring.Exposures(at, t.policy(d))
 }
 
 // reachable reports whether receivers may ever have found a key of d. It is false for a claim of
 // which the customer's DNS has no record, so that a stranger's claim raises no alert.
-func (d *Domain) reachable() bool {
-	found := func(s ObservedRecord) bool { return s.Status == StatusFound }
-	if !d.unproven() || slices.ContainsFunc(d.proofs(), found) {
+func (d *Domain) wasEverResolvable() bool {
+	isFound := func(s ObservedRecord) bool { return s.Status == StatusFound }
+	if !d.isUnproven() || slices.ContainsFunc(d.proofRecords(), isFound) {
 		return true
 	}
 	// In CNAME mode, a key is activated only after a proof, which the domain may have lost since.
@@ -96,8 +96,8 @@ func (s ExposureSummary) Exposed() bool {
 
 // SummarizeExposures summarizes [Machine.Exposures] over all domains. Its cost depends on limit,
 // the number of domains that it examines, and not on the number of domains that exist.
-func (m State) SummarizeExposures(at int64, limit int) ExposureSummary {
-	t := m.tables()
+func (st State) SummarizeExposures(at int64, limit int) ExposureSummary {
+	t := st.tables()
 	s := ExposureSummary{Deleted: at < t.deletedExposure}
 	for r := range t.rotations.All() {
 		s.MarkingCompromised = s.MarkingCompromised || r.MarkingCompromised
@@ -108,7 +108,7 @@ func (m State) SummarizeExposures(at int64, limit int) ExposureSummary {
 	openEnded := s.MarkingCompromised
 	examined := 0
 	t.indexes[byExposure].Scan(func(key string, _ struct{}) bool {
-		if exposureOrder(wakeOf(key)) <= at {
+		if exposureOrder(timeOfKey(key)) <= at {
 			return false
 		}
 		if examined == limit {
@@ -116,8 +116,8 @@ func (m State) SummarizeExposures(at int64, limit int) ExposureSummary {
 			return false
 		}
 		examined++
-		d, _ := t.find(idIn(key))
-		exposures := m.Exposures(d, at)
+		d, _ := t.find(idAtEndOfKey(key))
+		exposures := st.Exposures(d, at)
 		if len(exposures) > 0 {
 			s.Domains = append(s.Domains, d)
 		}
@@ -129,12 +129,12 @@ func (m State) SummarizeExposures(at int64, limit int) ExposureSummary {
 		return true
 	})
 	// Of the domains that were not examined, only the first with a purely cached key can end later.
-	t.indexes[byExposure].Ascend(dueKey(exposureOrder(rankPublished), ID{}), func(key string, _ struct{}) bool {
-		s.Until = max(s.Until, exposureOrder(wakeOf(key)))
+	t.indexes[byExposure].Ascend(timeKey(exposureOrder(rankPublished), ID{}), func(key string, _ struct{}) bool {
+		s.Until = max(s.Until, exposureOrder(timeOfKey(key)))
 		return false
 	})
 	// After a change of policy, the index has the old order until the sweep is over.
-	if openEnded || s.HasMore && m.IsRescheduling() {
+	if openEnded || s.HasMore && st.IsRescheduling() {
 		s.Until = 0
 	}
 	return s
@@ -142,7 +142,7 @@ func (m State) SummarizeExposures(at int64, limit int) ExposureSummary {
 
 // noteDeletedExposure remembers for how long caches may hold compromised keys of d, which is about
 // to be deleted. A pasted key cannot be followed any further, because DNS checks need the domain.
-func (w *writer) noteDeletedExposure(d *Domain) {
+func (w *writer) recordDeletedExposure(d *Domain) {
 	for _, e := range (State{t: w.tables}).Exposures(d, w.time) {
 		until := w.time + keys.TTLLong
 		if e.Kind == keys.ExposureCached {
@@ -153,13 +153,13 @@ func (w *writer) noteDeletedExposure(d *Domain) {
 }
 
 // mustMark reports whether r declared keys of d compromised and has yet to mark them.
-func (r *BulkRotation) mustMark(d *Domain) bool {
-	return r.MarkingCompromised && d.ID.key() >= r.MarkCursor && r.has(d)
+func (r *BulkRotation) hasYetToMark(d *Domain) bool {
+	return r.MarkingCompromised && d.ID.key() >= r.MarkCursor && r.includes(d)
 }
 
 // mark returns ring, the ring of d, with the marks that r has yet to set.
-func (t *tables) mark(r *BulkRotation, d *Domain, ring keys.Ring) keys.Ring {
-	if !r.mustMark(d) {
+func (t *tables) markCompromised(r *BulkRotation, d *Domain, ring keys.Ring) keys.Ring {
+	if !r.hasYetToMark(d) {
 		return ring
 	}
 	if r.CompromisedToken == nil {
@@ -174,20 +174,20 @@ func (t *tables) mark(r *BulkRotation, d *Domain, ring keys.Ring) keys.Ring {
 }
 
 // markNext marks the compromised keys of the next domains of r, which is not replacing keys now.
-func (w keyRules) markNext(r *BulkRotation) {
+func (w keyRules) markNextBatch(r *BulkRotation) {
 	rest := *r
 	rest.Cursor, rest.RollbackEnd, rest.RollingBack, rest.Started, rest.CanaryStages = r.MarkCursor, "", false, 0, nil
-	list, cursor, walked := w.nextInRotation(&rest)
+	list, cursor, scanDone := w.nextRotationBatch(&rest)
 	for _, d := range list {
 		ring := d.Ring()
-		w.turn(d, ring, w.mark(r, d, ring)) // no record changes, so nothing can be refused
+		w.storeRingIfChanged(d, ring, w.markCompromised(r, d, ring)) // no record changes, so nothing can be refused
 	}
-	w.editRotation(r.Number, func(r *BulkRotation) { r.advanceMarks(cursor, walked) })
+	w.editRotation(r.Number, func(r *BulkRotation) { r.advanceMarkCursor(cursor, scanDone) })
 }
 
 // advanceMarks notes that all domains before cursor are marked, or all of them if walked is set.
-func (r *BulkRotation) advanceMarks(cursor string, walked bool) {
-	if !r.MarkingCompromised || walked {
+func (r *BulkRotation) advanceMarkCursor(cursor string, scanDone bool) {
+	if !r.MarkingCompromised || scanDone {
 		r.MarkingCompromised, r.MarkCursor = false, ""
 		return
 	}

@@ -10,118 +10,118 @@ import (
 )
 
 // firstKeys is what became of a new domain in mode cname, whose keys are at the first two selectors.
-func (w *world) firstKeys(id ID) (signs []string, told []string) {
-	w.t.Helper()
-	d := w.domain(id)
+func (f *fixture) activeSelectorsAndVerifiedEvents(id ID) (active []string, events []string) {
+	f.t.Helper()
+	d := f.domain(id)
 	for _, k := range d.Ring().Keys {
 		if k.Stage == keys.Active {
-			signs = append(signs, d.Selector(k))
+			active = append(active, d.Selector(k))
 		}
 	}
-	for e := range w.m.AuditLog().EventsOfDomain(id.String()) {
+	for e := range f.st.AuditLog().EventsOfDomain(id.String()) {
 		if e.Type == "domain.verified" {
-			told = append(told, e.Type)
+			events = append(events, e.Type)
 		}
 	}
-	return signs, told
+	return active, events
 }
 
 // No mail was signed before, so no cache can mix anything up: the first key signs at once, and it is one that
 // receivers find.
-func TestTheFirstKeyThatSignsIsOneWhoseRecordIsFound(t *testing.T) {
-	alias, none := ObservedRecord{Status: StatusFound, ProvesOwnership: true}, ObservedRecord{Status: StatusMissing}
+func TestFirstActiveKeyHasObservedRecord(t *testing.T) {
+	alias, missing := ObservedRecord{Status: StatusFound, ProvesOwnership: true}, ObservedRecord{Status: StatusMissing}
 	for name, c := range map[string]struct {
 		records []ObservedRecord
-		signs   string
+		want    string
 	}{
 		"all records":                        {[]ObservedRecord{alias, alias, alias}, "acme1-cxas"},
-		"the first is missing":               {[]ObservedRecord{none, alias, alias}, "acme2-cxas"},
+		"the first is missing":               {[]ObservedRecord{missing, alias, alias}, "acme2-cxas"},
 		"another sender has the first":       {[]ObservedRecord{{Status: StatusWrong, CacheTTL: day}, alias, alias}, "acme2-cxas"},
-		"the second key is pasted":           {[]ObservedRecord{none, pasted(2)}, "acme2-cxas"},
-		"the first is pasted, and an alias":  {[]ObservedRecord{pasted(1), alias}, "acme1-cxas"},
-		"only the third, which has no key":   {[]ObservedRecord{none, none, alias}, "acme3-cxas"},
-		"the second text at the first place": {[]ObservedRecord{{Status: StatusWrong, CacheTTL: hour}, none, alias}, "acme3-cxas"},
+		"the second key is pasted":           {[]ObservedRecord{missing, pastedRecord(2)}, "acme2-cxas"},
+		"the first is pasted, and an alias":  {[]ObservedRecord{pastedRecord(1), alias}, "acme1-cxas"},
+		"only the third, which has no key":   {[]ObservedRecord{missing, missing, alias}, "acme3-cxas"},
+		"the second text at the first place": {[]ObservedRecord{{Status: StatusWrong, CacheTTL: hour}, missing, alias}, "acme3-cxas"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := unverified(t)
-			id := tok(1)
-			w.must(domainOf(id, "customer.test", zone.ModeCNAME, "acme"))
-			if signs, _ := w.firstKeys(id); signs != nil {
-				t.Errorf("nobody has checked, and %s signs", signs)
+			f := newVerifyingFixture(t)
+			id := testID(1)
+			f.mustApply(newAddDomain(id, "customer.test", zone.ModeCNAME, "acme"))
+			if active, _ := f.activeSelectorsAndVerifiedEvents(id); active != nil {
+				t.Errorf("nobody has checked, and %s signs", active)
 			}
-			w.saw(id, c.records...)
+			f.observeKeyRecords(id, c.records...)
 			for range 3 { // a key is made, confirmed and activated
-				if signs, told := w.firstKeys(id); len(signs) != len(told) {
-					t.Errorf("%s signs, and it is told as verified %d times", signs, len(told))
+				if active, events := f.activeSelectorsAndVerifiedEvents(id); len(active) != len(events) {
+					t.Errorf("%s signs, and it is told as verified %d times", active, len(events))
 				}
-				w.dueAll()
+				f.runDueBatch()
 			}
-			if signs, told := w.firstKeys(id); len(signs) != 1 || signs[0] != c.signs || len(told) != 1 || !w.domain(id).IsVerifiableAt(w.domain(id).Ring(), w.at) {
-				t.Errorf("%s signs, want %s; told %s", signs, c.signs, told)
+			if active, events := f.activeSelectorsAndVerifiedEvents(id); len(active) != 1 || active[0] != c.want || len(events) != 1 || !f.domain(id).IsVerifiableAt(f.domain(id).Ring(), f.now) {
+				t.Errorf("%s signs, want %s; told %s", active, c.want, events)
 			}
-			w.checkIndexes()
+			f.checkInvariants()
 		})
 	}
 }
 
-func TestTheFirstKeyWaitsUntilAllNodesAnswerIt(t *testing.T) {
-	w := unverified(t)
-	id := tok(1)
-	w.must(domainOf(id, "customer.test", zone.ModeCNAME, "acme"))
-	dnsCheck := RecordDNSCheck{ID: id, Records: make([]ObservedRecord, w.domain(id).ObservedCount())}
+func TestFirstKeyWaitsForConfirmation(t *testing.T) {
+	f := newVerifyingFixture(t)
+	id := testID(1)
+	f.mustApply(newAddDomain(id, "customer.test", zone.ModeCNAME, "acme"))
+	dnsCheck := RecordDNSCheck{ID: id, Records: make([]ObservedRecord, f.domain(id).ObservedCount())}
 	dnsCheck.Records[1] = ObservedRecord{Status: StatusFound, ProvesOwnership: true}
-	w.must(dnsCheck)
-	w.requireState(id, DomainVerified)
-	if signs, told := w.firstKeys(id); signs != nil || told != nil {
-		t.Errorf("no node has confirmed a key, and %s signs; told %s", signs, told)
+	f.mustApply(dnsCheck)
+	f.mustHaveState(id, DomainVerified)
+	if active, events := f.activeSelectorsAndVerifiedEvents(id); active != nil || events != nil {
+		t.Errorf("no node has confirmed a key, and %s signs; told %s", active, events)
 	}
-	w.confirm(id)
-	w.dueAll()
-	if signs, told := w.firstKeys(id); len(signs) != 1 || signs[0] != "acme2-cxas" || len(told) != 1 {
-		t.Errorf("all nodes answer, and %s signs; told %s", signs, told)
+	f.confirmKeys(id)
+	f.runDueBatch()
+	if active, events := f.activeSelectorsAndVerifiedEvents(id); len(active) != 1 || active[0] != "acme2-cxas" || len(events) != 1 {
+		t.Errorf("all nodes answer, and %s signs; told %s", active, events)
 	}
 }
 
 // Each algorithm signs only with a key of its own that is found.
-func TestTheSecondAlgorithmSignsWhenItsRecordIsFound(t *testing.T) {
-	w := unverified(t)
-	both := spec()
+func TestEachAlgorithmActivatesWithItsOwnRecord(t *testing.T) {
+	f := newVerifyingFixture(t)
+	both := testPoolSpec()
 	both.Policy.Algorithms = append(both.Policy.Algorithms, keys.Ed25519)
-	w.must(platform.PutPool{ID: "both", Spec: both})
-	c := domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme")
+	f.mustApply(platform.PutPool{ID: "both", Spec: both})
+	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
 	c.Pool, c.Standby = "both", nil
 	c.Active = append(c.Active, keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=E", Sealed: []byte("sealed")})
-	w.must(c)
+	f.mustApply(c)
 	alias := ObservedRecord{Status: StatusFound, ProvesOwnership: true}
-	w.saw(c.ID, alias)
-	if signs, _ := w.firstKeys(c.ID); !slices.Equal(signs, []string{"acme1-cxas"}) {
-		t.Errorf("%s sign, and only the RSA key's record is there", signs)
+	f.observeKeyRecords(c.ID, alias)
+	if active, _ := f.activeSelectorsAndVerifiedEvents(c.ID); !slices.Equal(active, []string{"acme1-cxas"}) {
+		t.Errorf("%s sign, and only the RSA key's record is there", active)
 	}
-	w.saw(c.ID, alias, ObservedRecord{}, ObservedRecord{}, alias)
-	if signs, told := w.firstKeys(c.ID); !slices.Equal(signs, []string{"acme1-cxas", "acme-ed1-cxas"}) || len(told) != 1 {
-		t.Errorf("%s sign, and both records are there; told %s", signs, told)
+	f.observeKeyRecords(c.ID, alias, ObservedRecord{}, ObservedRecord{}, alias)
+	if active, events := f.activeSelectorsAndVerifiedEvents(c.ID); !slices.Equal(active, []string{"acme1-cxas", "acme-ed1-cxas"}) || len(events) != 1 {
+		t.Errorf("%s sign, and both records are there; told %s", active, events)
 	}
 }
 
 // The store of keys leaks before the first key signs. A key that was made afterwards signs at once, also if the
 // customer has the record of one selector only.
-func TestEmergencyBeforeTheFirstKeySigns(t *testing.T) {
-	w := unverified(t)
-	id := tok(1)
-	w.must(domainOf(id, "customer.test", zone.ModeCNAME, "acme"))
-	w.confirm(id)
-	w.later(hour)
-	w.must(RotateKeys{Domain: id, To: RotateEmergency, OldKeyAction: keys.ActionRevoke, StoreCompromised: true})
-	leaked := w.at
-	w.later(1)
-	w.dueAll()
-	w.saw(id, ObservedRecord{}, ObservedRecord{Status: StatusFound, ProvesOwnership: true})
+func TestEmergencyBeforeFirstActivation(t *testing.T) {
+	f := newVerifyingFixture(t)
+	id := testID(1)
+	f.mustApply(newAddDomain(id, "customer.test", zone.ModeCNAME, "acme"))
+	f.confirmKeys(id)
+	f.advanceClock(hour)
+	f.mustApply(RotateKeys{Domain: id, To: RotateEmergency, OldKeyAction: keys.ActionRevoke, StoreCompromised: true})
+	leakedAt := f.now
+	f.advanceClock(1)
+	f.runDueBatch()
+	f.observeKeyRecords(id, ObservedRecord{}, ObservedRecord{Status: StatusFound, ProvesOwnership: true})
 	for range 3 {
-		w.dueAll()
+		f.runDueBatch()
 	}
-	k, ok := w.domain(id).Ring().ActiveKey(keys.RSA2048)
-	if !ok || k.CreatedAt <= leaked || w.domain(id).Selector(k) != "acme2-cxas" {
+	k, ok := f.domain(id).Ring().ActiveKey(keys.RSA2048)
+	if !ok || k.CreatedAt <= leakedAt || f.domain(id).Selector(k) != "acme2-cxas" {
 		t.Errorf("after the leak, %+v signs", k)
 	}
-	w.checkIndexes()
+	f.checkInvariants()
 }

@@ -20,155 +20,155 @@ import (
 )
 
 // generator draws commands that are often allowed, and often nearly so.
-type generator struct {
-	t    *rapid.T
-	at   int64
-	next uint64 // for IDs and texts
+type commandGenerator struct {
+	t   *rapid.T
+	now int64
+	seq uint64 // for IDs and texts
 }
 
-func (g *generator) pick(what string, from ...string) string {
-	return rapid.SampledFrom(from).Draw(g.t, what)
+func (g *commandGenerator) pick(label string, choices ...string) string {
+	return rapid.SampledFrom(choices).Draw(g.t, label)
 }
 
-func (g *generator) flag(what string, oneIn int) bool {
-	return rapid.IntRange(1, oneIn).Draw(g.t, what) == 1
+func (g *commandGenerator) oneIn(label string, n int) bool {
+	return rapid.IntRange(1, n).Draw(g.t, label) == 1
 }
 
-func (g *generator) entry(m State) Entry {
-	g.at += rapid.SampledFrom([]int64{0, 1, 1, 60, 3600, day, 3 * day}).Draw(g.t, "later")
-	e := Entry{At: g.at, Actor: "admin-1", Command: g.command(m)}
-	if g.flag("tenant's own", 4) {
+func (g *commandGenerator) entry(st State) Entry {
+	g.now += rapid.SampledFrom([]int64{0, 1, 1, 60, 3600, day, 3 * day}).Draw(g.t, "later")
+	e := Entry{At: g.now, Actor: "admin-1", Command: g.command(st)}
+	if g.oneIn("tenant's own", 4) {
 		e.Actor = g.pick("actor", "a1", "a2", "a3")
 	}
-	if g.flag("late", 20) {
+	if g.oneIn("late", 20) {
 		e.At -= 500 // a leader's clock may be behind its predecessor's
 	}
-	if !g.flag("no reason", 4) {
+	if !g.oneIn("no reason", 4) {
 		e.Reason = "drawn"
 	}
-	if g.flag("key", 8) {
+	if g.oneIn("key", 8) {
 		e.Idempotency = NewIdempotency("admin-1", g.pick("which", "a", "b", "c", "d", "e"), []byte(g.pick("what", "x", "y")))
 	}
-	if commands[e.Command.Code()].tag != nil && g.flag("condition", 4) {
-		tag := tagNow(m, e.Command)
+	if commands[e.Command.Code()].etag != nil && g.oneIn("condition", 4) {
+		tag := currentETag(st, e.Command)
 		e.If = rapid.SampledFrom([]Condition{{Exists: true}, {Absent: true}, {ETags: []apply.ETag{tag}}, {ETags: []apply.ETag{1, 2}}}).Draw(g.t, "if")
 	}
 	return e
 }
 
-func (g *generator) command(m State) Command {
-	if m.IsRescheduling() && g.flag("reschedule", 3) {
+func (g *commandGenerator) command(st State) Command {
+	if st.IsRescheduling() && g.oneIn("reschedule", 3) {
 		return Reschedule{}
 	}
 	switch n := rapid.IntRange(0, 99).Draw(g.t, "command"); {
 	case n < 22:
-		return g.addDomain(m)
+		return g.addDomain(st)
 	case n < 37:
-		return g.task(m)
+		return g.dueTask(st)
 	case n < 49:
-		return g.dnsCheck(m)
+		return g.dnsCheck(st)
 	case n < 54:
-		if g.flag("move", 3) {
-			return TransferDomain{g.id(m), g.pick("tenant", "acme", "zeta", "third", "nobody")}
+		if g.oneIn("move", 3) {
+			return TransferDomain{g.domainID(st), g.pick("tenant", "acme", "zeta", "third", "nobody")}
 		}
-		if g.flag("link", 4) {
-			return RevokeSetupLinks{g.id(m)}
+		if g.oneIn("link", 4) {
+			return RevokeSetupLinks{g.domainID(st)}
 		}
-		if g.flag("mode", 3) {
-			return ChangeMode{g.id(m), rapid.SampledFrom([]zone.Mode{zone.ModeDelegated, zone.ModeCNAME, 9}).Draw(g.t, "mode")}
+		if g.oneIn("mode", 3) {
+			return ChangeMode{g.domainID(st), rapid.SampledFrom([]zone.Mode{zone.ModeDelegated, zone.ModeCNAME, 9}).Draw(g.t, "mode")}
 		}
-		if g.flag("new link", 4) {
-			if g.flag("wanted", 3) {
-				return RequestSetupLink{g.id(m)}
+		if g.oneIn("new link", 4) {
+			if g.oneIn("wanted", 3) {
+				return RequestSetupLink{g.domainID(st)}
 			}
-			return AddSetupLink{g.id(m), g.at + rapid.SampledFrom([]int64{-g.at, -1, day, 1000 * day}).Draw(g.t, "ends")}
+			return AddSetupLink{g.domainID(st), g.now + rapid.SampledFrom([]int64{-g.now, -1, day, 1000 * day}).Draw(g.t, "ends")}
 		}
-		return DeleteDomain{ID: g.id(m), Immediate: g.flag("now", 2)}
+		return DeleteDomain{ID: g.domainID(st), Immediate: g.oneIn("now", 2)}
 	case n < 58:
-		return g.restore(m)
+		return g.restoreDomain(st)
 	case n < 60:
-		return ExpireDomain{ID: g.id(m)}
+		return ExpireDomain{ID: g.domainID(st)}
 	case n < 67:
-		if g.flag("vendor", 3) {
-			return g.vendor(m)
+		if g.oneIn("vendor", 3) {
+			return g.vendorCommand(st)
 		}
-		if g.flag("report", 4) {
-			return g.report(m)
+		if g.oneIn("report", 4) {
+			return g.dmarcReport(st)
 		}
-		return g.patch(m)
+		return g.patchDomain(st)
 	case n < 72:
-		return g.reshape(g.domainRecord(m).(SetRecords))
+		return g.varyReplaceMode(g.setOneRRset(st).(SetRecords))
 	case n < 74:
-		return g.domainRecords(m)
+		return g.setManyRRsets(st)
 	case n < 79:
-		return g.step(m)
+		return g.arbitraryStep(st)
 	case n < 85:
-		if g.flag("wrap", 8) {
-			return g.reseal(m)
+		if g.oneIn("wrap", 8) {
+			return g.kekCommand(st)
 		}
-		if g.flag("reads", 8) {
+		if g.oneIn("reads", 8) {
 			return nodes.RecordKeyAccessHead{Node: g.pick("node", "node-1", "node-2"), Seq: uint64(rapid.IntRange(0, 9).Draw(g.t, "seq")), Head: audit.Hash{1}, Repeats: 3}
 		}
-		if g.flag("bring", 4) {
-			return g.bring(m)
+		if g.oneIn("bring", 4) {
+			return g.importKey(st)
 		}
 		switch rapid.IntRange(0, 5).Draw(g.t, "urgent") {
 		case 0, 1:
-			return g.rotateOne(m)
+			return g.rotateKeys(st)
 		case 2, 3:
-			return g.rotation(m)
+			return g.bulkRotationCommand(st)
 		}
-		return RevokeKey{Domain: g.id(m), Selector: g.selector(), Force: g.flag("force", 2)}
+		return RevokeKey{Domain: g.domainID(st), Selector: g.selector(), Force: g.oneIn("force", 2)}
 	default:
-		return g.shared()
+		return g.globalCommand()
 	}
 }
 
 // shared draws the commands that are not about a domain.
-func (g *generator) shared() Command {
-	apex := name(g.pick("zone", "p-dns.test", "p-dns.example", "third.test", "customer.test"))
+func (g *commandGenerator) globalCommand() Command {
+	apex := mustName(g.pick("zone", "p-dns.test", "p-dns.example", "third.test", "customer.test"))
 	tenant := g.pick("tenant", "acme", "zeta", "third", "fourth")
 	pool := g.pick("pool", "default", "second", "third")
 	server := g.pick("server", "ns1", "ns2", "ns3", "ns10", "mx1")
-	g.next++
+	g.seq++
 	switch rapid.IntRange(0, 18).Draw(g.t, "shared") {
 	case 0:
-		return SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: g.flag("off", 3), Brand: g.pick("brand", "", "acme", "other"), Settings: platform.Settings{HiddenNodes: g.flag("hidden", 3),
-			DMARCReportHost: rapid.SampledFrom([]zone.Name{"", "", name("in.p-dns.test"), name("reports.p-dns.test"), name("reports.elsewhere.test")}).Draw(g.t, "reports host"), ACMEDirectoryURL: g.pick("acme", "", "https://ca.example/directory")}}}
+		return SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: g.oneIn("off", 3), Brand: g.pick("brand", "", "acme", "other"), Settings: platform.Settings{HiddenNodes: g.oneIn("hidden", 3),
+			DMARCReportHost: rapid.SampledFrom([]zone.Name{"", "", mustName("in.p-dns.test"), mustName("reports.p-dns.test"), mustName("reports.elsewhere.test")}).Draw(g.t, "reports host"), ACMEDirectoryURL: g.pick("acme", "", "https://ca.example/directory")}}}
 	case 1:
-		return platform.PutZone{Apex: apex, Contact: name(g.pick("contact", "a.p-dns.test", "b.p-dns.test")), Internal: false}
+		return platform.PutZone{Apex: apex, Contact: mustName(g.pick("contact", "a.p-dns.test", "b.p-dns.test")), Internal: false}
 	case 2:
-		if g.flag("resolvers", 2) {
-			return platform.RecordZoneStatus{Apex: apex, Unresolvable: g.flag("down", 2)}
+		if g.oneIn("resolvers", 2) {
+			return platform.RecordZoneStatus{Apex: apex, Unresolvable: g.oneIn("down", 2)}
 		}
-		if g.flag("parent", 2) {
-			return platform.RecordParentStatus{Apex: apex, HasDS: g.flag("ds", 2), FullySigned: g.flag("covered", 2)}
+		if g.oneIn("parent", 2) {
+			return platform.RecordParentStatus{Apex: apex, HasDS: g.oneIn("ds", 2), FullySigned: g.oneIn("covered", 2)}
 		}
 		return platform.RemoveZone{Apex: apex}
 	case 3, 4, 5:
 		owner := g.pick("owner", "www", "a.b", "b", "x.old", "s1.old", "old", "backup", "x.other", "ns1", "k.dkim", "*")
-		return g.reshape(SetRecords{Apex: apex, Sets: []zone.RRset{g.rrset(owner + "." + apex.Host())}})
+		return g.varyReplaceMode(SetRecords{Apex: apex, Sets: []zone.RRset{g.rrset(owner + "." + apex.Host())}})
 	case 6:
-		if g.flag("secondary", 2) {
-			return g.secondary(apex)
+		if g.oneIn("secondary", 2) {
+			return g.secondaryCommand(apex)
 		}
-		return platform.PutNameServer{Label: server, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(g.next)})}}
+		return platform.PutNameServer{Label: server, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(g.seq)})}}
 	case 7:
 		return platform.RemoveNameServer{Label: server}
 	case 8, 9:
-		return platform.PutPool{ID: pool, Spec: g.spec()}
+		return platform.PutPool{ID: pool, Spec: g.poolSpec()}
 	case 10:
 		return platform.RemovePool{ID: pool}
 	case 11:
-		if g.flag("suspend", 2) {
-			return accounts.PatchTenant{ID: tenant, Suspended: new(g.flag("suspended", 2))}
+		if g.oneIn("suspend", 2) {
+			return accounts.PatchTenant{ID: tenant, Suspended: new(g.oneIn("suspended", 2))}
 		}
-		if g.flag("frames", 4) {
+		if g.oneIn("frames", 4) {
 			return accounts.PatchTenant{ID: tenant, FrameAncestors: new(g.pick("frames", "", "https://app.acme.example", "'none'"))}
 		}
-		if g.flag("limit", 2) {
+		if g.oneIn("limit", 2) {
 			c := accounts.PatchTenant{ID: tenant}
-			if g.flag("domains", 2) {
+			if g.oneIn("domains", 2) {
 				c.MaxDomains = new(uint32(rapid.IntRange(0, 3).Draw(g.t, "most domains")))
 			} else {
 				c.MaxBytes = new(rapid.SampledFrom([]uint32{0, 1, 5000}).Draw(g.t, "most bytes"))
@@ -178,68 +178,68 @@ func (g *generator) shared() Command {
 		}
 		return accounts.AddTenant{ID: tenant, Name: tenant}
 	case 16:
-		if g.flag("webhook", 2) {
-			return g.webhook()
+		if g.oneIn("webhook", 2) {
+			return g.webhookCommand()
 		}
 		return CheckConsistency{}
 	case 18:
-		return g.member()
+		return g.nodeCommand()
 	case 17:
 		return nodes.SetCA{CA: nodes.CA{Certificate: []byte{1}, SealedKey: []byte{byte(rapid.IntRange(0, 3).Draw(g.t, "sealed"))}}}
 	case 15:
 		return RecordClusterEvent{Event: g.pick("note", "node.added", "cluster.restored", "domain.added"), Node: g.pick("node", "node-2", strings.Repeat("x", apply.MaxDisplayTextLen+1))}
 	case 13:
-		if g.flag("appearance", 3) {
+		if g.oneIn("appearance", 3) {
 			return accounts.SetAppearance{Appearance: accounts.Appearance{Name: g.pick("name", "Acme", "", "A\n"), Logo: strings.Repeat("x", rapid.SampledFrom([]int{0, 9, 50_000 + 1}).Draw(g.t, "logo"))}, Tenant: g.pick("appearance of", "", "acme", "nobody")}
 		}
-		if g.flag("platform's", 2) {
+		if g.oneIn("platform's", 2) {
 			sealed := bytes.Repeat([]byte{byte(rapid.IntRange(0, 3).Draw(g.t, "sealed"))}, keys.SealedOverhead+rapid.IntRange(-1, 32).Draw(g.t, "size"))
-			return nodes.PutSecret{Secret: nodes.Secret{Name: g.pick("name", nodes.RootSecretName, "x", ""), Sealed: sealed}, Replace: g.flag("replace", 2)}
+			return nodes.PutSecret{Secret: nodes.Secret{Name: g.pick("name", nodes.RootSecretName, "x", ""), Sealed: sealed}, Replace: g.oneIn("replace", 2)}
 		}
 		return nodes.SetCookieSecret{Secret: zone.CookieSecret{byte(rapid.IntRange(0, 3).Draw(g.t, "secret"))}}
 	case 14:
-		if g.flag("level", 2) {
-			return SetStorageVersion{StorageVersion: StorageVersion{Number: MaxStorageVersion}, Pin: new(g.flag("pin", 2))}
+		if g.oneIn("level", 2) {
+			return SetStorageVersion{StorageVersion: StorageVersion{Number: MaxStorageVersion}, Pin: new(g.oneIn("pin", 2))}
 		}
 	case 12:
 		scope := accounts.Scope(g.pick("scope", "admin", "signer", "read", "tenant:acme", "tenant:nobody", "root"))
-		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: g.pick("id", "a1", "a2", "a3"), Hash: [32]byte{byte(g.next)}, Scope: scope}}
+		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: g.pick("id", "a1", "a2", "a3"), Hash: [32]byte{byte(g.seq)}, Scope: scope}}
 	}
-	if g.flag("log out", 2) {
-		return accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{byte(g.next)}, ExpiresAt: start + int64(rapid.IntRange(0, 1000).Draw(g.t, "until"))}}
+	if g.oneIn("log out", 2) {
+		return accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{byte(g.seq)}, ExpiresAt: startTime + int64(rapid.IntRange(0, 1000).Draw(g.t, "until"))}}
 	}
 	return accounts.RevokeAccessToken{ID: g.pick("id", "a1", "a2", "a3")}
 }
 
-func (g *generator) secondary(apex zone.Name) Command {
+func (g *commandGenerator) secondaryCommand(apex zone.Name) Command {
 	label := g.pick("secondary", "backup", "other", "www", "ns3", "api")
 	switch rapid.IntRange(0, 5).Draw(g.t, "what") {
 	case 0:
-		return platform.RemoveSecondary{Name: label, Immediate: g.flag("off", 2)}
+		return platform.RemoveSecondary{Name: label, Immediate: g.oneIn("off", 2)}
 	case 1:
-		if g.flag("moved", 2) {
-			return platform.RecordSecondaryStatus{Name: label, VerifiedAddresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.next - 1)})}}
+		if g.oneIn("moved", 2) {
+			return platform.RecordSecondaryStatus{Name: label, VerifiedAddresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.seq - 1)})}}
 		}
-		return platform.RecordSecondaryStatus{Name: label, MarkedDown: new(g.flag("off", 2))}
+		return platform.RecordSecondaryStatus{Name: label, MarkedDown: new(g.oneIn("off", 2))}
 	case 2:
-		if g.flag("has", 4) {
+		if g.oneIn("has", 4) {
 			return platform.RecordSecondaryStatus{Name: label, LoadedZone: apex}
 		}
-		return platform.RecordSecondaryStatus{Name: label, Listed: new(!g.flag("not listed", 4))}
+		return platform.RecordSecondaryStatus{Name: label, Listed: new(!g.oneIn("not listed", 4))}
 	case 3:
-		return RaiseSerial{apex, uint32(g.at) + rapid.SampledFrom([]uint32{0, 5, 1 << 31}).Draw(g.t, "past")}
+		return RaiseSerial{apex, uint32(g.now) + rapid.SampledFrom([]uint32{0, 5, 1 << 31}).Draw(g.t, "past")}
 	}
-	c := platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.next)})}, ServesDelegated: g.flag("delegated", 3)}
-	if g.flag("notify", 4) {
+	c := platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.seq)})}, ServesDelegated: g.oneIn("delegated", 3)}
+	if g.oneIn("notify", 4) {
 		c.Notify = c.Addresses
 	}
-	if !g.flag("no key", 4) {
-		c.Secret = secondaryKey(label, byte(g.next))
+	if !g.oneIn("no key", 4) {
+		c.Secret = fakeTSIGSecret(label, byte(g.seq))
 	}
 	return c
 }
 
-func (g *generator) webhook() Command {
+func (g *commandGenerator) webhookCommand() Command {
 	id := g.pick("webhook", "h1", "h2", "-")
 	after := uint64(rapid.IntRange(0, 50).Draw(g.t, "after"))
 	switch rapid.IntRange(0, 6).Draw(g.t, "what") {
@@ -257,18 +257,18 @@ func (g *generator) webhook() Command {
 	return accounts.AddWebhook{Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", Tenant: g.pick("tenant", "", "acme", "nobody"), After: after}}
 }
 
-func (g *generator) spec() platform.PoolSpec {
-	s := spec()
+func (g *commandGenerator) poolSpec() platform.PoolSpec {
+	s := testPoolSpec()
 	for range rapid.SampledFrom([]int{0, 1, 40}).Draw(g.t, "mechanisms") {
-		g.next++
-		s.SPF = append(s.SPF, fmt.Sprintf("ip4:198.%d.%d.0/24", g.next/256%256, g.next%256))
+		g.seq++
+		s.SPF = append(s.SPF, fmt.Sprintf("ip4:198.%d.%d.0/24", g.seq/256%256, g.seq%256))
 	}
-	s.DMARC = g.policy()
-	if g.flag("limited", 4) {
+	s.DMARC = g.dmarcPolicy()
+	if g.oneIn("limited", 4) {
 		s.Tenants = []string{g.pick("tenant", "acme", "zeta", "nobody")}
 	}
-	if g.flag("cname", 4) {
-		s.TrackingAddresses, s.TrackingCNAME = nil, name("edge.example")
+	if g.oneIn("cname", 4) {
+		s.TrackingAddresses, s.TrackingCNAME = nil, mustName("edge.example")
 	}
 	switch rapid.IntRange(0, 3).Draw(g.t, "period") {
 	case 0:
@@ -276,71 +276,71 @@ func (g *generator) spec() platform.PoolSpec {
 	case 1:
 		s.Policy.Period /= 2
 	}
-	if g.flag("pattern", 3) {
+	if g.oneIn("pattern", 3) {
 		s.Names = platform.NamePattern{DKIM: g.pick("pattern", "", "s{n}", "a.{n}b", "{n}{n}"), Bounce: g.pick("bounce", "", "rp")}
 	}
-	if g.flag("both algorithms", 5) {
+	if g.oneIn("both algorithms", 5) {
 		s.Policy.Algorithms = append(s.Policy.Algorithms, keys.Ed25519)
 	}
 	return s
 }
 
-func (g *generator) policy() string {
+func (g *commandGenerator) dmarcPolicy() string {
 	return g.pick("policy", "", "", "v=DMARC1; p=none", "v=DMARC1; p=reject; rua=mailto:x@in.p-dns.test",
 		"v=DMARC1; p=none; rua=mailto:x@in.p-dns.example,mailto:y@in.p-dns.test", "v=DMARC1\n")
 }
 
-func (g *generator) rrset(owner string) zone.RRset {
-	g.next++
+func (g *commandGenerator) rrset(owner string) zone.RRset {
+	g.seq++
 	switch rapid.IntRange(0, 5).Draw(g.t, "type") {
 	case 0:
-		return zone.RRset{Owner: name(owner), Type: zone.TypeA}
+		return zone.RRset{Owner: mustName(owner), Type: zone.TypeA}
 	case 1:
-		return rrset(owner, zone.TypeTXT, rapid.SampledFrom([]uint32{300, 3600}).Draw(g.t, "ttl"), fmt.Sprint("text ", g.next))
+		return mustRRset(owner, zone.TypeTXT, rapid.SampledFrom([]uint32{300, 3600}).Draw(g.t, "ttl"), fmt.Sprint("text ", g.seq))
 	case 2:
-		return rrset(owner, zone.TypeNS, 300, "ns.elsewhere.test.")
+		return mustRRset(owner, zone.TypeNS, 300, "ns.elsewhere.test.")
 	case 3:
-		return rrset(owner, zone.TypeCNAME, 300, "elsewhere.test.")
+		return mustRRset(owner, zone.TypeCNAME, 300, "elsewhere.test.")
 	}
-	return rrset(owner, zone.TypeA, 300, fmt.Sprintf("192.0.2.%d", g.next%256))
+	return mustRRset(owner, zone.TypeA, 300, fmt.Sprintf("192.0.2.%d", g.seq%256))
 }
 
 // id draws a domain's ID, or one of nobody.
-func (g *generator) id(m State) ID {
-	if m.DomainCount() == 0 || g.flag("stranger", 15) {
-		return tok(rapid.Uint64Range(0, g.next+1).Draw(g.t, "token"))
+func (g *commandGenerator) domainID(st State) ID {
+	if st.DomainCount() == 0 || g.oneIn("stranger", 15) {
+		return testID(rapid.Uint64Range(0, g.seq+1).Draw(g.t, "token"))
 	}
-	at := rapid.IntRange(0, m.DomainCount()-1).Draw(g.t, "claim")
-	var domainID ID
-	for d := range m.Domains(ID{}) {
-		if domainID = d.ID; at == 0 {
+	skip := rapid.IntRange(0, st.DomainCount()-1).Draw(g.t, "claim")
+	var id ID
+	for d := range st.Domains(ID{}) {
+		if id = d.ID; skip == 0 {
 			break
 		}
-		at--
+		skip--
 	}
-	return domainID
+	return id
 }
 
-func (g *generator) addDomain(m State) Command {
-	g.next++
-	id := tok(g.next)
-	if g.flag("old token", 12) {
-		id = g.id(m)
+func (g *commandGenerator) addDomain(st State) Command {
+	g.seq++
+	id := testID(g.seq)
+	if g.oneIn("old token", 12) {
+		id = g.domainID(st)
 	}
 	domain := g.pick("domain", "customer.test", "send.customer.test", "x.send.customer.test", "y.x.send.customer.test",
 		"mail.customer.test", "send.other.test", "a.send.other.test", "p-dns.test", "x.third.test")
 	mode := rapid.SampledFrom([]zone.Mode{zone.ModeDelegated, zone.ModeCNAME}).Draw(g.t, "mode")
-	c := domainOf(id, domain, mode, g.pick("tenant", "acme", "zeta", "third"))
+	c := newAddDomain(id, domain, mode, g.pick("tenant", "acme", "zeta", "third"))
 	c.Pool = g.pick("pool", "default", "default", "second")
-	c.DMARC = g.policy()
-	c.OverrideSuffixCheck = g.flag("override", 2)
-	if mode == zone.ModeCNAME && g.flag("names", 3) {
-		c.Names = g.names(1)
+	c.DMARC = g.dmarcPolicy()
+	c.OverrideSuffixCheck = g.oneIn("override", 2)
+	if mode == zone.ModeCNAME && g.oneIn("names", 3) {
+		c.Names = g.customerNames(1)
 	}
-	if c.AlreadyInUse = g.flag("live", 8); c.AlreadyInUse && g.flag("signs above", 2) {
-		c.SigningScope = name(g.pick("signs up to", "customer.test", "other.test", "send.customer.test"))
+	if c.AlreadyInUse = g.oneIn("live", 8); c.AlreadyInUse && g.oneIn("signs above", 2) {
+		c.SigningScope = mustName(g.pick("signs up to", "customer.test", "other.test", "send.customer.test"))
 	}
-	if pool, ok := m.PlatformConfig().Pool(c.Pool); ok && len(pool.Policy.Algorithms) == 2 {
+	if pool, ok := st.PlatformConfig().Pool(c.Pool); ok && len(pool.Policy.Algorithms) == 2 {
 		ed := keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=E" + id.String(), Sealed: []byte("sealed")}
 		if mode == zone.ModeDelegated {
 			ed.Selector = "2601-eeeeee"
@@ -348,24 +348,24 @@ func (g *generator) addDomain(m State) Command {
 		c.Active = append(c.Active, ed)
 		c.Standby[0].ID = 3
 	}
-	if g.flag("no standby", 3) {
+	if g.oneIn("no standby", 3) {
 		c.Standby = nil
 	}
-	if g.flag("imported", 5) {
+	if g.oneIn("imported", 5) {
 		c.Active[0].Imported, c.Active[0].Payload = true, "v=DKIM1; k=rsa; p="+g.pick("key", "SHARED1", "SHARED2")
 	}
-	if g.flag("copied", 6) {
-		c.ExistingTargets = []zone.Name{name(id.String() + ".ns2.p-dns.test"), name("k2." + id.String() + ".dkim.p-dns.test"), name("www.p-dns.test")}
+	if g.oneIn("copied", 6) {
+		c.ExistingTargets = []zone.Name{mustName(id.String() + ".ns2.p-dns.test"), mustName("k2." + id.String() + ".dkim.p-dns.test"), mustName("www.p-dns.test")}
 	}
-	if g.flag("no keys", 6) {
+	if g.oneIn("no keys", 6) {
 		c.Active, c.Standby = nil, nil
 	}
-	if mode == zone.ModeCNAME && g.flag("bound", 2) {
-		c.BoundTargets.Bounce = name(g.pick("bounce", "old", "x.old", "b.old", "www", "c") + ".p-dns.test")
-		if g.flag("bound keys", 2) {
+	if mode == zone.ModeCNAME && g.oneIn("bound", 2) {
+		c.BoundTargets.Bounce = mustName(g.pick("bounce", "old", "x.old", "b.old", "www", "c") + ".p-dns.test")
+		if g.oneIn("bound keys", 2) {
 			prefix := g.pick("keys", "one", "two", "three")
 			for i := range 3 {
-				c.BoundTargets.Keys = append(c.BoundTargets.Keys, name(fmt.Sprintf("s%d.%s.p-dns.example", i, prefix)))
+				c.BoundTargets.Keys = append(c.BoundTargets.Keys, mustName(fmt.Sprintf("s%d.%s.p-dns.example", i, prefix)))
 			}
 		}
 	}
@@ -373,9 +373,9 @@ func (g *generator) addDomain(m State) Command {
 }
 
 // dnsCheck draws what somebody found in a customer's DNS.
-func (g *generator) dnsCheck(m State) Command {
-	c := RecordDNSCheck{ID: g.id(m), PointsToOtherTenant: g.flag("elsewhere", 8), UnreachableSince: int64(either(g.flag("silent", 8), start, 0))}
-	d, ok := m.Domain(c.ID)
+func (g *commandGenerator) dnsCheck(st State) Command {
+	c := RecordDNSCheck{ID: g.domainID(st), PointsToOtherTenant: g.oneIn("elsewhere", 8), UnreachableSince: int64(ifElse(g.oneIn("silent", 8), startTime, 0))}
+	d, ok := st.Domain(c.ID)
 	if !ok {
 		return c
 	}
@@ -383,16 +383,16 @@ func (g *generator) dnsCheck(m State) Command {
 	c.ZoneLabels = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "zone"))
 	c.Misconfiguration = Misconfiguration(rapid.IntRange(0, 2).Draw(g.t, "mistake"))
 	c.Records = make([]ObservedRecord, d.ObservedCount())
-	if g.flag("outdated", 15) {
+	if g.oneIn("outdated", 15) {
 		c.Records = c.Records[1:]
 	}
-	all := RecordStatus(rapid.IntRange(0, 4).Draw(g.t, "all"))
+	commonStatus := RecordStatus(rapid.IntRange(0, 4).Draw(g.t, "all"))
 	for i := range c.Records {
-		r := ObservedRecord{Status: all, ProvesOwnership: !g.flag("proves nothing", 5), CacheTTL: uint32(rapid.SampledFrom([]int{0, 60, 3600, 1 << 30}).Draw(g.t, "caches"))}
-		if all > StatusWrong {
+		r := ObservedRecord{Status: commonStatus, ProvesOwnership: !g.oneIn("proves nothing", 5), CacheTTL: uint32(rapid.SampledFrom([]int{0, 60, 3600, 1 << 30}).Draw(g.t, "caches"))}
+		if commonStatus > StatusWrong {
 			r.Status = RecordStatus(rapid.IntRange(0, 3).Draw(g.t, "status"))
 		}
-		if r.Status == StatusFound && d.Mode == zone.ModeCNAME && g.flag("pasted", 4) {
+		if r.Status == StatusFound && d.Mode == zone.ModeCNAME && g.oneIn("pasted", 4) {
 			r.TXTKeyID, r.TXTKeyChecksum = uint32(rapid.IntRange(0, 4).Draw(g.t, "pasted key")), uint32(rapid.IntRange(1, 3).Draw(g.t, "sum"))
 		}
 		c.Records[i] = r
@@ -401,46 +401,46 @@ func (g *generator) dnsCheck(m State) Command {
 }
 
 // vendor draws what the connector of a mail vendor reports.
-func (g *generator) vendor(m State) Command {
+func (g *commandGenerator) vendorCommand(st State) Command {
 	name := g.pick("vendor", "ses", "ses", "mailgun", "")
-	if g.flag("forget", 6) {
+	if g.oneIn("forget", 6) {
 		return ForgetVendor{name}
 	}
 	c := RecordVendorStatus{Name: name}
 	for range rapid.IntRange(0, 3).Draw(g.t, "reported") {
-		says := VendorReport{State: VendorState(rapid.IntRange(0, 4).Draw(g.t, "state"))}
-		if says.State != VendorRemoved || g.flag("gone with keys", 8) {
-			says.Reason = g.pick("reason", "", "PENDING", "a\nb")
-			says.Keys = rapid.SampledFrom([][]uint32{nil, {1}, {1, 2}, {2, 1}}).Draw(g.t, "keys there")
+		status := VendorReport{State: VendorState(rapid.IntRange(0, 4).Draw(g.t, "state"))}
+		if status.State != VendorRemoved || g.oneIn("gone with keys", 8) {
+			status.Reason = g.pick("reason", "", "PENDING", "a\nb")
+			status.Keys = rapid.SampledFrom([][]uint32{nil, {1}, {1, 2}, {2, 1}}).Draw(g.t, "keys there")
 		}
-		c.Domains = append(c.Domains, VendorDomainReport{g.id(m), says})
+		c.Domains = append(c.Domains, VendorDomainReport{g.domainID(st), status})
 	}
-	if g.flag("queue", 3) {
-		c.Queue = &VendorQueue{uint32(rapid.IntRange(0, 2).Draw(g.t, "queued")), g.at}
+	if g.oneIn("queue", 3) {
+		c.Queue = &VendorQueue{uint32(rapid.IntRange(0, 2).Draw(g.t, "queued")), g.now}
 	}
-	if g.flag("account", 2) {
+	if g.oneIn("account", 2) {
 		c.Account = &VendorAccount{Kind: name, Problem: g.pick("problem", "", "", "suspended")}
 	}
 	return c
 }
 
 // report draws what a receiver reports.
-func (g *generator) report(m State) Command {
-	c := RecordDMARCReport{ReportHash: uint32(rapid.IntRange(1, 3).Draw(g.t, "report")), End: g.at - day*int64(rapid.IntRange(-2, 8).Draw(g.t, "ended"))}
+func (g *commandGenerator) dmarcReport(st State) Command {
+	c := RecordDMARCReport{ReportHash: uint32(rapid.IntRange(1, 3).Draw(g.t, "report")), End: g.now - day*int64(rapid.IntRange(-2, 8).Draw(g.t, "ended"))}
 	c.Begin, c.Sender, c.Receiver = max(c.End-day, 0), "a@receiver.test", uint8(rapid.IntRange(0, 2).Draw(g.t, "receiver"))
-	number := func(what string) uint32 {
-		return rapid.SampledFrom([]uint32{0, 1, 300, math.MaxUint32}).Draw(g.t, what)
+	count := func(label string) uint32 {
+		return rapid.SampledFrom([]uint32{0, 1, 300, math.MaxUint32}).Draw(g.t, label)
 	}
 	for range rapid.IntRange(0, 2).Draw(g.t, "reported") {
-		d := ReportedDomain{Domain: g.id(m), Failed: number("failed")}
+		d := ReportedDomain{Domain: g.domainID(st), Failed: count("failed")}
 		for range rapid.IntRange(0, 2).Draw(g.t, "keys") {
 			d.Keys = append(d.Keys, ReportedKey{
-				uint32(rapid.IntRange(1, 3).Draw(g.t, "key")), number("key passed"), number("key failed"), number("key failed elsewhere"),
+				uint32(rapid.IntRange(1, 3).Draw(g.t, "key")), count("key passed"), count("key failed"), count("key failed elsewhere"),
 				Verdict(rapid.IntRange(0, 4).Draw(g.t, "verdict")),
 			})
 		}
 		for range rapid.IntRange(0, 5).Draw(g.t, "sources") {
-			d.Sources = append(d.Sources, FailureSource{netip.AddrFrom4([4]byte{192, 0, 2, byte(rapid.IntRange(0, 5).Draw(g.t, "source"))}), number("from there")})
+			d.Sources = append(d.Sources, FailureSource{netip.AddrFrom4([4]byte{192, 0, 2, byte(rapid.IntRange(0, 5).Draw(g.t, "source"))}), count("from there")})
 		}
 		c.Domains = append(c.Domains, d)
 	}
@@ -448,8 +448,8 @@ func (g *generator) report(m State) Command {
 }
 
 // names draws what a customer calls the names that lead here.
-func (g *generator) names(algorithms int) (n CustomerNames) {
-	if g.flag("selectors", 2) {
+func (g *commandGenerator) customerNames(algorithms int) (n CustomerNames) {
+	if g.oneIn("selectors", 2) {
 		prefix, slots := g.pick("selector", "acme", "s", "a.b", "-", "acme1"), rapid.IntRange(2, 4).Draw(g.t, "slots")
 		for i := range slots * algorithms {
 			n.DKIM = append(n.DKIM, fmt.Sprint(prefix, i+1))
@@ -460,24 +460,24 @@ func (g *generator) names(algorithms int) (n CustomerNames) {
 }
 
 // material is for the next key of a domain.
-func (g *generator) material(ring keys.Ring, a keys.Algorithm) keys.Material {
-	g.next++
-	m := material(ring.NextID, "", fmt.Sprint("M", g.next))
+func (g *commandGenerator) keyMaterial(ring keys.Ring, a keys.Algorithm) keys.Material {
+	g.seq++
+	m := fakeMaterial(ring.NextID, "", fmt.Sprint("M", g.seq))
 	if a == keys.Ed25519 {
-		m.Algorithm, m.Payload = a, fmt.Sprint("v=DKIM1; k=ed25519; p=M", g.next)
+		m.Algorithm, m.Payload = a, fmt.Sprint("v=DKIM1; k=ed25519; p=M", g.seq)
 	}
 	if ring.Mode == keys.UniqueSelectors {
-		m.Selector = mintSelector(g.at, uint32(g.next))
+		m.Selector = fakeSelector(g.now, uint32(g.seq))
 	}
 	return m
 }
 
-func (g *generator) restore(m State) Command {
-	c := RestoreDomain{ID: g.id(m)}
-	if d, ok := m.Domain(c.ID); ok && !g.flag("no material", 4) {
+func (g *commandGenerator) restoreDomain(st State) Command {
+	c := RestoreDomain{ID: g.domainID(st)}
+	if d, ok := st.Domain(c.ID); ok && !g.oneIn("no material", 4) {
 		ring := d.Ring()
 		for i, a := range ring.AlgorithmsNeedingKey(d.Algorithms) {
-			material := g.material(ring, a)
+			material := g.keyMaterial(ring, a)
 			material.ID += uint32(i)
 			c.Active = append(c.Active, material)
 		}
@@ -485,42 +485,42 @@ func (g *generator) restore(m State) Command {
 	return c
 }
 
-func (g *generator) patch(m State) Command {
-	c := PatchDomain{ID: g.id(m)}
-	if g.flag("pool", 3) {
+func (g *commandGenerator) patchDomain(st State) Command {
+	c := PatchDomain{ID: g.domainID(st)}
+	if g.oneIn("pool", 3) {
 		pool := g.pick("to pool", "default", "second", "third")
 		c.Pool = &pool
 	}
-	if g.flag("policy", 3) {
-		policy := g.policy()
+	if g.oneIn("policy", 3) {
+		policy := g.dmarcPolicy()
 		c.DMARC = &policy
 	}
-	if g.flag("labels", 3) {
+	if g.oneIn("labels", 3) {
 		labels := map[string]string{"a": g.pick("label", "1", "2")}
 		c.Labels = &labels
 	}
-	if g.flag("signs", 4) {
-		top := zone.Name("")
-		if g.flag("limit", 2) {
-			top = name(g.pick("signs up to", "customer.test", "other.test", "send.customer.test"))
+	if g.oneIn("signs", 4) {
+		scope := zone.Name("")
+		if g.oneIn("limit", 2) {
+			scope = mustName(g.pick("signs up to", "customer.test", "other.test", "send.customer.test"))
 		}
-		c.SigningScope = &top
+		c.SigningScope = &scope
 	}
-	if g.flag("names", 6) {
-		names := g.names(1)
+	if g.oneIn("names", 6) {
+		names := g.customerNames(1)
 		c.Names = &names
 	}
 	return c
 }
 
-func (g *generator) domainRecord(m State) Command {
-	c := SetRecords{Domain: g.id(m)}
+func (g *commandGenerator) setOneRRset(st State) Command {
+	c := SetRecords{Domain: g.domainID(st)}
 	owner := g.pick("owner", "", "www.", "a.b.", "*.", "k._domainkey.", "bounce.")
 	domain := "send.customer.test"
-	if d, ok := m.Domain(c.Domain); ok {
+	if d, ok := st.Domain(c.Domain); ok {
 		domain = d.Name.Host()
 	}
-	if g.flag("deep", 8) {
+	if g.oneIn("deep", 8) {
 		owner = strings.Repeat("x.", 90) // fills the domain with the names above it
 	}
 	c.Sets = []zone.RRset{g.rrset(owner + domain)}
@@ -529,109 +529,109 @@ func (g *generator) domainRecord(m State) Command {
 
 // reshape sometimes makes of a command for one RRset one for some of its values, or for
 // all of its name.
-func (g *generator) reshape(c Command) Command {
-	one, ok := c.(SetRecords)
+func (g *commandGenerator) varyReplaceMode(c Command) Command {
+	cmd, ok := c.(SetRecords)
 	if !ok {
 		return c
 	}
-	set := one.Sets[0]
+	set := cmd.Sets[0]
 	switch rapid.IntRange(0, 3).Draw(g.t, "shape") {
 	case 0:
-		one.Replace = ReplaceListedValues
-		if g.flag("take out", 2) {
-			one.Sets[0].Data, one.Remove = nil, set.Data
+		cmd.Replace = ReplaceListedValues
+		if g.oneIn("take out", 2) {
+			cmd.Sets[0].Data, cmd.Remove = nil, set.Data
 		}
-		if g.flag("no ttl", 2) {
-			one.Sets[0].TTL = 0
+		if g.oneIn("no ttl", 2) {
+			cmd.Sets[0].TTL = 0
 		}
 	case 1:
-		one.Replace = ReplaceAllTypes
+		cmd.Replace = ReplaceAllTypes
 	}
-	return one
+	return cmd
 }
 
-func (g *generator) domainRecords(m State) Command {
-	c := SetRecords{Domain: g.id(m)}
+func (g *commandGenerator) setManyRRsets(st State) Command {
+	c := SetRecords{Domain: g.domainID(st)}
 	for range rapid.IntRange(0, 4).Draw(g.t, "sets") {
-		one := g.domainRecord(m).(SetRecords).Sets[0]
-		if d, ok := m.Domain(c.Domain); ok && len(one.Data) > 0 && one.Owner.In(d.Name) {
-			c.Sets = append(c.Sets, one)
+		set := g.setOneRRset(st).(SetRecords).Sets[0]
+		if d, ok := st.Domain(c.Domain); ok && len(set.Data) > 0 && set.Owner.In(d.Name) {
+			c.Sets = append(c.Sets, set)
 		}
 	}
 	slices.SortFunc(c.Sets, apply.CompareRRsets)
 	return c
 }
 
-func (g *generator) selector() string {
+func (g *commandGenerator) selector() string {
 	return g.pick("selector", "2601-aaaaaa", "2601-bbbbbb", "acme1", "acme2", "s1", "nope")
 }
 
-func (g *generator) reseal(m State) Command {
+func (g *commandGenerator) kekCommand(st State) Command {
 	version := uint16(rapid.IntRange(0, 3).Draw(g.t, "version"))
-	if g.flag("choose", 2) {
+	if g.oneIn("choose", 2) {
 		return SetKEK{version}
 	}
-	if a := m.Nodes().CA().SealedKey; len(a) > 2 && g.flag("authority", 4) {
-		return Reseal{[]ResealedKey{{OldPrefix: a[:2], Sealed: under(version, a)}}}
+	if a := st.Nodes().CA().SealedKey; len(a) > 2 && g.oneIn("authority", 4) {
+		return Reseal{[]ResealedKey{{OldPrefix: a[:2], Sealed: withKEKVersion(version, a)}}}
 	}
-	h := ResealedKey{Domain: g.id(m), Key: uint32(rapid.IntRange(1, 3).Draw(g.t, "half"))}
-	if d, ok := m.Domain(h.Domain); ok {
-		if k, ok := d.Ring().KeyByID(h.Key); ok && len(k.Sealed) > 2 {
-			h.OldPrefix, h.Sealed = k.Sealed[:2], under(version, k.Sealed)
+	resealed := ResealedKey{Domain: g.domainID(st), Key: uint32(rapid.IntRange(1, 3).Draw(g.t, "half"))}
+	if d, ok := st.Domain(resealed.Domain); ok {
+		if k, ok := d.Ring().KeyByID(resealed.Key); ok && len(k.Sealed) > 2 {
+			resealed.OldPrefix, resealed.Sealed = k.Sealed[:2], withKEKVersion(version, k.Sealed)
 		}
 	}
-	return Reseal{[]ResealedKey{h}}
+	return Reseal{[]ResealedKey{resealed}}
 }
 
-func (g *generator) bring(m State) Command {
-	c := ImportKey{Domain: g.id(m)}
-	place := keys.Placement{ID: 3, Selector: "k3"}
-	public := g.flag("public", 3)
-	if d, ok := m.Domain(c.Domain); ok {
-		if p, err := d.Ring().ImportPlacement(keys.RSA2048, public, max(m.Time(), g.at)); err == nil {
-			place = p
+func (g *commandGenerator) importKey(st State) Command {
+	c := ImportKey{Domain: g.domainID(st)}
+	placement := keys.Placement{ID: 3, Selector: "k3"}
+	publicOnly := g.oneIn("public", 3)
+	if d, ok := st.Domain(c.Domain); ok {
+		if p, err := d.Ring().ImportPlacement(keys.RSA2048, publicOnly, max(st.Time(), g.now)); err == nil {
+			placement = p
 		}
 	}
-	if place.Selector == "" {
-		place.Selector = g.pick("selector", "brought1", "brought2", "2601-aaaaaa")
+	if placement.Selector == "" {
+		placement.Selector = g.pick("selector", "brought1", "brought2", "2601-aaaaaa")
 	}
 	// Few keys, so that domains of several tenants bring the same.
-	c.Material = material(place.ID, place.Selector, g.pick("key", "AAAA", "BBBB", "CCCC", "DDDD"))
+	c.Material = fakeMaterial(placement.ID, placement.Selector, g.pick("key", "AAAA", "BBBB", "CCCC", "DDDD"))
 	c.Material.Imported = true
-	if public {
+	if publicOnly {
 		c.Material.PublicOnly, c.Material.Sealed, c.Material.ID = true, nil, 0
 	}
 	return c
 }
 
 // rotateOne also draws ways to rotate that there are not.
-func (g *generator) rotateOne(m State) Command {
-	c := RotateKeys{Domain: g.id(m), To: RotationTarget(rapid.IntRange(0, 4).Draw(g.t, "to")), OldKeyAction: keys.OldKeyAction(rapid.IntRange(0, 4).Draw(g.t, "action")), StoreCompromised: g.flag("store", 3)}
-	if g.flag("from", 3) {
+func (g *commandGenerator) rotateKeys(st State) Command {
+	c := RotateKeys{Domain: g.domainID(st), To: RotationTarget(rapid.IntRange(0, 4).Draw(g.t, "to")), OldKeyAction: keys.OldKeyAction(rapid.IntRange(0, 4).Draw(g.t, "action")), StoreCompromised: g.oneIn("store", 3)}
+	if g.oneIn("from", 3) {
 		c.FromSelector = g.selector()
 	}
 	return c
 }
 
-func (g *generator) rotation(m State) Command {
-	if due := m.Rotations().DueIDs(g.at); len(due) > 0 && g.flag("advance", 2) {
+func (g *commandGenerator) bulkRotationCommand(st State) Command {
+	if due := st.Rotations().DueIDs(g.now); len(due) > 0 && g.oneIn("advance", 2) {
 		return AdvanceRotation{due[0]}
 	}
-	g.next++
-	id := tok(1 << 40)
-	for r := range m.Rotations().All() {
-		if id = r.ID; g.flag("this", 3) {
+	g.seq++
+	id := testID(1 << 40)
+	for r := range st.Rotations().All() {
+		if id = r.ID; g.oneIn("this", 3) {
 			break
 		}
 	}
-	if g.flag("control", 2) {
+	if g.oneIn("control", 2) {
 		return ControlRotation{id, uint8(rapid.IntRange(0, 4).Draw(g.t, "verb"))}
 	}
-	c := StartRotation{ID: tok(1<<40 + g.next), RotationSpec: RotationSpec{
-		Emergency: g.flag("emergency", 2), OldKeyAction: keys.OldKeyAction(rapid.IntRange(1, 3).Draw(g.t, "action")), Total: uint32(m.DomainCount()),
+	c := StartRotation{ID: testID(1<<40 + g.seq), RotationSpec: RotationSpec{
+		Emergency: g.oneIn("emergency", 2), OldKeyAction: keys.OldKeyAction(rapid.IntRange(1, 3).Draw(g.t, "action")), Total: uint32(st.DomainCount()),
 	}}
-	c.StoreCompromised = c.Emergency && g.flag("store", 3)
-	c.Drill = !c.StoreCompromised && g.flag("drill", 4)
+	c.StoreCompromised = c.Emergency && g.oneIn("store", 3)
+	c.Drill = !c.StoreCompromised && g.oneIn("drill", 4)
 	switch g.pick("scope", "all", "tenant", "pool", "list") {
 	case "all":
 		c.Scope.All = true
@@ -640,45 +640,45 @@ func (g *generator) rotation(m State) Command {
 	case "pool":
 		c.Scope.Pool = g.pick("pool", "default", "second", "nowhere")
 	case "list":
-		c.Scope.Domains = []ID{g.id(m)}
+		c.Scope.Domains = []ID{g.domainID(st)}
 	}
-	if g.flag("canary", 3) {
-		c.CanaryStages, c.PauseDuration = []uint8{10, 50, 100}, int64(g.next%3*day)
+	if g.oneIn("canary", 3) {
+		c.CanaryStages, c.PauseDuration = []uint8{10, 50, 100}, int64(g.seq%3*day)
 	}
 	return c
 }
 
 // task does what the rotator would do next, some days from now.
-func (g *generator) task(m State) Command {
-	tasks := m.Due(5, g.at)
+func (g *commandGenerator) dueTask(st State) Command {
+	tasks := st.Due(5, g.now)
 	for len(tasks) == 0 {
-		if g.at += 5 * day; g.at > start+3000*day || m.DomainCount() == 0 {
+		if g.now += 5 * day; g.now > startTime+3000*day || st.DomainCount() == 0 {
 			return Reschedule{}
 		}
-		tasks = m.Due(5, g.at)
+		tasks = st.Due(5, g.now)
 	}
 	task := rapid.SampledFrom(tasks).Draw(g.t, "task")
 	if task.Expire {
 		return ExpireDomain{task.Domain}
 	}
-	return g.stepKey(m, task.Domain, task.Step)
+	return g.stepKey(st, task.Domain, task.Step)
 }
 
 // step draws one that hardly ever fits.
-func (g *generator) step(m State) Command {
+func (g *commandGenerator) arbitraryStep(st State) Command {
 	kind := keys.StepKind(rapid.IntRange(0, 6).Draw(g.t, "kind"))
-	c := g.stepKey(m, g.id(m), keys.Step{Kind: kind, Algorithm: keys.RSA2048, KeyID: rapid.Uint32Range(0, 4).Draw(g.t, "key")})
+	c := g.stepKey(st, g.domainID(st), keys.Step{Kind: kind, Algorithm: keys.RSA2048, KeyID: rapid.Uint32Range(0, 4).Draw(g.t, "key")})
 	return c
 }
 
-func (g *generator) stepKey(m State, id ID, s keys.Step) StepKey {
+func (g *commandGenerator) stepKey(st State, id ID, s keys.Step) StepKey {
 	c := StepKey{Domain: id, Step: s}
-	if s.Kind == keys.StepRevoke && !g.flag("no key usage", 8) {
-		c.Step.Usage = &keys.Usage{Complete: true, SignersSwitched: g.flag("switched", 2), LastQueryAt: g.at - rapid.Int64Range(0, 4*day).Draw(g.t, "asked")}
+	if s.Kind == keys.StepRevoke && !g.oneIn("no key usage", 8) {
+		c.Step.Usage = &keys.Usage{Complete: true, SignersSwitched: g.oneIn("switched", 2), LastQueryAt: g.now - rapid.Int64Range(0, 4*day).Draw(g.t, "asked")}
 	}
 	if s.Kind == keys.StepPublish {
-		if d, ok := m.Domain(id); ok {
-			material := g.material(d.Ring(), s.Algorithm)
+		if d, ok := st.Domain(id); ok {
+			material := g.keyMaterial(d.Ring(), s.Algorithm)
 			c.Material = &material
 		}
 	}
@@ -686,16 +686,16 @@ func (g *generator) stepKey(m State, id ID, s keys.Step) StepKey {
 }
 
 // member draws what is about nodes.
-func (g *generator) member() Command {
+func (g *commandGenerator) nodeCommand() Command {
 	id, hash := g.pick("node", "node-1", "node-2", "Node 3"), [32]byte{byte(rapid.IntRange(0, 2).Draw(g.t, "hash"))}
 	switch rapid.IntRange(0, 4).Draw(g.t, "member") {
 	case 0:
 		return nodes.AdmitNode{ID: id, Hash: hash}
 	case 1:
-		return nodes.CloseInvitation{ID: id, Removed: g.flag("removed", 2)}
+		return nodes.CloseInvitation{ID: id, Removed: g.oneIn("removed", 2)}
 	case 2:
-		return nodes.MarkDown{Node: id, Down: g.flag("off", 2)}
+		return nodes.MarkDown{Node: id, Down: g.oneIn("off", 2)}
 	}
-	return nodes.InviteNode{Invitation: nodes.Invitation{ID: id, Address: "192.0.2.1:7301", Voter: g.flag("voter", 2), Hash: hash, ExpiresAt: start + 3600,
+	return nodes.InviteNode{Invitation: nodes.Invitation{ID: id, Address: "192.0.2.1:7301", Voter: g.oneIn("voter", 2), Hash: hash, ExpiresAt: startTime + 3600,
 		APIHosts: []string{g.pick("api", "10.0.0.14", "api.example.com", "node-1")}}}
 }

@@ -81,7 +81,7 @@ func (w *writer) authorizeGrant(d *Domain, g Grant) *apply.Rejection {
 }
 
 // A grantEnding is a domain from which endGrants has removed grants. It is not stored yet.
-type grantEnding struct {
+type endedGrants struct {
 	domain  *Domain
 	ring    keys.Ring
 	removed []zone.RRset
@@ -92,9 +92,9 @@ type grantEnding struct {
 // Records are removed, and keys that do not sign are revoked. A key that signs is replaced as in an
 // emergency rotation, so the domain's mail stays signed until the next key is ready. The switch
 // counts as part of the rotation with the given number, or of none if that is 0.
-func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []Grant, rotation uint32) (grantEnding, error) {
+func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []Grant, rotation uint32) (endedGrants, error) {
 	next := *d
-	e := grantEnding{domain: &next, ring: ring}
+	e := endedGrants{domain: &next, ring: ring}
 	ended := make(map[*zone.RRset]bool)
 	var signed []*keys.Key
 	var err error
@@ -138,16 +138,16 @@ func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []Grant, rotation u
 			next.Records = append(next.Records, d.Records[i])
 		}
 	}
-	next.SelectorCacheExpiry = max(d.SelectorCacheExpiry, recordRules{w}.forgottenAt(d, &next))
+	next.SelectorCacheExpiry = max(d.SelectorCacheExpiry, recordRules{w}.selectorCacheExpiry(d, &next))
 	e.ring = w.skipKeyCacheWait(e.ring)
-	touched(&next)
+	bumpSerial(&next)
 	next.Answers, err = w.render(&next, e.ring)
 	return e, err
 }
 
 // storeEnding stores the result of endGrants in place of old, whose ring was the given one.
-func (w *writer) storeEnding(old *Domain, was keys.Ring, e grantEnding) {
-	w.keepBranch(old, e.domain, was, e.ring)
+func (w *writer) storeEndedGrants(old *Domain, oldRing keys.Ring, e endedGrants) {
+	w.storeRendered(old, e.domain, oldRing, e.ring)
 	if len(e.removed) == 0 {
 		return
 	}
@@ -155,17 +155,17 @@ func (w *writer) storeEnding(old *Domain, was keys.Ring, e grantEnding) {
 	for i, s := range e.removed {
 		empty[i] = zone.RRset{Owner: s.Owner, Type: s.Type}
 	}
-	f := apply.NewEventData()
-	f.AddRRsets(empty)
-	w.tellOf("domain.records_changed", e.domain, f)
+	data := apply.NewEventData()
+	data.AddRRsets(empty)
+	w.emitForDomain("domain.records_changed", e.domain, data)
 }
 
 // renewAfterPoolChange returns ring with a planned rotation of each active key that had already
 // signed when d last changed its pool, because the former pool's mail servers may have it. The ring
 // before the current command is was, since activating a key again resets its activation time.
-func renewAfterPoolChange(d *Domain, was, ring keys.Ring) keys.Ring {
+func renewAfterPoolChange(d *Domain, oldRing, ring keys.Ring) keys.Ring {
 	for _, k := range ring.SigningKeys() {
-		before, _ := was.KeyByID(k.ID)
+		before, _ := oldRing.KeyByID(k.ID)
 		if d.PoolChangedAt == 0 || before.ActivatedAt == 0 || before.ActivatedAt > d.PoolChangedAt {
 			continue
 		}

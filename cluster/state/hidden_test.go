@@ -12,103 +12,103 @@ import (
 )
 
 // The names that customers copied stay, and get the addresses of secondaries while the nodes are hidden.
-func TestHiddenNodesAreInNoAnswer(t *testing.T) {
-	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.a.test", zone.ModeDelegated, "acme"))
-	hide := Settings{ClusterID: w.m.Settings().ClusterID, VerificationDisabled: true, Settings: platform.Settings{HiddenNodes: true}}
+func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.a.test", zone.ModeDelegated, "acme"))
+	hide := Settings{ClusterID: f.st.Settings().ClusterID, VerificationDisabled: true, Settings: platform.Settings{HiddenNodes: true}}
 	show := hide
 	show.HiddenNodes = false
-	face := func(label, address string) {
-		add := secondaryOf(label, address)
+	addListedSecondary := func(label, address string) {
+		add := newPutSecondary(label, address)
 		add.ServesDelegated = true
-		w.must(add)
-		w.must(platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
+		f.mustApply(add)
+		f.mustApply(platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
 	}
-	face("face1", "203.0.113.1")
-	w.refuse(SetSettings{Settings: hide}, apply.KindConflict, "hidden_nodes", "2 other name servers first, and there are 1")
-	face("face2", "203.0.113.2")
-	signs := secondaryOf("face1", "203.0.113.1")
-	signs.ServesDelegated, signs.SignsZones = true, true
-	w.must(signs)
-	signs.Name, signs.Addresses, signs.Secret = "face2", []netip.Addr{netip.MustParseAddr("203.0.113.2")}, nil
-	w.refuse(signs, apply.KindConflict, "signs", "signs the zones already")
-	customers := w.domain(tok(1)).Servers
-	check := func(when, ns, ns1, ns2 string, copied ...string) {
+	addListedSecondary("face1", "203.0.113.1")
+	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_nodes", "2 other name servers first, and there are 1")
+	addListedSecondary("face2", "203.0.113.2")
+	signing := newPutSecondary("face1", "203.0.113.1")
+	signing.ServesDelegated, signing.SignsZones = true, true
+	f.mustApply(signing)
+	signing.Name, signing.Addresses, signing.Secret = "face2", []netip.Addr{netip.MustParseAddr("203.0.113.2")}, nil
+	f.mustReject(signing, apply.KindConflict, "signs", "signs the zones already")
+	domainServers := f.domain(testID(1)).Servers
+	check := func(when, ns, ns1, ns2 string, wantAddrs ...string) {
 		t.Helper()
-		if got := platformSet(t, w.m, "p-dns.test", "p-dns.test", zone.TypeNS); got != ns {
+		if got := platformRRsetText(t, f.st, "p-dns.test", "p-dns.test", zone.TypeNS); got != ns {
 			t.Errorf("%s: NS records %s, want %s", when, got, ns)
 		}
 		for host, want := range map[string]string{"ns1.p-dns.test": ns1, "ns2.p-dns.test": ns2} {
-			if got := platformSet(t, w.m, "p-dns.test", host, zone.TypeA); got != want {
+			if got := platformRRsetText(t, f.st, "p-dns.test", host, zone.TypeA); got != want {
 				t.Errorf("%s: %s has %s, want %s", when, host, got, want)
 			}
 		}
 		var all []string
-		for _, s := range customers {
-			all = append(all, answered(t, zone.NewResponder(w.m.BuildIndex(), ""), s.Name, zone.TypeA)...)
+		for _, s := range domainServers {
+			all = append(all, queryValues(t, zone.NewResponder(f.st.BuildIndex(), ""), s.Name, zone.TypeA)...)
 		}
 		slices.Sort(all)
-		if all = slices.Compact(all); !slices.Equal(all, copied) {
-			t.Errorf("%s: the names that the customer copied have %q, want %q", when, all, copied)
+		if all = slices.Compact(all); !slices.Equal(all, wantAddrs) {
+			t.Errorf("%s: the names that the customer copied have %q, want %q", when, all, wantAddrs)
 		}
-		checkZones(t, w.m, w.m.BuildIndex())
+		checkTransferMatchesAnswers(t, f.st, f.st.BuildIndex())
 	}
-	const faces = "face1.p-dns.test. face2.p-dns.test."
-	const own = "ns1.p-dns.test. ns2.p-dns.test. "
-	const face1, face2 = "3600 203.0.113.1", "3600 203.0.113.2"
-	public := func(when string) {
+	const secondaryNS = "face1.p-dns.test. face2.p-dns.test."
+	const nodeNS = "ns1.p-dns.test. ns2.p-dns.test. "
+	const addr1, addr2 = "3600 203.0.113.1", "3600 203.0.113.2"
+	checkPublic := func(when string) {
 		t.Helper()
-		check(when, own+faces, "192.0.2.53", "198.51.100.53", "3600 192.0.2.53", "3600 198.51.100.53", face1, face2)
+		check(when, nodeNS+secondaryNS, "192.0.2.53", "198.51.100.53", "3600 192.0.2.53", "3600 198.51.100.53", addr1, addr2)
 	}
-	public("public")
-	before := w.m
-	w.must(SetSettings{Settings: hide})
-	check("hidden", faces, "203.0.113.1", "203.0.113.2", face1, face2)
-	if _, _, ok := w.m.ZoneChanges(before, name("p-dns.test")); ok {
+	checkPublic("public")
+	before := f.st
+	f.mustApply(SetSettings{Settings: hide})
+	check("hidden", secondaryNS, "203.0.113.1", "203.0.113.2", addr1, addr2)
+	if _, _, ok := f.st.ZoneChanges(before, mustName("p-dns.test")); ok {
 		t.Error("secondaries get a difference without the customers' name servers")
 	}
-	w.must(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.1")}})
-	check("a node moved", faces, "203.0.113.1", "203.0.113.2", face1, face2)
-	w.must(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}})
+	f.mustApply(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.1")}})
+	check("a node moved", secondaryNS, "203.0.113.1", "203.0.113.2", addr1, addr2)
+	f.mustApply(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}})
 
-	w.must(platform.RemoveSecondary{Name: "face1"})
-	check("one face leaves", "face2.p-dns.test.", "203.0.113.2", "203.0.113.2", face2)
-	w.refuse(platform.RemoveSecondary{Name: "face2"}, apply.KindConflict, "name", "show the nodes again")
-	w.refuse(platform.RecordSecondaryStatus{Name: "face2", MarkedDown: new(true)}, apply.KindConflict, "name", "show the nodes again")
-	face("face1", "203.0.113.1")
-	w.must(SetSettings{Settings: show})
-	public("public again")
+	f.mustApply(platform.RemoveSecondary{Name: "face1"})
+	check("one face leaves", "face2.p-dns.test.", "203.0.113.2", "203.0.113.2", addr2)
+	f.mustReject(platform.RemoveSecondary{Name: "face2"}, apply.KindConflict, "name", "show the nodes again")
+	f.mustReject(platform.RecordSecondaryStatus{Name: "face2", MarkedDown: new(true)}, apply.KindConflict, "name", "show the nodes again")
+	addListedSecondary("face1", "203.0.113.1")
+	f.mustApply(SetSettings{Settings: show})
+	checkPublic("public again")
 }
 
 // The name servers of a DNS company are one secondary, and have no delegated zones.
-func TestCustomersWithCNAMEsNeedNoDelegatedZones(t *testing.T) {
-	w := newWorld(t)
-	w.must(domainOf(tok(1), "a.test", zone.ModeCNAME, "acme"))
-	company := secondaryOf("company", "203.0.113.1")
-	company.Addresses = append(company.Addresses, netip.MustParseAddr("198.18.0.1"))
-	w.must(company)
-	w.must(platform.RecordSecondaryStatus{Name: "company", Listed: new(true)})
-	hide := Settings{ClusterID: w.m.Settings().ClusterID, VerificationDisabled: true, Settings: platform.Settings{HiddenNodes: true}}
-	w.must(domainOf(tok(2), "send.b.test", zone.ModeDelegated, "acme"))
-	w.refuse(SetSettings{Settings: hide}, apply.KindConflict, "hidden_nodes", "there are 0")
-	for _, s := range w.domain(tok(2)).Servers {
-		if got := answered(t, zone.NewResponder(w.m.BuildIndex(), ""), s.Name, zone.TypeA); len(got) != 1 || strings.Contains(got[0], "203.0.113.1") {
+func TestHiddenNodesWithCNAMEOnlySecondary(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "a.test", zone.ModeCNAME, "acme"))
+	provider := newPutSecondary("company", "203.0.113.1")
+	provider.Addresses = append(provider.Addresses, netip.MustParseAddr("198.18.0.1"))
+	f.mustApply(provider)
+	f.mustApply(platform.RecordSecondaryStatus{Name: "company", Listed: new(true)})
+	hide := Settings{ClusterID: f.st.Settings().ClusterID, VerificationDisabled: true, Settings: platform.Settings{HiddenNodes: true}}
+	f.mustApply(newAddDomain(testID(2), "send.b.test", zone.ModeDelegated, "acme"))
+	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_nodes", "there are 0")
+	for _, s := range f.domain(testID(2)).Servers {
+		if got := queryValues(t, zone.NewResponder(f.st.BuildIndex(), ""), s.Name, zone.TypeA); len(got) != 1 || strings.Contains(got[0], "203.0.113.1") {
 			t.Errorf("the name that the customer copied leads to %q, and the company does not have the customer's zone", got)
 		}
 	}
-	w.who.Reason = "gone"
-	w.must(DeleteDomain{ID: tok(2), Immediate: true})
-	w.must(SetSettings{Settings: hide})
-	if got := platformSet(t, w.m, "p-dns.test", "p-dns.test", zone.TypeNS); !w.m.PlatformConfig().NodesHidden() || got != "company.p-dns.test." {
-		t.Errorf("hidden: %t, NS records %s", w.m.PlatformConfig().NodesHidden(), got)
+	f.author.Reason = "gone"
+	f.mustApply(DeleteDomain{ID: testID(2), Immediate: true})
+	f.mustApply(SetSettings{Settings: hide})
+	if got := platformRRsetText(t, f.st, "p-dns.test", "p-dns.test", zone.TypeNS); !f.st.PlatformConfig().NodesHidden() || got != "company.p-dns.test." {
+		t.Errorf("hidden: %t, NS records %s", f.st.PlatformConfig().NodesHidden(), got)
 	}
-	w.refuse(domainOf(tok(3), "send.c.test", zone.ModeDelegated, "acme"), apply.KindConflict, "mode", "use CNAMEs")
-	w.must(domainOf(tok(4), "c.test", zone.ModeCNAME, "acme"))
-	w.refuse(platform.RemoveSecondary{Name: "company"}, apply.KindConflict, "name", "show the nodes again")
-	own := secondaryOf("face1", "203.0.113.2")
-	own.ServesDelegated = true
-	w.must(own)
-	w.must(platform.RecordSecondaryStatus{Name: "face1", Listed: new(true)})
-	w.must(domainOf(tok(3), "send.c.test", zone.ModeDelegated, "acme"))
-	w.refuse(platform.RemoveSecondary{Name: "face1"}, apply.KindConflict, "name", "show the nodes again")
+	f.mustReject(newAddDomain(testID(3), "send.c.test", zone.ModeDelegated, "acme"), apply.KindConflict, "mode", "use CNAMEs")
+	f.mustApply(newAddDomain(testID(4), "c.test", zone.ModeCNAME, "acme"))
+	f.mustReject(platform.RemoveSecondary{Name: "company"}, apply.KindConflict, "name", "show the nodes again")
+	full := newPutSecondary("face1", "203.0.113.2")
+	full.ServesDelegated = true
+	f.mustApply(full)
+	f.mustApply(platform.RecordSecondaryStatus{Name: "face1", Listed: new(true)})
+	f.mustApply(newAddDomain(testID(3), "send.c.test", zone.ModeDelegated, "acme"))
+	f.mustReject(platform.RemoveSecondary{Name: "face1"}, apply.KindConflict, "name", "show the nodes again")
 }

@@ -16,17 +16,17 @@ const IDLength = 26
 
 // idText is the alphabet of RFC 4648 section 6 in lower case, so that an ID
 // is a label in canonical form, without padding.
-var idText = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
+var idEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 // String is the 26 lower-case base32 characters (RFC 4648 section 6 alphabet,
 // no padding) used in names and in the API.
-func (id ID) String() string { return idText.EncodeToString(id[:]) }
+func (id ID) String() string { return idEncoding.EncodeToString(id[:]) }
 
 // ParseID reads what String writes. It refuses anything else, unused bits
 // included.
 func ParseID(text string) (ID, error) {
 	var id ID
-	raw, err := idText.DecodeString(text) // it skips line ends, so both lengths are checked
+	raw, err := idEncoding.DecodeString(text) // it skips line ends, so both lengths are checked
 	if err != nil || len(text) != IDLength || len(raw) != len(id) {
 		return id, fmt.Errorf("reading ID %s: want %d characters of a-z and 2-7", apply.Quote(text), IDLength)
 	}
@@ -41,11 +41,11 @@ func ParseID(text string) (ID, error) {
 func (id ID) MarshalBinary() ([]byte, error) { return id[:], nil }
 
 // UnmarshalBinary reads 16 bytes and nothing else.
-func (t *ID) UnmarshalBinary(b []byte) error {
-	if len(b) != len(t) {
-		return fmt.Errorf("reading ID: %d bytes, want %d", len(b), len(t))
+func (id *ID) UnmarshalBinary(b []byte) error {
+	if len(b) != len(id) {
+		return fmt.Errorf("reading ID: %d bytes, want %d", len(b), len(id))
 	}
-	copy(t[:], b)
+	copy(id[:], b)
 	return nil
 }
 
@@ -63,7 +63,7 @@ func (id ID) Next() ID {
 func (id ID) key() string { return string(id[:]) }
 
 // idOf is the inverse of key.
-func idOf(key string) (id ID) {
+func idFromKey(key string) (id ID) {
 	copy(id[:], key)
 	return id
 }

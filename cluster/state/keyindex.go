@@ -25,18 +25,18 @@ import (
 //
 // Keys whose private key is elsewhere are not in it. Everybody can read a public key in DNS and publish it, so
 // it must not keep the key's owner from anything.
-type keyIndex struct {
+type publicKeyIndex struct {
 	shards cow.Array[string]
 	shared cow.Table[string, struct{}] // hash and the beginning of an ID
 }
 
 const (
-	keyHashSize  = 7
-	keyRestAt    = cow.ArrayBits / 8 // the bytes before are the shard's number
-	keyRestSize  = keyHashSize - keyRestAt
-	keyRestOver  = cow.ArrayBits % 8 // first bits of the rest that the number has too
-	idStart      = 8                 // bytes of an ID that tell it apart
-	keyEntrySize = keyRestSize + idStart
+	keyHashSize          = 7
+	keySuffixOffset      = cow.ArrayBits / 8 // the bytes before are the shard's number
+	keySuffixSize        = keyHashSize - keySuffixOffset
+	keySuffixOverlapBits = cow.ArrayBits % 8 // first bits of the rest that the number has too
+	idPrefixSize         = 8                 // bytes of an ID that tell it apart
+	keyEntrySize         = keySuffixSize + idPrefixSize
 	// maxKeyHolders bounds the domains that are looked at for one hash. Different keys
 	// with one hash do not happen by chance.
 	maxKeyHolders = 64
@@ -45,29 +45,29 @@ const (
 type keyHash [keyHashSize]byte
 
 // hashOfKey takes the payload in the form that all of ours have.
-func hashOfKey(payload string) (h keyHash) {
+func hashPublicKey(payload string) (h keyHash) {
 	sum := sha256.Sum256([]byte(payload))
 	copy(h[:], sum[:])
 	return h
 }
 
-func (h keyHash) shard() uint32 { return binary.BigEndian.Uint32(h[:]) / (1 << 32 / cow.ArraySize) }
-func (h keyHash) rest() string  { return string(h[keyRestAt:]) }
+func (h keyHash) shard() uint32  { return binary.BigEndian.Uint32(h[:]) / (1 << 32 / cow.ArraySize) }
+func (h keyHash) suffix() string { return string(h[keySuffixOffset:]) }
 
 // start is the beginning of an ID, as the index holds it.
-func (id ID) start() string { return string(id[:idStart]) }
+func (id ID) prefix() string { return string(id[:idPrefixSize]) }
 
-func (x *keyIndex) fork(o *cow.Owner) keyIndex {
-	return keyIndex{shards: x.shards.Fork(o), shared: x.shared.Fork(o)}
+func (x *publicKeyIndex) fork(o *cow.Owner) publicKeyIndex {
+	return publicKeyIndex{shards: x.shards.Fork(o), shared: x.shared.Fork(o)}
 }
 
 // at is where an entry of a hash is in its shard, or would be.
-func (h keyHash) at(shard string) (offset int, found bool) {
-	rest := h.rest()
+func (h keyHash) search(shard string) (offset int, found bool) {
+	rest := h.suffix()
 	low, high := 0, len(shard)/keyEntrySize
 	for low < high {
 		mid := (low + high) / 2
-		if shard[mid*keyEntrySize:][:keyRestSize] < rest {
+		if shard[mid*keyEntrySize:][:keySuffixSize] < rest {
 			low = mid + 1
 		} else {
 			high = mid
@@ -78,67 +78,67 @@ func (h keyHash) at(shard string) (offset int, found bool) {
 }
 
 // add notes that a domain has a key; it must not have been added.
-func (x *keyIndex) add(h keyHash, id ID) {
+func (x *publicKeyIndex) add(h keyHash, id ID) {
 	shard := x.shards.Get(h.shard())
-	offset, found := h.at(shard)
-	first, rest := id.start(), shard[offset:]
+	offset, found := h.search(shard)
+	first, rest := id.prefix(), shard[offset:]
 	if found {
-		had := rest[keyRestSize:keyEntrySize]
+		existing := rest[keySuffixSize:keyEntrySize]
 		rest = rest[keyEntrySize:]
-		other := max(had, first)
-		first = min(had, first)
+		other := max(existing, first)
+		first = min(existing, first)
 		x.shared.Set(string(h[:])+other, struct{}{})
-		if first == had {
+		if first == existing {
 			return
 		}
 	}
-	x.shards.Set(h.shard(), shard[:offset]+h.rest()+first+rest)
+	x.shards.Set(h.shard(), shard[:offset]+h.suffix()+first+rest)
 }
 
 // drop forgets that a domain has a key; it must have been added.
-func (x *keyIndex) drop(h keyHash, id ID) {
-	if _, ok := x.shared.Delete(string(h[:]) + id.start()); ok {
+func (x *publicKeyIndex) remove(h keyHash, id ID) {
+	if _, ok := x.shared.Delete(string(h[:]) + id.prefix()); ok {
 		return
 	}
 	shard := x.shards.Get(h.shard())
-	offset, found := h.at(shard)
-	if !found || shard[offset+keyRestSize:][:idStart] != id.start() {
+	offset, found := h.search(shard)
+	if !found || shard[offset+keySuffixSize:][:idPrefixSize] != id.prefix() {
 		panic("the index of public keys does not know one of domain " + id.String() + ": this is a defect: stop this node and report it")
 	}
-	entry, next := "", x.next(h)
+	entry, next := "", x.firstSharer(h)
 	if next != "" {
 		x.shared.Delete(string(h[:]) + next)
-		entry = h.rest() + next
+		entry = h.suffix() + next
 	}
 	x.shards.Set(h.shard(), shard[:offset]+entry+shard[offset+keyEntrySize:])
 }
 
 // next is the beginning of an ID of a domain that has a key too, beside the one in the shard; empty: only that one has it.
-func (x *keyIndex) next(h keyHash) (start string) {
+func (x *publicKeyIndex) firstSharer(h keyHash) (idPrefix string) {
 	x.shared.Ascend(string(h[:]), func(key string, _ struct{}) bool {
-		start, _ = strings.CutPrefix(key, string(h[:]))
-		if len(start) != idStart {
-			start = "" // it is another key's
+		idPrefix, _ = strings.CutPrefix(key, string(h[:]))
+		if len(idPrefix) != idPrefixSize {
+			idPrefix = "" // it is another key's
 		}
 		return false
 	})
-	return start
+	return idPrefix
 }
 
 // holders lists the domains that have a key of this hash, in order of ID and at
 // most a bounded number.
-func (t *tables) holders(h keyHash) (list []ID) {
-	shard := t.keys.shards.Get(h.shard())
-	offset, found := h.at(shard)
+func (t *tables) keyHolders(h keyHash) (list []ID) {
+	shard := t.publicKeys.shards.Get(h.shard())
+	offset, found := h.search(shard)
 	if !found {
 		return nil
 	}
-	list = append(list, t.startingWith(shard[offset+keyRestSize:][:idStart]))
-	t.keys.shared.Ascend(string(h[:]), func(key string, _ struct{}) bool {
+	list = append(list, t.idWithPrefix(shard[offset+keySuffixSize:][:idPrefixSize]))
+	t.publicKeys.shared.Ascend(string(h[:]), func(key string, _ struct{}) bool {
 		if !strings.HasPrefix(key, string(h[:])) || len(list) == maxKeyHolders {
 			return false
 		}
-		list = append(list, t.startingWith(key[keyHashSize:]))
+		list = append(list, t.idWithPrefix(key[keyHashSize:]))
 		return true
 	})
 	return list
@@ -146,11 +146,11 @@ func (t *tables) holders(h keyHash) (list []ID) {
 
 // WithKey walks the domains that have a key, by its public key in the form that ours have. If a platform gave all customers the same key,
 // it walks maxKeyHolders of them.
-func (m State) DomainsWithKey(payload string) iter.Seq[*Domain] {
+func (st State) DomainsWithKey(payload string) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		t := m.tables()
-		for _, id := range t.holders(hashOfKey(payload)) {
-			if d, ok := t.find(id); ok && sharesKey(d, keys.Key{Payload: payload}) && !yield(d) {
+		t := st.tables()
+		for _, id := range t.keyHolders(hashPublicKey(payload)) {
+			if d, ok := t.find(id); ok && hasPublicKey(d, keys.Key{Payload: payload}) && !yield(d) {
 				return
 			}
 		}
@@ -159,10 +159,10 @@ func (m State) DomainsWithKey(payload string) iter.Seq[*Domain] {
 
 // startingWith is the ID of the domain whose ID begins so; the zero one
 // where there is none.
-func (t *tables) startingWith(start string) (id ID) {
-	t.domains.Ascend(start, func(key string, _ record) bool {
-		if strings.HasPrefix(key, start) {
-			id = idOf(key)
+func (t *tables) idWithPrefix(idPrefix string) (id ID) {
+	t.domains.Ascend(idPrefix, func(key string, _ storedDomain) bool {
+		if strings.HasPrefix(key, idPrefix) {
+			id = idFromKey(key)
 		}
 		return false
 	})
@@ -170,13 +170,13 @@ func (t *tables) startingWith(start string) (id ID) {
 }
 
 // checkMaterial checks what a ring has that it did not have before. live: an operator moves in with keys in use.
-func (w *writer) checkMaterial(d *Domain, was, ring keys.Ring, live bool) *apply.Rejection {
+func (w *writer) checkNewKeys(d *Domain, oldRing, ring keys.Ring, alreadyInUse bool) *apply.Rejection {
 	for i, k := range ring.Keys {
-		if had, ok := was.KeyByID(k.ID); ok && had.Payload == k.Payload && len(had.Sealed) == len(k.Sealed) {
+		if existing, ok := oldRing.KeyByID(k.ID); ok && existing.Payload == k.Payload && len(existing.Sealed) == len(k.Sealed) {
 			continue
 		}
-		if !apply.IsPrintableASCII(k.Payload) || len(k.Payload) > maxPayload || len(k.Sealed) > apply.MaxSealedKeySize {
-			return apply.Invalid("keys", "key %d: want at most %d bytes of printable ASCII", k.ID, maxPayload)
+		if !apply.IsPrintableASCII(k.Payload) || len(k.Payload) > maxKeyPayloadLen || len(k.Sealed) > apply.MaxSealedKeySize {
+			return apply.Invalid("keys", "key %d: want at most %d bytes of printable ASCII", k.ID, maxKeyPayloadLen)
 		}
 		if k.Payload == "" {
 			continue
@@ -187,14 +187,14 @@ func (w *writer) checkMaterial(d *Domain, was, ring keys.Ring, live bool) *apply
 			}
 		}
 		if owner, err := d.keyOwner(k.Selector); err == nil && slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
-			return inTheWay([]ID{d.ID}, "selector", "another sender's record stands at %s: use another selector, or remove that record first", apply.QuoteName(owner))
+			return domainConflict([]ID{d.ID}, "selector", "another sender's record stands at %s: use another selector, or remove that record first", apply.QuoteName(owner))
 		}
 		for _, o := range ring.Keys[:i] {
 			if o.Payload == k.Payload {
-				return inTheWay([]ID{d.ID}, "keys", "keys %s and %s of %s are the same: bring another", apply.Quote(d.Selector(o)), apply.Quote(d.Selector(k)), apply.QuoteName(d.Name))
+				return domainConflict([]ID{d.ID}, "keys", "keys %s and %s of %s are the same: bring another", apply.Quote(d.Selector(o)), apply.Quote(d.Selector(k)), apply.QuoteName(d.Name))
 			}
 		}
-		if r := w.checkForeign(d, k, live); r != nil {
+		if r := w.checkKeyNotShared(d, k, alreadyInUse); r != nil {
 			return r
 		}
 	}
@@ -204,27 +204,27 @@ func (w *writer) checkMaterial(d *Domain, was, ring keys.Ring, live bool) *apply
 // checkForeign refuses a key that another tenant already has, because whoever has the private key
 // could sign for both. Only a private key counts: if others merely published the public key, the key's
 // owner can still bring it. An operator who moves in may have given one key to many tenants, but never one that authd made.
-func (w *writer) checkForeign(d *Domain, k keys.Key, live bool) *apply.Rejection {
-	for _, id := range w.holders(hashOfKey(k.Payload)) {
-		o, ok := w.find(id)
-		if !ok || o.Tenant == d.Tenant {
+func (w *writer) checkKeyNotShared(d *Domain, k keys.Key, alreadyInUse bool) *apply.Rejection {
+	for _, id := range w.keyHolders(hashPublicKey(k.Payload)) {
+		holder, ok := w.find(id)
+		if !ok || holder.Tenant == d.Tenant {
 			continue
 		}
-		for _, other := range o.Ring().Keys {
-			if other.Payload == k.Payload && !other.PublicOnly && !(live && other.Imported) {
-				return inTheWay([]ID{id}, "keys", "key %s is another tenant's already (domain %s): bring a key of its own", apply.Quote(d.Selector(k)), id)
+		for _, other := range holder.Ring().Keys {
+			if other.Payload == k.Payload && !other.PublicOnly && !(alreadyInUse && other.Imported) {
+				return domainConflict([]ID{id}, "keys", "key %s is another tenant's already (domain %s): bring a key of its own", apply.Quote(d.Selector(k)), id)
 			}
 		}
 	}
 	return nil
 }
 
-func sharesKey(d *Domain, k keys.Key) bool {
+func hasPublicKey(d *Domain, k keys.Key) bool {
 	return slices.ContainsFunc(d.Ring().Keys, func(o keys.Key) bool { return o.Payload == k.Payload })
 }
 
 // sharesWithin says whether two keys of a ring are the same.
-func sharesWithin(ring keys.Ring) bool {
+func hasDuplicateKeys(ring keys.Ring) bool {
 	for i, k := range ring.Keys {
 		for _, o := range ring.Keys[:i] {
 			if k.Payload != "" && k.Payload == o.Payload {
@@ -237,17 +237,17 @@ func sharesWithin(ring keys.Ring) bool {
 
 // keyUse is what the indexes keep of a ring: the hashes of the public keys whose private
 // halves are here, and the versions of the key-encryption key that these are sealed under.
-type keyUse struct {
+type keyIndexData struct {
 	hashes   []keyHash
 	versions []uint16
 }
 
 // useOf leaves out what another ring has as well.
-func useOf(ring, other keys.Ring) (u keyUse) {
+func indexDataOf(ring, other keys.Ring) (u keyIndexData) {
 	for _, k := range ring.Keys {
 		o, _ := other.KeyByID(k.ID)
 		if k.Payload != "" && k.Payload != o.Payload && !k.PublicOnly {
-			if h := hashOfKey(k.Payload); !slices.Contains(u.hashes, h) {
+			if h := hashPublicKey(k.Payload); !slices.Contains(u.hashes, h) {
 				u.hashes = append(u.hashes, h)
 			}
 		}
@@ -259,23 +259,23 @@ func useOf(ring, other keys.Ring) (u keyUse) {
 }
 
 // trackKeys keeps the indexes when a domain's ring becomes another.
-func (w *writer) trackKeys(id ID, old, next keys.Ring) {
-	w.forgetKeys(id, useOf(old, next))
-	w.learnKeys(id, useOf(next, old))
+func (w *writer) updateKeyIndex(id ID, old, next keys.Ring) {
+	w.removeFromKeyIndex(id, indexDataOf(old, next))
+	w.addToKeyIndex(id, indexDataOf(next, old))
 }
 
-func (w *writer) learnKeys(id ID, u keyUse) {
+func (w *writer) addToKeyIndex(id ID, u keyIndexData) {
 	for _, h := range u.hashes {
-		w.keys.add(h, id)
+		w.publicKeys.add(h, id)
 	}
-	w.countSealed(u.versions, 1)
+	w.adjustSealedCounts(u.versions, 1)
 }
 
-func (w *writer) forgetKeys(id ID, u keyUse) {
+func (w *writer) removeFromKeyIndex(id ID, u keyIndexData) {
 	for _, h := range u.hashes {
-		w.keys.drop(h, id)
+		w.publicKeys.remove(h, id)
 	}
-	w.countSealed(u.versions, -1)
+	w.adjustSealedCounts(u.versions, -1)
 }
 
 // sealedCount is how many private keys are sealed under one version of the
@@ -286,28 +286,28 @@ type sealedCount struct {
 }
 
 // countSealed adds to the counts; those that reach nothing go.
-func (t *tables) countSealed(versions []uint16, by int) {
+func (t *tables) adjustSealedCounts(versions []uint16, delta int) {
 	if len(versions) == 0 {
 		return
 	}
-	t.sealed = slices.Clone(t.sealed)
+	t.sealedCounts = slices.Clone(t.sealedCounts)
 	for _, v := range versions {
-		i, found := slices.BinarySearchFunc(t.sealed, v, func(c sealedCount, v uint16) int { return int(c.version) - int(v) })
+		i, found := slices.BinarySearchFunc(t.sealedCounts, v, func(c sealedCount, v uint16) int { return int(c.version) - int(v) })
 		if !found {
-			t.sealed = slices.Insert(t.sealed, i, sealedCount{version: v})
+			t.sealedCounts = slices.Insert(t.sealedCounts, i, sealedCount{version: v})
 		}
-		if t.sealed[i].count += by; t.sealed[i].count == 0 {
-			t.sealed = slices.Delete(t.sealed, i, i+1)
+		if t.sealedCounts[i].count += delta; t.sealedCounts[i].count == 0 {
+			t.sealedCounts = slices.Delete(t.sealedCounts, i, i+1)
 		}
 	}
 }
 
 // SealedUnder counts the private keys, that of the cluster's CA among them, by
 // the version of the key-encryption key that they are sealed under.
-func (m State) SealedCountByKEK() map[uint16]int {
-	t := m.tables()
+func (st State) SealedCountByKEK() map[uint16]int {
+	t := st.tables()
 	out := make(map[uint16]int)
-	for _, c := range t.sealed {
+	for _, c := range t.sealedCounts {
 		out[c.version] = c.count
 	}
 	if ca := t.nodes.CA(); len(ca.SealedKey) > 0 {

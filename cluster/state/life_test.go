@@ -19,10 +19,10 @@ import (
 // answer for its full TTL, and may say any of those still valid. The customers' DNS, which leads there, is
 // in life_customer_test.go, and name servers that others run are in life_secondary_test.go.
 const (
-	lifeDomains = 6 // the last two are new, one of each mode: their customers have no record yet
-	lifeNew     = 2
-	lifeRun     = 200 // steps of one history
-	rightClock  = 12  // by how many seconds a clock may be off that is right
+	simDomains             = 6 // the last two are new, one of each mode: their customers have no record yet
+	simPendingDomains      = 2
+	simStepsPerRun         = 200 // steps of one history
+	maxAccurateClockOffset = 12  // by how many seconds a clock may be off that is right
 )
 
 // TestEverySignatureVerifiesThroughEveryCache takes the model through crashes,
@@ -40,534 +40,536 @@ func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
 		}
 		want = n
 	}
-	founded := lifeFounded(t)
-	var total lifeCounts
+	initial := newInitialSimState(t)
+	var total simCounts
 	for total.steps < want {
 		rapid.Check(t, func(t *rapid.T) {
-			l := newLife(t, founded)
-			for range lifeRun {
-				l.step()
+			sim := newSimulation(t, initial)
+			for range simStepsPerRun {
+				sim.step()
 			}
-			total.add(l.counts)
+			total.add(sim.counts)
 		})
 		if t.Failed() {
 			return
 		}
 	}
 	t.Logf("%+v", total)
-	if total.switches*100 < total.steps || total.emergencies*100 < total.steps || total.revoked*200 < total.steps || total.slots*500 < total.steps || total.first*1000 < total.steps || !total.secondaryCounts.enough(total.steps) {
+	if total.switches*100 < total.steps || total.emergencies*100 < total.steps || total.revoked*200 < total.steps || total.slotChecks*500 < total.steps || total.firstActivations*1000 < total.steps || !total.secondaryCounts.hasEnoughCoverage(total.steps) {
 		t.Errorf("too little happened: %+v", total)
 	}
 }
 
-type lifeCounts struct {
-	steps, checks, switches, emergencies, revoked, slots, crashes, partitions, leaps, joins, stands int
-	edits, dnsChecks, changed, claimed, unclaimed, inPlace, first                                   int
+type simCounts struct {
+	steps, cacheChecks, switches, emergencies, revoked, slotChecks, crashes, partitions, clockJumps, nodeRemovals, untrustedClockRounds int
+	edits, dnsChecks, changedDNSChecks, verifiable, unverifiable, inPlaceSwitches, firstActivations                                     int
 	secondaryCounts
 }
 
-func (c *lifeCounts) add(o lifeCounts) {
+func (c *simCounts) add(o simCounts) {
 	c.steps += o.steps
-	c.checks += o.checks
+	c.cacheChecks += o.cacheChecks
 	c.switches += o.switches
 	c.emergencies += o.emergencies
 	c.revoked += o.revoked
-	c.slots += o.slots
+	c.slotChecks += o.slotChecks
 	c.crashes += o.crashes
 	c.partitions += o.partitions
-	c.leaps += o.leaps
-	c.joins += o.joins
-	c.stands += o.stands
+	c.clockJumps += o.clockJumps
+	c.nodeRemovals += o.nodeRemovals
+	c.untrustedClockRounds += o.untrustedClockRounds
 	c.edits += o.edits
 	c.dnsChecks += o.dnsChecks
-	c.changed += o.changed
-	c.claimed += o.claimed
-	c.unclaimed += o.unclaimed
-	c.inPlace += o.inPlace
-	c.first += o.first
+	c.changedDNSChecks += o.changedDNSChecks
+	c.verifiable += o.verifiable
+	c.unverifiable += o.unverifiable
+	c.inPlaceSwitches += o.inPlaceSwitches
+	c.firstActivations += o.firstActivations
 	c.secondaryCounts.add(o.secondaryCounts)
 }
 
 // life is one history.
-type life struct {
+type simulation struct {
 	t      *rapid.T
 	log    []State // log[i] is the machine at index base+i
 	base   uint64
 	now    int64 // true time, which nobody knows
-	nodes  []*lifeNode
-	leader *lifeNode
-	lifeSecondaries
-	born int
+	nodes  []*simNode
+	leader *simNode
+	simSecondaries
+	lastNodeID int
 	// requested are keys whose revocation somebody asked for: mail signed with
 	// them may fail.
-	requested map[lifeKey]bool
-	names     map[ID][]zone.Name // every key name the domain ever had
-	customers map[ID][]*shownRecord
-	denied    map[ID]int64  // for how long caches deny new names in a customer's zone that is signed with NSEC
-	first     map[ID]uint64 // the index at which a domain's first key signed
-	edited    ID            // whose customer changed something last
-	counts    lifeCounts
+	forcedRevocations    map[domainKeyID]bool
+	keyNames             map[ID][]zone.Name // every key name the domain ever had
+	customerRecords      map[ID][]*customerRecord
+	nsecTTLs             map[ID]int64  // for how long caches deny new names in a customer's zone that is signed with NSEC
+	firstActivationIndex map[ID]uint64 // the index at which a domain's first key signed
+	lastEdited           ID            // whose customer changed something last
+	counts               simCounts
 }
 
-type lifeKey struct {
+type domainKeyID struct {
 	domain ID
 	id     uint32
 }
 
 // lifeNode is one node with the cache behind it.
-type lifeNode struct {
-	id      int
-	applied uint64
-	synced  uint64 // what a crash leaves
-	up, cut bool
-	clock   int64 // how far its clock is off
-	cache   map[zone.Name]*remembered
-	drawn   map[ID]drawnDomain // what cache was filled from last
-	said    map[lifeKey]int64  // when it last said that a key signs
+type simNode struct {
+	id              int
+	applied         uint64
+	synced          uint64 // what a crash leaves
+	up, partitioned bool
+	clockOffset     int64 // how far its clock is off
+	cache           map[zone.Name]*cacheEntry
+	cacheSources    map[ID]cacheSource    // what cache was filled from last
+	lastDeliveryAt  map[domainKeyID]int64 // when it last said that a key signs
 }
 
 // drawnDomain is what a cache was filled from.
-type drawnDomain struct {
-	branch zone.Answers
-	signs  uint32 // ID of the active key
+type cacheSource struct {
+	answers     zone.Answers
+	activeKeyID uint32 // ID of the active key
 }
 
 // remembered is what a cache may say of a name: what the node says, and what it
 // said and is still valid.
-type remembered struct {
+type cacheEntry struct {
 	value string
 	ttl   int64
-	old   []aged
+	stale []staleAnswer
 }
 
-type aged struct {
-	value string
-	until int64
+type staleAnswer struct {
+	value     string
+	expiresAt int64
 }
 
 // lifeFounded is the machine that every history begins with.
-func lifeFounded(t *testing.T) State {
-	w := newWorld(t)
-	for i := range lifeDomains {
+func newInitialSimState(t *testing.T) State {
+	f := newFixture(t)
+	for i := range simDomains {
 		mode := zone.ModeDelegated
 		if i%2 == 1 {
 			mode = zone.ModeCNAME
 		}
-		if i == lifeDomains-lifeNew {
-			w.all([]Entry{{At: start, Actor: "admin-1", Command: SetSettings{Settings: Settings{ClusterID: "test"}}}})
+		if i == simDomains-simPendingDomains {
+			f.mustApplyBatch([]Entry{{At: startTime, Actor: "admin-1", Command: SetSettings{Settings: Settings{ClusterID: "test"}}}})
 		}
-		w.all([]Entry{{At: start, Actor: "admin-1", Command: domainOf(tok(uint64(i+1)), fmt.Sprintf("send.c%d.test", i), mode, "acme")}})
+		f.mustApplyBatch([]Entry{{At: startTime, Actor: "admin-1", Command: newAddDomain(testID(uint64(i+1)), fmt.Sprintf("send.c%d.test", i), mode, "acme")}})
 	}
-	for _, c := range addedSecondaries() {
-		w.all([]Entry{{At: start, Actor: "admin-1", Command: c}})
+	for _, c := range initialSecondaryCommands() {
+		f.mustApplyBatch([]Entry{{At: startTime, Actor: "admin-1", Command: c}})
 	}
-	return w.m
+	return f.st
 }
 
-func newLife(t *rapid.T, founded State) *life {
-	l := &life{t: t, now: start, requested: map[lifeKey]bool{}, names: map[ID][]zone.Name{}, customers: map[ID][]*shownRecord{}, denied: map[ID]int64{}, first: map[ID]uint64{}}
-	l.log, l.base = []State{founded}, founded.Index()
-	for d := range founded.Domains(ID{}) {
+func newSimulation(t *rapid.T, initial State) *simulation {
+	sim := &simulation{t: t, now: startTime, forcedRevocations: map[domainKeyID]bool{}, keyNames: map[ID][]zone.Name{}, customerRecords: map[ID][]*customerRecord{}, nsecTTLs: map[ID]int64{}, firstActivationIndex: map[ID]uint64{}}
+	sim.log, sim.base = []State{initial}, initial.Index()
+	for d := range initial.Domains(ID{}) {
 		if d.State == DomainPending {
-			l.denied[d.ID] = rapid.SampledFrom([]int64{0, 60, 3600, maxDenied}).Draw(t, "signed with NSEC")
+			sim.nsecTTLs[d.ID] = rapid.SampledFrom([]int64{0, 60, 3600, maxAggressiveNSECTTL}).Draw(t, "signed with NSEC")
 		}
 		for range max(1, len(d.Targets.Keys)) {
-			led := shownValue{leadsHere, "", CustomerTTL}
+			value := recordValue{valueCorrect, "", CustomerTTL}
 			if d.State == DomainPending {
-				led = shownValue{isAbsent, "", l.absentFor(d.ID, CustomerTTL)}
+				value = recordValue{valueAbsent, "", sim.negativeTTL(d.ID, CustomerTTL)}
 			}
-			l.customers[d.ID] = append(l.customers[d.ID], &shownRecord{is: led, seen: []sighting{{led, l.base, 0}}})
+			sim.customerRecords[d.ID] = append(sim.customerRecords[d.ID], &customerRecord{current: value, history: []valueObservation{{value, sim.base, 0}}})
 		}
 	}
 	for range rapid.SampledFrom([]int{3, 3, 5}).Draw(t, "nodes") {
-		l.join()
+		sim.addNode()
 	}
-	l.foundSecondaries()
-	return l
+	sim.initSecondaries()
+	return sim
 }
 
-func (l *life) last() State { return l.log[len(l.log)-1] }
+func (sim *simulation) latestState() State { return sim.log[len(sim.log)-1] }
 
-func (l *life) at(index uint64) State { return l.log[index-l.base] }
+func (sim *simulation) stateAt(index uint64) State { return sim.log[index-sim.base] }
 
 // join adds a node, which serves once it is as far as the others.
-func (l *life) join() {
-	l.born++
-	n := &lifeNode{id: l.born, up: true, cache: map[zone.Name]*remembered{}, drawn: map[ID]drawnDomain{}, said: map[lifeKey]int64{}}
-	n.clock = int64(rapid.IntRange(-rightClock, rightClock).Draw(l.t, "clock"))
-	n.applied, n.synced = l.last().Index(), l.last().Index()
-	l.nodes = append(l.nodes, n)
+func (sim *simulation) addNode() {
+	sim.lastNodeID++
+	n := &simNode{id: sim.lastNodeID, up: true, cache: map[zone.Name]*cacheEntry{}, cacheSources: map[ID]cacheSource{}, lastDeliveryAt: map[domainKeyID]int64{}}
+	n.clockOffset = int64(rapid.IntRange(-maxAccurateClockOffset, maxAccurateClockOffset).Draw(sim.t, "clock"))
+	n.applied, n.synced = sim.latestState().Index(), sim.latestState().Index()
+	sim.nodes = append(sim.nodes, n)
 	// It answers for the first time: there is nothing that it said before.
-	for d := range l.last().Domains(ID{}) {
-		l.draw(n, l.last(), d)
+	for d := range sim.latestState().Domains(ID{}) {
+		sim.fillCache(n, sim.latestState(), d)
 	}
 	for _, r := range n.cache {
-		r.old = nil
+		r.stale = nil
 	}
 }
 
-func (l *life) step() {
-	l.counts.steps++
-	l.pass()
-	l.observe() // what was answered until now
-	switch what := rapid.IntRange(0, 99).Draw(l.t, "what"); {
-	case what < 2: // small numbers are drawn more often
-		l.emergency()
-	case what < 4:
-		l.byHand()
-	case what < 5:
-		l.leap()
-	case what < 7:
-		l.crash()
-	case what < 12:
-		l.restart()
-	case what < 16:
-		l.partition()
-	case what < 30:
-		l.heal()
-	case what < 40:
-		l.replaceNode()
+func (sim *simulation) step() {
+	sim.counts.steps++
+	sim.advanceTime()
+	sim.refreshCaches() // what was answered until now
+	switch action := rapid.IntRange(0, 99).Draw(sim.t, "what"); {
+	case action < 2: // small numbers are drawn more often
+		sim.rotateEmergency()
+	case action < 4:
+		sim.manualKeyChange()
+	case action < 5:
+		sim.jumpClocks()
+	case action < 7:
+		sim.crashNode()
+	case action < 12:
+		sim.restartNodes()
+	case action < 16:
+		sim.partitionNode()
+	case action < 30:
+		sim.healPartitions()
+	case action < 40:
+		sim.addOrRemoveNode()
 	}
-	if rapid.IntRange(0, 7).Draw(l.t, "customer edits") == 0 {
-		l.editDNS()
+	if rapid.IntRange(0, 7).Draw(sim.t, "customer edits") == 0 {
+		sim.editCustomerDNS()
 	}
-	l.changeSecondary()
-	l.elect()
-	l.dnsCheck()
-	l.replicate()
-	l.copyZones()
-	l.observe()
-	l.followSecondaries()
-	l.rotate()
-	l.replicate()
-	l.observe()
-	l.check()
-	l.forget()
+	sim.changeSecondary()
+	sim.electLeader()
+	sim.runDNSChecks()
+	sim.replicate()
+	sim.transferZones()
+	sim.refreshCaches()
+	sim.manageSecondaries()
+	sim.runKeySteps()
+	sim.replicate()
+	sim.refreshCaches()
+	sim.checkInvariants()
+	sim.compactLog()
 }
 
 // pass lets time go on: some seconds, or to what is due next.
-func (l *life) pass() {
-	before := l.now
-	switch how := rapid.IntRange(0, 9).Draw(l.t, "time"); {
-	case how < 6:
-		l.now += int64(rapid.IntRange(0, 400).Draw(l.t, "seconds"))
-	case how < 8:
-		l.now += int64(rapid.IntRange(0, 48).Draw(l.t, "hours")) * 3600
+func (sim *simulation) advanceTime() {
+	before := sim.now
+	switch choice := rapid.IntRange(0, 9).Draw(sim.t, "time"); {
+	case choice < 6:
+		sim.now += int64(rapid.IntRange(0, 400).Draw(sim.t, "seconds"))
+	case choice < 8:
+		sim.now += int64(rapid.IntRange(0, 48).Draw(sim.t, "hours")) * 3600
 	default:
 		soonest := int64(0)
-		for d := range l.last().Domains(ID{}) {
-			if _, due, ok := d.Ring().NextStep(l.last().Policy(d)); ok && due > l.now && (soonest == 0 || due < soonest) {
+		for d := range sim.latestState().Domains(ID{}) {
+			if _, due, ok := d.Ring().NextStep(sim.latestState().Policy(d)); ok && due > sim.now && (soonest == 0 || due < soonest) {
 				soonest = due
 			}
 		}
-		l.now = max(l.now, soonest)
+		sim.now = max(sim.now, soonest)
 	}
-	for _, n := range l.servers() {
+	for _, n := range sim.allServers() {
 		for _, r := range n.cache {
-			r.old = slices.DeleteFunc(r.old, func(a aged) bool { return a.until < before })
+			r.stale = slices.DeleteFunc(r.stale, func(a staleAnswer) bool { return a.expiresAt < before })
 		}
 	}
 }
 
-func (l *life) some(what string) *lifeNode {
-	return l.nodes[rapid.IntRange(0, len(l.nodes)-1).Draw(l.t, what)]
+func (sim *simulation) randomNode(label string) *simNode {
+	return sim.nodes[rapid.IntRange(0, len(sim.nodes)-1).Draw(sim.t, label)]
 }
 
 // crash ends a node; what it had not synced is gone.
-func (l *life) crash() {
-	n := l.some("crash")
+func (sim *simulation) crashNode() {
+	n := sim.randomNode("crash")
 	if !n.up {
 		return
 	}
 	for _, r := range n.cache {
-		r.old = append(r.old, aged{r.value, l.now + r.ttl})
+		r.stale = append(r.stale, staleAnswer{r.value, sim.now + r.ttl})
 	}
 	n.up, n.applied = false, n.synced
-	n.drawn = map[ID]drawnDomain{}
-	l.counts.crashes++
+	n.cacheSources = map[ID]cacheSource{}
+	sim.counts.crashes++
 }
 
 // restart brings a node back, dark or not: it answers from its own disk.
-func (l *life) restart() {
-	for _, n := range l.nodes {
-		n.up = n.up || rapid.Bool().Draw(l.t, "restart")
+func (sim *simulation) restartNodes() {
+	for _, n := range sim.nodes {
+		n.up = n.up || rapid.Bool().Draw(sim.t, "restart")
 	}
 }
 
-func (l *life) partition() {
-	l.some("partition").cut = true
-	l.counts.partitions++
+func (sim *simulation) partitionNode() {
+	sim.randomNode("partition").partitioned = true
+	sim.counts.partitions++
 }
 
-func (l *life) heal() {
-	for _, n := range l.nodes {
-		n.cut = n.cut && rapid.Bool().Draw(l.t, "stays cut")
+func (sim *simulation) healPartitions() {
+	for _, n := range sim.nodes {
+		n.partitioned = n.partitioned && rapid.Bool().Draw(sim.t, "stays cut")
 	}
 }
 
 // leap puts the clocks of a minority wrong, and the others' right.
-func (l *life) leap() {
-	wrong := rapid.IntRange(0, (len(l.nodes)-1)/2).Draw(l.t, "wrong clocks")
-	by := rapid.SampledFrom([]int64{3600, -3600, 40, -40, 10 * 365 * 86400, -10 * 365 * 86400}).Draw(l.t, "leap")
-	first := rapid.IntRange(0, len(l.nodes)-1).Draw(l.t, "from")
-	for i := range l.nodes {
-		n := l.nodes[(first+i)%len(l.nodes)]
-		n.clock = int64(rapid.IntRange(-rightClock, rightClock).Draw(l.t, "clock"))
-		if i < wrong {
-			n.clock += by
+func (sim *simulation) jumpClocks() {
+	numSkewed := rapid.IntRange(0, (len(sim.nodes)-1)/2).Draw(sim.t, "wrong clocks")
+	offset := rapid.SampledFrom([]int64{3600, -3600, 40, -40, 10 * 365 * 86400, -10 * 365 * 86400}).Draw(sim.t, "leap")
+	first := rapid.IntRange(0, len(sim.nodes)-1).Draw(sim.t, "from")
+	for i := range sim.nodes {
+		n := sim.nodes[(first+i)%len(sim.nodes)]
+		n.clockOffset = int64(rapid.IntRange(-maxAccurateClockOffset, maxAccurateClockOffset).Draw(sim.t, "clock"))
+		if i < numSkewed {
+			n.clockOffset += offset
 		}
 	}
-	l.counts.leaps++
+	sim.counts.clockJumps++
 }
 
 // replaceNode takes a node out, which its operator says is out of every address
 // list, and adds another, while a leader is there to do so.
-func (l *life) replaceNode() {
-	if l.leader == nil || len(l.nodes) <= 3 && rapid.Bool().Draw(l.t, "add first") {
-		if l.leader != nil && len(l.nodes) < 5 {
-			l.join()
+func (sim *simulation) addOrRemoveNode() {
+	if sim.leader == nil || len(sim.nodes) <= 3 && rapid.Bool().Draw(sim.t, "add first") {
+		if sim.leader != nil && len(sim.nodes) < 5 {
+			sim.addNode()
 		}
 		return
 	}
-	if gone := l.some("gone"); len(l.nodes) > 3 && gone != l.leader && l.mostAreRight(gone) {
-		l.nodes = slices.DeleteFunc(l.nodes, func(n *lifeNode) bool { return n == gone })
-		l.counts.joins++
+	if victim := sim.randomNode("gone"); len(sim.nodes) > 3 && victim != sim.leader && sim.majorityClocksAccurate(victim) {
+		sim.nodes = slices.DeleteFunc(sim.nodes, func(n *simNode) bool { return n == victim })
+		sim.counts.nodeRemovals++
 	}
 }
 
 // mostAreRight says whether most clocks are right without a node. If most were wrong alike, nobody could know.
-func (l *life) mostAreRight(without *lifeNode) bool {
-	right := 0
-	for _, n := range l.nodes {
-		if n != without && max(n.clock, -n.clock) <= rightClock {
-			right++
+func (sim *simulation) majorityClocksAccurate(without *simNode) bool {
+	accurate := 0
+	for _, n := range sim.nodes {
+		if n != without && max(n.clockOffset, -n.clockOffset) <= maxAccurateClockOffset {
+			accurate++
 		}
 	}
-	return right > (len(l.nodes)-1)/2
+	return accurate > (len(sim.nodes)-1)/2
 }
 
 // reaches says whether two nodes hear each other.
-func (l *life) reaches(n, o *lifeNode) bool { return n == o || n.up && o.up && !n.cut && !o.cut }
+func (sim *simulation) canReach(n, o *simNode) bool {
+	return n == o || n.up && o.up && !n.partitioned && !o.partitioned
+}
 
 // elect finds a leader that reaches most of the nodes and has the whole log.
-func (l *life) elect() {
-	if l.leader != nil && l.majority(l.leader) && rapid.IntRange(0, 9).Draw(l.t, "stays") > 0 {
+func (sim *simulation) electLeader() {
+	if sim.leader != nil && sim.hasQuorum(sim.leader) && rapid.IntRange(0, 9).Draw(sim.t, "stays") > 0 {
 		return
 	}
-	l.leader = nil
-	first := rapid.IntRange(0, len(l.nodes)-1).Draw(l.t, "leader")
-	for i := range l.nodes {
-		if n := l.nodes[(first+i)%len(l.nodes)]; n.up && l.majority(n) {
-			l.leader = n
-			n.applied = l.last().Index()
+	sim.leader = nil
+	first := rapid.IntRange(0, len(sim.nodes)-1).Draw(sim.t, "leader")
+	for i := range sim.nodes {
+		if n := sim.nodes[(first+i)%len(sim.nodes)]; n.up && sim.hasQuorum(n) {
+			sim.leader = n
+			n.applied = sim.latestState().Index()
 			return
 		}
 	}
 }
 
-func (l *life) majority(n *lifeNode) bool {
-	with := 0
-	for _, o := range l.nodes {
-		if n.up && l.reaches(n, o) {
-			with++
+func (sim *simulation) hasQuorum(n *simNode) bool {
+	reachable := 0
+	for _, o := range sim.nodes {
+		if n.up && sim.canReach(n, o) {
+			reachable++
 		}
 	}
-	return with > len(l.nodes)/2 && slices.Contains(l.nodes, n)
+	return reachable > len(sim.nodes)/2 && slices.Contains(sim.nodes, n)
 }
 
 // replicate takes the nodes that hear the leader some way on.
-func (l *life) replicate() {
-	if l.leader == nil {
+func (sim *simulation) replicate() {
+	if sim.leader == nil {
 		return
 	}
-	for _, n := range l.nodes {
-		if !l.reaches(l.leader, n) {
+	for _, n := range sim.nodes {
+		if !sim.canReach(sim.leader, n) {
 			continue
 		}
-		behind := int(l.last().Index() - n.applied)
-		if n == l.leader {
-			n.applied += uint64(behind)
-		} else if behind > 0 {
-			n.applied += uint64(rapid.IntRange(0, behind).Draw(l.t, "applied"))
+		lag := int(sim.latestState().Index() - n.applied)
+		if n == sim.leader {
+			n.applied += uint64(lag)
+		} else if lag > 0 {
+			n.applied += uint64(rapid.IntRange(0, lag).Draw(sim.t, "applied"))
 		}
-		if rapid.Bool().Draw(l.t, "synced") {
+		if rapid.Bool().Draw(sim.t, "synced") {
 			n.synced = n.applied
 		}
 	}
 }
 
 // stamp is what the leader's clock gives a proposal: as cluster/clock has it.
-func (l *life) stamp() (at int64, trusted bool) {
-	machine, own := l.last().Time(), l.now+l.leader.clock
+func (sim *simulation) proposalTime() (at int64, trusted bool) {
+	stateTime, leaderTime := sim.latestState().Time(), sim.now+sim.leader.clockOffset
 	agree := 0
-	for _, n := range l.nodes {
-		if apart := n.clock - l.leader.clock; l.reaches(l.leader, n) && apart <= keys.ClockMargin/2 && apart >= -keys.ClockMargin/2 {
+	for _, n := range sim.nodes {
+		if skew := n.clockOffset - sim.leader.clockOffset; sim.canReach(sim.leader, n) && skew <= keys.ClockMargin/2 && skew >= -keys.ClockMargin/2 {
 			agree++
 		}
 	}
-	if agree <= len(l.nodes)/2 {
-		return machine, false
+	if agree <= len(sim.nodes)/2 {
+		return stateTime, false
 	}
-	return max(own, machine), own >= machine-5
+	return max(leaderTime, stateTime), leaderTime >= stateTime-5
 }
 
 // commit applies a command as the leader.
-func (l *life) commit(at int64, actor string, c Command) Result {
-	before := l.last()
+func (sim *simulation) commit(at int64, actor string, c Command) Result {
+	before := sim.latestState()
 	next, results, _ := before.Apply(before.Index()+1, []Entry{{At: at, Actor: actor, Command: c}})
-	l.log = append(l.log, next)
-	l.checkMoves(before, next, c)
-	l.leader.applied = next.Index()
+	sim.log = append(sim.log, next)
+	sim.checkKeySwitches(before, next, c)
+	sim.leader.applied = next.Index()
 	return results[0]
 }
 
 // served says whether every node answers with all that is committed, and has it on
 // its disk: the barrier.
-func (l *life) served() bool {
-	for _, n := range l.nodes {
-		if !l.reaches(l.leader, n) || n.applied != l.last().Index() {
+func (sim *simulation) propagationCheck() bool {
+	for _, n := range sim.nodes {
+		if !sim.canReach(sim.leader, n) || n.applied != sim.latestState().Index() {
 			return false
 		}
 	}
-	for _, n := range l.nodes {
+	for _, n := range sim.nodes {
 		n.synced = n.applied
 	}
 	return true
 }
 
 // rotate does what the leader's rotator would.
-func (l *life) rotate() {
-	if l.leader == nil {
+func (sim *simulation) runKeySteps() {
+	if sim.leader == nil {
 		return
 	}
-	at, trusted := l.stamp()
+	at, trusted := sim.proposalTime()
 	if !trusted {
-		l.counts.stands++
+		sim.counts.untrustedClockRounds++
 		return
 	}
-	barrier := l.served()
-	for _, task := range l.last().Due(64, at) {
-		if d, _ := l.last().Domain(task.Domain); task.Expire {
+	propagated := sim.propagationCheck()
+	for _, task := range sim.latestState().Due(64, at) {
+		if d, _ := sim.latestState().Domain(task.Domain); task.Expire {
 			if d.State != DomainPending {
-				l.t.Fatalf("domain %s expires", task.Domain)
+				sim.t.Fatalf("domain %s expires", task.Domain)
 			}
 			continue // its customer may still come
 		}
 		c := StepKey{Domain: task.Domain, Step: task.Step}
 		switch task.Step.Kind {
 		case keys.StepConfirm:
-			if !barrier || !l.secondariesAnswer(task, at) {
+			if !propagated || !sim.secondariesServeKey(task, at) {
 				continue
 			}
 		case keys.StepRevoke:
-			if !barrier {
+			if !propagated {
 				continue
 			}
-			c.Step.Usage = l.usage(task)
+			c.Step.Usage = sim.keyUsage(task)
 		case keys.StepPublish:
-			m := l.material(task.Domain)
+			m := sim.nextKeyMaterial(task.Domain)
 			c.Material = &m
 		}
-		if r := l.commit(at, "rotator", c); r.Rejection != nil {
+		if r := sim.commit(at, "rotator", c); r.Rejection != nil {
 			continue // the tasks before it changed the ring
 		}
 		switch c.Step.Kind {
 		case keys.StepActivate:
-			l.counts.switches++
+			sim.counts.switches++
 		case keys.StepRevoke:
-			l.counts.revoked++
+			sim.counts.revoked++
 		}
 		// What was published in this round is served by nobody yet.
-		barrier = barrier && c.Step.Kind != keys.StepPublish && c.Step.Kind != keys.StepActivate
+		propagated = propagated && c.Step.Kind != keys.StepPublish && c.Step.Kind != keys.StepActivate
 	}
 }
 
-func (l *life) usage(task DueTask) *keys.Usage {
-	e := &keys.Usage{Complete: true, SignersSwitched: rapid.Bool().Draw(l.t, "switched")}
-	e.LastQueryAt = l.now - int64(rapid.IntRange(0, 6*86400).Draw(l.t, "asked"))
-	if d, _ := l.last().Domain(task.Domain); l.last().HasUncountedQueries(d) {
-		e.LastQueryAt = l.now
+func (sim *simulation) keyUsage(task DueTask) *keys.Usage {
+	usage := &keys.Usage{Complete: true, SignersSwitched: rapid.Bool().Draw(sim.t, "switched")}
+	usage.LastQueryAt = sim.now - int64(rapid.IntRange(0, 6*86400).Draw(sim.t, "asked"))
+	if d, _ := sim.latestState().Domain(task.Domain); sim.latestState().HasUncountedQueries(d) {
+		usage.LastQueryAt = sim.now
 	}
-	for _, n := range l.nodes {
-		e.LastDeliveryAt = max(e.LastDeliveryAt, n.said[lifeKey{task.Domain, task.Step.KeyID}])
+	for _, n := range sim.nodes {
+		usage.LastDeliveryAt = max(usage.LastDeliveryAt, n.lastDeliveryAt[domainKeyID{task.Domain, task.Step.KeyID}])
 	}
-	return e
+	return usage
 }
 
-func (l *life) material(id ID) keys.Material {
-	d, _ := l.last().Domain(id)
+func (sim *simulation) nextKeyMaterial(id ID) keys.Material {
+	d, _ := sim.latestState().Domain(id)
 	ring := d.Ring()
 	selector := ""
 	if ring.Mode == keys.UniqueSelectors {
-		selector = mintSelector(l.last().Time(), ring.NextID)
+		selector = fakeSelector(sim.latestState().Time(), ring.NextID)
 	}
-	return material(ring.NextID, selector, fmt.Sprintf("P%dx%s", ring.NextID, id))
+	return fakeMaterial(ring.NextID, selector, fmt.Sprintf("P%dx%s", ring.NextID, id))
 }
 
-func (l *life) claim() *Domain {
-	d, _ := l.last().Domain(tok(uint64(rapid.IntRange(1, lifeDomains).Draw(l.t, "claim"))))
+func (sim *simulation) randomDomain() *Domain {
+	d, _ := sim.latestState().Domain(testID(uint64(rapid.IntRange(1, simDomains).Draw(sim.t, "claim"))))
 	return d
 }
 
 // emergency replaces a key, which is never refused.
-func (l *life) emergency() {
-	if l.leader == nil {
+func (sim *simulation) rotateEmergency() {
+	if sim.leader == nil {
 		return
 	}
-	at, _ := l.stamp()
-	d := l.claim()
+	at, _ := sim.proposalTime()
+	d := sim.randomDomain()
 	active, ok := d.Ring().ActiveKey(keys.RSA2048)
 	c := RotateKeys{Domain: d.ID, To: RotateEmergency}
 	if ok {
 		c.FromSelector = d.Selector(active)
 	}
-	c.OldKeyAction = rapid.SampledFrom([]keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionRevokeWhenSwitched}).Draw(l.t, "action")
-	c.StoreCompromised = rapid.IntRange(0, 3).Draw(l.t, "store") == 0
+	c.OldKeyAction = rapid.SampledFrom([]keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionRevokeWhenSwitched}).Draw(sim.t, "action")
+	c.StoreCompromised = rapid.IntRange(0, 3).Draw(sim.t, "store") == 0
 	before := d.Ring()
-	if r := l.commit(at, "admin-1", c); r.Rejection != nil {
-		l.t.Fatalf("an emergency of %s was refused: %s", d.Name, r.Rejection.Message)
+	if r := sim.commit(at, "admin-1", c); r.Rejection != nil {
+		sim.t.Fatalf("an emergency of %s was refused: %s", d.Name, r.Rejection.Message)
 	}
-	l.counts.emergencies++
+	sim.counts.emergencies++
 	if c.OldKeyAction != keys.ActionRetire {
-		l.requested[lifeKey{d.ID, active.ID}] = true
+		sim.forcedRevocations[domainKeyID{d.ID, active.ID}] = true
 	}
-	after, _ := l.last().Domain(d.ID)
+	after, _ := sim.latestState().Domain(d.ID)
 	for _, k := range before.Keys { // revoked with the store, or to make room
-		now, ok := after.Ring().KeyByID(k.ID)
+		current, ok := after.Ring().KeyByID(k.ID)
 		// In slots a retired key makes room for the next, now or when that is made;
 		// one that leaked with the store waits for its signers at most.
-		if !ok || now.Stage == keys.Revoked || now.RevokeDeadline != 0 || after.Ring().Mode == keys.FixedSlots && now.Stage == keys.Retired {
-			l.requested[lifeKey{d.ID, k.ID}] = true
+		if !ok || current.Stage == keys.Revoked || current.RevokeDeadline != 0 || after.Ring().Mode == keys.FixedSlots && current.Stage == keys.Retired {
+			sim.forcedRevocations[domainKeyID{d.ID, k.ID}] = true
 		}
 	}
 }
 
 // byHand rotates, or revokes a key that does not sign; either may be refused.
-func (l *life) byHand() {
-	if l.leader == nil {
+func (sim *simulation) manualKeyChange() {
+	if sim.leader == nil {
 		return
 	}
-	at, _ := l.stamp()
-	d := l.claim()
-	switch rapid.IntRange(0, 3).Draw(l.t, "by hand") {
+	at, _ := sim.proposalTime()
+	d := sim.randomDomain()
+	switch rapid.IntRange(0, 3).Draw(sim.t, "by hand") {
 	case 0: // as many domains are: where its standby is not ready the ring keeps the wish
-		id := tok(1<<40 + l.last().Index())
-		spec := RotationSpec{Scope: RotationScope{Domains: []ID{d.ID}}, OldKeyAction: keys.ActionRetire, Drill: rapid.Bool().Draw(l.t, "drill")}
-		if r := l.commit(at, "admin-1", StartRotation{id, spec}); r.Rejection != nil {
-			l.t.Fatalf("a planned rotation of %s was refused: %s", d.Name, r.Rejection.Message)
+		id := testID(1<<40 + sim.latestState().Index())
+		spec := RotationSpec{Scope: RotationScope{Domains: []ID{d.ID}}, OldKeyAction: keys.ActionRetire, Drill: rapid.Bool().Draw(sim.t, "drill")}
+		if r := sim.commit(at, "admin-1", StartRotation{id, spec}); r.Rejection != nil {
+			sim.t.Fatalf("a planned rotation of %s was refused: %s", d.Name, r.Rejection.Message)
 		}
-		l.commit(at, "rotator", AdvanceRotation{ID: id})
+		sim.commit(at, "rotator", AdvanceRotation{ID: id})
 		return
 	case 1:
-		l.commit(at, "admin-1", RotateKeys{Domain: d.ID, To: RotateToNext})
+		sim.commit(at, "admin-1", RotateKeys{Domain: d.ID, To: RotateToNext})
 		return
 	}
 	list := d.Ring().Keys
 	if len(list) == 0 {
 		return // the store leaked before the first key signed
 	}
-	k := list[rapid.IntRange(0, len(list)-1).Draw(l.t, "key")]
-	if r := l.commit(at, "admin-1", RevokeKey{Domain: d.ID, Selector: d.Selector(k)}); r.Rejection == nil {
-		l.requested[lifeKey{d.ID, k.ID}] = true
+	k := list[rapid.IntRange(0, len(list)-1).Draw(sim.t, "key")]
+	if r := sim.commit(at, "admin-1", RevokeKey{Domain: d.ID, Selector: d.Selector(k)}); r.Rejection == nil {
+		sim.forcedRevocations[domainKeyID{d.ID, k.ID}] = true
 	}
 }

@@ -9,8 +9,8 @@ const (
 	// maxBatchBytes is the size of one encoded log entry.
 	maxBatchBytes = 4 << 20
 
-	maxActor  = 128 // bytes of Entry.Actor
-	maxSource = 64  // bytes of Entry.Source: an address and port
+	maxActorLen  = 128 // bytes of Entry.Actor
+	maxSourceLen = 64  // bytes of Entry.Source: an address and port
 
 	// maxServerNames is how many names a customer puts in the NS set.
 	maxServerNames = 4
@@ -24,47 +24,47 @@ const (
 	// usualDomain is how many bytes of a domain count as the domain's own and not as
 	// what its tenant put into it: three times the average, so that hardly a step of
 	// keys changes a tenant's count.
-	usualDomain = 8 << 10
+	domainSizeAllowance = 8 << 10
 	// maxSameName is the number of domains with one name. A tenant has at most one a
 	// mode, so that it takes as many tenants in league to reach it.
-	maxSameName = 256
+	maxDomainsPerName = 256
 
-	maxBrand = 20 // bytes
+	maxBrandLen = 20 // bytes
 
 	// MaxDomainRecords and maxDomainSize bound the extra records of one domain:
 	// all are rendered again with each change of one.
-	MaxDomainRRsets = 1000
-	maxDomainSize   = 256 << 10
+	MaxDomainRRsets      = 1000
+	maxDomainRecordBytes = 256 << 10
 
 	// MaxRotations is how many rotations of many domains are kept, and under way at
 	// most; plain ones leave room for emergencies.
 	// A tenant with a token of its own has at most maxTenantRotations of them, and all
 	// such tenants together half.
-	MaxRotations       = 64
-	maxPlainRotations  = 16
-	maxTenantRotations = 4
+	MaxRotations        = 64
+	maxPlannedRotations = 16
+	maxTenantRotations  = 4
 	// maxAppRotations is the number of the platform's open rotations from which only an admin can
 	// start an emergency. Together with the tenants' half, it leaves room for the admin.
-	maxAppRotations = 24
+	maxNonAdminRotations = 24
 	// maxRotationList bounds a rotation's list of domains: 16 bytes each, kept.
-	maxRotationList = 5000
-	maxStages       = 8
-	maxPause        = 30 * 24 * 3600 // seconds
+	maxRotationDomainList = 5000
+	maxCanaryStages       = 8
+	maxPauseDuration      = 30 * 24 * 3600 // seconds
 
 	// resultsKept is how long, in seconds, a request with an Idempotency-Key is known
 	// again, and maxResults how many are.
-	resultsKept = 3600
-	maxResults  = 200_000
+	idempotencyTTL   = 3600
+	maxCachedResults = 200_000
 
 	// maxPayload is the length of a DKIM record: RSA with 4096 bits needs 750.
-	maxPayload = 2048
+	maxKeyPayloadLen = 2048
 )
 
 // Delays of a domain's life, in seconds.
 const (
 	// pendingFor is how long a domain waits for its proof.
-	pendingFor = 14 * 24 * 3600
+	pendingTimeout = 14 * 24 * 3600
 	// leavingFor is how long the bounce MX and SPF of a leaving domain are still
 	// answered: mail servers try for five days, and DKIM2 signatures count for 14.
-	leavingFor = 16 * 24 * 3600
+	deletionDelay = 16 * 24 * 3600
 )

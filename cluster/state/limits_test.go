@@ -13,23 +13,23 @@ import (
 )
 
 // docs/sizes.md names the limits that people may reach.
-func TestDocumentNamesLimits(t *testing.T) {
+func TestDocumentedLimitsMatchCode(t *testing.T) {
 	text, err := os.ReadFile("../../docs/sizes.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for what, limit := range map[string]int{
+	for label, limit := range map[string]int{
 		"Domains": maxDomains, "Tenants": accounts.MaxTenants, "Domains that a tenant adds with its own tokens": accounts.DefaultTenantDomains,
 		"Platform zones": platform.MaxZones, "Pools": platform.MaxPools, "Addresses and networks in the SPF record of a pool": platform.MaxSPFMechanisms,
 		"Your own records in a platform zone": platform.MaxZoneRRsets, "A domain's own records": MaxDomainRRsets,
 		"Access tokens": accounts.MaxTokens, "Webhooks": accounts.MaxWebhooks, "Rotations of many domains at once": MaxRotations,
 		"Entries that `authd log` shows; the files keep all": audit.MaxEvents,
 	} {
-		row := regexp.MustCompile(`(?m)^\| ` + regexp.QuoteMeta(what) + ` \| ([0-9,]+)[ ;]`).FindSubmatch(text)
+		row := regexp.MustCompile(`(?m)^\| ` + regexp.QuoteMeta(label) + ` \| ([0-9,]+)[ ;]`).FindSubmatch(text)
 		if row == nil {
-			t.Errorf("no row for %q", what)
+			t.Errorf("no row for %q", label)
 		} else if got, _ := strconv.Atoi(strings.ReplaceAll(string(row[1]), ",", "")); got != limit {
-			t.Errorf("%s: %d, and the limit is %d", what, got, limit)
+			t.Errorf("%s: %d, and the limit is %d", label, got, limit)
 		}
 	}
 }

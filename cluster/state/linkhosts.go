@@ -17,22 +17,22 @@ import (
 const (
 	// weeklyLinkHosts is how many new link hosts below one registered domain get certificates in a week: as many as Let's
 	// Encrypt issues.
-	weeklyLinkHosts = 50
-	linkHostWeek    = 7 * 24 * 3600 // seconds
+	maxCertsPerWeek     = 50
+	certRateLimitPeriod = 7 * 24 * 3600 // seconds
 	// maxLinkHosts bounds the proven domains below one registered domain that are counted, which takes some milliseconds.
-	maxLinkHosts = 20_000
+	maxTrackingHostScan = 20_000
 )
 
 // LinkHost is the domain whose host for links a name is, if the customer's DNS proved the domain once, and still has the
 // record of the host. In a delegated zone this record is the delegation. A domain that was removed has no such host.
-func (m State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
-	t := m.tables()
-	for _, id := range t.indexes[byName].at(host.Parent()) { // the host has one label more than the domain
+func (st State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
+	t := st.tables()
+	for _, id := range t.indexes[byName].lookup(host.Parent()) { // the host has one label more than the domain
 		d, ok := t.find(id)
-		if !ok || d.State == DomainDeleting || d.VerifiedAt == 0 || d.Mode == zone.ModeDelegated && !d.owns() {
+		if !ok || d.State == DomainDeleting || d.VerifiedAt == 0 || d.Mode == zone.ModeDelegated && !d.ownsZone() {
 			continue
 		}
-		if used, customers := d.EffectiveHost(PurposeTracking); customers && used == host.Host() {
+		if used, isCustomers := d.EffectiveHost(PurposeTracking); isCustomers && used == host.Host() {
 			return d, true
 		}
 	}
@@ -40,36 +40,36 @@ func (m State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
 }
 
 // CertificateFrom is from when on web servers get a certificate for the link host of a domain that was proven.
-func (m State) CertificateAllowedAt(d *Domain) int64 {
-	t, below := m.tables(), d.RegisteredDomain
-	if below == "" {
-		below = d.Name
+func (st State) CertificateAllowedAt(d *Domain) int64 {
+	t, registered := st.tables(), d.RegisteredDomain
+	if registered == "" {
+		registered = d.Name
 	}
-	var proven []int64 // also removed ones, as long as they are here: they had their certificates
-	prefix, left := below.SortKey(), maxLinkHosts
-	t.indexes[byName].Ascend(prefix, func(pair string, _ struct{}) bool {
-		if !strings.HasPrefix(pair, prefix) {
+	var times []int64 // also removed ones, as long as they are here: they had their certificates
+	prefix, remaining := registered.SortKey(), maxTrackingHostScan
+	t.indexes[byName].Ascend(prefix, func(key string, _ struct{}) bool {
+		if !strings.HasPrefix(key, prefix) {
 			return false
 		}
-		id := idIn(pair)
+		id := idAtEndOfKey(key)
 		r, ok := t.domains.Get(id.key())
 		if !ok {
 			return true
 		}
-		at := r.provenAt()
+		at := r.verifiedAt()
 		if at == 0 {
 			return true // claims must not hide the domains behind them
 		}
 		if at < d.VerifiedAt || at == d.VerifiedAt && id.key() < d.ID.key() {
-			proven = append(proven, at)
+			times = append(times, at)
 		}
-		left--
-		return left > 0
+		remaining--
+		return remaining > 0
 	})
-	slices.Sort(proven)
-	proven = append(proven, d.VerifiedAt)
-	for i := weeklyLinkHosts; i < len(proven); i++ {
-		proven[i] = max(proven[i], proven[i-weeklyLinkHosts]+linkHostWeek)
+	slices.Sort(times)
+	times = append(times, d.VerifiedAt)
+	for i := maxCertsPerWeek; i < len(times); i++ {
+		times[i] = max(times[i], times[i-maxCertsPerWeek]+certRateLimitPeriod)
 	}
-	return proven[len(proven)-1]
+	return times[len(times)-1]
 }

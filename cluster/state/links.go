@@ -9,10 +9,10 @@ const (
 )
 
 // addLink tells of a new link to a domain's set-up page. Nothing else changes.
-func (w domainRules) addLink(c AddSetupLink) Result {
-	d, r := w.existing(c.Domain)
+func (w domainRules) addSetupLink(c AddSetupLink) Result {
+	d, r := w.requireDomain(c.Domain)
 	if r != nil {
-		return refused(r)
+		return rejected(r)
 	}
 	result := Result{ID: c.Domain}
 	if c.ExpiresAt == 0 {
@@ -20,31 +20,31 @@ func (w domainRules) addLink(c AddSetupLink) Result {
 	}
 	switch {
 	case d.State == DomainDeleting:
-		result.Rejection = inTheWay([]ID{d.ID}, "domain", "%s is leaving, so there is nothing to set up: restore it first", apply.QuoteName(d.Name))
-	case c.ExpiresAt <= w.time || c.ExpiresAt > w.time+MaxSetupLinkTTL+linkClocks:
+		result.Rejection = domainConflict([]ID{d.ID}, "domain", "%s is leaving, so there is nothing to set up: restore it first", apply.QuoteName(d.Name))
+	case c.ExpiresAt <= w.time || c.ExpiresAt > w.time+MaxSetupLinkTTL+maxClockSkew:
 		result.Rejection = apply.Invalid("expires_at", "a link ends in the future, and at most %d days from now", MaxSetupLinkTTL/(24*3600))
 	default:
-		f := apply.NewEventData()
-		f.AddTime("expires_at", c.ExpiresAt)
-		w.tellOf("domain.link_added", d, f)
+		data := apply.NewEventData()
+		data.AddTime("expires_at", c.ExpiresAt)
+		w.emitForDomain("domain.link_added", d, data)
 		result.Changed = true
 	}
 	return result
 }
 
 // linkClocks is how far apart the clocks of two nodes may be, in seconds.
-const linkClocks = 3600
+const maxClockSkew = 3600
 
 // revokeLinks ends all links to a domain's set-up page. Nobody knows how many there are.
-func (w domainRules) revokeLinks(c RevokeSetupLinks) Result {
-	old, r := w.existing(c.Domain)
+func (w domainRules) revokeSetupLinks(c RevokeSetupLinks) Result {
+	old, r := w.requireDomain(c.Domain)
 	if r != nil {
-		return refused(r)
+		return rejected(r)
 	}
 	d := *old
 	d.LinkGeneration++
-	w.store(old, &d)
-	w.tellOf("domain.links_revoked", &d, apply.NewEventData())
+	w.storeDomain(old, &d)
+	w.emitForDomain("domain.links_revoked", &d, apply.NewEventData())
 	return Result{ID: c.Domain, Changed: true}
 }
 
@@ -57,25 +57,27 @@ func (RequestSetupLink) Code() apply.Code { return 59 }
 
 // linkWantedPause is how long the platform hears no more of the same wish, in seconds. Whoever has an old link can ask
 // again and again.
-const linkWantedPause = 24 * 3600
+const linkRequestCooldown = 24 * 3600
 
 // WantsLink says whether the customer asked for a new link within the last day.
-func (d *Domain) RequestedLinkRecently(at int64) bool { return at < d.LinkRequestedAt+linkWantedPause }
+func (d *Domain) RequestedLinkRecently(at int64) bool {
+	return at < d.LinkRequestedAt+linkRequestCooldown
+}
 
-func (w domainRules) wantLink(c RequestSetupLink) Result {
-	old, r := w.existing(c.Domain)
+func (w domainRules) requestSetupLink(c RequestSetupLink) Result {
+	old, r := w.requireDomain(c.Domain)
 	if r != nil {
-		return refused(r)
+		return rejected(r)
 	}
 	if old.State == DomainDeleting {
-		return refused(inTheWay([]ID{old.ID}, "domain", "%s is leaving, so there is nothing to set up", apply.QuoteName(old.Name)))
+		return rejected(domainConflict([]ID{old.ID}, "domain", "%s is leaving, so there is nothing to set up", apply.QuoteName(old.Name)))
 	}
 	if old.RequestedLinkRecently(w.time) {
 		return Result{ID: c.Domain}
 	}
 	d := *old
 	d.LinkRequestedAt = w.time
-	w.store(old, &d)
-	w.tellOf("domain.link_wanted", &d, apply.NewEventData())
+	w.storeDomain(old, &d)
+	w.emitForDomain("domain.link_wanted", &d, apply.NewEventData())
 	return Result{ID: c.Domain, Changed: true}
 }

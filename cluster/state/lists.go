@@ -26,7 +26,7 @@ const (
 	GroupPending                          // the customer has added nothing yet, or not all
 	GroupMisconfigured                    // pending, and the customer did something wrong
 	GroupDeleting                         //
-	groups
+	numGroups
 )
 
 // State is the one that all domains of a group have.
@@ -63,7 +63,7 @@ func (d *Domain) Group() DomainGroup {
 		return GroupDeleting
 	}
 	switch {
-	case !slices.ContainsFunc(d.proofs(), ObservedRecord.bad):
+	case !slices.ContainsFunc(d.proofRecords(), ObservedRecord.isMissingOrWrong):
 		return GroupHealthy
 	case d.HasTXTKeys():
 		return GroupTXTKeys
@@ -72,11 +72,11 @@ func (d *Domain) Group() DomainGroup {
 }
 
 // GroupCount is how many domains are in a group.
-func (m State) GroupCount(g DomainGroup) int { return m.tables().groups[g] }
+func (st State) GroupCount(g DomainGroup) int { return st.tables().groupCounts[g] }
 
 // StateCount is how many domains are in a state.
-func (m State) StateCount(s DomainState) (n int) {
-	for g, count := range m.tables().groups {
+func (st State) StateCount(s DomainState) (n int) {
+	for g, count := range st.tables().groupCounts {
 		if DomainGroup(g).State() == s {
 			n += count
 		}
@@ -85,12 +85,12 @@ func (m State) StateCount(s DomainState) (n int) {
 }
 
 // InGroup walks the domains of a group in order of ID, from an ID on.
-func (m State) DomainsInGroup(g DomainGroup, from ID) iter.Seq[*Domain] {
+func (st State) DomainsInGroup(g DomainGroup, from ID) iter.Seq[*Domain] {
 	if g != GroupHealthy {
-		return m.listed(&m.tables().indexes[byGroup], string(g), from)
+		return st.domainsWithPrefix(&st.tables().indexes[byGroup], string(g), from)
 	}
 	return func(yield func(*Domain) bool) {
-		for d := range m.Domains(from) {
+		for d := range st.Domains(from) {
 			if d.Group() == GroupHealthy && !yield(d) {
 				return
 			}
@@ -100,54 +100,54 @@ func (m State) DomainsInGroup(g DomainGroup, from ID) iter.Seq[*Domain] {
 
 // DomainsByName walks all domains in order of their names, and of ID where several have a name. It begins at a
 // name and an ID; empty: at the first one. Names with the same end stand together.
-func (m State) DomainsByName(name zone.Name, id ID) iter.Seq[*Domain] {
+func (st State) DomainsByName(name zone.Name, id ID) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		t, from := m.tables(), ""
+		t, from := st.tables(), ""
 		if name != "" {
 			from = nameKey(name, id)
 		}
-		t.indexes[byName].Ascend(from, func(pair string, _ struct{}) bool {
-			d, ok := t.find(idIn(pair))
+		t.indexes[byName].Ascend(from, func(key string, _ struct{}) bool {
+			d, ok := t.find(idAtEndOfKey(key))
 			return !ok || yield(d)
 		})
 	}
 }
 
 // DomainsOf walks the domains of a tenant in order of ID, from an ID on.
-func (m State) DomainsOfTenant(tenant string, from ID) iter.Seq[*Domain] {
-	t, ok := m.Accounts().Tenant(tenant)
+func (st State) DomainsOfTenant(tenant string, from ID) iter.Seq[*Domain] {
+	t, ok := st.Accounts().Tenant(tenant)
 	if !ok {
 		return func(func(*Domain) bool) {}
 	}
-	return m.listed(&m.tables().indexes[byTenant], tenantKey(t.Number), from)
+	return st.domainsWithPrefix(&st.tables().indexes[byTenant], tenantKey(t.Number), from)
 }
 
 // domainIDsOf returns the IDs of up to limit domains of a tenant.
 func (t *tables) domainIDsOf(tenant string, limit int) (list []ID) {
-	of, ok := t.accounts.Tenant(tenant)
+	account, ok := t.accounts.Tenant(tenant)
 	if !ok {
 		return nil
 	}
-	prefix := tenantKey(of.Number)
+	prefix := tenantKey(account.Number)
 	t.indexes[byTenant].Ascend(prefix, func(key string, _ struct{}) bool {
 		if !strings.HasPrefix(key, prefix) || len(list) == limit {
 			return false
 		}
-		list = append(list, idOf(key[len(prefix):]))
+		list = append(list, idFromKey(key[len(prefix):]))
 		return true
 	})
 	return list
 }
 
 // listed walks the domains of an index whose keys begin with a prefix, and end with the ID.
-func (m State) listed(index *index, prefix string, from ID) iter.Seq[*Domain] {
+func (st State) domainsWithPrefix(index *domainIndex, prefix string, from ID) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		t := m.tables()
+		t := st.tables()
 		index.Ascend(prefix+from.key(), func(key string, _ struct{}) bool {
 			if !strings.HasPrefix(key, prefix) {
 				return false
 			}
-			d, ok := t.find(idOf(key[len(prefix):]))
+			d, ok := t.find(idFromKey(key[len(prefix):]))
 			return !ok || yield(d)
 		})
 	}
@@ -158,73 +158,73 @@ func tenantKey(number uint32) string {
 }
 
 // countListed counts a domain in its group, and for its tenant. old is nil for a new domain, and d for one that is gone.
-func (w *writer) countListed(old, d *Domain) {
-	if claimed, unproven := old != nil && old.unproven(), d != nil && d.unproven(); claimed != unproven || unproven && old.Tenant != d.Tenant {
-		if claimed {
+func (w *writer) updateGroupCounts(old, d *Domain) {
+	if wasUnproven, isUnproven := old != nil && old.isUnproven(), d != nil && d.isUnproven(); wasUnproven != isUnproven || isUnproven && old.Tenant != d.Tenant {
+		if wasUnproven {
 			w.accounts.AdjustUnprovenCount(old.Tenant, -1)
 		}
-		if unproven {
+		if isUnproven {
 			w.accounts.AdjustUnprovenCount(d.Tenant, 1)
 		}
 	}
-	if d != nil && !d.unproven() {
+	if d != nil && !d.isUnproven() {
 		w.accounts.AddRegisteredDomain(d.Tenant, cmp.Or(d.PaidDomain, d.RegisteredDomain, d.Name))
 	}
 	if old != nil {
-		w.groups[old.Group()]--
+		w.groupCounts[old.Group()]--
 	}
 	if d != nil {
-		w.groups[d.Group()]++
+		w.groupCounts[d.Group()]++
 	}
 }
 
 // Bounds of a search.
 const (
-	maxTops = 2000 // top-level domains that are looked into
-	maxText = 253  // bytes of what is looked for
+	maxSearchTLDs = 2000 // top-level domains that are looked into
+	maxSearchLen  = 253  // bytes of what is looked for
 )
 
 // secondLevels are labels under which many countries register names, as in initech.co.uk.
-var secondLevels = [...]string{"", "co", "com", "net", "org", "ac", "edu", "gov", "or", "ne"}
+var secondLevelLabels = [...]string{"", "co", "com", "net", "org", "ac", "edu", "gov", "or", "ne"}
 
 // Search finds domains by the beginning of their registered name, or of a name below it: "initech",
 // "send.initec" and "send.initech.example" all find send.initech.example. It looks into the index of
 // names once for each top-level domain, so it costs the same in any fleet. visible says which domains
 // count; walked bounds how many are asked about.
-func (m State) SearchDomains(text string, limit, walked int, visible func(*Domain) bool) (found []*Domain, more bool) {
+func (st State) SearchDomains(text string, limit, maxScanned int, visible func(*Domain) bool) (found []*Domain, more bool) {
 	text = strings.Trim(strings.ToLower(text), ".")
-	if text == "" || len(text) > maxText {
+	if text == "" || len(text) > maxSearchLen {
 		return nil, false
 	}
 	seen := map[ID]bool{}
-	take := func(prefix string) bool {
-		m.tables().indexes[byName].Ascend(prefix, func(pair string, _ struct{}) bool {
-			if !strings.HasPrefix(pair, prefix) {
+	collect := func(prefix string) bool {
+		st.tables().indexes[byName].Ascend(prefix, func(key string, _ struct{}) bool {
+			if !strings.HasPrefix(key, prefix) {
 				return false
 			}
-			if more = len(found) == limit || walked == 0; more {
+			if more = len(found) == limit || maxScanned == 0; more {
 				return false
 			}
-			walked--
-			if d, ok := m.Domain(idIn(pair)); ok && !seen[d.ID] && visible(d) {
+			maxScanned--
+			if d, ok := st.Domain(idAtEndOfKey(key)); ok && !seen[d.ID] && visible(d) {
 				seen[d.ID], found = true, append(found, d)
 			}
 			return true
 		})
 		return !more
 	}
-	if n, err := zone.ParseName(text); err == nil && !take(n.SortKey()) { // the name itself, and those below it
+	if n, err := zone.ParseName(text); err == nil && !collect(n.SortKey()) { // the name itself, and those below it
 		return found, more
 	}
 	labels := strings.Split(text, ".")
 	slices.Reverse(labels)
-	begins := strings.Join(labels, "\x00") // as zone.Name.Reverse has them
-	for top := range m.tops() {
-		for _, second := range secondLevels {
+	partial := strings.Join(labels, "\x00") // as zone.Name.Reverse has them
+	for tld := range st.topLevelDomains() {
+		for _, second := range secondLevelLabels {
 			if second != "" {
 				second += "\x00"
 			}
-			if !take(top + second + begins) {
+			if !collect(tld + second + partial) {
 				return found, more
 			}
 		}
@@ -233,32 +233,32 @@ func (m State) SearchDomains(text string, limit, walked int, visible func(*Domai
 }
 
 // tops walks the top-level domains that customers' names are in, each as Reverse has it.
-func (m State) tops() iter.Seq[string] {
+func (st State) topLevelDomains() iter.Seq[string] {
 	return func(yield func(string) bool) {
 		from := ""
-		for range maxTops {
-			top := ""
-			m.tables().indexes[byName].Ascend(from, func(pair string, _ struct{}) bool {
-				top = pair[:strings.IndexByte(pair, 0)+1]
+		for range maxSearchTLDs {
+			tld := ""
+			st.tables().indexes[byName].Ascend(from, func(key string, _ struct{}) bool {
+				tld = key[:strings.IndexByte(key, 0)+1]
 				return false
 			})
-			if top == "" || !yield(top) {
+			if tld == "" || !yield(tld) {
 				return
 			}
-			from = top[:len(top)-1] + "\x01"
+			from = tld[:len(tld)-1] + "\x01"
 		}
 	}
 }
 
 // Outsiders walks the domains of a pool whose tenants are not in its list. They came
 // before the list did. It looks at every domain of the cluster.
-func (m State) DomainsOfUnlistedTenants(pool *platform.Pool) iter.Seq[*Domain] {
+func (st State) DomainsOfUnlistedTenants(pool *platform.Pool) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		if len(pool.Tenants) == 0 {
 			return
 		}
-		m.tables().domains.Scan(func(_ string, r record) bool {
-			d := r.head()
+		st.tables().domains.Scan(func(_ string, r storedDomain) bool {
+			d := r.decodeHead()
 			return d.Pool != pool.ID || pool.AllowsTenant(d.Tenant) || yield(&d)
 		})
 	}

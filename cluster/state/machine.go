@@ -51,41 +51,41 @@ type ReplacedKey struct {
 func Empty() State { return State{t: new(tables)} }
 
 // tables gives what to read; the zero Machine reads as Empty.
-func (m State) tables() *tables {
-	if m.t == nil {
+func (st State) tables() *tables {
+	if st.t == nil {
 		return new(tables)
 	}
-	return m.t
+	return st.t
 }
 
 // Index is the Raft index of the last entry applied.
-func (m State) Index() uint64 { return m.tables().index }
+func (st State) Index() uint64 { return st.tables().index }
 
 // Time is the machine's time: the latest stamp applied, seconds since 1970.
-func (m State) Time() int64 { return m.tables().time }
+func (st State) Time() int64 { return st.tables().time }
 
 // StorageVersion says which programs can read the machine.
-func (m State) StorageVersion() StorageVersion {
-	t := m.tables()
+func (st State) StorageVersion() StorageVersion {
+	t := st.tables()
 	return StorageVersion{t.storageVersion(), t.version.Release}
 }
 
 // Rescheduling says whether a pool's policy changed and not all due times of its
 // domains follow it yet: propose Reschedule until it is false.
-func (m State) IsRescheduling() bool { return len(m.tables().sweeps) > 0 }
+func (st State) IsRescheduling() bool { return len(st.tables().rescheduleScans) > 0 }
 
 // Domain finds a domain by its ID.
-func (m State) Domain(id ID) (*Domain, bool) { return m.tables().find(id) }
+func (st State) Domain(id ID) (*Domain, bool) { return st.tables().find(id) }
 
 // DomainsNamed are the domains with a name, pending and leaving ones included.
-func (m State) DomainsNamed(n zone.Name) []*Domain { return m.tables().domainsNamed(n) }
+func (st State) DomainsNamed(n zone.Name) []*Domain { return st.tables().domainsNamed(n) }
 
 func (t *tables) domainsNamed(n zone.Name) []*Domain {
-	return t.all(t.indexes[byName].at(n))
+	return t.findAll(t.indexes[byName].lookup(n))
 }
 
 // all looks up domains that an index names.
-func (t *tables) all(list []ID) []*Domain {
+func (t *tables) findAll(list []ID) []*Domain {
 	out := make([]*Domain, 0, len(list))
 	for _, id := range list {
 		if d, ok := t.find(id); ok {
@@ -96,69 +96,69 @@ func (t *tables) all(list []ID) []*Domain {
 }
 
 // Domains walks the domains in order of ID, from an ID on.
-func (m State) Domains(from ID) iter.Seq[*Domain] {
+func (st State) Domains(from ID) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		t := m.tables()
-		t.domains.Ascend(from.key(), func(_ string, r record) bool { return yield(t.domain(r)) })
+		t := st.tables()
+		t.domains.Ascend(from.key(), func(_ string, r storedDomain) bool { return yield(t.decodeDomain(r)) })
 	}
 }
 
 // DomainCount is how many domains there are.
-func (m State) DomainCount() int { return m.tables().domains.Len() }
+func (st State) DomainCount() int { return st.tables().domains.Len() }
 
 // Tombstoned says whether an ID was used by a domain that is gone.
-func (m State) IsTombstoned(id ID) bool { return m.tables().gone.Has(id) }
+func (st State) IsTombstoned(id ID) bool { return st.tables().tombstones.Has(id) }
 
 // Accounts are the tenants, access tokens and webhooks. READ-ONLY.
-func (m State) Accounts() *accounts.Accounts { return &m.tables().accounts }
+func (st State) Accounts() *accounts.Accounts { return &st.tables().accounts }
 
 // Nodes are the CA, the invitations of nodes, nodes that are off, and secrets. READ-ONLY.
-func (m State) Nodes() *nodes.Nodes { return &m.tables().nodes }
+func (st State) Nodes() *nodes.Nodes { return &st.tables().nodes }
 
 // Zones are the platform zones, name servers, secondaries and pools. READ-ONLY.
-func (m State) PlatformConfig() *platform.Config { return &m.tables().zones }
+func (st State) PlatformConfig() *platform.Config { return &st.tables().platformConfig }
 
 // WithoutSecrets is the machine as it is where nobody can open its secrets: the leader makes new
 // ones.
-func (m State) WithoutSecrets() State {
-	t := *m.tables()
+func (st State) WithoutSecrets() State {
+	t := *st.tables()
 	t.nodes = t.nodes.WithoutSecrets()
 	return State{t: &t}
 }
 
 // Audit has the last events. READ-ONLY.
-func (m State) AuditLog() *audit.Log { return &m.tables().audit }
+func (st State) AuditLog() *audit.Log { return &st.tables().audit }
 
 // Served lists what DNS answers for a domain, its pool's share included.
-func (m State) ServedRRsets(d *Domain) []zone.RRset {
-	t := m.tables()
-	pool, ok := t.zones.Pool(d.Pool)
+func (st State) ServedRRsets(d *Domain) []zone.RRset {
+	t := st.tables()
+	pool, ok := t.platformConfig.Pool(d.Pool)
 	if !ok {
 		return nil // the domain is of another machine
 	}
-	var platforms []*zone.Platform
-	for p := range t.zones.AllZones() {
-		platforms = append(platforms, p.Answers())
+	var zones []*zone.Platform
+	for p := range t.platformConfig.AllZones() {
+		zones = append(zones, p.Answers())
 	}
-	return zone.ServedRRsets(d.Answers, pool.Answers(), platforms)
+	return zone.ServedRRsets(d.Answers, pool.Answers(), zones)
 }
 
 // WithIndex is the machine at another index. A snapshot that Raft installs or
 // restores is at the index Raft gave it, whatever its snapshot says.
-func (m State) WithIndex(index uint64) State {
-	t := m.tables().fork()
+func (st State) WithIndex(index uint64) State {
+	t := st.tables().fork()
 	t.index = index
 	return State{t: t}
 }
 
 // Epoch says how often the cluster was recovered from a single node. Nodes of
 // different epochs have logs that went different ways.
-func (m State) Epoch() uint32 { return m.tables().epoch }
+func (st State) Epoch() uint32 { return st.tables().epoch }
 
 // NextEpoch is the machine at the beginning of the next one, which is at a time. What other nodes applied may be
 // lost, so the platform zones' serials jump.
-func (m State) NextEpoch(at int64) State {
-	w := &writer{tables: m.tables().fork()}
+func (st State) NextEpoch(at int64) State {
+	w := &writer{tables: st.tables().fork()}
 	w.epoch++
 	w.jumpSerials(w.tables, max(at, w.time))
 	return State{t: w.tables}

@@ -30,7 +30,7 @@ type DMARCTotals struct {
 	// LastFailedKey is the newest key of which an event told that its mail fails.
 	LastFailedKey uint32
 	// counted has the reports that count already, countedSize bytes each: the end of the report's hash, and three bits of its last day.
-	counted string
+	seenReports string
 }
 
 // KeyMail is how many messages were signed with a key.
@@ -49,20 +49,20 @@ type FailureSource struct {
 const (
 	// ReportCounts is for how long after its last day a report counts, in seconds. Receivers send a report within hours, and their mail
 	// servers try for some days. So a domain remembers reports for no longer than this, and yet none counts twice.
-	MaxReportAge = 5 * oneDay
+	MaxReportAge = 5 * secondsPerDay
 	// maxCounted bounds the reports that a domain remembers. Only the largest senders have as many in five days.
-	maxCounted = 400
+	maxSeenReports = 400
 	// countedSize is for 21 bits of a hash, and 3 of the day. Of a hundred reports that a domain gets in a day, two have the same hash once a
 	// year.
-	countedSize = 3
+	seenReportSize = 3
 	// failedFor is for how long failed messages are added up before the sum begins anew, in seconds.
-	failedFor = 30 * oneDay
+	failureCountPeriod = 30 * secondsPerDay
 	// MaxMailSources is how many servers a sum has.
 	MaxFailureSources = 4
 	// MaxReportDomains bounds the domains of one report. It is about one name and those below it.
 	MaxReportDomains = 100
 
-	oneDay = 24 * 60 * 60
+	secondsPerDay = 24 * 60 * 60
 )
 
 // CountReport adds a DMARC report to the sums of the domains in it, unless the domain has it already. It changes nothing that DNS or mail
@@ -113,15 +113,15 @@ const (
 func (RecordDMARCReport) Code() apply.Code { return 57 }
 
 // countReport leaves out domains that ended since, and keys that are gone.
-func (w domainRules) countReport(c RecordDMARCReport) Result {
-	if c.Begin < 0 || c.End < c.Begin || c.End > w.time+oneDay {
-		return refused(apply.Invalid("end", "the report is about a time to come, or ends before it begins"))
+func (w domainRules) recordDMARCReport(c RecordDMARCReport) Result {
+	if c.Begin < 0 || c.End < c.Begin || c.End > w.time+secondsPerDay {
+		return rejected(apply.Invalid("end", "the report is about a time to come, or ends before it begins"))
 	}
-	if len(c.Domains) > MaxReportDomains || slices.ContainsFunc(c.Domains, func(d ReportedDomain) bool { return !d.sound() }) {
-		return refused(apply.Invalid("domains", "a report about %d domains, at most %d, and each with at most %d servers", len(c.Domains), MaxReportDomains, MaxFailureSources))
+	if len(c.Domains) > MaxReportDomains || slices.ContainsFunc(c.Domains, func(d ReportedDomain) bool { return !d.isValid() }) {
+		return rejected(apply.Invalid("domains", "a report about %d domains, at most %d, and each with at most %d servers", len(c.Domains), MaxReportDomains, MaxFailureSources))
 	}
 	// Without a number, the bit is 0: Go shifts it out.
-	reported, result := opinion{report: &c, bit: 1 << (c.Receiver - 1)}, same
+	reported, result := receiverReport{report: &c, bit: 1 << (c.Receiver - 1)}, resultUnchanged
 	for i := range c.Domains {
 		old, ok := w.find(c.Domains[i].Domain)
 		if !ok || c.End < w.time-MaxReportAge {
@@ -129,75 +129,75 @@ func (w domainRules) countReport(c RecordDMARCReport) Result {
 		}
 		d, ring := *old, old.Ring()
 		reported.domain = &c.Domains[i]
-		if !d.DMARCTotals.count(&c, reported.domain, ring, w.time) {
+		if !d.DMARCTotals.addCounts(&c, reported.domain, ring, w.time) {
 			continue
 		}
-		fails := d.DMARCTotals.addReport(&reported, ring)
-		w.store(old, &d)
-		w.tellMail(&d, &reported, fails)
-		result = done
+		failingKey := d.DMARCTotals.applyVerdicts(&reported, ring)
+		w.storeDomain(old, &d)
+		w.emitMailFailure(&d, &reported, failingKey)
+		result = resultChanged
 	}
 	return result
 }
 
-func (d *ReportedDomain) sound() bool {
+func (d *ReportedDomain) isValid() bool {
 	return len(d.Sources) <= MaxFailureSources && !slices.ContainsFunc(d.Sources, func(s FailureSource) bool { return !s.Address.IsValid() || s.Address.Zone() != "" })
 }
 
 // count adds what a report says. False: the report counts already.
-func (m *DMARCTotals) count(c *RecordDMARCReport, reported *ReportedDomain, ring keys.Ring, now int64) bool {
-	if !m.remember(c, now) {
+func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *ReportedDomain, ring keys.Ring, now int64) bool {
+	if !m.markReportSeen(c, now) {
 		return false
 	}
-	m.LastReportDay = max(m.LastReportDay, dayOf(c.End))
-	all := make([]KeyTotals, 0, len(m.Keys)+len(reported.Keys))
+	m.LastReportDay = max(m.LastReportDay, startOfDay(c.End))
+	totals := make([]KeyTotals, 0, len(m.Keys)+len(reported.Keys))
 	for i := range ring.Keys {
 		k := &ring.Keys[i]
-		sum := KeyTotals{Key: k.ID}
-		if at, ok := slices.BinarySearchFunc(m.Keys, k.ID, func(s KeyTotals, id uint32) int { return cmp.Compare(s.Key, id) }); ok {
-			sum = m.Keys[at]
+		total := KeyTotals{Key: k.ID}
+		if pos, ok := slices.BinarySearchFunc(m.Keys, k.ID, func(s KeyTotals, id uint32) int { return cmp.Compare(s.Key, id) }); ok {
+			total = m.Keys[pos]
 		}
-		for _, more := range reported.Keys {
-			if more.Key == k.ID {
-				sum.add(more, dayOf(min(max(c.Begin, k.CreatedAt), c.End)))
+		for _, reportedItem := range reported.Keys {
+			if reportedItem.Key == k.ID {
+				total.add(reportedItem, startOfDay(min(max(c.Begin, k.CreatedAt), c.End)))
 			}
 		}
-		if sum.Since != 0 {
-			all = append(all, sum)
+		if total.Since != 0 {
+			totals = append(totals, total)
 		}
 	}
-	slices.SortFunc(all, func(a, b KeyTotals) int { return cmp.Compare(a.Key, b.Key) })
-	m.Keys = all
-	m.countFailed(reported, dayOf(c.Begin), now)
+	slices.SortFunc(totals, func(a, b KeyTotals) int { return cmp.Compare(a.Key, b.Key) })
+	m.Keys = totals
+	m.addFailures(reported, startOfDay(c.Begin), now)
 	return true
 }
 
-func (s *KeyTotals) add(more ReportedKey, since int64) {
-	s.Passed, s.Failed = plus(s.Passed, more.Passed), plus(s.Failed, plus(more.Failed, more.FailedElsewhere))
+func (s *KeyTotals) add(reportedItem ReportedKey, since int64) {
+	s.Passed, s.Failed = saturatingAdd(s.Passed, reportedItem.Passed), saturatingAdd(s.Failed, saturatingAdd(reportedItem.Failed, reportedItem.FailedElsewhere))
 	if s.Since == 0 || since < s.Since {
 		s.Since = since
 	}
 }
 
 // countFailed adds messages that did not pass. A server that is smaller than the largest few is forgotten.
-func (m *DMARCTotals) countFailed(reported *ReportedDomain, since, now int64) {
-	if m.FailedSince < now-failedFor {
+func (m *DMARCTotals) addFailures(reported *ReportedDomain, since, now int64) {
+	if m.FailedSince < now-failureCountPeriod {
 		m.Failed, m.FailedSince, m.Sources = 0, 0, nil
 	}
 	if reported.Failed == 0 {
 		return
 	}
 	if m.FailedSince == 0 {
-		m.FailedSince = max(since, dayOf(now-failedFor)+oneDay)
+		m.FailedSince = max(since, startOfDay(now-failureCountPeriod)+secondsPerDay)
 	}
-	m.Failed = plus(m.Failed, reported.Failed)
+	m.Failed = saturatingAdd(m.Failed, reported.Failed)
 	sources := slices.Clone(m.Sources)
-	for _, more := range reported.Sources {
-		at := slices.IndexFunc(sources, func(s FailureSource) bool { return s.Address == more.Address })
-		if at < 0 {
-			sources = append(sources, more)
+	for _, reportedItem := range reported.Sources {
+		pos := slices.IndexFunc(sources, func(s FailureSource) bool { return s.Address == reportedItem.Address })
+		if pos < 0 {
+			sources = append(sources, reportedItem)
 		} else {
-			sources[at].Failed = plus(sources[at].Failed, more.Failed)
+			sources[pos].Failed = saturatingAdd(sources[pos].Failed, reportedItem.Failed)
 		}
 	}
 	m.Sources = TopFailureSources(sources)
@@ -212,60 +212,60 @@ func TopFailureSources(list []FailureSource) []FailureSource {
 }
 
 // remember notes a report, and forgets those that are too old to come again. False: it was noted before.
-func (m *DMARCTotals) remember(c *RecordDMARCReport, now int64) bool {
-	last, tomorrow := m.LastReportDay/oneDay, now/oneDay+1 // a report may end tomorrow, by the clock of its receiver
-	hash := c.ReportHash<<3 | uint32(c.End/oneDay)&7
-	one := string([]byte{byte(hash >> 16), byte(hash >> 8), byte(hash)})
-	kept := make([]byte, 0, len(m.counted)+countedSize)
-	for all := m.counted; all != ""; all = all[countedSize:] {
-		day := last - (last-int64(all[countedSize-1]))&7 // none was older than a week when the last one came
-		if tomorrow-day > MaxReportAge/oneDay+1 {
+func (m *DMARCTotals) markReportSeen(c *RecordDMARCReport, now int64) bool {
+	last, tomorrow := m.LastReportDay/secondsPerDay, now/secondsPerDay+1 // a report may end tomorrow, by the clock of its receiver
+	hash := c.ReportHash<<3 | uint32(c.End/secondsPerDay)&7
+	entry := string([]byte{byte(hash >> 16), byte(hash >> 8), byte(hash)})
+	kept := make([]byte, 0, len(m.seenReports)+seenReportSize)
+	for rest := m.seenReports; rest != ""; rest = rest[seenReportSize:] {
+		day := last - (last-int64(rest[seenReportSize-1]))&7 // none was older than a week when the last one came
+		if tomorrow-day > MaxReportAge/secondsPerDay+1 {
 			continue
 		}
-		if all[:countedSize] == one {
+		if rest[:seenReportSize] == entry {
 			return false
 		}
-		kept = append(kept, all[:countedSize]...)
+		kept = append(kept, rest[:seenReportSize]...)
 	}
-	kept = append(kept, one...)
-	m.counted = string(kept[max(0, len(kept)-maxCounted*countedSize):])
+	kept = append(kept, entry...)
+	m.seenReports = string(kept[max(0, len(kept)-maxSeenReports*seenReportSize):])
 	return true
 }
 
 // HasReport says whether a report counts already for all domains in it.
-func (m State) HasReport(c *RecordDMARCReport) bool {
+func (st State) HasReport(c *RecordDMARCReport) bool {
 	return !slices.ContainsFunc(c.Domains, func(reported ReportedDomain) bool {
-		d, ok := m.Domain(reported.Domain)
+		d, ok := st.Domain(reported.Domain)
 		if !ok {
 			return false
 		}
-		mail := d.DMARCTotals
-		return mail.remember(c, m.Time())
+		totals := d.DMARCTotals
+		return totals.markReportSeen(c, st.Time())
 	})
 }
 
-func dayOf(at int64) int64 { return at - at%oneDay }
+func startOfDay(t int64) int64 { return t - t%secondsPerDay }
 
 // plus adds without an overflow.
-func plus(a, b uint32) uint32 { return a + min(b, math.MaxUint32-a) }
+func saturatingAdd(a, b uint32) uint32 { return a + min(b, math.MaxUint32-a) }
 
 // mail is the last part of a record.
-func (d *Domain) mail(c *codec) {
+func (d *Domain) codeDMARCTotals(c *codec) {
 	m := &d.DMARCTotals
 	if c.day(&m.LastReportDay); m.LastReportDay == 0 {
 		return
 	}
-	all := sized(c, &m.Keys)
-	for i := range all {
-		k := &all[i]
+	totals := codeSliceLen(c, &m.Keys)
+	for i := range totals {
+		k := &totals[i]
 		c.uint32(&k.Key)
-		c.before(m.LastReportDay, &k.Since)
+		c.dayBefore(m.LastReportDay, &k.Since)
 		c.uint32(&k.Passed)
 		c.uint32(&k.Failed)
 	}
 	if c.uint32(&m.Failed); m.Failed > 0 {
-		c.before(m.LastReportDay, &m.FailedSince)
-		sources := sized(c, &m.Sources)
+		c.dayBefore(m.LastReportDay, &m.FailedSince)
+		sources := codeSliceLen(c, &m.Sources)
 		for i := range sources {
 			c.address(&sources[i].Address)
 			c.uint32(&sources[i].Failed)
@@ -275,39 +275,39 @@ func (d *Domain) mail(c *codec) {
 	c.uint32(&m.LastFailedKey)
 	if c.uint32(&m.FailingReceivers); m.FailingReceivers != 0 {
 		c.uint32(&m.FailingKey)
-		c.before(m.LastReportDay, &m.FailingSince)
-		c.before(m.LastReportDay, &m.LastFailingDay)
+		c.dayBefore(m.LastReportDay, &m.FailingSince)
+		c.dayBefore(m.LastReportDay, &m.LastFailingDay)
 	}
-	c.text(&m.counted)
+	c.string(&m.seenReports)
 }
 
 // day is a time that begins a day.
 func (c *codec) day(v *int64) {
-	n := uint32(*v / oneDay)
+	n := uint32(*v / secondsPerDay)
 	c.uint32(&n)
-	*v = int64(n) * oneDay
+	*v = int64(n) * secondsPerDay
 }
 
 // before is a day that is not after another, or 0. Most are not long before it, and take one byte.
-func (c *codec) before(until int64, v *int64) {
+func (c *codec) dayBefore(until int64, v *int64) {
 	n := uint32(0)
 	if *v != 0 {
-		n = uint32((until-*v)/oneDay) + 1
+		n = uint32((until-*v)/secondsPerDay) + 1
 	}
-	if c.uint32(&n); c.reads && n != 0 {
-		*v = until - int64(n-1)*oneDay
+	if c.uint32(&n); c.decoding && n != 0 {
+		*v = until - int64(n-1)*secondsPerDay
 	}
 }
 
 func (c *codec) address(a *netip.Addr) {
 	text := string(a.AsSlice())
-	if c.text(&text); c.reads {
+	if c.string(&text); c.decoding {
 		*a, _ = netip.AddrFromSlice([]byte(text))
 	}
 }
 
 // soundMail says whether a domain's sums could have been made.
-func (d *Domain) soundMail() bool {
+func (d *Domain) validDMARCTotals() bool {
 	m := &d.DMARCTotals
 	for i, k := range m.Keys {
 		if k.Since <= 0 || i > 0 && m.Keys[i-1].Key >= k.Key {
@@ -316,5 +316,5 @@ func (d *Domain) soundMail() bool {
 	}
 	valid := !slices.ContainsFunc(m.Sources, func(s FailureSource) bool { return !s.Address.IsValid() })
 	valid = valid && m.FailedSince >= 0 && m.FailingSince >= 0 && m.LastFailingDay >= 0
-	return valid && len(m.Sources) <= MaxFailureSources && len(m.counted)%countedSize == 0 && len(m.counted) <= maxCounted*countedSize
+	return valid && len(m.Sources) <= MaxFailureSources && len(m.seenReports)%seenReportSize == 0 && len(m.seenReports) <= maxSeenReports*seenReportSize
 }

@@ -13,23 +13,23 @@ import (
 // CountReport).
 
 const (
-	maxSender = 320 // bytes of an address
+	maxReportSenderLen = 320 // bytes of an address
 	// newKeyFor is for how long after its switch a key is new, in seconds.
-	newKeyFor = 7 * oneDay
+	newKeyPeriod = 7 * secondsPerDay
 	// failsFor is for how long mail fails after the last day of which a report said so, in seconds.
-	failsFor = 14 * oneDay
+	failureTTL = 14 * secondsPerDay
 )
 
 // opinion is what a receiver says of a domain.
-type opinion struct {
+type receiverReport struct {
 	report *RecordDMARCReport
 	domain *ReportedDomain
 	bit    uint32 // that of a large receiver; 0: it is another one
 }
 
 // of is what it says of a key.
-func (o *opinion) of(key uint32) ReportedKey {
-	for _, k := range o.domain.Keys {
+func (r *receiverReport) forKey(key uint32) ReportedKey {
+	for _, k := range r.domain.Keys {
 		if k.Key == key {
 			return k
 		}
@@ -39,13 +39,13 @@ func (o *opinion) of(key uint32) ReportedKey {
 
 // addReport takes what a receiver says of the keys. fails is the key of an event; zero: there is nothing to tell. If a message has signatures of two
 // keys, one that passes is enough: some receivers cannot verify Ed25519.
-func (m *DMARCTotals) addReport(reported *opinion, ring keys.Ring) (fails keys.Key) {
-	day, passes := dayOf(reported.report.End), false
-	if m.LastFailingDay < day-failsFor {
+func (m *DMARCTotals) applyVerdicts(reported *receiverReport, ring keys.Ring) (failing keys.Key) {
+	day, passes := startOfDay(reported.report.End), false
+	if m.LastFailingDay < day-failureTTL {
 		m.FailingReceivers = 0
 	}
 	for _, k := range ring.Keys {
-		v := reported.of(k.ID).Verdict
+		v := reported.forKey(k.ID).Verdict
 		if v == VerdictPassing {
 			m.PassedReceivers |= reported.bit
 		}
@@ -53,11 +53,11 @@ func (m *DMARCTotals) addReport(reported *opinion, ring keys.Ring) (fails keys.K
 			continue
 		}
 		passes = passes || k.Stage == keys.Active && v >= VerdictMostlyPassing
-		if v == VerdictFailing && k.ID > fails.ID {
-			fails = k
+		if v == VerdictFailing && k.ID > failing.ID {
+			failing = k
 		}
 	}
-	if passes || fails.ID == 0 || m.PassedReceivers&reported.bit == 0 {
+	if passes || failing.ID == 0 || m.PassedReceivers&reported.bit == 0 {
 		if day > m.LastFailingDay { // a receiver may send several reports of one day, about several names
 			m.FailingReceivers &^= reported.bit
 		}
@@ -66,19 +66,19 @@ func (m *DMARCTotals) addReport(reported *opinion, ring keys.Ring) (fails keys.K
 		}
 		return keys.Key{}
 	}
-	if m.FailingReceivers == 0 || m.FailingReceivers&reported.bit == 0 && m.FailingSince < dayOf(fails.ActivatedAt) { // what failed before was another key
+	if m.FailingReceivers == 0 || m.FailingReceivers&reported.bit == 0 && m.FailingSince < startOfDay(failing.ActivatedAt) { // what failed before was another key
 		m.FailingSince = day
 	}
-	m.FailingReceivers, m.FailingKey, m.LastFailingDay = m.FailingReceivers|reported.bit, fails.ID, max(m.LastFailingDay, day)
-	if fails.ID <= m.LastFailedKey {
+	m.FailingReceivers, m.FailingKey, m.LastFailingDay = m.FailingReceivers|reported.bit, failing.ID, max(m.LastFailingDay, day)
+	if failing.ID <= m.LastFailedKey {
 		return keys.Key{}
 	}
-	m.LastFailedKey = fails.ID
-	return fails
+	m.LastFailedKey = failing.ID
+	return failing
 }
 
 // mailFails is the key with which the domain's mail fails, if that key still signs.
-func (d *Domain) mailFails() (key keys.Key, ok bool) {
+func (d *Domain) failingKey() (key keys.Key, ok bool) {
 	if d.DMARCTotals.FailingReceivers == 0 {
 		return key, false
 	}
@@ -87,52 +87,52 @@ func (d *Domain) mailFails() (key keys.Key, ok bool) {
 }
 
 // failsNew says whether mail fails since the key is new: it did not fail with the key before.
-func (m *DMARCTotals) failsNew(k keys.Key) bool {
-	return m.FailingSince >= dayOf(k.ActivatedAt) && m.FailingSince < k.ActivatedAt+newKeyFor
+func (m *DMARCTotals) beganWithKey(k keys.Key) bool {
+	return m.FailingSince >= startOfDay(k.ActivatedAt) && m.FailingSince < k.ActivatedAt+newKeyPeriod
 }
 
 // MailFails is the key with which a domain's mail fails, and whether it fails since the key is new. False: no mail fails.
-func (m State) FailingKey(d *Domain) (key keys.Key, isNew, ok bool) {
-	key, ok = d.mailFails()
-	if !ok || d.DMARCTotals.LastFailingDay < dayOf(m.Time())-failsFor {
+func (st State) FailingKey(d *Domain) (key keys.Key, isNew, ok bool) {
+	key, ok = d.failingKey()
+	if !ok || d.DMARCTotals.LastFailingDay < startOfDay(st.Time())-failureTTL {
 		return keys.Key{}, false, false
 	}
-	return key, d.DMARCTotals.failsNew(key), true
+	return key, d.DMARCTotals.beganWithKey(key), true
 }
 
 // The index of domains whose mail fails has each twice: by ID, and by whether the key is new and the last day of which a report said it.
-const failsByID, failsNew, failsOld = "i", "n", "o"
+const failingByID, failingNewKey, failingOldKey = "i", "n", "o"
 
-func failsKey(kind string, until int64) string {
+func failingIndexPrefix(kind string, until int64) string {
 	return string(binary.BigEndian.AppendUint64([]byte(kind), uint64(until)))
 }
 
 // failing are a domain's keys in that index.
-func (d *Domain) failing() []string {
-	key, ok := d.mailFails()
+func (d *Domain) failingIndexPrefixes() []string {
+	key, ok := d.failingKey()
 	if !ok {
 		return nil
 	}
-	kind := failsOld
-	if d.DMARCTotals.failsNew(key) {
-		kind = failsNew
+	kind := failingOldKey
+	if d.DMARCTotals.beganWithKey(key) {
+		kind = failingNewKey
 	}
-	return []string{failsByID, failsKey(kind, d.DMARCTotals.LastFailingDay)}
+	return []string{failingByID, failingIndexPrefix(kind, d.DMARCTotals.LastFailingDay)}
 }
 
 // WhoseMailFails walks the domains whose mail fails in order of ID, from an ID on. Those of which no report said it for failsFor are among them.
-func (m State) DomainsWithFailingMail(from ID) iter.Seq[*Domain] {
-	return m.listed(&m.tables().indexes[byFailing], failsByID, from)
+func (st State) DomainsWithFailingMail(from ID) iter.Seq[*Domain] {
+	return st.domainsWithPrefix(&st.tables().indexes[byFailingMail], failingByID, from)
 }
 
 // CountMailFails is how many domains' mail fails, since their key is new or not, and most if there are more.
-func (m State) CountFailingMail(isNew bool, most int) (n int) {
-	kind := failsOld
+func (st State) CountFailingMail(isNew bool, limit int) (n int) {
+	kind := failingOldKey
 	if isNew {
-		kind = failsNew
+		kind = failingNewKey
 	}
-	m.tables().indexes[byFailing].Ascend(failsKey(kind, max(0, dayOf(m.Time())-failsFor)), func(key string, _ struct{}) bool {
-		if n == most || key[:1] != kind {
+	st.tables().indexes[byFailingMail].Ascend(failingIndexPrefix(kind, max(0, startOfDay(st.Time())-failureTTL)), func(key string, _ struct{}) bool {
+		if n == limit || key[:1] != kind {
 			return false
 		}
 		n++
@@ -141,15 +141,15 @@ func (m State) CountFailingMail(isNew bool, most int) (n int) {
 	return n
 }
 
-func (w *writer) tellMail(d *Domain, reported *opinion, k keys.Key) {
+func (w *writer) emitMailFailure(d *Domain, reported *receiverReport, k keys.Key) {
 	if k.ID == 0 {
 		return
 	}
-	sum, f := reported.of(k.ID), apply.NewEventData()
-	f.AddString("selector", d.Selector(k))
-	f.AddBool("new_key", d.DMARCTotals.failsNew(k))
-	f.AddString("receiver", plain(reported.report.Sender, maxSender))
-	f.AddInt("passed", int64(sum.Passed))
-	f.AddInt("failed", int64(sum.Failed))
-	w.tellOf("domain.mail_fails", d, f)
+	counts, data := reported.forKey(k.ID), apply.NewEventData()
+	data.AddString("selector", d.Selector(k))
+	data.AddBool("new_key", d.DMARCTotals.beganWithKey(k))
+	data.AddString("receiver", sanitizeText(reported.report.Sender, maxReportSenderLen))
+	data.AddInt("passed", int64(counts.Passed))
+	data.AddInt("failed", int64(counts.Failed))
+	w.emitForDomain("domain.mail_fails", d, data)
 }

@@ -21,23 +21,23 @@ import (
 )
 
 // What receivers' reports add to a million domains: go test -tags lab -run MillionSums -timeout 30m -v ./cluster/state
-func TestMillionSums(t *testing.T) {
+func TestMillionDMARCTotals(t *testing.T) {
 	const domains = 1_000_000
-	base := newWorld(t)
-	w := &writer{tables: base.m.tables().fork()}
-	w.entry = Entry{At: start}
+	base := newFixture(t)
+	w := &writer{tables: base.st.tables().fork()}
+	w.entry = Entry{At: startTime}
 	for n := range 10_000 {
 		w.accounts.AddTenant(w, accounts.AddTenant{ID: fmt.Sprintf("tenant-%d", n)})
 	}
 	random := rand.NewChaCha8([32]byte{1})
 	for n := range domains {
-		d, ring := labDomain(t, w, random, n*(millionCNAME+millionDelegated)/domains)
-		w.link(d, useOf(ring, keys.Ring{}))
-		w.put(nil, d, ring)
-		w = next(w, n)
+		d, ring := newLabDomain(t, w, random, n*(millionCNAME+millionDelegated)/domains)
+		w.registerDomain(d, indexDataOf(ring, keys.Ring{}))
+		w.scheduleAndStore(nil, d, ring)
+		w = forkWriterAfterBatch(w, n)
 	}
-	sizeOf(t, "without sums", w.tables)
-	mail := usualMail(t)
+	logStateSize(t, "without sums", w.tables)
+	totals := typicalDMARCTotals(t)
 	var all []ID
 	for d := range (State{t: w.tables}).Domains(ID{}) {
 		all = append(all, d.ID)
@@ -45,15 +45,15 @@ func TestMillionSums(t *testing.T) {
 	for n, id := range all {
 		old, _ := w.find(id)
 		d := *old
-		d.DMARCTotals = mail
-		w.store(old, &d)
-		w = next(w, n)
+		d.DMARCTotals = totals
+		w.storeDomain(old, &d)
+		w = forkWriterAfterBatch(w, n)
 	}
-	sizeOf(t, "with sums", w.tables)
+	logStateSize(t, "with sums", w.tables)
 }
 
 // next is the writer of the next entry of the log, which has 10,000 domains.
-func next(w *writer, n int) *writer {
+func forkWriterAfterBatch(w *writer, n int) *writer {
 	if n%10_000 != 9_999 {
 		return w
 	}
@@ -61,23 +61,23 @@ func next(w *writer, n int) *writer {
 }
 
 // usualMail is the sum of a domain with two reports a day, two keys, and some forged mail.
-func usualMail(t *testing.T) DMARCTotals {
-	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
+func typicalDMARCTotals(t *testing.T) DMARCTotals {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	for n := range uint32(40) {
-		c := w.mailReport(n*7919, tok(1), 5000, 20)
+		c := f.newDMARCReport(n*7919, testID(1), 5000, 20)
 		c.Domains[0].Keys = append(c.Domains[0].Keys, ReportedKey{Key: 2, Passed: 5000, Failed: 20})
 		if n%10 == 0 {
 			c.Domains[0].Failed, c.Domains[0].Sources = 7, []FailureSource{{netip.AddrFrom4([4]byte{203, 0, 113, byte(n)}), 7}}
 		}
-		w.must(c)
-		w.later(day / 2)
+		f.mustApply(c)
+		f.advanceClock(day / 2)
 	}
-	return w.domain(tok(1)).DMARCTotals
+	return f.domain(testID(1)).DMARCTotals
 }
 
 // sizeOf says what a machine takes in memory and as a snapshot, and how long a node needs to load that.
-func sizeOf(t *testing.T, what string, tables *tables) {
+func logStateSize(t *testing.T, desc string, tables *tables) {
 	t.Helper()
 	var memory runtime.MemStats
 	runtime.GC()
@@ -95,17 +95,17 @@ func sizeOf(t *testing.T, what string, tables *tables) {
 	if _, err := file.Seek(0, 0); err != nil {
 		t.Fatal(err)
 	}
-	cpu, began := cpuOfAll(t), time.Now()
-	m, err := LoadSnapshot(bufio.NewReader(file), State{})
+	cpu, start := processCPUTime(t), time.Now()
+	st, err := LoadSnapshot(bufio.NewReader(file), State{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("%s: %d MiB of memory, a snapshot of %d MiB, loaded in %s with %s of processor", what, memory.HeapAlloc>>20, size>>20,
-		time.Since(began).Round(100*time.Millisecond), (cpuOfAll(t) - cpu).Round(100*time.Millisecond))
-	runtime.KeepAlive(m)
+	t.Logf("%s: %d MiB of memory, a snapshot of %d MiB, loaded in %s with %s of processor", desc, memory.HeapAlloc>>20, size>>20,
+		time.Since(start).Round(100*time.Millisecond), (processCPUTime(t) - cpu).Round(100*time.Millisecond))
+	runtime.KeepAlive(st)
 }
 
-func cpuOfAll(t *testing.T) time.Duration {
+func processCPUTime(t *testing.T) time.Duration {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_PROCESS_CPUTIME_ID, &now); err != nil {
 		t.Fatal(err)

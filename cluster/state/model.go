@@ -125,7 +125,7 @@ type Domain struct {
 	// exposureRank is the domain's rank in the index byExposure, or 0 if it is not in it.
 	exposureRank int64
 	// down are the platform zones that resolvers cannot find now.
-	down []*platform.Zone
+	unresolvableZones []*platform.Zone
 	// poolWildcard is true if the pool asks for *._domainkey. It is derived, not stored.
 	poolWildcard bool
 }

@@ -18,10 +18,10 @@ type WaitingDomain struct {
 }
 
 // Waiting walks the pending and lost domains, those that wait longest first, from one of them on. Its ID may be zero.
-func (m State) WaitingDomains(from WaitingDomain) iter.Seq[WaitingDomain] {
+func (st State) WaitingDomains(from WaitingDomain) iter.Seq[WaitingDomain] {
 	return func(yield func(WaitingDomain) bool) {
-		m.tables().indexes[byWait].Ascend(dueKey(max(from.Since, 0), from.Domain), func(key string, _ struct{}) bool {
-			return yield(WaitingDomain{Domain: idOf(key[8:]), Since: int64(binary.BigEndian.Uint64([]byte(key[:8])))})
+		st.tables().indexes[byWaitingSince].Ascend(timeKey(max(from.Since, 0), from.Domain), func(key string, _ struct{}) bool {
+			return yield(WaitingDomain{Domain: idFromKey(key[8:]), Since: int64(binary.BigEndian.Uint64([]byte(key[:8])))})
 		})
 	}
 }
@@ -31,10 +31,10 @@ func (d *Domain) WaitingSince() (since int64) {
 	switch {
 	case d == nil:
 	case d.State == DomainPending:
-		return max(1, d.DeleteAt-pendingFor)
+		return max(1, d.DeleteAt-pendingTimeout)
 	case d.State == DomainLost:
 		since = d.CreatedAt // after a restore, nobody knows more
-		for _, s := range d.proofs() {
+		for _, s := range d.proofRecords() {
 			since = max(since, s.Since)
 		}
 	}
@@ -42,16 +42,16 @@ func (d *Domain) WaitingSince() (since int64) {
 }
 
 // Delegated are the domains that an NS set names: T.nsN.P for a platform zone P.
-func (m State) IDsInNSRecords(ns []zone.Name) []ID {
-	var seen []ID
+func (st State) IDsInNSRecords(ns []zone.Name) []ID {
+	var ids []ID
 	for _, n := range ns {
 		id, err := ParseID(n.FirstLabel())
-		if err != nil || slices.Contains(seen, id) {
+		if err != nil || slices.Contains(ids, id) {
 			continue
 		}
-		if _, ours := m.PlatformConfig().ZoneByApex(n.Parent().Parent()); ours {
-			seen = append(seen, id)
+		if _, isPlatformZone := st.PlatformConfig().ZoneByApex(n.Parent().Parent()); isPlatformZone {
+			ids = append(ids, id)
 		}
 	}
-	return seen
+	return ids
 }

@@ -11,14 +11,14 @@ import (
 
 // usualRing and usualMeta are the bytes that the encoded keys of a domain, and the
 // rest of what is kept of it, hardly ever exceed.
-const usualRing, usualMeta = 768, 256
+const typicalRingSize, typicalMetaSize = 768, 256
 
 // plan is what a domain should have in DNS. It depends on the domain, its ring and
 // two numbers that never change while the domain lives, so that a branch made
 // again from a snapshot is the branch that was.
 func (d *Domain) plan(tenant, pool uint32, ring keys.Ring) (zone.Plan, error) {
 	p := d.planWithoutKeys(tenant, pool)
-	p.Attachment = ring.AppendEncoded(make([]byte, 0, usualRing))
+	p.Attachment = ring.AppendEncoded(make([]byte, 0, typicalRingSize))
 	records := ring.Records(d.Algorithms)
 	p.Keys = make([]zone.KeyRecord, 0, len(records))
 	for _, r := range records {
@@ -46,7 +46,7 @@ func (d *Domain) planWithoutKeys(tenant, pool uint32) zone.Plan {
 	if d.Mode == zone.ModeDelegated {
 		p.Zone, p.Servers, p.Proven, p.Records = d.Name, d.Servers, d.VerifiedAt != 0, d.Records
 		if d.DMARC != "" {
-			p.Targets.DMARC = d.policyTarget()
+			p.Targets.DMARC = d.dmarcTarget()
 		}
 	} else {
 		p.Targets = d.Targets
@@ -63,8 +63,8 @@ func (d *Domain) keyOwner(selector string) (zone.Name, error) {
 		// An imported selector may have several labels (RFC 6376 section 3.1).
 		return d.Name.Child(append(strings.Split(selector, "."), "_domainkey")...)
 	}
-	if at := d.slotAt(selector); at >= 0 {
-		return d.Targets.Keys[at].Name, nil
+	if i := d.slotIndex(selector); i >= 0 {
+		return d.Targets.Keys[i].Name, nil
 	}
 	return "", fmt.Errorf("no target for selector %s", apply.Quote(selector))
 }
@@ -73,7 +73,7 @@ func (d *Domain) keyOwner(selector string) (zone.Name, error) {
 func (d *Domain) KeyName(k keys.Key) (zone.Name, error) { return d.keyOwner(k.Selector) }
 
 // ringMode is how selectors are named in a domain's mode.
-func (d *Domain) ringMode() keys.SelectorMode {
+func (d *Domain) keyRingMode() keys.SelectorMode {
 	if d.Mode == zone.ModeCNAME {
 		return keys.FixedSlots
 	}
@@ -82,16 +82,16 @@ func (d *Domain) ringMode() keys.SelectorMode {
 
 // Ring decodes the domain's keys. It costs a few microseconds.
 func (d *Domain) Ring() keys.Ring {
-	r, err := keys.DecodeRing(d.Answers.Attachment(), d.payload)
+	r, err := keys.DecodeRing(d.Answers.Attachment(), d.servedPayload)
 	if err != nil {
 		panic(fmt.Sprintf("the keys of domain %s do not decode: %v: stop this node and restore it from a snapshot", d.ID, err))
 	}
-	r.Observed = d.seenByKeys(r)
+	r.Observed = d.observedForRing(r)
 	return r
 }
 
 // payload is the TXT payload served for a selector of the ring.
-func (d *Domain) payload(selector string) string {
+func (d *Domain) servedPayload(selector string) string {
 	owner, err := d.keyOwner(selector)
 	if err != nil {
 		return ""
@@ -120,7 +120,7 @@ func (t *tables) renderWith(d *Domain, plan func(tenant, pool uint32) (zone.Plan
 	if !ok {
 		return "", fmt.Errorf("domain %s: no tenant %s", d.ID, apply.Quote(d.Tenant))
 	}
-	pool, ok := t.zones.Pool(d.Pool)
+	pool, ok := t.platformConfig.Pool(d.Pool)
 	if !ok {
 		return "", fmt.Errorf("domain %s: no pool %s", d.ID, apply.Quote(d.Pool))
 	}
@@ -133,11 +133,11 @@ func (t *tables) renderWith(d *Domain, plan func(tenant, pool uint32) (zone.Plan
 }
 
 // Policy is the rotation policy of a domain, by which its ring decides.
-func (m State) Policy(d *Domain) keys.Policy { return m.tables().policy(d) }
+func (st State) Policy(d *Domain) keys.Policy { return st.tables().policy(d) }
 
 // policy is Policy. Its algorithms were fixed with the domain, because slots were.
 func (t *tables) policy(d *Domain) keys.Policy {
-	pool, _ := t.zones.Pool(d.Pool)
+	pool, _ := t.platformConfig.Pool(d.Pool)
 	p := pool.Policy
 	p.Algorithms, p.StorageVersion = d.Algorithms, t.storageVersion()
 	return p

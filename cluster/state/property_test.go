@@ -22,16 +22,16 @@ const (
 	maxPerBatch   = 10
 )
 
-func TestSameLogSameMachine(t *testing.T) {
-	commands, refusals := 0, 0
+func TestReplicasAgreeOnRandomLogs(t *testing.T) {
+	commands, rejections := 0, 0
 	rapid.Check(t, func(t *rapid.T) {
-		run := newRun(t)
+		run := newRandomRun(t)
 		for range batchesPerRun {
-			run.batch()
+			run.applyRandomBatch()
 		}
 		run.finish()
 		commands += run.commands
-		refusals += run.refusals
+		rejections += run.rejections
 	})
 	want := 10_000
 	if testing.Short() {
@@ -40,53 +40,53 @@ func TestSameLogSameMachine(t *testing.T) {
 	if commands < want {
 		t.Errorf("%d commands, want at least %d", commands, want)
 	}
-	if refusals == 0 || refusals > commands*3/4 {
-		t.Errorf("%d of %d commands were refused: the generators are wrong", refusals, commands)
+	if rejections == 0 || rejections > commands*3/4 {
+		t.Errorf("%d of %d commands were refused: the generators are wrong", rejections, commands)
 	}
-	t.Logf("%d commands, %d refused", commands, refusals)
+	t.Logf("%d commands, %d refused", commands, rejections)
 }
 
 // Agents and DNS checks report all the time, and a node proposes only what is news. The machine must not take it for old then, or nobody
 // learns it: an agent that works was once called silent.
-func TestNewsIsAppliedAsProposed(t *testing.T) {
+func TestProposedObservationsChangeState(t *testing.T) {
 	applied := map[string]int{}
 	rapid.Check(t, func(t *rapid.T) {
-		r := newRun(t)
+		r := newRandomRun(t)
 		for range 3 {
-			r.batch()
+			r.applyRandomBatch()
 		}
-		m := r.machines[0]
+		st := r.replicas[0]
 		for range 20 {
-			r.g.at += rapid.SampledFrom([]int64{1, 60, reportedWithin}).Draw(t, "later")
-			c := r.g.dnsCheck(m)
-			if r.g.flag("vendor", 2) {
-				c = r.g.vendor(m)
+			r.g.now += rapid.SampledFrom([]int64{1, 60, vendorHeartbeatInterval}).Draw(t, "later")
+			c := r.g.dnsCheck(st)
+			if r.g.oneIn("vendor", 2) {
+				c = r.g.vendorCommand(st)
 			}
-			news := func(m State) (Command, bool) {
+			diff := func(st State) (Command, bool) {
 				switch report := c.(type) {
 				case RecordVendorStatus:
-					return m.DiffVendorReport(report, r.g.at)
+					return st.DiffVendorReport(report, r.g.now)
 				case RecordDNSCheck:
-					d, ok := m.Domain(report.ID)
-					return c, ok && d.IsChangedByCheck(report, r.g.at)
+					d, ok := st.Domain(report.ID)
+					return c, ok && d.IsChangedByCheck(report, r.g.now)
 				}
 				return nil, false
 			}
 			if report, ok := c.(RecordVendorStatus); ok && checkVendorReport(&report) != nil {
 				continue
 			}
-			proposed, is := news(m)
-			if !is {
+			proposed, isNew := diff(st)
+			if !isNew {
 				continue
 			}
-			next, results, _ := m.Apply(m.Index()+1, []Entry{{At: r.g.at + 1, Actor: "admin-1", Command: proposed}})
+			next, results, _ := st.Apply(st.Index()+1, []Entry{{At: r.g.now + 1, Actor: "admin-1", Command: proposed}})
 			if results[0].Rejection != nil {
 				continue
 			}
-			if again, is := news(next); !results[0].Changed || is {
-				t.Fatalf("%+v was proposed because it is news. The machine says that it changed something: %v. Then %+v is news: %v", proposed, results[0].Changed, again, is)
+			if remaining, isNew := diff(next); !results[0].Changed || isNew {
+				t.Fatalf("%+v was proposed because it is news. The machine says that it changed something: %v. Then %+v is news: %v", proposed, results[0].Changed, remaining, isNew)
 			}
-			m = next
+			st = next
 			applied[fmt.Sprintf("%T", c)]++
 		}
 	})
@@ -96,54 +96,54 @@ func TestNewsIsAppliedAsProposed(t *testing.T) {
 }
 
 // run is one log, with the three machines that apply it.
-type run struct {
-	t         *rapid.T
-	g         generator
-	machines  [3]State
-	tree      *zone.Index // of the first machine, change by change
-	published State       // what the tree shows
-	delta     Delta       // and what came since
-	index     uint64
-	commands  int
-	refusals  int
-	together  *Applier           // all entries since the last publication, in one
-	everIDs   map[ID]bool        // IDs of domains that ended
-	everBound map[zone.Name]bool // and the names that were bound to them
-	zones     map[zone.Name]zoneData
-	written   []byte // the log, with a hash of the machine behind each entry
+type randomRun struct {
+	t               *rapid.T
+	g               commandGenerator
+	replicas        [3]State
+	dnsIndex        *zone.Index // of the first machine, change by change
+	published       State       // what the tree shows
+	delta           Delta       // and what came since
+	index           uint64
+	commands        int
+	rejections      int
+	applier         *Applier           // all entries since the last publication, in one
+	tombstonedIDs   map[ID]bool        // IDs of domains that ended
+	tombstonedNames map[zone.Name]bool // and the names that were bound to them
+	zones           map[zone.Name]recordSet
+	hashedLog       []byte // the log, with a hash of the machine behind each entry
 }
 
-func newRun(t *rapid.T) *run {
-	r := &run{t: t, tree: zone.NewIndex(), everIDs: make(map[ID]bool), everBound: make(map[zone.Name]bool)}
-	r.g = generator{t: t, at: start}
-	for i := range r.machines {
-		r.machines[i] = Empty()
+func newRandomRun(t *rapid.T) *randomRun {
+	r := &randomRun{t: t, dnsIndex: zone.NewIndex(), tombstonedIDs: make(map[ID]bool), tombstonedNames: make(map[zone.Name]bool)}
+	r.g = commandGenerator{t: t, now: startTime}
+	for i := range r.replicas {
+		r.replicas[i] = Empty()
 	}
 	entries := make([]Entry, 0, 16)
-	for _, c := range founding() {
-		entries = append(entries, Entry{At: start, Actor: "admin-1", Command: c})
+	for _, c := range bootstrapCommands() {
+		entries = append(entries, Entry{At: startTime, Actor: "admin-1", Command: c})
 	}
-	if r.g.flag("verification", 2) {
-		entries = append(entries, Entry{At: start, Actor: "admin-1", Command: SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}})
+	if r.g.oneIn("verification", 2) {
+		entries = append(entries, Entry{At: startTime, Actor: "admin-1", Command: SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}})
 	}
 	r.apply(entries)
 	return r
 }
 
-func (r *run) batch() {
+func (r *randomRun) applyRandomBatch() {
 	n := rapid.IntRange(1, maxPerBatch).Draw(r.t, "commands")
 	entries := make([]Entry, n)
 	for i := range entries {
-		entries[i] = r.g.entry(r.machines[0])
+		entries[i] = r.g.entry(r.replicas[0])
 	}
 	r.apply(entries)
-	for i := 1; i < len(r.machines); i++ {
+	for i := 1; i < len(r.replicas); i++ {
 		if rapid.IntRange(0, 9).Draw(r.t, "restore") == 0 {
-			m, err := ReadSnapshot(bytes.NewReader(snapshot(r.t, r.machines[i])))
+			st, err := ReadSnapshot(bytes.NewReader(mustSnapshot(r.t, r.replicas[i])))
 			if err != nil {
 				r.t.Fatalf("machine %d does not come back from its snapshot: %v", i, err)
 			}
-			r.machines[i] = m
+			r.replicas[i] = st
 		}
 	}
 	if rapid.IntRange(0, 2).Draw(r.t, "publish") == 0 {
@@ -151,31 +151,31 @@ func (r *run) batch() {
 	}
 }
 
-func (r *run) apply(entries []Entry) {
+func (r *randomRun) apply(entries []Entry) {
 	data, err := EncodeBatch(entries)
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	r.index++
-	before := r.machines[0]
-	if r.together == nil {
-		r.together = before.NewApplier()
+	before := r.replicas[0]
+	if r.applier == nil {
+		r.applier = before.NewApplier()
 	}
 	var first []Result
-	for i := range r.machines {
+	for i := range r.replicas {
 		entries, err := DecodeBatch(data)
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		next, results, delta := r.machines[i].Apply(r.index, entries)
-		r.machines[i] = next
+		next, results, delta := r.replicas[i].Apply(r.index, entries)
+		r.replicas[i] = next
 		if i == 0 {
 			first = results
 			r.delta.Merge(delta)
 		} else if fmt.Sprint(results) != fmt.Sprint(first) {
 			for k := range results {
 				if fmt.Sprint(results[k]) != fmt.Sprint(first[k]) {
-					r.t.Fatalf("machine %d says %s to %T, the first %s", i, results[k].text(), entries[k].Command, first[k].text())
+					r.t.Fatalf("machine %d says %s to %T, the first %s", i, results[k].describe(), entries[k].Command, first[k].describe())
 				}
 			}
 		}
@@ -183,118 +183,118 @@ func (r *run) apply(entries []Entry) {
 	if entries, err = DecodeBatch(data); err != nil {
 		r.t.Fatal(err)
 	}
-	if results := r.together.Apply(r.index, entries); fmt.Sprint(results) != fmt.Sprint(first) {
+	if results := r.applier.Apply(r.index, entries); fmt.Sprint(results) != fmt.Sprint(first) {
 		r.t.Fatalf("applied together with entries before it, entry %d gives %v, not %v", r.index, results, first)
 	}
-	r.checkSums()
-	r.written = appendDrawn(r.written, data, r.machines[0])
+	r.checkChecksums()
+	r.hashedLog = appendHashedEntry(r.hashedLog, data, r.replicas[0])
 	r.commands += len(entries)
 	for i, result := range first {
 		if result.Rejection != nil {
-			r.refusals++
+			r.rejections++
 			if result.Changed {
-				r.t.Fatalf("%T was refused, and says that it changed something: %s", entries[i].Command, result.text())
+				r.t.Fatalf("%T was refused, and says that it changed something: %s", entries[i].Command, result.describe())
 			}
 		}
 	}
-	r.checkRefused(before, entries, first)
-	r.checkForEver(before)
-	had := r.zones
-	r.zones = zonesOf(r.t, r.machines[0])
-	checkEntry(r.t, before, r.machines[0], had, r.zones, entries)
-	checkDelegated(r.t, before, r.machines[0])
-	checkOwners(r.t, r.machines[0])
+	r.checkRejectionsHaveNoEffect(before, entries, first)
+	r.checkTombstones(before)
+	oldZones := r.zones
+	r.zones = allPlatformZoneData(r.t, r.replicas[0])
+	checkPlatformZoneChanges(r.t, before, r.replicas[0], oldZones, r.zones, entries)
+	checkDelegatedZoneChanges(r.t, before, r.replicas[0])
+	checkZoneOwners(r.t, r.replicas[0])
 }
 
 // checkSums compares the sums that were kept up to date with those counted anew,
 // and those of machines that came from a snapshot with those that never did.
-func (r *run) checkSums() {
-	want := r.machines[0].Checksum()
-	for i, m := range r.machines {
-		if m.Checksum() != want {
-			r.t.Fatalf("the sum of machine %d is %x, of the first %x", i, m.Checksum(), want)
+func (r *randomRun) checkChecksums() {
+	want := r.replicas[0].Checksum()
+	for i, st := range r.replicas {
+		if st.Checksum() != want {
+			r.t.Fatalf("the sum of machine %d is %x, of the first %x", i, st.Checksum(), want)
 		}
-		if again := m.RecomputeChecksum(nil); again != want {
-			r.t.Fatalf("the sum of machine %d is kept as %x, counted %x", i, want, again)
+		if recomputed := st.RecomputeChecksum(nil); recomputed != want {
+			r.t.Fatalf("the sum of machine %d is kept as %x, counted %x", i, want, recomputed)
 		}
 	}
 }
 
 // checkRefused applies the batch without what was refused: nothing may differ. A
 // step that was too early is left in, because it may move the domain in the queue.
-func (r *run) checkRefused(before State, entries []Entry, results []Result) {
-	var rest []Entry
+func (r *randomRun) checkRejectionsHaveNoEffect(before State, entries []Entry, results []Result) {
+	var accepted []Entry
 	at := before.Time()
 	for i, e := range entries {
 		at = max(at, e.At)
 		e.At = at // what a refused command said of the time counts
-		_, step := e.Command.(StepKey)
-		if refusal := results[i].Rejection; refusal == nil || step && refusal.Kind == apply.KindTooEarly {
-			rest = append(rest, e)
+		_, isStep := e.Command.(StepKey)
+		if rejection := results[i].Rejection; rejection == nil || isStep && rejection.Kind == apply.KindTooEarly {
+			accepted = append(accepted, e)
 		}
 	}
-	next, _, _ := before.Apply(r.index, rest)
-	if want := r.machines[0]; !bytes.Equal(snapshot(r.t, withIndex(next, want)), snapshot(r.t, want)) {
+	next, _, _ := before.Apply(r.index, accepted)
+	if want := r.replicas[0]; !bytes.Equal(mustSnapshot(r.t, withIndexAndTimeOf(next, want)), mustSnapshot(r.t, want)) {
 		r.t.Fatal("a refused command left a trace")
 	}
 }
 
 // checkForEver sees to it that nothing of a domain that ended comes back.
-func (r *run) checkForEver(before State) {
-	now := r.machines[0]
+func (r *randomRun) checkTombstones(before State) {
+	after := r.replicas[0]
 	for d := range before.Domains(ID{}) {
 		if d.State == DomainLost && len(d.boundNames()) == 0 {
 			continue // in the same entry it may have left, and been removed as a claim, whose ID nobody has to remember
 		}
-		if _, ok := now.Domain(d.ID); !ok && (!d.unproven() || len(d.boundNames()) > 0) {
-			r.everIDs[d.ID] = true
+		if _, ok := after.Domain(d.ID); !ok && (!d.isUnproven() || len(d.boundNames()) > 0) {
+			r.tombstonedIDs[d.ID] = true
 			for _, n := range d.boundNames() {
-				r.everBound[n] = true
+				r.tombstonedNames[n] = true
 			}
 		}
 	}
-	for id := range r.everIDs {
-		if _, ok := now.Domain(id); ok || !now.IsTombstoned(id) {
+	for id := range r.tombstonedIDs {
+		if _, ok := after.Domain(id); ok || !after.IsTombstoned(id) {
 			r.t.Fatalf("ID %s came back", id)
 		}
 	}
-	for d := range now.Domains(ID{}) {
+	for d := range after.Domains(ID{}) {
 		for _, n := range d.boundNames() {
-			if r.everBound[n] {
+			if r.tombstonedNames[n] {
 				r.t.Fatalf("bound name %s came back with domain %s", n, d.ID)
 			}
 		}
 	}
 }
 
-func (r *run) publish() {
-	together, delta := r.together.Finish()
-	r.together = nil
-	if !bytes.Equal(snapshot(r.t, together), snapshot(r.t, r.machines[0])) || together.Checksum() != r.machines[0].Checksum() {
+func (r *randomRun) publish() {
+	batched, delta := r.applier.Finish()
+	r.applier = nil
+	if !bytes.Equal(mustSnapshot(r.t, batched), mustSnapshot(r.t, r.replicas[0])) || batched.Checksum() != r.replicas[0].Checksum() {
 		r.t.Fatal("entries applied together make another machine than one by one")
 	}
-	if delta.check = false; fmt.Sprint(delta) != fmt.Sprint(r.delta) {
+	if delta.checkRequested = false; fmt.Sprint(delta) != fmt.Sprint(r.delta) {
 		r.t.Fatalf("entries applied together changed %v, one by one %v", delta, r.delta)
 	}
-	e := r.tree.Edit()
-	r.machines[0].Publish(e, r.published, r.delta)
+	e := r.dnsIndex.Edit()
+	r.replicas[0].Publish(e, r.published, r.delta)
 	e.Commit()
-	r.published, r.delta = r.machines[0], Delta{}
-	if diff := r.tree.Diff(filled(r.machines[0])); diff != nil {
+	r.published, r.delta = r.replicas[0], Delta{}
+	if diff := r.dnsIndex.Diff(buildIndex(r.replicas[0])); diff != nil {
 		r.t.Fatalf("the index published change by change differs:\n%s", strings.Join(diff[:min(len(diff), 5)], "\n"))
 	}
-	checkZones(r.t, r.published, r.tree)
+	checkTransferMatchesAnswers(r.t, r.published, r.dnsIndex)
 }
 
-func (r *run) finish() {
-	if r.together != nil {
+func (r *randomRun) finish() {
+	if r.applier != nil {
 		r.publish()
 	}
-	want := snapshot(r.t, r.machines[0])
-	for i, m := range r.machines {
-		if !bytes.Equal(snapshot(r.t, m), want) {
+	want := mustSnapshot(r.t, r.replicas[0])
+	for i, st := range r.replicas {
+		if !bytes.Equal(mustSnapshot(r.t, st), want) {
 			r.t.Fatalf("machine %d differs from the first", i)
 		}
 	}
-	checkMachine(r.t, r.machines[0])
+	checkStateInvariants(r.t, r.replicas[0])
 }

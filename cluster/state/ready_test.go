@@ -10,88 +10,88 @@ import (
 
 // A program waits for "domain.verified" before it sends a customer's mail. So each tenant must hear it exactly once whenever a domain of
 // theirs becomes ready, and never otherwise, whatever command did it.
-func TestEachWayToBecomeReadyIsToldOnce(t *testing.T) {
-	told := 0
+func TestVerifiedEventEmittedOncePerTransition(t *testing.T) {
+	totalEvents := 0
 	rapid.Check(t, func(t *rapid.T) {
-		m, g, index := Empty(), generator{t: t, at: start}, uint64(0)
+		st, g, index := Empty(), commandGenerator{t: t, now: startTime}, uint64(0)
 		apply := func(e Entry) {
-			before := m
+			before := st
 			index++
-			m, _, _ = m.Apply(index, []Entry{e})
-			heard := map[ID]int{}
-			for event := range m.AuditLog().EventsAfter(last(before)) {
+			st, _, _ = st.Apply(index, []Entry{e})
+			eventCounts := map[ID]int{}
+			for event := range st.AuditLog().EventsAfter(headSeq(before)) {
 				if id, err := ParseID(event.DomainID); err == nil && event.Type == "domain.verified" {
-					heard[id]++
-					told++
+					eventCounts[id]++
+					totalEvents++
 				}
 			}
-			for d := range m.Domains(ID{}) {
+			for d := range st.Domains(ID{}) {
 				old, _ := before.Domain(d.ID)
 				want := 0
-				if d.ready(d.Ring()) && (old == nil || !old.ready(old.Ring()) || old.Tenant != d.Tenant) {
+				if d.isReady(d.Ring()) && (old == nil || !old.isReady(old.Ring()) || old.Tenant != d.Tenant) {
 					want = 1
 				}
-				if heard[d.ID] != want {
-					t.Fatalf("%T makes domain %s %s, which was %v: it is told %d times, want %d", e.Command, d.ID, d.State, old, heard[d.ID], want)
+				if eventCounts[d.ID] != want {
+					t.Fatalf("%T makes domain %s %s, which was %v: it is told %d times, want %d", e.Command, d.ID, d.State, old, eventCounts[d.ID], want)
 				}
 			}
 		}
-		for _, c := range founding() {
-			apply(Entry{At: start, Actor: "admin-1", Command: c})
+		for _, c := range bootstrapCommands() {
+			apply(Entry{At: startTime, Actor: "admin-1", Command: c})
 		}
-		if g.flag("verification", 2) {
-			apply(Entry{At: start, Actor: "admin-1", Command: SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}})
+		if g.oneIn("verification", 2) {
+			apply(Entry{At: startTime, Actor: "admin-1", Command: SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}})
 		}
 		for range 150 {
-			apply(g.entry(m))
+			apply(g.entry(st))
 		}
 	})
-	if told < 20 { // -short makes 20 histories
-		t.Errorf("only %d domains became ready: the generators are wrong", told)
+	if totalEvents < 20 { // -short makes 20 histories
+		t.Errorf("only %d domains became ready: the generators are wrong", totalEvents)
 	}
 }
 
 // The ways of which one may think first, each with what is told.
-func TestDomainsThatAreReadyAtOnceSaySo(t *testing.T) {
-	for how, do := range map[string]func(*world) ID{
-		"below a domain of the same tenant": func(w *world) ID {
-			w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
-			w.prove(tok(1))
-			w.must(domainOf(tok(2), "news.send.customer.test", zone.ModeDelegated, "acme"))
-			return tok(2)
+func TestImmediatelyReadyDomainsEmitVerified(t *testing.T) {
+	for name, setup := range map[string]func(*fixture) ID{
+		"below a domain of the same tenant": func(f *fixture) ID {
+			f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+			f.verifyDomain(testID(1))
+			f.mustApply(newAddDomain(testID(2), "news.send.customer.test", zone.ModeDelegated, "acme"))
+			return testID(2)
 		},
-		"imported with its mail": func(w *world) ID {
-			c := domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme")
+		"imported with its mail": func(f *fixture) ID {
+			c := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
 			c.AlreadyInUse = true
-			w.must(c)
-			return tok(1)
+			f.mustApply(c)
+			return testID(1)
 		},
-		"without verification": func(w *world) ID {
-			w.must(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}})
-			w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
-			return tok(1)
+		"without verification": func(f *fixture) ID {
+			f.mustApply(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}})
+			f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
+			return testID(1)
 		},
-		"given to another tenant": func(w *world) ID {
-			w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
-			w.prove(tok(1))
-			w.must(TransferDomain{tok(1), "zeta"})
-			return tok(1)
+		"given to another tenant": func(f *fixture) ID {
+			f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+			f.verifyDomain(testID(1))
+			f.mustApply(TransferDomain{testID(1), "zeta"})
+			return testID(1)
 		},
 	} {
-		w := unverified(t)
-		id, want := do(w), 1
-		if w.domain(id).Tenant == "zeta" {
+		f := newVerifyingFixture(t)
+		id, want := setup(f), 1
+		if f.domain(id).Tenant == "zeta" {
 			want = 2 // one for each tenant
 		}
-		w.confirm(id)
-		if signs, told := w.firstKeys(id); len(signs) != 1 || len(told) != want {
-			t.Errorf("%s: %s signs, and the event came %d times, want %d", how, signs, len(told), want)
+		f.confirmKeys(id)
+		if active, events := f.activeSelectorsAndVerifiedEvents(id); len(active) != 1 || len(events) != want {
+			t.Errorf("%s: %s signs, and the event came %d times, want %d", name, active, len(events), want)
 		}
 	}
 }
 
 // last is the number of a machine's last event.
-func last(m State) uint64 {
-	seq, _ := m.AuditLog().Head()
+func headSeq(st State) uint64 {
+	seq, _ := st.AuditLog().Head()
 	return seq
 }

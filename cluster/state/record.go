@@ -10,52 +10,52 @@ import (
 
 // record is how the machine holds a domain: two pointer-free blocks, so that a
 // million domains cost the collector little. Domain is made from it on demand.
-type record struct {
+type storedDomain struct {
 	// meta begins with the ID's 16 bytes, and has all of the domain but its branch: see Domain.fields. Equal domains
 	// have equal bytes.
-	meta   string
-	branch zone.Answers
+	meta    string
+	answers zone.Answers
 }
 
-func recordOf(d *Domain) record {
-	return record{string(d.appendTo(make([]byte, 0, usualMeta+apply.TotalRRsetSize(d.Records)))), d.Answers} // one block for both
+func encodeDomain(d *Domain) storedDomain {
+	return storedDomain{string(d.appendTo(make([]byte, 0, typicalMetaSize+apply.TotalRRsetSize(d.Records)))), d.Answers} // one block for both
 }
 
 // unusual is how many bytes a domain takes past usualDomain.
-func (r record) unusual() int { return max(0, len(r.meta)+len(r.branch)-usualDomain) }
+func (r storedDomain) excessSize() int { return max(0, len(r.meta)+len(r.answers)-domainSizeAllowance) }
 
 // roomIn says whether a tenant's own token may make of a domain what it is in d. What is
 // counted is what nodes hold, not what was written: one record of a name with a hundred
 // labels makes a hundred names.
-func (w *writer) roomIn(d *Domain) *apply.Rejection {
-	of, ok := w.accounts.Tenant(d.Tenant)
+func (w *writer) checkMemoryQuota(d *Domain) *apply.Rejection {
+	tenant, ok := w.accounts.Tenant(d.Tenant)
 	if !ok || w.accounts.TenantOfToken(w.entry.Actor) == "" {
 		return nil
 	}
-	was, _ := w.domains.Get(d.ID.key())
-	more := recordOf(d).unusual() - was.unusual()
-	if more <= 0 || of.ExcessBytes+more <= of.ByteLimit() {
+	prev, _ := w.domains.Get(d.ID.key())
+	growth := encodeDomain(d).excessSize() - prev.excessSize()
+	if growth <= 0 || tenant.ExcessBytes+growth <= tenant.ByteLimit() {
 		return nil
 	}
 	return apply.Conflict("tenant", "the domains of tenant %s would take %d bytes past %d each, at most %d with its own tokens: remove records, labels or names to sign for, or ask the operator to raise the limit",
-		apply.Quote(of.ID), of.ExcessBytes+more, usualDomain, of.ByteLimit())
+		apply.Quote(tenant.ID), tenant.ExcessBytes+growth, domainSizeAllowance, tenant.ByteLimit())
 }
 
 // recordVersion is the newest form of a domain's record. Another form gets another version, and a storage version
 // (see StorageVersion).
-const recordVersion = 1
+const domainFormatVersion = 1
 
 // version is the oldest form that has all of the domain. So records that an older program wrote stay as they are, byte
 // for byte.
-func (d *Domain) version() byte {
+func (d *Domain) formatVersion() byte {
 	return 1
 }
 
 // appendTo writes what record.meta has.
 func (d *Domain) appendTo(b []byte) []byte {
-	c := codec{b: append(b, d.ID[:]...), id: d.ID.text()}
-	d.fields(&c)
-	return c.b
+	c := codec{out: append(b, d.ID[:]...), id: d.ID.label()}
+	d.codeFields(&c)
+	return c.out
 }
 
 // decode reads what appendTo wrote into a domain that has nothing yet. Its texts alias meta.
@@ -64,9 +64,9 @@ func (d *Domain) decode(meta string, t *tables) error {
 		return apply.ErrCorrupt
 	}
 	copy(d.ID[:], meta)
-	c := codec{reads: true, s: meta[len(d.ID):], id: d.ID.text(), tables: t}
-	d.fields(&c)
-	if c.s != "" {
+	c := codec{decoding: true, in: meta[len(d.ID):], id: d.ID.label(), tables: t}
+	d.codeFields(&c)
+	if c.in != "" {
 		c.fail()
 	}
 	if c.err != nil {
@@ -76,35 +76,35 @@ func (d *Domain) decode(meta string, t *tables) error {
 }
 
 // fields is the list of what a record has behind the ID, in order. A codec writes the fields, or reads them.
-func (d *Domain) fields(c *codec) {
-	d.head(c)
-	d.life(c)
+func (d *Domain) codeFields(c *codec) {
+	d.codeHead(c)
+	d.codeLifecycle(c)
 	if d.DeletingSince != 0 {
-		c.text(&d.DeletedBy)
+		c.string(&d.DeletedBy)
 	}
 	c.byte((*byte)(&d.Priority))
 	c.time(&d.SelectorCacheExpiry)
 	if c.time(&d.PoolChangedAt); d.PoolChangedAt != 0 {
-		parts := sized(c, &d.FormerPoolRotations)
-		for i := range parts {
-			c.uint32(&parts[i])
+		rotations := codeSliceLen(c, &d.FormerPoolRotations)
+		for i := range rotations {
+			c.uint32(&rotations[i])
 		}
 	}
-	former := sized(c, &d.FormerPools)
+	former := codeSliceLen(c, &d.FormerPools)
 	for i := range former {
-		c.text(&former[i].ID)
+		c.string(&former[i].ID)
 		c.time(&former[i].Until)
 	}
 	c.labels(&d.Labels)
-	algorithms := sized(c, &d.Algorithms)
+	algorithms := codeSliceLen(c, &d.Algorithms)
 	for i := range algorithms {
 		c.byte((*byte)(&algorithms[i]))
 	}
-	d.names(c)
+	d.codeNames(c)
 	c.rrsets(&d.Records)
-	d.atVendors(c)
-	c.flag(&d.Misconfigured)
-	d.mail(c)
+	d.codeVendors(c)
+	c.bool(&d.Misconfigured)
+	d.codeDMARCTotals(c)
 	c.time(&d.LinkRequestedAt)
 	c.time(&d.RecordRequestedAt)
 	c.uint32(&d.AggressiveNSECTTL)
@@ -112,34 +112,34 @@ func (d *Domain) fields(c *codec) {
 }
 
 // head has what is often read alone: the rest takes longer, the more records a domain has.
-func (d *Domain) head(c *codec) {
-	c.version = d.version()
-	if c.byte(&c.version); (c.version == 0 || c.version > recordVersion) && c.err == nil {
-		c.err = otherRelease("version %d, and this program reads %d", c.version, recordVersion)
-		c.s = ""
+func (d *Domain) codeHead(c *codec) {
+	c.version = d.formatVersion()
+	if c.byte(&c.version); (c.version == 0 || c.version > domainFormatVersion) && c.err == nil {
+		c.err = otherReleaseError("version %d, and this program reads %d", c.version, domainFormatVersion)
+		c.in = ""
 		return
 	}
 	c.byte((*byte)(&d.Mode))
 	c.byte((*byte)(&d.State))
-	c.flag(&d.OverrideSuffixCheck)
-	c.text((*string)(&d.Name))
-	for _, end := range [...]*zone.Name{&d.RegisteredDomain, &d.PaidDomain} { // both are ends of the name
-		size := uint32(len(*end))
+	c.bool(&d.OverrideSuffixCheck)
+	c.string((*string)(&d.Name))
+	for _, suffix := range [...]*zone.Name{&d.RegisteredDomain, &d.PaidDomain} { // both are ends of the name
+		size := uint32(len(*suffix))
 		if c.uint32(&size); int(size) > len(d.Name) {
 			c.fail()
 			return
 		}
-		*end = d.Name[len(d.Name)-int(size):]
+		*suffix = d.Name[len(d.Name)-int(size):]
 	}
-	c.text(&d.Tenant)
-	c.text(&d.Pool)
-	c.text(&d.SendingTenant)
+	c.string(&d.Tenant)
+	c.string(&d.Pool)
+	c.string(&d.SendingTenant)
 }
 
 // life has what DNS checks saw, and when things happened.
-func (d *Domain) life(c *codec) {
-	c.text(&d.DMARC)
-	d.seen(c)
+func (d *Domain) codeLifecycle(c *codec) {
+	c.string(&d.DMARC)
+	d.codeObserved(c)
 	c.uint32(&d.Serial)
 	c.uint32(&d.LinkGeneration)
 	c.time(&d.CreatedAt)
@@ -150,26 +150,26 @@ func (d *Domain) life(c *codec) {
 }
 
 // names has the names in platform zones, and in mode cname those in the customer's.
-func (d *Domain) names(c *codec) {
-	servers := sized(c, &d.Servers)
+func (d *Domain) codeNames(c *codec) {
+	servers := codeSliceLen(c, &d.Servers)
 	for i := range servers {
 		s := &servers[i]
 		c.uint32(&s.Platform)
-		if c.text(&s.Server); c.reads {
-			s.Name = c.generated(s.Platform, s.Server)
+		if c.string(&s.Server); c.decoding {
+			s.Name = c.generatedName(s.Platform, s.Server)
 		}
 	}
-	targets := sized(c, &d.Targets.Keys)
+	targets := codeSliceLen(c, &d.Targets.Keys)
 	for i := range targets {
-		c.target(&targets[i], d.slotLabel(i), platform.LabelDKIM)
+		c.target(&targets[i], d.slotLabelAt(i), platform.LabelDKIM)
 	}
 	if d.Mode == zone.ModeCNAME {
-		selectors := sized(c, &d.Names.DKIM)
+		selectors := codeSliceLen(c, &d.Names.DKIM)
 		for i := range selectors {
-			c.text(&selectors[i])
+			c.string(&selectors[i])
 		}
-		c.text(&d.Names.Bounce)
-		c.text(&d.Names.Tracking)
+		c.string(&d.Names.Bounce)
+		c.string(&d.Names.Tracking)
 	}
 	c.target(&d.Targets.Bounce, platform.LabelBounce)
 	c.target(&d.Targets.Tracking, platform.LabelTracking)
@@ -177,75 +177,75 @@ func (d *Domain) names(c *codec) {
 }
 
 // head reads only the first fields of a domain.
-func (r record) head() (d Domain) {
+func (r storedDomain) decodeHead() (d Domain) {
 	copy(d.ID[:], r.meta)
-	c := reading(r.meta[len(d.ID):])
-	d.head(&c)
+	c := newDecoder(r.meta[len(d.ID):])
+	d.codeHead(&c)
 	return d
 }
 
 // provenAt is Domain.ProvenAt.
-func (r record) provenAt() int64 {
+func (r storedDomain) verifiedAt() int64 {
 	var d Domain
-	c := reading(r.meta[len(d.ID):])
-	d.head(&c)
-	d.life(&c)
+	c := newDecoder(r.meta[len(d.ID):])
+	d.codeHead(&c)
+	d.codeLifecycle(&c)
 	return d.VerifiedAt
 }
 
 // Flags of a record in the customer's DNS, above the two bits of its status.
 const (
-	seenStatus = 1<<2 - 1
-	seenProves = 1 << 2
-	seenPasted = 1 << 3
-	seenAtOnce = 1 << 4 // with the times of the record before it
-	seenPartly = 1 << 5
+	observedStatusMask = 1<<2 - 1
+	observedProves     = 1 << 2
+	observedPasted     = 1 << 3
+	observedSameTimes  = 1 << 4 // with the times of the record before it
+	observedPartial    = 1 << 5
 )
 
 // seen takes a byte for each record of a customer who added all of them at once.
-func (d *Domain) seen(c *codec) {
+func (d *Domain) codeObserved(c *codec) {
 	c.byte(&d.ScopeLabels)
 	c.byte(&d.ScopeLimitLabels)
 	c.byte(&d.ZoneLabels)
 	c.time(&d.UnreachableSince)
 	n := byte(len(d.Observed))
-	if c.byte(&n); c.reads && n > 0 && int(n) <= len(c.s) { // the check of the whole record finds a damaged one
+	if c.byte(&n); c.decoding && n > 0 && int(n) <= len(c.in) { // the check of the whole record finds a damaged one
 		d.Observed = make([]ObservedRecord, n)
 	}
-	var before ObservedRecord
+	var prev ObservedRecord
 	for i := range d.Observed {
 		s := &d.Observed[i]
-		flags := s.flags(before)
-		if c.byte(&flags); c.reads {
-			s.Status, s.ProvesOwnership, s.Partial = RecordStatus(flags&seenStatus), flags&seenProves != 0, flags&seenPartly != 0
-			s.Since, s.CacheExpiry, s.CacheTTL = before.Since, before.CacheExpiry, before.CacheTTL
+		flags := s.flags(prev)
+		if c.byte(&flags); c.decoding {
+			s.Status, s.ProvesOwnership, s.Partial = RecordStatus(flags&observedStatusMask), flags&observedProves != 0, flags&observedPartial != 0
+			s.Since, s.CacheExpiry, s.CacheTTL = prev.Since, prev.CacheExpiry, prev.CacheTTL
 		}
-		if flags&seenAtOnce == 0 {
+		if flags&observedSameTimes == 0 {
 			c.time(&s.Since)
 			c.time(&s.CacheExpiry)
 			c.uint32(&s.CacheTTL)
 		}
-		if flags&seenPasted != 0 {
+		if flags&observedPasted != 0 {
 			c.uint32(&s.TXTKeyID)
 			c.uint32(&s.TXTKeyChecksum)
 		}
-		before = *s
+		prev = *s
 	}
 }
 
-func (s *ObservedRecord) flags(before ObservedRecord) byte {
+func (s *ObservedRecord) flags(prev ObservedRecord) byte {
 	flags := byte(s.Status)
 	if s.ProvesOwnership {
-		flags |= seenProves
+		flags |= observedProves
 	}
 	if s.Partial {
-		flags |= seenPartly
+		flags |= observedPartial
 	}
 	if s.TXTKeyID != 0 || s.TXTKeyChecksum != 0 {
-		flags |= seenPasted
+		flags |= observedPasted
 	}
-	if s.Since == before.Since && s.CacheExpiry == before.CacheExpiry && s.CacheTTL == before.CacheTTL {
-		flags |= seenAtOnce
+	if s.Since == prev.Since && s.CacheExpiry == prev.CacheExpiry && s.CacheTTL == prev.CacheTTL {
+		flags |= observedSameTimes
 	}
 	return flags
 }
@@ -259,31 +259,31 @@ const (
 
 // target is a name in a platform zone. labels are those that it has there if it follows from the ID; none: it does not.
 func (c *codec) target(t *zone.Target, labels ...string) {
-	form := byte(targetNone)
+	format := byte(targetNone)
 	switch {
-	case c.reads || t.Name == "":
-	case c.id.isIn(*t, labels...):
-		form = targetGenerated
+	case c.decoding || t.Name == "":
+	case c.id.isGenerated(*t, labels...):
+		format = targetGenerated
 	default:
-		form = targetBound
+		format = targetBound
 	}
-	if c.byte(&form); form == targetNone {
+	if c.byte(&format); format == targetNone {
 		return
 	}
 	c.uint32(&t.Platform)
 	switch {
-	case form == targetBound:
-		c.text((*string)(&t.Name))
-	case form != targetGenerated:
+	case format == targetBound:
+		c.string((*string)(&t.Name))
+	case format != targetGenerated:
 		c.fail()
-	case c.reads:
-		t.Name = c.generated(t.Platform, labels...)
+	case c.decoding:
+		t.Name = c.generatedName(t.Platform, labels...)
 	}
 }
 
 // generated is the name in a platform zone that follows from the ID.
-func (c *codec) generated(platform uint32, labels ...string) zone.Name {
-	p, ok := c.tables.zones.ZoneByNumber(platform)
+func (c *codec) generatedName(platform uint32, labels ...string) zone.Name {
+	p, ok := c.tables.platformConfig.ZoneByNumber(platform)
 	if !ok || len(labels) == 0 || labels[0] == "" {
 		c.fail()
 		return ""
@@ -298,33 +298,33 @@ func (c *codec) generated(platform uint32, labels ...string) zone.Name {
 // idLabel is an ID as it is in names.
 type idLabel [IDLength]byte
 
-func (id ID) text() (label idLabel) {
-	idText.Encode(label[:], id[:])
-	return label
+func (id ID) label() (text idLabel) {
+	idEncoding.Encode(text[:], id[:])
+	return text
 }
 
 // name puts the ID between the labels that isIn looks for: k1.T.dkim.P, T.bounce.P.
-func (t *idLabel) name(apex zone.Name, labels ...string) (zone.Name, error) {
-	var room [3]string
+func (l *idLabel) name(apex zone.Name, labels ...string) (zone.Name, error) {
+	var buf [3]string
 	last := len(labels) - 1
-	return apex.Child(append(append(append(room[:0], labels[:last]...), string(t[:])), labels[last])...)
+	return apex.Child(append(append(append(buf[:0], labels[:last]...), string(l[:])), labels[last])...)
 }
 
 // isIn says whether a target is the one that follows from the ID: its name begins
 // with the labels that name puts in front of an apex.
-func (t *idLabel) isIn(target zone.Target, labels ...string) bool {
+func (l *idLabel) isGenerated(target zone.Target, labels ...string) bool {
 	if target.Name == "" || len(labels) == 0 || labels[0] == "" {
 		return false
 	}
 	n := target.Name
-	for i, l := range labels {
+	for i, want := range labels {
 		if i == len(labels)-1 {
-			if n.FirstLabel() != string(t[:]) {
+			if n.FirstLabel() != string(l[:]) {
 				return false
 			}
 			n = n.Parent()
 		}
-		if n.FirstLabel() != l {
+		if n.FirstLabel() != want {
 			return false
 		}
 		n = n.Parent()

@@ -21,32 +21,32 @@ func BenchmarkReplay(b *testing.B) {
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_DOMAINS")); err == nil {
 		domains = n
 	}
-	base := newWorld(b)
-	base.must(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
+	base := newFixture(b)
+	base.mustApply(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
 	random := rand.NewChaCha8([32]byte{1})
-	m, n := base.m, 0
-	claim := func() AddDomain {
+	st, n := base.st, 0
+	nextDomain := func() AddDomain {
 		var id ID
 		_, _ = random.Read(id[:])
 		c := AddDomain{ID: id, Tenant: "acme", Pool: "default", Mode: zone.ModeCNAME}
-		c.Name = name(fmt.Sprintf("customer-%d.test", n))
+		c.Name = mustName(fmt.Sprintf("customer-%d.test", n))
 		c.RegisteredDomain = c.Name
-		c.Active = []keys.Material{labMaterial(random, keys.FixedSlots, 1)}
-		c.Standby = []keys.Material{labMaterial(random, keys.FixedSlots, 2)}
+		c.Active = []keys.Material{realisticKeyMaterial(random, keys.FixedSlots, 1)}
+		c.Standby = []keys.Material{realisticKeyMaterial(random, keys.FixedSlots, 2)}
 		n++
 		return c
 	}
 	for n < domains {
 		var batch []Entry
 		for range MaxBatchCommands {
-			batch = append(batch, Entry{At: start, Actor: "admin-1", Command: claim()})
+			batch = append(batch, Entry{At: startTime, Actor: "admin-1", Command: nextDomain()})
 		}
-		m, _, _ = m.Apply(m.Index()+1, batch)
+		st, _, _ = st.Apply(st.Index()+1, batch)
 	}
 	log := make([][]byte, b.N)
 	for i := range log {
 		var err error
-		if log[i], err = EncodeBatch([]Entry{{At: start, Actor: "admin-1", Command: claim()}}); err != nil {
+		if log[i], err = EncodeBatch([]Entry{{At: startTime, Actor: "admin-1", Command: nextDomain()}}); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -58,7 +58,7 @@ func BenchmarkReplay(b *testing.B) {
 			b.Fatal(err)
 		}
 		var results []Result
-		if m, results, _ = m.Apply(m.Index()+1, entries); results[0].Rejection != nil {
+		if st, results, _ = st.Apply(st.Index()+1, entries); results[0].Rejection != nil {
 			b.Fatal(results[0].Rejection)
 		}
 	}

@@ -21,16 +21,16 @@ import (
 
 // labFleet is a machine with domains as in a million, AUTHD_LAB_DOMAINS of them or
 // 100,000, and a snapshot of it.
-func labFleet(t *testing.T, seed byte) (State, []byte) {
+func newLabState(t *testing.T, seed byte) (State, []byte) {
 	t.Helper()
 	domains := 100_000
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_DOMAINS")); err == nil {
 		domains = n
 	}
-	base := newWorld(t)
-	base.must(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
-	w := &writer{tables: base.m.tables().fork()}
-	w.entry = Entry{At: start}
+	base := newFixture(t)
+	base.mustApply(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
+	w := &writer{tables: base.st.tables().fork()}
+	w.entry = Entry{At: startTime}
 	for n := range 10_000 {
 		w.accounts.AddTenant(w, accounts.AddTenant{ID: fmt.Sprintf("tenant-%d", n)})
 	}
@@ -39,24 +39,24 @@ func labFleet(t *testing.T, seed byte) (State, []byte) {
 		if n >= domains*7/10 {
 			n += millionCNAME // delegated
 		}
-		d, ring := labDomain(t, w, random, n)
-		w.link(d, useOf(ring, keys.Ring{}))
-		w.put(nil, d, ring)
+		d, ring := newLabDomain(t, w, random, n)
+		w.registerDomain(d, indexDataOf(ring, keys.Ring{}))
+		w.scheduleAndStore(nil, d, ring)
 	}
-	m := State{t: w.tables}
+	st := State{t: w.tables}
 	var b bytes.Buffer
-	if err := m.WriteSnapshot(&b); err != nil {
+	if err := st.WriteSnapshot(&b); err != nil {
 		t.Fatal(err)
 	}
-	return m, b.Bytes()
+	return st, b.Bytes()
 }
 
 // labTimed prints what something took of the clock and of processors, the collector's
 // part among it.
-func labTimed(t *testing.T, what string, do func()) {
+func logCost(t *testing.T, desc string, fn func()) {
 	t.Helper()
 	runtime.GC()
-	used := func() time.Duration {
+	cpuUsed := func() time.Duration {
 		var u unix.Rusage
 		if err := unix.Getrusage(unix.RUSAGE_SELF, &u); err != nil {
 			t.Fatal(err)
@@ -65,11 +65,11 @@ func labTimed(t *testing.T, what string, do func()) {
 	}
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	began, cpu := time.Now(), used()
-	do()
-	wall, spent := time.Since(began), used()-cpu
+	start, cpu := time.Now(), cpuUsed()
+	fn()
+	wall, spent := time.Since(start), cpuUsed()-cpu
 	runtime.ReadMemStats(&after)
-	t.Logf("%s: %s, %s of processors, %d MiB allocated, %d collections", what,
+	t.Logf("%s: %s, %s of processors, %d MiB allocated, %d collections", desc,
 		wall.Round(time.Millisecond), spent.Round(time.Millisecond), (after.TotalAlloc-before.TotalAlloc)>>20, after.NumGC-before.NumGC)
 }
 
@@ -77,54 +77,54 @@ func labTimed(t *testing.T, what string, do func()) {
 // its end: go test -tags lab -run LabRestore -v ./cluster/state
 func TestLabRestore(t *testing.T) {
 	debug.SetGCPercent(gcPercent)
-	own, snapshot := labFleet(t, 1)
-	_, foreign := labFleet(t, 2)
+	own, snapshot := newLabState(t, 1)
+	_, foreign := newLabState(t, 2)
 	random := rand.New(rand.NewPCG(1, 2))
-	changed := func(m State, many int) State {
-		entries := make([]Entry, many)
+	patchDomains := func(st State, n int) State {
+		entries := make([]Entry, n)
 		for k := range entries {
-			policy := fmt.Sprint("v=DMARC1; p=none; x=", m.Index(), k)
-			entries[k] = Entry{At: start + 200, Command: PatchDomain{ID: idFrom(m, random), DMARC: &policy}}
+			policy := fmt.Sprint("v=DMARC1; p=none; x=", st.Index(), k)
+			entries[k] = Entry{At: startTime + 200, Command: PatchDomain{ID: randomDomainID(st, random), DMARC: &policy}}
 		}
-		m, _, _ = m.Apply(m.Index()+1, entries)
-		return m
+		st, _, _ = st.Apply(st.Index()+1, entries)
+		return st
 	}
-	for what, c := range map[string]struct {
+	for desc, c := range map[string]struct {
 		backup []byte
 		from   State
 	}{
 		"the same cluster's":                      {snapshot, own},
-		"the same cluster's, a tenth has changed": {snapshot, changed(own, own.DomainCount()/10)},
+		"the same cluster's, a tenth has changed": {snapshot, patchDomains(own, own.DomainCount()/10)},
 		"another cluster's":                       {foreign, own},
 		"in an empty cluster":                     {snapshot, Empty()},
 	} {
-		var s *Restore
-		labTimed(t, what+", while it comes", func() {
+		var restore *Restore
+		logCost(t, desc+", while it comes", func() {
 			var err error
-			if s, err = LoadRestore(bytes.NewReader(c.backup), c.from, start+600, true); err != nil {
+			if restore, err = LoadRestore(bytes.NewReader(c.backup), c.from, startTime+600, true); err != nil {
 				t.Fatal(err)
 			}
 		})
-		now := c.from
-		if now.DomainCount() > 0 {
-			now = changed(now, 1000)
+		current := c.from
+		if current.DomainCount() > 0 {
+			current = patchDomains(current, 1000)
 		}
-		labTimed(t, what+", at the end, 1,000 changes later", func() { s.Finish(now) })
+		logCost(t, desc+", at the end, 1,000 changes later", func() { restore.Finish(current) })
 	}
 }
 
 // What a start costs: reading the snapshot, and making the index. go test -tags lab -run
 // LabStart -v ./cluster/state
 func TestLabStart(t *testing.T) {
-	_, snapshot := labFleet(t, 1)
+	_, snapshot := newLabState(t, 1)
 	for range 3 {
-		var m State
-		labTimed(t, "snapshot read", func() {
+		var st State
+		logCost(t, "snapshot read", func() {
 			var err error
-			if m, err = LoadSnapshot(bytes.NewReader(snapshot), State{}); err != nil {
+			if st, err = LoadSnapshot(bytes.NewReader(snapshot), State{}); err != nil {
 				t.Fatal(err)
 			}
 		})
-		labTimed(t, "index made", func() { m.BuildIndex() })
+		logCost(t, "index made", func() { st.BuildIndex() })
 	}
 }

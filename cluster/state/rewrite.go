@@ -25,39 +25,39 @@ type FallbackDomain struct {
 }
 
 // RewriteFor is the name as which a tenant can send if no domain of its own can sign. ok is false if there is none.
-func (m State) FallbackFor(tenant string) (r FallbackDomain, ok bool) {
-	t := m.tables()
+func (st State) FallbackFor(tenant string) (fb FallbackDomain, ok bool) {
+	t := st.tables()
 	if t.settings().FallbackParent == "" {
-		return r, false
+		return fb, false
 	}
-	who, known := t.accounts.Tenant(tenant)
-	if r.Parent = t.ownerOf(t.settings().FallbackParent); !known || who.Suspended || r.Parent == nil || r.Parent.Tenant != t.settings().FallbackTenant || !m.CanSign(r.Parent) {
-		return r, false
+	account, found := t.accounts.Tenant(tenant)
+	if fb.Parent = t.ownerOf(t.settings().FallbackParent); !found || account.Suspended || fb.Parent == nil || fb.Parent.Tenant != t.settings().FallbackTenant || !st.CanSign(fb.Parent) {
+		return fb, false
 	}
-	name, err := r.Parent.Name.Child(tenant)
+	name, err := fb.Parent.Name.Child(tenant)
 	if err != nil {
-		return r, false // it is too long
+		return fb, false // it is too long
 	}
-	if r.Name, r.Domain = name, t.rewriteOf(tenant); r.Domain == nil {
-		return r, !t.stands(name, r.Parent)
+	if fb.Name, fb.Domain = name, t.existingFallback(tenant); fb.Domain == nil {
+		return fb, !t.isNameTaken(name, fb.Parent)
 	}
-	return r, m.CanSign(r.Domain)
+	return fb, st.CanSign(fb.Domain)
 }
 
 // stands says whether something of the platform's is at a name below its domain already. Tenants' IDs may come from
 // whoever opens an account, so one may be "www".
-func (t *tables) stands(name zone.Name, above *Domain) bool {
+func (t *tables) isNameTaken(name zone.Name, parent *Domain) bool {
 	if label := name.FirstLabel(); label == platform.LabelBounce || label == platform.LabelTracking {
 		return true
 	}
-	below := func(s zone.RRset) bool { return s.Owner.In(name) }
-	return slices.ContainsFunc(above.Records, below) || slices.ContainsFunc(t.domainsNamed(name), func(d *Domain) bool { return !d.unproven() })
+	isAtOrBelow := func(s zone.RRset) bool { return s.Owner.In(name) }
+	return slices.ContainsFunc(parent.Records, isAtOrBelow) || slices.ContainsFunc(t.domainsNamed(name), func(d *Domain) bool { return !d.isUnproven() })
 }
 
 // RewriteOf is the domain as which a tenant sends, also while it is suspended; nil: none was made.
-func (m State) ExistingFallback(tenant string) *Domain { return m.tables().rewriteOf(tenant) }
+func (st State) ExistingFallback(tenant string) *Domain { return st.tables().existingFallback(tenant) }
 
-func (t *tables) rewriteOf(tenant string) *Domain {
+func (t *tables) existingFallback(tenant string) *Domain {
 	if t.settings().FallbackParent == "" {
 		return nil
 	}
@@ -74,15 +74,15 @@ func (t *tables) rewriteOf(tenant string) *Domain {
 }
 
 // senderSuspended says whether the tenant is suspended that sends as a name of the platform's.
-func (t *tables) senderSuspended(d *Domain) bool {
+func (t *tables) isSendingTenantSuspended(d *Domain) bool {
 	sender, ok := t.accounts.Tenant(d.SendingTenant)
 	return ok && sender.Suspended
 }
 
 // rewriteTenant is who has the domain below which tenants are to send. It refuses one for which authd does not answer.
-func (w clusterRules) rewriteTenant(n zone.Name) (string, *apply.Rejection) {
+func (w clusterRules) checkFallbackParent(n zone.Name) (string, *apply.Rejection) {
 	if n == "" || n == w.settings().FallbackParent {
-		return either(n == "", "", w.settings().FallbackTenant), nil
+		return ifElse(n == "", "", w.settings().FallbackTenant), nil
 	}
 	if !apply.IsCanonicalName(n) {
 		return "", apply.Invalid("rewrite_below", "%s is no name of a domain", apply.QuoteName(n))

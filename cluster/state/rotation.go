@@ -100,7 +100,7 @@ func (r *BulkRotation) BlockingCount() uint32 {
 }
 
 // left is how many domains it has not begun with.
-func (r *BulkRotation) left() uint32 { return r.Total - min(r.Total, r.Started) }
+func (r *BulkRotation) numUnstarted() uint32 { return r.Total - min(r.Total, r.Started) }
 
 // RotationSpec is what a rotation is to do.
 type RotationSpec struct {
@@ -132,7 +132,7 @@ type RotationScope struct {
 
 // has says whether a domain is in a rotation. That is settled when the rotation begins: a
 // domain that leaves the pool later stays in it, and one that joins the pool does not enter.
-func (r *BulkRotation) has(d *Domain) bool {
+func (r *BulkRotation) includes(d *Domain) bool {
 	if d.CreatedAt > r.StartedAt || r.CompromisedToken != nil && !r.CompromisedToken.reaches(d) {
 		return false
 	}
@@ -150,15 +150,15 @@ func (r *BulkRotation) has(d *Domain) bool {
 
 // moves notes that a domain changes its pool, and in which rotations it stays. The list has
 // at most MaxRotations entries, because it names only rotations that are kept.
-func (w *writer) moves(d *Domain) {
-	var parts []uint32
+func (w *writer) recordPoolChange(d *Domain) {
+	var numbers []uint32
 	w.rotations.byNumber.Scan(func(number uint32, r *BulkRotation) bool {
-		if r.Scope.Pool != "" && r.has(d) {
-			parts = append(parts, number)
+		if r.Scope.Pool != "" && r.includes(d) {
+			numbers = append(numbers, number)
 		}
 		return true
 	})
-	d.FormerPoolRotations, d.PoolChangedAt = parts, w.time
+	d.FormerPoolRotations, d.PoolChangedAt = numbers, w.time
 	d.addFormerPool(d.Pool, w.time)
 }
 
@@ -193,7 +193,7 @@ func (s RotationState) String() string {
 func (r *BulkRotation) HasEnded() bool { return r.State == RotationDone || r.State == RotationAborted }
 
 // limit is how many domains the present stage ends at.
-func (r *BulkRotation) limit() uint32 {
+func (r *BulkRotation) stageLimit() uint32 {
 	if r.RollingBack || int(r.Stage) >= len(r.CanaryStages) || r.CanaryStages[r.Stage] >= 100 {
 		return 1<<32 - 1
 	}
@@ -201,7 +201,7 @@ func (r *BulkRotation) limit() uint32 {
 }
 
 // passed is how many domains the rotation, or its rollback, has handled.
-func (r *BulkRotation) passed() uint32 {
+func (r *BulkRotation) numProcessed() uint32 {
 	if r.RollingBack {
 		return r.RolledBack + r.NotRolledBack
 	}
@@ -209,13 +209,13 @@ func (r *BulkRotation) passed() uint32 {
 }
 
 // Due says whether AdvanceRotation would do anything at a time.
-func (r *BulkRotation) IsDue(at int64) bool { return r.MarkingCompromised || r.switchDue(at) }
+func (r *BulkRotation) IsDue(at int64) bool { return r.MarkingCompromised || r.isSwitchDue(at) }
 
 // switchDue reports whether the rotation, or its rollback, has domains to switch at the given time.
-func (r *BulkRotation) switchDue(at int64) bool {
+func (r *BulkRotation) isSwitchDue(at int64) bool {
 	switch r.State {
 	case RotationRunning:
-		return !r.ScanDone && r.passed() < r.limit()
+		return !r.ScanDone && r.numProcessed() < r.stageLimit()
 	case RotationPaused:
 		return r.PausedAt != 0 && r.PauseDuration != 0 && r.PausedAt+r.PauseDuration <= at
 	}
@@ -227,7 +227,7 @@ func (r *BulkRotation) switchDue(at int64) bool {
 func (r *BulkRotation) IsPlanned() bool { return !r.Emergency && !r.Drill && !r.RollingBack }
 
 // Last is the last domain that the rotation has handled; zero: none.
-func (r *BulkRotation) LastDomainID() ID { return idOf(r.Cursor) }
+func (r *BulkRotation) LastDomainID() ID { return idFromKey(r.Cursor) }
 
 // Rotations are those that are kept: all that are under way, and the last ones that ended. READ-ONLY.
 type RotationTable struct {
@@ -236,22 +236,22 @@ type RotationTable struct {
 }
 
 // Rotations are the rotations of many domains.
-func (m State) Rotations() *RotationTable { return &m.tables().rotations }
+func (st State) Rotations() *RotationTable { return &st.tables().rotations }
 
-func (x *RotationTable) fork(o *cow.Owner) RotationTable {
-	return RotationTable{x.last, x.byNumber.Fork(o)}
+func (rt *RotationTable) fork(o *cow.Owner) RotationTable {
+	return RotationTable{rt.last, rt.byNumber.Fork(o)}
 }
 
 // All walks the rotations, the oldest first.
-func (x *RotationTable) All() iter.Seq[*BulkRotation] {
+func (rt *RotationTable) All() iter.Seq[*BulkRotation] {
 	return func(yield func(*BulkRotation) bool) {
-		x.byNumber.Scan(func(_ uint32, r *BulkRotation) bool { return yield(r) })
+		rt.byNumber.Scan(func(_ uint32, r *BulkRotation) bool { return yield(r) })
 	}
 }
 
 // Due are the rotations that AdvanceRotation would move at a time.
-func (x *RotationTable) DueIDs(at int64) (list []ID) {
-	for r := range x.All() {
+func (rt *RotationTable) DueIDs(at int64) (list []ID) {
+	for r := range rt.All() {
 		if r.IsDue(at) {
 			list = append(list, r.ID)
 		}
@@ -260,8 +260,8 @@ func (x *RotationTable) DueIDs(at int64) (list []ID) {
 }
 
 // Get finds a rotation by its id. There are few.
-func (x *RotationTable) Get(id ID) (*BulkRotation, bool) {
-	for r := range x.All() {
+func (rt *RotationTable) Get(id ID) (*BulkRotation, bool) {
+	for r := range rt.All() {
 		if r.ID == id {
 			return r, true
 		}
@@ -272,41 +272,41 @@ func (x *RotationTable) Get(id ID) (*BulkRotation, bool) {
 // InRotation walks the domains of a rotation in order of ID, from an ID on:
 // those of its scope that were there when it began. Where a rotation looks at few
 // of many domains the caller bounds the walk: walked counts all of them.
-func (m State) DomainsInRotation(r *BulkRotation, from ID, walked *int) iter.Seq[*Domain] {
-	t := m.tables()
+func (st State) DomainsInRotation(r *BulkRotation, from ID, scanned *int) iter.Seq[*Domain] {
+	t := st.tables()
 	return func(yield func(*Domain) bool) {
-		t.inRotation(r, from.key(), func(d *Domain, in bool) bool {
-			*walked++
-			return !in || yield(d)
+		t.scanRotation(r, from.key(), func(d *Domain, included bool) bool {
+			*scanned++
+			return !included || yield(d)
 		})
 	}
 }
 
 // FirstInRotation is InRotation among the first most domains of the fleet. So it takes little time, also if none of them is in the rotation.
-func (m State) SampleRotationDomains(r *BulkRotation, most int) iter.Seq[*Domain] {
+func (st State) SampleRotationDomains(r *BulkRotation, limit int) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		left := most
-		m.tables().inRotation(r, ID{}.key(), func(d *Domain, in bool) bool {
-			left--
-			return (!in || yield(d)) && left > 0
+		remaining := limit
+		st.tables().scanRotation(r, ID{}.key(), func(d *Domain, included bool) bool {
+			remaining--
+			return (!included || yield(d)) && remaining > 0
 		})
 	}
 }
 
 // inRotation walks the domains that may be in a rotation, and says which are.
-func (t *tables) inRotation(r *BulkRotation, from string, each func(d *Domain, in bool) bool) {
+func (t *tables) scanRotation(r *BulkRotation, from string, fn func(d *Domain, included bool) bool) {
 	if len(r.Scope.Domains) > 0 {
 		at, _ := slices.BinarySearchFunc(r.Scope.Domains, from, compareIDKey)
 		for _, id := range r.Scope.Domains[at:] {
-			if d, ok := t.find(id); ok && !each(d, r.Tenant == "" || r.Tenant == d.Tenant) { // it may have moved
+			if d, ok := t.find(id); ok && !fn(d, r.Tenant == "" || r.Tenant == d.Tenant) { // it may have moved
 				return
 			}
 		}
 		return
 	}
-	t.domains.Ascend(from, func(_ string, rec record) bool {
-		d := t.domain(rec)
-		return each(d, r.has(d))
+	t.domains.Ascend(from, func(_ string, rec storedDomain) bool {
+		d := t.decodeDomain(rec)
+		return fn(d, r.includes(d))
 	})
 }
 
@@ -325,19 +325,19 @@ const (
 // Outcome is what became of a domain in a rotation, as its ring tells.
 func (r *BulkRotation) Outcome(d *Domain) string {
 	ring := d.Ring()
-	begun := r.ScanDone || r.RollingBack || d.ID.key() < r.Cursor
+	started := r.ScanDone || r.RollingBack || d.ID.key() < r.Cursor
 	switch {
 	case r.RollingBack && d.ID.key() >= r.RollbackEnd && r.RollbackEnd != "":
 		return OutcomeOutstanding
 	case ring.BulkRotation == r.Number && len(ring.PendingSwitch) > 0:
 		return OutcomeWaiting
-	case r.RollingBack && wentBack(ring, r.Number):
+	case r.RollingBack && wasRolledBack(ring, r.Number):
 		return OutcomeRolledBack
-	case r.RollingBack && broughtBefore(ring, r.Number):
+	case r.RollingBack && wasSuperseded(ring, r.Number):
 		return OutcomeReplaced
-	case begun && signsSince(ring, r.StartedAt):
+	case started && allActivatedSince(ring, r.StartedAt):
 		return OutcomeSwitched
-	case !begun:
+	case !started:
 		return OutcomeOutstanding
 	case r.RollingBack && d.State != DomainDeleting:
 		return OutcomeRolledBack // its wish was withdrawn
@@ -348,17 +348,17 @@ func (r *BulkRotation) Outcome(d *Domain) string {
 // Replaced are the keys of a domain, whose ring is given, that the rotation replaced
 // or is to replace.
 func (r *BulkRotation) ReplacedKeys(d *Domain, ring keys.Ring) (list []keys.Key) {
-	if !r.has(d) {
+	if !r.includes(d) {
 		return nil
 	}
 	outstanding := !r.HasEnded() && r.Outcome(d) == OutcomeOutstanding
 	for _, k := range ring.Keys {
-		waits := ring.BulkRotation == r.Number && ring.PendingSwitch[k.Algorithm].KeyID == k.ID
-		gone := k.Stage == keys.Retired || k.Stage == keys.Revoked && k.ActivatedAt != 0
+		isPending := ring.BulkRotation == r.Number && ring.PendingSwitch[k.Algorithm].KeyID == k.ID
+		isReplaced := k.Stage == keys.Retired || k.Stage == keys.Revoked && k.ActivatedAt != 0
 		switch {
-		case k.Stage == keys.Active && (waits || outstanding):
+		case k.Stage == keys.Active && (isPending || outstanding):
 			list = append(list, k)
-		case gone && k.RetiredAt >= r.StartedAt && (r.EndedAt == 0 || k.RetiredAt <= r.EndedAt):
+		case isReplaced && k.RetiredAt >= r.StartedAt && (r.EndedAt == 0 || k.RetiredAt <= r.EndedAt):
 			list = append(list, k)
 		}
 	}
@@ -366,11 +366,11 @@ func (r *BulkRotation) ReplacedKeys(d *Domain, ring keys.Ring) (list []keys.Key)
 }
 
 // signsSince says whether every signing key of a ring was activated since a time.
-func signsSince(ring keys.Ring, since int64) bool {
+func allActivatedSince(ring keys.Ring, since int64) bool {
 	found := false
 	for i := range ring.Keys {
 		if k := &ring.Keys[i]; k.Stage == keys.Active {
-			if k.ActivatedAt < since || k.ActivatedAt == since && !replacedAt(ring, k.Algorithm, since) {
+			if k.ActivatedAt < since || k.ActivatedAt == since && !hasKeyRetiredAt(ring, k.Algorithm, since) {
 				return false
 			}
 			found = true
@@ -381,19 +381,19 @@ func signsSince(ring keys.Ring, since int64) bool {
 
 // replacedAt tells a switch in the second in which a domain was added from its
 // first key.
-func replacedAt(ring keys.Ring, a keys.Algorithm, at int64) bool {
+func hasKeyRetiredAt(ring keys.Ring, a keys.Algorithm, at int64) bool {
 	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool { return k.Algorithm == a && k.RetiredAt == at })
 }
 
 // broughtBefore says whether a rotation brought a key which another has replaced since.
-func broughtBefore(ring keys.Ring, number uint32) bool {
+func wasSuperseded(ring keys.Ring, number uint32) bool {
 	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool {
 		return k.ActivatedByRotation == int64(number) && k.Stage != keys.Active && ring.DeletingSince == 0
 	})
 }
 
 // wentBack says whether an older key signs again than the one that a rotation brought.
-func wentBack(ring keys.Ring, number uint32) bool {
+func wasRolledBack(ring keys.Ring, number uint32) bool {
 	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool {
 		active, ok := ring.ActiveKey(k.Algorithm)
 		return ok && k.ActivatedByRotation == int64(number) && active.ID < k.ID
@@ -401,27 +401,27 @@ func wentBack(ring keys.Ring, number uint32) bool {
 }
 
 // Direction says in the API's words whether the rotation is rolled back.
-func (r *BulkRotation) Direction() string { return either(r.RollingBack, "rollback", "forward") }
+func (r *BulkRotation) Direction() string { return ifElse(r.RollingBack, "rollback", "forward") }
 
 // Compromised says in the API's words what was stolen.
 func (r *RotationSpec) CompromiseKind() string {
 	if r.CompromisedToken != nil {
 		return "token"
 	}
-	return either(r.StoreCompromised, "store", "key")
+	return ifElse(r.StoreCompromised, "store", "key")
 }
 
 // ETA is when the last domain will have switched: as expected at the start, and if it takes longer, at the speed so far.
 // 0: nothing is waited for, or the rotation rests.
 func (r *BulkRotation) ETA(now int64) int64 {
-	left := int64(r.Outstanding() + r.Waiting)
+	remaining := int64(r.Outstanding() + r.Waiting)
 	switch {
-	case r.RollingBack || r.State != RotationRunning || left == 0:
+	case r.RollingBack || r.State != RotationRunning || remaining == 0:
 		return 0
 	case now < r.ExpectedEndAt || r.Switched == 0:
 		return max(now, r.ExpectedEndAt)
 	}
-	return now + (now-r.StartedAt)*left/int64(r.Switched)
+	return now + (now-r.StartedAt)*remaining/int64(r.Switched)
 }
 
 // Outstanding is how many domains are not begun.

@@ -11,183 +11,183 @@ import (
 	"authd/zone"
 )
 
-func TestStoreLeakedForAFleetReplacesActiveKeysFirstThenStandbys(t *testing.T) {
-	w := manyOf(t, 6)
-	w.must(start1(RotationSpec{Scope: RotationScope{Pool: "default"}, Emergency: true, StoreCompromised: true, OldKeyAction: keys.ActionRevoke, Total: 6}))
-	r := w.advance()
+func TestStoreLeakReplacesActiveAndStandbyKeys(t *testing.T) {
+	f := newFixtureWithDomains(t, 6)
+	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Pool: "default"}, Emergency: true, StoreCompromised: true, OldKeyAction: keys.ActionRevoke, Total: 6}))
+	r := f.advanceRotation()
 	if r.State != RotationRunning || r.Waiting != 6 || r.Switched != 0 {
 		t.Fatalf("%+v", r)
 	}
-	for d := range w.m.Domains(ID{}) {
-		if w.stageOf(d.ID, 1) != keys.Active || w.stageOf(d.ID, 2) != keys.Revoked || r.Outcome(d) != OutcomeWaiting {
-			t.Fatalf("%s: %s and %s", d.Name.Host(), w.stageOf(d.ID, 1), w.stageOf(d.ID, 2))
+	for d := range f.st.Domains(ID{}) {
+		if f.keyStage(d.ID, 1) != keys.Active || f.keyStage(d.ID, 2) != keys.Revoked || r.Outcome(d) != OutcomeWaiting {
+			t.Fatalf("%s: %s and %s", d.Name.Host(), f.keyStage(d.ID, 1), f.keyStage(d.ID, 2))
 		}
 	}
-	w.dueAll() // keys are made
-	w.dueAll() // and confirmed
-	if r = w.rotation(); r.Waiting != 6 {
+	f.runDueBatch() // keys are made
+	f.runDueBatch() // and confirmed
+	if r = f.bulkRotation(); r.Waiting != 6 {
 		t.Fatalf("%+v", r)
 	}
-	w.later(keys.UniquePublishInterval + 1)
-	w.dueAll()
-	if r = w.rotation(); r.Switched != 3 { // the minted ones
+	f.advanceClock(keys.UniquePublishInterval + 1)
+	f.runDueBatch()
+	if r = f.bulkRotation(); r.Switched != 3 { // the minted ones
 		t.Fatalf("%+v", r)
 	}
-	w.later(2 * 3600)
-	w.refill()
-	w.later(3 * 3600)
-	w.refill()
-	if r = w.rotation(); r.State != RotationDone || r.Switched != 6 || r.Refilled != 6 {
+	f.advanceClock(2 * 3600)
+	f.refillStandbyKeys()
+	f.advanceClock(3 * 3600)
+	f.refillStandbyKeys()
+	if r = f.bulkRotation(); r.State != RotationDone || r.Switched != 6 || r.Refilled != 6 {
 		t.Errorf("%+v", r)
 	}
-	w.refuse(ControlRotation{tok(99), VerbRollback}, apply.KindConflict, "id", "leaked store")
-	w.checkIndexes()
+	f.mustReject(ControlRotation{testID(99), VerbRollback}, apply.KindConflict, "id", "leaked store")
+	f.checkInvariants()
 }
 
 // edKey is material of an Ed25519 key.
-func edKey(id uint32, selector string) keys.Material {
-	m := material(id, selector, fmt.Sprintf("E%d", id))
+func fakeEd25519Material(id uint32, selector string) keys.Material {
+	m := fakeMaterial(id, selector, fmt.Sprintf("E%d", id))
 	m.Algorithm, m.Payload = keys.Ed25519, fmt.Sprintf("v=DKIM1; k=ed25519; p=E%d", id)
 	return m
 }
 
 // twoAlgorithms has a verified domain with an active key of each algorithm, and a standby of Ed25519 alone.
-func twoAlgorithms(t *testing.T) *world {
-	w := newWorld(t)
-	two := spec()
-	two.Policy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
-	w.must(platform.PutPool{ID: "default", Spec: two})
-	c := domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme")
-	c.Active = append(c.Active, edKey(2, "2601-cccccc"))
-	c.Standby = []keys.Material{edKey(3, "2601-dddddd")}
-	w.must(c)
-	w.prove(tok(1))
-	return w
+func newFixtureWithTwoAlgorithms(t *testing.T) *fixture {
+	f := newFixture(t)
+	spec := testPoolSpec()
+	spec.Policy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
+	f.mustApply(platform.PutPool{ID: "default", Spec: spec})
+	c := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
+	c.Active = append(c.Active, fakeEd25519Material(2, "2601-cccccc"))
+	c.Standby = []keys.Material{fakeEd25519Material(3, "2601-dddddd")}
+	f.mustApply(c)
+	f.verifyDomain(testID(1))
+	return f
 }
 
 // TestEmergencyOfOneAlgorithmIsNoPartOfTheRotationThatTheOtherWaitsIn.
-func TestEmergencyOfOneAlgorithmIsNoPartOfTheRotationThatTheOtherWaitsIn(t *testing.T) {
-	w := twoAlgorithms(t)
+func TestSingleAlgorithmEmergencyIndependentOfBulkRotation(t *testing.T) {
+	f := newFixtureWithTwoAlgorithms(t)
 	step := func(kind keys.StepKind, id uint32) StepKey {
-		return StepKey{Domain: tok(1), Step: keys.Step{Kind: kind, Algorithm: keys.Ed25519, KeyID: id}}
+		return StepKey{Domain: testID(1), Step: keys.Step{Kind: kind, Algorithm: keys.Ed25519, KeyID: id}}
 	}
-	w.must(step(keys.StepConfirm, 3))
-	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 1}))
-	if r := w.advance(); r.Waiting != 1 || w.stageOf(tok(1), 3) != keys.Active {
+	f.mustApply(step(keys.StepConfirm, 3))
+	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 1}))
+	if r := f.advanceRotation(); r.Waiting != 1 || f.keyStage(testID(1), 3) != keys.Active {
 		t.Fatalf("%+v", r)
 	}
-	publish, m := step(keys.StepPublish, 0), edKey(4, "2601-eeeeee")
+	publish, m := step(keys.StepPublish, 0), fakeEd25519Material(4, "2601-eeeeee")
 	publish.Material = &m
-	w.must(publish)
-	w.must(step(keys.StepConfirm, 4))
-	w.later(keys.UniquePublishInterval)
-	w.must(RotateKeys{Domain: tok(1), To: RotateEmergency, FromSelector: "2601-dddddd", OldKeyAction: keys.ActionRetire})
-	if r := w.rotation(); r.Waiting != 1 || w.stageOf(tok(1), 4) != keys.Active {
+	f.mustApply(publish)
+	f.mustApply(step(keys.StepConfirm, 4))
+	f.advanceClock(keys.UniquePublishInterval)
+	f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, FromSelector: "2601-dddddd", OldKeyAction: keys.ActionRetire})
+	if r := f.bulkRotation(); r.Waiting != 1 || f.keyStage(testID(1), 4) != keys.Active {
 		t.Fatalf("the other algorithm left the rotation: %+v", r)
 	}
-	w.must(ControlRotation{tok(99), VerbRollback})
-	w.advance()
-	if ring := w.domain(tok(1)).Ring(); len(ring.PendingSwitch) != 0 || w.stageOf(tok(1), 4) != keys.Active {
-		t.Errorf("wishes %v, and the key of the emergency is %s", ring.PendingSwitch, w.stageOf(tok(1), 4))
+	f.mustApply(ControlRotation{testID(99), VerbRollback})
+	f.advanceRotation()
+	if ring := f.domain(testID(1)).Ring(); len(ring.PendingSwitch) != 0 || f.keyStage(testID(1), 4) != keys.Active {
+		t.Errorf("wishes %v, and the key of the emergency is %s", ring.PendingSwitch, f.keyStage(testID(1), 4))
 	}
 }
 
 // TestEmergencyOfARetiredKeyLeavesTheDomainInItsRotation, where it waits for a standby.
-func TestEmergencyOfARetiredKeyLeavesTheDomainInItsRotation(t *testing.T) {
-	w := manyOf(t, 1)
-	w.must(RotateKeys{Domain: tok(1), To: RotateToNext})
-	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 1}))
-	if r := w.advance(); r.Waiting != 1 {
+func TestRetiredKeyEmergencyKeepsBulkMembership(t *testing.T) {
+	f := newFixtureWithDomains(t, 1)
+	f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext})
+	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 1}))
+	if r := f.advanceRotation(); r.Waiting != 1 {
 		t.Fatalf("%+v", r)
 	}
-	old, _ := w.domain(tok(1)).Ring().KeyByID(1)
-	w.must(RotateKeys{Domain: tok(1), To: RotateEmergency, FromSelector: old.Selector, OldKeyAction: keys.ActionRevoke})
-	if r := w.rotation(); r.Waiting != 1 || w.stageOf(tok(1), 1) != keys.Revoked {
-		t.Errorf("the key is %s; %+v", w.stageOf(tok(1), 1), r)
+	old, _ := f.domain(testID(1)).Ring().KeyByID(1)
+	f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, FromSelector: old.Selector, OldKeyAction: keys.ActionRevoke})
+	if r := f.bulkRotation(); r.Waiting != 1 || f.keyStage(testID(1), 1) != keys.Revoked {
+		t.Errorf("the key is %s; %+v", f.keyStage(testID(1), 1), r)
 	}
-	w.checkIndexes()
+	f.checkInvariants()
 }
 
 // TestEmergencyTakesADomainOverFromAPlainRotation and leaves both counts true.
-func TestEmergencyTakesADomainOverFromAPlainRotation(t *testing.T) {
-	w := manyOf(t, 3)
-	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Total: 3}))
-	w.advance()
-	second := StartRotation{tok(98), RotationSpec{Scope: RotationScope{Domains: []ID{tok(1)}}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: 1}}
-	w.must(second)
-	w.advance()
-	a := w.rotation()
-	b, _ := w.m.Rotations().Get(tok(98))
-	if a.Waiting != 2 || a.Dropped != 1 || b.Switched != 1 || b.State != RotationDone || w.stageOf(tok(1), 1) != keys.Revoked {
-		t.Errorf("%+v\n%+v", a, b)
+func TestEmergencySupersedesPlannedRotation(t *testing.T) {
+	f := newFixtureWithDomains(t, 3)
+	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Total: 3}))
+	f.advanceRotation()
+	second := StartRotation{testID(98), RotationSpec{Scope: RotationScope{Domains: []ID{testID(1)}}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: 1}}
+	f.mustApply(second)
+	f.advanceRotation()
+	planned := f.bulkRotation()
+	emergency, _ := f.st.Rotations().Get(testID(98))
+	if planned.Waiting != 2 || planned.Dropped != 1 || emergency.Switched != 1 || emergency.State != RotationDone || f.keyStage(testID(1), 1) != keys.Revoked {
+		t.Errorf("%+v\n%+v", planned, emergency)
 	}
-	w.checkIndexes()
+	f.checkInvariants()
 }
 
 // What has to wait in a drill or a plain rotation does not make less of an emergency
 // that waits already, and the way back of either does not withdraw it.
-func TestEmergencyThatWaitsIsNotTakenOverByLess(t *testing.T) {
+func TestPendingEmergencyIsNotDowngraded(t *testing.T) {
 	for name, spec := range map[string]RotationSpec{
 		"a drill":                   {Emergency: true, Drill: true},
 		"a plain rotation":          {},
 		"an emergency that retires": {Emergency: true},
 		"a drill that says nothing": {Drill: true},
 	} {
-		w := newWorld(t)
-		w.must(domainOf(tok(1), "one.customer.test", zone.ModeCNAME, "acme")) // nobody confirmed its standby
-		w.must(RotateKeys{Domain: tok(1), To: RotateEmergency, OldKeyAction: keys.ActionRevoke})
+		f := newFixture(t)
+		f.mustApply(newAddDomain(testID(1), "one.customer.test", zone.ModeCNAME, "acme")) // nobody confirmed its standby
+		f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRevoke})
 		spec.Scope, spec.Total = RotationScope{All: true}, 1
-		w.must(start1(spec))
-		if r := w.advance(); r.Skipped != 1 || r.Waiting != 0 {
+		f.mustApply(newStartRotation(spec))
+		if r := f.advanceRotation(); r.Skipped != 1 || r.Waiting != 0 {
 			t.Errorf("%s: %+v", name, r)
 		}
-		w.must(ControlRotation{tok(99), VerbRollback})
-		w.advance()
-		w.refill()
-		if stage := w.stageOf(tok(1), 1); stage != keys.Revoked {
+		f.mustApply(ControlRotation{testID(99), VerbRollback})
+		f.advanceRotation()
+		f.refillStandbyKeys()
+		if stage := f.keyStage(testID(1), 1); stage != keys.Revoked {
 			t.Errorf("%s: the key that leaked is %s", name, stage)
 		}
 	}
 }
 
 // TestEmergencyOfOneDomainIsNotWithdrawnWithARotation that waited for the same standby.
-func TestEmergencyOfOneDomainIsNotWithdrawnWithARotation(t *testing.T) {
-	for _, old := range []keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionRevokeWhenSwitched} {
-		w := newWorld(t)
-		w.must(domainOf(tok(1), "one.customer.test", zone.ModeCNAME, "acme"))
-		w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Drill: true, Total: 1}))
-		if r := w.advance(); r.Waiting != 1 {
+func TestBulkRollbackKeepsManualEmergency(t *testing.T) {
+	for _, action := range []keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionRevokeWhenSwitched} {
+		f := newFixture(t)
+		f.mustApply(newAddDomain(testID(1), "one.customer.test", zone.ModeCNAME, "acme"))
+		f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Drill: true, Total: 1}))
+		if r := f.advanceRotation(); r.Waiting != 1 {
 			t.Fatalf("%+v", r)
 		}
-		w.must(RotateKeys{Domain: tok(1), To: RotateEmergency, OldKeyAction: old})
-		w.must(ControlRotation{tok(99), VerbRollback})
-		if r := w.advance(); r.State != RotationDone || r.Waiting != 0 || r.Dropped != 1 {
-			t.Errorf("%s: %+v", old, r)
+		f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: action})
+		f.mustApply(ControlRotation{testID(99), VerbRollback})
+		if r := f.advanceRotation(); r.State != RotationDone || r.Waiting != 0 || r.Dropped != 1 {
+			t.Errorf("%s: %+v", action, r)
 		}
-		if wish := w.domain(tok(1)).Ring().PendingSwitch[keys.RSA2048]; !wish.IsEmergency() || wish.OldKeyAction != old {
-			t.Errorf("%s: what waits is %+v", old, wish)
+		if pending := f.domain(testID(1)).Ring().PendingSwitch[keys.RSA2048]; !pending.IsEmergency() || pending.OldKeyAction != action {
+			t.Errorf("%s: what waits is %+v", action, pending)
 		}
-		w.checkIndexes()
+		f.checkInvariants()
 	}
 }
 
 // TestDrillOfAFleetRevokesNothing in slots either, where an emergency makes room.
-func TestDrillOfAFleetRevokesNothing(t *testing.T) {
-	w := manyOf(t, 4) // two in slots
-	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Drill: true, Total: 4}))
-	w.advance()
+func TestBulkDrillRevokesNothing(t *testing.T) {
+	f := newFixtureWithDomains(t, 4) // two in slots
+	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Drill: true, Total: 4}))
+	f.advanceRotation()
 	for range 2 {
-		w.later(3 * 3600)
-		w.refill()
+		f.advanceClock(3 * 3600)
+		f.refillStandbyKeys()
 	}
-	w.must(StartRotation{tok(98), RotationSpec{Scope: RotationScope{All: true}, Drill: true, OldKeyAction: keys.ActionRetire, Total: 4}})
-	w.advance()
-	r, _ := w.m.Rotations().Get(tok(98))
+	f.mustApply(StartRotation{testID(98), RotationSpec{Scope: RotationScope{All: true}, Drill: true, OldKeyAction: keys.ActionRetire, Total: 4}})
+	f.advanceRotation()
+	r, _ := f.st.Rotations().Get(testID(98))
 	if r.Switched != 4 || r.RevokedForSlot != 0 {
 		t.Errorf("%+v", r)
 	}
 	for i := range uint64(4) {
-		for _, k := range w.domain(tok(i + 1)).Ring().Keys {
+		for _, k := range f.domain(testID(i + 1)).Ring().Keys {
 			if k.Stage == keys.Revoked {
 				t.Errorf("domain %d: %s is revoked", i+1, k.Selector)
 			}
@@ -197,71 +197,71 @@ func TestDrillOfAFleetRevokesNothing(t *testing.T) {
 
 // TestLeakedStoreTakesTheRetiredKeys: they are in the sum of what is exposed, and
 // none of them was revoked for its slot.
-func TestLeakedStoreTakesTheRetiredKeys(t *testing.T) {
-	policy := spec().Policy
-	retires := int64((policy.SignerCacheTTL + policy.RetireInterval) / time.Second)
-	for old, exposed := range map[keys.OldKeyAction]int64{keys.ActionRevoke: 0, keys.ActionRevokeWhenSwitched: int64(keys.DefaultPolicy().EmergencyTimeout.Seconds()), keys.ActionRetire: retires - 6*3600} {
-		w := manyOf(t, 4)
-		w.must(StartRotation{tok(98), RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRetire, Total: 4}})
-		w.must(AdvanceRotation{tok(98)})
+func TestStoreLeakCoversRetiredKeys(t *testing.T) {
+	policy := testPoolSpec().Policy
+	retireDelay := int64((policy.SignerCacheTTL + policy.RetireInterval) / time.Second)
+	for action, exposed := range map[keys.OldKeyAction]int64{keys.ActionRevoke: 0, keys.ActionRevokeWhenSwitched: int64(keys.DefaultPolicy().EmergencyTimeout.Seconds()), keys.ActionRetire: retireDelay - 6*3600} {
+		f := newFixtureWithDomains(t, 4)
+		f.mustApply(StartRotation{testID(98), RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRetire, Total: 4}})
+		f.mustApply(AdvanceRotation{testID(98)})
 		for range 2 {
-			w.later(3 * 3600)
-			w.refill()
+			f.advanceClock(3 * 3600)
+			f.refillStandbyKeys()
 		}
-		w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: old, Total: 4}))
-		if r := w.advance(); r.Waiting != 4 || r.RevokedForSlot != 0 || r.ExposedUntil != w.at+exposed+keys.TTLLong {
-			t.Errorf("%s: %d s from now, want %d: %+v", old, r.ExposedUntil-keys.TTLLong-w.at, exposed, r)
+		f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: action, Total: 4}))
+		if r := f.advanceRotation(); r.Waiting != 4 || r.RevokedForSlot != 0 || r.ExposedUntil != f.now+exposed+keys.TTLLong {
+			t.Errorf("%s: %d s from now, want %d: %+v", action, r.ExposedUntil-keys.TTLLong-f.now, exposed, r)
 		}
 		for i := range uint64(4) {
-			k, _ := w.domain(tok(i + 1)).Ring().KeyByID(1)
-			if (k.Stage == keys.Revoked) != (old == keys.ActionRevoke) || (k.RevokeDeadline != 0) != (old == keys.ActionRevokeWhenSwitched) {
-				t.Errorf("%s: the key of before is %s, until %d", old, k.Stage, k.RevokeDeadline)
+			k, _ := f.domain(testID(i + 1)).Ring().KeyByID(1)
+			if (k.Stage == keys.Revoked) != (action == keys.ActionRevoke) || (k.RevokeDeadline != 0) != (action == keys.ActionRevokeWhenSwitched) {
+				t.Errorf("%s: the key of before is %s, until %d", action, k.Stage, k.RevokeDeadline)
 			}
 		}
-		w.checkIndexes()
+		f.checkInvariants()
 	}
 }
 
 // TestLeakedStoreTakesTheKeysOfDomainsThatLeave, which have no next key: they are
 // published until their floor, and would sign again if the domain came back.
-func TestLeakedStoreTakesTheKeysOfDomainsThatLeave(t *testing.T) {
-	for _, old := range []keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionRevokeWhenSwitched} {
-		w := manyOf(t, 2)
-		w.must(DeleteDomain{ID: tok(1)})
-		w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: old, Total: 2}))
-		if r := w.advance(); r.Skipped != 1 || r.Waiting != 1 {
-			t.Errorf("%s: %+v", old, r)
+func TestStoreLeakCoversDeletingDomains(t *testing.T) {
+	for _, action := range []keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionRevokeWhenSwitched} {
+		f := newFixtureWithDomains(t, 2)
+		f.mustApply(DeleteDomain{ID: testID(1)})
+		f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: action, Total: 2}))
+		if r := f.advanceRotation(); r.Skipped != 1 || r.Waiting != 1 {
+			t.Errorf("%s: %+v", action, r)
 		}
-		k, _ := w.domain(tok(1)).Ring().KeyByID(1)
-		if (k.Stage == keys.Revoked) != (old == keys.ActionRevoke) || (k.RevokeDeadline != 0) != (old == keys.ActionRevokeWhenSwitched) {
-			t.Errorf("%s: %s, until %d", old, k.Stage, k.RevokeDeadline)
+		k, _ := f.domain(testID(1)).Ring().KeyByID(1)
+		if (k.Stage == keys.Revoked) != (action == keys.ActionRevoke) || (k.RevokeDeadline != 0) != (action == keys.ActionRevokeWhenSwitched) {
+			t.Errorf("%s: %s, until %d", action, k.Stage, k.RevokeDeadline)
 		}
-		needs := len(w.domain(tok(1)).Ring().AlgorithmsNeedingKey([]keys.Algorithm{keys.RSA2048}))
-		if (needs == 0) != (old == keys.ActionRetire) {
-			t.Errorf("%s: the domain comes back with %d new keys", old, needs)
+		needed := len(f.domain(testID(1)).Ring().AlgorithmsNeedingKey([]keys.Algorithm{keys.RSA2048}))
+		if (needed == 0) != (action == keys.ActionRetire) {
+			t.Errorf("%s: the domain comes back with %d new keys", action, needed)
 		}
-		w.checkIndexes()
+		f.checkInvariants()
 	}
 }
 
-func TestRotationByHandTurnsAllAlgorithmsOrNone(t *testing.T) {
-	w := twoAlgorithms(t)
-	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.Ed25519, KeyID: 3}})
-	w.refuse(RotateKeys{Domain: tok(1), To: RotateToNext}, apply.KindTooEarly, "key", "not published")
-	if is := w.stageOf(tok(1), 3); is != keys.Standby {
-		t.Errorf("RSA has no next key, and that of Ed25519 is %s", is)
+func TestManualRotationIsAtomicAcrossAlgorithms(t *testing.T) {
+	f := newFixtureWithTwoAlgorithms(t)
+	f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.Ed25519, KeyID: 3}})
+	f.mustReject(RotateKeys{Domain: testID(1), To: RotateToNext}, apply.KindTooEarly, "key", "not published")
+	if stage := f.keyStage(testID(1), 3); stage != keys.Standby {
+		t.Errorf("RSA has no next key, and that of Ed25519 is %s", stage)
 	}
-	r := w.must(RotateKeys{Domain: tok(1), To: RotateToNext, FromSelector: "2601-cccccc"})
-	if len(r.Replaced) != 1 || r.Replaced[0].Algorithm != keys.Ed25519 || r.Replaced[0].Key != 2 || w.stageOf(tok(1), 3) != keys.Active {
+	r := f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext, FromSelector: "2601-cccccc"})
+	if len(r.Replaced) != 1 || r.Replaced[0].Algorithm != keys.Ed25519 || r.Replaced[0].Key != 2 || f.keyStage(testID(1), 3) != keys.Active {
 		t.Errorf("%+v", r)
 	}
-	if again := w.must(RotateKeys{Domain: tok(1), To: RotateToNext, FromSelector: "2601-cccccc"}); again.Changed {
+	if repeated := f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext, FromSelector: "2601-cccccc"}); repeated.Changed {
 		t.Error("the same request rotated twice")
 	}
-	w.must(RotateKeys{Domain: tok(1), To: RotateToPrevious}) // RSA has nothing to go back to
-	if is := w.stageOf(tok(1), 2); is != keys.Active {
-		t.Errorf("after the way back, the first key is %s", is)
+	f.mustApply(RotateKeys{Domain: testID(1), To: RotateToPrevious}) // RSA has nothing to go back to
+	if stage := f.keyStage(testID(1), 2); stage != keys.Active {
+		t.Errorf("after the way back, the first key is %s", stage)
 	}
-	w.refuse(RotateKeys{Domain: tok(1), To: RotateToPrevious}, apply.KindConflict, "domain", "nothing to go back to")
-	w.checkIndexes()
+	f.mustReject(RotateKeys{Domain: testID(1), To: RotateToPrevious}, apply.KindConflict, "domain", "nothing to go back to")
+	f.checkInvariants()
 }

@@ -2,7 +2,7 @@ package state
 
 import "testing"
 
-func TestTheEndOfARotationIsWhatWasExpectedAndThenFollowsFromItsSpeed(t *testing.T) {
+func TestRotationETAExtrapolatesWhenLate(t *testing.T) {
 	r := BulkRotation{StartedAt: 1000, State: RotationRunning, Started: 100, Waiting: 75, Switched: 25, RotationSpec: RotationSpec{Total: 200, ExpectedEndAt: 1600}}
 	if got := r.ETA(1100); got != 1600 {
 		t.Errorf("in time: %d", got)

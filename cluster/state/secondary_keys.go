@@ -8,8 +8,8 @@ const EmergencySecondaryTimeout = 10 * 60
 
 // HidesQueries says whether receivers may ask secondaries for a domain's keys. Nobody counts these queries. So an old
 // key counts as asked for, until the policy's ceiling.
-func (m State) HasUncountedQueries(d *Domain) bool {
-	for s := range m.PlatformConfig().Secondaries() {
+func (st State) HasUncountedQueries(d *Domain) bool {
+	for s := range st.PlatformConfig().Secondaries() {
 		if s.MayBeQueried() && s.ServesKeys(d.Mode) {
 			return true
 		}

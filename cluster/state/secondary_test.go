@@ -14,23 +14,23 @@ import (
 	"authd/zone"
 )
 
-func secondaryKey(label string, fill byte) *nodes.Secret {
+func fakeTSIGSecret(label string, fill byte) *nodes.Secret {
 	return &nodes.Secret{Name: platform.SecondarySecretName(label), Sealed: bytes.Repeat([]byte{fill}, keys.SealedOverhead+32)}
 }
 
-func secondaryOf(label, address string) platform.PutSecondary {
-	return platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Secret: secondaryKey(label, 1), ServesDelegated: false, SignsZones: false, Notify: nil}
+func newPutSecondary(label, address string) platform.PutSecondary {
+	return platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Secret: fakeTSIGSecret(label, 1), ServesDelegated: false, SignsZones: false, Notify: nil}
 }
 
 // platformSet is what a platform zone answers for a name and type, as text.
-func platformSet(t *testing.T, m State, apex, owner string, typ zone.Type) string {
+func platformRRsetText(t *testing.T, st State, apex, owner string, typ zone.Type) string {
 	t.Helper()
-	p, ok := m.PlatformConfig().ZoneByApex(name(apex))
+	p, ok := st.PlatformConfig().ZoneByApex(mustName(apex))
 	if !ok {
 		t.Fatalf("no platform zone %s", apex)
 	}
 	for _, s := range p.ServedRRsets() {
-		if s.Owner == name(owner) && s.Type == typ {
+		if s.Owner == mustName(owner) && s.Type == typ {
 			return strings.Join(s.Values(), " ")
 		}
 	}
@@ -40,79 +40,79 @@ func platformSet(t *testing.T, m State, apex, owner string, typ zone.Type) strin
 // A secondary runs, and registrars list it, whatever an old backup says. In a new cluster, the backup is all
 // that is known of it.
 func TestRestoreKeepsSecondaries(t *testing.T) {
-	w := newWorld(t)
-	w.must(secondaryOf("removed", "203.0.113.53"))
-	w.must(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")}})
-	backup := w.m
-	w.must(platform.RecordParentStatus{Apex: name("p-dns.test"), HasDS: true, FullySigned: true})
-	w.must(platform.RemoveSecondary{Name: "removed", Immediate: true})
-	w.must(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{{Owner: name("www.p-dns.test"), Type: zone.TypeA}}})
-	w.must(secondaryOf("www", "203.0.113.54"))
-	w.must(secondaryOf("added", "203.0.113.55"))
-	w.must(platform.RecordSecondaryStatus{Name: "added", Listed: new(true)})
-	names := func(m State) (all []string) {
-		for s := range m.PlatformConfig().Secondaries() {
+	f := newFixture(t)
+	f.mustApply(newPutSecondary("removed", "203.0.113.53"))
+	f.mustApply(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")}})
+	backup := f.st
+	f.mustApply(platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, FullySigned: true})
+	f.mustApply(platform.RemoveSecondary{Name: "removed", Immediate: true})
+	f.mustApply(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{{Owner: mustName("www.p-dns.test"), Type: zone.TypeA}}})
+	f.mustApply(newPutSecondary("www", "203.0.113.54"))
+	f.mustApply(newPutSecondary("added", "203.0.113.55"))
+	f.mustApply(platform.RecordSecondaryStatus{Name: "added", Listed: new(true)})
+	names := func(st State) (all []string) {
+		for s := range st.PlatformConfig().Secondaries() {
 			all = append(all, s.Name)
-			if _, ok := m.Nodes().Secret(platform.SecondarySecretName(s.Name)); !ok {
+			if _, ok := st.Nodes().Secret(platform.SecondarySecretName(s.Name)); !ok {
 				t.Errorf("%s has no key", s.Name)
 			}
 		}
-		if want := len(all); want != len(m.Nodes().Secrets()) {
-			t.Errorf("%d secrets for %d secondaries", len(m.Nodes().Secrets()), want)
+		if want := len(all); want != len(st.Nodes().Secrets()) {
+			t.Errorf("%d secrets for %d secondaries", len(st.Nodes().Secrets()), want)
 		}
 		return all
 	}
-	next := succeed(t, backup, w.m, w.m)
+	next := mustRestore(t, backup, f.st, f.st)
 	if got := names(next); !slices.Equal(got, []string{"added"}) {
 		t.Errorf("restored in the same cluster: %v", got)
 	}
-	if got := platformSet(t, next, "p-dns.test", "p-dns.test", zone.TypeNS); !strings.HasSuffix(got, " added.p-dns.test.") {
+	if got := platformRRsetText(t, next, "p-dns.test", "p-dns.test", zone.TypeNS); !strings.HasSuffix(got, " added.p-dns.test.") {
 		t.Errorf("NS records %s", got)
 	}
-	above := func(m State) [2]bool {
-		p, _ := m.PlatformConfig().ZoneByApex(name("p-dns.test"))
+	dnssecStatus := func(st State) [2]bool {
+		p, _ := st.PlatformConfig().ZoneByApex(mustName("p-dns.test"))
 		return [2]bool{p.HasDS && p.DSChangedAt != 0, p.FullySignedSince != 0}
 	}
-	if got := above(next); got != [2]bool{true, true} {
+	if got := dnssecStatus(next); got != [2]bool{true, true} {
 		t.Errorf("the parent has a DS record, and after the restore that is %v", got)
 	}
 	fresh := State{t: new(tables)}
-	if got := names(succeed(t, backup, fresh, fresh)); !slices.Equal(got, []string{"removed"}) {
+	if got := names(mustRestore(t, backup, fresh, fresh)); !slices.Equal(got, []string{"removed"}) {
 		t.Errorf("restored in a new cluster: %v", got)
 	}
 }
 
-func TestNoDomainIsBoundToTheNameOfASecondary(t *testing.T) {
-	w := newWorld(t)
-	w.must(secondaryOf("backup", "203.0.113.53"))
+func TestBoundTargetCannotOverlapSecondary(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newPutSecondary("backup", "203.0.113.53"))
 	for _, owner := range []string{"backup.p-dns.test", "x.y.backup.p-dns.test"} {
-		c := domainOf(tok(1), "first.test", zone.ModeCNAME, "acme")
-		c.BoundTargets.Bounce = name(owner)
-		w.refuse(c, apply.KindConflict, "targets.bounce", "secondary backup")
+		c := newAddDomain(testID(1), "first.test", zone.ModeCNAME, "acme")
+		c.BoundTargets.Bounce = mustName(owner)
+		f.mustReject(c, apply.KindConflict, "targets.bounce", "secondary backup")
 	}
-	bound := domainOf(tok(1), "first.test", zone.ModeCNAME, "acme")
-	bound.BoundTargets.Bounce = name("rp.mail.p-dns.test")
-	w.must(bound)
-	w.refuse(secondaryOf("mail", "203.0.113.54"), apply.KindConflict, "name", tok(1).String())
-	w.refuse(secondaryOf(tok(7).String(), "203.0.113.54"), apply.KindInvalid, "name", "ID")
+	bound := newAddDomain(testID(1), "first.test", zone.ModeCNAME, "acme")
+	bound.BoundTargets.Bounce = mustName("rp.mail.p-dns.test")
+	f.mustApply(bound)
+	f.mustReject(newPutSecondary("mail", "203.0.113.54"), apply.KindConflict, "name", testID(1).String())
+	f.mustReject(newPutSecondary(testID(7).String(), "203.0.113.54"), apply.KindInvalid, "name", "ID")
 }
 
-func TestSerialIsRaisedPastAnother(t *testing.T) {
-	w := newWorld(t)
-	serial := func() uint32 { p, _ := w.m.PlatformConfig().ZoneByApex(name("p-dns.test")); return p.Serial }
-	had := serial()
-	if w.must(RaiseSerial{name("p-dns.test"), had - 1}).Changed || serial() != had {
+func TestRaiseSerial(t *testing.T) {
+	f := newFixture(t)
+	serial := func() uint32 { p, _ := f.st.PlatformConfig().ZoneByApex(mustName("p-dns.test")); return p.Serial }
+	initial := serial()
+	if f.mustApply(RaiseSerial{mustName("p-dns.test"), initial - 1}).Changed || serial() != initial {
 		t.Error("raised past an older serial")
 	}
-	w.must(RaiseSerial{name("p-dns.test"), had})
-	if serial() != had+1 {
-		t.Errorf("%d, want %d", serial(), had+1)
+	f.mustApply(RaiseSerial{mustName("p-dns.test"), initial})
+	if serial() != initial+1 {
+		t.Errorf("%d, want %d", serial(), initial+1)
 	}
 	far := serial() + 1<<31 - 1
-	w.must(RaiseSerial{name("p-dns.test"), far})
-	w.must(RaiseSerial{name("p-dns.test"), far})
+	f.mustApply(RaiseSerial{mustName("p-dns.test"), far})
+	f.mustApply(RaiseSerial{mustName("p-dns.test"), far})
 	if serial() != far+1 {
 		t.Errorf("%d, want %d", serial(), far+1)
 	}
-	w.refuse(RaiseSerial{name("nowhere.test"), 1}, apply.KindNotFound, "zone")
+	f.mustReject(RaiseSerial{mustName("nowhere.test"), 1}, apply.KindNotFound, "zone")
 }

@@ -68,49 +68,51 @@ type ObservedRecord struct {
 }
 
 // then is a record after a DNS check that found it as is.
-func (s ObservedRecord) then(is ObservedRecord, at int64) ObservedRecord {
-	if is.Status == StatusUnknown {
+func (s ObservedRecord) updatedBy(next ObservedRecord, at int64) ObservedRecord {
+	if next.Status == StatusUnknown {
 		return s
 	}
-	is.CacheTTL, is.Since, is.CacheExpiry = min(is.CacheTTL, maxCaches), s.Since, s.CacheExpiry
+	next.CacheTTL, next.Since, next.CacheExpiry = min(next.CacheTTL, maxCacheTTL), s.Since, s.CacheExpiry
 	switch {
-	case is.Partial: // what the other servers say instead, the DNS check does not tell
-		is.CacheTTL = max(is.CacheTTL, unknownCaches)
-	case is.Status == StatusFound && is.TXTKeyChecksum == 0 && is.TXTKeyID == 0:
-		is.CacheTTL = 0
+	case next.Partial: // what the other servers say instead, the DNS check does not tell
+		next.CacheTTL = max(next.CacheTTL, assumedCacheTTL)
+	case next.Status == StatusFound && next.TXTKeyChecksum == 0 && next.TXTKeyID == 0:
+		next.CacheTTL = 0
 	}
-	if s.Status == is.Status && s.ProvesOwnership == is.ProvesOwnership && s.Partial == is.Partial && s.TXTKeyID == is.TXTKeyID && s.TXTKeyChecksum == is.TXTKeyChecksum {
-		is.CacheTTL = max(is.CacheTTL, s.CacheTTL)
-		return is
+	if s.Status == next.Status && s.ProvesOwnership == next.ProvesOwnership && s.Partial == next.Partial && s.TXTKeyID == next.TXTKeyID && s.TXTKeyChecksum == next.TXTKeyChecksum {
+		next.CacheTTL = max(next.CacheTTL, s.CacheTTL)
+		return next
 	}
 	if s.Status == StatusUnknown {
-		s.CacheTTL = unknownCaches
+		s.CacheTTL = assumedCacheTTL
 	}
 	if s.CacheTTL > 0 {
-		is.CacheExpiry = max(s.CacheExpiry, at+int64(s.CacheTTL)+keys.ClockMargin)
+		next.CacheExpiry = max(s.CacheExpiry, at+int64(s.CacheTTL)+keys.ClockMargin)
 	}
-	if !s.bad() || !is.bad() {
-		is.Since = at
+	if !s.isMissingOrWrong() || !next.isMissingOrWrong() {
+		next.Since = at
 	}
-	return is
+	return next
 }
 
 // bad says whether the record is known not to work.
-func (s ObservedRecord) bad() bool { return s.Status == StatusMissing || s.Status == StatusWrong }
+func (s ObservedRecord) isMissingOrWrong() bool {
+	return s.Status == StatusMissing || s.Status == StatusWrong
+}
 
 const (
 	// lostAfter is how long, in seconds, all records that can prove a domain must have been gone
 	// until it is lost. Customers move to another DNS provider at weekends.
-	lostAfter = 72 * 3600
+	lostTimeout = 72 * 3600
 	// silentFor is how long, in seconds, nobody can be asked about a domain until it is degraded.
-	silentFor = 24 * 3600
+	unreachableTimeout = 24 * 3600
 	// maxCaches bounds how long, in seconds, an answer may wait in a cache: a week, as BIND has it.
-	maxCaches = 7 * 24 * 3600
+	maxCacheTTL = 7 * 24 * 3600
 	// unknownCaches is for how many seconds caches may keep what stood there before the first DNS check:
 	// most likely nothing, for as long as most zones say.
-	unknownCaches = 3600
+	assumedCacheTTL = 3600
 	// maxDenied bounds Domain.Denied, in seconds: by default, no resolver keeps for longer that there is no such name.
-	maxDenied = 3 * 3600
+	maxAggressiveNSECTTL = 3 * 3600
 )
 
 // Slots is how many slots each algorithm has, in mode cname: 2 or 3.
@@ -124,14 +126,14 @@ func (d *Domain) SlotCount() int {
 // SeenCount is how many records Seen has, once somebody has checked.
 func (d *Domain) ObservedCount() int {
 	if d.NeedsWildcard() {
-		return d.minSeenCount() + 1
+		return d.minObservedCount() + 1
 	}
-	return d.minSeenCount()
+	return d.minObservedCount()
 }
 
 // minSeenCount returns the number of records in Seen without the wildcard, which is last. After a
 // change of the pool, Seen may lack the wildcard's entry or keep one that is no longer used.
-func (d *Domain) minSeenCount() int {
+func (d *Domain) minObservedCount() int {
 	if d.Mode == zone.ModeCNAME {
 		return len(d.Targets.Keys) + 2 // the bounce and the click host
 	}
@@ -139,31 +141,31 @@ func (d *Domain) minSeenCount() int {
 }
 
 // proofs are the records that can prove the domain: the delegation, or those of keys.
-func (d *Domain) proofs() []ObservedRecord {
+func (d *Domain) proofRecords() []ObservedRecord {
 	return d.Observed[:min(len(d.Observed), max(1, len(d.Targets.Keys)))]
 }
 
 // Unseen says whether the domain is verified only because somebody imported it with its key. No DNS check has found its records yet.
 func (d *Domain) IsVerifiedByImportOnly() bool {
-	return slices.ContainsFunc(d.proofs(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.Since == 0 })
+	return slices.ContainsFunc(d.proofRecords(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.Since == 0 })
 }
 
 // shown says whether the customer's DNS shows that the domain's tenant may use the name.
-func (d *Domain) shown() bool {
-	return slices.ContainsFunc(d.proofs(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.ProvesOwnership })
+func (d *Domain) hasOwnershipProof() bool {
+	return slices.ContainsFunc(d.proofRecords(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.ProvesOwnership })
 }
 
 // FoundForeign says whether the customer's DNS has keys for the domain, and none of them shows that its tenant may use the name: the
 // private keys are elsewhere, or the keys have ended.
 func (d *Domain) HasOnlyForeignKeys() bool {
-	return !d.shown() && slices.ContainsFunc(d.proofs(), func(s ObservedRecord) bool { return s.Status == StatusFound })
+	return !d.hasOwnershipProof() && slices.ContainsFunc(d.proofRecords(), func(s ObservedRecord) bool { return s.Status == StatusFound })
 }
 
 // VisibleAt is from when on all receivers see the records that prove the domain, in seconds since 1970; 0: since they are
 // there. Until then, no key signs, and the domain is not ready.
 func (d *Domain) VisibleAt() (at int64) {
-	for _, s := range d.proofs() {
-		if visible := d.visibleAt(s); s.Status == StatusFound && s.ProvesOwnership && (at == 0 || visible < at) {
+	for _, s := range d.proofRecords() {
+		if visible := d.recordVisibleAt(s); s.Status == StatusFound && s.ProvesOwnership && (at == 0 || visible < at) {
 			at = visible
 		}
 	}
@@ -171,7 +173,7 @@ func (d *Domain) VisibleAt() (at int64) {
 }
 
 // visibleAt is when the last cache forgets that there was no such name; 0: no cache says that without having asked.
-func (d *Domain) visibleAt(s ObservedRecord) int64 {
+func (d *Domain) recordVisibleAt(s ObservedRecord) int64 {
 	if d.AggressiveNSECTTL == 0 || s.Status != StatusFound {
 		return 0
 	}
@@ -179,9 +181,9 @@ func (d *Domain) visibleAt(s ObservedRecord) int64 {
 }
 
 // badSince is since when none of the records that can prove the domain is found; 0: one is.
-func (d *Domain) badSince() (since int64) {
-	for _, s := range d.proofs() {
-		if !s.bad() {
+func (d *Domain) proofsMissingSince() (since int64) {
+	for _, s := range d.proofRecords() {
+		if !s.isMissingOrWrong() {
 			return 0
 		}
 		since = max(since, s.Since)
@@ -190,57 +192,57 @@ func (d *Domain) badSince() (since int64) {
 }
 
 // seenByKeys is what the keys in the domain's ring go by.
-func (d *Domain) seenByKeys(ring keys.Ring) keys.Observed {
-	seen := keys.Observed{Checked: true}
+func (d *Domain) observedForRing(ring keys.Ring) keys.Observed {
+	observed := keys.Observed{Checked: true}
 	for _, s := range d.Observed {
-		seen.ChangedAt = max(seen.ChangedAt, s.Since)
+		observed.ChangedAt = max(observed.ChangedAt, s.Since)
 	}
-	of := func(s ObservedRecord) keys.ObservedRecord {
-		return keys.ObservedRecord{Found: s.Status == StatusFound, TXTKeyID: s.TXTKeyID, CacheClearAt: s.CacheExpiry, VisibleAt: d.visibleAt(s)}
+	convert := func(s ObservedRecord) keys.ObservedRecord {
+		return keys.ObservedRecord{Found: s.Status == StatusFound, TXTKeyID: s.TXTKeyID, CacheClearAt: s.CacheExpiry, VisibleAt: d.recordVisibleAt(s)}
 	}
 	if d.Mode != zone.ModeCNAME {
 		if len(d.Observed) > 0 {
-			seen.Records[0][0] = of(d.Observed[0])
+			observed.Records[0][0] = convert(d.Observed[0])
 		}
-		return seen
+		return observed
 	}
 	slots := d.SlotCount()
-	seen.NumSlots = uint8(slots)
-	for _, p := range d.down {
-		seen.ChangedAt = max(seen.ChangedAt, p.UnresolvableSince)
+	observed.NumSlots = uint8(slots)
+	for _, p := range d.unresolvableZones {
+		observed.ChangedAt = max(observed.ChangedAt, p.UnresolvableSince)
 	}
 	for i := range min(len(d.Observed), len(d.Targets.Keys)) {
 		row := 0
 		if d.Algorithms[i/slots] == keys.Ed25519 {
 			row = 1
 		}
-		r := of(d.Observed[i])
-		if k, ok := ring.ActiveKey(d.Algorithms[i/slots]); d.Observed[i].Partial && (!ok || k.Selector != d.slotLabel(i)) {
+		r := convert(d.Observed[i])
+		if k, ok := ring.ActiveKey(d.Algorithms[i/slots]); d.Observed[i].Partial && (!ok || k.Selector != d.slotLabelAt(i)) {
 			r.Found = false
 		}
 		// A pasted key stands in the customer's DNS, and leads nowhere.
-		if r.TXTKeyID == 0 && slices.ContainsFunc(d.down, func(p *platform.Zone) bool { return p.Number == d.Targets.Keys[i].Platform }) {
+		if r.TXTKeyID == 0 && slices.ContainsFunc(d.unresolvableZones, func(p *platform.Zone) bool { return p.Number == d.Targets.Keys[i].Platform }) {
 			r = keys.ObservedRecord{PlatformZoneDown: r.Found}
 		}
-		seen.Records[row][i%slots] = r
+		observed.Records[row][i%slots] = r
 	}
-	return seen
+	return observed
 }
 
 // allFound is Seen of a domain whose records all count as found.
-func (d *Domain) allFound(at int64) []ObservedRecord {
-	seen := make([]ObservedRecord, d.ObservedCount())
-	for i := range seen {
-		seen[i] = ObservedRecord{Status: StatusFound, ProvesOwnership: i < max(1, len(d.Targets.Keys)), Since: at}
+func (d *Domain) assumeAllFound(at int64) []ObservedRecord {
+	observed := make([]ObservedRecord, d.ObservedCount())
+	for i := range observed {
+		observed[i] = ObservedRecord{Status: StatusFound, ProvesOwnership: i < max(1, len(d.Targets.Keys)), Since: at}
 	}
-	return seen
+	return observed
 }
 
 // noteDNSCheck takes in what a DNS check found, and what follows for the domain.
-func (w domainRules) noteDNSCheck(c RecordDNSCheck) Result {
-	old, r := w.existing(c.ID)
+func (w domainRules) recordDNSCheck(c RecordDNSCheck) Result {
+	old, r := w.requireDomain(c.ID)
 	if r != nil {
-		return refused(r)
+		return rejected(r)
 	}
 	result := Result{ID: c.ID}
 	if slices.ContainsFunc(c.Records, func(s ObservedRecord) bool { return s.Status > StatusWrong }) || c.Misconfiguration > MisconfigurationFound {
@@ -251,13 +253,13 @@ func (w domainRules) noteDNSCheck(c RecordDNSCheck) Result {
 		result.Rejection = apply.Stale("domain", "%s has %d records by now, not %d: check again", apply.QuoteName(old.Name), old.ObservedCount(), len(c.Records))
 		return result
 	}
-	w.cause.asked = c.Servers
-	d, changed := old.checked(c, w.time)
+	w.eventCtx.queriedServers = c.Servers
+	d, changed := old.afterCheck(c, w.time)
 	if !changed {
-		result.Changed = w.remind(old)
+		result.Changed = w.remindIfRecordDue(old)
 		return result
 	}
-	result.Rejection = w.keepChecked(old, d)
+	result.Rejection = w.storeChecked(old, d)
 	result.Changed = result.Rejection == nil
 	return result
 }
@@ -267,7 +269,7 @@ func (d *Domain) IsChangedByCheck(c RecordDNSCheck, at int64) bool {
 	if len(c.Records) != d.ObservedCount() {
 		return false
 	}
-	_, changed := d.checked(c, at)
+	_, changed := d.afterCheck(c, at)
 	return changed
 }
 
@@ -276,21 +278,21 @@ func (d *Domain) StateAfterCheck(c RecordDNSCheck, at int64) DomainState {
 	if len(c.Records) != d.ObservedCount() {
 		return d.State
 	}
-	next, _ := d.checked(c, at)
+	next, _ := d.afterCheck(c, at)
 	return next.State
 }
 
 // checked is the domain after a DNS check.
-func (d *Domain) checked(c RecordDNSCheck, at int64) (*Domain, bool) {
-	next, seen := *d, make([]ObservedRecord, len(c.Records))
-	copy(seen, d.Observed)
-	for i, is := range c.Records {
-		now := seen[i].then(is, at)
-		if seen[i].Since == 0 && seen[i].Status == StatusFound && is.Status == StatusFound { // it was there when the domain was imported
-			now.Since = d.CreatedAt - 1
+func (d *Domain) afterCheck(c RecordDNSCheck, at int64) (*Domain, bool) {
+	next, observed := *d, make([]ObservedRecord, len(c.Records))
+	copy(observed, d.Observed)
+	for i, result := range c.Records {
+		merged := observed[i].updatedBy(result, at)
+		if observed[i].Since == 0 && observed[i].Status == StatusFound && result.Status == StatusFound { // it was there when the domain was imported
+			merged.Since = d.CreatedAt - 1
 		}
-		if now != seen[i] {
-			seen[i], next.Observed = now, seen
+		if merged != observed[i] {
+			observed[i], next.Observed = merged, observed
 		}
 	}
 	answered := slices.ContainsFunc(c.Records, func(s ObservedRecord) bool { return s.Status != StatusUnknown })
@@ -307,9 +309,9 @@ func (d *Domain) checked(c RecordDNSCheck, at int64) (*Domain, bool) {
 		next.ZoneLabels = min(c.ZoneLabels, uint8(d.Name.NumLabels()))
 	}
 	if c.AggressiveNSECTTL != 0 {
-		next.AggressiveNSECTTL = min(c.AggressiveNSECTTL, maxDenied)
+		next.AggressiveNSECTTL = min(c.AggressiveNSECTTL, maxAggressiveNSECTTL)
 	}
-	next.settle(c.PointsToOtherTenant, at)
+	next.updateState(c.PointsToOtherTenant, at)
 	if next.State != DomainPending {
 		next.Misconfigured = false
 	} else if c.Misconfiguration != MisconfigurationUnknown {
@@ -323,41 +325,41 @@ func (d *Domain) checked(c RecordDNSCheck, at int64) (*Domain, bool) {
 func (d *Domain) IsUnresolvable() bool { return d.State == DomainDegraded && d.UnreachableSince != 0 }
 
 // settle gives the domain the state that follows from what was seen.
-func (d *Domain) settle(elsewhere bool, at int64) {
-	silent := d.UnreachableSince != 0 && d.UnreachableSince+silentFor <= at
+func (d *Domain) updateState(pointsToOtherTenant bool, at int64) {
+	unreachable := d.UnreachableSince != 0 && d.UnreachableSince+unreachableTimeout <= at
 	switch {
 	case d.State == DomainDeleting:
-	case d.shown() && !silent:
+	case d.hasOwnershipProof() && !unreachable:
 		d.State = DomainVerified
 	case d.State == DomainVerified:
 		d.State = DomainDegraded
 	}
-	if bad := d.badSince(); d.State == DomainDegraded && bad != 0 && (elsewhere || bad+lostAfter <= at) {
+	if missingSince := d.proofsMissingSince(); d.State == DomainDegraded && missingSince != 0 && (pointsToOtherTenant || missingSince+lostTimeout <= at) {
 		d.State = DomainLost
 	}
 }
 
 // keepChecked stores a domain after a DNS check. A delegated one that is verified now may take its zone
 // from another tenant's.
-func (w domainRules) keepChecked(old, d *Domain) *apply.Rejection {
-	var losers []*Domain
-	if d.State == DomainVerified && !old.owns() {
+func (w domainRules) storeChecked(old, d *Domain) *apply.Rejection {
+	var displaced []*Domain
+	if d.State == DomainVerified && !old.ownsZone() {
 		if d.Mode == zone.ModeDelegated {
-			overruled, r := w.overruled(d)
+			superseded, r := w.supersededZones(d)
 			if r != nil {
 				return r
 			}
-			w.disownAll(overruled)
-			w.disownForeign(d)
+			w.unverifyAll(superseded)
+			w.unverifyForeignDomains(d)
 		} else if old.State == DomainPending || old.State == DomainLost {
-			if r := w.checkFreshProof(d); r != nil {
+			if r := w.checkProofNotCached(d); r != nil {
 				return r
 			}
 		}
 		if d.VerifiedAt == 0 {
 			d.VerifiedAt, d.DeleteAt = w.time, 0
 		}
-		losers = w.takeZone(d)
+		displaced = w.takeOverZone(d)
 	}
 	if d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 && old.State == DomainPending {
 		// A cache that denies the delegation finds neither this key nor the next one. So the next one need not wait for it.
@@ -366,48 +368,48 @@ func (w domainRules) keepChecked(old, d *Domain) *apply.Rejection {
 		d.Observed[0].CacheExpiry = 0
 	}
 	d.Observed = w.skipRecordCacheWait(d.Observed)
-	was, is := old.Ring(), d.Ring()
+	oldRing, ring := old.Ring(), d.Ring()
 	if old.VerifiedAt == 0 && d.VerifiedAt != 0 {
 		if d.Mode == zone.ModeDelegated {
-			is = is.SkipCacheWait()
+			ring = ring.SkipCacheWait()
 		}
-		is = w.visibleFirst(d, w.copiedFirst(d, is, 0))
+		ring = w.awaitDelegationVisible(d, w.awaitSecondaries(d, ring, 0))
 	}
 	if d.State == DomainVerified {
-		is = w.renewShared(is.ActivateFirstKeys(w.time, w.policy(d)))
-		is = w.skipKeyCacheWait(is)
+		ring = w.renewSharedKeys(ring.ActivateFirstKeys(w.time, w.policy(d)))
+		ring = w.skipKeyCacheWait(ring)
 	}
-	if !sameStages(was, is) || d.Mode == zone.ModeDelegated && d.VerifiedAt != old.VerifiedAt {
-		touched(d)
-		branch, err := w.render(d, is)
+	if !sameStages(oldRing, ring) || d.Mode == zone.ModeDelegated && d.VerifiedAt != old.VerifiedAt {
+		bumpSerial(d)
+		answers, err := w.render(d, ring)
 		if err != nil {
 			return apply.Invalid("domain", "%v", err)
 		}
-		d.Answers = branch
-		is.Observed = d.seenByKeys(is)
-	} else if len(was.PendingSwitch) != len(is.PendingSwitch) {
-		d.Answers = old.Answers.WithSerialAndAttachment(d.Serial, is.AppendEncoded(make([]byte, 0, usualRing)))
+		d.Answers = answers
+		ring.Observed = d.observedForRing(ring)
+	} else if len(oldRing.PendingSwitch) != len(ring.PendingSwitch) {
+		d.Answers = old.Answers.WithSerialAndAttachment(d.Serial, ring.AppendEncoded(make([]byte, 0, typicalRingSize)))
 	}
-	w.disownAll(losers)
-	w.trackKeys(d.ID, was, is)
-	w.countPasted(old, d, was, is)
-	w.tally(was, is)
-	w.exposure(d, was, is)
-	asks := w.wantRecord(old, d, was, is)
-	w.put(old, d, is)
-	w.tellDomain(checkEvent(old, d, was, is), d)
-	w.tellKeys(d, was, is)
-	if asks {
-		w.tellNeedsRecord(d, is)
+	w.unverifyAll(displaced)
+	w.updateKeyIndex(d.ID, oldRing, ring)
+	w.updatePastedCounts(old, d, oldRing, ring)
+	w.updateRotationCounts(oldRing, ring)
+	w.updateRotationExposure(d, oldRing, ring)
+	needsReminder := w.updateRecordRequest(old, d, oldRing, ring)
+	w.scheduleAndStore(old, d, ring)
+	w.emitDomainEvent(dnsCheckEventType(old, d, oldRing, ring), d)
+	w.emitKeyEvents(d, oldRing, ring)
+	if needsReminder {
+		w.emitNeedsRecord(d, ring)
 	}
 	return nil
 }
 
 // renewShared replaces an imported key that other domains have too as soon as the customer's DNS lets another one sign: whoever steals
 // it can sign for all of them.
-func (w domainRules) renewShared(ring keys.Ring) keys.Ring {
+func (w domainRules) renewSharedKeys(ring keys.Ring) keys.Ring {
 	for _, k := range ring.SigningKeys() {
-		if !k.Imported || ring.NeedsCustomerRecord(k.Algorithm) || w.keys.next(hashOfKey(k.Payload)) == "" {
+		if !k.Imported || ring.NeedsCustomerRecord(k.Algorithm) || w.publicKeys.firstSharer(hashPublicKey(k.Payload)) == "" {
 			continue
 		}
 		if next, err := ring.RequestRotation(k.Algorithm); err == nil {
@@ -418,8 +420,8 @@ func (w domainRules) renewShared(ring keys.Ring) keys.Ring {
 }
 
 // visibleFirst has the key of a delegated domain wait until all receivers see the delegation. With CNAMEs, no key signs yet.
-func (w domainRules) visibleFirst(d *Domain, ring keys.Ring) keys.Ring {
-	if d.Mode != zone.ModeDelegated || d.VisibleAt() <= w.time || !signs(ring) {
+func (w domainRules) awaitDelegationVisible(d *Domain, ring keys.Ring) keys.Ring {
+	if d.Mode != zone.ModeDelegated || d.VisibleAt() <= w.time || !hasActiveKey(ring) {
 		return ring
 	}
 	if len(ring.PendingSwitch) > 0 { // the key was to be replaced, perhaps because it was stolen: the next one signs first
@@ -429,9 +431,9 @@ func (w domainRules) visibleFirst(d *Domain, ring keys.Ring) keys.Ring {
 }
 
 // checkEvent is the type of the event that tells of a DNS check.
-func checkEvent(old, d *Domain, was, ring keys.Ring) string {
+func dnsCheckEventType(old, d *Domain, oldRing, ring keys.Ring) string {
 	switch {
-	case !old.ready(was) && d.ready(ring):
+	case !old.isReady(oldRing) && d.isReady(ring):
 		return "domain.verified"
 	case old.State == d.State, d.State == DomainVerified: // "domain.verified" follows with the first key that can sign
 		return "domain.dns_changed"
@@ -443,18 +445,18 @@ func checkEvent(old, d *Domain, was, ring keys.Ring) string {
 
 // ready says whether mail from a domain with these keys can be signed and verified. Programs wait for that moment, however it comes.
 // So whatever changes a domain's state or its keys tells "domain.verified" then: with checkEvent, or with tellReady.
-func (d *Domain) ready(ring keys.Ring) bool {
-	return d != nil && d.State == DomainVerified && signs(ring)
+func (d *Domain) isReady(ring keys.Ring) bool {
+	return d != nil && d.State == DomainVerified && hasActiveKey(ring)
 }
 
 // tellReady tells that a domain is ready, if it was not with its old state and keys. old is nil for a tenant that did not have it.
-func (w *writer) tellReady(old, d *Domain, was, ring keys.Ring) {
-	if !old.ready(was) && d.ready(ring) {
-		w.tellDomain("domain.verified", d)
+func (w *writer) emitIfReady(old, d *Domain, oldRing, ring keys.Ring) {
+	if !old.isReady(oldRing) && d.isReady(ring) {
+		w.emitDomainEvent("domain.verified", d)
 	}
 }
 
 // signs says whether a key of a ring signs.
-func signs(ring keys.Ring) bool {
+func hasActiveKey(ring keys.Ring) bool {
 	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool { return k.Stage == keys.Active })
 }

@@ -17,480 +17,480 @@ import (
 const hour = 3600
 
 // aliased is a world with a domain in mode cname of acme, which nobody has checked yet.
-func aliased(t testing.TB) (*world, ID) {
-	w := unverified(t)
-	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
-	return w, tok(1)
+func newFixtureWithPendingCNAMEDomain(t testing.TB) (*fixture, ID) {
+	f := newVerifyingFixture(t)
+	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
+	return f, testID(1)
 }
 
-func (w *world) requireState(id ID, want DomainState) {
-	w.t.Helper()
-	if got := w.domain(id).State; got != want {
-		w.t.Fatalf("domain %s is %s, want %s", id, got, want)
+func (f *fixture) mustHaveState(id ID, want DomainState) {
+	f.t.Helper()
+	if got := f.domain(id).State; got != want {
+		f.t.Fatalf("domain %s is %s, want %s", id, got, want)
 	}
 }
 
-func TestDomainIsVerifiedOnceOneRecordProvesIt(t *testing.T) {
-	w, id := aliased(t)
-	w.must(w.seen(id, StatusMissing))
-	w.requireState(id, DomainPending)
-	bounce := w.seen(id, StatusMissing, StatusMissing, StatusMissing, StatusFound, StatusFound)
-	w.must(bounce)
-	w.requireState(id, DomainPending)
-	w.later(hour)
-	w.must(w.seen(id, StatusMissing, StatusFound, StatusMissing, StatusFound, StatusFound))
-	if d := w.domain(id); d.State != DomainVerified || d.VerifiedAt != w.at || d.DeleteAt != 0 {
+func TestOneKeyRecordVerifiesDomain(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
+	f.mustApply(f.newDNSCheck(id, StatusMissing))
+	f.mustHaveState(id, DomainPending)
+	bounce := f.newDNSCheck(id, StatusMissing, StatusMissing, StatusMissing, StatusFound, StatusFound)
+	f.mustApply(bounce)
+	f.mustHaveState(id, DomainPending)
+	f.advanceClock(hour)
+	f.mustApply(f.newDNSCheck(id, StatusMissing, StatusFound, StatusMissing, StatusFound, StatusFound))
+	if d := f.domain(id); d.State != DomainVerified || d.VerifiedAt != f.now || d.DeleteAt != 0 {
 		t.Errorf("%+v", d)
 	}
-	w.checkIndexes()
+	f.checkInvariants()
 }
 
 // A record may work and show nothing of the tenant: anybody can name another's address or key.
-func TestRecordThatProvesNothingVerifiesNothing(t *testing.T) {
-	w, id := aliased(t)
-	dnsCheck := w.seen(id)
+func TestRecordsWithoutOwnershipProofDoNotVerify(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
+	dnsCheck := f.newDNSCheck(id)
 	for i := range dnsCheck.Records {
 		dnsCheck.Records[i].ProvesOwnership = false
 	}
-	w.must(dnsCheck)
-	w.requireState(id, DomainPending)
+	f.mustApply(dnsCheck)
+	f.mustHaveState(id, DomainPending)
 	// A domain that was verified is not lost while its records work.
-	w.prove(id)
-	w.must(dnsCheck)
-	w.requireState(id, DomainDegraded)
-	w.later(100 * day)
-	w.must(dnsCheck)
-	w.requireState(id, DomainDegraded)
+	f.verifyDomain(id)
+	f.mustApply(dnsCheck)
+	f.mustHaveState(id, DomainDegraded)
+	f.advanceClock(100 * day)
+	f.mustApply(dnsCheck)
+	f.mustHaveState(id, DomainDegraded)
 }
 
-func TestDomainWithoutItsRecordsIsLostAfterThreeDays(t *testing.T) {
+func TestDomainLostAfterThreeDaysWithoutRecords(t *testing.T) {
 	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
-		w := unverified(t)
-		w.must(domainOf(tok(1), "send.customer.test", mode, "acme"))
-		id := tok(1)
-		w.prove(id)
-		w.later(day)
-		bad := w.at
-		w.must(w.seen(id, StatusMissing))
-		w.requireState(id, DomainDegraded)
-		w.later(2 * day)
-		w.must(w.seen(id, StatusWrong)) // they were never found in between
-		w.at = bad + lostAfter - 1
-		if w.domain(id).IsChangedByCheck(w.seen(id, StatusWrong), w.at) {
+		f := newVerifyingFixture(t)
+		f.mustApply(newAddDomain(testID(1), "send.customer.test", mode, "acme"))
+		id := testID(1)
+		f.verifyDomain(id)
+		f.advanceClock(day)
+		missingSince := f.now
+		f.mustApply(f.newDNSCheck(id, StatusMissing))
+		f.mustHaveState(id, DomainDegraded)
+		f.advanceClock(2 * day)
+		f.mustApply(f.newDNSCheck(id, StatusWrong)) // they were never found in between
+		f.now = missingSince + lostTimeout - 1
+		if f.domain(id).IsChangedByCheck(f.newDNSCheck(id, StatusWrong), f.now) {
 			t.Fatal("a DNS check changes something a second before three days have passed")
 		}
-		w.later(1)
-		w.must(w.seen(id, StatusWrong))
-		w.requireState(id, DomainLost)
-		if d := w.domain(id); w.m.CanSign(d) || d.DeleteAt != 0 {
+		f.advanceClock(1)
+		f.mustApply(f.newDNSCheck(id, StatusWrong))
+		f.mustHaveState(id, DomainLost)
+		if d := f.domain(id); f.st.CanSign(d) || d.DeleteAt != 0 {
 			t.Errorf("a lost domain signs, or ends: %+v", d)
 		}
 		if mode == zone.ModeDelegated {
-			if _, ok := w.served(id, "send.customer.test", zone.TypeMX); !ok {
+			if _, ok := f.servedRRset(id, "send.customer.test", zone.TypeMX); !ok {
 				t.Error("the zone of a lost domain is not answered, and nobody else has it")
 			}
 		}
-		w.checkIndexes()
-		w.later(day)
-		w.prove(id)
-		if d := w.domain(id); d.State != DomainVerified || d.VerifiedAt != start {
+		f.checkInvariants()
+		f.advanceClock(day)
+		f.verifyDomain(id)
+		if d := f.domain(id); d.State != DomainVerified || d.VerifiedAt != startTime {
 			t.Errorf("%+v", d)
 		}
-		w.checkIndexes()
+		f.checkInvariants()
 	}
 }
 
-func TestOneRecordThatIsFoundAgainEndsTheWaitForTheLoss(t *testing.T) {
-	w, id := aliased(t)
-	w.prove(id)
-	w.must(w.seen(id, StatusMissing))
-	w.later(2 * day)
-	w.must(w.seen(id, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing))
-	w.requireState(id, DomainVerified)
-	w.later(2 * day)
-	w.must(w.seen(id, StatusMissing))
-	w.requireState(id, DomainDegraded)
-	w.later(lostAfter - 1)
-	w.must(w.seen(id, StatusMissing))
-	w.requireState(id, DomainDegraded)
-	w.later(1)
-	w.must(w.seen(id, StatusMissing))
-	w.requireState(id, DomainLost)
+func TestFoundRecordResetsLostTimeout(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
+	f.verifyDomain(id)
+	f.mustApply(f.newDNSCheck(id, StatusMissing))
+	f.advanceClock(2 * day)
+	f.mustApply(f.newDNSCheck(id, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing))
+	f.mustHaveState(id, DomainVerified)
+	f.advanceClock(2 * day)
+	f.mustApply(f.newDNSCheck(id, StatusMissing))
+	f.mustHaveState(id, DomainDegraded)
+	f.advanceClock(lostTimeout - 1)
+	f.mustApply(f.newDNSCheck(id, StatusMissing))
+	f.mustHaveState(id, DomainDegraded)
+	f.advanceClock(1)
+	f.mustApply(f.newDNSCheck(id, StatusMissing))
+	f.mustHaveState(id, DomainLost)
 }
 
-func TestRecordsThatLeadToAnotherTenantLoseTheDomainAtOnce(t *testing.T) {
-	w, id := aliased(t)
-	dnsCheck := w.seen(id, StatusWrong)
+func TestDomainLostWhenRecordsPointToOtherTenant(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
+	dnsCheck := f.newDNSCheck(id, StatusWrong)
 	dnsCheck.PointsToOtherTenant = true
-	w.must(dnsCheck)
-	w.requireState(id, DomainPending) // it was never verified
-	w.prove(id)
-	partly := w.seen(id, StatusWrong, StatusFound, StatusUnknown, StatusUnknown, StatusUnknown)
-	partly.PointsToOtherTenant = true
-	w.must(partly)
-	w.requireState(id, DomainVerified)
-	w.must(dnsCheck)
-	w.requireState(id, DomainLost)
+	f.mustApply(dnsCheck)
+	f.mustHaveState(id, DomainPending) // it was never verified
+	f.verifyDomain(id)
+	partial := f.newDNSCheck(id, StatusWrong, StatusFound, StatusUnknown, StatusUnknown, StatusUnknown)
+	partial.PointsToOtherTenant = true
+	f.mustApply(partial)
+	f.mustHaveState(id, DomainVerified)
+	f.mustApply(dnsCheck)
+	f.mustHaveState(id, DomainLost)
 }
 
-func TestUnresolvableDomainIsDegradedAndSignsOn(t *testing.T) {
-	w, id := aliased(t)
-	w.prove(id)
-	dnsCheck := w.seen(id, StatusUnknown)
-	dnsCheck.UnreachableSince = w.at
-	w.later(hour)
-	w.must(dnsCheck)
-	w.requireState(id, DomainVerified)
-	w.later(day - hour - 1)
-	dnsCheck.UnreachableSince = w.at // another leader, which heard nobody since then
-	if w.domain(id).IsChangedByCheck(dnsCheck, w.at) {
+func TestUnresolvableDomainDegradesButKeepsSigning(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
+	f.verifyDomain(id)
+	dnsCheck := f.newDNSCheck(id, StatusUnknown)
+	dnsCheck.UnreachableSince = f.now
+	f.advanceClock(hour)
+	f.mustApply(dnsCheck)
+	f.mustHaveState(id, DomainVerified)
+	f.advanceClock(day - hour - 1)
+	dnsCheck.UnreachableSince = f.now // another leader, which heard nobody since then
+	if f.domain(id).IsChangedByCheck(dnsCheck, f.now) {
 		t.Error("it is degraded before a day has passed")
 	}
-	w.later(1)
-	w.must(dnsCheck)
-	w.requireState(id, DomainDegraded)
-	if d := w.domain(id); !d.IsUnresolvable() || !w.m.CanSign(d) || !d.IsVerifiable() {
+	f.advanceClock(1)
+	f.mustApply(dnsCheck)
+	f.mustHaveState(id, DomainDegraded)
+	if d := f.domain(id); !d.IsUnresolvable() || !f.st.CanSign(d) || !d.IsVerifiable() {
 		t.Errorf("%+v", d)
 	}
-	w.later(100 * day)
-	w.must(dnsCheck)
-	w.requireState(id, DomainDegraded)
-	w.must(w.seen(id, StatusUnknown))
-	w.requireState(id, DomainDegraded)
-	w.must(w.seen(id, StatusUnknown, StatusFound)) // somebody answers, and says nothing new
-	w.requireState(id, DomainVerified)
+	f.advanceClock(100 * day)
+	f.mustApply(dnsCheck)
+	f.mustHaveState(id, DomainDegraded)
+	f.mustApply(f.newDNSCheck(id, StatusUnknown))
+	f.mustHaveState(id, DomainDegraded)
+	f.mustApply(f.newDNSCheck(id, StatusUnknown, StatusFound)) // somebody answers, and says nothing new
+	f.mustHaveState(id, DomainVerified)
 }
 
-func TestDNSCheckThatFindsOutNothingChangesNothing(t *testing.T) {
-	w, id := aliased(t)
+func TestInconclusiveDNSCheckChangesNothing(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
 	for _, before := range [][]RecordStatus{{StatusUnknown}, {StatusMissing}, {StatusFound}, {StatusWrong}, {StatusFound, StatusWrong, StatusMissing}} {
-		w.must(w.seen(id, before...))
-		w.later(hour)
-		dnsCheck := w.seen(id, StatusUnknown)
+		f.mustApply(f.newDNSCheck(id, before...))
+		f.advanceClock(hour)
+		dnsCheck := f.newDNSCheck(id, StatusUnknown)
 		dnsCheck.ScopeLabels = 0
-		if w.domain(id).IsChangedByCheck(dnsCheck, w.at) || w.must(dnsCheck).Changed {
+		if f.domain(id).IsChangedByCheck(dnsCheck, f.now) || f.mustApply(dnsCheck).Changed {
 			t.Errorf("after %v it changed something", before)
 		}
 	}
 }
 
-func TestDNSCheckOfRecordsOfAnotherTimeIsRefused(t *testing.T) {
-	w, id := aliased(t)
-	dnsCheck := w.seen(id)
+func TestDNSCheckWithWrongRecordCountIsStale(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
+	dnsCheck := f.newDNSCheck(id)
 	dnsCheck.Records = dnsCheck.Records[1:]
-	w.refuse(dnsCheck, apply.KindStale, "domain", "check again")
-	if w.domain(id).IsChangedByCheck(dnsCheck, w.at) {
+	f.mustReject(dnsCheck, apply.KindStale, "domain", "check again")
+	if f.domain(id).IsChangedByCheck(dnsCheck, f.now) {
 		t.Error("the leader would propose it")
 	}
-	dnsCheck.ID = tok(9)
-	w.refuse(dnsCheck, apply.KindNotFound, "domain")
+	dnsCheck.ID = testID(9)
+	f.mustReject(dnsCheck, apply.KindNotFound, "domain")
 }
 
-func TestLostDomainIsInNobodysWay(t *testing.T) {
-	w := unverified(t)
-	old := w.claim(1, "send.customer.test", "acme")
-	w.prove(old)
-	w.must(w.seen(old, StatusMissing))
-	x, y := w.claim(2, "x.send.customer.test", "zeta"), w.claim(3, "y.send.customer.test", "zeta")
-	w.later(lostAfter)
-	w.must(w.seen(old, StatusMissing))
-	w.prove(x)
-	w.prove(y)
-	w.checkIndexes()
-	w.prove(old) // its delegation is back, so those below it are not
-	w.requireState(x, DomainLost)
-	w.requireState(y, DomainLost)
+func TestLostDomainDoesNotBlockSubzones(t *testing.T) {
+	f := newVerifyingFixture(t)
+	old := f.addDelegated(1, "send.customer.test", "acme")
+	f.verifyDomain(old)
+	f.mustApply(f.newDNSCheck(old, StatusMissing))
+	x, y := f.addDelegated(2, "x.send.customer.test", "zeta"), f.addDelegated(3, "y.send.customer.test", "zeta")
+	f.advanceClock(lostTimeout)
+	f.mustApply(f.newDNSCheck(old, StatusMissing))
+	f.verifyDomain(x)
+	f.verifyDomain(y)
+	f.checkInvariants()
+	f.verifyDomain(old) // its delegation is back, so those below it are not
+	f.mustHaveState(x, DomainLost)
+	f.mustHaveState(y, DomainLost)
 }
 
-func TestLeavingAndRestoringInEachState(t *testing.T) {
+func TestDeleteAndRestoreDomainInEachState(t *testing.T) {
 	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
 		for _, c := range []struct {
-			what   string
-			before func(*world, ID)
-			meant  func(*world, ID) // while it leaves
-			want   DomainState
+			name          string
+			before        func(*fixture, ID)
+			whileDeleting func(*fixture, ID) // while it leaves
+			want          DomainState
 		}{
-			{"pending", func(w *world, id ID) {}, nil, DomainPending},
-			{"pending, found meanwhile", func(w *world, id ID) {}, func(w *world, id ID) { w.prove(id) }, DomainPending},
-			{"verified", func(w *world, id ID) { w.prove(id) }, nil, DomainDegraded},
-			{"verified, missing meanwhile", func(w *world, id ID) { w.prove(id) }, func(w *world, id ID) { w.must(w.seen(id, StatusMissing)) }, DomainDegraded},
-			{"verified, missing for long", func(w *world, id ID) { w.prove(id); w.must(w.seen(id, StatusMissing)) }, func(w *world, id ID) { w.later(4 * day) }, DomainLost},
-			{"degraded, found meanwhile", func(w *world, id ID) { w.prove(id); w.must(w.seen(id, StatusMissing)) }, func(w *world, id ID) { w.prove(id) }, DomainDegraded},
-			{"lost", func(w *world, id ID) {
-				w.prove(id)
-				w.must(w.seen(id, StatusMissing))
-				w.later(lostAfter)
-				w.must(w.seen(id, StatusMissing))
+			{"pending", func(f *fixture, id ID) {}, nil, DomainPending},
+			{"pending, found meanwhile", func(f *fixture, id ID) {}, func(f *fixture, id ID) { f.verifyDomain(id) }, DomainPending},
+			{"verified", func(f *fixture, id ID) { f.verifyDomain(id) }, nil, DomainDegraded},
+			{"verified, missing meanwhile", func(f *fixture, id ID) { f.verifyDomain(id) }, func(f *fixture, id ID) { f.mustApply(f.newDNSCheck(id, StatusMissing)) }, DomainDegraded},
+			{"verified, missing for long", func(f *fixture, id ID) { f.verifyDomain(id); f.mustApply(f.newDNSCheck(id, StatusMissing)) }, func(f *fixture, id ID) { f.advanceClock(4 * day) }, DomainLost},
+			{"degraded, found meanwhile", func(f *fixture, id ID) { f.verifyDomain(id); f.mustApply(f.newDNSCheck(id, StatusMissing)) }, func(f *fixture, id ID) { f.verifyDomain(id) }, DomainDegraded},
+			{"lost", func(f *fixture, id ID) {
+				f.verifyDomain(id)
+				f.mustApply(f.newDNSCheck(id, StatusMissing))
+				f.advanceClock(lostTimeout)
+				f.mustApply(f.newDNSCheck(id, StatusMissing))
 			}, nil, DomainPending},
 		} {
-			t.Run(fmt.Sprint(mode, " ", c.what), func(t *testing.T) {
-				w := unverified(t)
-				id := tok(1)
-				w.must(domainOf(id, "send.customer.test", mode, "acme"))
-				c.before(w, id)
-				w.must(DeleteDomain{ID: id})
-				w.checkIndexes()
-				if c.meant != nil {
-					c.meant(w, id)
-					w.requireState(id, DomainDeleting)
-					w.checkIndexes()
+			t.Run(fmt.Sprint(mode, " ", c.name), func(t *testing.T) {
+				f := newVerifyingFixture(t)
+				id := testID(1)
+				f.mustApply(newAddDomain(id, "send.customer.test", mode, "acme"))
+				c.before(f, id)
+				f.mustApply(DeleteDomain{ID: id})
+				f.checkInvariants()
+				if c.whileDeleting != nil {
+					c.whileDeleting(f, id)
+					f.mustHaveState(id, DomainDeleting)
+					f.checkInvariants()
 				}
-				w.must(RestoreDomain{ID: id})
-				w.requireState(id, c.want)
-				w.checkIndexes()
-				w.prove(id)
-				w.requireState(id, DomainVerified)
-				w.checkIndexes()
+				f.mustApply(RestoreDomain{ID: id})
+				f.mustHaveState(id, c.want)
+				f.checkInvariants()
+				f.verifyDomain(id)
+				f.mustHaveState(id, DomainVerified)
+				f.checkInvariants()
 			})
 		}
 	}
 }
 
 // What stood at a name before lives on in caches, for as long as it said.
-func TestRecordIsClearOnceCachesHaveForgottenWhatWasThere(t *testing.T) {
-	w, id := aliased(t)
-	dnsCheck := func(caches uint32, s RecordStatus, key uint32) ObservedRecord {
+func TestCacheExpiryCoversPreviousAnswers(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
+	dnsCheck := func(ttl uint32, s RecordStatus, key uint32) ObservedRecord {
 		t.Helper()
-		c := w.seen(id, s)
+		c := f.newDNSCheck(id, s)
 		for i := range c.Records {
-			c.Records[i].CacheTTL = caches
+			c.Records[i].CacheTTL = ttl
 			if c.Records[i].TXTKeyID = key; key != 0 {
 				c.Records[i].TXTKeyChecksum = 7
 			}
 		}
-		w.must(c)
-		return w.domain(id).Observed[1]
+		f.mustApply(c)
+		return f.domain(id).Observed[1]
 	}
-	w.prove(id)
-	if s := w.domain(id).Observed[1]; s.CacheExpiry != w.at+unknownCaches+keys.ClockMargin {
-		t.Errorf("found by the first DNS check, it is clear %d s later", s.CacheExpiry-w.at)
+	f.verifyDomain(id)
+	if s := f.domain(id).Observed[1]; s.CacheExpiry != f.now+assumedCacheTTL+keys.ClockMargin {
+		t.Errorf("found by the first DNS check, it is clear %d s later", s.CacheExpiry-f.now)
 	}
-	w.later(10 * day)
+	f.advanceClock(10 * day)
 	dnsCheck(2*day, StatusWrong, 0)
-	w.later(hour)
-	gone := w.at
+	f.advanceClock(hour)
+	removedAt := f.now
 	dnsCheck(60, StatusMissing, 0)
-	w.later(60)
-	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != gone+2*day+keys.ClockMargin || s.Since != w.at {
-		t.Errorf("clear at %d, want %d, when the last cache forgets the wrong record", s.CacheExpiry, gone+2*day)
+	f.advanceClock(60)
+	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != removedAt+2*day+keys.ClockMargin || s.Since != f.now {
+		t.Errorf("clear at %d, want %d, when the last cache forgets the wrong record", s.CacheExpiry, removedAt+2*day)
 	}
-	w.later(10 * day)
+	f.advanceClock(10 * day)
 	dnsCheck(300, StatusMissing, 0)
-	w.later(hour)
+	f.advanceClock(hour)
 	dnsCheck(5*hour, StatusMissing, 0) // the zone says another time now
-	w.later(hour)
-	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != w.at+5*hour+keys.ClockMargin {
-		t.Errorf("clear %d s after it was found", s.CacheExpiry-w.at)
+	f.advanceClock(hour)
+	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+5*hour+keys.ClockMargin {
+		t.Errorf("clear %d s after it was found", s.CacheExpiry-f.now)
 	}
 	// A pasted key is replaced by an alias.
-	w.later(10 * day)
+	f.advanceClock(10 * day)
 	dnsCheck(7*hour, StatusFound, 2)
-	w.later(day)
-	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != w.at+7*hour+keys.ClockMargin {
-		t.Errorf("clear %d s after the pasted key went", s.CacheExpiry-w.at)
+	f.advanceClock(day)
+	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+7*hour+keys.ClockMargin {
+		t.Errorf("clear %d s after the pasted key went", s.CacheExpiry-f.now)
 	}
-	w.later(30 * day)
+	f.advanceClock(30 * day)
 	dnsCheck(1<<31, StatusMissing, 0)
-	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != w.at+maxCaches+keys.ClockMargin {
-		t.Errorf("clear %d s after an answer that counts for years", s.CacheExpiry-w.at)
+	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+maxCacheTTL+keys.ClockMargin {
+		t.Errorf("clear %d s after an answer that counts for years", s.CacheExpiry-f.now)
 	}
-	if seen := w.domain(id).Ring().Observed; !seen.Checked || seen.Records[0][1] != (keys.ObservedRecord{Found: true, CacheClearAt: w.at + maxCaches + keys.ClockMargin}) {
-		t.Errorf("the ring is told %+v", seen)
+	if observed := f.domain(id).Ring().Observed; !observed.Checked || observed.Records[0][1] != (keys.ObservedRecord{Found: true, CacheClearAt: f.now + maxCacheTTL + keys.ClockMargin}) {
+		t.Errorf("the ring is told %+v", observed)
 	}
 }
 
 // The leader proposes a DNS check only if it changes something, and finds that out beforehand.
-func TestDNSCheckChangesIsWhatTheMachineSays(t *testing.T) {
-	changed, same := 0, 0
+func TestIsChangedByCheckAgreesWithApply(t *testing.T) {
+	changed, unchanged := 0, 0
 	rapid.Check(t, func(t *rapid.T) {
-		m := Empty()
-		at, index := int64(start), uint64(0)
+		st := Empty()
+		at, index := int64(startTime), uint64(0)
 		apply := func(c Command) Result {
 			index++
-			next, results, _ := m.Apply(index, []Entry{{At: at, Actor: "leader", Reason: "drawn", Command: c}})
-			m = next
+			next, results, _ := st.Apply(index, []Entry{{At: at, Actor: "leader", Reason: "drawn", Command: c}})
+			st = next
 			return results[0]
 		}
-		for _, c := range founding() {
+		for _, c := range bootstrapCommands() {
 			apply(c)
 		}
 		apply(SetSettings{Settings: Settings{ClusterID: "test"}})
-		apply(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
-		apply(domainOf(tok(2), "send.customer.test", zone.ModeDelegated, "zeta"))
-		g := generator{t: t}
+		apply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
+		apply(newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "zeta"))
+		g := commandGenerator{t: t}
 		for range 20 {
 			at += rapid.SampledFrom([]int64{1, hour, day, 3 * day}).Draw(t, "later")
-			c := g.dnsCheck(m).(RecordDNSCheck)
-			d, ok := m.Domain(c.ID)
+			c := g.dnsCheck(st).(RecordDNSCheck)
+			d, ok := st.Domain(c.ID)
 			if !ok {
 				continue
 			}
 			want := d.IsChangedByCheck(c, at)
 			if r := apply(c); r.Rejection == nil && r.Changed != want {
-				t.Fatalf("DNSCheckChanges says %t, and the machine: %s", want, r.text())
+				t.Fatalf("DNSCheckChanges says %t, and the machine: %s", want, r.describe())
 			} else if r.Rejection != nil && want {
-				t.Fatalf("refused, though it would change something: %s", r.text())
+				t.Fatalf("refused, though it would change something: %s", r.describe())
 			}
 			if want {
 				changed++
 			} else {
-				same++
+				unchanged++
 			}
-			if again, _ := m.Domain(c.ID); again.IsChangedByCheck(c, at) {
-				t.Fatalf("the same DNS check changes something again: %+v after %+v", c, again.Observed)
+			if after, _ := st.Domain(c.ID); after.IsChangedByCheck(c, at) {
+				t.Fatalf("the same DNS check changes something again: %+v after %+v", c, after.Observed)
 			}
 		}
 	})
-	if changed == 0 || same == 0 {
-		t.Errorf("%d DNS checks changed something, %d did not", changed, same)
+	if changed == 0 || unchanged == 0 {
+		t.Errorf("%d DNS checks changed something, %d did not", changed, unchanged)
 	}
 }
 
 // Half of the receivers would not find a key that begins to sign where one of two name servers is outdated.
-func TestSigningDoesNotMoveToARecordThatIsThereInPart(t *testing.T) {
-	w, id := aliased(t)
-	w.prove(id)
-	finds := func() (active, standby bool) {
-		ring := w.domain(id).Ring()
+func TestPartialRecordBlocksKeySwitch(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
+	f.verifyDomain(id)
+	resolvable := func() (active, standby bool) {
+		ring := f.domain(id).Ring()
 		return ring.IsResolvable(ring.Keys[0]), ring.IsResolvable(ring.Keys[1])
 	}
-	dnsCheck := w.seen(id)
+	dnsCheck := f.newDNSCheck(id)
 	for i := range dnsCheck.Records {
 		dnsCheck.Records[i].Partial = true
 	}
-	w.must(dnsCheck)
-	if active, standby := finds(); !active || standby {
+	f.mustApply(dnsCheck)
+	if active, standby := resolvable(); !active || standby {
 		t.Errorf("with one outdated name server, the key that signs is found: %t, the next one: %t", active, standby)
 	}
-	w.requireState(id, DomainVerified)
-	w.prove(id)
-	if active, standby := finds(); !active || !standby {
+	f.mustHaveState(id, DomainVerified)
+	f.verifyDomain(id)
+	if active, standby := resolvable(); !active || !standby {
 		t.Errorf("afterwards, the key that signs is found: %t, the next one: %t", active, standby)
 	}
 }
 
-func TestWhatWasSeenSurvivesEncoding(t *testing.T) {
-	w, id := aliased(t)
-	dnsCheck := w.seen(id, StatusFound, StatusMissing, StatusWrong, StatusUnknown, StatusFound)
-	dnsCheck.ScopeLabels, dnsCheck.UnreachableSince = 1, start
+func TestObservationsSurviveSnapshot(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
+	dnsCheck := f.newDNSCheck(id, StatusFound, StatusMissing, StatusWrong, StatusUnknown, StatusFound)
+	dnsCheck.ScopeLabels, dnsCheck.UnreachableSince = 1, startTime
 	dnsCheck.Records[0].TXTKeyID, dnsCheck.Records[0].TXTKeyChecksum, dnsCheck.Records[0].Partial = 1, 1<<32-1, true
 	dnsCheck.Records[1].CacheTTL, dnsCheck.Records[2].CacheTTL = 60, 1<<31
-	w.must(dnsCheck)
-	top := name("customer.test")
-	w.must(PatchDomain{ID: id, SigningScope: &top})
-	want := w.domain(id)
-	again, err := ReadSnapshot(bytes.NewReader(snapshot(t, w.m)))
+	f.mustApply(dnsCheck)
+	scope := mustName("customer.test")
+	f.mustApply(PatchDomain{ID: id, SigningScope: &scope})
+	want := f.domain(id)
+	reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, _ := again.Domain(id); !reflect.DeepEqual(got, want) {
+	if got, _ := reloaded.Domain(id); !reflect.DeepEqual(got, want) {
 		t.Errorf("read as\n%+v\nwant\n%+v", got, want)
 	}
-	if want.Observed[0].TXTKeyID != 1 || !want.Observed[0].Partial || want.Observed[2].CacheTTL != maxCaches || want.ScopeLabels != 1 || want.ScopeLimitLabels != 2 || want.UnreachableSince != start {
+	if want.Observed[0].TXTKeyID != 1 || !want.Observed[0].Partial || want.Observed[2].CacheTTL != maxCacheTTL || want.ScopeLabels != 1 || want.ScopeLimitLabels != 2 || want.UnreachableSince != startTime {
 		t.Errorf("%+v", want)
 	}
 }
 
 // A million customers who added their records at once cost few bytes each.
-func TestRecordsThatWereAllFoundAtOnceAreShort(t *testing.T) {
+func TestIdenticalObservationsEncodeCompactly(t *testing.T) {
 	d := &Domain{Mode: zone.ModeCNAME}
-	none := len(d.appendTo(nil))
+	baseSize := len(d.appendTo(nil))
 	for range 5 {
-		d.Observed = append(d.Observed, ObservedRecord{Status: StatusFound, ProvesOwnership: true, Since: start, CacheExpiry: start + hour})
+		d.Observed = append(d.Observed, ObservedRecord{Status: StatusFound, ProvesOwnership: true, Since: startTime, CacheExpiry: startTime + hour})
 	}
-	if n := len(d.appendTo(nil)) - none; n > 5+11 {
+	if n := len(d.appendTo(nil)) - baseSize; n > 5+11 {
 		t.Errorf("%d bytes", n)
 	}
 }
 
 // A former agency lets its domain leave, and restores it when the customer's records are another's. What DNS checks saw
 // before may no longer be so, and must not have the agency's key sign the customer's mail.
-func TestRestoredDomainIsVerifiedByANewDNSCheck(t *testing.T) {
-	w, agency := aliased(t)
-	w.prove(agency)
-	w.later(day)
-	w.must(domainOf(tok(2), "customer.test", zone.ModeCNAME, "zeta"))
-	w.prove(tok(2))
-	w.must(DeleteDomain{ID: agency})
-	w.later(10 * day)
-	w.must(RestoreDomain{ID: agency})
-	w.requireState(agency, DomainDegraded)
-	w.requireSigner("customer.test", AnySender(), tok(2))
-	w.prove(agency)
-	w.requireState(agency, DomainVerified)
-	if !w.domain(agency).IsVerifiable() {
+func TestRestoredDomainNeedsNewDNSCheck(t *testing.T) {
+	f, agency := newFixtureWithPendingCNAMEDomain(t)
+	f.verifyDomain(agency)
+	f.advanceClock(day)
+	f.mustApply(newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "zeta"))
+	f.verifyDomain(testID(2))
+	f.mustApply(DeleteDomain{ID: agency})
+	f.advanceClock(10 * day)
+	f.mustApply(RestoreDomain{ID: agency})
+	f.mustHaveState(agency, DomainDegraded)
+	f.checkSigningDomain("customer.test", AnySender(), testID(2))
+	f.verifyDomain(agency)
+	f.mustHaveState(agency, DomainVerified)
+	if !f.domain(agency).IsVerifiable() {
 		t.Error("receivers cannot verify what it signs")
 	}
-	w.checkIndexes()
+	f.checkInvariants()
 }
 
 // If one of the two platform zones does not resolve, each domain signs by the other.
-func TestSigningMovesAtOnceToTheRecordThatIsFound(t *testing.T) {
-	w, id := aliased(t)
-	w.prove(id)
-	w.later(10 * day)
-	w.runDue()
-	if k, _ := w.domain(id).Ring().ActiveKey(keys.RSA2048); k.Selector != "k1" {
+func TestKeySwitchesWhenActiveRecordDisappears(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
+	f.verifyDomain(id)
+	f.advanceClock(10 * day)
+	f.runDueTasks()
+	if k, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048); k.Selector != "k1" {
 		t.Fatalf("it signs with %s", k.Selector)
 	}
-	w.must(w.seen(id, StatusMissing, StatusFound, StatusMissing, StatusMissing, StatusFound))
-	w.requireState(id, DomainVerified)
-	w.runDue()
-	d := w.domain(id)
+	f.mustApply(f.newDNSCheck(id, StatusMissing, StatusFound, StatusMissing, StatusMissing, StatusFound))
+	f.mustHaveState(id, DomainVerified)
+	f.runDueTasks()
+	d := f.domain(id)
 	if k, _ := d.Ring().ActiveKey(keys.RSA2048); k.Selector != "k2" || !d.IsVerifiable() {
 		t.Errorf("it signs with %s", k.Selector)
 	}
-	w.checkIndexes()
+	f.checkInvariants()
 }
 
 // Where the customer added one record alone, the key that signs stays, and the rotation waits.
-func TestSigningNeverMovesToARecordThatIsMissing(t *testing.T) {
-	w, id := aliased(t)
-	w.must(w.seen(id, StatusFound, StatusMissing))
+func TestKeyNeverSwitchesToMissingRecord(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
+	f.mustApply(f.newDNSCheck(id, StatusFound, StatusMissing))
 	for range 20 {
-		w.later(30 * day)
-		w.runDue()
-		if k, ok := w.domain(id).Ring().ActiveKey(keys.RSA2048); !ok || k.ID != 1 {
+		f.advanceClock(30 * day)
+		f.runDueTasks()
+		if k, ok := f.domain(id).Ring().ActiveKey(keys.RSA2048); !ok || k.ID != 1 {
 			t.Fatalf("key %d at %s signs", k.ID, k.Selector)
 		}
 	}
-	w.prove(id)
-	w.later(day)
-	w.runDue()
-	w.later(2 * day)
-	w.runDue()
-	if k, _ := w.domain(id).Ring().ActiveKey(keys.RSA2048); k.ID == 1 {
+	f.verifyDomain(id)
+	f.advanceClock(day)
+	f.runDueTasks()
+	f.advanceClock(2 * day)
+	f.runDueTasks()
+	if k, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048); k.ID == 1 {
 		t.Error("the rotation does not go on by itself")
 	}
 }
 
 // One entry in the log moves all domains' signing to the platform zone that resolvers find.
-func TestSigningLeavesAPlatformZoneThatDoesNotResolve(t *testing.T) {
-	w, id := aliased(t)
-	w.prove(id)
-	w.later(10 * day)
-	w.runDue()
-	w.must(platform.RecordZoneStatus{Apex: name("p-dns.test"), Unresolvable: true})
-	for w.m.IsRescheduling() {
-		w.must(Reschedule{})
+func TestKeySwitchesAwayFromUnresolvableZone(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
+	f.verifyDomain(id)
+	f.advanceClock(10 * day)
+	f.runDueTasks()
+	f.mustApply(platform.RecordZoneStatus{Apex: mustName("p-dns.test"), Unresolvable: true})
+	for f.st.IsRescheduling() {
+		f.mustApply(Reschedule{})
 	}
-	w.checkIndexes()
-	w.runDue()
-	if k, _ := w.domain(id).Ring().ActiveKey(keys.RSA2048); k.Selector != "k2" {
+	f.checkInvariants()
+	f.runDueTasks()
+	if k, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048); k.Selector != "k2" {
 		t.Errorf("it signs with %s", k.Selector)
 	}
-	w.requireState(id, DomainVerified)
-	w.must(platform.RecordZoneStatus{Apex: name("p-dns.test"), Unresolvable: false})
-	w.checkIndexes()
+	f.mustHaveState(id, DomainVerified)
+	f.mustApply(platform.RecordZoneStatus{Apex: mustName("p-dns.test"), Unresolvable: false})
+	f.checkInvariants()
 }
 
 // Another version may know more. What this one cannot store must not reach its memory, which would not decode.
-func TestDNSCheckWithAnUnknownStatusIsRefused(t *testing.T) {
-	w, id := aliased(t)
+func TestDNSCheckRejectsInvalidStatus(t *testing.T) {
+	f, id := newFixtureWithPendingCNAMEDomain(t)
 	for _, status := range []RecordStatus{16, StatusWrong + 1, 255} {
-		dnsCheck := w.seen(id)
+		dnsCheck := f.newDNSCheck(id)
 		dnsCheck.Records[1] = ObservedRecord{Status: status, CacheTTL: hour}
-		w.refuse(dnsCheck, apply.KindInvalid, "records")
+		f.mustReject(dnsCheck, apply.KindInvalid, "records")
 	}
-	w.requireState(id, DomainPending)
+	f.mustHaveState(id, DomainPending)
 }

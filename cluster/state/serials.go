@@ -16,84 +16,84 @@ import (
 
 // serialMargin is how far a serial jumps where nobody knows which ones were shown: after a restore or a recovery. In
 // seconds it is twelve days.
-const serialMargin = 1 << 20
+const serialJumpMargin = 1 << 20
 
 // before is what one log entry found, of what it changed.
-type before struct {
-	at       int64 // of the last command that was not refused
-	branches map[ID]zone.Answers
-	zones    map[uint32]*zone.Platform
-	pools    map[uint32]*platform.Pool
-	past     map[uint32]uint32 // serials that those of platform zones are to pass, by RaiseSerial
+type entryBaseline struct {
+	at         int64 // of the last command that was not refused
+	answers    map[ID]zone.Answers
+	zones      map[uint32]*zone.Platform
+	pools      map[uint32]*platform.Pool
+	minSerials map[uint32]uint32 // serials that those of platform zones are to pass, by RaiseSerial
 }
 
 // keepFirst notes what was there when the log entry began. Where no log entry is applied, the map is nil.
-func keepFirst[K comparable, V any](m map[K]V, key K, was V) {
+func setIfAbsent[K comparable, V any](m map[K]V, key K, old V) {
 	if m == nil {
 		return
 	}
-	if _, noted := m[key]; !noted {
-		m[key] = was
+	if _, ok := m[key]; !ok {
+		m[key] = old
 	}
 }
 
 func (w *writer) beginEntry() {
-	if w.before.branches == nil {
-		w.before = before{0, make(map[ID]zone.Answers), make(map[uint32]*zone.Platform), make(map[uint32]*platform.Pool), make(map[uint32]uint32)}
+	if w.baseline.answers == nil {
+		w.baseline = entryBaseline{0, make(map[ID]zone.Answers), make(map[uint32]*zone.Platform), make(map[uint32]*platform.Pool), make(map[uint32]uint32)}
 	}
-	clear(w.before.branches)
-	clear(w.before.zones)
-	clear(w.before.pools)
-	clear(w.before.past)
+	clear(w.baseline.answers)
+	clear(w.baseline.zones)
+	clear(w.baseline.pools)
+	clear(w.baseline.minSerials)
 }
 
 // raiseSerials ends a log entry: it raises the serials of the platform zones that have other records now.
 func (w *writer) raiseSerials() {
 	changed := make(map[uint32]bool)
-	for number, was := range w.before.zones {
-		if is, ok := w.zones.ZoneByNumber(number); ok && !is.Answers().SameRecords(was) {
+	for number, old := range w.baseline.zones {
+		if cur, ok := w.platformConfig.ZoneByNumber(number); ok && !cur.Answers().SameRecords(old) {
 			changed[number] = true
 		}
 	}
-	for number, was := range w.before.pools {
-		if is, ok := w.zones.Pool(was.ID); ok && is.Number == number && !is.SameTargetRecords(was) {
+	for number, old := range w.baseline.pools {
+		if cur, ok := w.platformConfig.Pool(old.ID); ok && cur.Number == number && !cur.SameTargetRecords(old) {
 			// In which zones the pool's domains have names is not counted.
-			for p := range w.zones.AllZones() {
+			for p := range w.platformConfig.AllZones() {
 				changed[p.Number] = changed[p.Number] || p.DomainCount() > 0
 			}
 		}
 	}
 	members := make(map[zone.Name]int) // delegated zones that came (1) or went (-1): one may only have changed hands
-	for id, was := range w.before.branches {
+	for id, old := range w.baseline.answers {
 		r, _ := w.domains.Get(id.key())
-		if was, is := was.Zone(), r.branch.Zone(); was != is {
-			members[was]--
-			members[is]++
+		if oldApex, newApex := old.Zone(), r.answers.Zone(); oldApex != newApex {
+			members[oldApex]--
+			members[newApex]++
 		}
-		for _, number := range zone.ChangedPlatformZones(was, r.branch) {
+		for _, number := range zone.ChangedPlatformZones(old, r.answers) {
 			changed[number] = true
 		}
 	}
 	maps.DeleteFunc(members, func(apex zone.Name, n int) bool { return apex == "" || n == 0 })
-	if catalog := w.zones.CatalogSerial(); catalog != 0 && len(members) > 0 {
-		w.zones.SetCatalogSerial(nextSerial(catalog, w.before.at))
+	if catalog := w.platformConfig.CatalogSerial(); catalog != 0 && len(members) > 0 {
+		w.platformConfig.SetCatalogSerial(nextSerial(catalog, w.baseline.at))
 	}
 	w.setSerials(func(p *platform.Zone) uint32 {
 		serial := p.Serial
 		if changed[p.Number] {
-			serial = nextSerial(serial, w.before.at)
+			serial = nextSerial(serial, w.baseline.at)
 		}
-		if past, ok := w.before.past[p.Number]; ok {
+		if floor, ok := w.baseline.minSerials[p.Number]; ok {
 			// 2^31 - 1 is the most that a serial may rise at once (RFC 1982 section 3.1): another command goes on.
-			serial = laterSerial(serial, p.Serial+min(past-p.Serial+1, 1<<31-1))
+			serial = laterSerial(serial, p.Serial+min(floor-p.Serial+1, 1<<31-1))
 		}
 		return serial
 	})
 }
 
 func (w *writer) setSerials(next func(*platform.Zone) uint32) {
-	for _, number := range w.zones.SetSerials(next) {
-		w.delta.serial(number)
+	for _, number := range w.platformConfig.SetSerials(next) {
+		w.delta.addSerial(number)
 	}
 }
 
@@ -111,41 +111,41 @@ func laterSerial(a, b uint32) uint32 {
 
 // jumpSerials raises the serials of all zones past those that anybody may have seen. was are the zones that
 // these take the place of.
-func (w *writer) jumpSerials(was *tables, at int64) {
+func (w *writer) jumpSerials(live *tables, at int64) {
 	w.setSerials(func(p *platform.Zone) uint32 {
 		serial := laterSerial(p.Serial, uint32(at))
-		if shown, ok := was.zones.ZoneByApex(p.Apex); ok {
-			serial = laterSerial(serial, shown.Serial)
+		if liveZone, ok := live.platformConfig.ZoneByApex(p.Apex); ok {
+			serial = laterSerial(serial, liveZone.Serial)
 		}
-		return serial + serialMargin
+		return serial + serialJumpMargin
 	})
-	own, shown := w.zones.CatalogSerial(), was.zones.CatalogSerial()
-	if own == 0 && shown == 0 {
+	serial, liveSerial := w.platformConfig.CatalogSerial(), live.platformConfig.CatalogSerial()
+	if serial == 0 && liveSerial == 0 {
 		return // nobody copies delegated zones
 	}
-	w.zones.SetCatalogSerial(laterSerial(laterSerial(own, shown), uint32(at)) + serialMargin)
-	for _, p := range slices.Collect(w.zones.Pools()) {
-		w.zones.RaisePoolSerial(w, p.ID, serialMargin)
+	w.platformConfig.SetCatalogSerial(laterSerial(laterSerial(serial, liveSerial), uint32(at)) + serialJumpMargin)
+	for _, p := range slices.Collect(w.platformConfig.Pools()) {
+		w.platformConfig.RaisePoolSerial(w, p.ID, serialJumpMargin)
 	}
 }
 
 // raiseSerial has the serial of a platform zone, or of the catalog, pass another one.
 func (w clusterRules) raiseSerial(c RaiseSerial) Result {
-	if catalog := w.zones.CatalogSerial(); c.Apex == zone.CatalogName && catalog != 0 {
+	if catalog := w.platformConfig.CatalogSerial(); c.Apex == zone.CatalogName && catalog != 0 {
 		if int32(c.ReportedSerial-catalog) < 0 {
-			return same
+			return resultUnchanged
 		}
-		w.zones.SetCatalogSerial(catalog + min(c.ReportedSerial-catalog+1, 1<<31-1))
-		return done
+		w.platformConfig.SetCatalogSerial(catalog + min(c.ReportedSerial-catalog+1, 1<<31-1))
+		return resultChanged
 	}
-	p, ok := w.zones.ZoneByApex(c.Apex)
+	p, ok := w.platformConfig.ZoneByApex(c.Apex)
 	if !ok {
-		return refused(apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex)))
+		return rejected(apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex)))
 	}
-	past, ok := w.before.past[p.Number]
-	if int32(c.ReportedSerial-p.Serial) < 0 || ok && laterSerial(past, c.ReportedSerial) == past {
-		return same
+	floor, ok := w.baseline.minSerials[p.Number]
+	if int32(c.ReportedSerial-p.Serial) < 0 || ok && laterSerial(floor, c.ReportedSerial) == floor {
+		return resultUnchanged
 	}
-	w.before.past[p.Number] = c.ReportedSerial
-	return done
+	w.baseline.minSerials[p.Number] = c.ReportedSerial
+	return resultChanged
 }

@@ -39,63 +39,63 @@ func (s Settings) RequiresVerification(d *Domain) bool {
 }
 
 // Settings are the cluster's settings.
-func (m State) Settings() Settings { return m.tables().settings() }
+func (st State) Settings() Settings { return st.tables().settings() }
 
 func (t *tables) settings() Settings {
 	s := t.ownSettings
-	s.Settings = t.zones.Settings()
+	s.Settings = t.platformConfig.Settings()
 	return s
 }
 
 // Founded says whether the cluster has its first state. Before that, a node knows no token and no domain, because it waits for the
 // other nodes. A cluster that was founded can be without any token: root on a node needs none.
-func (m State) Bootstrapped() bool { return m.tables().ownSettings.ClusterID != "" }
+func (st State) Bootstrapped() bool { return st.tables().ownSettings.ClusterID != "" }
 
 // keepSettings stores all that zones has not.
-func (t *tables) keepSettings(s Settings) {
+func (t *tables) storeOwnSettings(s Settings) {
 	s.Settings = platform.Settings{}
 	t.ownSettings = s
 }
 
 // setSettings replaces the settings.
 func (w clusterRules) setSettings(c SetSettings) Result {
-	was := w.settings()
-	s := apply.Merge(was, c.Base, c.Settings)
+	old := w.settings()
+	s := apply.Merge(old, c.Base, c.Settings)
 	if r := apply.CheckDisplayText("cluster_id", s.ClusterID); r != nil {
-		return refused(r)
+		return rejected(r)
 	}
-	if was.ClusterID != "" && s.ClusterID != was.ClusterID {
-		return refused(apply.Conflict("cluster_id", "this cluster is %s forever: it cannot become %s", apply.Quote(was.ClusterID), apply.Quote(s.ClusterID)))
+	if old.ClusterID != "" && s.ClusterID != old.ClusterID {
+		return rejected(apply.Conflict("cluster_id", "this cluster is %s forever: it cannot become %s", apply.Quote(old.ClusterID), apply.Quote(s.ClusterID)))
 	}
-	if s.Brand != "" && (!plainLabel(s.Brand) || len(s.Brand) > maxBrand) {
-		return refused(apply.Invalid("brand", "%s: want one word of at most %d letters, digits and hyphens", apply.Quote(s.Brand), maxBrand))
+	if s.Brand != "" && (!isValidLabel(s.Brand) || len(s.Brand) > maxBrandLen) {
+		return rejected(apply.Invalid("brand", "%s: want one word of at most %d letters, digits and hyphens", apply.Quote(s.Brand), maxBrandLen))
 	}
 	var r *apply.Rejection
-	if s.FallbackTenant, r = w.rewriteTenant(s.FallbackParent); r != nil {
-		return refused(r)
+	if s.FallbackTenant, r = w.checkFallbackParent(s.FallbackParent); r != nil {
+		return rejected(r)
 	}
-	if s.Settings = s.Settings.WithDerivedPolicy(was.Settings); s == was {
-		return same
+	if s.Settings = s.Settings.WithDerivedPolicy(old.Settings); s == old {
+		return resultUnchanged
 	}
-	if r := w.zones.SetSettings(w, s.Settings); r != nil {
-		return refused(r)
+	if r := w.platformConfig.SetSettings(w, s.Settings); r != nil {
+		return rejected(r)
 	}
-	w.keepSettings(s)
-	w.tellCluster("cluster.changed")
-	return done
+	w.storeOwnSettings(s)
+	w.emitClusterEvent("cluster.changed")
+	return resultChanged
 }
 
-func (w *writer) tellCluster(kind string) {
-	f, is := apply.NewEventData(), w.settings()
-	f.AddString("id", is.ClusterID)
-	f.AddInt("kek_version", int64(w.kek))
-	f.AddBool("verification_off", is.VerificationDisabled)
-	f.AddBool("hidden_nodes", is.HiddenNodes)
-	if is.DMARCReportHost != "" {
-		f.AddString("reports", is.DMARCReportHost.Host())
+func (w *writer) emitClusterEvent(eventType string) {
+	data, s := apply.NewEventData(), w.settings()
+	data.AddString("id", s.ClusterID)
+	data.AddInt("kek_version", int64(w.kekVersion))
+	data.AddBool("verification_off", s.VerificationDisabled)
+	data.AddBool("hidden_nodes", s.HiddenNodes)
+	if s.DMARCReportHost != "" {
+		data.AddString("reports", s.DMARCReportHost.Host())
 	}
-	if is.ACMEDirectoryURL != "" {
-		f.AddString("acme", is.ACMEDirectoryURL)
+	if s.ACMEDirectoryURL != "" {
+		data.AddString("acme", s.ACMEDirectoryURL)
 	}
-	w.Emit(kind, "", f)
+	w.Emit(eventType, "", data)
 }

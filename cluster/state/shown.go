@@ -11,9 +11,9 @@ import (
 const (
 	// maxShown bounds the questions for one command; further changes were published
 	// together with these.
-	maxShown = 16
+	maxChangedQuestions = 16
 	// shownWalk is how many domains are looked at for one that uses a pool.
-	shownWalk = 1000
+	maxPoolSampleScan = 1000
 )
 
 // Shown lists DNS questions whose answers a command changed. Whoever asks them can see whether the
@@ -24,31 +24,31 @@ func ChangedQuestions(before, after State, c Command, r Result) []zone.Question 
 	var list []zone.Question
 	switch c := c.(type) {
 	case SetRecords:
-		list = recordsShown(before, after, c)
+		list = recordQuestions(before, after, c)
 	case platform.PutZone:
-		list = zoneShown(c.Apex)
+		list = zoneQuestions(c.Apex)
 	case platform.RemoveZone:
-		list = zoneShown(c.Apex)
+		list = zoneQuestions(c.Apex)
 	case platform.PutNameServer:
-		list = serverShown(after, c.Label)
+		list = serverQuestions(after, c.Label)
 	case platform.RemoveNameServer:
-		list = serverShown(after, c.Label)
+		list = serverQuestions(after, c.Label)
 	case platform.PutPool:
-		list = poolShown(before, after, c.ID)
+		list = poolQuestions(before, after, c.ID)
 	default:
 		if r.ID != (ID{}) { // the domain concerned
 			list = ChangedDomainQuestions(before, after, r.ID)
 		}
 	}
-	return list[:min(len(list), maxShown)]
+	return list[:min(len(list), maxChangedQuestions)]
 }
 
-func recordsShown(before, after State, c SetRecords) (list []zone.Question) {
+func recordQuestions(before, after State, c SetRecords) (list []zone.Question) {
 	for _, s := range c.Sets {
 		list = append(list, zone.Question{Name: s.Owner, Type: s.Type})
 	}
 	if c.Replace == ReplaceAllTypes {
-		for _, s := range before.tables().recordsOf(c.Apex, c.Domain) {
+		for _, s := range before.tables().extraRecords(c.Apex, c.Domain) {
 			if s.Owner == c.Sets[0].Owner && s.Type != c.Sets[0].Type {
 				list = append(list, zone.Question{Name: s.Owner, Type: s.Type})
 			}
@@ -57,12 +57,12 @@ func recordsShown(before, after State, c SetRecords) (list []zone.Question) {
 	return list
 }
 
-func zoneShown(apex zone.Name) []zone.Question {
+func zoneQuestions(apex zone.Name) []zone.Question {
 	return []zone.Question{{Name: apex, Type: zone.TypeSOA}, {Name: apex, Type: zone.TypeNS}}
 }
 
-func serverShown(m State, label string) []zone.Question {
-	p, ok := m.tables().zones.FirstZone()
+func serverQuestions(st State, label string) []zone.Question {
+	p, ok := st.tables().platformConfig.FirstZone()
 	if !ok {
 		return nil
 	}
@@ -75,13 +75,13 @@ func serverShown(m State, label string) []zone.Question {
 
 // poolShown asks about a domain that uses the pool. Where so few do that shownWalk domains
 // have none, it asks nothing.
-func poolShown(before, after State, id string) []zone.Question {
-	walked := 0
+func poolQuestions(before, after State, id string) []zone.Question {
+	scanned := 0
 	for d := range after.Domains(ID{}) {
 		if d.Pool == id && (d.Mode == zone.ModeCNAME || d.VerifiedAt != 0) {
-			return difference(before.ServedRRsets(d), after.ServedRRsets(d))
+			return differingQuestions(before.ServedRRsets(d), after.ServedRRsets(d))
 		}
-		if walked++; walked == shownWalk {
+		if scanned++; scanned == maxPoolSampleScan {
 			break
 		}
 	}
@@ -91,23 +91,23 @@ func poolShown(before, after State, id string) []zone.Question {
 // DomainShown lists what a domain's answers differ in; with an empty machine before,
 // all of them.
 func ChangedDomainQuestions(before, after State, id ID) []zone.Question {
-	var was, is []zone.RRset
+	var oldSets, newSets []zone.RRset
 	if d, ok := before.Domain(id); ok {
-		was = before.ServedRRsets(d)
+		oldSets = before.ServedRRsets(d)
 	}
 	if d, ok := after.Domain(id); ok {
-		is = after.ServedRRsets(d)
+		newSets = after.ServedRRsets(d)
 	}
-	return difference(was, is)
+	return differingQuestions(oldSets, newSets)
 }
 
 // difference of two lists in canonical order. SOA is not among it: every change
 // raises the serial.
-func difference(was, is []zone.RRset) (list []zone.Question) {
-	for _, one := range [][2][]zone.RRset{{is, was}, {was, is}} {
-		for _, s := range one[0] {
+func differingQuestions(oldSets, newSets []zone.RRset) (list []zone.Question) {
+	for _, sides := range [][2][]zone.RRset{{newSets, oldSets}, {oldSets, newSets}} {
+		for _, s := range sides[0] {
 			q := zone.Question{Name: s.Owner, Type: s.Type}
-			if s.Type != zone.TypeSOA && !slices.ContainsFunc(one[1], func(o zone.RRset) bool { return apply.EqualRRsets(s, o) }) && !slices.Contains(list, q) {
+			if s.Type != zone.TypeSOA && !slices.ContainsFunc(sides[1], func(o zone.RRset) bool { return apply.EqualRRsets(s, o) }) && !slices.Contains(list, q) {
 				list = append(list, q)
 			}
 		}

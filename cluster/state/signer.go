@@ -56,9 +56,9 @@ func (s Sender) AllowsTenant(tenant string) bool {
 func (s Sender) AllowsPool(pool string) bool { return s.AnyPool || slices.Contains(s.Pools, pool) }
 
 // Covers reports whether s matches every tenant and every pool that o matches.
-func (s Sender) Covers(o Sender) bool {
-	tenants := s.AnyTenant || !o.AnyTenant && o.Tenant == s.Tenant
-	pools := s.AnyPool || !o.AnyPool && !slices.ContainsFunc(o.Pools, func(p string) bool { return !s.AllowsPool(p) })
+func (s Sender) Covers(other Sender) bool {
+	tenants := s.AnyTenant || !other.AnyTenant && other.Tenant == s.Tenant
+	pools := s.AnyPool || !other.AnyPool && !slices.ContainsFunc(other.Pools, func(p string) bool { return !s.AllowsPool(p) })
 	return tenants && pools
 }
 
@@ -68,7 +68,7 @@ func (s Sender) Covers(o Sender) bool {
 //
 // Tokens that are limited to a tenant or to pools never get an imported key, because authd cannot
 // know for which other domains that key is published.
-func (m State) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
+func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
 	if t == nil || k.PublicOnly {
 		return false
 	}
@@ -90,14 +90,14 @@ func (m State) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
 		return d.SendingTenant == s.Tenant && s.AllowsPool(d.Pool)
 	}
 	return slices.ContainsFunc(s.Pools, func(id string) bool {
-		p, ok := m.PlatformConfig().Pool(id)
+		p, ok := st.PlatformConfig().Pool(id)
 		return ok && p.CosigningDomain == d.Name && p.CosigningTenant == d.Tenant
 	})
 }
 
 // Signs says whether mail servers get the domain's keys.
-func (m State) CanSign(d *Domain) bool {
-	return (d.State == DomainVerified || d.State == DomainDegraded) && !m.tables().suspended(d)
+func (st State) CanSign(d *Domain) bool {
+	return (d.State == DomainVerified || d.State == DomainDegraded) && !st.tables().isSuspended(d)
 }
 
 // SignsUpTo is the highest name that the domain signs for: its own, or one above it.
@@ -106,11 +106,11 @@ func (d *Domain) SigningScope() zone.Name {
 	if d.ScopeLabels == 0 || d.VerifiedAt == 0 {
 		return d.Name
 	}
-	return above(d.Name, int(top))
+	return ancestorWithLabels(d.Name, int(top))
 }
 
 // above is the name at or above another that has so many labels.
-func above(n zone.Name, labels int) zone.Name {
+func ancestorWithLabels(n zone.Name, labels int) zone.Name {
 	for n.NumLabels() > labels {
 		n = n.Parent()
 	}
@@ -122,26 +122,26 @@ func (d *Domain) CustomerZone() zone.Name {
 	if d.ZoneLabels == 0 {
 		return cmp.Or(d.RegisteredDomain, d.Name)
 	}
-	return above(d.Name, int(d.ZoneLabels))
+	return ancestorWithLabels(d.Name, int(d.ZoneLabels))
 }
 
 // WillSignUpTo is SignsUpTo once the customer has added the records in a DNS zone.
-func (d *Domain) ExpectedSigningScope(in zone.Name) zone.Name {
-	if d.VerifiedAt != 0 || !d.Name.In(in) {
+func (d *Domain) ExpectedSigningScope(apex zone.Name) zone.Name {
+	if d.VerifiedAt != 0 || !d.Name.In(apex) {
 		return d.SigningScope()
 	}
-	return above(d.Name, max(in.NumLabels(), int(d.ScopeLimitLabels)))
+	return ancestorWithLabels(d.Name, max(apex.NumLabels(), int(d.ScopeLimitLabels)))
 }
 
 const (
 	// maxSigners bounds the domains that are compared for one message. Whoever edits a zone decides
 	// how many domains below it sign for it.
-	maxSigners = 1000
+	maxSigningCandidates = 1000
 	// maxBelow bounds the domains below a name that are looked at for one message, whosever they are:
 	// a platform may have a million of its tenants' domains below a name of its own.
-	maxBelow = 10_000
+	maxSubtreeScan = 10_000
 	// manyBelow is how many domains below a name are too many to look at each, if it is a public suffix.
-	manyBelow = 500
+	publicSuffixSampleSize = 500
 )
 
 // Unsigned says why nobody signs a message.
@@ -163,17 +163,17 @@ const (
 //
 // If a suspended tenant has proven the name or one above it, nobody signs: the message may be that tenant's, and would
 // go on with another tenant's signature. Where the request says that another tenant is sending, this does not count.
-func (m State) SigningDomainFor(from zone.Name, s Sender) (best *Domain, why UnsignedReason) {
+func (st State) SigningDomainFor(from zone.Name, s Sender) (best *Domain, reason UnsignedReason) {
 	for n := from; n != zone.Root; n = n.Parent() {
-		if m.IsBlockedBySuspension(n, s) {
+		if st.IsBlockedBySuspension(n, s) {
 			return nil, UnsignedSuspended
 		}
 	}
-	if best = m.BestSigningDomain(from, s); best != nil {
+	if best = st.BestSigningDomain(from, s); best != nil {
 		return best, UnsignedNoDomain
 	}
 	for n := from; n != zone.Root; n = n.Parent() {
-		if m.HasPendingSigningDomain(n, s) {
+		if st.HasPendingSigningDomain(n, s) {
 			return nil, UnsignedAwaitingRecords
 		}
 	}
@@ -183,49 +183,49 @@ func (m State) SigningDomainFor(from zone.Name, s Sender) (best *Domain, why Uns
 // IsSilenced says whether a suspended tenant that may be the sender has proven a domain with exactly this name.
 // An unproven claim does not count, nor one whose records are gone. The domain's pool does not matter: the tenant may
 // send through any mail server.
-func (m State) IsBlockedBySuspension(n zone.Name, s Sender) bool {
-	t := m.tables()
-	return slices.ContainsFunc(t.indexes[byName].at(n), func(id ID) bool { return t.silences(id, s) })
+func (st State) IsBlockedBySuspension(n zone.Name, s Sender) bool {
+	t := st.tables()
+	return slices.ContainsFunc(t.indexes[byName].lookup(n), func(id ID) bool { return t.blocksSigning(id, s) })
 }
 
 // silences says whether a domain is proven and belongs to a suspended tenant that may be the sender.
-func (t *tables) silences(id ID, s Sender) bool {
+func (t *tables) blocksSigning(id ID, s Sender) bool {
 	d, ok := t.headOf(id)
-	return ok && s.AllowsTenant(d.Tenant) && (d.State == DomainVerified || d.State == DomainDegraded) && t.suspended(&d)
+	return ok && s.AllowsTenant(d.Tenant) && (d.State == DomainVerified || d.State == DomainDegraded) && t.isSuspended(&d)
 }
 
 // Awaits says whether a domain with this name, or one below it, signs for the name once the customer's DNS has its
 // records.
-func (m State) HasPendingSigningDomain(n zone.Name, s Sender) bool {
-	t := m.tables()
-	if few := t.indexes[byName].within(n, manyBelow); len(few) == manyBelow && t.registeredBelow(few[0], n) && t.registeredBelow(few[manyBelow-1], n) {
+func (st State) HasPendingSigningDomain(n zone.Name, s Sender) bool {
+	t := st.tables()
+	if sample := t.indexes[byName].inSubtree(n, publicSuffixSampleSize); len(sample) == publicSuffixSampleSize && t.isRegisteredBelow(sample[0], n) && t.isRegisteredBelow(sample[publicSuffixSampleSize-1], n) {
 		return false // it is a name such as com, for which none of them signs
 	}
-	some := t.indexes[byName].within(n, maxBelow)
-	if len(some) == maxBelow && !s.AnyTenant { // perhaps strangers' claims, behind which those of the senders stand
-		some = t.domainIDsOf(s.Tenant, maxBelow)
+	candidates := t.indexes[byName].inSubtree(n, maxSubtreeScan)
+	if len(candidates) == maxSubtreeScan && !s.AnyTenant { // perhaps strangers' claims, behind which those of the senders stand
+		candidates = t.domainIDsOf(s.Tenant, maxSubtreeScan)
 	}
-	awaited := slices.ContainsFunc(some, func(id ID) bool {
+	awaited := slices.ContainsFunc(candidates, func(id ID) bool {
 		d, ok := t.headOf(id)
-		if !ok || !d.Name.In(n) || !s.Allows(&d) || d.State != DomainPending && d.State != DomainLost || t.suspended(&d) {
+		if !ok || !d.Name.In(n) || !s.Allows(&d) || d.State != DomainPending && d.State != DomainLost || t.isSuspended(&d) {
 			return false
 		}
 		if d.Name == n {
 			return true
 		}
 		r, _ := t.domains.Get(id.key())
-		return n.In(t.domain(r).ExpectedSigningScope(d.RegisteredDomain))
+		return n.In(t.decodeDomain(r).ExpectedSigningScope(d.RegisteredDomain))
 	})
-	if awaited || len(some) < maxBelow {
+	if awaited || len(candidates) < maxSubtreeScan {
 		return awaited
 	}
 	// A customer's domain may stand behind thousands of claims. Mail that waits can be sent later, and refused mail cannot.
-	last, _ := t.headOf(some[maxBelow-1])
+	last, _ := t.headOf(candidates[maxSubtreeScan-1])
 	return last.RegisteredDomain != "" && n.In(last.RegisteredDomain)
 }
 
 // registeredBelow says whether the registered domain of a domain is below a name.
-func (t *tables) registeredBelow(id ID, n zone.Name) bool {
+func (t *tables) isRegisteredBelow(id ID, n zone.Name) bool {
 	d, ok := t.headOf(id)
 	return ok && d.RegisteredDomain != n && d.RegisteredDomain.In(n)
 }
@@ -236,79 +236,79 @@ func (t *tables) headOf(id ID) (d Domain, ok bool) {
 	if !ok {
 		return d, false
 	}
-	return r.head(), true
+	return r.decodeHead(), true
 }
 
 // BestSigner is SignerFor without asking IsSilenced.
-func (m State) BestSigningDomain(from zone.Name, s Sender) (best *Domain) {
-	t := m.tables()
+func (st State) BestSigningDomain(from zone.Name, s Sender) (best *Domain) {
+	t := st.tables()
 	compared := 0
 	consider := func(ids []ID) {
 		for _, id := range ids {
 			// Claims that never proved anything must not fill the room of those that did.
 			d, ok := t.headOf(id)
-			if !ok || compared == maxSigners || !s.Allows(&d) || !m.CanSign(&d) {
+			if !ok || compared == maxSigningCandidates || !s.Allows(&d) || !st.CanSign(&d) {
 				continue
 			}
 			compared++
 			r, _ := t.domains.Get(id.key())
-			if d := t.domain(r); best == nil || d.signsBefore(best, from) {
+			if d := t.decodeDomain(r); best == nil || d.isBetterSigner(best, from) {
 				best = d
 			}
 		}
 	}
 	for n := from; n != zone.Root; n = n.Parent() {
-		consider(t.indexes[byName].at(n))
+		consider(t.indexes[byName].lookup(n))
 	}
 	// A suspended tenant may have sent the message by its domain below the name. Then only who has the name itself, or one
 	// above it, signs on.
-	below := t.indexes[bySigned].some(from, maxBelow)
-	if !slices.ContainsFunc(below, func(id ID) bool { return t.silences(id, s) }) {
+	below := t.indexes[bySigningScope].lookupN(from, maxSubtreeScan)
+	if !slices.ContainsFunc(below, func(id ID) bool { return t.blocksSigning(id, s) }) {
 		consider(below)
 	}
 	return best
 }
 
 // SentByOther says whether a domain of another tenant signs for addresses for which a domain does, wherever its records are.
-func (m State) OverlapsOtherTenant(d *Domain) bool {
-	t, top := m.tables(), d.SigningScope()
-	others := func(ids []ID) bool {
+func (st State) OverlapsOtherTenant(d *Domain) bool {
+	t, top := st.tables(), d.SigningScope()
+	anyOtherTenant := func(ids []ID) bool {
 		return slices.ContainsFunc(ids, func(id ID) bool {
-			o, ok := t.find(id)
-			return ok && o.Tenant != d.Tenant && o.VerifiedAt != 0 && m.CanSign(o)
+			other, ok := t.find(id)
+			return ok && other.Tenant != d.Tenant && other.VerifiedAt != 0 && st.CanSign(other)
 		})
 	}
 	for n := top; n != zone.Root; n = n.Parent() {
-		if others(t.indexes[byName].some(n, maxSigners)) {
+		if anyOtherTenant(t.indexes[byName].lookupN(n, maxSigningCandidates)) {
 			return true
 		}
 	}
-	if others(t.indexes[bySigned].some(top, maxSigners)) {
+	if anyOtherTenant(t.indexes[bySigningScope].lookupN(top, maxSigningCandidates)) {
 		return true
 	}
-	from, prefix := top.SortKey()+belowName, top.SortKey()
-	for range maxSigners {
-		below := t.indexes[byOwned].first(from, prefix)
-		if len(below) == 0 || others(below) {
+	from, prefix := top.SortKey()+subtreeSep, top.SortKey()
+	for range maxSigningCandidates {
+		below := t.indexes[byOwnedZone].firstFrom(from, prefix)
+		if len(below) == 0 || anyOtherTenant(below) {
 			return len(below) > 0
 		}
-		o, _ := t.find(below[0])
-		from = afterSubtree(o.Name)
+		other, _ := t.find(below[0])
+		from = afterSubtree(other.Name)
 	}
 	return false
 }
 
 // signsBefore orders two domains that may both sign a message.
-func (d *Domain) signsBefore(o *Domain, from zone.Name) bool {
-	order := compareBools(o.IsVerifiable(), d.IsVerifiable())
+func (d *Domain) isBetterSigner(other *Domain, from zone.Name) bool {
+	order := compareBools(other.IsVerifiable(), d.IsVerifiable())
 	if order == 0 {
-		order = cmp.Compare(apart(d.Name, from), apart(o.Name, from))
+		order = cmp.Compare(labelDistance(d.Name, from), labelDistance(other.Name, from))
 	}
 	if order == 0 {
-		order = cmp.Compare(d.VerifiedAt, o.VerifiedAt)
+		order = cmp.Compare(d.VerifiedAt, other.VerifiedAt)
 	}
 	if order == 0 {
-		order = cmp.Compare(d.ID.key(), o.ID.key())
+		order = cmp.Compare(d.ID.key(), other.ID.key())
 	}
 	return order < 0
 }
@@ -324,7 +324,9 @@ func compareBools(a, b bool) int {
 }
 
 // apart is by how many labels two names differ, one of which is in the other.
-func apart(a, b zone.Name) int { return max(a.NumLabels()-b.NumLabels(), b.NumLabels()-a.NumLabels()) }
+func labelDistance(a, b zone.Name) int {
+	return max(a.NumLabels()-b.NumLabels(), b.NumLabels()-a.NumLabels())
+}
 
 // Verifiable says whether receivers can verify what the domain signs now: the record of a key that
 // signs was found in the customer's DNS.
@@ -349,21 +351,21 @@ func (d *Domain) IsVerifiableAt(ring keys.Ring, at int64) bool {
 
 // PlatformSigner is the domain of the platform's own whose key signs all mail of a pool too. why says what
 // is wrong with it; empty: nothing, or there is none.
-func (m State) CosigningDomain(p *platform.Pool) (d *Domain, why string) {
+func (st State) CosigningDomain(p *platform.Pool) (d *Domain, reason string) {
 	if p.CosigningDomain == "" {
 		return nil, ""
 	}
-	why = "is not a domain of the tenant " + p.CosigningTenant
-	for _, one := range m.DomainsNamed(p.CosigningDomain) {
+	reason = "is not a domain of the tenant " + p.CosigningTenant
+	for _, candidate := range st.DomainsNamed(p.CosigningDomain) {
 		switch {
-		case one.Tenant != p.CosigningTenant: // any tenant may claim the name
-		case m.CanSign(one):
-			return one, ""
-		case m.tables().suspended(one):
-			why = "is of a suspended tenant"
+		case candidate.Tenant != p.CosigningTenant: // any tenant may claim the name
+		case st.CanSign(candidate):
+			return candidate, ""
+		case st.tables().isSuspended(candidate):
+			reason = "is of a suspended tenant"
 		default:
-			why = "is " + one.State.String()
+			reason = "is " + candidate.State.String()
 		}
 	}
-	return nil, why
+	return nil, reason
 }

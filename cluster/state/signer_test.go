@@ -12,39 +12,39 @@ import (
 )
 
 // domainAt adds a domain that its customer's DNS leads to, and that may sign up to a name.
-func (w *world) domainAt(n uint64, domain, tenant, upTo string) ID {
-	w.t.Helper()
-	id := tok(n)
-	w.must(domainOf(id, domain, zone.ModeCNAME, tenant))
-	dnsCheck := w.seen(id)
-	dnsCheck.ScopeLabels = uint8(name(upTo).NumLabels())
-	w.must(dnsCheck)
-	w.later(1)
+func (f *fixture) addVerifiedDomain(n uint64, domain, tenant, scope string) ID {
+	f.t.Helper()
+	id := testID(n)
+	f.mustApply(newAddDomain(id, domain, zone.ModeCNAME, tenant))
+	dnsCheck := f.newDNSCheck(id)
+	dnsCheck.ScopeLabels = uint8(mustName(scope).NumLabels())
+	f.mustApply(dnsCheck)
+	f.advanceClock(1)
 	return id
 }
 
 // requireSigner checks whose key signs a message From: a name; the zero ID: nobody's.
-func (w *world) requireSigner(from string, s Sender, want ID) {
-	w.t.Helper()
-	got, _ := w.m.SigningDomainFor(name(from), s)
+func (f *fixture) checkSigningDomain(from string, s Sender, want ID) {
+	f.t.Helper()
+	got, _ := f.st.SigningDomainFor(mustName(from), s)
 	if got == nil && want != (ID{}) || got != nil && got.ID != want {
-		w.t.Errorf("From: %s by %v: %s signs, want %s", from, s, idOfAny(got), want)
+		f.t.Errorf("From: %s by %v: %s signs, want %s", from, s, idOrNone(got), want)
 	}
 }
 
 // requireUnsigned checks why nobody signs a message From: a name.
-func (w *world) requireUnsigned(from string, s Sender, want UnsignedReason) {
-	w.t.Helper()
-	if got, why := w.m.SigningDomainFor(name(from), s); got != nil || why != want {
-		w.t.Errorf("From: %s by %v: %s signs, because of %d; want nobody and %d", from, s, idOfAny(got), why, want)
+func (f *fixture) checkUnsigned(from string, s Sender, want UnsignedReason) {
+	f.t.Helper()
+	if got, reason := f.st.SigningDomainFor(mustName(from), s); got != nil || reason != want {
+		f.t.Errorf("From: %s by %v: %s signs, because of %d; want nobody and %d", from, s, idOrNone(got), reason, want)
 	}
 }
 
-func by(tenant string) Sender { return TenantSender(tenant) }
+func tenantSender(tenant string) Sender { return TenantSender(tenant) }
 
-func TestDomainSignsBelowItsNameAndAboveAsFarAsItsZoneReaches(t *testing.T) {
-	w := unverified(t)
-	id := w.domainAt(1, "mail.physics.uni.test", "acme", "physics.uni.test")
+func TestDomainSignsSubdomainsAndParentsInScope(t *testing.T) {
+	f := newVerifyingFixture(t)
+	id := f.addVerifiedDomain(1, "mail.physics.uni.test", "acme", "physics.uni.test")
 	for from, signs := range map[string]bool{
 		"mail.physics.uni.test": true, "x.y.mail.physics.uni.test": true, "physics.uni.test": true,
 		"uni.test": false, "test": false, "other.physics.uni.test": false, "ail.physics.uni.test": false, "physics.other.test": false,
@@ -53,268 +53,268 @@ func TestDomainSignsBelowItsNameAndAboveAsFarAsItsZoneReaches(t *testing.T) {
 		if signs {
 			want = id
 		}
-		w.requireSigner(from, by("acme"), want)
+		f.checkSigningDomain(from, tenantSender("acme"), want)
 	}
-	if top := w.domain(id).SigningScope(); top != name("physics.uni.test") {
-		t.Errorf("it signs up to %s", top)
+	if scope := f.domain(id).SigningScope(); scope != mustName("physics.uni.test") {
+		t.Errorf("it signs up to %s", scope)
 	}
 }
 
 // Nobody can raise what the customer's DNS allows, and the tenant can lower it.
-func TestTenantLowersHowFarItsDomainSignsAndNeverRaisesIt(t *testing.T) {
-	w := unverified(t)
-	id := w.domainAt(1, "a.b.c.customer.test", "acme", "c.customer.test")
-	limit := func(top zone.Name) { w.must(PatchDomain{ID: id, SigningScope: &top}) }
+func TestTenantCanOnlyNarrowSigningScope(t *testing.T) {
+	f := newVerifyingFixture(t)
+	id := f.addVerifiedDomain(1, "a.b.c.customer.test", "acme", "c.customer.test")
+	setScope := func(scope zone.Name) { f.mustApply(PatchDomain{ID: id, SigningScope: &scope}) }
 	for _, c := range []struct{ limit, want string }{
 		{"b.c.customer.test", "b.c.customer.test"}, {"a.b.c.customer.test", "a.b.c.customer.test"},
 		{"customer.test", "c.customer.test"}, {"", "c.customer.test"},
 	} {
-		top := zone.Name("")
+		scope := zone.Name("")
 		if c.limit != "" {
-			top = name(c.limit)
+			scope = mustName(c.limit)
 		}
-		limit(top)
-		if got := w.domain(id).SigningScope(); got != name(c.want) {
+		setScope(scope)
+		if got := f.domain(id).SigningScope(); got != mustName(c.want) {
 			t.Errorf("limited to %q it signs up to %s, want %s", c.limit, got, c.want)
 		}
-		w.checkIndexes()
+		f.checkInvariants()
 	}
-	other := name("d.customer.test")
-	w.refuse(PatchDomain{ID: id, SigningScope: &other}, apply.KindInvalid, "signs_up_to", "d.customer.test")
-	below := name("x.a.b.c.customer.test")
-	w.refuse(PatchDomain{ID: id, SigningScope: &below}, apply.KindInvalid, "signs_up_to")
+	other := mustName("d.customer.test")
+	f.mustReject(PatchDomain{ID: id, SigningScope: &other}, apply.KindInvalid, "signs_up_to", "d.customer.test")
+	below := mustName("x.a.b.c.customer.test")
+	f.mustReject(PatchDomain{ID: id, SigningScope: &below}, apply.KindInvalid, "signs_up_to")
 	// A DNS check finds a zone cut that is new.
-	dnsCheck := w.seen(id)
+	dnsCheck := f.newDNSCheck(id)
 	dnsCheck.ScopeLabels = 4
-	w.must(dnsCheck)
-	w.requireSigner("c.customer.test", by("acme"), ID{})
-	w.checkIndexes()
+	f.mustApply(dnsCheck)
+	f.checkSigningDomain("c.customer.test", tenantSender("acme"), ID{})
+	f.checkInvariants()
 }
 
 // A mail server refuses a message that nobody will ever sign, and delays one that waits for the customer's records.
-func TestMailWaitsForTheRecordsOfADomainAndForNothingElse(t *testing.T) {
-	w := unverified(t)
-	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
-	w.requireUnsigned("customer.test", by("acme"), UnsignedAwaitingRecords)
-	w.requireUnsigned("below.customer.test", by("acme"), UnsignedAwaitingRecords)
-	w.requireUnsigned("customer.test", by("zeta"), UnsignedNoDomain)
-	w.requireUnsigned("other.test", AnySender(), UnsignedNoDomain)
+func TestUnsignedAwaitingRecordsOnlyIfRecordsWouldHelp(t *testing.T) {
+	f := newVerifyingFixture(t)
+	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
+	f.checkUnsigned("customer.test", tenantSender("acme"), UnsignedAwaitingRecords)
+	f.checkUnsigned("below.customer.test", tenantSender("acme"), UnsignedAwaitingRecords)
+	f.checkUnsigned("customer.test", tenantSender("zeta"), UnsignedNoDomain)
+	f.checkUnsigned("other.test", AnySender(), UnsignedNoDomain)
 
 	// Most customers write From: the name above the domain that they delegate.
-	delegated := domainOf(tok(2), "send.other.test", zone.ModeDelegated, "acme")
-	delegated.RegisteredDomain = name("other.test")
-	w.must(delegated)
-	w.requireUnsigned("other.test", by("acme"), UnsignedAwaitingRecords)
-	w.requireUnsigned("test", by("acme"), UnsignedNoDomain)
-	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	w.requireUnsigned("other.test", by("acme"), UnsignedNoDomain)
-	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
+	delegated := newAddDomain(testID(2), "send.other.test", zone.ModeDelegated, "acme")
+	delegated.RegisteredDomain = mustName("other.test")
+	f.mustApply(delegated)
+	f.checkUnsigned("other.test", tenantSender("acme"), UnsignedAwaitingRecords)
+	f.checkUnsigned("test", tenantSender("acme"), UnsignedNoDomain)
+	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+	f.checkUnsigned("other.test", tenantSender("acme"), UnsignedNoDomain)
+	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 
-	w.prove(tok(1))
-	w.requireSigner("customer.test", by("acme"), tok(1))
-	dnsCheck := w.seen(tok(1), StatusWrong)
+	f.verifyDomain(testID(1))
+	f.checkSigningDomain("customer.test", tenantSender("acme"), testID(1))
+	dnsCheck := f.newDNSCheck(testID(1), StatusWrong)
 	dnsCheck.PointsToOtherTenant = true
-	w.must(dnsCheck)
-	w.requireUnsigned("customer.test", by("acme"), UnsignedAwaitingRecords) // lost, and it signs again when the records are back
-	w.must(DeleteDomain{ID: tok(1)})
-	w.requireUnsigned("customer.test", by("acme"), UnsignedNoDomain)
+	f.mustApply(dnsCheck)
+	f.checkUnsigned("customer.test", tenantSender("acme"), UnsignedAwaitingRecords) // lost, and it signs again when the records are back
+	f.mustApply(DeleteDomain{ID: testID(1)})
+	f.checkUnsigned("customer.test", tenantSender("acme"), UnsignedNoDomain)
 }
 
 // Nobody looks at all domains below com to find out that none of them signs for it.
-func TestMailFromAPublicSuffixWaitsForNobody(t *testing.T) {
-	w := unverified(t)
-	var many []Entry
-	for i := range uint64(manyBelow + 1) {
-		many = append(many, Entry{At: w.at, Command: domainOf(tok(i+10), fmt.Sprintf("customer%d.test", i), zone.ModeCNAME, "acme")})
+func TestPublicSuffixAwaitsNoDomain(t *testing.T) {
+	f := newVerifyingFixture(t)
+	var entries []Entry
+	for i := range uint64(publicSuffixSampleSize + 1) {
+		entries = append(entries, Entry{At: f.now, Command: newAddDomain(testID(i+10), fmt.Sprintf("customer%d.test", i), zone.ModeCNAME, "acme")})
 	}
-	w.all(many)
-	w.requireUnsigned("test", by("acme"), UnsignedNoDomain)
-	w.requireUnsigned("nobodys.test", by("acme"), UnsignedNoDomain)
-	w.requireUnsigned("customer7.test", by("acme"), UnsignedAwaitingRecords)
+	f.mustApplyBatch(entries)
+	f.checkUnsigned("test", tenantSender("acme"), UnsignedNoDomain)
+	f.checkUnsigned("nobodys.test", tenantSender("acme"), UnsignedNoDomain)
+	f.checkUnsigned("customer7.test", tenantSender("acme"), UnsignedAwaitingRecords)
 }
 
 // A stranger's mail From: a customer's address must not get the customer's signature (VU#244112).
 // Anybody may claim thousands of names below a customer's. The customer's mail waits for the records all the same, and is not
 // refused for good.
-func TestStrangersUnprovenDomainsRefuseNobodysMail(t *testing.T) {
+func TestManyClaimsDoNotCausePermanentFailure(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	w := unverified(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.ModeCNAME, "acme"))
+	f := newVerifyingFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeCNAME, "acme"))
 	var unproven []Entry
-	for i := range maxBelow {
-		unproven = append(unproven, Entry{At: w.at, Command: domainOf(tok(uint64(i+2)), fmt.Sprintf("a%d.customer.test", i), zone.ModeCNAME, "zeta")})
+	for i := range maxSubtreeScan {
+		unproven = append(unproven, Entry{At: f.now, Command: newAddDomain(testID(uint64(i+2)), fmt.Sprintf("a%d.customer.test", i), zone.ModeCNAME, "zeta")})
 	}
-	w.all(unproven)
-	w.must(accounts.PatchTenant{ID: "zeta", Suspended: new(true)}) // so that nothing awaits these
-	for _, s := range []Sender{by("acme"), AnySender()} {
-		w.requireUnsigned("customer.test", s, UnsignedAwaitingRecords)
-		w.requireUnsigned("other.test", s, UnsignedNoDomain)
+	f.mustApplyBatch(unproven)
+	f.mustApply(accounts.PatchTenant{ID: "zeta", Suspended: new(true)}) // so that nothing awaits these
+	for _, s := range []Sender{tenantSender("acme"), AnySender()} {
+		f.checkUnsigned("customer.test", s, UnsignedAwaitingRecords)
+		f.checkUnsigned("other.test", s, UnsignedNoDomain)
 	}
 }
 
-func TestSenderGetsOnlyKeysOfItsOwnTenantsAndPools(t *testing.T) {
-	w := unverified(t)
-	w.must(platform.PutPool{ID: "bulk", Spec: spec()})
-	acme := w.domainAt(1, "customer.test", "acme", "customer.test")
-	w.requireSigner("customer.test", by("zeta"), ID{})
-	zeta := w.domainAt(2, "send.customer.test", "zeta", "customer.test")
-	w.requireSigner("customer.test", by("zeta"), zeta)
-	w.requireSigner("customer.test", by("acme"), acme)
-	w.requireSigner("customer.test", by("nobody"), ID{})
-	w.requireSigner("customer.test", Sender{}, ID{})
-	w.requireSigner("customer.test", Sender{AnyTenant: true}, ID{})
-	w.requireSigner("customer.test", Sender{AnyPool: true}, ID{})
-	w.requireSigner("customer.test", by("zeta").ForTenant("acme"), ID{})
+func TestSenderRestrictedToTenantAndPools(t *testing.T) {
+	f := newVerifyingFixture(t)
+	f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
+	acme := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
+	f.checkSigningDomain("customer.test", tenantSender("zeta"), ID{})
+	zeta := f.addVerifiedDomain(2, "send.customer.test", "zeta", "customer.test")
+	f.checkSigningDomain("customer.test", tenantSender("zeta"), zeta)
+	f.checkSigningDomain("customer.test", tenantSender("acme"), acme)
+	f.checkSigningDomain("customer.test", tenantSender("nobody"), ID{})
+	f.checkSigningDomain("customer.test", Sender{}, ID{})
+	f.checkSigningDomain("customer.test", Sender{AnyTenant: true}, ID{})
+	f.checkSigningDomain("customer.test", Sender{AnyPool: true}, ID{})
+	f.checkSigningDomain("customer.test", tenantSender("zeta").ForTenant("acme"), ID{})
 	bulk := "bulk"
-	w.must(PatchDomain{ID: zeta, Pool: &bulk})
-	w.requireSigner("customer.test", Sender{AnyTenant: true, Pools: []string{"bulk"}}, zeta)
-	w.requireSigner("customer.test", Sender{AnyTenant: true, Pools: []string{"default"}}, acme)
-	w.requireSigner("customer.test", Sender{Tenant: "acme", Pools: []string{"bulk"}}, ID{})
+	f.mustApply(PatchDomain{ID: zeta, Pool: &bulk})
+	f.checkSigningDomain("customer.test", Sender{AnyTenant: true, Pools: []string{"bulk"}}, zeta)
+	f.checkSigningDomain("customer.test", Sender{AnyTenant: true, Pools: []string{"default"}}, acme)
+	f.checkSigningDomain("customer.test", Sender{Tenant: "acme", Pools: []string{"bulk"}}, ID{})
 }
 
 // If a request does not say who is sending, the message may be that of a suspended tenant. It must not go on with the
 // signature of another one.
-func TestMailOfASuspendedTenantIsNotSignedByAnother(t *testing.T) {
-	w := unverified(t)
-	parent := w.domainAt(1, "parent.test", "zeta", "parent.test")
-	team := w.domainAt(2, "team.parent.test", "acme", "parent.test")
-	below := w.domainAt(3, "x.team.parent.test", "zeta", "x.team.parent.test")
-	w.requireSigner("team.parent.test", AnySender(), team)
-	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+func TestSuspendedTenantsMailNotSignedByParent(t *testing.T) {
+	f := newVerifyingFixture(t)
+	parent := f.addVerifiedDomain(1, "parent.test", "zeta", "parent.test")
+	team := f.addVerifiedDomain(2, "team.parent.test", "acme", "parent.test")
+	below := f.addVerifiedDomain(3, "x.team.parent.test", "zeta", "x.team.parent.test")
+	f.checkSigningDomain("team.parent.test", AnySender(), team)
+	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	for _, from := range []string{"team.parent.test", "y.team.parent.test", "x.team.parent.test"} {
-		w.requireUnsigned(from, AnySender(), UnsignedSuspended)
-		w.requireUnsigned(from, Sender{AnyTenant: true, Pools: []string{"default"}}, UnsignedSuspended)
+		f.checkUnsigned(from, AnySender(), UnsignedSuspended)
+		f.checkUnsigned(from, Sender{AnyTenant: true, Pools: []string{"default"}}, UnsignedSuspended)
 	}
-	w.requireUnsigned("team.parent.test", Sender{AnyTenant: true, Pools: []string{"other"}}, UnsignedSuspended) // it may send through any mail server
-	w.requireSigner("parent.test", AnySender(), parent)
-	w.requireSigner("z.parent.test", AnySender(), parent)
-	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
-	w.requireSigner("team.parent.test", AnySender(), team)
-	w.requireSigner("x.team.parent.test", AnySender(), below)
+	f.checkUnsigned("team.parent.test", Sender{AnyTenant: true, Pools: []string{"other"}}, UnsignedSuspended) // it may send through any mail server
+	f.checkSigningDomain("parent.test", AnySender(), parent)
+	f.checkSigningDomain("z.parent.test", AnySender(), parent)
+	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
+	f.checkSigningDomain("team.parent.test", AnySender(), team)
+	f.checkSigningDomain("x.team.parent.test", AnySender(), below)
 
 	// Once the customer's DNS leads there no more, it is not the suspended tenant's name any more.
-	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	dnsCheck := w.seen(team, StatusWrong)
+	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+	dnsCheck := f.newDNSCheck(team, StatusWrong)
 	dnsCheck.PointsToOtherTenant = true
-	w.must(dnsCheck)
-	w.requireSigner("team.parent.test", AnySender(), parent)
+	f.mustApply(dnsCheck)
+	f.checkSigningDomain("team.parent.test", AnySender(), parent)
 }
 
 // Two tenants have domains beside each other, and both write From: the name above.
-func TestMailOfASuspendedTenantIsNotSignedByItsNeighbour(t *testing.T) {
-	w := unverified(t)
-	acme := w.domainAt(1, "a.customer.test", "acme", "customer.test")
-	zeta := w.domainAt(2, "z.customer.test", "zeta", "customer.test")
-	w.requireSigner("customer.test", AnySender(), acme)
-	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	w.requireSigner("customer.test", AnySender(), ID{})
-	w.requireSigner("customer.test", by("zeta"), zeta)
-	w.requireSigner("z.customer.test", AnySender(), zeta)
-	top := w.domainAt(3, "customer.test", "zeta", "customer.test")
-	w.requireSigner("customer.test", AnySender(), top) // who has the name itself is not silenced from below
+func TestSuspendedTenantsMailNotSignedBySibling(t *testing.T) {
+	f := newVerifyingFixture(t)
+	acme := f.addVerifiedDomain(1, "a.customer.test", "acme", "customer.test")
+	zeta := f.addVerifiedDomain(2, "z.customer.test", "zeta", "customer.test")
+	f.checkSigningDomain("customer.test", AnySender(), acme)
+	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+	f.checkSigningDomain("customer.test", AnySender(), ID{})
+	f.checkSigningDomain("customer.test", tenantSender("zeta"), zeta)
+	f.checkSigningDomain("z.customer.test", AnySender(), zeta)
+	apex := f.addVerifiedDomain(3, "customer.test", "zeta", "customer.test")
+	f.checkSigningDomain("customer.test", AnySender(), apex) // who has the name itself is not silenced from below
 }
 
 // Two accounts have one domain. If one is suspended, the mail of the other is signed on where the request says who sends.
-func TestSuspendedTenantSilencesNoOther(t *testing.T) {
-	w := unverified(t)
-	first := w.domainAt(1, "customer.test", "acme", "customer.test")
-	second := w.domainAt(2, "customer.test", "zeta", "customer.test")
-	w.requireSigner("customer.test", AnySender(), first)
-	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	w.requireSigner("customer.test", by("zeta"), second)
-	w.requireSigner("customer.test", by("acme"), ID{}) // never the other's, by naming its own tenant
-	w.requireSigner("customer.test", AnySender(), ID{})
-	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
-	w.requireSigner("customer.test", AnySender(), first)
-	w.must(DeleteDomain{ID: first})
-	w.requireSigner("customer.test", AnySender(), second)
+func TestSuspensionDoesNotBlockNamedTenant(t *testing.T) {
+	f := newVerifyingFixture(t)
+	first := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
+	second := f.addVerifiedDomain(2, "customer.test", "zeta", "customer.test")
+	f.checkSigningDomain("customer.test", AnySender(), first)
+	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+	f.checkSigningDomain("customer.test", tenantSender("zeta"), second)
+	f.checkSigningDomain("customer.test", tenantSender("acme"), ID{}) // never the other's, by naming its own tenant
+	f.checkSigningDomain("customer.test", AnySender(), ID{})
+	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
+	f.checkSigningDomain("customer.test", AnySender(), first)
+	f.mustApply(DeleteDomain{ID: first})
+	f.checkSigningDomain("customer.test", AnySender(), second)
 }
 
 // Accounts are free, and so are claims: they silence nobody.
-func TestDomainThatWasNeverVerifiedSilencesNobody(t *testing.T) {
-	w := unverified(t)
-	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
-	w.must(domainOf(tok(2), "d.customer.test", zone.ModeCNAME, "acme"))
-	proven := w.domainAt(3, "customer.test", "zeta", "customer.test")
+func TestSuspendedClaimDoesNotBlockSigning(t *testing.T) {
+	f := newVerifyingFixture(t)
+	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
+	f.mustApply(newAddDomain(testID(2), "d.customer.test", zone.ModeCNAME, "acme"))
+	proven := f.addVerifiedDomain(3, "customer.test", "zeta", "customer.test")
 	for _, suspended := range []bool{false, true} {
-		w.must(accounts.PatchTenant{ID: "acme", Suspended: new(suspended)})
-		w.requireSigner("customer.test", AnySender(), proven)
-		w.requireSigner("d.customer.test", AnySender(), proven)
+		f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(suspended)})
+		f.checkSigningDomain("customer.test", AnySender(), proven)
+		f.checkSigningDomain("d.customer.test", AnySender(), proven)
 	}
 }
 
 // A former agency's records are dead, the new one's are live.
-func TestDomainWhoseKeyIsFoundSignsBeforeOthers(t *testing.T) {
-	w := unverified(t)
-	former := w.domainAt(1, "customer.test", "acme", "customer.test")
-	live := w.domainAt(2, "send.customer.test", "zeta", "customer.test")
-	w.requireSigner("customer.test", AnySender(), former)
-	w.must(w.seen(former, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing)) // verified, and the key that signs is not there
-	w.requireSigner("customer.test", AnySender(), live)
-	if d := w.domain(former); d.State != DomainVerified || d.IsVerifiable() {
+func TestSigningPrefersVerifiableDomain(t *testing.T) {
+	f := newVerifyingFixture(t)
+	former := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
+	live := f.addVerifiedDomain(2, "send.customer.test", "zeta", "customer.test")
+	f.checkSigningDomain("customer.test", AnySender(), former)
+	f.mustApply(f.newDNSCheck(former, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing)) // verified, and the key that signs is not there
+	f.checkSigningDomain("customer.test", AnySender(), live)
+	if d := f.domain(former); d.State != DomainVerified || d.IsVerifiable() {
 		t.Errorf("%s, verifiable: %t", d.State, d.IsVerifiable())
 	}
 	// Where nothing would verify, the last key is handed out all the same.
-	w.must(w.seen(live, StatusMissing))
-	w.requireSigner("customer.test", AnySender(), former)
-	w.prove(live)
-	w.prove(former)
-	w.requireSigner("customer.test", AnySender(), former)
+	f.mustApply(f.newDNSCheck(live, StatusMissing))
+	f.checkSigningDomain("customer.test", AnySender(), former)
+	f.verifyDomain(live)
+	f.verifyDomain(former)
+	f.checkSigningDomain("customer.test", AnySender(), former)
 }
 
-func TestClosestNameSignsAndThenTheOneVerifiedFirst(t *testing.T) {
-	w := unverified(t)
-	top := w.domainAt(1, "customer.test", "acme", "customer.test")
-	near := w.domainAt(2, "a.b.customer.test", "zeta", "customer.test")
-	below := w.domainAt(3, "x.a.b.customer.test", "acme", "customer.test")
+func TestSigningPrefersClosestThenOldestDomain(t *testing.T) {
+	f := newVerifyingFixture(t)
+	apex := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
+	near := f.addVerifiedDomain(2, "a.b.customer.test", "zeta", "customer.test")
+	below := f.addVerifiedDomain(3, "x.a.b.customer.test", "acme", "customer.test")
 	for from, want := range map[string]ID{
-		"customer.test": top, "y.customer.test": top, "a.b.customer.test": near, "c.a.b.customer.test": near,
-		"x.a.b.customer.test": below, "b.customer.test": top, // both are one label away
+		"customer.test": apex, "y.customer.test": apex, "a.b.customer.test": near, "c.a.b.customer.test": near,
+		"x.a.b.customer.test": below, "b.customer.test": apex, // both are one label away
 	} {
-		w.requireSigner(from, AnySender(), want)
+		f.checkSigningDomain(from, AnySender(), want)
 	}
-	w.must(accounts.AddTenant{ID: "third"})
-	w.domainAt(4, "customer.test", "third", "customer.test")
-	w.requireSigner("customer.test", AnySender(), top)
+	f.mustApply(accounts.AddTenant{ID: "third"})
+	f.addVerifiedDomain(4, "customer.test", "third", "customer.test")
+	f.checkSigningDomain("customer.test", AnySender(), apex)
 }
 
-func TestLostDomainSignsNoMoreAndOthersDo(t *testing.T) {
-	w := unverified(t)
-	old := w.domainAt(1, "customer.test", "acme", "customer.test")
-	other := w.domainAt(2, "send.customer.test", "acme", "customer.test")
-	dnsCheck := w.seen(old, StatusWrong)
+func TestLostDomainStopsSigning(t *testing.T) {
+	f := newVerifyingFixture(t)
+	old := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
+	other := f.addVerifiedDomain(2, "send.customer.test", "acme", "customer.test")
+	dnsCheck := f.newDNSCheck(old, StatusWrong)
 	dnsCheck.PointsToOtherTenant = true
-	w.must(dnsCheck)
-	w.requireSigner("customer.test", by("acme"), other)
-	w.must(w.seen(other, StatusMissing))
-	w.requireSigner("customer.test", by("acme"), other) // degraded, until it is lost
-	w.later(lostAfter)
-	w.must(w.seen(other, StatusMissing))
-	w.requireSigner("customer.test", by("acme"), ID{})
+	f.mustApply(dnsCheck)
+	f.checkSigningDomain("customer.test", tenantSender("acme"), other)
+	f.mustApply(f.newDNSCheck(other, StatusMissing))
+	f.checkSigningDomain("customer.test", tenantSender("acme"), other) // degraded, until it is lost
+	f.advanceClock(lostTimeout)
+	f.mustApply(f.newDNSCheck(other, StatusMissing))
+	f.checkSigningDomain("customer.test", tenantSender("acme"), ID{})
 }
 
-func TestIDsThatAreKeptForEverAreBounded(t *testing.T) {
+func TestDomainAndTombstoneLimits(t *testing.T) {
 	for _, c := range []struct {
-		domains, ended int
-		says           string
+		domains, tombstones int
+		wantText            string
 	}{
 		{0, 0, ""}, {maxDomains - 1, 0, ""}, {maxDomains, 0, "at most 20000000"},
 		{1000, maxTombstones - 1001, ""}, {1000, maxTombstones - 1000, "remembers"},
 	} {
-		switch r := roomForDomain(c.domains, c.ended); {
-		case r == nil && c.says != "", r != nil && (c.says == "" || !strings.Contains(r.Message, c.says)):
-			t.Errorf("%d domains and %d ended: %v", c.domains, c.ended, r)
+		switch r := checkDomainCapacity(c.domains, c.tombstones); {
+		case r == nil && c.wantText != "", r != nil && (c.wantText == "" || !strings.Contains(r.Message, c.wantText)):
+			t.Errorf("%d domains and %d ended: %v", c.domains, c.tombstones, r)
 		}
 	}
-	w := newWorld(t)
+	f := newFixture(t)
 	for i := range uint64(3) {
-		w.must(domainOf(tok(i+1), "customer.test", zone.ModeCNAME, "acme"))
-		w.who.Reason = "churn"
-		w.must(DeleteDomain{ID: tok(i + 1), Immediate: true})
+		f.mustApply(newAddDomain(testID(i+1), "customer.test", zone.ModeCNAME, "acme"))
+		f.author.Reason = "churn"
+		f.mustApply(DeleteDomain{ID: testID(i + 1), Immediate: true})
 	}
-	if n := w.m.tables().gone.Len(); n != 3 {
+	if n := f.st.tables().tombstones.Len(); n != 3 {
 		t.Errorf("%d tombstones of 3 domains", n)
 	}
 }

@@ -19,67 +19,67 @@ type snapshotResult struct {
 
 // audit writes changes without their hashes, which follow from the base, and
 // results in order of age.
-func (i *snapshotWriter) audit(t *tables) {
-	i.begin(sectionAudit)
-	t.audit.ScanCanonical(func(event string) bool { return i.item([]byte(event)) })
-	i.begin(sectionResults)
+func (sw *snapshotWriter) writeAuditAndResults(t *tables) {
+	sw.beginSection(sectionAudit)
+	t.audit.ScanCanonical(func(event string) bool { return sw.writeItem([]byte(event)) })
+	sw.beginSection(sectionResults)
 	t.results.order.Scan(func(_ uint64, key string) bool {
 		v, _ := t.results.byKey.Get(key)
-		return i.object(snapshotResult{[16]byte(idOf(key)), v.request, v.id, v.index, v.at, v.changed})
+		return sw.writeObject(snapshotResult{[16]byte(idFromKey(key)), v.request, v.id, v.index, v.at, v.changed})
 	})
 }
 
 // history reads the sections behind the domains.
-func (r *snapshotReader) history(w *writer, f frame) error {
-	saved := audit.Chain{}
-	if w.chain != nil {
-		saved = *w.chain
+func (r *snapshotReader) readTrailingSections(w *writer, f frame) error {
+	chain := audit.Chain{}
+	if w.loadedChain != nil {
+		chain = *w.loadedChain
 	}
-	var window []string
+	var events []string
 	for f.section != sectionEnd {
-		err := f.items(func(item string) error {
+		err := f.forEachItem(func(item string) error {
 			switch f.section {
 			case sectionAudit:
-				if len(window) == audit.MaxEvents {
+				if len(events) == audit.MaxEvents {
 					return apply.ErrCorrupt
 				}
-				window = append(window, item)
+				events = append(events, item)
 				return nil
 			case sectionResults:
-				return object(item, w.readResult)
+				return decodeObject(item, w.loadResult)
 			case sectionRotations:
-				return object(item, w.readRotation)
+				return decodeObject(item, w.loadRotation)
 			case sectionKeyIndex:
 				return r.readKeyShard(w, item)
 			case sectionKeyShared:
 				return r.readKeyShared(w, item)
 			}
-			return errSection
+			return errUnknownSection
 		})
 		if err != nil {
 			return fmt.Errorf("section %d: %w", f.section, err)
 		}
-		if f, err = r.next(); err != nil {
+		if f, err = r.nextFrame(); err != nil {
 			return err
 		}
 	}
-	if err := r.checkKeys(); err != nil {
+	if err := r.checkKeyCount(); err != nil {
 		return err
 	}
-	log, err := audit.Load(saved, window)
+	log, err := audit.Load(chain, events)
 	w.audit = log
 	return err
 }
 
-func (w *writer) readRotation(r BulkRotation) bool {
-	_, twice := w.rotations.byNumber.Set(r.Number, &r)
-	return !twice && r.Number > 0 && r.Number <= w.rotations.last && w.rotations.byNumber.Len() <= MaxRotations &&
+func (w *writer) loadRotation(r BulkRotation) bool {
+	_, duplicate := w.rotations.byNumber.Set(r.Number, &r)
+	return !duplicate && r.Number > 0 && r.Number <= w.rotations.last && w.rotations.byNumber.Len() <= MaxRotations &&
 		r.State >= RotationRunning && r.State <= RotationAborted && len(r.CanaryStages) > 0
 }
 
-func (w *writer) readResult(v snapshotResult) bool {
+func (w *writer) loadResult(v snapshotResult) bool {
 	key := string(v.Key[:])
-	_, twice := w.results.byKey.Get(key)
-	w.results.add(key, keptResult{request: v.Request, id: v.ID, index: v.Index, at: v.At, changed: v.Changed})
-	return !twice && v.At >= 0 && w.results.order.Len() <= maxResults
+	_, duplicate := w.results.byKey.Get(key)
+	w.results.add(key, cachedResult{request: v.Request, id: v.ID, index: v.Index, at: v.At, changed: v.Changed})
+	return !duplicate && v.At >= 0 && w.results.order.Len() <= maxCachedResults
 }

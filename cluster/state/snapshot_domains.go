@@ -15,72 +15,72 @@ import (
 
 // domainFrame is one frame of domains, decoded.
 type domainFrame struct {
-	list []record
+	list []storedDomain
 	err  error
 }
 
 // domainIndexes collects what the indexes hold of the domains that one core decoded: the keys for
 // each index, which are sorted before they go into it, and counts.
-type domainIndexes struct {
-	indexes [indexCount][]string
-	own     indexKeys // of the domain that is added
+type indexBuilder struct {
+	indexes [numIndexes][]string
+	scratch indexKeys // of the domain that is added
 
-	uses   []domainKeys // where answers are made anew; else the snapshot has the index of keys
-	keys   int          // whose private keys are here
-	sealed map[uint16]int
-	sum    apply.Checksum // of the records
+	keyData  []domainKeyData // where answers are made anew; else the snapshot has the index of keys
+	numKeys  int             // whose private keys are here
+	sealed   map[uint16]int
+	checksum apply.Checksum // of the records
 
 	servers, pools, slots map[string]int
 	platforms             map[uint32]int
 	tenants, sizes        map[string]int // as Tenant.Domains and Tenant.Bytes
 	unproven              map[string]int // as Tenant.Unproven
-	vendors               map[vendorState]int
-	groups                [groups]int
+	vendors               map[vendorStateKey]int
+	groups                [numGroups]int
 }
 
 // vendorState is a vendor's number, and how domains stand there.
-type vendorState struct {
+type vendorStateKey struct {
 	vendor uint32
 	state  VendorState
 }
 
-type domainKeys struct {
+type domainKeyData struct {
 	domain ID
-	use    keyUse
+	data   keyIndexData
 }
 
 // job is one frame that a decoder works on.
-type job struct {
+type decodeJob struct {
 	frame frame
 	out   chan domainFrame
 }
 
 // domains reads the domains, and gives what indexes hold of them and the first frame that
 // is none of them. Frames are decoded on all cores, a bounded number at a time.
-func (r *snapshotReader) domains(w *writer, f frame) (*domainIndexes, frame, error) {
+func (r *snapshotReader) readDomains(w *writer, f frame) (*indexBuilder, frame, error) {
 	workers := runtime.GOMAXPROCS(0)
-	jobs := make(chan job)
-	order := make(chan job, 2*workers)
+	jobs := make(chan decodeJob)
+	order := make(chan decodeJob, 2*workers)
 	r.spare = make(chan []byte, 4*workers)
-	var failed error
-	var all sync.WaitGroup
+	var readErr error
+	var wg sync.WaitGroup
 	decoders := make([]domainDecoder, workers)
 	for i := range decoders {
 		d := &decoders[i]
-		*d = domainDecoder{tables: w.tables, near: r.near, anew: r.anew, domainIndexes: newDomainIndexes()}
-		all.Go(func() {
+		*d = domainDecoder{tables: w.tables, base: r.base, rerender: r.rerender, indexBuilder: newIndexBuilder()}
+		wg.Go(func() {
 			for j := range jobs {
-				j.out <- d.frame(j.frame)
+				j.out <- d.decodeFrame(j.frame)
 			}
 		})
 	}
-	all.Go(func() {
+	wg.Go(func() {
 		defer close(order)
 		defer close(jobs)
-		f, failed = r.send(f, order, jobs)
+		f, readErr = r.dispatchFrames(f, order, jobs)
 	})
 	var err error
-	var list [][]record
+	var list [][]storedDomain
 	last := ""
 	for j := range order {
 		batch := <-j.out
@@ -91,12 +91,12 @@ func (r *snapshotReader) domains(w *writer, f frame) (*domainIndexes, frame, err
 		if err == nil {
 			err = batch.err
 		}
-		for _, c := range batch.list {
+		for _, stored := range batch.list {
 			if err != nil {
 				break
 			}
-			key := c.meta[:len(ID{})]
-			if id := idOf(key); key <= last || strings.HasPrefix(last, key[:idStart]) || w.gone.Has(id) {
+			key := stored.meta[:len(ID{})]
+			if id := idFromKey(key); key <= last || strings.HasPrefix(last, key[:idPrefixSize]) || w.tombstones.Has(id) {
 				err = fmt.Errorf("domain %s: %w", id, apply.ErrCorrupt)
 			}
 			last = key
@@ -105,30 +105,30 @@ func (r *snapshotReader) domains(w *writer, f frame) (*domainIndexes, frame, err
 			list = append(list, batch.list)
 		}
 	}
-	all.Wait()
-	if failed != nil {
-		err = failed
+	wg.Wait()
+	if readErr != nil {
+		err = readErr
 	}
 	if err != nil {
 		return nil, f, err
 	}
-	sum := &decoders[0].domainIndexes
+	total := &decoders[0].indexBuilder
 	for i := range decoders[1:] {
-		sum.merge(&decoders[1+i].domainIndexes)
+		total.merge(&decoders[1+i].indexBuilder)
 	}
-	w.loadDomains(list, sum.sum)
-	r.keys = sum.keys
-	return sum, f, nil
+	w.loadDomains(list, total.checksum)
+	r.numKeys = total.numKeys
+	return total, f, nil
 }
 
 // send hands the frames of domains to the decoders, and to the goroutine that stores
 // them in the same order.
-func (r *snapshotReader) send(f frame, order, jobs chan<- job) (next frame, err error) {
+func (r *snapshotReader) dispatchFrames(f frame, order, jobs chan<- decodeJob) (next frame, err error) {
 	for f.section == sectionDomains {
-		j := job{f, make(chan domainFrame, 1)}
+		j := decodeJob{f, make(chan domainFrame, 1)}
 		order <- j
 		jobs <- j
-		if f, err = r.next(); err != nil {
+		if f, err = r.nextFrame(); err != nil {
 			return f, err
 		}
 	}
@@ -138,27 +138,27 @@ func (r *snapshotReader) send(f frame, order, jobs chan<- job) (next frame, err 
 // domainDecoder decodes domains, one core's share of them.
 type domainDecoder struct {
 	tables    *tables
-	near      *tables
-	anew      bool
+	base      *tables
+	rerender  bool
 	inspector zone.AnswersValidator
-	domainIndexes
+	indexBuilder
 
 	// Of the domain being decoded.
-	domain Domain
-	meta   []byte
-	held   keys.Ring
+	domain  Domain
+	meta    []byte
+	ringBuf keys.Ring
 }
 
-func (c *domainDecoder) frame(f frame) (out domainFrame) {
+func (c *domainDecoder) decodeFrame(f frame) (out domainFrame) {
 	for rest := f.body; len(rest) > 0; {
-		var meta, branch []byte
-		if meta, rest, out.err = cutText(rest); out.err == nil {
-			branch, rest, out.err = cutText(rest)
+		var meta, answers []byte
+		if meta, rest, out.err = cutLengthPrefixed(rest); out.err == nil {
+			answers, rest, out.err = cutLengthPrefixed(rest)
 		}
 		if out.err != nil {
 			return out
 		}
-		r, err := c.decode(meta, branch)
+		r, err := c.decode(meta, answers)
 		if err != nil {
 			out.err = err
 			return out
@@ -169,11 +169,11 @@ func (c *domainDecoder) frame(f frame) (out domainFrame) {
 }
 
 // cutText takes a text with its length in front off a frame.
-func cutText(b []byte) (text, rest []byte, err error) {
-	r := reading(string(b[:min(len(b), 10)]))
-	before := len(r.s)
+func cutLengthPrefixed(b []byte) (text, rest []byte, err error) {
+	r := newDecoder(string(b[:min(len(b), 10)]))
+	before := len(r.in)
 	size := r.uvarint()
-	b = b[before-len(r.s):]
+	b = b[before-len(r.in):]
 	if r.err != nil || size > uint64(len(b)) {
 		return nil, nil, apply.ErrCorrupt
 	}
@@ -181,158 +181,158 @@ func cutText(b []byte) (text, rest []byte, err error) {
 }
 
 // decode decodes one domain and adds it to what the indexes hold.
-func (c *domainDecoder) decode(meta, branch []byte) (record, error) {
-	r := c.own(meta, branch)
+func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
+	r := c.copyOrShare(meta, answers)
 	d := &c.domain
 	*d = Domain{}
 	if err := d.decode(r.meta, c.tables); err != nil {
 		return r, err
 	}
-	if c.meta = d.appendTo(c.meta[:0]); !d.sound() || string(c.meta) != r.meta {
+	if c.meta = d.appendTo(c.meta[:0]); !d.isValid() || string(c.meta) != r.meta {
 		return r, fmt.Errorf("domain %s: %w", d.ID, apply.ErrCorrupt)
 	}
-	if err := c.inspector.Check(r.branch); err != nil {
+	if err := c.inspector.Check(r.answers); err != nil {
 		return r, fmt.Errorf("domain %s: %w", d.ID, err)
 	}
-	d.Answers = r.branch
-	ring, err := c.ring(d)
+	d.Answers = r.answers
+	ring, err := c.decodeRing(d)
 	if err != nil {
 		return r, fmt.Errorf("domain %s: %w", d.ID, err)
 	}
-	if c.anew {
-		branch, err := c.tables.render(d, ring)
+	if c.rerender {
+		answers, err := c.tables.render(d, ring)
 		if err != nil {
 			return r, fmt.Errorf("domain %s: %w", d.ID, err)
 		}
-		if r.branch != branch { // else it may be shared
-			r.branch = branch
+		if r.answers != answers { // else it may be shared
+			r.answers = answers
 		}
-	} else if !c.tables.carries(d) {
+	} else if !c.tables.answersMatch(d) {
 		return r, fmt.Errorf("domain %s: its answers are another's: %w", d.ID, apply.ErrCorrupt)
 	}
 	c.add(c.tables, d)
-	c.sizes[d.Tenant] += r.unusual()
-	c.sum += r.sum()
-	return r, c.learn(d.ID, ring, c.anew)
+	c.sizes[d.Tenant] += r.excessSize()
+	c.checksum += r.checksum()
+	return r, c.addKeys(d.ID, ring, c.rerender)
 }
 
 // own is the domain in memory of its own, since the frame's is used again; or, where it
 // is the same, in that of the machine nearby: a node that takes over a later state of
 // its own cluster has most of it already.
-func (c *domainDecoder) own(meta, branch []byte) (r record) {
-	if c.near != nil && len(meta) >= len(ID{}) {
-		r, _ = c.near.domains.Get(string(meta[:len(ID{})]))
+func (c *domainDecoder) copyOrShare(meta, answers []byte) (r storedDomain) {
+	if c.base != nil && len(meta) >= len(ID{}) {
+		r, _ = c.base.domains.Get(string(meta[:len(ID{})]))
 	}
 	if r.meta != string(meta) {
 		r.meta = string(meta)
 	}
-	if string(r.branch) != string(branch) {
-		r.branch = zone.Answers(branch)
+	if string(r.answers) != string(answers) {
+		r.answers = zone.Answers(answers)
 	}
 	return r
 }
 
 // ring decodes a domain's keys. Their payloads are only looked for where they are
 // needed: nothing else is learnt from them.
-func (c *domainDecoder) ring(d *Domain) (keys.Ring, error) {
-	payload := d.payload
-	if !c.anew {
+func (c *domainDecoder) decodeRing(d *Domain) (keys.Ring, error) {
+	payload := d.servedPayload
+	if !c.rerender {
 		payload = func(string) string { return "not looked for" }
 	}
-	ring, err := c.held.DecodeReusing(d.Answers.Attachment(), payload)
-	if c.held = ring; err != nil {
+	ring, err := c.ringBuf.DecodeReusing(d.Answers.Attachment(), payload)
+	if c.ringBuf = ring; err != nil {
 		return ring, err
 	}
-	if ring.Mode != d.ringMode() {
+	if ring.Mode != d.keyRingMode() {
 		return ring, apply.ErrCorrupt
 	}
-	ring.Observed = d.seenByKeys(ring)
+	ring.Observed = d.observedForRing(ring)
 	return ring, nil
 }
 
 // carries says whether a branch is one of the domain's: its tenant's, its pool's.
-func (t *tables) carries(d *Domain) bool {
+func (t *tables) answersMatch(d *Domain) bool {
 	tenant, ok := t.accounts.Tenant(d.Tenant)
 	if !ok || tenant.Number != d.Answers.Tenant() {
 		return false
 	}
-	pool, ok := t.zones.Pool(d.Pool)
+	pool, ok := t.platformConfig.Pool(d.Pool)
 	return ok && pool.Number == d.Answers.Pool() && d.Serial == d.Answers.Serial()
 }
 
 // learn adds what the indexes hold of a ring.
-func (s *domainIndexes) learn(id ID, ring keys.Ring, anew bool) error {
-	if anew {
-		if sharesWithin(ring) {
+func (b *indexBuilder) addKeys(id ID, ring keys.Ring, rerender bool) error {
+	if rerender {
+		if hasDuplicateKeys(ring) {
 			return fmt.Errorf("domain %s: %w", id, apply.ErrCorrupt)
 		}
-		s.uses = append(s.uses, domainKeys{id, useOf(ring, keys.Ring{})})
+		b.keyData = append(b.keyData, domainKeyData{id, indexDataOf(ring, keys.Ring{})})
 		return nil
 	}
 	for i := range ring.Keys {
 		k := &ring.Keys[i]
 		if k.Payload != "" && !k.PublicOnly {
-			s.keys++
+			b.numKeys++
 		}
 		if len(k.Sealed) > 0 {
-			s.sealed[keys.SealedVersion(k.Sealed)]++
+			b.sealed[keys.SealedVersion(k.Sealed)]++
 		}
 	}
 	return nil
 }
 
 // add adds a domain as link and put do.
-func (s *domainIndexes) add(t *tables, d *Domain) {
-	s.own.clear()
-	t.appendKeys(&s.own, d)
-	s.own.each(nil, func(index int, key []byte) { s.indexes[index] = append(s.indexes[index], string(key)) })
-	s.groups[d.Group()]++
-	s.pools[d.Pool]++
-	s.tenants[d.Tenant]++
-	if d.unproven() {
-		s.unproven[d.Tenant]++
+func (b *indexBuilder) add(t *tables, d *Domain) {
+	b.scratch.clear()
+	t.appendIndexKeys(&b.scratch, d)
+	b.scratch.forEach(nil, func(index int, key []byte) { b.indexes[index] = append(b.indexes[index], string(key)) })
+	b.groups[d.Group()]++
+	b.pools[d.Pool]++
+	b.tenants[d.Tenant]++
+	if d.isUnproven() {
+		b.unproven[d.Tenant]++
 	}
-	for _, at := range d.awaited() {
-		s.vendors[vendorState{at.Vendor, at.State}]++
+	for _, status := range d.countedVendorStatuses() {
+		b.vendors[vendorStateKey{status.Vendor, status.State}]++
 	}
 	if d.Mode == zone.ModeCNAME {
-		s.slots[d.Pool]++
+		b.slots[d.Pool]++
 	}
 	for _, server := range d.Servers {
-		s.servers[server.Server]++
+		b.servers[server.Server]++
 	}
-	for _, number := range d.platformNumbers() {
-		s.platforms[number]++
+	for _, number := range d.platformZoneNumbers() {
+		b.platforms[number]++
 	}
 }
 
-func newDomainIndexes() domainIndexes {
-	return domainIndexes{
+func newIndexBuilder() indexBuilder {
+	return indexBuilder{
 		sealed: make(map[uint16]int), platforms: make(map[uint32]int),
 		servers: make(map[string]int), pools: make(map[string]int), slots: make(map[string]int), tenants: make(map[string]int),
-		sizes: make(map[string]int), unproven: make(map[string]int), vendors: make(map[vendorState]int),
+		sizes: make(map[string]int), unproven: make(map[string]int), vendors: make(map[vendorStateKey]int),
 	}
 }
 
 // merge adds what another core decoded.
-func (s *domainIndexes) merge(o *domainIndexes) {
-	for i, more := range o.indexes {
-		s.indexes[i] = append(s.indexes[i], more...)
+func (b *indexBuilder) merge(other *indexBuilder) {
+	for i, entries := range other.indexes {
+		b.indexes[i] = append(b.indexes[i], entries...)
 	}
-	s.uses = append(s.uses, o.uses...)
-	for i, n := range o.groups {
-		s.groups[i] += n
+	b.keyData = append(b.keyData, other.keyData...)
+	for i, n := range other.groups {
+		b.groups[i] += n
 	}
-	s.keys, s.sum = s.keys+o.keys, s.sum+o.sum
-	addCounts(s.sealed, o.sealed)
-	addCounts(s.servers, o.servers)
-	addCounts(s.pools, o.pools)
-	addCounts(s.slots, o.slots)
-	addCounts(s.platforms, o.platforms)
-	addCounts(s.tenants, o.tenants)
-	addCounts(s.sizes, o.sizes)
-	addCounts(s.unproven, o.unproven)
-	addCounts(s.vendors, o.vendors)
+	b.numKeys, b.checksum = b.numKeys+other.numKeys, b.checksum+other.checksum
+	addCounts(b.sealed, other.sealed)
+	addCounts(b.servers, other.servers)
+	addCounts(b.pools, other.pools)
+	addCounts(b.slots, other.slots)
+	addCounts(b.platforms, other.platforms)
+	addCounts(b.tenants, other.tenants)
+	addCounts(b.sizes, other.sizes)
+	addCounts(b.unproven, other.unproven)
+	addCounts(b.vendors, other.vendors)
 }
 
 func addCounts[K comparable](to, from map[K]int) {
@@ -342,17 +342,17 @@ func addCounts[K comparable](to, from map[K]int) {
 }
 
 // indexAll begins to fill the indexes of domains. What is no domain may be read meanwhile.
-func (w *writer) indexAll(s *domainIndexes) *sync.WaitGroup {
-	all := new(sync.WaitGroup)
-	for i, list := range s.indexes {
-		all.Go(func() { fillSorted(&w.indexes[i], list) })
+func (w *writer) startIndexing(b *indexBuilder) *sync.WaitGroup {
+	wg := new(sync.WaitGroup)
+	for i, list := range b.indexes {
+		wg.Go(func() { fillSorted(&w.indexes[i], list) })
 	}
-	return all
+	return wg
 }
 
 // fillSorted sets keys in order, each copied to memory of its own: where they were
 // decoded they lie between garbage, whose pages they would keep.
-func fillSorted(t *index, list []string) {
+func fillSorted(t *domainIndex, list []string) {
 	slices.Sort(list)
 	t.BulkLoad(func(yield func(string, struct{}) bool) {
 		for _, key := range slices.Compact(list) {
@@ -362,43 +362,43 @@ func fillSorted(t *index, list []string) {
 }
 
 // countAll is count for all domains of a snapshot, and learns their keys where it is to.
-func (w *writer) countAll(s *domainIndexes) {
-	w.groups = s.groups
-	for _, u := range s.uses {
-		w.learnKeys(u.domain, u.use)
+func (w *writer) applyCounts(b *indexBuilder) {
+	w.groupCounts = b.groups
+	for _, u := range b.keyData {
+		w.addToKeyIndex(u.domain, u.data)
 	}
-	for version, n := range s.sealed {
-		w.countSealed([]uint16{version}, n)
+	for version, n := range b.sealed {
+		w.adjustSealedCounts([]uint16{version}, n)
 	}
-	for id, n := range s.pools {
-		w.zones.AdjustPoolUsage(id, n, s.slots[id])
+	for id, n := range b.pools {
+		w.platformConfig.AdjustPoolUsage(id, n, b.slots[id])
 	}
-	for id, n := range s.tenants {
-		w.accounts.AdjustTenantUsage(id, n, s.sizes[id])
-		w.accounts.AdjustUnprovenCount(id, s.unproven[id])
+	for id, n := range b.tenants {
+		w.accounts.AdjustTenantUsage(id, n, b.sizes[id])
+		w.accounts.AdjustUnprovenCount(id, b.unproven[id])
 	}
-	for at, n := range s.vendors {
-		w.countVendor(at.vendor, at.state, n)
+	for status, n := range b.vendors {
+		w.adjustVendorCount(status.vendor, status.state, n)
 	}
-	for label, n := range s.servers {
-		w.zones.AdjustServerUsage(label, n)
+	for label, n := range b.servers {
+		w.platformConfig.AdjustServerUsage(label, n)
 	}
-	for number, n := range s.platforms {
-		w.zones.AdjustZoneUsage(number, n)
+	for number, n := range b.platforms {
+		w.platformConfig.AdjustZoneUsage(number, n)
 	}
 }
 
 // sound says whether a decoded domain holds values that the machine can have.
-func (d *Domain) sound() bool {
+func (d *Domain) isValid() bool {
 	ok := apply.IsCanonicalName(d.Name) && (d.RegisteredDomain == "" || apply.IsCanonicalName(d.RegisteredDomain)) && (d.PaidDomain == "" || apply.IsCanonicalName(d.PaidDomain)) &&
-		(d.Mode == zone.ModeDelegated || d.Mode == zone.ModeCNAME) && d.State >= DomainPending && d.State <= DomainLost && d.Priority < turns &&
+		(d.Mode == zone.ModeDelegated || d.Mode == zone.ModeCNAME) && d.State >= DomainPending && d.State <= DomainLost && d.Priority < numPriorities &&
 		len(d.Algorithms) > 0
-	ok = ok && int(max(d.ScopeLabels, d.ScopeLimitLabels, d.ZoneLabels)) <= d.Name.NumLabels() && (len(d.Observed) == 0 || len(d.Observed) == d.minSeenCount() || d.wildcardSlot() >= 0 && len(d.Observed) == d.minSeenCount()+1)
+	ok = ok && int(max(d.ScopeLabels, d.ScopeLimitLabels, d.ZoneLabels)) <= d.Name.NumLabels() && (len(d.Observed) == 0 || len(d.Observed) == d.minObservedCount() || d.wildcardSlot() >= 0 && len(d.Observed) == d.minObservedCount()+1)
 	if d.Mode == zone.ModeCNAME {
 		slots := d.SlotCount()
 		ok = ok && (slots == 2 || slots == platform.DefaultSlotCount) && len(d.Targets.Keys) == slots*len(d.Algorithms) && len(d.Names.DKIM) == len(d.Targets.Keys)
 	}
-	ok = ok && d.soundVendors() && d.soundMail() && apply.ValidOwnerNames(d.Records) && len(d.FormerPoolRotations) <= MaxRotations
+	ok = ok && d.validVendorStatuses() && d.validDMARCTotals() && apply.ValidOwnerNames(d.Records) && len(d.FormerPoolRotations) <= MaxRotations
 	for _, t := range d.Targets.Keys {
 		ok = ok && apply.IsCanonicalName(t.Name)
 	}

@@ -27,7 +27,7 @@ type FormerPool struct {
 
 // StolenTokenRotation returns the rotation that ends the grants of t. It reports false if the scope
 // of t can neither use keys nor publish anything.
-func (m State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec, bool) {
+func (st State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec, bool) {
 	stolen := &CompromisedToken{Token: t.Rights()}
 	spec := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeWhenSwitched, CompromisedToken: stolen}
 	switch {
@@ -35,7 +35,7 @@ func (m State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec, 
 		spec.Scope = RotationScope{Tenant: t.Scope.Tenant()}
 	case t.Scope == accounts.ScopeSigner:
 		for _, id := range t.Pools {
-			if p, ok := m.PlatformConfig().Pool(id); ok && p.CosigningDomain != "" {
+			if p, ok := st.PlatformConfig().Pool(id); ok && p.CosigningDomain != "" {
 				stolen.CosigningDomains = append(stolen.CosigningDomains, p.CosigningDomain)
 			}
 		}
@@ -64,10 +64,10 @@ func (s *CompromisedToken) reaches(d *Domain) bool {
 //
 // An admin could have published every record and external key, and ending those would stop every
 // customer's mail. They are left for the operator to review.
-func (m State) CompromisedGrants(s *CompromisedToken, d *Domain, ring keys.Ring) []Grant {
+func (st State) CompromisedGrants(s *CompromisedToken, d *Domain, ring keys.Ring) []Grant {
 	t := &s.Token
 	return slices.DeleteFunc(d.Grants(ring), func(g Grant) bool {
-		if g.Key != nil && m.CouldUseKey(t, d, g.Key) {
+		if g.Key != nil && st.CouldUseKey(t, d, g.Key) {
 			return false
 		}
 		return t.Scope == accounts.ScopeAdmin || !inAnyPool(t, d, g.Key, func(d *Domain) bool { return canPublish(t, d, g) })
@@ -75,8 +75,8 @@ func (m State) CompromisedGrants(s *CompromisedToken, d *Domain, ring keys.Ring)
 }
 
 // CouldUseKey is like [Machine.CanUseKey], but also considers the former pools of d.
-func (m State) CouldUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
-	return inAnyPool(t, d, k, func(d *Domain) bool { return m.CanUseKey(t, d, k) })
+func (st State) CouldUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
+	return inAnyPool(t, d, k, func(d *Domain) bool { return st.CanUseKey(t, d, k) })
 }
 
 // inAnyPool reports whether allows is true for d in its present pool, or in one that it left after
@@ -94,12 +94,12 @@ func inAnyPool(t *accounts.AccessToken, d *Domain, k *keys.Key, allows func(*Dom
 
 // endStolenGrants ends the grants of one domain in a rotation for a stolen token. It reports
 // whether the domain now takes part in the rotation, to switch keys or to get a new standby.
-func (w keyRules) endStolenGrants(r *BulkRotation, old *Domain) bool {
+func (w keyRules) endCompromisedGrants(r *BulkRotation, old *Domain) bool {
 	ring := old.Ring()
 	grants := State{t: w.tables}.CompromisedGrants(r.CompromisedToken, old, ring)
-	if scope := r.CompromisedToken.Token.Scope; old.owns() && (scope.Tenant() != "" || scope == accounts.ScopeVendor) {
+	if scope := r.CompromisedToken.Token.Scope; old.ownsZone() && (scope.Tenant() != "" || scope == accounts.ScopeVendor) {
 		// The thief could have used the zone to prove a domain for another tenant.
-		w.disownForeign(old)
+		w.unverifyForeignDomains(old)
 	}
 	if len(grants) == 0 {
 		return false
@@ -119,8 +119,8 @@ func (w keyRules) endStolenGrants(r *BulkRotation, old *Domain) bool {
 		exposed = max(exposed, e.ring.ExposedUntil(g.Key.ID, w.policy(old)))
 	}
 	w.asRotation(r, func() {
-		w.storeEnding(old, ring, e)
-		w.tellReady(old, e.domain, ring, e.ring)
+		w.storeEndedGrants(old, ring, e)
+		w.emitIfReady(old, e.domain, ring, e.ring)
 	})
 	w.editRotation(r.Number, func(r *BulkRotation) {
 		r.GrantsEnded += uint32(len(grants))
@@ -144,15 +144,15 @@ func (d *Domain) addFormerPool(pool string, until int64) {
 
 // noteFormerAlsoSigns calls addFormerPool for the domain that stops signing for a pool when the pool
 // changes from was to is. A nil pool does not exist.
-func (w *writer) noteFormerAlsoSigns(was, is *platform.Pool) {
-	if was == nil || was.CosigningDomain == "" || is != nil && is.CosigningDomain == was.CosigningDomain && is.CosigningTenant == was.CosigningTenant {
+func (w *writer) recordFormerCosigner(prev, next *platform.Pool) {
+	if prev == nil || prev.CosigningDomain == "" || next != nil && next.CosigningDomain == prev.CosigningDomain && next.CosigningTenant == prev.CosigningTenant {
 		return
 	}
-	for _, old := range w.domainsNamed(was.CosigningDomain) {
-		if old.Tenant == was.CosigningTenant {
+	for _, old := range w.domainsNamed(prev.CosigningDomain) {
+		if old.Tenant == prev.CosigningTenant {
 			d := *old
-			d.addFormerPool(was.ID, w.time)
-			w.store(old, &d)
+			d.addFormerPool(prev.ID, w.time)
+			w.storeDomain(old, &d)
 		}
 	}
 }

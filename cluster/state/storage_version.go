@@ -39,45 +39,45 @@ var ErrOtherRelease = errors.New("another release of authd wrote this")
 
 // Check returns an ErrOtherRelease that names the release to install, if this program doesn't know
 // the storage version.
-func (l StorageVersion) Check() error {
-	if l.Number <= MaxStorageVersion {
+func (v StorageVersion) Check() error {
+	if v.Number <= MaxStorageVersion {
 		return nil
 	}
 	release := "the release that the other nodes run"
-	if l.Release != "" {
-		release = "authd " + l.Release + " or later"
+	if v.Release != "" {
+		release = "authd " + v.Release + " or later"
 	}
-	return fmt.Errorf("%w: the data have storage version %d, and this program knows storage versions up to %d: install %s", ErrOtherRelease, l.Number, MaxStorageVersion, release)
+	return fmt.Errorf("%w: the data have storage version %d, and this program knows storage versions up to %d: install %s", ErrOtherRelease, v.Number, MaxStorageVersion, release)
 }
 
 // otherRelease is an ErrOtherRelease where nobody knows which release it was.
-func otherRelease(format string, args ...any) error {
+func otherReleaseError(format string, args ...any) error {
 	return fmt.Errorf("%w: %w: install the release that the other nodes run", ErrOtherRelease, fmt.Errorf(format, args...))
 }
 
 const (
-	storageVersionWord    = "storage version "
-	storageVersionRelease = " for authd "
+	storageVersionPrefix     = "storage version "
+	storageVersionReleaseSep = " for authd "
 	// maxReleaseName bounds a release's name, in bytes.
-	maxReleaseName = 64
+	maxReleaseNameLen = 64
 )
 
 // String is how the storage version stands in files: "storage version 2 for authd v1.1.0".
-func (l StorageVersion) String() string {
-	text := storageVersionWord + strconv.Itoa(int(l.Number))
-	if l.Release != "" {
-		text += storageVersionRelease + l.Release
+func (v StorageVersion) String() string {
+	text := storageVersionPrefix + strconv.Itoa(int(v.Number))
+	if v.Release != "" {
+		text += storageVersionReleaseSep + v.Release
 	}
 	return text
 }
 
 // ParseStorageVersion reads what String wrote. Releases to come may add a comma, and anything behind it.
-func ParseStorageVersion(text string) (l StorageVersion, err error) {
-	known, _, _ := strings.Cut(strings.TrimPrefix(text, storageVersionWord), ",")
-	number, release, _ := strings.Cut(known, storageVersionRelease)
+func ParseStorageVersion(text string) (v StorageVersion, err error) {
+	known, _, _ := strings.Cut(strings.TrimPrefix(text, storageVersionPrefix), ",")
+	number, release, _ := strings.Cut(known, storageVersionReleaseSep)
 	n, err := strconv.ParseUint(number, 10, 16)
-	if err != nil || n == 0 || !strings.HasPrefix(text, storageVersionWord) {
-		return l, fmt.Errorf("%s does not say a storage version", apply.Quote(text))
+	if err != nil || n == 0 || !strings.HasPrefix(text, storageVersionPrefix) {
+		return v, fmt.Errorf("%s does not say a storage version", apply.Quote(text))
 	}
-	return StorageVersion{Number: uint16(n), Release: release[:min(len(release), maxReleaseName)]}, nil
+	return StorageVersion{Number: uint16(n), Release: release[:min(len(release), maxReleaseNameLen)]}, nil
 }

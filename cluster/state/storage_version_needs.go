@@ -13,18 +13,18 @@ const storageVersionTag = "since"
 // Needs is the storage version that the data must have before entries may be written to the log: the highest
 // one of their commands, and of the fields that are not empty.
 func RequiredStorageVersion(entries []Entry) uint16 {
-	needs := FirstStorageVersion.Number
+	required := FirstStorageVersion.Number
 	for i := range entries {
-		c, ok := commandOf(entries[i].Command.Code())
+		c, ok := lookupCommand(entries[i].Command.Code())
 		if !ok {
 			continue // Encode refuses it
 		}
-		needs = max(needs, c.since)
-		if c.tagged {
-			needs = max(needs, storageVersionOf(reflect.ValueOf(entries[i].Command)))
+		required = max(required, c.minVersion)
+		if c.hasVersionedFields {
+			required = max(required, storageVersionOf(reflect.ValueOf(entries[i].Command)))
 		}
 	}
-	return needs
+	return required
 }
 
 // storageVersionOf is the highest storage version of the fields in a value that are not empty.
@@ -45,7 +45,7 @@ func storageVersionOf(v reflect.Value) (version uint16) {
 	case reflect.Struct:
 		for i := range v.NumField() {
 			if f := v.Field(i); !f.IsZero() {
-				version = max(version, tagOf(v.Type().Field(i)), storageVersionOf(f))
+				version = max(version, fieldStorageVersion(v.Type().Field(i)), storageVersionOf(f))
 			}
 		}
 	}
@@ -53,7 +53,7 @@ func storageVersionOf(v reflect.Value) (version uint16) {
 }
 
 // tagOf is the storage version in a field's tag; 0: it has none.
-func tagOf(f reflect.StructField) uint16 {
+func fieldStorageVersion(f reflect.StructField) uint16 {
 	text, ok := f.Tag.Lookup(storageVersionTag)
 	if !ok {
 		return 0
@@ -66,17 +66,17 @@ func tagOf(f reflect.StructField) uint16 {
 }
 
 // hasTags says whether a type has a field with a storage version, at any depth.
-func hasTags(t reflect.Type, seen map[reflect.Type]bool) bool {
+func hasVersionTags(t reflect.Type, seen map[reflect.Type]bool) bool {
 	if seen[t] {
 		return false
 	}
 	seen[t] = true
 	switch t.Kind() {
 	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
-		return hasTags(t.Elem(), seen)
+		return hasVersionTags(t.Elem(), seen)
 	case reflect.Struct:
 		for i := range t.NumField() {
-			if f := t.Field(i); tagOf(f) > 0 || hasTags(f.Type, seen) {
+			if f := t.Field(i); fieldStorageVersion(f) > 0 || hasVersionTags(f.Type, seen) {
 				return true
 			}
 		}

@@ -12,18 +12,18 @@ import (
 	"authd/cluster/state/audit"
 )
 
-func TestStorageVersionStandsInFilesAsText(t *testing.T) {
-	for _, l := range []StorageVersion{FirstStorageVersion, {2, "v1.1.0"}, {65535, "(devel) commit 1a2b3c"}} {
-		if got, err := ParseStorageVersion(l.String()); err != nil || got != l {
-			t.Errorf("%q is read as %+v (%v)", l, got, err)
+func TestParseStorageVersion(t *testing.T) {
+	for _, v := range []StorageVersion{FirstStorageVersion, {2, "v1.1.0"}, {65535, "(devel) commit 1a2b3c"}} {
+		if got, err := ParseStorageVersion(v.String()); err != nil || got != v {
+			t.Errorf("%q is read as %+v (%v)", v, got, err)
 		}
 	}
-	if l, err := ParseStorageVersion("storage version 7 for authd v3.0.0, read by ten planets"); err != nil || l != (StorageVersion{7, "v3.0.0"}) {
-		t.Errorf("a later release's words: %+v (%v)", l, err)
+	if v, err := ParseStorageVersion("storage version 7 for authd v3.0.0, read by ten planets"); err != nil || v != (StorageVersion{7, "v3.0.0"}) {
+		t.Errorf("a later release's words: %+v (%v)", v, err)
 	}
 	for _, text := range []string{"", "level", "level 0", "level x", "7", "level 70000"} {
-		if l, err := ParseStorageVersion(text); err == nil {
-			t.Errorf("%q is read as %+v", text, l)
+		if v, err := ParseStorageVersion(text); err == nil {
+			t.Errorf("%q is read as %+v", text, v)
 		}
 	}
 	err := StorageVersion{MaxStorageVersion + 1, "v1.1.0"}.Check()
@@ -33,53 +33,53 @@ func TestStorageVersionStandsInFilesAsText(t *testing.T) {
 }
 
 // setStorageVersion applies a command that a program which doesn't know the storage version would not even decode.
-func setStorageVersion(m State, c SetStorageVersion) (State, *apply.Rejection) {
-	m, results, _ := m.Apply(m.Index()+1, []Entry{{At: m.Time(), Command: c}})
-	return m, results[0].Rejection
+func applyStorageVersion(st State, c SetStorageVersion) (State, *apply.Rejection) {
+	st, results, _ := st.Apply(st.Index()+1, []Entry{{At: st.Time(), Command: c}})
+	return st, results[0].Rejection
 }
 
-func TestStorageVersionNeverFallsAndCanBePinned(t *testing.T) {
+func TestStorageVersionMonotonicAndPinnable(t *testing.T) {
 	next := StorageVersion{2, "v1.1.0"}
-	w := newWorld(t)
-	w.must(SetStorageVersion{Pin: new(true)})
-	pinned, r := setStorageVersion(w.m, SetStorageVersion{StorageVersion: next})
+	f := newFixture(t)
+	f.mustApply(SetStorageVersion{Pin: new(true)})
+	pinned, r := applyStorageVersion(f.st, SetStorageVersion{StorageVersion: next})
 	if r == nil || r.Kind != apply.KindConflict || pinned.StorageVersion() != FirstStorageVersion {
 		t.Errorf("raised while it is pinned: %v", r)
 	}
-	m, _ := setStorageVersion(w.m, SetStorageVersion{StorageVersion: next, Pin: new(false)})
-	m, _ = setStorageVersion(m, SetStorageVersion{StorageVersion: FirstStorageVersion})
-	if m.StorageVersion() != next || m.StorageVersionPinned() {
-		t.Errorf("level %+v, want %+v", m.StorageVersion(), next)
+	st, _ := applyStorageVersion(f.st, SetStorageVersion{StorageVersion: next, Pin: new(false)})
+	st, _ = applyStorageVersion(st, SetStorageVersion{StorageVersion: FirstStorageVersion})
+	if st.StorageVersion() != next || st.StorageVersionPinned() {
+		t.Errorf("level %+v, want %+v", st.StorageVersion(), next)
 	}
 }
 
 // Each node makes the answers of pools and platform zones anew when it starts, by the rules of the
 // storage version. So all do when it rises.
-func TestALogGivesTheSameMachineOverARiseOfTheStorageVersion(t *testing.T) {
-	before := variedWorld(t).m
-	m, r := setStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})
+func TestRaisingStorageVersionIsDeterministic(t *testing.T) {
+	before := newVariedFixture(t).st
+	st, r := applyStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})
 	if r != nil {
 		t.Fatal(r)
 	}
-	if m.RecomputeChecksum(nil) != m.Checksum() || m.Checksum() == before.Checksum() {
+	if st.RecomputeChecksum(nil) != st.Checksum() || st.Checksum() == before.Checksum() {
 		t.Error("the sum is not that of the machine")
 	}
-	if diff := filled(before).Diff(filled(m)); len(diff) != 0 {
+	if diff := buildIndex(before).Diff(buildIndex(st)); len(diff) != 0 {
 		t.Errorf("no rule asks for the next storage version, and the answers change: %v", diff)
 	}
-	again, _ := setStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})
-	if !bytes.Equal(snapshot(t, m), snapshot(t, again)) {
+	replayed, _ := applyStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})
+	if !bytes.Equal(mustSnapshot(t, st), mustSnapshot(t, replayed)) {
 		t.Error("the same log gives another machine")
 	}
-	if text := snapshot(t, m); !bytes.HasPrefix(text, fmt.Appendf(nil, "authd snapshot, storage version %d for authd v1.1.0\n", MaxStorageVersion+1)) {
+	if text := mustSnapshot(t, st); !bytes.HasPrefix(text, fmt.Appendf(nil, "authd snapshot, storage version %d for authd v1.1.0\n", MaxStorageVersion+1)) {
 		t.Errorf("the snapshot begins with %q", text[:40])
 	}
-	if _, err := ReadSnapshot(bytes.NewReader(snapshot(t, m))); !errors.Is(err, ErrOtherRelease) {
+	if _, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, st))); !errors.Is(err, ErrOtherRelease) {
 		t.Errorf("a program that doesn't know the storage version reads its snapshot: %v", err)
 	}
 }
 
-func TestARaiseThatThisProgramDoesNotKnowIsNotDecoded(t *testing.T) {
+func TestDecodeBatchRejectsUnsupportedStorageVersion(t *testing.T) {
 	batch, err := EncodeBatch([]Entry{{At: 1, Command: SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}}}})
 	if err != nil {
 		t.Fatal(err)
@@ -89,7 +89,7 @@ func TestARaiseThatThisProgramDoesNotKnowIsNotDecoded(t *testing.T) {
 	}
 }
 
-func TestOnlyFieldsThatAreUsedNeedTheirStorageVersion(t *testing.T) {
+func TestOnlyNonzeroFieldsRequireStorageVersion(t *testing.T) {
 	type part struct {
 		Old int
 		New string `since:"1"`
@@ -111,7 +111,7 @@ func TestOnlyFieldsThatAreUsedNeedTheirStorageVersion(t *testing.T) {
 			t.Errorf("%+v needs %d, want %d", c.value, got, c.version)
 		}
 	}
-	if !hasTags(reflect.TypeFor[command](), map[reflect.Type]bool{}) || hasTags(reflect.TypeFor[audit.Event](), map[reflect.Type]bool{}) {
+	if !hasVersionTags(reflect.TypeFor[command](), map[reflect.Type]bool{}) || hasVersionTags(reflect.TypeFor[audit.Event](), map[reflect.Type]bool{}) {
 		t.Error("types with storage versions are not told from others")
 	}
 }

@@ -27,41 +27,41 @@ type tables struct {
 	versionPinned bool
 	vendors       cow.Table[uint32, *Vendor]
 	// vendorNumber was given last; never reused.
-	vendorNumber uint32
+	lastVendorNumber uint32
 
-	domains cow.Table[string, record]
-	indexes [indexCount]index // finds domains; see index.go
+	domains cow.Table[string, storedDomain]
+	indexes [numIndexes]domainIndex // finds domains; see index.go
 	// groups counts the domains in each group.
-	groups [groups]int
+	groupCounts [numGroups]int
 	// keys are the public keys whose private keys are here. Tenants do not share one.
-	keys keyIndex
+	publicKeys publicKeyIndex
 	// sealed counts private keys by the version of their key-encryption key.
-	sealed []sealedCount
+	sealedCounts []sealedCount
 	// kek is the version that private keys are to be sealed under.
-	kek uint16
+	kekVersion uint16
 
-	gone      cow.Set // IDs of domains that ended
-	goneBound cow.Set // hashes of owner names that were bound to them
+	tombstones     cow.Set // IDs of domains that ended
+	nameTombstones cow.Set // hashes of owner names that were bound to them
 
-	accounts accounts.Accounts
-	nodes    nodes.Nodes
-	zones    platform.Config
+	accounts       accounts.Accounts
+	nodes          nodes.Nodes
+	platformConfig platform.Config
 
 	rotations RotationTable
 	// deletedExposure is until when caches may hold a compromised key of a deleted domain.
 	deletedExposure int64
 
-	audit   audit.Log
-	sums    apply.Checksum
-	results results // of commands with a key
+	audit    audit.Log
+	checksum apply.Checksum
+	results  resultCache // of commands with a key
 
 	// sweeps are the pools whose policy changed and whose domains are not all
 	// rescheduled yet, oldest first.
-	sweeps []sweep
+	rescheduleScans []rescheduleScan
 }
 
 // sweep is the progress of rescheduling one pool's domains.
-type sweep struct {
+type rescheduleScan struct {
 	Pool   uint32 `cbor:"1,keyasint"`
 	Cursor string `cbor:"2,keyasint"` // the ID to go on from, as a key
 }
@@ -74,10 +74,10 @@ func (t *tables) fork() *tables {
 	for i := range n.indexes {
 		n.indexes[i].Table = t.indexes[i].Fork(o)
 	}
-	n.keys = t.keys.fork(o)
-	n.gone = t.gone.Fork(o)
-	n.goneBound = t.goneBound.Fork(o)
-	n.accounts, n.zones = t.accounts.Fork(o), t.zones.Fork(o)
+	n.publicKeys = t.publicKeys.fork(o)
+	n.tombstones = t.tombstones.Fork(o)
+	n.nameTombstones = t.nameTombstones.Fork(o)
+	n.accounts, n.platformConfig = t.accounts.Fork(o), t.platformConfig.Fork(o)
 	n.rotations = t.rotations.fork(o)
 	n.audit = t.audit.Fork(o)
 	n.results = t.results.fork(o)
@@ -92,7 +92,7 @@ func hash16(text string) (h [16]byte) {
 }
 
 // dueKey orders domains by time.
-func dueKey(at int64, id ID) string {
+func timeKey(at int64, id ID) string {
 	var b [24]byte
 	binary.BigEndian.PutUint64(b[:8], uint64(at))
 	copy(b[8:], id[:])
@@ -100,12 +100,12 @@ func dueKey(at int64, id ID) string {
 }
 
 // domain makes a Domain of a record of the machine's own.
-func (t *tables) domain(r record) *Domain {
+func (t *tables) decodeDomain(r storedDomain) *Domain {
 	d := new(Domain)
 	if err := d.decode(r.meta, t); err != nil {
 		panic("the machine's own memory does not decode: " + err.Error() + ": stop this node and restore it from a snapshot")
 	}
-	d.Answers, d.down = r.branch, t.zones.UnresolvableZones()
+	d.Answers, d.unresolvableZones = r.answers, t.platformConfig.UnresolvableZones()
 	d.poolWildcard = t.poolNeedsWildcard(d.Pool)
 	return d
 }
@@ -116,5 +116,5 @@ func (t *tables) find(id ID) (*Domain, bool) {
 	if !ok {
 		return nil, false
 	}
-	return t.domain(r), true
+	return t.decodeDomain(r), true
 }

@@ -7,73 +7,73 @@ import (
 )
 
 // inPart is how far a ring is in a rotation.
-type inPart uint8
+type rotationPhase uint8
 
 const (
-	notInPart inPart = iota
-	partWaits
-	partRefills
+	phaseNone rotationPhase = iota
+	phaseWaiting
+	phaseRefilling
 )
 
-func partOf(ring keys.Ring) inPart {
+func phaseOf(ring keys.Ring) rotationPhase {
 	switch {
 	case ring.BulkRotation == 0:
-		return notInPart
+		return phaseNone
 	case len(ring.PendingSwitch) > 0:
-		return partWaits
+		return phaseWaiting
 	}
-	return partRefills
+	return phaseRefilling
 }
 
 // tally keeps the counts of the rotations that a ring is and was part of.
-func (w *writer) tally(was, is keys.Ring) {
-	if was.BulkRotation == 0 && is.BulkRotation == 0 {
+func (w *writer) updateRotationCounts(oldRing, ring keys.Ring) {
+	if oldRing.BulkRotation == 0 && ring.BulkRotation == 0 {
 		return
 	}
-	w.countNeedsRecord(was, is)
-	before, after := partOf(was), partOf(is)
-	if was.BulkRotation == is.BulkRotation && before == after {
+	w.updateNeedsRecordCount(oldRing, ring)
+	before, after := phaseOf(oldRing), phaseOf(ring)
+	if oldRing.BulkRotation == ring.BulkRotation && before == after {
 		return
 	}
-	stays := was.BulkRotation == is.BulkRotation
-	w.editRotation(was.BulkRotation, func(r *BulkRotation) {
+	sameRotation := oldRing.BulkRotation == ring.BulkRotation
+	w.editRotation(oldRing.BulkRotation, func(r *BulkRotation) {
 		switch before {
-		case partWaits:
+		case phaseWaiting:
 			r.Waiting--
 			switch {
-			case stays && after == partRefills: // counted below
-			case is.BulkRotation == 0 && switched(was, is):
+			case sameRotation && after == phaseRefilling: // counted below
+			case ring.BulkRotation == 0 && completedSwitch(oldRing, ring):
 				r.Switched++
 			default:
 				r.Dropped++
 			}
-		case partRefills:
+		case phaseRefilling:
 			r.Refilling--
-			if is.BulkRotation == 0 && refilled(is) {
+			if ring.BulkRotation == 0 && hasAllStandbys(ring) {
 				r.Refilled++
 			}
 		}
 	})
-	w.editRotation(is.BulkRotation, func(r *BulkRotation) {
+	w.editRotation(ring.BulkRotation, func(r *BulkRotation) {
 		switch after {
-		case partWaits:
+		case phaseWaiting:
 			r.Waiting++
-		case partRefills:
+		case phaseRefilling:
 			r.Refilling++
-			if before != partRefills || !stays {
+			if before != phaseRefilling || !sameRotation {
 				r.Switched++
 			}
 		}
 	})
-	w.settleRotation(was.BulkRotation)
+	w.finishStageIfDone(oldRing.BulkRotation)
 }
 
 // refilled says whether every key that signs has one to follow it.
-func refilled(is keys.Ring) bool {
+func hasAllStandbys(ring keys.Ring) bool {
 	signing := 0
-	for i := range is.Keys {
-		if k := &is.Keys[i]; k.Stage == keys.Active {
-			if _, ok := is.StandbyKey(k.Algorithm); !ok {
+	for i := range ring.Keys {
+		if k := &ring.Keys[i]; k.Stage == keys.Active {
+			if _, ok := ring.StandbyKey(k.Algorithm); !ok {
 				return false
 			}
 			signing++
@@ -83,9 +83,9 @@ func refilled(is keys.Ring) bool {
 }
 
 // switched says whether another key signs for a wish that was.
-func switched(was, is keys.Ring) bool {
-	for a, wish := range was.PendingSwitch {
-		if k, ok := is.ActiveKey(a); ok && k.ID != wish.KeyID {
+func completedSwitch(oldRing, ring keys.Ring) bool {
+	for a, pending := range oldRing.PendingSwitch {
+		if k, ok := ring.ActiveKey(a); ok && k.ID != pending.KeyID {
 			return true
 		}
 	}
@@ -93,43 +93,43 @@ func switched(was, is keys.Ring) bool {
 }
 
 // exposure keeps the time at which caches will have forgotten all keys that a rotation replaced.
-func (w *writer) exposure(d *Domain, was, is keys.Ring) {
-	if number := max(is.BulkRotation, was.BulkRotation); number != 0 {
-		w.exposedBy(number, d, was, is)
+func (w *writer) updateRotationExposure(d *Domain, oldRing, ring keys.Ring) {
+	if number := max(ring.BulkRotation, oldRing.BulkRotation); number != 0 {
+		w.recordReplacedKeys(number, d, oldRing, ring)
 	}
-	for i := range is.Keys {
-		k := &is.Keys[i]
-		if before, _ := was.KeyByID(k.ID); k.InUseUntil != before.InUseUntil && k.Stage == keys.Retired {
-			w.putOff(d, k, is.ExposedUntil(k.ID, w.policy(d)))
+	for i := range ring.Keys {
+		k := &ring.Keys[i]
+		if before, _ := oldRing.KeyByID(k.ID); k.InUseUntil != before.InUseUntil && k.Stage == keys.Retired {
+			w.extendExposure(d, k, ring.ExposedUntil(k.ID, w.policy(d)))
 		}
 	}
 }
 
 // exposedBy counts what a change of a ring in a rotation replaced.
-func (w *writer) exposedBy(number uint32, d *Domain, was, is keys.Ring) {
+func (w *writer) recordReplacedKeys(number uint32, d *Domain, oldRing, ring keys.Ring) {
 	var until int64
 	var forSlot uint32
-	begins := is.BulkRotation != was.BulkRotation && is.BulkRotation != 0
+	isStarting := ring.BulkRotation != oldRing.BulkRotation && ring.BulkRotation != 0
 	for _, a := range d.Algorithms {
-		old, signed := was.ActiveKey(a)
-		now, signs := is.ActiveKey(a)
-		switches := signed && signs && old.ID != now.ID
+		old, hadActive := oldRing.ActiveKey(a)
+		active, hasActive := ring.ActiveKey(a)
+		switches := hadActive && hasActive && old.ID != active.ID
 		if switches {
-			until = max(until, is.ExposedUntil(old.ID, w.policy(d)))
+			until = max(until, ring.ExposedUntil(old.ID, w.policy(d)))
 		}
-		if !switches && !begins {
+		if !switches && !isStarting {
 			continue
 		}
-		revokes := begins && is.PendingSwitch[a].StoreCompromised && !was.PendingSwitch[a].StoreCompromised
-		for _, k := range was.Keys {
-			after, _ := is.KeyByID(k.ID)
+		revokes := isStarting && ring.PendingSwitch[a].StoreCompromised && !oldRing.PendingSwitch[a].StoreCompromised
+		for _, k := range oldRing.Keys {
+			after, _ := ring.KeyByID(k.ID)
 			if k.Algorithm != a || k.Stage != keys.Retired {
 				continue
 			}
 			if revokes && !k.PublicOnly { // it leaked with the store
-				until = max(until, is.ExposedUntil(k.ID, w.policy(d)))
+				until = max(until, ring.ExposedUntil(k.ID, w.policy(d)))
 			}
-			if after.Stage == keys.Revoked && !(revokes && is.PendingSwitch[a].OldKeyAction == keys.ActionRevoke) {
+			if after.Stage == keys.Revoked && !(revokes && ring.PendingSwitch[a].OldKeyAction == keys.ActionRevoke) {
 				forSlot++
 			}
 		}
@@ -147,37 +147,37 @@ func (w *writer) exposedBy(number uint32, d *Domain, was, is keys.Ring) {
 
 // putOff notes that a retired key is answered for longer than was planned. The
 // ring no longer knows which rotation replaced it; there are few that may have.
-func (w *writer) putOff(d *Domain, k *keys.Key, until int64) {
-	var of []uint32
+func (w *writer) extendExposure(d *Domain, k *keys.Key, until int64) {
+	var numbers []uint32
 	w.rotations.byNumber.Scan(func(number uint32, r *BulkRotation) bool {
-		if r.ExposedUntil < until && r.has(d) && k.RetiredAt >= r.StartedAt && (r.EndedAt == 0 || k.RetiredAt <= r.EndedAt) {
-			of = append(of, number)
+		if r.ExposedUntil < until && r.includes(d) && k.RetiredAt >= r.StartedAt && (r.EndedAt == 0 || k.RetiredAt <= r.EndedAt) {
+			numbers = append(numbers, number)
 		}
 		return true
 	})
-	for _, number := range of {
+	for _, number := range numbers {
 		w.editRotation(number, func(r *BulkRotation) { r.ExposedUntil = until })
 	}
 }
 
 // countNeedsRecord keeps how many domains of a rotation wait for their customers.
-func (w *writer) countNeedsRecord(was, is keys.Ring) {
-	before, after := waitsForCustomer(was), waitsForCustomer(is)
-	if before == after && was.BulkRotation == is.BulkRotation {
+func (w *writer) updateNeedsRecordCount(oldRing, ring keys.Ring) {
+	before, after := waitsForCustomer(oldRing), waitsForCustomer(ring)
+	if before == after && oldRing.BulkRotation == ring.BulkRotation {
 		return
 	}
 	if before {
-		w.editRotation(was.BulkRotation, func(r *BulkRotation) { r.NeedsRecord-- })
+		w.editRotation(oldRing.BulkRotation, func(r *BulkRotation) { r.NeedsRecord-- })
 	}
 	if after {
-		w.editRotation(is.BulkRotation, func(r *BulkRotation) { r.NeedsRecord++ })
-		w.settleRotation(is.BulkRotation) // it may have been the last domain that held it up
+		w.editRotation(ring.BulkRotation, func(r *BulkRotation) { r.NeedsRecord++ })
+		w.finishStageIfDone(ring.BulkRotation) // it may have been the last domain that held it up
 	}
 }
 
 // waitsForCustomer says whether a ring waits in a rotation, and only its customer can end that.
 func waitsForCustomer(ring keys.Ring) bool {
-	if partOf(ring) != partWaits {
+	if phaseOf(ring) != phaseWaiting {
 		return false
 	}
 	for a := range ring.PendingSwitch {
@@ -190,21 +190,21 @@ func waitsForCustomer(ring keys.Ring) bool {
 
 // countPasted keeps how many stolen keys of emergencies are still in customers' DNS. Rings do not know
 // which rotation replaced a key long ago; there are few that may have.
-func (w *writer) countPasted(old, d *Domain, was, is keys.Ring) {
-	for _, number := range w.recountPasted(old, d, was, is) {
-		w.settleRotation(number)
+func (w *writer) updatePastedCounts(old, d *Domain, oldRing, ring keys.Ring) {
+	for _, number := range w.adjustPastedCounts(old, d, oldRing, ring) {
+		w.finishStageIfDone(number)
 	}
 }
 
 // recountPasted is countPasted without what follows for the rotations, whose numbers it returns.
-func (w *writer) recountPasted(old, d *Domain, was, is keys.Ring) (changed []uint32) {
-	before, after := was.RevokedTXTKeys(), is.RevokedTXTKeys()
+func (w *writer) adjustPastedCounts(old, d *Domain, oldRing, ring keys.Ring) (changed []uint32) {
+	before, after := oldRing.RevokedTXTKeys(), ring.RevokedTXTKeys()
 	if old.Tenant == d.Tenant && slices.Equal(before, after) {
 		return nil
 	}
 	for _, r := range w.rotations.byNumber.Values() {
-		if by := r.replacedOf(d, is, after) - r.replacedOf(old, was, before); by != 0 {
-			w.editRotation(r.Number, func(r *BulkRotation) { r.RemainingTXTKeys = uint32(max(0, int(r.RemainingTXTKeys)+by)) })
+		if delta := r.countReplacedKeys(d, ring, after) - r.countReplacedKeys(old, oldRing, before); delta != 0 {
+			w.editRotation(r.Number, func(r *BulkRotation) { r.RemainingTXTKeys = uint32(max(0, int(r.RemainingTXTKeys)+delta)) })
 			changed = append(changed, r.Number)
 		}
 	}
@@ -212,8 +212,8 @@ func (w *writer) recountPasted(old, d *Domain, was, is keys.Ring) (changed []uin
 }
 
 // replacedOf counts those of a domain's keys that an emergency of many domains replaced.
-func (r *BulkRotation) replacedOf(d *Domain, ring keys.Ring, list []uint32) (count int) {
-	if !r.Emergency || r.Drill || len(list) == 0 || !r.has(d) {
+func (r *BulkRotation) countReplacedKeys(d *Domain, ring keys.Ring, list []uint32) (count int) {
+	if !r.Emergency || r.Drill || len(list) == 0 || !r.includes(d) {
 		return 0
 	}
 	for _, id := range list {

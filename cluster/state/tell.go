@@ -19,7 +19,7 @@ func (w *writer) Time() int64 { return w.time }
 
 func (w *writer) StorageVersion() uint16 { return w.storageVersion() }
 
-func (w *writer) Reason() string { return plain(w.entry.Reason, apply.MaxReasonLen) }
+func (w *writer) Reason() string { return sanitizeText(w.entry.Reason, apply.MaxReasonLen) }
 
 func (w *writer) LastEventSeq() uint64 {
 	last, _ := w.audit.Head()
@@ -27,8 +27,8 @@ func (w *writer) LastEventSeq() uint64 {
 }
 
 // Tell adds an event that concerns no domain.
-func (w *writer) Emit(kind, tenant string, data *apply.EventData) {
-	w.event(&audit.Event{Type: kind, Tenant: tenant, Data: data.JSON()})
+func (w *writer) Emit(eventType, tenant string, data *apply.EventData) {
+	w.appendEvent(&audit.Event{Type: eventType, Tenant: tenant, Data: data.JSON()})
 }
 
 // And these are for the rules of platform zones and pools: see platform.Writer.
@@ -46,80 +46,80 @@ func (w *writer) IsDomainID(label string) bool {
 }
 
 func (w *writer) OverlappingDomains(apex zone.Name) []string {
-	around := w.indexes[byName].in(apex)
-	for above := apex.Parent(); around == nil && above != zone.Root; above = above.Parent() {
-		around = w.indexes[byName].at(above)
+	ids := w.indexes[byName].firstInSubtree(apex)
+	for parent := apex.Parent(); ids == nil && parent != zone.Root; parent = parent.Parent() {
+		ids = w.indexes[byName].lookup(parent)
 	}
-	return texts(around)
+	return idStrings(ids)
 }
 
-func (w *writer) DomainsBoundTo(n zone.Name, below bool) []string {
-	if below {
-		return texts(w.indexes[byBound].in(n))
+func (w *writer) DomainsBoundTo(n zone.Name, includeBelow bool) []string {
+	if includeBelow {
+		return idStrings(w.indexes[byBoundName].firstInSubtree(n))
 	}
-	return texts(w.indexes[byBound].at(n))
+	return idStrings(w.indexes[byBoundName].lookup(n))
 }
 
-func (w *writer) WasBound(n zone.Name) bool { return w.goneBound.Has(hash16(string(n))) }
+func (w *writer) WasBound(n zone.Name) bool { return w.nameTombstones.Has(hash16(string(n))) }
 
 // PlatformChanged publishes a platform zone, and has keys follow if resolvers find it again, or no more.
-func (w *writer) ZoneChanged(was, is *platform.Zone) {
+func (w *writer) ZoneChanged(old, next *platform.Zone) {
 	switch {
-	case was == nil:
-		w.delta.platform(is.Number)
-	case is == nil:
-		w.delta.platform(was.Number)
-	case was.Answers() != is.Answers():
-		w.delta.platform(is.Number)
-		keepFirst(w.before.zones, is.Number, was.Answers())
+	case old == nil:
+		w.delta.addZone(next.Number)
+	case next == nil:
+		w.delta.addZone(old.Number)
+	case old.Answers() != next.Answers():
+		w.delta.addZone(next.Number)
+		setIfAbsent(w.baseline.zones, next.Number, old.Answers())
 	}
-	if was != nil && is != nil && was.UnresolvableSince != is.UnresolvableSince {
-		w.sweep(sweepAll)
+	if old != nil && next != nil && old.UnresolvableSince != next.UnresolvableSince {
+		w.queueReschedule(allPools)
 	}
 }
 
 // PoolChanged publishes a pool, and has its domains' keys follow if they are due at other times now.
-func (w *writer) PoolChanged(was, is *platform.Pool) {
-	w.noteFormerAlsoSigns(was, is)
-	if is == nil {
-		w.delta.pool(was.Number, was.ID)
-		w.sweeps = slices.DeleteFunc(slices.Clone(w.sweeps), func(s sweep) bool { return s.Pool == was.Number })
+func (w *writer) PoolChanged(old, next *platform.Pool) {
+	w.recordFormerCosigner(old, next)
+	if next == nil {
+		w.delta.addPool(old.Number, old.ID)
+		w.rescheduleScans = slices.DeleteFunc(slices.Clone(w.rescheduleScans), func(s rescheduleScan) bool { return s.Pool == old.Number })
 		return
 	}
-	w.delta.pool(is.Number, is.ID)
-	if was == nil {
+	w.delta.addPool(next.Number, next.ID)
+	if old == nil {
 		return
 	}
-	keepFirst(w.before.pools, is.Number, was)
-	if is.DomainCount() > 0 && !was.Policy.EqualDurations(is.Policy) {
-		w.sweep(is.Number)
+	setIfAbsent(w.baseline.pools, next.Number, old)
+	if next.DomainCount() > 0 && !old.Policy.EqualDurations(next.Policy) {
+		w.queueReschedule(next.Number)
 	}
 }
 
 // tellOf adds an event of a domain.
-func (w *writer) tellOf(kind string, d *Domain, data *apply.EventData) {
-	w.event(&audit.Event{Type: kind, Domain: d.Name.Host(), DomainID: d.ID.String(), Tenant: d.Tenant, Data: data.JSON()})
+func (w *writer) emitForDomain(eventType string, d *Domain, data *apply.EventData) {
+	w.appendEvent(&audit.Event{Type: eventType, Domain: d.Name.Host(), DomainID: d.ID.String(), Tenant: d.Tenant, Data: data.JSON()})
 }
 
 // event adds an event, by whoever the entry that is applied is.
-func (w *writer) event(e *audit.Event) {
+func (w *writer) appendEvent(e *audit.Event) {
 	e.Index, e.Time = w.index, time.Unix(w.time, 0)
-	e.Actor, e.Source, e.Reason = plain(w.entry.Actor, maxActor), plain(w.entry.Source, maxSource), w.Reason()
+	e.Actor, e.Source, e.Reason = sanitizeText(w.entry.Actor, maxActorLen), sanitizeText(w.entry.Source, maxSourceLen), w.Reason()
 	if w.entry.Undo != nil { // the first event of a change has it
-		begin := bytes.TrimSuffix(e.Data, []byte("}"))
-		if len(begin) > 1 {
-			begin = append(begin, ',')
+		prefix := bytes.TrimSuffix(e.Data, []byte("}"))
+		if len(prefix) > 1 {
+			prefix = append(prefix, ',')
 		}
-		e.Data = slices.Concat(begin, []byte(`"undo":`), w.entry.Undo, []byte("}"))
+		e.Data = slices.Concat(prefix, []byte(`"undo":`), w.entry.Undo, []byte("}"))
 		w.entry.Undo = nil
 	}
 	w.audit.Add(e)
 }
 
 // plain bounds a text and makes it one that JSON carries unchanged.
-func plain(s string, most int) string {
-	if len(s) > most {
-		s = s[:most]
+func sanitizeText(s string, limit int) string {
+	if len(s) > limit {
+		s = s[:limit]
 	}
 	return strings.ToValidUTF8(s, "?")
 }

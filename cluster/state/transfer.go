@@ -22,25 +22,25 @@ const MaxChangedDomains = 20_000
 
 // ZoneRecords walks the RRsets of a platform zone, those of domains included, each once and the apex's first. The
 // SOA record is not among them. Nothing is collected: a zone may have millions.
-func (m State) ZoneRecords(p *platform.Zone) iter.Seq[zone.RRset] {
+func (st State) ZoneRecords(p *platform.Zone) iter.Seq[zone.RRset] {
 	return func(yield func(zone.RRset) bool) {
-		t := m.tables()
-		e, ok := t.zones.ZoneByNumber(p.Number)
+		t := st.tables()
+		current, ok := t.platformConfig.ZoneByNumber(p.Number)
 		if !ok {
 			return
 		}
-		for _, s := range ownRecords(e) {
+		for _, s := range nonDomainRecords(current) {
 			if !yield(s) {
 				return
 			}
 		}
-		c := t.contentOf(e)
-		t.domains.Scan(func(_ string, r record) bool { return c.records(r.branch, yield) })
+		c := t.newZoneContent(current)
+		t.domains.Scan(func(_ string, r storedDomain) bool { return c.yieldRecords(r.answers, yield) })
 	}
 }
 
 // ownRecords are those of no domain.
-func ownRecords(p *platform.Zone) []zone.RRset {
+func nonDomainRecords(p *platform.Zone) []zone.RRset {
 	return slices.DeleteFunc(p.ServedRRsets(), func(s zone.RRset) bool { return s.Type == zone.TypeSOA })
 }
 
@@ -51,94 +51,94 @@ type zoneContent struct {
 	pools map[uint32]*platform.Pool // by their numbers
 }
 
-func (t *tables) contentOf(p *platform.Zone) *zoneContent {
+func (t *tables) newZoneContent(p *platform.Zone) *zoneContent {
 	c := &zoneContent{t, p, make(map[uint32]*platform.Pool)}
-	for pool := range t.zones.Pools() {
+	for pool := range t.platformConfig.Pools() {
 		c.pools[pool.Number] = pool
 	}
 	return c
 }
 
 // records gives the RRsets that a domain has in the zone.
-func (c *zoneContent) records(b zone.Answers, yield func(zone.RRset) bool) bool {
+func (c *zoneContent) yieldRecords(b zone.Answers, yield func(zone.RRset) bool) bool {
 	return c.p.Answers().VisitTargetRRsets(b, c.pools[b.Pool()].Answers(), yield)
 }
 
 // ZoneChanges says which records turn a platform zone as an older machine has it into what m has: first some are
 // removed, then others added. An RRset of these may be a part of one. ok is false if the whole zone should be sent
 // instead: what many domains share changed, or too many domains did.
-func (m State) ZoneChanges(old State, apex zone.Name) (removed, added []zone.RRset, ok bool) {
-	is, was := m.tables(), old.tables()
-	now, ok := is.zones.ZoneByApex(apex)
-	then, there := was.zones.ZoneByApex(apex)
-	if !ok || !there || now.Number != then.Number {
+func (st State) ZoneChanges(old State, apex zone.Name) (removed, added []zone.RRset, ok bool) {
+	cur, prev := st.tables(), old.tables()
+	curZone, ok := cur.platformConfig.ZoneByApex(apex)
+	prevZone, existed := prev.platformConfig.ZoneByApex(apex)
+	if !ok || !existed || curZone.Number != prevZone.Number {
 		return nil, nil, false
 	}
-	content, before := is.contentOf(now), was.contentOf(then)
-	if !content.sharesWith(before) {
+	content, before := cur.newZoneContent(curZone), prev.newZoneContent(prevZone)
+	if !content.sameSharedData(before) {
 		return nil, nil, false
 	}
-	ids, ok := changedDomains(is, was)
+	ids, ok := changedDomains(cur, prev)
 	if !ok {
 		return nil, nil, false
 	}
-	has, had := content.collect(ids), before.collect(ids)
-	if now.Answers() != then.Answers() {
-		has.add(ownRecords(now))
-		had.add(ownRecords(then))
-	} else if text, ok := now.Answers().SerialRRset(now.Serial); ok {
-		before, _ := then.Answers().SerialRRset(then.Serial)
-		has.add([]zone.RRset{text})
-		had.add([]zone.RRset{before})
+	curRecords, prevRecords := content.collect(ids), before.collect(ids)
+	if curZone.Answers() != prevZone.Answers() {
+		curRecords.add(nonDomainRecords(curZone))
+		prevRecords.add(nonDomainRecords(prevZone))
+	} else if serialSet, ok := curZone.Answers().SerialRRset(curZone.Serial); ok {
+		before, _ := prevZone.Answers().SerialRRset(prevZone.Serial)
+		curRecords.add([]zone.RRset{serialSet})
+		prevRecords.add([]zone.RRset{before})
 	}
-	return had.without(has), has.without(had), true
+	return prevRecords.without(curRecords), curRecords.without(prevRecords), true
 }
 
 // sharesWith says whether domains that did not change have the same records in two machines.
-func (c *zoneContent) sharesWith(old *zoneContent) bool {
+func (c *zoneContent) sameSharedData(old *zoneContent) bool {
 	for number, pool := range c.pools {
 		before, ok := old.pools[number]
 		if ok && !pool.SameTargetRecords(before) {
 			return false
 		}
 	}
-	return c.t.zones.SamePublishedServers(&old.t.zones)
+	return c.t.platformConfig.SamePublishedServers(&old.t.platformConfig)
 }
 
 // changedDomains are the domains whose answers two machines do not have alike.
-func changedDomains(is, was *tables) (ids map[ID]struct{}, ok bool) {
+func changedDomains(cur, prev *tables) (ids map[ID]struct{}, ok bool) {
 	ids = make(map[ID]struct{})
-	visit := func(id string, _ record) {
-		after, _ := is.domains.Get(id)
-		before, _ := was.domains.Get(id)
-		if len(ids) <= MaxChangedDomains && after.branch != before.branch {
-			ids[idOf(id)] = struct{}{}
+	visit := func(id string, _ storedDomain) {
+		after, _ := cur.domains.Get(id)
+		before, _ := prev.domains.Get(id)
+		if len(ids) <= MaxChangedDomains && after.answers != before.answers {
+			ids[idFromKey(id)] = struct{}{}
 		}
 	}
-	is.domains.ScanChanged(&was.domains, visit)
-	was.domains.ScanChanged(&is.domains, visit)
+	cur.domains.ScanChanged(&prev.domains, visit)
+	prev.domains.ScanChanged(&cur.domains, visit)
 	return ids, len(ids) <= MaxChangedDomains
 }
 
 // recordSets are RRsets by owner and type.
-type recordSets map[recordKey]zone.RRset
+type rrsetMap map[recordKey]zone.RRset
 
 type recordKey struct {
 	owner zone.Name
-	kind  zone.Type
+	typ   zone.Type
 }
 
-func (r recordSets) add(sets []zone.RRset) {
+func (r rrsetMap) add(sets []zone.RRset) {
 	for _, s := range sets {
 		r[recordKey{s.Owner, s.Type}] = s
 	}
 }
 
-func (c *zoneContent) collect(ids map[ID]struct{}) recordSets {
-	found := make(recordSets)
+func (c *zoneContent) collect(ids map[ID]struct{}) rrsetMap {
+	found := make(rrsetMap)
 	for id := range ids {
 		if r, ok := c.t.domains.Get(id.key()); ok {
-			c.records(r.branch, func(s zone.RRset) bool {
+			c.yieldRecords(r.answers, func(s zone.RRset) bool {
 				found[recordKey{s.Owner, s.Type}] = s
 				return true
 			})
@@ -148,7 +148,7 @@ func (c *zoneContent) collect(ids map[ID]struct{}) recordSets {
 }
 
 // without are the records that others have not, in order. Of an RRset with another TTL that is all.
-func (r recordSets) without(others recordSets) (list []zone.RRset) {
+func (r rrsetMap) without(others rrsetMap) (list []zone.RRset) {
 	for key, s := range r {
 		o, ok := others[key]
 		if ok && o.TTL == s.TTL {

@@ -15,13 +15,13 @@ import (
 
 // TestZoneOfManyDomains measures what it costs to walk a platform zone. AUTHD_ZONE_DOMAINS is the number of domains in
 // mode cname: 100,000 have 600,000 RRsets in two zones.
-func TestZoneOfManyDomains(t *testing.T) {
+func TestZoneTransferCostWithManyDomains(t *testing.T) {
 	domains, _ := strconv.Atoi(os.Getenv("AUTHD_ZONE_DOMAINS"))
 	if domains == 0 {
 		domains = 1000
 	}
-	w := newWorld(t)
-	m := w.m
+	f := newFixture(t)
+	st := f.st
 	payload := make([]byte, 392) // the text of an RSA key of 2048 bits
 	for i := range payload {
 		payload[i] = 'A'
@@ -29,55 +29,55 @@ func TestZoneOfManyDomains(t *testing.T) {
 	for n := 0; n < domains; {
 		var entries []Entry
 		for ; len(entries) < MaxBatchCommands && n < domains; n++ {
-			c := domainOf(tok(uint64(n)+1), fmt.Sprintf("send.customer%d.example", n), zone.ModeCNAME, "acme")
+			c := newAddDomain(testID(uint64(n)+1), fmt.Sprintf("send.customer%d.example", n), zone.ModeCNAME, "acme")
 			for i, list := range [][]keys.Material{c.Active, c.Standby} {
 				list[0].Payload = fmt.Sprintf("v=DKIM1; k=rsa; p=%s%08d%d", payload[:383], n, i)
 			}
-			entries = append(entries, Entry{At: start, Actor: "admin", Command: c})
+			entries = append(entries, Entry{At: startTime, Actor: "admin", Command: c})
 		}
-		next, results, _ := m.Apply(m.Index()+1, entries)
+		next, results, _ := st.Apply(st.Index()+1, entries)
 		for _, r := range results {
 			if r.Rejection != nil {
 				t.Fatal(r.Rejection)
 			}
 		}
-		m = next
+		st = next
 	}
 	total := 0
-	for p := range m.PlatformConfig().AllZones() {
+	for p := range st.PlatformConfig().AllZones() {
 		var before, after runtime.MemStats
 		runtime.GC()
 		runtime.ReadMemStats(&before)
-		began, sets, most := time.Now(), 0, uint64(0)
-		for range m.ZoneRecords(p) {
+		start, sets, peakHeap := time.Now(), 0, uint64(0)
+		for range st.ZoneRecords(p) {
 			if sets++; sets%50_000 == 0 {
 				runtime.ReadMemStats(&after)
-				most = max(most, after.HeapAlloc)
+				peakHeap = max(peakHeap, after.HeapAlloc)
 			}
 		}
 		runtime.ReadMemStats(&after)
 		total += sets
-		t.Logf("%s: %d RRsets in %s, %d MiB allocated in all, at most %d MiB more at once", p.Apex.Host(), sets, time.Since(began),
-			(after.TotalAlloc-before.TotalAlloc)>>20, (max(most, before.HeapAlloc)-before.HeapAlloc)>>20)
+		t.Logf("%s: %d RRsets in %s, %d MiB allocated in all, at most %d MiB more at once", p.Apex.Host(), sets, time.Since(start),
+			(after.TotalAlloc-before.TotalAlloc)>>20, (max(peakHeap, before.HeapAlloc)-before.HeapAlloc)>>20)
 	}
 	if total < 5*domains {
 		t.Errorf("%d RRsets of %d domains", total, domains)
 	}
 
-	pool := spec()
+	pool := testPoolSpec()
 	pool.SPF = []string{"ip4:198.51.100.0/24"}
-	changed, _, _ := m.Apply(m.Index()+1, []Entry{{At: start, Actor: "admin", Command: platform.PutPool{ID: "default", Spec: pool}}})
-	began := time.Now()
-	if _, _, ok := changed.ZoneChanges(m, name("p-dns.test")); ok {
+	changed, _, _ := st.Apply(st.Index()+1, []Entry{{At: startTime, Actor: "admin", Command: platform.PutPool{ID: "default", Spec: pool}}})
+	start := time.Now()
+	if _, _, ok := changed.ZoneChanges(st, mustName("p-dns.test")); ok {
 		t.Error("a pool's change was sent as a difference")
 	}
-	t.Logf("a pool's change is known for one in %s", time.Since(began))
+	t.Logf("a pool's change is known for one in %s", time.Since(start))
 	policy := "v=DMARC1; p=none"
-	changed, _, _ = m.Apply(m.Index()+1, []Entry{{At: start, Actor: "admin", Command: PatchDomain{ID: tok(1), DMARC: &policy}}})
-	began = time.Now()
-	removed, added, ok := changed.ZoneChanges(m, name("p-dns.test"))
+	changed, _, _ = st.Apply(st.Index()+1, []Entry{{At: startTime, Actor: "admin", Command: PatchDomain{ID: testID(1), DMARC: &policy}}})
+	start = time.Now()
+	removed, added, ok := changed.ZoneChanges(st, mustName("p-dns.test"))
 	if !ok || len(removed) != 1 || len(added) != 2 { // one is the zone's serial as text
 		t.Errorf("a domain's new policy: %v, %v, %t", removed, added, ok)
 	}
-	t.Logf("a domain's change is found in %s", time.Since(began))
+	t.Logf("a domain's change is found in %s", time.Since(start))
 }

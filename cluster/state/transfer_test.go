@@ -16,23 +16,23 @@ import (
 )
 
 // zoneData is a platform zone as records: each as its owner, type, TTL and data.
-type zoneData map[string]bool
+type recordSet map[string]bool
 
-func (z zoneData) add(s zone.RRset) {
+func (rs recordSet) add(s zone.RRset) {
 	for _, data := range s.Data {
-		z[recordData(s, data)] = true
+		rs[encodeRecord(s, data)] = true
 	}
 }
 
-func recordData(s zone.RRset, data []byte) string {
+func encodeRecord(s zone.RRset, data []byte) string {
 	b := binary.BigEndian.AppendUint16([]byte(s.Owner), uint16(s.Type))
 	return string(append(binary.BigEndian.AppendUint32(b, s.TTL), data...))
 }
 
-func dataOf(t failer, m State, p *platform.Zone) zoneData {
+func platformZoneData(t fataler, st State, p *platform.Zone) recordSet {
 	t.Helper()
-	all, seen := make(zoneData), make(map[recordKey]bool)
-	for s := range m.ZoneRecords(p) {
+	all, seen := make(recordSet), make(map[recordKey]bool)
+	for s := range st.ZoneRecords(p) {
 		if seen[recordKey{s.Owner, s.Type}] {
 			t.Fatalf("%s %s is there twice", s.Owner, s.Type)
 		}
@@ -46,20 +46,20 @@ func dataOf(t failer, m State, p *platform.Zone) zoneData {
 }
 
 // zonesOf are all platform zones of a machine, by apex.
-func zonesOf(t failer, m State) map[zone.Name]zoneData {
-	all := make(map[zone.Name]zoneData)
-	for p := range m.PlatformConfig().AllZones() {
-		all[p.Apex] = dataOf(t, m, p)
+func allPlatformZoneData(t fataler, st State) map[zone.Name]recordSet {
+	all := make(map[zone.Name]recordSet)
+	for p := range st.PlatformConfig().AllZones() {
+		all[p.Apex] = platformZoneData(t, st, p)
 	}
 	return all
 }
 
 // checkZones holds what a secondary gets against what the DNS server answers: for the names and types in each
 // platform zone, and for names around them.
-func checkZones(t failer, m State, tree *zone.Index) {
+func checkTransferMatchesAnswers(t fataler, st State, index *zone.Index) {
 	t.Helper()
-	r := zone.NewResponder(tree, "")
-	for p := range m.PlatformConfig().AllZones() {
+	r := zone.NewResponder(index, "")
+	for p := range st.PlatformConfig().AllZones() {
 		sets := make(map[string][]string) // by name and type
 		names := map[zone.Name]bool{}
 		wildcard := false
@@ -72,19 +72,19 @@ func checkZones(t failer, m State, tree *zone.Index) {
 			names[s.Owner] = true
 		}
 		add(p.SOA())
-		for s := range m.ZoneRecords(p) {
+		for s := range st.ZoneRecords(p) {
 			add(s)
 		}
 		owners := maps.Clone(names)
-		for n := range m.namesIn(p) {
+		for n := range st.candidateNamesIn(p) {
 			names[n] = true
 		}
 		for _, label := range []string{"dkim", "bounce", "click", "dmarc", "spf", "_report._dmarc", "_report._dmarc.in"} {
-			names[name(label+"."+p.Apex.Host())] = true
+			names[mustName(label+"."+p.Apex.Host())] = true
 		}
-		checkExistence(t, r, p, names, owners)
+		checkNameExistence(t, r, p, names, owners)
 		for n := range names {
-			if hidden(p, n) {
+			if isBelowZoneCut(p, n) {
 				continue
 			}
 			for _, typ := range []zone.Type{zone.TypeSOA, zone.TypeNS, zone.TypeA, zone.TypeAAAA, zone.TypeTXT, zone.TypeMX, zone.TypeCNAME, zone.TypeCAA} {
@@ -92,7 +92,7 @@ func checkZones(t failer, m State, tree *zone.Index) {
 				if want == nil && (wildcard || len(sets[fmt.Sprint(n, zone.TypeCNAME)]) > 0) {
 					continue
 				}
-				got := answered(t, r, n, typ)
+				got := queryValues(t, r, n, typ)
 				slices.Sort(want)
 				if !slices.Equal(got, want) {
 					t.Fatalf("%s %s: answered %q, and a secondary gets %q", n.Host(), typ, got, want)
@@ -104,7 +104,7 @@ func checkZones(t failer, m State, tree *zone.Index) {
 
 // checkExistence asks for the names in a zone, for all above them and for made-up ones below. Each must exist
 // exactly if it or a name below it has a record (RFC 8020), or a wildcard covers it (RFC 4592).
-func checkExistence(t failer, r *zone.Responder, p *platform.Zone, names, owners map[zone.Name]bool) {
+func checkNameExistence(t fataler, r *zone.Responder, p *platform.Zone, names, owners map[zone.Name]bool) {
 	t.Helper()
 	exists := map[zone.Name]bool{}
 	for n := range owners {
@@ -127,19 +127,19 @@ func checkExistence(t failer, r *zone.Responder, p *platform.Zone, names, owners
 		if encloser != n && !exists["\x01*"+encloser] {
 			want = dns.RcodeNameError
 		}
-		if hidden(p, n) || len(n) > 255 {
+		if isBelowZoneCut(p, n) || len(n) > 255 {
 			continue
 		}
-		if got := replyTo(t, r, n, zone.TypeCNAME).Rcode; got != want {
+		if got := queryResponder(t, r, n, zone.TypeCNAME).Rcode; got != want {
 			t.Fatalf("%s: %s, and a secondary says %s", n.Host(), dns.RcodeToString[got], dns.RcodeToString[want])
 		}
 	}
 }
 
 // namesIn are names in a zone that domains may have, whether they have records or not.
-func (m State) namesIn(p *platform.Zone) map[zone.Name]bool {
+func (st State) candidateNamesIn(p *platform.Zone) map[zone.Name]bool {
 	names := make(map[zone.Name]bool)
-	for d := range m.Domains(ID{}) {
+	for d := range st.Domains(ID{}) {
 		for _, n := range d.Answers.Anchors() {
 			if n.In(p.Apex) {
 				names[n], names["\x01x"+n] = true, true
@@ -150,23 +150,23 @@ func (m State) namesIn(p *platform.Zone) map[zone.Name]bool {
 }
 
 // hidden says whether an operator delegated a name to servers of others.
-func hidden(p *platform.Zone, n zone.Name) bool {
+func isBelowZoneCut(p *platform.Zone, n zone.Name) bool {
 	return slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Type == zone.TypeNS && n.In(s.Owner) })
 }
 
-func replyTo(t failer, r *zone.Responder, n zone.Name, typ zone.Type) *dns.Msg {
+func queryResponder(t fataler, r *zone.Responder, n zone.Name, typ zone.Type) *dns.Msg {
 	t.Helper()
 	m := new(dns.Msg)
-	if err := m.Unpack(r.Reply(nil, questionFor(n, typ), true)); err != nil {
+	if err := m.Unpack(r.Reply(nil, rawQuery(n, typ), true)); err != nil {
 		t.Fatal(err)
 	}
 	return m
 }
 
 // answered asks a server for the records of one name and type.
-func answered(t failer, r *zone.Responder, n zone.Name, typ zone.Type) (all []string) {
+func queryValues(t fataler, r *zone.Responder, n zone.Name, typ zone.Type) (all []string) {
 	t.Helper()
-	for _, rr := range replyTo(t, r, n, typ).Answer {
+	for _, rr := range queryResponder(t, r, n, typ).Answer {
 		if h := rr.Header(); h.Rrtype == uint16(typ) && strings.EqualFold(h.Name, n.String()) {
 			wire := make([]byte, dns.Len(rr))
 			end, err := dns.PackRR(rr, wire, 0, nil, false)
@@ -183,7 +183,7 @@ func answered(t failer, r *zone.Responder, n zone.Name, typ zone.Type) (all []st
 
 // checkEntry holds the platform zones to the rules after one log entry. ZoneChanges turns the old zone into the new one.
 // A zone with other records has a later serial, and a zone with the same ones has the same.
-func checkEntry(t failer, before, after State, had, has map[zone.Name]zoneData, entries []Entry) {
+func checkPlatformZoneChanges(t fataler, before, after State, oldData, newData map[zone.Name]recordSet, entries []Entry) {
 	t.Helper()
 	for p := range after.PlatformConfig().AllZones() {
 		old, ok := before.PlatformConfig().ZoneByApex(p.Apex)
@@ -191,42 +191,42 @@ func checkEntry(t failer, before, after State, had, has map[zone.Name]zoneData, 
 			continue
 		}
 		if removed, added, ok := after.ZoneChanges(before, p.Apex); ok {
-			checkChanges(t, had[p.Apex], has[p.Apex], removed, added)
+			checkZoneDiff(t, oldData[p.Apex], newData[p.Apex], removed, added)
 		}
-		oldSOA, oldRecords := withoutSerial(before, old, had[p.Apex])
-		soa, records := withoutSerial(after, p, has[p.Apex])
+		oldSOA, oldRecords := stripSerial(before, old, oldData[p.Apex])
+		soa, records := stripSerial(after, p, newData[p.Apex])
 		changed := !maps.Equal(oldRecords, records) || !reflect.DeepEqual(oldSOA, soa)
-		switch rose := int32(p.Serial - old.Serial); {
-		case rose < 0:
+		switch increase := int32(p.Serial - old.Serial); {
+		case increase < 0:
 			t.Fatalf("%s: the serial went from %d to %d", p.Apex.Host(), old.Serial, p.Serial)
-		case changed && rose == 0:
+		case changed && increase == 0:
 			t.Fatalf("%s changed, and its serial did not: %+v", p.Apex.Host(), entries)
-		case !changed && rose > 0 && !mayRise(before, after, entries):
+		case !changed && increase > 0 && !serialMayRiseWithoutChange(before, after, entries):
 			t.Fatalf("the serial of %s rose from %d to %d, and nothing changed: %+v", p.Apex.Host(), old.Serial, p.Serial, entries)
 		}
 	}
 }
 
-func checkChanges(t failer, had, has zoneData, removed, added []zone.RRset) {
+func checkZoneDiff(t fataler, oldData, newData recordSet, removed, added []zone.RRset) {
 	t.Helper()
-	next := maps.Clone(had)
+	next := maps.Clone(oldData)
 	for _, s := range removed {
 		for _, data := range s.Data {
-			if !next[recordData(s, data)] {
+			if !next[encodeRecord(s, data)] {
 				t.Fatalf("removed, and was not there: %s %s %x", s.Owner, s.Type, data)
 			}
-			delete(next, recordData(s, data))
+			delete(next, encodeRecord(s, data))
 		}
 	}
 	for _, s := range added {
 		for _, data := range s.Data {
-			if next[recordData(s, data)] {
+			if next[encodeRecord(s, data)] {
 				t.Fatalf("added, and is there: %s %s %x", s.Owner, s.Type, data)
 			}
-			next[recordData(s, data)] = true
+			next[encodeRecord(s, data)] = true
 		}
 	}
-	if !maps.Equal(next, has) {
+	if !maps.Equal(next, newData) {
 		t.Fatalf("%v removed and %v added do not make the new zone of the old one", removed, added)
 	}
 }
@@ -234,21 +234,21 @@ func checkChanges(t failer, had, has zoneData, removed, added []zone.RRset) {
 // mayRise says whether a serial may rise although nothing changed: by command; with a pool, because nobody counts in
 // which zones its domains have names; with a domain that moved to a pool of the same answers; with one of several
 // domains that want the same report authorisation; with a domain that needs one by its own policy, and before by its pool's.
-func mayRise(before, after State, entries []Entry) bool {
+func serialMayRiseWithoutChange(before, after State, entries []Entry) bool {
 	for _, e := range entries {
 		switch e.Command.(type) {
 		case RaiseSerial, platform.PutPool, SetStorageVersion: // the last one changes all pools
 			return true
 		}
 	}
-	for _, m := range []State{before, after} {
-		for d := range m.Domains(ID{}) {
-			was, _ := before.Domain(d.ID)
-			is, _ := after.Domain(d.ID)
-			if was != nil && is != nil && (was.Pool != is.Pool || (was.DMARC == "") != (is.DMARC == "")) {
+	for _, st := range []State{before, after} {
+		for d := range st.Domains(ID{}) {
+			oldDomain, _ := before.Domain(d.ID)
+			newDomain, _ := after.Domain(d.ID)
+			if oldDomain != nil && newDomain != nil && (oldDomain.Pool != newDomain.Pool || (oldDomain.DMARC == "") != (newDomain.DMARC == "")) {
 				return true
 			}
-			if (was == nil || is == nil || was.Answers != is.Answers) && len(before.DomainsNamed(d.Name))+len(after.DomainsNamed(d.Name)) > 2 {
+			if (oldDomain == nil || newDomain == nil || oldDomain.Answers != newDomain.Answers) && len(before.DomainsNamed(d.Name))+len(after.DomainsNamed(d.Name)) > 2 {
 				return true
 			}
 		}
@@ -256,32 +256,32 @@ func mayRise(before, after State, entries []Entry) bool {
 	return false
 }
 
-func withoutSerial(m State, p *platform.Zone, all zoneData) (soa zone.RRset, records zoneData) {
-	e, _ := m.tables().zones.ZoneByNumber(p.Number)
+func stripSerial(st State, p *platform.Zone, all recordSet) (soa zone.RRset, records recordSet) {
+	e, _ := st.tables().platformConfig.ZoneByNumber(p.Number)
 	records = maps.Clone(all)
 	if text, ok := e.Answers().SerialRRset(p.Serial); ok {
-		delete(records, recordData(text, text.Data[0]))
+		delete(records, encodeRecord(text, text.Data[0]))
 	}
 	return e.Answers().SOA(0), records
 }
 
 // Names with customers' domains in them would tell strangers who the customers are.
-func TestHostsTakeReportsAboutAllDomainsWithoutNamingThem(t *testing.T) {
-	w := newWorld(t)
-	pool := spec()
+func TestReportAuthorizationHidesCustomerNames(t *testing.T) {
+	f := newFixture(t)
+	pool := testPoolSpec()
 	pool.DMARC = "v=DMARC1; p=none; rua=mailto:x@in.p-dns.test,mailto:x@elsewhere.test"
-	w.must(platform.PutPool{ID: "default", Spec: pool})
+	f.mustApply(platform.PutPool{ID: "default", Spec: pool})
 	mx := func(host string) zone.RRset {
-		return zone.RRset{Owner: name(host), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, name("mx.example")...)}}
+		return zone.RRset{Owner: mustName(host), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, mustName("mx.example")...)}}
 	}
-	w.must(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{mx("own.p-dns.test"), mx("p-dns.test"), rrset("_dmarc.cut.p-dns.test", zone.TypeNS, 300, "ns.elsewhere.test."), mx("cut.p-dns.test")}})
-	domain := domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme")
+	f.mustApply(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{mx("own.p-dns.test"), mx("p-dns.test"), mustRRset("_dmarc.cut.p-dns.test", zone.TypeNS, 300, "ns.elsewhere.test."), mx("cut.p-dns.test")}})
+	domain := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
 	domain.DMARC = "v=DMARC1; p=none; rua=mailto:x@own.p-dns.test"
-	w.must(domain)
-	w.must(domainOf(tok(2), "x.send.customer.test", zone.ModeDelegated, "acme"))
-	p, _ := w.m.PlatformConfig().ZoneByApex(name("p-dns.test"))
+	f.mustApply(domain)
+	f.mustApply(newAddDomain(testID(2), "x.send.customer.test", zone.ModeDelegated, "acme"))
+	p, _ := f.st.PlatformConfig().ZoneByApex(mustName("p-dns.test"))
 	var hosts []string
-	for s := range w.m.ZoneRecords(p) {
+	for s := range f.st.ZoneRecords(p) {
 		if host, ok := strings.CutPrefix(s.Owner.Host(), "*._report._dmarc."); ok {
 			hosts = append(hosts, host)
 		} else if strings.Contains(s.Owner.Host(), "customer") {
@@ -292,8 +292,8 @@ func TestHostsTakeReportsAboutAllDomainsWithoutNamingThem(t *testing.T) {
 	if want := []string{"in.p-dns.test", "own.p-dns.test", "p-dns.test"}; !slices.Equal(hosts, want) {
 		t.Errorf("reports go to %q, want %q", hosts, want)
 	}
-	if host, strange := w.m.PlatformConfig().UnauthorizedReportHost("v=DMARC1; p=none; rua=mailto:x@own.p-dns.test,mailto:x@no.p-dns.test"); !strange || host != name("no.p-dns.test") {
+	if host, found := f.st.PlatformConfig().UnauthorizedReportHost("v=DMARC1; p=none; rua=mailto:x@own.p-dns.test,mailto:x@no.p-dns.test"); !found || host != mustName("no.p-dns.test") {
 		t.Errorf("%s takes no reports", host)
 	}
-	checkZones(t, w.m, w.m.BuildIndex())
+	checkTransferMatchesAnswers(t, f.st, f.st.BuildIndex())
 }

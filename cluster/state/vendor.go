@@ -71,8 +71,8 @@ type VendorReport struct {
 	Keys []uint32 `cbor:"4,keyasint,omitempty"`
 }
 
-func (s *VendorReport) equal(o *VendorReport) bool {
-	return s.State == o.State && s.Reason == o.Reason && slices.Equal(s.Keys, o.Keys)
+func (s *VendorReport) equal(other *VendorReport) bool {
+	return s.State == other.State && s.Reason == other.Reason && slices.Equal(s.Keys, other.Keys)
 }
 
 // AtVendor is how a domain stands at one vendor.
@@ -91,13 +91,13 @@ const (
 	// MaxVendorReason is the longest reason, in bytes.
 	MaxVendorReasonLen = 300
 	// maxVendorWord is the longest name of a vendor or a problem, in bytes.
-	maxVendorWord = 32
+	maxVendorIdentLen = 32
 	// maxVendorKeys bounds the keys of a domain that a vendor has. Usually it has one.
 	maxVendorKeys = 16
 	// reportedWithin is for how many seconds a report without news is not written down.
-	reportedWithin = 120
+	vendorHeartbeatInterval = 120
 	// doneAtMoves is by how many seconds the expected end of a queue must move before that is news.
-	doneAtMoves = 60
+	minDoneAtChange = 60
 )
 
 // NoteVendor is what the connector of a vendor reports. Propose it only if VendorNews says that it changes something.
@@ -129,14 +129,14 @@ type ForgetVendor struct {
 func (ForgetVendor) Code() apply.Code { return 56 }
 
 // Vendors walks the vendors in the order in which they were first heard of.
-func (m State) Vendors() iter.Seq[*Vendor] {
+func (st State) Vendors() iter.Seq[*Vendor] {
 	return func(yield func(*Vendor) bool) {
-		m.tables().vendors.Scan(func(_ uint32, v *Vendor) bool { return yield(v) })
+		st.tables().vendors.Scan(func(_ uint32, v *Vendor) bool { return yield(v) })
 	}
 }
 
 // Vendor finds a vendor by its name.
-func (m State) Vendor(name string) (*Vendor, bool) { return m.tables().vendorNamed(name) }
+func (st State) Vendor(name string) (*Vendor, bool) { return st.tables().vendorNamed(name) }
 
 func (t *tables) vendorNamed(name string) (*Vendor, bool) {
 	for _, v := range t.vendors.Values() {
@@ -148,10 +148,10 @@ func (t *tables) vendorNamed(name string) (*Vendor, bool) {
 }
 
 // AtVendors walks how a domain stands at the vendors that are known.
-func (m State) VendorStatuses(d *Domain) iter.Seq2[*Vendor, *VendorStatus] {
+func (st State) VendorStatuses(d *Domain) iter.Seq2[*Vendor, *VendorStatus] {
 	return func(yield func(*Vendor, *VendorStatus) bool) {
 		for i := range d.Vendors {
-			if v, ok := m.tables().vendors.Get(d.Vendors[i].Vendor); ok && !yield(v, &d.Vendors[i]) {
+			if v, ok := st.tables().vendors.Get(d.Vendors[i].Vendor); ok && !yield(v, &d.Vendors[i]) {
 				return
 			}
 		}
@@ -159,68 +159,68 @@ func (m State) VendorStatuses(d *Domain) iter.Seq2[*Vendor, *VendorStatus] {
 }
 
 // at is how a domain stands at a vendor; zero: the vendor does not have it.
-func (d *Domain) at(v *Vendor) (at VendorStatus) {
-	if i, ok := d.placeOf(v.Number); ok {
+func (d *Domain) statusAt(v *Vendor) (statusAt VendorStatus) {
+	if i, ok := d.findVendor(v.Number); ok {
 		return d.Vendors[i]
 	}
-	return at
+	return statusAt
 }
 
-func (d *Domain) placeOf(vendor uint32) (int, bool) {
+func (d *Domain) findVendor(vendor uint32) (int, bool) {
 	return slices.BinarySearchFunc(d.Vendors, vendor, func(a VendorStatus, vendor uint32) int { return cmp.Compare(a.Vendor, vendor) })
 }
 
 // VendorNews is what is new in a report that comes at a time. False: nothing is, so the log needs no entry. That the connector still
 // reports is news every two minutes. The machine does not decide that again: it would miss that the connector works.
-func (m State) DiffVendorReport(c RecordVendorStatus, at int64) (RecordVendorStatus, bool) {
-	if v, known := m.Vendor(c.Name); known && c.Account != nil && *c.Account == v.Account && at < v.ReportedAt+reportedWithin {
+func (st State) DiffVendorReport(c RecordVendorStatus, at int64) (RecordVendorStatus, bool) {
+	if v, known := st.Vendor(c.Name); known && c.Account != nil && *c.Account == v.Account && at < v.ReportedAt+vendorHeartbeatInterval {
 		c.Account = nil
 	}
-	return m.tables().vendorNews(c)
+	return st.tables().diffVendorReport(c)
 }
 
 // vendorNews leaves out what is known of domains and the queue. To apply it twice changes nothing.
-func (t *tables) vendorNews(c RecordVendorStatus) (RecordVendorStatus, bool) {
+func (t *tables) diffVendorReport(c RecordVendorStatus) (RecordVendorStatus, bool) {
 	v, known := t.vendorNamed(c.Name)
 	if !known {
 		v = &Vendor{}
 	}
-	news := RecordVendorStatus{Name: c.Name, Account: c.Account}
+	diff := RecordVendorStatus{Name: c.Name, Account: c.Account}
 	for i := range c.Domains {
 		if d, ok := t.find(c.Domains[i].Domain); ok {
-			if before := d.at(v); !before.equal(&c.Domains[i].VendorReport) {
-				news.Domains = append(news.Domains, c.Domains[i])
+			if before := d.statusAt(v); !before.equal(&c.Domains[i].VendorReport) {
+				diff.Domains = append(diff.Domains, c.Domains[i])
 			}
 		}
 	}
-	if q := c.Queue; q != nil && (q.Domains != v.Queue.Domains || q.Domains > 0 && max(q.DoneAt-v.Queue.DoneAt, v.Queue.DoneAt-q.DoneAt) >= doneAtMoves) {
-		news.Queue = q
+	if q := c.Queue; q != nil && (q.Domains != v.Queue.Domains || q.Domains > 0 && max(q.DoneAt-v.Queue.DoneAt, v.Queue.DoneAt-q.DoneAt) >= minDoneAtChange) {
+		diff.Queue = q
 	}
 	if c.UnlimitedKeysUntil > v.UnlimitedKeysUntil {
-		news.UnlimitedKeysUntil = c.UnlimitedKeysUntil
+		diff.UnlimitedKeysUntil = c.UnlimitedKeysUntil
 	}
 	if _, valid := t.accounts.Token(v.Token); !valid && c.Token != v.Token {
-		news.Token = c.Token
+		diff.Token = c.Token
 	}
-	return news, known && news.Token != "" || news.UnlimitedKeysUntil != 0 || len(news.Domains) > 0 || news.Queue != nil || news.Account != nil
+	return diff, known && diff.Token != "" || diff.UnlimitedKeysUntil != 0 || len(diff.Domains) > 0 || diff.Queue != nil || diff.Account != nil
 }
 
 // noteVendor notes what is new in a report. Domains that ended since are left out.
-func (w domainRules) noteVendor(c RecordVendorStatus) Result {
+func (w domainRules) recordVendorStatus(c RecordVendorStatus) Result {
 	if r := checkVendorReport(&c); r != nil {
-		return refused(r)
+		return rejected(r)
 	}
-	c, changed := w.vendorNews(c)
+	c, changed := w.diffVendorReport(c)
 	if !changed {
-		return same
+		return resultUnchanged
 	}
 	v, known := w.vendorNamed(c.Name)
 	if !known {
 		if w.vendors.Len() >= maxVendors {
-			return refused(apply.Invalid("name", "%d mail vendors already: forget one that is gone: authd signer forget NAME", maxVendors))
+			return rejected(apply.Invalid("name", "%d mail vendors already: forget one that is gone: authd signer forget NAME", maxVendors))
 		}
-		w.vendorNumber++
-		v = &Vendor{Number: w.vendorNumber, Name: c.Name}
+		w.lastVendorNumber++
+		v = &Vendor{Number: w.lastVendorNumber, Name: c.Name}
 	}
 	next := *v
 	next.Token = cmp.Or(c.Token, v.Token)
@@ -240,59 +240,59 @@ func (w domainRules) noteVendor(c RecordVendorStatus) Result {
 	}
 	w.vendors.Set(next.Number, &next)
 	if next.Account.Problem != v.Account.Problem {
-		w.tellVendor(&next)
+		w.emitVendorChanged(&next)
 	}
 	for i := range c.Domains {
 		old, _ := w.find(c.Domains[i].Domain)
-		w.setAtVendor(old, next.Number, c.Domains[i].VendorReport)
+		w.setVendorStatus(old, next.Number, c.Domains[i].VendorReport)
 	}
-	return done
+	return resultChanged
 }
 
 // tellVendor tells that the account has a problem, or none any more.
-func (w *writer) tellVendor(v *Vendor) {
-	f := apply.NewEventData()
-	f.AddString("name", v.Name)
-	f.AddString("problem", v.Account.Problem)
-	f.AddString("message", v.Account.Message)
-	w.Emit("vendor.changed", "", f)
+func (w *writer) emitVendorChanged(v *Vendor) {
+	data := apply.NewEventData()
+	data.AddString("name", v.Name)
+	data.AddString("problem", v.Account.Problem)
+	data.AddString("message", v.Account.Message)
+	w.Emit("vendor.changed", "", data)
 }
 
 // setAtVendor replaces what a domain says of one vendor. An event tells it, unless only the keys changed.
-func (w *writer) setAtVendor(old *Domain, vendor uint32, reported VendorReport) {
-	d, was, is := *old, VendorStatus{}, VendorStatus{vendor, w.time, reported}
-	i, found := old.placeOf(vendor)
+func (w *writer) setVendorStatus(old *Domain, vendor uint32, reported VendorReport) {
+	d, prev, next := *old, VendorStatus{}, VendorStatus{vendor, w.time, reported}
+	i, found := old.findVendor(vendor)
 	if found {
-		was = old.Vendors[i]
+		prev = old.Vendors[i]
 	}
-	if is.State == was.State {
-		is.Since = was.Since
+	if next.State == prev.State {
+		next.Since = prev.Since
 	}
 	d.Vendors = slices.Clone(old.Vendors)
 	switch {
-	case is.State == VendorRemoved:
+	case next.State == VendorRemoved:
 		d.Vendors = slices.Delete(d.Vendors, i, i+1)
 	case found:
-		d.Vendors[i] = is
+		d.Vendors[i] = next
 	default:
-		d.Vendors = slices.Insert(d.Vendors, i, is)
+		d.Vendors = slices.Insert(d.Vendors, i, next)
 	}
-	w.store(old, &d)
-	if is.State != was.State || is.Reason != was.Reason {
+	w.storeDomain(old, &d)
+	if next.State != prev.State || next.Reason != prev.Reason {
 		v, _ := w.vendors.Get(vendor)
-		f := apply.NewEventData()
-		f.AddString("vendor", v.Name)
-		f.AddString("state", is.State.String())
-		f.AddString("reason", is.Reason)
-		f.AddStrings("ready_at", w.readyAt(&d))
-		w.tellOf("domain.vendor_changed", &d, f)
+		data := apply.NewEventData()
+		data.AddString("vendor", v.Name)
+		data.AddString("state", next.State.String())
+		data.AddString("reason", next.Reason)
+		data.AddStrings("ready_at", w.readyVendors(&d))
+		w.emitForDomain("domain.vendor_changed", &d, data)
 	}
 }
 
 // readyAt are the vendors through which a domain's mail can be sent now.
-func (t *tables) readyAt(d *Domain) (names []string) {
-	for v, at := range (State{t: t}).VendorStatuses(d) {
-		if at.State == VendorReady {
+func (t *tables) readyVendors(d *Domain) (names []string) {
+	for v, status := range (State{t: t}).VendorStatuses(d) {
+		if status.State == VendorReady {
 			names = append(names, v.Name)
 		}
 	}
@@ -306,13 +306,13 @@ func checkVendorReport(c *RecordVendorStatus) *apply.Rejection {
 	if len(c.Domains) > MaxVendorReportDomains {
 		return apply.Invalid("items", "%d domains, at most %d", len(c.Domains), MaxVendorReportDomains)
 	}
-	if a := c.Account; a != nil && !a.sound() {
+	if a := c.Account; a != nil && !a.isValid() {
 		return apply.Invalid("account", "what is said of the account makes no sense")
 	}
 	seen := make(map[ID]bool, len(c.Domains))
 	for i := range c.Domains {
 		d := &c.Domains[i]
-		if !d.sound() || d.State == VendorRemoved && (d.Reason != "" || len(d.Keys) > 0) || seen[d.Domain] {
+		if !d.isValid() || d.State == VendorRemoved && (d.Reason != "" || len(d.Keys) > 0) || seen[d.Domain] {
 			return apply.Invalid("items", "what is said of domain %s makes no sense, or is said twice", d.Domain)
 		}
 		seen[d.Domain] = true
@@ -320,44 +320,44 @@ func checkVendorReport(c *RecordVendorStatus) *apply.Rejection {
 	return nil
 }
 
-func (a *VendorAccount) sound() bool {
-	word := func(s string) bool {
-		return len(s) <= maxVendorWord && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789_-") == ""
+func (a *VendorAccount) isValid() bool {
+	isIdent := func(s string) bool {
+		return len(s) <= maxVendorIdentLen && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789_-") == ""
 	}
-	return word(a.Kind) && word(a.Problem) && len(a.Message) <= MaxVendorReasonLen && !apply.HasControlChars(a.Message) && (a.Problem != "" || a.Message == "")
+	return isIdent(a.Kind) && isIdent(a.Problem) && len(a.Message) <= MaxVendorReasonLen && !apply.HasControlChars(a.Message) && (a.Problem != "" || a.Message == "")
 }
 
 // sound says whether the machine can have these values.
-func (s *VendorReport) sound() bool {
-	rising := slices.IsSorted(s.Keys) && len(slices.Compact(slices.Clone(s.Keys))) == len(s.Keys)
-	return s.State <= VendorFailed && len(s.Reason) <= MaxVendorReasonLen && !apply.HasControlChars(s.Reason) && len(s.Keys) <= maxVendorKeys && rising
+func (s *VendorReport) isValid() bool {
+	ascending := slices.IsSorted(s.Keys) && len(slices.Compact(slices.Clone(s.Keys))) == len(s.Keys)
+	return s.State <= VendorFailed && len(s.Reason) <= MaxVendorReasonLen && !apply.HasControlChars(s.Reason) && len(s.Keys) <= maxVendorKeys && ascending
 }
 
 // dropVendor takes as long with a million domains as with none.
-func (w domainRules) dropVendor(c ForgetVendor) Result {
+func (w domainRules) forgetVendor(c ForgetVendor) Result {
 	v, ok := w.vendorNamed(c.Name)
 	if !ok {
-		return refused(apply.NotFound("name", "no mail vendor %s: authd signer list shows them. Mail servers are forgotten by themselves", apply.Quote(c.Name)))
+		return rejected(apply.NotFound("name", "no mail vendor %s: authd signer list shows them. Mail servers are forgotten by themselves", apply.Quote(c.Name)))
 	}
 	w.vendors.Delete(v.Number)
-	f := apply.NewEventData()
-	f.AddString("name", v.Name)
-	w.Emit("vendor.removed", "", f)
-	return done
+	data := apply.NewEventData()
+	data.AddString("name", v.Name)
+	w.Emit("vendor.removed", "", data)
+	return resultChanged
 }
 
 // settleVendors is called for each domain that is stored, new (old is nil) or removed (d is nil). It takes out what the
 // domain says of vendors that were forgotten, and keeps the vendors' counts.
-func (w *writer) settleVendors(old, d *Domain) {
-	if d != nil && slices.ContainsFunc(d.Vendors, w.forgotten) {
-		d.Vendors = slices.DeleteFunc(slices.Clone(d.Vendors), w.forgotten)
+func (w *writer) updateVendorCounts(old, d *Domain) {
+	if d != nil && slices.ContainsFunc(d.Vendors, w.isVendorRemoved) {
+		d.Vendors = slices.DeleteFunc(slices.Clone(d.Vendors), w.isVendorRemoved)
 	}
-	count := func(d *Domain, by int) {
+	count := func(d *Domain, delta int) {
 		if d == nil {
 			return
 		}
-		for _, at := range d.awaited() {
-			w.countVendor(at.Vendor, at.State, by)
+		for _, status := range d.countedVendorStatuses() {
+			w.adjustVendorCount(status.Vendor, status.State, delta)
 		}
 	}
 	if old != nil && d != nil && (old.State == DomainDeleting) == (d.State == DomainDeleting) && slices.EqualFunc(old.Vendors, d.Vendors, func(a, b VendorStatus) bool { return a.Vendor == b.Vendor && a.State == b.State }) {
@@ -368,35 +368,35 @@ func (w *writer) settleVendors(old, d *Domain) {
 }
 
 // awaited is how the domain stands at the vendors that count it. Nobody waits for one that leaves.
-func (d *Domain) awaited() []VendorStatus {
+func (d *Domain) countedVendorStatuses() []VendorStatus {
 	if d.State == DomainDeleting {
 		return nil
 	}
 	return d.Vendors
 }
 
-func (t *tables) forgotten(a VendorStatus) bool {
+func (t *tables) isVendorRemoved(a VendorStatus) bool {
 	_, ok := t.vendors.Get(a.Vendor)
 	return !ok
 }
 
-func (t *tables) countVendor(number uint32, s VendorState, by int) {
+func (t *tables) adjustVendorCount(number uint32, s VendorState, delta int) {
 	if v, ok := t.vendors.Get(number); ok {
 		next := *v
-		next.DomainCounts[s] += by
+		next.DomainCounts[s] += delta
 		t.vendors.Set(number, &next)
 	}
 }
 
 // atVendors is the part of a record about vendors.
-func (d *Domain) atVendors(c *codec) {
-	all := sized(c, &d.Vendors)
-	for i := range all {
-		a := &all[i]
+func (d *Domain) codeVendors(c *codec) {
+	list := codeSliceLen(c, &d.Vendors)
+	for i := range list {
+		a := &list[i]
 		c.uint32(&a.Vendor)
 		c.byte((*byte)(&a.State))
-		c.text(&a.Reason)
-		keys := sized(c, &a.Keys)
+		c.string(&a.Reason)
+		keys := codeSliceLen(c, &a.Keys)
 		for j := range keys {
 			c.uint32(&keys[j])
 		}
@@ -405,9 +405,9 @@ func (d *Domain) atVendors(c *codec) {
 }
 
 // soundVendors says whether a domain's entries could have been applied.
-func (d *Domain) soundVendors() bool {
+func (d *Domain) validVendorStatuses() bool {
 	for i := range d.Vendors {
-		if a := &d.Vendors[i]; !a.sound() || a.State == VendorRemoved || i > 0 && d.Vendors[i-1].Vendor >= a.Vendor {
+		if a := &d.Vendors[i]; !a.isValid() || a.State == VendorRemoved || i > 0 && d.Vendors[i-1].Vendor >= a.Vendor {
 			return false
 		}
 	}
@@ -424,13 +424,13 @@ func (t *tables) vendorList() (list []Vendor) {
 }
 
 // readVendors takes the vendors of a snapshot. False: they are not sound.
-func (t *tables) readVendors(list []Vendor, last uint32) bool {
-	t.vendorNumber = last
+func (t *tables) loadVendors(list []Vendor, last uint32) bool {
+	t.lastVendorNumber = last
 	for i := range list {
 		v := list[i]
-		_, named := t.vendorNamed(v.Name)
-		_, twice := t.vendors.Set(v.Number, &v)
-		if twice || named || v.Number == 0 || v.Number > last || v.Name == "" || apply.CheckDisplayText("name", v.Name) != nil || !v.Account.sound() {
+		_, nameTaken := t.vendorNamed(v.Name)
+		_, numberTaken := t.vendors.Set(v.Number, &v)
+		if numberTaken || nameTaken || v.Number == 0 || v.Number > last || v.Name == "" || apply.CheckDisplayText("name", v.Name) != nil || !v.Account.isValid() {
 			return false
 		}
 	}

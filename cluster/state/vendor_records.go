@@ -30,7 +30,7 @@ func IsVendorRecord(vendor string, d *Domain, s zone.RRset) bool {
 	case zone.TypeTXT:
 		stamp, ok := strings.CutSuffix(label, postmarkKeySuffix)
 		isSelector := ok && len(stamp) == postmarkTimestampLen && strings.Trim(stamp, "0123456789") == ""
-		return isSelector && parent != d.Name && parent.FirstLabel() == labelKeys && parent.Parent() == d.Name
+		return isSelector && parent != d.Name && parent.FirstLabel() == domainKeyLabel && parent.Parent() == d.Name
 	case zone.TypeCNAME:
 		isFixed := len(s.Data) == 0 || slices.Equal(s.Values(), []string{postmarkBounceHost})
 		return isFixed && label == postmarkBounceLabel && parent == d.Name

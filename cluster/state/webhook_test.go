@@ -9,19 +9,19 @@ import (
 	"authd/cluster/state/platform"
 )
 
-func TestAWebhookGetsTheEventsOfItsTenantAndTypes(t *testing.T) {
-	w := newWorld(t)
-	before, _ := w.m.AuditLog().Head()
+func TestWebhookFiltersByTenantAndType(t *testing.T) {
+	f := newFixture(t)
+	before, _ := f.st.AuditLog().Head()
 	for _, c := range []Command{
 		accounts.AddTenant{ID: "beta", Name: "acme"}, // the name of another tenant is in its data
 		accounts.PatchTenant{ID: "acme", Suspended: new(true)},
-		platform.PutPool{ID: "another", Spec: spec()},
+		platform.PutPool{ID: "another", Spec: testPoolSpec()},
 		accounts.PatchTenant{ID: "acme", Suspended: new(false)},
 	} {
-		w.must(c)
+		f.mustApply(c)
 	}
 	for _, c := range []struct {
-		h    accounts.Webhook
+		hook accounts.Webhook
 		want string
 	}{
 		{accounts.Webhook{}, "tenant.added tenant.suspended pool.added tenant.resumed"},
@@ -31,33 +31,33 @@ func TestAWebhookGetsTheEventsOfItsTenantAndTypes(t *testing.T) {
 		{accounts.Webhook{Tenant: "acme", Types: []string{"*"}}, "tenant.suspended tenant.resumed"},
 	} {
 		var got []string
-		for e := range w.m.AuditLog().EventsMatching(c.h.Tenant, c.h.SubscribesToType, before, math.MaxUint64) {
+		for e := range f.st.AuditLog().EventsMatching(c.hook.Tenant, c.hook.SubscribesToType, before, math.MaxUint64) {
 			got = append(got, e.Type)
 		}
 		if strings.Join(got, " ") != c.want {
-			t.Errorf("%q %q gets %q, want %q", c.h.Tenant, c.h.Types, got, c.want)
+			t.Errorf("%q %q gets %q, want %q", c.hook.Tenant, c.hook.Types, got, c.want)
 		}
 	}
 }
 
 // Numbers of events begin anew where the backup ends. Each receiver has to know.
-func TestWebhooksAfterARestore(t *testing.T) {
-	w := newWorld(t)
-	w.must(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "old", URL: "https://hooks.example/old"}})
-	backup := w.m
-	w.must(accounts.RemoveWebhook{ID: "old"})
-	w.must(accounts.AddTenant{ID: "later", Name: "later"})
-	w.must(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "new", URL: "https://hooks.example/new"}})
-	w.must(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "stray", URL: "https://hooks.example/", Tenant: "later"}})
+func TestRestoreResetsWebhookCursors(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "old", URL: "https://hooks.example/old"}})
+	backup := f.st
+	f.mustApply(accounts.RemoveWebhook{ID: "old"})
+	f.mustApply(accounts.AddTenant{ID: "later", Name: "later"})
+	f.mustApply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "new", URL: "https://hooks.example/new"}})
+	f.mustApply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "stray", URL: "https://hooks.example/", Tenant: "later"}})
 	head, _ := backup.AuditLog().Head()
 
-	next := succeed(t, backup, w.m, w.m)
+	next := mustRestore(t, backup, f.st, f.st)
 	if all := next.Accounts().Webhooks(); len(all) != 1 || all[0].ID != "new" || !all[0].RestoreNoticePending || all[0].After != head || all[0].DisabledReason != "" {
 		t.Errorf("the cluster's own: %+v", all)
 	}
-	staging := newWorld(t).m.tables().fork()
+	staging := newFixture(t).st.tables().fork()
 	staging.ownSettings.ClusterID = "staging"
-	next = succeed(t, backup, State{t: staging}, State{t: staging})
+	next = mustRestore(t, backup, State{t: staging}, State{t: staging})
 	if all := next.Accounts().Webhooks(); len(all) != 1 || all[0].ID != "old" || all[0].DisabledReason == "" {
 		t.Errorf("another cluster's speak to its customers: %+v", all)
 	}

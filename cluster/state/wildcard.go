@@ -20,14 +20,14 @@ func (d *Domain) WildcardRecord() (CustomerRecord, bool) {
 	if slot < 0 {
 		return CustomerRecord{}, false
 	}
-	owner, err := d.Name.Child("*", labelKeys)
+	owner, err := d.Name.Child("*", domainKeyLabel)
 	if err != nil { // Not reached: AddDomain checks that the longer selectors fit.
 		return CustomerRecord{}, false
 	}
 	target := d.Targets.Keys[slot].Name
 	return CustomerRecord{
 		Owner: owner, Type: "CNAME", Value: target.String(), TTL: CustomerTTL,
-		Purpose: PurposeWildcard, Target: target, ObservedIndex: d.minSeenCount(),
+		Purpose: PurposeWildcard, Target: target, ObservedIndex: d.minObservedCount(),
 	}, true
 }
 
@@ -44,6 +44,6 @@ func (d *Domain) wildcardSlot() int {
 
 // poolNeedsWildcard reports whether the pool with the given ID asks customers for *._domainkey.
 func (t *tables) poolNeedsWildcard(id string) bool {
-	pool, ok := t.zones.Pool(id)
+	pool, ok := t.platformConfig.Pool(id)
 	return ok && pool.NeedsWildcard()
 }

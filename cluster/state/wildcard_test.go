@@ -22,7 +22,7 @@ func wildcardTarget(d *Domain) string {
 }
 
 func TestWildcardTarget(t *testing.T) {
-	ask := func(s *platform.PoolSpec) { s.Wildcard = true }
+	enable := func(s *platform.PoolSpec) { s.Wildcard = true }
 	tests := []struct {
 		name      string
 		pool      func(*platform.PoolSpec)
@@ -32,10 +32,10 @@ func TestWildcardTarget(t *testing.T) {
 	}{
 		{"default", func(*platform.PoolSpec) {}, zone.ModeCNAME, nil, ""},
 		{"vendor", func(s *platform.PoolSpec) { s.VendorWildcard = true }, zone.ModeCNAME, nil, "k3"},
-		{"asked", ask, zone.ModeCNAME, nil, "k3"},
-		{"three chosen selectors", ask, zone.ModeCNAME, []string{"a", "b", "c"}, "k3"},
-		{"two chosen selectors", ask, zone.ModeCNAME, []string{"a", "b"}, ""},
-		{"delegated", ask, zone.ModeDelegated, nil, ""},
+		{"asked", enable, zone.ModeCNAME, nil, "k3"},
+		{"three chosen selectors", enable, zone.ModeCNAME, []string{"a", "b", "c"}, "k3"},
+		{"two chosen selectors", enable, zone.ModeCNAME, []string{"a", "b"}, ""},
+		{"delegated", enable, zone.ModeDelegated, nil, ""},
 		{"two algorithms", func(s *platform.PoolSpec) {
 			s.Wildcard = true
 			s.Policy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
@@ -43,19 +43,19 @@ func TestWildcardTarget(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			w := unverified(t)
-			pool := spec()
+			f := newVerifyingFixture(t)
+			pool := testPoolSpec()
 			tt.pool(&pool)
-			w.must(platform.PutPool{ID: "other", Spec: pool})
-			c := domainOf(tok(1), "mail.customer.test", tt.mode, "acme")
+			f.mustApply(platform.PutPool{ID: "other", Spec: pool})
+			c := newAddDomain(testID(1), "mail.customer.test", tt.mode, "acme")
 			c.Pool = "other"
 			c.Names.DKIM = tt.selectors
 			if len(pool.Policy.Algorithms) > 1 {
 				c.Standby = nil
 				c.Active = append(c.Active, keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=E", Sealed: []byte("sealed")})
 			}
-			w.must(c)
-			if got := wildcardTarget(w.domain(c.ID)); got != tt.want {
+			f.mustApply(c)
+			if got := wildcardTarget(f.domain(c.ID)); got != tt.want {
 				t.Errorf("wildcard target = %q, want %q", got, tt.want)
 			}
 		})
@@ -64,18 +64,18 @@ func TestWildcardTarget(t *testing.T) {
 
 // A move adds or removes only the wildcard. The other records and the domain's state stay.
 func TestWildcardFollowsPool(t *testing.T) {
-	w := unverified(t)
-	pool := spec()
+	f := newVerifyingFixture(t)
+	pool := testPoolSpec()
 	pool.Wildcard = true
-	w.must(platform.PutPool{ID: "wild", Spec: pool})
-	c := domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme")
-	w.must(c)
-	w.must(w.seen(c.ID, StatusFound, StatusFound, StatusFound, StatusFound, StatusFound))
-	named := w.domain(c.ID).CustomerRecords()
+	f.mustApply(platform.PutPool{ID: "wild", Spec: pool})
+	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
+	f.mustApply(c)
+	f.mustApply(f.newDNSCheck(c.ID, StatusFound, StatusFound, StatusFound, StatusFound, StatusFound))
+	named := f.domain(c.ID).CustomerRecords()
 
 	check := func(step string, want ...RecordStatus) {
 		t.Helper()
-		d := w.domain(c.ID)
+		d := f.domain(c.ID)
 		records := d.CustomerRecords()
 		var got []RecordStatus
 		for _, r := range records {
@@ -84,18 +84,18 @@ func TestWildcardFollowsPool(t *testing.T) {
 		if !slices.Equal(got, want) || !slices.Equal(records[:len(named)], named) {
 			t.Errorf("%s: records %v have the statuses %v, want %v", step, OwnerNames(records), got, want)
 		}
-		if d.State != DomainVerified || !d.sound() {
-			t.Errorf("%s: state = %s, sound() = %t, want verified, true", step, d.State, d.sound())
+		if d.State != DomainVerified || !d.isValid() {
+			t.Errorf("%s: state = %s, sound() = %t, want verified, true", step, d.State, d.isValid())
 		}
 	}
-	w.must(PatchDomain{ID: c.ID, Pool: new("wild")})
+	f.mustApply(PatchDomain{ID: c.ID, Pool: new("wild")})
 	check("moved in", StatusFound, StatusFound, StatusFound, StatusFound, StatusFound, StatusUnknown)
-	w.must(w.seen(c.ID, StatusFound, StatusFound, StatusFound, StatusFound, StatusFound, StatusMissing))
+	f.mustApply(f.newDNSCheck(c.ID, StatusFound, StatusFound, StatusFound, StatusFound, StatusFound, StatusMissing))
 	check("checked", StatusFound, StatusFound, StatusFound, StatusFound, StatusFound, StatusMissing)
-	w.must(PatchDomain{ID: c.ID, Pool: &c.Pool})
+	f.mustApply(PatchDomain{ID: c.ID, Pool: &c.Pool})
 	check("moved out", StatusFound, StatusFound, StatusFound, StatusFound, StatusFound)
-	w.must(w.seen(c.ID, StatusFound, StatusFound, StatusFound, StatusMissing, StatusFound))
+	f.mustApply(f.newDNSCheck(c.ID, StatusFound, StatusFound, StatusFound, StatusMissing, StatusFound))
 	check("checked again", StatusFound, StatusFound, StatusFound, StatusMissing, StatusFound)
-	w.must(platform.PutPool{ID: c.Pool, Spec: pool})
+	f.mustApply(platform.PutPool{ID: c.Pool, Spec: pool})
 	check("pool changed", StatusFound, StatusFound, StatusFound, StatusMissing, StatusFound, StatusUnknown)
 }
