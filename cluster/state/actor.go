@@ -19,8 +19,8 @@ func (w *writer) checkActor() *apply.Rejection {
 	return nil
 }
 
-// actorToken returns the rights of the current entry's actor. A node acts as an admin. A set-up
-// link gets the zero token, which allows nothing.
+// actorToken returns the rights of the current entry's actor. A node acts as an admin. A setup link
+// gets the zero token, which allows nothing.
 func (w *writer) actorToken() *accounts.AccessToken {
 	switch w.entry.ActorKind {
 	case ActorNode:

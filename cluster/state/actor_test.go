@@ -18,7 +18,7 @@ func (f *fixture) addToken(id string, t accounts.AccessToken) string {
 	return id
 }
 
-// as calls f with the given token as the actor. The empty token stands for a node.
+// withActor calls fn with the given token as the actor. The empty token stands for a node.
 func (f *fixture) withActor(token string, fn func()) {
 	saved := f.author
 	defer func() { f.author = saved }()

@@ -13,17 +13,21 @@ import (
 // organizational domain (RFC 7489, section 3.1.2; CERT VU#244112). Only the mail server can prevent
 // that, and CheckAlignment tells it how.
 
-// An Alignment is the result of [Machine.CheckAlignment].
+// An Alignment is the result of [State.CheckAlignment].
 type Alignment uint8
 
 const (
-	// ForeignFrom means that the From: domain aligns with a domain that the tenant may not use.
+	// AlignmentForeignFrom means that the From: domain aligns with a domain that the tenant may not
+	// use.
 	AlignmentForeignFrom Alignment = iota
-	// ForeignMailFrom means that the MAIL FROM domain does.
+	// AlignmentForeignMailFrom means that the MAIL FROM domain aligns with a domain that the tenant
+	// may not use.
 	AlignmentForeignMailFrom
-	// OwnFrom means that neither does, and that the tenant has proven the From: domain.
+	// AlignmentOwnFrom means that neither domain is foreign, and that the tenant has verified the
+	// From: domain.
 	AlignmentOwnFrom
-	// UnknownFrom means that neither does, and that no active domain covers the From: domain.
+	// AlignmentUnknownFrom means that neither domain is foreign, and that no active domain covers
+	// the From: domain.
 	AlignmentUnknownFrom
 )
 
@@ -38,9 +42,10 @@ type MailDomains struct {
 // does not exist, or is suspended, owns nothing.
 //
 // A name belongs to the tenants whose active domains are closest to it, so several tenants can
-// share an organizational domain. Any other name is foreign if another tenant has proven a domain
-// in its organizational domain, whatever that domain's state is now: authd serves the SPF record
-// until the domain is gone. A claim never owns a name, and never blocks an active domain's tenant.
+// share an organizational domain. Any other name is foreign if another tenant has verified a domain
+// in its organizational domain, whatever that domain's state is now, because authd serves the SPF
+// record until the domain is deleted. A claim never owns a name, and never blocks an active
+// domain's tenant.
 //
 // The cost does not depend on the total number of domains.
 func (st State) CheckAlignment(tenant string, mail MailDomains) Alignment {
@@ -77,7 +82,8 @@ func (st State) CheckAlignment(tenant string, mail MailDomains) Alignment {
 	return result
 }
 
-// sendingTenant returns the tenant that sends as d. For a [Rewrite], that is not d's own tenant.
+// effectiveTenant returns the tenant that sends as d. For a [FallbackDomain], that is not the
+// tenant that owns d.
 func (d *Domain) effectiveTenant() string { return cmp.Or(d.SendingTenant, d.Tenant) }
 
 // closestOwners returns the sending tenants of the verified or degraded domains that are closest to
@@ -94,7 +100,7 @@ func (t *tables) closestOwners(n zone.Name) []string {
 				continue
 			}
 			if isBelow && d.SendingTenant != "" {
-				continue // the platform lends the tenant one name, not the domain above it
+				continue // a fallback domain does not cover the platform's domain above it
 			}
 			if d.State == DomainDegraded {
 				degraded = append(degraded, d.effectiveTenant())
@@ -133,18 +139,20 @@ func (t *tables) bounceHostOwners(n zone.Name) []string {
 	return owners
 }
 
-// A key of byOrg is an organizational domain, one of these ranks, a tenant and a domain's ID.
+// A key in the index byOrg consists of an organizational domain, one of these ranks, a tenant and a
+// domain ID.
 const (
 	// rankActive is for verified and degraded domains.
 	rankActive = "a"
-	// rankFormer is for domains that were proven, and are now lost or removed.
+	// rankFormer is for domains that were verified, and are now lost or scheduled for deletion.
 	rankFormer = "f"
-	// rankBounce is for claims whose bounce record was found. It makes SPF pass, but it proves
-	// nothing: a stranger can claim a name below which the owner has such a record.
+	// rankBounce is for claims whose bounce record was found. That makes SPF pass, but it proves
+	// nothing: an attacker can claim a name below which the owner has such a record.
 	rankBounce = "b"
 )
 
-// orgRank returns d's rank in byOrg, or "" if the customer's DNS never led to d's SPF record.
+// orgRank returns d's rank in the index byOrg, or "" if the customer's DNS never pointed to d's SPF
+// record.
 func (d *Domain) orgRank() string {
 	bounce := len(d.Targets.Keys)
 	switch {
@@ -158,8 +166,8 @@ func (d *Domain) orgRank() string {
 	return ""
 }
 
-// hasOtherTenant reports whether n is in an organizational domain in which a tenant whose key is
-// not own has a domain. Claims count only where no domain is active.
+// hasOtherTenant reports whether n is in an organizational domain in which a tenant other than the
+// one with the index key ownKey has a domain. Claims count only if no domain there is active.
 func (t *tables) hasOtherTenant(n zone.Name, ownKey string) bool {
 	firstKey := func(start, prefix string) (first string) {
 		t.indexes[byOrg].Ascend(start, func(key string, _ struct{}) bool {
@@ -204,7 +212,7 @@ func (t *tables) hasPlatformZoneIn(org zone.Name) bool {
 }
 
 // domainOfBounceTarget returns the domain whose bounce record points to n, or nil. Mail servers use
-// n as MAIL FROM until the customer has added that record (see [Domain.UsedHost]).
+// n as MAIL FROM until the customer has added that record (see [Domain.EffectiveHost]).
 func (t *tables) domainOfBounceTarget(n zone.Name) *Domain {
 	ids := t.indexes[byBoundName].lookup(n)
 	if id, err := ParseID(n.FirstLabel()); err == nil {

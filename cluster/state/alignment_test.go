@@ -183,7 +183,7 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail MailDomains) A
 	return AlignmentUnknownFrom
 }
 
-// TestCheckAlignmentMatchesScan applies random commands, and then asks about every name at, above,
+// TestCheckAlignmentMatchesScan applies random commands, and then checks every name at, above,
 // below and beside each domain.
 func TestCheckAlignmentMatchesScan(t *testing.T) {
 	results := map[Alignment]int{}

@@ -11,9 +11,10 @@ import (
 	"authd/keys"
 )
 
-// Apply gives the machine after the entries of one log entry, with a result
-// each, and what changed. It depends on nothing but its arguments. An entry
-// that cannot be applied at all (a defect or a divergence) panics.
+// Apply applies entries, the commands of the Raft log entry at index. It returns the new state, one
+// result for each command, and the changes to publish. The outcome depends only on st and the
+// arguments. Apply panics if a command can be neither applied nor rejected, which indicates a bug
+// or a diverged replica.
 func (st State) Apply(index uint64, entries []Entry) (State, []Result, Delta) {
 	a := st.NewApplier()
 	results := a.Apply(index, entries)
@@ -21,16 +22,16 @@ func (st State) Apply(index uint64, entries []Entry) (State, []Result, Delta) {
 	return next, results, delta
 }
 
-// Applier applies several log entries one after the other, as Apply would, and
-// makes one machine of them: they share the paths of the tables that they copy.
+// An Applier applies several Raft log entries in sequence and produces a single new State. That is
+// cheaper than calling [State.Apply] for each, because tree nodes are copied only once.
 type Applier struct{ w *writer }
 
-// Applier begins after a machine, which stays as it is.
+// NewApplier returns an Applier that starts from st. It does not modify st.
 func (st State) NewApplier() *Applier {
 	return &Applier{&writer{tables: st.tables().fork()}}
 }
 
-// Apply applies the entries of one log entry.
+// Apply applies the commands of the Raft log entry at index, and returns their results.
 func (a *Applier) Apply(index uint64, entries []Entry) []Result {
 	w := a.w
 	w.index, w.numRotated = index, 0
@@ -43,51 +44,51 @@ func (a *Applier) Apply(index uint64, entries []Entry) []Result {
 	return results
 }
 
-// Machine ends the applier: it gives the machine after all entries, and what they
-// changed together.
+// Finish returns the resulting state and the combined changes of all entries. The Applier must not
+// be used afterward.
 func (a *Applier) Finish() (State, Delta) {
 	w := a.w
 	a.w = nil
 	return State{t: w.tables}, w.delta
 }
 
-// Index is that of the last entry.
+// Index returns the Raft index of the last entry applied.
 func (a *Applier) Index() uint64 { return a.w.index }
 
-// Checks says whether nodes compare their machines after the last entry.
+// ConsistencyCheckRequested reports whether a [CheckConsistency] command has been applied.
 func (a *Applier) ConsistencyCheckRequested() bool { return a.w.delta.checkRequested }
 
-// writer is a fork of the machine's tables while one batch is applied. Each
-// method named for a command checks everything first and then writes, so that a
-// refused command leaves no trace.
+// A writer is a mutable fork of a state's tables to which commands are applied. Each command method
+// validates before it writes, so that a rejected command changes nothing.
 type writer struct {
 	*tables
 	delta    Delta
 	entry    Entry
 	baseline entryBaseline
-	eventCtx eventContext // of what happens to keys now
-	// rotated is how many domains of rotations this log entry has dealt with.
+	eventCtx eventContext // included in the events of the current command
+	// numRotated counts the domains that bulk rotations have processed in the current log entry.
 	numRotated int
-	// keysWas and keysAre are memory for reindex.
+	// oldIndexKeys and newIndexKeys are scratch buffers for reindex.
 	oldIndexKeys, newIndexKeys indexKeys
-	loadedChain                *audit.Chain // of a snapshot that is read
+	loadedChain                *audit.Chain // from the header of the snapshot being read
 }
 
-// Each command is applied by the rules of its subject. What the rules of several subjects need is the writer's: the
-// tables, the indexes, and the events.
+// These types group the command methods by topic. Shared helpers for the tables, indexes and events
+// are methods of writer itself.
 type (
-	clusterRules struct{ *writer } // settings of the whole cluster, the key-encryption key, and serials
-	domainRules  struct{ *writer } // domains, from the claim to the end
-	recordRules  struct{ *writer } // records that operators and customers add to their zones
-	keyRules     struct{ *writer } // keys, and rotations of one domain or of many
+	clusterRules struct{ *writer } // cluster settings, the KEK, and serials
+	domainRules  struct{ *writer } // the life cycle of domains
+	recordRules  struct{ *writer } // extra records in platform zones and delegated zones
+	keyRules     struct{ *writer } // keys, and single and bulk rotations
 )
 
-// in makes a rule of a subject one that the table of commands can have.
+// bindRule adapts a command method of a type such as domainRules for the command table.
 func bindRule[R ~struct{ *writer }, C Command](rule func(R, C) Result) func(*writer, C) Result {
 	return func(w *writer, c C) Result { return rule(R{w}, c) }
 }
 
-// ofAccounts, ofNodes and ofZones make a rule of a subject with a package of its own one that the table of commands can have.
+// accountsRule adapts a command method of package accounts for the command table. nodesRule and
+// platformRule do the same for their packages.
 func accountsRule[C Command](apply func(*accounts.Accounts, apply.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
 		changed, r := apply(&w.accounts, w, c)
@@ -109,7 +110,8 @@ func platformRule[C Command](apply func(*platform.Config, platform.Writer, C) (b
 	}
 }
 
-// telling has a rule tell an event with the settings of the cluster, if it changes something.
+// withClusterEvent wraps a command function so that it emits an event with the cluster's settings
+// whenever it changes something.
 func withClusterEvent[C Command](eventType string, apply func(*writer, C) Result) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
 		result := apply(w, c)
@@ -120,7 +122,7 @@ func withClusterEvent[C Command](eventType string, apply func(*writer, C) Result
 	}
 }
 
-// done and same are the results of commands that concern no domain.
+// These are the results of successful commands that do not concern a domain.
 var (
 	resultChanged   = Result{Changed: true}
 	resultUnchanged = Result{}
@@ -128,8 +130,8 @@ var (
 
 func rejected(r *apply.Rejection) Result { return Result{Rejection: r} }
 
-// apply carries out one command, unless the same request was done already, and keeps the
-// result for a repeated request. What changes something tells its events itself.
+// apply applies one command. If its idempotency key has been seen before, it returns the earlier
+// result instead. The command's method is responsible for emitting events.
 func (w *writer) apply(e Entry) Result {
 	if e.At > w.time {
 		w.time = e.At
@@ -158,21 +160,23 @@ func (w *writer) apply(e Entry) Result {
 	return result
 }
 
-// checkState marks the place at which nodes compare their machines.
+// checkConsistency marks the current log entry as one after which the nodes compare their
+// checksums.
 func (w clusterRules) checkConsistency(CheckConsistency) Result {
 	w.delta.checkRequested = true
 	return resultUnchanged
 }
 
-// put stores a domain whose branch is made, and when the rotator has to look at
-// it. old is the domain as it was, nil for a new one; ring is its keys.
+// scheduleAndStore computes the due time and exposure rank of d from its ring, and stores it. The
+// answers of d must already be rendered. For a new domain, old is nil.
 func (w *writer) scheduleAndStore(old, d *Domain, ring keys.Ring) {
 	d.DueAt, d.Priority = w.dueAt(d, ring)
 	d.exposureRank = w.rankExposure(d, ring)
 	w.storeDomain(old, d)
 }
 
-// store is put where the keys stay as they are, and with them DueAt.
+// storeDomain stores d in place of old, and updates the indexes and counters. Callers that change
+// the keys must use scheduleAndStore instead.
 func (w *writer) storeDomain(old, d *Domain) {
 	w.updateVendorCounts(old, d)
 	r := encodeDomain(d)
@@ -186,8 +190,9 @@ func (w *writer) storeDomain(old, d *Domain) {
 	}
 }
 
-// wakeAt is when the rotator has to look at a domain: the earlier of its ring's
-// next step and its own end; 0: never.
+// dueQueueTime returns the position of d in the queue of due tasks: its deletion time if that comes
+// first, and otherwise the time of its next key step, offset by its priority. It returns 0 if
+// nothing is scheduled.
 func (d *Domain) dueQueueTime() int64 {
 	if d.DeleteAt != 0 && (d.DueAt == 0 || d.DeleteAt < d.DueAt) {
 		return d.DeleteAt
@@ -195,11 +200,11 @@ func (d *Domain) dueQueueTime() int64 {
 	return d.DueAt + int64(d.Priority)*priorityOffset
 }
 
-// touched advances a domain's own counter, for a visible change. With its pool's, it makes the serial of a
-// delegated zone.
+// bumpSerial increments the serial of d after a change that is visible in DNS. The SOA serial of a
+// delegated zone is the sum of the domain's serial and its pool's.
 func bumpSerial(d *Domain) { d.Serial++ }
 
-// platformNumbers lists the platform zones that hold names of a domain, each once.
+// platformZoneNumbers returns the distinct numbers of the platform zones in which d has names.
 func (d *Domain) platformZoneNumbers() (numbers []uint32) {
 	add := func(number uint32) {
 		if number == 0 {
@@ -224,6 +229,6 @@ func (d *Domain) platformZoneNumbers() (numbers []uint32) {
 	return numbers
 }
 
-// firstSerial is where a counter begins: at the time, so that an object that
-// comes after another of the same name begins past where that one ended.
+// initialSerial returns the serial for a new domain. Using the current time puts it past the serial
+// of any earlier domain with the same name.
 func (w *writer) initialSerial() uint32 { return uint32(w.time) }

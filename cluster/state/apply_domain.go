@@ -9,10 +9,10 @@ import (
 	"authd/zone"
 )
 
-// addDomain claims a name for a tenant.
+// addDomain creates a tenant's claim to a name.
 //
-// A domain in mode cname owns nothing but its targets. So any tenant may add one for any name that is
-// not in a platform zone. It signs only once the customer's DNS points to it.
+// A domain in CNAME mode owns only its targets, so any tenant may add one for any name outside the
+// platform zones. It does not sign until the customer's DNS points to it.
 func (w domainRules) addDomain(c AddDomain) Result {
 	d, r := w.newDomain(c)
 	if r == nil {
@@ -26,14 +26,15 @@ func (w domainRules) addDomain(c AddDomain) Result {
 	return Result{ID: d.ID, Changed: true}
 }
 
-// begin stores a new domain with its first keys; a refusal stores nothing.
+// insertDomain stores the new domain d with its initial keys. It stores nothing if it returns a
+// rejection.
 func (w domainRules) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 	if r := w.platformConfig.CheckMode(d.Mode); r != nil {
 		return r
 	}
 	active, standby := c.Active, c.Standby
 	if d.Mode == zone.ModeCNAME && d.State == DomainPending {
-		active, standby = nil, slices.Concat(active, standby) // the customer's DNS decides which one signs first
+		active, standby = nil, slices.Concat(active, standby) // the customer's DNS determines which key signs first
 	}
 	ring, err := keys.NewRing(d.keyRingMode(), keys.JitterForID(d.ID[:]), w.time, active, standby)
 	if err != nil {
@@ -46,7 +47,7 @@ func (w domainRules) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 	if r := w.checkNewKeys(d, keys.Ring{}, ring, c.AlreadyInUse); r != nil {
 		return r
 	}
-	displaced := w.takeOverZone(d) // only lost domains: others are in the way
+	displaced := w.takeOverZone(d) // these are lost domains; any others were rejected as conflicts
 	if d.Answers, err = w.render(d, ring); err != nil {
 		return apply.Invalid("domain", "%v", err)
 	}
@@ -65,7 +66,7 @@ func (w domainRules) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 	return nil
 }
 
-// newDomain checks what is asked for and makes the domain of it, still without keys.
+// newDomain validates c and returns the domain that it describes, without keys.
 func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 	if r := w.checkIDUnused(c.ID); r != nil {
 		return nil, r
@@ -110,8 +111,9 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 	return d, w.verifyWithoutCheck(d, c)
 }
 
-// countAsVerified makes a new domain verified without a DNS check: verification is off, an admin moves in with a
-// domain that is in use, or authd answers the zone above, which is the same tenant's.
+// verifyWithoutCheck marks a new domain as verified if it needs no DNS check: verification is off,
+// an admin imports a domain that is already in use, or authd serves the parent zone for the same
+// tenant.
 func (w domainRules) verifyWithoutCheck(d *Domain, c AddDomain) *apply.Rejection {
 	if w.settings().RequiresVerification(d) && !c.AlreadyInUse && !w.tenantOwnsParentZone(d) {
 		return nil
@@ -130,17 +132,18 @@ func (w domainRules) verifyWithoutCheck(d *Domain, c AddDomain) *apply.Rejection
 		return apply.Invalid("live", "%s is in use, so it needs the key that its mail is signed with: give it in keys", apply.QuoteName(d.Name))
 	}
 	for i := range d.Observed {
-		d.Observed[i].Since = 0 // nobody has looked
+		d.Observed[i].Since = 0 // not observed yet
 	}
-	if d.Mode == zone.ModeCNAME { // of the others nothing is known yet
+	if d.Mode == zone.ModeCNAME {
+		// Only the records of the imported keys are assumed to exist.
 		for i := range d.Observed {
 			keyIndex := slices.IndexFunc(c.Active, func(m keys.Material) bool { return d.slotLabelAt(i) == initialSlotLabel(m) })
 			switch {
 			case keyIndex < 0:
 				d.Observed[i] = ObservedRecord{}
 			case i >= len(c.BoundTargets.Keys) || c.BoundTargets.Keys[i] == "":
-				// The record is not an alias of ours. So receivers get this very key, until the customer
-				// changes the record.
+				// The record is not a CNAME to authd, so receivers get this particular key until
+				// the customer changes it.
 				d.Observed[i].TXTKeyID = uint32(keyIndex) + 1
 			}
 		}
@@ -152,14 +155,14 @@ func (w domainRules) verifyWithoutCheck(d *Domain, c AddDomain) *apply.Rejection
 	return nil
 }
 
-// answersAbove says whether a delegated domain needs no record of anybody's: its name is in a zone that authd
-// answers for the same tenant.
+// tenantOwnsParentZone reports whether d is a delegated domain inside a verified zone that authd
+// serves for the same tenant, so that no delegation has to be added.
 func (w domainRules) tenantOwnsParentZone(d *Domain) bool {
 	parent := w.ownerAbove(d.Name.Parent())
 	return d.Mode == zone.ModeDelegated && parent != nil && parent.Tenant == d.Tenant && parent.State == DomainVerified
 }
 
-// firstSlot is the slot that a new domain's active key gets.
+// initialSlotLabel returns the slot that m occupies as the active key of a new domain.
 func initialSlotLabel(m keys.Material) string {
 	if m.Selector == "" {
 		return keys.SlotLabel(m.Algorithm, 1)
@@ -167,7 +170,8 @@ func initialSlotLabel(m keys.Material) string {
 	return m.Selector
 }
 
-// reachOf is Domain.Reach for the highest name that a domain signs for; empty: its own.
+// scopeLabelsOf returns the value of Domain.ScopeLabels for the signing scope top. An empty top
+// selects the domain's own name.
 func scopeLabelsOf(d *Domain, top zone.Name) uint8 {
 	if top == "" {
 		top = d.Name
@@ -175,7 +179,8 @@ func scopeLabelsOf(d *Domain, top zone.Name) uint8 {
 	return uint8(top.NumLabels())
 }
 
-// limit is the highest name that the domain's tenant lets it sign for; empty: it sets no limit.
+// scopeLimit returns the highest name for which the tenant allows d to sign, or "" if it has set no
+// limit.
 func (d *Domain) scopeLimit() zone.Name {
 	if d.ScopeLimitLabels == 0 {
 		return ""
@@ -187,7 +192,8 @@ func (d *Domain) scopeLimit() zone.Name {
 	return n
 }
 
-// checkID refuses an ID that was ever used.
+// checkIDUnused rejects an ID that is zero, is or was in use, or shares its prefix with another
+// domain's.
 func (w domainRules) checkIDUnused(id ID) *apply.Rejection {
 	if id == (ID{}) {
 		return apply.Invalid("token", "a domain needs an ID")
@@ -205,7 +211,8 @@ func (w domainRules) checkIDUnused(id ID) *apply.Rejection {
 	return nil
 }
 
-// checkNewDomain checks who claims what, and that it may be claimed.
+// checkNewDomain validates the name, mode, tenant and pool in c, and checks quotas and conflicts
+// with existing domains.
 func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 	if r := apply.CheckHost("domain", c.Name); r != nil {
 		return r
@@ -261,8 +268,8 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 	return nil
 }
 
-// roomForDomain bounds the domains that there are, and those that there ever were: of
-// each the ID stays.
+// checkDomainCapacity enforces the cluster's limits on the number of domains and on the number of
+// IDs ever used, which are kept as tombstones.
 func checkDomainCapacity(domains, tombstones int) *apply.Rejection {
 	if domains >= maxDomains {
 		return apply.Invalid("domain", "%d domains already: at most %d", domains, maxDomains)
@@ -273,8 +280,8 @@ func checkDomainCapacity(domains, tombstones int) *apply.Rejection {
 	return nil
 }
 
-// checkSuffix keeps public suffixes and registrable domains from being claimed
-// by accident. What they are, the proposer's list said.
+// checkSuffix prevents claiming a public suffix, or delegating a registered domain, by accident. It
+// relies on the proposer's public suffix list, whose results are in c.
 func checkSuffix(c AddDomain) *apply.Rejection {
 	if c.RegisteredDomain != "" && (!apply.IsCanonicalName(c.RegisteredDomain) || !c.Name.In(c.RegisteredDomain)) {
 		return apply.Invalid("domain", "the registrable domain %s is not %s or above it", apply.QuoteName(c.RegisteredDomain), apply.QuoteName(c.Name))
@@ -294,7 +301,7 @@ func checkSuffix(c AddDomain) *apply.Rejection {
 	return nil
 }
 
-// patchDomain changes what is not nil.
+// patchDomain applies the non-nil fields of c to a domain.
 func (w domainRules) patchDomain(c PatchDomain) Result {
 	old, r := w.requireDomain(c.ID)
 	if r != nil {
@@ -340,7 +347,7 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 	return Result{ID: c.ID, Changed: true}
 }
 
-// patch writes what changes into d, a copy of old.
+// applyPatch validates the non-nil fields of c and writes them to d, which is a copy of old.
 func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {
 	if c.Pool != nil && *c.Pool != old.Pool {
 		pool, r := w.platformConfig.PoolForTenant(*c.Pool, old.Tenant, w.accounts.TenantOfToken(w.entry.Actor) != "")
@@ -385,8 +392,8 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 	return nil
 }
 
-// patchedNames are the names of a domain after some were replaced. Once the customer's DNS has them,
-// they stay.
+// patchedNames returns the customer's names for d with the requested ones substituted. The names
+// cannot change once the domain has been verified.
 func (w domainRules) patchedNames(d *Domain, requested CustomerNames) (CustomerNames, *apply.Rejection) {
 	if d.Mode != zone.ModeCNAME {
 		return d.Names, apply.Invalid("names", "a delegated domain has no names to choose: they belong to mode cname")
@@ -397,8 +404,8 @@ func (w domainRules) patchedNames(d *Domain, requested CustomerNames) (CustomerN
 	return w.withRequestedNames(d, d.Names, requested, w.takenNames(d), d.SlotCount())
 }
 
-// serialFor is the domain's counter in another pool: high enough that the sum of
-// both counters, which is the zone's serial, rises (RFC 1982).
+// serialInPool returns the serial that d needs after moving to pool, so that the zone's SOA serial,
+// the sum of the domain's and the pool's, still increases (RFC 1982).
 func (w domainRules) serialInPool(d *Domain, pool string) uint32 {
 	from, _ := w.platformConfig.Pool(d.Pool)
 	to, _ := w.platformConfig.Pool(pool)
@@ -408,7 +415,7 @@ func (w domainRules) serialInPool(d *Domain, pool string) uint32 {
 	return d.Serial + 1
 }
 
-// existing finds the domain that a command is about.
+// requireDomain returns the domain with the given ID, or a rejection if it does not exist.
 func (w *writer) requireDomain(id ID) (*Domain, *apply.Rejection) {
 	if d, ok := w.find(id); ok {
 		return d, nil

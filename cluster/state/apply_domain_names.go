@@ -8,8 +8,9 @@ import (
 	"authd/zone"
 )
 
-// giveServers chooses the NS set of a delegated domain: one name a name server,
-// over the platform zones in turn, ideally under several TLDs. It never changes.
+// assignServers chooses the NS names of a delegated domain, which never change afterward. There is
+// one for each name server, distributed over the platform zones, which ideally are under different
+// TLDs.
 func (w domainRules) assignServers(d *Domain, c AddDomain) *apply.Rejection {
 	zones := w.platformConfig.ZonesForCustomers()
 	servers := slices.Collect(w.platformConfig.NameServers())
@@ -20,7 +21,7 @@ func (w domainRules) assignServers(d *Domain, c AddDomain) *apply.Rejection {
 	for i, s := range servers {
 		p := w.zoneOfExistingTarget(c, s.Label)
 		if p == nil && len(c.ExistingTargets) > 1 {
-			continue // this name server is newer than the customer's records
+			continue // the name server is newer than the customer's records
 		}
 		if p == nil {
 			p = zones[i%len(zones)]
@@ -39,8 +40,8 @@ func (w domainRules) assignServers(d *Domain, c AddDomain) *apply.Rejection {
 	return nil
 }
 
-// copiedIn is the platform zone that has the name with a new domain's ID and these labels to which its customer's records
-// point already; nil: they point to none.
+// zoneOfExistingTarget returns the platform zone in which the name generated from c.ID and labels
+// is one of c.ExistingTargets, or nil.
 func (w domainRules) zoneOfExistingTarget(c AddDomain, labels ...string) *platform.Zone {
 	if len(c.ExistingTargets) == 0 {
 		return nil
@@ -54,11 +55,11 @@ func (w domainRules) zoneOfExistingTarget(c AddDomain, labels ...string) *platfo
 	return nil
 }
 
-// giveTargets chooses the names of a domain in mode cname: the customer's, and those in platform zones
-// to which they lead. An admin may give existing ones.
+// assignTargets chooses the names of a domain in CNAME mode: the owners of the customer's CNAME
+// records, and their targets in the platform zones. An admin may bind existing names as targets.
 //
-// The slots 1 and 3 and the bounce host lie in the first platform zone, slot 2 and the click host in
-// the second. So if one of the zones does not resolve, signing moves to the other.
+// Slots 1 and 3 and the bounce host are in the first platform zone, and slot 2 and the tracking
+// host in the second. If one zone stops resolving, signing can switch to the other.
 func (w domainRules) assignTargets(d *Domain, c AddDomain, pattern platform.NamePattern) *apply.Rejection {
 	zones := w.platformConfig.ZonesForCustomers()
 	if len(zones) == 0 {
@@ -128,7 +129,8 @@ func (w domainRules) assignTargets(d *Domain, c AddDomain, pattern platform.Name
 	return r
 }
 
-// checkBound checks one owner name that an admin binds to a domain.
+// checkBindable verifies that an admin may bind n to a domain as a target, and returns the platform
+// zone that contains it.
 func (w domainRules) checkBindable(field string, n zone.Name) (*platform.Zone, *apply.Rejection) {
 	if !apply.IsCanonicalName(n) {
 		return nil, apply.Invalid(field, "%s is not a domain name", apply.Quote(string(n)))
@@ -148,7 +150,7 @@ func (w domainRules) checkBindable(field string, n zone.Name) (*platform.Zone, *
 		return nil, apply.Conflict(field, "%s belongs to the secondary %s", apply.QuoteName(n), s.Name)
 	}
 	for rest := n; rest != p.Apex; rest = rest.Parent() {
-		// A label like an ID would be taken for a generated name.
+		// A label that looks like an ID would be mistaken for a generated name.
 		if _, err := ParseID(rest.FirstLabel()); err == nil || rest.FirstLabel() == "*" {
 			return nil, apply.Invalid(field, "%s: bind a name that exists, without wildcards or labels of %d base32 characters", apply.QuoteName(n), IDLength)
 		}

@@ -75,9 +75,10 @@ func TestNameServersFixedAtDomainCreation(t *testing.T) {
 	}
 }
 
-// After a loss of all data, there may be other platform zones and name servers than when the customer copied the records.
+// After a total data loss, the platform zones and name servers may differ from those that existed
+// when the customer created the records.
 func TestRecoveredDomainKeepsExistingTargets(t *testing.T) {
-	f := newFixture(t) // with the zones p-dns.test and p-dns.example
+	f := newFixture(t) // has the zones p-dns.test and p-dns.example
 	targets := func(id ID) (list []string) {
 		for _, r := range f.domain(id).CustomerRecords() {
 			list = append(list, strings.ReplaceAll(r.Value, id.String(), "ID"))
@@ -98,11 +99,13 @@ func TestRecoveredDomainKeepsExistingTargets(t *testing.T) {
 		mode           zone.Mode
 		existing, want []string
 	}{
-		{zone.ModeDelegated, []string{"ID.ns1.p-dns.test", "ID.ns2.p-dns.test"}, []string{"ID.ns1.p-dns.test.", "ID.ns2.p-dns.test."}}, // there was one zone, and no ns3
+		// The lost cluster had a single platform zone and no ns3.
+		{zone.ModeDelegated, []string{"ID.ns1.p-dns.test", "ID.ns2.p-dns.test"}, []string{"ID.ns1.p-dns.test.", "ID.ns2.p-dns.test."}},
 		{zone.ModeDelegated, []string{"ID.ns2.p-dns.test"}, []string{"ID.ns1.p-dns.test.", "ID.ns2.p-dns.test.", "ID.ns3.p-dns.test."}},
 		{zone.ModeCNAME, []string{"k2.ID.dkim.p-dns.test", "ID.click.p-dns.test"}, []string{"k1.ID.dkim.p-dns.test.", "k2.ID.dkim.p-dns.test.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.test."}},
 		{zone.ModeCNAME, []string{"k1.ID.dkim.p-dns.example"}, []string{"k1.ID.dkim.p-dns.example.", "k2.ID.dkim.p-dns.example.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.example."}},
-		{zone.ModeCNAME, []string{"k2." + testID(9).String() + ".dkim.p-dns.test"}, []string{"k1.ID.dkim.p-dns.test.", "k2.ID.dkim.p-dns.example.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.example."}}, // another domain's
+		// The existing target belongs to another domain.
+		{zone.ModeCNAME, []string{"k2." + testID(9).String() + ".dkim.p-dns.test"}, []string{"k1.ID.dkim.p-dns.test.", "k2.ID.dkim.p-dns.example.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.example."}},
 	} {
 		if got := add(uint64(i+1), c.mode, c.existing...); !slices.Equal(got, c.want) {
 			t.Errorf("copied %q: the customer's records are %q, want %q", c.existing, got, c.want)
@@ -138,7 +141,7 @@ func TestCNAMEDomainServedWhilePending(t *testing.T) {
 			t.Errorf("slot %s answers %v", slot, s.Values())
 		}
 	}
-	// The DMARC target is given out, and answers, once there is a policy.
+	// The DMARC target is listed and served once the domain has a policy.
 	policy := "v=DMARC1; p=none"
 	f.mustApply(PatchDomain{ID: testID(1), DMARC: &policy})
 	if _, ok := f.servedRRset(testID(1), T+".dmarc.p-dns.test", zone.TypeTXT); !ok {
@@ -336,7 +339,8 @@ func TestPatchDomainChangesOnlyGivenFields(t *testing.T) {
 	f.mustReject(PatchDomain{ID: testID(1), Pool: &unknownPool}, apply.KindInvalid, "pool", "none")
 	long := "v=DMARC1; p=none; x=" + strings.Repeat("y", 1000)
 	f.mustReject(PatchDomain{ID: testID(1), DMARC: &long}, apply.KindInvalid, "dmarc", "450")
-	// What receivers read is the API's to know: nodes of two releases may not agree on it.
+	// The API validates the DMARC syntax. The state machine must not, because nodes of different
+	// releases could disagree.
 	unknownPolicy := "v=DMARC1; p=other"
 	f.mustApply(PatchDomain{ID: testID(1), DMARC: &unknownPolicy})
 }
@@ -351,7 +355,8 @@ func TestTenantClaimsNameOncePerMode(t *testing.T) {
 	f.mustReject(newAddDomain(similar, "send.customer3.example", zone.ModeDelegated, "zeta"), apply.KindConflict, "token", "begins like")
 }
 
-// Somebody with many accounts claims a name in all of them, and proves nothing. Others can claim it all the same.
+// An attacker who claims a name from many accounts, without verifying it, cannot stop others from
+// claiming it.
 func TestNewClaimEvictsUnprovenClaim(t *testing.T) {
 	f := newVerifyingFixture(t)
 	const contested = "send.customer1.example"
@@ -362,7 +367,7 @@ func TestNewClaimEvictsUnprovenClaim(t *testing.T) {
 		add(accounts.AddTenant{ID: id, Name: id})
 		add(newAddDomain(testID(uint64(n+1)), contested, zone.ModeCNAME, id))
 	}
-	add(newAddDomain(testID(1001), contested, zone.ModeCNAME, "acme")) // the customer's own
+	add(newAddDomain(testID(1001), contested, zone.ModeCNAME, "acme")) // the real owner
 	add(newAddDomain(testID(1002), contested, zone.ModeDelegated, "t7"))
 	f.mustApplyBatch(entries)
 	f.verifyDomain(testID(1001))
@@ -391,7 +396,8 @@ func TestNewClaimEvictsUnprovenClaim(t *testing.T) {
 	f.checkInvariants()
 }
 
-// A tenant that brings many customers has more claims than any account of a stranger. Its claims stay.
+// A tenant that onboards many customers has more claims than any single account of an attacker. Its
+// claims must not be evicted for that reason.
 func TestClaimsOfProvenTenantAreNotEvicted(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -416,7 +422,7 @@ func TestClaimsOfProvenTenantAreNotEvicted(t *testing.T) {
 	}
 }
 
-// gone wants a domain to have ended.
+// checkEvicted checks that the domain was removed without leaving a tombstone.
 func (f *fixture) checkEvicted(id ID, desc string) {
 	f.t.Helper()
 	if _, ok := f.st.Domain(id); ok || f.st.IsTombstoned(id) {
@@ -425,7 +431,7 @@ func (f *fixture) checkEvicted(id ID, desc string) {
 }
 
 func TestLimitOnVerifiedDomainsPerName(t *testing.T) {
-	f := newFixture(t) // all records count as found
+	f := newFixture(t) // verifies domains immediately
 	var entries []Entry
 	for n := range maxDomainsPerName {
 		id := fmt.Sprintf("t%d", n)
@@ -436,7 +442,8 @@ func TestLimitOnVerifiedDomainsPerName(t *testing.T) {
 	f.mustReject(newAddDomain(testID(maxDomainsPerName+1), "customer1.example", zone.ModeCNAME, "acme"), apply.KindConflict, "domain", "at most 256")
 }
 
-// authd answers the zone above, so no record of anybody's is needed. Another tenant's zone above proves nothing.
+// authd serves the parent zone, so the customer has no record to create. A parent zone of another
+// tenant does not verify the domain.
 func TestSubzoneOfOwnDelegationVerifiedImmediately(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test"}})
@@ -456,7 +463,8 @@ func TestSubzoneOfOwnDelegationVerifiedImmediately(t *testing.T) {
 	f.checkInvariants()
 }
 
-// A platform may have moved in with a name for each of its customers.
+// A platform that migrates to authd may have a target named after each customer, and a customer may
+// be called "serial".
 func TestBoundTargetNamedSerial(t *testing.T) {
 	f := newFixture(t)
 	c := newAddDomain(testID(1), "bound.test", zone.ModeCNAME, "acme")

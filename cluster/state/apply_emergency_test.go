@@ -9,7 +9,7 @@ import (
 	"authd/zone"
 )
 
-// stageOf is the stage of a key of a domain, 0 where it is gone.
+// keyStage returns the stage of one of the domain's keys, or 0 if the key does not exist.
 func (f *fixture) keyStage(domain ID, keyID uint32) keys.Stage {
 	k, _ := f.domain(domain).Ring().KeyByID(keyID)
 	return k.Stage
@@ -35,7 +35,9 @@ func TestEmergencyRotationActivatesStandbyWhenReady(t *testing.T) {
 		if r := f.mustApply(replace); r.Changed {
 			t.Errorf("mode %d: the same wish again changed something", mode)
 		}
-		f.runDueTasks() // confirmation, and with it the switch: no period, no publish safety
+		// Confirming the standby key triggers the switch, without waiting for the rotation period
+		// or the publish safety interval.
+		f.runDueTasks()
 		if f.keyStage(testID(1), 1) != keys.Revoked || f.keyStage(testID(1), 2) != keys.Active || f.domain(testID(1)).Serial == serial {
 			t.Fatalf("mode %d: the keys are %s and %s", mode, f.keyStage(testID(1), 1), f.keyStage(testID(1), 2))
 		}
@@ -44,7 +46,8 @@ func TestEmergencyRotationActivatesStandbyWhenReady(t *testing.T) {
 		}
 		second, _ := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048)
 		f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, FromSelector: f.domain(testID(1)).Selector(second), OldKeyAction: keys.ActionRetire})
-		f.advanceClock(3 * 3600) // in slots: past the hour of stretched caches
+		// In CNAME mode, caches may keep the slot's old record for an extra hour.
+		f.advanceClock(3 * 3600)
 		f.runDueTasks()
 		f.advanceClock(3 * 3600)
 		f.runDueTasks()

@@ -7,14 +7,15 @@ import (
 	"authd/keys"
 )
 
-// MaxReseal is how many private keys one Reseal seals anew.
+// MaxResealBatch is the maximum number of keys in one [Reseal] command.
 const MaxResealBatch = 200
 
-// KEKVersion is the version of the key-encryption key that private keys are to
-// be sealed under; 0 while none was ever chosen.
+// KEKVersion returns the version of the KEK under which private keys should be sealed, or 0 if none
+// has been chosen.
 func (st State) KEKVersion() uint16 { return st.tables().kekVersion }
 
-// ToReseal is how many private keys are not sealed under the chosen version.
+// ResealBacklog returns the number of private keys and secrets that are not sealed under the
+// current KEK version.
 func (st State) ResealBacklog() (backlog int) {
 	t := st.tables()
 	if t.kekVersion == 0 {
@@ -28,9 +29,8 @@ func (st State) ResealBacklog() (backlog int) {
 	return backlog
 }
 
-// setKEK chooses the version that private keys are sealed under from now on.
-// That every node holds it the proposer has asked; nothing is lost where one does
-// not, but that node gives no keys.
+// setKEK selects the KEK version for sealing private keys. The proposer has checked that every node
+// has it. A node that does not cannot deliver keys, but no data is lost.
 func (w clusterRules) setKEK(c SetKEK) Result {
 	if c.Version == 0 {
 		return rejected(apply.Invalid("version", "want the version of a key-encryption key, from 1"))
@@ -43,9 +43,8 @@ func (w clusterRules) setKEK(c SetKEK) Result {
 	return resultChanged
 }
 
-// reseal replaces private keys by the same sealed under another version: those
-// that are still as the proposer saw them. Others were replaced, or are gone, and
-// are looked at again.
+// reseal replaces sealed keys with the same keys sealed under the current KEK. It skips keys that
+// have changed or been removed since the proposer read them; the leader retries any that remain.
 func (w clusterRules) reseal(c Reseal) Result {
 	if len(c.Keys) > MaxResealBatch {
 		return rejected(apply.Invalid("halves", "%d halves, at most %d", len(c.Keys), MaxResealBatch))

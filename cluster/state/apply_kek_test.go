@@ -9,7 +9,7 @@ import (
 	"authd/zone"
 )
 
-// under is a sealed key of test material under a version.
+// withKEKVersion returns a copy of a fake sealed key whose header names the given KEK version.
 func withKEKVersion(version uint16, sealed []byte) []byte {
 	return append([]byte{byte(version >> 8), byte(version)}, sealed[2:]...)
 }
@@ -52,8 +52,8 @@ func TestResealIsCompareAndSwap(t *testing.T) {
 	f.checkInvariants()
 }
 
-// TestSealedHalvesOfRevokedKeysAreNowhere: neither in the branch, nor in the snapshot,
-// nor among the counts.
+// The sealed private key of a revoked key must not remain in the domain's answers, in a snapshot or
+// in the counts per KEK.
 func TestRevocationErasesPrivateKey(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
@@ -74,8 +74,8 @@ func TestRevocationErasesPrivateKey(t *testing.T) {
 	}
 }
 
-// TestKeyOfTheCAIsSealedAnewAsItWasSeen: it counts among what is left under the old
-// version, and a CA that was set meanwhile stays.
+// The CA's key counts toward the reseal backlog, and resealing must not overwrite a CA that was set
+// in the meantime.
 func TestResealCAKeyIsCompareAndSwap(t *testing.T) {
 	f := newFixture(t)
 	original := withKEKVersion(1, []byte("..a nonce of 12 and the key"))
@@ -97,7 +97,7 @@ func TestResealCAKeyIsCompareAndSwap(t *testing.T) {
 	}
 }
 
-// Somebody may have had a copy of the key-encryption key from before.
+// A restore must not return to the backup's KEK, because an attacker may have a copy of it.
 func TestRestoreKeepsCurrentKEKVersion(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))

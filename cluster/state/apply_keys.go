@@ -13,8 +13,8 @@ import (
 	"authd/zone"
 )
 
-// stepKey takes one step of a domain's ring. It checks again that the step is due. So a step happens
-// only once, even if it is proposed twice, or by an old leader.
+// stepKey performs one scheduled step in the life cycle of a domain's keys. It verifies that the
+// step is still due, so that a duplicate or a proposal from a former leader has no effect.
 func (w keyRules) stepKey(c StepKey) Result {
 	old, r := w.requireDomain(c.Domain)
 	if r != nil {
@@ -33,11 +33,11 @@ func (w keyRules) stepKey(c StepKey) Result {
 	return w.storeRing(old, ring, next)
 }
 
-// checkDue refuses a step that is not due. If the pool's policy became slower in the meantime, the
-// domain also moves to its new place in the queue.
+// checkDue rejects a step that is not due. If the pool's policy has postponed the step, it also
+// moves the domain to its new position in the queue.
 func (w keyRules) checkDue(d *Domain, ring keys.Ring, policy keys.Policy, step keys.Step) *apply.Rejection {
 	for _, p := range ring.PlannedSteps(policy) {
-		restored := step.CreatedAt != 0 && step.CreatedAt != p.CreatedAt // another key has its ID since a backup was restored
+		restored := step.CreatedAt != 0 && step.CreatedAt != p.CreatedAt // after a restore, another key can have the same ID
 		if p.Kind != step.Kind || p.Algorithm != step.Algorithm || p.KeyID != step.KeyID || restored {
 			continue
 		}
@@ -53,7 +53,7 @@ func (w keyRules) checkDue(d *Domain, ring keys.Ring, policy keys.Policy, step k
 	return apply.Stale("key", "the keys of %s do not wait for that step (%s) now", apply.QuoteName(d.Name), step.Kind)
 }
 
-// rotateKeys has other keys sign for a domain, because somebody asked for it.
+// rotateKeys performs a manual rotation, rollback or emergency rotation of one domain's keys.
 func (w keyRules) rotateKeys(c RotateKeys) Result {
 	old, r := w.requireDomain(c.Domain)
 	if r != nil {
@@ -96,7 +96,8 @@ func (w keyRules) rotateKeys(c RotateKeys) Result {
 			result.Rejection = old.rotationRejection(ring, a, c.To, err)
 		}
 	}
-	if result.Rejection != nil && !(rotated && c.To == RotateToPrevious) { // each algorithm that can goes back
+	if result.Rejection != nil && !(rotated && c.To == RotateToPrevious) {
+		// A rollback succeeds if at least one algorithm can be rolled back.
 		return Result{ID: c.Domain, Rejection: result.Rejection}
 	}
 	if c.To == RotateToPrevious {
@@ -108,7 +109,7 @@ func (w keyRules) rotateKeys(c RotateKeys) Result {
 	return result
 }
 
-// seenSigning is the ID of the key of an algorithm that signed when somebody asked; 0: they did not say.
+// expectedKeyID returns the ID in expected of the key with algorithm a, or 0 if there is none.
 func expectedKeyID(ring keys.Ring, expected []uint32, a keys.Algorithm) uint32 {
 	for _, id := range expected {
 		if k, ok := ring.KeyByID(id); ok && k.Algorithm == a {
@@ -118,7 +119,8 @@ func expectedKeyID(ring keys.Ring, expected []uint32, a keys.Algorithm) uint32 {
 	return 0
 }
 
-// rotateKey is RotateKeys for one algorithm. It also returns what it did. from is the key that the caller saw; 0: any.
+// rotateKey applies c to the keys of one algorithm, and returns the new ring and a summary of the
+// change. It replaces the key with the ID from, or the active key if from is 0.
 func (w keyRules) rotateKey(ring keys.Ring, a keys.Algorithm, from uint32, p keys.Policy, c *RotateKeys) (keys.Ring, ReplacedKey, error) {
 	active, _ := ring.ActiveKey(a)
 	if from == 0 {
@@ -137,7 +139,8 @@ func (w keyRules) rotateKey(ring keys.Ring, a keys.Algorithm, from uint32, p key
 		return rotateDeletingDomain(ring, a, w.time, p, c)
 	}
 	detached := ring
-	detached.BulkRotation = 0 // what is asked for alone the way back of a rotation does not undo
+	// Rolling back a bulk rotation must not undo a manual emergency rotation.
+	detached.BulkRotation = 0
 	old := c.OldKeyAction
 	if pending := ring.PendingSwitch[a]; pending.IsEmergency() && old == keys.ActionRetire && !w.actorIsAdmin() {
 		old = pending.OldKeyAction // Only an admin may keep a key that is already due to be revoked.
@@ -147,14 +150,15 @@ func (w keyRules) rotateKey(ring keys.Ring, a keys.Algorithm, from uint32, p key
 		return ring, replaced, err
 	}
 	if _, isPending := next.PendingSwitch[a]; from != active.ID || !isPending && len(next.PendingSwitch) > 0 {
-		next.BulkRotation = ring.BulkRotation // what else waits is part of it still
+		// The remaining pending switches still belong to the bulk rotation.
+		next.BulkRotation = ring.BulkRotation
 	}
 	replaced.addOtherKeys(c, ring, next)
 	return next, replaced, nil
 }
 
-// rotateRemoved is an emergency rotation in a removed domain. No key signs there, so c.Old applies
-// to all retired keys.
+// rotateDeletingDomain performs an emergency rotation in a domain that is scheduled for deletion.
+// No key signs there, so c.OldKeyAction applies to all retired keys.
 func rotateDeletingDomain(ring keys.Ring, a keys.Algorithm, now int64, p keys.Policy, c *RotateKeys) (keys.Ring, ReplacedKey, error) {
 	if c.OldKeyAction < keys.ActionRetire || c.OldKeyAction > keys.ActionRevokeWhenSwitched {
 		return ring, ReplacedKey{}, fmt.Errorf("%s is unknown", c.OldKeyAction)
@@ -166,7 +170,8 @@ func rotateDeletingDomain(ring keys.Ring, a keys.Algorithm, now int64, p keys.Po
 	return next, replaced, nil
 }
 
-// others adds what an emergency did to other keys of the algorithm.
+// addOtherKeys records in rk how an emergency rotation from oldRing to ring affected the
+// algorithm's other keys.
 func (rk *ReplacedKey) addOtherKeys(c *RotateKeys, oldRing, ring keys.Ring) {
 	for _, k := range oldRing.Keys {
 		after, ok := ring.KeyByID(k.ID)
@@ -187,7 +192,8 @@ func (rk *ReplacedKey) addOtherKeys(c *RotateKeys, oldRing, ring keys.Ring) {
 	}
 }
 
-// notRotated is why an algorithm cannot do what RotateKeys wants.
+// rotationRejection converts err, the failure to rotate the keys of algorithm a, to a rejection
+// that explains the remedy.
 func (d *Domain) rotationRejection(ring keys.Ring, a keys.Algorithm, to RotationTarget, err error) *apply.Rejection {
 	_, published := ring.StandbyKey(a)
 	missing := d.AwaitedRecords(ring)
@@ -217,7 +223,8 @@ func (d *Domain) slotsFull(ring keys.Ring, a keys.Algorithm) bool {
 	return d.Mode == zone.ModeCNAME && used == d.SlotCount()
 }
 
-// inEmergency replaces one key as soon as receivers can see the next one, for one domain or in a rotation of many.
+// switchInEmergency schedules the replacement of one key for as soon as receivers can see the next
+// one. It serves both manual and bulk rotations.
 func switchInEmergency(ring keys.Ring, a keys.Algorithm, from uint32, spec *RotationSpec, now int64, p keys.Policy) (keys.Ring, error) {
 	switch {
 	case spec.Drill:
@@ -228,16 +235,15 @@ func switchInEmergency(ring keys.Ring, a keys.Algorithm, from uint32, spec *Rota
 	return ring.RotateEmergency(a, from, spec.OldKeyAction, now, p)
 }
 
-// suspended says whether a domain's tenant is.
-//
-// A planned rotation is refused then. An emergency is not: the leak is real, whether the bill is
-// paid or not.
+// isSuspended reports whether the tenant that owns d, or the one that sends as d, is suspended.
+// Planned rotations are then rejected, but emergency rotations are not, because a leaked key is
+// dangerous either way.
 func (t *tables) isSuspended(d *Domain) bool {
 	tenant, ok := t.accounts.Tenant(d.Tenant)
 	return ok && tenant.Suspended || t.isSendingTenantSuspended(d)
 }
 
-// revokeKey answers a key with an empty p= at once.
+// revokeKey revokes a key immediately, so that its record has an empty p= tag.
 func (w keyRules) revokeKey(c RevokeKey) Result {
 	old, r := w.requireDomain(c.Domain)
 	if r != nil {
@@ -270,8 +276,8 @@ func (w keyRules) revokeKey(c RevokeKey) Result {
 	return w.storeRingIfChanged(old, ring, next)
 }
 
-// findKey finds a key by the selector that signers use, or by its slot. The selector comes first: a
-// customer may call the first slot k2.
+// findKey looks up a key by its DKIM selector, or else by its slot label. The selector takes
+// precedence, because a customer may use k2 as the selector of the first slot.
 func findKey(d *Domain, ring keys.Ring, selector string) (keys.Key, bool) {
 	if k, ok := d.KeyBySelector(ring, selector); ok {
 		return k, true
@@ -279,8 +285,8 @@ func findKey(d *Domain, ring keys.Ring, selector string) (keys.Key, bool) {
 	return ring.KeyBySelector(selector)
 }
 
-// checkFirstKeys checks that a domain brings one active key an algorithm of its
-// pool, and at most one standby.
+// checkInitialKeys verifies that c has either no keys, or one active key and at most one standby
+// for each of the algorithms.
 func checkInitialKeys(c AddDomain, algorithms []keys.Algorithm) *apply.Rejection {
 	count := func(list []keys.Material, a keys.Algorithm) (n int) {
 		for _, m := range list {
@@ -292,7 +298,7 @@ func checkInitialKeys(c AddDomain, algorithms []keys.Algorithm) *apply.Rejection
 	}
 	for _, a := range algorithms {
 		if len(c.Active)+len(c.Standby) == 0 {
-			break // they are made later, so that an import need not wait
+			break // keys are generated later, so that a bulk import need not wait
 		}
 		if n := count(c.Active, a); n != 1 {
 			return apply.Invalid("keys", "%d active keys of %s: want one", n, a)
@@ -315,7 +321,7 @@ func checkInitialKeys(c AddDomain, algorithms []keys.Algorithm) *apply.Rejection
 	return nil
 }
 
-// bringKey puts a key that an operator brought into a domain's ring.
+// importKey adds an externally generated key to a domain's ring.
 func (w keyRules) importKey(c ImportKey) Result {
 	old, r := w.requireDomain(c.Domain)
 	if r != nil {
@@ -353,7 +359,7 @@ func importRejection(d *Domain, err error) *apply.Rejection {
 	return keyRejection(d, "key", err)
 }
 
-// turn stores a domain whose keys may be others now.
+// storeRingIfChanged is like storeRing, but does nothing if ring equals oldRing.
 func (w keyRules) storeRingIfChanged(old *Domain, oldRing, ring keys.Ring) Result {
 	if sameStages(oldRing, ring) && oldRing.BulkRotation == ring.BulkRotation && maps.Equal(oldRing.PendingSwitch, ring.PendingSwitch) && bytes.Equal(oldRing.AppendEncoded(nil), ring.AppendEncoded(nil)) {
 		return Result{ID: old.ID}
@@ -361,7 +367,7 @@ func (w keyRules) storeRingIfChanged(old *Domain, oldRing, ring keys.Ring) Resul
 	return w.storeRing(old, oldRing, ring)
 }
 
-// keepRing stores a domain whose keys are others now.
+// storeRing stores the domain old with a new ring, and emits the resulting events.
 func (w keyRules) storeRing(old *Domain, oldRing, ring keys.Ring) Result {
 	d, result := *old, Result{ID: old.ID}
 	ring = w.skipKeyCacheWait(ring)
@@ -369,7 +375,7 @@ func (w keyRules) storeRing(old *Domain, oldRing, ring keys.Ring) Result {
 		bumpSerial(&d)
 	}
 	if slices.Equal(oldRing.Records(d.Algorithms), ring.Records(d.Algorithms)) {
-		// As when a standby is confirmed: what is answered stays as it is.
+		// The DNS records are unchanged, as when a standby is confirmed, so skip rendering.
 		d.Answers = old.Answers.WithSerialAndAttachment(d.Serial, ring.AppendEncoded(make([]byte, 0, typicalRingSize)))
 		w.storeRendered(old, &d, oldRing, ring)
 	} else if result.Rejection = w.renderAndStore(old, &d, oldRing, ring); result.Rejection != nil {
@@ -380,13 +386,14 @@ func (w keyRules) storeRing(old *Domain, oldRing, ring keys.Ring) Result {
 	return result
 }
 
-// sameStages says whether no query can tell two rings of a domain apart.
+// sameStages reports whether a and b have the same keys in the same stages, so that DNS queries
+// cannot tell them apart.
 func sameStages(a, b keys.Ring) bool {
 	return slices.EqualFunc(a.Keys, b.Keys, func(a, b keys.Key) bool { return a.ID == b.ID && a.Stage == b.Stage })
 }
 
-// keep renders and stores a domain whose ring was another; a refusal stores
-// nothing.
+// renderAndStore validates the new keys in ring, renders the answers of d, and stores it. It stores
+// nothing if it returns a rejection.
 func (w *writer) renderAndStore(old, d *Domain, oldRing, ring keys.Ring) *apply.Rejection {
 	if r := w.checkNewKeys(d, oldRing, ring, false); r != nil {
 		return r
@@ -400,10 +407,10 @@ func (w *writer) renderAndStore(old, d *Domain, oldRing, ring keys.Ring) *apply.
 	return nil
 }
 
-// keepBranch is keep of a domain whose branch is made, with no key that it did not
-// have.
+// storeRendered stores d, whose answers are already rendered and whose keys are validated. It
+// updates the key index and the counters of bulk rotations, and emits key events.
 func (w *writer) storeRendered(old, d *Domain, oldRing, ring keys.Ring) {
-	ring.Observed = d.observedForRing(ring) // another key may sign now
+	ring.Observed = d.observedForRing(ring) // the active key may have changed
 	w.updateKeyIndex(d.ID, oldRing, ring)
 	w.updatePastedCounts(old, d, oldRing, ring)
 	w.updateRotationCounts(oldRing, ring)
@@ -415,7 +422,7 @@ func (w *writer) storeRendered(old, d *Domain, oldRing, ring keys.Ring) {
 	w.scheduleAndStore(old, d, ring)
 }
 
-// keyRefusal makes a refusal of what the ring of a domain says.
+// keyRejection converts an error from the ring of d to a rejection.
 func keyRejection(d *Domain, field string, err error) *apply.Rejection {
 	text := d.withSelectors(err.Error())
 	var notReady *keys.NotReadyError
@@ -425,9 +432,10 @@ func keyRejection(d *Domain, field string, err error) *apply.Rejection {
 	return apply.Invalid(field, "%s", text)
 }
 
-// withSelectors puts the customer's selectors in place of the slots that a ring names.
+// withSelectors replaces the slot labels in an error message with the customer's selectors.
 func (d *Domain) withSelectors(text string) string {
-	var pairs []string // all at once: a customer may call the first slot k2
+	// Replace all labels in one pass, because one slot's selector may equal another slot's label.
+	var pairs []string
 	for i := range min(len(d.Targets.Keys), len(d.Names.DKIM)) {
 		slot, selector := d.slotLabelAt(i), d.Names.DKIM[i]
 		pairs = append(pairs, apply.Quote(slot), apply.Quote(selector), "("+slot+")", "("+selector+")", "slot "+slot, "slot "+selector)

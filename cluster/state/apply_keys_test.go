@@ -15,7 +15,7 @@ import (
 	"authd/zone"
 )
 
-// runDue takes every step that is due, as the rotator would.
+// runDueTasks applies every task that is due, as the leader would.
 func (f *fixture) runDueTasks() {
 	f.t.Helper()
 	for range 100 {
@@ -32,7 +32,7 @@ func (f *fixture) runDueTasks() {
 	f.t.Fatal("the queue does not get shorter")
 }
 
-// stepOf is the command for a task, with key material where it needs some.
+// commandForTask returns the command that carries out task, with key material if the step needs it.
 func (f *fixture) commandForTask(task DueTask) StepKey {
 	c := StepKey{Domain: task.Domain, Step: task.Step}
 	if c.Step.Kind == keys.StepRevoke {
@@ -50,7 +50,7 @@ func (f *fixture) commandForTask(task DueTask) StepKey {
 	return c
 }
 
-// mintSelector is a selector of the month, as keys.MintSelector draws them.
+// fakeSelector returns a deterministic selector in the format of [keys.NewUniqueSelector].
 func fakeSelector(at int64, n uint32) string {
 	return unixToUTC(at).Format("0601") + "-" + "aaa" + string([]byte{'a' + byte(n/676%26), 'a' + byte(n/26%26), 'a' + byte(n%26)})
 }
@@ -174,7 +174,7 @@ func TestRevokeKey(t *testing.T) {
 	}
 	f.mustApply(newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "zeta"))
 	f.mustApply(newAddDomain(testID(3), "customer.test", zone.ModeCNAME, "acme"))
-	f.mustApply(RevokeKey{Domain: testID(3), Selector: "acme2-cxas"}) // the name that signers and receivers know
+	f.mustApply(RevokeKey{Domain: testID(3), Selector: "acme2-cxas"}) // the selector as signers and receivers see it
 	if k, _ := f.domain(testID(3)).Ring().KeyBySelector("k2"); k.Stage != keys.Revoked {
 		t.Errorf("k2 is %s", k.Stage)
 	}
@@ -188,7 +188,7 @@ func TestImportedKeyBelongsToOneTenant(t *testing.T) {
 		return c
 	}
 	f.mustApply(withImportedKey(1, "a.customer.test", "acme"))
-	f.mustApply(withImportedKey(2, "b.customer.test", "acme")) // a tenant may use one key for many
+	f.mustApply(withImportedKey(2, "b.customer.test", "acme")) // a tenant may share a key among its domains
 	r := f.mustReject(withImportedKey(3, "c.customer.test", "zeta"), apply.KindConflict, "keys", "another tenant")
 	if len(r.Conflicts) != 1 {
 		t.Errorf("conflicts are %v", r.Conflicts)
@@ -222,7 +222,8 @@ func TestEachAlgorithmHasOwnSlots(t *testing.T) {
 	if s, ok := f.servedRRset(testID(1), "ke3."+testID(1).String()+".dkim.p-dns.test", zone.TypeTXT); !ok || s.Values()[0] != `"v=DKIM1; k=ed25519; p="` {
 		t.Errorf("ke3 answers %v", s)
 	}
-	// The pool's algorithms count for new domains: slots were fixed with this one.
+	// Changing the pool's algorithms affects only new domains, because a domain's slots are fixed
+	// when it is created.
 	f.mustApply(platform.PutPool{ID: "both", Spec: testPoolSpec()})
 	if got := f.domain(testID(1)).Algorithms; len(got) != 2 {
 		t.Errorf("algorithms are %v", got)
@@ -251,7 +252,7 @@ func TestPoolPolicyChangeReschedulesDomains(t *testing.T) {
 	if r := f.mustApply(Reschedule{}); r.Changed {
 		t.Error("rescheduling with nothing to do changed something")
 	}
-	// A slower pace needs no sweep to be right: the step is refused when it comes.
+	// A longer period is honored even before rescheduling, because the early step is rejected.
 	f.mustApply(platform.PutPool{ID: "default", Spec: testPoolSpec()})
 	f.now = fast
 	tasks := f.st.Due(10, f.now)
@@ -268,8 +269,8 @@ func TestPoolPolicyChangeReschedulesDomains(t *testing.T) {
 	}
 }
 
-// TestFloorsCountWithTheHoldThatSignersWereTold, whatever the pool says by now, and in
-// whichever pool the domain is.
+// The earliest revocation time depends on the cache TTL that signers received with the key, even if
+// the pool's policy has changed or the domain has moved to another pool since.
 func TestRevocationHonorsEarlierSignerCacheTTL(t *testing.T) {
 	short := testPoolSpec()
 	short.Policy.SignerCacheTTL = time.Hour
@@ -278,7 +279,7 @@ func TestRevocationHonorsEarlierSignerCacheTTL(t *testing.T) {
 	other := "short"
 	for name, c := range map[string]struct {
 		shorten      Command
-		retireFirst  bool // the key is retired before that
+		retireFirst  bool // retire the key before shortening the TTL
 		deleteDomain bool
 	}{
 		"lowered while it is retired":  {platform.PutPool{ID: "default", Spec: short}, true, false},
@@ -298,7 +299,8 @@ func TestRevocationHonorsEarlierSignerCacheTTL(t *testing.T) {
 		if c.deleteDomain {
 			retire = DeleteDomain{ID: testID(1)}
 		}
-		cachedUntil := f.now + 5*day // what is fetched now is used until then
+		// A signer that fetches the key now may use it until this time.
+		cachedUntil := f.now + 5*day
 		if c.retireFirst {
 			f.mustApply(retire)
 			f.mustApply(c.shorten)
@@ -352,8 +354,8 @@ func TestDueTasksPagination(t *testing.T) {
 
 func unixToUTC(at int64) time.Time { return time.Unix(at, 0).UTC() }
 
-// A step that is refused for what its key is leaves no trace either, also where
-// names of the domain are in platform zones, which count their changes.
+// A step that is rejected because of its key material must have no effect. In particular, it must
+// not advance the serial of the platform zones that hold the domain's targets.
 func TestRejectedStepChangesNothing(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer1.example", zone.ModeCNAME, "acme"))
@@ -366,11 +368,11 @@ func TestRejectedStepChangesNothing(t *testing.T) {
 	f.mustReject(StepKey{Domain: testID(2), Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &m}, apply.KindInvalid, "keys", "printable")
 }
 
-// What the rotator may do it may do at its second, and not one before.
+// A scheduled step is accepted at the second at which it is due, and rejected a second earlier.
 func TestScheduledStepRejectedUntilDue(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer1.example", zone.ModeDelegated, "acme"))
-	f.runDueTasks() // the standby is confirmed
+	f.runDueTasks() // confirms the standby key
 	_, due, ok := f.domain(testID(1)).Ring().NextStep(keys.DefaultPolicy())
 	if !ok || due <= f.now {
 		t.Fatalf("nothing is planned: %d", due)
@@ -382,7 +384,7 @@ func TestScheduledStepRejectedUntilDue(t *testing.T) {
 	f.mustApply(f.commandForTask(task))
 }
 
-// A suspended tenant's domain is not rotated by hand; a leaked key is replaced.
+// Suspension blocks a manual rotation, but not the emergency rotation of a leaked key.
 func TestSuspensionBlocksManualRotation(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer1.example", zone.ModeDelegated, "acme"))
@@ -396,8 +398,8 @@ func TestSuspensionBlocksManualRotation(t *testing.T) {
 	}
 }
 
-// An import of many customers needs keys that take hours to make. Everything else goes first, and
-// among these keys those of verified domains.
+// Generating the keys for a bulk import takes hours. All other tasks take priority, and the keys of
+// verified domains come before those of pending domains.
 func TestBulkImportKeysHaveLowestPriority(t *testing.T) {
 	f := newVerifyingFixture(t)
 	addKeyless := func(n uint64) ID {
@@ -421,7 +423,7 @@ func TestBulkImportKeysHaveLowestPriority(t *testing.T) {
 		t.Errorf("first is %+v, not the standby to be confirmed", tasks)
 	}
 
-	// The customer has added the records.
+	// The customer creates the records.
 	d := f.domain(all[10].Domain)
 	f.mustApply(f.newDNSCheck(d.ID))
 	tasks := f.st.Due(100, f.now)
@@ -435,7 +437,8 @@ func TestBulkImportKeysHaveLowestPriority(t *testing.T) {
 		t.Errorf("%d tasks; the last is %+v", len(tasks), lastTask)
 	}
 
-	// A tenant says that the keys of claims were stolen. Nobody waits for their next keys.
+	// An emergency rotation does not raise the priority of an unverified domain, because no mail
+	// depends on its next key.
 	for _, task := range all[11:13] {
 		f.mustApply(RotateKeys{Domain: task.Domain, To: RotateEmergency, OldKeyAction: keys.ActionRevokeWhenSwitched})
 	}
@@ -443,14 +446,15 @@ func TestBulkImportKeysHaveLowestPriority(t *testing.T) {
 		t.Errorf("first are %+v, not the key of the verified domain", next)
 	}
 
-	// Nobody added the records of the others: they end, though they still wait for keys.
+	// The other domains are never verified. They expire even though they still wait for keys.
 	f.now += pendingTimeout
 	if tasks := f.st.Due(100, f.now); !slices.ContainsFunc(tasks, func(t DueTask) bool { return t.Expire && t.Domain == last }) {
 		t.Errorf("a domain that waits for its key never ends: %+v", tasks)
 	}
 }
 
-// revocableAt is the earliest time at which a retired key can be revoked, if nobody uses it.
+// revocableAt returns the earliest time at which a retired key can be revoked, assuming that it is
+// unused.
 func (f *fixture) revocableAt(id ID, key uint32) int64 {
 	d := f.domain(id)
 	_, err := d.Ring().RevocableAt(key, f.now, f.st.Policy(d), &keys.Usage{Complete: true})

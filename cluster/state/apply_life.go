@@ -9,12 +9,12 @@ import (
 	"authd/zone"
 )
 
-// leaveDomain starts a domain's end, or ends it at once.
+// deleteDomain schedules a domain for deletion, or deletes it at once if c.Immediate is set.
 func (w domainRules) deleteDomain(c DeleteDomain) Result {
 	old, r := w.requireDomain(c.ID)
 	if r != nil {
 		if c.Immediate && w.tombstones.Has(c.ID) {
-			return Result{ID: c.ID} // it is gone, as asked
+			return Result{ID: c.ID} // already deleted
 		}
 		return rejected(r)
 	}
@@ -33,7 +33,8 @@ func (w domainRules) deleteDomain(c DeleteDomain) Result {
 	ring := oldRing.BeginDeletion(w.time, w.policy(old))
 	d := *old
 	if old.State == DomainLost {
-		d.VerifiedAt = 0 // Another tenant may have the name by now, so a restore needs a new proof.
+		// Another tenant may own the name by now, so a restored domain must be verified again.
+		d.VerifiedAt = 0
 	}
 	d.State, d.DeletingSince, d.DeletedBy = DomainDeleting, w.time, sanitizeText(w.entry.Actor, maxActorLen)
 	d.DeleteAt = max(w.time+deletionDelay, ring.AllRevocableAt(w.policy(old)))
@@ -45,7 +46,7 @@ func (w domainRules) deleteDomain(c DeleteDomain) Result {
 	return result
 }
 
-// restoreDomain revives a leaving domain.
+// restoreDomain cancels the scheduled deletion of a domain.
 func (w domainRules) restoreDomain(c RestoreDomain) Result {
 	old, r := w.requireDomain(c.ID)
 	if r != nil {
@@ -83,8 +84,8 @@ func (w domainRules) restoreDomain(c RestoreDomain) Result {
 	return Result{ID: c.ID, Changed: true}
 }
 
-// unconfirmed is what was seen, without what was found: nobody checks a domain that is leaving, and its records may be
-// gone by now.
+// forgetFound returns a copy of observed in which found records are marked unknown. A domain is not
+// checked while it is scheduled for deletion, so its records may be gone by now.
 func forgetFound(observed []ObservedRecord) []ObservedRecord {
 	observed = slices.Clone(observed)
 	for i := range observed {
@@ -95,12 +96,13 @@ func forgetFound(observed []ObservedRecord) []ObservedRecord {
 	return observed
 }
 
-// expireDomain ends a domain whose time has come.
+// expireDomain deletes a domain whose DeleteAt has passed. If its pool keeps pending domains, it
+// extends the deadline instead.
 func (w domainRules) expireDomain(c ExpireDomain) Result {
 	result := Result{ID: c.ID}
 	d, ok := w.find(c.ID)
 	switch {
-	case !ok: // it has ended
+	case !ok: // already deleted
 	case d.DeleteAt == 0:
 		result.Rejection = apply.Stale("domain", "domain %s of %s neither waits for its proof nor is leaving", d.ID, apply.QuoteName(d.Name))
 	case d.DeleteAt > w.time:
@@ -108,7 +110,7 @@ func (w domainRules) expireDomain(c ExpireDomain) Result {
 	case d.State == DomainPending && w.keepsPending(d.Pool):
 		next := *d
 		next.DeleteAt = w.time + pendingTimeout
-		w.storeDomain(d, &next) // nobody has to hear of it
+		w.storeDomain(d, &next) // not reported as a change
 	default:
 		w.purgeDomain(d)
 		result.Changed = true
@@ -116,8 +118,8 @@ func (w domainRules) expireDomain(c ExpireDomain) Result {
 	return result
 }
 
-// EndsAt is when a pending or leaving domain ends; 0: it stays. A pending domain whose pool keeps such domains has a GoneAt too, and
-// gets another one then.
+// ExpiryTime returns when d will be deleted, in Unix seconds, or 0 if it will not be. It differs
+// from d.DeleteAt for a pending domain whose pool keeps such domains.
 func (st State) ExpiryTime(d *Domain) int64 { return st.tables().expiryTime(d) }
 
 func (t *tables) expiryTime(d *Domain) int64 {
@@ -132,15 +134,14 @@ func (t *tables) keepsPending(pool string) bool {
 	return ok && p.KeepPending
 }
 
-// link counts a new domain where it is used, and remembers its public keys.
+// registerDomain counts a new domain in the objects that it uses, and indexes its public keys.
 func (w *writer) registerDomain(d *Domain, use keyIndexData) {
 	w.adjustUsage(d, 1)
 	w.addToKeyIndex(d.ID, use)
 }
 
-// remove ends a domain: its names are gone, and its ID and bound names are
-// tombstones forever, so that no stale delegation or CNAME can be picked up by
-// anyone else.
+// purgeDomain deletes d permanently. Its ID and bound names become tombstones, so that no other
+// tenant can take over a stale delegation or CNAME. A claim leaves no tombstone.
 func (w *writer) purgeDomain(d *Domain) {
 	if d.isUnproven() && len(d.boundNames()) == 0 {
 		w.deleteClaim(d)
@@ -154,7 +155,7 @@ func (w *writer) purgeDomain(d *Domain) {
 	w.emitDomainEvent("domain.removed", d)
 }
 
-// unlink takes out a domain and all that points at it.
+// unregisterDomain removes d from the tables, indexes and counters.
 func (w *writer) unregisterDomain(d *Domain) {
 	w.recordDeletedExposure(d)
 	w.reindex(d, nil)
@@ -170,7 +171,7 @@ func (w *writer) unregisterDomain(d *Domain) {
 	setIfAbsent(w.baseline.answers, d.ID, prev.answers)
 }
 
-// boundNames are the target names that an admin bound.
+// boundNames returns the targets of d that an admin bound, as opposed to generated ones.
 func (d *Domain) boundNames() (names []zone.Name) {
 	id := d.ID.label()
 	add := func(t zone.Target, labels ...string) {
@@ -187,7 +188,8 @@ func (d *Domain) boundNames() (names []zone.Name) {
 	return names
 }
 
-// count keeps how many domains use an object, so that none in use is removed.
+// adjustUsage adds delta to the domain counts of the pool, tenant, name servers and platform zones
+// that d uses.
 func (w *writer) adjustUsage(d *Domain, delta int) {
 	w.adjustPoolUsage(d, delta)
 	w.accounts.AdjustTenantUsage(d.Tenant, delta, 0)

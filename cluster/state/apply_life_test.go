@@ -11,7 +11,8 @@ import (
 	"authd/zone"
 )
 
-// leaving has a domain that was proven and leaves.
+// newFixtureWithDeletingDomain returns a fixture with one verified domain that is scheduled for
+// deletion.
 func newFixtureWithDeletingDomain(t *testing.T) *fixture {
 	t.Helper()
 	f := newFixture(t)
@@ -124,8 +125,8 @@ func TestImmediateDeletionRequiresReason(t *testing.T) {
 	f.mustReject(DeleteDomain{ID: testID(7)}, apply.KindNotFound, "domain", testID(7).String())
 }
 
-// A domain that leaves is gone at its time, also where its keys have steps that
-// would come later; and never before its last signature is past its floor.
+// A domain that is scheduled for deletion expires on time even if its keys have later steps, but
+// never while its last signatures must still verify.
 func TestDeletingDomainExpiresOnSchedule(t *testing.T) {
 	f := newFixture(t)
 	slow := testPoolSpec()
@@ -142,7 +143,7 @@ func TestDeletingDomainExpiresOnSchedule(t *testing.T) {
 		t.Errorf("gone after %d and %d s", first-deletedAt, second-deletedAt)
 	}
 	f.now = deletedAt + deletionDelay - 1
-	f.runDueTasks() // its key is revoked, and would be removed a month later
+	f.runDueTasks() // revokes the key, whose removal would be due a month later
 	f.mustReject(ExpireDomain{testID(1)}, apply.KindTooEarly, "domain")
 	f.advanceClock(1)
 	f.runDueTasks()

@@ -9,8 +9,9 @@ import (
 	"authd/zone"
 )
 
-// changeMode has the customer of a domain add other records than planned. Almost everything of a domain
-// depends on its mode. So the domain is made anew, with the same ID. Its keys are made later.
+// changeMode switches an unverified domain between delegation and CNAME mode. Almost every field
+// depends on the mode, so the domain is created again with the same ID. Its keys are generated
+// later.
 func (w domainRules) changeMode(c ChangeMode) Result {
 	old, r := w.requireDomain(c.Domain)
 	if r != nil {
@@ -32,7 +33,7 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 			return result
 		}
 	}
-	// What is refused must leave no trace. So the changes are made in a copy.
+	// Work on a fork, so that a rejection changes nothing.
 	savedTables, savedDelta := w.tables, w.delta
 	w.tables, w.delta = savedTables.fork(), Delta{}
 	w.unregisterDomain(old)
@@ -58,8 +59,8 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 	return result
 }
 
-// checkRemake refuses to make a domain anew if the customer's DNS points to it already, or if something would
-// be lost that somebody gave it.
+// checkModeChange rejects recreating d if it has been verified, or if it has bound names, imported
+// keys or extra records that would be lost.
 func (w domainRules) checkModeChange(d *Domain) *apply.Rejection {
 	isImported := func(k keys.Key) bool { return k.Imported || k.PublicOnly }
 	switch {
@@ -75,7 +76,7 @@ func (w domainRules) checkModeChange(d *Domain) *apply.Rejection {
 	return nil
 }
 
-// Modes are those in which the customer can set a domain up, the domain's own among them.
+// AvailableModes returns the modes in which d can be set up, including its current one.
 func (st State) AvailableModes(d *Domain) []zone.Mode {
 	modes := make([]zone.Mode, 0, 2)
 	for _, mode := range [...]zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {

@@ -42,7 +42,7 @@ func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 	checkStateInvariants(t, f.st)
 }
 
-// Mail From: the registered domain can be sent in both modes, and only a name below it can be delegated.
+// Both modes can send mail from the registered domain, but only a subdomain of it can be delegated.
 func TestChangeModeDelegatesSubdomainOfRegisteredDomain(t *testing.T) {
 	f := newVerifyingFixture(t)
 	c := newAddDomain(testID(50), "customer.test", zone.ModeCNAME, "acme")
@@ -73,7 +73,8 @@ func TestChangeModeRejectsCustomizedDomains(t *testing.T) {
 	add(52, "c.kept.test", zone.ModeDelegated, func(*AddDomain) {})
 	f.mustApply(SetRecords{Domain: testID(52), Sets: []zone.RRset{mustRRset("www.c.kept.test", zone.TypeA, 300, "192.0.2.1")}})
 	vendor := testPoolSpec()
-	vendor.RequiresExactFrom = true // so the customer can't write as whole.test from a name below it
+	// A subdomain then cannot sign mail from whole.test.
+	vendor.RequiresExactFrom = true
 	f.mustApply(platform.PutPool{ID: "vendor", Spec: vendor})
 	add(53, "whole.test", zone.ModeCNAME, func(c *AddDomain) { c.RegisteredDomain, c.Pool = mustName("whole.test"), "vendor" })
 	add(54, "both.kept.test", zone.ModeCNAME, func(*AddDomain) {})
@@ -85,7 +86,7 @@ func TestChangeModeRejectsCustomizedDomains(t *testing.T) {
 		if r := f.apply(ChangeMode{d.ID, other}); r.Rejection == nil {
 			t.Errorf("%s is %v now", d.Name, other)
 		}
-		// Only the index moves on.
+		// A rejection advances only the applied index.
 		if after := mustSnapshot(t, f.st.WithIndex(f.st.Index()-1)); !bytes.Equal(before, after) {
 			t.Errorf("the refusal for %s left a trace", d.Name)
 		}

@@ -4,8 +4,8 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// moveDomain gives a domain to another tenant and ends all its grants. The records in the customer's
-// own DNS remain valid.
+// transferDomain moves a domain to another tenant and ends all its grants. The records in the
+// customer's own DNS remain valid.
 func (w domainRules) transferDomain(c TransferDomain) Result {
 	old, r := w.requireDomain(c.ID)
 	if r != nil {
@@ -17,7 +17,8 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 	}
 	d := *old
 	d.Tenant, d.SendingTenant, d.DMARCTotals, d.LinkRequestedAt, d.RecordRequestedAt = c.Tenant, "", DMARCTotals{}, 0, 0
-	d.LinkGeneration++ // links of the former tenant stay dead, also if the domain comes back
+	// Invalidate the former tenant's setup links, even if the domain is transferred back.
+	d.LinkGeneration++
 	if result.Rejection = w.checkTransfer(old, &d); result.Rejection != nil {
 		return result
 	}
@@ -31,19 +32,19 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 	w.accounts.AdjustTenantUsage(old.Tenant, -1, -stored.excessSize())
 	w.accounts.AdjustTenantUsage(d.Tenant, 1, stored.excessSize())
 	w.eventCtx.emergency = true
-	w.emitDomainEvent("domain.given_away", old) // to the tenant that had it
+	w.emitDomainEvent("domain.given_away", old) // for the former tenant
 	w.emitDomainEvent("domain.moved", e.domain)
 	w.storeEndedGrants(old, ring, e)
 	if d.ownsZone() {
 		w.unverifyForeignDomains(e.domain)
 	}
-	w.emitIfReady(nil, e.domain, ring, e.ring) // its new tenant has not heard of it
+	w.emitIfReady(nil, e.domain, ring, e.ring) // the domain is new to this tenant
 	result.Changed = true
 	result.Removed = e.removed
 	return result
 }
 
-// checkMove refuses a move to a tenant that cannot have the domain.
+// checkTransfer rejects the transfer if the new tenant, d.Tenant, cannot own the domain.
 func (w domainRules) checkTransfer(old, d *Domain) *apply.Rejection {
 	if _, ok := w.accounts.Tenant(d.Tenant); !ok {
 		return apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(d.Tenant))

@@ -10,7 +10,8 @@ import (
 	"authd/zone"
 )
 
-// Whoever could read a key may go on signing with it, so it ends as in an emergency.
+// The former tenant may have fetched the active key and could keep signing with it, so a transfer
+// replaces the key as an emergency rotation does.
 func TestTransferDomainReplacesActiveKey(t *testing.T) {
 	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
 		f := newFixture(t)
@@ -48,7 +49,7 @@ func TestTransferDomainReplacesActiveKey(t *testing.T) {
 	}
 }
 
-// Without a standby that is ready, mail is signed on with the old key until there is one.
+// If no standby key is ready, the old key keeps signing until one is.
 func TestTransferDomainKeepsSigning(t *testing.T) {
 	f := newFixture(t)
 	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
@@ -59,7 +60,8 @@ func TestTransferDomainKeepsSigning(t *testing.T) {
 	for range 50 {
 		f.advanceClock(hour)
 		for _, task := range f.st.Due(10, f.now) {
-			f.apply(f.commandForTask(task)) // the old key is revoked later than it is due
+			// The old key's revocation may still be rejected when it is first due.
+			f.apply(f.commandForTask(task))
 		}
 		f.checkSigningDomain("customer.test", tenantSender("zeta"), testID(1))
 	}
@@ -101,8 +103,8 @@ func TestTransferDomainValidation(t *testing.T) {
 	f.checkInvariants()
 }
 
-// The former tenant began a rotation before the move. It must not see whose the domain is now, nor bring back a key that it
-// has read.
+// A bulk rotation that the former tenant started before the transfer must neither reveal the
+// domain's new tenant nor roll back to a key that the former tenant knows.
 func TestTransferDomainLeavesFormerTenantsRotation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Domains: []ID{testID(1)}}, Emergency: true, Total: 1}))
@@ -121,7 +123,7 @@ func TestTransferDomainLeavesFormerTenantsRotation(t *testing.T) {
 	}
 }
 
-// Keys that were brought are known to whoever brought them, whether they signed or not.
+// The former tenant knows every key that it imported, whether or not the key has signed.
 func TestTransferDomainRevokesImportedKeys(t *testing.T) {
 	for _, publicOnly := range []bool{false, true} {
 		f := newFixture(t)

@@ -8,11 +8,12 @@ import (
 	"authd/zone"
 )
 
-// newTTL is the TTL of an RRset that begins with an added value and names none: short,
-// because such records (challenges, proofs for other services) come and go.
+// defaultAddedTTL is the TTL, in seconds, of an RRset that is created by adding a value without a
+// TTL. It is short because such records, like ACME challenges, tend to be temporary.
 const defaultAddedTTL = 300
 
-// changedValues is an RRset with some values more, and others less.
+// mergeValues returns the RRset that results from adding the values in c.Sets and removing those in
+// c.Remove.
 func (w recordRules) mergeValues(c SetRecords) ([]zone.RRset, *apply.Rejection) {
 	if len(c.Sets) != 1 || len(c.Sets[0].Data) > apply.MaxRecordsPerRRset || len(c.Remove) > apply.MaxRecordsPerRRset {
 		return nil, apply.Invalid("add", "want values of one name and type: at most %d to add, and %d to remove", apply.MaxRecordsPerRRset, apply.MaxRecordsPerRRset)
@@ -31,7 +32,7 @@ func (w recordRules) mergeValues(c SetRecords) ([]zone.RRset, *apply.Rejection) 
 	if next.TTL == 0 {
 		next.TTL = defaultAddedTTL
 		if d, ok := w.find(c.Domain); ok && c.Apex == "" && next.Owner == d.Name && next.Type == zone.TypeTXT {
-			next.TTL = zone.TTLMail // it joins the SPF record
+			next.TTL = zone.TTLMail // it shares an RRset with the SPF record
 		}
 	}
 	next.Data = slices.DeleteFunc(next.Data, func(data []byte) bool {
@@ -45,7 +46,8 @@ func (w recordRules) mergeValues(c SetRecords) ([]zone.RRset, *apply.Rejection) 
 	return []zone.RRset{next}, nil
 }
 
-// changedName are the RRsets that change if a name has the one of a command and no others. So a tenant may replace what is beside it.
+// replaceAllTypes returns the changes that leave the single RRset in c as the only one at its owner
+// name.
 func (w recordRules) replaceAllTypes(c SetRecords) ([]zone.RRset, *apply.Rejection) {
 	if len(c.Sets) != 1 || len(c.Sets[0].Data) == 0 {
 		return nil, apply.Invalid("values", "want records of one name and type, and no others there")
@@ -53,7 +55,8 @@ func (w recordRules) replaceAllTypes(c SetRecords) ([]zone.RRset, *apply.Rejecti
 	var sets []zone.RRset
 	for _, s := range w.extraRecords(c.Apex, c.Domain) {
 		if s.Owner == c.Sets[0].Owner && s.Type != c.Sets[0].Type {
-			sets = append(sets, zone.RRset{Owner: s.Owner, Type: s.Type}) // goes, and makes room first
+			// Removals come first, so that the new RRset fits within the limits.
+			sets = append(sets, zone.RRset{Owner: s.Owner, Type: s.Type})
 		}
 	}
 	return append(sets, c.Sets[0]), nil

@@ -9,8 +9,8 @@ import (
 	"authd/zone"
 )
 
-// placed is a command's apex or domain, and an owner there, for a platform zone and for a
-// delegated domain: both have the same rules.
+// A recordSite is an owner name in a platform zone (apex is set) or in a delegated domain (id is
+// set). SetRecords follows the same rules in both.
 type recordSite struct {
 	apex  zone.Name
 	id    ID
@@ -30,7 +30,7 @@ func forEachRecordSite(t *testing.T, run func(t *testing.T, f *fixture, site rec
 	}
 }
 
-// sameTTL makes an RRset that leaves the TTL as it is.
+// withoutTTL returns s with a zero TTL, which tells SetRecords to keep the existing TTL.
 func withoutTTL(s zone.RRset) zone.RRset {
 	s.TTL = 0
 	return s
@@ -49,8 +49,8 @@ func (f *fixture) checkRecords(site recordSite, want ...zone.RRset) {
 	}
 }
 
-// Two clients that each prove a name at the same moment need both values there (RFC 8555
-// section 8.4).
+// Two ACME clients that validate the same name concurrently need both TXT values to be present (RFC
+// 8555, section 8.4).
 func TestAddAndRemoveIndividualValues(t *testing.T) {
 	forEachRecordSite(t, func(t *testing.T, f *fixture, site recordSite) {
 		txt := func(ttl uint32, values ...string) zone.RRset {
@@ -118,7 +118,7 @@ func TestAddedValuesAreValidatedWithTheirRRset(t *testing.T) {
 	f.mustReject(SetRecords{Domain: testID(9), Replace: ReplaceListedValues, Sets: []zone.RRset{withoutTTL(mustRRset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "domain")
 }
 
-// A host that moves from addresses to a CDN and back is never without records.
+// A host that switches between address records and a CNAME to a CDN is never without records.
 func TestReplaceAllTypesIsAtomic(t *testing.T) {
 	forEachRecordSite(t, func(t *testing.T, f *fixture, site recordSite) {
 		a, cname := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1"), mustRRset(site.owner, zone.TypeCNAME, 300, "cdn.example.")
@@ -140,7 +140,7 @@ func TestReplaceAllTypesIsAtomic(t *testing.T) {
 	})
 }
 
-// NS records that an admin set stay if a tenant wants to replace them.
+// A tenant cannot replace NS records that an admin has set.
 func TestReplaceAllTypesAuthorizesEachChange(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))

@@ -8,11 +8,12 @@ import (
 	"authd/zone"
 )
 
-// Ownership of names is decided where commands are applied, because only there do simultaneous
-// requests have an order. A delegated domain that is verified owns its name and all names below it.
+// Ownership of names is decided when a command is applied, because concurrent requests are ordered
+// only there. A verified delegated domain owns its name and all names below it.
 
-// takeZone gives a delegated domain that is verified now its zone, and returns the domains that answered
-// the zone until now: disown them. The zone goes on with other answers, so its serial must not fall.
+// takeOverZone prepares d, a newly verified delegated domain, to serve its zone. It returns the
+// domains that served the zone until now, which the caller must unverify, and raises the serial of
+// d past theirs.
 func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
 	if !d.ownsZone() {
 		return nil
@@ -29,14 +30,15 @@ func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
 	return displaced
 }
 
-// overruled are the zones of other tenants that end because a DNS check has found a domain's delegation.
+// supersededZones returns the zones of other tenants that lose their verification because a DNS
+// check found the delegation of d.
 //
-// The zone above delegates the domain's name. So no delegation of a name below it is in DNS any more, and authd itself
-// would be the only one to answer for it. A zone of a name above ends if its own delegation is gone, or if it is
-// leaving: else its tenant would block the name for as long as it likes.
+// Zones below d are superseded, because the parent now delegates the whole subtree to d. A zone
+// above d is superseded if its own delegation is gone or it is scheduled for deletion, since its
+// tenant could otherwise block the name indefinitely. Any other zone above d causes a rejection.
 //
-// One command ends all of them. If it ended only some, their tenant could add new ones faster.
-// Each was added by a command of its own, which cost as much as ending it does.
+// The list is not limited, because the other tenant could then add zones faster than they are
+// superseded. Each was added by a command that cost as much as superseding it does.
 func (w domainRules) supersededZones(d *Domain) (list []*Domain, r *apply.Rejection) {
 	for n := d.Name.Parent(); n != zone.Root; n = n.Parent() {
 		other := w.ownerOf(n)
@@ -44,7 +46,7 @@ func (w domainRules) supersededZones(d *Domain) (list []*Domain, r *apply.Reject
 			continue
 		}
 		if other.Tenant == d.Tenant {
-			break // nobody else's is above it
+			break // no other tenant can own a zone above this one
 		}
 		if other.State != DomainDeleting && other.hasOwnershipProof() {
 			return nil, w.checkOwnership(d, w.ownerOf(d.Name))
@@ -66,12 +68,12 @@ func (w domainRules) supersededZones(d *Domain) (list []*Domain, r *apply.Reject
 	}
 }
 
-// disownForeign takes the proof from the domains of other tenants that lie in the zone of d. It
-// leaves alone those that own a zone.
+// unverifyForeignDomains removes the verification of other tenants' domains inside the zone of d,
+// except for those that own a zone themselves.
 //
-// It is called when a tenant gets the zone, or when the zone's records end. Such a domain was proven
-// by records that no longer exist. Yet authd would go on serving it, if it is a lost zone, or let
-// its tenant send for three days, if it is in CNAME mode. A DNS check can prove it again.
+// It is called when a tenant gets the zone, or when the zone's records are removed. Such domains
+// were verified by records that no longer exist, but authd would keep serving a lost zone, and
+// would let a domain in CNAME mode sign for three more days. A DNS check can verify them again.
 func (w *writer) unverifyForeignDomains(d *Domain) {
 	var list []*Domain
 	prefix := d.Name.SortKey()
@@ -84,7 +86,8 @@ func (w *writer) unverifyForeignDomains(d *Domain) {
 			return true
 		}
 		other := w.decodeDomain(r)
-		if other.Mode == zone.ModeDelegated && (other.ownsZone() || other.Name == d.Name) { // See overruled and takeZone.
+		if other.Mode == zone.ModeDelegated && (other.ownsZone() || other.Name == d.Name) {
+			// These are handled by supersededZones and takeOverZone.
 			return true
 		}
 		list = append(list, other)
@@ -93,8 +96,9 @@ func (w *writer) unverifyForeignDomains(d *Domain) {
 	w.unverifyAll(list)
 }
 
-// checkFreshProof rejects the proof of a CNAME domain inside another tenant's zone while records
-// that ended in that zone may be cached. The DNS check may have started before they ended.
+// checkProofNotCached rejects the verification of a CNAME domain inside another tenant's zone while
+// records that were removed from that zone may still be cached. The DNS check may have seen those
+// records.
 func (w domainRules) checkProofNotCached(d *Domain) *apply.Rejection {
 	owner := w.ownerAbove(d.Name)
 	if owner == nil || owner.Tenant == d.Tenant {
@@ -106,20 +110,19 @@ func (w domainRules) checkProofNotCached(d *Domain) *apply.Rejection {
 	return nil
 }
 
-// checkOwnership keeps one owner over every subtree: no other tenant may own a
-// name above or below. owner is the present owner of the name itself, where it
-// is about to lose it; otherwise an owner there is in the way too.
+// checkOwnership rejects d if another tenant owns a zone at, above or below its name, so that every
+// subtree has one owner. If owner is not nil, it is the current owner of the name itself, which is
+// about to be displaced and is ignored.
 //
-// Above, it looks at each label. Below, it looks at the owned names in turn and
-// at each one's own subtree not at all, because the same rule held there; so the
-// cost is bounded by the zones that the same tenant has proven directly below.
-// Tenants read what it says, so it names no other: an admin finds it by the domain.
+// The search below d skips the subtree of each zone that it finds, where the invariant already
+// holds. Its cost is thus bounded by the tenant's own zones directly below d. Tenants see the
+// rejection, so it names the conflicting domain but not its tenant.
 func (t *tables) checkOwnership(d *Domain, owner *Domain) *apply.Rejection {
 	if other := t.ownerAbove(d.Name); other != nil && other.Tenant != d.Tenant && (owner == nil || other.ID != owner.ID) {
 		return domainConflict([]ID{other.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
 	}
 	if owner != nil {
-		// It hides what is above it: look from the parent on.
+		// The displaced owner hides the zones above it, so search again from the parent.
 		if other := t.ownerAbove(d.Name.Parent()); other != nil && other.Tenant != d.Tenant {
 			return domainConflict([]ID{other.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
 		}
@@ -139,13 +142,14 @@ func (t *tables) checkOwnership(d *Domain, owner *Domain) *apply.Rejection {
 	}
 }
 
-// owns says whether the domain is the proven owner of its name. A leaving domain stays the owner
-// until it is gone, or until the parent zone delegates to another. A lost one is in nobody's way.
+// ownsZone reports whether d is the verified owner of a delegated zone. A domain that is scheduled
+// for deletion stays the owner until it is deleted or the parent delegates to another domain. A
+// lost domain owns nothing.
 func (d *Domain) ownsZone() bool {
 	return d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 && d.State != DomainLost
 }
 
-// ownerOf is the proven domain with exactly a name.
+// ownerOf returns the domain that owns the zone n, or nil.
 func (t *tables) ownerOf(n zone.Name) *Domain {
 	owner := t.findAll(t.indexes[byOwnedZone].lookup(n))
 	if len(owner) == 0 {
@@ -154,7 +158,7 @@ func (t *tables) ownerOf(n zone.Name) *Domain {
 	return owner[0]
 }
 
-// ownerAbove is the nearest proven domain with a name or one above it.
+// ownerAbove returns the domain that owns the closest zone at or above n, or nil.
 func (t *tables) ownerAbove(n zone.Name) *Domain {
 	for ; n != zone.Root; n = n.Parent() {
 		if d := t.ownerOf(n); d != nil {
@@ -164,13 +168,14 @@ func (t *tables) ownerAbove(n zone.Name) *Domain {
 	return nil
 }
 
-// zoneSerial is what the SOA of a delegated zone says.
+// zoneSerial returns the SOA serial of the delegated zone of d.
 func (t *tables) zoneSerial(d *Domain) uint32 {
 	pool, _ := t.platformConfig.Pool(d.Pool)
 	return d.Serial + pool.Serial
 }
 
-// disownAll is disown for domains that are perhaps other tenants'.
+// unverifyAll calls unverify for each domain. The events omit the actor, because the domains may
+// belong to other tenants.
 func (w *writer) unverifyAll(displaced []*Domain) {
 	w.withoutActor(func() {
 		for _, other := range displaced {
@@ -179,8 +184,9 @@ func (w *writer) unverifyAll(displaced []*Domain) {
 	})
 }
 
-// disown takes the proof from a domain to which DNS no longer leads, and with it the zone of a
-// delegated domain. The domain is lost until a DNS check proves it again, unless it is leaving.
+// unverify removes the verification of a domain to which DNS no longer points, and stops serving
+// its zone if it is delegated. Unless it is scheduled for deletion, the domain is lost until a DNS
+// check verifies it again.
 func (w *writer) unverify(old *Domain) {
 	d := *old
 	d.VerifiedAt, d.ScopeLabels = 0, 0
@@ -188,7 +194,9 @@ func (w *writer) unverify(old *Domain) {
 	if d.State != DomainDeleting {
 		d.State = DomainLost
 	}
-	if d.Mode == zone.ModeCNAME { // Its targets are served whether or not it is proven.
+	if d.Mode == zone.ModeCNAME {
+		// The targets are served whether or not the domain is verified, so the answers do not
+		// change.
 		d.Observed = slices.Repeat([]ObservedRecord{{Status: StatusMissing, CacheTTL: zone.TTLNS, Since: w.time}}, d.ObservedCount())
 	} else {
 		bumpSerial(&d)
@@ -203,9 +211,9 @@ func (w *writer) unverify(old *Domain) {
 	w.updateRotationCounts(old.Ring(), ring)
 	w.scheduleAndStore(old, &d, ring)
 	switch old.State {
-	case DomainLost: // its own DNS check was first, and told of it
+	case DomainLost: // its own DNS check has already emitted domain.lost
 	case DomainDeleting:
-		w.emitDomainEvent("domain.dns_changed", &d) // somebody removed it, and expects to lose the name
+		w.emitDomainEvent("domain.dns_changed", &d) // its tenant deleted it, and expects to lose the name
 	default:
 		w.emitDomainEvent("domain.lost", &d)
 	}

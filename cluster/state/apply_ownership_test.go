@@ -16,7 +16,7 @@ func (f *fixture) addDelegated(n uint64, domain, tenant string) ID {
 	return testID(n)
 }
 
-// fill gives a domain records that cost something to decode.
+// addManyRecords adds 200 RRsets to the domain, which makes it expensive to decode.
 func (f *fixture) addManyRecords(id ID) {
 	f.t.Helper()
 	c := SetRecords{Domain: id}
@@ -39,7 +39,7 @@ func TestPendingDomainReservesNoName(t *testing.T) {
 	}
 }
 
-// Tenants read the refusal: it does not say whose the other domain is.
+// Tenants can read the rejection, so it must not name the owner of the conflicting domain.
 func TestRejectedDNSCheckHidesOtherTenant(t *testing.T) {
 	f := newVerifyingFixture(t)
 	f.verifyDomain(f.addDelegated(1, "x.customer.test", "acme"))
@@ -73,14 +73,14 @@ func TestZoneOwnershipFollowsDelegation(t *testing.T) {
 		t.Errorf("the zone's serial went from %d to %d", oldSerial, newSerial)
 	}
 	f.checkInvariants()
-	f.verifyDomain(a) // and back
+	f.verifyDomain(a) // the delegation returns to the first domain
 	if f.domain(a).State != DomainVerified || f.domain(b).State != DomainLost {
 		t.Error("it did not move back")
 	}
 	f.checkInvariants()
 }
 
-// The loser's own DNS check may be first.
+// The former owner's own DNS check may detect the loss before the new owner is verified.
 func TestDomainLostEventEmittedOnce(t *testing.T) {
 	f := newVerifyingFixture(t)
 	a, b := f.addDelegated(1, "send.customer.test", "acme"), f.addDelegated(2, "send.customer.test", "zeta")
@@ -122,7 +122,7 @@ func TestVerifiedZoneExcludesOtherTenants(t *testing.T) {
 	if r := f.mustReject(f.newDNSCheck(below), apply.KindConflict, "domain", middle.String()); !slices.Equal(r.Conflicts, []string{middle.String()}) {
 		t.Errorf("conflicts are %v", r.Conflicts)
 	}
-	// Neighbours that merely look alike are no conflict.
+	// Names that only look similar do not conflict.
 	for n, domain := range []string{"xmail.dept.customer.test", "mail.dept2.customer.test", "mail-dept.customer.test", "mailx.dept.customer.test"} {
 		f.verifyDomain(f.addDelegated(10+uint64(n), domain, "zeta"))
 	}
@@ -172,22 +172,23 @@ func TestOwnershipEnforcedWithVerificationOff(t *testing.T) {
 	f.mustReject(SetSettings{Settings: Settings{ClusterID: "other"}}, apply.KindConflict, "cluster_id", "forever")
 }
 
-// A tenant that owns a name below may own the name above it, and is held off by
-// another tenant's wherever that lies.
+// A tenant's own subzones do not keep it from owning the parent name, but any subzone of another
+// tenant does.
 func TestOwnershipIgnoresTenantsOwnZones(t *testing.T) {
 	f := newVerifyingFixture(t)
 	a, z := f.addDelegated(1, "a.mail.customer.example", "acme"), f.addDelegated(2, "b.mail.customer.example", "zeta")
 	f.verifyDomain(a)
 	f.verifyDomain(z)
 	top := newAddDomain(testID(3), "mail.customer.example", zone.ModeDelegated, "acme")
-	top.AlreadyInUse = true // as an admin states, and no DNS check has found
+	top.AlreadyInUse = true // asserted by an admin, without a DNS check
 	f.mustReject(top, apply.KindConflict, "domain", `lies above "b.mail.customer.example"`)
 	f.author.Reason = "moved"
 	f.mustApply(DeleteDomain{ID: z, Immediate: true})
 	f.mustApply(top)
 }
 
-// The zone above delegates a name to one domain. So no delegation below that name is in DNS any more, whoever had one.
+// Once the customer delegates a name to a domain, earlier delegations below that name are no longer
+// visible in DNS, so other tenants lose them.
 func TestDelegationEvictsOtherTenantsSubzones(t *testing.T) {
 	f := newVerifyingFixture(t)
 	agency, nested := f.addDelegated(1, "news.send.customer.test", "zeta"), f.addDelegated(2, "x.news.send.customer.test", "zeta")
@@ -206,8 +207,9 @@ func TestDelegationEvictsOtherTenantsSubzones(t *testing.T) {
 	f.checkInvariants()
 }
 
-// A former agency has the name above. Its delegation is gone, but it could keep its domain leaving, and restore it, for
-// ever. One whose delegation is there is in the way: only caches that are late could show another below it.
+// A former agency holds the parent name. Once its delegation is gone it must not block the
+// customer, although it could delete and restore its domain indefinitely. While its delegation
+// exists it does block, because only a stale cache could show another delegation below it.
 func TestUndelegatedParentDoesNotBlockSubzone(t *testing.T) {
 	for name, undelegate := range map[string]func(f *fixture, agency ID){
 		"gone":    func(f *fixture, agency ID) { f.mustApply(f.newDNSCheck(agency, StatusMissing)) },
@@ -241,7 +243,7 @@ func TestSingleDNSCheckEvictsManySubzones(t *testing.T) {
 	f.checkInvariants()
 }
 
-// A tenant may have thousands of zones below a name, with records in each.
+// A tenant may have thousands of subzones, each with many records.
 func TestOwnershipCheckCostIgnoresSubzoneRecords(t *testing.T) {
 	f := newFixture(t)
 	top := f.addDelegated(1, "mail.customer.example", "acme")

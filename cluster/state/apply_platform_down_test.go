@@ -52,7 +52,7 @@ func TestUnresolvableZoneHidesItsKeys(t *testing.T) {
 	f.mustReject(platform.RecordZoneStatus{Apex: "\x07"}, apply.KindNotFound, "zone")
 }
 
-// A TXT record in the customer's DNS does not lead into any platform zone.
+// A key that the customer pasted as a TXT record does not depend on any platform zone.
 func TestPastedKeySurvivesUnresolvableZone(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.observeKeyRecords(id, pastedRecord(1), ObservedRecord{Status: StatusFound, ProvesOwnership: true})
@@ -63,18 +63,18 @@ func TestPastedKeySurvivesUnresolvableZone(t *testing.T) {
 	}
 }
 
-// The customer can do nothing about a platform zone that is down. So domains do not begin to wait for their
-// customers, and a rotation counts them right.
+// A customer cannot fix an unresolvable platform zone, so neither the domain nor a bulk rotation
+// may report that it waits for the customer.
 func TestUnresolvableZoneNeedsNoCustomerAction(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	alias := ObservedRecord{Status: StatusFound, ProvesOwnership: true}
 	f.observeKeyRecords(id, alias, alias)
-	f.mustApply(RevokeKey{Domain: id, Selector: "k2"}) // there is no next key now
+	f.mustApply(RevokeKey{Domain: id, Selector: "k2"}) // leaves no standby key
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Total: 1}))
 	if r := f.advanceRotation(); r.Waiting != 1 || r.NeedsRecord != 0 {
 		t.Fatalf("%+v", r)
 	}
-	f.mustApply(platform.RecordZoneStatus{Apex: mustName("p-dns.example"), Unresolvable: true}) // slot 2 leads there
+	f.mustApply(platform.RecordZoneStatus{Apex: mustName("p-dns.example"), Unresolvable: true}) // slot 2 points into this zone
 	if ring := f.domain(id).Ring(); ring.NeedsCustomerRecord(keys.RSA2048) || ring.Observed.Records[0][1].Found {
 		t.Errorf("%+v", ring.Observed)
 	}

@@ -62,7 +62,7 @@ func TestVisibleChangesAdvancePlatformZoneSerial(t *testing.T) {
 	}
 }
 
-// A platform zone must not take the names of customers.
+// A platform zone must not take over a customer's names.
 func TestPlatformZoneCannotOverlapDomain(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
@@ -72,7 +72,7 @@ func TestPlatformZoneCannotOverlapDomain(t *testing.T) {
 			t.Errorf("conflicts are %v", r.Conflicts)
 		}
 	}
-	f.mustApply(platform.PutZone{Apex: mustName("omer.test"), Contact: mustName("hostmaster.p-dns.test")}) // looks alike only
+	f.mustApply(platform.PutZone{Apex: mustName("omer.test"), Contact: mustName("hostmaster.p-dns.test")}) // a suffix of the text, but not a parent domain
 	f.mustReject(platform.RemoveZone{Apex: mustName("p-dns.example")}, apply.KindConflict, "zone", "1 domains")
 	f.mustReject(platform.RemoveNameServer{Label: "ns1"}, apply.KindConflict, "server", "1 domains")
 }
@@ -128,7 +128,7 @@ func TestTenants(t *testing.T) {
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 	f.mustReject(accounts.PatchTenant{ID: "nobody", Suspended: new(true)}, apply.KindNotFound, "tenant", "nobody")
 	f.advanceClock(day)
-	f.runDueTasks() // rotations go on
+	f.runDueTasks() // key rotation continues
 	if k, _ := f.domain(testID(1)).Ring().StandbyKey(keys.RSA2048); k.ConfirmedAt == 0 {
 		t.Error("no step was taken")
 	}
@@ -179,7 +179,8 @@ func TestTimeIsMonotonic(t *testing.T) {
 	}
 }
 
-// What customers copy stays permanently. So a zone for the operator's own records gives them no names.
+// The names that customers copy are permanent, so they must not be in a zone that is meant for the
+// operator's own records.
 func TestInternalZonesHoldNoCustomerTargets(t *testing.T) {
 	f := newFixture(t)
 	contact := mustName("hostmaster.p-dns.test")

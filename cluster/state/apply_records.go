@@ -5,7 +5,7 @@ import (
 	"authd/zone"
 )
 
-// setRecords changes records of a platform zone or of a domain.
+// setRecords changes the extra records of a platform zone or a delegated domain.
 func (w recordRules) setRecords(c SetRecords) Result {
 	sets := c.Sets
 	var r *apply.Rejection
@@ -28,8 +28,8 @@ func (w recordRules) setRecords(c SetRecords) Result {
 	return w.putDomainRecords(c.Domain, sets...)
 }
 
-// storeRecords renders a domain whose records changed, and stores it; field is where
-// records that do not render came from. sets are those that changed.
+// storeRecords renders and stores d after the RRsets in sets have changed, and emits an event. If
+// rendering fails, the rejection names field.
 func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRset) *apply.Rejection {
 	bumpSerial(d)
 	d.SelectorCacheExpiry = max(d.SelectorCacheExpiry, w.selectorCacheExpiry(old, d))
@@ -47,8 +47,8 @@ func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRse
 	return nil
 }
 
-// forgottenAt is when the last cache forgets the records at selectors that a domain had and
-// has no more; 0 where there are none.
+// selectorCacheExpiry returns when caches will have dropped the extra records below _domainkey that
+// old has and d does not. It returns 0 if there are none.
 func (w recordRules) selectorCacheExpiry(old, d *Domain) (expiry int64) {
 	keysName, err := d.Name.Child("_domainkey")
 	if err != nil {
@@ -61,9 +61,9 @@ func (w recordRules) selectorCacheExpiry(old, d *Domain) (expiry int64) {
 	return expiry
 }
 
-// lacking are the RRsets of others that a list does not have, or has with another TTL or
-// other data. Only those that are chosen count. It looks at each RRset once: a domain may
-// have a thousand, and all nodes wait while a command is applied.
+// missingRRsets returns the RRsets in others that list lacks or has with a different TTL or data,
+// considering only those for which include is true. It runs in linear time, because a domain may
+// have a thousand RRsets and all nodes wait while a command is applied.
 func missingRRsets(list, others []zone.RRset, include func(zone.RRset) bool) (missing []zone.RRset) {
 	type key struct {
 		owner zone.Name
@@ -83,8 +83,8 @@ func missingRRsets(list, others []zone.RRset, include func(zone.RRset) bool) (mi
 	return missing
 }
 
-// putDomainRecords sets extra RRsets of a delegated domain, or removes those without
-// data: all or none.
+// putDomainRecords atomically stores extra RRsets of a delegated domain. An RRset without data is
+// removed.
 func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 	old, r := w.requireDomain(id)
 	if r != nil {
@@ -123,7 +123,7 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 	return result
 }
 
-// checkExtra refuses what cannot be among the extra records of a delegated domain.
+// checkExtraRRset validates s as an extra RRset of the delegated zone apex.
 func checkExtraRRset(s zone.RRset, apex zone.Name) *apply.Rejection {
 	if r := apply.CheckRRset(s, apex); r != nil {
 		return r

@@ -99,12 +99,12 @@ func TestDomainRecordSizeLimit(t *testing.T) {
 	f.mustApply(SetRecords{Domain: delegated, Sets: sets})
 	extra := largeTXT("y.send.customer1.example")
 	f.mustReject(SetRecords{Domain: delegated, Sets: []zone.RRset{extra}}, apply.KindInvalid, "values", "bytes of records in all")
-	f.mustApply(SetRecords{Domain: delegated, Sets: []zone.RRset{{Owner: mustName("x00.send.customer1.example"), Type: zone.TypeTXT}}}) // one goes
+	f.mustApply(SetRecords{Domain: delegated, Sets: []zone.RRset{{Owner: mustName("x00.send.customer1.example"), Type: zone.TypeTXT}}}) // frees space
 	f.mustApply(SetRecords{Domain: delegated, Sets: []zone.RRset{extra}})
 }
 
-// Every node waits while a command is applied, so one for as many records as a domain may
-// have costs no more than a little for each.
+// Applying a command blocks every node, so the cost per RRset must stay small even for a command
+// that replaces the maximum number.
 func BenchmarkReplaceAllDomainRecords(b *testing.B) {
 	f := newFixture(b)
 	d := f.addDelegated(1, "send.customer1.example", "acme")

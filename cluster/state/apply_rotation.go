@@ -7,15 +7,15 @@ import (
 	"authd/keys"
 )
 
-// Verbs of ControlRotation. Kept in the log: never renumber.
+// These are the values of [ControlRotation.Verb]. They are stored in the log and must not change.
 const (
 	VerbPause    uint8 = 1
-	VerbResume   uint8 = 2 // or go on to the next stage, whatever is waited for
+	VerbResume   uint8 = 2 // also advances to the next stage without waiting
 	VerbAbort    uint8 = 3
 	VerbRollback uint8 = 4
 )
 
-// startRotation takes a rotation up; AdvanceRotation carries it out.
+// startRotation creates a bulk rotation. [AdvanceRotation] commands then carry it out.
 func (w keyRules) startRotation(c StartRotation) Result {
 	if _, exists := w.rotations.Get(c.ID); exists {
 		return Result{ID: c.ID}
@@ -45,8 +45,8 @@ func (w keyRules) startRotation(c StartRotation) Result {
 	return Result{ID: c.ID, Changed: true}
 }
 
-// scopeTenant is the tenant that all domains of a scope are of, whatever happens to them;
-// empty: there is none.
+// scopeTenant returns the tenant to which all domains in s belong, or "" if the scope is not
+// limited to one tenant.
 func (w keyRules) scopeTenant(s *RotationScope) (owner string) {
 	for i, id := range s.Domains {
 		d, ok := w.find(id)
@@ -55,7 +55,7 @@ func (w keyRules) scopeTenant(s *RotationScope) (owner string) {
 		}
 		owner = d.Tenant
 	}
-	return s.Tenant + owner // one of the two is empty
+	return s.Tenant + owner // at most one of the two is nonempty
 }
 
 func (w keyRules) checkRotation(c StartRotation) *apply.Rejection {
@@ -119,13 +119,15 @@ func (w keyRules) checkRotationScope(s *RotationScope) *apply.Rejection {
 	return nil
 }
 
-// makeRoom makes room for one more rotation. If too many are kept, it forgets the oldest one that
-// has ended: first one of the same tenant, then one of any tenant. If too many are running, it refuses the new one.
+// reserveRotationSlot makes room for the bulk rotation c, or rejects it if too many are running. If
+// too many are stored, it deletes the oldest finished one, preferring the same tenant's, and then
+// any tenant's.
 //
-// Anybody may have many accounts. So all tenants' own tokens together have half of the places, and never one that an
-// emergency of the platform needs. Emergencies and planned rotations have places of their own: a stranger can pause an
-// emergency for as long as they like. If tenants have all places of a kind, the rotation of that kind ends that has the
-// fewest domains left to begin with. Those that it began with go on.
+// Accounts are free, so all tenants' own tokens together get only half of the slots, and never one
+// that the platform needs for an emergency. Emergency and planned rotations have separate slots,
+// because an attacker can pause an emergency indefinitely. If tenants hold all their slots of one
+// kind, the rotation with the fewest unstarted domains is aborted. The domains that it has started
+// still finish.
 func (w keyRules) reserveRotationSlot(c StartRotation) *apply.Rejection {
 	limit, tenantLimit := MaxRotations, (MaxRotations-maxPlannedRotations)/2
 	if !c.Emergency {
@@ -133,8 +135,8 @@ func (w keyRules) reserveRotationSlot(c StartRotation) *apply.Rejection {
 	}
 	all, tenants, own := rotationCounts{}, rotationCounts{}, rotationCounts{}
 	tenant := w.accounts.TenantOfToken(w.entry.Actor)
-	numSameKind := 0         // those of tenants under way that are of the new one's kind
-	var victim *BulkRotation // of them
+	numSameKind := 0         // tenants' unfinished rotations of the same kind as c
+	var victim *BulkRotation // the one among them with the fewest unstarted domains
 	w.rotations.byNumber.Scan(func(number uint32, r *BulkRotation) bool {
 		all.add(number, r)
 		if r.StartedByTenant != "" {
@@ -177,7 +179,7 @@ func (w keyRules) reserveRotationSlot(c StartRotation) *apply.Rejection {
 	return nil
 }
 
-// abort ends a rotation. Nothing more of it is begun.
+// abortRotation ends r, so that it starts no more domains.
 func (w keyRules) abortRotation(r *BulkRotation) {
 	next := *r
 	next.State, next.EndedAt = RotationAborted, w.time
@@ -185,10 +187,10 @@ func (w keyRules) abortRotation(r *BulkRotation) {
 	w.emitRotationEvent("rotation.aborted", &next)
 }
 
-// keptRotations counts rotations that are kept.
+// rotationCounts counts stored bulk rotations.
 type rotationCounts struct {
 	total, open int
-	oldestEnded uint32 // of those that have ended
+	oldestEnded uint32 // number of the oldest finished rotation, or 0
 }
 
 func (c *rotationCounts) add(number uint32, r *BulkRotation) {
@@ -200,7 +202,7 @@ func (c *rotationCounts) add(number uint32, r *BulkRotation) {
 	}
 }
 
-// controlRotation pauses, resumes, aborts and rolls back.
+// controlRotation pauses, resumes, aborts or rolls back a bulk rotation.
 func (w keyRules) controlRotation(c ControlRotation) Result {
 	old, ok := w.rotations.Get(c.ID)
 	if !ok {
@@ -215,7 +217,8 @@ func (w keyRules) controlRotation(c ControlRotation) Result {
 	case c.Verb == VerbPause && old.HasEnded(), c.Verb == VerbResume && old.HasEnded():
 		result.Rejection = endedRejection
 	case c.Verb == VerbPause:
-		next.State, next.PausedAt = RotationPaused, 0 // a pause between stages would end by itself
+		// Clear PausedAt, or a pause between stages would end on its own.
+		next.State, next.PausedAt = RotationPaused, 0
 	case c.Verb == VerbResume:
 		next.resume()
 	case c.Verb == VerbAbort && old.State == RotationDone:
@@ -252,12 +255,13 @@ func eventTypeOfVerb(verb uint8) string {
 	return "rotation.rolled_back"
 }
 
-// sameRotation compares what a verb changes.
+// sameControlState reports whether a and b agree in all fields that a ControlRotation can change.
 func sameControlState(a, b *BulkRotation) bool {
 	return a.State == b.State && a.PausedAt == b.PausedAt && a.Stage == b.Stage && a.RollingBack == b.RollingBack
 }
 
-// goOn ends a pause, a hold, or a stage that waits for its last domains.
+// resume sets r running. It advances to the next stage if the current one has started all its
+// domains.
 func (r *BulkRotation) resume() {
 	stageOver := r.PausedAt != 0 || r.numProcessed() >= r.stageLimit() && (r.State == RotationRunning || r.BlockingCount() == 0)
 	if stageOver && int(r.Stage)+1 < len(r.CanaryStages) {
@@ -266,11 +270,11 @@ func (r *BulkRotation) resume() {
 	r.State, r.PausedAt = RotationRunning, 0
 }
 
-// turnBack begins the way back over what was begun.
+// startRollback begins to roll back the domains that r has started, or resumes an aborted rollback.
 func (r *BulkRotation) startRollback() *apply.Rejection {
 	switch {
 	case r.RollingBack && r.State == RotationAborted:
-		r.State, r.EndedAt = RotationRunning, 0 // where it was
+		r.State, r.EndedAt = RotationRunning, 0 // continue from the cursor
 		return nil
 	case r.RollingBack:
 		return nil
@@ -282,7 +286,8 @@ func (r *BulkRotation) startRollback() *apply.Rejection {
 	r.RollingBack, r.State, r.PausedAt, r.EndedAt = true, RotationRunning, 0, 0
 	if !r.ScanDone {
 		r.RollbackEnd = r.Cursor
-		if r.RollbackEnd == "" { // nothing was begun
+		if r.RollbackEnd == "" {
+			// No domain was started, so the range to roll back is empty.
 			r.RollbackEnd = "\x00"
 		}
 	}
@@ -290,7 +295,8 @@ func (r *BulkRotation) startRollback() *apply.Rejection {
 	return nil
 }
 
-// editRotation changes a rotation that is kept.
+// editRotation applies change to a copy of the bulk rotation with the given number and stores it.
+// It does nothing if there is no such rotation.
 func (w *writer) editRotation(number uint32, change func(*BulkRotation)) {
 	if old, ok := w.rotations.byNumber.Get(number); ok {
 		next := *old
@@ -299,14 +305,15 @@ func (w *writer) editRotation(number uint32, change func(*BulkRotation)) {
 	}
 }
 
-// settleRotation ends a rotation, or its present stage, when nothing is left to do there.
+// finishStageIfDone pauses a bulk rotation at the end of a stage, or marks it done after the last
+// one, once it has nothing left to wait for.
 func (w *writer) finishStageIfDone(number uint32) {
 	r, ok := w.rotations.byNumber.Get(number)
 	if !ok || r.State != RotationRunning || r.BlockingCount() > 0 && !r.RollingBack {
 		return
 	}
 	switch {
-	case r.ScanDone && r.RemainingTXTKeys > 0 && !r.RollingBack: // whoever stole these keys can still sign
+	case r.ScanDone && r.RemainingTXTKeys > 0 && !r.RollingBack: // not done: an attacker can still sign with the pasted keys
 	case r.ScanDone:
 		w.editRotation(number, func(r *BulkRotation) { r.State, r.EndedAt = RotationDone, w.time })
 		w.emitRotationByNumber("rotation.done", number)
@@ -316,7 +323,8 @@ func (w *writer) finishStageIfDone(number uint32) {
 	}
 }
 
-// tellNow tells what a rotation is now.
+// emitRotationByNumber emits an event with the current status of the bulk rotation with the given
+// number.
 func (w *writer) emitRotationByNumber(eventType string, number uint32) {
 	if r, ok := w.rotations.byNumber.Get(number); ok {
 		w.emitRotationEvent(eventType, r)

@@ -6,14 +6,14 @@ import (
 )
 
 const (
-	// rotateShare is how many domains one log entry rotates, and rotateWalk how many
-	// it looks at: what takes well under 20 ms, during which nothing else applies.
+	// maxRotatedPerEntry and maxScannedPerEntry limit the domains that one log entry rotates and
+	// examines. They keep it well under 20 ms, during which no other command is applied.
 	maxRotatedPerEntry = 128
 	maxScannedPerEntry = 4000
 )
 
-// advanceRotation goes on with the next domains. It may be proposed more often
-// than there is something to do, and several may be under way.
+// advanceRotation processes the next batch of domains of a bulk rotation. It does nothing if none
+// is due, so it is safe to propose it repeatedly or concurrently.
 func (w keyRules) advanceRotation(c AdvanceRotation) Result {
 	r, ok := w.rotations.Get(c.ID)
 	if !ok || !r.IsDue(w.time) {
@@ -48,7 +48,8 @@ func (w keyRules) advanceRotation(c AdvanceRotation) Result {
 	return Result{ID: c.ID, Changed: true}
 }
 
-// nextInRotation are the next domains, as many as this log entry may still rotate.
+// nextRotationBatch returns as many of the next domains of r as the current log entry may still
+// rotate. It also returns the new cursor, and whether the scan is complete.
 func (w keyRules) nextRotationBatch(r *BulkRotation) (list []*Domain, cursor string, scanDone bool) {
 	capacity := min(int64(maxRotatedPerEntry-w.numRotated), int64(r.stageLimit())-int64(r.numProcessed()))
 	scanned := 0
@@ -76,7 +77,7 @@ func (w keyRules) nextRotationBatch(r *BulkRotation) (list []*Domain, cursor str
 	return list, cursor, scanDone
 }
 
-// rotateOne begins with one domain.
+// rotateDomain starts the bulk rotation r for one domain, and updates its counters.
 func (w keyRules) rotateDomain(r *BulkRotation, old *Domain) {
 	ring := old.Ring()
 	skipped := true
@@ -85,7 +86,8 @@ func (w keyRules) rotateDomain(r *BulkRotation, old *Domain) {
 	} else if next, changed := w.rotatedRing(r, old, w.markCompromised(r, old, ring)); changed {
 		next = next.JoinBulkRotation(r.Number, ring)
 		rejection := w.storeRotated(r, old, ring, next)
-		skipped = rejection != nil || next.BulkRotation == 0 // nothing signs, and the next key does already all it can
+		// The ring stays out of the rotation if no key signs and the standby needs no change.
+		skipped = rejection != nil || next.BulkRotation == 0
 	} else if r.hasYetToMark(old) {
 		w.storeRingIfChanged(old, ring, w.markCompromised(r, old, ring))
 	}
@@ -99,14 +101,15 @@ func (w keyRules) rotateDomain(r *BulkRotation, old *Domain) {
 	})
 }
 
-// turned is the ring of one domain after its rotation or with the wish for it,
-// and false where it is skipped.
+// rotatedRing returns the ring of d with its keys switched, or with the switch pending, as r
+// requires. It reports false if d is skipped.
 func (w keyRules) rotatedRing(r *BulkRotation, d *Domain, ring keys.Ring) (next keys.Ring, rotatedRing bool) {
 	emergency, p := r.Emergency || r.Drill, w.policy(d)
 	switch {
 	case d.State == DomainDeleting && r.Emergency && !r.Drill:
 		next = ring
-		for _, a := range d.Algorithms { // nothing to switch to, so it is skipped for the counts
+		for _, a := range d.Algorithms {
+			// There is no key to switch to, so the domain is counted as skipped.
 			next = next.RevokeCompromisedWhileDeleting(a, r.OldKeyAction, w.time, p)
 		}
 		return next, true
@@ -114,7 +117,9 @@ func (w keyRules) rotatedRing(r *BulkRotation, d *Domain, ring keys.Ring) (next 
 		return ring, false
 	}
 	if r.OldKeyAction == keys.ActionRetire && !r.StoreCompromised && hasPendingEmergency(ring) {
-		return ring, false // it would make less of the emergency, and its way back withdraw it
+		// A weaker rotation would downgrade the pending emergency, and its rollback would cancel
+		// it.
+		return ring, false
 	}
 	next = ring
 	for _, a := range d.Algorithms {
@@ -134,14 +139,15 @@ func (w keyRules) rotatedRing(r *BulkRotation, d *Domain, ring keys.Ring) (next 
 			after, err = next.RequestRotation(a)
 		}
 		if err != nil {
-			continue // its private key is elsewhere, or it has no place for a key
+			continue // the private key is external, or no slot is free
 		}
 		next, rotatedRing = after, true
 	}
 	return next, rotatedRing
 }
 
-// waitsSeriously says whether an emergency, no drill, waits for its standby.
+// hasPendingEmergency reports whether an emergency rotation, other than a drill, is waiting for a
+// standby key in ring.
 func hasPendingEmergency(ring keys.Ring) bool {
 	for _, pending := range ring.PendingSwitch {
 		if pending.IsEmergency() {
@@ -151,8 +157,8 @@ func hasPendingEmergency(ring keys.Ring) bool {
 	return false
 }
 
-// returnOne rolls one domain back. If its switch still waits, the switch is cancelled. If it has
-// switched, the previous key signs again, if that is still possible.
+// rollBackDomain undoes the bulk rotation r for one domain. It cancels a pending switch, or
+// reactivates the previous key if that is still possible.
 func (w keyRules) rollBackDomain(r *BulkRotation, old *Domain) {
 	ring := old.Ring()
 	next, notRolledBack, changed := ring, false, false
@@ -163,7 +169,7 @@ func (w keyRules) rollBackDomain(r *BulkRotation, old *Domain) {
 		}
 		active, ok := next.ActiveKey(a)
 		if !ok || active.ActivatedByRotation != int64(r.Number) {
-			continue // it never switched, or another key came since, which is not ours to undo
+			continue // it never switched, or a later rotation has replaced the key
 		}
 		after, err := next.Rollback(a, 0, w.time, w.policy(old))
 		if err != nil {
@@ -193,7 +199,8 @@ func (w keyRules) rollBackDomain(r *BulkRotation, old *Domain) {
 	})
 }
 
-// keepRotated stores one domain. The events of its keys are by whoever began the rotation.
+// storeRotated stores a domain with the ring next, and attributes the key events to the actor who
+// started r.
 func (w keyRules) storeRotated(r *BulkRotation, old *Domain, ring, next keys.Ring) (rejection *apply.Rejection) {
 	w.asRotation(r, func() { rejection = w.storeRingIfChanged(old, ring, next).Rejection })
 	return rejection

@@ -14,7 +14,8 @@ import (
 	"authd/zone"
 )
 
-// manyOf has n live domains of acme, whose standbys are confirmed, in both modes.
+// newFixtureWithDomains returns a fixture in which acme has n verified domains with confirmed
+// standby keys. The domains alternate between delegated and CNAME mode.
 func newFixtureWithDomains(t testing.TB, n int) *fixture {
 	t.Helper()
 	f := newFixture(t)
@@ -32,7 +33,7 @@ func newFixtureWithDomains(t testing.TB, n int) *fixture {
 	return f
 }
 
-// all applies many commands at once.
+// mustApplyBatch applies entries as one log entry and fails the test if any is rejected.
 func (f *fixture) mustApplyBatch(entries []Entry) {
 	f.t.Helper()
 	f.index++
@@ -45,7 +46,7 @@ func (f *fixture) mustApplyBatch(entries []Entry) {
 	f.st = next
 }
 
-// dueAll takes the steps that are due for many domains.
+// runDueBatch applies the key steps that are currently due, in a single batch.
 func (f *fixture) runDueBatch() {
 	f.t.Helper()
 	var entries []Entry
@@ -66,7 +67,8 @@ func (f *fixture) bulkRotation() *BulkRotation {
 	return r
 }
 
-// advance does what the leader does, until nothing is due.
+// advanceRotation advances bulk rotations until none is due, as the leader would. It returns the
+// one that newStartRotation started.
 func (f *fixture) advanceRotation() *BulkRotation {
 	f.t.Helper()
 	for range 10_000 {
@@ -80,7 +82,7 @@ func (f *fixture) advanceRotation() *BulkRotation {
 	return nil
 }
 
-// refill publishes and confirms what domains lack.
+// refillStandbyKeys publishes and confirms the standby keys that domains are missing.
 func (f *fixture) refillStandbyKeys() {
 	f.t.Helper()
 	for range 3 {
@@ -134,7 +136,8 @@ func TestBulkEmergencySwitchesAllDomainsInBatches(t *testing.T) {
 	f.checkInvariants()
 }
 
-// TestTwoAdvancesInOneEntryShareItsBound, however many a leader proposed at once.
+// The limit on rotated domains applies to a whole log entry, however many AdvanceRotation commands
+// it contains.
 func TestAdvanceRotationLimitIsPerLogEntry(t *testing.T) {
 	f := newFixtureWithDomains(t, maxRotatedPerEntry+5)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: maxRotatedPerEntry + 5}))
@@ -145,7 +148,7 @@ func TestAdvanceRotationLimitIsPerLogEntry(t *testing.T) {
 	}
 }
 
-// publishing is a domain's step of publication that is due.
+// duePublishTask returns the domain's StepPublish task, which must be due.
 func (f *fixture) duePublishTask(id ID) DueTask {
 	f.t.Helper()
 	for _, task := range f.st.Due(10_000, f.now) {
@@ -257,13 +260,14 @@ func TestLateBulkRollbackKeepsNewKeys(t *testing.T) {
 	}
 }
 
-// outcomeOf is what a rotation came to for one domain.
+// rotationOutcome returns the bulk rotation's outcome for the domain.
 func (f *fixture) rotationOutcome(id ID) string {
 	f.t.Helper()
 	return f.bulkRotation().Outcome(f.domain(id))
 }
 
-// TestRollbackOfAFleetLeavesDomainsThatWereRotatedSince, as what it brought signs no more.
+// A rollback skips a domain that has been rotated again, because the key that the bulk rotation
+// activated no longer signs.
 func TestBulkRollbackSkipsDomainsRotatedSince(t *testing.T) {
 	f := newFixtureWithDomains(t, 3)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 3}))
@@ -299,8 +303,8 @@ func TestBulkRotationExcludesNewerDomains(t *testing.T) {
 	}
 }
 
-// TestDomainsStayInTheRotationOfThePoolThatTheyLeave, before their turn and after, and those
-// that come to the pool meanwhile have no part in it.
+// A domain that leaves the pool stays in the pool's rotation, whether or not it has been rotated
+// yet. A domain that joins the pool after the start is not included.
 func TestPoolRotationMembershipFixedAtStart(t *testing.T) {
 	f := newFixtureWithDomains(t, 6)
 	f.mustApply(platform.PutPool{ID: "other", Spec: testPoolSpec()})
@@ -311,10 +315,10 @@ func TestPoolRotationMembershipFixedAtStart(t *testing.T) {
 	f.advanceRotation()
 	f.advanceClock(60)
 	move(6, "default")
-	for n := range uint64(4) { // one has had its turn at most
+	for n := range uint64(4) { // at most one of these has been rotated
 		move(n+1, "other")
 	}
-	move(4, "default") // and comes back
+	move(4, "default") // returns to the pool
 	reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
 	if err != nil {
 		t.Fatal(err)
@@ -372,7 +376,7 @@ func TestStartRotationValidation(t *testing.T) {
 	f.mustReject(newStartRotation(RotationSpec{Scope: all}), apply.KindConflict, "scope", "let one end, or abort it")
 	f.mustApply(newStartRotation(RotationSpec{Scope: all, Emergency: true}))
 	f.mustApply(ControlRotation{testID(99), VerbAbort})
-	f.mustApply(ControlRotation{testID(99), VerbAbort}) // again
+	f.mustApply(ControlRotation{testID(99), VerbAbort}) // aborting is idempotent
 	for i := range 2 * MaxRotations {
 		id := testID(uint64(300 + i))
 		f.mustApply(StartRotation{id, RotationSpec{Scope: all, Emergency: true, OldKeyAction: keys.ActionRetire}})
@@ -387,8 +391,8 @@ func TestStartRotationValidation(t *testing.T) {
 	}
 }
 
-// A tenant's token can neither pause all places, so that an emergency of everybody's is
-// refused, nor push out the rotations of others.
+// A tenant can neither fill the rotation table with paused rotations to block a platform-wide
+// emergency, nor evict the rotations of others.
 func TestTenantCannotExhaustRotationTable(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	for i, scope := range []accounts.Scope{"tenant:acme", "tenant:acme", "tenant:zeta"} {
@@ -426,7 +430,8 @@ func TestTenantCannotExhaustRotationTable(t *testing.T) {
 	}
 }
 
-// Many accounts together neither keep the platform from an emergency, nor push out its rotations.
+// Even many accounts together can neither block the platform's emergency rotation nor evict its
+// rotations.
 func TestManyTenantsCannotBlockPlatformRotations(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	global := RotationSpec{Scope: RotationScope{All: true}, OldKeyAction: keys.ActionRetire}
@@ -455,7 +460,7 @@ func TestManyTenantsCannotBlockPlatformRotations(t *testing.T) {
 		}
 	}
 	actAsNewTenant(MaxRotations)
-	f.mustApply(start(MaxRotations, 1, 1)) // one with little left to do made way
+	f.mustApply(start(MaxRotations, 1, 1)) // evicts a rotation with few remaining domains
 	if r, ok := f.st.Rotations().Get(large.ID); !ok || r.HasEnded() {
 		t.Error("the rotation of an agency ended because strangers have many")
 	}
@@ -476,7 +481,8 @@ func TestManyTenantsCannotBlockPlatformRotations(t *testing.T) {
 	}
 }
 
-// Two accounts that pause emergencies for ever keep nobody from a planned rotation.
+// Accounts that keep their emergency rotations paused cannot block another tenant's planned
+// rotation.
 func TestPausedEmergenciesDoNotBlockPlannedRotations(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	const attackers = MaxRotations / maxTenantRotations
@@ -506,8 +512,7 @@ func TestPausedEmergenciesDoNotBlockPlannedRotations(t *testing.T) {
 	}
 }
 
-// TestRotationSumsUntilWhenOldKeysAreExposed says the latest time that any domain
-// alone would have been told.
+// A bulk rotation's ExposedUntil is the maximum over its domains.
 func TestBulkRotationReportsLatestExposure(t *testing.T) {
 	policy := testPoolSpec().Policy
 	retireDelay := int64((policy.SignerCacheTTL + policy.RetireInterval) / time.Second)
@@ -548,7 +553,7 @@ func TestPostponedRevocationExtendsRotationExposure(t *testing.T) {
 }
 
 func TestBulkRotationCountsKeysRevokedForSlots(t *testing.T) {
-	f := newFixtureWithDomains(t, 4) // two in slots
+	f := newFixtureWithDomains(t, 4) // two are in CNAME mode
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRetire, Total: 4}))
 	f.advanceRotation()
 	f.advanceClock(3 * 3600)
@@ -575,7 +580,8 @@ func BenchmarkRotationApply(b *testing.B) {
 	b.ReportMetric(float64(b.Elapsed().Microseconds())/float64(b.N)/maxRotatedPerEntry, "µs/domain")
 }
 
-// A stage holds and goes on by itself after a while, unless somebody says to stop.
+// A rotation resumes automatically after the pause between canary stages, unless an operator pauses
+// it.
 func TestManualPauseCancelsAutomaticResume(t *testing.T) {
 	f := newFixtureWithDomains(t, 20)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, CanaryStages: []uint8{10, 100}, PauseDuration: 600, Total: 20}))
@@ -593,7 +599,6 @@ func TestManualPauseCancelsAutomaticResume(t *testing.T) {
 	}
 }
 
-// TestWayBackThatWasAbortedGoesOn when it is asked for again.
 func TestAbortedRollbackCanBeRestarted(t *testing.T) {
 	f := newFixtureWithDomains(t, 3)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 3}))
@@ -609,7 +614,7 @@ func TestAbortedRollbackCanBeRestarted(t *testing.T) {
 	}
 }
 
-// An emergency that revokes has no way back.
+// An emergency rotation that revokes the old keys cannot be rolled back.
 func TestRevokingRotationRejectsRollback(t *testing.T) {
 	f := newFixtureWithDomains(t, 3)
 	f.author.Reason = "leaked"

@@ -2,17 +2,18 @@ package state
 
 import "authd/cluster/state/apply"
 
-// SetStorageVersion raises the storage version, and says whether it is pinned.
+// SetStorageVersion is the command that raises the storage version, or pins or unpins it.
 type SetStorageVersion struct {
-	StorageVersion StorageVersion `cbor:"1,keyasint,omitzero"` // zero: as it is
+	StorageVersion StorageVersion `cbor:"1,keyasint,omitzero"` // zero leaves it unchanged
 	Pin            *bool          `cbor:"2,keyasint,omitempty"`
 }
 
 // Code implements Command.
 func (SetStorageVersion) Code() apply.Code { return 6 }
 
-// setStorageVersion never lowers the storage version. That every node's program knows the next one, the proposer has
-// asked. A program that doesn't know it stops before this entry: see decodeBody.
+// applyStorageVersion raises, pins or unpins the storage version, but never lowers it. The proposer
+// has checked that all nodes support the new version. A node that does not stops before this entry,
+// in decodeBody.
 func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 	raises, pinned := c.StorageVersion.Number > w.storageVersion(), w.versionPinned
 	if c.Pin != nil {
@@ -39,9 +40,9 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 	return resultChanged
 }
 
-// raiseStorageVersion makes the answers of pools and platform zones by the rules of the new storage version, because
-// every node makes them anew when it starts. Domains keep their answers until they change: there
-// may be a million. When their keys are due is looked up again, in parts.
+// raiseStorageVersion renders the pools and platform zones under the new storage version, as every
+// node will when it next starts. Domains keep their answers until they change, because there may be
+// a million of them. Their due times are recomputed in batches.
 func (w *writer) raiseStorageVersion(version StorageVersion) *apply.Rejection {
 	saved := w.tables
 	w.tables = saved.fork()
@@ -56,5 +57,5 @@ func (w *writer) raiseStorageVersion(version StorageVersion) *apply.Rejection {
 
 func (t *tables) storageVersion() uint16 { return max(t.version.Number, FirstStorageVersion.Number) }
 
-// StorageVersionPinned says whether an operator pinned the storage version.
+// StorageVersionPinned reports whether an operator has pinned the storage version.
 func (st State) StorageVersionPinned() bool { return st.tables().versionPinned }

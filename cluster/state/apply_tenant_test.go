@@ -10,12 +10,12 @@ import (
 	"authd/zone"
 )
 
-// numbered is a domain of acme with a name of its own.
+// newNumberedDomain returns a command that adds acme's n'th domain, in CNAME mode.
 func newNumberedDomain(n uint64) AddDomain {
 	return newAddDomain(testID(n), fmt.Sprintf("send.customer%d.example", n), zone.ModeCNAME, "acme")
 }
 
-// atMost sets the number of domains.
+// setMaxDomains returns a command that sets the tenant's domain quota.
 func setMaxDomains(tenant string, domains uint32) accounts.PatchTenant {
 	return accounts.PatchTenant{ID: tenant, MaxDomains: &domains}
 }
@@ -35,16 +35,16 @@ func TestDomainQuotaAppliesToTenantTokens(t *testing.T) {
 	withActor("own").mustApply(newNumberedDomain(1))
 	withActor("own").mustApply(newNumberedDomain(2))
 	checkQuotaExceeded(3, "2", "2")
-	withActor("own").mustApply(PatchDomain{ID: testID(1), Labels: &map[string]string{"a": "1"}}) // what is there goes on
+	withActor("own").mustApply(PatchDomain{ID: testID(1), Labels: &map[string]string{"a": "1"}}) // existing domains can still be edited
 	withActor("admin-1").mustApply(newNumberedDomain(3))
-	f.mustApply(newAddDomain(testID(30), "send.customer30.example", zone.ModeCNAME, "zeta")) // another's does not count
+	f.mustApply(newAddDomain(testID(30), "send.customer30.example", zone.ModeCNAME, "zeta")) // not counted against acme
 	checkQuotaExceeded(4, "3", "2")
 
 	f.mustApply(setMaxDomains("acme", 4))
 	withActor("own").mustApply(newNumberedDomain(4))
 	checkQuotaExceeded(5, "4", "4")
 
-	// One that leaves counts until it is gone.
+	// A domain that is scheduled for deletion counts until it expires.
 	withActor("own").mustApply(DeleteDomain{ID: testID(1)})
 	checkQuotaExceeded(5, "4", "4")
 	withActor("own").mustApply(RestoreDomain{ID: testID(1)})
@@ -55,7 +55,7 @@ func TestDomainQuotaAppliesToTenantTokens(t *testing.T) {
 	withActor("own").mustApply(newNumberedDomain(5))
 	checkQuotaExceeded(6, "4", "4")
 
-	// A bound below what it has takes nothing away.
+	// Lowering the quota below the current count removes no domains.
 	f.mustApply(setMaxDomains("acme", 1))
 	checkQuotaExceeded(6, "4", "1")
 	if tenant, _ := f.st.Accounts().Tenant("acme"); tenant.DomainCount != 4 || tenant.DomainLimit() != 1 {
@@ -64,8 +64,8 @@ func TestDomainQuotaAppliesToTenantTokens(t *testing.T) {
 	f.checkInvariants()
 }
 
-// deep is a record under a name of so many labels that it fills a zone with the names
-// above it: a few hundred bytes that nodes hold as ten thousand.
+// deepRRset returns an RRset whose owner has over 100 labels. Its empty non-terminals make a record
+// of a few hundred bytes take about 10 kB of memory.
 func deepRRset(label, domain string) zone.RRset {
 	return mustRRset(label+strings.Repeat(".x", 100)+"."+domain, zone.TypeA, 300, "192.0.2.1")
 }
@@ -113,13 +113,13 @@ func TestMemoryQuotaAppliesToTenantTokens(t *testing.T) {
 	if size() != int(limit) {
 		t.Errorf("refusals made it %d bytes", size())
 	}
-	withActor("own").mustApply(newAddDomain(testID(3), "send3.customer.test", zone.ModeCNAME, "acme")) // a usual one has room
+	withActor("own").mustApply(newAddDomain(testID(3), "send3.customer.test", zone.ModeCNAME, "acme")) // an ordinary domain is still accepted
 	for _, c := range growing {
 		withActor("admin-1").mustApply(c)
 	}
 	f.checkInvariants()
 
-	// What takes away is never refused, and what was taken counts no more.
+	// Removals are accepted even over the quota, and they release their bytes.
 	removeAll := SetRecords{Domain: testID(1)}
 	for _, s := range f.domain(testID(1)).Records {
 		removeAll.Sets = append(removeAll.Sets, zone.RRset{Owner: s.Owner, Type: s.Type})
@@ -134,7 +134,7 @@ func TestMemoryQuotaAppliesToTenantTokens(t *testing.T) {
 	f.checkInvariants()
 }
 
-// established makes a tenant one that has proven names of many customers.
+// markEstablished records that the tenant has verified names under many registered domains.
 func (w *writer) markEstablished(tenant string) {
 	for n := range 3000 {
 		w.accounts.AddRegisteredDomain(tenant, mustName(fmt.Sprintf("customer%d.example", n)))

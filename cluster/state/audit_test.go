@@ -17,7 +17,7 @@ import (
 	"authd/zone"
 )
 
-// entries are the changes that a machine remembers.
+// allEvents returns all events in the audit log of st.
 func allEvents(st State) []*audit.Event { return slices.Collect(st.AuditLog().EventsAfter(0)) }
 
 func TestChangeEmitsAuditEvent(t *testing.T) {
@@ -50,7 +50,8 @@ func TestRejectionsAndNoOpsEmitNoEvents(t *testing.T) {
 	}
 }
 
-// told are the events of a domain after some change, as "type data".
+// eventsAfter returns the domain's events with a sequence number above after, each formatted as
+// "type data".
 func (f *fixture) eventsAfter(id ID, after uint64) (list []string) {
 	for e := range f.st.AuditLog().EventsOfDomain(id.String()) {
 		if e.Seq > after {
@@ -92,7 +93,8 @@ func TestRemovalEventNamesDomain(t *testing.T) {
 	}
 }
 
-// Whose a change is says which tenant reads of it, also where what it was about is gone.
+// An event's Tenant field determines who may read it, so it must be set even if the event's subject
+// no longer exists.
 func TestTokenEventsBelongToTokensTenant(t *testing.T) {
 	for scope, tenant := range map[accounts.Scope]string{"tenant:acme": "acme", accounts.ScopeSigner: ""} {
 		f := newFixture(t)
@@ -171,7 +173,7 @@ func BenchmarkApplyWithAudit(b *testing.B) {
 	}
 }
 
-// The changes of one domain are those, and not the ones that merely name it.
+// EventsOfDomain must not return events of other domains whose text contains the domain's ID.
 func TestEventsOfDomainIgnoresMentions(t *testing.T) {
 	f := newVerifyingFixture(t)
 	f.addDelegated(1, "send.customer1.example", "acme")

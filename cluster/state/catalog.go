@@ -9,10 +9,10 @@ import (
 	"authd/zone"
 )
 
-// Some secondaries copy the delegated zones too. Which ones there are, a catalog zone says (RFC 9432). So zones of new
-// customers appear at the secondary by themselves, and those of customers who left disappear.
+// Secondaries that serve the delegated zones learn of them from a catalog zone (RFC 9432), so they
+// add and remove customers' zones automatically.
 
-// CatalogRecords walks all records of the catalog but its SOA record.
+// CatalogRecords iterates over all RRsets of the catalog zone except its SOA.
 func (st State) CatalogRecords() iter.Seq[zone.RRset] {
 	return func(yield func(zone.RRset) bool) {
 		for _, s := range zone.CatalogBaseRecords() {
@@ -27,14 +27,16 @@ func (st State) CatalogRecords() iter.Seq[zone.RRset] {
 	}
 }
 
-// memberRecord is a zone's record in the catalog. Its label follows from the zone's name. With another label,
-// secondaries would drop the zone and copy it anew, for example when another tenant gets it.
+// memberRecord returns the catalog's record for the zone apex. Its label depends only on the name,
+// because a new label would make secondaries drop the zone and transfer it again, for example when
+// another tenant takes it over.
 func memberRecord(apex zone.Name) zone.RRset {
 	hash := hash16(string(apex))
 	return zone.CatalogMember(hex.EncodeToString(hash[:]), apex)
 }
 
-// CatalogChanges says which records turn the catalog of an older machine into this one's; false: send all of it.
+// CatalogChanges returns the records that were removed from and added to the catalog zone since
+// old, for IXFR. It reports false if the whole zone should be sent instead.
 func (st State) CatalogChanges(old State) (removed, added []zone.RRset, ok bool) {
 	cur, prev := st.tables(), old.tables()
 	ids, ok := changedDomains(cur, prev)
@@ -53,13 +55,15 @@ func (st State) CatalogChanges(old State) (removed, added []zone.RRset, ok bool)
 	return prevRecords.without(curRecords), curRecords.without(prevRecords), true
 }
 
-// DelegatedZone is a delegated zone as it is answered; ok is false if there is none of this name.
+// DelegatedZone returns the records of the delegated zone apex as they are served. It reports false
+// if there is no such zone.
 func (st State) DelegatedZone(apex zone.Name) (soa zone.RRset, records []zone.RRset, ok bool) {
 	for _, d := range st.DomainsNamed(apex) {
 		if d.Answers.Zone() != apex {
 			continue
 		}
-		for _, s := range st.ServedRRsets(d) { // its names in platform zones are among them
+		for _, s := range st.ServedRRsets(d) {
+			// The list also has the domain's names in the platform zones, which are filtered out.
 			switch {
 			case s.Owner == apex && s.Type == zone.TypeSOA:
 				soa, ok = s, true
@@ -72,11 +76,12 @@ func (st State) DelegatedZone(apex zone.Name) (soa zone.RRset, records []zone.RR
 	return soa, nil, false
 }
 
-// DelegatedSince lists the delegated zones that changed since an older machine.
+// DelegatedZonesChangedSince returns the delegated zones that have changed since old, with their
+// new serials.
 func (st State) DelegatedZonesChangedSince(old State) (list []platform.ZoneSerial) {
 	cur, prev := st.tables(), old.tables()
-	pools := make(map[uint32]*platform.Pool) // by number
-	raised := make(map[uint32]bool)          // pools whose serial, which is a part of all its domains' serials, changed
+	pools := make(map[uint32]*platform.Pool) // by pool number
+	raised := make(map[uint32]bool)          // pools whose serial changed, and with it those of all their zones
 	for p := range cur.platformConfig.Pools() {
 		pools[p.Number] = p
 		if before, ok := prev.platformConfig.Pool(p.ID); ok && before.Serial != p.Serial {
@@ -99,9 +104,10 @@ func (st State) DelegatedZonesChangedSince(old State) (list []platform.ZoneSeria
 	return list
 }
 
-// copiedFirst has the keys of a delegated domain wait for secondaries, if they were published at a time or later. A
-// secondary that has not copied the zone yet may say that they don't exist: it has the zone as it was before, or the one
-// above it.
+// awaitSecondaries returns ring with the keys published at or after since marked as awaiting a
+// propagation check, if d is delegated and secondaries serve delegated zones. A secondary that has
+// not transferred the zone yet may deny those keys, because it has an older version or only the
+// parent zone.
 func (t *tables) awaitSecondaries(d *Domain, ring keys.Ring, since int64) keys.Ring {
 	if d.Mode != zone.ModeDelegated || !t.platformConfig.HasDelegatedSecondary() {
 		return ring

@@ -31,7 +31,7 @@ func catalogData(st State) recordSet {
 	return all
 }
 
-// delegatedOf are all delegated zones by apex.
+// delegatedZoneData returns the records of all delegated zones, by apex.
 func delegatedZoneData(st State) map[zone.Name]recordSet {
 	all := make(map[zone.Name]recordSet)
 	for d := range st.Domains(ID{}) {
@@ -48,8 +48,9 @@ func delegatedZoneData(st State) map[zone.Name]recordSet {
 	return all
 }
 
-// checkDelegated holds the catalog and the delegated zones to the rules after one log entry: what changed has a later
-// serial, and is among the changes that secondaries are told of.
+// checkDelegatedZoneChanges checks the catalog and the delegated zones after one log entry. Every
+// zone that changed must have a higher serial and be among the zones of which secondaries are
+// notified.
 func checkDelegatedZoneChanges(t fataler, before, after State) {
 	t.Helper()
 	oldCatalog, newCatalog := catalogData(before), catalogData(after)
@@ -60,7 +61,8 @@ func checkDelegatedZoneChanges(t fataler, before, after State) {
 		t.Fatalf("the catalog's serial rose by %d; changed: %t", increase, !maps.Equal(oldCatalog, newCatalog))
 	}
 	if before.PlatformConfig().CatalogSerial() == 0 {
-		return // nobody copies these zones yet, and whoever begins to copies all of them
+		// No secondary served these zones before, and a new one transfers all of them.
+		return
 	}
 	notified := make(map[zone.Name]uint32)
 	for _, z := range after.DelegatedZonesChangedSince(before) {
@@ -117,8 +119,8 @@ func TestSecondaryServesDelegatedZonesViaCatalog(t *testing.T) {
 	}
 }
 
-// A secondary that has not copied a zone yet may say that a name in it doesn't exist: it has the zone above it, or the zone
-// as another tenant had it.
+// A secondary that has not transferred a zone yet may answer NXDOMAIN for the key, because it
+// serves the parent zone or a former tenant's version of the zone.
 func TestFirstDelegatedKeyWaitsForSecondaries(t *testing.T) {
 	f := newVerifyingFixture(t)
 	addDelegatedSecondary(f)
@@ -132,9 +134,9 @@ func TestFirstDelegatedKeyWaitsForSecondaries(t *testing.T) {
 		if numActive(id) != 0 {
 			t.Errorf("%s: a key signs, and no secondary was asked for it", when)
 		}
-		f.advanceClock(1) // what the servers said before does not count
+		f.advanceClock(1) // earlier confirmations do not count
 		f.confirmKeys(id)
-		f.advanceClock(keys.UniquePublishInterval) // a second key waits for caches
+		f.advanceClock(keys.UniquePublishInterval) // a replacement key must wait for caches
 		f.runDueBatch()
 		if numActive(id) != 1 {
 			t.Errorf("%s: all answer, and %d keys sign", when, numActive(id))
@@ -156,7 +158,7 @@ func TestFirstDelegatedKeyWaitsForSecondaries(t *testing.T) {
 	checkStartsSigning(first, "it is back")
 }
 
-// Somebody else had the zone meanwhile, and mail servers still have the key.
+// Another tenant owned the zone in the meantime, and signers may still have the old key.
 func TestRegainedZoneRevokesFormerKey(t *testing.T) {
 	f := newVerifyingFixture(t)
 	id, other := testID(1), testID(2)
@@ -193,7 +195,8 @@ func TestRegainedZoneRevokesFormerKey(t *testing.T) {
 	checkStateInvariants(t, f.st)
 }
 
-// The leader may have asked the servers for a key just before the customer delegated: no zone had it then.
+// The leader may have checked a key's propagation just before the customer delegated the zone, when
+// no server was serving it.
 func TestConfirmationBeforeDelegationIsStale(t *testing.T) {
 	f := newVerifyingFixture(t)
 	addDelegatedSecondary(f)
@@ -235,11 +238,12 @@ func TestRestoreAdvancesDelegatedZoneSerials(t *testing.T) {
 }
 
 func soaSerial(soa zone.RRset) uint32 {
-	const fixedFieldsLen = 20 // octets behind the names
+	const fixedFieldsLen = 20 // bytes after MNAME and RNAME
 	return binary.BigEndian.Uint32(soa.Data[0][len(soa.Data[0])-fixedFieldsLen:])
 }
 
-// A secondary copies each zone again whose serial rises. So that of a pool's zones rises only with what DNS answers.
+// A secondary transfers every zone whose serial rises, so a pool change may raise serials only if
+// it changes DNS answers.
 func TestPoolChangeAdvancesSerialsOnlyIfVisible(t *testing.T) {
 	f := newFixture(t)
 	s := testPoolSpec()

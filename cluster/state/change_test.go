@@ -10,12 +10,12 @@ import (
 	"authd/zone"
 )
 
-// fleet is a machine with its published tree, changed as a node changes them.
+// A publishedState is a State and its DNS index, updated together as on a node.
 type publishedState struct {
 	testing.TB
 	st         State
 	index      *zone.Index
-	lastDomain uint64 // number of the last domain
+	lastDomain uint64 // number of the most recently added domain
 }
 
 func newPublishedState(t testing.TB, domains int) *publishedState {
@@ -35,7 +35,7 @@ func newPublishedState(t testing.TB, domains int) *publishedState {
 	return p
 }
 
-// claim is the next domain, every tenth a zone of its own.
+// nextDomain returns a command that adds a new domain. Every tenth domain is delegated.
 func (p *publishedState) nextDomain() AddDomain {
 	p.lastDomain++
 	mode := zone.ModeCNAME
@@ -45,7 +45,7 @@ func (p *publishedState) nextDomain() AddDomain {
 	return newAddDomain(testID(p.lastDomain), fmt.Sprintf("send.customer-%09d.test", p.lastDomain), mode, "acme")
 }
 
-// apply applies commands as one batch and publishes what came of it.
+// apply applies the commands as one batch and publishes the result to the index.
 func (p *publishedState) apply(commands ...Command) {
 	p.Helper()
 	entries := make([]Entry, len(commands))
@@ -64,10 +64,10 @@ func (p *publishedState) apply(commands ...Command) {
 	p.st = next
 }
 
-// work is what changes cost: bytes allocated, and how often.
+// allocStats is the average cost of a change: bytes allocated and number of allocations.
 type allocStats struct{ bytes, allocs float64 }
 
-// measure counts the work of one command each.
+// measure applies the commands one at a time and returns their average cost.
 func (p *publishedState) measure(commands []Command) allocStats {
 	p.Helper()
 	var before, after runtime.MemStats
@@ -80,18 +80,18 @@ func (p *publishedState) measure(commands []Command) allocStats {
 	return allocStats{float64(after.TotalAlloc-before.TotalAlloc) / n, float64(after.Mallocs-before.Mallocs) / n}
 }
 
-// What a change may cost in a fleet of 100,000 domains, as multiples of what it
-// costs in one of ten. What grows is the paths of the tables, a node of 176 bytes
-// for every factor of eleven, and the shards of the index, which with a million
-// domains have twenty branches. Measured in 2026: up to 1.12 times the bytes and
-// 1.07 times the allocations with 100,000, 1.24 and 1.12 with a million, where
-// removing is the most. What grows with the fleet itself would be 10,000 times.
+// The ratios limit the cost of a change with 100,000 domains, relative to its cost with ten. Two
+// things grow: the copied path in each table (one 176-byte node per factor of eleven), and the
+// index shards (about twenty entries each with a million domains). In 2026, the worst case,
+// removal, took 1.12 times the bytes and 1.07 times the allocations with 100,000 domains, and 1.24
+// and 1.12 times with a million. A cost proportional to the number of domains would have a ratio of
+// 10,000.
 const (
 	smallDomainCount = 10
 	largeDomainCount = 100_000
 	maxBytesRatio    = 1.15
 	maxAllocsRatio   = 1.1
-	changesPerKind   = 200 // changes of each kind
+	changesPerKind   = 200
 )
 
 func TestChangeCostIndependentOfDomainCount(t *testing.T) {
@@ -101,7 +101,8 @@ func TestChangeCostIndependentOfDomainCount(t *testing.T) {
 	compareChangeCosts(t, largeDomainCount, maxBytesRatio, maxAllocsRatio)
 }
 
-// compareChanges holds changes in a large fleet to what they cost in a small one.
+// compareChangeCosts checks that changes to a state with many domains cost at most the given
+// multiples of their cost in a small state.
 func compareChangeCosts(t *testing.T, domains int, maxBytesRatio, maxAllocsRatio float64) {
 	kinds := [...]string{"add", "rotate", "remove", "pool"}
 	small, large := measureChangeCosts(t, smallDomainCount), measureChangeCosts(t, domains)
@@ -116,8 +117,8 @@ func compareChangeCosts(t *testing.T, domains int, maxBytesRatio, maxAllocsRatio
 	}
 }
 
-// changeWork measures adding a domain, a step of its rotation, removing it, and
-// changing what a pool says of all.
+// measureChangeCosts returns the costs of adding a domain, applying a key step, removing a domain,
+// and changing the pool of all domains.
 func measureChangeCosts(t *testing.T, domains int) [4]allocStats {
 	p := newPublishedState(t, domains)
 	var add, rotate, remove, pool []Command

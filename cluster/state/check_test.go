@@ -12,13 +12,14 @@ import (
 	"authd/zone"
 )
 
-// checkIndexes compares what the machine keeps with what follows from its snapshot,
-// and the index of queries with one filled anew.
+// checkInvariants calls checkStateInvariants on the fixture's state.
 func (f *fixture) checkInvariants() {
 	f.t.Helper()
 	checkStateInvariants(f.t, f.st)
 }
 
+// checkStateInvariants checks that st survives a snapshot round trip, and that its incrementally
+// maintained indexes and counters equal those recomputed from its objects.
 func checkStateInvariants(t fataler, st State) {
 	t.Helper()
 	written := mustSnapshot(t, st)
@@ -46,7 +47,8 @@ func checkStateInvariants(t fataler, st State) {
 	checkSigningDomains(t, st)
 }
 
-// checkSigners finds out by the rules, for the names of all domains and those around them, who signs.
+// checkSigningDomains compares SigningDomainFor with an oracle, for every sender and every name at,
+// above and directly below a domain.
 func checkSigningDomains(t fataler, st State) {
 	t.Helper()
 	var all []*Domain
@@ -81,9 +83,9 @@ func idOrNone(d *Domain) string {
 	return d.ID.String()
 }
 
-// signerByTheRules is SignerFor without an index.
+// signingDomainByScan is the oracle for [State.SigningDomainFor]. It uses no index.
 func signingDomainByScan(st State, all []*Domain, from zone.Name, s Sender) (best *Domain, reason UnsignedReason) {
-	var above, below []*Domain // the domains of the senders that sign for the name
+	var above, below []*Domain // the sender's domains that can sign for from
 	suspended, suspendedBelow := false, false
 	for _, d := range all {
 		if !s.AnyTenant && s.Tenant != d.Tenant {
@@ -124,7 +126,8 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name, s Sender) (bes
 	return nil, reason
 }
 
-// rankOf has the smallest first: a key that receivers find, the closest name, verified first.
+// signingRank returns a sort key for choosing among signing domains. It prefers a verifiable key,
+// then the closest name, then the earliest verification.
 func signingRank(d *Domain, from zone.Name) []int64 {
 	unverifiable, distance := int64(1), int64(d.Name.NumLabels()-from.NumLabels())
 	if d.IsVerifiable() {
@@ -133,8 +136,8 @@ func signingRank(d *Domain, from zone.Name) []int64 {
 	return []int64{unverifiable, max(distance, -distance), d.VerifiedAt}
 }
 
-// checkStates counts the domains in each state and those that wait for records, and lists the names
-// above domains that these sign for.
+// checkDomainStates checks each domain's timestamps against its state, and recomputes the counts
+// per state, the index of waiting domains and the index of signing scopes.
 func checkDomainStates(t fataler, st State) {
 	t.Helper()
 	var states [DomainLost + 1]int
@@ -197,7 +200,7 @@ func checkDomainStates(t fataler, st State) {
 	}
 }
 
-// compareMachines holds all that the second keeps to what the first does.
+// compareDerivedState checks that st and other have the same indexes, counters and DNS answers.
 func compareDerivedState(t fataler, st, other State) {
 	t.Helper()
 	a, b := st.tables(), other.tables()
@@ -219,7 +222,7 @@ func compareDerivedState(t fataler, st, other State) {
 	}
 }
 
-// checkRotations counts again what rotations say of their domains.
+// checkRotationCounts recomputes the counters of each bulk rotation from the domains.
 func checkRotationCounts(t fataler, st State) {
 	t.Helper()
 	waiting, refilling, needsRecord := map[uint32]uint32{}, map[uint32]uint32{}, map[uint32]uint32{}
@@ -245,7 +248,8 @@ func checkRotationCounts(t fataler, st State) {
 		if r.Started != r.Waiting+r.Switched+r.Skipped+r.Dropped {
 			t.Fatalf("rotation %d began with %d domains, but %d wait, %d switched, %d were skipped, %d dropped", r.Number, r.Started, r.Waiting, r.Switched, r.Skipped, r.Dropped)
 		}
-		// A planned rotation ends without the domains that wait for their customers: see Rotation.Held.
+		// Only a planned rotation may finish while domains wait for their customers. See
+		// [BulkRotation.BlockingCount].
 		if r.State == RotationDone && r.Emergency && r.Waiting > 0 && !r.RollingBack {
 			t.Fatalf("emergency %d is done, but %d domains wait", r.Number, r.Waiting)
 		}
@@ -261,7 +265,7 @@ func dumpTable[K ~string | ~uint32, V any](m *cow.Table[K, V]) string {
 	return b.String()
 }
 
-// dump lists the pairs of hash and domain.
+// dump returns the index's pairs of key hash and domain ID, sorted, in hexadecimal.
 func (x *publicKeyIndex) dump() string {
 	var list []string
 	x.shards.Scan(func(number uint32, shard string) bool {
@@ -316,7 +320,8 @@ func dumpUsageCounts(t *tables) string {
 
 func buildIndex(st State) *zone.Index { return st.BuildIndex() }
 
-// checkOwners holds the namespace to its rule: every subtree has one owner.
+// checkZoneOwners checks that each zone has one owner, and that nested zones belong to the same
+// tenant.
 func checkZoneOwners(t fataler, st State) {
 	t.Helper()
 	type owned struct {
@@ -342,7 +347,7 @@ func checkZoneOwners(t fataler, st State) {
 	}
 }
 
-// SignsFor says whether the domain may sign a message From: a name, by the customer's DNS.
+// SignsFor reports whether the customer's DNS allows d to sign mail with the given From domain.
 func (d *Domain) SignsFor(from zone.Name) bool {
 	return from.In(d.Name) || d.Name.In(from) && from.In(d.SigningScope())
 }

@@ -9,24 +9,25 @@ import (
 	"authd/zone"
 )
 
-// codec writes a domain's record, or reads one. Each method does both, with the value that its argument points at. So
-// a record has one list of fields, Domain.fields, and what is written is what is read.
+// A codec encodes or decodes a stored domain. Each method either writes the value that its argument
+// points to, or reads into it. That way [Domain] needs only one list of fields, and the two
+// directions cannot disagree.
 //
-// After the first failure it reads zero values; err says so at the end.
+// After the first error, a decoding codec reads zero values, and err holds the error.
 type codec struct {
 	decoding bool
-	out      []byte // what was written
-	in       string // what is still to be read; texts alias it
+	out      []byte // encoded output
+	in       string // remaining input; decoded strings alias it
 	err      error
-	// version is that of the record: see recordVersion.
+	// version is the format version of the record. See domainFormatVersion.
 	version byte
-	// id is that of the domain, and tables has the platform zones when reading: names that follow from both are not
-	// stored.
+	// Generated names are not stored. They are derived from id, the domain's ID, and when decoding
+	// from the platform zones in tables.
 	id     idLabel
 	tables *tables
 }
 
-// maxMetaItems bounds counts read from a snapshot before anything is allocated.
+// maxCodecListLen limits a decoded list length before anything is allocated.
 const maxCodecListLen = 1 << 16
 
 func newDecoder(s string) codec { return codec{decoding: true, in: s} }
@@ -93,7 +94,8 @@ func (c *codec) string(v *string) {
 	}
 }
 
-// count gives the length of a list that is written, or of one that follows. Each element takes at least one byte.
+// count encodes length, or decodes a list length, and returns it. Decoding fails if the remaining
+// input has less than one byte for each element.
 func (c *codec) count(length int) int {
 	if !c.decoding {
 		c.out = binary.AppendUvarint(c.out, uint64(length))
@@ -107,7 +109,8 @@ func (c *codec) count(length int) int {
 	return int(n)
 }
 
-// sized gives the elements of a list to write, or makes those to read.
+// codeSliceLen encodes the length of *list, or decodes it and allocates the slice. It returns the
+// slice, whose elements the caller then encodes or decodes.
 func codeSliceLen[T any](c *codec, list *[]T) []T {
 	if n := c.count(len(*list)); c.decoding && n > 0 {
 		*list = make([]T, n)
@@ -115,7 +118,7 @@ func codeSliceLen[T any](c *codec, list *[]T) []T {
 	return *list
 }
 
-// labels are in order of their names.
+// labels encodes or decodes a map of labels, sorted by key.
 func (c *codec) labels(m *map[string]string) {
 	var names []string
 	if !c.decoding && len(*m) > 0 {
@@ -157,7 +160,7 @@ func (c *codec) rrsets(sets *[]zone.RRset) {
 	}
 }
 
-// uvarint reads one number. Most are short: for them, no other function is called.
+// uvarint decodes an unsigned varint, with a fast path for a single byte.
 func (c *codec) uvarint() uint64 {
 	if c.in != "" && c.in[0] < 0x80 {
 		v := c.in[0]
@@ -167,7 +170,7 @@ func (c *codec) uvarint() uint64 {
 	return c.longUvarint()
 }
 
-// longUvarint reads any number; only its shortest form is accepted.
+// longUvarint decodes an unsigned varint of any length. It accepts only the shortest encoding.
 func (c *codec) longUvarint() uint64 {
 	var v uint64
 	for i := 0; i < len(c.in) && i < binary.MaxVarintLen64; i++ {
@@ -185,7 +188,7 @@ func (c *codec) longUvarint() uint64 {
 	return 0
 }
 
-// next reads a text, which aliases the input.
+// readString decodes a length-prefixed string. The result aliases the input.
 func (c *codec) readString() string {
 	n := c.uvarint()
 	if n > uint64(len(c.in)) {

@@ -6,45 +6,47 @@ import (
 	"authd/zone"
 )
 
-// Command is one change. The set is closed: each type below implements it.
+// A Command is a change to the state. Only the types in this package's command table can be
+// applied.
 type Command interface {
 	Code() apply.Code
 }
 
-// Entry is a command with what its proposer stamped on it.
+// An Entry is a command together with the metadata that its proposer adds.
 type Entry struct {
-	At          int64  // proposer's clock, seconds since 1970; machine time only moves forward
-	Actor       string // token id, "rotator", "dev", …
+	At          int64  // proposer's clock in Unix seconds; the state's time never decreases
+	Actor       string // token ID, or a name such as "rotator"
 	ActorKind   ActorKind
-	Source      string // client address, where there is one
+	Source      string // client address, if any
 	Reason      string
-	Idempotency Idempotency // of a caller who may ask again; zero: none
+	Idempotency Idempotency // zero if the request has no idempotency key
 	If          Condition
-	Undo        []byte // the request that undoes it, for the event: a JSON object; nil: there is none
+	Undo        []byte // JSON of the request that undoes the command, for its event; may be nil
 	Command     Command
 
-	body []byte // Command encoded; nil: not yet
+	body []byte // cached encoding of Command, or nil
 }
 
-// An ActorKind says how the actor of an entry was authenticated. The values are stored in the log.
+// An ActorKind identifies how the actor of an entry was authenticated. The values are stored in the
+// log.
 type ActorKind uint8
 
 const (
 	ActorNode      ActorKind = 0 // authd itself, or an operator on a node's local socket
 	ActorToken     ActorKind = 1 // the access token whose ID is Entry.Actor
-	ActorSetupLink ActorKind = 2 // the holder of a set-up link
+	ActorSetupLink ActorKind = 2 // the holder of a setup link
 )
 
-// SetSettings replaces the settings. ClusterID can be set once.
+// SetSettings is the command that updates the cluster's settings. ClusterID can be set only once.
 type SetSettings struct {
 	Settings Settings `cbor:"1,keyasint"`
-	// Was are the settings that Settings were made of: see apply.Merge.
+	// Base is the version that the client edited to produce Settings. See [apply.Merge].
 	Base *Settings `cbor:"2,keyasint,omitempty"`
 }
 
 func (SetSettings) Code() apply.Code { return 1 }
 
-// AddDomain claims a name for a tenant.
+// AddDomain is the command that creates a tenant's claim to a name.
 type AddDomain struct {
 	ID               ID                `cbor:"1,keyasint"`
 	Name             zone.Name         `cbor:"2,keyasint"`
@@ -53,37 +55,39 @@ type AddDomain struct {
 	Pool             string            `cbor:"5,keyasint"`
 	Labels           map[string]string `cbor:"6,keyasint"`
 	DMARC            string            `cbor:"8,keyasint"`
-	RegisteredDomain zone.Name         `cbor:"9,keyasint"` // by the proposer's public suffix list
-	// Suffix: the name is itself a public suffix; refused without Override.
+	RegisteredDomain zone.Name         `cbor:"9,keyasint"` // according to the proposer's public suffix list
+	// IsPublicSuffix is set if Name is itself a public suffix, which requires OverrideSuffixCheck.
 	IsPublicSuffix      bool `cbor:"10,keyasint"`
-	OverrideSuffixCheck bool `cbor:"11,keyasint"` // admin: allow the registrable domain itself
-	// Bound are existing owner names of platform zones to use as targets instead
-	// of generated ones (CNAME mode, admin); empty fields are generated.
+	OverrideSuffixCheck bool `cbor:"11,keyasint"` // an admin allows a public suffix, or delegating a registered domain
+	// BoundTargets lists existing names in the platform zones that an admin chose as the targets of
+	// a domain in CNAME mode. Empty fields get generated names.
 	BoundTargets BoundTargets `cbor:"12,keyasint"`
-	// Active has one key an algorithm, or none at all: then they are made later. Standby has at
-	// most one an algorithm. In mode cname, all are standbys until a DNS check finds the record of one.
+	// Active has one key for each algorithm, or is empty if the keys are to be generated later.
+	// Standby has at most one for each algorithm. In CNAME mode, all are standbys until a DNS check
+	// finds the record of one.
 	Active  []keys.Material `cbor:"13,keyasint"`
 	Standby []keys.Material `cbor:"14,keyasint"`
-	// Names are what the customer calls the names that lead here (mode cname); what is empty is
-	// chosen.
+	// Names are the owner names of the customer's records in CNAME mode. Empty fields get defaults.
 	Names CustomerNames `cbor:"15,keyasint,omitempty"`
-	// Live: an admin states that the customer's DNS leads here already, to the first key. So the
-	// domain is verified until a DNS check says otherwise. SignsUpTo is how far it signs above its name.
+	// AlreadyInUse is an admin's assertion that the customer's DNS already has the record of the
+	// active key. The domain is then verified until a DNS check shows otherwise, and signs for
+	// names up to SigningScope.
 	AlreadyInUse bool      `cbor:"16,keyasint,omitempty"`
 	SigningScope zone.Name `cbor:"17,keyasint,omitempty"`
-	// Sender is Domain.Sender: authd itself adds such a domain.
+	// SendingTenant is set only for a [FallbackDomain], which authd adds itself.
 	SendingTenant string `cbor:"18,keyasint,omitempty"`
-	// Paid is Domain.Paid, by the same list as Registrable.
+	// PaidDomain sets [Domain.PaidDomain]. It comes from the same list as RegisteredDomain.
 	PaidDomain zone.Name `cbor:"19,keyasint,omitempty"`
-	// Copied are names with the ID that the customer's DNS points to already, since before a loss of all data. The domain
-	// gets them, in place of those that the platform zones and name servers of today would give it.
+	// ExistingTargets lists names containing ID to which the customer's DNS already points, when a
+	// domain is recovered after all data was lost. The domain gets these names instead of those
+	// that the current platform zones and name servers would yield.
 	ExistingTargets []zone.Name `cbor:"20,keyasint,omitempty"`
 }
 
 func (AddDomain) Code() apply.Code { return 37 }
 
-// BoundTargets are owner names chosen by an admin. Keys has two or three names an
-// algorithm, in slot order, or none.
+// BoundTargets lists existing names that an admin chose as a domain's CNAME targets. Keys is empty,
+// or has two or three names for each algorithm, in slot order.
 type BoundTargets struct {
 	Keys     []zone.Name `cbor:"1,keyasint"`
 	Bounce   zone.Name   `cbor:"2,keyasint"`
@@ -91,49 +95,52 @@ type BoundTargets struct {
 	DMARC    zone.Name   `cbor:"4,keyasint"`
 }
 
-// PatchDomain changes what is not nil.
+// PatchDomain is the command that updates a domain. Nil fields are left unchanged.
 type PatchDomain struct {
 	ID     ID                 `cbor:"1,keyasint"`
 	Pool   *string            `cbor:"2,keyasint"`
 	Labels *map[string]string `cbor:"3,keyasint"`
 	DMARC  *string            `cbor:"4,keyasint"`
-	// SignsUpTo lowers the highest name that the domain signs for. Empty: as high as the
-	// customer's DNS allows.
+	// SigningScope limits the highest name for which the domain signs. An empty name removes the
+	// limit, so that only the customer's DNS decides.
 	SigningScope *zone.Name `cbor:"6,keyasint"`
-	// Names replaces the customer's names, until the domain is first verified.
+	// Names replaces the owner names of the customer's records. It is rejected once the domain has
+	// been verified.
 	Names *CustomerNames `cbor:"7,keyasint"`
 }
 
 func (PatchDomain) Code() apply.Code { return 38 }
 
-// NoteDNSCheck says what a DNS check found. The leader proposes it if it changes
-// something (Domain.DNSCheckChanges).
+// RecordDNSCheck is the command that stores the result of a check of a customer's DNS. The leader
+// proposes it only if [Domain.IsChangedByCheck] reports true.
 type RecordDNSCheck struct {
 	ID ID `cbor:"1,keyasint"`
-	// Records are as Domain.Seen has them. Unknown ones leave what was known.
+	// Records corresponds to [Domain.Observed]. A record with StatusUnknown keeps the previous
+	// observation.
 	Records []ObservedRecord `cbor:"2,keyasint"`
-	Servers []string         `cbor:"3,keyasint,omitempty"` // who was asked, for the event
-	// Reach is how many labels the highest name has that the customer's DNS lets the domain sign
-	// for; 0: the DNS check does not say.
+	Servers []string         `cbor:"3,keyasint,omitempty"` // the servers that were queried, for the event
+	// ScopeLabels is the number of labels in the highest name for which the customer's DNS lets the
+	// domain sign, or 0 if the check did not determine it.
 	ScopeLabels uint8 `cbor:"4,keyasint,omitempty"`
-	// Elsewhere: all records that can prove the domain point to another tenant's domain here, and
-	// not through a wildcard.
+	// PointsToOtherTenant is set if all records that could verify the domain point to another
+	// tenant's domain in this cluster, and not through a wildcard.
 	PointsToOtherTenant bool `cbor:"5,keyasint,omitempty"`
-	// SilentSince is since when nobody can be asked about the domain, while others at the same DNS host
-	// answer, in seconds since 1970; 0: the DNS check does not say.
+	// UnreachableSince is when the domain's name servers stopped answering while other domains at
+	// the same DNS provider still resolved, in Unix seconds. It is 0 if the check did not determine
+	// that.
 	UnreachableSince int64 `cbor:"6,keyasint,omitempty"`
-	// Mistake says whether the customer has to change something that they did.
+	// Misconfiguration indicates whether the customer has added a record incorrectly.
 	Misconfiguration Misconfiguration `cbor:"7,keyasint,omitempty"`
-	// Denied is for how many seconds caches may deny names that are new in the customer's zone: see Domain.Denied. 0: the
-	// check does not say, or they don't.
+	// AggressiveNSECTTL updates [Domain.AggressiveNSECTTL], unless it is 0.
 	AggressiveNSECTTL uint32 `cbor:"8,keyasint,omitempty"`
-	// Zone is how many labels the name of the DNS zone has in which the customer adds the records; 0: nothing new.
+	// ZoneLabels updates [Domain.ZoneLabels], unless it is 0.
 	ZoneLabels uint8 `cbor:"9,keyasint,omitempty"`
 }
 
 func (RecordDNSCheck) Code() apply.Code { return 39 }
 
-// MoveDomain gives a domain to another tenant. Its ID and names stay, and all its grants end.
+// TransferDomain is the command that moves a domain to another tenant. The domain keeps its ID and
+// names, and all its grants end.
 type TransferDomain struct {
 	ID     ID     `cbor:"1,keyasint"`
 	Tenant string `cbor:"2,keyasint"`
@@ -141,24 +148,26 @@ type TransferDomain struct {
 
 func (TransferDomain) Code() apply.Code { return 40 }
 
-// AddLink tells of a new link to a domain's set-up page. The link itself is kept nowhere: nodes check it by
-// the key that signed it.
+// AddSetupLink is the command that logs the creation of a link to a domain's setup page. The link
+// itself is not stored; nodes verify its signature.
 type AddSetupLink struct {
-	Domain    ID    `cbor:"1,keyasint"`
-	ExpiresAt int64 `cbor:"2,keyasint"` // 0: after LinkLife, by the cluster's time. So a node's wrong clock can't make it fail
+	Domain ID `cbor:"1,keyasint"`
+	// Zero selects DefaultSetupLinkTTL from the cluster's time, which does not depend on the node's
+	// clock.
+	ExpiresAt int64 `cbor:"2,keyasint"`
 }
 
 func (AddSetupLink) Code() apply.Code { return 41 }
 
-// RevokeLinks ends all links to a domain's set-up page.
+// RevokeSetupLinks is the command that invalidates all existing links to a domain's setup page.
 type RevokeSetupLinks struct {
 	Domain ID `cbor:"1,keyasint"`
 }
 
 func (RevokeSetupLinks) Code() apply.Code { return 42 }
 
-// ChangeMode has a domain's customer add a delegation in place of CNAMEs, or CNAMEs in place of a
-// delegation, until the domain is first verified.
+// ChangeMode is the command that switches a domain between delegation and CNAME mode. It is
+// rejected once the domain has been verified.
 type ChangeMode struct {
 	Domain ID        `cbor:"1,keyasint"`
 	Mode   zone.Mode `cbor:"2,keyasint"`
@@ -166,7 +175,8 @@ type ChangeMode struct {
 
 func (ChangeMode) Code() apply.Code { return 43 }
 
-// LeaveDomain starts a domain's end; with Now (admin, reason) it ends at once.
+// DeleteDomain is the command that schedules a domain for deletion. With Immediate, which requires
+// a reason, it deletes the domain at once.
 type DeleteDomain struct {
 	ID        ID   `cbor:"1,keyasint"`
 	Immediate bool `cbor:"2,keyasint"`
@@ -174,8 +184,8 @@ type DeleteDomain struct {
 
 func (DeleteDomain) Code() apply.Code { return 44 }
 
-// RestoreDomain revives a leaving domain. Active has a fresh key for each
-// algorithm whose active key left the ring meanwhile.
+// RestoreDomain is the command that cancels a domain's scheduled deletion. Active has a new key for
+// each algorithm whose active key has been removed in the meantime.
 type RestoreDomain struct {
 	ID     ID              `cbor:"1,keyasint"`
 	Active []keys.Material `cbor:"2,keyasint"`
@@ -183,40 +193,42 @@ type RestoreDomain struct {
 
 func (RestoreDomain) Code() apply.Code { return 45 }
 
-// ExpireDomain ends a pending or leaving domain whose time has come.
+// ExpireDomain is the command that deletes a pending or deleting domain whose DeleteAt has passed.
 type ExpireDomain struct {
 	ID ID `cbor:"1,keyasint"`
 }
 
 func (ExpireDomain) Code() apply.Code { return 46 }
 
-// SetRecords changes the operator's records of the platform zone Apex or, if Apex is empty, the extra records of the
-// delegated domain Domain: all of it, or nothing.
+// SetRecords is the command that atomically changes the operator's records in the platform zone
+// Apex or, if Apex is empty, the extra records of the delegated domain Domain.
 type SetRecords struct {
 	Apex   zone.Name `cbor:"1,keyasint,omitempty"`
 	Domain ID        `cbor:"2,keyasint"`
-	// Sets are the records to set. Where one has no values, its records are removed.
+	// Sets lists the RRsets to store. An RRset without data is removed.
 	Sets    []zone.RRset `cbor:"3,keyasint"`
 	Replace ReplaceMode  `cbor:"4,keyasint,omitempty"`
-	Remove  [][]byte     `cbor:"5,keyasint,omitempty"` // of NoValues
+	Remove  [][]byte     `cbor:"5,keyasint,omitempty"` // values to remove with ReplaceListedValues
 }
 
-// Replaced is what SetRecords takes away for the records that it sets.
+// A ReplaceMode selects which existing records [SetRecords] removes.
 type ReplaceMode uint8
 
 const (
-	// SameType: the records of the same name and type.
+	// ReplaceSameType replaces the RRset with the same owner and type.
 	ReplaceSameType ReplaceMode = 0
-	// NoValues: none but those in Remove. The values of the only set are added to those that are there. Its TTL counts
-	// for all of them from then on (RFC 2181 section 5.2); 0 leaves it as it is.
+	// ReplaceListedValues removes only the values in SetRecords.Remove, and adds the values of the
+	// command's single RRset to the existing ones. A nonzero TTL then applies to the whole RRset
+	// (RFC 2181, section 5.2).
 	ReplaceListedValues ReplaceMode = 1
-	// AllOfName: all records of the name of the only set, so that addresses become a CNAME and the name is never without records.
+	// ReplaceAllTypes replaces all records at the owner of the command's single RRset. That turns
+	// addresses into a CNAME without the name ever being empty.
 	ReplaceAllTypes ReplaceMode = 2
 )
 
 func (SetRecords) Code() apply.Code { return 47 }
 
-// StepKey takes one step of a domain's ring that is due.
+// StepKey is the command that performs a scheduled step in the life cycle of a domain's keys.
 type StepKey struct {
 	Domain   ID             `cbor:"1,keyasint"`
 	Step     keys.Step      `cbor:"2,keyasint"`
@@ -225,8 +237,8 @@ type StepKey struct {
 
 func (StepKey) Code() apply.Code { return 48 }
 
-// RevokeKey answers a key with an empty p= at once. The active key is revoked
-// only where another of its algorithm can sign, unless Force.
+// RevokeKey is the command that revokes a key immediately, so that its record has an empty p= tag.
+// Unless Force is set, the active key is revoked only if another key of its algorithm can sign.
 type RevokeKey struct {
 	Domain   ID     `cbor:"1,keyasint"`
 	Selector string `cbor:"2,keyasint"`
@@ -235,37 +247,40 @@ type RevokeKey struct {
 
 func (RevokeKey) Code() apply.Code { return 49 }
 
-// RotateKeys has other keys sign for a domain, because somebody asked for it.
+// RotateKeys is the command that manually switches one domain to other keys.
 type RotateKeys struct {
 	Domain ID             `cbor:"1,keyasint"`
 	To     RotationTarget `cbor:"2,keyasint"`
-	// From is the selector that the caller named: only keys of its algorithm are replaced. Empty: those of each
-	// algorithm. If the whole store leaked and that key still signs, all are replaced too.
+	// FromSelector, if not empty, names the key to replace, and limits the rotation to that key's
+	// algorithm. The limit does not apply if StoreCompromised is set and the key is active.
 	FromSelector string `cbor:"3,keyasint"`
-	// Saw are the IDs of the keys that signed when the caller asked. A key that has been replaced since is not replaced
-	// again. Empty: whatever signs now is replaced.
+	// ExpectedKeys lists the IDs of the keys that were active when the client made the request. A
+	// key that has been replaced since is not replaced again. If it is empty, the currently active
+	// keys are replaced.
 	ExpectedKeys []uint32 `cbor:"4,keyasint"`
-	// Old is what becomes of the old keys in an emergency. Store: all private keys of the domain leaked, so its standbys
-	// are revoked too.
+	// OldKeyAction determines what happens to the replaced keys in an emergency. StoreCompromised
+	// means that all private keys of the domain are compromised, so its standbys are revoked too.
 	OldKeyAction     keys.OldKeyAction `cbor:"5,keyasint"`
 	StoreCompromised bool              `cbor:"6,keyasint"`
 }
 
 func (RotateKeys) Code() apply.Code { return 50 }
 
-// RotationTo says which keys sign next, and from when on. Values are kept in the log: never renumber.
+// A RotationTarget selects the keys to which [RotateKeys] switches, and when. The values are stored
+// in the log and must not change.
 type RotationTarget uint8
 
 const (
-	RotateToNext     RotationTarget = 1 // the standbys, now
-	RotateToPrevious RotationTarget = 2 // the keys before, now
-	// ToNextInEmergency: the standbys, as soon as they can. It is rejected only if the key in From never
-	// signed. In a removed domain, it ends the retired keys.
+	RotateToNext     RotationTarget = 1 // activate the standby keys now
+	RotateToPrevious RotationTarget = 2 // reactivate the previous keys now
+	// RotateEmergency activates the standby keys as soon as they can sign. It is rejected only if
+	// the key in FromSelector never signed. In a domain that is scheduled for deletion, it applies
+	// to the retired keys.
 	RotateEmergency RotationTarget = 3
 )
 
-// BringKey puts a key that the operator brought into a domain's ring; see
-// keys.Ring.Bring.
+// ImportKey is the command that adds an externally generated key to a domain's ring. See
+// [keys.Ring.Import].
 type ImportKey struct {
 	Domain   ID            `cbor:"1,keyasint"`
 	Material keys.Material `cbor:"2,keyasint"`
@@ -273,7 +288,7 @@ type ImportKey struct {
 
 func (ImportKey) Code() apply.Code { return 51 }
 
-// StartRotation begins a rotation of many domains.
+// StartRotation is the command that creates a [BulkRotation].
 type StartRotation struct {
 	ID           ID `cbor:"1,keyasint"`
 	RotationSpec `cbor:"2,keyasint"`
@@ -281,17 +296,18 @@ type StartRotation struct {
 
 func (StartRotation) Code() apply.Code { return 52 }
 
-// AdvanceRotation rotates the next domains of a rotation. Propose it while the rotation is due.
+// AdvanceRotation is the command that processes the next batch of domains of a bulk rotation. The
+// leader proposes it while [BulkRotation.IsDue] reports true.
 type AdvanceRotation struct {
 	ID ID `cbor:"1,keyasint"`
 }
 
 func (AdvanceRotation) Code() apply.Code { return 53 }
 
-// ControlRotation pauses a rotation, lets it go on, ends it, or takes it back.
+// ControlRotation is the command that pauses, resumes, aborts or rolls back a bulk rotation.
 type ControlRotation struct {
 	ID   ID    `cbor:"1,keyasint"`
-	Verb uint8 `cbor:"2,keyasint"` // RotationPause and the others
+	Verb uint8 `cbor:"2,keyasint"` // VerbPause, VerbResume, VerbAbort or VerbRollback
 }
 
 func (ControlRotation) Code() apply.Code { return 54 }

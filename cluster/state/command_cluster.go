@@ -5,25 +5,27 @@ import (
 	"authd/zone"
 )
 
-// Commands about the cluster itself: its secrets, webhooks, tokens and nodes.
+// The commands in this file concern the cluster as a whole.
 
-// SetKEK chooses the version of the key-encryption key that private keys are
-// sealed under; the leader then seals those under others anew, by Reseal.
+// SetKEK is the command that selects the version of the KEK under which private keys are sealed.
+// The leader then converts the existing keys with [Reseal].
 type SetKEK struct {
 	Version uint16 `cbor:"1,keyasint"`
 }
 
 func (SetKEK) Code() apply.Code { return 5 }
 
-// Reseal replaces private keys by the same under the chosen version.
+// Reseal is the command that replaces sealed private keys with the same keys sealed under the
+// current KEK version.
 type Reseal struct {
 	Keys []ResealedKey `cbor:"1,keyasint"`
 }
 
 func (Reseal) Code() apply.Code { return 9 }
 
-// RaiseSerial raises a platform zone's serial past another one, which a secondary reported. Otherwise the
-// secondary would take its old copy of the zone for a newer one.
+// RaiseSerial is the command that raises the serial of a platform zone or the catalog above
+// ReportedSerial, a serial that a secondary reported. Otherwise the secondary would consider its
+// stale copy newer.
 type RaiseSerial struct {
 	Apex           zone.Name `cbor:"1,keyasint"`
 	ReportedSerial uint32    `cbor:"2,keyasint"`
@@ -31,9 +33,9 @@ type RaiseSerial struct {
 
 func (RaiseSerial) Code() apply.Code { return 25 }
 
-// SealedHalf is a private key sealed anew. It takes the place of the one that
-// begins with Old: a version and a nonce, which no other has. The zero ID stands
-// for the platform's Secret of that name, or for the cluster's CA.
+// A ResealedKey is a private key that has been sealed under another KEK. It replaces the ciphertext
+// that begins with OldPrefix, a unique KEK version and nonce. If Domain is zero, it is the platform
+// secret named Secret, or the CA's key if Secret is empty too.
 type ResealedKey struct {
 	Domain    ID     `cbor:"1,keyasint"`
 	Key       uint32 `cbor:"2,keyasint"`
@@ -42,28 +44,28 @@ type ResealedKey struct {
 	Secret    string `cbor:"5,keyasint,omitempty"`
 }
 
-// Reschedule computes when keys are due again for the next domains of pools
-// whose policy changed; propose it while Machine.Rescheduling.
+// Reschedule is the command that recomputes the due times of the next batch of domains after a
+// change of policy. The leader proposes it while [State.IsRescheduling] reports true.
 type Reschedule struct{}
 
 func (Reschedule) Code() apply.Code { return 2 }
 
-// Note tells of what happened outside the machine: to the members of the cluster, its leader,
-// its whole state. It changes nothing else.
+// RecordClusterEvent is the command that adds an event to the audit log for a change outside the
+// state machine: of membership or leadership, or a restore or recovery. It changes nothing else.
 type RecordClusterEvent struct {
-	Event string `cbor:"1,keyasint"` // see noted
-	Node  string `cbor:"2,keyasint"` // concerned; empty: none
-	// Address and Voter are of a node that was added.
+	Event string `cbor:"1,keyasint"` // the event type; one of clusterEventTypes
+	Node  string `cbor:"2,keyasint"` // the node concerned, if any
+	// Address and Voter describe a node that was added.
 	Address string `cbor:"3,keyasint"`
 	Voter   bool   `cbor:"4,keyasint"`
-	// Lost are the nodes that a recovery gave up.
+	// LostNodes lists the nodes that a recovery removed from the cluster.
 	LostNodes []string `cbor:"5,keyasint"`
 }
 
 func (RecordClusterEvent) Code() apply.Code { return 11 }
 
-// CheckState changes nothing. Its index is a place at which all nodes compare
-// their machines, as they are after the log entry that it is in.
+// CheckConsistency is the command that makes all nodes compare the checksums of their states after
+// the log entry that contains it. It changes nothing.
 type CheckConsistency struct{}
 
 func (CheckConsistency) Code() apply.Code { return 3 }

@@ -18,8 +18,8 @@ import (
 	"authd/zone"
 )
 
-// pinned is every command that was ever in a release. Codes are in logs and
-// snapshots of running clusters.
+// pinnedCommandNames lists every command code that has been released. The codes must never change,
+// because running clusters have them in their logs and snapshots.
 var pinnedCommandNames = map[apply.Code]string{
 	1: "SetSettings", 2: "Reschedule", 3: "CheckState", 4: "SetCookieSecret", 5: "SetKEK", 6: "SetStorageVersion",
 	7: "SetAppearance", 8: "PutSecret", 9: "Reseal", 10: "SetReads", 11: "Note", 12: "SetAuthority", 13: "InviteNode",
@@ -34,7 +34,7 @@ var pinnedCommandNames = map[apply.Code]string{
 	60: "AdmitTenant", 61: "EndSession",
 }
 
-// examples has one command of each code with every field set.
+// exampleCommands returns one command of each type, with every field set.
 func exampleCommands() []Command {
 	text, labels, names := "x", map[string]string{"b": "2", "a": "1"}, []zone.Name{mustName("customer.test")}
 	customerNames := CustomerNames{[]string{"acme1", "acme2"}, "bounce", "links"}
@@ -122,7 +122,7 @@ func exampleCommands() []Command {
 	}
 }
 
-// secretOf has no zero byte, as an example must.
+// fakeCookieSecret returns a secret whose bytes are all n.
 func fakeCookieSecret(n byte) (s zone.CookieSecret) {
 	for i := range s {
 		s[i] = n
@@ -172,8 +172,8 @@ func TestCommandEncodingRoundTrip(t *testing.T) {
 	}
 }
 
-// requireEveryFieldSet keeps the examples honest: a field left out would not be
-// seen to be lost.
+// checkAllFieldsSet checks that v has no zero field. The round trip could not detect the loss of
+// such a field.
 func checkAllFieldsSet(t *testing.T, v reflect.Value, path string) {
 	t.Helper()
 	switch v.Kind() {
@@ -183,7 +183,7 @@ func checkAllFieldsSet(t *testing.T, v reflect.Value, path string) {
 		}
 		for i := range v.NumField() {
 			if v.Type().Field(i).Tag.Get("cbor") == "-" {
-				continue // the log has no such field
+				continue // not encoded
 			}
 			checkAllFieldsSet(t, v.Field(i), path+"."+v.Type().Field(i).Name)
 		}
@@ -264,7 +264,7 @@ func TestBatchLimits(t *testing.T) {
 	}
 }
 
-// alien is a command of no release.
+// unknownCommand is a command whose code no release uses.
 type unknownCommand struct{}
 
 func (unknownCommand) Code() apply.Code { return 9999 }

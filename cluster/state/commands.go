@@ -10,8 +10,8 @@ import (
 	"authd/cluster/state/platform"
 )
 
-// commands is the one table of all commands, by code. A new command takes its type with a
-// Code method (command.go), and an entry here; TestCommandsArePinned says what else.
+// commands is the table of all commands, indexed by code. A new command needs a type with a Code
+// method and an entry here. The test that pins the codes lists the remaining steps.
 var commands = newCommandTable(
 	commandDef[SetSettings]{apply: bindRule(clusterRules.setSettings)},
 	commandDef[Reschedule]{apply: bindRule(clusterRules.reschedule), emitsNoEvent: true},
@@ -83,24 +83,25 @@ var commands = newCommandTable(
 	commandDef[ControlRotation]{apply: bindRule(keyRules.controlRotation)},
 )
 
-// entry is what the machine knows of one command.
+// A commandDef describes how to apply commands of type C.
 type commandDef[C Command] struct {
-	// apply carries it out: it checks everything first, then writes.
+	// apply validates the command and then applies it.
 	apply func(*writer, C) Result
-	// quiet: it tells no event, because nobody asks what it did. The others tell at least one if they change
-	// something.
+	// emitsNoEvent is set for bookkeeping commands. All others emit at least one event whenever
+	// they change something.
 	emitsNoEvent bool
-	// tag is that of the object which the command changes, as the object is now; 0 where it
-	// is not there. nil: the command takes no Condition.
+	// etag returns the current ETag of the object that the command changes, or 0 if it does not
+	// exist. It is nil if the command accepts no Condition.
 	etag func(*tables, C) apply.ETag
-	// creates: it adds its object where that is not there. The others refuse it as not found.
+	// createsObject is set if the command creates a missing object, instead of rejecting it as not
+	// found.
 	createsObject bool
-	// since is the storage version that the command came with; 0: FirstStorageVersion. Fields that came later have a tag: see
-	// storageVersionTag.
+	// minVersion is the storage version that introduced the command, or 0 for the first. Fields
+	// that were added later have a storageVersionTag.
 	minVersion uint16
 }
 
-// command is an entry whose command may be any.
+// A commandInfo is a commandDef with the command's type erased.
 type commandInfo struct {
 	name               string
 	decode             func(body []byte) (Command, error)
@@ -109,7 +110,7 @@ type commandInfo struct {
 	etag               func(*tables, Command) apply.ETag
 	createsObject      bool
 	minVersion         uint16
-	hasVersionedFields bool // it has fields with a storageVersionTag
+	hasVersionedFields bool // some field has a storageVersionTag
 }
 
 func (e commandDef[C]) info() (apply.Code, commandInfo) {
@@ -142,7 +143,7 @@ func newCommandTable(entries ...interface {
 	return table
 }
 
-// commandOf finds a command by its code.
+// lookupCommand returns the table entry for code.
 func lookupCommand(code apply.Code) (*commandInfo, bool) {
 	if int(code) >= len(commands) || commands[code].apply == nil {
 		return nil, false

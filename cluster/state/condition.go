@@ -5,32 +5,33 @@ import (
 	"authd/zone"
 )
 
-// Condition is what the object that a command changes must be like for the command to be
-// done: If-Match and If-None-Match (RFC 9110 section 13.1). Apply decides it, because only
-// there do writes that race have an order. The zero value demands nothing.
+// A Condition is a precondition on the object that a command changes, as in If-Match and
+// If-None-Match (RFC 9110, section 13.1). It is evaluated when the command is applied, because
+// concurrent writes are ordered only there. The zero Condition always holds.
 type Condition struct {
 	_ struct{} `cbor:",toarray"`
-	// Exists: the object is there.
+	// Exists requires the object to exist.
 	Exists bool
-	// Absent: the object is not there.
+	// Absent requires the object not to exist.
 	Absent bool
-	// Tags, where there are any, has the object's tag.
+	// ETags, if not empty, must contain the object's current ETag.
 	ETags []apply.ETag
 }
 
-// MaxTags is how many tags one condition names.
+// MaxETags is the maximum number of ETags in a Condition.
 const MaxETags = 16
 
 func (c Condition) isSet() bool { return c.Exists || c.Absent || len(c.ETags) > 0 }
 
-// IfField and IfNoneField are what a refusal names whose condition does not hold.
+// IfMatchField and IfNoneMatchField are the values of [apply.Rejection.Field] for a failed
+// Condition.
 const (
 	IfMatchField     = "If-Match"
 	IfNoneMatchField = "If-None-Match"
 )
 
-// meets refuses a command whose condition does not hold. An object that is not there is
-// left to the command, where the command refuses that itself.
+// checkCondition rejects cmd if c does not hold. If the object is missing and the command cannot
+// create it, the command is left to reject that itself.
 func (t *tables) checkCondition(c Condition, info *commandInfo, cmd Command) *apply.Rejection {
 	if !c.isSet() {
 		return nil
@@ -55,11 +56,11 @@ func (t *tables) checkCondition(c Condition, info *commandInfo, cmd Command) *ap
 	return apply.Stale(IfMatchField, "somebody else has changed it since you read it: read it again, and repeat your change")
 }
 
-// tagAfter is the tag of the object after a command; 0 if the object is gone, or the command has
-// none. With it, the caller can make the next change only if nobody else changed the object in
-// between.
+// etagAfter returns the ETag of the object that c has just changed, which the client can use as the
+// precondition of its next write. It returns 0 if the object no longer exists or has no ETag.
 func (t *tables) etagAfter(info *commandInfo, c Command) apply.ETag {
-	if c, ok := c.(SetRecords); ok && c.Replace == ReplaceSameType && len(c.Sets) == 1 { // the commonest: the records are at hand
+	if c, ok := c.(SetRecords); ok && c.Replace == ReplaceSameType && len(c.Sets) == 1 {
+		// In the most common case, the command itself holds the new records.
 		return apply.RRsetETag(c.Sets, c.Sets[0].Owner, c.Sets[0].Type)
 	}
 	if info.etag == nil {
@@ -68,8 +69,8 @@ func (t *tables) etagAfter(info *commandInfo, c Command) apply.ETag {
 	return info.etag(t, c)
 }
 
-// recordsOf are the records that somebody added to a platform zone, or to a domain where
-// the apex is empty.
+// extraRecords returns the operator's records in the platform zone apex or, if apex is empty, the
+// extra records of the domain id.
 func (t *tables) extraRecords(apex zone.Name, id ID) []zone.RRset {
 	if apex == "" {
 		if d, ok := t.find(id); ok {
@@ -83,7 +84,8 @@ func (t *tables) extraRecords(apex zone.Name, id ID) []zone.RRset {
 	return nil
 }
 
-// tagOfRecords is of the records that a command names, as they are; 0: it names several.
+// recordsETag returns the current ETag of the RRset that c changes, or 0 unless c changes exactly
+// one.
 func (t *tables) recordsETag(c SetRecords) apply.ETag {
 	if c.Replace > ReplaceAllTypes || len(c.Sets) != 1 {
 		return 0
@@ -133,7 +135,7 @@ func (t *tables) domainETag(id ID) apply.ETag {
 	return 0
 }
 
-// Tag is of what PATCH /v1/domains/{domain} sets.
+// ETag returns the ETag of d, which covers the fields that [PatchDomain] can change.
 func (d *Domain) ETag() apply.ETag {
 	return apply.NewETag(apply.HashObject(apply.SeedETag, PatchDomain{ID: d.ID, Pool: &d.Pool, Labels: &d.Labels, DMARC: &d.DMARC, SigningScope: new(d.scopeLimit()), Names: &d.Names}))
 }

@@ -10,8 +10,8 @@ import (
 	"authd/zone"
 )
 
-// Of two who saw the same version of an object, the second to write is refused, whatever
-// the object is.
+// If two clients read the same version of an object, the second conditional write is rejected. That
+// holds for every kind of object.
 func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 	policyNone, policyReject := "v=DMARC1; p=none", "v=DMARC1; p=reject"
 	pool := func(dmarc string) Command {
@@ -72,8 +72,8 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 	}
 }
 
-// What follows from other objects, or from keys, does not change a tag: who changes a
-// pool need not care how many domains were added since.
+// Derived data and keys do not affect an ETag. For example, adding domains must not make a
+// conditional update of their pool fail.
 func TestETagCoversOnlyWritableFields(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
@@ -95,7 +95,7 @@ func TestETagCoversOnlyWritableFields(t *testing.T) {
 	}
 }
 
-// A condition is no answer to a request that is refused for another reason.
+// A request for a missing object is rejected as not found, not for its condition.
 func TestNotFoundTakesPrecedenceOverCondition(t *testing.T) {
 	f := newFixture(t)
 	f.author.If = Condition{ETags: []apply.ETag{7}}
@@ -118,7 +118,7 @@ func TestETagHasCanonicalText(t *testing.T) {
 	}
 }
 
-// tagNow is the tag of the object that a command changes.
+// currentETag returns the ETag of the object that c modifies.
 func currentETag(tab State, c Command) apply.ETag { return commands[c.Code()].etag(tab.tables(), c) }
 
 func TestDomainETagCoversCustomerNames(t *testing.T) {

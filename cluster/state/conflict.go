@@ -2,12 +2,12 @@ package state
 
 import "authd/cluster/state/apply"
 
-// inTheWay is a conflict with other domains.
+// domainConflict returns a rejection for a conflict with the given domains.
 func domainConflict(ids []ID, field, format string, args ...any) *apply.Rejection {
 	return apply.DomainConflict(idStrings(ids), field, format, args...)
 }
 
-// idList names domains in a message, the first few of them.
+// formatIDs formats the first few of ids for a message.
 func formatIDs(ids []ID) string { return apply.JoinTruncated(idStrings(ids)) }
 
 func idStrings(ids []ID) (list []string) {

@@ -14,10 +14,10 @@ import (
 	"authd/zone"
 )
 
-// Names are what a customer calls the names that lead here, in mode cname. They are relative to the
-// domain.
+// CustomerNames holds the owner names of the CNAME records that a customer adds in CNAME mode,
+// relative to the domain.
 type CustomerNames struct {
-	// DKIM has the selectors: one for each slot, and an algorithm after the other.
+	// DKIM has one selector for each slot, grouped by algorithm.
 	DKIM     []string `cbor:"1,keyasint,omitempty"`
 	Bounce   string   `cbor:"2,keyasint,omitempty"`
 	Tracking string   `cbor:"3,keyasint,omitempty"`
@@ -25,7 +25,8 @@ type CustomerNames struct {
 
 func (n CustomerNames) isEmpty() bool { return len(n.DKIM) == 0 && n.Bounce == "" && n.Tracking == "" }
 
-// list has all names as they are below the domain.
+// relativeNames returns all owner names relative to the domain, with _domainkey appended to the
+// selectors.
 func (n CustomerNames) relativeNames() []string {
 	var list []string
 	for _, s := range n.DKIM {
@@ -34,12 +35,12 @@ func (n CustomerNames) relativeNames() []string {
 	return append(list, n.Bounce, n.Tracking)
 }
 
-// labelKeys is the label below which keys are (RFC 6376 section 3.6.2.1).
+// domainKeyLabel is the label below which DKIM keys are published (RFC 6376, section 3.6.2.1).
 const domainKeyLabel = "_domainkey"
 
 func isValidLabel(s string) bool { return apply.CheckID("", s) == nil }
 
-// brand is the platform's word.
+// brand implements [State.Brand].
 func (t *tables) brand() string {
 	if t.settings().Brand != "" {
 		return t.settings().Brand
@@ -50,24 +51,26 @@ func (t *tables) brand() string {
 	return "mail"
 }
 
-// Brand is the platform's word.
+// Brand returns the word with which the default names of customers' records begin. See
+// [Settings.Brand].
 func (st State) Brand() string { return st.tables().brand() }
 
-// namesFor gives a new domain in mode cname the names that its customer adds: those that were asked for, or those of the pool with a tail
-// that nobody else has. So they never change, whatever the customer's DNS has or gets.
+// chooseCustomerNames returns the owner names for a new domain in CNAME mode. Names that c does not
+// request come from the pool's pattern, with a suffix that makes them unique, so that they never
+// have to change because of other records in the customer's DNS.
 func (w domainRules) chooseCustomerNames(d *Domain, c AddDomain, pattern platform.NamePattern, slots int) (CustomerNames, *apply.Rejection) {
 	names := namesFromPattern(pattern, w.brand(), d.Algorithms, slots).withSuffix(nameSuffix(d.Name, d.Tenant))
 	return w.withRequestedNames(d, names, c.Names, w.takenNames(d), slots)
 }
 
-// tail ends the names that a customer adds for a tenant. It follows from what everybody concerned knows. So after a loss of all data, authd
-// finds the records.
+// nameSuffix returns the suffix of the default record names for a domain and tenant. It depends on
+// nothing else, so that authd can find the records again after losing all data.
 func nameSuffix(domain zone.Name, tenant string) string {
 	sum := sha256.Sum256([]byte(domain.Host() + " " + tenant))
 	return "-" + strings.ToLower(base32.StdEncoding.EncodeToString(sum[:])[:4])
 }
 
-// ending is the same names with a tail.
+// withSuffix returns n with suffix appended to every name.
 func (n CustomerNames) withSuffix(suffix string) CustomerNames {
 	out := CustomerNames{Bounce: n.Bounce + suffix, Tracking: n.Tracking + suffix}
 	for _, s := range n.DKIM {
@@ -76,7 +79,7 @@ func (n CustomerNames) withSuffix(suffix string) CustomerNames {
 	return out
 }
 
-// namesBy are what a pool's pattern gives a domain.
+// namesFromPattern expands a pool's name pattern for the given algorithms and number of slots.
 func namesFromPattern(p platform.NamePattern, brand string, algorithms []keys.Algorithm, slots int) CustomerNames {
 	names := CustomerNames{Bounce: p.Bounce, Tracking: p.Tracking}
 	if names.Bounce == "" {
@@ -93,9 +96,8 @@ func namesFromPattern(p platform.NamePattern, brand string, algorithms []keys.Al
 	return names
 }
 
-// withAsked puts the names that were asked for in place of the others.
-//
-// Whoever asks for names may have them, unless the customer's DNS has them for another domain.
+// withRequestedNames returns names with the nonempty fields of requested substituted. It rejects
+// names that are invalid, repeated or in taken.
 func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerNames, taken map[string]*Domain, slots int) (CustomerNames, *apply.Rejection) {
 	if n := len(requested.DKIM); n > 0 {
 		if n != slots*len(d.Algorithms) {
@@ -135,8 +137,8 @@ func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerName
 	return names, nil
 }
 
-// namesTaken are the customer-side names of other domains with the same name that the customer's DNS shows, and whose
-// they are.
+// takenNames maps the record names that are verified for other domains with the same name as d to
+// those domains.
 func (t *tables) takenNames(d *Domain) map[string]*Domain {
 	taken := make(map[string]*Domain)
 	for _, other := range t.domainsNamed(d.Name) {
@@ -149,10 +151,10 @@ func (t *tables) takenNames(d *Domain) map[string]*Domain {
 	return taken
 }
 
-// Purpose is what a record that a customer adds is for.
+// A Purpose identifies the function of a record that a customer adds.
 type Purpose string
 
-// The purposes, as the API has them.
+// These values are part of the API.
 const (
 	PurposeDelegation Purpose = "delegation"
 	PurposeDKIM       Purpose = "dkim"
@@ -164,25 +166,25 @@ const (
 	PurposeDMARC      Purpose = "dmarc"
 )
 
-// Record is one record the customer must add to their own DNS.
+// A CustomerRecord is a record that a customer must add to their own DNS.
 type CustomerRecord struct {
 	// Owner is the name that receivers look up.
 	Owner   zone.Name
 	Type    string
-	Value   string // as in a zone file: names with the final dot
+	Value   string // in zone file syntax; names end with a dot
 	TTL     uint32
 	Purpose Purpose
-	// Target is where the record leads.
+	// Target is the name to which the record points.
 	Target zone.Name
-	// Seen is the record's place in Domain.Seen; -1: it has none.
+	// ObservedIndex is the record's index in [Domain.Observed], or -1 if it is not tracked there.
 	ObservedIndex int
 }
 
-// CustomerTTL is the TTL proposed to customers, in seconds. What changes lies behind their records, so
-// it matters only after a mistake: then an hour is short enough.
+// CustomerTTL is the TTL recommended for customers' records, in seconds. Only their targets change,
+// so the TTL matters only for correcting a misconfiguration, for which an hour is short enough.
 const CustomerTTL = 3600
 
-// CustomerRecords is what the customer of a domain must add, once.
+// CustomerRecords returns the records that the customer must add to set up d.
 func (d *Domain) CustomerRecords() []CustomerRecord {
 	if d.Mode == zone.ModeDelegated {
 		records := make([]CustomerRecord, 0, len(d.Servers))
@@ -196,7 +198,8 @@ func (d *Domain) CustomerRecords() []CustomerRecord {
 		if t.Name == "" {
 			return
 		}
-		if n, err := d.Name.Child(strings.Split(name, ".")...); err == nil { // AddDomain refuses names without room
+		if n, err := d.Name.Child(strings.Split(name, ".")...); err == nil {
+			// AddDomain rejects names that are too long.
 			records = append(records, CustomerRecord{Owner: n, Type: "CNAME", Value: t.Name.String(), TTL: CustomerTTL, Purpose: p, Target: t.Name, ObservedIndex: index})
 		}
 	}
@@ -214,7 +217,8 @@ func (d *Domain) CustomerRecords() []CustomerRecord {
 	return records
 }
 
-// Status is what the last DNS check that changed something found in place of a record.
+// Observation returns the stored result of checking r in the customer's DNS, or the zero value if
+// there is none.
 func (d *Domain) Observation(r CustomerRecord) ObservedRecord {
 	if r.ObservedIndex < 0 || r.ObservedIndex >= len(d.Observed) {
 		return ObservedRecord{}
@@ -222,7 +226,8 @@ func (d *Domain) Observation(r CustomerRecord) ObservedRecord {
 	return d.Observed[r.ObservedIndex]
 }
 
-// slotAt is the place of a slot among the targets of keys, by its label in the ring: "k1"; -1: none.
+// slotIndex returns the index in d.Targets.Keys of the slot with the given label, such as "k1", or
+// -1.
 func (d *Domain) slotIndex(label string) int {
 	for i := range d.Targets.Keys {
 		if d.slotLabelAt(i) == label {
@@ -232,7 +237,7 @@ func (d *Domain) slotIndex(label string) int {
 	return -1
 }
 
-// slotLabel is the ring's name of the i-th key target.
+// slotLabelAt returns the label, such as "k1", of the slot at index i in d.Targets.Keys.
 func (d *Domain) slotLabelAt(i int) string {
 	return labelOfSlot(d.Algorithms, d.SlotCount(), i)
 }
@@ -244,7 +249,7 @@ func labelOfSlot(algorithms []keys.Algorithm, slots, i int) string {
 	return keys.SlotLabel(algorithms[i/slots], uint8(i%slots)+1)
 }
 
-// KeyAt finds a key of the domain's ring by the selector that signers use.
+// KeyBySelector returns the key in ring, the ring of d, that has the given DKIM selector.
 func (d *Domain) KeyBySelector(ring keys.Ring, selector string) (keys.Key, bool) {
 	for _, k := range ring.Keys {
 		if d.Selector(k) == selector {
@@ -254,8 +259,8 @@ func (d *Domain) KeyBySelector(ring keys.Ring, selector string) (keys.Key, bool)
 	return keys.Key{}, false
 }
 
-// Selector is the selector that signers put into signatures and receivers ask
-// for: the key's own in a delegated zone, the customer's name of its slot in mode cname.
+// Selector returns the DKIM selector of k, as it appears in signatures. In a delegated zone it is
+// the key's own selector, and in CNAME mode it is the customer's name for the key's slot.
 func (d *Domain) Selector(k keys.Key) string {
 	if d.Mode != zone.ModeCNAME {
 		return k.Selector
@@ -266,7 +271,8 @@ func (d *Domain) Selector(k keys.Key) string {
 	panic(fmt.Sprintf("key %s of domain %s has no slot", k.Selector, d.ID))
 }
 
-// SlotLabel is the ring's name of the slot that a record of a key points to: "k1".
+// SlotLabel returns the label, such as "k1", of the slot to which the DKIM or wildcard record r
+// points.
 func (d *Domain) SlotLabel(r CustomerRecord) string {
 	if r.Purpose == PurposeWildcard {
 		return d.slotLabelAt(d.wildcardSlot())
@@ -274,7 +280,7 @@ func (d *Domain) SlotLabel(r CustomerRecord) string {
 	return d.slotLabelAt(r.ObservedIndex)
 }
 
-// TargetOf finds the domain whose customers' records point to a name in a platform zone.
+// DomainOfTarget returns the domain that owns n, a bound or generated name in a platform zone.
 func (st State) DomainOfTarget(n zone.Name) (*Domain, bool) {
 	t := st.tables()
 	if holders := t.indexes[byBoundName].lookup(n); len(holders) > 0 {
@@ -286,7 +292,7 @@ func (st State) DomainOfTarget(n zone.Name) (*Domain, bool) {
 	return nil, false
 }
 
-// IDIn is the ID in a name that authd gave to a customer.
+// FindIDInName returns the first label of n that is a valid domain ID.
 func FindIDInName(n zone.Name) (ID, bool) {
 	for ; n != zone.Root; n = n.Parent() {
 		if id, err := ParseID(n.FirstLabel()); err == nil {
@@ -296,14 +302,16 @@ func FindIDInName(n zone.Name) (ID, bool) {
 	return ID{}, false
 }
 
-// Lacks says what a name that authd once gave to a customer needs, and is not there: a platform zone, or a name server's
-// label. Both empty: nothing is missing.
+// MissingPrerequisites returns the platform zone and the name server label that must be added
+// before n, a name that authd once generated for a customer, can be served again. Each is empty if
+// it exists or is not needed.
 func (st State) MissingPrerequisites(n zone.Name) (apex zone.Name, server string) {
 	for ; n != zone.Root; n = n.Parent() {
 		if _, err := ParseID(n.FirstLabel()); err != nil {
 			continue
 		}
-		if n = n.Parent(); n == zone.Root { // one label follows the ID, and then the zone
+		if n = n.Parent(); n == zone.Root {
+			// The ID is followed by one label and then the zone's apex.
 			break
 		}
 		if _, ok := st.PlatformConfig().ZoneByApex(n.Parent()); !ok {
@@ -317,11 +325,11 @@ func (st State) MissingPrerequisites(n zone.Name) (apex zone.Name, server string
 	return apex, server
 }
 
-// The customer's DNS decides which key can sign next. So sometimes a domain waits for its customer, who
-// has to add a record, or to delete one.
+// The customer's DNS determines which key can sign next, so a domain sometimes has to wait for its
+// customer to add or delete a record.
 
-// Awaited are the records of which the customer has to add one, so that the next key can sign; none: it
-// does not wait for the customer. ring is the domain's.
+// AwaitedRecords returns the records of which the customer must add one before the next key in
+// ring, the ring of d, can sign. It returns none if d is not waiting for its customer.
 func (d *Domain) AwaitedRecords(ring keys.Ring) []CustomerRecord {
 	needsRecord := func(a keys.Algorithm) bool { return ring.NeedsCustomerRecord(a) }
 	if !slices.ContainsFunc(d.Algorithms, needsRecord) {
@@ -339,7 +347,7 @@ func (d *Domain) AwaitedRecords(ring keys.Ring) []CustomerRecord {
 	})
 }
 
-// Owners are the names of records.
+// OwnerNames returns the owner names of records as host names.
 func OwnerNames(records []CustomerRecord) (names []string) {
 	for _, r := range records {
 		names = append(names, r.Owner.Host())
@@ -347,8 +355,8 @@ func OwnerNames(records []CustomerRecord) (names []string) {
 	return names
 }
 
-// SafeToRemove says whether the customer can delete a record: it is a TXT record with a key that is not
-// valid any more.
+// SafeToRemove reports whether the customer can delete r, because it is a pasted TXT record whose
+// key has been revoked or removed.
 func (d *Domain) SafeToRemove(r CustomerRecord, ring keys.Ring) bool {
 	observed := d.Observation(r)
 	if r.Purpose != PurposeDKIM || observed.Status != StatusFound || observed.TXTKeyID == 0 {
@@ -358,7 +366,8 @@ func (d *Domain) SafeToRemove(r CustomerRecord, ring keys.Ring) bool {
 	return !ok || k.Stage == keys.Revoked
 }
 
-// StillPasted are the customer's TXT records whose keys must not be used any more.
+// CompromisedTXTKeyRecords returns the customer's pasted TXT records that still publish a
+// compromised key.
 func (d *Domain) CompromisedTXTKeyRecords(ring keys.Ring) []CustomerRecord {
 	stolen := ring.RevokedTXTKeys()
 	if len(stolen) == 0 {
@@ -369,27 +378,29 @@ func (d *Domain) CompromisedTXTKeyRecords(ring keys.Ring) []CustomerRecord {
 	})
 }
 
-// HasPasted says whether the customer has keys as TXT records.
+// HasTXTKeys reports whether the customer publishes any key of d as a TXT record instead of a
+// CNAME.
 func (d *Domain) HasTXTKeys() bool {
 	return d.Mode == zone.ModeCNAME && slices.ContainsFunc(d.proofRecords(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.TXTKeyID != 0 })
 }
 
-// Pastes says whether the customer pastes keys because they cannot add aliases: authd asked for aliases, and there are only TXT
-// records. One that is older than the domain says nothing, because authd had not asked for anything yet.
+// UsesTXTKeys reports whether the customer appears unable to add CNAME records: all key records
+// that were found are TXT records, and at least one was added after d was created. Older ones show
+// nothing, because authd had not asked for a CNAME yet.
 func (d *Domain) UsesTXTKeys() bool {
 	isAlias := func(s ObservedRecord) bool { return s.Status == StatusFound && s.TXTKeyID == 0 }
 	addedLater := func(s ObservedRecord) bool { return s.Status == StatusFound && s.Since >= d.CreatedAt }
 	return d.HasTXTKeys() && !slices.ContainsFunc(d.proofRecords(), isAlias) && slices.ContainsFunc(d.proofRecords(), addedLater)
 }
 
-// HadBefore says whether the customer had a record before the domain was added: it was imported.
+// IsPreexisting reports whether the customer already had the record r when d was imported.
 func (d *Domain) IsPreexisting(r CustomerRecord) bool {
 	observed := d.Observation(r)
 	return observed.Status == StatusFound && observed.Since < d.CreatedAt
 }
 
-// KeyText is the value of a TXT record that a customer can add in place of the alias to a key; empty:
-// there is no key for that record now.
+// KeyTXTValue returns the value of a TXT record that the customer can add instead of the CNAME r.
+// It returns "" if there is currently no key for r.
 func (d *Domain) KeyTXTValue(r CustomerRecord, ring keys.Ring) string {
 	if r.Purpose != PurposeDKIM {
 		return ""
@@ -401,8 +412,9 @@ func (d *Domain) KeyTXTValue(r CustomerRecord, ring keys.Ring) string {
 	return ""
 }
 
-// UsedHost is the host for bounces or for links that works now, and whether it is the customer's: their
-// record was found. Otherwise it is one of ours.
+// EffectiveHost returns the bounce host or tracking host that currently works for d. If the
+// customer's record was found, that is the customer's name and isCustomers is true. Otherwise it is
+// the target in the platform zone, or "" for a delegated domain.
 func (d *Domain) EffectiveHost(p Purpose) (host string, isCustomers bool) {
 	if d.Mode == zone.ModeDelegated {
 		if len(d.Observed) == 0 || d.Observed[0].Status != StatusFound {

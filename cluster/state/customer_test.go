@@ -67,7 +67,8 @@ func TestEachAlgorithmHasOwnSelectors(t *testing.T) {
 	}
 }
 
-// Two accounts have the same customer, or a stranger claims the name. Nobody's records ever change for that.
+// Two tenants may have the same customer, or an attacker may claim the name. Neither case may
+// change the records that a customer was told to create.
 func TestTenantsGetDistinctCustomerNames(t *testing.T) {
 	f := newVerifyingFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "zeta"))
@@ -90,8 +91,8 @@ func TestTenantsGetDistinctCustomerNames(t *testing.T) {
 	f.mustReject(c, apply.KindConflict, "names", testID(2).String(), second.Bounce, "choose another")
 }
 
-// A stranger adds the victim's domain with the names that the victim's DNS has had for years. It proves nothing, so the
-// victim can still move in with these names.
+// An attacker adds the victim's domain with the record names that the victim has used for years.
+// The claim is unproven, so the victim can still migrate with those names.
 func TestUnprovenDomainReservesNoCustomerNames(t *testing.T) {
 	f := newVerifyingFixture(t)
 	names := CustomerNames{DKIM: []string{"s1", "s2", "s3"}, Bounce: "em77", Tracking: "go"}
@@ -144,7 +145,8 @@ func TestCustomerNamesValidation(t *testing.T) {
 	}
 }
 
-// A name that does not fit is refused when the domain is added, not when the customer adds it.
+// A record name that would be too long is rejected when the domain is added, before the customer
+// tries to create the record.
 func TestAddDomainRejectsOverlongRecordNames(t *testing.T) {
 	f := newVerifyingFixture(t)
 	long := strings.Repeat(strings.Repeat("x", 59)+".", 4) + "test"
@@ -175,7 +177,7 @@ func TestTargetsUseOneOrTwoPlatformZones(t *testing.T) {
 			t.Errorf("%s leads to %s", r.Owner, r.Target)
 		}
 	}
-	// More than two are of no use to a customer who adds five records.
+	// With only five records, a domain gains nothing from more than two platform zones.
 	for _, apex := range []string{"p-dns.example", "third.test"} {
 		f.mustApply(platform.PutZone{Apex: mustName(apex), Contact: mustName("hostmaster.p-dns.test"), Internal: false})
 	}
@@ -189,7 +191,7 @@ func TestTargetsUseOneOrTwoPlatformZones(t *testing.T) {
 	}
 }
 
-// An import brings a customer whose records have stood for years.
+// An import adds customers whose records already exist.
 func TestDomainAlreadyInUseStartsVerified(t *testing.T) {
 	f := newVerifyingFixture(t)
 	live := newAddDomain(testID(1), "send.customer.test", zone.ModeCNAME, "acme")
@@ -213,7 +215,7 @@ func TestDomainAlreadyInUseStartsVerified(t *testing.T) {
 	f.checkInvariants()
 }
 
-// A domain that is in use takes its zone from one that was lost.
+// An imported domain can take over a zone only after the previous owner has been marked lost.
 func TestDomainAlreadyInUseReplacesLostDomain(t *testing.T) {
 	f := newVerifyingFixture(t)
 	old := f.addDelegated(1, "send.customer.test", "acme")
@@ -231,7 +233,8 @@ func TestDomainAlreadyInUseReplacesLostDomain(t *testing.T) {
 	f.checkInvariants()
 }
 
-// A customer's k2 may be the first slot's name. Then k2 is that key, for everybody.
+// A customer may name the first slot "k2". The selector k2 then always refers to that slot, and not
+// to the slot whose internal name is k2.
 func TestCustomerSelectorTakesPrecedenceOverSlotName(t *testing.T) {
 	f := newFixture(t)
 	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
@@ -242,10 +245,10 @@ func TestCustomerSelectorTakesPrecedenceOverSlotName(t *testing.T) {
 	if k, ok := ring.KeyBySelector("k2"); !ok || k.Stage != keys.Revoked {
 		t.Errorf("the key in the second slot is %s", k.Stage)
 	}
-	f.mustReject(RevokeKey{Domain: testID(1), Selector: "k2"}, apply.KindTooEarly, "selector", `"k2"`) // it signs
+	f.mustReject(RevokeKey{Domain: testID(1), Selector: "k2"}, apply.KindTooEarly, "selector", `"k2"`) // the active key
 }
 
-// An import of many customers does not wait for their keys.
+// A bulk import adds domains without waiting for their keys to be generated.
 func TestDomainAddedWithoutKeysGetsKeys(t *testing.T) {
 	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
 		f := newVerifyingFixture(t)

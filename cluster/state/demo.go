@@ -7,11 +7,11 @@ import (
 )
 
 // SkipsCacheWait reports whether a key may sign as soon as all nodes serve it, without waiting for
-// resolvers' caches to expire. That is safe only in the default mode of authd dev, which plays every
-// customer's DNS and the only receiver, and has no cache.
+// resolvers' caches to expire. That is safe only in the default mode of authd dev, which simulates
+// every customer's DNS and the only receiver, and has no cache.
 //
-// A production cluster cannot get there: a node with VerificationOff starts only if it listens on
-// loopback alone, the API can set neither field, and the cluster refuses backups of the demo.
+// A production cluster cannot enable it: a node with VerificationDisabled starts only if it listens
+// on loopback alone, the API can set neither field, and the cluster rejects backups of the demo.
 func (s Settings) SkipsCacheWait() bool {
 	return s.VerificationDisabled && s.DemoTenant == AllTenants
 }
@@ -25,8 +25,8 @@ func (t *tables) skipKeyCacheWait(ring keys.Ring) keys.Ring {
 	return ring.SkipCacheWait()
 }
 
-// skipRecordCacheWait returns seen unchanged, except in the demo, where keys do not wait for caches
-// to drop the previous answer of the customer's DNS.
+// skipRecordCacheWait returns observed unchanged, except in the demo, where keys do not wait for
+// caches to drop the previous answer of the customer's DNS.
 func (t *tables) skipRecordCacheWait(observed []ObservedRecord) []ObservedRecord {
 	if !t.settings().SkipsCacheWait() {
 		return observed

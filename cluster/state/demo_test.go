@@ -13,7 +13,8 @@ var (
 	demoSettings       = Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true, DemoTenant: AllTenants}
 )
 
-// withNewCustomer returns a cluster with one CNAME domain, tok(1), whose records were found just now.
+// newFixtureWithNewCustomer returns a fixture with one CNAME domain, testID(1), whose records have
+// just been found.
 func newFixtureWithNewCustomer(t *testing.T, s Settings) *fixture {
 	f := newFixture(t)
 	f.mustApply(SetSettings{Settings: s})

@@ -7,7 +7,7 @@ import (
 	"authd/zone"
 )
 
-// signing is the selector of the key that signs for a domain; empty: none does.
+// signingSelector returns the selector of the key that signs for the domain, or "" if none does.
 func (f *fixture) signingSelector(id ID) string {
 	d := f.domain(id)
 	if k, ok := d.Ring().ActiveKey(keys.RSA2048); ok && f.st.CanSign(d) {
@@ -16,7 +16,8 @@ func (f *fixture) signingSelector(id ID) string {
 	return ""
 }
 
-// Where the customer's zone is signed with NSEC, receivers deny names that they never asked for.
+// If the customer's zone is signed with NSEC, a resolver may answer NXDOMAIN from its cache for
+// names that it has never queried (RFC 8198).
 func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 	found := ObservedRecord{Status: StatusFound, ProvesOwnership: true}
 	for name, c := range map[string]struct {
@@ -70,17 +71,19 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 	}
 }
 
-// A cache that denies the delegation finds no key at all, so the next key need not wait for it. With CNAMEs, a cache may
-// deny one key's record and have the other's.
+// A resolver that has cached the absence of the delegation finds no key at all, so a rotation need
+// not wait for it. In CNAME mode, a resolver may have one key's record and a negative answer for
+// the other.
 func TestNewDelegatedDomainRotatesImmediately(t *testing.T) {
 	found := ObservedRecord{Status: StatusFound, ProvesOwnership: true}
 	for mode, wantRotate := range map[zone.Mode]bool{zone.ModeDelegated: true, zone.ModeCNAME: false} {
 		f := newVerifyingFixture(t)
 		id := testID(1)
 		added := newAddDomain(id, "send.customer.test", mode, "acme")
-		added.Standby = nil // no second key was ready
+		added.Standby = nil // as if key generation had fallen behind
 		f.mustApply(added)
-		for range 2 { // it is published and confirmed before the customer adds the records
+		for range 2 {
+			// Publish and confirm the standby key before the customer creates the records.
 			f.advanceClock(1)
 			f.runDueBatch()
 		}
@@ -90,7 +93,8 @@ func TestNewDelegatedDomainRotatesImmediately(t *testing.T) {
 		if rejected := r.Rejection != nil; rejected == wantRotate || first == "" || (f.signingSelector(id) != first) != wantRotate {
 			t.Errorf("mode %d: %s signed, then %s; refused: %v", mode, first, f.signingSelector(id), r.Rejection)
 		}
-		// The delegation was away for a moment. Caches have keys of before, and may deny it.
+		// The delegation disappears briefly. Resolvers may now have both an earlier key and a
+		// negative answer in their caches.
 		if mode == zone.ModeDelegated {
 			f.observeKeyRecords(id, ObservedRecord{Status: StatusMissing, CacheTTL: 600})
 			f.observeKeyRecords(id, found)
@@ -101,7 +105,8 @@ func TestNewDelegatedDomainRotatesImmediately(t *testing.T) {
 	}
 }
 
-// Somebody replaces the key before the customer has added the records. Then it must not become the first one that signs.
+// A key that an emergency rotation replaced before the customer created the records must not become
+// the first key that signs.
 func TestKeyReplacedBeforeVerificationNeverSigns(t *testing.T) {
 	for name, c := range map[string]RotateKeys{
 		"stolen":            {To: RotateEmergency, OldKeyAction: keys.ActionRevoke},

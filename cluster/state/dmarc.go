@@ -7,8 +7,10 @@ import (
 	"authd/zone"
 )
 
-// OfferedPolicy is the name to which a domain's customer can point a DMARC record that is missing; empty: there is none. It is the domain's
-// own, so a policy for this one customer needs no other change of their DNS. Domains with the DMARC name of an old system share one.
+// OfferedDMARCTarget returns the name to which a customer without a DMARC record can point a CNAME,
+// or "" if no policy is offered. The name is specific to d, so that it can later get its own policy
+// without another change by the customer. Domains with a bound DMARC target get the shared policy
+// instead.
 func (st State) OfferedDMARCTarget(d *Domain) zone.Name {
 	shared, _ := st.PlatformConfig().SharedDMARCPolicy()
 	if own := d.dmarcTarget().Name; shared != "" && strings.Contains(own.Host(), d.ID.String()) {
@@ -17,13 +19,14 @@ func (st State) OfferedDMARCTarget(d *Domain) zone.Name {
 	return shared
 }
 
-// policyTarget is the name in a platform zone at which the domain's own DMARC policy is. A delegated domain has it in its zone, too. But
-// receivers want one for the registered domain above it, and the customer can point that here.
+// dmarcTarget returns the name in a platform zone that holds the DMARC policy of d. A delegated
+// domain also has the policy in its own zone, but receivers look for one at the registered domain
+// above it, which the customer can point here.
 func (d *Domain) dmarcTarget() zone.Target {
 	if d.Mode == zone.ModeCNAME {
 		return d.Targets.DMARC
 	}
-	server := d.Servers[0] // T.ns1.P
+	server := d.Servers[0] // ID.ns1.<platform zone>
 	id := d.ID.label()
 	n, err := id.name(server.Name.Parent().Parent(), platform.LabelDMARC)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"authd/zone"
 )
 
-// recordsAt shows the records of a platform zone at a name and below it.
+// platformRecordsUnder formats the records of p-dns.test at and below host, one per line.
 func (f *fixture) platformRecordsUnder(host string) string {
 	f.t.Helper()
 	p, _ := f.st.PlatformConfig().ZoneByApex(mustName("p-dns.test"))
@@ -25,7 +25,8 @@ func (f *fixture) platformRecordsUnder(host string) string {
 	return strings.Join(list, "\n")
 }
 
-// Customers copy the name of their own domain. It has the shared policy until somebody sets another, and goes on if no host takes reports.
+// Each customer points to a DMARC target that is specific to its domain. The target serves the
+// shared policy unless the domain has its own, and keeps working if the report host is removed.
 func TestEachDomainHasOwnDMARCTarget(t *testing.T) {
 	for _, c := range []struct {
 		domain string

@@ -1,78 +1,72 @@
-// Package state holds all data that the nodes share, and applies commands to them: platform zones,
-// name servers, pools, tenants, domains with their keys, access tokens and settings.
+// Package state is authd's replicated state machine. It holds the data that all nodes share, and
+// applies commands to it: platform zones, name servers, pools, tenants, domains with their keys,
+// access tokens and settings. It does no I/O and knows nothing of Raft; package cluster proposes
+// the commands and publishes the results.
 //
-// All data at one moment are a Machine. It never changes: a command makes a new one, which shares
-// most of its memory with the old. So anything that you get from a machine is READ-ONLY. Publish
-// carries the changes to the zone.Tree that queries read. The tree can be built again from the
-// machine at any time.
+// A [State] is one immutable version of the data. [State.Apply] returns a new version that shares
+// most of its memory with the old one, so callers must not modify anything that they obtain from a
+// State. [State.Publish] copies the changes to the [zone.Index] that DNS queries read, which can
+// also be rebuilt from a State at any time. Read [State], [Domain] and [Entry] first.
 //
-// # Four laws
+// # Determinism
 //
-//  1. Apply depends on the machine and the command, and on nothing else: no clock, no randomness,
-//     no disk, no network. internal/archtest/rules_test.go checks that.
-//  2. What needs the outside, such as the time, new keys or random IDs, is chosen before, and
-//     travels in the command.
-//  3. A refusal is a result, and is the same on all nodes.
-//  4. Codes of commands are never changed or used again.
+//  1. Apply depends only on the state and the command. It uses no clock, randomness, disk or
+//     network. A test in internal/archtest enforces that.
+//  2. Times, new keys and random IDs are chosen before a command is proposed, and are part of it.
+//  3. A rejection is an ordinary result, and is identical on all nodes.
+//  4. Command codes are never changed or reused.
 //
-// While a cluster is upgraded, nodes of two releases apply the same commands. So a command that one
-// release accepts must be accepted by the next. A new rule for people's input belongs in the API,
-// which checks before it proposes. A rule that the machine needs asks for the storage version, and so
-// do new commands and new fields (storage_version.go, storage_version_needs.go).
+// During an upgrade, nodes of two releases apply the same commands, so a command that one release
+// accepts must be accepted by the next. New validation of user input therefore belongs in the API,
+// which runs before the proposal. New commands, fields and behavior must be conditional on the
+// [StorageVersion].
 //
-// Goroutines are started in two cases only, to use all processors: to read a snapshot, and to take
-// over its keys. The package waits for them.
+// The package starts goroutines only to read a snapshot and to reconcile the keys of a backup on
+// all CPUs. It waits for them before returning.
 //
-// # Decisions
+// # Design decisions
 //
-//   - The first key of a delegated domain waits for secondaries that copy its zone. Such a server may still have another tenant's
-//     version of the zone, or only the zone above. Then it answers that the key does not exist, and resolvers cache that
-//     (catalog.go).
-//   - Existing CNAMEs can stay. A platform may have 100,000 customers whose CNAMEs point to its old names. An admin can bind each
-//     of these names to one domain, and authd serves it. No other domain ever gets the name.
-//   - The customer's DNS says who signs for whom. A domain signs for its own name and all names below it. It also signs for names
-//     above it, up to the top of the DNS zone that has its records. It never signs for names beside it. A mail server says which
-//     tenant is sending, because a stranger's mail must not get a customer's signature (signer.go, internal/dnscheck/reach.go).
-//   - Ownership is decided where commands are applied. Only there do two simultaneous requests have an order (apply_ownership.go).
-//   - A rotation of many domains is a position, not a list. It goes through the domains by ID, and each domain's keys show what
-//     happened to it. So a new leader continues without asking (rotation.go).
-//   - A vendor's last answer counts until it gives another. Nodes forget a mail server that is silent for a day, but a vendor
-//     keeps its keys permanently. So the state of each domain at each vendor is replicated, with the keys that the vendor has
-//     (vendor.go).
-//   - A snapshot contains the finished answers. Building them again for a million domains takes over 30 seconds. Copying them
-//     takes two or three (snapshot.go).
-//   - authd stores only totals from receivers' reports. For each domain and key, it keeps how many messages passed and failed, but
-//     not the reports. A report counts only for five days. So a domain has to remember few reports, and still none counts twice
-//     (mail.go). Anybody can send a report with a valid signature, so a total never changes a key. authd reads a report only after
-//     its sender is proven, because a few bytes can unpack to gigabytes. Only a few large receivers cause events. Each
-//     domain has a bit for each of them, so it takes only two bytes to know where its mail passed before (mail_receivers.go). The
-//     node that reads the report decides who is a large receiver, and how many failures are too many
-//     (internal/apiserver/reports/judge.go). So a release can change these rules without a new storage version.
+//   - The first key of a delegated domain waits for the secondaries that transfer its zone. A
+//     secondary may still have another tenant's version of the zone, or only the parent zone. It
+//     would then deny the key, and resolvers would cache that.
+//   - Existing CNAMEs can stay. A platform may have 100,000 customers whose CNAMEs point to its old
+//     names. An admin can bind each such name to one domain, and authd serves it. No other domain
+//     ever gets the name.
+//   - The customer's DNS determines a domain's signing scope. A domain signs for its own name and
+//     all names below it. It also signs for the names above it, up to the apex of the DNS zone that
+//     holds its records, but never for sibling names. A mail server states which tenant is sending,
+//     so that an attacker's mail cannot get a customer's signature. See [State.SigningDomainFor].
+//   - Ownership of names is decided when a command is applied, because concurrent requests are
+//     ordered only there.
+//   - A [BulkRotation] is a cursor, not a list. It visits the domains in order of ID, and each
+//     domain's keys show its outcome, so a new leader can simply continue.
+//   - A mail vendor's last report stays valid until its next one. Nodes forget a mail server that
+//     has been inactive for a day, but a vendor keeps its keys indefinitely. Each domain's status
+//     and keys at each [Vendor] are therefore replicated.
+//   - A snapshot contains the rendered answers. Rendering a million domains takes over 30 seconds,
+//     and copying their answers takes two or three.
+//   - Only the totals of DMARC reports are stored; see [DMARCTotals]. A report is accepted for only
+//     five days, so a domain needs to remember few reports to avoid counting one twice. Anyone can
+//     send an authenticated report, so totals never cause a key change, and only a few large
+//     receivers cause events. A domain has one bit for each of them. The node that reads a report
+//     authenticates its sender before decompressing it, and decides which receivers are large and
+//     how many failures are too many. A release can therefore change those rules without a new
+//     storage version.
 //
-// # Where things are
+// # Organization
 //
-//   - The machine: machine.go is what readers ask, and tables.go what it is of, in tables of package fork.
-//     model.go has the objects, and limits.go their bounds. record.go has the one list of a domain's fields, and
-//     codec.go writes and reads it.
-//   - Subjects with a package of their own: accounts (tenants, access tokens, webhooks), nodes (the CA, invitations, secrets),
-//     zones (platform zones, name servers, secondaries, pools) and audit (the last events). The machine has their values, and
-//     commands.go calls their rules. tell.go answers what these ask.
-//   - Subjects that a reader finds in one file: settings.go, rotation.go (rotations of many domains), index.go (how domains are found)
-//     and keyindex.go.
-//   - Commands: command.go pins their codes, encode.go is their form in the log.
-//   - Apply: apply.go begins and ends each command, and names the subjects,
-//     and apply_*.go have their rules. Package rule has what all of them need. idempotency.go has what was done before;
-//     condition.go which version of an object a writer must have seen;
-//     signer.go says whose keys sign.
-//   - Authorization: actor.go identifies the actor of a command, grants.go decides who can send as a
-//     domain, and stolen_token.go selects the grants of a compromised token.
-//   - Events: event_data.go says what each command did.
-//   - Rendering: plan.go turns a domain into a zone.Plan, publish.go takes the
-//     branches to the tree, customer.go is what a customer must add, shown.go what
-//     a change can be seen by.
-//   - Lists and counts of domains: lists.go, due.go (what is due when), pending.go, tally.go.
-//   - Snapshots: snapshot.go and snapshot_*.go; restore.go is how a backup takes a machine's
-//     place; sum.go is what nodes compare.
-//
-// Read cluster next: it stamps, proposes and publishes.
+//   - Subpackages hold the parts that do not depend on domains: accounts (tenants, tokens,
+//     webhooks), nodes (the CA, invitations, secrets), platform (zones, name servers, secondaries,
+//     pools) and audit (recent events). Package apply has their shared helpers, and package cow the
+//     copy-on-write containers.
+//   - Each [Command] is listed in the table in commands.go and applied by a method of the same
+//     name, most of them in apply_*.go. [EncodeBatch] defines the log format. [Condition] and
+//     [Idempotency] make concurrent and repeated writes safe.
+//   - A [Grant] is anything that lets its holder send as a domain. [CompromisedToken] selects the
+//     grants of a compromised token.
+//   - [Domain.CustomerRecords] lists the records that a customer must add, and [RecordDNSCheck]
+//     stores which of them were found.
+//   - [State.DueTasksAfter] is the queue of scheduled key steps.
+//   - [State.WriteSnapshot] and [LoadSnapshot] save and load a state, [Restore] replaces it with a
+//     backup, and nodes compare [State.Checksum] to detect divergence.
 package state

@@ -22,14 +22,17 @@ import (
 )
 
 const (
-	// drawnRuns is the number of random logs in a file of testdata/history, each with about 140 commands.
+	// numRandomLogs is the number of random logs in each drawn-*.gz file of testdata/history. Each
+	// has about 140 commands.
 	numRandomLogs = 20
-	// drawnSum is how many bytes of the machine's hash follow each entry.
+	// stateHashLen is the length in bytes of the state hash that follows each entry.
 	stateHashLen = 8
 )
 
-// TestOldRandomLogsGiveTheSameMachine finds a rule that was changed without a storage version: nodes of two releases would then have different
-// data, or answer differently. Each release has written random logs, and that of writeHistory, with a hash behind each entry: see sumOf.
+// TestOldRandomLogsReplayIdentically detects changes in behavior that are not gated by a storage
+// version. Such a change would make nodes of different releases diverge in their data or DNS
+// answers. Each release records random logs and the log of writeHistory, with a stateHash after
+// each entry.
 func TestOldRandomLogsReplayIdentically(t *testing.T) {
 	files, err := filepath.Glob(filepath.Join(historyDir, "drawn-*.gz"))
 	if err != nil || len(files) == 0 {
@@ -40,7 +43,8 @@ func TestOldRandomLogsReplayIdentically(t *testing.T) {
 			data, st, index := readGzipFile(t, path), Empty(), uint64(0)
 			for len(data) > 0 {
 				size := binary.BigEndian.Uint32(data)
-				if data = data[4:]; size == 0 { // the next log
+				if data = data[4:]; size == 0 {
+					// A zero length separates logs.
 					st, index = Empty(), 0
 					continue
 				}
@@ -85,15 +89,16 @@ func readGzipFile(t *testing.T, path string) []byte {
 	return data
 }
 
-// appendDrawn adds an entry to such a log. m is the machine after it.
+// appendHashedEntry appends a length-prefixed log entry to b, followed by the hash of st, the state
+// after that entry.
 func appendHashedEntry(b, entry []byte, st State) []byte {
 	return append(append(binary.BigEndian.AppendUint32(b, uint32(len(entry))), entry...), stateHash(st)...)
 }
 
-// sumOf is a hash of a machine and of all that DNS answers with it.
+// stateHash returns a hash of the snapshot of st and of all records that st serves.
 func stateHash(st State) []byte {
 	h := sha256.New()
-	_ = st.WriteSnapshot(h) // a hash takes all
+	_ = st.WriteSnapshot(h) // writing to a hash cannot fail
 	for p := range st.PlatformConfig().AllZones() {
 		fmt.Fprint(h, p.ServedRRsets())
 	}
@@ -103,7 +108,8 @@ func stateHash(st State) []byte {
 	return h.Sum(nil)[:stateHashLen]
 }
 
-// writeDrawn writes logs of the newest storage version, and first the one that is there: see TestOldSnapshotsAndLogsOpen.
+// writeRandomLogs writes a gzip file to path. It contains the log in the file named log, followed
+// by random logs of the newest storage version. See TestOldSnapshotsAndLogsOpen.
 func writeRandomLogs(t *testing.T, log, path string) {
 	t.Helper()
 	st, first := Empty(), []byte(nil)
@@ -124,7 +130,7 @@ func writeRandomLogs(t *testing.T, log, path string) {
 	})
 	var out bytes.Buffer
 	z := gzip.NewWriter(&out)
-	_, _ = z.Write(append(first, 0, 0, 0, 0)) // into memory
+	_, _ = z.Write(append(first, 0, 0, 0, 0)) // writing to a buffer cannot fail
 	for seed := range numRandomLogs {
 		_, _ = z.Write(append(draw.Example(seed), 0, 0, 0, 0))
 	}
@@ -136,7 +142,8 @@ func writeRandomLogs(t *testing.T, log, path string) {
 	}
 }
 
-// edges has what is just enough for a rule, and what is just not. So no number in a rule can change without a storage version.
+// applyBoundaryCases applies commands on both sides of each threshold in the state machine, so that
+// the recorded history detects a change to any of them.
 func (f *fixture) applyBoundaryCases() {
 	f.t.Helper()
 	for _, wait := range []int64{0, linkRequestCooldown - 1, 1} {
@@ -148,18 +155,18 @@ func (f *fixture) applyBoundaryCases() {
 		f.mustApply(RecordVendorStatus{Name: "ses", Queue: &VendorQueue{5, doneAt + offset}})
 	}
 
-	// A known receiver and a new one say the same of two domains.
-	f.advanceClock(hour) // reports are of whole days
+	// A known receiver and a new one send identical reports about two domains.
+	f.advanceClock(hour) // reports cover whole days
 	f.mustApply(newAddDomain(testID(94), "send.early.test", zone.ModeDelegated, "zeta"))
 	f.mustApply(newAddDomain(testID(95), "send.late.test", zone.ModeDelegated, "zeta"))
 	for _, tc := range []struct {
 		id              ID
-		days            int64 // after the one before
+		days            int64 // since the previous report
 		passed, failed  uint32
 		failedElsewhere uint32
 	}{
 		{testID(94), 0, 950, 50, 5}, {testID(95), 0, 949, 51, 5}, {testID(95), 0, 90, 0, 0}, {testID(94), 1, 0, 9, 0}, {testID(94), 1, 31, 10, 0},
-		{testID(94), 5, 30, 10, 0}, {testID(95), 1, 0, 10, 0}, // a key is new for a week
+		{testID(94), 5, 30, 10, 0}, {testID(95), 1, 0, 10, 0}, // a key counts as new for a week
 		{testID(94), 13, 0, 10, 0}, {testID(94), 15, 0, 10, 0}, {testID(95), 0, 90, 0, 5}, {testID(95), 28, 90, 0, 5}, {testID(95), 1, 90, 0, 5},
 	} {
 		f.advanceClock(tc.days * day)
@@ -170,7 +177,7 @@ func (f *fixture) applyBoundaryCases() {
 		}
 	}
 
-	// The customer has added one record, and needs another for the next key.
+	// The customer has created one record, and needs another for the next key.
 	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}})
 	f.mustApply(newAddDomain(testID(96), "asked.test", zone.ModeCNAME, "zeta"))
 	f.observeKeyRecords(testID(96), ObservedRecord{Status: StatusFound, ProvesOwnership: true})

@@ -7,42 +7,43 @@ import (
 	"authd/keys"
 )
 
-// Turn is a part of the queue of due steps. An import of 100,000 customers needs keys that take
-// hours to make. So these keys stand behind everything else that is due.
+// A Priority selects a section of the queue of due tasks. Generating the keys for an import of
+// 100,000 domains takes hours, so those tasks are queued behind all others.
 type Priority uint8
 
 const (
-	PriorityNormal        Priority = iota // everything else, in order of time
-	PriorityStandbyKey                    // the next key of a domain that has one already
-	PriorityPendingDomain                 // keys of a domain whose customer has not added the records yet
+	PriorityNormal        Priority = iota // all other tasks, in order of due time
+	PriorityStandbyKey                    // generating a standby for a domain that already has a working key
+	PriorityPendingDomain                 // generating keys for a domain whose records have not been added yet
 	numPriorities
 )
 
-// turnAfter separates the parts of the queue. It is later than any time.
+// priorityOffset is added to a due time once for each priority level. It exceeds any real time, so
+// the sections of the queue do not overlap.
 const priorityOffset = 1 << 40
 
-// Task is one step that is due, as DueAfter found it.
+// A DueTask is a scheduled key step or domain expiry, as returned by [State.DueTasksAfter].
 type DueTask struct {
 	Domain ID
-	Tenant string    // of the domain
-	Expire bool      // the domain itself ends (ExpireDomain)
-	Step   keys.Step // otherwise
+	Tenant string    // the domain's tenant
+	Expire bool      // the task is an ExpireDomain
+	Step   keys.Step // the key step, unless Expire is set
 
-	queueTime int64 // where the domain stands in the queue
+	queueTime int64 // position in the queue
 }
 
-// CanWait says that a task's domain waits for a key that nobody misses yet.
+// IsLowPriority reports whether t generates a key that is not needed yet.
 func (t DueTask) IsLowPriority() bool { return t.queueTime >= priorityOffset }
 
-// Behind says whether a task's domain stands behind another's in the queue.
+// IsQueuedAfter reports whether the domain of t comes after that of other in the queue.
 func (t DueTask) IsQueuedAfter(other DueTask) bool {
 	return timeKey(t.queueTime, t.Domain) > timeKey(other.queueTime, other.Domain)
 }
 
-// DueAfter lists tasks that are due at a time, the earliest first, and keys that can wait after all
-// others. It begins behind the domain of
-// the given task, so that a caller can get past tasks that have to wait. The zero Task is the
-// beginning. The list has at most limit tasks, and the remaining tasks of its last domain.
+// DueTasksAfter returns the tasks that are due at the given time, ordered by priority and then by
+// due time. It starts after the domain of last, so that the caller can skip tasks that must wait;
+// the zero DueTask starts at the beginning. It may exceed limit in order to include all tasks of
+// the final domain.
 func (st State) DueTasksAfter(last DueTask, limit int, at int64) (list []DueTask) {
 	t := st.tables()
 	from := ""
@@ -62,10 +63,10 @@ func (st State) DueTasksAfter(last DueTask, limit int, at int64) (list []DueTask
 	return list
 }
 
-// wakeOf is the time in a key of the queue.
+// timeOfKey returns the time at the start of an index key.
 func timeOfKey(key string) int64 { return int64(binary.BigEndian.Uint64([]byte(key[:8]))) }
 
-// AwaitsFirstKey says whether the first key of a domain is not made yet.
+// AwaitsFirstKey reports whether d is waiting for its first key to be generated.
 func (st State) AwaitsFirstKey(d *Domain) bool {
 	ring := d.Ring()
 	step, _, ok := ring.NextStep(st.tables().policy(d))
@@ -73,8 +74,8 @@ func (st State) AwaitsFirstKey(d *Domain) bool {
 	return ok && !hasActive && step.Kind == keys.StepPublish
 }
 
-// KeysBefore is how many keys are made before the first one of a domain. False: the domain does not
-// wait for its first key.
+// FirstKeyQueuePosition returns the number of low-priority domains whose keys will be generated
+// before the first key of d. It reports false if d is not waiting for its first key.
 func (st State) FirstKeyQueuePosition(d *Domain) (n int, ok bool) {
 	t := st.tables()
 	if !st.AwaitsFirstKey(d) {
@@ -96,7 +97,7 @@ func (st State) FirstKeyQueuePosition(d *Domain) (n int, ok bool) {
 	return n, true
 }
 
-// tasks are what is due for one domain.
+// dueTasks returns the tasks of one domain that are due at the given time.
 func (t *tables) dueTasks(id ID, queueTime, at int64) []DueTask {
 	d, ok := t.find(id)
 	if !ok {
@@ -113,14 +114,15 @@ func (t *tables) dueTasks(id ID, queueTime, at int64) []DueTask {
 		}
 	}
 	if len(list) == 0 && len(planned) > 0 {
-		// The pool's policy was slowed down meanwhile. The command is refused as too
-		// early and puts the domain where it belongs now.
+		// The pool's policy has postponed the step. Proposing it anyway gets it rejected as too
+		// early, which moves the domain to its new position in the queue.
 		list = append(list, DueTask{Domain: id, Tenant: d.Tenant, Step: planned[0].Step, queueTime: queueTime})
 	}
 	return list
 }
 
-// dueAt is when the next step of a domain's ring is due, and its part of the queue; 0: none.
+// dueAt returns the due time and priority of the next step in ring, the ring of d. The time is 0 if
+// no step is scheduled.
 func (t *tables) dueAt(d *Domain, ring keys.Ring) (int64, Priority) {
 	step, due, ok := ring.NextStep(t.policy(d))
 	if !ok {
@@ -129,36 +131,39 @@ func (t *tables) dueAt(d *Domain, ring keys.Ring) (int64, Priority) {
 	return max(due, 1), stepPriority(d, ring, step)
 }
 
-// turnOf is the part of the queue in which a domain waits for a step.
+// stepPriority returns the priority with which d waits for step.
 func stepPriority(d *Domain, ring keys.Ring, step keys.Step) Priority {
 	_, urgent := ring.PendingSwitch[step.Algorithm]
 	active, hasActive := ring.ActiveKey(step.Algorithm)
 	switch {
 	case step.Kind != keys.StepPublish:
 		return PriorityNormal
-	case d.State == DomainPending: // it signs nothing, so nothing of it is urgent, whatever its tenant says
+	case d.State == DomainPending:
+		// A pending domain signs nothing, so even an emergency is not urgent.
 		return PriorityPendingDomain
 	case urgent:
 		return PriorityNormal
 	case hasActive && ring.IsResolvable(active):
 		return PriorityStandbyKey
 	}
-	return PriorityNormal // receivers can verify nothing before
+	return PriorityNormal // receivers can verify nothing until this key exists
 }
 
-// sweepShare is how many domains one Reschedule looks at: some milliseconds' work.
+// maxDomainsPerReschedule limits the domains that one Reschedule examines to a few milliseconds of
+// work.
 const maxDomainsPerReschedule = 1000
 
-// sweepAll, in place of a pool's number, has all domains rescheduled.
+// allPools is used in place of a pool number to reschedule all domains.
 const allPools = 0
 
-// sweep notes that a pool's domains have to be rescheduled.
+// queueReschedule arranges for the due times of a pool's domains to be recomputed, restarting any
+// scan of that pool that is in progress.
 func (w *writer) queueReschedule(pool uint32) {
 	w.rescheduleScans = slices.DeleteFunc(slices.Clone(w.rescheduleScans), func(s rescheduleScan) bool { return s.Pool == pool })
 	w.rescheduleScans = append(w.rescheduleScans, rescheduleScan{Pool: pool})
 }
 
-// reschedule goes on with the oldest sweep.
+// reschedule recomputes the due times of the next batch of domains in the oldest queued scan.
 func (w clusterRules) reschedule(Reschedule) Result {
 	if len(w.rescheduleScans) == 0 {
 		return resultUnchanged

@@ -9,11 +9,11 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// batchVersion is the first byte of a log entry. A change of the envelope gets
-// a new one, below 32: others are the cluster's.
+// batchVersion is the first byte of a Raft log entry that holds commands. A change to the envelope
+// needs a new version, which must be below 32, because package cluster uses the other values.
 const batchVersion = 1
 
-// envelope is one entry in the log.
+// An envelope is the encoding of an Entry in the log.
 type envelope struct {
 	_           struct{} `cbor:",toarray"`
 	Code        apply.Code
@@ -22,24 +22,25 @@ type envelope struct {
 	Source      string
 	Reason      string
 	Body        cbor.RawMessage
-	Idempotency *Idempotency // nil: the entry has none
-	If          *Condition   // nil: the entry has none
+	Idempotency *Idempotency // nil if not set
+	If          *Condition   // nil if not set
 	Undo        []byte
 	Kind        ActorKind
 }
 
-// envelopeSize bounds what an entry takes beside its texts, tags and its command, in
-// bytes; tagSize what a tag takes.
+// maxEnvelopeOverhead is the maximum encoded size of an entry without its strings, ETags and
+// command, and maxEncodedETagSize that of one ETag. Both are in bytes.
 const (
 	maxEnvelopeOverhead = 114
 	maxEncodedETagSize  = 9
 )
 
-// MaxUndo bounds Entry.Undo, in bytes. A part of it would do harm, so a longer one is left out.
+// MaxUndoSize is the maximum size of [Entry.Undo], in bytes. A longer request must be omitted,
+// because a truncated one would be harmful.
 const MaxUndoSize = 8 << 10
 
-// Encode checks the entry and encodes its command for EncodeBatch, so that this does
-// not happen twice. It says how many bytes the entry takes in a batch at most.
+// Encode validates e and caches the encoding of its command for [EncodeBatch]. It returns an upper
+// bound on the size of e in a batch, in bytes.
 func (e *Entry) Encode() (size int, err error) {
 	if e.Command == nil {
 		return 0, errors.New("no command")
@@ -55,15 +56,15 @@ func (e *Entry) Encode() (size int, err error) {
 	return len(e.body) + len(e.Actor) + len(e.Source) + len(e.Reason) + len(e.Undo) + len(e.If.ETags)*maxEncodedETagSize + maxEnvelopeOverhead, nil
 }
 
-// EncodeBatch packs entries into one log entry's data. Equal entries encode to
-// equal bytes. It refuses more than MaxBatch entries and maxBatchBytes bytes.
+// EncodeBatch encodes entries as the data of one Raft log entry. The encoding is deterministic. It
+// fails if there are more than MaxBatchCommands entries or the result exceeds 4 MiB.
 func EncodeBatch(entries []Entry) ([]byte, error) {
 	if len(entries) == 0 || len(entries) > MaxBatchCommands {
 		return nil, fmt.Errorf("encoding batch: %d commands, want 1 to %d", len(entries), MaxBatchCommands)
 	}
 	out := make([]envelope, len(entries))
 	for i := range entries {
-		e := entries[i] // a copy: the caller's stay as they are
+		e := entries[i] // copy, because Encode modifies the entry
 		if _, err := e.Encode(); err != nil {
 			return nil, fmt.Errorf("encoding batch: entry %d: %w", i, err)
 		}
@@ -85,7 +86,7 @@ func EncodeBatch(entries []Entry) ([]byte, error) {
 	return append([]byte{batchVersion}, data...), nil
 }
 
-// check bounds what a proposer stamps on a command.
+// check validates the metadata of e.
 func (e Entry) check() error {
 	switch {
 	case e.At < 0:
@@ -106,8 +107,9 @@ func (e Entry) check() error {
 	return nil
 }
 
-// DecodeBatch reads what EncodeBatch wrote. What it can't read is an ErrOtherRelease: entries have
-// checksums on the disk and on the way to other nodes, so they are not damaged.
+// DecodeBatch decodes the output of [EncodeBatch]. If the format or a command is not recognized,
+// the error wraps [ErrOtherRelease]. Log entries are protected by checksums on disk and in transit,
+// so corruption is not the likely cause.
 func DecodeBatch(data []byte) ([]Entry, error) {
 	if len(data) == 0 {
 		return nil, errors.New("decoding batch: no data")

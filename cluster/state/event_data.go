@@ -9,10 +9,10 @@ import (
 	"authd/zone"
 )
 
-// noted are the events that a Note may tell.
+// clusterEventTypes lists the event types that RecordClusterEvent may emit.
 var clusterEventTypes = []string{"node.added", "node.removed", "cluster.leader_changed", "cluster.restored", "cluster.recovered"}
 
-// note tells of a change that happened outside the machine.
+// recordClusterEvent emits an event for a change outside the state machine.
 func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
 	if !slices.Contains(clusterEventTypes, c.Event) {
 		return rejected(apply.Invalid("event", "%s: want one of %s", apply.Quote(c.Event), strings.Join(clusterEventTypes, ", ")))
@@ -36,7 +36,8 @@ func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
 	return resultChanged
 }
 
-// tellDomain tells what a domain is now; of a removed one what it was.
+// emitDomainEvent emits an event that describes the current state of d, or its last state if it was
+// deleted.
 func (w *writer) emitDomainEvent(eventType string, d *Domain) {
 	data := apply.NewEventData()
 	data.AddString("state", ifElse(eventType == "domain.removed", "removed", d.State.String()))
@@ -56,12 +57,12 @@ func (w *writer) emitDomainEvent(eventType string, d *Domain) {
 	w.emitForDomain(eventType, d, data)
 }
 
-// seenFacts writes the names at which the customer's DNS does not have what it should.
+// addObservedData adds the names of the customer's records that are missing or wrong.
 func addObservedData(data *apply.EventData, d *Domain) {
 	missing, wrong := []string{}, []string{}
 	for i, r := range d.CustomerRecords() {
 		if d.Mode != zone.ModeCNAME && i > 0 {
-			break // all stand for the delegation
+			break // all NS records share one observation
 		}
 		switch d.Observation(r).Status {
 		case StatusMissing:
@@ -74,8 +75,8 @@ func addObservedData(data *apply.EventData, d *Domain) {
 	data.AddStrings("wrong", wrong)
 }
 
-// tellKeys tells what became of a domain's keys: an event for each whose stage changed, or
-// that is waited for in another way.
+// emitKeyEvents emits an event for each key whose stage, confirmation, retirement time or pending
+// switch differs between oldRing and ring.
 func (w *writer) emitKeyEvents(d *Domain, oldRing, ring keys.Ring) {
 	for _, k := range ring.Keys {
 		before, _ := oldRing.KeyByID(k.ID)
@@ -87,7 +88,7 @@ func (w *writer) emitKeyEvents(d *Domain, oldRing, ring keys.Ring) {
 		case k.Stage == keys.Retired && (k.InUseUntil != before.InUseUntil || k.RevokeDeadline != before.RevokeDeadline):
 			w.emitKeyEvent("key.retired", d, k)
 		case oldRing.VendorMayKeepSigning(before) && !ring.VendorMayKeepSigning(k) && ring.RollbackTarget[k.Algorithm] == k.ID:
-			w.emitKeyEvent("key.retired", d, k) // it was stolen, and mail vendors have to know
+			w.emitKeyEvent("key.retired", d, k) // the key is compromised, and mail vendors must stop using it
 		}
 	}
 	for _, k := range oldRing.Keys {
@@ -98,7 +99,7 @@ func (w *writer) emitKeyEvents(d *Domain, oldRing, ring keys.Ring) {
 	for _, a := range d.Algorithms {
 		before, wasPending := oldRing.PendingSwitch[a]
 		pending, isPending := ring.PendingSwitch[a]
-		k, _ := ring.KeyByID(max(pending.KeyID, before.KeyID)) // of one of the two, or the same
+		k, _ := ring.KeyByID(max(pending.KeyID, before.KeyID)) // if both keys are set, they are the same
 		k.Algorithm = a
 		switch {
 		case isPending && pending != before:
@@ -109,11 +110,11 @@ func (w *writer) emitKeyEvents(d *Domain, oldRing, ring keys.Ring) {
 	}
 }
 
-// cause is what events of a domain say beside who did it.
+// An eventContext holds details of the current command that are added to domain and key events.
 type eventContext struct {
-	queriedServers []string // servers of the customer's that showed whose the domain is
+	queriedServers []string // the customer's name servers that a DNS check queried
 	emergency      bool
-	rotation       string // id of the rotation of many domains; empty: none
+	rotation       string // ID of the bulk rotation, if any
 }
 
 func eventTypeOfStage(s keys.Stage) string {

@@ -8,10 +8,10 @@ import (
 )
 
 // Exposures returns the compromised keys of d whose signatures may verify at the given time, in
-// seconds since 1970. Every view that warns of a compromised key presents this result.
+// Unix seconds. Every view that warns of a compromised key presents this result.
 //
-// It does not matter whether d is leaving or its tenant is suspended: an attacker needs only the
-// public key in DNS.
+// It does not matter whether d is scheduled for deletion or its tenant is suspended: an attacker
+// needs only the public key in DNS.
 func (st State) Exposures(d *Domain, at int64) []keys.Exposure {
 	t := st.tables()
 	if !d.wasEverResolvable() {
@@ -33,14 +33,15 @@ func (st State) Exposures(d *Domain, at int64) []keys.Exposure {
 	return ring.Exposures(at, t.policy(d))
 }
 
-// reachable reports whether receivers may ever have found a key of d. It is false for a claim of
-// which the customer's DNS has no record, so that a stranger's claim raises no alert.
+// wasEverResolvable reports whether receivers may ever have found a key of d. It is false for a
+// claim of which the customer's DNS has no record, so that an attacker's claim raises no issue.
 func (d *Domain) wasEverResolvable() bool {
 	isFound := func(s ObservedRecord) bool { return s.Status == StatusFound }
 	if !d.isUnproven() || slices.ContainsFunc(d.proofRecords(), isFound) {
 		return true
 	}
-	// In CNAME mode, a key is activated only after a proof, which the domain may have lost since.
+	// In CNAME mode, a key is activated only after verification, which the domain may have lost
+	// since.
 	hasSigned := func(k keys.Key) bool { return k.ActivatedAt != 0 }
 	return d.Mode == zone.ModeCNAME && slices.ContainsFunc(d.Ring().Keys, hasSigned)
 }
@@ -49,7 +50,7 @@ func (d *Domain) wasEverResolvable() bool {
 // caches hold a domain's compromised keys, its rank is the time at which they expire, so the
 // warning ends without a write. Otherwise the rank is higher than any time.
 const (
-	rankPublished = 1 << 40 // is added to the planned end
+	rankPublished = 1 << 40 // added to the planned end time
 	rankOpenEnded = 1 << 41 // no end is planned
 )
 
@@ -77,13 +78,14 @@ func exposureOrder(rank int64) int64 { return rankOpenEnded + 1 - rank }
 type ExposureSummary struct {
 	// Domains are domains with exposed keys, starting with those for which no end is planned.
 	Domains []*Domain
-	// More reports that the limit cut Domains short.
+	// HasMore reports that the limit cut Domains short.
 	HasMore bool
-	// Marking reports that an emergency rotation has not marked the keys of all its domains yet.
+	// MarkingCompromised reports that an emergency rotation has not marked the keys of all its
+	// domains yet.
 	MarkingCompromised bool
 	// Deleted reports that caches may hold a compromised key of a domain that no longer exists.
 	Deleted bool
-	// Pasted reports that only the customer can end the exposure of one of Domains.
+	// HasTXTKeys reports that only the customer can end the exposure of one of Domains.
 	HasTXTKeys bool
 	// Until is when the last exposure ends, or 0 if that is not known.
 	Until int64
@@ -94,8 +96,8 @@ func (s ExposureSummary) Exposed() bool {
 	return len(s.Domains) > 0 || s.MarkingCompromised || s.Deleted
 }
 
-// SummarizeExposures summarizes [Machine.Exposures] over all domains. Its cost depends on limit,
-// the number of domains that it examines, and not on the number of domains that exist.
+// SummarizeExposures summarizes [State.Exposures] over all domains. Its cost depends on limit, the
+// number of domains that it examines, and not on the number of domains that exist.
 func (st State) SummarizeExposures(at int64, limit int) ExposureSummary {
 	t := st.tables()
 	s := ExposureSummary{Deleted: at < t.deletedExposure}
@@ -133,15 +135,15 @@ func (st State) SummarizeExposures(at int64, limit int) ExposureSummary {
 		s.Until = max(s.Until, exposureOrder(timeOfKey(key)))
 		return false
 	})
-	// After a change of policy, the index has the old order until the sweep is over.
+	// After a change of policy, the index has the old order until all domains are rescheduled.
 	if openEnded || s.HasMore && st.IsRescheduling() {
 		s.Until = 0
 	}
 	return s
 }
 
-// noteDeletedExposure remembers for how long caches may hold compromised keys of d, which is about
-// to be deleted. A pasted key cannot be followed any further, because DNS checks need the domain.
+// recordDeletedExposure remembers how long caches may hold compromised keys of d, which is about to
+// be deleted. A pasted key cannot be tracked any further, because DNS checks need the domain.
 func (w *writer) recordDeletedExposure(d *Domain) {
 	for _, e := range (State{t: w.tables}).Exposures(d, w.time) {
 		until := w.time + keys.TTLLong
@@ -152,12 +154,14 @@ func (w *writer) recordDeletedExposure(d *Domain) {
 	}
 }
 
-// mustMark reports whether r declared keys of d compromised and has yet to mark them.
+// hasYetToMark reports whether r declared the keys of d compromised, but has not marked them in the
+// ring yet.
 func (r *BulkRotation) hasYetToMark(d *Domain) bool {
 	return r.MarkingCompromised && d.ID.key() >= r.MarkCursor && r.includes(d)
 }
 
-// mark returns ring, the ring of d, with the marks that r has yet to set.
+// markCompromised returns ring, the ring of d, with those keys marked as compromised that r has yet
+// to mark.
 func (t *tables) markCompromised(r *BulkRotation, d *Domain, ring keys.Ring) keys.Ring {
 	if !r.hasYetToMark(d) {
 		return ring
@@ -173,19 +177,21 @@ func (t *tables) markCompromised(r *BulkRotation, d *Domain, ring keys.Ring) key
 	return ring
 }
 
-// markNext marks the compromised keys of the next domains of r, which is not replacing keys now.
+// markNextBatch marks the compromised keys of the next domains of r, which is not currently
+// replacing keys.
 func (w keyRules) markNextBatch(r *BulkRotation) {
 	rest := *r
 	rest.Cursor, rest.RollbackEnd, rest.RollingBack, rest.Started, rest.CanaryStages = r.MarkCursor, "", false, 0, nil
 	list, cursor, scanDone := w.nextRotationBatch(&rest)
 	for _, d := range list {
 		ring := d.Ring()
-		w.storeRingIfChanged(d, ring, w.markCompromised(r, d, ring)) // no record changes, so nothing can be refused
+		w.storeRingIfChanged(d, ring, w.markCompromised(r, d, ring)) // cannot be rejected, because no DNS record changes
 	}
 	w.editRotation(r.Number, func(r *BulkRotation) { r.advanceMarkCursor(cursor, scanDone) })
 }
 
-// advanceMarks notes that all domains before cursor are marked, or all of them if walked is set.
+// advanceMarkCursor records that all domains before cursor are marked, or all domains if scanDone
+// is set.
 func (r *BulkRotation) advanceMarkCursor(cursor string, scanDone bool) {
 	if !r.MarkingCompromised || scanDone {
 		r.MarkingCompromised, r.MarkCursor = false, ""

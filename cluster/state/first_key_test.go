@@ -9,7 +9,8 @@ import (
 	"authd/zone"
 )
 
-// firstKeys is what became of a new domain in mode cname, whose keys are at the first two selectors.
+// activeSelectorsAndVerifiedEvents returns the selectors of the domain's active keys, and its
+// domain.verified events.
 func (f *fixture) activeSelectorsAndVerifiedEvents(id ID) (active []string, events []string) {
 	f.t.Helper()
 	d := f.domain(id)
@@ -26,8 +27,8 @@ func (f *fixture) activeSelectorsAndVerifiedEvents(id ID) (active []string, even
 	return active, events
 }
 
-// No mail was signed before, so no cache can mix anything up: the first key signs at once, and it is one that
-// receivers find.
+// No mail has been signed yet, so no resolver can have a stale key in its cache. The first key
+// signs immediately, and it must be one whose record receivers can find.
 func TestFirstActiveKeyHasObservedRecord(t *testing.T) {
 	alias, missing := ObservedRecord{Status: StatusFound, ProvesOwnership: true}, ObservedRecord{Status: StatusMissing}
 	for name, c := range map[string]struct {
@@ -50,7 +51,8 @@ func TestFirstActiveKeyHasObservedRecord(t *testing.T) {
 				t.Errorf("nobody has checked, and %s signs", active)
 			}
 			f.observeKeyRecords(id, c.records...)
-			for range 3 { // a key is made, confirmed and activated
+			for range 3 {
+				// Publish, confirm and activate a key.
 				if active, events := f.activeSelectorsAndVerifiedEvents(id); len(active) != len(events) {
 					t.Errorf("%s signs, and it is told as verified %d times", active, len(events))
 				}
@@ -82,7 +84,7 @@ func TestFirstKeyWaitsForConfirmation(t *testing.T) {
 	}
 }
 
-// Each algorithm signs only with a key of its own that is found.
+// Each algorithm signs only once the record of one of its own keys has been found.
 func TestEachAlgorithmActivatesWithItsOwnRecord(t *testing.T) {
 	f := newVerifyingFixture(t)
 	both := testPoolSpec()
@@ -103,8 +105,8 @@ func TestEachAlgorithmActivatesWithItsOwnRecord(t *testing.T) {
 	}
 }
 
-// The store of keys leaks before the first key signs. A key that was made afterwards signs at once, also if the
-// customer has the record of one selector only.
+// The key store leaks before the first key signs. A key generated after the leak signs immediately,
+// even if the customer has created the record of only one selector.
 func TestEmergencyBeforeFirstActivation(t *testing.T) {
 	f := newVerifyingFixture(t)
 	id := testID(1)

@@ -8,8 +8,8 @@ import (
 	"authd/zone"
 )
 
-// The customer's own newsletter tool publishes its DKIM keys in the delegated zone, beside
-// ours: at every selector but those that are ours.
+// These tests cover other senders, such as a customer's newsletter tool, that publish DKIM keys in
+// the delegated zone. They may use any selector that authd does not use.
 
 const newsletterKeyName = "news._domainkey.send.customer.test"
 
@@ -29,7 +29,7 @@ func TestForeignDKIMRecordsCoexistWithOwnKeys(t *testing.T) {
 	f.mustApply(setDomainRecord(newsletterKeyName, zone.TypeCNAME, 300, "news.esp.test."))
 	f.mustApply(setDomainRecord("feb2009.esp._domainkey.send.customer.test", zone.TypeTXT, 300, "v=DKIM1; p="))
 	before := f.domain(testID(1)).Ring()
-	f.runDueTasks() // a change of the keys, and then one of the records
+	f.runDueTasks() // change the keys, and then the records
 	f.mustApply(setDomainRecord("www.send.customer.test", zone.TypeA, 300, "192.0.2.1"))
 	for owner, want := range map[string]zone.Type{
 		newsletterKeyName: zone.TypeCNAME, "feb2009.esp._domainkey.send.customer.test": zone.TypeTXT,
@@ -39,7 +39,7 @@ func TestForeignDKIMRecordsCoexistWithOwnKeys(t *testing.T) {
 			t.Errorf("%s %s is not answered", owner, want)
 		}
 	}
-	// What is removed is gone, and is not taken for a key of ours.
+	// A removed record disappears, and is not mistaken for one of authd's keys.
 	f.mustApply(SetRecords{Domain: testID(1), Sets: []zone.RRset{{Owner: mustName("feb2009.esp._domainkey.send.customer.test"), Type: zone.TypeTXT}}})
 	if _, ok := f.servedRRset(testID(1), "feb2009.esp._domainkey.send.customer.test", zone.TypeTXT); ok {
 		t.Error("a removed record is answered")
@@ -57,7 +57,7 @@ func TestImportKeyRejectsOccupiedSelector(t *testing.T) {
 	f.mustReject(importAt("news"), apply.KindConflict, "selector", "another sender's record stands at")
 	f.mustApply(SetRecords{Domain: testID(1), Sets: []zone.RRset{{Owner: mustName(newsletterKeyName), Type: zone.TypeCNAME}}})
 	f.mustApply(importAt("news"))
-	// Caches may hold the CNAME for two hours yet, so the key does not sign before.
+	// Resolvers may cache the CNAME for two more hours, and the key must not sign before then.
 	ring := f.domain(testID(1)).Ring()
 	key, _ := ring.KeyBySelector("news")
 	f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: key.ID}})
@@ -71,7 +71,7 @@ func TestImportKeyRejectsOccupiedSelector(t *testing.T) {
 func TestSelectorsWithDotsArePublished(t *testing.T) {
 	f := newFixtureWithDelegatedDomain(t)
 	f.mustApply(newImportKey(f, testID(1), "mine", func(m *keys.Material) { m.Selector = "feb2009.myesp" }))
-	f.mustApply(setDomainRecord("myesp._domainkey.send.customer.test", zone.TypeCNAME, 300, "x.test.")) // above it
+	f.mustApply(setDomainRecord("myesp._domainkey.send.customer.test", zone.TypeCNAME, 300, "x.test.")) // the parent of the key's name
 	if s, ok := f.servedRRset(testID(1), "feb2009.myesp._domainkey.send.customer.test", zone.TypeTXT); !ok {
 		t.Errorf("its record is %v", s.Values())
 	}

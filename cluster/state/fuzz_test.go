@@ -10,8 +10,8 @@ import (
 	"authd/zone"
 )
 
-// FuzzDecodeBatch: whatever decodes encodes to the same entries again, and
-// applies without a panic; a machine that refuses is as it was.
+// FuzzDecodeBatch checks that every batch that decodes survives a round trip, applies
+// deterministically without a panic, and leaves a consistent state.
 func FuzzDecodeBatch(f *testing.F) {
 	for i, c := range exampleCommands() {
 		data, err := EncodeBatch([]Entry{{At: startTime, Actor: "a", Reason: "r", Command: c}, {At: startTime + int64(i), Command: Reschedule{}}})
@@ -46,7 +46,7 @@ func FuzzDecodeBatch(f *testing.F) {
 	})
 }
 
-// FuzzReadSnapshot gives the reader bytes as they are.
+// FuzzReadSnapshot passes arbitrary bytes to the snapshot readers.
 func FuzzReadSnapshot(f *testing.F) {
 	for _, st := range []State{Empty(), newFixture(f).st} {
 		data := mustSnapshot(f, st)
@@ -57,8 +57,8 @@ func FuzzReadSnapshot(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) { checkSnapshotReaders(t, data) })
 }
 
-// FuzzSnapshotSections gives the reader sections of the fuzzer's making, with
-// checksums that fit, so that it gets behind them.
+// FuzzSnapshotSections replaces one section of a valid snapshot and recomputes the checksums, so
+// that the input reaches the section parsers.
 func FuzzSnapshotSections(f *testing.F) {
 	data := mustSnapshot(f, newVariedFixture(f).st)
 	frames := splitSnapshot(f, data)
@@ -72,7 +72,8 @@ func FuzzSnapshotSections(f *testing.F) {
 	})
 }
 
-// readWrite: what reads is a machine that writes itself, answers and reads back.
+// checkSnapshotReaders checks that ReadSnapshot and LoadSnapshot return either a usable state or an
+// error with the zero State.
 func checkSnapshotReaders(t *testing.T, data []byte) {
 	st, err := ReadSnapshot(bytes.NewReader(data))
 	loaded, loadErr := LoadSnapshot(bytes.NewReader(data), State{})
@@ -87,7 +88,8 @@ func checkSnapshotReaders(t *testing.T, data []byte) {
 	}
 }
 
-// useRead asks a machine that was read for all it can say.
+// exerciseState checks that st survives a snapshot round trip, and queries all of its domains to
+// expose panics.
 func exerciseState(t *testing.T, st State) {
 	written := mustSnapshot(t, st)
 	reloaded, err := LoadSnapshot(bytes.NewReader(written), st)
@@ -114,7 +116,7 @@ func exerciseState(t *testing.T, st State) {
 	st.Due(100, startTime+1000*day)
 }
 
-// questionFor is a query message; the name need not be one.
+// rawQuery returns a DNS query in wire format. It does not validate owner.
 func rawQuery(owner zone.Name, typ zone.Type) []byte {
 	b := append([]byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, owner...)
 	return append(b, byte(typ>>8), byte(typ), 0, 1)

@@ -19,11 +19,11 @@ import (
 	"authd/zone"
 )
 
-// generator draws commands that are often allowed, and often nearly so.
+// A commandGenerator draws random commands. Many are valid, and many are just barely invalid.
 type commandGenerator struct {
 	t   *rapid.T
 	now int64
-	seq uint64 // for IDs and texts
+	seq uint64 // makes IDs and strings unique
 }
 
 func (g *commandGenerator) pick(label string, choices ...string) string {
@@ -124,7 +124,7 @@ func (g *commandGenerator) command(st State) Command {
 	}
 }
 
-// shared draws the commands that are not about a domain.
+// globalCommand draws a command that does not refer to a domain.
 func (g *commandGenerator) globalCommand() Command {
 	apex := mustName(g.pick("zone", "p-dns.test", "p-dns.example", "third.test", "customer.test"))
 	tenant := g.pick("tenant", "acme", "zeta", "third", "fourth")
@@ -272,7 +272,7 @@ func (g *commandGenerator) poolSpec() platform.PoolSpec {
 	}
 	switch rapid.IntRange(0, 3).Draw(g.t, "period") {
 	case 0:
-		s.Policy.Period = s.Policy.MaxRetireInterval // too fast for slots
+		s.Policy.Period = s.Policy.MaxRetireInterval // too short for CNAME slots
 	case 1:
 		s.Policy.Period /= 2
 	}
@@ -305,7 +305,7 @@ func (g *commandGenerator) rrset(owner string) zone.RRset {
 	return mustRRset(owner, zone.TypeA, 300, fmt.Sprintf("192.0.2.%d", g.seq%256))
 }
 
-// id draws a domain's ID, or one of nobody.
+// domainID usually draws the ID of an existing domain, and sometimes an arbitrary ID.
 func (g *commandGenerator) domainID(st State) ID {
 	if st.DomainCount() == 0 || g.oneIn("stranger", 15) {
 		return testID(rapid.Uint64Range(0, g.seq+1).Draw(g.t, "token"))
@@ -372,7 +372,7 @@ func (g *commandGenerator) addDomain(st State) Command {
 	return c
 }
 
-// dnsCheck draws what somebody found in a customer's DNS.
+// dnsCheck draws the result of a check of a customer's DNS.
 func (g *commandGenerator) dnsCheck(st State) Command {
 	c := RecordDNSCheck{ID: g.domainID(st), PointsToOtherTenant: g.oneIn("elsewhere", 8), UnreachableSince: int64(ifElse(g.oneIn("silent", 8), startTime, 0))}
 	d, ok := st.Domain(c.ID)
@@ -400,7 +400,7 @@ func (g *commandGenerator) dnsCheck(st State) Command {
 	return c
 }
 
-// vendor draws what the connector of a mail vendor reports.
+// vendorCommand draws a status report from a mail vendor's connector, or the removal of a vendor.
 func (g *commandGenerator) vendorCommand(st State) Command {
 	name := g.pick("vendor", "ses", "ses", "mailgun", "")
 	if g.oneIn("forget", 6) {
@@ -424,7 +424,7 @@ func (g *commandGenerator) vendorCommand(st State) Command {
 	return c
 }
 
-// report draws what a receiver reports.
+// dmarcReport draws a receiver's DMARC report.
 func (g *commandGenerator) dmarcReport(st State) Command {
 	c := RecordDMARCReport{ReportHash: uint32(rapid.IntRange(1, 3).Draw(g.t, "report")), End: g.now - day*int64(rapid.IntRange(-2, 8).Draw(g.t, "ended"))}
 	c.Begin, c.Sender, c.Receiver = max(c.End-day, 0), "a@receiver.test", uint8(rapid.IntRange(0, 2).Draw(g.t, "receiver"))
@@ -447,7 +447,7 @@ func (g *commandGenerator) dmarcReport(st State) Command {
 	return c
 }
 
-// names draws what a customer calls the names that lead here.
+// customerNames draws the names of the records that a customer creates.
 func (g *commandGenerator) customerNames(algorithms int) (n CustomerNames) {
 	if g.oneIn("selectors", 2) {
 		prefix, slots := g.pick("selector", "acme", "s", "a.b", "-", "acme1"), rapid.IntRange(2, 4).Draw(g.t, "slots")
@@ -459,7 +459,7 @@ func (g *commandGenerator) customerNames(algorithms int) (n CustomerNames) {
 	return n
 }
 
-// material is for the next key of a domain.
+// keyMaterial returns material for the ring's next key.
 func (g *commandGenerator) keyMaterial(ring keys.Ring, a keys.Algorithm) keys.Material {
 	g.seq++
 	m := fakeMaterial(ring.NextID, "", fmt.Sprint("M", g.seq))
@@ -521,14 +521,14 @@ func (g *commandGenerator) setOneRRset(st State) Command {
 		domain = d.Name.Host()
 	}
 	if g.oneIn("deep", 8) {
-		owner = strings.Repeat("x.", 90) // fills the domain with the names above it
+		owner = strings.Repeat("x.", 90) // creates many empty non-terminals
 	}
 	c.Sets = []zone.RRset{g.rrset(owner + domain)}
 	return c
 }
 
-// reshape sometimes makes of a command for one RRset one for some of its values, or for
-// all of its name.
+// varyReplaceMode sometimes changes a SetRecords command for one RRset so that it adds or removes
+// individual values, or replaces all types at the name.
 func (g *commandGenerator) varyReplaceMode(c Command) Command {
 	cmd, ok := c.(SetRecords)
 	if !ok {
@@ -595,7 +595,7 @@ func (g *commandGenerator) importKey(st State) Command {
 	if placement.Selector == "" {
 		placement.Selector = g.pick("selector", "brought1", "brought2", "2601-aaaaaa")
 	}
-	// Few keys, so that domains of several tenants bring the same.
+	// There are few distinct keys, so that different tenants import the same one.
 	c.Material = fakeMaterial(placement.ID, placement.Selector, g.pick("key", "AAAA", "BBBB", "CCCC", "DDDD"))
 	c.Material.Imported = true
 	if publicOnly {
@@ -604,7 +604,7 @@ func (g *commandGenerator) importKey(st State) Command {
 	return c
 }
 
-// rotateOne also draws ways to rotate that there are not.
+// rotateKeys draws a RotateKeys command, sometimes with an invalid target or action.
 func (g *commandGenerator) rotateKeys(st State) Command {
 	c := RotateKeys{Domain: g.domainID(st), To: RotationTarget(rapid.IntRange(0, 4).Draw(g.t, "to")), OldKeyAction: keys.OldKeyAction(rapid.IntRange(0, 4).Draw(g.t, "action")), StoreCompromised: g.oneIn("store", 3)}
 	if g.oneIn("from", 3) {
@@ -648,7 +648,7 @@ func (g *commandGenerator) bulkRotationCommand(st State) Command {
 	return c
 }
 
-// task does what the rotator would do next, some days from now.
+// dueTask draws a command that the leader would propose, advancing the clock until a task is due.
 func (g *commandGenerator) dueTask(st State) Command {
 	tasks := st.Due(5, g.now)
 	for len(tasks) == 0 {
@@ -664,7 +664,8 @@ func (g *commandGenerator) dueTask(st State) Command {
 	return g.stepKey(st, task.Domain, task.Step)
 }
 
-// step draws one that hardly ever fits.
+// arbitraryStep draws a key step without regard to the domain's state. It is almost always
+// rejected.
 func (g *commandGenerator) arbitraryStep(st State) Command {
 	kind := keys.StepKind(rapid.IntRange(0, 6).Draw(g.t, "kind"))
 	c := g.stepKey(st, g.domainID(st), keys.Step{Kind: kind, Algorithm: keys.RSA2048, KeyID: rapid.Uint32Range(0, 4).Draw(g.t, "key")})
@@ -685,7 +686,7 @@ func (g *commandGenerator) stepKey(st State, id ID, s keys.Step) StepKey {
 	return c
 }
 
-// member draws what is about nodes.
+// nodeCommand draws a command that changes the cluster's membership.
 func (g *commandGenerator) nodeCommand() Command {
 	id, hash := g.pick("node", "node-1", "node-2", "Node 3"), [32]byte{byte(rapid.IntRange(0, 2).Draw(g.t, "hash"))}
 	switch rapid.IntRange(0, 4).Draw(g.t, "member") {

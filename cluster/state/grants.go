@@ -9,14 +9,14 @@ import (
 	"authd/zone"
 )
 
-// A Grant is a key or an extra record that may let someone outside the nodes pass DMARC as a
+// A Grant is a key or an extra record that may let a party outside the nodes pass DMARC as a
 // domain. Exactly one field is set.
 //
 // Every extra record is a grant, whatever its name and type. With relaxed alignment (RFC 9989), a
 // key or an SPF record at any name in the zone counts, and a wildcard or a CNAME can hide either.
 //
 // Grants have four operations: [Domain.Grants] lists them, authorizeGrant decides who may publish
-// one, [Machine.CanUseKey] decides who may use one, and endGrants ends them.
+// one, [State.CanUseKey] decides who may use one, and endGrants ends them.
 type Grant struct {
 	Key    *keys.Key
 	Record *zone.RRset
@@ -80,7 +80,8 @@ func (w *writer) authorizeGrant(d *Domain, g Grant) *apply.Rejection {
 	return apply.Forbidden("name", "this token cannot change records of %s; use an admin token, or a token of the domain's tenant", apply.QuoteName(d.Name))
 }
 
-// A grantEnding is a domain from which endGrants has removed grants. It is not stored yet.
+// An endedGrants is a domain and ring from which endGrants has removed grants. It is not stored
+// yet.
 type endedGrants struct {
 	domain  *Domain
 	ring    keys.Ring
@@ -122,7 +123,7 @@ func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []Grant, rotation u
 		if _, hasActive := e.ring.ActiveKey(k.Algorithm); hasActive {
 			e.ring, err = e.ring.RotateEmergency(k.Algorithm, k.ID, keys.ActionRevokeWhenSwitched, w.time, w.policy(d))
 		} else {
-			// The domain is removed or unsigned, so mail servers have no key to switch to.
+			// The domain is being deleted or has no active key, so there is no key to switch to.
 			e.ring, err = e.ring.ForceRevoke(k.ID, w.time)
 		}
 		if err != nil {
@@ -145,7 +146,7 @@ func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []Grant, rotation u
 	return e, err
 }
 
-// storeEnding stores the result of endGrants in place of old, whose ring was the given one.
+// storeEndedGrants stores the result of endGrants in place of old, whose ring was oldRing.
 func (w *writer) storeEndedGrants(old *Domain, oldRing keys.Ring, e endedGrants) {
 	w.storeRendered(old, e.domain, oldRing, e.ring)
 	if len(e.removed) == 0 {
@@ -161,15 +162,16 @@ func (w *writer) storeEndedGrants(old *Domain, oldRing keys.Ring, e endedGrants)
 }
 
 // renewAfterPoolChange returns ring with a planned rotation of each active key that had already
-// signed when d last changed its pool, because the former pool's mail servers may have it. The ring
-// before the current command is was, since activating a key again resets its activation time.
+// signed when d last changed its pool, because the former pool's mail servers may have it. It reads
+// the activation times from oldRing, the ring before the current command, since activating a key
+// again resets them.
 func renewAfterPoolChange(d *Domain, oldRing, ring keys.Ring) keys.Ring {
 	for _, k := range ring.SigningKeys() {
 		before, _ := oldRing.KeyByID(k.ID)
 		if d.PoolChangedAt == 0 || before.ActivatedAt == 0 || before.ActivatedAt > d.PoolChangedAt {
 			continue
 		}
-		// Renew fails only if nothing signs here, which Signing has ruled out.
+		// Renew fails only if no key is active, which Signing has ruled out.
 		if next, err := ring.RequestRotation(k.Algorithm); err == nil {
 			ring = next
 		}
@@ -178,8 +180,8 @@ func renewAfterPoolChange(d *Domain, oldRing, ring keys.Ring) keys.Ring {
 }
 
 // isNewClaim reports whether d is a delegated domain that has never been verified, so that no mail
-// server has had its active key. A lost domain is pending again after it is removed and restored,
-// but its removal revoked a key.
+// server has had its active key. A lost domain is pending again after it is deleted and restored,
+// but the deletion revoked a key.
 func (d *Domain) isNewClaim(ring keys.Ring) bool {
 	isRevoked := func(k keys.Key) bool { return k.Stage == keys.Revoked }
 	return d.State == DomainPending && d.Mode == zone.ModeDelegated && len(ring.RemovedAt) == 0 && !slices.ContainsFunc(ring.Keys, isRevoked)

@@ -19,7 +19,7 @@ func newSetRecord(id ID, owner string, typ zone.Type, value string) SetRecords {
 	return SetRecords{Domain: id, Sets: []zone.RRset{mustRRset(owner, typ, 300, value)}}
 }
 
-// settle lets the given number of hours pass, and takes every key step that becomes due.
+// runForHours lets the given number of hours pass, and takes every key step that becomes due.
 func (f *fixture) runForHours(hours int) {
 	f.t.Helper()
 	for range hours {
@@ -34,7 +34,7 @@ func (f *fixture) runForHours(hours int) {
 	}
 }
 
-// serves reports whether any record that DNS serves for a domain contains text.
+// servesText reports whether any record that DNS serves for a domain contains text.
 func (f *fixture) servesText(id ID, text string) bool {
 	return slices.ContainsFunc(f.st.ServedRRsets(f.domain(id)), func(s zone.RRset) bool {
 		return strings.Contains(s.Owner.Host()+" "+strings.Join(s.Values(), " "), text)
@@ -50,7 +50,7 @@ func (f *fixture) activePayload(id ID) string {
 	return k.Payload
 }
 
-// TestWhoMayPublish applies commands directly, as if no handler had checked them.
+// TestPublishPermissionsByScope applies commands directly, as if no handler had checked them.
 func TestPublishPermissionsByScope(t *testing.T) {
 	delegated, cname := testID(1), testID(2)
 	commands := map[string]func(*fixture) Command{
@@ -94,7 +94,7 @@ func TestPublishPermissionsByScope(t *testing.T) {
 		{accounts.AccessToken{Scope: accounts.ScopeApp}, ""},
 		{accounts.AccessToken{Scope: accounts.ScopeSigner}, ""},
 		{accounts.AccessToken{Scope: accounts.ScopeSupport}, ""},
-		{accounts.AccessToken{}, ""}, // a set-up link
+		{accounts.AccessToken{}, ""}, // a setup link
 	} {
 		f := newFixture(t)
 		f.mustApply(newAddDomain(delegated, "send.customer.test", zone.ModeDelegated, "acme"))
@@ -205,7 +205,7 @@ func TestStolenTokenRotation(t *testing.T) {
 	}
 }
 
-// reload replaces the machine with what its snapshot restores.
+// reload replaces the state with one read from its snapshot.
 func (f *fixture) reload() {
 	f.t.Helper()
 	st, err := ReadSnapshot(strings.NewReader(string(mustSnapshot(f.t, f.st))))
@@ -294,7 +294,7 @@ func TestEmergencyCoversRemovedDomains(t *testing.T) {
 	}
 }
 
-// A thief must not be able to keep a key by leaving no room for its successor.
+// A thief must not be able to keep a key by filling the ring so that no successor fits.
 func TestEmergencyInFullRing(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
@@ -369,7 +369,8 @@ func TestRevokedTokensAreBounded(t *testing.T) {
 	}
 }
 
-// Once a zone is another tenant's, or its records have ended, nothing that they proved may count.
+// Once a zone belongs to another tenant, nothing that was verified through its records may remain
+// valid.
 func TestProofsEndWithTheZone(t *testing.T) {
 	parent, child, alias := testID(1), testID(2), testID(3)
 	for name, takeOver := range map[string]func(*fixture){
@@ -414,7 +415,8 @@ func TestProofsEndWithTheZone(t *testing.T) {
 	}
 }
 
-// A thief can prove a domain for a tenant of its own with a record in the victim's zone.
+// A thief can verify a domain for its own tenant by adding a record to the victim's zone. The
+// rotation for the stolen token must undo that.
 func TestStolenTokenKeepsNoProof(t *testing.T) {
 	const selector = "20260101000000pm._domainkey.send.customer.test"
 	for _, rights := range []accounts.AccessToken{

@@ -11,7 +11,8 @@ import (
 	"authd/zone"
 )
 
-// The names that customers copied stay, and get the addresses of secondaries while the nodes are hidden.
+// While the nodes are hidden, the name server names that customers have copied remain, and resolve
+// to the addresses of secondaries.
 func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.a.test", zone.ModeDelegated, "acme"))
@@ -80,7 +81,8 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	checkPublic("public again")
 }
 
-// The name servers of a DNS company are one secondary, and have no delegated zones.
+// A DNS provider's name servers count as one secondary, and do not serve delegated zones. That
+// suffices to hide the nodes only if all domains are in CNAME mode.
 func TestHiddenNodesWithCNAMEOnlySecondary(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "a.test", zone.ModeCNAME, "acme"))

@@ -25,9 +25,9 @@ var update = flag.Bool("update", false, "write the snapshot and logs of the next
 
 const historyDir = "../../testdata/history"
 
-// TestOldSnapshotsAndLogsOpen: what a released version wrote is read by this one,
-// and a log replayed by this one gives the machine that the old one had. A
-// release adds a pair of files; none is ever changed.
+// TestOldSnapshotsAndLogsOpen checks that this release reads the snapshots of earlier releases, and
+// that replaying their logs produces the same state. Each release adds a snapshot and a log to
+// testdata/history. Existing files must never change.
 func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 	if *update {
 		released, err := filepath.Glob(historyDir + "/../releases/v*")
@@ -68,7 +68,8 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 	}
 }
 
-// replay applies a log file: lengths of four bytes, each with a batch.
+// replayLog applies a log file to the empty state. The file is a sequence of batches, each preceded
+// by a four-byte length.
 func replayLog(t *testing.T, path string) State {
 	t.Helper()
 	st := Empty()
@@ -95,7 +96,8 @@ func readLogFile(t *testing.T, path string) (batches [][]Entry) {
 	return batches
 }
 
-// rarer is one of each command that neither founding nor variety has.
+// rareCommands returns commands of the types that bootstrapCommands and variedCommands do not
+// include.
 func rareCommands(f *fixture) []Command {
 	key := f.domain(testID(1)).Ring().Keys[0]
 	dnsCheck := f.newDNSCheck(testID(3), StatusFound, StatusMissing, StatusWrong)
@@ -167,9 +169,10 @@ func rareCommands(f *fixture) []Command {
 	}
 }
 
-// rest is what tells the events that neither of the others tells.
+// remainingEventCommands returns commands that emit the event types that the other command lists do
+// not.
 func remainingEventCommands() []Command {
-	allRecords := func(s ObservedRecord) []ObservedRecord { return slices.Repeat([]ObservedRecord{s}, 5) } // of the domain in mode cname
+	allRecords := func(s ObservedRecord) []ObservedRecord { return slices.Repeat([]ObservedRecord{s}, 5) } // the CNAME domain has five records
 	return []Command{
 		RecordVendorStatus{Name: "ses-us", Account: &VendorAccount{"ses", "access_key", "the key is expired"}},
 		RecordDNSCheck{ID: testID(3), Records: allRecords(ObservedRecord{Status: StatusMissing})},
@@ -187,15 +190,15 @@ func remainingEventCommands() []Command {
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.99")}},
 		platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("dns.p-dns.test"), Internal: false},
 		RecordClusterEvent{Event: "node.removed", Node: "node-3"}, RecordClusterEvent{Event: "cluster.leader_changed", Node: "node-2"},
-		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}, // a domain waits for its customer's records
+		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}, // turns verification on, so that the next domain is pending
 		newAddDomain(testID(92), "send.waits.test", zone.ModeDelegated, "zeta"), ChangeMode{testID(92), zone.ModeCNAME},
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}},
 		RecordClusterEvent{Event: "cluster.restored"}, RecordClusterEvent{Event: "cluster.recovered", Node: "node-1", LostNodes: []string{"node-2"}},
 	}
 }
 
-// TestHistoryHasEveryCommand: the log of the newest release, so that no kind of
-// entry is ever read for the first time by a cluster.
+// TestHistoryHasEveryCommand checks that the newest recorded log contains every command type, so
+// that compatibility is tested for all of them.
 func TestHistoryHasEveryCommand(t *testing.T) {
 	logs, err := filepath.Glob(filepath.Join(historyDir, "state-*.log"))
 	if err != nil || len(logs) == 0 {

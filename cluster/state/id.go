@@ -7,26 +7,27 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// ID identifies one domain of one tenant to one name: 128 bits that nobody can choose or guess, never
-// reused. It is in every name the customer is given. Package cluster/keyring makes it.
+// An ID identifies a domain, that is, one tenant's use of one name. It is 128 bits that cannot be
+// chosen or guessed, and is never reused. Every generated name that a customer copies contains it.
+// Package cluster/keyring creates IDs.
 type ID [16]byte
 
-// IDLength is the length of an ID's text.
+// IDLength is the length of an ID in text form.
 const IDLength = 26
 
-// idText is the alphabet of RFC 4648 section 6 in lower case, so that an ID
-// is a label in canonical form, without padding.
+// idEncoding is unpadded base32 (RFC 4648, section 6) in lower case, so that an ID is a canonical
+// DNS label.
 var idEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
-// String is the 26 lower-case base32 characters (RFC 4648 section 6 alphabet,
-// no padding) used in names and in the API.
+// String returns id as 26 lower-case base32 characters, the form used in DNS names and in the API.
 func (id ID) String() string { return idEncoding.EncodeToString(id[:]) }
 
-// ParseID reads what String writes. It refuses anything else, unused bits
-// included.
+// ParseID parses the output of [ID.String]. It rejects any other input, including nonzero padding
+// bits.
 func ParseID(text string) (ID, error) {
 	var id ID
-	raw, err := idEncoding.DecodeString(text) // it skips line ends, so both lengths are checked
+	// DecodeString skips newlines, so both lengths must be checked.
+	raw, err := idEncoding.DecodeString(text)
 	if err != nil || len(text) != IDLength || len(raw) != len(id) {
 		return id, fmt.Errorf("reading ID %s: want %d characters of a-z and 2-7", apply.Quote(text), IDLength)
 	}
@@ -37,10 +38,10 @@ func ParseID(text string) (ID, error) {
 	return id, nil
 }
 
-// MarshalBinary gives the 16 bytes, for the log.
+// MarshalBinary implements [encoding.BinaryMarshaler]. It returns the 16 bytes of id.
 func (id ID) MarshalBinary() ([]byte, error) { return id[:], nil }
 
-// UnmarshalBinary reads 16 bytes and nothing else.
+// UnmarshalBinary implements [encoding.BinaryUnmarshaler]. It requires exactly 16 bytes.
 func (id *ID) UnmarshalBinary(b []byte) error {
 	if len(b) != len(id) {
 		return fmt.Errorf("reading ID: %d bytes, want %d", len(b), len(id))
@@ -49,7 +50,7 @@ func (id *ID) UnmarshalBinary(b []byte) error {
 	return nil
 }
 
-// Next is the ID after this one, in order; after the last comes the zero one.
+// Next returns the smallest ID that is greater than id. It wraps around to zero.
 func (id ID) Next() ID {
 	for i := len(id) - 1; i >= 0; i-- {
 		if id[i]++; id[i] != 0 {
@@ -59,10 +60,10 @@ func (id ID) Next() ID {
 	return id
 }
 
-// key is the ID as a key of the machine's maps.
+// key returns id as a key of the domain table.
 func (id ID) key() string { return string(id[:]) }
 
-// idOf is the inverse of key.
+// idFromKey is the inverse of [ID.key].
 func idFromKey(key string) (id ID) {
 	copy(id[:], key)
 	return id

@@ -9,21 +9,23 @@ import (
 	"authd/cluster/state/cow"
 )
 
-// Idempotency makes a command happen at most once within resultsKept, however often it is
-// proposed: it is what an Idempotency-Key becomes. The zero value asks for nothing.
+// An Idempotency is the hashed form of a request's Idempotency-Key. It ensures that a command is
+// applied at most once within an hour, however often it is proposed. The zero value disables
+// deduplication.
 type Idempotency struct {
 	_ struct{} `cbor:",toarray"`
-	// Key is a hash of the caller and the key they chose.
+	// Key is a hash of the client's identity and its idempotency key.
 	Key [16]byte
-	// Request is a hash of what was asked: another one with the same key is refused.
+	// Request is a hash of the request. A different request with the same Key is rejected.
 	Request [16]byte
 }
 
-// IdempotencyField is what a refusal of another request with a known key names.
+// IdempotencyField is the value of [apply.Rejection.Field] when a key is reused for a different
+// request.
 const IdempotencyField = "Idempotency-Key"
 
-// NewIdempotency is the Idempotency of a request: the id of the caller's token, the key that
-// they chose, and what they asked for.
+// NewIdempotency returns the Idempotency for a request, given the ID of the client's token, its
+// idempotency key, and the parts of the request.
 func NewIdempotency(caller, key string, request ...[]byte) Idempotency {
 	var idem Idempotency
 	idem.Key = hash16(caller + "\x00" + key)
@@ -38,7 +40,7 @@ func NewIdempotency(caller, key string, request ...[]byte) Idempotency {
 	return idem
 }
 
-// At is the Idempotency of the i-th command of a request.
+// ForCommand returns the Idempotency for command i of a request that has several commands.
 func (idem Idempotency) ForCommand(i int) Idempotency {
 	if i > 0 && idem.isSet() {
 		idem.Key = hash16(string(idem.Key[:]) + strconv.Itoa(i))
@@ -48,23 +50,24 @@ func (idem Idempotency) ForCommand(i int) Idempotency {
 
 func (idem Idempotency) isSet() bool { return idem != Idempotency{} }
 
-// resultsDrop is how many expired results a change drops: more than the one that it can
-// add, and few enough to cost it nothing.
+// maxExpiredPerTrim limits the expired results that one command evicts. It exceeds the one result
+// that a command can add, and is small enough to cost nothing.
 const maxExpiredPerTrim = 8
 
-// results are what commands with a key came to, bounded by resultsKept and maxResults.
-// Only what was done is kept: a refusal changed nothing, so it is decided anew.
+// A resultCache holds the results of commands with an idempotency key, limited by idempotencyTTL
+// and maxCachedResults. Rejections are not cached: they change nothing, so a retry is evaluated
+// again.
 //
-// Replies are not stored: they are made again from the machine. So the second reply shows the
-// object as it is now, and the secret of an access token is never shown twice.
+// HTTP responses are not stored either, but rebuilt from the state. A repeated response therefore
+// shows the object as it is now, and never shows an access token's secret again.
 type resultCache struct {
-	last     uint64 // number of the newest
+	last     uint64 // sequence number of the newest result
 	checksum apply.Checksum
 	byKey    cow.Table[string, cachedResult]
-	order    cow.Table[uint64, string] // by number, which is by time too
+	order    cow.Table[uint64, string] // keys by sequence number, which is also time order
 }
 
-// keptResult is pointer-free: there are many.
+// A cachedResult is an entry of a resultCache. It has no pointers, because there are many.
 type cachedResult struct {
 	request [16]byte
 	id      ID
@@ -88,7 +91,7 @@ func (c *resultCache) add(key string, v cachedResult) {
 	c.order.Set(c.last, key)
 }
 
-// drop takes away the oldest.
+// evictOldest removes the oldest result.
 func (c *resultCache) evictOldest() {
 	if _, key, ok := c.order.PopMin(); ok {
 		if old, ok := c.byKey.Delete(key); ok {
@@ -97,7 +100,7 @@ func (c *resultCache) evictOldest() {
 	}
 }
 
-// trim takes away what expired, a few at a time, and what is too much.
+// trim evicts a few results that have expired or exceed maxCachedResults.
 func (c *resultCache) trim(now int64) {
 	for range maxExpiredPerTrim {
 		_, key, ok := c.order.Min()
@@ -111,8 +114,8 @@ func (c *resultCache) trim(now int64) {
 	}
 }
 
-// ResultOf finds what a request came to, where it was made with the same key less
-// than resultsKept ago. A refusal means that the key was another request's.
+// PreviousResult returns the result of the command that was applied with the same idempotency key
+// within the last hour, if there is one. The result is a rejection if that was a different request.
 func (st State) PreviousResult(idem Idempotency) (Result, bool) {
 	return st.tables().previousResult(idem)
 }
@@ -131,7 +134,7 @@ func (t *tables) previousResult(idem Idempotency) (Result, bool) {
 	return Result{ID: v.id, Changed: v.changed, OriginalIndex: v.index}, true
 }
 
-// remember keeps what a command with a key came to.
+// cacheResult stores r if the command has an idempotency key, and evicts expired results.
 func (w *writer) cacheResult(idem Idempotency, r Result) {
 	if r.Changed || idem.isSet() {
 		w.results.trim(w.time)
@@ -140,7 +143,8 @@ func (w *writer) cacheResult(idem Idempotency, r Result) {
 		return
 	}
 	key := string(idem.Key[:])
-	if expired, ok := w.results.byKey.Get(key); ok { // and not trimmed yet
+	if expired, ok := w.results.byKey.Get(key); ok {
+		// An expired result with this key may not have been evicted yet.
 		w.results.order.Delete(expired.number)
 	}
 	w.results.add(key, cachedResult{request: idem.Request, id: r.ID, index: w.index, at: w.time, changed: r.Changed})

@@ -25,14 +25,14 @@ func TestIdempotentRequestAppliesOnce(t *testing.T) {
 	if _, ok := f.st.Domain(testID(2)); ok {
 		t.Error("it happened twice")
 	}
-	// Before asking at all.
+	// The result can also be looked up without proposing a command.
 	if prev, ok := f.st.PreviousResult(f.author.Idempotency); !ok || prev.ID != testID(1) {
 		t.Errorf("known as %+v, %t", prev, ok)
 	}
 	f.author.Idempotency = NewIdempotency("a1", "key", []byte("POST"), []byte("another body"))
 	f.mustReject(second, apply.KindInvalid, IdempotencyField, "new key")
 	f.author.Idempotency = NewIdempotency("a2", "key", []byte("POST"), []byte("body"))
-	f.mustReject(second, apply.KindConflict, "domain") // another caller's key
+	f.mustReject(second, apply.KindConflict, "domain") // the same key from another caller is a new request
 }
 
 func TestRejectionIsNotCached(t *testing.T) {

@@ -13,38 +13,38 @@ import (
 	"authd/zone"
 )
 
-// keyIndex finds the domains that have a key, by its public key: some three million for a million domains. An entry is 13 bytes in the sorted
-// string of its shard, half of what a tree would take: 7 bytes of the key's hash less
-// the shard's number, and the first 8 of the domain's ID, which no other domain shares
-// (checkID). A hit is checked against the key itself. With three million keys a
-// shard has a dozen.
+// A publicKeyIndex maps public keys to the domains that have them. A million domains have about
+// three million keys, so it is compact: each of its shards is a sorted string of about a dozen
+// 13-byte entries, half the size of a tree. An entry holds the key's 7-byte hash without the bytes
+// that select the shard, and the first 8 bytes of the domain's ID, which checkIDUnused keeps
+// unique. A match must be confirmed against the key itself.
 //
-// Domains of one tenant may share a key, and a platform that moves in may have given all
-// its customers the same. Then the shard names the first in order of ID, and a tree
-// has the others, since each change copies the shard.
+// Domains of one tenant may share a key, and an imported platform may have given the same key to
+// all its customers. The shard then holds the lowest ID and a tree holds the others, because every
+// write copies the whole shard.
 //
-// Keys whose private key is elsewhere are not in it. Everybody can read a public key in DNS and publish it, so
-// it must not keep the key's owner from anything.
+// Keys without a private key here are not indexed. Anyone can copy a public key from DNS and
+// publish it, and that must not block its real owner.
 type publicKeyIndex struct {
 	shards cow.Array[string]
-	shared cow.Table[string, struct{}] // hash and the beginning of an ID
+	shared cow.Table[string, struct{}] // keyed by hash and ID prefix
 }
 
 const (
 	keyHashSize          = 7
-	keySuffixOffset      = cow.ArrayBits / 8 // the bytes before are the shard's number
+	keySuffixOffset      = cow.ArrayBits / 8 // the preceding bytes are implied by the shard number
 	keySuffixSize        = keyHashSize - keySuffixOffset
-	keySuffixOverlapBits = cow.ArrayBits % 8 // first bits of the rest that the number has too
-	idPrefixSize         = 8                 // bytes of an ID that tell it apart
+	keySuffixOverlapBits = cow.ArrayBits % 8 // leading bits of the suffix that are also in the shard number
+	idPrefixSize         = 8                 // leading bytes of an ID, which are unique among domains
 	keyEntrySize         = keySuffixSize + idPrefixSize
-	// maxKeyHolders bounds the domains that are looked at for one hash. Different keys
-	// with one hash do not happen by chance.
+	// maxKeyHolders limits the domains that are examined for one hash. Different keys do not
+	// collide by chance, so those domains normally have the same key.
 	maxKeyHolders = 64
 )
 
 type keyHash [keyHashSize]byte
 
-// hashOfKey takes the payload in the form that all of ours have.
+// hashPublicKey hashes the TXT payload of a key, which must be in authd's canonical form.
 func hashPublicKey(payload string) (h keyHash) {
 	sum := sha256.Sum256([]byte(payload))
 	copy(h[:], sum[:])
@@ -54,14 +54,15 @@ func hashPublicKey(payload string) (h keyHash) {
 func (h keyHash) shard() uint32  { return binary.BigEndian.Uint32(h[:]) / (1 << 32 / cow.ArraySize) }
 func (h keyHash) suffix() string { return string(h[keySuffixOffset:]) }
 
-// start is the beginning of an ID, as the index holds it.
+// prefix returns the leading bytes of id that the publicKeyIndex stores.
 func (id ID) prefix() string { return string(id[:idPrefixSize]) }
 
 func (x *publicKeyIndex) fork(o *cow.Owner) publicKeyIndex {
 	return publicKeyIndex{shards: x.shards.Fork(o), shared: x.shared.Fork(o)}
 }
 
-// at is where an entry of a hash is in its shard, or would be.
+// search returns the offset in shard of the entry for h, or its insertion point, and reports
+// whether it is present.
 func (h keyHash) search(shard string) (offset int, found bool) {
 	rest := h.suffix()
 	low, high := 0, len(shard)/keyEntrySize
@@ -77,7 +78,7 @@ func (h keyHash) search(shard string) (offset int, found bool) {
 	return offset, strings.HasPrefix(shard[offset:], rest)
 }
 
-// add notes that a domain has a key; it must not have been added.
+// add records that the domain id has the key with hash h. The pair must not be in the index yet.
 func (x *publicKeyIndex) add(h keyHash, id ID) {
 	shard := x.shards.Get(h.shard())
 	offset, found := h.search(shard)
@@ -95,7 +96,7 @@ func (x *publicKeyIndex) add(h keyHash, id ID) {
 	x.shards.Set(h.shard(), shard[:offset]+h.suffix()+first+rest)
 }
 
-// drop forgets that a domain has a key; it must have been added.
+// remove deletes the pair of h and id, which must be in the index.
 func (x *publicKeyIndex) remove(h keyHash, id ID) {
 	if _, ok := x.shared.Delete(string(h[:]) + id.prefix()); ok {
 		return
@@ -113,20 +114,20 @@ func (x *publicKeyIndex) remove(h keyHash, id ID) {
 	x.shards.Set(h.shard(), shard[:offset]+entry+shard[offset+keyEntrySize:])
 }
 
-// next is the beginning of an ID of a domain that has a key too, beside the one in the shard; empty: only that one has it.
+// firstSharer returns the ID prefix of the second domain that has the key with hash h, or "" if the
+// key is not shared.
 func (x *publicKeyIndex) firstSharer(h keyHash) (idPrefix string) {
 	x.shared.Ascend(string(h[:]), func(key string, _ struct{}) bool {
 		idPrefix, _ = strings.CutPrefix(key, string(h[:]))
 		if len(idPrefix) != idPrefixSize {
-			idPrefix = "" // it is another key's
+			idPrefix = "" // the entry is for another hash
 		}
 		return false
 	})
 	return idPrefix
 }
 
-// holders lists the domains that have a key of this hash, in order of ID and at
-// most a bounded number.
+// keyHolders returns the IDs of up to maxKeyHolders domains that have a key with hash h, in order.
 func (t *tables) keyHolders(h keyHash) (list []ID) {
 	shard := t.publicKeys.shards.Get(h.shard())
 	offset, found := h.search(shard)
@@ -144,8 +145,8 @@ func (t *tables) keyHolders(h keyHash) (list []ID) {
 	return list
 }
 
-// WithKey walks the domains that have a key, by its public key in the form that ours have. If a platform gave all customers the same key,
-// it walks maxKeyHolders of them.
+// DomainsWithKey iterates over the domains that have the public key with the given canonical TXT
+// payload. If many share the key, it yields only the first 64.
 func (st State) DomainsWithKey(payload string) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		t := st.tables()
@@ -157,8 +158,8 @@ func (st State) DomainsWithKey(payload string) iter.Seq[*Domain] {
 	}
 }
 
-// startingWith is the ID of the domain whose ID begins so; the zero one
-// where there is none.
+// idWithPrefix returns the ID of the domain whose ID begins with idPrefix, or the zero ID if there
+// is none.
 func (t *tables) idWithPrefix(idPrefix string) (id ID) {
 	t.domains.Ascend(idPrefix, func(key string, _ storedDomain) bool {
 		if strings.HasPrefix(key, idPrefix) {
@@ -169,7 +170,8 @@ func (t *tables) idWithPrefix(idPrefix string) (id ID) {
 	return id
 }
 
-// checkMaterial checks what a ring has that it did not have before. live: an operator moves in with keys in use.
+// checkNewKeys validates and authorizes the keys in ring that are not in oldRing. alreadyInUse is
+// set when an admin imports a domain whose keys already sign.
 func (w *writer) checkNewKeys(d *Domain, oldRing, ring keys.Ring, alreadyInUse bool) *apply.Rejection {
 	for i, k := range ring.Keys {
 		if existing, ok := oldRing.KeyByID(k.ID); ok && existing.Payload == k.Payload && len(existing.Sealed) == len(k.Sealed) {
@@ -201,9 +203,10 @@ func (w *writer) checkNewKeys(d *Domain, oldRing, ring keys.Ring, alreadyInUse b
 	return nil
 }
 
-// checkForeign refuses a key that another tenant already has, because whoever has the private key
-// could sign for both. Only a private key counts: if others merely published the public key, the key's
-// owner can still bring it. An operator who moves in may have given one key to many tenants, but never one that authd made.
+// checkKeyNotShared rejects k if another tenant has the same key, because the holder of the private
+// key could sign for both. A public-only copy does not count, so the real owner can still import
+// the key. With alreadyInUse, an admin may import one key for many tenants, but never a key that
+// authd generated.
 func (w *writer) checkKeyNotShared(d *Domain, k keys.Key, alreadyInUse bool) *apply.Rejection {
 	for _, id := range w.keyHolders(hashPublicKey(k.Payload)) {
 		holder, ok := w.find(id)
@@ -223,7 +226,7 @@ func hasPublicKey(d *Domain, k keys.Key) bool {
 	return slices.ContainsFunc(d.Ring().Keys, func(o keys.Key) bool { return o.Payload == k.Payload })
 }
 
-// sharesWithin says whether two keys of a ring are the same.
+// hasDuplicateKeys reports whether two keys in ring have the same public key.
 func hasDuplicateKeys(ring keys.Ring) bool {
 	for i, k := range ring.Keys {
 		for _, o := range ring.Keys[:i] {
@@ -235,14 +238,14 @@ func hasDuplicateKeys(ring keys.Ring) bool {
 	return false
 }
 
-// keyUse is what the indexes keep of a ring: the hashes of the public keys whose private
-// halves are here, and the versions of the key-encryption key that these are sealed under.
+// A keyIndexData is the part of a ring that is indexed: the hashes of the public keys whose private
+// keys are stored, and the KEK versions under which those are sealed.
 type keyIndexData struct {
 	hashes   []keyHash
 	versions []uint16
 }
 
-// useOf leaves out what another ring has as well.
+// indexDataOf returns the index data of ring, omitting the keys that are unchanged in other.
 func indexDataOf(ring, other keys.Ring) (u keyIndexData) {
 	for _, k := range ring.Keys {
 		o, _ := other.KeyByID(k.ID)
@@ -258,7 +261,8 @@ func indexDataOf(ring, other keys.Ring) (u keyIndexData) {
 	return u
 }
 
-// trackKeys keeps the indexes when a domain's ring becomes another.
+// updateKeyIndex updates the public key index and the KEK counts after a domain's ring changes from
+// old to next.
 func (w *writer) updateKeyIndex(id ID, old, next keys.Ring) {
 	w.removeFromKeyIndex(id, indexDataOf(old, next))
 	w.addToKeyIndex(id, indexDataOf(next, old))
@@ -278,14 +282,14 @@ func (w *writer) removeFromKeyIndex(id ID, u keyIndexData) {
 	w.adjustSealedCounts(u.versions, -1)
 }
 
-// sealedCount is how many private keys are sealed under one version of the
-// key-encryption key.
+// A sealedCount is the number of private keys that are sealed under one KEK version.
 type sealedCount struct {
 	version uint16
 	count   int
 }
 
-// countSealed adds to the counts; those that reach nothing go.
+// adjustSealedCounts adds delta to the count of each listed KEK version, and removes counts that
+// reach zero.
 func (t *tables) adjustSealedCounts(versions []uint16, delta int) {
 	if len(versions) == 0 {
 		return
@@ -302,8 +306,8 @@ func (t *tables) adjustSealedCounts(versions []uint16, delta int) {
 	}
 }
 
-// SealedUnder counts the private keys, that of the cluster's CA among them, by
-// the version of the key-encryption key that they are sealed under.
+// SealedCountByKEK returns the number of sealed private keys and secrets, including the CA's key,
+// by KEK version.
 func (st State) SealedCountByKEK() map[uint16]int {
 	t := st.tables()
 	out := make(map[uint16]int)

@@ -14,8 +14,8 @@ import (
 	"authd/zone"
 )
 
-// TestKeyIndexIsASetOfPairs compares it with a map through random changes, among
-// hashes so few that domains share them.
+// TestKeyIndexMatchesMapModel applies random changes to a publicKeyIndex and to a map. It uses few
+// distinct hashes, so that domains share them.
 func TestKeyIndexMatchesMapModel(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -62,9 +62,9 @@ func joinLines(list []string) (s string) {
 	return s
 }
 
-// TestKeyIndexIsSmall: three keys for each of a million domains take 68 MiB at
-// most, 24 bytes each; a third of that is measured here, where shards are a third
-// as full and so no better.
+// Three keys for each of a million domains may take at most 68 MiB, or 24 bytes per key. The test
+// adds a third as many keys. That is conservative, because emptier shards have more overhead per
+// key.
 func TestKeyIndexMemoryPerKey(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -96,6 +96,8 @@ func liveHeapBytes() uint64 {
 	return s.HeapAlloc
 }
 
+// newImportKey returns a command that imports a key into the domain. If edit is not nil, it
+// modifies the key material before its placement is chosen.
 func newImportKey(f *fixture, id ID, payload string, edit func(*keys.Material)) ImportKey {
 	f.t.Helper()
 	d, ok := f.st.Domain(id)
@@ -142,7 +144,7 @@ func TestImportedKeyBecomesStandby(t *testing.T) {
 		} else if standby.Selector != "k2" || len(ring.Keys) != 2 {
 			t.Errorf("it is at %s of %d keys", standby.Selector, len(ring.Keys))
 		}
-		// Nobody may sign with it before every cache has let go of what was there.
+		// The key must not sign until the name's previous answer has expired from all caches.
 		activate := RotateKeys{Domain: testID(1), To: RotateToNext}
 		f.mustReject(activate, apply.KindTooEarly, "key")
 		f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: standby.ID}})
@@ -174,7 +176,7 @@ func TestPublicOnlyKeyInSlotSuspendsRotation(t *testing.T) {
 	second := newImportKey(f, testID(1), "MORE", nil)
 	second.Material.PublicOnly, second.Material.Sealed, second.Material.ID, second.Material.Selector = true, nil, 0, ""
 	f.mustReject(second, apply.KindInvalid, "key", "revoke one first")
-	// By hand it rotates: the standby is its own.
+	// A manual rotation still works, because the domain has a standby key of its own.
 	f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext})
 	f.mustApply(RevokeKey{Domain: testID(1), Selector: "k3"})
 	if len(f.st.Due(10, f.now+1000*day)) < 2 {
@@ -201,14 +203,16 @@ func TestImportKeyRejectsOtherTenantsKey(t *testing.T) {
 	generated := f.domain(testID(1)).Ring().Keys[0].Payload[len("v=DKIM1; k=rsa; p="):]
 	f.mustReject(newImportKey(f, testID(2), generated, nil), apply.KindConflict, "keys", testID(1).String())
 	f.mustReject(newImportKey(f, testID(1), generated, nil), apply.KindConflict, "key", "2601-aaaaaa")
-	// A public key proves nothing: whoever has the private one may bring it.
+	// A public-only import proves no ownership, so the holder of the private key may still import
+	// it.
 	f.mustApply(newImportKey(f, testID(2), "COMMON", func(m *keys.Material) { m.PublicOnly, m.Selector = true, "squat" }))
 	f.mustApply(newImportKey(f, testID(1), "COMMON", nil))
 	f.checkInvariants()
 }
 
-// A stranger reads a public key in the victim's DNS, and publishes it at as many domains as it likes. The key's owner
-// can still bring it, and then nobody else can. So a record with it proves the owner's domains alone (internal/dnscheck).
+// An attacker reads a public key from the victim's DNS and publishes it for many domains. The owner
+// can still import the private key, after which no other tenant can. A record with that key
+// therefore verifies only the owner's domains (see internal/dnscheck).
 func TestPublicOnlyCopiesDoNotBlockKeyOwner(t *testing.T) {
 	f := newFixture(t)
 	publicOnly := func(m *keys.Material) { m.PublicOnly, m.Selector = true, "squat" }
@@ -232,8 +236,8 @@ func TestPublicOnlyCopiesDoNotBlockKeyOwner(t *testing.T) {
 	f.checkInvariants()
 }
 
-// TestManyDomainsOfOneTenantShareAKey: a platform that moves in may have given all
-// its customers the same, and the cost of one more must not grow with them.
+// A platform that migrates to authd may have used one key for all of its customers. The cost of
+// adding another domain with that key must not grow with their number.
 func TestManyDomainsOfOneTenantShareKey(t *testing.T) {
 	f := newFixture(t)
 	const domains = 2 * maxKeyHolders
@@ -255,7 +259,7 @@ func TestManyDomainsOfOneTenantShareKey(t *testing.T) {
 	f.checkInvariants()
 }
 
-// The index forgets a key that many tenants share once the last domain with it is gone.
+// The index drops a key that several tenants share when the last domain with that key is removed.
 func TestSharedKeyLeavesIndexWithLastDomain(t *testing.T) {
 	const payload = "v=DKIM1; k=rsa; p=SHARED"
 	f := newFixture(t)

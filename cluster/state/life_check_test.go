@@ -9,7 +9,7 @@ import (
 	"authd/zone"
 )
 
-// observe lets every cache ask its node for every name.
+// refreshCaches has every resolver query its server for every key name.
 func (sim *simulation) refreshCaches() {
 	for _, n := range sim.nodes {
 		if !n.up {
@@ -28,7 +28,8 @@ func (sim *simulation) refreshCaches() {
 				firstAnswer := d.Mode == zone.ModeDelegated && n.numCachedNames(d.ID, sim) == 0
 				sim.fillCache(n, st, d)
 				for _, name := range sim.keyNames[d.ID] {
-					if firstAnswer { // until now it refused, which no cache keeps
+					if firstAnswer {
+						// Until now the node answered REFUSED, which resolvers do not cache.
 						n.cache[name].stale = nil
 					}
 				}
@@ -41,10 +42,11 @@ func (sim *simulation) refreshCaches() {
 	sim.refreshSecondaryCaches()
 }
 
-// refuses says whether a node refuses questions for a domain's zone. Then receivers ask another node.
+// isZoneRefused reports whether a node answers REFUSED for the domain's zone. A resolver then
+// queries another node.
 func isZoneRefused(d *Domain) bool { return d.Mode == zone.ModeDelegated && d.VerifiedAt == 0 }
 
-// known counts the names of a domain that the node's cache has.
+// numCachedNames returns how many of the domain's key names are in the node's cache.
 func (n *simNode) numCachedNames(id ID, sim *simulation) (count int) {
 	for _, name := range sim.keyNames[id] {
 		if n.cache[name] != nil {
@@ -54,7 +56,7 @@ func (n *simNode) numCachedNames(id ID, sim *simulation) (count int) {
 	return count
 }
 
-// draw fills a cache from what a node answers now.
+// fillCache updates the cache behind n with the domain's key records in st.
 func (sim *simulation) fillCache(n *simNode, st State, d *Domain) {
 	answers := map[zone.Name]cacheEntry{}
 	for _, set := range st.ServedRRsets(d) {
@@ -69,11 +71,11 @@ func (sim *simulation) fillCache(n *simNode, st State, d *Domain) {
 	for _, name := range sim.keyNames[d.ID] {
 		current, ok := answers[name]
 		if !ok {
-			current = cacheEntry{ttl: keys.TTLNegative} // absence
+			current = cacheEntry{ttl: keys.TTLNegative} // a negative answer
 		}
 		r := n.cache[name]
 		if r == nil {
-			// A name is asked for before it is there, too.
+			// Resolvers also query a name before it exists.
 			r = &cacheEntry{ttl: keys.TTLNegative}
 			n.cache[name] = r
 		}
@@ -84,7 +86,8 @@ func (sim *simulation) fillCache(n *simNode, st State, d *Domain) {
 	}
 }
 
-// check holds the model to what is promised.
+// checkInvariants checks the signatures made with each node's active keys, and the latest key
+// rings.
 func (sim *simulation) checkInvariants() {
 	for _, reader := range sim.nodes {
 		if !reader.up {
@@ -100,24 +103,27 @@ func (sim *simulation) checkInvariants() {
 	}
 }
 
-// checkSignature verifies what the reader's signers sign now through every cache.
+// checkSignature checks that a signature with the key that reader reports as active verifies
+// through every cache.
 func (sim *simulation) checkSignature(reader *simNode, d *Domain) {
 	ring := d.Ring()
 	active, ok := ring.ActiveKey(keys.RSA2048)
-	if !ok { // it is new: checkMoves finds one that signed before
+	if !ok {
+		// The domain is new. checkKeySwitches catches a domain that loses its active key.
 		return
 	}
 	if sim.forcedRevocations[domainKeyID{d.ID, active.ID}] {
 		return
 	}
-	// A record that was away and is back is in no cache's way any more at ClearAt.
+	// If the customer's record disappeared and came back, caches may have the gap until
+	// CacheExpiry.
 	if at := ring.VerifiableAt(active); at == 0 || max(at, d.ObservationForKey(active).CacheExpiry) > sim.now {
 		sim.counts.unverifiable++
-		return // nobody says that all receivers can verify it
+		return // authd does not claim that the key is verifiable
 	}
 	sim.counts.verifiable++
 	if !sim.checkCustomerRecord(reader, d, active) {
-		return // no receiver comes to us
+		return // no receiver queries authd for this key
 	}
 	name, err := d.KeyName(active)
 	if err != nil {
@@ -134,7 +140,8 @@ func (sim *simulation) checkSignature(reader *simNode, d *Domain) {
 	sim.checkSecondaries(reader, d, name, active)
 }
 
-// unverified says why a receiver behind a server cannot verify with a key; empty: it can.
+// verificationFailure describes why a receiver behind server n may fail to verify a signature with
+// k. It returns "" if verification always succeeds.
 func (sim *simulation) verificationFailure(n *simNode, name zone.Name, k keys.Key) string {
 	r := n.cache[name]
 	if r == nil {
@@ -152,7 +159,8 @@ func (sim *simulation) verificationFailure(n *simNode, name zone.Name, k keys.Ke
 	return ""
 }
 
-// checkRing holds a ring to its slots and its floor.
+// checkRing checks that each key has its own slot, and that no key is revoked too soon after its
+// last delivery to a signer.
 func (sim *simulation) checkRing(d *Domain) {
 	ring := d.Ring()
 	taken := map[uint8]bool{}
@@ -177,7 +185,7 @@ func (sim *simulation) checkRing(d *Domain) {
 	}
 }
 
-// forget drops machines that no node has to answer from.
+// compactLog drops the states that no node or secondary can serve any more.
 func (sim *simulation) compactLog() {
 	minIndex := sim.latestState().Index()
 	for _, n := range sim.nodes {
@@ -190,7 +198,7 @@ func (sim *simulation) compactLog() {
 	sim.base = minIndex
 }
 
-// RecordOf is what the customer's DNS holds for a key.
+// ObservationForKey returns the last observation of the customer's record for k.
 func (d *Domain) ObservationForKey(k keys.Key) ObservedRecord {
 	i := 0
 	if d.Mode == zone.ModeCNAME {
@@ -199,7 +207,8 @@ func (d *Domain) ObservationForKey(k keys.Key) ObservedRecord {
 	return d.observationAt(i)
 }
 
-// seenAt is the i-th of the records in the customer's DNS, as the last DNS check that changed something found it.
+// observationAt returns the stored observation of the customer's i'th record, or the zero value if
+// i is out of range.
 func (d *Domain) observationAt(i int) ObservedRecord {
 	if i < 0 || i >= len(d.Observed) {
 		return ObservedRecord{}

@@ -9,45 +9,47 @@ import (
 	"authd/zone"
 )
 
-// The customers of the model have a DNS of their own. Its records that lead here come, go and change at
-// any time. The leader checks them now and then, and may see an outdated server. A record that no DNS check
-// ever saw can spoil a signature, and nobody could know. So receivers' caches have what checks saw: each
-// value until it was seen replaced, and for its TTL from then on.
+// This file models the customers' DNS. Customers add, remove and change their records at any time.
+// The leader checks the records occasionally, and may query an outdated server. A value that no DNS
+// check observed could break a signature without authd being able to know, so the model's resolvers
+// cache only observed values. Each value stays cached until a check sees it replaced, and for its
+// TTL after that.
 
-// Values of a customer's record; any other is the text of a key that was pasted.
+// These are the values of a customer's record. The remaining value, "pasted", stands for a key in a
+// TXT record.
 const (
 	valueCorrect = "an alias or a delegation that leads here"
 	valueAbsent  = "nothing"
 	valueWrong   = "something else"
-	// Only some of the customer's name servers have the alias.
+	// valuePartial means that only some of the customer's name servers have the record.
 	valuePartial = "an alias at some servers"
 )
 
-// shownValue is what a customer's DNS has in place of one record.
+// A recordValue is the content of one record in a customer's DNS.
 type recordValue struct {
 	value     string
-	pastedKey string // the pasted key
+	pastedKey string // set if value is "pasted"
 	ttl       int64
 }
 
-// shownRecord is one record of a customer.
+// A customerRecord is one record in a customer's DNS.
 type customerRecord struct {
-	current, previous recordValue        // in truth: now, and before
-	history           []valueObservation // what checks saw, the last one last
+	current, previous recordValue        // the actual values
+	history           []valueObservation // the values that DNS checks observed, oldest first
 }
 
-// sighting is what checks saw from a machine on.
+// A valueObservation is a value that DNS checks observed, starting at some log index.
 type valueObservation struct {
 	recordValue
-	index     uint64 // of the first machine that knows of it
-	expiresAt int64  // when the last cache forgets it; 0: it was not seen replaced
+	index     uint64 // the first state that reflects the observation
+	expiresAt int64  // when caches drop the value, or 0 if it has not been replaced
 }
 
-// editDNS changes some of a customer's records, often several at once.
+// editCustomerDNS changes one or all of a random customer's records.
 func (sim *simulation) editCustomerDNS() {
 	d := sim.randomDomain()
 	if prev, ok := sim.latestState().Domain(sim.lastEdited); ok && rapid.Bool().Draw(sim.t, "again") {
-		d = prev // somebody who tries this and that
+		d = prev // a customer who tries several things in a row
 	}
 	sim.lastEdited = d.ID
 	sim.counts.edits++
@@ -77,7 +79,7 @@ func (sim *simulation) editCustomerDNS() {
 	}
 }
 
-// absentFor is for how long caches keep that a customer's record is not there.
+// negativeTTL returns how long resolvers cache the absence of one of the customer's records.
 func (sim *simulation) negativeTTL(id ID, defaultTTL int64) int64 {
 	if sim.nsecTTLs[id] != 0 {
 		return sim.nsecTTLs[id]
@@ -85,19 +87,19 @@ func (sim *simulation) negativeTTL(id ID, defaultTTL int64) int64 {
 	return defaultTTL
 }
 
-// keyAt is the key in the slot of a customer's i-th record.
+// keyInSlot returns the key in the slot to which the customer's i'th record points.
 func (st State) keyInSlot(d *Domain, i int) (keys.Key, bool) {
 	return d.Ring().KeyBySelector(d.slotLabelAt(i))
 }
 
-// dnsCheck lets the leader check some domains, and propose what changed.
+// runDNSChecks sometimes has the leader check all domains and propose the results that changed.
 func (sim *simulation) runDNSChecks() {
 	if sim.leader == nil || rapid.IntRange(0, 2).Draw(sim.t, "no DNS check") > 0 {
 		return
 	}
 	at, trusted := sim.proposalTime()
 	if !trusted {
-		return // what caches hold is counted from this time
+		return // cache expiry times depend on a correct timestamp
 	}
 	for n := range simDomains {
 		d, _ := sim.latestState().Domain(testID(uint64(n + 1)))
@@ -105,11 +107,11 @@ func (sim *simulation) runDNSChecks() {
 		observed := make([]*recordValue, len(sim.customerRecords[d.ID]))
 		for i, r := range sim.customerRecords[d.ID] {
 			switch rapid.IntRange(0, 19).Draw(sim.t, "server") {
-			case 0: // it does not answer
+			case 0: // the server is unreachable
 				continue
 			case 1:
 				if r.previous != (recordValue{}) {
-					observed[i] = &r.previous // it is outdated
+					observed[i] = &r.previous // the server is outdated
 				}
 			case 2:
 				if stored := d.observationAt(i); r.current.value == valueCorrect && stored.Status == StatusFound && stored.TXTKeyID == 0 {
@@ -139,7 +141,7 @@ func (sim *simulation) runDNSChecks() {
 	}
 }
 
-// sighted notes what a DNS check saw.
+// recordObservation records that a DNS check observed value.
 func (r *customerRecord) recordObservation(value recordValue, index uint64, now int64) {
 	last := &r.history[len(r.history)-1]
 	if last.recordValue == value {
@@ -149,7 +151,7 @@ func (r *customerRecord) recordObservation(value recordValue, index uint64, now 
 	r.history = append(r.history, valueObservation{value, index, 0})
 }
 
-// judged is what a DNS check makes of a value, as package dnscheck does.
+// classifyValue returns the result of a DNS check that finds value, as package dnscheck would.
 func classifyValue(d *Domain, i int, value recordValue) ObservedRecord {
 	s := ObservedRecord{Status: StatusWrong, CacheTTL: uint32(value.ttl)}
 	switch value.value {
@@ -166,14 +168,16 @@ func classifyValue(d *Domain, i int, value recordValue) ObservedRecord {
 		}
 		if k, ok := d.Ring().KeyBySelector(d.slotLabelAt(i)); ok && k.Payload == value.pastedKey {
 			s.Status, s.ProvesOwnership, s.TXTKeyID, s.TXTKeyChecksum = StatusFound, true, k.ID, sum
-		} else if stored := d.observationAt(i); stored.TXTKeyID != 0 && stored.TXTKeyChecksum == sum { // the key ended, and stands there still
+		} else if stored := d.observationAt(i); stored.TXTKeyID != 0 && stored.TXTKeyChecksum == sum {
+			// The key has left the ring, but the customer's record still has it.
 			s.Status, s.TXTKeyID, s.TXTKeyChecksum = StatusFound, stored.TXTKeyID, sum
 		}
 	}
 	return s
 }
 
-// known are the values that receivers may have of a customer's record, as far as a machine can know.
+// cachedValues returns the values that resolvers may have cached for the customer's i'th record, as
+// known to the state at index.
 func (sim *simulation) cachedValues(id ID, i int, index uint64) (list []valueObservation) {
 	history := sim.customerRecords[id][i].history
 	for n, s := range history {
@@ -181,10 +185,10 @@ func (sim *simulation) cachedValues(id ID, i int, index uint64) (list []valueObs
 			break
 		}
 		if n+1 == len(history) || history[n+1].index > index {
-			s.expiresAt = 0 // as far as that machine knows, it is there
+			s.expiresAt = 0 // still current, as far as that state knows
 		}
 		if d, _ := sim.latestState().Domain(id); d.Mode == zone.ModeDelegated && s.expiresAt != 0 && s.index < sim.firstActivationIndex[id] {
-			continue // whoever does not see the delegation finds no key, whichever signs
+			continue // a resolver without the delegation finds no key, whichever is active
 		}
 		if s.expiresAt == 0 || s.expiresAt > sim.now {
 			list = append(list, s)
@@ -193,7 +197,7 @@ func (sim *simulation) cachedValues(id ID, i int, index uint64) (list []valueObs
 	return list
 }
 
-// place is which of a customer's records leads to a key.
+// recordIndex returns the index of the customer record through which receivers find k.
 func (d *Domain) recordIndex(k keys.Key) int {
 	if d.Mode == zone.ModeCNAME {
 		return d.slotIndex(k.Selector)
@@ -201,13 +205,13 @@ func (d *Domain) recordIndex(k keys.Key) int {
 	return 0
 }
 
-// checkCustomer verifies a key that signs by what the customer's DNS says. led: some receivers ask us
-// for it.
+// checkCustomerRecord checks that every value that resolvers may have cached for the customer's
+// record leads to the active key k. It reports whether any receiver queries authd for the key.
 func (sim *simulation) checkCustomerRecord(reader *simNode, d *Domain, k keys.Key) (reachesAuthd bool) {
 	for _, s := range sim.cachedValues(d.ID, d.recordIndex(k), reader.applied) {
 		switch {
 		case s.value == valueCorrect, s.value == valuePartial && s.expiresAt == 0:
-			reachesAuthd = true // a key that signs goes on where some servers have its record
+			reachesAuthd = true // an active key stays active if only some servers have its record
 		case s.pastedKey == "" || s.pastedKey != k.Payload:
 			sim.t.Fatalf("%s signs with key %d at %s by node %d, and caches may have %s %.40q of the customer's there, until %d s from now", d.Name, k.ID, k.Selector, reader.id, s.value, s.pastedKey, s.expiresAt-sim.now)
 		}
@@ -215,7 +219,8 @@ func (sim *simulation) checkCustomerRecord(reader *simNode, d *Domain, k keys.Ke
 	return reachesAuthd
 }
 
-// checkMoves holds every change of the key that signs against the customer's DNS.
+// checkKeySwitches checks each change of the active key between before and after against the
+// customer's DNS.
 func (sim *simulation) checkKeySwitches(before, after State, c Command) {
 	for id := range sim.customerRecords {
 		oldDomain, _ := before.Domain(id)
@@ -225,7 +230,7 @@ func (sim *simulation) checkKeySwitches(before, after State, c Command) {
 		}
 		old, hadKey := oldDomain.Ring().ActiveKey(keys.RSA2048)
 		k, ok := newDomain.Ring().ActiveKey(keys.RSA2048)
-		hadKey, ok = hadKey && oldDomain.State != DomainPending, ok && newDomain.State != DomainPending // mail servers get no key of a pending domain
+		hadKey, ok = hadKey && oldDomain.State != DomainPending, ok && newDomain.State != DomainPending // signers get no key for a pending domain
 		switch {
 		case !hadKey && !ok:
 			continue
@@ -245,13 +250,13 @@ func (sim *simulation) checkKeySwitches(before, after State, c Command) {
 			}
 			continue
 		case newDomain.Mode == zone.ModeDelegated && oldDomain.Ring().PendingSwitch[keys.RSA2048].IsEmergency():
-			continue // the stolen key must go, and nobody finds it either
+			continue // the stolen key must be replaced, and is equally unresolvable
 		}
 		if r, ok := c.(RotateKeys); ok && r.To == RotateEmergency && newDomain.Mode == zone.ModeDelegated {
 			continue
 		}
 		for _, s := range sim.cachedValues(id, newDomain.recordIndex(k), after.Index()) {
-			// A delegation that some servers lack is the same for each key of the zone.
+			// A partial delegation affects all keys of the zone equally.
 			if s.value != valueCorrect && s.pastedKey != k.Payload && !(newDomain.Mode == zone.ModeDelegated && s.value == valuePartial) {
 				sim.t.Fatalf("%s: %T moved signing from %s to %s, where the customer's DNS has %s", newDomain.Name, c, old.Selector, k.Selector, s.value)
 			}
@@ -259,9 +264,9 @@ func (sim *simulation) checkKeySwitches(before, after State, c Command) {
 	}
 }
 
-// checkFirst holds the first key of a domain against the customer's DNS, as the last DNS check saw it. No mail was signed
-// before, so no receiver has asked for any of its names. But a cache that has NSEC records of the customer's zone denies
-// them all the same.
+// checkFirstActivation checks a domain's first active key against the last observation of the
+// customer's DNS. No mail has been signed yet, so no receiver has queried the key's name. However,
+// a resolver that has cached NSEC records of the customer's zone answers NXDOMAIN without a query.
 func (sim *simulation) checkFirstActivation(d *Domain, k keys.Key, c Command) {
 	sim.counts.firstActivations++
 	i := d.recordIndex(k)
@@ -288,7 +293,8 @@ func (sim *simulation) checkFirstActivation(d *Domain, k keys.Key, c Command) {
 	}
 }
 
-// checkPlan: if receivers cannot find the key that signs, and can find another one, signing moves now.
+// checkSwitchPlanned checks that a key switch is planned soon if receivers can find the standby key
+// but not the active key.
 func (sim *simulation) checkSwitchPlanned(d *Domain) {
 	ring := d.Ring()
 	active, ok := ring.ActiveKey(keys.RSA2048)

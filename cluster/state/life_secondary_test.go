@@ -14,31 +14,35 @@ import (
 	"authd/zone"
 )
 
-// The secondaries of the model copy the platform zones from some node, and one copies the delegated zones too. For a while
-// they cannot. They stop, and come back with the copy that they had. Operators declare them off, remove them and add them
-// again. Resolvers ask a secondary as long as an NS record names it that they may have got from any server.
+// This file models secondaries. Each transfers the platform zones from a random node, and one also
+// transfers the delegated zones. Secondaries stall, stop, and restart with their old data.
+// Operators mark them down, remove them and add them again. Resolvers query a secondary for as long
+// as they may have cached an NS record that names it, from any server.
 
-// lifeSecondaries are the secondaries of one history.
+// simSecondaries holds the secondaries of a simulation.
 //
-// One case is left out: a server that crashed comes back with an older copy from its disk, and answers with it for the
-// seconds until it has copied the zones again. Nobody can know that, so docs/runbook.md says what to do.
+// The model omits one case: a crashed server that restarts with an older copy from disk, and serves
+// it for the few seconds until its next zone transfer. authd cannot detect that, so docs/runbook.md
+// tells operators what to do.
 type simSecondaries struct {
 	secondaries []*simSecondary
-	// without are keys that an emergency confirmed although these secondaries did not answer them.
+	// confirmedWithout lists, for each key that was confirmed in an emergency, the secondaries that
+	// were not serving it yet.
 	confirmedWithout map[domainKeyID][]string
 }
 
-// lifeSecondary is one secondary with the cache behind it. Of lifeNode, applied is the index that its copy is of.
+// A simSecondary is a secondary and the resolver cache behind it. Its applied field is the log
+// index of its copy of the zones.
 type simSecondary struct {
 	simNode
 	name         string
-	stalled      bool  // it copies nothing
-	queriedUntil int64 // when the last resolver forgets the records that name it
+	stalled      bool  // makes no zone transfers
+	queriedUntil int64 // when the last cached NS record that names it expires
 
-	// What the leader knows. The next leader begins anew.
+	// The following fields are the leader's knowledge, which a new leader does not inherit.
 	leader        *simNode
-	requiredIndex uint64 // it is about to be listed, once it has this index; 0: it is not
-	unlistedSince int64  // since when no server names it
+	requiredIndex uint64 // index that it must reach to be listed, or 0
+	unlistedSince int64  // since when no server has served an NS record for it
 }
 
 type secondaryCounts struct{ transfers, stops, markDowns, removals, finalRemovals, listings, keysConfirmedEarly, toleratedFailures int }
@@ -60,7 +64,7 @@ func (c *secondaryCounts) hasEnoughCoverage(steps int) bool {
 
 var secondaryNames = [...]string{"backup1", delegatedSecondaryName}
 
-// copiesAll is the secondary that has the delegated zones too.
+// delegatedSecondaryName names the secondary that also serves the delegated zones.
 const delegatedSecondaryName = "backup2"
 
 func putSimSecondary(name string) Command {
@@ -68,7 +72,8 @@ func putSimSecondary(name string) Command {
 	return platform.PutSecondary{Name: name, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, name[len(name)-1]})}, Secret: secret, ServesDelegated: name == delegatedSecondaryName}
 }
 
-// addedSecondaries are in the NS records from the beginning.
+// initialSecondaryCommands returns commands that add the secondaries and list them in the NS
+// records.
 func initialSecondaryCommands() (list []Command) {
 	for _, name := range secondaryNames {
 		list = append(list, putSimSecondary(name), platform.RecordSecondaryStatus{Name: name, Listed: new(true)})
@@ -85,12 +90,12 @@ func (sim *simulation) initSecondaries() {
 	}
 }
 
-// forgotten: no cache has anything from it.
+// clearCache empties the resolver cache behind s.
 func (s *simSecondary) clearCache() {
 	s.cache, s.cacheSources = map[zone.Name]*cacheEntry{}, map[ID]cacheSource{}
 }
 
-// servers are all that resolvers may ask.
+// allServers returns the nodes and secondaries that resolvers may query.
 func (sim *simulation) allServers() (all []*simNode) {
 	all = slices.Clone(sim.nodes)
 	for _, s := range sim.secondaries {
@@ -99,7 +104,7 @@ func (sim *simulation) allServers() (all []*simNode) {
 	return all
 }
 
-// changeSecondary lets something happen to a secondary.
+// changeSecondary applies a random fault or operator action to a random secondary.
 func (sim *simulation) changeSecondary() {
 	s := sim.secondaries[rapid.IntRange(0, len(sim.secondaries)-1).Draw(sim.t, "secondary")]
 	config, exists := sim.latestState().PlatformConfig().Secondary(s.name)
@@ -110,16 +115,19 @@ func (sim *simulation) changeSecondary() {
 	case action < 3:
 		s.stalled = true
 	case sim.leader == nil:
-	case action == 3 && exists && !s.up && !config.MarkedDown: // who says so knows that it answers nobody
+	case action == 3 && exists && !s.up && !config.MarkedDown:
+		// The operator knows that it is not answering.
 		sim.mustCommit(platform.RecordSecondaryStatus{Name: s.name, MarkedDown: new(true)})
 		sim.counts.markDowns++
 	case action == 4 && exists && config.DeletingSince == 0 && !config.MarkedDown:
 		sim.mustCommit(platform.RemoveSecondary{Name: s.name})
 		sim.counts.removals++
-	case action < 20 && !exists && sim.now >= s.queriedUntil: // another server of the same name
+	case action < 20 && !exists && sim.now >= s.queriedUntil:
+		// Add a new server with the same name.
 		sim.mustCommit(putSimSecondary(s.name))
 		s.startEmpty(sim)
-	case action < 20 && exists && config.MarkedDown: // its old copies were removed before it was started
+	case action < 20 && exists && config.MarkedDown:
+		// The operator deleted its old zone data before restarting it.
 		s.startEmpty(sim)
 		sim.mustCommit(platform.RecordSecondaryStatus{Name: s.name, MarkedDown: new(false)})
 	case action < 30 && exists && !config.MarkedDown:
@@ -134,7 +142,7 @@ func (sim *simulation) mustCommit(c Command) {
 	}
 }
 
-// stop ends it.
+// stop stops the secondary. Its answers stay cached for their TTL.
 func (s *simSecondary) stop(now int64) {
 	for _, r := range s.cache {
 		r.stale = append(r.stale, staleAnswer{r.value, now + r.ttl})
@@ -142,10 +150,11 @@ func (s *simSecondary) stop(now int64) {
 	s.up, s.cacheSources = false, map[ID]cacheSource{}
 }
 
-// begin starts it without a copy, so that it answers nothing before it has copied the zones.
+// startEmpty starts the secondary without zone data, so that it answers only after a fresh zone
+// transfer.
 func (s *simSecondary) startEmpty(sim *simulation) {
 	s.up, s.stalled, s.applied = true, false, sim.leader.applied
-	staleAnswers := make(map[zone.Name][]staleAnswer) // what caches have of the time before it stopped
+	staleAnswers := make(map[zone.Name][]staleAnswer) // cached before it stopped
 	for name, r := range s.cache {
 		staleAnswers[name] = r.stale
 	}
@@ -155,7 +164,7 @@ func (s *simSecondary) startEmpty(sim *simulation) {
 	}
 }
 
-// copyZones lets the secondaries copy the zones from some node.
+// transferZones lets each secondary transfer the zones from a random node, with some probability.
 func (sim *simulation) transferZones() {
 	for _, s := range sim.secondaries {
 		if _, exists := sim.latestState().PlatformConfig().Secondary(s.name); !exists || !s.up {
@@ -169,7 +178,8 @@ func (sim *simulation) transferZones() {
 	}
 }
 
-// observeSecondaries lets every cache ask its secondary for the keys that it has.
+// refreshSecondaryCaches has every resolver query its secondary for the keys that the secondary
+// serves.
 func (sim *simulation) refreshSecondaryCaches() {
 	for _, s := range sim.secondaries {
 		for _, n := range sim.allServers() {
@@ -187,14 +197,15 @@ func (sim *simulation) refreshSecondaryCaches() {
 		firstAnswer := len(s.cache) == 0
 		sim.fillSecondaryCache(s)
 		for _, r := range s.cache {
-			if firstAnswer { // nobody asked it before
+			if firstAnswer {
+				// Resolvers have not queried it before.
 				r.stale = nil
 			}
 		}
 	}
 }
 
-// drawSecondary fills the cache behind a secondary from its copy.
+// fillSecondaryCache updates the cache behind s from its copy of the zones.
 func (sim *simulation) fillSecondaryCache(s *simSecondary) {
 	st := sim.stateAt(s.applied)
 	for d := range st.Domains(ID{}) {
@@ -206,7 +217,7 @@ func (sim *simulation) fillSecondaryCache(s *simSecondary) {
 	}
 }
 
-// followSecondaries does what the leader does for secondaries.
+// manageSecondaries lists and removes secondaries as the leader would.
 func (sim *simulation) manageSecondaries() {
 	if sim.leader == nil {
 		return
@@ -235,7 +246,8 @@ func (sim *simulation) manageSecondaries() {
 	}
 }
 
-// endSecondary ends a secondary when resolvers have forgotten it.
+// finishSecondaryRemoval removes a secondary that is being deleted, once its NS records have
+// expired from all caches.
 func (sim *simulation) finishSecondaryRemoval(s *simSecondary, config *platform.Secondary) {
 	for _, o := range sim.secondaries {
 		if other, ok := sim.latestState().PlatformConfig().Secondary(o.name); ok && other.MayBeQueried() && sim.stateAt(o.applied).Time() <= config.DeletingSince && o.applied != sim.latestState().Index() {
@@ -254,7 +266,8 @@ func (sim *simulation) finishSecondaryRemoval(s *simSecondary, config *platform.
 	}
 }
 
-// secondariesAnswer says whether a key can be confirmed as far as secondaries go.
+// secondariesServeKey reports whether the secondaries allow the task's key to be confirmed: all of
+// them serve it, or an emergency has waited long enough.
 func (sim *simulation) secondariesServeKey(task DueTask, at int64) bool {
 	d, _ := sim.latestState().Domain(task.Domain)
 	ring := d.Ring()
@@ -290,17 +303,18 @@ func (s *simSecondary) servesKey(sim *simulation, id ID, k keys.Key) bool {
 	return ok && stored.Payload == k.Payload
 }
 
-// checkSecondaries verifies with a key that signs through the caches behind secondaries.
+// checkSecondaries checks that a signature with the active key k verifies through the caches behind
+// the secondaries.
 func (sim *simulation) checkSecondaries(reader *simNode, d *Domain, name zone.Name, k keys.Key) {
 	for _, s := range sim.secondaries {
 		if !s.servesDomain(d) || s.queriedUntil <= sim.now || !s.up && s.cache[name] == nil {
-			continue // if it is off, and never said anything of a name, receivers ask another server
+			continue // if it is down and nothing is cached, resolvers query another server
 		}
 		reason := sim.verificationFailure(&s.simNode, name, k)
 		switch {
 		case reason == "":
 		case slices.Contains(sim.confirmedWithout[domainKeyID{d.ID, k.ID}], s.name):
-			sim.counts.toleratedFailures++ // an emergency that could not wait
+			sim.counts.toleratedFailures++ // an emergency did not wait for this secondary
 		default:
 			config, _ := sim.latestState().PlatformConfig().Secondary(s.name)
 			sim.t.Fatalf("%s signs with %s by node %d, and at %s %s (%s)", d.Name, name, reader.id, s.name, reason, fmt.Sprintf("%+v", config))

@@ -13,21 +13,25 @@ import (
 	"authd/zone"
 )
 
-// The model: nodes apply one log, each as far as it got; a leader that reaches
-// most of them proposes what is due by its clock; signers read the active key at
-// any node; and at each node hangs a cache that asks all the time, keeps every
-// answer for its full TTL, and may say any of those still valid. The customers' DNS, which leads there, is
-// in life_customer_test.go, and name servers that others run are in life_secondary_test.go.
+// The simulation models these actors:
+//   - Nodes apply a shared log, each up to its own index.
+//   - A leader that can reach a majority proposes the steps that are due by its clock.
+//   - Signers read the active key from any node.
+//   - Behind each node, a worst-case resolver queries continuously, caches every answer for its
+//     full TTL, and may return any answer that has not expired.
+//
+// The customers' DNS is modeled by [customerRecord], and secondaries by [simSecondary].
 const (
-	simDomains             = 6 // the last two are new, one of each mode: their customers have no record yet
+	simDomains = 6
+	// The last domains, one in each mode, start without any customer records.
 	simPendingDomains      = 2
-	simStepsPerRun         = 200 // steps of one history
-	maxAccurateClockOffset = 12  // by how many seconds a clock may be off that is right
+	simStepsPerRun         = 200
+	maxAccurateClockOffset = 12 // largest offset of an accurate clock, in seconds
 )
 
-// TestEverySignatureVerifiesThroughEveryCache takes the model through crashes,
-// partitions, clocks that leap, nodes that come and go, rotations and
-// emergencies. AUTHD_LIFE_STEPS=1000000 makes it longer than it is for every day.
+// TestEverySignatureVerifiesThroughEveryCache runs the simulation with crashes, partitions, clock
+// jumps, membership changes, rotations and emergencies. For a longer run, set AUTHD_LIFE_STEPS, for
+// example to 1000000.
 func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
 	want := 20_000
 	if testing.Short() {
@@ -88,24 +92,24 @@ func (c *simCounts) add(o simCounts) {
 	c.secondaryCounts.add(o.secondaryCounts)
 }
 
-// life is one history.
+// A simulation is one random history of a cluster.
 type simulation struct {
 	t      *rapid.T
-	log    []State // log[i] is the machine at index base+i
+	log    []State // log[i] is the state at index base+i
 	base   uint64
-	now    int64 // true time, which nobody knows
+	now    int64 // true time, which no node knows
 	nodes  []*simNode
 	leader *simNode
 	simSecondaries
 	lastNodeID int
-	// requested are keys whose revocation somebody asked for: mail signed with
-	// them may fail.
+	// forcedRevocations holds the keys that an operator revoked, directly or through an emergency
+	// rotation. Their signatures are allowed to fail.
 	forcedRevocations    map[domainKeyID]bool
-	keyNames             map[ID][]zone.Name // every key name the domain ever had
+	keyNames             map[ID][]zone.Name // every name at which the domain has had a key
 	customerRecords      map[ID][]*customerRecord
-	nsecTTLs             map[ID]int64  // for how long caches deny new names in a customer's zone that is signed with NSEC
-	firstActivationIndex map[ID]uint64 // the index at which a domain's first key signed
-	lastEdited           ID            // whose customer changed something last
+	nsecTTLs             map[ID]int64  // negative TTL of each customer zone that is signed with NSEC
+	firstActivationIndex map[ID]uint64 // log index at which the first key became active
+	lastEdited           ID            // the domain whose customer made the last edit
 	counts               simCounts
 }
 
@@ -114,26 +118,26 @@ type domainKeyID struct {
 	id     uint32
 }
 
-// lifeNode is one node with the cache behind it.
+// A simNode is a node and the resolver cache behind it.
 type simNode struct {
 	id              int
 	applied         uint64
-	synced          uint64 // what a crash leaves
+	synced          uint64 // the index that survives a crash
 	up, partitioned bool
-	clockOffset     int64 // how far its clock is off
+	clockOffset     int64 // in seconds, relative to true time
 	cache           map[zone.Name]*cacheEntry
-	cacheSources    map[ID]cacheSource    // what cache was filled from last
-	lastDeliveryAt  map[domainKeyID]int64 // when it last said that a key signs
+	cacheSources    map[ID]cacheSource    // the data from which the cache was last filled
+	lastDeliveryAt  map[domainKeyID]int64 // when the node last reported each key as active
 }
 
-// drawnDomain is what a cache was filled from.
+// A cacheSource is the version of a domain from which a cache was filled.
 type cacheSource struct {
 	answers     zone.Answers
-	activeKeyID uint32 // ID of the active key
+	activeKeyID uint32
 }
 
-// remembered is what a cache may say of a name: what the node says, and what it
-// said and is still valid.
+// A cacheEntry holds every answer that a resolver may return for a name: the server's current
+// answer, and earlier answers that have not expired.
 type cacheEntry struct {
 	value string
 	ttl   int64
@@ -145,7 +149,7 @@ type staleAnswer struct {
 	expiresAt int64
 }
 
-// lifeFounded is the machine that every history begins with.
+// newInitialSimState returns the state with which every simulation starts.
 func newInitialSimState(t *testing.T) State {
 	f := newFixture(t)
 	for i := range simDomains {
@@ -190,14 +194,14 @@ func (sim *simulation) latestState() State { return sim.log[len(sim.log)-1] }
 
 func (sim *simulation) stateAt(index uint64) State { return sim.log[index-sim.base] }
 
-// join adds a node, which serves once it is as far as the others.
+// addNode adds a node that has caught up with the log.
 func (sim *simulation) addNode() {
 	sim.lastNodeID++
 	n := &simNode{id: sim.lastNodeID, up: true, cache: map[zone.Name]*cacheEntry{}, cacheSources: map[ID]cacheSource{}, lastDeliveryAt: map[domainKeyID]int64{}}
 	n.clockOffset = int64(rapid.IntRange(-maxAccurateClockOffset, maxAccurateClockOffset).Draw(sim.t, "clock"))
 	n.applied, n.synced = sim.latestState().Index(), sim.latestState().Index()
 	sim.nodes = append(sim.nodes, n)
-	// It answers for the first time: there is nothing that it said before.
+	// The node has never answered before, so its cache has no stale answers.
 	for d := range sim.latestState().Domains(ID{}) {
 		sim.fillCache(n, sim.latestState(), d)
 	}
@@ -209,9 +213,9 @@ func (sim *simulation) addNode() {
 func (sim *simulation) step() {
 	sim.counts.steps++
 	sim.advanceTime()
-	sim.refreshCaches() // what was answered until now
+	sim.refreshCaches() // caches the answers served while time passed
 	switch action := rapid.IntRange(0, 99).Draw(sim.t, "what"); {
-	case action < 2: // small numbers are drawn more often
+	case action < 2: // rapid draws small numbers more often
 		sim.rotateEmergency()
 	case action < 4:
 		sim.manualKeyChange()
@@ -245,7 +249,7 @@ func (sim *simulation) step() {
 	sim.compactLog()
 }
 
-// pass lets time go on: some seconds, or to what is due next.
+// advanceTime advances the clock by seconds, by hours, or to the next due key step.
 func (sim *simulation) advanceTime() {
 	before := sim.now
 	switch choice := rapid.IntRange(0, 9).Draw(sim.t, "time"); {
@@ -273,7 +277,7 @@ func (sim *simulation) randomNode(label string) *simNode {
 	return sim.nodes[rapid.IntRange(0, len(sim.nodes)-1).Draw(sim.t, label)]
 }
 
-// crash ends a node; what it had not synced is gone.
+// crashNode stops a random node, which loses the entries that it has not synced.
 func (sim *simulation) crashNode() {
 	n := sim.randomNode("crash")
 	if !n.up {
@@ -287,7 +291,8 @@ func (sim *simulation) crashNode() {
 	sim.counts.crashes++
 }
 
-// restart brings a node back, dark or not: it answers from its own disk.
+// restartNodes restarts random crashed nodes. They answer from their own disk even if they are
+// partitioned.
 func (sim *simulation) restartNodes() {
 	for _, n := range sim.nodes {
 		n.up = n.up || rapid.Bool().Draw(sim.t, "restart")
@@ -305,7 +310,7 @@ func (sim *simulation) healPartitions() {
 	}
 }
 
-// leap puts the clocks of a minority wrong, and the others' right.
+// jumpClocks skews the clocks of a minority of nodes, and corrects the others.
 func (sim *simulation) jumpClocks() {
 	numSkewed := rapid.IntRange(0, (len(sim.nodes)-1)/2).Draw(sim.t, "wrong clocks")
 	offset := rapid.SampledFrom([]int64{3600, -3600, 40, -40, 10 * 365 * 86400, -10 * 365 * 86400}).Draw(sim.t, "leap")
@@ -320,8 +325,8 @@ func (sim *simulation) jumpClocks() {
 	sim.counts.clockJumps++
 }
 
-// replaceNode takes a node out, which its operator says is out of every address
-// list, and adds another, while a leader is there to do so.
+// addOrRemoveNode changes the membership if there is a leader. The model assumes that the operator
+// has taken a removed node out of all address records.
 func (sim *simulation) addOrRemoveNode() {
 	if sim.leader == nil || len(sim.nodes) <= 3 && rapid.Bool().Draw(sim.t, "add first") {
 		if sim.leader != nil && len(sim.nodes) < 5 {
@@ -335,7 +340,8 @@ func (sim *simulation) addOrRemoveNode() {
 	}
 }
 
-// mostAreRight says whether most clocks are right without a node. If most were wrong alike, nobody could know.
+// majorityClocksAccurate reports whether a majority of the nodes other than without have accurate
+// clocks. The cluster cannot detect a majority with the same wrong time.
 func (sim *simulation) majorityClocksAccurate(without *simNode) bool {
 	accurate := 0
 	for _, n := range sim.nodes {
@@ -346,12 +352,13 @@ func (sim *simulation) majorityClocksAccurate(without *simNode) bool {
 	return accurate > (len(sim.nodes)-1)/2
 }
 
-// reaches says whether two nodes hear each other.
+// canReach reports whether two nodes can communicate.
 func (sim *simulation) canReach(n, o *simNode) bool {
 	return n == o || n.up && o.up && !n.partitioned && !o.partitioned
 }
 
-// elect finds a leader that reaches most of the nodes and has the whole log.
+// electLeader usually keeps a leader that has a quorum. Otherwise it elects a node that has one, if
+// any, and brings that node up to date.
 func (sim *simulation) electLeader() {
 	if sim.leader != nil && sim.hasQuorum(sim.leader) && rapid.IntRange(0, 9).Draw(sim.t, "stays") > 0 {
 		return
@@ -377,7 +384,7 @@ func (sim *simulation) hasQuorum(n *simNode) bool {
 	return reachable > len(sim.nodes)/2 && slices.Contains(sim.nodes, n)
 }
 
-// replicate takes the nodes that hear the leader some way on.
+// replicate advances each node that the leader can reach by a random number of entries.
 func (sim *simulation) replicate() {
 	if sim.leader == nil {
 		return
@@ -398,7 +405,8 @@ func (sim *simulation) replicate() {
 	}
 }
 
-// stamp is what the leader's clock gives a proposal: as cluster/clock has it.
+// proposalTime returns the timestamp for the leader's next proposal, and whether the leader's clock
+// is trusted. It mirrors the clock logic of package cluster.
 func (sim *simulation) proposalTime() (at int64, trusted bool) {
 	stateTime, leaderTime := sim.latestState().Time(), sim.now+sim.leader.clockOffset
 	agree := 0
@@ -413,7 +421,7 @@ func (sim *simulation) proposalTime() (at int64, trusted bool) {
 	return max(leaderTime, stateTime), leaderTime >= stateTime-5
 }
 
-// commit applies a command as the leader.
+// commit applies c on the leader and appends the new state to the log.
 func (sim *simulation) commit(at int64, actor string, c Command) Result {
 	before := sim.latestState()
 	next, results, _ := before.Apply(before.Index()+1, []Entry{{At: at, Actor: actor, Command: c}})
@@ -423,8 +431,8 @@ func (sim *simulation) commit(at int64, actor string, c Command) Result {
 	return results[0]
 }
 
-// served says whether every node answers with all that is committed, and has it on
-// its disk: the barrier.
+// propagationCheck reports whether the leader can reach every node and all of them have applied the
+// whole log. If so, the nodes also sync it to disk.
 func (sim *simulation) propagationCheck() bool {
 	for _, n := range sim.nodes {
 		if !sim.canReach(sim.leader, n) || n.applied != sim.latestState().Index() {
@@ -437,7 +445,7 @@ func (sim *simulation) propagationCheck() bool {
 	return true
 }
 
-// rotate does what the leader's rotator would.
+// runKeySteps proposes the key steps that are due, as the leader's rotator would.
 func (sim *simulation) runKeySteps() {
 	if sim.leader == nil {
 		return
@@ -453,7 +461,7 @@ func (sim *simulation) runKeySteps() {
 			if d.State != DomainPending {
 				sim.t.Fatalf("domain %s expires", task.Domain)
 			}
-			continue // its customer may still come
+			continue // the customer may still create the records
 		}
 		c := StepKey{Domain: task.Domain, Step: task.Step}
 		switch task.Step.Kind {
@@ -471,7 +479,7 @@ func (sim *simulation) runKeySteps() {
 			c.Material = &m
 		}
 		if r := sim.commit(at, "rotator", c); r.Rejection != nil {
-			continue // the tasks before it changed the ring
+			continue // an earlier task changed the ring
 		}
 		switch c.Step.Kind {
 		case keys.StepActivate:
@@ -479,7 +487,7 @@ func (sim *simulation) runKeySteps() {
 		case keys.StepRevoke:
 			sim.counts.revoked++
 		}
-		// What was published in this round is served by nobody yet.
+		// Changes made in this round have not propagated yet.
 		propagated = propagated && c.Step.Kind != keys.StepPublish && c.Step.Kind != keys.StepActivate
 	}
 }
@@ -511,7 +519,7 @@ func (sim *simulation) randomDomain() *Domain {
 	return d
 }
 
-// emergency replaces a key, which is never refused.
+// rotateEmergency starts an emergency rotation of a random domain, which must never be rejected.
 func (sim *simulation) rotateEmergency() {
 	if sim.leader == nil {
 		return
@@ -534,17 +542,20 @@ func (sim *simulation) rotateEmergency() {
 		sim.forcedRevocations[domainKeyID{d.ID, active.ID}] = true
 	}
 	after, _ := sim.latestState().Domain(d.ID)
-	for _, k := range before.Keys { // revoked with the store, or to make room
+	for _, k := range before.Keys {
+		// Record the keys that were revoked because the store leaked, or to free a slot.
 		current, ok := after.Ring().KeyByID(k.ID)
-		// In slots a retired key makes room for the next, now or when that is made;
-		// one that leaked with the store waits for its signers at most.
+		// In CNAME mode, a retired key loses its slot to the next key, either now or when that key
+		// is generated. A key that leaked with the store stays only until its signers have
+		// switched.
 		if !ok || current.Stage == keys.Revoked || current.RevokeDeadline != 0 || after.Ring().Mode == keys.FixedSlots && current.Stage == keys.Retired {
 			sim.forcedRevocations[domainKeyID{d.ID, k.ID}] = true
 		}
 	}
 }
 
-// byHand rotates, or revokes a key that does not sign; either may be refused.
+// manualKeyChange starts a rotation or revokes a key without force. The state machine may reject a
+// single rotation or a revocation.
 func (sim *simulation) manualKeyChange() {
 	if sim.leader == nil {
 		return
@@ -552,7 +563,8 @@ func (sim *simulation) manualKeyChange() {
 	at, _ := sim.proposalTime()
 	d := sim.randomDomain()
 	switch rapid.IntRange(0, 3).Draw(sim.t, "by hand") {
-	case 0: // as many domains are: where its standby is not ready the ring keeps the wish
+	case 0:
+		// In a bulk rotation, the ring keeps a pending switch until its standby key is ready.
 		id := testID(1<<40 + sim.latestState().Index())
 		spec := RotationSpec{Scope: RotationScope{Domains: []ID{d.ID}}, OldKeyAction: keys.ActionRetire, Drill: rapid.Bool().Draw(sim.t, "drill")}
 		if r := sim.commit(at, "admin-1", StartRotation{id, spec}); r.Rejection != nil {
@@ -566,7 +578,7 @@ func (sim *simulation) manualKeyChange() {
 	}
 	list := d.Ring().Keys
 	if len(list) == 0 {
-		return // the store leaked before the first key signed
+		return // the store leaked before the first key was activated
 	}
 	k := list[rapid.IntRange(0, len(list)-1).Draw(sim.t, "key")]
 	if r := sim.commit(at, "admin-1", RevokeKey{Domain: d.ID, Selector: d.Selector(k)}); r.Rejection == nil {

@@ -12,7 +12,7 @@ import (
 	"authd/cluster/state/platform"
 )
 
-// docs/sizes.md names the limits that people may reach.
+// docs/sizes.md lists the limits that users may reach.
 func TestDocumentedLimitsMatchCode(t *testing.T) {
 	text, err := os.ReadFile("../../docs/sizes.md")
 	if err != nil {

@@ -7,27 +7,31 @@ import (
 	"authd/zone"
 )
 
-// Web servers get certificates for customers' link hosts, because visitors come there. A CA limits how many it issues for
-// one registered domain in a week, and how many orders one account makes, which is the platform's. So somebody with a
-// thousand names below one domain could use up what all customers share.
+// Web servers obtain certificates for customers' tracking hosts. A CA limits the certificates per
+// week for one registered domain, and the orders of one account, which is the platform's. Without a
+// rate limit, a tenant with a thousand names under one domain could exhaust a quota that all
+// customers share.
 //
-// The pace follows from when domains were first verified. So all nodes say the same, a restart forgets nothing, and a
-// host that may have a certificate keeps it.
+// The schedule is derived from the times at which domains were first verified. All nodes therefore
+// agree, it survives restarts, and a host that is allowed a certificate stays allowed.
 
 const (
-	// weeklyLinkHosts is how many new link hosts below one registered domain get certificates in a week: as many as Let's
-	// Encrypt issues.
+	// maxCertsPerWeek limits the new tracking hosts under one registered domain that get
+	// certificates in a week. It matches the limit of Let's Encrypt.
 	maxCertsPerWeek     = 50
-	certRateLimitPeriod = 7 * 24 * 3600 // seconds
-	// maxLinkHosts bounds the proven domains below one registered domain that are counted, which takes some milliseconds.
+	certRateLimitPeriod = 7 * 24 * 3600 // in seconds
+	// maxTrackingHostScan limits the verified domains under one registered domain that are counted,
+	// so that the scan takes a few milliseconds.
 	maxTrackingHostScan = 20_000
 )
 
-// LinkHost is the domain whose host for links a name is, if the customer's DNS proved the domain once, and still has the
-// record of the host. In a delegated zone this record is the delegation. A domain that was removed has no such host.
+// DomainOfTrackingHost returns the domain whose tracking host is host. The domain must have been
+// verified and not be scheduled for deletion, and the customer's DNS must still have the host's
+// CNAME or the delegation.
 func (st State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
 	t := st.tables()
-	for _, id := range t.indexes[byName].lookup(host.Parent()) { // the host has one label more than the domain
+	for _, id := range t.indexes[byName].lookup(host.Parent()) {
+		// The host is one label below its domain.
 		d, ok := t.find(id)
 		if !ok || d.State == DomainDeleting || d.VerifiedAt == 0 || d.Mode == zone.ModeDelegated && !d.ownsZone() {
 			continue
@@ -39,13 +43,15 @@ func (st State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
 	return nil, false
 }
 
-// CertificateFrom is from when on web servers get a certificate for the link host of a domain that was proven.
+// CertificateAllowedAt returns the time, in Unix seconds, from which web servers may obtain a
+// certificate for the tracking host of d, a verified domain.
 func (st State) CertificateAllowedAt(d *Domain) int64 {
 	t, registered := st.tables(), d.RegisteredDomain
 	if registered == "" {
 		registered = d.Name
 	}
-	var times []int64 // also removed ones, as long as they are here: they had their certificates
+	// Domains that are scheduled for deletion count too, because they have had their certificates.
+	var times []int64
 	prefix, remaining := registered.SortKey(), maxTrackingHostScan
 	t.indexes[byName].Ascend(prefix, func(key string, _ struct{}) bool {
 		if !strings.HasPrefix(key, prefix) {
@@ -58,7 +64,7 @@ func (st State) CertificateAllowedAt(d *Domain) int64 {
 		}
 		at := r.verifiedAt()
 		if at == 0 {
-			return true // claims must not hide the domains behind them
+			return true // claims must not use up the scan limit
 		}
 		if at < d.VerifiedAt || at == d.VerifiedAt && id.key() < d.ID.key() {
 			times = append(times, at)

@@ -9,7 +9,8 @@ import (
 	"authd/zone"
 )
 
-// A web server gets certificates for these names alone. So each name here is one that somebody could ask for.
+// A web server obtains certificates only for tracking hosts. An attacker can make it ask about any
+// name.
 func TestTrackingHostRequiresObservedRecord(t *testing.T) {
 	f := newVerifyingFixture(t)
 	check := func(when string, want bool, hosts ...string) {
@@ -49,7 +50,8 @@ func TestTrackingHostRequiresObservedRecord(t *testing.T) {
 	check("after the customer was removed", false, "links-cxas.customer.test", "click.send.other.test")
 }
 
-// Somebody has many names below one registered domain. The CA's limits are for all customers of the platform.
+// One customer may have many names under a registered domain, while all customers of the platform
+// share the CA's rate limits.
 func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it has 20,000 claims: make test-all runs it")
@@ -77,7 +79,7 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 		f.now += 60
 		all = append(all, addVerified(n+1, fmt.Sprintf("n%d.customer.test", n)))
 	}
-	// Claims stand before the others, and are not counted.
+	// Unproven claims do not count, even if they sort before the verified domains.
 	var unproven []Entry
 	for n := range uint64(maxTrackingHostScan) {
 		c := newAddDomain(testID(n+10_000), fmt.Sprintf("a%d.customer.test", n), zone.ModeCNAME, "zeta")

@@ -2,13 +2,13 @@ package state
 
 import "authd/cluster/state/apply"
 
-// How long a link to a set-up page is valid, in seconds: usually 30 days, and at most 90.
+// These are the default and maximum lifetimes of a setup link, in seconds.
 const (
 	DefaultSetupLinkTTL = 30 * 24 * 3600
 	MaxSetupLinkTTL     = 90 * 24 * 3600
 )
 
-// addLink tells of a new link to a domain's set-up page. Nothing else changes.
+// addSetupLink validates the expiry of a new setup link and emits an event. It stores nothing else.
 func (w domainRules) addSetupLink(c AddSetupLink) Result {
 	d, r := w.requireDomain(c.Domain)
 	if r != nil {
@@ -32,10 +32,12 @@ func (w domainRules) addSetupLink(c AddSetupLink) Result {
 	return result
 }
 
-// linkClocks is how far apart the clocks of two nodes may be, in seconds.
+// maxClockSkew is the difference between two nodes' clocks that is tolerated in a setup link's
+// expiry, in seconds.
 const maxClockSkew = 3600
 
-// revokeLinks ends all links to a domain's set-up page. Nobody knows how many there are.
+// revokeSetupLinks invalidates all links to a domain's setup page. The links are not stored, so it
+// increments the generation with which they are signed.
 func (w domainRules) revokeSetupLinks(c RevokeSetupLinks) Result {
 	old, r := w.requireDomain(c.Domain)
 	if r != nil {
@@ -48,18 +50,20 @@ func (w domainRules) revokeSetupLinks(c RevokeSetupLinks) Result {
 	return Result{ID: c.Domain, Changed: true}
 }
 
-// WantLink tells that a domain's customer asks for a new link to the set-up page: their own has ended.
+// RequestSetupLink is the command that emits an event when a customer whose setup link has expired
+// asks for a new one.
 type RequestSetupLink struct {
 	Domain ID `cbor:"1,keyasint"`
 }
 
 func (RequestSetupLink) Code() apply.Code { return 59 }
 
-// linkWantedPause is how long the platform hears no more of the same wish, in seconds. Whoever has an old link can ask
-// again and again.
+// linkRequestCooldown is the minimum time between two link request events for one domain, in
+// seconds. Anyone with an expired link can repeat the request.
 const linkRequestCooldown = 24 * 3600
 
-// WantsLink says whether the customer asked for a new link within the last day.
+// RequestedLinkRecently reports whether the customer requested a new setup link in the day before
+// the given time.
 func (d *Domain) RequestedLinkRecently(at int64) bool {
 	return at < d.LinkRequestedAt+linkRequestCooldown
 }

@@ -11,25 +11,25 @@ import (
 	"authd/zone"
 )
 
-// A list of domains costs the same in any fleet. Most domains are verified, and nothing is wrong with
-// them. The others are in an index by group. One more index has the domains of each tenant.
+// The cost of listing domains does not depend on their total number. Most domains are healthy, and
+// the others are indexed by group. Another index has the domains of each tenant.
 
-// Group sorts domains by what there is to do for them.
+// A DomainGroup classifies domains by the attention that they need. It refines [DomainState].
 type DomainGroup uint8
 
 const (
-	GroupHealthy       DomainGroup = iota // verified, with all records that its keys need
-	GroupLost                             //
-	GroupDegraded                         //
-	GroupIncomplete                       // verified, and a record is missing or wrong that a next key needs
-	GroupTXTKeys                          // the same, of a customer who pastes a record for each key
-	GroupPending                          // the customer has added nothing yet, or not all
-	GroupMisconfigured                    // pending, and the customer did something wrong
-	GroupDeleting                         //
+	GroupHealthy       DomainGroup = iota // verified, with all the records that its keys need
+	GroupLost                             // in the state DomainLost
+	GroupDegraded                         // in the state DomainDegraded
+	GroupIncomplete                       // verified, but a record for a future key is missing or wrong
+	GroupTXTKeys                          // like GroupIncomplete, for a customer who pastes each key as a TXT record
+	GroupPending                          // the customer has not added all records yet
+	GroupMisconfigured                    // pending, and the customer has added a record incorrectly
+	GroupDeleting                         // scheduled for deletion
 	numGroups
 )
 
-// State is the one that all domains of a group have.
+// State returns the state of the domains in g.
 func (g DomainGroup) State() DomainState {
 	switch g {
 	case GroupPending, GroupMisconfigured:
@@ -44,10 +44,10 @@ func (g DomainGroup) State() DomainState {
 	return DomainVerified
 }
 
-// String is the name of that state.
+// String returns the name of g.State().
 func (g DomainGroup) String() string { return g.State().String() }
 
-// Group is the one that a domain is in.
+// Group returns the group to which d belongs.
 func (d *Domain) Group() DomainGroup {
 	switch d.State {
 	case DomainPending:
@@ -71,10 +71,10 @@ func (d *Domain) Group() DomainGroup {
 	return GroupIncomplete
 }
 
-// GroupCount is how many domains are in a group.
+// GroupCount returns the number of domains in g.
 func (st State) GroupCount(g DomainGroup) int { return st.tables().groupCounts[g] }
 
-// StateCount is how many domains are in a state.
+// StateCount returns the number of domains in the state s.
 func (st State) StateCount(s DomainState) (n int) {
 	for g, count := range st.tables().groupCounts {
 		if DomainGroup(g).State() == s {
@@ -84,7 +84,7 @@ func (st State) StateCount(s DomainState) (n int) {
 	return n
 }
 
-// InGroup walks the domains of a group in order of ID, from an ID on.
+// DomainsInGroup iterates over the domains in g in order of ID, starting at from.
 func (st State) DomainsInGroup(g DomainGroup, from ID) iter.Seq[*Domain] {
 	if g != GroupHealthy {
 		return st.domainsWithPrefix(&st.tables().indexes[byGroup], string(g), from)
@@ -98,8 +98,9 @@ func (st State) DomainsInGroup(g DomainGroup, from ID) iter.Seq[*Domain] {
 	}
 }
 
-// DomainsByName walks all domains in order of their names, and of ID where several have a name. It begins at a
-// name and an ID; empty: at the first one. Names with the same end stand together.
+// DomainsByName iterates over all domains, ordered by reversed name and then by ID, so that names
+// with a common suffix are adjacent. It starts at the given name and ID, or at the beginning if
+// name is empty.
 func (st State) DomainsByName(name zone.Name, id ID) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		t, from := st.tables(), ""
@@ -113,7 +114,7 @@ func (st State) DomainsByName(name zone.Name, id ID) iter.Seq[*Domain] {
 	}
 }
 
-// DomainsOf walks the domains of a tenant in order of ID, from an ID on.
+// DomainsOfTenant iterates over a tenant's domains in order of ID, starting at from.
 func (st State) DomainsOfTenant(tenant string, from ID) iter.Seq[*Domain] {
 	t, ok := st.Accounts().Tenant(tenant)
 	if !ok {
@@ -139,7 +140,8 @@ func (t *tables) domainIDsOf(tenant string, limit int) (list []ID) {
 	return list
 }
 
-// listed walks the domains of an index whose keys begin with a prefix, and end with the ID.
+// domainsWithPrefix iterates over the domains whose keys in index consist of prefix and the ID,
+// starting at from.
 func (st State) domainsWithPrefix(index *domainIndex, prefix string, from ID) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		t := st.tables()
@@ -157,7 +159,8 @@ func tenantKey(number uint32) string {
 	return string(binary.BigEndian.AppendUint32(nil, number))
 }
 
-// countListed counts a domain in its group, and for its tenant. old is nil for a new domain, and d for one that is gone.
+// updateGroupCounts updates the counters of groups and tenants for the change from old to d. For a
+// new domain old is nil, and for a deleted one d is nil.
 func (w *writer) updateGroupCounts(old, d *Domain) {
 	if wasUnproven, isUnproven := old != nil && old.isUnproven(), d != nil && d.isUnproven(); wasUnproven != isUnproven || isUnproven && old.Tenant != d.Tenant {
 		if wasUnproven {
@@ -178,19 +181,23 @@ func (w *writer) updateGroupCounts(old, d *Domain) {
 	}
 }
 
-// Bounds of a search.
+// These limit the work of SearchDomains.
 const (
-	maxSearchTLDs = 2000 // top-level domains that are looked into
-	maxSearchLen  = 253  // bytes of what is looked for
+	maxSearchTLDs = 2000 // top-level domains that are searched
+	maxSearchLen  = 253  // bytes of the search text
 )
 
-// secondLevels are labels under which many countries register names, as in initech.co.uk.
+// secondLevelLabels lists common second-level labels of country registries, such as co in
+// initech.co.uk.
 var secondLevelLabels = [...]string{"", "co", "com", "net", "org", "ac", "edu", "gov", "or", "ne"}
 
-// Search finds domains by the beginning of their registered name, or of a name below it: "initech",
-// "send.initec" and "send.initech.example" all find send.initech.example. It looks into the index of
-// names once for each top-level domain, so it costs the same in any fleet. visible says which domains
-// count; walked bounds how many are asked about.
+// SearchDomains returns up to limit domains that match text, a prefix of a registered domain that
+// may be preceded by further labels. For example, "initech", "send.initec" and
+// "send.initech.example" all find send.initech.example. It returns only domains for which visible
+// is true, examines at most maxScanned, and reports whether there may be more.
+//
+// It probes the name index for each top-level domain, so its cost does not depend on the number of
+// domains.
 func (st State) SearchDomains(text string, limit, maxScanned int, visible func(*Domain) bool) (found []*Domain, more bool) {
 	text = strings.Trim(strings.ToLower(text), ".")
 	if text == "" || len(text) > maxSearchLen {
@@ -213,12 +220,13 @@ func (st State) SearchDomains(text string, limit, maxScanned int, visible func(*
 		})
 		return !more
 	}
-	if n, err := zone.ParseName(text); err == nil && !collect(n.SortKey()) { // the name itself, and those below it
+	if n, err := zone.ParseName(text); err == nil && !collect(n.SortKey()) {
+		// First collect the name itself and the names below it.
 		return found, more
 	}
 	labels := strings.Split(text, ".")
 	slices.Reverse(labels)
-	partial := strings.Join(labels, "\x00") // as zone.Name.Reverse has them
+	partial := strings.Join(labels, "\x00") // the format of zone.Name.SortKey
 	for tld := range st.topLevelDomains() {
 		for _, second := range secondLevelLabels {
 			if second != "" {
@@ -232,7 +240,8 @@ func (st State) SearchDomains(text string, limit, maxScanned int, visible func(*
 	return found, more
 }
 
-// tops walks the top-level domains that customers' names are in, each as Reverse has it.
+// topLevelDomains iterates over the top-level domains of all customers' names, in the format of
+// [zone.Name.SortKey].
 func (st State) topLevelDomains() iter.Seq[string] {
 	return func(yield func(string) bool) {
 		from := ""
@@ -250,8 +259,9 @@ func (st State) topLevelDomains() iter.Seq[string] {
 	}
 }
 
-// Outsiders walks the domains of a pool whose tenants are not in its list. They came
-// before the list did. It looks at every domain of the cluster.
+// DomainsOfUnlistedTenants iterates over the domains in pool whose tenants are no longer in its
+// list of allowed tenants. It scans all domains, and decodes only the basic fields of each, such as
+// its name, state and tenant.
 func (st State) DomainsOfUnlistedTenants(pool *platform.Pool) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		if len(pool.Tenants) == 0 {

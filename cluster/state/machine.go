@@ -12,45 +12,46 @@ import (
 	"authd/zone"
 )
 
-// Machine is the whole replicated state at one index: an immutable value that
-// shares structure with its neighbours, so that keeping an old one costs
-// nothing and a Raft snapshot is a copy of this struct.
+// A State is an immutable version of all replicated data, at one Raft index. Successive versions
+// share most of their memory, so keeping an old one is cheap, and taking a snapshot only copies
+// this struct. It is safe for concurrent use. The zero State is empty.
 type State struct {
-	t *tables // nil: nothing yet
+	t *tables // nil in the zero State
 }
 
-// Result is what a command came to. A refusal is a result like any other.
+// A Result is the outcome of a command, which may be a rejection.
 type Result struct {
-	Rejection *apply.Rejection // nil: done
-	// ID is the domain that the command was about, for AddDomain the new one.
+	Rejection *apply.Rejection // nil on success
+	// ID identifies the domain or bulk rotation that the command concerned, if any.
 	ID ID
-	// Changed is false where the state already was as asked.
+	// Changed is false if the state already was as requested.
 	Changed bool
-	// First is the index of the entry that did this already, for the same request with
-	// the same Idempotency; 0: it was done now.
+	// OriginalIndex is the Raft index at which the same idempotent request was first applied, or 0
+	// if the command was applied now.
 	OriginalIndex uint64
-	// Tag is that of the object as the command left it; 0 where there is none, and where
-	// First is set.
+	// ETag is the ETag of the object after the command. It is 0 if there is none, or if
+	// OriginalIndex is set.
 	ETag apply.ETag
-	// Replaced says what an emergency did. It is empty if First is set.
+	// Replaced describes the keys that [RotateKeys] replaced. It is empty if OriginalIndex is set.
 	Replaced []ReplacedKey
-	// Removed lists the records that a transfer removed. It is empty if First is set.
+	// Removed lists the records that [TransferDomain] removed. It is empty if OriginalIndex is set.
 	Removed []zone.RRset
 }
 
-// ReplacedKey says what an emergency did to the keys of one algorithm, by their IDs.
+// A ReplacedKey describes the effect of a manual rotation on the keys of one algorithm, by their
+// IDs.
 type ReplacedKey struct {
 	Algorithm       keys.Algorithm
-	Key             uint32   // the key that is replaced now or as soon as the next one is ready; 0: none signed
-	AlsoCompromised []uint32 // older keys that were stolen too, while DNS still answered them
-	Revoked         []uint32 // stolen keys that were revoked at once, beside Key
-	RevokedForSlot  []uint32 // older keys that were revoked because no slot was free
+	Key             uint32   // the key that is replaced, now or once its successor is ready; 0 if none was active
+	AlsoCompromised []uint32 // retired keys that are compromised too and were still published
+	Revoked         []uint32 // compromised keys other than Key that were revoked immediately
+	RevokedForSlot  []uint32 // retired keys that were revoked to free a slot
 }
 
-// Empty is the machine before the first entry.
+// Empty returns the state before the first log entry.
 func Empty() State { return State{t: new(tables)} }
 
-// tables gives what to read; the zero Machine reads as Empty.
+// tables returns the tables of st for reading. The zero State has empty ones.
 func (st State) tables() *tables {
 	if st.t == nil {
 		return new(tables)
@@ -58,33 +59,33 @@ func (st State) tables() *tables {
 	return st.t
 }
 
-// Index is the Raft index of the last entry applied.
+// Index returns the Raft index of the last entry applied.
 func (st State) Index() uint64 { return st.tables().index }
 
-// Time is the machine's time: the latest stamp applied, seconds since 1970.
+// Time returns the replicated time, which is the latest [Entry.At] applied, in Unix seconds.
 func (st State) Time() int64 { return st.tables().time }
 
-// StorageVersion says which programs can read the machine.
+// StorageVersion returns the storage version of st, which determines the releases that can read it.
 func (st State) StorageVersion() StorageVersion {
 	t := st.tables()
 	return StorageVersion{t.storageVersion(), t.version.Release}
 }
 
-// Rescheduling says whether a pool's policy changed and not all due times of its
-// domains follow it yet: propose Reschedule until it is false.
+// IsRescheduling reports whether the due times of some domains have yet to be recomputed after a
+// change of policy. The leader proposes [Reschedule] until it is false.
 func (st State) IsRescheduling() bool { return len(st.tables().rescheduleScans) > 0 }
 
-// Domain finds a domain by its ID.
+// Domain returns the domain with the given ID.
 func (st State) Domain(id ID) (*Domain, bool) { return st.tables().find(id) }
 
-// DomainsNamed are the domains with a name, pending and leaving ones included.
+// DomainsNamed returns all domains with the name n, in any state.
 func (st State) DomainsNamed(n zone.Name) []*Domain { return st.tables().domainsNamed(n) }
 
 func (t *tables) domainsNamed(n zone.Name) []*Domain {
 	return t.findAll(t.indexes[byName].lookup(n))
 }
 
-// all looks up domains that an index names.
+// findAll returns the domains with the given IDs, skipping those that do not exist.
 func (t *tables) findAll(list []ID) []*Domain {
 	out := make([]*Domain, 0, len(list))
 	for _, id := range list {
@@ -95,7 +96,7 @@ func (t *tables) findAll(list []ID) []*Domain {
 	return out
 }
 
-// Domains walks the domains in order of ID, from an ID on.
+// Domains iterates over all domains in order of ID, starting at from.
 func (st State) Domains(from ID) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		t := st.tables()
@@ -103,38 +104,40 @@ func (st State) Domains(from ID) iter.Seq[*Domain] {
 	}
 }
 
-// DomainCount is how many domains there are.
+// DomainCount returns the number of domains.
 func (st State) DomainCount() int { return st.tables().domains.Len() }
 
-// Tombstoned says whether an ID was used by a domain that is gone.
+// IsTombstoned reports whether id belonged to a domain that has been deleted.
 func (st State) IsTombstoned(id ID) bool { return st.tables().tombstones.Has(id) }
 
-// Accounts are the tenants, access tokens and webhooks. READ-ONLY.
+// Accounts returns the tenants, access tokens and webhooks. The caller must not modify them.
 func (st State) Accounts() *accounts.Accounts { return &st.tables().accounts }
 
-// Nodes are the CA, the invitations of nodes, nodes that are off, and secrets. READ-ONLY.
+// Nodes returns the CA, node invitations, down nodes and platform secrets. The caller must not
+// modify them.
 func (st State) Nodes() *nodes.Nodes { return &st.tables().nodes }
 
-// Zones are the platform zones, name servers, secondaries and pools. READ-ONLY.
+// PlatformConfig returns the platform zones, name servers, secondaries and pools. The caller must
+// not modify them.
 func (st State) PlatformConfig() *platform.Config { return &st.tables().platformConfig }
 
-// WithoutSecrets is the machine as it is where nobody can open its secrets: the leader makes new
-// ones.
+// WithoutSecrets returns a copy of st without the platform's secrets, for a cluster that cannot
+// unseal them. The leader then generates new ones.
 func (st State) WithoutSecrets() State {
 	t := *st.tables()
 	t.nodes = t.nodes.WithoutSecrets()
 	return State{t: &t}
 }
 
-// Audit has the last events. READ-ONLY.
+// AuditLog returns the most recent events. The caller must not modify the log.
 func (st State) AuditLog() *audit.Log { return &st.tables().audit }
 
-// Served lists what DNS answers for a domain, its pool's share included.
+// ServedRRsets returns all RRsets that are served for d, including those from its pool.
 func (st State) ServedRRsets(d *Domain) []zone.RRset {
 	t := st.tables()
 	pool, ok := t.platformConfig.Pool(d.Pool)
 	if !ok {
-		return nil // the domain is of another machine
+		return nil // d belongs to another state
 	}
 	var zones []*zone.Platform
 	for p := range t.platformConfig.AllZones() {
@@ -143,20 +146,20 @@ func (st State) ServedRRsets(d *Domain) []zone.RRset {
 	return zone.ServedRRsets(d.Answers, pool.Answers(), zones)
 }
 
-// WithIndex is the machine at another index. A snapshot that Raft installs or
-// restores is at the index Raft gave it, whatever its snapshot says.
+// WithIndex returns a copy of st with the given Raft index. Raft assigns the index of a restored
+// snapshot, regardless of the one stored in it.
 func (st State) WithIndex(index uint64) State {
 	t := st.tables().fork()
 	t.index = index
 	return State{t: t}
 }
 
-// Epoch says how often the cluster was recovered from a single node. Nodes of
-// different epochs have logs that went different ways.
+// Epoch returns the number of times that the cluster has been recovered from a single node. The
+// logs of nodes in different epochs have diverged.
 func (st State) Epoch() uint32 { return st.tables().epoch }
 
-// NextEpoch is the machine at the beginning of the next one, which is at a time. What other nodes applied may be
-// lost, so the platform zones' serials jump.
+// NextEpoch returns the state with which the next epoch begins at the given time. It advances the
+// zones' serials by a large margin, because other nodes may have served changes that are now lost.
 func (st State) NextEpoch(at int64) State {
 	w := &writer{tables: st.tables().fork()}
 	w.epoch++

@@ -10,77 +10,86 @@ import (
 	"authd/keys"
 )
 
-// Mail is what receivers said of a domain's mail in DMARC reports: a small sum, and no list of reports. All times are the
-// beginnings of days.
+// DMARCTotals summarizes the DMARC aggregate reports about a domain. The reports themselves are not
+// stored. All times are in Unix seconds, rounded down to the start of a UTC day.
 type DMARCTotals struct {
-	// Until is the last day of which a report told; 0: there was no report.
+	// LastReportDay is the last day that any report covered, or 0 if there has been none.
 	LastReportDay int64
-	// Keys are by ID, rising. They are in the domain's ring.
+	// Keys holds the totals for the keys in the domain's ring, sorted by key ID.
 	Keys []KeyTotals
-	// Failed is how many messages did not pass DMARC since FailedSince. These are also messages that others sent.
+	// Failed is the number of messages that failed DMARC since FailedSince, including messages from
+	// other senders.
 	Failed      uint32
 	FailedSince int64
-	// Sources sent most of them: the largest first.
+	// Sources lists the servers that sent most of the failed messages, largest first.
 	Sources []FailureSource
-	// Passes and Fails have a bit for each large receiver: where mail passed once, and where it fails now.
+	// PassedReceivers and FailingReceivers have one bit for each large receiver. They record where
+	// mail has ever passed, and where it fails now.
 	PassedReceivers, FailingReceivers uint32
-	// FailsKey signs the mail that fails, from the day FailsSince to FailsUntil. All are 0 if Fails is.
+	// FailingKey is the ID of the key whose mail has failed from FailingSince to LastFailingDay.
+	// All three are 0 if FailingReceivers is.
 	FailingKey                   uint32
 	FailingSince, LastFailingDay int64
-	// LastFailedKey is the newest key of which an event told that its mail fails.
+	// LastFailedKey is the ID of the newest key for which a failure event was emitted.
 	LastFailedKey uint32
-	// counted has the reports that count already, countedSize bytes each: the end of the report's hash, and three bits of its last day.
+	// seenReports identifies the reports already counted. Each takes seenReportSize bytes: the low
+	// bits of its hash, and three bits of its last day.
 	seenReports string
 }
 
-// KeyMail is how many messages were signed with a key.
+// KeyTotals holds the reported numbers of messages that were signed with one key.
 type KeyTotals struct {
-	Key            uint32 // its ID
+	Key            uint32 // key ID
 	Since          int64
-	Passed, Failed uint32 // math.MaxUint32: or more
+	Passed, Failed uint32 // saturating at math.MaxUint32
 }
 
-// MailSource is a server from which messages came that did not pass DMARC.
+// A FailureSource is a server that sent messages that failed DMARC.
 type FailureSource struct {
 	Address netip.Addr `cbor:"1,keyasint"`
 	Failed  uint32     `cbor:"2,keyasint"`
 }
 
 const (
-	// ReportCounts is for how long after its last day a report counts, in seconds. Receivers send a report within hours, and their mail
-	// servers try for some days. So a domain remembers reports for no longer than this, and yet none counts twice.
+	// MaxReportAge is how long after the end of its period a report is still counted, in seconds.
+	// Receivers send reports within hours, and their mail servers retry for a few days. A domain
+	// needs to remember a report only this long to avoid counting it twice.
 	MaxReportAge = 5 * secondsPerDay
-	// maxCounted bounds the reports that a domain remembers. Only the largest senders have as many in five days.
+	// maxSeenReports limits the reports that a domain remembers. Only the largest senders get this
+	// many in five days.
 	maxSeenReports = 400
-	// countedSize is for 21 bits of a hash, and 3 of the day. Of a hundred reports that a domain gets in a day, two have the same hash once a
-	// year.
+	// seenReportSize is the size of an entry in seenReports, in bytes: 21 bits of hash and 3 bits
+	// of day. At a hundred reports a day, a domain has about one collision a year.
 	seenReportSize = 3
-	// failedFor is for how long failed messages are added up before the sum begins anew, in seconds.
+	// failureCountPeriod is how long failed messages are accumulated before the count is reset, in
+	// seconds.
 	failureCountPeriod = 30 * secondsPerDay
-	// MaxMailSources is how many servers a sum has.
+	// MaxFailureSources is the maximum length of [DMARCTotals.Sources].
 	MaxFailureSources = 4
-	// MaxReportDomains bounds the domains of one report. It is about one name and those below it.
+	// MaxReportDomains limits the domains in one report, which covers one name and its subdomains.
 	MaxReportDomains = 100
 
 	secondsPerDay = 24 * 60 * 60
 )
 
-// CountReport adds a DMARC report to the sums of the domains in it, unless the domain has it already. It changes nothing that DNS or mail
-// servers see. The node that read the report judges it, so each release may judge in another way.
+// RecordDMARCReport is the command that adds a DMARC aggregate report to the totals of its domains,
+// unless they have already counted it. It affects neither DNS nor signing. The node that parsed the
+// report computes the verdicts, so those rules can differ between releases.
 type RecordDMARCReport struct {
-	// Report is a hash of what tells the report from others.
+	// ReportHash is a hash of the fields that identify the report.
 	ReportHash uint32 `cbor:"1,keyasint"`
-	// The mail arrived in this time.
+	// Begin and End delimit the period that the report covers, in Unix seconds.
 	Begin   int64            `cbor:"2,keyasint"`
 	End     int64            `cbor:"3,keyasint"`
 	Domains []ReportedDomain `cbor:"4,keyasint"`
-	// Sender is the address that sent the report, which is proven.
+	// Sender is the authenticated email address that sent the report.
 	Sender string `cbor:"5,keyasint"`
-	// Receiver is the number of a large receiver, from 1 to 32: events tell what it says. 0: it is another one.
+	// Receiver identifies a large receiver, from 1 to 32, whose verdicts can cause events. It is 0
+	// for all others.
 	Receiver uint8 `cbor:"6,keyasint,omitempty"`
 }
 
-// ReportedDomain is what a report says of one domain.
+// A ReportedDomain is the part of a DMARC report that concerns one domain.
 type ReportedDomain struct {
 	Domain  ID              `cbor:"1,keyasint"`
 	Keys    []ReportedKey   `cbor:"2,keyasint,omitempty"`
@@ -88,31 +97,34 @@ type ReportedDomain struct {
 	Sources []FailureSource `cbor:"4,keyasint,omitempty"`
 }
 
-// ReportedKey is what a report says of one key.
+// A ReportedKey is the part of a DMARC report that concerns one key.
 type ReportedKey struct {
 	Key    uint32 `cbor:"1,keyasint"`
 	Passed uint32 `cbor:"2,keyasint,omitempty"`
 	Failed uint32 `cbor:"3,keyasint,omitempty"`
-	// Others failed too, and came from servers that are not the platform's: mailing lists change messages, and anybody can make up a signature.
+	// FailedElsewhere counts the failed messages that did not come from the platform's servers.
+	// They do not affect Verdict, because mailing lists modify messages and anyone can forge a
+	// signature.
 	FailedElsewhere uint32 `cbor:"4,keyasint,omitempty"`
-	// Verdict is what Passed and Failed mean.
+	// Verdict is the assessment of Passed and Failed.
 	Verdict Verdict `cbor:"5,keyasint,omitempty"`
 }
 
-// Verdict says how mail with a key does at a receiver.
+// A Verdict is an assessment of how well a key's signatures verify at one receiver.
 type Verdict uint8
 
-// The higher, the better.
+// Higher verdicts are better.
 const (
 	VerdictUnclear       Verdict = iota
-	VerdictFailing               // far too much of it
-	VerdictMostlyPassing         // most passes: this ends a failure
-	VerdictPassing               // nearly all: if mail fails there later, that is news
+	VerdictFailing               // far too many messages fail
+	VerdictMostlyPassing         // most messages pass, which ends a failure
+	VerdictPassing               // nearly all pass, so a later failure at this receiver causes an event
 )
 
 func (RecordDMARCReport) Code() apply.Code { return 57 }
 
-// countReport leaves out domains that ended since, and keys that are gone.
+// recordDMARCReport adds a report to the totals of its domains. It ignores domains and keys that no
+// longer exist.
 func (w domainRules) recordDMARCReport(c RecordDMARCReport) Result {
 	if c.Begin < 0 || c.End < c.Begin || c.End > w.time+secondsPerDay {
 		return rejected(apply.Invalid("end", "the report is about a time to come, or ends before it begins"))
@@ -120,7 +132,7 @@ func (w domainRules) recordDMARCReport(c RecordDMARCReport) Result {
 	if len(c.Domains) > MaxReportDomains || slices.ContainsFunc(c.Domains, func(d ReportedDomain) bool { return !d.isValid() }) {
 		return rejected(apply.Invalid("domains", "a report about %d domains, at most %d, and each with at most %d servers", len(c.Domains), MaxReportDomains, MaxFailureSources))
 	}
-	// Without a number, the bit is 0: Go shifts it out.
+	// If Receiver is 0, the shift count wraps to 255 and the bit is 0.
 	reported, result := receiverReport{report: &c, bit: 1 << (c.Receiver - 1)}, resultUnchanged
 	for i := range c.Domains {
 		old, ok := w.find(c.Domains[i].Domain)
@@ -144,7 +156,8 @@ func (d *ReportedDomain) isValid() bool {
 	return len(d.Sources) <= MaxFailureSources && !slices.ContainsFunc(d.Sources, func(s FailureSource) bool { return !s.Address.IsValid() || s.Address.Zone() != "" })
 }
 
-// count adds what a report says. False: the report counts already.
+// addCounts adds the message counts in reported to m. It reports false if the report was already
+// counted.
 func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *ReportedDomain, ring keys.Ring, now int64) bool {
 	if !m.markReportSeen(c, now) {
 		return false
@@ -179,7 +192,7 @@ func (s *KeyTotals) add(reportedItem ReportedKey, since int64) {
 	}
 }
 
-// countFailed adds messages that did not pass. A server that is smaller than the largest few is forgotten.
+// addFailures adds the messages that failed DMARC. Only the largest sources are kept.
 func (m *DMARCTotals) addFailures(reported *ReportedDomain, since, now int64) {
 	if m.FailedSince < now-failureCountPeriod {
 		m.Failed, m.FailedSince, m.Sources = 0, 0, nil
@@ -203,7 +216,8 @@ func (m *DMARCTotals) addFailures(reported *ReportedDomain, since, now int64) {
 	m.Sources = TopFailureSources(sources)
 }
 
-// LargestSources are those that a sum keeps, the largest first. It changes the list.
+// TopFailureSources sorts list in place by failures, largest first, and returns at most
+// MaxFailureSources of them.
 func TopFailureSources(list []FailureSource) []FailureSource {
 	slices.SortFunc(list, func(a, b FailureSource) int {
 		return cmp.Or(cmp.Compare(b.Failed, a.Failed), a.Address.Compare(b.Address))
@@ -211,14 +225,15 @@ func TopFailureSources(list []FailureSource) []FailureSource {
 	return list[:min(len(list), MaxFailureSources)]
 }
 
-// remember notes a report, and forgets those that are too old to come again. False: it was noted before.
+// markReportSeen remembers the report c, and forgets those that are too old to be counted again. It
+// reports false if c was already seen.
 func (m *DMARCTotals) markReportSeen(c *RecordDMARCReport, now int64) bool {
-	last, tomorrow := m.LastReportDay/secondsPerDay, now/secondsPerDay+1 // a report may end tomorrow, by the clock of its receiver
+	last, tomorrow := m.LastReportDay/secondsPerDay, now/secondsPerDay+1 // by the receiver's clock, a report may end tomorrow
 	hash := c.ReportHash<<3 | uint32(c.End/secondsPerDay)&7
 	entry := string([]byte{byte(hash >> 16), byte(hash >> 8), byte(hash)})
 	kept := make([]byte, 0, len(m.seenReports)+seenReportSize)
 	for rest := m.seenReports; rest != ""; rest = rest[seenReportSize:] {
-		day := last - (last-int64(rest[seenReportSize-1]))&7 // none was older than a week when the last one came
+		day := last - (last-int64(rest[seenReportSize-1]))&7 // no entry was older than a week at the last report
 		if tomorrow-day > MaxReportAge/secondsPerDay+1 {
 			continue
 		}
@@ -232,7 +247,7 @@ func (m *DMARCTotals) markReportSeen(c *RecordDMARCReport, now int64) bool {
 	return true
 }
 
-// HasReport says whether a report counts already for all domains in it.
+// HasReport reports whether all domains in c have already counted the report.
 func (st State) HasReport(c *RecordDMARCReport) bool {
 	return !slices.ContainsFunc(c.Domains, func(reported ReportedDomain) bool {
 		d, ok := st.Domain(reported.Domain)
@@ -246,10 +261,10 @@ func (st State) HasReport(c *RecordDMARCReport) bool {
 
 func startOfDay(t int64) int64 { return t - t%secondsPerDay }
 
-// plus adds without an overflow.
+// saturatingAdd returns a+b, or math.MaxUint32 if that would overflow.
 func saturatingAdd(a, b uint32) uint32 { return a + min(b, math.MaxUint32-a) }
 
-// mail is the last part of a record.
+// codeDMARCTotals encodes or decodes d.DMARCTotals.
 func (d *Domain) codeDMARCTotals(c *codec) {
 	m := &d.DMARCTotals
 	if c.day(&m.LastReportDay); m.LastReportDay == 0 {
@@ -281,14 +296,15 @@ func (d *Domain) codeDMARCTotals(c *codec) {
 	c.string(&m.seenReports)
 }
 
-// day is a time that begins a day.
+// day encodes or decodes the start of a day as a day number.
 func (c *codec) day(v *int64) {
 	n := uint32(*v / secondsPerDay)
 	c.uint32(&n)
 	*v = int64(n) * secondsPerDay
 }
 
-// before is a day that is not after another, or 0. Most are not long before it, and take one byte.
+// dayBefore encodes or decodes *v, which is 0 or a day no later than until, relative to until. That
+// usually takes one byte.
 func (c *codec) dayBefore(until int64, v *int64) {
 	n := uint32(0)
 	if *v != 0 {
@@ -306,7 +322,7 @@ func (c *codec) address(a *netip.Addr) {
 	}
 }
 
-// soundMail says whether a domain's sums could have been made.
+// validDMARCTotals reports whether the decoded DMARC totals of d are well formed.
 func (d *Domain) validDMARCTotals() bool {
 	m := &d.DMARCTotals
 	for i, k := range m.Keys {

@@ -8,26 +8,28 @@ import (
 	"authd/keys"
 )
 
-// Events tell if mail fails at a receiver where it passed before. But anybody who has a domain can send reports that are proven, and write
-// into them what they like. So only large receivers count for that. The node that reads a report decides who they are, and what fails (see
-// CountReport).
+// An event is emitted when mail fails at a receiver where it used to pass. Anyone with a domain can
+// send authenticated reports with arbitrary contents, so only large receivers count. The node that
+// reads a report decides which receivers are large and what counts as failing; see
+// [RecordDMARCReport].
 
 const (
-	maxReportSenderLen = 320 // bytes of an address
-	// newKeyFor is for how long after its switch a key is new, in seconds.
+	maxReportSenderLen = 320 // in bytes
+	// newKeyPeriod is how long a key counts as new after its activation, in seconds.
 	newKeyPeriod = 7 * secondsPerDay
-	// failsFor is for how long mail fails after the last day of which a report said so, in seconds.
+	// failureTTL is how long mail counts as failing after the last day on which a report showed
+	// that, in seconds.
 	failureTTL = 14 * secondsPerDay
 )
 
-// opinion is what a receiver says of a domain.
+// A receiverReport is one receiver's report about one domain.
 type receiverReport struct {
 	report *RecordDMARCReport
 	domain *ReportedDomain
-	bit    uint32 // that of a large receiver; 0: it is another one
+	bit    uint32 // the large receiver's bit, or 0 for other receivers
 }
 
-// of is what it says of a key.
+// forKey returns the results for the key with the given ID, or the zero value if there are none.
 func (r *receiverReport) forKey(key uint32) ReportedKey {
 	for _, k := range r.domain.Keys {
 		if k.Key == key {
@@ -37,8 +39,9 @@ func (r *receiverReport) forKey(key uint32) ReportedKey {
 	return ReportedKey{}
 }
 
-// addReport takes what a receiver says of the keys. fails is the key of an event; zero: there is nothing to tell. If a message has signatures of two
-// keys, one that passes is enough: some receivers cannot verify Ed25519.
+// applyVerdicts updates the failure status from one receiver's verdicts. It returns the key for
+// which to emit an event, or the zero Key. If messages are signed with two keys, it is enough that
+// one passes, because some receivers cannot verify Ed25519.
 func (m *DMARCTotals) applyVerdicts(reported *receiverReport, ring keys.Ring) (failing keys.Key) {
 	day, passes := startOfDay(reported.report.End), false
 	if m.LastFailingDay < day-failureTTL {
@@ -49,7 +52,8 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, ring keys.Ring) (f
 		if v == VerdictPassing {
 			m.PassedReceivers |= reported.bit
 		}
-		if k.Stage != keys.Active && (m.FailingReceivers == 0 || k.ID != m.FailingKey) { // of the key before, reports come for some days
+		if k.Stage != keys.Active && (m.FailingReceivers == 0 || k.ID != m.FailingKey) {
+			// Ignore inactive keys, for which reports keep arriving for a few days.
 			continue
 		}
 		passes = passes || k.Stage == keys.Active && v >= VerdictMostlyPassing
@@ -58,7 +62,8 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, ring keys.Ring) (f
 		}
 	}
 	if passes || failing.ID == 0 || m.PassedReceivers&reported.bit == 0 {
-		if day > m.LastFailingDay { // a receiver may send several reports of one day, about several names
+		if day > m.LastFailingDay {
+			// A receiver may send several reports for one day, about different names.
 			m.FailingReceivers &^= reported.bit
 		}
 		if m.FailingReceivers == 0 {
@@ -66,7 +71,8 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, ring keys.Ring) (f
 		}
 		return keys.Key{}
 	}
-	if m.FailingReceivers == 0 || m.FailingReceivers&reported.bit == 0 && m.FailingSince < startOfDay(failing.ActivatedAt) { // what failed before was another key
+	if m.FailingReceivers == 0 || m.FailingReceivers&reported.bit == 0 && m.FailingSince < startOfDay(failing.ActivatedAt) {
+		// If the failure predates this key, it was another key's.
 		m.FailingSince = day
 	}
 	m.FailingReceivers, m.FailingKey, m.LastFailingDay = m.FailingReceivers|reported.bit, failing.ID, max(m.LastFailingDay, day)
@@ -77,7 +83,8 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, ring keys.Ring) (f
 	return failing
 }
 
-// mailFails is the key with which the domain's mail fails, if that key still signs.
+// failingKey returns the key whose mail fails, and reports whether there is one and it is still
+// active.
 func (d *Domain) failingKey() (key keys.Key, ok bool) {
 	if d.DMARCTotals.FailingReceivers == 0 {
 		return key, false
@@ -86,12 +93,14 @@ func (d *Domain) failingKey() (key keys.Key, ok bool) {
 	return key, key.Stage == keys.Active
 }
 
-// failsNew says whether mail fails since the key is new: it did not fail with the key before.
+// beganWithKey reports whether the failure began while k was new, so that the previous key had
+// worked.
 func (m *DMARCTotals) beganWithKey(k keys.Key) bool {
 	return m.FailingSince >= startOfDay(k.ActivatedAt) && m.FailingSince < k.ActivatedAt+newKeyPeriod
 }
 
-// MailFails is the key with which a domain's mail fails, and whether it fails since the key is new. False: no mail fails.
+// FailingKey returns the active key of d whose mail fails at a large receiver, and whether the
+// failure began with that key. If no mail fails, ok is false.
 func (st State) FailingKey(d *Domain) (key keys.Key, isNew, ok bool) {
 	key, ok = d.failingKey()
 	if !ok || d.DMARCTotals.LastFailingDay < startOfDay(st.Time())-failureTTL {
@@ -100,14 +109,15 @@ func (st State) FailingKey(d *Domain) (key keys.Key, isNew, ok bool) {
 	return key, d.DMARCTotals.beganWithKey(key), true
 }
 
-// The index of domains whose mail fails has each twice: by ID, and by whether the key is new and the last day of which a report said it.
+// These are the key prefixes of the index byFailingMail. It has two keys for each domain: one
+// ordered by ID, and one by whether the key is new and then by the last failing day.
 const failingByID, failingNewKey, failingOldKey = "i", "n", "o"
 
 func failingIndexPrefix(kind string, until int64) string {
 	return string(binary.BigEndian.AppendUint64([]byte(kind), uint64(until)))
 }
 
-// failing are a domain's keys in that index.
+// failingIndexPrefixes returns the keys of d in the index byFailingMail, without the trailing ID.
 func (d *Domain) failingIndexPrefixes() []string {
 	key, ok := d.failingKey()
 	if !ok {
@@ -120,12 +130,14 @@ func (d *Domain) failingIndexPrefixes() []string {
 	return []string{failingByID, failingIndexPrefix(kind, d.DMARCTotals.LastFailingDay)}
 }
 
-// WhoseMailFails walks the domains whose mail fails in order of ID, from an ID on. Those of which no report said it for failsFor are among them.
+// DomainsWithFailingMail iterates over the domains whose mail fails in order of ID, starting at
+// from. It includes failures that have expired; [State.FailingKey] filters those out.
 func (st State) DomainsWithFailingMail(from ID) iter.Seq[*Domain] {
 	return st.domainsWithPrefix(&st.tables().indexes[byFailingMail], failingByID, from)
 }
 
-// CountMailFails is how many domains' mail fails, since their key is new or not, and most if there are more.
+// CountFailingMail returns the number of domains whose mail fails, up to limit. It counts either
+// the failures that began with a new key, or the others.
 func (st State) CountFailingMail(isNew bool, limit int) (n int) {
 	kind := failingOldKey
 	if isNew {

@@ -11,7 +11,8 @@ import (
 	"authd/zone"
 )
 
-// reportOf is what a receiver says of the mail of the last day with one key.
+// newReceiverReport returns a receiver's report on the last day's mail that was signed with one
+// key.
 func (f *fixture) newReceiverReport(id ID, receiver string, key, passed, failed uint32) RecordDMARCReport {
 	before, _ := f.st.AuditLog().Head()
 	c := f.newDMARCReport(crc32.ChecksumIEEE(fmt.Append(nil, receiver, key, passed, f.now, before)), id, 0, 0)
@@ -20,7 +21,7 @@ func (f *fixture) newReceiverReport(id ID, receiver string, key, passed, failed 
 	return c
 }
 
-// verdict is that of a node, roughly.
+// approximateVerdict approximates the verdict that a node derives from these counts.
 func approximateVerdict(passed, failed uint32) Verdict {
 	switch {
 	case passed > 9*failed:
@@ -31,7 +32,8 @@ func approximateVerdict(passed, failed uint32) Verdict {
 	return VerdictMostlyPassing
 }
 
-// heard lists what events say of a domain's mail.
+// mailFailureEvents returns the domain's domain.mail_fails events, one per line, in the reverse
+// order of EventsOfDomain.
 func (f *fixture) mailFailureEvents(id ID) string {
 	var list []string
 	for e := range f.st.AuditLog().EventsOfDomain(id.String()) {
@@ -68,8 +70,8 @@ func TestFailingNewKeyEmitsEvent(t *testing.T) {
 		t.Fatalf("key %d signs", k.ID)
 	}
 	f.advanceClock(day)
-	f.mustApply(f.newReceiverReport(id, "new.test", 2, 0, 500))  // this receiver could be anybody
-	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 50)) // the old key signs no more
+	f.mustApply(f.newReceiverReport(id, "new.test", 2, 0, 500))  // an unknown receiver is not trusted
+	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 50)) // the old key is no longer active
 	if got := f.mailFailureEvents(id); got != "" || f.failingDomains() != nil {
 		t.Errorf("told without a reason: %s, %v", got, f.failingDomains())
 	}
@@ -101,7 +103,8 @@ func TestPassingReportClearsFailure(t *testing.T) {
 	f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 0))
 	f.advanceClock(newKeyPeriod + day)
-	for range 3 { // one event for each key
+	for range 3 {
+		// Only the key's first failure emits an event.
 		f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
 		if got := f.failingDomains(); len(got) != 1 {
 			t.Errorf("mail fails of %v", got)
@@ -126,7 +129,8 @@ func TestPassingReportClearsFailure(t *testing.T) {
 	f.checkInvariants()
 }
 
-// customer is a domain whose mail has passed at a large receiver.
+// addDomainWithPassingMail adds a domain whose mail has passed at receiver, and advances the clock
+// until its key is no longer new.
 func (f *fixture) addDomainWithPassingMail(receiver string) ID {
 	id := testID(1)
 	f.mustApply(newAddDomain(id, "send.customer.test", zone.ModeDelegated, "acme"))
@@ -142,7 +146,7 @@ func TestExistingFailureNotBlamedOnNewKey(t *testing.T) {
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
 	f.advanceClock(day)
 	f.mustApply(RotateKeys{Domain: id, To: RotateToNext})
-	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90)) // of the last hours of the old key
+	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90)) // covers the old key's last hours
 	if got := f.failingDomains(); got != nil {
 		t.Errorf("with a key that no longer signs, mail fails of %v", got)
 	}
@@ -165,12 +169,12 @@ func TestMailFailureClearsOrExpires(t *testing.T) {
 		f.advanceClock(day)
 	}
 	reportFailure()
-	f.mustApply(f.newReceiverReport(id, "large.test", 1, 1, 0)) // there is hardly any mail
+	f.mustApply(f.newReceiverReport(id, "large.test", 1, 1, 0)) // very low volume
 	if got := f.failingDomains(); got != nil {
 		t.Errorf("mail fails of %v", got)
 	}
 	reportFailure()
-	f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 10)) // neither good nor bad
+	f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 10)) // mostly passing
 	if got := f.failingDomains(); got != nil {
 		t.Errorf("mail fails of %v", got)
 	}
@@ -188,7 +192,8 @@ func TestMailFailureClearsOrExpires(t *testing.T) {
 	f.checkInvariants()
 }
 
-// A receiver sends a report for each DMARC record, so a customer's domains may have several reports a day.
+// A receiver sends one report per DMARC record, so a domain may appear in several reports on the
+// same day.
 func TestSameDayReportDoesNotClearFailure(t *testing.T) {
 	f := newFixture(t)
 	id := f.addDomainWithPassingMail("large.test")
@@ -205,7 +210,8 @@ func TestSameDayReportDoesNotClearFailure(t *testing.T) {
 	f.checkInvariants()
 }
 
-// Mail failed at one receiver for long. Now it fails with the new key at another one, whichever of them says so first.
+// Mail has long been failing at one receiver, and starts to fail at another with the new key. The
+// new key is blamed regardless of which receiver reports first.
 func TestOtherReceiversFailureDoesNotMaskNewKey(t *testing.T) {
 	for _, order := range [][]string{{"large.test", "other.test"}, {"other.test", "large.test"}} {
 		f := newFixture(t)
@@ -244,7 +250,8 @@ func TestCountFailingMailSeparatesNewKeys(t *testing.T) {
 	f.checkInvariants()
 }
 
-// Some receivers cannot verify Ed25519. Each message has a signature of both keys.
+// Some receivers cannot verify Ed25519. That is harmless as long as each message's other signature
+// passes.
 func TestOnePassingSignatureSuppressesFailure(t *testing.T) {
 	ring := keys.Ring{Keys: []keys.Key{{ID: 1, Stage: keys.Active}, {ID: 2, Stage: keys.Active}}}
 	for _, c := range []struct{ failed, wantKey uint32 }{{0, 0}, {15, 0}, {60, 2}} {

@@ -10,7 +10,7 @@ import (
 	"authd/zone"
 )
 
-// mailReport is a report of the last day about one domain.
+// newDMARCReport returns a report on the last day's mail of one domain, signed with key 1.
 func (f *fixture) newDMARCReport(hash uint32, id ID, passed, failed uint32) RecordDMARCReport {
 	return RecordDMARCReport{
 		ReportHash: hash, Begin: f.now - day, End: f.now, Domains: []ReportedDomain{{Domain: id, Keys: []ReportedKey{{Key: 1, Passed: passed, Failed: failed}}}},
@@ -23,8 +23,8 @@ func TestDMARCReportsAccumulate(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	before := f.domain(testID(1))
 	first := f.newDMARCReport(1, testID(1), 1000, 2)
-	first.Domains[0].Keys = append(first.Domains[0].Keys, ReportedKey{Key: 99, Passed: 5, Failed: 5}) // a key that is gone
-	first.Domains = append(first.Domains, ReportedDomain{Domain: testID(9)})                          // a domain that is gone
+	first.Domains[0].Keys = append(first.Domains[0].Keys, ReportedKey{Key: 99, Passed: 5, Failed: 5}) // an unknown key
+	first.Domains = append(first.Domains, ReportedDomain{Domain: testID(9)})                          // an unknown domain
 	f.mustApply(first)
 	f.advanceClock(day)
 	f.mustApply(f.newDMARCReport(2, testID(1), 500, 0))
@@ -61,7 +61,7 @@ func TestDuplicateDMARCReportCountsOnce(t *testing.T) {
 	c.End += secondsPerDay // the receiver's clock may be ahead
 	for range MaxReportAge/secondsPerDay + 3 {
 		f.mustApply(c)
-		f.mustApply(f.newDMARCReport(2, testID(1), 1, 0)) // another one each day
+		f.mustApply(f.newDMARCReport(2, testID(1), 1, 0)) // a new report each day
 		f.advanceClock(day)
 	}
 	totals := f.domain(testID(1)).DMARCTotals
@@ -129,7 +129,8 @@ func TestRecordDMARCReportValidation(t *testing.T) {
 	f.mustReject(c, apply.KindInvalid, "domains")
 }
 
-// A platform may have a million domains with two reports a day, two keys, and some forged mail. All sums must fit into 100 MiB.
+// The totals of a million domains must fit in 100 MiB, given two reports a day, two keys and some
+// forged mail per domain.
 func TestDMARCTotalsSize(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))

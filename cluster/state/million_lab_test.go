@@ -22,20 +22,21 @@ import (
 	"authd/zone"
 )
 
-// One machine and one tree with a million
-// domains. go test -tags lab -run Million -timeout 30m -v ./cluster/state
+// These tests measure a State and a DNS index with a million domains:
+//
+//	go test -tags lab -run Million -timeout 30m -v ./cluster/state
 const (
 	millionCNAME     = 700_000
 	millionDelegated = 300_000
-	gcPercent        = 10 // about what a node chooses in a cluster of this size
+	gcPercent        = 10 // about the value that a node chooses at this size
 )
 
-// labMaterial is key material of production size that signs nothing.
+// realisticKeyMaterial returns key material that has the size of a real key but cannot sign.
 func realisticKeyMaterial(random *rand.ChaCha8, mode keys.SelectorMode, id uint32) keys.Material {
 	public, sealed := make([]byte, 294), make([]byte, 128+keys.SealedOverhead)
 	_, _ = random.Read(public)
 	_, _ = random.Read(sealed)
-	binary.BigEndian.PutUint16(sealed, 1) // one version for all, as in a cluster
+	binary.BigEndian.PutUint16(sealed, 1) // all keys use one KEK version, as in a real cluster
 	m := keys.Material{Algorithm: keys.RSA2048, ID: id, Sealed: sealed, Payload: "v=DKIM1; k=rsa; p=" + base64.StdEncoding.EncodeToString(public)}
 	if mode == keys.UniqueSelectors {
 		m.Selector = fmt.Sprintf("2601-%s", ID(public[:16]).String()[:6])
@@ -43,7 +44,7 @@ func realisticKeyMaterial(random *rand.ChaCha8, mode keys.SelectorMode, id uint3
 	return m
 }
 
-// labDomain is a domain with a retired, an active and a standby key.
+// newLabDomain returns a domain with a retired, an active and a standby key.
 func newLabDomain(t testing.TB, w *writer, random *rand.ChaCha8, n int) (*Domain, keys.Ring) {
 	var id ID
 	_, _ = random.Read(id[:])
@@ -80,11 +81,13 @@ func newLabDomain(t testing.TB, w *writer, random *rand.ChaCha8, n int) (*Domain
 	return d, ring
 }
 
-// What the quick test says of 100,000 domains: go test -tags lab -run InAMillion -v ./cluster/state
+// This is TestChangeCostIndependentOfDomainCount with a million domains:
+//
+//	go test -tags lab -run ChangeCostWithMillion -v ./cluster/state
 func TestChangeCostWithMillionDomains(t *testing.T) { compareChangeCosts(t, 1_000_000, 1.28, 1.15) }
 
 func TestMillionDomains(t *testing.T) {
-	runtime.LockOSThread() // for cpuTime
+	runtime.LockOSThread() // for threadCPUTime
 	defer runtime.UnlockOSThread()
 	debug.SetGCPercent(gcPercent)
 	base := newFixture(t)
@@ -137,7 +140,7 @@ func TestMillionDomains(t *testing.T) {
 	runtime.KeepAlive(index)
 }
 
-// idFrom draws a domain's ID.
+// randomDomainID returns the ID of a random domain in st.
 func randomDomainID(st State, random *rand.Rand) ID {
 	var from ID
 	binary.BigEndian.PutUint64(from[:], random.Uint64())
@@ -147,7 +150,8 @@ func randomDomainID(st State, random *rand.Rand) ID {
 	return randomDomainID(st, random)
 }
 
-// changes measures Apply, Publish and Commit of one command each.
+// measureChanges logs the CPU time to apply and publish a command, over n single commands and then
+// in batches.
 func measureChanges(t *testing.T, st State, index *zone.Index, n int, when string) State {
 	runtime.GC()
 	random := rand.New(rand.NewPCG(1, 2))
@@ -186,7 +190,7 @@ func measureChanges(t *testing.T, st State, index *zone.Index, n int, when strin
 		t.Logf("one change (%s), published, %s: %s", desc, when, elapsed[kind]/time.Duration(counts[kind]))
 	}
 	t.Logf("slowest change: %s", slowest)
-	// In batches, as a busy log has them.
+	// A busy cluster applies commands in batches.
 	start := threadCPUTime(t)
 	for range 100 {
 		entries := make([]Entry, 100)
@@ -205,7 +209,7 @@ func measureChanges(t *testing.T, st State, index *zone.Index, n int, when strin
 	return st
 }
 
-// lookups measures answers out of the tree, message to message.
+// measureLookups logs the CPU time to answer a query, from wire format to wire format.
 func measureLookups(t *testing.T, st State, index *zone.Index) {
 	const n = 200_000
 	random := rand.New(rand.NewPCG(3, 4))
@@ -230,7 +234,7 @@ func measureLookups(t *testing.T, st State, index *zone.Index) {
 	t.Logf("one answer (TXT of a random key, message to message): %s", (threadCPUTime(t)-start)/n)
 }
 
-// question is a query message with EDNS.
+// ednsQuery returns a query with an OPT record, in wire format.
 func ednsQuery(owner zone.Name, typ zone.Type) []byte {
 	b := []byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 1}
 	b = append(b, owner...)
@@ -239,7 +243,8 @@ func ednsQuery(owner zone.Name, typ zone.Type) []byte {
 	return append(b, 0, 0, 41, 0x04, 0xd0, 0, 0, 0, 0, 0, 0)
 }
 
-// cpuTime is what this thread has spent, so that a busy machine does not count.
+// threadCPUTime returns the CPU time of the calling thread, which does not depend on other load on
+// the host.
 func threadCPUTime(t testing.TB) time.Duration {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &now); err != nil {
@@ -248,7 +253,7 @@ func threadCPUTime(t testing.TB) time.Duration {
 	return time.Duration(now.Nano())
 }
 
-// snapshotOf measures a snapshot and the way back.
+// measureSnapshot logs the time to write a snapshot, to load it, and to rebuild the index.
 func measureSnapshot(t *testing.T, st State) {
 	path := t.TempDir() + "/snapshot"
 	f, err := os.Create(path)
@@ -280,8 +285,8 @@ func measureSnapshot(t *testing.T, st State) {
 	}
 }
 
-// report prints memory as the system and as the runtime see it, and the cost of
-// one collection.
+// logMemoryUse logs the memory use reported by the OS and by the runtime, and the cost of one
+// garbage collection.
 func logMemoryUse(t *testing.T, when string, freeOSMemory bool) {
 	runtime.GC()
 	sample := []metrics.Sample{{Name: "/cpu/classes/gc/total:cpu-seconds"}}

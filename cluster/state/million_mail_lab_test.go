@@ -20,7 +20,9 @@ import (
 	"authd/zone"
 )
 
-// What receivers' reports add to a million domains: go test -tags lab -run MillionSums -timeout 30m -v ./cluster/state
+// TestMillionDMARCTotals measures the cost of DMARC totals for a million domains:
+//
+//	go test -tags lab -run MillionDMARCTotals -timeout 30m -v ./cluster/state
 func TestMillionDMARCTotals(t *testing.T) {
 	const domains = 1_000_000
 	base := newFixture(t)
@@ -52,7 +54,8 @@ func TestMillionDMARCTotals(t *testing.T) {
 	logStateSize(t, "with sums", w.tables)
 }
 
-// next is the writer of the next entry of the log, which has 10,000 domains.
+// forkWriterAfterBatch returns a new writer after every 10,000 domains, as for a new log entry.
+// Otherwise it returns w.
 func forkWriterAfterBatch(w *writer, n int) *writer {
 	if n%10_000 != 9_999 {
 		return w
@@ -60,7 +63,8 @@ func forkWriterAfterBatch(w *writer, n int) *writer {
 	return &writer{tables: w.tables.fork(), entry: w.entry}
 }
 
-// usualMail is the sum of a domain with two reports a day, two keys, and some forged mail.
+// typicalDMARCTotals returns the totals of a domain with two reports a day, two keys and some
+// forged mail.
 func typicalDMARCTotals(t *testing.T) DMARCTotals {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
@@ -76,7 +80,8 @@ func typicalDMARCTotals(t *testing.T) DMARCTotals {
 	return f.domain(testID(1)).DMARCTotals
 }
 
-// sizeOf says what a machine takes in memory and as a snapshot, and how long a node needs to load that.
+// logStateSize logs the heap size, the size of a snapshot of tables, and the time to load that
+// snapshot.
 func logStateSize(t *testing.T, desc string, tables *tables) {
 	t.Helper()
 	var memory runtime.MemStats

@@ -8,25 +8,30 @@ import (
 	"authd/zone"
 )
 
-// DomainState is where a domain is in its life. Values are kept in the log.
+// A DomainState is a stage in the life cycle of a domain. The values are stored and must not
+// change.
 type DomainState uint8
 
 const (
-	// Pending: the customer's DNS never led here. A delegated zone is answered with REFUSED.
-	// The domain ends after some time.
+	// DomainPending means that the customer's DNS has never pointed to the domain. Queries for a
+	// delegated zone get REFUSED. The domain is deleted after a timeout.
 	DomainPending DomainState = 1
-	// Verified: the customer's DNS leads here, and shows that the tenant may use the name.
+	// DomainVerified means that the customer's DNS points to the domain, which proves that the
+	// tenant may use the name.
 	DomainVerified DomainState = 2
-	// Leaving: it no longer signs, and can be restored until GoneAt.
+	// DomainDeleting means that the domain is scheduled for deletion. It no longer signs, and can
+	// be restored until DeleteAt.
 	DomainDeleting DomainState = 3
-	// Degraded: it was verified, and the customer's DNS no longer shows that, or cannot be asked.
+	// DomainDegraded means that the domain was verified, but its records are now missing or its
+	// name servers are unreachable. It still signs.
 	DomainDegraded DomainState = 4
-	// Lost: its records have been gone for long. It signs no more, and is in nobody's way.
+	// DomainLost means that the domain's records have been missing for three days, or point to
+	// another tenant. It no longer signs or blocks other tenants.
 	DomainLost DomainState = 5
-	// A domain that is gone is a tombstone: only its ID and bound names stay.
+	// A deleted domain has no state. Only its ID and bound names remain, as tombstones.
 )
 
-// String is the state's name in the API.
+// String returns the name of s in the API.
 func (s DomainState) String() string {
 	switch s {
 	case DomainPending:
@@ -43,8 +48,8 @@ func (s DomainState) String() string {
 	return fmt.Sprintf("state %d", uint8(s))
 }
 
-// Domain is a name that one tenant added. Branch holds what DNS answers
-// and, as its attachment, the ring of keys.
+// A Domain is a name from which one tenant sends mail. Its Answers hold its DNS records and, as an
+// attachment, its ring of keys. Times are in Unix seconds.
 type Domain struct {
 	ID     ID
 	Name   zone.Name
@@ -53,78 +58,89 @@ type Domain struct {
 	Tenant string
 	Pool   string
 	Labels map[string]string
-	DMARC  string // explicit policy of this domain; empty: none
-	// Names are the customer's names that lead here, in mode cname.
+	DMARC  string // the domain's own policy, or empty
+	// Names holds the owner names of the customer's records in CNAME mode.
 	Names   CustomerNames
 	Servers []zone.ServerName
 	Targets zone.Targets
-	// Seen is what the customer's DNS holds: in mode cname for each of Targets.Keys, the bounce
-	// and the click host; otherwise for the delegation. Empty: nobody has checked yet.
+	// Observed holds the results of checking the customer's DNS. In CNAME mode it has one element
+	// for each of Targets.Keys, the bounce host, the tracking host and any wildcard. A delegated
+	// domain has one element. It is empty before the first check.
 	Observed []ObservedRecord
-	// SilentSince is since when nobody can be asked about the domain, while others at the same DNS host
-	// answer; 0: somebody answers. After a day, the domain is degraded.
+	// UnreachableSince is when the domain's name servers stopped answering while other domains at
+	// the same DNS provider still resolved, or 0. After a day, the domain is degraded.
 	UnreachableSince int64
-	// Denied is for how many seconds resolvers may deny a name that is new in the customer's zone, although nobody asked them
-	// for it before (RFC 8198); 0: they don't. The first key waits for that: see VisibleAt.
+	// AggressiveNSECTTL is how long, in seconds, resolvers may deny a new name in the customer's
+	// zone that they never queried (RFC 8198), or 0 if they do not. The first key waits that long;
+	// see [Domain.VisibleAt].
 	AggressiveNSECTTL uint32
-	// Mistaken: the customer of this pending domain has to change something that they did.
+	// Misconfigured is set if the customer of a pending domain has added a record incorrectly.
 	Misconfigured bool
-	// LinkWantedAt is when the customer last asked for a new link to the set-up page.
+	// LinkRequestedAt is when the customer last requested a new setup link.
 	LinkRequestedAt int64
-	// RecordWantedAt is since when the customer should add a record for the next key; 0: they need not yet.
+	// RecordRequestedAt is when it became time for the customer to add a record for the next key,
+	// or 0 if none is needed yet.
 	RecordRequestedAt int64
-	// Reach and Limit say how many labels the highest name has that the domain signs for: as
-	// far as the customer's DNS allows, and as far as its tenant wants. 0: its own name.
+	// ScopeLabels is the number of labels in the highest name for which the customer's DNS lets the
+	// domain sign; 0 means its own name. ScopeLimitLabels is the same for the tenant's limit; 0
+	// means none. See [Domain.SigningScope].
 	ScopeLabels, ScopeLimitLabels uint8
-	// ZoneLabels is how many labels the name of the DNS zone has in which the customer adds the records; 0: no DNS check has found another
-	// zone than that of the registered domain. See Zone.
+	// ZoneLabels is the number of labels in the apex of the zone in which the customer adds the
+	// records. It is 0 unless a DNS check found a zone other than the registered domain. See
+	// [Domain.CustomerZone].
 	ZoneLabels uint8
-	// Records are the extra records of a delegated zone, in canonical order.
+	// Records holds the extra records of a delegated zone, in canonical order.
 	Records []zone.RRset
-	// Algorithms were chosen when the domain was added, with the slots of CNAME mode.
+	// Algorithms is fixed when the domain is added, because the slots of CNAME mode depend on it.
 	Algorithms []keys.Algorithm
 	Serial     uint32
-	// Registrable is the registrable domain of Name as the proposer's public
-	// suffix list had it: subtree ownership is counted down from there.
+	// RegisteredDomain is the registered domain of Name, according to the proposer's public suffix
+	// list.
 	RegisteredDomain zone.Name
-	// Paid is the domain that Name is in, and for which somebody pays a registry. Usually it is Registrable. But some DNS
-	// hosts give names away below a domain of their own. Whoever has proven a hundred of these has paid for none.
+	// PaidDomain is the enclosing domain for which a registry is paid. It usually equals
+	// RegisteredDomain, but some providers give away names under a public suffix of their own, and
+	// verifying a hundred of those costs nothing.
 	PaidDomain zone.Name
-	// Override says that an admin let the domain be of the registrable domain itself.
+	// OverrideSuffixCheck is set if an admin allowed Name to be a public suffix or a delegated
+	// registered domain.
 	OverrideSuffixCheck bool
-	// Sender is the tenant that sends as this name until its customer has added the records (see Rewrite). The domain
-	// was made for that, and is the platform's. Empty: it is an ordinary domain.
+	// SendingTenant is set only for a [FallbackDomain], which the platform owns. It is the tenant
+	// that sends as this name until its customers have added their records.
 	SendingTenant string
-	// LinksRevoked is how often all links to the domain's set-up page were revoked. Each link is signed with it.
+	// LinkGeneration counts the revocations of the domain's setup links. It is part of each link's
+	// signature.
 	LinkGeneration uint32
 	CreatedAt      int64
-	// ProvenAt is when the customer's DNS first led here. It is 0 if that never happened, if the
-	// domain lost its proof to another tenant's zone, or if it was removed while it was lost.
+	// VerifiedAt is when the customer's DNS first pointed to the domain. It is 0 if that never
+	// happened, if another tenant's zone displaced the domain, or if it was scheduled for deletion
+	// while lost.
 	VerifiedAt    int64
 	DeletingSince int64
-	DeletedBy     string // the token with which a leaving domain was removed
-	DeleteAt      int64  // when a leaving or pending domain becomes a tombstone
-	DueAt         int64  // when its ring's next step is due; 0: none
-	// Turn says in which part of the queue that step waits.
+	DeletedBy     string // the actor that scheduled the deletion
+	DeleteAt      int64  // when a pending or deleting domain expires
+	DueAt         int64  // when the next key step is due, or 0
+	// Priority is the priority of the next key step in the queue.
 	Priority Priority
-	// MovedAt is when it last changed its pool; 0: never. Parts are the numbers of the
-	// rotations of pools that it left and is in all the same, rising.
+	// PoolChangedAt is when the domain last moved to another pool, or 0. FormerPoolRotations lists,
+	// in ascending order, the numbers of the bulk rotations that still include it although it has
+	// left their pools.
 	PoolChangedAt       int64
 	FormerPoolRotations []uint32
 	// FormerPools lets a stolen token be traced to domains that have left its pools.
 	FormerPools []FormerPool
-	// KeysClearAt is when the last cache forgets what records of other senders, removed or
-	// changed since, said at selectors of the zone; 0: there were none.
+	// SelectorCacheExpiry is when caches will have dropped the extra records below _domainkey that
+	// were removed or changed, or 0 if there were none.
 	SelectorCacheExpiry int64
-	// Vendors say how the domain stands at mail vendors, by their numbers, rising.
+	// Vendors holds the domain's status at each mail vendor, sorted by vendor number.
 	Vendors []VendorStatus
-	// Mail is what receivers said of its mail.
+	// DMARCTotals summarizes receivers' reports about the domain's mail.
 	DMARCTotals DMARCTotals
 	Answers     zone.Answers
 
 	// exposureRank is the domain's rank in the index byExposure, or 0 if it is not in it.
 	exposureRank int64
-	// down are the platform zones that resolvers cannot find now.
+	// unresolvableZones lists the platform zones that currently do not resolve. It is derived, not
+	// stored.
 	unresolvableZones []*platform.Zone
 	// poolWildcard is true if the pool asks for *._domainkey. It is derived, not stored.
 	poolWildcard bool

@@ -6,17 +6,19 @@ import (
 	"authd/keys"
 )
 
-// noticeShare is which part of a key's life is left when its customer is asked for the record of the next key: a month of
-// three. Whoever is adding the first records is not asked for more.
+// A customer is asked to add the record for the next key when 1/recordNoticeDivisor of the rotation
+// period remains, such as one month of three. That avoids asking a customer who has only just added
+// the first records.
 const recordNoticeDivisor = 3
 
-// needsRecord says whether a verified domain's next key waits for its customer. In other states, the domain
-// itself does.
+// nextKeyNeedsRecord reports whether d is verified and its next key is waiting for the customer to
+// add a record.
 func (d *Domain) nextKeyNeedsRecord(ring keys.Ring) bool {
 	return d.State == DomainVerified && len(d.AwaitedRecords(ring)) > 0
 }
 
-// WantsRecord says whether the customer should add a record for the next key by now. ring and p are the domain's.
+// IsRecordDue reports whether, at the given time, the customer should be asked to add a record for
+// the next key. The ring and the policy p must be those of d.
 func (d *Domain) IsRecordDue(ring keys.Ring, p keys.Policy, at int64) bool {
 	isDueSoon := func(a keys.Algorithm) bool {
 		return ring.NeedsCustomerRecord(a) && ring.RotationDueAt(a, p)-int64(p.Period.Seconds())/recordNoticeDivisor <= at
@@ -24,13 +26,13 @@ func (d *Domain) IsRecordDue(ring keys.Ring, p keys.Policy, at int64) bool {
 	return slices.ContainsFunc(d.Algorithms, isDueSoon) && d.nextKeyNeedsRecord(ring)
 }
 
-// AsksForRecord says whether the next DNS check of a domain has its platform told that the customer should add a record. Time
-// alone can bring that about.
+// NeedsRecordReminder reports whether a [RecordDNSCheck] for d would emit the event
+// key.needs_record at the given time, even if the check found no change.
 func (st State) NeedsRecordReminder(d *Domain, at int64) bool {
 	return d.RecordRequestedAt == 0 && d.IsRecordDue(d.Ring(), st.Policy(d), at)
 }
 
-// wantRecord notes since when the customer should add a record for the next key, and says whether that begins.
+// updateRecordRequest sets or clears d.RecordRequestedAt, and reports whether it was newly set.
 func (w *writer) updateRecordRequest(old, d *Domain, oldRing, ring keys.Ring) (isNew bool) {
 	isDue := d.IsRecordDue(ring, w.policy(d), w.time)
 	isNew = isDue && d.RecordRequestedAt == 0
@@ -42,7 +44,8 @@ func (w *writer) updateRecordRequest(old, d *Domain, oldRing, ring keys.Ring) (i
 	return isNew
 }
 
-// remind tells that a customer should add a record by now, if a DNS check has changed nothing else.
+// remindIfRecordDue emits key.needs_record if it has become due, and reports whether it did. It is
+// called after a DNS check that changed nothing else.
 func (w *writer) remindIfRecordDue(old *Domain) bool {
 	d, ring := *old, old.Ring()
 	if !w.updateRecordRequest(old, &d, ring, ring) {
@@ -53,7 +56,8 @@ func (w *writer) remindIfRecordDue(old *Domain) bool {
 	return true
 }
 
-// tellNeedsRecord tells that a domain's next key waits for its customer.
+// emitNeedsRecord emits the event that the next key of d is waiting for the customer to add a
+// record.
 func (w *writer) emitNeedsRecord(d *Domain, ring keys.Ring) {
 	names := OwnerNames(d.AwaitedRecords(ring))
 	for _, a := range d.Algorithms {

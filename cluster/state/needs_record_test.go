@@ -9,12 +9,14 @@ import (
 	"authd/zone"
 )
 
-// pasted is what a DNS check finds where a customer pasted a key.
+// pastedRecord returns the observation of a TXT record into which the customer has pasted the given
+// key.
 func pastedRecord(key uint32) ObservedRecord {
 	return ObservedRecord{Status: StatusFound, ProvesOwnership: true, TXTKeyID: key, TXTKeyChecksum: key, CacheTTL: hour}
 }
 
-// saw commits a DNS check that found these DKIM records, and no others.
+// observeKeyRecords applies a DNS check with the given results for the first records, which are the
+// DKIM records. All other records are missing.
 func (f *fixture) observeKeyRecords(id ID, records ...ObservedRecord) {
 	f.t.Helper()
 	dnsCheck := f.newDNSCheck(id, StatusMissing)
@@ -55,7 +57,8 @@ func TestDomainWithOneKeyRecordAwaitsAnother(t *testing.T) {
 	}
 }
 
-// A customer adds records one after the other, and has months for all but the first. So nobody asks for more at once.
+// A customer may add the records one at a time, and only the first is urgent. The next record is
+// requested a month before it is needed.
 func TestNextRecordRequestedMonthBeforeRotation(t *testing.T) {
 	for name, records := range map[string][]ObservedRecord{"alias": {{Status: StatusFound, ProvesOwnership: true}}, "pasted": {pastedRecord(1)}} {
 		t.Run(name, func(t *testing.T) {
@@ -94,8 +97,8 @@ func TestNextRecordRequestedMonthBeforeRotation(t *testing.T) {
 	}
 }
 
-// customerDNS plays the leader and a customer who edits their DNS. After each hour, a receiver has to
-// find the key that signs.
+// A customerScenario simulates the leader and a customer who edits DNS records. After each edit and
+// each clock step, it checks that receivers can find the active key.
 type customerScenario struct {
 	*fixture
 	id      ID
@@ -123,7 +126,8 @@ func (c *customerScenario) checkActiveKey(after string) keys.Key {
 	return active
 }
 
-// until lets hours pass until a condition holds.
+// runUntil advances the clock in steps of three hours until cond returns true, for at most 200
+// days.
 func (c *customerScenario) runUntil(desc string, cond func(d *Domain, ring keys.Ring) bool) {
 	c.t.Helper()
 	for range 200 * 8 {
@@ -170,13 +174,13 @@ func TestSwitchBetweenTXTAndCNAMEKeepsSigning(t *testing.T) {
 	c.setRecord(1, keyToPaste(1))
 	c.runUntilActive("k2")
 	c.runUntilRemovable(0)
-	c.setRecord(0, alias) // in place of the old key
+	c.setRecord(0, alias) // replaces the old pasted key
 	c.runUntilActive("k1")
 	c.runUntilRemovable(1)
 	c.setRecord(1, alias)
 	c.setRecord(2, alias)
 	c.runUntilActive("k2")
-	// And back: the key that signs is pasted in place of its alias, and so is the next one.
+	// Switch back: paste the active key in place of its CNAME, and then the next key.
 	c.setRecord(1, keyToPaste(1))
 	c.runUntil("there is a next key", func(_ *Domain, ring keys.Ring) bool { _, ok := ring.StandbyKey(keys.RSA2048); return ok })
 	next, _ := c.domain(id).Ring().StandbyKey(keys.RSA2048)
@@ -197,7 +201,9 @@ func TestEmergencyWaitsForPastedKeyRemoval(t *testing.T) {
 	if r.State != RotationRunning || r.Switched != 1 || r.RemainingTXTKeys != 1 {
 		t.Fatalf("%+v", r)
 	}
-	f.runDueBatch() // the other domain has one record alone, so its next key takes the place of the stolen one
+	// The other domain has only one record, so its next key replaces the stolen key in the same
+	// slot.
+	f.runDueBatch()
 	if d := f.domain(testID(2)); d.IsVerifiableAt(d.Ring(), f.now) {
 		t.Error("a key that was replaced in its place a moment ago counts as verifiable")
 	}
@@ -238,7 +244,7 @@ func TestRestoreInvalidatesKeyPastedAfterBackup(t *testing.T) {
 	f.observeKeyRecords(id, pastedRecord(1))
 	backup := f.st
 	f.advanceClock(hour)
-	f.mustApply(RevokeKey{Domain: id, Selector: "k2"}) // and the next key gets the ID 3
+	f.mustApply(RevokeKey{Domain: id, Selector: "k2"}) // the next key gets ID 3
 	f.advanceClock(3 * hour)
 	f.refillStandbyKeys()
 	f.advanceClock(3 * hour)
@@ -261,7 +267,8 @@ func TestRestoreInvalidatesKeyPastedAfterBackup(t *testing.T) {
 	f.checkInvariants()
 }
 
-// requireDue says that a domain stands in the queue where its ring belongs.
+// checkDueAt checks that the domain's stored due time and priority match those computed from its
+// ring.
 func (f *fixture) checkDueAt(id ID) {
 	f.t.Helper()
 	d := f.domain(id)
@@ -270,7 +277,8 @@ func (f *fixture) checkDueAt(id ID) {
 	}
 }
 
-// What the customer's DNS shows of a key depends on which one signs, and on what else the same command changed.
+// Whether a key's record counts as found depends on which key is active, so the due time must be
+// computed after all of a command's changes.
 func TestDueAtReflectsStateAfterCommand(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	dnsCheck := f.newDNSCheck(id)

@@ -8,16 +8,18 @@ import (
 	"authd/zone"
 )
 
-// Domains that wait for their customer's records are kept in an index of their own, in order of when
-// they began to wait. So the leader finds them, and the oldest one, at the same cost in any fleet.
+// Domains that wait for their customer's records have their own index, ordered by when they began
+// to wait. The leader can thus find them, and the oldest one, without scanning all domains.
 
-// Waiting is a domain that waits for its customer's records, since a time.
+// A WaitingDomain identifies a domain that has been waiting for its customer's records since a
+// time, in Unix seconds.
 type WaitingDomain struct {
 	Domain ID
 	Since  int64
 }
 
-// Waiting walks the pending and lost domains, those that wait longest first, from one of them on. Its ID may be zero.
+// WaitingDomains iterates over the pending and lost domains, longest waiting first, starting at
+// from. The ID in from may be zero.
 func (st State) WaitingDomains(from WaitingDomain) iter.Seq[WaitingDomain] {
 	return func(yield func(WaitingDomain) bool) {
 		st.tables().indexes[byWaitingSince].Ascend(timeKey(max(from.Since, 0), from.Domain), func(key string, _ struct{}) bool {
@@ -26,14 +28,15 @@ func (st State) WaitingDomains(from WaitingDomain) iter.Seq[WaitingDomain] {
 	}
 }
 
-// WaitsSince is since when a domain waits for its customer's records; 0 for any other, and nil.
+// WaitingSince returns when d began to wait for its customer's records. It returns 0 if d is nil,
+// or is neither pending nor lost.
 func (d *Domain) WaitingSince() (since int64) {
 	switch {
 	case d == nil:
 	case d.State == DomainPending:
 		return max(1, d.DeleteAt-pendingTimeout)
 	case d.State == DomainLost:
-		since = d.CreatedAt // after a restore, nobody knows more
+		since = d.CreatedAt // a restore may have cleared the observations
 		for _, s := range d.proofRecords() {
 			since = max(since, s.Since)
 		}
@@ -41,7 +44,8 @@ func (d *Domain) WaitingSince() (since int64) {
 	return since
 }
 
-// Delegated are the domains that an NS set names: T.nsN.P for a platform zone P.
+// IDsInNSRecords returns the distinct domain IDs in those name server names that have the form
+// ID.nsN.<platform zone>.
 func (st State) IDsInNSRecords(ns []zone.Name) []ID {
 	var ids []ID
 	for _, n := range ns {

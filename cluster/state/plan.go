@@ -9,13 +9,12 @@ import (
 	"authd/zone"
 )
 
-// usualRing and usualMeta are the bytes that the encoded keys of a domain, and the
-// rest of what is kept of it, hardly ever exceed.
+// typicalRingSize and typicalMetaSize are buffer sizes, in bytes, that the encoded keys and the
+// other fields of a domain rarely exceed.
 const typicalRingSize, typicalMetaSize = 768, 256
 
-// plan is what a domain should have in DNS. It depends on the domain, its ring and
-// two numbers that never change while the domain lives, so that a branch made
-// again from a snapshot is the branch that was.
+// plan returns the DNS records of d. It depends only on d, its ring, and the numbers of its tenant
+// and pool, so rendering a domain from a snapshot reproduces the same answers.
 func (d *Domain) plan(tenant, pool uint32, ring keys.Ring) (zone.Plan, error) {
 	p := d.planWithoutKeys(tenant, pool)
 	p.Attachment = ring.AppendEncoded(make([]byte, 0, typicalRingSize))
@@ -54,13 +53,13 @@ func (d *Domain) planWithoutKeys(tenant, pool uint32) zone.Plan {
 	return p
 }
 
-// keyOwner is the name at which DNS answers for a selector of the ring.
+// keyOwner returns the owner name of the TXT record for a selector or slot label in the ring of d.
 func (d *Domain) keyOwner(selector string) (zone.Name, error) {
 	if d.Mode == zone.ModeDelegated {
 		if !strings.Contains(selector, ".") {
 			return d.Name.Child(selector, "_domainkey")
 		}
-		// An imported selector may have several labels (RFC 6376 section 3.1).
+		// An imported selector may have several labels (RFC 6376, section 3.1).
 		return d.Name.Child(append(strings.Split(selector, "."), "_domainkey")...)
 	}
 	if i := d.slotIndex(selector); i >= 0 {
@@ -69,10 +68,11 @@ func (d *Domain) keyOwner(selector string) (zone.Name, error) {
 	return "", fmt.Errorf("no target for selector %s", apply.Quote(selector))
 }
 
-// KeyName is the name at which DNS answers a key of the domain.
+// KeyName returns the name at which authd serves the TXT record of k, a key of d.
 func (d *Domain) KeyName(k keys.Key) (zone.Name, error) { return d.keyOwner(k.Selector) }
 
-// ringMode is how selectors are named in a domain's mode.
+// keyRingMode returns how the ring of d assigns selectors: fixed slots in CNAME mode, and unique
+// selectors otherwise.
 func (d *Domain) keyRingMode() keys.SelectorMode {
 	if d.Mode == zone.ModeCNAME {
 		return keys.FixedSlots
@@ -80,7 +80,7 @@ func (d *Domain) keyRingMode() keys.SelectorMode {
 	return keys.UniqueSelectors
 }
 
-// Ring decodes the domain's keys. It costs a few microseconds.
+// Ring decodes and returns the keys of d, which takes a few microseconds.
 func (d *Domain) Ring() keys.Ring {
 	r, err := keys.DecodeRing(d.Answers.Attachment(), d.servedPayload)
 	if err != nil {
@@ -90,7 +90,8 @@ func (d *Domain) Ring() keys.Ring {
 	return r
 }
 
-// payload is the TXT payload served for a selector of the ring.
+// servedPayload returns the TXT payload that is served for a selector or slot label, or "" if there
+// is none.
 func (d *Domain) servedPayload(selector string) string {
 	owner, err := d.keyOwner(selector)
 	if err != nil {
@@ -100,13 +101,13 @@ func (d *Domain) servedPayload(selector string) string {
 	return text
 }
 
-// render makes a domain's branch.
+// render returns the answers of d with the keys in ring, in wire format.
 func (t *tables) render(d *Domain, ring keys.Ring) (zone.Answers, error) {
 	return t.renderWith(d, func(tenant, pool uint32) (zone.Plan, error) { return d.plan(tenant, pool, ring) })
 }
 
-// renderWithKeys is render with the keys as they are in the domain's branch, which spares
-// decoding them.
+// renderWithKeys is like render, but copies the keys from the current answers of d without decoding
+// them.
 func (t *tables) renderWithKeys(d *Domain) (zone.Answers, error) {
 	return t.renderWith(d, func(tenant, pool uint32) (zone.Plan, error) {
 		p := d.planWithoutKeys(tenant, pool)
@@ -132,10 +133,11 @@ func (t *tables) renderWith(d *Domain, plan func(tenant, pool uint32) (zone.Plan
 	return zone.Render(p)
 }
 
-// Policy is the rotation policy of a domain, by which its ring decides.
+// Policy returns the key rotation policy that applies to d.
 func (st State) Policy(d *Domain) keys.Policy { return st.tables().policy(d) }
 
-// policy is Policy. Its algorithms were fixed with the domain, because slots were.
+// policy returns the policy of the pool of d, but with the algorithms that were fixed when d was
+// added.
 func (t *tables) policy(d *Domain) keys.Policy {
 	pool, _ := t.platformConfig.Pool(d.Pool)
 	p := pool.Policy

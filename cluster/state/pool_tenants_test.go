@@ -11,14 +11,15 @@ import (
 	"authd/zone"
 )
 
-// dedicated is a pool for some tenants.
+// putDedicatedPool returns a command that restricts the pool "dedicated" to the given tenants, or
+// opens it to all if there are none.
 func putDedicatedPool(tenants ...string) platform.PutPool {
 	s := testPoolSpec()
 	s.Tenants = tenants
 	return platform.PutPool{ID: "dedicated", Spec: s}
 }
 
-// into is a domain with a name in the dedicated pool.
+// addToDedicatedPool returns a command that adds the n'th domain to the pool "dedicated".
 func addToDedicatedPool(n uint64, tenant string) AddDomain {
 	c := newAddDomain(testID(n), fmt.Sprintf("send.customer%d.example", n), zone.ModeCNAME, tenant)
 	c.Pool = "dedicated"
@@ -37,7 +38,7 @@ func TestRestrictedPoolRejectsOtherTenants(t *testing.T) {
 	f.mustReject(PatchDomain{ID: testID(3), Pool: &pool}, apply.KindInvalid, "pool", "is limited")
 	f.mustApply(PatchDomain{ID: testID(4), Pool: &pool})
 
-	f.mustApply(putDedicatedPool()) // all again
+	f.mustApply(putDedicatedPool()) // lifts the restriction
 	f.mustApply(PatchDomain{ID: testID(3), Pool: &pool})
 	f.checkInvariants()
 }
@@ -78,9 +79,9 @@ func TestRestrictingPoolKeepsExistingDomains(t *testing.T) {
 	if got := unlisted(); !slices.Equal(got, []string{"send.customer2.example of zeta", "send.customer3.example of zeta"}) {
 		t.Errorf("outsiders: %q", got)
 	}
-	f.mustApply(PatchDomain{ID: testID(2), Labels: &map[string]string{"a": "1"}}) // what is there goes on
+	f.mustApply(PatchDomain{ID: testID(2), Labels: &map[string]string{"a": "1"}}) // existing domains can still be edited
 
-	// One that left needs another pool to come back.
+	// A deleted domain must move to another pool before it can be restored.
 	f.mustApply(DeleteDomain{ID: testID(2)})
 	restore := RestoreDomain{ID: testID(2)}
 	f.mustReject(restore, apply.KindConflict, "pool", `"dedicated" is limited`, "move the domain to another pool")
@@ -103,7 +104,7 @@ func TestCNAMEDomainRejectsFastRotatingPool(t *testing.T) {
 	f.mustReject(platform.PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.period", "slots")
 }
 
-// Customers of a mail vendor send already, and may add authd's records when they like.
+// Customers of a mail vendor can already send mail, so they may add authd's records at any time.
 func TestKeepPendingPreventsExpiry(t *testing.T) {
 	f := newVerifyingFixture(t)
 	restricted := putDedicatedPool("acme")

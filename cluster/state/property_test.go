@@ -12,11 +12,13 @@ import (
 	"authd/zone"
 )
 
-// The property: three machines that apply one log are equal, whatever was
-// batched, snapshot and restored on the way; the index of queries that was
-// published change by change equals one filled anew; and the namespace keeps its
-// rules. batchesPerRun × up to maxPerBatch commands × rapid's 100 runs make well
-// over 10,000 commands.
+// The property test checks that:
+//   - three replicas that apply the same log are equal, regardless of batching and snapshot
+//     restores;
+//   - an incrementally published DNS index equals one built from scratch;
+//   - zone ownership stays exclusive.
+//
+// With rapid's default of 100 runs, these constants yield well over 10,000 commands.
 const (
 	batchesPerRun = 25
 	maxPerBatch   = 10
@@ -35,7 +37,7 @@ func TestReplicasAgreeOnRandomLogs(t *testing.T) {
 	})
 	want := 10_000
 	if testing.Short() {
-		want /= 5 // as rapid does with its runs
+		want /= 5 // rapid also does a fifth of its runs
 	}
 	if commands < want {
 		t.Errorf("%d commands, want at least %d", commands, want)
@@ -46,8 +48,9 @@ func TestReplicasAgreeOnRandomLogs(t *testing.T) {
 	t.Logf("%d commands, %d refused", commands, rejections)
 }
 
-// Agents and DNS checks report all the time, and a node proposes only what is news. The machine must not take it for old then, or nobody
-// learns it: an agent that works was once called silent.
+// Agents and DNS checks report continuously, and a node proposes only the reports that differ from
+// the state. The state machine must agree that they differ, or the information is lost. This once
+// made a working agent appear unresponsive.
 func TestProposedObservationsChangeState(t *testing.T) {
 	applied := map[string]int{}
 	rapid.Check(t, func(t *rapid.T) {
@@ -95,22 +98,22 @@ func TestProposedObservationsChangeState(t *testing.T) {
 	}
 }
 
-// run is one log, with the three machines that apply it.
+// A randomRun is a random log and three replicas that apply it.
 type randomRun struct {
 	t               *rapid.T
 	g               commandGenerator
 	replicas        [3]State
-	dnsIndex        *zone.Index // of the first machine, change by change
-	published       State       // what the tree shows
-	delta           Delta       // and what came since
+	dnsIndex        *zone.Index // published incrementally from the first replica
+	published       State       // the state that dnsIndex reflects
+	delta           Delta       // changes since published
 	index           uint64
 	commands        int
 	rejections      int
-	applier         *Applier           // all entries since the last publication, in one
-	tombstonedIDs   map[ID]bool        // IDs of domains that ended
-	tombstonedNames map[zone.Name]bool // and the names that were bound to them
+	applier         *Applier           // applies all entries since the last publication as one batch
+	tombstonedIDs   map[ID]bool        // IDs of removed domains
+	tombstonedNames map[zone.Name]bool // targets that were bound to removed domains
 	zones           map[zone.Name]recordSet
-	hashedLog       []byte // the log, with a hash of the machine behind each entry
+	hashedLog       []byte // the log, with a state hash after each entry
 }
 
 func newRandomRun(t *rapid.T) *randomRun {
@@ -206,8 +209,8 @@ func (r *randomRun) apply(entries []Entry) {
 	checkZoneOwners(r.t, r.replicas[0])
 }
 
-// checkSums compares the sums that were kept up to date with those counted anew,
-// and those of machines that came from a snapshot with those that never did.
+// checkChecksums checks that all replicas have the same checksum, whether or not they were restored
+// from a snapshot, and that it equals a recomputed one.
 func (r *randomRun) checkChecksums() {
 	want := r.replicas[0].Checksum()
 	for i, st := range r.replicas {
@@ -220,14 +223,15 @@ func (r *randomRun) checkChecksums() {
 	}
 }
 
-// checkRefused applies the batch without what was refused: nothing may differ. A
-// step that was too early is left in, because it may move the domain in the queue.
+// checkRejectionsHaveNoEffect checks that the batch produces the same state without its rejected
+// commands. It keeps key steps that were rejected as too early, because they may reschedule the
+// domain.
 func (r *randomRun) checkRejectionsHaveNoEffect(before State, entries []Entry, results []Result) {
 	var accepted []Entry
 	at := before.Time()
 	for i, e := range entries {
 		at = max(at, e.At)
-		e.At = at // what a refused command said of the time counts
+		e.At = at // a rejected command still advances the time
 		_, isStep := e.Command.(StepKey)
 		if rejection := results[i].Rejection; rejection == nil || isStep && rejection.Kind == apply.KindTooEarly {
 			accepted = append(accepted, e)
@@ -239,12 +243,12 @@ func (r *randomRun) checkRejectionsHaveNoEffect(before State, entries []Entry, r
 	}
 }
 
-// checkForEver sees to it that nothing of a domain that ended comes back.
+// checkTombstones checks that the ID and the bound targets of a removed domain are never reused.
 func (r *randomRun) checkTombstones(before State) {
 	after := r.replicas[0]
 	for d := range before.Domains(ID{}) {
 		if d.State == DomainLost && len(d.boundNames()) == 0 {
-			continue // in the same entry it may have left, and been removed as a claim, whose ID nobody has to remember
+			continue // one batch may make it an unproven claim and remove it, which leaves no tombstone
 		}
 		if _, ok := after.Domain(d.ID); !ok && (!d.isUnproven() || len(d.boundNames()) > 0) {
 			r.tombstonedIDs[d.ID] = true

@@ -4,16 +4,16 @@ import (
 	"authd/zone"
 )
 
-// Delta is what one or several Apply calls changed, for Publish. It says where
-// to look, not what is there: that is in the machines before and after.
+// A Delta identifies the domains, pools and platform zones whose answers changed in one or more
+// calls of Apply. [State.Publish] takes the answers themselves from the old and new states.
 type Delta struct {
 	domains        map[ID]struct{}
-	pools          map[uint32]string // number to id
-	zones          map[uint32]bool   // true: more than the serial
-	checkRequested bool              // a CheckState was among the commands
+	pools          map[uint32]string // pool IDs by number
+	zones          map[uint32]bool   // by number; false if only the serial changed
+	checkRequested bool              // a CheckConsistency was applied
 }
 
-// Domains is how many domains changed.
+// DomainCount returns the number of domains whose answers changed.
 func (d Delta) DomainCount() int { return len(d.domains) }
 
 func (d *Delta) addDomain(id ID) {
@@ -42,11 +42,12 @@ func (d *Delta) addSerial(number uint32) {
 		d.zones = make(map[uint32]bool)
 	}
 	if !d.zones[number] {
-		d.zones[number] = false // the serial alone, unless more has changed
+		d.zones[number] = false // only the serial has changed so far
 	}
 }
 
-// Merge adds what another delta changed.
+// Merge adds the changes in other to d. It may take over the memory of other, which must not be
+// used afterward.
 func (d *Delta) Merge(other Delta) {
 	if d.domains == nil {
 		d.domains, other.domains = other.domains, nil
@@ -66,11 +67,11 @@ func (d *Delta) Merge(other Delta) {
 	}
 }
 
-// Publish carries a delta from old to m into the index that queries read. The
-// caller commits the editor.
+// Publish writes the changes d between old and st to the index that DNS queries read. The caller
+// must commit e.
 func (st State) Publish(e *zone.Editor, old State, d Delta) {
 	prev, cur := old.tables(), st.tables()
-	// Shared answers are added before the branches that name them, and removed after.
+	// Add shared answers before the domains that refer to them, and remove them afterward.
 	for number, id := range d.pools {
 		if p, ok := cur.platformConfig.Pool(id); ok && p.Number == number {
 			e.SetPool(number, p.Answers())
@@ -103,7 +104,7 @@ func (st State) Publish(e *zone.Editor, old State, d Delta) {
 	}
 }
 
-// Tree is an index of the whole machine.
+// BuildIndex returns a new DNS index with all answers in st.
 func (st State) BuildIndex() *zone.Index {
 	index := zone.NewIndex()
 	e := index.Edit()
@@ -112,7 +113,7 @@ func (st State) BuildIndex() *zone.Index {
 	return index
 }
 
-// PublishAll fills an empty index. The caller commits the editor.
+// PublishAll writes all answers in st to an empty DNS index. The caller must commit e.
 func (st State) PublishAll(e *zone.Editor) {
 	t := st.tables()
 	for p := range t.platformConfig.Pools() {

@@ -8,8 +8,9 @@ import (
 	"authd/zone"
 )
 
-// A program waits for "domain.verified" before it sends a customer's mail. So each tenant must hear it exactly once whenever a domain of
-// theirs becomes ready, and never otherwise, whatever command did it.
+// Applications wait for "domain.verified" before they send a customer's mail. A tenant must receive
+// the event exactly once each time one of its domains becomes ready, and at no other time,
+// whichever command is the cause.
 func TestVerifiedEventEmittedOncePerTransition(t *testing.T) {
 	totalEvents := 0
 	rapid.Check(t, func(t *rapid.T) {
@@ -46,12 +47,13 @@ func TestVerifiedEventEmittedOncePerTransition(t *testing.T) {
 			apply(g.entry(st))
 		}
 	})
-	if totalEvents < 20 { // -short makes 20 histories
+	if totalEvents < 20 {
+		// With -short, rapid makes only 20 runs.
 		t.Errorf("only %d domains became ready: the generators are wrong", totalEvents)
 	}
 }
 
-// The ways of which one may think first, each with what is told.
+// These are the common ways in which a domain becomes ready without a DNS check of its own.
 func TestImmediatelyReadyDomainsEmitVerified(t *testing.T) {
 	for name, setup := range map[string]func(*fixture) ID{
 		"below a domain of the same tenant": func(f *fixture) ID {
@@ -90,7 +92,7 @@ func TestImmediatelyReadyDomainsEmitVerified(t *testing.T) {
 	}
 }
 
-// last is the number of a machine's last event.
+// headSeq returns the sequence number of the last event in st.
 func headSeq(st State) uint64 {
 	seq, _ := st.AuditLog().Head()
 	return seq

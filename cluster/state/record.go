@@ -8,25 +8,25 @@ import (
 	"authd/zone"
 )
 
-// record is how the machine holds a domain: two pointer-free blocks, so that a
-// million domains cost the collector little. Domain is made from it on demand.
+// A storedDomain is the in-memory representation of a domain. It consists of two strings, so that a
+// million domains cost the garbage collector little. A [Domain] is decoded from it on demand.
 type storedDomain struct {
-	// meta begins with the ID's 16 bytes, and has all of the domain but its branch: see Domain.fields. Equal domains
-	// have equal bytes.
+	// meta is the 16-byte ID followed by all fields except the answers; see codeFields. Equal
+	// domains have equal encodings.
 	meta    string
 	answers zone.Answers
 }
 
 func encodeDomain(d *Domain) storedDomain {
-	return storedDomain{string(d.appendTo(make([]byte, 0, typicalMetaSize+apply.TotalRRsetSize(d.Records)))), d.Answers} // one block for both
+	return storedDomain{string(d.appendTo(make([]byte, 0, typicalMetaSize+apply.TotalRRsetSize(d.Records)))), d.Answers} // sized so that the buffer rarely grows
 }
 
-// unusual is how many bytes a domain takes past usualDomain.
+// excessSize returns the number of bytes by which r exceeds domainSizeAllowance.
 func (r storedDomain) excessSize() int { return max(0, len(r.meta)+len(r.answers)-domainSizeAllowance) }
 
-// roomIn says whether a tenant's own token may make of a domain what it is in d. What is
-// counted is what nodes hold, not what was written: one record of a name with a hundred
-// labels makes a hundred names.
+// checkMemoryQuota rejects storing d if the actor is a tenant's own token and the tenant would
+// exceed its memory quota. It measures the rendered size rather than the input, because one record
+// whose name has a hundred labels creates a hundred names.
 func (w *writer) checkMemoryQuota(d *Domain) *apply.Rejection {
 	tenant, ok := w.accounts.Tenant(d.Tenant)
 	if !ok || w.accounts.TenantOfToken(w.entry.Actor) == "" {
@@ -41,24 +41,24 @@ func (w *writer) checkMemoryQuota(d *Domain) *apply.Rejection {
 		apply.Quote(tenant.ID), tenant.ExcessBytes+growth, domainSizeAllowance, tenant.ByteLimit())
 }
 
-// recordVersion is the newest form of a domain's record. Another form gets another version, and a storage version
-// (see StorageVersion).
+// domainFormatVersion is the newest version of the encoding in storedDomain.meta. A change to the
+// format needs a new version, and a new [StorageVersion].
 const domainFormatVersion = 1
 
-// version is the oldest form that has all of the domain. So records that an older program wrote stay as they are, byte
-// for byte.
+// formatVersion returns the oldest format version that can represent d, so that domains written by
+// an older release re-encode to the same bytes.
 func (d *Domain) formatVersion() byte {
 	return 1
 }
 
-// appendTo writes what record.meta has.
+// appendTo appends the encoding of d that storedDomain.meta holds.
 func (d *Domain) appendTo(b []byte) []byte {
 	c := codec{out: append(b, d.ID[:]...), id: d.ID.label()}
 	d.codeFields(&c)
 	return c.out
 }
 
-// decode reads what appendTo wrote into a domain that has nothing yet. Its texts alias meta.
+// decode decodes the output of appendTo into d, which must be zero. The strings in d alias meta.
 func (d *Domain) decode(meta string, t *tables) error {
 	if len(meta) < len(d.ID) {
 		return apply.ErrCorrupt
@@ -75,7 +75,7 @@ func (d *Domain) decode(meta string, t *tables) error {
 	return nil
 }
 
-// fields is the list of what a record has behind the ID, in order. A codec writes the fields, or reads them.
+// codeFields encodes or decodes all fields of d that follow the ID. It defines their order.
 func (d *Domain) codeFields(c *codec) {
 	d.codeHead(c)
 	d.codeLifecycle(c)
@@ -111,7 +111,8 @@ func (d *Domain) codeFields(c *codec) {
 	c.time(&d.exposureRank)
 }
 
-// head has what is often read alone: the rest takes longer, the more records a domain has.
+// codeHead encodes or decodes the basic fields, which come first because they are often needed
+// without the rest.
 func (d *Domain) codeHead(c *codec) {
 	c.version = d.formatVersion()
 	if c.byte(&c.version); (c.version == 0 || c.version > domainFormatVersion) && c.err == nil {
@@ -123,7 +124,8 @@ func (d *Domain) codeHead(c *codec) {
 	c.byte((*byte)(&d.State))
 	c.bool(&d.OverrideSuffixCheck)
 	c.string((*string)(&d.Name))
-	for _, suffix := range [...]*zone.Name{&d.RegisteredDomain, &d.PaidDomain} { // both are ends of the name
+	for _, suffix := range [...]*zone.Name{&d.RegisteredDomain, &d.PaidDomain} {
+		// Both are suffixes of the name, so only their lengths are stored.
 		size := uint32(len(*suffix))
 		if c.uint32(&size); int(size) > len(d.Name) {
 			c.fail()
@@ -136,7 +138,7 @@ func (d *Domain) codeHead(c *codec) {
 	c.string(&d.SendingTenant)
 }
 
-// life has what DNS checks saw, and when things happened.
+// codeLifecycle encodes or decodes the DMARC policy, observations, counters and timestamps of d.
 func (d *Domain) codeLifecycle(c *codec) {
 	c.string(&d.DMARC)
 	d.codeObserved(c)
@@ -149,7 +151,8 @@ func (d *Domain) codeLifecycle(c *codec) {
 	c.time(&d.DueAt)
 }
 
-// names has the names in platform zones, and in mode cname those in the customer's.
+// codeNames encodes or decodes the names of d in the platform zones and, in CNAME mode, in the
+// customer's zone.
 func (d *Domain) codeNames(c *codec) {
 	servers := codeSliceLen(c, &d.Servers)
 	for i := range servers {
@@ -176,7 +179,7 @@ func (d *Domain) codeNames(c *codec) {
 	c.target(&d.Targets.DMARC, platform.LabelDMARC)
 }
 
-// head reads only the first fields of a domain.
+// decodeHead decodes only the ID, mode, state, names, tenants and pool of the domain.
 func (r storedDomain) decodeHead() (d Domain) {
 	copy(d.ID[:], r.meta)
 	c := newDecoder(r.meta[len(d.ID):])
@@ -184,7 +187,7 @@ func (r storedDomain) decodeHead() (d Domain) {
 	return d
 }
 
-// provenAt is Domain.ProvenAt.
+// verifiedAt returns [Domain.VerifiedAt] without decoding the whole domain.
 func (r storedDomain) verifiedAt() int64 {
 	var d Domain
 	c := newDecoder(r.meta[len(d.ID):])
@@ -193,23 +196,25 @@ func (r storedDomain) verifiedAt() int64 {
 	return d.VerifiedAt
 }
 
-// Flags of a record in the customer's DNS, above the two bits of its status.
+// These are the bits in the first byte of an encoded ObservedRecord.
 const (
 	observedStatusMask = 1<<2 - 1
 	observedProves     = 1 << 2
 	observedPasted     = 1 << 3
-	observedSameTimes  = 1 << 4 // with the times of the record before it
+	observedSameTimes  = 1 << 4 // the times equal those of the preceding record, and are omitted
 	observedPartial    = 1 << 5
 )
 
-// seen takes a byte for each record of a customer who added all of them at once.
+// codeObserved encodes or decodes the results of DNS checks. Records that the customer added at the
+// same time as the preceding one take a single byte each.
 func (d *Domain) codeObserved(c *codec) {
 	c.byte(&d.ScopeLabels)
 	c.byte(&d.ScopeLimitLabels)
 	c.byte(&d.ZoneLabels)
 	c.time(&d.UnreachableSince)
 	n := byte(len(d.Observed))
-	if c.byte(&n); c.decoding && n > 0 && int(n) <= len(c.in) { // the check of the whole record finds a damaged one
+	if c.byte(&n); c.decoding && n > 0 && int(n) <= len(c.in) {
+		// A corrupt count is detected when the whole domain is validated.
 		d.Observed = make([]ObservedRecord, n)
 	}
 	var prev ObservedRecord
@@ -250,14 +255,15 @@ func (s *ObservedRecord) flags(prev ObservedRecord) byte {
 	return flags
 }
 
-// Forms of a target.
+// These are the encodings of a target.
 const (
 	targetNone      = 0
-	targetGenerated = 1 // follows from the ID: only the platform's number is kept
+	targetGenerated = 1 // derived from the ID, so only the zone number is stored
 	targetBound     = 2
 )
 
-// target is a name in a platform zone. labels are those that it has there if it follows from the ID; none: it does not.
+// target encodes or decodes a name in a platform zone. The labels are those that the name has,
+// besides the ID, if it was generated.
 func (c *codec) target(t *zone.Target, labels ...string) {
 	format := byte(targetNone)
 	switch {
@@ -281,7 +287,8 @@ func (c *codec) target(t *zone.Target, labels ...string) {
 	}
 }
 
-// generated is the name in a platform zone that follows from the ID.
+// generatedName returns the name that is derived from the domain's ID and labels in the platform
+// zone with the given number.
 func (c *codec) generatedName(platform uint32, labels ...string) zone.Name {
 	p, ok := c.tables.platformConfig.ZoneByNumber(platform)
 	if !ok || len(labels) == 0 || labels[0] == "" {
@@ -295,7 +302,7 @@ func (c *codec) generatedName(platform uint32, labels ...string) zone.Name {
 	return n
 }
 
-// idLabel is an ID as it is in names.
+// An idLabel is an ID in text form, as it appears in DNS names.
 type idLabel [IDLength]byte
 
 func (id ID) label() (text idLabel) {
@@ -303,15 +310,16 @@ func (id ID) label() (text idLabel) {
 	return text
 }
 
-// name puts the ID between the labels that isIn looks for: k1.T.dkim.P, T.bounce.P.
+// name returns a generated name below apex, with the ID inserted before the last label, such as
+// k1.ID.dkim.<apex> or ID.bounce.<apex>.
 func (l *idLabel) name(apex zone.Name, labels ...string) (zone.Name, error) {
 	var buf [3]string
 	last := len(labels) - 1
 	return apex.Child(append(append(append(buf[:0], labels[:last]...), string(l[:])), labels[last])...)
 }
 
-// isIn says whether a target is the one that follows from the ID: its name begins
-// with the labels that name puts in front of an apex.
+// isGenerated reports whether target begins with the labels that name would generate, as opposed to
+// being bound by an admin.
 func (l *idLabel) isGenerated(target zone.Target, labels ...string) bool {
 	if target.Name == "" || len(labels) == 0 || labels[0] == "" {
 		return false

@@ -14,8 +14,10 @@ import (
 	"authd/zone"
 )
 
-// BenchmarkReplay applies what a bulk import left in the log to a fleet of 100,000
-// domains, AUTHD_LAB_DOMAINS of them: go test -tags lab -run '^$' -bench Replay -benchtime 10000x ./cluster/state
+// BenchmarkReplay applies the log entries of a bulk import to a state with 100,000 domains, or
+// AUTHD_LAB_DOMAINS if that is set:
+//
+//	go test -tags lab -run '^$' -bench Replay -benchtime 10000x ./cluster/state
 func BenchmarkReplay(b *testing.B) {
 	domains := 100_000
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_DOMAINS")); err == nil {

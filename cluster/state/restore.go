@@ -12,21 +12,22 @@ import (
 	"authd/zone"
 )
 
-// Restore is a backup that will replace a machine. Meanwhile the machine still takes changes.
-// Nearly all work is done against the machine as it was when the restore began, and only later
-// changes are left for the end. Otherwise all other changes would wait for seconds: 3.5 s with
-// 100,000 domains.
+// A Restore is a backup that is being prepared to replace the live state, which keeps accepting
+// commands in the meantime. Nearly all work is done against the state at the start, and only later
+// changes are left for [Restore.Finish]. Otherwise all writes would stall, for 3.5 s with 100,000
+// domains.
 //
-// The result depends on the machine at the beginning, so all nodes must begin at the same index.
+// The result depends on the starting state, so all nodes must start at the same index.
 type Restore struct {
-	from  State       // as it was when it began
-	next  State       // what would take its place
-	at    int64       // when that is, or later
-	index *zone.Index // of next; nil: none was asked for
+	from  State       // the live state when the restore began
+	next  State       // the backup, reconciled with from
+	at    int64       // upper bound on the time at which the restore takes effect
+	index *zone.Index // DNS index of next, or nil if not requested
 }
 
-// LoadRestore reads the snapshot of a backup (see LoadSnapshot) that will replace the machine from, at
-// the time by at the latest. tree: build the DNS tree, too, which takes some time.
+// LoadRestore reads a backup, as [LoadSnapshot] does, and prepares it to replace the state from no
+// later than deadline, in Unix seconds. If buildIndex is set, it also builds the DNS index, which
+// takes some time.
 func LoadRestore(r io.Reader, from State, deadline int64, buildIndex bool) (*Restore, error) {
 	st, err := LoadSnapshot(r, from)
 	if err != nil {
@@ -44,8 +45,8 @@ func LoadRestore(r io.Reader, from State, deadline int64, buildIndex bool) (*Res
 	return rs, nil
 }
 
-// Finish returns the machine that replaces now, and its DNS tree if LoadRestore was asked for one. It
-// raises the zones' serials past those of now, because a serial must not decrease (RFC 1982).
+// Finish returns the state that replaces current, and its DNS index if LoadRestore built one. It
+// raises the zones' serials past those in current, because a serial must never decrease (RFC 1982).
 func (rs *Restore) Finish(current State) (State, *zone.Index) {
 	w := &writer{tables: rs.next.tables().fork()}
 	since, live := rs.from.tables(), current.tables()
@@ -61,7 +62,8 @@ func (rs *Restore) Finish(current State) (State, *zone.Index) {
 	return next, rs.index
 }
 
-// follow has all but the domains follow what was changed since a machine.
+// carryOver copies the data other than domains that must survive a restore from live into the
+// backup in w. Serials and tombstones are compared only for changes after the state since.
 func (w *writer) carryOver(since, live *tables, at int64) {
 	w.versionPinned = live.versionPinned
 	if live.storageVersion() > w.storageVersion() {
@@ -79,7 +81,7 @@ func (w *writer) carryOver(since, live *tables, at int64) {
 	w.epoch = live.epoch
 	w.deletedExposure = max(w.deletedExposure, live.deletedExposure)
 	if sameCluster && live.kekVersion != 0 {
-		w.kekVersion = live.kekVersion // the one before it may have been stolen
+		w.kekVersion = live.kekVersion // the previous KEK may be compromised
 	}
 	w.nodes.CarryOver(&live.nodes, sameCluster)
 	if sameCluster && w.settings().ClusterID != "" {
@@ -88,9 +90,10 @@ func (w *writer) carryOver(since, live *tables, at int64) {
 	w.platformConfig.CarryOverSignerCacheTTLs(&live.platformConfig, at)
 }
 
-// pass raises the serials of delegated zones whose present serial is as high or higher.
+// raiseDelegatedSerials raises the serials of the backup's pools until each delegated zone has a
+// higher serial than in live.
 func (w *writer) raiseDelegatedSerials(since, live *tables) {
-	poolAdvance := uint32(0) // of all pools, each of which its domains' serials contain
+	poolAdvance := uint32(0) // the largest increase of any pool's serial, which is part of its zones' serials
 	for p := range live.platformConfig.Pools() {
 		if before, ok := since.platformConfig.Pool(p.ID); ok && before.Number == p.Number && int32(p.Serial-before.Serial) > 0 {
 			poolAdvance = max(poolAdvance, p.Serial-before.Serial)
@@ -111,7 +114,8 @@ func (w *writer) raiseDelegatedSerials(since, live *tables) {
 			return
 		}
 		for _, d := range w.domainsNamed(liveDomain.Name) {
-			// 0 or more in the arithmetic of RFC 1982: shown is not older.
+			// In serial number arithmetic (RFC 1982), ahead >= 0 means that the live zone is not
+			// older.
 			if ahead := int32(live.zoneSerial(liveDomain) - w.zoneSerial(d) - poolAdvance); d.Mode == zone.ModeDelegated && ahead >= 0 {
 				raise[d.Pool] = max(raise[d.Pool], poolAdvance+uint32(ahead)+1)
 			}
@@ -122,15 +126,15 @@ func (w *writer) raiseDelegatedSerials(since, live *tables) {
 	}
 }
 
-// addTombstonesOf keeps the tombstones that are newer than the backup. It leaves out names that the
-// backup gives back to their old domains.
+// addTombstonesOf copies the tombstones that live has gained after since. It skips the IDs and
+// names of domains that the backup revives.
 func (w *writer) addTombstonesOf(since, live *tables) {
 	live.tombstones.ScanChanged(&since.tombstones, func(v [16]byte) {
 		if _, restored := w.domains.Get(ID(v).key()); !restored {
 			w.addTombstone(ID(v))
 		}
 	})
-	var bound map[[16]byte]bool // names that are bound in the backup
+	var bound map[[16]byte]bool // hashes of the names that are bound in the backup
 	live.nameTombstones.ScanChanged(&since.nameTombstones, func(v [16]byte) {
 		if bound == nil {
 			bound = w.boundHashes()
@@ -141,7 +145,7 @@ func (w *writer) addTombstonesOf(since, live *tables) {
 	})
 }
 
-// boundHashes are the names that are bound to domains, as the tombstones have them.
+// boundHashes returns the hashes of all bound names, in the form that tombstones use.
 func (t *tables) boundHashes() map[[16]byte]bool {
 	bound := make(map[[16]byte]bool)
 	t.indexes[byBoundName].Scan(func(key string, _ struct{}) bool {
@@ -154,7 +158,7 @@ func (t *tables) boundHashes() map[[16]byte]bool {
 	return bound
 }
 
-// differ lists the domains that another machine has not, or not just so.
+// domainsDifferingFrom returns the IDs of the domains in t that are missing or different in live.
 func (t *tables) domainsDifferingFrom(live *tables) (list []ID) {
 	t.domains.Scan(func(id string, r storedDomain) bool {
 		if before, ok := live.domains.Get(id); !ok || before != r {
@@ -165,8 +169,9 @@ func (t *tables) domainsDifferingFrom(live *tables) (list []ID) {
 	return list
 }
 
-// changed lists the domains that another machine has not just so, and had not just so
-// before. Where policies changed, so have domains that were to move from pool to pool.
+// domainsChangedSince returns the IDs of the domains in t that changed between since and live and
+// now differ from live. If a pool's signer hold changed, it also includes the domains whose pool
+// differs between t and live.
 func (t *tables) domainsChangedSince(since, live *tables) []ID {
 	found := make(map[ID]struct{})
 	visit := func(id string, _ storedDomain) {
@@ -187,11 +192,12 @@ func (t *tables) domainsChangedSince(since, live *tables) []ID {
 			}
 		}
 	}
-	// In order, as all that is applied: each node writes the same in the same order.
+	// Sort the IDs, so that every node writes in the same order.
 	return slices.SortedFunc(maps.Keys(found), func(a, b ID) int { return bytes.Compare(a[:], b[:]) })
 }
 
-// policiesDiffer says whether a policy tells signers otherwise than before.
+// signerHoldsDiffer reports whether the time for which signers may cache keys changed in any pool
+// between since and live.
 func signerHoldsDiffer(since, live *tables) bool {
 	for p := range live.platformConfig.Pools() {
 		before, ok := since.platformConfig.Pool(p.ID)
@@ -202,14 +208,15 @@ func signerHoldsDiffer(since, live *tables) bool {
 	return false
 }
 
-// takeOverStep is how many domains a core takes over at a time.
+// reconcileBatchSize is the number of domains that one goroutine reconciles at a time.
 const reconcileBatchSize = 1024
 
-// takeOver has the barrier ask again for keys of a backup that what it replaces did not
-// publish, and keeps the holds that signers were told. Domains that are as they were are
-// left alone, so that going back a little in the same cluster costs what changed.
+// reconcileKeys adjusts the listed domains of a backup to what the live cluster has published. Keys
+// that it did not publish need a new propagation check, and the caching periods announced to
+// signers are honored. Only domains that differ are listed, so the cost of restoring a recent
+// backup is proportional to the changes.
 func (w *writer) reconcileKeys(list []ID, live *tables, at int64) {
-	backup := w.tables // what all cores read, while domains are stored in a fork of it
+	backup := w.tables // the goroutines read this while the results are stored in a fork
 	w.tables = backup.fork()
 	for len(list) > 0 {
 		var wg sync.WaitGroup
@@ -231,7 +238,7 @@ func (w *writer) reconcileKeys(list []ID, live *tables, at int64) {
 	}
 }
 
-// takenOver is a domain of a backup before and after.
+// A reconciledDomain is a domain of a backup before and after reconcileKeys.
 type reconciledDomain struct {
 	old, next *Domain
 	ring      keys.Ring
@@ -244,7 +251,7 @@ func (t *tables) reconcileBatch(list []ID, live *tables, at int64) (out []reconc
 		if liveDomain, ok := live.find(id); ok {
 			ring = ring.RestoreOver(liveDomain.Ring(), at).ChangePool(live.policy(liveDomain), t.policy(old), at)
 			d.copyObserved(liveDomain, ring, at)
-			d.LinkGeneration = max(d.LinkGeneration, liveDomain.LinkGeneration) // what was revoked since stays so
+			d.LinkGeneration = max(d.LinkGeneration, liveDomain.LinkGeneration) // revoked setup links stay revoked
 			for _, p := range liveDomain.FormerPools {
 				d.addFormerPool(p.ID, p.Until)
 			}
@@ -266,11 +273,12 @@ func (t *tables) reconcileBatch(list []ID, live *tables, at int64) (out []reconc
 	return out
 }
 
-// seenNow gives a domain of a backup what the customer's DNS shows now. A key that the customer pasted since
-// the backup is not in the ring, and another key will get its ID. ring is what TakeOver made.
+// copyObserved gives d, a domain of a backup, the DNS check results of its live version. A key that
+// the customer has pasted since the backup is not in ring, the reconciled ring, and its ID will be
+// reused, so its record is marked as wrong.
 func (d *Domain) copyObserved(liveDomain *Domain, ring keys.Ring, at int64) {
 	if d.State != liveDomain.State || d.VerifiedAt == 0 || liveDomain.minObservedCount() != d.minObservedCount() {
-		d.Observed = nil // the next DNS check finds out all, and gives the domain its state
+		d.Observed = nil // the next DNS check determines the observations and the state
 		return
 	}
 	d.Observed = slices.Clone(liveDomain.Observed)

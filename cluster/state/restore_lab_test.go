@@ -19,8 +19,8 @@ import (
 	"authd/keys"
 )
 
-// labFleet is a machine with domains as in a million, AUTHD_LAB_DOMAINS of them or
-// 100,000, and a snapshot of it.
+// newLabState returns a state and its snapshot. The state has 100,000 domains, or AUTHD_LAB_DOMAINS
+// if that is set, in the same mix as TestMillionDomains.
 func newLabState(t *testing.T, seed byte) (State, []byte) {
 	t.Helper()
 	domains := 100_000
@@ -37,7 +37,7 @@ func newLabState(t *testing.T, seed byte) (State, []byte) {
 	random := rand.NewChaCha8([32]byte{seed})
 	for n := range domains {
 		if n >= domains*7/10 {
-			n += millionCNAME // delegated
+			n += millionCNAME // makes the domain delegated
 		}
 		d, ring := newLabDomain(t, w, random, n)
 		w.registerDomain(d, indexDataOf(ring, keys.Ring{}))
@@ -51,8 +51,8 @@ func newLabState(t *testing.T, seed byte) (State, []byte) {
 	return st, b.Bytes()
 }
 
-// labTimed prints what something took of the clock and of processors, the collector's
-// part among it.
+// logCost calls fn and logs its wall time, allocations and CPU time, including that of the garbage
+// collector.
 func logCost(t *testing.T, desc string, fn func()) {
 	t.Helper()
 	runtime.GC()
@@ -73,8 +73,10 @@ func logCost(t *testing.T, desc string, fn func()) {
 		wall.Round(time.Millisecond), spent.Round(time.Millisecond), (after.TotalAlloc-before.TotalAlloc)>>20, after.NumGC-before.NumGC)
 }
 
-// What a restore costs a node while the snapshot comes, and what it holds applies up for at
-// its end: go test -tags lab -run LabRestore -v ./cluster/state
+// TestLabRestore measures the cost of loading a backup, and the time for which finishing the
+// restore blocks other commands:
+//
+//	go test -tags lab -run LabRestore -v ./cluster/state
 func TestLabRestore(t *testing.T) {
 	debug.SetGCPercent(gcPercent)
 	own, snapshot := newLabState(t, 1)
@@ -113,8 +115,9 @@ func TestLabRestore(t *testing.T) {
 	}
 }
 
-// What a start costs: reading the snapshot, and making the index. go test -tags lab -run
-// LabStart -v ./cluster/state
+// TestLabStart measures the startup cost of loading a snapshot and building the index:
+//
+//	go test -tags lab -run LabStart -v ./cluster/state
 func TestLabStart(t *testing.T) {
 	_, snapshot := newLabState(t, 1)
 	for range 3 {

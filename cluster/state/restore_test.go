@@ -15,7 +15,8 @@ import (
 	"authd/zone"
 )
 
-// succeed is what takes the place of now where a backup began to when it was from.
+// mustRestore restores backup and returns the resulting state, after checking its invariants. The
+// cluster's state is atStart when the restore begins and current when it finishes.
 func mustRestore(t fataler, backup, atStart, current State) State {
 	t.Helper()
 	restore, err := LoadRestore(bytes.NewReader(mustSnapshot(t, backup)), atStart, current.Time(), true)
@@ -33,8 +34,8 @@ func mustRestore(t fataler, backup, atStart, current State) State {
 	return next
 }
 
-// Whatever happens between the beginning of a restore and its end, nothing goes back, and
-// what comes of it is no less careful than a restore that began at its end.
+// Commands may be applied while a backup is loading. Serials must still advance, and the result
+// must be at least as conservative as that of a restore that began after those commands.
 func TestRestoreAccountsForConcurrentChanges(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -69,7 +70,8 @@ func TestRestoreAccountsForConcurrentChanges(t *testing.T) {
 	})
 }
 
-// checkPassed holds a machine to what one that it takes the place of has shown.
+// checkRestoreSupersedes checks that next can safely replace current: its serials are higher, and
+// it keeps the tombstones and signer cache TTLs of current.
 func checkRestoreSupersedes(t fataler, next, current State) {
 	t.Helper()
 	restoredTables, currentTables := next.tables(), current.tables()
@@ -105,7 +107,8 @@ func checkRestoreSupersedes(t fataler, next, current State) {
 	}
 }
 
-// checkAsCareful holds a ring to another: keys are ready no sooner, slots free no sooner.
+// checkRingNoLessConservative checks that no key of ring becomes ready, and no slot or selector
+// becomes free, earlier than in other.
 func checkRingNoLessConservative(t fataler, ring, other keys.Ring) {
 	t.Helper()
 	for slot, until := range other.SlotFreeAt {
@@ -127,8 +130,8 @@ func checkRingNoLessConservative(t fataler, ring, other keys.Ring) {
 	}
 }
 
-// What was given up after a backup was made is not anybody's when it is restored,
-// but what the backup has belongs to whom it belonged.
+// IDs and bound targets of domains that were removed after the backup stay tombstoned, unless the
+// backup contains the domain.
 func TestRestoreKeepsNewerTombstones(t *testing.T) {
 	f := newFixture(t)
 	bound := func(n uint64, domain, label string) AddDomain {
@@ -147,7 +150,6 @@ func TestRestoreKeepsNewerTombstones(t *testing.T) {
 	if !f.st.IsTombstoned(testID(1)) || !f.st.IsTombstoned(testID(2)) {
 		t.Fatal("nothing was given up")
 	}
-	// As it is restored: by its snapshot.
 	f.st = mustRestore(t, backup, f.st, f.st)
 	if _, ok := f.st.Domain(testID(1)); !ok || f.st.IsTombstoned(testID(1)) {
 		t.Error("the domain of the backup did not come back")
@@ -174,7 +176,7 @@ func TestRestoreKeepsSetupLinksRevoked(t *testing.T) {
 	f.checkInvariants()
 }
 
-// Whoever stole a token that was revoked waits for the day of a restore.
+// A restore must not make a stolen and revoked token valid again.
 func TestRestoreKeepsTokensRevoked(t *testing.T) {
 	addToken := func(n byte, scope accounts.Scope) accounts.AddAccessToken {
 		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: fmt.Sprintf("t%d", n), Hash: [32]byte{n}, Scope: scope}}
@@ -188,7 +190,7 @@ func TestRestoreKeepsTokensRevoked(t *testing.T) {
 	f.mustApply(accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{7}, ExpiresAt: f.now + 3600}})
 	f.mustApply(addToken(4, accounts.ScopeAdmin))
 	f.mustApply(accounts.AddTenant{ID: "late", Name: "Late"})
-	f.mustApply(addToken(5, "tenant:late")) // whom the backup does not have
+	f.mustApply(addToken(5, "tenant:late")) // its tenant is not in the backup
 	ids := func(st State) (ids string) {
 		for a := range st.Accounts().Tokens() {
 			if found, ok := st.Accounts().TokenByHash(a.Hash); !ok || found.ID != a.ID {
@@ -216,8 +218,8 @@ func TestRestoreKeepsTokensRevoked(t *testing.T) {
 	}
 }
 
-// A backup's standby may sign only once every node answers it again: what they answered
-// meanwhile, nothing or another key, caches may hold.
+// If a backup's standby key has not been served continuously, it must be confirmed again before it
+// signs. Caches may hold a negative answer or another key for its name.
 func TestRestoreReconfirmsWithdrawnStandbyKeys(t *testing.T) {
 	f := newFixture(t)
 	modes := []zone.Mode{zone.ModeDelegated, zone.ModeCNAME, zone.ModeDelegated}
@@ -257,7 +259,7 @@ func TestRestoreReconfirmsWithdrawnStandbyKeys(t *testing.T) {
 	}
 }
 
-// A restored backup shows no serial again, also where nothing was shown since.
+// A restore never reuses a serial, even if nothing has changed since the backup.
 func TestRestoreAdvancesAllSerials(t *testing.T) {
 	for _, changes := range []int{0, 1, 5} {
 		f := newFixture(t)
@@ -291,7 +293,7 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 		if next.Epoch() != backup.Epoch()+1 {
 			t.Errorf("epoch %d is the backup's, not the cluster's", next.Epoch())
 		}
-		// And answers with it, as one that reads it from a snapshot does.
+		// The new serials are also in the DNS answers, as after reloading a snapshot.
 		reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, next)))
 		if err != nil {
 			t.Fatal(err)
@@ -305,8 +307,8 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 	}
 }
 
-// A proposal may wait while a backup takes the place of what was asked about: what all
-// nodes confirmed is not confirmed of another key with the same number.
+// A confirmation may be in flight while a restore replaces the key. It must not confirm a different
+// key that has the same ID.
 func TestConfirmationIsStaleAfterRestoreReplacesKey(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
@@ -320,7 +322,7 @@ func TestConfirmationIsStaleAfterRestoreReplacesKey(t *testing.T) {
 	}
 	publishStandby()
 	backup := f.st
-	f.st = base // as a restore of an older one left it
+	f.st = base // as after restoring an older backup
 	confirm := publishStandby()
 	if confirm.Step.Kind != keys.StepConfirm {
 		t.Fatalf("%+v", confirm)
@@ -333,7 +335,7 @@ func TestConfirmationIsStaleAfterRestoreReplacesKey(t *testing.T) {
 	f.mustApply(confirm)
 }
 
-// What signers were told before a restore they go by after it.
+// After a restore, signers still use the cache TTL that they received before it.
 func TestRestoreKeepsLongerSignerCacheTTL(t *testing.T) {
 	long, other := testPoolSpec(), "long"
 	long.Policy.SignerCacheTTL = 5 * 24 * time.Hour
@@ -346,7 +348,7 @@ func TestRestoreKeepsLongerSignerCacheTTL(t *testing.T) {
 		f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 		f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 		backup := f.st
-		var atStart State // before the last of them
+		var atStart State // the state before the last command
 		for _, c := range lengthen {
 			atStart = f.st
 			f.mustApply(c)
@@ -364,8 +366,8 @@ func TestRestoreKeepsLongerSignerCacheTTL(t *testing.T) {
 	}
 }
 
-// A backup may have a domain as lost whose customer has the records again. Only the leader can find that out, and it
-// checks the domains that wait.
+// A domain may be lost in the backup although its records exist again. Only a DNS check can detect
+// that, so the domain must be among the waiting domains that the leader checks.
 func TestRestoredLostDomainIsRechecked(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.verifyDomain(id)

@@ -8,23 +8,27 @@ import (
 	"authd/zone"
 )
 
-// A tenant's customer may not have added any records yet. Then the tenant can send as a name of its own below a
-// domain of the platform's: From: orders@acme.notify-platform.example. Such a name is an ordinary domain with keys
-// of its own. It belongs to the platform's tenant, so the sending tenant can neither read its keys nor change it.
+// Until its customer has added the DNS records, a tenant can send from its own subdomain of one of
+// the platform's domains, as in From: orders@acme.notify-platform.example. This fallback domain is
+// an ordinary domain with its own keys. It belongs to the platform's tenant, so the sending
+// tenant's token can neither read its keys nor change it.
 
-// RewritePolicy is the DMARC policy of these names. It is strict, because they share a registered domain:
-// otherwise, one tenant's signature would count for another's name.
+// FallbackDMARCPolicy is the DMARC policy of fallback domains. It requires strict alignment because
+// they share a registered domain, so one tenant's signature would otherwise pass for another's
+// name.
 const FallbackDMARCPolicy = "v=DMARC1; p=reject; adkim=s; aspf=s"
 
-// Rewrite is the name as which a tenant can send.
+// A FallbackDomain is a subdomain of the platform from which a tenant can send while none of its
+// own domains can sign.
 type FallbackDomain struct {
 	Name   zone.Name
-	Parent *Domain // the platform's domain that the name is below
-	// Domain is nil until the tenant needs the name for the first time.
+	Parent *Domain // the platform's domain above Name
+	// Domain is nil until the tenant first needs the name.
 	Domain *Domain
 }
 
-// RewriteFor is the name as which a tenant can send if no domain of its own can sign. ok is false if there is none.
+// FallbackFor returns the fallback domain of tenant, which may not have been created yet. It
+// reports false if the tenant cannot use one.
 func (st State) FallbackFor(tenant string) (fb FallbackDomain, ok bool) {
 	t := st.tables()
 	if t.settings().FallbackParent == "" {
@@ -36,7 +40,7 @@ func (st State) FallbackFor(tenant string) (fb FallbackDomain, ok bool) {
 	}
 	name, err := fb.Parent.Name.Child(tenant)
 	if err != nil {
-		return fb, false // it is too long
+		return fb, false // the name is too long
 	}
 	if fb.Name, fb.Domain = name, t.existingFallback(tenant); fb.Domain == nil {
 		return fb, !t.isNameTaken(name, fb.Parent)
@@ -44,8 +48,8 @@ func (st State) FallbackFor(tenant string) (fb FallbackDomain, ok bool) {
 	return fb, st.CanSign(fb.Domain)
 }
 
-// stands says whether something of the platform's is at a name below its domain already. Tenants' IDs may come from
-// whoever opens an account, so one may be "www".
+// isNameTaken reports whether the platform already uses name, a child of parent. Tenant IDs may be
+// chosen by users, so one could be "www".
 func (t *tables) isNameTaken(name zone.Name, parent *Domain) bool {
 	if label := name.FirstLabel(); label == platform.LabelBounce || label == platform.LabelTracking {
 		return true
@@ -54,7 +58,8 @@ func (t *tables) isNameTaken(name zone.Name, parent *Domain) bool {
 	return slices.ContainsFunc(parent.Records, isAtOrBelow) || slices.ContainsFunc(t.domainsNamed(name), func(d *Domain) bool { return !d.isUnproven() })
 }
 
-// RewriteOf is the domain as which a tenant sends, also while it is suspended; nil: none was made.
+// ExistingFallback returns the fallback domain that was created for tenant, even if the tenant is
+// suspended, or nil.
 func (st State) ExistingFallback(tenant string) *Domain { return st.tables().existingFallback(tenant) }
 
 func (t *tables) existingFallback(tenant string) *Domain {
@@ -73,13 +78,14 @@ func (t *tables) existingFallback(tenant string) *Domain {
 	return nil
 }
 
-// senderSuspended says whether the tenant is suspended that sends as a name of the platform's.
+// isSendingTenantSuspended reports whether d is the fallback domain of a suspended tenant.
 func (t *tables) isSendingTenantSuspended(d *Domain) bool {
 	sender, ok := t.accounts.Tenant(d.SendingTenant)
 	return ok && sender.Suspended
 }
 
-// rewriteTenant is who has the domain below which tenants are to send. It refuses one for which authd does not answer.
+// checkFallbackParent validates n as the parent of fallback domains, and returns the tenant that
+// owns it. A new parent must be a verified delegated domain.
 func (w clusterRules) checkFallbackParent(n zone.Name) (string, *apply.Rejection) {
 	if n == "" || n == w.settings().FallbackParent {
 		return ifElse(n == "", "", w.settings().FallbackTenant), nil

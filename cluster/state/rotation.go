@@ -10,21 +10,20 @@ import (
 	"authd/keys"
 )
 
-// Rotation is the rotation of many domains' keys. It holds a cursor over the
-// domains in order of their IDs and some counts, never a list of what became of
-// each: that can be read from the domains' own rings.
+// A BulkRotation rotates the keys of many domains. It stores a cursor over the domains in order of
+// ID and some counters, but no list of outcomes, which can be read from each domain's ring.
 //
-// So a new leader can continue the rotation, and a step that is proposed twice does nothing
-// the second time. One log entry rotates a bounded number of domains. If a domain cannot
-// switch yet, its ring notes the wish, and it switches when its next key is ready. A pause or
-// an abort only stops further domains from beginning.
+// A new leader can therefore continue the rotation, and a duplicate proposal is harmless. Each log
+// entry rotates a limited number of domains. If a domain cannot switch yet, its ring records a
+// pending switch, which completes when the next key is ready. Pausing or aborting only stops
+// further domains from being started.
 //
-// The domains of a rotation are settled when it begins. If a domain moves to another pool
-// later, it stays in the rotation, because its own keys may have leaked. IDs are random, so
-// the first domains are a fair sample of all.
+// The set of domains is fixed when the rotation starts. A domain that later moves to another pool
+// stays included, because its keys may have leaked. IDs are random, so the first domains are a fair
+// sample. Times are in Unix seconds.
 type BulkRotation struct {
 	ID     ID     `cbor:"1,keyasint"`
-	Number uint32 `cbor:"2,keyasint"` // as rings have it; never reused
+	Number uint32 `cbor:"2,keyasint"` // how rings refer to the rotation; never reused
 	RotationSpec
 	Actor     string `cbor:"10,keyasint"`
 	Reason    string `cbor:"11,keyasint"`
@@ -32,66 +31,76 @@ type BulkRotation struct {
 	EndedAt   int64  `cbor:"13,keyasint"`
 
 	State RotationState `cbor:"20,keyasint"`
-	// Back: it is being rolled back; the cursor began anew.
+	// RollingBack is set once a rollback has begun, which restarts the cursor.
 	RollingBack bool `cbor:"21,keyasint"`
-	// Stage is the index in Canary of the share that is being rotated, or was last.
+	// Stage is the index in CanaryStages of the current or most recent stage.
 	Stage uint8 `cbor:"22,keyasint"`
-	// PausedAt is when a stage was done and the pause before the next began; 0: no pause.
+	// PausedAt is when the pause after a completed stage began, or 0 if the rotation is not between
+	// stages.
 	PausedAt int64 `cbor:"23,keyasint"`
-	// Next is the ID to go on from, as a key; Walked: there are no more.
+	// Cursor is the table key at which the scan continues. ScanDone is set when it has reached the
+	// end.
 	Cursor   string `cbor:"24,keyasint"`
 	ScanDone bool   `cbor:"25,keyasint"`
-	// Until is the cursor where a rollback ends: what was not begun stays.
+	// RollbackEnd is the cursor at which a rollback stops, because later domains were never
+	// started.
 	RollbackEnd string `cbor:"26,keyasint"`
 
-	// Counts of domains. Begun is all that the cursor passed; each of them was
-	// Switched, is Waiting for its next key, was Skipped (it leaves, is of a
-	// suspended tenant, waits for an emergency, or has nothing to rotate), or Dropped
-	// what it waited for (it left meanwhile, or another rotation or an emergency of its
-	// own took it over).
+	// Started counts the domains that the cursor has passed. Each of them is also counted in one of
+	// the next four fields. Waiting domains wait for their next key, and Switched ones have
+	// activated it. Skipped domains are being deleted, belong to a suspended tenant, have a pending
+	// emergency, or have nothing to rotate. Dropped domains stopped waiting because they were
+	// deleted or another rotation took over.
 	Started  uint32 `cbor:"30,keyasint"`
 	Waiting  uint32 `cbor:"31,keyasint"`
 	Switched uint32 `cbor:"32,keyasint"`
 	Skipped  uint32 `cbor:"33,keyasint"`
 	Dropped  uint32 `cbor:"34,keyasint"`
-	// Refilling are those that switched and lack a standby; Refilled have one again.
+	// Refilling counts the switched domains that have no standby key yet, and Refilled those that
+	// have one again.
 	Refilling uint32 `cbor:"35,keyasint"`
 	Refilled  uint32 `cbor:"36,keyasint"`
-	// Returned and Kept are what a rollback came to.
+	// RolledBack and NotRolledBack count the domains that a rollback has processed, by outcome.
 	RolledBack    uint32 `cbor:"37,keyasint"`
 	NotRolledBack uint32 `cbor:"38,keyasint"`
 
-	// Exposed is when the last cache lets go of the last key that it replaced, as
-	// planned when that was replaced, or put off since. A key that is revoked sooner
-	// does not bring it forward.
+	// ExposedUntil is when the last key that the rotation replaced will have expired from all
+	// caches. It moves later if a revocation is postponed, but not earlier if a key is revoked
+	// sooner.
 	ExposedUntil int64 `cbor:"40,keyasint"`
-	// ForSlot is how many older retired keys it revoked to free their slots.
+	// RevokedForSlot counts the retired keys that were revoked early to free their slots.
 	RevokedForSlot uint32 `cbor:"41,keyasint"`
-	// Oldest is when the oldest of the domains that it began with was added.
+	// OldestDomainCreatedAt is the creation time of the oldest domain that was started and not
+	// skipped.
 	OldestDomainCreatedAt int64 `cbor:"42,keyasint"`
-	// Tenant is whose it is: all its domains are of that tenant. Empty: the platform's.
+	// Tenant is the tenant to which all domains of the rotation belong. It is empty if the scope is
+	// not limited to one.
 	Tenant string `cbor:"48,keyasint"`
-	// NeedsRecord are those of Waiting whose customers have to add a record first. Pasted is how many keys that
-	// it replaced in an emergency are still in customers' DNS: until they are gone, it is not done.
+	// NeedsRecord counts the Waiting domains whose customers must add a record first.
+	// RemainingTXTKeys counts the compromised keys that are still in customers' TXT records; an
+	// emergency is not done until they are gone.
 	NeedsRecord      uint32 `cbor:"49,keyasint"`
 	RemainingTXTKeys uint32 `cbor:"50,keyasint"`
-	// By is the tenant whose own access token began it; empty: it was the platform's.
+	// StartedByTenant is the tenant whose own token started the rotation, or empty if the platform
+	// did.
 	StartedByTenant string `cbor:"51,keyasint,omitempty"`
 
-	// Marking reports that an emergency has yet to mark the compromised keys of the domains from
-	// the cursor MarkNext on. Marking continues while the rotation is paused, aborted or rolled
-	// back, because the keys stay compromised and must be reported after the rotation is forgotten.
+	// MarkingCompromised reports that an emergency has yet to mark the compromised keys of the
+	// domains from MarkCursor on. The marking continues while the rotation is paused, aborted or
+	// rolled back, because the keys stay compromised and must be reported after the rotation is
+	// forgotten.
 	MarkingCompromised bool   `cbor:"52,keyasint,omitempty"`
 	MarkCursor         string `cbor:"53,keyasint,omitempty"`
 
 	// GrantsEnded counts the grants of a stolen token that the rotation has ended or scheduled to
-	// end. GrantsLeft counts those that it failed to end.
+	// end. GrantsFailed counts those that it failed to end.
 	GrantsEnded  uint32 `cbor:"54,keyasint,omitempty"`
 	GrantsFailed uint32 `cbor:"55,keyasint,omitempty"`
 }
 
-// Held is how many domains hold up the rotation. Whoever has to wait for a customer holds up nobody else: the ring keeps the wish, and
-// the rotation goes on without it. Only an emergency waits.
+// BlockingCount returns the number of waiting domains that keep the current stage from completing.
+// Except in an emergency, domains that wait for their customer do not count; their switch stays
+// pending while the rotation continues.
 func (r *BulkRotation) BlockingCount() uint32 {
 	if r.Emergency {
 		return r.Waiting
@@ -99,39 +108,40 @@ func (r *BulkRotation) BlockingCount() uint32 {
 	return r.Waiting - min(r.Waiting, r.NeedsRecord)
 }
 
-// left is how many domains it has not begun with.
+// numUnstarted returns the number of domains that r has not started yet.
 func (r *BulkRotation) numUnstarted() uint32 { return r.Total - min(r.Total, r.Started) }
 
-// RotationSpec is what a rotation is to do.
+// A RotationSpec holds the parameters of a [BulkRotation].
 type RotationSpec struct {
 	Scope            RotationScope     `cbor:"3,keyasint"`
 	Emergency        bool              `cbor:"4,keyasint"`
-	Drill            bool              `cbor:"5,keyasint"` // as an emergency, but nothing is revoked
-	StoreCompromised bool              `cbor:"6,keyasint"` // the sealed store leaked: standbys are revoked
+	Drill            bool              `cbor:"5,keyasint"` // like an emergency, but revokes nothing
+	StoreCompromised bool              `cbor:"6,keyasint"` // all stored keys are compromised, so standbys are revoked too
 	OldKeyAction     keys.OldKeyAction `cbor:"7,keyasint"`
-	// Canary are the stages, in percent, rising to 100. Pause is how long, in seconds,
-	// the rotation rests between them; 0: until it is resumed.
+	// CanaryStages lists the cumulative percentages of domains at which the stages end, ascending
+	// to 100. PauseDuration is the delay between stages in seconds; 0 pauses until the rotation is
+	// resumed.
 	CanaryStages  []uint8 `cbor:"8,keyasint"`
 	PauseDuration int64   `cbor:"9,keyasint"`
-	// Total is how many domains the proposer counted, and Expected when it expected
-	// the last of them to have switched.
+	// Total is the number of domains that the proposer counted, and ExpectedEndAt its estimate of
+	// when the last one will have switched.
 	Total         uint32 `cbor:"14,keyasint"`
 	ExpectedEndAt int64  `cbor:"15,keyasint"`
-	// Stolen is set if the rotation ends the grants of a stolen token. Only those grants are
-	// affected, and only domains that the token could reach are in the rotation.
+	// CompromisedToken is set if the rotation ends the grants of a stolen token. Only those grants
+	// are affected, and only domains that the token could reach are included.
 	CompromisedToken *CompromisedToken `cbor:"16,keyasint,omitempty"`
 }
 
-// RotationScope is one of its fields.
+// A RotationScope selects the domains of a bulk rotation. Exactly one field must be set.
 type RotationScope struct {
 	Tenant  string `cbor:"1,keyasint,omitempty"`
 	Pool    string `cbor:"2,keyasint,omitempty"`
-	Domains []ID   `cbor:"3,keyasint,omitempty"` // in order, each once
+	Domains []ID   `cbor:"3,keyasint,omitempty"` // sorted, without duplicates
 	All     bool   `cbor:"4,keyasint,omitempty"`
 }
 
-// has says whether a domain is in a rotation. That is settled when the rotation begins: a
-// domain that leaves the pool later stays in it, and one that joins the pool does not enter.
+// includes reports whether d is part of r. Membership is fixed when r starts: a domain that leaves
+// the pool later stays included, and one that joins it is not added.
 func (r *BulkRotation) includes(d *Domain) bool {
 	if d.CreatedAt > r.StartedAt || r.CompromisedToken != nil && !r.CompromisedToken.reaches(d) {
 		return false
@@ -148,8 +158,8 @@ func (r *BulkRotation) includes(d *Domain) bool {
 	return ok && (r.Tenant == "" || r.Tenant == d.Tenant)
 }
 
-// moves notes that a domain changes its pool, and in which rotations it stays. The list has
-// at most MaxRotations entries, because it names only rotations that are kept.
+// recordPoolChange records that d is about to leave its pool, and which bulk rotations continue to
+// include it. That list has at most MaxRotations entries, because it names only stored rotations.
 func (w *writer) recordPoolChange(d *Domain) {
 	var numbers []uint32
 	w.rotations.byNumber.Scan(func(number uint32, r *BulkRotation) bool {
@@ -164,17 +174,17 @@ func (w *writer) recordPoolChange(d *Domain) {
 
 func compareIDKey(id ID, key string) int { return strings.Compare(id.key(), key) }
 
-// RotationState is kept in the log: never renumber.
+// A RotationState is the status of a [BulkRotation]. The values are stored and must not change.
 type RotationState uint8
 
 const (
 	RotationRunning RotationState = 1
-	RotationPaused  RotationState = 2 // by hand, or between two stages (PausedAt)
+	RotationPaused  RotationState = 2 // by an operator, or between two stages
 	RotationDone    RotationState = 3
 	RotationAborted RotationState = 4
 )
 
-// String is the state's name in the API.
+// String returns the name of s in the API.
 func (s RotationState) String() string {
 	switch s {
 	case RotationRunning:
@@ -189,10 +199,10 @@ func (s RotationState) String() string {
 	return "state " + strconv.Itoa(int(s))
 }
 
-// Ended says whether nothing more is begun.
+// HasEnded reports whether r is done or aborted, so that it starts no more domains.
 func (r *BulkRotation) HasEnded() bool { return r.State == RotationDone || r.State == RotationAborted }
 
-// limit is how many domains the present stage ends at.
+// stageLimit returns the number of processed domains at which the current stage ends.
 func (r *BulkRotation) stageLimit() uint32 {
 	if r.RollingBack || int(r.Stage) >= len(r.CanaryStages) || r.CanaryStages[r.Stage] >= 100 {
 		return 1<<32 - 1
@@ -200,7 +210,7 @@ func (r *BulkRotation) stageLimit() uint32 {
 	return uint32((uint64(r.Total)*uint64(r.CanaryStages[r.Stage]) + 99) / 100)
 }
 
-// passed is how many domains the rotation, or its rollback, has handled.
+// numProcessed returns the number of domains that the rotation, or its rollback, has processed.
 func (r *BulkRotation) numProcessed() uint32 {
 	if r.RollingBack {
 		return r.RolledBack + r.NotRolledBack
@@ -208,10 +218,11 @@ func (r *BulkRotation) numProcessed() uint32 {
 	return r.Started
 }
 
-// Due says whether AdvanceRotation would do anything at a time.
+// IsDue reports whether [AdvanceRotation] would make progress at the given time.
 func (r *BulkRotation) IsDue(at int64) bool { return r.MarkingCompromised || r.isSwitchDue(at) }
 
-// switchDue reports whether the rotation, or its rollback, has domains to switch at the given time.
+// isSwitchDue reports whether the rotation, or its rollback, has domains to switch at the given
+// time.
 func (r *BulkRotation) isSwitchDue(at int64) bool {
 	switch r.State {
 	case RotationRunning:
@@ -222,34 +233,36 @@ func (r *BulkRotation) isSwitchDue(at int64) bool {
 	return false
 }
 
-// Planned says whether the rotation switches domains as a scheduled step does. An emergency, a drill and a
-// rollback do not wait.
+// IsPlanned reports whether r switches keys with the same precautions as a scheduled step. It is
+// false for an emergency, a drill and a rollback.
 func (r *BulkRotation) IsPlanned() bool { return !r.Emergency && !r.Drill && !r.RollingBack }
 
-// Last is the last domain that the rotation has handled; zero: none.
+// LastDomainID returns the ID of the last domain that the cursor has passed, or the zero ID.
 func (r *BulkRotation) LastDomainID() ID { return idFromKey(r.Cursor) }
 
-// Rotations are those that are kept: all that are under way, and the last ones that ended. READ-ONLY.
+// A RotationTable holds all unfinished bulk rotations and the most recent finished ones. Callers
+// must not modify them.
 type RotationTable struct {
-	last     uint32 // number given last; never reused
+	last     uint32 // most recently assigned number
 	byNumber cow.Table[uint32, *BulkRotation]
 }
 
-// Rotations are the rotations of many domains.
+// Rotations returns the table of bulk rotations.
 func (st State) Rotations() *RotationTable { return &st.tables().rotations }
 
 func (rt *RotationTable) fork(o *cow.Owner) RotationTable {
 	return RotationTable{rt.last, rt.byNumber.Fork(o)}
 }
 
-// All walks the rotations, the oldest first.
+// All iterates over the bulk rotations, oldest first.
 func (rt *RotationTable) All() iter.Seq[*BulkRotation] {
 	return func(yield func(*BulkRotation) bool) {
 		rt.byNumber.Scan(func(_ uint32, r *BulkRotation) bool { return yield(r) })
 	}
 }
 
-// Due are the rotations that AdvanceRotation would move at a time.
+// DueIDs returns the IDs of the bulk rotations that [AdvanceRotation] would advance at the given
+// time.
 func (rt *RotationTable) DueIDs(at int64) (list []ID) {
 	for r := range rt.All() {
 		if r.IsDue(at) {
@@ -259,7 +272,7 @@ func (rt *RotationTable) DueIDs(at int64) (list []ID) {
 	return list
 }
 
-// Get finds a rotation by its id. There are few.
+// Get returns the bulk rotation with the given ID. It searches linearly, because there are few.
 func (rt *RotationTable) Get(id ID) (*BulkRotation, bool) {
 	for r := range rt.All() {
 		if r.ID == id {
@@ -269,9 +282,9 @@ func (rt *RotationTable) Get(id ID) (*BulkRotation, bool) {
 	return nil, false
 }
 
-// InRotation walks the domains of a rotation in order of ID, from an ID on:
-// those of its scope that were there when it began. Where a rotation looks at few
-// of many domains the caller bounds the walk: walked counts all of them.
+// DomainsInRotation iterates over the domains of r in order of ID, starting at from. It increments
+// *scanned for every domain that it examines, whether or not r includes it, so that the caller can
+// limit its work.
 func (st State) DomainsInRotation(r *BulkRotation, from ID, scanned *int) iter.Seq[*Domain] {
 	t := st.tables()
 	return func(yield func(*Domain) bool) {
@@ -282,7 +295,8 @@ func (st State) DomainsInRotation(r *BulkRotation, from ID, scanned *int) iter.S
 	}
 }
 
-// FirstInRotation is InRotation among the first most domains of the fleet. So it takes little time, also if none of them is in the rotation.
+// SampleRotationDomains is like [State.DomainsInRotation], but examines only the first limit
+// domains, so it is fast even if r includes none of them.
 func (st State) SampleRotationDomains(r *BulkRotation, limit int) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		remaining := limit
@@ -293,12 +307,14 @@ func (st State) SampleRotationDomains(r *BulkRotation, limit int) iter.Seq[*Doma
 	}
 }
 
-// inRotation walks the domains that may be in a rotation, and says which are.
+// scanRotation calls fn for each candidate domain of r, starting at the key from, until fn returns
+// false. It passes whether r includes the domain.
 func (t *tables) scanRotation(r *BulkRotation, from string, fn func(d *Domain, included bool) bool) {
 	if len(r.Scope.Domains) > 0 {
 		at, _ := slices.BinarySearchFunc(r.Scope.Domains, from, compareIDKey)
 		for _, id := range r.Scope.Domains[at:] {
-			if d, ok := t.find(id); ok && !fn(d, r.Tenant == "" || r.Tenant == d.Tenant) { // it may have moved
+			if d, ok := t.find(id); ok && !fn(d, r.Tenant == "" || r.Tenant == d.Tenant) {
+				// The domain may have been transferred to another tenant.
 				return
 			}
 		}
@@ -310,19 +326,19 @@ func (t *tables) scanRotation(r *BulkRotation, from string, fn func(d *Domain, i
 	})
 }
 
-// Outcomes of a domain in a rotation.
+// These are the outcomes of one domain in a bulk rotation.
 const (
-	OutcomeOutstanding = "outstanding" // not begun yet
-	OutcomeWaiting     = "waiting"     // for its next key
+	OutcomeOutstanding = "outstanding" // not started yet
+	OutcomeWaiting     = "waiting"     // waiting for its next key
 	OutcomeSwitched    = "switched"
 	OutcomeSkipped     = "skipped"
 	OutcomeRolledBack  = "rolled_back"
-	// OutcomeReplaced: the rotation is rolled back, but another key had replaced the
-	// one that it brought.
+	// OutcomeReplaced means that the rotation was rolled back, but a newer key had already replaced
+	// the one that it activated.
 	OutcomeReplaced = "replaced_since"
 )
 
-// Outcome is what became of a domain in a rotation, as its ring tells.
+// Outcome returns the outcome of d in r, which it derives from the ring of d.
 func (r *BulkRotation) Outcome(d *Domain) string {
 	ring := d.Ring()
 	started := r.ScanDone || r.RollingBack || d.ID.key() < r.Cursor
@@ -340,13 +356,12 @@ func (r *BulkRotation) Outcome(d *Domain) string {
 	case !started:
 		return OutcomeOutstanding
 	case r.RollingBack && d.State != DomainDeleting:
-		return OutcomeRolledBack // its wish was withdrawn
+		return OutcomeRolledBack // its pending switch was canceled
 	}
 	return OutcomeSkipped
 }
 
-// Replaced are the keys of a domain, whose ring is given, that the rotation replaced
-// or is to replace.
+// ReplacedKeys returns the keys in ring, the ring of d, that r has replaced or will replace.
 func (r *BulkRotation) ReplacedKeys(d *Domain, ring keys.Ring) (list []keys.Key) {
 	if !r.includes(d) {
 		return nil
@@ -365,7 +380,7 @@ func (r *BulkRotation) ReplacedKeys(d *Domain, ring keys.Ring) (list []keys.Key)
 	return list
 }
 
-// signsSince says whether every signing key of a ring was activated since a time.
+// allActivatedSince reports whether ring has active keys, and all were activated at or after since.
 func allActivatedSince(ring keys.Ring, since int64) bool {
 	found := false
 	for i := range ring.Keys {
@@ -379,20 +394,22 @@ func allActivatedSince(ring keys.Ring, since int64) bool {
 	return found
 }
 
-// replacedAt tells a switch in the second in which a domain was added from its
-// first key.
+// hasKeyRetiredAt reports whether a key of algorithm a was retired at the given time. That
+// distinguishes a switch from a domain's first key being activated in the same second.
 func hasKeyRetiredAt(ring keys.Ring, a keys.Algorithm, at int64) bool {
 	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool { return k.Algorithm == a && k.RetiredAt == at })
 }
 
-// broughtBefore says whether a rotation brought a key which another has replaced since.
+// wasSuperseded reports whether a key that the bulk rotation with the given number activated has
+// since been replaced.
 func wasSuperseded(ring keys.Ring, number uint32) bool {
 	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool {
 		return k.ActivatedByRotation == int64(number) && k.Stage != keys.Active && ring.DeletingSince == 0
 	})
 }
 
-// wentBack says whether an older key signs again than the one that a rotation brought.
+// wasRolledBack reports whether the active key is older than one that the bulk rotation with the
+// given number activated.
 func wasRolledBack(ring keys.Ring, number uint32) bool {
 	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool {
 		active, ok := ring.ActiveKey(k.Algorithm)
@@ -400,10 +417,10 @@ func wasRolledBack(ring keys.Ring, number uint32) bool {
 	})
 }
 
-// Direction says in the API's words whether the rotation is rolled back.
+// Direction returns "forward" or "rollback", as the API reports it.
 func (r *BulkRotation) Direction() string { return ifElse(r.RollingBack, "rollback", "forward") }
 
-// Compromised says in the API's words what was stolen.
+// CompromiseKind returns "token", "store" or "key", the API's name for what was compromised.
 func (r *RotationSpec) CompromiseKind() string {
 	if r.CompromisedToken != nil {
 		return "token"
@@ -411,8 +428,9 @@ func (r *RotationSpec) CompromiseKind() string {
 	return ifElse(r.StoreCompromised, "store", "key")
 }
 
-// ETA is when the last domain will have switched: as expected at the start, and if it takes longer, at the speed so far.
-// 0: nothing is waited for, or the rotation rests.
+// ETA estimates when the last domain will have switched, in Unix seconds. It returns the initial
+// estimate until that has passed, and then extrapolates from the progress so far. It returns 0 if r
+// is not running forward or has no domains left.
 func (r *BulkRotation) ETA(now int64) int64 {
 	remaining := int64(r.Outstanding() + r.Waiting)
 	switch {
@@ -424,7 +442,7 @@ func (r *BulkRotation) ETA(now int64) int64 {
 	return now + (now-r.StartedAt)*remaining/int64(r.Switched)
 }
 
-// Outstanding is how many domains are not begun.
+// Outstanding returns the number of domains that r will still start.
 func (r *BulkRotation) Outstanding() uint32 {
 	if r.ScanDone || r.HasEnded() {
 		return 0

@@ -23,14 +23,15 @@ func TestStoreLeakReplacesActiveAndStandbyKeys(t *testing.T) {
 			t.Fatalf("%s: %s and %s", d.Name.Host(), f.keyStage(d.ID, 1), f.keyStage(d.ID, 2))
 		}
 	}
-	f.runDueBatch() // keys are made
-	f.runDueBatch() // and confirmed
+	f.runDueBatch() // publishes new keys
+	f.runDueBatch() // confirms them
 	if r = f.bulkRotation(); r.Waiting != 6 {
 		t.Fatalf("%+v", r)
 	}
 	f.advanceClock(keys.UniquePublishInterval + 1)
 	f.runDueBatch()
-	if r = f.bulkRotation(); r.Switched != 3 { // the minted ones
+	if r = f.bulkRotation(); r.Switched != 3 {
+		// Only the domains with unique selectors are ready.
 		t.Fatalf("%+v", r)
 	}
 	f.advanceClock(2 * 3600)
@@ -44,14 +45,15 @@ func TestStoreLeakReplacesActiveAndStandbyKeys(t *testing.T) {
 	f.checkInvariants()
 }
 
-// edKey is material of an Ed25519 key.
+// fakeEd25519Material is like fakeMaterial for an Ed25519 key.
 func fakeEd25519Material(id uint32, selector string) keys.Material {
 	m := fakeMaterial(id, selector, fmt.Sprintf("E%d", id))
 	m.Algorithm, m.Payload = keys.Ed25519, fmt.Sprintf("v=DKIM1; k=ed25519; p=E%d", id)
 	return m
 }
 
-// twoAlgorithms has a verified domain with an active key of each algorithm, and a standby of Ed25519 alone.
+// newFixtureWithTwoAlgorithms returns a fixture with a verified domain that has an active key for
+// RSA and for Ed25519, and a standby key only for Ed25519.
 func newFixtureWithTwoAlgorithms(t *testing.T) *fixture {
 	f := newFixture(t)
 	spec := testPoolSpec()
@@ -65,7 +67,8 @@ func newFixtureWithTwoAlgorithms(t *testing.T) *fixture {
 	return f
 }
 
-// TestEmergencyOfOneAlgorithmIsNoPartOfTheRotationThatTheOtherWaitsIn.
+// A manual emergency rotation of one algorithm is not part of the bulk rotation in which the other
+// algorithm still waits, so a rollback does not undo it.
 func TestSingleAlgorithmEmergencyIndependentOfBulkRotation(t *testing.T) {
 	f := newFixtureWithTwoAlgorithms(t)
 	step := func(kind keys.StepKind, id uint32) StepKey {
@@ -92,7 +95,8 @@ func TestSingleAlgorithmEmergencyIndependentOfBulkRotation(t *testing.T) {
 	}
 }
 
-// TestEmergencyOfARetiredKeyLeavesTheDomainInItsRotation, where it waits for a standby.
+// An emergency for a retired key does not remove the domain from the bulk rotation in which it
+// waits for a standby key.
 func TestRetiredKeyEmergencyKeepsBulkMembership(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext})
@@ -108,7 +112,7 @@ func TestRetiredKeyEmergencyKeepsBulkMembership(t *testing.T) {
 	f.checkInvariants()
 }
 
-// TestEmergencyTakesADomainOverFromAPlainRotation and leaves both counts true.
+// An emergency takes a domain over from a planned rotation, and both rotations count it correctly.
 func TestEmergencySupersedesPlannedRotation(t *testing.T) {
 	f := newFixtureWithDomains(t, 3)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Total: 3}))
@@ -124,8 +128,8 @@ func TestEmergencySupersedesPlannedRotation(t *testing.T) {
 	f.checkInvariants()
 }
 
-// What has to wait in a drill or a plain rotation does not make less of an emergency
-// that waits already, and the way back of either does not withdraw it.
+// A drill or a weaker rotation must not replace a pending emergency switch, and rolling it back
+// must not cancel that switch.
 func TestPendingEmergencyIsNotDowngraded(t *testing.T) {
 	for name, spec := range map[string]RotationSpec{
 		"a drill":                   {Emergency: true, Drill: true},
@@ -134,7 +138,7 @@ func TestPendingEmergencyIsNotDowngraded(t *testing.T) {
 		"a drill that says nothing": {Drill: true},
 	} {
 		f := newFixture(t)
-		f.mustApply(newAddDomain(testID(1), "one.customer.test", zone.ModeCNAME, "acme")) // nobody confirmed its standby
+		f.mustApply(newAddDomain(testID(1), "one.customer.test", zone.ModeCNAME, "acme")) // its standby key is unconfirmed
 		f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRevoke})
 		spec.Scope, spec.Total = RotationScope{All: true}, 1
 		f.mustApply(newStartRotation(spec))
@@ -150,7 +154,8 @@ func TestPendingEmergencyIsNotDowngraded(t *testing.T) {
 	}
 }
 
-// TestEmergencyOfOneDomainIsNotWithdrawnWithARotation that waited for the same standby.
+// Rolling back a bulk rotation must not cancel a manual emergency rotation that waits for the same
+// standby key.
 func TestBulkRollbackKeepsManualEmergency(t *testing.T) {
 	for _, action := range []keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionRevokeWhenSwitched} {
 		f := newFixture(t)
@@ -171,9 +176,10 @@ func TestBulkRollbackKeepsManualEmergency(t *testing.T) {
 	}
 }
 
-// TestDrillOfAFleetRevokesNothing in slots either, where an emergency makes room.
+// A drill revokes no key, even in CNAME mode, where a real emergency would revoke one to free its
+// slot.
 func TestBulkDrillRevokesNothing(t *testing.T) {
-	f := newFixtureWithDomains(t, 4) // two in slots
+	f := newFixtureWithDomains(t, 4) // two are in CNAME mode
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Drill: true, Total: 4}))
 	f.advanceRotation()
 	for range 2 {
@@ -195,8 +201,8 @@ func TestBulkDrillRevokesNothing(t *testing.T) {
 	}
 }
 
-// TestLeakedStoreTakesTheRetiredKeys: they are in the sum of what is exposed, and
-// none of them was revoked for its slot.
+// A store leak also affects retired keys. They count toward ExposedUntil, and not toward
+// RevokedForSlot.
 func TestStoreLeakCoversRetiredKeys(t *testing.T) {
 	policy := testPoolSpec().Policy
 	retireDelay := int64((policy.SignerCacheTTL + policy.RetireInterval) / time.Second)
@@ -222,8 +228,8 @@ func TestStoreLeakCoversRetiredKeys(t *testing.T) {
 	}
 }
 
-// TestLeakedStoreTakesTheKeysOfDomainsThatLeave, which have no next key: they are
-// published until their floor, and would sign again if the domain came back.
+// A store leak also affects domains that are scheduled for deletion. They get no new key, but their
+// keys are still published and would sign again if the domain were restored.
 func TestStoreLeakCoversDeletingDomains(t *testing.T) {
 	for _, action := range []keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionRevokeWhenSwitched} {
 		f := newFixtureWithDomains(t, 2)
@@ -258,7 +264,7 @@ func TestManualRotationIsAtomicAcrossAlgorithms(t *testing.T) {
 	if repeated := f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext, FromSelector: "2601-cccccc"}); repeated.Changed {
 		t.Error("the same request rotated twice")
 	}
-	f.mustApply(RotateKeys{Domain: testID(1), To: RotateToPrevious}) // RSA has nothing to go back to
+	f.mustApply(RotateKeys{Domain: testID(1), To: RotateToPrevious}) // RSA has no previous key
 	if stage := f.keyStage(testID(1), 2); stage != keys.Active {
 		t.Errorf("after the way back, the first key is %s", stage)
 	}

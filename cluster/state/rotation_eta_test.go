@@ -7,7 +7,8 @@ func TestRotationETAExtrapolatesWhenLate(t *testing.T) {
 	if got := r.ETA(1100); got != 1600 {
 		t.Errorf("in time: %d", got)
 	}
-	if got := r.ETA(1700); got != 1700+700*175/25 { // 25 of 200 switched in 700 s
+	if got := r.ETA(1700); got != 1700+700*175/25 {
+		// 25 of 200 domains switched in 700 s.
 		t.Errorf("late: %d", got)
 	}
 	r.State = RotationPaused

@@ -1,13 +1,14 @@
 package state
 
-// What secondaries mean for the keys of customers.
+// This file describes how secondaries affect key rotation.
 
-// SecondaryTime is how long, in seconds, an emergency waits for secondaries to answer the new key. Whoever stole
-// the old one signs in the customer's name meanwhile.
+// EmergencySecondaryTimeout is how long an emergency rotation waits for secondaries to serve the
+// new key, in seconds. It is short because an attacker can sign with the old key in the meantime.
 const EmergencySecondaryTimeout = 10 * 60
 
-// HidesQueries says whether receivers may ask secondaries for a domain's keys. Nobody counts these queries. So an old
-// key counts as asked for, until the policy's ceiling.
+// HasUncountedQueries reports whether receivers may query secondaries for the keys of d. authd
+// cannot count those queries, so a retired key is assumed to be in use for the policy's maximum
+// time.
 func (st State) HasUncountedQueries(d *Domain) bool {
 	for s := range st.PlatformConfig().Secondaries() {
 		if s.MayBeQueried() && s.ServesKeys(d.Mode) {

@@ -22,7 +22,7 @@ func newPutSecondary(label, address string) platform.PutSecondary {
 	return platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Secret: fakeTSIGSecret(label, 1), ServesDelegated: false, SignsZones: false, Notify: nil}
 }
 
-// platformSet is what a platform zone answers for a name and type, as text.
+// platformRRsetText returns the values of an RRset in a platform zone, separated by spaces.
 func platformRRsetText(t *testing.T, st State, apex, owner string, typ zone.Type) string {
 	t.Helper()
 	p, ok := st.PlatformConfig().ZoneByApex(mustName(apex))
@@ -37,8 +37,8 @@ func platformRRsetText(t *testing.T, st State, apex, owner string, typ zone.Type
 	return ""
 }
 
-// A secondary runs, and registrars list it, whatever an old backup says. In a new cluster, the backup is all
-// that is known of it.
+// A restore keeps the current secondaries, because they are still running and registrars still list
+// them. A new cluster has none of its own, so it takes those of the backup.
 func TestRestoreKeepsSecondaries(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newPutSecondary("removed", "203.0.113.53"))

@@ -23,7 +23,7 @@ func TestPutAndResealSecret(t *testing.T) {
 	}
 	other := root
 	other.Secret.Sealed = sealed(1, 8)
-	f.mustReject(other, apply.KindConflict, "name") // a second leader must not replace what the first made
+	f.mustReject(other, apply.KindConflict, "name") // a later leader must not replace the first leader's secret
 	other.Replace = true
 	f.mustApply(other)
 	for name, c := range map[string]nodes.PutSecret{
@@ -57,14 +57,15 @@ func TestPutAndResealSecret(t *testing.T) {
 	}
 }
 
-// The key of Domain Connect has its public key in a platform zone, which the backup replaces.
+// The root secret survives a restore. The Domain Connect key comes from the backup, because its
+// public key is in a platform zone, which the backup replaces.
 func TestRestoreKeepsOnlyCurrentRootSecret(t *testing.T) {
 	f := newFixture(t)
 	put := func(name string, fill byte) {
 		f.mustApply(nodes.PutSecret{Secret: nodes.Secret{Name: name, Sealed: bytes.Repeat([]byte{fill}, keys.SealedOverhead+32)}, Replace: true})
 	}
 	put("domain-connect", 1)
-	early := f.st // before the leader made the root secret
+	early := f.st // before the leader created the root secret
 	put(nodes.RootSecretName, 2)
 	backup := f.st
 	put("domain-connect", 3)
@@ -88,7 +89,7 @@ func TestRestoreKeepsClusterCA(t *testing.T) {
 	}
 }
 
-// A backup that was made before knows nothing of a node that was declared off since, nor of one that is on again.
+// A backup does not reflect nodes that were marked down or up after it was made.
 func TestRestoreKeepsDownNodes(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(nodes.MarkDown{Node: "node-2", Down: true})

@@ -9,21 +9,22 @@ import (
 	"authd/zone"
 )
 
-// Which key signs, and for whom, depends on the customer's DNS. The leader does DNS checks, and
-// proposes what it found if that changes something. So a million quiet domains cost no log.
+// Which key signs, and for which names, depends on the customer's DNS. The leader checks it, and
+// proposes a result only if that changes something, so a million stable domains add nothing to the
+// log.
 
-// RecordStatus is what stands in the customer's DNS in place of a record that the customer has to
-// add. Values are kept in the log.
+// A RecordStatus is the result of looking up a record that the customer must add. The values are
+// stored in the log and must not change.
 type RecordStatus uint8
 
 const (
-	StatusUnknown RecordStatus = 0 // nobody has checked, or nobody could be asked
-	StatusFound   RecordStatus = 1 // who resolves the name gets what authd serves
+	StatusUnknown RecordStatus = 0 // not checked yet, or no server answered
+	StatusFound   RecordStatus = 1 // the name resolves to the data that authd serves
 	StatusMissing RecordStatus = 2 // the name or the type does not exist
-	StatusWrong   RecordStatus = 3 // something else is there
+	StatusWrong   RecordStatus = 3 // the record has another value
 )
 
-// String is the status's name in the API.
+// String returns the name of s in the API.
 func (s RecordStatus) String() string {
 	switch s {
 	case StatusFound:
@@ -36,45 +37,50 @@ func (s RecordStatus) String() string {
 	return "unknown"
 }
 
-// Mistake says whether a customer who sets up a domain did something wrong. Values are kept in the log.
+// A Misconfiguration indicates whether a DNS check found that the customer added a record
+// incorrectly. The values are stored in the log and must not change.
 type Misconfiguration uint8
 
 const (
-	MisconfigurationUnknown Misconfiguration = 0 // a DNS check does not say
-	MisconfigurationNone    Misconfiguration = 1 // what is missing was not added yet
-	MisconfigurationFound   Misconfiguration = 2 // such as a record at a wrong name
+	MisconfigurationUnknown Misconfiguration = 0 // the check did not determine it
+	MisconfigurationNone    Misconfiguration = 1 // any missing records simply have not been added yet
+	MisconfigurationFound   Misconfiguration = 2 // for example, a record is at the wrong name
 )
 
-// SeenRecord is one record in the customer's DNS, as the last DNS check that changed something found it.
+// An ObservedRecord is the result of checking one record in the customer's DNS.
 type ObservedRecord struct {
 	_      struct{} `cbor:",toarray"`
 	Status RecordStatus
-	// Proves: the record leads here through a name that only this domain has, or has a key whose private key only its tenant
-	// has. So the customer let the tenant in.
+	// ProvesOwnership is set if the record points to a name that only this domain has, or holds a
+	// key whose private key only its tenant has. That shows that the customer authorized the
+	// tenant.
 	ProvesOwnership bool
-	// Partly: the record was found, and some of the customer's name servers no longer show it. A key
-	// that signs goes on, but signing does not move there. Of a delegation: some of its NS records are missing.
+	// Partial is set if the record was found, but some of the customer's name servers lack it, or
+	// if some NS records of a delegation are missing. An active key keeps signing, but no key is
+	// activated there.
 	Partial bool
-	// Key is the ID of the key whose public key the customer pasted; 0: an alias leads here. Sum
-	// tells the pasted text from others, also when the ring has forgotten it.
+	// TXTKeyID is the ID of the key that the customer published as a TXT record, or 0 for a CNAME.
+	// TXTKeyChecksum identifies the pasted text even after the key has left the ring.
 	TXTKeyID, TXTKeyChecksum uint32
-	// Caches is for how many seconds caches keep what stands there. Of an alias that leads here it
-	// does not matter: 0.
+	// CacheTTL is how long caches may keep the current answer, in seconds. It is 0 for a CNAME that
+	// points to authd, for which it does not matter.
 	CacheTTL uint32
-	// Since is when a DNS check first found the record so; a record that is missing and then wrong was
-	// never found in between, so its Since stays. 0: no check has, see Unseen. ClearAt is when the last cache
-	// forgets what stood there before. Both are seconds since 1970, and Apply sets them.
+	// Since is when a DNS check first saw this result, or 0 if the record is only assumed to exist.
+	// A change between missing and wrong does not reset it. CacheExpiry is when caches will have
+	// dropped the previous answer. Both are in Unix seconds and are set by Apply.
 	Since, CacheExpiry int64
 }
 
-// then is a record after a DNS check that found it as is.
+// updatedBy returns the observation that results when a DNS check at the given time reports next
+// for the record s.
 func (s ObservedRecord) updatedBy(next ObservedRecord, at int64) ObservedRecord {
 	if next.Status == StatusUnknown {
 		return s
 	}
 	next.CacheTTL, next.Since, next.CacheExpiry = min(next.CacheTTL, maxCacheTTL), s.Since, s.CacheExpiry
 	switch {
-	case next.Partial: // what the other servers say instead, the DNS check does not tell
+	case next.Partial:
+		// The check does not report the TTL of the other servers' answers.
 		next.CacheTTL = max(next.CacheTTL, assumedCacheTTL)
 	case next.Status == StatusFound && next.TXTKeyChecksum == 0 && next.TXTKeyID == 0:
 		next.CacheTTL = 0
@@ -95,27 +101,30 @@ func (s ObservedRecord) updatedBy(next ObservedRecord, at int64) ObservedRecord 
 	return next
 }
 
-// bad says whether the record is known not to work.
+// isMissingOrWrong reports whether the record is known not to work.
 func (s ObservedRecord) isMissingOrWrong() bool {
 	return s.Status == StatusMissing || s.Status == StatusWrong
 }
 
 const (
-	// lostAfter is how long, in seconds, all records that can prove a domain must have been gone
-	// until it is lost. Customers move to another DNS provider at weekends.
+	// lostTimeout is how long all records that can verify a domain must be missing before it is
+	// lost, in seconds. It spans a weekend, when customers tend to change DNS providers.
 	lostTimeout = 72 * 3600
-	// silentFor is how long, in seconds, nobody can be asked about a domain until it is degraded.
+	// unreachableTimeout is how long a domain's name servers must be unreachable before it is
+	// degraded, in seconds.
 	unreachableTimeout = 24 * 3600
-	// maxCaches bounds how long, in seconds, an answer may wait in a cache: a week, as BIND has it.
+	// maxCacheTTL is the longest that resolvers are assumed to cache an answer, in seconds. It
+	// matches BIND's default of a week.
 	maxCacheTTL = 7 * 24 * 3600
-	// unknownCaches is for how many seconds caches may keep what stood there before the first DNS check:
-	// most likely nothing, for as long as most zones say.
+	// assumedCacheTTL is the TTL assumed for an answer that no DNS check saw, in seconds. That was
+	// most likely a negative answer, and this is a typical negative TTL.
 	assumedCacheTTL = 3600
-	// maxDenied bounds Domain.Denied, in seconds: by default, no resolver keeps for longer that there is no such name.
+	// maxAggressiveNSECTTL limits Domain.AggressiveNSECTTL, in seconds. By default, no resolver
+	// caches a negative answer for longer.
 	maxAggressiveNSECTTL = 3 * 3600
 )
 
-// Slots is how many slots each algorithm has, in mode cname: 2 or 3.
+// SlotCount returns the number of key slots for each algorithm in CNAME mode, which is 2 or 3.
 func (d *Domain) SlotCount() int {
 	if len(d.Algorithms) == 0 || len(d.Targets.Keys) == 0 {
 		return platform.DefaultSlotCount
@@ -123,7 +132,7 @@ func (d *Domain) SlotCount() int {
 	return len(d.Targets.Keys) / len(d.Algorithms)
 }
 
-// SeenCount is how many records Seen has, once somebody has checked.
+// ObservedCount returns the number of records that a DNS check of d must report.
 func (d *Domain) ObservedCount() int {
 	if d.NeedsWildcard() {
 		return d.minObservedCount() + 1
@@ -131,38 +140,41 @@ func (d *Domain) ObservedCount() int {
 	return d.minObservedCount()
 }
 
-// minSeenCount returns the number of records in Seen without the wildcard, which is last. After a
-// change of the pool, Seen may lack the wildcard's entry or keep one that is no longer used.
+// minObservedCount returns the number of records in Observed without the wildcard, which is last.
+// After a change of the pool, Observed may lack the wildcard's entry or keep one that is no longer
+// used.
 func (d *Domain) minObservedCount() int {
 	if d.Mode == zone.ModeCNAME {
-		return len(d.Targets.Keys) + 2 // the bounce and the click host
+		return len(d.Targets.Keys) + 2 // plus the bounce host and the tracking host
 	}
 	return 1
 }
 
-// proofs are the records that can prove the domain: the delegation, or those of keys.
+// proofRecords returns the observations that can verify d: those of the delegation or of the key
+// records.
 func (d *Domain) proofRecords() []ObservedRecord {
 	return d.Observed[:min(len(d.Observed), max(1, len(d.Targets.Keys)))]
 }
 
-// Unseen says whether the domain is verified only because somebody imported it with its key. No DNS check has found its records yet.
+// IsVerifiedByImportOnly reports whether d is verified only because it was imported as already in
+// use, and no DNS check has found its records yet.
 func (d *Domain) IsVerifiedByImportOnly() bool {
 	return slices.ContainsFunc(d.proofRecords(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.Since == 0 })
 }
 
-// shown says whether the customer's DNS shows that the domain's tenant may use the name.
+// hasOwnershipProof reports whether the customer's DNS shows that the tenant of d may use the name.
 func (d *Domain) hasOwnershipProof() bool {
 	return slices.ContainsFunc(d.proofRecords(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.ProvesOwnership })
 }
 
-// FoundForeign says whether the customer's DNS has keys for the domain, and none of them shows that its tenant may use the name: the
-// private keys are elsewhere, or the keys have ended.
+// HasOnlyForeignKeys reports whether key records of d were found, but none proves ownership,
+// because their private keys are external or the keys have been revoked.
 func (d *Domain) HasOnlyForeignKeys() bool {
 	return !d.hasOwnershipProof() && slices.ContainsFunc(d.proofRecords(), func(s ObservedRecord) bool { return s.Status == StatusFound })
 }
 
-// VisibleAt is from when on all receivers see the records that prove the domain, in seconds since 1970; 0: since they are
-// there. Until then, no key signs, and the domain is not ready.
+// VisibleAt returns when all receivers will see a record that verifies d, in Unix seconds, or 0 if
+// there is no delay. Until then no key signs, and d is not ready.
 func (d *Domain) VisibleAt() (at int64) {
 	for _, s := range d.proofRecords() {
 		if visible := d.recordVisibleAt(s); s.Status == StatusFound && s.ProvesOwnership && (at == 0 || visible < at) {
@@ -172,7 +184,8 @@ func (d *Domain) VisibleAt() (at int64) {
 	return at
 }
 
-// visibleAt is when the last cache forgets that there was no such name; 0: no cache says that without having asked.
+// recordVisibleAt returns when resolvers can no longer deny the record s from cached NSEC records,
+// or 0 if that does not apply.
 func (d *Domain) recordVisibleAt(s ObservedRecord) int64 {
 	if d.AggressiveNSECTTL == 0 || s.Status != StatusFound {
 		return 0
@@ -180,7 +193,8 @@ func (d *Domain) recordVisibleAt(s ObservedRecord) int64 {
 	return s.Since + int64(d.AggressiveNSECTTL) + keys.ClockMargin
 }
 
-// badSince is since when none of the records that can prove the domain is found; 0: one is.
+// proofsMissingSince returns the time since which all records that can verify d have been missing
+// or wrong, or 0 if they are not.
 func (d *Domain) proofsMissingSince() (since int64) {
 	for _, s := range d.proofRecords() {
 		if !s.isMissingOrWrong() {
@@ -191,7 +205,8 @@ func (d *Domain) proofsMissingSince() (since int64) {
 	return since
 }
 
-// seenByKeys is what the keys in the domain's ring go by.
+// observedForRing converts the observations of d to the form that package keys uses to decide which
+// key may sign.
 func (d *Domain) observedForRing(ring keys.Ring) keys.Observed {
 	observed := keys.Observed{Checked: true}
 	for _, s := range d.Observed {
@@ -220,7 +235,8 @@ func (d *Domain) observedForRing(ring keys.Ring) keys.Observed {
 		if k, ok := ring.ActiveKey(d.Algorithms[i/slots]); d.Observed[i].Partial && (!ok || k.Selector != d.slotLabelAt(i)) {
 			r.Found = false
 		}
-		// A pasted key stands in the customer's DNS, and leads nowhere.
+		// A pasted key is in the customer's own zone, so an unresolvable platform zone does not
+		// affect it.
 		if r.TXTKeyID == 0 && slices.ContainsFunc(d.unresolvableZones, func(p *platform.Zone) bool { return p.Number == d.Targets.Keys[i].Platform }) {
 			r = keys.ObservedRecord{PlatformZoneDown: r.Found}
 		}
@@ -229,7 +245,7 @@ func (d *Domain) observedForRing(ring keys.Ring) keys.Observed {
 	return observed
 }
 
-// allFound is Seen of a domain whose records all count as found.
+// assumeAllFound returns observations in which all records of d were found at the given time.
 func (d *Domain) assumeAllFound(at int64) []ObservedRecord {
 	observed := make([]ObservedRecord, d.ObservedCount())
 	for i := range observed {
@@ -238,7 +254,8 @@ func (d *Domain) assumeAllFound(at int64) []ObservedRecord {
 	return observed
 }
 
-// noteDNSCheck takes in what a DNS check found, and what follows for the domain.
+// recordDNSCheck stores the result of a DNS check, and updates the domain's state and keys
+// accordingly.
 func (w domainRules) recordDNSCheck(c RecordDNSCheck) Result {
 	old, r := w.requireDomain(c.ID)
 	if r != nil {
@@ -264,7 +281,7 @@ func (w domainRules) recordDNSCheck(c RecordDNSCheck) Result {
 	return result
 }
 
-// DNSCheckChanges says whether a DNS check that is committed at a time would change something.
+// IsChangedByCheck reports whether applying c at the given time would change d.
 func (d *Domain) IsChangedByCheck(c RecordDNSCheck, at int64) bool {
 	if len(c.Records) != d.ObservedCount() {
 		return false
@@ -273,7 +290,7 @@ func (d *Domain) IsChangedByCheck(c RecordDNSCheck, at int64) bool {
 	return changed
 }
 
-// StateAfter is the domain's state after a DNS check that is committed at a time.
+// StateAfterCheck returns the state that d would have after c is applied at the given time.
 func (d *Domain) StateAfterCheck(c RecordDNSCheck, at int64) DomainState {
 	if len(c.Records) != d.ObservedCount() {
 		return d.State
@@ -282,13 +299,14 @@ func (d *Domain) StateAfterCheck(c RecordDNSCheck, at int64) DomainState {
 	return next.State
 }
 
-// checked is the domain after a DNS check.
+// afterCheck returns a copy of d with the result c applied, and reports whether it differs from d.
 func (d *Domain) afterCheck(c RecordDNSCheck, at int64) (*Domain, bool) {
 	next, observed := *d, make([]ObservedRecord, len(c.Records))
 	copy(observed, d.Observed)
 	for i, result := range c.Records {
 		merged := observed[i].updatedBy(result, at)
-		if observed[i].Since == 0 && observed[i].Status == StatusFound && result.Status == StatusFound { // it was there when the domain was imported
+		if observed[i].Since == 0 && observed[i].Status == StatusFound && result.Status == StatusFound {
+			// The record already existed when the domain was imported.
 			merged.Since = d.CreatedAt - 1
 		}
 		if merged != observed[i] {
@@ -321,10 +339,10 @@ func (d *Domain) afterCheck(c RecordDNSCheck, at int64) (*Domain, bool) {
 		!slices.Equal(next.Observed, d.Observed)
 }
 
-// Unresolvable says whether the domain is degraded and nobody can be asked about it.
+// IsUnresolvable reports whether d is degraded and its name servers are unreachable.
 func (d *Domain) IsUnresolvable() bool { return d.State == DomainDegraded && d.UnreachableSince != 0 }
 
-// settle gives the domain the state that follows from what was seen.
+// updateState derives d.State from the observations at the given time.
 func (d *Domain) updateState(pointsToOtherTenant bool, at int64) {
 	unreachable := d.UnreachableSince != 0 && d.UnreachableSince+unreachableTimeout <= at
 	switch {
@@ -339,8 +357,8 @@ func (d *Domain) updateState(pointsToOtherTenant bool, at int64) {
 	}
 }
 
-// keepChecked stores a domain after a DNS check. A delegated one that is verified now may take its zone
-// from another tenant's.
+// storeChecked stores d after a DNS check and emits the resulting events. A newly verified
+// delegated domain may displace other tenants' domains.
 func (w domainRules) storeChecked(old, d *Domain) *apply.Rejection {
 	var displaced []*Domain
 	if d.State == DomainVerified && !old.ownsZone() {
@@ -362,8 +380,9 @@ func (w domainRules) storeChecked(old, d *Domain) *apply.Rejection {
 		displaced = w.takeOverZone(d)
 	}
 	if d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 && old.State == DomainPending {
-		// A cache that denies the delegation finds neither this key nor the next one. So the next one need not wait for it.
-		// With CNAMEs, each key has a record of its own: a cache may deny one and have the other.
+		// A cache that denies the delegation finds neither the active key nor the next one, so the
+		// next one need not wait for it. In CNAME mode each key has its own record, and a cache may
+		// deny one but have the other.
 		d.Observed = []ObservedRecord{d.Observed[0]}
 		d.Observed[0].CacheExpiry = 0
 	}
@@ -405,8 +424,9 @@ func (w domainRules) storeChecked(old, d *Domain) *apply.Rejection {
 	return nil
 }
 
-// renewShared replaces an imported key that other domains have too as soon as the customer's DNS lets another one sign: whoever steals
-// it can sign for all of them.
+// renewSharedKeys schedules the replacement of imported keys that other domains have too, once the
+// customer's DNS allows another key to sign. An attacker who steals a shared key could sign for all
+// those domains.
 func (w domainRules) renewSharedKeys(ring keys.Ring) keys.Ring {
 	for _, k := range ring.SigningKeys() {
 		if !k.Imported || ring.NeedsCustomerRecord(k.Algorithm) || w.publicKeys.firstSharer(hashPublicKey(k.Payload)) == "" {
@@ -419,23 +439,27 @@ func (w domainRules) renewSharedKeys(ring keys.Ring) keys.Ring {
 	return ring
 }
 
-// visibleFirst has the key of a delegated domain wait until all receivers see the delegation. With CNAMEs, no key signs yet.
+// awaitDelegationVisible makes the active key of a delegated domain wait until all receivers can
+// see the delegation. In CNAME mode, no key is active at this point.
 func (w domainRules) awaitDelegationVisible(d *Domain, ring keys.Ring) keys.Ring {
 	if d.Mode != zone.ModeDelegated || d.VisibleAt() <= w.time || !hasActiveKey(ring) {
 		return ring
 	}
-	if len(ring.PendingSwitch) > 0 { // the key was to be replaced, perhaps because it was stolen: the next one signs first
+	if len(ring.PendingSwitch) > 0 {
+		// The active key is due to be replaced, and may be compromised, so let its successor sign
+		// first.
 		return ring.RequireReconfirmation(0, w.time)
 	}
 	return ring.RequireReconfirmation(d.CreatedAt, w.time)
 }
 
-// checkEvent is the type of the event that tells of a DNS check.
+// dnsCheckEventType returns the type of the event for a DNS check that changed old to d.
 func dnsCheckEventType(old, d *Domain, oldRing, ring keys.Ring) string {
 	switch {
 	case !old.isReady(oldRing) && d.isReady(ring):
 		return "domain.verified"
-	case old.State == d.State, d.State == DomainVerified: // "domain.verified" follows with the first key that can sign
+	case old.State == d.State, d.State == DomainVerified:
+		// "domain.verified" is emitted later, when the first key becomes active.
 		return "domain.dns_changed"
 	case d.State == DomainDegraded:
 		return "domain.degraded"
@@ -443,20 +467,22 @@ func dnsCheckEventType(old, d *Domain, oldRing, ring keys.Ring) string {
 	return "domain.lost"
 }
 
-// ready says whether mail from a domain with these keys can be signed and verified. Programs wait for that moment, however it comes.
-// So whatever changes a domain's state or its keys tells "domain.verified" then: with checkEvent, or with tellReady.
+// isReady reports whether mail from d can be signed with ring and verified by receivers. Clients
+// wait for that moment, so any code that changes a domain's state or keys must then emit
+// "domain.verified", through dnsCheckEventType or emitIfReady.
 func (d *Domain) isReady(ring keys.Ring) bool {
 	return d != nil && d.State == DomainVerified && hasActiveKey(ring)
 }
 
-// tellReady tells that a domain is ready, if it was not with its old state and keys. old is nil for a tenant that did not have it.
+// emitIfReady emits "domain.verified" if d is ready with ring and old was not with oldRing. If the
+// domain is new to its tenant, old is nil.
 func (w *writer) emitIfReady(old, d *Domain, oldRing, ring keys.Ring) {
 	if !old.isReady(oldRing) && d.isReady(ring) {
 		w.emitDomainEvent("domain.verified", d)
 	}
 }
 
-// signs says whether a key of a ring signs.
+// hasActiveKey reports whether any key in ring is active.
 func hasActiveKey(ring keys.Ring) bool {
 	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool { return k.Stage == keys.Active })
 }

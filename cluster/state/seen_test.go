@@ -16,7 +16,8 @@ import (
 
 const hour = 3600
 
-// aliased is a world with a domain in mode cname of acme, which nobody has checked yet.
+// newFixtureWithPendingCNAMEDomain returns a verifying fixture and the ID of acme's domain
+// customer.test, which is in CNAME mode and has had no DNS check.
 func newFixtureWithPendingCNAMEDomain(t testing.TB) (*fixture, ID) {
 	f := newVerifyingFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
@@ -45,7 +46,8 @@ func TestOneKeyRecordVerifiesDomain(t *testing.T) {
 	f.checkInvariants()
 }
 
-// A record may work and show nothing of the tenant: anybody can name another's address or key.
+// A working record need not prove ownership, because any tenant can refer to another's address or
+// public key.
 func TestRecordsWithoutOwnershipProofDoNotVerify(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	dnsCheck := f.newDNSCheck(id)
@@ -54,7 +56,7 @@ func TestRecordsWithoutOwnershipProofDoNotVerify(t *testing.T) {
 	}
 	f.mustApply(dnsCheck)
 	f.mustHaveState(id, DomainPending)
-	// A domain that was verified is not lost while its records work.
+	// A verified domain is not lost while its records work.
 	f.verifyDomain(id)
 	f.mustApply(dnsCheck)
 	f.mustHaveState(id, DomainDegraded)
@@ -74,7 +76,7 @@ func TestDomainLostAfterThreeDaysWithoutRecords(t *testing.T) {
 		f.mustApply(f.newDNSCheck(id, StatusMissing))
 		f.mustHaveState(id, DomainDegraded)
 		f.advanceClock(2 * day)
-		f.mustApply(f.newDNSCheck(id, StatusWrong)) // they were never found in between
+		f.mustApply(f.newDNSCheck(id, StatusWrong)) // the records were not found in between
 		f.now = missingSince + lostTimeout - 1
 		if f.domain(id).IsChangedByCheck(f.newDNSCheck(id, StatusWrong), f.now) {
 			t.Fatal("a DNS check changes something a second before three days have passed")
@@ -142,7 +144,7 @@ func TestUnresolvableDomainDegradesButKeepsSigning(t *testing.T) {
 	f.mustApply(dnsCheck)
 	f.mustHaveState(id, DomainVerified)
 	f.advanceClock(day - hour - 1)
-	dnsCheck.UnreachableSince = f.now // another leader, which heard nobody since then
+	dnsCheck.UnreachableSince = f.now // a new leader knows only of the latest timeouts
 	if f.domain(id).IsChangedByCheck(dnsCheck, f.now) {
 		t.Error("it is degraded before a day has passed")
 	}
@@ -157,7 +159,7 @@ func TestUnresolvableDomainDegradesButKeepsSigning(t *testing.T) {
 	f.mustHaveState(id, DomainDegraded)
 	f.mustApply(f.newDNSCheck(id, StatusUnknown))
 	f.mustHaveState(id, DomainDegraded)
-	f.mustApply(f.newDNSCheck(id, StatusUnknown, StatusFound)) // somebody answers, and says nothing new
+	f.mustApply(f.newDNSCheck(id, StatusUnknown, StatusFound)) // a server responds, with unchanged records
 	f.mustHaveState(id, DomainVerified)
 }
 
@@ -197,7 +199,7 @@ func TestLostDomainDoesNotBlockSubzones(t *testing.T) {
 	f.verifyDomain(x)
 	f.verifyDomain(y)
 	f.checkInvariants()
-	f.verifyDomain(old) // its delegation is back, so those below it are not
+	f.verifyDomain(old) // its delegation is back, which hides those below it
 	f.mustHaveState(x, DomainLost)
 	f.mustHaveState(y, DomainLost)
 }
@@ -207,7 +209,7 @@ func TestDeleteAndRestoreDomainInEachState(t *testing.T) {
 		for _, c := range []struct {
 			name          string
 			before        func(*fixture, ID)
-			whileDeleting func(*fixture, ID) // while it leaves
+			whileDeleting func(*fixture, ID)
 			want          DomainState
 		}{
 			{"pending", func(f *fixture, id ID) {}, nil, DomainPending},
@@ -246,7 +248,7 @@ func TestDeleteAndRestoreDomainInEachState(t *testing.T) {
 	}
 }
 
-// What stood at a name before lives on in caches, for as long as it said.
+// A name's previous answer stays in caches for its own TTL.
 func TestCacheExpiryCoversPreviousAnswers(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	dnsCheck := func(ttl uint32, s RecordStatus, key uint32) ObservedRecord {
@@ -277,12 +279,12 @@ func TestCacheExpiryCoversPreviousAnswers(t *testing.T) {
 	f.advanceClock(10 * day)
 	dnsCheck(300, StatusMissing, 0)
 	f.advanceClock(hour)
-	dnsCheck(5*hour, StatusMissing, 0) // the zone says another time now
+	dnsCheck(5*hour, StatusMissing, 0) // the zone's negative TTL has changed
 	f.advanceClock(hour)
 	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+5*hour+keys.ClockMargin {
 		t.Errorf("clear %d s after it was found", s.CacheExpiry-f.now)
 	}
-	// A pasted key is replaced by an alias.
+	// A CNAME replaces a pasted key.
 	f.advanceClock(10 * day)
 	dnsCheck(7*hour, StatusFound, 2)
 	f.advanceClock(day)
@@ -299,7 +301,8 @@ func TestCacheExpiryCoversPreviousAnswers(t *testing.T) {
 	}
 }
 
-// The leader proposes a DNS check only if it changes something, and finds that out beforehand.
+// The leader proposes a DNS check only if IsChangedByCheck predicts a change, so the prediction
+// must be exact.
 func TestIsChangedByCheckAgreesWithApply(t *testing.T) {
 	changed, unchanged := 0, 0
 	rapid.Check(t, func(t *rapid.T) {
@@ -346,7 +349,8 @@ func TestIsChangedByCheckAgreesWithApply(t *testing.T) {
 	}
 }
 
-// Half of the receivers would not find a key that begins to sign where one of two name servers is outdated.
+// If one of a customer's two name servers is outdated, half of the receivers would not find a newly
+// activated key.
 func TestPartialRecordBlocksKeySwitch(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.verifyDomain(id)
@@ -391,7 +395,7 @@ func TestObservationsSurviveSnapshot(t *testing.T) {
 	}
 }
 
-// A million customers who added their records at once cost few bytes each.
+// Most customers add all records at once. With a million domains, that case must take few bytes.
 func TestIdenticalObservationsEncodeCompactly(t *testing.T) {
 	d := &Domain{Mode: zone.ModeCNAME}
 	baseSize := len(d.appendTo(nil))
@@ -403,8 +407,9 @@ func TestIdenticalObservationsEncodeCompactly(t *testing.T) {
 	}
 }
 
-// A former agency lets its domain leave, and restores it when the customer's records are another's. What DNS checks saw
-// before may no longer be so, and must not have the agency's key sign the customer's mail.
+// A former agency deletes its domain, and restores it after the customer has moved to another
+// tenant. The old observations may be outdated, and must not let the agency's key sign the
+// customer's mail.
 func TestRestoredDomainNeedsNewDNSCheck(t *testing.T) {
 	f, agency := newFixtureWithPendingCNAMEDomain(t)
 	f.verifyDomain(agency)
@@ -424,7 +429,8 @@ func TestRestoredDomainNeedsNewDNSCheck(t *testing.T) {
 	f.checkInvariants()
 }
 
-// If one of the two platform zones does not resolve, each domain signs by the other.
+// If the active key's record is no longer found, the domain switches immediately to a key whose
+// record is.
 func TestKeySwitchesWhenActiveRecordDisappears(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.verifyDomain(id)
@@ -443,7 +449,7 @@ func TestKeySwitchesWhenActiveRecordDisappears(t *testing.T) {
 	f.checkInvariants()
 }
 
-// Where the customer added one record alone, the key that signs stays, and the rotation waits.
+// If the customer has added only one record, the active key stays and the rotation waits.
 func TestKeyNeverSwitchesToMissingRecord(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.mustApply(f.newDNSCheck(id, StatusFound, StatusMissing))
@@ -464,7 +470,7 @@ func TestKeyNeverSwitchesToMissingRecord(t *testing.T) {
 	}
 }
 
-// One entry in the log moves all domains' signing to the platform zone that resolvers find.
+// One RecordZoneStatus command moves all domains to keys in the platform zone that still resolves.
 func TestKeySwitchesAwayFromUnresolvableZone(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.verifyDomain(id)
@@ -484,7 +490,7 @@ func TestKeySwitchesAwayFromUnresolvableZone(t *testing.T) {
 	f.checkInvariants()
 }
 
-// Another version may know more. What this one cannot store must not reach its memory, which would not decode.
+// A newer release may define more statuses. Storing one would make the domain undecodable.
 func TestDNSCheckRejectsInvalidStatus(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	for _, status := range []RecordStatus{16, StatusWrong + 1, 255} {

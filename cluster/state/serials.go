@@ -9,25 +9,28 @@ import (
 	"authd/zone"
 )
 
-// The serial of a platform zone rises once for each log entry that changes an answer in it, and this file alone
-// decides that. A secondary asks for a zone only if its serial rose, and a rise for nothing costs all of them a query.
-// So does the serial of the catalog, for the delegated zones that there are. Serials of these zones themselves are
-// another matter: see touched.
+// The serial of a platform zone increases once for each log entry that changes any of its records,
+// and only this file decides that. A secondary transfers a zone only if its serial increased, and a
+// needless increase costs every secondary a transfer request. The catalog's serial follows the set
+// of delegated zones in the same way. For the serials of the delegated zones themselves, see
+// bumpSerial.
 
-// serialMargin is how far a serial jumps where nobody knows which ones were shown: after a restore or a recovery. In
-// seconds it is twelve days.
+// serialJumpMargin is added to serials after a restore or recovery, when it is unknown which ones
+// have been served. Serials track Unix time, so it corresponds to twelve days.
 const serialJumpMargin = 1 << 20
 
-// before is what one log entry found, of what it changed.
+// An entryBaseline holds the previous versions of the objects that the current log entry has
+// changed, to decide which serials to raise.
 type entryBaseline struct {
-	at         int64 // of the last command that was not refused
+	at         int64 // time of the last successful command
 	answers    map[ID]zone.Answers
 	zones      map[uint32]*zone.Platform
 	pools      map[uint32]*platform.Pool
-	minSerials map[uint32]uint32 // serials that those of platform zones are to pass, by RaiseSerial
+	minSerials map[uint32]uint32 // by zone number, the serials that RaiseSerial must exceed
 }
 
-// keepFirst notes what was there when the log entry began. Where no log entry is applied, the map is nil.
+// setIfAbsent stores old under key unless m already has that key. It does nothing if m is nil,
+// which is the case outside a log entry.
 func setIfAbsent[K comparable, V any](m map[K]V, key K, old V) {
 	if m == nil {
 		return
@@ -47,7 +50,8 @@ func (w *writer) beginEntry() {
 	clear(w.baseline.minSerials)
 }
 
-// raiseSerials ends a log entry: it raises the serials of the platform zones that have other records now.
+// raiseSerials completes a log entry by raising the serials of the platform zones and the catalog
+// whose records changed.
 func (w *writer) raiseSerials() {
 	changed := make(map[uint32]bool)
 	for number, old := range w.baseline.zones {
@@ -57,13 +61,14 @@ func (w *writer) raiseSerials() {
 	}
 	for number, old := range w.baseline.pools {
 		if cur, ok := w.platformConfig.Pool(old.ID); ok && cur.Number == number && !cur.SameTargetRecords(old) {
-			// In which zones the pool's domains have names is not counted.
+			// It is not tracked which zones hold the names of the pool's domains.
 			for p := range w.platformConfig.AllZones() {
 				changed[p.Number] = changed[p.Number] || p.DomainCount() > 0
 			}
 		}
 	}
-	members := make(map[zone.Name]int) // delegated zones that came (1) or went (-1): one may only have changed hands
+	// Count additions and removals, which cancel out if a zone only moved to another domain.
+	members := make(map[zone.Name]int)
 	for id, old := range w.baseline.answers {
 		r, _ := w.domains.Get(id.key())
 		if oldApex, newApex := old.Zone(), r.answers.Zone(); oldApex != newApex {
@@ -84,7 +89,8 @@ func (w *writer) raiseSerials() {
 			serial = nextSerial(serial, w.baseline.at)
 		}
 		if floor, ok := w.baseline.minSerials[p.Number]; ok {
-			// 2^31 - 1 is the most that a serial may rise at once (RFC 1982 section 3.1): another command goes on.
+			// A serial may increase by at most 2^31-1 at once (RFC 1982, section 3.1). A further
+			// command covers the rest.
 			serial = laterSerial(serial, p.Serial+min(floor-p.Serial+1, 1<<31-1))
 		}
 		return serial
@@ -97,11 +103,11 @@ func (w *writer) setSerials(next func(*platform.Zone) uint32) {
 	}
 }
 
-// nextSerial is the one after another: the time, or one more if that is later. So a new cluster with the same zones
-// needs no memory of the old one's serials.
+// nextSerial returns the serial that follows last: the time at, or last+1 if that is later. A new
+// cluster with the same zones thus needs no record of the old one's serials.
 func nextSerial(last uint32, at int64) uint32 { return laterSerial(last+1, uint32(at)) }
 
-// laterSerial is the later of two serials (RFC 1982 section 3.2).
+// laterSerial returns the later of a and b in serial number arithmetic (RFC 1982, section 3.2).
 func laterSerial(a, b uint32) uint32 {
 	if int32(b-a) > 0 {
 		return b
@@ -109,8 +115,8 @@ func laterSerial(a, b uint32) uint32 {
 	return a
 }
 
-// jumpSerials raises the serials of all zones past those that anybody may have seen. was are the zones that
-// these take the place of.
+// jumpSerials raises the serials of all zones past any that may have been served. The state in w is
+// about to replace live.
 func (w *writer) jumpSerials(live *tables, at int64) {
 	w.setSerials(func(p *platform.Zone) uint32 {
 		serial := laterSerial(p.Serial, uint32(at))
@@ -121,7 +127,7 @@ func (w *writer) jumpSerials(live *tables, at int64) {
 	})
 	serial, liveSerial := w.platformConfig.CatalogSerial(), live.platformConfig.CatalogSerial()
 	if serial == 0 && liveSerial == 0 {
-		return // nobody copies delegated zones
+		return // no secondary transfers delegated zones
 	}
 	w.platformConfig.SetCatalogSerial(laterSerial(laterSerial(serial, liveSerial), uint32(at)) + serialJumpMargin)
 	for _, p := range slices.Collect(w.platformConfig.Pools()) {
@@ -129,7 +135,7 @@ func (w *writer) jumpSerials(live *tables, at int64) {
 	}
 }
 
-// raiseSerial has the serial of a platform zone, or of the catalog, pass another one.
+// raiseSerial raises the serial of a platform zone or the catalog above c.ReportedSerial.
 func (w clusterRules) raiseSerial(c RaiseSerial) Result {
 	if catalog := w.platformConfig.CatalogSerial(); c.Apex == zone.CatalogName && catalog != 0 {
 		if int32(c.ReportedSerial-catalog) < 0 {

@@ -6,39 +6,40 @@ import (
 	"authd/zone"
 )
 
-// Settings are what all nodes must agree on and no other object holds.
+// Settings holds the cluster-wide configuration on which all nodes must agree.
 type Settings struct {
-	// VerificationOff counts all records that customers have to add as found. Only
-	// authd dev chooses it.
+	// VerificationDisabled treats all customers' records as found. Only authd dev sets it.
 	VerificationDisabled bool `cbor:"1,keyasint,omitempty" json:"verification_off"`
-	// ClusterID tells clusters apart, forever.
+	// ClusterID identifies the cluster. It never changes once it is set.
 	ClusterID string `cbor:"2,keyasint" json:"cluster_id"`
-	// Brand is the platform's word. The names that customers add begin with it, so that they
-	// are not another sender's. Empty: the first label of the first platform zone.
+	// Brand is the prefix of the record names that customers add, which keeps them distinct from
+	// other senders' records. It defaults to the first label of the first platform zone.
 	Brand string `cbor:"3,keyasint,omitempty" json:"brand"`
-	// RewriteBelow is a domain of the platform's own. Tenants send as names below it while their customers'
-	// domains cannot sign. Empty: there is none.
+	// FallbackParent, if not empty, is the platform's domain under which each tenant gets a
+	// [FallbackDomain].
 	FallbackParent zone.Name `cbor:"5,keyasint,omitempty" json:"rewrite_below,omitempty"`
-	// RewriteTenant had that domain when it was chosen. If another tenant proves the domain later, because its
-	// registration ended, nobody sends as names below it any more. The machine sets it.
+	// FallbackTenant is the tenant that owned FallbackParent when it was chosen. If the
+	// registration lapses and another tenant verifies the domain, fallback sending stops. Apply
+	// sets this field.
 	FallbackTenant string `cbor:"6,keyasint,omitempty" json:"-"`
 
-	// These shape the answers of platform zones. The machine has them in zones alone.
+	// The embedded settings affect the platform zones, and are stored in [platform.Config].
 	platform.Settings
 
-	// DemoTenant is a tenant whose domains' records are looked for although VerificationOff, or EveryTenant; empty: there is none.
+	// DemoTenant names a tenant whose domains are verified despite VerificationDisabled. It may be
+	// empty or AllTenants.
 	DemoTenant string `cbor:"9,keyasint,omitempty" json:"demo_tenant,omitempty"`
 }
 
-// EveryTenant is the DemoTenant of a cluster whose customers all have their DNS at authd dev.
+// AllTenants is the DemoTenant of a cluster in which authd dev simulates the DNS of all customers.
 const AllTenants = "*"
 
-// Verifies says whether a domain has to be proven by its customer's DNS.
+// RequiresVerification reports whether d must be verified by a check of the customer's DNS.
 func (s Settings) RequiresVerification(d *Domain) bool {
 	return !s.VerificationDisabled || s.DemoTenant == AllTenants || s.DemoTenant != "" && d.Tenant == s.DemoTenant
 }
 
-// Settings are the cluster's settings.
+// Settings returns the cluster's settings.
 func (st State) Settings() Settings { return st.tables().settings() }
 
 func (t *tables) settings() Settings {
@@ -47,17 +48,18 @@ func (t *tables) settings() Settings {
 	return s
 }
 
-// Founded says whether the cluster has its first state. Before that, a node knows no token and no domain, because it waits for the
-// other nodes. A cluster that was founded can be without any token: root on a node needs none.
+// Bootstrapped reports whether the cluster's initial state has been committed. Until then, a node
+// is waiting for its peers and has no tokens or domains. A bootstrapped cluster may also have no
+// tokens, because root on a node needs none.
 func (st State) Bootstrapped() bool { return st.tables().ownSettings.ClusterID != "" }
 
-// keepSettings stores all that zones has not.
+// storeOwnSettings stores s without the part that platform.Config holds.
 func (t *tables) storeOwnSettings(s Settings) {
 	s.Settings = platform.Settings{}
 	t.ownSettings = s
 }
 
-// setSettings replaces the settings.
+// setSettings validates and stores the cluster's settings.
 func (w clusterRules) setSettings(c SetSettings) Result {
 	old := w.settings()
 	s := apply.Merge(old, c.Base, c.Settings)

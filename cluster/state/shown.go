@@ -9,17 +9,17 @@ import (
 )
 
 const (
-	// maxShown bounds the questions for one command; further changes were published
-	// together with these.
+	// maxChangedQuestions limits the questions returned for one command. Its other changes are
+	// published at the same time as these.
 	maxChangedQuestions = 16
-	// shownWalk is how many domains are looked at for one that uses a pool.
+	// maxPoolSampleScan limits the domains that are examined to find one in a given pool.
 	maxPoolSampleScan = 1000
 )
 
-// Shown lists DNS questions whose answers a command changed. Whoever asks them can see whether the
-// change has taken effect. If many domains share a change, as after a change of a pool, one of them
-// stands for all. before is a machine from before the command, after one that has applied it. The
-// list is empty if no DNS answer changed.
+// ChangedQuestions returns DNS questions whose answers the command c changed, so that the caller
+// can check whether the change has propagated. If a change affects many domains, as with a pool,
+// one domain represents them all. The states before and after must precede and include the command.
+// The result is empty if no answer changed.
 func ChangedQuestions(before, after State, c Command, r Result) []zone.Question {
 	var list []zone.Question
 	switch c := c.(type) {
@@ -36,7 +36,8 @@ func ChangedQuestions(before, after State, c Command, r Result) []zone.Question 
 	case platform.PutPool:
 		list = poolQuestions(before, after, c.ID)
 	default:
-		if r.ID != (ID{}) { // the domain concerned
+		if r.ID != (ID{}) {
+			// The command concerned a domain.
 			list = ChangedDomainQuestions(before, after, r.ID)
 		}
 	}
@@ -73,8 +74,8 @@ func serverQuestions(st State, label string) []zone.Question {
 	return []zone.Question{{Name: name, Type: zone.TypeA}, {Name: name, Type: zone.TypeAAAA}}
 }
 
-// poolShown asks about a domain that uses the pool. Where so few do that shownWalk domains
-// have none, it asks nothing.
+// poolQuestions returns the changed questions of one domain in the pool. It returns nil if there is
+// none among the first maxPoolSampleScan domains.
 func poolQuestions(before, after State, id string) []zone.Question {
 	scanned := 0
 	for d := range after.Domains(ID{}) {
@@ -88,8 +89,8 @@ func poolQuestions(before, after State, id string) []zone.Question {
 	return nil
 }
 
-// DomainShown lists what a domain's answers differ in; with an empty machine before,
-// all of them.
+// ChangedDomainQuestions returns the DNS questions for which the answers of the domain id differ
+// between before and after. If before is empty, that is all of them.
 func ChangedDomainQuestions(before, after State, id ID) []zone.Question {
 	var oldSets, newSets []zone.RRset
 	if d, ok := before.Domain(id); ok {
@@ -101,8 +102,8 @@ func ChangedDomainQuestions(before, after State, id ID) []zone.Question {
 	return differingQuestions(oldSets, newSets)
 }
 
-// difference of two lists in canonical order. SOA is not among it: every change
-// raises the serial.
+// differingQuestions returns the owner and type of each RRset that differs between the two lists.
+// It ignores the SOA, which differs after every change.
 func differingQuestions(oldSets, newSets []zone.RRset) (list []zone.Question) {
 	for _, sides := range [][2][]zone.RRset{{newSets, oldSets}, {oldSets, newSets}} {
 		for _, s := range sides[0] {

@@ -11,8 +11,9 @@ import (
 )
 
 // A domain signs for its own name, for all names below it, and for the names above it that the
-// customer's DNS allows (Reach). Whose domains may sign a message, the request says: without that, a
-// stranger's mail From: a customer's address would get the customer's signature.
+// customer's DNS allows; see [Domain.SigningScope]. A signing request states whose domains may be
+// used. Otherwise an attacker's mail with a customer's From: address would get that customer's
+// signature.
 
 // A Sender is a set of domains: those that may sign a message, or those for which a token acts.
 // A domain is in the set if both its tenant and its pool match. The zero Sender allows nothing.
@@ -86,7 +87,7 @@ func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool 
 	case s.Allows(d):
 		return true
 	case !s.AnyTenant:
-		// The tenant's mail servers also sign for the name that the platform lends it (see Rewrite).
+		// The tenant's mail servers also sign for its [FallbackDomain].
 		return d.SendingTenant == s.Tenant && s.AllowsPool(d.Pool)
 	}
 	return slices.ContainsFunc(s.Pools, func(id string) bool {
@@ -95,12 +96,13 @@ func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool 
 	})
 }
 
-// Signs says whether mail servers get the domain's keys.
+// CanSign reports whether signers may use the keys of d: it is verified or degraded, and not
+// suspended.
 func (st State) CanSign(d *Domain) bool {
 	return (d.State == DomainVerified || d.State == DomainDegraded) && !st.tables().isSuspended(d)
 }
 
-// SignsUpTo is the highest name that the domain signs for: its own, or one above it.
+// SigningScope returns the highest name for which d signs, which is its own name or an ancestor.
 func (d *Domain) SigningScope() zone.Name {
 	top := max(d.ScopeLabels, d.ScopeLimitLabels)
 	if d.ScopeLabels == 0 || d.VerifiedAt == 0 {
@@ -109,7 +111,8 @@ func (d *Domain) SigningScope() zone.Name {
 	return ancestorWithLabels(d.Name, int(top))
 }
 
-// above is the name at or above another that has so many labels.
+// ancestorWithLabels returns the ancestor of n that has the given number of labels, or n if it has
+// no more than that.
 func ancestorWithLabels(n zone.Name, labels int) zone.Name {
 	for n.NumLabels() > labels {
 		n = n.Parent()
@@ -117,7 +120,8 @@ func ancestorWithLabels(n zone.Name, labels int) zone.Name {
 	return n
 }
 
-// Zone is the DNS zone in which the customer adds the records, as the DNS checks found it.
+// CustomerZone returns the apex of the DNS zone in which the customer adds the records for d. It
+// defaults to the registered domain.
 func (d *Domain) CustomerZone() zone.Name {
 	if d.ZoneLabels == 0 {
 		return cmp.Or(d.RegisteredDomain, d.Name)
@@ -125,7 +129,8 @@ func (d *Domain) CustomerZone() zone.Name {
 	return ancestorWithLabels(d.Name, int(d.ZoneLabels))
 }
 
-// WillSignUpTo is SignsUpTo once the customer has added the records in a DNS zone.
+// ExpectedSigningScope returns the signing scope that d will have once the customer has added its
+// records in the zone apex.
 func (d *Domain) ExpectedSigningScope(apex zone.Name) zone.Name {
 	if d.VerifiedAt != 0 || !d.Name.In(apex) {
 		return d.SigningScope()
@@ -134,35 +139,39 @@ func (d *Domain) ExpectedSigningScope(apex zone.Name) zone.Name {
 }
 
 const (
-	// maxSigners bounds the domains that are compared for one message. Whoever edits a zone decides
-	// how many domains below it sign for it.
+	// maxSigningCandidates limits the domains that are compared for one message. The owner of a
+	// zone can create any number of domains that sign for it.
 	maxSigningCandidates = 1000
-	// maxBelow bounds the domains below a name that are looked at for one message, whosever they are:
-	// a platform may have a million of its tenants' domains below a name of its own.
+	// maxSubtreeScan limits the domains below a name, of any tenant, that are examined for one
+	// message. A platform may have a million tenants' domains below one of its own names.
 	maxSubtreeScan = 10_000
-	// manyBelow is how many domains below a name are too many to look at each, if it is a public suffix.
+	// publicSuffixSampleSize is the number of domains below a name that are sampled to recognize it
+	// as a public suffix and skip the full scan.
 	publicSuffixSampleSize = 500
 )
 
-// Unsigned says why nobody signs a message.
+// An UnsignedReason explains why no domain can sign a message.
 type UnsignedReason uint8
 
-// NoSigner is final: nobody may sign for the name. Awaited passes.
+// UnsignedNoDomain is permanent, whereas UnsignedAwaitingRecords is temporary.
 const (
-	// NoSigner: no domain of the senders could sign for the name.
+	// UnsignedNoDomain means that none of the sender's domains covers the name.
 	UnsignedNoDomain UnsignedReason = iota
-	// Awaited: a domain signs for the name once the customer's DNS has its records.
+	// UnsignedAwaitingRecords means that a domain will sign for the name once the customer has
+	// added its records.
 	UnsignedAwaitingRecords
-	// Silenced: a suspended tenant has proven the name or one above it, and may be the sender.
+	// UnsignedSuspended means that a suspended tenant, which may be the sender, has verified the
+	// name or an ancestor.
 	UnsignedSuspended
 )
 
-// SignerFor finds the domain whose key signs a message From: a name. Of several, a domain whose key
-// receivers can find comes first, then the closest name, then the one that was verified first. why says
-// why there is none.
+// SigningDomainFor returns the domain in s whose key should sign a message with the From: domain
+// from. It prefers a domain whose key receivers can find, then the closest name, and then the
+// earliest verified. If there is none, it returns nil and the reason.
 //
-// If a suspended tenant has proven the name or one above it, nobody signs: the message may be that tenant's, and would
-// go on with another tenant's signature. Where the request says that another tenant is sending, this does not count.
+// If a suspended tenant has verified the name or an ancestor, no domain signs, because the message
+// may be that tenant's and would go out with another's signature. This does not apply if s excludes
+// the suspended tenant.
 func (st State) SigningDomainFor(from zone.Name, s Sender) (best *Domain, reason UnsignedReason) {
 	for n := from; n != zone.Root; n = n.Parent() {
 		if st.IsBlockedBySuspension(n, s) {
@@ -180,29 +189,31 @@ func (st State) SigningDomainFor(from zone.Name, s Sender) (best *Domain, reason
 	return nil, UnsignedNoDomain
 }
 
-// IsSilenced says whether a suspended tenant that may be the sender has proven a domain with exactly this name.
-// An unproven claim does not count, nor one whose records are gone. The domain's pool does not matter: the tenant may
-// send through any mail server.
+// IsBlockedBySuspension reports whether a suspended tenant that s allows has a verified or degraded
+// domain named exactly n. The domain's pool is ignored, because the tenant may send through any
+// mail server.
 func (st State) IsBlockedBySuspension(n zone.Name, s Sender) bool {
 	t := st.tables()
 	return slices.ContainsFunc(t.indexes[byName].lookup(n), func(id ID) bool { return t.blocksSigning(id, s) })
 }
 
-// silences says whether a domain is proven and belongs to a suspended tenant that may be the sender.
+// blocksSigning reports whether the domain id is verified or degraded, and belongs to a suspended
+// tenant that s allows.
 func (t *tables) blocksSigning(id ID, s Sender) bool {
 	d, ok := t.headOf(id)
 	return ok && s.AllowsTenant(d.Tenant) && (d.State == DomainVerified || d.State == DomainDegraded) && t.isSuspended(&d)
 }
 
-// Awaits says whether a domain with this name, or one below it, signs for the name once the customer's DNS has its
-// records.
+// HasPendingSigningDomain reports whether a pending or lost domain in s, at or below n, will sign
+// for n once the customer has added its records.
 func (st State) HasPendingSigningDomain(n zone.Name, s Sender) bool {
 	t := st.tables()
 	if sample := t.indexes[byName].inSubtree(n, publicSuffixSampleSize); len(sample) == publicSuffixSampleSize && t.isRegisteredBelow(sample[0], n) && t.isRegisteredBelow(sample[publicSuffixSampleSize-1], n) {
-		return false // it is a name such as com, for which none of them signs
+		return false // n is a public suffix such as com, for which no domain signs
 	}
 	candidates := t.indexes[byName].inSubtree(n, maxSubtreeScan)
-	if len(candidates) == maxSubtreeScan && !s.AnyTenant { // perhaps strangers' claims, behind which those of the senders stand
+	if len(candidates) == maxSubtreeScan && !s.AnyTenant {
+		// Other tenants' claims may have crowded out the sender's domains.
 		candidates = t.domainIDsOf(s.Tenant, maxSubtreeScan)
 	}
 	awaited := slices.ContainsFunc(candidates, func(id ID) bool {
@@ -219,18 +230,20 @@ func (st State) HasPendingSigningDomain(n zone.Name, s Sender) bool {
 	if awaited || len(candidates) < maxSubtreeScan {
 		return awaited
 	}
-	// A customer's domain may stand behind thousands of claims. Mail that waits can be sent later, and refused mail cannot.
+	// The customer's domain may be hidden behind thousands of claims. Err toward deferring the
+	// mail, which can be retried, rather than rejecting it.
 	last, _ := t.headOf(candidates[maxSubtreeScan-1])
 	return last.RegisteredDomain != "" && n.In(last.RegisteredDomain)
 }
 
-// registeredBelow says whether the registered domain of a domain is below a name.
+// isRegisteredBelow reports whether the registered domain of the domain id is strictly below n.
 func (t *tables) isRegisteredBelow(id ID, n zone.Name) bool {
 	d, ok := t.headOf(id)
 	return ok && d.RegisteredDomain != n && d.RegisteredDomain.In(n)
 }
 
-// headOf is the first part of a domain: its state, names, tenant and pool.
+// headOf returns the domain id with only its basic fields decoded: the mode, state, names, tenants
+// and pool.
 func (t *tables) headOf(id ID) (d Domain, ok bool) {
 	r, ok := t.domains.Get(id.key())
 	if !ok {
@@ -239,13 +252,15 @@ func (t *tables) headOf(id ID) (d Domain, ok bool) {
 	return r.decodeHead(), true
 }
 
-// BestSigner is SignerFor without asking IsSilenced.
+// BestSigningDomain is like [State.SigningDomainFor], but ignores suspended tenants' domains at and
+// above from, and returns no reason.
 func (st State) BestSigningDomain(from zone.Name, s Sender) (best *Domain) {
 	t := st.tables()
 	compared := 0
 	consider := func(ids []ID) {
 		for _, id := range ids {
-			// Claims that never proved anything must not fill the room of those that did.
+			// Domains that cannot sign do not count against the limit, so claims cannot crowd out
+			// verified domains.
 			d, ok := t.headOf(id)
 			if !ok || compared == maxSigningCandidates || !s.Allows(&d) || !st.CanSign(&d) {
 				continue
@@ -260,8 +275,8 @@ func (st State) BestSigningDomain(from zone.Name, s Sender) (best *Domain) {
 	for n := from; n != zone.Root; n = n.Parent() {
 		consider(t.indexes[byName].lookup(n))
 	}
-	// A suspended tenant may have sent the message by its domain below the name. Then only who has the name itself, or one
-	// above it, signs on.
+	// A suspended tenant may have sent the message through its domain below the name. In that case,
+	// only domains at or above the name may sign.
 	below := t.indexes[bySigningScope].lookupN(from, maxSubtreeScan)
 	if !slices.ContainsFunc(below, func(id ID) bool { return t.blocksSigning(id, s) }) {
 		consider(below)
@@ -269,7 +284,8 @@ func (st State) BestSigningDomain(from zone.Name, s Sender) (best *Domain) {
 	return best
 }
 
-// SentByOther says whether a domain of another tenant signs for addresses for which a domain does, wherever its records are.
+// OverlapsOtherTenant reports whether a domain of another tenant signs for any address in the
+// signing scope of d.
 func (st State) OverlapsOtherTenant(d *Domain) bool {
 	t, top := st.tables(), d.SigningScope()
 	anyOtherTenant := func(ids []ID) bool {
@@ -298,7 +314,8 @@ func (st State) OverlapsOtherTenant(d *Domain) bool {
 	return false
 }
 
-// signsBefore orders two domains that may both sign a message.
+// isBetterSigner reports whether d is preferred over other for signing a message with the From:
+// domain from.
 func (d *Domain) isBetterSigner(other *Domain, from zone.Name) bool {
 	order := compareBools(other.IsVerifiable(), d.IsVerifiable())
 	if order == 0 {
@@ -323,13 +340,13 @@ func compareBools(a, b bool) int {
 	return 1
 }
 
-// apart is by how many labels two names differ, one of which is in the other.
+// labelDistance returns the difference between the numbers of labels in a and b.
 func labelDistance(a, b zone.Name) int {
 	return max(a.NumLabels()-b.NumLabels(), b.NumLabels()-a.NumLabels())
 }
 
-// Verifiable says whether receivers can verify what the domain signs now: the record of a key that
-// signs was found in the customer's DNS.
+// IsVerifiable reports whether receivers can verify signatures of d, because the record of an
+// active key was found in the customer's DNS.
 func (d *Domain) IsVerifiable() bool {
 	if d.VerifiedAt == 0 {
 		return false
@@ -343,14 +360,16 @@ func (d *Domain) IsVerifiable() bool {
 	return false
 }
 
-// VerifiableAt says whether receivers can verify at a time what the domain, whose ring is given, signs.
-// Other than Verifiable, it knows of caches that still have a stolen key which was replaced in its place.
+// IsVerifiableAt reports whether receivers can verify signatures of d, whose ring is given, at the
+// given time. Unlike [Domain.IsVerifiable], it accounts for caches that still hold a compromised
+// key that was replaced in the same slot.
 func (d *Domain) IsVerifiableAt(ring keys.Ring, at int64) bool {
 	return d.VerifiedAt != 0 && ring.IsVerifiable(at)
 }
 
-// PlatformSigner is the domain of the platform's own whose key signs all mail of a pool too. why says what
-// is wrong with it; empty: nothing, or there is none.
+// CosigningDomain returns the platform's domain that adds a second signature to all mail of the
+// pool p. If that domain cannot sign, it returns nil and a phrase that explains why. Both results
+// are zero if p has no cosigning domain.
 func (st State) CosigningDomain(p *platform.Pool) (d *Domain, reason string) {
 	if p.CosigningDomain == "" {
 		return nil, ""
@@ -358,7 +377,7 @@ func (st State) CosigningDomain(p *platform.Pool) (d *Domain, reason string) {
 	reason = "is not a domain of the tenant " + p.CosigningTenant
 	for _, candidate := range st.DomainsNamed(p.CosigningDomain) {
 		switch {
-		case candidate.Tenant != p.CosigningTenant: // any tenant may claim the name
+		case candidate.Tenant != p.CosigningTenant: // any tenant can claim the name
 		case st.CanSign(candidate):
 			return candidate, ""
 		case st.tables().isSuspended(candidate):

@@ -11,7 +11,8 @@ import (
 	"authd/zone"
 )
 
-// domainAt adds a domain that its customer's DNS leads to, and that may sign up to a name.
+// addVerifiedDomain adds and verifies a CNAME domain whose signing scope extends up to the name
+// scope.
 func (f *fixture) addVerifiedDomain(n uint64, domain, tenant, scope string) ID {
 	f.t.Helper()
 	id := testID(n)
@@ -23,7 +24,8 @@ func (f *fixture) addVerifiedDomain(n uint64, domain, tenant, scope string) ID {
 	return id
 }
 
-// requireSigner checks whose key signs a message From: a name; the zero ID: nobody's.
+// checkSigningDomain checks which domain signs a message with the given From domain. A zero want
+// means that none does.
 func (f *fixture) checkSigningDomain(from string, s Sender, want ID) {
 	f.t.Helper()
 	got, _ := f.st.SigningDomainFor(mustName(from), s)
@@ -32,7 +34,8 @@ func (f *fixture) checkSigningDomain(from string, s Sender, want ID) {
 	}
 }
 
-// requireUnsigned checks why nobody signs a message From: a name.
+// checkUnsigned checks that no domain signs a message with the given From domain, for the reason
+// want.
 func (f *fixture) checkUnsigned(from string, s Sender, want UnsignedReason) {
 	f.t.Helper()
 	if got, reason := f.st.SigningDomainFor(mustName(from), s); got != nil || reason != want {
@@ -60,7 +63,8 @@ func TestDomainSignsSubdomainsAndParentsInScope(t *testing.T) {
 	}
 }
 
-// Nobody can raise what the customer's DNS allows, and the tenant can lower it.
+// A tenant can narrow the signing scope, but cannot widen it beyond the scope that the customer's
+// DNS allows.
 func TestTenantCanOnlyNarrowSigningScope(t *testing.T) {
 	f := newVerifyingFixture(t)
 	id := f.addVerifiedDomain(1, "a.b.c.customer.test", "acme", "c.customer.test")
@@ -83,7 +87,7 @@ func TestTenantCanOnlyNarrowSigningScope(t *testing.T) {
 	f.mustReject(PatchDomain{ID: id, SigningScope: &other}, apply.KindInvalid, "signs_up_to", "d.customer.test")
 	below := mustName("x.a.b.c.customer.test")
 	f.mustReject(PatchDomain{ID: id, SigningScope: &below}, apply.KindInvalid, "signs_up_to")
-	// A DNS check finds a zone cut that is new.
+	// A DNS check finds a new zone cut.
 	dnsCheck := f.newDNSCheck(id)
 	dnsCheck.ScopeLabels = 4
 	f.mustApply(dnsCheck)
@@ -91,7 +95,8 @@ func TestTenantCanOnlyNarrowSigningScope(t *testing.T) {
 	f.checkInvariants()
 }
 
-// A mail server refuses a message that nobody will ever sign, and delays one that waits for the customer's records.
+// A mail server rejects a message that no domain will ever sign, and defers one whose domain waits
+// for the customer's records.
 func TestUnsignedAwaitingRecordsOnlyIfRecordsWouldHelp(t *testing.T) {
 	f := newVerifyingFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
@@ -100,7 +105,7 @@ func TestUnsignedAwaitingRecordsOnlyIfRecordsWouldHelp(t *testing.T) {
 	f.checkUnsigned("customer.test", tenantSender("zeta"), UnsignedNoDomain)
 	f.checkUnsigned("other.test", AnySender(), UnsignedNoDomain)
 
-	// Most customers write From: the name above the domain that they delegate.
+	// Most customers send from the parent of the domain that they delegate.
 	delegated := newAddDomain(testID(2), "send.other.test", zone.ModeDelegated, "acme")
 	delegated.RegisteredDomain = mustName("other.test")
 	f.mustApply(delegated)
@@ -115,12 +120,12 @@ func TestUnsignedAwaitingRecordsOnlyIfRecordsWouldHelp(t *testing.T) {
 	dnsCheck := f.newDNSCheck(testID(1), StatusWrong)
 	dnsCheck.PointsToOtherTenant = true
 	f.mustApply(dnsCheck)
-	f.checkUnsigned("customer.test", tenantSender("acme"), UnsignedAwaitingRecords) // lost, and it signs again when the records are back
+	f.checkUnsigned("customer.test", tenantSender("acme"), UnsignedAwaitingRecords) // lost, but signs again if the records return
 	f.mustApply(DeleteDomain{ID: testID(1)})
 	f.checkUnsigned("customer.test", tenantSender("acme"), UnsignedNoDomain)
 }
 
-// Nobody looks at all domains below com to find out that none of them signs for it.
+// A lookup for a public suffix such as com must not scan all domains below it.
 func TestPublicSuffixAwaitsNoDomain(t *testing.T) {
 	f := newVerifyingFixture(t)
 	var entries []Entry
@@ -133,9 +138,8 @@ func TestPublicSuffixAwaitsNoDomain(t *testing.T) {
 	f.checkUnsigned("customer7.test", tenantSender("acme"), UnsignedAwaitingRecords)
 }
 
-// A stranger's mail From: a customer's address must not get the customer's signature (VU#244112).
-// Anybody may claim thousands of names below a customer's. The customer's mail waits for the records all the same, and is not
-// refused for good.
+// An attacker may claim thousands of names below a customer's domain. The customer's mail must
+// still be deferred until the records exist, not rejected permanently.
 func TestManyClaimsDoNotCausePermanentFailure(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -147,13 +151,15 @@ func TestManyClaimsDoNotCausePermanentFailure(t *testing.T) {
 		unproven = append(unproven, Entry{At: f.now, Command: newAddDomain(testID(uint64(i+2)), fmt.Sprintf("a%d.customer.test", i), zone.ModeCNAME, "zeta")})
 	}
 	f.mustApplyBatch(unproven)
-	f.mustApply(accounts.PatchTenant{ID: "zeta", Suspended: new(true)}) // so that nothing awaits these
+	f.mustApply(accounts.PatchTenant{ID: "zeta", Suspended: new(true)}) // so that these claims are not awaited themselves
 	for _, s := range []Sender{tenantSender("acme"), AnySender()} {
 		f.checkUnsigned("customer.test", s, UnsignedAwaitingRecords)
 		f.checkUnsigned("other.test", s, UnsignedNoDomain)
 	}
 }
 
+// One tenant's mail with another tenant's customer in From must not get that customer's signature
+// (VU#244112).
 func TestSenderRestrictedToTenantAndPools(t *testing.T) {
 	f := newVerifyingFixture(t)
 	f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
@@ -174,8 +180,8 @@ func TestSenderRestrictedToTenantAndPools(t *testing.T) {
 	f.checkSigningDomain("customer.test", Sender{Tenant: "acme", Pools: []string{"bulk"}}, ID{})
 }
 
-// If a request does not say who is sending, the message may be that of a suspended tenant. It must not go on with the
-// signature of another one.
+// If a request does not name the sending tenant, the message may come from a suspended tenant.
+// Another tenant's domain must not sign it.
 func TestSuspendedTenantsMailNotSignedByParent(t *testing.T) {
 	f := newVerifyingFixture(t)
 	parent := f.addVerifiedDomain(1, "parent.test", "zeta", "parent.test")
@@ -187,14 +193,14 @@ func TestSuspendedTenantsMailNotSignedByParent(t *testing.T) {
 		f.checkUnsigned(from, AnySender(), UnsignedSuspended)
 		f.checkUnsigned(from, Sender{AnyTenant: true, Pools: []string{"default"}}, UnsignedSuspended)
 	}
-	f.checkUnsigned("team.parent.test", Sender{AnyTenant: true, Pools: []string{"other"}}, UnsignedSuspended) // it may send through any mail server
+	f.checkUnsigned("team.parent.test", Sender{AnyTenant: true, Pools: []string{"other"}}, UnsignedSuspended) // the tenant may send through any pool's mail server
 	f.checkSigningDomain("parent.test", AnySender(), parent)
 	f.checkSigningDomain("z.parent.test", AnySender(), parent)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 	f.checkSigningDomain("team.parent.test", AnySender(), team)
 	f.checkSigningDomain("x.team.parent.test", AnySender(), below)
 
-	// Once the customer's DNS leads there no more, it is not the suspended tenant's name any more.
+	// Once the customer's records point elsewhere, the suspension no longer blocks the name.
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	dnsCheck := f.newDNSCheck(team, StatusWrong)
 	dnsCheck.PointsToOtherTenant = true
@@ -202,7 +208,7 @@ func TestSuspendedTenantsMailNotSignedByParent(t *testing.T) {
 	f.checkSigningDomain("team.parent.test", AnySender(), parent)
 }
 
-// Two tenants have domains beside each other, and both write From: the name above.
+// Two tenants have sibling domains, and both send from the parent name.
 func TestSuspendedTenantsMailNotSignedBySibling(t *testing.T) {
 	f := newVerifyingFixture(t)
 	acme := f.addVerifiedDomain(1, "a.customer.test", "acme", "customer.test")
@@ -213,10 +219,11 @@ func TestSuspendedTenantsMailNotSignedBySibling(t *testing.T) {
 	f.checkSigningDomain("customer.test", tenantSender("zeta"), zeta)
 	f.checkSigningDomain("z.customer.test", AnySender(), zeta)
 	apex := f.addVerifiedDomain(3, "customer.test", "zeta", "customer.test")
-	f.checkSigningDomain("customer.test", AnySender(), apex) // who has the name itself is not silenced from below
+	f.checkSigningDomain("customer.test", AnySender(), apex) // a suspended subdomain does not block an exact match
 }
 
-// Two accounts have one domain. If one is suspended, the mail of the other is signed on where the request says who sends.
+// Two tenants have the same domain. If one is suspended, the other's mail is still signed, provided
+// that the request names the tenant.
 func TestSuspensionDoesNotBlockNamedTenant(t *testing.T) {
 	f := newVerifyingFixture(t)
 	first := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
@@ -224,7 +231,7 @@ func TestSuspensionDoesNotBlockNamedTenant(t *testing.T) {
 	f.checkSigningDomain("customer.test", AnySender(), first)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	f.checkSigningDomain("customer.test", tenantSender("zeta"), second)
-	f.checkSigningDomain("customer.test", tenantSender("acme"), ID{}) // never the other's, by naming its own tenant
+	f.checkSigningDomain("customer.test", tenantSender("acme"), ID{}) // the suspended tenant never gets the other's key
 	f.checkSigningDomain("customer.test", AnySender(), ID{})
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 	f.checkSigningDomain("customer.test", AnySender(), first)
@@ -232,7 +239,7 @@ func TestSuspensionDoesNotBlockNamedTenant(t *testing.T) {
 	f.checkSigningDomain("customer.test", AnySender(), second)
 }
 
-// Accounts are free, and so are claims: they silence nobody.
+// Accounts and claims are free, so suspending a tenant with only a claim must not block any mail.
 func TestSuspendedClaimDoesNotBlockSigning(t *testing.T) {
 	f := newVerifyingFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
@@ -245,18 +252,18 @@ func TestSuspendedClaimDoesNotBlockSigning(t *testing.T) {
 	}
 }
 
-// A former agency's records are dead, the new one's are live.
+// The former agency's records are gone, and the new agency's are present.
 func TestSigningPrefersVerifiableDomain(t *testing.T) {
 	f := newVerifyingFixture(t)
 	former := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
 	live := f.addVerifiedDomain(2, "send.customer.test", "zeta", "customer.test")
 	f.checkSigningDomain("customer.test", AnySender(), former)
-	f.mustApply(f.newDNSCheck(former, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing)) // verified, and the key that signs is not there
+	f.mustApply(f.newDNSCheck(former, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing)) // still verified, but the active key's record is missing
 	f.checkSigningDomain("customer.test", AnySender(), live)
 	if d := f.domain(former); d.State != DomainVerified || d.IsVerifiable() {
 		t.Errorf("%s, verifiable: %t", d.State, d.IsVerifiable())
 	}
-	// Where nothing would verify, the last key is handed out all the same.
+	// If no domain is verifiable, the best of them still signs.
 	f.mustApply(f.newDNSCheck(live, StatusMissing))
 	f.checkSigningDomain("customer.test", AnySender(), former)
 	f.verifyDomain(live)
@@ -289,7 +296,7 @@ func TestLostDomainStopsSigning(t *testing.T) {
 	f.mustApply(dnsCheck)
 	f.checkSigningDomain("customer.test", tenantSender("acme"), other)
 	f.mustApply(f.newDNSCheck(other, StatusMissing))
-	f.checkSigningDomain("customer.test", tenantSender("acme"), other) // degraded, until it is lost
+	f.checkSigningDomain("customer.test", tenantSender("acme"), other) // a degraded domain signs until it is lost
 	f.advanceClock(lostTimeout)
 	f.mustApply(f.newDNSCheck(other, StatusMissing))
 	f.checkSigningDomain("customer.test", tenantSender("acme"), ID{})

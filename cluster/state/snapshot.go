@@ -17,30 +17,29 @@ import (
 	"authd/cluster/state/platform"
 )
 
-// Nodes load their own snapshots and those of other nodes: they check the sums and the shape
-// of the answers, and copy them. A backup that an operator brings is read instead: every
-// answer is made again, so a forged file cannot bring an answer that Render would not make.
+// A node loads its own snapshots and those of its peers by verifying the checksums and the
+// structure of the answers, and copying them. For a backup that an operator supplies, every answer
+// is rendered again, so that a forged file cannot introduce an answer that zone.Render would not
+// produce.
 
-// The snapshot is a header and frames. The header is a line of text with the storage version, so
-// that a program that can't read the rest can say which release can. A frame is its section's number, its length and
-// the CRC-32C of what follows; the last one says how many there were and what the
-// CRC-32C of the header and of all their heads is. Sections come in order of
-// their numbers and each is sorted by key, so that equal machines write equal
-// bytes.
+// A snapshot consists of a header and frames. The header is a line of text with the storage
+// version, so that a program that cannot read the rest can name a release that can. Each frame
+// starts with its section number, its length and a CRC-32C. The last frame holds the number of
+// frames and the CRC-32C of the header and all frame headers. Sections are in numeric order and
+// sorted by key, so equal states produce identical snapshots.
 //
-// Of a domain the snapshot holds the record and the branch, as they are in memory.
-// Nodes take both as they are (LoadSnapshot).
-// Indexes and counts are not in it, because they follow from the rest, except for
-// the index of public keys, which only a hash of every key would give again.
+// Domains are stored in their in-memory encoding, including their answers. Indexes and counters are
+// derived on loading, except for the public key index, which would require hashing every key.
 const (
-	snapshotMagic = "authd snapshot, " // before the storage version
-	// SnapshotHeader is the longest header, in bytes.
+	snapshotMagic = "authd snapshot, " // followed by the storage version
+	// MaxSnapshotHeaderSize is the maximum length of a snapshot's header line, in bytes.
 	MaxSnapshotHeaderSize = 128
 )
 
 func (v StorageVersion) snapshotHeader() []byte { return []byte(snapshotMagic + v.String() + "\n") }
 
-// SnapshotStorageVersion reads the storage version from the first bytes of a snapshot: SnapshotHeader of them, or all.
+// SnapshotStorageVersion parses the storage version from head, the first MaxSnapshotHeaderSize
+// bytes of a snapshot, or all of a shorter one.
 func SnapshotStorageVersion(head []byte) (StorageVersion, error) {
 	line, _, complete := strings.Cut(string(head[:min(len(head), MaxSnapshotHeaderSize)]), "\n")
 	text, ok := strings.CutPrefix(line, snapshotMagic)
@@ -53,27 +52,27 @@ func SnapshotStorageVersion(head []byte) (StorageVersion, error) {
 	return ParseStorageVersion(text)
 }
 
-// Sections. Never renumber.
+// These section numbers are stored in snapshots and must not change.
 const (
-	sectionCore           = 1 // index, time, settings, numbers
+	sectionCore           = 1 // a snapshotCore
 	sectionZones          = 2
 	sectionServers        = 3
 	sectionPools          = 4
 	sectionTenants        = 5
 	sectionTokens         = 6
-	sectionTombstones     = 7 // tombstones, 16 bytes each
+	sectionTombstones     = 7 // IDs of deleted domains, 16 bytes each
 	sectionNameTombstones = 8
 	sectionDomains        = 9
-	sectionAudit          = 10 // the window of changes
-	sectionResults        = 11 // results of requests with a key
+	sectionAudit          = 10 // the retained events
+	sectionResults        = 11 // cached results of idempotent requests
 	sectionRotations      = 12
-	sectionKeyIndex       = 13 // shards of the index of public keys: number and entries
-	sectionKeyShared      = 14 // and what it has of keys that several domains share
+	sectionKeyIndex       = 13 // shards of the public key index, each with its number
+	sectionKeyShared      = 14 // entries of the public key index for shared keys
 	sectionEnd            = 255
 )
 
-// Sizes of frames. A frame is closed once it holds frameAim bytes; one with a
-// single large object may be longer, up to frameLimit.
+// These sizes are in bytes. A frame is written once it reaches targetFrameSize. One with a large
+// object may be longer, up to maxFrameSize.
 const (
 	targetFrameSize = 256 << 10
 	maxFrameSize    = 16 << 20
@@ -82,29 +81,30 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// snapshotMachine is what is small of a machine, as the snapshot holds it. New fields get new keys; old keys stay.
+// A snapshotCore holds the parts of a state that are small enough for one object. New fields need
+// new CBOR keys, and existing keys must not change.
 type snapshotCore struct {
 	Index          uint64                  `cbor:"1,keyasint"`
 	Time           int64                   `cbor:"2,keyasint"`
 	Epoch          uint32                  `cbor:"3,keyasint,omitempty"`
-	StorageVersion StorageVersion          `cbor:"4,keyasint,omitzero"` // zero: FirstStorageVersion
+	StorageVersion StorageVersion          `cbor:"4,keyasint,omitzero"` // zero means FirstStorageVersion
 	VersionPinned  bool                    `cbor:"5,keyasint,omitempty"`
-	Settings       Settings                `cbor:"6,keyasint"` // but those of Zones
+	Settings       Settings                `cbor:"6,keyasint"` // without the part that PlatformConfig holds
 	KEK            uint16                  `cbor:"7,keyasint,omitempty"`
-	Audit          *audit.Chain            `cbor:"8,keyasint,omitempty"` // nil: nothing has changed yet
+	Audit          *audit.Chain            `cbor:"8,keyasint,omitempty"` // nil if there has been no event
 	Accounts       accounts.SnapshotHeader `cbor:"9,keyasint"`
 	Nodes          nodes.SnapshotHeader    `cbor:"10,keyasint"`
 	PlatformConfig platform.SnapshotHeader `cbor:"11,keyasint"`
-	RotationNumber uint32                  `cbor:"12,keyasint,omitempty"` // of the last rotation of many domains
+	RotationNumber uint32                  `cbor:"12,keyasint,omitempty"` // most recently assigned
 	Sweeps         []rescheduleScan        `cbor:"13,keyasint,omitempty"`
-	VendorNumber   uint32                  `cbor:"14,keyasint,omitempty"` // of the last vendor
+	VendorNumber   uint32                  `cbor:"14,keyasint,omitempty"` // most recently assigned
 	Vendors        []Vendor                `cbor:"15,keyasint,omitempty"`
 
 	DeletedExposure int64 `cbor:"16,keyasint,omitempty"`
 }
 
-// WriteSnapshot writes the snapshot format: versioned, checksummed, the same bytes
-// for the same machine.
+// WriteSnapshot writes st to w in the versioned, checksummed snapshot format. Equal states produce
+// identical bytes.
 func (st State) WriteSnapshot(w io.Writer) error {
 	sw := &snapshotWriter{w: bufio.NewWriterSize(w, 64<<10)}
 	sw.writeHeader(st.StorageVersion().snapshotHeader())
@@ -119,11 +119,11 @@ func (st State) WriteSnapshot(w io.Writer) error {
 	return nil
 }
 
-// snapshotWriter fills frames. After the first failure it does nothing more.
+// A snapshotWriter groups items into frames. After the first error, it writes nothing more.
 type snapshotWriter struct {
 	w         *bufio.Writer
 	err       error
-	headerCRC uint32 // CRC-32C of the header and of all heads of frames
+	headerCRC uint32 // CRC-32C of the header line and all frame headers
 	frames    uint64
 	section   byte
 	frame     []byte
@@ -135,7 +135,7 @@ func (sw *snapshotWriter) write(b []byte) {
 	}
 }
 
-// head writes what the total counts.
+// writeHeader writes b and includes it in headerCRC.
 func (sw *snapshotWriter) writeHeader(b []byte) {
 	sw.headerCRC = crc32.Update(sw.headerCRC, castagnoli, b)
 	sw.write(b)
@@ -177,7 +177,7 @@ func (sw *snapshotWriter) writeTables(t *tables) {
 	sw.flush()
 }
 
-// snapshot is the part of a machine that is small.
+// coreSnapshot returns the small parts of t for a snapshot.
 func (t *tables) coreSnapshot() snapshotCore {
 	return snapshotCore{
 		Index: t.index, Time: t.time, Epoch: t.epoch, StorageVersion: t.version, VersionPinned: t.versionPinned,
@@ -188,13 +188,13 @@ func (t *tables) coreSnapshot() snapshotCore {
 	}
 }
 
-// begin closes the frame before and turns to a section.
+// beginSection flushes the current frame and starts the given section.
 func (sw *snapshotWriter) beginSection(section byte) {
 	sw.flush()
 	sw.section = section
 }
 
-// object adds one CBOR object.
+// writeObject adds v as a CBOR item. It reports false after an error.
 func (sw *snapshotWriter) writeObject(v any) bool {
 	b, err := apply.Marshal(v)
 	if err != nil && sw.err == nil {
@@ -203,19 +203,20 @@ func (sw *snapshotWriter) writeObject(v any) bool {
 	return sw.writeItem(b)
 }
 
-// item adds one item with its length in front.
+// writeItem adds b with a length prefix. It reports false after an error.
 func (sw *snapshotWriter) writeItem(b []byte) bool {
 	sw.frame = append(binary.AppendUvarint(sw.frame, uint64(len(b))), b...)
 	return sw.flushIfFull(len(b))
 }
 
-// domain adds the record and the branch of a domain.
+// writeDomain adds the metadata and the answers of a domain. It reports false after an error.
 func (sw *snapshotWriter) writeDomain(r storedDomain) bool {
 	sw.frame = apply.AppendLengthPrefixed(apply.AppendLengthPrefixed(sw.frame, r.meta), string(r.answers))
 	return sw.flushIfFull(len(r.answers))
 }
 
-// full closes the frame where it is long enough; false where the snapshot has failed.
+// flushIfFull writes the current frame if it has reached targetFrameSize. It reports false after an
+// error.
 func (sw *snapshotWriter) flushIfFull(added int) bool {
 	if len(sw.frame) > maxFrameSize && sw.err == nil {
 		sw.err = fmt.Errorf("an object of %d bytes, at most %d", added, maxFrameSize)
@@ -245,7 +246,7 @@ func (sw *snapshotWriter) writeFrame(section byte, b []byte) {
 	sw.write(b)
 }
 
-// end closes the snapshot.
+// writeTrailer writes the final frame of the snapshot.
 func (sw *snapshotWriter) writeTrailer() {
 	sw.flush()
 	var b [12]byte

@@ -7,7 +7,7 @@ import (
 	"authd/cluster/state/audit"
 )
 
-// snapshotResult is one result of a request with a key.
+// A snapshotResult is the cached result of an idempotent request, as a snapshot stores it.
 type snapshotResult struct {
 	Key     [16]byte `cbor:"1,keyasint"`
 	Request [16]byte `cbor:"2,keyasint"`
@@ -17,8 +17,8 @@ type snapshotResult struct {
 	Changed bool     `cbor:"6,keyasint"`
 }
 
-// audit writes changes without their hashes, which follow from the base, and
-// results in order of age.
+// writeAuditAndResults writes the events, without their hashes, and then the cached results, oldest
+// first.
 func (sw *snapshotWriter) writeAuditAndResults(t *tables) {
 	sw.beginSection(sectionAudit)
 	t.audit.ScanCanonical(func(event string) bool { return sw.writeItem([]byte(event)) })
@@ -29,7 +29,7 @@ func (sw *snapshotWriter) writeAuditAndResults(t *tables) {
 	})
 }
 
-// history reads the sections behind the domains.
+// readTrailingSections reads all sections that follow the domains, starting with the frame f.
 func (r *snapshotReader) readTrailingSections(w *writer, f frame) error {
 	chain := audit.Chain{}
 	if w.loadedChain != nil {

@@ -13,32 +13,32 @@ import (
 	"authd/zone"
 )
 
-// domainFrame is one frame of domains, decoded.
+// A domainFrame is the result of decoding one frame of domains.
 type domainFrame struct {
 	list []storedDomain
 	err  error
 }
 
-// domainIndexes collects what the indexes hold of the domains that one core decoded: the keys for
-// each index, which are sorted before they go into it, and counts.
+// An indexBuilder accumulates the index keys and counters of the domains that one goroutine has
+// decoded. The keys are later sorted and loaded in bulk.
 type indexBuilder struct {
 	indexes [numIndexes][]string
-	scratch indexKeys // of the domain that is added
+	scratch indexKeys // keys of the current domain
 
-	keyData  []domainKeyData // where answers are made anew; else the snapshot has the index of keys
-	numKeys  int             // whose private keys are here
+	keyData  []domainKeyData // only when rerendering; otherwise the snapshot's key index is used
+	numKeys  int             // keys whose private key is stored
 	sealed   map[uint16]int
-	checksum apply.Checksum // of the records
+	checksum apply.Checksum // of the stored domains
 
 	servers, pools, slots map[string]int
 	platforms             map[uint32]int
-	tenants, sizes        map[string]int // as Tenant.Domains and Tenant.Bytes
-	unproven              map[string]int // as Tenant.Unproven
+	tenants, sizes        map[string]int // for Tenant.DomainCount and Tenant.ExcessBytes
+	unproven              map[string]int // for Tenant.UnprovenCount
 	vendors               map[vendorStateKey]int
 	groups                [numGroups]int
 }
 
-// vendorState is a vendor's number, and how domains stand there.
+// A vendorStateKey identifies the counter of domains that have one state at one vendor.
 type vendorStateKey struct {
 	vendor uint32
 	state  VendorState
@@ -49,14 +49,15 @@ type domainKeyData struct {
 	data   keyIndexData
 }
 
-// job is one frame that a decoder works on.
+// A decodeJob is a frame to decode, with the channel for its result.
 type decodeJob struct {
 	frame frame
 	out   chan domainFrame
 }
 
-// domains reads the domains, and gives what indexes hold of them and the first frame that
-// is none of them. Frames are decoded on all cores, a bounded number at a time.
+// readDomains reads the section of domains, starting with the frame f. It returns their index data
+// and the first frame of the next section. Frames are decoded on all CPUs, a limited number at a
+// time.
 func (r *snapshotReader) readDomains(w *writer, f frame) (*indexBuilder, frame, error) {
 	workers := runtime.GOMAXPROCS(0)
 	jobs := make(chan decodeJob)
@@ -121,8 +122,8 @@ func (r *snapshotReader) readDomains(w *writer, f frame) (*indexBuilder, frame, 
 	return total, f, nil
 }
 
-// send hands the frames of domains to the decoders, and to the goroutine that stores
-// them in the same order.
+// dispatchFrames sends each frame of domains to the decoders through jobs, and to order, so that
+// the results are collected in sequence. It returns the first frame of the next section.
 func (r *snapshotReader) dispatchFrames(f frame, order, jobs chan<- decodeJob) (next frame, err error) {
 	for f.section == sectionDomains {
 		j := decodeJob{f, make(chan domainFrame, 1)}
@@ -135,7 +136,7 @@ func (r *snapshotReader) dispatchFrames(f frame, order, jobs chan<- decodeJob) (
 	return f, nil
 }
 
-// domainDecoder decodes domains, one core's share of them.
+// A domainDecoder decodes and validates domains on one goroutine.
 type domainDecoder struct {
 	tables    *tables
 	base      *tables
@@ -143,7 +144,7 @@ type domainDecoder struct {
 	inspector zone.AnswersValidator
 	indexBuilder
 
-	// Of the domain being decoded.
+	// These buffers are reused for each domain.
 	domain  Domain
 	meta    []byte
 	ringBuf keys.Ring
@@ -168,7 +169,7 @@ func (c *domainDecoder) decodeFrame(f frame) (out domainFrame) {
 	return out
 }
 
-// cutText takes a text with its length in front off a frame.
+// cutLengthPrefixed splits a length-prefixed string off the front of b.
 func cutLengthPrefixed(b []byte) (text, rest []byte, err error) {
 	r := newDecoder(string(b[:min(len(b), 10)]))
 	before := len(r.in)
@@ -180,7 +181,7 @@ func cutLengthPrefixed(b []byte) (text, rest []byte, err error) {
 	return b[:size], b[size:], nil
 }
 
-// decode decodes one domain and adds it to what the indexes hold.
+// decode decodes and validates one domain, and adds it to the index data.
 func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 	r := c.copyOrShare(meta, answers)
 	d := &c.domain
@@ -204,7 +205,8 @@ func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 		if err != nil {
 			return r, fmt.Errorf("domain %s: %w", d.ID, err)
 		}
-		if r.answers != answers { // else it may be shared
+		if r.answers != answers {
+			// Keep equal answers, whose memory may be shared with the base state.
 			r.answers = answers
 		}
 	} else if !c.tables.answersMatch(d) {
@@ -216,9 +218,9 @@ func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 	return r, c.addKeys(d.ID, ring, c.rerender)
 }
 
-// own is the domain in memory of its own, since the frame's is used again; or, where it
-// is the same, in that of the machine nearby: a node that takes over a later state of
-// its own cluster has most of it already.
+// copyOrShare copies a domain out of the frame's buffer, which is reused. If the base state has
+// identical data, it shares that memory instead, because a node that loads a newer snapshot of its
+// own cluster already has most of it.
 func (c *domainDecoder) copyOrShare(meta, answers []byte) (r storedDomain) {
 	if c.base != nil && len(meta) >= len(ID{}) {
 		r, _ = c.base.domains.Get(string(meta[:len(ID{})]))
@@ -232,8 +234,8 @@ func (c *domainDecoder) copyOrShare(meta, answers []byte) (r storedDomain) {
 	return r
 }
 
-// ring decodes a domain's keys. Their payloads are only looked for where they are
-// needed: nothing else is learnt from them.
+// decodeRing decodes the keys of d. It looks up their payloads only when rerendering, because they
+// are not needed otherwise.
 func (c *domainDecoder) decodeRing(d *Domain) (keys.Ring, error) {
 	payload := d.servedPayload
 	if !c.rerender {
@@ -250,7 +252,7 @@ func (c *domainDecoder) decodeRing(d *Domain) (keys.Ring, error) {
 	return ring, nil
 }
 
-// carries says whether a branch is one of the domain's: its tenant's, its pool's.
+// answersMatch reports whether the answers of d were rendered for its tenant, pool and serial.
 func (t *tables) answersMatch(d *Domain) bool {
 	tenant, ok := t.accounts.Tenant(d.Tenant)
 	if !ok || tenant.Number != d.Answers.Tenant() {
@@ -260,7 +262,7 @@ func (t *tables) answersMatch(d *Domain) bool {
 	return ok && pool.Number == d.Answers.Pool() && d.Serial == d.Answers.Serial()
 }
 
-// learn adds what the indexes hold of a ring.
+// addKeys adds the keys in ring to the index data.
 func (b *indexBuilder) addKeys(id ID, ring keys.Ring, rerender bool) error {
 	if rerender {
 		if hasDuplicateKeys(ring) {
@@ -281,7 +283,7 @@ func (b *indexBuilder) addKeys(id ID, ring keys.Ring, rerender bool) error {
 	return nil
 }
 
-// add adds a domain as link and put do.
+// add adds the index keys and counters of d. It must agree with registerDomain and storeDomain.
 func (b *indexBuilder) add(t *tables, d *Domain) {
 	b.scratch.clear()
 	t.appendIndexKeys(&b.scratch, d)
@@ -314,7 +316,7 @@ func newIndexBuilder() indexBuilder {
 	}
 }
 
-// merge adds what another core decoded.
+// merge adds the data of other to b.
 func (b *indexBuilder) merge(other *indexBuilder) {
 	for i, entries := range other.indexes {
 		b.indexes[i] = append(b.indexes[i], entries...)
@@ -341,7 +343,8 @@ func addCounts[K comparable](to, from map[K]int) {
 	}
 }
 
-// indexAll begins to fill the indexes of domains. What is no domain may be read meanwhile.
+// startIndexing fills the domain indexes in the background. The caller may read other sections
+// until it waits for the result.
 func (w *writer) startIndexing(b *indexBuilder) *sync.WaitGroup {
 	wg := new(sync.WaitGroup)
 	for i, list := range b.indexes {
@@ -350,8 +353,8 @@ func (w *writer) startIndexing(b *indexBuilder) *sync.WaitGroup {
 	return wg
 }
 
-// fillSorted sets keys in order, each copied to memory of its own: where they were
-// decoded they lie between garbage, whose pages they would keep.
+// fillSorted sorts list and loads it into t. It copies each key, because the originals are
+// interleaved with garbage and would pin its pages.
 func fillSorted(t *domainIndex, list []string) {
 	slices.Sort(list)
 	t.BulkLoad(func(yield func(string, struct{}) bool) {
@@ -361,7 +364,8 @@ func fillSorted(t *domainIndex, list []string) {
 	})
 }
 
-// countAll is count for all domains of a snapshot, and learns their keys where it is to.
+// applyCounts stores the counters of all domains in a snapshot. When rerendering, it also rebuilds
+// the public key index.
 func (w *writer) applyCounts(b *indexBuilder) {
 	w.groupCounts = b.groups
 	for _, u := range b.keyData {
@@ -388,7 +392,7 @@ func (w *writer) applyCounts(b *indexBuilder) {
 	}
 }
 
-// sound says whether a decoded domain holds values that the machine can have.
+// isValid reports whether the fields of a decoded domain satisfy the state's invariants.
 func (d *Domain) isValid() bool {
 	ok := apply.IsCanonicalName(d.Name) && (d.RegisteredDomain == "" || apply.IsCanonicalName(d.RegisteredDomain)) && (d.PaidDomain == "" || apply.IsCanonicalName(d.PaidDomain)) &&
 		(d.Mode == zone.ModeDelegated || d.Mode == zone.ModeCNAME) && d.State >= DomainPending && d.State <= DomainLost && d.Priority < numPriorities &&

@@ -8,10 +8,10 @@ import (
 	"authd/cluster/state/cow"
 )
 
-// keyShardHead is the number in front of a shard.
+// shardNumberSize is the size of the number that precedes each shard in a snapshot, in bytes.
 const shardNumberSize = 4
 
-// keyIndex writes the index of public keys as it is in memory.
+// writeKeyIndex writes the public key index in its in-memory encoding.
 func (sw *snapshotWriter) writeKeyIndex(x *publicKeyIndex) {
 	sw.beginSection(sectionKeyIndex)
 	x.shards.Scan(func(number uint32, shard string) bool {
@@ -21,8 +21,8 @@ func (sw *snapshotWriter) writeKeyIndex(x *publicKeyIndex) {
 	x.shared.Scan(func(key string, _ struct{}) bool { return sw.writeItem([]byte(key)) })
 }
 
-// readKeyShard reads a shard of the index; where answers are made anew, the index
-// is as well.
+// readKeyShard validates and loads one shard of the public key index. When rerendering, it only
+// validates it, because the index is rebuilt.
 func (r *snapshotReader) readKeyShard(w *writer, item string) error {
 	if len(item) < shardNumberSize+keyEntrySize || (len(item)-shardNumberSize)%keyEntrySize != 0 {
 		return apply.ErrCorrupt
@@ -43,7 +43,7 @@ func (r *snapshotReader) readKeyShard(w *writer, item string) error {
 		return nil
 	}
 	duplicate := w.publicKeys.shards.Get(number) != ""
-	w.publicKeys.shards.Set(number, string([]byte(shard))) // or it would keep the whole frame
+	w.publicKeys.shards.Set(number, string([]byte(shard))) // copy, so that the frame can be freed
 	return corruptIf(duplicate)
 }
 
@@ -59,13 +59,13 @@ func (r *snapshotReader) readKeyShared(w *writer, item string) error {
 	shard := w.publicKeys.shards.Get(h.shard())
 	offset, found := h.search(shard)
 	if !found || shard[offset+keySuffixSize:][:idPrefixSize] >= item[keyHashSize:] {
-		return apply.ErrCorrupt // the shard names the first of those that share a key
+		return apply.ErrCorrupt // the shard must hold the lowest ID that has the key
 	}
 	_, duplicate := w.publicKeys.shared.Set(string([]byte(item)), struct{}{})
 	return corruptIf(duplicate)
 }
 
-// checkKeys says whether the index had as many keys as the domains.
+// checkKeyCount verifies that the public key index has one entry for each key of the domains.
 func (r *snapshotReader) checkKeyCount() error {
 	if !r.rerender && r.numKeys != 0 {
 		return fmt.Errorf("the index of public keys does not fit the domains: %w", apply.ErrCorrupt)

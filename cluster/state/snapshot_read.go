@@ -16,25 +16,26 @@ import (
 	"authd/cluster/state/platform"
 )
 
-// ReadSnapshot reads what WriteSnapshot wrote, in this or a released version, and makes
-// every answer anew: whatever a snapshot from outside claims, DNS answers nothing
-// that Render would not make. It fails on any damage; nothing of a damaged snapshot
-// is returned.
+// ReadSnapshot reads a snapshot from an untrusted source, written by this or an earlier release. It
+// renders every answer again, so that DNS serves nothing that [zone.Render] would not produce. It
+// fails on any corruption, and returns no partial state.
 func ReadSnapshot(r io.Reader) (State, error) { return ReadSnapshotSharing(r, State{}) }
 
-// ReadSnapshotNear is ReadSnapshot where domains that near has just the same share its memory.
+// ReadSnapshotSharing is like [ReadSnapshot], but domains that are identical in base share its
+// memory.
 func ReadSnapshotSharing(r io.Reader, base State) (State, error) {
 	return readState(&snapshotReader{rerender: true, base: base.tables()}, r)
 }
 
-// LoadSnapshot reads a snapshot of this node or of a peer. Answers of this release's Form
-// are taken as they are, after a check of their shape. Domains that near has just the
-// same share its memory.
+// LoadSnapshot reads a snapshot written by this node or a peer. Unlike [ReadSnapshot], it only
+// checks the structure of the answers and does not render them again. Domains that are identical in
+// base share its memory.
 func LoadSnapshot(r io.Reader, base State) (State, error) {
 	return readState(&snapshotReader{base: base.tables()}, r)
 }
 
-// CheckSnapshot reads a snapshot to its end, and fails if a checksum does not fit. It decodes nothing, and holds one frame at a time.
+// CheckSnapshot verifies the checksums of a whole snapshot. It decodes nothing, and holds only one
+// frame in memory.
 func CheckSnapshot(r io.Reader) error {
 	sr := &snapshotReader{r: bufio.NewReaderSize(r, 64<<10)}
 	err := sr.readHeader()
@@ -100,17 +101,17 @@ func (r *snapshotReader) readHeader() error {
 	return err
 }
 
-// snapshotReader reads frames and checks them.
+// A snapshotReader reads and verifies the frames of a snapshot.
 type snapshotReader struct {
 	r           *bufio.Reader
-	rerender    bool           // render every answer
-	base        *tables        // domains may share its memory; nil: none
-	version     StorageVersion // of the header
+	rerender    bool           // render all answers again
+	base        *tables        // state with which domains may share memory, or nil
+	version     StorageVersion // from the header
 	headerCRC   uint32
 	frames      uint64
 	lastSection byte
-	numKeys     int         // public keys of the domains
-	spare       chan []byte // bodies of frames that nothing refers to any more
+	numKeys     int         // keys of the domains that the key index has yet to account for
+	spare       chan []byte // frame buffers that can be reused
 }
 
 func (r *snapshotReader) readFull(b []byte) error {
@@ -123,14 +124,14 @@ func (r *snapshotReader) readFull(b []byte) error {
 	return nil
 }
 
-// frame is one checked frame.
+// A frame is a part of one snapshot section whose checksum has been verified.
 type frame struct {
 	section byte
 	body    []byte
 }
 
-// next reads one frame. Memory grows with what was read, never with what a
-// length claims.
+// nextFrame reads and verifies one frame. It allocates in proportion to the data actually read, not
+// to the length in the frame's header.
 func (r *snapshotReader) nextFrame() (frame, error) {
 	prevCRC := r.headerCRC
 	var h [frameHeaderSize]byte
@@ -165,7 +166,7 @@ func (r *snapshotReader) nextFrame() (frame, error) {
 	return f, nil
 }
 
-// body reads the bytes of a frame.
+// readBody reads a frame body of the given size.
 func (r *snapshotReader) readBody(size int) ([]byte, error) {
 	const step = 2 * targetFrameSize
 	var body []byte
@@ -184,7 +185,7 @@ func (r *snapshotReader) readBody(size int) ([]byte, error) {
 	return body, nil
 }
 
-// items walks a frame's items.
+// forEachItem calls fn for each item in f, and stops at the first error.
 func (f frame) forEachItem(fn func(item string) error) error {
 	r := newDecoder(string(f.body))
 	for r.in != "" {
@@ -199,8 +200,8 @@ func (f frame) forEachItem(fn func(item string) error) error {
 	return nil
 }
 
-// shared reads every section before the domains and gives the first frame that
-// it did not read.
+// readLeadingSections reads all sections that precede the domains, and returns the first frame
+// after them.
 func (r *snapshotReader) readLeadingSections(w *writer) (frame, error) {
 	for {
 		f, err := r.nextFrame()
@@ -216,7 +217,7 @@ func (r *snapshotReader) readLeadingSections(w *writer) (frame, error) {
 	}
 }
 
-// readShared reads one object; none may be there twice.
+// loadItem loads one item of a section that precedes the domains. Duplicates are an error.
 func (w *writer) loadItem(section byte, item string) error {
 	switch section {
 	case sectionCore:
@@ -245,19 +246,19 @@ func (w *writer) loadItem(section byte, item string) error {
 	return errUnknownSection
 }
 
-// errSection is what is said of a section that this program doesn't know.
+// errUnknownSection is returned for a snapshot section that this release does not know.
 var errUnknownSection = otherReleaseError("this program doesn't know the section")
 
-// object decodes one object and hands it on; keep says whether it is sound.
+// decodeObject decodes a CBOR item and passes it to load, which reports whether it is valid.
 func decodeObject[T any](item string, load func(T) bool) error {
 	var v T
 	if err := apply.Unmarshal([]byte(item), &v); err != nil {
-		return otherReleaseError("%w", err) // the frame's checksum fits
+		return otherReleaseError("%w", err) // not corruption, because the frame's checksum matched
 	}
 	return corruptIf(!load(v))
 }
 
-// readTombstone adds a tombstone.
+// readTombstone validates item as a new member of set, and passes it to add.
 func readTombstone[V ~[16]byte](set *cow.Set, add func(V), item string) error {
 	if len(item) != len(ID{}) || set.Has(idFromKey(item)) {
 		return apply.ErrCorrupt

@@ -21,7 +21,7 @@ import (
 	"authd/zone"
 )
 
-// variedWorld has one of everything that a snapshot holds.
+// newVariedFixture returns a fixture with at least one of everything that a snapshot contains.
 func newVariedFixture(t testing.TB) *fixture {
 	f := newFixture(t)
 	f.author.Reason = "test"
@@ -31,7 +31,7 @@ func newVariedFixture(t testing.TB) *fixture {
 	return f
 }
 
-// variety is commands after founding that leave one of everything behind.
+// variedCommands returns commands that, applied after bootstrapCommands, create one of everything.
 func variedCommands() []Command {
 	apex := mustName("p-dns.test")
 	long := testPoolSpec()
@@ -61,10 +61,10 @@ func variedCommands() []Command {
 		DeleteDomain{ID: testID(6)},
 		accounts.PatchTenant{ID: "zeta", Suspended: new(true)},
 		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeRead, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
-		platform.PutPool{ID: "default", Spec: fast}, // leaves a sweep behind
+		platform.PutPool{ID: "default", Spec: fast}, // leaves a reschedule pending
 		RecordVendorStatus{Name: "ses-eu", Domains: []VendorDomainReport{{testID(1), vendorReady(1)}, {testID(2), VendorReport{VendorWaiting, "PENDING", []uint32{1, 2}}}}, Queue: &VendorQueue{1, startTime + day}},
 		RecordVendorStatus{Name: "mailgun", Domains: []VendorDomainReport{{testID(1), vendorReady(1)}}},
-		ForgetVendor{"mailgun"}, // leaves its number behind
+		ForgetVendor{"mailgun"}, // its vendor number stays in use
 		SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true, Settings: platform.Settings{DMARCReportHost: mustName("reports.p-dns.test")}}},
 		RecordDMARCReport{7, startTime - day, startTime, []ReportedDomain{{testID(1), []ReportedKey{{1, 1200, 3, 2, VerdictPassing}}, 5, []FailureSource{{netip.MustParseAddr("203.0.113.9"), 3}}}, {Domain: testID(2)}}, "dmarc@receiver.test", 1},
 	}
@@ -80,7 +80,7 @@ func TestSnapshotRoundTrip(t *testing.T) {
 	if reloaded.Index() != f.st.Index() || reloaded.Time() != f.st.Time() || reloaded.Settings() != f.st.Settings() || !reloaded.IsRescheduling() {
 		t.Error("index, time, settings or sweeps differ")
 	}
-	// It goes on as the other does.
+	// Both states must respond to further commands in the same way.
 	entries := []Entry{{At: f.now + day, Command: newAddDomain(testID(9), "next.test", zone.ModeCNAME, "acme")}, {At: f.now + day, Command: Reschedule{}}}
 	a, _, _ := f.st.Apply(99, entries)
 	b, _, _ := reloaded.Apply(99, entries)
@@ -198,7 +198,7 @@ func (lw *limitedWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// sealFrames makes a snapshot of frames with checksums that fit.
+// assembleSnapshot builds a snapshot from a header and frames, with valid checksums.
 func assembleSnapshot(head []byte, frames []frame) []byte {
 	out := bytes.Clone(head)
 	total := crc32.Checksum(head, castagnoli)
@@ -220,7 +220,7 @@ func assembleSnapshot(head []byte, frames []frame) []byte {
 	return out
 }
 
-// framesOf takes a snapshot apart.
+// splitSnapshot returns the frames of a snapshot, without the end frame.
 func splitSnapshot(t testing.TB, snapshot []byte) (frames []frame) {
 	header := len(FirstStorageVersion.snapshotHeader())
 	r := &snapshotReader{r: bufio.NewReader(bytes.NewReader(snapshot[header:])), headerCRC: crc32.Checksum(snapshot[:header], castagnoli)}
@@ -236,8 +236,8 @@ func splitSnapshot(t testing.TB, snapshot []byte) (frames []frame) {
 	}
 }
 
-// TestOldMachinesAreReadWhileNewOnesAreMade is for the race detector: readers of
-// a published machine, dry runs on it and the writer share its structure.
+// This test is for the race detector. Readers of a published state, dry runs and the writer all
+// share its memory.
 func TestConcurrentReadsAndAppliesShareState(t *testing.T) {
 	f := newVariedFixture(t)
 	want := mustSnapshot(t, f.st)
@@ -271,7 +271,7 @@ func TestConcurrentReadsAndAppliesShareState(t *testing.T) {
 	wg.Wait()
 }
 
-// In a part of the queue that does not exist, nobody would find the domain.
+// A domain with an unknown priority would never be found in the due queue.
 func TestUnknownPriorityMakesDomainInvalid(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	d := f.domain(id)

@@ -9,24 +9,24 @@ import (
 	"authd/zone"
 )
 
-// A StolenToken selects the grants that a rotation ends: those that the token could have read or
-// published. Authorship is not used, because editing a record changes its author.
+// A CompromisedToken selects the grants that a rotation ends: those that the token could have read
+// or published. Authorship is not used, because editing a record changes its author.
 type CompromisedToken struct {
 	// Token holds the rights of the token, but not its hash.
 	Token accounts.AccessToken `cbor:"1,keyasint"`
-	// AlsoSigns lists the also_signs domains of the token's pools when the rotation started.
+	// CosigningDomains lists the cosigning domains of the token's pools when the rotation started.
 	CosigningDomains []zone.Name `cbor:"2,keyasint,omitempty"`
 }
 
-// A FormerPool is a pool whose tokens could reach a domain until a time, in seconds since 1970.
-// Either the domain was in the pool, or it was the pool's also_signs domain.
+// A FormerPool is a pool whose tokens could reach a domain until a time, in Unix seconds. Either
+// the domain was in the pool, or it was the pool's cosigning domain.
 type FormerPool struct {
 	ID    string
 	Until int64
 }
 
-// StolenTokenRotation returns the rotation that ends the grants of t. It reports false if the scope
-// of t can neither use keys nor publish anything.
+// CompromisedTokenRotation returns the rotation that ends the grants of t. It reports false if the
+// scope of t can neither use keys nor publish anything.
 func (st State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec, bool) {
 	stolen := &CompromisedToken{Token: t.Rights()}
 	spec := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeWhenSwitched, CompromisedToken: stolen}
@@ -59,8 +59,8 @@ func (s *CompromisedToken) reaches(d *Domain) bool {
 	})
 }
 
-// StolenGrants returns the grants of d that the token could have read or published, in the present
-// pool of d or in a former one.
+// CompromisedGrants returns the grants of d that the token could have read or published, in the
+// present pool of d or in a former one.
 //
 // An admin could have published every record and external key, and ending those would stop every
 // customer's mail. They are left for the operator to review.
@@ -74,7 +74,7 @@ func (st State) CompromisedGrants(s *CompromisedToken, d *Domain, ring keys.Ring
 	})
 }
 
-// CouldUseKey is like [Machine.CanUseKey], but also considers the former pools of d.
+// CouldUseKey is like [State.CanUseKey], but also considers the former pools of d.
 func (st State) CouldUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
 	return inAnyPool(t, d, k, func(d *Domain) bool { return st.CanUseKey(t, d, k) })
 }
@@ -92,7 +92,7 @@ func inAnyPool(t *accounts.AccessToken, d *Domain, k *keys.Key, allows func(*Dom
 	})
 }
 
-// endStolenGrants ends the grants of one domain in a rotation for a stolen token. It reports
+// endCompromisedGrants ends the grants of one domain in a rotation for a stolen token. It reports
 // whether the domain now takes part in the rotation, to switch keys or to get a new standby.
 func (w keyRules) endCompromisedGrants(r *BulkRotation, old *Domain) bool {
 	ring := old.Ring()
@@ -142,8 +142,8 @@ func (d *Domain) addFormerPool(pool string, until int64) {
 	d.FormerPools = append(d.FormerPools, FormerPool{ID: pool, Until: until})
 }
 
-// noteFormerAlsoSigns calls addFormerPool for the domain that stops signing for a pool when the pool
-// changes from was to is. A nil pool does not exist.
+// recordFormerCosigner calls addFormerPool for the domain that stops cosigning for a pool when the
+// pool changes from prev to next. A nil pool does not exist.
 func (w *writer) recordFormerCosigner(prev, next *platform.Pool) {
 	if prev == nil || prev.CosigningDomain == "" || next != nil && next.CosigningDomain == prev.CosigningDomain && next.CosigningTenant == prev.CosigningTenant {
 		return

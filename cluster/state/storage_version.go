@@ -9,36 +9,44 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// What is new in replicated data or rules gets the next storage version. Set KnownStorageVersion. A new command has storage version in its entry of the table,
-// a new field the tag since:"2" and omitempty, and a changed rule asks for the storage version (Machine.StorageVersion, zone.Plan, keys.Policy).
-// Also ask for the storage version before you write something new that a client takes to another node: a set-up link, a cookie, a place
-// in a list or feed, or the hash of a request with an Idempotency-Key. Nodes read the old form for as long as clients may have
-// it. A command's code never changes, and is never used again. If a new rule has a number in it, show both sides of the number
-// in edges (drawn_test.go): then a test fails if somebody changes it without a storage version. A test upgrades a
-// running cluster from each release.
+// Any change to the replicated data or to how commands are applied needs the next storage version.
+// To introduce one, increment MaxStorageVersion, and then:
+//
+//   - Set minVersion in the command table for a new command. Codes are never changed or reused.
+//   - Give a new field the struct tag since:"2" and omitempty.
+//   - Make changed behavior conditional on the version, which [State.StorageVersion], zone.Plan and
+//     keys.Policy provide.
+//   - Do the same for new formats that a client may take to another node: setup links, cookies,
+//     cursors of lists and feeds, and the hashes of idempotent requests. Keep reading the old
+//     format for as long as clients may have it.
+//   - If new behavior has a threshold, add cases on both sides of it to the recorded history in
+//     drawn_test.go, so that a test fails if it changes without a new version.
+//
+// A test upgrades a running cluster from each release.
 
-// KnownStorageVersion is the highest storage version that this program reads and writes.
+// MaxStorageVersion is the highest storage version that this program can read and write.
 const MaxStorageVersion = 1
 
-// StorageVersion says which programs can read the replicated data. Commands, fields and rules that come with
-// a new release have the next number, and are not used before the cluster's data have that storage version.
-// Until then, the release before can still read all data.
+// A StorageVersion determines which releases can read the replicated data. The commands, fields and
+// behavior that a release introduces belong to the next version, and are not used until the cluster
+// is raised to it. Until then, the previous release can still read all data.
 type StorageVersion struct {
 	Number uint16 `cbor:"1,keyasint"`
-	// Release is a program that knows the storage version, such as v1.1.0. It is for messages, and empty for
-	// storage version 1, which every program knows.
+	// Release names a release that supports the version, such as v1.1.0, for error messages. It is
+	// empty for version 1, which all releases support.
 	Release string `cbor:"2,keyasint,omitempty"`
 }
 
-// FirstStorageVersion is the storage version of the first release, and of data that say none.
+// FirstStorageVersion is the storage version of the first release, and the default for data that
+// has none.
 var FirstStorageVersion = StorageVersion{Number: 1}
 
-// ErrOtherRelease marks data that another release wrote, and that this program can't read. They are
-// not damaged: whoever meets them stops, and neither deletes nor moves anything.
+// ErrOtherRelease indicates data that another release wrote and this one cannot read. The data is
+// not corrupt, so the caller must stop without deleting or moving anything.
 var ErrOtherRelease = errors.New("another release of authd wrote this")
 
-// Check returns an ErrOtherRelease that names the release to install, if this program doesn't know
-// the storage version.
+// Check returns nil if this program supports v. Otherwise it returns an error that wraps
+// [ErrOtherRelease] and names the release to install.
 func (v StorageVersion) Check() error {
 	if v.Number <= MaxStorageVersion {
 		return nil
@@ -50,7 +58,7 @@ func (v StorageVersion) Check() error {
 	return fmt.Errorf("%w: the data have storage version %d, and this program knows storage versions up to %d: install %s", ErrOtherRelease, v.Number, MaxStorageVersion, release)
 }
 
-// otherRelease is an ErrOtherRelease where nobody knows which release it was.
+// otherReleaseError returns an error that wraps ErrOtherRelease, for data from an unknown release.
 func otherReleaseError(format string, args ...any) error {
 	return fmt.Errorf("%w: %w: install the release that the other nodes run", ErrOtherRelease, fmt.Errorf(format, args...))
 }
@@ -58,11 +66,11 @@ func otherReleaseError(format string, args ...any) error {
 const (
 	storageVersionPrefix     = "storage version "
 	storageVersionReleaseSep = " for authd "
-	// maxReleaseName bounds a release's name, in bytes.
+	// maxReleaseNameLen is the maximum length of StorageVersion.Release, in bytes.
 	maxReleaseNameLen = 64
 )
 
-// String is how the storage version stands in files: "storage version 2 for authd v1.1.0".
+// String returns v as it appears in files, such as "storage version 2 for authd v1.1.0".
 func (v StorageVersion) String() string {
 	text := storageVersionPrefix + strconv.Itoa(int(v.Number))
 	if v.Release != "" {
@@ -71,7 +79,8 @@ func (v StorageVersion) String() string {
 	return text
 }
 
-// ParseStorageVersion reads what String wrote. Releases to come may add a comma, and anything behind it.
+// ParseStorageVersion parses the output of [StorageVersion.String]. It ignores a comma and anything
+// after it, which future releases may add.
 func ParseStorageVersion(text string) (v StorageVersion, err error) {
 	known, _, _ := strings.Cut(strings.TrimPrefix(text, storageVersionPrefix), ",")
 	number, release, _ := strings.Cut(known, storageVersionReleaseSep)

@@ -6,18 +6,19 @@ import (
 	"strconv"
 )
 
-// storageVersionTag is the tag of a command's field that came with a later storage version than the command:
-// `since:"2"`. Such a field is left out of the encoding while it is empty.
+// storageVersionTag is the struct tag, such as `since:"2"`, that marks a field added in a later
+// storage version than its command. Such a field must be omitted from the encoding when it is
+// empty.
 const storageVersionTag = "since"
 
-// Needs is the storage version that the data must have before entries may be written to the log: the highest
-// one of their commands, and of the fields that are not empty.
+// RequiredStorageVersion returns the storage version that the cluster must have before entries can
+// be written to the log. It is the highest version of their commands and nonzero fields.
 func RequiredStorageVersion(entries []Entry) uint16 {
 	required := FirstStorageVersion.Number
 	for i := range entries {
 		c, ok := lookupCommand(entries[i].Command.Code())
 		if !ok {
-			continue // Encode refuses it
+			continue // encoding or applying the entry fails later
 		}
 		required = max(required, c.minVersion)
 		if c.hasVersionedFields {
@@ -27,7 +28,7 @@ func RequiredStorageVersion(entries []Entry) uint16 {
 	return required
 }
 
-// storageVersionOf is the highest storage version of the fields in a value that are not empty.
+// storageVersionOf returns the highest storage version of any nonzero field in v, at any depth.
 func storageVersionOf(v reflect.Value) (version uint16) {
 	switch v.Kind() {
 	case reflect.Pointer, reflect.Interface:
@@ -52,7 +53,7 @@ func storageVersionOf(v reflect.Value) (version uint16) {
 	return version
 }
 
-// tagOf is the storage version in a field's tag; 0: it has none.
+// fieldStorageVersion returns the version in the storageVersionTag of f, or 0 if it has none.
 func fieldStorageVersion(f reflect.StructField) uint16 {
 	text, ok := f.Tag.Lookup(storageVersionTag)
 	if !ok {
@@ -65,7 +66,7 @@ func fieldStorageVersion(f reflect.StructField) uint16 {
 	return uint16(version)
 }
 
-// hasTags says whether a type has a field with a storage version, at any depth.
+// hasVersionTags reports whether t has a field with a storageVersionTag, at any depth.
 func hasVersionTags(t reflect.Type, seen map[reflect.Type]bool) bool {
 	if seen[t] {
 		return false

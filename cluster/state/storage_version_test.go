@@ -32,7 +32,8 @@ func TestParseStorageVersion(t *testing.T) {
 	}
 }
 
-// setStorageVersion applies a command that a program which doesn't know the storage version would not even decode.
+// applyStorageVersion applies c without encoding it, because DecodeBatch would reject a version
+// that this release does not support.
 func applyStorageVersion(st State, c SetStorageVersion) (State, *apply.Rejection) {
 	st, results, _ := st.Apply(st.Index()+1, []Entry{{At: st.Time(), Command: c}})
 	return st, results[0].Rejection
@@ -53,8 +54,8 @@ func TestStorageVersionMonotonicAndPinnable(t *testing.T) {
 	}
 }
 
-// Each node makes the answers of pools and platform zones anew when it starts, by the rules of the
-// storage version. So all do when it rises.
+// A starting node renders the answers of pools and platform zones by the rules of the current
+// storage version. All nodes must therefore render them again when the version rises.
 func TestRaisingStorageVersionIsDeterministic(t *testing.T) {
 	before := newVariedFixture(t).st
 	st, r := applyStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})

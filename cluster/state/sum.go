@@ -21,18 +21,20 @@ func (v cachedResult) checksum(key string) apply.Checksum {
 	return apply.HashStrings(apply.SeedResult, key, string(b))
 }
 
-// Sum is the sum of the machine at its index. It costs the same in any fleet.
+// Checksum returns the checksum of st, which nodes compare to detect divergence. It is maintained
+// incrementally, so its cost does not depend on the number of domains.
 func (st State) Checksum() apply.Checksum {
 	t := st.tables()
 	return t.checksum + t.accounts.Checksum() + t.results.checksum + t.headerChecksum()
 }
 
-// scrubStep is how many entries Scrub reads between two rests.
+// entriesPerPause is the number of entries that RecomputeChecksum hashes between calls of its pause
+// function.
 const entriesPerPause = 256
 
-// Scrub is the Sum computed anew from the whole machine, which shows memory that went
-// bad since. Every scrubStep entries it calls rest, unless that is nil; once rest says
-// false it stops, and its result means nothing.
+// RecomputeChecksum computes [State.Checksum] from all data, which reveals memory corruption. It
+// periodically calls pause, unless that is nil. If pause returns false, the scan is cut short and
+// the result is meaningless.
 func (st State) RecomputeChecksum(pause func() bool) apply.Checksum {
 	t := st.tables()
 	var total apply.Checksum
@@ -50,13 +52,14 @@ func (st State) RecomputeChecksum(pause func() bool) apply.Checksum {
 	return total + t.headerChecksum()
 }
 
-// headerSum sums what is bounded by little: counters, platform zones, name servers,
-// pools, and where the chain of changes stands.
+// headerChecksum hashes the parts of the state that are small: the snapshotCore, platform zones,
+// name servers and pools.
 func (t *tables) headerChecksum() apply.Checksum {
 	return apply.HashObject(apply.SeedHeader, t.coreSnapshot()) + t.platformConfig.Checksum()
 }
 
-// The maps that have a sum are written by these alone.
+// The tables that are covered by tables.checksum must be modified only through the following
+// methods.
 
 func (t *tables) setDomain(r storedDomain) (old storedDomain) {
 	old, ok := t.domains.Set(r.meta[:len(ID{})], r)
@@ -67,7 +70,8 @@ func (t *tables) setDomain(r storedDomain) (old storedDomain) {
 	return old
 }
 
-// loadDomains is setDomain for all domains, in order, none twice; sum is that of all.
+// loadDomains fills the empty domain table from lists, which must be sorted by ID and have the
+// combined checksum sum.
 func (t *tables) loadDomains(lists [][]storedDomain, sum apply.Checksum) {
 	t.domains.BulkLoad(func(yield func(string, storedDomain) bool) {
 		for _, list := range lists {
@@ -87,7 +91,7 @@ func (t *tables) dropDomain(id ID) (old storedDomain) {
 	return old
 }
 
-// addTombstone keeps an ID as a tombstone; addTombstoneName the hash of a name that was bound.
+// addTombstone records the ID of a deleted domain, so that it is never reused.
 func (t *tables) addTombstone(id ID) {
 	if t.tombstones.Add(id) {
 		t.checksum += apply.HashStrings(apply.SeedIDTombstone, id.key())

@@ -12,7 +12,7 @@ import (
 	"authd/zone"
 )
 
-// Whatever differs between two machines shows in their sums.
+// Any difference between two states must show in their checksums.
 func TestChecksumDistinguishesStates(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
@@ -35,7 +35,7 @@ func TestChecksumDistinguishesStates(t *testing.T) {
 		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin}},
 		SetRecords{Domain: testID(1), Sets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1")}},
 		DeleteDomain{ID: testID(1), Immediate: true},
-		CheckConsistency{}, // nothing but the index, and that is enough
+		CheckConsistency{}, // changes only the applied index, which is enough
 	} {
 		next, results, _ := f.st.Apply(f.st.Index()+1, []Entry{{At: f.st.Time(), Actor: "a", Reason: "a test", Command: c}})
 		if results[0].Rejection != nil {
@@ -53,16 +53,16 @@ func TestChecksumDistinguishesStates(t *testing.T) {
 	}
 }
 
-// unaudited is a machine with the audit of another: every change has an entry there,
-// which would tell all sums apart.
+// withAuditLogOf returns st with the audit log of other. Every change emits an event, which alone
+// would make all checksums differ.
 func withAuditLogOf(st, other State) State {
 	t := st.tables().fork()
 	t.audit = other.tables().audit
 	return State{t: t}
 }
 
-// Memory that went bad after a domain was stored does not change the sum that is
-// kept; counting anew finds it.
+// Memory corruption in a stored domain does not change the incrementally maintained checksum, but
+// RecomputeChecksum detects it.
 func TestRecomputeChecksumDetectsMemoryCorruption(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeCNAME, "acme"))
@@ -91,7 +91,8 @@ func TestChecksumSurvivesSnapshot(t *testing.T) {
 	}
 }
 
-// BenchmarkSum: the same in any fleet, against Scrub, which reads all of it.
+// BenchmarkChecksum compares Checksum, whose cost does not depend on the number of domains, with
+// RecomputeChecksum, which reads all of them.
 func BenchmarkChecksum(b *testing.B) {
 	p := newPublishedState(b, 10_000)
 	b.Run("kept", func(b *testing.B) {

@@ -12,61 +12,62 @@ import (
 	"authd/cluster/state/platform"
 )
 
-// tables is what a Machine points at. It never changes once Apply has returned it: a
-// batch works on a fork, of the maps too, so that readers, a snapshot in the making and
-// dry runs need no lock.
+// tables holds the data of a State. It is never modified once Apply has returned it. Commands are
+// applied to a fork, so readers, snapshots and dry runs need no lock.
 type tables struct {
 	index uint64
 	time  int64
-	// ownSettings are those that zones has not: see settings.
+	// ownSettings holds the settings without the part that platformConfig stores.
 	ownSettings Settings
-	// epoch counts the recoveries of the cluster from one node.
+	// epoch counts the recoveries of the cluster from a single node.
 	epoch uint32
-	// version is zero for FirstStorageVersion. versionPinned: an operator keeps it as it is.
+	// version is zero for FirstStorageVersion. versionPinned is set if an operator has forbidden
+	// raising it.
 	version       StorageVersion
 	versionPinned bool
 	vendors       cow.Table[uint32, *Vendor]
-	// vendorNumber was given last; never reused.
+	// lastVendorNumber is the most recently assigned vendor number. Numbers are never reused.
 	lastVendorNumber uint32
 
 	domains cow.Table[string, storedDomain]
-	indexes [numIndexes]domainIndex // finds domains; see index.go
-	// groups counts the domains in each group.
+	indexes [numIndexes]domainIndex // secondary indexes of domains
+	// groupCounts holds the number of domains in each DomainGroup.
 	groupCounts [numGroups]int
-	// keys are the public keys whose private keys are here. Tenants do not share one.
+	// publicKeys indexes the keys whose private keys are stored, to keep tenants from sharing one.
 	publicKeys publicKeyIndex
-	// sealed counts private keys by the version of their key-encryption key.
+	// sealedCounts counts the domains' private keys by KEK version.
 	sealedCounts []sealedCount
-	// kek is the version that private keys are to be sealed under.
+	// kekVersion is the version of the KEK under which private keys should be sealed.
 	kekVersion uint16
 
-	tombstones     cow.Set // IDs of domains that ended
-	nameTombstones cow.Set // hashes of owner names that were bound to them
+	tombstones     cow.Set // IDs of deleted domains
+	nameTombstones cow.Set // hashes of the names that were bound to deleted domains
 
 	accounts       accounts.Accounts
 	nodes          nodes.Nodes
 	platformConfig platform.Config
 
 	rotations RotationTable
-	// deletedExposure is until when caches may hold a compromised key of a deleted domain.
+	// deletedExposure is the time until which caches may hold a compromised key of a deleted
+	// domain.
 	deletedExposure int64
 
 	audit    audit.Log
 	checksum apply.Checksum
-	results  resultCache // of commands with a key
+	results  resultCache // results of commands with an idempotency key
 
-	// sweeps are the pools whose policy changed and whose domains are not all
-	// rescheduled yet, oldest first.
+	// rescheduleScans lists the pools whose domains must be rescheduled after a change of policy,
+	// oldest first.
 	rescheduleScans []rescheduleScan
 }
 
-// sweep is the progress of rescheduling one pool's domains.
+// A rescheduleScan is the progress of recomputing the due times of one pool's domains.
 type rescheduleScan struct {
 	Pool   uint32 `cbor:"1,keyasint"`
-	Cursor string `cbor:"2,keyasint"` // the ID to go on from, as a key
+	Cursor string `cbor:"2,keyasint"` // table key at which the scan continues
 }
 
-// fork gives tables that may be written.
+// fork returns a copy of t that may be modified while t is being read.
 func (t *tables) fork() *tables {
 	n, o := *t, new(cow.Owner)
 	n.vendors = t.vendors.Fork(o)
@@ -84,14 +85,14 @@ func (t *tables) fork() *tables {
 	return &n
 }
 
-// hash16 is the first half of SHA-256: nobody can find two texts that share it.
+// hash16 returns the first 16 bytes of the SHA-256 hash of text.
 func hash16(text string) (h [16]byte) {
 	sum := sha256.Sum256([]byte(text))
 	copy(h[:], sum[:])
 	return h
 }
 
-// dueKey orders domains by time.
+// timeKey returns an index key that orders domains by time and then by ID.
 func timeKey(at int64, id ID) string {
 	var b [24]byte
 	binary.BigEndian.PutUint64(b[:8], uint64(at))
@@ -99,7 +100,7 @@ func timeKey(at int64, id ID) string {
 	return string(b[:])
 }
 
-// domain makes a Domain of a record of the machine's own.
+// decodeDomain decodes r, which must be stored in t, and fills in the derived fields.
 func (t *tables) decodeDomain(r storedDomain) *Domain {
 	d := new(Domain)
 	if err := d.decode(r.meta, t); err != nil {
@@ -110,7 +111,7 @@ func (t *tables) decodeDomain(r storedDomain) *Domain {
 	return d
 }
 
-// find looks a domain up.
+// find returns the domain with the given ID.
 func (t *tables) find(id ID) (*Domain, bool) {
 	r, ok := t.domains.Get(id.key())
 	if !ok {

@@ -6,7 +6,7 @@ import (
 	"authd/keys"
 )
 
-// inPart is how far a ring is in a rotation.
+// A rotationPhase is the progress of one domain in a bulk rotation.
 type rotationPhase uint8
 
 const (
@@ -25,7 +25,8 @@ func phaseOf(ring keys.Ring) rotationPhase {
 	return phaseRefilling
 }
 
-// tally keeps the counts of the rotations that a ring is and was part of.
+// updateRotationCounts updates the counters of the bulk rotations to which a domain belongs before
+// and after its ring changes from oldRing to ring.
 func (w *writer) updateRotationCounts(oldRing, ring keys.Ring) {
 	if oldRing.BulkRotation == 0 && ring.BulkRotation == 0 {
 		return
@@ -68,7 +69,7 @@ func (w *writer) updateRotationCounts(oldRing, ring keys.Ring) {
 	w.finishStageIfDone(oldRing.BulkRotation)
 }
 
-// refilled says whether every key that signs has one to follow it.
+// hasAllStandbys reports whether ring has active keys, and a standby for each of them.
 func hasAllStandbys(ring keys.Ring) bool {
 	signing := 0
 	for i := range ring.Keys {
@@ -82,7 +83,7 @@ func hasAllStandbys(ring keys.Ring) bool {
 	return signing > 0
 }
 
-// switched says whether another key signs for a wish that was.
+// completedSwitch reports whether a key switch that was pending in oldRing has happened in ring.
 func completedSwitch(oldRing, ring keys.Ring) bool {
 	for a, pending := range oldRing.PendingSwitch {
 		if k, ok := ring.ActiveKey(a); ok && k.ID != pending.KeyID {
@@ -92,7 +93,8 @@ func completedSwitch(oldRing, ring keys.Ring) bool {
 	return false
 }
 
-// exposure keeps the time at which caches will have forgotten all keys that a rotation replaced.
+// updateRotationExposure updates [BulkRotation.ExposedUntil] after the ring of d changes from
+// oldRing to ring.
 func (w *writer) updateRotationExposure(d *Domain, oldRing, ring keys.Ring) {
 	if number := max(ring.BulkRotation, oldRing.BulkRotation); number != 0 {
 		w.recordReplacedKeys(number, d, oldRing, ring)
@@ -105,7 +107,8 @@ func (w *writer) updateRotationExposure(d *Domain, oldRing, ring keys.Ring) {
 	}
 }
 
-// exposedBy counts what a change of a ring in a rotation replaced.
+// recordReplacedKeys updates ExposedUntil and RevokedForSlot of the bulk rotation with the given
+// number, for the keys that the change from oldRing to ring replaced.
 func (w *writer) recordReplacedKeys(number uint32, d *Domain, oldRing, ring keys.Ring) {
 	var until int64
 	var forSlot uint32
@@ -126,7 +129,8 @@ func (w *writer) recordReplacedKeys(number uint32, d *Domain, oldRing, ring keys
 			if k.Algorithm != a || k.Stage != keys.Retired {
 				continue
 			}
-			if revokes && !k.PublicOnly { // it leaked with the store
+			if revokes && !k.PublicOnly {
+				// The retired key was compromised along with the rest of the store.
 				until = max(until, ring.ExposedUntil(k.ID, w.policy(d)))
 			}
 			if after.Stage == keys.Revoked && !(revokes && ring.PendingSwitch[a].OldKeyAction == keys.ActionRevoke) {
@@ -145,8 +149,8 @@ func (w *writer) recordReplacedKeys(number uint32, d *Domain, oldRing, ring keys
 	})
 }
 
-// putOff notes that a retired key is answered for longer than was planned. The
-// ring no longer knows which rotation replaced it; there are few that may have.
+// extendExposure records that the retired key k stays published for longer than planned. The ring
+// no longer records which bulk rotation replaced it, so all that could have are updated.
 func (w *writer) extendExposure(d *Domain, k *keys.Key, until int64) {
 	var numbers []uint32
 	w.rotations.byNumber.Scan(func(number uint32, r *BulkRotation) bool {
@@ -160,7 +164,8 @@ func (w *writer) extendExposure(d *Domain, k *keys.Key, until int64) {
 	}
 }
 
-// countNeedsRecord keeps how many domains of a rotation wait for their customers.
+// updateNeedsRecordCount updates [BulkRotation.NeedsRecord] after a ring changes from oldRing to
+// ring.
 func (w *writer) updateNeedsRecordCount(oldRing, ring keys.Ring) {
 	before, after := waitsForCustomer(oldRing), waitsForCustomer(ring)
 	if before == after && oldRing.BulkRotation == ring.BulkRotation {
@@ -171,11 +176,12 @@ func (w *writer) updateNeedsRecordCount(oldRing, ring keys.Ring) {
 	}
 	if after {
 		w.editRotation(ring.BulkRotation, func(r *BulkRotation) { r.NeedsRecord++ })
-		w.finishStageIfDone(ring.BulkRotation) // it may have been the last domain that held it up
+		w.finishStageIfDone(ring.BulkRotation) // this may have been the last blocking domain
 	}
 }
 
-// waitsForCustomer says whether a ring waits in a rotation, and only its customer can end that.
+// waitsForCustomer reports whether ring has a pending switch in a bulk rotation that cannot
+// complete until the customer adds a record.
 func waitsForCustomer(ring keys.Ring) bool {
 	if phaseOf(ring) != phaseWaiting {
 		return false
@@ -188,15 +194,17 @@ func waitsForCustomer(ring keys.Ring) bool {
 	return false
 }
 
-// countPasted keeps how many stolen keys of emergencies are still in customers' DNS. Rings do not know
-// which rotation replaced a key long ago; there are few that may have.
+// updatePastedCounts updates [BulkRotation.RemainingTXTKeys] after a domain changes, and completes
+// the rotations that were waiting for it. A ring does not record which rotation replaced a key, so
+// all of them are examined.
 func (w *writer) updatePastedCounts(old, d *Domain, oldRing, ring keys.Ring) {
 	for _, number := range w.adjustPastedCounts(old, d, oldRing, ring) {
 		w.finishStageIfDone(number)
 	}
 }
 
-// recountPasted is countPasted without what follows for the rotations, whose numbers it returns.
+// adjustPastedCounts is like updatePastedCounts, but only updates the counters. It returns the
+// numbers of the affected rotations.
 func (w *writer) adjustPastedCounts(old, d *Domain, oldRing, ring keys.Ring) (changed []uint32) {
 	before, after := oldRing.RevokedTXTKeys(), ring.RevokedTXTKeys()
 	if old.Tenant == d.Tenant && slices.Equal(before, after) {
@@ -211,7 +219,8 @@ func (w *writer) adjustPastedCounts(old, d *Domain, oldRing, ring keys.Ring) (ch
 	return changed
 }
 
-// replacedOf counts those of a domain's keys that an emergency of many domains replaced.
+// countReplacedKeys returns how many of the listed keys of d were retired during r. It returns 0
+// unless r is a real emergency that includes d.
 func (r *BulkRotation) countReplacedKeys(d *Domain, ring keys.Ring, list []uint32) (count int) {
 	if !r.Emergency || r.Drill || len(list) == 0 || !r.includes(d) {
 		return 0

@@ -13,7 +13,7 @@ import (
 	"authd/zone"
 )
 
-// These are for the rules of subjects with a package of their own: see apply.Writer.
+// The following methods implement [apply.Writer] for the subpackages.
 
 func (w *writer) Time() int64 { return w.time }
 
@@ -26,12 +26,12 @@ func (w *writer) LastEventSeq() uint64 {
 	return last
 }
 
-// Tell adds an event that concerns no domain.
+// Emit appends an event that does not concern a domain.
 func (w *writer) Emit(eventType, tenant string, data *apply.EventData) {
 	w.appendEvent(&audit.Event{Type: eventType, Tenant: tenant, Data: data.JSON()})
 }
 
-// And these are for the rules of platform zones and pools: see platform.Writer.
+// The following methods implement [platform.Writer].
 
 func (w *writer) HasTenant(id string) bool {
 	_, ok := w.accounts.Tenant(id)
@@ -62,7 +62,8 @@ func (w *writer) DomainsBoundTo(n zone.Name, includeBelow bool) []string {
 
 func (w *writer) WasBound(n zone.Name) bool { return w.nameTombstones.Has(hash16(string(n))) }
 
-// PlatformChanged publishes a platform zone, and has keys follow if resolvers find it again, or no more.
+// ZoneChanged marks a platform zone for publication, and reschedules all domains if its
+// resolvability changed.
 func (w *writer) ZoneChanged(old, next *platform.Zone) {
 	switch {
 	case old == nil:
@@ -78,7 +79,8 @@ func (w *writer) ZoneChanged(old, next *platform.Zone) {
 	}
 }
 
-// PoolChanged publishes a pool, and has its domains' keys follow if they are due at other times now.
+// PoolChanged marks a pool for publication, and reschedules its domains if its rotation policy
+// changed.
 func (w *writer) PoolChanged(old, next *platform.Pool) {
 	w.recordFormerCosigner(old, next)
 	if next == nil {
@@ -96,16 +98,18 @@ func (w *writer) PoolChanged(old, next *platform.Pool) {
 	}
 }
 
-// tellOf adds an event of a domain.
+// emitForDomain appends an event that concerns d.
 func (w *writer) emitForDomain(eventType string, d *Domain, data *apply.EventData) {
 	w.appendEvent(&audit.Event{Type: eventType, Domain: d.Name.Host(), DomainID: d.ID.String(), Tenant: d.Tenant, Data: data.JSON()})
 }
 
-// event adds an event, by whoever the entry that is applied is.
+// appendEvent fills in the index, time, actor and reason of the current entry, and appends e to the
+// audit log.
 func (w *writer) appendEvent(e *audit.Event) {
 	e.Index, e.Time = w.index, time.Unix(w.time, 0)
 	e.Actor, e.Source, e.Reason = sanitizeText(w.entry.Actor, maxActorLen), sanitizeText(w.entry.Source, maxSourceLen), w.Reason()
-	if w.entry.Undo != nil { // the first event of a change has it
+	if w.entry.Undo != nil {
+		// Only the first event of a command includes the undo request.
 		prefix := bytes.TrimSuffix(e.Data, []byte("}"))
 		if len(prefix) > 1 {
 			prefix = append(prefix, ',')
@@ -116,7 +120,8 @@ func (w *writer) appendEvent(e *audit.Event) {
 	w.audit.Add(e)
 }
 
-// plain bounds a text and makes it one that JSON carries unchanged.
+// sanitizeText truncates s to limit bytes and replaces invalid UTF-8, so that it survives a round
+// trip through JSON.
 func sanitizeText(s string, limit int) string {
 	if len(s) > limit {
 		s = s[:limit]

@@ -10,14 +10,14 @@ import (
 	"authd/zone"
 )
 
-// shared is what many domains have in common, by its content.
+// A sharedContent is a textual form of the data that many domains share, for comparing two states.
 type sharedContent struct {
 	global  string
 	pools   map[string]string
-	records map[rrsetKey]string // those of operators, in platform zones
+	records map[rrsetKey]string // the operator's records in the platform zones
 }
 
-// place is where records are.
+// An rrsetKey is the owner and type of an RRset.
 type rrsetKey struct {
 	zone.Name
 	zone.Type
@@ -29,32 +29,34 @@ func (st State) sharedContent() sharedContent {
 		for _, set := range p.Records {
 			s.records[rrsetKey{set.Owner, set.Type}] = fmt.Sprint(set)
 		}
-		for _, set := range p.Answers().RRsets(0) { // without its serial
+		for _, set := range p.Answers().RRsets(0) {
+			// Pass a fixed serial, so that the SOA does not differ.
 			if secondary := st.PlatformConfig().SecondaryOwningName(set.Owner, p.Apex); secondary != nil && !secondary.IsListed() || set.Owner.Parent().FirstLabel() == "spf" {
-				continue // nobody asks it yet, or it is of a pool
+				continue // an unlisted secondary gets no queries, and pools are compared separately
 			}
 			if s.records[rrsetKey{set.Owner, set.Type}] == "" {
 				fmt.Fprint(&all, set)
 			}
 		}
-		fmt.Fprint(&all, p.UnresolvableSince != 0) // then other domains may sign
+		fmt.Fprint(&all, p.UnresolvableSince != 0) // affects which keys and domains sign
 	}
 	for secondary := range st.PlatformConfig().Secondaries() {
 		if secondary.IsListed() {
-			fmt.Fprint(&all, secondary.Name, secondary.ConfiguredAddresses()) // it moves there later
+			fmt.Fprint(&all, secondary.Name, secondary.ConfiguredAddresses()) // include addresses that are not published yet
 		}
 	}
 	s.global = all.String()
 	for p := range st.PlatformConfig().Pools() {
 		spec := p.PoolSpec
-		spec.Policy.Algorithms, spec.Labels, spec.Names, spec.Tenants, spec.KeepPending = nil, nil, platform.NamePattern{}, nil, false // these are about new domains
+		spec.Policy.Algorithms, spec.Labels, spec.Names, spec.Tenants, spec.KeepPending = nil, nil, platform.NamePattern{}, nil, false // these affect only new domains
 		s.pools[p.ID] = fmt.Sprintf("%+v", spec)
 	}
 	return s
 }
 
-// Touched gives the domains whose mail or DNS answers are others after a change than before, or will be because of it, each with its
-// tenant. New domains are not among them. is comes from m.
+// AffectedDomains returns the domains whose DNS answers or signing differ between st and next, or
+// will as a result of the change, mapped to their tenants. It omits new domains. The state next
+// must be derived from st.
 func (st State) AffectedDomains(next State) map[ID]string {
 	c := stateDiff{prev: st, next: next, before: st.sharedContent(), after: next.sharedContent(), affected: map[ID]string{}, scannedScopes: map[zone.Name]bool{}}
 	c.addSharedChanges()
@@ -75,15 +77,16 @@ func (st State) AffectedDomains(next State) map[ID]string {
 	return c.affected
 }
 
-// comparison finds what a change does to domains. Whatever many domains share, it compares once.
+// A stateDiff collects the domains that a change affects. It compares shared data once rather than
+// for each domain.
 type stateDiff struct {
 	prev, next    State
 	before, after sharedContent
 	affected      map[ID]string
-	scannedScopes map[zone.Name]bool // by around
+	scannedScopes map[zone.Name]bool // names that addSigningScope has scanned
 }
 
-// sharing adds the domains that share something which is another now.
+// addSharedChanges adds the domains that depend on a pool, platform zone or secondary that changed.
 func (c *stateDiff) addSharedChanges() {
 	all, pools := c.before.global != c.after.global, map[string]bool{}
 	for p := range c.prev.PlatformConfig().Pools() {
@@ -116,7 +119,8 @@ func (c *stateDiff) addSharedChanges() {
 	})
 }
 
-// rotations adds the domains whose keys are replaced later, because a rotation began or goes back.
+// addRotations adds the domains of the bulk rotations that were started or rolled back, whose keys
+// will change later.
 func (c *stateDiff) addRotations() {
 	for r := range c.next.Rotations().All() {
 		if before, ok := c.prev.Rotations().Get(r.ID); ok && before.RollingBack == r.RollingBack {
@@ -129,7 +133,8 @@ func (c *stateDiff) addRotations() {
 	}
 }
 
-// vendors adds the domains whose old keys no longer wait for a mail vendor. DNS has no trace of it before their mail fails.
+// addRemovedVendors adds the domains of mail vendors that were removed. Their DNS answers are
+// unchanged, but their old keys are no longer kept for the vendor, so their mail may fail later.
 func (c *stateDiff) addRemovedVendors() {
 	if c.prev.tables().vendors.Len() <= c.next.tables().vendors.Len() {
 		return
@@ -143,7 +148,7 @@ func (c *stateDiff) addRemovedVendors() {
 	}
 }
 
-// suspensions adds the domains of tenants that may send now, or no longer may.
+// addSuspensions adds the domains affected by tenants that were suspended or resumed.
 func (c *stateDiff) addSuspensions() {
 	for _, tenant := range c.next.Accounts().SuspensionChangesSince(c.prev.Accounts()) {
 		for d := range c.prev.DomainsOfTenant(tenant, ID{}) {
@@ -158,7 +163,8 @@ func (c *stateDiff) addSuspensions() {
 	}
 }
 
-// around looks at the domains for whose names a domain may sign: those below the highest name that it signs for. It is one of them.
+// addSigningScope adds the domains in the signing scope of d, including d, that differ between the
+// two states.
 func (c *stateDiff) addSigningScope(d *Domain) {
 	top := d.SigningScope()
 	if c.scannedScopes[top] {
@@ -175,13 +181,14 @@ func (c *stateDiff) addSigningScope(d *Domain) {
 	}
 }
 
-// differs compares all that decides what a single domain's mail and DNS answers are like.
+// differs reports whether the answers, tenant, pool settings or signing behavior of d differ in the
+// new state.
 func (c *stateDiff) differs(d *Domain) bool {
 	cur, ok := c.next.Domain(d.ID)
 	if !ok || d.Answers != cur.Answers || d.Tenant != cur.Tenant || d.SigningScope() != cur.SigningScope() ||
 		c.prev.CanSign(d) != c.next.CanSign(cur) || c.before.pools[d.Pool] != c.after.pools[cur.Pool] {
 		return true
 	}
-	old, best := c.prev.BestSigningDomain(d.Name, AnySender()), c.next.BestSigningDomain(d.Name, AnySender()) // several tenants may have the name
+	old, best := c.prev.BestSigningDomain(d.Name, AnySender()), c.next.BestSigningDomain(d.Name, AnySender()) // several tenants may have the same name
 	return (old == nil) != (best == nil) || old != nil && old.ID != best.ID
 }

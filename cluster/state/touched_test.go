@@ -14,7 +14,8 @@ import (
 	"authd/zone"
 )
 
-// answersOf is what strangers see of a domain: its records, and whether anybody signs its mail. It knows nothing of how Touched works.
+// visibleBehavior describes a domain as seen from outside: its records, and which domain signs its
+// mail. It is an oracle that is independent of [State.AffectedDomains].
 func visibleBehavior(st State, d *Domain) string {
 	var b strings.Builder
 	for _, set := range st.ServedRRsets(d) {
@@ -29,7 +30,8 @@ func visibleBehavior(st State, d *Domain) string {
 	return b.String()
 }
 
-// Whatever a command is called: if one domain's mail or DNS answers are others than before, Touched has it. A new command needs no entry anywhere.
+// AffectedDomains must report every domain whose DNS answers or signing change, whichever command
+// is the cause. New commands are covered without being registered anywhere.
 func TestAffectedDomainsMissesNoChange(t *testing.T) {
 	changes, falsePositives := map[string]int{}, map[string]int{}
 	property := func(t *rapid.T) {
@@ -56,7 +58,7 @@ func TestAffectedDomainsMissesNoChange(t *testing.T) {
 			r.apply([]Entry{e})
 		}
 	}
-	rounds := 4 // of rapid's 100 runs: 10,000 commands
+	rounds := 4 // of 100 runs each, for 10,000 commands in all
 	if testing.Short() {
 		rounds = 1
 	}
@@ -71,7 +73,8 @@ func TestAffectedDomainsMissesNoChange(t *testing.T) {
 	t.Logf("reached: %s\nseen without another answer now: %v", strings.Join(list, ", "), falsePositives)
 }
 
-// A change of a pool, or of a tenant, reaches all its domains. To count those of a pool may take at most a second with 100,000 domains.
+// A change to a pool or a tenant affects all of its domains. Finding those of a pool should take at
+// most a second with 100,000 domains.
 func BenchmarkAffectedDomains(b *testing.B) {
 	pub := newPublishedState(b, 100_000)
 	p, _ := pub.st.PlatformConfig().Pool("default")

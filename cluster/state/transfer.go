@@ -10,18 +10,20 @@ import (
 	"authd/zone"
 )
 
-// Secondaries get the platform zones as they are answered, in one of two ways: the whole zone, or what changed
-// since a machine that this node still has.
+// Secondaries get a platform zone either in full (AXFR), or as the changes since a state that this
+// node still has (IXFR).
 //
-// A pool's change sends the whole zone, because its answers are copied into the records of each domain. One alias
-// for each pool would keep the change small. But then each customer's SPF record, MX and link host would be behind
-// one more alias, for which resolvers may have to ask. Pools change seldom, and mail arrives all day.
+// A change to a pool requires a full transfer, because its records are copied to every domain. One
+// CNAME for each pool would keep the change small, but resolvers would then have to follow another
+// alias for each customer's SPF, MX and tracking records. Pools rarely change, whereas mail arrives
+// all day.
 
-// MaxChangedDomains bounds a difference. Past it, the whole zone costs hardly more.
+// MaxChangedDomains limits the domains in an incremental transfer. Beyond it, a full transfer costs
+// little more.
 const MaxChangedDomains = 20_000
 
-// ZoneRecords walks the RRsets of a platform zone, those of domains included, each once and the apex's first. The
-// SOA record is not among them. Nothing is collected: a zone may have millions.
+// ZoneRecords iterates over all RRsets of a platform zone except its SOA, starting at the apex and
+// including those of domains. It does not buffer them, because a zone may have millions.
 func (st State) ZoneRecords(p *platform.Zone) iter.Seq[zone.RRset] {
 	return func(yield func(zone.RRset) bool) {
 		t := st.tables()
@@ -39,16 +41,16 @@ func (st State) ZoneRecords(p *platform.Zone) iter.Seq[zone.RRset] {
 	}
 }
 
-// ownRecords are those of no domain.
+// nonDomainRecords returns the RRsets of p that do not belong to a domain, without the SOA.
 func nonDomainRecords(p *platform.Zone) []zone.RRset {
 	return slices.DeleteFunc(p.ServedRRsets(), func(s zone.RRset) bool { return s.Type == zone.TypeSOA })
 }
 
-// zoneContent finds the records that domains have in one platform zone.
+// A zoneContent enumerates the records that domains have in one platform zone.
 type zoneContent struct {
 	t     *tables
 	p     *platform.Zone
-	pools map[uint32]*platform.Pool // by their numbers
+	pools map[uint32]*platform.Pool // by pool number
 }
 
 func (t *tables) newZoneContent(p *platform.Zone) *zoneContent {
@@ -59,14 +61,15 @@ func (t *tables) newZoneContent(p *platform.Zone) *zoneContent {
 	return c
 }
 
-// records gives the RRsets that a domain has in the zone.
+// yieldRecords calls yield for each RRset that the domain with the answers b has in the zone. It
+// reports false if yield did.
 func (c *zoneContent) yieldRecords(b zone.Answers, yield func(zone.RRset) bool) bool {
 	return c.p.Answers().VisitTargetRRsets(b, c.pools[b.Pool()].Answers(), yield)
 }
 
-// ZoneChanges says which records turn a platform zone as an older machine has it into what m has: first some are
-// removed, then others added. An RRset of these may be a part of one. ok is false if the whole zone should be sent
-// instead: what many domains share changed, or too many domains did.
+// ZoneChanges returns the records that were removed from and added to the platform zone apex since
+// old, for IXFR. The returned RRsets may be partial. It reports false if the whole zone should be
+// sent instead, because shared data or too many domains changed.
 func (st State) ZoneChanges(old State, apex zone.Name) (removed, added []zone.RRset, ok bool) {
 	cur, prev := st.tables(), old.tables()
 	curZone, ok := cur.platformConfig.ZoneByApex(apex)
@@ -94,7 +97,7 @@ func (st State) ZoneChanges(old State, apex zone.Name) (removed, added []zone.RR
 	return prevRecords.without(curRecords), curRecords.without(prevRecords), true
 }
 
-// sharesWith says whether domains that did not change have the same records in two machines.
+// sameSharedData reports whether an unchanged domain has the same records in c as in old.
 func (c *zoneContent) sameSharedData(old *zoneContent) bool {
 	for number, pool := range c.pools {
 		before, ok := old.pools[number]
@@ -105,7 +108,8 @@ func (c *zoneContent) sameSharedData(old *zoneContent) bool {
 	return c.t.platformConfig.SamePublishedServers(&old.t.platformConfig)
 }
 
-// changedDomains are the domains whose answers two machines do not have alike.
+// changedDomains returns the IDs of the domains whose answers differ between cur and prev. It
+// reports false if there are more than MaxChangedDomains.
 func changedDomains(cur, prev *tables) (ids map[ID]struct{}, ok bool) {
 	ids = make(map[ID]struct{})
 	visit := func(id string, _ storedDomain) {
@@ -120,7 +124,7 @@ func changedDomains(cur, prev *tables) (ids map[ID]struct{}, ok bool) {
 	return ids, len(ids) <= MaxChangedDomains
 }
 
-// recordSets are RRsets by owner and type.
+// An rrsetMap holds RRsets by owner and type.
 type rrsetMap map[recordKey]zone.RRset
 
 type recordKey struct {
@@ -147,7 +151,8 @@ func (c *zoneContent) collect(ids map[ID]struct{}) rrsetMap {
 	return found
 }
 
-// without are the records that others have not, in order. Of an RRset with another TTL that is all.
+// without returns the records in r that are not in others, sorted. An RRset whose TTL differs is
+// returned in full.
 func (r rrsetMap) without(others rrsetMap) (list []zone.RRset) {
 	for key, s := range r {
 		o, ok := others[key]

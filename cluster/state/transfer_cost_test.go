@@ -13,8 +13,8 @@ import (
 	"authd/zone"
 )
 
-// TestZoneOfManyDomains measures what it costs to walk a platform zone. AUTHD_ZONE_DOMAINS is the number of domains in
-// mode cname: 100,000 have 600,000 RRsets in two zones.
+// TestZoneTransferCostWithManyDomains measures the cost of scanning a platform zone.
+// AUTHD_ZONE_DOMAINS sets the number of CNAME domains; 100,000 make 600,000 RRsets in two zones.
 func TestZoneTransferCostWithManyDomains(t *testing.T) {
 	domains, _ := strconv.Atoi(os.Getenv("AUTHD_ZONE_DOMAINS"))
 	if domains == 0 {
@@ -22,7 +22,7 @@ func TestZoneTransferCostWithManyDomains(t *testing.T) {
 	}
 	f := newFixture(t)
 	st := f.st
-	payload := make([]byte, 392) // the text of an RSA key of 2048 bits
+	payload := make([]byte, 392) // the length of a 2048-bit RSA key in base64
 	for i := range payload {
 		payload[i] = 'A'
 	}
@@ -76,7 +76,8 @@ func TestZoneTransferCostWithManyDomains(t *testing.T) {
 	changed, _, _ = st.Apply(st.Index()+1, []Entry{{At: startTime, Actor: "admin", Command: PatchDomain{ID: testID(1), DMARC: &policy}}})
 	start = time.Now()
 	removed, added, ok := changed.ZoneChanges(st, mustName("p-dns.test"))
-	if !ok || len(removed) != 1 || len(added) != 2 { // one is the zone's serial as text
+	if !ok || len(removed) != 1 || len(added) != 2 {
+		// One RRset in each list is the TXT record with the zone's serial.
 		t.Errorf("a domain's new policy: %v, %v, %t", removed, added, ok)
 	}
 	t.Logf("a domain's change is found in %s", time.Since(start))

@@ -15,7 +15,7 @@ import (
 	"authd/zone"
 )
 
-// zoneData is a platform zone as records: each as its owner, type, TTL and data.
+// A recordSet is the set of records in a zone, each encoded by encodeRecord.
 type recordSet map[string]bool
 
 func (rs recordSet) add(s zone.RRset) {
@@ -45,7 +45,7 @@ func platformZoneData(t fataler, st State, p *platform.Zone) recordSet {
 	return all
 }
 
-// zonesOf are all platform zones of a machine, by apex.
+// allPlatformZoneData returns the records of all platform zones, by apex.
 func allPlatformZoneData(t fataler, st State) map[zone.Name]recordSet {
 	all := make(map[zone.Name]recordSet)
 	for p := range st.PlatformConfig().AllZones() {
@@ -54,8 +54,8 @@ func allPlatformZoneData(t fataler, st State) map[zone.Name]recordSet {
 	return all
 }
 
-// checkZones holds what a secondary gets against what the DNS server answers: for the names and types in each
-// platform zone, and for names around them.
+// checkTransferMatchesAnswers checks that a zone transfer contains the records that the DNS server
+// answers, for all names in each platform zone and for nearby names.
 func checkTransferMatchesAnswers(t fataler, st State, index *zone.Index) {
 	t.Helper()
 	r := zone.NewResponder(index, "")
@@ -102,8 +102,9 @@ func checkTransferMatchesAnswers(t fataler, st State, index *zone.Index) {
 	}
 }
 
-// checkExistence asks for the names in a zone, for all above them and for made-up ones below. Each must exist
-// exactly if it or a name below it has a record (RFC 8020), or a wildcard covers it (RFC 4592).
+// checkNameExistence queries the given names, their ancestors, and an invented child of each. A
+// name must exist if and only if it or a descendant has a record (RFC 8020), or a wildcard covers
+// it (RFC 4592).
 func checkNameExistence(t fataler, r *zone.Responder, p *platform.Zone, names, owners map[zone.Name]bool) {
 	t.Helper()
 	exists := map[zone.Name]bool{}
@@ -136,7 +137,7 @@ func checkNameExistence(t fataler, r *zone.Responder, p *platform.Zone, names, o
 	}
 }
 
-// namesIn are names in a zone that domains may have, whether they have records or not.
+// candidateNamesIn returns the names in p at which domains could have records, and a child of each.
 func (st State) candidateNamesIn(p *platform.Zone) map[zone.Name]bool {
 	names := make(map[zone.Name]bool)
 	for d := range st.Domains(ID{}) {
@@ -149,7 +150,8 @@ func (st State) candidateNamesIn(p *platform.Zone) map[zone.Name]bool {
 	return names
 }
 
-// hidden says whether an operator delegated a name to servers of others.
+// isBelowZoneCut reports whether n is at or below a name that the operator has delegated to other
+// servers.
 func isBelowZoneCut(p *platform.Zone, n zone.Name) bool {
 	return slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Type == zone.TypeNS && n.In(s.Owner) })
 }
@@ -163,7 +165,8 @@ func queryResponder(t fataler, r *zone.Responder, n zone.Name, typ zone.Type) *d
 	return m
 }
 
-// answered asks a server for the records of one name and type.
+// queryValues returns the answer records for a name and type, sorted, each formatted as "TTL
+// value".
 func queryValues(t fataler, r *zone.Responder, n zone.Name, typ zone.Type) (all []string) {
 	t.Helper()
 	for _, rr := range queryResponder(t, r, n, typ).Answer {
@@ -181,8 +184,9 @@ func queryValues(t fataler, r *zone.Responder, n zone.Name, typ zone.Type) (all 
 	return all
 }
 
-// checkEntry holds the platform zones to the rules after one log entry. ZoneChanges turns the old zone into the new one.
-// A zone with other records has a later serial, and a zone with the same ones has the same.
+// checkPlatformZoneChanges checks the platform zones after one log entry. The diff from ZoneChanges
+// must turn the old zone into the new one, and the serial must rise exactly when the records
+// change.
 func checkPlatformZoneChanges(t fataler, before, after State, oldData, newData map[zone.Name]recordSet, entries []Entry) {
 	t.Helper()
 	for p := range after.PlatformConfig().AllZones() {
@@ -231,13 +235,18 @@ func checkZoneDiff(t fataler, oldData, newData recordSet, removed, added []zone.
 	}
 }
 
-// mayRise says whether a serial may rise although nothing changed: by command; with a pool, because nobody counts in
-// which zones its domains have names; with a domain that moved to a pool of the same answers; with one of several
-// domains that want the same report authorisation; with a domain that needs one by its own policy, and before by its pool's.
+// serialMayRiseWithoutChange reports whether the entries may raise a serial without changing the
+// zone's records. That happens when:
+//   - RaiseSerial requests it;
+//   - a pool changes, because the state does not track the zones in which its domains have names;
+//   - a domain moves to a pool with the same answers;
+//   - one of several domains that need the same report authorization changes;
+//   - a domain's report authorization moves between its own DMARC policy and its pool's.
 func serialMayRiseWithoutChange(before, after State, entries []Entry) bool {
 	for _, e := range entries {
 		switch e.Command.(type) {
-		case RaiseSerial, platform.PutPool, SetStorageVersion: // the last one changes all pools
+		case RaiseSerial, platform.PutPool, SetStorageVersion:
+			// SetStorageVersion renders all pools again.
 			return true
 		}
 	}
@@ -265,7 +274,8 @@ func stripSerial(st State, p *platform.Zone, all recordSet) (soa zone.RRset, rec
 	return e.Answers().SOA(0), records
 }
 
-// Names with customers' domains in them would tell strangers who the customers are.
+// DMARC report authorizations use wildcards, because names that contain customers' domains would
+// reveal who the customers are.
 func TestReportAuthorizationHidesCustomerNames(t *testing.T) {
 	f := newFixture(t)
 	pool := testPoolSpec()

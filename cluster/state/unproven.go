@@ -2,20 +2,21 @@ package state
 
 import "cmp"
 
-// A claim is a domain that never proved anything: nobody found its records in the customer's DNS. Anybody can claim any
-// name, and have many accounts. So a claim has no effect on other tenants' domains, and is in nobody's way.
+// A claim is a domain whose records have never been found in the customer's DNS. Anyone can claim
+// any name from any number of accounts, so a claim never affects or blocks other tenants' domains.
 
-// unproven says whether the domain never proved anything.
+// isUnproven reports whether d has never been verified.
 func (d *Domain) isUnproven() bool {
 	return d.VerifiedAt == 0 && (d.State == DomainPending || d.State == DomainDeleting)
 }
 
-// claim says whether nobody vouches for the domain: neither the customer's DNS nor an admin who bound names to it.
+// isEvictableClaim reports whether d has never been verified and has no names that an admin bound.
 func (d *Domain) isEvictableClaim() bool { return d.isUnproven() && len(d.boundNames()) == 0 }
 
-// weakest is the claim that goes if a name has too many domains; nil: all of them were verified. First go those that are
-// leaving anyway, then one of the tenant that has most claims for each registered domain that it proved, and then the one that has
-// waited longest. So a stranger's accounts don't end the claims of a tenant that brings many customers.
+// claimToEvict returns the claim to delete when a name has too many domains, or nil if none is
+// evictable. It prefers claims that are already scheduled for deletion, then those of the tenant
+// with the most claims per verified registered domain, and then the oldest. That keeps an
+// attacker's accounts from evicting the claims of a tenant with many real customers.
 func claimToEvict(t *tables, domains []*Domain) (victim *Domain) {
 	claimRatio := func(d *Domain) float64 {
 		tenant, _ := t.accounts.Tenant(d.Tenant)
@@ -32,15 +33,16 @@ func claimToEvict(t *tables, domains []*Domain) (victim *Domain) {
 	return victim
 }
 
-// giveWay ends a claim. Its ID is not among those that are remembered forever: no DNS led to it, and nodes draw IDs at
-// random. Otherwise, each free account would take memory forever.
+// deleteClaim deletes a claim without leaving a tombstone. No DNS record points to its ID, and IDs
+// are random, so it will not be reused. Tombstones would let free accounts consume memory
+// permanently.
 func (w *writer) deleteClaim(d *Domain) {
 	w.unregisterDomain(d)
 	w.emitDomainEvent("domain.removed", d)
 }
 
-// withoutActor does what a command about one tenant's domain means for another tenant's. Events of that do not say who made the
-// command, nor why: the other tenant reads them.
+// withoutActor calls fn, and omits the actor, source and reason from the events that it emits. It
+// is for side effects on another tenant's domains, because that tenant reads the events.
 func (w *writer) withoutActor(fn func()) {
 	saved := w.entry
 	w.entry.Actor, w.entry.Source, w.entry.Reason = actorCluster, "", ""
@@ -48,5 +50,5 @@ func (w *writer) withoutActor(fn func()) {
 	w.entry = saved
 }
 
-// actorCluster stands in events for whoever caused them.
+// actorCluster is the actor of events whose real actor is withheld.
 const actorCluster = "cluster"

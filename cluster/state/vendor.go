@@ -9,65 +9,72 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// Vendor is an account at a mail vendor, such as Amazon SES in one region, that sends customers' mail. Mail servers are
-// forgotten when they are silent. A vendor keeps its keys permanently, so what it last said counts until it says something else.
+// A Vendor is an account at a mail vendor that sends customers' mail, such as Amazon SES in one
+// region. Unlike a mail server, which is forgotten when it stops fetching keys, a vendor keeps its
+// keys indefinitely, so its last report stays valid until the next one. Times are in Unix seconds.
 type Vendor struct {
 	Number uint32 `cbor:"1,keyasint"` // never reused
-	// Name is what its connector calls itself.
+	// Name is the name under which the vendor's connector reports.
 	Name string `cbor:"2,keyasint"`
-	// ReportedAt is when the connector last reported, to within reportedWithin, in seconds since 1970, as all times here.
+	// ReportedAt is when the connector last reported, to within two minutes.
 	ReportedAt int64 `cbor:"3,keyasint"`
-	// Account is how the whole account stands, and AccountSince since when it has this problem, or has none.
+	// Account is the status of the account as a whole, and AccountSince is when its Problem last
+	// changed.
 	Account      VendorAccount `cbor:"6,keyasint"`
 	AccountSince int64         `cbor:"7,keyasint"`
-	// Queue is what is still to do there.
+	// Queue is the connector's backlog.
 	Queue VendorQueue `cbor:"4,keyasint"`
-	// BusySince is since when there has always been something to do; 0: there is nothing.
+	// BusySince is when the backlog was last empty, or 0 if it is empty now.
 	BusySince int64 `cbor:"5,keyasint,omitempty"`
-	// KeysUntil is until when staff let the vendor's connector publish any number of new keys; 0: never.
+	// UnlimitedKeysUntil is the time until which staff have lifted the limit on the keys that the
+	// connector may publish, or 0.
 	UnlimitedKeysUntil int64 `cbor:"8,keyasint,omitempty"`
-	// Token is the ID of the access token that reports for the account. Another one takes its place when it is revoked.
+	// Token is the ID of the access token that reports for the account. Another token can replace
+	// it only after it is revoked.
 	Token string `cbor:"9,keyasint,omitempty"`
-	// Domains counts the domains in each VendorState. It follows from the domains, and is not in the snapshot.
+	// DomainCounts holds the number of domains in each VendorState. It is derived from the domains
+	// and is not stored in snapshots.
 	DomainCounts [VendorFailed + 1]int `cbor:"-"`
 }
 
-// VendorAccount is how an account at a vendor stands, whatever its domains do.
+// A VendorAccount is the status of an account at a mail vendor, independent of its domains.
 type VendorAccount struct {
-	// Kind is the vendor, as pools name it in PoolSpec.Vendor.
+	// Kind identifies the vendor, as in [platform.PoolSpec.Vendor].
 	Kind string `cbor:"1,keyasint,omitempty"`
-	// Problem is what keeps the account from working, as a word for programs; empty: nothing.
+	// Problem is a machine-readable code for why the account does not work, or empty.
 	Problem string `cbor:"2,keyasint,omitempty"`
-	// Message is what the vendor says of it.
+	// Message is the vendor's description of the problem.
 	Message string `cbor:"3,keyasint,omitempty"`
 }
 
-// VendorQueue is how many domains wait for a key at a vendor, and when the last of them is expected to be ready.
+// A VendorQueue holds the number of domains that wait for a key at a vendor, and when the last is
+// expected to be ready.
 type VendorQueue struct {
 	Domains uint32 `cbor:"1,keyasint,omitempty"`
 	DoneAt  int64  `cbor:"2,keyasint,omitempty"`
 }
 
-// VendorState is how a domain stands at a vendor. Values are kept in the log.
+// A VendorState is the state of a domain at a mail vendor. The values are stored in the log and
+// must not change.
 type VendorState uint8
 
 const (
 	VendorRemoved VendorState = 0 // the vendor does not have the domain
-	VendorReady   VendorState = 1 // it signs, and receivers accept that
-	VendorWaiting VendorState = 2 // it will, without anybody's help
-	VendorFailed  VendorState = 3 // somebody has to do something
+	VendorReady   VendorState = 1 // the vendor signs, and the signatures verify
+	VendorWaiting VendorState = 2 // it will become ready without intervention
+	VendorFailed  VendorState = 3 // an operator or the customer must intervene
 )
 
-// String is the state's name in the API.
+// String returns the name of s in the API.
 func (s VendorState) String() string {
 	return [...]string{"removed", "ready", "waiting", "failed"}[s]
 }
 
-// VendorReport is what a vendor's connector says of a domain.
+// A VendorReport is a connector's report about one domain.
 type VendorReport struct {
 	State  VendorState `cbor:"2,keyasint,omitempty"`
-	Reason string      `cbor:"3,keyasint,omitempty"` // why it is not ready
-	// Keys are the IDs of the domain's keys that the vendor may sign with, rising.
+	Reason string      `cbor:"3,keyasint,omitempty"` // why the domain is not ready
+	// Keys lists the IDs of the domain's keys with which the vendor may sign, in ascending order.
 	Keys []uint32 `cbor:"4,keyasint,omitempty"`
 }
 
@@ -75,44 +82,47 @@ func (s *VendorReport) equal(other *VendorReport) bool {
 	return s.State == other.State && s.Reason == other.Reason && slices.Equal(s.Keys, other.Keys)
 }
 
-// AtVendor is how a domain stands at one vendor.
+// A VendorStatus is the stored status of a domain at one mail vendor.
 type VendorStatus struct {
-	Vendor uint32 // its number
-	Since  int64  // since when the domain has this state there
+	Vendor uint32 // Vendor.Number
+	Since  int64  // when State last changed, in Unix seconds
 	VendorReport
 }
 
 const (
-	// maxVendors bounds the table: one for each account and region.
+	// maxVendors limits the vendors, of which there is one for each account and region.
 	maxVendors = 100
-	// MaxVendorReport is the number of domains in one report: at 50 µs each, it is applied within 50 ms. So many are new at
-	// once only in an emergency.
+	// MaxVendorReportDomains limits the domains in one report. At 50 µs each, it is applied within
+	// 50 ms. Only an emergency changes that many at once.
 	MaxVendorReportDomains = 1000
-	// MaxVendorReason is the longest reason, in bytes.
+	// MaxVendorReasonLen is the maximum length of a vendor's reason or message, in bytes.
 	MaxVendorReasonLen = 300
-	// maxVendorWord is the longest name of a vendor or a problem, in bytes.
+	// maxVendorIdentLen is the maximum length of VendorAccount.Kind and VendorAccount.Problem, in
+	// bytes.
 	maxVendorIdentLen = 32
-	// maxVendorKeys bounds the keys of a domain that a vendor has. Usually it has one.
+	// maxVendorKeys limits the keys of one domain that a vendor may have. It usually has one.
 	maxVendorKeys = 16
-	// reportedWithin is for how many seconds a report without news is not written down.
+	// vendorHeartbeatInterval is how often an unchanged report is written to the log, in seconds.
 	vendorHeartbeatInterval = 120
-	// doneAtMoves is by how many seconds the expected end of a queue must move before that is news.
+	// minDoneAtChange is how far VendorQueue.DoneAt must move to be worth a log entry, in seconds.
 	minDoneAtChange = 60
 )
 
-// NoteVendor is what the connector of a vendor reports. Propose it only if VendorNews says that it changes something.
+// RecordVendorStatus is the command that stores a report from a vendor's connector. It should be
+// proposed only if [State.DiffVendorReport] finds a change.
 type RecordVendorStatus struct {
 	Name    string               `cbor:"1,keyasint"`
 	Domains []VendorDomainReport `cbor:"2,keyasint,omitempty"`
-	Queue   *VendorQueue         `cbor:"3,keyasint,omitempty"` // nil: as it was
-	Account *VendorAccount       `cbor:"4,keyasint,omitempty"` // nil: as it was
-	// KeysUntil is Vendor.KeysUntil; 0: as it was. Staff say it, and no connector.
+	Queue   *VendorQueue         `cbor:"3,keyasint,omitempty"` // nil leaves it unchanged
+	Account *VendorAccount       `cbor:"4,keyasint,omitempty"` // nil leaves it unchanged
+	// UnlimitedKeysUntil, if not 0, extends [Vendor.UnlimitedKeysUntil]. Only staff set it, never a
+	// connector.
 	UnlimitedKeysUntil int64 `cbor:"5,keyasint,omitempty"`
-	// Token is the access token of the report; empty: staff say it.
+	// Token is the ID of the connector's access token. It is empty in commands from staff.
 	Token string `cbor:"6,keyasint,omitempty"`
 }
 
-// DomainAtVendor is how a domain stands at a vendor now.
+// A VendorDomainReport is a [VendorReport] together with the ID of its domain.
 type VendorDomainReport struct {
 	Domain ID `cbor:"1,keyasint"`
 	VendorReport
@@ -120,22 +130,22 @@ type VendorDomainReport struct {
 
 func (RecordVendorStatus) Code() apply.Code { return 55 }
 
-// DropVendor forgets a vendor whose account is gone. Domains keep what they say of its number until they change.
-// Nobody reads that.
+// ForgetVendor is the command that removes a vendor whose account has been closed. Domains keep
+// their entries for it, which are ignored, until they next change.
 type ForgetVendor struct {
 	Name string `cbor:"1,keyasint"`
 }
 
 func (ForgetVendor) Code() apply.Code { return 56 }
 
-// Vendors walks the vendors in the order in which they were first heard of.
+// Vendors iterates over the vendors in the order in which they first reported.
 func (st State) Vendors() iter.Seq[*Vendor] {
 	return func(yield func(*Vendor) bool) {
 		st.tables().vendors.Scan(func(_ uint32, v *Vendor) bool { return yield(v) })
 	}
 }
 
-// Vendor finds a vendor by its name.
+// Vendor returns the vendor with the given name.
 func (st State) Vendor(name string) (*Vendor, bool) { return st.tables().vendorNamed(name) }
 
 func (t *tables) vendorNamed(name string) (*Vendor, bool) {
@@ -147,7 +157,7 @@ func (t *tables) vendorNamed(name string) (*Vendor, bool) {
 	return nil, false
 }
 
-// AtVendors walks how a domain stands at the vendors that are known.
+// VendorStatuses iterates over the status of d at each vendor that still exists.
 func (st State) VendorStatuses(d *Domain) iter.Seq2[*Vendor, *VendorStatus] {
 	return func(yield func(*Vendor, *VendorStatus) bool) {
 		for i := range d.Vendors {
@@ -158,7 +168,7 @@ func (st State) VendorStatuses(d *Domain) iter.Seq2[*Vendor, *VendorStatus] {
 	}
 }
 
-// at is how a domain stands at a vendor; zero: the vendor does not have it.
+// statusAt returns the status of d at v, or the zero value if v does not have the domain.
 func (d *Domain) statusAt(v *Vendor) (statusAt VendorStatus) {
 	if i, ok := d.findVendor(v.Number); ok {
 		return d.Vendors[i]
@@ -170,8 +180,10 @@ func (d *Domain) findVendor(vendor uint32) (int, bool) {
 	return slices.BinarySearchFunc(d.Vendors, vendor, func(a VendorStatus, vendor uint32) int { return cmp.Compare(a.Vendor, vendor) })
 }
 
-// VendorNews is what is new in a report that comes at a time. False: nothing is, so the log needs no entry. That the connector still
-// reports is news every two minutes. The machine does not decide that again: it would miss that the connector works.
+// DiffVendorReport returns the part of c, received at the given time, that differs from st. It
+// reports false if there is none, so that no log entry is needed. An unchanged account status
+// counts as a difference every two minutes, as a heartbeat. Apply does not repeat that test,
+// because it could then discard the heartbeat.
 func (st State) DiffVendorReport(c RecordVendorStatus, at int64) (RecordVendorStatus, bool) {
 	if v, known := st.Vendor(c.Name); known && c.Account != nil && *c.Account == v.Account && at < v.ReportedAt+vendorHeartbeatInterval {
 		c.Account = nil
@@ -179,7 +191,8 @@ func (st State) DiffVendorReport(c RecordVendorStatus, at int64) (RecordVendorSt
 	return st.tables().diffVendorReport(c)
 }
 
-// vendorNews leaves out what is known of domains and the queue. To apply it twice changes nothing.
+// diffVendorReport removes the domains, queue and other values from c that are already stored, and
+// reports whether anything remains. It is idempotent.
 func (t *tables) diffVendorReport(c RecordVendorStatus) (RecordVendorStatus, bool) {
 	v, known := t.vendorNamed(c.Name)
 	if !known {
@@ -205,7 +218,8 @@ func (t *tables) diffVendorReport(c RecordVendorStatus) (RecordVendorStatus, boo
 	return diff, known && diff.Token != "" || diff.UnlimitedKeysUntil != 0 || len(diff.Domains) > 0 || diff.Queue != nil || diff.Account != nil
 }
 
-// noteVendor notes what is new in a report. Domains that ended since are left out.
+// recordVendorStatus stores the changes in a vendor's report. It ignores domains that no longer
+// exist.
 func (w domainRules) recordVendorStatus(c RecordVendorStatus) Result {
 	if r := checkVendorReport(&c); r != nil {
 		return rejected(r)
@@ -249,7 +263,8 @@ func (w domainRules) recordVendorStatus(c RecordVendorStatus) Result {
 	return resultChanged
 }
 
-// tellVendor tells that the account has a problem, or none any more.
+// emitVendorChanged emits an event for a problem with the vendor's account that has appeared,
+// changed or ended.
 func (w *writer) emitVendorChanged(v *Vendor) {
 	data := apply.NewEventData()
 	data.AddString("name", v.Name)
@@ -258,7 +273,8 @@ func (w *writer) emitVendorChanged(v *Vendor) {
 	w.Emit("vendor.changed", "", data)
 }
 
-// setAtVendor replaces what a domain says of one vendor. An event tells it, unless only the keys changed.
+// setVendorStatus stores the status of a domain at one vendor. It emits an event unless only the
+// keys changed.
 func (w *writer) setVendorStatus(old *Domain, vendor uint32, reported VendorReport) {
 	d, prev, next := *old, VendorStatus{}, VendorStatus{vendor, w.time, reported}
 	i, found := old.findVendor(vendor)
@@ -289,7 +305,7 @@ func (w *writer) setVendorStatus(old *Domain, vendor uint32, reported VendorRepo
 	}
 }
 
-// readyAt are the vendors through which a domain's mail can be sent now.
+// readyVendors returns the names of the vendors through which d can currently send.
 func (t *tables) readyVendors(d *Domain) (names []string) {
 	for v, status := range (State{t: t}).VendorStatuses(d) {
 		if status.State == VendorReady {
@@ -327,13 +343,13 @@ func (a *VendorAccount) isValid() bool {
 	return isIdent(a.Kind) && isIdent(a.Problem) && len(a.Message) <= MaxVendorReasonLen && !apply.HasControlChars(a.Message) && (a.Problem != "" || a.Message == "")
 }
 
-// sound says whether the machine can have these values.
+// isValid reports whether the fields of s are well formed and within the limits.
 func (s *VendorReport) isValid() bool {
 	ascending := slices.IsSorted(s.Keys) && len(slices.Compact(slices.Clone(s.Keys))) == len(s.Keys)
 	return s.State <= VendorFailed && len(s.Reason) <= MaxVendorReasonLen && !apply.HasControlChars(s.Reason) && len(s.Keys) <= maxVendorKeys && ascending
 }
 
-// dropVendor takes as long with a million domains as with none.
+// forgetVendor removes a vendor. It does not visit the domains, so it takes constant time.
 func (w domainRules) forgetVendor(c ForgetVendor) Result {
 	v, ok := w.vendorNamed(c.Name)
 	if !ok {
@@ -346,8 +362,9 @@ func (w domainRules) forgetVendor(c ForgetVendor) Result {
 	return resultChanged
 }
 
-// settleVendors is called for each domain that is stored, new (old is nil) or removed (d is nil). It takes out what the
-// domain says of vendors that were forgotten, and keeps the vendors' counts.
+// updateVendorCounts updates the vendors' domain counts for the change from old to d, and removes
+// the entries of d for vendors that no longer exist. For a new domain old is nil, and for a deleted
+// one d is nil.
 func (w *writer) updateVendorCounts(old, d *Domain) {
 	if d != nil && slices.ContainsFunc(d.Vendors, w.isVendorRemoved) {
 		d.Vendors = slices.DeleteFunc(slices.Clone(d.Vendors), w.isVendorRemoved)
@@ -367,7 +384,8 @@ func (w *writer) updateVendorCounts(old, d *Domain) {
 	count(d, 1)
 }
 
-// awaited is how the domain stands at the vendors that count it. Nobody waits for one that leaves.
+// countedVendorStatuses returns the statuses of d that count in Vendor.DomainCounts. A domain that
+// is scheduled for deletion has none.
 func (d *Domain) countedVendorStatuses() []VendorStatus {
 	if d.State == DomainDeleting {
 		return nil
@@ -388,7 +406,7 @@ func (t *tables) adjustVendorCount(number uint32, s VendorState, delta int) {
 	}
 }
 
-// atVendors is the part of a record about vendors.
+// codeVendors encodes or decodes d.Vendors.
 func (d *Domain) codeVendors(c *codec) {
 	list := codeSliceLen(c, &d.Vendors)
 	for i := range list {
@@ -404,7 +422,8 @@ func (d *Domain) codeVendors(c *codec) {
 	}
 }
 
-// soundVendors says whether a domain's entries could have been applied.
+// validVendorStatuses reports whether the decoded d.Vendors is well formed, sorted and within the
+// limit.
 func (d *Domain) validVendorStatuses() bool {
 	for i := range d.Vendors {
 		if a := &d.Vendors[i]; !a.isValid() || a.State == VendorRemoved || i > 0 && d.Vendors[i-1].Vendor >= a.Vendor {
@@ -414,7 +433,7 @@ func (d *Domain) validVendorStatuses() bool {
 	return len(d.Vendors) <= maxVendors
 }
 
-// vendorList is the vendors as the snapshot holds them.
+// vendorList returns the vendors for a snapshot.
 func (t *tables) vendorList() (list []Vendor) {
 	t.vendors.Scan(func(_ uint32, v *Vendor) bool {
 		list = append(list, *v)
@@ -423,7 +442,7 @@ func (t *tables) vendorList() (list []Vendor) {
 	return list
 }
 
-// readVendors takes the vendors of a snapshot. False: they are not sound.
+// loadVendors stores the vendors of a snapshot, and reports whether they are valid.
 func (t *tables) loadVendors(list []Vendor, last uint32) bool {
 	t.lastVendorNumber = last
 	for i := range list {

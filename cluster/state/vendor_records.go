@@ -7,7 +7,7 @@ import (
 	"authd/zone"
 )
 
-// The records that Postmark asks for, as its documentation describes them.
+// These describe the records that Postmark requires, according to its documentation.
 const (
 	postmarkTimestampLen = len("20060102150405")
 	postmarkKeySuffix    = "pm"
@@ -20,7 +20,7 @@ func VendorsWithKeys() []string { return []string{"postmark"} }
 
 // IsVendorRecord reports whether s is one of the records that vendor's connector publishes in the
 // delegated domain d: a DKIM key at one of the vendor's selectors, or a record with a fixed value.
-// An RRset without data, which stands for a removal, is judged by its owner and type.
+// For an RRset without data, which stands for a removal, only the owner and type are checked.
 func IsVendorRecord(vendor string, d *Domain, s zone.RRset) bool {
 	if vendor != "postmark" || s.Owner == d.Name || !s.Owner.In(d.Name) {
 		return false

@@ -14,12 +14,12 @@ func vendorReady(keyIDs ...uint32) VendorReport {
 	return VendorReport{State: VendorReady, Keys: keyIDs}
 }
 
-// report has a vendor say something of one domain.
+// newVendorStatus returns a command that records one domain's status at a vendor.
 func newVendorStatus(vendor string, id ID, status VendorReport) RecordVendorStatus {
 	return RecordVendorStatus{Name: vendor, Domains: []VendorDomainReport{{id, status}}}
 }
 
-// vendors shows how a domain stands at the vendors that are known.
+// formatVendorStatuses formats the domain's status at each known vendor.
 func (f *fixture) formatVendorStatuses(id ID) string {
 	var list []string
 	for v, status := range f.st.VendorStatuses(f.domain(id)) {
@@ -36,7 +36,7 @@ func TestDomainStatusTrackedPerVendor(t *testing.T) {
 	f.mustApply(RecordVendorStatus{Name: "ses", Domains: []VendorDomainReport{{testID(1), waiting}, {testID(2), waiting}, {testID(3), waiting}}, Queue: &VendorQueue{2, startTime + 500}})
 	f.mustApply(newVendorStatus("mailgun", testID(1), vendorReady(1)))
 	f.advanceClock(60)
-	f.mustApply(newVendorStatus("ses", testID(1), VendorReport{VendorWaiting, "HOST_NOT_FOUND", []uint32{1}})) // still waits, since the beginning
+	f.mustApply(newVendorStatus("ses", testID(1), VendorReport{VendorWaiting, "HOST_NOT_FOUND", []uint32{1}})) // still waiting, so Since does not change
 	f.mustApply(newVendorStatus("ses", testID(2), vendorReady(1)))
 	if got := f.formatVendorStatuses(testID(1)); got != "ses waiting[1] HOST_NOT_FOUND0, mailgun ready[1] 0" {
 		t.Error(got)
@@ -50,7 +50,7 @@ func TestDomainStatusTrackedPerVendor(t *testing.T) {
 	}
 	f.checkInvariants()
 
-	f.mustApply(newVendorStatus("ses", testID(2), VendorReport{})) // it was deleted there
+	f.mustApply(newVendorStatus("ses", testID(2), VendorReport{})) // removed at the vendor
 	if ses, _ = f.st.Vendor("ses"); ses.DomainCounts != [...]int{0, 0, 1, 0} {
 		t.Errorf("%+v", ses)
 	}
@@ -68,7 +68,7 @@ func TestDomainStatusTrackedPerVendor(t *testing.T) {
 	f.checkInvariants()
 }
 
-// What is not new needs no entry in the log.
+// A report that changes nothing needs no log entry.
 func TestRepeatedVendorReportHasNoDiff(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
@@ -120,7 +120,8 @@ func TestRecordVendorStatusValidation(t *testing.T) {
 	f.checkInvariants()
 }
 
-// To forget a vendor touches no domain. What domains say of it is not read any more, and goes when they change.
+// Dropping a vendor modifies no domain. The domains' statuses for it are ignored, and removed when
+// each domain next changes.
 func TestDroppedVendorIsHidden(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
@@ -132,14 +133,14 @@ func TestDroppedVendorIsHidden(t *testing.T) {
 		t.Errorf("%s", f.formatVendorStatuses(testID(1)))
 	}
 	f.checkInvariants()
-	f.mustApply(newVendorStatus("ses", testID(1), VendorReport{VendorFailed, "no such account", nil})) // it is another one, by another number
+	f.mustApply(newVendorStatus("ses", testID(1), VendorReport{VendorFailed, "no such account", nil})) // a new vendor with the same name and a new number
 	if got := f.formatVendorStatuses(testID(1)); got != "mailgun ready[1] 0, ses failed[] no such account0" || len(f.domain(testID(1)).Vendors) != 2 {
 		t.Errorf("%s of %+v", got, f.domain(testID(1)).Vendors)
 	}
 	f.checkInvariants()
 }
 
-// The tenant that has a domain now sees how it stands, because the vendor has it all the same.
+// A transfer does not change the domain at the vendor, so the new tenant sees its status there.
 func TestVendorStatusSurvivesDomainTransfer(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
@@ -161,8 +162,8 @@ func TestVendorStatusSurvivesDomainTransfer(t *testing.T) {
 	f.checkInvariants()
 }
 
-// A platform may have a million domains that are ready at one vendor. Those that are at none have the record that a
-// release before vendors wrote.
+// A platform may have a million domains that are ready at one vendor. A domain with no vendor must
+// be stored exactly as it was before vendors were introduced.
 func TestVendorStatusSize(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
@@ -178,8 +179,8 @@ func TestVendorStatusSize(t *testing.T) {
 	}
 }
 
-// What concerns all domains is told once. That a connector goes on reporting is written down now and then, so that everybody knows when
-// it stops.
+// A problem with the vendor account affects all domains, and emits one event. Unchanged reports are
+// recorded periodically as a heartbeat, so that a stopped connector can be detected.
 func TestVendorAccountProblems(t *testing.T) {
 	f := newFixture(t)
 	report := func(problem, message string) RecordVendorStatus {

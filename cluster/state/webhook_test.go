@@ -13,7 +13,7 @@ func TestWebhookFiltersByTenantAndType(t *testing.T) {
 	f := newFixture(t)
 	before, _ := f.st.AuditLog().Head()
 	for _, c := range []Command{
-		accounts.AddTenant{ID: "beta", Name: "acme"}, // the name of another tenant is in its data
+		accounts.AddTenant{ID: "beta", Name: "acme"}, // the event's data contains another tenant's ID
 		accounts.PatchTenant{ID: "acme", Suspended: new(true)},
 		platform.PutPool{ID: "another", Spec: testPoolSpec()},
 		accounts.PatchTenant{ID: "acme", Suspended: new(false)},
@@ -40,7 +40,8 @@ func TestWebhookFiltersByTenantAndType(t *testing.T) {
 	}
 }
 
-// Numbers of events begin anew where the backup ends. Each receiver has to know.
+// After a restore, event numbers continue from the end of the backup's log, and each receiver must
+// be notified of that.
 func TestRestoreResetsWebhookCursors(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "old", URL: "https://hooks.example/old"}})

@@ -62,7 +62,8 @@ func TestWildcardTarget(t *testing.T) {
 	}
 }
 
-// A move adds or removes only the wildcard. The other records and the domain's state stay.
+// Moving to another pool adds or removes only the wildcard. The other records and the domain's
+// state do not change.
 func TestWildcardFollowsPool(t *testing.T) {
 	f := newVerifyingFixture(t)
 	pool := testPoolSpec()

@@ -16,22 +16,23 @@ import (
 	"authd/zone"
 )
 
-// start is when the tests' clusters begin: 2026-01-01.
+// startTime is the Unix time at which test clusters start: 2026-01-01.
 const startTime = 1767225600
 
-// world is a machine under test with the clock of its proposer.
+// A fixture holds a State under test and a clock that timestamps the commands applied to it.
 type fixture struct {
 	t      testing.TB
 	st     State
 	now    int64
 	index  uint64
-	author Entry // actor and reason of the next commands
-	// logged, where not nil, gets every batch as the log has it.
+	author Entry // supplies the actor and reason of later commands
+	// onBatch, if not nil, is called with each batch, encoded as in the Raft log.
 	onBatch func([]byte)
 }
 
-// newWorld has platform zones p-dns.test and p-dns.example, ns1 and ns2, the
-// pool "default" and the tenants acme and zeta.
+// newFixture returns a fixture with the platform zones p-dns.test and p-dns.example, the name
+// servers ns1 and ns2, the pool "default", and the tenants acme and zeta. Domain verification is
+// off, so new domains are verified immediately.
 func newFixture(t testing.TB) *fixture {
 	t.Helper()
 	f := &fixture{t: t, st: Empty(), now: startTime, author: Entry{Actor: "admin-1"}}
@@ -41,14 +42,15 @@ func newFixture(t testing.TB) *fixture {
 	return f
 }
 
-// unverified is a world in which the customers' DNS decides.
+// newVerifyingFixture is like newFixture, but new domains stay pending until a DNS check verifies
+// them.
 func newVerifyingFixture(t testing.TB) *fixture {
 	f := newFixture(t)
 	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}})
 	return f
 }
 
-// confirm says that all nodes answer a domain's keys.
+// confirmKeys records that all nodes serve the domain's keys.
 func (f *fixture) confirmKeys(id ID) {
 	f.t.Helper()
 	ring := f.domain(id).Ring()
@@ -59,7 +61,9 @@ func (f *fixture) confirmKeys(id ID) {
 	}
 }
 
-// seen says that a DNS check found all records of a domain, or those that are given. All nodes answer its first keys by then.
+// newDNSCheck returns the command for a DNS check that found the domain's records with the given
+// statuses. The last status applies to all remaining records, and the default is StatusFound. If
+// the domain is pending, newDNSCheck first confirms its keys.
 func (f *fixture) newDNSCheck(id ID, statuses ...RecordStatus) RecordDNSCheck {
 	f.t.Helper()
 	if f.domain(id).State == DomainPending {
@@ -76,7 +80,7 @@ func (f *fixture) newDNSCheck(id ID, statuses ...RecordStatus) RecordDNSCheck {
 	return c
 }
 
-// prove commits a DNS check that found all records of a domain.
+// verifyDomain applies a DNS check that found all of the domain's records.
 func (f *fixture) verifyDomain(id ID) Result {
 	f.t.Helper()
 	return f.mustApply(f.newDNSCheck(id))
@@ -112,14 +116,14 @@ func mustName(text string) zone.Name {
 	return n
 }
 
-// tok makes an ID from a number.
+// testID returns a deterministic ID derived from n.
 func testID(n uint64) (id ID) {
 	binary.BigEndian.PutUint64(id[:8], n*0x9e3779b97f4a7c15)
 	binary.BigEndian.PutUint64(id[8:], n)
 	return id
 }
 
-// material is key material of production form; it signs nothing.
+// fakeMaterial returns key material that looks real but cannot sign.
 func fakeMaterial(id uint32, selector, seed string) keys.Material {
 	return keys.Material{
 		Algorithm: keys.RSA2048, Selector: selector, ID: id,
@@ -127,7 +131,7 @@ func fakeMaterial(id uint32, selector, seed string) keys.Material {
 	}
 }
 
-// domainOf is a domain with an active key and a standby.
+// newAddDomain returns a command that adds a domain with an active key and a standby key.
 func newAddDomain(id ID, domain string, mode zone.Mode, tenant string) AddDomain {
 	c := AddDomain{ID: id, Name: mustName(domain), Mode: mode, Tenant: tenant, Pool: "default", RegisteredDomain: lastTwoLabels(mustName(domain))}
 	active, standby := "2601-aaaaaa", "2601-bbbbbb"
@@ -139,7 +143,8 @@ func newAddDomain(id ID, domain string, mode zone.Mode, tenant string) AddDomain
 	return c
 }
 
-// registrable takes the last two labels, which is true of the tests' names.
+// lastTwoLabels returns the last two labels of n. For the names in these tests, that is the
+// registered domain.
 func lastTwoLabels(n zone.Name) zone.Name {
 	for n.NumLabels() > 2 {
 		n = n.Parent()
@@ -147,7 +152,8 @@ func lastTwoLabels(n zone.Name) zone.Name {
 	return n
 }
 
-// do applies one command.
+// apply encodes, decodes and applies c. It checks that the previous state is not modified and that
+// a rejection has no effect.
 func (f *fixture) apply(c Command) Result {
 	f.t.Helper()
 	e := f.author
@@ -185,32 +191,33 @@ func (f *fixture) apply(c Command) Result {
 	return results[0]
 }
 
-// checkTold: what changes something tells it, unless its entry in the table says that it is quiet.
+// checkEventCount checks that c emitted events if and only if it changed the state. Commands that
+// have emitsNoEvent set in the command table must emit none.
 func (f *fixture) checkEventCount(c Command, r Result, next State) {
 	f.t.Helper()
 	before, _ := f.st.AuditLog().Head()
 	after, _ := next.AuditLog().Head()
 	emitsNoEvent, emitted := commands[c.Code()].emitsNoEvent, after-before
 	if r.OriginalIndex != 0 {
-		r.Changed = false // it was told when it was done
+		r.Changed = false // the original command emitted the events
 	}
-	_, isAdvance := c.(AdvanceRotation)               // domains that it skips have nothing to tell
-	_, isVendorStatus := c.(RecordVendorStatus)       // nor has another key at a vendor
-	_, isDMARCReport := c.(RecordDMARCReport)         // nor have most reports
-	_, isCloseInvitation := c.(nodes.CloseInvitation) // nor has a removed node's name, which no other node gets
+	_, isAdvance := c.(AdvanceRotation)               // emits nothing for skipped domains
+	_, isVendorStatus := c.(RecordVendorStatus)       // emits nothing if only the vendor's key changed
+	_, isDMARCReport := c.(RecordDMARCReport)         // most reports emit nothing
+	_, isCloseInvitation := c.(nodes.CloseInvitation) // emits nothing when it reserves a removed node's name
 	if emitted > 0 && (emitsNoEvent || !r.Changed) || r.Changed && emitted == 0 && !emitsNoEvent && !isAdvance && !isVendorStatus && !isDMARCReport && !isCloseInvitation {
 		f.t.Errorf("%T: changed %t, and told %d events", c, r.Changed, emitted)
 	}
 }
 
-// withIndex gives m the index and time of another machine.
+// withIndexAndTimeOf returns st with the applied index and time of other.
 func withIndexAndTimeOf(st, other State) State {
 	t := *st.tables()
 	t.index, t.time = other.Index(), other.Time()
 	return State{t: &t}
 }
 
-// must applies a command that is not refused.
+// mustApply applies c and fails the test if it is rejected.
 func (f *fixture) mustApply(c Command) Result {
 	f.t.Helper()
 	r := f.apply(c)
@@ -220,7 +227,8 @@ func (f *fixture) mustApply(c Command) Result {
 	return r
 }
 
-// refuse applies a command that is refused in a given way.
+// mustReject applies c and fails the test unless it is rejected with the given kind and field, and
+// with a message that contains all of substrings.
 func (f *fixture) mustReject(c Command, kind apply.RejectionKind, field string, substrings ...string) *apply.Rejection {
 	f.t.Helper()
 	r := f.apply(c).Rejection
@@ -250,7 +258,7 @@ func (f *fixture) domain(id ID) *Domain {
 	return d
 }
 
-// failer is what an ordinary test and a property have in common.
+// A fataler is the subset of methods that testing.TB and rapid.T share.
 type fataler interface {
 	Helper()
 	Fatal(...any)
@@ -266,7 +274,7 @@ func mustSnapshot(t fataler, st State) []byte {
 	return b.Bytes()
 }
 
-// served finds an RRset among those of a domain.
+// servedRRset returns the RRset with the given owner and type that is served for the domain.
 func (f *fixture) servedRRset(id ID, owner string, typ zone.Type) (zone.RRset, bool) {
 	f.t.Helper()
 	for _, s := range f.st.ServedRRsets(f.domain(id)) {
@@ -289,7 +297,7 @@ func (f *fixture) advanceClock(seconds int64) { f.now += seconds }
 
 const day = 24 * 3600
 
-// text shows a refusal in a failure.
+// describe formats r for a test failure message.
 func (r Result) describe() string {
 	if r.Rejection == nil {
 		return fmt.Sprintf("done, changed %v", r.Changed)
@@ -297,5 +305,6 @@ func (r Result) describe() string {
 	return r.Rejection.Message
 }
 
-// Due lists at most limit tasks from the earliest on, and the rest of the last domain's.
+// Due returns the earliest tasks that are due at now. It stops after limit tasks, but always
+// includes all tasks of the last domain.
 func (st State) Due(limit int, now int64) []DueTask { return st.DueTasksAfter(DueTask{}, limit, now) }

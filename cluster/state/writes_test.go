@@ -9,8 +9,8 @@ import (
 	"authd/zone"
 )
 
-// BenchmarkReplica is what each replica pays for a change: decoding, applying and
-// publishing an entry of 16, in a cluster of 10,000 domains.
+// BenchmarkReplica measures the cost of a change on each replica: decoding, applying and publishing
+// a log entry of 16 commands, in a state with 10,000 domains.
 func BenchmarkReplica(b *testing.B) {
 	const domains, batchSize = 10_000, 16
 	f := newFixture(b)
@@ -68,7 +68,7 @@ func BenchmarkReplica(b *testing.B) {
 	}
 }
 
-// replica applies one entry of a log as a node does.
+// applyAsReplica decodes, applies and publishes one log entry, as a node does.
 func applyAsReplica(b *testing.B, st *State, index *zone.Index, data []byte) {
 	entries, err := DecodeBatch(data)
 	if err != nil {
