@@ -141,7 +141,7 @@ func (w *writer) apply(e Entry) Result {
 	}
 	info, ok := lookupCommand(e.Command.Code())
 	if !ok {
-		panic(fmt.Sprintf("log index %d holds a command of type %T that this program can't apply: install the release that the other nodes run", w.index, e.Command))
+		panic(fmt.Sprintf("apply log index %d: unsupported command type %T: install the release that the other nodes run", w.index, e.Command))
 	}
 	w.entry, w.eventCtx = e, eventContext{}
 	if r := w.checkActor(); r != nil {

@@ -19,23 +19,23 @@ func TestDelegatedZoneServedAfterVerification(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	d := f.domain(testID(1))
 	if d.State != DomainPending || d.DeleteAt != startTime+14*day {
-		t.Fatalf("state %d until %d, want pending until %d", d.State, d.DeleteAt, startTime+14*day)
+		t.Fatalf("state = %d, DeleteAt = %d; want pending, %d", d.State, d.DeleteAt, startTime+14*day)
 	}
 	if _, ok := f.servedRRset(testID(1), "send.customer.test", zone.TypeMX); ok {
-		t.Error("a zone that is not delegated is answered")
+		t.Error("zone is served before it is delegated")
 	}
 	if _, ok := f.servedRRset(testID(1), testID(1).String()+".ns1.p-dns.test", zone.TypeA); !ok {
-		t.Error("the server name of a pending domain is not answered: the parent could not delegate to it")
+		t.Error("name server host of a pending domain is not served, so the parent zone cannot delegate to it")
 	}
 	f.verifyDomain(testID(1))
 	if d = f.domain(testID(1)); d.State != DomainVerified || d.VerifiedAt != startTime || d.DeleteAt != 0 {
-		t.Fatalf("after the DNS check: %+v", d)
+		t.Fatalf("domain after the DNS check = %+v, want verified at the start time with no DeleteAt", d)
 	}
 	if _, ok := f.servedRRset(testID(1), "send.customer.test", zone.TypeMX); !ok {
-		t.Error("a delegated zone is not answered")
+		t.Error("zone is not served after it is delegated")
 	}
 	if got := d.Ring().Keys[0].Payload; got != "v=DKIM1; k=rsa; p=AAAA"+testID(1).String() {
-		t.Errorf("the key's payload is %q", got)
+		t.Errorf("key payload = %q, want the one from the command", got)
 	}
 }
 
@@ -51,7 +51,7 @@ func TestNameServersAlternateBetweenPlatformZones(t *testing.T) {
 		"send.customer.test. NS " + testID(1).String() + ".ns2.p-dns.example. 3600",
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
+		t.Errorf("CustomerRecords() = %q, want %q", got, want)
 	}
 }
 
@@ -63,7 +63,7 @@ func TestNameServersFixedAtDomainCreation(t *testing.T) {
 		f.mustApply(platform.PutNameServer{Label: n, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}})
 	}
 	if got := f.domain(testID(1)).Servers; !slices.Equal(got, before) {
-		t.Errorf("they are %v now, were %v", got, before)
+		t.Errorf("Servers after adding name servers = %v, want %v", got, before)
 	}
 	f.mustApply(newAddDomain(testID(2), "send.other.test", zone.ModeDelegated, "acme"))
 	var labels []string
@@ -71,7 +71,7 @@ func TestNameServersFixedAtDomainCreation(t *testing.T) {
 		labels = append(labels, s.Server)
 	}
 	if !slices.Equal(labels, []string{"ns1", "ns2", "ns3", "ns4"}) {
-		t.Errorf("a new domain gets %v: want four, ns10 not before ns3", labels)
+		t.Errorf("name servers of a new domain = %v, want ns1 to ns4 (ns10 sorts last)", labels)
 	}
 }
 
@@ -108,7 +108,7 @@ func TestRecoveredDomainKeepsExistingTargets(t *testing.T) {
 		{zone.ModeCNAME, []string{"k2." + testID(9).String() + ".dkim.p-dns.test"}, []string{"k1.ID.dkim.p-dns.test.", "k2.ID.dkim.p-dns.example.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.example."}},
 	} {
 		if got := add(uint64(i+1), c.mode, c.existing...); !slices.Equal(got, c.want) {
-			t.Errorf("copied %q: the customer's records are %q, want %q", c.existing, got, c.want)
+			t.Errorf("existing targets %q: customer records = %q, want %q", c.existing, got, c.want)
 		}
 	}
 	c := newAddDomain(testID(8), "send.customer8.test", zone.ModeDelegated, "acme")
@@ -120,35 +120,35 @@ func TestCNAMEDomainServedWhilePending(t *testing.T) {
 	f := newVerifyingFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	d := f.domain(testID(1))
-	T := testID(1).String()
+	id := testID(1).String()
 	var got []string
 	for _, r := range d.CustomerRecords() {
 		got = append(got, fmt.Sprint(r.Owner, " ", r.Purpose, " ", r.Value))
 	}
 	want := []string{
-		"acme1-cxas._domainkey.customer.test. dkim k1." + T + ".dkim.p-dns.test.",
-		"acme2-cxas._domainkey.customer.test. dkim k2." + T + ".dkim.p-dns.example.",
-		"acme3-cxas._domainkey.customer.test. dkim k3." + T + ".dkim.p-dns.test.",
-		"acme-bounce-cxas.customer.test. bounce " + T + ".bounce.p-dns.test.",
-		"links-cxas.customer.test. click " + T + ".click.p-dns.example.",
+		"acme1-cxas._domainkey.customer.test. dkim k1." + id + ".dkim.p-dns.test.",
+		"acme2-cxas._domainkey.customer.test. dkim k2." + id + ".dkim.p-dns.example.",
+		"acme3-cxas._domainkey.customer.test. dkim k3." + id + ".dkim.p-dns.test.",
+		"acme-bounce-cxas.customer.test. bounce " + id + ".bounce.p-dns.test.",
+		"links-cxas.customer.test. click " + id + ".click.p-dns.example.",
 	}
 	if d.State != DomainPending || !slices.Equal(got, want) {
-		t.Fatalf("state %d, records %q, want %q", d.State, got, want)
+		t.Fatalf("state = %d, records = %q; want pending, %q", d.State, got, want)
 	}
-	for slot, want := range map[string]string{"k1." + T + ".dkim.p-dns.test": "v=DKIM1; k=rsa; p=AAAA" + T, "k2." + T + ".dkim.p-dns.example": "v=DKIM1; k=rsa; p=BBBB" + T, "k3." + T + ".dkim.p-dns.test": "v=DKIM1; k=rsa; p="} {
+	for slot, want := range map[string]string{"k1." + id + ".dkim.p-dns.test": "v=DKIM1; k=rsa; p=AAAA" + id, "k2." + id + ".dkim.p-dns.example": "v=DKIM1; k=rsa; p=BBBB" + id, "k3." + id + ".dkim.p-dns.test": "v=DKIM1; k=rsa; p="} {
 		s, ok := f.servedRRset(testID(1), slot, zone.TypeTXT)
 		if !ok || s.Values()[0] != `"`+want+`"` {
-			t.Errorf("slot %s answers %v", slot, s.Values())
+			t.Errorf("TXT at slot %s = %v, want %q", slot, s.Values(), want)
 		}
 	}
 	// The DMARC target is listed and served once the domain has a policy.
 	policy := "v=DMARC1; p=none"
 	f.mustApply(PatchDomain{ID: testID(1), DMARC: &policy})
-	if _, ok := f.servedRRset(testID(1), T+".dmarc.p-dns.test", zone.TypeTXT); !ok {
-		t.Error("the policy is not answered")
+	if _, ok := f.servedRRset(testID(1), id+".dmarc.p-dns.test", zone.TypeTXT); !ok {
+		t.Error("DMARC policy is not served")
 	}
 	if records := f.domain(testID(1)).CustomerRecords(); records[len(records)-1].Owner != mustName("_dmarc.customer.test") {
-		t.Errorf("the last record is %v", records[len(records)-1])
+		t.Errorf("last customer record = %v, want one at _dmarc.customer.test", records[len(records)-1])
 	}
 }
 
@@ -179,12 +179,12 @@ func TestAddDomainValidation(t *testing.T) {
 		field    string
 		wantText string
 	}{
-		{"no token", modified(delegated, func(c *AddDomain) { c.ID = ID{} }), apply.KindInvalid, "token", ""},
-		{"an ID in use", modified(delegated, func(c *AddDomain) { c.ID = testID(1) }), apply.KindConflict, "token", testID(1).String()},
-		{"a token that was used", modified(delegated, func(c *AddDomain) { c.ID = testID(3) }), apply.KindConflict, "token", testID(3).String()},
-		{"no name", modified(delegated, func(c *AddDomain) { c.Name = "" }), apply.KindInvalid, "domain", ""},
-		{"bytes that are no name", modified(delegated, func(c *AddDomain) { c.Name = "\x03ab" }), apply.KindInvalid, "domain", ""},
-		{"a name in capitals", modified(delegated, func(c *AddDomain) { c.Name = "\x02AB\x04test\x00" }), apply.KindInvalid, "domain", ""},
+		{"zero ID", modified(delegated, func(c *AddDomain) { c.ID = ID{} }), apply.KindInvalid, "token", ""},
+		{"ID in use", modified(delegated, func(c *AddDomain) { c.ID = testID(1) }), apply.KindConflict, "token", testID(1).String()},
+		{"ID of a removed domain", modified(delegated, func(c *AddDomain) { c.ID = testID(3) }), apply.KindConflict, "token", testID(3).String()},
+		{"empty name", modified(delegated, func(c *AddDomain) { c.Name = "" }), apply.KindInvalid, "domain", ""},
+		{"malformed name", modified(delegated, func(c *AddDomain) { c.Name = "\x03ab" }), apply.KindInvalid, "domain", ""},
+		{"upper-case name", modified(delegated, func(c *AddDomain) { c.Name = "\x02AB\x04test\x00" }), apply.KindInvalid, "domain", ""},
 		{"a wildcard", modified(delegated, func(c *AddDomain) { c.Name = mustName("*.customer.test") }), apply.KindInvalid, "domain", "wildcard"},
 		{"one label", modified(delegated, func(c *AddDomain) { c.Name = mustName("test") }), apply.KindInvalid, "domain", ""},
 		{"no mode", modified(delegated, func(c *AddDomain) { c.Mode = 0 }), apply.KindInvalid, "mode", "cname"},
@@ -195,19 +195,19 @@ func TestAddDomainValidation(t *testing.T) {
 		{"above a platform zone", modified(cname, func(c *AddDomain) { c.Name = mustName("p-dns.test").Parent(); c.RegisteredDomain = "" }), apply.KindInvalid, "domain", ""},
 		{"a public suffix", modified(cname, func(c *AddDomain) { c.Name = mustName("co.test"); c.IsPublicSuffix = true; c.RegisteredDomain = "" }), apply.KindInvalid, "domain", "public suffix"},
 		{"the registrable domain", modified(delegated, func(c *AddDomain) { c.Name = mustName("customer.test") }), apply.KindInvalid, "domain", "send.customer.test"},
-		{"a paid domain elsewhere", modified(delegated, func(c *AddDomain) { c.PaidDomain = mustName("other.test") }), apply.KindInvalid, "domain", "other.test"},
-		{"a registrable domain elsewhere", modified(delegated, func(c *AddDomain) { c.RegisteredDomain = mustName("other.test") }), apply.KindInvalid, "domain", "other.test"},
-		{"the same again", modified(delegated, func(c *AddDomain) { c.Name = mustName("send.customer.test") }), apply.KindConflict, "domain", testID(1).String()},
-		{"the same that is leaving", modified(cname, func(c *AddDomain) { c.Name = mustName("left.customer.test") }), apply.KindConflict, "domain", "restore"},
-		{"a pool too fast for slots", modified(cname, func(c *AddDomain) { c.Pool = "fast" }), apply.KindInvalid, "pool", "fast"},
-		{"targets in mode delegated", modified(delegated, func(c *AddDomain) { c.BoundTargets.Tracking = mustName("x.p-dns.test") }), apply.KindInvalid, "targets", "cname"},
-		{"a policy in two lines", modified(delegated, func(c *AddDomain) { c.DMARC = "v=DMARC1;\np=none" }), apply.KindInvalid, "dmarc", "ASCII"},
-		{"a label without a name", modified(delegated, func(c *AddDomain) { c.Labels = map[string]string{"": "x"} }), apply.KindInvalid, "labels", ""},
+		{"unrelated paid domain", modified(delegated, func(c *AddDomain) { c.PaidDomain = mustName("other.test") }), apply.KindInvalid, "domain", "other.test"},
+		{"unrelated registrable domain", modified(delegated, func(c *AddDomain) { c.RegisteredDomain = mustName("other.test") }), apply.KindInvalid, "domain", "other.test"},
+		{"duplicate name", modified(delegated, func(c *AddDomain) { c.Name = mustName("send.customer.test") }), apply.KindConflict, "domain", testID(1).String()},
+		{"duplicate of a domain scheduled for deletion", modified(cname, func(c *AddDomain) { c.Name = mustName("left.customer.test") }), apply.KindConflict, "domain", "restore"},
+		{"pool rotates too fast for slots", modified(cname, func(c *AddDomain) { c.Pool = "fast" }), apply.KindInvalid, "pool", "fast"},
+		{"bound targets in delegated mode", modified(delegated, func(c *AddDomain) { c.BoundTargets.Tracking = mustName("x.p-dns.test") }), apply.KindInvalid, "targets", "cname"},
+		{"newline in DMARC policy", modified(delegated, func(c *AddDomain) { c.DMARC = "v=DMARC1;\np=none" }), apply.KindInvalid, "dmarc", "ASCII"},
+		{"empty label key", modified(delegated, func(c *AddDomain) { c.Labels = map[string]string{"": "x"} }), apply.KindInvalid, "labels", ""},
 		{"no active key", modified(delegated, func(c *AddDomain) { c.Active = nil }), apply.KindInvalid, "keys", "rsa2048"},
 		{"two active keys", modified(delegated, func(c *AddDomain) { c.Active = append(c.Active[:1:1], c.Active[0]) }), apply.KindInvalid, "keys", "2 active"},
 		{"a key of another algorithm", modified(delegated, func(c *AddDomain) { c.Standby[0].Algorithm = keys.Ed25519 }), apply.KindInvalid, "keys", "ed25519"},
 		{"a bad selector", modified(delegated, func(c *AddDomain) { c.Active[0].Selector = "no spaces" }), apply.KindInvalid, "keys", "selector"},
-		{"a payload with controls", modified(delegated, func(c *AddDomain) { c.Active[0].Payload = "v=DKIM1; p=\n" }), apply.KindInvalid, "keys", ""},
+		{"control character in payload", modified(delegated, func(c *AddDomain) { c.Active[0].Payload = "v=DKIM1; p=\n" }), apply.KindInvalid, "keys", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f.t = t
@@ -247,13 +247,13 @@ func TestBoundTargets(t *testing.T) {
 	f.mustApply(first)
 	d := f.domain(testID(1))
 	if d.Targets.Keys[2] != (zone.Target{Name: keys3[2], Platform: 2}) || d.Targets.Bounce.Name != mustName("rp.old.p-dns.test") {
-		t.Fatalf("targets %+v", d.Targets)
+		t.Fatalf("Targets = %+v, want the bound key and bounce targets", d.Targets)
 	}
 	if d.Targets.Tracking.Name != mustName(testID(1).String()+".click.p-dns.example") {
-		t.Errorf("the target that was not bound is %s", d.Targets.Tracking.Name)
+		t.Errorf("unbound click target = %s, want the default name", d.Targets.Tracking.Name)
 	}
 	if s, ok := f.servedRRset(testID(1), "s1.old.p-dns.test", zone.TypeTXT); !ok || !strings.Contains(s.Values()[0], "AAAA") {
-		t.Errorf("the bound slot answers %v", s)
+		t.Errorf("TXT at the bound slot = %v, want the active key", s)
 	}
 	for _, c := range []struct {
 		name     string
@@ -264,19 +264,19 @@ func TestBoundTargets(t *testing.T) {
 	}{
 		{"outside", BoundTargets{Tracking: mustName("x.elsewhere.test")}, apply.KindInvalid, "targets.click", "platform zone"},
 		{"the apex", BoundTargets{Tracking: mustName("p-dns.test")}, apply.KindInvalid, "targets.click", "platform zone"},
-		{"no name", BoundTargets{Tracking: "\x07x"}, apply.KindInvalid, "targets.click", "not a domain name"},
+		{"malformed name", BoundTargets{Tracking: "\x07x"}, apply.KindInvalid, "targets.click", "not a domain name"},
 		{"dkim itself", BoundTargets{Tracking: mustName("dkim.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
 		{"below spf", BoundTargets{Tracking: mustName("a.spf.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
-		{"an ID below dkim", BoundTargets{Tracking: mustName("k1." + testID(9).String() + ".dkim.p-dns.test")}, apply.KindInvalid, "targets.click", "base32"},
-		{"a server", BoundTargets{Tracking: mustName("ns7.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
+		{"ID below dkim", BoundTargets{Tracking: mustName("k1." + testID(9).String() + ".dkim.p-dns.test")}, apply.KindInvalid, "targets.click", "base32"},
+		{"name server", BoundTargets{Tracking: mustName("ns7.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
 		{"spf itself", BoundTargets{Tracking: mustName("spf.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
 		{"report names", BoundTargets{Tracking: mustName("a._report._dmarc.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
 		{"a wildcard", BoundTargets{Tracking: mustName("*.p-dns.test")}, apply.KindInvalid, "targets.click", "wildcard"},
-		{"like a token", BoundTargets{Tracking: mustName(testID(5).String() + ".dkim.x.p-dns.test")}, apply.KindInvalid, "targets.click", "base32"},
-		{"operator's", BoundTargets{Tracking: mustName("www.p-dns.test")}, apply.KindConflict, "targets.click", "A records"},
+		{"resembles an ID", BoundTargets{Tracking: mustName(testID(5).String() + ".dkim.x.p-dns.test")}, apply.KindInvalid, "targets.click", "base32"},
+		{"operator's record", BoundTargets{Tracking: mustName("www.p-dns.test")}, apply.KindConflict, "targets.click", "A records"},
 		{"below a delegation", BoundTargets{Tracking: mustName("x.lent.p-dns.test")}, apply.KindConflict, "targets.click", "lent"},
-		{"another domain's", BoundTargets{Tracking: keys3[0]}, apply.KindConflict, "targets.click", testID(1).String()},
-		{"twice", BoundTargets{Tracking: mustName("t.p-dns.test"), Bounce: mustName("t.p-dns.test")}, apply.KindInvalid, "targets.click", "twice"},
+		{"another domain's target", BoundTargets{Tracking: keys3[0]}, apply.KindConflict, "targets.click", testID(1).String()},
+		{"duplicate", BoundTargets{Tracking: mustName("t.p-dns.test"), Bounce: mustName("t.p-dns.test")}, apply.KindInvalid, "targets.click", "twice"},
 		{"one key", BoundTargets{Keys: keys3[:1]}, apply.KindInvalid, "targets.keys", "2 or 3"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -314,7 +314,7 @@ func TestSerialIncreasesOnPoolChange(t *testing.T) {
 		before := serial()
 		f.mustApply(PatchDomain{ID: testID(1), Pool: &pool})
 		if after := serial(); int32(after-before) <= 0 {
-			t.Errorf("moving to %s took the serial from %d to %d", pool, before, after)
+			t.Errorf("move to pool %s changed the serial from %d to %d, want an increase", pool, before, after)
 		}
 	}
 	f.mustReject(platform.RemovePool{ID: "other"}, apply.KindConflict, "pool", "1 domains")
@@ -328,11 +328,11 @@ func TestPatchDomainChangesOnlyGivenFields(t *testing.T) {
 	scope := mustName("send.customer.test")
 	f.mustApply(PatchDomain{ID: testID(1), Labels: &labels, SigningScope: &scope})
 	if r := f.mustApply(PatchDomain{ID: testID(1), Labels: &labels, SigningScope: &scope}); r.Changed {
-		t.Error("the same again changed something")
+		t.Error("repeated PatchDomain: Changed = true, want false")
 	}
 	d := f.domain(testID(1))
 	if d.Labels["tier"] != "gold" || d.SigningScope() != scope || d.Pool != "default" {
-		t.Fatalf("%+v", d)
+		t.Fatalf("domain = %+v, want the new label and signing scope, and the same pool", d)
 	}
 	f.mustReject(PatchDomain{ID: testID(8), Labels: &labels}, apply.KindNotFound, "domain")
 	unknownPool := "none"
@@ -377,21 +377,21 @@ func TestNewClaimEvictsUnprovenClaim(t *testing.T) {
 
 	f.author = Entry{Actor: "somebody", Source: "192.0.2.1", Reason: "secret"}
 	f.mustApply(newAddDomain(testID(2001), contested, zone.ModeCNAME, "third"))
-	f.checkEvicted(testID(5), "that was leaving")
+	f.checkEvicted(testID(5), "scheduled for deletion")
 	f.mustApply(newAddDomain(testID(2002), contested, zone.ModeDelegated, "zeta"))
-	f.checkEvicted(testID(8), "the older one of the tenant with two")
+	f.checkEvicted(testID(8), "older claim of the tenant with two")
 	for e := range f.st.AuditLog().EventsOfDomain(testID(8).String()) {
 		if e.Type == "domain.removed" && (e.Actor != actorCluster || e.Source != "" || e.Reason != "") {
-			t.Errorf("the tenant whose claim went reads who came: %+v", e)
+			t.Errorf("eviction event = %+v, want no details of the new claimant", e)
 		}
 	}
 	f.mustApply(newAddDomain(testID(2003), contested, zone.ModeDelegated, "third"))
-	f.checkEvicted(testID(1), "the one that has waited longest")
+	f.checkEvicted(testID(1), "oldest pending claim")
 	if n := len(f.st.DomainsNamed(mustName(contested))); n != before || n != maxDomainsPerName {
-		t.Errorf("%d domains have the name, before there were %d", n, before)
+		t.Errorf("%d domains have the name, want %d as before", n, before)
 	}
 	if d := f.domain(testID(1001)); d.State != DomainVerified {
-		t.Errorf("the customer's own domain is %s", d.State)
+		t.Errorf("state of the owner's domain = %s, want verified", d.State)
 	}
 	f.checkInvariants()
 }
@@ -418,7 +418,7 @@ func TestClaimsOfProvenTenantAreNotEvicted(t *testing.T) {
 	}
 	f.mustApplyBatch(entries)
 	if _, ok := f.st.Domain(testID(100)); !ok {
-		t.Error("the claims of strangers ended that of a tenant with customers")
+		t.Error("claims of unproven tenants evicted the claim of a proven tenant")
 	}
 }
 
@@ -426,7 +426,7 @@ func TestClaimsOfProvenTenantAreNotEvicted(t *testing.T) {
 func (f *fixture) checkEvicted(id ID, desc string) {
 	f.t.Helper()
 	if _, ok := f.st.Domain(id); ok || f.st.IsTombstoned(id) {
-		f.t.Errorf("the claim %s is still there, or takes up room for ever", desc)
+		f.t.Errorf("claim (%s) still exists or left a tombstone, want it evicted", desc)
 	}
 }
 
@@ -458,7 +458,7 @@ func TestSubzoneOfOwnDelegationVerifiedImmediately(t *testing.T) {
 	f.mustHaveState(add(4, "two.send.notify.test", "zeta", zone.ModeDelegated), DomainPending)
 	f.mustHaveState(add(5, "three.send.notify.test", "acme", zone.ModeCNAME), DomainPending)
 	if scope := f.domain(testID(3)).SigningScope(); scope != mustName("one.send.notify.test") {
-		t.Errorf("it signs for %s without a DNS check", scope)
+		t.Errorf("SigningScope() without a DNS check = %s, want one.send.notify.test", scope)
 	}
 	f.checkInvariants()
 }
@@ -478,6 +478,6 @@ func TestBoundTargetNamedSerial(t *testing.T) {
 		}
 	}
 	if len(texts) != 1 || !strings.Contains(texts[0], "AAAA") {
-		t.Errorf("receivers find %q, and want one key", texts)
+		t.Errorf("TXT values at the target = %q, want only the active key", texts)
 	}
 }

@@ -27,22 +27,22 @@ func TestEmergencyRotationActivatesStandbyWhenReady(t *testing.T) {
 		replace := RotateKeys{Domain: testID(1), To: RotateEmergency, FromSelector: from, OldKeyAction: keys.ActionRevoke}
 		serial := f.domain(testID(1)).Serial
 		if r := f.mustApply(replace); !r.Changed || f.keyStage(testID(1), 1) != keys.Active {
-			t.Fatalf("mode %d: an unconfirmed standby: %+v, the old key is %s", mode, r, f.keyStage(testID(1), 1))
+			t.Fatalf("mode %d: with an unconfirmed standby: result = %+v, old key is %s; want changed, active", mode, r, f.keyStage(testID(1), 1))
 		}
 		if f.domain(testID(1)).Serial != serial {
-			t.Errorf("mode %d: a wish that no query sees moved the serial", mode)
+			t.Errorf("mode %d: pending switch changed the serial, although DNS answers are the same", mode)
 		}
 		if r := f.mustApply(replace); r.Changed {
-			t.Errorf("mode %d: the same wish again changed something", mode)
+			t.Errorf("mode %d: repeated request: Changed = true, want false", mode)
 		}
 		// Confirming the standby key triggers the switch, without waiting for the rotation period
 		// or the publish safety interval.
 		f.runDueTasks()
 		if f.keyStage(testID(1), 1) != keys.Revoked || f.keyStage(testID(1), 2) != keys.Active || f.domain(testID(1)).Serial == serial {
-			t.Fatalf("mode %d: the keys are %s and %s", mode, f.keyStage(testID(1), 1), f.keyStage(testID(1), 2))
+			t.Fatalf("mode %d: key stages = %s, %s; want revoked, active and a new serial", mode, f.keyStage(testID(1), 1), f.keyStage(testID(1), 2))
 		}
 		if r := f.mustApply(replace); r.Changed {
-			t.Errorf("mode %d: a repetition after the switch rotated again", mode)
+			t.Errorf("mode %d: repeating the request after the switch rotated again", mode)
 		}
 		second, _ := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048)
 		f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, FromSelector: f.domain(testID(1)).Selector(second), OldKeyAction: keys.ActionRetire})
@@ -52,7 +52,7 @@ func TestEmergencyRotationActivatesStandbyWhenReady(t *testing.T) {
 		f.advanceClock(3 * 3600)
 		f.runDueTasks()
 		if f.keyStage(testID(1), 2) != keys.Retired || f.keyStage(testID(1), 3) != keys.Active {
-			t.Errorf("mode %d: without a standby: %s and %s", mode, f.keyStage(testID(1), 2), f.keyStage(testID(1), 3))
+			t.Errorf("mode %d: after an emergency without a standby: key stages = %s, %s; want retired, active", mode, f.keyStage(testID(1), 2), f.keyStage(testID(1), 3))
 		}
 		f.checkInvariants()
 	}
@@ -65,7 +65,7 @@ func TestEmergencyRotationIgnoresSuspension(t *testing.T) {
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRevoke})
 	if f.keyStage(testID(1), 1) != keys.Revoked || f.keyStage(testID(1), 2) != keys.Active {
-		t.Errorf("the keys are %s and %s", f.keyStage(testID(1), 1), f.keyStage(testID(1), 2))
+		t.Errorf("key stages = %s, %s; want revoked, active", f.keyStage(testID(1), 1), f.keyStage(testID(1), 2))
 	}
 }
 

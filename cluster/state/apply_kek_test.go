@@ -24,28 +24,28 @@ func TestResealIsCompareAndSwap(t *testing.T) {
 	checkNoOp := func(desc string, c Reseal) {
 		t.Helper()
 		if r := f.apply(c); r.Rejection != nil || r.Changed {
-			t.Errorf("%s: %+v", desc, r)
+			t.Errorf("%s: result = %+v, want accepted without change", desc, r)
 		}
 	}
-	checkNoOp("before a version is chosen", reseal(2, original[:14]))
+	checkNoOp("no KEK version set", reseal(2, original[:14]))
 	f.mustApply(SetKEK{2})
 	if backlog := f.st.ResealBacklog(); backlog != 2 {
-		t.Errorf("%d left", backlog)
+		t.Errorf("ResealBacklog() = %d, want 2", backlog)
 	}
 	serial := f.domain(testID(1)).Serial
-	checkNoOp("another half was seen", reseal(2, bytes.Repeat([]byte{9}, 14)))
-	checkNoOp("nothing was seen", reseal(2, nil))
-	checkNoOp("another version", reseal(3, original[:14]))
-	checkNoOp("a key that is gone", Reseal{[]ResealedKey{{Domain: testID(1), Key: 9, OldPrefix: original[:14], Sealed: withKEKVersion(2, original)}}})
-	checkNoOp("a domain that is gone", Reseal{[]ResealedKey{{Domain: testID(9), Key: 1, OldPrefix: original[:14], Sealed: withKEKVersion(2, original)}}})
-	checkNoOp("another length", Reseal{[]ResealedKey{{Domain: testID(1), Key: 1, OldPrefix: original[:14], Sealed: withKEKVersion(2, append(bytes.Clone(original), 0))}}})
+	checkNoOp("wrong old prefix", reseal(2, bytes.Repeat([]byte{9}, 14)))
+	checkNoOp("empty old prefix", reseal(2, nil))
+	checkNoOp("wrong KEK version", reseal(3, original[:14]))
+	checkNoOp("unknown key", Reseal{[]ResealedKey{{Domain: testID(1), Key: 9, OldPrefix: original[:14], Sealed: withKEKVersion(2, original)}}})
+	checkNoOp("unknown domain", Reseal{[]ResealedKey{{Domain: testID(9), Key: 1, OldPrefix: original[:14], Sealed: withKEKVersion(2, original)}}})
+	checkNoOp("different length", Reseal{[]ResealedKey{{Domain: testID(1), Key: 1, OldPrefix: original[:14], Sealed: withKEKVersion(2, append(bytes.Clone(original), 0))}}})
 	f.mustApply(reseal(2, original[:14]))
-	checkNoOp("it was replaced already", reseal(2, original[:14]))
+	checkNoOp("already resealed", reseal(2, original[:14]))
 	if got := f.domain(testID(1)).Ring().Keys[0].Sealed; !bytes.Equal(got, withKEKVersion(2, original)) || f.st.ResealBacklog() != 1 || f.st.SealedCountByKEK()[2] != 1 {
-		t.Errorf("%q, %d left, %v", got, f.st.ResealBacklog(), f.st.SealedCountByKEK())
+		t.Errorf("sealed key = %q, backlog = %d, counts = %v; want one key under version 2 and a backlog of 1", got, f.st.ResealBacklog(), f.st.SealedCountByKEK())
 	}
 	if after := f.domain(testID(1)).Serial; after != serial {
-		t.Errorf("the zone's serial rose from %d to %d though DNS answers the same", serial, after)
+		t.Errorf("Reseal changed the serial from %d to %d, although DNS answers are the same", serial, after)
 	}
 	f.mustReject(SetKEK{0}, apply.KindInvalid, "version")
 	f.mustReject(Reseal{make([]ResealedKey, MaxResealBatch+1)}, apply.KindInvalid, "halves")
@@ -60,17 +60,17 @@ func TestRevocationErasesPrivateKey(t *testing.T) {
 	f.advanceClock(1)
 	sealed := f.domain(testID(1)).Ring().Keys[0].Sealed
 	if !bytes.Contains(mustSnapshot(t, f.st), sealed) {
-		t.Fatal("the half is not in the snapshot while the key signs")
+		t.Fatal("snapshot does not contain the active private key")
 	}
 	f.mustApply(RevokeKey{Domain: testID(1), Selector: "2601-aaaaaa", Force: true})
 	if bytes.Contains([]byte(f.domain(testID(1)).Answers), sealed) || bytes.Contains(mustSnapshot(t, f.st), sealed) {
-		t.Error("the half of a revoked key is still there")
+		t.Error("private key remains after revocation")
 	}
 	standby := f.domain(testID(1)).Ring().Keys[1].Sealed
 	f.author.Reason = "gone"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	if bytes.Contains(mustSnapshot(t, f.st), standby) || len(f.st.SealedCountByKEK()) > 0 {
-		t.Errorf("the half of a domain that is gone is still there: %v", f.st.SealedCountByKEK())
+		t.Errorf("private key remains after the domain's removal; SealedCountByKEK() = %v", f.st.SealedCountByKEK())
 	}
 }
 
@@ -82,18 +82,18 @@ func TestResealCAKeyIsCompareAndSwap(t *testing.T) {
 	f.mustApply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: original}})
 	f.mustApply(SetKEK{2})
 	if f.st.ResealBacklog() != 1 || f.st.SealedCountByKEK()[1] != 1 {
-		t.Fatalf("%d left, %v", f.st.ResealBacklog(), f.st.SealedCountByKEK())
+		t.Fatalf("backlog = %d, counts = %v; want one key under version 1", f.st.ResealBacklog(), f.st.SealedCountByKEK())
 	}
 	resealCA := Reseal{[]ResealedKey{{OldPrefix: original[:14], Sealed: withKEKVersion(2, original)}}}
 	other := withKEKVersion(1, []byte("..another nonce and another"))
 	f.mustApply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("another CA"), SealedKey: other}})
 	if r := f.apply(resealCA); r.Changed || !bytes.Equal(f.st.Nodes().CA().SealedKey, other) {
-		t.Fatal("the key of a CA that is gone took the place of another's")
+		t.Fatal("resealing the former CA's key overwrote the current CA's key")
 	}
 	f.mustApply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: original}})
 	f.mustApply(resealCA)
 	if a := f.st.Nodes().CA(); !bytes.Equal(a.SealedKey, withKEKVersion(2, original)) || string(a.Certificate) != "certificate" || f.st.ResealBacklog() != 0 {
-		t.Errorf("%q, %d left", a, f.st.ResealBacklog())
+		t.Errorf("authority = %q, backlog = %d; want the resealed key, the same certificate and 0", a, f.st.ResealBacklog())
 	}
 }
 
@@ -106,6 +106,6 @@ func TestRestoreKeepsCurrentKEKVersion(t *testing.T) {
 	f.advanceClock(60)
 	f.mustApply(SetKEK{2})
 	if next := mustRestore(t, backup, f.st, f.st); next.KEKVersion() != 2 || next.ResealBacklog() != 2 {
-		t.Errorf("version %d, want 2, and %d keys are to be encrypted anew, want 2", next.KEKVersion(), next.ResealBacklog())
+		t.Errorf("KEKVersion() = %d, ResealBacklog() = %d; want 2, 2", next.KEKVersion(), next.ResealBacklog())
 	}
 }

@@ -161,7 +161,7 @@ func (w keyRules) rotateKey(ring keys.Ring, a keys.Algorithm, from uint32, p key
 // No key signs there, so c.OldKeyAction applies to all retired keys.
 func rotateDeletingDomain(ring keys.Ring, a keys.Algorithm, now int64, p keys.Policy, c *RotateKeys) (keys.Ring, ReplacedKey, error) {
 	if c.OldKeyAction < keys.ActionRetire || c.OldKeyAction > keys.ActionRevokeWhenSwitched {
-		return ring, ReplacedKey{}, fmt.Errorf("%s is unknown", c.OldKeyAction)
+		return ring, ReplacedKey{}, fmt.Errorf("unknown old key action: %s", c.OldKeyAction)
 	}
 	last, _ := ring.LastReplacedKey(a)
 	next := ring.RevokeCompromisedWhileDeleting(a, c.OldKeyAction, now, p)

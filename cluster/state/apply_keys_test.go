@@ -29,7 +29,7 @@ func (f *fixture) runDueTasks() {
 		}
 		f.mustApply(f.commandForTask(tasks[0]))
 	}
-	f.t.Fatal("the queue does not get shorter")
+	f.t.Fatal("tasks are still due after 100 steps")
 }
 
 // commandForTask returns the command that carries out task, with key material if the step needs it.
@@ -74,13 +74,13 @@ func TestScheduledRotationReplacesKey(t *testing.T) {
 		ring := f.domain(id).Ring()
 		second, ok := ring.ActiveKey(keys.RSA2048)
 		if !ok || second.ID == first.ID {
-			t.Fatalf("mode %d: after 130 days %d is active still", mode, second.ID)
+			t.Fatalf("mode %d: active key after 130 days = %d, want a new key", mode, second.ID)
 		}
 		if _, ok := ring.StandbyKey(keys.RSA2048); !ok {
-			t.Errorf("mode %d: no standby", mode)
+			t.Errorf("mode %d: no standby key after the rotation", mode)
 		}
 		if int32(f.domain(id).Serial-serial) <= 0 {
-			t.Errorf("mode %d: serial went from %d to %d", mode, serial, f.domain(id).Serial)
+			t.Errorf("mode %d: serial went from %d to %d, want an increase", mode, serial, f.domain(id).Serial)
 		}
 		f.checkInvariants()
 	}
@@ -96,14 +96,14 @@ func TestManualRotationRequiresConfirmedStandby(t *testing.T) {
 	f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 	r := f.mustReject(scheduled, apply.KindTooEarly, "key")
 	if r.RetryAt <= f.now {
-		t.Errorf("too early, but for %d at %d", r.RetryAt, f.now)
+		t.Errorf("RetryAt = %d, want after %d", r.RetryAt, f.now)
 	}
 	f.mustApply(activate)
 	if k, _ := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048); k.ID != 2 {
-		t.Fatalf("active is %d", k.ID)
+		t.Fatalf("active key = %d, want 2", k.ID)
 	}
 	if r := f.mustApply(activate); r.Changed {
-		t.Error("asking twice rotated twice")
+		t.Error("repeated RotateKeys rotated again")
 	}
 }
 
@@ -124,16 +124,16 @@ func TestRevocationDependsOnKeyUsage(t *testing.T) {
 	serial := f.domain(testID(1)).Serial
 	f.mustApply(revoke(&keys.Usage{Complete: true, LastQueryAt: f.now - 3600}))
 	if k, _ := f.domain(testID(1)).Ring().KeyByID(1); k.Stage != keys.Retired || k.InUseUntil != f.now-3600+2*day {
-		t.Errorf("put off: %+v", k)
+		t.Errorf("key after a recent query = %+v, want retired and in use for two days after the query", k)
 	}
 	if after := f.domain(testID(1)).Serial; after != serial {
-		t.Error("a revocation put off raised the serial, though nothing is answered otherwise")
+		t.Error("postponed revocation changed the serial, although DNS answers are the same")
 	}
 	f.mustReject(revoke(unused), apply.KindTooEarly, "key")
 	f.advanceClock(2 * day)
 	f.mustApply(revoke(unused))
 	if k, _ := f.domain(testID(1)).Ring().KeyByID(1); k.Stage != keys.Revoked {
-		t.Errorf("asked no more: %+v", k)
+		t.Errorf("unused key = %+v, want revoked", k)
 	}
 }
 
@@ -164,19 +164,19 @@ func TestRevokeKey(t *testing.T) {
 	f.mustApply(RevokeKey{Domain: testID(1), Selector: "2601-aaaaaa", Force: true})
 	s, ok := f.servedRRset(testID(1), "2601-aaaaaa._domainkey.send.customer.test", zone.TypeTXT)
 	if !ok || s.Values()[0] != `"v=DKIM1; k=rsa; p="` || s.TTL != zone.TTLKeyShort {
-		t.Errorf("the revoked key answers %v", s)
+		t.Errorf("TXT of the revoked key = %v, want an empty key with the short TTL", s)
 	}
 	if k, _ := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048); k.ID != 2 {
-		t.Errorf("active is %d", k.ID)
+		t.Errorf("active key = %d, want 2", k.ID)
 	}
 	if r := f.mustApply(RevokeKey{Domain: testID(1), Selector: "2601-aaaaaa"}); r.Changed {
-		t.Error("revoking twice changed something")
+		t.Error("repeated RevokeKey: Changed = true, want false")
 	}
 	f.mustApply(newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "zeta"))
 	f.mustApply(newAddDomain(testID(3), "customer.test", zone.ModeCNAME, "acme"))
 	f.mustApply(RevokeKey{Domain: testID(3), Selector: "acme2-cxas"}) // the selector as signers and receivers see it
 	if k, _ := f.domain(testID(3)).Ring().KeyBySelector("k2"); k.Stage != keys.Revoked {
-		t.Errorf("k2 is %s", k.Stage)
+		t.Errorf("stage of k2 = %s, want revoked", k.Stage)
 	}
 }
 
@@ -191,7 +191,7 @@ func TestImportedKeyBelongsToOneTenant(t *testing.T) {
 	f.mustApply(withImportedKey(2, "b.customer.test", "acme")) // a tenant may share a key among its domains
 	r := f.mustReject(withImportedKey(3, "c.customer.test", "zeta"), apply.KindConflict, "keys", "another tenant")
 	if len(r.Conflicts) != 1 {
-		t.Errorf("conflicts are %v", r.Conflicts)
+		t.Errorf("Conflicts = %v, want one domain", r.Conflicts)
 	}
 	f.author.Reason = "test"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
@@ -214,19 +214,19 @@ func TestEachAlgorithmHasOwnSlots(t *testing.T) {
 	f.mustApply(c)
 	d := f.domain(testID(1))
 	if len(d.Targets.Keys) != 6 || d.Targets.Keys[3].Name != mustName("ke1."+testID(1).String()+".dkim.p-dns.test") {
-		t.Fatalf("targets %v", d.Targets.Keys)
+		t.Fatalf("key targets = %v, want six, with ke1 fourth", d.Targets.Keys)
 	}
 	if s, ok := f.servedRRset(testID(1), "ke1."+testID(1).String()+".dkim.p-dns.test", zone.TypeTXT); !ok || s.Values()[0] != `"`+ed.Payload+`"` {
-		t.Errorf("ke1 answers %v", s)
+		t.Errorf("TXT at ke1 = %v, want the Ed25519 key", s)
 	}
 	if s, ok := f.servedRRset(testID(1), "ke3."+testID(1).String()+".dkim.p-dns.test", zone.TypeTXT); !ok || s.Values()[0] != `"v=DKIM1; k=ed25519; p="` {
-		t.Errorf("ke3 answers %v", s)
+		t.Errorf("TXT at ke3 = %v, want an empty Ed25519 key", s)
 	}
 	// Changing the pool's algorithms affects only new domains, because a domain's slots are fixed
 	// when it is created.
 	f.mustApply(platform.PutPool{ID: "both", Spec: testPoolSpec()})
 	if got := f.domain(testID(1)).Algorithms; len(got) != 2 {
-		t.Errorf("algorithms are %v", got)
+		t.Errorf("Algorithms = %v, want both", got)
 	}
 }
 
@@ -240,32 +240,32 @@ func TestPoolPolicyChangeReschedulesDomains(t *testing.T) {
 	p.Policy.Period /= 2
 	f.mustApply(platform.PutPool{ID: "default", Spec: p})
 	if !f.st.IsRescheduling() {
-		t.Fatal("a new pace does not ask for rescheduling")
+		t.Fatal("IsRescheduling() = false after the rotation period changed, want true")
 	}
 	for f.st.IsRescheduling() {
 		f.mustApply(Reschedule{})
 	}
 	fast := f.domain(testID(1)).DueAt
 	if fast >= slow-30*day {
-		t.Errorf("due at %d, with twice the period at %d", fast, slow)
+		t.Errorf("DueAt = %d after halving the period, want at least 30 days before %d", fast, slow)
 	}
 	if r := f.mustApply(Reschedule{}); r.Changed {
-		t.Error("rescheduling with nothing to do changed something")
+		t.Error("Reschedule with nothing to do: Changed = true, want false")
 	}
 	// A longer period is honored even before rescheduling, because the early step is rejected.
 	f.mustApply(platform.PutPool{ID: "default", Spec: testPoolSpec()})
 	f.now = fast
 	tasks := f.st.Due(10, f.now)
 	if len(tasks) != 1 {
-		t.Fatalf("due are %v", tasks)
+		t.Fatalf("due tasks = %v, want one", tasks)
 	}
 	before := f.st
 	next, results, _ := before.Apply(f.index+1, []Entry{{At: f.now, Command: f.commandForTask(tasks[0])}})
 	if results[0].Rejection == nil || results[0].Rejection.Kind != apply.KindTooEarly {
-		t.Fatalf("%s", results[0].describe())
+		t.Fatalf("early step: %s; want a KindTooEarly rejection", results[0].describe())
 	}
 	if d, _ := next.Domain(testID(1)); d.DueAt != slow {
-		t.Errorf("due at %d, want %d", d.DueAt, slow)
+		t.Errorf("DueAt = %d, want %d", d.DueAt, slow)
 	}
 }
 
@@ -282,12 +282,12 @@ func TestRevocationHonorsEarlierSignerCacheTTL(t *testing.T) {
 		retireFirst  bool // retire the key before shortening the TTL
 		deleteDomain bool
 	}{
-		"lowered while it is retired":  {platform.PutPool{ID: "default", Spec: short}, true, false},
-		"lowered before it is retired": {platform.PutPool{ID: "default", Spec: short}, false, false},
-		"lowered before it leaves":     {platform.PutPool{ID: "default", Spec: short}, false, true},
-		"moved while it is retired":    {PatchDomain{ID: testID(1), Pool: &other}, true, false},
-		"moved before it is retired":   {PatchDomain{ID: testID(1), Pool: &other}, false, false},
-		"moved before it leaves":       {PatchDomain{ID: testID(1), Pool: &other}, false, true},
+		"TTL lowered after retirement":   {platform.PutPool{ID: "default", Spec: short}, true, false},
+		"TTL lowered before retirement":  {platform.PutPool{ID: "default", Spec: short}, false, false},
+		"TTL lowered before deletion":    {platform.PutPool{ID: "default", Spec: short}, false, true},
+		"pool changed after retirement":  {PatchDomain{ID: testID(1), Pool: &other}, true, false},
+		"pool changed before retirement": {PatchDomain{ID: testID(1), Pool: &other}, false, false},
+		"pool changed before deletion":   {PatchDomain{ID: testID(1), Pool: &other}, false, true},
 	} {
 		f := newFixture(t)
 		f.mustApply(platform.PutPool{ID: "default", Spec: long})
@@ -316,7 +316,7 @@ func TestRevocationHonorsEarlierSignerCacheTTL(t *testing.T) {
 		f.st = reloaded
 		f.now = cachedUntil + 6*day
 		if at := f.revocableAt(testID(1), 1); at != cachedUntil+15*day {
-			t.Errorf("%s: it can be revoked at %d, want %d", name, at, cachedUntil+15*day)
+			t.Errorf("%s: key is revocable at %d, want %d", name, at, cachedUntil+15*day)
 		}
 	}
 }
@@ -334,21 +334,21 @@ func TestDueTasksPagination(t *testing.T) {
 			break
 		}
 		if len(tasks) > 2 {
-			t.Fatalf("%d tasks", len(tasks))
+			t.Fatalf("DueTasksAfter returned %d tasks, want at most 2", len(tasks))
 		}
 		for _, task := range tasks {
 			if seen[task.Domain] || task.Step.Kind != keys.StepConfirm {
-				t.Errorf("task %+v", task)
+				t.Errorf("task = %+v, want a StepConfirm for a domain not yet listed", task)
 			}
 			seen[task.Domain] = true
 		}
 		last = tasks[len(tasks)-1]
 	}
 	if len(seen) != 7 {
-		t.Errorf("%d of 7 domains were listed", len(seen))
+		t.Errorf("listed %d domains, want 7", len(seen))
 	}
 	if got := f.st.Due(100, startTime-1); len(got) != 0 {
-		t.Errorf("%d tasks are due before their time", len(got))
+		t.Errorf("%d tasks are due before the domains were added, want 0", len(got))
 	}
 }
 
@@ -375,7 +375,7 @@ func TestScheduledStepRejectedUntilDue(t *testing.T) {
 	f.runDueTasks() // confirms the standby key
 	_, due, ok := f.domain(testID(1)).Ring().NextStep(keys.DefaultPolicy())
 	if !ok || due <= f.now {
-		t.Fatalf("nothing is planned: %d", due)
+		t.Fatalf("NextStep is due at %d, want a step in the future", due)
 	}
 	task := DueTask{Domain: testID(1), Step: keys.Step{Kind: keys.StepActivate, Algorithm: keys.RSA2048, KeyID: 2}}
 	f.now = due - 1
@@ -394,7 +394,7 @@ func TestSuspensionBlocksManualRotation(t *testing.T) {
 	f.mustReject(step, apply.KindConflict, "domain", "suspended")
 	f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
 	if active, _ := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048); active.ID != 2 {
-		t.Errorf("key %d signs", active.ID)
+		t.Errorf("active key = %d, want 2", active.ID)
 	}
 }
 
@@ -414,13 +414,13 @@ func TestBulkImportKeysHaveLowestPriority(t *testing.T) {
 	all := f.st.Due(100, f.now)
 	last := all[len(all)-1].Domain
 	if n, queued := f.st.FirstKeyQueuePosition(f.domain(last)); len(all) != 20 || n != 19 || !queued {
-		t.Errorf("%d keys are made before the last one, %t", n, queued)
+		t.Errorf("FirstKeyQueuePosition(last domain) = %d, %t; want 19, true", n, queued)
 	}
 	f.now += 100
 	ready := newAddDomain(testID(50), "ready.test", zone.ModeCNAME, "acme")
 	f.mustApply(ready)
 	if tasks := f.st.Due(1, f.now); len(tasks) == 0 || tasks[0].Domain != ready.ID || tasks[0].IsLowPriority() {
-		t.Errorf("first is %+v, not the standby to be confirmed", tasks)
+		t.Errorf("first tasks = %+v, want the confirmation of the standby key", tasks)
 	}
 
 	// The customer creates the records.
@@ -428,13 +428,13 @@ func TestBulkImportKeysHaveLowestPriority(t *testing.T) {
 	f.mustApply(f.newDNSCheck(d.ID))
 	tasks := f.st.Due(100, f.now)
 	if tasks[0].Domain != d.ID || tasks[0].Step.Kind != keys.StepPublish || tasks[0].IsLowPriority() {
-		t.Errorf("first is %+v, not the key of the verified domain", tasks[0])
+		t.Errorf("first task = %+v, want to publish the verified domain's key", tasks[0])
 	}
 	if n, queued := f.st.FirstKeyQueuePosition(f.domain(d.ID)); n != 0 || !queued {
-		t.Errorf("%d keys are made before that of the verified domain, %t", n, queued)
+		t.Errorf("FirstKeyQueuePosition(verified domain) = %d, %t; want 0, true", n, queued)
 	}
 	if lastTask := tasks[len(tasks)-1]; len(tasks) != 22 || lastTask.Domain != last || !lastTask.IsLowPriority() {
-		t.Errorf("%d tasks; the last is %+v", len(tasks), lastTask)
+		t.Errorf("got %d tasks ending in %+v, want 22 ending in the last pending domain", len(tasks), lastTask)
 	}
 
 	// An emergency rotation does not raise the priority of an unverified domain, because no mail
@@ -443,13 +443,13 @@ func TestBulkImportKeysHaveLowestPriority(t *testing.T) {
 		f.mustApply(RotateKeys{Domain: task.Domain, To: RotateEmergency, OldKeyAction: keys.ActionRevokeWhenSwitched})
 	}
 	if next := f.st.Due(2, f.now); next[0].Domain != d.ID && next[1].Domain != d.ID {
-		t.Errorf("first are %+v, not the key of the verified domain", next)
+		t.Errorf("first tasks = %+v, want the verified domain's key among them", next)
 	}
 
 	// The other domains are never verified. They expire even though they still wait for keys.
 	f.now += pendingTimeout
 	if tasks := f.st.Due(100, f.now); !slices.ContainsFunc(tasks, func(t DueTask) bool { return t.Expire && t.Domain == last }) {
-		t.Errorf("a domain that waits for its key never ends: %+v", tasks)
+		t.Errorf("due tasks = %+v, want the expiry of the domain that waits for its key", tasks)
 	}
 }
 

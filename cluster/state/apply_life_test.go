@@ -29,32 +29,32 @@ func TestDeleteDomainIsDelayedAndReversible(t *testing.T) {
 	f.mustApply(DeleteDomain{ID: testID(1)})
 	d := f.domain(testID(1))
 	if d.State != DomainDeleting || d.DeleteAt != f.now+deletionDelay {
-		t.Fatalf("%+v", d)
+		t.Fatalf("domain after DeleteDomain = %+v, want deleting with DeleteAt at the end of the grace period", d)
 	}
 	if int32(d.Serial-before.Serial) <= 0 {
-		t.Errorf("serial went from %d to %d", before.Serial, d.Serial)
+		t.Errorf("serial went from %d to %d, want an increase", before.Serial, d.Serial)
 	}
 	if signer, _ := f.st.SigningDomainFor(mustName("send.customer.test"), AnySender()); signer != nil {
-		t.Error("a leaving domain signs")
+		t.Error("domain scheduled for deletion still signs")
 	}
 	if _, ok := f.servedRRset(testID(1), "bounce.send.customer.test", zone.TypeMX); !ok {
-		t.Error("the bounce MX of a leaving domain is gone")
+		t.Error("bounce MX of a domain scheduled for deletion is not served")
 	}
 	if r := f.mustApply(DeleteDomain{ID: testID(1)}); r.Changed {
-		t.Error("leaving twice changed something")
+		t.Error("repeated DeleteDomain: Changed = true, want false")
 	}
 	f.mustReject(ExpireDomain{testID(1)}, apply.KindTooEarly, "domain")
 	f.advanceClock(3 * day)
 	f.mustApply(RestoreDomain{ID: testID(1)})
 	d = f.domain(testID(1))
 	if d.State != DomainVerified || d.VerifiedAt != startTime || d.DeleteAt != 0 || d.DeletingSince != 0 {
-		t.Fatalf("restored as %+v", d)
+		t.Fatalf("restored domain = %+v, want verified as before with no deletion times", d)
 	}
 	if k, ok := d.Ring().ActiveKey(keys.RSA2048); !ok || k.Selector != "2601-aaaaaa" {
-		t.Errorf("the key that signs again is %v", k.Selector)
+		t.Errorf("active selector after the restore = %v, want 2601-aaaaaa", k.Selector)
 	}
 	if r := f.mustApply(RestoreDomain{ID: testID(1)}); r.Changed {
-		t.Error("restoring twice changed something")
+		t.Error("repeated RestoreDomain: Changed = true, want false")
 	}
 	f.mustReject(ExpireDomain{testID(1)}, apply.KindStale, "domain")
 }
@@ -72,7 +72,7 @@ func TestRestoreDomainAfterRevocationNeedsNewKey(t *testing.T) {
 	m := fakeMaterial(3, "2601-cccccc", "CCCC")
 	f.mustApply(RestoreDomain{ID: testID(1), Active: []keys.Material{m}})
 	if k, ok := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048); !ok || k.Payload != m.Payload {
-		t.Errorf("active is %+v", k)
+		t.Errorf("active key = %+v, want the key from RestoreDomain", k)
 	}
 }
 
@@ -81,15 +81,15 @@ func TestExpiredDomainLeavesTombstone(t *testing.T) {
 	f.advanceClock(deletionDelay)
 	f.runDueTasks()
 	if _, ok := f.st.Domain(testID(1)); ok || !f.st.IsTombstoned(testID(1)) || len(f.st.DomainsNamed(mustName("send.customer.test"))) != 0 {
-		t.Fatal("the domain is still there or has no tombstone")
+		t.Fatal("expired domain still exists or has no tombstone")
 	}
 	f.mustReject(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"), apply.KindConflict, "token", "never")
 	f.mustReject(RestoreDomain{ID: testID(1)}, apply.KindNotFound, "domain", "ended")
 	if r := f.mustApply(ExpireDomain{testID(1)}); r.Changed {
-		t.Error("ending twice changed something")
+		t.Error("repeated ExpireDomain: Changed = true, want false")
 	}
 	if tasks := f.st.Due(10, f.now+1000*day); len(tasks) != 0 {
-		t.Errorf("the queue still holds %v", tasks)
+		t.Errorf("due tasks = %v, want none", tasks)
 	}
 	f.mustApply(newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "zeta"))
 }
@@ -102,14 +102,14 @@ func TestPendingDomainExpires(t *testing.T) {
 	f.advanceClock(1)
 	tasks := f.st.Due(10, f.now)
 	if len(tasks) != 1 || !tasks[0].Expire || tasks[0].Domain != testID(1) {
-		t.Fatalf("due are %+v", tasks)
+		t.Fatalf("due tasks = %+v, want only the domain's expiry", tasks)
 	}
 	f.mustApply(ExpireDomain{testID(1)})
 	if _, ok := f.st.Domain(testID(1)); ok || f.st.IsTombstoned(testID(1)) {
-		t.Error("the domain is still there, or takes memory for ever")
+		t.Error("expired pending domain still exists or left a tombstone")
 	}
 	if r := f.mustApply(ExpireDomain{testID(1)}); r.Changed {
-		t.Error("ending twice changed something")
+		t.Error("repeated ExpireDomain: Changed = true, want false")
 	}
 }
 
@@ -120,7 +120,7 @@ func TestImmediateDeletionRequiresReason(t *testing.T) {
 	f.author.Reason = "fraud"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	if r := f.mustApply(DeleteDomain{ID: testID(1), Immediate: true}); r.Changed {
-		t.Error("ending twice changed something")
+		t.Error("repeated DeleteDomain: Changed = true, want false")
 	}
 	f.mustReject(DeleteDomain{ID: testID(7)}, apply.KindNotFound, "domain", testID(7).String())
 }
@@ -140,7 +140,7 @@ func TestDeletingDomainExpiresOnSchedule(t *testing.T) {
 	}
 	deletedAt := f.now
 	if first, second := f.domain(testID(1)).DeleteAt, f.domain(testID(2)).DeleteAt; first != deletedAt+deletionDelay || second != deletedAt+27*day {
-		t.Errorf("gone after %d and %d s", first-deletedAt, second-deletedAt)
+		t.Errorf("DeleteAt is %d s and %d s after the deletion, want %d and %d", first-deletedAt, second-deletedAt, deletionDelay, 27*day)
 	}
 	f.now = deletedAt + deletionDelay - 1
 	f.runDueTasks() // revokes the key, whose removal would be due a month later
@@ -148,11 +148,11 @@ func TestDeletingDomainExpiresOnSchedule(t *testing.T) {
 	f.advanceClock(1)
 	f.runDueTasks()
 	if _, ok := f.st.Domain(testID(1)); ok {
-		t.Error("it is there after its time")
+		t.Error("first domain still exists after its DeleteAt")
 	}
 	f.now = deletedAt + 27*day
 	f.runDueTasks()
 	if _, ok := f.st.Domain(testID(2)); ok {
-		t.Error("the second is there after its time")
+		t.Error("second domain still exists after its DeleteAt")
 	}
 }

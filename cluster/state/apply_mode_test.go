@@ -18,26 +18,26 @@ func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 	f.mustApply(RevokeSetupLinks{testID(50)})
 	first := f.domain(testID(50))
 	if got := f.st.AvailableModes(first); !slices.Equal(got, []zone.Mode{zone.ModeDelegated, zone.ModeCNAME}) {
-		t.Errorf("modes %v", got)
+		t.Errorf("AvailableModes = %v, want delegated and CNAME", got)
 	}
 	f.mustApply(ChangeMode{testID(50), zone.ModeCNAME})
 	d := f.domain(testID(50))
 	if d.Mode != zone.ModeCNAME || len(d.CustomerRecords()) < 4 || len(d.Servers) > 0 || d.State != DomainPending || d.Labels["plan"] != "gold" || d.LinkGeneration != 1 {
-		t.Errorf("after the change: %+v", d)
+		t.Errorf("domain after ChangeMode = %+v, want pending in CNAME mode with the same labels and link generation", d)
 	}
 	if f.mustApply(ChangeMode{testID(50), zone.ModeCNAME}).Changed {
-		t.Error("the same mode again changed something")
+		t.Error("repeated ChangeMode: Changed = true, want false")
 	}
 	checkStateInvariants(t, f.st)
 	f.mustApply(ChangeMode{testID(50), zone.ModeDelegated})
 	if reverted := f.domain(testID(50)); !slices.Equal(reverted.Servers, first.Servers) || reverted.Serial <= first.Serial {
-		t.Errorf("back again: %+v", reverted)
+		t.Errorf("domain after changing back = %+v, want the original name servers and a higher serial", reverted)
 	}
 	f.mustApply(ChangeMode{testID(50), zone.ModeCNAME})
 	f.mustApply(RecordDNSCheck{ID: testID(50), Records: slices.Repeat([]ObservedRecord{{Status: StatusFound, ProvesOwnership: true}}, f.domain(testID(50)).ObservedCount())})
 	f.mustReject(ChangeMode{testID(50), zone.ModeDelegated}, apply.KindConflict, "mode")
 	if got := f.st.AvailableModes(f.domain(testID(50))); !slices.Equal(got, []zone.Mode{zone.ModeCNAME}) {
-		t.Errorf("modes of a verified domain: %v", got)
+		t.Errorf("AvailableModes of a verified domain = %v, want only CNAME", got)
 	}
 	checkStateInvariants(t, f.st)
 }
@@ -51,11 +51,11 @@ func TestChangeModeDelegatesSubdomainOfRegisteredDomain(t *testing.T) {
 	first := f.domain(testID(50))
 	f.mustApply(ChangeMode{testID(50), zone.ModeDelegated})
 	if d := f.domain(testID(50)); d.Name != mustName("send.customer.test") {
-		t.Errorf("the customer delegates %s", d.Name)
+		t.Errorf("delegated name = %s, want send.customer.test", d.Name)
 	}
 	f.mustApply(ChangeMode{testID(50), zone.ModeCNAME})
 	if d := f.domain(testID(50)); d.Name != first.Name || !slices.Equal(d.CustomerRecords(), first.CustomerRecords()) {
-		t.Errorf("back again, the customer adds %v, and first %v", d.CustomerRecords(), first.CustomerRecords())
+		t.Errorf("CustomerRecords() after changing back = %v, want %v", d.CustomerRecords(), first.CustomerRecords())
 	}
 	checkStateInvariants(t, f.st)
 }
@@ -84,14 +84,14 @@ func TestChangeModeRejectsCustomizedDomains(t *testing.T) {
 		other := ifElse(d.Mode == zone.ModeCNAME, zone.ModeDelegated, zone.ModeCNAME)
 		before := mustSnapshot(t, f.st)
 		if r := f.apply(ChangeMode{d.ID, other}); r.Rejection == nil {
-			t.Errorf("%s is %v now", d.Name, other)
+			t.Errorf("%s: change to mode %v was accepted, want a rejection", d.Name, other)
 		}
 		// A rejection advances only the applied index.
 		if after := mustSnapshot(t, f.st.WithIndex(f.st.Index()-1)); !bytes.Equal(before, after) {
-			t.Errorf("the refusal for %s left a trace", d.Name)
+			t.Errorf("%s: rejected ChangeMode changed the state", d.Name)
 		}
 		if got := f.st.AvailableModes(d); !slices.Equal(got, []zone.Mode{d.Mode}) {
-			t.Errorf("%s: modes %v", d.Name, got)
+			t.Errorf("%s: AvailableModes = %v, want only the current mode", d.Name, got)
 		}
 	}
 	checkStateInvariants(t, f.st)

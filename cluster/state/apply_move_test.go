@@ -23,16 +23,16 @@ func TestTransferDomainReplacesActiveKey(t *testing.T) {
 		oldKey, _ := before.Ring().ActiveKey(keys.RSA2048)
 		standby, ok := before.Ring().StandbyKey(keys.RSA2048)
 		if !ok {
-			t.Fatal("no standby")
+			t.Fatal("no standby key before the transfer")
 		}
 		f.mustApply(TransferDomain{id, "zeta"})
 		f.checkInvariants()
 		d := f.domain(id)
 		if d.Tenant != "zeta" || d.ID != before.ID || len(d.Names.relativeNames()) != len(before.Names.relativeNames()) || d.State != DomainVerified {
-			t.Errorf("%+v", d)
+			t.Errorf("domain after the transfer = %+v, want it verified, with the same ID and names, owned by zeta", d)
 		}
 		if active, _ := d.Ring().ActiveKey(keys.RSA2048); active.ID != standby.ID {
-			t.Errorf("key %d signs, want %d, which nobody had read", active.ID, standby.ID)
+			t.Errorf("active key = %d, want the former standby key %d", active.ID, standby.ID)
 		}
 		f.checkSigningDomain("send.customer.test", tenantSender("acme"), ID{})
 		f.checkSigningDomain("send.customer.test", tenantSender("zeta"), id)
@@ -44,7 +44,7 @@ func TestTransferDomainReplacesActiveKey(t *testing.T) {
 		f.advanceClock(int64(keys.DefaultPolicy().EmergencyTimeout.Seconds()))
 		f.runDueTasks()
 		if k, ok := f.domain(id).Ring().KeyByID(oldKey.ID); ok && k.Stage != keys.Revoked {
-			t.Errorf("the key that the former tenant read is %s", k.Stage)
+			t.Errorf("stage of the former tenant's key = %s, want revoked", k.Stage)
 		}
 	}
 }
@@ -66,7 +66,7 @@ func TestTransferDomainKeepsSigning(t *testing.T) {
 		f.checkSigningDomain("customer.test", tenantSender("zeta"), testID(1))
 	}
 	if k, ok := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048); !ok || k.ID == 1 {
-		t.Errorf("key %d signs", k.ID)
+		t.Errorf("active key = %d, want a new key", k.ID)
 	}
 	f.checkInvariants()
 }
@@ -76,7 +76,7 @@ func TestTransferDomainValidation(t *testing.T) {
 	id := f.addDelegated(1, "send.customer.test", "acme")
 	f.verifyDomain(id)
 	if r := f.mustApply(TransferDomain{id, "acme"}); r.Changed {
-		t.Error("moving it to its own tenant changed something")
+		t.Error("transfer to the current tenant: Changed = true, want false")
 	}
 	f.mustReject(TransferDomain{testID(9), "zeta"}, apply.KindNotFound, "domain")
 	f.mustReject(TransferDomain{id, "nobody"}, apply.KindNotFound, "tenant", "nobody")
@@ -87,7 +87,7 @@ func TestTransferDomainValidation(t *testing.T) {
 	nested := f.addDelegated(3, "x.send.customer.test", "acme")
 	f.verifyDomain(nested)
 	if r := f.mustReject(TransferDomain{id, "zeta"}, apply.KindConflict, "domain", nested.String()); strings.Contains(r.Message, "acme") {
-		t.Errorf("refused with %q", r.Message)
+		t.Errorf("rejection message = %q, want no mention of the tenant acme", r.Message)
 	}
 	f.mustReject(TransferDomain{nested, "zeta"}, apply.KindConflict, "domain", id.String())
 	f.mustApply(DeleteDomain{ID: nested, Immediate: true})
@@ -109,17 +109,17 @@ func TestTransferDomainLeavesFormerTenantsRotation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Domains: []ID{testID(1)}}, Emergency: true, Total: 1}))
 	if f.advanceRotation(); f.keyStage(testID(1), 2) != keys.Active {
-		t.Fatalf("the next key is %s", f.keyStage(testID(1), 2))
+		t.Fatalf("stage of the next key = %s, want active", f.keyStage(testID(1), 2))
 	}
 	f.mustApply(TransferDomain{testID(1), "zeta"})
 	scanned := 0
 	for d := range f.st.DomainsInRotation(f.bulkRotation(), ID{}, &scanned) {
-		t.Errorf("the former tenant sees a domain of %s", d.Tenant)
+		t.Errorf("former tenant's rotation lists a domain of %s, want none", d.Tenant)
 	}
 	f.mustApply(ControlRotation{testID(99), VerbRollback})
 	f.advanceRotation()
 	if ring := f.domain(testID(1)).Ring(); f.keyStage(testID(1), 1) == keys.Active || !ring.PendingSwitch[keys.RSA2048].IsEmergency() {
-		t.Errorf("a key that the former tenant has read goes on signing: %+v", ring.Keys)
+		t.Errorf("keys after the rollback = %+v, want the former tenant's key inactive and an emergency switch pending", ring.Keys)
 	}
 }
 
@@ -138,12 +138,12 @@ func TestTransferDomainRevokesImportedKeys(t *testing.T) {
 		for _, k := range f.domain(testID(1)).Ring().Keys {
 			if k.Imported {
 				if imported++; k.Stage != keys.Revoked {
-					t.Errorf("the key that was brought is %s", k.Stage)
+					t.Errorf("stage of the imported key = %s, want revoked", k.Stage)
 				}
 			}
 		}
 		if imported != 1 {
-			t.Errorf("%d keys were brought", imported)
+			t.Errorf("domain has %d imported keys, want 1", imported)
 		}
 		f.checkInvariants()
 	}

@@ -45,7 +45,7 @@ func (f *fixture) checkRecords(site recordSite, want ...zone.RRset) {
 		}
 	}
 	if fmt.Sprint(got) != fmt.Sprint(want) {
-		f.t.Errorf("%s has %v, want %v", site.owner, got, want)
+		f.t.Errorf("records at %s = %v, want %v", site.owner, got, want)
 	}
 }
 
@@ -71,10 +71,10 @@ func TestAddAndRemoveIndividualValues(t *testing.T) {
 		f.mustApply(add(txtNoTTL("third")))
 		f.checkRecords(site, txt(60, "name", "third", "wildcard"))
 		if r := f.mustApply(add(txtNoTTL("third"))); r.Changed {
-			t.Error("a value that was there was added")
+			t.Error("adding an existing value: Changed = true, want false")
 		}
 		if r := f.mustApply(drop("fourth")); r.Changed {
-			t.Error("a value that was not there was removed")
+			t.Error("removing an absent value: Changed = true, want false")
 		}
 		f.mustApply(drop("name"))
 		f.checkRecords(site, txt(60, "third", "wildcard"))
@@ -83,11 +83,11 @@ func TestAddAndRemoveIndividualValues(t *testing.T) {
 		f.mustApply(swap)
 		f.checkRecords(site, txt(60, "fifth", "wildcard"))
 		if r := f.mustApply(drop("fifth", "wildcard")); r.ETag != 0 {
-			t.Errorf("nothing has the tag %s", r.ETag)
+			t.Errorf("ETag after removing the last value = %s, want zero", r.ETag)
 		}
 		f.checkRecords(site)
 		if r := f.mustApply(drop("wildcard")); r.Changed {
-			t.Error("a value was removed where there was none")
+			t.Error("removing from an absent RRset: Changed = true, want false")
 		}
 	})
 }
@@ -130,7 +130,7 @@ func TestReplaceAllTypesIsAtomic(t *testing.T) {
 		f.mustApply(set(cname))
 		f.checkRecords(site, cname)
 		if r := f.mustApply(set(cname)); r.Changed {
-			t.Error("the same again changed something")
+			t.Error("repeated SetRecords: Changed = true, want false")
 		}
 		f.mustApply(set(a))
 		f.checkRecords(site, a)

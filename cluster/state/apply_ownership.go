@@ -202,7 +202,7 @@ func (w *writer) unverify(old *Domain) {
 		bumpSerial(&d)
 		answers, err := w.renderWithKeys(&d)
 		if err != nil {
-			panic("domain " + d.ID.String() + " does not render without its zone: " + err.Error() + ": this is a defect: stop this node and report it")
+			panic("render unverified domain " + d.ID.String() + ": " + err.Error() + ": this is a bug: stop this node and report it")
 		}
 		d.Answers = answers
 	}

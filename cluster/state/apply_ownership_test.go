@@ -31,11 +31,11 @@ func TestPendingDomainReservesNoName(t *testing.T) {
 	f := newVerifyingFixture(t)
 	a, b := f.addDelegated(1, "send.customer.test", "acme"), f.addDelegated(2, "send.customer.test", "zeta")
 	if n := len(f.st.DomainsNamed(mustName("send.customer.test"))); n != 2 {
-		t.Fatalf("%d domains", n)
+		t.Fatalf("DomainsNamed returned %d domains, want 2", n)
 	}
 	f.verifyDomain(b)
 	if f.domain(a).State != DomainPending || f.domain(b).State != DomainVerified {
-		t.Error("the wrong one is verified")
+		t.Errorf("states = %s, %s; want pending, verified", f.domain(a).State, f.domain(b).State)
 	}
 }
 
@@ -45,7 +45,7 @@ func TestRejectedDNSCheckHidesOtherTenant(t *testing.T) {
 	f.verifyDomain(f.addDelegated(1, "x.customer.test", "acme"))
 	inner := f.addDelegated(2, "send.x.customer.test", "zeta")
 	if r := f.mustReject(f.newDNSCheck(inner), apply.KindConflict, "domain"); strings.Contains(r.Message, "acme") {
-		t.Errorf("refused with %q", r.Message)
+		t.Errorf("rejection message = %q, want no mention of the tenant acme", r.Message)
 	}
 }
 
@@ -61,21 +61,21 @@ func TestZoneOwnershipFollowsDelegation(t *testing.T) {
 	f.advanceClock(5)
 	f.verifyDomain(b)
 	if d := f.domain(a); d.State != DomainLost || d.VerifiedAt != 0 || d.DeleteAt != 0 || f.st.CanSign(d) {
-		t.Errorf("the loser is %+v", d)
+		t.Errorf("former owner's domain = %+v, want lost and unable to sign", d)
 	}
 	if _, ok := f.servedRRset(a, "send.customer.test", zone.TypeMX); ok {
-		t.Error("the loser still answers the zone")
+		t.Error("former owner's zone is still served")
 	}
 	if _, ok := f.servedRRset(b, "send.customer.test", zone.TypeMX); !ok {
-		t.Error("the winner does not answer the zone")
+		t.Error("new owner's zone is not served")
 	}
 	if newSerial := f.st.tables().zoneSerial(f.domain(b)); int32(newSerial-oldSerial) <= 0 {
-		t.Errorf("the zone's serial went from %d to %d", oldSerial, newSerial)
+		t.Errorf("zone serial went from %d to %d, want an increase", oldSerial, newSerial)
 	}
 	f.checkInvariants()
 	f.verifyDomain(a) // the delegation returns to the first domain
 	if f.domain(a).State != DomainVerified || f.domain(b).State != DomainLost {
-		t.Error("it did not move back")
+		t.Errorf("states after the delegation returned = %s, %s; want verified, lost", f.domain(a).State, f.domain(b).State)
 	}
 	f.checkInvariants()
 }
@@ -90,7 +90,7 @@ func TestDomainLostEventEmittedOnce(t *testing.T) {
 	f.mustApply(check)
 	f.verifyDomain(b)
 	if events := strings.Join(f.eventsAfter(a, 0), "\n"); strings.Count(events, "domain.lost") != 1 || f.domain(a).VerifiedAt != 0 {
-		t.Errorf("told\n%s", events)
+		t.Errorf("want exactly one domain.lost event and a zero VerifiedAt; events:\n%s", events)
 	}
 }
 
@@ -102,14 +102,14 @@ func TestDeletingDomainLosesZoneToNewDelegation(t *testing.T) {
 	b := f.addDelegated(2, "send.customer.test", "zeta")
 	f.verifyDomain(b)
 	if d := f.domain(a); d.State != DomainDeleting || d.VerifiedAt != 0 || d.DeleteAt != startTime+deletionDelay {
-		t.Errorf("the loser is %+v", d)
+		t.Errorf("former owner's domain = %+v, want unverified and still scheduled for deletion", d)
 	}
 	if events := strings.Join(f.eventsAfter(a, 0), "\n"); strings.Contains(events, "domain.lost") || !strings.Contains(events, "domain.dns_changed") {
-		t.Errorf("its customer removed it, and is told\n%s", events)
+		t.Errorf("want domain.dns_changed and no domain.lost for a deleted domain; events:\n%s", events)
 	}
 	f.mustApply(RestoreDomain{ID: a})
 	if d := f.domain(a); d.State != DomainPending || d.DeleteAt != startTime+14*day {
-		t.Errorf("restored as %+v: want pending, as another owns the name", d)
+		t.Errorf("restored domain = %+v, want pending, because another tenant owns the name", d)
 	}
 	f.checkInvariants()
 }
@@ -120,7 +120,7 @@ func TestVerifiedZoneExcludesOtherTenants(t *testing.T) {
 	f.verifyDomain(middle)
 	below := f.addDelegated(2, "a.b.mail.dept.customer.test", "zeta")
 	if r := f.mustReject(f.newDNSCheck(below), apply.KindConflict, "domain", middle.String()); !slices.Equal(r.Conflicts, []string{middle.String()}) {
-		t.Errorf("conflicts are %v", r.Conflicts)
+		t.Errorf("Conflicts = %v, want only the enclosing domain", r.Conflicts)
 	}
 	// Names that only look similar do not conflict.
 	for n, domain := range []string{"xmail.dept.customer.test", "mail.dept2.customer.test", "mail-dept.customer.test", "mailx.dept.customer.test"} {
@@ -156,7 +156,7 @@ func TestCNAMEDomainAllowedInOtherTenantsZone(t *testing.T) {
 		f.verifyDomain(id)
 	}
 	if f.domain(testID(1)).State != DomainVerified {
-		t.Error("the owner of the zone lost it")
+		t.Error("verifying a CNAME domain took the zone from its owner")
 	}
 }
 
@@ -164,7 +164,7 @@ func TestOwnershipEnforcedWithVerificationOff(t *testing.T) {
 	f := newFixture(t)
 	a := f.addDelegated(1, "send.customer.test", "acme")
 	if f.domain(a).State != DomainVerified {
-		t.Error("not verified from the start")
+		t.Errorf("state of a new domain = %s, want verified", f.domain(a).State)
 	}
 	f.mustReject(newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "zeta"), apply.KindConflict, "domain", a.String())
 	f.mustReject(newAddDomain(testID(2), "x.send.customer.test", zone.ModeDelegated, "zeta"), apply.KindConflict, "domain", a.String())
@@ -201,7 +201,7 @@ func TestDelegationEvictsOtherTenantsSubzones(t *testing.T) {
 	for id, want := range map[ID]DomainState{agency: DomainLost, nested: DomainLost, deleting: DomainDeleting, own: DomainVerified, sibling: DomainVerified, testID(6): DomainVerified} {
 		f.mustHaveState(id, want)
 		if d := f.domain(id); (d.VerifiedAt != 0) != (want == DomainVerified) {
-			t.Errorf("%s is proven since %d", d.Name, d.VerifiedAt)
+			t.Errorf("%s: VerifiedAt = %d, want nonzero only for verified domains", d.Name, d.VerifiedAt)
 		}
 	}
 	f.checkInvariants()
@@ -212,8 +212,8 @@ func TestDelegationEvictsOtherTenantsSubzones(t *testing.T) {
 // exists it does block, because only a stale cache could show another delegation below it.
 func TestUndelegatedParentDoesNotBlockSubzone(t *testing.T) {
 	for name, undelegate := range map[string]func(f *fixture, agency ID){
-		"gone":    func(f *fixture, agency ID) { f.mustApply(f.newDNSCheck(agency, StatusMissing)) },
-		"leaving": func(f *fixture, agency ID) { f.mustApply(DeleteDomain{ID: agency}) },
+		"delegation missing":     func(f *fixture, agency ID) { f.mustApply(f.newDNSCheck(agency, StatusMissing)) },
+		"scheduled for deletion": func(f *fixture, agency ID) { f.mustApply(DeleteDomain{ID: agency}) },
 	} {
 		f := newVerifyingFixture(t)
 		agency, victim := f.addDelegated(1, "send.customer.test", "zeta"), f.addDelegated(2, "news.send.customer.test", "acme")
@@ -222,7 +222,7 @@ func TestUndelegatedParentDoesNotBlockSubzone(t *testing.T) {
 		undelegate(f, agency)
 		f.verifyDomain(victim)
 		if f.domain(victim).State != DomainVerified || f.domain(agency).VerifiedAt != 0 {
-			t.Errorf("%s: the agency still has the zone", name)
+			t.Errorf("%s: the agency still owns the zone, want the subzone verified instead", name)
 		}
 		f.checkInvariants()
 	}
@@ -251,13 +251,13 @@ func TestOwnershipCheckCostIgnoresSubzoneRecords(t *testing.T) {
 	allocs := func() float64 {
 		return testing.AllocsPerRun(10, func() {
 			if r := f.st.tables().checkOwnership(f.domain(top), nil); r != nil {
-				t.Fatal(r)
+				t.Fatalf("checkOwnership = %v, want nil", r)
 			}
 		})
 	}
 	before := allocs()
 	f.addManyRecords(below)
 	if after := allocs(); after != before {
-		t.Errorf("%.0f allocations, %.0f without the records of the zone below", after, before)
+		t.Errorf("checkOwnership made %.0f allocations, want %.0f as without the subzone's records", after, before)
 	}
 }

@@ -19,34 +19,34 @@ func TestUnresolvableZoneHidesItsKeys(t *testing.T) {
 	f.advanceClock(day)
 	f.mustApply(platform.RecordZoneStatus{Apex: first, Unresolvable: true})
 	if found(testID(1), 0) || !found(testID(1), 1) || found(testID(1), 2) {
-		t.Error("slots 1 and 3 are in the zone that is down, and slot 2 is not")
+		t.Error("want only slot 2 found, because slots 1 and 3 are in the unresolvable zone")
 	}
 	if !found(testID(2), 0) {
-		t.Error("a delegated domain has name servers in the other zone")
+		t.Error("delegated domain's key is not found, although it has a name server in the other zone")
 	}
 	if p, _ := f.st.PlatformConfig().ZoneByApex(first); p.UnresolvableSince != f.now {
-		t.Errorf("down since %d, want %d", p.UnresolvableSince, f.now)
+		t.Errorf("UnresolvableSince = %d, want %d", p.UnresolvableSince, f.now)
 	}
 	if r := f.mustApply(platform.RecordZoneStatus{Apex: first, Unresolvable: true}); r.Changed {
-		t.Error("it was down already")
+		t.Error("repeated RecordZoneStatus: Changed = true, want false")
 	}
 	reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if d, _ := reloaded.Domain(testID(1)); d.Ring().Observed.Records[0][0].Found || !reloaded.IsRescheduling() {
-		t.Error("the snapshot has lost it")
+		t.Error("snapshot lost the zone's status or the pending reschedule")
 	}
 	for f.st.IsRescheduling() {
 		f.mustApply(Reschedule{})
 	}
 	d := f.domain(testID(1))
 	if due, priority := f.st.tables().dueAt(d, d.Ring()); d.DueAt != due || d.Priority != priority {
-		t.Error("the domain's keys are not due when its ring says")
+		t.Errorf("DueAt, Priority = %d, %d; want %d, %d", d.DueAt, d.Priority, due, priority)
 	}
 	f.mustApply(platform.RecordZoneStatus{Apex: first})
 	if !found(testID(1), 0) || !found(testID(1), 2) {
-		t.Error("the zone is found again, and its keys are not")
+		t.Error("keys are not found after the zone resolves again")
 	}
 	f.mustReject(platform.RecordZoneStatus{Apex: mustName("elsewhere.test")}, apply.KindNotFound, "zone")
 	f.mustReject(platform.RecordZoneStatus{Apex: "\x07"}, apply.KindNotFound, "zone")
@@ -59,7 +59,7 @@ func TestPastedKeySurvivesUnresolvableZone(t *testing.T) {
 	f.mustApply(platform.RecordZoneStatus{Apex: mustName("p-dns.test"), Unresolvable: true})
 	ring := f.domain(id).Ring()
 	if active, _ := ring.ActiveKey(keys.RSA2048); active.Selector != "k1" || !ring.IsResolvable(active) {
-		t.Errorf("the customer pasted %s, and it counts as missing", active.Selector)
+		t.Errorf("active key %s is not the resolvable pasted key k1", active.Selector)
 	}
 }
 
@@ -72,14 +72,14 @@ func TestUnresolvableZoneNeedsNoCustomerAction(t *testing.T) {
 	f.mustApply(RevokeKey{Domain: id, Selector: "k2"}) // leaves no standby key
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Total: 1}))
 	if r := f.advanceRotation(); r.Waiting != 1 || r.NeedsRecord != 0 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation = %+v, want Waiting 1, NeedsRecord 0", r)
 	}
 	f.mustApply(platform.RecordZoneStatus{Apex: mustName("p-dns.example"), Unresolvable: true}) // slot 2 points into this zone
 	if ring := f.domain(id).Ring(); ring.NeedsCustomerRecord(keys.RSA2048) || ring.Observed.Records[0][1].Found {
-		t.Errorf("%+v", ring.Observed)
+		t.Errorf("Observed = %+v, want slot 2 not found and no customer record needed", ring.Observed)
 	}
 	f.observeKeyRecords(id, alias, alias, alias)
 	if r := f.bulkRotation(); r.Waiting != 1 || r.NeedsRecord != 0 {
-		t.Errorf("%d domains wait, %d of them for their customers", r.Waiting, r.NeedsRecord)
+		t.Errorf("Waiting = %d, NeedsRecord = %d; want 1, 0", r.Waiting, r.NeedsRecord)
 	}
 }

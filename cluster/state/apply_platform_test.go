@@ -25,7 +25,7 @@ func TestVisibleChangesAdvancePlatformZoneSerial(t *testing.T) {
 			}
 		}
 		if !strings.Contains(soa, fmt.Sprint(p.Serial)) {
-			t.Fatalf("the SOA shows %q, the counter is %d", soa, p.Serial)
+			t.Fatalf("SOA = %q, want serial %d", soa, p.Serial)
 		}
 		return p.Serial
 	}
@@ -53,12 +53,12 @@ func TestVisibleChangesAdvancePlatformZoneSerial(t *testing.T) {
 	} {
 		f.mustApply(c)
 		if current := serial(); int32(current-last) <= 0 {
-			t.Errorf("%T took the serial from %d to %d", c, last, current)
+			t.Errorf("%T changed the serial from %d to %d, want an increase", c, last, current)
 		}
 		last = serial()
 	}
 	if p, _ := f.st.PlatformConfig().ZoneByApex(apex); len(p.Records) != 0 {
-		t.Errorf("records left: %v", p.Records)
+		t.Errorf("Records = %v, want none", p.Records)
 	}
 }
 
@@ -69,7 +69,7 @@ func TestPlatformZoneCannotOverlapDomain(t *testing.T) {
 	for _, n := range []string{"customer.test", "send.customer.test", "x.send.customer.test"} {
 		r := f.mustReject(platform.PutZone{Apex: mustName(n), Contact: mustName("hostmaster.p-dns.test")}, apply.KindConflict, "zone", testID(1).String())
 		if len(r.Conflicts) != 1 {
-			t.Errorf("conflicts are %v", r.Conflicts)
+			t.Errorf("Conflicts = %v, want one domain", r.Conflicts)
 		}
 	}
 	f.mustApply(platform.PutZone{Apex: mustName("omer.test"), Contact: mustName("hostmaster.p-dns.test")}) // a suffix of the text, but not a parent domain
@@ -87,14 +87,14 @@ func TestPoolChangeRepublishesNoDomains(t *testing.T) {
 	before := f.st
 	next, _, delta := f.st.Apply(f.index+1, []Entry{{At: f.now, Command: platform.PutPool{ID: "default", Spec: s}}})
 	if len(delta.domains) != 0 || len(delta.pools) != 1 {
-		t.Errorf("it published %d domains and %d pools", len(delta.domains), len(delta.pools))
+		t.Errorf("delta has %d domains and %d pools, want 0 and 1", len(delta.domains), len(delta.pools))
 	}
 	index := buildIndex(before)
 	e := index.Edit()
 	next.Publish(e, before, delta)
 	e.Commit()
 	if diff := index.Diff(buildIndex(next)); diff != nil {
-		t.Errorf("the index differs: %v", diff)
+		t.Errorf("updated index differs from a rebuilt one: %v", diff)
 	}
 	d, _ := next.Domain(testID(1))
 	spf := ""
@@ -104,14 +104,14 @@ func TestPoolChangeRepublishesNoDomains(t *testing.T) {
 		}
 	}
 	if !strings.Contains(spf, "203.0.113") {
-		t.Errorf("the bounce target answers %q", spf)
+		t.Errorf("TXT at the bounce target = %q, want the new SPF network", spf)
 	}
 }
 
 func TestTenants(t *testing.T) {
 	f := newFixture(t)
 	if r := f.mustApply(accounts.AddTenant{ID: "acme", Name: "Acme"}); r.Changed {
-		t.Error("adding again changed something")
+		t.Error("repeated AddTenant: Changed = true, want false")
 	}
 	f.mustReject(accounts.AddTenant{ID: "acme", Name: "Other"}, apply.KindConflict, "id", "acme")
 	f.mustReject(accounts.AddTenant{ID: "Acme Ltd", Name: "x"}, apply.KindInvalid, "id")
@@ -120,17 +120,17 @@ func TestTenants(t *testing.T) {
 	answers := f.domain(testID(1)).Answers
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	if tenant, _ := f.st.Accounts().Tenant("acme"); !tenant.Suspended || f.domain(testID(1)).Answers != answers {
-		t.Error("suspending did not do what it should, and that alone")
+		t.Error("want the tenant suspended and its domain's answers unchanged")
 	}
 	if r := f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)}); r.Changed {
-		t.Error("suspending again changed something")
+		t.Error("repeated suspension: Changed = true, want false")
 	}
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 	f.mustReject(accounts.PatchTenant{ID: "nobody", Suspended: new(true)}, apply.KindNotFound, "tenant", "nobody")
 	f.advanceClock(day)
 	f.runDueTasks() // key rotation continues
 	if k, _ := f.domain(testID(1)).Ring().StandbyKey(keys.RSA2048); k.ConfirmedAt == 0 {
-		t.Error("no step was taken")
+		t.Error("standby key was not confirmed")
 	}
 }
 
@@ -139,10 +139,10 @@ func TestAccessTokens(t *testing.T) {
 	a := accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: startTime + 1, Note: "ci"}
 	f.mustApply(accounts.AddAccessToken{Token: a})
 	if got, ok := f.st.Accounts().TokenByHash(a.Hash); !ok || got.ID != "a1" || got.CreatedAt != startTime {
-		t.Fatalf("found %+v", got)
+		t.Fatalf("TokenByHash = %+v, want token a1 created at the start time", got)
 	}
 	if r := f.mustApply(accounts.AddAccessToken{Token: a}); r.Changed {
-		t.Error("adding again changed something")
+		t.Error("repeated AddAccessToken: Changed = true, want false")
 	}
 	modified := func(edit func(*accounts.AccessToken)) accounts.AddAccessToken {
 		b := a
@@ -162,7 +162,7 @@ func TestAccessTokens(t *testing.T) {
 	f.mustApply(modified(func(b *accounts.AccessToken) { b.Scope = "tenant:acme" }))
 	f.mustApply(accounts.RevokeAccessToken{ID: "a1"})
 	if _, ok := f.st.Accounts().TokenByHash(a.Hash); ok {
-		t.Error("a dropped token is found")
+		t.Error("TokenByHash found a dropped token")
 	}
 	f.mustReject(accounts.RevokeAccessToken{ID: "a1"}, apply.KindNotFound, "id")
 }
@@ -172,10 +172,10 @@ func TestTimeIsMonotonic(t *testing.T) {
 	f.now = startTime - 100
 	f.mustApply(accounts.AddTenant{ID: "late"})
 	if f.st.Time() != startTime || f.st.Index() != f.index {
-		t.Errorf("time %d, index %d", f.st.Time(), f.st.Index())
+		t.Errorf("Time() = %d, Index() = %d; want %d, %d", f.st.Time(), f.st.Index(), startTime, f.index)
 	}
 	if tenant, _ := f.st.Accounts().Tenant("late"); tenant.CreatedAt != startTime {
-		t.Errorf("created at %d", tenant.CreatedAt)
+		t.Errorf("CreatedAt = %d, want %d", tenant.CreatedAt, startTime)
 	}
 }
 
@@ -193,7 +193,7 @@ func TestInternalZonesHoldNoCustomerTargets(t *testing.T) {
 	for _, id := range []ID{testID(1), testID(2)} {
 		for _, r := range f.domain(id).CustomerRecords() {
 			if r.Target.In(mustName("in-addr.arpa")) || r.Target.In(mustName("old.test")) {
-				t.Errorf("a customer copies %s", r.Target)
+				t.Errorf("customer record points to %s, which is in an internal zone", r.Target)
 			}
 		}
 	}

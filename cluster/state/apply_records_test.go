@@ -16,15 +16,15 @@ func TestExtraRecords(t *testing.T) {
 	put := func(s zone.RRset) SetRecords { return SetRecords{Domain: testID(1), Sets: []zone.RRset{s}} }
 	f.mustApply(put(mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1")))
 	if r := f.mustApply(put(mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1"))); r.Changed {
-		t.Error("the same again changed something")
+		t.Error("repeated SetRecords: Changed = true, want false")
 	}
 	before := f.domain(testID(1)).Serial
 	f.mustApply(put(mustRRset("send.customer.test", zone.TypeTXT, 3600, "site-verification=1")))
 	if f.domain(testID(1)).Serial == before {
-		t.Error("the serial did not rise")
+		t.Error("adding a record did not change the serial")
 	}
 	if s, ok := f.servedRRset(testID(1), "send.customer.test", zone.TypeTXT); !ok || len(s.Data) != 2 {
-		t.Errorf("TXT beside SPF is %v", s.Values())
+		t.Errorf("TXT at the apex = %v, want the SPF record and the new value", s.Values())
 	}
 	ns := mustRRset("sub.send.customer.test", zone.TypeNS, 300, "ns.other.test.")
 	for _, c := range []struct {
@@ -39,11 +39,11 @@ func TestExtraRecords(t *testing.T) {
 		{"beside a CNAME", put(mustRRset("www.send.customer.test", zone.TypeCNAME, 300, "x.test.")), "type", "CNAME"},
 		{"TTL too low", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 59, Data: [][]byte{{192, 0, 2, 1}}}), "ttl", "60"},
 		{"TTL too high", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 86401, Data: [][]byte{{192, 0, 2, 1}}}), "ttl", "86400"},
-		{"TTL unlike SPF's", put(mustRRset("send.customer.test", zone.TypeTXT, 300, "x")), "ttl", "3600"},
+		{"TTL differs from SPF record", put(mustRRset("send.customer.test", zone.TypeTXT, 300, "x")), "ttl", "3600"},
 		{"SOA", put(zone.RRset{Owner: mustName("send.customer.test"), Type: zone.TypeSOA, TTL: 300, Data: [][]byte{{0}}}), "type", "SOA"},
-		{"not RDATA", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{1}}}), "values", ""},
-		{"a value twice", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 1}, {192, 0, 2, 1}}}), "values[1]", "twice"},
-		{"in mode cname", SetRecords{Domain: testID(2), Sets: []zone.RRset{mustRRset("www.customer.test", zone.TypeA, 300, "192.0.2.1")}}, "name", "cname"},
+		{"invalid RDATA", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{1}}}), "values", ""},
+		{"duplicate value", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 1}, {192, 0, 2, 1}}}), "values[1]", "twice"},
+		{"CNAME mode", SetRecords{Domain: testID(2), Sets: []zone.RRset{mustRRset("www.customer.test", zone.TypeA, 300, "192.0.2.1")}}, "name", "cname"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f.t = t
@@ -54,10 +54,10 @@ func TestExtraRecords(t *testing.T) {
 	f.mustApply(SetRecords{Domain: testID(1), Sets: []zone.RRset{ns}})
 	f.mustApply(put(zone.RRset{Owner: mustName("www.send.customer.test"), Type: zone.TypeA}))
 	if _, ok := f.servedRRset(testID(1), "www.send.customer.test", zone.TypeA); ok {
-		t.Error("a removed record is answered")
+		t.Error("removed record is still served")
 	}
 	if r := f.mustApply(put(zone.RRset{Owner: mustName("www.send.customer.test"), Type: zone.TypeA})); r.Changed {
-		t.Error("removing twice changed something")
+		t.Error("repeated removal: Changed = true, want false")
 	}
 }
 
@@ -69,16 +69,16 @@ func TestUpdateRRsetsLimits(t *testing.T) {
 		owner := mustName(fmt.Sprintf("r%d.send.customer.test", i))
 		if _, r := apply.UpdateRRsets(&sets, &size, zone.RRset{Owner: owner, Type: 99, TTL: 300, Data: [][]byte{long}}, 100, 300_000); r != nil {
 			if r.Field != "values" || i != 4 {
-				t.Fatalf("refused %d with %v", i, r)
+				t.Fatalf("RRset %d was rejected with %v, want RRset 4 rejected at field values", i, r)
 			}
 			break
 		}
 	}
 	if _, r := apply.UpdateRRsets(&sets, &size, mustRRset("z.send.customer.test", zone.TypeA, 300, "192.0.2.1"), len(sets), 300_000); r == nil || r.Field != "name" {
-		t.Errorf("one more than the most: %v", r)
+		t.Errorf("UpdateRRsets beyond the count limit = %v, want a rejection at field name", r)
 	}
 	if size != apply.TotalRRsetSize(sets) {
-		t.Errorf("counted %d bytes of %d", size, apply.TotalRRsetSize(sets))
+		t.Errorf("tracked size = %d, want %d", size, apply.TotalRRsetSize(sets))
 	}
 }
 
@@ -120,7 +120,7 @@ func BenchmarkReplaceAllDomainRecords(b *testing.B) {
 	for b.Loop() {
 		_, results, _ := f.st.Apply(f.index+1, []Entry{{At: f.now, Command: commands[1]}})
 		if !results[0].Changed {
-			b.Fatalf("nothing changed: %v", results[0].Rejection)
+			b.Fatalf("Changed = false, want true; rejection: %v", results[0].Rejection)
 		}
 	}
 }

@@ -103,7 +103,7 @@ func (w keyRules) rotateDomain(r *BulkRotation, old *Domain) {
 
 // rotatedRing returns the ring of d with its keys switched, or with the switch pending, as r
 // requires. It reports false if d is skipped.
-func (w keyRules) rotatedRing(r *BulkRotation, d *Domain, ring keys.Ring) (next keys.Ring, rotatedRing bool) {
+func (w keyRules) rotatedRing(r *BulkRotation, d *Domain, ring keys.Ring) (next keys.Ring, changed bool) {
 	emergency, p := r.Emergency || r.Drill, w.policy(d)
 	switch {
 	case d.State == DomainDeleting && r.Emergency && !r.Drill:
@@ -141,9 +141,9 @@ func (w keyRules) rotatedRing(r *BulkRotation, d *Domain, ring keys.Ring) (next 
 		if err != nil {
 			continue // the private key is external, or no slot is free
 		}
-		next, rotatedRing = after, true
+		next, changed = after, true
 	}
-	return next, rotatedRing
+	return next, changed
 }
 
 // hasPendingEmergency reports whether an emergency rotation, other than a drill, is waiting for a

@@ -40,7 +40,7 @@ func (f *fixture) mustApplyBatch(entries []Entry) {
 	next, results, _ := f.st.Apply(f.index, entries)
 	for i, r := range results {
 		if r.Rejection != nil {
-			f.t.Fatalf("%T refused: %s", entries[i].Command, r.Rejection.Message)
+			f.t.Fatalf("%T was rejected: %s", entries[i].Command, r.Rejection.Message)
 		}
 	}
 	f.st = next
@@ -62,7 +62,7 @@ func (f *fixture) bulkRotation() *BulkRotation {
 	f.t.Helper()
 	r, ok := f.st.Rotations().Get(testID(99))
 	if !ok {
-		f.t.Fatal("no rotation")
+		f.t.Fatal("bulk rotation not found")
 	}
 	return r
 }
@@ -78,7 +78,7 @@ func (f *fixture) advanceRotation() *BulkRotation {
 		}
 		f.mustApply(AdvanceRotation{due[0]})
 	}
-	f.t.Fatal("it never ends")
+	f.t.Fatal("a bulk rotation is still due after 10000 advances")
 	return nil
 }
 
@@ -106,17 +106,17 @@ func TestBulkEmergencySwitchesAllDomainsInBatches(t *testing.T) {
 		before := f.bulkRotation().Started
 		f.mustApply(AdvanceRotation{testID(99)})
 		if started := f.bulkRotation().Started - before; started > maxRotatedPerEntry {
-			t.Fatalf("one entry rotated %d domains", started)
+			t.Fatalf("one log entry rotated %d domains, want at most %d", started, maxRotatedPerEntry)
 		}
 		entries++
 	}
 	r := f.bulkRotation()
 	if r.State != RotationDone || r.Switched != n || r.Started != n || r.Refilling != n || entries != 3 {
-		t.Fatalf("%d entries, %+v", entries, r)
+		t.Fatalf("after %d log entries, rotation = %+v; want all domains switched in 3", entries, r)
 	}
 	for d := range f.st.Domains(ID{}) {
 		if f.keyStage(d.ID, 1) != keys.Revoked || f.keyStage(d.ID, 2) != keys.Active || r.Outcome(d) != OutcomeSwitched {
-			t.Fatalf("%s: %s and %s, %s", d.Name.Host(), f.keyStage(d.ID, 1), f.keyStage(d.ID, 2), r.Outcome(d))
+			t.Fatalf("%s: key stages = %s, %s, outcome = %s; want revoked, active, switched", d.Name.Host(), f.keyStage(d.ID, 1), f.keyStage(d.ID, 2), r.Outcome(d))
 		}
 	}
 	events := 0
@@ -126,12 +126,12 @@ func TestBulkEmergencySwitchesAllDomainsInBatches(t *testing.T) {
 		}
 	}
 	if events != 1 {
-		t.Errorf("%d entries in a domain's own history", events)
+		t.Errorf("domain has %d key.activated events for the rotation, want 1", events)
 	}
 	f.advanceClock(3 * 3600)
 	f.refillStandbyKeys()
 	if r = f.bulkRotation(); r.Refilled != n || r.Refilling != 0 {
-		t.Errorf("refilled %d of %d, %d still lack a standby", r.Refilled, n, r.Refilling)
+		t.Errorf("Refilled = %d, Refilling = %d; want %d, 0", r.Refilled, r.Refilling, n)
 	}
 	f.checkInvariants()
 }
@@ -144,7 +144,7 @@ func TestAdvanceRotationLimitIsPerLogEntry(t *testing.T) {
 	entry := Entry{At: f.now, Actor: "rotator", Command: AdvanceRotation{testID(99)}}
 	st, _, _ := f.st.Apply(f.index+1, []Entry{entry, entry})
 	if r, _ := st.Rotations().Get(testID(99)); r.Started != maxRotatedPerEntry {
-		t.Errorf("one log entry rotated %d domains", r.Started)
+		t.Errorf("one log entry rotated %d domains, want %d", r.Started, maxRotatedPerEntry)
 	}
 }
 
@@ -156,7 +156,7 @@ func (f *fixture) duePublishTask(id ID) DueTask {
 			return task
 		}
 	}
-	f.t.Fatalf("domain %s publishes nothing", id)
+	f.t.Fatalf("domain %s has no publish step due", id)
 	return DueTask{}
 }
 
@@ -168,15 +168,15 @@ func TestPlannedRotationWaitsAndSkipsSuspendedTenants(t *testing.T) {
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Total: 5}))
 	r := f.advanceRotation()
 	if r.Waiting != 3 || r.Skipped != 2 || r.Switched != 0 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation = %+v, want Waiting 3, Skipped 2, Switched 0", r)
 	}
 	f.advanceClock(day + 1)
 	f.runDueBatch()
 	if r = f.bulkRotation(); r.State != RotationDone || r.Switched != 3 {
-		t.Errorf("%+v", r)
+		t.Errorf("rotation a day later = %+v, want done with Switched 3", r)
 	}
 	if d, _ := f.st.Domain(testID(50)); r.Outcome(d) != OutcomeSkipped {
-		t.Errorf("suspended: %s", r.Outcome(d))
+		t.Errorf("outcome for the suspended tenant's domain = %s, want skipped", r.Outcome(d))
 	}
 }
 
@@ -187,20 +187,20 @@ func TestCanaryStagesResumeManuallyOrAfterPause(t *testing.T) {
 		for stage, want := range []uint32{1, 2, 20} {
 			r := f.advanceRotation()
 			if r.Started != want || int(r.Stage) != stage || (r.State == RotationPaused) != (want < 20) {
-				t.Fatalf("pause %d, stage %d: %+v", pause, stage, r)
+				t.Fatalf("pause %d, stage %d: rotation = %+v, want Started %d and paused unless the stage is the last", pause, stage, r, want)
 			}
 			if f.advanceClock(pause + 1); pause == 0 && want < 20 {
 				if f.advanceRotation().Started != want {
-					t.Fatal("it went on by itself")
+					t.Fatal("rotation without a pause duration resumed automatically")
 				}
 				f.mustApply(ControlRotation{testID(99), VerbResume})
 			}
 		}
 		if r := f.bulkRotation(); r.State != RotationDone || r.Switched != 20 {
-			t.Fatalf("%+v", r)
+			t.Fatalf("rotation = %+v, want done with Switched 20", r)
 		}
 		if f.keyStage(testID(1), 1) != keys.Retired {
-			t.Errorf("a drill made the old key %s", f.keyStage(testID(1), 1))
+			t.Errorf("stage of the old key after a drill = %s, want retired", f.keyStage(testID(1), 1))
 		}
 	}
 }
@@ -210,22 +210,22 @@ func TestBulkRotationPauseAbortRollback(t *testing.T) {
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, CanaryStages: []uint8{50, 100}, Total: 20}))
 	f.mustApply(ControlRotation{testID(99), VerbPause})
 	if r := f.advanceRotation(); r.Started != 0 || r.State != RotationPaused {
-		t.Fatalf("paused: %+v", r)
+		t.Fatalf("rotation after pause = %+v, want paused with Started 0", r)
 	}
 	f.mustApply(ControlRotation{testID(99), VerbResume})
 	if r := f.advanceRotation(); r.Started != 10 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation after resume = %+v, want Started 10", r)
 	}
 	f.mustApply(ControlRotation{testID(99), VerbAbort})
 	f.mustReject(ControlRotation{testID(99), VerbResume}, apply.KindConflict, "id", "aborted")
 	if r := f.advanceRotation(); r.Started != 10 || r.State != RotationAborted {
-		t.Fatalf("aborted: %+v", r)
+		t.Fatalf("rotation after abort = %+v, want aborted with Started 10", r)
 	}
 	f.advanceClock(3600)
 	f.mustApply(ControlRotation{testID(99), VerbRollback})
 	r := f.advanceRotation()
 	if r.State != RotationDone || !r.RollingBack || r.RolledBack != 10 || r.NotRolledBack != 0 {
-		t.Fatalf("taken back: %+v", r)
+		t.Fatalf("rotation after rollback = %+v, want done with RolledBack 10, NotRolledBack 0", r)
 	}
 	rolledBack, outstanding := 0, 0
 	for d := range f.st.Domains(ID{}) {
@@ -236,11 +236,11 @@ func TestBulkRotationPauseAbortRollback(t *testing.T) {
 			outstanding++
 		}
 		if f.keyStage(d.ID, 1) != keys.Active {
-			t.Fatalf("%s: the first key is %s", d.Name.Host(), f.keyStage(d.ID, 1))
+			t.Fatalf("%s: stage of the first key = %s, want active", d.Name.Host(), f.keyStage(d.ID, 1))
 		}
 	}
 	if rolledBack != 10 || outstanding != 10 {
-		t.Errorf("%d taken back, %d never begun", rolledBack, outstanding)
+		t.Errorf("%d domains rolled back and %d outstanding, want 10 and 10", rolledBack, outstanding)
 	}
 	f.checkInvariants()
 }
@@ -252,11 +252,11 @@ func TestLateBulkRollbackKeepsNewKeys(t *testing.T) {
 	f.advanceClock(2 * day)
 	f.mustApply(ControlRotation{testID(99), VerbRollback})
 	if r := f.advanceRotation(); r.NotRolledBack != 3 || r.RolledBack != 0 || r.State != RotationDone {
-		t.Errorf("%+v", r)
+		t.Errorf("rotation = %+v, want done with NotRolledBack 3, RolledBack 0", r)
 	}
 	f.mustApply(DeleteDomain{ID: testID(1)})
 	if got := f.rotationOutcome(testID(1)); got == OutcomeReplaced {
-		t.Errorf("the key of a domain that leaves is %s", got)
+		t.Errorf("outcome for a domain scheduled for deletion = %s, want any other", got)
 	}
 }
 
@@ -276,14 +276,14 @@ func TestBulkRollbackSkipsDomainsRotatedSince(t *testing.T) {
 	f.advanceClock(3 * 3600)
 	f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
 	if f.keyStage(testID(1), 3) != keys.Active || f.rotationOutcome(testID(1)) != OutcomeSwitched {
-		t.Fatalf("the emergency did not switch: %s, %s", f.keyStage(testID(1), 3), f.rotationOutcome(testID(1)))
+		t.Fatalf("after the emergency: key stage = %s, outcome = %s; want active, switched", f.keyStage(testID(1), 3), f.rotationOutcome(testID(1)))
 	}
 	f.mustApply(ControlRotation{testID(99), VerbRollback})
 	if r := f.advanceRotation(); r.State != RotationDone || r.RolledBack != 2 || r.NotRolledBack != 1 {
-		t.Errorf("%+v", r)
+		t.Errorf("rotation = %+v, want done with RolledBack 2, NotRolledBack 1", r)
 	}
 	if f.keyStage(testID(1), 3) != keys.Active || f.rotationOutcome(testID(1)) != OutcomeReplaced || f.rotationOutcome(testID(2)) != OutcomeRolledBack {
-		t.Errorf("the key of the later emergency is %s; outcomes %s and %s", f.keyStage(testID(1), 3), f.rotationOutcome(testID(1)), f.rotationOutcome(testID(2)))
+		t.Errorf("emergency key stage = %s, outcomes = %s, %s; want active, replaced, rolled back", f.keyStage(testID(1), 3), f.rotationOutcome(testID(1)), f.rotationOutcome(testID(2)))
 	}
 	f.checkInvariants()
 }
@@ -298,7 +298,7 @@ func TestBulkRotationExcludesNewerDomains(t *testing.T) {
 		f.mustApply(StepKey{Domain: testID(7), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 		f.mustApply(ControlRotation{testID(99), VerbResume})
 		if r := f.advanceRotation(); r.State != RotationDone || r.Started != 2 || f.keyStage(testID(7), 1) != keys.Active {
-			t.Errorf("%s: the first key of the domain that came later is %s; %+v", name, f.keyStage(testID(7), 1), r)
+			t.Errorf("%s: newer domain's first key is %s, rotation = %+v; want active, and done with Started 2", name, f.keyStage(testID(7), 1), r)
 		}
 	}
 }
@@ -326,20 +326,20 @@ func TestPoolRotationMembershipFixedAtStart(t *testing.T) {
 	f.st = reloaded
 	f.mustApply(ControlRotation{testID(99), VerbResume})
 	if r := f.advanceRotation(); r.State != RotationDone || r.Switched != 5 || r.Started != 5 {
-		t.Errorf("%+v", r)
+		t.Errorf("rotation = %+v, want done with Started 5, Switched 5", r)
 	}
 	scanned := 0
 	for d := range f.st.DomainsInRotation(f.bulkRotation(), ID{}, &scanned) {
 		if d.ID == testID(6) || f.rotationOutcome(d.ID) != OutcomeSwitched {
-			t.Errorf("%s: %s", d.Name.Host(), f.rotationOutcome(d.ID))
+			t.Errorf("rotation lists %s with outcome %s, want only the original domains, all switched", d.Name.Host(), f.rotationOutcome(d.ID))
 		}
 	}
 	if f.keyStage(testID(6), 1) != keys.Active {
-		t.Error("a domain that came later was rotated")
+		t.Error("domain that joined the pool later was rotated")
 	}
 	f.mustApply(ControlRotation{testID(99), VerbRollback})
 	if r := f.advanceRotation(); r.RolledBack != 5 || r.NotRolledBack != 0 {
-		t.Errorf("taken back: %+v", r)
+		t.Errorf("rotation after rollback = %+v, want RolledBack 5, NotRolledBack 0", r)
 	}
 	f.checkInvariants()
 }
@@ -387,7 +387,7 @@ func TestStartRotationValidation(t *testing.T) {
 		kept++
 	}
 	if _, ok := f.st.Rotations().Get(testID(200)); kept != MaxRotations || !ok {
-		t.Errorf("%d are kept; one under way among them: %t", kept, ok)
+		t.Errorf("table has %d rotations, includes the paused one = %t; want %d, true", kept, ok, MaxRotations)
 	}
 }
 
@@ -418,7 +418,7 @@ func TestTenantCannotExhaustRotationTable(t *testing.T) {
 	f.mustApply(StartRotation{testID(402), all})
 	for _, id := range []ID{testID(200), testID(401), testID(402)} {
 		if _, ok := f.st.Rotations().Get(id); !ok {
-			t.Errorf("rotation %s of somebody else is forgotten", id)
+			t.Errorf("rotation %s of another actor was evicted", id)
 		}
 	}
 	kept := 0
@@ -426,7 +426,7 @@ func TestTenantCannotExhaustRotationTable(t *testing.T) {
 		kept++
 	}
 	if kept != 3+maxTenantRotations {
-		t.Errorf("%d rotations are kept", kept)
+		t.Errorf("table has %d rotations, want %d", kept, 3+maxTenantRotations)
 	}
 }
 
@@ -462,7 +462,7 @@ func TestManyTenantsCannotBlockPlatformRotations(t *testing.T) {
 	actAsNewTenant(MaxRotations)
 	f.mustApply(start(MaxRotations, 1, 1)) // evicts a rotation with few remaining domains
 	if r, ok := f.st.Rotations().Get(large.ID); !ok || r.HasEnded() {
-		t.Error("the rotation of an agency ended because strangers have many")
+		t.Error("small rotations of other tenants evicted or aborted the large one")
 	}
 	f.author.Actor = ""
 	for i := range MaxRotations + 1 {
@@ -476,7 +476,7 @@ func TestManyTenantsCannotBlockPlatformRotations(t *testing.T) {
 	f.mustApply(StartRotation{testID(400), global})
 	for _, id := range []ID{testID(200), testID(300), testID(400)} {
 		if _, ok := f.st.Rotations().Get(id); !ok {
-			t.Errorf("the platform's rotation %s is forgotten", id)
+			t.Errorf("platform's rotation %s was evicted", id)
 		}
 	}
 }
@@ -508,7 +508,7 @@ func TestPausedEmergenciesDoNotBlockPlannedRotations(t *testing.T) {
 		}
 	}
 	if open > MaxRotations/2 {
-		t.Errorf("tenants have %d of %d places", open, MaxRotations)
+		t.Errorf("tenants hold %d of %d table entries, want at most half", open, MaxRotations)
 	}
 }
 
@@ -521,7 +521,7 @@ func TestBulkRotationReportsLatestExposure(t *testing.T) {
 		f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: action, CanaryStages: []uint8{50, 100}, Total: 4}))
 		startedAt := f.now
 		if r := f.advanceRotation(); r.ExposedUntil != startedAt+delay+keys.TTLLong {
-			t.Errorf("%s: exposed until %d, want %d", action, r.ExposedUntil, startedAt+delay+keys.TTLLong)
+			t.Errorf("%s: ExposedUntil = %d, want %d", action, r.ExposedUntil, startedAt+delay+keys.TTLLong)
 		}
 		f.advanceClock(600)
 		f.mustApply(ControlRotation{testID(99), VerbResume})
@@ -531,7 +531,7 @@ func TestBulkRotationReportsLatestExposure(t *testing.T) {
 			latest = max(latest, d.Ring().ExposedUntil(1, policy))
 		}
 		if r := f.bulkRotation(); r.ExposedUntil != f.now+delay+keys.TTLLong || r.ExposedUntil != latest {
-			t.Errorf("%s: exposed until %d, the latest domain until %d", action, r.ExposedUntil, latest)
+			t.Errorf("%s: ExposedUntil = %d, want %d, the maximum over all domains", action, r.ExposedUntil, latest)
 		}
 	}
 }
@@ -547,7 +547,7 @@ func TestPostponedRevocationExtendsRotationExposure(t *testing.T) {
 		}})
 		k, _ := f.domain(testID(1)).Ring().KeyByID(1)
 		if r := f.bulkRotation(); k.InUseUntil <= f.now || r.ExposedUntil != k.InUseUntil+keys.TTLLong {
-			t.Errorf("%s: is retired until %d, exposed until %d, planned %d", name, k.InUseUntil, r.ExposedUntil, planned)
+			t.Errorf("%s: InUseUntil = %d, ExposedUntil = %d (was %d); want exposure until one TTL after InUseUntil", name, k.InUseUntil, r.ExposedUntil, planned)
 		}
 	}
 }
@@ -565,7 +565,7 @@ func TestBulkRotationCountsKeysRevokedForSlots(t *testing.T) {
 	f.mustApply(AdvanceRotation{testID(98)})
 	r, _ := f.st.Rotations().Get(testID(98))
 	if f.bulkRotation().RevokedForSlot != 0 || r.RevokedForSlot != 2 || f.keyStage(testID(2), 1) != keys.Revoked || f.keyStage(testID(1), 1) != keys.Retired {
-		t.Errorf("%d older keys revoked, first rotation %d; %s and %s", r.RevokedForSlot, f.bulkRotation().RevokedForSlot, f.keyStage(testID(2), 1), f.keyStage(testID(1), 1))
+		t.Errorf("RevokedForSlot = %d (first rotation: %d), key stages = %s, %s; want 2 (0), revoked, retired", r.RevokedForSlot, f.bulkRotation().RevokedForSlot, f.keyStage(testID(2), 1), f.keyStage(testID(1), 1))
 	}
 }
 
@@ -586,16 +586,16 @@ func TestManualPauseCancelsAutomaticResume(t *testing.T) {
 	f := newFixtureWithDomains(t, 20)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, CanaryStages: []uint8{10, 100}, PauseDuration: 600, Total: 20}))
 	if r := f.advanceRotation(); r.Started != 2 || r.PausedAt == 0 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation after the first stage = %+v, want Started 2 and PausedAt set", r)
 	}
 	f.mustApply(ControlRotation{testID(99), VerbPause})
 	f.advanceClock(day)
 	if r := f.advanceRotation(); r.Started != 2 || r.State != RotationPaused {
-		t.Fatalf("paused: %+v", r)
+		t.Fatalf("rotation after pause = %+v, want paused with Started 2", r)
 	}
 	f.mustApply(ControlRotation{testID(99), VerbResume})
 	if r := f.advanceRotation(); r.Started != 20 || r.State != RotationDone {
-		t.Errorf("resumed: %+v", r)
+		t.Errorf("rotation after resume = %+v, want done with Started 20", r)
 	}
 }
 
@@ -606,11 +606,11 @@ func TestAbortedRollbackCanBeRestarted(t *testing.T) {
 	f.mustApply(ControlRotation{testID(99), VerbRollback})
 	f.mustApply(ControlRotation{testID(99), VerbAbort})
 	if r := f.advanceRotation(); r.State != RotationAborted || r.RolledBack != 0 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation after abort = %+v, want aborted with RolledBack 0", r)
 	}
 	f.mustApply(ControlRotation{testID(99), VerbRollback})
 	if r := f.advanceRotation(); r.State != RotationDone || r.RolledBack != 3 {
-		t.Errorf("%+v", r)
+		t.Errorf("rotation after the second rollback = %+v, want done with RolledBack 3", r)
 	}
 }
 

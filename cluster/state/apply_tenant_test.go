@@ -59,7 +59,7 @@ func TestDomainQuotaAppliesToTenantTokens(t *testing.T) {
 	f.mustApply(setMaxDomains("acme", 1))
 	checkQuotaExceeded(6, "4", "1")
 	if tenant, _ := f.st.Accounts().Tenant("acme"); tenant.DomainCount != 4 || tenant.DomainLimit() != 1 {
-		t.Errorf("%+v", tenant)
+		t.Errorf("tenant = %+v, want 4 domains and a limit of 1", tenant)
 	}
 	f.checkInvariants()
 }
@@ -80,13 +80,13 @@ func TestMemoryQuotaAppliesToTenantTokens(t *testing.T) {
 		return account.ExcessBytes
 	}
 	if n := size(); n != 0 {
-		t.Fatalf("a usual domain counts %d bytes", n)
+		t.Fatalf("ExcessBytes with an ordinary domain = %d, want 0", n)
 	}
 	f.mustApply(SetRecords{Domain: testID(1), Sets: []zone.RRset{deepRRset("a", domain)}})
 	sizeOne := size()
 	f.mustApply(SetRecords{Domain: testID(1), Sets: []zone.RRset{deepRRset("b", domain)}})
 	if sizeTwo := size(); sizeOne == 0 || sizeTwo <= sizeOne {
-		t.Fatalf("%d bytes, then %d", sizeOne, sizeTwo)
+		t.Fatalf("ExcessBytes after each deep record = %d, %d; want positive and increasing", sizeOne, sizeTwo)
 	}
 	limit := uint32(size())
 	f.mustApply(accounts.PatchTenant{ID: "acme", MaxBytes: &limit})
@@ -111,7 +111,7 @@ func TestMemoryQuotaAppliesToTenantTokens(t *testing.T) {
 		withActor("own").mustReject(c, apply.KindConflict, "tenant", `"acme"`, fmt.Sprintf("at most %d", limit), "remove records", "ask the operator")
 	}
 	if size() != int(limit) {
-		t.Errorf("refusals made it %d bytes", size())
+		t.Errorf("ExcessBytes after rejections = %d, want %d", size(), limit)
 	}
 	withActor("own").mustApply(newAddDomain(testID(3), "send3.customer.test", zone.ModeCNAME, "acme")) // an ordinary domain is still accepted
 	for _, c := range growing {
@@ -128,7 +128,7 @@ func TestMemoryQuotaAppliesToTenantTokens(t *testing.T) {
 	withActor("own").mustApply(DeleteDomain{ID: testID(2)})
 	withActor("admin-1").mustApply(DeleteDomain{ID: testID(2), Immediate: true})
 	if n := size(); n != 0 {
-		t.Errorf("nothing unusual is left, and counts %d bytes", n)
+		t.Errorf("ExcessBytes after the removals = %d, want 0", n)
 	}
 	withActor("own").mustApply(growing[0])
 	f.checkInvariants()

@@ -27,7 +27,7 @@ func TestChangeEmitsAuditEvent(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	got := slices.Collect(f.st.AuditLog().EventsAfter(before))
 	if len(got) != 1 {
-		t.Fatalf("%d entries for one change", len(got))
+		t.Fatalf("AddDomain emitted %d events, want 1", len(got))
 	}
 	e := got[0]
 	want := audit.Event{
@@ -36,7 +36,7 @@ func TestChangeEmitsAuditEvent(t *testing.T) {
 		Data: json.RawMessage(`{"state":"pending","mode":"delegated","pool":"default","gone_at":"2026-01-15T00:00:00Z","signs_up_to":"send.customer.test"}`),
 	}
 	if !reflect.DeepEqual(*e, want) || e.Time.Unix() != f.now {
-		t.Errorf("got\n%+v\n%s\nwant\n%+v", *e, e.Data, want)
+		t.Errorf("event:\n%+v\n%s\nwant:\n%+v", *e, e.Data, want)
 	}
 }
 
@@ -46,7 +46,7 @@ func TestRejectionsAndNoOpsEmitNoEvents(t *testing.T) {
 	f.mustReject(platform.RemovePool{ID: "nobody"}, apply.KindNotFound, "pool")
 	f.mustApply(accounts.AddTenant{ID: "acme", Name: "Acme"})
 	if after, _ := f.st.AuditLog().Head(); after != before {
-		t.Errorf("%d entries for nothing", after-before)
+		t.Errorf("a rejection and a no-op emitted %d events, want 0", after-before)
 	}
 }
 
@@ -64,7 +64,7 @@ func (f *fixture) eventsAfter(id ID, after uint64) (list []string) {
 func (f *fixture) checkEvents(id ID, after uint64, want ...string) {
 	f.t.Helper()
 	if got := f.eventsAfter(id, after); !slices.Equal(got, want) {
-		f.t.Errorf("told\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+		f.t.Errorf("events:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 }
 
@@ -78,7 +78,7 @@ func TestKeyStageChangesEmitEvents(t *testing.T) {
 	f.runDueTasks()
 	steps := strings.Join(f.eventsAfter(testID(1), before+1), "\n")
 	if !strings.Contains(steps, "key.published") || !strings.Contains(steps, "key.confirmed") {
-		t.Errorf("told\n%s", steps)
+		t.Errorf("want key.published and key.confirmed; events:\n%s", steps)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestRemovalEventNamesDomain(t *testing.T) {
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	last := allEvents(f.st)[len(allEvents(f.st))-1]
 	if last.Type != "domain.removed" || last.Domain != "customer.test" || last.Tenant != "acme" || last.Reason != "fraud" {
-		t.Errorf("%+v", last)
+		t.Errorf("last event = %+v, want domain.removed with the domain's name, tenant and reason", last)
 	}
 }
 
@@ -103,7 +103,7 @@ func TestTokenEventsBelongToTokensTenant(t *testing.T) {
 		events := allEvents(f.st)
 		events = events[len(events)-2:]
 		if events[0].Type != "token.added" || events[1].Type != "token.revoked" || events[0].Tenant != tenant || events[1].Tenant != tenant {
-			t.Errorf("%s: %+v", scope, events)
+			t.Errorf("scope %s: events = %+v, want token.added and token.revoked of tenant %q", scope, events, tenant)
 		}
 	}
 }
@@ -122,11 +122,11 @@ func TestAuditLogContainsNoSecrets(t *testing.T) {
 		text := fmt.Sprintf("%+v %s", *e, e.Data)
 		for _, secret := range []string{"sealed key", "AAAA", "BBBB", strings.Repeat("\x07", 4), string(make([]byte, 8))} {
 			if strings.Contains(text, secret) {
-				t.Errorf("%q is in %q", secret, text)
+				t.Errorf("secret %q appears in event %q", secret, text)
 			}
 		}
 		if len(e.Data) > apply.MaxEventDataSize+300 {
-			t.Errorf("an event with %d bytes of data: %s", len(e.Data), text)
+			t.Errorf("event has %d bytes of data, which exceeds the limit: %s", len(e.Data), text)
 		}
 	}
 }
@@ -144,7 +144,7 @@ func TestReadSnapshotRejectsForgedEvent(t *testing.T) {
 			frames[i].body = bytes.Replace(frames[i].body, []byte("the true reason"), []byte(c.reason), 1)
 		}
 		if _, err := ReadSnapshot(bytes.NewReader(assembleSnapshot(FirstStorageVersion.snapshotHeader(), frames))); (err == nil) != c.valid || !c.valid && !strings.Contains(err.Error(), "chain") {
-			t.Errorf("%q is read with %v", c.reason, err)
+			t.Errorf("reason %q: ReadSnapshot error = %v, want valid = %t (else a hash chain error)", c.reason, err, c.valid)
 		}
 	}
 }
@@ -161,7 +161,7 @@ func TestEventWithInvalidUTF8RoundTrips(t *testing.T) {
 	}
 	var decoded audit.Event
 	if err := json.Unmarshal(line, &decoded); err != nil || !reflect.DeepEqual(decoded, *e) {
-		t.Errorf("%s comes back as %+v: %v", line, decoded, err)
+		t.Errorf("Unmarshal(%s) = %+v, %v; want the original event", line, decoded, err)
 	}
 }
 
@@ -181,6 +181,6 @@ func TestEventsOfDomainIgnoresMentions(t *testing.T) {
 	f.addDelegated(2, "send.customer2.example", "acme")
 	found := slices.Collect(f.st.AuditLog().EventsOfDomain(testID(1).String()))
 	if len(found) != 1 || found[0].Domain != "send.customer1.example" {
-		t.Errorf("%d changes: %+v", len(found), found)
+		t.Errorf("EventsOfDomain returned %d events, want only the domain's own: %+v", len(found), found)
 	}
 }

@@ -15,9 +15,9 @@ func TestPoolCAAServedForTrackingHosts(t *testing.T) {
 	f.mustApply(platform.PutPool{ID: "default", Spec: s})
 	target := f.domain(testID(1)).Targets.Tracking.Name.String()
 	if set, ok := f.servedRRset(testID(1), target, zone.TypeCAA); !ok || len(set.Data) != 2 {
-		t.Errorf("the link host has %v", set)
+		t.Errorf("CAA at the tracking host = %v, want two records", set)
 	}
 	if f.apply(platform.PutPool{ID: "default", Spec: s}).Changed {
-		t.Error("the same CAs are a change")
+		t.Error("repeated PutPool: Changed = true, want false")
 	}
 }

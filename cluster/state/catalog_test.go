@@ -58,7 +58,7 @@ func checkDelegatedZoneChanges(t fataler, before, after State) {
 		checkZoneDiff(t, oldCatalog, newCatalog, removed, added)
 	}
 	if increase := int32(after.PlatformConfig().CatalogSerial() - before.PlatformConfig().CatalogSerial()); before.PlatformConfig().CatalogSerial() != 0 && (increase < 0 || (increase > 0) != !maps.Equal(oldCatalog, newCatalog)) {
-		t.Fatalf("the catalog's serial rose by %d; changed: %t", increase, !maps.Equal(oldCatalog, newCatalog))
+		t.Fatalf("catalog serial rose by %d, records changed = %t; want an increase exactly when they change", increase, !maps.Equal(oldCatalog, newCatalog))
 	}
 	if before.PlatformConfig().CatalogSerial() == 0 {
 		// No secondary served these zones before, and a new one transfers all of them.
@@ -76,10 +76,10 @@ func checkDelegatedZoneChanges(t fataler, before, after State) {
 			continue
 		}
 		if serial, ok := notified[apex]; !ok || serial != soaSerial(soa) {
-			t.Fatalf("%s changed and has serial %d, and secondaries are told of %d", apex.Host(), soaSerial(soa), serial)
+			t.Fatalf("%s changed and has serial %d, but secondaries are notified of %d", apex.Host(), soaSerial(soa), serial)
 		}
 		if existed && int32(soaSerial(soa)-soaSerial(oldSOA)) <= 0 {
-			t.Fatalf("%s changed, and its serial went from %d to %d", apex.Host(), soaSerial(oldSOA), soaSerial(soa))
+			t.Fatalf("%s changed and its serial went from %d to %d, want an increase", apex.Host(), soaSerial(oldSOA), soaSerial(soa))
 		}
 	}
 }
@@ -89,33 +89,33 @@ func TestSecondaryServesDelegatedZonesViaCatalog(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1), "send.a.test", zone.ModeDelegated, "acme"))
 	f.mustApply(newAddDomain(testID(2), "send.b.test", zone.ModeCNAME, "acme"))
 	if f.st.PlatformConfig().CatalogSerial() != 0 {
-		t.Error("nobody copies delegated zones, and there is a catalog")
+		t.Error("catalog exists although no secondary serves delegated zones")
 	}
 	addDelegatedSecondary(f)
 	member := memberRecord(mustName("send.a.test"))
 	if all := catalogData(f.st); len(all) != 3 || !all[encodeRecord(member, member.Data[0])] {
-		t.Errorf("%d records, want the version, NS, and one zone", len(all))
+		t.Errorf("catalog has %d records, want the version, NS, and one member zone", len(all))
 	}
 	server := f.domain(testID(1)).Servers[0].Name
 	addresses := func() []string { return queryValues(t, zone.NewResponder(f.st.BuildIndex(), ""), server, zone.TypeA) }
 	if got := addresses(); slices.Contains(got, "3600 203.0.113.77") {
-		t.Errorf("it has no zone yet, and resolvers get %q", got)
+		t.Errorf("addresses before the secondary is listed = %q, want only the node's", got)
 	}
 	f.mustApply(platform.RecordSecondaryStatus{Name: "copier", Listed: new(true)})
 	if got := addresses(); len(got) != 2 || !slices.Contains(got, "3600 203.0.113.77") {
-		t.Errorf("it serves, and resolvers get %q", got)
+		t.Errorf("addresses after the secondary is listed = %q, want the node's and the secondary's", got)
 	}
 	if got := platformRRsetText(t, f.st, "p-dns.test", "ns1.p-dns.test", zone.TypeA); got != "192.0.2.53" {
-		t.Errorf("the registrar's glue is of nodes alone, and ns1 has %s", got)
+		t.Errorf("ns1 has the addresses %s, want only the node's, as in the registrar's glue", got)
 	}
 	checkTransferMatchesAnswers(t, f.st, f.st.BuildIndex())
 	if !f.st.HasUncountedQueries(f.domain(testID(1))) {
-		t.Error("nobody counts the queries that it gets, and old keys end as if somebody did")
+		t.Error("HasUncountedQueries = false for a zone that a secondary serves, want true")
 	}
 	f.mustReject(platform.PutSecondary{Name: "copier", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.77")}}, apply.KindConflict, "delegated", "add another secondary")
 	f.mustApply(platform.RemoveSecondary{Name: "copier"})
 	if got := addresses(); len(got) != 1 {
-		t.Errorf("it leaves, and resolvers get %q", got)
+		t.Errorf("addresses after dropping the secondary = %q, want only the node's", got)
 	}
 }
 
@@ -132,22 +132,22 @@ func TestFirstDelegatedKeyWaitsForSecondaries(t *testing.T) {
 		t.Helper()
 		f.mustHaveState(id, DomainVerified)
 		if numActive(id) != 0 {
-			t.Errorf("%s: a key signs, and no secondary was asked for it", when)
+			t.Errorf("%s: a key is active before the secondaries were checked", when)
 		}
 		f.advanceClock(1) // earlier confirmations do not count
 		f.confirmKeys(id)
 		f.advanceClock(keys.UniquePublishInterval) // a replacement key must wait for caches
 		f.runDueBatch()
 		if numActive(id) != 1 {
-			t.Errorf("%s: all answer, and %d keys sign", when, numActive(id))
+			t.Errorf("%s: %d keys are active after confirmation, want 1", when, numActive(id))
 		}
 	}
 	first, below, other := testID(1), testID(2), testID(3)
 	f.mustApply(newAddDomain(first, "send.customer.test", zone.ModeDelegated, "acme"))
 	f.verifyDomain(first)
-	checkStartsSigning(first, "the customer delegated")
+	checkStartsSigning(first, "customer delegated the zone")
 	f.mustApply(newAddDomain(below, "x.send.customer.test", zone.ModeDelegated, "acme"))
-	checkStartsSigning(below, "authd answers the zone above")
+	checkStartsSigning(below, "authd serves the parent zone")
 	f.author.Reason = "test"
 	f.mustApply(DeleteDomain{ID: below, Immediate: true})
 	f.mustApply(newAddDomain(other, "send.customer.test", zone.ModeDelegated, "zeta"))
@@ -155,7 +155,7 @@ func TestFirstDelegatedKeyWaitsForSecondaries(t *testing.T) {
 	checkStartsSigning(other, "another tenant had the zone")
 	f.mustHaveState(first, DomainLost)
 	f.verifyDomain(first)
-	checkStartsSigning(first, "it is back")
+	checkStartsSigning(first, "delegation returned")
 }
 
 // Another tenant owned the zone in the meantime, and signers may still have the old key.
@@ -168,7 +168,7 @@ func TestRegainedZoneRevokesFormerKey(t *testing.T) {
 	addDelegatedSecondary(f)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Total: 1}))
 	if r := f.advanceRotation(); r.Waiting != 1 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation = %+v, want Waiting 1", r)
 	}
 	f.mustApply(newAddDomain(other, "send.customer.test", zone.ModeDelegated, "zeta"))
 	f.verifyDomain(other)
@@ -177,20 +177,20 @@ func TestRegainedZoneRevokesFormerKey(t *testing.T) {
 	f.verifyDomain(id)
 	ring := f.domain(id).Ring()
 	if k, _ := ring.KeyByID(old.ID); k.Stage != keys.Revoked {
-		t.Errorf("the zone is back, and the key that signed is %s", k.Stage)
+		t.Errorf("stage of the former key after regaining the zone = %s, want revoked", k.Stage)
 	}
 	if k, ok := ring.ActiveKey(keys.RSA2048); ok {
-		t.Errorf("%s signs, and no secondary was asked for it", k.Selector)
+		t.Errorf("key %s is active before the secondaries were checked", k.Selector)
 	}
 	if r := f.bulkRotation(); r.Waiting != 0 {
-		t.Errorf("%d domains wait for a key that another replaced", r.Waiting)
+		t.Errorf("Waiting = %d after the key was replaced, want 0", r.Waiting)
 	}
 	f.advanceClock(1)
 	f.confirmKeys(id)
 	f.advanceClock(keys.UniquePublishInterval)
 	f.runDueBatch()
 	if k, ok := f.domain(id).Ring().ActiveKey(keys.RSA2048); !ok || k.ID == old.ID {
-		t.Errorf("all answer, and %d signs (%t)", k.ID, ok)
+		t.Errorf("ActiveKey after confirmation = %d, %t; want a new key", k.ID, ok)
 	}
 	checkStateInvariants(t, f.st)
 }
@@ -209,7 +209,7 @@ func TestConfirmationBeforeDelegationIsStale(t *testing.T) {
 		}
 	}
 	if len(inFlight) == 0 {
-		t.Fatal("no key waits")
+		t.Fatal("no key is waiting for confirmation")
 	}
 	f.verifyDomain(id)
 	for _, c := range inFlight {
@@ -233,7 +233,7 @@ func TestRestoreAdvancesDelegatedZoneSerials(t *testing.T) {
 	next := mustRestore(t, backup, empty, empty)
 	restored, _, _ := next.DelegatedZone(mustName("send.customer.test"))
 	if int32(soaSerial(restored)-soaSerial(lost)) <= 0 || int32(next.PlatformConfig().CatalogSerial()-f.st.PlatformConfig().CatalogSerial()) <= 0 {
-		t.Errorf("the zone's serial went from %d to %d, the catalog's from %d to %d", soaSerial(lost), soaSerial(restored), f.st.PlatformConfig().CatalogSerial(), next.PlatformConfig().CatalogSerial())
+		t.Errorf("zone serial went from %d to %d, catalog serial from %d to %d; want both to increase", soaSerial(lost), soaSerial(restored), f.st.PlatformConfig().CatalogSerial(), next.PlatformConfig().CatalogSerial())
 	}
 }
 
@@ -274,7 +274,7 @@ func TestPoolChangeAdvancesSerialsOnlyIfVisible(t *testing.T) {
 		f.advanceClock(60)
 		f.mustApply(c.command)
 		if list := f.st.DelegatedZonesChangedSince(before); len(list) != c.wantChanged {
-			t.Errorf("%s: %d of 3 zones are to be copied again, want %d", c.name, len(list), c.wantChanged)
+			t.Errorf("%s: %d of 3 zones changed, want %d", c.name, len(list), c.wantChanged)
 		}
 	}
 }

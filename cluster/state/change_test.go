@@ -96,7 +96,7 @@ const (
 
 func TestChangeCostIndependentOfDomainCount(t *testing.T) {
 	if testing.Short() {
-		t.Skip("claims 100,000 domains: make test-all runs it")
+		t.Skip("adds 100,000 domains; run make test-all")
 	}
 	compareChangeCosts(t, largeDomainCount, maxBytesRatio, maxAllocsRatio)
 }
@@ -111,7 +111,7 @@ func compareChangeCosts(t *testing.T, domains int, maxBytesRatio, maxAllocsRatio
 		t.Logf("%s: %.0f bytes in %.0f allocations with %d domains, %.0f in %.0f with %d: %.2f and %.2f times", kind, a.bytes, a.allocs, smallDomainCount, b.bytes, b.allocs, domains,
 			b.bytes/a.bytes, b.allocs/a.allocs)
 		if b.bytes > maxBytesRatio*a.bytes || b.allocs > maxAllocsRatio*a.allocs {
-			t.Errorf("%s costs %.2f times the bytes and %.2f times the allocations in the large fleet, at most %.2f and %.2f",
+			t.Errorf("%s: %.2f times the bytes and %.2f times the allocations of a small state, want at most %.2f and %.2f",
 				kind, b.bytes/a.bytes, b.allocs/a.allocs, maxBytesRatio, maxAllocsRatio)
 		}
 	}

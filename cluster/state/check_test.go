@@ -25,18 +25,18 @@ func checkStateInvariants(t fataler, st State) {
 	written := mustSnapshot(t, st)
 	reloaded, err := ReadSnapshot(bytes.NewReader(written))
 	if err != nil {
-		t.Fatalf("its snapshot does not read: %v", err)
+		t.Fatalf("ReadSnapshot: %v", err)
 	}
 	if !bytes.Equal(mustSnapshot(t, reloaded), written) {
-		t.Fatal("the snapshot of the snapshot differs")
+		t.Fatal("snapshot changed after a round trip")
 	}
 	loaded, err := LoadSnapshot(bytes.NewReader(written), State{})
 	if err != nil {
-		t.Fatalf("its snapshot does not load: %v", err)
+		t.Fatalf("LoadSnapshot: %v", err)
 	}
 	sharing, err := LoadSnapshot(bytes.NewReader(written), st)
 	if err != nil {
-		t.Fatalf("its snapshot does not load beside it: %v", err)
+		t.Fatalf("LoadSnapshot with a base state: %v", err)
 	}
 	for _, other := range []State{reloaded, loaded, sharing} {
 		compareDerivedState(t, st, other)
@@ -52,7 +52,7 @@ func checkStateInvariants(t fataler, st State) {
 func checkSigningDomains(t fataler, st State) {
 	t.Helper()
 	var all []*Domain
-	senders := map[string]Sender{"": AnySender(), "nobody at all": {}}
+	senders := map[string]Sender{"": AnySender(), "no tenant": {}}
 	from := make(map[zone.Name]bool)
 	for d := range st.Domains(ID{}) {
 		all = append(all, d)
@@ -70,7 +70,7 @@ func checkSigningDomains(t fataler, st State) {
 			want, wantReason := signingDomainByScan(st, all, n, sender)
 			got, gotReason := st.SigningDomainFor(n, sender)
 			if wantReason != gotReason || (want == nil) != (got == nil) || want != nil && want.ID != got.ID {
-				t.Fatalf("%s signs for %s, sent by %q (%d), want %s (%d)", idOrNone(got), n, desc, gotReason, idOrNone(want), wantReason)
+				t.Fatalf("SigningDomainFor(%s, %q) = %s, %d; want %s, %d", n, desc, idOrNone(got), gotReason, idOrNone(want), wantReason)
 			}
 		}
 	}
@@ -78,7 +78,7 @@ func checkSigningDomains(t fataler, st State) {
 
 func idOrNone(d *Domain) string {
 	if d == nil {
-		return "nobody"
+		return "none"
 	}
 	return d.ID.String()
 }
@@ -160,43 +160,43 @@ func checkDomainStates(t fataler, st State) {
 			}
 		}
 		if expires := d.State == DomainPending || d.State == DomainDeleting; (d.DeleteAt != 0) != expires || (d.DeletingSince != 0) != (d.State == DomainDeleting) {
-			t.Fatalf("domain %s is %s since %d, gone at %d", d.ID, d.State, d.DeletingSince, d.DeleteAt)
+			t.Fatalf("domain %s: state %s is inconsistent with DeletingSince %d, DeleteAt %d", d.ID, d.State, d.DeletingSince, d.DeleteAt)
 		}
 		if canSign := d.State == DomainVerified || d.State == DomainDegraded; canSign && d.VerifiedAt == 0 || d.State == DomainPending && d.VerifiedAt != 0 {
-			t.Fatalf("domain %s is %s, verified at %d", d.ID, d.State, d.VerifiedAt)
+			t.Fatalf("domain %s: state %s is inconsistent with VerifiedAt %d", d.ID, d.State, d.VerifiedAt)
 		}
 		if d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 {
 			if other, ok := zoneOwners[d.Name]; ok {
-				t.Fatalf("domains %s and %s both answer %s", other, d.ID, d.Name)
+				t.Fatalf("domains %s and %s both own the zone %s", other, d.ID, d.Name)
 			}
 			zoneOwners[d.Name] = d.ID
 		}
 	}
 	for s, want := range states {
 		if got := st.StateCount(DomainState(s)); got != want {
-			t.Fatalf("%d domains are %s, %d are counted", want, DomainState(s), got)
+			t.Fatalf("StateCount(%s) = %d, want %d", DomainState(s), got, want)
 		}
 	}
 	last := int64(0)
 	for entry := range st.WaitingDomains(WaitingDomain{}) {
 		if since, ok := waiting[entry.Domain]; !ok || since != entry.Since || since < last {
-			t.Fatalf("domain %s waits since %d by the index, after one since %d; by its state since %d", entry.Domain, entry.Since, last, since)
+			t.Fatalf("WaitingDomains: domain %s has Since %d and follows %d; want %d, in ascending order", entry.Domain, entry.Since, last, since)
 		}
 		delete(waiting, entry.Domain)
 		last = entry.Since
 	}
 	if len(waiting) > 0 {
-		t.Fatalf("not in the index of waiting domains: %v", waiting)
+		t.Fatalf("WaitingDomains omits %v", waiting)
 	}
 	st.tables().indexes[bySigningScope].Scan(func(key string, _ struct{}) bool {
 		if !scopeKeys[key] {
-			t.Fatalf("by the index %s signs for %q", idAtEndOfKey(key), key)
+			t.Fatalf("signing scope index has an extra entry for domain %s: %q", idAtEndOfKey(key), key)
 		}
 		delete(scopeKeys, key)
 		return true
 	})
 	for key := range scopeKeys {
-		t.Fatalf("the index does not say that %s signs for %q", idAtEndOfKey(key), key)
+		t.Fatalf("signing scope index is missing an entry for domain %s: %q", idAtEndOfKey(key), key)
 	}
 }
 
@@ -214,11 +214,11 @@ func compareDerivedState(t fataler, st, other State) {
 		{"counts", dumpUsageCounts(a), dumpUsageCounts(b)},
 	} {
 		if c.maintained != c.rebuilt {
-			t.Fatalf("index %s is\n%s\nbut what follows from the objects is\n%s", c.name, c.maintained, c.rebuilt)
+			t.Fatalf("%s: maintained incrementally:\n%s\nrebuilt from the snapshot:\n%s", c.name, c.maintained, c.rebuilt)
 		}
 	}
 	if diff := buildIndex(st).Diff(buildIndex(other)); diff != nil {
-		t.Fatalf("answers differ after reading the snapshot: %s", strings.Join(diff[:min(len(diff), 5)], "\n"))
+		t.Fatalf("DNS answers differ after a snapshot round trip: %s", strings.Join(diff[:min(len(diff), 5)], "\n"))
 	}
 }
 
@@ -240,18 +240,18 @@ func checkRotationCounts(t fataler, st State) {
 	}
 	for r := range st.Rotations().All() {
 		if r.NeedsRecord != needsRecord[r.Number] {
-			t.Fatalf("rotation %d says %d domains wait for their customers, but it is %d", r.Number, r.NeedsRecord, needsRecord[r.Number])
+			t.Fatalf("rotation %d: NeedsRecord = %d, want %d", r.Number, r.NeedsRecord, needsRecord[r.Number])
 		}
 		if r.Waiting != waiting[r.Number] || r.Refilling != refilling[r.Number] {
-			t.Fatalf("rotation %d says %d wait and %d lack a standby, but it is %d and %d", r.Number, r.Waiting, r.Refilling, waiting[r.Number], refilling[r.Number])
+			t.Fatalf("rotation %d: Waiting = %d, Refilling = %d; want %d, %d", r.Number, r.Waiting, r.Refilling, waiting[r.Number], refilling[r.Number])
 		}
 		if r.Started != r.Waiting+r.Switched+r.Skipped+r.Dropped {
-			t.Fatalf("rotation %d began with %d domains, but %d wait, %d switched, %d were skipped, %d dropped", r.Number, r.Started, r.Waiting, r.Switched, r.Skipped, r.Dropped)
+			t.Fatalf("rotation %d: Started = %d, want the sum of Waiting %d, Switched %d, Skipped %d and Dropped %d", r.Number, r.Started, r.Waiting, r.Switched, r.Skipped, r.Dropped)
 		}
 		// Only a planned rotation may finish while domains wait for their customers. See
 		// [BulkRotation.BlockingCount].
 		if r.State == RotationDone && r.Emergency && r.Waiting > 0 && !r.RollingBack {
-			t.Fatalf("emergency %d is done, but %d domains wait", r.Number, r.Waiting)
+			t.Fatalf("emergency rotation %d is done with Waiting = %d, want 0", r.Number, r.Waiting)
 		}
 	}
 }
@@ -341,7 +341,7 @@ func checkZoneOwners(t fataler, st State) {
 				break
 			}
 			if a.name == b.name || a.tenant != b.tenant {
-				t.Fatalf("%s of %s and %s of %s are both proven", a.name, a.tenant, b.name, b.tenant)
+				t.Fatalf("overlapping zones %s of %s and %s of %s are both verified", a.name, a.tenant, b.name, b.tenant)
 			}
 		}
 	}

@@ -21,17 +21,19 @@ import (
 // pinnedCommandNames lists every command code that has been released. The codes must never change,
 // because running clusters have them in their logs and snapshots.
 var pinnedCommandNames = map[apply.Code]string{
-	1: "SetSettings", 2: "Reschedule", 3: "CheckState", 4: "SetCookieSecret", 5: "SetKEK", 6: "SetStorageVersion",
-	7: "SetAppearance", 8: "PutSecret", 9: "Reseal", 10: "SetReads", 11: "Note", 12: "SetAuthority", 13: "InviteNode",
-	14: "AdmitNode", 15: "SettleNode", 16: "SetOff", 17: "PutPlatform", 18: "DropPlatform", 19: "NoteZone",
-	20: "PutNameServer", 21: "DropNameServer", 22: "PutSecondary", 23: "DropSecondary", 24: "NoteSecondary",
-	25: "RaiseSerial", 26: "PutPool", 27: "DropPool", 28: "AddTenant", 29: "PatchTenant", 30: "AddAccessToken",
-	31: "DropAccessToken", 32: "AddWebhook", 33: "DropWebhook", 34: "RotateWebhookSecret", 35: "SetWebhook",
-	36: "NoteDeliveries", 37: "AddDomain", 38: "PatchDomain", 39: "NoteDNSCheck", 40: "MoveDomain", 41: "AddLink",
-	42: "RevokeLinks", 43: "ChangeMode", 44: "LeaveDomain", 45: "RestoreDomain", 46: "ExpireDomain", 47: "SetRecords",
-	48: "StepKey", 49: "RevokeKey", 50: "RotateKeys", 51: "BringKey", 52: "StartRotation", 53: "AdvanceRotation",
-	54: "ControlRotation", 55: "NoteVendor", 56: "DropVendor", 57: "CountReport", 58: "NoteParent", 59: "WantLink",
-	60: "AdmitTenant", 61: "EndSession",
+	1: "SetSettings", 2: "Reschedule", 3: "CheckConsistency", 4: "SetCookieSecret", 5: "SetKEK",
+	6: "SetStorageVersion", 7: "SetAppearance", 8: "PutSecret", 9: "Reseal", 10: "RecordKeyAccessHead",
+	11: "RecordClusterEvent", 12: "SetCA", 13: "InviteNode", 14: "AdmitNode", 15: "CloseInvitation",
+	16: "MarkDown", 17: "PutZone", 18: "RemoveZone", 19: "RecordZoneStatus", 20: "PutNameServer",
+	21: "RemoveNameServer", 22: "PutSecondary", 23: "RemoveSecondary", 24: "RecordSecondaryStatus", 25: "RaiseSerial",
+	26: "PutPool", 27: "RemovePool", 28: "AddTenant", 29: "PatchTenant", 30: "AddAccessToken",
+	31: "RevokeAccessToken", 32: "AddWebhook", 33: "RemoveWebhook", 34: "RotateWebhookSecret", 35: "SetWebhook",
+	36: "RecordDeliveries", 37: "AddDomain", 38: "PatchDomain", 39: "RecordDNSCheck", 40: "TransferDomain",
+	41: "AddSetupLink", 42: "RevokeSetupLinks", 43: "ChangeMode", 44: "DeleteDomain", 45: "RestoreDomain",
+	46: "ExpireDomain", 47: "SetRecords", 48: "StepKey", 49: "RevokeKey", 50: "RotateKeys",
+	51: "ImportKey", 52: "StartRotation", 53: "AdvanceRotation", 54: "ControlRotation", 55: "RecordVendorStatus",
+	56: "ForgetVendor", 57: "RecordDMARCReport", 58: "RecordParentStatus", 59: "RequestSetupLink", 60: "SetPoolTenant",
+	61: "EndSession",
 }
 
 // exampleCommands returns one command of each type, with every field set.
@@ -141,10 +143,10 @@ func TestCommandCodesArePinned(t *testing.T) {
 		inExamples[c.Code()] = reflect.TypeOf(c).Name()
 	}
 	if !maps.Equal(inTable, pinnedCommandNames) || !maps.Equal(inExamples, pinnedCommandNames) {
-		t.Errorf("the table of commands has\n%v\nthe examples are of\n%v\nbut the log's codes are pinned as\n%v\n"+
+		t.Errorf("command table:\n%v\nexamples:\n%v\nwant both to equal the pinned codes:\n%v\n"+
 			"A new command needs a type with a Code method (command.go) and one entry in the table (commands.go). It also needs: its code, pinned here; "+
 			"an example here; a generator in generator_test.go; a line in CHANGELOG.md; and the "+
-			"next storage version in its entry of the table. Existing codes stay as they are for ever.", inTable, inExamples, pinnedCommandNames)
+			"next storage version in its entry of the table. Existing codes must never change.", inTable, inExamples, pinnedCommandNames)
 	}
 }
 
@@ -159,14 +161,14 @@ func TestCommandEncodingRoundTrip(t *testing.T) {
 			}
 			second, err := EncodeBatch([]Entry{want, want})
 			if err != nil || !bytes.Equal(data, second) {
-				t.Fatalf("equal entries encode differently: %v", err)
+				t.Fatalf("EncodeBatch is not deterministic (error: %v)", err)
 			}
 			got, err := DecodeBatch(data)
 			if err != nil {
 				t.Fatal(err)
 			}
 			if !reflect.DeepEqual(got, []Entry{want, want}) {
-				t.Errorf("got\n%+v\nwant\n%+v", got[0], want)
+				t.Errorf("decoded entry:\n%+v\nwant:\n%+v", got[0], want)
 			}
 		})
 	}
@@ -215,28 +217,28 @@ func TestDecodeBatchRejectsInvalidInput(t *testing.T) {
 		return append([]byte{batchVersion}, b...)
 	}
 	for name, data := range map[string][]byte{
-		"no data":                 {},
-		"another version":         append([]byte{batchVersion + 1}, valid[1:]...),
-		"cut short":               valid[:len(valid)-1],
-		"bytes behind":            append(bytes.Clone(valid), 0),
-		"no entries":              raw([]any{}),
-		"not an array":            raw(map[int]int{}),
-		"an envelope too short":   raw([]any{[]any{ExpireDomain{}.Code(), 1, "", ""}}),
-		"an unknown code":         raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, nil, 0}}),
-		"an unknown field":        raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 16), 2: 1}, nil, nil, nil, 0}}),
-		"a short token":           raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 15)}, nil, nil, nil, 0}}),
-		"a long token":            raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 17)}, nil, nil, nil, 0}}),
-		"a number for a text":     raw([]any{[]any{accounts.AddTenant{}.Code(), 1, "", "", "", map[int]any{1: 5}, nil, nil, nil, 0}}),
-		"an unknown actor kind":   raw([]any{[]any{Reschedule{}.Code(), 1, "", "", "", map[int]any{}, nil, nil, nil, 3}}),
-		"a time before 1970":      raw([]any{[]any{Reschedule{}.Code(), -1, "", "", "", map[int]any{}, nil, nil, nil, 0}}),
-		"a reason without bounds": raw([]any{[]any{Reschedule{}.Code(), 1, "", "", strings.Repeat("x", apply.MaxReasonLen+1), map[int]any{}, nil, nil, nil, 0}}),
+		"no data":                  {},
+		"another version":          append([]byte{batchVersion + 1}, valid[1:]...),
+		"truncated":                valid[:len(valid)-1],
+		"trailing bytes":           append(bytes.Clone(valid), 0),
+		"no entries":               raw([]any{}),
+		"not an array":             raw(map[int]int{}),
+		"short envelope":           raw([]any{[]any{ExpireDomain{}.Code(), 1, "", ""}}),
+		"an unknown code":          raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, nil, 0}}),
+		"an unknown field":         raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 16), 2: 1}, nil, nil, nil, 0}}),
+		"short ID":                 raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 15)}, nil, nil, nil, 0}}),
+		"long ID":                  raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 17)}, nil, nil, nil, 0}}),
+		"number instead of string": raw([]any{[]any{accounts.AddTenant{}.Code(), 1, "", "", "", map[int]any{1: 5}, nil, nil, nil, 0}}),
+		"an unknown actor kind":    raw([]any{[]any{Reschedule{}.Code(), 1, "", "", "", map[int]any{}, nil, nil, nil, 3}}),
+		"a time before 1970":       raw([]any{[]any{Reschedule{}.Code(), -1, "", "", "", map[int]any{}, nil, nil, nil, 0}}),
+		"reason too long":          raw([]any{[]any{Reschedule{}.Code(), 1, "", "", strings.Repeat("x", apply.MaxReasonLen+1), map[int]any{}, nil, nil, nil, 0}}),
 	} {
 		if entries, err := DecodeBatch(data); err == nil {
-			t.Errorf("%s: decoded as %+v", name, entries)
+			t.Errorf("%s: DecodeBatch = %+v, want an error", name, entries)
 		}
 	}
 	if _, err := DecodeBatch(raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, nil, 0}})); err == nil || !strings.Contains(err.Error(), "install the release") {
-		t.Errorf("an unknown code is refused with %v, which does not say what to do", err)
+		t.Errorf("DecodeBatch of an unknown code: error = %v, want one that tells the operator to upgrade", err)
 	}
 }
 
@@ -247,20 +249,20 @@ func TestBatchLimits(t *testing.T) {
 		tooMany[i] = e
 	}
 	if _, err := EncodeBatch(tooMany); err == nil {
-		t.Error("a batch of too many commands was encoded")
+		t.Error("EncodeBatch with too many commands succeeded, want an error")
 	}
 	if _, err := EncodeBatch(nil); err == nil {
-		t.Error("an empty batch was encoded")
+		t.Error("EncodeBatch(nil) succeeded, want an error")
 	}
 	if _, err := EncodeBatch([]Entry{{At: 1}}); err == nil {
-		t.Error("an entry without a command was encoded")
+		t.Error("EncodeBatch with a nil command succeeded, want an error")
 	}
 	tooLarge := Entry{At: 1, Command: accounts.AddTenant{ID: "a", Name: strings.Repeat("x", maxBatchBytes)}}
 	if _, err := EncodeBatch([]Entry{tooLarge}); err == nil {
-		t.Error("a batch of too many bytes was encoded")
+		t.Error("EncodeBatch with too many bytes succeeded, want an error")
 	}
 	if _, err := DecodeBatch(append([]byte{batchVersion}, make([]byte, maxBatchBytes)...)); err == nil {
-		t.Error("a batch of too many bytes was decoded")
+		t.Error("DecodeBatch with too many bytes succeeded, want an error")
 	}
 }
 
@@ -273,9 +275,9 @@ func TestApplyPanicsOnUnknownCommand(t *testing.T) {
 	defer func() {
 		msg := fmt.Sprint(recover())
 		if !strings.Contains(msg, "install the release") {
-			t.Errorf("it said %q, which is no word for an operator", msg)
+			t.Errorf("panic message = %q, want one that tells the operator to upgrade", msg)
 		}
 	}()
 	Empty().Apply(1, []Entry{{At: 1, Command: unknownCommand{}}})
-	t.Error("it went on")
+	t.Error("Apply did not panic")
 }

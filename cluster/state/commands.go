@@ -136,7 +136,7 @@ func newCommandTable(entries ...interface {
 			table = append(table, commandInfo{})
 		}
 		if existing := table[code].name; existing != "" {
-			panic(fmt.Sprintf("code %d is of %s and of %s: codes are never reused", code, existing, c.name))
+			panic(fmt.Sprintf("command code %d is assigned to both %s and %s: codes must never be reused", code, existing, c.name))
 		}
 		table[code] = c
 	}
@@ -154,7 +154,7 @@ func lookupCommand(code apply.Code) (*commandInfo, bool) {
 func decodeBody[C Command](body []byte) (Command, error) {
 	var c C
 	if err := apply.Unmarshal(body, &c); err != nil {
-		return nil, otherReleaseError("command code %d: %w", c.Code(), err)
+		return nil, otherReleaseError("decode command with code %d: %w", c.Code(), err)
 	}
 	if next, ok := Command(c).(SetStorageVersion); ok {
 		if err := next.StorageVersion.Check(); err != nil {

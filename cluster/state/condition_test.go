@@ -25,15 +25,15 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 	txt := func(owner string, values ...string) zone.RRset { return mustRRset(owner, zone.TypeTXT, 300, values...) }
 	const zoneOwner, domainOwner = "www.p-dns.test", "www.send.customer.test"
 	for name, c := range map[string]struct{ first, second, remove Command }{
-		"pool":                       {pool(policyNone), pool(policyReject), nil},
-		"zone":                       {platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("a.p-dns.test"), Internal: false}, platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("b.p-dns.test"), Internal: false}, nil},
-		"name server":                {server("192.0.2.1"), server("192.0.2.2"), nil},
-		"tenant":                     {accounts.PatchTenant{ID: "acme", Suspended: new(true)}, accounts.PatchTenant{ID: "acme", MaxDomains: new(uint32(5))}, nil},
-		"domain":                     {PatchDomain{ID: testID(1), DMARC: &policyNone}, PatchDomain{ID: testID(1), DMARC: &policyReject}, nil},
-		"record of a zone":           {SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{txt(zoneOwner, "a")}}, SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{txt(zoneOwner, "b")}}, SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{{Owner: mustName(zoneOwner), Type: zone.TypeTXT}}}},
-		"record of a domain":         {SetRecords{Domain: testID(1), Sets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), Sets: []zone.RRset{txt(domainOwner, "b")}}, SetRecords{Domain: testID(1), Sets: []zone.RRset{{Owner: mustName(domainOwner), Type: zone.TypeTXT}}}},
-		"values of a record":         {SetRecords{Domain: testID(1), Replace: ReplaceListedValues, Sets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), Replace: ReplaceListedValues, Sets: []zone.RRset{txt(domainOwner, "b")}}, nil},
-		"the only records of a name": {SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, Sets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, Sets: []zone.RRset{txt(domainOwner, "b")}}, nil},
+		"pool":                {pool(policyNone), pool(policyReject), nil},
+		"zone":                {platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("a.p-dns.test"), Internal: false}, platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("b.p-dns.test"), Internal: false}, nil},
+		"name server":         {server("192.0.2.1"), server("192.0.2.2"), nil},
+		"tenant":              {accounts.PatchTenant{ID: "acme", Suspended: new(true)}, accounts.PatchTenant{ID: "acme", MaxDomains: new(uint32(5))}, nil},
+		"domain":              {PatchDomain{ID: testID(1), DMARC: &policyNone}, PatchDomain{ID: testID(1), DMARC: &policyReject}, nil},
+		"record of a zone":    {SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{txt(zoneOwner, "a")}}, SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{txt(zoneOwner, "b")}}, SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{{Owner: mustName(zoneOwner), Type: zone.TypeTXT}}}},
+		"record of a domain":  {SetRecords{Domain: testID(1), Sets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), Sets: []zone.RRset{txt(domainOwner, "b")}}, SetRecords{Domain: testID(1), Sets: []zone.RRset{{Owner: mustName(domainOwner), Type: zone.TypeTXT}}}},
+		"values of a record":  {SetRecords{Domain: testID(1), Replace: ReplaceListedValues, Sets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), Replace: ReplaceListedValues, Sets: []zone.RRset{txt(domainOwner, "b")}}, nil},
+		"all types of a name": {SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, Sets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, Sets: []zone.RRset{txt(domainOwner, "b")}}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -41,7 +41,7 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 			initialTag := currentETag(f.st, c.first)
 			first := f.mustApply(c.first)
 			if first.ETag == 0 || first.ETag == initialTag {
-				t.Fatalf("the first write left tag %s, there was %s", first.ETag, initialTag)
+				t.Fatalf("ETag after the first write = %s, want nonzero and different from %s", first.ETag, initialTag)
 			}
 			f.author.If = Condition{ETags: []apply.ETag{7, initialTag}}
 			f.mustReject(c.second, apply.KindStale, IfMatchField, "read it again")
@@ -51,17 +51,17 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 			second := f.mustApply(c.second)
 			f.author.If = Condition{}
 			if repeated := f.mustApply(c.second); repeated.Changed || repeated.ETag != second.ETag {
-				t.Errorf("the same again left tag %s instead of %s", repeated.ETag, second.ETag)
+				t.Errorf("repeated write: ETag = %s, want %s and no change", repeated.ETag, second.ETag)
 			}
 			if current := currentETag(f.st, c.second); current != second.ETag || current == first.ETag {
-				t.Errorf("the tag is %s, the write said %s", current, second.ETag)
+				t.Errorf("current ETag = %s, want %s from the second write", current, second.ETag)
 			}
 			if c.remove == nil {
 				return
 			}
 			f.author.If = Condition{Exists: true}
 			if r := f.mustApply(c.remove); r.ETag != 0 {
-				t.Errorf("what is gone has the tag %s", r.ETag)
+				t.Errorf("ETag after removal = %s, want zero", r.ETag)
 			}
 			f.mustReject(c.second, apply.KindStale, IfMatchField, "does not exist")
 			f.author.If = Condition{ETags: []apply.ETag{second.ETag}}
@@ -87,11 +87,11 @@ func TestETagCoversOnlyWritableFields(t *testing.T) {
 	f.mustApply(f.newDNSCheck(testID(1), StatusMissing))
 	f.mustApply(RevokeKey{Domain: testID(1), Selector: "2601-bbbbbb"})
 	if after := tags(); after != before {
-		t.Errorf("pool, tenant, domain, zone had the tags %v, now %v", before, after)
+		t.Errorf("ETags of pool, tenant, domain and zone changed from %v to %v, want no change", before, after)
 	}
 	f.mustApply(SetRecords{Apex: mustName("p-dns.test"), Sets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeTXT, 300, "a")}})
 	if after := tags(); after[3] == before[3] {
-		t.Error("who removes a zone as they saw it would remove a record that they did not see")
+		t.Error("adding a record did not change the zone's ETag, so a conditional delete could remove it unnoticed")
 	}
 }
 
@@ -108,12 +108,12 @@ func TestNotFoundTakesPrecedenceOverCondition(t *testing.T) {
 func TestETagHasCanonicalText(t *testing.T) {
 	for _, tag := range []apply.ETag{1, 0xabc, 1 << 63} {
 		if got, ok := apply.ParseETag(tag.String()); !ok || got != tag || len(tag.String()) != 16 {
-			t.Errorf("%d is written %q and read as %d", tag, tag, got)
+			t.Errorf("ETag %d formats as %q and parses as %d, want 16 digits that round-trip", tag, tag, got)
 		}
 	}
 	for _, text := range []string{"", "1", "000000000000000G", "000000000000000A", "+00000000000000a", "00000000000000001", "000000000000000_"} {
 		if tag, ok := apply.ParseETag(text); ok {
-			t.Errorf("%q is read as %s", text, tag)
+			t.Errorf("ParseETag(%q) = %s, want failure", text, tag)
 		}
 	}
 }
@@ -126,6 +126,6 @@ func TestDomainETagCoversCustomerNames(t *testing.T) {
 	before := f.domain(id).ETag()
 	f.mustApply(PatchDomain{ID: id, Names: &CustomerNames{Bounce: "em77"}})
 	if f.domain(id).ETag() == before {
-		t.Error("who chose other names as they saw the domain would undo a change that they did not see")
+		t.Error("changing the customer names did not change the domain's ETag")
 	}
 }

@@ -15,7 +15,7 @@ import (
 func (f *fixture) checkCustomerNames(id ID, want CustomerNames) {
 	f.t.Helper()
 	if got := f.domain(id).Names; !slices.Equal(got.relativeNames(), want.relativeNames()) {
-		f.t.Errorf("the customer adds %v, want %v", got, want)
+		f.t.Errorf("Names = %v, want %v", got, want)
 	}
 }
 
@@ -37,7 +37,7 @@ func TestCustomerNamesFromBrandPoolOrRequest(t *testing.T) {
 	requested := add(3, "c.test", func(c *AddDomain) { c.Names = CustomerNames{DKIM: []string{"s1", "s2"}, Bounce: "em77"} })
 	f.checkCustomerNames(requested, CustomerNames{[]string{"s1", "s2"}, "em77", "links-27t3"})
 	if d := f.domain(requested); d.SlotCount() != 2 || d.ObservedCount() != 4 {
-		t.Errorf("%d slots, %d records to check", d.SlotCount(), d.ObservedCount())
+		t.Errorf("SlotCount() = %d, ObservedCount() = %d; want 2, 4", d.SlotCount(), d.ObservedCount())
 	}
 	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test"}})
 	f.checkCustomerNames(add(4, "d.test", func(*AddDomain) {}), CustomerNames{[]string{"p-dns1-bpjg", "p-dns2-bpjg", "p-dns3-bpjg"}, "p-dns-bounce-bpjg", "links-bpjg"})
@@ -58,12 +58,12 @@ func TestEachAlgorithmHasOwnSelectors(t *testing.T) {
 	for _, k := range d.Ring().Keys {
 		want := map[keys.Algorithm]string{keys.RSA2048: "acme1-cxas", keys.Ed25519: "acme-ed1-cxas"}[k.Algorithm]
 		if got := d.Selector(k); got != want {
-			t.Errorf("the key of %s has the selector %s, want %s", k.Algorithm, got, want)
+			t.Errorf("selector of the %s key = %s, want %s", k.Algorithm, got, want)
 		}
 	}
 	f.mustApply(f.newDNSCheck(d.ID, StatusMissing, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing, StatusMissing, StatusMissing))
 	if d = f.domain(testID(1)); d.State != DomainVerified || !d.IsVerifiable() || d.Ring().Observed.NumSlots != 3 {
-		t.Errorf("%s, verifiable: %t", d.State, d.IsVerifiable())
+		t.Errorf("state = %s, IsVerifiable() = %t; want verified, true and 3 slots", d.State, d.IsVerifiable())
 	}
 }
 
@@ -76,7 +76,7 @@ func TestTenantsGetDistinctCustomerNames(t *testing.T) {
 	first, second := f.domain(testID(1)).Names, f.domain(testID(2)).Names
 	for _, n := range first.relativeNames() {
 		if slices.Contains(second.relativeNames(), n) {
-			t.Errorf("both accounts have the name %s", n)
+			t.Errorf("both tenants use the name %s, want distinct names", n)
 		}
 	}
 	f.verifyDomain(testID(2))
@@ -174,7 +174,7 @@ func TestTargetsUseOneOrTwoPlatformZones(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	for _, r := range f.domain(testID(1)).CustomerRecords() {
 		if !r.Target.In(mustName("p-dns.test")) {
-			t.Errorf("%s leads to %s", r.Owner, r.Target)
+			t.Errorf("%s points to %s, want a target in p-dns.test", r.Owner, r.Target)
 		}
 	}
 	// With only five records, a domain gains nothing from more than two platform zones.
@@ -187,7 +187,7 @@ func TestTargetsUseOneOrTwoPlatformZones(t *testing.T) {
 		numbers = append(numbers, k.Platform)
 	}
 	if !slices.Equal(numbers, []uint32{1, 3, 1}) {
-		t.Errorf("the slots are in the zones %v", numbers)
+		t.Errorf("zone numbers of the slots = %v, want [1 3 1]", numbers)
 	}
 }
 
@@ -199,13 +199,13 @@ func TestDomainAlreadyInUseStartsVerified(t *testing.T) {
 	f.mustApply(live)
 	d := f.domain(testID(1))
 	if d.State != DomainVerified || !d.IsVerifiable() || d.SigningScope() != d.Name || d.Observed[1] != (ObservedRecord{}) {
-		t.Errorf("%+v", d)
+		t.Errorf("domain = %+v, want verified, scoped to its own name, with the second slot unobserved", d)
 	}
 	thirdSlot := newAddDomain(testID(2), "send.customer2.test", zone.ModeCNAME, "acme")
 	thirdSlot.AlreadyInUse, thirdSlot.Active[0].Selector, thirdSlot.SigningScope = true, "k3", mustName("customer2.test")
 	f.mustApply(thirdSlot)
 	if d := f.domain(testID(2)); !d.IsVerifiable() || d.SigningScope() != mustName("customer2.test") || d.Observed[0] != (ObservedRecord{}) {
-		t.Errorf("%+v", d)
+		t.Errorf("domain = %+v, want verifiable, scoped to customer2.test, with the first slot unobserved", d)
 	}
 	invalid := newAddDomain(testID(3), "send.customer3.test", zone.ModeCNAME, "acme")
 	invalid.AlreadyInUse, invalid.SigningScope = true, mustName("customer2.test")
@@ -228,7 +228,7 @@ func TestDomainAlreadyInUseReplacesLostDomain(t *testing.T) {
 	f.mustApply(f.newDNSCheck(old, StatusMissing))
 	f.mustApply(live)
 	if _, ok := f.servedRRset(old, "send.customer.test", zone.TypeMX); ok || f.domain(old).VerifiedAt != 0 {
-		t.Error("two domains answer one zone")
+		t.Error("lost domain still owns or serves the zone")
 	}
 	f.checkInvariants()
 }
@@ -243,7 +243,7 @@ func TestCustomerSelectorTakesPrecedenceOverSlotName(t *testing.T) {
 	f.mustApply(RevokeKey{Domain: testID(1), Selector: "k3"})
 	ring := f.domain(testID(1)).Ring()
 	if k, ok := ring.KeyBySelector("k2"); !ok || k.Stage != keys.Revoked {
-		t.Errorf("the key in the second slot is %s", k.Stage)
+		t.Errorf("stage of the key in the second slot = %s, want revoked", k.Stage)
 	}
 	f.mustReject(RevokeKey{Domain: testID(1), Selector: "k2"}, apply.KindTooEarly, "selector", `"k2"`) // the active key
 }
@@ -257,12 +257,12 @@ func TestDomainAddedWithoutKeysGetsKeys(t *testing.T) {
 		f.mustApply(c)
 		f.verifyDomain(testID(1))
 		if d := f.domain(testID(1)); d.State != DomainVerified || d.IsVerifiable() {
-			t.Errorf("%s, verifiable: %t", d.State, d.IsVerifiable())
+			t.Errorf("without keys: state = %s, IsVerifiable() = %t; want verified, false", d.State, d.IsVerifiable())
 		}
 		f.checkInvariants()
 		f.runDueTasks()
 		if d := f.domain(testID(1)); !d.IsVerifiable() {
-			t.Errorf("in mode %d its keys are %+v", mode, d.Ring().Keys)
+			t.Errorf("mode %d: keys = %+v, want a verifiable active key", mode, d.Ring().Keys)
 		}
 		f.checkInvariants()
 	}

@@ -34,7 +34,7 @@ func TestDemoSkipsCacheWait(t *testing.T) {
 			t.Fatalf("active key = %q, want %q", got.Selector, want)
 		}
 		if !ring.IsVerifiable(f.now) {
-			t.Errorf("Verifiable(now) = false with %s active, want true", want)
+			t.Errorf("IsVerifiable(now) = false with %s active, want true", want)
 		}
 		f.runDueTasks()
 	}

@@ -24,13 +24,13 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 		mode          zone.Mode
 		nsecTTL, wait uint32
 	}{
-		"a delegation":                    {zone.ModeDelegated, 600, 600},
-		"CNAMEs":                          {zone.ModeCNAME, 600, 600},
-		"a delegation, for days":          {zone.ModeDelegated, 7 * day, 3 * hour},
-		"CNAMEs, for days":                {zone.ModeCNAME, 7 * day, 3 * hour},
-		"a delegation, no NSEC records":   {zone.ModeDelegated, 0, 0},
-		"CNAMEs, and no NSEC records":     {zone.ModeCNAME, 0, 0},
-		"a delegation, for a single hour": {zone.ModeDelegated, hour, hour},
+		"delegated":                  {zone.ModeDelegated, 600, 600},
+		"CNAME":                      {zone.ModeCNAME, 600, 600},
+		"delegated, long TTL":        {zone.ModeDelegated, 7 * day, 3 * hour},
+		"CNAME, long TTL":            {zone.ModeCNAME, 7 * day, 3 * hour},
+		"delegated, no NSEC":         {zone.ModeDelegated, 0, 0},
+		"CNAME, no NSEC":             {zone.ModeCNAME, 0, 0},
+		"delegated, TTL of one hour": {zone.ModeDelegated, hour, hour},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newVerifyingFixture(t)
@@ -47,24 +47,24 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 			foundAt := f.now
 			if c.wait == 0 {
 				if f.signingSelector(id) == "" || f.domain(id).VisibleAt() != 0 {
-					t.Fatalf("%q signs; visible at %d", f.signingSelector(id), f.domain(id).VisibleAt())
+					t.Fatalf("signing selector = %q, VisibleAt() = %d; want a selector and 0", f.signingSelector(id), f.domain(id).VisibleAt())
 				}
 				return
 			}
 			visible := foundAt + int64(c.wait) + keys.ClockMargin
 			if got := f.domain(id).VisibleAt(); got != visible {
-				t.Errorf("all receivers see the records %d s after they were found, want %d", got-foundAt, visible-foundAt)
+				t.Errorf("VisibleAt() is %d s after the DNS check, want %d", got-foundAt, visible-foundAt)
 			}
 			f.runDueBatch()
 			f.advanceClock(visible - f.now - 1)
 			f.runDueBatch()
 			if selector := f.signingSelector(id); selector != "" {
-				t.Errorf("%s signs, and caches may deny its name", selector)
+				t.Errorf("%s signs before VisibleAt, want no key", selector)
 			}
 			f.advanceClock(1)
 			f.runDueBatch()
 			if f.signingSelector(id) == "" {
-				t.Errorf("no key signs, and all receivers see the records: %+v", f.domain(id).Ring().Keys)
+				t.Errorf("no key signs at VisibleAt; keys: %+v", f.domain(id).Ring().Keys)
 			}
 			f.checkInvariants()
 		})
@@ -91,7 +91,7 @@ func TestNewDelegatedDomainRotatesImmediately(t *testing.T) {
 		first := f.signingSelector(id)
 		r := f.apply(RotateKeys{Domain: id, To: RotateToNext})
 		if rejected := r.Rejection != nil; rejected == wantRotate || first == "" || (f.signingSelector(id) != first) != wantRotate {
-			t.Errorf("mode %d: %s signed, then %s; refused: %v", mode, first, f.signingSelector(id), r.Rejection)
+			t.Errorf("mode %d: selector went from %q to %q, rejection = %v; want rotated = %t", mode, first, f.signingSelector(id), r.Rejection, wantRotate)
 		}
 		// The delegation disappears briefly. Resolvers may now have both an earlier key and a
 		// negative answer in their caches.
@@ -99,7 +99,7 @@ func TestNewDelegatedDomainRotatesImmediately(t *testing.T) {
 			f.observeKeyRecords(id, ObservedRecord{Status: StatusMissing, CacheTTL: 600})
 			f.observeKeyRecords(id, found)
 			if expiry := f.domain(id).Observed[0].CacheExpiry; expiry < f.now+600 {
-				t.Errorf("the next key may sign after %d s, and caches that have the present one may deny it for 600 s", expiry-f.now)
+				t.Errorf("CacheExpiry is in %d s, want at least 600", expiry-f.now)
 			}
 		}
 	}
@@ -109,8 +109,8 @@ func TestNewDelegatedDomainRotatesImmediately(t *testing.T) {
 // the first key that signs.
 func TestKeyReplacedBeforeVerificationNeverSigns(t *testing.T) {
 	for name, c := range map[string]RotateKeys{
-		"stolen":            {To: RotateEmergency, OldKeyAction: keys.ActionRevoke},
-		"stolen, and waits": {To: RotateEmergency, OldKeyAction: keys.ActionRetire},
+		"revoke": {To: RotateEmergency, OldKeyAction: keys.ActionRevoke},
+		"retire": {To: RotateEmergency, OldKeyAction: keys.ActionRetire},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newVerifyingFixture(t)
@@ -125,7 +125,7 @@ func TestKeyReplacedBeforeVerificationNeverSigns(t *testing.T) {
 				f.advanceClock(hour)
 			}
 			if k, ok := f.domain(id).Ring().ActiveKey(keys.RSA2048); !ok || k.ID == stolen.ID {
-				t.Errorf("%+v signs, and %s was stolen", k, stolen.Selector)
+				t.Errorf("active key = %+v, want one other than the stolen %s", k, stolen.Selector)
 			}
 			f.checkInvariants()
 		})

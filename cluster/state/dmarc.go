@@ -30,7 +30,7 @@ func (d *Domain) dmarcTarget() zone.Target {
 	id := d.ID.label()
 	n, err := id.name(server.Name.Parent().Parent(), platform.LabelDMARC)
 	if err != nil {
-		panic("the name of " + d.ID.String() + " for a DMARC policy is too long: " + err.Error()) // it is as long as that of the server
+		panic("build DMARC target of domain " + d.ID.String() + ": " + err.Error()) // unreachable: the server name is about as long
 	}
 	return zone.Target{Name: n, Platform: server.Platform}
 }

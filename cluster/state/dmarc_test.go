@@ -35,7 +35,7 @@ func TestEachDomainHasOwnDMARCTarget(t *testing.T) {
 		f := newFixture(t)
 		f.mustApply(newAddDomain(testID(1), c.domain, c.mode, "acme"))
 		if offered := f.st.OfferedDMARCTarget(f.domain(testID(1))); offered != "" {
-			t.Errorf("without a host for reports, customers are offered %s", offered)
+			t.Errorf("OfferedDMARCTarget without a report host = %s, want none", offered)
 		}
 		settings := f.st.Settings()
 		settings.DMARCReportHost = mustName("reports.p-dns.test")
@@ -43,25 +43,25 @@ func TestEachDomainHasOwnDMARCTarget(t *testing.T) {
 		const shared = `*.dmarc.p-dns.test CNAME "\x06_dmarc\areports\x05p-dns\x04test\x00"`
 		target := f.st.OfferedDMARCTarget(f.domain(testID(1)))
 		if target != mustName(testID(1).String()+".dmarc.p-dns.test") || f.platformRecordsUnder("dmarc.p-dns.test") != shared {
-			t.Errorf("%s is offered %s, of\n%s", c.domain, target, f.platformRecordsUnder("dmarc.p-dns.test"))
+			t.Errorf("%s: OfferedDMARCTarget = %s, want its own name under the shared wildcard; records:\n%s", c.domain, target, f.platformRecordsUnder("dmarc.p-dns.test"))
 		}
 		policy := "v=DMARC1; p=reject"
 		f.mustApply(PatchDomain{ID: testID(1), DMARC: &policy})
 		if got := f.st.OfferedDMARCTarget(f.domain(testID(1))); got != target {
-			t.Errorf("with a policy of its own, %s is offered %s", c.domain, got)
+			t.Errorf("%s: OfferedDMARCTarget with its own policy = %s, want %s", c.domain, got, target)
 		}
 		if text, ok := f.domain(testID(1)).Answers.LookupTXT(target); text != policy {
-			t.Errorf("%s has %q there, %t", c.domain, text, ok)
+			t.Errorf("%s: LookupTXT(target) = %q, %t; want %q", c.domain, text, ok, policy)
 		}
 		empty := ""
 		f.mustApply(PatchDomain{ID: testID(1), DMARC: &empty})
 		if text, ok := f.domain(testID(1)).Answers.LookupTXT(target); ok {
-			t.Errorf("%s hides the shared policy with %q", c.domain, text)
+			t.Errorf("%s: LookupTXT(target) after clearing the policy = %q, want none", c.domain, text)
 		}
 		settings.DMARCReportHost = ""
 		f.mustApply(SetSettings{Settings: settings})
 		if got := f.platformRecordsUnder("dmarc.p-dns.test"); got != shared {
-			t.Errorf("without reports, customers' records point to\n%s", got)
+			t.Errorf("want the shared wildcard to remain without a report host; records:\n%s", got)
 		}
 	}
 }

@@ -55,7 +55,7 @@ func TestOldRandomLogsReplayIdentically(t *testing.T) {
 				index++
 				st, _, _ = st.Apply(index, entries)
 				if data = data[size:]; !bytes.Equal(data[:stateHashLen], stateHash(st)) {
-					t.Fatalf("entry %d gives another machine than in the release that wrote it. One of these has a new rule that does not ask for the storage version: %s", index, commandNames(entries))
+					t.Fatalf("state after entry %d differs from the release that wrote it; the behavior of one of these commands changed without a storage version: %s", index, commandNames(entries))
 				}
 				data = data[stateHashLen:]
 			}

@@ -101,7 +101,7 @@ func (st State) FirstKeyQueuePosition(d *Domain) (n int, ok bool) {
 func (t *tables) dueTasks(id ID, queueTime, at int64) []DueTask {
 	d, ok := t.find(id)
 	if !ok {
-		panic("the queue names domain " + id.String() + " which is not there: stop this node and restore it from a snapshot")
+		panic("due queue refers to missing domain " + id.String() + ": stop this node and restore it from a snapshot")
 	}
 	if d.DeleteAt != 0 && d.DeleteAt <= at {
 		return []DueTask{{Domain: id, Expire: true, queueTime: queueTime}}

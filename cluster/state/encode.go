@@ -43,14 +43,14 @@ const MaxUndoSize = 8 << 10
 // bound on the size of e in a batch, in bytes.
 func (e *Entry) Encode() (size int, err error) {
 	if e.Command == nil {
-		return 0, errors.New("no command")
+		return 0, errors.New("entry has no command")
 	}
 	if err := e.check(); err != nil {
 		return 0, err
 	}
 	if e.body == nil {
 		if e.body, err = apply.Marshal(e.Command); err != nil {
-			return 0, fmt.Errorf("code %d: %w", e.Command.Code(), err)
+			return 0, fmt.Errorf("encode command with code %d: %w", e.Command.Code(), err)
 		}
 	}
 	return len(e.body) + len(e.Actor) + len(e.Source) + len(e.Reason) + len(e.Undo) + len(e.If.ETags)*maxEncodedETagSize + maxEnvelopeOverhead, nil
@@ -60,13 +60,13 @@ func (e *Entry) Encode() (size int, err error) {
 // fails if there are more than MaxBatchCommands entries or the result exceeds 4 MiB.
 func EncodeBatch(entries []Entry) ([]byte, error) {
 	if len(entries) == 0 || len(entries) > MaxBatchCommands {
-		return nil, fmt.Errorf("encoding batch: %d commands, want 1 to %d", len(entries), MaxBatchCommands)
+		return nil, fmt.Errorf("encode batch: %d commands, want 1 to %d", len(entries), MaxBatchCommands)
 	}
 	out := make([]envelope, len(entries))
 	for i := range entries {
 		e := entries[i] // copy, because Encode modifies the entry
 		if _, err := e.Encode(); err != nil {
-			return nil, fmt.Errorf("encoding batch: entry %d: %w", i, err)
+			return nil, fmt.Errorf("encode batch: entry %d: %w", i, err)
 		}
 		out[i] = envelope{Code: e.Command.Code(), At: e.At, Actor: e.Actor, Source: e.Source, Reason: e.Reason, Body: e.body, Undo: e.Undo, Kind: e.ActorKind}
 		if e.Idempotency.isSet() {
@@ -78,10 +78,10 @@ func EncodeBatch(entries []Entry) ([]byte, error) {
 	}
 	data, err := apply.Marshal(out)
 	if err != nil {
-		return nil, fmt.Errorf("encoding batch: %w", err)
+		return nil, fmt.Errorf("encode batch: %w", err)
 	}
 	if len(data)+1 > maxBatchBytes {
-		return nil, fmt.Errorf("encoding batch: %d bytes, at most %d", len(data)+1, maxBatchBytes)
+		return nil, fmt.Errorf("encode batch: %d bytes, want at most %d", len(data)+1, maxBatchBytes)
 	}
 	return append([]byte{batchVersion}, data...), nil
 }
@@ -92,17 +92,17 @@ func (e Entry) check() error {
 	case e.At < 0:
 		return fmt.Errorf("time %d is before 1970", e.At)
 	case len(e.Actor) > maxActorLen:
-		return fmt.Errorf("actor of %d bytes, at most %d", len(e.Actor), maxActorLen)
+		return fmt.Errorf("actor has %d bytes, want at most %d", len(e.Actor), maxActorLen)
 	case e.ActorKind > ActorSetupLink:
 		return fmt.Errorf("unknown actor kind %d", e.ActorKind)
 	case len(e.Source) > maxSourceLen:
-		return fmt.Errorf("source of %d bytes, at most %d", len(e.Source), maxSourceLen)
+		return fmt.Errorf("source has %d bytes, want at most %d", len(e.Source), maxSourceLen)
 	case len(e.Reason) > apply.MaxReasonLen:
-		return fmt.Errorf("reason of %d bytes, at most %d", len(e.Reason), apply.MaxReasonLen)
+		return fmt.Errorf("reason has %d bytes, want at most %d", len(e.Reason), apply.MaxReasonLen)
 	case len(e.Undo) > MaxUndoSize:
-		return fmt.Errorf("undo of %d bytes, at most %d", len(e.Undo), MaxUndoSize)
+		return fmt.Errorf("undo request has %d bytes, want at most %d", len(e.Undo), MaxUndoSize)
 	case len(e.If.ETags) > MaxETags:
-		return fmt.Errorf("condition with %d tags, at most %d", len(e.If.ETags), MaxETags)
+		return fmt.Errorf("condition has %d ETags, want at most %d", len(e.If.ETags), MaxETags)
 	}
 	return nil
 }
@@ -112,30 +112,30 @@ func (e Entry) check() error {
 // so corruption is not the likely cause.
 func DecodeBatch(data []byte) ([]Entry, error) {
 	if len(data) == 0 {
-		return nil, errors.New("decoding batch: no data")
+		return nil, errors.New("decode batch: no data")
 	}
 	if len(data) > maxBatchBytes {
-		return nil, fmt.Errorf("decoding batch: %d bytes, at most %d", len(data), maxBatchBytes)
+		return nil, fmt.Errorf("decode batch: %d bytes, want at most %d", len(data), maxBatchBytes)
 	}
 	if data[0] != batchVersion {
-		return nil, fmt.Errorf("decoding batch: %w", otherReleaseError("version %d, and this program reads %d", data[0], batchVersion))
+		return nil, fmt.Errorf("decode batch: %w", otherReleaseError("unsupported version %d, want %d", data[0], batchVersion))
 	}
 	var in []envelope
 	if err := apply.Unmarshal(data[1:], &in); err != nil {
-		return nil, fmt.Errorf("decoding batch: %w", otherReleaseError("%w", err))
+		return nil, fmt.Errorf("decode batch: %w", otherReleaseError("%w", err))
 	}
 	if len(in) == 0 || len(in) > MaxBatchCommands {
-		return nil, fmt.Errorf("decoding batch: %d commands, want 1 to %d", len(in), MaxBatchCommands)
+		return nil, fmt.Errorf("decode batch: %d commands, want 1 to %d", len(in), MaxBatchCommands)
 	}
 	entries := make([]Entry, len(in))
 	for i, env := range in {
 		info, ok := lookupCommand(env.Code)
 		if !ok {
-			return nil, fmt.Errorf("decoding batch: entry %d: %w", i, otherReleaseError("this program doesn't know command code %d", env.Code))
+			return nil, fmt.Errorf("decode batch: entry %d: %w", i, otherReleaseError("unknown command code %d", env.Code))
 		}
 		c, err := info.decode(env.Body)
 		if err != nil {
-			return nil, fmt.Errorf("decoding batch: entry %d: %w", i, err)
+			return nil, fmt.Errorf("decode batch: entry %d: %w", i, err)
 		}
 		entries[i] = Entry{At: env.At, Actor: env.Actor, ActorKind: env.Kind, Source: env.Source, Reason: env.Reason, Undo: env.Undo, Command: c}
 		if env.Idempotency != nil {
@@ -145,7 +145,7 @@ func DecodeBatch(data []byte) ([]Entry, error) {
 			entries[i].If = *env.If
 		}
 		if err := entries[i].check(); err != nil {
-			return nil, fmt.Errorf("decoding batch: entry %d: %w", i, err)
+			return nil, fmt.Errorf("decode batch: entry %d: %w", i, err)
 		}
 	}
 	return entries, nil

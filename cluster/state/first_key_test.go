@@ -35,31 +35,31 @@ func TestFirstActiveKeyHasObservedRecord(t *testing.T) {
 		records []ObservedRecord
 		want    string
 	}{
-		"all records":                        {[]ObservedRecord{alias, alias, alias}, "acme1-cxas"},
-		"the first is missing":               {[]ObservedRecord{missing, alias, alias}, "acme2-cxas"},
-		"another sender has the first":       {[]ObservedRecord{{Status: StatusWrong, CacheTTL: day}, alias, alias}, "acme2-cxas"},
-		"the second key is pasted":           {[]ObservedRecord{missing, pastedRecord(2)}, "acme2-cxas"},
-		"the first is pasted, and an alias":  {[]ObservedRecord{pastedRecord(1), alias}, "acme1-cxas"},
-		"only the third, which has no key":   {[]ObservedRecord{missing, missing, alias}, "acme3-cxas"},
-		"the second text at the first place": {[]ObservedRecord{{Status: StatusWrong, CacheTTL: hour}, missing, alias}, "acme3-cxas"},
+		"all records":                         {[]ObservedRecord{alias, alias, alias}, "acme1-cxas"},
+		"the first is missing":                {[]ObservedRecord{missing, alias, alias}, "acme2-cxas"},
+		"another sender has the first":        {[]ObservedRecord{{Status: StatusWrong, CacheTTL: day}, alias, alias}, "acme2-cxas"},
+		"the second key is pasted":            {[]ObservedRecord{missing, pastedRecord(2)}, "acme2-cxas"},
+		"the first is pasted, and an alias":   {[]ObservedRecord{pastedRecord(1), alias}, "acme1-cxas"},
+		"only the third, which has no key":    {[]ObservedRecord{missing, missing, alias}, "acme3-cxas"},
+		"second key pasted in the first slot": {[]ObservedRecord{{Status: StatusWrong, CacheTTL: hour}, missing, alias}, "acme3-cxas"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newVerifyingFixture(t)
 			id := testID(1)
 			f.mustApply(newAddDomain(id, "customer.test", zone.ModeCNAME, "acme"))
 			if active, _ := f.activeSelectorsAndVerifiedEvents(id); active != nil {
-				t.Errorf("nobody has checked, and %s signs", active)
+				t.Errorf("active selectors before any DNS check = %s, want none", active)
 			}
 			f.observeKeyRecords(id, c.records...)
 			for range 3 {
 				// Publish, confirm and activate a key.
 				if active, events := f.activeSelectorsAndVerifiedEvents(id); len(active) != len(events) {
-					t.Errorf("%s signs, and it is told as verified %d times", active, len(events))
+					t.Errorf("active selectors = %s with %d domain.verified events, want one event as soon as a key is active", active, len(events))
 				}
 				f.runDueBatch()
 			}
 			if active, events := f.activeSelectorsAndVerifiedEvents(id); len(active) != 1 || active[0] != c.want || len(events) != 1 || !f.domain(id).IsVerifiableAt(f.domain(id).Ring(), f.now) {
-				t.Errorf("%s signs, want %s; told %s", active, c.want, events)
+				t.Errorf("active selectors = %s, want %s, verifiable, with one domain.verified event; events = %s", active, c.want, events)
 			}
 			f.checkInvariants()
 		})
@@ -75,12 +75,12 @@ func TestFirstKeyWaitsForConfirmation(t *testing.T) {
 	f.mustApply(dnsCheck)
 	f.mustHaveState(id, DomainVerified)
 	if active, events := f.activeSelectorsAndVerifiedEvents(id); active != nil || events != nil {
-		t.Errorf("no node has confirmed a key, and %s signs; told %s", active, events)
+		t.Errorf("before confirmation: active selectors = %s, events = %s; want none", active, events)
 	}
 	f.confirmKeys(id)
 	f.runDueBatch()
 	if active, events := f.activeSelectorsAndVerifiedEvents(id); len(active) != 1 || active[0] != "acme2-cxas" || len(events) != 1 {
-		t.Errorf("all nodes answer, and %s signs; told %s", active, events)
+		t.Errorf("after confirmation: active selectors = %s, events = %s; want acme2-cxas and one event", active, events)
 	}
 }
 
@@ -97,11 +97,11 @@ func TestEachAlgorithmActivatesWithItsOwnRecord(t *testing.T) {
 	alias := ObservedRecord{Status: StatusFound, ProvesOwnership: true}
 	f.observeKeyRecords(c.ID, alias)
 	if active, _ := f.activeSelectorsAndVerifiedEvents(c.ID); !slices.Equal(active, []string{"acme1-cxas"}) {
-		t.Errorf("%s sign, and only the RSA key's record is there", active)
+		t.Errorf("active selectors with only the RSA record = %s, want acme1-cxas", active)
 	}
 	f.observeKeyRecords(c.ID, alias, ObservedRecord{}, ObservedRecord{}, alias)
 	if active, events := f.activeSelectorsAndVerifiedEvents(c.ID); !slices.Equal(active, []string{"acme1-cxas", "acme-ed1-cxas"}) || len(events) != 1 {
-		t.Errorf("%s sign, and both records are there; told %s", active, events)
+		t.Errorf("with both records: active selectors = %s, events = %s; want both algorithms and one event", active, events)
 	}
 }
 
@@ -123,7 +123,7 @@ func TestEmergencyBeforeFirstActivation(t *testing.T) {
 	}
 	k, ok := f.domain(id).Ring().ActiveKey(keys.RSA2048)
 	if !ok || k.CreatedAt <= leakedAt || f.domain(id).Selector(k) != "acme2-cxas" {
-		t.Errorf("after the leak, %+v signs", k)
+		t.Errorf("active key = %+v, want one created after the leak, at acme2-cxas", k)
 	}
 	f.checkInvariants()
 }

@@ -36,13 +36,13 @@ func TestForeignDKIMRecordsCoexistWithOwnKeys(t *testing.T) {
 		before.Keys[0].Selector + "._domainkey.send.customer.test": zone.TypeTXT,
 	} {
 		if _, ok := f.servedRRset(testID(1), owner, want); !ok {
-			t.Errorf("%s %s is not answered", owner, want)
+			t.Errorf("%s %s is not served", owner, want)
 		}
 	}
 	// A removed record disappears, and is not mistaken for one of authd's keys.
 	f.mustApply(SetRecords{Domain: testID(1), Sets: []zone.RRset{{Owner: mustName("feb2009.esp._domainkey.send.customer.test"), Type: zone.TypeTXT}}})
 	if _, ok := f.servedRRset(testID(1), "feb2009.esp._domainkey.send.customer.test", zone.TypeTXT); ok {
-		t.Error("a removed record is answered")
+		t.Error("removed record is still served")
 	}
 	overwrite := setDomainRecord(before.Keys[0].Selector+"._domainkey.send.customer.test", zone.TypeCNAME, 300, "news.esp.test.")
 	f.mustReject(overwrite, apply.KindInvalid, "values", "a DKIM key of this domain's own is there")
@@ -64,7 +64,7 @@ func TestImportKeyRejectsOccupiedSelector(t *testing.T) {
 	ring = f.domain(testID(1)).Ring()
 	key, _ = ring.KeyBySelector("news")
 	if ready := ring.ReadyAt(key); ready < f.now+7200 {
-		t.Errorf("it is ready %d s after the record was removed", ready-f.now)
+		t.Errorf("key is ready %d s after the record's removal, want at least 7200", ready-f.now)
 	}
 }
 
@@ -73,9 +73,9 @@ func TestSelectorsWithDotsArePublished(t *testing.T) {
 	f.mustApply(newImportKey(f, testID(1), "mine", func(m *keys.Material) { m.Selector = "feb2009.myesp" }))
 	f.mustApply(setDomainRecord("myesp._domainkey.send.customer.test", zone.TypeCNAME, 300, "x.test.")) // the parent of the key's name
 	if s, ok := f.servedRRset(testID(1), "feb2009.myesp._domainkey.send.customer.test", zone.TypeTXT); !ok {
-		t.Errorf("its record is %v", s.Values())
+		t.Errorf("TXT at the dotted selector = %v, want the key", s.Values())
 	}
 	if k, ok := f.domain(testID(1)).Ring().KeyBySelector("feb2009.myesp"); !ok || k.Payload != "v=DKIM1; k=rsa; p=mine" {
-		t.Errorf("the ring has %+v", k)
+		t.Errorf("KeyBySelector = %+v, want the imported key", k)
 	}
 }

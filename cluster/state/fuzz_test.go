@@ -28,11 +28,11 @@ func FuzzDecodeBatch(f *testing.F) {
 		}
 		encoded, err := EncodeBatch(entries)
 		if err != nil {
-			t.Fatalf("what was decoded does not encode: %v", err)
+			t.Fatalf("EncodeBatch of decoded entries: %v", err)
 		}
 		decoded, err := DecodeBatch(encoded)
 		if err != nil {
-			t.Fatalf("what was encoded does not decode: %v", err)
+			t.Fatalf("DecodeBatch of re-encoded entries: %v", err)
 		}
 		if reencoded, err := EncodeBatch(decoded); err != nil || !bytes.Equal(reencoded, encoded) {
 			t.Fatalf("encoding is not stable: %v", err)
@@ -40,7 +40,7 @@ func FuzzDecodeBatch(f *testing.F) {
 		next, results, _ := fx.st.Apply(99, entries)
 		other, otherResults, _ := fx.st.Apply(99, decoded)
 		if !reflect.DeepEqual(results, otherResults) || !bytes.Equal(mustSnapshot(t, next), mustSnapshot(t, other)) {
-			t.Fatal("the same entries gave two machines")
+			t.Fatal("applying equal entries produced different results or states")
 		}
 		checkStateInvariants(t, next)
 	})
@@ -78,7 +78,7 @@ func checkSnapshotReaders(t *testing.T, data []byte) {
 	st, err := ReadSnapshot(bytes.NewReader(data))
 	loaded, loadErr := LoadSnapshot(bytes.NewReader(data), State{})
 	if err != nil && st != (State{}) || loadErr != nil && loaded != (State{}) {
-		t.Fatal("something of a damaged snapshot was returned")
+		t.Fatal("got a nonzero State together with an error")
 	}
 	if err == nil {
 		exerciseState(t, st)
@@ -94,10 +94,10 @@ func exerciseState(t *testing.T, st State) {
 	written := mustSnapshot(t, st)
 	reloaded, err := LoadSnapshot(bytes.NewReader(written), st)
 	if err != nil {
-		t.Fatalf("its own snapshot does not read: %v", err)
+		t.Fatalf("LoadSnapshot of the rewritten snapshot: %v", err)
 	}
 	if !bytes.Equal(mustSnapshot(t, reloaded), written) {
-		t.Fatal("its snapshot is not stable")
+		t.Fatal("snapshot changed after a round trip")
 	}
 	r := zone.NewResponder(buildIndex(st), "")
 	buffer := make([]byte, 0, 4096)

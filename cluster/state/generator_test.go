@@ -37,7 +37,7 @@ func (g *commandGenerator) oneIn(label string, n int) bool {
 func (g *commandGenerator) entry(st State) Entry {
 	g.now += rapid.SampledFrom([]int64{0, 1, 1, 60, 3600, day, 3 * day}).Draw(g.t, "later")
 	e := Entry{At: g.now, Actor: "admin-1", Command: g.command(st)}
-	if g.oneIn("tenant's own", 4) {
+	if g.oneIn("tenant token", 4) {
 		e.Actor = g.pick("actor", "a1", "a2", "a3")
 	}
 	if g.oneIn("late", 20) {
@@ -47,7 +47,7 @@ func (g *commandGenerator) entry(st State) Entry {
 		e.Reason = "drawn"
 	}
 	if g.oneIn("key", 8) {
-		e.Idempotency = NewIdempotency("admin-1", g.pick("which", "a", "b", "c", "d", "e"), []byte(g.pick("what", "x", "y")))
+		e.Idempotency = NewIdempotency("admin-1", g.pick("key", "a", "b", "c", "d", "e"), []byte(g.pick("request", "x", "y")))
 	}
 	if commands[e.Command.Code()].etag != nil && g.oneIn("condition", 4) {
 		tag := currentETag(st, e.Command)
@@ -68,7 +68,7 @@ func (g *commandGenerator) command(st State) Command {
 	case n < 49:
 		return g.dnsCheck(st)
 	case n < 54:
-		if g.oneIn("move", 3) {
+		if g.oneIn("transfer", 3) {
 			return TransferDomain{g.domainID(st), g.pick("tenant", "acme", "zeta", "third", "nobody")}
 		}
 		if g.oneIn("link", 4) {
@@ -78,12 +78,12 @@ func (g *commandGenerator) command(st State) Command {
 			return ChangeMode{g.domainID(st), rapid.SampledFrom([]zone.Mode{zone.ModeDelegated, zone.ModeCNAME, 9}).Draw(g.t, "mode")}
 		}
 		if g.oneIn("new link", 4) {
-			if g.oneIn("wanted", 3) {
+			if g.oneIn("requested", 3) {
 				return RequestSetupLink{g.domainID(st)}
 			}
-			return AddSetupLink{g.domainID(st), g.now + rapid.SampledFrom([]int64{-g.now, -1, day, 1000 * day}).Draw(g.t, "ends")}
+			return AddSetupLink{g.domainID(st), g.now + rapid.SampledFrom([]int64{-g.now, -1, day, 1000 * day}).Draw(g.t, "expiry")}
 		}
-		return DeleteDomain{ID: g.domainID(st), Immediate: g.oneIn("now", 2)}
+		return DeleteDomain{ID: g.domainID(st), Immediate: g.oneIn("immediate", 2)}
 	case n < 58:
 		return g.restoreDomain(st)
 	case n < 60:
@@ -103,13 +103,13 @@ func (g *commandGenerator) command(st State) Command {
 	case n < 79:
 		return g.arbitraryStep(st)
 	case n < 85:
-		if g.oneIn("wrap", 8) {
+		if g.oneIn("kek", 8) {
 			return g.kekCommand(st)
 		}
-		if g.oneIn("reads", 8) {
+		if g.oneIn("key access", 8) {
 			return nodes.RecordKeyAccessHead{Node: g.pick("node", "node-1", "node-2"), Seq: uint64(rapid.IntRange(0, 9).Draw(g.t, "seq")), Head: audit.Hash{1}, Repeats: 3}
 		}
-		if g.oneIn("bring", 4) {
+		if g.oneIn("import", 4) {
 			return g.importKey(st)
 		}
 		switch rapid.IntRange(0, 5).Draw(g.t, "urgent") {
@@ -169,10 +169,10 @@ func (g *commandGenerator) globalCommand() Command {
 		if g.oneIn("limit", 2) {
 			c := accounts.PatchTenant{ID: tenant}
 			if g.oneIn("domains", 2) {
-				c.MaxDomains = new(uint32(rapid.IntRange(0, 3).Draw(g.t, "most domains")))
+				c.MaxDomains = new(uint32(rapid.IntRange(0, 3).Draw(g.t, "max domains")))
 			} else {
-				c.MaxBytes = new(rapid.SampledFrom([]uint32{0, 1, 5000}).Draw(g.t, "most bytes"))
-				c.MaxChanges = new(rapid.SampledFrom([]uint32{0, 7200}).Draw(g.t, "most changes"))
+				c.MaxBytes = new(rapid.SampledFrom([]uint32{0, 1, 5000}).Draw(g.t, "max bytes"))
+				c.MaxChanges = new(rapid.SampledFrom([]uint32{0, 7200}).Draw(g.t, "max changes"))
 			}
 			return c
 		}
@@ -192,13 +192,13 @@ func (g *commandGenerator) globalCommand() Command {
 		if g.oneIn("appearance", 3) {
 			return accounts.SetAppearance{Appearance: accounts.Appearance{Name: g.pick("name", "Acme", "", "A\n"), Logo: strings.Repeat("x", rapid.SampledFrom([]int{0, 9, 50_000 + 1}).Draw(g.t, "logo"))}, Tenant: g.pick("appearance of", "", "acme", "nobody")}
 		}
-		if g.oneIn("platform's", 2) {
+		if g.oneIn("secret", 2) {
 			sealed := bytes.Repeat([]byte{byte(rapid.IntRange(0, 3).Draw(g.t, "sealed"))}, keys.SealedOverhead+rapid.IntRange(-1, 32).Draw(g.t, "size"))
 			return nodes.PutSecret{Secret: nodes.Secret{Name: g.pick("name", nodes.RootSecretName, "x", ""), Sealed: sealed}, Replace: g.oneIn("replace", 2)}
 		}
 		return nodes.SetCookieSecret{Secret: zone.CookieSecret{byte(rapid.IntRange(0, 3).Draw(g.t, "secret"))}}
 	case 14:
-		if g.oneIn("level", 2) {
+		if g.oneIn("storage version", 2) {
 			return SetStorageVersion{StorageVersion: StorageVersion{Number: MaxStorageVersion}, Pin: new(g.oneIn("pin", 2))}
 		}
 	case 12:
@@ -307,10 +307,10 @@ func (g *commandGenerator) rrset(owner string) zone.RRset {
 
 // domainID usually draws the ID of an existing domain, and sometimes an arbitrary ID.
 func (g *commandGenerator) domainID(st State) ID {
-	if st.DomainCount() == 0 || g.oneIn("stranger", 15) {
-		return testID(rapid.Uint64Range(0, g.seq+1).Draw(g.t, "token"))
+	if st.DomainCount() == 0 || g.oneIn("arbitrary ID", 15) {
+		return testID(rapid.Uint64Range(0, g.seq+1).Draw(g.t, "id"))
 	}
-	skip := rapid.IntRange(0, st.DomainCount()-1).Draw(g.t, "claim")
+	skip := rapid.IntRange(0, st.DomainCount()-1).Draw(g.t, "domain")
 	var id ID
 	for d := range st.Domains(ID{}) {
 		if id = d.ID; skip == 0 {
@@ -324,7 +324,7 @@ func (g *commandGenerator) domainID(st State) ID {
 func (g *commandGenerator) addDomain(st State) Command {
 	g.seq++
 	id := testID(g.seq)
-	if g.oneIn("old token", 12) {
+	if g.oneIn("reuse ID", 12) {
 		id = g.domainID(st)
 	}
 	domain := g.pick("domain", "customer.test", "send.customer.test", "x.send.customer.test", "y.x.send.customer.test",
@@ -374,14 +374,14 @@ func (g *commandGenerator) addDomain(st State) Command {
 
 // dnsCheck draws the result of a check of a customer's DNS.
 func (g *commandGenerator) dnsCheck(st State) Command {
-	c := RecordDNSCheck{ID: g.domainID(st), PointsToOtherTenant: g.oneIn("elsewhere", 8), UnreachableSince: int64(ifElse(g.oneIn("silent", 8), startTime, 0))}
+	c := RecordDNSCheck{ID: g.domainID(st), PointsToOtherTenant: g.oneIn("elsewhere", 8), UnreachableSince: int64(ifElse(g.oneIn("unreachable", 8), startTime, 0))}
 	d, ok := st.Domain(c.ID)
 	if !ok {
 		return c
 	}
-	c.ScopeLabels = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "reach"))
+	c.ScopeLabels = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "scope labels"))
 	c.ZoneLabels = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "zone"))
-	c.Misconfiguration = Misconfiguration(rapid.IntRange(0, 2).Draw(g.t, "mistake"))
+	c.Misconfiguration = Misconfiguration(rapid.IntRange(0, 2).Draw(g.t, "misconfiguration"))
 	c.Records = make([]ObservedRecord, d.ObservedCount())
 	if g.oneIn("outdated", 15) {
 		c.Records = c.Records[1:]
@@ -574,7 +574,7 @@ func (g *commandGenerator) kekCommand(st State) Command {
 	if a := st.Nodes().CA().SealedKey; len(a) > 2 && g.oneIn("authority", 4) {
 		return Reseal{[]ResealedKey{{OldPrefix: a[:2], Sealed: withKEKVersion(version, a)}}}
 	}
-	resealed := ResealedKey{Domain: g.domainID(st), Key: uint32(rapid.IntRange(1, 3).Draw(g.t, "half"))}
+	resealed := ResealedKey{Domain: g.domainID(st), Key: uint32(rapid.IntRange(1, 3).Draw(g.t, "key"))}
 	if d, ok := st.Domain(resealed.Domain); ok {
 		if k, ok := d.Ring().KeyByID(resealed.Key); ok && len(k.Sealed) > 2 {
 			resealed.OldPrefix, resealed.Sealed = k.Sealed[:2], withKEKVersion(version, k.Sealed)
@@ -675,7 +675,7 @@ func (g *commandGenerator) arbitraryStep(st State) Command {
 func (g *commandGenerator) stepKey(st State, id ID, s keys.Step) StepKey {
 	c := StepKey{Domain: id, Step: s}
 	if s.Kind == keys.StepRevoke && !g.oneIn("no key usage", 8) {
-		c.Step.Usage = &keys.Usage{Complete: true, SignersSwitched: g.oneIn("switched", 2), LastQueryAt: g.now - rapid.Int64Range(0, 4*day).Draw(g.t, "asked")}
+		c.Step.Usage = &keys.Usage{Complete: true, SignersSwitched: g.oneIn("switched", 2), LastQueryAt: g.now - rapid.Int64Range(0, 4*day).Draw(g.t, "last query age")}
 	}
 	if s.Kind == keys.StepPublish {
 		if d, ok := st.Domain(id); ok {

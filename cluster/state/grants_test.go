@@ -186,7 +186,7 @@ func TestStolenTokenRotation(t *testing.T) {
 		f.reload()
 		token, ok := f.st.Accounts().RevokedToken(id)
 		if !ok {
-			t.Fatalf("RevokedToken(%q) finds nothing", id)
+			t.Fatalf("RevokedToken(%q) found nothing", id)
 		}
 		spec, _ := f.st.CompromisedTokenRotation(token)
 		f.mustApply(newStartRotation(spec))
@@ -200,7 +200,7 @@ func TestStolenTokenRotation(t *testing.T) {
 			}
 		}
 		if r := f.bulkRotation(); r.State != RotationDone || r.GrantsFailed != 0 {
-			t.Errorf("scope %s: rotation is %s with %d grants left, want done with none", token.Scope, r.State, r.GrantsFailed)
+			t.Errorf("scope %s: rotation is %s with GrantsFailed = %d, want done with 0", token.Scope, r.State, r.GrantsFailed)
 		}
 	}
 }

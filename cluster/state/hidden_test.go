@@ -37,11 +37,11 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	check := func(when, ns, ns1, ns2 string, wantAddrs ...string) {
 		t.Helper()
 		if got := platformRRsetText(t, f.st, "p-dns.test", "p-dns.test", zone.TypeNS); got != ns {
-			t.Errorf("%s: NS records %s, want %s", when, got, ns)
+			t.Errorf("%s: NS records = %s, want %s", when, got, ns)
 		}
 		for host, want := range map[string]string{"ns1.p-dns.test": ns1, "ns2.p-dns.test": ns2} {
 			if got := platformRRsetText(t, f.st, "p-dns.test", host, zone.TypeA); got != want {
-				t.Errorf("%s: %s has %s, want %s", when, host, got, want)
+				t.Errorf("%s: addresses of %s = %s, want %s", when, host, got, want)
 			}
 		}
 		var all []string
@@ -50,7 +50,7 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 		}
 		slices.Sort(all)
 		if all = slices.Compact(all); !slices.Equal(all, wantAddrs) {
-			t.Errorf("%s: the names that the customer copied have %q, want %q", when, all, wantAddrs)
+			t.Errorf("%s: addresses of the domain's name servers = %q, want %q", when, all, wantAddrs)
 		}
 		checkTransferMatchesAnswers(t, f.st, f.st.BuildIndex())
 	}
@@ -66,14 +66,14 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	f.mustApply(SetSettings{Settings: hide})
 	check("hidden", secondaryNS, "203.0.113.1", "203.0.113.2", addr1, addr2)
 	if _, _, ok := f.st.ZoneChanges(before, mustName("p-dns.test")); ok {
-		t.Error("secondaries get a difference without the customers' name servers")
+		t.Error("ZoneChanges returned a diff, want a full transfer because the domains' name servers changed")
 	}
 	f.mustApply(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.1")}})
 	check("a node moved", secondaryNS, "203.0.113.1", "203.0.113.2", addr1, addr2)
 	f.mustApply(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}})
 
 	f.mustApply(platform.RemoveSecondary{Name: "face1"})
-	check("one face leaves", "face2.p-dns.test.", "203.0.113.2", "203.0.113.2", addr2)
+	check("one secondary dropped", "face2.p-dns.test.", "203.0.113.2", "203.0.113.2", addr2)
 	f.mustReject(platform.RemoveSecondary{Name: "face2"}, apply.KindConflict, "name", "show the nodes again")
 	f.mustReject(platform.RecordSecondaryStatus{Name: "face2", MarkedDown: new(true)}, apply.KindConflict, "name", "show the nodes again")
 	addListedSecondary("face1", "203.0.113.1")
@@ -95,14 +95,14 @@ func TestHiddenNodesWithCNAMEOnlySecondary(t *testing.T) {
 	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_nodes", "there are 0")
 	for _, s := range f.domain(testID(2)).Servers {
 		if got := queryValues(t, zone.NewResponder(f.st.BuildIndex(), ""), s.Name, zone.TypeA); len(got) != 1 || strings.Contains(got[0], "203.0.113.1") {
-			t.Errorf("the name that the customer copied leads to %q, and the company does not have the customer's zone", got)
+			t.Errorf("addresses of the domain's name server = %q, want only the node's, because the provider does not serve the zone", got)
 		}
 	}
 	f.author.Reason = "gone"
 	f.mustApply(DeleteDomain{ID: testID(2), Immediate: true})
 	f.mustApply(SetSettings{Settings: hide})
 	if got := platformRRsetText(t, f.st, "p-dns.test", "p-dns.test", zone.TypeNS); !f.st.PlatformConfig().NodesHidden() || got != "company.p-dns.test." {
-		t.Errorf("hidden: %t, NS records %s", f.st.PlatformConfig().NodesHidden(), got)
+		t.Errorf("NodesHidden() = %t, NS records = %s; want true, company.p-dns.test.", f.st.PlatformConfig().NodesHidden(), got)
 	}
 	f.mustReject(newAddDomain(testID(3), "send.c.test", zone.ModeDelegated, "acme"), apply.KindConflict, "mode", "use CNAMEs")
 	f.mustApply(newAddDomain(testID(4), "c.test", zone.ModeCNAME, "acme"))

@@ -54,15 +54,15 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 			}
 			replayed := replayLog(t, strings.TrimSuffix(path, ".snapshot")+".log")
 			if !bytes.Equal(mustSnapshot(t, loaded), mustSnapshot(t, replayed)) {
-				t.Error("the log now gives another machine than the release that wrote it had: nodes of two releases would diverge")
+				t.Error("replaying the log no longer produces the recorded snapshot, so nodes of different releases would diverge")
 			}
 			checkStateInvariants(t, loaded)
 			if d, _ := loaded.SigningDomainFor(mustName("brought.test"), AnySender()); d == nil || d.ID != testID(5) {
-				t.Errorf("%s signs for brought.test", idOrNone(d))
+				t.Errorf("SigningDomainFor(brought.test) = %s, want testID(5)", idOrNone(d))
 			}
 			d, ok := loaded.Domain(testID(1))
 			if !ok || len(loaded.ServedRRsets(d)) == 0 || !loaded.IsTombstoned(testID(4)) {
-				t.Error("domains are missing")
+				t.Error("snapshot is missing domain 1, its records, or the tombstone of domain 4")
 			}
 		})
 	}
@@ -211,7 +211,7 @@ func TestHistoryHasEveryCommand(t *testing.T) {
 		}
 	}
 	if len(missing) > 0 {
-		t.Errorf("no entry of %v: add them to rarer, and write the files anew (go test ./cluster/state -run OldSnapshots -update) before the release", missing)
+		t.Errorf("history log has no entry for %v; add them to rareCommands and regenerate the files before the release (go test ./cluster/state -run OldSnapshots -update)", missing)
 	}
 }
 

@@ -29,11 +29,11 @@ func ParseID(text string) (ID, error) {
 	// DecodeString skips newlines, so both lengths must be checked.
 	raw, err := idEncoding.DecodeString(text)
 	if err != nil || len(text) != IDLength || len(raw) != len(id) {
-		return id, fmt.Errorf("reading ID %s: want %d characters of a-z and 2-7", apply.Quote(text), IDLength)
+		return id, fmt.Errorf("parse ID %s: want %d characters of a-z and 2-7", apply.Quote(text), IDLength)
 	}
 	copy(id[:], raw)
 	if id.String() != text {
-		return ID{}, fmt.Errorf("reading ID %s: the last character carries unused bits", apply.Quote(text))
+		return ID{}, fmt.Errorf("parse ID %s: the last character has nonzero unused bits", apply.Quote(text))
 	}
 	return id, nil
 }
@@ -44,7 +44,7 @@ func (id ID) MarshalBinary() ([]byte, error) { return id[:], nil }
 // UnmarshalBinary implements [encoding.BinaryUnmarshaler]. It requires exactly 16 bytes.
 func (id *ID) UnmarshalBinary(b []byte) error {
 	if len(b) != len(id) {
-		return fmt.Errorf("reading ID: %d bytes, want %d", len(b), len(id))
+		return fmt.Errorf("unmarshal ID: got %d bytes, want %d", len(b), len(id))
 	}
 	copy(id[:], b)
 	return nil

@@ -13,11 +13,11 @@ func TestIDStringRoundTrip(t *testing.T) {
 		copy(id[:], rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "token"))
 		text := id.String()
 		if len(text) != IDLength || strings.Trim(text, "abcdefghijklmnopqrstuvwxyz234567") != "" {
-			t.Fatalf("token text %q", text)
+			t.Fatalf("String() = %q, want %d lower-case base32 characters", text, IDLength)
 		}
 		parsed, err := ParseID(text)
 		if err != nil || parsed != id {
-			t.Fatalf("%q reads as %v, %v", text, parsed, err)
+			t.Fatalf("ParseID(%q) = %v, %v; want %v", text, parsed, err, id)
 		}
 	})
 }
@@ -30,7 +30,7 @@ func TestParseIDRejectsInvalidText(t *testing.T) {
 		"ä" + valid[2:],
 	} {
 		if id, err := ParseID(text); err == nil {
-			t.Errorf("%q reads as %v", text, id)
+			t.Errorf("ParseID(%q) = %v, want an error", text, id)
 		}
 	}
 }

@@ -20,14 +20,14 @@ func TestIdempotentRequestAppliesOnce(t *testing.T) {
 	f.advanceClock(idempotencyTTL - 1)
 	retry := f.mustApply(second)
 	if retry.ID != testID(1) || retry.OriginalIndex != firstIndex || !retry.Changed || original.OriginalIndex != 0 {
-		t.Errorf("first %+v, then %+v", original, retry)
+		t.Errorf("first result = %+v, retry = %+v; want the retry to return the first result and its index", original, retry)
 	}
 	if _, ok := f.st.Domain(testID(2)); ok {
-		t.Error("it happened twice")
+		t.Error("retry added a second domain")
 	}
 	// The result can also be looked up without proposing a command.
 	if prev, ok := f.st.PreviousResult(f.author.Idempotency); !ok || prev.ID != testID(1) {
-		t.Errorf("known as %+v, %t", prev, ok)
+		t.Errorf("PreviousResult = %+v, %t; want the first result", prev, ok)
 	}
 	f.author.Idempotency = NewIdempotency("a1", "key", []byte("POST"), []byte("another body"))
 	f.mustReject(second, apply.KindInvalid, IdempotencyField, "new key")
@@ -48,19 +48,19 @@ func TestIdempotencyKeyExpires(t *testing.T) {
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	f.advanceClock(idempotencyTTL)
 	if _, ok := f.st.PreviousResult(f.author.Idempotency); ok && f.st.Time() >= f.now {
-		t.Error("it is known still")
+		t.Error("PreviousResult found an expired result")
 	}
 	if r := f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)}); r.OriginalIndex != 0 || !r.Changed {
-		t.Errorf("%+v", r)
+		t.Errorf("result with an expired key = %+v, want a newly applied change", r)
 	}
 	if n := f.st.tables().results.order.Len(); n != 1 || f.st.tables().results.byKey.Len() != 1 {
-		t.Errorf("%d results are kept", n)
+		t.Errorf("%d results are cached, want 1", n)
 	}
 }
 
 func TestCachedResultsAreBoundedAndExpire(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it has 200,000 results: make test-all runs it")
+		t.Skip("caches 200,000 results; run make test-all")
 	}
 	st, index := newFixture(t).st, uint64(100)
 	applyMany := func(at int64, n, from int) {
@@ -77,14 +77,14 @@ func TestCachedResultsAreBoundedAndExpire(t *testing.T) {
 	}
 	applyMany(startTime, maxCachedResults+10, 0)
 	if n := st.tables().results.order.Len(); n != maxCachedResults || st.tables().results.byKey.Len() != n {
-		t.Errorf("%d results are kept", n)
+		t.Errorf("%d results are cached, want %d", n, maxCachedResults)
 	}
 	applyMany(startTime+idempotencyTTL, maxCachedResults/(maxExpiredPerTrim-1)+1, maxCachedResults+10)
 	if n := st.tables().results.order.Len(); n > maxCachedResults/(maxExpiredPerTrim-1)+maxExpiredPerTrim {
-		t.Errorf("%d results are kept an hour later", n)
+		t.Errorf("%d results are cached an hour later, want the old ones expired", n)
 	}
 	reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, st)))
 	if err != nil || !bytes.Equal(mustSnapshot(t, reloaded), mustSnapshot(t, st)) {
-		t.Errorf("the snapshot does not come back: %v", err)
+		t.Errorf("snapshot does not survive a round trip (error: %v)", err)
 	}
 }

@@ -104,7 +104,7 @@ func (x *publicKeyIndex) remove(h keyHash, id ID) {
 	shard := x.shards.Get(h.shard())
 	offset, found := h.search(shard)
 	if !found || shard[offset+keySuffixSize:][:idPrefixSize] != id.prefix() {
-		panic("the index of public keys does not know one of domain " + id.String() + ": this is a defect: stop this node and report it")
+		panic("public key index has no entry for a key of domain " + id.String() + ": this is a bug: stop this node and report it")
 	}
 	entry, next := "", x.firstSharer(h)
 	if next != "" {

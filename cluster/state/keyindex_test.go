@@ -39,7 +39,7 @@ func TestKeyIndexMatchesMapModel(t *testing.T) {
 			model[pair] = true
 		}
 		if before.dump() != beforeDump {
-			t.Fatal("a change showed in the index before it")
+			t.Fatal("modifying a fork changed the original index")
 		}
 	}
 	var want []string
@@ -48,7 +48,7 @@ func TestKeyIndexMatchesMapModel(t *testing.T) {
 	}
 	slices.Sort(want)
 	if got := tables.publicKeys.dump(); got != joinLines(want) {
-		t.Errorf("the index holds\n%s\nwant\n%s", got, joinLines(want))
+		t.Errorf("index contents:\n%s\nwant:\n%s", got, joinLines(want))
 	}
 }
 
@@ -82,9 +82,9 @@ func TestKeyIndexMemoryPerKey(t *testing.T) {
 		x.add(h, id)
 	}
 	perKey := float64(liveHeapBytes()-before) / entries
-	t.Logf("%.1f bytes a key", perKey)
+	t.Logf("%.1f bytes per key", perKey)
 	if perKey > 24 {
-		t.Errorf("%.1f bytes a key", perKey)
+		t.Errorf("index uses %.1f bytes per key, want at most 24", perKey)
 	}
 	runtime.KeepAlive(&x)
 }
@@ -102,7 +102,7 @@ func newImportKey(f *fixture, id ID, payload string, edit func(*keys.Material)) 
 	f.t.Helper()
 	d, ok := f.st.Domain(id)
 	if !ok {
-		f.t.Fatalf("no domain %s", id)
+		f.t.Fatalf("domain %s not found", id)
 	}
 	m := fakeMaterial(0, "", payload)
 	m.Imported = true
@@ -135,14 +135,14 @@ func TestImportedKeyBecomesStandby(t *testing.T) {
 		ring := f.domain(testID(1)).Ring()
 		standby, ok := ring.StandbyKey(keys.RSA2048)
 		if !ok || !standby.Imported || standby.Payload != "v=DKIM1; k=rsa; p=MINE" || ring.ReadyAt(standby) != 0 {
-			t.Errorf("the standby is %+v", standby)
+			t.Errorf("standby key = %+v, want the imported key, not yet ready", standby)
 		}
 		if mode == zone.ModeDelegated {
 			if old, _ := ring.KeyBySelector("2601-bbbbbb"); old.Stage != keys.Revoked || len(old.Sealed) > 0 {
-				t.Errorf("the standby before it is %+v", old)
+				t.Errorf("previous standby key = %+v, want revoked with no private key", old)
 			}
 		} else if standby.Selector != "k2" || len(ring.Keys) != 2 {
-			t.Errorf("it is at %s of %d keys", standby.Selector, len(ring.Keys))
+			t.Errorf("imported key is at %s in a ring of %d keys, want k2 and 2", standby.Selector, len(ring.Keys))
 		}
 		// The key must not sign until the name's previous answer has expired from all caches.
 		activate := RotateKeys{Domain: testID(1), To: RotateToNext}
@@ -168,10 +168,10 @@ func TestPublicOnlyKeyInSlotSuspendsRotation(t *testing.T) {
 	d := f.domain(testID(1))
 	k, ok := d.Ring().KeyBySelector("k3")
 	if !ok || !k.PublicOnly || k.Stage != keys.Standby {
-		t.Fatalf("k3 is %+v", k)
+		t.Fatalf("key at k3 = %+v, want a public-only standby key", k)
 	}
 	if tasks := f.st.Due(10, f.now+1000*day); len(tasks) != 1 || tasks[0].Step.Kind != keys.StepConfirm || tasks[0].Step.KeyID != k.ID {
-		t.Errorf("planned: %+v; want its own confirmation alone", tasks)
+		t.Errorf("due tasks = %+v, want only the confirmation of the imported key", tasks)
 	}
 	second := newImportKey(f, testID(1), "MORE", nil)
 	second.Material.PublicOnly, second.Material.Sealed, second.Material.ID, second.Material.Selector = true, nil, 0, ""
@@ -180,7 +180,7 @@ func TestPublicOnlyKeyInSlotSuspendsRotation(t *testing.T) {
 	f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext})
 	f.mustApply(RevokeKey{Domain: testID(1), Selector: "k3"})
 	if len(f.st.Due(10, f.now+1000*day)) < 2 {
-		t.Error("the schedule does not go on after it is revoked")
+		t.Error("rotation schedule did not resume after the public-only key was revoked")
 	}
 	f.checkInvariants()
 }
@@ -192,7 +192,7 @@ func TestPublicOnlyKeyAllowsDelegatedRotation(t *testing.T) {
 	f.mustApply(newImportKey(f, testID(1), "THEIRS", func(m *keys.Material) { m.PublicOnly, m.Selector = true, "elsewhere" }))
 	planned := f.domain(testID(1)).Ring().PlannedSteps(keys.DefaultPolicy())
 	if !slices.ContainsFunc(planned, func(p keys.PlannedStep) bool { return p.Kind == keys.StepActivate && p.KeyID == 2 }) {
-		t.Errorf("planned: %+v", planned)
+		t.Errorf("planned steps = %+v, want the activation of key 2", planned)
 	}
 }
 
@@ -228,7 +228,7 @@ func TestPublicOnlyCopiesDoNotBlockKeyOwner(t *testing.T) {
 	}
 	d := f.domain(testID(1))
 	if k, ok := d.Ring().StandbyKey(keys.RSA2048); !ok || !k.Imported || k.PublicOnly {
-		t.Errorf("the owner has the key %+v", k)
+		t.Errorf("owner's standby key = %+v, want the imported private key", k)
 	}
 	attacker := testID(5)
 	f.mustApply(newAddDomain(attacker, "send.thief.test", zone.ModeDelegated, "zeta"))
@@ -249,7 +249,7 @@ func TestManyDomainsOfOneTenantShareKey(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1000), "send.other.test", zone.ModeDelegated, "zeta"))
 	f.mustReject(newImportKey(f, testID(1000), "SHARED", nil), apply.KindConflict, "keys")
 	if got := len(f.st.tables().keyHolders(hashPublicKey("v=DKIM1; k=rsa; p=SHARED"))); got != maxKeyHolders {
-		t.Errorf("%d domains are checked, want %d", got, maxKeyHolders)
+		t.Errorf("keyHolders returned %d domains, want %d", got, maxKeyHolders)
 	}
 	for n := range uint64(domains) {
 		f.author.Reason = "gone"
@@ -282,7 +282,7 @@ func TestSharedKeyLeavesIndexWithLastDomain(t *testing.T) {
 		f.mustApply(DeleteDomain{ID: testID(n + 1), Immediate: true})
 	}
 	if len(slices.Collect(f.st.DomainsWithKey(payload))) > 0 {
-		t.Error("a key that nobody has is remembered")
+		t.Error("DomainsWithKey still finds the key after its last domain was removed")
 	}
 	f.checkInvariants()
 }

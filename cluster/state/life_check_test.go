@@ -134,7 +134,7 @@ func (sim *simulation) checkSignature(reader *simNode, d *Domain) {
 			continue
 		}
 		if reason := sim.verificationFailure(n, name, active); reason != "" {
-			sim.t.Fatalf("%s signs with %s by node %d, and %s", d.Name, name, reader.id, reason)
+			sim.t.Fatalf("%s signs with %s according to node %d, but %s", d.Name, name, reader.id, reason)
 		}
 	}
 	sim.checkSecondaries(reader, d, name, active)
@@ -145,7 +145,7 @@ func (sim *simulation) checkSignature(reader *simNode, d *Domain) {
 func (sim *simulation) verificationFailure(n *simNode, name zone.Name, k keys.Key) string {
 	r := n.cache[name]
 	if r == nil {
-		return fmt.Sprintf("nobody at server %d ever asked for it", n.id)
+		return fmt.Sprintf("the cache behind server %d has no entry for the name", n.id)
 	}
 	sim.counts.cacheChecks++
 	if n.up && !strings.Contains(r.value, k.Payload) {
@@ -153,7 +153,7 @@ func (sim *simulation) verificationFailure(n *simNode, name zone.Name, k keys.Ke
 	}
 	for _, a := range r.stale {
 		if a.expiresAt > sim.now && !strings.Contains(a.value, k.Payload) {
-			return fmt.Sprintf("a cache at server %d may say %.40q for %d s more", n.id, a.value, a.expiresAt-sim.now)
+			return fmt.Sprintf("the cache behind server %d may return %.40q for another %d s", n.id, a.value, a.expiresAt-sim.now)
 		}
 	}
 	return ""
@@ -168,7 +168,7 @@ func (sim *simulation) checkRing(d *Domain) {
 	for _, k := range ring.Keys {
 		if ring.Mode == keys.FixedSlots {
 			if k.Slot < 1 || k.Slot > 3 || taken[k.Slot] {
-				sim.t.Fatalf("%s: slot %d is taken twice or none", d.Name, k.Slot)
+				sim.t.Fatalf("%s: slot %d is out of range or used twice", d.Name, k.Slot)
 			}
 			taken[k.Slot] = true
 			sim.counts.slotChecks++
@@ -179,7 +179,7 @@ func (sim *simulation) checkRing(d *Domain) {
 		minDelay := int64((policy.SignerCacheTTL + policy.MinRetireInterval).Seconds()) - keys.ClockMargin
 		for _, n := range sim.nodes {
 			if deliveredAt, ok := n.lastDeliveryAt[domainKeyID{d.ID, k.ID}]; ok && k.RevokedAt-deliveredAt < minDelay {
-				sim.t.Fatalf("%s: key %s was revoked %d s after node %d last gave it to a signer, want %d", d.Name, k.Selector, k.RevokedAt-deliveredAt, n.id, minDelay)
+				sim.t.Fatalf("%s: key %s was revoked %d s after node %d last delivered it to a signer, want at least %d", d.Name, k.Selector, k.RevokedAt-deliveredAt, n.id, minDelay)
 			}
 		}
 	}

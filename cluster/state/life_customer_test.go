@@ -18,11 +18,11 @@ import (
 // These are the values of a customer's record. The remaining value, "pasted", stands for a key in a
 // TXT record.
 const (
-	valueCorrect = "an alias or a delegation that leads here"
+	valueCorrect = "a correct CNAME or delegation"
 	valueAbsent  = "nothing"
 	valueWrong   = "something else"
 	// valuePartial means that only some of the customer's name servers have the record.
-	valuePartial = "an alias at some servers"
+	valuePartial = "a correct record at some servers"
 )
 
 // A recordValue is the content of one record in a customer's DNS.
@@ -130,7 +130,7 @@ func (sim *simulation) runDNSChecks() {
 		if d.IsChangedByCheck(c, at) {
 			sim.counts.changedDNSChecks++
 			if r := sim.commit(at, "leader", c); r.Rejection != nil {
-				sim.t.Fatalf("a DNS check at %s was refused: %s", d.Name, r.Rejection.Message)
+				sim.t.Fatalf("DNS check of %s was rejected: %s", d.Name, r.Rejection.Message)
 			}
 		}
 		for i, value := range observed {
@@ -213,7 +213,7 @@ func (sim *simulation) checkCustomerRecord(reader *simNode, d *Domain, k keys.Ke
 		case s.value == valueCorrect, s.value == valuePartial && s.expiresAt == 0:
 			reachesAuthd = true // an active key stays active if only some servers have its record
 		case s.pastedKey == "" || s.pastedKey != k.Payload:
-			sim.t.Fatalf("%s signs with key %d at %s by node %d, and caches may have %s %.40q of the customer's there, until %d s from now", d.Name, k.ID, k.Selector, reader.id, s.value, s.pastedKey, s.expiresAt-sim.now)
+			sim.t.Fatalf("%s signs with key %d at %s according to node %d, but caches may have %s %.40q for the customer's record for another %d s", d.Name, k.ID, k.Selector, reader.id, s.value, s.pastedKey, s.expiresAt-sim.now)
 		}
 	}
 	return reachesAuthd
@@ -235,7 +235,7 @@ func (sim *simulation) checkKeySwitches(before, after State, c Command) {
 		case !hadKey && !ok:
 			continue
 		case hadKey && !ok:
-			sim.t.Fatalf("%s: %T left it without a key", newDomain.Name, c)
+			sim.t.Fatalf("%s: %T left the domain without an active key", newDomain.Name, c)
 		case !hadKey:
 			sim.firstActivationIndex[id] = after.Index()
 			sim.checkFirstActivation(newDomain, k, c)
@@ -246,7 +246,7 @@ func (sim *simulation) checkKeySwitches(before, after State, c Command) {
 			sim.counts.inPlaceSwitches++
 			sim.forcedRevocations[domainKeyID{id, old.ID}] = true
 			if !oldDomain.Ring().PendingSwitch[keys.RSA2048].IsEmergency() {
-				sim.t.Fatalf("%s: %T replaced the key behind %s without an emergency", newDomain.Name, c, k.Selector)
+				sim.t.Fatalf("%s: %T replaced the key at %s outside an emergency", newDomain.Name, c, k.Selector)
 			}
 			continue
 		case newDomain.Mode == zone.ModeDelegated && oldDomain.Ring().PendingSwitch[keys.RSA2048].IsEmergency():
@@ -258,7 +258,7 @@ func (sim *simulation) checkKeySwitches(before, after State, c Command) {
 		for _, s := range sim.cachedValues(id, newDomain.recordIndex(k), after.Index()) {
 			// A partial delegation affects all keys of the zone equally.
 			if s.value != valueCorrect && s.pastedKey != k.Payload && !(newDomain.Mode == zone.ModeDelegated && s.value == valuePartial) {
-				sim.t.Fatalf("%s: %T moved signing from %s to %s, where the customer's DNS has %s", newDomain.Name, c, old.Selector, k.Selector, s.value)
+				sim.t.Fatalf("%s: %T switched from %s to %s, where the customer's DNS has %s", newDomain.Name, c, old.Selector, k.Selector, s.value)
 			}
 		}
 	}
@@ -278,11 +278,11 @@ func (sim *simulation) checkFirstActivation(d *Domain, k keys.Key, c Command) {
 	}
 	for _, s := range history[:len(history)-1] {
 		if sim.nsecTTLs[d.ID] != 0 && s.value == valueAbsent && s.expiresAt > sim.now {
-			sim.t.Fatalf("%s: %T lets key %d sign first, and caches may deny its name for %d s more, without having asked for it", d.Name, c, k.ID, s.expiresAt-sim.now)
+			sim.t.Fatalf("%s: %T activated first key %d, but cached NSEC records may deny its name for another %d s", d.Name, c, k.ID, s.expiresAt-sim.now)
 		}
 	}
 	if !found || d.Ring().NeedsConfirmation(k) {
-		sim.t.Fatalf("%s: %T lets key %d at %s sign first, where the customer's DNS has %s; confirmed at %d", d.Name, c, k.ID, k.Selector, last.value, k.ConfirmedAt)
+		sim.t.Fatalf("%s: %T activated first key %d at %s, where the customer's DNS has %s (ConfirmedAt = %d); want a confirmed key whose record was found", d.Name, c, k.ID, k.Selector, last.value, k.ConfirmedAt)
 	}
 	for _, n := range sim.allServers() {
 		for _, name := range sim.keyNames[d.ID] {
@@ -316,6 +316,6 @@ func (sim *simulation) checkSwitchPlanned(d *Domain) {
 		return p.Kind == keys.StepActivate && p.Due <= sim.now+day+2*keys.ClockMargin
 	})
 	if !planned {
-		sim.t.Fatalf("%s signs with %s, which receivers cannot find, and stays there although they find %s", d.Name, active.Selector, standby.Selector)
+		sim.t.Fatalf("%s signs with %s, which receivers cannot find, and plans no switch to %s, which they can", d.Name, active.Selector, standby.Selector)
 	}
 }

@@ -108,7 +108,7 @@ func (sim *simulation) allServers() (all []*simNode) {
 func (sim *simulation) changeSecondary() {
 	s := sim.secondaries[rapid.IntRange(0, len(sim.secondaries)-1).Draw(sim.t, "secondary")]
 	config, exists := sim.latestState().PlatformConfig().Secondary(s.name)
-	switch action := rapid.IntRange(0, 59).Draw(sim.t, "what of it"); {
+	switch action := rapid.IntRange(0, 59).Draw(sim.t, "secondary action"); {
 	case action == 0 && s.up:
 		s.stop(sim.now)
 		sim.counts.stops++
@@ -138,7 +138,7 @@ func (sim *simulation) changeSecondary() {
 func (sim *simulation) mustCommit(c Command) {
 	at, _ := sim.proposalTime()
 	if r := sim.commit(at, "admin-1", c); r.Rejection != nil {
-		sim.t.Fatalf("%T was refused: %s", c, r.Rejection.Message)
+		sim.t.Fatalf("%T was rejected: %s", c, r.Rejection.Message)
 	}
 }
 
@@ -317,7 +317,7 @@ func (sim *simulation) checkSecondaries(reader *simNode, d *Domain, name zone.Na
 			sim.counts.toleratedFailures++ // an emergency did not wait for this secondary
 		default:
 			config, _ := sim.latestState().PlatformConfig().Secondary(s.name)
-			sim.t.Fatalf("%s signs with %s by node %d, and at %s %s (%s)", d.Name, name, reader.id, s.name, reason, fmt.Sprintf("%+v", config))
+			sim.t.Fatalf("%s signs with %s according to node %d, but at %s, %s (%s)", d.Name, name, reader.id, s.name, reason, fmt.Sprintf("%+v", config))
 		}
 	}
 }

@@ -60,7 +60,7 @@ func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
 	}
 	t.Logf("%+v", total)
 	if total.switches*100 < total.steps || total.emergencies*100 < total.steps || total.revoked*200 < total.steps || total.slotChecks*500 < total.steps || total.firstActivations*1000 < total.steps || !total.secondaryCounts.hasEnoughCoverage(total.steps) {
-		t.Errorf("too little happened: %+v", total)
+		t.Errorf("simulation exercised too few cases: %+v", total)
 	}
 }
 
@@ -459,7 +459,7 @@ func (sim *simulation) runKeySteps() {
 	for _, task := range sim.latestState().Due(64, at) {
 		if d, _ := sim.latestState().Domain(task.Domain); task.Expire {
 			if d.State != DomainPending {
-				sim.t.Fatalf("domain %s expires", task.Domain)
+				sim.t.Fatalf("domain %s is due to expire, but is not pending", task.Domain)
 			}
 			continue // the customer may still create the records
 		}
@@ -494,7 +494,7 @@ func (sim *simulation) runKeySteps() {
 
 func (sim *simulation) keyUsage(task DueTask) *keys.Usage {
 	usage := &keys.Usage{Complete: true, SignersSwitched: rapid.Bool().Draw(sim.t, "switched")}
-	usage.LastQueryAt = sim.now - int64(rapid.IntRange(0, 6*86400).Draw(sim.t, "asked"))
+	usage.LastQueryAt = sim.now - int64(rapid.IntRange(0, 6*86400).Draw(sim.t, "last query age"))
 	if d, _ := sim.latestState().Domain(task.Domain); sim.latestState().HasUncountedQueries(d) {
 		usage.LastQueryAt = sim.now
 	}
@@ -515,7 +515,7 @@ func (sim *simulation) nextKeyMaterial(id ID) keys.Material {
 }
 
 func (sim *simulation) randomDomain() *Domain {
-	d, _ := sim.latestState().Domain(testID(uint64(rapid.IntRange(1, simDomains).Draw(sim.t, "claim"))))
+	d, _ := sim.latestState().Domain(testID(uint64(rapid.IntRange(1, simDomains).Draw(sim.t, "domain"))))
 	return d
 }
 
@@ -535,7 +535,7 @@ func (sim *simulation) rotateEmergency() {
 	c.StoreCompromised = rapid.IntRange(0, 3).Draw(sim.t, "store") == 0
 	before := d.Ring()
 	if r := sim.commit(at, "admin-1", c); r.Rejection != nil {
-		sim.t.Fatalf("an emergency of %s was refused: %s", d.Name, r.Rejection.Message)
+		sim.t.Fatalf("emergency rotation of %s was rejected: %s", d.Name, r.Rejection.Message)
 	}
 	sim.counts.emergencies++
 	if c.OldKeyAction != keys.ActionRetire {
@@ -562,13 +562,13 @@ func (sim *simulation) manualKeyChange() {
 	}
 	at, _ := sim.proposalTime()
 	d := sim.randomDomain()
-	switch rapid.IntRange(0, 3).Draw(sim.t, "by hand") {
+	switch rapid.IntRange(0, 3).Draw(sim.t, "manual change") {
 	case 0:
 		// In a bulk rotation, the ring keeps a pending switch until its standby key is ready.
 		id := testID(1<<40 + sim.latestState().Index())
 		spec := RotationSpec{Scope: RotationScope{Domains: []ID{d.ID}}, OldKeyAction: keys.ActionRetire, Drill: rapid.Bool().Draw(sim.t, "drill")}
 		if r := sim.commit(at, "admin-1", StartRotation{id, spec}); r.Rejection != nil {
-			sim.t.Fatalf("a planned rotation of %s was refused: %s", d.Name, r.Rejection.Message)
+			sim.t.Fatalf("planned rotation of %s was rejected: %s", d.Name, r.Rejection.Message)
 		}
 		sim.commit(at, "rotator", AdvanceRotation{ID: id})
 		return

@@ -27,9 +27,9 @@ func TestDocumentedLimitsMatchCode(t *testing.T) {
 	} {
 		row := regexp.MustCompile(`(?m)^\| ` + regexp.QuoteMeta(label) + ` \| ([0-9,]+)[ ;]`).FindSubmatch(text)
 		if row == nil {
-			t.Errorf("no row for %q", label)
+			t.Errorf("docs/sizes.md has no row for %q", label)
 		} else if got, _ := strconv.Atoi(strings.ReplaceAll(string(row[1]), ",", "")); got != limit {
-			t.Errorf("%s: %d, and the limit is %d", label, got, limit)
+			t.Errorf("%s: documented limit = %d, want %d", label, got, limit)
 		}
 	}
 }

@@ -17,44 +17,44 @@ func TestTrackingHostRequiresObservedRecord(t *testing.T) {
 		t.Helper()
 		for _, host := range hosts {
 			if _, got := f.st.DomainOfTrackingHost(mustName(host)); got != want {
-				t.Errorf("%s: %s leads links: %t", when, host, got)
+				t.Errorf("%s: DomainOfTrackingHost(%s) found = %t, want %t", when, host, got, want)
 			}
 		}
 	}
 	cname := f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")).ID
 	delegated := f.mustApply(newAddDomain(testID(2), "send.other.test", zone.ModeDelegated, "acme")).ID
-	check("before the records are there", false, "links-cxas.customer.test", "click.send.other.test")
+	check("before any record exists", false, "links-cxas.customer.test", "click.send.other.test")
 	f.mustApply(f.newDNSCheck(cname, StatusMissing, StatusMissing, StatusMissing, StatusMissing, StatusFound))
-	check("with its own record, in a domain that was never proven", false, "links-cxas.customer.test")
+	check("record exists, but the domain is unproven", false, "links-cxas.customer.test")
 
 	f.mustApply(f.newDNSCheck(cname, StatusFound, StatusFound, StatusFound, StatusFound, StatusMissing))
-	check("without its own record", false, "links-cxas.customer.test")
+	check("record missing", false, "links-cxas.customer.test")
 	f.mustApply(f.newDNSCheck(cname, StatusMissing, StatusMissing, StatusMissing, StatusMissing, StatusFound))
-	check("with its own record alone", true, "links-cxas.customer.test")
+	check("only its own record exists", true, "links-cxas.customer.test")
 	f.verifyDomain(delegated)
-	check("when the delegation is there", true, "click.send.other.test")
-	check("whoever is asked about", false, "customer.test", "a.links-cxas.customer.test", "acme-bounce-cxas.customer.test", "links.send.other.test",
+	check("zone delegated", true, "click.send.other.test")
+	check("not a tracking host", false, "customer.test", "a.links-cxas.customer.test", "acme-bounce-cxas.customer.test", "links.send.other.test",
 		"send.other.test", "bounce.send.other.test", "test", ".", strings.Repeat("a.", 100)+"test", f.domain(cname).Targets.Tracking.Name.String())
 
 	f.mustApply(accounts.AddTenant{ID: "third"})
 	f.mustApply(newAddDomain(testID(3), "send.other.test", zone.ModeDelegated, "third"))
-	check("although another tenant wants the name", true, "click.send.other.test")
+	check("claimed by another tenant", true, "click.send.other.test")
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	check("while the tenant may not send", true, "links-cxas.customer.test")
+	check("tenant suspended", true, "links-cxas.customer.test")
 
 	f.mustApply(f.newDNSCheck(cname, StatusFound, StatusFound, StatusFound, StatusFound, StatusWrong))
-	check("when the record leads elsewhere", false, "links-cxas.customer.test")
+	check("record points elsewhere", false, "links-cxas.customer.test")
 	f.mustApply(f.newDNSCheck(cname))
 	f.mustApply(DeleteDomain{ID: cname})
 	f.mustApply(DeleteDomain{ID: delegated})
-	check("after the customer was removed", false, "links-cxas.customer.test", "click.send.other.test")
+	check("domain deleted", false, "links-cxas.customer.test", "click.send.other.test")
 }
 
 // One customer may have many names under a registered domain, while all customers of the platform
 // share the CA's rate limits.
 func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it has 20,000 claims: make test-all runs it")
+		t.Skip("adds 20,000 claims; run make test-all")
 	}
 	f := newVerifyingFixture(t)
 	addVerified := func(n uint64, domain string) *Domain {
@@ -71,7 +71,7 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 	checkAllowedAt := func(d *Domain, want int64, desc string) {
 		t.Helper()
 		if got := f.st.CertificateAllowedAt(d); got != want {
-			t.Errorf("%s may have a certificate %d s after it was verified, want %d", desc, got-d.VerifiedAt, want-d.VerifiedAt)
+			t.Errorf("%s: CertificateAllowedAt is %d s after verification, want %d", desc, got-d.VerifiedAt, want-d.VerifiedAt)
 		}
 	}
 	var all []*Domain
@@ -94,9 +94,9 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 		checkAllowedAt(d, want, d.Name.Host())
 	}
 	other := addVerified(5000, "n.other.test")
-	checkAllowedAt(other, other.VerifiedAt, "a host of another customer")
+	checkAllowedAt(other, other.VerifiedAt, "host of another customer")
 	f.now += 4 * certRateLimitPeriod
 	late := addVerified(5001, "late.customer.test")
-	checkAllowedAt(late, late.VerifiedAt, "one more after a month")
-	checkAllowedAt(all[0], all[0].VerifiedAt, "the first one, as before")
+	checkAllowedAt(late, late.VerifiedAt, "host added a month later")
+	checkAllowedAt(all[0], all[0].VerifiedAt, "first host, a month later")
 }

@@ -25,29 +25,29 @@ func TestListDomainsByGroupTenantAndName(t *testing.T) {
 	f.verifyDomain(testID(1))
 	f.mustApply(f.newDNSCheck(testID(3), StatusFound, StatusFound, StatusMissing))
 	if got := joinDomainNames(f.st.DomainsInGroup(GroupIncomplete, ID{})); got != "lacks.example" {
-		t.Errorf("incomplete: %q", got)
+		t.Errorf("DomainsInGroup(GroupIncomplete) = %q, want lacks.example", got)
 	}
 	if got := joinDomainNames(f.st.DomainsInGroup(GroupHealthy, ID{})); got != "well.example" {
-		t.Errorf("well: %q", got)
+		t.Errorf("DomainsInGroup(GroupHealthy) = %q, want well.example", got)
 	}
 	if n := f.st.StateCount(DomainVerified); n != 2 {
-		t.Errorf("%d domains are verified, not 2", n)
+		t.Errorf("StateCount(DomainVerified) = %d, want 2", n)
 	}
 	if got := joinDomainNames(f.st.DomainsOfTenant("zeta", ID{})); got != "other.example" {
-		t.Errorf("of zeta: %q", got)
+		t.Errorf("DomainsOfTenant(zeta) = %q, want other.example", got)
 	}
 	if got := joinDomainNames(f.st.DomainsOfTenant("nobody", ID{})); got != "" {
-		t.Errorf("of nobody: %q", got)
+		t.Errorf("DomainsOfTenant(nobody) = %q, want none", got)
 	}
 	if got := joinDomainNames(f.st.DomainsByName("", ID{})); got != "lacks.example other.example waits.example well.example" {
-		t.Errorf("by name: %q", got)
+		t.Errorf("DomainsByName = %q, want all four in order", got)
 	}
 	if got := joinDomainNames(f.st.DomainsByName(mustName("waits.example"), testID(2))); got != "waits.example well.example" {
-		t.Errorf("by name, from one on: %q", got)
+		t.Errorf("DomainsByName from waits.example = %q, want the last two", got)
 	}
 	f.mustApply(TransferDomain{ID: testID(3), Tenant: "zeta"})
 	if got := strings.Fields(joinDomainNames(f.st.DomainsOfTenant("zeta", ID{}))); len(got) != 2 {
-		t.Errorf("of zeta after a move: %q", got)
+		t.Errorf("DomainsOfTenant(zeta) after a transfer = %q, want two domains", got)
 	}
 }
 
@@ -58,7 +58,7 @@ func TestListMisconfiguredDomains(t *testing.T) {
 	checkMisconfigured := func(want string) {
 		t.Helper()
 		if got := joinDomainNames(f.st.DomainsInGroup(GroupMisconfigured, ID{})); got != want {
-			t.Errorf("customers with a mistake: %q, want %q", got, want)
+			t.Errorf("DomainsInGroup(GroupMisconfigured) = %q, want %q", got, want)
 		}
 	}
 	dnsCheck := f.newDNSCheck(testID(1), StatusMissing)
@@ -66,7 +66,7 @@ func TestListMisconfiguredDomains(t *testing.T) {
 	f.mustApply(dnsCheck)
 	checkMisconfigured("wrong.example")
 	if n := f.st.StateCount(DomainPending); n != 2 {
-		t.Errorf("%d domains are pending, not 2", n)
+		t.Errorf("StateCount(DomainPending) = %d, want 2", n)
 	}
 	dnsCheck.Misconfiguration = MisconfigurationUnknown
 	f.mustApply(dnsCheck)
@@ -104,13 +104,13 @@ func TestSearchDomainsMatchesAtLabelBoundaries(t *testing.T) {
 			names = append(names, d.Name.Host())
 		}
 		if got := strings.Join(names, " "); got != want || more {
-			t.Errorf("%.40q finds %q (more: %t), want %q", text, got, more, want)
+			t.Errorf("SearchDomains(%.40q) = %q, %t; want %q, false", text, got, more, want)
 		}
 	}
 	if found, more := f.st.SearchDomains("init", 1, 100, matchAll); len(found) != 1 || !more {
-		t.Errorf("with room for one: %d, more: %t", len(found), more)
+		t.Errorf("SearchDomains with a limit of 1 = %d domains, more = %t; want 1, true", len(found), more)
 	}
 	if found, more := f.st.SearchDomains("init", 10, 2, func(*Domain) bool { return false }); len(found) != 0 || !more {
-		t.Errorf("with two tries: %d, more: %t", len(found), more)
+		t.Errorf("SearchDomains with a scan limit of 2 = %d domains, more = %t; want 0, true", len(found), more)
 	}
 }

@@ -52,7 +52,7 @@ func (f *fixture) failingDomains() (list []string) {
 		}
 	}
 	if n := f.st.CountFailingMail(true, 99) + f.st.CountFailingMail(false, 99); n != len(list) {
-		f.t.Errorf("the mail of %d domains fails, and of %v", n, list)
+		f.t.Errorf("CountFailingMail totals %d, want the length of %v", n, list)
 	}
 	return list
 }
@@ -67,13 +67,13 @@ func TestFailingNewKeyEmitsEvent(t *testing.T) {
 	f.mustApply(f.newReceiverReport(id, "new.test", 1, 90, 1))
 	f.mustApply(RotateKeys{Domain: id, To: RotateToNext})
 	if k, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048); k.ID != 2 {
-		t.Fatalf("key %d signs", k.ID)
+		t.Fatalf("active key = %d, want 2", k.ID)
 	}
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "new.test", 2, 0, 500))  // an unknown receiver is not trusted
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 50)) // the old key is no longer active
 	if got := f.mailFailureEvents(id); got != "" || f.failingDomains() != nil {
-		t.Errorf("told without a reason: %s, %v", got, f.failingDomains())
+		t.Errorf("events = %q, failing domains = %v; want none", got, f.failingDomains())
 	}
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 3, 40))
@@ -81,10 +81,10 @@ func TestFailingNewKeyEmitsEvent(t *testing.T) {
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 0, 40))
 	const want = `domain.mail_fails {"selector":"2601-bbbbbb","new_key":true,"receiver":"dmarc@large.test","passed":3,"failed":40}`
 	if got := f.mailFailureEvents(id); got != want {
-		t.Errorf("told\n%s\nwant\n%s", got, want)
+		t.Errorf("events:\n%s\nwant:\n%s", got, want)
 	}
 	if got := f.failingDomains(); len(got) != 1 {
-		t.Errorf("mail fails of %v", got)
+		t.Errorf("failing domains = %v, want one", got)
 	}
 	f.checkInvariants()
 	f.runDueTasks()
@@ -92,7 +92,7 @@ func TestFailingNewKeyEmitsEvent(t *testing.T) {
 	f.runDueTasks()
 	f.mustApply(RotateKeys{Domain: id, To: RotateToNext})
 	if got := f.failingDomains(); got != nil {
-		t.Errorf("with the next key, mail fails of %v", got)
+		t.Errorf("failing domains after another rotation = %v, want none", got)
 	}
 	f.checkInvariants()
 }
@@ -107,24 +107,24 @@ func TestPassingReportClearsFailure(t *testing.T) {
 		// Only the key's first failure emits an event.
 		f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
 		if got := f.failingDomains(); len(got) != 1 {
-			t.Errorf("mail fails of %v", got)
+			t.Errorf("failing domains after a failing report = %v, want one", got)
 		}
 		f.advanceClock(day)
 		f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 0))
 		if got := f.failingDomains(); got != nil {
-			t.Errorf("mail fails of %v", got)
+			t.Errorf("failing domains after a passing report = %v, want none", got)
 		}
 		f.advanceClock(day)
 	}
 	const want = `domain.mail_fails {"selector":"2601-aaaaaa","receiver":"dmarc@large.test","failed":90}`
 	if got := f.mailFailureEvents(id); got != want {
-		t.Errorf("told\n%s\nwant\n%s", got, want)
+		t.Errorf("events:\n%s\nwant:\n%s", got, want)
 	}
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
 	f.author.Reason = "a test"
 	f.mustApply(DeleteDomain{ID: id, Immediate: true})
 	if got := f.failingDomains(); got != nil {
-		t.Errorf("mail fails of a domain that is gone: %v", got)
+		t.Errorf("failing domains after the removal = %v, want none", got)
 	}
 	f.checkInvariants()
 }
@@ -148,12 +148,12 @@ func TestExistingFailureNotBlamedOnNewKey(t *testing.T) {
 	f.mustApply(RotateKeys{Domain: id, To: RotateToNext})
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90)) // covers the old key's last hours
 	if got := f.failingDomains(); got != nil {
-		t.Errorf("with a key that no longer signs, mail fails of %v", got)
+		t.Errorf("failing domains after a report on the retired key = %v, want none", got)
 	}
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 0, 90))
 	if got := f.mailFailureEvents(id); strings.Count(got, "domain.mail_fails") != 2 || strings.Contains(got, "new_key") || f.st.CountFailingMail(true, 99) != 0 {
-		t.Errorf("told\n%s", got)
+		t.Errorf("want two failure events, neither blaming a new key; events:\n%s", got)
 	}
 	f.checkInvariants()
 }
@@ -164,30 +164,30 @@ func TestMailFailureClearsOrExpires(t *testing.T) {
 	reportFailure := func() {
 		f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
 		if f.failingDomains() == nil {
-			t.Error("no mail fails")
+			t.Error("no domain is failing after a failing report")
 		}
 		f.advanceClock(day)
 	}
 	reportFailure()
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 1, 0)) // very low volume
 	if got := f.failingDomains(); got != nil {
-		t.Errorf("mail fails of %v", got)
+		t.Errorf("failing domains after one passing message = %v, want none", got)
 	}
 	reportFailure()
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 10)) // mostly passing
 	if got := f.failingDomains(); got != nil {
-		t.Errorf("mail fails of %v", got)
+		t.Errorf("failing domains after a mostly passing report = %v, want none", got)
 	}
 	reportFailure()
 	f.advanceClock(failureTTL - day)
 	f.mustApply(CheckConsistency{})
 	if f.failingDomains() == nil {
-		t.Error("it ended too soon")
+		t.Error("failure expired before failureTTL")
 	}
 	f.advanceClock(day)
 	f.mustApply(CheckConsistency{})
 	if got := f.failingDomains(); got != nil {
-		t.Errorf("two weeks after the last report, mail fails of %v", got)
+		t.Errorf("failing domains two weeks after the last report = %v, want none", got)
 	}
 	f.checkInvariants()
 }
@@ -200,12 +200,12 @@ func TestSameDayReportDoesNotClearFailure(t *testing.T) {
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 0))
 	if f.failingDomains() == nil {
-		t.Error("a second report of the same day ended it")
+		t.Error("a second report on the same day cleared the failure")
 	}
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 0))
 	if got := f.failingDomains(); got != nil {
-		t.Errorf("a day later, mail fails of %v", got)
+		t.Errorf("failing domains a day later = %v, want none", got)
 	}
 	f.checkInvariants()
 }
@@ -226,7 +226,7 @@ func TestOtherReceiversFailureDoesNotMaskNewKey(t *testing.T) {
 			f.mustApply(f.newReceiverReport(id, receiver, 2, 0, 90))
 		}
 		if f.st.CountFailingMail(true, 9) != 1 {
-			t.Errorf("%v: nothing says that the new key fails", order)
+			t.Errorf("report order %v: CountFailingMail does not count the new key, want 1", order)
 		}
 		f.checkInvariants()
 	}
@@ -245,7 +245,7 @@ func TestCountFailingMailSeparatesNewKeys(t *testing.T) {
 		f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
 	}
 	if numOld, numNew, capped := f.st.CountFailingMail(false, 9), f.st.CountFailingMail(true, 1), f.st.CountFailingMail(false, 1); numOld != 2 || numNew != 1 || capped != 1 {
-		t.Errorf("%d old ones (%d of one at most) and %d new", numOld, capped, numNew)
+		t.Errorf("CountFailingMail = %d old keys (%d with a limit of 1) and %d new keys, want 2 (1) and 1", numOld, capped, numNew)
 	}
 	f.checkInvariants()
 }
@@ -260,7 +260,7 @@ func TestOnePassingSignatureSuppressesFailure(t *testing.T) {
 			Keys: []ReportedKey{{Key: 1, Verdict: approximateVerdict(100-c.failed, c.failed)}, {Key: 2, Verdict: VerdictFailing}},
 		}}
 		if got := totals.applyVerdicts(&report, ring).ID; got != c.wantKey {
-			t.Errorf("%d of 100 fail with the other key: told of key %d, want %d", c.failed, got, c.wantKey)
+			t.Errorf("%d of 100 messages fail with the other key: applyVerdicts returned key %d, want %d", c.failed, got, c.wantKey)
 		}
 	}
 }
@@ -272,9 +272,9 @@ func TestForeignServerFailuresEmitNoEvent(t *testing.T) {
 	c.Domains[0].Keys[0].FailedElsewhere = 500
 	f.mustApply(c)
 	if got := f.mailFailureEvents(id); got != "" || f.failingDomains() != nil {
-		t.Errorf("told\n%s", got)
+		t.Errorf("want no failure; events:\n%s", got)
 	}
 	if got := f.domain(id).DMARCTotals.Keys[0].Failed; got != 500 {
-		t.Errorf("the sum has %d of 500", got)
+		t.Errorf("total Failed = %d, want 500", got)
 	}
 }

@@ -30,10 +30,10 @@ func TestDMARCReportsAccumulate(t *testing.T) {
 	f.mustApply(f.newDMARCReport(2, testID(1), 500, 0))
 	d := f.domain(testID(1))
 	if want := []KeyTotals{{1, startOfDay(startTime), 1500, 2}}; fmt.Sprint(d.DMARCTotals.Keys) != fmt.Sprint(want) || d.DMARCTotals.LastReportDay != startOfDay(f.now) {
-		t.Errorf("%+v, want %+v", d.DMARCTotals, want)
+		t.Errorf("DMARCTotals = %+v, want Keys %+v and today as LastReportDay", d.DMARCTotals, want)
 	}
 	if d.Answers != before.Answers || d.ETag() != before.ETag() {
-		t.Error("a report changed what DNS answers, or what clients may change")
+		t.Error("a report changed the domain's DNS answers or its ETag")
 	}
 	f.checkInvariants()
 }
@@ -49,7 +49,7 @@ func TestDMARCTotalsSaturate(t *testing.T) {
 	}
 	totals := f.domain(testID(1)).DMARCTotals
 	if totals.Keys[0].Passed != math.MaxUint32 || totals.Keys[0].Failed != math.MaxUint32 || totals.Failed != math.MaxUint32 || totals.Sources[0].Failed != math.MaxUint32 {
-		t.Errorf("a sum overflowed: %+v", totals)
+		t.Errorf("DMARCTotals = %+v, want all counters saturated at MaxUint32", totals)
 	}
 	f.checkInvariants()
 }
@@ -66,24 +66,24 @@ func TestDuplicateDMARCReportCountsOnce(t *testing.T) {
 	}
 	totals := f.domain(testID(1)).DMARCTotals
 	if got := totals.Keys[0].Passed; got != 10+MaxReportAge/secondsPerDay+3 {
-		t.Errorf("%d messages: a report counted twice, or not at all", got)
+		t.Errorf("Passed = %d, want each distinct report counted exactly once", got)
 	}
 	if n := len(totals.seenReports) / seenReportSize; n > MaxReportAge/secondsPerDay+2 {
-		t.Errorf("the domain remembers %d reports", n)
+		t.Errorf("domain remembers %d reports, want at most %d", n, MaxReportAge/secondsPerDay+2)
 	}
 	if f.mustApply(f.newDMARCReport(2, testID(1), 1, 0)); f.mustApply(f.newDMARCReport(2, testID(1), 1, 0)).Changed {
-		t.Error("the same report changed something again")
+		t.Error("repeated report: Changed = true, want false")
 	}
 	f.advanceClock(9 * day)
 	c = f.newDMARCReport(1, testID(1), 1, 0)
 	if f.mustApply(c); len(f.domain(testID(1)).DMARCTotals.seenReports) != seenReportSize || f.mustApply(c).Changed {
-		t.Error("after a week without reports, the domain remembers others than the last one")
+		t.Error("after nine days without reports, want the domain to remember only the latest one")
 	}
 	for n := range uint32(maxSeenReports + 5) {
 		f.mustApply(f.newDMARCReport(n+10, testID(1), 0, 0))
 	}
 	if n := len(f.domain(testID(1)).DMARCTotals.seenReports) / seenReportSize; n != maxSeenReports {
-		t.Errorf("the domain remembers %d reports, at most %d", n, maxSeenReports)
+		t.Errorf("domain remembers %d reports, want %d", n, maxSeenReports)
 	}
 	f.checkInvariants()
 }
@@ -104,12 +104,12 @@ func TestTopFailureSourcesAreKept(t *testing.T) {
 	reportFailures(2, FailureSource{server(1), 5}, FailureSource{server(4), 2}, FailureSource{server(5), 3})
 	totals := f.domain(testID(1)).DMARCTotals
 	if got, want := fmt.Sprint(totals.Failed, totals.Sources), "23 [{203.0.113.1 10} {203.0.113.2 7} {203.0.113.5 3} {203.0.113.4 2}]"; got != want {
-		t.Errorf("%s, want %s", got, want)
+		t.Errorf("Failed and Sources = %s, want %s", got, want)
 	}
 	f.advanceClock(failureCountPeriod + secondsPerDay)
 	reportFailures(3, FailureSource{server(9), 1})
 	if totals = f.domain(testID(1)).DMARCTotals; totals.Failed != 1 || totals.FailedSince != startOfDay(f.now-day) || len(totals.Sources) != 1 {
-		t.Errorf("a month later: %+v", totals)
+		t.Errorf("DMARCTotals a month later = %+v, want only the new failure", totals)
 	}
 	f.checkInvariants()
 }
@@ -147,6 +147,6 @@ func TestDMARCTotalsSize(t *testing.T) {
 	after, _ := f.st.tables().domains.Get(testID(1).key())
 	growth := len(after.meta) - len(before.meta)
 	if t.Logf("%d bytes", growth); growth > 90 {
-		t.Errorf("%d bytes, and a million domains may have 90 each", growth)
+		t.Errorf("totals take %d bytes per domain, want at most 90", growth)
 	}
 }

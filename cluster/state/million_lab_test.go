@@ -126,9 +126,9 @@ func TestMillionDomains(t *testing.T) {
 		return true
 	})
 	count := st.DomainCount()
-	t.Logf("built and published %d domains in %s; a branch has %d bytes, a record %d", count, time.Since(start).Round(time.Second), answerBytes/count, metaBytes/count)
+	t.Logf("built and published %d domains in %s; per domain, %d bytes of answers and %d bytes of metadata", count, time.Since(start).Round(time.Second), answerBytes/count, metaBytes/count)
 	w, published = nil, State{}
-	logMemoryUse(t, "at rest, garbage returned to the system", true)
+	logMemoryUse(t, "idle, after returning free memory to the OS", true)
 
 	debug.SetGCPercent(-1)
 	st = measureChanges(t, st, index, 3_000, "between collections")
@@ -186,7 +186,7 @@ func measureChanges(t *testing.T, st State, index *zone.Index, n int, when strin
 		slowest = max(slowest, d)
 		st = next
 	}
-	for kind, desc := range []string{"labels", "confirm a key", "a policy, seen in DNS"} {
+	for kind, desc := range []string{"labels", "confirm a key", "DMARC policy, visible in DNS"} {
 		t.Logf("one change (%s), published, %s: %s", desc, when, elapsed[kind]/time.Duration(counts[kind]))
 	}
 	t.Logf("slowest change: %s", slowest)
@@ -224,14 +224,14 @@ func measureLookups(t *testing.T, st State, index *zone.Index) {
 	buffer := make([]byte, 0, 4096)
 	for _, q := range queries[:1000] {
 		if reply := r.Reply(buffer, q, false); len(reply) < 400 {
-			t.Fatalf("reply of %d bytes", len(reply))
+			t.Fatalf("reply has %d bytes, want at least 400", len(reply))
 		}
 	}
 	start := threadCPUTime(t)
 	for _, q := range queries {
 		r.Reply(buffer, q, false)
 	}
-	t.Logf("one answer (TXT of a random key, message to message): %s", (threadCPUTime(t)-start)/n)
+	t.Logf("one answer (TXT of a random key, wire format to wire format): %s", (threadCPUTime(t)-start)/n)
 }
 
 // ednsQuery returns a query with an OPT record, in wire format.
@@ -281,7 +281,7 @@ func measureSnapshot(t *testing.T, st State) {
 	e.Commit()
 	t.Logf("index filled in %s", time.Since(start).Round(time.Millisecond))
 	if loaded.DomainCount() != st.DomainCount() {
-		t.Errorf("%d domains", loaded.DomainCount())
+		t.Errorf("loaded %d domains, want %d", loaded.DomainCount(), st.DomainCount())
 	}
 }
 

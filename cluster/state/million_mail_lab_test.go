@@ -38,7 +38,7 @@ func TestMillionDMARCTotals(t *testing.T) {
 		w.scheduleAndStore(nil, d, ring)
 		w = forkWriterAfterBatch(w, n)
 	}
-	logStateSize(t, "without sums", w.tables)
+	logStateSize(t, "without totals", w.tables)
 	totals := typicalDMARCTotals(t)
 	var all []ID
 	for d := range (State{t: w.tables}).Domains(ID{}) {
@@ -51,7 +51,7 @@ func TestMillionDMARCTotals(t *testing.T) {
 		w.storeDomain(old, &d)
 		w = forkWriterAfterBatch(w, n)
 	}
-	logStateSize(t, "with sums", w.tables)
+	logStateSize(t, "with totals", w.tables)
 }
 
 // forkWriterAfterBatch returns a new writer after every 10,000 domains, as for a new log entry.
@@ -105,7 +105,7 @@ func logStateSize(t *testing.T, desc string, tables *tables) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("%s: %d MiB of memory, a snapshot of %d MiB, loaded in %s with %s of processor", desc, memory.HeapAlloc>>20, size>>20,
+	t.Logf("%s: %d MiB of memory, a snapshot of %d MiB, loaded in %s with %s of CPU time", desc, memory.HeapAlloc>>20, size>>20,
 		time.Since(start).Round(100*time.Millisecond), (processCPUTime(t) - cpu).Round(100*time.Millisecond))
 	runtime.KeepAlive(st)
 }

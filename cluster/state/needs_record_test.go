@@ -37,23 +37,23 @@ func TestDomainWithOneKeyRecordAwaitsAnother(t *testing.T) {
 	alias := ObservedRecord{Status: StatusFound, ProvesOwnership: true}
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	if got := f.awaitedLabels(id); got != "" {
-		t.Errorf("nobody has checked, and the domain waits for %s", got)
+		t.Errorf("awaited records before any DNS check = %q, want none", got)
 	}
 	f.observeKeyRecords(id)
 	f.observeKeyRecords(id, alias)
 	if got := f.awaitedLabels(id); got != "acme2-cxas acme3-cxas" {
-		t.Errorf("waits for %q", got)
+		t.Errorf("awaited records = %q, want the second and third", got)
 	}
 	f.advanceClock(hour)
 	f.runDueBatch()
 	f.observeKeyRecords(id, alias, ObservedRecord{}, alias)
 	if got := f.awaitedLabels(id); got != "" {
-		t.Errorf("two records are there, and it waits for %q", got)
+		t.Errorf("awaited records with two present = %q, want none", got)
 	}
 	f.advanceClock(hour)
 	f.observeKeyRecords(id, alias)
 	if got := f.awaitedLabels(id); got != "acme2-cxas acme3-cxas" {
-		t.Errorf("one is gone again: waits for %q", got)
+		t.Errorf("awaited records after one disappeared = %q, want the second and third", got)
 	}
 }
 
@@ -75,7 +75,7 @@ func TestNextRecordRequestedMonthBeforeRotation(t *testing.T) {
 			d := f.domain(id)
 			ring, p := d.Ring(), f.st.Policy(d)
 			if f.awaitedLabels(id) == "" || numEvents() != 0 || d.IsRecordDue(ring, p, f.now) {
-				t.Errorf("the customer has added the first record, and is asked for %s; told %d times", f.awaitedLabels(id), numEvents())
+				t.Errorf("after the first record: awaited = %q with %d events; want records awaited, but none due and no event", f.awaitedLabels(id), numEvents())
 			}
 			due := ring.RotationDueAt(keys.RSA2048, p)
 			for f.now < due+40*day {
@@ -85,12 +85,12 @@ func TestNextRecordRequestedMonthBeforeRotation(t *testing.T) {
 				needsReminder := f.st.NeedsRecordReminder(d, f.now)
 				f.mustApply(RecordDNSCheck{ID: id, Records: make([]ObservedRecord, d.ObservedCount())})
 				if want := f.now >= due-30*day; numEvents() != map[bool]int{true: 1}[want] || f.domain(id).IsRecordDue(ring, p, f.now) != want || needsReminder != (want && f.now < due-29*day) {
-					t.Fatalf("%d days before the next key is due, it was told %d times", (due-f.now)/day, numEvents())
+					t.Fatalf("%d days before the rotation: %d key.needs_record events; want one reminder, 30 days before", (due-f.now)/day, numEvents())
 				}
 			}
 			f.observeKeyRecords(id, records[0], ObservedRecord{Status: StatusFound, ProvesOwnership: true})
 			if d := f.domain(id); d.RecordRequestedAt != 0 || numEvents() != 1 {
-				t.Errorf("the record is there: %+v, told %d times", d, numEvents())
+				t.Errorf("after the second record: domain = %+v with %d events; want RecordRequestedAt 0 and one event", d, numEvents())
 			}
 			f.checkInvariants()
 		})
@@ -118,10 +118,10 @@ func (c *customerScenario) checkActiveKey(after string) keys.Key {
 	active, ok := d.Ring().ActiveKey(keys.RSA2048)
 	i := d.slotIndex(active.Selector)
 	if !ok || c.records[i].Status != StatusFound || c.records[i].TXTKeyID != 0 && c.records[i].TXTKeyID != active.ID {
-		c.t.Fatalf("after %s, %s signs with key %d, and the customer's DNS has %+v", after, active.Selector, active.ID, c.records)
+		c.t.Fatalf("after %s: active key at %s has ID %d, which receivers cannot find in the customer's records %+v", after, active.Selector, active.ID, c.records)
 	}
 	if !d.IsVerifiableAt(d.Ring(), c.now) {
-		c.t.Fatalf("after %s, the domain says that nobody can verify it", after)
+		c.t.Fatalf("after %s: IsVerifiableAt = false, want true", after)
 	}
 	return active
 }
@@ -138,7 +138,7 @@ func (c *customerScenario) runUntil(desc string, cond func(d *Domain, ring keys.
 		c.runDueBatch()
 		c.checkActiveKey("some time")
 	}
-	c.t.Fatalf("it never comes that %s", desc)
+	c.t.Fatalf("timed out waiting until %s", desc)
 }
 
 func (c *customerScenario) runUntilActive(slot string) {
@@ -167,7 +167,7 @@ func TestSwitchBetweenTXTAndCNAMEKeepsSigning(t *testing.T) {
 				return pastedRecord(k.ID)
 			}
 		}
-		t.Fatalf("there is no key to paste at slot %d: %+v", slot, d.Ring().Keys)
+		t.Fatalf("no key to paste at slot %d; keys: %+v", slot, d.Ring().Keys)
 		return ObservedRecord{}
 	}
 	c.setRecord(0, keyToPaste(0))
@@ -199,20 +199,20 @@ func TestEmergencyWaitsForPastedKeyRemoval(t *testing.T) {
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: 2}))
 	r := f.advanceRotation()
 	if r.State != RotationRunning || r.Switched != 1 || r.RemainingTXTKeys != 1 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation = %+v, want running with Switched 1, RemainingTXTKeys 1", r)
 	}
 	// The other domain has only one record, so its next key replaces the stolen key in the same
 	// slot.
 	f.runDueBatch()
 	if d := f.domain(testID(2)); d.IsVerifiableAt(d.Ring(), f.now) {
-		t.Error("a key that was replaced in its place a moment ago counts as verifiable")
+		t.Error("IsVerifiableAt = true right after an in-place replacement, want false")
 	}
 	if r = f.bulkRotation(); r.State != RotationRunning || r.Waiting != 0 || r.RemainingTXTKeys != 1 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation = %+v, want running with Waiting 0, RemainingTXTKeys 1", r)
 	}
 	d := f.domain(id)
 	if compromised := d.CompromisedTXTKeyRecords(d.Ring()); len(compromised) != 1 || compromised[0].Owner != mustName("acme1-cxas._domainkey.customer.test") {
-		t.Errorf("the customer has to delete %v", compromised)
+		t.Errorf("CompromisedTXTKeyRecords = %v, want only the first record", compromised)
 	}
 	f.advanceClock(hour)
 	f.observeKeyRecords(id, ObservedRecord{}, pastedRecord(2))
@@ -220,7 +220,7 @@ func TestEmergencyWaitsForPastedKeyRemoval(t *testing.T) {
 	dnsCheck.Records[1] = pastedRecord(2)
 	f.mustApply(dnsCheck)
 	if r = f.bulkRotation(); r.State != RotationDone || r.RemainingTXTKeys != 0 {
-		t.Errorf("the customer deleted the record: %+v", r)
+		t.Errorf("rotation after the record's removal = %+v, want done with RemainingTXTKeys 0", r)
 	}
 	f.checkInvariants()
 }
@@ -230,12 +230,12 @@ func TestRotationCountsDomainsNeedingRecords(t *testing.T) {
 	f.observeKeyRecords(id, pastedRecord(1))
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: 1}))
 	if r := f.advanceRotation(); r.Waiting != 1 || r.NeedsRecord != 1 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation = %+v, want Waiting 1, NeedsRecord 1", r)
 	}
 	f.advanceClock(hour)
 	f.observeKeyRecords(id, pastedRecord(1), pastedRecord(2))
 	if r := f.bulkRotation(); r.Waiting != 1 || r.NeedsRecord != 0 {
-		t.Errorf("the customer added the next key: %+v", r)
+		t.Errorf("rotation after the next key was pasted = %+v, want Waiting 1, NeedsRecord 0", r)
 	}
 }
 
@@ -251,7 +251,7 @@ func TestRestoreInvalidatesKeyPastedAfterBackup(t *testing.T) {
 	f.refillStandbyKeys()
 	third, ok := f.domain(id).Ring().KeyByID(3)
 	if !ok {
-		t.Fatalf("%+v", f.domain(id).Ring().Keys)
+		t.Fatalf("keys = %+v, want one with ID 3", f.domain(id).Ring().Keys)
 	}
 	records := []ObservedRecord{pastedRecord(1), {}, {}}
 	records[f.domain(id).slotIndex(third.Selector)] = pastedRecord(3)
@@ -259,10 +259,10 @@ func TestRestoreInvalidatesKeyPastedAfterBackup(t *testing.T) {
 	f.st = mustRestore(t, backup, f.st, f.st)
 	d := f.domain(id)
 	if active, _ := d.Ring().ActiveKey(keys.RSA2048); !d.Ring().IsResolvable(active) {
-		t.Error("the key that the customer pasted before the backup is not found")
+		t.Error("key that was pasted before the backup is not resolvable")
 	}
 	if i := d.slotIndex(third.Selector); d.Observed[i].TXTKeyID != 0 || d.Observed[i].Status != StatusWrong {
-		t.Errorf("key 3 is not in the backup, and its record is %+v", d.Observed[i])
+		t.Errorf("observation of key 3, which is not in the backup = %+v, want StatusWrong and no pasted key", d.Observed[i])
 	}
 	f.checkInvariants()
 }
@@ -273,7 +273,7 @@ func (f *fixture) checkDueAt(id ID) {
 	f.t.Helper()
 	d := f.domain(id)
 	if due, priority := f.st.tables().dueAt(d, d.Ring()); d.DueAt != due || d.Priority != priority {
-		f.t.Errorf("the next step is due at %d in part %d, and the domain waits until %d in part %d", due, priority, d.DueAt, d.Priority)
+		f.t.Errorf("DueAt, Priority = %d, %d; want %d, %d", d.DueAt, d.Priority, due, priority)
 	}
 }
 
@@ -292,7 +292,7 @@ func TestDueAtReflectsStateAfterCommand(t *testing.T) {
 		f.checkDueAt(id)
 	}
 	if k, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048); k.Selector != "k2" || f.awaitedLabels(id) == "" {
-		t.Errorf("%s signs, and the next key waits for %q", k.Selector, f.awaitedLabels(id))
+		t.Errorf("active key = %s, awaited records = %q; want k2 and at least one record", k.Selector, f.awaitedLabels(id))
 	}
 	f.mustApply(DeleteDomain{ID: id})
 	f.advanceClock(day)
@@ -306,16 +306,16 @@ func TestRotationCountsLostDomainAsNeedingRecord(t *testing.T) {
 	f.verifyDomain(testID(1))
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Total: 1}))
 	if r := f.advanceRotation(); r.Waiting != 1 || r.NeedsRecord != 0 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation = %+v, want Waiting 1, NeedsRecord 0", r)
 	}
 	f.mustApply(newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "zeta"))
 	f.verifyDomain(testID(2))
 	f.mustHaveState(testID(1), DomainLost)
 	if r := f.bulkRotation(); r.Waiting != 1 || r.NeedsRecord != 1 {
-		t.Errorf("the zone is another's, and of %d domains %d wait for their customers", r.Waiting, r.NeedsRecord)
+		t.Errorf("after losing the zone: Waiting = %d, NeedsRecord = %d; want 1, 1", r.Waiting, r.NeedsRecord)
 	}
 	f.verifyDomain(testID(1))
 	if r := f.bulkRotation(); r.Waiting != 1 || r.NeedsRecord != 0 {
-		t.Errorf("the zone is back, and of %d domains %d wait for their customers", r.Waiting, r.NeedsRecord)
+		t.Errorf("after regaining the zone: Waiting = %d, NeedsRecord = %d; want 1, 0", r.Waiting, r.NeedsRecord)
 	}
 }

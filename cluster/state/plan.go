@@ -84,7 +84,7 @@ func (d *Domain) keyRingMode() keys.SelectorMode {
 func (d *Domain) Ring() keys.Ring {
 	r, err := keys.DecodeRing(d.Answers.Attachment(), d.servedPayload)
 	if err != nil {
-		panic(fmt.Sprintf("the keys of domain %s do not decode: %v: stop this node and restore it from a snapshot", d.ID, err))
+		panic(fmt.Sprintf("decode keys of domain %s: %v: stop this node and restore it from a snapshot", d.ID, err))
 	}
 	r.Observed = d.observedForRing(r)
 	return r

@@ -55,7 +55,7 @@ func TestTenantCannotProbeForPools(t *testing.T) {
 		c.Pool = pool
 		for _, command := range []Command{c, PatchDomain{ID: testID(3), Pool: &pool}} {
 			if r := f.mustReject(command, apply.KindInvalid, "pool"); r.Message != want {
-				t.Errorf("%T: %s", command, r.Message)
+				t.Errorf("%T was rejected with %q, want %q", command, r.Message, want)
 			}
 		}
 	}
@@ -77,7 +77,7 @@ func TestRestrictingPoolKeepsExistingDomains(t *testing.T) {
 		return names
 	}
 	if got := unlisted(); !slices.Equal(got, []string{"send.customer2.example of zeta", "send.customer3.example of zeta"}) {
-		t.Errorf("outsiders: %q", got)
+		t.Errorf("DomainsOfUnlistedTenants = %q, want both of zeta's domains", got)
 	}
 	f.mustApply(PatchDomain{ID: testID(2), Labels: &map[string]string{"a": "1"}}) // existing domains can still be edited
 
@@ -89,7 +89,7 @@ func TestRestrictingPoolKeepsExistingDomains(t *testing.T) {
 	f.mustApply(PatchDomain{ID: testID(2), Pool: &other})
 	f.mustApply(restore)
 	if got := unlisted(); !slices.Equal(got, []string{"send.customer3.example of zeta"}) {
-		t.Errorf("outsiders: %q", got)
+		t.Errorf("DomainsOfUnlistedTenants = %q, want only zeta's remaining domain", got)
 	}
 	f.checkInvariants()
 }
@@ -118,19 +118,19 @@ func TestKeepPendingPreventsExpiry(t *testing.T) {
 		f.advanceClock(pendingTimeout)
 		f.mustApply(ExpireDomain{testID(1)})
 		if d := f.domain(testID(1)); d.State != DomainPending || d.DeleteAt != f.now+pendingTimeout {
-			t.Fatalf("the domain is %s, and ends at %d", d.State, d.DeleteAt)
+			t.Fatalf("state = %s, DeleteAt = %d; want pending with a renewed timeout", d.State, d.DeleteAt)
 		} else if at := f.st.ExpiryTime(d); at != 0 {
-			t.Fatalf("people read that the domain ends at %d, and it stays", at)
+			t.Fatalf("ExpiryTime = %d with KeepPending, want 0", at)
 		}
 	}
 	f.mustReject(ExpireDomain{testID(1)}, apply.KindTooEarly, "domain")
 	f.mustApply(putDedicatedPool("acme"))
 	if d := f.domain(testID(1)); f.st.ExpiryTime(d) != d.DeleteAt {
-		t.Error("the pool keeps no domains any more, and nobody reads when this one ends")
+		t.Error("ExpiryTime differs from DeleteAt after KeepPending was turned off")
 	}
 	f.advanceClock(pendingTimeout)
 	f.mustApply(ExpireDomain{testID(1)})
 	if _, ok := f.st.Domain(testID(1)); ok {
-		t.Error("the pool keeps no domains any more, and this one is there")
+		t.Error("domain did not expire after KeepPending was turned off")
 	}
 }

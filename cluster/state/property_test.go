@@ -40,12 +40,12 @@ func TestReplicasAgreeOnRandomLogs(t *testing.T) {
 		want /= 5 // rapid also does a fifth of its runs
 	}
 	if commands < want {
-		t.Errorf("%d commands, want at least %d", commands, want)
+		t.Errorf("ran %d commands, want at least %d", commands, want)
 	}
 	if rejections == 0 || rejections > commands*3/4 {
-		t.Errorf("%d of %d commands were refused: the generators are wrong", rejections, commands)
+		t.Errorf("%d of %d commands were rejected, want some but at most three quarters; fix the generator", rejections, commands)
 	}
-	t.Logf("%d commands, %d refused", commands, rejections)
+	t.Logf("%d commands, %d rejected", commands, rejections)
 }
 
 // Agents and DNS checks report continuously, and a node proposes only the reports that differ from
@@ -87,7 +87,7 @@ func TestProposedObservationsChangeState(t *testing.T) {
 				continue
 			}
 			if remaining, isNew := diff(next); !results[0].Changed || isNew {
-				t.Fatalf("%+v was proposed because it is news. The machine says that it changed something: %v. Then %+v is news: %v", proposed, results[0].Changed, remaining, isNew)
+				t.Fatalf("applying proposal %+v: Changed = %v; remaining difference %+v, differs = %v; want true and false", proposed, results[0].Changed, remaining, isNew)
 			}
 			st = next
 			applied[fmt.Sprintf("%T", c)]++
@@ -144,7 +144,7 @@ func (r *randomRun) applyRandomBatch() {
 		if rapid.IntRange(0, 9).Draw(r.t, "restore") == 0 {
 			st, err := ReadSnapshot(bytes.NewReader(mustSnapshot(r.t, r.replicas[i])))
 			if err != nil {
-				r.t.Fatalf("machine %d does not come back from its snapshot: %v", i, err)
+				r.t.Fatalf("replica %d: ReadSnapshot: %v", i, err)
 			}
 			r.replicas[i] = st
 		}
@@ -178,7 +178,7 @@ func (r *randomRun) apply(entries []Entry) {
 		} else if fmt.Sprint(results) != fmt.Sprint(first) {
 			for k := range results {
 				if fmt.Sprint(results[k]) != fmt.Sprint(first[k]) {
-					r.t.Fatalf("machine %d says %s to %T, the first %s", i, results[k].describe(), entries[k].Command, first[k].describe())
+					r.t.Fatalf("replica %d returned %q for %T, but replica 0 returned %q", i, results[k].describe(), entries[k].Command, first[k].describe())
 				}
 			}
 		}
@@ -187,7 +187,7 @@ func (r *randomRun) apply(entries []Entry) {
 		r.t.Fatal(err)
 	}
 	if results := r.applier.Apply(r.index, entries); fmt.Sprint(results) != fmt.Sprint(first) {
-		r.t.Fatalf("applied together with entries before it, entry %d gives %v, not %v", r.index, results, first)
+		r.t.Fatalf("results of entry %d with a shared Applier = %v, want %v", r.index, results, first)
 	}
 	r.checkChecksums()
 	r.hashedLog = appendHashedEntry(r.hashedLog, data, r.replicas[0])
@@ -196,7 +196,7 @@ func (r *randomRun) apply(entries []Entry) {
 		if result.Rejection != nil {
 			r.rejections++
 			if result.Changed {
-				r.t.Fatalf("%T was refused, and says that it changed something: %s", entries[i].Command, result.describe())
+				r.t.Fatalf("%T was rejected, but Changed = true: %s", entries[i].Command, result.describe())
 			}
 		}
 	}
@@ -215,10 +215,10 @@ func (r *randomRun) checkChecksums() {
 	want := r.replicas[0].Checksum()
 	for i, st := range r.replicas {
 		if st.Checksum() != want {
-			r.t.Fatalf("the sum of machine %d is %x, of the first %x", i, st.Checksum(), want)
+			r.t.Fatalf("replica %d: Checksum() = %x, want %x as on replica 0", i, st.Checksum(), want)
 		}
 		if recomputed := st.RecomputeChecksum(nil); recomputed != want {
-			r.t.Fatalf("the sum of machine %d is kept as %x, counted %x", i, want, recomputed)
+			r.t.Fatalf("replica %d: Checksum() = %x, but RecomputeChecksum = %x", i, want, recomputed)
 		}
 	}
 }
@@ -239,7 +239,7 @@ func (r *randomRun) checkRejectionsHaveNoEffect(before State, entries []Entry, r
 	}
 	next, _, _ := before.Apply(r.index, accepted)
 	if want := r.replicas[0]; !bytes.Equal(mustSnapshot(r.t, withIndexAndTimeOf(next, want)), mustSnapshot(r.t, want)) {
-		r.t.Fatal("a refused command left a trace")
+		r.t.Fatal("a rejected command changed the state")
 	}
 }
 
@@ -259,13 +259,13 @@ func (r *randomRun) checkTombstones(before State) {
 	}
 	for id := range r.tombstonedIDs {
 		if _, ok := after.Domain(id); ok || !after.IsTombstoned(id) {
-			r.t.Fatalf("ID %s came back", id)
+			r.t.Fatalf("ID %s of a removed domain is in use or has no tombstone", id)
 		}
 	}
 	for d := range after.Domains(ID{}) {
 		for _, n := range d.boundNames() {
 			if r.tombstonedNames[n] {
-				r.t.Fatalf("bound name %s came back with domain %s", n, d.ID)
+				r.t.Fatalf("bound target %s of a removed domain was reused by domain %s", n, d.ID)
 			}
 		}
 	}
@@ -275,17 +275,17 @@ func (r *randomRun) publish() {
 	batched, delta := r.applier.Finish()
 	r.applier = nil
 	if !bytes.Equal(mustSnapshot(r.t, batched), mustSnapshot(r.t, r.replicas[0])) || batched.Checksum() != r.replicas[0].Checksum() {
-		r.t.Fatal("entries applied together make another machine than one by one")
+		r.t.Fatal("applying entries with a shared Applier and one at a time produced different states")
 	}
 	if delta.checkRequested = false; fmt.Sprint(delta) != fmt.Sprint(r.delta) {
-		r.t.Fatalf("entries applied together changed %v, one by one %v", delta, r.delta)
+		r.t.Fatalf("delta with a shared Applier = %v, want %v", delta, r.delta)
 	}
 	e := r.dnsIndex.Edit()
 	r.replicas[0].Publish(e, r.published, r.delta)
 	e.Commit()
 	r.published, r.delta = r.replicas[0], Delta{}
 	if diff := r.dnsIndex.Diff(buildIndex(r.replicas[0])); diff != nil {
-		r.t.Fatalf("the index published change by change differs:\n%s", strings.Join(diff[:min(len(diff), 5)], "\n"))
+		r.t.Fatalf("incrementally published index differs from a rebuilt one:\n%s", strings.Join(diff[:min(len(diff), 5)], "\n"))
 	}
 	checkTransferMatchesAnswers(r.t, r.published, r.dnsIndex)
 }
@@ -297,7 +297,7 @@ func (r *randomRun) finish() {
 	want := mustSnapshot(r.t, r.replicas[0])
 	for i, st := range r.replicas {
 		if !bytes.Equal(mustSnapshot(r.t, st), want) {
-			r.t.Fatalf("machine %d differs from the first", i)
+			r.t.Fatalf("snapshot of replica %d differs from that of replica 0", i)
 		}
 	}
 	checkStateInvariants(r.t, r.replicas[0])

@@ -33,7 +33,7 @@ func TestVerifiedEventEmittedOncePerTransition(t *testing.T) {
 					want = 1
 				}
 				if eventCounts[d.ID] != want {
-					t.Fatalf("%T makes domain %s %s, which was %v: it is told %d times, want %d", e.Command, d.ID, d.State, old, eventCounts[d.ID], want)
+					t.Fatalf("after %T, domain %s is %s (before: %v): got %d domain.verified events, want %d", e.Command, d.ID, d.State, old, eventCounts[d.ID], want)
 				}
 			}
 		}
@@ -49,7 +49,7 @@ func TestVerifiedEventEmittedOncePerTransition(t *testing.T) {
 	})
 	if totalEvents < 20 {
 		// With -short, rapid makes only 20 runs.
-		t.Errorf("only %d domains became ready: the generators are wrong", totalEvents)
+		t.Errorf("only %d domains became ready, want at least 20; fix the generator", totalEvents)
 	}
 }
 
@@ -62,7 +62,7 @@ func TestImmediatelyReadyDomainsEmitVerified(t *testing.T) {
 			f.mustApply(newAddDomain(testID(2), "news.send.customer.test", zone.ModeDelegated, "acme"))
 			return testID(2)
 		},
-		"imported with its mail": func(f *fixture) ID {
+		"imported while in use": func(f *fixture) ID {
 			c := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
 			c.AlreadyInUse = true
 			f.mustApply(c)
@@ -73,7 +73,7 @@ func TestImmediatelyReadyDomainsEmitVerified(t *testing.T) {
 			f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 			return testID(1)
 		},
-		"given to another tenant": func(f *fixture) ID {
+		"transferred to another tenant": func(f *fixture) ID {
 			f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 			f.verifyDomain(testID(1))
 			f.mustApply(TransferDomain{testID(1), "zeta"})
@@ -87,7 +87,7 @@ func TestImmediatelyReadyDomainsEmitVerified(t *testing.T) {
 		}
 		f.confirmKeys(id)
 		if active, events := f.activeSelectorsAndVerifiedEvents(id); len(active) != 1 || len(events) != want {
-			t.Errorf("%s: %s signs, and the event came %d times, want %d", name, active, len(events), want)
+			t.Errorf("%s: active selectors = %s with %d domain.verified events, want one selector and %d", name, active, len(events), want)
 		}
 	}
 }

@@ -70,7 +70,7 @@ func (d *Domain) decode(meta string, t *tables) error {
 		c.fail()
 	}
 	if c.err != nil {
-		return fmt.Errorf("reading domain %s: %w", d.ID, c.err)
+		return fmt.Errorf("decode domain %s: %w", d.ID, c.err)
 	}
 	return nil
 }
@@ -116,7 +116,7 @@ func (d *Domain) codeFields(c *codec) {
 func (d *Domain) codeHead(c *codec) {
 	c.version = d.formatVersion()
 	if c.byte(&c.version); (c.version == 0 || c.version > domainFormatVersion) && c.err == nil {
-		c.err = otherReleaseError("version %d, and this program reads %d", c.version, domainFormatVersion)
+		c.err = otherReleaseError("unsupported format version %d, want at most %d", c.version, domainFormatVersion)
 		c.in = ""
 		return
 	}

@@ -68,7 +68,7 @@ func (w *writer) carryOver(since, live *tables, at int64) {
 	w.versionPinned = live.versionPinned
 	if live.storageVersion() > w.storageVersion() {
 		if r := w.raiseStorageVersion(live.version); r != nil {
-			panic("what was rendered is not by the rules of a higher storage version: " + r.Error())
+			panic("render backup under the cluster's storage version: " + r.Error())
 		}
 	}
 	w.raiseDelegatedSerials(since, live)

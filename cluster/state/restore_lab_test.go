@@ -69,7 +69,7 @@ func logCost(t *testing.T, desc string, fn func()) {
 	fn()
 	wall, spent := time.Since(start), cpuUsed()-cpu
 	runtime.ReadMemStats(&after)
-	t.Logf("%s: %s, %s of processors, %d MiB allocated, %d collections", desc,
+	t.Logf("%s: %s, %s of CPU time, %d MiB allocated, %d collections", desc,
 		wall.Round(time.Millisecond), spent.Round(time.Millisecond), (after.TotalAlloc-before.TotalAlloc)>>20, after.NumGC-before.NumGC)
 }
 
@@ -95,13 +95,13 @@ func TestLabRestore(t *testing.T) {
 		backup []byte
 		from   State
 	}{
-		"the same cluster's":                      {snapshot, own},
-		"the same cluster's, a tenth has changed": {snapshot, patchDomains(own, own.DomainCount()/10)},
-		"another cluster's":                       {foreign, own},
-		"in an empty cluster":                     {snapshot, Empty()},
+		"same cluster":                  {snapshot, own},
+		"same cluster, a tenth changed": {snapshot, patchDomains(own, own.DomainCount()/10)},
+		"another cluster":               {foreign, own},
+		"empty cluster":                 {snapshot, Empty()},
 	} {
 		var restore *Restore
-		logCost(t, desc+", while it comes", func() {
+		logCost(t, desc+", LoadRestore", func() {
 			var err error
 			if restore, err = LoadRestore(bytes.NewReader(c.backup), c.from, startTime+600, true); err != nil {
 				t.Fatal(err)
@@ -111,7 +111,7 @@ func TestLabRestore(t *testing.T) {
 		if current.DomainCount() > 0 {
 			current = patchDomains(current, 1000)
 		}
-		logCost(t, desc+", at the end, 1,000 changes later", func() { restore.Finish(current) })
+		logCost(t, desc+", Finish after 1,000 more changes", func() { restore.Finish(current) })
 	}
 }
 
@@ -122,12 +122,12 @@ func TestLabStart(t *testing.T) {
 	_, snapshot := newLabState(t, 1)
 	for range 3 {
 		var st State
-		logCost(t, "snapshot read", func() {
+		logCost(t, "LoadSnapshot", func() {
 			var err error
 			if st, err = LoadSnapshot(bytes.NewReader(snapshot), State{}); err != nil {
 				t.Fatal(err)
 			}
 		})
-		logCost(t, "index made", func() { st.BuildIndex() })
+		logCost(t, "BuildIndex", func() { st.BuildIndex() })
 	}
 }

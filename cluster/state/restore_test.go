@@ -21,14 +21,14 @@ func mustRestore(t fataler, backup, atStart, current State) State {
 	t.Helper()
 	restore, err := LoadRestore(bytes.NewReader(mustSnapshot(t, backup)), atStart, current.Time(), true)
 	if err != nil {
-		t.Fatalf("the backup does not load: %v", err)
+		t.Fatalf("LoadRestore: %v", err)
 	}
 	next, index := restore.Finish(current)
 	if diff := index.Diff(next.BuildIndex()); diff != nil {
-		t.Fatalf("its index is another's: %v", diff)
+		t.Fatalf("index from Finish differs from a rebuilt one: %v", diff)
 	}
 	if next.Checksum() != next.RecomputeChecksum(nil) {
-		t.Fatalf("its sum does not follow")
+		t.Fatalf("Checksum() differs from RecomputeChecksum after the restore")
 	}
 	checkStateInvariants(t, next)
 	return next
@@ -60,12 +60,12 @@ func TestRestoreAccountsForConcurrentChanges(t *testing.T) {
 		for d := range instant.Domains(ID{}) {
 			got, ok := next.Domain(d.ID)
 			if !ok || got.Name != d.Name || got.Serial != d.Serial {
-				t.Fatalf("domain %s is %+v, and %+v where all was done at the end", d.ID, got, d)
+				t.Fatalf("domain %s = %+v, want the name and serial of %+v, from a restore without concurrent changes", d.ID, got, d)
 			}
 			checkRingNoLessConservative(t, got.Ring(), d.Ring())
 		}
 		if next.DomainCount() != instant.DomainCount() || next.Epoch() != current.Epoch() {
-			t.Fatalf("%d domains, epoch %d", next.DomainCount(), next.Epoch())
+			t.Fatalf("DomainCount() = %d, Epoch() = %d; want %d, %d", next.DomainCount(), next.Epoch(), instant.DomainCount(), current.Epoch())
 		}
 	})
 }
@@ -78,31 +78,31 @@ func checkRestoreSupersedes(t fataler, next, current State) {
 	for d := range current.Domains(ID{}) {
 		for _, restored := range restoredTables.domainsNamed(d.Name) {
 			if d.Mode == zone.ModeDelegated && restored.Mode == zone.ModeDelegated && int32(restoredTables.zoneSerial(restored)-currentTables.zoneSerial(d)) <= 0 {
-				t.Fatalf("%s showed %d and shows %d", d.Name, currentTables.zoneSerial(d), restoredTables.zoneSerial(restored))
+				t.Fatalf("serial of %s went from %d to %d, want an increase", d.Name, currentTables.zoneSerial(d), restoredTables.zoneSerial(restored))
 			}
 		}
 	}
 	for p := range current.PlatformConfig().AllZones() {
 		if restored, ok := restoredTables.platformConfig.ZoneByApex(p.Apex); ok && int32(restored.Serial-p.Serial) <= 0 {
-			t.Fatalf("%s showed %d and shows %d", p.Apex, p.Serial, restored.Serial)
+			t.Fatalf("serial of %s went from %d to %d, want an increase", p.Apex, p.Serial, restored.Serial)
 		}
 	}
 	currentTables.tombstones.Scan(func(v [16]byte) bool {
 		if _, exists := next.Domain(ID(v)); !exists && !next.IsTombstoned(ID(v)) {
-			t.Fatalf("ID %s is free again", ID(v))
+			t.Fatalf("tombstone of ID %s was lost", ID(v))
 		}
 		return true
 	})
 	bound := restoredTables.boundHashes()
 	currentTables.nameTombstones.Scan(func(v [16]byte) bool {
 		if !bound[v] && !restoredTables.nameTombstones.Has(v) {
-			t.Fatalf("a name that was bound is free again")
+			t.Fatalf("tombstone of a bound target was lost")
 		}
 		return true
 	})
 	for restored := range restoredTables.platformConfig.Pools() {
 		if p, ok := current.PlatformConfig().Pool(restored.ID); ok && restored.Policy.EffectiveCacheTTL(current.Time()) < p.Policy.EffectiveCacheTTL(current.Time()) {
-			t.Fatalf("pool %s: signers were told longer", restored.ID)
+			t.Fatalf("pool %s: EffectiveCacheTTL is shorter than before the restore", restored.ID)
 		}
 	}
 }
@@ -113,19 +113,19 @@ func checkRingNoLessConservative(t fataler, ring, other keys.Ring) {
 	t.Helper()
 	for slot, until := range other.SlotFreeAt {
 		if ring.SlotFreeAt[slot] < until {
-			t.Fatalf("slot %s is free at %d, not at %d", slot, ring.SlotFreeAt[slot], until)
+			t.Fatalf("slot %s is free at %d, want no earlier than %d", slot, ring.SlotFreeAt[slot], until)
 		}
 	}
 	for selector := range other.RemovedAt {
 		if _, ok := ring.RemovedAt[selector]; !ok {
-			t.Fatalf("the removed selector %s can be used again", selector)
+			t.Fatalf("removed selector %s can be reused", selector)
 		}
 	}
 	for i := range other.Keys {
 		k := &other.Keys[i]
 		got, ok := ring.KeyByID(k.ID)
 		if !ok || got.Stage != k.Stage || got.Selector != k.Selector || got.ConfirmedAt != 0 && got.ConfirmedAt != k.ConfirmedAt || got.PublishInterval < k.PublishInterval || got.SignerCachedUntil < k.SignerCachedUntil {
-			t.Fatalf("key %d is %+v, not %+v", k.ID, got, k)
+			t.Fatalf("key %d = %+v, want one at least as conservative as %+v", k.ID, got, k)
 		}
 	}
 }
@@ -148,11 +148,11 @@ func TestRestoreKeepsNewerTombstones(t *testing.T) {
 		f.mustApply(DeleteDomain{ID: testID(n + 1), Immediate: true})
 	}
 	if !f.st.IsTombstoned(testID(1)) || !f.st.IsTombstoned(testID(2)) {
-		t.Fatal("nothing was given up")
+		t.Fatal("removed domains have no tombstones")
 	}
 	f.st = mustRestore(t, backup, f.st, f.st)
 	if _, ok := f.st.Domain(testID(1)); !ok || f.st.IsTombstoned(testID(1)) {
-		t.Error("the domain of the backup did not come back")
+		t.Error("domain from the backup is missing or still tombstoned")
 	}
 	f.checkInvariants()
 	f.mustReject(bound(2, "third.test", "three"), apply.KindConflict, "token")
@@ -160,7 +160,7 @@ func TestRestoreKeepsNewerTombstones(t *testing.T) {
 	f.mustReject(bound(3, "third.test", "one"), apply.KindConflict, "targets.bounce", testID(1).String())
 	f.mustApply(bound(3, "third.test", "three"))
 	if f.st.Checksum() != f.st.RecomputeChecksum(nil) {
-		t.Error("the sum does not follow")
+		t.Error("Checksum() differs from RecomputeChecksum")
 	}
 }
 
@@ -171,7 +171,7 @@ func TestRestoreKeepsSetupLinksRevoked(t *testing.T) {
 	f.mustApply(RevokeSetupLinks{testID(1)})
 	f.st = mustRestore(t, backup, f.st, f.st)
 	if n := f.domain(testID(1)).LinkGeneration; n != 1 {
-		t.Errorf("the links were revoked %d times: those of before are good again", n)
+		t.Errorf("LinkGeneration = %d, want 1 so that old links stay revoked", n)
 	}
 	f.checkInvariants()
 }
@@ -194,7 +194,7 @@ func TestRestoreKeepsTokensRevoked(t *testing.T) {
 	ids := func(st State) (ids string) {
 		for a := range st.Accounts().Tokens() {
 			if found, ok := st.Accounts().TokenByHash(a.Hash); !ok || found.ID != a.ID {
-				t.Errorf("%s is not found by its hash", a.ID)
+				t.Errorf("TokenByHash did not find %s", a.ID)
 			}
 			ids += a.ID + " "
 		}
@@ -202,19 +202,19 @@ func TestRestoreKeepsTokensRevoked(t *testing.T) {
 	}
 	next := mustRestore(t, backup, f.st, f.st)
 	if got := ids(next); got != "t2 t3 t4 " {
-		t.Errorf("in the same cluster there are %s", got)
+		t.Errorf("tokens after a restore in the same cluster = %s, want t2 t3 t4", got)
 	}
 	if _, ok := next.Accounts().TokenByHash([32]byte{1}); ok {
-		t.Error("the revoked token is good again")
+		t.Error("revoked token is valid after the restore")
 	}
 	if !next.Accounts().SessionEnded([32]byte{7}) {
-		t.Error("the session of somebody who has logged out is good again")
+		t.Error("ended session is valid after the restore")
 	}
 	other := &fixture{t: t, st: Empty(), now: f.now, author: f.author}
 	other.mustApply(SetSettings{Settings: Settings{ClusterID: "new"}})
 	other.mustApply(addToken(9, accounts.ScopeAdmin))
 	if got := ids(mustRestore(t, backup, other.st, other.st)); got != "t2 t3 t9 " {
-		t.Errorf("in a new cluster there are %s", got)
+		t.Errorf("tokens after a restore in a new cluster = %s, want t2 t3 t9", got)
 	}
 }
 
@@ -238,7 +238,7 @@ func TestRestoreReconfirmsWithdrawnStandbyKeys(t *testing.T) {
 	f.st = mustRestore(t, backup, f.st, f.st)
 	confirmed, _ := f.domain(testID(3)).Ring().KeyByID(2)
 	if confirmed.ConfirmedAt == 0 {
-		t.Error("the standby that was served all the while is asked for again")
+		t.Error("standby key that was served throughout lost its confirmation")
 	}
 	f.mustApply(RotateKeys{Domain: testID(3), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
 	for i, wait := range []int64{keys.UniquePublishInterval, keys.TTLLong + keys.TTLOverrunMargin} {
@@ -248,14 +248,14 @@ func TestRestoreReconfirmsWithdrawnStandbyKeys(t *testing.T) {
 		f.mustReject(activate, apply.KindTooEarly, "key", "not every serving node has confirmed")
 		f.mustApply(confirm)
 		if r := f.mustReject(activate, apply.KindTooEarly, "key"); r.RetryAt != f.now+wait {
-			t.Errorf("domain %d: ready %d s after its confirmation, want %d", i+1, r.RetryAt-f.now, wait)
+			t.Errorf("domain %d: key is ready %d s after its confirmation, want %d", i+1, r.RetryAt-f.now, wait)
 		}
 		f.advanceClock(wait)
 		f.mustApply(activate)
 	}
 	f.checkInvariants()
 	if f.st.Checksum() != f.st.RecomputeChecksum(nil) {
-		t.Error("the sum does not follow")
+		t.Error("Checksum() differs from RecomputeChecksum")
 	}
 }
 
@@ -283,15 +283,15 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 		d, _ := next.Domain(delegated)
 		before, _ := f.st.Domain(delegated)
 		if got, oldSerial := restoredTables.zoneSerial(d), currentTables.zoneSerial(before); int32(got-oldSerial) <= 0 {
-			t.Errorf("%d changes: the zone showed %d and shows %d", changes, oldSerial, got)
+			t.Errorf("%d changes: delegated zone's serial went from %d to %d, want an increase", changes, oldSerial, got)
 		}
 		got, _ := restoredTables.platformConfig.ZoneByApex(mustName("p-dns.test"))
 		oldZone, _ := currentTables.platformConfig.ZoneByApex(mustName("p-dns.test"))
 		if int32(got.Serial-oldZone.Serial) <= 0 {
-			t.Errorf("%d changes: the platform zone showed %d and shows %d", changes, oldZone.Serial, got.Serial)
+			t.Errorf("%d changes: platform zone's serial went from %d to %d, want an increase", changes, oldZone.Serial, got.Serial)
 		}
 		if next.Epoch() != backup.Epoch()+1 {
-			t.Errorf("epoch %d is the backup's, not the cluster's", next.Epoch())
+			t.Errorf("Epoch() = %d, want the cluster's epoch %d", next.Epoch(), backup.Epoch()+1)
 		}
 		// The new serials are also in the DNS answers, as after reloading a snapshot.
 		reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, next)))
@@ -299,10 +299,10 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 			t.Fatal(err)
 		}
 		if diff := buildIndex(next).Diff(buildIndex(reloaded)); diff != nil {
-			t.Errorf("%d changes: it answers otherwise than its snapshot: %v", changes, diff)
+			t.Errorf("%d changes: DNS answers differ after a snapshot round trip: %v", changes, diff)
 		}
 		if next.Checksum() != reloaded.Checksum() || next.Checksum() != next.RecomputeChecksum(nil) {
-			t.Error("its sum is not that of its snapshot")
+			t.Error("Checksum() differs after a snapshot round trip or from RecomputeChecksum")
 		}
 	}
 }
@@ -325,7 +325,7 @@ func TestConfirmationIsStaleAfterRestoreReplacesKey(t *testing.T) {
 	f.st = base // as after restoring an older backup
 	confirm := publishStandby()
 	if confirm.Step.Kind != keys.StepConfirm {
-		t.Fatalf("%+v", confirm)
+		t.Fatalf("next command = %+v, want a StepConfirm", confirm)
 	}
 	restored := mustRestore(t, backup, f.st, f.st)
 	confirmable := f.st
@@ -340,9 +340,9 @@ func TestRestoreKeepsLongerSignerCacheTTL(t *testing.T) {
 	long, other := testPoolSpec(), "long"
 	long.Policy.SignerCacheTTL = 5 * 24 * time.Hour
 	for name, lengthen := range map[string][]Command{
-		"of the pool":            {platform.PutPool{ID: "default", Spec: long}},
-		"of another pool":        {platform.PutPool{ID: other, Spec: long}, PatchDomain{ID: testID(1), Pool: &other}},
-		"of another pool, since": {platform.PutPool{ID: other, Spec: testPoolSpec()}, PatchDomain{ID: testID(1), Pool: &other}, platform.PutPool{ID: other, Spec: long}},
+		"same pool":                  {platform.PutPool{ID: "default", Spec: long}},
+		"another pool":               {platform.PutPool{ID: other, Spec: long}, PatchDomain{ID: testID(1), Pool: &other}},
+		"another pool, raised later": {platform.PutPool{ID: other, Spec: testPoolSpec()}, PatchDomain{ID: testID(1), Pool: &other}, platform.PutPool{ID: other, Spec: long}},
 	} {
 		f := newFixture(t)
 		f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
@@ -358,10 +358,10 @@ func TestRestoreKeepsLongerSignerCacheTTL(t *testing.T) {
 		f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext})
 		f.now = cachedUntil + 6*day
 		if at := f.revocableAt(testID(1), 1); at != cachedUntil+15*day {
-			t.Errorf("%s: it can be revoked at %d, want %d", name, at, cachedUntil+15*day)
+			t.Errorf("%s: key is revocable at %d, want %d", name, at, cachedUntil+15*day)
 		}
 		if f.st.Checksum() != f.st.RecomputeChecksum(nil) {
-			t.Errorf("%s: the sum does not follow", name)
+			t.Errorf("%s: Checksum() differs from RecomputeChecksum", name)
 		}
 	}
 }
@@ -386,5 +386,5 @@ func TestRestoredLostDomainIsRechecked(t *testing.T) {
 			return
 		}
 	}
-	t.Error("nobody will ever check the domain")
+	t.Error("WaitingDomains does not include the lost domain, so it would never be checked")
 }

@@ -16,30 +16,30 @@ func TestStoreLeakReplacesActiveAndStandbyKeys(t *testing.T) {
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Pool: "default"}, Emergency: true, StoreCompromised: true, OldKeyAction: keys.ActionRevoke, Total: 6}))
 	r := f.advanceRotation()
 	if r.State != RotationRunning || r.Waiting != 6 || r.Switched != 0 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation = %+v, want running with Waiting 6, Switched 0", r)
 	}
 	for d := range f.st.Domains(ID{}) {
 		if f.keyStage(d.ID, 1) != keys.Active || f.keyStage(d.ID, 2) != keys.Revoked || r.Outcome(d) != OutcomeWaiting {
-			t.Fatalf("%s: %s and %s", d.Name.Host(), f.keyStage(d.ID, 1), f.keyStage(d.ID, 2))
+			t.Fatalf("%s: key stages = %s, %s; want active, revoked and the outcome waiting", d.Name.Host(), f.keyStage(d.ID, 1), f.keyStage(d.ID, 2))
 		}
 	}
 	f.runDueBatch() // publishes new keys
 	f.runDueBatch() // confirms them
 	if r = f.bulkRotation(); r.Waiting != 6 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation after confirmation = %+v, want Waiting 6", r)
 	}
 	f.advanceClock(keys.UniquePublishInterval + 1)
 	f.runDueBatch()
 	if r = f.bulkRotation(); r.Switched != 3 {
 		// Only the domains with unique selectors are ready.
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation after the publish interval = %+v, want Switched 3", r)
 	}
 	f.advanceClock(2 * 3600)
 	f.refillStandbyKeys()
 	f.advanceClock(3 * 3600)
 	f.refillStandbyKeys()
 	if r = f.bulkRotation(); r.State != RotationDone || r.Switched != 6 || r.Refilled != 6 {
-		t.Errorf("%+v", r)
+		t.Errorf("rotation = %+v, want done with Switched 6, Refilled 6", r)
 	}
 	f.mustReject(ControlRotation{testID(99), VerbRollback}, apply.KindConflict, "id", "leaked store")
 	f.checkInvariants()
@@ -77,7 +77,7 @@ func TestSingleAlgorithmEmergencyIndependentOfBulkRotation(t *testing.T) {
 	f.mustApply(step(keys.StepConfirm, 3))
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 1}))
 	if r := f.advanceRotation(); r.Waiting != 1 || f.keyStage(testID(1), 3) != keys.Active {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation = %+v, want Waiting 1 and the Ed25519 key switched", r)
 	}
 	publish, m := step(keys.StepPublish, 0), fakeEd25519Material(4, "2601-eeeeee")
 	publish.Material = &m
@@ -86,12 +86,12 @@ func TestSingleAlgorithmEmergencyIndependentOfBulkRotation(t *testing.T) {
 	f.advanceClock(keys.UniquePublishInterval)
 	f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, FromSelector: "2601-dddddd", OldKeyAction: keys.ActionRetire})
 	if r := f.bulkRotation(); r.Waiting != 1 || f.keyStage(testID(1), 4) != keys.Active {
-		t.Fatalf("the other algorithm left the rotation: %+v", r)
+		t.Fatalf("rotation after the manual emergency = %+v, want Waiting 1 and key 4 active", r)
 	}
 	f.mustApply(ControlRotation{testID(99), VerbRollback})
 	f.advanceRotation()
 	if ring := f.domain(testID(1)).Ring(); len(ring.PendingSwitch) != 0 || f.keyStage(testID(1), 4) != keys.Active {
-		t.Errorf("wishes %v, and the key of the emergency is %s", ring.PendingSwitch, f.keyStage(testID(1), 4))
+		t.Errorf("after the rollback: PendingSwitch = %v, emergency key is %s; want none, active", ring.PendingSwitch, f.keyStage(testID(1), 4))
 	}
 }
 
@@ -102,12 +102,12 @@ func TestRetiredKeyEmergencyKeepsBulkMembership(t *testing.T) {
 	f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext})
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 1}))
 	if r := f.advanceRotation(); r.Waiting != 1 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation = %+v, want Waiting 1", r)
 	}
 	old, _ := f.domain(testID(1)).Ring().KeyByID(1)
 	f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, FromSelector: old.Selector, OldKeyAction: keys.ActionRevoke})
 	if r := f.bulkRotation(); r.Waiting != 1 || f.keyStage(testID(1), 1) != keys.Revoked {
-		t.Errorf("the key is %s; %+v", f.keyStage(testID(1), 1), r)
+		t.Errorf("old key is %s, rotation = %+v; want revoked, Waiting 1", f.keyStage(testID(1), 1), r)
 	}
 	f.checkInvariants()
 }
@@ -123,7 +123,7 @@ func TestEmergencySupersedesPlannedRotation(t *testing.T) {
 	planned := f.bulkRotation()
 	emergency, _ := f.st.Rotations().Get(testID(98))
 	if planned.Waiting != 2 || planned.Dropped != 1 || emergency.Switched != 1 || emergency.State != RotationDone || f.keyStage(testID(1), 1) != keys.Revoked {
-		t.Errorf("%+v\n%+v", planned, emergency)
+		t.Errorf("planned = %+v\nemergency = %+v\nwant Waiting 2, Dropped 1; and done with Switched 1 and the old key revoked", planned, emergency)
 	}
 	f.checkInvariants()
 }
@@ -133,9 +133,9 @@ func TestEmergencySupersedesPlannedRotation(t *testing.T) {
 func TestPendingEmergencyIsNotDowngraded(t *testing.T) {
 	for name, spec := range map[string]RotationSpec{
 		"a drill":                   {Emergency: true, Drill: true},
-		"a plain rotation":          {},
+		"a planned rotation":        {},
 		"an emergency that retires": {Emergency: true},
-		"a drill that says nothing": {Drill: true},
+		"a drill without Emergency": {Drill: true},
 	} {
 		f := newFixture(t)
 		f.mustApply(newAddDomain(testID(1), "one.customer.test", zone.ModeCNAME, "acme")) // its standby key is unconfirmed
@@ -143,13 +143,13 @@ func TestPendingEmergencyIsNotDowngraded(t *testing.T) {
 		spec.Scope, spec.Total = RotationScope{All: true}, 1
 		f.mustApply(newStartRotation(spec))
 		if r := f.advanceRotation(); r.Skipped != 1 || r.Waiting != 0 {
-			t.Errorf("%s: %+v", name, r)
+			t.Errorf("%s: rotation = %+v, want Skipped 1, Waiting 0", name, r)
 		}
 		f.mustApply(ControlRotation{testID(99), VerbRollback})
 		f.advanceRotation()
 		f.refillStandbyKeys()
 		if stage := f.keyStage(testID(1), 1); stage != keys.Revoked {
-			t.Errorf("%s: the key that leaked is %s", name, stage)
+			t.Errorf("%s: stage of the leaked key = %s, want revoked", name, stage)
 		}
 	}
 }
@@ -162,15 +162,15 @@ func TestBulkRollbackKeepsManualEmergency(t *testing.T) {
 		f.mustApply(newAddDomain(testID(1), "one.customer.test", zone.ModeCNAME, "acme"))
 		f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Drill: true, Total: 1}))
 		if r := f.advanceRotation(); r.Waiting != 1 {
-			t.Fatalf("%+v", r)
+			t.Fatalf("rotation = %+v, want Waiting 1", r)
 		}
 		f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: action})
 		f.mustApply(ControlRotation{testID(99), VerbRollback})
 		if r := f.advanceRotation(); r.State != RotationDone || r.Waiting != 0 || r.Dropped != 1 {
-			t.Errorf("%s: %+v", action, r)
+			t.Errorf("%s: rotation after the rollback = %+v, want done with Waiting 0, Dropped 1", action, r)
 		}
 		if pending := f.domain(testID(1)).Ring().PendingSwitch[keys.RSA2048]; !pending.IsEmergency() || pending.OldKeyAction != action {
-			t.Errorf("%s: what waits is %+v", action, pending)
+			t.Errorf("%s: pending switch = %+v, want the emergency with its action", action, pending)
 		}
 		f.checkInvariants()
 	}
@@ -190,12 +190,12 @@ func TestBulkDrillRevokesNothing(t *testing.T) {
 	f.advanceRotation()
 	r, _ := f.st.Rotations().Get(testID(98))
 	if r.Switched != 4 || r.RevokedForSlot != 0 {
-		t.Errorf("%+v", r)
+		t.Errorf("second drill = %+v, want Switched 4, RevokedForSlot 0", r)
 	}
 	for i := range uint64(4) {
 		for _, k := range f.domain(testID(i + 1)).Ring().Keys {
 			if k.Stage == keys.Revoked {
-				t.Errorf("domain %d: %s is revoked", i+1, k.Selector)
+				t.Errorf("domain %d: drill revoked %s", i+1, k.Selector)
 			}
 		}
 	}
@@ -216,12 +216,12 @@ func TestStoreLeakCoversRetiredKeys(t *testing.T) {
 		}
 		f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: action, Total: 4}))
 		if r := f.advanceRotation(); r.Waiting != 4 || r.RevokedForSlot != 0 || r.ExposedUntil != f.now+exposed+keys.TTLLong {
-			t.Errorf("%s: %d s from now, want %d: %+v", action, r.ExposedUntil-keys.TTLLong-f.now, exposed, r)
+			t.Errorf("%s: keys are exposed for %d s, want %d with Waiting 4, RevokedForSlot 0; rotation = %+v", action, r.ExposedUntil-keys.TTLLong-f.now, exposed, r)
 		}
 		for i := range uint64(4) {
 			k, _ := f.domain(testID(i + 1)).Ring().KeyByID(1)
 			if (k.Stage == keys.Revoked) != (action == keys.ActionRevoke) || (k.RevokeDeadline != 0) != (action == keys.ActionRevokeWhenSwitched) {
-				t.Errorf("%s: the key of before is %s, until %d", action, k.Stage, k.RevokeDeadline)
+				t.Errorf("%s: retired key has stage %s and RevokeDeadline %d, which do not match the action", action, k.Stage, k.RevokeDeadline)
 			}
 		}
 		f.checkInvariants()
@@ -236,15 +236,15 @@ func TestStoreLeakCoversDeletingDomains(t *testing.T) {
 		f.mustApply(DeleteDomain{ID: testID(1)})
 		f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: action, Total: 2}))
 		if r := f.advanceRotation(); r.Skipped != 1 || r.Waiting != 1 {
-			t.Errorf("%s: %+v", action, r)
+			t.Errorf("%s: rotation = %+v, want Skipped 1, Waiting 1", action, r)
 		}
 		k, _ := f.domain(testID(1)).Ring().KeyByID(1)
 		if (k.Stage == keys.Revoked) != (action == keys.ActionRevoke) || (k.RevokeDeadline != 0) != (action == keys.ActionRevokeWhenSwitched) {
-			t.Errorf("%s: %s, until %d", action, k.Stage, k.RevokeDeadline)
+			t.Errorf("%s: key has stage %s and RevokeDeadline %d, which do not match the action", action, k.Stage, k.RevokeDeadline)
 		}
 		needed := len(f.domain(testID(1)).Ring().AlgorithmsNeedingKey([]keys.Algorithm{keys.RSA2048}))
 		if (needed == 0) != (action == keys.ActionRetire) {
-			t.Errorf("%s: the domain comes back with %d new keys", action, needed)
+			t.Errorf("%s: restoring the domain needs %d new keys, want none only if the old key is merely retired", action, needed)
 		}
 		f.checkInvariants()
 	}
@@ -255,18 +255,18 @@ func TestManualRotationIsAtomicAcrossAlgorithms(t *testing.T) {
 	f.mustApply(StepKey{Domain: testID(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.Ed25519, KeyID: 3}})
 	f.mustReject(RotateKeys{Domain: testID(1), To: RotateToNext}, apply.KindTooEarly, "key", "not published")
 	if stage := f.keyStage(testID(1), 3); stage != keys.Standby {
-		t.Errorf("RSA has no next key, and that of Ed25519 is %s", stage)
+		t.Errorf("stage of the Ed25519 key after the rejected rotation = %s, want standby", stage)
 	}
 	r := f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext, FromSelector: "2601-cccccc"})
 	if len(r.Replaced) != 1 || r.Replaced[0].Algorithm != keys.Ed25519 || r.Replaced[0].Key != 2 || f.keyStage(testID(1), 3) != keys.Active {
-		t.Errorf("%+v", r)
+		t.Errorf("result = %+v, want only Ed25519 key 2 replaced, by key 3", r)
 	}
 	if repeated := f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext, FromSelector: "2601-cccccc"}); repeated.Changed {
-		t.Error("the same request rotated twice")
+		t.Error("repeated RotateKeys rotated again")
 	}
 	f.mustApply(RotateKeys{Domain: testID(1), To: RotateToPrevious}) // RSA has no previous key
 	if stage := f.keyStage(testID(1), 2); stage != keys.Active {
-		t.Errorf("after the way back, the first key is %s", stage)
+		t.Errorf("stage of the first Ed25519 key after the rollback = %s, want active", stage)
 	}
 	f.mustReject(RotateKeys{Domain: testID(1), To: RotateToPrevious}, apply.KindConflict, "domain", "nothing to go back to")
 	f.checkInvariants()

@@ -27,7 +27,7 @@ func platformRRsetText(t *testing.T, st State, apex, owner string, typ zone.Type
 	t.Helper()
 	p, ok := st.PlatformConfig().ZoneByApex(mustName(apex))
 	if !ok {
-		t.Fatalf("no platform zone %s", apex)
+		t.Fatalf("platform zone %s not found", apex)
 	}
 	for _, s := range p.ServedRRsets() {
 		if s.Owner == mustName(owner) && s.Type == typ {
@@ -54,31 +54,31 @@ func TestRestoreKeepsSecondaries(t *testing.T) {
 		for s := range st.PlatformConfig().Secondaries() {
 			all = append(all, s.Name)
 			if _, ok := st.Nodes().Secret(platform.SecondarySecretName(s.Name)); !ok {
-				t.Errorf("%s has no key", s.Name)
+				t.Errorf("secondary %s has no TSIG secret", s.Name)
 			}
 		}
 		if want := len(all); want != len(st.Nodes().Secrets()) {
-			t.Errorf("%d secrets for %d secondaries", len(st.Nodes().Secrets()), want)
+			t.Errorf("got %d secrets, want %d, one per secondary", len(st.Nodes().Secrets()), want)
 		}
 		return all
 	}
 	next := mustRestore(t, backup, f.st, f.st)
 	if got := names(next); !slices.Equal(got, []string{"added"}) {
-		t.Errorf("restored in the same cluster: %v", got)
+		t.Errorf("secondaries after a restore in the same cluster = %v, want [added]", got)
 	}
 	if got := platformRRsetText(t, next, "p-dns.test", "p-dns.test", zone.TypeNS); !strings.HasSuffix(got, " added.p-dns.test.") {
-		t.Errorf("NS records %s", got)
+		t.Errorf("NS records = %s, want added.p-dns.test. last", got)
 	}
 	dnssecStatus := func(st State) [2]bool {
 		p, _ := st.PlatformConfig().ZoneByApex(mustName("p-dns.test"))
 		return [2]bool{p.HasDS && p.DSChangedAt != 0, p.FullySignedSince != 0}
 	}
 	if got := dnssecStatus(next); got != [2]bool{true, true} {
-		t.Errorf("the parent has a DS record, and after the restore that is %v", got)
+		t.Errorf("DS and fully signed status after the restore = %v, want both kept", got)
 	}
 	fresh := State{t: new(tables)}
 	if got := names(mustRestore(t, backup, fresh, fresh)); !slices.Equal(got, []string{"removed"}) {
-		t.Errorf("restored in a new cluster: %v", got)
+		t.Errorf("secondaries after a restore in a new cluster = %v, want [removed]", got)
 	}
 }
 
@@ -102,17 +102,17 @@ func TestRaiseSerial(t *testing.T) {
 	serial := func() uint32 { p, _ := f.st.PlatformConfig().ZoneByApex(mustName("p-dns.test")); return p.Serial }
 	initial := serial()
 	if f.mustApply(RaiseSerial{mustName("p-dns.test"), initial - 1}).Changed || serial() != initial {
-		t.Error("raised past an older serial")
+		t.Error("RaiseSerial with an older serial changed the zone")
 	}
 	f.mustApply(RaiseSerial{mustName("p-dns.test"), initial})
 	if serial() != initial+1 {
-		t.Errorf("%d, want %d", serial(), initial+1)
+		t.Errorf("serial = %d, want %d", serial(), initial+1)
 	}
 	far := serial() + 1<<31 - 1
 	f.mustApply(RaiseSerial{mustName("p-dns.test"), far})
 	f.mustApply(RaiseSerial{mustName("p-dns.test"), far})
 	if serial() != far+1 {
-		t.Errorf("%d, want %d", serial(), far+1)
+		t.Errorf("serial = %d, want %d", serial(), far+1)
 	}
 	f.mustReject(RaiseSerial{mustName("nowhere.test"), 1}, apply.KindNotFound, "zone")
 }

@@ -19,7 +19,7 @@ func TestPutAndResealSecret(t *testing.T) {
 	root := nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: sealed(1, 7)}}
 	f.mustApply(root)
 	if f.mustApply(root).Changed {
-		t.Error("the same secret again changed something")
+		t.Error("repeated PutSecret: Changed = true, want false")
 	}
 	other := root
 	other.Secret.Sealed = sealed(1, 8)
@@ -32,28 +32,28 @@ func TestPutAndResealSecret(t *testing.T) {
 		"too long":  {Secret: nodes.Secret{Name: "x", Sealed: make([]byte, 32<<10+1)}},
 	} {
 		if r := f.apply(c); r.Rejection == nil {
-			t.Errorf("%s: accepted", name)
+			t.Errorf("%s: PutSecret was accepted, want a rejection", name)
 		}
 	}
 	f.mustApply(SetKEK{2})
 	if backlog := f.st.ResealBacklog(); backlog != 1 {
-		t.Errorf("%d to seal anew, want the secret", backlog)
+		t.Errorf("ResealBacklog() = %d, want 1", backlog)
 	}
 	old := other.Secret.Sealed
 	for name, h := range map[string]ResealedKey{
-		"another was seen": {Secret: nodes.RootSecretName, OldPrefix: sealed(1, 7)[:14], Sealed: sealed(2, 9)},
+		"wrong old prefix": {Secret: nodes.RootSecretName, OldPrefix: sealed(1, 7)[:14], Sealed: sealed(2, 9)},
 		"no such secret":   {Secret: "x", OldPrefix: old[:14], Sealed: sealed(2, 9)},
 	} {
 		if f.mustApply(Reseal{[]ResealedKey{h}}).Changed {
-			t.Errorf("%s: replaced", name)
+			t.Errorf("%s: Changed = true, want false", name)
 		}
 	}
 	f.mustApply(Reseal{[]ResealedKey{{Secret: nodes.RootSecretName, OldPrefix: old[:14], Sealed: sealed(2, 9)}}})
 	if s, ok := f.st.Nodes().Secret(nodes.RootSecretName); !ok || !bytes.Equal(s.Sealed, sealed(2, 9)) || f.st.ResealBacklog() != 0 {
-		t.Errorf("after it was sealed anew: %v, %d left", s, f.st.ResealBacklog())
+		t.Errorf("after Reseal: secret = %v, backlog = %d; want the resealed secret, 0", s, f.st.ResealBacklog())
 	}
 	if _, ok := f.st.WithoutSecrets().Nodes().Secret(nodes.RootSecretName); ok {
-		t.Error("a machine without secrets has one")
+		t.Error("WithoutSecrets() still has the root secret")
 	}
 }
 
@@ -75,7 +75,7 @@ func TestRestoreKeepsOnlyCurrentRootSecret(t *testing.T) {
 		root, _ := next.Nodes().Secret(nodes.RootSecretName)
 		other, _ := next.Nodes().Secret("domain-connect")
 		if len(next.Nodes().Secrets()) != 2 || root.Sealed[0] != 4 || other.Sealed[0] != 1 {
-			t.Errorf("a backup %s: the root secret is %v, the other %v", name, root, other)
+			t.Errorf("backup %s: root secret = %v, other secret = %v; want the cluster's root secret and the backup's other secret", name, root, other)
 		}
 	}
 }
@@ -85,7 +85,7 @@ func TestRestoreKeepsClusterCA(t *testing.T) {
 	current.mustApply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("ours"), SealedKey: []byte("sealed")}})
 	backup.mustApply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("theirs"), SealedKey: []byte("sealed")}})
 	if got := string(mustRestore(t, backup.st, current.st, current.st).Nodes().CA().Certificate); got != "ours" {
-		t.Errorf("authority %q", got)
+		t.Errorf("CA certificate after the restore = %q, want the cluster's own", got)
 	}
 }
 
@@ -97,6 +97,6 @@ func TestRestoreKeepsDownNodes(t *testing.T) {
 	f.mustApply(nodes.MarkDown{Node: "node-3", Down: true})
 	f.mustApply(nodes.MarkDown{Node: "node-2"})
 	if down := mustRestore(t, backup, f.st, f.st).Nodes().DownNodes(); len(down) != 1 || down[0].ID != "node-3" {
-		t.Errorf("after a restore, %+v are off", down)
+		t.Errorf("DownNodes() after the restore = %+v, want only node-3", down)
 	}
 }

@@ -27,7 +27,7 @@ func newFixtureWithPendingCNAMEDomain(t testing.TB) (*fixture, ID) {
 func (f *fixture) mustHaveState(id ID, want DomainState) {
 	f.t.Helper()
 	if got := f.domain(id).State; got != want {
-		f.t.Fatalf("domain %s is %s, want %s", id, got, want)
+		f.t.Fatalf("state of domain %s = %s, want %s", id, got, want)
 	}
 }
 
@@ -41,7 +41,7 @@ func TestOneKeyRecordVerifiesDomain(t *testing.T) {
 	f.advanceClock(hour)
 	f.mustApply(f.newDNSCheck(id, StatusMissing, StatusFound, StatusMissing, StatusFound, StatusFound))
 	if d := f.domain(id); d.State != DomainVerified || d.VerifiedAt != f.now || d.DeleteAt != 0 {
-		t.Errorf("%+v", d)
+		t.Errorf("domain = %+v, want verified now with no DeleteAt", d)
 	}
 	f.checkInvariants()
 }
@@ -79,24 +79,24 @@ func TestDomainLostAfterThreeDaysWithoutRecords(t *testing.T) {
 		f.mustApply(f.newDNSCheck(id, StatusWrong)) // the records were not found in between
 		f.now = missingSince + lostTimeout - 1
 		if f.domain(id).IsChangedByCheck(f.newDNSCheck(id, StatusWrong), f.now) {
-			t.Fatal("a DNS check changes something a second before three days have passed")
+			t.Fatal("IsChangedByCheck = true a second before lostTimeout, want false")
 		}
 		f.advanceClock(1)
 		f.mustApply(f.newDNSCheck(id, StatusWrong))
 		f.mustHaveState(id, DomainLost)
 		if d := f.domain(id); f.st.CanSign(d) || d.DeleteAt != 0 {
-			t.Errorf("a lost domain signs, or ends: %+v", d)
+			t.Errorf("lost domain = %+v, want it unable to sign and with no DeleteAt", d)
 		}
 		if mode == zone.ModeDelegated {
 			if _, ok := f.servedRRset(id, "send.customer.test", zone.TypeMX); !ok {
-				t.Error("the zone of a lost domain is not answered, and nobody else has it")
+				t.Error("lost domain's zone is not served, although no other domain owns it")
 			}
 		}
 		f.checkInvariants()
 		f.advanceClock(day)
 		f.verifyDomain(id)
 		if d := f.domain(id); d.State != DomainVerified || d.VerifiedAt != startTime {
-			t.Errorf("%+v", d)
+			t.Errorf("domain after its records returned = %+v, want verified with its original VerifiedAt", d)
 		}
 		f.checkInvariants()
 	}
@@ -146,13 +146,13 @@ func TestUnresolvableDomainDegradesButKeepsSigning(t *testing.T) {
 	f.advanceClock(day - hour - 1)
 	dnsCheck.UnreachableSince = f.now // a new leader knows only of the latest timeouts
 	if f.domain(id).IsChangedByCheck(dnsCheck, f.now) {
-		t.Error("it is degraded before a day has passed")
+		t.Error("IsChangedByCheck = true before a day has passed, want false")
 	}
 	f.advanceClock(1)
 	f.mustApply(dnsCheck)
 	f.mustHaveState(id, DomainDegraded)
 	if d := f.domain(id); !d.IsUnresolvable() || !f.st.CanSign(d) || !d.IsVerifiable() {
-		t.Errorf("%+v", d)
+		t.Errorf("domain = %+v, want unresolvable, but able to sign and verifiable", d)
 	}
 	f.advanceClock(100 * day)
 	f.mustApply(dnsCheck)
@@ -171,7 +171,7 @@ func TestInconclusiveDNSCheckChangesNothing(t *testing.T) {
 		dnsCheck := f.newDNSCheck(id, StatusUnknown)
 		dnsCheck.ScopeLabels = 0
 		if f.domain(id).IsChangedByCheck(dnsCheck, f.now) || f.mustApply(dnsCheck).Changed {
-			t.Errorf("after %v it changed something", before)
+			t.Errorf("inconclusive DNS check after %v changed the domain", before)
 		}
 	}
 }
@@ -182,7 +182,7 @@ func TestDNSCheckWithWrongRecordCountIsStale(t *testing.T) {
 	dnsCheck.Records = dnsCheck.Records[1:]
 	f.mustReject(dnsCheck, apply.KindStale, "domain", "check again")
 	if f.domain(id).IsChangedByCheck(dnsCheck, f.now) {
-		t.Error("the leader would propose it")
+		t.Error("IsChangedByCheck = true for a stale check, want false")
 	}
 	dnsCheck.ID = testID(9)
 	f.mustReject(dnsCheck, apply.KindNotFound, "domain")
@@ -265,7 +265,7 @@ func TestCacheExpiryCoversPreviousAnswers(t *testing.T) {
 	}
 	f.verifyDomain(id)
 	if s := f.domain(id).Observed[1]; s.CacheExpiry != f.now+assumedCacheTTL+keys.ClockMargin {
-		t.Errorf("found by the first DNS check, it is clear %d s later", s.CacheExpiry-f.now)
+		t.Errorf("first DNS check: CacheExpiry is in %d s, want the assumed TTL plus the clock margin", s.CacheExpiry-f.now)
 	}
 	f.advanceClock(10 * day)
 	dnsCheck(2*day, StatusWrong, 0)
@@ -274,7 +274,7 @@ func TestCacheExpiryCoversPreviousAnswers(t *testing.T) {
 	dnsCheck(60, StatusMissing, 0)
 	f.advanceClock(60)
 	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != removedAt+2*day+keys.ClockMargin || s.Since != f.now {
-		t.Errorf("clear at %d, want %d, when the last cache forgets the wrong record", s.CacheExpiry, removedAt+2*day)
+		t.Errorf("CacheExpiry = %d, want %d plus the clock margin, when the wrong record expires from caches", s.CacheExpiry, removedAt+2*day)
 	}
 	f.advanceClock(10 * day)
 	dnsCheck(300, StatusMissing, 0)
@@ -282,22 +282,22 @@ func TestCacheExpiryCoversPreviousAnswers(t *testing.T) {
 	dnsCheck(5*hour, StatusMissing, 0) // the zone's negative TTL has changed
 	f.advanceClock(hour)
 	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+5*hour+keys.ClockMargin {
-		t.Errorf("clear %d s after it was found", s.CacheExpiry-f.now)
+		t.Errorf("CacheExpiry is in %d s, want the new negative TTL plus the clock margin", s.CacheExpiry-f.now)
 	}
 	// A CNAME replaces a pasted key.
 	f.advanceClock(10 * day)
 	dnsCheck(7*hour, StatusFound, 2)
 	f.advanceClock(day)
 	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+7*hour+keys.ClockMargin {
-		t.Errorf("clear %d s after the pasted key went", s.CacheExpiry-f.now)
+		t.Errorf("CacheExpiry is in %d s, want the pasted key's TTL plus the clock margin", s.CacheExpiry-f.now)
 	}
 	f.advanceClock(30 * day)
 	dnsCheck(1<<31, StatusMissing, 0)
 	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != f.now+maxCacheTTL+keys.ClockMargin {
-		t.Errorf("clear %d s after an answer that counts for years", s.CacheExpiry-f.now)
+		t.Errorf("after a huge TTL: CacheExpiry is in %d s, want maxCacheTTL plus the clock margin", s.CacheExpiry-f.now)
 	}
 	if observed := f.domain(id).Ring().Observed; !observed.Checked || observed.Records[0][1] != (keys.ObservedRecord{Found: true, CacheClearAt: f.now + maxCacheTTL + keys.ClockMargin}) {
-		t.Errorf("the ring is told %+v", observed)
+		t.Errorf("Ring().Observed = %+v, want the second slot found with the same cache expiry", observed)
 	}
 }
 
@@ -330,9 +330,9 @@ func TestIsChangedByCheckAgreesWithApply(t *testing.T) {
 			}
 			want := d.IsChangedByCheck(c, at)
 			if r := apply(c); r.Rejection == nil && r.Changed != want {
-				t.Fatalf("DNSCheckChanges says %t, and the machine: %s", want, r.describe())
+				t.Fatalf("IsChangedByCheck = %t, but Apply returned: %s", want, r.describe())
 			} else if r.Rejection != nil && want {
-				t.Fatalf("refused, though it would change something: %s", r.describe())
+				t.Fatalf("IsChangedByCheck = true, but Apply rejected the check: %s", r.describe())
 			}
 			if want {
 				changed++
@@ -340,12 +340,12 @@ func TestIsChangedByCheckAgreesWithApply(t *testing.T) {
 				unchanged++
 			}
 			if after, _ := st.Domain(c.ID); after.IsChangedByCheck(c, at) {
-				t.Fatalf("the same DNS check changes something again: %+v after %+v", c, after.Observed)
+				t.Fatalf("IsChangedByCheck = true after applying the same check %+v; Observed = %+v", c, after.Observed)
 			}
 		}
 	})
 	if changed == 0 || unchanged == 0 {
-		t.Errorf("%d DNS checks changed something, %d did not", changed, unchanged)
+		t.Errorf("%d DNS checks changed the domain and %d did not, want some of each", changed, unchanged)
 	}
 }
 
@@ -364,12 +364,12 @@ func TestPartialRecordBlocksKeySwitch(t *testing.T) {
 	}
 	f.mustApply(dnsCheck)
 	if active, standby := resolvable(); !active || standby {
-		t.Errorf("with one outdated name server, the key that signs is found: %t, the next one: %t", active, standby)
+		t.Errorf("with partial records: IsResolvable = %t (active), %t (standby); want true, false", active, standby)
 	}
 	f.mustHaveState(id, DomainVerified)
 	f.verifyDomain(id)
 	if active, standby := resolvable(); !active || !standby {
-		t.Errorf("afterwards, the key that signs is found: %t, the next one: %t", active, standby)
+		t.Errorf("with complete records: IsResolvable = %t (active), %t (standby); want true, true", active, standby)
 	}
 }
 
@@ -388,10 +388,10 @@ func TestObservationsSurviveSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, _ := reloaded.Domain(id); !reflect.DeepEqual(got, want) {
-		t.Errorf("read as\n%+v\nwant\n%+v", got, want)
+		t.Errorf("domain after a snapshot round trip:\n%+v\nwant:\n%+v", got, want)
 	}
 	if want.Observed[0].TXTKeyID != 1 || !want.Observed[0].Partial || want.Observed[2].CacheTTL != maxCacheTTL || want.ScopeLabels != 1 || want.ScopeLimitLabels != 2 || want.UnreachableSince != startTime {
-		t.Errorf("%+v", want)
+		t.Errorf("domain = %+v, want the values from the DNS check, with CacheTTL capped", want)
 	}
 }
 
@@ -403,7 +403,7 @@ func TestIdenticalObservationsEncodeCompactly(t *testing.T) {
 		d.Observed = append(d.Observed, ObservedRecord{Status: StatusFound, ProvesOwnership: true, Since: startTime, CacheExpiry: startTime + hour})
 	}
 	if n := len(d.appendTo(nil)) - baseSize; n > 5+11 {
-		t.Errorf("%d bytes", n)
+		t.Errorf("observations take %d bytes, want at most 16", n)
 	}
 }
 
@@ -424,7 +424,7 @@ func TestRestoredDomainNeedsNewDNSCheck(t *testing.T) {
 	f.verifyDomain(agency)
 	f.mustHaveState(agency, DomainVerified)
 	if !f.domain(agency).IsVerifiable() {
-		t.Error("receivers cannot verify what it signs")
+		t.Error("IsVerifiable() = false after a new DNS check, want true")
 	}
 	f.checkInvariants()
 }
@@ -437,14 +437,14 @@ func TestKeySwitchesWhenActiveRecordDisappears(t *testing.T) {
 	f.advanceClock(10 * day)
 	f.runDueTasks()
 	if k, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048); k.Selector != "k1" {
-		t.Fatalf("it signs with %s", k.Selector)
+		t.Fatalf("active key = %s, want k1", k.Selector)
 	}
 	f.mustApply(f.newDNSCheck(id, StatusMissing, StatusFound, StatusMissing, StatusMissing, StatusFound))
 	f.mustHaveState(id, DomainVerified)
 	f.runDueTasks()
 	d := f.domain(id)
 	if k, _ := d.Ring().ActiveKey(keys.RSA2048); k.Selector != "k2" || !d.IsVerifiable() {
-		t.Errorf("it signs with %s", k.Selector)
+		t.Errorf("active key = %s, want k2 and verifiable", k.Selector)
 	}
 	f.checkInvariants()
 }
@@ -457,7 +457,7 @@ func TestKeyNeverSwitchesToMissingRecord(t *testing.T) {
 		f.advanceClock(30 * day)
 		f.runDueTasks()
 		if k, ok := f.domain(id).Ring().ActiveKey(keys.RSA2048); !ok || k.ID != 1 {
-			t.Fatalf("key %d at %s signs", k.ID, k.Selector)
+			t.Fatalf("active key = %d at %s, want key 1", k.ID, k.Selector)
 		}
 	}
 	f.verifyDomain(id)
@@ -466,7 +466,7 @@ func TestKeyNeverSwitchesToMissingRecord(t *testing.T) {
 	f.advanceClock(2 * day)
 	f.runDueTasks()
 	if k, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048); k.ID == 1 {
-		t.Error("the rotation does not go on by itself")
+		t.Error("rotation did not resume after the records were added")
 	}
 }
 
@@ -483,7 +483,7 @@ func TestKeySwitchesAwayFromUnresolvableZone(t *testing.T) {
 	f.checkInvariants()
 	f.runDueTasks()
 	if k, _ := f.domain(id).Ring().ActiveKey(keys.RSA2048); k.Selector != "k2" {
-		t.Errorf("it signs with %s", k.Selector)
+		t.Errorf("active key = %s, want k2", k.Selector)
 	}
 	f.mustHaveState(id, DomainVerified)
 	f.mustApply(platform.RecordZoneStatus{Apex: mustName("p-dns.test"), Unresolvable: false})

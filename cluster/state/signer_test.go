@@ -30,7 +30,7 @@ func (f *fixture) checkSigningDomain(from string, s Sender, want ID) {
 	f.t.Helper()
 	got, _ := f.st.SigningDomainFor(mustName(from), s)
 	if got == nil && want != (ID{}) || got != nil && got.ID != want {
-		f.t.Errorf("From: %s by %v: %s signs, want %s", from, s, idOrNone(got), want)
+		f.t.Errorf("SigningDomainFor(%s, %v) = %s, want %s", from, s, idOrNone(got), want)
 	}
 }
 
@@ -39,7 +39,7 @@ func (f *fixture) checkSigningDomain(from string, s Sender, want ID) {
 func (f *fixture) checkUnsigned(from string, s Sender, want UnsignedReason) {
 	f.t.Helper()
 	if got, reason := f.st.SigningDomainFor(mustName(from), s); got != nil || reason != want {
-		f.t.Errorf("From: %s by %v: %s signs, because of %d; want nobody and %d", from, s, idOrNone(got), reason, want)
+		f.t.Errorf("SigningDomainFor(%s, %v) = %s, %d; want none, %d", from, s, idOrNone(got), reason, want)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestDomainSignsSubdomainsAndParentsInScope(t *testing.T) {
 		f.checkSigningDomain(from, tenantSender("acme"), want)
 	}
 	if scope := f.domain(id).SigningScope(); scope != mustName("physics.uni.test") {
-		t.Errorf("it signs up to %s", scope)
+		t.Errorf("SigningScope() = %s, want physics.uni.test", scope)
 	}
 }
 
@@ -79,7 +79,7 @@ func TestTenantCanOnlyNarrowSigningScope(t *testing.T) {
 		}
 		setScope(scope)
 		if got := f.domain(id).SigningScope(); got != mustName(c.want) {
-			t.Errorf("limited to %q it signs up to %s, want %s", c.limit, got, c.want)
+			t.Errorf("SigningScope() with limit %q = %s, want %s", c.limit, got, c.want)
 		}
 		f.checkInvariants()
 	}
@@ -261,7 +261,7 @@ func TestSigningPrefersVerifiableDomain(t *testing.T) {
 	f.mustApply(f.newDNSCheck(former, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing)) // still verified, but the active key's record is missing
 	f.checkSigningDomain("customer.test", AnySender(), live)
 	if d := f.domain(former); d.State != DomainVerified || d.IsVerifiable() {
-		t.Errorf("%s, verifiable: %t", d.State, d.IsVerifiable())
+		t.Errorf("state = %s, IsVerifiable() = %t; want verified, false", d.State, d.IsVerifiable())
 	}
 	// If no domain is verifiable, the best of them still signs.
 	f.mustApply(f.newDNSCheck(live, StatusMissing))
@@ -312,7 +312,7 @@ func TestDomainAndTombstoneLimits(t *testing.T) {
 	} {
 		switch r := checkDomainCapacity(c.domains, c.tombstones); {
 		case r == nil && c.wantText != "", r != nil && (c.wantText == "" || !strings.Contains(r.Message, c.wantText)):
-			t.Errorf("%d domains and %d ended: %v", c.domains, c.tombstones, r)
+			t.Errorf("checkDomainCapacity(%d, %d) = %v, want a rejection containing %q (none if empty)", c.domains, c.tombstones, r, c.wantText)
 		}
 	}
 	f := newFixture(t)
@@ -322,6 +322,6 @@ func TestDomainAndTombstoneLimits(t *testing.T) {
 		f.mustApply(DeleteDomain{ID: testID(i + 1), Immediate: true})
 	}
 	if n := f.st.tables().tombstones.Len(); n != 3 {
-		t.Errorf("%d tombstones of 3 domains", n)
+		t.Errorf("got %d tombstones, want 3", n)
 	}
 }

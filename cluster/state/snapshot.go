@@ -45,9 +45,9 @@ func SnapshotStorageVersion(head []byte) (StorageVersion, error) {
 	text, ok := strings.CutPrefix(line, snapshotMagic)
 	switch {
 	case !complete && strings.HasPrefix(snapshotMagic, line[:min(len(line), len(snapshotMagic))]):
-		return StorageVersion{}, errors.New("cut short")
+		return StorageVersion{}, errors.New("snapshot is truncated")
 	case !complete || !ok:
-		return StorageVersion{}, errors.New("this is no snapshot: its first line is another")
+		return StorageVersion{}, errors.New("not a snapshot: invalid header line")
 	}
 	return ParseStorageVersion(text)
 }
@@ -114,7 +114,7 @@ func (st State) WriteSnapshot(w io.Writer) error {
 		sw.err = sw.w.Flush()
 	}
 	if sw.err != nil {
-		return fmt.Errorf("writing snapshot: %w", sw.err)
+		return fmt.Errorf("write snapshot: %w", sw.err)
 	}
 	return nil
 }
@@ -219,7 +219,7 @@ func (sw *snapshotWriter) writeDomain(r storedDomain) bool {
 // error.
 func (sw *snapshotWriter) flushIfFull(added int) bool {
 	if len(sw.frame) > maxFrameSize && sw.err == nil {
-		sw.err = fmt.Errorf("an object of %d bytes, at most %d", added, maxFrameSize)
+		sw.err = fmt.Errorf("object of %d bytes exceeds the frame limit of %d", added, maxFrameSize)
 	}
 	if len(sw.frame) >= targetFrameSize {
 		sw.flush()

@@ -210,7 +210,7 @@ func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 			r.answers = answers
 		}
 	} else if !c.tables.answersMatch(d) {
-		return r, fmt.Errorf("domain %s: its answers are another's: %w", d.ID, apply.ErrCorrupt)
+		return r, fmt.Errorf("domain %s: answers do not match its tenant, pool or serial: %w", d.ID, apply.ErrCorrupt)
 	}
 	c.add(c.tables, d)
 	c.sizes[d.Tenant] += r.excessSize()

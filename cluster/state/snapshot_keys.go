@@ -68,7 +68,7 @@ func (r *snapshotReader) readKeyShared(w *writer, item string) error {
 // checkKeyCount verifies that the public key index has one entry for each key of the domains.
 func (r *snapshotReader) checkKeyCount() error {
 	if !r.rerender && r.numKeys != 0 {
-		return fmt.Errorf("the index of public keys does not fit the domains: %w", apply.ErrCorrupt)
+		return fmt.Errorf("public key index does not match the domains: %w", apply.ErrCorrupt)
 	}
 	return nil
 }

@@ -49,7 +49,7 @@ func readState(sr *snapshotReader, r io.Reader) (State, error) {
 	sr.r = bufio.NewReaderSize(r, 64<<10)
 	t, err := sr.readTables()
 	if err != nil {
-		return State{}, fmt.Errorf("reading snapshot: %w", err)
+		return State{}, fmt.Errorf("read snapshot: %w", err)
 	}
 	return State{t: t}, nil
 }
@@ -64,7 +64,7 @@ func (r *snapshotReader) readTables() (*tables, error) {
 		return nil, err
 	}
 	if (State{t: w.tables}).StorageVersion() != r.version {
-		return nil, fmt.Errorf("the storage version in the header is not that of the data: %w", apply.ErrCorrupt)
+		return nil, fmt.Errorf("storage version in the header does not match the data: %w", apply.ErrCorrupt)
 	}
 	indexes, next, err := r.readDomains(w, next)
 	if err != nil {
@@ -77,7 +77,7 @@ func (r *snapshotReader) readTables() (*tables, error) {
 	}
 	w.applyCounts(indexes)
 	if _, err := r.r.ReadByte(); err != io.EOF {
-		return nil, errors.New("bytes behind the end")
+		return nil, errors.New("trailing data after the last frame")
 	}
 	return w.tables, nil
 }
@@ -117,7 +117,7 @@ type snapshotReader struct {
 func (r *snapshotReader) readFull(b []byte) error {
 	if _, err := io.ReadFull(r.r, b); err != nil {
 		if err == io.EOF || err == io.ErrUnexpectedEOF {
-			return errors.New("cut short")
+			return errors.New("snapshot is truncated")
 		}
 		return err
 	}
@@ -141,7 +141,7 @@ func (r *snapshotReader) nextFrame() (frame, error) {
 	r.headerCRC = crc32.Update(r.headerCRC, castagnoli, h[:])
 	size := binary.BigEndian.Uint32(h[1:])
 	if size > maxFrameSize+binary.MaxVarintLen64 {
-		return frame{}, fmt.Errorf("frame %d: %d bytes, at most %d", r.frames, size, maxFrameSize)
+		return frame{}, fmt.Errorf("frame %d: %d bytes, want at most %d", r.frames, size, maxFrameSize)
 	}
 	body, err := r.readBody(int(size))
 	if err != nil {
@@ -149,11 +149,11 @@ func (r *snapshotReader) nextFrame() (frame, error) {
 	}
 	crc := crc32.Update(crc32.Checksum(h[:5], castagnoli), castagnoli, body)
 	if crc != binary.BigEndian.Uint32(h[5:]) {
-		return frame{}, fmt.Errorf("frame %d: the checksum does not fit: damaged", r.frames)
+		return frame{}, fmt.Errorf("frame %d: checksum mismatch: corrupt data", r.frames)
 	}
 	f := frame{h[0], body}
 	if f.section < r.lastSection {
-		return frame{}, fmt.Errorf("frame %d: section %d behind section %d", r.frames, f.section, r.lastSection)
+		return frame{}, fmt.Errorf("frame %d: section %d follows section %d", r.frames, f.section, r.lastSection)
 	}
 	r.lastSection = f.section
 	if f.section != sectionEnd {
@@ -161,7 +161,7 @@ func (r *snapshotReader) nextFrame() (frame, error) {
 		return f, nil
 	}
 	if len(body) != 12 || binary.BigEndian.Uint64(body) != r.frames || binary.BigEndian.Uint32(body[8:]) != prevCRC {
-		return frame{}, errors.New("the end does not fit what was read: damaged")
+		return frame{}, errors.New("trailer does not match the frames read: corrupt data")
 	}
 	return f, nil
 }
@@ -247,7 +247,7 @@ func (w *writer) loadItem(section byte, item string) error {
 }
 
 // errUnknownSection is returned for a snapshot section that this release does not know.
-var errUnknownSection = otherReleaseError("this program doesn't know the section")
+var errUnknownSection = otherReleaseError("unknown snapshot section")
 
 // decodeObject decodes a CBOR item and passes it to load, which reports whether it is valid.
 func decodeObject[T any](item string, load func(T) bool) error {

@@ -78,14 +78,14 @@ func TestSnapshotRoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	if reloaded.Index() != f.st.Index() || reloaded.Time() != f.st.Time() || reloaded.Settings() != f.st.Settings() || !reloaded.IsRescheduling() {
-		t.Error("index, time, settings or sweeps differ")
+		t.Error("index, time, settings or pending reschedule differ after a round trip")
 	}
 	// Both states must respond to further commands in the same way.
 	entries := []Entry{{At: f.now + day, Command: newAddDomain(testID(9), "next.test", zone.ModeCNAME, "acme")}, {At: f.now + day, Command: Reschedule{}}}
 	a, _, _ := f.st.Apply(99, entries)
 	b, _, _ := reloaded.Apply(99, entries)
 	if !bytes.Equal(mustSnapshot(t, a), mustSnapshot(t, b)) {
-		t.Error("after one more batch they differ")
+		t.Error("original and reloaded states differ after another batch")
 	}
 }
 
@@ -93,10 +93,10 @@ func TestSnapshotOfEmptyState(t *testing.T) {
 	for _, st := range []State{{}, Empty()} {
 		reloaded, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, st)))
 		if err != nil || reloaded.DomainCount() != 0 {
-			t.Errorf("%d domains, %v", reloaded.DomainCount(), err)
+			t.Errorf("ReadSnapshot = %d domains, %v; want 0, nil", reloaded.DomainCount(), err)
 		}
 		if diff := buildIndex(st).Diff(buildIndex(reloaded)); diff != nil {
-			t.Error(diff)
+			t.Errorf("DNS answers differ after a round trip: %v", diff)
 		}
 	}
 }
@@ -107,19 +107,19 @@ func TestReadSnapshotRejectsTruncation(t *testing.T) {
 		if n > 200 && n < len(data)-200 && n%13 != 0 {
 			continue
 		}
-		if _, err := ReadSnapshot(bytes.NewReader(data[:n])); err == nil || !strings.Contains(err.Error(), "cut short") {
-			t.Fatalf("cut to %d of %d bytes it says: %v", n, len(data), err)
+		if _, err := ReadSnapshot(bytes.NewReader(data[:n])); err == nil || !strings.Contains(err.Error(), "truncated") {
+			t.Fatalf("ReadSnapshot of the first %d of %d bytes: error = %v, want a truncation error", n, len(data), err)
 		}
 	}
 	if _, err := ReadSnapshot(bytes.NewReader(append(bytes.Clone(data), 0))); err == nil {
-		t.Error("a byte behind the end is accepted")
+		t.Error("ReadSnapshot accepted a trailing byte")
 	}
 	if _, err := ReadSnapshot(iotest.OneByteReader(bytes.NewReader(data))); err != nil {
-		t.Errorf("read one byte at a time: %v", err)
+		t.Errorf("ReadSnapshot with one-byte reads: %v", err)
 	}
 	errDisk := errors.New("disk is broken")
 	if _, err := ReadSnapshot(io.MultiReader(bytes.NewReader(data[:len(data)/2]), iotest.ErrReader(errDisk))); !errors.Is(err, errDisk) {
-		t.Errorf("a broken disk is reported as %v", err)
+		t.Errorf("ReadSnapshot error = %v, want one that wraps %v", err, errDisk)
 	}
 }
 
@@ -132,7 +132,7 @@ func TestReadSnapshotDetectsBitFlips(t *testing.T) {
 		corrupt := bytes.Clone(data)
 		corrupt[i] ^= 1 << (i % 8)
 		if _, err := ReadSnapshot(bytes.NewReader(corrupt)); err == nil {
-			t.Fatalf("byte %d of %d was changed and nobody noticed", i, len(data))
+			t.Fatalf("ReadSnapshot accepted a flipped bit in byte %d of %d", i, len(data))
 		}
 	}
 }
@@ -146,14 +146,14 @@ func TestReadSnapshotErrorMessages(t *testing.T) {
 		snapshot []byte
 		wantText string
 	}{
-		"a newer level":   {newer, "install authd v7.0.0"},
-		"another file":    {other, "no snapshot"},
-		"nothing":         {nil, "cut short"},
-		"a newer section": {assembleSnapshot(header, []frame{{200, []byte("\x01x")}}), "install the release"},
-		"no order":        {assembleSnapshot(header, []frame{{sectionTenants, nil}, {sectionCore, nil}}), "section 1 behind section 5"},
+		"newer storage version": {newer, "install authd v7.0.0"},
+		"not a snapshot":        {other, "not a snapshot"},
+		"empty":                 {nil, "truncated"},
+		"unknown section":       {assembleSnapshot(header, []frame{{200, []byte("\x01x")}}), "install the release"},
+		"sections out of order": {assembleSnapshot(header, []frame{{sectionTenants, nil}, {sectionCore, nil}}), "section 1 follows section 5"},
 	} {
 		if _, err := ReadSnapshot(bytes.NewReader(c.snapshot)); err == nil || !strings.Contains(err.Error(), c.wantText) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: ReadSnapshot error = %v, want one containing %q", name, err, c.wantText)
 		}
 	}
 }
@@ -166,11 +166,11 @@ func TestReadSnapshotDistrustsFrameLength(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	if _, err := ReadSnapshot(&head); err == nil {
-		t.Error("a frame without its bytes was accepted")
+		t.Error("ReadSnapshot accepted a frame without a body")
 	}
 	runtime.ReadMemStats(&after)
 	if allocated := after.TotalAlloc - before.TotalAlloc; allocated > maxFrameSize/2 {
-		t.Errorf("it allocated %d bytes for what a length claimed", allocated)
+		t.Errorf("ReadSnapshot allocated %d bytes for an empty frame, want at most half of its claimed length", allocated)
 	}
 }
 
@@ -179,7 +179,7 @@ func TestWriteSnapshotReportsWriteError(t *testing.T) {
 	size := len(mustSnapshot(t, st))
 	for _, free := range []int{0, 10, size / 2, size - 1} {
 		if err := st.WriteSnapshot(&limitedWriter{free}); !errors.Is(err, errDiskFull) {
-			t.Errorf("with room for %d of %d bytes: %v", free, size, err)
+			t.Errorf("WriteSnapshot with space for %d of %d bytes: error = %v, want errDiskFull", free, size, err)
 		}
 	}
 }
@@ -251,7 +251,7 @@ func TestConcurrentReadsAndAppliesShareState(t *testing.T) {
 					next, _, _ = next.Apply(uint64(100+k), []Entry{{At: f.now, Command: newAddDomain(testID(10_000+1000*n+uint64(10*i+k)), fmt.Sprintf("c%d-%d.test", i, k), zone.ModeCNAME, "acme")}})
 				}
 				if next.DomainCount() != old.DomainCount()+3 {
-					t.Errorf("%d domains", next.DomainCount())
+					t.Errorf("DomainCount() = %d, want %d", next.DomainCount(), old.DomainCount()+3)
 				}
 			}
 		})
@@ -259,7 +259,7 @@ func TestConcurrentReadsAndAppliesShareState(t *testing.T) {
 			for range 30 {
 				var b bytes.Buffer
 				if err := old.WriteSnapshot(&b); err != nil || !bytes.Equal(b.Bytes(), want) {
-					t.Errorf("the old machine changed: %v", err)
+					t.Errorf("snapshot of the shared state changed (error: %v)", err)
 				}
 				for d := range old.Domains(ID{}) {
 					old.ServedRRsets(d)
@@ -276,9 +276,9 @@ func TestUnknownPriorityMakesDomainInvalid(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	d := f.domain(id)
 	if d.Priority = numPriorities - 1; !d.isValid() {
-		t.Error("the last part counts as damaged")
+		t.Error("isValid() = false with the last priority, want true")
 	}
 	if d.Priority = numPriorities; d.isValid() {
-		t.Error("a part that does not exist counts as sound")
+		t.Error("isValid() = true with an unknown priority, want false")
 	}
 }

@@ -43,7 +43,7 @@ var FirstStorageVersion = StorageVersion{Number: 1}
 
 // ErrOtherRelease indicates data that another release wrote and this one cannot read. The data is
 // not corrupt, so the caller must stop without deleting or moving anything.
-var ErrOtherRelease = errors.New("another release of authd wrote this")
+var ErrOtherRelease = errors.New("data was written by another release of authd")
 
 // Check returns nil if this program supports v. Otherwise it returns an error that wraps
 // [ErrOtherRelease] and names the release to install.
@@ -55,7 +55,7 @@ func (v StorageVersion) Check() error {
 	if v.Release != "" {
 		release = "authd " + v.Release + " or later"
 	}
-	return fmt.Errorf("%w: the data have storage version %d, and this program knows storage versions up to %d: install %s", ErrOtherRelease, v.Number, MaxStorageVersion, release)
+	return fmt.Errorf("%w: the data has storage version %d, but this program supports only up to %d: install %s", ErrOtherRelease, v.Number, MaxStorageVersion, release)
 }
 
 // otherReleaseError returns an error that wraps ErrOtherRelease, for data from an unknown release.
@@ -86,7 +86,7 @@ func ParseStorageVersion(text string) (v StorageVersion, err error) {
 	number, release, _ := strings.Cut(known, storageVersionReleaseSep)
 	n, err := strconv.ParseUint(number, 10, 16)
 	if err != nil || n == 0 || !strings.HasPrefix(text, storageVersionPrefix) {
-		return v, fmt.Errorf("%s does not say a storage version", apply.Quote(text))
+		return v, fmt.Errorf("invalid storage version %s", apply.Quote(text))
 	}
 	return StorageVersion{Number: uint16(n), Release: release[:min(len(release), maxReleaseNameLen)]}, nil
 }

@@ -61,7 +61,7 @@ func fieldStorageVersion(f reflect.StructField) uint16 {
 	}
 	version, err := strconv.ParseUint(text, 10, 16)
 	if err != nil || version > MaxStorageVersion {
-		panic(fmt.Sprintf("field %s has the tag since:%q, and KnownStorageVersion is %d", f.Name, text, MaxStorageVersion))
+		panic(fmt.Sprintf("field %s has invalid tag since:%q: MaxStorageVersion is %d", f.Name, text, MaxStorageVersion))
 	}
 	return uint16(version)
 }

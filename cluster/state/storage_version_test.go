@@ -15,20 +15,20 @@ import (
 func TestParseStorageVersion(t *testing.T) {
 	for _, v := range []StorageVersion{FirstStorageVersion, {2, "v1.1.0"}, {65535, "(devel) commit 1a2b3c"}} {
 		if got, err := ParseStorageVersion(v.String()); err != nil || got != v {
-			t.Errorf("%q is read as %+v (%v)", v, got, err)
+			t.Errorf("ParseStorageVersion(%q) = %+v, %v; want the original version", v, got, err)
 		}
 	}
 	if v, err := ParseStorageVersion("storage version 7 for authd v3.0.0, read by ten planets"); err != nil || v != (StorageVersion{7, "v3.0.0"}) {
-		t.Errorf("a later release's words: %+v (%v)", v, err)
+		t.Errorf("ParseStorageVersion with trailing text from a later release = %+v, %v; want version 7 of v3.0.0", v, err)
 	}
 	for _, text := range []string{"", "level", "level 0", "level x", "7", "level 70000"} {
 		if v, err := ParseStorageVersion(text); err == nil {
-			t.Errorf("%q is read as %+v", text, v)
+			t.Errorf("ParseStorageVersion(%q) = %+v, want an error", text, v)
 		}
 	}
 	err := StorageVersion{MaxStorageVersion + 1, "v1.1.0"}.Check()
 	if !errors.Is(err, ErrOtherRelease) || !strings.Contains(err.Error(), "install authd v1.1.0 or later") {
-		t.Errorf("a storage version that is not known: %v", err)
+		t.Errorf("Check() of an unsupported version = %v, want ErrOtherRelease naming the release to install", err)
 	}
 }
 
@@ -45,12 +45,12 @@ func TestStorageVersionMonotonicAndPinnable(t *testing.T) {
 	f.mustApply(SetStorageVersion{Pin: new(true)})
 	pinned, r := applyStorageVersion(f.st, SetStorageVersion{StorageVersion: next})
 	if r == nil || r.Kind != apply.KindConflict || pinned.StorageVersion() != FirstStorageVersion {
-		t.Errorf("raised while it is pinned: %v", r)
+		t.Errorf("raising a pinned storage version: rejection = %v, want a conflict and no change", r)
 	}
 	st, _ := applyStorageVersion(f.st, SetStorageVersion{StorageVersion: next, Pin: new(false)})
 	st, _ = applyStorageVersion(st, SetStorageVersion{StorageVersion: FirstStorageVersion})
 	if st.StorageVersion() != next || st.StorageVersionPinned() {
-		t.Errorf("level %+v, want %+v", st.StorageVersion(), next)
+		t.Errorf("StorageVersion() = %+v, want %+v, unpinned", st.StorageVersion(), next)
 	}
 }
 
@@ -63,20 +63,20 @@ func TestRaisingStorageVersionIsDeterministic(t *testing.T) {
 		t.Fatal(r)
 	}
 	if st.RecomputeChecksum(nil) != st.Checksum() || st.Checksum() == before.Checksum() {
-		t.Error("the sum is not that of the machine")
+		t.Error("Checksum() is unchanged by the new version, or differs from RecomputeChecksum")
 	}
 	if diff := buildIndex(before).Diff(buildIndex(st)); len(diff) != 0 {
-		t.Errorf("no rule asks for the next storage version, and the answers change: %v", diff)
+		t.Errorf("DNS answers changed, although no rule depends on the new version: %v", diff)
 	}
 	replayed, _ := applyStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})
 	if !bytes.Equal(mustSnapshot(t, st), mustSnapshot(t, replayed)) {
-		t.Error("the same log gives another machine")
+		t.Error("applying the same command twice produced different states")
 	}
 	if text := mustSnapshot(t, st); !bytes.HasPrefix(text, fmt.Appendf(nil, "authd snapshot, storage version %d for authd v1.1.0\n", MaxStorageVersion+1)) {
-		t.Errorf("the snapshot begins with %q", text[:40])
+		t.Errorf("snapshot begins with %q, want a header with the new version", text[:40])
 	}
 	if _, err := ReadSnapshot(bytes.NewReader(mustSnapshot(t, st))); !errors.Is(err, ErrOtherRelease) {
-		t.Errorf("a program that doesn't know the storage version reads its snapshot: %v", err)
+		t.Errorf("ReadSnapshot of an unsupported version: error = %v, want ErrOtherRelease", err)
 	}
 }
 
@@ -86,7 +86,7 @@ func TestDecodeBatchRejectsUnsupportedStorageVersion(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := DecodeBatch(batch); !errors.Is(err, ErrOtherRelease) || !strings.Contains(err.Error(), "v1.1.0") {
-		t.Errorf("decoding it: %v", err)
+		t.Errorf("DecodeBatch error = %v, want ErrOtherRelease naming v1.1.0", err)
 	}
 }
 
@@ -109,10 +109,10 @@ func TestOnlyNonzeroFieldsRequireStorageVersion(t *testing.T) {
 		{command{By: map[string]*part{"a": nil, "b": {New: "x"}}}, 1},
 	} {
 		if got := storageVersionOf(reflect.ValueOf(c.value)); got != c.version {
-			t.Errorf("%+v needs %d, want %d", c.value, got, c.version)
+			t.Errorf("storageVersionOf(%+v) = %d, want %d", c.value, got, c.version)
 		}
 	}
 	if !hasVersionTags(reflect.TypeFor[command](), map[reflect.Type]bool{}) || hasVersionTags(reflect.TypeFor[audit.Event](), map[reflect.Type]bool{}) {
-		t.Error("types with storage versions are not told from others")
+		t.Error("want hasVersionTags to be true for the test's command type and false for audit.Event")
 	}
 }

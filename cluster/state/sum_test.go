@@ -19,7 +19,7 @@ func TestChecksumDistinguishesStates(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	other := testPoolSpec()
 	other.SPFAll = "-all"
-	seen := map[apply.Checksum]string{f.st.Checksum(): "the machine"}
+	seen := map[apply.Checksum]string{f.st.Checksum(): "the initial state"}
 	for _, c := range []Command{
 		accounts.AddTenant{ID: "another", Name: "Another"},
 		accounts.PatchTenant{ID: "acme", Suspended: new(true)},
@@ -43,13 +43,13 @@ func TestChecksumDistinguishesStates(t *testing.T) {
 		}
 		sum := withAuditLogOf(next, f.st).Checksum()
 		if prev, dup := seen[sum]; dup {
-			t.Errorf("after %+v the sum is that of %s", c, prev)
+			t.Errorf("checksum after %+v equals that of %s", c, prev)
 		}
 		seen[sum] = fmt.Sprintf("%T", c)
 	}
 	withEvent, _, _ := f.st.Apply(f.st.Index()+1, []Entry{{At: f.st.Time(), Command: RecordClusterEvent{Event: "node.added", Node: "node-2"}}})
 	if withEvent.Checksum() == withAuditLogOf(withEvent, f.st).Checksum() {
-		t.Error("an entry of the audit does not show in the sum")
+		t.Error("an audit event does not affect the checksum")
 	}
 }
 
@@ -67,7 +67,7 @@ func TestRecomputeChecksumDetectsMemoryCorruption(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeCNAME, "acme"))
 	if f.st.RecomputeChecksum(nil) != f.st.Checksum() {
-		t.Fatal("nothing is wrong yet")
+		t.Fatal("Checksum() differs from RecomputeChecksum before the corruption")
 	}
 	corrupt := f.st.tables().fork()
 	r, _ := corrupt.domains.Get(testID(1).key())
@@ -76,7 +76,7 @@ func TestRecomputeChecksumDetectsMemoryCorruption(t *testing.T) {
 	corrupt.domains.Set(testID(1).key(), storedDomain{r.meta, zone.Answers(flipped)})
 	st := State{t: corrupt}
 	if st.Checksum() != f.st.Checksum() || st.RecomputeChecksum(nil) == st.Checksum() {
-		t.Errorf("kept %x and %x, counted %x", f.st.Checksum(), st.Checksum(), st.RecomputeChecksum(nil))
+		t.Errorf("Checksum() = %x before and %x after the corruption, RecomputeChecksum = %x; want only the last to differ", f.st.Checksum(), st.Checksum(), st.RecomputeChecksum(nil))
 	}
 }
 
@@ -87,7 +87,7 @@ func TestChecksumSurvivesSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	if reloaded.Checksum() != p.st.Checksum() || reloaded.RecomputeChecksum(nil) != reloaded.Checksum() {
-		t.Errorf("%x before, %x and %x after", p.st.Checksum(), reloaded.Checksum(), reloaded.RecomputeChecksum(nil))
+		t.Errorf("Checksum() = %x; after a round trip, %x and recomputed %x; want all equal", p.st.Checksum(), reloaded.Checksum(), reloaded.RecomputeChecksum(nil))
 	}
 }
 
@@ -95,12 +95,12 @@ func TestChecksumSurvivesSnapshot(t *testing.T) {
 // RecomputeChecksum, which reads all of them.
 func BenchmarkChecksum(b *testing.B) {
 	p := newPublishedState(b, 10_000)
-	b.Run("kept", func(b *testing.B) {
+	b.Run("incremental", func(b *testing.B) {
 		for b.Loop() {
 			p.st.Checksum()
 		}
 	})
-	b.Run("counted", func(b *testing.B) {
+	b.Run("recomputed", func(b *testing.B) {
 		for b.Loop() {
 			p.st.RecomputeChecksum(nil)
 		}

@@ -104,7 +104,7 @@ func timeKey(at int64, id ID) string {
 func (t *tables) decodeDomain(r storedDomain) *Domain {
 	d := new(Domain)
 	if err := d.decode(r.meta, t); err != nil {
-		panic("the machine's own memory does not decode: " + err.Error() + ": stop this node and restore it from a snapshot")
+		panic("decode in-memory domain: " + err.Error() + ": stop this node and restore it from a snapshot")
 	}
 	d.Answers, d.unresolvableZones = r.answers, t.platformConfig.UnresolvableZones()
 	d.poolWildcard = t.poolNeedsWildcard(d.Pool)

@@ -49,7 +49,7 @@ func TestAffectedDomainsMissesNoChange(t *testing.T) {
 					changes[kind]++
 				}
 				if differs && !reported {
-					t.Fatalf("%+v changed %s, and Touched does not see it\n%s\n%s", e.Command, d.Name.Host(), visibleBehavior(st, d), visibleBehavior(next, after))
+					t.Fatalf("%+v changed %s, but AffectedDomains omits it; before:\n%s\nafter:\n%s", e.Command, d.Name.Host(), visibleBehavior(st, d), visibleBehavior(next, after))
 				}
 				if !differs && reported {
 					falsePositives[kind]++
@@ -70,7 +70,7 @@ func TestAffectedDomainsMissesNoChange(t *testing.T) {
 		list = append(list, fmt.Sprint(kind, " ", n))
 	}
 	sort.Strings(list)
-	t.Logf("reached: %s\nseen without another answer now: %v", strings.Join(list, ", "), falsePositives)
+	t.Logf("changed domains by command: %s\nfalse positives: %v", strings.Join(list, ", "), falsePositives)
 }
 
 // A change to a pool or a tenant affects all of its domains. Finding those of a pool should take at

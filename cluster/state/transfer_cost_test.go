@@ -57,11 +57,11 @@ func TestZoneTransferCostWithManyDomains(t *testing.T) {
 		}
 		runtime.ReadMemStats(&after)
 		total += sets
-		t.Logf("%s: %d RRsets in %s, %d MiB allocated in all, at most %d MiB more at once", p.Apex.Host(), sets, time.Since(start),
+		t.Logf("%s: %d RRsets in %s, %d MiB allocated, peak heap growth %d MiB", p.Apex.Host(), sets, time.Since(start),
 			(after.TotalAlloc-before.TotalAlloc)>>20, (max(peakHeap, before.HeapAlloc)-before.HeapAlloc)>>20)
 	}
 	if total < 5*domains {
-		t.Errorf("%d RRsets of %d domains", total, domains)
+		t.Errorf("got %d RRsets for %d domains, want at least five each", total, domains)
 	}
 
 	pool := testPoolSpec()
@@ -69,16 +69,16 @@ func TestZoneTransferCostWithManyDomains(t *testing.T) {
 	changed, _, _ := st.Apply(st.Index()+1, []Entry{{At: startTime, Actor: "admin", Command: platform.PutPool{ID: "default", Spec: pool}}})
 	start := time.Now()
 	if _, _, ok := changed.ZoneChanges(st, mustName("p-dns.test")); ok {
-		t.Error("a pool's change was sent as a difference")
+		t.Error("ZoneChanges returned a diff for a pool change, want a full transfer")
 	}
-	t.Logf("a pool's change is known for one in %s", time.Since(start))
+	t.Logf("ZoneChanges for a pool change took %s", time.Since(start))
 	policy := "v=DMARC1; p=none"
 	changed, _, _ = st.Apply(st.Index()+1, []Entry{{At: startTime, Actor: "admin", Command: PatchDomain{ID: testID(1), DMARC: &policy}}})
 	start = time.Now()
 	removed, added, ok := changed.ZoneChanges(st, mustName("p-dns.test"))
 	if !ok || len(removed) != 1 || len(added) != 2 {
 		// One RRset in each list is the TXT record with the zone's serial.
-		t.Errorf("a domain's new policy: %v, %v, %t", removed, added, ok)
+		t.Errorf("ZoneChanges for a new DMARC policy = %v, %v, %t; want 1 removed, 2 added, true", removed, added, ok)
 	}
-	t.Logf("a domain's change is found in %s", time.Since(start))
+	t.Logf("ZoneChanges for a domain change took %s", time.Since(start))
 }

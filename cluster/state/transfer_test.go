@@ -34,10 +34,10 @@ func platformZoneData(t fataler, st State, p *platform.Zone) recordSet {
 	all, seen := make(recordSet), make(map[recordKey]bool)
 	for s := range st.ZoneRecords(p) {
 		if seen[recordKey{s.Owner, s.Type}] {
-			t.Fatalf("%s %s is there twice", s.Owner, s.Type)
+			t.Fatalf("ZoneRecords yielded %s %s twice", s.Owner, s.Type)
 		}
 		if len(seen) == 0 && s.Owner != p.Apex {
-			t.Fatalf("%s %s comes before the apex", s.Owner, s.Type)
+			t.Fatalf("ZoneRecords yielded %s %s first, want the apex", s.Owner, s.Type)
 		}
 		seen[recordKey{s.Owner, s.Type}] = true
 		all.add(s)
@@ -95,7 +95,7 @@ func checkTransferMatchesAnswers(t fataler, st State, index *zone.Index) {
 				got := queryValues(t, r, n, typ)
 				slices.Sort(want)
 				if !slices.Equal(got, want) {
-					t.Fatalf("%s %s: answered %q, and a secondary gets %q", n.Host(), typ, got, want)
+					t.Fatalf("%s %s: server answers %q, but the zone transfer has %q", n.Host(), typ, got, want)
 				}
 			}
 		}
@@ -132,7 +132,7 @@ func checkNameExistence(t fataler, r *zone.Responder, p *platform.Zone, names, o
 			continue
 		}
 		if got := queryResponder(t, r, n, zone.TypeCNAME).Rcode; got != want {
-			t.Fatalf("%s: %s, and a secondary says %s", n.Host(), dns.RcodeToString[got], dns.RcodeToString[want])
+			t.Fatalf("%s: RCODE = %s, want %s as a secondary would answer", n.Host(), dns.RcodeToString[got], dns.RcodeToString[want])
 		}
 	}
 }
@@ -202,11 +202,11 @@ func checkPlatformZoneChanges(t fataler, before, after State, oldData, newData m
 		changed := !maps.Equal(oldRecords, records) || !reflect.DeepEqual(oldSOA, soa)
 		switch increase := int32(p.Serial - old.Serial); {
 		case increase < 0:
-			t.Fatalf("%s: the serial went from %d to %d", p.Apex.Host(), old.Serial, p.Serial)
+			t.Fatalf("%s: serial decreased from %d to %d", p.Apex.Host(), old.Serial, p.Serial)
 		case changed && increase == 0:
-			t.Fatalf("%s changed, and its serial did not: %+v", p.Apex.Host(), entries)
+			t.Fatalf("%s changed without a new serial; entries: %+v", p.Apex.Host(), entries)
 		case !changed && increase > 0 && !serialMayRiseWithoutChange(before, after, entries):
-			t.Fatalf("the serial of %s rose from %d to %d, and nothing changed: %+v", p.Apex.Host(), old.Serial, p.Serial, entries)
+			t.Fatalf("serial of %s rose from %d to %d without a change; entries: %+v", p.Apex.Host(), old.Serial, p.Serial, entries)
 		}
 	}
 }
@@ -217,7 +217,7 @@ func checkZoneDiff(t fataler, oldData, newData recordSet, removed, added []zone.
 	for _, s := range removed {
 		for _, data := range s.Data {
 			if !next[encodeRecord(s, data)] {
-				t.Fatalf("removed, and was not there: %s %s %x", s.Owner, s.Type, data)
+				t.Fatalf("diff removes a record that does not exist: %s %s %x", s.Owner, s.Type, data)
 			}
 			delete(next, encodeRecord(s, data))
 		}
@@ -225,13 +225,13 @@ func checkZoneDiff(t fataler, oldData, newData recordSet, removed, added []zone.
 	for _, s := range added {
 		for _, data := range s.Data {
 			if next[encodeRecord(s, data)] {
-				t.Fatalf("added, and is there: %s %s %x", s.Owner, s.Type, data)
+				t.Fatalf("diff adds a record that already exists: %s %s %x", s.Owner, s.Type, data)
 			}
 			next[encodeRecord(s, data)] = true
 		}
 	}
 	if !maps.Equal(next, newData) {
-		t.Fatalf("%v removed and %v added do not make the new zone of the old one", removed, added)
+		t.Fatalf("removing %v and adding %v does not produce the new zone", removed, added)
 	}
 }
 
@@ -295,15 +295,15 @@ func TestReportAuthorizationHidesCustomerNames(t *testing.T) {
 		if host, ok := strings.CutPrefix(s.Owner.Host(), "*._report._dmarc."); ok {
 			hosts = append(hosts, host)
 		} else if strings.Contains(s.Owner.Host(), "customer") {
-			t.Errorf("%s says who is a customer", s.Owner.Host())
+			t.Errorf("owner name %s reveals a customer", s.Owner.Host())
 		}
 	}
 	slices.Sort(hosts)
 	if want := []string{"in.p-dns.test", "own.p-dns.test", "p-dns.test"}; !slices.Equal(hosts, want) {
-		t.Errorf("reports go to %q, want %q", hosts, want)
+		t.Errorf("authorized report hosts = %q, want %q", hosts, want)
 	}
 	if host, found := f.st.PlatformConfig().UnauthorizedReportHost("v=DMARC1; p=none; rua=mailto:x@own.p-dns.test,mailto:x@no.p-dns.test"); !found || host != mustName("no.p-dns.test") {
-		t.Errorf("%s takes no reports", host)
+		t.Errorf("UnauthorizedReportHost = %s, %t; want no.p-dns.test, true", host, found)
 	}
 	checkTransferMatchesAnswers(t, f.st, f.st.BuildIndex())
 }

@@ -169,11 +169,11 @@ func (st State) VendorStatuses(d *Domain) iter.Seq2[*Vendor, *VendorStatus] {
 }
 
 // statusAt returns the status of d at v, or the zero value if v does not have the domain.
-func (d *Domain) statusAt(v *Vendor) (statusAt VendorStatus) {
+func (d *Domain) statusAt(v *Vendor) (status VendorStatus) {
 	if i, ok := d.findVendor(v.Number); ok {
 		return d.Vendors[i]
 	}
-	return statusAt
+	return status
 }
 
 func (d *Domain) findVendor(vendor uint32) (int, bool) {

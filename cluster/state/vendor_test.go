@@ -39,31 +39,31 @@ func TestDomainStatusTrackedPerVendor(t *testing.T) {
 	f.mustApply(newVendorStatus("ses", testID(1), VendorReport{VendorWaiting, "HOST_NOT_FOUND", []uint32{1}})) // still waiting, so Since does not change
 	f.mustApply(newVendorStatus("ses", testID(2), vendorReady(1)))
 	if got := f.formatVendorStatuses(testID(1)); got != "ses waiting[1] HOST_NOT_FOUND0, mailgun ready[1] 0" {
-		t.Error(got)
+		t.Errorf("first domain's statuses = %q, want waiting at ses and ready at mailgun since the start", got)
 	}
 	if got := f.formatVendorStatuses(testID(2)); got != "ses ready[1] 60" {
-		t.Error(got)
+		t.Errorf("second domain's statuses = %q, want ready at ses since 60 s", got)
 	}
 	ses, _ := f.st.Vendor("ses")
 	if ses.DomainCounts != [...]int{0, 1, 1, 0} || ses.Queue.Domains != 2 || ses.BusySince != startTime || ses.ReportedAt != f.now {
-		t.Errorf("%+v", ses)
+		t.Errorf("vendor = %+v, want one ready and one waiting domain, two queued, busy since the start, reported now", ses)
 	}
 	f.checkInvariants()
 
 	f.mustApply(newVendorStatus("ses", testID(2), VendorReport{})) // removed at the vendor
 	if ses, _ = f.st.Vendor("ses"); ses.DomainCounts != [...]int{0, 0, 1, 0} {
-		t.Errorf("%+v", ses)
+		t.Errorf("vendor = %+v, want one domain counted", ses)
 	}
 	f.mustApply(DeleteDomain{ID: testID(1)})
 	f.mustApply(RecordVendorStatus{Name: "ses", Queue: &VendorQueue{}})
 	ses, _ = f.st.Vendor("ses")
 	if f.formatVendorStatuses(testID(2)) != "" || ses.DomainCounts != [4]int{} || ses.BusySince != 0 {
-		t.Errorf("%q %+v", f.formatVendorStatuses(testID(2)), ses)
+		t.Errorf("second domain's statuses = %q, vendor = %+v; want no status, no domains and not busy", f.formatVendorStatuses(testID(2)), ses)
 	}
 	f.author.Reason = "test"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	if ses, _ = f.st.Vendor("ses"); ses.DomainCounts != [4]int{} {
-		t.Errorf("a domain that ended still counts: %+v", ses)
+		t.Errorf("vendor after the domain's removal = %+v, want no domains counted", ses)
 	}
 	f.checkInvariants()
 }
@@ -76,20 +76,20 @@ func TestRepeatedVendorReportHasNoDiff(t *testing.T) {
 	c := RecordVendorStatus{Name: "ses", Domains: []VendorDomainReport{{testID(1), vendorReady(1)}, {testID(2), vendorReady(1)}}, Queue: &VendorQueue{1, startTime + 500}}
 	f.mustApply(c)
 	if diff, differs := f.st.DiffVendorReport(c, f.st.Time()); differs || f.mustApply(c).Changed {
-		t.Errorf("twice the same: %+v", diff)
+		t.Errorf("repeated report: diff = %+v, want none and no change", diff)
 	}
 	c.Domains[1].Keys, c.Queue = []uint32{1, 2}, &VendorQueue{1, startTime + 510}
 	diff, differs := f.st.DiffVendorReport(c, f.st.Time())
 	if !differs || len(diff.Domains) != 1 || diff.Domains[0].Domain != testID(2) || diff.Queue != nil {
-		t.Errorf("another key of one domain: %+v", diff)
+		t.Errorf("diff after one domain's keys changed = %+v, want only that domain", diff)
 	}
 	for name, c := range map[string]RecordVendorStatus{
-		"a domain that ended":              newVendorStatus("ses", testID(9), vendorReady(1)),
-		"a vendor that never had a domain": newVendorStatus("mailgun", testID(1), VendorReport{}),
-		"no queue where there was none":    {Name: "mailgun", Queue: &VendorQueue{DoneAt: startTime}},
+		"unknown domain":                   newVendorStatus("ses", testID(9), vendorReady(1)),
+		"removal at an unknown vendor":     newVendorStatus("mailgun", testID(1), VendorReport{}),
+		"empty queue at an unknown vendor": {Name: "mailgun", Queue: &VendorQueue{DoneAt: startTime}},
 	} {
 		if diff, differs := f.st.DiffVendorReport(c, f.st.Time()); differs {
-			t.Errorf("%s: %+v", name, diff)
+			t.Errorf("%s: diff = %+v, want none", name, diff)
 		}
 	}
 }
@@ -130,12 +130,12 @@ func TestDroppedVendorIsHidden(t *testing.T) {
 	before, _ := f.st.tables().domains.Get(testID(1).key())
 	f.mustApply(ForgetVendor{"ses"})
 	if after, _ := f.st.tables().domains.Get(testID(1).key()); after != before || f.formatVendorStatuses(testID(1)) != "mailgun ready[1] 0" {
-		t.Errorf("%s", f.formatVendorStatuses(testID(1)))
+		t.Errorf("statuses after ForgetVendor = %s, want only mailgun and an unmodified stored domain", f.formatVendorStatuses(testID(1)))
 	}
 	f.checkInvariants()
 	f.mustApply(newVendorStatus("ses", testID(1), VendorReport{VendorFailed, "no such account", nil})) // a new vendor with the same name and a new number
 	if got := f.formatVendorStatuses(testID(1)); got != "mailgun ready[1] 0, ses failed[] no such account0" || len(f.domain(testID(1)).Vendors) != 2 {
-		t.Errorf("%s of %+v", got, f.domain(testID(1)).Vendors)
+		t.Errorf("statuses = %s, stored as %+v; want only mailgun and the new ses", got, f.domain(testID(1)).Vendors)
 	}
 	f.checkInvariants()
 }
@@ -148,7 +148,7 @@ func TestVendorStatusSurvivesDomainTransfer(t *testing.T) {
 	f.mustApply(TransferDomain{testID(1), "zeta"})
 	f.mustApply(newVendorStatus("ses", testID(1), VendorReport{VendorFailed, "refused", []uint32{1}}))
 	if got := f.formatVendorStatuses(testID(1)); got != "ses failed[1] refused0" {
-		t.Error(got)
+		t.Errorf("statuses = %q, want failed at ses", got)
 	}
 	var events []string
 	for e := range f.st.AuditLog().EventsAfter(0) {
@@ -157,7 +157,7 @@ func TestVendorStatusSurvivesDomainTransfer(t *testing.T) {
 		}
 	}
 	if want := []string{`acme{"vendor":"ses","state":"ready","ready_at":["ses"]}`, `zeta{"vendor":"ses","state":"failed","reason":"refused"}`}; !slices.Equal(events, want) {
-		t.Errorf("told %q", events)
+		t.Errorf("events = %q, want %q", events, want)
 	}
 	f.checkInvariants()
 }
@@ -171,11 +171,11 @@ func TestVendorStatusSize(t *testing.T) {
 	f.mustApply(newVendorStatus("ses", testID(1), vendorReady(1)))
 	after, _ := f.st.tables().domains.Get(testID(1).key())
 	if growth := len(after.meta) - len(before.meta); growth > 16 {
-		t.Errorf("%d bytes", growth)
+		t.Errorf("vendor status takes %d bytes, want at most 16", growth)
 	}
 	f.mustApply(newVendorStatus("ses", testID(1), VendorReport{}))
 	if cleared, _ := f.st.tables().domains.Get(testID(1).key()); cleared != before || before.meta[len(ID{})] != 1 {
-		t.Error("at no vendor, its record is another than before")
+		t.Error("stored domain after its removal at the vendor differs from the original")
 	}
 }
 
@@ -196,7 +196,7 @@ func TestVendorAccountProblems(t *testing.T) {
 	}
 	f.mustApply(report("", ""))
 	if len(events()) != 0 {
-		t.Errorf("an account without a problem: %s", events())
+		t.Errorf("events for a healthy account = %s, want none", events())
 	}
 	f.advanceClock(60)
 	f.mustApply(report("access_key", "expired"))
@@ -204,23 +204,23 @@ func TestVendorAccountProblems(t *testing.T) {
 	f.advanceClock(60)
 	f.mustApply(report("access_key", "expired since today"))
 	if diff, differs := f.st.DiffVendorReport(report("access_key", "expired since today"), f.st.Time()+60); differs {
-		t.Errorf("the same a minute later is news: %+v", diff)
+		t.Errorf("diff of the same report a minute later = %+v, want none", diff)
 	}
 	if _, differs := f.st.DiffVendorReport(report("access_key", "expired since today"), f.st.Time()+vendorHeartbeatInterval); !differs {
-		t.Error("nobody learns that the connector still reports")
+		t.Error("same report after the heartbeat interval has no diff, want one")
 	}
 	if v, _ := f.st.Vendor("ses"); v.AccountSince != since || v.Account.Message != "expired since today" {
-		t.Errorf("%+v", v)
+		t.Errorf("vendor = %+v, want the original AccountSince and the latest message", v)
 	}
 	f.mustApply(report("", ""))
 	if want := []string{`{"name":"ses","problem":"access_key","message":"expired"}`, `{"name":"ses"}`}; !slices.Equal(events(), want) {
-		t.Errorf("told %s", events())
+		t.Errorf("events = %s, want %s", events(), want)
 	}
 	for name, a := range map[string]VendorAccount{
-		"words without a problem": {"ses", "", "fine"}, "a problem with blanks": {"ses", "access key", ""}, "control characters": {"ses", "x", "a\x1b[0m"}, "a long name": {strings.Repeat("s", 33), "", ""},
+		"message without a problem": {"ses", "", "fine"}, "space in the problem code": {"ses", "access key", ""}, "control characters": {"ses", "x", "a\x1b[0m"}, "a long name": {strings.Repeat("s", 33), "", ""},
 	} {
 		if r := f.mustReject(RecordVendorStatus{Name: "ses", Account: &a}, apply.KindInvalid, "account"); r == nil {
-			t.Error(name)
+			t.Errorf("%s: accepted, want a rejection", name)
 		}
 	}
 }

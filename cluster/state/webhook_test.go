@@ -35,7 +35,7 @@ func TestWebhookFiltersByTenantAndType(t *testing.T) {
 			got = append(got, e.Type)
 		}
 		if strings.Join(got, " ") != c.want {
-			t.Errorf("%q %q gets %q, want %q", c.hook.Tenant, c.hook.Types, got, c.want)
+			t.Errorf("events for tenant %q and types %q = %q, want %q", c.hook.Tenant, c.hook.Types, got, c.want)
 		}
 	}
 }
@@ -54,12 +54,12 @@ func TestRestoreResetsWebhookCursors(t *testing.T) {
 
 	next := mustRestore(t, backup, f.st, f.st)
 	if all := next.Accounts().Webhooks(); len(all) != 1 || all[0].ID != "new" || !all[0].RestoreNoticePending || all[0].After != head || all[0].DisabledReason != "" {
-		t.Errorf("the cluster's own: %+v", all)
+		t.Errorf("webhooks after a restore in the same cluster = %+v, want only the new one, enabled, at the backup's last event, with a pending notice", all)
 	}
 	staging := newFixture(t).st.tables().fork()
 	staging.ownSettings.ClusterID = "staging"
 	next = mustRestore(t, backup, State{t: staging}, State{t: staging})
 	if all := next.Accounts().Webhooks(); len(all) != 1 || all[0].ID != "old" || all[0].DisabledReason == "" {
-		t.Errorf("another cluster's speak to its customers: %+v", all)
+		t.Errorf("webhooks after a restore in another cluster = %+v, want only the backup's, disabled so that it does not reach customers", all)
 	}
 }

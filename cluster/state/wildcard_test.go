@@ -32,7 +32,7 @@ func TestWildcardTarget(t *testing.T) {
 	}{
 		{"default", func(*platform.PoolSpec) {}, zone.ModeCNAME, nil, ""},
 		{"vendor", func(s *platform.PoolSpec) { s.VendorWildcard = true }, zone.ModeCNAME, nil, "k3"},
-		{"asked", enable, zone.ModeCNAME, nil, "k3"},
+		{"enabled", enable, zone.ModeCNAME, nil, "k3"},
 		{"three chosen selectors", enable, zone.ModeCNAME, []string{"a", "b", "c"}, "k3"},
 		{"two chosen selectors", enable, zone.ModeCNAME, []string{"a", "b"}, ""},
 		{"delegated", enable, zone.ModeDelegated, nil, ""},
@@ -86,7 +86,7 @@ func TestWildcardFollowsPool(t *testing.T) {
 			t.Errorf("%s: records %v have the statuses %v, want %v", step, OwnerNames(records), got, want)
 		}
 		if d.State != DomainVerified || !d.isValid() {
-			t.Errorf("%s: state = %s, sound() = %t, want verified, true", step, d.State, d.isValid())
+			t.Errorf("%s: state = %s, isValid() = %t; want verified, true", step, d.State, d.isValid())
 		}
 	}
 	f.mustApply(PatchDomain{ID: c.ID, Pool: new("wild")})

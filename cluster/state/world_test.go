@@ -173,17 +173,17 @@ func (f *fixture) apply(c Command) Result {
 	f.index++
 	next, results, delta := f.st.Apply(f.index, entries)
 	if !bytes.Equal(before, mustSnapshot(f.t, f.st)) {
-		f.t.Fatalf("applying %T changed the machine it was applied to", c)
+		f.t.Fatalf("applying %T modified the previous state", c)
 	}
 	if results[0].Rejection != nil {
 		if results[0].Changed {
-			f.t.Fatalf("%T was refused (%s), and says that it changed something", c, results[0].Rejection.Message)
+			f.t.Fatalf("%T was rejected (%s), but Changed = true", c, results[0].Rejection.Message)
 		}
 		if after := mustSnapshot(f.t, withIndexAndTimeOf(next, f.st)); !bytes.Equal(before, after) {
-			f.t.Fatalf("%T was refused (%s) and left a trace", c, results[0].Rejection.Message)
+			f.t.Fatalf("%T was rejected (%s), but changed the state", c, results[0].Rejection.Message)
 		}
 		if len(delta.domains)+len(delta.pools)+len(delta.zones) != 0 {
-			f.t.Fatalf("%T was refused (%s) and published something", c, results[0].Rejection.Message)
+			f.t.Fatalf("%T was rejected (%s), but its delta is not empty", c, results[0].Rejection.Message)
 		}
 	}
 	f.checkEventCount(c, results[0], next)
@@ -206,7 +206,7 @@ func (f *fixture) checkEventCount(c Command, r Result, next State) {
 	_, isDMARCReport := c.(RecordDMARCReport)         // most reports emit nothing
 	_, isCloseInvitation := c.(nodes.CloseInvitation) // emits nothing when it reserves a removed node's name
 	if emitted > 0 && (emitsNoEvent || !r.Changed) || r.Changed && emitted == 0 && !emitsNoEvent && !isAdvance && !isVendorStatus && !isDMARCReport && !isCloseInvitation {
-		f.t.Errorf("%T: changed %t, and told %d events", c, r.Changed, emitted)
+		f.t.Errorf("%T: Changed = %t with %d events; want events exactly for changes, unless emitsNoEvent is set", c, r.Changed, emitted)
 	}
 }
 
@@ -222,7 +222,7 @@ func (f *fixture) mustApply(c Command) Result {
 	f.t.Helper()
 	r := f.apply(c)
 	if r.Rejection != nil {
-		f.t.Fatalf("%T refused: %s: %s", c, r.Rejection.Field, r.Rejection.Message)
+		f.t.Fatalf("%T was rejected: %s: %s", c, r.Rejection.Field, r.Rejection.Message)
 	}
 	return r
 }
@@ -233,18 +233,18 @@ func (f *fixture) mustReject(c Command, kind apply.RejectionKind, field string, 
 	f.t.Helper()
 	r := f.apply(c).Rejection
 	if r == nil {
-		f.t.Fatalf("%T was not refused", c)
+		f.t.Fatalf("%T was accepted, want a rejection", c)
 	}
 	if r.Kind != kind || r.Field != field {
-		f.t.Fatalf("%T refused with kind %d at %q, want kind %d at %q: %s", c, r.Kind, r.Field, kind, field, r.Message)
+		f.t.Fatalf("%T was rejected with kind %d at %q, want kind %d at %q: %s", c, r.Kind, r.Field, kind, field, r.Message)
 	}
 	for _, sub := range substrings {
 		if !strings.Contains(r.Message, sub) {
-			f.t.Fatalf("%T refused with %q, which does not say %q", c, r.Message, sub)
+			f.t.Fatalf("%T was rejected with %q, want a message containing %q", c, r.Message, sub)
 		}
 	}
 	if len(r.Message) > 600 {
-		f.t.Fatalf("%T refused with %d bytes of words", c, len(r.Message))
+		f.t.Fatalf("%T was rejected with a message of %d bytes, want at most 600", c, len(r.Message))
 	}
 	return r
 }
@@ -253,7 +253,7 @@ func (f *fixture) domain(id ID) *Domain {
 	f.t.Helper()
 	d, ok := f.st.Domain(id)
 	if !ok {
-		f.t.Fatalf("no domain %s", id)
+		f.t.Fatalf("domain %s not found", id)
 	}
 	return d
 }

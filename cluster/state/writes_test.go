@@ -77,7 +77,7 @@ func applyAsReplica(b *testing.B, st *State, index *zone.Index, data []byte) {
 	next, results, delta := st.Apply(st.Index()+1, entries)
 	for _, r := range results {
 		if r.Rejection != nil || !r.Changed {
-			b.Fatalf("%+v", r)
+			b.Fatalf("result = %+v, want an accepted change", r)
 		}
 	}
 	if index != nil {
