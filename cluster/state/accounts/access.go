@@ -79,22 +79,22 @@ func (a *Accounts) TenantOfToken(actor string) string {
 }
 
 // keepToken adds a token. False: there is one with its ID or text already.
-func (a *Accounts) keepToken(t *AccessToken) bool {
-	_, twice := a.Token(t.ID)
-	_, again := a.TokenByHash(t.Hash)
-	if twice || again {
+func (a *Accounts) storeToken(t *AccessToken) bool {
+	_, idExists := a.Token(t.ID)
+	_, hashExists := a.TokenByHash(t.Hash)
+	if idExists || hashExists {
 		return false
 	}
 	a.tokens.Set(t.ID, t)
 	a.byHash.Set(string(t.Hash[:]), t.ID)
-	a.sum += t.sum()
+	a.checksum += t.checksum()
 	return true
 }
 
 func (a *Accounts) dropToken(t *AccessToken) {
 	a.tokens.Delete(t.ID)
 	a.byHash.Delete(string(t.Hash[:]))
-	a.sum -= t.sum()
+	a.checksum -= t.checksum()
 }
 
 // ScopeText is the scope as people write it, such as vendor:postmark.
@@ -105,7 +105,7 @@ func (t *AccessToken) ScopeString() string {
 	return string(t.Scope)
 }
 
-func (t *AccessToken) sum() apply.Checksum { return apply.HashObject(apply.SeedAccessToken, t) }
+func (t *AccessToken) checksum() apply.Checksum { return apply.HashObject(apply.SeedAccessToken, t) }
 
 // AddAccessToken adds an API credential.
 func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed bool, r *apply.Rejection) {
@@ -145,13 +145,13 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	}
 	t.CreatedAt = w.Time()
 	t.Subnets = slices.Clone(t.Subnets)
-	a.keepToken(&t)
-	tellToken(w, "token.added", &t)
+	a.storeToken(&t)
+	emitTokenEvent(w, "token.added", &t)
 	return true, nil
 }
 
 // tenantScope begins the scope of a tenant's own token.
-const tenantScope = "tenant:"
+const tenantScopePrefix = "tenant:"
 
 // checkScope refuses scopes that nothing gives a meaning to.
 func (a *Accounts) checkScope(s Scope) *apply.Rejection {
@@ -159,7 +159,7 @@ func (a *Accounts) checkScope(s Scope) *apply.Rejection {
 	case ScopeAdmin, ScopeApp, ScopeSupport, ScopeSigner, ScopeRead, ScopeBackup, ScopeEdge, ScopeMetrics, ScopeVendor:
 		return nil
 	}
-	if !strings.HasPrefix(string(s), tenantScope) {
+	if !strings.HasPrefix(string(s), tenantScopePrefix) {
 		return apply.Invalid("scope", "%s: want admin, app, support, signer, read, backup, edge, metrics, vendor or tenant:ID", apply.Quote(string(s)))
 	}
 	if _, ok := a.tenants.Get(s.Tenant()); !ok {
@@ -170,7 +170,7 @@ func (a *Accounts) checkScope(s Scope) *apply.Rejection {
 
 // Tenant returns the ID in a scope of the form "tenant:<id>", or "" for any other scope.
 func (s Scope) Tenant() string {
-	id, ok := strings.CutPrefix(string(s), tenantScope)
+	id, ok := strings.CutPrefix(string(s), tenantScopePrefix)
 	if !ok {
 		return ""
 	}
@@ -200,7 +200,7 @@ func (a *Accounts) RevokeAccessToken(w apply.Writer, c RevokeAccessToken) (chang
 	rights := t.Rights()
 	rights.ExpiresAt = min(w.Time(), cmp.Or(t.ExpiresAt, w.Time()))
 	a.revoked = append(slices.Clip(kept), rights)
-	tellToken(w, "token.revoked", t)
+	emitTokenEvent(w, "token.revoked", t)
 	return true, nil
 }
 
@@ -224,12 +224,12 @@ func (t *AccessToken) Rights() AccessToken {
 	return AccessToken{ID: t.ID, Scope: t.Scope, CreatedAt: t.CreatedAt, Tenant: t.Tenant, Pools: t.Pools, Vendor: t.Vendor}
 }
 
-func tellToken(w apply.Writer, kind string, t *AccessToken) {
-	f := apply.NewEventData()
-	f.AddString("id", t.ID)
-	f.AddString("scope", t.ScopeString())
-	f.AddList("subnets", len(t.Subnets), func(i int) { f.WriteQuoted(t.Subnets[i].String()) })
-	f.AddTime("expires_at", t.ExpiresAt)
-	f.AddString("note", t.Note)
-	w.Emit(kind, t.Scope.Tenant(), f)
+func emitTokenEvent(w apply.Writer, eventType string, t *AccessToken) {
+	data := apply.NewEventData()
+	data.AddString("id", t.ID)
+	data.AddString("scope", t.ScopeString())
+	data.AddList("subnets", len(t.Subnets), func(i int) { data.WriteQuoted(t.Subnets[i].String()) })
+	data.AddTime("expires_at", t.ExpiresAt)
+	data.AddString("note", t.Note)
+	w.Emit(eventType, t.Scope.Tenant(), data)
 }

@@ -8,28 +8,28 @@ import (
 	"authd/cluster/state/apply"
 )
 
-func TestTokenKeepsItsScope(t *testing.T) {
-	w := newWorld(t)
-	access := AccessToken{ID: "t1", Hash: [32]byte{1}, Scope: ScopeRead}
-	w.MustApply(AddAccessToken{access})
-	if w.MustApply(AddAccessToken{access}) {
+func TestAddAccessTokenCannotChangeScope(t *testing.T) {
+	f := newFixture(t)
+	token := AccessToken{ID: "t1", Hash: [32]byte{1}, Scope: ScopeRead}
+	f.MustApply(AddAccessToken{token})
+	if f.MustApply(AddAccessToken{token}) {
 		t.Error("the same token again is a change")
 	}
-	access.Scope = ScopeAdmin
-	w.MustReject(AddAccessToken{access}, apply.KindConflict, "id", "already")
+	token.Scope = ScopeAdmin
+	f.MustReject(AddAccessToken{token}, apply.KindConflict, "id", "already")
 }
 
-func TestTokensAreBounded(t *testing.T) {
-	w := newWorld(t)
+func TestAccessTokenLimit(t *testing.T) {
+	f := newFixture(t)
 	token := func(i uint64) AccessToken {
 		a := AccessToken{ID: fmt.Sprintf("t%d", i), Scope: ScopeRead}
 		binary.BigEndian.PutUint64(a.Hash[:], i+1)
 		return a
 	}
 	for i := range uint64(MaxTokens - 1) {
-		one := token(i)
-		w.a.keepToken(&one)
+		tok := token(i)
+		f.a.storeToken(&tok)
 	}
-	w.MustApply(AddAccessToken{token(MaxTokens)})
-	w.MustReject(AddAccessToken{token(MaxTokens + 1)}, apply.KindInvalid, "id", "at most 100000")
+	f.MustApply(AddAccessToken{token(MaxTokens)})
+	f.MustReject(AddAccessToken{token(MaxTokens + 1)}, apply.KindInvalid, "id", "at most 100000")
 }

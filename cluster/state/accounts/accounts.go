@@ -13,9 +13,9 @@ import (
 
 // Accounts is all data of the package at one moment. What you read from it is READ-ONLY.
 type Accounts struct {
-	tenants     cow.Table[string, *Tenant]
-	number      uint32 // of the last tenant; never given again
-	appearances int    // bytes of Tenant.Appearance, of all tenants
+	tenants          cow.Table[string, *Tenant]
+	lastTenantNumber uint32 // of the last tenant; never given again
+	appearanceBytes  int    // bytes of Tenant.Appearance, of all tenants
 	// appearance is the platform's.
 	appearance Appearance
 
@@ -27,9 +27,9 @@ type Accounts struct {
 	// webhooks are by ID; never changed in place.
 	webhooks []Webhook
 	// ended are the sessions that ended by logging out, and would be valid otherwise. Never changed in place.
-	ended []EndedSession
+	endedSessions []EndedSession
 
-	sum apply.Checksum // of tenants and tokens
+	checksum apply.Checksum // of tenants and tokens
 }
 
 // Fork is a copy that may be written.
@@ -40,12 +40,12 @@ func (a *Accounts) Fork(o *cow.Owner) Accounts {
 }
 
 // Sum is the sum of tenants and tokens, which is kept up to date with each change.
-func (a *Accounts) Checksum() apply.Checksum { return a.sum }
+func (a *Accounts) Checksum() apply.Checksum { return a.checksum }
 
 // Scrub gives add the sum of each tenant and token anew, until it returns false.
 func (a *Accounts) Scrub(add func(apply.Checksum) bool) {
-	a.tenants.Scan(func(_ string, t *Tenant) bool { return add(t.sum()) })
-	a.tokens.Scan(func(_ string, t *AccessToken) bool { return add(t.sum()) })
+	a.tenants.Scan(func(_ string, t *Tenant) bool { return add(t.checksum()) })
+	a.tokens.Scan(func(_ string, t *AccessToken) bool { return add(t.checksum()) })
 }
 
 // Header is what a snapshot has beside the tenants and the tokens.
@@ -59,21 +59,21 @@ type SnapshotHeader struct {
 
 // Header is for snapshots.
 func (a *Accounts) SnapshotHeader() SnapshotHeader {
-	return SnapshotHeader{a.number, a.webhooks, a.appearance, a.ended, a.revoked}
+	return SnapshotHeader{a.lastTenantNumber, a.webhooks, a.appearance, a.endedSessions, a.revoked}
 }
 
 // Load begins to read a snapshot. It returns false if no cluster could have these data.
-func (a *Accounts) LoadHeader(s SnapshotHeader) bool {
-	a.number, a.webhooks, a.appearance, a.ended = s.LastTenantNumber, s.Webhooks, s.Appearance, s.EndedSessions
-	a.revoked = s.RevokedTokens
-	return soundWebhooks(s.Webhooks) && s.Appearance.check() == nil && len(s.EndedSessions) <= maxEnded && len(s.RevokedTokens) <= MaxRevokedTokens
+func (a *Accounts) LoadHeader(h SnapshotHeader) bool {
+	a.lastTenantNumber, a.webhooks, a.appearance, a.endedSessions = h.LastTenantNumber, h.Webhooks, h.Appearance, h.EndedSessions
+	a.revoked = h.RevokedTokens
+	return validWebhooks(h.Webhooks) && h.Appearance.check() == nil && len(h.EndedSessions) <= maxEndedSessions && len(h.RevokedTokens) <= MaxRevokedTokens
 }
 
 // LoadTenant adds a tenant from a snapshot, and LoadToken a token. They return false as Load does.
 func (a *Accounts) LoadTenant(t *Tenant) bool {
-	return !a.keepTenant(t) && t.Number > 0 && t.Number <= a.number && checkBounds(t.MaxDomains, t.MaxBytes, t.MaxChanges) == nil &&
-		checkFrames(t.FrameAncestors) == nil && checkLanguage(t.Language) == nil && t.Appearance.check() == nil
+	return !a.storeTenant(t) && t.Number > 0 && t.Number <= a.lastTenantNumber && checkLimits(t.MaxDomains, t.MaxBytes, t.MaxChanges) == nil &&
+		checkFrameAncestors(t.FrameAncestors) == nil && checkLanguage(t.Language) == nil && t.Appearance.check() == nil
 }
 
 // LoadToken adds an access token from a snapshot.
-func (a *Accounts) LoadToken(t *AccessToken) bool { return a.keepToken(t) }
+func (a *Accounts) LoadToken(t *AccessToken) bool { return a.storeToken(t) }

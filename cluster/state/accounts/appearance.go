@@ -18,18 +18,18 @@ type Appearance struct {
 
 const (
 	// maxLogo bounds a logo, in bytes: every page has it in it.
-	maxLogo = 50_000
+	maxLogoSize = 50_000
 	// maxText bounds each other text.
-	maxText = 1000
+	maxAppearanceFieldLen = 1000
 	// maxAppearances bounds what the appearances of all tenants take together, in bytes: each node has them in memory.
-	maxAppearances = 64 << 20
+	maxTotalAppearanceSize = 64 << 20
 )
 
 // Appearance is how the platform looks to its customers. What nobody set is empty.
 func (a *Accounts) Appearance() Appearance { return a.appearance }
 
 // texts are the fields with their names, in the order of events. It is an array because each change of a domain asks for the size.
-func (a *Appearance) texts() [9][2]string {
+func (a *Appearance) fields() [9][2]string {
 	return [...][2]string{
 		{"name", a.Name}, {"color", a.Color}, {"logo", a.Logo}, {"home", a.HomeURL}, {"return", a.ReturnURL}, {"help", a.Help}, {"lead", a.Tagline}, {"lead_language", a.TaglineLanguage},
 		{"address", a.Address},
@@ -37,42 +37,42 @@ func (a *Appearance) texts() [9][2]string {
 }
 
 func (a *Appearance) size() (bytes int) {
-	for _, of := range a.texts() {
-		bytes += len(of[1])
+	for _, field := range a.fields() {
+		bytes += len(field[1])
 	}
 	return bytes
 }
 
 func (a *Appearance) check() *apply.Rejection {
-	for _, of := range a.texts() {
-		if of[0] != "logo" && (len(of[1]) > maxText || apply.HasControlChars(of[1])) {
-			return apply.Invalid(of[0], "%s: at most %d bytes and no control characters", apply.Quote(of[1]), maxText)
+	for _, field := range a.fields() {
+		if field[0] != "logo" && (len(field[1]) > maxAppearanceFieldLen || apply.HasControlChars(field[1])) {
+			return apply.Invalid(field[0], "%s: at most %d bytes and no control characters", apply.Quote(field[1]), maxAppearanceFieldLen)
 		}
 	}
-	if len(a.Logo) > maxLogo || !apply.IsPrintableASCII(a.Logo) {
-		return apply.Invalid("logo", "%d bytes: want a data URL of at most %d", len(a.Logo), maxLogo)
+	if len(a.Logo) > maxLogoSize || !apply.IsPrintableASCII(a.Logo) {
+		return apply.Invalid("logo", "%d bytes: want a data URL of at most %d", len(a.Logo), maxLogoSize)
 	}
 	return nil
 }
 
 // SetAppearance replaces how the platform looks, or a tenant.
 func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool, r *apply.Rejection) {
-	now := a.appearance
+	current := a.appearance
 	if t, ok := a.tenants.Get(c.Tenant); ok {
-		now = t.Appearance
+		current = t.Appearance
 	}
-	c.Appearance = apply.Merge(now, c.Base, c.Appearance)
+	c.Appearance = apply.Merge(current, c.Base, c.Appearance)
 	if r := c.Appearance.check(); r != nil {
 		return false, r
 	}
-	f := apply.NewEventData()
-	appearanceFacts(f, &c.Appearance)
+	data := apply.NewEventData()
+	addAppearanceData(data, &c.Appearance)
 	if c.Tenant != "" {
-		if old, ok := a.tenants.Get(c.Tenant); ok && a.appearances-old.Appearance.size()+c.Appearance.size() > maxAppearances {
-			return false, apply.Invalid("logo", "the appearances of all tenants take %d bytes, and %d at most: use a smaller logo", a.appearances, maxAppearances)
+		if old, ok := a.tenants.Get(c.Tenant); ok && a.appearanceBytes-old.Appearance.size()+c.Appearance.size() > maxTotalAppearanceSize {
+			return false, apply.Invalid("logo", "the appearances of all tenants take %d bytes, and %d at most: use a smaller logo", a.appearanceBytes, maxTotalAppearanceSize)
 		}
-		if changed, r = a.change(w, c.Tenant, "", func(t *Tenant) { t.Appearance = c.Appearance }); changed {
-			w.Emit("tenant.appearance_changed", c.Tenant, f)
+		if changed, r = a.updateTenant(w, c.Tenant, "", func(t *Tenant) { t.Appearance = c.Appearance }); changed {
+			w.Emit("tenant.appearance_changed", c.Tenant, data)
 		}
 		return changed, r
 	}
@@ -80,16 +80,16 @@ func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool,
 		return false, nil
 	}
 	a.appearance = c.Appearance
-	w.Emit("cluster.appearance_changed", "", f)
+	w.Emit("cluster.appearance_changed", "", data)
 	return true, nil
 }
 
-func appearanceFacts(f *apply.EventData, a *Appearance) {
-	for _, of := range a.texts() {
-		if of[0] == "logo" { // too long for an event
-			f.AddBool(of[0], of[1] != "")
+func addAppearanceData(data *apply.EventData, a *Appearance) {
+	for _, field := range a.fields() {
+		if field[0] == "logo" { // too long for an event
+			data.AddBool(field[0], field[1] != "")
 		} else {
-			f.AddString(of[0], of[1])
+			data.AddString(field[0], field[1])
 		}
 	}
 }

@@ -7,25 +7,25 @@ import (
 	"authd/cluster/state/apply"
 )
 
-func TestThePlatformsAppearance(t *testing.T) {
-	w := newWorld(t)
-	own := Appearance{Name: "Acmé", Color: "#1d56c9", Logo: "data:image/png;base64,AAAA"}
-	w.MustApply(SetAppearance{Appearance: own})
-	if w.a.Appearance() != own || w.MustApply(SetAppearance{Appearance: own}) {
-		t.Errorf("%+v", w.a.Appearance())
+func TestSetAppearance(t *testing.T) {
+	f := newFixture(t)
+	want := Appearance{Name: "Acmé", Color: "#1d56c9", Logo: "data:image/png;base64,AAAA"}
+	f.MustApply(SetAppearance{Appearance: want})
+	if f.a.Appearance() != want || f.MustApply(SetAppearance{Appearance: want}) {
+		t.Errorf("%+v", f.a.Appearance())
 	}
 	for field, a := range map[string]Appearance{
-		"name": {Name: "a\nb"}, "logo": {Logo: string(make([]byte, 5))}, "lead": {Tagline: string(bytes.Repeat([]byte("x"), maxText+1))},
+		"name": {Name: "a\nb"}, "logo": {Logo: string(make([]byte, 5))}, "lead": {Tagline: string(bytes.Repeat([]byte("x"), maxAppearanceFieldLen+1))},
 	} {
-		w.MustReject(SetAppearance{Appearance: a}, apply.KindInvalid, field)
+		f.MustReject(SetAppearance{Appearance: a}, apply.KindInvalid, field)
 	}
-	w.MustReject(SetAppearance{Appearance: Appearance{Logo: string(bytes.Repeat([]byte("x"), maxLogo+1))}}, apply.KindInvalid, "logo")
-	w.MustApply(SetAppearance{Appearance: own, Tenant: "acme"})
-	if acme, _ := w.a.Tenant("acme"); acme.Appearance != own {
+	f.MustReject(SetAppearance{Appearance: Appearance{Logo: string(bytes.Repeat([]byte("x"), maxLogoSize+1))}}, apply.KindInvalid, "logo")
+	f.MustApply(SetAppearance{Appearance: want, Tenant: "acme"})
+	if acme, _ := f.a.Tenant("acme"); acme.Appearance != want {
 		t.Errorf("%+v", acme.Appearance)
 	}
-	w.MustReject(SetAppearance{Appearance: own, Tenant: "nobody"}, apply.KindNotFound, "tenant")
-	w.MustReject(PatchTenant{ID: "acme", FrameAncestors: new("https://a.example; script-src *")}, apply.KindInvalid, "frames")
-	w.MustApply(PatchTenant{ID: "acme", FrameAncestors: new("https://a.example https://b.example")})
-	w.check()
+	f.MustReject(SetAppearance{Appearance: want, Tenant: "nobody"}, apply.KindNotFound, "tenant")
+	f.MustReject(PatchTenant{ID: "acme", FrameAncestors: new("https://a.example; script-src *")}, apply.KindInvalid, "frames")
+	f.MustApply(PatchTenant{ID: "acme", FrameAncestors: new("https://a.example https://b.example")})
+	f.checkSnapshot()
 }

@@ -10,7 +10,7 @@ const (
 	// MaxRevokedTokens is how many revoked tokens can still be reported as compromised.
 	MaxRevokedTokens = 500
 	// maxEnded is how many people can log out in 12 hours. After that, the sessions that would end first are forgotten.
-	maxEnded = 10_000
+	maxEndedSessions = 10_000
 	// DefaultTenantDomains is how many domains a tenant has, leaving ones too, past which
 	// its own tokens add none, where an admin gave it no bound (Tenant.MaxDomains). It
 	// does not bind whoever else adds domains for it. A new tenant has a part of this, and of

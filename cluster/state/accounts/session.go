@@ -16,7 +16,7 @@ type EndedSession struct {
 
 // SessionEnded says whether the user of a session has logged out.
 func (a *Accounts) SessionEnded(hash [32]byte) bool {
-	return slices.ContainsFunc(a.ended, func(s EndedSession) bool { return s.Hash == hash })
+	return slices.ContainsFunc(a.endedSessions, func(s EndedSession) bool { return s.Hash == hash })
 }
 
 // EndSession ends a session.
@@ -24,11 +24,11 @@ func (a *Accounts) EndSession(w apply.Writer, c EndSession) (changed bool, r *ap
 	if c.Session.ExpiresAt <= w.Time() || a.SessionEnded(c.Session.Hash) {
 		return false, nil
 	}
-	ended := slices.DeleteFunc(slices.Clone(a.ended), func(s EndedSession) bool { return s.ExpiresAt <= w.Time() })
-	if len(ended) >= maxEnded {
-		ended = slices.Delete(ended, 0, len(ended)-maxEnded+1)
+	ended := slices.DeleteFunc(slices.Clone(a.endedSessions), func(s EndedSession) bool { return s.ExpiresAt <= w.Time() })
+	if len(ended) >= maxEndedSessions {
+		ended = slices.Delete(ended, 0, len(ended)-maxEndedSessions+1)
 	}
-	at, _ := slices.BinarySearchFunc(ended, c.Session, func(s, t EndedSession) int { return int(min(max(s.ExpiresAt-t.ExpiresAt, -1), 1)) })
-	a.ended = slices.Insert(ended, at, c.Session)
+	i, _ := slices.BinarySearchFunc(ended, c.Session, func(s, t EndedSession) int { return int(min(max(s.ExpiresAt-t.ExpiresAt, -1), 1)) })
+	a.endedSessions = slices.Insert(ended, i, c.Session)
 	return true, nil
 }

@@ -5,39 +5,39 @@ import (
 	"testing"
 )
 
-func TestSessionsEndOnce(t *testing.T) {
+func TestEndSessionExpiryAndEviction(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	w := newWorld(t)
-	session := func(n int, life int64) EndedSession {
-		s := EndedSession{ExpiresAt: w.Now + life}
+	f := newFixture(t)
+	session := func(n int, ttl int64) EndedSession {
+		s := EndedSession{ExpiresAt: f.Now + ttl}
 		binary.BigEndian.PutUint64(s.Hash[:], uint64(n))
 		return s
 	}
-	one, two := session(1, 100), session(2, 50)
-	if !w.MustApply(EndSession{one}) || w.MustApply(EndSession{one}) || !w.MustApply(EndSession{two}) || w.MustApply(EndSession{session(3, 0)}) {
+	first, second := session(1, 100), session(2, 50)
+	if !f.MustApply(EndSession{first}) || f.MustApply(EndSession{first}) || !f.MustApply(EndSession{second}) || f.MustApply(EndSession{session(3, 0)}) {
 		t.Error("a session ends once, unless it has expired")
 	}
-	if !w.a.SessionEnded(one.Hash) || !w.a.SessionEnded(two.Hash) || w.a.SessionEnded([32]byte{9}) {
+	if !f.a.SessionEnded(first.Hash) || !f.a.SessionEnded(second.Hash) || f.a.SessionEnded([32]byte{9}) {
 		t.Error("other sessions ended")
 	}
-	w.check()
-	w.Now += 60
-	w.MustApply(EndSession{session(4, 100)})
-	if w.a.SessionEnded(two.Hash) || !w.a.SessionEnded(one.Hash) {
+	f.checkSnapshot()
+	f.Now += 60
+	f.MustApply(EndSession{session(4, 100)})
+	if f.a.SessionEnded(second.Hash) || !f.a.SessionEnded(first.Hash) {
 		t.Error("what has expired must be forgotten, and nothing else")
 	}
-	for n := range maxEnded {
-		w.a.ended = append(w.a.ended[:len(w.a.ended):len(w.a.ended)], session(100+n, 200))
-		if len(w.a.ended) == maxEnded {
+	for n := range maxEndedSessions {
+		f.a.endedSessions = append(f.a.endedSessions[:len(f.a.endedSessions):len(f.a.endedSessions)], session(100+n, 200))
+		if len(f.a.endedSessions) == maxEndedSessions {
 			break
 		}
 	}
 	last := session(5, 300)
-	w.MustApply(EndSession{last})
-	if len(w.a.ended) != maxEnded || !w.a.SessionEnded(last.Hash) || w.a.SessionEnded(one.Hash) {
-		t.Errorf("%d sessions are listed, and the one that would end first must make room", len(w.a.ended))
+	f.MustApply(EndSession{last})
+	if len(f.a.endedSessions) != maxEndedSessions || !f.a.SessionEnded(last.Hash) || f.a.SessionEnded(first.Hash) {
+		t.Errorf("%d sessions are listed, and the one that would end first must make room", len(f.a.endedSessions))
 	}
-	w.check()
+	f.checkSnapshot()
 }

@@ -39,18 +39,18 @@ type Tenant struct {
 	DomainCount, UnprovenCount, ExcessBytes int `cbor:"-"`
 	// Proofs has a bit for each registered domain below which the tenant has proven a name. The domain's hash says which
 	// one. A bit stays when the name is removed.
-	VerifiedDomainBits [proofBits / 64]uint64 `cbor:"10,keyasint"`
+	VerifiedDomainBits [numVerifiedDomainBits / 64]uint64 `cbor:"10,keyasint"`
 }
 
 // proofBits is how many registered domains are told apart in Tenant.Proofs.
-const proofBits = 256
+const numVerifiedDomainBits = 256
 
 // Customers is about how many registered domains the tenant has proven names below: up to 256. Anybody may have hundreds of
 // accounts, and thousands of names below one domain. But a registered domain costs money. So this is how much others may
 // trust an account.
 func (t *Tenant) RegisteredDomainCount() (count int) {
-	for _, some := range t.VerifiedDomainBits {
-		count += bits.OnesCount64(some)
+	for _, word := range t.VerifiedDomainBits {
+		count += bits.OnesCount64(word)
 	}
 	return count
 }
@@ -58,11 +58,13 @@ func (t *Tenant) RegisteredDomainCount() (count int) {
 // part is as much of a default bound as the tenant has: a tenth, and a hundredth more with each registered domain that it
 // proved. Anybody may have hundreds of accounts, and all of them together must not fill the memory of the nodes, nor push
 // everybody's changes out of those that are remembered. What an admin sets counts at once.
-func (t *Tenant) part(whole int) int { return min(whole, whole/10+whole/100*t.RegisteredDomainCount()) }
+func (t *Tenant) scaleLimit(limit int) int {
+	return min(limit, limit/10+limit/100*t.RegisteredDomainCount())
+}
 
 // New says whether the tenant has proven too little to have all that others have by default, and no admin has set its bound
 // of changes. All new tenants share some things as if they were one.
-func (t *Tenant) IsNew() bool { return t.MaxChanges == 0 && t.part(100) < 100 }
+func (t *Tenant) IsNew() bool { return t.MaxChanges == 0 && t.scaleLimit(100) < 100 }
 
 // Proven says whether the tenant has proven a name below at least one registered domain, or an admin has set its bound of
 // changes. Anybody may have hundreds of accounts for which neither is so.
@@ -74,9 +76,9 @@ func (t *Tenant) QuotaBucket() string {
 	if !t.IsNew() {
 		return "tenant " + t.ID
 	}
-	for i := range uint32(proofBits) {
-		if at := (t.Number + i) % proofBits; t.VerifiedDomainBits[at/64]&(1<<(at%64)) != 0 {
-			return fmt.Sprint("registered domain ", at)
+	for i := range uint32(numVerifiedDomainBits) {
+		if pos := (t.Number + i) % numVerifiedDomainBits; t.VerifiedDomainBits[pos/64]&(1<<(pos%64)) != 0 {
+			return fmt.Sprint("registered domain ", pos)
 		}
 	}
 	return ""
@@ -85,7 +87,7 @@ func (t *Tenant) QuotaBucket() string {
 // DomainLimit is the bound of Domains in force.
 func (t *Tenant) DomainLimit() int {
 	if t.MaxDomains == 0 {
-		return t.part(DefaultTenantDomains)
+		return t.scaleLimit(DefaultTenantDomains)
 	}
 	return int(t.MaxDomains)
 }
@@ -93,7 +95,7 @@ func (t *Tenant) DomainLimit() int {
 // ByteLimit is the bound of Bytes in force.
 func (t *Tenant) ByteLimit() int {
 	if t.MaxBytes == 0 {
-		return t.part(defaultTenantBytes)
+		return t.scaleLimit(defaultTenantBytes)
 	}
 	return int(t.MaxBytes)
 }
@@ -101,7 +103,7 @@ func (t *Tenant) ByteLimit() int {
 // ChangeLimit is the number of changes an hour in force.
 func (t *Tenant) ChangeLimit() int {
 	if t.MaxChanges == 0 {
-		return t.part(DefaultTenantChanges)
+		return t.scaleLimit(DefaultTenantChanges)
 	}
 	return int(t.MaxChanges)
 }
@@ -127,7 +129,7 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 	if r := apply.CheckDisplayText("name", c.Name); r != nil {
 		return false, r
 	}
-	if r := checkBounds(c.MaxDomains, c.MaxBytes, c.MaxChanges); r != nil {
+	if r := checkLimits(c.MaxDomains, c.MaxBytes, c.MaxChanges); r != nil {
 		return false, r
 	}
 	switch old, ok := a.tenants.Get(c.ID); {
@@ -146,42 +148,42 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 	if a.tenants.Len() >= MaxTenants {
 		return false, apply.Invalid("id", "%d tenants already: at most %d", a.tenants.Len(), MaxTenants)
 	}
-	a.number++
-	added := &Tenant{Number: a.number, ID: c.ID, Name: c.Name, CreatedAt: w.Time(), MaxDomains: c.MaxDomains, MaxBytes: c.MaxBytes, MaxChanges: c.MaxChanges}
-	a.keepTenant(added)
-	tellTenant(w, "tenant.added", added)
+	a.lastTenantNumber++
+	added := &Tenant{Number: a.lastTenantNumber, ID: c.ID, Name: c.Name, CreatedAt: w.Time(), MaxDomains: c.MaxDomains, MaxBytes: c.MaxBytes, MaxChanges: c.MaxChanges}
+	a.storeTenant(added)
+	emitTenantEvent(w, "tenant.added", added)
 	return true, nil
 }
 
 // change has a tenant changed, and tells an event of that kind; empty: none.
-func (a *Accounts) change(w apply.Writer, id, kind string, change func(*Tenant)) (changed bool, r *apply.Rejection) {
+func (a *Accounts) updateTenant(w apply.Writer, id, eventType string, updateTenant func(*Tenant)) (changed bool, r *apply.Rejection) {
 	old, ok := a.tenants.Get(id)
 	if !ok {
 		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(id))
 	}
 	next := *old
-	if change(&next); next == *old {
+	if updateTenant(&next); next == *old {
 		return false, nil
 	}
-	a.keepTenant(&next)
-	if kind != "" {
-		tellTenant(w, kind, &next)
+	a.storeTenant(&next)
+	if eventType != "" {
+		emitTenantEvent(w, eventType, &next)
 	}
 	return true, nil
 }
 
 // PatchTenant changes a tenant. A bound below what the tenant has takes nothing away.
 func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *apply.Rejection) {
-	if r := checkBounds(value(c.MaxDomains), value(c.MaxBytes), value(c.MaxChanges)); r != nil {
+	if r := checkLimits(valueOrZero(c.MaxDomains), valueOrZero(c.MaxBytes), valueOrZero(c.MaxChanges)); r != nil {
 		return false, r
 	}
-	if r := apply.CheckDisplayText("name", value(c.Name)); r != nil {
+	if r := apply.CheckDisplayText("name", valueOrZero(c.Name)); r != nil {
 		return false, r
 	}
-	if r := checkFrames(value(c.FrameAncestors)); r != nil {
+	if r := checkFrameAncestors(valueOrZero(c.FrameAncestors)); r != nil {
 		return false, r
 	}
-	if r := checkLanguage(value(c.Language)); r != nil {
+	if r := checkLanguage(valueOrZero(c.Language)); r != nil {
 		return false, r
 	}
 	event := "tenant.changed"
@@ -190,56 +192,56 @@ func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *
 	} else if c.Suspended != nil {
 		event = "tenant.resumed"
 	}
-	return a.change(w, c.ID, event, func(t *Tenant) {
-		set(&t.Name, c.Name)
-		set(&t.Suspended, c.Suspended)
-		set(&t.FrameAncestors, c.FrameAncestors)
-		set(&t.Language, c.Language)
-		set(&t.MaxDomains, c.MaxDomains)
-		set(&t.MaxBytes, c.MaxBytes)
-		set(&t.MaxChanges, c.MaxChanges)
+	return a.updateTenant(w, c.ID, event, func(t *Tenant) {
+		setIfPresent(&t.Name, c.Name)
+		setIfPresent(&t.Suspended, c.Suspended)
+		setIfPresent(&t.FrameAncestors, c.FrameAncestors)
+		setIfPresent(&t.Language, c.Language)
+		setIfPresent(&t.MaxDomains, c.MaxDomains)
+		setIfPresent(&t.MaxBytes, c.MaxBytes)
+		setIfPresent(&t.MaxChanges, c.MaxChanges)
 	})
 }
 
 // value is what a field of a command says; nil: the zero value, which every check accepts.
-func value[T any](field *T) (v T) {
-	set(&v, field)
+func valueOrZero[T any](field *T) (v T) {
+	setIfPresent(&v, field)
 	return v
 }
 
 // set changes a value, unless the command leaves it as it is.
-func set[T any](to, field *T) {
+func setIfPresent[T any](dst, field *T) {
 	if field != nil {
-		*to = *field
+		*dst = *field
 	}
 }
 
 // checkFrames bounds what goes into a header of each set-up page. What an origin is, the API checks.
-func checkFrames(frames string) *apply.Rejection {
-	if len(frames) > maxFrames || !apply.IsPrintableASCII(frames) || strings.ContainsAny(frames, ";,'") {
-		return apply.Invalid("frames", "%s: want origins such as https://app.acme.example, %d bytes at most", apply.Quote(frames), maxFrames)
+func checkFrameAncestors(frames string) *apply.Rejection {
+	if len(frames) > maxFrameAncestorsLen || !apply.IsPrintableASCII(frames) || strings.ContainsAny(frames, ";,'") {
+		return apply.Invalid("frames", "%s: want origins such as https://app.acme.example, %d bytes at most", apply.Quote(frames), maxFrameAncestorsLen)
 	}
 	return nil
 }
 
 // maxFrames bounds Tenant.Frames, in bytes.
-const maxFrames = 1000
+const maxFrameAncestorsLen = 1000
 
 // checkLanguage bounds what goes into the address of each set-up page. Which languages there are, the API knows.
 func checkLanguage(tag string) *apply.Rejection {
-	other := func(r rune) bool {
+	isInvalid := func(r rune) bool {
 		return r != '-' && (r < '0' || r > '9') && (r < 'A' || r > 'Z') && (r < 'a' || r > 'z')
 	}
-	if len(tag) > maxLanguage || strings.ContainsFunc(tag, other) {
+	if len(tag) > maxLanguageLen || strings.ContainsFunc(tag, isInvalid) {
 		return apply.Invalid("language", "%s: want the name of a language, such as de or pt-BR", apply.Quote(tag))
 	}
 	return nil
 }
 
 // maxLanguage bounds Tenant.Language, in bytes.
-const maxLanguage = 35
+const maxLanguageLen = 35
 
-func checkBounds(domains, size, changes uint32) *apply.Rejection {
+func checkLimits(domains, size, changes uint32) *apply.Rejection {
 	if domains > maxTenantDomains {
 		return apply.Invalid("max_domains", "%d: at most %d, or 0 for the default of %d", domains, maxTenantDomains, DefaultTenantDomains)
 	}
@@ -255,64 +257,64 @@ func checkBounds(domains, size, changes uint32) *apply.Rejection {
 // Count notes that a tenant has more domains, or fewer, and what they take in memory: see Tenant.Domains and Tenant.Bytes.
 func (a *Accounts) AdjustTenantUsage(tenant string, domains, bytes int) {
 	if domains != 0 || bytes != 0 {
-		a.edit(tenant, func(t *Tenant) { t.DomainCount, t.ExcessBytes = t.DomainCount+domains, t.ExcessBytes+bytes })
+		a.updateTenantSilently(tenant, func(t *Tenant) { t.DomainCount, t.ExcessBytes = t.DomainCount+domains, t.ExcessBytes+bytes })
 	}
 }
 
 // CountUnproven notes that a tenant has more domains that never proved anything, or fewer.
-func (a *Accounts) AdjustUnprovenCount(tenant string, by int) {
-	a.edit(tenant, func(t *Tenant) { t.UnprovenCount += by })
+func (a *Accounts) AdjustUnprovenCount(tenant string, delta int) {
+	a.updateTenantSilently(tenant, func(t *Tenant) { t.UnprovenCount += delta })
 }
 
 // CountCustomer notes that a tenant has proven a name below a registered domain.
 func (a *Accounts) AddRegisteredDomain(tenant string, registered zone.Name) {
-	sum := xxhash.Sum64String(string(registered))
-	at, bit := sum/64%4, uint64(1)<<(sum%64)
-	if t, ok := a.tenants.Get(tenant); ok && t.VerifiedDomainBits[at]&bit == 0 {
-		a.edit(tenant, func(t *Tenant) { t.VerifiedDomainBits[at] |= bit })
+	hash := xxhash.Sum64String(string(registered))
+	pos, bit := hash/64%4, uint64(1)<<(hash%64)
+	if t, ok := a.tenants.Get(tenant); ok && t.VerifiedDomainBits[pos]&bit == 0 {
+		a.updateTenantSilently(tenant, func(t *Tenant) { t.VerifiedDomainBits[pos] |= bit })
 	}
 }
 
 // edit changes a tenant without an event.
-func (a *Accounts) edit(tenant string, change func(*Tenant)) {
+func (a *Accounts) updateTenantSilently(tenant string, update func(*Tenant)) {
 	if old, ok := a.tenants.Get(tenant); ok {
 		next := *old
-		change(&next)
-		a.keepTenant(&next)
+		update(&next)
+		a.storeTenant(&next)
 	}
 }
 
 // RoomFor says whether a tenant's own token may add one more domain. Else one tenant
 // could fill the memory of all nodes; the platform's own tokens are not bound.
 func (a *Accounts) CheckDomainQuota(tenant string) *apply.Rejection {
-	of, ok := a.tenants.Get(tenant)
-	if !ok || of.DomainCount < of.DomainLimit() {
+	t, ok := a.tenants.Get(tenant)
+	if !ok || t.DomainCount < t.DomainLimit() {
 		return nil
 	}
-	return apply.Conflict("tenant", "tenant %s has %d domains, at most %d with its own tokens: remove one and wait until it is gone, have customers add their records, or ask the operator to raise the limit", apply.Quote(of.ID), of.DomainCount, of.DomainLimit())
+	return apply.Conflict("tenant", "tenant %s has %d domains, at most %d with its own tokens: remove one and wait until it is gone, have customers add their records, or ask the operator to raise the limit", apply.Quote(t.ID), t.DomainCount, t.DomainLimit())
 }
 
 // keepTenant sets a tenant, and says whether it was there.
-func (a *Accounts) keepTenant(n *Tenant) (twice bool) {
-	old, twice := a.tenants.Set(n.ID, n)
-	if twice {
-		a.sum -= old.sum()
-		a.appearances -= old.Appearance.size()
+func (a *Accounts) storeTenant(t *Tenant) (existed bool) {
+	old, existed := a.tenants.Set(t.ID, t)
+	if existed {
+		a.checksum -= old.checksum()
+		a.appearanceBytes -= old.Appearance.size()
 	}
-	a.sum += n.sum()
-	a.appearances += n.Appearance.size()
-	return twice
+	a.checksum += t.checksum()
+	a.appearanceBytes += t.Appearance.size()
+	return existed
 }
 
-func (t *Tenant) sum() apply.Checksum {
+func (t *Tenant) checksum() apply.Checksum {
 	b := binary.BigEndian.AppendUint32(make([]byte, 0, 64), t.Number)
 	b = apply.AppendLengthPrefixed(apply.AppendLengthPrefixed(b, t.ID), t.Name)
 	b = binary.AppendVarint(b, t.CreatedAt)
 	for _, n := range [...]int{int(t.MaxDomains), t.DomainCount, int(t.MaxBytes), t.ExcessBytes, int(t.MaxChanges)} {
 		b = binary.AppendVarint(b, int64(n))
 	}
-	for _, some := range t.VerifiedDomainBits {
-		b = binary.BigEndian.AppendUint64(b, some)
+	for _, word := range t.VerifiedDomainBits {
+		b = binary.BigEndian.AppendUint64(b, word)
 	}
 	if t.Suspended {
 		b = append(b, 1)
@@ -320,36 +322,36 @@ func (t *Tenant) sum() apply.Checksum {
 	b = append(b, t.FrameAncestors...)
 	b = append(append(b, 0), t.Language...)
 	parts := []string{string(b)}
-	for _, text := range t.Appearance.texts() {
-		parts = append(parts, "\x01", text[1]) // which no text has
+	for _, field := range t.Appearance.fields() {
+		parts = append(parts, "\x01", field[1]) // which no text has
 	}
 	return apply.HashStrings(apply.SeedTenant, parts...)
 }
 
 // Tag is of all but what is counted.
 func (t *Tenant) ETag() apply.ETag {
-	set := *t
-	set.DomainCount, set.ExcessBytes, set.VerifiedDomainBits = 0, 0, [proofBits / 64]uint64{}
-	return apply.NewETag(set.sum())
+	writable := *t
+	writable.DomainCount, writable.ExcessBytes, writable.VerifiedDomainBits = 0, 0, [numVerifiedDomainBits / 64]uint64{}
+	return apply.NewETag(writable.checksum())
 }
 
-func tellTenant(w apply.Writer, kind string, t *Tenant) {
-	f := apply.NewEventData()
-	f.AddString("id", t.ID)
-	f.AddString("name", t.Name)
-	f.AddBool("suspended", t.Suspended)
-	f.AddInt("max_domains", int64(t.DomainLimit()))
-	f.AddInt("max_bytes", int64(t.ByteLimit()))
-	f.AddInt("max_changes", int64(t.ChangeLimit()))
-	f.AddStrings("frames", strings.Fields(t.FrameAncestors))
-	f.AddString("language", t.Language)
-	w.Emit(kind, t.ID, f)
+func emitTenantEvent(w apply.Writer, eventType string, t *Tenant) {
+	data := apply.NewEventData()
+	data.AddString("id", t.ID)
+	data.AddString("name", t.Name)
+	data.AddBool("suspended", t.Suspended)
+	data.AddInt("max_domains", int64(t.DomainLimit()))
+	data.AddInt("max_bytes", int64(t.ByteLimit()))
+	data.AddInt("max_changes", int64(t.ChangeLimit()))
+	data.AddStrings("frames", strings.Fields(t.FrameAncestors))
+	data.AddString("language", t.Language)
+	w.Emit(eventType, t.ID, data)
 }
 
 // SwitchedSince are the tenants that were suspended since, or no longer are. a comes from old.
 func (a *Accounts) SuspensionChangesSince(old *Accounts) (ids []string) {
 	a.tenants.ScanChanged(&old.tenants, func(id string, t *Tenant) {
-		if was, ok := old.tenants.Get(id); ok && was.Suspended != t.Suspended {
+		if before, ok := old.tenants.Get(id); ok && before.Suspended != t.Suspended {
 			ids = append(ids, id)
 		}
 	})

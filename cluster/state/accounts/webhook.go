@@ -42,26 +42,26 @@ const SecretOverlapPeriod = 24 * 3600
 const (
 	// MaxWebhooks bounds what the leader reads events for; maxTenantWebhooks what one tenant has of it. platformWebhooks are
 	// left for the platform.
-	MaxWebhooks       = 2500
-	platformWebhooks  = 100
-	maxTenantWebhooks = 10
+	MaxWebhooks              = 2500
+	reservedPlatformWebhooks = 100
+	maxTenantWebhooks        = 10
 	// Accounts are free. So a tenant that has proven no domain has fewer, and all such tenants together leave most for others.
-	maxUnprovenWebhooks = 2
-	allUnprovenWebhooks = 400
+	maxUnprovenWebhooks      = 2
+	maxTotalUnprovenWebhooks = 400
 
-	maxWebhookURL   = 1000 // bytes
-	maxWebhookTypes = 50
-	maxEventType    = 64 // bytes
+	maxWebhookURLLen = 1000 // bytes
+	maxWebhookTypes  = 50
+	maxEventTypeLen  = 64 // bytes
 )
 
 // Wants says whether a webhook gets events of a tenant and of a type.
-func (h *Webhook) MatchesEvent(tenant, kind string) bool {
-	return (h.Tenant == "" || h.Tenant == tenant) && h.SubscribesToType(kind)
+func (h *Webhook) MatchesEvent(tenant, eventType string) bool {
+	return (h.Tenant == "" || h.Tenant == tenant) && h.SubscribesToType(eventType)
 }
 
 // WantsType says whether it gets events of a type.
-func (h *Webhook) SubscribesToType(kind string) bool {
-	return len(h.Types) == 0 || slices.ContainsFunc(h.Types, func(t string) bool { return MatchEventType(t, kind) })
+func (h *Webhook) SubscribesToType(eventType string) bool {
+	return len(h.Types) == 0 || slices.ContainsFunc(h.Types, func(t string) bool { return MatchEventType(t, eventType) })
 }
 
 // State is how deliveries go: ok, failing or disabled.
@@ -76,9 +76,9 @@ func (h *Webhook) State() string {
 }
 
 // MatchesType says whether a type of events is the wanted one, or begins as "domain.*" says.
-func MatchEventType(want, kind string) bool {
-	start, all := strings.CutSuffix(want, "*")
-	return want == kind || all && strings.HasPrefix(kind, start)
+func MatchEventType(pattern, eventType string) bool {
+	prefix, isWildcard := strings.CutSuffix(pattern, "*")
+	return pattern == eventType || isWildcard && strings.HasPrefix(eventType, prefix)
 }
 
 // Webhooks are all webhooks, by ID. READ-ONLY.
@@ -86,13 +86,13 @@ func (a *Accounts) Webhooks() []Webhook { return a.webhooks }
 
 // Webhook finds one by its ID.
 func (a *Accounts) Webhook(id string) (Webhook, bool) {
-	if i, ok := a.webhookAt(id); ok {
+	if i, ok := a.findWebhook(id); ok {
 		return a.webhooks[i], true
 	}
 	return Webhook{}, false
 }
 
-func (a *Accounts) webhookAt(id string) (int, bool) {
+func (a *Accounts) findWebhook(id string) (int, bool) {
 	return slices.BinarySearchFunc(a.webhooks, id, func(h Webhook, id string) int { return cmp.Compare(h.ID, id) })
 }
 
@@ -105,39 +105,39 @@ func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *ap
 	if _, ok := a.tenants.Get(h.Tenant); !ok && h.Tenant != "" {
 		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(h.Tenant))
 	}
-	i, found := a.webhookAt(h.ID)
+	i, found := a.findWebhook(h.ID)
 	if found {
 		return false, apply.Conflict("id", "there is a webhook %s already", apply.Quote(h.ID))
 	}
-	own, unproven := 0, 0
+	numOwn, numUnproven := 0, 0
 	for _, other := range a.webhooks {
 		if h.Tenant != "" && other.Tenant == h.Tenant {
-			own++
+			numOwn++
 		}
-		if a.unproven(other.Tenant) {
-			unproven++
+		if a.isUnprovenTenant(other.Tenant) {
+			numUnproven++
 		}
 	}
 	switch {
-	case a.unproven(h.Tenant) && (own >= maxUnprovenWebhooks || unproven >= allUnprovenWebhooks):
-		return false, apply.Conflict("tenant", "until a domain of tenant %s is verified, it has %d webhooks at most, and all such tenants together have %d: remove one, or verify a domain first", apply.Quote(h.Tenant), maxUnprovenWebhooks, allUnprovenWebhooks)
-	case own >= maxTenantWebhooks:
-		return false, apply.Conflict("tenant", "tenant %s has %d webhooks already: remove one first", apply.Quote(h.Tenant), own)
-	case len(a.webhooks) >= MaxWebhooks, h.Tenant != "" && len(a.webhooks) >= MaxWebhooks-platformWebhooks:
+	case a.isUnprovenTenant(h.Tenant) && (numOwn >= maxUnprovenWebhooks || numUnproven >= maxTotalUnprovenWebhooks):
+		return false, apply.Conflict("tenant", "until a domain of tenant %s is verified, it has %d webhooks at most, and all such tenants together have %d: remove one, or verify a domain first", apply.Quote(h.Tenant), maxUnprovenWebhooks, maxTotalUnprovenWebhooks)
+	case numOwn >= maxTenantWebhooks:
+		return false, apply.Conflict("tenant", "tenant %s has %d webhooks already: remove one first", apply.Quote(h.Tenant), numOwn)
+	case len(a.webhooks) >= MaxWebhooks, h.Tenant != "" && len(a.webhooks) >= MaxWebhooks-reservedPlatformWebhooks:
 		return false, apply.Conflict("id", "there are %d webhooks already: remove one first", len(a.webhooks))
 	case h.After > w.LastEventSeq():
 		return false, apply.Invalid("after", "%d is not an event yet: the last one is %d", h.After, w.LastEventSeq())
 	}
 	h = Webhook{ID: h.ID, URL: h.URL, Tenant: h.Tenant, Types: h.Types, Note: h.Note, After: h.After, Generation: 1, CreatedAt: w.Time()}
 	a.webhooks = slices.Insert(slices.Clone(a.webhooks), i, h)
-	tellWebhook(w, "webhook.added", &h)
+	emitWebhookEvent(w, "webhook.added", &h)
 	return true, nil
 }
 
 // unproven says whether a webhook belongs to a tenant that has proven no domain.
-func (a *Accounts) unproven(tenant string) bool {
-	of, ok := a.tenants.Get(tenant)
-	return ok && !of.IsProven()
+func (a *Accounts) isUnprovenTenant(tenant string) bool {
+	t, ok := a.tenants.Get(tenant)
+	return ok && !t.IsProven()
 }
 
 // check refuses what cannot be a webhook. What a URL may be, the API says.
@@ -148,14 +148,14 @@ func (h *Webhook) check() *apply.Rejection {
 	if r := apply.CheckDisplayText("note", h.Note); r != nil {
 		return r
 	}
-	if h.URL == "" || len(h.URL) > maxWebhookURL || apply.HasControlChars(h.URL) {
-		return apply.Invalid("url", "%s: want 1 to %d bytes without control characters", apply.Quote(h.URL), maxWebhookURL)
+	if h.URL == "" || len(h.URL) > maxWebhookURLLen || apply.HasControlChars(h.URL) {
+		return apply.Invalid("url", "%s: want 1 to %d bytes without control characters", apply.Quote(h.URL), maxWebhookURLLen)
 	}
 	if len(h.Types) > maxWebhookTypes {
 		return apply.Invalid("types", "%d types: at most %d; domain.* stands for all that begin with domain.", len(h.Types), maxWebhookTypes)
 	}
 	for i, t := range h.Types {
-		if t == "" || len(t) > maxEventType || apply.HasControlChars(t) {
+		if t == "" || len(t) > maxEventTypeLen || apply.HasControlChars(t) {
 			return apply.Invalid(apply.IndexedField("types", i), "%s is not an event type", apply.Quote(t))
 		}
 	}
@@ -164,40 +164,40 @@ func (h *Webhook) check() *apply.Rejection {
 
 // DropWebhook removes a webhook.
 func (a *Accounts) RemoveWebhook(w apply.Writer, c RemoveWebhook) (changed bool, r *apply.Rejection) {
-	i, found := a.webhookAt(c.ID)
+	i, found := a.findWebhook(c.ID)
 	if !found {
-		return false, noWebhook(c.ID)
+		return false, webhookNotFound(c.ID)
 	}
-	tellWebhook(w, "webhook.removed", &a.webhooks[i])
+	emitWebhookEvent(w, "webhook.removed", &a.webhooks[i])
 	a.webhooks = slices.Delete(slices.Clone(a.webhooks), i, i+1)
 	return true, nil
 }
 
-func noWebhook(id string) *apply.Rejection {
+func webhookNotFound(id string) *apply.Rejection {
 	return apply.NotFound("id", "no webhook %s", apply.Quote(id))
 }
 
 // RotateWebhookSecret gives a webhook its next secret, unless it has another by now than the caller saw.
 func (a *Accounts) RotateWebhookSecret(w apply.Writer, c RotateWebhookSecret) (changed bool, r *apply.Rejection) {
-	i, found := a.webhookAt(c.ID)
+	i, found := a.findWebhook(c.ID)
 	if !found {
-		return false, noWebhook(c.ID)
+		return false, webhookNotFound(c.ID)
 	}
 	if a.webhooks[i].Generation != c.FromGeneration {
 		return false, nil
 	}
-	h := a.editWebhook(i)
+	h := a.mutableWebhook(i)
 	h.Generation, h.RotatedAt = h.Generation+1, w.Time()
-	tellWebhook(w, "webhook.secret_rotated", h)
+	emitWebhookEvent(w, "webhook.secret_rotated", h)
 	return true, nil
 }
 
 // SetWebhook moves a webhook to a place in the events, from where it goes on at once. With Disable it
 // gets no more events.
 func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *apply.Rejection) {
-	i, found := a.webhookAt(c.ID)
+	i, found := a.findWebhook(c.ID)
 	if !found {
-		return false, noWebhook(c.ID)
+		return false, webhookNotFound(c.ID)
 	}
 	if r := apply.CheckDisplayText("disable", c.DisableReason); r != nil {
 		return false, r
@@ -205,34 +205,34 @@ func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *ap
 	if c.After != nil && *c.After > w.LastEventSeq() {
 		return false, apply.Invalid("after", "%d is not an event yet: the last one is %d", *c.After, w.LastEventSeq())
 	}
-	had := a.webhooks[i]
-	if c.DisableReason != "" && (had.DisabledReason != "" || had.Revision != c.Revision) {
+	old := a.webhooks[i]
+	if c.DisableReason != "" && (old.DisabledReason != "" || old.Revision != c.Revision) {
 		return false, nil // the leader saw what is past
 	}
-	h := a.editWebhook(i)
+	h := a.mutableWebhook(i)
 	h.Revision++
 	if c.After != nil {
 		h.After = *c.After
 	}
 	if c.DisableReason != "" {
 		h.DisabledReason, h.DisabledAt = c.DisableReason, w.Time()
-		tellWebhook(w, "webhook.disabled", h)
+		emitWebhookEvent(w, "webhook.disabled", h)
 		return true, nil
 	}
 	h.DisabledReason, h.DisabledAt, h.FailingSince = "", 0, 0
-	tellWebhook(w, "webhook.resumed", h)
+	emitWebhookEvent(w, "webhook.resumed", h)
 	return true, nil
 }
 
 // NoteDeliveries keeps how far webhooks are, so that the next leader goes on there. It tells no event:
 // otherwise each delivery would lead to the next one.
 func (a *Accounts) RecordDeliveries(w apply.Writer, c RecordDeliveries) (changed bool, r *apply.Rejection) {
-	for _, p := range c.Cursors {
-		i, found := a.webhookAt(p.ID)
-		if !found || a.webhooks[i].Revision != p.Revision || p.After < a.webhooks[i].After || p.After > w.LastEventSeq() {
+	for _, cursor := range c.Cursors {
+		i, found := a.findWebhook(cursor.ID)
+		if !found || a.webhooks[i].Revision != cursor.Revision || cursor.After < a.webhooks[i].After || cursor.After > w.LastEventSeq() {
 			continue
 		}
-		if had := a.webhooks[i]; had.After == p.After && had.FailingSince == p.FailingSince && !had.RestoreNoticePending {
+		if old := a.webhooks[i]; old.After == cursor.After && old.FailingSince == cursor.FailingSince && !old.RestoreNoticePending {
 			continue
 		}
 		if !changed {
@@ -240,34 +240,34 @@ func (a *Accounts) RecordDeliveries(w apply.Writer, c RecordDeliveries) (changed
 			changed = true
 		}
 		h := &a.webhooks[i]
-		h.After, h.FailingSince, h.RestoreNoticePending = p.After, p.FailingSince, h.RestoreNoticePending && !p.RestoreAnnounced
+		h.After, h.FailingSince, h.RestoreNoticePending = cursor.After, cursor.FailingSince, h.RestoreNoticePending && !cursor.RestoreAnnounced
 	}
 	return changed, nil
 }
 
 // editWebhook is a webhook that may be written.
-func (a *Accounts) editWebhook(i int) *Webhook {
+func (a *Accounts) mutableWebhook(i int) *Webhook {
 	a.webhooks = slices.Clone(a.webhooks)
 	return &a.webhooks[i]
 }
 
-func tellWebhook(w apply.Writer, kind string, h *Webhook) {
-	f := apply.NewEventData()
-	f.AddString("id", h.ID)
+func emitWebhookEvent(w apply.Writer, eventType string, h *Webhook) {
+	data := apply.NewEventData()
+	data.AddString("id", h.ID)
 	address, _, _ := strings.Cut(h.URL, "?") // what follows may be a secret
-	f.AddString("url", address)
-	f.AddStrings("types", h.Types)
-	f.AddInt("after", int64(h.After))
-	f.AddString("disabled", h.DisabledReason)
-	w.Emit(kind, h.Tenant, f)
+	data.AddString("url", address)
+	data.AddStrings("types", h.Types)
+	data.AddInt("after", int64(h.After))
+	data.AddString("disabled", h.DisabledReason)
+	w.Emit(eventType, h.Tenant, data)
 }
 
 // soundWebhooks says whether what a snapshot holds could have been applied.
-func soundWebhooks(all []Webhook) bool {
-	for i, h := range all {
-		if h.check() != nil || h.Generation == 0 || i > 0 && all[i-1].ID >= h.ID {
+func validWebhooks(list []Webhook) bool {
+	for i, h := range list {
+		if h.check() != nil || h.Generation == 0 || i > 0 && list[i-1].ID >= h.ID {
 			return false
 		}
 	}
-	return len(all) <= MaxWebhooks
+	return len(list) <= MaxWebhooks
 }

@@ -10,55 +10,55 @@ import (
 )
 
 // world has two tenants, acme and zeta.
-type world struct {
+type fixture struct {
 	*applytest.Env
 	a *Accounts
 }
 
-func newWorld(t *testing.T) *world {
-	w := &world{a: new(Accounts)}
-	w.Env = &applytest.Env{T: t, Now: applytest.StartTime, Apply: w.apply, Checksum: w.a.Checksum}
-	w.MustApply(AddTenant{ID: "acme", Name: "Acme"})
-	w.MustApply(AddTenant{ID: "zeta", Name: "Zeta"})
-	return w
+func newFixture(t *testing.T) *fixture {
+	f := &fixture{a: new(Accounts)}
+	f.Env = &applytest.Env{T: t, Now: applytest.StartTime, Apply: f.apply, Checksum: f.a.Checksum}
+	f.MustApply(AddTenant{ID: "acme", Name: "Acme"})
+	f.MustApply(AddTenant{ID: "zeta", Name: "Zeta"})
+	return f
 }
 
-func (w *world) apply(by *applytest.Env, c any) (changed bool, r *apply.Rejection) {
+func (f *fixture) apply(env *applytest.Env, c any) (changed bool, r *apply.Rejection) {
 	switch c := c.(type) {
 	case AddTenant:
-		return w.a.AddTenant(by, c)
+		return f.a.AddTenant(env, c)
 	case PatchTenant:
-		return w.a.PatchTenant(by, c)
+		return f.a.PatchTenant(env, c)
 	case SetAppearance:
-		return w.a.SetAppearance(by, c)
+		return f.a.SetAppearance(env, c)
 	case AddAccessToken:
-		return w.a.AddAccessToken(by, c)
+		return f.a.AddAccessToken(env, c)
 	case RevokeAccessToken:
-		return w.a.RevokeAccessToken(by, c)
+		return f.a.RevokeAccessToken(env, c)
 	case EndSession:
-		return w.a.EndSession(by, c)
+		return f.a.EndSession(env, c)
 	case AddWebhook:
-		return w.a.AddWebhook(by, c)
+		return f.a.AddWebhook(env, c)
 	case RemoveWebhook:
-		return w.a.RemoveWebhook(by, c)
+		return f.a.RemoveWebhook(env, c)
 	case RotateWebhookSecret:
-		return w.a.RotateWebhookSecret(by, c)
+		return f.a.RotateWebhookSecret(env, c)
 	case SetWebhook:
-		return w.a.SetWebhook(by, c)
+		return f.a.SetWebhook(env, c)
 	case RecordDeliveries:
-		return w.a.RecordDeliveries(by, c)
+		return f.a.RecordDeliveries(env, c)
 	}
 	panic(fmt.Sprintf("no command: %T", c))
 }
 
 // proven has a tenant prove names of a number of customers.
-func (w *world) proven(tenant string, customers int) {
-	for n := range customers {
-		w.a.AddRegisteredDomain(tenant, registered(w.T, n))
+func (f *fixture) verifyDomains(tenant string, count int) {
+	for n := range count {
+		f.a.AddRegisteredDomain(tenant, registeredDomain(f.T, n))
 	}
 }
 
-func registered(t testing.TB, n int) zone.Name {
+func registeredDomain(t testing.TB, n int) zone.Name {
 	name, err := zone.ParseHost(fmt.Sprintf("customer%d.example", n))
 	if err != nil {
 		t.Fatal(err)
@@ -67,17 +67,17 @@ func registered(t testing.TB, n int) zone.Name {
 }
 
 // check reads the accounts as a node that starts would, and compares them.
-func (w *world) check() {
-	w.T.Helper()
-	var again Accounts
-	ok := again.LoadHeader(w.a.SnapshotHeader())
-	for t := range w.a.Tenants("") {
-		ok = ok && again.LoadTenant(t)
+func (f *fixture) checkSnapshot() {
+	f.T.Helper()
+	var loaded Accounts
+	ok := loaded.LoadHeader(f.a.SnapshotHeader())
+	for t := range f.a.Tenants("") {
+		ok = ok && loaded.LoadTenant(t)
 	}
-	for t := range w.a.Tokens() {
-		ok = ok && again.LoadToken(t)
+	for t := range f.a.Tokens() {
+		ok = ok && loaded.LoadToken(t)
 	}
-	if !ok || again.Checksum() != w.a.Checksum() {
-		w.T.Errorf("a snapshot is read as other accounts, or refused: %v", ok)
+	if !ok || loaded.Checksum() != f.a.Checksum() {
+		f.T.Errorf("a snapshot is read as other accounts, or refused: %v", ok)
 	}
 }
