@@ -10,29 +10,29 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// Scope is what an API token may do.
+// A Scope determines what an access token may do.
 type Scope string
 
-// Scopes other than these are "tenant:<id>".
+// The fixed scopes. A tenant's own token has the scope "tenant:<id>" instead.
 const (
 	ScopeAdmin   Scope = "admin"
-	ScopeApp     Scope = "app" // the platform's application: customers' domains, links, rotations and webhooks, and no private keys
+	ScopeApp     Scope = "app" // manages domains, setup links, rotations and webhooks, but reads no private keys
 	ScopeSigner  Scope = "signer"
 	ScopeRead    Scope = "read"
-	ScopeBackup  Scope = "backup"  // saves snapshots, and does nothing else
-	ScopeEdge    Scope = "edge"    // asks which names web servers may get certificates for, and does nothing else
-	ScopeMetrics Scope = "metrics" // reads the metrics of nodes, and does nothing else
-	ScopeSupport Scope = "support" // reads all, checks customers' DNS and makes set-up links
-	ScopeVendor  Scope = "vendor"  // publishes the records that one mail vendor wants, and reads no private key
+	ScopeBackup  Scope = "backup"  // only saves snapshots
+	ScopeEdge    Scope = "edge"    // only queries which names web servers may get certificates for
+	ScopeMetrics Scope = "metrics" // only reads the nodes' metrics
+	ScopeSupport Scope = "support" // reads everything, runs DNS checks and creates setup links
+	ScopeVendor  Scope = "vendor"  // publishes one mail vendor's records, but reads no private keys
 )
 
-// AccessToken is an API credential; of its secret only a hash is kept.
+// An AccessToken is an API credential. Only a hash of its secret is stored.
 type AccessToken struct {
 	ID        string         `cbor:"1,keyasint"`
 	Hash      [32]byte       `cbor:"2,keyasint"` // SHA-256 of the whole token text
 	Scope     Scope          `cbor:"3,keyasint"`
-	Subnets   []netip.Prefix `cbor:"4,keyasint"` // empty: any
-	ExpiresAt int64          `cbor:"5,keyasint"` // 0: never
+	Subnets   []netip.Prefix `cbor:"4,keyasint"` // allowed client networks; empty allows all
+	ExpiresAt int64          `cbor:"5,keyasint"` // in Unix seconds; 0 means never
 	CreatedAt int64          `cbor:"6,keyasint"`
 	Note      string         `cbor:"7,keyasint"`
 	// Tenant limits a signer token to the domains of one tenant. If it is empty, there is no limit.
@@ -40,21 +40,24 @@ type AccessToken struct {
 	// Pools limits a signer token to the domains in these pools. If it is empty, there is no limit.
 	// A vendor token must list the pools in whose domains it publishes records.
 	Pools []string `cbor:"9,keyasint,omitempty"`
-	// ChecksFrom: the operator states that the mail servers with this token let each tenant
-	// use only the From: domains that authd lists for it.
+	// EnforcesFrom records the operator's assurance that the mail servers with this token restrict
+	// each tenant to the From: domains that authd lists for it.
 	EnforcesFrom bool `cbor:"10,keyasint,omitempty"`
-	// WithoutKeys: the mail servers with this token get no private keys. Nodes sign for them.
+	// RemoteSigningOnly denies private keys to the mail servers with this token. Nodes sign for
+	// them instead.
 	RemoteSigningOnly bool `cbor:"11,keyasint,omitempty"`
-	// Rate is how many signatures a minute each node makes for such a token at most; 0: as many as it can.
+	// MaxSignaturesPerMinute limits remote signing for this token on each node. Zero means no
+	// limit.
 	MaxSignaturesPerMinute uint32 `cbor:"12,keyasint,omitempty"`
-	// Vendor is the mail vendor, such as postmark, whose records a token with ScopeVendor publishes.
+	// Vendor is the mail vendor, such as postmark, whose records a token with ScopeVendor
+	// publishes.
 	Vendor string `cbor:"13,keyasint,omitempty"`
 }
 
-// Token finds an access token by its ID.
+// Token returns the access token with the given ID.
 func (a *Accounts) Token(id string) (*AccessToken, bool) { return a.tokens.Get(id) }
 
-// TokenByHash finds a token by the SHA-256 of its text.
+// TokenByHash returns the access token whose text has the given SHA-256 hash.
 func (a *Accounts) TokenByHash(hash [32]byte) (*AccessToken, bool) {
 	id, ok := a.byHash.Get(string(hash[:]))
 	if !ok {
@@ -63,14 +66,15 @@ func (a *Accounts) TokenByHash(hash [32]byte) (*AccessToken, bool) {
 	return a.tokens.Get(id)
 }
 
-// Tokens walks the access tokens in order of ID.
+// Tokens iterates over the access tokens in order of ID.
 func (a *Accounts) Tokens() iter.Seq[*AccessToken] {
 	return func(yield func(*AccessToken) bool) {
 		a.tokens.Scan(func(_ string, t *AccessToken) bool { return yield(t) })
 	}
 }
 
-// TenantOf is the tenant whose access token an actor is; empty: it is none's.
+// TenantOfToken returns the tenant that owns the access token whose ID is actor. It returns "" if
+// there is no such token or its scope is not a tenant scope.
 func (a *Accounts) TenantOfToken(actor string) string {
 	if t, ok := a.tokens.Get(actor); ok {
 		return t.Scope.Tenant()
@@ -78,7 +82,7 @@ func (a *Accounts) TenantOfToken(actor string) string {
 	return ""
 }
 
-// keepToken adds a token. False: there is one with its ID or text already.
+// storeToken adds t. It reports false if a token with the same ID or hash already exists.
 func (a *Accounts) storeToken(t *AccessToken) bool {
 	_, idExists := a.Token(t.ID)
 	_, hashExists := a.TokenByHash(t.Hash)
@@ -97,7 +101,7 @@ func (a *Accounts) dropToken(t *AccessToken) {
 	a.checksum -= t.checksum()
 }
 
-// ScopeText is the scope as people write it, such as vendor:postmark.
+// ScopeString returns the scope of t as users write it, such as "vendor:postmark".
 func (t *AccessToken) ScopeString() string {
 	if t.Vendor != "" {
 		return string(t.Scope) + ":" + t.Vendor
@@ -107,7 +111,7 @@ func (t *AccessToken) ScopeString() string {
 
 func (t *AccessToken) checksum() apply.Checksum { return apply.HashObject(apply.SeedAccessToken, t) }
 
-// AddAccessToken adds an API credential.
+// AddAccessToken validates and stores an access token. Adding the same token again changes nothing.
 func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed bool, r *apply.Rejection) {
 	t := c.Token
 	if r := apply.CheckID("id", t.ID); r != nil {
@@ -150,10 +154,10 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	return true, nil
 }
 
-// tenantScope begins the scope of a tenant's own token.
+// tenantScopePrefix precedes the tenant ID in the scope of a tenant's own token.
 const tenantScopePrefix = "tenant:"
 
-// checkScope refuses scopes that nothing gives a meaning to.
+// checkScope rejects unknown scopes, and tenant scopes whose tenant does not exist.
 func (a *Accounts) checkScope(s Scope) *apply.Rejection {
 	switch s {
 	case ScopeAdmin, ScopeApp, ScopeSupport, ScopeSigner, ScopeRead, ScopeBackup, ScopeEdge, ScopeMetrics, ScopeVendor:
@@ -189,7 +193,7 @@ func checkSubnets(subnets []netip.Prefix) *apply.Rejection {
 	return nil
 }
 
-// DropAccessToken revokes an API credential.
+// RevokeAccessToken revokes an access token, and remembers its rights for [Accounts.RevokedToken].
 func (a *Accounts) RevokeAccessToken(w apply.Writer, c RevokeAccessToken) (changed bool, r *apply.Rejection) {
 	t, ok := a.Token(c.ID)
 	if !ok {

@@ -2,8 +2,8 @@ package accounts
 
 import "authd/cluster/state/apply"
 
-// Appearance is how the platform looks to its customers. api.Appearance says what each field is for. The
-// API checks that what is in them can be used.
+// An Appearance is the branding of the pages that customers see. The fields are documented at
+// api.Appearance, and the API validates their contents.
 type Appearance struct {
 	Name            string `cbor:"1,keyasint,omitempty"`
 	Color           string `cbor:"2,keyasint,omitempty"`
@@ -17,18 +17,20 @@ type Appearance struct {
 }
 
 const (
-	// maxLogo bounds a logo, in bytes: every page has it in it.
+	// maxLogoSize limits the logo, in bytes, because it is inlined in every page.
 	maxLogoSize = 50_000
-	// maxText bounds each other text.
+	// maxAppearanceFieldLen limits every field except the logo, in bytes.
 	maxAppearanceFieldLen = 1000
-	// maxAppearances bounds what the appearances of all tenants take together, in bytes: each node has them in memory.
+	// maxTotalAppearanceSize limits the combined size of all tenants' branding, in bytes, because
+	// every node keeps it in memory.
 	maxTotalAppearanceSize = 64 << 20
 )
 
-// Appearance is how the platform looks to its customers. What nobody set is empty.
+// Appearance returns the platform's branding. Fields that were never set are empty.
 func (a *Accounts) Appearance() Appearance { return a.appearance }
 
-// texts are the fields with their names, in the order of events. It is an array because each change of a domain asks for the size.
+// fields returns the name and value of each field, in the order in which events list them. It
+// returns an array to avoid allocating, because many domain changes compute the size.
 func (a *Appearance) fields() [9][2]string {
 	return [...][2]string{
 		{"name", a.Name}, {"color", a.Color}, {"logo", a.Logo}, {"home", a.HomeURL}, {"return", a.ReturnURL}, {"help", a.Help}, {"lead", a.Tagline}, {"lead_language", a.TaglineLanguage},
@@ -55,7 +57,7 @@ func (a *Appearance) check() *apply.Rejection {
 	return nil
 }
 
-// SetAppearance replaces how the platform looks, or a tenant.
+// SetAppearance changes the branding of the platform, or of a tenant if c.Tenant is set.
 func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool, r *apply.Rejection) {
 	current := a.appearance
 	if t, ok := a.tenants.Get(c.Tenant); ok {
@@ -86,7 +88,8 @@ func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool,
 
 func addAppearanceData(data *apply.EventData, a *Appearance) {
 	for _, field := range a.fields() {
-		if field[0] == "logo" { // too long for an event
+		if field[0] == "logo" {
+			// The logo is too large for an event.
 			data.AddBool(field[0], field[1] != "")
 		} else {
 			data.AddString(field[0], field[1])

@@ -2,21 +2,21 @@ package accounts
 
 import "authd/cluster/state/apply"
 
-// Codes of commands are pinned by command_test.go of package state.
+// Command codes must never change. A test in package state pins them.
 
-// AddTenant adds a tenant. Adding it again with the same name changes nothing.
+// AddTenant is the command that creates a tenant. Repeating it with the same name changes nothing.
 type AddTenant struct {
 	ID         string `cbor:"1,keyasint"`
 	Name       string `cbor:"2,keyasint"`
-	MaxDomains uint32 `cbor:"3,keyasint,omitempty"` // 0: the default
-	MaxBytes   uint32 `cbor:"4,keyasint,omitempty"` // 0: the default
-	MaxChanges uint32 `cbor:"5,keyasint,omitempty"` // 0: the default
+	MaxDomains uint32 `cbor:"3,keyasint,omitempty"` // 0 selects the default
+	MaxBytes   uint32 `cbor:"4,keyasint,omitempty"` // 0 selects the default
+	MaxChanges uint32 `cbor:"5,keyasint,omitempty"` // 0 selects the default
 }
 
 func (AddTenant) Code() apply.Code { return 28 }
 
-// PatchTenant changes what is not nil: the tenant's name, whether the tenant is suspended, the bounds of what its own tokens may add (0: the
-// default), Tenant.Frames, and Tenant.Language.
+// PatchTenant is the command that updates a tenant. Each non-nil field replaces the [Tenant] field
+// of the same name. A limit of 0 selects the default.
 type PatchTenant struct {
 	ID             string  `cbor:"1,keyasint"`
 	Suspended      *bool   `cbor:"2,keyasint,omitempty"`
@@ -30,43 +30,44 @@ type PatchTenant struct {
 
 func (PatchTenant) Code() apply.Code { return 29 }
 
-// AddAccessToken adds an API credential.
+// AddAccessToken is the command that creates an API credential.
 type AddAccessToken struct {
 	Token AccessToken `cbor:"1,keyasint"`
 }
 
 func (AddAccessToken) Code() apply.Code { return 30 }
 
-// DropAccessToken revokes an API credential.
+// RevokeAccessToken is the command that revokes an API credential.
 type RevokeAccessToken struct {
 	ID string `cbor:"1,keyasint"`
 }
 
 func (RevokeAccessToken) Code() apply.Code { return 31 }
 
-// EndSession ends a session of the console on all nodes, because its user has logged out.
+// EndSession is the command that invalidates a console session on all nodes when its user logs out.
 type EndSession struct {
 	Session EndedSession `cbor:"1,keyasint"`
 }
 
 func (EndSession) Code() apply.Code { return 61 }
 
-// AddWebhook adds a webhook. Of Webhook it takes what whoever adds it says: ID, URL, Tenant, Types, Note
-// and After.
+// AddWebhook is the command that creates a webhook. It uses only the fields ID, URL, Tenant, Types,
+// Note and After.
 type AddWebhook struct {
 	Webhook Webhook `cbor:"1,keyasint"`
 }
 
 func (AddWebhook) Code() apply.Code { return 32 }
 
-// DropWebhook removes a webhook.
+// RemoveWebhook is the command that removes a webhook.
 type RemoveWebhook struct {
 	ID string `cbor:"1,keyasint"`
 }
 
 func (RemoveWebhook) Code() apply.Code { return 33 }
 
-// RotateWebhookSecret gives a webhook its next secret. From is the generation of the one that it has.
+// RotateWebhookSecret is the command that replaces a webhook's signing secret. It does nothing
+// unless the current generation is FromGeneration.
 type RotateWebhookSecret struct {
 	ID             string `cbor:"1,keyasint"`
 	FromGeneration uint32 `cbor:"2,keyasint"`
@@ -74,8 +75,9 @@ type RotateWebhookSecret struct {
 
 func (RotateWebhookSecret) Code() apply.Code { return 34 }
 
-// SetWebhook has a webhook go on at once, behind the event After if that is not nil. With Disable it gets no
-// more events, for that reason, unless somebody changed it since Revision.
+// SetWebhook is the command that resumes or disables a webhook. If After is not nil, delivery
+// continues after that event. A nonempty DisableReason disables the webhook, provided that its
+// revision still equals Revision.
 type SetWebhook struct {
 	ID            string  `cbor:"1,keyasint"`
 	After         *uint64 `cbor:"2,keyasint,omitempty"`
@@ -85,14 +87,15 @@ type SetWebhook struct {
 
 func (SetWebhook) Code() apply.Code { return 35 }
 
-// NoteDeliveries says how far webhooks are.
+// RecordDeliveries is the command that stores the delivery progress of webhooks.
 type RecordDeliveries struct {
 	Cursors []WebhookCursor `cbor:"1,keyasint"`
 }
 
 func (RecordDeliveries) Code() apply.Code { return 36 }
 
-// WebhookPlace is how far one webhook of a Revision is. RestoreAnnounced: its receiver knows that the state was restored.
+// A WebhookCursor is the delivery progress of one webhook at the given Revision. RestoreAnnounced
+// is set once the receiver has been notified that a backup was restored.
 type WebhookCursor struct {
 	ID               string `cbor:"1,keyasint"`
 	Revision         uint32 `cbor:"2,keyasint,omitempty"`
@@ -101,11 +104,11 @@ type WebhookCursor struct {
 	RestoreAnnounced bool   `cbor:"5,keyasint,omitempty"`
 }
 
-// SetAppearance replaces how the platform looks to its customers, or to those of one tenant.
+// SetAppearance is the command that changes the branding of the platform, or of one tenant.
 type SetAppearance struct {
 	Appearance Appearance `cbor:"1,keyasint"`
 	Tenant     string     `cbor:"2,keyasint,omitempty"`
-	// Was is the appearance that Appearance was made of: see apply.Merge.
+	// Base is the version that the client edited to produce Appearance. See [apply.Merge].
 	Base *Appearance `cbor:"3,keyasint,omitempty"`
 }
 

@@ -1,30 +1,32 @@
 package accounts
 
-// Bounds. Each is far above what is useful, and far below what would hurt a node.
+// These limits are far above practical needs and far below what would overload a node.
 const (
 	MaxTenants = 10_000_000
-	// maxTenantDomains is the most that an admin gives one tenant: as many as a cluster has.
+	// maxTenantDomains is the highest domain limit that an admin can set for a tenant. It equals
+	// the limit for the whole cluster.
 	maxTenantDomains = 20_000_000
-	maxSubnets       = 64 // of a token
+	maxSubnets       = 64 // per token
 	MaxTokens        = 100_000
 	// MaxRevokedTokens is how many revoked tokens can still be reported as compromised.
 	MaxRevokedTokens = 500
-	// maxEnded is how many people can log out in 12 hours. After that, the sessions that would end first are forgotten.
+	// maxEndedSessions limits the logouts that are remembered within the 12 hours that a session
+	// lasts. Beyond it, the sessions that expire first are forgotten.
 	maxEndedSessions = 10_000
-	// DefaultTenantDomains is how many domains a tenant has, leaving ones too, past which
-	// its own tokens add none, where an admin gave it no bound (Tenant.MaxDomains). It
-	// does not bind whoever else adds domains for it. A new tenant has a part of this, and of
-	// the next two: see Tenant.part.
+	// DefaultTenantDomains is the default for [Tenant.MaxDomains]. It counts domains that are
+	// scheduled for deletion too, and applies only to the tenant's own tokens. A new tenant gets a
+	// fraction of this default and of the other two; see [Tenant.DomainLimit].
 	DefaultTenantDomains = 10_000
-	// defaultTenantBytes is the same for what its domains take in memory past
-	// that of usual domains: as much again as that many usual domains, on each node.
+	// defaultTenantBytes is the default for [Tenant.MaxBytes]. It lets a tenant roughly double the
+	// memory that its domains would typically use on each node.
 	defaultTenantBytes = 16 << 20
-	// maxTenantBytes is the most that an admin gives one tenant: a third of what a node
-	// with a million domains has.
+	// maxTenantBytes is the highest memory limit that an admin can set for a tenant. It is about a
+	// third of what a node with a million domains uses.
 	maxTenantBytes = 1 << 30
-	// DefaultTenantChanges is how many changes an hour its own tokens make through one
-	// node: one a second.
+	// DefaultTenantChanges is the default for [Tenant.MaxChanges]: one change per second on each
+	// node.
 	DefaultTenantChanges = 3600
-	// maxTenantChanges is 1,000 a second, about as many as a cluster takes.
+	// maxTenantChanges is the highest hourly change limit that an admin can set. At 1,000 per
+	// second, it is about the throughput of a cluster.
 	maxTenantChanges = 3_600_000
 )

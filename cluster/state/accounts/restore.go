@@ -2,9 +2,13 @@ package accounts
 
 import "slices"
 
-// KeepTokens leaves a cluster its access tokens and log-outs when a backup takes the place of its data. A backup of the same cluster (own) would bring
-// back those that were revoked since, and lose those that were made since. A new cluster takes those of the backup, because
-// mail servers and tenants have them. But nobody knows which were revoked since, so it takes no admin tokens: it has its own.
+// CarryOverTokens copies the access tokens and ended sessions of the live cluster into a, which was
+// read from a backup.
+//
+// If the backup is of the same cluster, its tokens are discarded, because restoring them would
+// revive revoked ones. A new cluster keeps the backup's tokens, which mail servers and tenants
+// still hold. It drops the backup's admin tokens, however, because they may have been revoked since
+// and it has its own.
 func (a *Accounts) CarryOverTokens(live *Accounts, sameCluster bool) {
 	for _, t := range slices.Collect(a.Tokens()) {
 		if sameCluster || t.Scope == ScopeAdmin {
@@ -25,9 +29,9 @@ func (a *Accounts) CarryOverTokens(live *Accounts, sameCluster bool) {
 	}
 }
 
-// KeepWebhooks leaves a cluster its webhooks when a backup takes the place of its data. Those of another
-// cluster's backup get nothing until somebody says so: a copy of a platform must not speak to its customers.
-// lastEvent is the number of the last event now, and at is the time.
+// CarryOverWebhooks adjusts the webhooks of a, which was read from a backup. If the backup is of
+// the same cluster, the live cluster's webhooks replace them. Otherwise they are disabled, so that
+// a copy of a platform does not notify its customers. Delivery continues after the event lastEvent.
 func (a *Accounts) CarryOverWebhooks(live *Accounts, sameCluster bool, lastEvent uint64, now int64) {
 	if sameCluster {
 		a.webhooks = live.webhooks

@@ -6,20 +6,21 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// A session of the console is a cookie, and no node keeps a list of them. So only those are listed that ended before their time.
+// A console session is a self-contained cookie, and no node keeps a list of active ones. Only
+// sessions that ended before their expiry are stored.
 
-// EndedSession is a session whose user has logged out.
+// An EndedSession is a console session whose user has logged out.
 type EndedSession struct {
 	Hash      [32]byte `cbor:"1,keyasint"` // SHA-256 of the cookie
 	ExpiresAt int64    `cbor:"2,keyasint"` // when the cookie would have expired
 }
 
-// SessionEnded says whether the user of a session has logged out.
+// SessionEnded reports whether the user of the session with the given cookie hash has logged out.
 func (a *Accounts) SessionEnded(hash [32]byte) bool {
 	return slices.ContainsFunc(a.endedSessions, func(s EndedSession) bool { return s.Hash == hash })
 }
 
-// EndSession ends a session.
+// EndSession records a logout, and forgets the ended sessions that have expired.
 func (a *Accounts) EndSession(w apply.Writer, c EndSession) (changed bool, r *apply.Rejection) {
 	if c.Session.ExpiresAt <= w.Time() || a.SessionEnded(c.Session.Hash) {
 		return false, nil

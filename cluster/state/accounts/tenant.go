@@ -13,41 +13,44 @@ import (
 	"authd/zone"
 )
 
-// Tenant is an account at the platform.
+// A Tenant is an account at the platform. Times are in Unix seconds.
 type Tenant struct {
 	Number    uint32 `cbor:"1,keyasint"` // never reused
 	ID        string `cbor:"2,keyasint"`
 	Name      string `cbor:"3,keyasint"`
-	Suspended bool   `cbor:"4,keyasint"` // DNS unchanged, signing documents empty
-	CreatedAt int64  `cbor:"5,keyasint"` // seconds since 1970, as all times here
-	// MaxDomains and MaxBytes bound what the tenant's own tokens add; 0: see DomainLimit
-	// and ByteLimit.
+	Suspended bool   `cbor:"4,keyasint"` // DNS is unaffected, but signers get no keys
+	CreatedAt int64  `cbor:"5,keyasint"`
+	// MaxDomains and MaxBytes limit what the tenant's own tokens can add. Zero selects the default;
+	// see [Tenant.DomainLimit] and [Tenant.ByteLimit].
 	MaxDomains uint32 `cbor:"6,keyasint,omitempty"`
 	MaxBytes   uint32 `cbor:"7,keyasint,omitempty"`
-	// MaxChanges is how many changes an hour the tenant's own tokens make through one
-	// node, in the long run; 0: see ChangeLimit.
+	// MaxChanges limits the average number of changes per hour that the tenant's own tokens make
+	// through one node. Zero selects the default; see [Tenant.ChangeLimit].
 	MaxChanges uint32 `cbor:"8,keyasint,omitempty"`
-	// Frames are the origins whose pages may show the set-up pages of the tenant's customers within
-	// them, with spaces between: "https://app.acme.example". Empty: none.
+	// FrameAncestors is a space-separated list of the origins that may embed the tenant's setup
+	// pages, such as "https://app.acme.example".
 	FrameAncestors string `cbor:"9,keyasint,omitempty"`
-	// Language is that of the set-up pages of the tenant's customers, such as "pt-BR". Empty: each browser's.
+	// Language is the language of the tenant's setup pages, such as "pt-BR". If it is empty, the
+	// browser's preference is used.
 	Language string `cbor:"11,keyasint,omitempty"`
-	// Appearance is what the tenant's customers see in place of the platform's. Without a name, there is none.
+	// Appearance overrides the platform's branding for the tenant's customers, unless its Name is
+	// empty.
 	Appearance Appearance `cbor:"12,keyasint,omitzero"`
-	// Domains counts the tenant's domains that have not ended, Unproven those of them that never proved anything, and
-	// Bytes what they take in memory past usualDomain each. They follow from the domains, and are not in the snapshot.
+	// DomainCount is the number of the tenant's domains, and UnprovenCount the number of those that
+	// were never verified. ExcessBytes is the memory that they use beyond the allowance for each
+	// domain. All three are derived from the domains and are not stored in snapshots.
 	DomainCount, UnprovenCount, ExcessBytes int `cbor:"-"`
-	// Proofs has a bit for each registered domain below which the tenant has proven a name. The domain's hash says which
-	// one. A bit stays when the name is removed.
+	// VerifiedDomainBits has one bit set, chosen by hash, for each registered domain under which
+	// the tenant has verified a name. Bits are never cleared.
 	VerifiedDomainBits [numVerifiedDomainBits / 64]uint64 `cbor:"10,keyasint"`
 }
 
-// proofBits is how many registered domains are told apart in Tenant.Proofs.
+// numVerifiedDomainBits is the size of the bitmap Tenant.VerifiedDomainBits.
 const numVerifiedDomainBits = 256
 
-// Customers is about how many registered domains the tenant has proven names below: up to 256. Anybody may have hundreds of
-// accounts, and thousands of names below one domain. But a registered domain costs money. So this is how much others may
-// trust an account.
+// RegisteredDomainCount estimates the number of registered domains under which t has verified
+// names, up to 256. It measures how far the account can be trusted: accounts and subdomains are
+// free, but registered domains cost money.
 func (t *Tenant) RegisteredDomainCount() (count int) {
 	for _, word := range t.VerifiedDomainBits {
 		count += bits.OnesCount64(word)
@@ -55,23 +58,25 @@ func (t *Tenant) RegisteredDomainCount() (count int) {
 	return count
 }
 
-// part is as much of a default bound as the tenant has: a tenth, and a hundredth more with each registered domain that it
-// proved. Anybody may have hundreds of accounts, and all of them together must not fill the memory of the nodes, nor push
-// everybody's changes out of those that are remembered. What an admin sets counts at once.
+// scaleLimit returns the fraction of a default limit that applies to t: a tenth, plus a hundredth
+// for each verified registered domain. This keeps an attacker with hundreds of free accounts from
+// filling the nodes' memory or evicting other tenants' events. Limits set by an admin are not
+// scaled.
 func (t *Tenant) scaleLimit(limit int) int {
 	return min(limit, limit/10+limit/100*t.RegisteredDomainCount())
 }
 
-// New says whether the tenant has proven too little to have all that others have by default, and no admin has set its bound
-// of changes. All new tenants share some things as if they were one.
+// IsNew reports whether t has verified too few registered domains to get the full default limits,
+// and no admin has set its MaxChanges. New tenants share some quotas as if they were one tenant.
 func (t *Tenant) IsNew() bool { return t.MaxChanges == 0 && t.scaleLimit(100) < 100 }
 
-// Proven says whether the tenant has proven a name below at least one registered domain, or an admin has set its bound of
-// changes. Anybody may have hundreds of accounts for which neither is so.
+// IsProven reports whether t has verified a domain, or an admin has set its MaxChanges. An attacker
+// can create hundreds of accounts for which neither is true.
 func (t *Tenant) IsProven() bool { return t.MaxChanges != 0 || t.RegisteredDomainCount() > 0 }
 
-// Share says whose part of something scarce the tenant uses. Accounts are free, and registered domains cost money. So all tenants who never
-// proved a domain use one part together, and so do the new ones who proved names below the same registered domain.
+// QuotaBucket returns the key under which t is charged for scarce resources. An established tenant
+// has its own bucket. Because accounts are free, new tenants that verified names under the same
+// registered domain share a bucket, and all those that have verified nothing share the bucket "".
 func (t *Tenant) QuotaBucket() string {
 	if !t.IsNew() {
 		return "tenant " + t.ID
@@ -84,7 +89,8 @@ func (t *Tenant) QuotaBucket() string {
 	return ""
 }
 
-// DomainLimit is the bound of Domains in force.
+// DomainLimit returns the effective limit on DomainCount. Without MaxDomains, it grows with
+// [Tenant.RegisteredDomainCount] up to the default.
 func (t *Tenant) DomainLimit() int {
 	if t.MaxDomains == 0 {
 		return t.scaleLimit(DefaultTenantDomains)
@@ -92,7 +98,7 @@ func (t *Tenant) DomainLimit() int {
 	return int(t.MaxDomains)
 }
 
-// ByteLimit is the bound of Bytes in force.
+// ByteLimit returns the effective limit on ExcessBytes.
 func (t *Tenant) ByteLimit() int {
 	if t.MaxBytes == 0 {
 		return t.scaleLimit(defaultTenantBytes)
@@ -100,7 +106,7 @@ func (t *Tenant) ByteLimit() int {
 	return int(t.MaxBytes)
 }
 
-// ChangeLimit is the number of changes an hour in force.
+// ChangeLimit returns the effective limit on changes per hour.
 func (t *Tenant) ChangeLimit() int {
 	if t.MaxChanges == 0 {
 		return t.scaleLimit(DefaultTenantChanges)
@@ -108,20 +114,21 @@ func (t *Tenant) ChangeLimit() int {
 	return int(t.MaxChanges)
 }
 
-// Tenant finds a tenant by its ID.
+// Tenant returns the tenant with the given ID.
 func (a *Accounts) Tenant(id string) (*Tenant, bool) { return a.tenants.Get(id) }
 
-// Tenants walks the tenants in order of ID, from an ID on.
+// Tenants iterates over the tenants in order of ID, starting at the ID from.
 func (a *Accounts) Tenants(from string) iter.Seq[*Tenant] {
 	return func(yield func(*Tenant) bool) {
 		a.tenants.Ascend(from, func(_ string, t *Tenant) bool { return yield(t) })
 	}
 }
 
-// TenantCount is how many tenants there are.
+// TenantCount returns the number of tenants.
 func (a *Accounts) TenantCount() int { return a.tenants.Len() }
 
-// AddTenant adds a tenant.
+// AddTenant creates a tenant. If the tenant exists, it changes nothing, and rejects a name or limit
+// that differs.
 func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *apply.Rejection) {
 	if r := apply.CheckID("id", c.ID); r != nil {
 		return false, r
@@ -155,7 +162,8 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 	return true, nil
 }
 
-// change has a tenant changed, and tells an event of that kind; empty: none.
+// updateTenant applies update to a copy of the tenant and stores it. If the tenant changed and
+// eventType is not empty, it emits an event.
 func (a *Accounts) updateTenant(w apply.Writer, id, eventType string, updateTenant func(*Tenant)) (changed bool, r *apply.Rejection) {
 	old, ok := a.tenants.Get(id)
 	if !ok {
@@ -172,7 +180,7 @@ func (a *Accounts) updateTenant(w apply.Writer, id, eventType string, updateTena
 	return true, nil
 }
 
-// PatchTenant changes a tenant. A bound below what the tenant has takes nothing away.
+// PatchTenant updates a tenant. Lowering a limit below the current usage removes nothing.
 func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *apply.Rejection) {
 	if r := checkLimits(valueOrZero(c.MaxDomains), valueOrZero(c.MaxBytes), valueOrZero(c.MaxChanges)); r != nil {
 		return false, r
@@ -203,20 +211,21 @@ func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *
 	})
 }
 
-// value is what a field of a command says; nil: the zero value, which every check accepts.
+// valueOrZero returns *field, or the zero value, which passes all validation, if field is nil.
 func valueOrZero[T any](field *T) (v T) {
 	setIfPresent(&v, field)
 	return v
 }
 
-// set changes a value, unless the command leaves it as it is.
+// setIfPresent copies *field to *dst unless field is nil.
 func setIfPresent[T any](dst, field *T) {
 	if field != nil {
 		*dst = *field
 	}
 }
 
-// checkFrames bounds what goes into a header of each set-up page. What an origin is, the API checks.
+// checkFrameAncestors ensures that frames is safe to put in a Content-Security-Policy header. The
+// API validates the origins themselves.
 func checkFrameAncestors(frames string) *apply.Rejection {
 	if len(frames) > maxFrameAncestorsLen || !apply.IsPrintableASCII(frames) || strings.ContainsAny(frames, ";,'") {
 		return apply.Invalid("frames", "%s: want origins such as https://app.acme.example, %d bytes at most", apply.Quote(frames), maxFrameAncestorsLen)
@@ -224,10 +233,11 @@ func checkFrameAncestors(frames string) *apply.Rejection {
 	return nil
 }
 
-// maxFrames bounds Tenant.Frames, in bytes.
+// maxFrameAncestorsLen is the maximum length of Tenant.FrameAncestors, in bytes.
 const maxFrameAncestorsLen = 1000
 
-// checkLanguage bounds what goes into the address of each set-up page. Which languages there are, the API knows.
+// checkLanguage ensures that tag is safe to put in the URL of a setup page. The API checks that the
+// language is supported.
 func checkLanguage(tag string) *apply.Rejection {
 	isInvalid := func(r rune) bool {
 		return r != '-' && (r < '0' || r > '9') && (r < 'A' || r > 'Z') && (r < 'a' || r > 'z')
@@ -238,7 +248,7 @@ func checkLanguage(tag string) *apply.Rejection {
 	return nil
 }
 
-// maxLanguage bounds Tenant.Language, in bytes.
+// maxLanguageLen is the maximum length of Tenant.Language, in bytes.
 const maxLanguageLen = 35
 
 func checkLimits(domains, size, changes uint32) *apply.Rejection {
@@ -254,19 +264,20 @@ func checkLimits(domains, size, changes uint32) *apply.Rejection {
 	return nil
 }
 
-// Count notes that a tenant has more domains, or fewer, and what they take in memory: see Tenant.Domains and Tenant.Bytes.
+// AdjustTenantUsage adds domains and bytes, which may be negative, to a tenant's DomainCount and
+// ExcessBytes.
 func (a *Accounts) AdjustTenantUsage(tenant string, domains, bytes int) {
 	if domains != 0 || bytes != 0 {
 		a.updateTenantSilently(tenant, func(t *Tenant) { t.DomainCount, t.ExcessBytes = t.DomainCount+domains, t.ExcessBytes+bytes })
 	}
 }
 
-// CountUnproven notes that a tenant has more domains that never proved anything, or fewer.
+// AdjustUnprovenCount adds delta to a tenant's count of domains that were never verified.
 func (a *Accounts) AdjustUnprovenCount(tenant string, delta int) {
 	a.updateTenantSilently(tenant, func(t *Tenant) { t.UnprovenCount += delta })
 }
 
-// CountCustomer notes that a tenant has proven a name below a registered domain.
+// AddRegisteredDomain records that a tenant has verified a name under the given registered domain.
 func (a *Accounts) AddRegisteredDomain(tenant string, registered zone.Name) {
 	hash := xxhash.Sum64String(string(registered))
 	pos, bit := hash/64%4, uint64(1)<<(hash%64)
@@ -275,7 +286,8 @@ func (a *Accounts) AddRegisteredDomain(tenant string, registered zone.Name) {
 	}
 }
 
-// edit changes a tenant without an event.
+// updateTenantSilently applies update to a copy of the tenant and stores it, without emitting an
+// event.
 func (a *Accounts) updateTenantSilently(tenant string, update func(*Tenant)) {
 	if old, ok := a.tenants.Get(tenant); ok {
 		next := *old
@@ -284,8 +296,9 @@ func (a *Accounts) updateTenantSilently(tenant string, update func(*Tenant)) {
 	}
 }
 
-// RoomFor says whether a tenant's own token may add one more domain. Else one tenant
-// could fill the memory of all nodes; the platform's own tokens are not bound.
+// CheckDomainQuota returns a rejection if the tenant's own tokens may not add another domain. The
+// quota keeps one tenant from filling the nodes' memory. It does not apply to the platform's
+// tokens.
 func (a *Accounts) CheckDomainQuota(tenant string) *apply.Rejection {
 	t, ok := a.tenants.Get(tenant)
 	if !ok || t.DomainCount < t.DomainLimit() {
@@ -294,7 +307,7 @@ func (a *Accounts) CheckDomainQuota(tenant string) *apply.Rejection {
 	return apply.Conflict("tenant", "tenant %s has %d domains, at most %d with its own tokens: remove one and wait until it is gone, have customers add their records, or ask the operator to raise the limit", apply.Quote(t.ID), t.DomainCount, t.DomainLimit())
 }
 
-// keepTenant sets a tenant, and says whether it was there.
+// storeTenant adds or replaces t, and reports whether it already existed.
 func (a *Accounts) storeTenant(t *Tenant) (existed bool) {
 	old, existed := a.tenants.Set(t.ID, t)
 	if existed {
@@ -323,12 +336,12 @@ func (t *Tenant) checksum() apply.Checksum {
 	b = append(append(b, 0), t.Language...)
 	parts := []string{string(b)}
 	for _, field := range t.Appearance.fields() {
-		parts = append(parts, "\x01", field[1]) // which no text has
+		parts = append(parts, "\x01", field[1]) // the separator cannot occur in a field
 	}
 	return apply.HashStrings(apply.SeedTenant, parts...)
 }
 
-// Tag is of all but what is counted.
+// ETag returns the ETag of t, which ignores the usage counters.
 func (t *Tenant) ETag() apply.ETag {
 	writable := *t
 	writable.DomainCount, writable.ExcessBytes, writable.VerifiedDomainBits = 0, 0, [numVerifiedDomainBits / 64]uint64{}
@@ -348,7 +361,8 @@ func emitTenantEvent(w apply.Writer, eventType string, t *Tenant) {
 	w.Emit(eventType, t.ID, data)
 }
 
-// SwitchedSince are the tenants that were suspended since, or no longer are. a comes from old.
+// SuspensionChangesSince returns the IDs of the tenants that were suspended or resumed since old,
+// an earlier version of a.
 func (a *Accounts) SuspensionChangesSince(old *Accounts) (ids []string) {
 	a.tenants.ScanChanged(&old.tenants, func(id string, t *Tenant) {
 		if before, ok := old.tenants.Get(id); ok && before.Suspended != t.Suspended {

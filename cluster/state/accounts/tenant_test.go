@@ -7,7 +7,7 @@ import (
 	"authd/cluster/state/cow"
 )
 
-// atMost sets the number of domains.
+// setMaxDomains returns the command that sets a tenant's domain limit.
 func setMaxDomains(tenant string, domains uint32) PatchTenant {
 	return PatchTenant{ID: tenant, MaxDomains: &domains}
 }
@@ -36,8 +36,8 @@ func TestDefaultDomainQuota(t *testing.T) {
 	}
 }
 
-// Hundreds of accounts of one person must not use up what all tenants share. Each registered domain below which a name was
-// proven gives a tenant more.
+// An attacker with hundreds of accounts must not exhaust shared resources. A tenant starts with a
+// tenth of each limit, and gains more with each verified registered domain.
 func TestLimitsScaleWithVerifiedDomains(t *testing.T) {
 	f := newFixture(t)
 	tenantWith := func(names, registrations int) *Tenant {
@@ -85,7 +85,7 @@ func TestTenantLimitValidation(t *testing.T) {
 	if f.MustApply(PatchTenant{ID: "new"}) {
 		t.Error("no bound at all changed something")
 	}
-	f.MustApply(setMaxDomains("new", 0)) // and leaves the other alone
+	f.MustApply(setMaxDomains("new", 0)) // must not affect the other limits
 	if tenant, _ := f.a.Tenant("new"); tenant.DomainLimit() != DefaultTenantDomains/10 || tenant.ByteLimit() != 5 || tenant.ChangeLimit() != 7 {
 		t.Errorf("%+v", tenant)
 	}

@@ -8,63 +8,67 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// Webhook is an address that gets events. It has no queue: After is its place in the events that
-// the machine remembers.
+// A Webhook is a URL to which the leader delivers events. It has no queue of its own: After is a
+// cursor into the audit log.
 type Webhook struct {
 	ID     string `cbor:"1,keyasint"`
 	URL    string `cbor:"2,keyasint"`
-	Tenant string `cbor:"3,keyasint,omitempty"` // whose events it gets; empty: all of the cluster's
-	// Types are those that it gets: "domain.lost", or "domain.*" for all with that prefix. Empty: all.
+	Tenant string `cbor:"3,keyasint,omitempty"` // whose events are delivered; empty selects all events
+	// Types selects event types, either exactly ("domain.lost") or by prefix ("domain.*"). If it is
+	// empty, all types are delivered.
 	Types []string `cbor:"4,keyasint,omitempty"`
 	Note  string   `cbor:"5,keyasint,omitempty"`
-	// After is the last event up to which the receiver has all.
+	// After is the sequence number up to which all events have been delivered.
 	After uint64 `cbor:"6,keyasint,omitempty"`
-	// Generation counts the secrets, and RotatedAt is when the last one came. For SecretOverlap the
-	// one before signs too.
+	// Generation numbers the signing secrets, and RotatedAt is when the current one was created.
+	// For SecretOverlapPeriod after that, requests are also signed with the previous secret.
 	Generation uint32 `cbor:"7,keyasint"`
 	RotatedAt  int64  `cbor:"8,keyasint,omitempty"`
 	CreatedAt  int64  `cbor:"9,keyasint"`
-	// FailingSince is since when the receiver has not taken the event behind After; 0: it takes all.
+	// FailingSince is when delivery of the next event began to fail, or 0 if deliveries succeed.
 	FailingSince int64 `cbor:"10,keyasint,omitempty"`
-	// Disabled is why it gets no events; empty: it gets them.
+	// DisabledReason explains why the webhook is disabled. It is empty for an enabled webhook.
 	DisabledReason string `cbor:"11,keyasint,omitempty"`
 	DisabledAt     int64  `cbor:"12,keyasint,omitempty"`
-	// Revision rises when somebody else than the leader moves After, so that a place that the leader
-	// noted before does not undo it.
+	// Revision is incremented when After is changed other than by a delivery, so that stale
+	// progress from the leader cannot undo the change.
 	Revision uint32 `cbor:"13,keyasint,omitempty"`
-	// Restored: a backup took the place of the events. The receiver is told first of all.
+	// RestoreNoticePending is set after a backup was restored, until the receiver has been
+	// notified. That notice precedes all other events.
 	RestoreNoticePending bool `cbor:"14,keyasint,omitempty"`
 }
 
-// SecretOverlap is how long, in seconds, a webhook's former secret signs beside the new one.
+// SecretOverlapPeriod is how long a webhook's previous secret keeps signing after a rotation, in
+// seconds.
 const SecretOverlapPeriod = 24 * 3600
 
 const (
-	// MaxWebhooks bounds what the leader reads events for; maxTenantWebhooks what one tenant has of it. platformWebhooks are
-	// left for the platform.
+	// MaxWebhooks limits the webhooks for which the leader scans events. Tenants cannot use the
+	// last reservedPlatformWebhooks of them, and each tenant can have at most maxTenantWebhooks.
 	MaxWebhooks              = 2500
 	reservedPlatformWebhooks = 100
 	maxTenantWebhooks        = 10
-	// Accounts are free. So a tenant that has proven no domain has fewer, and all such tenants together leave most for others.
+	// Because accounts are free, tenants without a verified domain have a lower limit each, and a
+	// combined limit that leaves most webhooks to others.
 	maxUnprovenWebhooks      = 2
 	maxTotalUnprovenWebhooks = 400
 
-	maxWebhookURLLen = 1000 // bytes
+	maxWebhookURLLen = 1000 // in bytes
 	maxWebhookTypes  = 50
-	maxEventTypeLen  = 64 // bytes
+	maxEventTypeLen  = 64 // in bytes
 )
 
-// Wants says whether a webhook gets events of a tenant and of a type.
+// MatchesEvent reports whether h receives events of the given tenant and type.
 func (h *Webhook) MatchesEvent(tenant, eventType string) bool {
 	return (h.Tenant == "" || h.Tenant == tenant) && h.SubscribesToType(eventType)
 }
 
-// WantsType says whether it gets events of a type.
+// SubscribesToType reports whether h.Types selects the given event type.
 func (h *Webhook) SubscribesToType(eventType string) bool {
 	return len(h.Types) == 0 || slices.ContainsFunc(h.Types, func(t string) bool { return MatchEventType(t, eventType) })
 }
 
-// State is how deliveries go: ok, failing or disabled.
+// State returns the delivery status of h: "ok", "failing" or "disabled".
 func (h *Webhook) State() string {
 	switch {
 	case h.DisabledReason != "":
@@ -75,16 +79,17 @@ func (h *Webhook) State() string {
 	return "ok"
 }
 
-// MatchesType says whether a type of events is the wanted one, or begins as "domain.*" says.
+// MatchEventType reports whether eventType matches pattern, which is an exact type or a prefix
+// followed by "*".
 func MatchEventType(pattern, eventType string) bool {
 	prefix, isWildcard := strings.CutSuffix(pattern, "*")
 	return pattern == eventType || isWildcard && strings.HasPrefix(eventType, prefix)
 }
 
-// Webhooks are all webhooks, by ID. READ-ONLY.
+// Webhooks returns all webhooks, sorted by ID. The caller must not modify the slice.
 func (a *Accounts) Webhooks() []Webhook { return a.webhooks }
 
-// Webhook finds one by its ID.
+// Webhook returns the webhook with the given ID.
 func (a *Accounts) Webhook(id string) (Webhook, bool) {
 	if i, ok := a.findWebhook(id); ok {
 		return a.webhooks[i], true
@@ -96,7 +101,7 @@ func (a *Accounts) findWebhook(id string) (int, bool) {
 	return slices.BinarySearchFunc(a.webhooks, id, func(h Webhook, id string) int { return cmp.Compare(h.ID, id) })
 }
 
-// AddWebhook adds a webhook whose first event is the one after After.
+// AddWebhook creates a webhook. Delivery begins with the event that follows c.Webhook.After.
 func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *apply.Rejection) {
 	h := c.Webhook
 	if r := h.check(); r != nil {
@@ -134,13 +139,14 @@ func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *ap
 	return true, nil
 }
 
-// unproven says whether a webhook belongs to a tenant that has proven no domain.
+// isUnprovenTenant reports whether tenant exists and is not yet proven. See [Tenant.IsProven].
 func (a *Accounts) isUnprovenTenant(tenant string) bool {
 	t, ok := a.tenants.Get(tenant)
 	return ok && !t.IsProven()
 }
 
-// check refuses what cannot be a webhook. What a URL may be, the API says.
+// check validates the size and character set of the fields of h. The API decides which URLs are
+// allowed.
 func (h *Webhook) check() *apply.Rejection {
 	if r := apply.CheckID("id", h.ID); r != nil {
 		return r
@@ -162,7 +168,7 @@ func (h *Webhook) check() *apply.Rejection {
 	return nil
 }
 
-// DropWebhook removes a webhook.
+// RemoveWebhook removes a webhook.
 func (a *Accounts) RemoveWebhook(w apply.Writer, c RemoveWebhook) (changed bool, r *apply.Rejection) {
 	i, found := a.findWebhook(c.ID)
 	if !found {
@@ -177,7 +183,8 @@ func webhookNotFound(id string) *apply.Rejection {
 	return apply.NotFound("id", "no webhook %s", apply.Quote(id))
 }
 
-// RotateWebhookSecret gives a webhook its next secret, unless it has another by now than the caller saw.
+// RotateWebhookSecret advances a webhook to its next secret, unless it was already rotated since
+// the client read it.
 func (a *Accounts) RotateWebhookSecret(w apply.Writer, c RotateWebhookSecret) (changed bool, r *apply.Rejection) {
 	i, found := a.findWebhook(c.ID)
 	if !found {
@@ -192,8 +199,8 @@ func (a *Accounts) RotateWebhookSecret(w apply.Writer, c RotateWebhookSecret) (c
 	return true, nil
 }
 
-// SetWebhook moves a webhook to a place in the events, from where it goes on at once. With Disable it
-// gets no more events.
+// SetWebhook resumes a webhook, optionally at another position in the audit log, or disables it if
+// c.DisableReason is set.
 func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *apply.Rejection) {
 	i, found := a.findWebhook(c.ID)
 	if !found {
@@ -207,7 +214,7 @@ func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *ap
 	}
 	old := a.webhooks[i]
 	if c.DisableReason != "" && (old.DisabledReason != "" || old.Revision != c.Revision) {
-		return false, nil // the leader saw what is past
+		return false, nil // the leader's request is out of date
 	}
 	h := a.mutableWebhook(i)
 	h.Revision++
@@ -224,8 +231,8 @@ func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *ap
 	return true, nil
 }
 
-// NoteDeliveries keeps how far webhooks are, so that the next leader goes on there. It tells no event:
-// otherwise each delivery would lead to the next one.
+// RecordDeliveries stores the delivery progress of webhooks, so that the next leader can continue
+// from there. It emits no event, because each delivery would then cause another.
 func (a *Accounts) RecordDeliveries(w apply.Writer, c RecordDeliveries) (changed bool, r *apply.Rejection) {
 	for _, cursor := range c.Cursors {
 		i, found := a.findWebhook(cursor.ID)
@@ -245,7 +252,7 @@ func (a *Accounts) RecordDeliveries(w apply.Writer, c RecordDeliveries) (changed
 	return changed, nil
 }
 
-// editWebhook is a webhook that may be written.
+// mutableWebhook clones the list of webhooks and returns a pointer to element i.
 func (a *Accounts) mutableWebhook(i int) *Webhook {
 	a.webhooks = slices.Clone(a.webhooks)
 	return &a.webhooks[i]
@@ -254,7 +261,7 @@ func (a *Accounts) mutableWebhook(i int) *Webhook {
 func emitWebhookEvent(w apply.Writer, eventType string, h *Webhook) {
 	data := apply.NewEventData()
 	data.AddString("id", h.ID)
-	address, _, _ := strings.Cut(h.URL, "?") // what follows may be a secret
+	address, _, _ := strings.Cut(h.URL, "?") // the query string may contain a secret
 	data.AddString("url", address)
 	data.AddStrings("types", h.Types)
 	data.AddInt("after", int64(h.After))
@@ -262,7 +269,8 @@ func emitWebhookEvent(w apply.Writer, eventType string, h *Webhook) {
 	w.Emit(eventType, h.Tenant, data)
 }
 
-// soundWebhooks says whether what a snapshot holds could have been applied.
+// validWebhooks reports whether the webhooks in a snapshot are well formed, sorted and within the
+// limit.
 func validWebhooks(list []Webhook) bool {
 	for i, h := range list {
 		if h.check() != nil || h.Generation == 0 || i > 0 && list[i-1].ID >= h.ID {

@@ -42,12 +42,12 @@ func TestAddWebhookValidation(t *testing.T) {
 	}
 }
 
-// trusted has an admin say that a tenant is no stranger.
+// markProven makes a tenant count as proven by setting its change limit, as an admin would.
 func (f *fixture) markProven(tenant string) {
 	f.MustApply(PatchTenant{ID: tenant, MaxChanges: new(uint32(DefaultTenantChanges))})
 }
 
-// Somebody has hundreds of accounts, and as many webhooks as they may have.
+// An attacker creates hundreds of accounts, each with as many webhooks as it may have.
 func TestManyAccountsCannotExhaustWebhooks(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -77,7 +77,8 @@ func TestManyAccountsCannotExhaustWebhooks(t *testing.T) {
 	f.MustApply(AddWebhook{Webhook{ID: "platform", URL: "https://hooks.example/"}})
 }
 
-// The leader notes late what it has delivered. That must not undo what a person said meanwhile.
+// The leader records deliveries with a delay. That must not undo a change that an operator made in
+// the meantime.
 func TestWebhookCursorIgnoresStaleProgress(t *testing.T) {
 	f := newFixture(t)
 	f.Events = make([]string, 10)

@@ -9,7 +9,7 @@ import (
 	"authd/zone"
 )
 
-// world has two tenants, acme and zeta.
+// A fixture is an Accounts with two tenants, acme and zeta.
 type fixture struct {
 	*applytest.Env
 	a *Accounts
@@ -51,7 +51,7 @@ func (f *fixture) apply(env *applytest.Env, c any) (changed bool, r *apply.Rejec
 	panic(fmt.Sprintf("no command: %T", c))
 }
 
-// proven has a tenant prove names of a number of customers.
+// verifyDomains records that tenant has verified names under count registered domains.
 func (f *fixture) verifyDomains(tenant string, count int) {
 	for n := range count {
 		f.a.AddRegisteredDomain(tenant, registeredDomain(f.T, n))
@@ -66,7 +66,7 @@ func registeredDomain(t testing.TB, n int) zone.Name {
 	return name
 }
 
-// check reads the accounts as a node that starts would, and compares them.
+// checkSnapshot verifies that the accounts survive a round trip through a snapshot.
 func (f *fixture) checkSnapshot() {
 	f.T.Helper()
 	var loaded Accounts
