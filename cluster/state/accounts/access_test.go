@@ -13,7 +13,7 @@ func TestAddAccessTokenCannotChangeScope(t *testing.T) {
 	token := AccessToken{ID: "t1", Hash: [32]byte{1}, Scope: ScopeRead}
 	f.MustApply(AddAccessToken{token})
 	if f.MustApply(AddAccessToken{token}) {
-		t.Error("the same token again is a change")
+		t.Error("adding the same token again reported a change")
 	}
 	token.Scope = ScopeAdmin
 	f.MustReject(AddAccessToken{token}, apply.KindConflict, "id", "already")

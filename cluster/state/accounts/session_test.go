@@ -17,16 +17,16 @@ func TestEndSessionExpiryAndEviction(t *testing.T) {
 	}
 	first, second := session(1, 100), session(2, 50)
 	if !f.MustApply(EndSession{first}) || f.MustApply(EndSession{first}) || !f.MustApply(EndSession{second}) || f.MustApply(EndSession{session(3, 0)}) {
-		t.Error("a session ends once, unless it has expired")
+		t.Error("EndSession must report a change only for an unexpired session that has not ended yet")
 	}
 	if !f.a.SessionEnded(first.Hash) || !f.a.SessionEnded(second.Hash) || f.a.SessionEnded([32]byte{9}) {
-		t.Error("other sessions ended")
+		t.Error("SessionEnded() must be true for the two ended sessions and false for any other")
 	}
 	f.checkSnapshot()
 	f.Now += 60
 	f.MustApply(EndSession{session(4, 100)})
 	if f.a.SessionEnded(second.Hash) || !f.a.SessionEnded(first.Hash) {
-		t.Error("what has expired must be forgotten, and nothing else")
+		t.Error("SessionEnded() must be false for the expired session and true for the unexpired one")
 	}
 	for n := range maxEndedSessions {
 		f.a.endedSessions = append(f.a.endedSessions[:len(f.a.endedSessions):len(f.a.endedSessions)], session(100+n, 200))
@@ -37,7 +37,7 @@ func TestEndSessionExpiryAndEviction(t *testing.T) {
 	last := session(5, 300)
 	f.MustApply(EndSession{last})
 	if len(f.a.endedSessions) != maxEndedSessions || !f.a.SessionEnded(last.Hash) || f.a.SessionEnded(first.Hash) {
-		t.Errorf("%d sessions are listed, and the one that would end first must make room", len(f.a.endedSessions))
+		t.Errorf("got %d ended sessions, want %d, with the earliest to expire evicted for the new one", len(f.a.endedSessions), maxEndedSessions)
 	}
 	f.checkSnapshot()
 }

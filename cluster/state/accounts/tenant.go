@@ -164,13 +164,13 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 
 // updateTenant applies update to a copy of the tenant and stores it. If the tenant changed and
 // eventType is not empty, it emits an event.
-func (a *Accounts) updateTenant(w apply.Writer, id, eventType string, updateTenant func(*Tenant)) (changed bool, r *apply.Rejection) {
+func (a *Accounts) updateTenant(w apply.Writer, id, eventType string, update func(*Tenant)) (changed bool, r *apply.Rejection) {
 	old, ok := a.tenants.Get(id)
 	if !ok {
 		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(id))
 	}
 	next := *old
-	if updateTenant(&next); next == *old {
+	if update(&next); next == *old {
 		return false, nil
 	}
 	a.storeTenant(&next)

@@ -16,7 +16,7 @@ func TestDefaultDomainQuota(t *testing.T) {
 	f := newFixture(t)
 	f.verifyDomains("acme", 500)
 	if f.MustApply(setMaxDomains("acme", 0)) {
-		t.Error("the bound that it has changed something")
+		t.Error("setting the current limit again reported a change")
 	}
 	checkQuota := func(n int) *apply.Rejection {
 		a := f.a.Fork(new(cow.Owner))
@@ -24,15 +24,15 @@ func TestDefaultDomainQuota(t *testing.T) {
 		return a.CheckDomainQuota("acme")
 	}
 	if checkQuota(DefaultTenantDomains-1) != nil || checkQuota(DefaultTenantDomains) == nil {
-		t.Error("the default does not bound")
+		t.Error("CheckDomainQuota() must begin to reject at exactly DefaultTenantDomains")
 	}
 	f.MustApply(setMaxDomains("acme", DefaultTenantDomains+1))
 	if checkQuota(DefaultTenantDomains) != nil {
-		t.Error("a bound above the default does not let more in")
+		t.Error("CheckDomainQuota() rejected a domain within the raised limit")
 	}
 	f.MustApply(setMaxDomains("acme", 0))
 	if checkQuota(DefaultTenantDomains) == nil {
-		t.Error("0 is not the default again")
+		t.Error("CheckDomainQuota() accepted a domain beyond the default after the limit was reset to 0")
 	}
 }
 
@@ -53,12 +53,12 @@ func TestLimitsScaleWithVerifiedDomains(t *testing.T) {
 	} {
 		tenant := tenantWith(c.names, c.registrations)
 		if tenant.DomainLimit() != c.domains || tenant.ChangeLimit() != c.changes || tenant.ByteLimit()/1000 != defaultTenantBytes/100*(c.domains/100)/1000 {
-			t.Errorf("with %d names proven below %d domains: %d domains, %d changes, %d bytes", c.names, c.registrations, tenant.DomainLimit(), tenant.ChangeLimit(), tenant.ByteLimit())
+			t.Errorf("with %d names under %d registered domains: limits = %d domains, %d changes, %d bytes, want %d domains, %d changes and proportional bytes", c.names, c.registrations, tenant.DomainLimit(), tenant.ChangeLimit(), tenant.ByteLimit(), c.domains, c.changes)
 		}
 	}
 	f.MustApply(setMaxDomains("acme", 5000))
 	if tenant := tenantWith(0, 1); tenant.DomainLimit() != 5000 {
-		t.Errorf("an admin says 5000, and it may have %d", tenant.DomainLimit())
+		t.Errorf("DomainLimit() = %d, want 5000 as set by the admin", tenant.DomainLimit())
 	}
 }
 
@@ -76,18 +76,18 @@ func TestTenantLimitValidation(t *testing.T) {
 	f.MustApply(AddTenant{ID: "new", MaxDomains: 3, MaxBytes: 5, MaxChanges: 7})
 	for _, cmd := range []AddTenant{{ID: "new", MaxDomains: 3, MaxBytes: 5}, {ID: "new"}} {
 		if f.MustApply(cmd) {
-			t.Errorf("adding %+v again changed something", cmd)
+			t.Errorf("repeating %+v reported a change", cmd)
 		}
 	}
 	f.MustReject(AddTenant{ID: "new", MaxDomains: 4}, apply.KindConflict, "max_domains", "at most 3")
 	f.MustReject(AddTenant{ID: "new", MaxBytes: 6}, apply.KindConflict, "max_bytes", "at most 5")
 	f.MustReject(AddTenant{ID: "new", MaxChanges: 8}, apply.KindConflict, "max_changes", "at most 7")
 	if f.MustApply(PatchTenant{ID: "new"}) {
-		t.Error("no bound at all changed something")
+		t.Error("an empty PatchTenant reported a change")
 	}
 	f.MustApply(setMaxDomains("new", 0)) // must not affect the other limits
 	if tenant, _ := f.a.Tenant("new"); tenant.DomainLimit() != DefaultTenantDomains/10 || tenant.ByteLimit() != 5 || tenant.ChangeLimit() != 7 {
-		t.Errorf("%+v", tenant)
+		t.Errorf("tenant = %+v, want limits of %d domains, 5 bytes and 7 changes", tenant, DefaultTenantDomains/10)
 	}
 	f.checkSnapshot()
 }

@@ -87,7 +87,7 @@ func TestWebhookCursorIgnoresStaleProgress(t *testing.T) {
 	checkCursor := func(after uint64, failing int64) {
 		t.Helper()
 		if h, _ := f.a.Webhook("h1"); h.After != after || h.FailingSince != failing {
-			t.Errorf("it is behind %d, failing since %d; want %d and %d", h.After, h.FailingSince, after, failing)
+			t.Errorf("After = %d and FailingSince = %d, want %d and %d", h.After, h.FailingSince, after, failing)
 		}
 	}
 	record := func(cursor WebhookCursor) bool {
@@ -98,25 +98,25 @@ func TestWebhookCursorIgnoresStaleProgress(t *testing.T) {
 	record(WebhookCursor{After: 4, FailingSince: 9})
 	checkCursor(4, 9)
 	if record(WebhookCursor{After: 4, FailingSince: 9}) || record(WebhookCursor{After: 3}) || record(WebhookCursor{After: last + 100}) {
-		t.Error("a place of before, the same, or one that is not yet was taken")
+		t.Error("RecordDeliveries accepted an unchanged, earlier or future cursor")
 	}
 	f.MustApply(SetWebhook{ID: "h1", After: new(uint64(1))})
 	checkCursor(1, 0)
 	record(WebhookCursor{After: 5})
 	checkCursor(1, 0)
 	if f.MustApply(SetWebhook{ID: "h1", DisableReason: "it fails"}) {
-		t.Error("the leader disabled what somebody had go on meanwhile")
+		t.Error("SetWebhook with a stale revision disabled the webhook")
 	}
 	f.MustApply(SetWebhook{ID: "h1", DisableReason: "it fails", Revision: 1})
 	if h, _ := f.a.Webhook("h1"); h.DisabledReason != "it fails" || h.After != 1 {
-		t.Errorf("disabled: %+v", h)
+		t.Errorf("after disabling: webhook = %+v, want it disabled with After = 1", h)
 	}
 	f.MustApply(SetWebhook{ID: "h1"})
 	if h, _ := f.a.Webhook("h1"); h.DisabledReason != "" || h.After != 1 {
-		t.Errorf("resumed: %+v", h)
+		t.Errorf("after resuming: webhook = %+v, want it enabled with After = 1", h)
 	}
 	f.MustApply(RotateWebhookSecret{"h1", 1})
 	if f.MustApply(RotateWebhookSecret{"h1", 1}) {
-		t.Error("a request that came twice rotated twice")
+		t.Error("a repeated RotateWebhookSecret rotated the secret again")
 	}
 }

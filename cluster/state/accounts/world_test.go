@@ -48,7 +48,7 @@ func (f *fixture) apply(env *applytest.Env, c any) (changed bool, r *apply.Rejec
 	case RecordDeliveries:
 		return f.a.RecordDeliveries(env, c)
 	}
-	panic(fmt.Sprintf("no command: %T", c))
+	panic(fmt.Sprintf("unknown command type %T", c))
 }
 
 // verifyDomains records that tenant has verified names under count registered domains.
@@ -78,6 +78,6 @@ func (f *fixture) checkSnapshot() {
 		ok = ok && loaded.LoadToken(t)
 	}
 	if !ok || loaded.Checksum() != f.a.Checksum() {
-		f.T.Errorf("a snapshot is read as other accounts, or refused: %v", ok)
+		f.T.Errorf("snapshot round trip: valid = %t, checksum = %x, want true, %x", ok, loaded.Checksum(), f.a.Checksum())
 	}
 }
