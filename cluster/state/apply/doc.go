@@ -16,5 +16,5 @@ type Writer interface {
 	// LastEvent is the number of the last event.
 	LastEventSeq() uint64
 	// Tell adds an event of a tenant, or of the platform if that is empty.
-	Emit(kind, tenant string, data *EventData)
+	Emit(eventType, tenant string, data *EventData)
 }

@@ -11,10 +11,10 @@ import (
 var ErrCorrupt = errors.New("damaged record")
 
 // Marshal encodes an object as the log and snapshots hold it. It has one form for each value.
-func Marshal(v any) ([]byte, error) { return encoding.Marshal(v) }
+func Marshal(v any) ([]byte, error) { return encMode.Marshal(v) }
 
 // Unmarshal reads what Marshal wrote, and refuses anything else.
-func Unmarshal(b []byte, into any) error { return decoding.Unmarshal(b, into) }
+func Unmarshal(b []byte, v any) error { return decMode.Unmarshal(b, v) }
 
 // AppendText appends a text with its length in front.
 func AppendLengthPrefixed(b []byte, s string) []byte {
@@ -23,10 +23,10 @@ func AppendLengthPrefixed(b []byte, s string) []byte {
 
 // encoding writes the deterministic form of RFC 8949 section 4.2.1. Strings are
 // byte strings: a domain name is bytes, not UTF-8.
-var encoding = func() cbor.EncMode {
-	o := cbor.CoreDetEncOptions()
-	o.String = cbor.StringToByteString
-	m, err := o.EncMode()
+var encMode = func() cbor.EncMode {
+	opts := cbor.CoreDetEncOptions()
+	opts.String = cbor.StringToByteString
+	m, err := opts.EncMode()
 	if err != nil {
 		panic(err) // the options are constants
 	}
@@ -34,7 +34,7 @@ var encoding = func() cbor.EncMode {
 }()
 
 // decoding refuses what encoding would not have written.
-var decoding = func() cbor.DecMode {
+var decMode = func() cbor.DecMode {
 	m, err := cbor.DecOptions{
 		DupMapKey:          cbor.DupMapKeyEnforcedAPF,
 		MaxNestedLevels:    16,

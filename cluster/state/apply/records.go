@@ -68,9 +68,9 @@ func CheckCNAMEExclusive(list, sets []zone.RRset) *Rejection {
 		if len(s.Data) == 0 {
 			continue
 		}
-		for _, o := range list {
-			if o.Owner == s.Owner && o.Type != s.Type && (o.Type == zone.TypeCNAME || s.Type == zone.TypeCNAME) {
-				return Invalid("type", "%s has %s records, and a CNAME stands alone (RFC 1034 section 3.6.2): replace all records of the name in one request (authd record set --only), or remove those first", QuoteName(s.Owner), o.Type).WithRRset(s)
+		for _, other := range list {
+			if other.Owner == s.Owner && other.Type != s.Type && (other.Type == zone.TypeCNAME || s.Type == zone.TypeCNAME) {
+				return Invalid("type", "%s has %s records, and a CNAME stands alone (RFC 1034 section 3.6.2): replace all records of the name in one request (authd record set --only), or remove those first", QuoteName(s.Owner), other.Type).WithRRset(s)
 			}
 		}
 	}
@@ -79,7 +79,7 @@ func CheckCNAMEExclusive(list, sets []zone.RRset) *Rejection {
 
 // recordBefore is the order in which records are kept: canonical order of
 // owners, then types.
-func recordBefore(a, b *zone.RRset) bool {
+func rrsetLess(a, b *zone.RRset) bool {
 	if a.Owner != b.Owner {
 		return a.Owner.SortKey() < b.Owner.SortKey()
 	}
@@ -89,9 +89,9 @@ func recordBefore(a, b *zone.RRset) bool {
 // CompareRecords compares by that order.
 func CompareRRsets(a, b zone.RRset) int {
 	switch {
-	case recordBefore(&a, &b):
+	case rrsetLess(&a, &b):
 		return -1
-	case recordBefore(&b, &a):
+	case rrsetLess(&b, &a):
 		return 1
 	}
 	return 0
@@ -99,38 +99,38 @@ func CompareRRsets(a, b zone.RRset) int {
 
 // EditRecords puts a set into, or (without data) removes it from, a list that is
 // shared with older machines, and says whether anything changed. total is the size of the list.
-func UpdateRRsets(list *[]zone.RRset, total *int, set zone.RRset, most, mostBytes int) (bool, *Rejection) {
+func UpdateRRsets(list *[]zone.RRset, totalSize *int, set zone.RRset, maxSets, maxBytes int) (bool, *Rejection) {
 	old := *list
-	at := sort.Search(len(old), func(i int) bool { return !recordBefore(&old[i], &set) })
-	there := at < len(old) && old[at].Owner == set.Owner && old[at].Type == set.Type
-	size := *total
-	if there {
-		if EqualRRsets(old[at], set) {
+	i := sort.Search(len(old), func(i int) bool { return !rrsetLess(&old[i], &set) })
+	found := i < len(old) && old[i].Owner == set.Owner && old[i].Type == set.Type
+	size := *totalSize
+	if found {
+		if EqualRRsets(old[i], set) {
 			return false, nil
 		}
-		size -= rrsetSize(old[at])
+		size -= rrsetSize(old[i])
 	}
 	if len(set.Data) == 0 {
-		if !there {
+		if !found {
 			return false, nil
 		}
-		*list, *total = slices.Delete(slices.Clone(old), at, at+1), size
+		*list, *totalSize = slices.Delete(slices.Clone(old), i, i+1), size
 		return true, nil
 	}
 	size += rrsetSize(set)
-	if size > mostBytes {
-		return false, Invalid("values", "%d bytes of records in all: at most %d", size, mostBytes)
+	if size > maxBytes {
+		return false, Invalid("values", "%d bytes of records in all: at most %d", size, maxBytes)
 	}
 	next := slices.Clone(old)
-	if there {
-		next[at] = set
+	if found {
+		next[i] = set
 	} else {
-		if len(old) >= most {
-			return false, Invalid("name", "%d record sets already: at most %d", len(old), most)
+		if len(old) >= maxSets {
+			return false, Invalid("name", "%d record sets already: at most %d", len(old), maxSets)
 		}
-		next = slices.Insert(next, at, set)
+		next = slices.Insert(next, i, set)
 	}
-	*list, *total = next, size
+	*list, *totalSize = next, size
 	return true, nil
 }
 
@@ -162,10 +162,10 @@ func ValidOwnerNames(list []zone.RRset) bool {
 
 // TagOfRecords is the tag of the RRset of one owner and type in a list, or of all that the
 // owner has where the type is 0; 0 where there is none.
-func RRsetETag(list []zone.RRset, owner zone.Name, kind zone.Type) ETag {
+func RRsetETag(list []zone.RRset, owner zone.Name, typ zone.Type) ETag {
 	var b []byte
 	for i := range list {
-		if s := &list[i]; s.Owner == owner && s.Type == kind && len(s.Data) > 0 {
+		if s := &list[i]; s.Owner == owner && s.Type == typ && len(s.Data) > 0 {
 			b = AppendRRset(b, s)
 		}
 	}
@@ -187,13 +187,13 @@ func AppendRRset(b []byte, s *zone.RRset) []byte {
 }
 
 // Records writes records as they are now; those without values are gone.
-func (f *EventData) AddRRsets(sets []zone.RRset) {
-	f.AddList("records", len(sets), func(i int) {
-		f.WriteObject(func() {
-			f.AddString("name", sets[i].Owner.Host())
-			f.AddString("type", sets[i].Type.String())
-			f.AddInt("ttl", int64(sets[i].TTL))
-			f.AddInt("values", int64(len(sets[i].Data)))
+func (e *EventData) AddRRsets(sets []zone.RRset) {
+	e.AddList("records", len(sets), func(i int) {
+		e.WriteObject(func() {
+			e.AddString("name", sets[i].Owner.Host())
+			e.AddString("type", sets[i].Type.String())
+			e.AddInt("ttl", int64(sets[i].TTL))
+			e.AddInt("values", int64(len(sets[i].Data)))
 		})
 	})
 }

@@ -68,10 +68,10 @@ func DomainConflict(ids []string, field, format string, args ...any) *Rejection 
 
 // Some names the first few of a list in a message.
 func JoinTruncated(list []string) string {
-	const most = 4
-	text := strings.Join(list[:min(len(list), most)], ", ")
-	if len(list) > most {
-		text += fmt.Sprintf(" and %d more", len(list)-most)
+	const maxItems = 4
+	text := strings.Join(list[:min(len(list), maxItems)], ", ")
+	if len(list) > maxItems {
+		text += fmt.Sprintf(" and %d more", len(list)-maxItems)
 	}
 	return text
 }
@@ -87,12 +87,12 @@ func TooEarly(field string, at int64, format string, args ...any) *Rejection {
 }
 
 // maxQuote bounds how much of an input a message repeats.
-const maxQuote = 80
+const maxQuoteLen = 80
 
 // Quote repeats an input in a message, bounded and printable.
 func Quote(text string) string {
-	if len(text) > maxQuote {
-		return strconv.QuoteToASCII(text[:maxQuote]) + "…"
+	if len(text) > maxQuoteLen {
+		return strconv.QuoteToASCII(text[:maxQuoteLen]) + "…"
 	}
 	return strconv.QuoteToASCII(text)
 }

@@ -31,9 +31,9 @@ const (
 
 // HashOf is the hash of one entry, given in parts of which each but the last has
 // a fixed or self-delimiting form.
-func HashStrings(kind HashSeed, parts ...string) Checksum {
+func HashStrings(seed HashSeed, parts ...string) Checksum {
 	var d xxhash.Digest
-	d.ResetWithSeed(uint64(kind))
+	d.ResetWithSeed(uint64(seed))
 	for _, part := range parts {
 		d.WriteString(part)
 	}
@@ -41,7 +41,7 @@ func HashStrings(kind HashSeed, parts ...string) Checksum {
 }
 
 // HashOfObject hashes what the snapshot would hold.
-func HashObject(kind HashSeed, v any) Checksum { return HashStrings(kind, string(MustMarshal(v))) }
+func HashObject(seed HashSeed, v any) Checksum { return HashStrings(seed, string(MustMarshal(v))) }
 
 // Encoded is an object of the machine as the snapshot holds it.
 func MustMarshal(v any) []byte {
@@ -61,11 +61,11 @@ type ETag uint64
 // String is the tag as an ETag has it between the quotes.
 func (t ETag) String() string {
 	text := strconv.FormatUint(uint64(t), 16)
-	return strings.Repeat("0", tagDigits-len(text)) + text
+	return strings.Repeat("0", etagDigits-len(text)) + text
 }
 
 // tagDigits is how many hexadecimal digits a tag has.
-const tagDigits = 16
+const etagDigits = 16
 
 // ParseTag reads what String wrote; false where it is anything else.
 func ParseETag(text string) (ETag, bool) {

@@ -18,7 +18,7 @@ const (
 	// an answer stays within one datagram.
 	MaxAddresses      = 16
 	MaxLabels         = 32  // labels of a domain or pool
-	maxLabelKey       = 63  // bytes
+	maxLabelKeyLen    = 63  // bytes
 	MaxLabelValueLen  = 255 // bytes
 	MaxDisplayTextLen = 255 // bytes of a tenant's name, a token's note, a cluster's id
 )
@@ -68,8 +68,8 @@ func CheckLabels(labels map[string]string) *Rejection {
 		return Invalid("labels", "%d labels: at most %d", len(labels), MaxLabels)
 	}
 	for _, k := range slices.Sorted(maps.Keys(labels)) { // so that every node names the same one
-		if k == "" || len(k) > maxLabelKey || !IsPrintableASCII(k) {
-			return Invalid("labels", "label name %s: want 1 to %d printable ASCII characters", Quote(k), maxLabelKey)
+		if k == "" || len(k) > maxLabelKeyLen || !IsPrintableASCII(k) {
+			return Invalid("labels", "label name %s: want 1 to %d printable ASCII characters", Quote(k), maxLabelKeyLen)
 		}
 		if len(labels[k]) > MaxLabelValueLen || HasControlChars(labels[k]) {
 			return Invalid("labels", "label %s: the value is longer than %d bytes or holds control characters", Quote(k), MaxLabelValueLen)
