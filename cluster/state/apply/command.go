@@ -1,5 +1,5 @@
 package apply
 
-// Code identifies a command in the log. Codes are pinned by command_test.go:
-// never renumber, never reuse.
+// A Code identifies a command type in the Raft log. Codes must never be changed or reused; a test
+// in package state pins them.
 type Code uint16

@@ -1,20 +1,24 @@
-// Package apply has what the rules of all subjects in the replicated data need: refusals, checks of texts, the data of events,
-// and checksums. A subject, such as accounts, is a package beside this one. It has its own tables, and a method for each of its
-// commands.
+// Package apply provides the helpers that are shared by all code that applies replicated commands:
+// rejections, input validation, event data, deterministic encoding and checksums.
 //
-// The package knows no subject, and holds no data.
+// It holds no data and defines no commands. Those belong to package state and to the sibling
+// packages, such as accounts, which have their own tables and one method for each command. Start
+// with [Writer] and [Rejection].
 package apply
 
-// Writer is what a command's method may know besides its subject: when it happens, and where to tell what it did.
+// A Writer provides a command's method with the context of the log entry being applied, and
+// receives the events that the method emits.
 type Writer interface {
-	// Time is the machine's, in seconds since 1970.
+	// Time returns the replicated time, in Unix seconds.
 	Time() int64
-	// StorageVersion is that of the data. A rule that came with a later storage version asks for it.
+	// StorageVersion returns the storage version of the state. Behavior that was introduced with a
+	// later version must be conditional on it.
 	StorageVersion() uint16
-	// Reason is why somebody wants the command, in their words.
+	// Reason returns the free-form justification that the client supplied with the command.
 	Reason() string
-	// LastEvent is the number of the last event.
+	// LastEventSeq returns the sequence number of the most recent event.
 	LastEventSeq() uint64
-	// Tell adds an event of a tenant, or of the platform if that is empty.
+	// Emit appends an event to the audit log. An empty tenant means that the event concerns the
+	// platform.
 	Emit(eventType, tenant string, data *EventData)
 }

@@ -7,33 +7,34 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// ErrDamaged says that no encoder of ours wrote these bytes.
+// ErrCorrupt indicates data that authd's encoders could not have produced.
 var ErrCorrupt = errors.New("damaged record")
 
-// Marshal encodes an object as the log and snapshots hold it. It has one form for each value.
+// Marshal encodes v in the format of the log and of snapshots. Equal values have identical
+// encodings.
 func Marshal(v any) ([]byte, error) { return encMode.Marshal(v) }
 
-// Unmarshal reads what Marshal wrote, and refuses anything else.
+// Unmarshal decodes the output of [Marshal] into v. Unknown fields and duplicate keys are errors.
 func Unmarshal(b []byte, v any) error { return decMode.Unmarshal(b, v) }
 
-// AppendText appends a text with its length in front.
+// AppendLengthPrefixed appends the length of s as a uvarint, followed by s.
 func AppendLengthPrefixed(b []byte, s string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// encoding writes the deterministic form of RFC 8949 section 4.2.1. Strings are
-// byte strings: a domain name is bytes, not UTF-8.
+// encMode writes deterministic CBOR (RFC 8949, section 4.2.1). It encodes strings as byte strings,
+// because domain names need not be valid UTF-8.
 var encMode = func() cbor.EncMode {
 	opts := cbor.CoreDetEncOptions()
 	opts.String = cbor.StringToByteString
 	m, err := opts.EncMode()
 	if err != nil {
-		panic(err) // the options are constants
+		panic(err) // unreachable: the options are constant
 	}
 	return m
 }()
 
-// decoding refuses what encoding would not have written.
+// decMode rejects CBOR features that encMode never writes, and limits the size of its input.
 var decMode = func() cbor.DecMode {
 	m, err := cbor.DecOptions{
 		DupMapKey:          cbor.DupMapKeyEnforcedAPF,
@@ -46,7 +47,7 @@ var decMode = func() cbor.DecMode {
 		ByteStringToString: cbor.ByteStringToStringAllowed,
 	}.DecMode()
 	if err != nil {
-		panic(err) // the options are constants
+		panic(err) // unreachable: the options are constant
 	}
 	return m
 }()

@@ -8,25 +8,28 @@ import (
 	"time"
 )
 
-// Bounds of an event's data: the machine remembers many events.
+// These limits keep events small, because the state retains many of them.
 const (
-	maxEventStringLen = 200 // bytes of one text
-	maxEventListLen   = 4   // elements of a list
-	MaxEventDataSize  = 600 // bytes past which a list takes no more elements
+	maxEventStringLen = 200 // in bytes
+	maxEventListLen   = 4   // in elements
+	MaxEventDataSize  = 600 // size in bytes beyond which lists are truncated
 )
 
-// Facts writes an event's data: one JSON object. What is empty, false or 0 is left out. What
-// is cut short to keep the event small is followed by "truncated": true. encoding/json writes
-// some texts otherwise from one release to the next, and all nodes must write the same.
+// An EventData builds the payload of an event, which is one JSON object. Fields that are empty,
+// false or 0 are omitted. If a string or list exceeds its limit, it is shortened and the object
+// gets the field "truncated": true.
+//
+// It does not use encoding/json, whose escaping varies between Go releases, because all nodes must
+// produce identical bytes.
 type EventData struct {
 	buf       []byte
 	truncated bool
 }
 
-// NewFacts gives room for usual data, so that it is made without a copy.
+// NewEventData returns an empty EventData with enough capacity for a typical event.
 func NewEventData() *EventData { return &EventData{buf: make([]byte, 0, 256)} }
 
-// separate begins the object, or goes on behind a field.
+// writeSeparator writes the opening brace or the comma that precedes a field.
 func (e *EventData) writeSeparator() {
 	if len(e.buf) == 0 {
 		e.buf = append(e.buf, '{')
@@ -40,7 +43,7 @@ func (e *EventData) writeKey(writeKey string) {
 	e.buf = append(append(append(e.buf, '"'), writeKey...), `":`...)
 }
 
-// Text adds a text, cut at maxEventText bytes.
+// AddString adds a string field, unless value is empty. Long values are truncated.
 func (e *EventData) AddString(name, value string) {
 	if value != "" {
 		e.writeKey(name)
@@ -48,8 +51,8 @@ func (e *EventData) AddString(name, value string) {
 	}
 }
 
-// Quoted writes a text such that every JSON library that reads it writes the same bytes
-// again: valid UTF-8 without control characters.
+// WriteQuoted writes s as a JSON string. It replaces control characters and invalid UTF-8 with "?",
+// so that any JSON library re-encodes the result to the same bytes.
 func (e *EventData) WriteQuoted(s string) {
 	if len(s) > maxEventStringLen {
 		s, e.truncated = s[:maxEventStringLen], true
@@ -69,7 +72,7 @@ func (e *EventData) WriteQuoted(s string) {
 	e.buf = append(e.buf, '"')
 }
 
-// Number adds a number.
+// AddInt adds an integer field, unless n is 0.
 func (e *EventData) AddInt(name string, n int64) {
 	if n != 0 {
 		e.writeKey(name)
@@ -77,7 +80,7 @@ func (e *EventData) AddInt(name string, n int64) {
 	}
 }
 
-// Flag adds a flag that is set.
+// AddBool adds a boolean field, unless value is false.
 func (e *EventData) AddBool(name string, value bool) {
 	if value {
 		e.writeKey(name)
@@ -85,7 +88,8 @@ func (e *EventData) AddBool(name string, value bool) {
 	}
 }
 
-// Moment adds a time, given in seconds since 1970.
+// AddTime adds a timestamp field in RFC 3339 format. The argument is in Unix seconds, and 0 omits
+// the field.
 func (e *EventData) AddTime(name string, at int64) {
 	if at != 0 {
 		e.writeKey(name)
@@ -93,10 +97,11 @@ func (e *EventData) AddTime(name string, at int64) {
 	}
 }
 
-// Span adds a duration, in seconds.
+// AddDuration adds a field with d in whole seconds.
 func (e *EventData) AddDuration(name string, d time.Duration) { e.AddInt(name, int64(d/time.Second)) }
 
-// List writes the first elements of a list of n.
+// AddList adds an array of n elements, calling writeElem to write each. It truncates long arrays
+// and omits empty ones.
 func (e *EventData) AddList(name string, n int, writeElem func(i int)) {
 	if n == 0 {
 		return
@@ -116,19 +121,19 @@ func (e *EventData) AddList(name string, n int, writeElem func(i int)) {
 	e.buf = append(e.buf, ']')
 }
 
-// Texts adds the first elements of a list.
+// AddStrings adds an array of strings, which is truncated as by [EventData.AddList].
 func (e *EventData) AddStrings(name string, list []string) {
 	e.AddList(name, len(list), func(i int) { e.WriteQuoted(list[i]) })
 }
 
-// Object writes an element of a list: an object with the fields that write gives it.
+// WriteObject writes a JSON object as an array element. It calls writeFields to add the fields.
 func (e *EventData) WriteObject(writeFields func()) {
 	e.buf = append(e.buf, '{')
 	writeFields()
 	e.buf = append(e.buf, '}')
 }
 
-// Labels writes the first ones in order of their names.
+// AddLabels adds the field "labels", an object that is sorted by key and truncated like an array.
 func (e *EventData) AddLabels(labels map[string]string) {
 	if len(labels) == 0 {
 		return
@@ -150,7 +155,7 @@ func (e *EventData) AddLabels(labels map[string]string) {
 	e.buf = append(e.buf, '}')
 }
 
-// JSON ends the object.
+// JSON closes the object and returns its encoding. It must be called only once.
 func (e *EventData) JSON() []byte {
 	e.AddBool("truncated", e.truncated)
 	if len(e.buf) == 0 {

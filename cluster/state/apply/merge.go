@@ -2,9 +2,11 @@ package apply
 
 import "reflect"
 
-// Merge makes a change of an object that somebody else may have changed meanwhile. now is the object as it is, was the one that the sender of
-// the change had read, and wants what the sender made of it. Only fields in which these two differ change. Of a list that somebody else
-// has changed too, only the values change that the sender added or removed. If was is nil, the sender means the whole object.
+// Merge performs a three-way merge, so that concurrent edits to different fields both succeed. The
+// client read base and edited it to desired, and current is the stored object. The result is
+// current with those fields replaced in which base and desired differ. If a slice has also changed
+// concurrently, Merge applies only the client's additions and removals. If base is nil, Merge
+// returns desired.
 func Merge[T any](current T, base *T, desired T) T {
 	if base == nil {
 		return desired
@@ -27,7 +29,8 @@ func merge(current, base, desired reflect.Value) {
 	}
 }
 
-// mergeList makes a new list: now belongs to a machine, which never changes.
+// mergeList applies the difference between base and desired to a copy of current. It must not
+// modify current, which belongs to an immutable state.
 func mergeList(current, base, desired reflect.Value) reflect.Value {
 	inCurrent, inBase, inDesired := valueSet(current), valueSet(base), valueSet(desired)
 	list := reflect.MakeSlice(current.Type(), 0, current.Len()+desired.Len())
@@ -54,7 +57,8 @@ func valueSet(list reflect.Value) map[string]bool {
 
 func valueKey(v reflect.Value) string { return string(MustMarshal(v.Interface())) }
 
-// same says whether two values are equal. A list without values is equal to none: the log doesn't tell them apart.
+// equalValues reports whether a and b are deeply equal. Empty and nil slices or maps are equal,
+// because the log does not distinguish them.
 func equalValues(a, b reflect.Value) bool {
 	if k := a.Kind(); (k == reflect.Slice || k == reflect.Map) && a.Len() == 0 && b.Len() == 0 {
 		return true

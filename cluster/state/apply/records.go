@@ -9,13 +9,14 @@ import (
 	"authd/zone"
 )
 
-// Operators add records to platform zones, and customers to their own zones. Both kinds follow these rules.
+// The rules in this file apply both to the records that operators add to platform zones and to
+// those that tenants add to delegated zones.
 
-// MaxRRset is the number of records in one RRset.
+// MaxRecordsPerRRset is the maximum number of records in one RRset.
 const MaxRecordsPerRRset = 100
 
-// CheckRecords checks the records of a command: owner, type, TTL, number and order.
-// zone.Render decides which records can stand beside each other.
+// CheckRRset validates the owner, type and TTL of s, and the number and order of its records.
+// Conflicts between RRsets are detected later, by [zone.Render].
 func CheckRRset(s zone.RRset, apex zone.Name) *Rejection {
 	if !IsCanonicalName(s.Owner) {
 		return Invalid("name", "%s is not a domain name", Quote(string(s.Owner)))
@@ -27,7 +28,7 @@ func CheckRRset(s zone.RRset, apex zone.Name) *Rejection {
 		return Invalid("type", "%s cannot be added", s.Type)
 	}
 	if len(s.Data) == 0 {
-		return nil // a removal has no TTL either
+		return nil // an empty RRset is a removal and needs no TTL
 	}
 	if s.TTL < zone.MinTTL || s.TTL > zone.MaxTTL {
 		return Invalid("ttl", "%d: want %d to %d seconds", s.TTL, zone.MinTTL, zone.MaxTTL)
@@ -46,13 +47,13 @@ func CheckRRset(s zone.RRset, apex zone.Name) *Rejection {
 	return nil
 }
 
-// For records that r concerns the RRset s, and returns r.
+// WithRRset records that r concerns the RRset s, and returns r.
 func (r *Rejection) WithRRset(s zone.RRset) *Rejection {
 	r.Owner, r.Type = s.Owner, s.Type
 	return r
 }
 
-// RenderRefusal converts an error of [zone.Render] or [zone.RenderPlatform] to a Refusal.
+// RejectRenderError converts an error of [zone.Render] or [zone.RenderPlatform] to a Rejection.
 func RejectRenderError(field string, err error) *Rejection {
 	r := Invalid(field, "%v", err)
 	if e, ok := errors.AsType[*zone.RRsetError](err); ok {
@@ -61,8 +62,9 @@ func RejectRenderError(field string, err error) *Rejection {
 	return r
 }
 
-// CheckAlone refuses a CNAME beside other types (RFC 1034 section 3.6.2) before the zone
-// is rendered, because there is a way out. sets are what was put into the list.
+// CheckCNAMEExclusive rejects a CNAME that shares its owner with another type (RFC 1034, section
+// 3.6.2). Rendering would also fail, but this message includes the remedy. The RRsets in sets are
+// those that were just added to list.
 func CheckCNAMEExclusive(list, sets []zone.RRset) *Rejection {
 	for _, s := range sets {
 		if len(s.Data) == 0 {
@@ -77,8 +79,8 @@ func CheckCNAMEExclusive(list, sets []zone.RRset) *Rejection {
 	return nil
 }
 
-// recordBefore is the order in which records are kept: canonical order of
-// owners, then types.
+// rrsetLess defines the order in which RRsets are stored: by owner in canonical order, then by
+// type.
 func rrsetLess(a, b *zone.RRset) bool {
 	if a.Owner != b.Owner {
 		return a.Owner.SortKey() < b.Owner.SortKey()
@@ -86,7 +88,7 @@ func rrsetLess(a, b *zone.RRset) bool {
 	return a.Type < b.Type
 }
 
-// CompareRecords compares by that order.
+// CompareRRsets orders RRsets by owner in canonical order, then by type.
 func CompareRRsets(a, b zone.RRset) int {
 	switch {
 	case rrsetLess(&a, &b):
@@ -97,8 +99,10 @@ func CompareRRsets(a, b zone.RRset) int {
 	return 0
 }
 
-// EditRecords puts a set into, or (without data) removes it from, a list that is
-// shared with older machines, and says whether anything changed. total is the size of the list.
+// UpdateRRsets adds or replaces set in the sorted list, or removes it if it has no data, and
+// reports whether the list changed. It updates *totalSize, the size of the list in bytes, and
+// enforces the limits maxSets and maxBytes. It replaces *list with a copy, because older states
+// share the slice.
 func UpdateRRsets(list *[]zone.RRset, totalSize *int, set zone.RRset, maxSets, maxBytes int) (bool, *Rejection) {
 	old := *list
 	i := sort.Search(len(old), func(i int) bool { return !rrsetLess(&old[i], &set) })
@@ -142,7 +146,7 @@ func rrsetSize(s zone.RRset) int {
 	return size
 }
 
-// RecordsSize is what a list counts against its bound, in bytes.
+// TotalRRsetSize returns the number of bytes that sets count against a zone's size limit.
 func TotalRRsetSize(sets []zone.RRset) (size int) {
 	for _, s := range sets {
 		size += rrsetSize(s)
@@ -150,18 +154,18 @@ func TotalRRsetSize(sets []zone.RRset) (size int) {
 	return size
 }
 
-// EqualRecords says whether two RRsets are the same.
+// EqualRRsets reports whether a and b have the same owner, type, TTL and data.
 func EqualRRsets(a, b zone.RRset) bool {
 	return a.Owner == b.Owner && a.Type == b.Type && a.TTL == b.TTL && slices.EqualFunc(a.Data, b.Data, slices.Equal)
 }
 
-// SoundRecords says whether the names in a snapshot are ones.
+// ValidOwnerNames reports whether every owner name in list is well formed.
 func ValidOwnerNames(list []zone.RRset) bool {
 	return !slices.ContainsFunc(list, func(s zone.RRset) bool { return !IsCanonicalName(s.Owner) })
 }
 
-// TagOfRecords is the tag of the RRset of one owner and type in a list, or of all that the
-// owner has where the type is 0; 0 where there is none.
+// RRsetETag returns the ETag of the RRset in list with the given owner and type, or 0 if there is
+// none.
 func RRsetETag(list []zone.RRset, owner zone.Name, typ zone.Type) ETag {
 	var b []byte
 	for i := range list {
@@ -175,7 +179,7 @@ func RRsetETag(list []zone.RRset, owner zone.Name, typ zone.Type) ETag {
 	return NewETag(HashStrings(SeedETag, string(b)))
 }
 
-// AppendRecords writes an RRset without its owner, so that no two look alike.
+// AppendRRset appends an unambiguous encoding of the type, TTL and data of s, for hashing.
 func AppendRRset(b []byte, s *zone.RRset) []byte {
 	b = binary.BigEndian.AppendUint16(b, uint16(s.Type))
 	b = binary.BigEndian.AppendUint32(b, s.TTL)
@@ -186,7 +190,8 @@ func AppendRRset(b []byte, s *zone.RRset) []byte {
 	return b
 }
 
-// Records writes records as they are now; those without values are gone.
+// AddRRsets adds the field "records", which summarizes the new contents of sets. An RRset without
+// values has been removed.
 func (e *EventData) AddRRsets(sets []zone.RRset) {
 	e.AddList("records", len(sets), func(i int) {
 		e.WriteObject(func() {

@@ -8,65 +8,67 @@ import (
 	"authd/zone"
 )
 
-// Refusal is why a command was not done, the same on every node.
+// A Rejection is the reason why the state machine declined a command. It is identical on all nodes.
 type Rejection struct {
 	Kind  RejectionKind
-	Field string // the field of the command concerned, as the API names it; may be empty
-	// Message says what is wrong, names the input, and the remedy where there is one.
+	Field string // API name of the offending field, or empty
+	// Message describes the problem, quotes the input, and names the remedy if there is one.
 	Message string
-	// Conflicts are the IDs of the domains in the way, where that is the reason.
+	// Conflicts lists the IDs of the conflicting domains, if any.
 	Conflicts []string
-	// At is from when it is not TooEarly any more, in seconds since 1970; 0: not known.
+	// RetryAt is the time from which a KindTooEarly command can succeed, in Unix seconds, or 0 if
+	// that is unknown.
 	RetryAt int64
-	// Owner and Type identify the rejected RRset, if the refusal concerns one.
+	// Owner and Type identify the rejected RRset, if the rejection concerns one.
 	Owner zone.Name
 	Type  zone.Type
 }
 
-// Kind sorts refusals for the API.
+// A RejectionKind classifies a Rejection, and determines the HTTP status of the API's response.
 type RejectionKind uint8
 
-// Kinds of refusals, each with its HTTP status.
+// The kinds of rejections, with their HTTP status codes.
 const (
 	KindInvalid   RejectionKind = 1 // 422
 	KindNotFound  RejectionKind = 2 // 404
 	KindConflict  RejectionKind = 3 // 409
-	KindStale     RejectionKind = 4 // 412: a Condition or From does not fit any more
-	KindTooEarly  RejectionKind = 5 // 409 with a time
+	KindStale     RejectionKind = 4 // 412: a precondition no longer holds
+	KindTooEarly  RejectionKind = 5 // 409, with a retry time
 	KindForbidden RejectionKind = 6 // 403
 )
 
-// Error makes a Refusal an error for callers that propagate it.
+// Error returns r.Message.
 func (r *Rejection) Error() string { return r.Message }
 
-// Invalid refuses an input, whatever the data are.
+// Invalid returns a rejection for invalid input.
 func Invalid(field, format string, args ...any) *Rejection {
 	return &Rejection{Kind: KindInvalid, Field: field, Message: fmt.Sprintf(format, args...)}
 }
 
-// NotFound says that something named in a command is not there.
+// NotFound returns a rejection for a command that refers to an object that does not exist.
 func NotFound(field, format string, args ...any) *Rejection {
 	return &Rejection{Kind: KindNotFound, Field: field, Message: fmt.Sprintf(format, args...)}
 }
 
-// Forbidden returns a refusal for a command that its actor is not authorized to apply.
+// Forbidden returns a rejection for a command that its actor is not authorized to apply.
 func Forbidden(field, format string, args ...any) *Rejection {
 	return &Rejection{Kind: KindForbidden, Field: field, Message: fmt.Sprintf(format, args...)}
 }
 
-// Conflict says what of the data is in the way.
+// Conflict returns a rejection for a command that conflicts with the current state.
 func Conflict(field, format string, args ...any) *Rejection {
 	return &Rejection{Kind: KindConflict, Field: field, Message: fmt.Sprintf(format, args...)}
 }
 
-// InTheWay is a conflict with domains, which have these IDs.
+// DomainConflict is like [Conflict], and also records the IDs of the conflicting domains.
 func DomainConflict(ids []string, field, format string, args ...any) *Rejection {
 	r := Conflict(field, format, args...)
 	r.Conflicts = ids
 	return r
 }
 
-// Some names the first few of a list in a message.
+// JoinTruncated formats the first four items of list for a message, followed by "and N more" if
+// there are others.
 func JoinTruncated(list []string) string {
 	const maxItems = 4
 	text := strings.Join(list[:min(len(list), maxItems)], ", ")
@@ -76,20 +78,21 @@ func JoinTruncated(list []string) string {
 	return text
 }
 
-// Stale says that somebody else changed an object since the caller read it.
+// Stale returns a rejection for a command whose object has changed since the client read it.
 func Stale(field, format string, args ...any) *Rejection {
 	return &Rejection{Kind: KindStale, Field: field, Message: fmt.Sprintf(format, args...)}
 }
 
-// TooEarly says from when on the command can be done, in seconds since 1970; 0: not known.
+// TooEarly returns a rejection for a command that cannot succeed before the time at, in Unix
+// seconds. A time of 0 means unknown.
 func TooEarly(field string, at int64, format string, args ...any) *Rejection {
 	return &Rejection{Kind: KindTooEarly, Field: field, RetryAt: at, Message: fmt.Sprintf(format, args...)}
 }
 
-// maxQuote bounds how much of an input a message repeats.
+// maxQuoteLen is the maximum number of input bytes that a message quotes.
 const maxQuoteLen = 80
 
-// Quote repeats an input in a message, bounded and printable.
+// Quote formats untrusted input for a message: quoted, escaped to ASCII, and truncated if long.
 func Quote(text string) string {
 	if len(text) > maxQuoteLen {
 		return strconv.QuoteToASCII(text[:maxQuoteLen]) + "…"
@@ -97,7 +100,7 @@ func Quote(text string) string {
 	return strconv.QuoteToASCII(text)
 }
 
-// QuoteName repeats a name in a message.
+// QuoteName is like [Quote] for a domain name, which may be malformed.
 func QuoteName(n zone.Name) string {
 	if !IsCanonicalName(n) {
 		return Quote(string(n))

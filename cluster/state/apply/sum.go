@@ -7,15 +7,17 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Sum is a checksum of a machine. Equal machines have equal sums, also in two releases (see StorageVersion).
-// Different ones have the same sum with a chance of 2^-64. It finds defects and bad memory. It is no
-// protection against somebody who can choose the machine's data.
+// A Checksum summarizes a state. Equal states have equal checksums, even in different releases, and
+// different states collide with a probability of 2^-64. It detects bugs and memory corruption, but
+// does not resist an attacker who chooses the data.
 //
-// Each map has the sum, modulo 2^64, of one hash an entry, which does not depend on order. It is kept up to date with every
-// change. An entry that goes is hashed again, so memory that went bad in between shows.
+// The checksum of a table is the sum, modulo 2^64, of the hashes of its entries. It is therefore
+// independent of order and can be updated incrementally. An entry is hashed again when it is
+// removed, which reveals corruption that occurred in between.
 type Checksum uint64
 
-// SumKind keeps equal bytes in different maps apart.
+// A HashSeed identifies the table to which a hashed entry belongs, so that equal bytes in different
+// tables have different hashes.
 type HashSeed byte
 
 const (
@@ -25,12 +27,12 @@ const (
 	SeedTenant        HashSeed = 4
 	SeedAccessToken   HashSeed = 5
 	SeedResult        HashSeed = 6
-	SeedHeader        HashSeed = 7 // whatever is small enough to be summed when asked
-	SeedETag          HashSeed = 8 // of no map: see Tag
+	SeedHeader        HashSeed = 7 // data that is small enough to be hashed on demand
+	SeedETag          HashSeed = 8 // used for ETags, not for a table
 )
 
-// HashOf is the hash of one entry, given in parts of which each but the last has
-// a fixed or self-delimiting form.
+// HashStrings returns the hash of the concatenation of parts. Every part except the last must have
+// a fixed length or be self-delimiting.
 func HashStrings(seed HashSeed, parts ...string) Checksum {
 	var d xxhash.Digest
 	d.ResetWithSeed(uint64(seed))
@@ -40,10 +42,11 @@ func HashStrings(seed HashSeed, parts ...string) Checksum {
 	return Checksum(d.Sum64())
 }
 
-// HashOfObject hashes what the snapshot would hold.
+// HashObject returns the hash of the snapshot encoding of v.
 func HashObject(seed HashSeed, v any) Checksum { return HashStrings(seed, string(MustMarshal(v))) }
 
-// Encoded is an object of the machine as the snapshot holds it.
+// MustMarshal is like [Marshal] but panics on error. It is for values that are already part of the
+// state.
 func MustMarshal(v any) []byte {
 	b, err := Marshal(v)
 	if err != nil {
@@ -52,26 +55,25 @@ func MustMarshal(v any) []byte {
 	return b
 }
 
-// Tag tells versions of one object apart; it is the object's ETag (RFC 9110 section
-// 8.8.3). It is a hash of what writes to the object set, so nothing more is kept for it,
-// and what follows from other objects (a serial, a count, a warning) does not change it.
-// 0: the object is not there.
+// An ETag identifies a version of an object (RFC 9110, section 8.8.3). It is a hash of the object's
+// writable fields, so it needs no storage and is not affected by derived values such as serials,
+// counts and warnings. The value 0 means that the object does not exist.
 type ETag uint64
 
-// String is the tag as an ETag has it between the quotes.
+// String returns t as hexadecimal digits, without the quotes of the HTTP header.
 func (t ETag) String() string {
 	text := strconv.FormatUint(uint64(t), 16)
 	return strings.Repeat("0", etagDigits-len(text)) + text
 }
 
-// tagDigits is how many hexadecimal digits a tag has.
+// etagDigits is the number of hexadecimal digits in an ETag.
 const etagDigits = 16
 
-// ParseTag reads what String wrote; false where it is anything else.
+// ParseETag parses the output of [ETag.String], and reports whether text was valid.
 func ParseETag(text string) (ETag, bool) {
 	n, err := strconv.ParseUint(text, 16, 64)
 	return ETag(n), err == nil && ETag(n).String() == text
 }
 
-// Tagged makes a tag of a hash: never 0.
+// NewETag converts a hash to an ETag. It never returns 0.
 func NewETag(h Checksum) ETag { return ETag(max(h, 1)) }

@@ -10,21 +10,23 @@ import (
 )
 
 const (
-	// MaxSealed is the size of a sealed key: RSA with 4096 bits needs 290.
+	// MaxSealedKeySize is the maximum size of a sealed private key, in bytes. A 4096-bit RSA key
+	// needs 290.
 	MaxSealedKeySize = 4096
-	// MaxReason bounds the reason that somebody gives for a change, in bytes.
+	// MaxReasonLen is the maximum length, in bytes, of the justification that a client supplies
+	// with a change.
 	MaxReasonLen = 1000
-	// MaxAddresses bounds the addresses of one name server or click host, so that
-	// an answer stays within one datagram.
+	// MaxAddresses is the maximum number of addresses of a name server or tracking host, so that an
+	// answer fits in one datagram.
 	MaxAddresses      = 16
-	MaxLabels         = 32  // labels of a domain or pool
-	maxLabelKeyLen    = 63  // bytes
-	MaxLabelValueLen  = 255 // bytes
-	MaxDisplayTextLen = 255 // bytes of a tenant's name, a token's note, a cluster's id
+	MaxLabels         = 32  // per domain or pool
+	maxLabelKeyLen    = 63  // in bytes
+	MaxLabelValueLen  = 255 // in bytes
+	MaxDisplayTextLen = 255 // in bytes; for tenant names, token notes and cluster IDs
 )
 
-// WellFormed says whether bytes from a command are a name in canonical wire
-// form, so that the methods of zone.Name may be called.
+// IsCanonicalName reports whether n is a valid name in lower-case wire format. A name from a
+// command must pass this check before the methods of [zone.Name] are called on it.
 func IsCanonicalName(n zone.Name) bool {
 	if len(n) == 0 || len(n) > 255 {
 		return false
@@ -47,7 +49,7 @@ func IsCanonicalName(n zone.Name) bool {
 	return false
 }
 
-// CheckHost refuses what zone.ParseHost would refuse as text.
+// CheckHost rejects n unless it is a host name that [zone.ParseHost] accepts.
 func CheckHost(field string, n zone.Name) *Rejection {
 	if !IsCanonicalName(n) {
 		return Invalid(field, "%s is not a domain name", Quote(string(n)))
@@ -62,12 +64,13 @@ func CheckHost(field string, n zone.Name) *Rejection {
 	return nil
 }
 
-// CheckLabels bounds an object's labels.
+// CheckLabels validates the number, keys and values of an object's key-value labels.
 func CheckLabels(labels map[string]string) *Rejection {
 	if len(labels) > MaxLabels {
 		return Invalid("labels", "%d labels: at most %d", len(labels), MaxLabels)
 	}
-	for _, k := range slices.Sorted(maps.Keys(labels)) { // so that every node names the same one
+	for _, k := range slices.Sorted(maps.Keys(labels)) {
+		// The keys are sorted so that every node reports the same label.
 		if k == "" || len(k) > maxLabelKeyLen || !IsPrintableASCII(k) {
 			return Invalid("labels", "label name %s: want 1 to %d printable ASCII characters", Quote(k), maxLabelKeyLen)
 		}
@@ -78,7 +81,7 @@ func CheckLabels(labels map[string]string) *Rejection {
 	return nil
 }
 
-// Printable says whether a text is ASCII without controls.
+// IsPrintableASCII reports whether s consists only of printable ASCII characters.
 func IsPrintableASCII(s string) bool {
 	for i := range len(s) {
 		if s[i] < 0x20 || s[i] > 0x7e {
@@ -88,6 +91,7 @@ func IsPrintableASCII(s string) bool {
 	return true
 }
 
+// HasControlChars reports whether s contains an ASCII control character.
 func HasControlChars(s string) bool {
 	for i := range len(s) {
 		if s[i] < 0x20 || s[i] == 0x7f {
@@ -97,7 +101,7 @@ func HasControlChars(s string) bool {
 	return false
 }
 
-// CheckTitle checks a text that people read.
+// CheckDisplayText rejects a human-readable string that is too long or contains control characters.
 func CheckDisplayText(field, s string) *Rejection {
 	if len(s) > MaxDisplayTextLen || HasControlChars(s) {
 		return Invalid(field, "%s: at most %d bytes and no control characters", Quote(s), MaxDisplayTextLen)
@@ -105,7 +109,7 @@ func CheckDisplayText(field, s string) *Rejection {
 	return nil
 }
 
-// CheckID refuses ids that do not fit into a DNS label: [a-z0-9]([a-z0-9-]*[a-z0-9])?
+// CheckID rejects id unless it is a valid DNS label of the form [a-z0-9]([a-z0-9-]*[a-z0-9])?.
 func CheckID(field, id string) *Rejection {
 	ok := len(id) > 0 && len(id) <= 63 && id[0] != '-' && id[len(id)-1] != '-'
 	for i := range len(id) {
@@ -118,8 +122,8 @@ func CheckID(field, id string) *Rejection {
 	return nil
 }
 
-// CheckAddresses checks a list of addresses that answers are made of and gives
-// it in order. path names the list.
+// CheckAddresses validates addresses that will be served in A and AAAA records, and returns a
+// sorted copy. Rejections name path as the offending field.
 func CheckAddresses(path string, in []netip.Addr) ([]netip.Addr, *Rejection) {
 	if len(in) > MaxAddresses {
 		return nil, Invalid(path, "%d addresses: at most %d", len(in), MaxAddresses)
@@ -145,18 +149,19 @@ func CheckAddresses(path string, in []netip.Addr) ([]netip.Addr, *Rejection) {
 	return out, nil
 }
 
-// Element names one element of a list field, as the API does: spf[1].
+// IndexedField returns the API's name for element i of a list field, such as "spf[1]".
 func IndexedField(field string, i int) string {
 	return field + "[" + strconv.Itoa(i) + "]"
 }
 
-// SoundAddresses says whether the addresses in a snapshot are ones.
+// ValidAddresses reports whether list contains no zero addresses.
 func ValidAddresses(list []netip.Addr) bool {
 	return !slices.ContainsFunc(list, func(a netip.Addr) bool { return !a.IsValid() })
 }
 
-// CheckDMARC bounds the text of a DMARC policy. The API has asked zone.CheckPolicy whether
-// receivers will read it; the machine does not, because a later release may know better.
+// CheckDMARC validates the length and character set of a DMARC policy. Only the API checks its
+// syntax, with [zone.CheckDMARCPolicy], so that a later release can change those rules without
+// replicas diverging.
 func CheckDMARC(field, text string) *Rejection {
 	if len(text) > zone.MaxSPFLength || !IsPrintableASCII(text) {
 		return Invalid(field, "a DMARC policy of %d bytes: at most %d, and printable ASCII", len(text), zone.MaxSPFLength)
