@@ -8,7 +8,7 @@ import (
 )
 
 // ErrCorrupt indicates data that authd's encoders could not have produced.
-var ErrCorrupt = errors.New("damaged record")
+var ErrCorrupt = errors.New("corrupt data")
 
 // Marshal encodes v in the format of the log and of snapshots. Equal values have identical
 // encodings.

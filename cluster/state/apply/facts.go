@@ -38,9 +38,9 @@ func (e *EventData) writeSeparator() {
 	}
 }
 
-func (e *EventData) writeKey(writeKey string) {
+func (e *EventData) writeKey(key string) {
 	e.writeSeparator()
-	e.buf = append(append(append(e.buf, '"'), writeKey...), `":`...)
+	e.buf = append(append(append(e.buf, '"'), key...), `":`...)
 }
 
 // AddString adds a string field, unless value is empty. Long values are truncated.

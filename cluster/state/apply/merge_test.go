@@ -18,20 +18,20 @@ func TestMergeAppliesOnlyClientChanges(t *testing.T) {
 		name          string
 		desired, want object
 	}{
-		{"nothing", base, current},
-		{"a text", object{"b", base.List, base.Inner}, object{"b", current.List, current.Inner}},
-		{"a field of a field", object{"a", base.List, inner{9, 2}}, object{"mine", current.List, inner{9, 5}}},
-		{"a value more and one less", object{"a", []string{"3", "1"}, base.Inner}, object{"mine", []string{"1", "new", "3"}, current.Inner}},
-		{"no value", object{"a", nil, base.Inner}, object{"mine", []string{"new"}, current.Inner}},
+		{"no change", base, current},
+		{"string field", object{"b", base.List, base.Inner}, object{"b", current.List, current.Inner}},
+		{"nested field", object{"a", base.List, inner{9, 2}}, object{"mine", current.List, inner{9, 5}}},
+		{"element added and removed", object{"a", []string{"3", "1"}, base.Inner}, object{"mine", []string{"1", "new", "3"}, current.Inner}},
+		{"list cleared", object{"a", nil, base.Inner}, object{"mine", []string{"new"}, current.Inner}},
 	} {
 		if got := Merge(current, &base, c.desired); !reflect.DeepEqual(got, c.want) {
-			t.Errorf("%s: %+v, want %+v", c.name, got, c.want)
+			t.Errorf("%s: Merge() = %+v, want %+v", c.name, got, c.want)
 		}
 		if got := Merge(current, nil, c.desired); !reflect.DeepEqual(got, c.desired) {
-			t.Errorf("%s: as a whole: %+v", c.name, got)
+			t.Errorf("%s: Merge() with nil base = %+v, want %+v", c.name, got, c.desired)
 		}
 	}
 	if got := Merge(base, &base, object{"a", []string{"2", "1"}, base.Inner}); got.List[0] != "2" {
-		t.Errorf("nobody else changed the list, and it has another order: %v", got.List)
+		t.Errorf("Merge() of a reordered list without concurrent changes = %v, want [2 1]", got.List)
 	}
 }

@@ -50,7 +50,7 @@ func HashObject(seed HashSeed, v any) Checksum { return HashStrings(seed, string
 func MustMarshal(v any) []byte {
 	b, err := Marshal(v)
 	if err != nil {
-		panic("the machine's own memory does not encode: " + err.Error() + ": stop this node and restore it from a snapshot")
+		panic("encode in-memory state: " + err.Error() + ": stop this node and restore it from a snapshot")
 	}
 	return b
 }
