@@ -12,7 +12,7 @@ import (
 type Env struct {
 	T testing.TB
 	// Apply calls the subject's rule for a command.
-	Apply func(w *Env, command any) (changed bool, r *apply.Rejection)
+	Apply func(e *Env, command any) (changed bool, r *apply.Rejection)
 	// Sum changes with the subject's data; nil: they have none.
 	Checksum    func() apply.Checksum
 	Now         int64    // seconds since 1970
@@ -24,49 +24,49 @@ type Env struct {
 const StartTime = 1_790_000_000
 
 // Time is At.
-func (w *Env) Time() int64 { return w.Now }
+func (e *Env) Time() int64 { return e.Now }
 
 // StorageVersion is the first one.
-func (w *Env) StorageVersion() uint16 { return 1 }
+func (e *Env) StorageVersion() uint16 { return 1 }
 
 // Reason is Why.
-func (w *Env) Reason() string { return w.EntryReason }
+func (e *Env) Reason() string { return e.EntryReason }
 
 // LastEvent counts Told.
-func (w *Env) LastEventSeq() uint64 { return uint64(len(w.Events)) }
+func (e *Env) LastEventSeq() uint64 { return uint64(len(e.Events)) }
 
 // Tell keeps the type of an event.
-func (w *Env) Emit(kind, _ string, _ *apply.EventData) { w.Events = append(w.Events, kind) }
+func (e *Env) Emit(eventType, _ string, _ *apply.EventData) { e.Events = append(e.Events, eventType) }
 
 // Must applies a command that must not be refused, and says whether it changed anything.
-func (w *Env) MustApply(command any) (changed bool) {
-	w.T.Helper()
-	changed, r := w.Apply(w, command)
+func (e *Env) MustApply(command any) (changed bool) {
+	e.T.Helper()
+	changed, r := e.Apply(e, command)
 	if r != nil {
-		w.T.Fatalf("%T: %s: %v", command, r.Field, r)
+		e.T.Fatalf("%T: %s: %v", command, r.Field, r)
 	}
 	return changed
 }
 
 // Refuse applies a command that must be refused for a field, say certain things, and leave no trace.
-func (w *Env) MustReject(command any, kind apply.RejectionKind, field string, texts ...string) *apply.Rejection {
-	w.T.Helper()
-	sum := func() apply.Checksum { return 0 }
-	if w.Checksum != nil {
-		sum = w.Checksum
+func (e *Env) MustReject(command any, kind apply.RejectionKind, field string, fragments ...string) *apply.Rejection {
+	e.T.Helper()
+	checksum := func() apply.Checksum { return 0 }
+	if e.Checksum != nil {
+		checksum = e.Checksum
 	}
-	events, before := len(w.Events), sum()
-	changed, r := w.Apply(w, command)
+	numEvents, before := len(e.Events), checksum()
+	changed, r := e.Apply(e, command)
 	if r == nil || r.Kind != kind || r.Field != field {
-		w.T.Fatalf("%+v: %+v, want kind %d and field %s", command, r, kind, field)
+		e.T.Fatalf("%+v: %+v, want kind %d and field %s", command, r, kind, field)
 	}
-	for _, text := range texts {
-		if !strings.Contains(r.Message, text) {
-			w.T.Errorf("%q does not say %q", r.Message, text)
+	for _, fragment := range fragments {
+		if !strings.Contains(r.Message, fragment) {
+			e.T.Errorf("%q does not say %q", r.Message, fragment)
 		}
 	}
-	if changed || len(w.Events) != events || sum() != before {
-		w.T.Errorf("%+v was refused, and left a trace", command)
+	if changed || len(e.Events) != numEvents || checksum() != before {
+		e.T.Errorf("%+v was refused, and left a trace", command)
 	}
 	return r
 }
