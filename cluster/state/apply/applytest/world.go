@@ -1,4 +1,5 @@
-// Package applytest applies commands of one subject in tests, without a machine.
+// Package applytest lets tests apply the commands of one subpackage of state, such as accounts,
+// without building a complete state. See [Env].
 package applytest
 
 import (
@@ -8,37 +9,38 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// World is the apply.Writer of a subject's rules.
+// An Env is a fake [apply.Writer] with helpers that apply a command and check the outcome.
 type Env struct {
 	T testing.TB
-	// Apply calls the subject's rule for a command.
+	// Apply dispatches a command to the method under test.
 	Apply func(e *Env, command any) (changed bool, r *apply.Rejection)
-	// Sum changes with the subject's data; nil: they have none.
+	// Checksum returns a checksum of the data under test. It may be nil.
 	Checksum    func() apply.Checksum
-	Now         int64    // seconds since 1970
-	EntryReason string   // the reason of commands
-	Events      []string // types of events
+	Now         int64    // current time, in Unix seconds
+	EntryReason string   // returned by Reason
+	Events      []string // types of the emitted events
 }
 
-// Start is a time at which a world can begin.
+// StartTime is an arbitrary initial value for [Env.Now].
 const StartTime = 1_790_000_000
 
-// Time is At.
+// Time returns e.Now.
 func (e *Env) Time() int64 { return e.Now }
 
-// StorageVersion is the first one.
+// StorageVersion returns 1, the first storage version.
 func (e *Env) StorageVersion() uint16 { return 1 }
 
-// Reason is Why.
+// Reason returns e.EntryReason.
 func (e *Env) Reason() string { return e.EntryReason }
 
-// LastEvent counts Told.
+// LastEventSeq returns the number of events emitted so far.
 func (e *Env) LastEventSeq() uint64 { return uint64(len(e.Events)) }
 
-// Tell keeps the type of an event.
+// Emit appends the event's type to e.Events.
 func (e *Env) Emit(eventType, _ string, _ *apply.EventData) { e.Events = append(e.Events, eventType) }
 
-// Must applies a command that must not be refused, and says whether it changed anything.
+// MustApply applies a command and reports whether it changed anything. It fails the test if the
+// command is rejected.
 func (e *Env) MustApply(command any) (changed bool) {
 	e.T.Helper()
 	changed, r := e.Apply(e, command)
@@ -48,7 +50,9 @@ func (e *Env) MustApply(command any) (changed bool) {
 	return changed
 }
 
-// Refuse applies a command that must be refused for a field, say certain things, and leave no trace.
+// MustReject applies a command and returns its rejection. It fails the test unless the rejection
+// has the given kind and field, its message contains all fragments, and the command had no side
+// effects.
 func (e *Env) MustReject(command any, kind apply.RejectionKind, field string, fragments ...string) *apply.Rejection {
 	e.T.Helper()
 	checksum := func() apply.Checksum { return 0 }
