@@ -45,7 +45,7 @@ func (e *Env) MustApply(command any) (changed bool) {
 	e.T.Helper()
 	changed, r := e.Apply(e, command)
 	if r != nil {
-		e.T.Fatalf("%T: %s: %v", command, r.Field, r)
+		e.T.Fatalf("Apply(%T) rejected field %s: %v", command, r.Field, r)
 	}
 	return changed
 }
@@ -62,15 +62,15 @@ func (e *Env) MustReject(command any, kind apply.RejectionKind, field string, fr
 	numEvents, before := len(e.Events), checksum()
 	changed, r := e.Apply(e, command)
 	if r == nil || r.Kind != kind || r.Field != field {
-		e.T.Fatalf("%+v: %+v, want kind %d and field %s", command, r, kind, field)
+		e.T.Fatalf("Apply(%+v) rejection = %+v, want kind %d and field %s", command, r, kind, field)
 	}
 	for _, fragment := range fragments {
 		if !strings.Contains(r.Message, fragment) {
-			e.T.Errorf("%q does not say %q", r.Message, fragment)
+			e.T.Errorf("rejection message = %q, want it to contain %q", r.Message, fragment)
 		}
 	}
 	if changed || len(e.Events) != numEvents || checksum() != before {
-		e.T.Errorf("%+v was refused, and left a trace", command)
+		e.T.Errorf("Apply(%+v) was rejected but changed the data or emitted an event", command)
 	}
 	return r
 }
