@@ -53,15 +53,15 @@ func ParseHash(text string) (h Hash, err error) {
 // for Hash, as a netstring: its length in bytes in decimal, ":", the bytes, ",". Seq and Index
 // are decimal, Time is seconds since 1970, a field that is left out is empty, and Data is its
 // JSON text as the event has it, byte for byte.
-func (e *Event) ChainHash(before Hash) Hash {
-	return sha256.Sum256(e.appendCanonical(bytes.Clone(before[:])))
+func (e *Event) ChainHash(prev Hash) Hash {
+	return sha256.Sum256(e.appendCanonical(bytes.Clone(prev[:])))
 }
 
 func (e *Event) appendCanonical(b []byte) []byte {
-	var room [20]byte
-	b = appendNetstring(b, strconv.AppendUint(room[:0], e.Seq, 10))
-	b = appendNetstring(b, strconv.AppendUint(room[:0], e.Index, 10))
-	b = appendNetstring(b, strconv.AppendInt(room[:0], e.Time.Unix(), 10))
+	var buf [20]byte
+	b = appendNetstring(b, strconv.AppendUint(buf[:0], e.Seq, 10))
+	b = appendNetstring(b, strconv.AppendUint(buf[:0], e.Index, 10))
+	b = appendNetstring(b, strconv.AppendInt(buf[:0], e.Time.Unix(), 10))
 	for _, field := range [...]string{e.Type, e.Domain, e.DomainID, e.Tenant, e.Actor, e.Source, e.Reason} {
 		b = appendNetstring(b, field)
 	}
@@ -73,19 +73,19 @@ func appendNetstring[T string | []byte | json.RawMessage](b []byte, text T) []by
 	return append(append(b, text...), ',')
 }
 
-var errEvent = errors.New("not an event")
+var errMalformedEvent = errors.New("not an event")
 
 // readEvent is the inverse of appendCanonical, for what came from elsewhere. It also returns
 // the canonical form again, in room where that is large enough.
-func readEvent(canonical string, room []byte) (*Event, []byte, error) {
+func parseAndVerifyEvent(canonical string, buf []byte) (*Event, []byte, error) {
 	e, err := parseEvent(canonical)
 	if err != nil {
-		return nil, room, err
+		return nil, buf, err
 	}
-	if room = e.appendCanonical(room[:0]); string(room) != canonical || !json.Valid(e.Data) {
-		return nil, room, errEvent
+	if buf = e.appendCanonical(buf[:0]); string(buf) != canonical || !json.Valid(e.Data) {
+		return nil, buf, errMalformedEvent
 	}
-	return e, room, nil
+	return e, buf, nil
 }
 
 // parseEvent is readEvent of what appendCanonical wrote.
@@ -93,15 +93,15 @@ func parseEvent(canonical string) (*Event, error) {
 	var e Event
 	var seq, index, at, data string
 	rest := canonical
-	for _, to := range [...]*string{
+	for _, dst := range [...]*string{
 		&seq, &index, &at, &e.Type, &e.Domain, &e.DomainID, &e.Tenant, &e.Actor, &e.Source, &e.Reason, &data,
 	} {
-		digits, more, ok := strings.Cut(rest, ":")
+		digits, tail, ok := strings.Cut(rest, ":")
 		size, err := strconv.Atoi(digits)
-		if !ok || err != nil || size < 0 || size >= len(more) || more[size] != ',' {
-			return nil, errEvent
+		if !ok || err != nil || size < 0 || size >= len(tail) || tail[size] != ',' {
+			return nil, errMalformedEvent
 		}
-		*to, rest = more[:size], more[size+1:]
+		*dst, rest = tail[:size], tail[size+1:]
 	}
 	var err error
 	var seconds int64
@@ -112,13 +112,13 @@ func parseEvent(canonical string) (*Event, error) {
 	}
 	e.Time, e.Data = time.Unix(seconds, 0).UTC(), json.RawMessage(data)
 	if err != nil || rest != "" {
-		return nil, errEvent
+		return nil, errMalformedEvent
 	}
 	return &e, nil
 }
 
 // openEvent makes an event of what is stored.
-func openEvent(stored string) *Event {
+func mustDecodeStored(stored string) *Event {
 	e, err := parseEvent(stored[sha256.Size:])
 	if err != nil {
 		panic("the machine's own memory does not decode: " + err.Error() + ": stop this node and restore it from a snapshot")
@@ -135,13 +135,13 @@ const (
 
 // storedField is one field of a stored event. It reads the beginning alone: of 100,000 events, a list shows a
 // few.
-func storedField(stored string, place int) string {
-	for rest := stored[sha256.Size:]; ; place-- {
+func storedField(stored string, field int) string {
+	for rest := stored[sha256.Size:]; ; field-- {
 		size, at := 0, 0
 		for ; rest[at] != ':'; at++ {
 			size = 10*size + int(rest[at]-'0')
 		}
-		if at++; place == 0 {
+		if at++; field == 0 {
 			return rest[at : at+size]
 		}
 		rest = rest[at+size+1:]

@@ -14,7 +14,7 @@ import (
 )
 
 // logOf has some events of two tenants.
-func logOf(t testing.TB, events int) *Log {
+func newTestLog(t testing.TB, events int) *Log {
 	t.Helper()
 	l := new(Log)
 	for n := range events {
@@ -27,52 +27,52 @@ func logOf(t testing.TB, events int) *Log {
 }
 
 // again reads a log as a node that starts would.
-func again(l *Log, change func(string) string) (Log, error) {
+func reload(l *Log, edit func(string) string) (Log, error) {
 	var window []string
 	l.ScanCanonical(func(event string) bool {
-		window = append(window, change(event))
+		window = append(window, edit(event))
 		return true
 	})
 	return Load(*l.Chain(), window)
 }
 
-func same(event string) string { return event }
+func unchanged(event string) string { return event }
 
-func TestChainIsBrokenByEveryAlteredField(t *testing.T) {
-	l := logOf(t, 2)
-	var before Hash
+func TestHashChainDetectsAnyAlteredByte(t *testing.T) {
+	l := newTestLog(t, 2)
+	var prev Hash
 	tried := 0
 	for e := range l.EventsAfter(0) {
-		good := e.ChainHash(before)
-		if good.String() != e.Hash {
+		hash := e.ChainHash(prev)
+		if hash.String() != e.Hash {
 			t.Fatalf("entry %d does not follow from the one before it", e.Seq)
 		}
-		plain, err := json.Marshal(e)
+		line, err := json.Marshal(e)
 		if err != nil {
 			t.Fatal(err)
 		}
 		// Every byte of the line, but for those whose change is no JSON or no entry.
-		for i := range plain {
-			altered := bytes.Clone(plain)
+		for i := range line {
+			altered := bytes.Clone(line)
 			altered[i] ^= 1
 			var other Event
 			if json.Unmarshal(altered, &other) != nil {
 				continue
 			}
-			if again, err := json.Marshal(other); err != nil || !bytes.Equal(again, altered) {
+			if encoded, err := json.Marshal(other); err != nil || !bytes.Equal(encoded, altered) {
 				continue // not a line that authd would have written
 			}
-			if tried++; other.ChainHash(before).String() == other.Hash {
-				t.Fatalf("byte %d of %s can be altered", i, plain)
+			if tried++; other.ChainHash(prev).String() == other.Hash {
+				t.Fatalf("byte %d of %s can be altered", i, line)
 			}
 		}
 		var other Event
-		if err := json.Unmarshal(plain, &other); err != nil || other.ChainHash(before) != good {
-			t.Fatalf("%s does not come back from JSON: %v", plain, err)
+		if err := json.Unmarshal(line, &other); err != nil || other.ChainHash(prev) != hash {
+			t.Fatalf("%s does not come back from JSON: %v", line, err)
 		}
-		before = good
+		prev = hash
 	}
-	if _, head := l.Head(); head != before {
+	if _, head := l.Head(); head != prev {
 		t.Error("the chain does not end at the head")
 	}
 	if tried < 200 {
@@ -80,9 +80,9 @@ func TestChainIsBrokenByEveryAlteredField(t *testing.T) {
 	}
 }
 
-func TestALogIsBounded(t *testing.T) {
+func TestLogEvictsOldestEvents(t *testing.T) {
 	const extra = 500
-	l := logOf(t, MaxEvents+extra)
+	l := newTestLog(t, MaxEvents+extra)
 	head, _ := l.Head()
 	base, hash := l.Base()
 	if head-base != MaxEvents || base != extra {
@@ -94,29 +94,29 @@ func TestALogIsBounded(t *testing.T) {
 		}
 		break
 	}
-	read, err := again(l, same)
-	if err != nil || *read.Chain() != *l.Chain() {
+	loaded, err := reload(l, unchanged)
+	if err != nil || *loaded.Chain() != *l.Chain() {
 		t.Errorf("the log does not come back from a snapshot: %v", err)
 	}
 
 	long := new(Log)
-	for range 3 * maxSize >> 20 {
+	for range 3 * maxLogSize >> 20 {
 		long.Add(&Event{Data: json.RawMessage(strings.Repeat("x", 1<<20))})
 	}
-	if long.size > maxSize || long.entries.Len() < maxSize>>20-2 {
+	if long.size > maxLogSize || long.entries.Len() < maxLogSize>>20-2 {
 		t.Errorf("%d bytes in %d events", long.size, long.entries.Len())
 	}
 }
 
-func TestAForgedSnapshotIsRefused(t *testing.T) {
-	l := logOf(t, 9)
-	for what, change := range map[string]func(string) string{
+func TestLoadRejectsTamperedEvents(t *testing.T) {
+	l := newTestLog(t, 9)
+	for name, edit := range map[string]func(string) string{
 		"another reason": func(e string) string { return strings.Replace(e, "why", "who", 1) },
 		"no event":       func(string) string { return "1:1," },
 		"two numbers":    func(e string) string { return strings.Replace(e, "1:3,", "1:2,", 1) },
 	} {
-		if _, err := again(l, change); !errors.Is(err, apply.ErrCorrupt) {
-			t.Errorf("%s: %v", what, err)
+		if _, err := reload(l, edit); !errors.Is(err, apply.ErrCorrupt) {
+			t.Errorf("%s: %v", name, err)
 		}
 	}
 	if _, err := Load(Chain{Seq: 1}, make([]string, 2)); !errors.Is(err, apply.ErrCorrupt) {
@@ -124,15 +124,15 @@ func TestAForgedSnapshotIsRefused(t *testing.T) {
 	}
 }
 
-func TestEventsAreFound(t *testing.T) {
-	l := logOf(t, 12)
-	numbers := func(of []*Event) (list []uint64) {
-		for _, e := range of {
+func TestLogQueries(t *testing.T) {
+	l := newTestLog(t, 12)
+	seqs := func(events []*Event) (list []uint64) {
+		for _, e := range events {
 			list = append(list, e.Seq)
 		}
 		return list
 	}
-	for what, c := range map[string]struct {
+	for name, c := range map[string]struct {
 		got  []*Event
 		want []uint64
 	}{
@@ -142,8 +142,8 @@ func TestEventsAreFound(t *testing.T) {
 		"for a webhook":    {slices.Collect(l.EventsMatching("zeta", func(kind string) bool { return kind == "domain.added" }, 3, 8)), []uint64{4, 6, 8}},
 		"of another type":  {slices.Collect(l.EventsMatching("zeta", func(kind string) bool { return kind == "domain.lost" }, 3, 8)), nil},
 	} {
-		if !slices.Equal(numbers(c.got), c.want) {
-			t.Errorf("%s: %v, want %v", what, numbers(c.got), c.want)
+		if !slices.Equal(seqs(c.got), c.want) {
+			t.Errorf("%s: %v, want %v", name, seqs(c.got), c.want)
 		}
 	}
 	if last := l.LastSeqBefore(time.Unix(1_790_000_004, 0)); last != 4 {
@@ -152,13 +152,13 @@ func TestEventsAreFound(t *testing.T) {
 }
 
 func FuzzReadEvent(f *testing.F) {
-	logOf(f, 3).ScanCanonical(func(event string) bool {
+	newTestLog(f, 3).ScanCanonical(func(event string) bool {
 		f.Add(event)
 		return true
 	})
 	f.Add("1:1,")
 	f.Fuzz(func(t *testing.T, text string) {
-		if e, _, err := readEvent(text, nil); err == nil && string(e.appendCanonical(nil)) != text {
+		if e, _, err := parseAndVerifyEvent(text, nil); err == nil && string(e.appendCanonical(nil)) != text {
 			t.Errorf("%q comes back as %q", text, e.appendCanonical(nil))
 		}
 	})
