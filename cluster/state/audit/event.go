@@ -14,9 +14,11 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// Event is one change: what is now so, who made it so, when and why. It never holds a secret. It
-// never gets another field, because older programs check its hash: what is new goes into Data.
-// api.Event has the same fields, and says what each is.
+// An Event is an entry of the audit log: the result of a change, and who made it, when and why. It
+// never contains secrets. The fields are documented at api.Event.
+//
+// Fields must never be added, because older programs verify the hash. New information belongs in
+// Data.
 type Event struct {
 	Seq      uint64          `json:"seq"`
 	Index    uint64          `json:"index"`
@@ -32,13 +34,13 @@ type Event struct {
 	Hash     string          `json:"hash"`
 }
 
-// Hash is the end of a chain of entries.
+// A Hash is a link in the hash chain. It covers one event and all events before it.
 type Hash [sha256.Size]byte
 
-// String is the hash as entries have it.
+// String returns h in lower-case hexadecimal, as in [Event.Hash].
 func (h Hash) String() string { return hex.EncodeToString(h[:]) }
 
-// ParseHash reads what String wrote.
+// ParseHash parses the output of [Hash.String].
 func ParseHash(text string) (h Hash, err error) {
 	b, err := hex.DecodeString(text)
 	if err != nil || len(b) != len(h) || hex.EncodeToString(b) != text {
@@ -48,11 +50,12 @@ func ParseHash(text string) (h Hash, err error) {
 	return h, nil
 }
 
-// Next is the hash of an event that follows one with the hash before: SHA-256 of that hash
-// (32 bytes) and the event's canonical form. This is each field in the order of Event, except
-// for Hash, as a netstring: its length in bytes in decimal, ":", the bytes, ",". Seq and Index
-// are decimal, Time is seconds since 1970, a field that is left out is empty, and Data is its
-// JSON text as the event has it, byte for byte.
+// ChainHash returns the hash of e, given the hash of the previous event. It is the SHA-256 of prev
+// (32 bytes) followed by the canonical encoding of e.
+//
+// The canonical encoding consists of every field except Hash, in declaration order, each as a
+// netstring: the length in bytes in decimal, ":", the bytes, and ",". Seq and Index are decimal,
+// Time is in Unix seconds, an omitted field is empty, and Data is the exact JSON text.
 func (e *Event) ChainHash(prev Hash) Hash {
 	return sha256.Sum256(e.appendCanonical(bytes.Clone(prev[:])))
 }
@@ -75,8 +78,8 @@ func appendNetstring[T string | []byte | json.RawMessage](b []byte, text T) []by
 
 var errMalformedEvent = errors.New("not an event")
 
-// readEvent is the inverse of appendCanonical, for what came from elsewhere. It also returns
-// the canonical form again, in room where that is large enough.
+// parseAndVerifyEvent parses an untrusted event and verifies that it is in canonical encoding. It
+// also returns the re-encoded event, reusing buf if that is large enough.
 func parseAndVerifyEvent(canonical string, buf []byte) (*Event, []byte, error) {
 	e, err := parseEvent(canonical)
 	if err != nil {
@@ -88,7 +91,7 @@ func parseAndVerifyEvent(canonical string, buf []byte) (*Event, []byte, error) {
 	return e, buf, nil
 }
 
-// parseEvent is readEvent of what appendCanonical wrote.
+// parseEvent parses the output of appendCanonical.
 func parseEvent(canonical string) (*Event, error) {
 	var e Event
 	var seq, index, at, data string
@@ -117,7 +120,8 @@ func parseEvent(canonical string) (*Event, error) {
 	return &e, nil
 }
 
-// openEvent makes an event of what is stored.
+// mustDecodeStored decodes an event as a Log stores it: the hash followed by the canonical
+// encoding.
 func mustDecodeStored(stored string) *Event {
 	e, err := parseEvent(stored[sha256.Size:])
 	if err != nil {
@@ -127,14 +131,14 @@ func mustDecodeStored(stored string) *Event {
 	return e
 }
 
-// Places of fields in the canonical form of an event.
+// Positions of fields in the canonical encoding of an event.
 const (
 	fieldDomainID = 5
 	fieldTenant   = 6
 )
 
-// storedField is one field of a stored event. It reads the beginning alone: of 100,000 events, a list shows a
-// few.
+// storedField returns one field of a stored event without decoding the rest. That keeps it cheap to
+// select a few of 100,000 events.
 func storedField(stored string, field int) string {
 	for rest := stored[sha256.Size:]; ; field-- {
 		size, at := 0, 0

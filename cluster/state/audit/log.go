@@ -1,5 +1,6 @@
-// Package audit remembers the last events, as a chain of hashes: nobody can change, remove or add one without a trace. It doesn't know
-// what events are about.
+// Package audit keeps the most recent events in a hash chain, so that changing, removing or
+// inserting one is detectable. It does not interpret events or write them to disk. See [Log] and
+// [Event].
 package audit
 
 import (
@@ -19,46 +20,46 @@ import (
 )
 
 const (
-	// MaxEvents is how many events a node remembers, and maxSize how
-	// much of them, in bytes: events are about 220 bytes, reasons may make them longer.
-	// Each node writes all of them to files besides.
+	// MaxEvents and maxLogSize limit the number and the total size in bytes of the events in a Log.
+	// An event takes about 220 bytes, or more if it has a long reason. Each node also writes all
+	// events to files.
 	MaxEvents  = 100_000
 	maxLogSize = 64 << 20
 )
 
-// Log is the window of events that the machine keeps: bounded by MaxEvents and
-// maxSize, whatever happens in a day. An event is kept as its canonical
-// form behind its hash. READ-ONLY.
+// A Log holds the most recent events, up to MaxEvents and maxLogSize. Each is stored as its hash
+// followed by its canonical encoding. A Log that belongs to a published state must not be modified.
 type Log struct {
-	seq     uint64 // of the last entry ever
-	head    Hash   // its hash
-	base    Hash   // of the last entry that was dropped; zero: none
+	seq     uint64 // sequence number of the last event
+	head    Hash   // hash of the last event
+	base    Hash   // hash of the last evicted event, or zero
 	size    int
 	entries cow.Window[string, eventMarks]
 }
 
-// marks are short hashes of what an event is about.
+// eventMarks holds short hashes of an event's domain ID and tenant, to speed up searches.
 type eventMarks struct{ domain, tenant uint16 }
 
 func shortHash(text string) uint16 { return uint16(xxhash.Sum64String(text)) }
 
-// Fork is a copy that may be written.
+// Fork returns a copy of l that may be modified while l is being read.
 func (l *Log) Fork(o *cow.Owner) Log {
 	n := *l
 	n.entries = l.entries.Fork(o)
 	return n
 }
 
-// dropped is the sequence number of the last entry before the window.
+// baseSeq returns the sequence number of the last evicted event.
 func (l *Log) baseSeq() uint64 { return l.seq - uint64(l.entries.Len()) }
 
-// Add adds an event with the next number, which it sets, and drops the oldest ones beyond the bounds.
+// Add assigns the next sequence number to e and appends it. It evicts the oldest events if the log
+// exceeds its limits.
 func (l *Log) Add(e *Event) {
 	e.Seq = l.seq + 1
 	l.push(e.appendCanonical(make([]byte, 0, 448)))
 }
 
-// push adds an event in its canonical form.
+// push appends an event that is in canonical encoding.
 func (l *Log) push(canonical []byte) {
 	l.seq++
 	buf := make([]byte, 0, 512)
@@ -75,14 +76,14 @@ func (l *Log) push(canonical []byte) {
 	}
 }
 
-// Head is the last change: its sequence number, 0 where there is none, and
-// its hash.
+// Head returns the sequence number and hash of the last event. Both are zero if there has been
+// none.
 func (l *Log) Head() (uint64, Hash) { return l.seq, l.head }
 
-// Base is the last change that the machine does not keep any more.
+// Base returns the sequence number and hash of the last evicted event.
 func (l *Log) Base() (uint64, Hash) { return l.baseSeq(), l.base }
 
-// After walks the changes after a sequence number, as far as they are kept.
+// EventsAfter iterates over the retained events after seq, oldest first.
 func (l *Log) EventsAfter(seq uint64) iter.Seq[*Event] {
 	return func(yield func(*Event) bool) {
 		if seq == ^uint64(0) {
@@ -92,8 +93,9 @@ func (l *Log) EventsAfter(seq uint64) iter.Seq[*Event] {
 	}
 }
 
-// For walks the remembered events of a tenant that have certain types, after a number and up to another one. Without a tenant, it walks
-// those of all. It does not decode events that are surely others'.
+// EventsMatching iterates over the retained events in the range (after, last] that belong to tenant
+// and whose type satisfies matchType. An empty tenant matches all events. Events that cannot belong
+// to the tenant are not decoded.
 func (l *Log) EventsMatching(tenant string, matchType func(eventType string) bool, after, last uint64) iter.Seq[*Event] {
 	return func(yield func(*Event) bool) {
 		l.entries.Ascend(after+1, func(seq uint64, stored string) bool {
@@ -109,8 +111,8 @@ func (l *Log) EventsMatching(tenant string, matchType func(eventType string) boo
 	}
 }
 
-// Before walks the changes before a sequence number, the latest first: those of a tenant, or all
-// if that is empty.
+// EventsBefore iterates over a tenant's retained events before seq, newest first. An empty tenant
+// matches all events.
 func (l *Log) EventsBefore(seq uint64, tenant string) iter.Seq[*Event] {
 	want := shortHash(tenant)
 	return func(yield func(*Event) bool) {
@@ -120,7 +122,7 @@ func (l *Log) EventsBefore(seq uint64, tenant string) iter.Seq[*Event] {
 	}
 }
 
-// Of walks the changes of one domain, by its ID, as far as they are kept.
+// EventsOfDomain iterates over the retained events of the domain with the given ID, oldest first.
 func (l *Log) EventsOfDomain(id string) iter.Seq[*Event] {
 	want := shortHash(id)
 	return func(yield func(*Event) bool) {
@@ -139,7 +141,8 @@ func (l *Log) EventsOfDomain(id string) iter.Seq[*Event] {
 	}
 }
 
-// Until is the number of the last change before a time. Time never goes back in the audit.
+// LastSeqBefore returns the sequence number of the last event before the given time. It relies on
+// event times never decreasing.
 func (l *Log) LastSeqBefore(at time.Time) uint64 {
 	first := l.baseSeq() + 1
 	return l.baseSeq() + uint64(sort.Search(l.entries.Len(), func(i int) bool {
@@ -148,7 +151,7 @@ func (l *Log) LastSeqBefore(at time.Time) uint64 {
 	}))
 }
 
-// Event finds one change; false where it is not kept.
+// Event returns the event with the given sequence number, and reports whether it is retained.
 func (l *Log) Event(seq uint64) (*Event, bool) {
 	stored, ok := l.entries.Get(seq)
 	if !ok {
@@ -157,7 +160,8 @@ func (l *Log) Event(seq uint64) (*Event, bool) {
 	return mustDecodeStored(stored), true
 }
 
-// HashAt finds the hash of one change; false where it is not kept.
+// HashAt returns the hash of the event with the given sequence number, and reports whether it is
+// known.
 func (l *Log) HashAt(seq uint64) (h Hash, ok bool) {
 	if seq == l.baseSeq() {
 		return l.base, true
@@ -169,15 +173,15 @@ func (l *Log) HashAt(seq uint64) (h Hash, ok bool) {
 	return h, ok
 }
 
-// Chain says where the chain of events stands: Seq and Head are of the last
-// one, Base is the hash of the last one that the log does not have any more.
+// A Chain describes the ends of a Log's hash chain in a snapshot. Seq and Head identify the last
+// event, and Base is the hash of the last evicted one.
 type Chain struct {
 	Seq  uint64 `cbor:"1,keyasint"`
 	Head Hash   `cbor:"2,keyasint"`
 	Base Hash   `cbor:"3,keyasint"`
 }
 
-// Chain is for snapshots; nil: nothing happened yet.
+// Chain returns the ends of the hash chain for a snapshot, or nil if there has been no event.
 func (l *Log) Chain() *Chain {
 	if l.seq == 0 {
 		return nil
@@ -185,12 +189,14 @@ func (l *Log) Chain() *Chain {
 	return &Chain{l.seq, l.head, l.base}
 }
 
-// Stored walks the events as snapshots have them: in canonical form. Their hashes follow from the chain.
+// ScanCanonical calls yield with the canonical encoding of each event, for a snapshot. It omits the
+// hashes, which can be recomputed from the [Chain].
 func (l *Log) ScanCanonical(yield func(string) bool) {
 	l.entries.Scan(func(_ uint64, stored string) bool { return yield(stored[sha256.Size:]) })
 }
 
-// Load reads a log that Chain and Stored gave. The events must lead to the head that the chain has.
+// Load rebuilds a Log from the results of [Log.Chain] and [Log.ScanCanonical]. It fails unless the
+// events hash to chain.Head.
 func Load(chain Chain, events []string) (l Log, err error) {
 	if uint64(len(events)) > min(chain.Seq, MaxEvents) {
 		return l, fmt.Errorf("events: %w", apply.ErrCorrupt)
@@ -202,7 +208,7 @@ func Load(chain Chain, events []string) (l Log, err error) {
 		if e, buf, err = parseAndVerifyEvent(canonical, buf); err != nil || e.Seq != l.seq+1 {
 			return l, fmt.Errorf("event %d: %w", l.seq+1, apply.ErrCorrupt)
 		}
-		l.push(buf) // which copies it
+		l.push(buf) // push copies buf
 	}
 	if l.head != chain.Head || l.base != chain.Base {
 		return l, fmt.Errorf("events: the chain of hashes does not end where the snapshot says: %w", apply.ErrCorrupt)

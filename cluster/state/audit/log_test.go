@@ -13,7 +13,7 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// logOf has some events of two tenants.
+// newTestLog returns a log with the given number of events, which alternate between two tenants.
 func newTestLog(t testing.TB, events int) *Log {
 	t.Helper()
 	l := new(Log)
@@ -26,7 +26,7 @@ func newTestLog(t testing.TB, events int) *Log {
 	return l
 }
 
-// again reads a log as a node that starts would.
+// reload passes l through a snapshot, applying edit to each encoded event.
 func reload(l *Log, edit func(string) string) (Log, error) {
 	var window []string
 	l.ScanCanonical(func(event string) bool {
@@ -51,7 +51,7 @@ func TestHashChainDetectsAnyAlteredByte(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// Every byte of the line, but for those whose change is no JSON or no entry.
+		// Flip a bit in each byte of the JSON line, skipping changes that make it invalid.
 		for i := range line {
 			altered := bytes.Clone(line)
 			altered[i] ^= 1
@@ -60,7 +60,7 @@ func TestHashChainDetectsAnyAlteredByte(t *testing.T) {
 				continue
 			}
 			if encoded, err := json.Marshal(other); err != nil || !bytes.Equal(encoded, altered) {
-				continue // not a line that authd would have written
+				continue // authd would not have written this line
 			}
 			if tried++; other.ChainHash(prev).String() == other.Hash {
 				t.Fatalf("byte %d of %s can be altered", i, line)
