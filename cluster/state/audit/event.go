@@ -44,7 +44,7 @@ func (h Hash) String() string { return hex.EncodeToString(h[:]) }
 func ParseHash(text string) (h Hash, err error) {
 	b, err := hex.DecodeString(text)
 	if err != nil || len(b) != len(h) || hex.EncodeToString(b) != text {
-		return h, fmt.Errorf("reading hash: %s is not %d lower-case hexadecimal digits", apply.Quote(text), 2*len(h))
+		return h, fmt.Errorf("parse hash: %s is not %d lower-case hexadecimal digits", apply.Quote(text), 2*len(h))
 	}
 	copy(h[:], b)
 	return h, nil
@@ -76,7 +76,7 @@ func appendNetstring[T string | []byte | json.RawMessage](b []byte, text T) []by
 	return append(append(b, text...), ',')
 }
 
-var errMalformedEvent = errors.New("not an event")
+var errMalformedEvent = errors.New("malformed event")
 
 // parseAndVerifyEvent parses an untrusted event and verifies that it is in canonical encoding. It
 // also returns the re-encoded event, reusing buf if that is large enough.
@@ -125,7 +125,7 @@ func parseEvent(canonical string) (*Event, error) {
 func mustDecodeStored(stored string) *Event {
 	e, err := parseEvent(stored[sha256.Size:])
 	if err != nil {
-		panic("the machine's own memory does not decode: " + err.Error() + ": stop this node and restore it from a snapshot")
+		panic("decode in-memory event: " + err.Error() + ": stop this node and restore it from a snapshot")
 	}
 	e.Hash = hex.EncodeToString([]byte(stored[:sha256.Size]))
 	return e

@@ -199,19 +199,19 @@ func (l *Log) ScanCanonical(yield func(string) bool) {
 // events hash to chain.Head.
 func Load(chain Chain, events []string) (l Log, err error) {
 	if uint64(len(events)) > min(chain.Seq, MaxEvents) {
-		return l, fmt.Errorf("events: %w", apply.ErrCorrupt)
+		return l, fmt.Errorf("load audit log: too many events: %w", apply.ErrCorrupt)
 	}
 	l.head, l.base, l.seq = chain.Base, chain.Base, chain.Seq-uint64(len(events))
 	buf := make([]byte, 0, 1024)
 	for _, canonical := range events {
 		var e *Event
 		if e, buf, err = parseAndVerifyEvent(canonical, buf); err != nil || e.Seq != l.seq+1 {
-			return l, fmt.Errorf("event %d: %w", l.seq+1, apply.ErrCorrupt)
+			return l, fmt.Errorf("load audit log: event %d: %w", l.seq+1, apply.ErrCorrupt)
 		}
 		l.push(buf) // push copies buf
 	}
 	if l.head != chain.Head || l.base != chain.Base {
-		return l, fmt.Errorf("events: the chain of hashes does not end where the snapshot says: %w", apply.ErrCorrupt)
+		return l, fmt.Errorf("load audit log: hash chain does not match the snapshot: %w", apply.ErrCorrupt)
 	}
 	return l, nil
 }

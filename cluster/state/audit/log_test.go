@@ -45,7 +45,7 @@ func TestHashChainDetectsAnyAlteredByte(t *testing.T) {
 	for e := range l.EventsAfter(0) {
 		hash := e.ChainHash(prev)
 		if hash.String() != e.Hash {
-			t.Fatalf("entry %d does not follow from the one before it", e.Seq)
+			t.Fatalf("event %d: ChainHash() = %s, want %s", e.Seq, hash, e.Hash)
 		}
 		line, err := json.Marshal(e)
 		if err != nil {
@@ -63,20 +63,20 @@ func TestHashChainDetectsAnyAlteredByte(t *testing.T) {
 				continue // authd would not have written this line
 			}
 			if tried++; other.ChainHash(prev).String() == other.Hash {
-				t.Fatalf("byte %d of %s can be altered", i, line)
+				t.Fatalf("altering byte %d of %s did not change the hash", i, line)
 			}
 		}
 		var other Event
 		if err := json.Unmarshal(line, &other); err != nil || other.ChainHash(prev) != hash {
-			t.Fatalf("%s does not come back from JSON: %v", line, err)
+			t.Fatalf("JSON round trip of %s failed or changed the hash: %v", line, err)
 		}
 		prev = hash
 	}
 	if _, head := l.Head(); head != prev {
-		t.Error("the chain does not end at the head")
+		t.Errorf("Head() = %s, want %s, the hash of the last event", head, prev)
 	}
 	if tried < 200 {
-		t.Errorf("only %d alterations were tried", tried)
+		t.Errorf("tried %d alterations, want at least 200", tried)
 	}
 }
 
@@ -86,17 +86,17 @@ func TestLogEvictsOldestEvents(t *testing.T) {
 	head, _ := l.Head()
 	base, hash := l.Base()
 	if head-base != MaxEvents || base != extra {
-		t.Errorf("%d events are kept, from %d on", head-base, base)
+		t.Errorf("log retains %d events after seq %d, want %d after %d", head-base, base, MaxEvents, extra)
 	}
 	for e := range l.EventsAfter(base) {
 		if e.Seq != base+1 || e.ChainHash(hash).String() != e.Hash {
-			t.Error("the first event does not follow from the last one that is gone")
+			t.Errorf("first retained event has seq %d and hash %s, want seq %d and a hash chained to Base()", e.Seq, e.Hash, base+1)
 		}
 		break
 	}
 	loaded, err := reload(l, unchanged)
 	if err != nil || *loaded.Chain() != *l.Chain() {
-		t.Errorf("the log does not come back from a snapshot: %v", err)
+		t.Errorf("Load() failed or returned a different chain: %v", err)
 	}
 
 	long := new(Log)
@@ -104,23 +104,23 @@ func TestLogEvictsOldestEvents(t *testing.T) {
 		long.Add(&Event{Data: json.RawMessage(strings.Repeat("x", 1<<20))})
 	}
 	if long.size > maxLogSize || long.entries.Len() < maxLogSize>>20-2 {
-		t.Errorf("%d bytes in %d events", long.size, long.entries.Len())
+		t.Errorf("log retains %d bytes in %d events, want at most %d bytes and at least %d events", long.size, long.entries.Len(), maxLogSize, maxLogSize>>20-2)
 	}
 }
 
 func TestLoadRejectsTamperedEvents(t *testing.T) {
 	l := newTestLog(t, 9)
 	for name, edit := range map[string]func(string) string{
-		"another reason": func(e string) string { return strings.Replace(e, "why", "who", 1) },
-		"no event":       func(string) string { return "1:1," },
-		"two numbers":    func(e string) string { return strings.Replace(e, "1:3,", "1:2,", 1) },
+		"altered reason":            func(e string) string { return strings.Replace(e, "why", "who", 1) },
+		"malformed event":           func(string) string { return "1:1," },
+		"duplicate sequence number": func(e string) string { return strings.Replace(e, "1:3,", "1:2,", 1) },
 	} {
 		if _, err := reload(l, edit); !errors.Is(err, apply.ErrCorrupt) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Load() = %v, want ErrCorrupt", name, err)
 		}
 	}
 	if _, err := Load(Chain{Seq: 1}, make([]string, 2)); !errors.Is(err, apply.ErrCorrupt) {
-		t.Errorf("more events than there were: %v", err)
+		t.Errorf("Load() with more events than Seq = %v, want ErrCorrupt", err)
 	}
 }
 
@@ -136,18 +136,18 @@ func TestLogQueries(t *testing.T) {
 		got  []*Event
 		want []uint64
 	}{
-		"of a domain":      {slices.Collect(l.EventsOfDomain("id1")), []uint64{2, 5, 8, 11}},
-		"before, a tenant": {slices.Collect(l.EventsBefore(6, "acme")), []uint64{5, 3, 1}},
-		"after":            {slices.Collect(l.EventsAfter(10)), []uint64{11, 12}},
-		"for a webhook":    {slices.Collect(l.EventsMatching("zeta", func(kind string) bool { return kind == "domain.added" }, 3, 8)), []uint64{4, 6, 8}},
-		"of another type":  {slices.Collect(l.EventsMatching("zeta", func(kind string) bool { return kind == "domain.lost" }, 3, 8)), nil},
+		"EventsOfDomain":                   {slices.Collect(l.EventsOfDomain("id1")), []uint64{2, 5, 8, 11}},
+		"EventsBefore":                     {slices.Collect(l.EventsBefore(6, "acme")), []uint64{5, 3, 1}},
+		"EventsAfter":                      {slices.Collect(l.EventsAfter(10)), []uint64{11, 12}},
+		"EventsMatching":                   {slices.Collect(l.EventsMatching("zeta", func(kind string) bool { return kind == "domain.added" }, 3, 8)), []uint64{4, 6, 8}},
+		"EventsMatching with another type": {slices.Collect(l.EventsMatching("zeta", func(kind string) bool { return kind == "domain.lost" }, 3, 8)), nil},
 	} {
 		if !slices.Equal(seqs(c.got), c.want) {
-			t.Errorf("%s: %v, want %v", name, seqs(c.got), c.want)
+			t.Errorf("%s: sequence numbers = %v, want %v", name, seqs(c.got), c.want)
 		}
 	}
 	if last := l.LastSeqBefore(time.Unix(1_790_000_004, 0)); last != 4 {
-		t.Errorf("the last event before the fifth second is %d", last)
+		t.Errorf("LastSeqBefore(time of event 5) = %d, want 4", last)
 	}
 }
 
@@ -159,7 +159,7 @@ func FuzzReadEvent(f *testing.F) {
 	f.Add("1:1,")
 	f.Fuzz(func(t *testing.T, text string) {
 		if e, _, err := parseAndVerifyEvent(text, nil); err == nil && string(e.appendCanonical(nil)) != text {
-			t.Errorf("%q comes back as %q", text, e.appendCanonical(nil))
+			t.Errorf("event %q re-encodes as %q, want the same bytes", text, e.appendCanonical(nil))
 		}
 	})
 }
