@@ -19,93 +19,93 @@ const (
 
 // arrayNode has children, or values at the lowest level. It and its room are one block.
 type arrayNode[V any] struct {
-	owner  *Owner
-	kids   *[arrayWidth]*arrayNode[V]
-	values *[arrayWidth]V
+	owner    *Owner
+	children *[arrayWidth]*arrayNode[V]
+	values   *[arrayWidth]V
 }
 
-type arrayInner[V any] struct {
+type arrayInnerBlock[V any] struct {
 	arrayNode[V]
-	room [arrayWidth]*arrayNode[V]
+	storage [arrayWidth]*arrayNode[V]
 }
 
-type arrayLeaf[V any] struct {
+type arrayLeafBlock[V any] struct {
 	arrayNode[V]
-	room [arrayWidth]V
+	storage [arrayWidth]V
 }
 
 // Fork gives a list that may be written while a goes on being read.
 func (a *Array[V]) Fork(o *Owner) Array[V] { return Array[V]{o, a.root} }
 
 // Get is the value at a place below ArraySize.
-func (a *Array[V]) Get(at uint32) (value V) {
+func (a *Array[V]) Get(index uint32) (value V) {
 	shift := levelBits * (arrayDepth - 1)
 	for n := a.root; n != nil; shift -= levelBits {
-		i := at >> shift % arrayWidth
+		i := index >> shift % arrayWidth
 		if n.values != nil {
 			return n.values[i]
 		}
-		n = n.kids[i]
+		n = n.children[i]
 	}
 	return value
 }
 
 // Set puts a value at a place below ArraySize.
-func (a *Array[V]) Set(at uint32, value V) {
-	a.root = a.set(a.root, at, levelBits*(arrayDepth-1), value)
+func (a *Array[V]) Set(index uint32, value V) {
+	a.root = a.set(a.root, index, levelBits*(arrayDepth-1), value)
 }
 
 // set gives the node that replaces n.
-func (a *Array[V]) set(n *arrayNode[V], at uint32, shift int, value V) *arrayNode[V] {
-	n = a.own(n, shift == 0)
-	i := at >> shift % arrayWidth
+func (a *Array[V]) set(n *arrayNode[V], index uint32, shift int, value V) *arrayNode[V] {
+	n = a.mutableNode(n, shift == 0)
+	i := index >> shift % arrayWidth
 	if shift == 0 {
 		n.values[i] = value
 	} else {
-		n.kids[i] = a.set(n.kids[i], at, shift-levelBits, value)
+		n.children[i] = a.set(n.children[i], index, shift-levelBits, value)
 	}
 	return n
 }
 
 // own gives a node that may be written: n itself, a copy of it, or a new one.
-func (a *Array[V]) own(n *arrayNode[V], leaf bool) *arrayNode[V] {
+func (a *Array[V]) mutableNode(n *arrayNode[V], isLeaf bool) *arrayNode[V] {
 	if n != nil && n.owner == a.owner {
 		return n
 	}
-	if leaf {
-		b := new(arrayLeaf[V])
-		b.owner, b.values = a.owner, &b.room
+	if isLeaf {
+		b := new(arrayLeafBlock[V])
+		b.owner, b.values = a.owner, &b.storage
 		if n != nil {
-			b.room = *n.values
+			b.storage = *n.values
 		}
 		return &b.arrayNode
 	}
-	b := new(arrayInner[V])
-	b.owner, b.kids = a.owner, &b.room
+	b := new(arrayInnerBlock[V])
+	b.owner, b.children = a.owner, &b.storage
 	if n != nil {
-		b.room = *n.kids
+		b.storage = *n.children
 	}
 	return &b.arrayNode
 }
 
 // Scan walks the places of nodes that exist, in order, until yield says no: at least
 // all that were ever set.
-func (a *Array[V]) Scan(yield func(at uint32, value V) bool) {
+func (a *Array[V]) Scan(yield func(index uint32, value V) bool) {
 	a.root.scan(0, yield)
 }
 
-func (n *arrayNode[V]) scan(at uint32, yield func(uint32, V) bool) bool {
+func (n *arrayNode[V]) scan(index uint32, yield func(uint32, V) bool) bool {
 	switch {
 	case n == nil:
 	case n.values != nil:
 		for i, v := range n.values {
-			if !yield(at<<levelBits+uint32(i), v) {
+			if !yield(index<<levelBits+uint32(i), v) {
 				return false
 			}
 		}
 	default:
-		for i, kid := range n.kids {
-			if !kid.scan(at<<levelBits+uint32(i), yield) {
+		for i, child := range n.children {
+			if !child.scan(index<<levelBits+uint32(i), yield) {
 				return false
 			}
 		}

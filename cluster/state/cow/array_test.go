@@ -9,7 +9,7 @@ import (
 )
 
 // TestArrayIsAListThatItsForksShare holds it and each fork of it to a map.
-func TestArrayIsAListThatItsForksShare(t *testing.T) {
+func TestArrayForksMatchMapModel(t *testing.T) {
 	type version struct {
 		array Array[int]
 		want  map[uint32]int
@@ -20,30 +20,30 @@ func TestArrayIsAListThatItsForksShare(t *testing.T) {
 			old := versions[rapid.IntRange(0, len(versions)-1).Draw(t, "of")]
 			next := version{old.array.Fork(new(Owner)), maps.Clone(old.want)}
 			for range rapid.IntRange(1, 10).Draw(t, "changes") {
-				at := rapid.OneOf(rapid.Uint32Range(0, 20), rapid.Uint32Range(0, ArraySize-1), rapid.Just(uint32(ArraySize-1))).Draw(t, "at")
+				index := rapid.OneOf(rapid.Uint32Range(0, 20), rapid.Uint32Range(0, ArraySize-1), rapid.Just(uint32(ArraySize-1))).Draw(t, "at")
 				v := rapid.IntRange(0, 3).Draw(t, "value")
-				next.array.Set(at, v)
-				next.want[at] = v
+				next.array.Set(index, v)
+				next.want[index] = v
 			}
 			versions = append(versions, next)
 		}
 		for _, v := range versions {
-			var places []uint32
-			v.array.Scan(func(at uint32, value int) bool {
-				if places = append(places, at); value != v.want[at] || value != v.array.Get(at) {
-					t.Fatalf("at %d there is %d in order and %d by itself, want %d", at, value, v.array.Get(at), v.want[at])
+			var indexes []uint32
+			v.array.Scan(func(index uint32, value int) bool {
+				if indexes = append(indexes, index); value != v.want[index] || value != v.array.Get(index) {
+					t.Fatalf("at %d there is %d in order and %d by itself, want %d", index, value, v.array.Get(index), v.want[index])
 				}
 				return true
 			})
-			if !slices.IsSorted(places) {
-				t.Fatalf("places out of order: %d", places)
+			if !slices.IsSorted(indexes) {
+				t.Fatalf("places out of order: %d", indexes)
 			}
-			for at, want := range v.want {
-				if got := v.array.Get(at); got != want {
-					t.Fatalf("at %d there is %d, want %d", at, got, want)
+			for index, want := range v.want {
+				if got := v.array.Get(index); got != want {
+					t.Fatalf("at %d there is %d, want %d", index, got, want)
 				}
-				if _, found := slices.BinarySearch(places, at); !found {
-					t.Fatalf("place %d was not walked", at)
+				if _, found := slices.BinarySearch(indexes, index); !found {
+					t.Fatalf("place %d was not walked", index)
 				}
 			}
 		}

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestSetKeepsValuesThatShareTheirFirstHalf(t *testing.T) {
+func TestSetHandlesHighHalfCollisions(t *testing.T) {
 	var s Set
 	var list [][16]byte
 	for i := range byte(5) {

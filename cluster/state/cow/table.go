@@ -27,10 +27,10 @@ const (
 type node[K cmp.Ordered, V any] struct {
 	owner *Owner
 	// low is at most the least key here, and above all keys of the node before.
-	low   K
-	count int
-	items *[leafSize]pair[K, V]   // of a leaf
-	kids  *[innerSize]*node[K, V] // of any other
+	lowerBound K
+	count      int
+	items      *[leafSize]pair[K, V]   // of a leaf
+	children   *[innerSize]*node[K, V] // of any other
 }
 
 // pair has the key behind the value, where no padding follows an empty value.
@@ -41,23 +41,23 @@ type pair[K cmp.Ordered, V any] struct {
 
 type leafBlock[K cmp.Ordered, V any] struct {
 	node[K, V]
-	room [leafSize]pair[K, V]
+	storage [leafSize]pair[K, V]
 }
 
 type innerBlock[K cmp.Ordered, V any] struct {
 	node[K, V]
-	room [innerSize]*node[K, V]
+	storage [innerSize]*node[K, V]
 }
 
 func newLeaf[K cmp.Ordered, V any](o *Owner) *node[K, V] {
 	b := new(leafBlock[K, V])
-	b.owner, b.items = o, &b.room
+	b.owner, b.items = o, &b.storage
 	return &b.node
 }
 
 func newInner[K cmp.Ordered, V any](o *Owner) *node[K, V] {
 	b := new(innerBlock[K, V])
-	b.owner, b.kids = o, &b.room
+	b.owner, b.children = o, &b.storage
 	return &b.node
 }
 
@@ -73,8 +73,8 @@ func (t *Table[K, V]) Get(key K) (value V, ok bool) {
 	if n == nil {
 		return value, false
 	}
-	for n.kids != nil {
-		n = n.kids[n.child(key)]
+	for n.children != nil {
+		n = n.children[n.childIndex(key)]
 	}
 	i, ok := n.find(key)
 	if ok {
@@ -84,30 +84,30 @@ func (t *Table[K, V]) Get(key K) (value V, ok bool) {
 }
 
 // Set gives a key a value, and gives the one that it had.
-func (t *Table[K, V]) Set(key K, value V) (old V, had bool) {
-	old, had = t.Get(key)
+func (t *Table[K, V]) Set(key K, value V) (old V, existed bool) {
+	old, existed = t.Get(key)
 	if t.root == nil {
 		t.root = newLeaf[K, V](t.owner)
-		t.root.low = key
+		t.root.lowerBound = key
 	}
 	root, right := t.set(t.root, pair[K, V]{value, key})
 	if right != nil {
-		above := newInner[K, V](t.owner)
-		above.low, above.count = root.low, 2
-		above.kids[0], above.kids[1] = root, right
-		root = above
+		parent := newInner[K, V](t.owner)
+		parent.lowerBound, parent.count = root.lowerBound, 2
+		parent.children[0], parent.children[1] = root, right
+		root = parent
 	}
 	t.root = root
-	return old, had
+	return old, existed
 }
 
 // Fill puts keys that come in order, none twice, into a table that is empty.
-func (t *Table[K, V]) BulkLoad(all iter.Seq2[K, V]) {
+func (t *Table[K, V]) BulkLoad(entries iter.Seq2[K, V]) {
 	var level []*node[K, V]
-	for key, value := range all {
+	for key, value := range entries {
 		if t.count++; t.count%leafSize == 1 {
 			leaf := newLeaf[K, V](t.owner)
-			leaf.low = key
+			leaf.lowerBound = key
 			level = append(level, leaf)
 		}
 		leaf := level[len(level)-1]
@@ -115,13 +115,13 @@ func (t *Table[K, V]) BulkLoad(all iter.Seq2[K, V]) {
 		leaf.count++
 	}
 	for len(level) > 1 {
-		var above []*node[K, V]
-		for kids := range slices.Chunk(level, innerSize) {
+		var parents []*node[K, V]
+		for children := range slices.Chunk(level, innerSize) {
 			n := newInner[K, V](t.owner)
-			n.low, n.count = kids[0].low, copy(n.kids[:], kids)
-			above = append(above, n)
+			n.lowerBound, n.count = children[0].lowerBound, copy(n.children[:], children)
+			parents = append(parents, n)
 		}
-		level = above
+		level = parents
 	}
 	if t.count > 0 {
 		t.root = level[0]
@@ -129,14 +129,14 @@ func (t *Table[K, V]) BulkLoad(all iter.Seq2[K, V]) {
 }
 
 // Delete removes a key, and gives the value that it had.
-func (t *Table[K, V]) Delete(key K) (old V, had bool) {
-	if old, had = t.Get(key); !had {
+func (t *Table[K, V]) Delete(key K) (old V, existed bool) {
+	if old, existed = t.Get(key); !existed {
 		return old, false
 	}
 	t.count--
 	root := t.remove(t.root, key)
-	for root.kids != nil && root.count == 1 {
-		root = root.kids[0]
+	for root.children != nil && root.count == 1 {
+		root = root.children[0]
 	}
 	if root.count == 0 {
 		root = nil
@@ -151,8 +151,8 @@ func (t *Table[K, V]) Min() (key K, value V, ok bool) {
 	if n == nil {
 		return key, value, false
 	}
-	for n.kids != nil {
-		n = n.kids[0]
+	for n.children != nil {
+		n = n.children[0]
 	}
 	return n.items[0].key, n.items[0].value, true
 }
@@ -194,50 +194,50 @@ func (t *Table[K, V]) Ascend(from K, yield func(K, V) bool) {
 // its neighbours.
 func (t *Table[K, V]) ScanChanged(old *Table[K, V], yield func(K, V)) {
 	if t.root != nil {
-		t.root.since(t.root.height(), old.root, yield)
+		t.root.scanChanged(t.root.height(), old.root, yield)
 	}
 }
 
-func (n *node[K, V]) since(height int, old *node[K, V], yield func(K, V)) {
-	if old.holds(n, height) {
+func (n *node[K, V]) scanChanged(height int, old *node[K, V], yield func(K, V)) {
+	if old.containsNode(n, height) {
 		return
 	}
-	if n.kids == nil {
+	if n.children == nil {
 		for _, p := range n.items[:n.count] {
 			yield(p.key, p.value)
 		}
 		return
 	}
-	for _, kid := range n.kids[:n.count] {
-		kid.since(height-1, old, yield)
+	for _, child := range n.children[:n.count] {
+		child.scanChanged(height-1, old, yield)
 	}
 }
 
 // height is how many levels lie below a node.
 func (n *node[K, V]) height() (levels int) {
-	for ; n.kids != nil; n = n.kids[0] {
+	for ; n.children != nil; n = n.children[0] {
 		levels++
 	}
 	return levels
 }
 
 // holds says whether a node of a height is in the tree below n, which may be nil.
-func (n *node[K, V]) holds(other *node[K, V], height int) bool {
+func (n *node[K, V]) containsNode(other *node[K, V], height int) bool {
 	if n == nil {
 		return false
 	}
-	for above := n.height() - height; above > 0; above-- {
-		n = n.kids[n.child(other.low)]
+	for depth := n.height() - height; depth > 0; depth-- {
+		n = n.children[n.childIndex(other.lowerBound)]
 	}
 	return n == other
 }
 
 func (n *node[K, V]) scan(yield func(K, V) bool) bool {
-	if n.kids == nil {
-		return n.yield(0, yield)
+	if n.children == nil {
+		return n.yieldItems(0, yield)
 	}
-	for _, kid := range n.kids[:n.count] {
-		if !kid.scan(yield) {
+	for _, child := range n.children[:n.count] {
+		if !child.scan(yield) {
 			return false
 		}
 	}
@@ -245,25 +245,25 @@ func (n *node[K, V]) scan(yield func(K, V) bool) bool {
 }
 
 func (n *node[K, V]) ascend(from K, yield func(K, V) bool) bool {
-	if n.kids == nil {
+	if n.children == nil {
 		i, _ := n.find(from)
-		return n.yield(i, yield)
+		return n.yieldItems(i, yield)
 	}
-	at := n.child(from)
-	if !n.kids[at].ascend(from, yield) {
+	pos := n.childIndex(from)
+	if !n.children[pos].ascend(from, yield) {
 		return false
 	}
-	for _, kid := range n.kids[at+1 : n.count] {
-		if !kid.scan(yield) {
+	for _, child := range n.children[pos+1 : n.count] {
+		if !child.scan(yield) {
 			return false
 		}
 	}
 	return true
 }
 
-func (n *node[K, V]) yield(from int, yield func(K, V) bool) bool {
+func (n *node[K, V]) yieldItems(from int, yieldItems func(K, V) bool) bool {
 	for i := from; i < n.count; i++ {
-		if !yield(n.items[i].key, n.items[i].value) {
+		if !yieldItems(n.items[i].key, n.items[i].value) {
 			return false
 		}
 	}
@@ -271,14 +271,14 @@ func (n *node[K, V]) yield(from int, yield func(K, V) bool) bool {
 }
 
 // child is the index of the child that has the key, if any has.
-func (n *node[K, V]) child(key K) int {
+func (n *node[K, V]) childIndex(key K) int {
 	low, high := 1, n.count
 	for low < high {
-		middle := (low + high) / 2
-		if n.kids[middle].low <= key {
-			low = middle + 1
+		mid := (low + high) / 2
+		if n.children[mid].lowerBound <= key {
+			low = mid + 1
 		} else {
-			high = middle
+			high = mid
 		}
 	}
 	return low - 1
@@ -288,159 +288,159 @@ func (n *node[K, V]) child(key K) int {
 func (n *node[K, V]) find(key K) (int, bool) {
 	low, high := 0, n.count
 	for low < high {
-		middle := (low + high) / 2
-		if n.items[middle].key < key {
-			low = middle + 1
+		mid := (low + high) / 2
+		if n.items[mid].key < key {
+			low = mid + 1
 		} else {
-			high = middle
+			high = mid
 		}
 	}
 	return low, low < n.count && n.items[low].key == key
 }
 
 // own is the node itself where this fork made it, otherwise a copy that may be written.
-func (t *Table[K, V]) own(n *node[K, V]) *node[K, V] {
+func (t *Table[K, V]) mutableNode(n *node[K, V]) *node[K, V] {
 	if n.owner == t.owner {
 		return n
 	}
 	var c *node[K, V]
-	if n.kids == nil {
+	if n.children == nil {
 		c = newLeaf[K, V](t.owner)
 		copy(c.items[:], n.items[:n.count])
 	} else {
 		c = newInner[K, V](t.owner)
-		copy(c.kids[:], n.kids[:n.count])
+		copy(c.children[:], n.children[:n.count])
 	}
-	c.low, c.count = n.low, n.count
+	c.lowerBound, c.count = n.lowerBound, n.count
 	return c
 }
 
 // set gives the node that replaces n, and a second one behind it where it was split.
 func (t *Table[K, V]) set(n *node[K, V], p pair[K, V]) (*node[K, V], *node[K, V]) {
-	n = t.own(n)
-	n.low = min(n.low, p.key)
-	if n.kids == nil {
+	n = t.mutableNode(n)
+	n.lowerBound = min(n.lowerBound, p.key)
+	if n.children == nil {
 		return n, t.setLeaf(n, p)
 	}
-	at := n.child(p.key)
-	kid, right := t.set(n.kids[at], p)
-	n.kids[at] = kid
-	if right == nil {
+	pos := n.childIndex(p.key)
+	child, newChild := t.set(n.children[pos], p)
+	n.children[pos] = child
+	if newChild == nil {
 		return n, nil
 	}
-	at++
+	pos++
 	if n.count < innerSize {
-		insert(n.kids[:n.count+1], at, right)
+		insertAt(n.children[:n.count+1], pos, newChild)
 		n.count++
 		return n, nil
 	}
-	behind := newInner[K, V](t.owner)
-	n.count, behind.count = split(n.kids[:], behind.kids[:], at, right)
-	behind.low = behind.kids[0].low
-	return n, behind
+	right := newInner[K, V](t.owner)
+	n.count, right.count = split(n.children[:], right.children[:], pos, newChild)
+	right.lowerBound = right.children[0].lowerBound
+	return n, right
 }
 
 // setLeaf puts a pair into a leaf that may be written, and gives a second leaf behind
 // it where it was full.
 func (t *Table[K, V]) setLeaf(n *node[K, V], p pair[K, V]) *node[K, V] {
-	at, had := n.find(p.key)
-	if had {
-		n.items[at] = p // the key, too: it may share its block with the value
+	pos, existed := n.find(p.key)
+	if existed {
+		n.items[pos] = p // the key, too: it may share its block with the value
 		return nil
 	}
 	t.count++
 	if n.count < leafSize {
-		insert(n.items[:n.count+1], at, p)
+		insertAt(n.items[:n.count+1], pos, p)
 		n.count++
 		return nil
 	}
-	behind := newLeaf[K, V](t.owner)
-	n.count, behind.count = split(n.items[:], behind.items[:], at, p)
-	behind.low = behind.items[0].key
-	return behind
+	right := newLeaf[K, V](t.owner)
+	n.count, right.count = split(n.items[:], right.items[:], pos, p)
+	right.lowerBound = right.items[0].key
+	return right
 }
 
 // split moves the end of a full list to an empty one behind it, inserts v into the one
 // where it belongs, and gives the lengths of both.
-func split[T any](list, behind []T, at int, v T) (stayed, moved int) {
-	stayed = kept(at, len(list))
-	moved = copy(behind, list[stayed:])
-	clear(list[stayed:])
-	if at > stayed || moved == 0 {
-		insert(behind[:moved+1], at-stayed, v)
-		return stayed, moved + 1
+func split[T any](list, right []T, pos int, v T) (leftLen, rightLen int) {
+	leftLen = splitPoint(pos, len(list))
+	rightLen = copy(right, list[leftLen:])
+	clear(list[leftLen:])
+	if pos > leftLen || rightLen == 0 {
+		insertAt(right[:rightLen+1], pos-leftLen, v)
+		return leftLen, rightLen + 1
 	}
-	insert(list[:stayed+1], at, v)
-	return stayed + 1, moved
+	insertAt(list[:leftLen+1], pos, v)
+	return leftLen + 1, rightLen
 }
 
 // kept is how much of a full node stays in it: half, or all where the new key comes
 // last, so that keys set in order fill their nodes.
-func kept(at, size int) int {
-	if at == size {
+func splitPoint(pos, size int) int {
+	if pos == size {
 		return size
 	}
 	return size / 2
 }
 
 // insert puts v at a place of a list whose last element is free.
-func insert[T any](list []T, at int, v T) {
-	copy(list[at+1:], list[at:])
-	list[at] = v
+func insertAt[T any](list []T, pos int, v T) {
+	copy(list[pos+1:], list[pos:])
+	list[pos] = v
 }
 
 // cut takes a place out of a list and clears the last element.
-func cut[T any](list []T, at int) {
-	copy(list[at:], list[at+1:])
+func removeAt[T any](list []T, pos int) {
+	copy(list[pos:], list[pos+1:])
 	clear(list[len(list)-1:])
 }
 
 // remove gives the node that replaces n, without a key that it has.
 func (t *Table[K, V]) remove(n *node[K, V], key K) *node[K, V] {
-	n = t.own(n)
-	if n.kids == nil {
-		at, _ := n.find(key)
-		cut(n.items[:n.count], at)
+	n = t.mutableNode(n)
+	if n.children == nil {
+		pos, _ := n.find(key)
+		removeAt(n.items[:n.count], pos)
 		n.count--
 		return n
 	}
-	at := n.child(key)
-	kid := t.remove(n.kids[at], key)
-	n.kids[at] = kid
-	if kid.count == 0 {
-		cut(n.kids[:n.count], at)
+	pos := n.childIndex(key)
+	child := t.remove(n.children[pos], key)
+	n.children[pos] = child
+	if child.count == 0 {
+		removeAt(n.children[:n.count], pos)
 		n.count--
 		return n
 	}
-	if at > 0 && t.join(n, at-1) {
+	if pos > 0 && t.maybeMerge(n, pos-1) {
 		return n
 	}
-	if at+1 < n.count {
-		t.join(n, at)
+	if pos+1 < n.count {
+		t.maybeMerge(n, pos)
 	}
 	return n
 }
 
 // join merges two neighbours where one is nearly empty and both fit with room to
 // spare, so that the next key does not split them again.
-func (t *Table[K, V]) join(n *node[K, V], at int) bool {
-	left, right := n.kids[at], n.kids[at+1]
+func (t *Table[K, V]) maybeMerge(n *node[K, V], pos int) bool {
+	left, right := n.children[pos], n.children[pos+1]
 	size := leafSize
-	if left.kids != nil {
+	if left.children != nil {
 		size = innerSize
 	}
 	if min(left.count, right.count) > size/4 || left.count+right.count > size*3/4 {
 		return false
 	}
-	left = t.own(left)
-	if left.kids == nil {
+	left = t.mutableNode(left)
+	if left.children == nil {
 		copy(left.items[left.count:], right.items[:right.count])
 	} else {
-		copy(left.kids[left.count:], right.kids[:right.count])
+		copy(left.children[left.count:], right.children[:right.count])
 	}
 	left.count += right.count
-	n.kids[at] = left
-	cut(n.kids[:n.count], at+1)
+	n.children[pos] = left
+	removeAt(n.children[:n.count], pos+1)
 	n.count--
 	return true
 }

@@ -10,12 +10,12 @@ import (
 )
 
 // version is a table as one fork left it, with what it must hold for ever.
-type version struct {
+type tableVersion struct {
 	table Table[string, int]
 	want  map[string]int
 }
 
-func (v *version) check(t *rapid.T) {
+func (v *tableVersion) check(t *rapid.T) {
 	keys := slices.Sorted(maps.Keys(v.want))
 	if v.table.Len() != len(keys) {
 		t.Fatalf("%d keys, want %d", v.table.Len(), len(keys))
@@ -24,7 +24,7 @@ func (v *version) check(t *rapid.T) {
 	if len(keys) > 0 {
 		from = rapid.IntRange(0, len(keys)-1).Draw(t, "from")
 	}
-	var all, some []string
+	var all, prefix []string
 	v.table.Scan(func(k string, x int) bool {
 		if all = append(all, k); x != v.want[k] {
 			t.Fatalf("%q is %d, want %d", k, x, v.want[k])
@@ -38,11 +38,11 @@ func (v *version) check(t *rapid.T) {
 		return
 	}
 	v.table.Ascend(keys[from], func(k string, _ int) bool {
-		some = append(some, k)
-		return len(some) < 5
+		prefix = append(prefix, k)
+		return len(prefix) < 5
 	})
-	if want := keys[from:min(from+5, len(keys))]; !slices.Equal(some, want) {
-		t.Fatalf("from %q on %q, want %q", keys[from], some, want)
+	if want := keys[from:min(from+5, len(keys))]; !slices.Equal(prefix, want) {
+		t.Fatalf("from %q on %q, want %q", keys[from], prefix, want)
 	}
 	if k, _, ok := v.table.Min(); !ok || k != keys[0] {
 		t.Fatalf("least is %q, want %q", k, keys[0])
@@ -56,55 +56,55 @@ func (v *version) check(t *rapid.T) {
 }
 
 // checkSince holds what differs from another version to what both hold.
-func (v *version) checkSince(t *rapid.T, old *version) {
-	seen := make(map[string]int)
-	v.table.ScanChanged(&old.table, func(k string, x int) { seen[k] = x })
-	for k, x := range seen {
-		if had, ok := v.want[k]; !ok || had != x {
-			t.Fatalf("%q is %d, and %d since", k, had, x)
+func (v *tableVersion) checkScanChanged(t *rapid.T, old *tableVersion) {
+	changed := make(map[string]int)
+	v.table.ScanChanged(&old.table, func(k string, x int) { changed[k] = x })
+	for k, x := range changed {
+		if want, ok := v.want[k]; !ok || want != x {
+			t.Fatalf("%q is %d, and %d since", k, want, x)
 		}
 	}
 	for k, x := range v.want {
-		if _, ok := seen[k]; !ok && old.want[k] != x {
+		if _, ok := changed[k]; !ok && old.want[k] != x {
 			t.Fatalf("%q is %d since, and was not seen", k, x)
 		}
 	}
-	if len(seen) > 0 && v == old {
-		t.Fatalf("%d keys changed since itself", len(seen))
+	if len(changed) > 0 && v == old {
+		t.Fatalf("%d keys changed since itself", len(changed))
 	}
 }
 
 // checkNode holds the keys of a node to its bounds; end is empty at the last.
 func checkNode(t *rapid.T, n *node[string, int], low, end string) {
-	if n.low < low || n.count == 0 {
-		t.Fatalf("a node of %d from %q on, below one from %q on", n.count, n.low, low)
+	if n.lowerBound < low || n.count == 0 {
+		t.Fatalf("a node of %d from %q on, below one from %q on", n.count, n.lowerBound, low)
 	}
-	if n.kids == nil {
+	if n.children == nil {
 		for _, p := range n.items[:n.count] {
-			if p.key < n.low || end != "" && p.key >= end {
-				t.Fatalf("%q in a leaf from %q to %q", p.key, n.low, end)
+			if p.key < n.lowerBound || end != "" && p.key >= end {
+				t.Fatalf("%q in a leaf from %q to %q", p.key, n.lowerBound, end)
 			}
 		}
 		return
 	}
-	for i, kid := range n.kids[:n.count] {
-		to := end
+	for i, child := range n.children[:n.count] {
+		childEnd := end
 		if i+1 < n.count {
-			to = n.kids[i+1].low
+			childEnd = n.children[i+1].lowerBound
 		}
-		checkNode(t, kid, n.low, to)
+		checkNode(t, child, n.lowerBound, childEnd)
 	}
 }
 
 // Whatever is done to a fork, every earlier version stays as it was, also where
 // two forks of one version go different ways.
-func TestTableIsAMapInOrderAndItsVersionsStay(t *testing.T) {
+func TestTableForksMatchMapModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		versions := []*version{{want: map[string]int{}}}
+		versions := []*tableVersion{{want: map[string]int{}}}
 		keys := rapid.SampledFrom([]int{7, 90, 3_000}).Draw(t, "keys")
 		for range rapid.IntRange(1, 6).Draw(t, "forks") {
 			base := versions[rapid.IntRange(0, len(versions)-1).Draw(t, "base")]
-			v := &version{base.table.Fork(new(Owner)), maps.Clone(base.want)}
+			v := &tableVersion{base.table.Fork(new(Owner)), maps.Clone(base.want)}
 			versions = append(versions, v)
 			at, step := rapid.IntRange(0, keys).Draw(t, "at"), rapid.IntRange(0, 7).Draw(t, "step")
 			remove := rapid.IntRange(0, 3).Draw(t, "remove")
@@ -114,23 +114,23 @@ func TestTableIsAMapInOrderAndItsVersionsStay(t *testing.T) {
 					at = step * i % keys
 				}
 				k := fmt.Sprintf("%04d", at)
-				_, had := v.want[k]
+				_, existed := v.want[k]
 				if i%4 < remove {
-					if _, ok := v.table.Delete(k); ok != had {
-						t.Fatalf("deleting %q: was there: %t", k, had)
+					if _, ok := v.table.Delete(k); ok != existed {
+						t.Fatalf("deleting %q: was there: %t", k, existed)
 					}
 					delete(v.want, k)
 					continue
 				}
-				if _, ok := v.table.Set(k, i); ok != had {
-					t.Fatalf("setting %q: was there: %t", k, had)
+				if _, ok := v.table.Set(k, i); ok != existed {
+					t.Fatalf("setting %q: was there: %t", k, existed)
 				}
 				v.want[k] = i
 			}
 		}
 		last := versions[len(versions)-1]
 		sorted := slices.Sorted(maps.Keys(last.want))
-		filled := &version{Table[string, int]{owner: new(Owner)}, last.want}
+		filled := &tableVersion{Table[string, int]{owner: new(Owner)}, last.want}
 		filled.table.BulkLoad(func(yield func(string, int) bool) {
 			for _, k := range sorted {
 				yield(k, last.want[k])
@@ -139,18 +139,18 @@ func TestTableIsAMapInOrderAndItsVersionsStay(t *testing.T) {
 		filled.check(t)
 		for _, v := range versions {
 			v.check(t)
-			v.checkSince(t, versions[rapid.IntRange(0, len(versions)-1).Draw(t, "since")])
+			v.checkScanChanged(t, versions[rapid.IntRange(0, len(versions)-1).Draw(t, "since")])
 		}
 	})
 }
 
 // nodes counts a table's, and adds up what they hold.
-func nodes[K ~string | ~uint64, V any](n *node[K, V]) (leaves, inner, height int) {
-	if n.kids == nil {
+func countNodes[K ~string | ~uint64, V any](n *node[K, V]) (leaves, inner, height int) {
+	if n.children == nil {
 		return 1, 0, 1
 	}
-	for _, kid := range n.kids[:n.count] {
-		l, i, h := nodes(kid)
+	for _, child := range n.children[:n.count] {
+		l, i, h := countNodes(child)
 		leaves, inner, height = leaves+l, inner+i, h+1
 	}
 	return leaves, inner + 1, height
@@ -158,23 +158,23 @@ func nodes[K ~string | ~uint64, V any](n *node[K, V]) (leaves, inner, height int
 
 // Keys set in order fill the leaves; keys removed give them back.
 func TestTableStaysDense(t *testing.T) {
-	const many = 100_000
+	const numKeys = 100_000
 	var x Table[uint64, struct{}]
-	for k := range uint64(many) {
+	for k := range uint64(numKeys) {
 		x.Set(k, struct{}{})
 	}
-	if leaves, _, height := nodes(x.root); leaves != (many+leafSize-1)/leafSize || height != 5 {
-		t.Errorf("%d keys in order are in %d leaves, %d levels", many, leaves, height)
+	if leaves, _, height := countNodes(x.root); leaves != (numKeys+leafSize-1)/leafSize || height != 5 {
+		t.Errorf("%d keys in order are in %d leaves, %d levels", numKeys, leaves, height)
 	}
-	for k := range uint64(many) {
+	for k := range uint64(numKeys) {
 		if k%16 != 0 {
-			x.Delete(k * 7919 % many)
+			x.Delete(k * 7919 % numKeys)
 		}
 	}
-	if leaves, inner, height := nodes(x.root); leaves > x.Len() || inner > leaves/2 || height > 5 {
+	if leaves, inner, height := countNodes(x.root); leaves > x.Len() || inner > leaves/2 || height > 5 {
 		t.Errorf("%d keys left are in %d leaves, %d nodes above, %d levels", x.Len(), leaves, inner, height)
 	}
-	for k := range uint64(many) {
+	for k := range uint64(numKeys) {
 		x.Delete(k)
 	}
 	if x.Len() != 0 || x.root != nil {

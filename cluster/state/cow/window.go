@@ -7,11 +7,11 @@ package cow
 // Each entry has a mark: a few bytes that say what the entry is about, such as a short hash. Marks lie side by side,
 // so a search reads little memory, and only looks at the entries that have the right ones.
 type Window[V, M any] struct {
-	owner *Owner
-	full  Table[uint64, *chunk[V, M]] // by number of the first entry over chunkSize
-	last  *chunk[V, M]                // not full; nil: nothing is in it
-	first uint64                      // number of the oldest entry
-	count int
+	owner      *Owner
+	fullChunks Table[uint64, *chunk[V, M]] // by number of the first entry over chunkSize
+	last       *chunk[V, M]                // not full; nil: nothing is in it
+	first      uint64                      // number of the oldest entry
+	count      int
 }
 
 // chunkSize is how many entries are copied at most for a new one.
@@ -26,7 +26,7 @@ type chunk[V, M any] struct {
 // Fork gives a window that may be written while w goes on being read.
 func (w *Window[V, M]) Fork(o *Owner) Window[V, M] {
 	n := *w
-	n.owner, n.full = o, w.full.Fork(o)
+	n.owner, n.fullChunks = o, w.fullChunks.Fork(o)
 	return n
 }
 
@@ -35,9 +35,9 @@ func (w *Window[V, M]) Len() int { return w.count }
 
 // Push adds the entry with a number: the one after the last, or any in an empty
 // window.
-func (w *Window[V, M]) Push(number uint64, entry V, mark M) {
+func (w *Window[V, M]) Push(seq uint64, entry V, mark M) {
 	if w.count == 0 {
-		w.first = number
+		w.first = seq
 	}
 	c := w.last
 	if c == nil {
@@ -46,10 +46,10 @@ func (w *Window[V, M]) Push(number uint64, entry V, mark M) {
 		c = &chunk[V, M]{w.owner, c.entries, c.marks}
 	}
 	w.last = c
-	c.entries[number%chunkSize], c.marks[number%chunkSize] = entry, mark
+	c.entries[seq%chunkSize], c.marks[seq%chunkSize] = entry, mark
 	w.count++
-	if number%chunkSize == chunkSize-1 {
-		w.full.Set(number/chunkSize, c)
+	if seq%chunkSize == chunkSize-1 {
+		w.fullChunks.Set(seq/chunkSize, c)
 		w.last = nil
 	}
 }
@@ -62,23 +62,23 @@ func (w *Window[V, M]) PopMin() V {
 		w.last = nil
 	}
 	if w.first%chunkSize == chunkSize-1 {
-		w.full.Delete(w.first / chunkSize)
+		w.fullChunks.Delete(w.first / chunkSize)
 	}
 	w.first++
 	return oldest
 }
 
 // Get finds the entry with a number.
-func (w *Window[V, M]) Get(number uint64) (entry V, ok bool) {
-	if number < w.first || number-w.first >= uint64(w.count) {
+func (w *Window[V, M]) Get(seq uint64) (entry V, ok bool) {
+	if seq < w.first || seq-w.first >= uint64(w.count) {
 		return entry, false
 	}
-	return w.chunk(number).entries[number%chunkSize], true
+	return w.chunkOf(seq).entries[seq%chunkSize], true
 }
 
 // chunk has the entry with a number, which is there.
-func (w *Window[V, M]) chunk(number uint64) *chunk[V, M] {
-	if c, ok := w.full.Get(number / chunkSize); ok {
+func (w *Window[V, M]) chunkOf(seq uint64) *chunk[V, M] {
+	if c, ok := w.fullChunks.Get(seq / chunkSize); ok {
 		return c
 	}
 	return w.last
@@ -86,12 +86,12 @@ func (w *Window[V, M]) chunk(number uint64) *chunk[V, M] {
 
 // Backward walks the entries before a number, the latest first, until yield says no. It leaves out those whose
 // marks are not wanted.
-func (w *Window[V, M]) Descend(before uint64, wanted func(M) bool, yield func(V) bool) {
+func (w *Window[V, M]) Descend(before uint64, match func(M) bool, yield func(V) bool) {
 	for next := min(before, w.first+uint64(w.count)); next > w.first; {
-		c := w.chunk(next - 1)
-		for begin := max(w.first, (next-1)/chunkSize*chunkSize); next > begin; {
+		c := w.chunkOf(next - 1)
+		for start := max(w.first, (next-1)/chunkSize*chunkSize); next > start; {
 			next--
-			if at := next % chunkSize; wanted(c.marks[at]) && !yield(c.entries[at]) {
+			if i := next % chunkSize; match(c.marks[i]) && !yield(c.entries[i]) {
 				return
 			}
 		}
@@ -108,20 +108,20 @@ func (w *Window[V, M]) Ascend(from uint64, yield func(uint64, V) bool) {
 	if from >= end {
 		return
 	}
-	goOn := func(number uint64, c *chunk[V, M]) bool {
-		for at := max(from, number*chunkSize); at < min(end, (number+1)*chunkSize); at++ {
-			if !yield(at, c.entries[at%chunkSize]) {
+	scanChunk := func(chunkIndex uint64, c *chunk[V, M]) bool {
+		for i := max(from, chunkIndex*chunkSize); i < min(end, (chunkIndex+1)*chunkSize); i++ {
+			if !yield(i, c.entries[i%chunkSize]) {
 				return false
 			}
 		}
 		return true
 	}
 	stopped := false
-	w.full.Ascend(from/chunkSize, func(number uint64, c *chunk[V, M]) bool {
-		stopped = !goOn(number, c)
+	w.fullChunks.Ascend(from/chunkSize, func(chunkIndex uint64, c *chunk[V, M]) bool {
+		stopped = !scanChunk(chunkIndex, c)
 		return !stopped
 	})
 	if !stopped && w.last != nil {
-		goOn((end-1)/chunkSize, w.last)
+		scanChunk((end-1)/chunkSize, w.last)
 	}
 }

@@ -8,15 +8,15 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestWindowKeepsWhatItHeldInEveryFork(t *testing.T) {
+func TestWindowForksMatchSliceModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		type kept struct {
+		type windowVersion struct {
 			window Window[string, uint16]
 			first  uint64
 			want   []string
 		}
 		first := rapid.Uint64Range(1, 40).Draw(t, "first")
-		versions := []kept{{first: first}}
+		versions := []windowVersion{{first: first}}
 		for i := range rapid.IntRange(1, 12).Draw(t, "forks") {
 			v := versions[rapid.IntRange(0, len(versions)-1).Draw(t, "base")]
 			v.window, v.want = v.window.Fork(new(Owner)), slices.Clone(v.want)
@@ -39,9 +39,9 @@ func TestWindowKeepsWhatItHeldInEveryFork(t *testing.T) {
 			}
 			from := rapid.Uint64Range(0, v.first+uint64(len(v.want))+1).Draw(t, "from")
 			next := max(from, v.first)
-			v.window.Ascend(from, func(number uint64, entry string) bool {
-				if number != next || entry != v.want[number-v.first] {
-					t.Fatalf("entry %d is %q, want the one of %d", number, entry, next)
+			v.window.Ascend(from, func(seq uint64, entry string) bool {
+				if seq != next || entry != v.want[seq-v.first] {
+					t.Fatalf("entry %d is %q, want the one of %d", seq, entry, next)
 				}
 				next++
 				return true
@@ -49,25 +49,25 @@ func TestWindowKeepsWhatItHeldInEveryFork(t *testing.T) {
 			if end := v.first + uint64(len(v.want)); next < end {
 				t.Fatalf("walked to %d of %d", next, end)
 			}
-			long := rapid.IntRange(3, 5).Draw(t, "long")
+			length := rapid.IntRange(3, 5).Draw(t, "long")
 			var want, got []string
 			for i, entry := range slices.Backward(v.want) {
-				if len(entry) == long && v.first+uint64(i) < from {
+				if len(entry) == length && v.first+uint64(i) < from {
 					want = append(want, entry)
 				}
 			}
-			v.window.Descend(from, func(mark uint16) bool { return mark == uint16(long) }, func(entry string) bool {
+			v.window.Descend(from, func(mark uint16) bool { return mark == uint16(length) }, func(entry string) bool {
 				got = append(got, entry)
 				return true
 			})
 			if !slices.Equal(got, want) {
 				t.Fatalf("backward from %d: %q, want %q", from, got, want)
 			}
-			for number := range v.first + uint64(len(v.want)) + 20 {
-				got, ok := v.window.Get(number)
-				in := number >= v.first && number-v.first < uint64(len(v.want))
-				if ok != in || in && got != v.want[number-v.first] {
-					t.Fatalf("entry %d is %q, %t", number, got, ok)
+			for seq := range v.first + uint64(len(v.want)) + 20 {
+				got, ok := v.window.Get(seq)
+				wantOK := seq >= v.first && seq-v.first < uint64(len(v.want))
+				if ok != wantOK || wantOK && got != v.want[seq-v.first] {
+					t.Fatalf("entry %d is %q, %t", seq, got, ok)
 				}
 			}
 		}
