@@ -1,23 +1,24 @@
 package cow
 
-// Array is a list of ArraySize values. It is a tree whose depth never changes, so a change costs the same however
-// much is in it. The zero value holds zero values.
+// An Array is a copy-on-write array of ArraySize elements. It is a tree of fixed depth, so the cost
+// of a write does not depend on the contents. In the zero Array, all elements are zero.
 type Array[V any] struct {
 	owner *Owner
 	root  *arrayNode[V]
 }
 
-// ArrayBits is how many bits a place in an Array has, and ArraySize how many places there are.
+// ArrayBits is the number of bits in an index of an Array, and ArraySize is the number of elements.
 const (
 	ArrayBits = levelBits * arrayDepth
 	ArraySize = 1 << ArrayBits
 
-	levelBits  = 3 // of a place, for each level: what is copied is least where nodes are small
+	levelBits  = 3 // index bits per level; small nodes minimize copying
 	arrayDepth = 6
 	arrayWidth = 1 << levelBits
 )
 
-// arrayNode has children, or values at the lowest level. It and its room are one block.
+// An arrayNode is a node of an Array's tree. Leaves have values, and other nodes have children. The
+// node and the array to which it points are a single allocation.
 type arrayNode[V any] struct {
 	owner    *Owner
 	children *[arrayWidth]*arrayNode[V]
@@ -34,10 +35,10 @@ type arrayLeafBlock[V any] struct {
 	storage [arrayWidth]V
 }
 
-// Fork gives a list that may be written while a goes on being read.
+// Fork returns a copy of a that may be modified while a is being read.
 func (a *Array[V]) Fork(o *Owner) Array[V] { return Array[V]{o, a.root} }
 
-// Get is the value at a place below ArraySize.
+// Get returns the element at index, which must be less than ArraySize.
 func (a *Array[V]) Get(index uint32) (value V) {
 	shift := levelBits * (arrayDepth - 1)
 	for n := a.root; n != nil; shift -= levelBits {
@@ -50,12 +51,12 @@ func (a *Array[V]) Get(index uint32) (value V) {
 	return value
 }
 
-// Set puts a value at a place below ArraySize.
+// Set stores value at index, which must be less than ArraySize.
 func (a *Array[V]) Set(index uint32, value V) {
 	a.root = a.set(a.root, index, levelBits*(arrayDepth-1), value)
 }
 
-// set gives the node that replaces n.
+// set stores value in the subtree n, and returns the node that replaces n.
 func (a *Array[V]) set(n *arrayNode[V], index uint32, shift int, value V) *arrayNode[V] {
 	n = a.mutableNode(n, shift == 0)
 	i := index >> shift % arrayWidth
@@ -67,7 +68,8 @@ func (a *Array[V]) set(n *arrayNode[V], index uint32, shift int, value V) *array
 	return n
 }
 
-// own gives a node that may be written: n itself, a copy of it, or a new one.
+// mutableNode returns n if this fork owns it. Otherwise it returns a copy of n, or a new node if n
+// is nil.
 func (a *Array[V]) mutableNode(n *arrayNode[V], isLeaf bool) *arrayNode[V] {
 	if n != nil && n.owner == a.owner {
 		return n
@@ -88,8 +90,8 @@ func (a *Array[V]) mutableNode(n *arrayNode[V], isLeaf bool) *arrayNode[V] {
 	return &b.arrayNode
 }
 
-// Scan walks the places of nodes that exist, in order, until yield says no: at least
-// all that were ever set.
+// Scan calls yield for the elements in index order, until yield returns false. It visits every
+// element that was ever set, and may skip others.
 func (a *Array[V]) Scan(yield func(index uint32, value V) bool) {
 	a.root.scan(0, yield)
 }

@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestArrayIsAListThatItsForksShare holds it and each fork of it to a map.
+// Every fork of an Array must behave like an independent map.
 func TestArrayForksMatchMapModel(t *testing.T) {
 	type version struct {
 		array Array[int]

@@ -1,16 +1,19 @@
-// Package cow has tables that can be forked: a fork may be written while the table that it was made of goes on being
-// read. Both share most of their memory, so a fork costs nothing, and a write copies only a few small blocks.
+// Package cow provides copy-on-write containers. Forking a container takes constant time, and the
+// fork can be modified while the original is still being read. The two share most of their memory:
+// a write copies only a few small nodes.
 //
-//   - Table is a map in order of its keys.
-//   - Array is a list with a fixed number of places.
-//   - Window is a list that grows at one end and loses entries at the other.
-//   - Set holds IDs and hashes, and only grows.
+//   - [Table] is an ordered map.
+//   - [Array] is a sparse array of fixed length.
+//   - [Window] is a queue whose entries have sequence numbers.
+//   - [Set] is a grow-only set of IDs and hashes.
 //
-// Any number of readers may walk a table while forks of it are written, without a lock. A table that was forked must
-// not be written any more. One Owner belongs to all forks that are written together.
+// Any number of goroutines may read a container, without locking, while its forks are modified. A
+// container must not be modified once it has been forked. Forks that are modified together share
+// one [Owner].
 //
-// The package knows nothing of what is in a table. Package state has the replicated data in them.
+// The package does not depend on what is stored. Package state uses it for the replicated data.
 package cow
 
-// Owner tells the blocks of memory that one fork made, which it may write in place, from those that it shares.
-type Owner struct{ _ byte } // not empty: each has an address of its own
+// An Owner identifies the fork that allocated a node. A fork modifies its own nodes in place, and
+// copies all others before writing.
+type Owner struct{ _ byte } // nonzero size, so that each Owner has a distinct address

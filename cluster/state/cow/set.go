@@ -6,22 +6,23 @@ import (
 	"slices"
 )
 
-// Set is a set of 128-bit values, such as IDs and hashes, that only grows. A map from first to second half
-// holds nearly all of them, at some 25 bytes each. A value whose first half is taken already is kept whole beside it.
+// A Set is a copy-on-write, grow-only set of 128-bit values, such as IDs and hashes. Nearly all
+// values are stored in a map from their high half to their low half, at about 25 bytes each. A
+// value whose high half is already in that map is stored in a second table.
 type Set struct {
 	byHigh     Table[uint64, uint64]
 	collisions Table[string, struct{}]
 }
 
-// Fork gives a set that may be written while s goes on being read.
+// Fork returns a copy of s that may be modified while s is being read.
 func (s *Set) Fork(o *Owner) Set {
 	return Set{byHigh: s.byHigh.Fork(o), collisions: s.collisions.Fork(o)}
 }
 
-// Len is how many values there are.
+// Len returns the number of values in s.
 func (s *Set) Len() int { return s.byHigh.Len() + s.collisions.Len() }
 
-// Has says whether a value is in the set.
+// Has reports whether v is in s.
 func (s *Set) Has(v [16]byte) bool {
 	high, low := split128(v)
 	stored, ok := s.byHigh.Get(high)
@@ -31,7 +32,7 @@ func (s *Set) Has(v [16]byte) bool {
 	return ok
 }
 
-// Add adds a value, and says whether it is new.
+// Add adds v to s and reports whether it was absent.
 func (s *Set) Add(v [16]byte) (added bool) {
 	high, low := split128(v)
 	stored, ok := s.byHigh.Get(high)
@@ -46,7 +47,7 @@ func (s *Set) Add(v [16]byte) (added bool) {
 	return !existed
 }
 
-// Scan walks all values in order until yield says no.
+// Scan calls yield for each value in ascending order, until yield returns false.
 func (s *Set) Scan(yield func([16]byte) bool) {
 	s.byHigh.Scan(func(high, low uint64) bool {
 		v := join128(high, low)
@@ -58,7 +59,8 @@ func (s *Set) Scan(yield func([16]byte) bool) {
 			group = append(group, [16]byte([]byte(key)))
 			return true
 		})
-		// Which values lie in halves depends on history, and the order must not.
+		// Which value is stored in byHigh depends on the order of insertion, but the output must
+		// not.
 		slices.SortFunc(group, func(a, b [16]byte) int { return bytes.Compare(a[:], b[:]) })
 		for _, v := range group {
 			if !yield(v) {
@@ -69,7 +71,8 @@ func (s *Set) Scan(yield func([16]byte) bool) {
 	})
 }
 
-// Since walks at least the values that another set has not.
+// ScanChanged calls yield for every value that is in s but not in old. It may also yield values
+// that are in both.
 func (s *Set) ScanChanged(old *Set, yield func([16]byte)) {
 	s.byHigh.ScanChanged(&old.byHigh, func(high, low uint64) { yield(join128(high, low)) })
 	s.collisions.ScanChanged(&old.collisions, func(key string, _ struct{}) { yield([16]byte([]byte(key))) })

@@ -6,12 +6,12 @@ import (
 	"slices"
 )
 
-// Table is an ordered map: a B+ tree whose nodes are copied when written, unless the fork that
-// writes made them. A write copies one leaf and a small node for each level above it, so what it
-// costs hardly grows with the table. The zero value is empty.
+// A Table is a copy-on-write ordered map, implemented as a B+ tree. A write copies one leaf and one
+// small node for each level above it, unless the fork already owns them. The zero value is an empty
+// table.
 //
-// This is not a library's B-tree, because the path that such a tree copies was most of the
-// cost of a change. Here a change costs nearly the same with ten keys and a million.
+// Third-party B-trees are not used because copying their larger nodes dominated the cost of a
+// command. Here a write costs nearly the same with ten keys as with a million.
 type Table[K cmp.Ordered, V any] struct {
 	owner *Owner
 	root  *node[K, V]
@@ -19,21 +19,24 @@ type Table[K cmp.Ordered, V any] struct {
 }
 
 const (
-	leafSize  = 12 // entries of a leaf: with two texts each it is copied in 200 bytes
-	innerSize = 16 // children of a node
+	leafSize  = 12 // entries per leaf
+	innerSize = 16 // children per inner node
 )
 
-// node is a leaf or has children. It and its room are one block.
+// A node is a leaf or an inner node of a Table. The node and the array to which it points are a
+// single allocation.
 type node[K cmp.Ordered, V any] struct {
 	owner *Owner
-	// low is at most the least key here, and above all keys of the node before.
+	// lowerBound is at most the smallest key in this subtree, and greater than all keys in the
+	// preceding one.
 	lowerBound K
 	count      int
-	items      *[leafSize]pair[K, V]   // of a leaf
-	children   *[innerSize]*node[K, V] // of any other
+	items      *[leafSize]pair[K, V]   // nil in inner nodes
+	children   *[innerSize]*node[K, V] // nil in leaves
 }
 
-// pair has the key behind the value, where no padding follows an empty value.
+// A pair is an entry of a leaf. The value comes first, because Go pads a struct that ends in a
+// zero-size field.
 type pair[K cmp.Ordered, V any] struct {
 	value V
 	key   K
@@ -61,13 +64,13 @@ func newInner[K cmp.Ordered, V any](o *Owner) *node[K, V] {
 	return &b.node
 }
 
-// Fork gives a table that may be written while t goes on being read.
+// Fork returns a copy of t that may be modified while t is being read.
 func (t *Table[K, V]) Fork(o *Owner) Table[K, V] { return Table[K, V]{o, t.root, t.count} }
 
-// Len is how many keys there are.
+// Len returns the number of entries in t.
 func (t *Table[K, V]) Len() int { return t.count }
 
-// Get finds a key's value.
+// Get returns the value for key and reports whether it is present.
 func (t *Table[K, V]) Get(key K) (value V, ok bool) {
 	n := t.root
 	if n == nil {
@@ -83,7 +86,7 @@ func (t *Table[K, V]) Get(key K) (value V, ok bool) {
 	return value, ok
 }
 
-// Set gives a key a value, and gives the one that it had.
+// Set stores value under key, and returns the previous value, if any.
 func (t *Table[K, V]) Set(key K, value V) (old V, existed bool) {
 	old, existed = t.Get(key)
 	if t.root == nil {
@@ -101,7 +104,7 @@ func (t *Table[K, V]) Set(key K, value V) (old V, existed bool) {
 	return old, existed
 }
 
-// Fill puts keys that come in order, none twice, into a table that is empty.
+// BulkLoad fills an empty table from entries, whose keys must be strictly ascending.
 func (t *Table[K, V]) BulkLoad(entries iter.Seq2[K, V]) {
 	var level []*node[K, V]
 	for key, value := range entries {
@@ -128,7 +131,7 @@ func (t *Table[K, V]) BulkLoad(entries iter.Seq2[K, V]) {
 	}
 }
 
-// Delete removes a key, and gives the value that it had.
+// Delete removes key and returns its value, if any.
 func (t *Table[K, V]) Delete(key K) (old V, existed bool) {
 	if old, existed = t.Get(key); !existed {
 		return old, false
@@ -145,7 +148,7 @@ func (t *Table[K, V]) Delete(key K) (old V, existed bool) {
 	return old, true
 }
 
-// Min is the least key and its value.
+// Min returns the entry with the smallest key. It reports false if t is empty.
 func (t *Table[K, V]) Min() (key K, value V, ok bool) {
 	n := t.root
 	if n == nil {
@@ -157,7 +160,7 @@ func (t *Table[K, V]) Min() (key K, value V, ok bool) {
 	return n.items[0].key, n.items[0].value, true
 }
 
-// PopMin removes the least key.
+// PopMin removes and returns the entry with the smallest key. It reports false if t is empty.
 func (t *Table[K, V]) PopMin() (key K, value V, ok bool) {
 	if key, value, ok = t.Min(); ok {
 		t.Delete(key)
@@ -165,14 +168,14 @@ func (t *Table[K, V]) PopMin() (key K, value V, ok bool) {
 	return key, value, ok
 }
 
-// Scan walks all keys in order until yield says no.
+// Scan calls yield for each entry in key order, until yield returns false.
 func (t *Table[K, V]) Scan(yield func(K, V) bool) {
 	if t.root != nil {
 		t.root.scan(yield)
 	}
 }
 
-// Values are all values in order of their keys.
+// Values returns all values in key order.
 func (t *Table[K, V]) Values() []V {
 	list := make([]V, 0, t.count)
 	t.Scan(func(_ K, v V) bool {
@@ -182,16 +185,17 @@ func (t *Table[K, V]) Values() []V {
 	return list
 }
 
-// Ascend walks the keys from one on, in order, until yield says no.
+// Ascend calls yield for each entry whose key is at least from, in key order, until yield returns
+// false.
 func (t *Table[K, V]) Ascend(from K, yield func(K, V) bool) {
 	if t.root != nil {
 		t.root.ascend(from, yield)
 	}
 }
 
-// Since walks, in order, at least the keys whose values differ from what another table
-// has there, or that it has not. Of forks of one table, that is what was written and
-// its neighbours.
+// ScanChanged calls yield, in key order, for every entry of t that is missing or different in old.
+// It skips the subtrees that both tables share, so it may also yield unchanged entries. For forks
+// of one table, those are the neighbors of the modified entries.
 func (t *Table[K, V]) ScanChanged(old *Table[K, V], yield func(K, V)) {
 	if t.root != nil {
 		t.root.scanChanged(t.root.height(), old.root, yield)
@@ -213,7 +217,7 @@ func (n *node[K, V]) scanChanged(height int, old *node[K, V], yield func(K, V)) 
 	}
 }
 
-// height is how many levels lie below a node.
+// height returns the number of levels below n.
 func (n *node[K, V]) height() (levels int) {
 	for ; n.children != nil; n = n.children[0] {
 		levels++
@@ -221,7 +225,8 @@ func (n *node[K, V]) height() (levels int) {
 	return levels
 }
 
-// holds says whether a node of a height is in the tree below n, which may be nil.
+// containsNode reports whether other, a node of the given height, is in the subtree n, which may be
+// nil.
 func (n *node[K, V]) containsNode(other *node[K, V], height int) bool {
 	if n == nil {
 		return false
@@ -270,7 +275,7 @@ func (n *node[K, V]) yieldItems(from int, yieldItems func(K, V) bool) bool {
 	return true
 }
 
-// child is the index of the child that has the key, if any has.
+// childIndex returns the index of the only child that could contain key.
 func (n *node[K, V]) childIndex(key K) int {
 	low, high := 1, n.count
 	for low < high {
@@ -284,7 +289,8 @@ func (n *node[K, V]) childIndex(key K) int {
 	return low - 1
 }
 
-// find is the index of a key in a leaf, or where it would be.
+// find returns the index of key in the leaf n, or its insertion point, and reports whether it is
+// present.
 func (n *node[K, V]) find(key K) (int, bool) {
 	low, high := 0, n.count
 	for low < high {
@@ -298,7 +304,7 @@ func (n *node[K, V]) find(key K) (int, bool) {
 	return low, low < n.count && n.items[low].key == key
 }
 
-// own is the node itself where this fork made it, otherwise a copy that may be written.
+// mutableNode returns n if this fork owns it, and otherwise a copy that may be modified.
 func (t *Table[K, V]) mutableNode(n *node[K, V]) *node[K, V] {
 	if n.owner == t.owner {
 		return n
@@ -315,7 +321,8 @@ func (t *Table[K, V]) mutableNode(n *node[K, V]) *node[K, V] {
 	return c
 }
 
-// set gives the node that replaces n, and a second one behind it where it was split.
+// set stores p in the subtree n. It returns the node that replaces n, and a new right sibling if n
+// was split.
 func (t *Table[K, V]) set(n *node[K, V], p pair[K, V]) (*node[K, V], *node[K, V]) {
 	n = t.mutableNode(n)
 	n.lowerBound = min(n.lowerBound, p.key)
@@ -340,12 +347,12 @@ func (t *Table[K, V]) set(n *node[K, V], p pair[K, V]) (*node[K, V], *node[K, V]
 	return n, right
 }
 
-// setLeaf puts a pair into a leaf that may be written, and gives a second leaf behind
-// it where it was full.
+// setLeaf stores p in n, a leaf that this fork owns. If n was full, it returns a new right sibling.
 func (t *Table[K, V]) setLeaf(n *node[K, V], p pair[K, V]) *node[K, V] {
 	pos, existed := n.find(p.key)
 	if existed {
-		n.items[pos] = p // the key, too: it may share its block with the value
+		// Replace the key too, because it may share its memory with the old value.
+		n.items[pos] = p
 		return nil
 	}
 	t.count++
@@ -360,8 +367,8 @@ func (t *Table[K, V]) setLeaf(n *node[K, V], p pair[K, V]) *node[K, V] {
 	return right
 }
 
-// split moves the end of a full list to an empty one behind it, inserts v into the one
-// where it belongs, and gives the lengths of both.
+// split moves the tail of the full slice list to the empty slice right, inserts v at the logical
+// position pos, and returns the new lengths of both.
 func split[T any](list, right []T, pos int, v T) (leftLen, rightLen int) {
 	leftLen = splitPoint(pos, len(list))
 	rightLen = copy(right, list[leftLen:])
@@ -374,8 +381,8 @@ func split[T any](list, right []T, pos int, v T) (leftLen, rightLen int) {
 	return leftLen + 1, rightLen
 }
 
-// kept is how much of a full node stays in it: half, or all where the new key comes
-// last, so that keys set in order fill their nodes.
+// splitPoint returns how many entries stay in a full node when it is split to insert at pos. That
+// is half, or all if the new key is last, so that sequential inserts produce full nodes.
 func splitPoint(pos, size int) int {
 	if pos == size {
 		return size
@@ -383,19 +390,20 @@ func splitPoint(pos, size int) int {
 	return size / 2
 }
 
-// insert puts v at a place of a list whose last element is free.
+// insertAt inserts v at pos in list, whose last element must be unused.
 func insertAt[T any](list []T, pos int, v T) {
 	copy(list[pos+1:], list[pos:])
 	list[pos] = v
 }
 
-// cut takes a place out of a list and clears the last element.
+// removeAt removes the element at pos from list and zeroes the last element.
 func removeAt[T any](list []T, pos int) {
 	copy(list[pos:], list[pos+1:])
 	clear(list[len(list)-1:])
 }
 
-// remove gives the node that replaces n, without a key that it has.
+// remove deletes key, which must be present, from the subtree n, and returns the node that replaces
+// n.
 func (t *Table[K, V]) remove(n *node[K, V], key K) *node[K, V] {
 	n = t.mutableNode(n)
 	if n.children == nil {
@@ -421,8 +429,8 @@ func (t *Table[K, V]) remove(n *node[K, V], key K) *node[K, V] {
 	return n
 }
 
-// join merges two neighbours where one is nearly empty and both fit with room to
-// spare, so that the next key does not split them again.
+// maybeMerge merges the children pos and pos+1 of n, and reports whether it did. One must be nearly
+// empty and the result must have spare capacity, so that the next insert does not split it again.
 func (t *Table[K, V]) maybeMerge(n *node[K, V], pos int) bool {
 	left, right := n.children[pos], n.children[pos+1]
 	size := leafSize

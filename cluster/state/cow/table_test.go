@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// version is a table as one fork left it, with what it must hold for ever.
+// A tableVersion is one fork of a table, with the contents that it must keep.
 type tableVersion struct {
 	table Table[string, int]
 	want  map[string]int
@@ -55,7 +55,7 @@ func (v *tableVersion) check(t *rapid.T) {
 	checkNode(t, v.table.root, "", "")
 }
 
-// checkSince holds what differs from another version to what both hold.
+// checkScanChanged verifies that ScanChanged yields every entry that differs between old and v.
 func (v *tableVersion) checkScanChanged(t *rapid.T, old *tableVersion) {
 	changed := make(map[string]int)
 	v.table.ScanChanged(&old.table, func(k string, x int) { changed[k] = x })
@@ -74,7 +74,8 @@ func (v *tableVersion) checkScanChanged(t *rapid.T, old *tableVersion) {
 	}
 }
 
-// checkNode holds the keys of a node to its bounds; end is empty at the last.
+// checkNode verifies that all keys in the subtree n are in the range [lowerBound, end). An empty
+// end means no upper bound.
 func checkNode(t *rapid.T, n *node[string, int], low, end string) {
 	if n.lowerBound < low || n.count == 0 {
 		t.Fatalf("a node of %d from %q on, below one from %q on", n.count, n.lowerBound, low)
@@ -96,8 +97,7 @@ func checkNode(t *rapid.T, n *node[string, int], low, end string) {
 	}
 }
 
-// Whatever is done to a fork, every earlier version stays as it was, also where
-// two forks of one version go different ways.
+// Modifying a fork must not affect any earlier version, even if two forks of one version diverge.
 func TestTableForksMatchMapModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		versions := []*tableVersion{{want: map[string]int{}}}
@@ -109,7 +109,7 @@ func TestTableForksMatchMapModel(t *testing.T) {
 			at, step := rapid.IntRange(0, keys).Draw(t, "at"), rapid.IntRange(0, 7).Draw(t, "step")
 			remove := rapid.IntRange(0, 3).Draw(t, "remove")
 			for i := range rapid.SampledFrom([]int{3, 40, 2_000}).Draw(t, "changes") {
-				at = (at*31 + 7 + i) % keys // anywhere, or in order
+				at = (at*31 + 7 + i) % keys // scattered, unless step makes it sequential
 				if step > 0 {
 					at = step * i % keys
 				}
@@ -144,7 +144,7 @@ func TestTableForksMatchMapModel(t *testing.T) {
 	})
 }
 
-// nodes counts a table's, and adds up what they hold.
+// countNodes returns the number of leaves and inner nodes in the subtree n, and its height.
 func countNodes[K ~string | ~uint64, V any](n *node[K, V]) (leaves, inner, height int) {
 	if n.children == nil {
 		return 1, 0, 1
@@ -156,7 +156,7 @@ func countNodes[K ~string | ~uint64, V any](n *node[K, V]) (leaves, inner, heigh
 	return leaves, inner + 1, height
 }
 
-// Keys set in order fill the leaves; keys removed give them back.
+// Sequential inserts must fill the leaves, and deletions must release them.
 func TestTableStaysDense(t *testing.T) {
 	const numKeys = 100_000
 	var x Table[uint64, struct{}]

@@ -1,20 +1,20 @@
 package cow
 
-// Window is a list whose entries have numbers, one after the other from any first one on. It grows at its end, and
-// loses its oldest entries. A new entry copies only the chunk at the end, so that costs the same however long the
-// window is. The zero value is empty.
+// A Window is a copy-on-write queue whose entries have consecutive sequence numbers. Entries are
+// appended at one end and removed from the other. An append copies only the last chunk, so its cost
+// does not depend on the length. The zero value is an empty window.
 //
-// Each entry has a mark: a few bytes that say what the entry is about, such as a short hash. Marks lie side by side,
-// so a search reads little memory, and only looks at the entries that have the right ones.
+// Each entry has a mark of type M, a small summary such as a short hash. Marks are stored
+// contiguously, so a search can filter by them without reading the entries.
 type Window[V, M any] struct {
 	owner      *Owner
-	fullChunks Table[uint64, *chunk[V, M]] // by number of the first entry over chunkSize
-	last       *chunk[V, M]                // not full; nil: nothing is in it
-	first      uint64                      // number of the oldest entry
+	fullChunks Table[uint64, *chunk[V, M]] // keyed by sequence number divided by chunkSize
+	last       *chunk[V, M]                // partially filled chunk, or nil
+	first      uint64                      // sequence number of the oldest entry
 	count      int
 }
 
-// chunkSize is how many entries are copied at most for a new one.
+// chunkSize is the number of entries in a chunk, and so the most that an append copies.
 const chunkSize = 16
 
 type chunk[V, M any] struct {
@@ -23,18 +23,17 @@ type chunk[V, M any] struct {
 	marks   [chunkSize]M
 }
 
-// Fork gives a window that may be written while w goes on being read.
+// Fork returns a copy of w that may be modified while w is being read.
 func (w *Window[V, M]) Fork(o *Owner) Window[V, M] {
 	n := *w
 	n.owner, n.fullChunks = o, w.fullChunks.Fork(o)
 	return n
 }
 
-// Len is how many entries there are.
+// Len returns the number of entries in w.
 func (w *Window[V, M]) Len() int { return w.count }
 
-// Push adds the entry with a number: the one after the last, or any in an empty
-// window.
+// Push appends an entry. Unless w is empty, seq must directly follow the last sequence number.
 func (w *Window[V, M]) Push(seq uint64, entry V, mark M) {
 	if w.count == 0 {
 		w.first = seq
@@ -54,8 +53,8 @@ func (w *Window[V, M]) Push(seq uint64, entry V, mark M) {
 	}
 }
 
-// PopMin removes the oldest entry of a window that has one. Its chunk goes with
-// the last of its entries.
+// PopMin removes and returns the oldest entry. The window must not be empty. A chunk is released
+// with its last entry.
 func (w *Window[V, M]) PopMin() V {
 	oldest, _ := w.Get(w.first)
 	if w.count--; w.count == 0 {
@@ -68,7 +67,7 @@ func (w *Window[V, M]) PopMin() V {
 	return oldest
 }
 
-// Get finds the entry with a number.
+// Get returns the entry with the given sequence number and reports whether it is present.
 func (w *Window[V, M]) Get(seq uint64) (entry V, ok bool) {
 	if seq < w.first || seq-w.first >= uint64(w.count) {
 		return entry, false
@@ -76,7 +75,7 @@ func (w *Window[V, M]) Get(seq uint64) (entry V, ok bool) {
 	return w.chunkOf(seq).entries[seq%chunkSize], true
 }
 
-// chunk has the entry with a number, which is there.
+// chunkOf returns the chunk that holds the entry seq, which must be present.
 func (w *Window[V, M]) chunkOf(seq uint64) *chunk[V, M] {
 	if c, ok := w.fullChunks.Get(seq / chunkSize); ok {
 		return c
@@ -84,8 +83,8 @@ func (w *Window[V, M]) chunkOf(seq uint64) *chunk[V, M] {
 	return w.last
 }
 
-// Backward walks the entries before a number, the latest first, until yield says no. It leaves out those whose
-// marks are not wanted.
+// Descend calls yield for the entries with sequence numbers less than before, newest first, until
+// yield returns false. It skips entries whose marks do not satisfy match.
 func (w *Window[V, M]) Descend(before uint64, match func(M) bool, yield func(V) bool) {
 	for next := min(before, w.first+uint64(w.count)); next > w.first; {
 		c := w.chunkOf(next - 1)
@@ -98,10 +97,11 @@ func (w *Window[V, M]) Descend(before uint64, match func(M) bool, yield func(V) 
 	}
 }
 
-// Scan walks all entries in order until yield says no.
+// Scan calls yield for each entry, oldest first, until yield returns false.
 func (w *Window[V, M]) Scan(yield func(uint64, V) bool) { w.Ascend(w.first, yield) }
 
-// Ascend walks the entries from a number on, in order, until yield says no.
+// Ascend calls yield for the entries with sequence numbers of at least from, oldest first, until
+// yield returns false.
 func (w *Window[V, M]) Ascend(from uint64, yield func(uint64, V) bool) {
 	from = max(from, w.first)
 	end := w.first + uint64(w.count)
