@@ -31,19 +31,19 @@ func TestArrayForksMatchMapModel(t *testing.T) {
 			var indexes []uint32
 			v.array.Scan(func(index uint32, value int) bool {
 				if indexes = append(indexes, index); value != v.want[index] || value != v.array.Get(index) {
-					t.Fatalf("at %d there is %d in order and %d by itself, want %d", index, value, v.array.Get(index), v.want[index])
+					t.Fatalf("index %d: Scan yielded %d and Get returned %d, want %d", index, value, v.array.Get(index), v.want[index])
 				}
 				return true
 			})
 			if !slices.IsSorted(indexes) {
-				t.Fatalf("places out of order: %d", indexes)
+				t.Fatalf("Scan yielded indexes %d, want ascending order", indexes)
 			}
 			for index, want := range v.want {
 				if got := v.array.Get(index); got != want {
-					t.Fatalf("at %d there is %d, want %d", index, got, want)
+					t.Fatalf("Get(%d) = %d, want %d", index, got, want)
 				}
 				if _, found := slices.BinarySearch(indexes, index); !found {
-					t.Fatalf("place %d was not walked", index)
+					t.Fatalf("Scan skipped index %d, which was set", index)
 				}
 			}
 		}

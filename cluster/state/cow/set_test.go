@@ -13,28 +13,28 @@ func TestSetHandlesHighHalfCollisions(t *testing.T) {
 	}
 	for i, v := range list {
 		if s.Has(v) {
-			t.Fatalf("value %d is there before it was added", i)
+			t.Fatalf("Has(value %d) = true before Add, want false", i)
 		}
 		if !s.Add(v) || s.Add(v) {
-			t.Fatalf("value %d is not new once", i)
+			t.Fatalf("adding value %d twice did not return true and then false", i)
 		}
 	}
 	if s.Len() != len(list) {
-		t.Fatalf("%d values, want %d", s.Len(), len(list))
+		t.Fatalf("Len() = %d, want %d", s.Len(), len(list))
 	}
 	var last [16]byte
 	n := 0
 	s.Scan(func(v [16]byte) bool {
 		if n++; bytes.Compare(v[:], last[:]) < 0 {
-			t.Errorf("%x comes behind %x", v, last)
+			t.Errorf("Scan yielded %x after %x, want ascending order", v, last)
 		}
 		last = v
 		return true
 	})
 	if n != len(list) {
-		t.Errorf("%d values in order, want %d", n, len(list))
+		t.Errorf("Scan yielded %d values, want %d", n, len(list))
 	}
 	if s.Has([16]byte{0: 1, 3: 4}) {
-		t.Error("a value is there that was never added")
+		t.Error("Has(value that was never added) = true, want false")
 	}
 }

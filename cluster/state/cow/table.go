@@ -266,9 +266,9 @@ func (n *node[K, V]) ascend(from K, yield func(K, V) bool) bool {
 	return true
 }
 
-func (n *node[K, V]) yieldItems(from int, yieldItems func(K, V) bool) bool {
+func (n *node[K, V]) yieldItems(from int, fn func(K, V) bool) bool {
 	for i := from; i < n.count; i++ {
-		if !yieldItems(n.items[i].key, n.items[i].value) {
+		if !fn(n.items[i].key, n.items[i].value) {
 			return false
 		}
 	}

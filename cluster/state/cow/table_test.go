@@ -18,7 +18,7 @@ type tableVersion struct {
 func (v *tableVersion) check(t *rapid.T) {
 	keys := slices.Sorted(maps.Keys(v.want))
 	if v.table.Len() != len(keys) {
-		t.Fatalf("%d keys, want %d", v.table.Len(), len(keys))
+		t.Fatalf("Len() = %d, want %d", v.table.Len(), len(keys))
 	}
 	from := 0
 	if len(keys) > 0 {
@@ -27,12 +27,12 @@ func (v *tableVersion) check(t *rapid.T) {
 	var all, prefix []string
 	v.table.Scan(func(k string, x int) bool {
 		if all = append(all, k); x != v.want[k] {
-			t.Fatalf("%q is %d, want %d", k, x, v.want[k])
+			t.Fatalf("Scan yielded %q = %d, want %d", k, x, v.want[k])
 		}
 		return true
 	})
 	if !slices.Equal(all, keys) {
-		t.Fatalf("keys %q, want %q", all, keys)
+		t.Fatalf("Scan yielded keys %q, want %q", all, keys)
 	}
 	if len(keys) == 0 {
 		return
@@ -42,14 +42,14 @@ func (v *tableVersion) check(t *rapid.T) {
 		return len(prefix) < 5
 	})
 	if want := keys[from:min(from+5, len(keys))]; !slices.Equal(prefix, want) {
-		t.Fatalf("from %q on %q, want %q", keys[from], prefix, want)
+		t.Fatalf("Ascend(%q) yielded %q, want %q", keys[from], prefix, want)
 	}
 	if k, _, ok := v.table.Min(); !ok || k != keys[0] {
-		t.Fatalf("least is %q, want %q", k, keys[0])
+		t.Fatalf("Min() = %q, want %q", k, keys[0])
 	}
 	for _, k := range keys {
 		if x, ok := v.table.Get(k); !ok || x != v.want[k] {
-			t.Fatalf("%q is %d, %t", k, x, ok)
+			t.Fatalf("Get(%q) = %d, %t, want %d, true", k, x, ok, v.want[k])
 		}
 	}
 	checkNode(t, v.table.root, "", "")
@@ -61,16 +61,16 @@ func (v *tableVersion) checkScanChanged(t *rapid.T, old *tableVersion) {
 	v.table.ScanChanged(&old.table, func(k string, x int) { changed[k] = x })
 	for k, x := range changed {
 		if want, ok := v.want[k]; !ok || want != x {
-			t.Fatalf("%q is %d, and %d since", k, want, x)
+			t.Fatalf("ScanChanged yielded %q = %d, want %d", k, x, want)
 		}
 	}
 	for k, x := range v.want {
 		if _, ok := changed[k]; !ok && old.want[k] != x {
-			t.Fatalf("%q is %d since, and was not seen", k, x)
+			t.Fatalf("ScanChanged skipped the changed entry %q = %d", k, x)
 		}
 	}
 	if len(changed) > 0 && v == old {
-		t.Fatalf("%d keys changed since itself", len(changed))
+		t.Fatalf("ScanChanged against the same table yielded %d keys, want 0", len(changed))
 	}
 }
 
@@ -78,12 +78,12 @@ func (v *tableVersion) checkScanChanged(t *rapid.T, old *tableVersion) {
 // end means no upper bound.
 func checkNode(t *rapid.T, n *node[string, int], low, end string) {
 	if n.lowerBound < low || n.count == 0 {
-		t.Fatalf("a node of %d from %q on, below one from %q on", n.count, n.lowerBound, low)
+		t.Fatalf("node has %d entries and lower bound %q, want it nonempty with a bound of at least %q", n.count, n.lowerBound, low)
 	}
 	if n.children == nil {
 		for _, p := range n.items[:n.count] {
 			if p.key < n.lowerBound || end != "" && p.key >= end {
-				t.Fatalf("%q in a leaf from %q to %q", p.key, n.lowerBound, end)
+				t.Fatalf("leaf contains key %q, want keys in [%q, %q)", p.key, n.lowerBound, end)
 			}
 		}
 		return
@@ -117,13 +117,13 @@ func TestTableForksMatchMapModel(t *testing.T) {
 				_, existed := v.want[k]
 				if i%4 < remove {
 					if _, ok := v.table.Delete(k); ok != existed {
-						t.Fatalf("deleting %q: was there: %t", k, existed)
+						t.Fatalf("Delete(%q) reported existed = %t, want %t", k, ok, existed)
 					}
 					delete(v.want, k)
 					continue
 				}
 				if _, ok := v.table.Set(k, i); ok != existed {
-					t.Fatalf("setting %q: was there: %t", k, existed)
+					t.Fatalf("Set(%q) reported existed = %t, want %t", k, ok, existed)
 				}
 				v.want[k] = i
 			}
@@ -164,7 +164,7 @@ func TestTableStaysDense(t *testing.T) {
 		x.Set(k, struct{}{})
 	}
 	if leaves, _, height := countNodes(x.root); leaves != (numKeys+leafSize-1)/leafSize || height != 5 {
-		t.Errorf("%d keys in order are in %d leaves, %d levels", numKeys, leaves, height)
+		t.Errorf("after %d sequential inserts: %d leaves and %d levels, want %d and 5", numKeys, leaves, height, (numKeys+leafSize-1)/leafSize)
 	}
 	for k := range uint64(numKeys) {
 		if k%16 != 0 {
@@ -172,12 +172,12 @@ func TestTableStaysDense(t *testing.T) {
 		}
 	}
 	if leaves, inner, height := countNodes(x.root); leaves > x.Len() || inner > leaves/2 || height > 5 {
-		t.Errorf("%d keys left are in %d leaves, %d nodes above, %d levels", x.Len(), leaves, inner, height)
+		t.Errorf("with %d keys left: %d leaves, %d inner nodes and %d levels, want at most one leaf per key, half as many inner nodes and 5 levels", x.Len(), leaves, inner, height)
 	}
 	for k := range uint64(numKeys) {
 		x.Delete(k)
 	}
 	if x.Len() != 0 || x.root != nil {
-		t.Errorf("%d keys left of none", x.Len())
+		t.Errorf("after deleting all keys: Len() = %d, want 0 and a nil root", x.Len())
 	}
 }

@@ -27,7 +27,7 @@ func TestWindowForksMatchSliceModel(t *testing.T) {
 			}
 			for range rapid.IntRange(0, len(v.want)).Draw(t, "dropped") {
 				if got := v.window.PopMin(); got != v.want[0] {
-					t.Fatalf("dropped %q, want %q", got, v.want[0])
+					t.Fatalf("PopMin() = %q, want %q", got, v.want[0])
 				}
 				v.first, v.want = v.first+1, v.want[1:]
 			}
@@ -35,19 +35,19 @@ func TestWindowForksMatchSliceModel(t *testing.T) {
 		}
 		for _, v := range versions {
 			if v.window.Len() != len(v.want) {
-				t.Fatalf("%d entries, want %d", v.window.Len(), len(v.want))
+				t.Fatalf("Len() = %d, want %d", v.window.Len(), len(v.want))
 			}
 			from := rapid.Uint64Range(0, v.first+uint64(len(v.want))+1).Draw(t, "from")
 			next := max(from, v.first)
 			v.window.Ascend(from, func(seq uint64, entry string) bool {
 				if seq != next || entry != v.want[seq-v.first] {
-					t.Fatalf("entry %d is %q, want the one of %d", seq, entry, next)
+					t.Fatalf("Ascend yielded entry %d = %q, want entry %d", seq, entry, next)
 				}
 				next++
 				return true
 			})
 			if end := v.first + uint64(len(v.want)); next < end {
-				t.Fatalf("walked to %d of %d", next, end)
+				t.Fatalf("Ascend stopped at %d, want %d", next, end)
 			}
 			length := rapid.IntRange(3, 5).Draw(t, "long")
 			var want, got []string
@@ -61,13 +61,13 @@ func TestWindowForksMatchSliceModel(t *testing.T) {
 				return true
 			})
 			if !slices.Equal(got, want) {
-				t.Fatalf("backward from %d: %q, want %q", from, got, want)
+				t.Fatalf("Descend(%d) yielded %q, want %q", from, got, want)
 			}
 			for seq := range v.first + uint64(len(v.want)) + 20 {
 				got, ok := v.window.Get(seq)
 				wantOK := seq >= v.first && seq-v.first < uint64(len(v.want))
 				if ok != wantOK || wantOK && got != v.want[seq-v.first] {
-					t.Fatalf("entry %d is %q, %t", seq, got, ok)
+					t.Fatalf("Get(%d) = %q, %t, want the pushed entry and ok = %t", seq, got, ok, wantOK)
 				}
 			}
 		}
