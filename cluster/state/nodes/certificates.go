@@ -42,20 +42,20 @@ const (
 	// maxInvitations bounds what is open at once: a cluster has a handful of nodes.
 	maxInvitations = 64
 	// maxNeverVote bounds the list of nodes that never vote. One more would get a vote.
-	maxNeverVote = 256
+	maxPermanentNonvoters = 256
 	// MaxInvitationLife bounds how long a join token is good, in seconds.
 	MaxInvitationTTL = 7 * 24 * 3600
 	// maxAuthority bounds each part of an authority; P-256 takes some hundred bytes.
-	maxAuthority = 8 << 10
-	maxNodeID    = 63
-	maxAddress   = 300
+	maxAuthorityFieldSize = 8 << 10
+	maxNodeIDLen          = 63
+	maxAddressLen         = 300
 	// maxAPIHosts bounds what a node's certificate names.
 	maxAPIHosts = 16
 )
 
 // Good says whether an invitation is open, at a time, to somebody who shows its secret.
-func (i Invitation) IsValid(hash [32]byte, at int64) bool {
-	return subtle.ConstantTimeCompare(i.Hash[:], hash[:]) == 1 && i.AdmittedAt == 0 && at < i.ExpiresAt
+func (inv Invitation) IsValid(hash [32]byte, now int64) bool {
+	return subtle.ConstantTimeCompare(inv.Hash[:], hash[:]) == 1 && inv.AdmittedAt == 0 && now < inv.ExpiresAt
 }
 
 // Authority is the cluster's CA; its Certificate is empty where there is none.
@@ -66,15 +66,15 @@ func (n *Nodes) Invitations() []Invitation { return n.invitations }
 
 // Invited finds a node's invitation.
 func (n *Nodes) InvitationFor(id string) (Invitation, bool) {
-	at, found := n.invitationAt(id)
+	pos, found := n.findInvitation(id)
 	if !found {
 		return Invitation{}, false
 	}
-	return n.invitations[at], true
+	return n.invitations[pos], true
 }
 
-func (n *Nodes) invitationAt(id string) (int, bool) {
-	return slices.BinarySearchFunc(n.invitations, id, func(i Invitation, id string) int { return strings.Compare(i.ID, id) })
+func (n *Nodes) findInvitation(id string) (int, bool) {
+	return slices.BinarySearchFunc(n.invitations, id, func(inv Invitation, id string) int { return strings.Compare(inv.ID, id) })
 }
 
 // SetAuthority sets the CA, or its key sealed anew.
@@ -84,8 +84,8 @@ func (n *Nodes) SetCA(_ apply.Writer, c SetCA) (changed bool, r *apply.Rejection
 		field string
 		text  []byte
 	}{{"certificate", a.Certificate}, {"sealed", a.SealedKey}} {
-		if len(part.text) == 0 || len(part.text) > maxAuthority {
-			return false, apply.Invalid(part.field, "%d bytes are not between 1 and %d", len(part.text), maxAuthority)
+		if len(part.text) == 0 || len(part.text) > maxAuthorityFieldSize {
+			return false, apply.Invalid(part.field, "%d bytes are not between 1 and %d", len(part.text), maxAuthorityFieldSize)
 		}
 	}
 	if slices.Equal(a.Certificate, n.authority.Certificate) && slices.Equal(a.SealedKey, n.authority.SealedKey) {
@@ -97,69 +97,69 @@ func (n *Nodes) SetCA(_ apply.Writer, c SetCA) (changed bool, r *apply.Rejection
 
 // InviteNode opens an invitation; one to the same node before is void.
 func (n *Nodes) InviteNode(w apply.Writer, c InviteNode) (changed bool, r *apply.Rejection) {
-	i := c.Invitation
-	if r := soundNode(i.ID, i.Address); r != nil {
+	inv := c.Invitation
+	if r := checkIDAndAddress(inv.ID, inv.Address); r != nil {
 		return false, r
 	}
-	if r := soundAPIHosts(i.APIHosts); r != nil {
+	if r := checkAPIHosts(inv.APIHosts); r != nil {
 		return false, r
 	}
 	switch {
-	case i.Hash == [32]byte{}:
-		return false, apply.Invalid("hash", "the invitation of %s has no token", apply.Quote(i.ID))
-	case i.AdmittedAt != 0:
-		return false, apply.Invalid("admitted_at", "the invitation of %s is used already", apply.Quote(i.ID))
-	case i.ExpiresAt <= w.Time() || i.ExpiresAt > w.Time()+MaxInvitationTTL:
-		return false, apply.Invalid("expires_at", "a join token is good for 1 to %d seconds, not %d", MaxInvitationTTL, i.ExpiresAt-w.Time())
+	case inv.Hash == [32]byte{}:
+		return false, apply.Invalid("hash", "the invitation of %s has no token", apply.Quote(inv.ID))
+	case inv.AdmittedAt != 0:
+		return false, apply.Invalid("admitted_at", "the invitation of %s is used already", apply.Quote(inv.ID))
+	case inv.ExpiresAt <= w.Time() || inv.ExpiresAt > w.Time()+MaxInvitationTTL:
+		return false, apply.Invalid("expires_at", "a join token is good for 1 to %d seconds, not %d", MaxInvitationTTL, inv.ExpiresAt-w.Time())
 	case len(n.authority.Certificate) == 0:
 		return false, apply.Invalid("", "the cluster has no CA to issue certificates with: set one first (authd node authority)")
 	}
 	var open []Invitation
 	for _, other := range n.invitations {
-		if other.ID == i.ID && other.Hash == i.Hash {
+		if other.ID == inv.ID && other.Hash == inv.Hash {
 			return false, nil
 		}
 		// Those that were used stay until the node votes, or is settled otherwise.
-		if other.ID != i.ID && (other.AdmittedAt != 0 || other.ExpiresAt > w.Time()) {
+		if other.ID != inv.ID && (other.AdmittedAt != 0 || other.ExpiresAt > w.Time()) {
 			open = append(open, other)
 		}
 	}
 	if len(open) >= maxInvitations {
 		return false, apply.Invalid("id", "%d nodes are invited already: at most %d", len(open), maxInvitations)
 	}
-	n.keepInvitations(append(open, i))
-	tellNode(w, "node.invited", i)
+	n.setInvitations(append(open, inv))
+	emitNodeEvent(w, "node.invited", inv)
 	return true, nil
 }
 
 // keepInvitations never changes a slice that another machine may hold.
-func (n *Nodes) keepInvitations(all []Invitation) {
-	slices.SortFunc(all, func(a, b Invitation) int { return strings.Compare(a.ID, b.ID) })
-	n.invitations = all
+func (n *Nodes) setInvitations(list []Invitation) {
+	slices.SortFunc(list, func(a, b Invitation) int { return strings.Compare(a.ID, b.ID) })
+	n.invitations = list
 }
 
 // AdmitNode uses an invitation up.
 func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.Rejection) {
-	at, found := n.invitationAt(c.ID)
+	pos, found := n.findInvitation(c.ID)
 	if !found {
 		return false, apply.NotFound("id", "%s is not invited: ask for a join token for it", apply.Quote(c.ID))
 	}
-	i := n.invitations[at]
+	inv := n.invitations[pos]
 	switch {
-	case subtle.ConstantTimeCompare(i.Hash[:], c.Hash[:]) == 0:
+	case subtle.ConstantTimeCompare(inv.Hash[:], c.Hash[:]) == 0:
 		return false, apply.NotFound("token", "this is not the join token of %s", apply.Quote(c.ID))
-	case i.AdmittedAt != 0:
+	case inv.AdmittedAt != 0:
 		return false, apply.Conflict("token", "the join token of %s was used before: a token is good once, ask for another", apply.Quote(c.ID))
-	case w.Time() >= i.ExpiresAt:
+	case w.Time() >= inv.ExpiresAt:
 		return false, apply.Conflict("token", "the join token of %s has expired: ask for another", apply.Quote(c.ID))
 	}
-	i.AdmittedAt = max(w.Time(), 1)
-	all := slices.Clone(n.invitations)
-	all[at] = i
-	n.keepInvitations(all)
-	n.keepVoteless(i.ID, !i.Voter)
-	n.numbered = max(n.numbered, numberOf(i.ID))
-	tellNode(w, "node.admitted", i)
+	inv.AdmittedAt = max(w.Time(), 1)
+	list := slices.Clone(n.invitations)
+	list[pos] = inv
+	n.setInvitations(list)
+	n.setPermanentNonvoter(inv.ID, !inv.Voter)
+	n.highestNumber = max(n.highestNumber, nodeNumber(inv.ID))
+	emitNodeEvent(w, "node.admitted", inv)
 	return true, nil
 }
 
@@ -167,35 +167,35 @@ func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.R
 // any more.
 func (n *Nodes) CloseInvitation(w apply.Writer, c CloseInvitation) (changed bool, r *apply.Rejection) {
 	if c.Removed {
-		changed = n.keepVoteless(c.ID, false) || numberOf(c.ID) > n.numbered
-		n.numbered = max(n.numbered, numberOf(c.ID))
+		changed = n.setPermanentNonvoter(c.ID, false) || nodeNumber(c.ID) > n.highestNumber
+		n.highestNumber = max(n.highestNumber, nodeNumber(c.ID))
 	}
-	at, found := n.invitationAt(c.ID)
+	pos, found := n.findInvitation(c.ID)
 	if !found {
 		return changed, nil
 	}
-	tellNode(w, "node.settled", n.invitations[at])
-	n.keepInvitations(slices.Delete(slices.Clone(n.invitations), at, at+1))
+	emitNodeEvent(w, "node.settled", n.invitations[pos])
+	n.setInvitations(slices.Delete(slices.Clone(n.invitations), pos, pos+1))
 	return true, nil
 }
 
 // NeverVotes says whether an operator added a node that is to have no vote.
 func (n *Nodes) IsPermanentNonvoter(id string) bool {
-	_, found := slices.BinarySearch(n.neverVote, id)
+	_, found := slices.BinarySearch(n.nonvoters, id)
 	return found
 }
 
-func (n *Nodes) keepVoteless(id string, never bool) (changed bool) {
-	at, found := slices.BinarySearch(n.neverVote, id)
+func (n *Nodes) setPermanentNonvoter(id string, isNonvoter bool) (changed bool) {
+	pos, found := slices.BinarySearch(n.nonvoters, id)
 	switch {
-	case never == found:
+	case isNonvoter == found:
 		return false
 	case found:
-		n.neverVote = slices.Delete(slices.Clone(n.neverVote), at, at+1)
-	case len(n.neverVote) >= maxNeverVote:
+		n.nonvoters = slices.Delete(slices.Clone(n.nonvoters), pos, pos+1)
+	case len(n.nonvoters) >= maxPermanentNonvoters:
 		return false
 	default:
-		n.neverVote = slices.Insert(slices.Clone(n.neverVote), at, id)
+		n.nonvoters = slices.Insert(slices.Clone(n.nonvoters), pos, id)
 	}
 	return true
 }
@@ -203,18 +203,18 @@ func (n *Nodes) keepVoteless(id string, never bool) (changed bool) {
 // NextID is a name that no node of the cluster has or had: node-4 after node-3. If an old disk with the same name came back, two nodes
 // would take themselves for one. members are those of today.
 func (n *Nodes) NextNodeID(members []string) string {
-	highest := n.numbered
-	for _, i := range n.invitations {
-		highest = max(highest, numberOf(i.ID))
+	highest := n.highestNumber
+	for _, inv := range n.invitations {
+		highest = max(highest, nodeNumber(inv.ID))
 	}
 	for _, id := range members {
-		highest = max(highest, numberOf(id))
+		highest = max(highest, nodeNumber(id))
 	}
 	return fmt.Sprintf("node-%d", highest+1)
 }
 
 // numberOf is 4 for node-4; 0: the name has no number.
-func numberOf(id string) uint32 {
+func nodeNumber(id string) uint32 {
 	digits, _ := strings.CutPrefix(id, "node-")
 	number, err := strconv.ParseUint(digits, 10, 31)
 	if err != nil {
@@ -223,19 +223,19 @@ func numberOf(id string) uint32 {
 	return uint32(number)
 }
 
-func tellNode(w apply.Writer, kind string, i Invitation) {
-	f := apply.NewEventData()
-	f.AddString("id", i.ID)
-	f.AddString("address", i.Address)
-	f.AddBool("voter", i.Voter)
-	f.AddStrings("api", i.APIHosts)
-	f.AddTime("expires_at", i.ExpiresAt)
-	w.Emit(kind, "", f)
+func emitNodeEvent(w apply.Writer, eventType string, inv Invitation) {
+	data := apply.NewEventData()
+	data.AddString("id", inv.ID)
+	data.AddString("address", inv.Address)
+	data.AddBool("voter", inv.Voter)
+	data.AddStrings("api", inv.APIHosts)
+	data.AddTime("expires_at", inv.ExpiresAt)
+	w.Emit(eventType, "", data)
 }
 
-func soundNode(id, address string) *apply.Rejection {
-	if id == "" || len(id) > maxNodeID {
-		return apply.Invalid("id", "%s must have 1 to %d characters", apply.Quote(id), maxNodeID)
+func checkIDAndAddress(id, address string) *apply.Rejection {
+	if id == "" || len(id) > maxNodeIDLen {
+		return apply.Invalid("id", "%s must have 1 to %d characters", apply.Quote(id), maxNodeIDLen)
 	}
 	for i := range len(id) {
 		b := id[i]
@@ -243,17 +243,17 @@ func soundNode(id, address string) *apply.Rejection {
 			return apply.Invalid("id", "%s may only have a to z, 0 to 9 and, inside, hyphens", apply.Quote(id))
 		}
 	}
-	if address == "" || len(address) > maxAddress || !oneWord(address) {
+	if address == "" || len(address) > maxAddressLen || !isVisibleASCII(address) {
 		return apply.Invalid("address", "%s is not the host:port of a node link", apply.Quote(address))
 	}
 	return nil
 }
 
-func soundAPIHosts(all []string) *apply.Rejection {
-	if len(all) > maxAPIHosts {
-		return apply.Invalid("api", "%d addresses and names of an API: at most %d", len(all), maxAPIHosts)
+func checkAPIHosts(list []string) *apply.Rejection {
+	if len(list) > maxAPIHosts {
+		return apply.Invalid("api", "%d addresses and names of an API: at most %d", len(list), maxAPIHosts)
 	}
-	for _, text := range all {
+	for _, text := range list {
 		if host, err := ParseAPIHost(text); err != nil {
 			return apply.Invalid("api", "%v", err)
 		} else if host != text {
@@ -280,7 +280,7 @@ func ParseAPIHost(text string) (string, error) {
 	return name.Host(), nil
 }
 
-func oneWord(text string) bool {
+func isVisibleASCII(text string) bool {
 	for i := range len(text) {
 		if text[i] <= ' ' || text[i] > '~' {
 			return false
@@ -290,21 +290,21 @@ func oneWord(text string) bool {
 }
 
 // soundNeverVote says whether what a snapshot holds could have been applied.
-func soundNeverVote(ids []string) bool {
+func validNonvoters(ids []string) bool {
 	for i, id := range ids {
-		if soundNode(id, "any") != nil || i > 0 && ids[i-1] >= id {
+		if checkIDAndAddress(id, "any") != nil || i > 0 && ids[i-1] >= id {
 			return false
 		}
 	}
-	return len(ids) <= maxNeverVote
+	return len(ids) <= maxPermanentNonvoters
 }
 
 // soundInvitations says whether what a snapshot holds could have been applied.
-func soundInvitations(all []Invitation) bool {
-	for i, v := range all {
-		if soundNode(v.ID, v.Address) != nil || soundAPIHosts(v.APIHosts) != nil || v.Hash == [32]byte{} || i > 0 && all[i-1].ID >= v.ID {
+func validInvitations(list []Invitation) bool {
+	for i, inv := range list {
+		if checkIDAndAddress(inv.ID, inv.Address) != nil || checkAPIHosts(inv.APIHosts) != nil || inv.Hash == [32]byte{} || i > 0 && list[i-1].ID >= inv.ID {
 			return false
 		}
 	}
-	return len(all) <= maxInvitations
+	return len(list) <= maxInvitations
 }

@@ -7,14 +7,14 @@ package nodes
 
 // Nodes is all data of the package at one moment. What you read from it is READ-ONLY: lists are never changed in place.
 type Nodes struct {
-	authority   CA
-	invitations []Invitation // by ID
-	neverVote   []string     // IDs, sorted
-	numbered    uint32       // the highest number of a node that joined or was removed
-	off         []DownNode   // by ID
-	secrets     []Secret     // by name
-	cookies     CookieSecrets
-	reads       []KeyAccessHead // by node
+	authority      CA
+	invitations    []Invitation // by ID
+	nonvoters      []string     // IDs, sorted
+	highestNumber  uint32       // the highest number of a node that joined or was removed
+	down           []DownNode   // by ID
+	secrets        []Secret     // by name
+	cookies        CookieSecrets
+	keyAccessHeads []KeyAccessHead // by node
 }
 
 // Header is what a snapshot has of the nodes.
@@ -31,40 +31,40 @@ type SnapshotHeader struct {
 
 // Header is for snapshots.
 func (n *Nodes) SnapshotHeader() SnapshotHeader {
-	s := SnapshotHeader{Invitations: n.invitations, PermanentNonvoters: n.neverVote, HighestNodeNumber: n.numbered, DownNodes: n.off, Secrets: n.secrets, KeyAccessHeads: n.reads}
+	h := SnapshotHeader{Invitations: n.invitations, PermanentNonvoters: n.nonvoters, HighestNodeNumber: n.highestNumber, DownNodes: n.down, Secrets: n.secrets, KeyAccessHeads: n.keyAccessHeads}
 	if a := n.authority; len(a.Certificate) > 0 {
-		s.CA = &a
+		h.CA = &a
 	}
 	if c := n.cookies; c != (CookieSecrets{}) {
-		s.Cookies = &c
+		h.Cookies = &c
 	}
-	return s
+	return h
 }
 
 // Load reads a snapshot. It returns false if no cluster could have these data.
-func (n *Nodes) LoadHeader(s SnapshotHeader) bool {
-	*n = Nodes{invitations: s.Invitations, neverVote: s.PermanentNonvoters, numbered: s.HighestNodeNumber, off: s.DownNodes, secrets: s.Secrets, reads: s.KeyAccessHeads}
-	if s.CA != nil {
-		n.authority = *s.CA
+func (n *Nodes) LoadHeader(h SnapshotHeader) bool {
+	*n = Nodes{invitations: h.Invitations, nonvoters: h.PermanentNonvoters, highestNumber: h.HighestNodeNumber, down: h.DownNodes, secrets: h.Secrets, keyAccessHeads: h.KeyAccessHeads}
+	if h.CA != nil {
+		n.authority = *h.CA
 	}
-	if s.Cookies != nil {
-		n.cookies = *s.Cookies
+	if h.Cookies != nil {
+		n.cookies = *h.Cookies
 	}
-	return soundInvitations(s.Invitations) && soundNeverVote(s.PermanentNonvoters) && soundOff(s.DownNodes) && soundSecrets(s.Secrets) && soundReads(s.KeyAccessHeads)
+	return validInvitations(h.Invitations) && validNonvoters(h.PermanentNonvoters) && validDownNodes(h.DownNodes) && validSecrets(h.Secrets) && validKeyAccessHeads(h.KeyAccessHeads)
 }
 
 // Restore leaves a cluster what its nodes need today when a backup takes the place of its data. own says whether the backup is of the same cluster.
-func (n *Nodes) CarryOver(was *Nodes, own bool) {
+func (n *Nodes) CarryOver(live *Nodes, sameCluster bool) {
 	// Nodes trust the CA of the cluster that they are in, not the backup's.
-	if len(was.authority.Certificate) > 0 {
-		n.authority, n.invitations = was.authority, was.invitations
+	if len(live.authority.Certificate) > 0 {
+		n.authority, n.invitations = live.authority, live.invitations
 	}
 	// Nor does a backup know which of the nodes of today are off, or never vote, or which names were used since.
-	n.off, n.neverVote, n.numbered = was.off, was.neverVote, max(n.numbered, was.numbered)
-	n.reads = was.reads // the journals are on the disks of today's nodes
+	n.down, n.nonvoters, n.highestNumber = live.down, live.nonvoters, max(n.highestNumber, live.highestNumber)
+	n.keyAccessHeads = live.keyAccessHeads // the journals are on the disks of today's nodes
 	// With the root secret, links and sessions of today go on. The other secrets are the backup's, as are the DNS records that belong to them.
-	root, had := was.Secret(RootSecretName)
-	if _, has := n.Secret(RootSecretName); had && (own || !has) {
+	root, inLive := live.Secret(RootSecretName)
+	if _, inBackup := n.Secret(RootSecretName); inLive && (sameCluster || !inBackup) {
 		n.StoreSecret(root, true) // a cluster with too many secrets goes on without
 	}
 }

@@ -7,31 +7,31 @@ import (
 	"authd/cluster/state/apply"
 )
 
-func TestNothingWaitsForANodeThatIsOff(t *testing.T) {
-	w := newWorld(t)
-	w.MustReject(MarkDown{"Node 3", true}, apply.KindInvalid, "id")
-	if w.MustApply(MarkDown{Node: "node-3"}) {
+func TestMarkDownAndUp(t *testing.T) {
+	f := newFixture(t)
+	f.MustReject(MarkDown{"Node 3", true}, apply.KindInvalid, "id")
+	if f.MustApply(MarkDown{Node: "node-3"}) {
 		t.Error("a node that is on was put on again")
 	}
-	w.EntryReason = "its host is dead"
-	w.MustApply(MarkDown{"node-3", true})
-	at := w.Now
-	w.later(60)
-	w.EntryReason = "another"
-	if w.MustApply(MarkDown{"node-3", true}) {
+	f.EntryReason = "its host is dead"
+	f.MustApply(MarkDown{"node-3", true})
+	at := f.Now
+	f.advance(60)
+	f.EntryReason = "another"
+	if f.MustApply(MarkDown{"node-3", true}) {
 		t.Error("a second reason took the place of the first")
 	}
-	if o, ok := w.n.MarkedDown("node-3"); !ok || o != (DownNode{"node-3", at, "its host is dead"}) {
-		t.Errorf("%+v", o)
+	if node, ok := f.n.MarkedDown("node-3"); !ok || node != (DownNode{"node-3", at, "its host is dead"}) {
+		t.Errorf("%+v", node)
 	}
-	w.MustApply(MarkDown{"node-2", true})
-	w.check()
-	w.MustApply(MarkDown{Node: "node-2"})
-	if left := w.n.DownNodes(); len(left) != 1 {
-		t.Errorf("%+v are off", left)
+	f.MustApply(MarkDown{"node-2", true})
+	f.checkSnapshot()
+	f.MustApply(MarkDown{Node: "node-2"})
+	if down := f.n.DownNodes(); len(down) != 1 {
+		t.Errorf("%+v are off", down)
 	}
-	for n := range maxOff - 1 {
-		w.MustApply(MarkDown{"n" + strings.Repeat("x", n%60) + string(rune('a'+n/60)), true})
+	for n := range maxDownNodes - 1 {
+		f.MustApply(MarkDown{"n" + strings.Repeat("x", n%60) + string(rune('a'+n/60)), true})
 	}
-	w.MustReject(MarkDown{"more", true}, apply.KindInvalid, "id", "at most 64")
+	f.MustReject(MarkDown{"more", true}, apply.KindInvalid, "id", "at most 64")
 }

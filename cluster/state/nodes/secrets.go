@@ -21,10 +21,10 @@ type CookieSecrets struct {
 
 const (
 	// cookiePeriod is how long a secret makes cookies.
-	cookiePeriod = 24 * 3600
+	cookieRotationInterval = 24 * 3600
 	// cookieFloor is how soon a secret may follow another: past the life of a
 	// cookie, so that none is forgotten while it counts (RFC 9018 section 4.3).
-	cookieFloor = 2 * 3600
+	minCookieRotationInterval = 2 * 3600
 )
 
 // Served is what the name servers need of them.
@@ -37,7 +37,7 @@ func (c CookieSecrets) NextRotationAt() int64 {
 	if c.RotatedAt == 0 {
 		return 0
 	}
-	return c.RotatedAt + cookiePeriod
+	return c.RotatedAt + cookieRotationInterval
 }
 
 // Secret is a secret of the platform itself, such as the key that signs set-up links. It is
@@ -54,12 +54,12 @@ const RootSecretName = "root"
 const (
 	maxSecrets = 32
 	// maxSecret is the size of a sealed secret. The public certificate is kept with its key and those of its CA.
-	maxSecret = 32 << 10
+	maxSealedSecretSize = 32 << 10
 )
 
 // Secret is one of the platform's secrets, sealed.
 func (n *Nodes) Secret(name string) (Secret, bool) {
-	if i, ok := n.secretAt(name); ok {
+	if i, ok := n.findSecret(name); ok {
 		return n.secrets[i], true
 	}
 	return Secret{}, false
@@ -68,7 +68,7 @@ func (n *Nodes) Secret(name string) (Secret, bool) {
 // Secrets are all of them, by name. Read-only.
 func (n *Nodes) Secrets() []Secret { return n.secrets }
 
-func (n *Nodes) secretAt(name string) (int, bool) {
+func (n *Nodes) findSecret(name string) (int, bool) {
 	return slices.BinarySearchFunc(n.secrets, name, func(s Secret, name string) int { return strings.Compare(s.Name, name) })
 }
 
@@ -76,9 +76,9 @@ func (n *Nodes) secretAt(name string) (int, bool) {
 // other, may both want to add the first one.
 func (n *Nodes) PutSecret(w apply.Writer, c PutSecret) (changed bool, r *apply.Rejection) {
 	if changed, r = n.StoreSecret(c.Secret, c.Replace); changed {
-		f := apply.NewEventData()
-		f.AddString("name", c.Secret.Name)
-		w.Emit("cluster.secret_changed", "", f)
+		data := apply.NewEventData()
+		data.AddString("name", c.Secret.Name)
+		w.Emit("cluster.secret_changed", "", data)
 	}
 	return changed, r
 }
@@ -88,10 +88,10 @@ func (n *Nodes) StoreSecret(s Secret, replace bool) (changed bool, r *apply.Reje
 	if r := apply.CheckID("name", s.Name); r != nil {
 		return false, r
 	}
-	if len(s.Sealed) < keys.SealedOverhead || len(s.Sealed) > maxSecret {
-		return false, apply.Invalid("sealed", "%d bytes are not between %d and %d", len(s.Sealed), keys.SealedOverhead, maxSecret)
+	if len(s.Sealed) < keys.SealedOverhead || len(s.Sealed) > maxSealedSecretSize {
+		return false, apply.Invalid("sealed", "%d bytes are not between %d and %d", len(s.Sealed), keys.SealedOverhead, maxSealedSecretSize)
 	}
-	i, found := n.secretAt(s.Name)
+	i, found := n.findSecret(s.Name)
 	switch {
 	case found && bytes.Equal(n.secrets[i].Sealed, s.Sealed):
 		return false, nil
@@ -115,22 +115,22 @@ func (n *Nodes) RemoveSecret(name string) {
 }
 
 // DropSecrets removes the secrets whose names begin with a text.
-func (n *Nodes) RemoveSecretsWithPrefix(start string) {
-	n.secrets = slices.DeleteFunc(slices.Clone(n.secrets), func(s Secret) bool { return strings.HasPrefix(s.Name, start) })
+func (n *Nodes) RemoveSecretsWithPrefix(prefix string) {
+	n.secrets = slices.DeleteFunc(slices.Clone(n.secrets), func(s Secret) bool { return strings.HasPrefix(s.Name, prefix) })
 }
 
 // Reseal replaces a secret by the same under another key-encryption key, if it still begins with old. The empty name stands for the CA's key.
 func (n *Nodes) Reseal(name string, old, sealed []byte) bool {
-	same := func(had []byte) bool { return len(had) == len(sealed) && bytes.HasPrefix(had, old) }
+	matches := func(current []byte) bool { return len(current) == len(sealed) && bytes.HasPrefix(current, old) }
 	if name == "" {
-		if !same(n.authority.SealedKey) {
+		if !matches(n.authority.SealedKey) {
 			return false
 		}
 		n.authority.SealedKey = sealed
 		return true
 	}
-	i, ok := n.secretAt(name)
-	if !ok || !same(n.secrets[i].Sealed) {
+	i, ok := n.findSecret(name)
+	if !ok || !matches(n.secrets[i].Sealed) {
 		return false
 	}
 	n.secrets = slices.Clone(n.secrets)
@@ -143,27 +143,27 @@ func (n *Nodes) CookieSecrets() CookieSecrets { return n.cookies }
 
 // SetCookieSecret makes a secret the current one.
 func (n *Nodes) SetCookieSecret(w apply.Writer, c SetCookieSecret) (changed bool, r *apply.Rejection) {
-	had := n.cookies
+	current := n.cookies
 	switch {
 	case c.Secret == zone.CookieSecret{}:
 		return false, apply.Invalid("secret", "a secret of zeroes: want 16 random bytes")
-	case c.Secret == had.Current:
+	case c.Secret == current.Current:
 		return false, nil
-	case c.Secret == had.Previous:
+	case c.Secret == current.Previous:
 		return false, apply.Invalid("secret", "the secret before this one: want 16 random bytes")
-	case had.RotatedAt != 0 && w.Time() < had.RotatedAt+cookieFloor:
-		return false, apply.TooEarly("secret", had.RotatedAt+cookieFloor, "a secret that is %d s old: cookies made with the one before it still count", w.Time()-had.RotatedAt)
+	case current.RotatedAt != 0 && w.Time() < current.RotatedAt+minCookieRotationInterval:
+		return false, apply.TooEarly("secret", current.RotatedAt+minCookieRotationInterval, "a secret that is %d s old: cookies made with the one before it still count", w.Time()-current.RotatedAt)
 	}
-	n.cookies = CookieSecrets{Current: c.Secret, RotatedAt: w.Time(), Previous: had.Current}
+	n.cookies = CookieSecrets{Current: c.Secret, RotatedAt: w.Time(), Previous: current.Current}
 	return true, nil
 }
 
 // soundSecrets says whether what a snapshot holds could have been applied.
-func soundSecrets(all []Secret) bool {
-	for i, s := range all {
-		if apply.CheckID("name", s.Name) != nil || len(s.Sealed) < keys.SealedOverhead || len(s.Sealed) > maxSecret || i > 0 && all[i-1].Name >= s.Name {
+func validSecrets(list []Secret) bool {
+	for i, s := range list {
+		if apply.CheckID("name", s.Name) != nil || len(s.Sealed) < keys.SealedOverhead || len(s.Sealed) > maxSealedSecretSize || i > 0 && list[i-1].Name >= s.Name {
 			return false
 		}
 	}
-	return len(all) <= maxSecrets
+	return len(list) <= maxSecrets
 }

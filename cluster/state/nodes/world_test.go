@@ -10,51 +10,51 @@ import (
 	"authd/zone"
 )
 
-type world struct {
+type fixture struct {
 	*applytest.Env
 	n *Nodes
 }
 
-func newWorld(t *testing.T) *world {
-	w := &world{n: new(Nodes)}
-	w.Env = &applytest.Env{T: t, Now: applytest.StartTime, Apply: w.apply}
-	return w
+func newFixture(t *testing.T) *fixture {
+	f := &fixture{n: new(Nodes)}
+	f.Env = &applytest.Env{T: t, Now: applytest.StartTime, Apply: f.apply}
+	return f
 }
 
-func (w *world) later(seconds int64) { w.Now += seconds }
+func (f *fixture) advance(seconds int64) { f.Now += seconds }
 
-func (w *world) apply(by *applytest.Env, c any) (changed bool, r *apply.Rejection) {
+func (f *fixture) apply(env *applytest.Env, c any) (changed bool, r *apply.Rejection) {
 	switch c := c.(type) {
 	case SetCA:
-		return w.n.SetCA(by, c)
+		return f.n.SetCA(env, c)
 	case InviteNode:
-		return w.n.InviteNode(by, c)
+		return f.n.InviteNode(env, c)
 	case AdmitNode:
-		return w.n.AdmitNode(by, c)
+		return f.n.AdmitNode(env, c)
 	case CloseInvitation:
-		return w.n.CloseInvitation(by, c)
+		return f.n.CloseInvitation(env, c)
 	case MarkDown:
-		return w.n.MarkDown(by, c)
+		return f.n.MarkDown(env, c)
 	case PutSecret:
-		return w.n.PutSecret(by, c)
+		return f.n.PutSecret(env, c)
 	case SetCookieSecret:
-		return w.n.SetCookieSecret(by, c)
+		return f.n.SetCookieSecret(env, c)
 	case RecordKeyAccessHead:
-		return w.n.RecordKeyAccessHead(by, c)
+		return f.n.RecordKeyAccessHead(env, c)
 	}
 	panic(fmt.Sprintf("no command: %T", c))
 }
 
 // check reads the data as a node that starts would, and compares them.
-func (w *world) check() {
-	w.T.Helper()
-	var again Nodes
-	if !again.LoadHeader(w.n.SnapshotHeader()) || !reflect.DeepEqual(again, *w.n) {
-		w.T.Errorf("a snapshot is read as %+v, want %+v", again, *w.n)
+func (f *fixture) checkSnapshot() {
+	f.T.Helper()
+	var loaded Nodes
+	if !loaded.LoadHeader(f.n.SnapshotHeader()) || !reflect.DeepEqual(loaded, *f.n) {
+		f.T.Errorf("a snapshot is read as %+v, want %+v", loaded, *f.n)
 	}
 }
 
-func cookie(fill byte) (s zone.CookieSecret) {
+func cookieSecret(fill byte) (s zone.CookieSecret) {
 	for i := range s {
 		s[i] = fill
 	}
