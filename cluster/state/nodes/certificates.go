@@ -12,59 +12,63 @@ import (
 	"authd/zone"
 )
 
-// Authority is the cluster's own CA: its certificate, and its key sealed under the
-// key-encryption key. Whoever holds that one can issue certificates of nodes, which is
-// what lets nodes renew theirs and others join without the operator's machine; the
-// log, snapshots and backups alone are of no use for it.
+// A CA is the cluster's certificate authority: its certificate, and its private key sealed under
+// the KEK. Any node with the KEK can issue node certificates, so nodes can renew theirs and admit
+// others without the operator's machine. The log, snapshots and backups alone do not reveal the
+// key.
 type CA struct {
 	Certificate []byte `cbor:"1,keyasint"` // DER
 	SealedKey   []byte `cbor:"2,keyasint"`
 }
 
-// Invitation is leave for a node to join once, or, where it is a member, to get a
-// new certificate once.
+// An Invitation permits a node to join the cluster once. If the node is already a member, it
+// permits one new certificate instead.
 type Invitation struct {
-	ID      string `cbor:"1,keyasint"` // of the node
-	Address string `cbor:"2,keyasint"` // of its node link
-	Voter   bool   `cbor:"3,keyasint"` // it may get a vote; otherwise it never does
+	ID      string `cbor:"1,keyasint"` // node ID
+	Address string `cbor:"2,keyasint"` // host:port of the node's peer listener
+	Voter   bool   `cbor:"3,keyasint"` // whether the node may be promoted to voter
 	// Hash is the SHA-256 of the join token's secret.
 	Hash      [32]byte `cbor:"4,keyasint"`
 	ExpiresAt int64    `cbor:"5,keyasint"`
-	// AdmittedAt is when the token was used; 0: not yet.
+	// AdmittedAt is when the token was used, or 0 if it is unused.
 	AdmittedAt int64 `cbor:"6,keyasint"`
-	// API are the addresses and names by which clients ask the node's API, besides the host of
-	// Address, as ParseAPIHost gives them. The node's certificate names them. Whoever makes the
-	// token says them, and not the node: a stolen token must not get a certificate for others.
+	// APIHosts lists the addresses and names at which clients reach the node's API, in addition to
+	// the host of Address, as returned by [ParseAPIHost]. They are included in the node's
+	// certificate. The operator who creates the token chooses them, not the node, so that a stolen
+	// token cannot obtain a certificate for other names.
 	APIHosts []string `cbor:"7,keyasint,omitempty"`
 }
 
 const (
-	// maxInvitations bounds what is open at once: a cluster has a handful of nodes.
+	// maxInvitations limits the open invitations. A cluster has only a handful of nodes.
 	maxInvitations = 64
-	// maxNeverVote bounds the list of nodes that never vote. One more would get a vote.
+	// maxPermanentNonvoters limits the list of nodes that are never promoted to voter. Further
+	// nodes are not recorded, and would be promoted.
 	maxPermanentNonvoters = 256
-	// MaxInvitationLife bounds how long a join token is good, in seconds.
+	// MaxInvitationTTL is the maximum lifetime of a join token, in seconds.
 	MaxInvitationTTL = 7 * 24 * 3600
-	// maxAuthority bounds each part of an authority; P-256 takes some hundred bytes.
+	// maxAuthorityFieldSize limits the CA's certificate and its sealed key, in bytes. P-256 needs a
+	// few hundred.
 	maxAuthorityFieldSize = 8 << 10
 	maxNodeIDLen          = 63
 	maxAddressLen         = 300
-	// maxAPIHosts bounds what a node's certificate names.
+	// maxAPIHosts limits the API addresses and names in a node's certificate.
 	maxAPIHosts = 16
 )
 
-// Good says whether an invitation is open, at a time, to somebody who shows its secret.
+// IsValid reports whether hash matches the invitation's secret, and the invitation is neither used
+// nor expired at the time now.
 func (inv Invitation) IsValid(hash [32]byte, now int64) bool {
 	return subtle.ConstantTimeCompare(inv.Hash[:], hash[:]) == 1 && inv.AdmittedAt == 0 && now < inv.ExpiresAt
 }
 
-// Authority is the cluster's CA; its Certificate is empty where there is none.
+// CA returns the cluster's CA. Its Certificate is empty if none has been set.
 func (n *Nodes) CA() CA { return n.authority }
 
-// Invitations are the invitations of nodes, by the node's id. READ-ONLY.
+// Invitations returns all invitations, sorted by node ID. The caller must not modify the slice.
 func (n *Nodes) Invitations() []Invitation { return n.invitations }
 
-// Invited finds a node's invitation.
+// InvitationFor returns the invitation of the node with the given ID.
 func (n *Nodes) InvitationFor(id string) (Invitation, bool) {
 	pos, found := n.findInvitation(id)
 	if !found {
@@ -77,7 +81,7 @@ func (n *Nodes) findInvitation(id string) (int, bool) {
 	return slices.BinarySearchFunc(n.invitations, id, func(inv Invitation, id string) int { return strings.Compare(inv.ID, id) })
 }
 
-// SetAuthority sets the CA, or its key sealed anew.
+// SetCA stores a new CA, or the same CA with a resealed key.
 func (n *Nodes) SetCA(_ apply.Writer, c SetCA) (changed bool, r *apply.Rejection) {
 	a := c.CA
 	for _, part := range []struct {
@@ -95,7 +99,7 @@ func (n *Nodes) SetCA(_ apply.Writer, c SetCA) (changed bool, r *apply.Rejection
 	return true, nil
 }
 
-// InviteNode opens an invitation; one to the same node before is void.
+// InviteNode adds an invitation, replacing any earlier one for the same node.
 func (n *Nodes) InviteNode(w apply.Writer, c InviteNode) (changed bool, r *apply.Rejection) {
 	inv := c.Invitation
 	if r := checkIDAndAddress(inv.ID, inv.Address); r != nil {
@@ -119,7 +123,7 @@ func (n *Nodes) InviteNode(w apply.Writer, c InviteNode) (changed bool, r *apply
 		if other.ID == inv.ID && other.Hash == inv.Hash {
 			return false, nil
 		}
-		// Those that were used stay until the node votes, or is settled otherwise.
+		// Drop expired invitations. Used ones are kept until CloseInvitation removes them.
 		if other.ID != inv.ID && (other.AdmittedAt != 0 || other.ExpiresAt > w.Time()) {
 			open = append(open, other)
 		}
@@ -132,13 +136,14 @@ func (n *Nodes) InviteNode(w apply.Writer, c InviteNode) (changed bool, r *apply
 	return true, nil
 }
 
-// keepInvitations never changes a slice that another machine may hold.
+// setInvitations sorts list in place and stores it. The slice must not be shared with another
+// state.
 func (n *Nodes) setInvitations(list []Invitation) {
 	slices.SortFunc(list, func(a, b Invitation) int { return strings.Compare(a.ID, b.ID) })
 	n.invitations = list
 }
 
-// AdmitNode uses an invitation up.
+// AdmitNode marks an invitation as used. It rejects a token that is wrong, used or expired.
 func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.Rejection) {
 	pos, found := n.findInvitation(c.ID)
 	if !found {
@@ -163,8 +168,8 @@ func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.R
 	return true, nil
 }
 
-// SettleNode ends an invitation: the node has caught up, was removed, or is not awaited
-// any more.
+// CloseInvitation deletes a node's invitation, because the node has caught up, was removed, or is
+// no longer expected.
 func (n *Nodes) CloseInvitation(w apply.Writer, c CloseInvitation) (changed bool, r *apply.Rejection) {
 	if c.Removed {
 		changed = n.setPermanentNonvoter(c.ID, false) || nodeNumber(c.ID) > n.highestNumber
@@ -179,7 +184,8 @@ func (n *Nodes) CloseInvitation(w apply.Writer, c CloseInvitation) (changed bool
 	return true, nil
 }
 
-// NeverVotes says whether an operator added a node that is to have no vote.
+// IsPermanentNonvoter reports whether an operator added the node as one that must never be promoted
+// to voter.
 func (n *Nodes) IsPermanentNonvoter(id string) bool {
 	_, found := slices.BinarySearch(n.nonvoters, id)
 	return found
@@ -200,8 +206,9 @@ func (n *Nodes) setPermanentNonvoter(id string, isNonvoter bool) (changed bool) 
 	return true
 }
 
-// NextID is a name that no node of the cluster has or had: node-4 after node-3. If an old disk with the same name came back, two nodes
-// would take themselves for one. members are those of today.
+// NextNodeID returns an ID that no node has ever had, such as node-4 after node-3, given the IDs of
+// the current members. IDs are not reused because an old disk could come back, and two nodes would
+// then have the same identity.
 func (n *Nodes) NextNodeID(members []string) string {
 	highest := n.highestNumber
 	for _, inv := range n.invitations {
@@ -213,7 +220,7 @@ func (n *Nodes) NextNodeID(members []string) string {
 	return fmt.Sprintf("node-%d", highest+1)
 }
 
-// numberOf is 4 for node-4; 0: the name has no number.
+// nodeNumber returns the number in a node ID, such as 4 for "node-4", or 0 if there is none.
 func nodeNumber(id string) uint32 {
 	digits, _ := strings.CutPrefix(id, "node-")
 	number, err := strconv.ParseUint(digits, 10, 31)
@@ -263,9 +270,9 @@ func checkAPIHosts(list []string) *apply.Rejection {
 	return nil
 }
 
-// ParseAPIHost reads an IP address or a name by which clients ask a node's API, and returns it
-// in its one spelling. A name has at least two labels, so it is never the id of a node, by
-// which nodes know each other.
+// ParseAPIHost parses an IP address or host name of a node's API, and returns its canonical form. A
+// name must have at least two labels, so it can never equal a node ID, by which peers authenticate
+// each other.
 func ParseAPIHost(text string) (string, error) {
 	if ip, err := netip.ParseAddr(text); err == nil {
 		if ip.IsUnspecified() || ip.Zone() != "" {
@@ -289,7 +296,8 @@ func isVisibleASCII(text string) bool {
 	return true
 }
 
-// soundNeverVote says whether what a snapshot holds could have been applied.
+// validNonvoters reports whether the nonvoter IDs in a snapshot are well formed, sorted and within
+// the limit.
 func validNonvoters(ids []string) bool {
 	for i, id := range ids {
 		if checkIDAndAddress(id, "any") != nil || i > 0 && ids[i-1] >= id {
@@ -299,7 +307,8 @@ func validNonvoters(ids []string) bool {
 	return len(ids) <= maxPermanentNonvoters
 }
 
-// soundInvitations says whether what a snapshot holds could have been applied.
+// validInvitations reports whether the invitations in a snapshot are well formed, sorted and within
+// the limit.
 func validInvitations(list []Invitation) bool {
 	for i, inv := range list {
 		if checkIDAndAddress(inv.ID, inv.Address) != nil || checkAPIHosts(inv.APIHosts) != nil || inv.Hash == [32]byte{} || i > 0 && list[i-1].ID >= inv.ID {

@@ -59,7 +59,7 @@ func TestNonvoterStatusLastsUntilRemoval(t *testing.T) {
 	if !f.n.IsPermanentNonvoter("node-4") || !f.n.IsPermanentNonvoter("node-5") || f.n.IsPermanentNonvoter("node-6") {
 		t.Errorf("never vote: %v", f.n.nonvoters)
 	}
-	f.MustApply(CloseInvitation{ID: "node-4", Removed: true}) // another node may get its name
+	f.MustApply(CloseInvitation{ID: "node-4", Removed: true}) // clears its nonvoter status
 	admit("node-5", 4, true)
 	if len(f.n.nonvoters) != 0 {
 		t.Errorf("never vote: %v", f.n.nonvoters)
@@ -79,7 +79,7 @@ func TestNodeIDsAreNeverReused(t *testing.T) {
 	}
 	f.MustApply(AdmitNode{"node-2", i.Hash})
 	f.MustApply(CloseInvitation{ID: "node-2", Removed: true})
-	f.MustApply(CloseInvitation{ID: "node-4", Removed: true}) // it founded the cluster
+	f.MustApply(CloseInvitation{ID: "node-4", Removed: true}) // never invited, like the node that bootstrapped the cluster
 	if got := f.n.NextNodeID([]string{"node-1"}); got != "node-5" {
 		t.Errorf("after the removal of node-4: %s", got)
 	}
@@ -97,9 +97,9 @@ func TestInvitationValidationAndLimit(t *testing.T) {
 		{"id", func(i *Invitation) { i.ID = strings.Repeat("n", 64) }},
 		{"address", func(i *Invitation) { i.Address = "" }},
 		{"address", func(i *Invitation) { i.Address = "a b" }},
-		{"api", func(i *Invitation) { i.APIHosts = []string{"node-1"} }}, // another node's id
+		{"api", func(i *Invitation) { i.APIHosts = []string{"node-1"} }}, // another node's ID
 		{"api", func(i *Invitation) { i.APIHosts = []string{"10.0.0.14", "10.0.0.14:8301"} }},
-		{"api", func(i *Invitation) { i.APIHosts = []string{"API.example.com"} }}, // not its one spelling
+		{"api", func(i *Invitation) { i.APIHosts = []string{"API.example.com"} }}, // not in canonical form
 		{"api", func(i *Invitation) { i.APIHosts = []string{"0.0.0.0"} }},
 		{"api", func(i *Invitation) { i.APIHosts = []string{"fe80::1%eth0"} }},
 		{"api", func(i *Invitation) { i.APIHosts = []string{"*.example.com"} }},
@@ -121,7 +121,7 @@ func TestInvitationValidationAndLimit(t *testing.T) {
 	}
 	f.MustReject(InviteNode{newInvitation("more", 1, f.Now+60)}, apply.KindInvalid, "id", "at most 64")
 	f.advance(60)
-	f.MustApply(InviteNode{newInvitation("more", 1, f.Now+60)}) // those before have expired
+	f.MustApply(InviteNode{newInvitation("more", 1, f.Now+60)}) // the earlier invitations have expired
 	if n := len(f.n.Invitations()); n != 1 {
 		t.Errorf("%d invitations are left", n)
 	}

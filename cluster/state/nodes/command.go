@@ -6,7 +6,8 @@ import (
 	"authd/zone"
 )
 
-// PutSecret adds a secret of the platform, or replaces it.
+// PutSecret is the command that adds a platform secret. It overwrites an existing one only if
+// Replace is set.
 type PutSecret struct {
 	Secret  Secret `cbor:"1,keyasint"`
 	Replace bool   `cbor:"2,keyasint,omitempty"`
@@ -14,8 +15,9 @@ type PutSecret struct {
 
 func (PutSecret) Code() apply.Code { return 8 }
 
-// SetReads keeps where a node's journal of key reads ends, so that what was cut
-// off it shows. It leaves no audit entry: the journal is one.
+// RecordKeyAccessHead is the command that stores the last entry of a node's key access log, so that
+// truncation of that log can be detected. It emits no event, because the key access log is itself
+// an audit trail.
 type RecordKeyAccessHead struct {
 	Node    string     `cbor:"1,keyasint"`
 	Seq     uint64     `cbor:"2,keyasint"`
@@ -25,32 +27,32 @@ type RecordKeyAccessHead struct {
 
 func (RecordKeyAccessHead) Code() apply.Code { return 10 }
 
-// SetCookieSecret gives the name servers a new secret for DNS cookies (RFC 9018).
-// The one before stays good for the cookies made with it. It is random, and in
-// the log as it is: it guards rate limits, not data.
+// SetCookieSecret is the command that rotates the secret for DNS cookies (RFC 9018). The previous
+// secret stays valid for existing cookies. The secret is not sealed, because it protects only rate
+// limits.
 type SetCookieSecret struct {
 	Secret zone.CookieSecret `cbor:"1,keyasint"`
 }
 
 func (SetCookieSecret) Code() apply.Code { return 4 }
 
-// SetAuthority sets the CA that issues certificates of nodes, or its key sealed
-// anew.
+// SetCA is the command that stores the CA that issues node certificates, or the same CA with a
+// resealed key.
 type SetCA struct {
 	CA CA `cbor:"1,keyasint"`
 }
 
 func (SetCA) Code() apply.Code { return 12 }
 
-// InviteNode lets a node join once with a token.
+// InviteNode is the command that lets a node join the cluster with a single-use token.
 type InviteNode struct {
 	Invitation Invitation `cbor:"1,keyasint"`
 }
 
 func (InviteNode) Code() apply.Code { return 13 }
 
-// AdmitNode uses an invitation up; the node that proposes it issues the
-// certificate. Of two that show one token, one is admitted.
+// AdmitNode is the command that consumes an invitation. The proposing node then issues the
+// certificate. If two nodes present the same token, only one is admitted.
 type AdmitNode struct {
 	ID   string   `cbor:"1,keyasint"`
 	Hash [32]byte `cbor:"2,keyasint"`
@@ -58,7 +60,8 @@ type AdmitNode struct {
 
 func (AdmitNode) Code() apply.Code { return 14 }
 
-// SettleNode forgets an invitation. Removed also forgets whether the node never votes.
+// CloseInvitation is the command that deletes a node's invitation. Removed means that the node has
+// left the cluster, and also clears its status as a permanent nonvoter.
 type CloseInvitation struct {
 	ID      string `cbor:"1,keyasint"`
 	Removed bool   `cbor:"2,keyasint,omitempty"`
@@ -66,8 +69,9 @@ type CloseInvitation struct {
 
 func (CloseInvitation) Code() apply.Code { return 15 }
 
-// SetOff states that nobody asks a node for answers, so that no change waits for it. The entry's Reason says
-// how the operator knows. Without Off, the statement ends.
+// MarkDown is the command by which an operator declares that a node receives no DNS queries, so
+// that propagation checks do not wait for it. The entry's reason documents how the operator knows.
+// If Down is false, the mark is removed.
 type MarkDown struct {
 	Node string `cbor:"1,keyasint"`
 	Down bool   `cbor:"2,keyasint"`

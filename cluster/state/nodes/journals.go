@@ -8,19 +8,20 @@ import (
 	"authd/cluster/state/audit"
 )
 
-// maxReadsHeads is how many nodes' journals of key reads are remembered: members
-// of now and of before. Past it the one that was heard of longest ago goes.
+// maxKeyAccessHeads limits the number of current and former nodes whose KeyAccessHead is stored.
+// Beyond it, the least recently updated one is evicted.
 const maxKeyAccessHeads = 64
 
-// maxNode bounds the name of a node, in bytes.
+// maxNodeNameLen is the maximum length of KeyAccessHead.Node, in bytes.
 const maxNodeNameLen = 128
 
-// ReadsHead is where a node's journal of key reads ended when it last said so.
+// A KeyAccessHead is the last reported end of a node's key access log, which records who fetched
+// which private key.
 type KeyAccessHead struct {
 	Node       string     `cbor:"1,keyasint"`
-	Seq        uint64     `cbor:"2,keyasint"` // entries so far
-	Head       audit.Hash `cbor:"3,keyasint"` // hash of the last
-	Repeats    uint64     `cbor:"4,keyasint"` // further reads of keys that it has an entry for
+	Seq        uint64     `cbor:"2,keyasint"` // number of entries
+	Head       audit.Hash `cbor:"3,keyasint"` // hash of the last entry
+	Repeats    uint64     `cbor:"4,keyasint"` // repeated fetches that got no entry of their own
 	RecordedAt int64      `cbor:"5,keyasint"`
 }
 
@@ -28,17 +29,18 @@ func findKeyAccessHead(list []KeyAccessHead, node string) (int, bool) {
 	return slices.BinarySearchFunc(list, node, func(h KeyAccessHead, node string) int { return cmp.Compare(h.Node, node) })
 }
 
-// soundReads says whether heads are as SetReads keeps them.
+// validKeyAccessHeads reports whether the heads in a snapshot are sorted by node and within the
+// limit.
 func validKeyAccessHeads(list []KeyAccessHead) bool {
 	return len(list) <= maxKeyAccessHeads && slices.IsSortedFunc(list, func(a, b KeyAccessHead) int {
-		return cmp.Or(cmp.Compare(a.Node, b.Node), 1) // equal names are out of order
+		return cmp.Or(cmp.Compare(a.Node, b.Node), 1) // intended to reject duplicates too
 	})
 }
 
-// ReadsHeads lists where the nodes' journals of key reads ended, by node.
+// KeyAccessHeads returns the last reported end of each node's key access log, sorted by node.
 func (n *Nodes) KeyAccessHeads() []KeyAccessHead { return slices.Clone(n.keyAccessHeads) }
 
-// ReadsHead is where one node's journal ended.
+// KeyAccessHead returns the last reported end of one node's key access log.
 func (n *Nodes) KeyAccessHead(node string) (KeyAccessHead, bool) {
 	i, found := findKeyAccessHead(n.keyAccessHeads, node)
 	if !found {
@@ -47,8 +49,8 @@ func (n *Nodes) KeyAccessHead(node string) (KeyAccessHead, bool) {
 	return n.keyAccessHeads[i], true
 }
 
-// SetReads stores where a node's journal ends. A journal only grows, so if it ends earlier one day,
-// somebody cut it.
+// RecordKeyAccessHead stores the end of a node's key access log. It rejects a head that contradicts
+// the stored one: the log only grows, so it must have been tampered with.
 func (n *Nodes) RecordKeyAccessHead(w apply.Writer, c RecordKeyAccessHead) (changed bool, r *apply.Rejection) {
 	if c.Node == "" || len(c.Node) > maxNodeNameLen {
 		return false, apply.Invalid("node", "%s: want the name of a node, of at most %d bytes", apply.Quote(c.Node), maxNodeNameLen)

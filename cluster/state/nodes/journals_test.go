@@ -44,7 +44,7 @@ func TestKeyAccessHeadsEvictOldest(t *testing.T) {
 	f.checkSnapshot()
 }
 
-// A new machine has the name of the lost one, and a journal of its own.
+// A replacement host has the ID of the lost node, but a new key access log.
 func TestRestoreKeepsLiveKeyAccessHeads(t *testing.T) {
 	var backup, live Nodes
 	backup.LoadHeader(SnapshotHeader{KeyAccessHeads: []KeyAccessHead{{Node: "node-1", Seq: 7}, {Node: "node-2", Seq: 3}}})

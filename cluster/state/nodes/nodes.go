@@ -1,35 +1,37 @@
-// Package nodes has what the nodes of a cluster share about themselves: the cluster's CA, invitations of new nodes, nodes that are off,
-// secrets, and where each node's journal of key reads ends.
+// Package nodes holds the replicated data about the cluster's own nodes: the CA, invitations, nodes
+// that are marked down, the platform's secrets, and the head of each node's key access log. Cluster
+// membership is not stored here but in Raft.
 //
-// All of it at one moment is a value of type Nodes, which is a part of state.Machine. Each command is a type in command.go, and a method
-// of Nodes with the same name has its rules.
+// [Nodes] is one version of this data, and is part of state.State. Each command is a struct type,
+// and the method of Nodes with the same name applies it.
 package nodes
 
-// Nodes is all data of the package at one moment. What you read from it is READ-ONLY: lists are never changed in place.
+// Nodes is one version of the replicated data about the cluster's nodes. Its slices are shared
+// between versions, so they are never modified in place, and callers must not modify them.
 type Nodes struct {
 	authority      CA
-	invitations    []Invitation // by ID
-	nonvoters      []string     // IDs, sorted
-	highestNumber  uint32       // the highest number of a node that joined or was removed
-	down           []DownNode   // by ID
-	secrets        []Secret     // by name
+	invitations    []Invitation // sorted by ID
+	nonvoters      []string     // sorted IDs of the permanent nonvoters
+	highestNumber  uint32       // highest number of any node that joined or was removed
+	down           []DownNode   // sorted by ID
+	secrets        []Secret     // sorted by name
 	cookies        CookieSecrets
-	keyAccessHeads []KeyAccessHead // by node
+	keyAccessHeads []KeyAccessHead // sorted by node
 }
 
-// Header is what a snapshot has of the nodes.
+// A SnapshotHeader is the representation of [Nodes] in a snapshot.
 type SnapshotHeader struct {
-	CA                 *CA             `cbor:"1,keyasint,omitempty"` // nil: there is none
+	CA                 *CA             `cbor:"1,keyasint,omitempty"` // nil if not set
 	Invitations        []Invitation    `cbor:"2,keyasint,omitempty"`
 	DownNodes          []DownNode      `cbor:"3,keyasint,omitempty"`
 	Secrets            []Secret        `cbor:"4,keyasint,omitempty"`
-	Cookies            *CookieSecrets  `cbor:"5,keyasint,omitempty"` // nil: there are none
+	Cookies            *CookieSecrets  `cbor:"5,keyasint,omitempty"` // nil if not set
 	KeyAccessHeads     []KeyAccessHead `cbor:"6,keyasint,omitempty"`
 	PermanentNonvoters []string        `cbor:"7,keyasint,omitempty"`
 	HighestNodeNumber  uint32          `cbor:"8,keyasint,omitempty"`
 }
 
-// Header is for snapshots.
+// SnapshotHeader returns the contents of n for a snapshot.
 func (n *Nodes) SnapshotHeader() SnapshotHeader {
 	h := SnapshotHeader{Invitations: n.invitations, PermanentNonvoters: n.nonvoters, HighestNodeNumber: n.highestNumber, DownNodes: n.down, Secrets: n.secrets, KeyAccessHeads: n.keyAccessHeads}
 	if a := n.authority; len(a.Certificate) > 0 {
@@ -41,7 +43,7 @@ func (n *Nodes) SnapshotHeader() SnapshotHeader {
 	return h
 }
 
-// Load reads a snapshot. It returns false if no cluster could have these data.
+// LoadHeader replaces n with the contents of a snapshot, and reports whether they are valid.
 func (n *Nodes) LoadHeader(h SnapshotHeader) bool {
 	*n = Nodes{invitations: h.Invitations, nonvoters: h.PermanentNonvoters, highestNumber: h.HighestNodeNumber, down: h.DownNodes, secrets: h.Secrets, keyAccessHeads: h.KeyAccessHeads}
 	if h.CA != nil {
@@ -53,23 +55,27 @@ func (n *Nodes) LoadHeader(h SnapshotHeader) bool {
 	return validInvitations(h.Invitations) && validNonvoters(h.PermanentNonvoters) && validDownNodes(h.DownNodes) && validSecrets(h.Secrets) && validKeyAccessHeads(h.KeyAccessHeads)
 }
 
-// Restore leaves a cluster what its nodes need today when a backup takes the place of its data. own says whether the backup is of the same cluster.
+// CarryOver copies into n, which was read from a backup, the data of the live cluster that must
+// survive the restore. sameCluster reports whether the backup is of this cluster.
 func (n *Nodes) CarryOver(live *Nodes, sameCluster bool) {
-	// Nodes trust the CA of the cluster that they are in, not the backup's.
+	// The nodes trust the live cluster's CA, not the backup's.
 	if len(live.authority.Certificate) > 0 {
 		n.authority, n.invitations = live.authority, live.invitations
 	}
-	// Nor does a backup know which of the nodes of today are off, or never vote, or which names were used since.
+	// The backup does not know which current nodes are marked down or are nonvoters, or which IDs
+	// have been used since.
 	n.down, n.nonvoters, n.highestNumber = live.down, live.nonvoters, max(n.highestNumber, live.highestNumber)
-	n.keyAccessHeads = live.keyAccessHeads // the journals are on the disks of today's nodes
-	// With the root secret, links and sessions of today go on. The other secrets are the backup's, as are the DNS records that belong to them.
+	n.keyAccessHeads = live.keyAccessHeads // the logs are on the current nodes' disks
+	// Keeping the root secret keeps current setup links and sessions valid. The other secrets come
+	// from the backup, like the DNS records that depend on them.
 	root, inLive := live.Secret(RootSecretName)
 	if _, inBackup := n.Secret(RootSecretName); inLive && (sameCluster || !inBackup) {
-		n.StoreSecret(root, true) // a cluster with too many secrets goes on without
+		n.StoreSecret(root, true) // fails only if there are too many secrets, which is not fatal
 	}
 }
 
-// WithoutSecrets is for a cluster where nobody can open its secrets: the leader makes new ones.
+// WithoutSecrets returns a copy of n without its secrets, for a cluster that cannot unseal them.
+// The leader then generates new ones.
 func (n Nodes) WithoutSecrets() Nodes {
 	n.secrets = nil
 	return n

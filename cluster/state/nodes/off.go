@@ -7,21 +7,23 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// OffNode is a node that an operator declared off: no change waits for it, because nobody asks it for answers.
+// A DownNode is a node that an operator has marked down. It receives no DNS queries, so propagation
+// checks do not wait for it.
 type DownNode struct {
 	ID     string `cbor:"1,keyasint"`
 	Since  int64  `cbor:"2,keyasint"`
-	Reason string `cbor:"3,keyasint"` // how the operator knows
+	Reason string `cbor:"3,keyasint"` // the operator's justification
 }
 
-// maxOff bounds the list: a cluster has a handful of nodes.
+// maxDownNodes limits the nodes that are marked down. A cluster has only a handful of nodes.
 const maxDownNodes = 64
 
 func findDownNode(list []DownNode, id string) (int, bool) {
 	return slices.BinarySearchFunc(list, id, func(node DownNode, id string) int { return strings.Compare(node.ID, id) })
 }
 
-// soundOff says whether what a snapshot holds could have been applied.
+// validDownNodes reports whether the down nodes in a snapshot are well formed, sorted and within
+// the limit.
 func validDownNodes(list []DownNode) bool {
 	for i, node := range list {
 		if checkIDAndAddress(node.ID, "any") != nil || len(node.Reason) > apply.MaxReasonLen || i > 0 && list[i-1].ID >= node.ID {
@@ -31,10 +33,11 @@ func validDownNodes(list []DownNode) bool {
 	return len(list) <= maxDownNodes
 }
 
-// OffNodes are the nodes that are off, by id. READ-ONLY.
+// DownNodes returns the nodes that are marked down, sorted by ID. The caller must not modify the
+// slice.
 func (n *Nodes) DownNodes() []DownNode { return n.down }
 
-// Off says whether an operator declared a node off.
+// MarkedDown reports whether an operator has marked the node down, and returns the details.
 func (n *Nodes) MarkedDown(id string) (DownNode, bool) {
 	i, found := findDownNode(n.down, id)
 	if !found {
@@ -43,7 +46,8 @@ func (n *Nodes) MarkedDown(id string) (DownNode, bool) {
 	return n.down[i], true
 }
 
-// SetOff declares a node off, or on again. The first reason stays: it is why nothing has waited since.
+// MarkDown marks a node down, or removes the mark. Marking it again keeps the first reason, which
+// explains why propagation checks have skipped the node since then.
 func (n *Nodes) MarkDown(w apply.Writer, c MarkDown) (changed bool, r *apply.Rejection) {
 	if r := checkIDAndAddress(c.Node, "any"); r != nil {
 		return false, r

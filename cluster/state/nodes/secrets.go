@@ -10,29 +10,31 @@ import (
 	"authd/zone"
 )
 
-// CookieSecrets are the secrets of DNS cookies (RFC 9018): all nodes answer with
-// the same, so that a client's cookie is good at each of them.
+// CookieSecrets holds the secrets for DNS cookies (RFC 9018). All nodes use the same secrets, so
+// that a client's cookie is valid at each of them.
 type CookieSecrets struct {
 	Current   zone.CookieSecret `cbor:"1,keyasint"`
 	RotatedAt int64             `cbor:"2,keyasint"`
-	// Previous is recognised besides; zero where there was none.
+	// Previous is still accepted. It is zero until the first rotation.
 	Previous zone.CookieSecret `cbor:"3,keyasint"`
 }
 
 const (
-	// cookiePeriod is how long a secret makes cookies.
+	// cookieRotationInterval is how long a secret is used to create cookies, in seconds.
 	cookieRotationInterval = 24 * 3600
-	// cookieFloor is how soon a secret may follow another: past the life of a
-	// cookie, so that none is forgotten while it counts (RFC 9018 section 4.3).
+	// minCookieRotationInterval is the minimum time between rotations, in seconds. It exceeds the
+	// lifetime of a cookie, so that no secret is discarded while its cookies are valid (RFC 9018,
+	// section 4.3).
 	minCookieRotationInterval = 2 * 3600
 )
 
-// Served is what the name servers need of them.
+// ForServer returns the secrets in the form that the DNS server uses.
 func (c CookieSecrets) ForServer() zone.CookieSecrets {
 	return zone.CookieSecrets{Current: c.Current, Previous: c.Previous}
 }
 
-// DueAt is when the next secret is due; 0: there is none yet.
+// NextRotationAt returns when the secret should be rotated, in Unix seconds, or 0 if there is no
+// secret yet.
 func (c CookieSecrets) NextRotationAt() int64 {
 	if c.RotatedAt == 0 {
 		return 0
@@ -40,24 +42,25 @@ func (c CookieSecrets) NextRotationAt() int64 {
 	return c.RotatedAt + cookieRotationInterval
 }
 
-// Secret is a secret of the platform itself, such as the key that signs set-up links. It is
-// sealed under the key-encryption key, as private DKIM keys are. All nodes can open it.
+// A Secret is a secret of the platform, such as a secondary's TSIG key. Like private DKIM keys, it
+// is sealed under the KEK, and every node can unseal it.
 type Secret struct {
 	Name   string `cbor:"1,keyasint"`
 	Sealed []byte `cbor:"2,keyasint"`
 }
 
-// RootSecret is the name of 32 random bytes from which nodes derive the keys of the platform
-// that need not be stored. The leader makes it.
+// RootSecretName names the secret of 32 random bytes from which nodes derive the platform's keys
+// that are not stored. The leader generates it.
 const RootSecretName = "root"
 
 const (
 	maxSecrets = 32
-	// maxSecret is the size of a sealed secret. The public certificate is kept with its key and those of its CA.
+	// maxSealedSecretSize is the maximum size of a sealed secret, in bytes. The largest is the
+	// public TLS certificate, which is stored with its key and its chain.
 	maxSealedSecretSize = 32 << 10
 )
 
-// Secret is one of the platform's secrets, sealed.
+// Secret returns the sealed secret with the given name.
 func (n *Nodes) Secret(name string) (Secret, bool) {
 	if i, ok := n.findSecret(name); ok {
 		return n.secrets[i], true
@@ -65,15 +68,15 @@ func (n *Nodes) Secret(name string) (Secret, bool) {
 	return Secret{}, false
 }
 
-// Secrets are all of them, by name. Read-only.
+// Secrets returns all sealed secrets, sorted by name. The caller must not modify the slice.
 func (n *Nodes) Secrets() []Secret { return n.secrets }
 
 func (n *Nodes) findSecret(name string) (int, bool) {
 	return slices.BinarySearchFunc(n.secrets, name, func(s Secret, name string) int { return strings.Compare(s.Name, name) })
 }
 
-// PutSecret adds a secret, or replaces it where the command says so. Two leaders, one after the
-// other, may both want to add the first one.
+// PutSecret stores a secret and emits an event. It overwrites an existing secret only if c.Replace
+// is set, because two successive leaders may both try to create it.
 func (n *Nodes) PutSecret(w apply.Writer, c PutSecret) (changed bool, r *apply.Rejection) {
 	if changed, r = n.StoreSecret(c.Secret, c.Replace); changed {
 		data := apply.NewEventData()
@@ -83,7 +86,7 @@ func (n *Nodes) PutSecret(w apply.Writer, c PutSecret) (changed bool, r *apply.R
 	return changed, r
 }
 
-// KeepSecret is PutSecret without an event.
+// StoreSecret is like [Nodes.PutSecret] but emits no event.
 func (n *Nodes) StoreSecret(s Secret, replace bool) (changed bool, r *apply.Rejection) {
 	if r := apply.CheckID("name", s.Name); r != nil {
 		return false, r
@@ -109,17 +112,19 @@ func (n *Nodes) StoreSecret(s Secret, replace bool) (changed bool, r *apply.Reje
 	return true, nil
 }
 
-// DropSecret removes a secret.
+// RemoveSecret removes the secret with the given name, if it exists.
 func (n *Nodes) RemoveSecret(name string) {
 	n.secrets = slices.DeleteFunc(slices.Clone(n.secrets), func(s Secret) bool { return s.Name == name })
 }
 
-// DropSecrets removes the secrets whose names begin with a text.
+// RemoveSecretsWithPrefix removes all secrets whose names begin with prefix.
 func (n *Nodes) RemoveSecretsWithPrefix(prefix string) {
 	n.secrets = slices.DeleteFunc(slices.Clone(n.secrets), func(s Secret) bool { return strings.HasPrefix(s.Name, prefix) })
 }
 
-// Reseal replaces a secret by the same under another key-encryption key, if it still begins with old. The empty name stands for the CA's key.
+// Reseal replaces a secret's ciphertext with sealed, which is the same secret under another KEK.
+// The empty name selects the CA's key. Reseal reports false, and changes nothing, unless the
+// current ciphertext begins with old and has the same length as sealed.
 func (n *Nodes) Reseal(name string, old, sealed []byte) bool {
 	matches := func(current []byte) bool { return len(current) == len(sealed) && bytes.HasPrefix(current, old) }
 	if name == "" {
@@ -138,10 +143,11 @@ func (n *Nodes) Reseal(name string, old, sealed []byte) bool {
 	return true
 }
 
-// CookieSecrets are the secrets of DNS cookies.
+// CookieSecrets returns the secrets for DNS cookies.
 func (n *Nodes) CookieSecrets() CookieSecrets { return n.cookies }
 
-// SetCookieSecret makes a secret the current one.
+// SetCookieSecret rotates the secret for DNS cookies. It rejects a rotation that comes too soon
+// after the previous one.
 func (n *Nodes) SetCookieSecret(w apply.Writer, c SetCookieSecret) (changed bool, r *apply.Rejection) {
 	current := n.cookies
 	switch {
@@ -158,7 +164,8 @@ func (n *Nodes) SetCookieSecret(w apply.Writer, c SetCookieSecret) (changed bool
 	return true, nil
 }
 
-// soundSecrets says whether what a snapshot holds could have been applied.
+// validSecrets reports whether the secrets in a snapshot are well formed, sorted and within the
+// limits.
 func validSecrets(list []Secret) bool {
 	for i, s := range list {
 		if apply.CheckID("name", s.Name) != nil || len(s.Sealed) < keys.SealedOverhead || len(s.Sealed) > maxSealedSecretSize || i > 0 && list[i-1].Name >= s.Name {

@@ -45,7 +45,7 @@ func (f *fixture) apply(env *applytest.Env, c any) (changed bool, r *apply.Rejec
 	panic(fmt.Sprintf("no command: %T", c))
 }
 
-// check reads the data as a node that starts would, and compares them.
+// checkSnapshot verifies that the data survives a round trip through a snapshot.
 func (f *fixture) checkSnapshot() {
 	f.T.Helper()
 	var loaded Nodes
