@@ -276,7 +276,7 @@ func checkAPIHosts(list []string) *apply.Rejection {
 func ParseAPIHost(text string) (string, error) {
 	if ip, err := netip.ParseAddr(text); err == nil {
 		if ip.IsUnspecified() || ip.Zone() != "" {
-			return "", fmt.Errorf("%s is not an address that clients can ask: give the machine's own", apply.Quote(text))
+			return "", fmt.Errorf("%s is not an address that clients can connect to: use one of this host's own addresses", apply.Quote(text))
 		}
 		return ip.Unmap().String(), nil
 	}

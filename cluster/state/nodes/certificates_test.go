@@ -25,7 +25,7 @@ func TestJoinTokenIsSingleUseAndExpires(t *testing.T) {
 	f.MustApply(AdmitNode{"node-4", [32]byte{1}})
 	f.MustReject(AdmitNode{"node-4", [32]byte{1}}, apply.KindConflict, "token", "used before")
 	if i, ok := f.n.InvitationFor("node-4"); !ok || i.AdmittedAt == 0 || !i.Voter || i.IsValid([32]byte{1}, f.Now) {
-		t.Errorf("%+v", i)
+		t.Errorf("InvitationFor(node-4) = %+v, want a used voter invitation that is no longer valid", i)
 	}
 
 	f.advance(60)
@@ -36,10 +36,10 @@ func TestJoinTokenIsSingleUseAndExpires(t *testing.T) {
 
 	f.MustApply(CloseInvitation{ID: "node-4"})
 	if changed, r := f.Apply(f.Env, CloseInvitation{ID: "node-4"}); changed || r != nil {
-		t.Errorf("again: %+v", r)
+		t.Errorf("repeated CloseInvitation = %t, %+v, want false, nil", changed, r)
 	}
 	if _, ok := f.n.InvitationFor("node-4"); ok {
-		t.Error("still invited")
+		t.Error("node-4 still has an invitation after CloseInvitation")
 	}
 }
 
@@ -57,12 +57,12 @@ func TestNonvoterStatusLastsUntilRemoval(t *testing.T) {
 	admit("node-6", 3, true)
 	f.MustApply(CloseInvitation{ID: "node-4"})
 	if !f.n.IsPermanentNonvoter("node-4") || !f.n.IsPermanentNonvoter("node-5") || f.n.IsPermanentNonvoter("node-6") {
-		t.Errorf("never vote: %v", f.n.nonvoters)
+		t.Errorf("permanent nonvoters = %v, want [node-4 node-5]", f.n.nonvoters)
 	}
 	f.MustApply(CloseInvitation{ID: "node-4", Removed: true}) // clears its nonvoter status
 	admit("node-5", 4, true)
 	if len(f.n.nonvoters) != 0 {
-		t.Errorf("never vote: %v", f.n.nonvoters)
+		t.Errorf("permanent nonvoters = %v, want none", f.n.nonvoters)
 	}
 }
 
@@ -70,18 +70,18 @@ func TestNodeIDsAreNeverReused(t *testing.T) {
 	f := newFixture(t)
 	f.MustApply(SetCA{CA{[]byte("certificate"), []byte("sealed")}})
 	if got := f.n.NextNodeID([]string{"node-1", "fra-7"}); got != "node-2" {
-		t.Errorf("after node-1: %s", got)
+		t.Errorf("NextNodeID() after node-1 = %s, want node-2", got)
 	}
 	i := newInvitation("node-2", 1, f.Now+60)
 	f.MustApply(InviteNode{i})
 	if got := f.n.NextNodeID([]string{"node-1"}); got != "node-3" {
-		t.Errorf("while node-2 is invited: %s", got)
+		t.Errorf("NextNodeID() while node-2 is invited = %s, want node-3", got)
 	}
 	f.MustApply(AdmitNode{"node-2", i.Hash})
 	f.MustApply(CloseInvitation{ID: "node-2", Removed: true})
 	f.MustApply(CloseInvitation{ID: "node-4", Removed: true}) // never invited, like the node that bootstrapped the cluster
 	if got := f.n.NextNodeID([]string{"node-1"}); got != "node-5" {
-		t.Errorf("after the removal of node-4: %s", got)
+		t.Errorf("NextNodeID() after removing node-4 = %s, want node-5", got)
 	}
 }
 
@@ -123,26 +123,26 @@ func TestInvitationValidationAndLimit(t *testing.T) {
 	f.advance(60)
 	f.MustApply(InviteNode{newInvitation("more", 1, f.Now+60)}) // the earlier invitations have expired
 	if n := len(f.n.Invitations()); n != 1 {
-		t.Errorf("%d invitations are left", n)
+		t.Errorf("got %d invitations, want 1", n)
 	}
 }
 
 func TestInvitationValidityAndReplacement(t *testing.T) {
 	i := newInvitation("node-4", 1, applytest.StartTime+60)
 	if !i.IsValid([32]byte{1}, applytest.StartTime+59) || i.IsValid([32]byte{1}, applytest.StartTime+60) || i.IsValid([32]byte{2}, applytest.StartTime) {
-		t.Error("an invitation is good for another secret, or past its end, or not before")
+		t.Error("IsValid() must be true only for the right secret before the expiry time")
 	}
 	f := newFixture(t)
 	f.MustApply(SetCA{CA{[]byte("certificate"), []byte("sealed")}})
 	f.MustApply(InviteNode{newInvitation("node-4", 1, f.Now+60)})
 	f.MustApply(InviteNode{newInvitation("node-4", 2, f.Now+60)})
 	if all := f.n.Invitations(); len(all) != 1 || all[0].Hash != [32]byte{2} {
-		t.Errorf("the invitation before is not void: %+v", all)
+		t.Errorf("Invitations() = %+v, want only the second invitation", all)
 	}
 	f.MustApply(AdmitNode{"node-4", [32]byte{2}})
 	f.advance(3600)
 	f.MustApply(InviteNode{newInvitation("node-5", 3, f.Now+60)})
 	if _, ok := f.n.InvitationFor("node-4"); !ok {
-		t.Error("a node that was let in and does not vote yet is forgotten")
+		t.Error("a used invitation was dropped before CloseInvitation")
 	}
 }

@@ -10,25 +10,25 @@ import (
 func TestCookieSecretRotation(t *testing.T) {
 	f := newFixture(t)
 	if got := f.n.CookieSecrets(); got != (CookieSecrets{}) || got.NextRotationAt() != 0 {
-		t.Fatalf("a new cluster has %v, due at %d", got, got.NextRotationAt())
+		t.Fatalf("initial CookieSecrets() = %v, next rotation at %d, want zero values", got, got.NextRotationAt())
 	}
 	f.MustApply(SetCookieSecret{cookieSecret(1)})
 	first := f.Now
 	if changed, r := f.Apply(f.Env, SetCookieSecret{cookieSecret(1)}); changed || r != nil {
-		t.Errorf("the same secret again: %+v", r)
+		t.Errorf("setting the same secret again = %t, %+v, want false, nil", changed, r)
 	}
 	if r := f.MustReject(SetCookieSecret{cookieSecret(2)}, apply.KindTooEarly, "secret"); r.RetryAt != first+minCookieRotationInterval {
-		t.Errorf("another at once: %+v", r)
+		t.Errorf("immediate rotation: RetryAt = %d, want %d", r.RetryAt, first+minCookieRotationInterval)
 	}
 	f.MustReject(SetCookieSecret{}, apply.KindInvalid, "secret")
 	f.Now = first + 24*3600
 	if due := f.n.CookieSecrets().NextRotationAt(); due != f.Now {
-		t.Errorf("due at %d, want %d", due, f.Now)
+		t.Errorf("NextRotationAt() = %d, want %d", due, f.Now)
 	}
 	f.MustApply(SetCookieSecret{cookieSecret(2)})
 	want := CookieSecrets{Current: cookieSecret(2), RotatedAt: f.Now, Previous: cookieSecret(1)}
 	if got := f.n.CookieSecrets(); got != want || got.ForServer() != (zone.CookieSecrets{Current: cookieSecret(2), Previous: cookieSecret(1)}) {
-		t.Errorf("got %v, want %v", got, want)
+		t.Errorf("CookieSecrets() = %v, want %v", got, want)
 	}
 	f.Now += 24 * 3600
 	f.MustReject(SetCookieSecret{cookieSecret(1)}, apply.KindInvalid, "secret", "before this one")

@@ -19,10 +19,10 @@ func TestKeyAccessHeadOnlyAdvances(t *testing.T) {
 	f.advance(60)
 	f.MustApply(RecordKeyAccessHead{Node: "node-1", Seq: 6, Head: audit.Hash{6}, Repeats: 10})
 	if h, ok := f.n.KeyAccessHead("node-1"); !ok || h.Seq != 6 || h.RecordedAt != f.Now {
-		t.Errorf("%+v", h)
+		t.Errorf("KeyAccessHead(node-1) = %+v, want seq 6 recorded at %d", h, f.Now)
 	}
 	if len(f.Events) > 0 {
-		t.Errorf("they told %v", f.Events)
+		t.Errorf("emitted events = %v, want none", f.Events)
 	}
 	f.checkSnapshot()
 }
@@ -34,11 +34,11 @@ func TestKeyAccessHeadsEvictOldest(t *testing.T) {
 		f.MustApply(RecordKeyAccessHead{Node: fmt.Sprintf("node-%d", n), Seq: 1})
 	}
 	if n := len(f.n.KeyAccessHeads()); n != maxKeyAccessHeads {
-		t.Errorf("%d heads", n)
+		t.Errorf("got %d heads, want %d", n, maxKeyAccessHeads)
 	}
 	for n, want := range map[int]bool{0: false, 2: false, 3: true, maxKeyAccessHeads + 2: true} {
 		if _, ok := f.n.KeyAccessHead(fmt.Sprintf("node-%d", n)); ok != want {
-			t.Errorf("node-%d: %t", n, ok)
+			t.Errorf("KeyAccessHead(node-%d) found = %t, want %t", n, ok, want)
 		}
 	}
 	f.checkSnapshot()
@@ -51,6 +51,6 @@ func TestRestoreKeepsLiveKeyAccessHeads(t *testing.T) {
 	live.LoadHeader(SnapshotHeader{KeyAccessHeads: []KeyAccessHead{{Node: "node-1", Seq: 2}}})
 	backup.CarryOver(&live, false)
 	if got := backup.KeyAccessHeads(); len(got) != 1 || got[0].Seq != 2 {
-		t.Errorf("after a restore: %v", got)
+		t.Errorf("KeyAccessHeads() after restore = %v, want one head with seq 2", got)
 	}
 }

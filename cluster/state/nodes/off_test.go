@@ -11,7 +11,7 @@ func TestMarkDownAndUp(t *testing.T) {
 	f := newFixture(t)
 	f.MustReject(MarkDown{"Node 3", true}, apply.KindInvalid, "id")
 	if f.MustApply(MarkDown{Node: "node-3"}) {
-		t.Error("a node that is on was put on again")
+		t.Error("unmarking a node that is not marked down reported a change")
 	}
 	f.EntryReason = "its host is dead"
 	f.MustApply(MarkDown{"node-3", true})
@@ -19,16 +19,16 @@ func TestMarkDownAndUp(t *testing.T) {
 	f.advance(60)
 	f.EntryReason = "another"
 	if f.MustApply(MarkDown{"node-3", true}) {
-		t.Error("a second reason took the place of the first")
+		t.Error("marking a node down a second time reported a change")
 	}
 	if node, ok := f.n.MarkedDown("node-3"); !ok || node != (DownNode{"node-3", at, "its host is dead"}) {
-		t.Errorf("%+v", node)
+		t.Errorf("MarkedDown(node-3) = %+v, want the time and reason of the first mark", node)
 	}
 	f.MustApply(MarkDown{"node-2", true})
 	f.checkSnapshot()
 	f.MustApply(MarkDown{Node: "node-2"})
 	if down := f.n.DownNodes(); len(down) != 1 {
-		t.Errorf("%+v are off", down)
+		t.Errorf("DownNodes() = %+v, want one node", down)
 	}
 	for n := range maxDownNodes - 1 {
 		f.MustApply(MarkDown{"n" + strings.Repeat("x", n%60) + string(rune('a'+n/60)), true})

@@ -42,7 +42,7 @@ func (f *fixture) apply(env *applytest.Env, c any) (changed bool, r *apply.Rejec
 	case RecordKeyAccessHead:
 		return f.n.RecordKeyAccessHead(env, c)
 	}
-	panic(fmt.Sprintf("no command: %T", c))
+	panic(fmt.Sprintf("unknown command type %T", c))
 }
 
 // checkSnapshot verifies that the data survives a round trip through a snapshot.
@@ -50,7 +50,7 @@ func (f *fixture) checkSnapshot() {
 	f.T.Helper()
 	var loaded Nodes
 	if !loaded.LoadHeader(f.n.SnapshotHeader()) || !reflect.DeepEqual(loaded, *f.n) {
-		f.T.Errorf("a snapshot is read as %+v, want %+v", loaded, *f.n)
+		f.T.Errorf("snapshot round trip = %+v, want %+v", loaded, *f.n)
 	}
 }
 
