@@ -14,31 +14,31 @@ type ZoneSerial struct {
 
 // Followed are the zones whose changes a secondary has to follow: the platform zones, and the catalog if it copies the
 // delegated zones.
-func (z *Config) ZonesFollowedBy(by *Secondary) iter.Seq[ZoneSerial] {
+func (cfg *Config) ZonesFollowedBy(s *Secondary) iter.Seq[ZoneSerial] {
 	return func(yield func(ZoneSerial) bool) {
-		for p := range z.AllZones() {
+		for p := range cfg.AllZones() {
 			if !yield(ZoneSerial{p.Apex, p.Serial}) {
 				return
 			}
 		}
-		if by.ServesDelegated {
-			yield(ZoneSerial{zone.CatalogName, z.catalog})
+		if s.ServesDelegated {
+			yield(ZoneSerial{zone.CatalogName, cfg.catalogSerial})
 		}
 	}
 }
 
 // CatalogSerial is the serial of the catalog; 0: there is none.
-func (z *Config) CatalogSerial() uint32 { return z.catalog }
+func (cfg *Config) CatalogSerial() uint32 { return cfg.catalogSerial }
 
 // CatalogSOA is the catalog's SOA record.
-func (z *Config) CatalogSOA() zone.RRset { return zone.CatalogSOA(z.catalog) }
+func (cfg *Config) CatalogSOA() zone.RRset { return zone.CatalogSOA(cfg.catalogSerial) }
 
 // SerialOf is the serial of a platform zone or of the catalog.
-func (z *Config) SerialOf(apex zone.Name) (serial uint32, ok bool) {
+func (cfg *Config) SerialOf(apex zone.Name) (serial uint32, ok bool) {
 	if apex == zone.CatalogName {
-		return z.catalog, z.catalog != 0
+		return cfg.catalogSerial, cfg.catalogSerial != 0
 	}
-	p, ok := z.ZoneByApex(apex)
+	p, ok := cfg.ZoneByApex(apex)
 	if !ok {
 		return 0, false
 	}
@@ -48,12 +48,12 @@ func (z *Config) SerialOf(apex zone.Name) (serial uint32, ok bool) {
 // Package state says when serials rise, because most rise with domains.
 
 // SetSerials gives each platform zone the serial that next says, and returns the numbers of those that had another.
-func (z *Config) SetSerials(next func(*Zone) uint32) (changed []uint32) {
-	for _, p := range z.platforms.Values() {
+func (cfg *Config) SetSerials(next func(*Zone) uint32) (changed []uint32) {
+	for _, p := range cfg.zones.Values() {
 		if serial := next(p); serial != p.Serial {
 			n := *p
 			n.Serial = serial
-			z.platforms.Set(n.Number, &n)
+			cfg.zones.Set(n.Number, &n)
 			changed = append(changed, n.Number)
 		}
 	}
@@ -61,4 +61,4 @@ func (z *Config) SetSerials(next func(*Zone) uint32) (changed []uint32) {
 }
 
 // SetCatalogSerial gives the catalog a serial.
-func (z *Config) SetCatalogSerial(serial uint32) { z.catalog = serial }
+func (cfg *Config) SetCatalogSerial(serial uint32) { cfg.catalogSerial = serial }

@@ -9,83 +9,83 @@ import (
 	"authd/zone"
 )
 
-func tellPlatform(w Writer, kind string, p *Zone) {
-	f := apply.NewEventData()
-	f.AddString("zone", p.Apex.Host())
-	f.AddString("contact", p.Contact.Host())
-	f.AddBool("customers", !p.Internal)
-	w.Emit(kind, "", f)
+func emitZoneEvent(w Writer, eventType string, p *Zone) {
+	data := apply.NewEventData()
+	data.AddString("zone", p.Apex.Host())
+	data.AddString("contact", p.Contact.Host())
+	data.AddBool("customers", !p.Internal)
+	w.Emit(eventType, "", data)
 }
 
-func tellServer(w Writer, kind string, s *NameServer) {
-	f := apply.NewEventData()
-	f.AddString("label", s.Label)
-	f.AddList("addresses", len(s.Addresses), func(i int) { f.WriteQuoted(s.Addresses[i].String()) })
-	w.Emit(kind, "", f)
+func emitNameServerEvent(w Writer, eventType string, s *NameServer) {
+	data := apply.NewEventData()
+	data.AddString("label", s.Label)
+	data.AddList("addresses", len(s.Addresses), func(i int) { data.WriteQuoted(s.Addresses[i].String()) })
+	w.Emit(eventType, "", data)
 }
 
-func tellSecondary(w Writer, kind string, s *Secondary) {
-	f := apply.NewEventData()
-	f.AddString("name", s.Name)
-	f.AddList("addresses", len(s.Addresses), func(i int) { f.WriteQuoted(s.Addresses[i].String()) })
-	f.AddBool("listed", s.IsListed())
-	f.AddTime("leaving_at", s.DeletingSince)
-	f.AddBool("off", s.MarkedDown)
-	f.AddBool("delegated", s.ServesDelegated)
-	f.AddBool("signs", s.SignsZones)
-	f.AddList("notify", len(s.Notify), func(i int) { f.WriteQuoted(s.Notify[i].String()) })
-	f.AddList("next", len(s.NextAddresses), func(i int) { f.WriteQuoted(s.NextAddresses[i].String()) })
-	w.Emit(kind, "", f)
+func emitSecondaryEvent(w Writer, eventType string, s *Secondary) {
+	data := apply.NewEventData()
+	data.AddString("name", s.Name)
+	data.AddList("addresses", len(s.Addresses), func(i int) { data.WriteQuoted(s.Addresses[i].String()) })
+	data.AddBool("listed", s.IsListed())
+	data.AddTime("leaving_at", s.DeletingSince)
+	data.AddBool("off", s.MarkedDown)
+	data.AddBool("delegated", s.ServesDelegated)
+	data.AddBool("signs", s.SignsZones)
+	data.AddList("notify", len(s.Notify), func(i int) { data.WriteQuoted(s.Notify[i].String()) })
+	data.AddList("next", len(s.NextAddresses), func(i int) { data.WriteQuoted(s.NextAddresses[i].String()) })
+	w.Emit(eventType, "", data)
 }
 
-func tellPool(w Writer, kind string, p *Pool) {
-	f := apply.NewEventData()
-	f.AddString("id", p.ID)
-	fieldFacts(f, reflect.ValueOf(p.PoolSpec))
-	w.Emit(kind, "", f)
+func emitPoolEvent(w Writer, eventType string, p *Pool) {
+	data := apply.NewEventData()
+	data.AddString("id", p.ID)
+	addTaggedFields(data, reflect.ValueOf(p.PoolSpec))
+	w.Emit(eventType, "", data)
 }
 
 // eventTag is the tag with a field's name in events.
 const eventTag = "event"
 
 // fieldFacts writes the fields of an object that have a name in events.
-func fieldFacts(f *apply.EventData, of reflect.Value) {
-	for i := range of.NumField() {
-		name, ok := of.Type().Field(i).Tag.Lookup(eventTag)
+func addTaggedFields(data *apply.EventData, obj reflect.Value) {
+	for i := range obj.NumField() {
+		name, ok := obj.Type().Field(i).Tag.Lookup(eventTag)
 		if !ok {
 			continue
 		}
-		switch v := of.Field(i).Interface().(type) {
+		switch v := obj.Field(i).Interface().(type) {
 		case string:
-			f.AddString(name, v)
+			data.AddString(name, v)
 		case zone.Name:
-			f.AddString(name, v.Host())
+			data.AddString(name, v.Host())
 		case bool:
-			f.AddBool(name, v)
+			data.AddBool(name, v)
 		case []string:
-			f.AddStrings(name, v)
+			data.AddStrings(name, v)
 		case []netip.Addr:
-			f.AddList(name, len(v), func(i int) { f.WriteQuoted(v[i].String()) })
+			data.AddList(name, len(v), func(i int) { data.WriteQuoted(v[i].String()) })
 		case []zone.MX:
-			f.AddList(name, len(v), func(i int) { f.WriteQuoted(v[i].Host.Host()) })
+			data.AddList(name, len(v), func(i int) { data.WriteQuoted(v[i].Host.Host()) })
 		case map[string]string:
-			f.AddLabels(v)
+			data.AddLabels(v)
 		case keys.Policy:
-			policyFacts(f, v)
+			addPolicyData(data, v)
 		default:
-			panic("no event can tell a " + of.Field(i).Type().String() + ": add it here")
+			panic("no event can tell a " + obj.Field(i).Type().String() + ": add it here")
 		}
 	}
 }
 
-func policyFacts(f *apply.EventData, p keys.Policy) {
-	f.AddList("algorithms", len(p.Algorithms), func(i int) { f.WriteQuoted(p.Algorithms[i].String()) })
+func addPolicyData(data *apply.EventData, p keys.Policy) {
+	data.AddList("algorithms", len(p.Algorithms), func(i int) { data.WriteQuoted(p.Algorithms[i].String()) })
 	for _, d := range p.Durations() {
-		f.AddDuration(d.Name, *d.Value)
+		data.AddDuration(d.Name, *d.Value)
 	}
 }
 
-func either[T any](condition bool, yes, no T) T {
+func ifElse[T any](condition bool, yes, no T) T {
 	if condition {
 		return yes
 	}

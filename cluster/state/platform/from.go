@@ -27,9 +27,9 @@ func (s *PoolSpec) SetupNameFor(from, registered zone.Name, mode zone.Mode) (zon
 	if s.RequiresExactFrom {
 		return "", apply.Invalid("mode", "the mail vendor %s refuses mail From: %s if the customer delegates a name below it: use mode cname", s.Vendor, from.Host())
 	}
-	below, err := from.Child(sendLabel)
+	name, err := from.Child(sendLabel)
 	if err != nil {
 		return "", apply.Invalid("domain", "%v", err)
 	}
-	return below, nil
+	return name, nil
 }

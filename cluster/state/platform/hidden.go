@@ -19,24 +19,26 @@ import (
 const minPublicSecondaries = 2
 
 // Hidden says whether resolvers ask secondaries alone. This needs a secondary that can be asked: after a restore there may be none.
-func (z *Config) NodesHidden() bool { return z.settings.HiddenNodes && len(z.PublicSecondaries()) > 0 }
+func (cfg *Config) NodesHidden() bool {
+	return cfg.settings.HiddenNodes && len(cfg.PublicSecondaries()) > 0
+}
 
 // PublicServers are the name servers that the NS records of platform zones name, beside secondaries.
-func (z *Config) PublicServers() iter.Seq[*NameServer] {
-	if z.NodesHidden() {
+func (cfg *Config) PublicServers() iter.Seq[*NameServer] {
+	if cfg.NodesHidden() {
 		return func(func(*NameServer) bool) {}
 	}
-	return z.NameServers()
+	return cfg.NameServers()
 }
 
 // PublicSecondaries are the secondaries that resolvers can ask for all customers. If none has delegated zones, they are all secondaries: such a
 // platform has customers with CNAMEs alone.
-func (z *Config) PublicSecondaries() []*Secondary { return publicOf(z.secondaries) }
+func (cfg *Config) PublicSecondaries() []*Secondary { return publicSecondariesIn(cfg.secondaries) }
 
-func publicOf(secondaries []Secondary) (list []*Secondary) {
-	for _, all := range [...]bool{false, true} {
+func publicSecondariesIn(secondaries []Secondary) (list []*Secondary) {
+	for _, anySecondary := range [...]bool{false, true} {
 		for i := range secondaries {
-			if s := &secondaries[i]; (s.ServesDelegated || all) && s.IsListed() {
+			if s := &secondaries[i]; (s.ServesDelegated || anySecondary) && s.IsListed() {
 				list = append(list, s)
 			}
 		}
@@ -49,7 +51,7 @@ func publicOf(secondaries []Secondary) (list []*Secondary) {
 
 // places is how many name servers stand behind public, as far as their addresses say. The name servers of a DNS company are one
 // secondary.
-func places(public []*Secondary) int {
+func estimateServerCount(public []*Secondary) int {
 	networks := map[netip.Prefix]bool{}
 	for _, secondary := range public {
 		for _, a := range secondary.Addresses {
@@ -62,77 +64,77 @@ func places(public []*Secondary) int {
 }
 
 // delegates says whether a customer delegated a name to authd.
-func (z *Config) delegates() bool {
-	return slices.ContainsFunc(z.serversInOrder(), func(s *NameServer) bool { return s.domains > 0 })
+func (cfg *Config) hasDelegatedDomains() bool {
+	return slices.ContainsFunc(cfg.sortedServers(), func(s *NameServer) bool { return s.domains > 0 })
 }
 
 // shownServers are the name servers with the addresses that resolvers get for them. also are those that the names have too
 // which customers copied.
-func (z *Config) shownServers() (list []zone.NameServer, also []netip.Addr) {
-	public, servers := z.PublicSecondaries(), z.serversInOrder()
-	for at, s := range servers {
-		shown := zone.NameServer{Label: s.Label, Addresses: s.Addresses}
-		if z.NodesHidden() {
+func (cfg *Config) publishedServers() (list []zone.NameServer, extra []netip.Addr) {
+	public, servers := cfg.PublicSecondaries(), cfg.sortedServers()
+	for serverIndex, s := range servers {
+		published := zone.NameServer{Label: s.Label, Addresses: s.Addresses}
+		if cfg.NodesHidden() {
 			// Each name gets other secondaries, as far as there are enough: name servers should have addresses of their own.
-			shown.Addresses = nil
+			published.Addresses = nil
 			for i, secondary := range public {
-				if i%len(servers) == at || at%len(public) == i {
-					shown.Addresses = append(shown.Addresses, secondary.Addresses...)
+				if i%len(servers) == serverIndex || serverIndex%len(public) == i {
+					published.Addresses = append(published.Addresses, secondary.Addresses...)
 				}
 			}
 		}
-		list = append(list, shown)
+		list = append(list, published)
 	}
-	if !z.NodesHidden() {
+	if !cfg.NodesHidden() {
 		for _, secondary := range public {
 			if secondary.ServesDelegated {
-				also = append(also, secondary.Addresses...)
+				extra = append(extra, secondary.Addresses...)
 			}
 		}
 	}
-	return list, also
+	return list, extra
 }
 
 // ShowsServersAs says whether the names that customers copied have the same addresses as in older data.
-func (z *Config) SamePublishedServers(old *Config) bool {
-	servers, also := z.shownServers()
-	before, alsoBefore := old.shownServers()
-	return slices.Equal(also, alsoBefore) && !slices.ContainsFunc(servers, func(s zone.NameServer) bool {
-		is, _ := z.NameServer(s.Label)
-		was, ok := old.NameServer(s.Label)
-		return ok && is.domains > 0 && was.domains > 0 && !slices.ContainsFunc(before, func(b zone.NameServer) bool {
+func (cfg *Config) SamePublishedServers(old *Config) bool {
+	servers, extra := cfg.publishedServers()
+	before, extraBefore := old.publishedServers()
+	return slices.Equal(extra, extraBefore) && !slices.ContainsFunc(servers, func(s zone.NameServer) bool {
+		current, _ := cfg.NameServer(s.Label)
+		previous, ok := old.NameServer(s.Label)
+		return ok && current.domains > 0 && previous.domains > 0 && !slices.ContainsFunc(before, func(b zone.NameServer) bool {
 			return b.Label == s.Label && slices.Equal(b.Addresses, s.Addresses)
 		})
 	})
 }
 
 // CheckMode refuses delegated domains that nobody would answer whom resolvers ask.
-func (z *Config) CheckMode(mode zone.Mode) *apply.Rejection {
-	if public := z.PublicSecondaries(); mode == zone.ModeDelegated && z.NodesHidden() && !public[0].ServesDelegated {
+func (cfg *Config) CheckMode(mode zone.Mode) *apply.Rejection {
+	if public := cfg.PublicSecondaries(); mode == zone.ModeDelegated && cfg.NodesHidden() && !public[0].ServesDelegated {
 		return apply.Conflict("mode", "the nodes are hidden, and no secondary that resolvers ask has the zones of customers who delegated: use CNAMEs, or first add a secondary that has these zones")
 	}
 	return nil
 }
 
 // checkHidden refuses to hide the nodes while too few secondaries answer for all customers.
-func (z *Config) checkHidden(next Settings) *apply.Rejection {
-	public := z.PublicSecondaries()
-	if !next.HiddenNodes || z.settings.HiddenNodes {
+func (cfg *Config) checkHidden(next Settings) *apply.Rejection {
+	public := cfg.PublicSecondaries()
+	if !next.HiddenNodes || cfg.settings.HiddenNodes {
 		return nil
 	}
-	have := places(public)
-	if have > 0 && !public[0].ServesDelegated && z.delegates() {
-		have = 0
+	count := estimateServerCount(public)
+	if count > 0 && !public[0].ServesDelegated && cfg.hasDelegatedDomains() {
+		count = 0
 	}
-	if have < minPublicSecondaries {
-		return apply.Conflict("hidden_nodes", "resolvers need %d other name servers first, and there are %d: add secondaries that copy the delegated domains' zones too, and wait until authd server list says that they serve", minPublicSecondaries, have)
+	if count < minPublicSecondaries {
+		return apply.Conflict("hidden_nodes", "resolvers need %d other name servers first, and there are %d: add secondaries that copy the delegated domains' zones too, and wait until authd server list says that they serve", minPublicSecondaries, count)
 	}
 	return nil
 }
 
 // checkLastPublicSecondary refuses to take away the last name server that resolvers can ask.
-func (z *Config) checkLastPublicSecondary(next []Secondary) *apply.Rejection {
-	if public := publicOf(next); z.NodesHidden() && (len(public) == 0 || !public[0].ServesDelegated && z.delegates()) {
+func (cfg *Config) checkLastPublicSecondary(next []Secondary) *apply.Rejection {
+	if public := publicSecondariesIn(next); cfg.NodesHidden() && (len(public) == 0 || !public[0].ServesDelegated && cfg.hasDelegatedDomains()) {
 		return apply.Conflict("name", "the nodes are hidden, and no other secondary answers resolvers for all customers: add another that copies the delegated domains' zones first, or show the nodes again, as docs/hidden.md says")
 	}
 	return nil

@@ -6,8 +6,8 @@ const (
 	MaxZones = 16
 	// MaxPlatformRecords and maxPlatformSize bound the operator's records in
 	// one platform zone: all are rendered again with each change of one.
-	MaxZoneRRsets   = 5000
-	maxPlatformSize = 1 << 20
+	MaxZoneRRsets = 5000
+	maxZoneSize   = 1 << 20
 	// maxNameServers is far above the four names that a customer is given.
 	maxNameServers = 16
 	// MaxPools bounds the shared table that every query looks into.
@@ -15,10 +15,10 @@ const (
 	// MaxSPF is the number of mechanisms in a pool: past it the include records
 	// would cost a receiver more than the ten look-ups of RFC 7208 section 4.6.4.
 	MaxSPFMechanisms = 200
-	maxMX            = 16
+	maxMXHosts       = 16
 	// maxIssuers bounds the CAs of a pool, and maxIssuerText the text of one.
-	maxIssuers    = 8
-	maxIssuerText = 255
+	maxCAAIssuers   = 8
+	maxCAAIssuerLen = 255
 	// maxPoolTenants is how many tenants a pool can be limited to.
 	maxPoolTenants = 50_000
 )

@@ -28,7 +28,7 @@ func IsServerLabel(label string) bool {
 // reserved says whether a name in a platform zone is one that authd answers
 // itself or may generate: the apex's own labels nsN, dkim, bounce, click, dmarc
 // and spf with all below them, and report authorisation.
-func reserved(n, apex zone.Name) bool {
+func isReservedName(n, apex zone.Name) bool {
 	top := n
 	for top != apex {
 		if top.FirstLabel() == "_report" && top.Parent().FirstLabel() == "_dmarc" {
@@ -51,7 +51,7 @@ func reserved(n, apex zone.Name) bool {
 // platforms have such names below dkim or bounce. They can be kept, because all names that authd
 // gives there have an ID.
 func IsBindable(n, apex zone.Name) bool {
-	if !reserved(n, apex) {
+	if !isReservedName(n, apex) {
 		return true
 	}
 	for ; n.NumLabels() >= apex.NumLabels()+2 && n.FirstLabel() != "_report"; n = n.Parent() {

@@ -59,23 +59,23 @@ func (p *Zone) ETag() apply.ETag {
 }
 
 // cuts says whether an operator delegated a name.
-func (p *Zone) cuts(n zone.Name) bool {
+func (p *Zone) isBelowCut(n zone.Name) bool {
 	return slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Type == zone.TypeNS && n.In(s.Owner) })
 }
 
 // Platforms walks the platform zones in order of number.
-func (z *Config) AllZones() iter.Seq[*Zone] {
+func (cfg *Config) AllZones() iter.Seq[*Zone] {
 	return func(yield func(*Zone) bool) {
-		z.platforms.Scan(func(_ uint32, p *Zone) bool { return yield(p) })
+		cfg.zones.Scan(func(_ uint32, p *Zone) bool { return yield(p) })
 	}
 }
 
 // Platform finds a platform zone by its apex.
-func (z *Config) ZoneByApex(apex zone.Name) (*Zone, bool) {
+func (cfg *Config) ZoneByApex(apex zone.Name) (*Zone, bool) {
 	if !apply.IsCanonicalName(apex) { // it may come from a command
 		return nil, false
 	}
-	p := z.EnclosingZone(apex)
+	p := cfg.EnclosingZone(apex)
 	if p == nil || p.Apex != apex {
 		return nil, false
 	}
@@ -83,11 +83,11 @@ func (z *Config) ZoneByApex(apex zone.Name) (*Zone, bool) {
 }
 
 // PlatformNumbered finds a platform zone by its number.
-func (z *Config) ZoneByNumber(number uint32) (*Zone, bool) { return z.platforms.Get(number) }
+func (cfg *Config) ZoneByNumber(number uint32) (*Zone, bool) { return cfg.zones.Get(number) }
 
 // PlatformOf is the platform zone that a name lies in.
-func (z *Config) EnclosingZone(n zone.Name) (found *Zone) {
-	z.platforms.Scan(func(_ uint32, p *Zone) bool {
+func (cfg *Config) EnclosingZone(n zone.Name) (found *Zone) {
+	cfg.zones.Scan(func(_ uint32, p *Zone) bool {
 		if n.In(p.Apex) {
 			found = p
 		}
@@ -97,8 +97,8 @@ func (z *Config) EnclosingZone(n zone.Name) (found *Zone) {
 }
 
 // Overlap is a platform zone that n is, lies in or lies above.
-func (z *Config) OverlappingZone(n zone.Name) (found *Zone) {
-	z.platforms.Scan(func(_ uint32, p *Zone) bool {
+func (cfg *Config) OverlappingZone(n zone.Name) (found *Zone) {
+	cfg.zones.Scan(func(_ uint32, p *Zone) bool {
 		if n.In(p.Apex) || p.Apex.In(n) {
 			found = p
 		}
@@ -108,19 +108,19 @@ func (z *Config) OverlappingZone(n zone.Name) (found *Zone) {
 }
 
 // ForCustomers are the platform zones in which new customers get names.
-func (z *Config) ZonesForCustomers() []*Zone {
-	return slices.DeleteFunc(z.platforms.Values(), func(p *Zone) bool { return p.Internal })
+func (cfg *Config) ZonesForCustomers() []*Zone {
+	return slices.DeleteFunc(cfg.zones.Values(), func(p *Zone) bool { return p.Internal })
 }
 
 // First is the one with the lowest number.
-func (z *Config) FirstZone() (*Zone, bool) {
-	_, p, ok := z.platforms.Min()
+func (cfg *Config) FirstZone() (*Zone, bool) {
+	_, p, ok := cfg.zones.Min()
 	return p, ok
 }
 
 // Down are the platform zones that resolvers cannot find now.
-func (z *Config) UnresolvableZones() (list []*Zone) {
-	z.platforms.Scan(func(_ uint32, p *Zone) bool {
+func (cfg *Config) UnresolvableZones() (list []*Zone) {
+	cfg.zones.Scan(func(_ uint32, p *Zone) bool {
 		if p.UnresolvableSince != 0 {
 			list = append(list, p)
 		}
@@ -130,96 +130,96 @@ func (z *Config) UnresolvableZones() (list []*Zone) {
 }
 
 // PutPlatform adds a platform zone or changes its contact.
-func (z *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejection) {
+func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejection) {
 	if r := apply.CheckHost("zone", c.Apex); r != nil {
 		return false, r
 	}
 	if !apply.IsCanonicalName(c.Contact) || c.Contact.NumLabels() < 2 {
 		return false, apply.Invalid("contact", "%s: want a mailbox as a name: hostmaster.%s", apply.QuoteName(c.Contact), c.Apex.Host())
 	}
-	if first, ok := z.FirstZone(); c.Internal && (!ok || first.Apex == c.Apex) {
+	if first, ok := cfg.FirstZone(); c.Internal && (!ok || first.Apex == c.Apex) {
 		return false, apply.Conflict("customers", "%s is the first platform zone, so records of all customers point to it: add the zone for customers first", c.Apex.Host())
 	}
-	if p, ok := z.ZoneByApex(c.Apex); ok {
+	if p, ok := cfg.ZoneByApex(c.Apex); ok {
 		if p.Contact == c.Contact && p.Internal == c.Internal {
 			return false, nil
 		}
 		next := *p
 		next.Contact, next.Internal = c.Contact, c.Internal
-		if r := z.show(w, &next, "contact"); r != nil {
+		if r := cfg.renderZone(w, &next, "contact"); r != nil {
 			return false, r
 		}
-		tellPlatform(w, "zone.changed", &next)
+		emitZoneEvent(w, "zone.changed", &next)
 		return true, nil
 	}
-	if r := z.checkNewPlatform(w, c.Apex); r != nil {
+	if r := cfg.checkNewZone(w, c.Apex); r != nil {
 		return false, r
 	}
 	// A zone that comes after another of the same name begins past where that one ended.
-	next := &Zone{Number: z.platformNumber + 1, Apex: c.Apex, Contact: c.Contact, Internal: c.Internal, Serial: uint32(w.Time())}
-	before := z.secondaries
-	z.awaitPlatform(c.Apex)
-	if r := z.show(w, next, "zone"); r != nil {
-		z.secondaries = before
+	next := &Zone{Number: cfg.lastZoneNumber + 1, Apex: c.Apex, Contact: c.Contact, Internal: c.Internal, Serial: uint32(w.Time())}
+	before := cfg.secondaries
+	cfg.addPendingZone(c.Apex)
+	if r := cfg.renderZone(w, next, "zone"); r != nil {
+		cfg.secondaries = before
 		return false, r
 	}
-	z.platformNumber++
-	tellPlatform(w, "zone.added", next)
+	cfg.lastZoneNumber++
+	emitZoneEvent(w, "zone.added", next)
 	return true, nil
 }
 
 // checkNewPlatform keeps platform zones apart from each other and from domains.
-func (z *Config) checkNewPlatform(w Writer, apex zone.Name) *apply.Rejection {
-	if z.platforms.Len() >= MaxZones {
-		return apply.Invalid("zone", "%d platform zones already: at most %d", z.platforms.Len(), MaxZones)
+func (cfg *Config) checkNewZone(w Writer, apex zone.Name) *apply.Rejection {
+	if cfg.zones.Len() >= MaxZones {
+		return apply.Invalid("zone", "%d platform zones already: at most %d", cfg.zones.Len(), MaxZones)
 	}
 	// Room for the names below it: ke1.T.dkim.P and the like.
-	if len(apex) > maxPlatformName {
-		return apply.Invalid("zone", "%s: a platform zone's name has at most %d bytes, so that the names below it fit", apply.QuoteName(apex), maxPlatformName)
+	if len(apex) > maxZoneNameLen {
+		return apply.Invalid("zone", "%s: a platform zone's name has at most %d bytes, so that the names below it fit", apply.QuoteName(apex), maxZoneNameLen)
 	}
-	if p := z.OverlappingZone(apex); p != nil {
+	if p := cfg.OverlappingZone(apex); p != nil {
 		return apply.Conflict("zone", "%s and the platform zone %s lie within each other", apply.QuoteName(apex), p.Apex.Host())
 	}
-	if around := w.OverlappingDomains(apex); around != nil {
-		return apply.DomainConflict(around, "zone", "%s: a customer's domain is within it or above it: %s", apply.QuoteName(apex), apply.JoinTruncated(around))
+	if conflicts := w.OverlappingDomains(apex); conflicts != nil {
+		return apply.DomainConflict(conflicts, "zone", "%s: a customer's domain is within it or above it: %s", apply.QuoteName(apex), apply.JoinTruncated(conflicts))
 	}
 	return nil
 }
 
 // maxPlatformName leaves room in 255 bytes for a pool's include names, the
 // longest that are generated: 9.<63 bytes>.spf.P; and for targets.
-const maxPlatformName = 160
+const maxZoneNameLen = 160
 
 // DropPlatform removes a platform zone that nothing uses.
-func (z *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Rejection) {
+func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Rejection) {
 	if !apply.IsCanonicalName(c.Apex) {
 		return false, apply.Invalid("zone", "%s is not a domain name", apply.Quote(string(c.Apex)))
 	}
-	p, ok := z.ZoneByApex(c.Apex)
+	p, ok := cfg.ZoneByApex(c.Apex)
 	if !ok {
 		return false, apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex))
 	}
 	if p.domains > 0 {
 		return false, apply.Conflict("zone", "%s holds names of %d domains: customers' records point at them", c.Apex.Host(), p.domains)
 	}
-	if z.settings.DMARCReportHost.In(p.Apex) && z.settings.DMARCReportHost != "" {
+	if cfg.settings.DMARCReportHost.In(p.Apex) && cfg.settings.DMARCReportHost != "" {
 		return false, apply.Conflict("zone", "%s has the host for DMARC reports: authd settings --reports \"\"", c.Apex.Host())
 	}
-	if first, _ := z.FirstZone(); first.Number == p.Number && z.pools.Len() > 0 {
-		return false, apply.Conflict("zone", "%s holds the SPF parts of %d pools: remove the pools first", c.Apex.Host(), z.pools.Len())
+	if first, _ := cfg.FirstZone(); first.Number == p.Number && cfg.pools.Len() > 0 {
+		return false, apply.Conflict("zone", "%s holds the SPF parts of %d pools: remove the pools first", c.Apex.Host(), cfg.pools.Len())
 	}
-	z.platforms.Delete(p.Number)
-	z.forgetPlatform(c.Apex)
+	cfg.zones.Delete(p.Number)
+	cfg.removePendingZone(c.Apex)
 	w.ZoneChanged(p, nil)
-	tellPlatform(w, "zone.removed", p)
+	emitZoneEvent(w, "zone.removed", p)
 	return true, nil
 }
 
 // NoteZone notes whether resolvers find a platform zone. A million domains may have names in it, and
 // one log entry is enough for all: their keys go by DownSince, and
 // Reschedule finds out step by step for which of them a key is due now.
-func (z *Config) RecordZoneStatus(w Writer, c RecordZoneStatus) (changed bool, r *apply.Rejection) {
-	p, ok := z.ZoneByApex(c.Apex)
+func (cfg *Config) RecordZoneStatus(w Writer, c RecordZoneStatus) (changed bool, r *apply.Rejection) {
+	p, ok := cfg.ZoneByApex(c.Apex)
 	switch {
 	case !ok:
 		return false, apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex))
@@ -227,15 +227,15 @@ func (z *Config) RecordZoneStatus(w Writer, c RecordZoneStatus) (changed bool, r
 		return false, nil
 	}
 	next := *p
-	next.UnresolvableSince = either(c.Unresolvable, w.Time(), 0)
-	z.keep(w, &next)
-	tellPlatform(w, either(c.Unresolvable, "zone.unresolvable", "zone.resolvable"), &next)
+	next.UnresolvableSince = ifElse(c.Unresolvable, w.Time(), 0)
+	cfg.storeZones(w, &next)
+	emitZoneEvent(w, ifElse(c.Unresolvable, "zone.unresolvable", "zone.resolvable"), &next)
 	return true, nil
 }
 
 // NoteParent notes what the parent of a platform zone has, and since when.
-func (z *Config) RecordParentStatus(w Writer, c RecordParentStatus) (changed bool, r *apply.Rejection) {
-	p, ok := z.ZoneByApex(c.Apex)
+func (cfg *Config) RecordParentStatus(w Writer, c RecordParentStatus) (changed bool, r *apply.Rejection) {
+	p, ok := cfg.ZoneByApex(c.Apex)
 	switch {
 	case !ok:
 		return false, apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex))
@@ -248,19 +248,19 @@ func (z *Config) RecordParentStatus(w Writer, c RecordParentStatus) (changed boo
 		next.HasDS, next.DSChangedAt = c.HasDS, w.Time()
 	}
 	if c.FullySigned != (p.FullySignedSince != 0) {
-		next.FullySignedSince = either(c.FullySigned, w.Time(), 0)
+		next.FullySignedSince = ifElse(c.FullySigned, w.Time(), 0)
 	}
-	z.platforms.Set(next.Number, &next)
+	cfg.zones.Set(next.Number, &next)
 	return true, nil
 }
 
 // signAnew forgets since when resolvers have found signatures: another server signs from now on, or the first one.
-func (z *Config) signAnew() {
-	for _, p := range z.platforms.Values() {
+func (cfg *Config) resetFullySigned() {
+	for _, p := range cfg.zones.Values() {
 		if p.FullySignedSince != 0 {
 			next := *p
 			next.FullySignedSince = 0
-			z.platforms.Set(next.Number, &next)
+			cfg.zones.Set(next.Number, &next)
 		}
 	}
 }

@@ -9,58 +9,58 @@ import (
 	"authd/zone"
 )
 
-func TestPlatformZones(t *testing.T) {
-	w := newWorld(t)
+func TestPutAndDropZone(t *testing.T) {
+	f := newFixture(t)
 	apex, contact := name("p-dns.test"), name("hostmaster.p-dns.test")
-	if w.MustApply(PutZone{Apex: apex, Contact: contact}) {
+	if f.MustApply(PutZone{Apex: apex, Contact: contact}) {
 		t.Error("the same again changed something")
 	}
-	w.MustApply(PutZone{Apex: apex, Contact: name(`dns\.team.p-dns.test`)})
-	w.domains[name("send.customer.test")] = "its-id"
-	w.z.AdjustZoneUsage(1, 1)
-	w.MustReject(PutZone{Apex: "\x01", Contact: contact}, apply.KindInvalid, "zone")
-	w.MustReject(PutZone{Apex: name("new.test"), Contact: ""}, apply.KindInvalid, "contact", "hostmaster.new.test")
-	w.MustReject(PutZone{Apex: name("x.p-dns.test"), Contact: contact}, apply.KindConflict, "zone", "p-dns.test")
+	f.MustApply(PutZone{Apex: apex, Contact: name(`dns\.team.p-dns.test`)})
+	f.domains[name("send.customer.test")] = "its-id"
+	f.cfg.AdjustZoneUsage(1, 1)
+	f.MustReject(PutZone{Apex: "\x01", Contact: contact}, apply.KindInvalid, "zone")
+	f.MustReject(PutZone{Apex: name("new.test"), Contact: ""}, apply.KindInvalid, "contact", "hostmaster.new.test")
+	f.MustReject(PutZone{Apex: name("x.p-dns.test"), Contact: contact}, apply.KindConflict, "zone", "p-dns.test")
 	for _, n := range []string{"customer.test", "send.customer.test", "x.send.customer.test"} {
-		r := w.MustReject(PutZone{Apex: name(n), Contact: contact}, apply.KindConflict, "zone", "its-id")
+		r := f.MustReject(PutZone{Apex: name(n), Contact: contact}, apply.KindConflict, "zone", "its-id")
 		if len(r.Conflicts) != 1 {
 			t.Errorf("conflicts are %v", r.Conflicts)
 		}
 	}
-	w.MustApply(PutZone{Apex: name("omer.test"), Contact: contact}) // looks alike only
+	f.MustApply(PutZone{Apex: name("omer.test"), Contact: contact}) // looks alike only
 	long := strings.Repeat("a234567890.", 15) + "test"
-	w.MustReject(PutZone{Apex: name(long), Contact: contact}, apply.KindInvalid, "zone", "bytes")
+	f.MustReject(PutZone{Apex: name(long), Contact: contact}, apply.KindInvalid, "zone", "bytes")
 
-	w.MustReject(RemoveZone{Apex: name("none.test")}, apply.KindNotFound, "zone", "none.test")
-	w.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "1 domains")
-	w.MustApply(RemoveZone{Apex: name("omer.test")})
-	w.z.AdjustZoneUsage(1, -1)
-	w.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "1 pools")
-	w.MustApply(RemoveZone{Apex: name("p-dns.example")})
+	f.MustReject(RemoveZone{Apex: name("none.test")}, apply.KindNotFound, "zone", "none.test")
+	f.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "1 domains")
+	f.MustApply(RemoveZone{Apex: name("omer.test")})
+	f.cfg.AdjustZoneUsage(1, -1)
+	f.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "1 pools")
+	f.MustApply(RemoveZone{Apex: name("p-dns.example")})
 	for i := range MaxZones - 1 {
-		w.MustApply(PutZone{Apex: name(fmt.Sprintf("more%d.test", i)), Contact: contact})
+		f.MustApply(PutZone{Apex: name(fmt.Sprintf("more%d.test", i)), Contact: contact})
 	}
-	w.MustReject(PutZone{Apex: name("toomany.test"), Contact: contact}, apply.KindInvalid, "zone", fmt.Sprint(MaxZones))
-	if p, _ := w.z.ZoneByApex(name("more0.test")); p.Number != 4 {
+	f.MustReject(PutZone{Apex: name("toomany.test"), Contact: contact}, apply.KindInvalid, "zone", fmt.Sprint(MaxZones))
+	if p, _ := f.cfg.ZoneByApex(name("more0.test")); p.Number != 4 {
 		t.Errorf("number %d: numbers of removed zones are used again", p.Number)
 	}
 }
 
-func TestOperatorsRecords(t *testing.T) {
-	w := newWorld(t)
+func TestPutRecordsValidation(t *testing.T) {
+	f := newFixture(t)
 	apex := name("p-dns.test")
-	put := func(s zone.RRset) records { return records{apex, []zone.RRset{s}} }
-	w.MustApply(put(rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")))
-	w.MustApply(put(rrset("p-dns.test", zone.TypeTXT, 300, "x")))
-	w.MustApply(put(rrset("a.p-dns.test", zone.TypeCNAME, 300, "www.p-dns.test.")))
-	if w.MustApply(put(rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) {
+	put := func(s zone.RRset) putRecords { return putRecords{apex, []zone.RRset{s}} }
+	f.MustApply(put(rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")))
+	f.MustApply(put(rrset("p-dns.test", zone.TypeTXT, 300, "x")))
+	f.MustApply(put(rrset("a.p-dns.test", zone.TypeCNAME, 300, "www.p-dns.test.")))
+	if f.MustApply(put(rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) {
 		t.Error("the same again changed something")
 	}
-	if p, _ := w.z.ZoneByApex(apex); len(p.Records) != 3 || p.Records[0].Owner != apex {
+	if p, _ := f.cfg.ZoneByApex(apex); len(p.Records) != 3 || p.Records[0].Owner != apex {
 		t.Errorf("records are %v: want canonical order", p.Records)
 	}
 	for _, c := range []struct {
-		what  string
+		desc  string
 		set   zone.RRset
 		field string
 	}{
@@ -73,26 +73,26 @@ func TestOperatorsRecords(t *testing.T) {
 		{"NS at the apex", rrset("p-dns.test", zone.TypeNS, 300, "ns.test."), "values"},
 		{"beside a CNAME", rrset("a.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "type"},
 	} {
-		t.Run(c.what, func(t *testing.T) {
-			w.T = t
-			w.MustReject(put(c.set), apply.KindInvalid, c.field)
+		t.Run(c.desc, func(t *testing.T) {
+			f.T = t
+			f.MustReject(put(c.set), apply.KindInvalid, c.field)
 		})
 	}
-	w.T = t
-	w.MustApply(put(rrset("ns0.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) // no server's label
-	w.MustReject(records{name("none.test"), []zone.RRset{rrset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindNotFound, "zone")
-	w.MustReject(records{"\x09", []zone.RRset{rrset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindInvalid, "zone")
+	f.T = t
+	f.MustApply(put(rrset("ns0.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) // no server's label
+	f.MustReject(putRecords{name("none.test"), []zone.RRset{rrset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindNotFound, "zone")
+	f.MustReject(putRecords{"\x09", []zone.RRset{rrset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindInvalid, "zone")
 }
 
 // DNSSEC begins and ends by how long resolvers remember what the parent zone had.
-func TestPlatformZoneRemembersWhatItsParentHad(t *testing.T) {
-	w := newWorld(t)
+func TestRecordParentStatusTracksChangeTimes(t *testing.T) {
+	f := newFixture(t)
 	apex := name("p-dns.test")
-	began := w.Now
+	start := f.Now
 	for i, c := range []struct {
-		note      RecordParentStatus
-		ds        bool
-		at, alone int64 // in days after the beginning; -1: never
+		cmd              RecordParentStatus
+		wantDS           bool
+		dsDay, signedDay int64 // in days after the beginning; -1: never
 	}{
 		{RecordParentStatus{Apex: apex}, false, -1, -1},
 		{RecordParentStatus{Apex: apex, FullySigned: true}, false, -1, 1},
@@ -101,13 +101,13 @@ func TestPlatformZoneRemembersWhatItsParentHad(t *testing.T) {
 		{RecordParentStatus{Apex: apex, FullySigned: true}, false, 4, 1},
 		{RecordParentStatus{Apex: apex}, false, 4, -1},
 	} {
-		w.MustApply(c.note)
-		when := func(days int64) int64 { return either(days < 0, 0, began+days*24*3600) }
-		if p, _ := w.z.ZoneByApex(apex); p.HasDS != c.ds || p.DSChangedAt != when(c.at) || p.FullySignedSince != when(c.alone) {
+		f.MustApply(c.cmd)
+		dayToTime := func(days int64) int64 { return ifElse(days < 0, 0, start+days*24*3600) }
+		if p, _ := f.cfg.ZoneByApex(apex); p.HasDS != c.wantDS || p.DSChangedAt != dayToTime(c.dsDay) || p.FullySignedSince != dayToTime(c.signedDay) {
 			t.Errorf("day %d: DS %t since %d, covered since %d", i, p.HasDS, p.DSChangedAt, p.FullySignedSince)
 		}
-		w.check()
-		w.later(24 * 3600)
+		f.checkSnapshot()
+		f.advance(24 * 3600)
 	}
-	w.MustReject(RecordParentStatus{Apex: name("elsewhere.test")}, apply.KindNotFound, "zone")
+	f.MustReject(RecordParentStatus{Apex: name("elsewhere.test")}, apply.KindNotFound, "zone")
 }

@@ -12,42 +12,42 @@ import (
 )
 
 // CheckPace refuses a rotation policy that the keys cannot keep. slots: they are those of domains in CNAME mode.
-func (s *PoolSpec) CheckRotationPolicy(slots bool) *apply.Rejection {
-	err := s.Policy.Check(slots)
+func (s *PoolSpec) CheckRotationPolicy(cnameMode bool) *apply.Rejection {
+	err := s.Policy.Check(cnameMode)
 	if err == nil {
 		return nil
 	}
-	var bad *keys.PolicyError
-	if errors.As(err, &bad) {
-		return apply.Invalid("dkim."+bad.Field, "%s", bad.Message)
+	var policyErr *keys.PolicyError
+	if errors.As(err, &policyErr) {
+		return apply.Invalid("dkim."+policyErr.Field, "%s", policyErr.Message)
 	}
 	return apply.Invalid("dkim", "%v", err)
 }
 
 // checkSPF allows literal addresses and, if the pool says that it has them, the SPF records of mail vendors. All
 // else would cost receivers look-ups, of which they do ten (RFC 7208 section 4.6.4).
-func checkSPF(in []string, includes bool) ([]string, *apply.Rejection) {
+func checkSPF(in []string, allowIncludes bool) ([]string, *apply.Rejection) {
 	if len(in) > MaxSPFMechanisms {
 		return nil, apply.Invalid("spf", "%d mechanisms: at most %d", len(in), MaxSPFMechanisms)
 	}
 	out := make([]string, 0, len(in))
 	for i, mechanism := range in {
-		one, r := checkMechanism(apply.IndexedField("spf", i), mechanism, includes)
+		canonical, r := checkMechanism(apply.IndexedField("spf", i), mechanism, allowIncludes)
 		if r != nil {
 			return nil, r
 		}
-		if slices.Contains(out, one) {
+		if slices.Contains(out, canonical) {
 			return nil, apply.Invalid(apply.IndexedField("spf", i), "%s is there twice", apply.Quote(mechanism))
 		}
-		out = append(out, one)
+		out = append(out, canonical)
 	}
 	return out, nil
 }
 
 // checkMechanism also gives the mechanism as it is published.
-func checkMechanism(field, mechanism string, includes bool) (string, *apply.Rejection) {
+func checkMechanism(field, mechanism string, allowIncludes bool) (string, *apply.Rejection) {
 	kind, text, _ := strings.Cut(mechanism, ":")
-	if includes && kind == "include" {
+	if allowIncludes && kind == "include" {
 		n, err := zone.ParseHost(text)
 		if err != nil {
 			return "", apply.Invalid(field, "%v", err)
@@ -85,8 +85,8 @@ func parsePrefix(text string) (netip.Prefix, error) {
 }
 
 func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
-	if len(in) > maxMX {
-		return nil, apply.Invalid("mx", "%d hosts: at most %d", len(in), maxMX)
+	if len(in) > maxMXHosts {
+		return nil, apply.Invalid("mx", "%d hosts: at most %d", len(in), maxMXHosts)
 	}
 	for i, mx := range in {
 		if mx.Host == zone.Root {
@@ -98,8 +98,8 @@ func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
 		if r := apply.CheckHost(apply.IndexedField("mx", i)+".host", mx.Host); r != nil {
 			return nil, r
 		}
-		for _, before := range in[:i] {
-			if before.Host == mx.Host {
+		for _, earlier := range in[:i] {
+			if earlier.Host == mx.Host {
 				return nil, apply.Invalid(apply.IndexedField("mx", i)+".host", "%s is there twice", apply.QuoteName(mx.Host))
 			}
 		}
@@ -115,18 +115,18 @@ func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
 }
 
 // checkIssuers checks the CAs of a pool and gives them in order.
-func checkIssuers(s PoolSpec) ([]string, *apply.Rejection) {
+func checkCAAIssuers(s PoolSpec) ([]string, *apply.Rejection) {
 	if len(s.CAA) > 0 && s.TrackingCNAME != "" {
 		return nil, apply.Invalid("caa", "beside click.cname there is no room for CAA records (RFC 1034 section 3.6.2): publish them at %s, and leave caa empty", apply.QuoteName(s.TrackingCNAME))
 	}
-	if len(s.CAA) > maxIssuers {
-		return nil, apply.Invalid("caa", "%d CAs: at most %d", len(s.CAA), maxIssuers)
+	if len(s.CAA) > maxCAAIssuers {
+		return nil, apply.Invalid("caa", "%d CAs: at most %d", len(s.CAA), maxCAAIssuers)
 	}
 	out := slices.Clone(s.CAA)
 	slices.Sort(out)
 	for i, ca := range out {
-		if ca == "" || len(ca) > maxIssuerText || !apply.IsPrintableASCII(ca) {
-			return nil, apply.Invalid("caa", "%s: want 1 to %d printable ASCII characters", apply.Quote(ca), maxIssuerText)
+		if ca == "" || len(ca) > maxCAAIssuerLen || !apply.IsPrintableASCII(ca) {
+			return nil, apply.Invalid("caa", "%s: want 1 to %d printable ASCII characters", apply.Quote(ca), maxCAAIssuerLen)
 		}
 		if i > 0 && ca == out[i-1] {
 			return nil, apply.Invalid("caa", "%s is there twice", apply.Quote(ca))
@@ -148,24 +148,24 @@ func (p NamePattern) Selector(brand, number string) string {
 	if p.DKIM == "" {
 		return brand + number
 	}
-	return strings.ReplaceAll(p.DKIM, numberMark, number)
+	return strings.ReplaceAll(p.DKIM, numberPlaceholder, number)
 }
 
 // numberMark is what stands for the number of a selector in a pattern.
-const numberMark = "{n}"
+const numberPlaceholder = "{n}"
 
 func (p NamePattern) check() *apply.Rejection {
 	if p.DKIM != "" {
-		if strings.Count(p.DKIM, numberMark) != 1 {
+		if strings.Count(p.DKIM, numberPlaceholder) != 1 {
 			return apply.Invalid("names.dkim", "%s: want {n} once, where the number of the selector goes, as in acme{n}", apply.Quote(p.DKIM))
 		}
-		if err := keys.CheckSelector(strings.ReplaceAll(p.DKIM, numberMark, "1")); err != nil {
+		if err := keys.CheckSelector(strings.ReplaceAll(p.DKIM, numberPlaceholder, "1")); err != nil {
 			return apply.Invalid("names.dkim", "%v", err)
 		}
 	}
-	for _, of := range [...][2]string{{"names.bounce", p.Bounce}, {"names.click", p.Tracking}} {
-		if of[1] != "" && apply.CheckID("", of[1]) != nil {
-			return apply.Invalid(of[0], "%s: want one label of a-z, 0-9 and hyphens", apply.Quote(of[1]))
+	for _, field := range [...][2]string{{"names.bounce", p.Bounce}, {"names.click", p.Tracking}} {
+		if field[1] != "" && apply.CheckID("", field[1]) != nil {
+			return apply.Invalid(field[0], "%s: want one label of a-z, 0-9 and hyphens", apply.Quote(field[1]))
 		}
 	}
 	return nil

@@ -60,7 +60,7 @@ func (s *PoolSpec) AllowsTenant(tenant string) bool {
 }
 
 // checked refuses what a pool cannot say, and gives the rest its canonical form. slots: the pool has domains in CNAME mode.
-func (s PoolSpec) checked(slots bool) (_ PoolSpec, r *apply.Rejection) {
+func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
 	if s.SPF, r = checkSPF(s.SPF, s.SPFIncludes); r != nil {
 		return s, r
 	}
@@ -90,7 +90,7 @@ func (s PoolSpec) checked(slots bool) (_ PoolSpec, r *apply.Rejection) {
 			return s, apply.Invalid("click.cname", "%s beside addresses: give the one or the other (RFC 1034 section 3.6.2)", apply.QuoteName(s.TrackingCNAME))
 		}
 	}
-	if s.CAA, r = checkIssuers(s); r != nil {
+	if s.CAA, r = checkCAAIssuers(s); r != nil {
 		return s, r
 	}
 	if s.CosigningDomain != "" {
@@ -107,7 +107,7 @@ func (s PoolSpec) checked(slots bool) (_ PoolSpec, r *apply.Rejection) {
 	if r := s.Names.check(); r != nil {
 		return s, r
 	}
-	return s, s.CheckRotationPolicy(slots)
+	return s, s.CheckRotationPolicy(cnameMode)
 }
 
 // RepliesTo are the mail hosts of delegated names, from which people write. The platform's own mail servers take replies and bounces. A
@@ -137,13 +137,13 @@ func (s *PoolSpec) plan() zone.PoolPlan {
 }
 
 // encoded is the spec as the snapshot has it. Equal ones have equal bytes.
-func (s PoolSpec) encoded() []byte {
+func (s PoolSpec) marshal() []byte {
 	s.Policy.PreviousCacheTTL = keys.SupersededTTL{} // it follows from earlier changes
 	return apply.MustMarshal(s)
 }
 
 // sound says whether names and addresses in a snapshot are ones. What they may be, zone.RenderPool says.
-func (s *PoolSpec) sound() bool {
+func (s *PoolSpec) isWellFormed() bool {
 	ok := (s.TrackingCNAME == "" || apply.IsCanonicalName(s.TrackingCNAME)) && (s.ReplyHost == "" || apply.IsCanonicalName(s.ReplyHost))
 	for _, mx := range s.MX {
 		ok = ok && apply.IsCanonicalName(mx.Host)

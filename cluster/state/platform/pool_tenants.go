@@ -32,15 +32,15 @@ func checkTenants(w Writer, list []string) ([]string, *apply.Rejection) {
 
 // AdmitTenant changes the list of a pool by one tenant. A platform does that for each of its customers who signs up, so the command
 // is small however long the list is.
-func (z *Config) SetPoolTenant(w Writer, c SetPoolTenant) (changed bool, r *apply.Rejection) {
-	old, ok := z.pools.Get(c.Pool)
+func (cfg *Config) SetPoolTenant(w Writer, c SetPoolTenant) (changed bool, r *apply.Rejection) {
+	old, ok := cfg.pools.Get(c.Pool)
 	if !ok {
 		return false, apply.NotFound("pool", "no pool %s", apply.Quote(c.Pool))
 	}
 	if !w.HasTenant(c.Tenant) {
 		return false, apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(c.Tenant))
 	}
-	at, listed := slices.BinarySearch(old.Tenants, c.Tenant)
+	i, listed := slices.BinarySearch(old.Tenants, c.Tenant)
 	next := *old
 	switch {
 	case len(old.Tenants) == 0:
@@ -50,31 +50,31 @@ func (z *Config) SetPoolTenant(w Writer, c SetPoolTenant) (changed bool, r *appl
 	case c.Remove && len(old.Tenants) == 1:
 		return false, apply.Conflict("tenant", "%s is the only tenant that can use pool %s. Without any, all could: name another one first", c.Tenant, old.ID)
 	case c.Remove:
-		next.Tenants = slices.Delete(slices.Clone(old.Tenants), at, at+1)
+		next.Tenants = slices.Delete(slices.Clone(old.Tenants), i, i+1)
 	case len(old.Tenants) >= maxPoolTenants:
 		return false, apply.Conflict("tenant", "%d tenants can use pool %s already, and more have no room: use another pool", maxPoolTenants, old.ID)
 	default:
-		next.Tenants = slices.Insert(slices.Clone(old.Tenants), at, c.Tenant)
+		next.Tenants = slices.Insert(slices.Clone(old.Tenants), i, c.Tenant)
 	}
-	if r := z.keepPool(w, old, &next); r != nil {
+	if r := cfg.storePool(w, old, &next); r != nil {
 		return false, r
 	}
-	f := apply.NewEventData()
-	f.AddString("id", next.ID)
-	f.AddString("tenant", c.Tenant)
-	f.AddBool("out", c.Remove)
-	w.Emit("pool.tenant_changed", "", f)
+	data := apply.NewEventData()
+	data.AddString("id", next.ID)
+	data.AddString("tenant", c.Tenant)
+	data.AddBool("out", c.Remove)
+	w.Emit("pool.tenant_changed", "", data)
 	return true, nil
 }
 
 // PoolFor finds the pool with an id, if a tenant's domain may join it. own says that the tenant's
 // own token asks. To that token, a pool for other tenants looks like one that does not exist.
-func (z *Config) PoolForTenant(id, tenant string, own bool) (*Pool, *apply.Rejection) {
-	pool, ok := z.pools.Get(id)
+func (cfg *Config) PoolForTenant(id, tenant string, isTenantToken bool) (*Pool, *apply.Rejection) {
+	pool, ok := cfg.pools.Get(id)
 	switch {
 	case ok && pool.AllowsTenant(tenant):
 		return pool, nil
-	case own:
+	case isTenantToken:
 		return nil, apply.Invalid("pool", "there is no pool %s for tenant %s: ask the operator which pools it can use", apply.Quote(id), apply.Quote(tenant))
 	case ok:
 		return nil, apply.Invalid("pool", "pool %s is limited to other tenants than %s: authd pool set %s --add-tenant %s, or name another pool", apply.Quote(id), apply.Quote(tenant), id, tenant)

@@ -6,11 +6,11 @@ import (
 )
 
 // PutRecords sets an operator's RRsets, or removes those without data: all or none.
-func (z *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (changed bool, r *apply.Rejection) {
+func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (changed bool, r *apply.Rejection) {
 	if !apply.IsCanonicalName(apex) {
 		return false, apply.Invalid("zone", "%s is not a domain name", apply.Quote(string(apex)))
 	}
-	p, ok := z.ZoneByApex(apex)
+	p, ok := cfg.ZoneByApex(apex)
 	if !ok {
 		return false, apply.NotFound("zone", "no platform zone %s: add it first", apply.QuoteName(apex))
 	}
@@ -19,13 +19,13 @@ func (z *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (chang
 		if r := apply.CheckRRset(set, apex); r != nil {
 			return false, r.WithRRset(set)
 		}
-		if reserved(set.Owner, apex) {
+		if isReservedName(set.Owner, apex) {
 			return false, apply.Invalid("name", "%s is managed: authd answers ns1…, dkim, bounce, click, dmarc, spf and what lies below them", apply.QuoteName(set.Owner)).WithRRset(set)
 		}
-		if s := z.SecondaryOwningName(set.Owner, apex); s != nil {
+		if s := cfg.SecondaryOwningName(set.Owner, apex); s != nil {
 			return false, apply.Conflict("name", "%s belongs to the secondary %s, whose addresses authd answers there: choose another name", apply.QuoteName(set.Owner), s.Name).WithRRset(set)
 		}
-		edited, r := apply.UpdateRRsets(&next.Records, &size, set, MaxZoneRRsets, maxPlatformSize)
+		edited, r := apply.UpdateRRsets(&next.Records, &size, set, MaxZoneRRsets, maxZoneSize)
 		if r != nil {
 			return false, r.WithRRset(set)
 		}
@@ -42,21 +42,21 @@ func (z *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (chang
 	if r := apply.CheckCNAMEExclusive(next.Records, sets); r != nil {
 		return false, r
 	}
-	if r := z.show(w, &next, "values"); r != nil {
+	if r := cfg.renderZone(w, &next, "values"); r != nil {
 		return false, r
 	}
-	f := apply.NewEventData()
-	f.AddString("zone", apex.Host())
-	f.AddRRsets(sets)
-	w.Emit("zone.records_changed", "", f)
+	data := apply.NewEventData()
+	data.AddString("zone", apex.Host())
+	data.AddRRsets(sets)
+	w.Emit("zone.records_changed", "", data)
 	return true, nil
 }
 
 // checkUnbound keeps operator's records off the names that are, or were, bound
 // to domains: a customer's CNAME may still point there.
 func checkUnbound(w Writer, set zone.RRset) *apply.Rejection {
-	if holder := w.DomainsBoundTo(set.Owner, false); holder != nil {
-		return apply.DomainConflict(holder, "name", "%s is bound to domain %s", apply.QuoteName(set.Owner), apply.JoinTruncated(holder))
+	if holders := w.DomainsBoundTo(set.Owner, false); holders != nil {
+		return apply.DomainConflict(holders, "name", "%s is bound to domain %s", apply.QuoteName(set.Owner), apply.JoinTruncated(holders))
 	}
 	if w.WasBound(set.Owner) {
 		return apply.Conflict("name", "%s was bound to a domain that ended: a customer's CNAME may still point there, so it stays empty forever", apply.QuoteName(set.Owner))

@@ -18,33 +18,33 @@ import (
 
 // ReportsPolicy has the name of a DMARC policy, to which customers without one can lead theirs, and the address that gets the reports. Both
 // are empty if no host takes reports, or if no record says where mail for it goes.
-func (z *Config) SharedDMARCPolicy() (policy zone.Name, address string) {
-	host := z.settings.DMARCReportHost
+func (cfg *Config) SharedDMARCPolicy() (policy zone.Name, address string) {
+	host := cfg.settings.DMARCReportHost
 	if host == "" {
 		return "", ""
 	}
-	if p := z.EnclosingZone(host); p == nil || !mailChosen(p, host) && len(z.reportServers(p)) == 0 {
+	if p := cfg.EnclosingZone(host); p == nil || !hasOperatorMailRecord(p, host) && len(cfg.reportMXData(p)) == 0 {
 		return "", ""
 	}
 	policy, _ = host.Child("_dmarc") // checkReports has made a longer name
-	return policy, reportsAddress(host)
+	return policy, reportAddress(host)
 }
 
-func reportsAddress(host zone.Name) string { return "dmarc@" + host.Host() }
+func reportAddress(host zone.Name) string { return "dmarc@" + host.Host() }
 
 // mailChosen says whether an operator's record says where mail for the host goes.
-func mailChosen(p *Zone, host zone.Name) bool {
+func hasOperatorMailRecord(p *Zone, host zone.Name) bool {
 	return slices.ContainsFunc(p.Records, func(s zone.RRset) bool {
 		return s.Owner == host && (s.Type == zone.TypeMX || s.Type == zone.TypeCNAME)
 	})
 }
 
 // reportServers are the values of the host's MX record: the nodes, if strangers reach them.
-func (z *Config) reportServers(p *Zone) (servers [][]byte) {
-	if z.NodesHidden() {
+func (cfg *Config) reportMXData(p *Zone) (servers [][]byte) {
+	if cfg.NodesHidden() {
 		return nil
 	}
-	for _, s := range z.serversInOrder() {
+	for _, s := range cfg.sortedServers() {
 		if n, err := p.Apex.Child(s.Label); err == nil {
 			servers = append(servers, append([]byte{0, 10}, n...))
 		}
@@ -54,47 +54,47 @@ func (z *Config) reportServers(p *Zone) (servers [][]byte) {
 }
 
 // reportsTTL is the TTL of these records.
-const reportsTTL = 3600
+const reportRecordTTL = 3600
 
 // withReports adds the host's records to those of an operator. An MX record or alias that the operator chose stays.
-func (z *Config) withReports(p *Zone) []zone.RRset {
-	all := slices.Clone(p.Records)
-	for _, host := range z.takeReports(p) {
-		if below, err := host.Child("*", "_report", "_dmarc"); err == nil && !p.cuts(below) {
-			all = append(all, zone.RRset{Owner: below, Type: zone.TypeTXT, TTL: reportsTTL, Data: [][]byte{[]byte("\x08v=DMARC1")}})
+func (cfg *Config) withReportRecords(p *Zone) []zone.RRset {
+	sets := slices.Clone(p.Records)
+	for _, host := range cfg.authorizedReportHosts(p) {
+		if wildcard, err := host.Child("*", "_report", "_dmarc"); err == nil && !p.isBelowCut(wildcard) {
+			sets = append(sets, zone.RRset{Owner: wildcard, Type: zone.TypeTXT, TTL: reportRecordTTL, Data: [][]byte{[]byte("\x08v=DMARC1")}})
 		}
 	}
-	slices.SortFunc(all, apply.CompareRRsets)
-	host := z.settings.DMARCReportHost
+	slices.SortFunc(sets, apply.CompareRRsets)
+	host := cfg.settings.DMARCReportHost
 	if host == "" || !host.In(p.Apex) {
-		return all
+		return sets
 	}
-	if policy := reportsPolicy(p, host); policy != nil {
-		all = append(all, *policy)
+	if policy := sharedPolicyRRset(p, host); policy != nil {
+		sets = append(sets, *policy)
 	}
-	if servers := z.reportServers(p); len(servers) > 0 && !mailChosen(p, host) {
-		all = append(all, zone.RRset{Owner: host, Type: zone.TypeMX, TTL: reportsTTL, Data: servers})
+	if servers := cfg.reportMXData(p); len(servers) > 0 && !hasOperatorMailRecord(p, host) {
+		sets = append(sets, zone.RRset{Owner: host, Type: zone.TypeMX, TTL: reportRecordTTL, Data: servers})
 	}
-	slices.SortFunc(all, apply.CompareRRsets)
-	return all
+	slices.SortFunc(sets, apply.CompareRRsets)
+	return sets
 }
 
 // takeReports are the hosts in a platform zone that take DMARC reports about any domain: that of the settings, those with an operator's MX
 // record, and those of pools' policies.
-func (z *Config) takeReports(p *Zone) (hosts []zone.Name) {
+func (cfg *Config) authorizedReportHosts(p *Zone) (hosts []zone.Name) {
 	add := func(host zone.Name) {
 		if host != "" && host.In(p.Apex) && !slices.Contains(hosts, host) {
 			hosts = append(hosts, host)
 		}
 	}
-	add(z.settings.DMARCReportHost)
+	add(cfg.settings.DMARCReportHost)
 	for _, s := range p.Records {
 		if s.Type == zone.TypeMX && s.Owner.FirstLabel() != "*" {
 			add(s.Owner)
 		}
 	}
-	z.pools.Scan(func(_ string, pool *Pool) bool {
-		for _, host := range reportHosts(pool.DMARC) {
+	cfg.pools.Scan(func(_ string, pool *Pool) bool {
+		for _, host := range parseReportHosts(pool.DMARC) {
 			add(host)
 		}
 		return true
@@ -103,49 +103,49 @@ func (z *Config) takeReports(p *Zone) (hosts []zone.Name) {
 }
 
 // reportsPolicy is the policy to which customers lead theirs; nil: an operator chose another.
-func reportsPolicy(p *Zone, host zone.Name) *zone.RRset {
+func sharedPolicyRRset(p *Zone, host zone.Name) *zone.RRset {
 	owner, err := host.Child("_dmarc")
 	if err != nil || slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
 		return nil
 	}
-	text := "v=DMARC1; p=none; rua=mailto:" + reportsAddress(host)
-	return &zone.RRset{Owner: owner, Type: zone.TypeTXT, TTL: reportsTTL, Data: [][]byte{append([]byte{byte(len(text))}, text...)}}
+	text := "v=DMARC1; p=none; rua=mailto:" + reportAddress(host)
+	return &zone.RRset{Owner: owner, Type: zone.TypeTXT, TTL: reportRecordTTL, Data: [][]byte{append([]byte{byte(len(text))}, text...)}}
 }
 
 // keepPolicy makes the policy at a host that takes no more reports a record of the operator: customers' records point to it, and nobody
 // knows which. It gives the platform zone as it was, and renders nothing.
-func (z *Config) keepPolicy(host zone.Name) (was *Zone, r *apply.Rejection) {
+func (cfg *Config) preserveSharedPolicy(host zone.Name) (old *Zone, r *apply.Rejection) {
 	if host == "" {
 		return nil, nil
 	}
-	p := z.EnclosingZone(host) // it is there: DropPlatform refuses
-	policy := reportsPolicy(p, host)
+	p := cfg.EnclosingZone(host) // it is there: DropPlatform refuses
+	policy := sharedPolicyRRset(p, host)
 	if policy == nil {
 		return nil, nil
 	}
 	next, size := *p, apply.TotalRRsetSize(p.Records)
-	if _, r := apply.UpdateRRsets(&next.Records, &size, *policy, MaxZoneRRsets, maxPlatformSize); r != nil {
+	if _, r := apply.UpdateRRsets(&next.Records, &size, *policy, MaxZoneRRsets, maxZoneSize); r != nil {
 		return nil, r
 	}
-	z.platforms.Set(next.Number, &next)
+	cfg.zones.Set(next.Number, &next)
 	return p, nil
 }
 
 // checkReports refuses a host that cannot have these records.
-func (z *Config) checkReports(w Writer, host zone.Name) *apply.Rejection {
+func (cfg *Config) checkReportHost(w Writer, host zone.Name) *apply.Rejection {
 	if host == "" {
 		return nil
 	}
 	if r := apply.CheckHost("reports", host); r != nil {
 		return r
 	}
-	p := z.EnclosingZone(host)
+	p := cfg.EnclosingZone(host)
 	if p == nil || host == p.Apex {
 		return apply.Invalid("reports", "%s is not below a platform zone: authd zone list shows them", apply.QuoteName(host))
 	}
 	_, err := host.Child("*", "_report", "_dmarc")
 	policy, _ := host.Child("_dmarc") // is shorter
-	if err != nil || reserved(host, p.Apex) || z.SecondaryOwningName(host, p.Apex) != nil || w.DomainsBoundTo(host, false) != nil || w.DomainsBoundTo(policy, false) != nil {
+	if err != nil || isReservedName(host, p.Apex) || cfg.SecondaryOwningName(host, p.Apex) != nil || w.DomainsBoundTo(host, false) != nil || w.DomainsBoundTo(policy, false) != nil {
 		return apply.Conflict("reports", "%s is used for something else: choose another name, such as reports.%s", apply.QuoteName(host), p.Apex.Host())
 	}
 	return nil
@@ -157,7 +157,7 @@ const maxReportHosts = 8
 
 // reportHosts are the hosts that a policy wants aggregate or failure reports
 // sent to by mail, without duplicates, in the order of the text.
-func reportHosts(policy string) (hosts []zone.Name) {
+func parseReportHosts(policy string) (hosts []zone.Name) {
 	for _, tag := range zone.ParseTagList(policy) {
 		if tag[0] != "rua" && tag[0] != "ruf" {
 			continue
@@ -181,9 +181,9 @@ func reportHosts(policy string) (hosts []zone.Name) {
 }
 
 // StrangeReportHost finds a host in a policy that lies in a platform zone, and takes no reports; false: there is none.
-func (z *Config) UnauthorizedReportHost(policy string) (host zone.Name, ok bool) {
-	for _, host := range reportHosts(policy) {
-		if p := z.EnclosingZone(host); p != nil && !slices.Contains(z.takeReports(p), host) {
+func (cfg *Config) UnauthorizedReportHost(policy string) (host zone.Name, ok bool) {
+	for _, host := range parseReportHosts(policy) {
+		if p := cfg.EnclosingZone(host); p != nil && !slices.Contains(cfg.authorizedReportHosts(p), host) {
 			return host, true
 		}
 	}

@@ -82,14 +82,14 @@ func (s *Secondary) ServesKeys(mode zone.Mode) bool {
 }
 
 // has notes that the secondary no longer waits for a platform zone.
-func (s *Secondary) has(apex zone.Name) {
+func (s *Secondary) clearPendingZone(apex zone.Name) {
 	s.PendingZones = slices.DeleteFunc(slices.Clone(s.PendingZones), func(a zone.Name) bool { return a == apex })
 }
 
-func (s *Secondary) equal(o *Secondary) bool {
-	return s.Name == o.Name && slices.Equal(s.Addresses, o.Addresses) && s.AddedAt == o.AddedAt &&
-		s.ListedAt == o.ListedAt && s.DeletingSince == o.DeletingSince && s.MarkedDown == o.MarkedDown && s.ServesDelegated == o.ServesDelegated && s.SignsZones == o.SignsZones &&
-		slices.Equal(s.Notify, o.Notify) && slices.Equal(s.NextAddresses, o.NextAddresses) && slices.Equal(s.PendingZones, o.PendingZones)
+func (s *Secondary) equal(other *Secondary) bool {
+	return s.Name == other.Name && slices.Equal(s.Addresses, other.Addresses) && s.AddedAt == other.AddedAt &&
+		s.ListedAt == other.ListedAt && s.DeletingSince == other.DeletingSince && s.MarkedDown == other.MarkedDown && s.ServesDelegated == other.ServesDelegated && s.SignsZones == other.SignsZones &&
+		slices.Equal(s.Notify, other.Notify) && slices.Equal(s.NextAddresses, other.NextAddresses) && slices.Equal(s.PendingZones, other.PendingZones)
 }
 
 // Tag is of what people set, and of whether the secondary leaves: whoever ends it must know that it still does.
@@ -104,10 +104,10 @@ func (s *Secondary) TSIGKeyName() string { return "authd-" + s.Name }
 func SecondarySecretName(name string) string { return "secondary-" + name }
 
 // Secondaries walks the secondaries in order of name.
-func (z *Config) Secondaries() iter.Seq[*Secondary] {
+func (cfg *Config) Secondaries() iter.Seq[*Secondary] {
 	return func(yield func(*Secondary) bool) {
-		for i := range z.secondaries {
-			if !yield(&z.secondaries[i]) {
+		for i := range cfg.secondaries {
+			if !yield(&cfg.secondaries[i]) {
 				return
 			}
 		}
@@ -115,49 +115,49 @@ func (z *Config) Secondaries() iter.Seq[*Secondary] {
 }
 
 // Secondary finds a secondary by its name.
-func (z *Config) Secondary(name string) (*Secondary, bool) {
-	at, ok := z.secondaryAt(name)
+func (cfg *Config) Secondary(name string) (*Secondary, bool) {
+	i, ok := cfg.findSecondary(name)
 	if !ok {
 		return nil, false
 	}
-	return &z.secondaries[at], true
+	return &cfg.secondaries[i], true
 }
 
-func (z *Config) secondaryAt(name string) (int, bool) {
-	return slices.BinarySearchFunc(z.secondaries, name, func(s Secondary, name string) int { return strings.Compare(s.Name, name) })
+func (cfg *Config) findSecondary(name string) (int, bool) {
+	return slices.BinarySearchFunc(cfg.secondaries, name, func(s Secondary, name string) int { return strings.Compare(s.Name, name) })
 }
 
 // ServedBy says whether the NS records of a platform zone have a secondary. If the nodes are hidden, a new zone has all
 // secondaries, because it needs NS records.
-func (z *Config) IsInNSRRset(s *Secondary, apex zone.Name) bool {
-	return s.IsListed() && (z.NodesHidden() || !s.IsZonePending(apex))
+func (cfg *Config) IsInNSRRset(s *Secondary, apex zone.Name) bool {
+	return s.IsListed() && (cfg.NodesHidden() || !s.IsZonePending(apex))
 }
 
 // Signer is the secondary that signs the platform zones.
-func (z *Config) SigningSecondary() (*Secondary, bool) {
-	for i := range z.secondaries {
-		if z.secondaries[i].SignsZones {
-			return &z.secondaries[i], true
+func (cfg *Config) SigningSecondary() (*Secondary, bool) {
+	for i := range cfg.secondaries {
+		if cfg.secondaries[i].SignsZones {
+			return &cfg.secondaries[i], true
 		}
 	}
 	return nil, false
 }
 
 // CopiesDelegated says whether some secondary copies the delegated zones, will, or may again.
-func (z *Config) HasDelegatedSecondary() bool {
-	return slices.ContainsFunc(z.secondaries, func(s Secondary) bool { return s.ServesDelegated })
+func (cfg *Config) HasDelegatedSecondary() bool {
+	return slices.ContainsFunc(cfg.secondaries, func(s Secondary) bool { return s.ServesDelegated })
 }
 
 // SecondaryAbove is the secondary whose host a name in a platform zone is, or lies below.
-func (z *Config) SecondaryOwningName(n, apex zone.Name) *Secondary {
+func (cfg *Config) SecondaryOwningName(n, apex zone.Name) *Secondary {
 	if n == apex {
 		return nil
 	}
 	for n.Parent() != apex {
 		n = n.Parent()
 	}
-	if at, ok := z.secondaryAt(n.FirstLabel()); ok {
-		return &z.secondaries[at]
+	if i, ok := cfg.findSecondary(n.FirstLabel()); ok {
+		return &cfg.secondaries[i]
 	}
 	return nil
 }

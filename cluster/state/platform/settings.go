@@ -18,46 +18,46 @@ type Settings struct {
 	ACMEDirectoryURL string `cbor:"11,keyasint,omitempty" json:"acme,omitempty"`
 }
 
-const maxACME = 500
+const maxACMEURLLen = 500
 
 // After are the settings with the Policy that follows if they take the place of others.
-func (s Settings) WithDerivedPolicy(was Settings) Settings {
-	s.DMARCPolicyName = was.DMARCPolicyName
-	if apply.IsCanonicalName(s.DMARCReportHost) && s.DMARCReportHost != was.DMARCReportHost {
+func (s Settings) WithDerivedPolicy(prev Settings) Settings {
+	s.DMARCPolicyName = prev.DMARCPolicyName
+	if apply.IsCanonicalName(s.DMARCReportHost) && s.DMARCReportHost != prev.DMARCReportHost {
 		s.DMARCPolicyName, _ = s.DMARCReportHost.Child("_dmarc") // checkReports makes a longer name
 	}
 	return s
 }
 
 // Settings are those that shape answers.
-func (z *Config) Settings() Settings { return z.settings }
+func (cfg *Config) Settings() Settings { return cfg.settings }
 
 // SetSettings replaces the settings, and renders the platform zones with them.
-func (z *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
-	was, old := z.settings, (*Zone)(nil)
-	if s == was {
+func (cfg *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
+	prev, oldZone := cfg.settings, (*Zone)(nil)
+	if s == prev {
 		return nil
 	}
-	if r := z.checkHidden(s); r != nil {
+	if r := cfg.checkHidden(s); r != nil {
 		return r
 	}
-	if len(s.ACMEDirectoryURL) > maxACME {
-		return apply.Invalid("acme", "%s: an address has at most %d characters", apply.Quote(s.ACMEDirectoryURL), maxACME)
+	if len(s.ACMEDirectoryURL) > maxACMEURLLen {
+		return apply.Invalid("acme", "%s: an address has at most %d characters", apply.Quote(s.ACMEDirectoryURL), maxACMEURLLen)
 	}
-	if s.DMARCReportHost != was.DMARCReportHost {
-		r := z.checkReports(w, s.DMARCReportHost)
+	if s.DMARCReportHost != prev.DMARCReportHost {
+		r := cfg.checkReportHost(w, s.DMARCReportHost)
 		if r == nil {
-			old, r = z.keepPolicy(was.DMARCReportHost)
+			oldZone, r = cfg.preserveSharedPolicy(prev.DMARCReportHost)
 		}
 		if r != nil {
 			return r
 		}
 	}
-	z.settings = s
-	return z.showAll(w, either(s.DMARCReportHost != was.DMARCReportHost, "reports", "hidden_nodes"), func() {
-		z.settings = was
-		if old != nil {
-			z.platforms.Set(old.Number, old)
+	cfg.settings = s
+	return cfg.renderAllZones(w, ifElse(s.DMARCReportHost != prev.DMARCReportHost, "reports", "hidden_nodes"), func() {
+		cfg.settings = prev
+		if oldZone != nil {
+			cfg.zones.Set(oldZone.Number, oldZone)
 		}
 	})
 }

@@ -18,45 +18,45 @@ type SnapshotHeader struct {
 }
 
 // Header is for snapshots.
-func (z *Config) SnapshotHeader() SnapshotHeader {
-	return SnapshotHeader{z.settings, z.platformNumber, z.poolNumber, z.secondaries, z.catalog}
+func (cfg *Config) SnapshotHeader() SnapshotHeader {
+	return SnapshotHeader{cfg.settings, cfg.lastZoneNumber, cfg.lastPoolNumber, cfg.secondaries, cfg.catalogSerial}
 }
 
 // Load begins to read a snapshot. It returns false if no cluster could have these data.
-func (z *Config) LoadHeader(s SnapshotHeader) bool {
-	z.settings, z.secondaries, z.catalog, z.platformNumber, z.poolNumber = s.Settings, s.Secondaries, s.CatalogSerial, s.LastZoneNumber, s.LastPoolNumber
-	return soundSecondaries(s.Secondaries)
+func (cfg *Config) LoadHeader(h SnapshotHeader) bool {
+	cfg.settings, cfg.secondaries, cfg.catalogSerial, cfg.lastZoneNumber, cfg.lastPoolNumber = h.Settings, h.Secondaries, h.CatalogSerial, h.LastZoneNumber, h.LastPoolNumber
+	return validSecondaries(h.Secondaries)
 }
 
 // LoadPlatform adds a platform zone from a snapshot. It returns false as Load does.
-func (z *Config) LoadZone(p *Zone) bool {
+func (cfg *Config) LoadZone(p *Zone) bool {
 	if !apply.IsCanonicalName(p.Apex) || !apply.IsCanonicalName(p.Contact) || !apply.ValidOwnerNames(p.Records) {
 		return false
 	}
-	_, twice := z.platforms.Set(p.Number, p)
-	return !twice && p.Number > 0 && p.Number <= z.platformNumber
+	_, duplicate := cfg.zones.Set(p.Number, p)
+	return !duplicate && p.Number > 0 && p.Number <= cfg.lastZoneNumber
 }
 
 // LoadServer adds a name server from a snapshot.
-func (z *Config) LoadNameServer(s *NameServer) bool {
-	_, twice := z.servers.Set(s.Label, s)
-	return !twice && IsServerLabel(s.Label) && apply.ValidAddresses(s.Addresses)
+func (cfg *Config) LoadNameServer(s *NameServer) bool {
+	_, duplicate := cfg.servers.Set(s.Label, s)
+	return !duplicate && IsServerLabel(s.Label) && apply.ValidAddresses(s.Addresses)
 }
 
 // LoadPool adds a pool from a snapshot.
-func (z *Config) LoadPool(p *Pool) bool {
-	_, again := z.PoolByNumber(p.Number)
-	_, twice := z.pools.Set(p.ID, p)
-	return !twice && !again && p.Number > 0 && p.Number <= z.poolNumber && p.sound()
+func (cfg *Config) LoadPool(p *Pool) bool {
+	_, numberTaken := cfg.PoolByNumber(p.Number)
+	_, duplicate := cfg.pools.Set(p.ID, p)
+	return !duplicate && !numberTaken && p.Number > 0 && p.Number <= cfg.lastPoolNumber && p.isWellFormed()
 }
 
 // Render makes the answers of all that was loaded.
-func (z *Config) Render(version uint16) (err error) {
-	base, ok := z.FirstZone()
-	if !ok && z.pools.Len() > 0 {
+func (cfg *Config) Render(version uint16) (err error) {
+	base, ok := cfg.FirstZone()
+	if !ok && cfg.pools.Len() > 0 {
 		return errors.New("pools without a platform zone")
 	}
-	z.pools.Scan(func(_ string, p *Pool) bool {
+	cfg.pools.Scan(func(_ string, p *Pool) bool {
 		if r := p.render(base.Apex, version); r != nil {
 			err = fmt.Errorf("pool %s: %w", apply.Quote(p.ID), r)
 		}
@@ -65,8 +65,8 @@ func (z *Config) Render(version uint16) (err error) {
 	if err != nil {
 		return err
 	}
-	z.platforms.Scan(func(_ uint32, p *Zone) bool {
-		if p.answers, err = zone.RenderPlatform(z.plan(p, version)); err != nil {
+	cfg.zones.Scan(func(_ uint32, p *Zone) bool {
+		if p.answers, err = zone.RenderPlatform(cfg.zonePlan(p, version)); err != nil {
 			err = fmt.Errorf("platform zone %s: %w", apply.QuoteName(p.Apex), err)
 		}
 		return err == nil

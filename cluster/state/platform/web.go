@@ -29,36 +29,36 @@ func WebNames(apex zone.Name) (names []zone.Name) {
 }
 
 // withWeb adds these names to the records of a platform zone.
-func (z *Config) withWeb(p *Zone, all []zone.RRset) []zone.RRset {
-	if z.settings.ACMEDirectoryURL == "" || z.NodesHidden() {
-		return all
+func (cfg *Config) withWebRecords(p *Zone, sets []zone.RRset) []zone.RRset {
+	if cfg.settings.ACMEDirectoryURL == "" || cfg.NodesHidden() {
+		return sets
 	}
-	a, aaaa := z.nodeAddresses()
+	a, aaaa := cfg.nodeAddresses()
 	for _, n := range WebNames(p.Apex) {
-		own := slices.ContainsFunc(p.Records, func(s zone.RRset) bool {
+		overridden := slices.ContainsFunc(p.Records, func(s zone.RRset) bool {
 			return s.Owner == n && (s.Type == zone.TypeA || s.Type == zone.TypeAAAA || s.Type == zone.TypeCNAME)
 		})
-		if own || p.cuts(n) {
+		if overridden || p.isBelowCut(n) {
 			continue
 		}
 		for _, s := range []zone.RRset{{Owner: n, Type: zone.TypeA, TTL: webTTL, Data: a}, {Owner: n, Type: zone.TypeAAAA, TTL: webTTL, Data: aaaa}} {
 			if len(s.Data) > 0 {
-				all = append(all, s)
+				sets = append(sets, s)
 			}
 		}
 	}
-	slices.SortFunc(all, apply.CompareRRsets)
-	return all
+	slices.SortFunc(sets, apply.CompareRRsets)
+	return sets
 }
 
 // nodeAddresses are the public addresses of the nodes, as the data of A and AAAA records.
-func (z *Config) nodeAddresses() (a, aaaa [][]byte) {
-	var all []netip.Addr
-	for _, s := range z.serversInOrder() {
-		all = append(all, s.Addresses...)
+func (cfg *Config) nodeAddresses() (a, aaaa [][]byte) {
+	var addrs []netip.Addr
+	for _, s := range cfg.sortedServers() {
+		addrs = append(addrs, s.Addresses...)
 	}
-	slices.SortFunc(all, netip.Addr.Compare)
-	for _, address := range slices.Compact(all) { // a single machine has two names
+	slices.SortFunc(addrs, netip.Addr.Compare)
+	for _, address := range slices.Compact(addrs) { // a single machine has two names
 		if data := address.AsSlice(); address.Is4() {
 			a = append(a, data)
 		} else {

@@ -9,40 +9,40 @@ import (
 	"authd/zone"
 )
 
-func TestSetupAndAPIHaveTheNodesAddresses(t *testing.T) {
-	w := newWorld(t)
-	s := w.z.Settings()
-	expect := func(when, owner string, typ zone.Type, want string) {
+func TestWebNamesResolveToNodes(t *testing.T) {
+	f := newFixture(t)
+	s := f.cfg.Settings()
+	expect := func(step, owner string, typ zone.Type, want string) {
 		t.Helper()
-		if got := w.answers("p-dns.test", owner, typ); got != want {
-			t.Errorf("%s: %s has %q, not %q", when, owner, got, want)
+		if got := f.lookup("p-dns.test", owner, typ); got != want {
+			t.Errorf("%s: %s has %q, not %q", step, owner, got, want)
 		}
 	}
 	expect("without a CA", "api.p-dns.test", zone.TypeA, "")
 	s.ACMEDirectoryURL = "https://ca.example/directory"
-	w.MustApply(s)
+	f.MustApply(s)
 	for _, host := range []string{"setup.p-dns.test", "api.p-dns.test"} {
 		expect("with two name servers", host, zone.TypeA, "192.0.2.53 198.51.100.53")
 		expect("with two name servers", host, zone.TypeAAAA, "2001:db8::53")
 	}
-	w.MustApply(PutNameServer{Label: "ns2", Addresses: addresses("192.0.2.53")})
+	f.MustApply(PutNameServer{Label: "ns2", Addresses: addresses("192.0.2.53")})
 	expect("one machine with two names", "api.p-dns.test", zone.TypeA, "192.0.2.53")
-	w.MustApply(records{name("p-dns.test"), []zone.RRset{
+	f.MustApply(putRecords{name("p-dns.test"), []zone.RRset{
 		{Owner: name("setup.p-dns.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 80}}},
 		{Owner: name("api.p-dns.test"), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{[]byte("\x04text")}},
 	}})
 	expect("an operator's address", "setup.p-dns.test", zone.TypeA, "192.0.2.80")
 	expect("an operator's address", "setup.p-dns.test", zone.TypeAAAA, "")
 	expect("an operator's text", "api.p-dns.test", zone.TypeA, "192.0.2.53")
-	w.check()
+	f.checkSnapshot()
 	s.ACMEDirectoryURL = ""
-	w.MustApply(s)
+	f.MustApply(s)
 	expect("without a CA again", "api.p-dns.test", zone.TypeA, "")
 	expect("without a CA again", "setup.p-dns.test", zone.TypeA, "192.0.2.80")
 }
 
-func TestNoSecondaryIsCalledSetupOrAPI(t *testing.T) {
-	w := newWorld(t)
+func TestSecondaryCannotUseWebName(t *testing.T) {
+	f := newFixture(t)
 	secret := &nodes.Secret{Name: SecondarySecretName("api"), Sealed: make([]byte, 64)}
-	w.MustReject(PutSecondary{Name: "api", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: secret}, apply.KindInvalid, "name", "addresses of the nodes")
+	f.MustReject(PutSecondary{Name: "api", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: secret}, apply.KindInvalid, "name", "addresses of the nodes")
 }

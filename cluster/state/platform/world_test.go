@@ -16,134 +16,134 @@ import (
 )
 
 // world has platform zones p-dns.test and p-dns.example, ns1 and ns2, and the pool "default". It is the Writer of the rules.
-type world struct {
+type fixture struct {
 	*applytest.Env
-	z       *Config
+	cfg     *Config
 	secrets nodes.Nodes
 	tenants []string
 	// domains have IDs by their names, and bound by the names in platform zones that an admin bound to them.
 	domains, bound map[zone.Name]string
 	// ended are names that were bound to domains that ended.
-	ended []zone.Name
+	tombstones []zone.Name
 }
 
 // records are what an operator sets in a platform zone.
-type records struct {
+type putRecords struct {
 	apex zone.Name
 	sets []zone.RRset
 }
 
-func newWorld(t *testing.T) *world {
-	w := emptyWorld(t)
-	w.MustApply(PutZone{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test")})
-	w.MustApply(PutZone{Apex: name("p-dns.example"), Contact: name("hostmaster.p-dns.test")})
-	w.MustApply(PutNameServer{Label: "ns1", Addresses: addresses("192.0.2.53", "2001:db8::53")})
-	w.MustApply(PutNameServer{Label: "ns2", Addresses: addresses("198.51.100.53")})
-	w.MustApply(PutPool{ID: "default", Spec: spec()})
-	return w
+func newFixture(t *testing.T) *fixture {
+	f := newEmptyFixture(t)
+	f.MustApply(PutZone{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test")})
+	f.MustApply(PutZone{Apex: name("p-dns.example"), Contact: name("hostmaster.p-dns.test")})
+	f.MustApply(PutNameServer{Label: "ns1", Addresses: addresses("192.0.2.53", "2001:db8::53")})
+	f.MustApply(PutNameServer{Label: "ns2", Addresses: addresses("198.51.100.53")})
+	f.MustApply(PutPool{ID: "default", Spec: defaultSpec()})
+	return f
 }
 
-func emptyWorld(t *testing.T) *world {
-	w := &world{z: new(Config), tenants: []string{"acme", "zeta"}, domains: map[zone.Name]string{}, bound: map[zone.Name]string{}}
-	w.Env = &applytest.Env{T: t, Now: applytest.StartTime, Apply: w.apply, Checksum: w.sum}
-	return w
+func newEmptyFixture(t *testing.T) *fixture {
+	f := &fixture{cfg: new(Config), tenants: []string{"acme", "zeta"}, domains: map[zone.Name]string{}, bound: map[zone.Name]string{}}
+	f.Env = &applytest.Env{T: t, Now: applytest.StartTime, Apply: f.apply, Checksum: f.checksum}
+	return f
 }
 
-func (w *world) sum() apply.Checksum {
-	return w.z.Checksum() + apply.HashObject(apply.SeedHeader, w.z.SnapshotHeader()) + apply.HashObject(apply.SeedHeader, w.secrets.SnapshotHeader())
+func (f *fixture) checksum() apply.Checksum {
+	return f.cfg.Checksum() + apply.HashObject(apply.SeedHeader, f.cfg.SnapshotHeader()) + apply.HashObject(apply.SeedHeader, f.secrets.SnapshotHeader())
 }
 
-func (w *world) apply(_ *applytest.Env, c any) (changed bool, r *apply.Rejection) {
+func (f *fixture) apply(_ *applytest.Env, c any) (changed bool, r *apply.Rejection) {
 	switch c := c.(type) {
 	case PutZone:
-		return w.z.PutZone(w, c)
+		return f.cfg.PutZone(f, c)
 	case RemoveZone:
-		return w.z.RemoveZone(w, c)
+		return f.cfg.RemoveZone(f, c)
 	case RecordParentStatus:
-		return w.z.RecordParentStatus(w, c)
+		return f.cfg.RecordParentStatus(f, c)
 	case PutNameServer:
-		return w.z.PutNameServer(w, c)
+		return f.cfg.PutNameServer(f, c)
 	case RemoveNameServer:
-		return w.z.RemoveNameServer(w, c)
+		return f.cfg.RemoveNameServer(f, c)
 	case PutSecondary:
-		return w.z.PutSecondary(w, c)
+		return f.cfg.PutSecondary(f, c)
 	case RemoveSecondary:
-		return w.z.RemoveSecondary(w, c)
+		return f.cfg.RemoveSecondary(f, c)
 	case RecordSecondaryStatus:
-		return w.z.RecordSecondaryStatus(w, c)
+		return f.cfg.RecordSecondaryStatus(f, c)
 	case PutPool:
-		return w.z.PutPool(w, c)
+		return f.cfg.PutPool(f, c)
 	case SetPoolTenant:
-		return w.z.SetPoolTenant(w, c)
+		return f.cfg.SetPoolTenant(f, c)
 	case RemovePool:
-		return w.z.RemovePool(w, c)
-	case records:
-		return w.z.PutRecords(w, c.apex, c.sets...)
+		return f.cfg.RemovePool(f, c)
+	case putRecords:
+		return f.cfg.PutRecords(f, c.apex, c.sets...)
 	case Settings:
-		r = w.z.SetSettings(w, c.WithDerivedPolicy(w.z.Settings()))
+		r = f.cfg.SetSettings(f, c.WithDerivedPolicy(f.cfg.Settings()))
 		return r == nil, r
 	}
 	panic(fmt.Sprintf("no command: %T", c))
 }
 
-func (w *world) HasTenant(id string) bool     { return slices.Contains(w.tenants, id) }
-func (w *world) Secrets() *nodes.Nodes        { return &w.secrets }
-func (w *world) IsDomainID(label string) bool { return len(label) == 26 }
-func (w *world) WasBound(n zone.Name) bool    { return slices.Contains(w.ended, n) }
-func (w *world) ZoneChanged(_, _ *Zone)       {}
-func (w *world) PoolChanged(_, _ *Pool)       {}
-func (w *world) OverlappingDomains(apex zone.Name) (in []string) {
-	for n, id := range w.domains {
+func (f *fixture) HasTenant(id string) bool     { return slices.Contains(f.tenants, id) }
+func (f *fixture) Secrets() *nodes.Nodes        { return &f.secrets }
+func (f *fixture) IsDomainID(label string) bool { return len(label) == 26 }
+func (f *fixture) WasBound(n zone.Name) bool    { return slices.Contains(f.tombstones, n) }
+func (f *fixture) ZoneChanged(_, _ *Zone)       {}
+func (f *fixture) PoolChanged(_, _ *Pool)       {}
+func (f *fixture) OverlappingDomains(apex zone.Name) (ids []string) {
+	for n, id := range f.domains {
 		if n.In(apex) || apex.In(n) {
-			in = append(in, id)
+			ids = append(ids, id)
 		}
 	}
-	return in
+	return ids
 }
 
-func (w *world) DomainsBoundTo(n zone.Name, below bool) (to []string) {
-	for b, id := range w.bound {
+func (f *fixture) DomainsBoundTo(n zone.Name, below bool) (ids []string) {
+	for b, id := range f.bound {
 		if b == n || below && b.In(n) {
-			to = append(to, id)
+			ids = append(ids, id)
 		}
 	}
-	return to
+	return ids
 }
 
-func (w *world) later(seconds int64) { w.Now += seconds }
+func (f *fixture) advance(seconds int64) { f.Now += seconds }
 
 // check reads the data as a node that starts would, and compares all answers.
-func (w *world) check() {
-	w.T.Helper()
-	var again Config
-	ok := again.LoadHeader(w.z.SnapshotHeader())
-	for p := range w.z.AllZones() {
+func (f *fixture) checkSnapshot() {
+	f.T.Helper()
+	var loaded Config
+	ok := loaded.LoadHeader(f.cfg.SnapshotHeader())
+	for p := range f.cfg.AllZones() {
 		next := *p
-		ok = ok && again.LoadZone(&next)
+		ok = ok && loaded.LoadZone(&next)
 	}
-	for s := range w.z.NameServers() {
-		ok = ok && again.LoadNameServer(s)
+	for s := range f.cfg.NameServers() {
+		ok = ok && loaded.LoadNameServer(s)
 	}
-	for p := range w.z.Pools() {
+	for p := range f.cfg.Pools() {
 		next := *p
-		ok = ok && again.LoadPool(&next)
+		ok = ok && loaded.LoadPool(&next)
 	}
-	if err := again.Render(w.StorageVersion()); !ok || err != nil || again.Checksum() != w.z.Checksum() {
-		w.T.Fatalf("a snapshot is read as other data, or refused: %t, %v", ok, err)
+	if err := loaded.Render(f.StorageVersion()); !ok || err != nil || loaded.Checksum() != f.cfg.Checksum() {
+		f.T.Fatalf("a snapshot is read as other data, or refused: %t, %v", ok, err)
 	}
-	for p := range w.z.AllZones() {
-		if read, _ := again.ZoneByApex(p.Apex); fmt.Sprint(read.ServedRRsets()) != fmt.Sprint(p.ServedRRsets()) {
-			w.T.Errorf("%s has other answers after a snapshot", p.Apex)
+	for p := range f.cfg.AllZones() {
+		if got, _ := loaded.ZoneByApex(p.Apex); fmt.Sprint(got.ServedRRsets()) != fmt.Sprint(p.ServedRRsets()) {
+			f.T.Errorf("%s has other answers after a snapshot", p.Apex)
 		}
 	}
 }
 
 // answers are what a platform zone has for a name and type, as text.
-func (w *world) answers(apex, owner string, typ zone.Type) string {
-	w.T.Helper()
-	p, ok := w.z.ZoneByApex(name(apex))
+func (f *fixture) lookup(apex, owner string, typ zone.Type) string {
+	f.T.Helper()
+	p, ok := f.cfg.ZoneByApex(name(apex))
 	if !ok {
-		w.T.Fatalf("no platform zone %s", apex)
+		f.T.Fatalf("no platform zone %s", apex)
 	}
 	for _, s := range p.ServedRRsets() {
 		if s.Owner == name(owner) && s.Type == typ {
@@ -154,9 +154,9 @@ func (w *world) answers(apex, owner string, typ zone.Type) string {
 }
 
 // recordsAt shows the records of p-dns.test at a name and below it.
-func (w *world) recordsAt(host string) string {
-	w.T.Helper()
-	p, _ := w.z.ZoneByApex(name("p-dns.test"))
+func (f *fixture) recordsAt(host string) string {
+	f.T.Helper()
+	p, _ := f.cfg.ZoneByApex(name("p-dns.test"))
 	var list []string
 	for _, s := range p.ServedRRsets() {
 		if s.Owner.In(name(host)) {
@@ -169,7 +169,7 @@ func (w *world) recordsAt(host string) string {
 	return strings.Join(list, "\n")
 }
 
-func spec() PoolSpec {
+func defaultSpec() PoolSpec {
 	return PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
 		MX:                []zone.MX{{Preference: 10, Host: name("mx1.p-dns.test")}},
@@ -178,11 +178,11 @@ func spec() PoolSpec {
 	}
 }
 
-func secondaryOf(label, address string) PutSecondary {
-	return PutSecondary{Name: label, Addresses: addresses(address), Secret: secretOf(label)}
+func putSecondary(label, address string) PutSecondary {
+	return PutSecondary{Name: label, Addresses: addresses(address), Secret: tsigSecret(label)}
 }
 
-func secretOf(label string) *nodes.Secret {
+func tsigSecret(label string) *nodes.Secret {
 	return &nodes.Secret{Name: SecondarySecretName(label), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}
 }
 

@@ -24,16 +24,16 @@ import (
 
 // Zones is all data of the package at one moment. What you read from it is READ-ONLY: objects are replaced, and never edited.
 type Config struct {
-	settings  Settings
-	platforms cow.Table[uint32, *Zone]
-	servers   cow.Table[string, *NameServer]
-	pools     cow.Table[string, *Pool]
+	settings Settings
+	zones    cow.Table[uint32, *Zone]
+	servers  cow.Table[string, *NameServer]
+	pools    cow.Table[string, *Pool]
 	// secondaries are by name; never changed in place.
 	secondaries []Secondary
 	// catalog is the serial of zone.Catalog; 0: no secondary has ever copied the delegated zones.
-	catalog uint32
+	catalogSerial uint32
 	// Numbers given last; never reused.
-	platformNumber, poolNumber uint32
+	lastZoneNumber, lastPoolNumber uint32
 }
 
 // Writer is what a command's method may know and tell outside the package.
@@ -48,31 +48,31 @@ type Writer interface {
 	// Around gives the IDs of domains that lie in a zone, or that the zone lies in.
 	OverlappingDomains(apex zone.Name) []string
 	// Bound gives the ID of the domain to which an admin bound a name in a platform zone. With below, a name below it counts too.
-	DomainsBoundTo(n zone.Name, below bool) []string
+	DomainsBoundTo(n zone.Name, includeBelow bool) []string
 	// WasBound says whether a name was bound to a domain that ended.
 	WasBound(n zone.Name) bool
 	// PlatformChanged hears of a platform zone that has other answers, or that resolvers find otherwise than before. was is nil
 	// for a new one, and is for one that is gone.
-	ZoneChanged(was, is *Zone)
+	ZoneChanged(old, next *Zone)
 	// PoolChanged is PlatformChanged for pools.
-	PoolChanged(was, is *Pool)
+	PoolChanged(old, next *Pool)
 }
 
 // Fork is a copy that may be written.
-func (z *Config) Fork(o *cow.Owner) Config {
-	n := *z
-	n.platforms, n.servers, n.pools = z.platforms.Fork(o), z.servers.Fork(o), z.pools.Fork(o)
+func (cfg *Config) Fork(o *cow.Owner) Config {
+	n := *cfg
+	n.zones, n.servers, n.pools = cfg.zones.Fork(o), cfg.servers.Fork(o), cfg.pools.Fork(o)
 	return n
 }
 
 // Sum is the sum of the platform zones, name servers and pools.
-func (z *Config) Checksum() (sum apply.Checksum) {
+func (cfg *Config) Checksum() (sum apply.Checksum) {
 	add := func(v any) bool {
 		sum += apply.HashObject(apply.SeedHeader, v)
 		return true
 	}
-	z.platforms.Scan(func(_ uint32, p *Zone) bool { return add(p) })
-	z.servers.Scan(func(_ string, s *NameServer) bool { return add(s) })
-	z.pools.Scan(func(_ string, p *Pool) bool { return add(p) })
+	cfg.zones.Scan(func(_ uint32, p *Zone) bool { return add(p) })
+	cfg.servers.Scan(func(_ string, s *NameServer) bool { return add(s) })
+	cfg.pools.Scan(func(_ string, p *Pool) bool { return add(p) })
 	return sum
 }
