@@ -6,14 +6,14 @@ import (
 	"authd/zone"
 )
 
-// Followed is a zone that secondaries copy.
+// A ZoneSerial is the apex and current SOA serial of a zone that secondaries transfer.
 type ZoneSerial struct {
 	Apex   zone.Name
 	Serial uint32
 }
 
-// Followed are the zones whose changes a secondary has to follow: the platform zones, and the catalog if it copies the
-// delegated zones.
+// ZonesFollowedBy iterates over the zones that s must keep up to date: the platform zones, and the
+// catalog zone if s serves delegated zones.
 func (cfg *Config) ZonesFollowedBy(s *Secondary) iter.Seq[ZoneSerial] {
 	return func(yield func(ZoneSerial) bool) {
 		for p := range cfg.AllZones() {
@@ -27,13 +27,13 @@ func (cfg *Config) ZonesFollowedBy(s *Secondary) iter.Seq[ZoneSerial] {
 	}
 }
 
-// CatalogSerial is the serial of the catalog; 0: there is none.
+// CatalogSerial returns the serial of the catalog zone, or 0 if there is no catalog.
 func (cfg *Config) CatalogSerial() uint32 { return cfg.catalogSerial }
 
-// CatalogSOA is the catalog's SOA record.
+// CatalogSOA returns the SOA record of the catalog zone.
 func (cfg *Config) CatalogSOA() zone.RRset { return zone.CatalogSOA(cfg.catalogSerial) }
 
-// SerialOf is the serial of a platform zone or of the catalog.
+// SerialOf returns the serial of the platform zone or catalog zone with the given apex.
 func (cfg *Config) SerialOf(apex zone.Name) (serial uint32, ok bool) {
 	if apex == zone.CatalogName {
 		return cfg.catalogSerial, cfg.catalogSerial != 0
@@ -45,9 +45,10 @@ func (cfg *Config) SerialOf(apex zone.Name) (serial uint32, ok bool) {
 	return p.Serial, true
 }
 
-// Package state says when serials rise, because most rise with domains.
+// Package state decides when serials increase, because most increases are caused by domains.
 
-// SetSerials gives each platform zone the serial that next says, and returns the numbers of those that had another.
+// SetSerials sets the serial of each platform zone to the result of next, and returns the numbers
+// of the zones whose serial changed.
 func (cfg *Config) SetSerials(next func(*Zone) uint32) (changed []uint32) {
 	for _, p := range cfg.zones.Values() {
 		if serial := next(p); serial != p.Serial {
@@ -60,5 +61,5 @@ func (cfg *Config) SetSerials(next func(*Zone) uint32) (changed []uint32) {
 	return changed
 }
 
-// SetCatalogSerial gives the catalog a serial.
+// SetCatalogSerial sets the serial of the catalog zone.
 func (cfg *Config) SetCatalogSerial(serial uint32) { cfg.catalogSerial = serial }

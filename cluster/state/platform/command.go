@@ -8,25 +8,25 @@ import (
 	"authd/zone"
 )
 
-// Codes of commands are pinned by command_test.go of package state.
+// Command codes must never change. A test in package state pins them.
 
-// PutPlatform adds a platform zone or changes its contact.
+// PutZone is the command that adds a platform zone or updates its settings.
 type PutZone struct {
 	Apex     zone.Name `cbor:"1,keyasint"`
 	Contact  zone.Name `cbor:"2,keyasint"`
-	Internal bool      `cbor:"3,keyasint,omitempty"` // as in Platform
+	Internal bool      `cbor:"3,keyasint,omitempty"` // see Zone.Internal
 }
 
 func (PutZone) Code() apply.Code { return 17 }
 
-// DropPlatform removes a platform zone that nothing uses.
+// RemoveZone is the command that removes an unused platform zone.
 type RemoveZone struct {
 	Apex zone.Name `cbor:"1,keyasint"`
 }
 
 func (RemoveZone) Code() apply.Code { return 18 }
 
-// PutNameServer sets a name server's addresses.
+// PutNameServer is the command that adds a name server or replaces its addresses.
 type PutNameServer struct {
 	Label     string       `cbor:"1,keyasint"`
 	Addresses []netip.Addr `cbor:"2,keyasint"`
@@ -34,60 +34,64 @@ type PutNameServer struct {
 
 func (PutNameServer) Code() apply.Code { return 20 }
 
-// DropNameServer removes a name server that no delegated domain was given.
+// RemoveNameServer is the command that removes a name server that no delegated domain uses.
 type RemoveNameServer struct {
 	Label string `cbor:"1,keyasint"`
 }
 
 func (RemoveNameServer) Code() apply.Code { return 21 }
 
-// PutPool adds a pool or replaces what it says.
+// PutPool is the command that adds a pool or updates its settings.
 type PutPool struct {
 	ID   string   `cbor:"1,keyasint"`
 	Spec PoolSpec `cbor:"2,keyasint"`
-	// Was is the spec that Spec was made of: see apply.Merge.
+	// Base is the version that the client edited to produce Spec. See [apply.Merge].
 	Base *PoolSpec `cbor:"3,keyasint,omitempty"`
 }
 
 func (PutPool) Code() apply.Code { return 26 }
 
-// DropPool removes a pool that no domain uses.
+// RemovePool is the command that removes a pool that has no domains.
 type RemovePool struct {
 	ID string `cbor:"1,keyasint"`
 }
 
 func (RemovePool) Code() apply.Code { return 27 }
 
-// AdmitTenant lets one more tenant use a pool that is limited to some, or one less.
+// SetPoolTenant is the command that adds one tenant to a pool's list of allowed tenants, or removes
+// one.
 type SetPoolTenant struct {
 	Pool   string `cbor:"1,keyasint"`
 	Tenant string `cbor:"2,keyasint"`
-	Remove bool   `cbor:"3,keyasint,omitempty"` // the tenant may not use it any more
+	Remove bool   `cbor:"3,keyasint,omitempty"` // remove the tenant instead of adding it
 }
 
 func (SetPoolTenant) Code() apply.Code { return 60 }
 
-// PutSecondary adds a secondary with its TSIG key, or changes an existing one. If resolvers ask it, it first has to answer at
-// its new addresses.
+// PutSecondary is the command that adds a secondary with its TSIG key, or updates one. If the
+// secondary is in the NS records, new addresses are published only after it has answered there.
 type PutSecondary struct {
 	Name      string       `cbor:"1,keyasint"`
 	Addresses []netip.Addr `cbor:"2,keyasint"`
-	// Secret is the TSIG key, by the name that SecondarySecret gives. nil: an existing secondary keeps its own.
+	// Secret is the TSIG key, named by [SecondarySecretName]. If it is nil, an existing secondary
+	// keeps its key.
 	Secret *nodes.Secret `cbor:"3,keyasint,omitempty"`
-	// Delegated: it copies the delegated zones too. That stays while the secondary is in the NS records.
+	// ServesDelegated makes the secondary transfer the delegated zones too. It cannot be changed
+	// while the secondary is in the NS records.
 	ServesDelegated bool `cbor:"4,keyasint,omitempty"`
-	// Signs: it signs the platform zones.
+	// SignsZones declares that the secondary signs the platform zones with DNSSEC.
 	SignsZones bool `cbor:"5,keyasint,omitempty"`
-	// Notify is where NOTIFY goes; none: to Addresses.
+	// Notify lists the destinations of NOTIFY messages. If it is empty, they are sent to Addresses.
 	Notify []netip.Addr `cbor:"6,keyasint,omitempty"`
-	// Was is the secondary that this was made of: see apply.Merge.
+	// Base is the version that the client edited to produce this command. See [apply.Merge].
 	Base *PutSecondary `cbor:"7,keyasint,omitempty"`
 }
 
 func (PutSecondary) Code() apply.Code { return 22 }
 
-// DropSecondary takes a secondary out of the NS records, which caches may have for a while. So it ends later.
-// With Off it ends at once, because nobody asks it any more.
+// RemoveSecondary is the command that removes a secondary from the NS records. The secondary itself
+// is deleted later, when those records have expired from caches, unless Immediate asserts that it
+// receives no more queries.
 type RemoveSecondary struct {
 	Name      string `cbor:"1,keyasint"`
 	Immediate bool   `cbor:"2,keyasint,omitempty"`
@@ -95,24 +99,28 @@ type RemoveSecondary struct {
 
 func (RemoveSecondary) Code() apply.Code { return 23 }
 
-// NoteSecondary says whether a secondary answers all platform zones (Listed), and whether it is off: nothing
-// waits for it then. nil: as it was.
+// RecordSecondaryStatus is the command that stores whether a secondary is ready for the NS records
+// (Listed), and whether an operator has marked it down, so that propagation checks skip it. A nil
+// field leaves the value unchanged.
 type RecordSecondaryStatus struct {
 	Name       string `cbor:"1,keyasint"`
 	Listed     *bool  `cbor:"2,keyasint,omitempty"`
 	MarkedDown *bool  `cbor:"3,keyasint,omitempty"`
-	// Moved are its next addresses, if it answers all platform zones there. Resolvers ask it there from now on.
+	// VerifiedAddresses is set to the secondary's NextAddresses once it has answered there. They
+	// then replace its published addresses.
 	VerifiedAddresses []netip.Addr `cbor:"4,keyasint,omitempty"`
-	// Has is a new platform zone that it answers now. Resolvers ask it there from now on.
+	// LoadedZone is a pending platform zone that the secondary now serves. The secondary is added
+	// to that zone's NS records.
 	LoadedZone zone.Name `cbor:"5,keyasint,omitempty"`
-	// Awaits are the platform zones that it does not answer, with Listed or Moved. Resolvers do not ask it there.
+	// PendingZones lists the platform zones that the secondary does not serve yet, and whose NS
+	// records must omit it. It accompanies Listed or VerifiedAddresses.
 	PendingZones []zone.Name `cbor:"6,keyasint,omitempty"`
 }
 
 func (RecordSecondaryStatus) Code() apply.Code { return 24 }
 
-// NoteZone says that resolvers cannot find a platform zone, or that they can again. So signing moves
-// to keys in the other zones, for all domains at once.
+// RecordZoneStatus is the command that stores whether a platform zone is unresolvable. While it is,
+// all domains switch to keys in the other platform zones.
 type RecordZoneStatus struct {
 	Apex         zone.Name `cbor:"1,keyasint"`
 	Unresolvable bool      `cbor:"2,keyasint"`
@@ -120,9 +128,10 @@ type RecordZoneStatus struct {
 
 func (RecordZoneStatus) Code() apply.Code { return 19 }
 
-// NoteParent says what the parent of a platform zone has: a DS record, and no other name servers than secondaries (Covered). Found says that
-// resolvers find the zone.
-// DNSSEC begins and ends when resolvers have forgotten what was there before.
+// RecordParentStatus is the command that stores what the parent of a platform zone publishes. HasDS
+// means that it has a DS record, FullySigned that it delegates only to secondaries, which serve the
+// signed zone, and Resolvable that resolvers can reach the zone. The times of these changes
+// determine when DNSSEC can safely be turned on or off.
 type RecordParentStatus struct {
 	Apex        zone.Name `cbor:"1,keyasint"`
 	HasDS       bool      `cbor:"2,keyasint"`

@@ -1,8 +1,10 @@
 package platform
 
-// Package state counts the domains that use an object, so that none in use is removed.
+// Package state maintains these reference counts, so that objects that domains use cannot be
+// removed.
 
-// CountPool adds domains to a pool. slots are those in CNAME mode.
+// AdjustPoolUsage adds domains to a pool's domain count, and slots to its count of domains in CNAME
+// mode. Both may be negative.
 func (cfg *Config) AdjustPoolUsage(id string, domains, slots int) {
 	if p, ok := cfg.pools.Get(id); ok {
 		next := *p
@@ -12,7 +14,8 @@ func (cfg *Config) AdjustPoolUsage(id string, domains, slots int) {
 	}
 }
 
-// CountServer adds names of domains to a name server.
+// AdjustServerUsage adds domains, which may be negative, to the count of domains that use a name
+// server.
 func (cfg *Config) AdjustServerUsage(label string, domains int) {
 	if s, ok := cfg.servers.Get(label); ok {
 		next := *s
@@ -21,7 +24,8 @@ func (cfg *Config) AdjustServerUsage(label string, domains int) {
 	}
 }
 
-// CountPlatform adds domains to a platform zone.
+// AdjustZoneUsage adds domains, which may be negative, to the count of domains that have names in a
+// platform zone.
 func (cfg *Config) AdjustZoneUsage(number uint32, domains int) {
 	if p, ok := cfg.zones.Get(number); ok {
 		next := *p

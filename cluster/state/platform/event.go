@@ -45,10 +45,10 @@ func emitPoolEvent(w Writer, eventType string, p *Pool) {
 	w.Emit(eventType, "", data)
 }
 
-// eventTag is the tag with a field's name in events.
+// eventTag is the struct tag that holds a field's name in event data.
 const eventTag = "event"
 
-// fieldFacts writes the fields of an object that have a name in events.
+// addTaggedFields adds each field of the struct obj that has an eventTag to data.
 func addTaggedFields(data *apply.EventData, obj reflect.Value) {
 	for i := range obj.NumField() {
 		name, ok := obj.Type().Field(i).Tag.Lookup(eventTag)

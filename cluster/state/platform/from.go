@@ -5,13 +5,15 @@ import (
 	"authd/zone"
 )
 
-// The domain is the part after the @ in the customer's addresses. Its customer adds CNAMEs there. One who delegates instead can't give
-// away a registered domain, which has other uses. So that customer delegates a name below it, and signatures of that name count for both.
+// A customer in CNAME mode adds records directly under the From: domain. A customer cannot delegate
+// a registered domain, however, because it has other uses. That customer delegates a subdomain
+// instead, whose signatures align with the From: domain too.
 
-// sendLabel begins such a name.
+// sendLabel is the first label of the subdomain that is delegated in place of a registered domain.
 const sendLabel = "send"
 
-// FromOf is the part after the @ if a customer delegated a name.
+// FromDomainOf returns the From: domain for which a customer delegated the given name. It removes a
+// leading "send" label.
 func FromDomainOf(delegated zone.Name) zone.Name {
 	if delegated.FirstLabel() == sendLabel {
 		return delegated.Parent()
@@ -19,7 +21,8 @@ func FromDomainOf(delegated zone.Name) zone.Name {
 	return delegated
 }
 
-// NameFor is the name that a customer sets up in a mode to send mail From: from. registered is the domain above that somebody registered.
+// SetupNameFor returns the name that a customer must set up in the given mode to send mail as the
+// domain from, whose registered domain is registered.
 func (s *PoolSpec) SetupNameFor(from, registered zone.Name, mode zone.Mode) (zone.Name, *apply.Rejection) {
 	if mode == zone.ModeCNAME || from != registered {
 		return from, nil

@@ -9,21 +9,26 @@ import (
 	"authd/zone"
 )
 
-// Nodes can be hidden: then resolvers ask secondaries alone, and the nodes need no public addresses. Customers copied
-// names such as ID.ns1.P, which can't change. So these names, and ns1.P itself, get the addresses of secondaries that have
-// the delegated zones. The NS records of the platform zones name the secondaries alone.
+// When the nodes are hidden, resolvers query only secondaries, and the nodes need no public
+// addresses. Customers have copied names such as ID.ns1.P, where P is a platform zone, and those
+// cannot change. These names, and ns1.P itself, therefore resolve to the secondaries that serve the
+// delegated zones. The NS records of the platform zones list only secondaries.
 //
-// In the data, ns1, ns2 and so on keep the addresses of the nodes. Secondaries copy the zones from there.
+// In the stored data, ns1, ns2 and so on keep the nodes' addresses, from which secondaries transfer
+// the zones.
 
-// minPublicSecondaries is how many secondaries must answer for all customers before the nodes can be hidden.
+// minPublicSecondaries is the number of secondaries that must serve all customers before the nodes
+// can be hidden.
 const minPublicSecondaries = 2
 
-// Hidden says whether resolvers ask secondaries alone. This needs a secondary that can be asked: after a restore there may be none.
+// NodesHidden reports whether resolvers query only secondaries. It ignores Settings.HiddenNodes
+// while no secondary is in the NS records, which can happen after a restore.
 func (cfg *Config) NodesHidden() bool {
 	return cfg.settings.HiddenNodes && len(cfg.PublicSecondaries()) > 0
 }
 
-// PublicServers are the name servers that the NS records of platform zones name, beside secondaries.
+// PublicServers iterates over authd's own name servers in the NS records of the platform zones.
+// There are none if the nodes are hidden.
 func (cfg *Config) PublicServers() iter.Seq[*NameServer] {
 	if cfg.NodesHidden() {
 		return func(func(*NameServer) bool) {}
@@ -31,8 +36,9 @@ func (cfg *Config) PublicServers() iter.Seq[*NameServer] {
 	return cfg.NameServers()
 }
 
-// PublicSecondaries are the secondaries that resolvers can ask for all customers. If none has delegated zones, they are all secondaries: such a
-// platform has customers with CNAMEs alone.
+// PublicSecondaries returns the secondaries in the NS records that serve the delegated zones. If
+// there are none, it returns all secondaries in the NS records, which suffice for a platform that
+// uses only CNAME mode.
 func (cfg *Config) PublicSecondaries() []*Secondary { return publicSecondariesIn(cfg.secondaries) }
 
 func publicSecondariesIn(secondaries []Secondary) (list []*Secondary) {
@@ -49,8 +55,8 @@ func publicSecondariesIn(secondaries []Secondary) (list []*Secondary) {
 	return list
 }
 
-// places is how many name servers stand behind public, as far as their addresses say. The name servers of a DNS company are one
-// secondary.
+// estimateServerCount estimates the number of independent servers behind public by counting IPv4
+// /24 networks, because all servers of a DNS provider are configured as one secondary.
 func estimateServerCount(public []*Secondary) int {
 	networks := map[netip.Prefix]bool{}
 	for _, secondary := range public {
@@ -63,19 +69,21 @@ func estimateServerCount(public []*Secondary) int {
 	return max(len(public), len(networks))
 }
 
-// delegates says whether a customer delegated a name to authd.
+// hasDelegatedDomains reports whether any domain is in delegated mode.
 func (cfg *Config) hasDelegatedDomains() bool {
 	return slices.ContainsFunc(cfg.sortedServers(), func(s *NameServer) bool { return s.domains > 0 })
 }
 
-// shownServers are the name servers with the addresses that resolvers get for them. also are those that the names have too
-// which customers copied.
+// publishedServers returns the name servers with the addresses that resolvers receive for them. The
+// extra addresses, those of secondaries, are added to the per-domain server names that customers
+// have copied.
 func (cfg *Config) publishedServers() (list []zone.NameServer, extra []netip.Addr) {
 	public, servers := cfg.PublicSecondaries(), cfg.sortedServers()
 	for serverIndex, s := range servers {
 		published := zone.NameServer{Label: s.Label, Addresses: s.Addresses}
 		if cfg.NodesHidden() {
-			// Each name gets other secondaries, as far as there are enough: name servers should have addresses of their own.
+			// Spread the secondaries over the names, because name servers should have distinct
+			// addresses.
 			published.Addresses = nil
 			for i, secondary := range public {
 				if i%len(servers) == serverIndex || serverIndex%len(public) == i {
@@ -95,7 +103,8 @@ func (cfg *Config) publishedServers() (list []zone.NameServer, extra []netip.Add
 	return list, extra
 }
 
-// ShowsServersAs says whether the names that customers copied have the same addresses as in older data.
+// SamePublishedServers reports whether the server names that customers have copied resolve to the
+// same addresses as in old.
 func (cfg *Config) SamePublishedServers(old *Config) bool {
 	servers, extra := cfg.publishedServers()
 	before, extraBefore := old.publishedServers()
@@ -108,7 +117,8 @@ func (cfg *Config) SamePublishedServers(old *Config) bool {
 	})
 }
 
-// CheckMode refuses delegated domains that nobody would answer whom resolvers ask.
+// CheckMode rejects delegated mode if the nodes are hidden and no public secondary serves delegated
+// zones.
 func (cfg *Config) CheckMode(mode zone.Mode) *apply.Rejection {
 	if public := cfg.PublicSecondaries(); mode == zone.ModeDelegated && cfg.NodesHidden() && !public[0].ServesDelegated {
 		return apply.Conflict("mode", "the nodes are hidden, and no secondary that resolvers ask has the zones of customers who delegated: use CNAMEs, or first add a secondary that has these zones")
@@ -116,7 +126,7 @@ func (cfg *Config) CheckMode(mode zone.Mode) *apply.Rejection {
 	return nil
 }
 
-// checkHidden refuses to hide the nodes while too few secondaries answer for all customers.
+// checkHidden rejects hiding the nodes while too few secondaries serve all customers.
 func (cfg *Config) checkHidden(next Settings) *apply.Rejection {
 	public := cfg.PublicSecondaries()
 	if !next.HiddenNodes || cfg.settings.HiddenNodes {
@@ -132,7 +142,8 @@ func (cfg *Config) checkHidden(next Settings) *apply.Rejection {
 	return nil
 }
 
-// checkLastPublicSecondary refuses to take away the last name server that resolvers can ask.
+// checkLastPublicSecondary rejects the list next if the nodes are hidden and it would leave some
+// customers without a public name server.
 func (cfg *Config) checkLastPublicSecondary(next []Secondary) *apply.Rejection {
 	if public := publicSecondariesIn(next); cfg.NodesHidden() && (len(public) == 0 || !public[0].ServesDelegated && cfg.hasDelegatedDomains()) {
 		return apply.Conflict("name", "the nodes are hidden, and no other secondary answers resolvers for all customers: add another that copies the delegated domains' zones first, or show the nodes again, as docs/hidden.md says")

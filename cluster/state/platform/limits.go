@@ -1,24 +1,25 @@
 package platform
 
-// Bounds. Each is far above what is useful, and far below what would hurt a node.
+// These limits are far above practical needs and far below what would overload a node.
 const (
-	// MaxPlatforms bounds what has to be rendered again with each name server.
+	// MaxZones limits the platform zones, all of which are rendered again when a name server
+	// changes.
 	MaxZones = 16
-	// MaxPlatformRecords and maxPlatformSize bound the operator's records in
-	// one platform zone: all are rendered again with each change of one.
+	// MaxZoneRRsets and maxZoneSize limit the number and the size in bytes of the operator's RRsets
+	// in one platform zone. All are rendered again whenever one changes.
 	MaxZoneRRsets = 5000
 	maxZoneSize   = 1 << 20
-	// maxNameServers is far above the four names that a customer is given.
+	// maxNameServers limits authd's own name servers. A customer delegates to at most four.
 	maxNameServers = 16
-	// MaxPools bounds the shared table that every query looks into.
+	// MaxPools limits the pools, whose table is consulted by DNS queries.
 	MaxPools = 1000
-	// MaxSPF is the number of mechanisms in a pool: past it the include records
-	// would cost a receiver more than the ten look-ups of RFC 7208 section 4.6.4.
+	// MaxSPFMechanisms limits a pool's SPF mechanisms. More would need so many include records that
+	// receivers would exceed their limit of ten lookups (RFC 7208, section 4.6.4).
 	MaxSPFMechanisms = 200
 	maxMXHosts       = 16
-	// maxIssuers bounds the CAs of a pool, and maxIssuerText the text of one.
+	// maxCAAIssuers limits the CAs of a pool, and maxCAAIssuerLen the length of each entry.
 	maxCAAIssuers   = 8
 	maxCAAIssuerLen = 255
-	// maxPoolTenants is how many tenants a pool can be limited to.
+	// maxPoolTenants limits a pool's list of allowed tenants.
 	maxPoolTenants = 50_000
 )

@@ -7,7 +7,7 @@ import (
 	"authd/zone"
 )
 
-// The labels below a platform zone's apex under which names are generated.
+// These are the labels directly below a platform zone's apex under which authd generates names.
 const (
 	LabelDKIM     = "dkim"
 	LabelBounce   = "bounce"
@@ -16,7 +16,7 @@ const (
 	labelSPF      = "spf"
 )
 
-// IsServerLabel says whether a label is ns1, ns2, … ns99.
+// IsServerLabel reports whether label is one of ns1 to ns99.
 func IsServerLabel(label string) bool {
 	digits, ok := strings.CutPrefix(label, "ns")
 	if !ok || len(digits) == 0 || len(digits) > 2 || digits[0] == '0' {
@@ -25,9 +25,9 @@ func IsServerLabel(label string) bool {
 	return strings.Trim(digits, "0123456789") == ""
 }
 
-// reserved says whether a name in a platform zone is one that authd answers
-// itself or may generate: the apex's own labels nsN, dkim, bounce, click, dmarc
-// and spf with all below them, and report authorisation.
+// isReservedName reports whether authd may generate records at n, a name in the platform zone apex.
+// That covers the subtrees nsN, dkim, bounce, click, dmarc and spf, and the names that authorize
+// DMARC reports.
 func isReservedName(n, apex zone.Name) bool {
 	top := n
 	for top != apex {
@@ -47,9 +47,9 @@ func isReservedName(n, apex zone.Name) bool {
 	}
 }
 
-// Bindable says whether a name in a platform zone may be an existing target of a customer. Many
-// platforms have such names below dkim or bounce. They can be kept, because all names that authd
-// gives there have an ID.
+// IsBindable reports whether an admin may bind n, a name in the platform zone apex, to a domain as
+// an existing CNAME target. Names below dkim, bounce, click and dmarc are allowed because many
+// platforms already use them, and they cannot collide with generated names, which contain an ID.
 func IsBindable(n, apex zone.Name) bool {
 	if !isReservedName(n, apex) {
 		return true

@@ -8,45 +8,50 @@ import (
 	"authd/zone"
 )
 
-// Platform is a platform zone.
+// A Zone is a platform zone: a DNS zone that the platform owns and authd serves. Times are in Unix
+// seconds.
 type Zone struct {
 	Number  uint32       `cbor:"1,keyasint"` // never reused
 	Apex    zone.Name    `cbor:"2,keyasint"`
-	Contact zone.Name    `cbor:"3,keyasint"` // RNAME
+	Contact zone.Name    `cbor:"3,keyasint"` // RNAME of the SOA record
 	Serial  uint32       `cbor:"4,keyasint"`
-	Records []zone.RRset `cbor:"5,keyasint"` // operator's records, in canonical order
-	// DownSince is since when resolvers cannot find the zone; 0: they can. Meanwhile no key signs
-	// whose record leads into it.
+	Records []zone.RRset `cbor:"5,keyasint"` // the operator's records, in canonical order
+	// UnresolvableSince is when resolvers stopped being able to resolve the zone, or 0 if they can.
+	// Meanwhile, keys whose records are in the zone do not sign.
 	UnresolvableSince int64 `cbor:"6,keyasint,omitempty"`
-	// DS: the parent zone has a DS record. DSAt is since when that is so, or is not so any more; 0: it never had one.
-	// Resolvers remember it, and refuse answers without signatures meanwhile.
+	// HasDS reports whether the parent zone has a DS record, and DSChangedAt is when that last
+	// changed, or 0 if there never was one. Resolvers reject unsigned answers for as long as they
+	// cache the DS record.
 	HasDS       bool  `cbor:"7,keyasint,omitempty"`
 	DSChangedAt int64 `cbor:"8,keyasint,omitempty"`
-	// CoveredAt is since when one secondary signs the zone, and resolvers find no other name servers than secondaries; 0: they
-	// get answers without signatures.
+	// FullySignedSince is the time since which a secondary signs the zone and the parent delegates
+	// only to secondaries. It is 0 if resolvers may get unsigned answers.
 	FullySignedSince int64 `cbor:"9,keyasint,omitempty"`
-	// Own: the zone is for the platform's own records. No new customer gets a name in it, because customers keep the names that they copy.
+	// Internal reserves the zone for the platform's own records. New domains get no names in it,
+	// because customers keep the names that they copy indefinitely.
 	Internal bool `cbor:"10,keyasint,omitempty"`
-	// Found: this cluster has seen once that resolvers find the zone. So it is not about to be delegated for the first time.
+	// HasResolved is set once this cluster has seen the zone resolve, so the zone is no longer
+	// waiting for its first delegation.
 	HasResolved bool `cbor:"11,keyasint,omitempty"`
 
 	answers *zone.Platform
-	domains int // uses by domains: a target or a server name each
+	domains int // number of domains with a target or server name in the zone
 }
 
-// Answers are what DNS answers in the zone besides the names of domains.
+// Answers returns the zone's rendered records, excluding those of domains.
 func (p *Zone) Answers() *zone.Platform { return p.answers }
 
-// Domains is how many targets and names of name servers domains have in the zone.
+// DomainCount returns the number of domains that have a target or a server name in the zone.
 func (p *Zone) DomainCount() int { return p.domains }
 
-// Served lists what DNS answers in the zone besides the names of domains.
-func (p *Zone) ServedRRsets() []zone.RRset { return p.answers.RRsets(p.Serial) } // it is rendered without its counter
+// ServedRRsets returns the RRsets that the zone serves, excluding those of domains.
+func (p *Zone) ServedRRsets() []zone.RRset { return p.answers.RRsets(p.Serial) } // answers has no serial
 
-// SOA is the zone's SOA record.
+// SOA returns the zone's SOA record.
 func (p *Zone) SOA() zone.RRset { return p.answers.SOA(p.Serial) }
 
-// Tag is of the contact and the operator's records: who removes a zone removes both.
+// ETag returns the zone's ETag. It covers the operator's records as well as the settings, because
+// removing the zone removes both.
 func (p *Zone) ETag() apply.ETag {
 	b := apply.AppendLengthPrefixed(nil, string(p.Contact))
 	if p.Internal {
@@ -58,21 +63,22 @@ func (p *Zone) ETag() apply.ETag {
 	return apply.NewETag(apply.HashStrings(apply.SeedETag, string(b)))
 }
 
-// cuts says whether an operator delegated a name.
+// isBelowCut reports whether n is at or below a delegation in the operator's records.
 func (p *Zone) isBelowCut(n zone.Name) bool {
 	return slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Type == zone.TypeNS && n.In(s.Owner) })
 }
 
-// Platforms walks the platform zones in order of number.
+// AllZones iterates over the platform zones in order of number.
 func (cfg *Config) AllZones() iter.Seq[*Zone] {
 	return func(yield func(*Zone) bool) {
 		cfg.zones.Scan(func(_ uint32, p *Zone) bool { return yield(p) })
 	}
 }
 
-// Platform finds a platform zone by its apex.
+// ZoneByApex returns the platform zone with the given apex.
 func (cfg *Config) ZoneByApex(apex zone.Name) (*Zone, bool) {
-	if !apply.IsCanonicalName(apex) { // it may come from a command
+	if !apply.IsCanonicalName(apex) {
+		// The name may come from a command that has not been validated.
 		return nil, false
 	}
 	p := cfg.EnclosingZone(apex)
@@ -82,10 +88,10 @@ func (cfg *Config) ZoneByApex(apex zone.Name) (*Zone, bool) {
 	return p, true
 }
 
-// PlatformNumbered finds a platform zone by its number.
+// ZoneByNumber returns the platform zone with the given number.
 func (cfg *Config) ZoneByNumber(number uint32) (*Zone, bool) { return cfg.zones.Get(number) }
 
-// PlatformOf is the platform zone that a name lies in.
+// EnclosingZone returns the platform zone that contains n, or nil.
 func (cfg *Config) EnclosingZone(n zone.Name) (found *Zone) {
 	cfg.zones.Scan(func(_ uint32, p *Zone) bool {
 		if n.In(p.Apex) {
@@ -96,7 +102,7 @@ func (cfg *Config) EnclosingZone(n zone.Name) (found *Zone) {
 	return found
 }
 
-// Overlap is a platform zone that n is, lies in or lies above.
+// OverlappingZone returns a platform zone whose apex is at, above or below n, or nil.
 func (cfg *Config) OverlappingZone(n zone.Name) (found *Zone) {
 	cfg.zones.Scan(func(_ uint32, p *Zone) bool {
 		if n.In(p.Apex) || p.Apex.In(n) {
@@ -107,18 +113,18 @@ func (cfg *Config) OverlappingZone(n zone.Name) (found *Zone) {
 	return found
 }
 
-// ForCustomers are the platform zones in which new customers get names.
+// ZonesForCustomers returns the platform zones in which new domains get their names.
 func (cfg *Config) ZonesForCustomers() []*Zone {
 	return slices.DeleteFunc(cfg.zones.Values(), func(p *Zone) bool { return p.Internal })
 }
 
-// First is the one with the lowest number.
+// FirstZone returns the platform zone with the lowest number.
 func (cfg *Config) FirstZone() (*Zone, bool) {
 	_, p, ok := cfg.zones.Min()
 	return p, ok
 }
 
-// Down are the platform zones that resolvers cannot find now.
+// UnresolvableZones returns the platform zones that currently do not resolve.
 func (cfg *Config) UnresolvableZones() (list []*Zone) {
 	cfg.zones.Scan(func(_ uint32, p *Zone) bool {
 		if p.UnresolvableSince != 0 {
@@ -129,7 +135,7 @@ func (cfg *Config) UnresolvableZones() (list []*Zone) {
 	return list
 }
 
-// PutPlatform adds a platform zone or changes its contact.
+// PutZone adds a platform zone, or updates its Contact and Internal fields.
 func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejection) {
 	if r := apply.CheckHost("zone", c.Apex); r != nil {
 		return false, r
@@ -155,7 +161,8 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 	if r := cfg.checkNewZone(w, c.Apex); r != nil {
 		return false, r
 	}
-	// A zone that comes after another of the same name begins past where that one ended.
+	// Starting the serial at the current time puts it past that of an earlier zone with the same
+	// name.
 	next := &Zone{Number: cfg.lastZoneNumber + 1, Apex: c.Apex, Contact: c.Contact, Internal: c.Internal, Serial: uint32(w.Time())}
 	before := cfg.secondaries
 	cfg.addPendingZone(c.Apex)
@@ -168,12 +175,13 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 	return true, nil
 }
 
-// checkNewPlatform keeps platform zones apart from each other and from domains.
+// checkNewZone rejects a new platform zone that exceeds a limit, or overlaps another platform zone
+// or a domain.
 func (cfg *Config) checkNewZone(w Writer, apex zone.Name) *apply.Rejection {
 	if cfg.zones.Len() >= MaxZones {
 		return apply.Invalid("zone", "%d platform zones already: at most %d", cfg.zones.Len(), MaxZones)
 	}
-	// Room for the names below it: ke1.T.dkim.P and the like.
+	// Leave room for generated names such as ke1.ID.dkim.<apex>.
 	if len(apex) > maxZoneNameLen {
 		return apply.Invalid("zone", "%s: a platform zone's name has at most %d bytes, so that the names below it fit", apply.QuoteName(apex), maxZoneNameLen)
 	}
@@ -186,11 +194,12 @@ func (cfg *Config) checkNewZone(w Writer, apex zone.Name) *apply.Rejection {
 	return nil
 }
 
-// maxPlatformName leaves room in 255 bytes for a pool's include names, the
-// longest that are generated: 9.<63 bytes>.spf.P; and for targets.
+// maxZoneNameLen limits the apex of a platform zone so that generated names fit in 255 bytes. The
+// longest are a pool's SPF includes, 9.<63 bytes>.spf.<apex>.
 const maxZoneNameLen = 160
 
-// DropPlatform removes a platform zone that nothing uses.
+// RemoveZone removes a platform zone. It rejects a zone that domains, pools or the report host
+// still use.
 func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Rejection) {
 	if !apply.IsCanonicalName(c.Apex) {
 		return false, apply.Invalid("zone", "%s is not a domain name", apply.Quote(string(c.Apex)))
@@ -215,9 +224,9 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 	return true, nil
 }
 
-// NoteZone notes whether resolvers find a platform zone. A million domains may have names in it, and
-// one log entry is enough for all: their keys go by DownSince, and
-// Reschedule finds out step by step for which of them a key is due now.
+// RecordZoneStatus stores whether a platform zone is unresolvable. One log entry suffices even for
+// a million domains: key schedules are derived from UnresolvableSince, and state.Reschedule then
+// updates the due times in batches.
 func (cfg *Config) RecordZoneStatus(w Writer, c RecordZoneStatus) (changed bool, r *apply.Rejection) {
 	p, ok := cfg.ZoneByApex(c.Apex)
 	switch {
@@ -233,7 +242,7 @@ func (cfg *Config) RecordZoneStatus(w Writer, c RecordZoneStatus) (changed bool,
 	return true, nil
 }
 
-// NoteParent notes what the parent of a platform zone has, and since when.
+// RecordParentStatus stores what the parent of a platform zone publishes, and when that changed.
 func (cfg *Config) RecordParentStatus(w Writer, c RecordParentStatus) (changed bool, r *apply.Rejection) {
 	p, ok := cfg.ZoneByApex(c.Apex)
 	switch {
@@ -254,7 +263,8 @@ func (cfg *Config) RecordParentStatus(w Writer, c RecordParentStatus) (changed b
 	return true, nil
 }
 
-// signAnew forgets since when resolvers have found signatures: another server signs from now on, or the first one.
+// resetFullySigned clears FullySignedSince in all platform zones. It is called when a secondary
+// begins to sign, because resolvers may have cached answers without its signatures.
 func (cfg *Config) resetFullySigned() {
 	for _, p := range cfg.zones.Values() {
 		if p.FullySignedSince != 0 {

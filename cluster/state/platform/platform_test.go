@@ -27,7 +27,7 @@ func TestPutAndDropZone(t *testing.T) {
 			t.Errorf("conflicts are %v", r.Conflicts)
 		}
 	}
-	f.MustApply(PutZone{Apex: name("omer.test"), Contact: contact}) // looks alike only
+	f.MustApply(PutZone{Apex: name("omer.test"), Contact: contact}) // shares a suffix with customer.test, but not a label
 	long := strings.Repeat("a234567890.", 15) + "test"
 	f.MustReject(PutZone{Apex: name(long), Contact: contact}, apply.KindInvalid, "zone", "bytes")
 
@@ -79,12 +79,13 @@ func TestPutRecordsValidation(t *testing.T) {
 		})
 	}
 	f.T = t
-	f.MustApply(put(rrset("ns0.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) // no server's label
+	f.MustApply(put(rrset("ns0.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) // ns0 is not a name server label
 	f.MustReject(putRecords{name("none.test"), []zone.RRset{rrset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindNotFound, "zone")
 	f.MustReject(putRecords{"\x09", []zone.RRset{rrset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindInvalid, "zone")
 }
 
-// DNSSEC begins and ends by how long resolvers remember what the parent zone had.
+// DNSSEC is turned on and off according to how long resolvers may cache the parent's earlier
+// records.
 func TestRecordParentStatusTracksChangeTimes(t *testing.T) {
 	f := newFixture(t)
 	apex := name("p-dns.test")
@@ -92,7 +93,7 @@ func TestRecordParentStatusTracksChangeTimes(t *testing.T) {
 	for i, c := range []struct {
 		cmd              RecordParentStatus
 		wantDS           bool
-		dsDay, signedDay int64 // in days after the beginning; -1: never
+		dsDay, signedDay int64 // in days after the start, or -1 for never
 	}{
 		{RecordParentStatus{Apex: apex}, false, -1, -1},
 		{RecordParentStatus{Apex: apex, FullySigned: true}, false, -1, 1},

@@ -11,7 +11,8 @@ import (
 	"authd/zone"
 )
 
-// Pool is what the domains that send through it share.
+// A Pool holds the settings that many domains share, such as SPF, mail hosts and the rotation
+// policy.
 type Pool struct {
 	Number   uint32 `cbor:"1,keyasint"` // never reused
 	ID       string `cbor:"2,keyasint"`
@@ -19,37 +20,38 @@ type Pool struct {
 	PoolSpec `cbor:"4,keyasint"`
 
 	answers *zone.Pool
-	domains int // all, and
-	slots   int // those in CNAME mode
+	domains int // number of domains
+	slots   int // number of domains in CNAME mode
 }
 
-// Answers are what DNS answers for all domains of the pool.
+// Answers returns the rendered records that all domains of the pool share.
 func (p *Pool) Answers() *zone.Pool { return p.answers }
 
-// Domains is how many domains the pool has.
+// DomainCount returns the number of domains in the pool.
 func (p *Pool) DomainCount() int { return p.domains }
 
-// SameInPlatforms says whether the pool's domains have the same records in platform zones with both versions of it.
+// SameTargetRecords reports whether the pool's domains have the same records in the platform zones
+// under p and other, two versions of one pool.
 func (p *Pool) SameTargetRecords(other *Pool) bool {
 	return p.slots == 0 || other.slots == 0 || p.answers.SameTargets(other.answers)
 }
 
-// Tag is of what PATCH /v1/pools/{pool} sets.
+// ETag returns the pool's ETag, which covers its PoolSpec.
 func (p *Pool) ETag() apply.ETag {
 	return apply.NewETag(apply.HashStrings(apply.SeedETag, string(p.marshal())))
 }
 
-// Pools walks the pools in order of ID.
+// Pools iterates over the pools in order of ID.
 func (cfg *Config) Pools() iter.Seq[*Pool] {
 	return func(yield func(*Pool) bool) {
 		cfg.pools.Scan(func(_ string, p *Pool) bool { return yield(p) })
 	}
 }
 
-// Pool finds a pool by its ID.
+// Pool returns the pool with the given ID.
 func (cfg *Config) Pool(id string) (*Pool, bool) { return cfg.pools.Get(id) }
 
-// PoolNumbered finds a pool by its number.
+// PoolByNumber returns the pool with the given number.
 func (cfg *Config) PoolByNumber(number uint32) (found *Pool, ok bool) {
 	cfg.pools.Scan(func(_ string, p *Pool) bool {
 		if p.Number == number {
@@ -60,8 +62,8 @@ func (cfg *Config) PoolByNumber(number uint32) (found *Pool, ok bool) {
 	return found, ok
 }
 
-// SPFInclude is the name at which a pool's SPF record is published, for customers who include it in
-// their own.
+// SPFIncludeName returns the name at which a pool's SPF record is published, for customers to
+// include in their own.
 func (cfg *Config) SPFIncludeName(pool string) (zone.Name, bool) {
 	base, ok := cfg.FirstZone()
 	if !ok {
@@ -71,8 +73,8 @@ func (cfg *Config) SPFIncludeName(pool string) (zone.Name, bool) {
 	return n, err == nil
 }
 
-// PutPool adds a pool or replaces what it says. Even with a million domains in the pool, only one
-// object changes, because the domains' branches name the pool by its number.
+// PutPool adds a pool or updates its settings. Only one object changes even if the pool has a
+// million domains, because their answers refer to the pool by number.
 func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejection) {
 	if r := apply.CheckID("pool", c.ID); r != nil {
 		return false, r
@@ -91,7 +93,7 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 	if spec.Tenants, r = checkTenants(w, spec.Tenants); r != nil {
 		return false, r
 	}
-	spec.Policy.PreviousCacheTTL = keys.SupersededTTL{} // it follows from the changes, whoever asks for it
+	spec.Policy.PreviousCacheTTL = keys.SupersededTTL{} // derived from earlier changes, so the client's value is ignored
 	next := &Pool{Number: cfg.lastPoolNumber + 1, ID: c.ID, Serial: 1, PoolSpec: spec}
 	if exists {
 		if bytes.Equal(old.marshal(), spec.marshal()) {
@@ -117,7 +119,7 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 	return true, nil
 }
 
-// render makes the answers. base is the platform zone that holds the parts of a long SPF record.
+// render builds p.answers. The parts of a long SPF record are published in the platform zone base.
 func (p *Pool) render(base zone.Name, version uint16) *apply.Rejection {
 	include, err := base.Child(p.ID, labelSPF)
 	if err != nil {
@@ -131,11 +133,13 @@ func (p *Pool) render(base zone.Name, version uint16) *apply.Rejection {
 	return nil
 }
 
-// keepPool renders and stores a pool, and the platform zones if its share of them (parts of a long SPF record, report
-// hosts) changed. old is nil for a new pool. next has old's serial, which rises only if DNS answers change: the serials of
-// all delegated zones of the pool rise with it, and each secondary copies them again.
+// storePool renders and stores next, and renders the platform zones again if their SPF includes or
+// report hosts changed. For a new pool, old is nil.
+//
+// The caller passes next with the old serial. It is incremented only if the answers change, because
+// that makes secondaries transfer all delegated zones of the pool again.
 func (cfg *Config) storePool(w Writer, old, next *Pool) *apply.Rejection {
-	base, _ := cfg.FirstZone() // there is one, or there would be no pool
+	base, _ := cfg.FirstZone() // a pool cannot exist without a platform zone
 	if r := next.render(base.Apex, w.StorageVersion()); r != nil {
 		return r
 	}
@@ -157,7 +161,8 @@ func (cfg *Config) storePool(w Writer, old, next *Pool) *apply.Rejection {
 	return nil
 }
 
-// share renders the platform zones if they hold other records for two versions of a pool, nil being no pool.
+// rerenderZonesIfAffected renders the platform zones again if the change from old to next affects
+// their records. A nil pool does not exist. If rendering fails, it calls undo.
 func (cfg *Config) rerenderZonesIfAffected(w Writer, old, next *Pool, field string, undo func()) *apply.Rejection {
 	var oldIncludes, newIncludes []zone.RRset
 	var oldHosts, newHosts []zone.Name
@@ -173,7 +178,7 @@ func (cfg *Config) rerenderZonesIfAffected(w Writer, old, next *Pool, field stri
 	return cfg.renderAllZones(w, field, undo)
 }
 
-// DropPool removes a pool that no domain uses.
+// RemovePool removes a pool. It rejects a pool that still has domains.
 func (cfg *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Rejection) {
 	p, ok := cfg.pools.Get(c.ID)
 	if !ok {
@@ -191,7 +196,8 @@ func (cfg *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Re
 	return true, nil
 }
 
-// Leads says whether the pool's domains need a name of a platform zone, or names below it if it is a wildcard.
+// RefersTo reports whether the pool's MX, SPF, tracking or reply records point to target, which may
+// be a wildcard.
 func (s *PoolSpec) RefersTo(target zone.Name) bool {
 	matches := func(n zone.Name) bool { return n == target || target.FirstLabel() == "*" && n.In(target.Parent()) }
 	for _, mx := range s.MX {

@@ -11,7 +11,8 @@ import (
 	"authd/zone"
 )
 
-// CheckPace refuses a rotation policy that the keys cannot keep. slots: they are those of domains in CNAME mode.
+// CheckRotationPolicy rejects a rotation policy that cannot be carried out. If cnameMode is set,
+// the policy must also work with a fixed number of slots.
 func (s *PoolSpec) CheckRotationPolicy(cnameMode bool) *apply.Rejection {
 	err := s.Policy.Check(cnameMode)
 	if err == nil {
@@ -24,8 +25,9 @@ func (s *PoolSpec) CheckRotationPolicy(cnameMode bool) *apply.Rejection {
 	return apply.Invalid("dkim", "%v", err)
 }
 
-// checkSPF allows literal addresses and, if the pool says that it has them, the SPF records of mail vendors. All
-// else would cost receivers look-ups, of which they do ten (RFC 7208 section 4.6.4).
+// checkSPF validates SPF mechanisms and returns them in canonical form. It allows ip4 and ip6, and
+// include if allowIncludes is set. Other mechanisms would use up the receiver's ten lookups (RFC
+// 7208, section 4.6.4).
 func checkSPF(in []string, allowIncludes bool) ([]string, *apply.Rejection) {
 	if len(in) > MaxSPFMechanisms {
 		return nil, apply.Invalid("spf", "%d mechanisms: at most %d", len(in), MaxSPFMechanisms)
@@ -44,7 +46,7 @@ func checkSPF(in []string, allowIncludes bool) ([]string, *apply.Rejection) {
 	return out, nil
 }
 
-// checkMechanism also gives the mechanism as it is published.
+// checkMechanism validates one SPF mechanism and returns it in canonical form.
 func checkMechanism(field, mechanism string, allowIncludes bool) (string, *apply.Rejection) {
 	kind, text, _ := strings.Cut(mechanism, ":")
 	if allowIncludes && kind == "include" {
@@ -114,7 +116,7 @@ func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
 	return out, nil
 }
 
-// checkIssuers checks the CAs of a pool and gives them in order.
+// checkCAAIssuers validates the CAs of a pool and returns them sorted.
 func checkCAAIssuers(s PoolSpec) ([]string, *apply.Rejection) {
 	if len(s.CAA) > 0 && s.TrackingCNAME != "" {
 		return nil, apply.Invalid("caa", "beside click.cname there is no room for CAA records (RFC 1034 section 3.6.2): publish them at %s, and leave caa empty", apply.QuoteName(s.TrackingCNAME))
@@ -135,15 +137,16 @@ func checkCAAIssuers(s PoolSpec) ([]string, *apply.Rejection) {
 	return out, nil
 }
 
-// NamePattern is how a pool names what customers add. What is empty follows from the brand.
+// A NamePattern is a pool's template for the names of the CNAME records that customers add. Empty
+// fields select defaults, most of which are based on the brand.
 type NamePattern struct {
-	// DKIM is a selector with {n} in place of its number, as in "acme{n}".
+	// DKIM is a selector in which {n} stands for the slot number, such as "acme{n}".
 	DKIM     string `cbor:"1,keyasint,omitempty"`
 	Bounce   string `cbor:"2,keyasint,omitempty"`
 	Tracking string `cbor:"3,keyasint,omitempty"`
 }
 
-// Selector is the selector with a number.
+// Selector returns the DKIM selector for the slot with the given number.
 func (p NamePattern) Selector(brand, number string) string {
 	if p.DKIM == "" {
 		return brand + number
@@ -151,7 +154,7 @@ func (p NamePattern) Selector(brand, number string) string {
 	return strings.ReplaceAll(p.DKIM, numberPlaceholder, number)
 }
 
-// numberMark is what stands for the number of a selector in a pattern.
+// numberPlaceholder stands for the slot number in NamePattern.DKIM.
 const numberPlaceholder = "{n}"
 
 func (p NamePattern) check() *apply.Rejection {
@@ -171,5 +174,6 @@ func (p NamePattern) check() *apply.Rejection {
 	return nil
 }
 
-// UsualSlots is how many target names an algorithm has in mode cname, unless an import has two.
+// DefaultSlotCount is the number of key slots for each algorithm in CNAME mode. An imported domain
+// may have two instead.
 const DefaultSlotCount = 3

@@ -9,57 +9,67 @@ import (
 	"authd/zone"
 )
 
-// PoolSpec is what PATCH /v1/pools/{pool} sets. It is the one list of a pool's fields: events tell a field by the name
-// in its tag, and two pools are equal if all fields are. A new field gets its rule in checked, and a line in plan if DNS answers it.
+// A PoolSpec holds the settings of a pool that clients can change. Events report each field under
+// the name in its event tag, and two specs are equal if all their fields are. A new field must be
+// validated in normalize, and added to plan if it affects DNS.
 type PoolSpec struct {
-	// Tenants are those whose domains may come into the pool, rising; empty: all.
+	// Tenants is the sorted list of tenants that may add domains to the pool. If it is empty, all
+	// may.
 	Tenants []string `cbor:"9,keyasint,omitempty" event:"tenants"`
-	// KeepPending: domains whose customers have not added their records yet stay, instead of ending after pendingFor.
+	// KeepPending keeps pending domains indefinitely, instead of deleting those whose customers do
+	// not add their records in time.
 	KeepPending bool     `cbor:"14,keyasint,omitempty" event:"keep_pending"`
 	SPF         []string `cbor:"1,keyasint,omitempty" event:"spf"`
-	// SPFIncludes: SPF has include: terms, for mail vendors.
+	// SPFIncludes allows include mechanisms in SPF, which mail vendors need.
 	SPFIncludes bool      `cbor:"13,keyasint,omitempty"`
 	SPFAll      string    `cbor:"2,keyasint,omitempty" event:"spf_all"`
 	MX          []zone.MX `cbor:"3,keyasint,omitempty" event:"mx"`
-	// Replies is the host that takes replies to mail from delegated names; empty: see RepliesTo.
+	// ReplyHost receives replies to mail from delegated domains. See [PoolSpec.ReplyMX] for the
+	// default.
 	ReplyHost         zone.Name    `cbor:"17,keyasint,omitempty" event:"replies"`
-	TrackingAddresses []netip.Addr `cbor:"4,keyasint,omitempty" event:"click"` // both families
+	TrackingAddresses []netip.Addr `cbor:"4,keyasint,omitempty" event:"click"` // IPv4 and IPv6 addresses of the tracking hosts
 	TrackingCNAME     zone.Name    `cbor:"5,keyasint,omitempty" event:"click_cname"`
-	// CAA has the CAs that may issue certificates for link hosts, in order; empty: the customer's DNS decides.
+	// CAA is the sorted list of CAs that may issue certificates for tracking hosts. If it is empty,
+	// the customer's own CAA records apply.
 	CAA   []string `cbor:"12,keyasint,omitempty" event:"caa"`
 	DMARC string   `cbor:"6,keyasint,omitempty" event:"dmarc"`
-	// Vendor is the mail vendor that sends for the pool, such as "ses"; empty: the platform's own mail servers do.
+	// Vendor is the mail vendor that sends for the pool, such as "ses". It is empty if the
+	// platform's own mail servers do.
 	Vendor string `cbor:"15,keyasint,omitempty" event:"vendor"`
-	// OwnFrom: the vendor refuses mail From: a name above the domain that it knows.
+	// RequiresExactFrom is set if the vendor rejects mail whose From: domain is above the domain
+	// registered with it.
 	RequiresExactFrom bool `cbor:"16,keyasint,omitempty" event:"own_from"`
-	// Delegated: customers who typed an address delegate a name, and add no CNAMEs.
+	// PrefersDelegation makes delegation, not CNAME mode, the default for customers who enter an
+	// email address.
 	PrefersDelegation bool `cbor:"18,keyasint,omitempty" event:"delegated"`
 	// Wildcard asks customers in CNAME mode to add *._domainkey. See [PoolSpec.NeedsWildcard].
 	Wildcard bool `cbor:"19,keyasint,omitempty" event:"wildcard"`
 	// VendorWildcard is true if Vendor cannot sign without *._domainkey. The API derives it from
 	// Vendor. It is separate from Wildcard so that it ends when the pool changes its vendor.
 	VendorWildcard bool `cbor:"25,keyasint,omitempty"`
-	// AlsoSigns is a domain of the platform's own that signs all mail of the pool too; empty: none.
+	// CosigningDomain, if not empty, is a domain of the platform that adds a second signature to
+	// all mail of the pool.
 	CosigningDomain zone.Name `cbor:"11,keyasint,omitempty" event:"also_signs"`
-	// AlsoSignsTenant is the tenant that had verified AlsoSigns when an admin chose it. Domains of
-	// other tenants with the same name never sign for the pool.
+	// CosigningTenant is the tenant that had verified CosigningDomain when an admin chose it.
+	// Domains of other tenants with the same name never sign for the pool.
 	CosigningTenant string            `cbor:"24,keyasint,omitempty"`
 	Labels          map[string]string `cbor:"7,keyasint,omitempty" event:"labels"`
-	// Names are what new domains in mode cname call the names that customers add.
+	// Names is the template for the record names of new domains in CNAME mode.
 	Names  NamePattern `cbor:"10,keyasint"`
-	Policy keys.Policy `cbor:"8,keyasint" event:"dkim"` // each of its fields by its own name
+	Policy keys.Policy `cbor:"8,keyasint" event:"dkim"` // events list its fields individually
 }
 
 // NeedsWildcard reports whether the pool's customers in CNAME mode must add *._domainkey.
 func (s *PoolSpec) NeedsWildcard() bool { return s.Wildcard || s.VendorWildcard }
 
-// Takes says whether domains of a tenant may come into the pool.
+// AllowsTenant reports whether tenant may add domains to the pool.
 func (s *PoolSpec) AllowsTenant(tenant string) bool {
 	_, listed := slices.BinarySearch(s.Tenants, tenant)
 	return listed || len(s.Tenants) == 0
 }
 
-// checked refuses what a pool cannot say, and gives the rest its canonical form. slots: the pool has domains in CNAME mode.
+// normalize validates s and returns it in canonical form. cnameMode reports whether the pool has
+// domains in CNAME mode.
 func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
 	if s.SPF, r = checkSPF(s.SPF, s.SPFIncludes); r != nil {
 		return s, r
@@ -110,8 +120,9 @@ func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
 	return s, s.CheckRotationPolicy(cnameMode)
 }
 
-// RepliesTo are the mail hosts of delegated names, from which people write. The platform's own mail servers take replies and bounces. A
-// mail vendor's hosts take only bounces, and would lose replies. So the names have no mail host then, unless Replies names one.
+// ReplyMX returns the MX records for the apex of the pool's delegated domains. These point to
+// ReplyHost if it is set, and otherwise to the pool's mail hosts. A mail vendor's hosts accept only
+// bounces and would lose replies, so a vendor's pool has no default.
 func (s *PoolSpec) ReplyMX() []zone.MX {
 	switch {
 	case s.ReplyHost != "":
@@ -122,7 +133,7 @@ func (s *PoolSpec) ReplyMX() []zone.MX {
 	return s.MX
 }
 
-// plan is what DNS answers of it, for all domains of the pool.
+// plan returns the records that all domains of the pool share.
 func (s *PoolSpec) plan() zone.PoolPlan {
 	return zone.PoolPlan{
 		SPF:               s.SPF,
@@ -136,13 +147,15 @@ func (s *PoolSpec) plan() zone.PoolPlan {
 	}
 }
 
-// encoded is the spec as the snapshot has it. Equal ones have equal bytes.
+// marshal returns a deterministic encoding of the fields that clients can set, for comparison and
+// hashing.
 func (s PoolSpec) marshal() []byte {
-	s.Policy.PreviousCacheTTL = keys.SupersededTTL{} // it follows from earlier changes
+	s.Policy.PreviousCacheTTL = keys.SupersededTTL{} // derived from earlier changes
 	return apply.MustMarshal(s)
 }
 
-// sound says whether names and addresses in a snapshot are ones. What they may be, zone.RenderPool says.
+// isWellFormed reports whether the names and addresses in a spec from a snapshot are well formed.
+// [zone.RenderPool] checks the rest.
 func (s *PoolSpec) isWellFormed() bool {
 	ok := (s.TrackingCNAME == "" || apply.IsCanonicalName(s.TrackingCNAME)) && (s.ReplyHost == "" || apply.IsCanonicalName(s.ReplyHost))
 	for _, mx := range s.MX {

@@ -6,12 +6,12 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// A pool can be limited to tenants, because whoever has a domain in it has the pool's
-// addresses in that domain's SPF record. The list decides who comes in, whoever asks.
-// Domains that are in the pool when the list becomes shorter stay: their mail is under
-// way, and only the operator knows where it should go on. state.Machine.Outsiders names them.
+// A pool can be limited to some tenants, because every domain in it gets the pool's addresses in
+// its SPF record. The list applies to all callers, including admins. Domains stay in the pool when
+// their tenant is removed from the list: their mail is in flight, and only the operator knows where
+// to move them. state.State.DomainsOfUnlistedTenants finds them.
 
-// checkTenants checks the tenants that a pool is limited to, and sorts them.
+// checkTenants validates a pool's list of allowed tenants and returns it sorted.
 func checkTenants(w Writer, list []string) ([]string, *apply.Rejection) {
 	if len(list) > maxPoolTenants {
 		return nil, apply.Invalid("tenants", "%d tenants: at most %d; or leave the list empty, for all", len(list), maxPoolTenants)
@@ -30,8 +30,8 @@ func checkTenants(w Writer, list []string) ([]string, *apply.Rejection) {
 	return sorted, nil
 }
 
-// AdmitTenant changes the list of a pool by one tenant. A platform does that for each of its customers who signs up, so the command
-// is small however long the list is.
+// SetPoolTenant adds or removes one allowed tenant of a pool. A platform may do this for every
+// signup, so the command stays small however long the list is.
 func (cfg *Config) SetPoolTenant(w Writer, c SetPoolTenant) (changed bool, r *apply.Rejection) {
 	old, ok := cfg.pools.Get(c.Pool)
 	if !ok {
@@ -67,8 +67,8 @@ func (cfg *Config) SetPoolTenant(w Writer, c SetPoolTenant) (changed bool, r *ap
 	return true, nil
 }
 
-// PoolFor finds the pool with an id, if a tenant's domain may join it. own says that the tenant's
-// own token asks. To that token, a pool for other tenants looks like one that does not exist.
+// PoolForTenant returns the pool with the given ID if tenant may add domains to it. If
+// isTenantToken is set, the rejection does not reveal whether the pool exists.
 func (cfg *Config) PoolForTenant(id, tenant string, isTenantToken bool) (*Pool, *apply.Rejection) {
 	pool, ok := cfg.pools.Get(id)
 	switch {

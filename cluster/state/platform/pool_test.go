@@ -94,7 +94,7 @@ func TestPoolSPFIncludesAreNormalized(t *testing.T) {
 	}
 }
 
-// dedicated is a pool for some tenants.
+// putDedicatedPool returns the command that creates a pool for the given tenants only.
 func putDedicatedPool(tenants ...string) PutPool {
 	s := defaultSpec()
 	s.Tenants = tenants
@@ -126,7 +126,8 @@ func TestPoolTenantListValidation(t *testing.T) {
 	}
 }
 
-// A platform adds each customer who signs up, and the last one must not open the pool to all.
+// A platform adds tenants one at a time as they sign up. Removing the last one must not open the
+// pool to all.
 func TestSetPoolTenant(t *testing.T) {
 	f := newFixture(t)
 	setTenant := func(tenant string, remove bool) SetPoolTenant {

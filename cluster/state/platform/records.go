@@ -5,7 +5,8 @@ import (
 	"authd/zone"
 )
 
-// PutRecords sets an operator's RRsets, or removes those without data: all or none.
+// PutRecords atomically stores the operator's RRsets in a platform zone. An RRset without data is
+// removed.
 func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (changed bool, r *apply.Rejection) {
 	if !apply.IsCanonicalName(apex) {
 		return false, apply.Invalid("zone", "%s is not a domain name", apply.Quote(string(apex)))
@@ -52,8 +53,8 @@ func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (cha
 	return true, nil
 }
 
-// checkUnbound keeps operator's records off the names that are, or were, bound
-// to domains: a customer's CNAME may still point there.
+// checkUnbound rejects records at a name that is or was bound to a domain, because a customer's
+// CNAME may still point there. It also rejects a delegation above a bound name.
 func checkUnbound(w Writer, set zone.RRset) *apply.Rejection {
 	if holders := w.DomainsBoundTo(set.Owner, false); holders != nil {
 		return apply.DomainConflict(holders, "name", "%s is bound to domain %s", apply.QuoteName(set.Owner), apply.JoinTruncated(holders))

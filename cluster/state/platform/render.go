@@ -5,7 +5,8 @@ import (
 	"authd/zone"
 )
 
-// show renders and stores a platform zone that changed visibly. field is what a refusal names.
+// renderZone renders and stores a platform zone whose records changed. A rejection names field as
+// the offending field.
 func (cfg *Config) renderZone(w Writer, next *Zone, field string) *apply.Rejection {
 	answers, err := zone.RenderPlatform(cfg.zonePlan(next, w.StorageVersion()))
 	if err != nil {
@@ -16,7 +17,8 @@ func (cfg *Config) renderZone(w Writer, next *Zone, field string) *apply.Rejecti
 	return nil
 }
 
-// showAll renders every platform zone again after a change of what they share. If that fails, it undoes the change.
+// renderAllZones renders and stores all platform zones after a change to data that they share. If
+// any fails, it stores nothing and calls undo.
 func (cfg *Config) renderAllZones(w Writer, field string, undo func()) *apply.Rejection {
 	next := cfg.zones.Values()
 	for i, p := range next {
@@ -39,8 +41,8 @@ func (cfg *Config) storeZones(w Writer, next ...*Zone) {
 	}
 }
 
-// plan is what a platform zone holds besides the names of domains. Its counter is not in it: that moves with every
-// domain, and is published alone.
+// zonePlan returns the records of p, excluding those of domains. It omits the serial, which changes
+// with every domain and is published separately.
 func (cfg *Config) zonePlan(p *Zone, version uint16) zone.PlatformPlan {
 	plan := zone.PlatformPlan{
 		StorageVersion:     version,
@@ -52,7 +54,8 @@ func (cfg *Config) zonePlan(p *Zone, version uint16) zone.PlatformPlan {
 	}
 	plan.Servers, plan.DelegatedSecondaryAddrs = cfg.publishedServers()
 	for _, s := range plan.Servers {
-		if n, err := p.Apex.Child(s.Label); err == nil && !cfg.NodesHidden() { // PutPlatform left room for the label
+		if n, err := p.Apex.Child(s.Label); err == nil && !cfg.NodesHidden() {
+			// PutZone ensures that the label fits.
 			plan.NS = append(plan.NS, n)
 		}
 	}
@@ -72,14 +75,15 @@ func (cfg *Config) zonePlan(p *Zone, version uint16) zone.PlatformPlan {
 	return plan
 }
 
-// RaiseStorageVersion makes all answers by the rules of a new storage version, because every node makes them anew when it starts. Whoever calls it
-// works on a copy: after a refusal, a part is done.
+// RaiseStorageVersion renders all pools and platform zones under the new storage version, as every
+// node will when it next starts. A rejection may leave cfg partly updated, so the caller must work
+// on a fork.
 func (cfg *Config) RaiseStorageVersion(w Writer) *apply.Rejection {
 	base, _ := cfg.FirstZone()
 	for _, p := range cfg.pools.Values() {
 		next := *p
 		if cfg.catalogSerial != 0 {
-			next.Serial++ // so that secondaries copy the delegated zones again
+			next.Serial++ // makes secondaries transfer the delegated zones again
 		}
 		if r := next.render(base.Apex, w.StorageVersion()); r != nil {
 			return r

@@ -8,16 +8,18 @@ import (
 	"authd/zone"
 )
 
-// Receivers send DMARC reports to one host in a platform zone, if an operator wants that (Settings.Reports). Its records follow from the
-// setting. Mail for it goes to the public name servers, unless they are not nodes. Customers without a DMARC policy can lead theirs to
-// one that is there.
+// If Settings.DMARCReportHost is set, receivers send DMARC reports to that host in a platform zone,
+// and authd generates its records. Its MX records point to the name servers, unless the nodes are
+// hidden. It also has a DMARC policy to which customers without their own can point a CNAME.
 //
-// Receivers ask <domain>._report._dmarc.<host> whether a host in another zone wants reports about a domain (RFC 9990 section 4). One wildcard
-// answers for all domains. With a record for each, signed zones would let anybody find out who the customers are: NSEC3 records have
-// hashes of all names, and it is quick to guess a domain by its hash.
+// Receivers query <domain>._report._dmarc.<host> to check that a host in another zone accepts
+// reports about a domain (RFC 9990, section 4). One wildcard answers for all domains. With one
+// record for each domain, a signed zone would reveal the list of customers, because domain names
+// are easy to guess from their NSEC3 hashes.
 
-// ReportsPolicy has the name of a DMARC policy, to which customers without one can lead theirs, and the address that gets the reports. Both
-// are empty if no host takes reports, or if no record says where mail for it goes.
+// SharedDMARCPolicy returns the name of the DMARC policy to which customers can point a CNAME, and
+// the email address that receives the reports. Both are empty if there is no report host or it
+// cannot receive mail.
 func (cfg *Config) SharedDMARCPolicy() (policy zone.Name, address string) {
 	host := cfg.settings.DMARCReportHost
 	if host == "" {
@@ -26,20 +28,21 @@ func (cfg *Config) SharedDMARCPolicy() (policy zone.Name, address string) {
 	if p := cfg.EnclosingZone(host); p == nil || !hasOperatorMailRecord(p, host) && len(cfg.reportMXData(p)) == 0 {
 		return "", ""
 	}
-	policy, _ = host.Child("_dmarc") // checkReports has made a longer name
+	policy, _ = host.Child("_dmarc") // checkReportHost has verified that a longer name fits
 	return policy, reportAddress(host)
 }
 
 func reportAddress(host zone.Name) string { return "dmarc@" + host.Host() }
 
-// mailChosen says whether an operator's record says where mail for the host goes.
+// hasOperatorMailRecord reports whether the operator has added an MX or CNAME record at host.
 func hasOperatorMailRecord(p *Zone, host zone.Name) bool {
 	return slices.ContainsFunc(p.Records, func(s zone.RRset) bool {
 		return s.Owner == host && (s.Type == zone.TypeMX || s.Type == zone.TypeCNAME)
 	})
 }
 
-// reportServers are the values of the host's MX record: the nodes, if strangers reach them.
+// reportMXData returns the RDATA of the report host's MX records, which point to the nodes. It
+// returns nil if the nodes are hidden.
 func (cfg *Config) reportMXData(p *Zone) (servers [][]byte) {
 	if cfg.NodesHidden() {
 		return nil
@@ -53,10 +56,11 @@ func (cfg *Config) reportMXData(p *Zone) (servers [][]byte) {
 	return servers
 }
 
-// reportsTTL is the TTL of these records.
+// reportRecordTTL is the TTL of the records generated for the report host, in seconds.
 const reportRecordTTL = 3600
 
-// withReports adds the host's records to those of an operator. An MX record or alias that the operator chose stays.
+// withReportRecords returns the operator's records of p together with those generated for DMARC
+// reports. An operator's MX or CNAME record takes precedence.
 func (cfg *Config) withReportRecords(p *Zone) []zone.RRset {
 	sets := slices.Clone(p.Records)
 	for _, host := range cfg.authorizedReportHosts(p) {
@@ -79,8 +83,8 @@ func (cfg *Config) withReportRecords(p *Zone) []zone.RRset {
 	return sets
 }
 
-// takeReports are the hosts in a platform zone that take DMARC reports about any domain: that of the settings, those with an operator's MX
-// record, and those of pools' policies.
+// authorizedReportHosts returns the hosts in p that accept DMARC reports about any domain: the
+// configured report host, hosts with an operator's MX record, and hosts named in pools' policies.
 func (cfg *Config) authorizedReportHosts(p *Zone) (hosts []zone.Name) {
 	add := func(host zone.Name) {
 		if host != "" && host.In(p.Apex) && !slices.Contains(hosts, host) {
@@ -102,7 +106,8 @@ func (cfg *Config) authorizedReportHosts(p *Zone) (hosts []zone.Name) {
 	return hosts
 }
 
-// reportsPolicy is the policy to which customers lead theirs; nil: an operator chose another.
+// sharedPolicyRRset returns the generated DMARC policy at _dmarc.<host>, or nil if the operator has
+// a record there.
 func sharedPolicyRRset(p *Zone, host zone.Name) *zone.RRset {
 	owner, err := host.Child("_dmarc")
 	if err != nil || slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
@@ -112,13 +117,14 @@ func sharedPolicyRRset(p *Zone, host zone.Name) *zone.RRset {
 	return &zone.RRset{Owner: owner, Type: zone.TypeTXT, TTL: reportRecordTTL, Data: [][]byte{append([]byte{byte(len(text))}, text...)}}
 }
 
-// keepPolicy makes the policy at a host that takes no more reports a record of the operator: customers' records point to it, and nobody
-// knows which. It gives the platform zone as it was, and renders nothing.
+// preserveSharedPolicy turns the generated policy of a former report host into an operator's
+// record, because unknown customers' CNAMEs may point to it. It does not render the zone. It
+// returns the previous version of the zone, or nil if nothing changed.
 func (cfg *Config) preserveSharedPolicy(host zone.Name) (old *Zone, r *apply.Rejection) {
 	if host == "" {
 		return nil, nil
 	}
-	p := cfg.EnclosingZone(host) // it is there: DropPlatform refuses
+	p := cfg.EnclosingZone(host) // never nil: RemoveZone rejects the report host's zone
 	policy := sharedPolicyRRset(p, host)
 	if policy == nil {
 		return nil, nil
@@ -131,7 +137,8 @@ func (cfg *Config) preserveSharedPolicy(host zone.Name) (old *Zone, r *apply.Rej
 	return p, nil
 }
 
-// checkReports refuses a host that cannot have these records.
+// checkReportHost rejects a report host that is not below a platform zone, or whose names are in
+// use.
 func (cfg *Config) checkReportHost(w Writer, host zone.Name) *apply.Rejection {
 	if host == "" {
 		return nil
@@ -144,19 +151,19 @@ func (cfg *Config) checkReportHost(w Writer, host zone.Name) *apply.Rejection {
 		return apply.Invalid("reports", "%s is not below a platform zone: authd zone list shows them", apply.QuoteName(host))
 	}
 	_, err := host.Child("*", "_report", "_dmarc")
-	policy, _ := host.Child("_dmarc") // is shorter
+	policy, _ := host.Child("_dmarc") // shorter than the name above
 	if err != nil || isReservedName(host, p.Apex) || cfg.SecondaryOwningName(host, p.Apex) != nil || w.DomainsBoundTo(host, false) != nil || w.DomainsBoundTo(policy, false) != nil {
 		return apply.Conflict("reports", "%s is used for something else: choose another name, such as reports.%s", apply.QuoteName(host), p.Apex.Host())
 	}
 	return nil
 }
 
-// maxReportHosts bounds the report authorisations of one policy; receivers are
-// only obliged to send to two.
+// maxReportHosts limits the report hosts taken from one policy. Receivers are only required to send
+// to two.
 const maxReportHosts = 8
 
-// reportHosts are the hosts that a policy wants aggregate or failure reports
-// sent to by mail, without duplicates, in the order of the text.
+// parseReportHosts returns the hosts of the mailto URIs in the rua and ruf tags of a DMARC policy,
+// in order and without duplicates.
 func parseReportHosts(policy string) (hosts []zone.Name) {
 	for _, tag := range zone.ParseTagList(policy) {
 		if tag[0] != "rua" && tag[0] != "ruf" {
@@ -167,7 +174,7 @@ func parseReportHosts(policy string) (hosts []zone.Name) {
 			if !strings.EqualFold(scheme, "mailto") {
 				continue
 			}
-			address, _, _ = strings.Cut(address, "?") // header fields (RFC 6068 section 2)
+			address, _, _ = strings.Cut(address, "?") // drop header fields (RFC 6068, section 2)
 			host := address[strings.LastIndexByte(address, '@')+1:]
 			host, _, _ = strings.Cut(host, "!")
 			n, err := zone.ParseHost(host)
@@ -180,7 +187,8 @@ func parseReportHosts(policy string) (hosts []zone.Name) {
 	return hosts
 }
 
-// StrangeReportHost finds a host in a policy that lies in a platform zone, and takes no reports; false: there is none.
+// UnauthorizedReportHost returns a report host of the DMARC policy that is in a platform zone but
+// does not accept reports. It reports false if there is none.
 func (cfg *Config) UnauthorizedReportHost(policy string) (host zone.Name, ok bool) {
 	for _, host := range parseReportHosts(policy) {
 		if p := cfg.EnclosingZone(host); p != nil && !slices.Contains(cfg.authorizedReportHosts(p), host) {

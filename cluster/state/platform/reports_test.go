@@ -30,7 +30,8 @@ func TestReportHostRecords(t *testing.T) {
 	if got := f.recordsAt(host); got != txtRecords+mx("ns1", "ns2", "ns3") {
 		t.Errorf("with another name server:\n%s", got)
 	}
-	// A policy that sends reports there needs no record of its own: it would hide the wildcard from others.
+	// A pool's policy that sends reports there must not add an authorization record, which would
+	// shadow the wildcard.
 	poolSpec := defaultSpec()
 	poolSpec.DMARC = "v=DMARC1; p=none; rua=mailto:a@" + host
 	f.MustApply(PutPool{ID: "default", Spec: poolSpec})
@@ -116,7 +117,7 @@ func TestReportHostConflicts(t *testing.T) {
 	f.MustReject(RemoveZone{Apex: name("other.example")}, apply.KindConflict, "zone", "authd settings")
 }
 
-// Each host that a policy names must authorise its reports, or receivers send none.
+// Each host that a policy names must authorize reports, or receivers send none.
 func TestParseReportHostsIgnoresURISuffixes(t *testing.T) {
 	got := parseReportHosts("v=DMARC1; p=none; rua=mailto:a@x.example?subject=to@other.example,mailto:b@y.example!10m")
 	if want := []zone.Name{name("x.example"), name("y.example")}; !slices.Equal(got, want) {

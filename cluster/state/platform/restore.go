@@ -6,9 +6,10 @@ import (
 	"authd/cluster/state/nodes"
 )
 
-// Restore leaves a cluster its secondaries when an older backup of the same cluster takes the place of its data: they
-// run, and registrars list them, whatever the backup says. Only those go whose names the backup gives to somebody
-// else. secrets are those from before.
+// CarryOverSecondaries replaces the secondaries of cfg, which was read from a backup of the same
+// cluster, with those of the live cluster. They are still running, and registrars still list them.
+// A secondary is dropped only if its name or addresses conflict with the backup. Their TSIG keys
+// are copied from liveNodes.
 func (cfg *Config) CarryOverSecondaries(w Writer, live *Config, liveNodes *nodes.Nodes) {
 	backupSecondaries, backupNodes := cfg.secondaries, *w.Secrets()
 	cfg.settings.HiddenNodes = live.settings.HiddenNodes
@@ -34,16 +35,19 @@ func (cfg *Config) CarryOverSecondaries(w Writer, live *Config, liveNodes *nodes
 		cfg.secondaries, *w.Secrets() = backupSecondaries, backupNodes
 	}
 	for _, p := range cfg.zones.Values() {
-		if current, ok := live.ZoneByApex(p.Apex); ok { // resolvers remember what the parent had, whatever the backup says
+		if current, ok := live.ZoneByApex(p.Apex); ok {
+			// Resolvers have cached the parent's current records, not those from the time of the
+			// backup.
 			next := *p
 			next.HasDS, next.DSChangedAt, next.FullySignedSince = current.HasDS, current.DSChangedAt, current.FullySignedSince
 			cfg.zones.Set(next.Number, &next)
 		}
 	}
-	cfg.renderAllZones(w, "", func() {}) // the nodes may be hidden now, or no more
+	cfg.renderAllZones(w, "", func() {}) // whether the nodes are hidden may have changed
 }
 
-// KeepHolds has signers go by what the pools told them before a backup took their place.
+// CarryOverSignerCacheTTLs makes the pools of cfg, which was read from a backup, honor the key
+// caching periods that the live cluster has announced to signers.
 func (cfg *Config) CarryOverSignerCacheTTLs(live *Config, now int64) {
 	for _, p := range cfg.pools.Values() {
 		if before, ok := live.pools.Get(p.ID); ok {
@@ -54,7 +58,7 @@ func (cfg *Config) CarryOverSignerCacheTTLs(live *Config, now int64) {
 	}
 }
 
-// RaisePool raises the counter of a pool.
+// RaisePoolSerial adds delta to the serial of a pool, which must exist.
 func (cfg *Config) RaisePoolSerial(w Writer, id string, delta uint32) {
 	p, _ := cfg.pools.Get(id)
 	next := *p

@@ -10,35 +10,40 @@ import (
 	"authd/zone"
 )
 
-// Secondary is a name server that other software runs, with copies of the platform zones. Resolvers know it
-// as NAME.P in each platform zone P.
+// A Secondary is a name server, run by other software, that transfers the platform zones. Its host
+// name in each platform zone is Name.<apex>. Times are in Unix seconds.
 type Secondary struct {
 	Name      string       `cbor:"1,keyasint"` // its label in every platform zone
-	Addresses []netip.Addr `cbor:"2,keyasint"` // where resolvers ask it
-	AddedAt   int64        `cbor:"3,keyasint"` // seconds since 1970, as all times here
-	// ListedAt is since when it is in the NS records; 0: it never answered all zones yet. Resolvers would
-	// wait for a server that is not set up.
+	Addresses []netip.Addr `cbor:"2,keyasint"` // published in its A and AAAA records
+	AddedAt   int64        `cbor:"3,keyasint"`
+	// ListedAt is when the secondary was added to the NS records. It is 0 until the secondary has
+	// answered for the zones, so that resolvers do not query a server that is not set up.
 	ListedAt int64 `cbor:"4,keyasint,omitempty"`
-	// LeavingAt is since when it is out of the NS records again, to be removed; 0: it stays. Caches may still
-	// have those records, so changes wait for it until the leader ends it.
+	// DeletingSince is when the secondary was removed from the NS records in order to be deleted,
+	// or 0. Caches may still hold those records, so propagation checks include it until the leader
+	// deletes it.
 	DeletingSince int64 `cbor:"5,keyasint,omitempty"`
-	// Off: an operator declared that it is off, so nothing waits for it.
+	// MarkedDown is set if an operator has declared the secondary down, so that propagation checks
+	// skip it.
 	MarkedDown bool `cbor:"6,keyasint,omitempty"`
-	// Delegated: it has copies of the delegated zones too, so resolvers ask it for them.
+	// ServesDelegated is set if the secondary also transfers and serves the delegated zones.
 	ServesDelegated bool `cbor:"7,keyasint,omitempty"`
-	// Signs: it signs the platform zones (DNSSEC), and the other secondaries copy these from it. One does at most.
+	// SignsZones is set if the secondary signs the platform zones with DNSSEC. At most one does,
+	// and the others transfer the zones from it.
 	SignsZones bool `cbor:"8,keyasint,omitempty"`
-	// Notify is where NOTIFY goes, if not to Addresses. Many DNS companies have a server of their own for that.
+	// Notify, if not empty, receives NOTIFY messages instead of Addresses. Many DNS providers have
+	// a separate server for them.
 	Notify []netip.Addr `cbor:"9,keyasint,omitempty"`
-	// Next are other addresses to which it moves; none: it stays. Resolvers are sent there when it answers there, so a typing
-	// error reaches nobody.
+	// NextAddresses, if not empty, will replace Addresses once the secondary answers there, so that
+	// a typo never reaches resolvers.
 	NextAddresses []netip.Addr `cbor:"10,keyasint,omitempty"`
-	// Awaits are platform zones that came after the secondary got into the NS records, and that it does not answer yet. Their NS records do
-	// not have it.
+	// PendingZones lists the platform zones that were added after the secondary was listed and that
+	// it does not serve yet. Their NS records omit it.
 	PendingZones []zone.Name `cbor:"11,keyasint,omitempty"`
 }
 
-// Wanted are the addresses that an operator gave it.
+// ConfiguredAddresses returns the addresses that the operator last set, even if they are not
+// published yet.
 func (s *Secondary) ConfiguredAddresses() []netip.Addr {
 	if len(s.NextAddresses) > 0 {
 		return s.NextAddresses
@@ -46,19 +51,20 @@ func (s *Secondary) ConfiguredAddresses() []netip.Addr {
 	return s.Addresses
 }
 
-// Put is the command that leaves the secondary as it is.
+// PutCommand returns the command that describes the current configuration of s.
 func (s *Secondary) PutCommand() PutSecondary {
 	return PutSecondary{Name: s.Name, Addresses: s.ConfiguredAddresses(), ServesDelegated: s.ServesDelegated, SignsZones: s.SignsZones, Notify: s.Notify}
 }
 
-// Moving is the secondary as it will be at its next addresses: a new one, which is not in the NS records yet.
+// AfterMove returns s as a new, unlisted secondary at its NextAddresses. It reports false if no
+// move is pending.
 func (s *Secondary) AfterMove() (next Secondary, ok bool) {
 	next = *s
 	next.Addresses, next.NextAddresses, next.ListedAt, next.DeletingSince, next.PendingZones = s.NextAddresses, nil, 0, 0, nil
 	return next, len(s.NextAddresses) > 0
 }
 
-// NotifyAddresses is where the secondary hears of changes.
+// NotifyAddresses returns the destinations of NOTIFY messages for s.
 func (s *Secondary) NotifyAddresses() []netip.Addr {
 	if len(s.Notify) > 0 {
 		return s.Notify
@@ -66,22 +72,23 @@ func (s *Secondary) NotifyAddresses() []netip.Addr {
 	return s.Addresses
 }
 
-// Listed says whether the NS records of the platform zones have the secondary.
+// IsListed reports whether s is in the NS records of the platform zones.
 func (s *Secondary) IsListed() bool { return s.ListedAt != 0 && s.DeletingSince == 0 && !s.MarkedDown }
 
-// Lacks says whether the secondary does not answer a new platform zone yet.
+// IsZonePending reports whether s has yet to load the new platform zone apex.
 func (s *Secondary) IsZonePending(apex zone.Name) bool { return slices.Contains(s.PendingZones, apex) }
 
-// Asked says whether resolvers may ask the secondary: they find it in NS records, or did so before it left.
+// MayBeQueried reports whether resolvers may query s, because it is in the NS records or caches may
+// still list it.
 func (s *Secondary) MayBeQueried() bool { return s.ListedAt != 0 && !s.MarkedDown }
 
-// HasKeys says whether the secondary answers the keys of domains in a mode. In CNAME mode, they are in platform zones,
-// which each secondary has.
+// ServesKeys reports whether s serves the DKIM keys of domains in the given mode. In CNAME mode the
+// keys are in the platform zones, which every secondary serves.
 func (s *Secondary) ServesKeys(mode zone.Mode) bool {
 	return mode == zone.ModeCNAME || s.ServesDelegated
 }
 
-// has notes that the secondary no longer waits for a platform zone.
+// clearPendingZone removes apex from s.PendingZones.
 func (s *Secondary) clearPendingZone(apex zone.Name) {
 	s.PendingZones = slices.DeleteFunc(slices.Clone(s.PendingZones), func(a zone.Name) bool { return a == apex })
 }
@@ -92,18 +99,19 @@ func (s *Secondary) equal(other *Secondary) bool {
 		slices.Equal(s.Notify, other.Notify) && slices.Equal(s.NextAddresses, other.NextAddresses) && slices.Equal(s.PendingZones, other.PendingZones)
 }
 
-// Tag is of what people set, and of whether the secondary leaves: whoever ends it must know that it still does.
+// ETag returns the ETag of s. It covers the operator's settings and DeletingSince, so that the
+// final deletion fails if the removal was canceled.
 func (s *Secondary) ETag() apply.ETag {
 	return apply.NewETag(apply.HashObject(apply.SeedETag, Secondary{Addresses: s.ConfiguredAddresses(), DeletingSince: s.DeletingSince, MarkedDown: s.MarkedDown, ServesDelegated: s.ServesDelegated, SignsZones: s.SignsZones, Notify: s.Notify}))
 }
 
-// KeyName is the name of the TSIG key that the secondary shares with the nodes.
+// TSIGKeyName returns the name of the TSIG key that s shares with the nodes.
 func (s *Secondary) TSIGKeyName() string { return "authd-" + s.Name }
 
-// SecondarySecret is the name of a secondary's TSIG key in the platform's secrets.
+// SecondarySecretName returns the name of the platform secret that holds a secondary's TSIG key.
 func SecondarySecretName(name string) string { return "secondary-" + name }
 
-// Secondaries walks the secondaries in order of name.
+// Secondaries iterates over the secondaries in order of name.
 func (cfg *Config) Secondaries() iter.Seq[*Secondary] {
 	return func(yield func(*Secondary) bool) {
 		for i := range cfg.secondaries {
@@ -114,7 +122,7 @@ func (cfg *Config) Secondaries() iter.Seq[*Secondary] {
 	}
 }
 
-// Secondary finds a secondary by its name.
+// Secondary returns the secondary with the given name.
 func (cfg *Config) Secondary(name string) (*Secondary, bool) {
 	i, ok := cfg.findSecondary(name)
 	if !ok {
@@ -127,13 +135,14 @@ func (cfg *Config) findSecondary(name string) (int, bool) {
 	return slices.BinarySearchFunc(cfg.secondaries, name, func(s Secondary, name string) int { return strings.Compare(s.Name, name) })
 }
 
-// ServedBy says whether the NS records of a platform zone have a secondary. If the nodes are hidden, a new zone has all
-// secondaries, because it needs NS records.
+// IsInNSRRset reports whether the NS records of the platform zone apex include s. If the nodes are
+// hidden, a new zone lists secondaries before they have loaded it, because it must have NS records.
 func (cfg *Config) IsInNSRRset(s *Secondary, apex zone.Name) bool {
 	return s.IsListed() && (cfg.NodesHidden() || !s.IsZonePending(apex))
 }
 
-// Signer is the secondary that signs the platform zones.
+// SigningSecondary returns the secondary that signs the platform zones with DNSSEC, if there is
+// one.
 func (cfg *Config) SigningSecondary() (*Secondary, bool) {
 	for i := range cfg.secondaries {
 		if cfg.secondaries[i].SignsZones {
@@ -143,12 +152,14 @@ func (cfg *Config) SigningSecondary() (*Secondary, bool) {
 	return nil, false
 }
 
-// CopiesDelegated says whether some secondary copies the delegated zones, will, or may again.
+// HasDelegatedSecondary reports whether any secondary, listed or not, is configured to serve the
+// delegated zones.
 func (cfg *Config) HasDelegatedSecondary() bool {
 	return slices.ContainsFunc(cfg.secondaries, func(s Secondary) bool { return s.ServesDelegated })
 }
 
-// SecondaryAbove is the secondary whose host a name in a platform zone is, or lies below.
+// SecondaryOwningName returns the secondary whose host name is at or above n, a name in the
+// platform zone apex, or nil.
 func (cfg *Config) SecondaryOwningName(n, apex zone.Name) *Secondary {
 	if n == apex {
 		return nil

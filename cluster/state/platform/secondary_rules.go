@@ -9,14 +9,15 @@ import (
 )
 
 const (
-	// maxSecondaries is far above the two or three that a platform has. Each one makes the answers with the
-	// platform zones' NS records longer.
+	// maxSecondaries is far above the two or three that a platform needs. Each one enlarges the NS
+	// RRsets of the platform zones.
 	maxSecondaries = 8
-	// maxSecondaryName leaves room for the name of its secret.
+	// maxSecondaryNameLen leaves room for the prefix that SecondarySecretName adds.
 	maxSecondaryNameLen = 50
 )
 
-// PutSecondary adds a secondary with its TSIG key, or changes its addresses or its key. One that is leaving stays.
+// PutSecondary adds a secondary with its TSIG key, or updates one. Updating a secondary that is
+// being deleted cancels the deletion.
 func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *apply.Rejection) {
 	if r := cfg.checkSecondaryName(w, c.Name); r != nil {
 		return false, r
@@ -87,7 +88,8 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 	return true, nil
 }
 
-// setSecondaries replaces the list, and renders the platform zones where they change by it.
+// setSecondaries replaces the list of secondaries, and renders the platform zones again if their
+// records are affected.
 func (cfg *Config) setSecondaries(w Writer, list []Secondary, field string) *apply.Rejection {
 	old := cfg.secondaries
 	cfg.secondaries = list
@@ -99,7 +101,8 @@ func (cfg *Config) setSecondaries(w Writer, list []Secondary, field string) *app
 	return cfg.renderAllZones(w, field, func() { cfg.secondaries = old })
 }
 
-// checkSecondaryName refuses a label that authd or somebody else has in a platform zone.
+// checkSecondaryName rejects a label that is invalid, reserved, or already in use in any platform
+// zone.
 func (cfg *Config) checkSecondaryName(w Writer, label string) *apply.Rejection {
 	if r := apply.CheckID("name", label); r != nil {
 		return r
@@ -136,8 +139,9 @@ func (cfg *Config) checkSecondaryName(w Writer, label string) *apply.Rejection {
 	return nil
 }
 
-// checkSecondaryAddresses refuses addresses of authd's own name servers. Delegated domains have those, and a
-// secondary has no copies of their zones.
+// checkSecondaryAddresses validates the addresses in c and returns them sorted. It rejects the
+// addresses of authd's own name servers, which receive queries for delegated zones that a secondary
+// may not have.
 func (cfg *Config) checkSecondaryAddresses(c PutSecondary) ([]netip.Addr, *apply.Rejection) {
 	addresses, r := apply.CheckAddresses("addresses", c.Addresses)
 	if r != nil {
@@ -152,7 +156,8 @@ func (cfg *Config) checkSecondaryAddresses(c PutSecondary) ([]netip.Addr, *apply
 	return addresses, nil
 }
 
-// serverWith is the name server that has one of these addresses.
+// serverWithAddress returns a name server that has one of the addresses, and that address. It
+// returns nil if there is none.
 func (cfg *Config) serverWithAddress(addresses []netip.Addr) (*NameServer, netip.Addr) {
 	for _, s := range cfg.sortedServers() {
 		for _, a := range addresses {
@@ -164,7 +169,8 @@ func (cfg *Config) serverWithAddress(addresses []netip.Addr) (*NameServer, netip
 	return nil, netip.Addr{}
 }
 
-// secondaryWith is the secondary that has one of these addresses.
+// secondaryWithAddress returns a secondary that has, or is moving to, one of the addresses, and
+// that address. It returns nil if there is none.
 func (cfg *Config) secondaryWithAddress(addresses []netip.Addr) (*Secondary, netip.Addr) {
 	for i := range cfg.secondaries {
 		for _, a := range addresses {
@@ -176,8 +182,8 @@ func (cfg *Config) secondaryWithAddress(addresses []netip.Addr) (*Secondary, net
 	return nil, netip.Addr{}
 }
 
-// DropSecondary takes a secondary out of the NS records. It ends it at once if nobody asks it: it was never in
-// them, or somebody knows that it is off or forgotten.
+// RemoveSecondary removes a secondary from the NS records. It also deletes it if it receives no
+// queries: it was never listed, it is marked down, or c.Immediate is set.
 func (cfg *Config) RemoveSecondary(w Writer, c RemoveSecondary) (changed bool, r *apply.Rejection) {
 	pos, found := cfg.findSecondary(c.Name)
 	if !found {
@@ -205,8 +211,8 @@ func (cfg *Config) RemoveSecondary(w Writer, c RemoveSecondary) (changed bool, r
 	return cfg.replaceSecondary(w, pos, next, "secondary.changed")
 }
 
-// NoteSecondary notes whether a secondary answers all platform zones, also at its next addresses, and whether an operator
-// declared it off.
+// RecordSecondaryStatus stores whether a secondary serves the platform zones, whether it answers at
+// its next addresses, and whether an operator has marked it down.
 func (cfg *Config) RecordSecondaryStatus(w Writer, c RecordSecondaryStatus) (changed bool, r *apply.Rejection) {
 	pos, found := cfg.findSecondary(c.Name)
 	if !found {
@@ -222,7 +228,8 @@ func (cfg *Config) RecordSecondaryStatus(w Writer, c RecordSecondaryStatus) (cha
 			eventType = "secondary.listed"
 		}
 	}
-	if len(c.VerifiedAddresses) > 0 && slices.Equal(c.VerifiedAddresses, next.NextAddresses) { // else an operator has given it others meanwhile
+	if len(c.VerifiedAddresses) > 0 && slices.Equal(c.VerifiedAddresses, next.NextAddresses) {
+		// A mismatch means that an operator has changed the addresses again since the check.
 		next.Addresses, next.NextAddresses, next.DeletingSince, next.PendingZones = next.NextAddresses, nil, 0, c.PendingZones
 	}
 	if c.LoadedZone != "" {
@@ -247,7 +254,8 @@ func (cfg *Config) replaceSecondary(w Writer, pos int, next Secondary, eventType
 	return true, nil
 }
 
-// soundSecondaries says whether what a snapshot holds could have been applied.
+// validSecondaries reports whether the secondaries in a snapshot are well formed, sorted and within
+// the limit.
 func validSecondaries(list []Secondary) bool {
 	for i, s := range list {
 		if apply.CheckID("name", s.Name) != nil || len(s.Name) > maxSecondaryNameLen || zone.IsReservedLabel(s.Name) || len(s.Addresses) == 0 || !apply.ValidAddresses(s.Addresses) || !apply.ValidAddresses(s.NextAddresses) || i > 0 && list[i-1].Name >= s.Name {
@@ -257,7 +265,8 @@ func validSecondaries(list []Secondary) bool {
 	return len(list) <= maxSecondaries
 }
 
-// awaitPlatform notes that the secondaries which resolvers know do not have a new platform zone yet.
+// addPendingZone records that the listed secondaries have not loaded the new platform zone apex
+// yet.
 func (cfg *Config) addPendingZone(apex zone.Name) {
 	cfg.secondaries = slices.Clone(cfg.secondaries)
 	for i := range cfg.secondaries {
@@ -267,7 +276,7 @@ func (cfg *Config) addPendingZone(apex zone.Name) {
 	}
 }
 
-// forgetPlatform ends the waiting for a platform zone that is gone.
+// removePendingZone removes a deleted platform zone from the PendingZones of all secondaries.
 func (cfg *Config) removePendingZone(apex zone.Name) {
 	cfg.secondaries = slices.Clone(cfg.secondaries)
 	for i := range cfg.secondaries {

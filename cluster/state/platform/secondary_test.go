@@ -68,7 +68,8 @@ func TestSecondaryLifecycleUpdatesNSRecords(t *testing.T) {
 	check("one that was never listed ends at once", nodeNS, "")
 }
 
-// Resolvers that ask a secondary for a zone which it does not have get REFUSED, and lose time.
+// A resolver that queries a secondary for a zone that it has not loaded gets REFUSED and loses
+// time.
 func TestNewZoneListsSecondaryOnceLoaded(t *testing.T) {
 	f := newFixture(t)
 	checkListed := func(step, apex string, want bool) {
@@ -107,7 +108,7 @@ func TestNewZoneListsSecondaryOnceLoaded(t *testing.T) {
 	checkListed("the nodes are hidden, and a zone needs NS records", "hidden.test", true)
 }
 
-// A typing error in the address of a secondary must not reach resolvers.
+// A typo in the address of a secondary must not reach resolvers.
 func TestSecondaryAddressChangeAwaitsVerification(t *testing.T) {
 	f := newFixture(t)
 	move := func(to string) {
@@ -160,7 +161,7 @@ func TestSecondaryAddressChangeAwaitsVerification(t *testing.T) {
 	check("removed while it moved", "203.0.113.55", false)
 }
 
-// Resolvers may remember answers from before, which the keys of the next server do not fit.
+// Resolvers may have cached earlier answers that the new signing secondary's keys do not validate.
 func TestNewSigningSecondaryResetsFullySigned(t *testing.T) {
 	f := newFixture(t)
 	apex := name("p-dns.test")
@@ -205,7 +206,7 @@ func TestSecondaryNameConflicts(t *testing.T) {
 	}
 	clear(f.bound)
 	f.tombstones = []zone.Name{name("rp.mail.p-dns.test")}
-	f.MustApply(putSecondary("mail", "203.0.113.54")) // rp.mail was bound, mail was not
+	f.MustApply(putSecondary("mail", "203.0.113.54")) // only rp.mail was bound, not mail itself
 }
 
 func TestSecondaryAddressValidation(t *testing.T) {

@@ -8,26 +8,27 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// NameServer is a name with public addresses; nodes come and go behind it.
+// A NameServer is one of authd's public server names, with its addresses. The nodes behind the
+// addresses can change.
 type NameServer struct {
-	Label     string       `cbor:"1,keyasint"` // "ns1"
+	Label     string       `cbor:"1,keyasint"` // such as "ns1"
 	Addresses []netip.Addr `cbor:"2,keyasint"`
 
-	domains int // that have a name of it
+	domains int // number of domains that are delegated to it
 }
 
-// Tag is of the addresses.
+// ETag returns the name server's ETag, which covers its addresses.
 func (s *NameServer) ETag() apply.ETag {
 	return apply.NewETag(apply.HashObject(apply.SeedETag, s.Addresses))
 }
 
-// NameServer finds a name server by its label.
+// NameServer returns the name server with the given label.
 func (cfg *Config) NameServer(label string) (*NameServer, bool) { return cfg.servers.Get(label) }
 
-// NameServers walks the name servers, ns2 before ns10.
+// NameServers iterates over the name servers in numeric order, with ns2 before ns10.
 func (cfg *Config) NameServers() iter.Seq[*NameServer] { return slices.Values(cfg.sortedServers()) }
 
-// serverBefore orders ns2 before ns10.
+// serverLabelLess orders labels numerically, with ns2 before ns10.
 func serverLabelLess(a, b string) bool {
 	if len(a) != len(b) {
 		return len(a) < len(b)
@@ -35,7 +36,7 @@ func serverLabelLess(a, b string) bool {
 	return a < b
 }
 
-// serversInOrder lists the name servers, ns2 before ns10.
+// sortedServers returns the name servers in numeric order.
 func (cfg *Config) sortedServers() []*NameServer {
 	list := make([]*NameServer, 0, cfg.servers.Len())
 	cfg.servers.Scan(func(_ string, s *NameServer) bool {
@@ -51,7 +52,7 @@ func (cfg *Config) sortedServers() []*NameServer {
 	return list
 }
 
-// PutNameServer sets a name server's addresses.
+// PutNameServer adds a name server or replaces its addresses.
 func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *apply.Rejection) {
 	if !IsServerLabel(c.Label) {
 		return false, apply.Invalid("server", "%s: want ns1, ns2, … ns99", apply.Quote(c.Label))
@@ -90,7 +91,8 @@ func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *ap
 	return true, nil
 }
 
-// DropNameServer removes a name server that no delegated domain was given.
+// RemoveNameServer removes a name server. It rejects the last one, and one that a delegated domain
+// uses.
 func (cfg *Config) RemoveNameServer(w Writer, c RemoveNameServer) (changed bool, r *apply.Rejection) {
 	s, ok := cfg.servers.Get(c.Label)
 	if !ok {

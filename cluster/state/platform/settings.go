@@ -5,34 +5,37 @@ import (
 	"authd/zone"
 )
 
-// Settings are those of the cluster's settings that shape answers. They are a part of state.Settings.
+// Settings holds the cluster settings that affect the records of the platform zones. It is embedded
+// in state.Settings.
 type Settings struct {
-	// HiddenNodes: resolvers ask secondaries alone. See hidden.go.
+	// HiddenNodes makes resolvers query only secondaries. See [Config.NodesHidden].
 	HiddenNodes bool `cbor:"7,keyasint,omitempty" json:"hidden_nodes,omitempty"`
-	// Reports is the host whose mail nodes take: receivers send DMARC reports there. Empty: there is none.
+	// DMARCReportHost, if not empty, is the mail host at which the nodes receive DMARC reports.
 	DMARCReportHost zone.Name `cbor:"8,keyasint,omitempty" json:"reports,omitempty"`
-	// Policy has the DMARC policy of domains without one of their own: that of Reports. It stays if Reports ends, because customers'
-	// records point to it. After sets it.
+	// DMARCPolicyName is the owner of the default DMARC policy, _dmarc.<DMARCReportHost>. It is
+	// kept when DMARCReportHost is cleared, because customers' records point to it.
+	// [Settings.WithDerivedPolicy] sets it.
 	DMARCPolicyName zone.Name `cbor:"10,keyasint,omitempty" json:"-"`
-	// ACME is the address of the CA that issues the nodes' public certificate (its directory, RFC 8555 section 7.1.1). Empty: none does.
+	// ACMEDirectoryURL, if not empty, identifies the CA that issues the nodes' public certificate
+	// (RFC 8555, section 7.1.1).
 	ACMEDirectoryURL string `cbor:"11,keyasint,omitempty" json:"acme,omitempty"`
 }
 
 const maxACMEURLLen = 500
 
-// After are the settings with the Policy that follows if they take the place of others.
+// WithDerivedPolicy returns s with the DMARCPolicyName that results when s replaces prev.
 func (s Settings) WithDerivedPolicy(prev Settings) Settings {
 	s.DMARCPolicyName = prev.DMARCPolicyName
 	if apply.IsCanonicalName(s.DMARCReportHost) && s.DMARCReportHost != prev.DMARCReportHost {
-		s.DMARCPolicyName, _ = s.DMARCReportHost.Child("_dmarc") // checkReports makes a longer name
+		s.DMARCPolicyName, _ = s.DMARCReportHost.Child("_dmarc") // checkReportHost verifies that a longer name fits
 	}
 	return s
 }
 
-// Settings are those that shape answers.
+// Settings returns the cluster settings that affect the platform zones.
 func (cfg *Config) Settings() Settings { return cfg.settings }
 
-// SetSettings replaces the settings, and renders the platform zones with them.
+// SetSettings validates and stores s, and renders the platform zones again.
 func (cfg *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
 	prev, oldZone := cfg.settings, (*Zone)(nil)
 	if s == prev {

@@ -8,27 +8,31 @@ import (
 	"authd/zone"
 )
 
-// Header is what a snapshot has beside the platform zones, the name servers and the pools.
+// A SnapshotHeader is the part of a [Config] that a snapshot stores in addition to the platform
+// zones, name servers and pools.
 type SnapshotHeader struct {
 	Settings       Settings    `cbor:"1,keyasint,omitzero"`
 	LastZoneNumber uint32      `cbor:"2,keyasint,omitempty"`
 	LastPoolNumber uint32      `cbor:"3,keyasint,omitempty"`
 	Secondaries    []Secondary `cbor:"4,keyasint,omitempty"`
-	CatalogSerial  uint32      `cbor:"5,keyasint,omitempty"` // its serial
+	CatalogSerial  uint32      `cbor:"5,keyasint,omitempty"`
 }
 
-// Header is for snapshots.
+// SnapshotHeader returns everything in cfg except the platform zones, name servers and pools, for a
+// snapshot.
 func (cfg *Config) SnapshotHeader() SnapshotHeader {
 	return SnapshotHeader{cfg.settings, cfg.lastZoneNumber, cfg.lastPoolNumber, cfg.secondaries, cfg.catalogSerial}
 }
 
-// Load begins to read a snapshot. It returns false if no cluster could have these data.
+// LoadHeader restores the header of a snapshot, and reports whether it is valid. It must be called
+// before the other Load methods.
 func (cfg *Config) LoadHeader(h SnapshotHeader) bool {
 	cfg.settings, cfg.secondaries, cfg.catalogSerial, cfg.lastZoneNumber, cfg.lastPoolNumber = h.Settings, h.Secondaries, h.CatalogSerial, h.LastZoneNumber, h.LastPoolNumber
 	return validSecondaries(h.Secondaries)
 }
 
-// LoadPlatform adds a platform zone from a snapshot. It returns false as Load does.
+// LoadZone adds a platform zone from a snapshot, and reports whether it is valid and not a
+// duplicate.
 func (cfg *Config) LoadZone(p *Zone) bool {
 	if !apply.IsCanonicalName(p.Apex) || !apply.IsCanonicalName(p.Contact) || !apply.ValidOwnerNames(p.Records) {
 		return false
@@ -37,20 +41,22 @@ func (cfg *Config) LoadZone(p *Zone) bool {
 	return !duplicate && p.Number > 0 && p.Number <= cfg.lastZoneNumber
 }
 
-// LoadServer adds a name server from a snapshot.
+// LoadNameServer adds a name server from a snapshot, and reports whether it is valid and not a
+// duplicate.
 func (cfg *Config) LoadNameServer(s *NameServer) bool {
 	_, duplicate := cfg.servers.Set(s.Label, s)
 	return !duplicate && IsServerLabel(s.Label) && apply.ValidAddresses(s.Addresses)
 }
 
-// LoadPool adds a pool from a snapshot.
+// LoadPool adds a pool from a snapshot, and reports whether it is valid and not a duplicate.
 func (cfg *Config) LoadPool(p *Pool) bool {
 	_, numberTaken := cfg.PoolByNumber(p.Number)
 	_, duplicate := cfg.pools.Set(p.ID, p)
 	return !duplicate && !numberTaken && p.Number > 0 && p.Number <= cfg.lastPoolNumber && p.isWellFormed()
 }
 
-// Render makes the answers of all that was loaded.
+// Render builds the answers of all pools and platform zones after they have been loaded from a
+// snapshot.
 func (cfg *Config) Render(version uint16) (err error) {
 	base, ok := cfg.FirstZone()
 	if !ok && cfg.pools.Len() > 0 {

@@ -8,27 +8,31 @@ import (
 	"authd/zone"
 )
 
-// If a CA issues the nodes' public certificate (Settings.ACME), setup.P and api.P in each platform zone P have the addresses of the nodes. An
-// operator's own addresses at these names, such as those of a proxy, take their place. Nobody else gets the names.
+// If Settings.ACMEDirectoryURL is set, the names setup and api in each platform zone resolve to the
+// nodes. An operator's addresses at these names, such as those of a proxy, take precedence.
+// Secondaries and domains cannot use the names.
 
 const (
 	labelSetup = "setup"
 	labelAPI   = "api"
-	// webTTL is short, because nodes come and go.
+	// webTTL is the TTL of the setup and api records, in seconds. It is short because nodes come
+	// and go.
 	webTTL = 300
 )
 
-// WebNames are setup.P and api.P in a platform zone P.
+// WebNames returns the host names of the setup pages and the API in the platform zone apex.
 func WebNames(apex zone.Name) (names []zone.Name) {
 	for _, label := range []string{labelSetup, labelAPI} {
-		if n, err := apex.Child(label); err == nil { // PutPlatform left room for the label
+		if n, err := apex.Child(label); err == nil {
+			// PutZone ensures that the label fits.
 			names = append(names, n)
 		}
 	}
 	return names
 }
 
-// withWeb adds these names to the records of a platform zone.
+// withWebRecords adds the address records of the [WebNames] of p to sets, and returns the sorted
+// result.
 func (cfg *Config) withWebRecords(p *Zone, sets []zone.RRset) []zone.RRset {
 	if cfg.settings.ACMEDirectoryURL == "" || cfg.NodesHidden() {
 		return sets
@@ -51,14 +55,15 @@ func (cfg *Config) withWebRecords(p *Zone, sets []zone.RRset) []zone.RRset {
 	return sets
 }
 
-// nodeAddresses are the public addresses of the nodes, as the data of A and AAAA records.
+// nodeAddresses returns the nodes' public addresses as the RDATA of A and AAAA records.
 func (cfg *Config) nodeAddresses() (a, aaaa [][]byte) {
 	var addrs []netip.Addr
 	for _, s := range cfg.sortedServers() {
 		addrs = append(addrs, s.Addresses...)
 	}
 	slices.SortFunc(addrs, netip.Addr.Compare)
-	for _, address := range slices.Compact(addrs) { // a single machine has two names
+	for _, address := range slices.Compact(addrs) {
+		// Two name servers can share an address.
 		if data := address.AsSlice(); address.Is4() {
 			a = append(a, data)
 		} else {

@@ -15,19 +15,21 @@ import (
 	"authd/zone"
 )
 
-// world has platform zones p-dns.test and p-dns.example, ns1 and ns2, and the pool "default". It is the Writer of the rules.
+// A fixture is a Config together with a fake Writer. newFixture adds the zones p-dns.test and
+// p-dns.example, the name servers ns1 and ns2, and the pool "default".
 type fixture struct {
 	*applytest.Env
 	cfg     *Config
 	secrets nodes.Nodes
 	tenants []string
-	// domains have IDs by their names, and bound by the names in platform zones that an admin bound to them.
+	// domains maps domain names to IDs, and bound maps names in platform zones to the IDs of the
+	// domains to which they are bound.
 	domains, bound map[zone.Name]string
-	// ended are names that were bound to domains that ended.
+	// tombstones lists the names that were bound to deleted domains.
 	tombstones []zone.Name
 }
 
-// records are what an operator sets in a platform zone.
+// putRecords is a test command that calls Config.PutRecords.
 type putRecords struct {
 	apex zone.Name
 	sets []zone.RRset
@@ -112,7 +114,7 @@ func (f *fixture) DomainsBoundTo(n zone.Name, below bool) (ids []string) {
 
 func (f *fixture) advance(seconds int64) { f.Now += seconds }
 
-// check reads the data as a node that starts would, and compares all answers.
+// checkSnapshot verifies that the data and all answers survive a round trip through a snapshot.
 func (f *fixture) checkSnapshot() {
 	f.T.Helper()
 	var loaded Config
@@ -138,7 +140,7 @@ func (f *fixture) checkSnapshot() {
 	}
 }
 
-// answers are what a platform zone has for a name and type, as text.
+// lookup returns the space-separated values of an RRset in the platform zone apex.
 func (f *fixture) lookup(apex, owner string, typ zone.Type) string {
 	f.T.Helper()
 	p, ok := f.cfg.ZoneByApex(name(apex))
@@ -153,7 +155,7 @@ func (f *fixture) lookup(apex, owner string, typ zone.Type) string {
 	return ""
 }
 
-// recordsAt shows the records of p-dns.test at a name and below it.
+// recordsAt returns the records of p-dns.test at and below host, one per line.
 func (f *fixture) recordsAt(host string) string {
 	f.T.Helper()
 	p, _ := f.cfg.ZoneByApex(name("p-dns.test"))

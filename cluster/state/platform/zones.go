@@ -1,18 +1,20 @@
-// Package platform has the platform zones, the name servers, the secondaries and the pools, with what DNS answers for them.
+// Package platform holds the replicated configuration of the platform's DNS: platform zones, name
+// servers, secondaries and pools, together with their rendered answers.
 //
-// All of it at one moment is a value of type Zones, which is a part of state.Machine. Each command is a type in command.go, and a method
-// of Zones with the same name has its rules. A method checks everything first, and then writes, so a refused command leaves no trace.
+// [Config] is one version of this data, and is part of state.State. Each command is a struct type,
+// and the method of Config with the same name applies it. A rejected command changes nothing. To
+// add a setting to pools, start at [PoolSpec].
 //
-// The package doesn't know what domains are. It counts them, because nothing is removed that they use. What else the rules need
-// to know of domains, they ask a Writer. It also hears what changed, so that domains and secondaries can follow.
+// The package does not store domains. It only counts them, so that objects in use cannot be
+// removed. It asks a [Writer] for anything else it needs to know about domains, and reports its
+// changes there.
 //
-// A new field of a pool is added in pool_spec.go.
+// # Hidden nodes
 //
-// # Decisions
-//
-//   - Hidden nodes keep their names. If resolvers should ask only secondaries, the names that customers copied resolve to the
-//     secondaries' addresses. In the data, ns1 and ns2 still have the nodes' addresses. Secondaries copy from these addresses, and
-//     a recovery uses them to check whether the old cluster still runs (hidden.go).
+// If resolvers should query only secondaries, the server names that customers have copied resolve
+// to the secondaries' addresses. In the stored data, ns1 and ns2 keep the nodes' addresses.
+// Secondaries transfer zones from there, and a recovery uses them to check whether the old cluster
+// is still running.
 package platform
 
 import (
@@ -22,50 +24,56 @@ import (
 	"authd/zone"
 )
 
-// Zones is all data of the package at one moment. What you read from it is READ-ONLY: objects are replaced, and never edited.
+// A Config is one version of the platform zones, name servers, secondaries and pools. Its objects
+// are shared between versions, so they are replaced rather than edited, and callers must not modify
+// them.
 type Config struct {
 	settings Settings
 	zones    cow.Table[uint32, *Zone]
 	servers  cow.Table[string, *NameServer]
 	pools    cow.Table[string, *Pool]
-	// secondaries are by name; never changed in place.
+	// secondaries is sorted by name. It is never modified in place.
 	secondaries []Secondary
-	// catalog is the serial of zone.Catalog; 0: no secondary has ever copied the delegated zones.
+	// catalogSerial is the serial of the catalog zone. It is 0 until a secondary is configured to
+	// serve delegated zones.
 	catalogSerial uint32
-	// Numbers given last; never reused.
+	// These are the most recently assigned numbers. Numbers are never reused.
 	lastZoneNumber, lastPoolNumber uint32
 }
 
-// Writer is what a command's method may know and tell outside the package.
+// A Writer gives the command methods of [Config] access to the rest of the state, and is notified
+// of their changes.
 type Writer interface {
 	apply.Writer
-	// HasTenant says whether there is a tenant.
+	// HasTenant reports whether a tenant with the given ID exists.
 	HasTenant(id string) bool
-	// Secrets has the keys that secondaries share with the nodes.
+	// Secrets returns the store that holds the secondaries' TSIG keys.
 	Secrets() *nodes.Nodes
-	// IsID says whether a label could be a domain's ID.
+	// IsDomainID reports whether label has the syntax of a domain ID.
 	IsDomainID(label string) bool
-	// Around gives the IDs of domains that lie in a zone, or that the zone lies in.
+	// OverlappingDomains returns the IDs of some domains at, above or below apex, or nil if there
+	// are none.
 	OverlappingDomains(apex zone.Name) []string
-	// Bound gives the ID of the domain to which an admin bound a name in a platform zone. With below, a name below it counts too.
+	// DomainsBoundTo returns the ID of the domain to which an admin bound n, or nil. If
+	// includeBelow is set, names below n count too.
 	DomainsBoundTo(n zone.Name, includeBelow bool) []string
-	// WasBound says whether a name was bound to a domain that ended.
+	// WasBound reports whether n was bound to a domain that has been deleted.
 	WasBound(n zone.Name) bool
-	// PlatformChanged hears of a platform zone that has other answers, or that resolvers find otherwise than before. was is nil
-	// for a new one, and is for one that is gone.
+	// ZoneChanged is called when a platform zone's answers or resolvability change. If the zone is
+	// new, old is nil, and if it was removed, next is nil.
 	ZoneChanged(old, next *Zone)
-	// PoolChanged is PlatformChanged for pools.
+	// PoolChanged is like ZoneChanged, for pools.
 	PoolChanged(old, next *Pool)
 }
 
-// Fork is a copy that may be written.
+// Fork returns a copy of cfg that may be modified while cfg is being read.
 func (cfg *Config) Fork(o *cow.Owner) Config {
 	n := *cfg
 	n.zones, n.servers, n.pools = cfg.zones.Fork(o), cfg.servers.Fork(o), cfg.pools.Fork(o)
 	return n
 }
 
-// Sum is the sum of the platform zones, name servers and pools.
+// Checksum computes the checksum of the platform zones, name servers and pools.
 func (cfg *Config) Checksum() (sum apply.Checksum) {
 	add := func(v any) bool {
 		sum += apply.HashObject(apply.SeedHeader, v)
