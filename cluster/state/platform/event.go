@@ -73,7 +73,7 @@ func addTaggedFields(data *apply.EventData, obj reflect.Value) {
 		case keys.Policy:
 			addPolicyData(data, v)
 		default:
-			panic("no event can tell a " + obj.Field(i).Type().String() + ": add it here")
+			panic("unsupported event field type " + obj.Field(i).Type().String() + ": add a case for it here")
 		}
 	}
 }

@@ -13,7 +13,7 @@ func TestPutAndDropZone(t *testing.T) {
 	f := newFixture(t)
 	apex, contact := name("p-dns.test"), name("hostmaster.p-dns.test")
 	if f.MustApply(PutZone{Apex: apex, Contact: contact}) {
-		t.Error("the same again changed something")
+		t.Error("repeating PutZone reported a change")
 	}
 	f.MustApply(PutZone{Apex: apex, Contact: name(`dns\.team.p-dns.test`)})
 	f.domains[name("send.customer.test")] = "its-id"
@@ -24,7 +24,7 @@ func TestPutAndDropZone(t *testing.T) {
 	for _, n := range []string{"customer.test", "send.customer.test", "x.send.customer.test"} {
 		r := f.MustReject(PutZone{Apex: name(n), Contact: contact}, apply.KindConflict, "zone", "its-id")
 		if len(r.Conflicts) != 1 {
-			t.Errorf("conflicts are %v", r.Conflicts)
+			t.Errorf("Conflicts = %v, want one domain", r.Conflicts)
 		}
 	}
 	f.MustApply(PutZone{Apex: name("omer.test"), Contact: contact}) // shares a suffix with customer.test, but not a label
@@ -42,7 +42,7 @@ func TestPutAndDropZone(t *testing.T) {
 	}
 	f.MustReject(PutZone{Apex: name("toomany.test"), Contact: contact}, apply.KindInvalid, "zone", fmt.Sprint(MaxZones))
 	if p, _ := f.cfg.ZoneByApex(name("more0.test")); p.Number != 4 {
-		t.Errorf("number %d: numbers of removed zones are used again", p.Number)
+		t.Errorf("new zone has number %d, want 4, because numbers are never reused", p.Number)
 	}
 }
 
@@ -54,22 +54,22 @@ func TestPutRecordsValidation(t *testing.T) {
 	f.MustApply(put(rrset("p-dns.test", zone.TypeTXT, 300, "x")))
 	f.MustApply(put(rrset("a.p-dns.test", zone.TypeCNAME, 300, "www.p-dns.test.")))
 	if f.MustApply(put(rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) {
-		t.Error("the same again changed something")
+		t.Error("repeating PutRecords reported a change")
 	}
 	if p, _ := f.cfg.ZoneByApex(apex); len(p.Records) != 3 || p.Records[0].Owner != apex {
-		t.Errorf("records are %v: want canonical order", p.Records)
+		t.Errorf("Records = %v, want 3 RRsets in canonical order", p.Records)
 	}
 	for _, c := range []struct {
 		desc  string
 		set   zone.RRset
 		field string
 	}{
-		{"outside", rrset("www.p-dns.example", zone.TypeA, 300, "192.0.2.9"), "name"},
-		{"a name server's", rrset("ns1.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
-		{"a future name server's", rrset("x.ns9.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
+		{"outside the zone", rrset("www.p-dns.example", zone.TypeA, 300, "192.0.2.9"), "name"},
+		{"name server label", rrset("ns1.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
+		{"unused name server label", rrset("x.ns9.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
 		{"below dkim", rrset("x.y.dkim.p-dns.test", zone.TypeTXT, 300, "x"), "name"},
 		{"click", rrset("click.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
-		{"a report name", rrset("c.test._report._dmarc.in.p-dns.test", zone.TypeTXT, 300, "v=DMARC1"), "name"},
+		{"report authorization name", rrset("c.test._report._dmarc.in.p-dns.test", zone.TypeTXT, 300, "v=DMARC1"), "name"},
 		{"NS at the apex", rrset("p-dns.test", zone.TypeNS, 300, "ns.test."), "values"},
 		{"beside a CNAME", rrset("a.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "type"},
 	} {
@@ -105,7 +105,7 @@ func TestRecordParentStatusTracksChangeTimes(t *testing.T) {
 		f.MustApply(c.cmd)
 		dayToTime := func(days int64) int64 { return ifElse(days < 0, 0, start+days*24*3600) }
 		if p, _ := f.cfg.ZoneByApex(apex); p.HasDS != c.wantDS || p.DSChangedAt != dayToTime(c.dsDay) || p.FullySignedSince != dayToTime(c.signedDay) {
-			t.Errorf("day %d: DS %t since %d, covered since %d", i, p.HasDS, p.DSChangedAt, p.FullySignedSince)
+			t.Errorf("day %d: HasDS, DSChangedAt, FullySignedSince = %t, %d, %d, want %t, %d, %d", i, p.HasDS, p.DSChangedAt, p.FullySignedSince, c.wantDS, dayToTime(c.dsDay), dayToTime(c.signedDay))
 		}
 		f.checkSnapshot()
 		f.advance(24 * 3600)

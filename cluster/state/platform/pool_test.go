@@ -14,7 +14,7 @@ import (
 func TestPutAndDropPoolValidation(t *testing.T) {
 	f := newFixture(t)
 	if f.MustApply(PutPool{ID: "default", Spec: defaultSpec()}) {
-		t.Error("the same again changed something")
+		t.Error("repeating PutPool reported a change")
 	}
 	specWith := func(edit func(*PoolSpec)) PoolSpec {
 		s := defaultSpec()
@@ -27,28 +27,28 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 		field    string
 		wantText string
 	}{
-		{"a mechanism that costs a look-up", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:192.0.2.1", "include:x.test"} }), "spf[1]", "include:x.test"},
-		{"a vendor that is no host", specWith(func(s *PoolSpec) { s.SPF, s.SPFIncludes = []string{"ip4:192.0.2.1", "include:*.x.test"}, true }), "spf[1]", "wildcard"},
-		{"a vendor twice", specWith(func(s *PoolSpec) { s.SPF, s.SPFIncludes = []string{"include:x.test", "include:X.test."}, true }), "spf[1]", "twice"},
-		{"another mechanism that costs a look-up", specWith(func(s *PoolSpec) { s.SPF, s.SPFIncludes = []string{"a:x.test"}, true }), "spf[0]", "a:x.test"},
-		{"no address", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:x"} }), "spf[0]", "ip4:x"},
-		{"another family", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:2001:db8::1"} }), "spf[0]", ""},
-		{"bits behind the prefix", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:192.0.2.1/24"} }), "spf[0]", "192.0.2.0/24"},
-		{"everyone", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:0.0.0.0/0"} }), "spf[0]", "everyone"},
-		{"a qualifier", specWith(func(s *PoolSpec) { s.SPF = []string{"+ip4:192.0.2.1"} }), "spf[0]", ""},
-		{"a zone", specWith(func(s *PoolSpec) { s.SPF = []string{"ip6:fe80::1%eth0"} }), "spf[0]", ""},
-		{"the same twice", specWith(func(s *PoolSpec) { s.SPF = []string{"ip6:2001:db8::1", "ip6:2001:0db8::1/128"} }), "spf[1]", "twice"},
+		{"include without SPFIncludes", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:192.0.2.1", "include:x.test"} }), "spf[1]", "include:x.test"},
+		{"include of a wildcard", specWith(func(s *PoolSpec) { s.SPF, s.SPFIncludes = []string{"ip4:192.0.2.1", "include:*.x.test"}, true }), "spf[1]", "wildcard"},
+		{"duplicate include", specWith(func(s *PoolSpec) { s.SPF, s.SPFIncludes = []string{"include:x.test", "include:X.test."}, true }), "spf[1]", "twice"},
+		{"unsupported mechanism", specWith(func(s *PoolSpec) { s.SPF, s.SPFIncludes = []string{"a:x.test"}, true }), "spf[0]", "a:x.test"},
+		{"invalid address", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:x"} }), "spf[0]", "ip4:x"},
+		{"wrong address family", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:2001:db8::1"} }), "spf[0]", ""},
+		{"host bits set", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:192.0.2.1/24"} }), "spf[0]", "192.0.2.0/24"},
+		{"zero-length prefix", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:0.0.0.0/0"} }), "spf[0]", "everyone"},
+		{"qualifier", specWith(func(s *PoolSpec) { s.SPF = []string{"+ip4:192.0.2.1"} }), "spf[0]", ""},
+		{"IPv6 zone", specWith(func(s *PoolSpec) { s.SPF = []string{"ip6:fe80::1%eth0"} }), "spf[0]", ""},
+		{"duplicate mechanism", specWith(func(s *PoolSpec) { s.SPF = []string{"ip6:2001:db8::1", "ip6:2001:0db8::1/128"} }), "spf[1]", "twice"},
 		{"?all", specWith(func(s *PoolSpec) { s.SPFAll = "?all" }), "spf_all", "~all"},
-		{"no all", specWith(func(s *PoolSpec) { s.SPFAll = "" }), "spf_all", ""},
-		{"an MX that is no host", specWith(func(s *PoolSpec) { s.MX = append(s.MX, zone.MX{Host: name("*.test")}) }), "mx[1].host", "wildcard"},
-		{"an MX twice", specWith(func(s *PoolSpec) { s.MX = append(s.MX, s.MX[0]) }), "mx[1].host", "twice"},
-		{"click twice", specWith(func(s *PoolSpec) { s.TrackingCNAME = name("edge.example") }), "click.cname", "beside"},
-		{"click at no address", specWith(func(s *PoolSpec) { s.TrackingAddresses = []netip.Addr{{}} }), "click.a[0]", ""},
-		{"a DMARC text too long", specWith(func(s *PoolSpec) { s.DMARC = "v=DMARC1; p=none; x=" + strings.Repeat("y", 1000) }), "dmarc", "450"},
-		{"a period too short", specWith(func(s *PoolSpec) { s.Policy.Period = 1 }), "dkim.period", ""},
+		{"missing all", specWith(func(s *PoolSpec) { s.SPFAll = "" }), "spf_all", ""},
+		{"wildcard MX", specWith(func(s *PoolSpec) { s.MX = append(s.MX, zone.MX{Host: name("*.test")}) }), "mx[1].host", "wildcard"},
+		{"duplicate MX", specWith(func(s *PoolSpec) { s.MX = append(s.MX, s.MX[0]) }), "mx[1].host", "twice"},
+		{"tracking CNAME and addresses", specWith(func(s *PoolSpec) { s.TrackingCNAME = name("edge.example") }), "click.cname", "beside"},
+		{"zero tracking address", specWith(func(s *PoolSpec) { s.TrackingAddresses = []netip.Addr{{}} }), "click.a[0]", ""},
+		{"DMARC policy too long", specWith(func(s *PoolSpec) { s.DMARC = "v=DMARC1; p=none; x=" + strings.Repeat("y", 1000) }), "dmarc", "450"},
+		{"rotation period too short", specWith(func(s *PoolSpec) { s.Policy.Period = 1 }), "dkim.period", ""},
 		{"no algorithm", specWith(func(s *PoolSpec) { s.Policy.Algorithms = nil }), "dkim.algorithms", ""},
 		{"too many mechanisms", specWith(func(s *PoolSpec) { s.SPF = make([]string, MaxSPFMechanisms+1) }), "spf", fmt.Sprint(MaxSPFMechanisms)},
-		{"more parts than receivers follow", specWith(func(s *PoolSpec) {
+		{"too many SPF lookups", specWith(func(s *PoolSpec) {
 			s.SPF = nil
 			for i := range MaxSPFMechanisms {
 				s.SPF = append(s.SPF, fmt.Sprintf("ip6:2001:db8:%x:ffff:ffff:ffff:ffff:ffff", 0x1000+i))
@@ -86,11 +86,11 @@ func TestPoolSPFIncludesAreNormalized(t *testing.T) {
 	f.MustApply(withInclude)
 	p, _ := f.cfg.Pool("ses")
 	if !slices.Equal(p.SPF, []string{"include:amazonses.com", "ip4:192.0.2.1"}) {
-		t.Errorf("the pool has %q", p.SPF)
+		t.Errorf("SPF = %q, want [include:amazonses.com ip4:192.0.2.1]", p.SPF)
 	}
 	f.MustApply(PutPool{ID: "ses", Spec: s})
 	if p, _ = f.cfg.Pool("ses"); p.SPFIncludes {
-		t.Error("a pool without a vendor's record says that it has one")
+		t.Error("SPFIncludes = true for a pool without include mechanisms, want false")
 	}
 }
 
@@ -119,10 +119,10 @@ func TestPoolTenantListValidation(t *testing.T) {
 	f.MustReject(putDedicatedPool(slices.Repeat([]string{"acme"}, maxPoolTenants+1)...), apply.KindInvalid, "tenants", "at most 50000")
 	f.MustApply(putDedicatedPool("zeta", "acme"))
 	if pool, _ := f.cfg.Pool("dedicated"); !slices.Equal(pool.Tenants, []string{"acme", "zeta"}) || pool.Serial != 1 {
-		t.Errorf("%+v", pool)
+		t.Errorf("pool = %+v, want tenants [acme zeta] and serial 1", pool)
 	}
 	if f.MustApply(putDedicatedPool("acme", "zeta")) {
-		t.Error("the same tenants in another order changed something")
+		t.Error("reordering the tenants reported a change")
 	}
 }
 
@@ -137,14 +137,14 @@ func TestSetPoolTenant(t *testing.T) {
 	f.MustApply(PutPool{ID: "default", Spec: putDedicatedPool("acme").Spec})
 	f.MustApply(setTenant("zeta", false))
 	if p, _ := f.cfg.Pool("default"); !slices.Equal(p.Tenants, []string{"acme", "zeta"}) {
-		t.Errorf("%q", p.Tenants)
+		t.Errorf("Tenants = %q, want [acme zeta]", p.Tenants)
 	}
 	if f.MustApply(setTenant("zeta", false)) {
-		t.Error("the same again is a change")
+		t.Error("adding the same tenant again reported a change")
 	}
 	f.MustApply(setTenant("acme", true))
 	if p, _ := f.cfg.Pool("default"); p.AllowsTenant("acme") || !p.AllowsTenant("zeta") {
-		t.Errorf("%q", p.Tenants)
+		t.Errorf("Tenants = %q, want [zeta]", p.Tenants)
 	}
 	f.MustReject(setTenant("zeta", true), apply.KindConflict, "tenant", "only tenant")
 	f.MustReject(setTenant("nobody", false), apply.KindNotFound, "tenant")

@@ -24,11 +24,11 @@ func TestReportHostRecords(t *testing.T) {
 	}
 	const txtRecords = `*._report._dmarc.` + host + ` TXT "\bv=DMARC1"` + "\n" + `_dmarc.` + host + ` TXT "5v=DMARC1; p=none; rua=mailto:dmarc@` + host + `"`
 	if got := f.recordsAt(host); got != txtRecords+mx("ns1", "ns2") {
-		t.Errorf("it has\n%s", got)
+		t.Errorf("records of the report host:\n%s\nwant:\n%s", got, txtRecords+mx("ns1", "ns2"))
 	}
 	f.MustApply(PutNameServer{Label: "ns3", Addresses: addresses("203.0.113.53")})
 	if got := f.recordsAt(host); got != txtRecords+mx("ns1", "ns2", "ns3") {
-		t.Errorf("with another name server:\n%s", got)
+		t.Errorf("records after adding ns3:\n%s\nwant:\n%s", got, txtRecords+mx("ns1", "ns2", "ns3"))
 	}
 	// A pool's policy that sends reports there must not add an authorization record, which would
 	// shadow the wildcard.
@@ -37,7 +37,7 @@ func TestReportHostRecords(t *testing.T) {
 	f.MustApply(PutPool{ID: "default", Spec: poolSpec})
 	f.MustApply(putRecords{name("p-dns.test"), []zone.RRset{{Owner: name(host), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, name("mx.example")...)}}}})
 	if got := f.recordsAt(host); got != txtRecords+"\n"+host+` MX "\x00\x05\x02mx\aexample\x00"` {
-		t.Errorf("an operator's MX record:\n%s", got)
+		t.Errorf("records after the operator added an MX record:\n%s\nwant the TXT records and only that MX record", got)
 	}
 	f.checkSnapshot()
 }
@@ -57,13 +57,13 @@ func TestSharedPolicySurvivesReportHostChange(t *testing.T) {
 			first = got
 		}
 		if want := map[bool]string{true: first, false: policy}[host == "reports.p-dns.test"]; got != want || !strings.Contains(got, policy) {
-			t.Errorf("when reports go to %q, there is\n%s", host, got)
+			t.Errorf("with report host %q, records:\n%s\nwant:\n%s", host, got, want)
 		}
 	}
 	f.checkSnapshot()
 	f.MustApply(putRecords{name("p-dns.test"), []zone.RRset{{Owner: name("_dmarc.reports.p-dns.test"), Type: zone.TypeTXT}}})
 	if got := f.recordsAt("reports.p-dns.test"); got != "" {
-		t.Errorf("an operator deleted it, and there is\n%s", got)
+		t.Errorf("records after the operator removed the policy:\n%s\nwant none", got)
 	}
 }
 
@@ -76,20 +76,20 @@ func TestRejectedReportHostChangesNoRecords(t *testing.T) {
 	settings.DMARCReportHost = name("others.p-dns.test")
 	f.MustReject(settings, apply.KindInvalid, "reports", "delegation")
 	if p, _ := f.cfg.ZoneByApex(name("p-dns.test")); len(p.Records) != 1 {
-		t.Errorf("the operator has %d records", len(p.Records))
+		t.Errorf("zone has %d operator RRsets, want 1", len(p.Records))
 	}
 }
 
 func TestSharedDMARCPolicyRequiresMX(t *testing.T) {
 	f := newFixture(t)
 	if policy, address := f.cfg.SharedDMARCPolicy(); policy != "" || address != "" {
-		t.Errorf("without a host: %q, %q", policy, address)
+		t.Errorf("without a report host: SharedDMARCPolicy() = %q, %q, want empty results", policy, address)
 	}
 	settings := f.cfg.Settings()
 	settings.DMARCReportHost = name("reports.p-dns.test")
 	f.MustApply(settings)
 	if policy, address := f.cfg.SharedDMARCPolicy(); policy != name("_dmarc.reports.p-dns.test") || address != "dmarc@reports.p-dns.test" {
-		t.Errorf("with a host: %q, %q", policy, address)
+		t.Errorf("SharedDMARCPolicy() = %q, %q, want _dmarc.reports.p-dns.test and dmarc@reports.p-dns.test", policy, address)
 	}
 	for label, address := range map[string]string{"face1": "203.0.113.1", "face2": "203.0.113.2"} {
 		f.MustApply(putSecondary(label, address))
@@ -98,11 +98,11 @@ func TestSharedDMARCPolicyRequiresMX(t *testing.T) {
 	settings.HiddenNodes = true
 	f.MustApply(settings)
 	if policy, address := f.cfg.SharedDMARCPolicy(); policy != "" || address != "" {
-		t.Errorf("with hidden nodes: %q, %q", policy, address)
+		t.Errorf("with hidden nodes: SharedDMARCPolicy() = %q, %q, want empty results", policy, address)
 	}
 	f.MustApply(putRecords{name("p-dns.test"), []zone.RRset{{Owner: name("reports.p-dns.test"), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, name("mx.example")...)}}}})
 	if policy, _ := f.cfg.SharedDMARCPolicy(); policy == "" {
-		t.Error("an operator's MX record does not count")
+		t.Error("with an operator's MX record: SharedDMARCPolicy() returned no policy, want one")
 	}
 }
 
@@ -121,6 +121,6 @@ func TestReportHostConflicts(t *testing.T) {
 func TestParseReportHostsIgnoresURISuffixes(t *testing.T) {
 	got := parseReportHosts("v=DMARC1; p=none; rua=mailto:a@x.example?subject=to@other.example,mailto:b@y.example!10m")
 	if want := []zone.Name{name("x.example"), name("y.example")}; !slices.Equal(got, want) {
-		t.Errorf("%v, want %v", got, want)
+		t.Errorf("parseReportHosts() = %v, want %v", got, want)
 	}
 }

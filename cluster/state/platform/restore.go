@@ -64,6 +64,6 @@ func (cfg *Config) RaisePoolSerial(w Writer, id string, delta uint32) {
 	next := *p
 	next.Serial += delta
 	if r := cfg.storePool(w, p, &next); r != nil {
-		panic("pool " + id + " was rendered, and is not with another serial: " + r.Error())
+		panic("render pool " + id + " with a new serial: " + r.Error())
 	}
 }

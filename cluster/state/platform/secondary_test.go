@@ -15,57 +15,57 @@ func TestSecondaryLifecycleUpdatesNSRecords(t *testing.T) {
 	check := func(step, ns, address string) {
 		t.Helper()
 		if got := f.lookup("p-dns.test", "p-dns.test", zone.TypeNS); got != ns {
-			t.Errorf("%s: NS records %s, want %s", step, got, ns)
+			t.Errorf("%s: NS records = %s, want %s", step, got, ns)
 		}
 		for _, apex := range []string{"p-dns.test", "p-dns.example"} {
 			if got := f.lookup(apex, "backup."+apex, zone.TypeA); got != address {
-				t.Errorf("%s: backup.%s has %q, want %q", step, apex, got, address)
+				t.Errorf("%s: A record of backup.%s = %q, want %q", step, apex, got, address)
 			}
 		}
 	}
 	f.MustApply(putSecondary("backup", "203.0.113.53"))
 	check("added", nodeNS, "203.0.113.53")
 	if f.MustApply(putSecondary("backup", "203.0.113.53")) {
-		t.Error("the same secondary again changed something")
+		t.Error("repeating PutSecondary reported a change")
 	}
 	f.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(true)})
-	check("it answers", nodeNS+" backup.p-dns.test.", "203.0.113.53")
+	check("listed", nodeNS+" backup.p-dns.test.", "203.0.113.53")
 	f.MustApply(PutSecondary{Name: "backup", Addresses: addresses("203.0.113.54")})
 	f.MustApply(RecordSecondaryStatus{Name: "backup", VerifiedAddresses: addresses("203.0.113.54")})
-	check("at another address", nodeNS+" backup.p-dns.test.", "203.0.113.54")
+	check("moved", nodeNS+" backup.p-dns.test.", "203.0.113.54")
 	checkNotify := func(want string) {
 		t.Helper()
 		if s, _ := f.cfg.Secondary("backup"); s.NotifyAddresses()[0].String() != want {
-			t.Errorf("it hears of changes at %s, want %s", s.NotifyAddresses(), want)
+			t.Errorf("NotifyAddresses() = %s, want %s", s.NotifyAddresses(), want)
 		}
 	}
 	checkNotify("203.0.113.54")
 	f.MustApply(PutSecondary{Name: "backup", Addresses: addresses("203.0.113.54"), Notify: addresses("203.0.113.99")})
 	checkNotify("203.0.113.99")
-	check("it hears elsewhere", nodeNS+" backup.p-dns.test.", "203.0.113.54")
+	check("separate NOTIFY address", nodeNS+" backup.p-dns.test.", "203.0.113.54")
 	f.MustApply(RecordSecondaryStatus{Name: "backup", MarkedDown: new(true)})
-	check("declared off", nodeNS, "203.0.113.54")
+	check("marked down", nodeNS, "203.0.113.54")
 	f.MustApply(RecordSecondaryStatus{Name: "backup", MarkedDown: new(false)})
-	check("on again", nodeNS+" backup.p-dns.test.", "203.0.113.54")
+	check("marked up", nodeNS+" backup.p-dns.test.", "203.0.113.54")
 	f.advance(60)
 	f.MustApply(RemoveSecondary{Name: "backup"})
-	check("leaving", nodeNS, "203.0.113.54")
+	check("being deleted", nodeNS, "203.0.113.54")
 	if s, ok := f.cfg.Secondary("backup"); !ok || s.DeletingSince != f.Now {
-		t.Errorf("%+v: caches still have its NS record", s)
+		t.Errorf("after RemoveSecondary: secondary = %+v, want it kept with DeletingSince = %d", s, f.Now)
 	}
 	if f.MustApply(RemoveSecondary{Name: "backup"}) {
-		t.Error("leaving twice changed something")
+		t.Error("repeating RemoveSecondary reported a change")
 	}
 	f.MustApply(RemoveSecondary{Name: "backup", Immediate: true})
-	check("ended", nodeNS, "")
+	check("deleted", nodeNS, "")
 	if _, ok := f.secrets.Secret(SecondarySecretName("backup")); ok {
-		t.Error("its key is still there")
+		t.Error("the TSIG key still exists after the secondary was deleted")
 	}
 	f.MustReject(RemoveSecondary{Name: "backup"}, apply.KindNotFound, "name")
 	f.MustReject(RecordSecondaryStatus{Name: "backup"}, apply.KindNotFound, "name")
 	f.MustApply(putSecondary("backup", "203.0.113.53"))
 	f.MustApply(RemoveSecondary{Name: "backup"})
-	check("one that was never listed ends at once", nodeNS, "")
+	check("deleted before it was listed", nodeNS, "")
 }
 
 // A resolver that queries a secondary for a zone that it has not loaded gets REFUSED and loses
@@ -75,7 +75,7 @@ func TestNewZoneListsSecondaryOnceLoaded(t *testing.T) {
 	checkListed := func(step, apex string, want bool) {
 		t.Helper()
 		if ns := f.lookup(apex, apex, zone.TypeNS); strings.Contains(ns, "backup."+apex) != want {
-			t.Errorf("%s: the NS records of %s are %s", step, apex, ns)
+			t.Errorf("%s: NS records of %s = %s, want secondary listed = %t", step, apex, ns, want)
 		}
 	}
 	add := func(apex string) {
@@ -86,26 +86,26 @@ func TestNewZoneListsSecondaryOnceLoaded(t *testing.T) {
 	f.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(true)})
 	add("new.test")
 	add("newer.test")
-	checkListed("it has the old zone", "p-dns.test", true)
-	checkListed("it does not have the new one", "new.test", false)
+	checkListed("existing zone", "p-dns.test", true)
+	checkListed("new zone not loaded", "new.test", false)
 	f.MustApply(RecordSecondaryStatus{Name: "backup", LoadedZone: name("new.test")})
-	checkListed("it answers the new zone", "new.test", true)
-	checkListed("and not the other one", "newer.test", false)
+	checkListed("new zone loaded", "new.test", true)
+	checkListed("other new zone not loaded", "newer.test", false)
 
 	f.MustApply(RemoveZone{Apex: name("newer.test")})
 	if s, _ := f.cfg.Secondary("backup"); len(s.PendingZones) != 0 {
-		t.Errorf("it awaits %v, which is gone", s.PendingZones)
+		t.Errorf("PendingZones = %v after the zone was removed, want none", s.PendingZones)
 	}
 	add("newer.test")
-	checkListed("the zone is back", "newer.test", false)
+	checkListed("zone added again", "newer.test", false)
 	f.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(false)})
 	f.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(true)})
-	checkListed("it answers all zones", "newer.test", true)
+	checkListed("listed again with all zones", "newer.test", true)
 	f.MustApply(putSecondary("next", "203.0.113.54"))
 	f.MustApply(RecordSecondaryStatus{Name: "next", Listed: new(true)})
 	f.MustApply(Settings{HiddenNodes: true})
 	add("hidden.test")
-	checkListed("the nodes are hidden, and a zone needs NS records", "hidden.test", true)
+	checkListed("new zone with hidden nodes", "hidden.test", true)
 }
 
 // A typo in the address of a secondary must not reach resolvers.
@@ -121,44 +121,44 @@ func TestSecondaryAddressChangeAwaitsVerification(t *testing.T) {
 	check := func(step, address string, listed bool) {
 		t.Helper()
 		if got := f.lookup("p-dns.test", "backup.p-dns.test", zone.TypeA); got != address {
-			t.Errorf("%s: resolvers get the address %q, want %s", step, got, address)
+			t.Errorf("%s: published address = %q, want %s", step, got, address)
 		}
 		if ns := f.lookup("p-dns.test", "p-dns.test", zone.TypeNS); strings.Contains(ns, "backup") != listed {
-			t.Errorf("%s: NS records %s", step, ns)
+			t.Errorf("%s: NS records = %s, want secondary listed = %t", step, ns, listed)
 		}
 	}
 	f.MustApply(putSecondary("backup", "203.0.113.35"))
 	move("203.0.113.53")
-	check("nobody asks it yet", "203.0.113.53", false)
+	check("not listed yet", "203.0.113.53", false)
 	f.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(true)})
 	original, _ := f.cfg.Secondary("backup")
 
 	move("203.0.113.45")
-	check("a typing error", "203.0.113.53", true)
+	check("mistyped address", "203.0.113.53", true)
 	f.MustReject(PutNameServer{Label: "ns1", Addresses: addresses("203.0.113.45")}, apply.KindConflict, "addresses", "secondary backup")
 	move("203.0.113.54")
 	configured, _ := f.cfg.Secondary("backup")
 	verify("203.0.113.45")
-	check("what answered there is too late", "203.0.113.53", true)
+	check("superseded address verified", "203.0.113.53", true)
 	verify("203.0.113.54")
-	check("it answers", "203.0.113.54", true)
+	check("new address verified", "203.0.113.54", true)
 	if got, _ := f.cfg.Secondary("backup"); got.ETag() != configured.ETag() || got.ETag() == original.ETag() || len(got.NextAddresses) != 0 {
-		t.Errorf("the tag is of what people set, and it has moved: %+v", got)
+		t.Errorf("after the move: secondary = %+v, want no NextAddresses and the ETag from when the move was requested", got)
 	}
 	move("203.0.113.55")
 	move("203.0.113.54")
 	verify("203.0.113.55")
-	check("an operator changed their mind", "203.0.113.54", true)
+	check("move canceled", "203.0.113.54", true)
 
 	f.MustApply(RemoveSecondary{Name: "backup"})
 	move("203.0.113.55")
-	check("it is leaving, and comes back elsewhere", "203.0.113.54", false)
+	check("moved while being deleted", "203.0.113.54", false)
 	verify("203.0.113.55")
-	check("it came back", "203.0.113.55", true)
+	check("move verified and deletion canceled", "203.0.113.55", true)
 	move("203.0.113.56")
 	f.MustApply(RemoveSecondary{Name: "backup"})
 	verify("203.0.113.56")
-	check("removed while it moved", "203.0.113.55", false)
+	check("removed during a move", "203.0.113.55", false)
 }
 
 // Resolvers may have cached earlier answers that the new signing secondary's keys do not validate.
@@ -175,12 +175,12 @@ func TestNewSigningSecondaryResetsFullySigned(t *testing.T) {
 	f.MustApply(RecordParentStatus{Apex: apex, FullySigned: true})
 	put(true)
 	if !isFullySigned() {
-		t.Error("the same server goes on signing, and a DS record waits anew")
+		t.Error("FullySignedSince was reset although the signing secondary did not change")
 	}
 	put(false)
 	put(true)
 	if isFullySigned() {
-		t.Error("signatures ended and began again, and a DS record does not wait")
+		t.Error("FullySignedSince was not reset when signing stopped and started again")
 	}
 }
 

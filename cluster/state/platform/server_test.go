@@ -24,6 +24,6 @@ func TestPutAndDropNameServerValidation(t *testing.T) {
 	f.MustReject(RemoveNameServer{Label: "ns1"}, apply.KindConflict, "server", "1 domains")
 	f.MustReject(RemoveNameServer{Label: "ns7"}, apply.KindNotFound, "server")
 	if f.MustApply(PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.53")}}) {
-		t.Error("the same again changed something")
+		t.Error("repeating PutNameServer reported a change")
 	}
 }

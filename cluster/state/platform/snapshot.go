@@ -60,7 +60,7 @@ func (cfg *Config) LoadPool(p *Pool) bool {
 func (cfg *Config) Render(version uint16) (err error) {
 	base, ok := cfg.FirstZone()
 	if !ok && cfg.pools.Len() > 0 {
-		return errors.New("pools without a platform zone")
+		return errors.New("snapshot has pools but no platform zone")
 	}
 	cfg.pools.Scan(func(_ string, p *Pool) bool {
 		if r := p.render(base.Apex, version); r != nil {

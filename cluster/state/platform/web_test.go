@@ -15,7 +15,7 @@ func TestWebNamesResolveToNodes(t *testing.T) {
 	expect := func(step, owner string, typ zone.Type, want string) {
 		t.Helper()
 		if got := f.lookup("p-dns.test", owner, typ); got != want {
-			t.Errorf("%s: %s has %q, not %q", step, owner, got, want)
+			t.Errorf("%s: records of %s = %q, want %q", step, owner, got, want)
 		}
 	}
 	expect("without a CA", "api.p-dns.test", zone.TypeA, "")
@@ -26,14 +26,14 @@ func TestWebNamesResolveToNodes(t *testing.T) {
 		expect("with two name servers", host, zone.TypeAAAA, "2001:db8::53")
 	}
 	f.MustApply(PutNameServer{Label: "ns2", Addresses: addresses("192.0.2.53")})
-	expect("one machine with two names", "api.p-dns.test", zone.TypeA, "192.0.2.53")
+	expect("two name servers with one address", "api.p-dns.test", zone.TypeA, "192.0.2.53")
 	f.MustApply(putRecords{name("p-dns.test"), []zone.RRset{
 		{Owner: name("setup.p-dns.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 80}}},
 		{Owner: name("api.p-dns.test"), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{[]byte("\x04text")}},
 	}})
 	expect("an operator's address", "setup.p-dns.test", zone.TypeA, "192.0.2.80")
 	expect("an operator's address", "setup.p-dns.test", zone.TypeAAAA, "")
-	expect("an operator's text", "api.p-dns.test", zone.TypeA, "192.0.2.53")
+	expect("an operator's TXT record", "api.p-dns.test", zone.TypeA, "192.0.2.53")
 	f.checkSnapshot()
 	s.ACMEDirectoryURL = ""
 	f.MustApply(s)

@@ -85,7 +85,7 @@ func (f *fixture) apply(_ *applytest.Env, c any) (changed bool, r *apply.Rejecti
 		r = f.cfg.SetSettings(f, c.WithDerivedPolicy(f.cfg.Settings()))
 		return r == nil, r
 	}
-	panic(fmt.Sprintf("no command: %T", c))
+	panic(fmt.Sprintf("unknown command type %T", c))
 }
 
 func (f *fixture) HasTenant(id string) bool     { return slices.Contains(f.tenants, id) }
@@ -131,11 +131,11 @@ func (f *fixture) checkSnapshot() {
 		ok = ok && loaded.LoadPool(&next)
 	}
 	if err := loaded.Render(f.StorageVersion()); !ok || err != nil || loaded.Checksum() != f.cfg.Checksum() {
-		f.T.Fatalf("a snapshot is read as other data, or refused: %t, %v", ok, err)
+		f.T.Fatalf("snapshot round trip: valid = %t, Render() = %v, want true, nil and an unchanged checksum", ok, err)
 	}
 	for p := range f.cfg.AllZones() {
 		if got, _ := loaded.ZoneByApex(p.Apex); fmt.Sprint(got.ServedRRsets()) != fmt.Sprint(p.ServedRRsets()) {
-			f.T.Errorf("%s has other answers after a snapshot", p.Apex)
+			f.T.Errorf("RRsets of %s after snapshot round trip = %v, want %v", p.Apex, got.ServedRRsets(), p.ServedRRsets())
 		}
 	}
 }
