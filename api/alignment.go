@@ -24,13 +24,13 @@ type Alignment struct {
 // CheckAlignment asks whether tenant may send a message with the given domains in From: and in
 // MAIL FROM. mailFrom is empty for the null sender.
 func (c *Client) CheckAlignment(ctx context.Context, tenant, from, mailFrom string) (Alignment, error) {
-	one := newCall(http.MethodGet, v1("alignment"))
-	one.query.Set("from", from)
+	req := newRequest(http.MethodGet, v1Path("alignment"))
+	req.query.Set("from", from)
 	if tenant != "" {
-		one.query.Set("tenant", tenant)
+		req.query.Set("tenant", tenant)
 	}
 	if mailFrom != "" {
-		one.query.Set("mail_from", mailFrom)
+		req.query.Set("mail_from", mailFrom)
 	}
-	return finish[Alignment](ctx, c, one, nil)
+	return doJSON[Alignment](ctx, c, req, nil)
 }

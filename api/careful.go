@@ -12,7 +12,7 @@ type ConfirmOptions struct {
 	// From is how many domains a change concerns at least, so that it waits for Agree.
 	Threshold int
 	// Agree gets what the change does. With an error, it is not made.
-	Confirm func(does string) error
+	Confirm func(effect string) error
 	// Warn gets what the change broke.
 	Warn func(text string)
 }
@@ -25,23 +25,23 @@ const (
 	WarningHeader = "Authd-Warning"
 )
 
-func (c *ConfirmOptions) ask(one *call) {
-	if c != nil {
-		one.header.Set(ConfirmThresholdHeader, strconv.Itoa(c.Threshold))
+func (o *ConfirmOptions) setThresholdHeader(req *request) {
+	if o != nil {
+		req.header.Set(ConfirmThresholdHeader, strconv.Itoa(o.Threshold))
 	}
 }
 
-func (c *ConfirmOptions) readWarnings(header http.Header) {
-	if c != nil {
+func (o *ConfirmOptions) reportWarnings(header http.Header) {
+	if o != nil {
 		for _, text := range header.Values(WarningHeader) {
-			c.Warn(text)
+			o.Warn(text)
 		}
 	}
 }
 
 // finishCarefully is finish for a change that may concern many customers.
-func finishCarefully[T any](ctx context.Context, c *Client, one *call, err error) (T, error) {
-	out, err := finish[T](ctx, c, one, err)
+func doJSONWithConfirm[T any](ctx context.Context, c *Client, req *request, err error) (T, error) {
+	out, err := doJSON[T](ctx, c, req, err)
 	p, ok := errors.AsType[*Problem](err)
 	if !ok || p.Code != CodeConfirmationRequired || c.config.ConfirmOptions == nil {
 		return out, err
@@ -49,6 +49,6 @@ func finishCarefully[T any](ctx context.Context, c *Client, one *call, err error
 	if err := c.config.ConfirmOptions.Confirm(p.Detail); err != nil {
 		return out, err
 	}
-	one.header.Del(ConfirmThresholdHeader)
-	return finish[T](ctx, c, one, nil)
+	req.header.Del(ConfirmThresholdHeader)
+	return doJSON[T](ctx, c, req, nil)
 }

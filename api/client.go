@@ -51,14 +51,14 @@ type Config struct {
 
 // Bounds of a call.
 const (
-	defaultPatience = 15 * time.Second
-	connectTime     = 5 * time.Second
-	readTime        = 25 * time.Second // longer than a node takes to show anything
-	changeTime      = 45 * time.Second // longer than a node takes for a change, with all waits
-	bulkTime        = 11 * time.Minute // imports and snapshots
-	replyBytes      = 256 << 20
-	firstPause      = 50 * time.Millisecond // between attempts; doubles up to lastPause
-	lastPause       = time.Second
+	defaultRetryTimeout = 15 * time.Second
+	connectTimeout      = 5 * time.Second
+	readTimeout         = 25 * time.Second // longer than a node takes to show anything
+	writeTimeout        = 45 * time.Second // longer than a node takes for a change, with all waits
+	bulkTimeout         = 11 * time.Minute // imports and snapshots
+	maxResponseSize     = 256 << 20
+	minRetryBackoff     = 50 * time.Millisecond // between attempts; doubles up to lastPause
+	maxRetryBackoff     = time.Second
 )
 
 // Client calls the API. It is safe for concurrent use.
@@ -70,9 +70,9 @@ const (
 // A refusal is a *Problem. For any other error it is not known whether the change happened,
 // unless errors.Is(err, ErrUnreachable).
 type Client struct {
-	nodes  []*endpoint
-	last   atomic.Uint32 // the node that answered last
-	config Config
+	nodes     []*endpoint
+	nodeIndex atomic.Uint32 // the node that answered last
+	config    Config
 }
 
 // ErrUnreachable says that no node could be reached, so nothing was changed.
@@ -87,7 +87,7 @@ type endpoint struct {
 // NewClient makes a client. It does not call anybody yet.
 func NewClient(c Config) (*Client, error) {
 	if c.RetryTimeout == 0 {
-		c.RetryTimeout = defaultPatience
+		c.RetryTimeout = defaultRetryTimeout
 	}
 	if c.UserAgent == "" {
 		c.UserAgent = "authd-client"
@@ -95,46 +95,46 @@ func NewClient(c Config) (*Client, error) {
 	if len(c.Nodes) == 0 {
 		return nil, errors.New("no address of a node")
 	}
-	var secure *tls.Config
+	var tlsConfig *tls.Config
 	if len(c.CA) > 0 {
 		pool := x509.NewCertPool()
 		if !pool.AppendCertsFromPEM(c.CA) {
 			return nil, errors.New("there is no certificate in the CA's text: want PEM")
 		}
-		secure = &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}
+		tlsConfig = &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}
 	}
-	out := &Client{config: c}
+	client := &Client{config: c}
 	for _, address := range c.Nodes {
-		e, err := newEndpoint(address, secure)
+		e, err := newEndpoint(address, tlsConfig)
 		if err != nil {
 			return nil, err
 		}
 		if c.Transport != nil {
 			e.http.Transport = c.Transport
 		}
-		out.nodes = append(out.nodes, e)
+		client.nodes = append(client.nodes, e)
 	}
-	return out, nil
+	return client, nil
 }
 
-func newEndpoint(address string, secure *tls.Config) (*endpoint, error) {
-	dialer := &net.Dialer{Timeout: connectTime}
+func newEndpoint(address string, tlsConfig *tls.Config) (*endpoint, error) {
+	dialer := &net.Dialer{Timeout: connectTimeout}
 	transport := &http.Transport{
-		Proxy: http.ProxyFromEnvironment, DialContext: dialer.DialContext, TLSClientConfig: secure,
-		TLSHandshakeTimeout: connectTime, MaxIdleConnsPerHost: 8, IdleConnTimeout: 30 * time.Second, ForceAttemptHTTP2: true,
+		Proxy: http.ProxyFromEnvironment, DialContext: dialer.DialContext, TLSClientConfig: tlsConfig,
+		TLSHandshakeTimeout: connectTimeout, MaxIdleConnsPerHost: 8, IdleConnTimeout: 30 * time.Second, ForceAttemptHTTP2: true,
 	}
-	full := address
+	rawURL := address
 	if path, ok := strings.CutPrefix(address, "unix:"); ok {
 		path = strings.TrimPrefix(path, "//")
 		transport.Proxy = nil
 		transport.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return dialer.DialContext(ctx, "unix", path)
 		}
-		full = "http://localhost"
+		rawURL = "http://localhost"
 	} else if !strings.Contains(address, "://") {
-		full = schemeFor(address) + "://" + address
+		rawURL = defaultScheme(address) + "://" + address
 	}
-	base, err := url.Parse(full)
+	base, err := url.Parse(rawURL)
 	if err != nil || base.Host == "" || base.Scheme != "http" && base.Scheme != "https" {
 		return nil, fmt.Errorf("%q is not the address of a node: want one such as https://192.0.2.11:8301", address)
 	}
@@ -143,7 +143,7 @@ func newEndpoint(address string, secure *tls.Config) (*endpoint, error) {
 
 // schemeFor is the scheme of an address that has none. Over plain HTTP anybody on the way
 // could read the token, so that is for loopback alone.
-func schemeFor(address string) string {
+func defaultScheme(address string) string {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
 		host = address
@@ -162,88 +162,88 @@ func (c *Client) Close() {
 }
 
 // Option adds something to one call.
-type Option func(*call)
+type Option func(*request)
 
 // Because gives the reason for a change. The audit keeps it.
 func WithReason(reason string) Option {
-	return func(c *call) {
+	return func(r *request) {
 		if reason != "" {
-			c.query.Set("reason", reason)
+			r.query.Set("reason", reason)
 		}
 	}
 }
 
 // InLanguage has a text for customers in a language, such as de.
 func WithLanguage(tag string) Option {
-	return func(c *call) {
+	return func(r *request) {
 		if tag != "" {
-			c.query.Set("language", tag)
+			r.query.Set("language", tag)
 		}
 	}
 }
 
 // WhenServed returns only when all nodes answer DNS with the change.
-func WaitForPropagation() Option { return func(c *call) { c.query.Set("wait", "served") } }
+func WaitForPropagation() Option { return func(r *request) { r.query.Set("wait", "served") } }
 
 // IfUnchanged carries the change out only if nobody changed the object since it was read:
 // etag is its ETag. Otherwise the error is a *Problem with the code CodeStale.
-func IfUnchanged(etag string) Option { return func(c *call) { c.header.Set("If-Match", etag) } }
+func IfUnchanged(etag string) Option { return func(r *request) { r.header.Set("If-Match", etag) } }
 
 // IfAbsent carries the change out only if the object is not there yet.
-func IfAbsent() Option { return func(c *call) { c.header.Set("If-None-Match", "*") } }
+func IfAbsent() Option { return func(r *request) { r.header.Set("If-None-Match", "*") } }
 
-const idempotencyKey = "Idempotency-Key"
+const idempotencyKeyHeader = "Idempotency-Key"
 
 // call is one call before it is made.
-type call struct {
+type request struct {
 	method, path string
 	query        url.Values
 	header       http.Header
 	body         []byte
 	stream       io.Reader // instead of body; such a call is made once
-	limit        time.Duration
-	safe         bool // a repetition changes nothing more
+	timeout      time.Duration
+	idempotent   bool // a repetition changes nothing more
 }
 
-func newCall(method, path string) *call {
-	c := &call{method: method, path: path, query: url.Values{}, header: http.Header{}, limit: changeTime}
+func newRequest(method, path string) *request {
+	r := &request{method: method, path: path, query: url.Values{}, header: http.Header{}, timeout: writeTimeout}
 	if method == http.MethodGet {
-		c.safe, c.limit = true, readTime
+		r.idempotent, r.timeout = true, readTimeout
 	}
-	return c
+	return r
 }
 
 // change is a call that changes something and goes through the log: it can be repeated,
 // and its reply can wait until it is served.
-func (c *Client) change(method, path string, body any, options []Option) (*call, error) {
-	one := newCall(method, path)
-	one.safe = true
-	one.header.Set(idempotencyKey, rand.Text())
-	c.config.ConfirmOptions.ask(one)
+func (c *Client) newWriteRequest(method, path string, body any, options []Option) (*request, error) {
+	req := newRequest(method, path)
+	req.idempotent = true
+	req.header.Set(idempotencyKeyHeader, rand.Text())
+	c.config.ConfirmOptions.setThresholdHeader(req)
 	if c.config.WaitForPropagation {
-		one.query.Set("wait", "served")
+		req.query.Set("wait", "served")
 	}
-	return one, one.fill(body, options)
+	return req, req.setBodyAndOptions(body, options)
 }
 
 // fill adds a JSON body, unless it is nil, and the options.
-func (c *call) fill(body any, options []Option) error {
+func (r *request) setBodyAndOptions(body any, options []Option) error {
 	if body != nil {
-		text, err := json.Marshal(body)
+		data, err := json.Marshal(body)
 		if err != nil {
 			return fmt.Errorf("encoding the request: %w", err)
 		}
-		c.body = text
-		c.header.Set("Content-Type", "application/json")
+		r.body = data
+		r.header.Set("Content-Type", "application/json")
 	}
 	for _, o := range options {
-		o(c)
+		o(r)
 	}
 	return nil
 }
 
 // v1 joins segments to a path under /v1, each escaped.
-func v1(segments ...string) string {
+func v1Path(segments ...string) string {
 	var b strings.Builder
 	b.WriteString("/v1")
 	for _, s := range segments {
@@ -254,39 +254,39 @@ func v1(segments ...string) string {
 }
 
 // get reads an object.
-func get[T any](ctx context.Context, c *Client, path string) (T, error) {
-	return finish[T](ctx, c, newCall(http.MethodGet, path), nil)
+func doGet[T any](ctx context.Context, c *Client, path string) (T, error) {
+	return doJSON[T](ctx, c, newRequest(http.MethodGet, path), nil)
 }
 
 // write makes a change and returns what the reply shows.
-func write[T any](ctx context.Context, c *Client, method, path string, body any, options []Option) (T, error) {
-	one, err := c.change(method, path, body, options)
-	return finishCarefully[T](ctx, c, one, err)
+func doWrite[T any](ctx context.Context, c *Client, method, path string, body any, options []Option) (T, error) {
+	req, err := c.newWriteRequest(method, path, body, options)
+	return doJSONWithConfirm[T](ctx, c, req, err)
 }
 
 // control is a call to the cluster itself. It does not go through the log one by one, has
 // no Idempotency-Key, and is not repeated once a node took it.
-func control[T any](ctx context.Context, c *Client, method, path string, body any, options ...Option) (T, error) {
-	one := newCall(method, path)
-	return finish[T](ctx, c, one, one.fill(body, options))
+func doControl[T any](ctx context.Context, c *Client, method, path string, body any, options ...Option) (T, error) {
+	req := newRequest(method, path)
+	return doJSON[T](ctx, c, req, req.setBodyAndOptions(body, options))
 }
 
 // finish makes a call and decodes the reply.
-func finish[T any](ctx context.Context, c *Client, one *call, err error) (out T, _ error) {
+func doJSON[T any](ctx context.Context, c *Client, req *request, err error) (out T, _ error) {
 	if err != nil {
 		return out, err
 	}
-	r, err := repeat(ctx, c, one, func(n *endpoint) (reply, error) { return c.once(ctx, n, one) })
+	r, err := withRetries(ctx, c, req, func(n *endpoint) (response, error) { return c.attempt(ctx, n, req) })
 	if err != nil {
 		return out, err
 	}
 	if len(r.body) > 0 {
 		if err := json.Unmarshal(r.body, &out); err != nil {
-			return out, fmt.Errorf("reading the reply to %s %s: %w", one.method, one.path, err)
+			return out, fmt.Errorf("reading the reply to %s %s: %w", req.method, req.path, err)
 		}
 	}
-	if t, ok := any(&out).(interface{ tag(string) }); ok {
-		t.tag(r.etag)
+	if t, ok := any(&out).(interface{ setETag(string) }); ok {
+		t.setETag(r.etag)
 	}
 	return out, nil
 }
@@ -297,87 +297,87 @@ type ETagged struct {
 	ETag string `json:"-"`
 }
 
-func (t *ETagged) tag(etag string) { t.ETag = etag }
+func (e *ETagged) setETag(etag string) { e.ETag = etag }
 
 // reply is a reply of status 2xx.
-type reply struct {
+type response struct {
 	body []byte
 	etag string
 }
 
 // once makes a call at one node and reads the reply.
-func (c *Client) once(ctx context.Context, n *endpoint, one *call) (reply, error) {
-	ctx, cancel := context.WithTimeout(ctx, one.limit)
+func (c *Client) attempt(ctx context.Context, n *endpoint, req *request) (response, error) {
+	ctx, cancel := context.WithTimeout(ctx, req.timeout)
 	defer cancel()
-	r, err := c.send(ctx, n, one)
+	r, err := c.send(ctx, n, req)
 	if err != nil {
-		return reply{}, err
+		return response{}, err
 	}
 	defer r.Body.Close()
-	text, err := io.ReadAll(io.LimitReader(r.Body, replyBytes))
+	data, err := io.ReadAll(io.LimitReader(r.Body, maxResponseSize))
 	if err != nil {
-		return reply{}, fmt.Errorf("reading the reply to %s %s: %w", one.method, one.path, err)
+		return response{}, fmt.Errorf("reading the reply to %s %s: %w", req.method, req.path, err)
 	}
-	c.config.ConfirmOptions.readWarnings(r.Header)
-	return reply{text, r.Header.Get("ETag")}, nil
+	c.config.ConfirmOptions.reportWarnings(r.Header)
+	return response{data, r.Header.Get("ETag")}, nil
 }
 
 // send makes a call at one node. The reply has a status of 2xx; the caller closes its body.
-func (c *Client) send(ctx context.Context, n *endpoint, one *call) (*http.Response, error) {
+func (c *Client) send(ctx context.Context, n *endpoint, req *request) (*http.Response, error) {
 	u := *n.base
-	target := strings.TrimSuffix(u.EscapedPath(), "/") + one.path
-	plain, err := url.PathUnescape(target)
+	target := strings.TrimSuffix(u.EscapedPath(), "/") + req.path
+	path, err := url.PathUnescape(target)
 	if err != nil {
-		return nil, fmt.Errorf("asking for %s: %w", one.path, err)
+		return nil, fmt.Errorf("asking for %s: %w", req.path, err)
 	}
-	u.Path, u.RawPath, u.RawQuery = plain, target, one.query.Encode()
-	body := one.stream
-	if body == nil && one.body != nil {
-		body = bytes.NewReader(one.body)
+	u.Path, u.RawPath, u.RawQuery = path, target, req.query.Encode()
+	body := req.stream
+	if body == nil && req.body != nil {
+		body = bytes.NewReader(req.body)
 	}
-	r, err := http.NewRequestWithContext(ctx, one.method, u.String(), body)
+	httpReq, err := http.NewRequestWithContext(ctx, req.method, u.String(), body)
 	if err != nil {
-		return nil, fmt.Errorf("asking for %s: %w", one.path, err)
+		return nil, fmt.Errorf("asking for %s: %w", req.path, err)
 	}
-	maps.Copy(r.Header, one.header)
-	r.Header.Set("User-Agent", c.config.UserAgent)
+	maps.Copy(httpReq.Header, req.header)
+	httpReq.Header.Set("User-Agent", c.config.UserAgent)
 	if c.config.Language != "" {
-		r.Header.Set("Accept-Language", c.config.Language)
+		httpReq.Header.Set("Accept-Language", c.config.Language)
 	}
 	if c.config.SignerName != "" {
-		r.Header.Set(SignerHeader, c.config.SignerName)
+		httpReq.Header.Set(SignerHeader, c.config.SignerName)
 	}
 	if c.config.Token != "" {
-		r.Header.Set("Authorization", "Bearer "+c.config.Token)
+		httpReq.Header.Set("Authorization", "Bearer "+c.config.Token)
 	}
 	// Without GetBody net/http does not send a change again by itself. Its error would be that
 	// of the second attempt, and hide that the first may have been carried out.
-	r.GetBody = nil
-	answer, err := n.http.Do(r)
+	httpReq.GetBody = nil
+	resp, err := n.http.Do(httpReq)
 	if err != nil {
 		if u, ok := errors.AsType[*url.Error](err); ok {
 			err = u.Err // the URL says nothing that the caller did not say
 		}
 		err = fmt.Errorf("asking %s: %w", n.base.Host, err)
 		if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" {
-			return nil, unsent{err}
+			return nil, unsentError{err}
 		}
 		return nil, err
 	}
-	if answer.StatusCode/100 == 2 {
-		return answer, nil
+	if resp.StatusCode/100 == 2 {
+		return resp, nil
 	}
-	defer answer.Body.Close()
-	return nil, readProblem(answer)
+	defer resp.Body.Close()
+	return nil, readProblem(resp)
 }
 
 // readProblem makes a Problem of a reply that is no success, whatever its body is.
 func readProblem(r *http.Response) error {
 	const (
-		most  = 1 << 20
-		quote = 300 // bytes of a body that is no problem document
+		maxBodySize   = 1 << 20
+		maxQuotedSize = 300 // bytes of a body that is no problem document
 	)
-	text, err := io.ReadAll(io.LimitReader(r.Body, most))
+	data, err := io.ReadAll(io.LimitReader(r.Body, maxBodySize))
 	if err != nil {
 		return fmt.Errorf("reading a refusal (%s): %w", r.Status, err)
 	}
@@ -385,15 +385,15 @@ func readProblem(r *http.Response) error {
 	var vault struct { // signing keys are refused in the form of HashiCorp Vault
 		Errors []string `json:"errors"`
 	}
-	if json.Unmarshal(text, &vault) == nil && vault.Errors != nil {
+	if json.Unmarshal(data, &vault) == nil && vault.Errors != nil {
 		p.Detail = strings.Join(vault.Errors, "; ")
 		if code, _, _ := strings.Cut(p.Detail, ": "); code == CodeNoSigner || code == CodeNoSender {
 			p.Code = code
 		}
-	} else if problems := unready(text); problems != "" {
+	} else if problems := healthProblems(data); problems != "" {
 		p = &Problem{Detail: problems}
-	} else if err := json.Unmarshal(text, p); err != nil || p.Title+p.Detail == "" {
-		p = &Problem{Detail: strings.TrimSpace(string(text[:min(len(text), quote)]))}
+	} else if err := json.Unmarshal(data, p); err != nil || p.Title+p.Detail == "" {
+		p = &Problem{Detail: strings.TrimSpace(string(data[:min(len(data), maxQuotedSize)]))}
 	}
 	p.Status = r.StatusCode
 	if p.Title == "" {
@@ -406,9 +406,9 @@ func readProblem(r *http.Response) error {
 }
 
 // unready is what a node that is not ready says is wrong; empty for any other text.
-func unready(text []byte) string {
+func healthProblems(data []byte) string {
 	var h Health
-	if json.Unmarshal(text, &h) != nil {
+	if json.Unmarshal(data, &h) != nil {
 		return ""
 	}
 	return strings.Join(h.Problems, "; ")

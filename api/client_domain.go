@@ -15,17 +15,17 @@ import (
 // AddDomain adds a customer's domain, and its tenant if there is none yet. The reply has the link for the customer, and the records
 // to add. The same call again returns the same domain with a new link.
 func (c *Client) AddDomain(ctx context.Context, d NewDomain, options ...Option) (AddedDomain, error) {
-	return write[AddedDomain](ctx, c, http.MethodPost, v1("domains"), d, options)
+	return doWrite[AddedDomain](ctx, c, http.MethodPost, v1Path("domains"), d, options)
 }
 
 // Domain reads a domain.
 func (c *Client) Domain(ctx context.Context, domain string, options ...Option) (Domain, error) {
-	one := newCall(http.MethodGet, v1("domains", domain))
-	return finish[Domain](ctx, c, one, one.fill(nil, options))
+	req := newRequest(http.MethodGet, v1Path("domains", domain))
+	return doJSON[Domain](ctx, c, req, req.setBodyAndOptions(nil, options))
 }
 
 // PublicKeys has Domain read the public keys too.
-func WithPublicKeys() Option { return func(c *call) { c.query.Set("keys", "true") } }
+func WithPublicKeys() Option { return func(r *request) { r.query.Set("keys", "true") } }
 
 // DomainFilter says which domains are listed. What is empty does not matter.
 type DomainFilter struct {
@@ -80,35 +80,35 @@ func (f DomainFilter) query() url.Values {
 
 // Domains lists domains in the order that GET /v1/domains has.
 func (c *Client) Domains(ctx context.Context, f DomainFilter) iter.Seq2[Domain, error] {
-	return list[Domain](ctx, c, v1("domains"), f.query())
+	return listAll[Domain](ctx, c, v1Path("domains"), f.query())
 }
 
 // ChangeDomain changes what the patch names and leaves the rest.
 func (c *Client) ChangeDomain(ctx context.Context, domain string, p DomainPatch, options ...Option) (Domain, error) {
-	return write[Domain](ctx, c, http.MethodPatch, v1("domains", domain), p, options)
+	return doWrite[Domain](ctx, c, http.MethodPatch, v1Path("domains", domain), p, options)
 }
 
 // RemoveDomain lets a domain leave: it stops signing now and can be restored for 16 days.
 func (c *Client) RemoveDomain(ctx context.Context, domain string, options ...Option) (Domain, error) {
-	return write[Domain](ctx, c, http.MethodDelete, v1("domains", domain), nil, options)
+	return doWrite[Domain](ctx, c, http.MethodDelete, v1Path("domains", domain), nil, options)
 }
 
 // Removes says how many domains you remove in a row. Without it, the cluster lets a token remove 100 within an hour,
 // and then asks whether that is meant: the error has the code CodeConfirm.
 func WithConfirmCount(domains int) Option {
-	return func(c *call) { c.query.Set("removes", strconv.Itoa(domains)) }
+	return func(r *request) { r.query.Set("removes", strconv.Itoa(domains)) }
 }
 
 // RemoveDomainNow ends a domain at once and forever. It needs an admin's token and a reason.
 func (c *Client) RemoveDomainNow(ctx context.Context, domain, reason string, options ...Option) error {
-	options = append(options, WithReason(reason), func(c *call) { c.query.Set("now", "true") })
-	_, err := write[struct{}](ctx, c, http.MethodDelete, v1("domains", domain), nil, options)
+	options = append(options, WithReason(reason), func(r *request) { r.query.Set("now", "true") })
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("domains", domain), nil, options)
 	return err
 }
 
 // RestoreDomain takes a leaving domain back.
 func (c *Client) RestoreDomain(ctx context.Context, domain string, options ...Option) (Domain, error) {
-	return write[Domain](ctx, c, http.MethodPost, v1("domains", domain, "restore"), nil, options)
+	return doWrite[Domain](ctx, c, http.MethodPost, v1Path("domains", domain, "restore"), nil, options)
 }
 
 // MoveDomain gives a domain to another tenant. It needs an admin's token.
@@ -118,84 +118,86 @@ func (c *Client) TransferDomain(ctx context.Context, domain, tenant string, opti
 
 // VerifyDomain asks the customer's own name servers now for the records that the customer must add.
 func (c *Client) VerifyDomain(ctx context.Context, domain string, options ...Option) (VerificationResult, error) {
-	return write[VerificationResult](ctx, c, http.MethodPost, v1("domains", domain, "verify"), nil, options)
+	return doWrite[VerificationResult](ctx, c, http.MethodPost, v1Path("domains", domain, "verify"), nil, options)
 }
 
 // ConfirmDNSChecks tells the leader that many customers' records are really gone. It needs an admin's token.
 func (c *Client) ConfirmMissingRecords(ctx context.Context, options ...Option) (ConfirmMissingResponse, error) {
-	return write[ConfirmMissingResponse](ctx, c, http.MethodPost, v1("dns-checks", "confirm"), nil, options)
+	return doWrite[ConfirmMissingResponse](ctx, c, http.MethodPost, v1Path("dns-checks", "confirm"), nil, options)
 }
 
 // DomainTimeline shows what happened to a domain and its keys.
 func (c *Client) DomainTimeline(ctx context.Context, domain string) (Timeline, error) {
-	return get[Timeline](ctx, c, v1("domains", domain, "timeline"))
+	return doGet[Timeline](ctx, c, v1Path("domains", domain, "timeline"))
 }
 
 // Import adds many domains in one call. What was added before is not added again.
 func (c *Client) Import(ctx context.Context, in ImportRequest, options ...Option) (ImportResponse, error) {
-	one, err := c.change(http.MethodPost, v1("import"), in, options)
-	one.limit = bulkTime
-	return finish[ImportResponse](ctx, c, one, err)
+	req, err := c.newWriteRequest(http.MethodPost, v1Path("import"), in, options)
+	req.timeout = bulkTimeout
+	return doJSON[ImportResponse](ctx, c, req, err)
 }
 
 // FindIDs looks for the IDs of domains in their customers' DNS, after a loss of all data.
 func (c *Client) RecoverIDs(ctx context.Context, in ImportRequest) (RecoveredIDList, error) {
-	one := newCall(http.MethodPost, v1("import", "ids"))
-	one.safe, one.limit = true, bulkTime // it changes nothing
-	return finish[RecoveredIDList](ctx, c, one, one.fill(in, nil))
+	req := newRequest(http.MethodPost, v1Path("import", "ids"))
+	req.idempotent, req.timeout = true, bulkTimeout // it changes nothing
+	return doJSON[RecoveredIDList](ctx, c, req, req.setBodyAndOptions(in, nil))
 }
 
 // RecordsOf says whose records are meant: those of a platform zone or of a delegated domain.
 type RecordOwner struct{ path string }
 
 // OfZone are the operator's records in a platform zone.
-func ZoneRecords(zone string) RecordOwner { return RecordOwner{v1("zones", zone, "records")} }
+func ZoneRecords(zone string) RecordOwner { return RecordOwner{v1Path("zones", zone, "records")} }
 
 // OfDomain are the extra records of a delegated domain.
-func DomainRecords(domain string) RecordOwner { return RecordOwner{v1("domains", domain, "records")} }
+func DomainRecords(domain string) RecordOwner {
+	return RecordOwner{v1Path("domains", domain, "records")}
+}
 
 // at is the path of the records of one name and type.
-func (o RecordOwner) at(name, recordType string) string {
+func (o RecordOwner) rrsetPath(name, recordType string) string {
 	return o.path + "/" + url.PathEscape(name) + "/" + url.PathEscape(recordType)
 }
 
 // Records lists the records that somebody added.
-func (c *Client) Records(ctx context.Context, of RecordOwner) (RecordList, error) {
-	return get[RecordList](ctx, c, of.path)
+func (c *Client) Records(ctx context.Context, owner RecordOwner) (RecordList, error) {
+	return doGet[RecordList](ctx, c, owner.path)
 }
 
 // Served lists all records that DNS answers, also those that authd makes itself. Their names are absolute.
-func (c *Client) ServedRecords(ctx context.Context, of RecordOwner) (RecordList, error) {
-	one := newCall(http.MethodGet, of.path)
-	one.query.Set("served", "true")
-	return finish[RecordList](ctx, c, one, nil)
+func (c *Client) ServedRecords(ctx context.Context, owner RecordOwner) (RecordList, error) {
+	req := newRequest(http.MethodGet, owner.path)
+	req.query.Set("served", "true")
+	return doJSON[RecordList](ctx, c, req, nil)
 }
 
 // Record reads the records of one name and type. The name is relative; @ is the zone itself.
-func (c *Client) Record(ctx context.Context, of RecordOwner, name, recordType string) (RRset, error) {
-	return get[RRset](ctx, c, of.at(name, recordType))
+func (c *Client) Record(ctx context.Context, owner RecordOwner, name, recordType string) (RRset, error) {
+	return doGet[RRset](ctx, c, owner.rrsetPath(name, recordType))
 }
 
 // OnlyType removes the records of other types at the name in the same step: for SetRecord.
-func ReplaceAllTypes() Option { return func(c *call) { c.query.Set("only", "true") } }
+func ReplaceAllTypes() Option { return func(r *request) { r.query.Set("only", "true") } }
 
 // SetRecord replaces the records of one name and type.
-func (c *Client) SetRecord(ctx context.Context, of RecordOwner, name, recordType string, r RecordSpec, options ...Option) (RRset, error) {
-	return write[RRset](ctx, c, http.MethodPut, of.at(name, recordType), r, options)
+func (c *Client) SetRecord(ctx context.Context, owner RecordOwner, name, recordType string, r RecordSpec, options ...Option) (RRset, error) {
+	return doWrite[RRset](ctx, c, http.MethodPut, owner.rrsetPath(name, recordType), r, options)
 }
 
 // SetRecords sets several records in one step, and removes those without values.
-func (c *Client) SetRecords(ctx context.Context, of RecordOwner, list RecordList, options ...Option) (RecordList, error) {
-	return write[RecordList](ctx, c, http.MethodPatch, of.path, list, options)
+func (c *Client) SetRecords(ctx context.Context, owner RecordOwner, list RecordList, options ...Option) (RecordList, error) {
+	return doWrite[RecordList](ctx, c, http.MethodPatch, owner.path, list, options)
 }
 
 // ChangeRecord adds and removes single values and leaves the others alone.
-func (c *Client) ChangeRecord(ctx context.Context, of RecordOwner, name, recordType string, r RecordChange, options ...Option) (RRset, error) {
-	return write[RRset](ctx, c, http.MethodPatch, of.at(name, recordType), r, options)
+func (c *Client) ChangeRecord(ctx context.Context, owner RecordOwner, name, recordType string, r RecordChange, options ...Option) (RRset, error) {
+	return doWrite[RRset](ctx, c, http.MethodPatch, owner.rrsetPath(name, recordType), r, options)
 }
 
 // RemoveRecord removes the records of one name and type.
-func (c *Client) RemoveRecord(ctx context.Context, of RecordOwner, name, recordType string, options ...Option) error {
-	_, err := write[struct{}](ctx, c, http.MethodDelete, of.at(name, recordType), nil, options)
+func (c *Client) RemoveRecord(ctx context.Context, owner RecordOwner, name, recordType string, options ...Option) error {
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, owner.rrsetPath(name, recordType), nil, options)
 	return err
 }

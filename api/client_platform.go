@@ -14,51 +14,51 @@ import (
 
 // SetZone adds a platform zone or changes its contact.
 func (c *Client) SetZone(ctx context.Context, zone string, z ZoneSpec, options ...Option) (Zone, error) {
-	return write[Zone](ctx, c, http.MethodPut, v1("zones", zone), z, options)
+	return doWrite[Zone](ctx, c, http.MethodPut, v1Path("zones", zone), z, options)
 }
 
 // Zone reads a platform zone.
 func (c *Client) Zone(ctx context.Context, zone string) (Zone, error) {
-	return get[Zone](ctx, c, v1("zones", zone))
+	return doGet[Zone](ctx, c, v1Path("zones", zone))
 }
 
 // Zones lists the platform zones.
 func (c *Client) Zones(ctx context.Context) iter.Seq2[Zone, error] {
-	return list[Zone](ctx, c, v1("zones"), nil)
+	return listAll[Zone](ctx, c, v1Path("zones"), nil)
 }
 
 // RemoveZone removes a platform zone that nothing uses.
 func (c *Client) RemoveZone(ctx context.Context, zone string, options ...Option) error {
-	_, err := write[struct{}](ctx, c, http.MethodDelete, v1("zones", zone), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("zones", zone), nil, options)
 	return err
 }
 
 // CheckZoneParent asks the parent's own name servers what they have.
 func (c *Client) CheckZoneParent(ctx context.Context, zone string) (ParentCheck, error) {
-	return get[ParentCheck](ctx, c, v1("zones", zone, "parent"))
+	return doGet[ParentCheck](ctx, c, v1Path("zones", zone, "parent"))
 }
 
 // Force gives a name server addresses at which no name server of the cluster answers yet.
-func SkipAddressCheck() Option { return func(c *call) { c.query.Set("force", "true") } }
+func SkipAddressCheck() Option { return func(r *request) { r.query.Set("force", "true") } }
 
 // SetNameServer sets the public addresses of a name server.
 func (c *Client) SetNameServer(ctx context.Context, label string, s NameServerSpec, options ...Option) (NameServer, error) {
-	return write[NameServer](ctx, c, http.MethodPut, v1("servers", label), s, options)
+	return doWrite[NameServer](ctx, c, http.MethodPut, v1Path("servers", label), s, options)
 }
 
 // NameServer reads a name server.
 func (c *Client) NameServer(ctx context.Context, label string) (NameServer, error) {
-	return get[NameServer](ctx, c, v1("servers", label))
+	return doGet[NameServer](ctx, c, v1Path("servers", label))
 }
 
 // NameServers lists the name servers.
 func (c *Client) NameServers(ctx context.Context) iter.Seq2[NameServer, error] {
-	return list[NameServer](ctx, c, v1("servers"), url.Values{"kind": {"nodes"}})
+	return listAll[NameServer](ctx, c, v1Path("servers"), url.Values{"kind": {"nodes"}})
 }
 
 // RemoveNameServer removes a name server that no customer was given.
 func (c *Client) RemoveNameServer(ctx context.Context, label string, options ...Option) error {
-	_, err := write[struct{}](ctx, c, http.MethodDelete, v1("servers", label), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("servers", label), nil, options)
 	return err
 }
 
@@ -75,30 +75,30 @@ func (c *Client) ChangePool(ctx context.Context, pool string, change func(*PoolS
 		return p, err
 	}
 	// Only what changed: a node of a later release may know fields that this client doesn't.
-	was, is := reflect.ValueOf(before), reflect.ValueOf(p.PoolSpec)
-	fields := changes(was, is)
-	fields["was"] = changes(is, was) // of a new pool, too: somebody else may add it meanwhile
-	return write[Pool](ctx, c, http.MethodPatch, v1("pools", pool), fields, options)
+	oldSpec, newSpec := reflect.ValueOf(before), reflect.ValueOf(p.PoolSpec)
+	fields := changedFields(oldSpec, newSpec)
+	fields["was"] = changedFields(newSpec, oldSpec) // of a new pool, too: somebody else may add it meanwhile
+	return doWrite[Pool](ctx, c, http.MethodPatch, v1Path("pools", pool), fields, options)
 }
 
 // changes are the fields of a struct that differ from what they were, by their JSON names.
-func changes(before, after reflect.Value) map[string]any {
+func changedFields(before, after reflect.Value) map[string]any {
 	out := map[string]any{}
 	for i := range after.NumField() {
-		was, is := before.Field(i), after.Field(i)
-		if reflect.DeepEqual(was.Interface(), is.Interface()) {
+		oldField, newField := before.Field(i), after.Field(i)
+		if reflect.DeepEqual(oldField.Interface(), newField.Interface()) {
 			continue
 		}
 		name, _, _ := strings.Cut(after.Type().Field(i).Tag.Get("json"), ",")
 		switch {
-		case is.Kind() == reflect.Struct:
-			out[name] = changes(was, is)
-		case is.Kind() == reflect.Slice && is.Len() == 0:
+		case newField.Kind() == reflect.Struct:
+			out[name] = changedFields(oldField, newField)
+		case newField.Kind() == reflect.Slice && newField.Len() == 0:
 			out[name] = []any{}
-		case is.Kind() == reflect.Map && is.Len() == 0:
+		case newField.Kind() == reflect.Map && newField.Len() == 0:
 			out[name] = map[string]any{}
 		default:
-			out[name] = is.Interface()
+			out[name] = newField.Interface()
 		}
 	}
 	return out
@@ -106,50 +106,50 @@ func changes(before, after reflect.Value) map[string]any {
 
 // Pool reads a pool.
 func (c *Client) Pool(ctx context.Context, pool string) (Pool, error) {
-	return get[Pool](ctx, c, v1("pools", pool))
+	return doGet[Pool](ctx, c, v1Path("pools", pool))
 }
 
 // Pools lists the pools.
 func (c *Client) Pools(ctx context.Context) iter.Seq2[Pool, error] {
-	return list[Pool](ctx, c, v1("pools"), nil)
+	return listAll[Pool](ctx, c, v1Path("pools"), nil)
 }
 
 // AdmitTenant lets one more tenant use a pool that is limited to some.
 func (c *Client) AddPoolTenant(ctx context.Context, pool, tenant string, options ...Option) error {
-	_, err := write[struct{}](ctx, c, http.MethodPut, v1("pools", pool, "tenants", tenant), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodPut, v1Path("pools", pool, "tenants", tenant), nil, options)
 	return err
 }
 
 // ExcludeTenant ends that. The tenant's domains in the pool stay.
 func (c *Client) RemovePoolTenant(ctx context.Context, pool, tenant string, options ...Option) error {
-	_, err := write[struct{}](ctx, c, http.MethodDelete, v1("pools", pool, "tenants", tenant), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("pools", pool, "tenants", tenant), nil, options)
 	return err
 }
 
 // RemovePool removes a pool that no domain uses.
 func (c *Client) RemovePool(ctx context.Context, pool string, options ...Option) error {
-	_, err := write[struct{}](ctx, c, http.MethodDelete, v1("pools", pool), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("pools", pool), nil, options)
 	return err
 }
 
 // AddTenant adds a tenant. Adding it again with the same name changes nothing.
 func (c *Client) AddTenant(ctx context.Context, t NewTenant, options ...Option) (Tenant, error) {
-	return write[Tenant](ctx, c, http.MethodPost, v1("tenants"), t, options)
+	return doWrite[Tenant](ctx, c, http.MethodPost, v1Path("tenants"), t, options)
 }
 
 // Tenant reads a tenant.
 func (c *Client) Tenant(ctx context.Context, tenant string) (Tenant, error) {
-	return get[Tenant](ctx, c, v1("tenants", tenant))
+	return doGet[Tenant](ctx, c, v1Path("tenants", tenant))
 }
 
 // Tenants lists the tenants.
 func (c *Client) Tenants(ctx context.Context) iter.Seq2[Tenant, error] {
-	return list[Tenant](ctx, c, v1("tenants"), nil)
+	return listAll[Tenant](ctx, c, v1Path("tenants"), nil)
 }
 
 // ChangeTenant changes what the patch names and leaves the rest.
 func (c *Client) ChangeTenant(ctx context.Context, tenant string, p TenantPatch, options ...Option) (Tenant, error) {
-	return write[Tenant](ctx, c, http.MethodPatch, v1("tenants", tenant), p, options)
+	return doWrite[Tenant](ctx, c, http.MethodPatch, v1Path("tenants", tenant), p, options)
 }
 
 // SuspendTenant stops the signing for a tenant's domains. DNS stays as it is.
@@ -164,17 +164,17 @@ func (c *Client) ResumeTenant(ctx context.Context, tenant string, options ...Opt
 
 // AddToken makes an access token. Only this reply has its secret.
 func (c *Client) AddToken(ctx context.Context, t NewToken, options ...Option) (CreatedToken, error) {
-	return write[CreatedToken](ctx, c, http.MethodPost, v1("tokens"), t, options)
+	return doWrite[CreatedToken](ctx, c, http.MethodPost, v1Path("tokens"), t, options)
 }
 
 // Tokens lists the access tokens, without their secrets.
 func (c *Client) Tokens(ctx context.Context) iter.Seq2[Token, error] {
-	return list[Token](ctx, c, v1("tokens"), nil)
+	return listAll[Token](ctx, c, v1Path("tokens"), nil)
 }
 
 // RevokeToken ends an access token.
 func (c *Client) RevokeToken(ctx context.Context, id string, options ...Option) error {
-	_, err := write[struct{}](ctx, c, http.MethodDelete, v1("tokens", id), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("tokens", id), nil, options)
 	return err
 }
 
@@ -191,27 +191,27 @@ func HasStatus(err error, status int) bool {
 }
 
 // list gets a list page by page. It ends after the first error.
-func list[T any](ctx context.Context, c *Client, path string, query url.Values) iter.Seq2[T, error] {
+func listAll[T any](ctx context.Context, c *Client, path string, query url.Values) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		cursor := ""
 		for {
-			one := newCall(http.MethodGet, path)
+			req := newRequest(http.MethodGet, path)
 			for name, values := range query {
 				if values[0] != "" {
-					one.query[name] = values
+					req.query[name] = values
 				}
 			}
-			one.query.Set("limit", "500")
+			req.query.Set("limit", "500")
 			if cursor != "" {
-				one.query.Set("cursor", cursor)
+				req.query.Set("cursor", cursor)
 			}
-			page, err := finish[struct {
+			page, err := doJSON[struct {
 				Items []T    `json:"items"`
 				Next  string `json:"next"`
-			}](ctx, c, one, nil)
+			}](ctx, c, req, nil)
 			if err != nil {
-				var none T
-				yield(none, err)
+				var zero T
+				yield(zero, err)
 				return
 			}
 			for _, item := range page.Items {

@@ -9,69 +9,69 @@ import (
 )
 
 // repeat makes a call at one node after the other, until one carries it out or refuses it.
-func repeat[T any](ctx context.Context, c *Client, one *call, try func(*endpoint) (T, error)) (T, error) {
-	began, pause := time.Now(), firstPause
-	var open error // of the first attempt that may have been carried out
-	for tried := 1; ; tried++ {
-		at := c.last.Load()
-		out, err := try(c.nodes[at])
+func withRetries[T any](ctx context.Context, c *Client, req *request, try func(*endpoint) (T, error)) (T, error) {
+	start, backoff := time.Now(), minRetryBackoff
+	var unknownErr error // of the first attempt that may have been carried out
+	for attempts := 1; ; attempts++ {
+		index := c.nodeIndex.Load()
+		out, err := try(c.nodes[index])
 		if err == nil {
 			return out, nil
 		}
-		if open == nil && one.leavesOpen(err) {
-			open = err
+		if unknownErr == nil && req.mayHaveApplied(err) {
+			unknownErr = err
 		}
-		again, wait := one.repeatable(err)
-		if !again || ctx.Err() != nil || c.config.RetryTimeout < 0 {
-			return out, outcome(open, err)
+		retry, wait := req.shouldRetry(err)
+		if !retry || ctx.Err() != nil || c.config.RetryTimeout < 0 {
+			return out, finalError(unknownErr, err)
 		}
-		c.last.CompareAndSwap(at, (at+1)%uint32(len(c.nodes)))
-		if tried%len(c.nodes) != 0 && wait == 0 {
+		c.nodeIndex.CompareAndSwap(index, (index+1)%uint32(len(c.nodes)))
+		if attempts%len(c.nodes) != 0 && wait == 0 {
 			continue // the next node may be better off
 		}
-		wait = max(wait, pause)
-		if time.Since(began)+wait > c.config.RetryTimeout {
-			return out, outcome(open, err)
+		wait = max(wait, backoff)
+		if time.Since(start)+wait > c.config.RetryTimeout {
+			return out, finalError(unknownErr, err)
 		}
 		select {
 		case <-time.After(wait):
 		case <-ctx.Done():
-			return out, outcome(open, err)
+			return out, finalError(unknownErr, err)
 		}
-		pause = min(2*pause, lastPause)
+		backoff = min(2*backoff, maxRetryBackoff)
 	}
 }
 
 // leavesOpen says whether a change may have been carried out although its attempt ended with an error.
-func (c *call) leavesOpen(err error) bool {
-	if c.method == http.MethodGet || errors.Is(err, ErrUnreachable) {
+func (r *request) mayHaveApplied(err error) bool {
+	if r.method == http.MethodGet || errors.Is(err, ErrUnreachable) {
 		return false
 	}
-	p, replied := errors.AsType[*Problem](err)
+	p, isProblem := errors.AsType[*Problem](err)
 	// A 5xx without a code is of a proxy, which may have passed the request on.
-	return !replied || p.Code == CodeOutcomeUnknown || p.Code == "" && p.Status >= http.StatusInternalServerError
+	return !isProblem || p.Code == CodeOutcomeUnknown || p.Code == "" && p.Status >= http.StatusInternalServerError
 }
 
 // outcome is the error of a call after its last attempt. "Nothing was changed" is true of one attempt
 // only. So an earlier one that may have been carried out stays the answer, unless the last reply decides.
-func outcome(open, last error) error {
-	if open == nil || decides(last) {
-		return last
+func finalError(unknownErr, lastErr error) error {
+	if unknownErr == nil || isDefinitive(lastErr) {
+		return lastErr
 	}
-	if !HasCode(open, CodeOutcomeUnknown) {
-		open = fmt.Errorf("it is not known whether the change happened: %w", open)
+	if !HasCode(unknownErr, CodeOutcomeUnknown) {
+		unknownErr = fmt.Errorf("it is not known whether the change happened: %w", unknownErr)
 	}
-	if HasCode(last, CodeOutcomeUnknown) || errors.Is(open, last) {
-		return open
+	if HasCode(lastErr, CodeOutcomeUnknown) || errors.Is(unknownErr, lastErr) {
+		return unknownErr
 	}
-	return fmt.Errorf("%w; the last attempt: %v", open, last)
+	return fmt.Errorf("%w; the last attempt: %v", unknownErr, lastErr)
 }
 
 // decides says whether an error is the cluster's word about the change itself, and so about all
 // attempts: they have the same Idempotency-Key.
-func decides(err error) bool {
-	p, replied := errors.AsType[*Problem](err)
-	if !replied || p.Code == "" {
+func isDefinitive(err error) bool {
+	p, isProblem := errors.AsType[*Problem](err)
+	if !isProblem || p.Code == "" {
 		return false
 	}
 	switch p.Code {
@@ -84,31 +84,31 @@ func decides(err error) bool {
 }
 
 // unsent is an error from before a request was sent.
-type unsent struct{ error }
+type unsentError struct{ error }
 
-func (u unsent) Unwrap() error        { return u.error }
-func (u unsent) Is(target error) bool { return target == ErrUnreachable }
+func (e unsentError) Unwrap() error        { return e.error }
+func (e unsentError) Is(target error) bool { return target == ErrUnreachable }
 
 // repeatable says whether a call may be made again after an error, and how long the node
 // asked to wait.
-func (c *call) repeatable(err error) (again bool, wait time.Duration) {
-	if c.stream != nil {
+func (r *request) shouldRetry(err error) (retry bool, wait time.Duration) {
+	if r.stream != nil {
 		return false, 0
 	}
 	if errors.Is(err, ErrUnreachable) {
 		return true, 0
 	}
-	p, refused := errors.AsType[*Problem](err)
-	if !refused {
-		return c.safe, 0 // the connection ended: the call may have been carried out
+	p, isProblem := errors.AsType[*Problem](err)
+	if !isProblem {
+		return r.idempotent, 0 // the connection ended: the call may have been carried out
 	}
 	switch p.Code {
 	case CodeNoLeader, CodeNotCommitted, CodeNoKeys:
 		return true, p.RetryAfter // nothing was changed
 	case CodeTooManyRequests:
-		return true, max(p.RetryAfter, firstPause)
+		return true, max(p.RetryAfter, minRetryBackoff)
 	case CodeOutcomeUnknown:
-		return c.safe, 0
+		return r.idempotent, 0
 	}
 	return false, 0
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // at is a client of some nodes.
-func at(t *testing.T, nodes ...string) *Client {
+func newTestClient(t *testing.T, nodes ...string) *Client {
 	t.Helper()
 	c, err := NewClient(Config{Nodes: nodes, Token: "authd_x", RetryTimeout: 2 * time.Second})
 	if err != nil {
@@ -26,28 +26,28 @@ func at(t *testing.T, nodes ...string) *Client {
 }
 
 // serve is a node that answers with a function.
-func serve(t *testing.T, answer http.HandlerFunc) string {
+func startNode(t *testing.T, handler http.HandlerFunc) string {
 	t.Helper()
-	s := httptest.NewServer(answer)
+	s := httptest.NewServer(handler)
 	t.Cleanup(s.Close)
 	return s.URL
 }
 
 // refuse answers as a node refuses.
-func refuse(w http.ResponseWriter, status int, code string) {
+func writeProblem(w http.ResponseWriter, status int, code string) {
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(status)
 	fmt.Fprintf(w, `{"title":"%s","status":%d,"code":"%s","detail":"said so"}`, http.StatusText(status), status, code)
 }
 
 // A token that goes over the wire in the clear is anybody's.
-func TestAnAddressWithoutASchemeIsAskedInTheClearOnLoopbackAlone(t *testing.T) {
+func TestPlainHTTPIsDefaultOnlyOnLoopback(t *testing.T) {
 	for address, scheme := range map[string]string{
 		"127.0.0.1:8301": "http", "[::1]:8301": "http", "localhost:8301": "http", "127.0.0.1": "http",
 		"192.0.2.11:8301": "https", "[2001:db8::1]:8301": "https", "node-1.example:8301": "https", "node-1.example": "https",
 		"http://192.0.2.11:8301": "http", // whoever says so means it
 	} {
-		if got := at(t, address).nodes[0].base.Scheme; got != scheme {
+		if got := newTestClient(t, address).nodes[0].base.Scheme; got != scheme {
 			t.Errorf("%s is asked over %s", address, got)
 		}
 	}
@@ -64,52 +64,52 @@ func TestAnAddressWithoutASchemeIsAskedInTheClearOnLoopbackAlone(t *testing.T) {
 	}
 }
 
-func TestACallGoesOnAtAnotherNode(t *testing.T) {
+func TestClientFailsOverToNextNode(t *testing.T) {
 	down := httptest.NewServer(nil)
 	down.Close()
-	asked := 0
-	up := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		asked++
+	requests := 0
+	up := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+		requests++
 		fmt.Fprint(w, `{"id":"acme"}`)
 	})
-	c := at(t, down.URL, up)
+	c := newTestClient(t, down.URL, up)
 	for range 2 {
-		if x, err := c.AddTenant(t.Context(), NewTenant{ID: "acme"}); err != nil || x.ID != "acme" {
-			t.Fatalf("%+v, %v", x, err)
+		if tenant, err := c.AddTenant(t.Context(), NewTenant{ID: "acme"}); err != nil || tenant.ID != "acme" {
+			t.Fatalf("%+v, %v", tenant, err)
 		}
 	}
-	if asked != 2 || c.last.Load() != 1 {
-		t.Errorf("asked %d times; the next call begins at node %d", asked, c.last.Load())
+	if requests != 2 || c.nodeIndex.Load() != 1 {
+		t.Errorf("asked %d times; the next call begins at node %d", requests, c.nodeIndex.Load())
 	}
 }
 
 // A change whose reply was lost is made again with the same key, so it happens once. Without
 // a key it is not made again.
-func TestAChangeWhoseReplyIsLostIsRepeatedWithItsKey(t *testing.T) {
+func TestRetryReusesIdempotencyKey(t *testing.T) {
 	var (
-		mu   sync.Mutex // An aborted reply does not synchronize the handler with the test.
-		seen []string
+		mu       sync.Mutex // An aborted reply does not synchronize the handler with the test.
+		received []string
 	)
 	takeKeys := func() []string {
 		mu.Lock()
 		defer mu.Unlock()
-		keys := seen
-		seen = nil
+		keys := received
+		received = nil
 		return keys
 	}
-	node := serve(t, func(w http.ResponseWriter, r *http.Request) {
+	node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if _, err := io.Copy(io.Discard, r.Body); err != nil {
 			t.Error(err)
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		seen = append(seen, r.Header.Get("Idempotency-Key"))
-		if len(seen) == 1 {
+		received = append(received, r.Header.Get("Idempotency-Key"))
+		if len(received) == 1 {
 			panic(http.ErrAbortHandler)
 		}
 		fmt.Fprint(w, `{}`)
 	})
-	c := at(t, node)
+	c := newTestClient(t, node)
 	if _, err := c.SetZone(t.Context(), "p-dns.test", ZoneSpec{}); err != nil {
 		t.Error(err)
 	}
@@ -130,24 +130,24 @@ func TestAChangeWhoseReplyIsLostIsRepeatedWithItsKey(t *testing.T) {
 	}
 }
 
-func TestWhichRefusalsAreTriedAgain(t *testing.T) {
-	for code, again := range map[string]bool{
+func TestRetryableErrorCodes(t *testing.T) {
+	for code, wantRetry := range map[string]bool{
 		CodeNoLeader: true, CodeNotCommitted: true, CodeNoKeys: true, CodeTooManyRequests: true, CodeOutcomeUnknown: true,
 		CodeWritesStopped: false, CodeInvalid: false, CodeConflict: false, CodeUnauthorized: false, CodePropagationTimeout: false, CodePreconditionFailed: false,
 	} {
-		var asked atomic.Int32
-		node := serve(t, func(w http.ResponseWriter, r *http.Request) {
-			if asked.Add(1) == 1 {
-				refuse(w, http.StatusServiceUnavailable, code)
+		var requests atomic.Int32
+		node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+			if requests.Add(1) == 1 {
+				writeProblem(w, http.StatusServiceUnavailable, code)
 				return
 			}
 			fmt.Fprint(w, `{}`)
 		})
-		_, err := at(t, node).AddTenant(t.Context(), NewTenant{ID: "acme"})
-		if (err == nil) != again || again != (asked.Load() == 2) {
-			t.Errorf("%s: %v after %d attempts", code, err, asked.Load())
+		_, err := newTestClient(t, node).AddTenant(t.Context(), NewTenant{ID: "acme"})
+		if (err == nil) != wantRetry || wantRetry != (requests.Load() == 2) {
+			t.Errorf("%s: %v after %d attempts", code, err, requests.Load())
 		}
-		if !again && !HasCode(err, code) {
+		if !wantRetry && !HasCode(err, code) {
 			t.Errorf("%s: the error is %v", code, err)
 		}
 	}
@@ -155,51 +155,51 @@ func TestWhichRefusalsAreTriedAgain(t *testing.T) {
 
 // An attempt that may have been carried out stays the answer, whatever the attempts after it came to: each
 // of them knows only about itself. A reply of the cluster about the change decides.
-func TestAnUnknownOutcomeIsNotHiddenByTheNextAttempt(t *testing.T) {
-	lose := func(w http.ResponseWriter) { panic(http.ErrAbortHandler) }
-	with := func(status int, code string) func(http.ResponseWriter) {
-		return func(w http.ResponseWriter) { refuse(w, status, code) }
+func TestRetryPreservesUnknownOutcome(t *testing.T) {
+	dropResponse := func(w http.ResponseWriter) { panic(http.ErrAbortHandler) }
+	respondWith := func(status int, code string) func(http.ResponseWriter) {
+		return func(w http.ResponseWriter) { writeProblem(w, status, code) }
 	}
-	unknown := with(http.StatusServiceUnavailable, CodeOutcomeUnknown)
+	unknown := respondWith(http.StatusServiceUnavailable, CodeOutcomeUnknown)
 	for name, c := range map[string]struct {
 		first, then func(http.ResponseWriter)
-		open        bool
+		wantUnknown bool
 	}{
-		"unknown, then no leader":        {unknown, with(http.StatusServiceUnavailable, CodeNoLeader), true},
-		"unknown, then not committed":    {unknown, with(http.StatusServiceUnavailable, CodeNotCommitted), true},
-		"unknown, then writes stopped":   {unknown, with(http.StatusServiceUnavailable, CodeWritesStopped), true},
-		"unknown, then too many":         {unknown, with(http.StatusTooManyRequests, CodeTooManyRequests), true},
-		"unknown, then the token ended":  {unknown, with(http.StatusUnauthorized, CodeUnauthorized), true},
-		"reply lost, then no leader":     {lose, with(http.StatusServiceUnavailable, CodeNoLeader), true},
-		"unknown, then refused":          {unknown, with(http.StatusConflict, CodeConflict), false},
-		"unknown, then done, not served": {unknown, with(http.StatusGatewayTimeout, CodePropagationTimeout), false},
-		"no leader both times":           {with(http.StatusServiceUnavailable, CodeNoLeader), with(http.StatusServiceUnavailable, CodeNoLeader), false},
+		"unknown, then no leader":        {unknown, respondWith(http.StatusServiceUnavailable, CodeNoLeader), true},
+		"unknown, then not committed":    {unknown, respondWith(http.StatusServiceUnavailable, CodeNotCommitted), true},
+		"unknown, then writes stopped":   {unknown, respondWith(http.StatusServiceUnavailable, CodeWritesStopped), true},
+		"unknown, then too many":         {unknown, respondWith(http.StatusTooManyRequests, CodeTooManyRequests), true},
+		"unknown, then the token ended":  {unknown, respondWith(http.StatusUnauthorized, CodeUnauthorized), true},
+		"reply lost, then no leader":     {dropResponse, respondWith(http.StatusServiceUnavailable, CodeNoLeader), true},
+		"unknown, then refused":          {unknown, respondWith(http.StatusConflict, CodeConflict), false},
+		"unknown, then done, not served": {unknown, respondWith(http.StatusGatewayTimeout, CodePropagationTimeout), false},
+		"no leader both times":           {respondWith(http.StatusServiceUnavailable, CodeNoLeader), respondWith(http.StatusServiceUnavailable, CodeNoLeader), false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var asked atomic.Int32
-			node := serve(t, func(w http.ResponseWriter, r *http.Request) {
-				if asked.Add(1) == 1 {
+			var requests atomic.Int32
+			node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+				if requests.Add(1) == 1 {
 					c.first(w)
 					return
 				}
 				c.then(w)
 			})
-			client, err := NewClient(Config{Nodes: []string{node}, RetryTimeout: 4 * firstPause})
+			client, err := NewClient(Config{Nodes: []string{node}, RetryTimeout: 4 * minRetryBackoff})
 			if err != nil {
 				t.Fatal(err)
 			}
 			_, err = client.AddTenant(t.Context(), NewTenant{ID: "acme"})
-			p, replied := errors.AsType[*Problem](err)
-			open := HasCode(err, CodeOutcomeUnknown) || err != nil && !replied && strings.Contains(err.Error(), "it is not known whether the change happened")
-			if open != c.open || asked.Load() < 2 {
-				t.Errorf("%v (%+v) after %d attempts", err, p, asked.Load())
+			p, isProblem := errors.AsType[*Problem](err)
+			gotUnknown := HasCode(err, CodeOutcomeUnknown) || err != nil && !isProblem && strings.Contains(err.Error(), "it is not known whether the change happened")
+			if gotUnknown != c.wantUnknown || requests.Load() < 2 {
+				t.Errorf("%v (%+v) after %d attempts", err, p, requests.Load())
 			}
 		})
 	}
 }
 
 // The node that may have taken a change is gone: that nobody can be reached now does not mean that nothing was changed.
-func TestANodeThatDiesWithAChangeLeavesItOpen(t *testing.T) {
+func TestNodeCrashDuringWriteIsUnknownOutcome(t *testing.T) {
 	node := httptest.NewUnstartedServer(nil)
 	node.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		node.Listener.Close()
@@ -207,13 +207,13 @@ func TestANodeThatDiesWithAChangeLeavesItOpen(t *testing.T) {
 	})
 	node.Start()
 	defer node.Close()
-	_, err := at(t, node.URL).AddTenant(t.Context(), NewTenant{ID: "acme"})
+	_, err := newTestClient(t, node.URL).AddTenant(t.Context(), NewTenant{ID: "acme"})
 	if err == nil || errors.Is(err, ErrUnreachable) || !strings.Contains(err.Error(), "it is not known whether the change happened") {
 		t.Errorf("%v", err)
 	}
 }
 
-func TestACallEndsWhenPatienceDoes(t *testing.T) {
+func TestRetryTimeoutStopsRetries(t *testing.T) {
 	down := httptest.NewServer(nil)
 	down.Close()
 	c, err := NewClient(Config{Nodes: []string{down.URL}, RetryTimeout: -1})
@@ -223,19 +223,19 @@ func TestACallEndsWhenPatienceDoes(t *testing.T) {
 	if _, err := c.Tenant(t.Context(), "acme"); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("%v", err)
 	}
-	asked := 0
-	busy := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		asked++
+	requests := 0
+	busy := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+		requests++
 		w.Header().Set("Retry-After", "3600")
-		refuse(w, http.StatusTooManyRequests, CodeTooManyRequests)
+		writeProblem(w, http.StatusTooManyRequests, CodeTooManyRequests)
 	})
 	var p *Problem
-	if _, err := at(t, busy).Tenant(t.Context(), "acme"); !errors.As(err, &p) || p.RetryAfter != time.Hour || asked != 1 {
-		t.Errorf("%v after %d attempts", err, asked)
+	if _, err := newTestClient(t, busy).Tenant(t.Context(), "acme"); !errors.As(err, &p) || p.RetryAfter != time.Hour || requests != 1 {
+		t.Errorf("%v after %d attempts", err, requests)
 	}
 }
 
-func TestWhateverIsNoSuccessIsAProblem(t *testing.T) {
+func TestErrorResponsesBecomeProblems(t *testing.T) {
 	for body, want := range map[string]string{
 		`{"title":"Conflict","status":409,"code":"conflict","detail":"acme is there","field":"id"}`:                                 "acme is there (418 conflict)",
 		`{"title":"x","detail":"two faults","errors":[{"field":"a","detail":"one"},{"field":"b","detail":"two"}],"code":"invalid"}`: "two faults; b: two (418 invalid)",
@@ -244,30 +244,30 @@ func TestWhateverIsNoSuccessIsAProblem(t *testing.T) {
 		`{"status":"not ready","problems":["dns: it has not caught up"]}`: "dns: it has not caught up (418 I'm a teapot)",
 		``: "I'm a teapot (418 I'm a teapot)",
 	} {
-		node := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
 			w.WriteHeader(http.StatusTeapot)
 			fmt.Fprint(w, body)
 		})
-		if _, err := at(t, node).Cluster(t.Context()); err == nil || err.Error() != want {
+		if _, err := newTestClient(t, node).Cluster(t.Context()); err == nil || err.Error() != want {
 			t.Errorf("%s: %v", body, err)
 		}
 	}
 }
 
-func TestAListIsReadPageByPage(t *testing.T) {
+func TestListFollowsCursors(t *testing.T) {
 	pages := map[string]string{"": `{"items":[{"id":"a"},{"id":"b"}],"next":"2"}`, "2": `{"items":[],"next":"3"}`, "3": `{"items":[{"id":"c"}]}`}
 	var cursors []string
-	node := serve(t, func(w http.ResponseWriter, r *http.Request) {
+	node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
 		cursor := r.URL.Query().Get("cursor")
 		cursors = append(cursors, cursor)
 		fmt.Fprint(w, pages[cursor])
 	})
-	c, ids := at(t, node), ""
-	for x, err := range c.Tenants(t.Context()) {
+	c, ids := newTestClient(t, node), ""
+	for tenant, err := range c.Tenants(t.Context()) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		ids += x.ID
+		ids += tenant.ID
 	}
 	if ids != "abc" || !slices.Equal(cursors, []string{"", "2", "3"}) {
 		t.Errorf("%s by %q", ids, cursors)
@@ -280,20 +280,20 @@ func TestAListIsReadPageByPage(t *testing.T) {
 		t.Errorf("%d pages were read for one item", len(cursors))
 	}
 	delete(pages, "3")
-	last := error(nil)
+	lastErr := error(nil)
 	for _, err := range c.Tenants(t.Context()) {
-		last = err
+		lastErr = err
 	}
-	if last != nil {
-		t.Errorf("an empty page: %v", last)
+	if lastErr != nil {
+		t.Errorf("an empty page: %v", lastErr)
 	}
 }
 
 // A change of a pool has only the fields that differ, as they were and as they are to be. So a node can keep what others change meanwhile, and the client may
 // be older than the node.
-func TestChangePoolSendsOnlyWhatItChanged(t *testing.T) {
+func TestChangePoolSendsOnlyChangedFields(t *testing.T) {
 	sent := ""
-	node := serve(t, func(w http.ResponseWriter, r *http.Request) {
+	node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodGet {
 			fmt.Fprint(w, `{"id":"bulk","spf":["a"],"click":{"a":["192.0.2.80"]},"labels":{"x":"y"}}`)
 			return
@@ -302,22 +302,22 @@ func TestChangePoolSendsOnlyWhatItChanged(t *testing.T) {
 		sent = r.Method + string(body)
 		fmt.Fprint(w, `{}`)
 	})
-	_, err := at(t, node).ChangePool(t.Context(), "bulk", func(p *PoolSpec) error {
+	_, err := newTestClient(t, node).ChangePool(t.Context(), "bulk", func(p *PoolSpec) error {
 		p.SPF = append(p.SPF, "c")
 		return nil
 	})
 	if err != nil || strings.TrimSpace(sent) != `PATCH{"spf":["a","c"],"was":{"spf":["a"]}}` {
 		t.Errorf("%v: %s", err, sent)
 	}
-	stop := errors.New("no")
-	if _, err := at(t, node).ChangePool(t.Context(), "bulk", func(*PoolSpec) error { return stop }); !errors.Is(err, stop) {
+	errStop := errors.New("no")
+	if _, err := newTestClient(t, node).ChangePool(t.Context(), "bulk", func(*PoolSpec) error { return errStop }); !errors.Is(err, errStop) {
 		t.Errorf("%v", err)
 	}
 }
 
-func TestEventsGoOnWhereTheyWere(t *testing.T) {
+func TestEventsResumeAfterReconnect(t *testing.T) {
 	var after []string
-	node := serve(t, func(w http.ResponseWriter, r *http.Request) {
+	node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/v1/audit" {
 			fmt.Fprint(w, `{"last":6}`)
 			return
@@ -329,53 +329,53 @@ func TestEventsGoOnWhereTheyWere(t *testing.T) {
 		case 2:
 			fmt.Fprint(w, "id: 9\ndata: {\"seq\":9}\n\n")
 		default:
-			refuse(w, http.StatusGone, CodeGone)
+			writeProblem(w, http.StatusGone, CodeGone)
 		}
 	})
-	var seen []uint64
-	var last error
-	for e, err := range at(t, node).Events(t.Context(), -1) {
-		if last = err; err == nil {
-			seen = append(seen, e.Seq)
+	var seqs []uint64
+	var lastErr error
+	for e, err := range newTestClient(t, node).Events(t.Context(), -1) {
+		if lastErr = err; err == nil {
+			seqs = append(seqs, e.Seq)
 		}
 	}
-	if !slices.Equal(seen, []uint64{7, 8, 9}) || !slices.Equal(after, []string{"6", "8", "9"}) || !HasCode(last, CodeGone) {
-		t.Errorf("%v, asked after %q, then %v", seen, after, last)
+	if !slices.Equal(seqs, []uint64{7, 8, 9}) || !slices.Equal(after, []string{"6", "8", "9"}) || !HasCode(lastErr, CodeGone) {
+		t.Errorf("%v, asked after %q, then %v", seqs, after, lastErr)
 	}
 }
 
 // An event that cannot be read would come again for ever.
-func TestAnEventThatCannotBeReadEndsTheStream(t *testing.T) {
-	asked := 0
-	node := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		asked++
+func TestMalformedEventEndsStream(t *testing.T) {
+	requests := 0
+	node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+		requests++
 		fmt.Fprint(w, "data: {\"seq\":\"seven\"}\n\n")
 	})
-	var last error
-	for _, err := range at(t, node).Events(t.Context(), 6) {
-		last = err
+	var lastErr error
+	for _, err := range newTestClient(t, node).Events(t.Context(), 6) {
+		lastErr = err
 	}
-	if last == nil || asked != 1 {
-		t.Errorf("%v after %d connections", last, asked)
+	if lastErr == nil || requests != 1 {
+		t.Errorf("%v after %d connections", lastErr, requests)
 	}
 }
 
 // limits notes how long each request may take.
-type limits struct{ got []time.Duration }
+type deadlineRecorder struct{ got []time.Duration }
 
-func (l *limits) RoundTrip(r *http.Request) (*http.Response, error) {
-	left := time.Duration(0)
-	if end, ok := r.Context().Deadline(); ok {
-		left = time.Until(end).Round(time.Second)
+func (d *deadlineRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
+	remaining := time.Duration(0)
+	if deadline, ok := r.Context().Deadline(); ok {
+		remaining = time.Until(deadline).Round(time.Second)
 	}
-	l.got = append(l.got, left)
+	d.got = append(d.got, remaining)
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader("{}")), Request: r}, nil
 }
 
 // A snapshot has gigabytes, so what bounds other calls does not bound it.
-func TestSnapshotsTakeTheirTime(t *testing.T) {
-	c, l := at(t, "127.0.0.1"), &limits{}
-	c.nodes[0].http.Transport = l
+func TestSnapshotsBypassRequestTimeout(t *testing.T) {
+	c, recorder := newTestClient(t, "127.0.0.1"), &deadlineRecorder{}
+	c.nodes[0].http.Transport = recorder
 	if _, err := c.Cluster(t.Context()); err != nil {
 		t.Error(err)
 	}
@@ -385,15 +385,15 @@ func TestSnapshotsTakeTheirTime(t *testing.T) {
 	if _, err := c.RestoreSnapshot(t.Context(), strings.NewReader("x"), false, false); err != nil {
 		t.Error(err)
 	}
-	if !slices.Equal(l.got, []time.Duration{readTime, 0, bulkTime}) {
-		t.Errorf("%v", l.got)
+	if !slices.Equal(recorder.got, []time.Duration{readTimeout, 0, bulkTimeout}) {
+		t.Errorf("%v", recorder.got)
 	}
 }
 
-func TestAMethodsQueryIsNotPartOfItsPath(t *testing.T) {
-	var asked string
-	c := at(t, serve(t, func(w http.ResponseWriter, r *http.Request) { asked = r.RequestURI; fmt.Fprint(w, "{}") }))
-	if _, err := c.Preflight(t.Context(), "send.customer.example", "cname"); err != nil || asked != "/v1/preflight/send.customer.example?mode=cname" {
-		t.Errorf("asked for %s: %v", asked, err)
+func TestQueryIsNotEscapedIntoPath(t *testing.T) {
+	var requestURI string
+	c := newTestClient(t, startNode(t, func(w http.ResponseWriter, r *http.Request) { requestURI = r.RequestURI; fmt.Fprint(w, "{}") }))
+	if _, err := c.Preflight(t.Context(), "send.customer.example", "cname"); err != nil || requestURI != "/v1/preflight/send.customer.example?mode=cname" {
+		t.Errorf("asked for %s: %v", requestURI, err)
 	}
 }

@@ -57,31 +57,31 @@ func (d *Domain) IsSetupComplete() bool {
 	if d.State != "verified" || len(d.Records) == 0 || d.UsesTXTKeys && d.NeedsRecord != nil {
 		return false
 	}
-	key := !d.UsesTXTKeys
+	hasKey := !d.UsesTXTKeys
 	for _, r := range d.Records {
 		found := r.Status == "found"
 		switch {
 		case r.SafeToRemove:
 			return false
 		case d.UsesTXTKeys && r.Purpose == "dkim": // one is enough, and the others are for later
-			key = key || found
+			hasKey = hasKey || found
 		case r.OnlyForTXTKeys(), d.UsesTXTKeys && r.Purpose != "bounce": // the bounce host is judged as a whole, and its customer adds no other alias
 		case r.Purpose == "dmarc" && r.Status == "unknown": // authd remembers only that it is missing
 		case !found:
 			return false
 		}
 	}
-	return key
+	return hasKey
 }
 
 // Asked are the records as the customer has them, or has to add them: a key that is there as text, or that can only be added as text, is a TXT
 // record. Everybody who names a domain's records takes them from here.
 func (d *Domain) CustomerRecords() (list []Record) {
 	for _, r := range d.Records {
-		switch key := r.Purpose == "dkim"; {
-		case key && d.UsesTXTKeys && r.TXTValue == "", !key && d.UsesTXTKeys && r.Type == "CNAME", !d.UsesTXTKeys && r.OnlyForTXTKeys():
+		switch isKey := r.Purpose == "dkim"; {
+		case isKey && d.UsesTXTKeys && r.TXTValue == "", !isKey && d.UsesTXTKeys && r.Type == "CNAME", !d.UsesTXTKeys && r.OnlyForTXTKeys():
 			continue // there is no key at this selector now, or the customer adds other records
-		case key && (d.UsesTXTKeys || r.HasTXTKey && !r.SafeToRemove):
+		case isKey && (d.UsesTXTKeys || r.HasTXTKey && !r.SafeToRemove):
 			r.Type, r.Value = "TXT", r.QuotedTXTValue
 		}
 		list = append(list, r)
@@ -101,8 +101,8 @@ func (d *Domain) BounceStatus() string {
 
 // Broke says what happened to the records of a degraded or lost domain.
 func (d *Domain) FailureSummary() string {
-	elsewhere := func(r Record) bool { return r.Status == "wrong" && (r.Purpose == "delegation" || r.Purpose == "dkim") }
-	if slices.ContainsFunc(d.Records, elsewhere) {
+	isWrong := func(r Record) bool { return r.Status == "wrong" && (r.Purpose == "delegation" || r.Purpose == "dkim") }
+	if slices.ContainsFunc(d.Records, isWrong) {
 		return "DNS has something else where the records for this domain were."
 	}
 	return "The records for this domain are missing in DNS."

@@ -17,7 +17,7 @@ type EventType struct {
 }
 
 // byWhat ends the words of all events of keys.
-const byWhat = "[$emergency, emergency][, rotation $rotation]"
+const keyEventSuffix = "[$emergency, emergency][, rotation $rotation]"
 
 // EventTypes is the one table of all types of events. Programs of others go by them: a type is never renamed, and
 // never means something else. A new type takes an entry here and a call that tells it, in cluster/state. Tests
@@ -101,15 +101,15 @@ func EventTypes() []EventType {
 		{"domain.restored", "restored", "A leaving domain was restored.", DomainEvent{}},
 		{"domain.removed", "removed", "A domain ended. Only its ID is kept, so that nobody can use it again.", DomainEvent{}},
 
-		{"key.published", "key $selector published" + byWhat, "DNS answers with a new key. It does not sign yet.", KeyEvent{}},
-		{"key.confirmed", "every node answers with key $selector" + byWhat, "Every node answers with a standby key.", KeyEvent{}},
-		{"key.activated", "key $selector signs" + byWhat, "A key signs from now on.", KeyEvent{}},
-		{"key.retired", "key $selector no longer signs[, stays until $retired_until]" + byWhat, "A key stopped signing but stays in DNS, or its time in DNS was extended.", KeyEvent{}},
-		{"key.revoked", "key $selector revoked" + byWhat, "DNS answers with an empty key: what it signed fails from now on.", KeyEvent{}},
-		{"key.removed", "key $selector removed" + byWhat, "A revoked key's record is gone.", KeyEvent{}},
-		{"key.replacing", "[key $selector ]will be replaced" + byWhat, "A key is to be replaced as soon as the next one is ready.", KeyEvent{}},
-		{"key.kept", "key $selector stays" + byWhat, "A key that was to be replaced stays.", KeyEvent{}},
-		{"key.needs_record", "key $selector signs on, because the customer has to add a record for the next one[: $missing]" + byWhat, "The next key cannot sign before the customer adds a DNS record. This comes when a third of the key's time is left: a month, if keys rotate every 90 days. If an operator wants a new key now, it comes at once. The event names the key that signs until then.", KeyEvent{}},
+		{"key.published", "key $selector published" + keyEventSuffix, "DNS answers with a new key. It does not sign yet.", KeyEvent{}},
+		{"key.confirmed", "every node answers with key $selector" + keyEventSuffix, "Every node answers with a standby key.", KeyEvent{}},
+		{"key.activated", "key $selector signs" + keyEventSuffix, "A key signs from now on.", KeyEvent{}},
+		{"key.retired", "key $selector no longer signs[, stays until $retired_until]" + keyEventSuffix, "A key stopped signing but stays in DNS, or its time in DNS was extended.", KeyEvent{}},
+		{"key.revoked", "key $selector revoked" + keyEventSuffix, "DNS answers with an empty key: what it signed fails from now on.", KeyEvent{}},
+		{"key.removed", "key $selector removed" + keyEventSuffix, "A revoked key's record is gone.", KeyEvent{}},
+		{"key.replacing", "[key $selector ]will be replaced" + keyEventSuffix, "A key is to be replaced as soon as the next one is ready.", KeyEvent{}},
+		{"key.kept", "key $selector stays" + keyEventSuffix, "A key that was to be replaced stays.", KeyEvent{}},
+		{"key.needs_record", "key $selector signs on, because the customer has to add a record for the next one[: $missing]" + keyEventSuffix, "The next key cannot sign before the customer adds a DNS record. This comes when a third of the key's time is left: a month, if keys rotate every 90 days. If an operator wants a new key now, it comes at once. The event names the key that signs until then.", KeyEvent{}},
 
 		{"rotation.started", "rotation $id started[$drill, drill][$emergency, emergency]", "A rotation of many domains began.", RotationEvent{}},
 		{"rotation.paused", "rotation $id paused", "A rotation was paused, or rests between two stages.", RotationEvent{}},
@@ -127,9 +127,9 @@ type MessagePart struct {
 }
 
 // Words says for people what happened. The domain, which Event has as a field, is not among them.
-func (e *Event) MessageParts() (words []MessagePart) {
+func (e *Event) MessageParts() (parts []MessagePart) {
 	var data map[string]any
-	template := typeOf(e.Type).Message
+	template := lookupEventType(e.Type).Message
 	if json.Unmarshal(e.Data, &data) != nil || template == "" { // of a newer server
 		return []MessagePart{{e.Type + " " + string(e.Data), false}}
 	}
@@ -137,22 +137,22 @@ func (e *Event) MessageParts() (words []MessagePart) {
 		data["tenant"] = e.Tenant
 	}
 	for template != "" {
-		always, rest, _ := strings.Cut(template, "[")
-		sometimes, after, _ := strings.Cut(rest, "]")
-		more, _ := fill(always, data)
-		words = append(words, more...)
-		if more, whole := fill(sometimes, data); whole {
-			words = append(words, more...)
+		required, rest, _ := strings.Cut(template, "[")
+		optional, after, _ := strings.Cut(rest, "]")
+		expanded, _ := expandTemplate(required, data)
+		parts = append(parts, expanded...)
+		if expanded, complete := expandTemplate(optional, data); complete {
+			parts = append(parts, expanded...)
 		}
 		template = after
 	}
 	if data["truncated"] == true {
-		words = append(words, MessagePart{", and more", false})
+		parts = append(parts, MessagePart{", and more", false})
 	}
-	return words
+	return parts
 }
 
-func typeOf(name string) EventType {
+func lookupEventType(name string) EventType {
 	for _, t := range EventTypes() {
 		if t.Name == name {
 			return t
@@ -162,36 +162,36 @@ func typeOf(name string) EventType {
 }
 
 // fill puts the data into a form. It is whole if no field is absent.
-func fill(form string, data map[string]any) (words []MessagePart, whole bool) {
-	whole = true
-	for form != "" {
-		text, rest, field := strings.Cut(form, "$")
+func expandTemplate(template string, data map[string]any) (parts []MessagePart, complete bool) {
+	complete = true
+	for template != "" {
+		text, rest, hasField := strings.Cut(template, "$")
 		if text != "" {
-			words = append(words, MessagePart{text, false})
+			parts = append(parts, MessagePart{text, false})
 		}
-		if !field {
+		if !hasField {
 			break
 		}
-		form = strings.TrimLeft(rest, "abcdefghijklmnopqrstuvwxyz_")
-		value, is := data[rest[:len(rest)-len(form)]]
-		if whole = whole && is; value != true {
-			words = append(words, MessagePart{inWords(value), true})
+		template = strings.TrimLeft(rest, "abcdefghijklmnopqrstuvwxyz_")
+		value, ok := data[rest[:len(rest)-len(template)]]
+		if complete = complete && ok; value != true {
+			parts = append(parts, MessagePart{formatEventValue(value), true})
 		}
 	}
-	return words, whole
+	return parts, complete
 }
 
 // inWords is one field of an event's data; - where it is absent.
-func inWords(value any) string {
+func formatEventValue(value any) string {
 	switch v := value.(type) {
 	case nil:
 		return "-"
 	case []any:
-		var all []string
-		for _, one := range v {
-			all = append(all, inWords(one))
+		var items []string
+		for _, item := range v {
+			items = append(items, formatEventValue(item))
 		}
-		return strings.Join(all, " ")
+		return strings.Join(items, " ")
 	case map[string]any: // one of records
 		if v["values"] == nil {
 			return fmt.Sprintf("%v %v removed", v["name"], v["type"])

@@ -20,8 +20,8 @@ func Example() {
 		panic(err)
 	}
 	d, err := c.AddDomain(ctx, api.NewDomain{Tenant: "7731", From: "initech.example"}, api.WithReason("new customer"))
-	if refusal, ok := errors.AsType[*api.Problem](err); ok {
-		fmt.Println("not added:", refusal.Field, refusal.Detail)
+	if problem, ok := errors.AsType[*api.Problem](err); ok {
+		fmt.Println("not added:", problem.Field, problem.Detail)
 		return
 	}
 	if err != nil {

@@ -55,13 +55,13 @@ const DiagnosisNotMigrated = "not_moved"
 // keys are the names of the keys in the DKIM-Signature headers of a message that was sent, such as
 // "s1._domainkey.customer.example". nil: there is no message. Empty: it has no signature.
 func (c *Client) Explain(ctx context.Context, address, tenant string, keys []string) (Explanation, error) {
-	one := newCall(http.MethodGet, v1("explain", address))
+	req := newRequest(http.MethodGet, v1Path("explain", address))
 	if tenant != "" {
-		one.query.Set("tenant", tenant)
+		req.query.Set("tenant", tenant)
 	}
 	if keys != nil {
-		one.query.Set("message", "true")
-		one.query.Set("keys", strings.Join(keys, ","))
+		req.query.Set("message", "true")
+		req.query.Set("keys", strings.Join(keys, ","))
 	}
-	return finish[Explanation](ctx, c, one, nil)
+	return doJSON[Explanation](ctx, c, req, nil)
 }

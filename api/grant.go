@@ -67,7 +67,7 @@ func listTokens(ids []string, more int) string {
 	shown := ids[:min(len(ids), maxShown)]
 	text := "tokens " + strings.Join(shown, ", ")
 	if more += len(ids) - len(shown); more > 0 {
-		text += " and " + count(more, "other")
+		text += " and " + formatCount(more, "other")
 	}
 	return text
 }
@@ -104,13 +104,13 @@ type RemainingGrant struct {
 
 // Grants returns everything that can let someone pass DMARC as a domain.
 func (c *Client) Grants(ctx context.Context, domain string) ([]Grant, error) {
-	one := newCall(http.MethodGet, v1("domains", domain, "grants"))
-	list, err := finish[GrantList](ctx, c, one, nil)
+	req := newRequest(http.MethodGet, v1Path("domains", domain, "grants"))
+	list, err := doJSON[GrantList](ctx, c, req, nil)
 	return list.Items, err
 }
 
 // RevokeCompromisedToken revokes a token, unless it is revoked already, and starts a rotation that
 // ends everything that the token could have read or published.
 func (c *Client) RevokeCompromisedToken(ctx context.Context, id string, options ...Option) (CompromisedToken, error) {
-	return write[CompromisedToken](ctx, c, http.MethodPost, v1("tokens", id, "compromise"), nil, options)
+	return doWrite[CompromisedToken](ctx, c, http.MethodPost, v1Path("tokens", id, "compromise"), nil, options)
 }

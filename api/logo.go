@@ -29,8 +29,8 @@ const (
 
 // Bounds of a logo. A page has little room beside it.
 const (
-	maxLogoPixels = 1024 // in each direction
-	maxLogoWide   = 8    // times its height
+	maxLogoPixels      = 1024 // in each direction
+	maxLogoAspectRatio = 8    // times its height
 )
 
 // Wordmark says whether the logo is so wide that it has the platform's name in it.
@@ -39,17 +39,17 @@ func (l Logo) IsWordmark() bool { return l.Width >= 2*l.Height }
 // ReadLogo reads a data URL, and refuses what a page cannot show or what could do harm. Pages show logos only as <img>: there,
 // browsers run no script of an SVG, and load nothing for it. Scripts and what loads something are refused all the same, as far as
 // they are easy to find. So show a logo only as <img>: a checked SVG is still not safe within the HTML of a page.
-func ParseLogo(url string) (l Logo, err error) { return readLogo(url, readSVG) }
+func ParseLogo(url string) (l Logo, err error) { return parseLogo(url, parseSVG) }
 
 // LogoSize reads no more of a logo than its size. It is for logos that ReadLogo has read before: strangers can load pages with
 // them all day.
-func ParseLogoSize(url string) (l Logo, err error) { return readLogo(url, readSVGSize) }
+func ParseLogoSize(url string) (l Logo, err error) { return parseLogo(url, parseSVGSize) }
 
-func readLogo(url string, svg func(raw []byte) (Logo, error)) (l Logo, err error) {
-	read := readPNG
+func parseLogo(url string, parseSVGFunc func(raw []byte) (Logo, error)) (l Logo, err error) {
+	parse := parsePNG
 	encoded, ok := strings.CutPrefix(url, LogoPNGPrefix)
 	if !ok {
-		read = svg
+		parse = parseSVGFunc
 		encoded, ok = strings.CutPrefix(url, LogoSVGPrefix)
 	}
 	if !ok {
@@ -59,17 +59,17 @@ func readLogo(url string, svg func(raw []byte) (Logo, error)) (l Logo, err error
 	if err != nil || strings.ContainsAny(encoded, "\r\n") {
 		return l, errors.New("what follows the comma is not base64")
 	}
-	if l, err = read(raw); err != nil {
+	if l, err = parse(raw); err != nil {
 		return l, err
 	}
 	l.Bytes = len(raw)
-	if l.Width < l.Height || l.Width > maxLogoWide*l.Height {
-		return l, fmt.Errorf("it has %g x %g pixels: want a square, or an image that is wider than high, %d times at most", l.Width, l.Height, maxLogoWide)
+	if l.Width < l.Height || l.Width > maxLogoAspectRatio*l.Height {
+		return l, fmt.Errorf("it has %g x %g pixels: want a square, or an image that is wider than high, %d times at most", l.Width, l.Height, maxLogoAspectRatio)
 	}
 	return l, nil
 }
 
-func readPNG(raw []byte) (Logo, error) {
+func parsePNG(raw []byte) (Logo, error) {
 	size, err := png.DecodeConfig(bytes.NewReader(raw))
 	if err != nil {
 		return Logo{}, fmt.Errorf("it is not a PNG: %w", err)
@@ -80,19 +80,19 @@ func readPNG(raw []byte) (Logo, error) {
 	return Logo{Format: "PNG", Width: float64(size.Width), Height: float64(size.Height)}, nil
 }
 
-func readSVGSize(raw []byte) (l Logo, err error) {
+func parseSVGSize(raw []byte) (l Logo, err error) {
 	for d := xml.NewDecoder(bytes.NewReader(raw)); ; {
 		token, err := d.Token()
 		if err != nil {
 			return l, fmt.Errorf("it is not an SVG: %w", err)
 		}
-		if first, ok := token.(xml.StartElement); ok {
-			return sizeOf(first)
+		if root, ok := token.(xml.StartElement); ok {
+			return parseSVGRoot(root)
 		}
 	}
 }
 
-func readSVG(raw []byte) (l Logo, err error) {
+func parseSVG(raw []byte) (l Logo, err error) {
 	d := xml.NewDecoder(bytes.NewReader(raw))
 	for {
 		token, err := d.Token()
@@ -108,15 +108,15 @@ func readSVG(raw []byte) (l Logo, err error) {
 				return l, errors.New("the SVG defines entities: export it as plain SVG")
 			}
 		case xml.CharData:
-			if loads.Match(t) {
-				return l, errLoads
+			if externalStylePattern.Match(t) {
+				return l, errExternalStyle
 			}
 		case xml.StartElement:
-			if err := harmless(t); err != nil {
+			if err := checkSVGElement(t); err != nil {
 				return l, err
 			}
 			if l.Format == "" {
-				if l, err = sizeOf(t); err != nil {
+				if l, err = parseSVGRoot(t); err != nil {
 					return l, err
 				}
 			}
@@ -126,12 +126,12 @@ func readSVG(raw []byte) (l Logo, err error) {
 
 // loads finds styles that load something. Most drawings have url(#...), which is a part of themselves.
 var (
-	loads    = regexp.MustCompile(`(?i)@import|url\(\s*["']?\s*[^"'#\s]`)
-	errLoads = errors.New("the SVG has a style that loads something (@import or url): turn its text into paths, and export it again")
+	externalStylePattern = regexp.MustCompile(`(?i)@import|url\(\s*["']?\s*[^"'#\s]`)
+	errExternalStyle     = errors.New("the SVG has a style that loads something (@import or url): turn its text into paths, and export it again")
 )
 
 // harmless refuses elements that run scripts or have other documents in them, and attributes that are scripts or load something.
-func harmless(e xml.StartElement) error {
+func checkSVGElement(e xml.StartElement) error {
 	kind := strings.ToLower(e.Name.Local)
 	switch kind {
 	case "script", "foreignobject", "iframe", "embed", "object":
@@ -145,8 +145,8 @@ func harmless(e xml.StartElement) error {
 		if strings.HasPrefix(name, "on") {
 			return fmt.Errorf("the SVG has a script in %s of %s: export it without scripts", a.Name.Local, e.Name.Local)
 		}
-		if loads.MatchString(value) {
-			return errLoads
+		if externalStylePattern.MatchString(value) {
+			return errExternalStyle
 		}
 		if name == "href" && !strings.HasPrefix(value, "#") && !strings.HasPrefix(value, "data:image/png;") && !strings.HasPrefix(value, "data:image/jpeg;") {
 			return fmt.Errorf("the SVG refers to %.100q, which browsers do not load for a logo: export it with everything that it shows", a.Value)
@@ -156,7 +156,7 @@ func harmless(e xml.StartElement) error {
 }
 
 // sizeOf reads the first element.
-func sizeOf(e xml.StartElement) (Logo, error) {
+func parseSVGRoot(e xml.StartElement) (Logo, error) {
 	if e.Name.Local != "svg" || e.Name.Space != "http://www.w3.org/2000/svg" {
 		return Logo{}, fmt.Errorf("it is not an SVG: it begins with the element %s", e.Name.Local)
 	}
@@ -165,9 +165,9 @@ func sizeOf(e xml.StartElement) (Logo, error) {
 			continue
 		}
 		if box := strings.Fields(strings.ReplaceAll(a.Value, ",", " ")); len(box) == 4 {
-			width, wrong := strconv.ParseFloat(box[2], 64)
-			height, wrongToo := strconv.ParseFloat(box[3], 64)
-			if wrong == nil && wrongToo == nil && min(width, height) > 0 && max(width, height) < math.MaxInt32 {
+			width, widthErr := strconv.ParseFloat(box[2], 64)
+			height, heightErr := strconv.ParseFloat(box[3], 64)
+			if widthErr == nil && heightErr == nil && min(width, height) > 0 && max(width, height) < math.MaxInt32 {
 				return Logo{Format: "SVG", Width: width, Height: height}, nil
 			}
 		}

@@ -3,7 +3,7 @@ package api
 import "strconv"
 
 // number writes 18204 as 18,204, for English sentences.
-func number(n int) string {
+func formatNumber(n int) string {
 	text := strconv.Itoa(n)
 	for i := len(text) - 3; i > 0 && text[i-1] != '-'; i -= 3 {
 		text = text[:i] + "," + text[i:]
@@ -12,9 +12,9 @@ func number(n int) string {
 }
 
 // count is "1 domain" or "18,204 domains".
-func count(n int, one string) string {
+func formatCount(n int, noun string) string {
 	if n == 1 {
-		return "1 " + one
+		return "1 " + noun
 	}
-	return number(n) + " " + one + "s"
+	return formatNumber(n) + " " + noun + "s"
 }

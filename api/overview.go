@@ -40,49 +40,49 @@ type SearchResults struct {
 
 // Overview reads the counts of domains, and those that need somebody.
 func (c *Client) Overview(ctx context.Context) (Overview, error) {
-	return get[Overview](ctx, c, v1("overview"))
+	return doGet[Overview](ctx, c, v1Path("overview"))
 }
 
 // Search finds domains by the beginning of a name, by a name above them or by their ID, and tenants by
 // a part of their id or name.
 func (c *Client) Search(ctx context.Context, text string) (SearchResults, error) {
-	one := newCall(http.MethodGet, v1("search"))
-	one.query.Set("q", text)
-	return finish[SearchResults](ctx, c, one, nil)
+	req := newRequest(http.MethodGet, v1Path("search"))
+	req.query.Set("q", text)
+	return doJSON[SearchResults](ctx, c, req, nil)
 }
 
 // Self shows the token that the Client has.
 func (c *Client) CurrentToken(ctx context.Context) (Token, error) {
-	return get[Token](ctx, c, v1("tokens", "self"))
+	return doGet[Token](ctx, c, v1Path("tokens", "self"))
 }
 
 // DomainPage reads one page of a list of domains. cursor is Next of the page before, or empty.
 func (c *Client) DomainPage(ctx context.Context, f DomainFilter, cursor string, limit int) (DomainList, error) {
-	return onePage[DomainList](ctx, c, v1("domains"), f.query(), cursor, limit)
+	return getPage[DomainList](ctx, c, v1Path("domains"), f.query(), cursor, limit)
 }
 
 // TenantPage reads one page of the list of tenants.
 func (c *Client) TenantPage(ctx context.Context, cursor string, limit int) (TenantList, error) {
-	return onePage[TenantList](ctx, c, v1("tenants"), url.Values{}, cursor, limit)
+	return getPage[TenantList](ctx, c, v1Path("tenants"), url.Values{}, cursor, limit)
 }
 
 // RotationDomainPage reads one page of what became of the domains of a rotation.
 func (c *Client) RotationDomainPage(ctx context.Context, id, outcome, cursor string, limit int) (RotationOutcomeList, error) {
-	return onePage[RotationOutcomeList](ctx, c, v1("rotations", id, "domains"), url.Values{"outcome": {outcome}}, cursor, limit)
+	return getPage[RotationOutcomeList](ctx, c, v1Path("rotations", id, "domains"), url.Values{"outcome": {outcome}}, cursor, limit)
 }
 
-func onePage[T any](ctx context.Context, c *Client, path string, query url.Values, cursor string, limit int) (T, error) {
-	one := newCall(http.MethodGet, path)
+func getPage[T any](ctx context.Context, c *Client, path string, query url.Values, cursor string, limit int) (T, error) {
+	req := newRequest(http.MethodGet, path)
 	for name, values := range query {
 		if values[0] != "" {
-			one.query[name] = values
+			req.query[name] = values
 		}
 	}
-	one.query.Set("limit", strconv.Itoa(limit))
+	req.query.Set("limit", strconv.Itoa(limit))
 	if cursor != "" {
-		one.query.Set("cursor", cursor)
+		req.query.Set("cursor", cursor)
 	}
-	return finish[T](ctx, c, one, nil)
+	return doJSON[T](ctx, c, req, nil)
 }
 
 // AuditFilter says which changes are listed. What is empty does not matter.
@@ -96,31 +96,31 @@ type AuditFilter struct {
 	Since, Until time.Time
 }
 
-func (f *AuditFilter) call(limit int) *call {
-	one := newCall(http.MethodGet, v1("audit"))
+func (f *AuditFilter) toRequest(limit int) *request {
+	req := newRequest(http.MethodGet, v1Path("audit"))
 	for name, value := range map[string]string{"type": f.Type, "actor": f.Actor, "domain": f.Domain} {
 		if value != "" {
-			one.query.Set(name, value)
+			req.query.Set(name, value)
 		}
 	}
 	if f.ManualOnly {
-		one.query.Set("people", "true")
+		req.query.Set("people", "true")
 	}
 	for name, at := range map[string]time.Time{"since": f.Since, "until": f.Until} {
 		if !at.IsZero() {
-			one.query.Set(name, at.Format(time.RFC3339))
+			req.query.Set(name, at.Format(time.RFC3339))
 		}
 	}
-	one.query.Set("limit", strconv.Itoa(limit))
-	return one
+	req.query.Set("limit", strconv.Itoa(limit))
+	return req
 }
 
 // LatestAudit reads the changes before one, the latest first; before 0: the latest of all.
 func (c *Client) LatestAudit(ctx context.Context, f AuditFilter, before uint64, limit int) (AuditPage, error) {
-	one := f.call(limit)
-	one.query.Set("latest", "true")
+	req := f.toRequest(limit)
+	req.query.Set("latest", "true")
 	if before > 0 {
-		one.query.Set("before", strconv.FormatUint(before, 10))
+		req.query.Set("before", strconv.FormatUint(before, 10))
 	}
-	return finish[AuditPage](ctx, c, one, nil)
+	return doJSON[AuditPage](ctx, c, req, nil)
 }

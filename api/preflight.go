@@ -44,9 +44,9 @@ type ExistingRecord struct {
 
 // Preflight checks a customer's DNS before a domain is added. An empty mode is "delegated".
 func (c *Client) Preflight(ctx context.Context, domain, mode string) (Preflight, error) {
-	one := newCall(http.MethodGet, v1("preflight", domain))
+	req := newRequest(http.MethodGet, v1Path("preflight", domain))
 	if mode != "" {
-		one.query.Set("mode", mode)
+		req.query.Set("mode", mode)
 	}
-	return finish[Preflight](ctx, c, one, nil)
+	return doJSON[Preflight](ctx, c, req, nil)
 }

@@ -11,15 +11,15 @@ import (
 type SecretString string
 
 // String shows nothing of it.
-func (SecretString) String() string { return notShown }
+func (SecretString) String() string { return redacted }
 
 // GoString is String.
-func (SecretString) GoString() string { return notShown }
+func (SecretString) GoString() string { return redacted }
 
 // Format is String, whatever the verb.
-func (SecretString) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, notShown) }
+func (SecretString) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, redacted) }
 
 // LogValue is String.
-func (SecretString) LogValue() slog.Value { return slog.StringValue(notShown) }
+func (SecretString) LogValue() slog.Value { return slog.StringValue(redacted) }
 
-const notShown = "(private)"
+const redacted = "(private)"

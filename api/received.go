@@ -62,7 +62,7 @@ func (k *Key) DMARCSummary() string {
 	if k.ActivatedAt != nil && r.Since.Before(*k.ActivatedAt) { // on that day
 		since = "the switch on " + k.ActivatedAt.UTC().Format(date)
 	}
-	passed, failed := count(int(r.Passed), "message"), number(int(r.Failed))
+	passed, failed := formatCount(int(r.Passed), "message"), formatNumber(int(r.Failed))
 	if r.Passed == 0 {
 		passed = "no messages"
 	}

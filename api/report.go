@@ -65,8 +65,8 @@ type SubmitReportResponse struct {
 
 // CountReport counts a DMARC report once, however often it is sent. message is the raw message with which a receiver sent it.
 func (c *Client) SubmitDMARCReport(ctx context.Context, message []byte) (SubmitReportResponse, error) {
-	one := newCall(http.MethodPost, v1("reports"))
-	one.safe, one.body = true, message
-	one.header.Set("Content-Type", "message/rfc822")
-	return finish[SubmitReportResponse](ctx, c, one, nil)
+	req := newRequest(http.MethodPost, v1Path("reports"))
+	req.idempotent, req.body = true, message
+	req.header.Set("Content-Type", "message/rfc822")
+	return doJSON[SubmitReportResponse](ctx, c, req, nil)
 }

@@ -74,7 +74,7 @@ func (r *BulkRotation) DescribeScope() string {
 	case r.Scope.All:
 		return "all domains"
 	}
-	return count(r.Domains, "domain")
+	return formatCount(r.Domains, "domain")
 }
 
 // FleetScope is which domains a rotation is of.

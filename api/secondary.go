@@ -74,36 +74,36 @@ type SecondarySpec struct {
 
 // SetSecondary adds a secondary, or changes its addresses. A new one gets a TSIG key: see SecondaryConfig.
 func (c *Client) SetSecondary(ctx context.Context, name string, s SecondarySpec, options ...Option) (Secondary, error) {
-	return write[Secondary](ctx, c, http.MethodPut, v1("servers", name), s, options)
+	return doWrite[Secondary](ctx, c, http.MethodPut, v1Path("servers", name), s, options)
 }
 
 // Secondary reads a secondary.
 func (c *Client) Secondary(ctx context.Context, name string) (Secondary, error) {
-	return get[Secondary](ctx, c, v1("servers", name))
+	return doGet[Secondary](ctx, c, v1Path("servers", name))
 }
 
 // Secondaries lists the secondaries.
 func (c *Client) Secondaries(ctx context.Context) iter.Seq2[Secondary, error] {
-	return list[Secondary](ctx, c, v1("servers"), url.Values{"kind": {"secondaries"}})
+	return listAll[Secondary](ctx, c, v1Path("servers"), url.Values{"kind": {"secondaries"}})
 }
 
 // SecondaryConfig reads what a secondary needs to copy the platform zones, its TSIG key included.
 func (c *Client) SecondaryConfig(ctx context.Context, name string) (SecondaryConfig, error) {
-	return get[SecondaryConfig](ctx, c, v1("servers", name, "config"))
+	return doGet[SecondaryConfig](ctx, c, v1Path("servers", name, "config"))
 }
 
 // SecondaryOff declares that a secondary answers nobody, so that nothing waits for it.
 func (c *Client) MarkSecondaryDown(ctx context.Context, name string, options ...Option) (Secondary, error) {
-	return write[Secondary](ctx, c, http.MethodPatch, v1("servers", name), ServerChange{Down: true}, options)
+	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("servers", name), ServerChange{Down: true}, options)
 }
 
 // SecondaryOn ends SecondaryOff.
 func (c *Client) MarkSecondaryUp(ctx context.Context, name string, options ...Option) (Secondary, error) {
-	return write[Secondary](ctx, c, http.MethodPatch, v1("servers", name), ServerChange{}, options)
+	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("servers", name), ServerChange{}, options)
 }
 
 // RemoveSecondary takes a secondary out of the NS records. It ends when resolvers have forgotten it.
 func (c *Client) RemoveSecondary(ctx context.Context, name string, options ...Option) error {
-	_, err := write[struct{}](ctx, c, http.MethodDelete, v1("servers", name), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("servers", name), nil, options)
 	return err
 }

@@ -35,7 +35,7 @@ type SigningSecondary struct {
 }
 
 // source is from where the platform zones are copied, and with which key.
-func (c SecondaryConfig) source() SigningSecondary {
+func (c SecondaryConfig) transferSource() SigningSecondary {
 	if c.Signer != nil {
 		return *c.Signer
 	}
@@ -43,7 +43,7 @@ func (c SecondaryConfig) source() SigningSecondary {
 }
 
 // keys are the TSIG keys that the secondary needs, its own first.
-func (c SecondaryConfig) keys() []SigningSecondary {
+func (c SecondaryConfig) tsigKeys() []SigningSecondary {
 	list := []SigningSecondary{{Key: c.Key, Secret: c.Secret}}
 	if c.Signer != nil {
 		list = append(list, *c.Signer)
@@ -53,7 +53,7 @@ func (c SecondaryConfig) keys() []SigningSecondary {
 
 // Text writes the configuration for one of SecondarySoftware, with comments that say where it belongs.
 func (c SecondaryConfig) Render(software string) (string, error) {
-	err := c.check()
+	err := c.validate()
 	if err == nil {
 		err = c.CheckSoftware(software)
 	}
@@ -62,50 +62,50 @@ func (c SecondaryConfig) Render(software string) (string, error) {
 	}
 	switch software {
 	case "knot":
-		return c.knot(), nil
+		return c.renderKnot(), nil
 	case "bind":
-		return c.bind(), nil
+		return c.renderBIND(), nil
 	case "nsd":
-		return c.nsd(), nil
+		return c.renderNSD(), nil
 	}
-	return c.powerDNS(), nil
+	return c.renderPowerDNS(), nil
 }
 
 // Fits says why authd has no configuration for a software that does what this secondary has to do; nil: it has one.
 func (c SecondaryConfig) CheckSoftware(software string) error {
-	able, what := SecondarySoftware[:], ""
+	supported, qualifier := SecondarySoftware[:], ""
 	switch { // the shortest list first: each is a part of the next
 	case c.SignsZones:
-		able, what = []string{"knot", "bind"}, " that signs the zones"
+		supported, qualifier = []string{"knot", "bind"}, " that signs the zones"
 	case c.Catalog != "":
-		able, what = []string{"knot", "bind", "powerdns"}, " with delegated domains"
+		supported, qualifier = []string{"knot", "bind", "powerdns"}, " with delegated domains"
 	}
-	if !slices.Contains(able, software) {
-		return fmt.Errorf("authd has no configuration for %s%s: choose one of %s", software, what, strings.Join(able, ", "))
+	if !slices.Contains(supported, software) {
+		return fmt.Errorf("authd has no configuration for %s%s: choose one of %s", software, qualifier, strings.Join(supported, ", "))
 	}
 	return nil
 }
 
 // check refuses what would be other text in a configuration than a name, an address or a key.
-func (c SecondaryConfig) check() error {
+func (c SecondaryConfig) validate() error {
 	if len(c.Zones) == 0 {
 		return errors.New("there is no platform zone yet: add one with authd zone set")
 	}
 	if len(c.Primaries) == 0 {
 		return errors.New("no name server has an address yet: add one with authd server set")
 	}
-	from := c.source()
-	for _, name := range append([]string{c.Key, c.Algorithm, from.Key}, c.Zones...) {
-		if !plainName(name) || c.Catalog != "" && !plainName(c.Catalog) {
+	source := c.transferSource()
+	for _, name := range append([]string{c.Key, c.Algorithm, source.Key}, c.Zones...) {
+		if !isPlainName(name) || c.Catalog != "" && !isPlainName(c.Catalog) {
 			return fmt.Errorf("%q is not a name", name)
 		}
 	}
-	for _, a := range slices.Concat(c.Primaries, c.Followers, from.Addresses) {
+	for _, a := range slices.Concat(c.Primaries, c.Followers, source.Addresses) {
 		if _, err := netip.ParseAddr(a); err != nil {
 			return fmt.Errorf("%q is not an address", a)
 		}
 	}
-	for _, secret := range []SecretString{c.Secret, from.Secret} {
+	for _, secret := range []SecretString{c.Secret, source.Secret} {
 		if secret == "" || strings.Trim(string(secret), "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/=") != "" {
 			return errors.New("the secret is not base64")
 		}
@@ -115,7 +115,7 @@ func (c SecondaryConfig) check() error {
 
 // copyAnew are the commands with which a secondary copies the platform zones whole. It may copy them from another server now, and
 // differences from that one do not fit its old copy: signatures would be missing, or stay forever.
-func (c SecondaryConfig) copyAnew(command string) (commands string) {
+func (c SecondaryConfig) retransferCommands(command string) (commands string) {
 	if c.SignsZones {
 		return "" // it would lose its signatures meanwhile
 	}
@@ -126,7 +126,7 @@ func (c SecondaryConfig) copyAnew(command string) (commands string) {
 }
 
 // bind is for BIND 9.16 or later, and for 9.18.3 or later with delegated domains.
-func (c SecondaryConfig) bind() string {
+func (c SecondaryConfig) renderBIND() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
 	if c.Catalog != "" {
@@ -136,8 +136,8 @@ func (c SecondaryConfig) bind() string {
 		line("//     allow-transfer { key %q; };", c.Key)
 		line("//     flush-zones-on-shutdown yes;")
 	}
-	line("// BIND: add this to /etc/bind/named.conf.local, in place of what authd printed before. Then: rndc reconfig%s", c.copyAnew("; rndc retransfer"))
-	for _, k := range c.keys() {
+	line("// BIND: add this to /etc/bind/named.conf.local, in place of what authd printed before. Then: rndc reconfig%s", c.retransferCommands("; rndc retransfer"))
+	for _, k := range c.tsigKeys() {
 		line("key %q { algorithm %s; secret %q; };", k.Key, c.Algorithm, string(k.Secret))
 	}
 	primaries := func(name, key string, addresses []string) {
@@ -148,10 +148,10 @@ func (c SecondaryConfig) bind() string {
 		line("};")
 	}
 	primaries("authd", c.Key, c.Primaries)
-	from, keys := "authd", fmt.Sprintf("key %q;", c.Key)
+	primariesName, keys := "authd", fmt.Sprintf("key %q;", c.Key)
 	if c.Signer != nil {
-		from = "signer"
-		primaries(from, c.Signer.Key, c.Signer.Addresses)
+		primariesName = "signer"
+		primaries(primariesName, c.Signer.Key, c.Signer.Addresses)
 		keys += fmt.Sprintf(" key %q;", c.Signer.Key)
 	}
 	if c.SignsZones {
@@ -161,7 +161,7 @@ func (c SecondaryConfig) bind() string {
 		line("    signatures-refresh P7D;")
 		line("};")
 	}
-	c.bindZones(line, from, keys)
+	c.writeBINDZones(line, primariesName, keys)
 	if c.Catalog != "" {
 		line("zone %q {", c.Catalog)
 		line("    type secondary;")
@@ -177,12 +177,12 @@ func (c SecondaryConfig) bind() string {
 }
 
 // bindZones has the platform zones.
-func (c SecondaryConfig) bindZones(line func(format string, args ...any), from, keys string) {
+func (c SecondaryConfig) writeBINDZones(line func(format string, args ...any), primariesName, keys string) {
 	for _, z := range c.Zones {
 		line("zone %q {", z)
 		line("    type secondary;")
 		line("    file %q;", z+".authd")
-		line("    primaries { %q; };", from)
+		line("    primaries { %q; };", primariesName)
 		line("    allow-notify { %s };", keys)
 		line("    allow-transfer { key %q; };", c.Key)
 		if c.SignsZones {
@@ -193,14 +193,14 @@ func (c SecondaryConfig) bindZones(line func(format string, args ...any), from, 
 			line("    notify no;")
 		} else {
 			line("    notify explicit;")
-			line("    also-notify { %s };", followersOf(c))
+			line("    also-notify { %s };", bindFollowers(c))
 		}
 		line("};")
 	}
 }
 
 // followersOf are the other secondaries as BIND has them.
-func followersOf(c SecondaryConfig) string {
+func bindFollowers(c SecondaryConfig) string {
 	var list []string
 	for _, a := range c.Followers {
 		list = append(list, fmt.Sprintf("%s key %q;", a, c.Key))
@@ -210,34 +210,34 @@ func followersOf(c SecondaryConfig) string {
 
 // nsdWrites is how often, in seconds, NSD writes zones that changed to its disk. Without that, it has no zones after a power failure, and
 // gets none while the nodes are away.
-const nsdWrites = 5
+const nsdZoneWriteSeconds = 5
 
 // nsd is for NSD 4.3 or later.
-func (c SecondaryConfig) nsd() string {
+func (c SecondaryConfig) renderNSD() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
-	line("# NSD: write this to /etc/nsd/nsd.conf.d/authd.conf. Then: systemctl restart nsd%s", c.copyAnew("; nsd-control force_transfer"))
+	line("# NSD: write this to /etc/nsd/nsd.conf.d/authd.conf. Then: systemctl restart nsd%s", c.retransferCommands("; nsd-control force_transfer"))
 	line("server:")
-	line("    zonefiles-write: %d", nsdWrites)
-	for _, k := range c.keys() {
+	line("    zonefiles-write: %d", nsdZoneWriteSeconds)
+	for _, k := range c.tsigKeys() {
 		line("key:")
 		line("    name: %s", k.Key)
 		line("    algorithm: %s", c.Algorithm)
 		line("    secret: %q", string(k.Secret))
 	}
-	from := c.source()
+	source := c.transferSource()
 	line("pattern:")
 	line("    name: authd")
 	line("    zonefile: \"/var/lib/nsd/%%s.authd\"")
-	for _, a := range from.Addresses {
-		line("    request-xfr: %s %s", a, from.Key)
+	for _, a := range source.Addresses {
+		line("    request-xfr: %s %s", a, source.Key)
 	}
-	for _, all := range []string{"0.0.0.0/0", "::/0"} {
-		line("    allow-notify: %s %s", all, c.Key)
+	for _, subnet := range []string{"0.0.0.0/0", "::/0"} {
+		line("    allow-notify: %s %s", subnet, c.Key)
 		if c.Signer != nil {
-			line("    allow-notify: %s %s", all, from.Key)
+			line("    allow-notify: %s %s", subnet, source.Key)
 		}
-		line("    provide-xfr: %s %s", all, c.Key)
+		line("    provide-xfr: %s %s", subnet, c.Key)
 	}
 	line("    multi-master-check: yes")
 	for _, z := range c.Zones {
@@ -253,23 +253,23 @@ func (c SecondaryConfig) nsd() string {
 //
 // It copies each zone whole (IXFR is off without a line for it). After a transfer of differences, PowerDNS says of ID.dkim.P that the name
 // does not exist, because only names below it have records. Resolvers then look for no key there (RFC 8020).
-func (c SecondaryConfig) powerDNS() string {
+func (c SecondaryConfig) renderPowerDNS() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
 	line("# PowerDNS: it needs a database. These commands are for SQLite (launch=gsqlite3 in pdns.conf). For another one, change gsqlite3.")
 	line("# SQLite takes one transfer at a time: of two, one may fail, and a new customer's zone would be missing until the next customer comes.")
 	line("printf '%%s\\n' secondary=yes retrieval-threads=1 gsqlite3-dnssec=yes >/etc/powerdns/pdns.d/authd.conf")
-	for _, k := range c.keys() {
+	for _, k := range c.tsigKeys() {
 		line("pdnsutil import-tsig-key %s %s %s", k.Key, c.Algorithm, string(k.Secret))
 	}
-	from := c.source()
-	secondary := func(z string, from []string) {
-		all := z + " " + strings.Join(from, " ")
-		line("pdnsutil create-secondary-zone %s || pdnsutil change-secondary-zone-primary %s", all, all)
+	source := c.transferSource()
+	secondary := func(z string, primaries []string) {
+		args := z + " " + strings.Join(primaries, " ")
+		line("pdnsutil create-secondary-zone %s || pdnsutil change-secondary-zone-primary %s", args, args)
 	}
 	for _, z := range c.Zones {
-		secondary(z, from.Addresses)
-		line("pdnsutil set-meta %s AXFR-MASTER-TSIG %s", z, from.Key)
+		secondary(z, source.Addresses)
+		line("pdnsutil set-meta %s AXFR-MASTER-TSIG %s", z, source.Key)
 		line("pdnsutil set-meta %s TSIG-ALLOW-AXFR %s", z, c.Key)
 	}
 	if c.Catalog != "" {
@@ -280,12 +280,12 @@ func (c SecondaryConfig) powerDNS() string {
 		line("pdnsutil set-kind %s consumer", c.Catalog)
 		line("pdnsutil set-meta %s AXFR-MASTER-TSIG %s", c.Catalog, c.Key)
 	}
-	line("# Then: systemctl restart pdns%s", c.copyAnew("; pdns_control retrieve"))
+	line("# Then: systemctl restart pdns%s", c.retransferCommands("; pdns_control retrieve"))
 	return b.String()
 }
 
 // plainName says whether a name needs no escapes in any format. Only its first label can be a wildcard.
-func plainName(name string) bool {
+func isPlainName(name string) bool {
 	name = strings.TrimPrefix(name, "*.")
 	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
 		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'

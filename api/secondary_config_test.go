@@ -11,7 +11,7 @@ import (
 	"authd/zone/zonetest"
 )
 
-func secondaryConfig() api.SecondaryConfig {
+func testSecondaryConfig() api.SecondaryConfig {
 	return api.SecondaryConfig{
 		Name: "backup1", Key: "authd-backup1", Algorithm: "hmac-sha256", Secret: "c2VjcmV0IG9mIGEgc2Vjb25kYXJ5IGZvciB0ZXN0cyE=",
 		Primaries: []string{"192.0.2.53", "2001:db8::53"}, Zones: []string{"p-dns.test", "q-dns.test"},
@@ -19,29 +19,29 @@ func secondaryConfig() api.SecondaryConfig {
 }
 
 // Whether the servers work with these configurations is shown where real ones follow a cluster.
-func TestSecondaryConfigsAreAcceptedByTheServersOwnCheckers(t *testing.T) {
-	delegated := secondaryConfig()
+func TestSecondaryConfigPassesServerCheckers(t *testing.T) {
+	delegated := testSecondaryConfig()
 	delegated.Catalog = "catalog.authd.invalid"
-	signs, follows := delegated, delegated
-	signs.SignsZones, signs.Followers = true, []string{"198.51.100.53", "2001:db8:1::53"}
-	follows.Signer = &api.SigningSecondary{Key: "authd-signer1", Secret: delegated.Secret, Addresses: []string{"203.0.113.53"}}
-	followsPlainly := follows
-	followsPlainly.Catalog = ""
+	signing, follower := delegated, delegated
+	signing.SignsZones, signing.Followers = true, []string{"198.51.100.53", "2001:db8:1::53"}
+	follower.Signer = &api.SigningSecondary{Key: "authd-signer1", Secret: delegated.Secret, Addresses: []string{"203.0.113.53"}}
+	followerWithoutCatalog := follower
+	followerWithoutCatalog.Catalog = ""
 	for _, c := range []struct {
 		name, software string
 		config         api.SecondaryConfig
 		command        []string
 	}{
-		{"knot", "knot", secondaryConfig(), []string{"knotc", "-c", "FILE", "conf-check"}},
+		{"knot", "knot", testSecondaryConfig(), []string{"knotc", "-c", "FILE", "conf-check"}},
 		{"knot-delegated", "knot", delegated, []string{"knotc", "-c", "FILE", "conf-check"}},
-		{"bind", "bind", secondaryConfig(), []string{"named-checkconf", "FILE"}},
+		{"bind", "bind", testSecondaryConfig(), []string{"named-checkconf", "FILE"}},
 		{"bind-delegated", "bind", delegated, []string{"named-checkconf", "FILE"}},
-		{"nsd", "nsd", secondaryConfig(), []string{"nsd-checkconf", "FILE"}},
-		{"knot-signs", "knot", signs, []string{"knotc", "-c", "FILE", "conf-check"}},
-		{"knot-follows", "knot", follows, []string{"knotc", "-c", "FILE", "conf-check"}},
-		{"bind-signs", "bind", signs, []string{"named-checkconf", "FILE"}},
-		{"bind-follows", "bind", follows, []string{"named-checkconf", "FILE"}},
-		{"nsd-follows", "nsd", followsPlainly, []string{"nsd-checkconf", "FILE"}},
+		{"nsd", "nsd", testSecondaryConfig(), []string{"nsd-checkconf", "FILE"}},
+		{"knot-signs", "knot", signing, []string{"knotc", "-c", "FILE", "conf-check"}},
+		{"knot-follows", "knot", follower, []string{"knotc", "-c", "FILE", "conf-check"}},
+		{"bind-signs", "bind", signing, []string{"named-checkconf", "FILE"}},
+		{"bind-follows", "bind", follower, []string{"named-checkconf", "FILE"}},
+		{"nsd-follows", "nsd", followerWithoutCatalog, []string{"nsd-checkconf", "FILE"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			command := c.command
@@ -62,8 +62,8 @@ func TestSecondaryConfigsAreAcceptedByTheServersOwnCheckers(t *testing.T) {
 	}
 }
 
-func TestSecondaryConfigsNameEveryPrimaryAndZone(t *testing.T) {
-	c := secondaryConfig()
+func TestSecondaryConfigListsPrimariesAndZones(t *testing.T) {
+	c := testSecondaryConfig()
 	for _, software := range api.SecondarySoftware {
 		text, err := c.Render(software)
 		if err != nil {
@@ -77,7 +77,7 @@ func TestSecondaryConfigsNameEveryPrimaryAndZone(t *testing.T) {
 	}
 }
 
-func TestSecondaryConfigRefusesWhatIsNoNameOrAddress(t *testing.T) {
+func TestSecondaryConfigRejectsInvalidInput(t *testing.T) {
 	for want, change := range map[string]func(*api.SecondaryConfig){
 		`"p-dns.test; };" is not a name`:     func(c *api.SecondaryConfig) { c.Zones = []string{"p-dns.test; };"} },
 		`"192.0.2.53 # x" is not an address`: func(c *api.SecondaryConfig) { c.Primaries = []string{"192.0.2.53 # x"} },
@@ -86,21 +86,21 @@ func TestSecondaryConfigRefusesWhatIsNoNameOrAddress(t *testing.T) {
 		"no name server has an address":      func(c *api.SecondaryConfig) { c.Primaries = nil },
 		`"$(id)" is not a name`:              func(c *api.SecondaryConfig) { c.Key = "$(id)" },
 	} {
-		c := secondaryConfig()
+		c := testSecondaryConfig()
 		change(&c)
 		if _, err := c.Render("powerdns"); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("the error is %v, want %q", err, want)
 		}
 	}
-	if _, err := secondaryConfig().Render("djbdns"); err == nil || !strings.Contains(err.Error(), `for djbdns: choose one of knot, bind, nsd, powerdns`) {
+	if _, err := testSecondaryConfig().Render("djbdns"); err == nil || !strings.Contains(err.Error(), `for djbdns: choose one of knot, bind, nsd, powerdns`) {
 		t.Errorf("the error is %v", err)
 	}
-	signs := secondaryConfig()
-	signs.SignsZones = true
-	if _, err := signs.Render("nsd"); err == nil || !strings.Contains(err.Error(), "signs the zones: choose one of knot, bind") {
+	signing := testSecondaryConfig()
+	signing.SignsZones = true
+	if _, err := signing.Render("nsd"); err == nil || !strings.Contains(err.Error(), "signs the zones: choose one of knot, bind") {
 		t.Errorf("the error is %v", err)
 	}
-	delegated := secondaryConfig()
+	delegated := testSecondaryConfig()
 	delegated.Catalog = "catalog.authd.invalid"
 	if _, err := delegated.Render("nsd"); err == nil || !strings.Contains(err.Error(), "with delegated domains: choose one of knot, bind, powerdns") {
 		t.Errorf("the error is %v", err)

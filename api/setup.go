@@ -92,53 +92,55 @@ type SetupMode struct {
 
 // Appearance is how the platform looks. It needs no token.
 func (c *Client) Appearance(ctx context.Context) (Appearance, error) {
-	return get[Appearance](ctx, c, v1("appearance"))
+	return doGet[Appearance](ctx, c, v1Path("appearance"))
 }
 
 // ChangeAppearance changes how the platform looks.
 func (c *Client) ChangeAppearance(ctx context.Context, a AppearanceChange, options ...Option) (Appearance, error) {
-	return write[Appearance](ctx, c, http.MethodPatch, v1("appearance"), a, options)
+	return doWrite[Appearance](ctx, c, http.MethodPatch, v1Path("appearance"), a, options)
 }
 
 // TenantAppearance is what a tenant's customers see: the tenant's own look, or the platform's.
 func (c *Client) TenantAppearance(ctx context.Context, tenant string) (Appearance, error) {
-	one := newCall(http.MethodGet, v1("appearance"))
-	return finish[Appearance](ctx, c, one, one.fill(nil, []Option{ofTenant(tenant)}))
+	req := newRequest(http.MethodGet, v1Path("appearance"))
+	return doJSON[Appearance](ctx, c, req, req.setBodyAndOptions(nil, []Option{forTenant(tenant)}))
 }
 
 // ChangeTenantAppearance gives a tenant a look of its own. Without a name, it has the platform's again.
 func (c *Client) ChangeTenantAppearance(ctx context.Context, tenant string, a AppearanceChange, options ...Option) (Appearance, error) {
-	return c.ChangeAppearance(ctx, a, append(options[:len(options):len(options)], ofTenant(tenant))...)
+	return c.ChangeAppearance(ctx, a, append(options[:len(options):len(options)], forTenant(tenant))...)
 }
 
-func ofTenant(tenant string) Option { return func(c *call) { c.query.Set("tenant", tenant) } }
+func forTenant(tenant string) Option { return func(r *request) { r.query.Set("tenant", tenant) } }
 
 // WantLink asks the platform for a new link. The token may be the secret of one that has expired.
 func (c *Client) RequestSetupLink(ctx context.Context) error {
-	_, err := write[struct{}](ctx, c, http.MethodPost, v1("setup", "link"), nil, nil)
+	_, err := doWrite[struct{}](ctx, c, http.MethodPost, v1Path("setup", "link"), nil, nil)
 	return err
 }
 
 // AddLink makes a link to a domain's set-up page.
 func (c *Client) AddSetupLink(ctx context.Context, domain string, l NewSetupLink, options ...Option) (SetupLink, error) {
-	return write[SetupLink](ctx, c, http.MethodPost, v1("domains", domain, "links"), l, options)
+	return doWrite[SetupLink](ctx, c, http.MethodPost, v1Path("domains", domain, "links"), l, options)
 }
 
 // RevokeLinks ends all links to a domain's set-up page.
 func (c *Client) RevokeSetupLinks(ctx context.Context, domain string, options ...Option) error {
-	_, err := write[struct{}](ctx, c, http.MethodDelete, v1("domains", domain, "links"), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("domains", domain, "links"), nil, options)
 	return err
 }
 
 // Setup is what the set-up page shows, for a Client whose token is the secret of a Link.
-func (c *Client) Setup(ctx context.Context) (Setup, error) { return get[Setup](ctx, c, v1("setup")) }
+func (c *Client) Setup(ctx context.Context) (Setup, error) {
+	return doGet[Setup](ctx, c, v1Path("setup"))
+}
 
 // SetupCheck has authd check the customer's DNS now.
 func (c *Client) CheckSetup(ctx context.Context) (Setup, error) {
-	return write[Setup](ctx, c, http.MethodPost, v1("setup", "check"), nil, nil)
+	return doWrite[Setup](ctx, c, http.MethodPost, v1Path("setup", "check"), nil, nil)
 }
 
 // SetupWay changes how the customer sets the domain up, until it is first verified.
 func (c *Client) SetSetupMode(ctx context.Context, w SetupMode) (Setup, error) {
-	return write[Setup](ctx, c, http.MethodPut, v1("setup", "way"), w, nil)
+	return doWrite[Setup](ctx, c, http.MethodPut, v1Path("setup", "way"), w, nil)
 }

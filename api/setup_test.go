@@ -5,33 +5,33 @@ import (
 	"testing"
 )
 
-func TestACustomerIsDoneWhenNothingIsLeftToAdd(t *testing.T) {
+func TestIsSetupComplete(t *testing.T) {
 	key := func(status string, pasted bool) Record {
 		return Record{Purpose: "dkim", Type: "CNAME", Status: status, HasTXTKey: pasted}
 	}
-	other := func(purpose, status string) Record { return Record{Purpose: purpose, Status: status} }
+	record := func(purpose, status string) Record { return Record{Purpose: purpose, Status: status} }
 	old := key("found", true)
 	old.SafeToRemove = true
 	for name, c := range map[string]struct {
-		records []Record
-		next    bool // the next key waits for a record
-		want    bool
+		records     []Record
+		needsRecord bool // the next key waits for a record
+		want        bool
 	}{
 		"no records yet":                                      {},
-		"all aliases":                                         {records: []Record{key("found", false), key("found", false), other("bounce", "found")}, want: true},
-		"one alias of a key is missing":                       {records: []Record{key("found", false), key("missing", false), other("bounce", "found")}},
-		"an alias for links is missing":                       {records: []Record{key("found", false), other("click", "missing")}},
-		"a policy that nobody looked for":                     {records: []Record{key("found", false), other("dmarc", "unknown")}, want: true},
-		"a policy that is missing":                            {records: []Record{key("found", false), other("dmarc", "missing")}},
-		"a pasted key, and mail hosts":                        {records: []Record{key("found", true), key("missing", false), other("bounce", "found"), other("click", "missing"), other("mx", "unknown")}, want: true},
-		"a pasted key without mail hosts":                     {records: []Record{key("found", true), other("bounce", "missing"), other("mx", "unknown")}},
-		"a key that was pasted before authd":                  {records: []Record{key("found", true), key("missing", false), other("bounce", "found")}},
-		"a key that was pasted before authd, beside an alias": {records: []Record{key("found", true), key("found", false), other("bounce", "found")}, want: true},
-		"a pasted key that is replaced":                       {records: []Record{key("found", true), key("missing", false)}, next: true},
+		"all aliases":                                         {records: []Record{key("found", false), key("found", false), record("bounce", "found")}, want: true},
+		"one alias of a key is missing":                       {records: []Record{key("found", false), key("missing", false), record("bounce", "found")}},
+		"an alias for links is missing":                       {records: []Record{key("found", false), record("click", "missing")}},
+		"a policy that nobody looked for":                     {records: []Record{key("found", false), record("dmarc", "unknown")}, want: true},
+		"a policy that is missing":                            {records: []Record{key("found", false), record("dmarc", "missing")}},
+		"a pasted key, and mail hosts":                        {records: []Record{key("found", true), key("missing", false), record("bounce", "found"), record("click", "missing"), record("mx", "unknown")}, want: true},
+		"a pasted key without mail hosts":                     {records: []Record{key("found", true), record("bounce", "missing"), record("mx", "unknown")}},
+		"a key that was pasted before authd":                  {records: []Record{key("found", true), key("missing", false), record("bounce", "found")}},
+		"a key that was pasted before authd, beside an alias": {records: []Record{key("found", true), key("found", false), record("bounce", "found")}, want: true},
+		"a pasted key that is replaced":                       {records: []Record{key("found", true), key("missing", false)}, needsRecord: true},
 		"a pasted key that must be deleted":                   {records: []Record{old, key("found", true)}},
 	} {
 		d := Domain{State: "verified", Records: c.records, UsesTXTKeys: strings.HasPrefix(name, "a pasted key")}
-		if c.next {
+		if c.needsRecord {
 			d.NeedsRecord = &NeededRecord{}
 		}
 		if got := d.IsSetupComplete(); got != c.want {

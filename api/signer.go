@@ -57,12 +57,12 @@ func KeyChecksum(public string) string {
 // SigningChangesAfter reads one part of the feed: the beginning of the list if after is empty. If there is
 // nothing new, the node waits for up to wait seconds.
 func (c *Client) SigningChangesAfter(ctx context.Context, after string, wait int) (SigningChanges, error) {
-	one := newCall(http.MethodGet, v1("dkim", "changes"))
-	one.query.Set("wait", strconv.Itoa(wait))
+	req := newRequest(http.MethodGet, v1Path("dkim", "changes"))
+	req.query.Set("wait", strconv.Itoa(wait))
 	if after != "" {
-		one.query.Set("after", after)
+		req.query.Set("after", after)
 	}
-	return finish[SigningChanges](ctx, c, one, nil)
+	return doJSON[SigningChanges](ctx, c, req, nil)
 }
 
 // FollowSigning follows which keys sign mail, from a place in the feed on (Next), or from the beginning if after
@@ -72,19 +72,19 @@ func (c *Client) SigningChangesAfter(ctx context.Context, after string, wait int
 func (c *Client) FollowSigningChanges(ctx context.Context, after string) iter.Seq2[SigningChanges, error] {
 	return func(yield func(SigningChanges, error) bool) {
 		for ctx.Err() == nil {
-			part, err := c.SigningChangesAfter(ctx, after, MaxLongPollSeconds)
-			if p, is := errors.AsType[*Problem](err); is && p.Code == CodeGone && after != "" {
+			batch, err := c.SigningChangesAfter(ctx, after, MaxLongPollSeconds)
+			if p, ok := errors.AsType[*Problem](err); ok && p.Code == CodeGone && after != "" {
 				after = ""
 				continue
 			}
 			if err == nil {
-				after = part.Next
+				after = batch.Next
 			}
-			if ctx.Err() != nil || !yield(part, err) {
+			if ctx.Err() != nil || !yield(batch, err) {
 				return
 			}
 			if err != nil { // a refusal comes at once
-				time.Sleep(lastPause)
+				time.Sleep(maxRetryBackoff)
 			}
 		}
 	}
@@ -124,7 +124,7 @@ type VendorAccount struct {
 }
 
 // AccountProblem says what a problem of VendorAccount means, with the vendor as the subject, and what ends it.
-func DescribeAccountProblem(problem string) (meaning, do string) {
+func DescribeAccountProblem(problem string) (meaning, remedy string) {
 	switch problem {
 	case AccountKeyRejected:
 		return "refuses the access key of its connector", "Make a new access key at the vendor, and write it into account_key_file. The connector reads it by itself."
@@ -228,12 +228,12 @@ type SignerStatus struct {
 
 // Signers lists the mail servers.
 func (c *Client) Signers(ctx context.Context) (SignerList, error) {
-	return get[SignerList](ctx, c, v1("signers"))
+	return doGet[SignerList](ctx, c, v1Path("signers"))
 }
 
 // ForgetVendor has the cluster forget a mail vendor whose account is gone.
 func (c *Client) ForgetVendor(ctx context.Context, name string, options ...Option) error {
-	_, err := write[struct{}](ctx, c, http.MethodDelete, v1("signers", name), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("signers", name), nil, options)
 	return err
 }
 
@@ -251,20 +251,20 @@ type VendorRecord struct {
 
 // PutVendorRecords publishes what the vendor whose connector has the name Config.Signer wants for a domain.
 func (c *Client) PutVendorRecords(ctx context.Context, domain string, in VendorRecords, options ...Option) error {
-	one := newCall(http.MethodPut, v1("signers", c.config.SignerName, "records", domain))
-	_, err := finish[struct{}](ctx, c, one, one.fill(in, options))
+	req := newRequest(http.MethodPut, v1Path("signers", c.config.SignerName, "records", domain))
+	_, err := doJSON[struct{}](ctx, c, req, req.setBodyAndOptions(in, options))
 	return err
 }
 
 // DropVendorRecords removes the records of a mail vendor from a domain.
 func (c *Client) RemoveVendorRecords(ctx context.Context, name, domain string, options ...Option) error {
-	_, err := write[struct{}](ctx, c, http.MethodDelete, v1("signers", name, "records", domain), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("signers", name, "records", domain), nil, options)
 	return err
 }
 
 // AllowVendorKeys lets the connector of a mail vendor publish any number of new keys for a day.
 func (c *Client) AllowVendorKeys(ctx context.Context, name string, options ...Option) error {
-	_, err := write[struct{}](ctx, c, http.MethodPost, v1("signers", name, "allow"), nil, options)
+	_, err := doWrite[struct{}](ctx, c, http.MethodPost, v1Path("signers", name, "allow"), nil, options)
 	return err
 }
 
@@ -275,7 +275,7 @@ type KeyUsageResponse struct {
 
 // ReportInUse says which keys the mail server with the name Config.Signer signs with.
 func (c *Client) ReportKeyUsage(ctx context.Context, in KeyUsageReport) (KeyUsageResponse, error) {
-	one := newCall(http.MethodPost, v1("signers", c.config.SignerName, "in-use"))
-	one.safe = true
-	return finish[KeyUsageResponse](ctx, c, one, one.fill(in, nil))
+	req := newRequest(http.MethodPost, v1Path("signers", c.config.SignerName, "in-use"))
+	req.idempotent = true
+	return doJSON[KeyUsageResponse](ctx, c, req, req.setBodyAndOptions(in, nil))
 }

@@ -14,35 +14,35 @@ import (
 // AtNodes is a private key that stays on the nodes, for a library that signs mail. sign has a node sign one digest: it is SignMail of a
 // Client, or calls it.
 func (k *SigningKey) RemoteSigner(from string, sign func(context.Context, SignRequest) (SignResponse, error)) (crypto.Signer, error) {
-	text, err := base64.StdEncoding.DecodeString(k.PublicKey)
+	der, err := base64.StdEncoding.DecodeString(k.PublicKey)
 	if err != nil {
 		return nil, fmt.Errorf("the public key %s of %s: %w", k.Selector, k.Domain, err)
 	}
-	far := &keyAtNodes{public: ed25519.PublicKey(text), message: SignRequest{From: from, Domain: k.Domain, Selector: k.Selector}, sign: sign}
+	signer := &remoteSigner{public: ed25519.PublicKey(der), request: SignRequest{From: from, Domain: k.Domain, Selector: k.Selector}, sign: sign}
 	if k.Algorithm != "ed25519" {
-		far.public, err = x509.ParsePKIXPublicKey(text)
-	} else if len(text) != ed25519.PublicKeySize {
-		err = fmt.Errorf("%d bytes", len(text))
+		signer.public, err = x509.ParsePKIXPublicKey(der)
+	} else if len(der) != ed25519.PublicKeySize {
+		err = fmt.Errorf("%d bytes", len(der))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the public key %s of %s: %w", k.Selector, k.Domain, err)
 	}
-	return far, nil
+	return signer, nil
 }
 
 // keyAtNodes implements crypto.Signer.
-type keyAtNodes struct {
+type remoteSigner struct {
 	public  crypto.PublicKey
-	message SignRequest // without the digest
+	request SignRequest // without the digest
 	sign    func(context.Context, SignRequest) (SignResponse, error)
 }
 
-func (k *keyAtNodes) Public() crypto.PublicKey { return k.public }
+func (s *remoteSigner) Public() crypto.PublicKey { return s.public }
 
-func (k *keyAtNodes) Sign(_ io.Reader, digest []byte, _ crypto.SignerOpts) ([]byte, error) {
-	message := k.message
-	message.Digest = digest
-	out, err := k.sign(context.Background(), message)
+func (s *remoteSigner) Sign(_ io.Reader, digest []byte, _ crypto.SignerOpts) ([]byte, error) {
+	request := s.request
+	request.Digest = digest
+	out, err := s.sign(context.Background(), request)
 	if err == nil && len(out.Signature) == 0 {
 		err = errors.New("a node replied without a signature")
 	}

@@ -15,14 +15,14 @@ type Snippet struct {
 }
 
 // Snippet is the records that a customer adds, as text to copy.
-func (c *Client) Snippet(ctx context.Context, domain, format string, paste bool, options ...Option) (Snippet, error) {
-	one := newCall(http.MethodGet, v1("domains", domain, "snippet"))
-	one.query.Set("format", format)
-	if paste {
-		one.query.Set("paste", "true")
+func (c *Client) Snippet(ctx context.Context, domain, format string, txtKeys bool, options ...Option) (Snippet, error) {
+	req := newRequest(http.MethodGet, v1Path("domains", domain, "snippet"))
+	req.query.Set("format", format)
+	if txtKeys {
+		req.query.Set("paste", "true")
 	}
-	for _, add := range options {
-		add(one)
+	for _, option := range options {
+		option(req)
 	}
-	return finish[Snippet](ctx, c, one, nil)
+	return doJSON[Snippet](ctx, c, req, nil)
 }

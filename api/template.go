@@ -52,25 +52,25 @@ type OneClickSetup struct {
 
 // DomainConnect is how DNS providers know the platform.
 func (c *Client) DomainConnect(ctx context.Context) (DomainConnect, error) {
-	return get[DomainConnect](ctx, c, v1("domain-connect"))
+	return doGet[DomainConnect](ctx, c, v1Path("domain-connect"))
 }
 
 // SetDomainConnect makes a new key for the signatures of links. The last one stays in DNS.
 func (c *Client) SetDomainConnect(ctx context.Context, provider string, options ...Option) (DomainConnect, error) {
-	return write[DomainConnect](ctx, c, http.MethodPut, v1("domain-connect"), DomainConnect{Provider: provider}, options)
+	return doWrite[DomainConnect](ctx, c, http.MethodPut, v1Path("domain-connect"), DomainConnect{Provider: provider}, options)
 }
 
 // Template is the template that fits a domain, and all domains with the same names.
 func (c *Client) DomainConnectTemplate(ctx context.Context, domain string) (DomainConnectTemplate, error) {
-	return get[DomainConnectTemplate](ctx, c, v1("domains", domain, "template"))
+	return doGet[DomainConnectTemplate](ctx, c, v1Path("domains", domain, "template"))
 }
 
 // OneClick asks a customer's DNS provider whether it adds the records with one click. The customer comes back to
 // the address back; empty: nowhere.
-func (c *Client) OneClickSetup(ctx context.Context, domain, back string) (OneClickSetup, error) {
-	one := newCall(http.MethodGet, v1("domains", domain, "one-click"))
-	if back != "" {
-		one.query.Set("return", back)
+func (c *Client) OneClickSetup(ctx context.Context, domain, returnURL string) (OneClickSetup, error) {
+	req := newRequest(http.MethodGet, v1Path("domains", domain, "one-click"))
+	if returnURL != "" {
+		req.query.Set("return", returnURL)
 	}
-	return finish[OneClickSetup](ctx, c, one, nil)
+	return doJSON[OneClickSetup](ctx, c, req, nil)
 }

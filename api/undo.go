@@ -24,7 +24,7 @@ func (e *Event) Undo() *UndoRequest {
 
 // Undo brings back what a change replaced, whoever changed the same since.
 func (c *Client) Undo(ctx context.Context, u UndoRequest, options ...Option) error {
-	at, err := url.Parse(u.Path)
+	target, err := url.Parse(u.Path)
 	if err != nil {
 		return err
 	}
@@ -32,9 +32,9 @@ func (c *Client) Undo(ctx context.Context, u UndoRequest, options ...Option) err
 	if len(u.Body) > 0 {
 		body = u.Body
 	}
-	_, err = write[json.RawMessage](ctx, c, u.Method, at.EscapedPath(), body, append(options[:len(options):len(options)], func(one *call) {
-		for name, values := range at.Query() {
-			one.query[name] = values
+	_, err = doWrite[json.RawMessage](ctx, c, u.Method, target.EscapedPath(), body, append(options[:len(options):len(options)], func(req *request) {
+		for name, values := range target.Query() {
+			req.query[name] = values
 		}
 	}))
 	return err

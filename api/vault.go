@@ -62,43 +62,43 @@ func NewVaultVersioned(data any, created time.Time) VaultVersioned {
 
 // NewVaultReply puts a document into the envelope.
 func NewVaultReply(data any) VaultReply[any] {
-	return VaultReply[any]{RequestID: vaultRequestID(), Data: data}
+	return VaultReply[any]{RequestID: newVaultRequestID(), Data: data}
 }
 
 // vaultEnvelope is a reply without its request ID and its document.
-var vaultEnvelope = sync.OnceValue(func() [3][]byte {
-	text := vaultJSON(VaultReply[string]{RequestID: "ID", Data: "DATA"})
-	begin, rest, _ := bytes.Cut(text, []byte("ID"))
-	middle, end, _ := bytes.Cut(rest, []byte(`"DATA"`))
-	return [3][]byte{begin, middle, append(end, '\n')}
+var vaultEnvelopeParts = sync.OnceValue(func() [3][]byte {
+	text := mustMarshal(VaultReply[string]{RequestID: "ID", Data: "DATA"})
+	prefix, rest, _ := bytes.Cut(text, []byte("ID"))
+	middle, suffix, _ := bytes.Cut(rest, []byte(`"DATA"`))
+	return [3][]byte{prefix, middle, append(suffix, '\n')}
 })
 
 // WriteVault sends a document in the envelope. The document is JSON already: to write private keys as JSON takes most of the time of
 // a reply, so callers do it once, and keep the text.
 func WriteVaultReply(w http.ResponseWriter, data []byte) {
-	part := vaultEnvelope()
-	writeVault(w, http.StatusOK, slices.Concat(part[0], []byte(vaultRequestID()), part[1], data, part[2]))
+	parts := vaultEnvelopeParts()
+	writeJSON(w, http.StatusOK, slices.Concat(parts[0], []byte(newVaultRequestID()), parts[1], data, parts[2]))
 }
 
 // WriteVaultErrors refuses a request in Vault's form.
 func WriteVaultErrors(w http.ResponseWriter, status int, errs ...string) {
-	writeVault(w, status, append(vaultJSON(VaultErrors{append([]string{}, errs...)}), '\n'))
+	writeJSON(w, status, append(mustMarshal(VaultErrors{append([]string{}, errs...)}), '\n'))
 }
 
 // WriteVaultMount says which version of KV a path has. Vault's own clients ask that first.
 func WriteVaultMount(w http.ResponseWriter, path string) {
-	const longest = 100 // that is repeated
+	const maxEchoedLen = 100 // that is repeated
 	mount, _, _ := strings.Cut(strings.Trim(path, "/"), "/")
 	version, ok := map[string]string{"dkim": "1", "secret": "2"}[mount]
 	if !ok {
 		WriteVaultErrors(w, http.StatusForbidden, "preflight capability check returned 403, please ensure client's policies grant access to path \""+
-			strings.ToValidUTF8(mount[:min(len(mount), longest)], "")+"/\"")
+			strings.ToValidUTF8(mount[:min(len(mount), maxEchoedLen)], "")+"/\"")
 		return
 	}
-	WriteVaultReply(w, vaultJSON(map[string]any{"path": mount + "/", "type": "kv", "options": map[string]string{"version": version}}))
+	WriteVaultReply(w, mustMarshal(map[string]any{"path": mount + "/", "type": "kv", "options": map[string]string{"version": version}}))
 }
 
-func vaultJSON(v any) []byte {
+func mustMarshal(v any) []byte {
 	text, err := json.Marshal(v)
 	if err != nil {
 		panic(err) // texts and numbers can always be encoded
@@ -106,7 +106,7 @@ func vaultJSON(v any) []byte {
 	return text
 }
 
-func writeVault(w http.ResponseWriter, status int, body []byte) {
+func writeJSON(w http.ResponseWriter, status int, body []byte) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(status)
@@ -114,7 +114,7 @@ func writeVault(w http.ResponseWriter, status int, body []byte) {
 }
 
 // vaultRequestID identifies a reply, in the form that Vault's have: a random UUID (RFC 9562 section 5.4).
-func vaultRequestID() string {
+func newVaultRequestID() string {
 	var b [16]byte
 	rand.Read(b[:]) // never fails
 	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80

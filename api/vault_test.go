@@ -9,7 +9,7 @@ import (
 )
 
 // A document that is JSON already gets the same envelope as any other.
-func TestBothWaysIntoVaultsEnvelopeAreTheSame(t *testing.T) {
+func TestWriteVaultReplyMatchesNewVaultReply(t *testing.T) {
 	w := httptest.NewRecorder()
 	WriteVaultReply(w, []byte(`{"domain":"ID.example"}`))
 	var got VaultReply[any]
@@ -25,7 +25,7 @@ func TestBothWaysIntoVaultsEnvelopeAreTheSame(t *testing.T) {
 	}
 }
 
-func TestVaultsErrorsAreAListEvenIfThereIsNone(t *testing.T) {
+func TestVaultErrorsAreNeverNull(t *testing.T) {
 	for want, errs := range map[string][]string{"{\"errors\":[]}\n": nil, "{\"errors\":[\"no\"]}\n": {"no"}} {
 		w := httptest.NewRecorder()
 		if WriteVaultErrors(w, http.StatusNotFound, errs...); w.Code != http.StatusNotFound || w.Body.String() != want {

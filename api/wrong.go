@@ -30,5 +30,5 @@ type IssueList struct {
 
 // Wrong lists what is wrong with the platform.
 func (c *Client) Issues(ctx context.Context) (IssueList, error) {
-	return get[IssueList](ctx, c, v1("wrong"))
+	return doGet[IssueList](ctx, c, v1Path("wrong"))
 }
