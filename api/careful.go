@@ -7,21 +7,25 @@ import (
 	"strconv"
 )
 
-// Careful has a person hear what a change does to many customers, before it is made.
+// ConfirmOptions lets the caller review a change that affects many domains before the cluster makes
+// it.
 type ConfirmOptions struct {
-	// From is how many domains a change concerns at least, so that it waits for Agree.
+	// Threshold is the number of affected domains at or above which a change needs confirmation.
 	Threshold int
-	// Agree gets what the change does. With an error, it is not made.
+	// Confirm is called with a description of the change. If it returns an error, the change is not
+	// made.
 	Confirm func(effect string) error
-	// Warn gets what the change broke.
+	// Warn is called with each warning about something that the change broke.
 	Warn func(text string)
 }
 
-// Headers of changes.
+// HTTP headers for confirming changes that affect many domains.
 const (
-	// AskHeader has the number of domains from which on a change is refused with CodeMany.
+	// ConfirmThresholdHeader is a request header that holds a number of domains. The server rejects
+	// a change that affects at least that many with [CodeConfirmationRequired].
 	ConfirmThresholdHeader = "Authd-Ask-From"
-	// WarningHeader says what a change broke. There may be several.
+	// WarningHeader is a response header that describes something that a change broke. It may be
+	// repeated.
 	WarningHeader = "Authd-Warning"
 )
 
@@ -39,7 +43,8 @@ func (o *ConfirmOptions) reportWarnings(header http.Header) {
 	}
 }
 
-// finishCarefully is finish for a change that may concern many customers.
+// doJSONWithConfirm is like [doJSON], but if the server requires confirmation, it calls
+// [ConfirmOptions.Confirm] and repeats the request without the threshold.
 func doJSONWithConfirm[T any](ctx context.Context, c *Client, req *request, err error) (T, error) {
 	out, err := doJSON[T](ctx, c, req, err)
 	p, ok := errors.AsType[*Problem](err)

@@ -21,70 +21,73 @@ import (
 	"time"
 )
 
-// Config says how a Client reaches the cluster.
+// A Config configures a [Client].
 type Config struct {
-	// Nodes are the addresses of one or more nodes, such as https://192.0.2.11:8301. An
-	// address without a scheme is asked over TLS, except on loopback. unix:/var/lib/authd-dns/api.sock
-	// is the socket of the node on this machine, which needs no token.
+	// Nodes lists the API addresses of one or more nodes, such as https://192.0.2.11:8301. An
+	// address without a scheme uses HTTPS, except on loopback. An address such as
+	// unix:/var/lib/authd-dns/api.sock names the socket of the local node, which needs no token.
 	Nodes []string
 	// Token is an access token.
 	Token string
-	// CA are the certificates, in PEM, that vouch for the nodes. Empty: those of the system.
+	// CA holds the PEM certificates of the authorities that the client trusts. If it is empty, the
+	// client uses the system's roots.
 	CA []byte
-	// Transport carries the calls, where the API is in the caller's own process (apiserver.Handler.InProcess).
-	// nil: the network.
+	// Transport, if not nil, replaces the network transport. It is for callers in the same process
+	// as the API server; see [apiserver.Handler.InProcessTransport].
 	Transport http.RoundTripper
-	// Patience is how long a call goes on while no node can carry it out; 0 means 15 s, and
-	// a negative time that each call is made once.
+	// RetryTimeout is how long the client retries a request that no node can carry out. Zero means
+	// 15 seconds, and a negative value disables retries.
 	RetryTimeout time.Duration
-	// WaitServed makes each change return only when all nodes answer DNS with it.
+	// WaitForPropagation makes each write return only after all serving nodes answer DNS queries
+	// with the change.
 	WaitForPropagation bool
-	// Signer is the name of a mail server that says which keys it uses (ReportInUse). Empty: it does not say.
+	// SignerName identifies a mail server that reports which keys it uses; see
+	// [Client.ReportKeyUsage]. Other clients leave it empty.
 	SignerName string
-	// UserAgent names the program in the logs of proxies. Empty: authd-client.
+	// UserAgent is the User-Agent header. It defaults to "authd-client".
 	UserAgent string
-	// Language is that of the advice for customers, such as de. Empty: English.
+	// Language is the language tag, such as "de", of advice for customers. It defaults to English.
 	Language string
-	// Careful has somebody hear what a change does to many customers; nil: nobody.
+	// ConfirmOptions, if not nil, makes changes that affect many domains require confirmation.
 	ConfirmOptions *ConfirmOptions
 }
 
-// Bounds of a call.
+// Timeouts and limits of requests.
 const (
 	defaultRetryTimeout = 15 * time.Second
 	connectTimeout      = 5 * time.Second
-	readTimeout         = 25 * time.Second // longer than a node takes to show anything
-	writeTimeout        = 45 * time.Second // longer than a node takes for a change, with all waits
-	bulkTimeout         = 11 * time.Minute // imports and snapshots
+	readTimeout         = 25 * time.Second // exceeds the server's time limit for reads
+	writeTimeout        = 45 * time.Second // exceeds the server's time limit for writes, including all waits
+	bulkTimeout         = 11 * time.Minute // for imports and snapshots
 	maxResponseSize     = 256 << 20
-	minRetryBackoff     = 50 * time.Millisecond // between attempts; doubles up to lastPause
+	minRetryBackoff     = 50 * time.Millisecond // doubles after each round of attempts
 	maxRetryBackoff     = time.Second
 )
 
-// Client calls the API. It is safe for concurrent use.
+// A Client calls the API. It is safe for concurrent use.
 //
-// If a node cannot be reached, or cannot carry out a call, the Client asks the next one. It
-// repeats a call only where that cannot change anything twice: a change carries an
-// Idempotency-Key, by which the cluster recognises it.
+// If a node is unreachable or cannot carry out a request, the Client tries the next one. It retries
+// only when that cannot apply a change twice: each write carries an Idempotency-Key, by which the
+// cluster recognizes a repetition.
 //
-// A refusal is a *Problem. For any other error it is not known whether the change happened,
-// unless errors.Is(err, ErrUnreachable).
+// If the server rejects a request, the error is a [*Problem]. After any other error except
+// [ErrUnreachable], the outcome of a write is unknown.
 type Client struct {
 	nodes     []*endpoint
-	nodeIndex atomic.Uint32 // the node that answered last
+	nodeIndex atomic.Uint32 // index in nodes of the node to try first
 	config    Config
 }
 
-// ErrUnreachable says that no node could be reached, so nothing was changed.
+// ErrUnreachable indicates that the client could not connect to any node, so nothing was changed.
 var ErrUnreachable = errors.New("no node can be reached")
 
-// endpoint is the API of one node.
+// An endpoint is the base URL and HTTP client for one node.
 type endpoint struct {
 	base *url.URL
 	http *http.Client
 }
 
-// NewClient makes a client. It does not call anybody yet.
+// NewClient returns a client with the given configuration. It does not connect to any node yet.
 func NewClient(c Config) (*Client, error) {
 	if c.RetryTimeout == 0 {
 		c.RetryTimeout = defaultRetryTimeout
@@ -141,8 +144,8 @@ func newEndpoint(address string, tlsConfig *tls.Config) (*endpoint, error) {
 	return &endpoint{base, &http.Client{Transport: transport}}, nil
 }
 
-// schemeFor is the scheme of an address that has none. Over plain HTTP anybody on the way
-// could read the token, so that is for loopback alone.
+// defaultScheme returns the URL scheme for an address that has none. It returns "http" only for
+// loopback addresses, because plain HTTP exposes the token to the network.
 func defaultScheme(address string) string {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
@@ -154,17 +157,17 @@ func defaultScheme(address string) string {
 	return "https"
 }
 
-// Close ends idle connections.
+// Close closes the client's idle connections.
 func (c *Client) Close() {
 	for _, n := range c.nodes {
 		n.http.CloseIdleConnections()
 	}
 }
 
-// Option adds something to one call.
+// An Option modifies a single request.
 type Option func(*request)
 
-// Because gives the reason for a change. The audit keeps it.
+// WithReason sets the reason for a change, which is stored in the audit log.
 func WithReason(reason string) Option {
 	return func(r *request) {
 		if reason != "" {
@@ -173,7 +176,7 @@ func WithReason(reason string) Option {
 	}
 }
 
-// InLanguage has a text for customers in a language, such as de.
+// WithLanguage sets the language, such as "de", of text for customers in the response.
 func WithLanguage(tag string) Option {
 	return func(r *request) {
 		if tag != "" {
@@ -182,27 +185,28 @@ func WithLanguage(tag string) Option {
 	}
 }
 
-// WhenServed returns only when all nodes answer DNS with the change.
+// WaitForPropagation makes a write return only after all serving nodes answer DNS queries with the
+// change.
 func WaitForPropagation() Option { return func(r *request) { r.query.Set("wait", "served") } }
 
-// IfUnchanged carries the change out only if nobody changed the object since it was read:
-// etag is its ETag. Otherwise the error is a *Problem with the code CodeStale.
+// IfUnchanged makes a write conditional on the object still having the given ETag. If the object
+// has changed, the error is a [*Problem] with [CodePreconditionFailed].
 func IfUnchanged(etag string) Option { return func(r *request) { r.header.Set("If-Match", etag) } }
 
-// IfAbsent carries the change out only if the object is not there yet.
+// IfAbsent makes a write conditional on the object not existing yet.
 func IfAbsent() Option { return func(r *request) { r.header.Set("If-None-Match", "*") } }
 
 const idempotencyKeyHeader = "Idempotency-Key"
 
-// call is one call before it is made.
+// A request describes an API request independently of the node that it is sent to.
 type request struct {
 	method, path string
 	query        url.Values
 	header       http.Header
 	body         []byte
-	stream       io.Reader // instead of body; such a call is made once
+	stream       io.Reader // replaces body; a request with a stream is never retried
 	timeout      time.Duration
-	idempotent   bool // a repetition changes nothing more
+	idempotent   bool // repeating the request has no further effect
 }
 
 func newRequest(method, path string) *request {
@@ -213,8 +217,8 @@ func newRequest(method, path string) *request {
 	return r
 }
 
-// change is a call that changes something and goes through the log: it can be repeated,
-// and its reply can wait until it is served.
+// newWriteRequest returns a request for a write that goes through the replicated log. It has an
+// idempotency key, so it can be retried, and it can wait for propagation.
 func (c *Client) newWriteRequest(method, path string, body any, options []Option) (*request, error) {
 	req := newRequest(method, path)
 	req.idempotent = true
@@ -226,7 +230,7 @@ func (c *Client) newWriteRequest(method, path string, body any, options []Option
 	return req, req.setBodyAndOptions(body, options)
 }
 
-// fill adds a JSON body, unless it is nil, and the options.
+// setBodyAndOptions encodes body as JSON, unless it is nil, and applies the options to r.
 func (r *request) setBodyAndOptions(body any, options []Option) error {
 	if body != nil {
 		data, err := json.Marshal(body)
@@ -242,7 +246,7 @@ func (r *request) setBodyAndOptions(body any, options []Option) error {
 	return nil
 }
 
-// v1 joins segments to a path under /v1, each escaped.
+// v1Path escapes the segments and joins them into a path below /v1.
 func v1Path(segments ...string) string {
 	var b strings.Builder
 	b.WriteString("/v1")
@@ -253,25 +257,26 @@ func v1Path(segments ...string) string {
 	return b.String()
 }
 
-// get reads an object.
+// doGet sends a GET request for path and decodes the response.
 func doGet[T any](ctx context.Context, c *Client, path string) (T, error) {
 	return doJSON[T](ctx, c, newRequest(http.MethodGet, path), nil)
 }
 
-// write makes a change and returns what the reply shows.
+// doWrite sends a replicated write and decodes the response.
 func doWrite[T any](ctx context.Context, c *Client, method, path string, body any, options []Option) (T, error) {
 	req, err := c.newWriteRequest(method, path, body, options)
 	return doJSONWithConfirm[T](ctx, c, req, err)
 }
 
-// control is a call to the cluster itself. It does not go through the log one by one, has
-// no Idempotency-Key, and is not repeated once a node took it.
+// doControl sends a request that is not a single replicated command, such as a membership change.
+// It has no idempotency key, so it is not retried if a node may have carried it out.
 func doControl[T any](ctx context.Context, c *Client, method, path string, body any, options ...Option) (T, error) {
 	req := newRequest(method, path)
 	return doJSON[T](ctx, c, req, req.setBodyAndOptions(body, options))
 }
 
-// finish makes a call and decodes the reply.
+// doJSON sends req, with retries, and decodes the JSON response. If err, the result of building
+// req, is not nil, doJSON returns it and sends nothing.
 func doJSON[T any](ctx context.Context, c *Client, req *request, err error) (out T, _ error) {
 	if err != nil {
 		return out, err
@@ -291,21 +296,21 @@ func doJSON[T any](ctx context.Context, c *Client, req *request, err error) (out
 	return out, nil
 }
 
-// Tagged is part of the objects that can be replaced as a whole.
+// ETagged is embedded in objects that support conditional writes.
 type ETagged struct {
-	// ETag stands for what the object was like when it was read; see IfUnchanged.
+	// ETag identifies the version of the object that was read. See [IfUnchanged].
 	ETag string `json:"-"`
 }
 
 func (e *ETagged) setETag(etag string) { e.ETag = etag }
 
-// reply is a reply of status 2xx.
+// A response is the body and ETag of a successful HTTP response.
 type response struct {
 	body []byte
 	etag string
 }
 
-// once makes a call at one node and reads the reply.
+// attempt sends req to one node and reads the whole response.
 func (c *Client) attempt(ctx context.Context, n *endpoint, req *request) (response, error) {
 	ctx, cancel := context.WithTimeout(ctx, req.timeout)
 	defer cancel()
@@ -322,7 +327,8 @@ func (c *Client) attempt(ctx context.Context, n *endpoint, req *request) (respon
 	return response{data, r.Header.Get("ETag")}, nil
 }
 
-// send makes a call at one node. The reply has a status of 2xx; the caller closes its body.
+// send sends req to one node. It returns an error unless the status is 2xx. The caller must close
+// the response body.
 func (c *Client) send(ctx context.Context, n *endpoint, req *request) (*http.Response, error) {
 	u := *n.base
 	target := strings.TrimSuffix(u.EscapedPath(), "/") + req.path
@@ -350,13 +356,13 @@ func (c *Client) send(ctx context.Context, n *endpoint, req *request) (*http.Res
 	if c.config.Token != "" {
 		httpReq.Header.Set("Authorization", "Bearer "+c.config.Token)
 	}
-	// Without GetBody net/http does not send a change again by itself. Its error would be that
-	// of the second attempt, and hide that the first may have been carried out.
+	// Clearing GetBody keeps net/http from resending the body on its own. It would report only the
+	// second attempt's error, which hides that the first may have been carried out.
 	httpReq.GetBody = nil
 	resp, err := n.http.Do(httpReq)
 	if err != nil {
 		if u, ok := errors.AsType[*url.Error](err); ok {
-			err = u.Err // the URL says nothing that the caller did not say
+			err = u.Err // the caller already knows the URL
 		}
 		err = fmt.Errorf("asking %s: %w", n.base.Host, err)
 		if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" {
@@ -371,18 +377,20 @@ func (c *Client) send(ctx context.Context, n *endpoint, req *request) (*http.Res
 	return nil, readProblem(resp)
 }
 
-// readProblem makes a Problem of a reply that is no success, whatever its body is.
+// readProblem converts an error response to a [*Problem], even if its body is not a problem
+// document.
 func readProblem(r *http.Response) error {
 	const (
 		maxBodySize   = 1 << 20
-		maxQuotedSize = 300 // bytes of a body that is no problem document
+		maxQuotedSize = 300 // of a body that is not a problem document
 	)
 	data, err := io.ReadAll(io.LimitReader(r.Body, maxBodySize))
 	if err != nil {
 		return fmt.Errorf("reading a refusal (%s): %w", r.Status, err)
 	}
 	p := &Problem{}
-	var vault struct { // signing keys are refused in the form of HashiCorp Vault
+	var vault struct {
+		// The endpoints for signing keys report errors in HashiCorp Vault's format.
 		Errors []string `json:"errors"`
 	}
 	if json.Unmarshal(data, &vault) == nil && vault.Errors != nil {
@@ -405,7 +413,8 @@ func readProblem(r *http.Response) error {
 	return p
 }
 
-// unready is what a node that is not ready says is wrong; empty for any other text.
+// healthProblems returns the problems in a [Health] response, joined by semicolons. It returns ""
+// if data is not such a response.
 func healthProblems(data []byte) string {
 	var h Health
 	if json.Unmarshal(data, &h) != nil {

@@ -14,24 +14,24 @@ import (
 	"time"
 )
 
-// Health says how a node is. Without an operator's token, it says only that the node runs.
+// Health returns the health of a node. Without an operator's token, the result has no details.
 func (c *Client) Health(ctx context.Context) (Health, error) { return doGet[Health](ctx, c, "/health") }
 
-// Ready says whether a node may get DNS queries: where it may not, the error is a *Problem
-// with the status 503. Without an operator's token, it does not say why.
+// Ready checks whether a node should receive DNS queries. If it should not, the error is a
+// [*Problem] with status 503. Details require an operator's token.
 func (c *Client) Ready(ctx context.Context) (Health, error) { return doGet[Health](ctx, c, "/ready") }
 
-// Cluster shows the nodes.
+// Cluster returns the status of the cluster and its nodes.
 func (c *Client) Cluster(ctx context.Context) (Cluster, error) {
 	return doGet[Cluster](ctx, c, v1Path("cluster"))
 }
 
-// InviteNode makes a join token for a new node.
+// InviteNode creates a join token for a new node.
 func (c *Client) InviteNode(ctx context.Context, n NewInvitation, options ...Option) (CreatedInvitation, error) {
 	return doControl[CreatedInvitation](ctx, c, http.MethodPost, v1Path("cluster", "invitations"), n, options...)
 }
 
-// AddNode adds a node that has a certificate already.
+// AddNode adds a node that already has a certificate to the cluster.
 func (c *Client) AddNode(ctx context.Context, n NewMember, options ...Option) (Cluster, error) {
 	return doControl[Cluster](ctx, c, http.MethodPost, v1Path("cluster", "nodes"), n, options...)
 }
@@ -41,64 +41,67 @@ func (c *Client) RemoveNode(ctx context.Context, id string, options ...Option) (
 	return doControl[Cluster](ctx, c, http.MethodDelete, v1Path("cluster", "nodes", id), nil, options...)
 }
 
-// NodeOff declares that nobody asks a node for answers, so that no change waits for it. It needs a reason: Because.
+// MarkNodeDown declares that a node receives no DNS queries, so that changes do not wait for it. It
+// requires [WithReason].
 func (c *Client) MarkNodeDown(ctx context.Context, id string, options ...Option) (Cluster, error) {
 	return doControl[Cluster](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{Down: true}, options...)
 }
 
-// NodeOn ends NodeOff.
+// MarkNodeUp reverses [Client.MarkNodeDown].
 func (c *Client) MarkNodeUp(ctx context.Context, id string, options ...Option) (Cluster, error) {
 	return doControl[Cluster](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{}, options...)
 }
 
-// TransferLeader lets another node lead.
+// TransferLeadership makes another node the Raft leader.
 func (c *Client) TransferLeadership(ctx context.Context, to LeadershipTransfer) (Cluster, error) {
 	return doControl[Cluster](ctx, c, http.MethodPost, v1Path("cluster", "leader"), to)
 }
 
-// CheckState compares the states of all nodes.
+// CheckConsistency compares the state checksums of all nodes.
 func (c *Client) CheckConsistency(ctx context.Context) (ConsistencyCheck, error) {
 	return doControl[ConsistencyCheck](ctx, c, http.MethodPost, v1Path("cluster", "check"), struct{}{})
 }
 
-// SetAuthority replaces the CA that issues the certificates of nodes.
+// SetClusterCA replaces the CA that issues the nodes' certificates.
 func (c *Client) SetClusterCA(ctx context.Context, a ClusterCA, options ...Option) error {
 	_, err := doControl[struct{}](ctx, c, http.MethodPut, v1Path("cluster", "authority"), a, options...)
 	return err
 }
 
-// KEK shows under which key-encryption keys private keys are sealed.
+// KEK reports which versions of the key-encryption key seal the stored private keys.
 func (c *Client) KEK(ctx context.Context) (KEKStatus, error) {
 	return doGet[KEKStatus](ctx, c, v1Path("cluster", "kek"))
 }
 
-// RotateKEK seals all private keys under another key-encryption key.
+// RotateKEK reseals all private keys under another version of the key-encryption key.
 func (c *Client) RotateKEK(ctx context.Context, k KEKRotation, options ...Option) (KEKStatus, error) {
 	return doControl[KEKStatus](ctx, c, http.MethodPost, v1Path("cluster", "kek"), k, options...)
 }
 
-// StorageVersion shows the storage version, and what each node's program knows.
+// StorageVersion returns the cluster's storage version and the highest version that each node
+// supports.
 func (c *Client) StorageVersion(ctx context.Context) (StorageVersion, error) {
 	return doGet[StorageVersion](ctx, c, v1Path("cluster", "storage-version"))
 }
 
-// ChangeStorageVersion raises the storage version, or pins it.
+// ChangeStorageVersion raises, pins or unpins the storage version.
 func (c *Client) ChangeStorageVersion(ctx context.Context, change StorageVersionChange, options ...Option) (StorageVersion, error) {
 	return doControl[StorageVersion](ctx, c, http.MethodPatch, v1Path("cluster", "storage-version"), change, options...)
 }
 
-// Settings reads the settings of the cluster.
+// Settings returns the cluster-wide settings.
 func (c *Client) Settings(ctx context.Context) (Settings, error) {
 	return doGet[Settings](ctx, c, v1Path("cluster", "settings"))
 }
 
-// ChangeSettings changes some settings of the cluster.
+// ChangeSettings updates the cluster-wide settings that are not nil in s.
 func (c *Client) ChangeSettings(ctx context.Context, s SettingsChange, options ...Option) (Settings, error) {
 	return doWrite[Settings](ctx, c, http.MethodPatch, v1Path("cluster", "settings"), s, options)
 }
 
-// SaveSnapshot reads the state of the whole cluster, as RestoreSnapshot takes it. The caller
-// closes the reader. A snapshot is whole only if it was read to its end without an error.
+// SaveSnapshot streams a snapshot of the cluster's state, in the format that
+// [Client.RestoreSnapshot] accepts. The caller must close the reader. The snapshot is complete only
+// if it was read to EOF without an error.
 func (c *Client) SaveSnapshot(ctx context.Context) (io.ReadCloser, error) {
 	r, err := c.openStream(ctx, newRequest(http.MethodGet, v1Path("cluster", "snapshot")))
 	if err != nil {
@@ -107,15 +110,16 @@ func (c *Client) SaveSnapshot(ctx context.Context) (io.ReadCloser, error) {
 	return r.Body, nil
 }
 
-// SnapshotSaved states that a snapshot is whole, and where it belongs. The list of what is wrong has backups that are old.
+// RecordSnapshotSaved tells the cluster that a complete snapshot has been stored. The cluster
+// reports an [Issue] when the latest such backup is too old.
 func (c *Client) RecordSnapshotSaved(ctx context.Context) error {
 	_, err := doControl[struct{}](ctx, c, http.MethodPost, v1Path("cluster", "snapshot", "saved"), nil)
 	return err
 }
 
-// RestoreSnapshot replaces the state of the whole cluster. withoutKeys takes a snapshot
-// whose private keys this cluster cannot open; every domain then gets new keys. unsealed takes one that somebody else than
-// the cluster may have written.
+// RestoreSnapshot replaces the cluster's state with a snapshot. If withoutKeys is true, it accepts
+// a snapshot whose private keys this cluster cannot decrypt, and every domain gets new keys. If
+// unsealed is true, it accepts a snapshot that cannot be authenticated as the cluster's own.
 func (c *Client) RestoreSnapshot(ctx context.Context, snapshot io.Reader, withoutKeys, unsealed bool) (Cluster, error) {
 	req := newRequest(http.MethodPost, v1Path("cluster", "snapshot"))
 	req.stream, req.timeout = snapshot, bulkTimeout
@@ -129,13 +133,13 @@ func (c *Client) RestoreSnapshot(ctx context.Context, snapshot io.Reader, withou
 	return doJSON[Cluster](ctx, c, req, nil)
 }
 
-// open makes a call whose reply is read as it comes.
+// openStream sends req, with retries, and returns the response with its body unread.
 func (c *Client) openStream(ctx context.Context, req *request) (*http.Response, error) {
 	return withRetries(ctx, c, req, func(n *endpoint) (*http.Response, error) { return c.send(ctx, n, req) })
 }
 
-// Audit reads one page of the changes that the cluster remembers: those after a change, or
-// the oldest if after is negative.
+// Audit returns one page of the audit log, starting after the event with sequence number after. If
+// after is negative, it starts with the oldest retained event.
 func (c *Client) Audit(ctx context.Context, f AuditFilter, after int64, limit int) (AuditPage, error) {
 	req := f.toRequest(limit)
 	if after >= 0 {
@@ -144,19 +148,20 @@ func (c *Client) Audit(ctx context.Context, f AuditFilter, after int64, limit in
 	return doJSON[AuditPage](ctx, c, req, nil)
 }
 
-// ReadsJournals shows where each node's journal of key reads ended.
+// KeyAccessLogs returns the last reported head of each node's key access log.
 func (c *Client) KeyAccessLogs(ctx context.Context) (KeyAccessLogList, error) {
 	return doGet[KeyAccessLogList](ctx, c, v1Path("audit", "reads"))
 }
 
-// Events follows the changes as they happen: those after a change, or from now on if after
-// is negative. If a connection ends, it goes on at the next node where it was, so no event
-// is missed or comes twice. It ends with an error when no node can be asked for as long as
-// Config.Patience, or when the events to go on with are not remembered any more (CodeGone).
+// Events streams the events that follow sequence number after, or only new events if after is
+// negative. When a connection ends, it reconnects to any node and resumes, so no event is lost or
+// repeated. The stream ends with an error if no node responds within [Config.RetryTimeout], or with
+// [CodeGone] if the next event is no longer retained.
 func (c *Client) Events(ctx context.Context, after int64) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		if after < 0 {
-			// Without a place to go on from, what happens while a connection is away would be missed.
+			// Find the current position first. Without one, events that occur during a reconnection
+			// would be lost.
 			page, err := c.Audit(ctx, AuditFilter{}, -1, 1)
 			if err != nil {
 				yield(Event{}, err)
@@ -193,8 +198,9 @@ func (c *Client) Events(ctx context.Context, after int64) iter.Seq2[Event, error
 	}
 }
 
-// readEvents reads server-sent events until the stream ends or take wants no more. The error
-// is of an event that cannot be read: it would come again.
+// readEvents passes server-sent events to yield until the stream ends or yield returns false, in
+// which case more is false. It returns an error only for an event that cannot be decoded, because
+// reconnecting would deliver that event again.
 func readEvents(r io.Reader, yield func(Event) bool) (more bool, err error) {
 	const maxLineSize = 1 << 20
 	scanner := bufio.NewScanner(r)
@@ -215,5 +221,5 @@ func readEvents(r io.Reader, yield func(Event) bool) (more bool, err error) {
 	if err := scanner.Err(); errors.Is(err, bufio.ErrTooLong) {
 		return true, err
 	}
-	return true, nil // the connection ended
+	return true, nil // the connection was closed
 }

@@ -12,33 +12,35 @@ import (
 	"strings"
 )
 
-// SetZone adds a platform zone or changes its contact.
+// SetZone creates or updates a platform zone.
 func (c *Client) SetZone(ctx context.Context, zone string, z ZoneSpec, options ...Option) (Zone, error) {
 	return doWrite[Zone](ctx, c, http.MethodPut, v1Path("zones", zone), z, options)
 }
 
-// Zone reads a platform zone.
+// Zone returns a platform zone.
 func (c *Client) Zone(ctx context.Context, zone string) (Zone, error) {
 	return doGet[Zone](ctx, c, v1Path("zones", zone))
 }
 
-// Zones lists the platform zones.
+// Zones iterates over the platform zones.
 func (c *Client) Zones(ctx context.Context) iter.Seq2[Zone, error] {
 	return listAll[Zone](ctx, c, v1Path("zones"), nil)
 }
 
-// RemoveZone removes a platform zone that nothing uses.
+// RemoveZone removes a platform zone. It fails if the zone is in use.
 func (c *Client) RemoveZone(ctx context.Context, zone string, options ...Option) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("zones", zone), nil, options)
 	return err
 }
 
-// CheckZoneParent asks the parent's own name servers what they have.
+// CheckZoneParent queries the parent zone's name servers and compares their delegation with the
+// expected one.
 func (c *Client) CheckZoneParent(ctx context.Context, zone string) (ParentCheck, error) {
 	return doGet[ParentCheck](ctx, c, v1Path("zones", zone, "parent"))
 }
 
-// Force gives a name server addresses at which no name server of the cluster answers yet.
+// SkipAddressCheck lets [Client.SetNameServer] set addresses at which the cluster does not answer
+// DNS queries yet.
 func SkipAddressCheck() Option { return func(r *request) { r.query.Set("force", "true") } }
 
 // SetNameServer sets the public addresses of a name server.
@@ -46,42 +48,45 @@ func (c *Client) SetNameServer(ctx context.Context, label string, s NameServerSp
 	return doWrite[NameServer](ctx, c, http.MethodPut, v1Path("servers", label), s, options)
 }
 
-// NameServer reads a name server.
+// NameServer returns the name server with the given label, such as "ns1".
 func (c *Client) NameServer(ctx context.Context, label string) (NameServer, error) {
 	return doGet[NameServer](ctx, c, v1Path("servers", label))
 }
 
-// NameServers lists the name servers.
+// NameServers iterates over the name servers at which the nodes answer.
 func (c *Client) NameServers(ctx context.Context) iter.Seq2[NameServer, error] {
 	return listAll[NameServer](ctx, c, v1Path("servers"), url.Values{"kind": {"nodes"}})
 }
 
-// RemoveNameServer removes a name server that no customer was given.
+// RemoveNameServer removes a name server. It fails if customers have been told to delegate to it.
 func (c *Client) RemoveNameServer(ctx context.Context, label string, options ...Option) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("servers", label), nil, options)
 	return err
 }
 
-// ChangePool lets a function change a pool, or make a new one: if there is no such pool, it begins with an empty one. What others change at
-// the same moment stays.
+// ChangePool reads a pool, calls change to modify it, and writes back only the difference, so that
+// concurrent changes by others are kept. If the pool does not exist, change receives an empty one,
+// which is then created.
 func (c *Client) ChangePool(ctx context.Context, pool string, change func(*PoolSpec) error, options ...Option) (Pool, error) {
 	p, err := c.Pool(ctx, pool)
 	if err != nil && !HasCode(err, CodeNotFound) {
 		return p, err
 	}
 	before := p.PoolSpec
-	before.Labels, before.SPF = maps.Clone(p.Labels), slices.Clone(p.SPF) // which change may edit
+	before.Labels, before.SPF = maps.Clone(p.Labels), slices.Clone(p.SPF) // change may modify them in place
 	if err := change(&p.PoolSpec); err != nil {
 		return p, err
 	}
-	// Only what changed: a node of a later release may know fields that this client doesn't.
+	// Send only the changed fields, because a newer node may have fields that this client does not
+	// know.
 	oldSpec, newSpec := reflect.ValueOf(before), reflect.ValueOf(p.PoolSpec)
 	fields := changedFields(oldSpec, newSpec)
-	fields["was"] = changedFields(newSpec, oldSpec) // of a new pool, too: somebody else may add it meanwhile
+	fields["was"] = changedFields(newSpec, oldSpec) // also for a new pool, which another client may create meanwhile
 	return doWrite[Pool](ctx, c, http.MethodPatch, v1Path("pools", pool), fields, options)
 }
 
-// changes are the fields of a struct that differ from what they were, by their JSON names.
+// changedFields returns the fields of the struct after that differ from before, keyed by their JSON
+// names.
 func changedFields(before, after reflect.Value) map[string]any {
 	out := map[string]any{}
 	for i := range after.NumField() {
@@ -104,93 +109,95 @@ func changedFields(before, after reflect.Value) map[string]any {
 	return out
 }
 
-// Pool reads a pool.
+// Pool returns the pool with the given ID.
 func (c *Client) Pool(ctx context.Context, pool string) (Pool, error) {
 	return doGet[Pool](ctx, c, v1Path("pools", pool))
 }
 
-// Pools lists the pools.
+// Pools iterates over the pools.
 func (c *Client) Pools(ctx context.Context) iter.Seq2[Pool, error] {
 	return listAll[Pool](ctx, c, v1Path("pools"), nil)
 }
 
-// AdmitTenant lets one more tenant use a pool that is limited to some.
+// AddPoolTenant adds a tenant to the list of tenants that may use a restricted pool.
 func (c *Client) AddPoolTenant(ctx context.Context, pool, tenant string, options ...Option) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodPut, v1Path("pools", pool, "tenants", tenant), nil, options)
 	return err
 }
 
-// ExcludeTenant ends that. The tenant's domains in the pool stay.
+// RemovePoolTenant removes a tenant from the list of tenants that may use a pool. The tenant's
+// existing domains stay in the pool.
 func (c *Client) RemovePoolTenant(ctx context.Context, pool, tenant string, options ...Option) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("pools", pool, "tenants", tenant), nil, options)
 	return err
 }
 
-// RemovePool removes a pool that no domain uses.
+// RemovePool removes a pool. It fails if a domain uses the pool.
 func (c *Client) RemovePool(ctx context.Context, pool string, options ...Option) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("pools", pool), nil, options)
 	return err
 }
 
-// AddTenant adds a tenant. Adding it again with the same name changes nothing.
+// AddTenant creates a tenant. Repeating the call with the same name has no effect.
 func (c *Client) AddTenant(ctx context.Context, t NewTenant, options ...Option) (Tenant, error) {
 	return doWrite[Tenant](ctx, c, http.MethodPost, v1Path("tenants"), t, options)
 }
 
-// Tenant reads a tenant.
+// Tenant returns the tenant with the given ID.
 func (c *Client) Tenant(ctx context.Context, tenant string) (Tenant, error) {
 	return doGet[Tenant](ctx, c, v1Path("tenants", tenant))
 }
 
-// Tenants lists the tenants.
+// Tenants iterates over the tenants.
 func (c *Client) Tenants(ctx context.Context) iter.Seq2[Tenant, error] {
 	return listAll[Tenant](ctx, c, v1Path("tenants"), nil)
 }
 
-// ChangeTenant changes what the patch names and leaves the rest.
+// ChangeTenant updates the fields of a tenant that are not nil in p.
 func (c *Client) ChangeTenant(ctx context.Context, tenant string, p TenantPatch, options ...Option) (Tenant, error) {
 	return doWrite[Tenant](ctx, c, http.MethodPatch, v1Path("tenants", tenant), p, options)
 }
 
-// SuspendTenant stops the signing for a tenant's domains. DNS stays as it is.
+// SuspendTenant stops signing for a tenant's domains. It does not change DNS.
 func (c *Client) SuspendTenant(ctx context.Context, tenant string, options ...Option) (Tenant, error) {
 	return c.ChangeTenant(ctx, tenant, TenantPatch{Suspended: new(true)}, options...)
 }
 
-// ResumeTenant ends a suspension.
+// ResumeTenant lifts a tenant's suspension.
 func (c *Client) ResumeTenant(ctx context.Context, tenant string, options ...Option) (Tenant, error) {
 	return c.ChangeTenant(ctx, tenant, TenantPatch{Suspended: new(false)}, options...)
 }
 
-// AddToken makes an access token. Only this reply has its secret.
+// AddToken creates an access token. The secret is returned only by this call.
 func (c *Client) AddToken(ctx context.Context, t NewToken, options ...Option) (CreatedToken, error) {
 	return doWrite[CreatedToken](ctx, c, http.MethodPost, v1Path("tokens"), t, options)
 }
 
-// Tokens lists the access tokens, without their secrets.
+// Tokens iterates over the access tokens. It does not return their secrets.
 func (c *Client) Tokens(ctx context.Context) iter.Seq2[Token, error] {
 	return listAll[Token](ctx, c, v1Path("tokens"), nil)
 }
 
-// RevokeToken ends an access token.
+// RevokeToken revokes an access token.
 func (c *Client) RevokeToken(ctx context.Context, id string, options ...Option) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("tokens", id), nil, options)
 	return err
 }
 
-// HasCode says whether an error is a refusal with this code.
+// HasCode reports whether err wraps a [*Problem] with the given code.
 func HasCode(err error, code string) bool {
 	p, ok := errors.AsType[*Problem](err)
 	return ok && p.Code == code
 }
 
-// HasStatus says whether an error is a refusal with this HTTP status.
+// HasStatus reports whether err wraps a [*Problem] with the given HTTP status.
 func HasStatus(err error, status int) bool {
 	p, ok := errors.AsType[*Problem](err)
 	return ok && p.Status == status
 }
 
-// list gets a list page by page. It ends after the first error.
+// listAll iterates over the items of a paginated list, fetching pages as needed. It stops after the
+// first error.
 func listAll[T any](ctx context.Context, c *Client, path string, query url.Values) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		cursor := ""

@@ -8,10 +8,11 @@ import (
 	"time"
 )
 
-// repeat makes a call at one node after the other, until one carries it out or refuses it.
+// withRetries calls try for one node after another, with backoff between rounds, until it succeeds,
+// the error cannot be retried, or [Config.RetryTimeout] expires.
 func withRetries[T any](ctx context.Context, c *Client, req *request, try func(*endpoint) (T, error)) (T, error) {
 	start, backoff := time.Now(), minRetryBackoff
-	var unknownErr error // of the first attempt that may have been carried out
+	var unknownErr error // from the first attempt whose outcome is unknown
 	for attempts := 1; ; attempts++ {
 		index := c.nodeIndex.Load()
 		out, err := try(c.nodes[index])
@@ -27,7 +28,7 @@ func withRetries[T any](ctx context.Context, c *Client, req *request, try func(*
 		}
 		c.nodeIndex.CompareAndSwap(index, (index+1)%uint32(len(c.nodes)))
 		if attempts%len(c.nodes) != 0 && wait == 0 {
-			continue // the next node may be better off
+			continue // try the next node without waiting
 		}
 		wait = max(wait, backoff)
 		if time.Since(start)+wait > c.config.RetryTimeout {
@@ -42,18 +43,20 @@ func withRetries[T any](ctx context.Context, c *Client, req *request, try func(*
 	}
 }
 
-// leavesOpen says whether a change may have been carried out although its attempt ended with an error.
+// mayHaveApplied reports whether the write r may have been carried out even though the attempt
+// returned err.
 func (r *request) mayHaveApplied(err error) bool {
 	if r.method == http.MethodGet || errors.Is(err, ErrUnreachable) {
 		return false
 	}
 	p, isProblem := errors.AsType[*Problem](err)
-	// A 5xx without a code is of a proxy, which may have passed the request on.
+	// A 5xx response without a code comes from a proxy, which may have forwarded the request.
 	return !isProblem || p.Code == CodeOutcomeUnknown || p.Code == "" && p.Status >= http.StatusInternalServerError
 }
 
-// outcome is the error of a call after its last attempt. "Nothing was changed" is true of one attempt
-// only. So an earlier one that may have been carried out stays the answer, unless the last reply decides.
+// finalError returns the error to report after the last attempt. A response that says nothing was
+// changed covers only its own attempt, so an earlier unknown outcome takes precedence unless
+// lastErr is definitive.
 func finalError(unknownErr, lastErr error) error {
 	if unknownErr == nil || isDefinitive(lastErr) {
 		return lastErr
@@ -67,8 +70,8 @@ func finalError(unknownErr, lastErr error) error {
 	return fmt.Errorf("%w; the last attempt: %v", unknownErr, lastErr)
 }
 
-// decides says whether an error is the cluster's word about the change itself, and so about all
-// attempts: they have the same Idempotency-Key.
+// isDefinitive reports whether err is the cluster's decision on the change itself. Such a decision
+// covers all attempts, because they share an idempotency key.
 func isDefinitive(err error) bool {
 	p, isProblem := errors.AsType[*Problem](err)
 	if !isProblem || p.Code == "" {
@@ -78,19 +81,20 @@ func isDefinitive(err error) bool {
 	case CodePropagationTimeout:
 		return true
 	case CodeUnauthorized, CodeSetupLinkExpired, CodeForbidden, CodeTooManyRequests:
-		return false // nobody examined the change
+		return false // rejected before the change was examined
 	}
 	return p.Status < http.StatusInternalServerError
 }
 
-// unsent is an error from before a request was sent.
+// An unsentError is an error that occurred before the request was sent. It matches
+// [ErrUnreachable].
 type unsentError struct{ error }
 
 func (e unsentError) Unwrap() error        { return e.error }
 func (e unsentError) Is(target error) bool { return target == ErrUnreachable }
 
-// repeatable says whether a call may be made again after an error, and how long the node
-// asked to wait.
+// shouldRetry reports whether r may be sent again after err, and how long the client should wait
+// first.
 func (r *request) shouldRetry(err error) (retry bool, wait time.Duration) {
 	if r.stream != nil {
 		return false, 0
@@ -100,7 +104,7 @@ func (r *request) shouldRetry(err error) (retry bool, wait time.Duration) {
 	}
 	p, isProblem := errors.AsType[*Problem](err)
 	if !isProblem {
-		return r.idempotent, 0 // the connection ended: the call may have been carried out
+		return r.idempotent, 0 // the connection failed, so the outcome is unknown
 	}
 	switch p.Code {
 	case CodeNoLeader, CodeNotCommitted, CodeNoKeys:

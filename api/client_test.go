@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// at is a client of some nodes.
+// newTestClient returns a client for the given node addresses.
 func newTestClient(t *testing.T, nodes ...string) *Client {
 	t.Helper()
 	c, err := NewClient(Config{Nodes: nodes, Token: "authd_x", RetryTimeout: 2 * time.Second})
@@ -25,7 +25,7 @@ func newTestClient(t *testing.T, nodes ...string) *Client {
 	return c
 }
 
-// serve is a node that answers with a function.
+// startNode starts a fake node that serves handler, and returns its URL.
 func startNode(t *testing.T, handler http.HandlerFunc) string {
 	t.Helper()
 	s := httptest.NewServer(handler)
@@ -33,19 +33,19 @@ func startNode(t *testing.T, handler http.HandlerFunc) string {
 	return s.URL
 }
 
-// refuse answers as a node refuses.
+// writeProblem writes an error response in the format that a node uses.
 func writeProblem(w http.ResponseWriter, status int, code string) {
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(status)
 	fmt.Fprintf(w, `{"title":"%s","status":%d,"code":"%s","detail":"said so"}`, http.StatusText(status), status, code)
 }
 
-// A token that goes over the wire in the clear is anybody's.
+// Plain HTTP exposes the token to the network, so it is the default only on loopback.
 func TestPlainHTTPIsDefaultOnlyOnLoopback(t *testing.T) {
 	for address, scheme := range map[string]string{
 		"127.0.0.1:8301": "http", "[::1]:8301": "http", "localhost:8301": "http", "127.0.0.1": "http",
 		"192.0.2.11:8301": "https", "[2001:db8::1]:8301": "https", "node-1.example:8301": "https", "node-1.example": "https",
-		"http://192.0.2.11:8301": "http", // whoever says so means it
+		"http://192.0.2.11:8301": "http", // an explicit scheme is respected
 	} {
 		if got := newTestClient(t, address).nodes[0].base.Scheme; got != scheme {
 			t.Errorf("%s is asked over %s", address, got)
@@ -83,8 +83,8 @@ func TestClientFailsOverToNextNode(t *testing.T) {
 	}
 }
 
-// A change whose reply was lost is made again with the same key, so it happens once. Without
-// a key it is not made again.
+// A write whose response is lost is retried with the same idempotency key, so it is applied once. A
+// request without a key is not retried.
 func TestRetryReusesIdempotencyKey(t *testing.T) {
 	var (
 		mu       sync.Mutex // An aborted reply does not synchronize the handler with the test.
@@ -153,8 +153,8 @@ func TestRetryableErrorCodes(t *testing.T) {
 	}
 }
 
-// An attempt that may have been carried out stays the answer, whatever the attempts after it came to: each
-// of them knows only about itself. A reply of the cluster about the change decides.
+// Once an attempt has an unknown outcome, later failures must not hide it, because each covers only
+// its own attempt. Only the cluster's decision on the change itself overrides it.
 func TestRetryPreservesUnknownOutcome(t *testing.T) {
 	dropResponse := func(w http.ResponseWriter) { panic(http.ErrAbortHandler) }
 	respondWith := func(status int, code string) func(http.ResponseWriter) {
@@ -198,7 +198,8 @@ func TestRetryPreservesUnknownOutcome(t *testing.T) {
 	}
 }
 
-// The node that may have taken a change is gone: that nobody can be reached now does not mean that nothing was changed.
+// If a node dies after it has received a write, the failure to reconnect does not prove that
+// nothing was changed.
 func TestNodeCrashDuringWriteIsUnknownOutcome(t *testing.T) {
 	node := httptest.NewUnstartedServer(nil)
 	node.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -289,8 +290,8 @@ func TestListFollowsCursors(t *testing.T) {
 	}
 }
 
-// A change of a pool has only the fields that differ, as they were and as they are to be. So a node can keep what others change meanwhile, and the client may
-// be older than the node.
+// ChangePool sends only the old and new values of the fields that differ. That lets the node keep
+// concurrent changes, and fields that an older client does not know.
 func TestChangePoolSendsOnlyChangedFields(t *testing.T) {
 	sent := ""
 	node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
@@ -325,7 +326,7 @@ func TestEventsResumeAfterReconnect(t *testing.T) {
 		after = append(after, r.URL.Query().Get("after"))
 		switch len(after) {
 		case 1:
-			fmt.Fprint(w, ": a sign of life\n\nid: 7\ndata: {\"seq\":7}\n\nid: 8\ndata: {\"seq\":8}\n\n") // and the connection ends
+			fmt.Fprint(w, ": a sign of life\n\nid: 7\ndata: {\"seq\":7}\n\nid: 8\ndata: {\"seq\":8}\n\n") // then the connection closes
 		case 2:
 			fmt.Fprint(w, "id: 9\ndata: {\"seq\":9}\n\n")
 		default:
@@ -344,7 +345,7 @@ func TestEventsResumeAfterReconnect(t *testing.T) {
 	}
 }
 
-// An event that cannot be read would come again for ever.
+// Reconnecting after a malformed event would deliver the same event forever.
 func TestMalformedEventEndsStream(t *testing.T) {
 	requests := 0
 	node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
@@ -360,7 +361,7 @@ func TestMalformedEventEndsStream(t *testing.T) {
 	}
 }
 
-// limits notes how long each request may take.
+// A deadlineRecorder is a transport that records the timeout of each request.
 type deadlineRecorder struct{ got []time.Duration }
 
 func (d *deadlineRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -372,7 +373,7 @@ func (d *deadlineRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader("{}")), Request: r}, nil
 }
 
-// A snapshot has gigabytes, so what bounds other calls does not bound it.
+// A snapshot can be gigabytes long, so the usual request timeout must not apply to it.
 func TestSnapshotsBypassRequestTimeout(t *testing.T) {
 	c, recorder := newTestClient(t, "127.0.0.1"), &deadlineRecorder{}
 	c.nodes[0].http.Transport = recorder

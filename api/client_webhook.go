@@ -7,33 +7,34 @@ import (
 	"strconv"
 )
 
-// AddWebhook adds a webhook.
+// AddWebhook creates a webhook and returns it with its secret.
 func (c *Client) AddWebhook(ctx context.Context, w NewWebhook, options ...Option) (CreatedWebhook, error) {
 	return doWrite[CreatedWebhook](ctx, c, http.MethodPost, v1Path("webhooks"), w, options)
 }
 
-// Webhook shows one.
+// Webhook returns the webhook with the given ID.
 func (c *Client) Webhook(ctx context.Context, id string) (Webhook, error) {
 	return doGet[Webhook](ctx, c, v1Path("webhooks", id))
 }
 
-// Webhooks lists them.
+// Webhooks iterates over the webhooks.
 func (c *Client) Webhooks(ctx context.Context) iter.Seq2[Webhook, error] {
 	return listAll[Webhook](ctx, c, v1Path("webhooks"), nil)
 }
 
-// RemoveWebhook removes one.
+// RemoveWebhook removes the webhook with the given ID.
 func (c *Client) RemoveWebhook(ctx context.Context, id string, options ...Option) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("webhooks", id), nil, options)
 	return err
 }
 
-// TestWebhook sends a test message, and shows what came of it.
+// TestWebhook sends a test message to a webhook and returns the result of the delivery attempt.
 func (c *Client) TestWebhook(ctx context.Context, id string) (WebhookAttempt, error) {
 	return doControl[WebhookAttempt](ctx, c, http.MethodPost, v1Path("webhooks", id, "test"), nil)
 }
 
-// ReplayWebhook has a webhook go on at once, behind the event after. nil: where it is.
+// ReplayWebhook resumes delivery immediately, starting after the event with sequence number after.
+// If after is nil, delivery continues from the webhook's current position.
 func (c *Client) ReplayWebhook(ctx context.Context, id string, after *uint64, options ...Option) (Webhook, error) {
 	if after != nil {
 		options = append(options, func(r *request) { r.query.Set("after", strconv.FormatUint(*after, 10)) })
@@ -41,12 +42,12 @@ func (c *Client) ReplayWebhook(ctx context.Context, id string, after *uint64, op
 	return doWrite[Webhook](ctx, c, http.MethodPost, v1Path("webhooks", id, "replay"), nil, options)
 }
 
-// WebhookSecret shows a webhook's secret.
+// WebhookSecret returns the secret that signs a webhook's messages.
 func (c *Client) WebhookSecret(ctx context.Context, id string) (WebhookSecret, error) {
 	return doGet[WebhookSecret](ctx, c, v1Path("webhooks", id, "secret"))
 }
 
-// RotateWebhookSecret gives a webhook another secret.
+// RotateWebhookSecret replaces a webhook's secret and returns the new one.
 func (c *Client) RotateWebhookSecret(ctx context.Context, id string, options ...Option) (WebhookSecret, error) {
 	return doWrite[WebhookSecret](ctx, c, http.MethodPost, v1Path("webhooks", id, "secret"), nil, options)
 }

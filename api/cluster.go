@@ -2,7 +2,7 @@ package api
 
 import "time"
 
-// Cluster is the cluster as this node sees it.
+// A Cluster is the status of the cluster, as seen by the responding node.
 type Cluster struct {
 	ID       string   `json:"id" doc:"Identifies the cluster permanently."`
 	Leader   string   `json:"leader" example:"node-1" doc:"Empty if there is no leader."`
@@ -13,7 +13,7 @@ type Cluster struct {
 	Epoch    uint32   `json:"epoch" doc:"Rises when a new cluster is made from one surviving node. Nodes of an earlier epoch are refused."`
 }
 
-// Member is one node.
+// A Member is the status of one node of the cluster.
 type Member struct {
 	ID           string `json:"id" example:"node-1"`
 	Address      string `json:"address" example:"192.0.2.10:7301" doc:"Address of the node link."`
@@ -24,11 +24,11 @@ type Member struct {
 	Release      string `json:"release,omitempty" example:"v1.0.0" doc:"The release that it runs. Absent: it did not answer."`
 	Healthy      bool   `json:"healthy" doc:"It answered within a second, and is not fenced off."`
 	Joining      bool   `json:"joining,omitempty" doc:"The node has joined and has not caught up yet. If it is not healthy either, nobody has started it yet."`
-	// Off is nil if changes wait for the node.
+	// MarkedDown is nil unless an operator has marked the node down.
 	MarkedDown *MarkedDown `json:"off,omitempty" doc:"An operator stated that the node is off, so no change waits for it. Absent: not declared off."`
 }
 
-// Settings are what all nodes must agree on and no other object holds.
+// Settings holds the cluster-wide settings, on which all nodes must agree.
 type Settings struct {
 	VerificationDisabled bool    `json:"verification_off" doc:"All records that customers must add count as found. Only authd dev switches verification off."`
 	Brand                string  `json:"brand,omitempty" maxLength:"20" example:"mailer" doc:"The platform's brand word. The names that customers add to their DNS begin with it. Empty: the first label of the first platform zone."`
@@ -38,7 +38,7 @@ type Settings struct {
 	ACMEDirectory        *string `json:"acme,omitempty" maxLength:"500" example:"https://acme-v02.api.letsencrypt.org/directory" doc:"The ACME directory of the CA that issues the nodes' public certificate, for setup.ZONE and api.ZONE. By setting it, you agree to the CA's terms. Empty: there is no such certificate."`
 }
 
-// SettingsChange is the body of PATCH /v1/cluster/settings. nil: as it is.
+// A SettingsChange is the body of PATCH /v1/cluster/settings. Nil fields are left unchanged.
 type SettingsChange struct {
 	VerificationDisabled *bool   `json:"verification_off,omitempty"`
 	Brand                *string `json:"brand,omitempty" maxLength:"20"`
@@ -54,19 +54,19 @@ type NewMember struct {
 	Address string `json:"address" maxLength:"300" example:"192.0.2.14:7301" doc:"host:port of its node link."`
 }
 
-// NewLeader is the body of POST /v1/cluster/leader.
+// A LeadershipTransfer is the body of POST /v1/cluster/leader.
 type LeadershipTransfer struct {
 	ID string `json:"id,omitempty" maxLength:"63" doc:"The new leader; left out: the most up-to-date voter."`
 }
 
-// StateCheck is what a comparison of the nodes' states found.
+// A ConsistencyCheck is the result of comparing the nodes' state checksums.
 type ConsistencyCheck struct {
 	Index   uint64         `json:"index" doc:"The log index at which the nodes were compared."`
 	Verdict string         `json:"verdict" enum:"agreed,diverged,split,unclear" doc:"diverged: most nodes agree, and the others replace their data. split: no majority agrees, and changes are stopped. unclear: too few nodes answered."`
 	Nodes   []NodeChecksum `json:"nodes" nullable:"false"`
 }
 
-// NodeSum is one node in a comparison.
+// A NodeChecksum is one node's result in a [ConsistencyCheck].
 type NodeChecksum struct {
 	ID              string `json:"id" example:"node-1"`
 	Checksum        string `json:"sum" example:"3c9c6b1d6b0a2f11" doc:"The checksum of the node's data. Empty: it did not answer in time, or runs a release that computes it in another way."`
@@ -82,7 +82,7 @@ type NewInvitation struct {
 	TTL      string   `json:"life,omitempty" example:"1h" doc:"How long the token is valid, at most 168h; left out: 1h."`
 }
 
-// MadeInvitation is its reply.
+// A CreatedInvitation is the response to POST /v1/cluster/invitations. It contains the join token.
 type CreatedInvitation struct {
 	ID            string       `json:"id" example:"node-4"`
 	AlreadyMember bool         `json:"member" doc:"The node is a member already. It only gets a new certificate."`
@@ -92,13 +92,15 @@ type CreatedInvitation struct {
 	ExpiresAt     string       `json:"expires_at" format:"date-time"`
 }
 
-// NewAuthority is the body of PUT /v1/cluster/authority.
+// A ClusterCA is the certificate and key of the CA that issues the nodes' certificates. It is the
+// body of PUT /v1/cluster/authority.
 type ClusterCA struct {
 	Certificate string       `json:"certificate" maxLength:"8192" doc:"In PEM."`
 	Key         SecretString `json:"key" maxLength:"8192" doc:"In PEM, PKCS #8, ECDSA P-256. It is sealed before it is replicated."`
 }
 
-// OffNode says that changes do not wait for a node.
+// MarkedDown records when and why an operator marked a node down. Changes do not wait for such a
+// node.
 type MarkedDown struct {
 	Since  time.Time `json:"since"`
 	Reason string    `json:"reason" doc:"How the operator knows that the node gets no queries."`
@@ -109,7 +111,8 @@ type NodeChange struct {
 	Down bool `json:"off" doc:"true: the node gets no queries, so no change waits for it. It needs a reason. false: the node answers again, and has all changes."`
 }
 
-// StorageVersion is that of the replicated data. Programs that don't know it can't read the data.
+// StorageVersion describes the format version of the replicated data. A release that does not
+// support the version cannot read the data.
 type StorageVersion struct {
 	StorageVersion uint16               `json:"storage_version"`
 	Pinned         bool                 `json:"pinned" doc:"An operator pinned the storage version."`
@@ -119,7 +122,7 @@ type StorageVersion struct {
 	Nodes          []NodeStorageVersion `json:"nodes" nullable:"false"`
 }
 
-// NodeStorageVersion is what a node's program knows.
+// A NodeStorageVersion is the highest storage version that one node supports.
 type NodeStorageVersion struct {
 	ID           string `json:"id" example:"node-1"`
 	MaxSupported uint16 `json:"knows" doc:"The highest storage version that its program knows. 0: the node did not answer."`
@@ -133,7 +136,8 @@ type StorageVersionChange struct {
 	Reason string `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit."`
 }
 
-// KEKStatus is how private keys are sealed.
+// KEKStatus reports which versions of the key-encryption key seal the stored private keys, and the
+// progress of a rotation.
 type KEKStatus struct {
 	Version       uint16         `json:"version" doc:"Version of the key-encryption key to use. 0: nobody has chosen one yet."`
 	KeysByVersion map[string]int `json:"sealed" doc:"Number of private keys that each version encrypts, including the cluster's CA key. A version that is not listed may be removed from the nodes."`
@@ -141,14 +145,14 @@ type KEKStatus struct {
 	Nodes         []KEKNode      `json:"nodes" nullable:"false"`
 }
 
-// KEKNode is which versions a node holds.
+// A KEKNode lists the versions of the key-encryption key that one node holds.
 type KEKNode struct {
 	ID        string   `json:"id" example:"node-1"`
 	Reachable bool     `json:"answered"`
 	Versions  []uint16 `json:"versions" nullable:"false"`
 }
 
-// NewKEK is the body of POST /v1/cluster/kek.
+// A KEKRotation is the body of POST /v1/cluster/kek.
 type KEKRotation struct {
 	Version uint16 `json:"version" minimum:"1" doc:"Every node must hold it already."`
 	Reason  string `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit."`

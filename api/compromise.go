@@ -2,7 +2,7 @@ package api
 
 import "time"
 
-// CauseKeyCompromised is the code of a [Compromise].
+// DiagnosisKeyCompromised is the code of a [Compromise].
 const DiagnosisKeyCompromised = "key_compromised"
 
 // A Compromise warns that signatures made with compromised keys of a domain still verify. A key is

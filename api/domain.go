@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Domain is a name that one tenant added.
+// A Domain is a customer's mail domain, as added by one tenant.
 type Domain struct {
 	ETagged
 
@@ -17,7 +17,8 @@ type Domain struct {
 	Pool   string `json:"pool" example:"default"`
 	ID     string `json:"id" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"The domain's ID. It never changes, here or in DNS."`
 	State  string `json:"state" enum:"pending,verified,degraded,lost,leaving" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are gone, or DNS has not answered for a day. lost: the records have been gone for three days, or point to another tenant's domain. The domain no longer signs. leaving: the domain was removed. You can restore it until gone_at."`
-	// UsableForSigning is about receivers, and not about what mail servers get.
+	// UsableForSigning reports whether receivers can verify signatures. It does not indicate
+	// whether mail servers can fetch keys.
 	UsableForSigning    bool              `json:"usable_for_signing" doc:"Receivers can verify what is signed now: the record of the active key was found in the customer's DNS."`
 	SigningScope        string            `json:"signs_up_to" example:"customer.example" doc:"The highest From: domain that this domain signs for. It also signs for all names below its own. The customer's DNS decides how high it is."`
 	RequiresExactFrom   bool              `json:"own_from,omitempty" doc:"The pool's mail vendor refuses mail whose From: domain is above this one, although this domain could sign it. Add that name as a separate domain."`
@@ -51,8 +52,8 @@ type Domain struct {
 	DeleteAt            *time.Time        `json:"gone_at" doc:"When authd deletes a pending or leaving domain. Null: it stays."`
 }
 
-// AllSet says whether the customer has nothing left to do. The domain may be verified before: one record proves it, and the
-// others are for mail that comes back and for links.
+// IsSetupComplete reports whether the customer has nothing left to do. A domain can be verified
+// earlier, because one record proves ownership, while bounces and tracking links need the others.
 func (d *Domain) IsSetupComplete() bool {
 	if d.State != "verified" || len(d.Records) == 0 || d.UsesTXTKeys && d.NeedsRecord != nil {
 		return false
@@ -63,10 +64,12 @@ func (d *Domain) IsSetupComplete() bool {
 		switch {
 		case r.SafeToRemove:
 			return false
-		case d.UsesTXTKeys && r.Purpose == "dkim": // one is enough, and the others are for later
+		case d.UsesTXTKeys && r.Purpose == "dkim": // one key suffices; the other selectors are for later keys
 			hasKey = hasKey || found
-		case r.OnlyForTXTKeys(), d.UsesTXTKeys && r.Purpose != "bounce": // the bounce host is judged as a whole, and its customer adds no other alias
-		case r.Purpose == "dmarc" && r.Status == "unknown": // authd remembers only that it is missing
+		case r.OnlyForTXTKeys(), d.UsesTXTKeys && r.Purpose != "bounce":
+			// With TXT keys, only the overall status of the bounce host matters, because the
+			// customer adds no CNAMEs.
+		case r.Purpose == "dmarc" && r.Status == "unknown": // authd stores this status only if the record is missing
 		case !found:
 			return false
 		}
@@ -74,13 +77,14 @@ func (d *Domain) IsSetupComplete() bool {
 	return hasKey
 }
 
-// Asked are the records as the customer has them, or has to add them: a key that is there as text, or that can only be added as text, is a TXT
-// record. Everybody who names a domain's records takes them from here.
+// CustomerRecords returns the records that the customer has added or must add. A key that is
+// published as text, or can only be added as text, appears as a TXT record. Code that shows a
+// domain's records should use this method instead of the Records field.
 func (d *Domain) CustomerRecords() (list []Record) {
 	for _, r := range d.Records {
 		switch isKey := r.Purpose == "dkim"; {
 		case isKey && d.UsesTXTKeys && r.TXTValue == "", !isKey && d.UsesTXTKeys && r.Type == "CNAME", !d.UsesTXTKeys && r.OnlyForTXTKeys():
-			continue // there is no key at this selector now, or the customer adds other records
+			continue // the selector has no key now, or the record is for the other kind of setup
 		case isKey && (d.UsesTXTKeys || r.HasTXTKey && !r.SafeToRemove):
 			r.Type, r.Value = "TXT", r.QuotedTXTValue
 		}
@@ -89,7 +93,8 @@ func (d *Domain) CustomerRecords() (list []Record) {
 	return list
 }
 
-// BounceStatus is that of the host for returned mail. authd judges it as a whole, also where the customer adds its records one by one.
+// BounceStatus returns the status of the bounce host. authd checks that host as a whole, even if
+// the customer adds its MX and SPF records separately.
 func (d *Domain) BounceStatus() string {
 	for _, r := range d.Records {
 		if r.Purpose == "bounce" {
@@ -99,7 +104,8 @@ func (d *Domain) BounceStatus() string {
 	return "unknown"
 }
 
-// Broke says what happened to the records of a degraded or lost domain.
+// FailureSummary returns a sentence that describes what happened to the records of a degraded or
+// lost domain.
 func (d *Domain) FailureSummary() string {
 	isWrong := func(r Record) bool { return r.Status == "wrong" && (r.Purpose == "delegation" || r.Purpose == "dkim") }
 	if slices.ContainsFunc(d.Records, isWrong) {
@@ -108,12 +114,14 @@ func (d *Domain) FailureSummary() string {
 	return "The records for this domain are missing in DNS."
 }
 
-// CompareNames orders domains as people look for them: those of one registered name stand together.
+// CompareNames orders domains by registrable domain and then by name, so that related domains are
+// listed together.
 func (d Domain) CompareNames(other Domain) int {
 	return cmp.Or(strings.Compare(d.RegisteredDomain, other.RegisteredDomain), strings.Compare(d.Domain, other.Domain))
 }
 
-// Record is one record that the customer must add, and what the customer's DNS has in its place.
+// A Record is a DNS record that the customer must add, together with its status in the customer's
+// DNS.
 type Record struct {
 	Name       string      `json:"name" example:"mailer1-x7k2._domainkey.customer.example"`
 	Zone       string      `json:"zone" example:"customer.example" doc:"The DNS zone in whose settings the customer adds the record. Until the customer's name servers have answered, authd assumes the registered domain."`
@@ -136,42 +144,43 @@ type Record struct {
 	SafeToRemove   bool   `json:"safe_to_remove,omitempty" doc:"The customer can delete this TXT record: its key is not valid any more. After a theft, they must."`
 }
 
-// AdviceData is advice as data. internal/i18n/en.json has the codes, with their sentences.
+// AdviceData is the machine-readable form of advice for a customer. The codes and their sentences
+// are in internal/i18n/en.json.
 type AdviceData struct {
 	Code   string            `json:"code,omitempty" example:"name-doubled" doc:"Absent: there is only the sentence."`
 	Values map[string]string `json:"values,omitempty" example:"{\"name\":\"send\"}" doc:"Names, types and values in the sentence. What the customer has to enter is name, type and value."`
 }
 
-// Doubtful says whether the last DNS check did not find a record that still counts as found. authd believes bad news
-// only after a second check.
+// HasUnconfirmedFailure reports whether the last DNS check failed for a record whose status is
+// still "found". authd changes the status only after a second check confirms the failure.
 func (r *Record) HasUnconfirmedFailure() bool {
 	return r.Status == "found" && r.Fix != "" && r.Fix != "wait"
 }
 
-// IsWildcard reports whether r is *._domainkey, which only some pools ask for.
+// IsWildcard reports whether r is *._domainkey, which only some pools require.
 func (r *Record) IsWildcard() bool { return r.Purpose == "wildcard" }
 
-// ForPaste says whether the record is only for customers who paste keys. It stands in for an alias of the bounce
-// host, which they cannot add.
+// OnlyForTXTKeys reports whether r is needed only by customers who publish keys as TXT records.
+// They cannot add CNAMEs, so MX and SPF records replace the CNAME of the bounce host.
 func (r *Record) OnlyForTXTKeys() bool { return r.Purpose == "mx" || r.Purpose == "spf" }
 
-// PlainText is the value of a TXT record, without the quotation marks of a zone file.
+// UnquotedValue returns the value of a TXT record as one string, without zone file quoting.
 func (r *Record) UnquotedValue() string {
 	return strings.ReplaceAll(strings.Trim(r.Value, `"`), `" "`, "")
 }
 
-// NeededRecord is why a domain's next key cannot sign.
+// A NeededRecord names the missing DNS records that keep a domain's next key from signing.
 type NeededRecord struct {
 	Records []string   `json:"records" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"Names of records in the customer's DNS. The customer has to add one of them."`
 	DueAt   *time.Time `json:"due_at" doc:"When the next key is to sign. Null: as soon as it can."`
 }
 
-// DNSCheck is when authd checks a customer's DNS without being asked.
+// A DNSCheck describes the last and the next scheduled check of a customer's DNS.
 type DNSCheck struct {
 	At                 *time.Time `json:"at" doc:"The last one. Null: this leader has not checked yet."`
 	NextAt             *time.Time `json:"next_at" doc:"The next one. A request to verify checks at once."`
 	UnreachableServers []string   `json:"silent,omitempty" doc:"Name servers that gave no answer, and why."`
-	// SilentSince is about all of them.
+	// UnreachableSince is set only if none of the name servers responds.
 	UnreachableSince *time.Time `json:"silent_since,omitempty" doc:"When the customer's name servers stopped answering for the domain. Absent: one answered the last check."`
 }
 
@@ -181,14 +190,15 @@ type DomainList struct {
 	Next  string   `json:"next,omitempty" doc:"Cursor of the next page; absent on the last."`
 }
 
-// AddedDomain is the reply to POST /v1/domains.
+// An AddedDomain is the response to POST /v1/domains.
 type AddedDomain struct {
 	SetupURL string `json:"setup_url" example:"https://setup.acme.example/s/…" doc:"Send this link to the customer: the page says what to do, and checks it. The link is secret, and valid for 30 days. Each request makes a new one, and older ones stay valid. Empty: see warning."`
 	Warning  string `json:"warning,omitempty" doc:"Why there is no link. The domain was added."`
 	Domain
 }
 
-// NewDomain is the body of POST /v1/domains: a customer's domain, either as the customer typed it (From), or exactly (Domain and Mode).
+// A NewDomain is the body of POST /v1/domains. It specifies the domain either as the customer typed
+// it, in From, or exactly, in Domain and Mode.
 type NewDomain struct {
 	Tenant     string `json:"tenant,omitempty" maxLength:"63" example:"7731" doc:"The account at your platform that will send mail from the domain: the ID that your application has for it. If there is no tenant with this ID yet, it is added. A tenant's own token can leave it out."`
 	TenantName string `json:"tenant_name,omitempty" maxLength:"200" example:"Initech" doc:"The tenant's name. The set-up page tells the customer who wants to send. Without a name, the page says only that one of your customers does."`
@@ -207,14 +217,16 @@ type NewDomain struct {
 	SigningScope string `json:"signs_up_to,omitempty" maxLength:"1024" doc:"With keys: the highest From: domain that is signed with them. Left out: the domain itself."`
 }
 
-// Names are relative to the domain.
+// CNAMELabels holds the labels, relative to the domain, at which a customer in CNAME mode adds
+// records.
 type CNAMELabels struct {
 	DKIM     []string `json:"dkim,omitempty" maxItems:"6" nullable:"false" example:"[\"s1\",\"s2\"]" doc:"Two or three selectors, for each algorithm."`
 	Bounce   string   `json:"bounce,omitempty" maxLength:"63" example:"em77"`
 	Tracking string   `json:"click,omitempty" maxLength:"63" example:"links"`
 }
 
-// NewTargets are owner names chosen by an admin; what is left out is generated.
+// NewTargets holds CNAME targets that an admin has chosen for a new domain. authd generates those
+// that are empty.
 type NewTargets struct {
 	Keys     []string `json:"keys,omitempty" maxItems:"6" nullable:"false" doc:"Two or three for each algorithm, in the order of the selectors. Empty: authd chooses the name."`
 	Bounce   string   `json:"bounce,omitempty"`
@@ -222,7 +234,7 @@ type NewTargets struct {
 	DMARC    string   `json:"dmarc,omitempty"`
 }
 
-// DomainPatch is the body of PATCH /v1/domains/{domain}: what is left out stays.
+// A DomainPatch is the body of PATCH /v1/domains/{domain}. Nil fields are left unchanged.
 type DomainPatch struct {
 	Pool         *string            `json:"pool,omitempty" maxLength:"63"`
 	Labels       *map[string]string `json:"labels,omitempty" maxProperties:"32" doc:"Replaces all labels."`
@@ -233,8 +245,8 @@ type DomainPatch struct {
 	Tenant       *string            `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"The domain's new tenant. Needs scope admin, and no other field. The names stay, and keys that the old tenant could read are replaced."`
 }
 
-// Verification is what a check of the customer's DNS found. Each record has its status, what is there,
-// and what to do.
+// A VerificationResult is the result of an on-demand check of the customer's DNS. Each record of
+// Domain carries its status, the observed answer, and advice.
 type VerificationResult struct {
 	Complete           bool     `json:"complete" doc:"All records that the customer must add are there."`
 	Detail             string   `json:"detail"`
@@ -244,7 +256,7 @@ type VerificationResult struct {
 	Domain             Domain   `json:"domain"`
 }
 
-// ConfirmedDNSChecks is what POST /v1/dns-checks/confirm released.
+// A ConfirmMissingResponse is the response to POST /v1/dns-checks/confirm.
 type ConfirmMissingResponse struct {
 	Domains int `json:"domains" doc:"Domains that had kept their state although their records seemed to be gone."`
 }

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// Event is one change: what is now so, who made it so, when and why. GET /v1/audit, GET
-// /v1/events, a domain's timeline and the audit files of the nodes all have these events. An
-// event never holds a secret.
+// An Event records one change: the resulting state, the actor, the time and the reason. The same
+// events appear in GET /v1/audit, GET /v1/events, a domain's timeline, and the nodes' audit files.
+// An event never contains a secret.
 type Event struct {
 	Seq      uint64          `json:"seq" doc:"The number of the event. Numbers start at 1 and have no gaps. To continue after this event, pass it as after or Last-Event-ID."`
 	Index    uint64          `json:"index" doc:"Index of the log entry that made the change. One entry may make several events."`
@@ -23,8 +23,8 @@ type Event struct {
 	Hash     string          `json:"hash" doc:"SHA-256 of the hash before it and this event, in hex: authd log --verify."`
 }
 
-// AuditPage is a part of the events that the cluster remembers. First and Last
-// are those of all, whoever asks.
+// An AuditPage is one page of the events that the cluster retains. First and Last refer to the
+// whole audit log, regardless of the filter and the caller.
 type AuditPage struct {
 	Items    []Event `json:"items" nullable:"false"`
 	Next     *uint64 `json:"next,omitempty" doc:"For the next page, pass this as after (with latest: as before). Absent on the last page."`
@@ -34,7 +34,7 @@ type AuditPage struct {
 	HeadHash string  `json:"head" doc:"Hash of the newest change."`
 }
 
-// ReadsJournal is where a node's journal of key reads ended when it last said so.
+// A KeyAccessLog is the last reported head of one node's log of private key reads.
 type KeyAccessLog struct {
 	Node     string    `json:"node" example:"node-1"`
 	Entries  uint64    `json:"entries" doc:"First releases of a key to a token."`
@@ -43,19 +43,19 @@ type KeyAccessLog struct {
 	At       time.Time `json:"at"`
 }
 
-// ReadsJournals are those of all nodes, also of some that left.
+// A KeyAccessLogList holds the key access logs of all nodes, including some that have been removed.
 type KeyAccessLogList struct {
 	Items []KeyAccessLog `json:"items" nullable:"false"`
 }
 
-// Timeline is everything that is remembered of a domain's keys.
+// A Timeline holds a domain's keys and its retained history.
 type Timeline struct {
 	Domain  string    `json:"domain" example:"send.customer.example"`
 	ID      string    `json:"id"`
 	At      time.Time `json:"at" doc:"The cluster's time."`
 	Keys    []Key     `json:"keys" nullable:"false" doc:"Keys that the domain has, with the times of their stages and what is next."`
 	Changes []Event   `json:"changes" nullable:"false" doc:"What happened to the domain, oldest first."`
-	// Complete is false where the domain is older than what is remembered.
+	// Complete is false if the domain is older than the oldest retained event.
 	Complete bool       `json:"complete" doc:"false: older changes are only in the nodes' audit files."`
 	Policy   DKIMPolicy `json:"policy" doc:"How the domain's keys rotate, as its pool says."`
 

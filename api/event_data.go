@@ -2,7 +2,7 @@ package api
 
 import "time"
 
-// AnyEvent has the fields that the data of any event can have.
+// CommonEventData holds the fields that the data of any event can have.
 type CommonEventData struct {
 	Undo      *UndoRequest `json:"undo,omitempty" doc:"The request that undoes the change. Absent: there is none."`
 	Truncated bool         `json:"truncated,omitempty" doc:"Long texts or lists are cut short here: a list has its first 4 elements. Read the object itself for the rest."`
@@ -34,7 +34,8 @@ type SecretEvent struct {
 	CommonEventData
 }
 
-// AppearanceEvent is the data of cluster.appearance_changed and tenant.appearance_changed: what Appearance has.
+// AppearanceEvent is the data of cluster.appearance_changed and tenant.appearance_changed. Its
+// fields correspond to those of [Appearance].
 type AppearanceEvent struct {
 	Name            string `json:"name,omitempty"`
 	Color           string `json:"color,omitempty"`
@@ -48,7 +49,7 @@ type AppearanceEvent struct {
 	CommonEventData
 }
 
-// LinkEvent is the data of domain.link_added and domain.links_revoked.
+// SetupLinkEvent is the data of domain.link_added and domain.links_revoked.
 type SetupLinkEvent struct {
 	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"When the new link expires."`
 	CommonEventData
@@ -79,7 +80,7 @@ type RecordsEvent struct {
 	CommonEventData
 }
 
-// ChangedRecord is the records of one name and type, as they are now.
+// A ChangedRecord summarizes one RRset after a change.
 type ChangedRecord struct {
 	Name      string `json:"name" example:"www.send.customer.example"`
 	Type      string `json:"type" example:"A"`
@@ -237,7 +238,7 @@ type KeyEvent struct {
 	CommonEventData
 }
 
-// MailEvent is the data of domain.mail_fails.
+// DKIMFailureEvent is the data of domain.mail_fails.
 type DKIMFailureEvent struct {
 	Selector string `json:"selector" example:"2611-rhrzwr" doc:"The key that signs the mail that fails."`
 	NewKey   bool   `json:"new_key,omitempty" doc:"The key had signed for less than a week, and mail passed with the key before. Replace it: authd rotate. Within a day of the switch, authd rotate --back goes back to the other."`

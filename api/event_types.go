@@ -6,22 +6,24 @@ import (
 	"strings"
 )
 
-// EventType is one type of events.
+// An EventType describes one type of [Event].
 type EventType struct {
 	Name string
-	// Message is the event in a few words, as people read it. $name is a field of the data. Words in brackets are
-	// left out if a field in them is absent. A flag adds no word of its own: "[$off, and is off]".
+	// Message is the template of a short description for people. $name is replaced with that field
+	// of the event's data. Text in square brackets is omitted if a field in it is absent. A boolean
+	// field produces no text of its own, as in "[$off, and is off]".
 	Message string
-	Doc     string // what happened, for those who write programs
-	Data    any    // a zero value of what Event.Data decodes into
+	Doc     string // description for the API documentation
+	Data    any    // zero value of the type that Event.Data decodes into
 }
 
-// byWhat ends the words of all events of keys.
+// keyEventSuffix ends the message of every key event. It names the emergency or bulk rotation that
+// caused the event.
 const keyEventSuffix = "[$emergency, emergency][, rotation $rotation]"
 
-// EventTypes is the one table of all types of events. Programs of others go by them: a type is never renamed, and
-// never means something else. A new type takes an entry here and a call that tells it, in cluster/state. Tests
-// compare both, and the names of events in all other code.
+// EventTypes returns the table of all event types. External programs depend on it, so a type is
+// never renamed and never changes its meaning. A new type needs an entry here and a call of Emit in
+// cluster/state. Tests check that the two agree, and that all other code uses only these names.
 func EventTypes() []EventType {
 	return []EventType{
 		{"cluster.changed", "cluster settings changed", "The cluster's settings changed.", ClusterEvent{}},
@@ -120,17 +122,19 @@ func EventTypes() []EventType {
 	}
 }
 
-// EventWord is a part of what an event says. Code is a value of its data, such as a name.
+// A MessagePart is a fragment of an event's description. IsValue is true if the text is a value
+// from the event's data, such as a name.
 type MessagePart struct {
 	Text    string
 	IsValue bool
 }
 
-// Words says for people what happened. The domain, which Event has as a field, is not among them.
+// MessageParts returns a description of e for people. It does not include the domain, which is a
+// separate field of the event.
 func (e *Event) MessageParts() (parts []MessagePart) {
 	var data map[string]any
 	template := lookupEventType(e.Type).Message
-	if json.Unmarshal(e.Data, &data) != nil || template == "" { // of a newer server
+	if json.Unmarshal(e.Data, &data) != nil || template == "" { // a type from a newer server
 		return []MessagePart{{e.Type + " " + string(e.Data), false}}
 	}
 	if e.Tenant != "" {
@@ -161,7 +165,8 @@ func lookupEventType(name string) EventType {
 	return EventType{}
 }
 
-// fill puts the data into a form. It is whole if no field is absent.
+// expandTemplate replaces each $name in template with that field of data. complete reports whether
+// all the fields were present.
 func expandTemplate(template string, data map[string]any) (parts []MessagePart, complete bool) {
 	complete = true
 	for template != "" {
@@ -181,7 +186,7 @@ func expandTemplate(template string, data map[string]any) (parts []MessagePart, 
 	return parts, complete
 }
 
-// inWords is one field of an event's data; - where it is absent.
+// formatEventValue formats one field of an event's data. It returns "-" for an absent field.
 func formatEventValue(value any) string {
 	switch v := value.(type) {
 	case nil:
@@ -192,7 +197,7 @@ func formatEventValue(value any) string {
 			items = append(items, formatEventValue(item))
 		}
 		return strings.Join(items, " ")
-	case map[string]any: // one of records
+	case map[string]any: // a ChangedRecord
 		if v["values"] == nil {
 			return fmt.Sprintf("%v %v removed", v["name"], v["type"])
 		}

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// What an event says is made of the fields that its data has, and each of them stands there once.
+// An event's message template may refer only to fields of the event's data, and to each at most
+// once.
 func TestEventMessagesUseDataFields(t *testing.T) {
 	fieldPattern, fieldlessGroup := regexp.MustCompile(`\$[a-z_]+`), regexp.MustCompile(`\[[^]$]*\]`)
 	for _, typ := range EventTypes() {

@@ -9,11 +9,12 @@ import (
 	"authd/api"
 )
 
-// A platform adds a customer and shows the records to enter at the customer's DNS provider.
+// This example adds a customer's domain and prints the records to enter at the customer's DNS
+// provider.
 func Example() {
 	ctx := context.Background()
 	c, err := api.NewClient(api.Config{
-		Nodes: []string{"https://192.0.2.11:8301", "https://192.0.2.12:8301"}, // one may fail
+		Nodes: []string{"https://192.0.2.11:8301", "https://192.0.2.12:8301"}, // the client fails over between them
 		Token: os.Getenv("AUTHD_TOKEN"),
 	})
 	if err != nil {
@@ -32,7 +33,7 @@ func Example() {
 	}
 }
 
-// A pool has a new address range. What others change in the pool at the same moment stays.
+// This example adds an address range to a pool. Concurrent changes to the pool are kept.
 func ExampleClient_ChangePool() {
 	c, err := api.NewClient(api.Config{Nodes: []string{"unix:/var/lib/authd-dns/api.sock"}})
 	if err != nil {
@@ -45,13 +46,14 @@ func ExampleClient_ChangePool() {
 	fmt.Println(err)
 }
 
-// A program follows all changes, and goes on where it was after a restart.
+// This example follows all events. A real program would store its position, to resume after a
+// restart.
 func ExampleClient_Events() {
 	c, err := api.NewClient(api.Config{Nodes: []string{"https://192.0.2.11:8301"}, Token: os.Getenv("AUTHD_TOKEN")})
 	if err != nil {
 		panic(err)
 	}
-	last := int64(-1) // from a file, after a restart
+	last := int64(-1) // after a restart, load this from a file
 	for e, err := range c.Events(context.Background(), last) {
 		if err != nil {
 			panic(err)

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Explanation follows mail from an address to its receivers, and stops at the first thing that is wrong.
+// An Explanation traces mail from a sender address to its receivers, and stops at the first
+// problem.
 type Explanation struct {
 	From                 string            `json:"from" example:"customer.example" doc:"The domain of the From: address."`
 	Domain               string            `json:"domain,omitempty" example:"send.customer.example" doc:"The customer's domain that signs this mail, or will sign it."`
@@ -23,14 +24,14 @@ type Explanation struct {
 	KeyRecords map[string]string `json:"key_records,omitempty" doc:"With keys: the TXT record of each key that receivers find, by the key's name. With them, anybody can verify the message."`
 }
 
-// ExplainedStep is one part of the way.
+// An ExplanationStep is the result of one check in an [Explanation].
 type ExplanationStep struct {
 	Step    string `json:"step" enum:"signer,bounces,records,key,sender,answers,delegation,policy,receivers,message" doc:"signer: which domain may sign. bounces: what receivers do if nothing takes bounces or replies. records: what the customer's DNS has. key: which key signs. sender: who signs the mail: mail servers, or a mail vendor. answers: what nodes and secondaries answer. delegation: whether resolvers find the platform zones. policy: the customer's DMARC record. receivers: how much mail with the key passed, by their reports. message: the signatures of a message that was sent."`
 	OK      bool   `json:"ok"`
 	Message string `json:"message"`
 }
 
-// Cause is why mail fails, and who can end that.
+// A Diagnosis describes a problem, who must fix it, and how.
 type Diagnosis struct {
 	Code        string     `json:"code" example:"record_missing" doc:"Identifies the problem, for programs."`
 	Message     string     `json:"message" doc:"What is wrong, in one sentence."`
@@ -39,7 +40,7 @@ type Diagnosis struct {
 	Until       *time.Time `json:"until,omitempty" doc:"When the problem will end, if known."`
 }
 
-// Who must do something about a Cause.
+// Values of [Diagnosis.Responsible].
 const (
 	ResponsibleCustomer  = "customer"
 	ResponsibleOperator  = "operator"
@@ -47,13 +48,15 @@ const (
 	ResponsibleNone      = "nobody"
 )
 
-// CauseNotMoved is the code of a domain whose customer goes on with the records of the mail vendor. That is no mistake.
+// DiagnosisNotMigrated is the diagnosis code for a domain whose customer still uses the mail
+// vendor's records. That is not a misconfiguration.
 const DiagnosisNotMigrated = "not_moved"
 
-// Explain says why mail from an address fails. tenant is who sends; empty: anybody.
+// Explain diagnoses why mail from address fails. tenant is the sending tenant, or "" for any.
 //
-// keys are the names of the keys in the DKIM-Signature headers of a message that was sent, such as
-// "s1._domainkey.customer.example". nil: there is no message. Empty: it has no signature.
+// keys lists the DNS names of the keys in the DKIM-Signature headers of a sent message, such as
+// "s1._domainkey.customer.example". It is nil if there is no message to examine, and empty but not
+// nil if the message has no signature.
 func (c *Client) Explain(ctx context.Context, address, tenant string, keys []string) (Explanation, error) {
 	req := newRequest(http.MethodGet, v1Path("explain", address))
 	if tenant != "" {

@@ -29,7 +29,7 @@ type Grant struct {
 	OmittedTokens int      `json:"more_tokens,omitempty" doc:"The number of tokens that the two lists leave out."`
 }
 
-// Holder describes who can use g, in one line.
+// DescribeHolder describes who can use g, in one line.
 func (g Grant) DescribeHolder() string {
 	var parts []string
 	switch g.Kind {

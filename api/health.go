@@ -1,7 +1,8 @@
 package api
 
-// Health is the reply of /health and /ready. /health is always 200 while the process runs. Without an operator's token, and not on the
-// node's local socket, there is only what a load balancer needs: Status and Problems.
+// Health is the response of /health and /ready. /health returns status 200 as long as the process
+// runs. Unless the request has an operator's token or uses the node's local socket, only Status and
+// Problems are set, which is enough for a load balancer.
 type Health struct {
 	Status   string   `json:"status" enum:"ok,degraded,not ready"`
 	Node     string   `json:"node,omitempty" example:"node-1" doc:"This and the following fields, except problems, need an operator's token or the node's local socket."`

@@ -1,26 +1,27 @@
 package api
 
-// Import is the body of POST /v1/import.
+// ImportRequest is the body of POST /v1/import.
 type ImportRequest struct {
 	Items  []ImportItem `json:"items" nullable:"false"`
 	DryRun bool         `json:"dry_run,omitempty" doc:"Say what would happen, and change nothing."`
 }
 
-// ImportItem is one domain to claim. Tenants that are missing are added. A domain without a mode is what the customer typed, as from.
+// An ImportItem is one domain to import. Its tenant is created if necessary. If the item has no
+// mode, its domain is interpreted like [NewDomain.From].
 type ImportItem struct {
 	Line int `json:"line,omitempty" doc:"Line in your file. The result has it too."`
-	// ID and Copied are what FoundID has.
+	// ID and CopiedNames come from a [RecoveredID].
 	ID          string   `json:"id,omitempty" doc:"After a loss of all data: the ID in the customer's DNS, so that the customer changes nothing." example:"b6tk3kfkxn4hnxvvwmrgjm4jwa"`
 	CopiedNames []string `json:"copied,omitempty" doc:"With id: the names with this ID to which the customer's records point."`
 	NewDomain
 }
 
-// FoundIDs is what customers' DNS has of the IDs that their domains had.
+// A RecoveredIDList is the response to POST /v1/import/ids.
 type RecoveredIDList struct {
 	Results []RecoveredID `json:"results" nullable:"false" doc:"One per item, in the same order."`
 }
 
-// FoundID is what the DNS of one customer has.
+// A RecoveredID is the result of searching one customer's DNS for the domain's former ID.
 type RecoveredID struct {
 	Status      string   `json:"status" enum:"found,none,exists,silent,refused" doc:"none: no record has an ID. exists: the tenant has this domain in this mode already. silent: not all name servers of the customer answered. refused: the item is wrong."`
 	ID          string   `json:"id,omitempty"`
@@ -30,7 +31,7 @@ type RecoveredID struct {
 	Detail      string   `json:"detail,omitempty" doc:"What is there in place of an ID, or which name servers are silent."`
 }
 
-// Imported is what became of an import.
+// An ImportResponse is the response to POST /v1/import.
 type ImportResponse struct {
 	Results  []ImportResult `json:"results" nullable:"false" doc:"One per item, in the same order."`
 	Added    int            `json:"added"`
@@ -39,7 +40,7 @@ type ImportResponse struct {
 	DryRun   bool           `json:"dry_run"`
 }
 
-// ImportResult is what became of one item.
+// An ImportResult is the outcome for one [ImportItem].
 type ImportResult struct {
 	Line    int      `json:"line"`
 	Tenant  string   `json:"tenant"`
@@ -52,7 +53,8 @@ type ImportResult struct {
 	RecordsToChange []RecordToChange  `json:"must_change,omitempty" doc:"Records that the customer must change, because they point to names that authd does not serve."`
 }
 
-// MovedRecord is a record in a customer's DNS that has to lead somewhere else.
+// A RecordToChange is a record in a customer's DNS that must point to a different target after an
+// import.
 type RecordToChange struct {
 	Name     string `json:"name" example:"s1._domainkey.customer.example"`
 	Type     string `json:"type" example:"CNAME"`

@@ -15,7 +15,7 @@ type Key struct {
 	NextStep  string     `json:"next" doc:"Its next step; empty if it is waiting for another key."`
 	PublicKey string     `json:"public,omitempty" doc:"The TXT record that publishes it. In a domain, returned only with keys=true."`
 
-	// Waiting is filled where one domain or one key is shown.
+	// WaitingFor is set only in responses for a single domain or key.
 	WaitingFor []KeyBlocker `json:"waiting,omitempty" doc:"What the key's next step waits for. For a standby: nodes that do not answer with its record yet. For an old key: nodes that have not reported whether it is in use, mail vendors that have it and, after an emergency, mail servers that have not fetched the next key. Absent if it waits for nothing."`
 
 	ActivatedAt *time.Time `json:"activated_at"`
@@ -27,13 +27,13 @@ type Key struct {
 	DMARCResults *KeyDMARCResults `json:"received,omitempty" doc:"What receivers reported about mail with this key. Absent: nothing yet."`
 }
 
-// NewKey is a private key that the operator brings.
+// A NewKey is an existing private key that an operator supplies with a new domain.
 type NewKey struct {
 	Selector   string       `json:"selector,omitempty" maxLength:"63" doc:"The key's selector, in delegated mode. Left out: a new one. In CNAME mode authd chooses it, except for the public key of a mail vendor: that key is served through *._domainkey, and may have 1024 bits."`
 	PrivateKey SecretString `json:"private_key" maxLength:"16384" doc:"Same as private_key in bring-key. Stored sealed."`
 }
 
-// BroughtKey is the body of POST /v1/domains/{domain}/keys.
+// An ImportedKey is the body of POST /v1/domains/{domain}/keys.
 type ImportedKey struct {
 	PrivateKey SecretString `json:"private_key,omitempty" maxLength:"16384" doc:"RSA of 2048 to 4096 bits, or Ed25519, unencrypted: PEM, base64 without header, an Ed25519 seed in base64, a K….private file of BIND, or a JSON document with one of them. Stored sealed."`
 	PublicKey  string       `json:"public,omitempty" maxLength:"16384" doc:"A public key whose private key signs elsewhere, instead of private_key. It may be a DNS record, its p= value, PEM, or a DNSKEY record."`
@@ -41,7 +41,7 @@ type ImportedKey struct {
 	Reason     string       `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit."`
 }
 
-// Rotation is the body of POST /v1/domains/{domain}/rotate.
+// A RotateRequest is the body of POST /v1/domains/{domain}/rotate.
 type RotateRequest struct {
 	From         string `json:"from,omitempty" maxLength:"63" doc:"The selector that you saw signing. If another key already signs, nothing happens. Left out: all active keys."`
 	Rollback     bool   `json:"back,omitempty" doc:"Let the previous key sign again, within the pool's rollback window, and only while that key is retired: a revoked key never signs again. The newer key is retired then."`
@@ -51,7 +51,7 @@ type RotateRequest struct {
 	Reason       string `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit. An emergency needs it."`
 }
 
-// Rotated is a domain after a rotation.
+// A RotateResponse is the result of a key rotation, together with the updated domain.
 type RotateResponse struct {
 	ActiveSelectors   []string `json:"signs" nullable:"false" example:"[\"2612-jje2m2\"]" doc:"Selectors of the keys that sign now: one for each algorithm."`
 	PreviousSelectors []string `json:"before" nullable:"false" example:"[\"2612-ku6ekc\"]" doc:"Selectors of the keys that signed before them. These stay in DNS until the last mail that they signed has arrived."`
@@ -60,7 +60,7 @@ type RotateResponse struct {
 	Emergency *EmergencyResult `json:"emergency,omitempty" doc:"The result of an emergency rotation; absent otherwise."`
 }
 
-// Emergency is what an emergency rotation did, and what is still to come.
+// An EmergencyResult describes what an emergency rotation has done and what it still waits for.
 type EmergencyResult struct {
 	Active           []string   `json:"active" nullable:"false" doc:"Selectors that sign now."`
 	Old              []string   `json:"old" nullable:"false" doc:"Selectors of the keys that are replaced. While they wait for the next key, they are in active too."`
@@ -79,19 +79,21 @@ type EmergencyResult struct {
 	RevokedForSlot   []string   `json:"revoked_for_slot" nullable:"false" doc:"Older keys that this request revoked, because all three selectors were in use."`
 }
 
-// Revocation is the body of POST /v1/domains/{domain}/keys/{selector}/revoke.
+// A RevokeRequest is the body of POST /v1/domains/{domain}/keys/{selector}/revoke.
 type RevokeRequest struct {
 	Reason string `json:"reason" minLength:"1" maxLength:"500"`
 	Force  bool   `json:"force,omitempty" doc:"Revoke the only key that can sign. Needs scope admin."`
 }
 
-// Rollback says from which key a domain goes back to the one before.
+// A RollbackRequest holds the arguments of [Client.RollBackKey].
 type RollbackRequest struct {
-	From   string // the selector that you saw signing. If another one signs already, nothing happens. Empty: all that sign now and can go back
-	Reason string // for the audit
+	// From is the selector that the caller expects to be active. If another key is active, nothing
+	// happens. If From is empty, all active keys that can be rolled back are.
+	From   string
+	Reason string // for the audit log
 }
 
-// KeyPage is one key with what the nodes saw of it.
+// A KeyDetail is one key together with the usage that the nodes have observed.
 type KeyDetail struct {
 	Key
 	Domain       string   `json:"domain" example:"send.customer.example"`
@@ -101,7 +103,7 @@ type KeyDetail struct {
 	Reason       string   `json:"why" doc:"Why it is, or is not, safe to revoke, in words."`
 }
 
-// KeyUse is what the serving nodes saw of a key.
+// KeyUsage holds the DNS queries and fetches of a key that the serving nodes have observed.
 type KeyUsage struct {
 	UnreachableNodes  []string          `json:"silent_nodes" nullable:"false" doc:"Nodes that did not report their counts. So the other fields may be incomplete, and no key is revoked by schedule."`
 	CountedSince      *time.Time        `json:"counted_since" doc:"The counts are complete from this time on; null if no node answered."`
@@ -112,25 +114,25 @@ type KeyUsage struct {
 	SignersIncomplete bool              `json:"signers_unsure" doc:"Other mail servers may have fetched it too, because a node lost count."`
 }
 
-// DayCount is how many queries a day had.
+// A DailyQueryCount is the number of DNS queries for a key's record on one day.
 type DailyQueryCount struct {
 	Day     string `json:"day" format:"date" example:"2026-11-20"`
 	Queries uint32 `json:"queries"`
 }
 
-// KeySigner is who fetched a key.
+// A KeySigner is a mail server that has fetched a key or reported using it.
 type KeySigner struct {
 	Signer
 	FetchedAt         *time.Time `json:"at" doc:"When it last fetched this key, or said that it signs with it; null: never."`
 	NewerKeyFetchedAt *time.Time `json:"later_at" doc:"When it last fetched a later key of the domain. With a name: when it last said that it does not sign with this key. null: never."`
 }
 
-// Uses says whether the mail server may still sign with the key.
+// MayUseKey reports whether the mail server may still sign with the key.
 func (s KeySigner) MayUseKey() bool {
 	return s.FetchedAt != nil && (s.NewerKeyFetchedAt == nil || s.FetchedAt.After(*s.NewerKeyFetchedAt))
 }
 
-// KeyWait is a node or a signer that a key's next step waits for.
+// A KeyBlocker is a node or a signer that a key's next step waits for.
 type KeyBlocker struct {
 	Node   string    `json:"node,omitempty" example:"node-3" doc:"A node, or a secondary. Tenants do not see the names of nodes."`
 	Signer *Signer   `json:"signer,omitempty"`
@@ -138,14 +140,14 @@ type KeyBlocker struct {
 	Reason string    `json:"why"`
 }
 
-// Signer is a mail server, as far as nodes tell them apart.
+// A Signer identifies a mail server or vendor connector, by access token and by name or address.
 type Signer struct {
 	Name    string `json:"name,omitempty" example:"mx-1" doc:"What the mail server calls itself. It says which keys it signs with. Absent: authd goes by the keys that it fetched."`
 	Token   string `json:"token" doc:"Id of the access token. Empty: a mail server of the platform, which tenants do not see."`
 	Address string `json:"address" example:"192.0.2.25" doc:"Its client address; for IPv6, the /64. Mail servers behind one address count as one, unless each has a token of its own. others: further addresses of the token, which are too many to tell apart. Empty: a node's own socket, or a mail server with a name."`
 }
 
-// String names a signer for people.
+// String returns a description of the signer for people.
 func (s Signer) String() string {
 	switch {
 	case s.Token == "":

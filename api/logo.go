@@ -14,35 +14,38 @@ import (
 	"strings"
 )
 
-// Logo is the image in a data URL, as Appearance has it.
+// A Logo describes the image in the data URL of [Appearance.Logo].
 type Logo struct {
 	Format        string // PNG or SVG
 	Bytes         int
 	Width, Height float64
 }
 
-// The data URLs of logos begin with one of these.
+// Prefixes of the data URLs that are accepted as logos.
 const (
 	LogoPNGPrefix = "data:image/png;base64,"
 	LogoSVGPrefix = "data:image/svg+xml;base64,"
 )
 
-// Bounds of a logo. A page has little room beside it.
+// Limits on a logo's dimensions, so that it fits in a page's header.
 const (
-	maxLogoPixels      = 1024 // in each direction
-	maxLogoAspectRatio = 8    // times its height
+	maxLogoPixels      = 1024 // width and height of a PNG
+	maxLogoAspectRatio = 8    // width divided by height
 )
 
-// Wordmark says whether the logo is so wide that it has the platform's name in it.
+// IsWordmark reports whether the logo is wide enough to be assumed to contain the platform's name.
 func (l Logo) IsWordmark() bool { return l.Width >= 2*l.Height }
 
-// ReadLogo reads a data URL, and refuses what a page cannot show or what could do harm. Pages show logos only as <img>: there,
-// browsers run no script of an SVG, and load nothing for it. Scripts and what loads something are refused all the same, as far as
-// they are easy to find. So show a logo only as <img>: a checked SVG is still not safe within the HTML of a page.
+// ParseLogo parses the data URL of a logo. It rejects images that pages cannot display, and SVGs
+// with scripts or external references that are easy to detect.
+//
+// An accepted SVG is still not safe to inline in HTML. Show logos only in an <img> element, where
+// browsers neither run an SVG's scripts nor load its resources.
 func ParseLogo(url string) (l Logo, err error) { return parseLogo(url, parseSVG) }
 
-// LogoSize reads no more of a logo than its size. It is for logos that ReadLogo has read before: strangers can load pages with
-// them all day.
+// ParseLogoSize is like [ParseLogo], but parses only as much as it needs to find the size. Use it
+// for logos that were validated earlier, because unauthenticated clients can request pages with
+// logos at any rate.
 func ParseLogoSize(url string) (l Logo, err error) { return parseLogo(url, parseSVGSize) }
 
 func parseLogo(url string, parseSVGFunc func(raw []byte) (Logo, error)) (l Logo, err error) {
@@ -124,20 +127,22 @@ func parseSVG(raw []byte) (l Logo, err error) {
 	}
 }
 
-// loads finds styles that load something. Most drawings have url(#...), which is a part of themselves.
+// externalStylePattern matches CSS that loads an external resource. It does not match url(#...),
+// which refers to a part of the same image and is common in SVGs.
 var (
 	externalStylePattern = regexp.MustCompile(`(?i)@import|url\(\s*["']?\s*[^"'#\s]`)
 	errExternalStyle     = errors.New("the SVG has a style that loads something (@import or url): turn its text into paths, and export it again")
 )
 
-// harmless refuses elements that run scripts or have other documents in them, and attributes that are scripts or load something.
+// checkSVGElement returns an error if e can run a script, embed another document, or load an
+// external resource.
 func checkSVGElement(e xml.StartElement) error {
 	kind := strings.ToLower(e.Name.Local)
 	switch kind {
 	case "script", "foreignobject", "iframe", "embed", "object":
 		return fmt.Errorf("the SVG has an element %s: export it without scripts and web pages in it", e.Name.Local)
 	}
-	if kind == "a" || kind == "set" || strings.HasPrefix(kind, "animate") { // these can lead to a script
+	if kind == "a" || kind == "set" || strings.HasPrefix(kind, "animate") { // these can produce a javascript: URL
 		return fmt.Errorf("the SVG has an element %s: export it without links and animations", e.Name.Local)
 	}
 	for _, a := range e.Attr {
@@ -155,7 +160,7 @@ func checkSVGElement(e xml.StartElement) error {
 	return nil
 }
 
-// sizeOf reads the first element.
+// parseSVGRoot checks that e is an svg element and returns the size of its viewBox.
 func parseSVGRoot(e xml.StartElement) (Logo, error) {
 	if e.Name.Local != "svg" || e.Name.Space != "http://www.w3.org/2000/svg" {
 		return Logo{}, fmt.Errorf("it is not an SVG: it begins with the element %s", e.Name.Local)

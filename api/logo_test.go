@@ -26,7 +26,7 @@ func TestParseLogo(t *testing.T) {
 	for name, c := range map[string]struct {
 		url      string
 		wordmark bool
-		want     string // in the refusal; empty: it is taken
+		want     string // substring of the error, or "" if the logo is valid
 	}{
 		"square":              {pngURL(64, 64), false, ""},
 		"wide":                {pngURL(300, 60), true, ""},
@@ -64,7 +64,8 @@ func TestParseLogo(t *testing.T) {
 	}
 }
 
-// Strangers can load a page with a logo all day.
+// Unauthenticated clients can request pages with a logo at any rate, so finding its size must be
+// cheap.
 func TestParseLogoSizeSkipsSVGBody(t *testing.T) {
 	svg := `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 20 10">` + strings.Repeat(`<g a="b"/>`, 3500) + `</svg>`
 	url := LogoSVGPrefix + base64.StdEncoding.EncodeToString([]byte(svg))

@@ -2,7 +2,7 @@ package api
 
 import "strconv"
 
-// number writes 18204 as 18,204, for English sentences.
+// formatNumber formats n with English thousands separators, as in "18,204".
 func formatNumber(n int) string {
 	text := strconv.Itoa(n)
 	for i := len(text) - 3; i > 0 && text[i-1] != '-'; i -= 3 {
@@ -11,7 +11,7 @@ func formatNumber(n int) string {
 	return text
 }
 
-// count is "1 domain" or "18,204 domains".
+// formatCount formats n followed by noun or its plural, as in "1 domain" or "18,204 domains".
 func formatCount(n int, noun string) string {
 	if n == 1 {
 		return "1 " + noun

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Overview is how many domains there are, and which ones need somebody.
+// An Overview holds the number of domains in each state, and the domains that need attention.
 type Overview struct {
 	Domains        DomainCounts `json:"domains"`
 	NeedsAttention []Domain     `json:"troubled" nullable:"false" doc:"The domains that need attention, the worst first, at most 20: those that are lost or degraded, those whose next key needs a record that the customer's DNS does not have, those where the last DNS check found something wrong that their state does not show, and pending ones whose customer made a mistake. domains.troubled counts them."`
@@ -17,7 +17,8 @@ type Overview struct {
 	Compromised []Compromise `json:"compromised,omitempty" doc:"Up to 20 domains whose compromised keys still verify. The list of domains has all of them, with compromised=true."`
 }
 
-// DomainCounts says how many domains are in each state. A tenant's token counts its own.
+// DomainCounts holds the number of domains in each state. For a tenant's token, it counts only that
+// tenant's domains.
 type DomainCounts struct {
 	Total          int `json:"total"`
 	Pending        int `json:"pending"`
@@ -31,42 +32,43 @@ type DomainCounts struct {
 	Incomplete     int `json:"incomplete" doc:"Verified domains whose DNS lacks a record that a next key needs."`
 }
 
-// Found is what a search found.
+// SearchResults holds the domains and tenants that match a search.
 type SearchResults struct {
 	Domains []Domain `json:"domains" nullable:"false"`
 	Tenants []Tenant `json:"tenants" nullable:"false"`
 	HasMore bool     `json:"more" doc:"There are more results: use a longer search text."`
 }
 
-// Overview reads the counts of domains, and those that need somebody.
+// Overview returns the domain counts and the domains that need attention.
 func (c *Client) Overview(ctx context.Context) (Overview, error) {
 	return doGet[Overview](ctx, c, v1Path("overview"))
 }
 
-// Search finds domains by the beginning of a name, by a name above them or by their ID, and tenants by
-// a part of their id or name.
+// Search finds domains by name prefix, parent domain or ID, and tenants by a substring of their ID
+// or name.
 func (c *Client) Search(ctx context.Context, text string) (SearchResults, error) {
 	req := newRequest(http.MethodGet, v1Path("search"))
 	req.query.Set("q", text)
 	return doJSON[SearchResults](ctx, c, req, nil)
 }
 
-// Self shows the token that the Client has.
+// CurrentToken returns the description of the access token that c uses.
 func (c *Client) CurrentToken(ctx context.Context) (Token, error) {
 	return doGet[Token](ctx, c, v1Path("tokens", "self"))
 }
 
-// DomainPage reads one page of a list of domains. cursor is Next of the page before, or empty.
+// DomainPage returns one page of the domains that match f. cursor is the Next field of the previous
+// page, or "" for the first page.
 func (c *Client) DomainPage(ctx context.Context, f DomainFilter, cursor string, limit int) (DomainList, error) {
 	return getPage[DomainList](ctx, c, v1Path("domains"), f.query(), cursor, limit)
 }
 
-// TenantPage reads one page of the list of tenants.
+// TenantPage returns one page of the tenants.
 func (c *Client) TenantPage(ctx context.Context, cursor string, limit int) (TenantList, error) {
 	return getPage[TenantList](ctx, c, v1Path("tenants"), url.Values{}, cursor, limit)
 }
 
-// RotationDomainPage reads one page of what became of the domains of a rotation.
+// RotationDomainPage returns one page of the per-domain outcomes of a bulk rotation.
 func (c *Client) RotationDomainPage(ctx context.Context, id, outcome, cursor string, limit int) (RotationOutcomeList, error) {
 	return getPage[RotationOutcomeList](ctx, c, v1Path("rotations", id, "domains"), url.Values{"outcome": {outcome}}, cursor, limit)
 }
@@ -85,14 +87,14 @@ func getPage[T any](ctx context.Context, c *Client, path string, query url.Value
 	return doJSON[T](ctx, c, req, nil)
 }
 
-// AuditFilter says which changes are listed. What is empty does not matter.
+// An AuditFilter selects events from the audit log. Fields with zero values are ignored.
 type AuditFilter struct {
-	Type  string // "key.*" for all with that prefix
+	Type  string // an event type, or a prefix pattern such as "key.*"
 	Actor string // the ID of an access token
-	// Domain is a name, also of domains that ended, or an ID.
+	// Domain is a domain's name or ID. It also matches deleted domains.
 	Domain     string
-	ManualOnly bool // leaves out what authd did by itself
-	// Since and Until are times between which the changes were made; zero: it does not matter.
+	ManualOnly bool // omits changes that authd made automatically
+	// Since and Until bound the time of the events.
 	Since, Until time.Time
 }
 
@@ -115,7 +117,8 @@ func (f *AuditFilter) toRequest(limit int) *request {
 	return req
 }
 
-// LatestAudit reads the changes before one, the latest first; before 0: the latest of all.
+// LatestAudit returns the events that precede sequence number before, newest first. If before is
+// zero, it starts with the newest event.
 func (c *Client) LatestAudit(ctx context.Context, f AuditFilter, before uint64, limit int) (AuditPage, error) {
 	req := f.toRequest(limit)
 	req.query.Set("latest", "true")

@@ -1,6 +1,6 @@
 package api
 
-// Pool is a pool as it is.
+// A Pool is a named set of sending settings that many domains share.
 type Pool struct {
 	ETagged
 
@@ -11,7 +11,7 @@ type Pool struct {
 	Warnings []string `json:"warnings,omitempty" doc:"What is wrong with the pool: for example a mail host without an address, or domains of tenants that may not use it. Absent if nothing is wrong, and in lists."`
 }
 
-// PoolSpec is what domains that send through one pool share.
+// A PoolSpec holds the writable settings of a [Pool].
 type PoolSpec struct {
 	SPF           []string          `json:"spf" required:"false" maxItems:"1000" nullable:"false" example:"[\"ip4:192.0.2.0/24\"]" doc:"Mechanisms: literal addresses, ip4: and ip6:, and include: for the SPF record of a mail vendor. Receivers do ten DNS look-ups for the whole record, so authd refuses more."`
 	SPFAll        string            `json:"spf_all" required:"false" example:"~all" doc:"How the SPF record ends; ~all if left out."`
@@ -43,8 +43,9 @@ type PoolChange struct {
 	Previous *PoolSpec `json:"was,omitempty" doc:"The lists as you last read them. Only your additions and removals are then applied, and changes by others are kept."`
 }
 
-// PoolNames are patterns for the names in customers' DNS, which authd ends with a few characters of each customer's own. What is left out
-// begins with the platform's word.
+// NamePatterns holds the patterns for the labels that customers add in CNAME mode. authd appends a
+// short suffix that is unique to each domain. An empty pattern defaults to one that begins with
+// [Settings.Brand].
 type NamePatterns struct {
 	DKIM     string `json:"dkim" required:"false" maxLength:"63" example:"mailer{n}" doc:"A selector, with {n} in place of its number."`
 	Bounce   string `json:"bounce" required:"false" maxLength:"63" example:"mailer-bounce"`
@@ -57,15 +58,16 @@ type MX struct {
 	Host       string `json:"host" example:"mx1.p-dns.test."`
 }
 
-// Click is where link hosts point.
+// TrackingHosts holds the addresses, or the CNAME target, that the domains' link tracking hosts
+// resolve to.
 type TrackingHosts struct {
 	A     []string `json:"a" required:"false" maxItems:"64" nullable:"false" example:"[\"192.0.2.80\"]"`
 	AAAA  []string `json:"aaaa" required:"false" maxItems:"64" nullable:"false"`
 	CNAME string   `json:"cname" required:"false" example:"" doc:"Edge name instead of addresses."`
 }
 
-// DKIM is how keys rotate. Durations are like 2160h or 90m; what is left out has
-// its default.
+// A DKIMPolicy controls the key algorithms and the rotation schedule of a pool. Durations are
+// strings such as "2160h" or "90m". Empty fields have their default values.
 type DKIMPolicy struct {
 	Algorithms        []string `json:"algorithms" required:"false" maxItems:"2" nullable:"false" example:"[\"rsa2048\"]" doc:"rsa2048, ed25519. For domains that are added from now on: others keep theirs, because customers with CNAMEs add records for each algorithm."`
 	Period            string   `json:"period" required:"false" example:"2160h" doc:"From one activation to the next."`
@@ -80,7 +82,7 @@ type DKIMPolicy struct {
 	EmergencyTimeout  string   `json:"emergency_wait" required:"false" example:"10m" doc:"After an emergency, the stolen key is revoked when all mail servers have the next one, and after this time at the latest."`
 }
 
-// Delays are the durations, by their names in JSON.
+// DurationFields returns pointers to the duration fields of d, keyed by their JSON names.
 func (d *DKIMPolicy) DurationFields() map[string]*string {
 	return map[string]*string{
 		"period": &d.Period, "publish_safety": &d.PublishSafety, "rollback": &d.RollbackPeriod, "signer_hold": &d.SignerCacheTTL,

@@ -5,8 +5,8 @@ import (
 	"net/http"
 )
 
-// Preflight is what a customer's DNS has before somebody adds the name. It says nothing of whether
-// somebody did.
+// A Preflight describes what a customer's DNS contains before a domain is set up. It does not
+// reveal whether any tenant has added the domain.
 type Preflight struct {
 	Domain           string            `json:"domain" example:"send.customer.example"`
 	Zone             string            `json:"zone" example:"customer.example" doc:"Where the customer adds records."`
@@ -14,7 +14,8 @@ type Preflight struct {
 	Provider         string            `json:"provider,omitempty" example:"Gandi" doc:"The company that runs these servers, if it is a common one."`
 	NeedsTrailingDot bool              `json:"final_dot,omitempty" doc:"Their panel needs a dot at the end of each value that is a name."`
 	ProviderHints    *DNSProviderHints `json:"panel,omitempty" doc:"What is known of their DNS settings."`
-	// InTheWay are records at names that ours would take, and below a name that would be delegated.
+	// ConflictingRecords lists existing records at the names that authd needs, and below a name
+	// that would be delegated.
 	ConflictingRecords []ExistingRecord `json:"in_the_way" nullable:"false" doc:"Records that would stop working, those that receive mail first."`
 	NamesBelow         string           `json:"below,omitempty" enum:"none,some,unknown" doc:"Whether there are names below the one that would be delegated. They would stop working. some: at least one, even if in_the_way has none. unknown: the customer's name servers don't show it. Absent: the name would not be delegated."`
 	Wildcard           []string         `json:"wildcard,omitempty" nullable:"false" example:"[\"TXT \\\"v=DKIM1; p=\\\"\"]" doc:"Records that exist at *._domainkey, in CNAME mode. They conflict only with a pool that asks for the wildcard."`
@@ -24,25 +25,26 @@ type Preflight struct {
 	NotesData          []AdviceData     `json:"notes_data" nullable:"false" doc:"The notes as data, in the same order."`
 }
 
-// Clear says whether our records end nothing. What is not known is not clear.
+// IsConflictFree reports whether setting up the domain is known to break no existing record. It
+// returns false if that is unknown.
 func (p *Preflight) IsConflictFree() bool {
 	return len(p.ConflictingRecords) == 0 && (p.NamesBelow == "" || p.NamesBelow == "none")
 }
 
-// Panel is what a customer should know of the DNS settings at a provider.
+// DNSProviderHints describes a DNS provider's control panel, for instructions to customers.
 type DNSProviderHints struct {
 	HelpURL      string            `json:"help,omitempty" example:"https://www.godaddy.com/help/manage-dns-records-680" doc:"The provider's page on how to add records."`
 	FieldLabels  map[string]string `json:"fields,omitempty" example:"{\"name\":\"Host\",\"CNAME\":\"Target\"}" doc:"What the provider calls fields that are not named Name and Value there, in English: \"name\", and the value by the type of the record."`
 	NoDelegation bool              `json:"no_delegation,omitempty" doc:"NS records for a name below the domain are not possible. Offer CNAMEs first."`
 }
 
-// Existing is what stands at a name.
+// An ExistingRecord lists the records that already exist at one name in a customer's DNS.
 type ExistingRecord struct {
 	Name    string   `json:"name" example:"send.customer.example"`
 	Records []string `json:"records" nullable:"false" example:"[\"MX 10 mail.customer.example\"]"`
 }
 
-// Preflight checks a customer's DNS before a domain is added. An empty mode is "delegated".
+// Preflight checks a customer's DNS before a domain is added. An empty mode means "delegated".
 func (c *Client) Preflight(ctx context.Context, domain, mode string) (Preflight, error) {
 	req := newRequest(http.MethodGet, v1Path("preflight", domain))
 	if mode != "" {

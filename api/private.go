@@ -6,20 +6,20 @@ import (
 	"log/slog"
 )
 
-// PrivateText is a secret on its way: a private key or a token in the body of a
-// request or of a reply. JSON carries it; printing and logging do not show it.
+// A SecretString is a private key or token in a request or response. It is encoded normally in
+// JSON, but is redacted when printed or logged.
 type SecretString string
 
-// String shows nothing of it.
+// String returns a placeholder instead of the secret.
 func (SecretString) String() string { return redacted }
 
-// GoString is String.
+// GoString returns a placeholder instead of the secret.
 func (SecretString) GoString() string { return redacted }
 
-// Format is String, whatever the verb.
+// Format writes a placeholder instead of the secret, for every verb.
 func (SecretString) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, redacted) }
 
-// LogValue is String.
+// LogValue returns a placeholder instead of the secret.
 func (SecretString) LogValue() slog.Value { return slog.StringValue(redacted) }
 
 const redacted = "(private)"

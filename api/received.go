@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Received is what receivers said of a domain's mail in DMARC reports that were counted (POST /v1/reports).
+// DMARCResults summarizes the DMARC aggregate reports that authd has counted for a domain.
 type DMARCResults struct {
 	Until time.Time `json:"until" doc:"The last day that a report covers."`
 
@@ -17,7 +17,8 @@ type DMARCResults struct {
 	DKIMFailure *DKIMFailure `json:"mail_fails" doc:"Mail fails at a receiver where it passed before."`
 }
 
-// MailFails says that the domain's own mail fails, at receivers where it passed before. Their reports were right for three weeks.
+// A DKIMFailure indicates that a domain's own mail fails DKIM at receivers where it used to pass.
+// Only receivers whose reports have been accurate for three weeks count.
 type DKIMFailure struct {
 	Since     time.Time `json:"since"`
 	Selector  string    `json:"selector" example:"2611-rhrzwr" doc:"The key that signs this mail."`
@@ -25,7 +26,8 @@ type DKIMFailure struct {
 	Receivers []string  `json:"receivers" nullable:"false" example:"[\"noreply-dmarc-support@google.com\"]" doc:"Who sent the reports."`
 }
 
-// Message is this in one sentence; empty: nothing fails.
+// FailureMessage describes the DKIM failure in one sentence. It returns "" if r is nil or there is
+// no failure.
 func (r *DMARCResults) FailureMessage() string {
 	if r == nil || r.DKIMFailure == nil {
 		return ""
@@ -37,21 +39,22 @@ func (r *DMARCResults) FailureMessage() string {
 	return fmt.Sprintf("Since %s, mail with %s fails where it passed before, says %s.", r.DKIMFailure.Since.Format("2 January 2006"), key, strings.Join(r.DKIMFailure.Receivers, " and "))
 }
 
-// FailedSource is a server whose mail did not pass DMARC.
+// A FailedSource is a sending address whose mail failed DMARC.
 type FailedSource struct {
 	Address  string `json:"address" example:"203.0.113.9"`
 	Messages uint32 `json:"messages"`
 	Owner    string `json:"whose" enum:"platform,other,unknown" doc:"platform: the SPF record of the domain's pool has the address. other: it does not. unknown: the address may be a mail vendor's, or the pool has no addresses."`
 }
 
-// KeyReceived is how many messages with a key receivers counted.
+// KeyDMARCResults counts the messages signed with one key, according to DMARC reports.
 type KeyDMARCResults struct {
 	Since  time.Time `json:"since" doc:"The first day that a report covers."`
 	Passed uint32    `json:"passed" doc:"Messages whose signature was valid."`
 	Failed uint32    `json:"failed" doc:"Messages whose signature was not valid. A few are normal: mailing lists and forwarders change messages."`
 }
 
-// ReceivedText is what receivers said of mail with the key, in one sentence. Empty: nothing yet.
+// DMARCSummary describes the key's DMARC results in one sentence. It returns "" if there are none
+// yet.
 func (k *Key) DMARCSummary() string {
 	r := k.DMARCResults
 	if r == nil {
@@ -59,7 +62,7 @@ func (k *Key) DMARCSummary() string {
 	}
 	const date = "2 January 2006"
 	since := r.Since.Format(date)
-	if k.ActivatedAt != nil && r.Since.Before(*k.ActivatedAt) { // on that day
+	if k.ActivatedAt != nil && r.Since.Before(*k.ActivatedAt) { // the first report covers the day of the key switch
 		since = "the switch on " + k.ActivatedAt.UTC().Format(date)
 	}
 	passed, failed := formatCount(int(r.Passed), "message"), formatNumber(int(r.Failed))

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Report is a DMARC aggregate report: what one receiver saw of mail From: one domain and the names below it, usually in one
-// day (RFC 7489 appendix C, RFC 9990).
+// A DMARCReport is a DMARC aggregate report (RFC 7489, appendix C; RFC 9990). It holds one
+// receiver's results for mail from a domain and its subdomains, usually for one day.
 type DMARCReport struct {
 	Sender   ReportSender `json:"sender"`
 	ID       string       `json:"id" doc:"The receiver's ID of the report. Empty: it has none."`
@@ -19,7 +19,8 @@ type DMARCReport struct {
 	Rows     []ReportRow  `json:"rows" nullable:"false"`
 }
 
-// ReportSender says who sent a report. Anybody can send one, with any name in it.
+// A ReportSender identifies the sender of a DMARC report. The address can be forged unless
+// Authenticated is true.
 type ReportSender struct {
 	Address       string `json:"address" example:"noreply-dmarc-support@google.com" doc:"The From: address of the message with the report. Empty: there is only the file."`
 	Authenticated bool   `json:"proven" doc:"The message has a valid DKIM signature that aligns with this address."`
@@ -27,7 +28,7 @@ type ReportSender struct {
 	Retryable     bool   `json:"retry,omitempty" doc:"DNS did not answer. So it may be proven later."`
 }
 
-// ReportKey is what became of the signatures of one DKIM key.
+// A ReportKey counts the valid and invalid signatures of one DKIM key in a DMARC report.
 type ReportKey struct {
 	Domain   string `json:"domain" example:"send.customer.example" doc:"The d= of the signatures."`
 	Selector string `json:"selector" example:"2611-ab3de7" doc:"Empty: the receiver did not say it."`
@@ -35,7 +36,7 @@ type ReportKey struct {
 	Failed   uint64 `json:"failed" doc:"Messages whose signature was not valid, or could not be checked."`
 }
 
-// ReportRow is mail from one address that had the same results.
+// A ReportRow counts the messages in a DMARC report that have the same source address and results.
 type ReportRow struct {
 	Source     string `json:"source" example:"192.0.2.25" doc:"The address that the mail came from."`
 	Count      uint64 `json:"count" doc:"How many messages."`
@@ -46,24 +47,25 @@ type ReportRow struct {
 	DKIM []ReportSignature `json:"dkim" nullable:"false" doc:"The signatures."`
 }
 
-// Passes says whether the messages passed DMARC.
+// PassesDMARC reports whether the row's messages passed DMARC.
 func (r *ReportRow) PassesDMARC() bool { return r.DKIMAligns || r.SPFAligns }
 
-// ReportDKIM is a signature with its result.
+// A ReportSignature is a DKIM signature in a [ReportRow], with its verification result.
 type ReportSignature struct {
 	Domain   string `json:"domain"`
 	Selector string `json:"selector"`
 	Result   string `json:"result" example:"pass" doc:"As in RFC 8601: pass, fail, neutral, policy, temperror, permerror or none. Some receivers have words of their own."`
 }
 
-// CountedReport is the answer to POST /v1/reports.
+// A SubmitReportResponse is the response to POST /v1/reports.
 type SubmitReportResponse struct {
 	Sender           ReportSender `json:"sender"`
 	Counted          bool         `json:"counted" doc:"The numbers were added to the sums of the domains in the report."`
 	NotCountedReason string       `json:"not_counted,omitempty" doc:"Why they were not."`
 }
 
-// CountReport counts a DMARC report once, however often it is sent. message is the raw message with which a receiver sent it.
+// SubmitDMARCReport adds a DMARC aggregate report to the totals of its domains. message is the raw
+// email that carried the report. A report that is submitted repeatedly is counted only once.
 func (c *Client) SubmitDMARCReport(ctx context.Context, message []byte) (SubmitReportResponse, error) {
 	req := newRequest(http.MethodPost, v1Path("reports"))
 	req.idempotent, req.body = true, message

@@ -4,7 +4,7 @@ import (
 	"time"
 )
 
-// FleetRotation is a rotation of many domains.
+// A BulkRotation is the status of a key rotation that covers many domains.
 type BulkRotation struct {
 	ID               string          `json:"id"`
 	State            string          `json:"state" enum:"running,paused,done,aborted"`
@@ -35,7 +35,7 @@ type BulkRotation struct {
 	NotRolledBack    int             `json:"not_rolled_back" doc:"Domains whose previous key cannot come back: it is revoked or too old, or the domain was rotated again since."`
 	Standbys         StandbyProgress `json:"standbys" doc:"New standbys of the domains that switched."`
 	Canary           CanaryProgress  `json:"canary"`
-	// What an emergency comes to, as for one domain.
+	// The next fields describe an emergency rotation, like those of [EmergencyResult].
 	ExposureEndsAt   *time.Time `json:"exposure_ends_at" doc:"In an emergency: when no cache will have an old key any more, as planned now. Until then, a thief's signature may verify. Null while domains still sign with old keys."`
 	MailAtRisk       string     `json:"mail_at_risk" doc:"In an emergency: which mail fails DKIM, in words."`
 	SignersOnOldKey  []Signer   `json:"signers_on_old" doc:"In an emergency: mail servers that may still sign with an old key of any of its domains. Null in lists, and while it is not known."`
@@ -50,7 +50,7 @@ type RotationChange struct {
 	State string `json:"state" enum:"running,paused,aborted,rolled_back" doc:"paused: begin no further domain. Domains that wait for their next key switch all the same. running: go on, or begin the next stage, also where a stage still waits for some domains. aborted: end it. rolled_back: let the keys before sign again, within each pool's rollback window, never a revoked key, and only where the key that the rotation brought still signs. Pending switches are canceled."`
 }
 
-// NewFleetRotation is the body of POST /v1/rotations.
+// NewBulkRotation is the body of POST /v1/rotations.
 type NewBulkRotation struct {
 	Scope        RotationScope `json:"scope" doc:"Which domains: one of the four."`
 	Emergency    bool          `json:"emergency,omitempty" doc:"Keys were stolen. Each domain switches as soon as its next key is ready. Needs a reason."`
@@ -62,7 +62,7 @@ type NewBulkRotation struct {
 	Reason       string        `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit of every domain. An emergency needs it."`
 }
 
-// Of says in words which domains a rotation is of.
+// DescribeScope returns a phrase that names the domains that r covers, such as "pool default".
 func (r *BulkRotation) DescribeScope() string {
 	switch {
 	case r.Token != "":
@@ -77,7 +77,7 @@ func (r *BulkRotation) DescribeScope() string {
 	return formatCount(r.Domains, "domain")
 }
 
-// FleetScope is which domains a rotation is of.
+// A RotationScope selects the domains of a bulk rotation.
 type RotationScope struct {
 	Tenant  string   `json:"tenant,omitempty" maxLength:"63"`
 	Pool    string   `json:"pool,omitempty" maxLength:"63"`
@@ -85,13 +85,13 @@ type RotationScope struct {
 	All     bool     `json:"all,omitempty"`
 }
 
-// FleetRefill is how many of the domains that switched have a standby again.
+// StandbyProgress counts how many of the switched domains have a new standby key.
 type StandbyProgress struct {
 	Refilled int `json:"refilled"`
 	Total    int `json:"of"`
 }
 
-// FleetCanary is where a rotation is in its stages.
+// CanaryProgress describes the current stage of a staged bulk rotation.
 type CanaryProgress struct {
 	Stages      []int      `json:"stages" nullable:"false" doc:"In percent."`
 	Stage       int        `json:"stage" doc:"The one that runs or was last, counted from 1."`
@@ -99,7 +99,7 @@ type CanaryProgress struct {
 	ResumesAt   *time.Time `json:"resumes_at" doc:"When the next stage begins. Null: when somebody resumes it."`
 }
 
-// FleetOutcome is what became of one domain.
+// A RotationOutcome is the outcome of a bulk rotation for one domain.
 type RotationOutcome struct {
 	Domain     string     `json:"domain"`
 	ID         string     `json:"id"`
@@ -113,7 +113,7 @@ type RotationOutcome struct {
 	SPFAligns *bool `json:"spf_aligns,omitempty" doc:"SPF passes for the From: domain while it waits for the customer or for caches."`
 }
 
-// FleetOutcomeList is one page of the domains of a rotation.
+// RotationOutcomeList is one page of the domains of a rotation.
 type RotationOutcomeList struct {
 	Items []RotationOutcome `json:"items" nullable:"false"`
 	Next  string            `json:"next,omitempty" doc:"Cursor of the next page; absent on the last."`

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Secondary is a name server that other software runs, with copies of the platform zones.
+// A Secondary is a name server that runs other software and serves copies of the platform zones.
 type Secondary struct {
 	ETagged
 
@@ -24,11 +24,11 @@ type Secondary struct {
 	AddedAt              time.Time  `json:"added_at,omitzero" doc:"Of a secondary."`
 	ListedAt             *time.Time `json:"listed_at,omitempty" doc:"When it was added to the NS records."`
 	DelistedAt           *time.Time `json:"leaving_at,omitempty" doc:"When it was removed from the NS records."`
-	// Zones are empty while no leader says what it knows.
+	// Zones is empty if the leader's information is not available.
 	Zones []SecondaryZone `json:"zones" nullable:"false" doc:"Its copies, as far as the leader knows. Empty: there is no leader, or it has not asked yet."`
 }
 
-// SecondaryZone is a secondary's copy of a platform zone.
+// A SecondaryZone is the status of a secondary's copy of one platform zone.
 type SecondaryZone struct {
 	Zone          string     `json:"zone" example:"p-dns.test"`
 	Pending       bool       `json:"new,omitempty" doc:"The zone is newer than the secondary, which does not answer it yet. So it is not in the zone's NS records."`
@@ -41,7 +41,8 @@ type SecondaryZone struct {
 	ReferredBy    string     `json:"named_by,omitempty" doc:"If it is leaving: the servers that still refer resolvers to it."`
 }
 
-// Server is a name server in the NS records of the platform zones. The nodes answer at ns1 to ns99. All others are secondaries.
+// A Server is a name server in the NS records of the platform zones. The names ns1 to ns99 are
+// served by the nodes, and all others are secondaries.
 type Server struct {
 	ServedByNodes bool `json:"nodes" doc:"It is a name of the nodes, such as ns1: nodes come, go and move behind it, and customers' NS records never change. Otherwise it is a secondary, which other software runs."`
 	Secondary
@@ -53,7 +54,8 @@ type ServerList struct {
 	Next  string   `json:"next,omitempty" doc:"Cursor of the next page; absent on the last."`
 }
 
-// ServerSpec is the body of PUT /v1/servers/{server}. A name of the nodes has only addresses.
+// A ServerSpec is the body of PUT /v1/servers/{server}. Only Addresses applies to a name that the
+// nodes serve.
 type ServerSpec SecondarySpec
 
 // ServerChange is the body of PATCH /v1/servers/{server}.
@@ -61,48 +63,52 @@ type ServerChange struct {
 	Down bool `json:"off" doc:"true: the secondary answers nobody, so new keys do not wait for it. false: it answers again, and is up to date. Then it is in the NS records again."`
 }
 
-// SecondarySpec says where a secondary is, and what it does.
+// A SecondarySpec holds the addresses and roles of a secondary.
 type SecondarySpec struct {
 	Addresses []string `json:"addresses" minItems:"1" maxItems:"64" nullable:"false" example:"[\"203.0.113.53\",\"2001:db8:1::53\"]" doc:"Where resolvers query it. These must not be a node's addresses."`
-	// Delegated is nil to leave it as it is.
+	// If ServesDelegated is nil, the setting is left unchanged.
 	ServesDelegated *bool `json:"delegated,omitempty" doc:"It copies the delegated domains' zones too, so that they resolve while all nodes are down. Absent: unchanged. It stays on while the secondary is in the NS records."`
-	// Signs is nil to leave it as it is.
+	// If SignsZones is nil, the setting is left unchanged.
 	SignsZones *bool `json:"signs,omitempty" doc:"It signs the platform zones (DNSSEC), and the other secondaries copy them from it. At most one secondary signs. Absent: unchanged. Signing can't stop while a parent zone has a DS record, or for two days after."`
-	// Notify is nil to leave it as it is.
+	// If Notify is nil, the setting is left unchanged.
 	Notify *[]string `json:"notify,omitempty" maxItems:"64" example:"[\"203.0.113.99\"]" doc:"Where NOTIFY is sent. Many DNS providers have a dedicated server for it. Absent: unchanged. Empty: to its addresses."`
 }
 
-// SetSecondary adds a secondary, or changes its addresses. A new one gets a TSIG key: see SecondaryConfig.
+// SetSecondary creates or updates a secondary. A new secondary gets a TSIG key, which
+// [Client.SecondaryConfig] returns.
 func (c *Client) SetSecondary(ctx context.Context, name string, s SecondarySpec, options ...Option) (Secondary, error) {
 	return doWrite[Secondary](ctx, c, http.MethodPut, v1Path("servers", name), s, options)
 }
 
-// Secondary reads a secondary.
+// Secondary returns the secondary with the given name.
 func (c *Client) Secondary(ctx context.Context, name string) (Secondary, error) {
 	return doGet[Secondary](ctx, c, v1Path("servers", name))
 }
 
-// Secondaries lists the secondaries.
+// Secondaries iterates over the secondaries.
 func (c *Client) Secondaries(ctx context.Context) iter.Seq2[Secondary, error] {
 	return listAll[Secondary](ctx, c, v1Path("servers"), url.Values{"kind": {"secondaries"}})
 }
 
-// SecondaryConfig reads what a secondary needs to copy the platform zones, its TSIG key included.
+// SecondaryConfig returns the settings that a secondary needs for zone transfers, including its
+// TSIG key.
 func (c *Client) SecondaryConfig(ctx context.Context, name string) (SecondaryConfig, error) {
 	return doGet[SecondaryConfig](ctx, c, v1Path("servers", name, "config"))
 }
 
-// SecondaryOff declares that a secondary answers nobody, so that nothing waits for it.
+// MarkSecondaryDown declares that a secondary answers no queries, so that new keys do not wait for
+// it.
 func (c *Client) MarkSecondaryDown(ctx context.Context, name string, options ...Option) (Secondary, error) {
 	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("servers", name), ServerChange{Down: true}, options)
 }
 
-// SecondaryOn ends SecondaryOff.
+// MarkSecondaryUp reverses [Client.MarkSecondaryDown].
 func (c *Client) MarkSecondaryUp(ctx context.Context, name string, options ...Option) (Secondary, error) {
 	return doWrite[Secondary](ctx, c, http.MethodPatch, v1Path("servers", name), ServerChange{}, options)
 }
 
-// RemoveSecondary takes a secondary out of the NS records. It ends when resolvers have forgotten it.
+// RemoveSecondary removes a secondary from the NS records. The secondary is deleted once the old
+// records have expired from resolvers' caches.
 func (c *Client) RemoveSecondary(ctx context.Context, name string, options ...Option) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("servers", name), nil, options)
 	return err

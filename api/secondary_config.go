@@ -8,13 +8,14 @@ import (
 	"strings"
 )
 
-// SecondarySoftware are the name servers for which SecondaryConfig writes a configuration.
+// SecondarySoftware lists the name server programs that [SecondaryConfig.Render] supports.
 var SecondarySoftware = [...]string{"knot", "bind", "nsd", "powerdns"}
 
-// SecondaryConfig is what a secondary needs to copy its zones.
+// A SecondaryConfig holds the settings that a secondary needs for zone transfers.
 type SecondaryConfig struct {
 	Name string `json:"name" example:"backup1"`
-	// Key is the TSIG key (RFC 8945) that signs all messages between the secondary and the nodes.
+	// Key is the name of the TSIG key (RFC 8945) that signs all messages between the secondary and
+	// the nodes.
 	Key        string       `json:"key" example:"authd-backup1" doc:"Name of the TSIG key."`
 	Algorithm  string       `json:"algorithm" example:"hmac-sha256"`
 	Secret     SecretString `json:"secret" doc:"The TSIG key in base64. Anyone who has it can read all platform zones."`
@@ -23,18 +24,20 @@ type SecondaryConfig struct {
 	Catalog    string       `json:"catalog,omitempty" example:"catalog.authd.invalid" doc:"Catalog zone (RFC 9432) with the delegated domains' zones. Absent: the secondary does not copy them."`
 	SignsZones bool         `json:"signs,omitempty" doc:"It signs the platform zones."`
 	Followers  []string     `json:"followers,omitempty" nullable:"false" example:"[\"198.51.100.53\"]" doc:"If it signs: addresses of the other secondaries, which copy the signed zones from it."`
-	// Signer is nil if the secondary copies all zones from the nodes.
+	// Signer is nil if the secondary transfers all zones from the nodes.
 	Signer *SigningSecondary `json:"signer,omitempty" doc:"The secondary that signs the platform zones. They are copied from it, and not from the nodes."`
 }
 
-// SecondarySigner is the secondary from which others copy the signed zones.
+// A SigningSecondary is the secondary that signs the platform zones with DNSSEC. The other
+// secondaries transfer those zones from it.
 type SigningSecondary struct {
 	Key       string       `json:"key" example:"authd-signer1" doc:"Name of its TSIG key."`
 	Secret    SecretString `json:"secret" doc:"Its TSIG key in base64."`
 	Addresses []string     `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
 }
 
-// source is from where the platform zones are copied, and with which key.
+// transferSource returns the addresses and TSIG key with which the secondary transfers the platform
+// zones.
 func (c SecondaryConfig) transferSource() SigningSecondary {
 	if c.Signer != nil {
 		return *c.Signer
@@ -42,7 +45,7 @@ func (c SecondaryConfig) transferSource() SigningSecondary {
 	return SigningSecondary{Key: c.Key, Secret: c.Secret, Addresses: c.Primaries}
 }
 
-// keys are the TSIG keys that the secondary needs, its own first.
+// tsigKeys returns the TSIG keys that the secondary needs, starting with its own.
 func (c SecondaryConfig) tsigKeys() []SigningSecondary {
 	list := []SigningSecondary{{Key: c.Key, Secret: c.Secret}}
 	if c.Signer != nil {
@@ -51,7 +54,8 @@ func (c SecondaryConfig) tsigKeys() []SigningSecondary {
 	return list
 }
 
-// Text writes the configuration for one of SecondarySoftware, with comments that say where it belongs.
+// Render returns the configuration text for software, which must be in [SecondarySoftware].
+// Comments in the text explain where to install it.
 func (c SecondaryConfig) Render(software string) (string, error) {
 	err := c.validate()
 	if err == nil {
@@ -71,10 +75,12 @@ func (c SecondaryConfig) Render(software string) (string, error) {
 	return c.renderPowerDNS(), nil
 }
 
-// Fits says why authd has no configuration for a software that does what this secondary has to do; nil: it has one.
+// CheckSoftware returns an error if authd cannot render a configuration for software that covers
+// all of this secondary's roles.
 func (c SecondaryConfig) CheckSoftware(software string) error {
 	supported, qualifier := SecondarySoftware[:], ""
-	switch { // the shortest list first: each is a part of the next
+	switch {
+	// Test the strictest role first: each list is a subset of the next.
 	case c.SignsZones:
 		supported, qualifier = []string{"knot", "bind"}, " that signs the zones"
 	case c.Catalog != "":
@@ -86,7 +92,8 @@ func (c SecondaryConfig) CheckSoftware(software string) error {
 	return nil
 }
 
-// check refuses what would be other text in a configuration than a name, an address or a key.
+// validate checks that c is complete, and that its names, addresses and secrets cannot inject text
+// into a configuration file.
 func (c SecondaryConfig) validate() error {
 	if len(c.Zones) == 0 {
 		return errors.New("there is no platform zone yet: add one with authd zone set")
@@ -113,11 +120,12 @@ func (c SecondaryConfig) validate() error {
 	return nil
 }
 
-// copyAnew are the commands with which a secondary copies the platform zones whole. It may copy them from another server now, and
-// differences from that one do not fit its old copy: signatures would be missing, or stay forever.
+// retransferCommands returns command, repeated for each platform zone, to force full zone
+// transfers. The secondary's primary may have changed, and incremental transfers from the new one
+// would leave signatures missing or stale.
 func (c SecondaryConfig) retransferCommands(command string) (commands string) {
 	if c.SignsZones {
-		return "" // it would lose its signatures meanwhile
+		return "" // a signing secondary would lose its signatures meanwhile
 	}
 	for _, z := range c.Zones {
 		commands += command + " " + z
@@ -125,7 +133,7 @@ func (c SecondaryConfig) retransferCommands(command string) (commands string) {
 	return commands
 }
 
-// bind is for BIND 9.16 or later, and for 9.18.3 or later with delegated domains.
+// renderBIND returns a configuration for BIND 9.16 or later. Delegated domains need 9.18.3.
 func (c SecondaryConfig) renderBIND() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
@@ -176,7 +184,7 @@ func (c SecondaryConfig) renderBIND() string {
 	return b.String()
 }
 
-// bindZones has the platform zones.
+// writeBINDZones writes a zone statement for each platform zone.
 func (c SecondaryConfig) writeBINDZones(line func(format string, args ...any), primariesName, keys string) {
 	for _, z := range c.Zones {
 		line("zone %q {", z)
@@ -199,7 +207,7 @@ func (c SecondaryConfig) writeBINDZones(line func(format string, args ...any), p
 	}
 }
 
-// followersOf are the other secondaries as BIND has them.
+// bindFollowers formats the other secondaries as the contents of a BIND also-notify list.
 func bindFollowers(c SecondaryConfig) string {
 	var list []string
 	for _, a := range c.Followers {
@@ -208,11 +216,11 @@ func bindFollowers(c SecondaryConfig) string {
 	return strings.Join(list, " ")
 }
 
-// nsdWrites is how often, in seconds, NSD writes zones that changed to its disk. Without that, it has no zones after a power failure, and
-// gets none while the nodes are away.
+// nsdZoneWriteSeconds is how often NSD writes changed zones to disk. Without that setting, it has
+// no zones after a power failure, and cannot transfer them while the nodes are down.
 const nsdZoneWriteSeconds = 5
 
-// nsd is for NSD 4.3 or later.
+// renderNSD returns a configuration for NSD 4.3 or later.
 func (c SecondaryConfig) renderNSD() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
@@ -248,11 +256,12 @@ func (c SecondaryConfig) renderNSD() string {
 	return b.String()
 }
 
-// powerDNS is for the PowerDNS Authoritative Server 4.5 or later, and for 4.7 or later with delegated domains. Its zones are
-// in a database, so these are commands. Each can be repeated.
+// renderPowerDNS returns idempotent shell commands that configure the PowerDNS Authoritative Server
+// 4.5 or later, which keeps its zones in a database. Delegated domains need 4.7.
 //
-// It copies each zone whole (IXFR is off without a line for it). After a transfer of differences, PowerDNS says of ID.dkim.P that the name
-// does not exist, because only names below it have records. Resolvers then look for no key there (RFC 8020).
+// The commands leave IXFR disabled. After an incremental transfer, PowerDNS answers NXDOMAIN for
+// empty non-terminals such as ID.dkim.ZONE, and resolvers then do not look for keys below them (RFC
+// 8020).
 func (c SecondaryConfig) renderPowerDNS() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
@@ -284,7 +293,8 @@ func (c SecondaryConfig) renderPowerDNS() string {
 	return b.String()
 }
 
-// plainName says whether a name needs no escapes in any format. Only its first label can be a wildcard.
+// isPlainName reports whether name needs no escaping in any configuration format. Only its first
+// label may be a wildcard.
 func isPlainName(name string) bool {
 	name = strings.TrimPrefix(name, "*.")
 	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {

@@ -5,12 +5,12 @@ import (
 	"strings"
 )
 
-// knotText writes a configuration of Knot.
+// A knotBuilder builds a Knot DNS configuration.
 type knotBuilder struct{ strings.Builder }
 
 func (b *knotBuilder) line(format string, args ...any) { fmt.Fprintf(b, format+"\n", args...) }
 
-// remotes adds servers, and gives their names as a list.
+// writeRemotes writes a remote for each address, and returns their IDs separated by commas.
 func (b *knotBuilder) writeRemotes(name, key string, addresses []string) string {
 	var list []string
 	for i, a := range addresses {
@@ -22,7 +22,7 @@ func (b *knotBuilder) writeRemotes(name, key string, addresses []string) string 
 	return strings.Join(list, ", ")
 }
 
-// knot is for Knot DNS 3.0 or later, and for 3.2 or later with delegated domains.
+// renderKnot returns a configuration for Knot DNS 3.0 or later. Delegated domains need 3.2.
 func (c SecondaryConfig) renderKnot() string {
 	b := new(knotBuilder)
 	b.line("# Knot DNS: add this to /etc/knot/knot.conf, in place of what authd printed before. Then: knotc reload%s", c.retransferCommands("; knotc zone-retransfer"))
@@ -55,10 +55,10 @@ func (c SecondaryConfig) renderKnot() string {
 		b.line("policy:")
 		b.line("  - id: authd")
 		b.line("    single-type-signing: on")
-		b.line("    nsec3: on") // NSEC would list the IDs of all customers
+		b.line("    nsec3: on") // NSEC would let anyone enumerate the domain IDs
 		b.line("    nsec3-iterations: 0")
 		b.line("    nsec3-salt-length: 0")
-		b.line("    rrsig-refresh: 7d") // so the others can answer without this server for a week
+		b.line("    rrsig-refresh: 7d") // lets the other secondaries answer for a week without this server
 	}
 	b.line("template:")
 	b.line("  - id: authd")
@@ -81,7 +81,7 @@ func (c SecondaryConfig) renderKnot() string {
 	return b.String()
 }
 
-// signing adds the template of zones that this server signs.
+// writeSigningTemplate writes the template for the zones that this server signs.
 func (b *knotBuilder) writeSigningTemplate(nodes, followers string) {
 	b.line("  - id: signed")
 	b.line("    master: [%s]", nodes)
@@ -94,7 +94,7 @@ func (b *knotBuilder) writeSigningTemplate(nodes, followers string) {
 	b.line("    serial-policy: unixtime")
 }
 
-// knotCatalog adds the delegated domains' zones.
+// writeKnotCatalog writes the catalog zone that lists the delegated domains, if c has one.
 func (c SecondaryConfig) writeKnotCatalog(b *knotBuilder) {
 	if c.Catalog == "" {
 		return

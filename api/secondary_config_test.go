@@ -18,7 +18,8 @@ func testSecondaryConfig() api.SecondaryConfig {
 	}
 }
 
-// Whether the servers work with these configurations is shown where real ones follow a cluster.
+// This test checks only the syntax. End-to-end tests run real secondaries with these
+// configurations.
 func TestSecondaryConfigPassesServerCheckers(t *testing.T) {
 	delegated := testSecondaryConfig()
 	delegated.Catalog = "catalog.authd.invalid"

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Appearance is what customers see of the platform: on set-up pages, and in the console.
+// An Appearance is the branding of the setup pages and the console.
 type Appearance struct {
 	ETagged
 
@@ -17,13 +17,13 @@ type Appearance struct {
 	ReturnURL string `json:"return,omitempty" maxLength:"500" example:"https://app.acme.example/" doc:"Where customers go when all is set up. In the platform's appearance, this site may also embed the set-up pages of all tenants."`
 	Help      string `json:"help,omitempty" maxLength:"500" example:"help@acme.example" doc:"An e-mail address, or the address of a page, for questions."`
 	Tagline   string `json:"lead,omitempty" maxLength:"300" example:"Your newsletters and receipts then come from your own name." doc:"One sentence: what the customer gets."`
-	// LeadLanguage keeps a German sentence out of the Japanese page.
+	// TaglineLanguage lets pages in other languages omit the tagline.
 	TaglineLanguage string `json:"lead_language,omitempty" maxLength:"35" example:"en" doc:"The language of lead. Customers who read the page in another language see a sentence of authd instead."`
 	Address         string `json:"address,omitempty" maxLength:"500" example:"https://setup.acme.example" doc:"Where customers reach the pages. Set-up links begin with it."`
 	TenantSpecific  bool   `json:"of_tenant,omitempty" doc:"This is the tenant's own appearance, set by an admin, not the platform's."`
 }
 
-// AppearanceChange is the body of PATCH /v1/appearance and /v1/tenants/{tenant}/appearance. What is left out stays as it is.
+// An AppearanceChange is the body of PATCH /v1/appearance. Nil fields are left unchanged.
 type AppearanceChange struct {
 	Name            *string `json:"name,omitempty" maxLength:"60"`
 	Color           *string `json:"color,omitempty" pattern:"^(#[0-9a-f]{6})?$"`
@@ -36,27 +36,29 @@ type AppearanceChange struct {
 	Address         *string `json:"address,omitempty" maxLength:"500"`
 }
 
-// NewLink is the body of POST /v1/domains/{domain}/links.
+// NewSetupLink is the body of POST /v1/domains/{domain}/links.
 type NewSetupLink struct {
 	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"At most 90 days from now. Left out: in 30 days."`
 	Language  string     `json:"language,omitempty" maxLength:"35" example:"de" doc:"The language of the page. Left out: that of the tenant, or else that of the customer's browser. The customer can choose another one."`
 }
 
-// Link is a secret address of a domain's set-up page.
+// A SetupLink is a secret URL of a domain's setup page.
 type SetupLink struct {
 	URL       string       `json:"url,omitempty" example:"https://setup.acme.example/s/…" doc:"For the customer. Anyone who has it sees the records to add, and can ask authd to check them. Absent if the address of the pages is not set (PATCH /v1/appearance)."`
 	Secret    SecretString `json:"secret" doc:"The last part of the address. With it as a token, a page of your own can call GET /v1/setup."`
 	ExpiresAt time.Time    `json:"expires_at"`
 }
 
-// Setup is what a set-up page shows. GET /v1/setup gives it to whoever has a link.
+// Setup holds the data that a setup page shows. GET /v1/setup returns it to the holder of a setup
+// link.
 type Setup struct {
 	Appearance Appearance `json:"appearance"`
 	Domain     Domain     `json:"domain" doc:"With the records to add, and what DNS has now."`
 	Account    string     `json:"account" example:"Initech" doc:"The name of the tenant that will send; empty if it has none. While domain.verified_at is null, nobody has proven that the tenant may use the domain. In that case, say that the request is from your customer, not from you."`
-	// Other says that somebody else sends too. Whoever edits the DNS must know.
+	// HasOtherAccount warns the person who edits the DNS that another tenant also sends from these
+	// addresses.
 	HasOtherAccount bool `json:"other,omitempty" doc:"Another account here sends from the same addresses. Shown only once the domain is verified, so that strangers can't learn who is a customer."`
-	// Sends is all that customers need to know of the platform's mail servers and vendors.
+	// CanSend is all that customers learn about the platform's mail servers and vendors.
 	CanSend          bool              `json:"sends" doc:"The domain's mail can be sent, signed and verified now. false: not yet, or nobody knows. If done is true, tell the customer that they have nothing left to do, and not that mail works."`
 	SendsAs          string            `json:"sends_as" example:"initech.example" doc:"The account will send from addresses of this domain and of the names below it."`
 	Zone             string            `json:"zone" example:"initech.example" doc:"The domain whose DNS settings the customer opens."`
@@ -71,13 +73,16 @@ type Setup struct {
 	ExpiresAt        time.Time         `json:"expires_at" doc:"When the link ends."`
 }
 
-// Unproven says that the records of the domain were never found. Anybody can have an account with any name, and claim any domain. So until then,
-// whoever is asked to change DNS must read that a customer of the platform asks, and not the platform.
+// IsUnproven reports whether the page must warn that the request comes from one of the platform's
+// customers, and not from the platform. That applies until the domain is first verified, because
+// anyone can create an account with any name and claim any domain. It does not apply to a tenant
+// with its own appearance.
 func (s *Setup) IsUnproven() bool {
 	return !s.Appearance.TenantSpecific && s.Domain.VerifiedAt == nil && (s.Domain.State == "pending" || s.Domain.State == "leaving")
 }
 
-// WhoAsks is the code of the sentence that says so.
+// UnprovenMessageCode returns the message code of the warning for an unproven domain. See
+// [Setup.IsUnproven].
 func (s *Setup) UnprovenMessageCode() string {
 	if s.Account == "" {
 		return "unproven-unnamed"
@@ -85,62 +90,67 @@ func (s *Setup) UnprovenMessageCode() string {
 	return "unproven"
 }
 
-// SetupWay is the body of PUT /v1/setup/way.
+// A SetupMode is the body of PUT /v1/setup/way.
 type SetupMode struct {
 	Mode string `json:"mode" enum:"delegated,cname"`
 }
 
-// Appearance is how the platform looks. It needs no token.
+// Appearance returns the platform's branding. It needs no token.
 func (c *Client) Appearance(ctx context.Context) (Appearance, error) {
 	return doGet[Appearance](ctx, c, v1Path("appearance"))
 }
 
-// ChangeAppearance changes how the platform looks.
+// ChangeAppearance updates the platform's branding.
 func (c *Client) ChangeAppearance(ctx context.Context, a AppearanceChange, options ...Option) (Appearance, error) {
 	return doWrite[Appearance](ctx, c, http.MethodPatch, v1Path("appearance"), a, options)
 }
 
-// TenantAppearance is what a tenant's customers see: the tenant's own look, or the platform's.
+// TenantAppearance returns the branding that a tenant's customers see: the tenant's own, or else
+// the platform's.
 func (c *Client) TenantAppearance(ctx context.Context, tenant string) (Appearance, error) {
 	req := newRequest(http.MethodGet, v1Path("appearance"))
 	return doJSON[Appearance](ctx, c, req, req.setBodyAndOptions(nil, []Option{forTenant(tenant)}))
 }
 
-// ChangeTenantAppearance gives a tenant a look of its own. Without a name, it has the platform's again.
+// ChangeTenantAppearance updates a tenant's own branding. Clearing the name reverts to the
+// platform's.
 func (c *Client) ChangeTenantAppearance(ctx context.Context, tenant string, a AppearanceChange, options ...Option) (Appearance, error) {
 	return c.ChangeAppearance(ctx, a, append(options[:len(options):len(options)], forTenant(tenant))...)
 }
 
 func forTenant(tenant string) Option { return func(r *request) { r.query.Set("tenant", tenant) } }
 
-// WantLink asks the platform for a new link. The token may be the secret of one that has expired.
+// RequestSetupLink asks the platform to send the customer a new setup link. The client's token may
+// be the secret of an expired link.
 func (c *Client) RequestSetupLink(ctx context.Context) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodPost, v1Path("setup", "link"), nil, nil)
 	return err
 }
 
-// AddLink makes a link to a domain's set-up page.
+// AddSetupLink creates a link to a domain's setup page.
 func (c *Client) AddSetupLink(ctx context.Context, domain string, l NewSetupLink, options ...Option) (SetupLink, error) {
 	return doWrite[SetupLink](ctx, c, http.MethodPost, v1Path("domains", domain, "links"), l, options)
 }
 
-// RevokeLinks ends all links to a domain's set-up page.
+// RevokeSetupLinks revokes all links to a domain's setup page.
 func (c *Client) RevokeSetupLinks(ctx context.Context, domain string, options ...Option) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("domains", domain, "links"), nil, options)
 	return err
 }
 
-// Setup is what the set-up page shows, for a Client whose token is the secret of a Link.
+// Setup returns the data for the setup page. The client's token must be the secret of a
+// [SetupLink].
 func (c *Client) Setup(ctx context.Context) (Setup, error) {
 	return doGet[Setup](ctx, c, v1Path("setup"))
 }
 
-// SetupCheck has authd check the customer's DNS now.
+// CheckSetup checks the customer's DNS immediately and returns the updated data for the setup page.
 func (c *Client) CheckSetup(ctx context.Context) (Setup, error) {
 	return doWrite[Setup](ctx, c, http.MethodPost, v1Path("setup", "check"), nil, nil)
 }
 
-// SetupWay changes how the customer sets the domain up, until it is first verified.
+// SetSetupMode switches the domain between delegation and CNAME mode. That is possible only until
+// the domain is first verified.
 func (c *Client) SetSetupMode(ctx context.Context, w SetupMode) (Setup, error) {
 	return doWrite[Setup](ctx, c, http.MethodPut, v1Path("setup", "way"), w, nil)
 }

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// SigningChanges is a part of what mail servers follow: first all From: domains, then each change. The
-// rules for a program are in docs/signing.md.
+// SigningChanges is one batch of the feed that mail servers follow. The feed first lists all From
+// domains, and then each change. docs/signing.md describes the protocol.
 type SigningChanges struct {
 	Items    []FromDomainKeys `json:"items" nullable:"false" doc:"Each item fully describes one From: domain, and replaces earlier items for it."`
 	Next     string           `json:"next" doc:"Pass this as after in the next request, to any node. Save it with the items."`
@@ -20,13 +20,13 @@ type SigningChanges struct {
 	Complete bool             `json:"complete" doc:"false: the list of all From: domains continues in the next reply."`
 }
 
-// Values of SignedFrom.NoKey.
+// Values of [FromDomainKeys.NoKey].
 const (
 	NoKeyDelay  = "delay"
 	NoKeyReject = "refuse"
 )
 
-// SignedFrom says which keys sign the mail From: one domain.
+// FromDomainKeys lists the keys that sign mail with one From domain.
 type FromDomainKeys struct {
 	From             string            `json:"from" example:"customer.example" doc:"The domain of the From: address."`
 	Tenant           string            `json:"tenant,omitempty" example:"acme" doc:"Only for mail that this tenant sends. Absent: your token need not name the tenant when it asks for keys."`
@@ -40,7 +40,7 @@ type FromDomainKeys struct {
 	NoKey            string            `json:"no_key,omitempty" enum:"delay,refuse" doc:"Only without selectors. delay: the customer's DNS does not have the records yet, or this token may not use the imported key. Delay mail From: this domain or a name below it, if no other item signs it. refuse: the tenant is suspended. Refuse mail From: this domain or a name below it, whatever other items say. Absent: forget the domain. Refuse mail that no item signs."`
 }
 
-// SigningSelector is a key by its name.
+// A SigningSelector identifies a signing key without its private part.
 type SigningSelector struct {
 	Selector  string `json:"selector" example:"2611-rhrzwr"`
 	Domain    string `json:"domain" doc:"The d= of this signature."`
@@ -48,14 +48,15 @@ type SigningSelector struct {
 	Checksum  string `json:"sum" doc:"Distinguishes the key from others that had the same selector: the first 16 characters of the base64url of the SHA-256 of the record's p=."`
 }
 
-// KeySum is SigningSelector.Sum of a key with this p= in its record.
+// KeyChecksum returns the [SigningSelector.Checksum] of the key whose DNS record has the given p=
+// value.
 func KeyChecksum(public string) string {
 	sum := sha256.Sum256([]byte(public))
 	return base64.RawURLEncoding.EncodeToString(sum[:12])
 }
 
-// SigningChangesAfter reads one part of the feed: the beginning of the list if after is empty. If there is
-// nothing new, the node waits for up to wait seconds.
+// SigningChangesAfter returns the batch of the feed that follows the cursor after, or the first
+// batch if after is empty. If there is nothing new, the node waits for up to wait seconds.
 func (c *Client) SigningChangesAfter(ctx context.Context, after string, wait int) (SigningChanges, error) {
 	req := newRequest(http.MethodGet, v1Path("dkim", "changes"))
 	req.query.Set("wait", strconv.Itoa(wait))
@@ -65,10 +66,13 @@ func (c *Client) SigningChangesAfter(ctx context.Context, after string, wait int
 	return doJSON[SigningChanges](ctx, c, req, nil)
 }
 
-// FollowSigning follows which keys sign mail, from a place in the feed on (Next), or from the beginning if after
-// is empty. It asks any node, so it misses nothing when a node ends. If the place is not remembered any more, it begins
-// anew: the next part has First. It yields an error when no node answered for as long as Config.Patience, and then
-// tries again if the caller goes on. A part without news has no items; it shows that the cluster answers.
+// FollowSigningChanges iterates over the feed of signing keys, starting at the cursor after, or at
+// the beginning if after is empty. A cursor is valid on every node, so a node failure loses no
+// changes. If the cursor has expired, the feed restarts with a batch that has First set. A batch
+// without items shows that the cluster is reachable.
+//
+// The iterator yields an error if no node responds within [Config.RetryTimeout], and retries if the
+// caller continues.
 func (c *Client) FollowSigningChanges(ctx context.Context, after string) iter.Seq2[SigningChanges, error] {
 	return func(yield func(SigningChanges, error) bool) {
 		for ctx.Err() == nil {
@@ -83,28 +87,33 @@ func (c *Client) FollowSigningChanges(ctx context.Context, after string) iter.Se
 			if ctx.Err() != nil || !yield(batch, err) {
 				return
 			}
-			if err != nil { // a refusal comes at once
+			if err != nil {
+				// A rejection returns immediately, so wait to avoid a busy loop.
 				time.Sleep(maxRetryBackoff)
 			}
 		}
 	}
 }
 
-// SigningWait is for how many seconds at most a node waits for something new to tell.
+// MaxLongPollSeconds is the longest time that a node waits for new signing changes before it
+// responds.
 const MaxLongPollSeconds = 20
 
-// SignerHeader is the header in which a mail server that says which keys it uses sends its name.
+// SignerHeader is the request header that holds the name of a mail server that reports its key
+// usage.
 const SignerHeader = "Authd-Signer"
 
-// KeysInUse says which keys a mail server signs with now: the body of POST /v1/signers/{name}/in-use.
+// A KeyUsageReport lists the keys that a mail server currently signs with. It is the body of POST
+// /v1/signers/{name}/in-use.
 type KeyUsageReport struct {
 	Items []DomainKeyUsage `json:"items" nullable:"false" maxItems:"1000" doc:"The domains that changed. Now and then, send all of them: a node may have lost count."`
 	Queue *VendorQueue     `json:"queue,omitempty" doc:"Only for a mail vendor: what is still to do there."`
-	// Account comes with each report of a vendor's connector, once a minute at least.
+	// Account is set in every report from a vendor's connector, which reports at least once a
+	// minute.
 	Account *VendorAccount `json:"account,omitempty" doc:"Only for a mail vendor: the state of the whole account. Report it once a minute, even without items: if a connector is silent, its domains' state becomes unknown."`
 }
 
-// Values of VendorAccount.Problem.
+// Values of [VendorAccount.Problem].
 const (
 	AccountKeyRejected       = "access_key"
 	AccountMissingPermission = "rights"
@@ -116,14 +125,15 @@ const (
 	AccountTooManyKeys       = "many_keys"
 )
 
-// VendorAccount says how an account at a mail vendor stands, whatever its domains do.
+// A VendorAccount is the status of an account at a mail vendor, independent of its domains.
 type VendorAccount struct {
 	Kind    string `json:"kind" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"The vendor, as in a pool's vendor field."`
 	Problem string `json:"problem,omitempty" enum:"access_key,rights,suspended,sandbox,full,silent,stopped,many_keys" doc:"access_key: the vendor refuses the access key. rights: the access key lacks a right. suspended: the account may not send. sandbox: the account sends only to addresses that were confirmed there. full: it has no room for more domains. silent: the vendor does not answer. stopped: somebody stopped the connector. many_keys: the vendor wants unusually many new keys of its own in DNS, and they wait for staff. authd sets this value, not a connector. Absent: nothing is wrong."`
 	Message string `json:"message,omitempty" maxLength:"300" doc:"What the vendor says of the problem."`
 }
 
-// AccountProblem says what a problem of VendorAccount means, with the vendor as the subject, and what ends it.
+// DescribeAccountProblem explains a value of [VendorAccount.Problem]. meaning completes a sentence
+// whose subject is the vendor, and remedy tells the operator what to do.
 func DescribeAccountProblem(problem string) (meaning, remedy string) {
 	switch problem {
 	case AccountKeyRejected:
@@ -143,28 +153,29 @@ func DescribeAccountProblem(problem string) (meaning, remedy string) {
 	case ConnectorStopped:
 		return "gets no keys, because somebody stopped its connector", "Start the connector again: systemctl start authd-dns-connector, where it runs."
 	}
-	return "has a problem with the account: " + problem, "authd-connector check, where the connector runs, says what is wrong." // of a newer connector
+	return "has a problem with the account: " + problem, "authd-connector check, where the connector runs, says what is wrong." // a value from a newer connector
 }
 
-// LeaveVendor says what an operator who has left a mail vendor still has to do.
+// VendorExitAdvice returns the instructions for an operator who has stopped using the named mail
+// vendor.
 func VendorExitAdvice(name string) string {
 	return "If you left this vendor, its keys are still valid. To end them: authd signer forget " + name
 }
 
-// VendorQueue says how long a mail vendor needs until it has all keys.
+// A VendorQueue describes the backlog of domains that wait for a key at a mail vendor.
 type VendorQueue struct {
 	Domains int       `json:"domains" minimum:"0" example:"9312" doc:"How many domains wait for a key there, or for the vendor to find the key's record."`
 	DoneAt  time.Time `json:"done_at" doc:"When the last of them is expected to be ready."`
 }
 
-// KeysAtVendor says which keys of a domain a mail vendor has, and how the domain stands there.
+// VendorKeys holds the keys that a mail vendor has for a domain, and the domain's status there.
 type VendorKeys struct {
 	Name string `json:"name" example:"ses-eu-west-1" doc:"What the vendor's connector calls itself."`
 	VendorStatus
 	Keys []SigningSelector `json:"keys" nullable:"false" doc:"The keys that the vendor may sign with, the latest last. The sum of a revoked key is that of an empty p=."`
 }
 
-// DomainInUse says which keys of one domain a mail server signs with now.
+// DomainKeyUsage lists the keys of one domain that a mail server currently signs with.
 type DomainKeyUsage struct {
 	Domain    string        `json:"domain" maxLength:"254" example:"send.customer.example" doc:"The d= of the signatures."`
 	Selectors []string      `json:"selectors" nullable:"false" maxItems:"16" example:"[\"2611-rhrzwr\"]" doc:"All keys of the domain that the server signs with. Empty: none."`
@@ -172,27 +183,28 @@ type DomainKeyUsage struct {
 	Vendor    *VendorStatus `json:"vendor,omitempty" doc:"Only for a mail vendor, such as Amazon SES: the domain's state there. It needs an access token of the platform. While nodes are upgraded to this release, it is not kept. Absent, and selectors empty: the vendor does not have the domain any more."`
 }
 
-// Values of AtVendor.State.
+// Values of [VendorStatus.State].
 const (
 	VendorReady   = "ready"
 	VendorWaiting = "waiting"
 	VendorFailed  = "failed"
 )
 
-// AtVendor says how a domain stands at a mail vendor.
+// A VendorStatus is the status of a domain at a mail vendor.
 type VendorStatus struct {
 	State  string `json:"state" enum:"ready,waiting,failed" doc:"ready: the vendor signs the domain's mail with a key that receivers accept. waiting: it will, without anybody's help. failed: somebody has to do something."`
 	Reason string `json:"reason,omitempty" maxLength:"300" example:"SES says PENDING of the DKIM record" doc:"Why the domain is not ready, for people."`
 }
 
-// DomainVendor says how a domain stands at one mail vendor.
+// A DomainVendor is the status of a domain at one named mail vendor, and the time since which it
+// has had that status.
 type DomainVendor struct {
 	Name string `json:"name" example:"ses-eu-west-1" doc:"What the vendor's connector calls itself."`
 	VendorStatus
 	Since time.Time `json:"since" doc:"Since when the domain has this state there."`
 }
 
-// Vendor is an account at a mail vendor, which sends customers' mail.
+// A Vendor is an account at a mail vendor that sends customers' mail.
 type Vendor struct {
 	Name       string       `json:"name" example:"ses-eu-west-1"`
 	Ready      int          `json:"ready" doc:"How many domains are ready there."`
@@ -201,13 +213,13 @@ type Vendor struct {
 	Unknown    int          `json:"unknown" doc:"How many have an unknown state, because the connector is silent."`
 	Queue      *VendorQueue `json:"queue,omitempty" doc:"What is still to do there. Absent: nothing."`
 	ReportedAt time.Time    `json:"reported_at" doc:"When its connector last reported, to within two minutes."`
-	// Silent is decided by the node, so that all who show it agree.
+	// ConnectorUnresponsive is computed by the server, so that all clients agree on it.
 	ConnectorUnresponsive bool          `json:"silent" doc:"The connector has not reported for five minutes, so the domains' state there is unknown."`
 	Account               VendorAccount `json:"account" doc:"The state of the whole account."`
 	Since                 *time.Time    `json:"since" doc:"Since when the account has this problem, or has none. null: its connector has not reported its state."`
 }
 
-// SignerList is all mail servers that the nodes have heard of.
+// A SignerList holds all mail servers and mail vendors that the nodes know of.
 type SignerList struct {
 	Items            []SignerStatus `json:"items" nullable:"false"`
 	Vendors          []Vendor       `json:"vendors" nullable:"false" doc:"The mail vendors. They are in the list until somebody has authd forget them."`
@@ -215,7 +227,7 @@ type SignerList struct {
 	OldKeysKnown     bool           `json:"old_keys_known" doc:"false: no leader answered, so nobody knows old_keys."`
 }
 
-// SignerState says how far behind a mail server is.
+// A SignerStatus describes how up to date a mail server's keys are.
 type SignerStatus struct {
 	Signer
 	TokenNote     string     `json:"token_note,omitempty" doc:"The note of its access token."`
@@ -226,54 +238,56 @@ type SignerStatus struct {
 	OldKeysSince  *time.Time `json:"old_since" doc:"When the first of these keys ended. null: there is none."`
 }
 
-// Signers lists the mail servers.
+// Signers returns the known mail servers and mail vendors.
 func (c *Client) Signers(ctx context.Context) (SignerList, error) {
 	return doGet[SignerList](ctx, c, v1Path("signers"))
 }
 
-// ForgetVendor has the cluster forget a mail vendor whose account is gone.
+// ForgetVendor removes a mail vendor whose account no longer exists from the cluster's state.
 func (c *Client) ForgetVendor(ctx context.Context, name string, options ...Option) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("signers", name), nil, options)
 	return err
 }
 
-// VendorRecords are the records that a mail vendor with keys of its own, such as Postmark, wants for a domain.
+// VendorRecords holds the DNS records that a mail vendor with its own keys, such as Postmark,
+// requires for a domain.
 type VendorRecords struct {
 	Items []VendorRecord `json:"items" nullable:"false" maxItems:"10"`
 }
 
-// VendorRecord is one of them.
+// A VendorRecord is one DNS record that a mail vendor requires.
 type VendorRecord struct {
 	Name  string `json:"name" maxLength:"254" example:"20261223093000pm._domainkey" doc:"Relative to the domain."`
 	Type  string `json:"type" maxLength:"20" example:"TXT"`
 	Value string `json:"value,omitempty" maxLength:"4096" doc:"Absent: the vendor does not need the record any more."`
 }
 
-// PutVendorRecords publishes what the vendor whose connector has the name Config.Signer wants for a domain.
+// PutVendorRecords publishes a mail vendor's records for a domain. [Config.SignerName] names the
+// vendor's connector.
 func (c *Client) PutVendorRecords(ctx context.Context, domain string, in VendorRecords, options ...Option) error {
 	req := newRequest(http.MethodPut, v1Path("signers", c.config.SignerName, "records", domain))
 	_, err := doJSON[struct{}](ctx, c, req, req.setBodyAndOptions(in, options))
 	return err
 }
 
-// DropVendorRecords removes the records of a mail vendor from a domain.
+// RemoveVendorRecords removes the named mail vendor's records from a domain.
 func (c *Client) RemoveVendorRecords(ctx context.Context, name, domain string, options ...Option) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("signers", name, "records", domain), nil, options)
 	return err
 }
 
-// AllowVendorKeys lets the connector of a mail vendor publish any number of new keys for a day.
+// AllowVendorKeys lets a mail vendor's connector publish any number of new keys for one day.
 func (c *Client) AllowVendorKeys(ctx context.Context, name string, options ...Option) error {
 	_, err := doWrite[struct{}](ctx, c, http.MethodPost, v1Path("signers", name, "allow"), nil, options)
 	return err
 }
 
-// KeysInUseNoted is the reply to KeysInUse.
+// A KeyUsageResponse is the response to a [KeyUsageReport].
 type KeyUsageResponse struct {
 	Unknown []string `json:"unknown" nullable:"false" doc:"Domains that no longer exist, or whose keys the token does not get. The others were noted."`
 }
 
-// ReportInUse says which keys the mail server with the name Config.Signer signs with.
+// ReportKeyUsage reports which keys the mail server named [Config.SignerName] signs with.
 func (c *Client) ReportKeyUsage(ctx context.Context, in KeyUsageReport) (KeyUsageResponse, error) {
 	req := newRequest(http.MethodPost, v1Path("signers", c.config.SignerName, "in-use"))
 	req.idempotent = true

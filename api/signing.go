@@ -1,9 +1,12 @@
 package api
 
-// Signing is what a message From: a domain must be signed with now. Signers sign
-// once for every element of Selectors, each with its own domain. If there is none, no key signs yet: delay the message.
-// If no key ever will, there is no such document, but a Problem with CodeNoSigner: refuse the message.
-// Selector, Key and Domain repeat the first for readers of a single key.
+// A SigningDocument holds the keys that must currently sign a message with a given From domain. A
+// signer adds one signature for each element of Selectors, using that element's domain. Selector,
+// Key and Domain repeat the first element, for clients that support only one key.
+//
+// If Selectors is empty, no key can sign yet, and the signer should delay the message. If no key
+// ever will, the server returns a [Problem] with [CodeNoSigner] instead, and the signer should
+// reject the message.
 type SigningDocument struct {
 	Selectors []SigningKey `json:"selectors" nullable:"false"`
 	Selector  string       `json:"selector,omitempty"`
@@ -17,14 +20,14 @@ type SigningDocument struct {
 	DKIMAligns   bool   `json:"dkim_aligns" doc:"Receivers can verify the signature, and it is for the From: domain."`
 	Reason       string `json:"reason,omitempty" doc:"Why there is no key yet. Delay the message."`
 	Imported     bool   `json:"imported,omitempty" doc:"The domain signs with an imported key, which other domains may share. Never give it to a mail vendor. A token that is limited to a tenant or to pools gets no keys until the domain's first rotation."`
-	// Replaced is for those who hand keys to a mail vendor.
+	// Replaced is for connectors, which deliver keys to a mail vendor.
 	Replaced     []string `json:"replaced,omitempty" nullable:"false" doc:"Older keys of the domain that a planned rotation replaced, and whose signatures receivers still accept. Each is the first 16 characters of the base64url of the SHA-256 of its pubkey. If a vendor does not accept the present key, it may go on with one of these. A key that an emergency replaced is never here."`
 	CacheSeconds int64    `json:"hold_seconds,omitempty" example:"86400" doc:"If no node answers, sign with these keys for at most this long (signer_hold of the pool)."`
-	// RewriteFrom is the same document for a name below the platform's own domain.
+	// RewriteFrom is the signing document for a name below [Settings.FallbackDomain].
 	RewriteFrom *SigningDocument `json:"rewrite_from,omitempty" doc:"Neither DKIM nor SPF would align for the From: domain. So send as this domain instead: write an address in it into From:, and sign with its keys. Only if the cluster's settings have rewrite_below, and if the request says which tenant is sending."`
 }
 
-// SigningKey is one private key with its selector.
+// A SigningKey is a private key with its selector.
 type SigningKey struct {
 	Selector  string       `json:"selector"`
 	Domain    string       `json:"domain" doc:"The d= of this signature. The pool may add one of the platform's own domain (also_signs)."`
@@ -34,14 +37,14 @@ type SigningKey struct {
 	PublicKey string       `json:"pubkey" doc:"The p= of the record."`
 }
 
-// KeyDocument is the document of one selector. What it says of the selector never
-// changes, so that a client may cache it by its path.
+// A KeyDocument holds the key for one selector. The key does not change, so a client may cache it
+// by URL path.
 type KeyDocument struct {
 	SigningKey
 	Stage string `json:"stage" enum:"active,retired"`
 }
 
-// ToSign is the digest of a message, for a mail server without private keys.
+// A SignRequest asks a node to sign a message digest for a mail server that has no private keys.
 type SignRequest struct {
 	Tenant   string `json:"tenant,omitempty" maxLength:"63" example:"acme" doc:"Who is sending. Left out: the token's tenant."`
 	From     string `json:"from" maxLength:"1024" example:"customer.example" doc:"The domain of the From: address."`
@@ -50,7 +53,7 @@ type SignRequest struct {
 	Digest   []byte `json:"digest" doc:"SHA-256 of the header fields that are signed (RFC 6376 section 3.7), in base64."`
 }
 
-// Signed is the b= of a DKIM signature.
+// A SignResponse holds the value of the b= tag of a DKIM signature.
 type SignResponse struct {
 	Signature []byte `json:"signature"`
 }

@@ -11,8 +11,9 @@ import (
 	"io"
 )
 
-// AtNodes is a private key that stays on the nodes, for a library that signs mail. sign has a node sign one digest: it is SignMail of a
-// Client, or calls it.
+// RemoteSigner returns a [crypto.Signer] for a key whose private part stays on the nodes. The
+// signer calls sign, typically [Client.SignDigest], for each digest. from is the domain of the
+// message's From address.
 func (k *SigningKey) RemoteSigner(from string, sign func(context.Context, SignRequest) (SignResponse, error)) (crypto.Signer, error) {
 	der, err := base64.StdEncoding.DecodeString(k.PublicKey)
 	if err != nil {
@@ -30,10 +31,10 @@ func (k *SigningKey) RemoteSigner(from string, sign func(context.Context, SignRe
 	return signer, nil
 }
 
-// keyAtNodes implements crypto.Signer.
+// A remoteSigner is a [crypto.Signer] that asks a node for each signature.
 type remoteSigner struct {
 	public  crypto.PublicKey
-	request SignRequest // without the digest
+	request SignRequest // all fields except Digest
 	sign    func(context.Context, SignRequest) (SignResponse, error)
 }
 

@@ -5,16 +5,17 @@ import (
 	"net/http"
 )
 
-// SnippetFormats are the forms in which a domain's records can be copied. The first is for people.
+// SnippetFormats lists the formats of a [Snippet]. The first is meant for people.
 var SnippetFormats = [...]string{"text", "zone", "cloudflare", "route53"}
 
-// Snippet is the records that a customer adds, as text to copy.
+// A Snippet holds the records that a customer must add, as text to copy.
 type Snippet struct {
 	Format string `json:"format" enum:"text,zone,cloudflare,route53"`
 	Text   string `json:"text" doc:"text: steps for a person at a DNS panel. zone: lines of a zone file (RFC 1035). cloudflare and route53: Terraform."`
 }
 
-// Snippet is the records that a customer adds, as text to copy.
+// Snippet returns the records that a customer must add, in one of the [SnippetFormats]. If txtKeys
+// is true, keys appear as TXT records instead of CNAMEs.
 func (c *Client) Snippet(ctx context.Context, domain, format string, txtKeys bool, options ...Option) (Snippet, error) {
 	req := newRequest(http.MethodGet, v1Path("domains", domain, "snippet"))
 	req.query.Set("format", format)

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// Template is a template of Domain Connect, as the public repository of templates has it. A DNS provider who
-// knows it adds its records when a customer agrees.
+// A DomainConnectTemplate is a Domain Connect template, in the format of the public template
+// repository. A DNS provider that has installed it adds its records when a customer agrees.
 type DomainConnectTemplate struct {
 	ProviderID          string           `json:"providerId" example:"acme.example" doc:"The platform."`
 	ProviderName        string           `json:"providerName" example:"Acme"`
@@ -24,12 +24,12 @@ type DomainConnectTemplate struct {
 	Records             []TemplateRecord `json:"records" nullable:"false"`
 }
 
-// FileName is how the public repository wants the template's file to be named.
+// FileName returns the file name that the public template repository requires for t.
 func (t DomainConnectTemplate) FileName() string {
 	return strings.ToLower(t.ProviderID + "." + t.ServiceID + ".json")
 }
 
-// TemplateRecord is one record of a template.
+// A TemplateRecord is one record of a [DomainConnectTemplate].
 type TemplateRecord struct {
 	Type     string `json:"type" example:"NS"`
 	Host     string `json:"host" example:"send"`
@@ -37,36 +37,39 @@ type TemplateRecord struct {
 	TTL      uint32 `json:"ttl"`
 }
 
-// DomainConnect is how customers' DNS providers know the platform.
+// DomainConnect holds the platform's identity as a Domain Connect service provider.
 type DomainConnect struct {
 	Provider string `json:"provider" maxLength:"64" example:"acme.example" doc:"The platform's own domain. It is in the names of its templates."`
 	Key      string `json:"key" readOnly:"true" example:"_dck1.p-dns.test" doc:"Where DNS has the public key of the links' signatures."`
 }
 
-// OneClick is whether a customer can add the records with one click, and where.
+// A OneClickSetup holds the URL at which a customer's DNS provider adds the records, or the reason
+// why there is none.
 type OneClickSetup struct {
 	URL      string `json:"url,omitempty" doc:"An address at the DNS provider, where the customer sees the change and agrees. Absent: see detail."`
 	Provider string `json:"provider,omitempty" example:"GoDaddy"`
 	Detail   string `json:"detail" doc:"Why there is no address, or what to do with it."`
 }
 
-// DomainConnect is how DNS providers know the platform.
+// DomainConnect returns the platform's Domain Connect settings.
 func (c *Client) DomainConnect(ctx context.Context) (DomainConnect, error) {
 	return doGet[DomainConnect](ctx, c, v1Path("domain-connect"))
 }
 
-// SetDomainConnect makes a new key for the signatures of links. The last one stays in DNS.
+// SetDomainConnect sets the platform's provider ID and creates a new key for signing Domain Connect
+// URLs. The previous key stays in DNS.
 func (c *Client) SetDomainConnect(ctx context.Context, provider string, options ...Option) (DomainConnect, error) {
 	return doWrite[DomainConnect](ctx, c, http.MethodPut, v1Path("domain-connect"), DomainConnect{Provider: provider}, options)
 }
 
-// Template is the template that fits a domain, and all domains with the same names.
+// DomainConnectTemplate returns the template for a domain. It also fits every other domain that
+// uses the same labels.
 func (c *Client) DomainConnectTemplate(ctx context.Context, domain string) (DomainConnectTemplate, error) {
 	return doGet[DomainConnectTemplate](ctx, c, v1Path("domains", domain, "template"))
 }
 
-// OneClick asks a customer's DNS provider whether it adds the records with one click. The customer comes back to
-// the address back; empty: nowhere.
+// OneClickSetup asks the customer's DNS provider whether it can add the records through Domain
+// Connect. If returnURL is not empty, the provider redirects the customer there afterwards.
 func (c *Client) OneClickSetup(ctx context.Context, domain, returnURL string) (OneClickSetup, error) {
 	req := newRequest(http.MethodGet, v1Path("domains", domain, "one-click"))
 	if returnURL != "" {

@@ -35,7 +35,7 @@ type NewTenant struct {
 	MaxChanges uint32 `json:"max_changes,omitempty" maximum:"3600000" doc:"As in PATCH /v1/tenants/{tenant}."`
 }
 
-// TenantPatch is the body of PATCH /v1/tenants/{tenant}. What is left out stays.
+// A TenantPatch is the body of PATCH /v1/tenants/{tenant}. Nil fields are left unchanged.
 type TenantPatch struct {
 	Name       *string `json:"name,omitempty" minLength:"1" maxLength:"200" example:"Initech" doc:"The name that the tenant's customers read. If it is the ID, they read no name."`
 	Suspended  *bool   `json:"suspended,omitempty" doc:"Send with no other field. true: the tenant's mail is no longer signed, and its domains get no links. DNS is unchanged. false: resume."`

@@ -2,7 +2,7 @@ package api
 
 import "time"
 
-// Token is an API credential. Its secret is shown once, when it is made.
+// A Token describes an access token. Its secret is returned only once, in a [CreatedToken].
 type Token struct {
 	ID        string     `json:"id" example:"4be0643f1d98573b"`
 	Scope     string     `json:"scope" example:"tenant:acme"`
@@ -18,7 +18,7 @@ type Token struct {
 	SignaturesPerMinute uint32   `json:"rate,omitempty" doc:"With keys=nodes: the most signatures per minute that each node makes for the token. A message has one for each algorithm."`
 }
 
-// ByAccount ends the note of a token that is made when somebody logs in.
+// LoginNoteSuffix ends the note of a token that was created by a single sign-on login.
 const LoginNoteSuffix = ", by their account"
 
 // NewToken is the body of POST /v1/tokens.
@@ -36,11 +36,12 @@ type NewToken struct {
 	SignaturesPerMinute uint32   `json:"rate,omitempty" example:"1000" doc:"With keys=nodes: the most signatures per minute that each node makes for the token. A message has one for each algorithm. Left out: no limit."`
 }
 
-// MadeToken is a token with its secret.
+// A CreatedToken is a new access token with its secret.
 type CreatedToken struct {
 	Token   SecretString `json:"token" example:"authd_…" doc:"The secret. Only its hash is stored."`
 	Details Token        `json:"access"`
-	// Warning stands in for an error, which would lose the secret of a token that is valid.
+	// Warning reports a propagation timeout. An error response would lose the secret of a valid
+	// token.
 	Warning string `json:"warning,omitempty" doc:"With wait=served: why some nodes may not know the token yet. The token is valid."`
 }
 
@@ -50,14 +51,15 @@ type TokenList struct {
 	Next  string  `json:"next,omitempty" doc:"Cursor of the next page; absent on the last."`
 }
 
-// SignedMail is what nodes signed for a token with keys=nodes.
+// A SignatureCountList holds the number of signatures per domain that the nodes have made for a
+// token with keys=nodes.
 type SignatureCountList struct {
-	Items []SignatureCount `json:"items" nullable:"false" doc:"Sorted by signatures, highest first."`
-	// SilentNodes are nodes.
-	UnreachableNodes []string `json:"silent_nodes" nullable:"false" doc:"Nodes that do not answer, or may have lost counts after a crash: there may be more signatures. Nodes that were removed are not named, and their counts are gone."`
+	Items            []SignatureCount `json:"items" nullable:"false" doc:"Sorted by signatures, highest first."`
+	UnreachableNodes []string         `json:"silent_nodes" nullable:"false" doc:"Nodes that do not answer, or may have lost counts after a crash: there may be more signatures. Nodes that were removed are not named, and their counts are gone."`
 }
 
-// SignedDomain is how many signatures nodes made for a token with the keys of one domain.
+// A SignatureCount is the number of signatures that the nodes have made for a token with one
+// domain's keys.
 type SignatureCount struct {
 	Domain     string    `json:"domain" example:"send.customer.example"`
 	ID         string    `json:"id"`

@@ -6,14 +6,16 @@ import (
 	"net/url"
 )
 
-// Undo is the request that brings back what a change replaced. Revoked keys, ended tokens and secrets stay as they are.
+// An UndoRequest is the API request that restores the values that a change replaced. It does not
+// restore revoked keys, revoked tokens or secrets.
 type UndoRequest struct {
 	Method string          `json:"method"`
 	Path   string          `json:"path"`
 	Body   json.RawMessage `json:"body,omitempty"`
 }
 
-// Undo is the request that undoes the change; nil: there is none, or it was too long to be kept.
+// Undo returns the request that undoes the change that e records. It returns nil if there is none,
+// or if it was too long to be stored.
 func (e *Event) Undo() *UndoRequest {
 	var data struct{ Undo *UndoRequest }
 	if json.Unmarshal(e.Data, &data) != nil {
@@ -22,7 +24,8 @@ func (e *Event) Undo() *UndoRequest {
 	return data.Undo
 }
 
-// Undo brings back what a change replaced, whoever changed the same since.
+// Undo sends u to restore the values that a change replaced, even if they have been changed again
+// since.
 func (c *Client) Undo(ctx context.Context, u UndoRequest, options ...Option) error {
 	target, err := url.Parse(u.Path)
 	if err != nil {

@@ -13,10 +13,11 @@ import (
 	"time"
 )
 
-// Mail servers read keys in the form of HashiCorp Vault's API, from a node (internal/apiserver/signing/vault.go) or from the agent beside them
-// (internal/agent/endpoint.go). So rspamd, KumoMTA, Vault's own clients and scripts need no code of ours.
+// Mail servers fetch keys in the format of HashiCorp Vault's API, either from a node or from a
+// local agent. That lets rspamd, KumoMTA, Vault's own clients and scripts work without code that is
+// specific to authd.
 
-// VaultReply is Vault's envelope around a document. Clients fail if a member is missing.
+// A VaultReply is the envelope of a Vault response. Some clients fail if a member is missing.
 type VaultReply[T any] struct {
 	RequestID     string   `json:"request_id"`
 	LeaseID       string   `json:"lease_id"`
@@ -29,19 +30,19 @@ type VaultReply[T any] struct {
 }
 
 type (
-	// Secret has the keys that sign now, in the form of Vault's KV version 1.
+	// A VaultSigningReply holds the current signing keys, in the format of Vault's KV version 1.
 	VaultSigningReply VaultReply[SigningDocument]
-	// KeySecret has the key of one selector, in the same form.
+	// A VaultKeyReply holds the key for one selector, in the format of Vault's KV version 1.
 	VaultKeyReply VaultReply[KeyDocument]
 )
 
-// Versioned is a document in the form of KV version 2. It is inside the envelope.
+// VaultVersioned is the data of a [VaultReply] in the format of Vault's KV version 2.
 type VaultVersioned struct {
 	Data     any                  `json:"data"`
 	Metadata VaultVersionMetadata `json:"metadata"`
 }
 
-// VersionMetadata says of which version a document is. Clients need each member.
+// VaultVersionMetadata is the metadata of a KV version 2 secret. Clients require every member.
 type VaultVersionMetadata struct {
 	CreatedTime    time.Time `json:"created_time"`
 	CustomMetadata any       `json:"custom_metadata"`
@@ -50,22 +51,25 @@ type VaultVersionMetadata struct {
 	Version        int       `json:"version"`
 }
 
-// VaultErrors is an error in Vault's form. An empty list says that there is nothing.
+// VaultErrors is the body of an error response in Vault's format. An empty list means that the
+// secret does not exist.
 type VaultErrors struct {
 	Errors []string `json:"errors" nullable:"false"`
 }
 
-// NewVersioned puts a document into the form of KV version 2. Keys are never changed, so each has one version.
+// NewVaultVersioned wraps data in the format of KV version 2. Keys never change, so the version is
+// always 1.
 func NewVaultVersioned(data any, created time.Time) VaultVersioned {
 	return VaultVersioned{data, VaultVersionMetadata{CreatedTime: created.UTC().Truncate(time.Second), Version: 1}}
 }
 
-// NewVaultReply puts a document into the envelope.
+// NewVaultReply wraps data in Vault's envelope, with a new request ID.
 func NewVaultReply(data any) VaultReply[any] {
 	return VaultReply[any]{RequestID: newVaultRequestID(), Data: data}
 }
 
-// vaultEnvelope is a reply without its request ID and its document.
+// vaultEnvelopeParts returns the encoded envelope in three parts: before the request ID, between
+// the ID and the data, and after the data.
 var vaultEnvelopeParts = sync.OnceValue(func() [3][]byte {
 	text := mustMarshal(VaultReply[string]{RequestID: "ID", Data: "DATA"})
 	prefix, rest, _ := bytes.Cut(text, []byte("ID"))
@@ -73,21 +77,22 @@ var vaultEnvelopeParts = sync.OnceValue(func() [3][]byte {
 	return [3][]byte{prefix, middle, append(suffix, '\n')}
 })
 
-// WriteVault sends a document in the envelope. The document is JSON already: to write private keys as JSON takes most of the time of
-// a reply, so callers do it once, and keep the text.
+// WriteVaultReply writes data, which must be encoded JSON, in Vault's envelope. Encoding private
+// keys takes most of the time of a response, so callers encode them once and cache the result.
 func WriteVaultReply(w http.ResponseWriter, data []byte) {
 	parts := vaultEnvelopeParts()
 	writeJSON(w, http.StatusOK, slices.Concat(parts[0], []byte(newVaultRequestID()), parts[1], data, parts[2]))
 }
 
-// WriteVaultErrors refuses a request in Vault's form.
+// WriteVaultErrors writes an error response in Vault's format.
 func WriteVaultErrors(w http.ResponseWriter, status int, errs ...string) {
 	writeJSON(w, status, append(mustMarshal(VaultErrors{append([]string{}, errs...)}), '\n'))
 }
 
-// WriteVaultMount says which version of KV a path has. Vault's own clients ask that first.
+// WriteVaultMount writes the description of the mount that contains path, including its KV version.
+// Vault's own clients request it before they read a secret.
 func WriteVaultMount(w http.ResponseWriter, path string) {
-	const maxEchoedLen = 100 // that is repeated
+	const maxEchoedLen = 100 // bytes of the path that the error repeats
 	mount, _, _ := strings.Cut(strings.Trim(path, "/"), "/")
 	version, ok := map[string]string{"dkim": "1", "secret": "2"}[mount]
 	if !ok {
@@ -101,7 +106,7 @@ func WriteVaultMount(w http.ResponseWriter, path string) {
 func mustMarshal(v any) []byte {
 	text, err := json.Marshal(v)
 	if err != nil {
-		panic(err) // texts and numbers can always be encoded
+		panic(err) // callers pass only strings, numbers and containers of them
 	}
 	return text
 }
@@ -110,10 +115,11 @@ func writeJSON(w http.ResponseWriter, status int, body []byte) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(status)
-	_, _ = w.Write(body) // the client may be gone; there is nobody else to tell
+	_, _ = w.Write(body) // an error means that the client has disconnected
 }
 
-// vaultRequestID identifies a reply, in the form that Vault's have: a random UUID (RFC 9562 section 5.4).
+// newVaultRequestID returns a random UUID (RFC 9562, section 5.4), which is the format of Vault's
+// request IDs.
 func newVaultRequestID() string {
 	var b [16]byte
 	rand.Read(b[:]) // never fails

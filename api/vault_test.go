@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// A document that is JSON already gets the same envelope as any other.
+// Data that is already encoded must get the same envelope as data that is not.
 func TestWriteVaultReplyMatchesNewVaultReply(t *testing.T) {
 	w := httptest.NewRecorder()
 	WriteVaultReply(w, []byte(`{"domain":"ID.example"}`))

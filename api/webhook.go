@@ -2,7 +2,7 @@ package api
 
 import "time"
 
-// Webhook is an address that gets events, as specified by Standard Webhooks 1.0.0.
+// A Webhook is a URL to which authd sends events, following Standard Webhooks 1.0.0.
 type Webhook struct {
 	ID              string     `json:"id" example:"3f9a0c1211a5d0be"`
 	URL             string     `json:"url" example:"https://hooks.customer.example/authd"`
@@ -35,19 +35,19 @@ type NewWebhook struct {
 	After  *uint64  `json:"after,omitempty" doc:"Begin after this event. Left out: with the next one."`
 }
 
-// MadeWebhook is a webhook with its secret.
+// A CreatedWebhook is a new webhook with its secret.
 type CreatedWebhook struct {
 	Webhook Webhook      `json:"webhook"`
 	Secret  SecretString `json:"secret" example:"whsec_…" doc:"It signs the messages. The receiver needs it."`
 }
 
-// WebhookSecret is what a receiver verifies messages with.
+// A WebhookSecret is the secret with which a receiver verifies webhook messages.
 type WebhookSecret struct {
 	Secret                  SecretString `json:"secret" example:"whsec_…"`
 	PreviousSecretExpiresAt *time.Time   `json:"former_until,omitempty" doc:"Until then, each message also has a signature from the previous secret."`
 }
 
-// WebhookAttempt is one try to deliver a message.
+// A WebhookAttempt is the result of one attempt to deliver a webhook message.
 type WebhookAttempt struct {
 	At      time.Time `json:"at" doc:"When it ended."`
 	ID      string    `json:"id" example:"3f9a0c1211a5d0be_81234_5c1f02aa" doc:"The webhook-id of the message. It is the same for each try."`
@@ -61,31 +61,32 @@ type WebhookAttempt struct {
 	Seconds float64   `json:"seconds" example:"0.08" doc:"How long it took."`
 }
 
-// Types of messages that are not events of the log.
+// Types of webhook messages that are not events in the audit log.
 const (
-	// WebhookTest is a message that somebody requested, to see whether it arrives.
+	// WebhookTest is the type of the message that [Client.TestWebhook] sends.
 	WebhookTest = "webhook.test"
-	// WebhookMissed says that events are missing.
+	// WebhookEventsMissed is the type of the message that announces a gap in the events.
 	WebhookEventsMissed = "webhook.events_missed"
 )
 
-// WebhookMessage is the body of each request to a receiver.
+// A WebhookMessage is the body of each request to a webhook's receiver.
 type WebhookMessage struct {
 	Type      string      `json:"type" example:"domain.verified" doc:"The event's type, or webhook.test, or webhook.events_missed."`
 	Timestamp time.Time   `json:"timestamp" doc:"When it happened."`
 	Data      WebhookData `json:"data"`
 }
 
-// WebhookData says what happened, and what is so now.
+// WebhookData is the payload of a [WebhookMessage]: the event and the current state of its domain.
 type WebhookData struct {
 	Event  *Event  `json:"event,omitempty" doc:"The event, as GET /v1/events returns it. seq is its number: of two messages about a domain, the one with the higher number is newer."`
 	Domain *Domain `json:"domain,omitempty" doc:"The event's domain as it was when the message was sent. Absent if the domain is gone, or if the message would be longer than 20,000 bytes."`
-	// SetupURL is as secret as any set-up link.
+	// SetupURL must be kept secret, like any setup link.
 	SetupURL string        `json:"setup_url,omitempty" example:"https://setup.acme.example/s/…" doc:"For domain.degraded, domain.lost, domain.link_wanted and key.needs_record: a page for the customer, with what is missing and how to add it. You can mail this link to them. It works for 30 days. Absent if the address of the pages is not set."`
 	Missed   *MissedEvents `json:"missed,omitempty" doc:"For webhook.events_missed: read the state again."`
 }
 
-// MissedEvents are events that a receiver will not get, because the cluster no longer remembers them.
+// MissedEvents is a range of events that a receiver will not get, because the cluster no longer
+// retains them.
 type MissedEvents struct {
 	From     uint64 `json:"from,omitempty" doc:"Number of the first missing event."`
 	To       uint64 `json:"to" doc:"Number of the last one. The next message is about a later event."`

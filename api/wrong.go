@@ -5,17 +5,19 @@ import (
 	"time"
 )
 
-// Urgencies of what is wrong.
+// Values of [Issue.Urgency].
 const (
-	// Now: mail that worked fails, or will within a day. Only this wakes people.
+	// UrgencyNow means that mail that used to work fails, or will fail within a day. Only this
+	// level should page an operator.
 	UrgencyNow = "now"
-	// Soon: mail works. It will fail on a day that is known, or if one more thing breaks.
+	// UrgencySoon means that mail works, but will fail on a known date or after one more failure.
 	UrgencySoon = "soon"
-	// Later: it never worked yet, so nobody depends on it.
+	// UrgencyLater means that the feature has never worked, so nothing depends on it yet.
 	UrgencyLater = "later"
 )
 
-// Wrong is one thing that is wrong with the platform. "authd status", the console, /ready, the metrics and the alerts show the same list.
+// An Issue is an operational problem of the platform. "authd status", the console, /ready, the
+// metrics and the alerts all show the same issues.
 type Issue struct {
 	Diagnosis
 	Subject string     `json:"of,omitempty" example:"node-3" doc:"The node, vendor, tenant, zone or other thing that it is about. Absent: the whole platform."`
@@ -23,12 +25,12 @@ type Issue struct {
 	Since   *time.Time `json:"since,omitempty" doc:"Since when. If nobody knows when it began, this is when the node that answers first listed it. Only /health may lack it."`
 }
 
-// WrongList is all that is wrong.
+// An IssueList holds all current issues.
 type IssueList struct {
 	Items []Issue `json:"items" nullable:"false" doc:"The most urgent first."`
 }
 
-// Wrong lists what is wrong with the platform.
+// Issues returns the platform's current issues, the most urgent first.
 func (c *Client) Issues(ctx context.Context) (IssueList, error) {
 	return doGet[IssueList](ctx, c, v1Path("wrong"))
 }

@@ -1,6 +1,6 @@
 package api
 
-// Zone is a platform zone.
+// A Zone is a platform zone: a zone that the platform owns and authd serves.
 type Zone struct {
 	ETagged
 
@@ -24,20 +24,22 @@ type ZoneList struct {
 	Next  string `json:"next,omitempty" doc:"Cursor of the next page; absent on the last."`
 }
 
-// Parent is what the registrar of a platform zone must be given.
+// A ParentDelegation holds the records that the parent of a platform zone must publish. The
+// operator enters them at the registrar.
 type ParentDelegation struct {
 	Zone    string     `json:"zone" example:"p-dns.test"`
 	NS      []ParentNS `json:"ns" nullable:"false"`
 	Records []RRset    `json:"records" nullable:"false" doc:"The same as records of the parent zone."`
 }
 
-// ParentNS is one name server with its glue.
+// A ParentNS is a name server in a delegation, with its glue addresses.
 type ParentNS struct {
 	Name      string   `json:"name" example:"ns1.p-dns.test."`
 	Addresses []string `json:"addresses" nullable:"false" example:"[\"192.0.2.53\"]"`
 }
 
-// NameServer is a Server at which the nodes answer: a name in every platform zone, with public addresses.
+// A NameServer is a [Server] at which the nodes answer. It has public addresses, and a name in
+// every platform zone.
 type NameServer struct {
 	ETagged
 
@@ -46,12 +48,13 @@ type NameServer struct {
 	Names     []string `json:"names"` // one per platform zone
 }
 
-// NameServerSpec has the public addresses of a name server.
+// A NameServerSpec holds the public addresses of a [NameServer].
 type NameServerSpec struct {
 	Addresses []string `json:"addresses"`
 }
 
-// ParentCheck is a platform zone beside what its parent zone has of it.
+// A ParentCheck compares the expected delegation of a platform zone with the one that its parent
+// zone serves.
 type ParentCheck struct {
 	Zone               string             `json:"zone" example:"p-dns.test"`
 	Status             string             `json:"status" enum:"same,differs,unknown,none" doc:"unknown: no server gave a useful answer. That says nothing about the delegation. none: there is nothing to compare, and detail says why."`
@@ -64,17 +67,17 @@ type ParentCheck struct {
 	UnreachableServers []ParentNS         `json:"silent,omitempty" doc:"authd's name servers, with the addresses that gave no answer to this node. Others may reach them."`
 }
 
-// ParentServer is one server of a parent zone.
+// A ParentServer holds the delegation that one name server of the parent zone returned.
 type ParentServer struct {
 	Server string     `json:"server" example:"a.nic.test./192.0.2.11"`
 	NS     []ParentNS `json:"ns" nullable:"false" doc:"What it delegates to, with the glue it gives."`
 	HasDS  bool       `json:"ds" doc:"It has a DS record."`
-	// DSRecords are their data.
+	// DSRecords holds the RDATA of the DS records.
 	DSRecords     []string `json:"ds_records,omitempty" nullable:"false" example:"[\"12345 13 2 49FD46E6C4B45C55D4AC\"]" doc:"The DS records that it has."`
 	UnknownReason string   `json:"unknown,omitempty" doc:"Why it gave no usable answer."`
 }
 
-// ParentDifference is one thing to change at the registrar.
+// A ParentDifference is a mismatch in the delegation that the operator must fix at the registrar.
 type ParentDifference struct {
 	Kind    string `json:"kind" enum:"ds,undelegated,lame,glue,missing,extra"`
 	Name    string `json:"name" example:"ns1.p-dns.test." doc:"The name server, or the zone."`
