@@ -96,13 +96,13 @@ func NewClient(c Config) (*Client, error) {
 		c.UserAgent = "authd-client"
 	}
 	if len(c.Nodes) == 0 {
-		return nil, errors.New("no address of a node")
+		return nil, errors.New("create client: no node address")
 	}
 	var tlsConfig *tls.Config
 	if len(c.CA) > 0 {
 		pool := x509.NewCertPool()
 		if !pool.AppendCertsFromPEM(c.CA) {
-			return nil, errors.New("there is no certificate in the CA's text: want PEM")
+			return nil, errors.New("create client: CA contains no PEM certificate")
 		}
 		tlsConfig = &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}
 	}
@@ -139,7 +139,7 @@ func newEndpoint(address string, tlsConfig *tls.Config) (*endpoint, error) {
 	}
 	base, err := url.Parse(rawURL)
 	if err != nil || base.Host == "" || base.Scheme != "http" && base.Scheme != "https" {
-		return nil, fmt.Errorf("%q is not the address of a node: want one such as https://192.0.2.11:8301", address)
+		return nil, fmt.Errorf("invalid node address %q: want one such as https://192.0.2.11:8301", address)
 	}
 	return &endpoint{base, &http.Client{Transport: transport}}, nil
 }
@@ -235,7 +235,7 @@ func (r *request) setBodyAndOptions(body any, options []Option) error {
 	if body != nil {
 		data, err := json.Marshal(body)
 		if err != nil {
-			return fmt.Errorf("encoding the request: %w", err)
+			return fmt.Errorf("encode request: %w", err)
 		}
 		r.body = data
 		r.header.Set("Content-Type", "application/json")
@@ -287,7 +287,7 @@ func doJSON[T any](ctx context.Context, c *Client, req *request, err error) (out
 	}
 	if len(r.body) > 0 {
 		if err := json.Unmarshal(r.body, &out); err != nil {
-			return out, fmt.Errorf("reading the reply to %s %s: %w", req.method, req.path, err)
+			return out, fmt.Errorf("decode response to %s %s: %w", req.method, req.path, err)
 		}
 	}
 	if t, ok := any(&out).(interface{ setETag(string) }); ok {
@@ -321,7 +321,7 @@ func (c *Client) attempt(ctx context.Context, n *endpoint, req *request) (respon
 	defer r.Body.Close()
 	data, err := io.ReadAll(io.LimitReader(r.Body, maxResponseSize))
 	if err != nil {
-		return response{}, fmt.Errorf("reading the reply to %s %s: %w", req.method, req.path, err)
+		return response{}, fmt.Errorf("read response to %s %s: %w", req.method, req.path, err)
 	}
 	c.config.ConfirmOptions.reportWarnings(r.Header)
 	return response{data, r.Header.Get("ETag")}, nil
@@ -334,7 +334,7 @@ func (c *Client) send(ctx context.Context, n *endpoint, req *request) (*http.Res
 	target := strings.TrimSuffix(u.EscapedPath(), "/") + req.path
 	path, err := url.PathUnescape(target)
 	if err != nil {
-		return nil, fmt.Errorf("asking for %s: %w", req.path, err)
+		return nil, fmt.Errorf("build request for %s: %w", req.path, err)
 	}
 	u.Path, u.RawPath, u.RawQuery = path, target, req.query.Encode()
 	body := req.stream
@@ -343,7 +343,7 @@ func (c *Client) send(ctx context.Context, n *endpoint, req *request) (*http.Res
 	}
 	httpReq, err := http.NewRequestWithContext(ctx, req.method, u.String(), body)
 	if err != nil {
-		return nil, fmt.Errorf("asking for %s: %w", req.path, err)
+		return nil, fmt.Errorf("build request for %s: %w", req.path, err)
 	}
 	maps.Copy(httpReq.Header, req.header)
 	httpReq.Header.Set("User-Agent", c.config.UserAgent)
@@ -364,7 +364,7 @@ func (c *Client) send(ctx context.Context, n *endpoint, req *request) (*http.Res
 		if u, ok := errors.AsType[*url.Error](err); ok {
 			err = u.Err // the caller already knows the URL
 		}
-		err = fmt.Errorf("asking %s: %w", n.base.Host, err)
+		err = fmt.Errorf("send request to %s: %w", n.base.Host, err)
 		if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" {
 			return nil, unsentError{err}
 		}
@@ -386,7 +386,7 @@ func readProblem(r *http.Response) error {
 	)
 	data, err := io.ReadAll(io.LimitReader(r.Body, maxBodySize))
 	if err != nil {
-		return fmt.Errorf("reading a refusal (%s): %w", r.Status, err)
+		return fmt.Errorf("read error response (%s): %w", r.Status, err)
 	}
 	p := &Problem{}
 	var vault struct {

@@ -190,7 +190,7 @@ func (c *Client) Events(ctx context.Context, after int64) iter.Seq2[Event, error
 				return
 			}
 			if err != nil {
-				yield(Event{}, fmt.Errorf("reading an event: %w", err))
+				yield(Event{}, fmt.Errorf("decode event: %w", err))
 				return
 			}
 			time.Sleep(minRetryBackoff)

@@ -48,19 +48,19 @@ func TestPlainHTTPIsDefaultOnlyOnLoopback(t *testing.T) {
 		"http://192.0.2.11:8301": "http", // an explicit scheme is respected
 	} {
 		if got := newTestClient(t, address).nodes[0].base.Scheme; got != scheme {
-			t.Errorf("%s is asked over %s", address, got)
+			t.Errorf("scheme for %s = %s, want %s", address, got, scheme)
 		}
 	}
 	for _, address := range []string{"", "ftp://192.0.2.11", "https://", "http://a b", "://x"} {
 		if _, err := NewClient(Config{Nodes: []string{address}}); err == nil {
-			t.Errorf("%q is taken for an address", address)
+			t.Errorf("NewClient with address %q succeeded, want error", address)
 		}
 	}
 	if _, err := NewClient(Config{}); err == nil {
-		t.Error("a client of no node")
+		t.Error("NewClient without nodes succeeded, want error")
 	}
 	if _, err := NewClient(Config{Nodes: []string{"192.0.2.1"}, CA: []byte("no PEM")}); err == nil {
-		t.Error("a CA without a certificate is taken")
+		t.Error("NewClient with an invalid CA succeeded, want error")
 	}
 }
 
@@ -75,11 +75,11 @@ func TestClientFailsOverToNextNode(t *testing.T) {
 	c := newTestClient(t, down.URL, up)
 	for range 2 {
 		if tenant, err := c.AddTenant(t.Context(), NewTenant{ID: "acme"}); err != nil || tenant.ID != "acme" {
-			t.Fatalf("%+v, %v", tenant, err)
+			t.Fatalf("AddTenant() = %+v, %v, want tenant acme", tenant, err)
 		}
 	}
 	if requests != 2 || c.nodeIndex.Load() != 1 {
-		t.Errorf("asked %d times; the next call begins at node %d", requests, c.nodeIndex.Load())
+		t.Errorf("got %d requests and node index %d, want 2 and 1", requests, c.nodeIndex.Load())
 	}
 }
 
@@ -115,18 +115,18 @@ func TestRetryReusesIdempotencyKey(t *testing.T) {
 	}
 	first := takeKeys()
 	if len(first) != 2 || first[0] == "" || first[0] != first[1] {
-		t.Fatalf("the keys were %q", first)
+		t.Fatalf("idempotency keys = %q, want the same nonempty key twice", first)
 	}
 	_, err := c.SetZone(t.Context(), "p-dns.test", ZoneSpec{})
 	if keys := takeKeys(); err != nil || slices.Contains(keys, first[0]) {
-		t.Errorf("%v: another change has the keys %q", err, keys)
+		t.Errorf("second SetZone: keys = %q, error = %v, want a new key and no error", keys, err)
 	}
 	_, err = c.TransferLeadership(t.Context(), LeadershipTransfer{})
 	if keys := takeKeys(); err == nil || len(keys) != 1 {
-		t.Errorf("%v after %d attempts without a key", err, len(keys))
+		t.Errorf("TransferLeadership() = %v after %d attempts, want an error after 1", err, len(keys))
 	}
 	if errors.Is(errors.New("x"), ErrUnreachable) {
-		t.Error("any error says that nothing was changed")
+		t.Error("an unrelated error matches ErrUnreachable")
 	}
 }
 
@@ -145,10 +145,10 @@ func TestRetryableErrorCodes(t *testing.T) {
 		})
 		_, err := newTestClient(t, node).AddTenant(t.Context(), NewTenant{ID: "acme"})
 		if (err == nil) != wantRetry || wantRetry != (requests.Load() == 2) {
-			t.Errorf("%s: %v after %d attempts", code, err, requests.Load())
+			t.Errorf("%s: AddTenant() = %v after %d attempts, want retry = %t", code, err, requests.Load(), wantRetry)
 		}
 		if !wantRetry && !HasCode(err, code) {
-			t.Errorf("%s: the error is %v", code, err)
+			t.Errorf("AddTenant() = %v, want code %s", err, code)
 		}
 	}
 }
@@ -165,15 +165,15 @@ func TestRetryPreservesUnknownOutcome(t *testing.T) {
 		first, then func(http.ResponseWriter)
 		wantUnknown bool
 	}{
-		"unknown, then no leader":        {unknown, respondWith(http.StatusServiceUnavailable, CodeNoLeader), true},
-		"unknown, then not committed":    {unknown, respondWith(http.StatusServiceUnavailable, CodeNotCommitted), true},
-		"unknown, then writes stopped":   {unknown, respondWith(http.StatusServiceUnavailable, CodeWritesStopped), true},
-		"unknown, then too many":         {unknown, respondWith(http.StatusTooManyRequests, CodeTooManyRequests), true},
-		"unknown, then the token ended":  {unknown, respondWith(http.StatusUnauthorized, CodeUnauthorized), true},
-		"reply lost, then no leader":     {dropResponse, respondWith(http.StatusServiceUnavailable, CodeNoLeader), true},
-		"unknown, then refused":          {unknown, respondWith(http.StatusConflict, CodeConflict), false},
-		"unknown, then done, not served": {unknown, respondWith(http.StatusGatewayTimeout, CodePropagationTimeout), false},
-		"no leader both times":           {respondWith(http.StatusServiceUnavailable, CodeNoLeader), respondWith(http.StatusServiceUnavailable, CodeNoLeader), false},
+		"unknown, then no leader":           {unknown, respondWith(http.StatusServiceUnavailable, CodeNoLeader), true},
+		"unknown, then not committed":       {unknown, respondWith(http.StatusServiceUnavailable, CodeNotCommitted), true},
+		"unknown, then writes stopped":      {unknown, respondWith(http.StatusServiceUnavailable, CodeWritesStopped), true},
+		"unknown, then rate limited":        {unknown, respondWith(http.StatusTooManyRequests, CodeTooManyRequests), true},
+		"unknown, then token revoked":       {unknown, respondWith(http.StatusUnauthorized, CodeUnauthorized), true},
+		"response lost, then no leader":     {dropResponse, respondWith(http.StatusServiceUnavailable, CodeNoLeader), true},
+		"unknown, then rejected":            {unknown, respondWith(http.StatusConflict, CodeConflict), false},
+		"unknown, then propagation timeout": {unknown, respondWith(http.StatusGatewayTimeout, CodePropagationTimeout), false},
+		"no leader both times":              {respondWith(http.StatusServiceUnavailable, CodeNoLeader), respondWith(http.StatusServiceUnavailable, CodeNoLeader), false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var requests atomic.Int32
@@ -192,7 +192,7 @@ func TestRetryPreservesUnknownOutcome(t *testing.T) {
 			p, isProblem := errors.AsType[*Problem](err)
 			gotUnknown := HasCode(err, CodeOutcomeUnknown) || err != nil && !isProblem && strings.Contains(err.Error(), "it is not known whether the change happened")
 			if gotUnknown != c.wantUnknown || requests.Load() < 2 {
-				t.Errorf("%v (%+v) after %d attempts", err, p, requests.Load())
+				t.Errorf("AddTenant() = %v (%+v) after %d attempts, want unknown outcome = %t after at least 2", err, p, requests.Load(), c.wantUnknown)
 			}
 		})
 	}
@@ -210,7 +210,7 @@ func TestNodeCrashDuringWriteIsUnknownOutcome(t *testing.T) {
 	defer node.Close()
 	_, err := newTestClient(t, node.URL).AddTenant(t.Context(), NewTenant{ID: "acme"})
 	if err == nil || errors.Is(err, ErrUnreachable) || !strings.Contains(err.Error(), "it is not known whether the change happened") {
-		t.Errorf("%v", err)
+		t.Errorf("AddTenant() = %v, want an unknown outcome that is not ErrUnreachable", err)
 	}
 }
 
@@ -222,7 +222,7 @@ func TestRetryTimeoutStopsRetries(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := c.Tenant(t.Context(), "acme"); !errors.Is(err, ErrUnreachable) {
-		t.Errorf("%v", err)
+		t.Errorf("Tenant() = %v, want ErrUnreachable", err)
 	}
 	requests := 0
 	busy := startNode(t, func(w http.ResponseWriter, r *http.Request) {
@@ -232,7 +232,7 @@ func TestRetryTimeoutStopsRetries(t *testing.T) {
 	})
 	var p *Problem
 	if _, err := newTestClient(t, busy).Tenant(t.Context(), "acme"); !errors.As(err, &p) || p.RetryAfter != time.Hour || requests != 1 {
-		t.Errorf("%v after %d attempts", err, requests)
+		t.Errorf("Tenant() = %v after %d attempts, want a Problem with RetryAfter 1h after 1", err, requests)
 	}
 }
 
@@ -250,7 +250,7 @@ func TestErrorResponsesBecomeProblems(t *testing.T) {
 			fmt.Fprint(w, body)
 		})
 		if _, err := newTestClient(t, node).Cluster(t.Context()); err == nil || err.Error() != want {
-			t.Errorf("%s: %v", body, err)
+			t.Errorf("error for body %q = %v, want %q", body, err, want)
 		}
 	}
 }
@@ -271,14 +271,14 @@ func TestListFollowsCursors(t *testing.T) {
 		ids += tenant.ID
 	}
 	if ids != "abc" || !slices.Equal(cursors, []string{"", "2", "3"}) {
-		t.Errorf("%s by %q", ids, cursors)
+		t.Errorf("Tenants() = %q with cursors %q, want abc with the cursors of all 3 pages", ids, cursors)
 	}
 	cursors = nil
 	for range c.Tenants(t.Context()) {
 		break
 	}
 	if len(cursors) != 1 {
-		t.Errorf("%d pages were read for one item", len(cursors))
+		t.Errorf("reading one item fetched %d pages, want 1", len(cursors))
 	}
 	delete(pages, "3")
 	lastErr := error(nil)
@@ -286,7 +286,7 @@ func TestListFollowsCursors(t *testing.T) {
 		lastErr = err
 	}
 	if lastErr != nil {
-		t.Errorf("an empty page: %v", lastErr)
+		t.Errorf("Tenants() with an empty response = %v, want no error", lastErr)
 	}
 }
 
@@ -308,11 +308,11 @@ func TestChangePoolSendsOnlyChangedFields(t *testing.T) {
 		return nil
 	})
 	if err != nil || strings.TrimSpace(sent) != `PATCH{"spf":["a","c"],"was":{"spf":["a"]}}` {
-		t.Errorf("%v: %s", err, sent)
+		t.Errorf("ChangePool() = %v and sent %s, want a PATCH with only the old and new SPF", err, sent)
 	}
 	errStop := errors.New("no")
 	if _, err := newTestClient(t, node).ChangePool(t.Context(), "bulk", func(*PoolSpec) error { return errStop }); !errors.Is(err, errStop) {
-		t.Errorf("%v", err)
+		t.Errorf("ChangePool() = %v, want the callback's error %v", err, errStop)
 	}
 }
 
@@ -341,7 +341,7 @@ func TestEventsResumeAfterReconnect(t *testing.T) {
 		}
 	}
 	if !slices.Equal(seqs, []uint64{7, 8, 9}) || !slices.Equal(after, []string{"6", "8", "9"}) || !HasCode(lastErr, CodeGone) {
-		t.Errorf("%v, asked after %q, then %v", seqs, after, lastErr)
+		t.Errorf("got events %v with cursors %q and error %v, want [7 8 9], [6 8 9] and code gone", seqs, after, lastErr)
 	}
 }
 
@@ -357,7 +357,7 @@ func TestMalformedEventEndsStream(t *testing.T) {
 		lastErr = err
 	}
 	if lastErr == nil || requests != 1 {
-		t.Errorf("%v after %d connections", lastErr, requests)
+		t.Errorf("Events() ended with %v after %d connections, want an error after 1", lastErr, requests)
 	}
 }
 
@@ -387,7 +387,7 @@ func TestSnapshotsBypassRequestTimeout(t *testing.T) {
 		t.Error(err)
 	}
 	if !slices.Equal(recorder.got, []time.Duration{readTimeout, 0, bulkTimeout}) {
-		t.Errorf("%v", recorder.got)
+		t.Errorf("timeouts = %v, want %v", recorder.got, []time.Duration{readTimeout, 0, bulkTimeout})
 	}
 }
 
@@ -395,6 +395,6 @@ func TestQueryIsNotEscapedIntoPath(t *testing.T) {
 	var requestURI string
 	c := newTestClient(t, startNode(t, func(w http.ResponseWriter, r *http.Request) { requestURI = r.RequestURI; fmt.Fprint(w, "{}") }))
 	if _, err := c.Preflight(t.Context(), "send.customer.example", "cname"); err != nil || requestURI != "/v1/preflight/send.customer.example?mode=cname" {
-		t.Errorf("asked for %s: %v", requestURI, err)
+		t.Errorf("Preflight() = %v and requested %s, want /v1/preflight/send.customer.example?mode=cname", err, requestURI)
 	}
 }

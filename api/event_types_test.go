@@ -13,10 +13,10 @@ func TestEventMessagesUseDataFields(t *testing.T) {
 	fieldPattern, fieldlessGroup := regexp.MustCompile(`\$[a-z_]+`), regexp.MustCompile(`\[[^]$]*\]`)
 	for _, typ := range EventTypes() {
 		if typ.Message == "" {
-			t.Errorf("%s: people read its JSON: say what happened", typ.Name)
+			t.Errorf("%s has no message template", typ.Name)
 		}
 		if group := fieldlessGroup.FindString(typ.Message); group != "" {
-			t.Errorf("%s: %s depends on no field, so it is always there", typ.Name, group)
+			t.Errorf("%s: optional text %s contains no field, so it is never omitted", typ.Name, group)
 		}
 		available := map[string]bool{"$tenant": true}
 		for _, f := range reflect.VisibleFields(reflect.TypeOf(typ.Data)) {
@@ -25,7 +25,7 @@ func TestEventMessagesUseDataFields(t *testing.T) {
 		}
 		for _, name := range fieldPattern.FindAllString(typ.Message, -1) {
 			if !available[name] {
-				t.Errorf("%s: its data has no %s, or it is said twice", typ.Name, name)
+				t.Errorf("%s: template field %s is not in the data, or is used twice", typ.Name, name)
 			}
 			available[name] = false
 		}

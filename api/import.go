@@ -62,4 +62,5 @@ type RecordToChange struct {
 	Value    string `json:"value,omitempty" doc:"Where it must point. Absent in a dry run."`
 }
 
-const MaxBodySize = 1 << 20 // bytes
+// MaxBodySize is the maximum size of a request body in bytes, except for bulk operations.
+const MaxBodySize = 1 << 20

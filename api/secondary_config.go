@@ -62,7 +62,7 @@ func (c SecondaryConfig) Render(software string) (string, error) {
 		err = c.CheckSoftware(software)
 	}
 	if err != nil {
-		return "", fmt.Errorf("writing the configuration of secondary %q: %w", c.Name, err)
+		return "", fmt.Errorf("render configuration of secondary %q: %w", c.Name, err)
 	}
 	switch software {
 	case "knot":

@@ -57,7 +57,7 @@ func TestSecondaryConfigPassesServerCheckers(t *testing.T) {
 			}
 			args := strings.Split(strings.ReplaceAll(strings.Join(command[1:], " "), "FILE", file), " ")
 			if out, err := exec.Command(program, args...).CombinedOutput(); err != nil {
-				t.Errorf("%s refuses it: %v\n%s\n%s", command[0], err, out, text)
+				t.Errorf("%s rejected the configuration: %v\n%s\n%s", command[0], err, out, text)
 			}
 		})
 	}
@@ -72,7 +72,7 @@ func TestSecondaryConfigListsPrimariesAndZones(t *testing.T) {
 		}
 		for _, want := range append(append([]string{c.Key, string(c.Secret), c.Algorithm}, c.Primaries...), c.Zones...) {
 			if !strings.Contains(text, want) {
-				t.Errorf("%s: %q is missing in\n%s", software, want, text)
+				t.Errorf("%s configuration does not contain %q:\n%s", software, want, text)
 			}
 		}
 	}
@@ -90,20 +90,20 @@ func TestSecondaryConfigRejectsInvalidInput(t *testing.T) {
 		c := testSecondaryConfig()
 		change(&c)
 		if _, err := c.Render("powerdns"); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("the error is %v, want %q", err, want)
+			t.Errorf("Render(powerdns) = %v, want an error containing %q", err, want)
 		}
 	}
 	if _, err := testSecondaryConfig().Render("djbdns"); err == nil || !strings.Contains(err.Error(), `for djbdns: choose one of knot, bind, nsd, powerdns`) {
-		t.Errorf("the error is %v", err)
+		t.Errorf("Render(djbdns) = %v, want an error that lists all supported servers", err)
 	}
 	signing := testSecondaryConfig()
 	signing.SignsZones = true
 	if _, err := signing.Render("nsd"); err == nil || !strings.Contains(err.Error(), "signs the zones: choose one of knot, bind") {
-		t.Errorf("the error is %v", err)
+		t.Errorf("Render(nsd) for a signing secondary = %v, want an error that lists knot and bind", err)
 	}
 	delegated := testSecondaryConfig()
 	delegated.Catalog = "catalog.authd.invalid"
 	if _, err := delegated.Render("nsd"); err == nil || !strings.Contains(err.Error(), "with delegated domains: choose one of knot, bind, powerdns") {
-		t.Errorf("the error is %v", err)
+		t.Errorf("Render(nsd) with a catalog zone = %v, want an error that lists knot, bind and powerdns", err)
 	}
 }

@@ -17,28 +17,28 @@ func TestIsSetupComplete(t *testing.T) {
 		needsRecord bool // the next key waits for a record
 		want        bool
 	}{
-		"no records yet":                                      {},
-		"all aliases":                                         {records: []Record{key("found", false), key("found", false), record("bounce", "found")}, want: true},
-		"one alias of a key is missing":                       {records: []Record{key("found", false), key("missing", false), record("bounce", "found")}},
-		"an alias for links is missing":                       {records: []Record{key("found", false), record("click", "missing")}},
-		"a policy that nobody looked for":                     {records: []Record{key("found", false), record("dmarc", "unknown")}, want: true},
-		"a policy that is missing":                            {records: []Record{key("found", false), record("dmarc", "missing")}},
-		"a pasted key, and mail hosts":                        {records: []Record{key("found", true), key("missing", false), record("bounce", "found"), record("click", "missing"), record("mx", "unknown")}, want: true},
-		"a pasted key without mail hosts":                     {records: []Record{key("found", true), record("bounce", "missing"), record("mx", "unknown")}},
-		"a key that was pasted before authd":                  {records: []Record{key("found", true), key("missing", false), record("bounce", "found")}},
-		"a key that was pasted before authd, beside an alias": {records: []Record{key("found", true), key("found", false), record("bounce", "found")}, want: true},
-		"a pasted key that is replaced":                       {records: []Record{key("found", true), key("missing", false)}, needsRecord: true},
-		"a pasted key that must be deleted":                   {records: []Record{old, key("found", true)}},
+		"no records yet":                                  {},
+		"all CNAMEs":                                      {records: []Record{key("found", false), key("found", false), record("bounce", "found")}, want: true},
+		"one key CNAME is missing":                        {records: []Record{key("found", false), key("missing", false), record("bounce", "found")}},
+		"tracking CNAME is missing":                       {records: []Record{key("found", false), record("click", "missing")}},
+		"DMARC policy not checked":                        {records: []Record{key("found", false), record("dmarc", "unknown")}, want: true},
+		"DMARC policy is missing":                         {records: []Record{key("found", false), record("dmarc", "missing")}},
+		"a pasted key, and mail hosts":                    {records: []Record{key("found", true), key("missing", false), record("bounce", "found"), record("click", "missing"), record("mx", "unknown")}, want: true},
+		"a pasted key without mail hosts":                 {records: []Record{key("found", true), record("bounce", "missing"), record("mx", "unknown")}},
+		"a key that was pasted before authd":              {records: []Record{key("found", true), key("missing", false), record("bounce", "found")}},
+		"a key that was pasted before authd, and a CNAME": {records: []Record{key("found", true), key("found", false), record("bounce", "found")}, want: true},
+		"a pasted key that is replaced":                   {records: []Record{key("found", true), key("missing", false)}, needsRecord: true},
+		"a pasted key that must be deleted":               {records: []Record{old, key("found", true)}},
 	} {
 		d := Domain{State: "verified", Records: c.records, UsesTXTKeys: strings.HasPrefix(name, "a pasted key")}
 		if c.needsRecord {
 			d.NeedsRecord = &NeededRecord{}
 		}
 		if got := d.IsSetupComplete(); got != c.want {
-			t.Errorf("%s: %t", name, got)
+			t.Errorf("%s: IsSetupComplete() = %t, want %t", name, got, c.want)
 		}
 		if d.State = "degraded"; d.IsSetupComplete() {
-			t.Errorf("%s: a degraded domain is all set", name)
+			t.Errorf("%s: IsSetupComplete() = true for a degraded domain, want false", name)
 		}
 	}
 }

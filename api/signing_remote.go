@@ -17,16 +17,16 @@ import (
 func (k *SigningKey) RemoteSigner(from string, sign func(context.Context, SignRequest) (SignResponse, error)) (crypto.Signer, error) {
 	der, err := base64.StdEncoding.DecodeString(k.PublicKey)
 	if err != nil {
-		return nil, fmt.Errorf("the public key %s of %s: %w", k.Selector, k.Domain, err)
+		return nil, fmt.Errorf("parse public key %s of %s: %w", k.Selector, k.Domain, err)
 	}
 	signer := &remoteSigner{public: ed25519.PublicKey(der), request: SignRequest{From: from, Domain: k.Domain, Selector: k.Selector}, sign: sign}
 	if k.Algorithm != "ed25519" {
 		signer.public, err = x509.ParsePKIXPublicKey(der)
 	} else if len(der) != ed25519.PublicKeySize {
-		err = fmt.Errorf("%d bytes", len(der))
+		err = fmt.Errorf("invalid Ed25519 key size %d", len(der))
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the public key %s of %s: %w", k.Selector, k.Domain, err)
+		return nil, fmt.Errorf("parse public key %s of %s: %w", k.Selector, k.Domain, err)
 	}
 	return signer, nil
 }
@@ -45,7 +45,7 @@ func (s *remoteSigner) Sign(_ io.Reader, digest []byte, _ crypto.SignerOpts) ([]
 	request.Digest = digest
 	out, err := s.sign(context.Background(), request)
 	if err == nil && len(out.Signature) == 0 {
-		err = errors.New("a node replied without a signature")
+		err = errors.New("sign digest: response has no signature")
 	}
 	return out.Signature, err
 }

@@ -14,14 +14,14 @@ func TestWriteVaultReplyMatchesNewVaultReply(t *testing.T) {
 	WriteVaultReply(w, []byte(`{"domain":"ID.example"}`))
 	var got VaultReply[any]
 	if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil {
-		t.Fatalf("%v: %s", err, w.Body)
+		t.Fatalf("decode response: %v: %s", err, w.Body)
 	}
 	want := NewVaultReply(map[string]any{"domain": "ID.example"})
 	if len(got.RequestID) != len(want.RequestID) || got.RequestID == want.RequestID {
-		t.Errorf("the request IDs are %q and %q", got.RequestID, want.RequestID)
+		t.Errorf("request IDs = %q and %q, want different IDs of the same length", got.RequestID, want.RequestID)
 	}
 	if got.RequestID = want.RequestID; !reflect.DeepEqual(got, want) {
-		t.Errorf("%+v, want %+v", got, want)
+		t.Errorf("WriteVaultReply wrote %+v, want %+v", got, want)
 	}
 }
 
@@ -29,7 +29,7 @@ func TestVaultErrorsAreNeverNull(t *testing.T) {
 	for want, errs := range map[string][]string{"{\"errors\":[]}\n": nil, "{\"errors\":[\"no\"]}\n": {"no"}} {
 		w := httptest.NewRecorder()
 		if WriteVaultErrors(w, http.StatusNotFound, errs...); w.Code != http.StatusNotFound || w.Body.String() != want {
-			t.Errorf("%d %s, want %s", w.Code, w.Body, want)
+			t.Errorf("WriteVaultErrors wrote %d %s, want 404 %s", w.Code, w.Body, want)
 		}
 	}
 }
