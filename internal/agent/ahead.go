@@ -25,128 +25,128 @@ import (
 // An emergency does not wait for these keys. The agent fetches them under a name of its own, and tells authd at once that it
 // signs with none of them. If the mail server asks for a key, the agent asks the nodes as usual. It gives a key from here
 // only if none of them answers.
-type ahead struct {
+type keyPrefetcher struct {
 	nodes  *keyclient.FailoverClient // with the name
-	cache  *cache
+	cache  *diskCache
 	logger *slog.Logger
 	now    func() time.Time
 
-	mu  sync.Mutex // guards what follows
-	all map[query]*document
+	mu   sync.Mutex // guards what follows
+	sets map[keyQuery]*keySet
 	// due are the documents to fetch, each with its keys as keyclient.FeedFingerprint has them.
-	due map[query]string
+	pending map[keyQuery]string
 	// refused are names of suspended tenants. No key of a name above signs for them.
-	refused map[query]bool
+	suspended map[keyQuery]bool
 	// places are for the names in all and due.
-	places *fairqueue.Semaphore
+	capacity *fairqueue.Semaphore
 	// listed has the names of the list so far; nil: there has been no list since the agent started.
-	listed map[query]bool
-	whole  bool            // the list is complete
-	unused map[string]bool // domains of which authd has to hear that no key is in use
-	news   chan struct{}   // there is something to do
+	listed       map[keyQuery]bool
+	listComplete bool            // the list is complete
+	unreported   map[string]bool // domains of which authd has to hear that no key is in use
+	wake         chan struct{}   // there is something to do
 }
 
 const (
 	// aheadName follows the machine's name in the name under which the keys are fetched.
-	aheadName = ".ahead"
+	prefetchSignerSuffix = ".ahead"
 	// aheadFetches is how many keys are asked for at a time. Few, because nobody waits for them.
-	aheadFetches = 2
+	maxConcurrentPrefetches = 2
 	// aheadBatch is after how many keys the agent tells authd that it uses none of them.
-	aheadBatch = 100
+	prefetchBatchSize = 100
 )
 
-func newAhead(n *keyclient.FailoverClient, c *cache, logger *slog.Logger) (*ahead, error) {
-	a := &ahead{
-		nodes: n, cache: c, logger: logger, now: time.Now, all: map[query]*document{}, due: map[query]string{}, refused: map[query]bool{}, places: fairqueue.NewSemaphore(maxDocuments),
-		unused: map[string]bool{}, news: make(chan struct{}, 1),
+func newKeyPrefetcher(n *keyclient.FailoverClient, c *diskCache, logger *slog.Logger) (*keyPrefetcher, error) {
+	p := &keyPrefetcher{
+		nodes: n, cache: c, logger: logger, now: time.Now, sets: map[keyQuery]*keySet{}, pending: map[keyQuery]string{}, suspended: map[keyQuery]bool{}, capacity: fairqueue.NewSemaphore(maxKeySets),
+		unreported: map[string]bool{}, wake: make(chan struct{}, 1),
 	}
-	kept, err := c.load()
-	for _, d := range kept {
-		a.all[d.query] = d
+	cached, err := c.load()
+	for _, set := range cached {
+		p.sets[set.keyQuery] = set
 	}
-	return a, err
+	return p, err
 }
 
 // update notes which keys a part of the feed names.
-func (a *ahead) update(part api.SigningChanges) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if part.First {
-		a.listed, a.whole = map[query]bool{}, false
-		clear(a.refused)
-		a.places = fairqueue.NewSemaphore(maxDocuments)
+func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if page.First {
+		p.listed, p.listComplete = map[keyQuery]bool{}, false
+		clear(p.suspended)
+		p.capacity = fairqueue.NewSemaphore(maxKeySets)
 	}
-	for _, item := range part.Items {
-		q := query{item.Tenant, item.From}
-		if !a.whole {
-			a.listed[q] = true
+	for _, item := range page.Items {
+		q := keyQuery{item.Tenant, item.From}
+		if !p.listComplete {
+			p.listed[q] = true
 		}
-		delete(a.refused, q)
-		have := a.all[q]
-		_, waited := a.due[q]
-		delete(a.due, q)
-		of, there := cmp.Or(item.RegisteredDomain, item.From), have != nil || waited
-		if there && !a.whole { // the list counts all names anew
-			a.places.ForceAcquire(of, 1)
+		delete(p.suspended, q)
+		current := p.sets[q]
+		_, wasPending := p.pending[q]
+		delete(p.pending, q)
+		bucket, known := cmp.Or(item.RegisteredDomain, item.From), current != nil || wasPending
+		if known && !p.listComplete { // the list counts all names anew
+			p.capacity.ForceAcquire(bucket, 1)
 		}
 		switch {
 		case len(item.Selectors) == 0:
-			if there {
-				a.places.Release(of, 1)
+			if known {
+				p.capacity.Release(bucket, 1)
 			}
-			if a.forget(q); item.NoKey == api.NoKeyReject {
-				a.refused[q] = true
+			if p.remove(q); item.NoKey == api.NoKeyReject {
+				p.suspended[q] = true
 			}
-		case !there && !a.places.TryAcquire(of, 1):
-		case have == nil || have.keys != keyclient.FeedFingerprint(item):
-			a.due[q] = keyclient.FeedFingerprint(item)
+		case !known && !p.capacity.TryAcquire(bucket, 1):
+		case current == nil || current.fingerprint != keyclient.FeedFingerprint(item):
+			p.pending[q] = keyclient.FeedFingerprint(item)
 		}
 	}
-	if part.Complete && !a.whole {
-		a.whole = true
-		for q := range a.all {
-			if !a.listed[q] {
-				a.forget(q)
+	if page.Complete && !p.listComplete {
+		p.listComplete = true
+		for q := range p.sets {
+			if !p.listed[q] {
+				p.remove(q)
 			}
 		}
-		a.listed = map[query]bool{}
+		p.listed = map[keyQuery]bool{}
 	}
-	if len(a.due) > 0 {
+	if len(p.pending) > 0 {
 		select {
-		case a.news <- struct{}{}:
+		case p.wake <- struct{}{}:
 		default:
 		}
 	}
 }
 
-func (a *ahead) forget(q query) {
-	if a.all[q] != nil {
-		delete(a.all, q)
-		a.cache.remove(q)
+func (p *keyPrefetcher) remove(q keyQuery) {
+	if p.sets[q] != nil {
+		delete(p.sets, q)
+		p.cache.remove(q)
 	}
 }
 
 // get finds the document for mail that nobody asked about before; nil: there is none. A domain also signs for the names below
 // it. news is when the agent last heard from a node.
-func (a *ahead) get(q query, news time.Time) (found *document) {
-	if a == nil {
+func (p *keyPrefetcher) lookup(q keyQuery, lastContact time.Time) (found *keySet) {
+	if p == nil {
 		return nil
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	for ok := true; ok; _, q.From, ok = strings.Cut(q.From, ".") {
-		if a.refused[q] {
+		if p.suspended[q] {
 			return nil
 		}
-		if d := a.all[q]; found == nil && d != nil {
-			found = d
-			if _, changed := a.due[q]; !changed && news.After(d.at) {
-				copied := d.unfollowed()
-				copied.at = news
+		if set := p.sets[q]; found == nil && set != nil {
+			found = set
+			if _, changed := p.pending[q]; !changed && lastContact.After(set.fetchedAt) {
+				copied := set.untrackedCopy()
+				copied.fetchedAt = lastContact
 				found = copied
 			}
 		}
-		if !a.whole { // another domain may have a name in between
+		if !p.listComplete { // another domain may have a name in between
 			return found
 		}
 	}
@@ -154,26 +154,26 @@ func (a *ahead) get(q query, news time.Time) (found *document) {
 }
 
 // aheadInterval is the pause between rounds that fetched nothing.
-const aheadInterval = time.Second
+const prefetchRetryDelay = time.Second
 
 // run fetches what is due, until ctx ends.
-func (a *ahead) run(ctx context.Context) {
+func (p *keyPrefetcher) run(ctx context.Context) {
 	for {
-		pause := aheadInterval
-		if a.fetch(ctx) {
-			pause = 0
+		delay := prefetchRetryDelay
+		if p.fetchBatch(ctx) {
+			delay = 0
 		}
-		a.mu.Lock()
-		idle := len(a.due)+len(a.unused) == 0
-		a.mu.Unlock()
+		p.mu.Lock()
+		idle := len(p.pending)+len(p.unreported) == 0
+		p.mu.Unlock()
 		if idle {
 			select {
-			case <-a.news:
+			case <-p.wake:
 			case <-ctx.Done():
 			}
 		}
 		select {
-		case <-time.After(pause):
+		case <-time.After(delay):
 		case <-ctx.Done():
 			return
 		}
@@ -181,39 +181,39 @@ func (a *ahead) run(ctx context.Context) {
 }
 
 // fetch gets some documents, and tells authd that nobody signs with their keys. It says whether all of that worked.
-func (a *ahead) fetch(ctx context.Context) bool {
-	a.mu.Lock()
-	some := map[query]string{}
-	for q, want := range a.due {
-		if some[q] = want; len(some) == aheadBatch {
+func (p *keyPrefetcher) fetchBatch(ctx context.Context) bool {
+	p.mu.Lock()
+	batch := map[keyQuery]string{}
+	for q, want := range p.pending {
+		if batch[q] = want; len(batch) == prefetchBatchSize {
 			break
 		}
 	}
-	a.mu.Unlock()
-	var all errgroup.Group
-	all.SetLimit(aheadFetches)
+	p.mu.Unlock()
+	var g errgroup.Group
+	g.SetLimit(maxConcurrentPrefetches)
 	var failed atomic.Bool // no node answers, so the others need not be asked for
-	for q, want := range some {
-		all.Go(func() error {
+	for q, want := range batch {
+		g.Go(func() error {
 			if failed.Load() {
 				return nil
 			}
-			at := a.now()
-			signing, err := a.nodes.SigningKeys(ctx, q.Tenant, q.From)
+			fetchedAt := p.now()
+			signing, err := p.nodes.SigningKeys(ctx, q.Tenant, q.From)
 			if err != nil {
 				failed.Store(!api.HasStatus(err, http.StatusNotFound))
 			} else if keyclient.KeysFingerprint(signing) == want {
-				a.keep(q, signing, at)
+				p.store(q, signing, fetchedAt)
 			}
 			return nil
 		})
 	}
-	_ = all.Wait() // what failed is due again
-	reported := a.reportUnused(ctx)
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for q, want := range some {
-		if a.due[q] == want {
+	_ = g.Wait() // what failed is due again
+	reported := p.reportUnused(ctx)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for q, want := range batch {
+		if p.pending[q] == want {
 			return false // no node answers, or one is behind
 		}
 	}
@@ -221,44 +221,44 @@ func (a *ahead) fetch(ctx context.Context) bool {
 }
 
 // keep keeps a document, unless its keys have changed meanwhile.
-func (a *ahead) keep(q query, s api.SigningDocument, at time.Time) {
-	d, err := newDocument(q, s, at)
+func (p *keyPrefetcher) store(q keyQuery, s api.SigningDocument, fetchedAt time.Time) {
+	set, err := newKeySet(q, s, fetchedAt)
 	if err != nil {
-		a.logger.Warn("not keeping keys ahead", "from", q.From, "error", err)
+		p.logger.Warn("not keeping keys ahead", "from", q.From, "error", err)
 		return
 	}
-	d.followed = true
-	a.mu.Lock()
-	defer a.mu.Unlock()
+	set.trackedByFeed = true
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	for _, k := range s.Selectors {
-		a.unused[k.Domain] = true
+		p.unreported[k.Domain] = true
 	}
-	if want, due := a.due[q]; due && d.keys == want {
-		delete(a.due, q)
-		a.all[q] = d
-		a.cache.put(d)
+	if want, pending := p.pending[q]; pending && set.fingerprint == want {
+		delete(p.pending, q)
+		p.sets[q] = set
+		p.cache.put(set)
 	}
 }
 
 // reportUnused tells authd that no key is in use here.
-func (a *ahead) reportUnused(ctx context.Context) bool {
-	a.mu.Lock()
-	domains := slices.Sorted(maps.Keys(a.unused))
-	a.mu.Unlock()
+func (p *keyPrefetcher) reportUnused(ctx context.Context) bool {
+	p.mu.Lock()
+	domains := slices.Sorted(maps.Keys(p.unreported))
+	p.mu.Unlock()
 	if len(domains) == 0 {
 		return true
 	}
-	var in api.KeyUsageReport
+	var report api.KeyUsageReport
 	for _, domain := range domains[:min(len(domains), keyclient.MaxReportItems)] {
-		in.Items = append(in.Items, api.DomainKeyUsage{Domain: domain, Selectors: []string{}})
+		report.Items = append(report.Items, api.DomainKeyUsage{Domain: domain, Selectors: []string{}})
 	}
-	if err := a.nodes.ReportKeyUsage(ctx, in); err != nil {
+	if err := p.nodes.ReportKeyUsage(ctx, report); err != nil {
 		return false
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, item := range in.Items {
-		delete(a.unused, item.Domain)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, item := range report.Items {
+		delete(p.unreported, item.Domain)
 	}
 	return true
 }

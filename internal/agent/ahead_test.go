@@ -12,89 +12,89 @@ import (
 )
 
 // aheadOf is an agent that has heard a list and fetched its keys. Nobody has asked it for any.
-func aheadOf(t *testing.T, c *cluster, k *cache, items ...api.FromDomainKeys) *started {
+func newPrefetchingAgent(t *testing.T, c *fakeCluster, cache *diskCache, items ...api.FromDomainKeys) *testAgent {
 	t.Helper()
-	s := start(t, c, k)
+	s := newTestAgent(t, c, cache)
 	var err error
-	if s.documents.ahead, err = newAhead(s.documents.nodes, k, s.documents.logger); err != nil {
+	if s.store.prefetcher, err = newKeyPrefetcher(s.store.nodes, cache, s.store.logger); err != nil {
 		t.Fatal(err)
 	}
-	s.documents.ahead.now = s.clock.get
+	s.store.prefetcher.now = s.clock.read
 	if len(items) > 0 {
-		s.hear(t, part("", 1, items...))
-		s.hear(t, part("1", 1))
-		if !s.documents.ahead.fetch(t.Context()) {
+		s.applyPage(t, feedPage("", 1, items...))
+		s.applyPage(t, feedPage("1", 1))
+		if !s.store.prefetcher.fetchBatch(t.Context()) {
 			t.Fatal("not all keys came")
 		}
 	}
 	return s
 }
 
-func named(from, selector string) api.FromDomainKeys {
+func feedItem(from, selector string) api.FromDomainKeys {
 	return api.FromDomainKeys{From: from, Domain: from, Selectors: []api.SigningSelector{{Selector: selector, Domain: from, Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
 }
 
-func TestAFirstMailIsSignedWhileNodesAreAway(t *testing.T) {
-	c := newCluster()
-	c.sign(acme, "one")
-	c.sign("zeta.example", "two")
-	s := aheadOf(t, c, nil, named(acme, "one"), named("zeta.example", "two"), api.FromDomainKeys{From: "suspended." + acme, NoKey: api.NoKeyReject})
+func TestPrefetchedKeysServedWhileNodesDown(t *testing.T) {
+	c := newFakeCluster()
+	c.setKey(acme, "one")
+	c.setKey("zeta.example", "two")
+	s := newPrefetchingAgent(t, c, nil, feedItem(acme, "one"), feedItem("zeta.example", "two"), api.FromDomainKeys{From: "suspended." + acme, NoKey: api.NoKeyReject})
 	s.cluster.setDown(true, "one", "two")
 	for from, want := range map[string]string{acme: "one", "news." + acme: "one", "zeta.example": "two"} {
-		if got := s.selector(t, from); got != want {
+		if got := s.activeSelector(t, from); got != want {
 			t.Errorf("%s: selector %q", from, got)
 		}
 	}
 	for _, from := range []string{"suspended." + acme, "any.suspended." + acme, "unknown.example"} {
 		s.get(t, "/v1/dkim/"+from, http.StatusServiceUnavailable)
 	}
-	s.clock.pass(25 * time.Hour)
+	s.clock.advance(25 * time.Hour)
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
 }
 
 // authd must not wait in an emergency for a mail server that never signed with the key.
-func TestAuthdHearsThatKeysAheadAreNotInUse(t *testing.T) {
-	c := newCluster()
-	c.sign(acme, "one")
-	aheadOf(t, c, nil, named(acme, "one"))
-	if len(c.used) != 1 || len(c.used[0].Items) != 1 || c.used[0].Items[0].Domain != acme || len(c.used[0].Items[0].Selectors) != 0 {
-		t.Errorf("authd hears %+v", c.used)
+func TestPrefetchedKeysReportedAsUnused(t *testing.T) {
+	c := newFakeCluster()
+	c.setKey(acme, "one")
+	newPrefetchingAgent(t, c, nil, feedItem(acme, "one"))
+	if len(c.usageReports) != 1 || len(c.usageReports[0].Items) != 1 || c.usageReports[0].Items[0].Domain != acme || len(c.usageReports[0].Items[0].Selectors) != 0 {
+		t.Errorf("authd hears %+v", c.usageReports)
 	}
 }
 
-func TestKeysAheadFollowChanges(t *testing.T) {
-	c := newCluster()
-	c.sign(acme, "one")
-	c.sign("zeta.example", "two")
-	s := aheadOf(t, c, nil, named(acme, "one"), named("zeta.example", "two"))
-	c.sign(acme, "next")
-	s.hear(t, part("1", 2, named(acme, "next"), api.FromDomainKeys{From: "zeta.example"}))
-	if !s.documents.ahead.fetch(t.Context()) {
+func TestPrefetchedKeysFollowChangeFeed(t *testing.T) {
+	c := newFakeCluster()
+	c.setKey(acme, "one")
+	c.setKey("zeta.example", "two")
+	s := newPrefetchingAgent(t, c, nil, feedItem(acme, "one"), feedItem("zeta.example", "two"))
+	c.setKey(acme, "next")
+	s.applyPage(t, feedPage("1", 2, feedItem(acme, "next"), api.FromDomainKeys{From: "zeta.example"}))
+	if !s.store.prefetcher.fetchBatch(t.Context()) {
 		t.Fatal("the next key did not come")
 	}
 	c.setDown(true, "one", "two")
-	if got := s.selector(t, acme); got != "next" {
+	if got := s.activeSelector(t, acme); got != "next" {
 		t.Errorf("selector %q after a rotation", got)
 	}
 	s.get(t, "/v1/dkim/zeta.example", http.StatusServiceUnavailable)
-	s.hear(t, part("", 9, named("other.example", "x"))) // the agent was away, and acme left meanwhile
+	s.applyPage(t, feedPage("", 9, feedItem("other.example", "x"))) // the agent was away, and acme left meanwhile
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
 }
 
 // A stolen key may be replaced at its own selector.
-func TestAKeyAheadIsReplacedAtItsOwnSelector(t *testing.T) {
-	c := newCluster()
-	c.sign(acme, "one")
-	s := aheadOf(t, c, nil, named(acme, "one"))
+func TestPrefetchedKeyReplacedUnderSameSelector(t *testing.T) {
+	c := newFakeCluster()
+	c.setKey(acme, "one")
+	s := newPrefetchingAgent(t, c, nil, feedItem(acme, "one"))
 	c.mu.Lock()
 	next := c.signing[acme].Selectors[0]
 	next.Key, next.PublicKey = "the next key", "next"
 	c.signing[acme] = api.SigningDocument{Selectors: []api.SigningKey{next}, Selector: "one", Key: next.Key, Domain: acme, CacheSeconds: 86400}
 	c.mu.Unlock()
-	item := named(acme, "one")
+	item := feedItem(acme, "one")
 	item.Selectors[0].Checksum = api.KeyChecksum("next")
-	s.hear(t, part("1", 2, item))
-	if !s.documents.ahead.fetch(t.Context()) {
+	s.applyPage(t, feedPage("1", 2, item))
+	if !s.store.prefetcher.fetchBatch(t.Context()) {
 		t.Fatal("the next key did not come")
 	}
 	c.setDown(true, "one", "two")
@@ -103,32 +103,32 @@ func TestAKeyAheadIsReplacedAtItsOwnSelector(t *testing.T) {
 	}
 }
 
-func TestANewAgentHasTheKeysAhead(t *testing.T) {
+func TestPrefetchedKeysSurviveRestart(t *testing.T) {
 	dir, key := filepath.Join(t.TempDir(), "cache"), filepath.Join(t.TempDir(), "key")
-	c := newCluster()
-	c.sign(acme, "one")
-	aheadOf(t, c, openTestCache(t, dir, key), named(acme, "one"))
-	s := aheadOf(t, away(), openTestCache(t, dir, key))
-	if got := s.selector(t, acme); got != "one" {
+	c := newFakeCluster()
+	c.setKey(acme, "one")
+	newPrefetchingAgent(t, c, openTestCache(t, dir, key), feedItem(acme, "one"))
+	s := newPrefetchingAgent(t, newUnreachableCluster(), openTestCache(t, dir, key))
+	if got := s.activeSelector(t, acme); got != "one" {
 		t.Errorf("selector %q", got)
 	}
 }
 
 // Somebody proved thousands of names below one domain, in many accounts. There is room for the keys of customers all the same.
-func TestNamesOfOneDomainLeaveRoomAhead(t *testing.T) {
-	s := aheadOf(t, newCluster(), nil)
+func TestOneDomainCannotExhaustPrefetchCapacity(t *testing.T) {
+	s := newPrefetchingAgent(t, newFakeCluster(), nil)
 	var items []api.FromDomainKeys
-	for i := range maxDocuments {
-		item := named(fmt.Sprintf("a%d.free.example", i), "one")
+	for i := range maxKeySets {
+		item := feedItem(fmt.Sprintf("a%d.free.example", i), "one")
 		item.RegisteredDomain = "free.example"
 		items = append(items, item)
 	}
-	a := s.documents.ahead
-	a.update(part("", 1, append(items, named(acme, "one"))...))
-	if a.due[query{From: acme}] == "" || len(a.due) > maxDocuments/2+1 {
-		t.Errorf("%d of the names are to be fetched, and the customer's key is %q", len(a.due), a.due[query{From: acme}])
+	prefetcher := s.store.prefetcher
+	prefetcher.applyChanges(feedPage("", 1, append(items, feedItem(acme, "one"))...))
+	if prefetcher.pending[keyQuery{From: acme}] == "" || len(prefetcher.pending) > maxKeySets/2+1 {
+		t.Errorf("%d of the names are to be fetched, and the customer's key is %q", len(prefetcher.pending), prefetcher.pending[keyQuery{From: acme}])
 	}
-	if a.update(part("1", 2, items[0])); a.due[query{From: items[0].From}] == "" {
+	if prefetcher.applyChanges(feedPage("1", 2, items[0])); prefetcher.pending[keyQuery{From: items[0].From}] == "" {
 		t.Error("a name that was there has no room any more")
 	}
 }

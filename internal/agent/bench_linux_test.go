@@ -21,22 +21,22 @@ import (
 
 // BenchmarkReply is a mail server that asks for a key over one long connection. The time is that of the processor, for
 // both ends together. So other programs on the machine hardly change it.
-func BenchmarkReply(b *testing.B) {
-	c := newCluster()
-	c.sign(acme, "one")
-	at := start(b, c, nil)
+func BenchmarkVaultReply(b *testing.B) {
+	c := newFakeCluster()
+	c.setKey(acme, "one")
+	agent := newTestAgent(b, c, nil)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		b.Fatal(err)
 	}
-	server := &http.Server{Handler: at.endpoint}
-	ended := make(chan error, 1)
-	go func() { ended <- server.Serve(l) }()
+	server := &http.Server{Handler: agent.vaultHandler}
+	serveErr := make(chan error, 1)
+	go func() { serveErr <- server.Serve(l) }()
 	defer func() {
 		if err := server.Shutdown(context.Background()); err != nil {
 			b.Error(err)
 		}
-		<-ended
+		<-serveErr
 	}()
 	conn, err := net.Dial("tcp", l.Addr().String())
 	if err != nil {
@@ -44,7 +44,7 @@ func BenchmarkReply(b *testing.B) {
 	}
 	defer conn.Close()
 	in, request := bufio.NewReader(conn), []byte("GET /v1/dkim/"+acme+" HTTP/1.1\r\nHost: 127.0.0.1\r\nX-Vault-Token: none\r\nUser-Agent: rspamd-3.4\r\n\r\n")
-	began := processorTime(b)
+	start := processCPUTime(b)
 	for b.Loop() {
 		if _, err := conn.Write(request); err != nil {
 			b.Fatal(err)
@@ -57,16 +57,16 @@ func BenchmarkReply(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	b.ReportMetric(float64(b.N)/(processorTime(b)-began).Seconds(), "replies/processor-s")
+	b.ReportMetric(float64(b.N)/(processCPUTime(b)-start).Seconds(), "replies/processor-s")
 }
 
-func processorTime(b *testing.B) time.Duration {
+func processCPUTime(b *testing.B) time.Duration {
 	b.Helper()
-	return usedTime(b, syscall.RUSAGE_SELF)
+	return cpuTime(b, syscall.RUSAGE_SELF)
 }
 
 // usedTime is the processor time of the process, or of one thread.
-func usedTime(b *testing.B, who int) time.Duration {
+func cpuTime(b *testing.B, who int) time.Duration {
 	b.Helper()
 	var u syscall.Rusage
 	if err := syscall.Getrusage(who, &u); err != nil {
@@ -87,7 +87,7 @@ func BenchmarkMilter(b *testing.B) {
 		return string(binary.BigEndian.AppendUint32(nil, uint32(len(data)+1))) + string(command) + data
 	}
 	mail := ""
-	for _, f := range append(header(acme), field{"Date", " Thu, 1 Jan 2026 00:00:00 +0000"}, field{"Message-ID", "<1@x>"}, field{"MIME-Version", "1.0"}, field{"Content-Type", "text/plain"}) {
+	for _, f := range append(typicalHeader(acme), headerField{"Date", " Thu, 1 Jan 2026 00:00:00 +0000"}, headerField{"Message-ID", "<1@x>"}, headerField{"MIME-Version", "1.0"}, headerField{"Content-Type", "text/plain"}) {
 		mail += packet('L', f.name, f.value)
 	}
 	body := strings.Repeat("Thank you for your order, which we send soon.\r\n", 20)
@@ -97,17 +97,17 @@ func BenchmarkMilter(b *testing.B) {
 		{mail + packet('N') + packet('B', body) + packet('E'), "a"},
 	}
 	key, hash := keystest.Pair(0).Signer(), sha256.Sum256([]byte(body))
-	l.signs(b)
+	l.checkStillSigns(b)
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	var alone, all time.Duration
+	var signOnly, total time.Duration
 	reply := make([]byte, 1<<10)
 	for b.Loop() {
-		began := usedTime(b, syscall.RUSAGE_SELF)
+		start := cpuTime(b, syscall.RUSAGE_SELF)
 		if _, err := key.Sign(rand.Reader, hash[:], crypto.SHA256); err != nil {
 			b.Fatal(err)
 		}
-		between, own := usedTime(b, syscall.RUSAGE_SELF), usedTime(b, syscall.RUSAGE_THREAD)
+		afterSign, clientTime := cpuTime(b, syscall.RUSAGE_SELF), cpuTime(b, syscall.RUSAGE_THREAD)
 		c, err := net.Dial("tcp", l.address)
 		if err != nil {
 			b.Fatal(err)
@@ -125,8 +125,8 @@ func BenchmarkMilter(b *testing.B) {
 			}
 		}
 		c.Close()
-		own = usedTime(b, syscall.RUSAGE_THREAD) - own // the mail server's part
-		alone, all = alone+between-began, all+usedTime(b, syscall.RUSAGE_SELF)-between-own
+		clientTime = cpuTime(b, syscall.RUSAGE_THREAD) - clientTime // the mail server's part
+		signOnly, total = signOnly+afterSign-start, total+cpuTime(b, syscall.RUSAGE_SELF)-afterSign-clientTime
 	}
-	b.ReportMetric(float64(all)/float64(alone), "ratio")
+	b.ReportMetric(float64(total)/float64(signOnly), "ratio")
 }

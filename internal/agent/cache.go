@@ -18,20 +18,20 @@ import (
 //
 // Whoever has the files without the key can do nothing with them. Whoever can write them can only make the agent forget
 // a document, or give one that is at most hold old.
-type cache struct {
-	disk   *keyclient.Dir
-	sealer *keyclient.Sealer
-	logger *slog.Logger
-	failed atomic.Bool // the last write; each change is logged once
+type diskCache struct {
+	dir         *keyclient.Dir
+	sealer      *keyclient.Sealer
+	logger      *slog.Logger
+	writeFailed atomic.Bool // the last write; each change is logged once
 }
 
 const (
-	cacheSuffix = ".sealed"
-	newsName    = "news"
+	cacheSuffix     = ".sealed"
+	lastContactFile = "news"
 )
 
 // cached is a document in its file.
-type cached struct {
+type cacheEntry struct {
 	Tenant      string          `json:"tenant,omitempty"`
 	From        string          `json:"from"`
 	FetchedAt   time.Time       `json:"at"`
@@ -44,7 +44,7 @@ type cached struct {
 }
 
 // openCache opens the directory, and makes it and the key if they are not there. A nil cache keeps nothing.
-func openCache(dir, keyFile string, logger *slog.Logger) (*cache, error) {
+func openDiskCache(dir, keyFile string, logger *slog.Logger) (*diskCache, error) {
 	if dir == "" {
 		return nil, nil
 	}
@@ -52,15 +52,15 @@ func openCache(dir, keyFile string, logger *slog.Logger) (*cache, error) {
 	if err != nil {
 		return nil, fmt.Errorf("opening cache_key_file: %w", err)
 	}
-	return &cache{disk: keyclient.PrivateDir(dir), sealer: sealer, logger: logger}, nil
+	return &diskCache{dir: keyclient.PrivateDir(dir), sealer: sealer, logger: logger}, nil
 }
 
 // load gives the documents that can be opened. Others are of an earlier key, and are removed.
-func (c *cache) load() (all []*document, err error) {
+func (c *diskCache) load() (sets []*keySet, err error) {
 	if c == nil {
 		return nil, nil
 	}
-	root, err := c.disk.Open()
+	root, err := c.dir.Open()
 	if err != nil {
 		return nil, fmt.Errorf("reading cache: %w", err)
 	}
@@ -69,79 +69,79 @@ func (c *cache) load() (all []*document, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("reading cache: %w", err)
 	}
-	var news time.Time
-	if err := c.open(newsName+cacheSuffix, &news); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		c.logger.Info("removing a file of the cache that another key sealed, or that is damaged", "file", newsName+cacheSuffix)
+	var lastContact time.Time
+	if err := c.readSealed(lastContactFile+cacheSuffix, &lastContact); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		c.logger.Info("removing a file of the cache that another key sealed, or that is damaged", "file", lastContactFile+cacheSuffix)
 	}
-	useless := 0
+	unreadable := 0
 	for _, e := range entries {
-		if !strings.HasSuffix(e.Name(), cacheSuffix) || e.Name() == newsName+cacheSuffix {
+		if !strings.HasSuffix(e.Name(), cacheSuffix) || e.Name() == lastContactFile+cacheSuffix {
 			continue
 		}
-		var o cached
-		if err := c.open(e.Name(), &o); err != nil {
-			useless++
+		var entry cacheEntry
+		if err := c.readSealed(e.Name(), &entry); err != nil {
+			unreadable++
 			if err := root.Remove(e.Name()); err != nil {
 				return nil, fmt.Errorf("reading cache: %w", err)
 			}
 			continue
 		}
-		if o.Followed && news.After(o.FetchedAt) {
-			o.FetchedAt = news
+		if entry.Followed && lastContact.After(entry.FetchedAt) {
+			entry.FetchedAt = lastContact
 		}
-		d := &document{
-			query: query{o.Tenant, o.From}, body: o.Body, at: o.FetchedAt, signs: true, keyless: o.Keyless, domain: o.Domain, keys: o.Fingerprint, dkimKeys: keysOnce(o.Body),
-			hold: time.Duration(o.HoldSeconds) * time.Second,
+		set := &keySet{
+			keyQuery: keyQuery{entry.Tenant, entry.From}, body: entry.Body, fetchedAt: entry.FetchedAt, hasKeys: true, signsRemotely: entry.Keyless, domain: entry.Domain, fingerprint: entry.Fingerprint, dkimKeys: lazyDKIMKeys(entry.Body),
+			holdPeriod: time.Duration(entry.HoldSeconds) * time.Second,
 		}
-		d.asked.Store(o.FetchedAt.Unix())
-		all = append(all, d)
+		set.lastUsed.Store(entry.FetchedAt.Unix())
+		sets = append(sets, set)
 	}
-	if useless > 0 {
-		c.logger.Info("removed files of the cache that another key sealed, or that are damaged", "files", useless)
+	if unreadable > 0 {
+		c.logger.Info("removed files of the cache that another key sealed, or that are damaged", "files", unreadable)
 	}
-	return all, nil
+	return sets, nil
 }
 
-func (c *cache) put(d *document) {
+func (c *diskCache) put(set *keySet) {
 	if c == nil {
 		return
 	}
-	c.write(c.name(d.query), cached{
-		Tenant: d.Tenant, From: d.From, FetchedAt: d.at, HoldSeconds: int64(d.hold / time.Second), Domain: d.domain, Fingerprint: d.keys, Followed: d.followed, Keyless: d.keyless, Body: d.body,
+	c.writeSealed(c.fileName(set.keyQuery), cacheEntry{
+		Tenant: set.Tenant, From: set.From, FetchedAt: set.fetchedAt, HoldSeconds: int64(set.holdPeriod / time.Second), Domain: set.domain, Fingerprint: set.fingerprint, Followed: set.trackedByFeed, Keyless: set.signsRemotely, Body: set.body,
 	})
 }
 
 // noteContact keeps when the agent last heard from a node that it follows.
-func (c *cache) noteContact(at time.Time) {
+func (c *diskCache) saveLastContact(at time.Time) {
 	if c != nil {
-		c.write(newsName+cacheSuffix, at)
+		c.writeSealed(lastContactFile+cacheSuffix, at)
 	}
 }
 
-func (c *cache) remove(q query) {
+func (c *diskCache) remove(q keyQuery) {
 	if c == nil {
 		return
 	}
-	if err := c.disk.Remove(c.name(q)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		c.noteWrite(err)
+	if err := c.dir.Remove(c.fileName(q)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		c.logWriteResult(err)
 	}
 }
 
 // name is the file of a document.
-func (c *cache) name(q query) string {
+func (c *diskCache) fileName(q keyQuery) string {
 	return c.sealer.Hash(q.Tenant+"\n"+q.From) + cacheSuffix
 }
 
-func (c *cache) write(name string, v any) {
+func (c *diskCache) writeSealed(name string, v any) {
 	text, err := json.Marshal(v)
 	if err == nil {
-		err = c.disk.WriteFile(name, c.sealer.Seal(name, text))
+		err = c.dir.WriteFile(name, c.sealer.Seal(name, text))
 	}
-	c.noteWrite(err)
+	c.logWriteResult(err)
 }
 
-func (c *cache) open(name string, into any) error {
-	root, err := c.disk.Open()
+func (c *diskCache) readSealed(name string, v any) error {
+	root, err := c.dir.Open()
 	if err != nil {
 		return err
 	}
@@ -150,16 +150,16 @@ func (c *cache) open(name string, into any) error {
 	if err != nil {
 		return err
 	}
-	plain, err := c.sealer.Open(name, text)
+	plaintext, err := c.sealer.Open(name, text)
 	if err != nil {
 		return err
 	}
-	return json.Unmarshal(plain, into)
+	return json.Unmarshal(plaintext, v)
 }
 
 // noteWrite logs when writing begins to fail, and when it works again.
-func (c *cache) noteWrite(err error) {
-	if c.failed.Swap(err != nil) == (err != nil) {
+func (c *diskCache) logWriteResult(err error) {
+	if c.writeFailed.Swap(err != nil) == (err != nil) {
 		return
 	}
 	if err != nil {

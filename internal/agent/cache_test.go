@@ -11,9 +11,9 @@ import (
 	"time"
 )
 
-func openTestCache(t *testing.T, dir, key string) *cache {
+func openTestCache(t *testing.T, dir, key string) *diskCache {
 	t.Helper()
-	c, err := openCache(dir, key, slog.New(slog.DiscardHandler))
+	c, err := openDiskCache(dir, key, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -21,37 +21,37 @@ func openTestCache(t *testing.T, dir, key string) *cache {
 }
 
 // filled is the directory of a cache with two domains, and its key.
-func filled(t *testing.T) (dir, key string) {
+func newPopulatedCacheDir(t *testing.T) (dir, key string) {
 	t.Helper()
 	dir, key = filepath.Join(t.TempDir(), "cache"), filepath.Join(t.TempDir(), "key")
-	s := start(t, newCluster(), openTestCache(t, dir, key))
-	s.cluster.sign(acme, "one")
-	s.cluster.sign("zeta.example", "two")
-	s.selector(t, acme)
-	s.selector(t, "zeta.example")
+	s := newTestAgent(t, newFakeCluster(), openTestCache(t, dir, key))
+	s.cluster.setKey(acme, "one")
+	s.cluster.setKey("zeta.example", "two")
+	s.activeSelector(t, acme)
+	s.activeSelector(t, "zeta.example")
 	return dir, key
 }
 
 // away is a cluster of which no node answers.
-func away() *cluster {
-	c := newCluster()
+func newUnreachableCluster() *fakeCluster {
+	c := newFakeCluster()
 	c.setDown(true, "one", "two")
 	return c
 }
 
-func TestANewAgentHasTheKeysOfTheOneBefore(t *testing.T) {
-	dir, key := filled(t)
-	s := start(t, away(), openTestCache(t, dir, key))
-	s.clock.pass(time.Hour)
-	if got := s.selector(t, acme); got != "one" {
+func TestCachedKeysSurviveRestart(t *testing.T) {
+	dir, key := newPopulatedCacheDir(t)
+	s := newTestAgent(t, newUnreachableCluster(), openTestCache(t, dir, key))
+	s.clock.advance(time.Hour)
+	if got := s.activeSelector(t, acme); got != "one" {
 		t.Errorf("selector %q", got)
 	}
-	s.clock.pass(24 * time.Hour)
+	s.clock.advance(24 * time.Hour)
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
 }
 
-func TestACacheIsUselessWithoutItsKey(t *testing.T) {
-	dir, _ := filled(t)
+func TestCacheUnreadableWithoutKey(t *testing.T) {
+	dir, _ := newPopulatedCacheDir(t)
 	files, err := filepath.Glob(filepath.Join(dir, "*"+cacheSuffix))
 	if err != nil || len(files) != 2 {
 		t.Fatal(files, err)
@@ -67,32 +67,32 @@ func TestACacheIsUselessWithoutItsKey(t *testing.T) {
 			}
 		}
 	}
-	other := filepath.Join(t.TempDir(), "key")
-	s := start(t, away(), openTestCache(t, dir, other))
+	otherKey := filepath.Join(t.TempDir(), "key")
+	s := newTestAgent(t, newUnreachableCluster(), openTestCache(t, dir, otherKey))
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
-	if left, _ := filepath.Glob(filepath.Join(dir, "*"+cacheSuffix)); len(left) != 0 {
-		t.Errorf("files that nobody can open any more stay: %v", left)
+	if remaining, _ := filepath.Glob(filepath.Join(dir, "*"+cacheSuffix)); len(remaining) != 0 {
+		t.Errorf("files that nobody can open any more stay: %v", remaining)
 	}
 }
 
 // Whoever can write the cache must not give one domain the keys of another.
-func TestFilesOfTheCacheCannotBeSwapped(t *testing.T) {
-	dir, key := filled(t)
+func TestCacheRejectsSwappedFiles(t *testing.T) {
+	dir, key := newPopulatedCacheDir(t)
 	c := openTestCache(t, dir, key)
-	one, two := filepath.Join(dir, c.name(query{From: acme})), filepath.Join(dir, c.name(query{From: "zeta.example"}))
-	if err := os.Rename(one, two); err != nil {
+	acmeFile, zetaFile := filepath.Join(dir, c.fileName(keyQuery{From: acme})), filepath.Join(dir, c.fileName(keyQuery{From: "zeta.example"}))
+	if err := os.Rename(acmeFile, zetaFile); err != nil {
 		t.Fatal(err)
 	}
-	s := start(t, away(), c)
+	s := newTestAgent(t, newUnreachableCluster(), c)
 	s.get(t, "/v1/dkim/zeta.example", http.StatusServiceUnavailable)
 }
 
-func TestADamagedCacheKeyIsNamed(t *testing.T) {
+func TestDamagedCacheKeyErrorNamesFile(t *testing.T) {
 	key := filepath.Join(t.TempDir(), "key")
 	if err := os.WriteFile(key, []byte("abc"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	_, err := openCache(t.TempDir(), key, slog.New(slog.DiscardHandler))
+	_, err := openDiskCache(t.TempDir(), key, slog.New(slog.DiscardHandler))
 	if err == nil || !strings.Contains(err.Error(), key) {
 		t.Errorf("error %v", err)
 	}

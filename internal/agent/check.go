@@ -13,45 +13,45 @@ import (
 )
 
 // Check asks each node, and writes what the agent would give and write. It changes nothing.
-func Check(ctx context.Context, o Options, to io.Writer) ([]keyclient.Problem, error) {
-	c, err := loadConfig(o.Config)
+func Check(ctx context.Context, opts Options, w io.Writer) ([]keyclient.Problem, error) {
+	c, err := loadConfig(opts.Config)
 	if err != nil {
 		return nil, err
 	}
-	client, err := c.client()
+	client, err := c.clientConfig()
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", o.Config, err)
+		return nil, fmt.Errorf("%s: %w", opts.Config, err)
 	}
-	if _, err := c.clientToken(); err != nil {
-		return nil, fmt.Errorf("%s: %w", o.Config, err)
+	if _, err := c.clientTokenHash(); err != nil {
+		return nil, fmt.Errorf("%s: %w", opts.Config, err)
 	}
-	var all []keyclient.Problem
+	var problems []keyclient.Problem
 	for _, out := range c.Outputs {
-		for _, err := range append(out.troubles(), out.try()) {
+		for _, err := range append(out.checkMailServerAccess(), out.checkHost()) {
 			if err != nil {
-				all = append(all, keyclient.Problem{Subject: "output " + out.Dir, Err: err})
+				problems = append(problems, keyclient.Problem{Subject: "output " + out.Dir, Err: err})
 			}
 		}
 	}
-	domains, troubles, err := keyclient.ProbeNodes(ctx, client, o.Logger, to)
-	if all = append(all, troubles...); err != nil {
-		return all, err
+	domains, found, err := keyclient.ProbeNodes(ctx, client, opts.Logger, w)
+	if problems = append(problems, found...); err != nil {
+		return problems, err
 	}
-	if err := show(to, c, domains); err != nil {
-		return all, err
+	if err := printDomains(w, c, domains); err != nil {
+		return problems, err
 	}
-	troubles, err = c.Milter.try(to, domains)
-	if all = append(all, troubles...); err != nil {
-		return all, err
+	found, err = c.Milter.checkSigning(w, domains)
+	if problems = append(problems, found...); err != nil {
+		return problems, err
 	}
 	if len(c.Outputs)+len(c.Milter.Listen) > 0 && keyclient.RequiresTenant(domains) {
-		all = append(all, keyclient.Problem{Subject: "token_file", Err: keyclient.ErrTokenRequiresTenant})
+		problems = append(problems, keyclient.Problem{Subject: "token_file", Err: keyclient.ErrTokenRequiresTenant})
 	}
-	return all, nil
+	return problems, nil
 }
 
 // show writes which keys sign for which domain, and where the mail server finds them.
-func show(to io.Writer, c *config, domains []api.FromDomainKeys) error {
+func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 	var b strings.Builder
 	for i, d := range domains {
 		if i == keyclient.MaxListedDomains {
@@ -74,13 +74,13 @@ func show(to io.Writer, c *config, domains []api.FromDomainKeys) error {
 	for _, o := range c.Outputs {
 		fmt.Fprintf(&b, "the mail server reads these keys from %s (%s)\n", o.Dir, o.Format)
 	}
-	_, err := io.WriteString(to, b.String())
+	_, err := io.WriteString(w, b.String())
 	return err
 }
 
 // try finds mistakes that only this machine knows.
-func (o *output) try() error {
-	if _, err := o.disk(); err != nil {
+func (o *outputConfig) checkHost() error {
+	if _, err := o.newDir(); err != nil {
 		return err
 	}
 	if len(o.Reload) > 0 {

@@ -29,7 +29,7 @@ type config struct {
 	Cache           string            `toml:"cache"`
 	CacheKeyFile    string            `toml:"cache_key_file"`
 	Milter          milterConfig      `toml:"milter"`
-	Outputs         []output          `toml:"output"`
+	Outputs         []outputConfig    `toml:"output"`
 }
 
 // loadConfig reads and checks the file.
@@ -57,30 +57,30 @@ func loadConfig(path string) (*config, error) {
 	if err := keyclient.ResolvePaths(path, paths...); err != nil {
 		return nil, err
 	}
-	if err := c.check(); err != nil {
+	if err := c.validate(); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return c, nil
 }
 
 // check refuses what cannot work, by key.
-func (c *config) check() error {
+func (c *config) validate() error {
 	if err := keyclient.ValidateNodeAddresses(c.Nodes); err != nil {
 		return err
 	}
 	for _, l := range c.Listen {
-		if err := checkListen(l, "127.0.0.1:8200", "replies have private keys"); err != nil {
+		if err := validateListenAddress(l, "127.0.0.1:8200", "replies have private keys"); err != nil {
 			return fmt.Errorf("listen: %w", err)
 		}
 	}
-	if err := c.Milter.check(); err != nil {
+	if err := c.Milter.validate(); err != nil {
 		return fmt.Errorf("milter: %w", err)
 	}
 	if c.Hold < 0 {
 		return fmt.Errorf("hold: %s must not be negative", time.Duration(c.Hold))
 	}
 	if c.Hold == 0 {
-		c.Hold = tomlfile.Duration(maxHold)
+		c.Hold = tomlfile.Duration(defaultHoldPeriod)
 	}
 	if len(c.Listen)+len(c.Milter.Listen)+len(c.Outputs) == 0 {
 		return fmt.Errorf("listen: missing: want an address for the mail server, such as 127.0.0.1:8200, or a [milter], or an [[output]] with files")
@@ -88,7 +88,7 @@ func (c *config) check() error {
 	dirs, names := map[string]bool{}, map[string]bool{}
 	for i := range c.Outputs {
 		o := &c.Outputs[i]
-		if err := o.check(); err != nil {
+		if err := o.validate(); err != nil {
 			return fmt.Errorf("output: %w", err)
 		}
 		if dirs[o.Dir] {
@@ -109,30 +109,30 @@ func (c *config) check() error {
 }
 
 // checkListen refuses addresses that other machines can reach, and says what would happen.
-func checkListen(address, example, harm string) error {
+func validateListenAddress(address, example, risk string) error {
 	if path, ok := strings.CutPrefix(address, "unix:"); ok {
 		if !filepath.IsAbs(path) {
 			return fmt.Errorf("%q: want an absolute path, such as unix:/run/authd-dns-agent/keys.sock", address)
 		}
 		return nil
 	}
-	at, err := netip.ParseAddrPort(address)
+	addrPort, err := netip.ParseAddrPort(address)
 	if err != nil {
 		return fmt.Errorf("%q is not an address such as %s or unix:/run/authd-dns-agent/keys.sock", address, example)
 	}
-	if !at.Addr().IsLoopback() {
-		return fmt.Errorf("%s can be reached from other machines, and %s: use a loopback address such as %s, and run an agent on each mail server", address, harm, example)
+	if !addrPort.Addr().IsLoopback() {
+		return fmt.Errorf("%s can be reached from other machines, and %s: use a loopback address such as %s, and run an agent on each mail server", address, risk, example)
 	}
 	return nil
 }
 
 // client is how the agent speaks to the nodes.
-func (c *config) client() (api.Config, error) {
+func (c *config) clientConfig() (api.Config, error) {
 	return keyclient.ClientConfig(c.Nodes, c.CA, c.TokenFile, "authd-agent")
 }
 
 // clientToken is the hash of what the mail server must send; nil: nothing.
-func (c *config) clientToken() ([]byte, error) {
+func (c *config) clientTokenHash() ([]byte, error) {
 	if c.ClientTokenFile == "" {
 		return nil, nil
 	}

@@ -10,45 +10,45 @@ import (
 	"authd/internal/tomlfile"
 )
 
-func TestMistakesInTheFileAreNamedWithTheRemedy(t *testing.T) {
-	const good = "nodes = [\"https://192.0.2.11:8301\"]\ntoken_file = \"token\"\n"
-	for name, c := range map[string]struct{ text, want string }{
-		"public milter":    {good + "[milter]\nlisten = [\"0.0.0.0:8891\"]\n", "milter: listen: 0.0.0.0:8891 can be reached from other machines, and it signs mail for everybody who reaches it: use a loopback address such as 127.0.0.1:8891"},
-		"no milter":        {good + "[milter]\nnetworks = [\"192.0.2.0/24\"]\n", "milter: listen: missing: want an address for the mail server, such as 127.0.0.1:8891"},
-		"no network":       {good + "[milter]\nlisten = [\"127.0.0.1:1\"]\nnetworks = [\"app\"]\n", `milter: networks: "app" is not a network such as 192.0.2.0/24`},
-		"all networks":     {good + "[milter]\nlisten = [\"127.0.0.1:1\"]\nnetworks = [\"0.0.0.0/0\"]\n", "want only the networks of your applications"},
+func TestConfigErrorsNameKeyAndRemedy(t *testing.T) {
+	const valid = "nodes = [\"https://192.0.2.11:8301\"]\ntoken_file = \"token\"\n"
+	for name, tt := range map[string]struct{ text, want string }{
+		"public milter":    {valid + "[milter]\nlisten = [\"0.0.0.0:8891\"]\n", "milter: listen: 0.0.0.0:8891 can be reached from other machines, and it signs mail for everybody who reaches it: use a loopback address such as 127.0.0.1:8891"},
+		"no milter":        {valid + "[milter]\nnetworks = [\"192.0.2.0/24\"]\n", "milter: listen: missing: want an address for the mail server, such as 127.0.0.1:8891"},
+		"no network":       {valid + "[milter]\nlisten = [\"127.0.0.1:1\"]\nnetworks = [\"app\"]\n", `milter: networks: "app" is not a network such as 192.0.2.0/24`},
+		"all networks":     {valid + "[milter]\nlisten = [\"127.0.0.1:1\"]\nnetworks = [\"0.0.0.0/0\"]\n", "want only the networks of your applications"},
 		"no nodes":         {"", "nodes: missing"},
-		"unknown key":      {good + "hodl = \"1h\"\n", `FILE:3:1: unknown key "hodl"`},
+		"unknown key":      {valid + "hodl = \"1h\"\n", `FILE:3:1: unknown key "hodl"`},
 		"plain HTTP":       {"nodes = [\"http://192.0.2.11:8301\"]\n", "write https://"},
-		"public listener":  {good + "listen = [\"0.0.0.0:8200\"]\n", "use a loopback address"},
-		"no address":       {good + "listen = [\"8200\"]\n", `"8200" is not an address such as 127.0.0.1:8200`},
-		"relative socket":  {good + "listen = [\"unix:keys.sock\"]\n", "want an absolute path"},
-		"negative hold":    {good + "listen = [\"127.0.0.1:1\"]\nhold = \"-1h\"\n", "hold: -1h0m0s must not be negative"},
-		"no duration":      {good + "hold = \"long\"\n", "FILE:3:"},
-		"nothing to do":    {good, "listen: missing"},
-		"unknown format":   {good + "[[output]]\nformat = \"postfix\"\n", `format: "postfix" is not exim, opendkim, pem`},
-		"no directory":     {good + "[[output]]\nformat = \"pem\"\n", "dir: missing"},
-		"two in one":       {good + strings.Repeat("[[output]]\nformat = \"pem\"\ndir = \"x\"\n", 2), "is there twice"},
-		"public keys":      {good + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"0644\"\n", "write 0600 or 0640"},
-		"no mode":          {good + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"private\"\n", "is not a mode"},
-		"reload by a name": {good + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nreload = [\"systemctl reload x\"]\n", "want a program's full path"},
-		"vendor section":   {good + "[[output]]\nregion = \"eu-central-1\"\nformat = \"ses\"\naccount_key_file = \"k\"\n", `"ses" is a mail vendor, which the separate program authd-connector handles`},
-		"bare vendor":      {good + "[[output]]\nformat = \"postmark\"\n", "authd-connector handles"},
-		"no cache key":     {good + "listen = [\"127.0.0.1:1\"]\ncache = \"/var/lib/x\"\n", "cache_key_file: missing"},
-		"key in the cache": {good + "listen = [\"127.0.0.1:1\"]\ncache = \"/var/lib/x\"\ncache_key_file = \"/var/lib/x/key\"\n", "has its key too"},
+		"public listener":  {valid + "listen = [\"0.0.0.0:8200\"]\n", "use a loopback address"},
+		"no address":       {valid + "listen = [\"8200\"]\n", `"8200" is not an address such as 127.0.0.1:8200`},
+		"relative socket":  {valid + "listen = [\"unix:keys.sock\"]\n", "want an absolute path"},
+		"negative hold":    {valid + "listen = [\"127.0.0.1:1\"]\nhold = \"-1h\"\n", "hold: -1h0m0s must not be negative"},
+		"no duration":      {valid + "hold = \"long\"\n", "FILE:3:"},
+		"nothing to do":    {valid, "listen: missing"},
+		"unknown format":   {valid + "[[output]]\nformat = \"postfix\"\n", `format: "postfix" is not exim, opendkim, pem`},
+		"no directory":     {valid + "[[output]]\nformat = \"pem\"\n", "dir: missing"},
+		"two in one":       {valid + strings.Repeat("[[output]]\nformat = \"pem\"\ndir = \"x\"\n", 2), "is there twice"},
+		"public keys":      {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"0644\"\n", "write 0600 or 0640"},
+		"no mode":          {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"private\"\n", "is not a mode"},
+		"reload by a name": {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nreload = [\"systemctl reload x\"]\n", "want a program's full path"},
+		"vendor section":   {valid + "[[output]]\nregion = \"eu-central-1\"\nformat = \"ses\"\naccount_key_file = \"k\"\n", `"ses" is a mail vendor, which the separate program authd-connector handles`},
+		"bare vendor":      {valid + "[[output]]\nformat = \"postmark\"\n", "authd-connector handles"},
+		"no cache key":     {valid + "listen = [\"127.0.0.1:1\"]\ncache = \"/var/lib/x\"\n", "cache_key_file: missing"},
+		"key in the cache": {valid + "listen = [\"127.0.0.1:1\"]\ncache = \"/var/lib/x\"\ncache_key_file = \"/var/lib/x/key\"\n", "has its key too"},
 	} {
 		file := filepath.Join(t.TempDir(), "agent.toml")
-		if err := os.WriteFile(file, []byte(c.text), 0o600); err != nil {
+		if err := os.WriteFile(file, []byte(tt.text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		_, err := loadConfig(file)
-		if err == nil || !strings.Contains(strings.ReplaceAll(err.Error(), file, "FILE"), c.want) {
+		if err == nil || !strings.Contains(strings.ReplaceAll(err.Error(), file, "FILE"), tt.want) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 }
 
-func TestTokensThatOthersCanReadAreRefused(t *testing.T) {
+func TestUnsafeTokenFileRejected(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
 	c := config{Nodes: []string{"https://192.0.2.11:8301"}, TokenFile: file}
 	for _, step := range []struct {
@@ -64,12 +64,12 @@ func TestTokensThatOthersCanReadAreRefused(t *testing.T) {
 		if err := os.Chmod(file, step.mode); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := c.client(); (err == nil) != (step.want == "") || err != nil && !strings.Contains(err.Error(), step.want) {
+		if _, err := c.clientConfig(); (err == nil) != (step.want == "") || err != nil && !strings.Contains(err.Error(), step.want) {
 			t.Errorf("%q with mode %o: %v", step.text, step.mode, err)
 		}
 	}
 	c.TokenFile = ""
-	if _, err := c.client(); err == nil || !strings.Contains(err.Error(), "token_file: missing") {
+	if _, err := c.clientConfig(); err == nil || !strings.Contains(err.Error(), "token_file: missing") {
 		t.Errorf("without a token: %v", err)
 	}
 }
@@ -85,12 +85,12 @@ func TestExampleConfigHasEveryKey(t *testing.T) {
 	if err := tomlfile.Parse(example, text, &c); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.check(); err != nil {
+	if err := c.validate(); err != nil {
 		t.Fatal(err)
 	}
-	for _, kind := range []reflect.Type{reflect.TypeFor[config](), reflect.TypeFor[milterConfig](), reflect.TypeFor[output]()} {
-		for i := range kind.NumField() {
-			key := kind.Field(i).Tag.Get("toml")
+	for _, typ := range []reflect.Type{reflect.TypeFor[config](), reflect.TypeFor[milterConfig](), reflect.TypeFor[outputConfig]()} {
+		for i := range typ.NumField() {
+			key := typ.Field(i).Tag.Get("toml")
 			if !strings.Contains(string(text), "\n"+key+" = ") && !strings.Contains(string(text), "\n["+key+"]\n") && !strings.Contains(string(text), "\n[["+key+"]]\n") {
 				t.Errorf("%s has no key %s", example, key)
 			}

@@ -18,193 +18,193 @@ import (
 const (
 	// recheck is after how long a document is asked for again before it is given. Changes that the agent follows
 	// come sooner.
-	recheck = time.Minute
+	revalidateAge = time.Minute
 	// refresh is after how long a document is asked for again behind a reply, while the agent follows changes. What
 	// is no change of keys, such as another bounce host, comes this way.
-	refresh = 10 * time.Minute
+	backgroundRefreshAge = 10 * time.Minute
 	// waitTime is for how long a mail server waits for the nodes. Then it gets what there is.
-	waitTime = 3 * time.Second
+	fetchWaitTimeout = 3 * time.Second
 	// maxDocuments bounds the memory: a document takes some 5 KB, and twice that if the agent signs with it. Names below a customer's domain have documents of
 	// their own, so their number has no limit. The one that was not asked for the longest makes room.
-	maxDocuments = 100_000
+	maxKeySets = 100_000
 	// maxHold is for how long a document is given at most while no node answers, if nothing else is said.
-	maxHold = 24 * time.Hour
+	defaultHoldPeriod = 24 * time.Hour
 )
 
 // query is what a document is the answer to: who sends (empty: the token says so), and the domain in From:.
-type query struct{ Tenant, From string }
+type keyQuery struct{ Tenant, From string }
 
 // document says how to sign mail now. It never changes, but for the time when somebody asked for it.
-type document struct {
-	query
+type keySet struct {
+	keyQuery
 	body []byte // an api.Signing as JSON
 	// at is when a node gave the document.
-	at time.Time
+	fetchedAt time.Time
 	// hold is for how long the pool lets mail servers use it.
-	hold  time.Duration
-	signs bool // it has keys
+	holdPeriod time.Duration
+	hasKeys    bool // it has keys
 	// imported is set if the domain signs with an imported key, which a limited token may not use.
 	imported bool
 	// keyless says that they stay on the nodes, which sign.
-	keyless bool
+	signsRemotely bool
 	// domain is the customer's domain that signs.
-	domain string
-	keys   string // as keyclient.KeysFingerprint has them
+	domain      string
+	fingerprint string // as keyclient.KeysFingerprint has them
 	// dkimKeys reads the keys in body.
 	dkimKeys func() ([]dkimKey, error)
 	// followed says that the agent hears of changes of these keys. So the document is as good as the last news.
-	followed bool
-	asked    atomic.Int64 // when it was last given, in Unix seconds
+	trackedByFeed bool
+	lastUsed      atomic.Int64 // when it was last given, in Unix seconds
 }
 
-func newDocument(q query, s api.SigningDocument, at time.Time) (*document, error) {
-	body, err := json.Marshal(s)
+func newKeySet(q keyQuery, signing api.SigningDocument, fetchedAt time.Time) (*keySet, error) {
+	body, err := json.Marshal(signing)
 	if err != nil {
 		return nil, fmt.Errorf("encoding the keys for %s: %w", q.From, err)
 	}
-	d := &document{query: q, body: body, at: at, hold: time.Duration(s.CacheSeconds) * time.Second, signs: len(s.Selectors) > 0, keyless: len(s.Selectors) > 0 && s.Selectors[0].Key == "", domain: s.Domain, keys: keyclient.KeysFingerprint(s), dkimKeys: keysOnce(body)}
-	d.imported = s.Imported
-	if d.hold <= 0 {
-		d.hold = maxHold
+	set := &keySet{keyQuery: q, body: body, fetchedAt: fetchedAt, holdPeriod: time.Duration(signing.CacheSeconds) * time.Second, hasKeys: len(signing.Selectors) > 0, signsRemotely: len(signing.Selectors) > 0 && signing.Selectors[0].Key == "", domain: signing.Domain, fingerprint: keyclient.KeysFingerprint(signing), dkimKeys: lazyDKIMKeys(body)}
+	set.imported = signing.Imported
+	if set.holdPeriod <= 0 {
+		set.holdPeriod = defaultHoldPeriod
 	}
-	d.asked.Store(at.Unix())
-	return d, nil
+	set.lastUsed.Store(fetchedAt.Unix())
+	return set, nil
 }
 
 // documents are those that the mail server asked for. They are asked for again when they may have changed.
-type documents struct {
-	nodes  *keyclient.FailoverClient
-	ahead  *ahead // has those that it did not ask for; nil: the configuration does not want them
-	cache  *cache
-	logger *slog.Logger
-	hold   time.Duration
-	now    func() time.Time
+type keyStore struct {
+	nodes      *keyclient.FailoverClient
+	prefetcher *keyPrefetcher // has those that it did not ask for; nil: the configuration does not want them
+	cache      *diskCache
+	logger     *slog.Logger
+	holdPeriod time.Duration
+	now        func() time.Time
 
-	mu      sync.RWMutex // guards all, flights and news
-	all     map[query]*document
-	flights map[query]*flight
+	mu       sync.RWMutex // guards all, flights and news
+	sets     map[keyQuery]*keySet
+	inFlight map[keyQuery]*keyFetch
 	// news is when the agent last heard from a node that it follows. Zero: it follows none.
-	news      time.Time
-	newsSaved time.Time
-	listing   bool // the list of all From: domains is not complete yet
+	lastContact      time.Time
+	lastContactSaved time.Time
+	listInProgress   bool // the list of all From: domains is not complete yet
 }
 
 // newDocuments begins with what the cache has.
-func newDocuments(n *keyclient.FailoverClient, c *cache, hold time.Duration, logger *slog.Logger) (*documents, error) {
-	d := &documents{nodes: n, cache: c, hold: hold, logger: logger, now: time.Now, all: map[query]*document{}, flights: map[query]*flight{}}
-	kept, err := c.load()
+func newKeyStore(n *keyclient.FailoverClient, c *diskCache, holdPeriod time.Duration, logger *slog.Logger) (*keyStore, error) {
+	s := &keyStore{nodes: n, cache: c, holdPeriod: holdPeriod, logger: logger, now: time.Now, sets: map[keyQuery]*keySet{}, inFlight: map[keyQuery]*keyFetch{}}
+	cached, err := c.load()
 	if err != nil {
 		return nil, err
 	}
-	for _, o := range kept {
-		d.all[o.query] = o
+	for _, set := range cached {
+		s.sets[set.keyQuery] = set
 	}
-	return d, nil
+	return s, nil
 }
 
 // flight is a question that is on its way to the nodes. All who want the answer wait for it.
-type flight struct {
+type keyFetch struct {
 	done chan struct{}
 	// changed says that the keys changed after the question was put. Guarded by documents.mu.
-	changed bool
+	stale bool
 	// these are set before done is closed
-	got *document
-	err error
+	result *keySet
+	err    error
 }
 
 // errTooOld is why no key is given while no node answers.
-var errTooOld = errors.New("no node answers, and this agent has no key that it may still give")
+var errNoUsableKey = errors.New("no node answers, and this agent has no key that it may still give")
 
 // get gives the document that answers a question, and how old it is.
-func (d *documents) get(ctx context.Context, q query) (*document, time.Duration, error) {
-	now := d.now()
-	d.mu.RLock()
-	have, news := d.all[q], d.news
-	d.mu.RUnlock()
-	if have != nil {
-		if have.asked.Load() != now.Unix() {
-			have.asked.Store(now.Unix())
+func (s *keyStore) get(ctx context.Context, q keyQuery) (*keySet, time.Duration, error) {
+	now := s.now()
+	s.mu.RLock()
+	cached, lastContact := s.sets[q], s.lastContact
+	s.mu.RUnlock()
+	if cached != nil {
+		if cached.lastUsed.Load() != now.Unix() {
+			cached.lastUsed.Store(now.Unix())
 		}
-		age := have.age(now, news)
-		if have.signs && age < recheck {
-			if now.Sub(have.at) > refresh {
-				d.fetch(q)
+		age := cached.age(now, lastContact)
+		if cached.hasKeys && age < revalidateAge {
+			if now.Sub(cached.fetchedAt) > backgroundRefreshAge {
+				s.startFetch(q)
 			}
-			return have, age, nil
+			return cached, age, nil
 		}
 	}
-	if have == nil || !have.signs || !d.usable(have, now, news) {
-		have = d.ahead.get(q, news)
+	if cached == nil || !cached.hasKeys || !s.isUsable(cached, now, lastContact) {
+		cached = s.prefetcher.lookup(q, lastContact)
 	}
-	usable := have != nil && d.usable(have, now, news)
-	waiting := d.fetch(q)
-	if usable && d.nodes.Unreachable() {
-		return have, have.age(now, news), nil
+	usable := cached != nil && s.isUsable(cached, now, lastContact)
+	fetch := s.startFetch(q)
+	if usable && s.nodes.Unreachable() {
+		return cached, cached.age(now, lastContact), nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, waitTime)
+	ctx, cancel := context.WithTimeout(ctx, fetchWaitTimeout)
 	defer cancel()
 	select {
-	case <-waiting.done:
-		if waiting.err == nil {
-			return waiting.got, 0, nil
+	case <-fetch.done:
+		if fetch.err == nil {
+			return fetch.result, 0, nil
 		}
-		if api.HasStatus(waiting.err, http.StatusNotFound) || !usable && keyclient.IsRejected(waiting.err) {
-			return nil, 0, waiting.err
+		if api.HasStatus(fetch.err, http.StatusNotFound) || !usable && keyclient.IsRejected(fetch.err) {
+			return nil, 0, fetch.err
 		}
 	case <-ctx.Done():
 	}
 	if usable {
-		return have, have.age(now, news), nil
+		return cached, cached.age(now, lastContact), nil
 	}
-	return nil, 0, errTooOld
+	return nil, 0, errNoUsableKey
 }
 
 // age is for how long nobody has said that a document is still true.
-func (o *document) age(now, news time.Time) time.Duration {
-	at := o.at
-	if o.followed && news.After(at) {
-		at = news
+func (k *keySet) age(now, lastContact time.Time) time.Duration {
+	confirmedAt := k.fetchedAt
+	if k.trackedByFeed && lastContact.After(confirmedAt) {
+		confirmedAt = lastContact
 	}
-	return now.Sub(at).Abs() // a clock that was set back must not make a key good forever
+	return now.Sub(confirmedAt).Abs() // a clock that was set back must not make a key good forever
 }
 
 // usable says whether a document may be given while no node answers.
-func (d *documents) usable(o *document, now, news time.Time) bool {
-	return o.age(now, news) <= min(d.hold, o.hold)
+func (s *keyStore) isUsable(set *keySet, now, lastContact time.Time) bool {
+	return set.age(now, lastContact) <= min(s.holdPeriod, set.holdPeriod)
 }
 
 // fetch asks the nodes for a document, unless that is being done.
-func (d *documents) fetch(q query) *flight {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if f := d.flights[q]; f != nil {
+func (s *keyStore) startFetch(q keyQuery) *keyFetch {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if f := s.inFlight[q]; f != nil {
 		return f
 	}
-	f := &flight{done: make(chan struct{})}
-	d.flights[q] = f
-	go d.fly(q, f)
+	f := &keyFetch{done: make(chan struct{})}
+	s.inFlight[q] = f
+	go s.runFetch(q, f)
 	return f
 }
 
 // fly asks, and keeps the answer. If the keys change meanwhile, it asks again.
-func (d *documents) fly(q query, f *flight) {
+func (s *keyStore) runFetch(q keyQuery, f *keyFetch) {
 	defer close(f.done)
 	for {
-		at := d.now()
-		signing, err := d.nodes.SigningKeys(context.Background(), q.Tenant, q.From)
-		var got *document
+		fetchedAt := s.now()
+		signing, err := s.nodes.SigningKeys(context.Background(), q.Tenant, q.From)
+		var fetched *keySet
 		if err == nil {
-			got, err = newDocument(q, signing, at)
+			fetched, err = newKeySet(q, signing, fetchedAt)
 		}
-		landed, gone := d.land(q, f, got, err)
-		if !landed {
+		finished, removed := s.finishFetch(q, f, fetched, err)
+		if !finished {
 			continue
 		}
-		for _, o := range gone {
-			d.cache.remove(o)
+		for _, old := range removed {
+			s.cache.remove(old)
 		}
-		if err == nil && got.signs {
-			d.cache.put(got)
+		if err == nil && fetched.hasKeys {
+			s.cache.put(fetched)
 		}
 		return
 	}
@@ -212,54 +212,54 @@ func (d *documents) fly(q query, f *flight) {
 
 // land keeps an answer, and says which documents are not kept any more. landed is false if the question has to be put
 // again.
-func (d *documents) land(q query, f *flight, got *document, err error) (landed bool, gone []query) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if f.changed && err == nil {
-		f.changed = false
+func (s *keyStore) finishFetch(q keyQuery, f *keyFetch, fetched *keySet, err error) (finished bool, removed []keyQuery) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if f.stale && err == nil {
+		f.stale = false
 		return false, nil
 	}
-	delete(d.flights, q)
-	f.got, f.err = got, err
-	have := d.all[q]
+	delete(s.inFlight, q)
+	f.result, f.err = fetched, err
+	cached := s.sets[q]
 	switch { // after another error, the agent keeps what it has
-	case err == nil && got.signs:
-		got.followed = !d.news.IsZero()
-		if have == nil && len(d.all) >= maxDocuments {
-			gone = append(gone, d.makeRoom())
+	case err == nil && fetched.hasKeys:
+		fetched.trackedByFeed = !s.lastContact.IsZero()
+		if cached == nil && len(s.sets) >= maxKeySets {
+			removed = append(removed, s.evictOne())
 		}
-		d.all[q] = got
+		s.sets[q] = fetched
 	case err == nil || api.HasStatus(err, http.StatusNotFound):
 		// Anybody can write any name into From:, so only names that sign are kept.
-		if have != nil {
-			delete(d.all, q)
-			gone = append(gone, q)
+		if cached != nil {
+			delete(s.sets, q)
+			removed = append(removed, q)
 		}
 	}
-	return true, gone
+	return true, removed
 }
 
 // unfollowed is the same document for which news no longer count.
-func (o *document) unfollowed() *document {
-	c := &document{query: o.query, body: o.body, at: o.at, hold: o.hold, signs: o.signs, keyless: o.keyless, domain: o.domain, keys: o.keys, dkimKeys: o.dkimKeys}
-	c.asked.Store(o.asked.Load())
+func (k *keySet) untrackedCopy() *keySet {
+	c := &keySet{keyQuery: k.keyQuery, body: k.body, fetchedAt: k.fetchedAt, holdPeriod: k.holdPeriod, hasKeys: k.hasKeys, signsRemotely: k.signsRemotely, domain: k.domain, fingerprint: k.fingerprint, dkimKeys: k.dkimKeys}
+	c.lastUsed.Store(k.lastUsed.Load())
 	return c
 }
 
 // makeRoom removes a document. It looks at a few, in the map's random order, and takes the one that was not asked for
 // the longest.
-func (d *documents) makeRoom() query {
-	const tries = 16
-	var oldest *document
-	seen := 0
-	for _, o := range d.all {
-		if oldest == nil || o.asked.Load() < oldest.asked.Load() {
-			oldest = o
+func (s *keyStore) evictOne() keyQuery {
+	const sampleSize = 16
+	var oldest *keySet
+	sampled := 0
+	for _, set := range s.sets {
+		if oldest == nil || set.lastUsed.Load() < oldest.lastUsed.Load() {
+			oldest = set
 		}
-		if seen++; seen == tries {
+		if sampled++; sampled == sampleSize {
 			break
 		}
 	}
-	delete(d.all, oldest.query)
-	return oldest.query
+	delete(s.sets, oldest.keyQuery)
+	return oldest.keyQuery
 }

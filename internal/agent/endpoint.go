@@ -29,49 +29,49 @@ import (
 
 // endpoint answers the mail server, in the form of HashiCorp Vault's KV versions 1 and 2. Documents and errors are
 // those of a node (internal/apiserver/signing/vault.go).
-type endpoint struct {
-	documents *documents
+type vaultHandler struct {
+	store *keyStore
 	// token is the SHA-256 of what clients have to send; nil: nothing.
-	token []byte
+	tokenHash []byte
 	// These are for the metrics.
-	files []*files
-	mail  *mailFilter // nil: no mail server speaks the milter protocol
+	writers      []*fileWriter
+	milterFilter *mailFilter // nil: no mail server speaks the milter protocol
 
-	refused atomic.Uint64 // replies without keys, because no node answered
+	unavailable atomic.Uint64 // replies without keys, because no node answered
 }
 
 // document of a domain, or of one of its selectors.
-type wanted struct {
-	query
-	selector  string
-	versioned bool // KV version 2
+type vaultRequest struct {
+	keyQuery
+	selector string
+	isKVv2   bool // KV version 2
 }
 
 // readPath says what a path asks for. Empty segments do not count: KumoMTA's own example has a double slash.
-func readPath(path string) (w wanted, ok bool) {
-	s := slices.DeleteFunc(strings.Split(path, "/"), func(part string) bool { return part == "" })
+func parseVaultPath(path string) (req vaultRequest, ok bool) {
+	parts := slices.DeleteFunc(strings.Split(path, "/"), func(part string) bool { return part == "" })
 	switch {
-	case len(s) >= 3 && s[1] == "dkim":
-		s = s[2:]
-	case len(s) == 5 && s[1] == "tenants" && s[3] == "dkim":
-		w.Tenant, s = s[2], s[4:]
-	case len(s) >= 5 && s[1] == "secret" && s[2] == "data" && s[3] == "dkim":
-		w.versioned, s = true, s[4:]
+	case len(parts) >= 3 && parts[1] == "dkim":
+		parts = parts[2:]
+	case len(parts) == 5 && parts[1] == "tenants" && parts[3] == "dkim":
+		req.Tenant, parts = parts[2], parts[4:]
+	case len(parts) >= 5 && parts[1] == "secret" && parts[2] == "data" && parts[3] == "dkim":
+		req.isKVv2, parts = true, parts[4:]
 	default:
-		return w, false
+		return req, false
 	}
-	if len(s) > 2 {
-		return w, false
+	if len(parts) > 2 {
+		return req, false
 	}
-	w.From = domainName(s[0])
-	if len(s) == 2 {
-		w.selector = s[1]
+	req.From = normalizeDomain(parts[0])
+	if len(parts) == 2 {
+		req.selector = parts[1]
 	}
-	return w, w.From != ""
+	return req, req.From != ""
 }
 
 // domainName is a domain in the form in which nodes know it, also if it is an international one.
-func domainName(text string) string {
+func normalizeDomain(text string) string {
 	text = strings.TrimSuffix(text, ".")
 	// IDNA folds case itself, and not always as strings.ToLower does.
 	if name, err := idna.Lookup.ToASCII(text); err == nil {
@@ -80,16 +80,16 @@ func domainName(text string) string {
 	return strings.ToLower(text)
 }
 
-func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if why := foreign(r); why != "" {
-		api.WriteVaultErrors(w, http.StatusForbidden, "permission denied: "+why)
+func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if reason := checkLocalOrigin(r); reason != "" {
+		api.WriteVaultErrors(w, http.StatusForbidden, "permission denied: "+reason)
 		return
 	}
 	switch {
 	case r.URL.Path == "/metrics":
-		e.metrics(w)
+		h.serveMetrics(w)
 		return
-	case !e.allowed(r):
+	case !h.isAuthorized(r):
 		api.WriteVaultErrors(w, http.StatusForbidden, "permission denied: this agent wants the header X-Vault-Token, with what its client_token_file has, or with any text if it has no such file")
 		return
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
@@ -100,32 +100,32 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		api.WriteVaultMount(w, mount)
 		return
 	}
-	want, ok := readPath(r.URL.Path)
+	req, ok := parseVaultPath(r.URL.Path)
 	if !ok {
 		api.WriteVaultErrors(w, http.StatusNotFound)
 		return
 	}
-	d, age, err := e.documents.get(r.Context(), want.query)
+	set, age, err := h.store.get(r.Context(), req.keyQuery)
 	if err != nil {
-		e.fail(w, err)
+		h.writeError(w, err)
 		return
 	}
-	if d.keyless {
-		api.WriteVaultErrors(w, http.StatusForbidden, errKeyless.Error())
+	if set.signsRemotely {
+		api.WriteVaultErrors(w, http.StatusForbidden, errKeysOnNodes.Error())
 		return
 	}
-	body := d.body
-	if want.selector != "" {
-		if body, err = e.selector(r, d, want.selector); err != nil {
-			e.fail(w, err)
+	body := set.body
+	if req.selector != "" {
+		if body, err = h.selectorDocument(r, set, req.selector); err != nil {
+			h.writeError(w, err)
 			return
 		}
 	}
 	// RFC 9111 section 5.1
 	w.Header()["Age"] = []string{strconv.FormatInt(int64(age/time.Second), 10)}
-	if want.versioned {
-		if body, err = json.Marshal(api.NewVaultVersioned(json.RawMessage(body), d.at)); err != nil {
-			e.fail(w, err)
+	if req.isKVv2 {
+		if body, err = json.Marshal(api.NewVaultVersioned(json.RawMessage(body), set.fetchedAt)); err != nil {
+			h.writeError(w, err)
 			return
 		}
 	}
@@ -136,11 +136,11 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 //
 // A browser or a web application on this machine may fetch any address that a stranger chooses. A web page's requests
 // have an Origin (RFC 6454 section 7), and they have the page's host if its name points to this machine.
-func foreign(r *http.Request) string {
+func checkLocalOrigin(r *http.Request) string {
 	if len(r.Header["Origin"]) > 0 || len(r.Header["Sec-Fetch-Site"]) > 0 {
 		return "this agent gives nothing to web pages"
 	}
-	if at, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok && at.Network() == "unix" {
+	if addr, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok && addr.Network() == "unix" {
 		return "" // clients write any host there, and only programs with the right to the file reach it
 	}
 	host := (&url.URL{Host: r.Host}).Hostname()
@@ -152,28 +152,28 @@ func foreign(r *http.Request) string {
 
 // allowed says whether a client may have keys. A request without a token is refused even if the agent has no
 // client_token_file: a web application that fetches a stranger's address does not add this header.
-func (e *endpoint) allowed(r *http.Request) bool {
-	given := r.Header.Get("X-Vault-Token")
-	if bearer, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok && given == "" {
-		given = bearer
+func (h *vaultHandler) isAuthorized(r *http.Request) bool {
+	token := r.Header.Get("X-Vault-Token")
+	if bearer, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok && token == "" {
+		token = bearer
 	}
-	if e.token == nil {
-		return given != ""
+	if h.tokenHash == nil {
+		return token != ""
 	}
-	sum := sha256.Sum256([]byte(given))
-	return subtle.ConstantTimeCompare(sum[:], e.token) == 1
+	sum := sha256.Sum256([]byte(token))
+	return subtle.ConstantTimeCompare(sum[:], h.tokenHash) == 1
 }
 
 // selector is the document of one key. It is in the document of its domain while it signs. Before and after, the nodes
 // decide.
-func (e *endpoint) selector(r *http.Request, d *document, selector string) ([]byte, error) {
+func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selectorDocument string) ([]byte, error) {
 	var s api.SigningDocument
-	if err := json.Unmarshal(d.body, &s); err != nil {
-		return nil, fmt.Errorf("reading the keys for %s: %w", d.From, err)
+	if err := json.Unmarshal(set.body, &s); err != nil {
+		return nil, fmt.Errorf("reading the keys for %s: %w", set.From, err)
 	}
 	for _, k := range s.Selectors {
-		if k.Selector == selector && k.Domain == s.Domain {
-			text, err := pemOf(k)
+		if k.Selector == selectorDocument && k.Domain == s.Domain {
+			text, err := privateKeyPEM(k)
 			if err != nil {
 				return nil, err
 			}
@@ -181,8 +181,8 @@ func (e *endpoint) selector(r *http.Request, d *document, selector string) ([]by
 			return json.Marshal(api.KeyDocument{SigningKey: k, Stage: "active"})
 		}
 	}
-	k, err := keyclient.CallWithFailover(r.Context(), e.documents.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeyDocument, error) {
-		return c.SigningKey(ctx, d.From, selector)
+	k, err := keyclient.CallWithFailover(r.Context(), h.store.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeyDocument, error) {
+		return c.SigningKey(ctx, set.From, selectorDocument)
 	})
 	if err != nil {
 		return nil, err
@@ -191,9 +191,9 @@ func (e *endpoint) selector(r *http.Request, d *document, selector string) ([]by
 }
 
 // pemOf is a private key in PEM, PKCS #8. Documents have Ed25519 keys as rspamd reads them.
-func pemOf(k api.SigningKey) (api.SecretString, error) {
+func privateKeyPEM(k api.SigningKey) (api.SecretString, error) {
 	if k.Key == "" {
-		return "", errKeyless
+		return "", errKeysOnNodes
 	}
 	if k.Algorithm != "ed25519" {
 		return k.Key, nil
@@ -210,15 +210,15 @@ func pemOf(k api.SigningKey) (api.SecretString, error) {
 }
 
 // errKeyless is why nobody gets a private key from this agent.
-var errKeyless = errors.New("the token of this agent was made with --keys nodes, so private keys stay on the nodes: use the milter, or another token")
+var errKeysOnNodes = errors.New("the token of this agent was made with --keys nodes, so private keys stay on the nodes: use the milter, or another token")
 
 // fail says why there is no document. 503 makes a mail server try later; 404 says that the domain is unknown.
-func (e *endpoint) fail(w http.ResponseWriter, err error) {
+func (h *vaultHandler) writeError(w http.ResponseWriter, err error) {
 	p, ok := errors.AsType[*api.Problem](err)
 	switch {
 	case ok && keyclient.IsRejected(err):
 		if keyclient.IsAuthError(err) { // the token is not valid, so mail waits here as if no node answered
-			e.refused.Add(1)
+			h.unavailable.Add(1)
 		}
 		if p.Detail == "" {
 			api.WriteVaultErrors(w, p.Status)
@@ -226,7 +226,7 @@ func (e *endpoint) fail(w http.ResponseWriter, err error) {
 		}
 		api.WriteVaultErrors(w, p.Status, p.Detail)
 	default:
-		e.refused.Add(1)
+		h.unavailable.Add(1)
 		w.Header().Set("Retry-After", "5")
 		api.WriteVaultErrors(w, http.StatusServiceUnavailable, err.Error())
 	}

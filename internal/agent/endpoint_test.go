@@ -22,39 +22,39 @@ import (
 
 const acme = "send.acme.example"
 
-func TestANewDomainIsAskedForAtOnce(t *testing.T) {
-	s := start(t, newCluster(), nil)
+func TestUnknownDomainIsNotCached(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
 	if body, _ := s.get(t, "/v1/dkim/"+acme, http.StatusNotFound); strings.TrimSpace(body) != `{"errors":[]}` {
 		t.Errorf("an unknown domain: %s", body)
 	}
-	s.cluster.sign(acme, "one")
-	if got := s.selector(t, acme); got != "one" {
+	s.cluster.setKey(acme, "one")
+	if got := s.activeSelector(t, acme); got != "one" {
 		t.Errorf("selector %q", got)
 	}
 }
 
-func TestTheAgentAsksAgainAfterAMinute(t *testing.T) {
-	s := start(t, newCluster(), nil)
-	s.cluster.sign(acme, "one")
-	s.selector(t, acme)
-	s.cluster.sign(acme, "two")
-	s.clock.pass(recheck - time.Second)
-	if got := s.selector(t, acme); got != "one" {
+func TestKeysRevalidatedAfterOneMinute(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
+	s.cluster.setKey(acme, "one")
+	s.activeSelector(t, acme)
+	s.cluster.setKey(acme, "two")
+	s.clock.advance(revalidateAge - time.Second)
+	if got := s.activeSelector(t, acme); got != "one" {
 		t.Errorf("selector %q before a minute has passed", got)
 	}
-	s.clock.pass(2 * time.Second)
-	if got := s.selector(t, acme); got != "two" {
+	s.clock.advance(2 * time.Second)
+	if got := s.activeSelector(t, acme); got != "two" {
 		t.Errorf("selector %q after a minute", got)
 	}
 }
 
-func TestMailIsSignedWhileNodesAreAway(t *testing.T) {
-	s := start(t, newCluster(), nil)
-	s.cluster.sign(acme, "one")
+func TestCachedKeysServedWhileNodesDown(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
+	s.cluster.setKey(acme, "one")
 	s.cluster.setDown(true, "one")
-	s.selector(t, acme) // from the other node
+	s.activeSelector(t, acme) // from the other node
 	s.cluster.setDown(true, "two")
-	s.clock.pass(23 * time.Hour)
+	s.clock.advance(23 * time.Hour)
 	_, header := s.get(t, "/v1/dkim/"+acme, http.StatusOK)
 	if header.Get("Age") != "82800" {
 		t.Errorf("Age %q after 23 hours", header.Get("Age"))
@@ -62,33 +62,33 @@ func TestMailIsSignedWhileNodesAreAway(t *testing.T) {
 	if body, _ := s.get(t, "/v1/dkim/new.example", http.StatusServiceUnavailable); !strings.Contains(body, "no node answers") {
 		t.Errorf("a domain that the agent does not have: %s", body)
 	}
-	s.clock.pass(2 * time.Hour)
+	s.clock.advance(2 * time.Hour)
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
-	s.clock.pass(-72 * time.Hour) // a clock that was set back
+	s.clock.advance(-72 * time.Hour) // a clock that was set back
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
 	s.cluster.setDown(false, "one", "two")
 	s.get(t, "/v1/dkim/"+acme, http.StatusOK)
 }
 
-func TestThePoolsHoldCountsToo(t *testing.T) {
-	s := start(t, newCluster(), nil)
-	s.cluster.sign(acme, "one")
+func TestPoolHoldPeriodLimitsCachedKeys(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
+	s.cluster.setKey(acme, "one")
 	short := s.cluster.signing[acme]
 	short.CacheSeconds = 3600
 	s.cluster.signing[acme] = short
-	s.selector(t, acme)
+	s.activeSelector(t, acme)
 	s.cluster.setDown(true, "one", "two")
-	s.clock.pass(59 * time.Minute)
+	s.clock.advance(59 * time.Minute)
 	s.get(t, "/v1/dkim/"+acme, http.StatusOK)
-	s.clock.pass(2 * time.Minute)
+	s.clock.advance(2 * time.Minute)
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
 }
 
-func TestARemovedDomainIsForgotten(t *testing.T) {
-	s := start(t, newCluster(), nil)
-	s.cluster.sign(acme, "one")
-	s.selector(t, acme)
-	s.clock.pass(2 * recheck)
+func TestDeletedDomainDroppedFromCache(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
+	s.cluster.setKey(acme, "one")
+	s.activeSelector(t, acme)
+	s.clock.advance(2 * revalidateAge)
 	delete(s.cluster.signing, acme)
 	s.get(t, "/v1/dkim/"+acme, http.StatusNotFound)
 	s.cluster.setDown(true, "one", "two")
@@ -96,36 +96,36 @@ func TestARemovedDomainIsForgotten(t *testing.T) {
 }
 
 // An operator who makes a new token must not stop the mail.
-func TestARefusedTokenStopsNoMail(t *testing.T) {
-	s := start(t, newCluster(), nil)
-	s.cluster.sign(acme, "one")
-	s.selector(t, acme)
-	s.cluster.denies = true
-	s.clock.pass(2 * recheck)
+func TestCachedKeysServedAfterTokenRejected(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
+	s.cluster.setKey(acme, "one")
+	s.activeSelector(t, acme)
+	s.cluster.rejectToken = true
+	s.clock.advance(2 * revalidateAge)
 	s.get(t, "/v1/dkim/"+acme, http.StatusOK)
 	if body, _ := s.get(t, "/v1/dkim/new.example", http.StatusForbidden); !strings.Contains(body, "permission denied") {
 		t.Error(body)
 	}
 }
 
-func TestAChangeDuringTheAnswerIsNotMissed(t *testing.T) {
-	s := start(t, newCluster(), nil)
-	s.cluster.sign(acme, "one")
-	s.cluster.meanwhile = func() {
-		s.cluster.sign(acme, "two")
-		s.documents.mu.Lock()
-		s.documents.flights[query{From: acme}].changed = true
-		s.documents.mu.Unlock()
+func TestKeyChangeDuringFetchCausesRefetch(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
+	s.cluster.setKey(acme, "one")
+	s.cluster.duringRequest = func() {
+		s.cluster.setKey(acme, "two")
+		s.store.mu.Lock()
+		s.store.inFlight[keyQuery{From: acme}].stale = true
+		s.store.mu.Unlock()
 	}
-	if got := s.selector(t, acme); got != "two" {
+	if got := s.activeSelector(t, acme); got != "two" {
 		t.Errorf("selector %q", got)
 	}
 }
 
-func TestDocumentsInAllForms(t *testing.T) {
-	s := start(t, newCluster(), nil)
-	s.cluster.sign(acme, "one")
-	s.cluster.sign("t1/"+acme, "of-t1")
+func TestVaultPathVariants(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
+	s.cluster.setKey(acme, "one")
+	s.cluster.setKey("t1/"+acme, "of-t1")
 	for path, want := range map[string]string{
 		"/v1/dkim/" + acme:                               `"data":{"selectors":[{"selector":"one"`,
 		"/v1/dkim/Send.Acme.EXAMPLE.":                    `"data":{"selectors":[{"selector":"one"`,
@@ -155,9 +155,9 @@ func TestDocumentsInAllForms(t *testing.T) {
 
 // KumoMTA reads keys with the Rust package vaultrs, which refuses a reply if one of these members is missing or has another
 // type. Its own example of a path has a double slash. Its Lua programs read KV version 1 over HTTP.
-func TestKumoMTAGetsEachMemberThatItNeeds(t *testing.T) {
-	s := start(t, newCluster(), nil)
-	s.cluster.sign(acme, "s1")
+func TestReplyHasFieldsKumoMTARequires(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
+	s.cluster.setKey(acme, "s1")
 	pem := string(s.cluster.signing[acme].Key)
 	envelope := map[string]any{"request_id": "", "lease_id": "", "lease_duration": 0.0, "renewable": false}
 	for path, data := range map[string]string{
@@ -174,7 +174,7 @@ func TestKumoMTAGetsEachMemberThatItNeeds(t *testing.T) {
 				"data.metadata.created_time": "", "data.metadata.deletion_time": "", "data.metadata.destroyed": false, "data.metadata.version": 0.0,
 			})
 		}
-		r := request(http.MethodGet, path)
+		r := newVaultRequest(http.MethodGet, path)
 		r.Header.Set("X-Vault-Request", "true")
 		w := httptest.NewRecorder()
 		s.ServeHTTP(w, r)
@@ -182,19 +182,19 @@ func TestKumoMTAGetsEachMemberThatItNeeds(t *testing.T) {
 		if err := json.Unmarshal(w.Body.Bytes(), &reply); err != nil || w.Code != http.StatusOK {
 			t.Fatalf("GET %s: %d, %v", path, w.Code, err)
 		}
-		for name, kind := range want {
-			if got := member(reply, name); reflect.TypeOf(got) != reflect.TypeOf(kind) {
-				t.Errorf("GET %s: %s is %v, want a %T", path, name, got, kind)
+		for name, example := range want {
+			if got := jsonField(reply, name); reflect.TypeOf(got) != reflect.TypeOf(example) {
+				t.Errorf("GET %s: %s is %v, want a %T", path, name, got, example)
 			}
 		}
-		if member(reply, data+"key") != pem || member(reply, data+"selector") != "s1" {
+		if jsonField(reply, data+"key") != pem || jsonField(reply, data+"selector") != "s1" {
 			t.Errorf("GET %s has another key, or another selector", path)
 		}
 	}
 }
 
 // member finds a value in decoded JSON.
-func member(in any, path string) any {
+func jsonField(in any, path string) any {
 	for name := range strings.SplitSeq(path, ".") {
 		object, _ := in.(map[string]any)
 		in = object[name]
@@ -202,8 +202,8 @@ func member(in any, path string) any {
 	return in
 }
 
-func TestAnEd25519KeyOfItsOwnPathIsPEM(t *testing.T) {
-	s := start(t, newCluster(), nil)
+func TestEd25519SelectorServedAsPEM(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
 	private := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	s.cluster.signing[acme] = api.SigningDocument{Domain: acme, Selectors: []api.SigningKey{{
 		Selector: "ed", Domain: acme, Algorithm: "ed25519", Key: api.SecretString(base64.StdEncoding.EncodeToString(private.Seed())),
@@ -222,33 +222,33 @@ func TestAnEd25519KeyOfItsOwnPathIsPEM(t *testing.T) {
 	}
 }
 
-func TestClientsNeedTheTokenThatIsConfigured(t *testing.T) {
-	s := start(t, newCluster(), nil)
-	s.cluster.sign(acme, "one")
+func TestConfiguredClientTokenRequired(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
+	s.cluster.setKey(acme, "one")
 	sum := sha256.Sum256([]byte("secret"))
-	s.token = sum[:]
-	for _, c := range []struct {
+	s.tokenHash = sum[:]
+	for _, tt := range []struct {
 		name, value string
 		want        int
 	}{
 		{"X-Vault-Token", "secret", 200}, {"Authorization", "Bearer secret", 200}, {"X-Vault-Token", "guess", 403}, {"X-Vault-Token", "", 403},
 	} {
-		r := request(http.MethodGet, "/v1/dkim/"+acme)
+		r := newVaultRequest(http.MethodGet, "/v1/dkim/"+acme)
 		r.Header.Del("X-Vault-Token")
-		r.Header.Set(c.name, c.value)
+		r.Header.Set(tt.name, tt.value)
 		w := httptest.NewRecorder()
-		if s.ServeHTTP(w, r); w.Code != c.want {
-			t.Errorf("%s: %q: %d, want %d", c.name, c.value, w.Code, c.want)
+		if s.ServeHTTP(w, r); w.Code != tt.want {
+			t.Errorf("%s: %q: %d, want %d", tt.name, tt.value, w.Code, tt.want)
 		}
 	}
 }
 
 // A web application on the mail server may fetch any address for a stranger, and a browser sends what a page wants.
-func TestStrangersGetNothingThroughProgramsOnThisMachine(t *testing.T) {
-	s := start(t, newCluster(), nil)
-	s.cluster.sign(acme, "one")
-	ask := func(path, host, header, value string) int {
-		r := request(http.MethodGet, path)
+func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
+	s.cluster.setKey(acme, "one")
+	statusOf := func(path, host, header, value string) int {
+		r := newVaultRequest(http.MethodGet, path)
 		r.Host = host
 		r.Header.Set(header, value)
 		w := httptest.NewRecorder()
@@ -260,26 +260,26 @@ func TestStrangersGetNothingThroughProgramsOnThisMachine(t *testing.T) {
 			"127.0.0.1:8200": true, "127.0.0.1": true, "localhost:8200": true, "[::1]:8200": true, "127.0.0.2:8200": true,
 			"": false, "attacker.example": false, "127.0.0.1.attacker.example:8200": false, "192.0.2.1:8200": false, "0.0.0.0:8200": false, "localhost.attacker.example": false,
 		} {
-			if got := ask(path, host, "User-Agent", "rspamd"); (got != http.StatusForbidden) != allowed {
+			if got := statusOf(path, host, "User-Agent", "rspamd"); (got != http.StatusForbidden) != allowed {
 				t.Errorf("GET %s with the host %q: %d", path, host, got)
 			}
 		}
 		for header, value := range map[string]string{"Origin": "null", "Sec-Fetch-Site": "same-origin"} {
-			if got := ask(path, "127.0.0.1:8200", header, value); got != http.StatusForbidden {
+			if got := statusOf(path, "127.0.0.1:8200", header, value); got != http.StatusForbidden {
 				t.Errorf("GET %s with %s: %d", path, header, got)
 			}
 		}
-		if got := ask(path, "127.0.0.1:8200", "X-Vault-Token", ""); (got == http.StatusForbidden) != (path != "/metrics") {
+		if got := statusOf(path, "127.0.0.1:8200", "X-Vault-Token", ""); (got == http.StatusForbidden) != (path != "/metrics") {
 			t.Errorf("GET %s without a token: %d", path, got)
 		}
 	}
 }
 
 // A socket has no name in the network, and each client writes another host there.
-func TestASocketIsAskedWithAnyHost(t *testing.T) {
-	s := start(t, newCluster(), nil)
-	s.cluster.sign(acme, "one")
-	r := request(http.MethodGet, "/v1/dkim/"+acme)
+func TestUnixSocketAcceptsAnyHostHeader(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
+	s.cluster.setKey(acme, "one")
+	r := newVaultRequest(http.MethodGet, "/v1/dkim/"+acme)
 	r.Host = "agent"
 	r = r.WithContext(context.WithValue(r.Context(), http.LocalAddrContextKey, &net.UnixAddr{Name: "/run/authd-dns-agent/keys.sock", Net: "unix"}))
 	w := httptest.NewRecorder()
@@ -288,10 +288,10 @@ func TestASocketIsAskedWithAnyHost(t *testing.T) {
 	}
 }
 
-func TestTheAgentOnlyGives(t *testing.T) {
-	s := start(t, newCluster(), nil)
+func TestVaultListMethodNotAllowed(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
 	w := httptest.NewRecorder()
-	if s.ServeHTTP(w, request("LIST", "/v1/dkim")); w.Code != http.StatusMethodNotAllowed {
+	if s.ServeHTTP(w, newVaultRequest("LIST", "/v1/dkim")); w.Code != http.StatusMethodNotAllowed {
 		t.Errorf("LIST: %d", w.Code)
 	}
 }
@@ -301,7 +301,7 @@ func FuzzReadPath(f *testing.F) {
 	f.Add("/v1/secret/data//dkim/a.example/s1")
 	f.Add("/v1/tenants/t/dkim/a")
 	f.Fuzz(func(t *testing.T, path string) {
-		if w, ok := readPath(path); ok && (w.From == "" || strings.Contains(w.From+w.Tenant+w.selector, "/")) {
+		if w, ok := parseVaultPath(path); ok && (w.From == "" || strings.Contains(w.From+w.Tenant+w.selector, "/")) {
 			t.Errorf("%q: %+v", path, w)
 		}
 	})

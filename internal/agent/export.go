@@ -13,25 +13,25 @@ import (
 
 // Export writes the private keys that sign now into an empty directory, with the tables of OpenDKIM, and says for how many From:
 // domains. authd hears that nobody signs with these copies. Otherwise an emergency would wait for a mail server that is not there.
-func Export(ctx context.Context, c api.Config, dir string) (domains int, err error) {
-	c.SignerName = "authd-export"
+func Export(ctx context.Context, cfg api.Config, dir string) (domains int, err error) {
+	cfg.SignerName = "authd-export"
 	logger := slog.New(slog.DiscardHandler)
-	n, err := keyclient.NewFailoverClient(c, logger)
+	nodes, err := keyclient.NewFailoverClient(cfg, logger)
 	if err != nil {
 		return 0, err
 	}
-	defer n.Close()
-	f, err := newFiles(output{Format: "opendkim", Dir: dir}, 0, n, logger)
+	defer nodes.Close()
+	f, err := newFileWriter(outputConfig{Format: "opendkim", Dir: dir}, 0, nodes, logger)
 	if err != nil {
 		return 0, err
 	}
-	f.report = func(ctx context.Context, in api.KeyUsageReport) error {
-		for i := range in.Items {
-			in.Items[i].Selectors = []string{}
+	f.report = func(ctx context.Context, report api.KeyUsageReport) error {
+		for i := range report.Items {
+			report.Items[i].Selectors = []string{}
 		}
-		return n.ReportKeyUsage(ctx, in)
+		return nodes.ReportKeyUsage(ctx, report)
 	}
-	if err := f.once(ctx); err != nil {
+	if err := f.syncOnce(ctx); err != nil {
 		return 0, err
 	}
 	if len(f.state.Missing) > 0 {
@@ -42,5 +42,5 @@ func Export(ctx context.Context, c api.Config, dir string) (domains int, err err
 			domains++
 		}
 	}
-	return domains, os.Remove(filepath.Join(dir, stateName))
+	return domains, os.Remove(filepath.Join(dir, stateFile))
 }

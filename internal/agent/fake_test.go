@@ -21,41 +21,41 @@ import (
 )
 
 // cluster plays two nodes that have the same keys. Its names are the hosts of the requests.
-type cluster struct {
-	mu      sync.Mutex
-	signing map[string]api.SigningDocument // by the domain in From:, or tenant/domain
-	down    map[string]bool                // nodes that cannot be reached
-	denies  bool                           // the token is not valid
-	denial  string                         // why not
-	says    map[string]string              // why there are no keys, by the domain in From:
-	asked   map[string]int                 // requests, by node
-	used    []api.KeyUsageReport           // what mail servers said
-	kept    map[string]*keys.Pair          // private keys that stay on the nodes, by selector
-	signed  int                            // signatures with these keys
+type fakeCluster struct {
+	mu            sync.Mutex
+	signing       map[string]api.SigningDocument // by the domain in From:, or tenant/domain
+	down          map[string]bool                // nodes that cannot be reached
+	rejectToken   bool                           // the token is not valid
+	rejectionText string                         // why not
+	noKeyReasons  map[string]string              // why there are no keys, by the domain in From:
+	requests      map[string]int                 // requests, by node
+	usageReports  []api.KeyUsageReport           // what mail servers said
+	remoteKeys    map[string]*keys.Pair          // private keys that stay on the nodes, by selector
+	numSignatures int                            // signatures with these keys
 	// aligns has the replies of /v1/alignment. All other senders are foreign.
-	aligns map[tenantMail]api.AlignmentResult
+	alignments map[tenantSender]api.AlignmentResult
 	// meanwhile is called once, while a node answers.
-	meanwhile func()
+	duringRequest func()
 }
 
 var errDown = errors.New("connection refused")
 
-func newCluster() *cluster {
-	return &cluster{signing: map[string]api.SigningDocument{}, down: map[string]bool{}, denial: "permission denied", says: map[string]string{}, asked: map[string]int{}}
+func newFakeCluster() *fakeCluster {
+	return &fakeCluster{signing: map[string]api.SigningDocument{}, down: map[string]bool{}, rejectionText: "permission denied", noKeyReasons: map[string]string{}, requests: map[string]int{}}
 }
 
 // sign lets a domain sign with a key of that name.
-func (c *cluster) sign(from, selector string) { c.signAs(from, from, selector) }
+func (c *fakeCluster) setKey(from, selector string) { c.setSigningDomain(from, from, selector) }
 
 // signAs lets another domain sign for it.
-func (c *cluster) signAs(from, domain, selector string) {
+func (c *fakeCluster) setSigningDomain(from, domain, selector string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	k := api.SigningKey{Selector: selector, Domain: domain, Key: api.SecretString(strings.Repeat("PEM of "+selector+" ", 150)), Algorithm: "rsa", Bits: 2048}
 	c.signing[from] = api.SigningDocument{Selectors: []api.SigningKey{k}, Selector: selector, Key: k.Key, Domain: domain, CacheSeconds: 86400}
 }
 
-func (c *cluster) setDown(down bool, hosts ...string) {
+func (c *fakeCluster) setDown(down bool, hosts ...string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, h := range hosts {
@@ -63,10 +63,10 @@ func (c *cluster) setDown(down bool, hosts ...string) {
 	}
 }
 
-func (c *cluster) RoundTrip(r *http.Request) (*http.Response, error) {
+func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.asked[r.URL.Host]++
+	c.requests[r.URL.Host]++
 	if c.down[r.URL.Host] {
 		return nil, errDown
 	}
@@ -80,19 +80,19 @@ func (c *cluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	switch {
 	case path == "alignment":
 		q := r.URL.Query()
-		result := cmp.Or(c.aligns[tenantMail{q.Get("tenant"), q.Get("from"), q.Get("mail_from")}], api.AlignmentForeignFrom)
+		result := cmp.Or(c.alignments[tenantSender{q.Get("tenant"), q.Get("from"), q.Get("mail_from")}], api.AlignmentForeignFrom)
 		if err := json.NewEncoder(w).Encode(api.Alignment{Result: result}); err != nil {
 			return nil, err
 		}
-	case path == "signatures" && c.denies:
+	case path == "signatures" && c.rejectToken:
 		w.WriteHeader(http.StatusUnauthorized)
 	case path == "signatures":
 		var in api.SignRequest
 		if err := json.NewDecoder(r.Body).Decode(&in); err != nil {
 			return nil, err
 		}
-		c.signed++
-		signature, err := c.kept[in.Selector].Signer().Sign(rand.Reader, in.Digest, crypto.SHA256)
+		c.numSignatures++
+		signature, err := c.remoteKeys[in.Selector].Signer().Sign(rand.Reader, in.Digest, crypto.SHA256)
 		if err != nil {
 			return nil, err
 		}
@@ -104,14 +104,14 @@ func (c *cluster) RoundTrip(r *http.Request) (*http.Response, error) {
 		if err := json.NewDecoder(r.Body).Decode(&in); err != nil {
 			return nil, err
 		}
-		c.used = append(c.used, in)
+		c.usageReports = append(c.usageReports, in)
 		_, _ = io.WriteString(w, `{"unknown":[]}`)
-	case c.denies:
+	case c.rejectToken:
 		w.WriteHeader(http.StatusForbidden)
-		_, _ = io.WriteString(w, `{"errors":["`+c.denial+`"]}`)
-	case c.says[from] != "":
+		_, _ = io.WriteString(w, `{"errors":["`+c.rejectionText+`"]}`)
+	case c.noKeyReasons[from] != "":
 		w.WriteHeader(http.StatusNotFound)
-		_, _ = io.WriteString(w, `{"errors":["`+c.says[from]+`"]}`)
+		_, _ = io.WriteString(w, `{"errors":["`+c.noKeyReasons[from]+`"]}`)
 	case !known:
 		w.WriteHeader(http.StatusNotFound)
 		_, _ = io.WriteString(w, `{"errors":[]}`)
@@ -120,8 +120,8 @@ func (c *cluster) RoundTrip(r *http.Request) (*http.Response, error) {
 			return nil, err
 		}
 	}
-	if f := c.meanwhile; f != nil {
-		c.meanwhile = nil
+	if f := c.duringRequest; f != nil {
+		c.duringRequest = nil
 		c.mu.Unlock()
 		f()
 		c.mu.Lock()
@@ -130,60 +130,60 @@ func (c *cluster) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 // clock is a time that tests move.
-type clock struct {
+type fakeClock struct {
 	mu  sync.Mutex
 	now time.Time
 }
 
-func (c *clock) get() time.Time {
+func (c *fakeClock) read() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.now
 }
 
-func (c *clock) pass(d time.Duration) {
+func (c *fakeClock) advance(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.now = c.now.Add(d)
 }
 
 // started is an agent in a test, with the cluster and the clock that it sees.
-type started struct {
-	*endpoint
-	cluster *cluster
-	clock   *clock
+type testAgent struct {
+	*vaultHandler
+	cluster *fakeCluster
+	clock   *fakeClock
 }
 
-var begin = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
+var testStartTime = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 
-func start(t testing.TB, c *cluster, k *cache) *started {
+func newTestAgent(t testing.TB, c *fakeCluster, cache *diskCache) *testAgent {
 	t.Helper()
 	logger := slog.New(slog.DiscardHandler)
 	n, err := keyclient.NewFailoverClient(api.Config{Nodes: []string{"http://one", "http://two"}, Transport: c}, logger)
 	if err != nil {
 		t.Fatal(err)
 	}
-	d, err := newDocuments(n, k, maxHold, logger)
+	d, err := newKeyStore(n, cache, defaultHoldPeriod, logger)
 	if err != nil {
 		t.Fatal(err)
 	}
-	at := &clock{now: begin}
-	d.now = at.get
-	return &started{&endpoint{documents: d}, c, at}
+	clock := &fakeClock{now: testStartTime}
+	d.now = clock.read
+	return &testAgent{&vaultHandler{store: d}, c, clock}
 }
 
 // request is one of a mail server that has no token to send.
-func request(method, path string) *http.Request {
+func newVaultRequest(method, path string) *http.Request {
 	r := httptest.NewRequest(method, "http://127.0.0.1:8200"+path, nil)
 	r.Header.Set("X-Vault-Token", "none")
 	return r
 }
 
 // get asks the agent, and wants a status.
-func (s *started) get(t *testing.T, path string, status int) (body string, header http.Header) {
+func (a *testAgent) get(t *testing.T, path string, status int) (body string, header http.Header) {
 	t.Helper()
 	w := httptest.NewRecorder()
-	s.ServeHTTP(w, request(http.MethodGet, path))
+	a.ServeHTTP(w, newVaultRequest(http.MethodGet, path))
 	if w.Code != status {
 		t.Fatalf("GET %s: %d %s; want %d", path, w.Code, w.Body, status)
 	}
@@ -194,9 +194,9 @@ func (s *started) get(t *testing.T, path string, status int) (body string, heade
 }
 
 // selector is the key of a domain's document.
-func (s *started) selector(t *testing.T, from string) string {
+func (a *testAgent) activeSelector(t *testing.T, from string) string {
 	t.Helper()
-	body, _ := s.get(t, "/v1/dkim/"+from, http.StatusOK)
+	body, _ := a.get(t, "/v1/dkim/"+from, http.StatusOK)
 	var v api.VaultSigningReply
 	if err := json.Unmarshal([]byte(body), &v); err != nil {
 		t.Fatal(err)

@@ -25,10 +25,10 @@ import (
 )
 
 // testKeys are some private keys. To make one takes a few milliseconds.
-var testKeys = sync.OnceValue(func() (all []string) {
-	const smallest = 1024 // bits that Go takes
+var testKeys = sync.OnceValue(func() (pems []string) {
+	const minRSABits = 1024 // bits that Go takes
 	for range 16 {
-		key, err := rsa.GenerateKey(rand.Reader, smallest)
+		key, err := rsa.GenerateKey(rand.Reader, minRSABits)
 		if err != nil {
 			panic(err)
 		}
@@ -36,9 +36,9 @@ var testKeys = sync.OnceValue(func() (all []string) {
 		if err != nil {
 			panic(err)
 		}
-		all = append(all, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})))
+		pems = append(pems, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})))
 	}
-	return all
+	return pems
 })
 
 // testKey is the private key of a selector.
@@ -49,9 +49,9 @@ func testKey(domain, selector string) string {
 }
 
 // keysOf gives the keys that a feed's item names.
-func keysOf(all map[string]api.FromDomainKeys) func(context.Context, string) (api.SigningDocument, error) {
+func fetchFromItems(items map[string]api.FromDomainKeys) func(context.Context, string) (api.SigningDocument, error) {
 	return func(_ context.Context, from string) (s api.SigningDocument, err error) {
-		for _, k := range all[from].Selectors {
+		for _, k := range items[from].Selectors {
 			s.Selectors = append(s.Selectors, api.SigningKey{
 				Selector: k.Selector, Domain: k.Domain, Algorithm: k.Algorithm, Key: api.SecretString(testKey(k.Domain, k.Selector)),
 			})
@@ -60,48 +60,48 @@ func keysOf(all map[string]api.FromDomainKeys) func(context.Context, string) (ap
 	}
 }
 
-func signed(from string, selectors ...string) api.FromDomainKeys {
+func feedItemWithSelectors(from string, selectors ...string) api.FromDomainKeys {
 	s := api.FromDomainKeys{From: from, Domain: "send." + from}
-	for _, one := range selectors {
-		s.Selectors = append(s.Selectors, api.SigningSelector{Selector: one, Domain: s.Domain, Algorithm: "rsa", Checksum: api.KeyChecksum("")})
+	for _, selector := range selectors {
+		s.Selectors = append(s.Selectors, api.SigningSelector{Selector: selector, Domain: s.Domain, Algorithm: "rsa", Checksum: api.KeyChecksum("")})
 	}
 	return s
 }
 
-func openFiles(t *testing.T, format, dir string, at *clock) *files {
+func newTestWriter(t *testing.T, format, dir string, clock *fakeClock) *fileWriter {
 	t.Helper()
-	o := output{Format: format, Dir: dir}
-	d, err := o.disk()
+	o := outputConfig{Format: format, Dir: dir}
+	d, err := o.newDir()
 	if err != nil {
 		t.Fatal(err)
 	}
 	d.SyncWrites = false // this test ends processes, and no machines
-	f := &files{output: o, hold: maxHold, disk: d, logger: slog.New(slog.DiscardHandler), now: at.get}
+	f := &fileWriter{outputConfig: o, holdPeriod: defaultHoldPeriod, disk: d, logger: slog.New(slog.DiscardHandler), now: clock.read}
 	f.report = func(context.Context, api.KeyUsageReport) error { return nil }
-	if err := f.open(); err != nil {
+	if err := f.loadState(); err != nil {
 		t.Fatal(err)
 	}
 	return f
 }
 
 // part is what the feed says after another part.
-func part(after string, next int, items ...api.FromDomainKeys) api.SigningChanges {
+func feedPage(after string, next int, items ...api.FromDomainKeys) api.SigningChanges {
 	return api.SigningChanges{Items: items, Next: fmt.Sprint(next), First: after == "", Complete: true}
 }
 
 // usable reads the files as the mail server does, and gives the selectors with which it signs, by the domain in From:.
-func usable(t *testing.T, format, dir string) map[string]string {
+func selectorsInTables(t *testing.T, format, dir string) map[string]string {
 	t.Helper()
-	read := func(name string) map[string]string {
+	readTable := func(name string) map[string]string {
 		text, err := os.ReadFile(filepath.Join(dir, name))
 		if errors.Is(err, os.ErrNotExist) {
 			return nil
 		} else if err != nil {
 			t.Fatal(err)
 		}
-		return readLines(text)
+		return parseTableLines(text)
 	}
-	key := func(from, domain, selector, path string) {
+	checkKeyFile := func(from, domain, selector, path string) {
 		if text, err := os.ReadFile(path); err != nil || string(text) != testKey(domain, selector) {
 			t.Fatalf("%s: %s signs with the selector %s of %s, and its file has another key, or none: %d bytes, %v", format, from, selector, domain, len(text), err)
 		}
@@ -109,8 +109,8 @@ func usable(t *testing.T, format, dir string) map[string]string {
 	out := map[string]string{}
 	switch format {
 	case "opendkim":
-		names := read("KeyTable")
-		for _, line := range read("SigningTable") {
+		names := readTable("KeyTable")
+		for _, line := range readTable("SigningTable") {
 			pattern, name, _ := strings.Cut(line, " ")
 			if name == "no-key" {
 				continue
@@ -120,14 +120,14 @@ func usable(t *testing.T, format, dir string) map[string]string {
 				t.Fatalf("the SigningTable names the key %s, and the KeyTable does not have it", name)
 			}
 			s := strings.SplitN(value, ":", 3)
-			key(name, s[0], s[1], s[2])
+			checkKeyFile(name, s[0], s[1], s[2])
 			if from, ok := strings.CutPrefix(pattern, "*@"); ok && !strings.HasPrefix(from, "*.") {
 				out[from] = s[1]
 			}
 		}
 	case "exim":
-		selectors := read("selectors")
-		for word, line := range read("domains") {
+		selectors := readTable("selectors")
+		for word, line := range readTable("domains") {
 			domain := strings.TrimPrefix(line, word+" ")
 			if domain == api.NoKeyDelay || domain == api.NoKeyReject {
 				continue
@@ -136,18 +136,18 @@ func usable(t *testing.T, format, dir string) map[string]string {
 			if !ok {
 				t.Fatalf("domains names %s, and selectors does not have it", domain)
 			}
-			key(word, domain, selector, filepath.Join(dir, "keys", domain, selector+".pem"))
+			checkKeyFile(word, domain, selector, filepath.Join(dir, "keys", domain, selector+".pem"))
 			if !strings.HasPrefix(word, "*.") {
 				out[strings.TrimSuffix(word, ":")] = selector
 			}
 		}
 	case "pem":
-		for _, line := range read("keys.txt") {
+		for _, line := range readTable("keys.txt") {
 			s := strings.Fields(line)
 			if len(s) == 2 {
 				continue // delay or refuse
 			}
-			key(s[0], s[1], s[2], s[4])
+			checkKeyFile(s[0], s[1], s[2], s[4])
 			out[s[0]] = s[2]
 		}
 	}
@@ -158,37 +158,37 @@ var errKilled = errors.New("killed")
 
 // The agent is killed before each of its steps, in turn. The mail server can use the files at each of these moments, and
 // the next agent completes them.
-func TestKilledAnywhereTheFilesWork(t *testing.T) {
-	before := map[string]api.FromDomainKeys{"acme.example": signed("acme.example", "a1"), "zeta.example": signed("zeta.example", "z1"), "old.example": signed("old.example", "o1")}
-	after := map[string]api.FromDomainKeys{"acme.example": signed("acme.example", "a2"), "zeta.example": signed("zeta.example", "z1"), "new.example": signed("new.example", "n1")}
-	news := part("1", 2, after["acme.example"], after["new.example"], api.FromDomainKeys{From: "old.example"})
+func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
+	before := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a1"), "zeta.example": feedItemWithSelectors("zeta.example", "z1"), "old.example": feedItemWithSelectors("old.example", "o1")}
+	after := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a2"), "zeta.example": feedItemWithSelectors("zeta.example", "z1"), "new.example": feedItemWithSelectors("new.example", "n1")}
+	changes := feedPage("1", 2, after["acme.example"], after["new.example"], api.FromDomainKeys{From: "old.example"})
 	allowed := map[string][]string{"acme.example": {"a1", "a2"}, "zeta.example": {"z1"}, "old.example": {"o1", ""}, "new.example": {"n1", ""}}
 	kills := 0
-	for _, format := range slices.Sorted(maps.Keys(formats)) {
+	for _, format := range slices.Sorted(maps.Keys(tableFormats)) {
 		for last := 0; ; last++ {
-			dir, at := t.TempDir(), &clock{now: begin}
-			f := openFiles(t, format, dir, at)
-			f.fetch = keysOf(before)
-			if err := f.take(t.Context(), part("", 1, slices.Collect(maps.Values(before))...)); err != nil {
+			dir, clock := t.TempDir(), &fakeClock{now: testStartTime}
+			f := newTestWriter(t, format, dir, clock)
+			f.fetch = fetchFromItems(before)
+			if err := f.applyChanges(t.Context(), feedPage("", 1, slices.Collect(maps.Values(before))...)); err != nil {
 				t.Fatal(err)
 			}
-			at.pass(time.Hour)
-			steps, where := 0, ""
-			f.fetch = keysOf(after)
+			clock.advance(time.Hour)
+			steps, crashStep := 0, ""
+			f.fetch = fetchFromItems(after)
 			f.disk.BeforeStep = func(step string) error {
 				if steps++; steps > last {
-					if where == "" {
-						where = step
+					if crashStep == "" {
+						crashStep = step
 					}
 					return errKilled // a dead process does nothing more
 				}
 				return nil
 			}
-			err := f.take(t.Context(), news)
-			got := usable(t, format, dir)
+			err := f.applyChanges(t.Context(), changes)
+			got := selectorsInTables(t, format, dir)
 			for from, selectors := range allowed {
 				if !slices.Contains(selectors, got[from]) {
-					t.Fatalf("%s, killed before step %d (%s): %s signs with %q", format, last, where, from, got[from])
+					t.Fatalf("%s, killed before step %d (%s): %s signs with %q", format, last, crashStep, from, got[from])
 				}
 			}
 			if err == nil {
@@ -198,19 +198,19 @@ func TestKilledAnywhereTheFilesWork(t *testing.T) {
 			if !errors.Is(err, errKilled) {
 				t.Fatal(err)
 			}
-			f = openFiles(t, format, dir, at)
+			f = newTestWriter(t, format, dir, clock)
 			if f.state.Cursor != "1" {
-				t.Fatalf("%s, killed before step %d (%s): the next agent goes on at %q", format, last, where, f.state.Cursor)
+				t.Fatalf("%s, killed before step %d (%s): the next agent goes on at %q", format, last, crashStep, f.state.Cursor)
 			}
-			f.fetch = keysOf(after)
-			if err := f.take(t.Context(), news); err != nil {
+			f.fetch = fetchFromItems(after)
+			if err := f.applyChanges(t.Context(), changes); err != nil {
 				t.Fatal(err)
 			}
-			if got := usable(t, format, dir); !maps.Equal(got, map[string]string{"acme.example": "a2", "zeta.example": "z1", "new.example": "n1"}) {
-				t.Fatalf("%s, after a kill before step %d (%s): %v", format, last, where, got)
+			if got := selectorsInTables(t, format, dir); !maps.Equal(got, map[string]string{"acme.example": "a2", "zeta.example": "z1", "new.example": "n1"}) {
+				t.Fatalf("%s, after a kill before step %d (%s): %v", format, last, crashStep, got)
 			}
-			if left, _ := filepath.Glob(filepath.Join(dir, "*", "*", keyclient.TempPrefix+"*")); len(left) > 0 {
-				t.Fatalf("files of the killed agent stay: %v", left)
+			if leftovers, _ := filepath.Glob(filepath.Join(dir, "*", "*", keyclient.TempPrefix+"*")); len(leftovers) > 0 {
+				t.Fatalf("files of the killed agent stay: %v", leftovers)
 			}
 		}
 	}
@@ -220,95 +220,95 @@ func TestKilledAnywhereTheFilesWork(t *testing.T) {
 	}
 }
 
-func TestOldPrivateKeysAreDeletedWhenNobodyNeedsThem(t *testing.T) {
-	dir, at := t.TempDir(), &clock{now: begin}
-	f := openFiles(t, "pem", dir, at)
-	old := filepath.Join(dir, keyName("send.acme.example", "a1"))
+func TestUnusedKeyFilesDeletedAfterGracePeriod(t *testing.T) {
+	dir, clock := t.TempDir(), &fakeClock{now: testStartTime}
+	f := newTestWriter(t, "pem", dir, clock)
+	old := filepath.Join(dir, keyFileName("send.acme.example", "a1"))
 	for i, selector := range []string{"a1", "a2"} {
-		now := signed("acme.example", selector)
-		f.fetch = keysOf(map[string]api.FromDomainKeys{"acme.example": now})
-		if err := f.take(t.Context(), part(f.state.Cursor, i+1, now)); err != nil {
+		item := feedItemWithSelectors("acme.example", selector)
+		f.fetch = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": item})
+		if err := f.applyChanges(t.Context(), feedPage(f.state.Cursor, i+1, item)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, step := range []struct {
-		passes time.Duration
-		there  bool
-	}{{linger - time.Minute, true}, {tidyTime, false}} {
-		at.pass(step.passes)
-		if err := f.take(t.Context(), part("2", 3)); err != nil {
+		elapsed    time.Duration
+		wantExists bool
+	}{{unusedKeyGracePeriod - time.Minute, true}, {saveInterval, false}} {
+		clock.advance(step.elapsed)
+		if err := f.applyChanges(t.Context(), feedPage("2", 3)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := os.Stat(old); (err == nil) != step.there {
-			t.Errorf("the old key is there: %t, want %t", err == nil, step.there)
+		if _, err := os.Stat(old); (err == nil) != step.wantExists {
+			t.Errorf("the old key is there: %t, want %t", err == nil, step.wantExists)
 		}
 	}
-	if got := usable(t, "pem", dir); got["acme.example"] != "a2" {
+	if got := selectorsInTables(t, "pem", dir); got["acme.example"] != "a2" {
 		t.Error(got)
 	}
 }
 
 // One domain without keys must not stop the others, and its old key goes on.
-func TestADomainWhoseKeysNobodyGivesWaitsAlone(t *testing.T) {
-	dir, at := t.TempDir(), &clock{now: begin}
-	f := openFiles(t, "opendkim", dir, at)
-	good := map[string]api.FromDomainKeys{"acme.example": signed("acme.example", "a1"), "zeta.example": signed("zeta.example", "z1")}
-	f.fetch = keysOf(good)
-	if err := f.take(t.Context(), part("", 1, good["acme.example"], good["zeta.example"])); err != nil {
+func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
+	dir, clock := t.TempDir(), &fakeClock{now: testStartTime}
+	f := newTestWriter(t, "opendkim", dir, clock)
+	initial := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a1"), "zeta.example": feedItemWithSelectors("zeta.example", "z1")}
+	f.fetch = fetchFromItems(initial)
+	if err := f.applyChanges(t.Context(), feedPage("", 1, initial["acme.example"], initial["zeta.example"])); err != nil {
 		t.Fatal(err)
 	}
-	at.pass(time.Hour)
-	next := map[string]api.FromDomainKeys{"acme.example": signed("acme.example", "a2"), "zeta.example": signed("zeta.example", "z2")}
+	clock.advance(time.Hour)
+	next := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a2"), "zeta.example": feedItemWithSelectors("zeta.example", "z2")}
 	f.fetch = func(ctx context.Context, from string) (api.SigningDocument, error) {
 		if from == "acme.example" {
 			return api.SigningDocument{}, errors.New("the node cannot open the key")
 		}
-		return keysOf(next)(ctx, from)
+		return fetchFromItems(next)(ctx, from)
 	}
-	if err := f.take(t.Context(), part("1", 2, next["acme.example"], next["zeta.example"])); err != nil {
+	if err := f.applyChanges(t.Context(), feedPage("1", 2, next["acme.example"], next["zeta.example"])); err != nil {
 		t.Fatal(err)
 	}
-	if got := usable(t, "opendkim", dir); got["acme.example"] != "a1" || got["zeta.example"] != "z2" {
+	if got := selectorsInTables(t, "opendkim", dir); got["acme.example"] != "a1" || got["zeta.example"] != "z2" {
 		t.Error(got)
 	}
 	metrics := func() string {
-		s := start(t, newCluster(), nil)
-		s.files = []*files{f}
+		s := newTestAgent(t, newFakeCluster(), nil)
+		s.writers = []*fileWriter{f}
 		body, _ := s.get(t, "/metrics", http.StatusOK)
 		return body
 	}
 	f.Name = "mx-1"
-	if want := fmt.Sprintf("\nauthd_agent_files_timestamp_seconds{server=\"mx-1\"} %d\n", begin.Unix()); !strings.Contains(metrics(), want) {
+	if want := fmt.Sprintf("\nauthd_agent_files_timestamp_seconds{server=\"mx-1\"} %d\n", testStartTime.Unix()); !strings.Contains(metrics(), want) {
 		t.Errorf("while a key is missing, the metrics do not have %q:\n%s", want, metrics())
 	}
-	f.fetch = keysOf(next)
-	if err := f.take(t.Context(), part("2", 3)); err != nil {
+	f.fetch = fetchFromItems(next)
+	if err := f.applyChanges(t.Context(), feedPage("2", 3)); err != nil {
 		t.Fatal(err)
 	}
-	if got := usable(t, "opendkim", dir); got["acme.example"] != "a2" {
+	if got := selectorsInTables(t, "opendkim", dir); got["acme.example"] != "a2" {
 		t.Error(got)
 	}
-	if want := fmt.Sprintf("{server=\"mx-1\"} %d\n", begin.Add(time.Hour).Unix()); !strings.Contains(metrics(), want) {
+	if want := fmt.Sprintf("{server=\"mx-1\"} %d\n", testStartTime.Add(time.Hour).Unix()); !strings.Contains(metrics(), want) {
 		t.Errorf("after all keys came, the metrics do not have %q:\n%s", want, metrics())
 	}
 }
 
-func TestTheMailServerReloadsAfterTheTables(t *testing.T) {
-	dir, at := t.TempDir(), &clock{now: begin}
-	f := openFiles(t, "opendkim", dir, at)
+func TestReloadRunsAfterTablesAreWritten(t *testing.T) {
+	dir, clock := t.TempDir(), &fakeClock{now: testStartTime}
+	f := newTestWriter(t, "opendkim", dir, clock)
 	copied := filepath.Join(t.TempDir(), "copy")
 	f.Reload = []string{"/bin/cp", filepath.Join(dir, "SigningTable"), copied}
-	acme := signed("acme.example", "a1")
-	f.fetch = keysOf(map[string]api.FromDomainKeys{"acme.example": acme})
-	if err := f.take(t.Context(), part("", 1, acme)); err != nil {
+	acme := feedItemWithSelectors("acme.example", "a1")
+	f.fetch = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": acme})
+	if err := f.applyChanges(t.Context(), feedPage("", 1, acme)); err != nil {
 		t.Fatal(err)
 	}
 	if text, err := os.ReadFile(copied); err != nil || !strings.Contains(string(text), "\n*@acme.example acme.example\n") {
 		t.Errorf("at the reload, the table has %q (%v)", text, err)
 	}
 	f.Reload = []string{"/bin/cp", "/nonexistent", copied}
-	f.fetch = keysOf(map[string]api.FromDomainKeys{"acme.example": signed("acme.example", "a2")})
-	if err := f.take(t.Context(), part("1", 2, signed("acme.example", "a2"))); err == nil || !strings.Contains(err.Error(), "/nonexistent") {
+	f.fetch = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a2")})
+	if err := f.applyChanges(t.Context(), feedPage("1", 2, feedItemWithSelectors("acme.example", "a2"))); err == nil || !strings.Contains(err.Error(), "/nonexistent") {
 		t.Errorf("a reload that fails: %v", err)
 	}
 	if f.state.Cursor != "1" {
@@ -317,29 +317,29 @@ func TestTheMailServerReloadsAfterTheTables(t *testing.T) {
 }
 
 // A node that is behind gives the key that the same selector had before.
-func TestFilesGetTheKeyThatTheFeedNames(t *testing.T) {
+func TestWriterRetriesUntilKeyMatchesFeed(t *testing.T) {
 	dir := t.TempDir()
-	f := openFiles(t, "pem", dir, &clock{now: begin})
-	acme := signed("acme.example", "a1")
+	f := newTestWriter(t, "pem", dir, &fakeClock{now: testStartTime})
+	acme := feedItemWithSelectors("acme.example", "a1")
 	acme.Selectors[0].Checksum = api.KeyChecksum("new")
-	asked := 0
+	fetchCount := 0
 	f.fetch = func(context.Context, string) (s api.SigningDocument, err error) {
 		s.Selectors = []api.SigningKey{{Selector: "a1", Domain: acme.Domain, Algorithm: "rsa", Key: api.SecretString(testKey("", "old")), PublicKey: "old"}}
-		if asked++; asked > 2 {
+		if fetchCount++; fetchCount > 2 {
 			s.Selectors[0].Key, s.Selectors[0].PublicKey = api.SecretString(testKey(acme.Domain, "a1")), "new"
 		}
 		return s, nil
 	}
-	if err := f.take(t.Context(), part("", 1, acme)); err != nil {
+	if err := f.applyChanges(t.Context(), feedPage("", 1, acme)); err != nil {
 		t.Fatal(err)
 	}
-	if got := usable(t, "pem", dir); got["acme.example"] != "a1" || asked != 3 {
-		t.Errorf("%v after %d questions", got, asked)
+	if got := selectorsInTables(t, "pem", dir); got["acme.example"] != "a1" || fetchCount != 3 {
+		t.Errorf("%v after %d questions", got, fetchCount)
 	}
 }
 
-func TestNamesCannotLeaveTheDirectory(t *testing.T) {
-	f := openFiles(t, "pem", t.TempDir(), &clock{now: begin})
+func TestWriteKeyRejectsUnsafeNames(t *testing.T) {
+	f := newTestWriter(t, "pem", t.TempDir(), &fakeClock{now: testStartTime})
 	for _, k := range []api.SigningKey{{Selector: "../../x", Domain: "a.example"}, {Selector: "x", Domain: ".."}, {Selector: "a b", Domain: "a.example"}, {Selector: "", Domain: "a"}} {
 		if _, err := f.writeKey(k); err == nil {
 			t.Errorf("%q of %q was written", k.Selector, k.Domain)
@@ -347,52 +347,52 @@ func TestNamesCannotLeaveTheDirectory(t *testing.T) {
 	}
 }
 
-func TestAuthdHearsWhichKeysAreInUseAfterTheReload(t *testing.T) {
-	f := openFiles(t, "pem", t.TempDir(), &clock{now: begin})
-	var said []api.KeyUsageReport
-	f.report = func(_ context.Context, in api.KeyUsageReport) error { said = append(said, in); return nil }
+func TestKeyUsageReportedOnlyAfterReload(t *testing.T) {
+	f := newTestWriter(t, "pem", t.TempDir(), &fakeClock{now: testStartTime})
+	var reports []api.KeyUsageReport
+	f.report = func(_ context.Context, in api.KeyUsageReport) error { reports = append(reports, in); return nil }
 	f.Reload = []string{"/bin/false"}
-	acme := signed("acme.example", "a1")
-	f.fetch = keysOf(map[string]api.FromDomainKeys{"acme.example": acme})
-	if err := f.take(t.Context(), part("", 1, acme)); err == nil || len(said) != 0 {
-		t.Fatalf("after a reload that failed (%v), the agent says %v", err, said)
+	acme := feedItemWithSelectors("acme.example", "a1")
+	f.fetch = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": acme})
+	if err := f.applyChanges(t.Context(), feedPage("", 1, acme)); err == nil || len(reports) != 0 {
+		t.Fatalf("after a reload that failed (%v), the agent says %v", err, reports)
 	}
 	f.Reload = nil
 	for i, step := range []struct {
 		item api.FromDomainKeys
 		want []string
-	}{{acme, []string{"a1"}}, {signed("acme.example", "a2"), []string{"a2"}}, {api.FromDomainKeys{From: "acme.example"}, nil}} {
-		f.fetch, said = keysOf(map[string]api.FromDomainKeys{"acme.example": step.item}), nil
-		if err := f.take(t.Context(), part(f.state.Cursor, i+1, step.item)); err != nil {
+	}{{acme, []string{"a1"}}, {feedItemWithSelectors("acme.example", "a2"), []string{"a2"}}, {api.FromDomainKeys{From: "acme.example"}, nil}} {
+		f.fetch, reports = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": step.item}), nil
+		if err := f.applyChanges(t.Context(), feedPage(f.state.Cursor, i+1, step.item)); err != nil {
 			t.Fatal(err)
 		}
-		if len(said) != 1 || len(said[0].Items) != 1 || said[0].Items[0].Domain != "send.acme.example" || said[0].Items[0].Selectors == nil || !slices.Equal(said[0].Items[0].Selectors, step.want) {
-			t.Errorf("step %d: %+v, want %v", i, said, step.want)
+		if len(reports) != 1 || len(reports[0].Items) != 1 || reports[0].Items[0].Domain != "send.acme.example" || reports[0].Items[0].Selectors == nil || !slices.Equal(reports[0].Items[0].Selectors, step.want) {
+			t.Errorf("step %d: %+v, want %v", i, reports, step.want)
 		}
 	}
 }
 
 // Each customer can change something every second, and a mail server that reloads each time accepts no mail meanwhile.
-func TestMailServerReloadsOnceForManyChanges(t *testing.T) {
-	f := openFiles(t, "opendkim", t.TempDir(), &clock{now: begin})
+func TestReloadsAreThrottled(t *testing.T) {
+	f := newTestWriter(t, "opendkim", t.TempDir(), &fakeClock{now: testStartTime})
 	f.Reload = []string{"/bin/true"}
 	f.fetch = func(context.Context, string) (api.SigningDocument, error) { return api.SigningDocument{}, nil }
-	for _, c := range []struct {
-		news  api.SigningChanges
-		rests bool
-	}{{part("", 1), true}, {part("1", 2), false}, {part("2", 3, api.FromDomainKeys{From: "a.test", NoKey: "none yet"}), true}} {
+	for _, tt := range []struct {
+		changes      api.SigningChanges
+		wantCooldown bool
+	}{{feedPage("", 1), true}, {feedPage("1", 2), false}, {feedPage("2", 3, api.FromDomainKeys{From: "a.test", NoKey: "none yet"}), true}} {
 		ctx, stop := context.WithCancel(t.Context())
-		began := time.Now()
-		if c.rests {
+		startTime := time.Now()
+		if tt.wantCooldown {
 			time.AfterFunc(time.Second, stop)
 		}
-		if err := f.takeGathered(ctx, c.news); err != nil {
+		if err := f.applyChangesThrottled(ctx, tt.changes); err != nil {
 			t.Error(err)
 		}
-		if rested := time.Since(began) >= time.Second; c.rests && !rested {
-			t.Errorf("%+v: the mail server would reload again at once", c.news)
-		} else if !c.rests && f.reloaded {
-			t.Errorf("%+v: the mail server reloaded for nothing", c.news)
+		if waited := time.Since(startTime) >= time.Second; tt.wantCooldown && !waited {
+			t.Errorf("%+v: the mail server would reload again at once", tt.changes)
+		} else if !tt.wantCooldown && f.reloaded {
+			t.Errorf("%+v: the mail server reloaded for nothing", tt.changes)
 		}
 		stop()
 	}

@@ -14,70 +14,70 @@ import (
 
 // update takes a part of the feed: documents that changed are asked for at once. When all are here, the others are known to
 // be true.
-func (d *documents) update(_ context.Context, part api.SigningChanges) error {
-	if d.ahead != nil {
-		d.ahead.update(part)
+func (s *keyStore) applyChanges(_ context.Context, page api.SigningChanges) error {
+	if s.prefetcher != nil {
+		s.prefetcher.applyChanges(page)
 	}
-	if part.First || !part.Complete {
+	if page.First || !page.Complete {
 		// The list has nothing new about documents that are asked for from now on. Those from before may be old.
-		if part.First {
-			d.doubt(func(string, string) bool { return true })
-			d.mu.Lock()
-			d.listing = !part.Complete
-			d.news = d.now()
-			d.mu.Unlock()
+		if page.First {
+			s.markStale(func(string, string) bool { return true })
+			s.mu.Lock()
+			s.listInProgress = !page.Complete
+			s.lastContact = s.now()
+			s.mu.Unlock()
 		}
 		return nil
 	}
-	d.mu.Lock()
-	listed := d.listing
-	d.listing = false
-	d.mu.Unlock()
-	if !listed && len(part.Items) > 0 {
-		d.renew(part.Items)
+	s.mu.Lock()
+	endsListing := s.listInProgress
+	s.listInProgress = false
+	s.mu.Unlock()
+	if !endsListing && len(page.Items) > 0 {
+		s.refetchChanged(page.Items)
 	}
-	now := d.now()
-	d.mu.Lock()
-	save := now.Sub(d.newsSaved) >= time.Minute
-	if d.news = now; save {
-		d.newsSaved = now
+	now := s.now()
+	s.mu.Lock()
+	save := now.Sub(s.lastContactSaved) >= time.Minute
+	if s.lastContact = now; save {
+		s.lastContactSaved = now
 	}
-	d.mu.Unlock()
+	s.mu.Unlock()
 	if save {
-		d.cache.noteContact(now)
-		if d.ahead != nil {
-			d.ahead.cache.noteContact(now)
+		s.cache.saveLastContact(now)
+		if s.prefetcher != nil {
+			s.prefetcher.cache.saveLastContact(now)
 		}
 	}
 	return nil
 }
 
 // doubt makes the agent ask for documents again before it gives them, once they are older than a minute.
-func (d *documents) doubt(about func(from, domain string) bool) (doubted []query) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for q, o := range d.all {
-		if about(o.From, o.domain) {
-			d.all[q] = o.unfollowed()
-			doubted = append(doubted, q)
+func (s *keyStore) markStale(matches func(from, domain string) bool) (marked []keyQuery) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for q, set := range s.sets {
+		if matches(set.From, set.domain) {
+			s.sets[q] = set.untrackedCopy()
+			marked = append(marked, q)
 		}
 	}
-	for q, f := range d.flights {
-		f.changed = f.changed || about(q.From, "")
+	for q, f := range s.inFlight {
+		f.stale = f.stale || matches(q.From, "")
 	}
-	return doubted
+	return marked
 }
 
 // renew asks for the documents that changes are about. A domain also signs for the names below it.
-func (d *documents) renew(items []api.FromDomainKeys) {
+func (s *keyStore) refetchChanged(items []api.FromDomainKeys) {
 	changed := map[string]string{} // the selectors now
-	for _, i := range items {
-		changed[i.From] = keyclient.FeedFingerprint(i)
-		if _, ok := changed[i.Domain]; !ok && i.Domain != "" {
-			changed[i.Domain] = ""
+	for _, item := range items {
+		changed[item.From] = keyclient.FeedFingerprint(item)
+		if _, ok := changed[item.Domain]; !ok && item.Domain != "" {
+			changed[item.Domain] = ""
 		}
 	}
-	about := func(from, domain string) bool {
+	matches := func(from, domain string) bool {
 		if _, ok := changed[domain]; ok {
 			return true
 		}
@@ -88,46 +88,46 @@ func (d *documents) renew(items []api.FromDomainKeys) {
 		}
 		return false
 	}
-	var all sync.WaitGroup
-	places := make(chan struct{}, fetches)
-	for _, q := range d.doubt(about) {
-		places <- struct{}{}
-		all.Go(func() {
-			defer func() { <-places }()
-			d.renewOne(q, changed[q.From])
+	var wg sync.WaitGroup
+	sem := make(chan struct{}, maxConcurrentFetches)
+	for _, q := range s.markStale(matches) {
+		sem <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-sem }()
+			s.refetchUntilMatch(q, changed[q.From])
 		})
 	}
-	all.Wait()
+	wg.Wait()
 }
 
 // renewOne asks until the document has the selectors that the feed named: another node may be behind.
-func (d *documents) renewOne(q query, want string) {
-	const tries, pause = 5, 100 * time.Millisecond
-	for range tries {
-		f := d.fetch(q)
+func (s *keyStore) refetchUntilMatch(q keyQuery, want string) {
+	const maxAttempts, retryDelay = 5, 100 * time.Millisecond
+	for range maxAttempts {
+		f := s.startFetch(q)
 		<-f.done
-		if f.err != nil || want == "" || f.got.keys == want {
+		if f.err != nil || want == "" || f.result.fingerprint == want {
 			return
 		}
-		time.Sleep(pause)
+		time.Sleep(retryDelay)
 	}
-	d.logger.Warn("the nodes give other keys than they name", "from", q.From, "keys", want)
-	d.doubt(func(from, _ string) bool { return from == q.From })
+	s.logger.Warn("the nodes give other keys than they name", "from", q.From, "keys", want)
+	s.markStale(func(from, _ string) bool { return from == q.From })
 }
 
 // once makes the files say what is true now.
-func (f *files) once(ctx context.Context) error {
+func (f *fileWriter) syncOnce(ctx context.Context) error {
 	for after := f.state.Cursor; ; {
-		part, err := f.nodes.NextChanges(ctx, after, 0)
+		page, err := f.nodes.NextChanges(ctx, after, 0)
 		if err == nil {
-			err = f.take(ctx, part)
+			err = f.applyChanges(ctx, page)
 		} else {
-			err = errors.Join(err, f.alone(ctx))
+			err = errors.Join(err, f.handleOffline(ctx))
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", f.Dir, err)
 		}
-		if after = part.Next; part.Complete && len(part.Items) == 0 {
+		if after = page.Next; page.Complete && len(page.Items) == 0 {
 			return nil
 		}
 	}

@@ -7,24 +7,24 @@ import (
 )
 
 // metrics shows numbers in the text format of Prometheus. There are few, so no library writes them.
-func (e *endpoint) metrics(w http.ResponseWriter) {
+func (h *vaultHandler) serveMetrics(w http.ResponseWriter) {
 	var b strings.Builder
-	one := func(name, kind, help string, value any) {
+	writeMetric := func(name, kind, help string, value any) {
 		fmt.Fprintf(&b, "# HELP %s %s\n# TYPE %s %s\n%s %v\n", name, help, name, kind, name, value)
 	}
-	one("authd_agent_last_reply_timestamp_seconds", "gauge", "When a node last answered; 0: never.", e.documents.nodes.LastReply())
-	refused := e.refused.Load()
-	if e.mail != nil {
-		refused += e.mail.refused.Load()
-		one("authd_agent_signed_total", "counter", "Messages that this agent signed.", e.mail.signed.Load())
+	writeMetric("authd_agent_last_reply_timestamp_seconds", "gauge", "When a node last answered; 0: never.", h.store.nodes.LastReply())
+	unavailable := h.unavailable.Load()
+	if h.milterFilter != nil {
+		unavailable += h.milterFilter.unavailable.Load()
+		writeMetric("authd_agent_signed_total", "counter", "Messages that this agent signed.", h.milterFilter.signed.Load())
 	}
-	one("authd_agent_refused_total", "counter", "Replies without keys, and messages delayed, because no node answered.", refused)
-	for i, f := range e.files {
+	writeMetric("authd_agent_refused_total", "counter", "Replies without keys, and messages delayed, because no node answered.", unavailable)
+	for i, f := range h.writers {
 		const name = "authd_agent_files_timestamp_seconds"
 		if i == 0 {
 			fmt.Fprintf(&b, "# HELP %s When the files of an [[output]] last had the keys that the nodes name; 0: not since the agent started.\n# TYPE %s gauge\n", name, name)
 		}
-		fmt.Fprintf(&b, "%s{server=%q} %d\n", name, f.Name, f.good.Load())
+		fmt.Fprintf(&b, "%s{server=%q} %d\n", name, f.Name, f.lastSynced.Load())
 	}
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	_, _ = w.Write([]byte(b.String())) // whoever asked may be gone

@@ -14,13 +14,13 @@ import (
 
 const (
 	// maxLogin is the longest login that nodes accept. Tenant IDs are much shorter.
-	maxLogin = 255
+	maxLoginLength = 255
 	// maxApprovals bounds the memory for approvals, which take less than 1 KB each.
 	maxApprovals = 100_000
 )
 
 // A tenantMail identifies the sender of a message from a login that is not the platform's own.
-type tenantMail struct {
+type tenantSender struct {
 	tenant   string
 	from     string // the domain in From:
 	mailFrom string // the domain in MAIL FROM, or "" for the null sender
@@ -28,42 +28,42 @@ type tenantMail struct {
 
 // tenantKeys returns the keys for a message from a login that is not the platform's own, or the
 // reason to refuse it. It returns neither if no tenant has a domain that aligns with the message.
-func (f *mailFilter) tenantKeys(login string, header *mailHeader, reversePath string) ([]dkimKey, *refusal) {
-	from, refused := header.tenantAuthor()
-	if refused != nil {
-		return nil, refused
+func (f *mailFilter) tenantKeys(login string, header *mailHeader, reversePath string) ([]dkimKey, *smtpRejection) {
+	from, rejection := header.tenantAuthorDomain()
+	if rejection != nil {
+		return nil, rejection
 	}
 	mailFrom, ok := envelopeDomain(reversePath)
 	if !ok {
-		return nil, &refusal{smtpNever, "5.1.7 MAIL FROM must be empty, or a plain address such as bounces@customer.example. Write an international domain in its xn-- form."}
+		return nil, &smtpRejection{smtpPermFail, "5.1.7 MAIL FROM must be empty, or a plain address such as bounces@customer.example. Write an international domain in its xn-- form."}
 	}
-	m := tenantMail{tenant: login, from: from, mailFrom: mailFrom}
-	if len(login) > maxLogin {
+	m := tenantSender{tenant: login, from: from, mailFrom: mailFrom}
+	if len(login) > maxLoginLength {
 		m.tenant = ""
 	}
 	result, err := f.checkAlignment(m)
-	foreign := from
+	foreignDomain := from
 	switch result {
 	case api.AlignmentUnknown:
 		return nil, nil
 	case api.AlignmentOwn:
-		keys, refused := f.keysFor(query{Tenant: m.tenant, From: from})
-		if refused == nil && len(keys) == 0 {
+		keys, rejection := f.keysFor(keyQuery{Tenant: m.tenant, From: from})
+		if rejection == nil && len(keys) == 0 {
 			f.logger.Warn("mail is rejected: the agent's token gets no key for the tenant's domain", "login", m.tenant, "from", from)
-			refused = &refusal{smtpNever, "5.7.1 This mail server cannot sign for " + from + "."}
+			rejection = &smtpRejection{smtpPermFail, "5.7.1 This mail server cannot sign for " + from + "."}
 		}
-		return keys, refused
+		return keys, rejection
 	case api.AlignmentForeignMailFrom:
-		foreign = mailFrom
+		foreignDomain = mailFrom
 		fallthrough
 	case api.AlignmentForeignFrom:
 		f.logger.Warn("mail is rejected: the login is not an active tenant that owns the domain. If it is a login of your own, add it to logins in [milter]",
-			"login", m.tenant, "domain", foreign)
-		return nil, &refusal{smtpNever, "5.7.1 Your login may not send as " + foreign + "."}
+			"login", m.tenant, "domain", foreignDomain)
+		return nil, &smtpRejection{smtpPermFail, "5.7.1 Your login may not send as " + foreignDomain + "."}
 	}
-	f.refused.Add(1)
+	f.unavailable.Add(1)
 	f.logger.Warn("mail is delayed: no node says whether the login may use the domain", "login", m.tenant, "from", from, "error", err)
-	return nil, &refusal{smtpLater, "4.7.0 The sender cannot be checked now. Try again later."}
+	return nil, &smtpRejection{smtpTempFail, "4.7.0 The sender cannot be checked now. Try again later."}
 }
 
 // envelopeDomain returns the domain of a MAIL FROM address, or "" for the null sender. It rejects
@@ -95,9 +95,9 @@ func envelopeDomain(address string) (domain string, ok bool) {
 //
 // If no node can answer, an earlier approval counts for as long as the agent may hold keys. That
 // cannot admit a forgery, because approved mail leaves only with the tenant's own signature.
-func (f *mailFilter) checkAlignment(m tenantMail) (api.AlignmentResult, error) {
-	nodes, now := f.documents.nodes, f.documents.now()
-	approved := f.approvals.has(m, now.Add(-f.documents.hold))
+func (f *mailFilter) checkAlignment(m tenantSender) (api.AlignmentResult, error) {
+	nodes, now := f.store.nodes, f.store.now()
+	approved := f.approvals.has(m, now.Add(-f.store.holdPeriod))
 	if approved && nodes.Unreachable() {
 		return api.AlignmentOwn, nil
 	}
@@ -120,38 +120,38 @@ func (f *mailFilter) checkAlignment(m tenantMail) (api.AlignmentResult, error) {
 
 // approvals records when a node last confirmed that a sender uses its own domain. The zero value is
 // empty and ready to use.
-type approvals struct {
-	mu sync.Mutex // guards at
-	at map[tenantMail]time.Time
+type approvalCache struct {
+	mu         sync.Mutex // guards at
+	approvedAt map[tenantSender]time.Time
 }
 
 // has reports whether m was approved after since.
-func (a *approvals) has(m tenantMail, since time.Time) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	at, ok := a.at[m]
+func (c *approvalCache) has(m tenantSender, since time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	at, ok := c.approvedAt[m]
 	return ok && at.After(since)
 }
 
 // add records an approval. If there are too many, it drops an arbitrary one.
-func (a *approvals) add(m tenantMail, now time.Time) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.at == nil {
-		a.at = map[tenantMail]time.Time{}
+func (c *approvalCache) add(m tenantSender, now time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.approvedAt == nil {
+		c.approvedAt = map[tenantSender]time.Time{}
 	}
-	if _, ok := a.at[m]; !ok && len(a.at) >= maxApprovals {
-		for old := range a.at {
-			delete(a.at, old)
+	if _, ok := c.approvedAt[m]; !ok && len(c.approvedAt) >= maxApprovals {
+		for old := range c.approvedAt {
+			delete(c.approvedAt, old)
 			break
 		}
 	}
 	// The strings may be parts of a large header, which must not stay in memory.
-	a.at[tenantMail{strings.Clone(m.tenant), strings.Clone(m.from), strings.Clone(m.mailFrom)}] = now
+	c.approvedAt[tenantSender{strings.Clone(m.tenant), strings.Clone(m.from), strings.Clone(m.mailFrom)}] = now
 }
 
-func (a *approvals) remove(m tenantMail) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	delete(a.at, m)
+func (c *approvalCache) remove(m tenantSender) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.approvedAt, m)
 }

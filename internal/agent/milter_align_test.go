@@ -10,10 +10,10 @@ import (
 )
 
 func TestMilterChecksTenantLogins(t *testing.T) {
-	l := startMilter(t, nil)
-	l.cluster.signing["shop/"+acme] = l.cluster.signing[acme]
-	l.cluster.signing["shop/new.example"] = l.cluster.signing["new.example"]
-	l.cluster.aligns = map[tenantMail]api.AlignmentResult{
+	env := startMilter(t, nil)
+	env.cluster.signing["shop/"+acme] = env.cluster.signing[acme]
+	env.cluster.signing["shop/new.example"] = env.cluster.signing["new.example"]
+	env.cluster.alignments = map[tenantSender]api.AlignmentResult{
 		{"shop", acme, acme}:                      api.AlignmentOwn,
 		{"shop", acme, ""}:                        api.AlignmentOwn,
 		{"shop", "new.example", ""}:               api.AlignmentOwn,
@@ -26,11 +26,11 @@ func TestMilterChecksTenantLogins(t *testing.T) {
 	// check sends a message. want is "signed", "unsigned", or the beginning of the SMTP reply.
 	check := func(login, from, mailFrom, want string) {
 		t.Helper()
-		l.mailFrom = mailFrom
-		message, got := l.deliver(t, client{"unknown", "198.51.100.1", login, "", milter.FamilyInet}, header(from), "x\r\n")
+		env.mailFrom = mailFrom
+		message, got := env.deliver(t, smtpClient{"unknown", "198.51.100.1", login, "", milter.FamilyInet}, typicalHeader(from), "x\r\n")
 		if got == "" {
 			got = "unsigned"
-			if signers, _ := l.verify(message); len(signers) > 0 {
+			if signers, _ := env.verify(message); len(signers) > 0 {
 				got = "signed"
 			}
 		}
@@ -53,13 +53,13 @@ func TestMilterChecksTenantLogins(t *testing.T) {
 	check(strings.Repeat("x", 1000), acme, "", "550 5.7.1")
 
 	// Without nodes, only senders that were approved for their own domain go on, and not forever.
-	l.cluster.setDown(true, "one", "two")
+	env.cluster.setDown(true, "one", "two")
 	check("shop", acme, "b@"+acme, "signed")
 	check("shop", "other.example", "", "451")
 	check("shop", "bank.example", "", "451")
 	check("shop", acme, "b@bank.example", "451")
 	check("thief", acme, "b@"+acme, "451")
-	l.clock.pass(maxHold + 1)
+	env.clock.advance(defaultHoldPeriod + 1)
 	check("shop", acme, "b@"+acme, "451")
 }
 

@@ -10,7 +10,7 @@ import (
 
 // maxTenantFrom bounds a tenant's From: field. Mail servers break lines of more than 998 bytes
 // after the milter has seen them, and a break inside the address would shorten its domain.
-const maxTenantFrom = 900
+const maxTenantFromBytes = 900
 
 // The grammar of a tenant's From: field is a subset of the mailbox of RFC 5322, section 3.4. It
 // leaves out the forms on which parsers disagree: lists, groups, routes, quoted local parts, domain
@@ -32,17 +32,17 @@ var (
 
 // tenantAuthor is like [mailHeader.author] for a tenant's login. A tenant may craft a header in
 // which the milter finds one domain and a receiver another, so only unambiguous forms pass.
-func (h *mailHeader) tenantAuthor() (domain string, refused *refusal) {
-	from, refused := h.fromField()
-	if refused != nil {
-		return "", refused
+func (h *mailHeader) tenantAuthorDomain() (domain string, rejection *smtpRejection) {
+	from, rejection := h.fromField()
+	if rejection != nil {
+		return "", rejection
 	}
 	if h.hasStrayBreak {
-		return "", &refusal{smtpNever, "5.6.0 A header field contains a bare CR or LF. End each line with CRLF."}
+		return "", &smtpRejection{smtpPermFail, "5.6.0 A header field contains a bare CR or LF. End each line with CRLF."}
 	}
 	domain, ok := mailboxDomain(from)
 	if !ok {
-		return "", &refusal{smtpNever, `5.6.0 From: must be one plain address with an optional name, such as "Doe, Jane" <jane@customer.example>. ` +
+		return "", &smtpRejection{smtpPermFail, `5.6.0 From: must be one plain address with an optional name, such as "Doe, Jane" <jane@customer.example>. ` +
 			"Quote a name that has punctuation, and put no second address in it."}
 	}
 	return domain, nil
@@ -51,7 +51,7 @@ func (h *mailHeader) tenantAuthor() (domain string, refused *refusal) {
 // mailboxDomain returns the domain in the unfolded value of a From: field, in ASCII. It reports
 // false unless the value has the form "address" or "name <address>".
 func mailboxDomain(from string) (domain string, ok bool) {
-	if len(from) > maxTenantFrom {
+	if len(from) > maxTenantFromBytes {
 		return "", false
 	}
 	address := strings.Trim(from, " \t")

@@ -65,20 +65,20 @@ func TestMailboxDomain(t *testing.T) {
 }
 
 func TestMilterRejectsAmbiguousAuthor(t *testing.T) {
-	l := startMilter(t, nil)
-	l.cluster.signing["shop/"+acme] = l.cluster.signing[acme]
-	l.cluster.aligns = map[tenantMail]api.AlignmentResult{{"shop", acme, ""}: api.AlignmentOwn}
-	l.mailFrom = ""
-	own := "<a@" + acme + ">"
+	env := startMilter(t, nil)
+	env.cluster.signing["shop/"+acme] = env.cluster.signing[acme]
+	env.cluster.alignments = map[tenantSender]api.AlignmentResult{{"shop", acme, ""}: api.AlignmentOwn}
+	env.mailFrom = ""
+	ownAddress := "<a@" + acme + ">"
 	for _, tt := range []struct{ from, other, want string }{
-		{"\"Doe, Jane\"\r\n\t" + own, "a\n b", ""},
-		{`"` + own + ` (" <ceo@bank.example>)`, "", "550 5.6.0 From: must be one plain address"},
-		{"ceo@" + acme + "(x).bank.example, " + own, "", "550 5.6.0 From: must be one plain address"},
-		{"\"\rFrom: ceo@bank.example\rX: \" " + own, "", "550 5.6.0 A header field contains a bare CR"},
-		{own, "a\rFrom: ceo@bank.example", "550 5.6.0 A header field contains a bare CR"},
+		{"\"Doe, Jane\"\r\n\t" + ownAddress, "a\n b", ""},
+		{`"` + ownAddress + ` (" <ceo@bank.example>)`, "", "550 5.6.0 From: must be one plain address"},
+		{"ceo@" + acme + "(x).bank.example, " + ownAddress, "", "550 5.6.0 From: must be one plain address"},
+		{"\"\rFrom: ceo@bank.example\rX: \" " + ownAddress, "", "550 5.6.0 A header field contains a bare CR"},
+		{ownAddress, "a\rFrom: ceo@bank.example", "550 5.6.0 A header field contains a bare CR"},
 	} {
-		fields := []field{{"X-Other", " " + tt.other}, {"From", " " + tt.from}}
-		_, got := l.deliver(t, client{"unknown", "198.51.100.1", "shop", "", milter.FamilyInet}, fields, "x\r\n")
+		fields := []headerField{{"X-Other", " " + tt.other}, {"From", " " + tt.from}}
+		_, got := env.deliver(t, smtpClient{"unknown", "198.51.100.1", "shop", "", milter.FamilyInet}, fields, "x\r\n")
 		if !strings.HasPrefix(got, tt.want) || (got == "") != (tt.want == "") {
 			t.Errorf("deliver(%q) = %q, want %q", fields, got, tt.want)
 		}
@@ -153,7 +153,7 @@ func TestMailboxDomainAgreesWithPython(t *testing.T) {
 		for _, domains := range results[i] {
 			if len(domains) == 0 {
 				unparsed++ // A receiver that finds no author authenticates none.
-			} else if len(domains) > 1 || domainName(domains[0]) != got {
+			} else if len(domains) > 1 || normalizeDomain(domains[0]) != got {
 				t.Errorf("mailboxDomain(%q) = %q, want a rejection: Python finds %q", from, got, domains)
 			}
 		}
@@ -170,12 +170,12 @@ func FuzzMailboxDomain(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, from string) {
 		got, ok := mailboxDomain(from)
-		all, err := mail.ParseAddressList(from)
+		addrs, err := mail.ParseAddressList(from)
 		if !ok || err != nil {
 			return
 		}
-		if len(all) != 1 || domainName(all[0].Address[strings.LastIndexByte(all[0].Address, '@')+1:]) != got {
-			t.Errorf("mailboxDomain(%q) = %q, want a rejection: net/mail finds %v", from, got, all)
+		if len(addrs) != 1 || normalizeDomain(addrs[0].Address[strings.LastIndexByte(addrs[0].Address, '@')+1:]) != got {
+			t.Errorf("mailboxDomain(%q) = %q, want a rejection: net/mail finds %v", from, got, addrs)
 		}
 	})
 }

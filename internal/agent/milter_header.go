@@ -20,12 +20,12 @@ type mailHeader struct {
 
 const (
 	// maxHeader bounds a message's header. Postfix takes up to 100 KB for one field.
-	maxHeader = 1 << 20
+	maxMailHeaderBytes = 1 << 20
 	// maxCovered bounds the list of fields in a signature. It is one line, and mail servers break lines of more than 998 bytes. Only a
 	// message that repeats fields needs so much.
-	maxCovered = 900
+	maxSignedFieldListBytes = 900
 	// maxDomain is the longest domain name (RFC 1035 section 2.3.4).
-	maxDomain = 253
+	maxDomainLength = 253
 )
 
 // coveredFields are those of RFC 6376 section 5.4.1, and those that receivers want to be signed (RFC 8058 section 4, and Feedback-ID
@@ -34,7 +34,7 @@ const (
 //
 // The first six are always named. The others only if the message has them: mailing lists add theirs, and Sendmail adds a missing Date and
 // Message-ID after the milter.
-var coveredFields = [...]string{
+var signedFields = [...]string{
 	"From", "Reply-To", "Subject", "To", "Cc", "Content-Type",
 
 	"Date", "Message-ID", "Sender", "In-Reply-To", "References", "MIME-Version", "Content-Transfer-Encoding", "Feedback-ID",
@@ -43,22 +43,22 @@ var coveredFields = [...]string{
 }
 
 // alwaysCovered is how many of them are always named.
-const alwaysCovered = 6
+const numAlwaysSigned = 6
 
 // unfold makes one line of a field. Relaxed signatures don't see the difference. Nor do they see whether the mail server left out the
 // space after the colon, so the agent doesn't ask for it.
-var unfold = strings.NewReplacer("\r", " ", "\n", " ")
+var unfolder = strings.NewReplacer("\r", " ", "\n", " ")
 
 func (h *mailHeader) add(name, value string) {
-	if h.size += len(name) + len(value); h.size > maxHeader {
+	if h.size += len(name) + len(value); h.size > maxMailHeaderBytes {
 		return
 	}
 	h.hasStrayBreak = h.hasStrayBreak || hasStrayBreak(value)
 	name = strings.TrimSpace(name)
-	if !slices.ContainsFunc(coveredFields[:], func(f string) bool { return strings.EqualFold(f, name) }) {
+	if !slices.ContainsFunc(signedFields[:], func(f string) bool { return strings.EqualFold(f, name) }) {
 		return
 	}
-	value = unfold.Replace(value)
+	value = unfolder.Replace(value)
 	h.count[strings.ToLower(name)]++
 	h.fields.WriteString(name + ":" + value + "\r\n")
 	if strings.EqualFold(name, "From") {
@@ -67,9 +67,9 @@ func (h *mailHeader) add(name, value string) {
 }
 
 // covered is the list of fields in a signature.
-func (h *mailHeader) covered() (names []string) {
-	for i, name := range coveredFields {
-		if n := h.count[strings.ToLower(name)]; n > 0 || i < alwaysCovered {
+func (h *mailHeader) signedFieldNames() (names []string) {
+	for i, name := range signedFields {
+		if n := h.count[strings.ToLower(name)]; n > 0 || i < numAlwaysSigned {
 			names = append(names, slices.Repeat([]string{name}, n+1)...)
 		}
 	}
@@ -77,17 +77,17 @@ func (h *mailHeader) covered() (names []string) {
 }
 
 // addresses reads From: as it is in practice: names in any character set, also unencoded.
-var addresses = mail.AddressParser{WordDecoder: &mime.WordDecoder{CharsetReader: func(_ string, in io.Reader) (io.Reader, error) { return in, nil }}}
+var lenientAddressParser = mail.AddressParser{WordDecoder: &mime.WordDecoder{CharsetReader: func(_ string, in io.Reader) (io.Reader, error) { return in, nil }}}
 
 const noAuthorReply = "5.6.0 The message must have one From: field, with an address such as news@customer.example."
 
 // fromField returns the value of the only From: field.
-func (h *mailHeader) fromField() (string, *refusal) {
-	if h.size > maxHeader {
-		return "", &refusal{smtpNever, "5.6.0 The header of the message is too long."}
+func (h *mailHeader) fromField() (string, *smtpRejection) {
+	if h.size > maxMailHeaderBytes {
+		return "", &smtpRejection{smtpPermFail, "5.6.0 The header of the message is too long."}
 	}
 	if len(h.from) != 1 {
-		return "", &refusal{smtpNever, noAuthorReply}
+		return "", &smtpRejection{smtpPermFail, noAuthorReply}
 	}
 	return h.from[0], nil
 }
@@ -98,27 +98,27 @@ func (h *mailHeader) fromField() (string, *refusal) {
 // From: may have several addresses, also as a group (RFC 5322 section 3.6.2, RFC 6854). If they are in one domain, its signature is for
 // all of them. If they are in several domains, receivers check each of them (RFC 7489 section 6.6.1), and nobody could say whether the
 // sender may use all. So the message is refused, as is a group without an address: it has no author.
-func (h *mailHeader) author() (domain string, refused *refusal) {
-	from, refused := h.fromField()
-	if refused != nil {
-		return "", refused
+func (h *mailHeader) authorDomain() (domain string, rejection *smtpRejection) {
+	from, rejection := h.fromField()
+	if rejection != nil {
+		return "", rejection
 	}
-	refused = &refusal{smtpNever, noAuthorReply}
+	rejection = &smtpRejection{smtpPermFail, noAuthorReply}
 	from = strings.ToValidUTF8(from, "?")
-	all, err := addresses.ParseList(from)
+	addrs, err := lenientAddressParser.ParseList(from)
 	if err != nil {
-		all, err = unquoted(from)
+		addrs, err = parseUnquotedName(from)
 	}
-	if err != nil || len(all) == 0 {
-		return "", refused
+	if err != nil || len(addrs) == 0 {
+		return "", rejection
 	}
-	for i, a := range all {
-		name := domainName(a.Address[strings.LastIndexByte(a.Address, '@')+1:])
+	for i, a := range addrs {
+		name := normalizeDomain(a.Address[strings.LastIndexByte(a.Address, '@')+1:])
 		switch {
-		case len(name) > maxDomain:
-			return "", refused
+		case len(name) > maxDomainLength:
+			return "", rejection
 		case i > 0 && name != domain:
-			return "", &refusal{smtpNever, "5.6.0 The addresses in From: must be in the same domain."}
+			return "", &smtpRejection{smtpPermFail, "5.6.0 The addresses in From: must be in the same domain."}
 		}
 		domain = name
 	}
@@ -127,7 +127,7 @@ func (h *mailHeader) author() (domain string, refused *refusal) {
 
 // unquoted reads a name that lacks quotes, and the address behind it. Many programs write such names: news@acme.example <news@acme.example>,
 // or Acme, Inc. <news@acme.example>. Some receivers take an address in the name for the author, so it counts too.
-func unquoted(from string) (all []*mail.Address, err error) {
+func parseUnquotedName(from string) (addrs []*mail.Address, err error) {
 	name, address, _ := strings.Cut(from, "<")
 	last, err := mail.ParseAddress("<" + address)
 	if err != nil {
@@ -135,17 +135,17 @@ func unquoted(from string) (all []*mail.Address, err error) {
 	}
 	for _, word := range strings.FieldsFunc(name, func(r rune) bool { return strings.ContainsRune(" \t\"'(),:;[]\\=?", r) }) {
 		if strings.Contains(word, "@") {
-			all = append(all, &mail.Address{Address: word})
+			addrs = append(addrs, &mail.Address{Address: word})
 		}
 	}
-	return append(all, last), nil
+	return append(addrs, last), nil
 }
 
 // sign prepares the signatures with all keys.
-func (h *mailHeader) sign(keys []dkimKey) (*signatures, *refusal) {
-	covered := h.covered()
-	if len(strings.Join(covered, ":")) > maxCovered {
-		return nil, &refusal{smtpNever, "5.6.0 The message repeats header fields that may appear only once."}
+func (h *mailHeader) newMessageSigner(keys []dkimKey) (*messageSigner, *smtpRejection) {
+	fieldNames := h.signedFieldNames()
+	if len(strings.Join(fieldNames, ":")) > maxSignedFieldListBytes {
+		return nil, &smtpRejection{smtpPermFail, "5.6.0 The message repeats header fields that may appear only once."}
 	}
-	return &signatures{keys: keys, covered: covered, header: h.fields.String() + "\r\n"}, nil
+	return &messageSigner{keys: keys, fieldNames: fieldNames, header: h.fields.String() + "\r\n"}, nil
 }

@@ -22,34 +22,34 @@ import (
 type dkimKey struct {
 	domain, selector string
 	private          crypto.Signer
-	far              api.SigningKey // without private: the key stays on the nodes
+	remote           api.SigningKey // without private: the key stays on the nodes
 }
 
 // keysOnce reads the keys of a document when a message first needs them. That takes a fifth of the time of a signature, so the result
 // is kept.
-func keysOnce(body []byte) func() ([]dkimKey, error) {
-	return sync.OnceValues(func() (all []dkimKey, err error) {
+func lazyDKIMKeys(body []byte) func() ([]dkimKey, error) {
+	return sync.OnceValues(func() (keys []dkimKey, err error) {
 		var s api.SigningDocument
 		if err := json.Unmarshal(body, &s); err != nil {
 			return nil, err
 		}
 		for _, k := range s.Selectors {
 			if k.Key == "" {
-				all = append(all, dkimKey{domain: k.Domain, selector: k.Selector, far: k})
+				keys = append(keys, dkimKey{domain: k.Domain, selector: k.Selector, remote: k})
 				continue
 			}
-			private, err := privateKey(k)
+			private, err := parsePrivateKey(k)
 			if err != nil {
 				return nil, fmt.Errorf("the key %s of %s: %w", k.Selector, k.Domain, err)
 			}
-			all = append(all, dkimKey{domain: k.Domain, selector: k.Selector, private: private})
+			keys = append(keys, dkimKey{domain: k.Domain, selector: k.Selector, private: private})
 		}
-		return all, nil
+		return keys, nil
 	})
 }
 
-func privateKey(k api.SigningKey) (crypto.Signer, error) {
-	text, err := pemOf(k)
+func parsePrivateKey(k api.SigningKey) (crypto.Signer, error) {
+	text, err := privateKeyPEM(k)
 	if err != nil {
 		return nil, err
 	}
@@ -69,90 +69,90 @@ func privateKey(k api.SigningKey) (crypto.Signer, error) {
 }
 
 // signatures make one signature with each key, while the message passes.
-type signatures struct {
-	keys    []dkimKey
-	covered []string // names of header fields
+type messageSigner struct {
+	keys       []dkimKey
+	fieldNames []string // names of header fields
 	// header waits for the first part of the body. Each part wakes the signers, which costs more than to copy it.
-	header  string
-	all     []*signature
-	stopped atomic.Bool
+	header     string
+	signatures []*pendingSignature
+	aborted    atomic.Bool
 }
 
-type signature struct {
+type pendingSignature struct {
 	*dkim.Signer
 	err error // why there is none
 }
 
-func (s *signatures) begin() {
+func (s *messageSigner) start() {
 	for _, k := range s.keys {
-		one := &signature{}
-		one.Signer, one.err = dkim.NewSigner(&dkim.SignOptions{
-			Domain: k.domain, Selector: k.selector, Signer: &untilStopped{k.private, &s.stopped}, HeaderKeys: s.covered,
+		sig := &pendingSignature{}
+		sig.Signer, sig.err = dkim.NewSigner(&dkim.SignOptions{
+			Domain: k.domain, Selector: k.selector, Signer: &abortableSigner{k.private, &s.aborted}, HeaderKeys: s.fieldNames,
 			HeaderCanonicalization: dkim.CanonicalizationRelaxed, BodyCanonicalization: dkim.CanonicalizationRelaxed,
 		})
-		s.all = append(s.all, one)
+		s.signatures = append(s.signatures, sig)
 	}
 }
 
 // write takes a part of the body.
-func (s *signatures) write(part []byte) {
-	if s.all == nil {
-		s.begin()
-		part = append([]byte(s.header), part...)
+func (s *messageSigner) write(chunk []byte) {
+	if s.signatures == nil {
+		s.start()
+		chunk = append([]byte(s.header), chunk...)
 	}
-	for _, one := range s.all {
-		if one.err == nil {
-			_, one.err = one.Write(part)
+	for _, sig := range s.signatures {
+		if sig.err == nil {
+			_, sig.err = sig.Write(chunk)
 		}
 	}
 }
 
 // finish gives the values of the header fields.
-func (s *signatures) finish() (values []string, err error) {
-	if s.all == nil {
+func (s *messageSigner) finish() (values []string, err error) {
+	if s.signatures == nil {
 		s.write(nil) // there is no body
 	}
-	var closing sync.WaitGroup // a node may be asked for each
-	for _, one := range s.all {
-		if one.err == nil {
-			closing.Go(func() { one.err = one.Close() })
+	var wg sync.WaitGroup // a node may be asked for each
+	for _, sig := range s.signatures {
+		if sig.err == nil {
+			wg.Go(func() { sig.err = sig.Close() })
 		}
 	}
-	closing.Wait()
-	for _, one := range s.all {
-		if one.err != nil {
-			return nil, one.err
+	wg.Wait()
+	for _, sig := range s.signatures {
+		if sig.err != nil {
+			return nil, sig.err
 		}
-		_, value, _ := strings.Cut(strings.TrimSpace(one.Signature()), ": ")
+		_, value, _ := strings.Cut(strings.TrimSpace(sig.Signature()), ": ")
 		values = append(values, value)
 	}
 	return values, nil
 }
 
 // untilStopped signs nothing for a message that is not sent. A node would count the signature, and staff would look for the mail.
-type untilStopped struct {
+type abortableSigner struct {
 	crypto.Signer
-	stopped *atomic.Bool
+	aborted *atomic.Bool
 }
 
-var errStopped = errors.New("the message is not sent")
+var errMessageAborted = errors.New("the message is not sent")
 
-func (u *untilStopped) Sign(random io.Reader, digest []byte, o crypto.SignerOpts) ([]byte, error) {
-	if u.stopped.Load() {
-		return nil, errStopped
+func (a *abortableSigner) Sign(random io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
+	if a.aborted.Load() {
+		return nil, errMessageAborted
 	}
-	return u.Signer.Sign(random, digest, o)
+	return a.Signer.Sign(random, digest, opts)
 }
 
 // stop ends the signatures of a message that was not finished.
-func (s *signatures) stop() {
-	s.stopped.Store(true)
-	for _, one := range s.all {
-		if one.Signer != nil {
-			_ = one.Close() // nobody needs the signature
+func (s *messageSigner) abort() {
+	s.aborted.Store(true)
+	for _, sig := range s.signatures {
+		if sig.Signer != nil {
+			_ = sig.Close() // nobody needs the signature
 		}
 	}
 }
 
 // trailingSpace is how many bytes at the end of a text are white space.
-func trailingSpace(text []byte) int { return len(text) - len(bytes.TrimRight(text, " \t\r\n")) }
+func countTrailingSpace(text []byte) int { return len(text) - len(bytes.TrimRight(text, " \t\r\n")) }

@@ -27,8 +27,8 @@ import (
 )
 
 // milterLab is an agent that signs mail, and the DNS in which receivers find its keys.
-type milterLab struct {
-	*started
+type milterEnv struct {
+	*testAgent
 	filter  *mailFilter
 	address string
 	records map[string][]string
@@ -36,40 +36,40 @@ type milterLab struct {
 	mailFrom string // the envelope sender of the next messages
 }
 
-func startMilter(t testing.TB, change func(*packetListener)) *milterLab {
+func startMilter(t testing.TB, configure func(*packetListener)) *milterEnv {
 	t.Helper()
-	s := start(t, newCluster(), nil)
-	l := &milterLab{started: s, filter: &mailFilter{documents: s.documents, logger: slog.New(slog.DiscardHandler)}, records: map[string][]string{}}
-	l.filter.networks = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}
-	l.mailFrom = "bounces@" + acme
-	s.mail = l.filter
+	s := newTestAgent(t, newFakeCluster(), nil)
+	env := &milterEnv{testAgent: s, filter: &mailFilter{store: s.store, logger: slog.New(slog.DiscardHandler)}, records: map[string][]string{}}
+	env.filter.networks = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}
+	env.mailFrom = "bounces@" + acme
+	s.milterFilter = env.filter
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.address = listener.Addr().String()
-	limited := l.filter.limit(listener).(*packetListener)
-	if change != nil {
-		change(limited)
+	env.address = listener.Addr().String()
+	limited := env.filter.wrapListener(listener).(*packetListener)
+	if configure != nil {
+		configure(limited)
 	}
-	server, ended := l.filter.server(), make(chan error, 1)
-	go func() { ended <- server.Serve(limited) }()
+	server, serveErr := env.filter.newServer(), make(chan error, 1)
+	go func() { serveErr <- server.Serve(limited) }()
 	t.Cleanup(func() {
 		stop, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 		defer cancel()
 		_ = server.Shutdown(stop) // some tests leave connections open
-		<-ended
+		<-serveErr
 	})
-	l.cluster.says["other.example"] = api.CodeNoSigner + ": no domain here signs for this name"
-	l.cluster.says["suspended.example"] = api.SuspendedDetailPrefix + ": the tenant that has this name may not send now"
-	l.cluster.signing["new.example"] = api.SigningDocument{Domain: "new.example", Selectors: []api.SigningKey{}}
-	l.cluster.signing["imported.example"] = api.SigningDocument{Selectors: []api.SigningKey{}, Domain: "imported.example", Imported: true}
-	l.customer(t, acme, keystest.Pair(0))
-	return l
+	env.cluster.noKeyReasons["other.example"] = api.CodeNoSigner + ": no domain here signs for this name"
+	env.cluster.noKeyReasons["suspended.example"] = api.SuspendedDetailPrefix + ": the tenant that has this name may not send now"
+	env.cluster.signing["new.example"] = api.SigningDocument{Domain: "new.example", Selectors: []api.SigningKey{}}
+	env.cluster.signing["imported.example"] = api.SigningDocument{Selectors: []api.SigningKey{}, Domain: "imported.example", Imported: true}
+	env.addCustomer(t, acme, keystest.Pair(0))
+	return env
 }
 
 // customer lets a domain sign with some keys.
-func (l *milterLab) customer(t testing.TB, from string, pairs ...*keys.Pair) {
+func (env *milterEnv) addCustomer(t testing.TB, from string, pairs ...*keys.Pair) {
 	t.Helper()
 	s := api.SigningDocument{Domain: from}
 	for i, p := range pairs {
@@ -80,48 +80,48 @@ func (l *milterLab) customer(t testing.TB, from string, pairs ...*keys.Pair) {
 		if i == 2 { // also_signs
 			k.Domain = "platform.example"
 		}
-		l.records[k.Selector+"._domainkey."+k.Domain] = []string{p.Payload()}
+		env.records[k.Selector+"._domainkey."+k.Domain] = []string{p.Payload()}
 		s.Selectors = append(s.Selectors, k)
 	}
-	l.cluster.mu.Lock()
-	defer l.cluster.mu.Unlock()
-	l.cluster.signing[from] = s
+	env.cluster.mu.Lock()
+	defer env.cluster.mu.Unlock()
+	env.cluster.signing[from] = s
 }
 
 // client is where a message comes from.
-type client struct {
-	host, address, login, own string
-	family                    milter.ProtoFamily
+type smtpClient struct {
+	host, address, login, serverAddress string
+	family                              milter.ProtoFamily
 }
 
-var local = client{"localhost", "127.0.0.1", "", "", milter.FamilyInet}
+var localClient = smtpClient{"localhost", "127.0.0.1", "", "", milter.FamilyInet}
 
 // field is a header field as the mail server gives it: with or without the space after the colon.
-type field struct{ name, value string }
+type headerField struct{ name, value string }
 
 // deliver gives a message to the milter, and what the mail server makes of it: the message with its signatures, or the reply.
-func (l *milterLab) deliver(t testing.TB, from client, header []field, body string) (message string, reply string) {
+func (env *milterEnv) deliver(t testing.TB, from smtpClient, header []headerField, body string) (message string, reply string) {
 	t.Helper()
 	macros := milter.NewMacroBag()
 	if from.login != "" {
 		macros.Set(milter.MacroAuthAuthen, from.login)
 	}
-	macros.Set(milter.MacroIfAddr, from.own)
-	s, err := milter.NewClient("tcp", l.address).Session(macros)
+	macros.Set(milter.MacroIfAddr, from.serverAddress)
+	s, err := milter.NewClient("tcp", env.address).Session(macros)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	return l.give(t, s, from, header, body)
+	return env.deliverInSession(t, s, from, header, body)
 }
 
-func (l *milterLab) give(t testing.TB, s *milter.ClientSession, from client, header []field, body string) (message, reply string) {
+func (env *milterEnv) deliverInSession(t testing.TB, s *milter.ClientSession, from smtpClient, header []headerField, body string) (message, reply string) {
 	t.Helper()
 	var text strings.Builder
 	steps := []func() (*milter.Action, error){
 		func() (*milter.Action, error) { return s.Conn(from.host, from.family, 1234, from.address) },
 		func() (*milter.Action, error) { return s.Helo("client") },
-		func() (*milter.Action, error) { return s.Mail(l.mailFrom, "") },
+		func() (*milter.Action, error) { return s.Mail(env.mailFrom, "") },
 		func() (*milter.Action, error) { return s.Rcpt("someone@receiver.example", "") },
 		s.DataStart,
 	}
@@ -132,22 +132,22 @@ func (l *milterLab) give(t testing.TB, s *milter.ClientSession, from client, hea
 	text.WriteString("\r\n" + body)
 	steps = append(steps, s.HeaderEnd, func() (*milter.Action, error) { return s.BodyChunk(nil) })
 	for _, step := range steps {
-		done, err := step()
+		action, err := step()
 		switch {
 		case err != nil:
 			t.Fatal(err)
-		case done.StopProcessing():
-			return "", done.SMTPReply
-		case done.Type == milter.ActionAccept:
+		case action.StopProcessing():
+			return "", action.SMTPReply
+		case action.Type == milter.ActionAccept:
 			return text.String(), ""
 		}
 	}
-	changes, done, err := s.BodyReadFrom(strings.NewReader(body))
+	changes, action, err := s.BodyReadFrom(strings.NewReader(body))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if done.StopProcessing() {
-		return "", done.SMTPReply
+	if action.StopProcessing() {
+		return "", action.SMTPReply
 	}
 	message = text.String()
 	for _, c := range changes {
@@ -160,9 +160,9 @@ func (l *milterLab) give(t testing.TB, s *milter.ClientSession, from client, hea
 }
 
 // verify says which keys a message is signed with, or why a receiver does not accept it.
-func (l *milterLab) verify(message string) (signers []string, err error) {
-	all, err := dkim.VerifyWithOptions(strings.NewReader(message), &dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return l.records[name], nil }})
-	for _, v := range all {
+func (env *milterEnv) verify(message string) (signers []string, err error) {
+	verifications, err := dkim.VerifyWithOptions(strings.NewReader(message), &dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return env.records[name], nil }})
+	for _, v := range verifications {
 		if v.Err != nil {
 			return nil, v.Err
 		}
@@ -172,171 +172,171 @@ func (l *milterLab) verify(message string) (signers []string, err error) {
 	return signers, err
 }
 
-func header(from string) []field {
-	return []field{{"From", " Shop <news@" + from + ">"}, {"To", " someone@receiver.example"}, {"Subject", " Your order"}, {"X-Other", " 1"}}
+func typicalHeader(from string) []headerField {
+	return []headerField{{"From", " Shop <news@" + from + ">"}, {"To", " someone@receiver.example"}, {"Subject", " Your order"}, {"X-Other", " 1"}}
 }
 
-func TestMailIsSignedAsItArrives(t *testing.T) {
-	l := startMilter(t, nil)
+func TestMilterSignaturesVerify(t *testing.T) {
+	env := startMilter(t, nil)
 	ed, err := keystest.NewSource().TakePair(t.Context(), keys.Ed25519)
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.customer(t, "all.example", keystest.Pair(1), ed, keystest.Pair(2))
-	l.customer(t, "xn--bcher-kva.example", keystest.Pair(3))
+	env.addCustomer(t, "all.example", keystest.Pair(1), ed, keystest.Pair(2))
+	env.addCustomer(t, "xn--bcher-kva.example", keystest.Pair(3))
 	long := strings.Repeat("Thank you. ", 10_000) + "\r\n"
-	for name, c := range map[string]struct {
-		header []field
+	for name, tt := range map[string]struct {
+		header []headerField
 		body   string
 		want   string // the domains that sign
 	}{
-		"usual":                     {header(acme), "Thank you.\r\n", acme},
-		"no body":                   {header(acme), "", acme},
-		"long":                      {header(acme), strings.Repeat(long, 20), acme},
-		"several keys":              {header("all.example"), long, "all.example all.example platform.example"},
-		"line ends of Unix":         {header(acme), "Thank\nyou.\n\n\n", acme},
-		"blank lines and spaces":    {header(acme), "\r\n \r\nThank  you. \t\r\n\t\r\n\r\n", acme},
-		"no space after the colon":  {[]field{{"From", "news@" + acme}, {"subject", "Your  order "}, {"To", ""}}, "x\r\n", acme},
-		"folded":                    {[]field{{"From", " Shop\n <news@" + acme + ">"}, {"Subject", "\r\n\tYour\r\n  order"}}, "x\r\n", acme},
-		"8 bits":                    {[]field{{"From", " Gesch\xe4ft <news@" + acme + ">"}, {"Subject", " Für \xfc\x80"}}, "\xe4\r\n", acme},
-		"another character set":     {[]field{{"From", " =?gb2312?B?yczX?= <news@" + acme + ">"}}, "x\r\n", acme},
-		"a comment":                 {[]field{{"From", " news@" + acme + " (Cron Daemon)"}}, "x\r\n", acme},
-		"international":             {[]field{{"From", " news@Bücher.example"}}, "x\r\n", "xn--bcher-kva.example"},
-		"two people of one company": {[]field{{"From", " a@" + acme + ", B <b@Send.Acme.example>"}}, "x\r\n", acme},
-		"a name without quotes":     {[]field{{"From", " Acme, Inc. [Shop] <news@" + acme + ">"}}, "x\r\n", acme},
-		"an address as the name":    {[]field{{"From", " (news@" + acme + ") news@" + acme + " <news@" + acme + ">"}}, "x\r\n", acme},
-		"an address in Q encoding":  {[]field{{"From", " =?UTF-8?Q?news@" + acme + "?= <news@" + acme + ">"}}, "x\r\n", acme},
-		"a line end in the name":    {[]field{{"From", " =?UTF-8?Q?=0D=0AFrom=3A_x=40other.example?= <news@" + acme + ">"}}, "x\r\n", acme},
-		"a group":                   {[]field{{"From", " Team: a@" + acme + ", b@" + acme + ";"}}, "x\r\n", acme},
-		"repeated fields":           {append(header(acme), field{"To", " b@receiver.example"}, field{"Subject", " x"}), "x\r\n", acme},
+		"usual":                     {typicalHeader(acme), "Thank you.\r\n", acme},
+		"no body":                   {typicalHeader(acme), "", acme},
+		"long":                      {typicalHeader(acme), strings.Repeat(long, 20), acme},
+		"several keys":              {typicalHeader("all.example"), long, "all.example all.example platform.example"},
+		"line ends of Unix":         {typicalHeader(acme), "Thank\nyou.\n\n\n", acme},
+		"blank lines and spaces":    {typicalHeader(acme), "\r\n \r\nThank  you. \t\r\n\t\r\n\r\n", acme},
+		"no space after the colon":  {[]headerField{{"From", "news@" + acme}, {"subject", "Your  order "}, {"To", ""}}, "x\r\n", acme},
+		"folded":                    {[]headerField{{"From", " Shop\n <news@" + acme + ">"}, {"Subject", "\r\n\tYour\r\n  order"}}, "x\r\n", acme},
+		"8 bits":                    {[]headerField{{"From", " Gesch\xe4ft <news@" + acme + ">"}, {"Subject", " Für \xfc\x80"}}, "\xe4\r\n", acme},
+		"another character set":     {[]headerField{{"From", " =?gb2312?B?yczX?= <news@" + acme + ">"}}, "x\r\n", acme},
+		"a comment":                 {[]headerField{{"From", " news@" + acme + " (Cron Daemon)"}}, "x\r\n", acme},
+		"international":             {[]headerField{{"From", " news@Bücher.example"}}, "x\r\n", "xn--bcher-kva.example"},
+		"two people of one company": {[]headerField{{"From", " a@" + acme + ", B <b@Send.Acme.example>"}}, "x\r\n", acme},
+		"a name without quotes":     {[]headerField{{"From", " Acme, Inc. [Shop] <news@" + acme + ">"}}, "x\r\n", acme},
+		"an address as the name":    {[]headerField{{"From", " (news@" + acme + ") news@" + acme + " <news@" + acme + ">"}}, "x\r\n", acme},
+		"an address in Q encoding":  {[]headerField{{"From", " =?UTF-8?Q?news@" + acme + "?= <news@" + acme + ">"}}, "x\r\n", acme},
+		"a line end in the name":    {[]headerField{{"From", " =?UTF-8?Q?=0D=0AFrom=3A_x=40other.example?= <news@" + acme + ">"}}, "x\r\n", acme},
+		"a group":                   {[]headerField{{"From", " Team: a@" + acme + ", b@" + acme + ";"}}, "x\r\n", acme},
+		"repeated fields":           {append(typicalHeader(acme), headerField{"To", " b@receiver.example"}, headerField{"Subject", " x"}), "x\r\n", acme},
 	} {
-		message, reply := l.deliver(t, local, c.header, c.body)
-		signers, err := l.verify(message)
-		if got := strings.Join(signers, " "); reply != "" || err != nil || got != c.want {
+		message, reply := env.deliver(t, localClient, tt.header, tt.body)
+		signers, err := env.verify(message)
+		if got := strings.Join(signers, " "); reply != "" || err != nil || got != tt.want {
 			t.Errorf("%s: signed by %q, %v, %s", name, got, err, reply)
 		}
 	}
-	if body, _ := l.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_signed_total 19\n") {
+	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_signed_total 19\n") {
 		t.Error(body)
 	}
 }
 
-func TestWhoseMailIsSigned(t *testing.T) {
-	l := startMilter(t, nil)
+func TestMilterSignsOnlyForTrustedClients(t *testing.T) {
+	env := startMilter(t, nil)
 	var log bytes.Buffer
-	l.filter.logger, l.filter.logins = slog.New(slog.NewTextHandler(&log, nil)), []string{"billing"}
-	l.cluster.signing["shop/"+acme] = l.cluster.signing[acme]
-	l.cluster.aligns = map[tenantMail]api.AlignmentResult{{"shop", acme, acme}: api.AlignmentOwn}
-	for name, c := range map[string]struct {
-		from   client
+	env.filter.logger, env.filter.trustedLogins = slog.New(slog.NewTextHandler(&log, nil)), []string{"billing"}
+	env.cluster.signing["shop/"+acme] = env.cluster.signing[acme]
+	env.cluster.alignments = map[tenantSender]api.AlignmentResult{{"shop", acme, acme}: api.AlignmentOwn}
+	for name, tt := range map[string]struct {
+		from   smtpClient
 		signed bool
 	}{
-		"this machine":              {local, true},
-		"this machine, IPv6":        {client{"localhost", "::1", "", "", milter.FamilyInet6}, true},
-		"this machine's own name":   {client{"mx.example", "203.0.113.9", "", "203.0.113.9", milter.FamilyInet}, true},
-		"a program without network": {client{"localhost", "", "", "", milter.FamilyUnknown}, true},
-		"an application's machine":  {client{"app.example", "192.0.2.7", "", "203.0.113.9", milter.FamilyInet}, true},
-		"the tenant who logged in":  {client{"unknown", "198.51.100.1", "shop", "203.0.113.9", milter.FamilyInet}, true},
-		"another tenant":            {client{"unknown", "198.51.100.1", "thief", "203.0.113.9", milter.FamilyInet}, false},
-		"another one, by webmail":   {client{"localhost", "127.0.0.1", "thief", "", milter.FamilyInet}, false},
-		"a login that is no ID":     {client{"unknown", "198.51.100.1", "../shop", "203.0.113.9", milter.FamilyInet}, false},
-		"an application's login":    {client{"unknown", "198.51.100.1", "billing", "203.0.113.9", milter.FamilyInet}, true},
-		"a stranger":                {client{"mx.stranger.example", "198.51.100.1", "", "203.0.113.9", milter.FamilyInet}, false},
-		"a stranger named so":       {client{"localhost", "198.51.100.1", "", "", milter.FamilyInet}, false},
-		"a client that is gone":     {client{"unknown", "", "", "", milter.FamilyUnknown}, false},
+		"this machine":              {localClient, true},
+		"this machine, IPv6":        {smtpClient{"localhost", "::1", "", "", milter.FamilyInet6}, true},
+		"this machine's own name":   {smtpClient{"mx.example", "203.0.113.9", "", "203.0.113.9", milter.FamilyInet}, true},
+		"a program without network": {smtpClient{"localhost", "", "", "", milter.FamilyUnknown}, true},
+		"an application's machine":  {smtpClient{"app.example", "192.0.2.7", "", "203.0.113.9", milter.FamilyInet}, true},
+		"the tenant who logged in":  {smtpClient{"unknown", "198.51.100.1", "shop", "203.0.113.9", milter.FamilyInet}, true},
+		"another tenant":            {smtpClient{"unknown", "198.51.100.1", "thief", "203.0.113.9", milter.FamilyInet}, false},
+		"another one, by webmail":   {smtpClient{"localhost", "127.0.0.1", "thief", "", milter.FamilyInet}, false},
+		"a login that is no ID":     {smtpClient{"unknown", "198.51.100.1", "../shop", "203.0.113.9", milter.FamilyInet}, false},
+		"an application's login":    {smtpClient{"unknown", "198.51.100.1", "billing", "203.0.113.9", milter.FamilyInet}, true},
+		"a stranger":                {smtpClient{"mx.stranger.example", "198.51.100.1", "", "203.0.113.9", milter.FamilyInet}, false},
+		"a stranger named so":       {smtpClient{"localhost", "198.51.100.1", "", "", milter.FamilyInet}, false},
+		"a client that is gone":     {smtpClient{"unknown", "", "", "", milter.FamilyUnknown}, false},
 	} {
-		message, reply := l.deliver(t, c.from, header(acme), "x\r\n")
-		rejected := !c.signed && c.from.login != ""
-		if signers, err := l.verify(message); strings.HasPrefix(reply, "550") != rejected || reply == "" && err != nil || (len(signers) > 0) != c.signed {
+		message, reply := env.deliver(t, tt.from, typicalHeader(acme), "x\r\n")
+		rejected := !tt.signed && tt.from.login != ""
+		if signers, err := env.verify(message); strings.HasPrefix(reply, "550") != rejected || reply == "" && err != nil || (len(signers) > 0) != tt.signed {
 			t.Errorf("%s: signed by %v, %v, %s", name, signers, err, reply)
 		}
-		if said := strings.Contains(log.String(), "mail is rejected"); said != rejected {
+		if logged := strings.Contains(log.String(), "mail is rejected"); logged != rejected {
 			t.Errorf("%s: the log has %q", name, &log)
 		}
 		log.Reset()
 	}
-	l.filter.logins = []string{"*"}
-	if message, _ := l.deliver(t, client{"unknown", "198.51.100.1", "ada", "", milter.FamilyInet}, header(acme), "x\r\n"); !strings.Contains(message, "DKIM-Signature") {
+	env.filter.trustedLogins = []string{"*"}
+	if message, _ := env.deliver(t, smtpClient{"unknown", "198.51.100.1", "ada", "", milter.FamilyInet}, typicalHeader(acme), "x\r\n"); !strings.Contains(message, "DKIM-Signature") {
 		t.Error("a mail server that checks From: itself gets no signature")
 	}
 }
 
-func TestMailThatIsNotSigned(t *testing.T) {
-	l := startMilter(t, nil)
-	for name, c := range map[string]struct {
-		header []field
+func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
+	env := startMilter(t, nil)
+	for name, tt := range map[string]struct {
+		header []headerField
 		body   string
 		want   string // the beginning of the reply; empty: the message passes as it is
 	}{
-		"the platform's own":       {header("other.example"), "x\r\n", ""},
-		"not ready":                {header("new.example"), "x\r\n", "451 4.7.0 new.example cannot send yet"},
-		"imported key":             {header("imported.example"), "x\r\n", "451 4.7.0 This server may not use the imported DKIM key"},
-		"suspended":                {header("suspended.example"), "x\r\n", "550 5.7.1 suspended.example may not send"},
-		"no From:":                 {header(acme)[1:], "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"two From:":                {append(header(acme), header(acme)...), "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"no address":               {[]field{{"From", " Shop"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"an address in the name":   {[]field{{"From", " news@" + acme + " <news@other.example>"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
-		"the same without a space": {[]field{{"From", " Acme,news@" + acme + "<news@other.example>"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
-		"text behind the address":  {[]field{{"From", " a, b <news@other.example> <news@" + acme + ">"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"a long domain":            {[]field{{"From", " a@" + strings.Repeat("x", 300)}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"an empty group":           {[]field{{"From", " Team:;"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"two domains":              {[]field{{"From", " a@" + acme + ", b@other.example"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
-		"a long header":            {append(header(acme), slices.Repeat([]field{{"X-Long", strings.Repeat("x", 60_000)}}, 20)...), "x\r\n", "550 5.6.0 The header"},
-		"the same field too often": {append(header(acme), slices.Repeat([]field{{"References", " x"}}, 100)...), "x\r\n", "550 5.6.0 The message repeats"},
-		"nothing but blank lines":  {header(acme), strings.Repeat("\r\n", maxBlank), "550 5.6.0 The message has too many blank lines"},
+		"the platform's own":       {typicalHeader("other.example"), "x\r\n", ""},
+		"not ready":                {typicalHeader("new.example"), "x\r\n", "451 4.7.0 new.example cannot send yet"},
+		"imported key":             {typicalHeader("imported.example"), "x\r\n", "451 4.7.0 This server may not use the imported DKIM key"},
+		"suspended":                {typicalHeader("suspended.example"), "x\r\n", "550 5.7.1 suspended.example may not send"},
+		"no From:":                 {typicalHeader(acme)[1:], "x\r\n", "550 5.6.0 The message must have one From: field"},
+		"two From:":                {append(typicalHeader(acme), typicalHeader(acme)...), "x\r\n", "550 5.6.0 The message must have one From: field"},
+		"no address":               {[]headerField{{"From", " Shop"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
+		"an address in the name":   {[]headerField{{"From", " news@" + acme + " <news@other.example>"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
+		"the same without a space": {[]headerField{{"From", " Acme,news@" + acme + "<news@other.example>"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
+		"text behind the address":  {[]headerField{{"From", " a, b <news@other.example> <news@" + acme + ">"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
+		"a long domain":            {[]headerField{{"From", " a@" + strings.Repeat("x", 300)}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
+		"an empty group":           {[]headerField{{"From", " Team:;"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
+		"two domains":              {[]headerField{{"From", " a@" + acme + ", b@other.example"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
+		"a long header":            {append(typicalHeader(acme), slices.Repeat([]headerField{{"X-Long", strings.Repeat("x", 60_000)}}, 20)...), "x\r\n", "550 5.6.0 The header"},
+		"the same field too often": {append(typicalHeader(acme), slices.Repeat([]headerField{{"References", " x"}}, 100)...), "x\r\n", "550 5.6.0 The message repeats"},
+		"nothing but blank lines":  {typicalHeader(acme), strings.Repeat("\r\n", maxTrailingSpaceBytes), "550 5.6.0 The message has too many blank lines"},
 	} {
-		message, reply := l.deliver(t, local, c.header, c.body)
-		signers, err := l.verify(message)
-		if c.want == "" && (reply != "" || len(signers) > 0 || err != nil) || !strings.HasPrefix(reply, c.want) {
+		message, reply := env.deliver(t, localClient, tt.header, tt.body)
+		signers, err := env.verify(message)
+		if tt.want == "" && (reply != "" || len(signers) > 0 || err != nil) || !strings.HasPrefix(reply, tt.want) {
 			t.Errorf("%s: signed by %v, %v, %q", name, signers, err, reply)
 		}
 	}
-	l.cluster.setDown(true, "one", "two")
-	if _, reply := l.deliver(t, local, header("unused.example"), "x\r\n"); !strings.HasPrefix(reply, "451 4.7.0 The DKIM key of unused.example is not available now. Try again later.") {
+	env.cluster.setDown(true, "one", "two")
+	if _, reply := env.deliver(t, localClient, typicalHeader("unused.example"), "x\r\n"); !strings.HasPrefix(reply, "451 4.7.0 The DKIM key of unused.example is not available now. Try again later.") {
 		t.Errorf("while no node answers: %q", reply)
 	}
-	if body, _ := l.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_refused_total 1\n") {
+	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_refused_total 1\n") {
 		t.Error(body)
 	}
 }
 
 // Somebody who has a signed message must not be able to change what its reader sees.
-func TestNobodyCanAddHeaderFields(t *testing.T) {
-	l := startMilter(t, nil)
-	message, reply := l.deliver(t, local, append(header(acme), field{"List-Unsubscribe", " <https://x.example>"}), "x\r\n")
-	if signers, err := l.verify(message); len(signers) != 1 || err != nil {
+func TestAddedHeaderFieldBreaksSignature(t *testing.T) {
+	env := startMilter(t, nil)
+	message, reply := env.deliver(t, localClient, append(typicalHeader(acme), headerField{"List-Unsubscribe", " <https://x.example>"}), "x\r\n")
+	if signers, err := env.verify(message); len(signers) != 1 || err != nil {
 		t.Fatal(signers, err, reply)
 	}
 	for _, name := range []string{"From", "Subject", "To", "Cc", "Reply-To", "Content-Type", "List-Unsubscribe"} {
-		if _, err := l.verify(name + ": x\r\n" + message); err == nil {
+		if _, err := env.verify(name + ": x\r\n" + message); err == nil {
 			t.Errorf("the signature is valid with another %s", name)
 		}
 	}
-	if signers, err := l.verify("List-Id: <list.example>\r\nReceived: x\r\n" + message); len(signers) != 1 || err != nil {
+	if signers, err := env.verify("List-Id: <list.example>\r\nReceived: x\r\n" + message); len(signers) != 1 || err != nil {
 		t.Errorf("after a mailing list: %v", err)
 	}
 }
 
 // All fields together, each once more than it is there, are in one line that no mail server breaks.
-func TestTheListOfFieldsFitsInALine(t *testing.T) {
+func TestSignedFieldListFitsOneLine(t *testing.T) {
 	h := &mailHeader{count: map[string]int{}}
-	for _, name := range coveredFields {
+	for _, name := range signedFields {
 		h.add(name, " x")
 	}
-	if n := len(strings.Join(h.covered(), ":")); n > maxCovered {
+	if n := len(strings.Join(h.signedFieldNames(), ":")); n > maxSignedFieldListBytes {
 		t.Errorf("%d bytes", n)
 	}
 }
 
 // One connection brings several messages, some of which are aborted. Old mail servers know fewer options.
-func TestOneConnectionBringsSeveralMessages(t *testing.T) {
-	l := startMilter(t, nil)
+func TestMilterHandlesAbortedMessagesOnOneConnection(t *testing.T) {
+	env := startMilter(t, nil)
 	for _, version := range []uint32{2, 6} {
-		s, err := milter.NewClient("tcp", l.address, milter.WithMaximumVersion(version), milter.WithProtocols(0)).Session(nil)
+		s, err := milter.NewClient("tcp", env.address, milter.WithMaximumVersion(version), milter.WithProtocols(0)).Session(nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		l.send(t, s)
+		env.beginSession(t, s)
 		for range 2 {
 			if _, err := s.HeaderField("From", " news@"+acme, nil); err != nil {
 				t.Fatal(err)
@@ -347,16 +347,16 @@ func TestOneConnectionBringsSeveralMessages(t *testing.T) {
 			if err := s.Abort(nil); err != nil {
 				t.Fatal(err)
 			}
-			l.envelope(t, s)
+			env.sendEnvelope(t, s)
 		}
 		if err := s.Close(); err != nil {
 			t.Error(err)
 		}
 	}
-	l.signs(t)
+	env.checkStillSigns(t)
 }
 
-func (l *milterLab) send(t *testing.T, s *milter.ClientSession) {
+func (env *milterEnv) beginSession(t *testing.T, s *milter.ClientSession) {
 	t.Helper()
 	if _, err := s.Conn("localhost", milter.FamilyInet, 1, "127.0.0.1"); err != nil {
 		t.Fatal(err)
@@ -364,10 +364,10 @@ func (l *milterLab) send(t *testing.T, s *milter.ClientSession) {
 	if _, err := s.Helo("client"); err != nil {
 		t.Fatal(err)
 	}
-	l.envelope(t, s)
+	env.sendEnvelope(t, s)
 }
 
-func (l *milterLab) envelope(t *testing.T, s *milter.ClientSession) {
+func (env *milterEnv) sendEnvelope(t *testing.T, s *milter.ClientSession) {
 	t.Helper()
 	if _, err := s.Mail("a@"+acme, ""); err != nil {
 		t.Fatal(err)
@@ -381,17 +381,17 @@ func (l *milterLab) envelope(t *testing.T, s *milter.ClientSession) {
 }
 
 // signs fails the test if the agent does not sign any more.
-func (l *milterLab) signs(t testing.TB) {
+func (env *milterEnv) checkStillSigns(t testing.TB) {
 	t.Helper()
-	message, reply := l.deliver(t, local, header(acme), "x\r\n")
-	if signers, err := l.verify(message); len(signers) != 1 || err != nil {
+	message, reply := env.deliver(t, localClient, typicalHeader(acme), "x\r\n")
+	if signers, err := env.verify(message); len(signers) != 1 || err != nil {
 		t.Errorf("signed by %v, %v, %s", signers, err, reply)
 	}
 }
 
 // The library would panic after some of these packets, and wait forever after others.
-func TestBadMailServersHarmNobody(t *testing.T) {
-	l := startMilter(t, func(p *packetListener) { p.busy, p.idle = 200*time.Millisecond, 200*time.Millisecond })
+func TestMilterSurvivesMalformedPackets(t *testing.T) {
+	env := startMilter(t, func(p *packetListener) { p.busyTimeout, p.idleTimeout = 200*time.Millisecond, 200*time.Millisecond })
 	hello := "\x00\x00\x00\x0dO\x00\x00\x00\x06\x00\x00\x01\xff\x00\x1f\xff\xff"
 	for name, sent := range map[string]string{
 		"nothing":              "",
@@ -408,7 +408,7 @@ func TestBadMailServersHarmNobody(t *testing.T) {
 		"silence after hello":  hello,
 		"headers without mail": hello + strings.Repeat("\x00\x00\x00\x05La\x00b\x00", 1000),
 	} {
-		c, err := net.Dial("tcp", l.address)
+		c, err := net.Dial("tcp", env.address)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -423,45 +423,45 @@ func TestBadMailServersHarmNobody(t *testing.T) {
 		}
 		c.Close()
 	}
-	l.signs(t)
+	env.checkStillSigns(t)
 }
 
-func TestOtherMailServersWaitForAPlace(t *testing.T) {
-	l := startMilter(t, nil)
-	all := make([]net.Conn, maxMailServers)
-	for i := range all {
-		c, err := net.Dial("tcp", l.address)
+func TestMilterLimitsConnections(t *testing.T) {
+	env := startMilter(t, nil)
+	conns := make([]net.Conn, maxMilterConns)
+	for i := range conns {
+		c, err := net.Dial("tcp", env.address)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		all[i] = c
+		conns[i] = c
 	}
-	client := milter.NewClient("tcp", l.address, milter.WithReadTimeout(100*time.Millisecond))
+	client := milter.NewClient("tcp", env.address, milter.WithReadTimeout(100*time.Millisecond))
 	if s, err := client.Session(nil); err == nil {
 		s.Close()
-		t.Errorf("the agent takes more than %d connections", maxMailServers)
+		t.Errorf("the agent takes more than %d connections", maxMilterConns)
 	}
-	for _, c := range all[:2] {
+	for _, c := range conns[:2] {
 		c.Close()
 	}
-	l.signs(t)
+	env.checkStillSigns(t)
 }
 
 // checkScript verifies a message with dkimpy. The records are a file.
-const checkScript = `
+const dkimpyVerifyScript = `
 import json, sys, dkim
 records = json.load(open(sys.argv[1]))
 txt = lambda name, timeout=5: records[name.decode().rstrip(".")][0].encode()
 print(dkim.verify(open(sys.argv[2], "rb").read(), dnsfunc=txt))
 `
 
-func TestAnotherVerifierAcceptsTheSignature(t *testing.T) {
+func TestDkimpyVerifiesSignature(t *testing.T) {
 	const python = "/usr/bin/python3" // Debian's, which python3-dkim is installed for
 	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/dkim/__init__.py")
-	l := startMilter(t, nil)
-	message, _ := l.deliver(t, local, []field{{"From", " Gesch\xe4ft\r\n <news@" + acme + ">"}, {"Subject", " Für  Sie"}, {"To", "a@b.example"}}, " x \t y \r\n\n\r\n")
-	records, err := json.Marshal(l.records)
+	env := startMilter(t, nil)
+	message, _ := env.deliver(t, localClient, []headerField{{"From", " Gesch\xe4ft\r\n <news@" + acme + ">"}, {"Subject", " Für  Sie"}, {"To", "a@b.example"}}, " x \t y \r\n\n\r\n")
+	records, err := json.Marshal(env.records)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -471,36 +471,36 @@ func TestAnotherVerifierAcceptsTheSignature(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	out, err := exec.Command(python, "-c", checkScript, paths[0], paths[1]).CombinedOutput()
+	out, err := exec.Command(python, "-c", dkimpyVerifyScript, paths[0], paths[1]).CombinedOutput()
 	if err != nil || strings.TrimSpace(string(out)) != "True" {
 		t.Errorf("%v %s\n%s", err, out, message)
 	}
 }
 
 // The agent signs a test message for "authd agent check".
-func TestTheCheckSignsATestMessage(t *testing.T) {
-	l := startMilter(t, nil)
+func TestCheckSignsTestMessage(t *testing.T) {
+	env := startMilter(t, nil)
 	var out bytes.Buffer
-	c := milterConfig{Listen: []string{l.address, "127.0.0.1:1"}}
-	wrong, err := c.try(&out, []api.FromDomainKeys{{From: "new.example"}, {From: acme, Selectors: []api.SigningSelector{{Selector: "s0", Domain: acme}}}})
-	want := l.address + " signed a test message from " + acme + " with s0._domainkey." + acme + "\n127.0.0.1:1 will sign mail when the agent runs\n"
-	if len(wrong) > 0 || err != nil || out.String() != want {
-		t.Errorf("%v %v %s", wrong, err, &out)
+	c := milterConfig{Listen: []string{env.address, "127.0.0.1:1"}}
+	problems, err := c.checkSigning(&out, []api.FromDomainKeys{{From: "new.example"}, {From: acme, Selectors: []api.SigningSelector{{Selector: "s0", Domain: acme}}}})
+	want := env.address + " signed a test message from " + acme + " with s0._domainkey." + acme + "\n127.0.0.1:1 will sign mail when the agent runs\n"
+	if len(problems) > 0 || err != nil || out.String() != want {
+		t.Errorf("%v %v %s", problems, err, &out)
 	}
-	wrong, err = c.try(&out, []api.FromDomainKeys{{From: "suspended.example", Selectors: []api.SigningSelector{{}}}})
-	if len(wrong) != 1 || err != nil || !strings.Contains(wrong[0].Err.Error(), "may not send mail now") {
-		t.Errorf("%v %v", wrong, err)
+	problems, err = c.checkSigning(&out, []api.FromDomainKeys{{From: "suspended.example", Selectors: []api.SigningSelector{{}}}})
+	if len(problems) != 1 || err != nil || !strings.Contains(problems[0].Err.Error(), "may not send mail now") {
+		t.Errorf("%v %v", problems, err)
 	}
 }
 
 // The milter protocol does not say which tenant sends.
-func TestTheMilterNeedsATokenForAllSenders(t *testing.T) {
-	l := startMilter(t, nil)
-	if err := l.filter.checkToken(t.Context()); err != nil {
+func TestMilterRejectsTokenThatRequiresTenant(t *testing.T) {
+	env := startMilter(t, nil)
+	if err := env.filter.checkToken(t.Context()); err != nil {
 		t.Error(err)
 	}
-	l.cluster.denies, l.cluster.denial = true, api.CodeNoSender+": this request does not say who is sending"
-	if err := l.filter.checkToken(t.Context()); err == nil || !strings.Contains(err.Error(), "--checks-from") {
+	env.cluster.rejectToken, env.cluster.rejectionText = true, api.CodeNoSender+": this request does not say who is sending"
+	if err := env.filter.checkToken(t.Context()); err == nil || !strings.Contains(err.Error(), "--checks-from") {
 		t.Errorf("with a token that wants to know the tenant: %v", err)
 	}
 }

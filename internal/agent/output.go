@@ -16,7 +16,7 @@ import (
 
 // output is a [[output]] of the file: keys and tables for a mail server that reads files.
 // deploy/agent.toml explains each key.
-type output struct {
+type outputConfig struct {
 	Format string   `toml:"format"`
 	Dir    string   `toml:"dir"`
 	Name   string   `toml:"name"`
@@ -26,9 +26,9 @@ type output struct {
 	Reload []string `toml:"reload"`
 }
 
-func (o *output) check() error {
-	if formats[o.Format] == nil {
-		known := slices.Sorted(maps.Keys(formats))
+func (o *outputConfig) validate() error {
+	if tableFormats[o.Format] == nil {
+		known := slices.Sorted(maps.Keys(tableFormats))
 		return fmt.Errorf("format: %q is not %s", o.Format, strings.Join(known, ", "))
 	}
 	if o.Dir == "" {
@@ -47,11 +47,11 @@ func (o *output) check() error {
 	if len(o.Reload) > 0 && !filepath.IsAbs(o.Reload[0]) {
 		return fmt.Errorf("reload: %q: want a program's full path, such as /usr/bin/systemctl, and each argument as a separate string", o.Reload[0])
 	}
-	_, err := o.mode()
+	_, err := o.fileMode()
 	return err
 }
 
-func (o *output) mode() (fs.FileMode, error) {
+func (o *outputConfig) fileMode() (fs.FileMode, error) {
 	if o.Mode == "" {
 		return 0o600, nil
 	}
@@ -66,8 +66,8 @@ func (o *output) mode() (fs.FileMode, error) {
 }
 
 // disk writes files for the owner, group and mode of the output.
-func (o *output) disk() (*keyclient.Dir, error) {
-	mode, err := o.mode()
+func (o *outputConfig) newDir() (*keyclient.Dir, error) {
+	mode, err := o.fileMode()
 	if err != nil {
 		return nil, err
 	}

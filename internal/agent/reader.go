@@ -19,45 +19,45 @@ import (
 // The agent writes files, and another program reads them, often as another user. What follows finds out whether it can.
 
 // openDKIMConfig is where OpenDKIM's packages have its configuration.
-const openDKIMConfig = "/etc/opendkim.conf"
+const openDKIMConfigPath = "/etc/opendkim.conf"
 
 // reader is the mail server as the machine knows it.
-type reader struct {
+type mailServerUser struct {
 	name   string // of its user
 	uid    int
 	groups []int
 	// careful says that it refuses keys that others could read or replace, as OpenDKIM does.
-	careful bool
+	requiresSafeKeys bool
 }
 
 // troubles says why the mail server would not use the files. What is not there yet causes none.
-func (o *output) troubles() (all []error) {
-	names := map[string][]string{"opendkim": {"opendkim"}, "exim": {"Debian-exim", "exim"}}[o.Format]
-	careful := o.Format == "opendkim"
-	if careful {
-		config, err := readOpenDKIMConfig(openDKIMConfig)
+func (o *outputConfig) checkMailServerAccess() (errs []error) {
+	userNames := map[string][]string{"opendkim": {"opendkim"}, "exim": {"Debian-exim", "exim"}}[o.Format]
+	requiresSafeKeys := o.Format == "opendkim"
+	if requiresSafeKeys {
+		config, err := readOpenDKIMConfig(openDKIMConfigPath)
 		if errors.Is(err, fs.ErrNotExist) {
 			config = nil // OpenDKIM may be in another container
 		} else if err != nil {
 			return []error{err}
 		} else {
-			all = append(all, o.named(config)...)
+			errs = append(errs, o.checkOpenDKIMTablePaths(config)...)
 		}
 		if name, _, _ := strings.Cut(config["userid"], ":"); name != "" {
-			names = []string{name}
+			userNames = []string{name}
 		}
-		careful = !slices.Contains([]string{"no", "false", "0"}, strings.ToLower(config["requiresafekeys"]))
+		requiresSafeKeys = !slices.Contains([]string{"no", "false", "0"}, strings.ToLower(config["requiresafekeys"]))
 	}
-	for _, name := range names {
-		if r, err := newReader(name); err == nil {
-			r.careful = careful
-			if err := r.reads(o.Dir); err != nil {
-				all = append(all, err)
+	for _, name := range userNames {
+		if u, err := lookupMailServerUser(name); err == nil {
+			u.requiresSafeKeys = requiresSafeKeys
+			if err := u.checkReadable(o.Dir); err != nil {
+				errs = append(errs, err)
 			}
-			return all
+			return errs
 		}
 	}
-	return all
+	return errs
 }
 
 // readOpenDKIMConfig reads names, in small letters, and their values. The last line of a name counts (opendkim.conf(5)).
@@ -67,84 +67,84 @@ func readOpenDKIMConfig(path string) (map[string]string, error) {
 		return nil, err
 	}
 	defer f.Close()
-	all := map[string]string{}
-	lines := bufio.NewScanner(f)
-	for lines.Scan() {
-		line, _, _ := strings.Cut(lines.Text(), "#")
+	settings := map[string]string{}
+	scanner := bufio.NewScanner(f)
+	for scanner.Scan() {
+		line, _, _ := strings.Cut(scanner.Text(), "#")
 		if words := strings.Fields(line); len(words) > 1 {
-			all[strings.ToLower(words[0])] = strings.Join(words[1:], " ")
+			settings[strings.ToLower(words[0])] = strings.Join(words[1:], " ")
 		}
 	}
-	return all, lines.Err()
+	return settings, scanner.Err()
 }
 
 // named says which tables OpenDKIM would read elsewhere, or in another way.
-func (o *output) named(config map[string]string) (all []error) {
+func (o *outputConfig) checkOpenDKIMTablePaths(config map[string]string) (errs []error) {
 	if config["include"] != "" {
 		return nil // they may be named there
 	}
 	for _, t := range [...]struct{ name, kind string }{{"KeyTable", "file:"}, {"SigningTable", "refile:"}} {
-		want, have := t.kind+filepath.Join(o.Dir, t.name), config[strings.ToLower(t.name)]
-		path, ok := strings.CutPrefix(have, t.kind)
+		want, got := t.kind+filepath.Join(o.Dir, t.name), config[strings.ToLower(t.name)]
+		path, ok := strings.CutPrefix(got, t.kind)
 		if !ok && t.kind == "file:" {
-			path, ok = have, strings.HasPrefix(have, "/")
+			path, ok = got, strings.HasPrefix(got, "/")
 		}
 		if !ok || !sameFile(path, filepath.Join(o.Dir, t.name)) {
-			all = append(all, fmt.Errorf("%s has %q as %s: write %s %s", openDKIMConfig, have, t.name, t.name, want))
+			errs = append(errs, fmt.Errorf("%s has %q as %s: write %s %s", openDKIMConfigPath, got, t.name, t.name, want))
 		}
 	}
-	return all
+	return errs
 }
 
 func sameFile(a, b string) bool {
 	if filepath.Clean(a) == b {
 		return true
 	}
-	one, err := os.Stat(a)
-	other, failed := os.Stat(b)
-	return err == nil && failed == nil && os.SameFile(one, other)
+	infoA, err := os.Stat(a)
+	infoB, errB := os.Stat(b)
+	return err == nil && errB == nil && os.SameFile(infoA, infoB)
 }
 
-func newReader(name string) (r reader, err error) {
-	u, err := user.Lookup(name)
+func lookupMailServerUser(name string) (u mailServerUser, err error) {
+	account, err := user.Lookup(name)
 	if err != nil {
-		return r, err
+		return u, err
 	}
-	r.name = name
-	if r.uid, err = strconv.Atoi(u.Uid); err != nil {
-		return r, err
+	u.name = name
+	if u.uid, err = strconv.Atoi(account.Uid); err != nil {
+		return u, err
 	}
-	groups, err := u.GroupIds()
+	groups, err := account.GroupIds()
 	for _, text := range groups {
 		if id, err := strconv.Atoi(text); err == nil {
-			r.groups = append(r.groups, id)
+			u.groups = append(u.groups, id)
 		}
 	}
-	return r, err
+	return u, err
 }
 
 // reads says what keeps the mail server from reading a directory with all its files.
-func (r reader) reads(dir string) error {
+func (u mailServerUser) checkReadable(dir string) error {
 	path, err := filepath.EvalSymlinks(dir)
 	if err != nil {
 		path = dir // it is not there yet, but what is above it may be
 	}
-	return r.readsBelow("/", path)
+	return u.checkReadableFrom("/", path)
 }
 
 // readsBelow says it for the directories from one on, and for all files below the last.
-func (r reader) readsBelow(above, path string) error {
-	for above != path {
-		rest := strings.TrimPrefix(path[len(above):], "/")
+func (u mailServerUser) checkReadableFrom(dir, path string) error {
+	for dir != path {
+		rest := strings.TrimPrefix(path[len(dir):], "/")
 		part, _, _ := strings.Cut(rest, "/")
-		if info, err := os.Lstat(above); err != nil {
-			return known(err)
-		} else if err := r.uses(above, info); err != nil {
+		if info, err := os.Lstat(dir); err != nil {
+			return ignoreNotExist(err)
+		} else if err := u.checkAccess(dir, info); err != nil {
 			return err
 		}
-		above = filepath.Join(above, part)
+		dir = filepath.Join(dir, part)
 	}
-	return known(filepath.WalkDir(path, func(path string, e fs.DirEntry, err error) error {
+	return ignoreNotExist(filepath.WalkDir(path, func(path string, e fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
@@ -152,15 +152,15 @@ func (r reader) readsBelow(above, path string) error {
 		if err != nil {
 			return err
 		}
-		if !e.IsDir() && (e.Name() == stateName || strings.HasPrefix(e.Name(), keyclient.TempPrefix)) {
+		if !e.IsDir() && (e.Name() == stateFile || strings.HasPrefix(e.Name(), keyclient.TempPrefix)) {
 			return nil // these are the agent's own
 		}
-		return r.uses(path, info)
+		return u.checkAccess(path, info)
 	}))
 }
 
 // known is an error that says something. A file may be missing, or vanish meanwhile.
-func known(err error) error {
+func ignoreNotExist(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -168,31 +168,31 @@ func known(err error) error {
 }
 
 // uses says why the mail server cannot use one file or directory, or does not want to.
-func (r reader) uses(path string, info fs.FileInfo) error {
-	s := info.Sys().(*syscall.Stat_t)
+func (u mailServerUser) checkAccess(path string, info fs.FileInfo) error {
+	stat := info.Sys().(*syscall.Stat_t)
 	need, verb := fs.FileMode(0o4), "read"
 	if info.IsDir() {
 		need, verb = 0o1, "enter"
 	}
 	mode := info.Mode().Perm()
 	switch {
-	case r.uid == 0:
+	case u.uid == 0:
 		mode = 0o7
-	case int(s.Uid) == r.uid:
+	case int(stat.Uid) == u.uid:
 		mode >>= 6
-	case slices.Contains(r.groups, int(s.Gid)):
+	case slices.Contains(u.groups, int(stat.Gid)):
 		mode >>= 3
 	}
 	if mode&need == 0 {
-		return fmt.Errorf("%s: the mail server's user %s cannot %s it: run the agent as this user, or set owner or group", path, r.name, verb)
+		return fmt.Errorf("%s: the mail server's user %s cannot %s it: run the agent as this user, or set owner or group", path, u.name, verb)
 	}
-	if !r.careful {
+	if !u.requiresSafeKeys {
 		return nil
 	}
-	if who := keyclient.DescribeOtherWriters(info, r.uid); who != "" {
-		return fmt.Errorf("%s: %s can write to it, so OpenDKIM refuses the keys there: change that, or choose another dir", path, who)
+	if writers := keyclient.DescribeOtherWriters(info, u.uid); writers != "" {
+		return fmt.Errorf("%s: %s can write to it, so OpenDKIM refuses the keys there: change that, or choose another dir", path, writers)
 	}
-	if mode := info.Mode(); mode.IsRegular() && (mode&0o004 != 0 || mode&0o040 != 0 && !keyclient.IsPrivateGroup(int(s.Gid), r.uid)) {
+	if mode := info.Mode(); mode.IsRegular() && (mode&0o004 != 0 || mode&0o040 != 0 && !keyclient.IsPrivateGroup(int(stat.Gid), u.uid)) {
 		return fmt.Errorf("%s: others can read it, so OpenDKIM refuses this key: set mode to 0600, and owner to the mail server's user", path)
 	}
 	return nil

@@ -9,64 +9,64 @@ import (
 	"authd/zone/zonetest"
 )
 
-func TestTablesAtAnotherPathAreNamed(t *testing.T) {
+func TestMisconfiguredOpenDKIMTablesReported(t *testing.T) {
 	dir := t.TempDir()
-	o := output{Format: "opendkim", Dir: dir}
-	good := "# comment\nUserID opendkim\nKeyTable  file:/old/KeyTable\nKeyTable\tfile:" + dir + "/KeyTable # the last one counts\nSigningTable refile:" + dir + "/SigningTable\n"
-	for name, c := range map[string]struct {
+	o := outputConfig{Format: "opendkim", Dir: dir}
+	valid := "# comment\nUserID opendkim\nKeyTable  file:/old/KeyTable\nKeyTable\tfile:" + dir + "/KeyTable # the last one counts\nSigningTable refile:" + dir + "/SigningTable\n"
+	for name, tt := range map[string]struct {
 		text string
 		want []string // beginnings of what is wrong
 	}{
-		"good":              {good, nil},
-		"without file:":     {strings.Replace(good, "file:"+dir+"/KeyTable", dir+"/KeyTable", 1), nil},
+		"good":              {valid, nil},
+		"without file:":     {strings.Replace(valid, "file:"+dir+"/KeyTable", dir+"/KeyTable", 1), nil},
 		"included":          {"Include /etc/opendkim/authd.conf\n", nil},
 		"nothing":           {"UserID opendkim\n", []string{`"" as KeyTable: write KeyTable file:` + dir, `"" as SigningTable: write SigningTable refile:` + dir}},
-		"another directory": {strings.ReplaceAll(good, dir, "/etc/opendkim"), []string{`"file:/etc/opendkim/KeyTable" as KeyTable`, `"refile:/etc/opendkim/SigningTable" as`}},
-		"no patterns":       {strings.Replace(good, "refile:", "file:", 1), []string{`as SigningTable: write SigningTable refile:`}},
+		"another directory": {strings.ReplaceAll(valid, dir, "/etc/opendkim"), []string{`"file:/etc/opendkim/KeyTable" as KeyTable`, `"refile:/etc/opendkim/SigningTable" as`}},
+		"no patterns":       {strings.Replace(valid, "refile:", "file:", 1), []string{`as SigningTable: write SigningTable refile:`}},
 	} {
 		path := filepath.Join(t.TempDir(), "opendkim.conf")
-		if err := os.WriteFile(path, []byte(c.text), 0o600); err != nil {
+		if err := os.WriteFile(path, []byte(tt.text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		config, err := readOpenDKIMConfig(path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		got := o.named(config)
-		if len(got) != len(c.want) {
-			t.Errorf("%s: %v, want %d troubles", name, got, len(c.want))
+		got := o.checkOpenDKIMTablePaths(config)
+		if len(got) != len(tt.want) {
+			t.Errorf("%s: %v, want %d troubles", name, got, len(tt.want))
 			continue
 		}
 		for i, err := range got {
-			if !strings.Contains(err.Error(), c.want[i]) {
-				t.Errorf("%s: %v, want %q", name, err, c.want[i])
+			if !strings.Contains(err.Error(), tt.want[i]) {
+				t.Errorf("%s: %v, want %q", name, err, tt.want[i])
 			}
 		}
 	}
 }
 
 // Each row changes one thing that OpenDKIM or the system would refuse.
-func TestFilesThatTheMailServerRefusesAreNamed(t *testing.T) {
+func TestUnusableFilePermissionsReported(t *testing.T) {
 	if os.Getuid() != 0 {
 		zonetest.FailUnlessShort(t, "only root can give files to others: run as root")
 		return
 	}
-	const mail, stranger = 12345, 12346
-	for name, c := range map[string]struct {
-		change       string // of this file or directory
-		uid, gid     int
-		mode         os.FileMode
-		others, safe string // what a careless and a careful mail server says
+	const mailID, otherID = 12345, 12346
+	for name, tt := range map[string]struct {
+		target                  string // of this file or directory
+		uid, gid                int
+		mode                    os.FileMode
+		wantLenient, wantStrict string // what a careless and a careful mail server says
 	}{
-		"nothing":               {"files", mail, mail, 0o700, "", ""},
+		"nothing":               {"files", mailID, mailID, 0o700, "", ""},
 		"root's":                {"", 0, 0, 0o755, "", ""},
 		"everybody writes":      {"", 0, 0, 0o777, "", "everybody on this machine can write to it"},
-		"a stranger's":          {"", stranger, 0, 0o755, "", "the user 12346 can write to it"},
+		"a stranger's":          {"", otherID, 0, 0o755, "", "the user 12346 can write to it"},
 		"a closed directory":    {"files", 0, 0, 0o700, "cannot enter it", "cannot enter it"},
-		"a key of the agent":    {"files/keys/s1.pem", stranger, stranger, 0o600, "cannot read it", "cannot read it"},
-		"a key for a group":     {"files/keys/s1.pem", stranger, mail, 0o640, "", "the user 12346 can write to it"},
-		"a key that all read":   {"files/keys/s1.pem", mail, mail, 0o646, "", "everybody on this machine can write to it"},
-		"a key of its own user": {"files/keys/s1.pem", mail, mail, 0o640, "", ""},
+		"a key of the agent":    {"files/keys/s1.pem", otherID, otherID, 0o600, "cannot read it", "cannot read it"},
+		"a key for a group":     {"files/keys/s1.pem", otherID, mailID, 0o640, "", "the user 12346 can write to it"},
+		"a key that all read":   {"files/keys/s1.pem", mailID, mailID, 0o646, "", "everybody on this machine can write to it"},
+		"a key of its own user": {"files/keys/s1.pem", mailID, mailID, 0o640, "", ""},
 	} {
 		top := filepath.Join(t.TempDir(), "top")
 		key := filepath.Join(top, "files", "keys", "s1.pem")
@@ -76,24 +76,24 @@ func TestFilesThatTheMailServerRefusesAreNamed(t *testing.T) {
 		if err := os.WriteFile(key, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.Chown(key, mail, mail); err != nil {
+		if err := os.Chown(key, mailID, mailID); err != nil {
 			t.Fatal(err)
 		}
-		path := filepath.Join(top, c.change)
-		if err := os.Chown(path, c.uid, c.gid); err != nil {
+		path := filepath.Join(top, tt.target)
+		if err := os.Chown(path, tt.uid, tt.gid); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.Chmod(path, c.mode); err != nil {
+		if err := os.Chmod(path, tt.mode); err != nil {
 			t.Fatal(err)
 		}
-		for _, careful := range []bool{false, true} {
-			want := c.others
-			if careful {
-				want = c.safe
+		for _, strict := range []bool{false, true} {
+			want := tt.wantLenient
+			if strict {
+				want = tt.wantStrict
 			}
-			err := (reader{name: "mail", uid: mail, groups: []int{mail}, careful: careful}).readsBelow(top, filepath.Join(top, "files"))
+			err := (mailServerUser{name: "mail", uid: mailID, groups: []int{mailID}, requiresSafeKeys: strict}).checkReadableFrom(top, filepath.Join(top, "files"))
 			if (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), path+": ")) {
-				t.Errorf("%s, careful %t: %v, want %q", name, careful, err, want)
+				t.Errorf("%s, careful %t: %v, want %q", name, strict, err, want)
 			}
 		}
 	}

@@ -13,30 +13,30 @@ import (
 )
 
 // saying are From: domains of each kind, and what happens to mail from some names.
-func saying(t *testing.T, format string) (*files, *clock, map[string]string) {
+func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeClock, map[string]string) {
 	t.Helper()
-	at := &clock{now: begin}
-	f := openFiles(t, format, filepath.Join(t.TempDir(), "files"), at)
-	all := map[string]api.FromDomainKeys{}
+	clock := &fakeClock{now: testStartTime}
+	f := newTestWriter(t, format, filepath.Join(t.TempDir(), "files"), clock)
+	items := map[string]api.FromDomainKeys{}
 	for _, item := range []api.FromDomainKeys{
-		signed("parent.example", "p1"),
+		feedItemWithSelectors("parent.example", "p1"),
 		{From: "suspended.parent.example", NoKey: api.NoKeyReject},
-		signed("other.suspended.parent.example", "o1"),
+		feedItemWithSelectors("other.suspended.parent.example", "o1"),
 		{From: "new.parent.example", NoKey: api.NoKeyDelay}, // the domain above it signs meanwhile
 		{From: "new.example", NoKey: api.NoKeyDelay},
-		signed("xn--bcher-kva.example", "b1"),
+		feedItemWithSelectors("xn--bcher-kva.example", "b1"),
 	} {
-		all[item.From] = item
+		items[item.From] = item
 	}
-	f.fetch = keysOf(all)
-	list := part("", 1)
-	for _, item := range all {
+	f.fetch = fetchFromItems(items)
+	list := feedPage("", 1)
+	for _, item := range items {
 		list.Items = append(list.Items, item)
 	}
-	if err := f.take(t.Context(), list); err != nil {
+	if err := f.applyChanges(t.Context(), list); err != nil {
 		t.Fatal(err)
 	}
-	return f, at, map[string]string{
+	return f, clock, map[string]string{
 		"parent.example": "p1", "any.parent.example": "p1", "new.parent.example": "p1", "any.new.parent.example": "p1",
 		"suspended.parent.example": "refuse", "any.suspended.parent.example": "refuse", "other.suspended.parent.example": "refuse",
 		"new.example": "delay", "any.new.example": "delay", "unknown.example": "refuse", "example": "refuse",
@@ -45,25 +45,25 @@ func saying(t *testing.T, format string) (*files, *clock, map[string]string) {
 }
 
 // exim reads the domains as Exim does: partial-lsearch*, with at least two labels that are no star.
-func exim(t *testing.T, f *files, from string) string {
+func eximLookup(t *testing.T, f *fileWriter, from string) string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(f.Dir, "domains"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	all := readLines(text)
-	try := []string{from}
+	entries := parseTableLines(text)
+	candidates := []string{from}
 	for n := from; strings.Contains(n, "."); _, n, _ = strings.Cut(n, ".") {
-		try = append(try, "*."+n)
+		candidates = append(candidates, "*."+n)
 	}
-	for _, word := range append(try, "*") {
-		if line, ok := all[word+":"]; ok {
+	for _, word := range append(candidates, "*") {
+		if line, ok := entries[word+":"]; ok {
 			value := strings.TrimPrefix(line, word+": ")
 			selectors, err := os.ReadFile(filepath.Join(f.Dir, "selectors"))
 			if err != nil {
 				t.Fatal(err)
 			}
-			if selector, ok := strings.CutPrefix(readLines(selectors)[value+":"], value+": "); ok {
+			if selector, ok := strings.CutPrefix(parseTableLines(selectors)[value+":"], value+": "); ok {
 				return selector
 			}
 			return value
@@ -72,44 +72,44 @@ func exim(t *testing.T, f *files, from string) string {
 	return "nothing"
 }
 
-func TestMailWaitsWhileTheTokenMayNotUseAnImportedKey(t *testing.T) {
+func TestInaccessibleImportedKeyDefersMail(t *testing.T) {
 	imported := api.FromDomainKeys{From: "old.parent.example", Domain: "old.parent.example", Imported: true, NoKey: api.NoKeyDelay}
-	got := lines(map[string]signer{"parent.example": {FromDomainKeys: signed("parent.example", "p1")}, imported.From: {FromDomainKeys: imported}})
+	got := tableItems(map[string]tableDomain{"parent.example": {FromDomainKeys: feedItemWithSelectors("parent.example", "p1")}, imported.From: {FromDomainKeys: imported}})
 	if len(got) != 2 || got[0].From != imported.From || got[0].NoKey != api.NoKeyDelay {
 		t.Errorf("lines() = %+v, want a delay for %s", got, imported.From)
 	}
 }
 
-func TestEximTellsNeverFromNotNow(t *testing.T) {
-	f, at, want := saying(t, "exim")
-	for from, what := range want {
-		if got := exim(t, f, from); got != what {
-			t.Errorf("mail from %s: %s, want %s", from, got, what)
+func TestEximTablesDistinguishRefuseFromDelay(t *testing.T) {
+	f, clock, want := newWriterWithMixedDomains(t, "exim")
+	for from, outcome := range want {
+		if got := eximLookup(t, f, from); got != outcome {
+			t.Errorf("mail from %s: %s, want %s", from, got, outcome)
 		}
 	}
-	at.pass(compareTime)
-	if err := f.alone(t.Context()); err != nil {
+	clock.advance(verifyInterval)
+	if err := f.handleOffline(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if got := exim(t, f, "unknown.example"); got != "delay" {
+	if got := eximLookup(t, f, "unknown.example"); got != "delay" {
 		t.Errorf("while no node answers, mail from an unknown name: %s", got)
 	}
-	if got := exim(t, f, "suspended.parent.example"); got != "refuse" {
+	if got := eximLookup(t, f, "suspended.parent.example"); got != "refuse" {
 		t.Errorf("while no node answers, mail of a suspended tenant: %s", got)
 	}
-	if err := f.take(t.Context(), part("1", 1)); err != nil {
+	if err := f.applyChanges(t.Context(), feedPage("1", 1)); err != nil {
 		t.Fatal(err)
 	}
-	if got := exim(t, f, "unknown.example"); got != "refuse" {
+	if got := eximLookup(t, f, "unknown.example"); got != "refuse" {
 		t.Errorf("when a node answers again, mail from an unknown name: %s", got)
 	}
 }
 
 // OpenDKIM cannot refuse mail from one name and sign that from the name above. So it delays it.
-func TestOpenDKIMTellsNeverFromNotNow(t *testing.T) {
+func TestOpenDKIMTablesDistinguishRefuseFromDelay(t *testing.T) {
 	opendkim := zonetest.RequirePrograms(t, "opendkim")[0]
-	f, at, want := saying(t, "opendkim")
-	says := func(from string) string {
+	f, clock, want := newWriterWithMixedDomains(t, "opendkim")
+	openDKIMOutcome := func(from string) string {
 		t.Helper()
 		message, config := filepath.Join(t.TempDir(), "message"), filepath.Join(t.TempDir(), "opendkim.conf")
 		for path, text := range map[string]string{
@@ -121,28 +121,28 @@ func TestOpenDKIMTellsNeverFromNotNow(t *testing.T) {
 			}
 		}
 		out, _ := exec.Command(opendkim, "-x", config, "-t", message).CombinedOutput() // it fails if it has no key
-		said := strings.Join(strings.Fields(string(out)), " ")                         // long headers are folded
-		switch _, selector, signed := strings.Cut(said, "; s="); {
+		flat := strings.Join(strings.Fields(string(out)), " ")                         // long headers are folded
+		switch _, selector, signed := strings.Cut(flat, "; s="); {
 		case signed:
 			return selector[:2]
-		case strings.Contains(said, "message not signed"):
+		case strings.Contains(flat, "message not signed"):
 			return "refuse" // On-NoSignature
 		}
 		return "delay"
 	}
-	for from, what := range want {
+	for from, outcome := range want {
 		if strings.HasSuffix(from, "suspended.parent.example") {
-			what = "delay"
+			outcome = "delay"
 		}
-		if got := says(from); got != what {
-			t.Errorf("mail from %s: %s, want %s", from, got, what)
+		if got := openDKIMOutcome(from); got != outcome {
+			t.Errorf("mail from %s: %s, want %s", from, got, outcome)
 		}
 	}
-	at.pass(compareTime)
-	if err := f.alone(t.Context()); err != nil {
+	clock.advance(verifyInterval)
+	if err := f.handleOffline(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if got := says("unknown.example"); got != "delay" {
+	if got := openDKIMOutcome("unknown.example"); got != "delay" {
 		t.Errorf("while no node answers, mail from an unknown name: %s", got)
 	}
 }
