@@ -20,23 +20,23 @@ import (
 	"authd/internal/keyclient"
 )
 
-// Options are the flags of the command.
+// Options holds the command-line options of the agent.
 type Options struct {
 	// Config is the path of the configuration file.
 	Config string
-	// Once writes the files, and ends.
+	// Once makes [Run] write the output files once and return.
 	Once   bool
 	Logger *slog.Logger
 }
 
 const (
 	readHeaderTimeout = 10 * time.Second
-	idleTimeout       = 10 * time.Minute // mail servers keep connections
+	idleTimeout       = 10 * time.Minute // mail servers keep connections open
 	maxHeaderBytes    = 16 << 10
-	shutdownTimeout   = 2 * time.Second // for running replies
+	shutdownTimeout   = 2 * time.Second // for requests in progress
 )
 
-// Run serves until ctx ends.
+// Run runs the agent until ctx is done or a listener fails.
 func Run(ctx context.Context, opts Options) error {
 	c, err := loadConfig(opts.Config)
 	if err != nil {
@@ -70,10 +70,10 @@ func Run(ctx context.Context, opts Options) error {
 	return a.serve(ctx, c)
 }
 
-// agent is everything that runs.
+// An agent holds the running components.
 type agent struct {
 	nodes   *keyclient.FailoverClient
-	store   *keyStore // nil: the mail server only reads files
+	store   *keyStore // nil if the mail server only reads files
 	handler *vaultHandler
 	writers []*fileWriter
 	logger  *slog.Logger
@@ -118,7 +118,8 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	if a.store, err = newKeyStore(a.nodes, cache, time.Duration(c.Hold), logger); err != nil {
 		return nil, err
 	}
-	if c.Prefetch && len(a.writers) == 0 { // files have all keys anyway
+	if c.Prefetch && len(a.writers) == 0 {
+		// File outputs already fetch all keys.
 		if a.store.prefetcher, err = c.openPrefetcher(client, logger); err != nil {
 			return nil, err
 		}
@@ -134,7 +135,8 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	return a, err
 }
 
-// openAhead prepares to fetch keys under a name of its own.
+// openPrefetcher returns a prefetcher that identifies itself to the nodes with a separate signer
+// name and has a separate cache directory.
 func (c *config) openPrefetcher(client api.Config, logger *slog.Logger) (*keyPrefetcher, error) {
 	host, err := os.Hostname()
 	if err != nil {
@@ -159,7 +161,7 @@ func (c *config) openPrefetcher(client api.Config, logger *slog.Logger) (*keyPre
 	return newKeyPrefetcher(nodes, cache, logger)
 }
 
-// once writes all files.
+// writeFilesOnce brings the files of all outputs up to date.
 func (a *agent) writeFilesOnce(ctx context.Context) error {
 	if len(a.writers) == 0 {
 		return errors.New("--once writes files, and the configuration has no [[output]] with files")
@@ -171,7 +173,7 @@ func (a *agent) writeFilesOnce(ctx context.Context) error {
 	return errs
 }
 
-// serve answers the mail server until ctx ends, or something fails.
+// serve runs the HTTP and milter servers until ctx is done or one of them fails.
 func (a *agent) serve(ctx context.Context, c *config) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
@@ -201,7 +203,8 @@ func (a *agent) serve(ctx context.Context, c *config) error {
 	return g.Wait()
 }
 
-// serveAt answers on all addresses until ctx ends or one of them fails.
+// listenAndServe runs server on all addresses until ctx is done or one listener fails. It passes
+// each listener through wrap first.
 func listenAndServe(ctx context.Context, server interface {
 	Serve(net.Listener) error
 	Shutdown(context.Context) error

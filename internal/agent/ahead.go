@@ -19,39 +19,42 @@ import (
 	"authd/internal/keyclient"
 )
 
-// ahead has the keys of all customers before the mail server asks for them. So a customer's first mail is signed also while no
-// node answers.
+// A keyPrefetcher fetches the keys of all customers before the mail server requests them, so that a
+// customer's first message is signed even while no node is reachable.
 //
-// An emergency does not wait for these keys. The agent fetches them under a name of its own, and tells authd at once that it
-// signs with none of them. If the mail server asks for a key, the agent asks the nodes as usual. It gives a key from here
-// only if none of them answers.
+// Prefetched keys must not delay an emergency rotation. The prefetcher therefore fetches them under
+// a separate signer name and immediately reports that it signs with none of them. When the mail
+// server requests a key, the agent queries the nodes as usual, and serves a prefetched key only if
+// no node answers.
 type keyPrefetcher struct {
-	nodes  *keyclient.FailoverClient // with the name
+	nodes  *keyclient.FailoverClient // uses the prefetcher's signer name
 	cache  *diskCache
 	logger *slog.Logger
 	now    func() time.Time
 
-	mu   sync.Mutex // guards what follows
+	mu   sync.Mutex // guards the fields below
 	sets map[keyQuery]*keySet
-	// due are the documents to fetch, each with its keys as keyclient.FeedFingerprint has them.
+	// pending maps each query that must be fetched to the fingerprint of its keys in the feed.
 	pending map[keyQuery]string
-	// refused are names of suspended tenants. No key of a name above signs for them.
+	// suspended contains the From: domains of suspended tenants. A parent domain's key must not
+	// sign for them.
 	suspended map[keyQuery]bool
-	// places are for the names in all and due.
+	// capacity limits the entries in sets and pending, and divides them among registered domains.
 	capacity *fairqueue.Semaphore
-	// listed has the names of the list so far; nil: there has been no list since the agent started.
+	// listed contains the queries seen so far in the feed's initial listing. It is nil until the
+	// first listing begins.
 	listed       map[keyQuery]bool
-	listComplete bool            // the list is complete
-	unreported   map[string]bool // domains of which authd has to hear that no key is in use
-	wake         chan struct{}   // there is something to do
+	listComplete bool            // the initial listing has been read to the end
+	unreported   map[string]bool // domains that must still be reported as having no key in use
+	wake         chan struct{}   // signals run that there are pending queries
 }
 
 const (
-	// aheadName follows the machine's name in the name under which the keys are fetched.
+	// prefetchSignerSuffix is appended to the host name to form the prefetcher's signer name.
 	prefetchSignerSuffix = ".ahead"
-	// aheadFetches is how many keys are asked for at a time. Few, because nobody waits for them.
+	// maxConcurrentPrefetches is small, because no message waits for these requests.
 	maxConcurrentPrefetches = 2
-	// aheadBatch is after how many keys the agent tells authd that it uses none of them.
+	// prefetchBatchSize is the number of queries to fetch before reporting their keys as unused.
 	prefetchBatchSize = 100
 )
 
@@ -67,7 +70,8 @@ func newKeyPrefetcher(n *keyclient.FailoverClient, c *diskCache, logger *slog.Lo
 	return p, err
 }
 
-// update notes which keys a part of the feed names.
+// applyChanges schedules fetches for the new keys in a page of the feed, and removes the keys of
+// domains that no longer sign.
 func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -86,7 +90,8 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 		_, wasPending := p.pending[q]
 		delete(p.pending, q)
 		bucket, known := cmp.Or(item.RegisteredDomain, item.From), current != nil || wasPending
-		if known && !p.listComplete { // the list counts all names anew
+		if known && !p.listComplete {
+			// A new listing starts with empty capacity, so count existing entries again.
 			p.capacity.ForceAcquire(bucket, 1)
 		}
 		switch {
@@ -126,8 +131,8 @@ func (p *keyPrefetcher) remove(q keyQuery) {
 	}
 }
 
-// get finds the document for mail that nobody asked about before; nil: there is none. A domain also signs for the names below
-// it. news is when the agent last heard from a node.
+// lookup returns the prefetched keys for q.From or its closest parent domain, or nil if there are
+// none. lastContact is when the agent last read the change feed. A nil prefetcher has no keys.
 func (p *keyPrefetcher) lookup(q keyQuery, lastContact time.Time) (found *keySet) {
 	if p == nil {
 		return nil
@@ -146,17 +151,18 @@ func (p *keyPrefetcher) lookup(q keyQuery, lastContact time.Time) (found *keySet
 				found = copied
 			}
 		}
-		if !p.listComplete { // another domain may have a name in between
+		if !p.listComplete {
+			// Until the listing is complete, a name in between may belong to another domain.
 			return found
 		}
 	}
 	return found
 }
 
-// aheadInterval is the pause between rounds that fetched nothing.
+// prefetchRetryDelay is the delay after a batch that did not succeed completely.
 const prefetchRetryDelay = time.Second
 
-// run fetches what is due, until ctx ends.
+// run fetches pending keys until ctx is done.
 func (p *keyPrefetcher) run(ctx context.Context) {
 	for {
 		delay := prefetchRetryDelay
@@ -180,7 +186,8 @@ func (p *keyPrefetcher) run(ctx context.Context) {
 	}
 }
 
-// fetch gets some documents, and tells authd that nobody signs with their keys. It says whether all of that worked.
+// fetchBatch fetches some pending keys and reports them to the cluster as unused. It returns true
+// if all fetches and the report succeeded.
 func (p *keyPrefetcher) fetchBatch(ctx context.Context) bool {
 	p.mu.Lock()
 	batch := map[keyQuery]string{}
@@ -192,7 +199,7 @@ func (p *keyPrefetcher) fetchBatch(ctx context.Context) bool {
 	p.mu.Unlock()
 	var g errgroup.Group
 	g.SetLimit(maxConcurrentPrefetches)
-	var failed atomic.Bool // no node answers, so the others need not be asked for
+	var failed atomic.Bool // no node answers, so skip the rest of the batch
 	for q, want := range batch {
 		g.Go(func() error {
 			if failed.Load() {
@@ -208,19 +215,19 @@ func (p *keyPrefetcher) fetchBatch(ctx context.Context) bool {
 			return nil
 		})
 	}
-	_ = g.Wait() // what failed is due again
+	_ = g.Wait() // failed queries stay pending
 	reported := p.reportUnused(ctx)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for q, want := range batch {
 		if p.pending[q] == want {
-			return false // no node answers, or one is behind
+			return false // the nodes are unreachable, or one is lagging
 		}
 	}
 	return reported
 }
 
-// keep keeps a document, unless its keys have changed meanwhile.
+// store saves fetched keys, unless the feed has announced different ones in the meantime.
 func (p *keyPrefetcher) store(q keyQuery, s api.SigningDocument, fetchedAt time.Time) {
 	set, err := newKeySet(q, s, fetchedAt)
 	if err != nil {
@@ -240,7 +247,8 @@ func (p *keyPrefetcher) store(q keyQuery, s api.SigningDocument, fetchedAt time.
 	}
 }
 
-// reportUnused tells authd that no key is in use here.
+// reportUnused reports to the cluster that the prefetched keys are not in use. It returns false if
+// the report failed.
 func (p *keyPrefetcher) reportUnused(ctx context.Context) bool {
 	p.mu.Lock()
 	domains := slices.Sorted(maps.Keys(p.unreported))

@@ -11,7 +11,8 @@ import (
 	"authd/api"
 )
 
-// aheadOf is an agent that has heard a list and fetched its keys. Nobody has asked it for any.
+// newPrefetchingAgent returns an agent that has read a listing of items and prefetched their keys.
+// The mail server has not requested any key yet.
 func newPrefetchingAgent(t *testing.T, c *fakeCluster, cache *diskCache, items ...api.FromDomainKeys) *testAgent {
 	t.Helper()
 	s := newTestAgent(t, c, cache)
@@ -52,7 +53,7 @@ func TestPrefetchedKeysServedWhileNodesDown(t *testing.T) {
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
 }
 
-// authd must not wait in an emergency for a mail server that never signed with the key.
+// An emergency rotation must not wait for a mail server that never signed with the key.
 func TestPrefetchedKeysReportedAsUnused(t *testing.T) {
 	c := newFakeCluster()
 	c.setKey(acme, "one")
@@ -77,11 +78,11 @@ func TestPrefetchedKeysFollowChangeFeed(t *testing.T) {
 		t.Errorf("selector %q after a rotation", got)
 	}
 	s.get(t, "/v1/dkim/zeta.example", http.StatusServiceUnavailable)
-	s.applyPage(t, feedPage("", 9, feedItem("other.example", "x"))) // the agent was away, and acme left meanwhile
+	s.applyPage(t, feedPage("", 9, feedItem("other.example", "x"))) // a new listing, in which acme no longer appears
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
 }
 
-// A stolen key may be replaced at its own selector.
+// A stolen key may be replaced under the same selector.
 func TestPrefetchedKeyReplacedUnderSameSelector(t *testing.T) {
 	c := newFakeCluster()
 	c.setKey(acme, "one")
@@ -114,7 +115,8 @@ func TestPrefetchedKeysSurviveRestart(t *testing.T) {
 	}
 }
 
-// Somebody proved thousands of names below one domain, in many accounts. There is room for the keys of customers all the same.
+// An attacker who verifies thousands of subdomains of one domain, in many accounts, must not
+// displace the keys of other customers.
 func TestOneDomainCannotExhaustPrefetchCapacity(t *testing.T) {
 	s := newPrefetchingAgent(t, newFakeCluster(), nil)
 	var items []api.FromDomainKeys

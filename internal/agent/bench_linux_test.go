@@ -19,8 +19,8 @@ import (
 	"authd/keys/keystest"
 )
 
-// BenchmarkReply is a mail server that asks for a key over one long connection. The time is that of the processor, for
-// both ends together. So other programs on the machine hardly change it.
+// BenchmarkVaultReply measures key requests over one persistent connection. It reports the CPU time
+// of client and server together, which other programs on the machine hardly affect.
 func BenchmarkVaultReply(b *testing.B) {
 	c := newFakeCluster()
 	c.setKey(acme, "one")
@@ -65,7 +65,7 @@ func processCPUTime(b *testing.B) time.Duration {
 	return cpuTime(b, syscall.RUSAGE_SELF)
 }
 
-// usedTime is the processor time of the process, or of one thread.
+// cpuTime returns the CPU time used by the process or the current thread, as who selects.
 func cpuTime(b *testing.B, who int) time.Duration {
 	b.Helper()
 	var u syscall.Rusage
@@ -75,8 +75,9 @@ func cpuTime(b *testing.B, who int) time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// BenchmarkMilter signs messages of 1 KB with RSA-2048. Each comes over its own connection, in as few parts as Postfix sends. "ratio" is the
-// agent's processor time, divided by that of Go's signature alone.
+// BenchmarkMilter signs 1 KB messages with RSA-2048. Each arrives over its own connection, in as
+// few writes as Postfix uses. The "ratio" metric is the agent's CPU time divided by that of a bare
+// RSA signature.
 func BenchmarkMilter(b *testing.B) {
 	l := startMilter(b, nil)
 	packet := func(command byte, texts ...string) string {
@@ -125,7 +126,7 @@ func BenchmarkMilter(b *testing.B) {
 			}
 		}
 		c.Close()
-		clientTime = cpuTime(b, syscall.RUSAGE_THREAD) - clientTime // the mail server's part
+		clientTime = cpuTime(b, syscall.RUSAGE_THREAD) - clientTime // the simulated mail server's share
 		signOnly, total = signOnly+afterSign-start, total+cpuTime(b, syscall.RUSAGE_SELF)-afterSign-clientTime
 	}
 	b.ReportMetric(float64(total)/float64(signOnly), "ratio")

@@ -13,16 +13,19 @@ import (
 	"authd/internal/keyclient"
 )
 
-// cache keeps documents on disk, so that a new agent has them while no node answers. Each is a file that is encrypted
-// with AES-256-GCM. The names of the files are hashes with the key, so they tell no domain either.
+// A diskCache stores key sets on disk, so that a restarted agent can serve them while no node is
+// reachable. Each set is a file encrypted with AES-256-GCM. File names are keyed hashes, so they do
+// not reveal domains.
 //
-// Whoever has the files without the key can do nothing with them. Whoever can write them can only make the agent forget
-// a document, or give one that is at most hold old.
+// The files are useless without the encryption key. An attacker who can write them can only make
+// the agent lose a key set, or serve an older one that is still within its hold period.
+//
+// A nil diskCache stores nothing.
 type diskCache struct {
 	dir         *keyclient.Dir
 	sealer      *keyclient.Sealer
 	logger      *slog.Logger
-	writeFailed atomic.Bool // the last write; each change is logged once
+	writeFailed atomic.Bool // whether the last write failed
 }
 
 const (
@@ -30,7 +33,7 @@ const (
 	lastContactFile = "news"
 )
 
-// cached is a document in its file.
+// A cacheEntry is the stored form of a [keySet].
 type cacheEntry struct {
 	Tenant      string          `json:"tenant,omitempty"`
 	From        string          `json:"from"`
@@ -43,7 +46,8 @@ type cacheEntry struct {
 	Body        json.RawMessage `json:"body"`
 }
 
-// openCache opens the directory, and makes it and the key if they are not there. A nil cache keeps nothing.
+// openDiskCache returns a cache in dir, and creates the encryption key if it does not exist. It
+// returns nil if dir is empty.
 func openDiskCache(dir, keyFile string, logger *slog.Logger) (*diskCache, error) {
 	if dir == "" {
 		return nil, nil
@@ -55,7 +59,8 @@ func openDiskCache(dir, keyFile string, logger *slog.Logger) (*diskCache, error)
 	return &diskCache{dir: keyclient.PrivateDir(dir), sealer: sealer, logger: logger}, nil
 }
 
-// load gives the documents that can be opened. Others are of an earlier key, and are removed.
+// load returns the cached key sets. It deletes files that are damaged or were encrypted with
+// another key.
 func (c *diskCache) load() (sets []*keySet, err error) {
 	if c == nil {
 		return nil, nil
@@ -111,7 +116,7 @@ func (c *diskCache) put(set *keySet) {
 	})
 }
 
-// noteContact keeps when the agent last heard from a node that it follows.
+// saveLastContact stores the time at which the agent last read the change feed.
 func (c *diskCache) saveLastContact(at time.Time) {
 	if c != nil {
 		c.writeSealed(lastContactFile+cacheSuffix, at)
@@ -127,7 +132,7 @@ func (c *diskCache) remove(q keyQuery) {
 	}
 }
 
-// name is the file of a document.
+// fileName returns the name of the file that holds the key set for q.
 func (c *diskCache) fileName(q keyQuery) string {
 	return c.sealer.Hash(q.Tenant+"\n"+q.From) + cacheSuffix
 }
@@ -157,7 +162,7 @@ func (c *diskCache) readSealed(name string, v any) error {
 	return json.Unmarshal(plaintext, v)
 }
 
-// noteWrite logs when writing begins to fail, and when it works again.
+// logWriteResult logs when writes begin to fail and when they succeed again.
 func (c *diskCache) logWriteResult(err error) {
 	if c.writeFailed.Swap(err != nil) == (err != nil) {
 		return

@@ -20,7 +20,7 @@ func openTestCache(t *testing.T, dir, key string) *diskCache {
 	return c
 }
 
-// filled is the directory of a cache with two domains, and its key.
+// newPopulatedCacheDir returns the directory and key file of a cache that holds two domains.
 func newPopulatedCacheDir(t *testing.T) (dir, key string) {
 	t.Helper()
 	dir, key = filepath.Join(t.TempDir(), "cache"), filepath.Join(t.TempDir(), "key")
@@ -32,7 +32,7 @@ func newPopulatedCacheDir(t *testing.T) (dir, key string) {
 	return dir, key
 }
 
-// away is a cluster of which no node answers.
+// newUnreachableCluster returns a cluster in which both nodes are down.
 func newUnreachableCluster() *fakeCluster {
 	c := newFakeCluster()
 	c.setDown(true, "one", "two")
@@ -75,7 +75,7 @@ func TestCacheUnreadableWithoutKey(t *testing.T) {
 	}
 }
 
-// Whoever can write the cache must not give one domain the keys of another.
+// An attacker who can write the cache must not be able to give one domain the keys of another.
 func TestCacheRejectsSwappedFiles(t *testing.T) {
 	dir, key := newPopulatedCacheDir(t)
 	c := openTestCache(t, dir, key)

@@ -12,7 +12,8 @@ import (
 	"authd/internal/keyclient"
 )
 
-// Check asks each node, and writes what the agent would give and write. It changes nothing.
+// Check queries each node, writes to w which keys the agent would serve, and returns the problems
+// that it found. It changes nothing.
 func Check(ctx context.Context, opts Options, w io.Writer) ([]keyclient.Problem, error) {
 	c, err := loadConfig(opts.Config)
 	if err != nil {
@@ -50,7 +51,7 @@ func Check(ctx context.Context, opts Options, w io.Writer) ([]keyclient.Problem,
 	return problems, nil
 }
 
-// show writes which keys sign for which domain, and where the mail server finds them.
+// printDomains writes which keys sign for each domain, and where the mail server finds them.
 func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 	var b strings.Builder
 	for i, d := range domains {
@@ -78,7 +79,7 @@ func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 	return err
 }
 
-// try finds mistakes that only this machine knows.
+// checkHost checks that the output's owner, group and reload program exist on this machine.
 func (o *outputConfig) checkHost() error {
 	if _, err := o.newDir(); err != nil {
 		return err

@@ -17,7 +17,8 @@ import (
 	"authd/internal/tomlfile"
 )
 
-// config is the agent's file. deploy/agent.toml explains each key, and a test sees that it has them all.
+// config is the contents of the agent's configuration file. deploy/agent.toml documents each key,
+// and a test checks that it omits none.
 type config struct {
 	Nodes           []string          `toml:"nodes"`
 	CA              string            `toml:"ca"`
@@ -32,7 +33,7 @@ type config struct {
 	Outputs         []outputConfig    `toml:"output"`
 }
 
-// loadConfig reads and checks the file.
+// loadConfig reads and validates the configuration file at path.
 func loadConfig(path string) (*config, error) {
 	text, err := tomlfile.Read(path)
 	if err != nil {
@@ -63,7 +64,7 @@ func loadConfig(path string) (*config, error) {
 	return c, nil
 }
 
-// check refuses what cannot work, by key.
+// validate checks c and fills in defaults. Its errors begin with the offending key.
 func (c *config) validate() error {
 	if err := keyclient.ValidateNodeAddresses(c.Nodes); err != nil {
 		return err
@@ -108,7 +109,8 @@ func (c *config) validate() error {
 	return nil
 }
 
-// checkListen refuses addresses that other machines can reach, and says what would happen.
+// validateListenAddress rejects an address that is malformed or that other machines can reach. The
+// error suggests example, and risk explains the danger.
 func validateListenAddress(address, example, risk string) error {
 	if path, ok := strings.CutPrefix(address, "unix:"); ok {
 		if !filepath.IsAbs(path) {
@@ -126,12 +128,13 @@ func validateListenAddress(address, example, risk string) error {
 	return nil
 }
 
-// client is how the agent speaks to the nodes.
+// clientConfig returns the API client configuration for reaching the nodes.
 func (c *config) clientConfig() (api.Config, error) {
 	return keyclient.ClientConfig(c.Nodes, c.CA, c.TokenFile, "authd-agent")
 }
 
-// clientToken is the hash of what the mail server must send; nil: nothing.
+// clientTokenHash returns the SHA-256 hash of the token that the mail server must send, or nil if
+// none is configured.
 func (c *config) clientTokenHash() ([]byte, error) {
 	if c.ClientTokenFile == "" {
 		return nil, nil
@@ -147,14 +150,16 @@ func (c *config) clientTokenHash() ([]byte, error) {
 	return sum[:], nil
 }
 
-// listen opens an address. A socket is for the agent's own user and group.
+// listen listens on a TCP address, or on a Unix socket if address begins with "unix:". Only the
+// agent's user and group can use the socket.
 func listen(address string) (net.Listener, error) {
 	path, ok := strings.CutPrefix(address, "unix:")
 	if !ok {
 		return net.Listen("tcp", address)
 	}
 	if info, err := os.Lstat(path); err == nil && info.Mode().Type() == os.ModeSocket {
-		if err := os.Remove(path); err != nil { // that of an agent that was killed
+		if err := os.Remove(path); err != nil {
+			// A killed agent left this socket behind.
 			return nil, err
 		}
 	}

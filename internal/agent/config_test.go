@@ -74,7 +74,7 @@ func TestUnsafeTokenFileRejected(t *testing.T) {
 	}
 }
 
-// deploy/agent.toml is the documentation of the file.
+// deploy/agent.toml is the documentation of the configuration file, so it must be complete.
 func TestExampleConfigHasEveryKey(t *testing.T) {
 	const example = "../../deploy/agent.toml"
 	text, err := os.ReadFile(example)

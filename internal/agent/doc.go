@@ -1,32 +1,33 @@
-// Package agent runs beside a mail server. It signs the mail, or gives the mail server the keys with which mail is signed now.
+// Package agent runs beside a mail server. It either signs the server's mail or supplies the server
+// with the current DKIM keys.
 //
-// The agent asks the nodes of a cluster for documents of signing keys, keeps them, and serves them on loopback in the
-// form of HashiCorp Vault, as a node does. So a mail server still signs if a node, or the whole cluster, does not
-// answer. For mail servers that read files, the agent writes these files. Package connector serves mail vendors.
+// The agent fetches signing keys from the nodes of a cluster, caches them, and serves them on a
+// loopback address with the HashiCorp Vault API, as a node does. The mail server can therefore keep
+// signing while a node or the whole cluster is unreachable. For mail servers that read keys from
+// files, the agent writes those files. Package connector serves mail vendors.
 //
-// The agent never makes keys, and never decides which key signs. It refuses to give a key that is older than hold,
-// because authd revokes keys when no mail server may use them any more.
+// The agent never generates keys and never decides which key signs. It stops serving a key that no
+// node has confirmed within the hold period, because authd revokes a retired key once that period
+// has passed.
 //
-// # Decisions
+// # Prefetching
 //
-//   - The agent next to a mail server has all keys before they are needed, so that a customer's first message is signed even while
-//     no node answers. The price: each mail server has the keys of all customers (ahead.go).
+// By default the agent fetches all keys before they are needed, so that a customer's first message
+// is signed even while no node is reachable. The cost is that every mail server has the keys of all
+// customers.
 //
-// # Where things are
+// # Where to start
 //
-//   - config.go: the configuration file. deploy/agent.toml explains each key.
-//   - agent.go: starts and stops everything.
-//   - endpoint.go: answers the mail server. documents.go has what it answers, and says what is too old.
-//   - milter.go: signs the mail of Postfix and Sendmail. milter_header.go says what a signature covers, and who the author is.
-//     milter_from.go reads From: strictly, for mail from tenants.
-//     milter_align.go rejects a login that sends as another tenant.
-//     milter_sign.go signs, and milter_packet.go refuses what the library cannot read.
-//   - ahead.go: keys that the mail server has not asked for yet.
-//   - follow.go: hears which keys changed.
-//   - cache.go: the documents on disk, encrypted.
-//   - files.go: keys and tables for mail servers that read files. files_keep.go looks after them, and tables.go has
-//     the form of each table.
-//   - check.go: finds mistakes for people. reader.go knows whether the mail server can read the files.
+//   - [Run] starts and stops all components. [Check] diagnoses a configuration, and
+//     deploy/agent.toml documents the configuration file.
+//   - [keyStore] holds the keys that the mail server has requested, follows the change feed, and
+//     expires old keys. [keyPrefetcher] holds the other keys, and [diskCache] persists both,
+//     encrypted.
+//   - [vaultHandler] serves keys over HTTP.
+//   - [mailFilter] signs mail for Postfix and Sendmail. [mailHeader] selects the signed header
+//     fields and finds the author, and [packetListener] rejects packets that the milter library
+//     cannot handle.
+//   - [fileWriter] maintains key files and lookup tables in one of the [tableFormats].
 //
 // Package keyclient talks to the nodes and writes files safely.
 package agent

@@ -16,45 +16,52 @@ import (
 )
 
 const (
-	// recheck is after how long a document is asked for again before it is given. Changes that the agent follows
-	// come sooner.
+	// revalidateAge is the age at which a key set is fetched again before it is served. Changes
+	// announced by the feed take effect sooner.
 	revalidateAge = time.Minute
-	// refresh is after how long a document is asked for again behind a reply, while the agent follows changes. What
-	// is no change of keys, such as another bounce host, comes this way.
+	// backgroundRefreshAge is the time since its last fetch after which a key set that the feed
+	// keeps current is served and then fetched again in the background. That picks up changes that
+	// the feed omits, such as a new bounce host.
 	backgroundRefreshAge = 10 * time.Minute
-	// waitTime is for how long a mail server waits for the nodes. Then it gets what there is.
+	// fetchWaitTimeout is how long a mail server's request waits for the nodes before it falls back
+	// to cached keys.
 	fetchWaitTimeout = 3 * time.Second
-	// maxDocuments bounds the memory: a document takes some 5 KB, and twice that if the agent signs with it. Names below a customer's domain have documents of
-	// their own, so their number has no limit. The one that was not asked for the longest makes room.
+	// maxKeySets limits memory use. A key set takes about 5 KB, or twice that if the agent signs
+	// with it. Each subdomain of a customer's domain has its own set, so their number is otherwise
+	// unbounded. The least recently used set is evicted.
 	maxKeySets = 100_000
-	// maxHold is for how long a document is given at most while no node answers, if nothing else is said.
+	// defaultHoldPeriod is how long a key set is served while no node answers, unless the
+	// configuration or the pool specifies a period.
 	defaultHoldPeriod = 24 * time.Hour
 )
 
-// query is what a document is the answer to: who sends (empty: the token says so), and the domain in From:.
+// A keyQuery identifies a sender by its tenant and the domain in From:. If Tenant is empty, the
+// agent's token determines the tenant.
 type keyQuery struct{ Tenant, From string }
 
-// document says how to sign mail now. It never changes, but for the time when somebody asked for it.
+// A keySet is a node's answer to a [keyQuery]: the keys that currently sign the sender's mail. It
+// is immutable except for lastUsed.
 type keySet struct {
 	keyQuery
-	body []byte // an api.Signing as JSON
-	// at is when a node gave the document.
+	body []byte // an api.SigningDocument encoded as JSON
+	// fetchedAt is when the set was requested from a node.
 	fetchedAt time.Time
-	// hold is for how long the pool lets mail servers use it.
+	// holdPeriod is how long the pool lets mail servers use the keys without confirmation.
 	holdPeriod time.Duration
-	hasKeys    bool // it has keys
+	hasKeys    bool
 	// imported is set if the domain signs with an imported key, which a limited token may not use.
 	imported bool
-	// keyless says that they stay on the nodes, which sign.
+	// signsRemotely is set if the private keys stay on the nodes, which compute the signatures.
 	signsRemotely bool
-	// domain is the customer's domain that signs.
+	// domain is the customer domain that signs.
 	domain      string
-	fingerprint string // as keyclient.KeysFingerprint has them
-	// dkimKeys reads the keys in body.
+	fingerprint string // see keyclient.KeysFingerprint
+	// dkimKeys returns the parsed keys in body.
 	dkimKeys func() ([]dkimKey, error)
-	// followed says that the agent hears of changes of these keys. So the document is as good as the last news.
+	// trackedByFeed is set if the change feed announces changes to these keys. Every successful
+	// read of the feed then confirms the set.
 	trackedByFeed bool
-	lastUsed      atomic.Int64 // when it was last given, in Unix seconds
+	lastUsed      atomic.Int64 // when the set was last requested, in Unix seconds
 }
 
 func newKeySet(q keyQuery, signing api.SigningDocument, fetchedAt time.Time) (*keySet, error) {
@@ -71,25 +78,26 @@ func newKeySet(q keyQuery, signing api.SigningDocument, fetchedAt time.Time) (*k
 	return set, nil
 }
 
-// documents are those that the mail server asked for. They are asked for again when they may have changed.
+// A keyStore holds the key sets that the mail server has requested, and fetches them again when
+// they may have changed. It is safe for concurrent use.
 type keyStore struct {
 	nodes      *keyclient.FailoverClient
-	prefetcher *keyPrefetcher // has those that it did not ask for; nil: the configuration does not want them
+	prefetcher *keyPrefetcher // nil if prefetching is disabled
 	cache      *diskCache
 	logger     *slog.Logger
 	holdPeriod time.Duration
 	now        func() time.Time
 
-	mu       sync.RWMutex // guards all, flights and news
+	mu       sync.RWMutex // guards the fields below
 	sets     map[keyQuery]*keySet
 	inFlight map[keyQuery]*keyFetch
-	// news is when the agent last heard from a node that it follows. Zero: it follows none.
+	// lastContact is when the agent last read the change feed, or zero if it never has.
 	lastContact      time.Time
 	lastContactSaved time.Time
-	listInProgress   bool // the list of all From: domains is not complete yet
+	listInProgress   bool // the feed's initial listing is not complete yet
 }
 
-// newDocuments begins with what the cache has.
+// newKeyStore returns a store that initially holds the key sets in c.
 func newKeyStore(n *keyclient.FailoverClient, c *diskCache, holdPeriod time.Duration, logger *slog.Logger) (*keyStore, error) {
 	s := &keyStore{nodes: n, cache: c, holdPeriod: holdPeriod, logger: logger, now: time.Now, sets: map[keyQuery]*keySet{}, inFlight: map[keyQuery]*keyFetch{}}
 	cached, err := c.load()
@@ -102,20 +110,22 @@ func newKeyStore(n *keyclient.FailoverClient, c *diskCache, holdPeriod time.Dura
 	return s, nil
 }
 
-// flight is a question that is on its way to the nodes. All who want the answer wait for it.
+// A keyFetch is a request to the nodes that is in progress. All callers with the same query wait
+// for it.
 type keyFetch struct {
 	done chan struct{}
-	// changed says that the keys changed after the question was put. Guarded by documents.mu.
+	// stale is set if the keys changed after the request was sent. It is guarded by keyStore.mu.
 	stale bool
-	// these are set before done is closed
+	// These fields are set before done is closed.
 	result *keySet
 	err    error
 }
 
-// errTooOld is why no key is given while no node answers.
+// errNoUsableKey means that no node answers and the key set is missing or past its hold period.
 var errNoUsableKey = errors.New("no node answers, and this agent has no key that it may still give")
 
-// get gives the document that answers a question, and how old it is.
+// get returns the key set for q and its age. It fetches a set that is missing or old, and falls
+// back to a cached or prefetched one if no node answers.
 func (s *keyStore) get(ctx context.Context, q keyQuery) (*keySet, time.Duration, error) {
 	now := s.now()
 	s.mu.RLock()
@@ -159,21 +169,22 @@ func (s *keyStore) get(ctx context.Context, q keyQuery) (*keySet, time.Duration,
 	return nil, 0, errNoUsableKey
 }
 
-// age is for how long nobody has said that a document is still true.
+// age returns the time since a node last confirmed the key set, directly or through the feed.
 func (k *keySet) age(now, lastContact time.Time) time.Duration {
 	confirmedAt := k.fetchedAt
 	if k.trackedByFeed && lastContact.After(confirmedAt) {
 		confirmedAt = lastContact
 	}
-	return now.Sub(confirmedAt).Abs() // a clock that was set back must not make a key good forever
+	return now.Sub(confirmedAt).Abs() // setting the clock back must not extend a key's life
 }
 
-// usable says whether a document may be given while no node answers.
+// isUsable reports whether set is within its hold period, and so may be served while no node
+// answers.
 func (s *keyStore) isUsable(set *keySet, now, lastContact time.Time) bool {
 	return set.age(now, lastContact) <= min(s.holdPeriod, set.holdPeriod)
 }
 
-// fetch asks the nodes for a document, unless that is being done.
+// startFetch starts fetching the key set for q, or returns the fetch that is already in progress.
 func (s *keyStore) startFetch(q keyQuery) *keyFetch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -186,7 +197,8 @@ func (s *keyStore) startFetch(q keyQuery) *keyFetch {
 	return f
 }
 
-// fly asks, and keeps the answer. If the keys change meanwhile, it asks again.
+// runFetch fetches the key set for q and stores it. It repeats the request if the keys change in
+// the meantime.
 func (s *keyStore) runFetch(q keyQuery, f *keyFetch) {
 	defer close(f.done)
 	for {
@@ -210,8 +222,8 @@ func (s *keyStore) runFetch(q keyQuery, f *keyFetch) {
 	}
 }
 
-// land keeps an answer, and says which documents are not kept any more. landed is false if the question has to be put
-// again.
+// finishFetch stores the result of a fetch and returns the queries whose key sets it removed. If
+// finished is false, the result is stale and the caller must repeat the request.
 func (s *keyStore) finishFetch(q keyQuery, f *keyFetch, fetched *keySet, err error) (finished bool, removed []keyQuery) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -222,7 +234,8 @@ func (s *keyStore) finishFetch(q keyQuery, f *keyFetch, fetched *keySet, err err
 	delete(s.inFlight, q)
 	f.result, f.err = fetched, err
 	cached := s.sets[q]
-	switch { // after another error, the agent keeps what it has
+	switch {
+	// After any other error, the cached set stays.
 	case err == nil && fetched.hasKeys:
 		fetched.trackedByFeed = !s.lastContact.IsZero()
 		if cached == nil && len(s.sets) >= maxKeySets {
@@ -230,7 +243,7 @@ func (s *keyStore) finishFetch(q keyQuery, f *keyFetch, fetched *keySet, err err
 		}
 		s.sets[q] = fetched
 	case err == nil || api.HasStatus(err, http.StatusNotFound):
-		// Anybody can write any name into From:, so only names that sign are kept.
+		// A sender can put any name in From:, so only names that have keys are cached.
 		if cached != nil {
 			delete(s.sets, q)
 			removed = append(removed, q)
@@ -239,15 +252,15 @@ func (s *keyStore) finishFetch(q keyQuery, f *keyFetch, fetched *keySet, err err
 	return true, removed
 }
 
-// unfollowed is the same document for which news no longer count.
+// untrackedCopy returns a copy of k that reading the change feed no longer confirms.
 func (k *keySet) untrackedCopy() *keySet {
 	c := &keySet{keyQuery: k.keyQuery, body: k.body, fetchedAt: k.fetchedAt, holdPeriod: k.holdPeriod, hasKeys: k.hasKeys, signsRemotely: k.signsRemotely, domain: k.domain, fingerprint: k.fingerprint, dkimKeys: k.dkimKeys}
 	c.lastUsed.Store(k.lastUsed.Load())
 	return c
 }
 
-// makeRoom removes a document. It looks at a few, in the map's random order, and takes the one that was not asked for
-// the longest.
+// evictOne removes one key set and returns its query. It approximates LRU by choosing the least
+// recently used of a few sets in random map order.
 func (s *keyStore) evictOne() keyQuery {
 	const sampleSize = 16
 	var oldest *keySet

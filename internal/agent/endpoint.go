@@ -27,27 +27,29 @@ import (
 	"authd/internal/keyclient"
 )
 
-// endpoint answers the mail server, in the form of HashiCorp Vault's KV versions 1 and 2. Documents and errors are
-// those of a node (internal/apiserver/signing/vault.go).
+// A vaultHandler serves keys to the mail server with versions 1 and 2 of HashiCorp Vault's KV API.
+// Its replies and errors match those of a node (see internal/apiserver/signing).
 type vaultHandler struct {
 	store *keyStore
-	// token is the SHA-256 of what clients have to send; nil: nothing.
+	// tokenHash is the SHA-256 hash of the token that clients must send, or nil if any token will
+	// do.
 	tokenHash []byte
-	// These are for the metrics.
+	// writers and milterFilter are used only for metrics.
 	writers      []*fileWriter
-	milterFilter *mailFilter // nil: no mail server speaks the milter protocol
+	milterFilter *mailFilter // nil if the milter is disabled
 
-	unavailable atomic.Uint64 // replies without keys, because no node answered
+	unavailable atomic.Uint64 // replies without keys because no node answered or accepted the token
 }
 
-// document of a domain, or of one of its selectors.
+// A vaultRequest asks for all keys of a domain or, if selector is set, for one key.
 type vaultRequest struct {
 	keyQuery
 	selector string
-	isKVv2   bool // KV version 2
+	isKVv2   bool
 }
 
-// readPath says what a path asks for. Empty segments do not count: KumoMTA's own example has a double slash.
+// parseVaultPath parses the path of a request for keys. It ignores empty segments, because
+// KumoMTA's own example contains a double slash.
 func parseVaultPath(path string) (req vaultRequest, ok bool) {
 	parts := slices.DeleteFunc(strings.Split(path, "/"), func(part string) bool { return part == "" })
 	switch {
@@ -70,7 +72,8 @@ func parseVaultPath(path string) (req vaultRequest, ok bool) {
 	return req, req.From != ""
 }
 
-// domainName is a domain in the form in which nodes know it, also if it is an international one.
+// normalizeDomain returns a domain name as the nodes store it: in lower-case ASCII, without a
+// trailing dot.
 func normalizeDomain(text string) string {
 	text = strings.TrimSuffix(text, ".")
 	// IDNA folds case itself, and not always as strings.ToLower does.
@@ -121,7 +124,7 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	// RFC 9111 section 5.1
+	// See RFC 9111, section 5.1.
 	w.Header()["Age"] = []string{strconv.FormatInt(int64(age/time.Second), 10)}
 	if req.isKVv2 {
 		if body, err = json.Marshal(api.NewVaultVersioned(json.RawMessage(body), set.fetchedAt)); err != nil {
@@ -132,16 +135,19 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	api.WriteVaultReply(w, body)
 }
 
-// foreign says why a request did not come from a program of this machine that knows the agent. Empty: it did.
+// checkLocalOrigin returns the reason to reject a request that may not come from a local program
+// configured to use the agent. It returns "" if the request is acceptable.
 //
-// A browser or a web application on this machine may fetch any address that a stranger chooses. A web page's requests
-// have an Origin (RFC 6454 section 7), and they have the page's host if its name points to this machine.
+// An attacker can make a browser or web application on this machine fetch any URL. Requests from a
+// web page carry an Origin header (RFC 6454, section 7), and after DNS rebinding they carry the
+// page's host name.
 func checkLocalOrigin(r *http.Request) string {
 	if len(r.Header["Origin"]) > 0 || len(r.Header["Sec-Fetch-Site"]) > 0 {
 		return "this agent gives nothing to web pages"
 	}
 	if addr, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok && addr.Network() == "unix" {
-		return "" // clients write any host there, and only programs with the right to the file reach it
+		// Clients send arbitrary host names over a Unix socket, and its file mode controls access.
+		return ""
 	}
 	host := (&url.URL{Host: r.Host}).Hostname()
 	if ip, err := netip.ParseAddr(host); host != "localhost" && (err != nil || !ip.IsLoopback()) {
@@ -150,8 +156,9 @@ func checkLocalOrigin(r *http.Request) string {
 	return ""
 }
 
-// allowed says whether a client may have keys. A request without a token is refused even if the agent has no
-// client_token_file: a web application that fetches a stranger's address does not add this header.
+// isAuthorized reports whether the client may read keys. A request without a token is rejected even
+// if no client_token_file is configured, because a web application that fetches an attacker's URL
+// does not add the header.
 func (h *vaultHandler) isAuthorized(r *http.Request) bool {
 	token := r.Header.Get("X-Vault-Token")
 	if bearer, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok && token == "" {
@@ -164,8 +171,8 @@ func (h *vaultHandler) isAuthorized(r *http.Request) bool {
 	return subtle.ConstantTimeCompare(sum[:], h.tokenHash) == 1
 }
 
-// selector is the document of one key. It is in the document of its domain while it signs. Before and after, the nodes
-// decide.
+// selectorDocument returns the JSON document for one selector. An active key is taken from set. For
+// any other selector, the nodes are queried.
 func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selectorDocument string) ([]byte, error) {
 	var s api.SigningDocument
 	if err := json.Unmarshal(set.body, &s); err != nil {
@@ -177,7 +184,7 @@ func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selectorDo
 			if err != nil {
 				return nil, err
 			}
-			k.Key = text // a document of one key has it as every client reads it
+			k.Key = text // a single key is always PEM, which every client can read
 			return json.Marshal(api.KeyDocument{SigningKey: k, Stage: "active"})
 		}
 	}
@@ -190,7 +197,8 @@ func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selectorDo
 	return json.Marshal(k)
 }
 
-// pemOf is a private key in PEM, PKCS #8. Documents have Ed25519 keys as rspamd reads them.
+// privateKeyPEM returns the private key of k in PEM-encoded PKCS #8. The API delivers Ed25519 keys
+// as base64 seeds, which is the format that rspamd reads.
 func privateKeyPEM(k api.SigningKey) (api.SecretString, error) {
 	if k.Key == "" {
 		return "", errKeysOnNodes
@@ -209,15 +217,17 @@ func privateKeyPEM(k api.SigningKey) (api.SecretString, error) {
 	return api.SecretString(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})), nil
 }
 
-// errKeyless is why nobody gets a private key from this agent.
+// errKeysOnNodes means that the agent's token cannot fetch private keys.
 var errKeysOnNodes = errors.New("the token of this agent was made with --keys nodes, so private keys stay on the nodes: use the milter, or another token")
 
-// fail says why there is no document. 503 makes a mail server try later; 404 says that the domain is unknown.
+// writeError replies with the reason why no keys are available. Status 503 makes a mail server
+// retry later, and 404 means that the domain is unknown.
 func (h *vaultHandler) writeError(w http.ResponseWriter, err error) {
 	p, ok := errors.AsType[*api.Problem](err)
 	switch {
 	case ok && keyclient.IsRejected(err):
-		if keyclient.IsAuthError(err) { // the token is not valid, so mail waits here as if no node answered
+		if keyclient.IsAuthError(err) {
+			// An invalid token delays mail just as unreachable nodes do.
 			h.unavailable.Add(1)
 		}
 		if p.Detail == "" {

@@ -52,7 +52,7 @@ func TestCachedKeysServedWhileNodesDown(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	s.cluster.setKey(acme, "one")
 	s.cluster.setDown(true, "one")
-	s.activeSelector(t, acme) // from the other node
+	s.activeSelector(t, acme) // fails over to the second node
 	s.cluster.setDown(true, "two")
 	s.clock.advance(23 * time.Hour)
 	_, header := s.get(t, "/v1/dkim/"+acme, http.StatusOK)
@@ -64,7 +64,7 @@ func TestCachedKeysServedWhileNodesDown(t *testing.T) {
 	}
 	s.clock.advance(2 * time.Hour)
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
-	s.clock.advance(-72 * time.Hour) // a clock that was set back
+	s.clock.advance(-72 * time.Hour) // set the clock back
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
 	s.cluster.setDown(false, "one", "two")
 	s.get(t, "/v1/dkim/"+acme, http.StatusOK)
@@ -95,7 +95,7 @@ func TestDeletedDomainDroppedFromCache(t *testing.T) {
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
 }
 
-// An operator who makes a new token must not stop the mail.
+// Replacing the agent's token must not interrupt mail.
 func TestCachedKeysServedAfterTokenRejected(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	s.cluster.setKey(acme, "one")
@@ -129,7 +129,7 @@ func TestVaultPathVariants(t *testing.T) {
 	for path, want := range map[string]string{
 		"/v1/dkim/" + acme:                               `"data":{"selectors":[{"selector":"one"`,
 		"/v1/dkim/Send.Acme.EXAMPLE.":                    `"data":{"selectors":[{"selector":"one"`,
-		"/v1/dkim/send.%EF%BD%81cme.example":             `"data":{"selectors":[{"selector":"one"`, // a wide a
+		"/v1/dkim/send.%EF%BD%81cme.example":             `"data":{"selectors":[{"selector":"one"`, // a full-width letter a
 		"/v1/dkim//" + acme + "/one":                     `"data":{"selector":"one"`,
 		"/v1/secret/data/dkim/" + acme:                   `"data":{"data":{"selectors":[{"selector":"one"`,
 		"/v1/secret/data/dkim/" + acme + "/one":          `"data":{"data":{"selector":"one"`,
@@ -153,8 +153,9 @@ func TestVaultPathVariants(t *testing.T) {
 	}
 }
 
-// KumoMTA reads keys with the Rust package vaultrs, which refuses a reply if one of these members is missing or has another
-// type. Its own example of a path has a double slash. Its Lua programs read KV version 1 over HTTP.
+// KumoMTA reads keys with the Rust crate vaultrs, which rejects a reply if one of these fields is
+// missing or has another type. Its example path contains a double slash. Its Lua scripts read KV
+// version 1 over HTTP.
 func TestReplyHasFieldsKumoMTARequires(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	s.cluster.setKey(acme, "s1")
@@ -193,7 +194,7 @@ func TestReplyHasFieldsKumoMTARequires(t *testing.T) {
 	}
 }
 
-// member finds a value in decoded JSON.
+// jsonField returns the value at a dotted path in decoded JSON, or nil if there is none.
 func jsonField(in any, path string) any {
 	for name := range strings.SplitSeq(path, ".") {
 		object, _ := in.(map[string]any)
@@ -243,7 +244,8 @@ func TestConfiguredClientTokenRequired(t *testing.T) {
 	}
 }
 
-// A web application on the mail server may fetch any address for a stranger, and a browser sends what a page wants.
+// An attacker can make a web application on the mail server fetch any URL, and a web page can make
+// a browser send requests.
 func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	s.cluster.setKey(acme, "one")
@@ -275,7 +277,7 @@ func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
 	}
 }
 
-// A socket has no name in the network, and each client writes another host there.
+// A Unix socket has no host name, and clients send arbitrary ones.
 func TestUnixSocketAcceptsAnyHostHeader(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	s.cluster.setKey(acme, "one")

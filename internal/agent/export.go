@@ -11,8 +11,9 @@ import (
 	"authd/internal/keyclient"
 )
 
-// Export writes the private keys that sign now into an empty directory, with the tables of OpenDKIM, and says for how many From:
-// domains. authd hears that nobody signs with these copies. Otherwise an emergency would wait for a mail server that is not there.
+// Export writes the active private keys and OpenDKIM's tables to the empty directory dir, and
+// returns the number of From: domains that have keys. It reports the copies to the cluster as
+// unused. Otherwise an emergency rotation would wait for a mail server that does not exist.
 func Export(ctx context.Context, cfg api.Config, dir string) (domains int, err error) {
 	cfg.SignerName = "authd-export"
 	logger := slog.New(slog.DiscardHandler)

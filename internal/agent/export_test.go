@@ -11,7 +11,7 @@ import (
 	"authd/api"
 )
 
-// listed is a cluster that also lists its From: domains.
+// A feedCluster is a fake cluster that also serves a change feed with fixed items.
 type feedCluster struct {
 	*fakeCluster
 	items []api.FromDomainKeys
@@ -23,13 +23,14 @@ func (f feedCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	w := httptest.NewRecorder()
 	if r.URL.Query().Get("after") != "" {
-		f.items = []api.FromDomainKeys{} // nothing new
+		f.items = []api.FromDomainKeys{} // no changes after the listing
 	}
 	err := json.NewEncoder(w).Encode(api.SigningChanges{Items: f.items, Next: "1.a", First: len(f.items) > 0, Complete: true})
 	return w.Result(), err
 }
 
-// An emergency waits until mail servers have the next key. Nobody signs with an export while authd runs.
+// An emergency rotation waits until all signers have the next key, so an export must not count as a
+// signer.
 func TestExportReportsKeysAsUnused(t *testing.T) {
 	c := newFakeCluster()
 	c.setKey("a.example", "s1")

@@ -20,21 +20,23 @@ import (
 	"authd/keys"
 )
 
-// cluster plays two nodes that have the same keys. Its names are the hosts of the requests.
+// A fakeCluster is an [http.RoundTripper] that simulates two nodes with the same keys. The host in
+// a request's URL selects the node.
 type fakeCluster struct {
 	mu            sync.Mutex
-	signing       map[string]api.SigningDocument // by the domain in From:, or tenant/domain
-	down          map[string]bool                // nodes that cannot be reached
-	rejectToken   bool                           // the token is not valid
-	rejectionText string                         // why not
-	noKeyReasons  map[string]string              // why there are no keys, by the domain in From:
-	requests      map[string]int                 // requests, by node
-	usageReports  []api.KeyUsageReport           // what mail servers said
+	signing       map[string]api.SigningDocument // by From: domain, or by "tenant/domain"
+	down          map[string]bool                // unreachable nodes
+	rejectToken   bool                           // reject the agent's token
+	rejectionText string                         // the error text if rejectToken is set
+	noKeyReasons  map[string]string              // error texts of 404 replies, by From: domain
+	requests      map[string]int                 // number of requests, by node
+	usageReports  []api.KeyUsageReport           // reports received from the agent
 	remoteKeys    map[string]*keys.Pair          // private keys that stay on the nodes, by selector
-	numSignatures int                            // signatures with these keys
-	// aligns has the replies of /v1/alignment. All other senders are foreign.
+	numSignatures int                            // signatures made with remoteKeys
+	// alignments has the replies of /v1/alignment. All other senders are foreign.
 	alignments map[tenantSender]api.AlignmentResult
-	// meanwhile is called once, while a node answers.
+	// duringRequest is called once, after a node has prepared its next reply and before it returns
+	// it.
 	duringRequest func()
 }
 
@@ -44,10 +46,10 @@ func newFakeCluster() *fakeCluster {
 	return &fakeCluster{signing: map[string]api.SigningDocument{}, down: map[string]bool{}, rejectionText: "permission denied", noKeyReasons: map[string]string{}, requests: map[string]int{}}
 }
 
-// sign lets a domain sign with a key of that name.
+// setKey makes the domain from sign with one key that has the given selector.
 func (c *fakeCluster) setKey(from, selector string) { c.setSigningDomain(from, from, selector) }
 
-// signAs lets another domain sign for it.
+// setSigningDomain is like setKey, but domain signs the mail of from.
 func (c *fakeCluster) setSigningDomain(from, domain, selector string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -129,7 +131,7 @@ func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	return w.Result(), nil
 }
 
-// clock is a time that tests move.
+// A fakeClock advances only when a test tells it to.
 type fakeClock struct {
 	mu  sync.Mutex
 	now time.Time
@@ -147,7 +149,7 @@ func (c *fakeClock) advance(d time.Duration) {
 	c.now = c.now.Add(d)
 }
 
-// started is an agent in a test, with the cluster and the clock that it sees.
+// A testAgent is an agent's HTTP handler together with its fake cluster and clock.
 type testAgent struct {
 	*vaultHandler
 	cluster *fakeCluster
@@ -172,14 +174,14 @@ func newTestAgent(t testing.TB, c *fakeCluster, cache *diskCache) *testAgent {
 	return &testAgent{&vaultHandler{store: d}, c, clock}
 }
 
-// request is one of a mail server that has no token to send.
+// newVaultRequest returns a request from a mail server that sends a placeholder token.
 func newVaultRequest(method, path string) *http.Request {
 	r := httptest.NewRequest(method, "http://127.0.0.1:8200"+path, nil)
 	r.Header.Set("X-Vault-Token", "none")
 	return r
 }
 
-// get asks the agent, and wants a status.
+// get sends a GET request to the agent, and fails the test unless the reply has the given status.
 func (a *testAgent) get(t *testing.T, path string, status int) (body string, header http.Header) {
 	t.Helper()
 	w := httptest.NewRecorder()
@@ -193,7 +195,7 @@ func (a *testAgent) get(t *testing.T, path string, status int) (body string, hea
 	return w.Body.String(), w.Result().Header
 }
 
-// selector is the key of a domain's document.
+// activeSelector returns the selector that the agent serves for a From: domain.
 func (a *testAgent) activeSelector(t *testing.T, from string) string {
 	t.Helper()
 	body, _ := a.get(t, "/v1/dkim/"+from, http.StatusOK)

@@ -22,79 +22,86 @@ import (
 	"authd/internal/keyclient"
 )
 
-// files are the keys and tables of a mail server that reads files. At each moment a mail server can start with them:
+// A fileWriter maintains the key files and lookup tables of a mail server that reads files. It
+// applies a change in an order that leaves the files usable at every moment:
 //
-//  1. New keys are written. Each selector has its own file.
-//  2. The tables are replaced, one after the other. A table keeps the lines that the next one still refers to.
-//  3. The mail server reloads.
-//  4. The agent tells authd which keys the mail server uses now. So authd knows when it can revoke the old ones.
-//  5. The state is written. If the agent ends before that, the next one does all this again.
-//  6. Keys that no table has had for a while are deleted.
+//   - It writes the new keys, each selector to its own file.
+//   - It replaces the tables one by one. A table keeps the lines that the next table still refers
+//     to.
+//   - It makes the mail server reload.
+//   - It reports which keys are now in use, so that authd knows when it can revoke the old ones.
+//   - It saves its state. If the agent stops before that, the next agent repeats all steps.
+//   - It deletes keys that have been in no table for [unusedKeyGracePeriod].
 //
-// Each minute, the agent checks whether the files are as it wrote them (files_keep.go).
+// Every [verifyInterval] it checks that the files are still as it wrote them.
 type fileWriter struct {
 	outputConfig
-	holdPeriod time.Duration // for how long keys stay in the tables while no node names them
+	holdPeriod time.Duration // how long keys stay in the tables without confirmation by a node
 	nodes      *keyclient.FailoverClient
 	disk       *keyclient.Dir
 	logger     *slog.Logger
 	now        func() time.Time
-	// fetch gets the private keys for a From: domain.
+	// fetch returns the private keys for a From: domain.
 	fetch func(ctx context.Context, from string) (api.SigningDocument, error)
-	// report tells authd which keys are in use.
+	// report tells the cluster which keys are in use.
 	report func(ctx context.Context, report api.KeyUsageReport) error
 	state  fileState
-	// listing has the domains of a list that is not complete. nil: there is none.
+	// listing collects the domains of the feed's initial listing. It is nil if no listing is in
+	// progress.
 	listing    map[string]api.FromDomainKeys
 	savedAt    time.Time // when the state was last written
 	verifiedAt time.Time // when the files were last compared with the state
-	reportedAt time.Time // when authd last heard of all keys
-	// reloaded says that the mail server had to reload.
+	reportedAt time.Time // when all keys in use were last reported
+	// reloaded is set if the latest page of changes caused a reload.
 	reloaded bool
-	// good is when the files last had what the nodes said, in Unix seconds.
+	// lastSynced is when the files last contained all keys that the feed lists, in Unix seconds.
 	lastSynced atomic.Int64
 }
 
-// filesState is what the files are made of, without private keys.
+// A fileState describes the contents of an output directory. It contains no private keys.
 type fileState struct {
-	// Next is the place in the feed up to which the files are complete.
+	// Cursor is the position in the change feed up to which the files are complete.
 	Cursor string `json:"next"`
-	// LastReply is when a node last said that the keys in From sign.
+	// LastReply is when a node last confirmed the keys in From.
 	LastReply time.Time `json:"last_reply"`
-	// Alone says that no node answers. There may be new domains that the agent has not heard of.
+	// Offline is set while no node answers. There may then be new domains that the agent does not
+	// know.
 	Offline bool `json:"alone,omitempty"`
-	// From are the domains in the tables.
+	// From holds the domains in the tables, by From: domain.
 	From map[string]tableDomain `json:"from"`
-	// Owed are domains whose keys the files do not have. If From has them too, their old keys sign until a node gives
-	// the new ones.
+	// Missing holds the domains whose current keys are not in the files. If such a domain has keys
+	// in From, those keep signing until a node delivers the new ones.
 	Missing map[string]api.FromDomainKeys `json:"owed,omitempty"`
-	// Sums are those of the keys' files.
+	// Checksums holds the checksum of each key file, by file name.
 	Checksums map[string]string `json:"sums"`
-	// Unused are files of keys that no table has, with the time when that was first seen.
+	// UnusedSince records, by file name, when a key file was first found to be in no table.
 	UnusedSince map[string]time.Time `json:"unused,omitempty"`
 }
 
-// signer is a From: domain in the tables.
+// A tableDomain is a From: domain in the tables.
 type tableDomain struct {
 	api.FromDomainKeys
-	// HoldSeconds is for how long the pool lets mail servers use the keys after a node last named them.
+	// CacheSeconds is how long the pool lets mail servers use the keys after a node last confirmed
+	// them.
 	HoldSeconds int64 `json:"hold_seconds"`
-	// Until is when a node last named these keys, if the nodes name others since. Zero: they name these.
+	// SupersededAt is when the feed began to list other keys for the domain. It is zero if these
+	// keys are current.
 	SupersededAt time.Time `json:"until,omitzero"`
 }
 
 const (
 	stateFile = "state.json"
 	keysDir   = "keys"
-	// linger is for how long a key stays after the tables have no line with it. A mail server may have begun to send a
-	// message.
+	// unusedKeyGracePeriod is how long a key file stays after the tables stop referring to it. The
+	// mail server may be in the middle of a message.
 	unusedKeyGracePeriod = 15 * time.Minute
-	// tidyTime is how often the files are tidied up, and the state is written, while no key changes.
+	// saveInterval is how often old files are deleted and the state is saved while no key changes.
 	saveInterval  = 5 * time.Minute
 	reloadTimeout = 30 * time.Second
-	// reloadPause is how long the mail server has peace after a reload. Keys are published long before they sign, so none is late.
+	// reloadCooldown is the minimum time between reloads of the mail server. Keys are published
+	// long before they sign, so the delay is harmless.
 	reloadCooldown = 5 * time.Second
-	// fetches is how many domains' keys are asked for at a time.
+	// maxConcurrentFetches limits how many domains' keys are requested at a time.
 	maxConcurrentFetches = 8
 )
 
@@ -110,7 +117,8 @@ func newFileWriter(cfg outputConfig, holdPeriod time.Duration, n *keyclient.Fail
 	return f, f.loadState()
 }
 
-// open reads what the agent before left.
+// loadState reads the state that the previous agent saved. If the state is damaged, all files are
+// regenerated.
 func (f *fileWriter) loadState() error {
 	root, err := f.disk.Open()
 	if err != nil {
@@ -128,7 +136,8 @@ func (f *fileWriter) loadState() error {
 	return nil
 }
 
-// takeGathered is take, and then gathers news for a moment if the mail server had to reload. Customers decide how often something changes.
+// applyChangesThrottled calls applyChanges and, if that caused a reload, waits for [reloadCooldown]
+// so that further changes accumulate. Customers control how often changes occur.
 func (f *fileWriter) applyChangesThrottled(ctx context.Context, page api.SigningChanges) error {
 	f.reloaded = false
 	err := f.applyChanges(ctx, page)
@@ -141,7 +150,8 @@ func (f *fileWriter) applyChangesThrottled(ctx context.Context, page api.Signing
 	return err
 }
 
-// take makes the files say what a part of the feed says. After an error, the same part can be taken again.
+// applyChanges updates the files to match a page of the change feed. After an error, the caller may
+// pass the same page again.
 func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) error {
 	if page.First {
 		f.listing = map[string]api.FromDomainKeys{}
@@ -177,13 +187,14 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 		}
 	}
 	next.Missing = map[string]api.FromDomainKeys{}
-	if len(changed) > 0 || f.listing != nil || verified || f.state.Offline { // a mail server needs its tables also if they are empty
+	if len(changed) > 0 || f.listing != nil || verified || f.state.Offline {
+		// After a listing, the mail server needs its tables even if they are empty.
 		if err := f.updateFiles(ctx, &next, changed); err != nil {
 			return err
 		}
 	}
 	if err := f.reportKeyUsage(ctx, next.From, changed); err != nil {
-		// The files are good, and authd waits for us no longer than it must.
+		// The files are correct, so carry on and send a full report next time.
 		f.logger.Warn("telling authd which keys are in use", "error", err)
 		f.reportedAt = time.Time{}
 	}
@@ -191,7 +202,7 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 		f.lastSynced.Store(f.now().Unix())
 	}
 	if len(changed) == 0 && f.now().Sub(f.savedAt) < saveInterval {
-		f.state, f.listing = next, nil // if the agent ends now, the next one hears the last news again
+		f.state, f.listing = next, nil // after a restart, the agent rereads the feed from the saved cursor
 		return nil
 	}
 	if err := f.saveState(next); err != nil {
@@ -201,7 +212,8 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 	return nil
 }
 
-// change writes keys and tables, and lets the mail server reload.
+// updateFiles writes the keys of the changed domains and the tables, and makes the mail server
+// reload.
 func (f *fileWriter) updateFiles(ctx context.Context, next *fileState, changed map[string]api.FromDomainKeys) error {
 	holdSeconds, missing, err := f.writeKeys(ctx, changed, next.Checksums)
 	if err != nil {
@@ -228,7 +240,8 @@ func (f *fileWriter) updateFiles(ctx context.Context, next *fileState, changed m
 	return f.updateTables(ctx, next, len(changed) > 0)
 }
 
-// refer makes the tables say what the state says. The mail server reloads if a table said something else, or if it must.
+// updateTables writes the tables for next. It makes the mail server reload if a table changed or
+// forceReload is set.
 func (f *fileWriter) updateTables(ctx context.Context, next *fileState, forceReload bool) error {
 	wrote, err := f.writeTables(next)
 	if err != nil || !wrote && !forceReload {
@@ -237,8 +250,9 @@ func (f *fileWriter) updateTables(ctx context.Context, next *fileState, forceRel
 	return f.reload(ctx)
 }
 
-// writeKeys writes the private keys of the domains that changed, and notes the sums of the files. hold is for how many
-// seconds a domain's keys are good. missing says why there are none of a domain.
+// writeKeys fetches and writes the private keys of the changed domains, and records the files in
+// checksums. It returns the hold period of each fetched domain, and the error for each domain that
+// could not be fetched.
 func (f *fileWriter) writeKeys(ctx context.Context, changed map[string]api.FromDomainKeys, checksums map[string]string) (holdSeconds map[string]int64, missing map[string]error, err error) {
 	holdSeconds, missing = map[string]int64{}, map[string]error{}
 	domains := slices.Sorted(maps.Keys(changed))
@@ -253,7 +267,7 @@ func (f *fileWriter) writeKeys(ctx context.Context, changed map[string]api.FromD
 				})
 			}
 		}
-		_ = g.Wait() // the errors are in failed
+		_ = g.Wait() // the errors are in errs
 		for i, from := range batch {
 			if errs[i] != nil {
 				missing[from] = errs[i]
@@ -270,12 +284,12 @@ func (f *fileWriter) writeKeys(ctx context.Context, changed map[string]api.FromD
 	return holdSeconds, missing, ctx.Err()
 }
 
-// keyName is the file of a private key.
+// keyFileName returns the name of a private key's file, relative to the output directory.
 func keyFileName(domain, selector string) string {
 	return filepath.Join(keysDir, domain, selector+".pem")
 }
 
-// writeKey gives the sum of the file.
+// writeKey writes a private key to its file and returns the file's checksum.
 func (f *fileWriter) writeKey(k api.SigningKey) (checksum string, err error) {
 	if !keyclient.IsSafeFileName(k.Domain) || !keyclient.IsSafeFileName(k.Selector) {
 		return "", fmt.Errorf("%q and %q cannot be names of files", k.Domain, k.Selector)
@@ -288,7 +302,7 @@ func (f *fileWriter) writeKey(k api.SigningKey) (checksum string, err error) {
 	return fileChecksum([]byte(text)), err
 }
 
-// write replaces a file that differs.
+// writeIfChanged replaces a file unless it already has the right contents, mode and owner.
 func (f *fileWriter) writeIfChanged(name string, text []byte) (wrote bool, err error) {
 	root, err := f.disk.Open()
 	if err != nil {
@@ -301,7 +315,8 @@ func (f *fileWriter) writeIfChanged(name string, text []byte) (wrote bool, err e
 	return true, f.disk.WriteFile(name, text)
 }
 
-// writeTables replaces the tables that differ. In between, each line that a table refers to is there.
+// writeTables replaces the tables that have changed. At every step, each line that a table refers
+// to exists.
 func (f *fileWriter) writeTables(next *fileState) (wrote bool, err error) {
 	fallback := api.NoKeyReject
 	if next.Offline {
@@ -330,7 +345,8 @@ func (f *fileWriter) writeTables(next *fileState) (wrote bool, err error) {
 			return wrote, err
 		}
 	}
-	for _, t := range tables { // now nothing refers to the lines that were kept
+	for _, t := range tables {
+		// No table refers to the kept lines any more, so drop them.
 		if err := writeTable(t, nil); err != nil {
 			return wrote, err
 		}
@@ -338,7 +354,7 @@ func (f *fileWriter) writeTables(next *fileState) (wrote bool, err error) {
 	return wrote, nil
 }
 
-// reload runs the command that makes the mail server read the tables.
+// reload runs the command that makes the mail server reread the tables.
 func (f *fileWriter) reload(ctx context.Context) error {
 	if len(f.Reload) == 0 {
 		return nil
@@ -356,10 +372,11 @@ func (f *fileWriter) reload(ctx context.Context) error {
 	})
 }
 
-// reportSelectors reports the keys of the domains that changed, and now and then those of all.
+// reportKeyUsage reports the selectors in use for the changed domains, and periodically for all
+// domains.
 func (f *fileWriter) reportKeyUsage(ctx context.Context, from map[string]tableDomain, changed map[string]api.FromDomainKeys) error {
 	fullReport := f.now().Sub(f.reportedAt) >= keyclient.FullReportInterval
-	used := map[string]map[string]bool{} // selectors, by the domain that signs
+	used := map[string]map[string]bool{} // selectors, by signing domain
 	include := func(name string) {
 		for _, state := range []api.FromDomainKeys{f.state.From[name].FromDomainKeys, changed[name], from[name].FromDomainKeys} {
 			for _, s := range state.Selectors {
@@ -385,7 +402,7 @@ func (f *fileWriter) reportKeyUsage(ctx context.Context, from map[string]tableDo
 	for batch := range slices.Chunk(slices.Sorted(maps.Keys(used)), keyclient.MaxReportItems) {
 		var report api.KeyUsageReport
 		for _, domain := range batch {
-			selectors := slices.AppendSeq([]string{}, maps.Keys(used[domain])) // authd refuses null
+			selectors := slices.AppendSeq([]string{}, maps.Keys(used[domain])) // not nil, because the API rejects null
 			slices.Sort(selectors)
 			report.Items = append(report.Items, api.DomainKeyUsage{Domain: domain, Selectors: selectors})
 		}
@@ -399,7 +416,7 @@ func (f *fileWriter) reportKeyUsage(ctx context.Context, from map[string]tableDo
 	return nil
 }
 
-// save tidies up, and writes the state.
+// saveState deletes obsolete files, writes next to the state file, and makes it the current state.
 func (f *fileWriter) saveState(next fileState) error {
 	if err := f.deleteObsoleteFiles(&next); err != nil {
 		return err

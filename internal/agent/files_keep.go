@@ -16,11 +16,11 @@ import (
 	"authd/internal/keyclient"
 )
 
-// compareTime is how often the agent checks whether the files are as it wrote them, and whether keys are too old. With a short
-// hold, it checks ten times in that time.
+// verifyInterval is how often the agent checks for damaged files and expired keys. If the hold
+// period is short, it checks ten times per period instead.
 const verifyInterval = time.Minute
 
-// clone is a copy that can be changed.
+// clone returns a copy of s whose From, Missing and Checksums maps are non-nil and may be modified.
 func (s fileState) clone() fileState {
 	s.From, s.Missing, s.Checksums = maps.Clone(s.From), maps.Clone(s.Missing), maps.Clone(s.Checksums)
 	if s.From == nil {
@@ -35,13 +35,14 @@ func (s fileState) clone() fileState {
 	return s
 }
 
-// owed stands in the tables for a domain whose keys the files do not have.
+// missingKeyEntry returns the table entry for a domain whose keys are not in the files.
 func missingKeyEntry(from string) tableDomain {
 	return tableDomain{FromDomainKeys: api.FromDomainKeys{From: from, NoKey: noKeyMissing}}
 }
 
-// alone is for the time while no node answers. Mail from unknown names waits, because their domains may be new. Keys that are
-// too old or damaged leave the tables, and their mail waits, too.
+// handleOffline updates the tables while no node answers. Mail from unknown domains is deferred,
+// because they may be new. Expired and damaged keys are removed from the tables, so their mail is
+// deferred too.
 func (f *fileWriter) handleOffline(ctx context.Context) error {
 	next := f.state.clone()
 	if next.LastReply.IsZero() || !f.verifyIfDue(&next) && next.Offline {
@@ -54,8 +55,8 @@ func (f *fileWriter) handleOffline(ctx context.Context) error {
 	return f.saveState(next)
 }
 
-// compare says whether it was time to compare the files with the state. If so, the domains whose keys are damaged or too old are
-// owed.
+// verifyIfDue checks the files against next if a check is due, and reports whether it was. It marks
+// the domains whose keys are damaged or expired as missing.
 func (f *fileWriter) verifyIfDue(next *fileState) bool {
 	now := f.now()
 	if now.Sub(f.verifiedAt).Abs() < min(verifyInterval, f.holdPeriod/10) {
@@ -76,7 +77,7 @@ func (f *fileWriter) verifyIfDue(next *fileState) bool {
 		if s.HoldSeconds > 0 {
 			hold = min(hold, time.Duration(s.HoldSeconds)*time.Second)
 		}
-		// A clock that was set back must not make a key good forever.
+		// Setting the clock back must not extend a key's life.
 		expired := now.Sub(confirmedAt).Abs() > hold
 		if expired {
 			numExpired++
@@ -98,12 +99,13 @@ func (f *fileWriter) verifyIfDue(next *fileState) bool {
 	return true
 }
 
-// damaged are the domains with a file that is not as the agent wrote it.
+// damagedDomains returns the From: domains with a key file that is missing or differs from the one
+// that the agent wrote.
 func (f *fileWriter) damagedDomains(s *fileState) map[string]bool {
 	damaged := map[string]bool{}
 	root, err := f.disk.Open()
 	if err != nil {
-		return damaged // the next step fails too, and says why
+		return damaged // the next step fails too and reports the error
 	}
 	defer root.Close()
 	for from, entry := range s.From {
@@ -117,14 +119,15 @@ func (f *fileWriter) damagedDomains(s *fileState) map[string]bool {
 	return damaged
 }
 
-// sumOf tells a damaged file from a whole one.
+// fileChecksum returns a short checksum for detecting damage to a file.
 func fileChecksum(text []byte) string {
 	sum := sha256.Sum256(text)
-	const checksumSize = 8 // bytes: nobody damages a file on purpose until they find the same sum
+	const checksumSize = 8 // in bytes; deliberate collisions are not a concern
 	return hex.EncodeToString(sum[:checksumSize])
 }
 
-// sweep deletes the keys that nobody needs any more, and what an agent left that was killed.
+// deleteObsoleteFiles deletes key files that have been unused for [unusedKeyGracePeriod], and
+// temporary files that a killed agent left behind.
 func (f *fileWriter) deleteObsoleteFiles(next *fileState) error {
 	used := map[string]bool{}
 	for _, from := range next.From {

@@ -12,7 +12,8 @@ import (
 	"authd/api"
 )
 
-// kept is a directory with the keys of two domains, and a node that gives them.
+// newPopulatedWriter returns a writer that has written the keys of two domains, its clock, and the
+// expected selector of each domain.
 func newPopulatedWriter(t *testing.T, format string) (*fileWriter, *fakeClock, map[string]string) {
 	t.Helper()
 	clock := &fakeClock{now: testStartTime}
@@ -25,7 +26,7 @@ func newPopulatedWriter(t *testing.T, format string) (*fileWriter, *fakeClock, m
 	return f, clock, map[string]string{"acme.example": "a1", "zeta.example": "z1"}
 }
 
-// nobody gives keys.
+// failingFetch is a fetch function for an unreachable cluster.
 func failingFetch(context.Context, string) (api.SigningDocument, error) {
 	return api.SigningDocument{}, errDown
 }
@@ -69,7 +70,8 @@ func TestDamagedFilesAreRewritten(t *testing.T) {
 	}
 }
 
-// While no node answers, a domain with a damaged key leaves the tables. So a mail server never tries to sign with it.
+// While no node answers, a domain with a damaged key is removed from the tables, so that the mail
+// server never tries to sign with it.
 func TestDamagedKeyRemovedFromTablesWhileOffline(t *testing.T) {
 	f, clock, want := newPopulatedWriter(t, "exim")
 	if err := os.Remove(filepath.Join(f.Dir, keyFileName("send.acme.example", "a1"))); err != nil {
@@ -84,7 +86,7 @@ func TestDamagedKeyRemovedFromTablesWhileOffline(t *testing.T) {
 	if got := selectorsInTables(t, "exim", f.Dir); !maps.Equal(got, map[string]string{"zeta.example": "z1"}) {
 		t.Errorf("%v signs", got)
 	}
-	f = newTestWriter(t, "exim", f.Dir, clock) // the agent may end meanwhile
+	f = newTestWriter(t, "exim", f.Dir, clock) // simulate a restart
 	f.fetch = fetch
 	if err := f.applyChanges(t.Context(), feedPage("1", 1)); err != nil {
 		t.Fatal(err)
@@ -134,7 +136,8 @@ func TestKeysInFilesExpire(t *testing.T) {
 	}
 }
 
-// The nodes answer, and name a new key that none of them gives. The old one may be revoked.
+// The feed lists a new key that no node delivers. The old key must still expire, because it may be
+// revoked.
 func TestSupersededKeyExpiresWithoutReplacement(t *testing.T) {
 	f, clock, _ := newPopulatedWriter(t, "pem")
 	next := feedItemWithSelectors("acme.example", "a2")

@@ -24,9 +24,9 @@ import (
 	"authd/internal/keyclient"
 )
 
-// testKeys are some private keys. To make one takes a few milliseconds.
+// testKeys returns a shared set of private keys, because generating one takes a few milliseconds.
 var testKeys = sync.OnceValue(func() (pems []string) {
-	const minRSABits = 1024 // bits that Go takes
+	const minRSABits = 1024 // the smallest size that Go accepts
 	for range 16 {
 		key, err := rsa.GenerateKey(rand.Reader, minRSABits)
 		if err != nil {
@@ -41,14 +41,14 @@ var testKeys = sync.OnceValue(func() (pems []string) {
 	return pems
 })
 
-// testKey is the private key of a selector.
+// testKey returns the PEM private key that tests use for a selector.
 func testKey(domain, selector string) string {
 	h := fnv.New32a()
 	h.Write([]byte(selector + "._domainkey." + domain))
 	return testKeys()[h.Sum32()%uint32(len(testKeys()))]
 }
 
-// keysOf gives the keys that a feed's item names.
+// fetchFromItems returns a fetch function that delivers the keys listed in items.
 func fetchFromItems(items map[string]api.FromDomainKeys) func(context.Context, string) (api.SigningDocument, error) {
 	return func(_ context.Context, from string) (s api.SigningDocument, err error) {
 		for _, k := range items[from].Selectors {
@@ -75,7 +75,7 @@ func newTestWriter(t *testing.T, format, dir string, clock *fakeClock) *fileWrit
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.SyncWrites = false // this test ends processes, and no machines
+	d.SyncWrites = false // the tests simulate process crashes, not power failures
 	f := &fileWriter{outputConfig: o, holdPeriod: defaultHoldPeriod, disk: d, logger: slog.New(slog.DiscardHandler), now: clock.read}
 	f.report = func(context.Context, api.KeyUsageReport) error { return nil }
 	if err := f.loadState(); err != nil {
@@ -84,12 +84,14 @@ func newTestWriter(t *testing.T, format, dir string, clock *fakeClock) *fileWrit
 	return f
 }
 
-// part is what the feed says after another part.
+// feedPage returns a page of the change feed. If after is empty, the page is a complete initial
+// listing.
 func feedPage(after string, next int, items ...api.FromDomainKeys) api.SigningChanges {
 	return api.SigningChanges{Items: items, Next: fmt.Sprint(next), First: after == "", Complete: true}
 }
 
-// usable reads the files as the mail server does, and gives the selectors with which it signs, by the domain in From:.
+// selectorsInTables reads the files as the mail server would, and returns the selector for each
+// From: domain. It fails the test if a table refers to a missing entry or a wrong key.
 func selectorsInTables(t *testing.T, format, dir string) map[string]string {
 	t.Helper()
 	readTable := func(name string) map[string]string {
@@ -156,8 +158,8 @@ func selectorsInTables(t *testing.T, format, dir string) map[string]string {
 
 var errKilled = errors.New("killed")
 
-// The agent is killed before each of its steps, in turn. The mail server can use the files at each of these moments, and
-// the next agent completes them.
+// The test kills the agent before each of its steps in turn. The mail server must be able to use
+// the files at each of those points, and the next agent must complete them.
 func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
 	before := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a1"), "zeta.example": feedItemWithSelectors("zeta.example", "z1"), "old.example": feedItemWithSelectors("old.example", "o1")}
 	after := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a2"), "zeta.example": feedItemWithSelectors("zeta.example", "z1"), "new.example": feedItemWithSelectors("new.example", "n1")}
@@ -180,7 +182,7 @@ func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
 					if crashStep == "" {
 						crashStep = step
 					}
-					return errKilled // a dead process does nothing more
+					return errKilled // all later steps fail too, as in a dead process
 				}
 				return nil
 			}
@@ -248,7 +250,7 @@ func TestUnusedKeyFilesDeletedAfterGracePeriod(t *testing.T) {
 	}
 }
 
-// One domain without keys must not stop the others, and its old key goes on.
+// A domain whose new key cannot be fetched keeps its old key, and must not block other domains.
 func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 	dir, clock := t.TempDir(), &fakeClock{now: testStartTime}
 	f := newTestWriter(t, "opendkim", dir, clock)
@@ -316,7 +318,7 @@ func TestReloadRunsAfterTablesAreWritten(t *testing.T) {
 	}
 }
 
-// A node that is behind gives the key that the same selector had before.
+// A lagging node returns the previous key of the same selector.
 func TestWriterRetriesUntilKeyMatchesFeed(t *testing.T) {
 	dir := t.TempDir()
 	f := newTestWriter(t, "pem", dir, &fakeClock{now: testStartTime})
@@ -372,7 +374,7 @@ func TestKeyUsageReportedOnlyAfterReload(t *testing.T) {
 	}
 }
 
-// Each customer can change something every second, and a mail server that reloads each time accepts no mail meanwhile.
+// Any customer can cause a change every second, and a mail server accepts no mail while it reloads.
 func TestReloadsAreThrottled(t *testing.T) {
 	f := newTestWriter(t, "opendkim", t.TempDir(), &fakeClock{now: testStartTime})
 	f.Reload = []string{"/bin/true"}

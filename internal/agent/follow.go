@@ -12,14 +12,15 @@ import (
 	"authd/internal/keyclient"
 )
 
-// update takes a part of the feed: documents that changed are asked for at once. When all are here, the others are known to
-// be true.
+// applyChanges handles a page of the change feed. It refetches the key sets that changed, and then
+// treats all other tracked sets as confirmed.
 func (s *keyStore) applyChanges(_ context.Context, page api.SigningChanges) error {
 	if s.prefetcher != nil {
 		s.prefetcher.applyChanges(page)
 	}
 	if page.First || !page.Complete {
-		// The list has nothing new about documents that are asked for from now on. Those from before may be old.
+		// The initial listing adds nothing for sets fetched from now on, but earlier sets may have
+		// missed a change.
 		if page.First {
 			s.markStale(func(string, string) bool { return true })
 			s.mu.Lock()
@@ -52,7 +53,9 @@ func (s *keyStore) applyChanges(_ context.Context, page api.SigningChanges) erro
 	return nil
 }
 
-// doubt makes the agent ask for documents again before it gives them, once they are older than a minute.
+// markStale stops the feed from confirming the matching key sets, so that they are fetched again
+// once they reach [revalidateAge]. It also restarts matching fetches that are in progress. It
+// returns the queries of the marked sets.
 func (s *keyStore) markStale(matches func(from, domain string) bool) (marked []keyQuery) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -68,9 +71,10 @@ func (s *keyStore) markStale(matches func(from, domain string) bool) (marked []k
 	return marked
 }
 
-// renew asks for the documents that changes are about. A domain also signs for the names below it.
+// refetchChanged fetches the key sets that items affect, including those of subdomains, for which a
+// domain also signs.
 func (s *keyStore) refetchChanged(items []api.FromDomainKeys) {
-	changed := map[string]string{} // the selectors now
+	changed := map[string]string{} // the new fingerprint, by domain
 	for _, item := range items {
 		changed[item.From] = keyclient.FeedFingerprint(item)
 		if _, ok := changed[item.Domain]; !ok && item.Domain != "" {
@@ -100,7 +104,8 @@ func (s *keyStore) refetchChanged(items []api.FromDomainKeys) {
 	wg.Wait()
 }
 
-// renewOne asks until the document has the selectors that the feed named: another node may be behind.
+// refetchUntilMatch fetches the key set for q until it has the fingerprint want, because the node
+// that answers may lag behind the feed. It gives up after a few attempts.
 func (s *keyStore) refetchUntilMatch(q keyQuery, want string) {
 	const maxAttempts, retryDelay = 5, 100 * time.Millisecond
 	for range maxAttempts {
@@ -115,7 +120,7 @@ func (s *keyStore) refetchUntilMatch(q keyQuery, want string) {
 	s.markStale(func(from, _ string) bool { return from == q.From })
 }
 
-// once makes the files say what is true now.
+// syncOnce applies the change feed to the files until it has caught up.
 func (f *fileWriter) syncOnce(ctx context.Context) error {
 	for after := f.state.Cursor; ; {
 		page, err := f.nodes.NextChanges(ctx, after, 0)

@@ -11,7 +11,8 @@ func acmeFeedItem(selector string) api.FromDomainKeys {
 	return api.FromDomainKeys{From: acme, Domain: acme, Selectors: []api.SigningSelector{{Selector: selector, Domain: acme, Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
 }
 
-// following is an agent that has heard the list of all From: domains, and has a key.
+// newFollowingAgent returns an agent that has read the feed's initial listing and has served one
+// key.
 func newFollowingAgent(t *testing.T) *testAgent {
 	t.Helper()
 	s := newTestAgent(t, newFakeCluster(), nil)
@@ -36,7 +37,7 @@ func TestFeedChangeTriggersImmediateFetch(t *testing.T) {
 		t.Errorf("selector %q before the agent has heard of the change", got)
 	}
 	s.applyPage(t, feedPage("2", 3, acmeFeedItem("two")))
-	s.cluster.setDown(true, "one", "two") // it has the key, and does not ask first
+	s.cluster.setDown(true, "one", "two") // the agent must already have the new key
 	if got := s.activeSelector(t, acme); got != "two" {
 		t.Errorf("selector %q", got)
 	}
@@ -55,7 +56,8 @@ func TestFeedChangeRefetchesSubdomains(t *testing.T) {
 	}
 }
 
-// While the agent hears from a node, nothing changed, however old a document is.
+// Each read of the feed confirms the keys that it does not mention, however long ago they were
+// fetched.
 func TestFeedContactResetsKeyAge(t *testing.T) {
 	s := newFollowingAgent(t)
 	s.clock.advance(5 * time.Hour)
@@ -69,7 +71,7 @@ func TestFeedContactResetsKeyAge(t *testing.T) {
 	s.get(t, "/v1/dkim/"+acme, 503)
 }
 
-// If no node gives the new key, the old one is not taken for true.
+// If the new key cannot be fetched, reading the feed must not confirm the old one.
 func TestFeedContactDoesNotConfirmChangedKey(t *testing.T) {
 	s := newFollowingAgent(t)
 	s.cluster.setDown(true, "one", "two")
@@ -80,7 +82,7 @@ func TestFeedContactDoesNotConfirmChangedKey(t *testing.T) {
 	}
 }
 
-// If the nodes do not remember the agent's place, it has missed changes.
+// If the agent's cursor has expired, it may have missed changes.
 func TestFeedRestartRevalidatesKeys(t *testing.T) {
 	s := newFollowingAgent(t)
 	s.cluster.setKey(acme, "two")

@@ -22,19 +22,20 @@ import (
 	"authd/zone/zonetest"
 )
 
-// turning plays a node whose keys change as soon as the agent knows the last change. So the agent is always writing files.
+// A rotatingNode is a fake node that changes its keys as soon as the agent has caught up, so the
+// agent is always writing files.
 type rotatingNode struct {
 	mu         sync.Mutex
 	generation int
 	stopped    bool // no more changes
 	items      map[string]api.FromDomainKeys
-	changedIn  map[string]int // the turn of the last change
-	cursors    chan string    // places in the feed at which the agent is
+	changedIn  map[string]int // the generation of each domain's last change
+	cursors    chan string    // receives the cursor of each feed request
 }
 
 const (
 	numStableDomains    = 5 // domains that always sign
-	numTransientDomains = 3 // and some that come and go
+	numTransientDomains = 3 // domains that are added and removed
 )
 
 func newRotatingNode() *rotatingNode {
@@ -51,7 +52,7 @@ func (n *rotatingNode) rotate(from string) {
 	n.items[from], n.changedIn[from] = feedItemWithSelectors(from, "s"+strconv.Itoa(n.generation)), n.generation
 }
 
-// next changes some keys.
+// advance starts the next generation by changing some keys.
 func (n *rotatingNode) advance() {
 	n.generation++
 	for range 2 {
@@ -65,7 +66,7 @@ func (n *rotatingNode) advance() {
 	}
 }
 
-// stop ends the changes, and gives the place of the last.
+// stop ends the changes and returns the final cursor.
 func (n *rotatingNode) stop() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -73,7 +74,7 @@ func (n *rotatingNode) stop() string {
 	return strconv.Itoa(n.generation)
 }
 
-// signing are the selectors of all domains that sign.
+// currentSelectors returns the selector of each domain that signs.
 func (n *rotatingNode) currentSelectors() map[string]string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -114,14 +115,15 @@ func (n *rotatingNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		s, _ := fetchFromItems(n.items)(r.Context(), from)
 		reply = api.VaultSigningReply{Data: s}
 	}
-	_ = json.NewEncoder(w).Encode(reply) // the agent may be dead
+	_ = json.NewEncoder(w).Encode(reply) // the agent may have been killed
 }
 
-// agentEnv is the configuration of an agent that the test starts as a process.
+// agentConfigEnv names the environment variable that makes the test binary run as an agent with the
+// given configuration file.
 const agentConfigEnv = "AUTHD_TEST_AGENT"
 
-// The agent is a process here, and kill -9 ends it 201 times while it writes. Each time, the mail server can use the files, and
-// the next agent goes on from them.
+// The test runs the agent as a process, and sends it SIGKILL 201 times while it writes. Each time,
+// the mail server must be able to use the files, and the next agent must resume from them.
 func TestFilesUsableAfterRandomKills(t *testing.T) {
 	if config := os.Getenv(agentConfigEnv); config != "" {
 		t.Fatal(Run(t.Context(), Options{Config: config, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}))
@@ -141,14 +143,15 @@ func testRandomKills(t *testing.T, format, opendkim string) {
 	node := httptest.NewServer(n)
 	defer node.Close()
 	config := writeConfig(t, node.URL, format, dir)
-	// On a busy machine, a key may not come in time. The agent asks for it again with the next change.
+	// On a busy machine, a key may not arrive in time. The agent requests it again with the next
+	// change.
 	for try := 0; try < 20 && firstUnsignedDomain(selectorsInTables(t, format, dir)) != ""; try++ {
 		requests := 0
 		runAgentUntil(t, n, config, func(string) bool { requests++; return requests > 2 })
 	}
 	for i := range kills {
 		runAgentUntil(t, n, config, func(string) bool {
-			time.Sleep(rand.N(25 * time.Millisecond)) // not to wait for anything: any moment is good
+			time.Sleep(rand.N(25 * time.Millisecond)) // pick a random moment
 			return true
 		})
 		got := selectorsInTables(t, format, dir)
@@ -173,7 +176,7 @@ func testRandomKills(t *testing.T, format, opendkim string) {
 	}
 }
 
-// unsigned is a domain that should always sign, and has no selector; empty: there is none.
+// firstUnsignedDomain returns a stable domain that has no selector, or "" if there is none.
 func firstUnsignedDomain(selectors map[string]string) string {
 	for i := range numStableDomains {
 		if selectors[stableDomain(i)] == "" {
@@ -183,11 +186,13 @@ func firstUnsignedDomain(selectors map[string]string) string {
 	return ""
 }
 
-// untilAt starts an agent, and kills it when it asks for changes after the right place.
+// runAgentUntil starts an agent process, and kills it once it sends a feed request whose cursor
+// satisfies shouldKill.
 func runAgentUntil(t *testing.T, n *rotatingNode, config string, shouldKill func(after string) bool) {
 	t.Helper()
 	select {
-	case <-n.cursors: // by the one before
+	case <-n.cursors:
+		// Discard a cursor from the previous agent.
 	default:
 	}
 	cmd := exec.Command(os.Args[0], "-test.run=^TestKilledAtRandomMomentsTheFilesWork$", "-test.timeout=1m")
@@ -230,7 +235,8 @@ func writeConfig(t *testing.T, node, format, files string) string {
 	return filepath.Join(dir, "agent.toml")
 }
 
-// signsWith lets OpenDKIM sign a message of each domain.
+// checkOpenDKIMSigns checks that OpenDKIM signs a message from each domain with the wanted
+// selector.
 func checkOpenDKIMSigns(t *testing.T, program, files string, want map[string]string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -241,7 +247,8 @@ func checkOpenDKIMSigns(t *testing.T, program, files string, want map[string]str
 		}
 		return path
 	}
-	config := write("opendkim.conf", fmt.Sprintf("Mode s\nKeyTable file:%s/KeyTable\nSigningTable refile:%s/SigningTable\nRequireSafeKeys no\n", files, files)) // everybody can write to /tmp
+	// RequireSafeKeys is off because /tmp is world-writable.
+	config := write("opendkim.conf", fmt.Sprintf("Mode s\nKeyTable file:%s/KeyTable\nSigningTable refile:%s/SigningTable\nRequireSafeKeys no\n", files, files))
 	var messages []string
 	for from := range want {
 		messages = append(messages, write(from, "From: a@"+from+"\r\nTo: b@example.net\r\nDate: Tue, 1 Dec 2026 12:00:00 +0000\r\n\r\nHello\r\n"))

@@ -6,7 +6,8 @@ import (
 	"strings"
 )
 
-// metrics shows numbers in the text format of Prometheus. There are few, so no library writes them.
+// serveMetrics writes metrics in the Prometheus text format. There are too few to justify a
+// library.
 func (h *vaultHandler) serveMetrics(w http.ResponseWriter) {
 	var b strings.Builder
 	writeMetric := func(name, kind, help string, value any) {
@@ -27,5 +28,5 @@ func (h *vaultHandler) serveMetrics(w http.ResponseWriter) {
 		fmt.Fprintf(&b, "%s{server=%q} %d\n", name, f.Name, f.lastSynced.Load())
 	}
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
-	_, _ = w.Write([]byte(b.String())) // whoever asked may be gone
+	_, _ = w.Write([]byte(b.String())) // the client may have disconnected
 }

@@ -19,7 +19,7 @@ import (
 	"authd/internal/keyclient"
 )
 
-// milterConfig is the section [milter].
+// milterConfig is the [milter] section of the configuration file.
 type milterConfig struct {
 	Listen   []string `toml:"listen"`
 	Networks []string `toml:"networks"`
@@ -39,7 +39,7 @@ func (c *milterConfig) validate() error {
 	return err
 }
 
-// networks reads networks and single addresses.
+// parseNetworks parses c.Networks, whose entries are CIDR prefixes or single addresses.
 func (c *milterConfig) parseNetworks() (prefixes []netip.Prefix, err error) {
 	for _, text := range c.Networks {
 		network, err := netip.ParsePrefix(text)
@@ -57,22 +57,23 @@ func (c *milterConfig) parseNetworks() (prefixes []netip.Prefix, err error) {
 	return prefixes, nil
 }
 
-// mailFilter signs mail for a mail server that speaks the milter protocol, as Postfix and Sendmail do.
+// A mailFilter signs mail for a mail server that speaks the milter protocol, such as Postfix or
+// Sendmail.
 type mailFilter struct {
 	store         *keyStore
 	networks      []netip.Prefix
-	trustedLogins []string // of the platform's own: they may write any From:
+	trustedLogins []string // the platform's own logins, which may use any From: address
 	logger        *slog.Logger
 	approvals     approvalCache
 
-	signed, unavailable atomic.Uint64 // messages, and those delayed for want of a node
+	signed, unavailable atomic.Uint64 // numbers of messages signed, and deferred because no node answered
 }
 
-// maxMailServers is how many connections there may be. Postfix has one for each SMTP client, and at most 100 clients unless it is
-// configured for more. Others wait until one ends.
+// maxMilterConns limits concurrent milter connections. Further connections wait. Postfix opens one
+// per SMTP client, and by default has at most 100 clients.
 const maxMilterConns = 1000
 
-// unneeded are parts of the protocol that only cost time.
+// skippedProtocolSteps are the milter events and replies that the agent does not need.
 const skippedProtocolSteps = milter.OptNoHelo | milter.OptNoRcptTo | milter.OptNoData | milter.OptNoUnknown |
 	milter.OptNoConnReply | milter.OptNoHeaderReply | milter.OptNoEOHReply | milter.OptNoBodyReply
 
@@ -81,7 +82,8 @@ func (f *mailFilter) newServer() *milter.Server {
 		milter.WithMilter(func() milter.Milter { return &milterSession{filter: f} }))
 }
 
-// negotiate takes what the mail server offers. The library alone would refuse old mail servers, which lack some options.
+// negotiate accepts whichever protocol options the mail server offers. The library's default would
+// reject old mail servers that lack some of them.
 func negotiate(version, maxVersion uint32, offeredActions, wantedActions milter.OptAction, offeredProtocol, wantedProtocol milter.OptProtocol, size milter.DataSize) (uint32, milter.OptAction, milter.OptProtocol, milter.DataSize, error) {
 	if offeredActions&wantedActions != wantedActions {
 		return 0, 0, 0, 0, errors.New("the mail server lets no milter add header fields")
@@ -93,22 +95,23 @@ func (f *mailFilter) wrapListener(l net.Listener) net.Listener {
 	return &packetListener{Listener: netutil.LimitListener(l, maxMilterConns), busyTimeout: milterBusyTimeout, idleTimeout: milterIdleTimeout, logger: f.logger}
 }
 
-// checkToken fails if the nodes want to hear which tenant sends a message. The milter protocol has no place for that.
+// checkToken returns an error if the agent's token requires each request to name a tenant. The
+// milter protocol cannot carry that information.
 func (f *mailFilter) checkToken(ctx context.Context) error {
-	_, err := f.store.nodes.SigningKeys(ctx, "", "authd.invalid") // nobody has this name (RFC 2606)
+	_, err := f.store.nodes.SigningKeys(ctx, "", "authd.invalid") // a reserved name (RFC 2606)
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeNoSender {
 		return fmt.Errorf("milter: %w", keyclient.ErrTokenRequiresTenant)
 	}
-	return nil // if no node answers now, each message asks again
+	return nil // if no node answers now, the problem shows up with each message
 }
 
-// Replies of SMTP (RFC 5321 section 4.2.3).
+// SMTP reply codes (RFC 5321, section 4.2.3).
 const (
 	smtpTempFail = 451
 	smtpPermFail = 550
 )
 
-// refusal is what the mail server tells the client about a message.
+// An smtpRejection is the reply with which the mail server defers or rejects a message.
 type smtpRejection struct {
 	code uint16
 	text string
@@ -122,13 +125,15 @@ func (r *smtpRejection) response() *milter.Response {
 	return out
 }
 
-// anyFrom says whether a login may write any From: address. Others are a tenant's ID, and may write those of the tenant's domains.
+// isTrustedLogin reports whether login may use any From: address. Every other login is a tenant ID,
+// and may use only that tenant's domains.
 func (f *mailFilter) isTrustedLogin(login string) bool {
 	return login == "" || slices.Contains(f.trustedLogins, login) || slices.Contains(f.trustedLogins, "*")
 }
 
-// keysFor says with which keys to sign a tenant's mail from a domain; without a tenant, everybody's. Without keys and without a refusal, authd
-// does not know the domain, or the tenant does not have it. The mail server's own messages come from such domains.
+// keysFor returns the keys that sign mail for q, or the reason to reject the message. It returns
+// neither if authd does not know the domain or q.Tenant does not own it. That is normal for the
+// mail server's own messages.
 func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 	from := q.From
 	set, _, err := f.store.get(context.Background(), q)
@@ -161,7 +166,8 @@ func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 	return nil, &smtpRejection{smtpTempFail, "4.7.0 The DKIM key of " + from + " is not available now. Try again later."}
 }
 
-// atNodes has nodes sign with keys that this machine does not have. If one does not answer, the next is asked.
+// attachRemoteSigners returns a copy of keys in which each key signs by calling the nodes, with
+// failover. It is for private keys that the agent cannot fetch.
 func (f *mailFilter) attachRemoteSigners(q keyQuery, keys []dkimKey) (remote []dkimKey, err error) {
 	sign := func(ctx context.Context, m api.SignRequest) (api.SignResponse, error) {
 		m.Tenant = q.Tenant
@@ -176,19 +182,19 @@ func (f *mailFilter) attachRemoteSigners(q keyQuery, keys []dkimKey) (remote []d
 	return remote, nil
 }
 
-// mailSession is one client of the mail server. It may send several messages.
+// A milterSession handles one SMTP client of the mail server. The client may send several messages.
 type milterSession struct {
 	milter.NoOpMilter
 	filter        *mailFilter
-	trustedClient bool // mail of this client is signed, also without a login
+	trustedClient bool // the client's mail is signed even without a login
 
-	// These are about one message.
-	login              string      // of the client; empty: none
+	// The remaining fields describe the current message.
+	login              string      // the SMTP AUTH user, or "" if there is none
 	mailFrom           string      // the envelope sender, without angle brackets
-	header             *mailHeader // nil: it passes untouched
+	header             *mailHeader // nil if the message passes unchanged
 	rejection          *smtpRejection
-	signer             *messageSigner // nil: there are none
-	trailingSpaceBytes int            // bytes of white space at the end of the body so far
+	signer             *messageSigner // nil if the message is not being signed
+	trailingSpaceBytes int            // white space at the end of the body so far
 }
 
 func (s *milterSession) NewConnection(milter.Modifier) error {
@@ -202,16 +208,19 @@ func (s *milterSession) Connect(host, _ string, _ uint16, address string, m milt
 	return milter.RespContinue, nil
 }
 
-// isOurs says whether a client runs on this machine, or in one of the networks.
+// isTrustedClient reports whether an SMTP client runs on this machine or in one of the configured
+// networks.
 func (f *mailFilter) isTrustedClient(host, address string, m milter.Macros) bool {
 	ip, err := netip.ParseAddr(address)
 	if err != nil {
-		// Sendmail has no address for a program that gives it mail without a network. Postfix says 127.0.0.1 for such a program, and
-		// "unknown" for a client that is gone.
+		// Sendmail reports no address for a local program that submits mail without a network
+		// connection. Postfix reports 127.0.0.1 for such a program, and the host "unknown" for a
+		// client that has disconnected.
 		return host == "localhost"
 	}
 	ip = ip.Unmap()
-	for _, name := range [...]milter.MacroName{milter.MacroDaemonAddr, milter.MacroIfAddr} { // of the mail server, for this client
+	for _, name := range [...]milter.MacroName{milter.MacroDaemonAddr, milter.MacroIfAddr} {
+		// These macros hold the mail server's own address on the client's connection.
 		if serverIP, err := netip.ParseAddr(m.Get(name)); err == nil && serverIP.Unmap() == ip {
 			return true
 		}
@@ -236,8 +245,9 @@ func (s *milterSession) Header(name, value string, _ milter.Modifier) (*milter.R
 	return milter.RespContinue, nil
 }
 
-// Headers decides what happens to a message: its header is complete. Only old mail servers hear of it before the body has passed, which
-// saves all others a turn.
+// Headers is called at the end of the header, and decides whether to sign, pass or reject the
+// message. Only old mail servers read the decision before they send the body. For the others, that
+// saves a round trip.
 func (s *milterSession) Headers(milter.Modifier) (*milter.Response, error) {
 	if s.header == nil {
 		return milter.RespAccept, nil
@@ -257,7 +267,7 @@ func (s *milterSession) Headers(milter.Modifier) (*milter.Response, error) {
 	return milter.RespContinue, nil
 }
 
-// keys returns the keys for the current message, or the reason to refuse it.
+// selectKeys returns the keys for the current message, or the reason to reject it.
 func (s *milterSession) selectKeys() ([]dkimKey, *smtpRejection) {
 	if !s.filter.isTrustedLogin(s.login) {
 		return s.filter.tenantKeys(s.login, s.header, s.mailFrom)
@@ -269,7 +279,8 @@ func (s *milterSession) selectKeys() ([]dkimKey, *smtpRejection) {
 	return s.filter.keysFor(keyQuery{From: from})
 }
 
-// maxBlank bounds the blank lines in a row, which the signatures keep: they count only if text follows.
+// maxTrailingSpaceBytes limits a run of blank lines in a body. The DKIM library buffers such lines,
+// because they are signed only if text follows them.
 const maxTrailingSpaceBytes = 1 << 20
 
 func (s *milterSession) BodyChunk(chunk []byte, _ milter.Modifier) (*milter.Response, error) {
@@ -320,7 +331,7 @@ func (s *milterSession) Abort(milter.Modifier) error {
 
 func (s *milterSession) Cleanup(milter.Modifier) { s.resetMessage() }
 
-// drop ends the work on a message.
+// resetMessage discards the state of the current message and aborts its signatures.
 func (s *milterSession) resetMessage() {
 	if s.signer != nil {
 		s.signer.abort()

@@ -13,21 +13,22 @@ import (
 )
 
 const (
-	// maxLogin is the longest login that nodes accept. Tenant IDs are much shorter.
+	// maxLoginLength is the length of the longest login that nodes accept. Tenant IDs are much
+	// shorter.
 	maxLoginLength = 255
 	// maxApprovals bounds the memory for approvals, which take less than 1 KB each.
 	maxApprovals = 100_000
 )
 
-// A tenantMail identifies the sender of a message from a login that is not the platform's own.
+// A tenantSender identifies the sender of a message from a tenant's login.
 type tenantSender struct {
 	tenant   string
 	from     string // the domain in From:
 	mailFrom string // the domain in MAIL FROM, or "" for the null sender
 }
 
-// tenantKeys returns the keys for a message from a login that is not the platform's own, or the
-// reason to refuse it. It returns neither if no tenant has a domain that aligns with the message.
+// tenantKeys returns the keys for a message from a tenant's login, or the reason to reject it. It
+// returns neither if no tenant has a domain that aligns with the message.
 func (f *mailFilter) tenantKeys(login string, header *mailHeader, reversePath string) ([]dkimKey, *smtpRejection) {
 	from, rejection := header.tenantAuthorDomain()
 	if rejection != nil {
@@ -90,11 +91,11 @@ func envelopeDomain(address string) (domain string, ok bool) {
 	return name.Host(), true
 }
 
-// checkAlignment asks the nodes about m. It asks for every message, because a domain that was
-// unknown a moment ago may be a customer's now.
+// checkAlignment asks the nodes whether the tenant may use the domains in m. It does so for every
+// message, because a domain that was unknown a moment ago may belong to a customer now.
 //
-// If no node can answer, an earlier approval counts for as long as the agent may hold keys. That
-// cannot admit a forgery, because approved mail leaves only with the tenant's own signature.
+// If no node answers, an earlier approval stays valid for the hold period. That cannot admit a
+// forgery, because approved mail leaves only with the tenant's own signature.
 func (f *mailFilter) checkAlignment(m tenantSender) (api.AlignmentResult, error) {
 	nodes, now := f.store.nodes, f.store.now()
 	approved := f.approvals.has(m, now.Add(-f.store.holdPeriod))
@@ -118,10 +119,10 @@ func (f *mailFilter) checkAlignment(m tenantSender) (api.AlignmentResult, error)
 	return reply.Result, nil
 }
 
-// approvals records when a node last confirmed that a sender uses its own domain. The zero value is
-// empty and ready to use.
+// An approvalCache records when a node last confirmed that a sender uses its own domain. The zero
+// value is empty and ready to use.
 type approvalCache struct {
-	mu         sync.Mutex // guards at
+	mu         sync.Mutex // guards approvedAt
 	approvedAt map[tenantSender]time.Time
 }
 

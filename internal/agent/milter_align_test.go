@@ -23,7 +23,8 @@ func TestMilterChecksTenantLogins(t *testing.T) {
 		{"shop", acme, "xn--bcher-kva.example"}:   api.AlignmentForeignMailFrom,
 		{"shop", "from-a-later-node.example", ""}: "quarantine",
 	}
-	// check sends a message. want is "signed", "unsigned", or the beginning of the SMTP reply.
+	// check sends a message. The result must start with want, which is "signed", "unsigned" or an
+	// SMTP reply.
 	check := func(login, from, mailFrom, want string) {
 		t.Helper()
 		env.mailFrom = mailFrom
@@ -52,7 +53,8 @@ func TestMilterChecksTenantLogins(t *testing.T) {
 	check("../shop", acme, "", "550 5.7.1")
 	check(strings.Repeat("x", 1000), acme, "", "550 5.7.1")
 
-	// Without nodes, only senders that were approved for their own domain go on, and not forever.
+	// While the nodes are down, only previously approved senders pass, and only for the hold
+	// period.
 	env.cluster.setDown(true, "one", "two")
 	check("shop", acme, "b@"+acme, "signed")
 	check("shop", "other.example", "", "451")

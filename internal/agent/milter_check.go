@@ -16,7 +16,8 @@ import (
 	"authd/internal/keyclient"
 )
 
-// try has the running agent sign a test message, which goes nowhere.
+// checkSigning has the running agent sign a test message on each milter address, and writes the
+// results to w. The message is never delivered.
 func (c *milterConfig) checkSigning(w io.Writer, domains []api.FromDomainKeys) (problems []keyclient.Problem, err error) {
 	i := slices.IndexFunc(domains, func(d api.FromDomainKeys) bool { return len(d.Selectors) > 0 })
 	for _, address := range c.Listen {
@@ -39,7 +40,8 @@ func (c *milterConfig) checkSigning(w io.Writer, domains []api.FromDomainKeys) (
 	return problems, nil
 }
 
-// signTest gives a message to a milter, as a mail server does, and says which keys signed it.
+// signTestMessage submits a message to the milter at address as a mail server would, and returns
+// the DNS names of the keys that signed it.
 func signTestMessage(address, from string) (keys []string, err error) {
 	network := "tcp"
 	if path, ok := strings.CutPrefix(address, "unix:"); ok {
@@ -81,5 +83,6 @@ func signTestMessage(address, from string) (keys []string, err error) {
 	return keys, nil
 }
 
-// signatureTags finds d= and s= of a signature. They are in the order of the alphabet.
+// signatureTagsPattern matches the d= and s= tags of a DKIM signature. The signer writes tags in
+// alphabetical order.
 var signatureTagsPattern = regexp.MustCompile(`(?s)\bd=([^;\s]+);.*\bs=([^;\s]+);`)

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/net/idna"
 )
 
-// maxTenantFrom bounds a tenant's From: field. Mail servers break lines of more than 998 bytes
+// maxTenantFromBytes limits a tenant's From: field. Mail servers break lines of more than 998 bytes
 // after the milter has seen them, and a break inside the address would shorten its domain.
 const maxTenantFromBytes = 900
 
@@ -30,8 +30,9 @@ var (
 	encodedWordPattern = regexp.MustCompile(`=\?[\w*-]+\?[BbQq]\?[^?"\\<>() \t]*\?=`)
 )
 
-// tenantAuthor is like [mailHeader.author] for a tenant's login. A tenant may craft a header in
-// which the milter finds one domain and a receiver another, so only unambiguous forms pass.
+// tenantAuthorDomain is like [mailHeader.authorDomain] for a tenant's login. A tenant may craft a
+// header in which the milter finds one domain and a receiver another, so only unambiguous forms
+// pass.
 func (h *mailHeader) tenantAuthorDomain() (domain string, rejection *smtpRejection) {
 	from, rejection := h.fromField()
 	if rejection != nil {

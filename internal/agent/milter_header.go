@@ -8,32 +8,35 @@ import (
 	"strings"
 )
 
-// mailHeader has the header fields that signatures cover.
+// A mailHeader collects the header fields of a message that its signatures cover.
 type mailHeader struct {
 	from   []string
 	fields strings.Builder
-	count  map[string]int // by name, in small letters
-	size   int            // of all fields, also of those that no signature covers
+	count  map[string]int // number of fields, by lower-case name
+	size   int            // total bytes of all fields, including unsigned ones
 
-	hasStrayBreak bool // in any field
+	hasStrayBreak bool // some field contains a bare CR or LF
 }
 
 const (
-	// maxHeader bounds a message's header. Postfix takes up to 100 KB for one field.
+	// maxMailHeaderBytes limits the size of a message's header. Postfix accepts up to 100 KB for
+	// one field.
 	maxMailHeaderBytes = 1 << 20
-	// maxCovered bounds the list of fields in a signature. It is one line, and mail servers break lines of more than 998 bytes. Only a
-	// message that repeats fields needs so much.
+	// maxSignedFieldListBytes limits a signature's h= tag. The tag is one line, and mail servers
+	// break lines of more than 998 bytes. Only a message with repeated fields can exceed the limit.
 	maxSignedFieldListBytes = 900
-	// maxDomain is the longest domain name (RFC 1035 section 2.3.4).
+	// maxDomainLength is the length of the longest domain name (RFC 1035, section 2.3.4).
 	maxDomainLength = 253
 )
 
-// coveredFields are those of RFC 6376 section 5.4.1, and those that receivers want to be signed (RFC 8058 section 4, and Feedback-ID
-// for complaints). A signature names each once more than the message has it. So it is invalid if somebody adds another one (section
+// signedFields lists the header fields to sign: those of RFC 6376, section 5.4.1, and those that
+// receivers require (RFC 8058, section 4, and Feedback-ID for complaints). A signature lists each
+// field once more than it occurs, so that adding another instance invalidates it (RFC 6376, section
 // 8.15).
 //
-// The first six are always named. The others only if the message has them: mailing lists add theirs, and Sendmail adds a missing Date and
-// Message-ID after the milter.
+// The first [numAlwaysSigned] fields are always listed. The others are listed only if present,
+// because mailing lists add their own, and Sendmail adds a missing Date and Message-ID after the
+// milter has run.
 var signedFields = [...]string{
 	"From", "Reply-To", "Subject", "To", "Cc", "Content-Type",
 
@@ -42,11 +45,13 @@ var signedFields = [...]string{
 	"Resent-Date", "Resent-From", "Resent-To", "Resent-Cc",
 }
 
-// alwaysCovered is how many of them are always named.
+// numAlwaysSigned is the number of leading [signedFields] that a signature lists even if they are
+// absent.
 const numAlwaysSigned = 6
 
-// unfold makes one line of a field. Relaxed signatures don't see the difference. Nor do they see whether the mail server left out the
-// space after the colon, so the agent doesn't ask for it.
+// unfolder joins the lines of a folded field. Relaxed canonicalization ignores the difference. It
+// also ignores the space after the colon, so the agent does not ask the mail server to preserve
+// that.
 var unfolder = strings.NewReplacer("\r", " ", "\n", " ")
 
 func (h *mailHeader) add(name, value string) {
@@ -66,7 +71,7 @@ func (h *mailHeader) add(name, value string) {
 	}
 }
 
-// covered is the list of fields in a signature.
+// signedFieldNames returns the field names for a signature's h= tag.
 func (h *mailHeader) signedFieldNames() (names []string) {
 	for i, name := range signedFields {
 		if n := h.count[strings.ToLower(name)]; n > 0 || i < numAlwaysSigned {
@@ -76,7 +81,8 @@ func (h *mailHeader) signedFieldNames() (names []string) {
 	return names
 }
 
-// addresses reads From: as it is in practice: names in any character set, also unencoded.
+// lenientAddressParser parses From: fields as they occur in practice, with display names in any
+// character set.
 var lenientAddressParser = mail.AddressParser{WordDecoder: &mime.WordDecoder{CharsetReader: func(_ string, in io.Reader) (io.Reader, error) { return in, nil }}}
 
 const noAuthorReply = "5.6.0 The message must have one From: field, with an address such as news@customer.example."
@@ -92,12 +98,13 @@ func (h *mailHeader) fromField() (string, *smtpRejection) {
 	return h.from[0], nil
 }
 
-// author returns the domain in From:, in the form in which nodes know it. It is lenient, so it is
-// only for senders that may use any domain. Tenants get [mailHeader.tenantAuthor].
+// authorDomain returns the normalized domain in From:. It is lenient, so it is only for senders
+// that may use any domain. For tenants, use [mailHeader.tenantAuthorDomain].
 //
-// From: may have several addresses, also as a group (RFC 5322 section 3.6.2, RFC 6854). If they are in one domain, its signature is for
-// all of them. If they are in several domains, receivers check each of them (RFC 7489 section 6.6.1), and nobody could say whether the
-// sender may use all. So the message is refused, as is a group without an address: it has no author.
+// From: may contain several addresses, possibly as a group (RFC 5322, section 3.6.2, and RFC 6854).
+// If they share a domain, its signature covers them all. Otherwise receivers check each domain (RFC
+// 7489, section 6.6.1), and the agent cannot tell whether the sender may use them all, so the
+// message is rejected. An empty group is also rejected, because it has no author.
 func (h *mailHeader) authorDomain() (domain string, rejection *smtpRejection) {
 	from, rejection := h.fromField()
 	if rejection != nil {
@@ -125,8 +132,10 @@ func (h *mailHeader) authorDomain() (domain string, rejection *smtpRejection) {
 	return domain, nil
 }
 
-// unquoted reads a name that lacks quotes, and the address behind it. Many programs write such names: news@acme.example <news@acme.example>,
-// or Acme, Inc. <news@acme.example>. Some receivers take an address in the name for the author, so it counts too.
+// parseUnquotedName parses a From: value whose display name lacks the required quotes. Many
+// programs write values such as "news@acme.example <news@acme.example>" or "Acme, Inc.
+// <news@acme.example>". The result includes any address in the name, because some receivers take
+// that for the author.
 func parseUnquotedName(from string) (addrs []*mail.Address, err error) {
 	name, address, _ := strings.Cut(from, "<")
 	last, err := mail.ParseAddress("<" + address)
@@ -141,7 +150,8 @@ func parseUnquotedName(from string) (addrs []*mail.Address, err error) {
 	return append(addrs, last), nil
 }
 
-// sign prepares the signatures with all keys.
+// newMessageSigner returns a signer that signs the message with each of keys, or the reason to
+// reject the message.
 func (h *mailHeader) newMessageSigner(keys []dkimKey) (*messageSigner, *smtpRejection) {
 	fieldNames := h.signedFieldNames()
 	if len(strings.Join(fieldNames, ":")) > maxSignedFieldListBytes {

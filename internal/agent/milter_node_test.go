@@ -19,7 +19,8 @@ import (
 	"authd/keys/keystest"
 )
 
-// Nodes sign what the agent has no key for. Mail waits if none of them answers, or if the token was revoked.
+// The nodes sign if the agent has no private key. Mail is deferred if no node answers or the token
+// was revoked.
 func TestMilterSignsRemotelyWithoutPrivateKeys(t *testing.T) {
 	env := startMilter(t, nil)
 	pair := keystest.Pair(1)
@@ -44,7 +45,7 @@ func TestMilterSignsRemotelyWithoutPrivateKeys(t *testing.T) {
 		t.Fatal(got)
 	}
 
-	// Somebody else refuses a message in the middle of its text, so nobody sends it.
+	// The mail server aborts a message in the middle of its body, so it must not be signed.
 	c, err := milter.NewClient("tcp", env.address).Session(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -62,7 +63,8 @@ func TestMilterSignsRemotelyWithoutPrivateKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Close()
-	if got := sendAndVerify(); got != "far.example" { // which is after the end of the other one
+	if got := sendAndVerify(); got != "far.example" {
+		// By the time this message is signed, the aborted one has been cleaned up.
 		t.Error(got)
 	}
 	env.cluster.mu.Lock()
@@ -95,7 +97,8 @@ func TestMilterSignsRemotelyWithoutPrivateKeys(t *testing.T) {
 	}
 }
 
-// The agent has two nodes: first the socket of the node beside it, then another node, which wants a token.
+// The agent is configured with the local node's Unix socket, followed by a remote node that
+// requires a token.
 func TestMilterFailsOverFromLocalNode(t *testing.T) {
 	env, dir := startMilter(t, nil), t.TempDir()
 	newNode := func(name string) *httptest.Server {
@@ -112,13 +115,13 @@ func TestMilterFailsOverFromLocalNode(t *testing.T) {
 			}
 			maps.Copy(w.Header(), reply.Header)
 			w.WriteHeader(reply.StatusCode)
-			_, _ = io.Copy(w, reply.Body) // the agent says if something is missing
+			_, _ = io.Copy(w, reply.Body) // the agent reports a truncated reply
 		}))
 		t.Cleanup(s.Close)
 		return s
 	}
 	localNode, remoteNode := newNode("own"), newNode("other")
-	t.Chdir(dir) // the path of a socket must be short
+	t.Chdir(dir) // socket paths must be short
 	localNode.Listener.Close()
 	var err error
 	if localNode.Listener, err = listen("unix:api.sock"); err != nil {

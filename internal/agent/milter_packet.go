@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// packetListener gives the milter library only packets that it can read. A malformed one would end the whole process, and a large one
-// would take up to 512 MB.
+// A packetListener validates milter packets before the milter library reads them. A malformed
+// packet would crash the process, and a large one would make the library allocate up to 512 MB.
 type packetListener struct {
 	net.Listener
 	busyTimeout, idleTimeout time.Duration
@@ -22,15 +22,19 @@ type packetListener struct {
 }
 
 const (
-	// busyTime is for how long the agent waits for the rest of a message. The mail server has it already. Postfix waits as long for us.
+	// milterBusyTimeout limits the wait for the next part of a message that the mail server has
+	// already received. Postfix waits equally long for a milter.
 	milterBusyTimeout = 5 * time.Minute
-	// sessionTime is for how long it waits while the mail server waits for its own client. Sendmail's library does the same.
+	// milterIdleTimeout limits the wait while the mail server waits for its SMTP client. Sendmail's
+	// milter library uses the same value.
 	milterIdleTimeout = 2 * time.Hour
-	// maxPacket bounds one header field or part of a body.
+	// maxPacketBytes limits one header field or body chunk.
 	maxPacketBytes = 1 << 20
-	// maxCommand bounds an SMTP command. Mail servers take a fourth of that.
+	// maxCommandBytes limits a packet that carries an SMTP command. Mail servers accept a quarter
+	// of that.
 	maxCommandBytes = 8 << 10
-	// sizeBytes has the size of a packet. Its command follows.
+	// lengthPrefixBytes is the size of the length that begins each packet. The command byte follows
+	// it.
 	lengthPrefixBytes = 4
 )
 
@@ -46,19 +50,20 @@ type packetConn struct {
 	net.Conn
 	listener       *packetListener
 	in             *bufio.Reader
-	pendingReplies []byte // replies that the mail server does not wait for yet
-	unread         int    // bytes of the packet that the library has not read
-	inMessage      bool   // the next packet comes at once
+	pendingReplies []byte // buffered until the agent next waits for the mail server
+	unread         int    // bytes of the current packet that the library has not read
+	inMessage      bool   // the next packet does not depend on the SMTP client
 }
 
-// SetReadDeadline does nothing: the library waits for one second only, and a busy machine needs more.
+// SetReadDeadline does nothing. The library's deadline is one second, which is too short on a busy
+// machine.
 func (c *packetConn) SetReadDeadline(time.Time) error { return nil }
 
-// SetWriteDeadline does nothing: next has a deadline for both.
+// SetWriteDeadline does nothing, because flushReplies sets one deadline for reads and writes.
 func (c *packetConn) SetWriteDeadline(time.Time) error { return nil }
 
-// Write keeps a reply until the agent waits for the mail server. The library writes each in two parts, and each part would wake the mail
-// server.
+// Write buffers a reply until the agent next waits for the mail server. The library writes each
+// reply in two parts, and each part would wake the mail server.
 func (c *packetConn) Write(p []byte) (int, error) {
 	c.pendingReplies = append(c.pendingReplies, p...)
 	return len(p), nil
@@ -78,7 +83,7 @@ func (c *packetConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// next waits for a packet, and checks what the library doesn't.
+// awaitPacket waits for the next packet and performs the checks that the library omits.
 func (c *packetConn) awaitPacket() error {
 	if !c.hasBufferedPacket() {
 		if err := c.flushReplies(); err != nil {
@@ -98,7 +103,7 @@ func (c *packetConn) awaitPacket() error {
 	}
 	command := rune(head[lengthPrefixBytes])
 	c.unread = lengthPrefixBytes + int(size)
-	c.inMessage = !strings.ContainsRune("CHMRTEA", command) // after these, the mail server's client is next
+	c.inMessage = !strings.ContainsRune("CHMRTEA", command) // after these commands, the mail server waits for its client
 	if !strings.ContainsRune("CMR", command) {
 		return nil
 	}
@@ -113,7 +118,7 @@ func (c *packetConn) awaitPacket() error {
 	return nil
 }
 
-// arrived says whether the next packet is here already.
+// hasBufferedPacket reports whether the whole next packet has already been received.
 func (c *packetConn) hasBufferedPacket() bool {
 	if c.in.Buffered() < lengthPrefixBytes {
 		return false
@@ -122,7 +127,7 @@ func (c *packetConn) hasBufferedPacket() bool {
 	return err == nil && uint64(c.in.Buffered()) >= lengthPrefixBytes+uint64(binary.BigEndian.Uint32(head))
 }
 
-// turn sends all replies: now it is the mail server's turn.
+// flushReplies sets the deadline for the next packet and sends the buffered replies.
 func (c *packetConn) flushReplies() error {
 	timeout := c.listener.idleTimeout
 	if c.inMessage {

@@ -18,15 +18,16 @@ import (
 	"authd/api"
 )
 
-// dkimKey is a private key that is ready to sign.
+// A dkimKey is a parsed DKIM key that is ready to sign.
 type dkimKey struct {
 	domain, selector string
 	private          crypto.Signer
-	remote           api.SigningKey // without private: the key stays on the nodes
+	remote           api.SigningKey // describes the key if its private half stays on the nodes
 }
 
-// keysOnce reads the keys of a document when a message first needs them. That takes a fifth of the time of a signature, so the result
-// is kept.
+// lazyDKIMKeys returns a function that parses the keys in body, a JSON-encoded
+// [api.SigningDocument], on first use. Parsing takes a fifth of the time of a signature, so the
+// result is cached.
 func lazyDKIMKeys(body []byte) func() ([]dkimKey, error) {
 	return sync.OnceValues(func() (keys []dkimKey, err error) {
 		var s api.SigningDocument
@@ -68,11 +69,12 @@ func parsePrivateKey(k api.SigningKey) (crypto.Signer, error) {
 	return private, nil
 }
 
-// signatures make one signature with each key, while the message passes.
+// A messageSigner computes one DKIM signature per key while a message streams through it.
 type messageSigner struct {
 	keys       []dkimKey
-	fieldNames []string // names of header fields
-	// header waits for the first part of the body. Each part wakes the signers, which costs more than to copy it.
+	fieldNames []string // names of the header fields to sign
+	// header is held back and written with the first body chunk. Each write wakes the signing
+	// goroutines, which costs more than the copy.
 	header     string
 	signatures []*pendingSignature
 	aborted    atomic.Bool
@@ -80,7 +82,7 @@ type messageSigner struct {
 
 type pendingSignature struct {
 	*dkim.Signer
-	err error // why there is none
+	err error // the first error, after which the signature is abandoned
 }
 
 func (s *messageSigner) start() {
@@ -94,7 +96,7 @@ func (s *messageSigner) start() {
 	}
 }
 
-// write takes a part of the body.
+// write adds a chunk of the body to all signatures.
 func (s *messageSigner) write(chunk []byte) {
 	if s.signatures == nil {
 		s.start()
@@ -107,12 +109,12 @@ func (s *messageSigner) write(chunk []byte) {
 	}
 }
 
-// finish gives the values of the header fields.
+// finish completes the signatures and returns the values of the DKIM-Signature header fields.
 func (s *messageSigner) finish() (values []string, err error) {
 	if s.signatures == nil {
-		s.write(nil) // there is no body
+		s.write(nil) // the message has no body
 	}
-	var wg sync.WaitGroup // a node may be asked for each
+	var wg sync.WaitGroup // each signature may need a request to a node
 	for _, sig := range s.signatures {
 		if sig.err == nil {
 			wg.Go(func() { sig.err = sig.Close() })
@@ -129,7 +131,8 @@ func (s *messageSigner) finish() (values []string, err error) {
 	return values, nil
 }
 
-// untilStopped signs nothing for a message that is not sent. A node would count the signature, and staff would look for the mail.
+// An abortableSigner refuses to sign once its message has been aborted. A node would otherwise
+// count the signature, and staff would look for a message that was never sent.
 type abortableSigner struct {
 	crypto.Signer
 	aborted *atomic.Bool
@@ -144,15 +147,15 @@ func (a *abortableSigner) Sign(random io.Reader, digest []byte, opts crypto.Sign
 	return a.Signer.Sign(random, digest, opts)
 }
 
-// stop ends the signatures of a message that was not finished.
+// abort releases the signatures of an unfinished message.
 func (s *messageSigner) abort() {
 	s.aborted.Store(true)
 	for _, sig := range s.signatures {
 		if sig.Signer != nil {
-			_ = sig.Close() // nobody needs the signature
+			_ = sig.Close() // the signature is discarded
 		}
 	}
 }
 
-// trailingSpace is how many bytes at the end of a text are white space.
+// countTrailingSpace returns the number of white space bytes at the end of text.
 func countTrailingSpace(text []byte) int { return len(text) - len(bytes.TrimRight(text, " \t\r\n")) }

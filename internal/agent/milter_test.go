@@ -26,7 +26,8 @@ import (
 	"authd/zone/zonetest"
 )
 
-// milterLab is an agent that signs mail, and the DNS in which receivers find its keys.
+// A milterEnv is an agent with a running milter, and the TXT records with which receivers verify
+// its signatures.
 type milterEnv struct {
 	*testAgent
 	filter  *mailFilter
@@ -68,7 +69,7 @@ func startMilter(t testing.TB, configure func(*packetListener)) *milterEnv {
 	return env
 }
 
-// customer lets a domain sign with some keys.
+// addCustomer makes the domain from sign with the given keys, and publishes their records.
 func (env *milterEnv) addCustomer(t testing.TB, from string, pairs ...*keys.Pair) {
 	t.Helper()
 	s := api.SigningDocument{Domain: from}
@@ -77,7 +78,8 @@ func (env *milterEnv) addCustomer(t testing.TB, from string, pairs ...*keys.Pair
 		if p.Algorithm() == keys.Ed25519 {
 			k.Key, k.Algorithm = api.SecretString(p.SeedBase64()), "ed25519"
 		}
-		if i == 2 { // also_signs
+		if i == 2 {
+			// The third key is the platform's additional signature (also_signs).
 			k.Domain = "platform.example"
 		}
 		env.records[k.Selector+"._domainkey."+k.Domain] = []string{p.Payload()}
@@ -88,7 +90,7 @@ func (env *milterEnv) addCustomer(t testing.TB, from string, pairs ...*keys.Pair
 	env.cluster.signing[from] = s
 }
 
-// client is where a message comes from.
+// An smtpClient describes the connection on which a message reaches the mail server.
 type smtpClient struct {
 	host, address, login, serverAddress string
 	family                              milter.ProtoFamily
@@ -96,10 +98,12 @@ type smtpClient struct {
 
 var localClient = smtpClient{"localhost", "127.0.0.1", "", "", milter.FamilyInet}
 
-// field is a header field as the mail server gives it: with or without the space after the colon.
+// A headerField is a header field as the mail server passes it to the milter, with or without the
+// space after the colon.
 type headerField struct{ name, value string }
 
-// deliver gives a message to the milter, and what the mail server makes of it: the message with its signatures, or the reply.
+// deliver passes a message to the milter as a mail server would. It returns either the message with
+// any added signatures, or the SMTP reply that rejects it.
 func (env *milterEnv) deliver(t testing.TB, from smtpClient, header []headerField, body string) (message string, reply string) {
 	t.Helper()
 	macros := milter.NewMacroBag()
@@ -159,7 +163,8 @@ func (env *milterEnv) deliverInSession(t testing.TB, s *milter.ClientSession, fr
 	return message, ""
 }
 
-// verify says which keys a message is signed with, or why a receiver does not accept it.
+// verify checks the message's signatures as a receiver would, and returns the sorted signing
+// domains.
 func (env *milterEnv) verify(message string) (signers []string, err error) {
 	verifications, err := dkim.VerifyWithOptions(strings.NewReader(message), &dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return env.records[name], nil }})
 	for _, v := range verifications {
@@ -266,7 +271,7 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 	for name, tt := range map[string]struct {
 		header []headerField
 		body   string
-		want   string // the beginning of the reply; empty: the message passes as it is
+		want   string // prefix of the SMTP reply, or "" if the message passes unchanged
 	}{
 		"the platform's own":       {typicalHeader("other.example"), "x\r\n", ""},
 		"not ready":                {typicalHeader("new.example"), "x\r\n", "451 4.7.0 new.example cannot send yet"},
@@ -300,7 +305,7 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 	}
 }
 
-// Somebody who has a signed message must not be able to change what its reader sees.
+// An attacker who has a signed message must not be able to change what its reader sees.
 func TestAddedHeaderFieldBreaksSignature(t *testing.T) {
 	env := startMilter(t, nil)
 	message, reply := env.deliver(t, localClient, append(typicalHeader(acme), headerField{"List-Unsubscribe", " <https://x.example>"}), "x\r\n")
@@ -317,7 +322,8 @@ func TestAddedHeaderFieldBreaksSignature(t *testing.T) {
 	}
 }
 
-// All fields together, each once more than it is there, are in one line that no mail server breaks.
+// Even if a message has every signed field, the h= tag must fit on a line that no mail server
+// breaks.
 func TestSignedFieldListFitsOneLine(t *testing.T) {
 	h := &mailHeader{count: map[string]int{}}
 	for _, name := range signedFields {
@@ -328,7 +334,8 @@ func TestSignedFieldListFitsOneLine(t *testing.T) {
 	}
 }
 
-// One connection brings several messages, some of which are aborted. Old mail servers know fewer options.
+// One connection carries several messages, some of which are aborted. Protocol version 2 stands for
+// old mail servers, which support fewer options.
 func TestMilterHandlesAbortedMessagesOnOneConnection(t *testing.T) {
 	env := startMilter(t, nil)
 	for _, version := range []uint32{2, 6} {
@@ -380,7 +387,7 @@ func (env *milterEnv) sendEnvelope(t *testing.T, s *milter.ClientSession) {
 	}
 }
 
-// signs fails the test if the agent does not sign any more.
+// checkStillSigns fails the test unless the agent signs a typical message.
 func (env *milterEnv) checkStillSigns(t testing.TB) {
 	t.Helper()
 	message, reply := env.deliver(t, localClient, typicalHeader(acme), "x\r\n")
@@ -389,7 +396,7 @@ func (env *milterEnv) checkStillSigns(t testing.TB) {
 	}
 }
 
-// The library would panic after some of these packets, and wait forever after others.
+// The milter library would panic on some of these packets, and wait forever on others.
 func TestMilterSurvivesMalformedPackets(t *testing.T) {
 	env := startMilter(t, func(p *packetListener) { p.busyTimeout, p.idleTimeout = 200*time.Millisecond, 200*time.Millisecond })
 	hello := "\x00\x00\x00\x0dO\x00\x00\x00\x06\x00\x00\x01\xff\x00\x1f\xff\xff"
@@ -448,7 +455,8 @@ func TestMilterLimitsConnections(t *testing.T) {
 	env.checkStillSigns(t)
 }
 
-// checkScript verifies a message with dkimpy. The records are a file.
+// dkimpyVerifyScript verifies a message with dkimpy. Its arguments are a JSON file of TXT records
+// and the message file.
 const dkimpyVerifyScript = `
 import json, sys, dkim
 records = json.load(open(sys.argv[1]))
@@ -457,7 +465,7 @@ print(dkim.verify(open(sys.argv[2], "rb").read(), dnsfunc=txt))
 `
 
 func TestDkimpyVerifiesSignature(t *testing.T) {
-	const python = "/usr/bin/python3" // Debian's, which python3-dkim is installed for
+	const python = "/usr/bin/python3" // Debian installs python3-dkim for this interpreter
 	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/dkim/__init__.py")
 	env := startMilter(t, nil)
 	message, _ := env.deliver(t, localClient, []headerField{{"From", " Gesch\xe4ft\r\n <news@" + acme + ">"}, {"Subject", " Für  Sie"}, {"To", "a@b.example"}}, " x \t y \r\n\n\r\n")
@@ -477,7 +485,7 @@ func TestDkimpyVerifiesSignature(t *testing.T) {
 	}
 }
 
-// The agent signs a test message for "authd agent check".
+// The command "authd agent check" has the running agent sign a test message.
 func TestCheckSignsTestMessage(t *testing.T) {
 	env := startMilter(t, nil)
 	var out bytes.Buffer
@@ -493,7 +501,7 @@ func TestCheckSignsTestMessage(t *testing.T) {
 	}
 }
 
-// The milter protocol does not say which tenant sends.
+// The milter protocol cannot identify the sending tenant.
 func TestMilterRejectsTokenThatRequiresTenant(t *testing.T) {
 	env := startMilter(t, nil)
 	if err := env.filter.checkToken(t.Context()); err != nil {

@@ -14,8 +14,8 @@ import (
 	"authd/internal/keyclient"
 )
 
-// output is a [[output]] of the file: keys and tables for a mail server that reads files.
-// deploy/agent.toml explains each key.
+// An outputConfig is an [[outputConfig]] section of the configuration file. It describes the key
+// files and tables of one mail server. deploy/agent.toml documents each key.
 type outputConfig struct {
 	Format string   `toml:"format"`
 	Dir    string   `toml:"dir"`
@@ -65,7 +65,8 @@ func (o *outputConfig) fileMode() (fs.FileMode, error) {
 	return fs.FileMode(mode), nil
 }
 
-// disk writes files for the owner, group and mode of the output.
+// newDir returns a durable [keyclient.Dir] that writes files with the configured owner, group and
+// mode.
 func (o *outputConfig) newDir() (*keyclient.Dir, error) {
 	mode, err := o.fileMode()
 	if err != nil {

@@ -16,28 +16,31 @@ import (
 	"authd/internal/keyclient"
 )
 
-// The agent writes files, and another program reads them, often as another user. What follows finds out whether it can.
+// The mail server often runs as a different user than the agent. This file checks that it can read
+// the files that the agent writes.
 
-// openDKIMConfig is where OpenDKIM's packages have its configuration.
+// openDKIMConfigPath is where OpenDKIM's packages install its configuration.
 const openDKIMConfigPath = "/etc/opendkim.conf"
 
-// reader is the mail server as the machine knows it.
+// A mailServerUser is the system account under which a mail server runs.
 type mailServerUser struct {
-	name   string // of its user
+	name   string
 	uid    int
 	groups []int
-	// careful says that it refuses keys that others could read or replace, as OpenDKIM does.
+	// requiresSafeKeys is set if the mail server rejects keys that other users could read or
+	// replace, as OpenDKIM does.
 	requiresSafeKeys bool
 }
 
-// troubles says why the mail server would not use the files. What is not there yet causes none.
+// checkMailServerAccess returns the reasons why the mail server would not use the output files.
+// Files that do not exist yet cause no error.
 func (o *outputConfig) checkMailServerAccess() (errs []error) {
 	userNames := map[string][]string{"opendkim": {"opendkim"}, "exim": {"Debian-exim", "exim"}}[o.Format]
 	requiresSafeKeys := o.Format == "opendkim"
 	if requiresSafeKeys {
 		config, err := readOpenDKIMConfig(openDKIMConfigPath)
 		if errors.Is(err, fs.ErrNotExist) {
-			config = nil // OpenDKIM may be in another container
+			config = nil // OpenDKIM may run in another container
 		} else if err != nil {
 			return []error{err}
 		} else {
@@ -60,7 +63,8 @@ func (o *outputConfig) checkMailServerAccess() (errs []error) {
 	return errs
 }
 
-// readOpenDKIMConfig reads names, in small letters, and their values. The last line of a name counts (opendkim.conf(5)).
+// readOpenDKIMConfig returns the settings in an OpenDKIM configuration file, by lower-case name. If
+// a name is repeated, the last value wins (opendkim.conf(5)).
 func readOpenDKIMConfig(path string) (map[string]string, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -78,10 +82,11 @@ func readOpenDKIMConfig(path string) (map[string]string, error) {
 	return settings, scanner.Err()
 }
 
-// named says which tables OpenDKIM would read elsewhere, or in another way.
+// checkOpenDKIMTablePaths returns an error for each table that OpenDKIM's configuration expects at
+// another path or with another table type.
 func (o *outputConfig) checkOpenDKIMTablePaths(config map[string]string) (errs []error) {
 	if config["include"] != "" {
-		return nil // they may be named there
+		return nil // the included file may configure the tables
 	}
 	for _, t := range [...]struct{ name, kind string }{{"KeyTable", "file:"}, {"SigningTable", "refile:"}} {
 		want, got := t.kind+filepath.Join(o.Dir, t.name), config[strings.ToLower(t.name)]
@@ -123,16 +128,16 @@ func lookupMailServerUser(name string) (u mailServerUser, err error) {
 	return u, err
 }
 
-// reads says what keeps the mail server from reading a directory with all its files.
+// checkReadable returns an error if the mail server cannot use dir and all files in it.
 func (u mailServerUser) checkReadable(dir string) error {
 	path, err := filepath.EvalSymlinks(dir)
 	if err != nil {
-		path = dir // it is not there yet, but what is above it may be
+		path = dir // dir does not exist yet, but its parents may
 	}
 	return u.checkReadableFrom("/", path)
 }
 
-// readsBelow says it for the directories from one on, and for all files below the last.
+// checkReadableFrom checks each directory from dir down to path, and then everything below path.
 func (u mailServerUser) checkReadableFrom(dir, path string) error {
 	for dir != path {
 		rest := strings.TrimPrefix(path[len(dir):], "/")
@@ -153,13 +158,14 @@ func (u mailServerUser) checkReadableFrom(dir, path string) error {
 			return err
 		}
 		if !e.IsDir() && (e.Name() == stateFile || strings.HasPrefix(e.Name(), keyclient.TempPrefix)) {
-			return nil // these are the agent's own
+			return nil // only the agent reads these
 		}
 		return u.checkAccess(path, info)
 	}))
 }
 
-// known is an error that says something. A file may be missing, or vanish meanwhile.
+// ignoreNotExist returns err unless it means that a file is missing. Files may not exist yet, or
+// may vanish during the check.
 func ignoreNotExist(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -167,7 +173,8 @@ func ignoreNotExist(err error) error {
 	return err
 }
 
-// uses says why the mail server cannot use one file or directory, or does not want to.
+// checkAccess returns an error if the mail server cannot use a file or directory, or would reject
+// it as unsafe.
 func (u mailServerUser) checkAccess(path string, info fs.FileInfo) error {
 	stat := info.Sys().(*syscall.Stat_t)
 	need, verb := fs.FileMode(0o4), "read"

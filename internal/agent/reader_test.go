@@ -15,7 +15,7 @@ func TestMisconfiguredOpenDKIMTablesReported(t *testing.T) {
 	valid := "# comment\nUserID opendkim\nKeyTable  file:/old/KeyTable\nKeyTable\tfile:" + dir + "/KeyTable # the last one counts\nSigningTable refile:" + dir + "/SigningTable\n"
 	for name, tt := range map[string]struct {
 		text string
-		want []string // beginnings of what is wrong
+		want []string // substrings of the expected errors
 	}{
 		"good":              {valid, nil},
 		"without file:":     {strings.Replace(valid, "file:"+dir+"/KeyTable", dir+"/KeyTable", 1), nil},
@@ -45,7 +45,7 @@ func TestMisconfiguredOpenDKIMTablesReported(t *testing.T) {
 	}
 }
 
-// Each row changes one thing that OpenDKIM or the system would refuse.
+// Each case changes the owner or mode of one file or directory.
 func TestUnusableFilePermissionsReported(t *testing.T) {
 	if os.Getuid() != 0 {
 		zonetest.FailUnlessShort(t, "only root can give files to others: run as root")
@@ -53,10 +53,10 @@ func TestUnusableFilePermissionsReported(t *testing.T) {
 	}
 	const mailID, otherID = 12345, 12346
 	for name, tt := range map[string]struct {
-		target                  string // of this file or directory
+		target                  string // the file or directory to change
 		uid, gid                int
 		mode                    os.FileMode
-		wantLenient, wantStrict string // what a careless and a careful mail server says
+		wantLenient, wantStrict string // expected errors without and with requiresSafeKeys
 	}{
 		"nothing":               {"files", mailID, mailID, 0o700, "", ""},
 		"root's":                {"", 0, 0, 0o755, "", ""},

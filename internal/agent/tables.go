@@ -11,17 +11,20 @@ import (
 	"authd/api"
 )
 
-// table is a file that a mail server reads. Later tables refer to earlier ones.
+// A lookupTable is a file in which a mail server looks up keys. In a list of tables, later ones
+// refer to earlier ones.
 type lookupTable struct {
 	name string
-	// lines, by their first word. Order is that of the words, unless sorted is set.
+	// lines holds the lines by their first word. They are written in the order of the keys in order
+	// or, if that is nil, in sorted order.
 	lines map[string]string
 	order []string
-	// named says that a later table refers to these lines.
+	// isReferenced is set if a later table refers to these lines.
 	isReferenced bool
 }
 
-// text is the table as it is in the file, with lines that an earlier one still needs.
+// render returns the contents of the table's file. It appends the lines in kept that the table no
+// longer has, because the old version of a later table may still refer to them.
 func (t lookupTable) render(kept map[string]string) []byte {
 	var b strings.Builder
 	b.WriteString("# authd agent writes this file.\n")
@@ -40,7 +43,7 @@ func (t lookupTable) render(kept map[string]string) []byte {
 	return []byte(b.String())
 }
 
-// readLines reads what text wrote.
+// parseTableLines returns the lines of a rendered table, by their first word.
 func parseTableLines(text []byte) map[string]string {
 	lines := map[string]string{}
 	for line := range strings.Lines(string(text)) {
@@ -52,24 +55,26 @@ func parseTableLines(text []byte) map[string]string {
 	return lines
 }
 
-// formats are the tables of each kind of mail server. rest says what to do with mail that no item fits: api.NoKeyRefuse or
-// api.NoKeyDelay. key is the path of a private key.
+// tableFormats maps each output format to the function that builds its tables. The fallback,
+// [api.NoKeyReject] or [api.NoKeyDelay], applies to mail that matches no item. keyPath returns the
+// path of a private key.
 var tableFormats = map[string]func(items []api.FromDomainKeys, fallback string, keyPath func(domain, selector string) string) []lookupTable{
 	"opendkim": openDKIMTables,
 	"exim":     eximTables,
 	"pem":      pemTables,
 }
 
-// keyOwed is the NoKey of a domain whose keys the files do not have, although the nodes name some. Its mail waits, also if
-// the key of a name above it would fit.
+// noKeyMissing is the NoKey value of a domain that has keys which are not in the files. Its mail is
+// deferred, even if a parent domain's key could sign it.
 const noKeyMissing = "owed"
 
-// lines are the items that tables need. A mail server takes the item with the closest name. So what an item says about names
-// below it is also in theirs. International names are there in both forms, as people write them into From:.
+// tableItems returns the items to write to the tables. A mail server uses the item with the closest
+// name, so a parent domain's refusal is copied to its subdomains. An internationalized name appears
+// in both its ASCII and Unicode forms, because From: may use either.
 func tableItems(from map[string]tableDomain) (items []api.FromDomainKeys) {
 	for _, name := range slices.Sorted(maps.Keys(from)) {
 		item := from[name].FromDomainKeys
-		parentSigns := false // a name above it signs
+		parentSigns := false
 		for _, n, ok := strings.Cut(name, "."); ok; _, n, ok = strings.Cut(n, ".") {
 			parentSigns = parentSigns || len(from[n].Selectors) > 0
 			if from[n].NoKey == api.NoKeyReject {
@@ -92,11 +97,13 @@ func tableItems(from map[string]tableDomain) (items []api.FromDomainKeys) {
 	return items
 }
 
-// openDKIMTables are a KeyTable and a SigningTable (refile). A key has the name of the domain in From:, which never
-// changes. So a rotation changes the KeyTable alone. OpenDKIM signs all mail with one algorithm, so it gets RSA keys.
+// openDKIMTables returns a KeyTable and a SigningTable (of type refile). A key is named after its
+// From: domain, so a rotation changes only the KeyTable. OpenDKIM signs all mail with one
+// algorithm, so only RSA keys are listed.
 //
-// OpenDKIM delays mail whose key it cannot read. So a key without a file stands for all mail that has to wait. OpenDKIM
-// cannot refuse mail from one name and sign that from the name above it. Such mail waits, too.
+// OpenDKIM defers mail whose key it cannot read, so all mail that must wait is mapped to a key
+// without a file. OpenDKIM cannot reject mail from a subdomain while signing mail from its parent,
+// so that mail is deferred too.
 func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath func(domain, selector string) string) []lookupTable {
 	const noKeyName = "no-key"
 	keyTable, signingTable := lookupTable{name: "KeyTable", lines: map[string]string{}, isReferenced: true}, lookupTable{name: "SigningTable", lines: map[string]string{}}
@@ -106,10 +113,13 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath func(do
 		signingTable.lines[line] = line
 		signingTable.order = append(signingTable.order, line)
 	}
-	// The first line that fits is used: whole names before patterns, and long names before short ones.
+	// OpenDKIM uses the first matching line, so exact names precede wildcards, and longer names
+	// precede shorter ones.
 	items = slices.Clone(items)
 	slices.SortStableFunc(items, func(a, b api.FromDomainKeys) int { return strings.Count(b.From, ".") - strings.Count(a.From, ".") })
-	multipleSignatures := false // OpenDKIM uses all lines that fit, and not the first one: see MultipleSignatures in docs/signing.md
+	// With MultipleSignatures, OpenDKIM uses all matching lines instead of the first. See
+	// docs/signing.md.
+	multipleSignatures := false
 	for _, pattern := range []string{"*@", "*@*."} {
 		for _, from := range items {
 			hasKey := false
@@ -137,8 +147,9 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath func(do
 	return []lookupTable{keyTable, signingTable}
 }
 
-// eximTables are two files for lsearch: the selectors of a domain that signs, and the domains that sign for a From:
-// domain. Exim finds the key by both. In the place of domains, there may be "refuse" or "delay".
+// eximTables returns two files for Exim's lsearch. One maps a signing domain to its selectors. The
+// other maps a From: domain to its signing domains, or to "refuse" or "delay". Exim derives the
+// key's path from the domain and selector.
 func eximTables(items []api.FromDomainKeys, fallback string, _ func(domain, selector string) string) []lookupTable {
 	selectors, domains := lookupTable{name: "selectors", lines: map[string]string{}, isReferenced: true}, lookupTable{name: "domains", lines: map[string]string{}}
 	for _, from := range items {
@@ -164,8 +175,8 @@ func eximTables(items []api.FromDomainKeys, fallback string, _ func(domain, sele
 	return []lookupTable{selectors, domains}
 }
 
-// pemTables is one file for programs of your own: From: domain, d=, selector, algorithm, path of the key. Or From: domain,
-// and "refuse" or "delay".
+// pemTables returns one table for custom programs. Each line has a From: domain, followed either by
+// the d= domain, selector, algorithm and key path, or by "refuse" or "delay".
 func pemTables(items []api.FromDomainKeys, fallback string, keyPath func(domain, selector string) string) []lookupTable {
 	t := lookupTable{name: "keys.txt", lines: map[string]string{}}
 	add := func(words ...string) {

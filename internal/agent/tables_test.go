@@ -12,7 +12,8 @@ import (
 	"authd/zone/zonetest"
 )
 
-// saying are From: domains of each kind, and what happens to mail from some names.
+// newWriterWithMixedDomains returns a writer with signing, suspended and pending domains, its
+// clock, and the expected outcome for several From: domains: a selector, "refuse" or "delay".
 func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeClock, map[string]string) {
 	t.Helper()
 	clock := &fakeClock{now: testStartTime}
@@ -22,7 +23,7 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 		feedItemWithSelectors("parent.example", "p1"),
 		{From: "suspended.parent.example", NoKey: api.NoKeyReject},
 		feedItemWithSelectors("other.suspended.parent.example", "o1"),
-		{From: "new.parent.example", NoKey: api.NoKeyDelay}, // the domain above it signs meanwhile
+		{From: "new.parent.example", NoKey: api.NoKeyDelay}, // its parent signs in the meantime
 		{From: "new.example", NoKey: api.NoKeyDelay},
 		feedItemWithSelectors("xn--bcher-kva.example", "b1"),
 	} {
@@ -44,7 +45,8 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 	}
 }
 
-// exim reads the domains as Exim does: partial-lsearch*, with at least two labels that are no star.
+// eximLookup returns the outcome for a From: domain. It searches the tables as Exim's
+// partial-lsearch* does, which requires at least two labels after a wildcard.
 func eximLookup(t *testing.T, f *fileWriter, from string) string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(f.Dir, "domains"))
@@ -105,7 +107,8 @@ func TestEximTablesDistinguishRefuseFromDelay(t *testing.T) {
 	}
 }
 
-// OpenDKIM cannot refuse mail from one name and sign that from the name above. So it delays it.
+// OpenDKIM cannot reject mail from a subdomain while signing mail from its parent, so it defers
+// that mail.
 func TestOpenDKIMTablesDistinguishRefuseFromDelay(t *testing.T) {
 	opendkim := zonetest.RequirePrograms(t, "opendkim")[0]
 	f, clock, want := newWriterWithMixedDomains(t, "opendkim")
@@ -120,13 +123,13 @@ func TestOpenDKIMTablesDistinguishRefuseFromDelay(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		out, _ := exec.Command(opendkim, "-x", config, "-t", message).CombinedOutput() // it fails if it has no key
+		out, _ := exec.Command(opendkim, "-x", config, "-t", message).CombinedOutput() // opendkim fails if it cannot read the key
 		flat := strings.Join(strings.Fields(string(out)), " ")                         // long headers are folded
 		switch _, selector, signed := strings.Cut(flat, "; s="); {
 		case signed:
 			return selector[:2]
 		case strings.Contains(flat, "message not signed"):
-			return "refuse" // On-NoSignature
+			return "refuse" // rejected by the On-NoSignature setting
 		}
 		return "delay"
 	}
