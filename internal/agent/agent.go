@@ -101,7 +101,7 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 		}
 		a.writers = append(a.writers, f)
 		for _, err := range o.checkMailServerAccess() {
-			logger.Warn("the mail server cannot use its files", "error", err)
+			logger.Warn("the mail server cannot use the output files", "error", err)
 		}
 	}
 	if len(c.Listen)+len(c.Milter.Listen) == 0 {
@@ -140,10 +140,10 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 func (c *config) openPrefetcher(client api.Config, logger *slog.Logger) (*keyPrefetcher, error) {
 	host, err := os.Hostname()
 	if err != nil {
-		return nil, fmt.Errorf("ahead: the machine has no name: %w", err)
+		return nil, fmt.Errorf("ahead: getting host name: %w", err)
 	}
 	if !keyclient.IsSafeFileName(host) {
-		return nil, fmt.Errorf("ahead: authd cannot use the machine's name %q: want letters, digits, dots, hyphens and underscores, or write ahead = false", host)
+		return nil, fmt.Errorf("ahead: invalid host name %q: want letters, digits, dots, hyphens and underscores, or set ahead = false", host)
 	}
 	client.SignerName = host + prefetchSignerSuffix
 	nodes, err := keyclient.NewFailoverClient(client, logger)
@@ -182,7 +182,7 @@ func (a *agent) serve(ctx context.Context, c *config) error {
 			ErrorLog: slog.NewLogLogger(a.logger.Handler(), slog.LevelWarn),
 		}
 		return listenAndServe(ctx, server, c.Listen, func(l net.Listener) net.Listener {
-			a.logger.Info("giving keys", "address", l.Addr().String())
+			a.logger.Info("serving keys", "address", l.Addr().String())
 			return l
 		})
 	})

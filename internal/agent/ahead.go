@@ -231,7 +231,7 @@ func (p *keyPrefetcher) fetchBatch(ctx context.Context) bool {
 func (p *keyPrefetcher) store(q keyQuery, s api.SigningDocument, fetchedAt time.Time) {
 	set, err := newKeySet(q, s, fetchedAt)
 	if err != nil {
-		p.logger.Warn("not keeping keys ahead", "from", q.From, "error", err)
+		p.logger.Warn("discarding prefetched keys", "from", q.From, "error", err)
 		return
 	}
 	set.trackedByFeed = true

@@ -25,7 +25,7 @@ func newPrefetchingAgent(t *testing.T, c *fakeCluster, cache *diskCache, items .
 		s.applyPage(t, feedPage("", 1, items...))
 		s.applyPage(t, feedPage("1", 1))
 		if !s.store.prefetcher.fetchBatch(t.Context()) {
-			t.Fatal("not all keys came")
+			t.Fatal("fetchBatch() = false, want true")
 		}
 	}
 	return s
@@ -43,7 +43,7 @@ func TestPrefetchedKeysServedWhileNodesDown(t *testing.T) {
 	s.cluster.setDown(true, "one", "two")
 	for from, want := range map[string]string{acme: "one", "news." + acme: "one", "zeta.example": "two"} {
 		if got := s.activeSelector(t, from); got != want {
-			t.Errorf("%s: selector %q", from, got)
+			t.Errorf("selector for %s = %q, want %q", from, got, want)
 		}
 	}
 	for _, from := range []string{"suspended." + acme, "any.suspended." + acme, "unknown.example"} {
@@ -59,7 +59,7 @@ func TestPrefetchedKeysReportedAsUnused(t *testing.T) {
 	c.setKey(acme, "one")
 	newPrefetchingAgent(t, c, nil, feedItem(acme, "one"))
 	if len(c.usageReports) != 1 || len(c.usageReports[0].Items) != 1 || c.usageReports[0].Items[0].Domain != acme || len(c.usageReports[0].Items[0].Selectors) != 0 {
-		t.Errorf("authd hears %+v", c.usageReports)
+		t.Errorf("usage reports = %+v, want one that lists the domain with no selectors", c.usageReports)
 	}
 }
 
@@ -71,11 +71,11 @@ func TestPrefetchedKeysFollowChangeFeed(t *testing.T) {
 	c.setKey(acme, "next")
 	s.applyPage(t, feedPage("1", 2, feedItem(acme, "next"), api.FromDomainKeys{From: "zeta.example"}))
 	if !s.store.prefetcher.fetchBatch(t.Context()) {
-		t.Fatal("the next key did not come")
+		t.Fatal("fetchBatch() after a rotation = false, want true")
 	}
 	c.setDown(true, "one", "two")
 	if got := s.activeSelector(t, acme); got != "next" {
-		t.Errorf("selector %q after a rotation", got)
+		t.Errorf("selector after a rotation = %q, want next", got)
 	}
 	s.get(t, "/v1/dkim/zeta.example", http.StatusServiceUnavailable)
 	s.applyPage(t, feedPage("", 9, feedItem("other.example", "x"))) // a new listing, in which acme no longer appears
@@ -96,11 +96,11 @@ func TestPrefetchedKeyReplacedUnderSameSelector(t *testing.T) {
 	item.Selectors[0].Checksum = api.KeyChecksum("next")
 	s.applyPage(t, feedPage("1", 2, item))
 	if !s.store.prefetcher.fetchBatch(t.Context()) {
-		t.Fatal("the next key did not come")
+		t.Fatal("fetchBatch() after a key replacement = false, want true")
 	}
 	c.setDown(true, "one", "two")
 	if body, _ := s.get(t, "/v1/dkim/"+acme, http.StatusOK); !strings.Contains(body, "the next key") {
-		t.Errorf("the mail server gets the stolen key: %s", body)
+		t.Errorf("reply = %s, want the replacement key", body)
 	}
 }
 
@@ -111,7 +111,7 @@ func TestPrefetchedKeysSurviveRestart(t *testing.T) {
 	newPrefetchingAgent(t, c, openTestCache(t, dir, key), feedItem(acme, "one"))
 	s := newPrefetchingAgent(t, newUnreachableCluster(), openTestCache(t, dir, key))
 	if got := s.activeSelector(t, acme); got != "one" {
-		t.Errorf("selector %q", got)
+		t.Errorf("selector after a restart = %q, want one", got)
 	}
 }
 
@@ -128,9 +128,9 @@ func TestOneDomainCannotExhaustPrefetchCapacity(t *testing.T) {
 	prefetcher := s.store.prefetcher
 	prefetcher.applyChanges(feedPage("", 1, append(items, feedItem(acme, "one"))...))
 	if prefetcher.pending[keyQuery{From: acme}] == "" || len(prefetcher.pending) > maxKeySets/2+1 {
-		t.Errorf("%d of the names are to be fetched, and the customer's key is %q", len(prefetcher.pending), prefetcher.pending[keyQuery{From: acme}])
+		t.Errorf("%d pending queries, and the customer's fingerprint is %q; want at most half the capacity, including the customer", len(prefetcher.pending), prefetcher.pending[keyQuery{From: acme}])
 	}
 	if prefetcher.applyChanges(feedPage("1", 2, items[0])); prefetcher.pending[keyQuery{From: items[0].From}] == "" {
-		t.Error("a name that was there has no room any more")
+		t.Error("a pending query was dropped when its feed item was repeated, want it to stay pending")
 	}
 }

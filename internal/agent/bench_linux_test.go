@@ -51,7 +51,7 @@ func BenchmarkVaultReply(b *testing.B) {
 		}
 		r, err := http.ReadResponse(in, nil)
 		if err != nil || r.StatusCode != http.StatusOK {
-			b.Fatal(r, err)
+			b.Fatalf("ReadResponse() = %v, %v; want status 200", r, err)
 		}
 		if _, err := io.Copy(io.Discard, r.Body); err != nil {
 			b.Fatal(err)

@@ -76,7 +76,7 @@ func (c *diskCache) load() (sets []*keySet, err error) {
 	}
 	var lastContact time.Time
 	if err := c.readSealed(lastContactFile+cacheSuffix, &lastContact); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		c.logger.Info("removing a file of the cache that another key sealed, or that is damaged", "file", lastContactFile+cacheSuffix)
+		c.logger.Info("ignoring a cache file that is damaged or encrypted with another key", "file", lastContactFile+cacheSuffix)
 	}
 	unreadable := 0
 	for _, e := range entries {
@@ -102,7 +102,7 @@ func (c *diskCache) load() (sets []*keySet, err error) {
 		sets = append(sets, set)
 	}
 	if unreadable > 0 {
-		c.logger.Info("removed files of the cache that another key sealed, or that are damaged", "files", unreadable)
+		c.logger.Info("removed cache files that are damaged or encrypted with another key", "files", unreadable)
 	}
 	return sets, nil
 }
@@ -168,8 +168,8 @@ func (c *diskCache) logWriteResult(err error) {
 		return
 	}
 	if err != nil {
-		c.logger.Error("writing the cache: if the agent ends while no node answers, it has no keys", "error", err)
+		c.logger.Error("writing the cache failed: if the agent restarts while no node answers, it will have no keys", "error", err)
 		return
 	}
-	c.logger.Info("the cache is written again")
+	c.logger.Info("cache writes succeed again")
 }

@@ -44,7 +44,7 @@ func TestCachedKeysSurviveRestart(t *testing.T) {
 	s := newTestAgent(t, newUnreachableCluster(), openTestCache(t, dir, key))
 	s.clock.advance(time.Hour)
 	if got := s.activeSelector(t, acme); got != "one" {
-		t.Errorf("selector %q", got)
+		t.Errorf("selector after a restart = %q, want one", got)
 	}
 	s.clock.advance(24 * time.Hour)
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
@@ -54,7 +54,7 @@ func TestCacheUnreadableWithoutKey(t *testing.T) {
 	dir, _ := newPopulatedCacheDir(t)
 	files, err := filepath.Glob(filepath.Join(dir, "*"+cacheSuffix))
 	if err != nil || len(files) != 2 {
-		t.Fatal(files, err)
+		t.Fatalf("cache files = %v, %v; want 2 files", files, err)
 	}
 	for _, f := range files {
 		text, err := os.ReadFile(f)
@@ -63,7 +63,7 @@ func TestCacheUnreadableWithoutKey(t *testing.T) {
 		}
 		for _, secret := range []string{"acme", "zeta", "PEM", "selector"} {
 			if bytes.Contains(text, []byte(secret)) || strings.Contains(f, secret) {
-				t.Errorf("%s shows %q", f, secret)
+				t.Errorf("cache file %s reveals %q", f, secret)
 			}
 		}
 	}
@@ -71,7 +71,7 @@ func TestCacheUnreadableWithoutKey(t *testing.T) {
 	s := newTestAgent(t, newUnreachableCluster(), openTestCache(t, dir, otherKey))
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
 	if remaining, _ := filepath.Glob(filepath.Join(dir, "*"+cacheSuffix)); len(remaining) != 0 {
-		t.Errorf("files that nobody can open any more stay: %v", remaining)
+		t.Errorf("cache files after a key change = %v, want none", remaining)
 	}
 }
 
@@ -94,6 +94,6 @@ func TestDamagedCacheKeyErrorNamesFile(t *testing.T) {
 	}
 	_, err := openDiskCache(t.TempDir(), key, slog.New(slog.DiscardHandler))
 	if err == nil || !strings.Contains(err.Error(), key) {
-		t.Errorf("error %v", err)
+		t.Errorf("openDiskCache(damaged key) = %v, want an error that names %s", err, key)
 	}
 }

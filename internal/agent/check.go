@@ -88,7 +88,7 @@ func (o *outputConfig) checkHost() error {
 		if info, err := os.Stat(o.Reload[0]); err != nil {
 			return fmt.Errorf("reload: %w", err)
 		} else if info.Mode()&0o111 == 0 {
-			return fmt.Errorf("reload: %s is not a program", o.Reload[0])
+			return fmt.Errorf("reload: %s is not executable", o.Reload[0])
 		}
 	}
 	return nil

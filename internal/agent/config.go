@@ -70,7 +70,7 @@ func (c *config) validate() error {
 		return err
 	}
 	for _, l := range c.Listen {
-		if err := validateListenAddress(l, "127.0.0.1:8200", "replies have private keys"); err != nil {
+		if err := validateListenAddress(l, "127.0.0.1:8200", "replies contain private keys"); err != nil {
 			return fmt.Errorf("listen: %w", err)
 		}
 	}
@@ -93,7 +93,7 @@ func (c *config) validate() error {
 			return fmt.Errorf("output: %w", err)
 		}
 		if dirs[o.Dir] {
-			return fmt.Errorf("output: dir: %s is there twice", o.Dir)
+			return fmt.Errorf("output: dir: %s is used twice", o.Dir)
 		}
 		if names[o.Name] {
 			return fmt.Errorf("output: name: two mail servers have the name %s, and authd could not tell them apart", o.Name)

@@ -13,29 +13,29 @@ import (
 func TestConfigErrorsNameKeyAndRemedy(t *testing.T) {
 	const valid = "nodes = [\"https://192.0.2.11:8301\"]\ntoken_file = \"token\"\n"
 	for name, tt := range map[string]struct{ text, want string }{
-		"public milter":    {valid + "[milter]\nlisten = [\"0.0.0.0:8891\"]\n", "milter: listen: 0.0.0.0:8891 can be reached from other machines, and it signs mail for everybody who reaches it: use a loopback address such as 127.0.0.1:8891"},
-		"no milter":        {valid + "[milter]\nnetworks = [\"192.0.2.0/24\"]\n", "milter: listen: missing: want an address for the mail server, such as 127.0.0.1:8891"},
-		"no network":       {valid + "[milter]\nlisten = [\"127.0.0.1:1\"]\nnetworks = [\"app\"]\n", `milter: networks: "app" is not a network such as 192.0.2.0/24`},
-		"all networks":     {valid + "[milter]\nlisten = [\"127.0.0.1:1\"]\nnetworks = [\"0.0.0.0/0\"]\n", "want only the networks of your applications"},
-		"no nodes":         {"", "nodes: missing"},
-		"unknown key":      {valid + "hodl = \"1h\"\n", `FILE:3:1: unknown key "hodl"`},
-		"plain HTTP":       {"nodes = [\"http://192.0.2.11:8301\"]\n", "write https://"},
-		"public listener":  {valid + "listen = [\"0.0.0.0:8200\"]\n", "use a loopback address"},
-		"no address":       {valid + "listen = [\"8200\"]\n", `"8200" is not an address such as 127.0.0.1:8200`},
-		"relative socket":  {valid + "listen = [\"unix:keys.sock\"]\n", "want an absolute path"},
-		"negative hold":    {valid + "listen = [\"127.0.0.1:1\"]\nhold = \"-1h\"\n", "hold: -1h0m0s must not be negative"},
-		"no duration":      {valid + "hold = \"long\"\n", "FILE:3:"},
-		"nothing to do":    {valid, "listen: missing"},
-		"unknown format":   {valid + "[[output]]\nformat = \"postfix\"\n", `format: "postfix" is not exim, opendkim, pem`},
-		"no directory":     {valid + "[[output]]\nformat = \"pem\"\n", "dir: missing"},
-		"two in one":       {valid + strings.Repeat("[[output]]\nformat = \"pem\"\ndir = \"x\"\n", 2), "is there twice"},
-		"public keys":      {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"0644\"\n", "write 0600 or 0640"},
-		"no mode":          {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"private\"\n", "is not a mode"},
-		"reload by a name": {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nreload = [\"systemctl reload x\"]\n", "want a program's full path"},
-		"vendor section":   {valid + "[[output]]\nregion = \"eu-central-1\"\nformat = \"ses\"\naccount_key_file = \"k\"\n", `"ses" is a mail vendor, which the separate program authd-connector handles`},
-		"bare vendor":      {valid + "[[output]]\nformat = \"postmark\"\n", "authd-connector handles"},
-		"no cache key":     {valid + "listen = [\"127.0.0.1:1\"]\ncache = \"/var/lib/x\"\n", "cache_key_file: missing"},
-		"key in the cache": {valid + "listen = [\"127.0.0.1:1\"]\ncache = \"/var/lib/x\"\ncache_key_file = \"/var/lib/x/key\"\n", "has its key too"},
+		"public milter":           {valid + "[milter]\nlisten = [\"0.0.0.0:8891\"]\n", "milter: listen: 0.0.0.0:8891 can be reached from other machines, and the milter signs mail for any client that reaches it: use a loopback address such as 127.0.0.1:8891"},
+		"milter without listen":   {valid + "[milter]\nnetworks = [\"192.0.2.0/24\"]\n", "milter: listen: missing: want an address for the mail server, such as 127.0.0.1:8891"},
+		"invalid network":         {valid + "[milter]\nlisten = [\"127.0.0.1:1\"]\nnetworks = [\"app\"]\n", `milter: networks: "app" is not a network such as 192.0.2.0/24`},
+		"all networks":            {valid + "[milter]\nlisten = [\"127.0.0.1:1\"]\nnetworks = [\"0.0.0.0/0\"]\n", "want only the networks of your applications"},
+		"no nodes":                {"", "nodes: missing"},
+		"unknown key":             {valid + "hodl = \"1h\"\n", `FILE:3:1: unknown key "hodl"`},
+		"plain HTTP":              {"nodes = [\"http://192.0.2.11:8301\"]\n", "write https://"},
+		"public listener":         {valid + "listen = [\"0.0.0.0:8200\"]\n", "use a loopback address"},
+		"invalid address":         {valid + "listen = [\"8200\"]\n", `"8200" is not an address such as 127.0.0.1:8200`},
+		"relative socket":         {valid + "listen = [\"unix:keys.sock\"]\n", "want an absolute path"},
+		"negative hold":           {valid + "listen = [\"127.0.0.1:1\"]\nhold = \"-1h\"\n", "hold: -1h0m0s must not be negative"},
+		"invalid duration":        {valid + "hold = \"long\"\n", "FILE:3:"},
+		"nothing to do":           {valid, "listen: missing"},
+		"unknown format":          {valid + "[[output]]\nformat = \"postfix\"\n", `format: "postfix" is not exim, opendkim, pem`},
+		"no directory":            {valid + "[[output]]\nformat = \"pem\"\n", "dir: missing"},
+		"duplicate directory":     {valid + strings.Repeat("[[output]]\nformat = \"pem\"\ndir = \"x\"\n", 2), "is used twice"},
+		"world-readable keys":     {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"0644\"\n", "write 0600 or 0640"},
+		"invalid mode":            {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"private\"\n", "is not a mode"},
+		"relative reload program": {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nreload = [\"systemctl reload x\"]\n", "want a program's full path"},
+		"vendor section":          {valid + "[[output]]\nregion = \"eu-central-1\"\nformat = \"ses\"\naccount_key_file = \"k\"\n", `"ses" is a mail vendor, which the separate program authd-connector handles`},
+		"bare vendor":             {valid + "[[output]]\nformat = \"postmark\"\n", "authd-connector handles"},
+		"no cache key":            {valid + "listen = [\"127.0.0.1:1\"]\ncache = \"/var/lib/x\"\n", "cache_key_file: missing"},
+		"key in the cache":        {valid + "listen = [\"127.0.0.1:1\"]\ncache = \"/var/lib/x\"\ncache_key_file = \"/var/lib/x/key\"\n", "has its key too"},
 	} {
 		file := filepath.Join(t.TempDir(), "agent.toml")
 		if err := os.WriteFile(file, []byte(tt.text), 0o600); err != nil {
@@ -43,7 +43,7 @@ func TestConfigErrorsNameKeyAndRemedy(t *testing.T) {
 		}
 		_, err := loadConfig(file)
 		if err == nil || !strings.Contains(strings.ReplaceAll(err.Error(), file, "FILE"), tt.want) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: loadConfig() = %v, want an error containing %q", name, err, tt.want)
 		}
 	}
 }
@@ -56,7 +56,7 @@ func TestUnsafeTokenFileRejected(t *testing.T) {
 		mode os.FileMode
 		want string
 	}{
-		{"authd_x\n", 0o644, "chmod o= " + file}, {"hello there", 0o600, "must have one token"}, {"authd_x\n", 0o640, ""},
+		{"authd_x\n", 0o644, "chmod o= " + file}, {"hello there", 0o600, "must contain one token"}, {"authd_x\n", 0o640, ""},
 	} {
 		if err := os.WriteFile(file, []byte(step.text), step.mode); err != nil {
 			t.Fatal(err)
@@ -65,12 +65,12 @@ func TestUnsafeTokenFileRejected(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := c.clientConfig(); (err == nil) != (step.want == "") || err != nil && !strings.Contains(err.Error(), step.want) {
-			t.Errorf("%q with mode %o: %v", step.text, step.mode, err)
+			t.Errorf("token %q with mode %o: clientConfig() = %v, want error text %q", step.text, step.mode, err, step.want)
 		}
 	}
 	c.TokenFile = ""
 	if _, err := c.clientConfig(); err == nil || !strings.Contains(err.Error(), "token_file: missing") {
-		t.Errorf("without a token: %v", err)
+		t.Errorf("clientConfig() without a token = %v, want token_file: missing", err)
 	}
 }
 

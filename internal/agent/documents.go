@@ -122,7 +122,7 @@ type keyFetch struct {
 }
 
 // errNoUsableKey means that no node answers and the key set is missing or past its hold period.
-var errNoUsableKey = errors.New("no node answers, and this agent has no key that it may still give")
+var errNoUsableKey = errors.New("no node answers, and the agent has no unexpired key for this domain")
 
 // get returns the key set for q and its age. It fetches a set that is missing or old, and falls
 // back to a cached or prefetched one if no node answers.

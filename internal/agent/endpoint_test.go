@@ -25,11 +25,11 @@ const acme = "send.acme.example"
 func TestUnknownDomainIsNotCached(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	if body, _ := s.get(t, "/v1/dkim/"+acme, http.StatusNotFound); strings.TrimSpace(body) != `{"errors":[]}` {
-		t.Errorf("an unknown domain: %s", body)
+		t.Errorf("reply for an unknown domain = %s, want an empty error list", body)
 	}
 	s.cluster.setKey(acme, "one")
 	if got := s.activeSelector(t, acme); got != "one" {
-		t.Errorf("selector %q", got)
+		t.Errorf("selector of a new domain = %q, want one", got)
 	}
 }
 
@@ -40,11 +40,11 @@ func TestKeysRevalidatedAfterOneMinute(t *testing.T) {
 	s.cluster.setKey(acme, "two")
 	s.clock.advance(revalidateAge - time.Second)
 	if got := s.activeSelector(t, acme); got != "one" {
-		t.Errorf("selector %q before a minute has passed", got)
+		t.Errorf("selector before a minute has passed = %q, want one", got)
 	}
 	s.clock.advance(2 * time.Second)
 	if got := s.activeSelector(t, acme); got != "two" {
-		t.Errorf("selector %q after a minute", got)
+		t.Errorf("selector after a minute = %q, want two", got)
 	}
 }
 
@@ -57,10 +57,10 @@ func TestCachedKeysServedWhileNodesDown(t *testing.T) {
 	s.clock.advance(23 * time.Hour)
 	_, header := s.get(t, "/v1/dkim/"+acme, http.StatusOK)
 	if header.Get("Age") != "82800" {
-		t.Errorf("Age %q after 23 hours", header.Get("Age"))
+		t.Errorf("Age after 23 hours = %q, want 82800", header.Get("Age"))
 	}
 	if body, _ := s.get(t, "/v1/dkim/new.example", http.StatusServiceUnavailable); !strings.Contains(body, "no node answers") {
-		t.Errorf("a domain that the agent does not have: %s", body)
+		t.Errorf("reply for an uncached domain = %s, want it to say that no node answers", body)
 	}
 	s.clock.advance(2 * time.Hour)
 	s.get(t, "/v1/dkim/"+acme, http.StatusServiceUnavailable)
@@ -104,7 +104,7 @@ func TestCachedKeysServedAfterTokenRejected(t *testing.T) {
 	s.clock.advance(2 * revalidateAge)
 	s.get(t, "/v1/dkim/"+acme, http.StatusOK)
 	if body, _ := s.get(t, "/v1/dkim/new.example", http.StatusForbidden); !strings.Contains(body, "permission denied") {
-		t.Error(body)
+		t.Errorf("reply for an uncached domain = %s, want permission denied", body)
 	}
 }
 
@@ -118,7 +118,7 @@ func TestKeyChangeDuringFetchCausesRefetch(t *testing.T) {
 		s.store.mu.Unlock()
 	}
 	if got := s.activeSelector(t, acme); got != "two" {
-		t.Errorf("selector %q", got)
+		t.Errorf("selector after a change during the fetch = %q, want two", got)
 	}
 }
 
@@ -137,7 +137,7 @@ func TestVaultPathVariants(t *testing.T) {
 		"/v1/sys/internal/ui/mounts/secret/dkim/" + acme: `"data":{"options":{"version":"2"},"path":"secret/","type":"kv"}`,
 	} {
 		if body, _ := s.get(t, path, http.StatusOK); !strings.Contains(body, want) {
-			t.Errorf("GET %s: %s", path, body)
+			t.Errorf("GET %s = %s, want it to contain %s", path, body, want)
 		}
 	}
 	for path, status := range map[string]int{
@@ -145,11 +145,11 @@ func TestVaultPathVariants(t *testing.T) {
 		"/v1/sys/internal/ui/mounts/cubbyhole": 403, "/v1/tenants": 404,
 	} {
 		if body, _ := s.get(t, path, status); !strings.HasPrefix(body, `{"errors":[`) {
-			t.Errorf("GET %s: %s", path, body)
+			t.Errorf("GET %s = %s, want a Vault error list", path, body)
 		}
 	}
 	if body, _ := s.get(t, "/metrics", http.StatusOK); !strings.Contains(body, "\nauthd_agent_refused_total 0\n") {
-		t.Error(body)
+		t.Errorf("metrics = %s, want authd_agent_refused_total 0", body)
 	}
 }
 
@@ -181,7 +181,7 @@ func TestReplyHasFieldsKumoMTARequires(t *testing.T) {
 		s.ServeHTTP(w, r)
 		var reply any
 		if err := json.Unmarshal(w.Body.Bytes(), &reply); err != nil || w.Code != http.StatusOK {
-			t.Fatalf("GET %s: %d, %v", path, w.Code, err)
+			t.Fatalf("GET %s: status %d, decoding error %v; want 200 and JSON", path, w.Code, err)
 		}
 		for name, example := range want {
 			if got := jsonField(reply, name); reflect.TypeOf(got) != reflect.TypeOf(example) {
@@ -189,7 +189,7 @@ func TestReplyHasFieldsKumoMTARequires(t *testing.T) {
 			}
 		}
 		if jsonField(reply, data+"key") != pem || jsonField(reply, data+"selector") != "s1" {
-			t.Errorf("GET %s has another key, or another selector", path)
+			t.Errorf("GET %s returned the wrong key or selector, want those of s1", path)
 		}
 	}
 }
@@ -216,10 +216,10 @@ func TestEd25519SelectorServedAsPEM(t *testing.T) {
 	}
 	block, _ := pem.Decode([]byte(v.Data.Key))
 	if block == nil {
-		t.Fatal("no PEM")
+		t.Fatal("served key is not PEM")
 	}
 	if got, err := x509.ParsePKCS8PrivateKey(block.Bytes); err != nil || !private.Equal(got) {
-		t.Errorf("another key: %v", err)
+		t.Errorf("served key differs from the original (parse error: %v)", err)
 	}
 }
 
@@ -239,7 +239,7 @@ func TestConfiguredClientTokenRequired(t *testing.T) {
 		r.Header.Set(tt.name, tt.value)
 		w := httptest.NewRecorder()
 		if s.ServeHTTP(w, r); w.Code != tt.want {
-			t.Errorf("%s: %q: %d, want %d", tt.name, tt.value, w.Code, tt.want)
+			t.Errorf("status with %s: %q = %d, want %d", tt.name, tt.value, w.Code, tt.want)
 		}
 	}
 }
@@ -263,16 +263,16 @@ func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
 			"": false, "attacker.example": false, "127.0.0.1.attacker.example:8200": false, "192.0.2.1:8200": false, "0.0.0.0:8200": false, "localhost.attacker.example": false,
 		} {
 			if got := statusOf(path, host, "User-Agent", "rspamd"); (got != http.StatusForbidden) != allowed {
-				t.Errorf("GET %s with the host %q: %d", path, host, got)
+				t.Errorf("GET %s with host %q = %d, want allowed = %t", path, host, got, allowed)
 			}
 		}
 		for header, value := range map[string]string{"Origin": "null", "Sec-Fetch-Site": "same-origin"} {
 			if got := statusOf(path, "127.0.0.1:8200", header, value); got != http.StatusForbidden {
-				t.Errorf("GET %s with %s: %d", path, header, got)
+				t.Errorf("GET %s with header %s = %d, want 403", path, header, got)
 			}
 		}
 		if got := statusOf(path, "127.0.0.1:8200", "X-Vault-Token", ""); (got == http.StatusForbidden) != (path != "/metrics") {
-			t.Errorf("GET %s without a token: %d", path, got)
+			t.Errorf("GET %s without a token = %d, want 403 for all paths but /metrics", path, got)
 		}
 	}
 }
@@ -286,7 +286,7 @@ func TestUnixSocketAcceptsAnyHostHeader(t *testing.T) {
 	r = r.WithContext(context.WithValue(r.Context(), http.LocalAddrContextKey, &net.UnixAddr{Name: "/run/authd-dns-agent/keys.sock", Net: "unix"}))
 	w := httptest.NewRecorder()
 	if s.ServeHTTP(w, r); w.Code != http.StatusOK {
-		t.Errorf("%d %s", w.Code, w.Body)
+		t.Errorf("GET over a Unix socket = %d %s, want 200", w.Code, w.Body)
 	}
 }
 
@@ -294,7 +294,7 @@ func TestVaultListMethodNotAllowed(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	w := httptest.NewRecorder()
 	if s.ServeHTTP(w, newVaultRequest("LIST", "/v1/dkim")); w.Code != http.StatusMethodNotAllowed {
-		t.Errorf("LIST: %d", w.Code)
+		t.Errorf("LIST = %d, want 405", w.Code)
 	}
 }
 
@@ -304,7 +304,7 @@ func FuzzReadPath(f *testing.F) {
 	f.Add("/v1/tenants/t/dkim/a")
 	f.Fuzz(func(t *testing.T, path string) {
 		if w, ok := parseVaultPath(path); ok && (w.From == "" || strings.Contains(w.From+w.Tenant+w.selector, "/")) {
-			t.Errorf("%q: %+v", path, w)
+			t.Errorf("parseVaultPath(%q) = %+v, want a domain and no slashes in any field", path, w)
 		}
 	})
 }

@@ -36,7 +36,7 @@ func Export(ctx context.Context, cfg api.Config, dir string) (domains int, err e
 		return 0, err
 	}
 	if len(f.state.Missing) > 0 {
-		return 0, fmt.Errorf("the nodes did not give the keys of %d domains: try again", len(f.state.Missing))
+		return 0, fmt.Errorf("could not fetch the keys of %d domains: try again", len(f.state.Missing))
 	}
 	for _, from := range f.state.From {
 		if len(from.Selectors) > 0 {

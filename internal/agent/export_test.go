@@ -38,14 +38,14 @@ func TestExportReportsKeysAsUnused(t *testing.T) {
 	nodes := feedCluster{c, []api.FromDomainKeys{item, {From: "b.example", Domain: "b.example", Selectors: []api.SigningSelector{}, NoKey: "delay"}}}
 	domains, err := Export(t.Context(), api.Config{Nodes: []string{"http://one"}, Transport: nodes}, filepath.Join(t.TempDir(), "opendkim"))
 	if err != nil || domains != 1 {
-		t.Fatalf("the keys of %d domains, %v", domains, err)
+		t.Fatalf("Export() = %d, %v; want 1, nil", domains, err)
 	}
 	if len(c.usageReports) == 0 {
-		t.Error("authd did not hear that nobody uses the keys")
+		t.Error("Export sent no usage report, want at least one")
 	}
 	for _, report := range c.usageReports {
 		if len(report.Items) != 1 || report.Items[0].Domain != "a.example" || len(report.Items[0].Selectors) != 0 {
-			t.Errorf("authd heard %+v", report)
+			t.Errorf("usage report = %+v, want a.example with no selectors", report)
 		}
 	}
 }

@@ -187,10 +187,10 @@ func (a *testAgent) get(t *testing.T, path string, status int) (body string, hea
 	w := httptest.NewRecorder()
 	a.ServeHTTP(w, newVaultRequest(http.MethodGet, path))
 	if w.Code != status {
-		t.Fatalf("GET %s: %d %s; want %d", path, w.Code, w.Body, status)
+		t.Fatalf("GET %s = %d %s, want status %d", path, w.Code, w.Body, status)
 	}
 	if !json.Valid(w.Body.Bytes()) && path != "/metrics" {
-		t.Fatalf("GET %s: no JSON: %s", path, w.Body)
+		t.Fatalf("GET %s returned %s, want JSON", path, w.Body)
 	}
 	return w.Body.String(), w.Result().Header
 }

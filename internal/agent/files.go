@@ -130,7 +130,7 @@ func (f *fileWriter) loadState() error {
 		err = json.Unmarshal(text, &f.state)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		f.logger.Warn("making all files anew", "directory", f.Dir, "error", err)
+		f.logger.Warn("cannot read the saved state: regenerating all files", "directory", f.Dir, "error", err)
 		f.state = fileState{}
 	}
 	return nil
@@ -195,7 +195,7 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 	}
 	if err := f.reportKeyUsage(ctx, next.From, changed); err != nil {
 		// The files are correct, so carry on and send a full report next time.
-		f.logger.Warn("telling authd which keys are in use", "error", err)
+		f.logger.Warn("reporting keys in use failed", "error", err)
 		f.reportedAt = time.Time{}
 	}
 	if len(next.Missing) == 0 {
@@ -230,7 +230,7 @@ func (f *fileWriter) updateFiles(ctx context.Context, next *fileState, changed m
 				old.SupersededAt = next.LastReply
 			}
 			next.From[from] = old
-			f.logger.Warn("no node gives the keys of a domain", "from", from, "error", missing[from])
+			f.logger.Warn("cannot fetch the keys of a domain", "from", from, "error", missing[from])
 		case len(item.Selectors) == 0 && item.NoKey == "":
 			delete(next.From, from)
 		default:
@@ -292,7 +292,7 @@ func keyFileName(domain, selector string) string {
 // writeKey writes a private key to its file and returns the file's checksum.
 func (f *fileWriter) writeKey(k api.SigningKey) (checksum string, err error) {
 	if !keyclient.IsSafeFileName(k.Domain) || !keyclient.IsSafeFileName(k.Selector) {
-		return "", fmt.Errorf("%q and %q cannot be names of files", k.Domain, k.Selector)
+		return "", fmt.Errorf("domain %q or selector %q is not a safe file name", k.Domain, k.Selector)
 	}
 	text, err := privateKeyPEM(k)
 	if err != nil {

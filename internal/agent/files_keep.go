@@ -91,10 +91,10 @@ func (f *fileWriter) verifyIfDue(next *fileState) bool {
 		next.From[from] = missingKeyEntry(from)
 	}
 	if len(damaged) > 0 {
-		f.logger.Warn("writing keys again: somebody changed or deleted their files", "directory", f.Dir, "domains", len(damaged))
+		f.logger.Warn("key files were modified or deleted: writing them again", "directory", f.Dir, "domains", len(damaged))
 	}
 	if numExpired > 0 {
-		f.logger.Error("no node has named these keys for too long: their mail waits", "directory", f.Dir, "domains", numExpired)
+		f.logger.Error("keys expired because no node confirmed them: their mail is deferred", "directory", f.Dir, "domains", numExpired)
 	}
 	return true
 }

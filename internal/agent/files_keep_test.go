@@ -34,16 +34,16 @@ func failingFetch(context.Context, string) (api.SigningDocument, error) {
 func TestDamagedFilesAreRewritten(t *testing.T) {
 	key := keyFileName("send.acme.example", "a1")
 	for name, damage := range map[string]func(dir string) error{
-		"a deleted key":    func(dir string) error { return os.Remove(filepath.Join(dir, key)) },
-		"an empty key":     func(dir string) error { return os.Truncate(filepath.Join(dir, key), 0) },
-		"another key":      func(dir string) error { return os.WriteFile(filepath.Join(dir, key), []byte(testKey("x", "y")), 0o600) },
-		"a key for nobody": func(dir string) error { return os.Chmod(filepath.Join(dir, key), 0) },
-		"deleted keys":     func(dir string) error { return os.RemoveAll(filepath.Join(dir, keysDir)) },
-		"a deleted table":  func(dir string) error { return os.Remove(filepath.Join(dir, "SigningTable")) },
-		"a damaged table":  func(dir string) error { return os.WriteFile(filepath.Join(dir, "KeyTable"), []byte("x"), 0o600) },
-		"nothing left":     os.RemoveAll,
-		"a damaged state":  func(dir string) error { return os.WriteFile(filepath.Join(dir, stateFile), []byte("{"), 0o600) },
-		"a directory for it": func(dir string) error {
+		"a deleted key":       func(dir string) error { return os.Remove(filepath.Join(dir, key)) },
+		"an empty key":        func(dir string) error { return os.Truncate(filepath.Join(dir, key), 0) },
+		"another key":         func(dir string) error { return os.WriteFile(filepath.Join(dir, key), []byte(testKey("x", "y")), 0o600) },
+		"an unreadable key":   func(dir string) error { return os.Chmod(filepath.Join(dir, key), 0) },
+		"deleted keys":        func(dir string) error { return os.RemoveAll(filepath.Join(dir, keysDir)) },
+		"a deleted table":     func(dir string) error { return os.Remove(filepath.Join(dir, "SigningTable")) },
+		"a damaged table":     func(dir string) error { return os.WriteFile(filepath.Join(dir, "KeyTable"), []byte("x"), 0o600) },
+		"a deleted directory": os.RemoveAll,
+		"a damaged state":     func(dir string) error { return os.WriteFile(filepath.Join(dir, stateFile), []byte("{"), 0o600) },
+		"a table replaced by a symlink": func(dir string) error {
 			return errors.Join(os.Remove(filepath.Join(dir, "KeyTable")), os.Symlink("/", filepath.Join(dir, "KeyTable")))
 		},
 	} {
@@ -55,17 +55,17 @@ func TestDamagedFilesAreRewritten(t *testing.T) {
 		}
 		clock.advance(saveInterval)
 		if err := f.applyChanges(t.Context(), feedPage("1", 1)); err != nil {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("%s: applyChanges() = %v, want nil", name, err)
 		}
 		if got := selectorsInTables(t, "opendkim", f.Dir); !maps.Equal(got, want) {
-			t.Errorf("%s: then %v signs", name, got)
+			t.Errorf("%s: selectors after repair = %v, want %v", name, got, want)
 		}
 		if _, err := os.Stat(reloadMarker); (err == nil) == (name == "a damaged state") {
-			t.Errorf("%s: the mail server reloaded: %v", name, err)
+			t.Errorf("%s: Stat(reload marker) = %v, want a reload unless only the state was damaged", name, err)
 		}
 		restarted := newTestWriter(t, "opendkim", f.Dir, clock)
 		if restarted.state.Cursor != "1" || len(restarted.state.From) != len(want) {
-			t.Errorf("%s: the next agent begins with %+v", name, restarted.state)
+			t.Errorf("%s: state after a restart = %+v, want cursor 1 and both domains", name, restarted.state)
 		}
 	}
 }
@@ -84,7 +84,7 @@ func TestDamagedKeyRemovedFromTablesWhileOffline(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := selectorsInTables(t, "exim", f.Dir); !maps.Equal(got, map[string]string{"zeta.example": "z1"}) {
-		t.Errorf("%v signs", got)
+		t.Errorf("selectors while offline = %v, want only zeta.example", got)
 	}
 	f = newTestWriter(t, "exim", f.Dir, clock) // simulate a restart
 	f.fetch = fetch
@@ -92,7 +92,7 @@ func TestDamagedKeyRemovedFromTablesWhileOffline(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := selectorsInTables(t, "exim", f.Dir); !maps.Equal(got, want) {
-		t.Errorf("with the nodes, %v signs", got)
+		t.Errorf("selectors after the nodes returned = %v, want %v", got, want)
 	}
 }
 
@@ -124,14 +124,14 @@ func TestKeysInFilesExpire(t *testing.T) {
 			}
 		}
 		if got := selectorsInTables(t, "opendkim", f.Dir); !maps.Equal(got, want) {
-			t.Errorf("%s: %v signs", name, got)
+			t.Errorf("%s: selectors = %v, want %v", name, got, want)
 		}
 		clock.advance(unusedKeyGracePeriod + saveInterval)
 		if err := f.handleOffline(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := os.Stat(filepath.Join(f.Dir, keyFileName("send.acme.example", "a1"))); (err == nil) != tt.wantSigning {
-			t.Errorf("%s: the private key on the disk: %v", name, err)
+			t.Errorf("%s: Stat(private key) = %v, want file to exist = %t", name, err, tt.wantSigning)
 		}
 	}
 }
@@ -148,7 +148,7 @@ func TestSupersededKeyExpiresWithoutReplacement(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := selectorsInTables(t, "pem", f.Dir)["acme.example"]; got != "a1" {
-			t.Errorf("selector %q before hold ends", got)
+			t.Errorf("selector within the hold period = %q, want a1", got)
 		}
 		clock.advance(13 * time.Hour)
 	}
@@ -156,13 +156,13 @@ func TestSupersededKeyExpiresWithoutReplacement(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := selectorsInTables(t, "pem", f.Dir); !maps.Equal(got, map[string]string{"zeta.example": "z1"}) {
-		t.Errorf("after hold, %v signs", got)
+		t.Errorf("selectors after the hold period = %v, want only zeta.example", got)
 	}
 	f.fetch = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": next})
 	if err := f.applyChanges(t.Context(), feedPage("2", 2)); err != nil {
 		t.Fatal(err)
 	}
 	if got := selectorsInTables(t, "pem", f.Dir)["acme.example"]; got != "a2" {
-		t.Errorf("selector %q when a node gives the key", got)
+		t.Errorf("selector after the new key arrived = %q, want a2", got)
 	}
 }

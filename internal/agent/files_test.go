@@ -105,7 +105,7 @@ func selectorsInTables(t *testing.T, format, dir string) map[string]string {
 	}
 	checkKeyFile := func(from, domain, selector, path string) {
 		if text, err := os.ReadFile(path); err != nil || string(text) != testKey(domain, selector) {
-			t.Fatalf("%s: %s signs with the selector %s of %s, and its file has another key, or none: %d bytes, %v", format, from, selector, domain, len(text), err)
+			t.Fatalf("%s: %s signs with selector %s of %s, but the key file is wrong or missing: %d bytes, %v", format, from, selector, domain, len(text), err)
 		}
 	}
 	out := map[string]string{}
@@ -119,7 +119,7 @@ func selectorsInTables(t *testing.T, format, dir string) map[string]string {
 			}
 			_, value, ok := strings.Cut(names[name], " ")
 			if !ok {
-				t.Fatalf("the SigningTable names the key %s, and the KeyTable does not have it", name)
+				t.Fatalf("SigningTable refers to key %s, which is not in KeyTable", name)
 			}
 			s := strings.SplitN(value, ":", 3)
 			checkKeyFile(name, s[0], s[1], s[2])
@@ -136,7 +136,7 @@ func selectorsInTables(t *testing.T, format, dir string) map[string]string {
 			}
 			selector, ok := strings.CutPrefix(selectors[domain+":"], domain+": ")
 			if !ok {
-				t.Fatalf("domains names %s, and selectors does not have it", domain)
+				t.Fatalf("the domains table refers to %s, which is not in the selectors table", domain)
 			}
 			checkKeyFile(word, domain, selector, filepath.Join(dir, "keys", domain, selector+".pem"))
 			if !strings.HasPrefix(word, "*.") {
@@ -190,7 +190,7 @@ func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
 			got := selectorsInTables(t, format, dir)
 			for from, selectors := range allowed {
 				if !slices.Contains(selectors, got[from]) {
-					t.Fatalf("%s, killed before step %d (%s): %s signs with %q", format, last, crashStep, from, got[from])
+					t.Fatalf("%s, killed before step %d (%s): selector for %s = %q, want one of %q", format, last, crashStep, from, got[from], selectors)
 				}
 			}
 			if err == nil {
@@ -202,23 +202,23 @@ func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
 			}
 			f = newTestWriter(t, format, dir, clock)
 			if f.state.Cursor != "1" {
-				t.Fatalf("%s, killed before step %d (%s): the next agent goes on at %q", format, last, crashStep, f.state.Cursor)
+				t.Fatalf("%s, killed before step %d (%s): cursor after a restart = %q, want 1", format, last, crashStep, f.state.Cursor)
 			}
 			f.fetch = fetchFromItems(after)
 			if err := f.applyChanges(t.Context(), changes); err != nil {
 				t.Fatal(err)
 			}
 			if got := selectorsInTables(t, format, dir); !maps.Equal(got, map[string]string{"acme.example": "a2", "zeta.example": "z1", "new.example": "n1"}) {
-				t.Fatalf("%s, after a kill before step %d (%s): %v", format, last, crashStep, got)
+				t.Fatalf("%s, killed before step %d (%s): selectors after recovery = %v, want a2, z1 and n1", format, last, crashStep, got)
 			}
 			if leftovers, _ := filepath.Glob(filepath.Join(dir, "*", "*", keyclient.TempPrefix+"*")); len(leftovers) > 0 {
-				t.Fatalf("files of the killed agent stay: %v", leftovers)
+				t.Fatalf("temporary files after recovery = %v, want none", leftovers)
 			}
 		}
 	}
 	t.Logf("%d kills", kills)
 	if kills < 30 {
-		t.Errorf("only %d steps found: the test looks for the wrong thing", kills)
+		t.Errorf("the test found %d crash points, want at least 30", kills)
 	}
 }
 
@@ -242,11 +242,11 @@ func TestUnusedKeyFilesDeletedAfterGracePeriod(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := os.Stat(old); (err == nil) != step.wantExists {
-			t.Errorf("the old key is there: %t, want %t", err == nil, step.wantExists)
+			t.Errorf("old key file exists = %t, want %t", err == nil, step.wantExists)
 		}
 	}
 	if got := selectorsInTables(t, "pem", dir); got["acme.example"] != "a2" {
-		t.Error(got)
+		t.Errorf("selectors = %v, want a2 for acme.example", got)
 	}
 }
 
@@ -271,7 +271,7 @@ func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := selectorsInTables(t, "opendkim", dir); got["acme.example"] != "a1" || got["zeta.example"] != "z2" {
-		t.Error(got)
+		t.Errorf("selectors = %v, want a1 for acme.example and z2 for zeta.example", got)
 	}
 	metrics := func() string {
 		s := newTestAgent(t, newFakeCluster(), nil)
@@ -281,17 +281,17 @@ func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 	}
 	f.Name = "mx-1"
 	if want := fmt.Sprintf("\nauthd_agent_files_timestamp_seconds{server=\"mx-1\"} %d\n", testStartTime.Unix()); !strings.Contains(metrics(), want) {
-		t.Errorf("while a key is missing, the metrics do not have %q:\n%s", want, metrics())
+		t.Errorf("while a key is missing, the metrics do not contain %q:\n%s", want, metrics())
 	}
 	f.fetch = fetchFromItems(next)
 	if err := f.applyChanges(t.Context(), feedPage("2", 3)); err != nil {
 		t.Fatal(err)
 	}
 	if got := selectorsInTables(t, "opendkim", dir); got["acme.example"] != "a2" {
-		t.Error(got)
+		t.Errorf("selectors after the key arrived = %v, want a2 for acme.example", got)
 	}
 	if want := fmt.Sprintf("{server=\"mx-1\"} %d\n", testStartTime.Add(time.Hour).Unix()); !strings.Contains(metrics(), want) {
-		t.Errorf("after all keys came, the metrics do not have %q:\n%s", want, metrics())
+		t.Errorf("after all keys arrived, the metrics do not contain %q:\n%s", want, metrics())
 	}
 }
 
@@ -306,15 +306,15 @@ func TestReloadRunsAfterTablesAreWritten(t *testing.T) {
 		t.Fatal(err)
 	}
 	if text, err := os.ReadFile(copied); err != nil || !strings.Contains(string(text), "\n*@acme.example acme.example\n") {
-		t.Errorf("at the reload, the table has %q (%v)", text, err)
+		t.Errorf("SigningTable during the reload = %q, %v; want a line for acme.example", text, err)
 	}
 	f.Reload = []string{"/bin/cp", "/nonexistent", copied}
 	f.fetch = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a2")})
 	if err := f.applyChanges(t.Context(), feedPage("1", 2, feedItemWithSelectors("acme.example", "a2"))); err == nil || !strings.Contains(err.Error(), "/nonexistent") {
-		t.Errorf("a reload that fails: %v", err)
+		t.Errorf("applyChanges() with a failing reload = %v, want the command's error", err)
 	}
 	if f.state.Cursor != "1" {
-		t.Error("the agent would not try the reload again")
+		t.Errorf("cursor after a failed reload = %q, want 1 so that the reload is retried", f.state.Cursor)
 	}
 }
 
@@ -336,7 +336,7 @@ func TestWriterRetriesUntilKeyMatchesFeed(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := selectorsInTables(t, "pem", dir); got["acme.example"] != "a1" || fetchCount != 3 {
-		t.Errorf("%v after %d questions", got, fetchCount)
+		t.Errorf("selectors = %v after %d fetches, want a1 after 3", got, fetchCount)
 	}
 }
 
@@ -344,7 +344,7 @@ func TestWriteKeyRejectsUnsafeNames(t *testing.T) {
 	f := newTestWriter(t, "pem", t.TempDir(), &fakeClock{now: testStartTime})
 	for _, k := range []api.SigningKey{{Selector: "../../x", Domain: "a.example"}, {Selector: "x", Domain: ".."}, {Selector: "a b", Domain: "a.example"}, {Selector: "", Domain: "a"}} {
 		if _, err := f.writeKey(k); err == nil {
-			t.Errorf("%q of %q was written", k.Selector, k.Domain)
+			t.Errorf("writeKey(selector %q, domain %q) succeeded, want an error", k.Selector, k.Domain)
 		}
 	}
 }
@@ -357,7 +357,7 @@ func TestKeyUsageReportedOnlyAfterReload(t *testing.T) {
 	acme := feedItemWithSelectors("acme.example", "a1")
 	f.fetch = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": acme})
 	if err := f.applyChanges(t.Context(), feedPage("", 1, acme)); err == nil || len(reports) != 0 {
-		t.Fatalf("after a reload that failed (%v), the agent says %v", err, reports)
+		t.Fatalf("applyChanges() with a failing reload = %v and sent reports %v, want an error and no reports", err, reports)
 	}
 	f.Reload = nil
 	for i, step := range []struct {
@@ -369,7 +369,7 @@ func TestKeyUsageReportedOnlyAfterReload(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(reports) != 1 || len(reports[0].Items) != 1 || reports[0].Items[0].Domain != "send.acme.example" || reports[0].Items[0].Selectors == nil || !slices.Equal(reports[0].Items[0].Selectors, step.want) {
-			t.Errorf("step %d: %+v, want %v", i, reports, step.want)
+			t.Errorf("step %d: reports = %+v, want one with selectors %v", i, reports, step.want)
 		}
 	}
 }
@@ -392,9 +392,9 @@ func TestReloadsAreThrottled(t *testing.T) {
 			t.Error(err)
 		}
 		if waited := time.Since(startTime) >= time.Second; tt.wantCooldown && !waited {
-			t.Errorf("%+v: the mail server would reload again at once", tt.changes)
+			t.Errorf("applyChangesThrottled(%+v) returned at once, want a cooldown after the reload", tt.changes)
 		} else if !tt.wantCooldown && f.reloaded {
-			t.Errorf("%+v: the mail server reloaded for nothing", tt.changes)
+			t.Errorf("applyChangesThrottled(%+v) caused a reload, want none", tt.changes)
 		}
 		stop()
 	}

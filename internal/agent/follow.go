@@ -116,7 +116,7 @@ func (s *keyStore) refetchUntilMatch(q keyQuery, want string) {
 		}
 		time.Sleep(retryDelay)
 	}
-	s.logger.Warn("the nodes give other keys than they name", "from", q.From, "keys", want)
+	s.logger.Warn("the nodes return different keys than the change feed lists", "from", q.From, "keys", want)
 	s.markStale(func(from, _ string) bool { return from == q.From })
 }
 

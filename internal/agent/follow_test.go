@@ -34,12 +34,12 @@ func TestFeedChangeTriggersImmediateFetch(t *testing.T) {
 	s := newFollowingAgent(t)
 	s.cluster.setKey(acme, "two")
 	if got := s.activeSelector(t, acme); got != "one" {
-		t.Errorf("selector %q before the agent has heard of the change", got)
+		t.Errorf("selector before the feed announced the change = %q, want one", got)
 	}
 	s.applyPage(t, feedPage("2", 3, acmeFeedItem("two")))
 	s.cluster.setDown(true, "one", "two") // the agent must already have the new key
 	if got := s.activeSelector(t, acme); got != "two" {
-		t.Errorf("selector %q", got)
+		t.Errorf("selector after the change = %q, want two", got)
 	}
 }
 
@@ -52,7 +52,7 @@ func TestFeedChangeRefetchesSubdomains(t *testing.T) {
 	s.cluster.setKey(acme, "two")
 	s.applyPage(t, feedPage("2", 3, acmeFeedItem("two")))
 	if got := s.activeSelector(t, subdomain); got != "two" {
-		t.Errorf("selector %q", got)
+		t.Errorf("selector of the subdomain = %q, want two", got)
 	}
 }
 
@@ -65,7 +65,7 @@ func TestFeedContactResetsKeyAge(t *testing.T) {
 	s.cluster.setDown(true, "one", "two")
 	s.clock.advance(23 * time.Hour)
 	if _, header := s.get(t, "/v1/dkim/"+acme, 200); header.Get("Age") != "82800" {
-		t.Errorf("Age %s", header.Get("Age"))
+		t.Errorf("Age = %s, want 82800", header.Get("Age"))
 	}
 	s.clock.advance(2 * time.Hour)
 	s.get(t, "/v1/dkim/"+acme, 503)
@@ -78,7 +78,7 @@ func TestFeedContactDoesNotConfirmChangedKey(t *testing.T) {
 	s.clock.advance(time.Hour)
 	s.applyPage(t, feedPage("2", 3, acmeFeedItem("two")))
 	if _, header := s.get(t, "/v1/dkim/"+acme, 200); header.Get("Age") != "3600" {
-		t.Errorf("Age %s", header.Get("Age"))
+		t.Errorf("Age = %s, want 3600", header.Get("Age"))
 	}
 }
 
@@ -89,6 +89,6 @@ func TestFeedRestartRevalidatesKeys(t *testing.T) {
 	s.clock.advance(2 * revalidateAge)
 	s.applyPage(t, feedPage("", 9, acmeFeedItem("two")))
 	if got := s.activeSelector(t, acme); got != "two" {
-		t.Errorf("selector %q", got)
+		t.Errorf("selector after a new listing = %q, want two", got)
 	}
 }

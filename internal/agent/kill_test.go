@@ -156,7 +156,7 @@ func testRandomKills(t *testing.T, format, opendkim string) {
 		})
 		got := selectorsInTables(t, format, dir)
 		if from := firstUnsignedDomain(got); from != "" {
-			t.Fatalf("kill %d: nothing signs for %s", i, from)
+			t.Fatalf("after kill %d, %s has no selector", i, from)
 		}
 		if !maps.Equal(got, n.currentSelectors()) {
 			midUpdate++
@@ -167,7 +167,7 @@ func testRandomKills(t *testing.T, format, opendkim string) {
 	}
 	t.Logf("%d kills, %d of them before the last change was in the tables", kills, midUpdate)
 	if midUpdate < kills/20 {
-		t.Errorf("only %d of %d kills came while the agent was writing", midUpdate, kills)
+		t.Errorf("%d of %d kills interrupted an update, want at least one in twenty", midUpdate, kills)
 	}
 	last := n.stop()
 	runAgentUntil(t, n, config, func(after string) bool { return after == last })
@@ -195,7 +195,7 @@ func runAgentUntil(t *testing.T, n *rotatingNode, config string, shouldKill func
 		// Discard a cursor from the previous agent.
 	default:
 	}
-	cmd := exec.Command(os.Args[0], "-test.run=^TestKilledAtRandomMomentsTheFilesWork$", "-test.timeout=1m")
+	cmd := exec.Command(os.Args[0], "-test.run=^TestFilesUsableAfterRandomKills$", "-test.timeout=1m")
 	cmd.Env = append(os.Environ(), agentConfigEnv+"="+config)
 	var output strings.Builder
 	cmd.Stdout, cmd.Stderr = &output, &output
@@ -216,7 +216,7 @@ func runAgentUntil(t *testing.T, n *rotatingNode, config string, shouldKill func
 			<-exited
 			return
 		case err := <-exited:
-			t.Fatalf("the agent ended by itself: %v\n%s", err, output.String())
+			t.Fatalf("the agent exited before it was killed: %v\n%s", err, output.String())
 		}
 	}
 }

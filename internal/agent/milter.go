@@ -28,7 +28,7 @@ type milterConfig struct {
 
 func (c *milterConfig) validate() error {
 	for _, l := range c.Listen {
-		if err := validateListenAddress(l, "127.0.0.1:8891", "it signs mail for everybody who reaches it"); err != nil {
+		if err := validateListenAddress(l, "127.0.0.1:8891", "the milter signs mail for any client that reaches it"); err != nil {
 			return fmt.Errorf("listen: %w", err)
 		}
 	}
@@ -50,7 +50,7 @@ func (c *milterConfig) parseNetworks() (prefixes []netip.Prefix, err error) {
 			return nil, fmt.Errorf("networks: %q is not a network such as 192.0.2.0/24", text)
 		}
 		if network.Bits() == 0 {
-			return nil, fmt.Errorf("networks: %s is the whole Internet, and strangers' mail would be signed: want only the networks of your applications", text)
+			return nil, fmt.Errorf("networks: %s is the whole Internet, so anyone's mail would be signed: want only the networks of your applications", text)
 		}
 		prefixes = append(prefixes, network)
 	}
@@ -86,7 +86,7 @@ func (f *mailFilter) newServer() *milter.Server {
 // reject old mail servers that lack some of them.
 func negotiate(version, maxVersion uint32, offeredActions, wantedActions milter.OptAction, offeredProtocol, wantedProtocol milter.OptProtocol, size milter.DataSize) (uint32, milter.OptAction, milter.OptProtocol, milter.DataSize, error) {
 	if offeredActions&wantedActions != wantedActions {
-		return 0, 0, 0, 0, errors.New("the mail server lets no milter add header fields")
+		return 0, 0, 0, 0, errors.New("the mail server does not allow milters to add header fields")
 	}
 	return min(version, maxVersion), wantedActions, offeredProtocol & wantedProtocol, size, nil
 }
@@ -154,7 +154,7 @@ func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 		if err == nil {
 			return keys, nil
 		}
-		f.logger.Error("mail is delayed, because the agent cannot read its keys", "from", from, "error", err)
+		f.logger.Error("mail is deferred: cannot load the signing keys", "from", from, "error", err)
 	}
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Status == http.StatusNotFound && (p.Code == api.CodeNoSigner || q.Tenant != "") {
 		if strings.HasPrefix(p.Detail, api.SuspendedDetailPrefix) {
@@ -305,14 +305,14 @@ func (s *milterSession) EndOfMessage(m milter.Modifier) (*milter.Response, error
 	case s.rejection != nil:
 		return s.rejection.response(), nil
 	case s.signer == nil:
-		s.filter.logger.Error("mail is delayed, because the mail server did not say where its header ends")
+		s.filter.logger.Error("mail is deferred: the mail server did not signal the end of the header")
 		return milter.RespTempFail, nil
 	case s.trailingSpaceBytes > maxTrailingSpaceBytes:
 		return (&smtpRejection{smtpPermFail, "5.6.0 The message has too many blank lines."}).response(), nil
 	}
 	values, err := s.signer.finish()
 	if err != nil {
-		s.filter.logger.Error("mail is delayed, because the agent cannot sign it", "error", err)
+		s.filter.logger.Error("mail is deferred: signing failed", "error", err)
 		return milter.RespTempFail, nil
 	}
 	for _, value := range values {

@@ -63,7 +63,7 @@ func (f *mailFilter) tenantKeys(login string, header *mailHeader, reversePath st
 		return nil, &smtpRejection{smtpPermFail, "5.7.1 Your login may not send as " + foreignDomain + "."}
 	}
 	f.unavailable.Add(1)
-	f.logger.Warn("mail is delayed: no node says whether the login may use the domain", "login", m.tenant, "from", from, "error", err)
+	f.logger.Warn("mail is deferred: cannot check whether the login may use the domain", "login", m.tenant, "from", from, "error", err)
 	return nil, &smtpRejection{smtpTempFail, "4.7.0 The sender cannot be checked now. Try again later."}
 }
 

@@ -106,7 +106,7 @@ func FuzzEnvelopeDomain(f *testing.F) {
 			return
 		}
 		if again, ok := envelopeDomain("b@" + domain); !ok || again != domain {
-			t.Errorf("envelopeDomain(%q) = %q, which gives %q, %t", address, domain, again, ok)
+			t.Errorf("envelopeDomain(%q) = %q, but parsing that domain again returns %q, %t", address, domain, again, ok)
 		}
 	})
 }

@@ -78,7 +78,7 @@ func signTestMessage(address, from string) (keys []string, err error) {
 		}
 	}
 	if len(keys) == 0 {
-		return nil, fmt.Errorf("it did not sign a test message from %s: %s", from, action.SMTPReply)
+		return nil, fmt.Errorf("milter did not sign a test message from %s: %s", from, action.SMTPReply)
 	}
 	return keys, nil
 }

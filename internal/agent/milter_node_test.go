@@ -42,7 +42,7 @@ func TestMilterSignsRemotelyWithoutPrivateKeys(t *testing.T) {
 		return strings.Join(signers, " ")
 	}
 	if got := sendAndVerify(); got != "far.example" {
-		t.Fatal(got)
+		t.Fatalf("signers = %q, want far.example", got)
 	}
 
 	// The mail server aborts a message in the middle of its body, so it must not be signed.
@@ -65,34 +65,34 @@ func TestMilterSignsRemotelyWithoutPrivateKeys(t *testing.T) {
 	c.Close()
 	if got := sendAndVerify(); got != "far.example" {
 		// By the time this message is signed, the aborted one has been cleaned up.
-		t.Error(got)
+		t.Errorf("signers after an aborted message = %q, want far.example", got)
 	}
 	env.cluster.mu.Lock()
 	if env.cluster.numSignatures != 2 {
-		t.Errorf("%d signatures for two messages that were sent", env.cluster.numSignatures)
+		t.Errorf("the nodes made %d signatures, want 2", env.cluster.numSignatures)
 	}
 	env.cluster.mu.Unlock()
 	if body, _ := env.get(t, "/v1/dkim/far.example", 403); !strings.Contains(body, "--keys nodes") {
-		t.Errorf("a mail server that wants the key reads %s", body)
+		t.Errorf("reply to a request for the private key = %s, want it to mention --keys nodes", body)
 	}
 	env.cluster.setDown(true, "one")
 	if got := sendAndVerify(); got != "far.example" {
-		t.Errorf("with one node: %s", got)
+		t.Errorf("result with one node down = %s, want a signature by far.example", got)
 	}
 	env.cluster.setDown(true, "two")
 	if got := sendAndVerify(); !strings.HasPrefix(got, "451") {
-		t.Errorf("without nodes: %s", got)
+		t.Errorf("result with all nodes down = %s, want 451", got)
 	}
 	env.cluster.setDown(false, "one", "two")
 	env.cluster.mu.Lock()
 	env.cluster.rejectToken = true
 	env.cluster.mu.Unlock()
 	if got := sendAndVerify(); !strings.HasPrefix(got, "451") {
-		t.Errorf("with a revoked token: %s", got)
+		t.Errorf("result with a revoked token = %s, want 451", got)
 	}
 	for _, k := range []api.SigningKey{{Algorithm: "ed25519", PublicKey: "AAAA"}, {Algorithm: "rsa", PublicKey: "AAAA"}, {Algorithm: "rsa", PublicKey: "?"}} {
 		if _, err := k.RemoteSigner("far.example", nil); err == nil {
-			t.Errorf("%+v is a public key", k)
+			t.Errorf("invalid public key %+v was accepted, want an error", k)
 		}
 	}
 }
@@ -147,11 +147,11 @@ func TestMilterFailsOverFromLocalNode(t *testing.T) {
 		env.addCustomer(t, from, keystest.Pair(1))
 		message, reply := env.deliver(t, localClient, typicalHeader(from), "Thank you.\r\n")
 		if signers, err := env.verify(message); reply != "" || err != nil || len(signers) != 1 || signers[0] != from {
-			t.Errorf("%s: the reply is %q, and %v signed: %v", from, reply, signers, err)
+			t.Errorf("%s: reply %q, signers %v, error %v; want one valid signature by that domain", from, reply, signers, err)
 		}
 		env.cluster.mu.Lock()
 		if env.cluster.requests[nodeName] == 0 {
-			t.Errorf("%s: these nodes were asked: %v", from, env.cluster.requests)
+			t.Errorf("%s: requests by node = %v, want at least one to %s", from, env.cluster.requests, nodeName)
 		}
 		env.cluster.mu.Unlock()
 		localNode.Close()

@@ -73,7 +73,7 @@ func (c *packetConn) Read(p []byte) (int, error) {
 	if c.unread == 0 {
 		if err := c.awaitPacket(); err != nil {
 			if !errors.Is(err, io.EOF) && !errors.Is(err, net.ErrClosed) {
-				c.listener.logger.Warn("closing the connection of a mail server", "error", err)
+				c.listener.logger.Warn("closing milter connection", "error", err)
 			}
 			return 0, io.EOF
 		}
@@ -96,7 +96,7 @@ func (c *packetConn) awaitPacket() error {
 	}
 	size := binary.BigEndian.Uint32(head)
 	if size < 1 || size > maxPacketBytes {
-		return fmt.Errorf("a packet of %d bytes: this is not the milter protocol", size)
+		return fmt.Errorf("invalid milter packet size %d", size)
 	}
 	if head, err = c.in.Peek(lengthPrefixBytes + 1); err != nil {
 		return err

@@ -41,7 +41,7 @@ func lazyDKIMKeys(body []byte) func() ([]dkimKey, error) {
 			}
 			private, err := parsePrivateKey(k)
 			if err != nil {
-				return nil, fmt.Errorf("the key %s of %s: %w", k.Selector, k.Domain, err)
+				return nil, fmt.Errorf("parsing key %s of %s: %w", k.Selector, k.Domain, err)
 			}
 			keys = append(keys, dkimKey{domain: k.Domain, selector: k.Selector, private: private})
 		}
@@ -56,7 +56,7 @@ func parsePrivateKey(k api.SigningKey) (crypto.Signer, error) {
 	}
 	block, _ := pem.Decode([]byte(text))
 	if block == nil {
-		return nil, errors.New("it is not PEM")
+		return nil, errors.New("no PEM block found")
 	}
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
@@ -64,7 +64,7 @@ func parsePrivateKey(k api.SigningKey) (crypto.Signer, error) {
 	}
 	private, ok := key.(crypto.Signer)
 	if !ok {
-		return nil, fmt.Errorf("a %T cannot sign", key)
+		return nil, fmt.Errorf("key of type %T cannot sign", key)
 	}
 	return private, nil
 }
@@ -138,7 +138,7 @@ type abortableSigner struct {
 	aborted *atomic.Bool
 }
 
-var errMessageAborted = errors.New("the message is not sent")
+var errMessageAborted = errors.New("message was aborted")
 
 func (a *abortableSigner) Sign(random io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
 	if a.aborted.Load() {

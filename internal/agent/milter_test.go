@@ -156,7 +156,7 @@ func (env *milterEnv) deliverInSession(t testing.TB, s *milter.ClientSession, fr
 	message = text.String()
 	for _, c := range changes {
 		if c.Type != milter.ActionInsertHeader || c.HeaderIndex != 0 {
-			t.Errorf("the milter wants %s", c)
+			t.Errorf("milter requested the change %s, want a header field inserted at index 0", c)
 		}
 		message = c.HeaderName + ": " + strings.ReplaceAll(c.HeaderValue, "\n", "\r\n") + "\r\n" + message
 	}
@@ -195,34 +195,34 @@ func TestMilterSignaturesVerify(t *testing.T) {
 		body   string
 		want   string // the domains that sign
 	}{
-		"usual":                     {typicalHeader(acme), "Thank you.\r\n", acme},
-		"no body":                   {typicalHeader(acme), "", acme},
-		"long":                      {typicalHeader(acme), strings.Repeat(long, 20), acme},
-		"several keys":              {typicalHeader("all.example"), long, "all.example all.example platform.example"},
-		"line ends of Unix":         {typicalHeader(acme), "Thank\nyou.\n\n\n", acme},
-		"blank lines and spaces":    {typicalHeader(acme), "\r\n \r\nThank  you. \t\r\n\t\r\n\r\n", acme},
-		"no space after the colon":  {[]headerField{{"From", "news@" + acme}, {"subject", "Your  order "}, {"To", ""}}, "x\r\n", acme},
-		"folded":                    {[]headerField{{"From", " Shop\n <news@" + acme + ">"}, {"Subject", "\r\n\tYour\r\n  order"}}, "x\r\n", acme},
-		"8 bits":                    {[]headerField{{"From", " Gesch\xe4ft <news@" + acme + ">"}, {"Subject", " Für \xfc\x80"}}, "\xe4\r\n", acme},
-		"another character set":     {[]headerField{{"From", " =?gb2312?B?yczX?= <news@" + acme + ">"}}, "x\r\n", acme},
-		"a comment":                 {[]headerField{{"From", " news@" + acme + " (Cron Daemon)"}}, "x\r\n", acme},
-		"international":             {[]headerField{{"From", " news@Bücher.example"}}, "x\r\n", "xn--bcher-kva.example"},
-		"two people of one company": {[]headerField{{"From", " a@" + acme + ", B <b@Send.Acme.example>"}}, "x\r\n", acme},
-		"a name without quotes":     {[]headerField{{"From", " Acme, Inc. [Shop] <news@" + acme + ">"}}, "x\r\n", acme},
-		"an address as the name":    {[]headerField{{"From", " (news@" + acme + ") news@" + acme + " <news@" + acme + ">"}}, "x\r\n", acme},
-		"an address in Q encoding":  {[]headerField{{"From", " =?UTF-8?Q?news@" + acme + "?= <news@" + acme + ">"}}, "x\r\n", acme},
-		"a line end in the name":    {[]headerField{{"From", " =?UTF-8?Q?=0D=0AFrom=3A_x=40other.example?= <news@" + acme + ">"}}, "x\r\n", acme},
-		"a group":                   {[]headerField{{"From", " Team: a@" + acme + ", b@" + acme + ";"}}, "x\r\n", acme},
-		"repeated fields":           {append(typicalHeader(acme), headerField{"To", " b@receiver.example"}, headerField{"Subject", " x"}), "x\r\n", acme},
+		"usual":                       {typicalHeader(acme), "Thank you.\r\n", acme},
+		"no body":                     {typicalHeader(acme), "", acme},
+		"long":                        {typicalHeader(acme), strings.Repeat(long, 20), acme},
+		"several keys":                {typicalHeader("all.example"), long, "all.example all.example platform.example"},
+		"Unix line endings":           {typicalHeader(acme), "Thank\nyou.\n\n\n", acme},
+		"blank lines and spaces":      {typicalHeader(acme), "\r\n \r\nThank  you. \t\r\n\t\r\n\r\n", acme},
+		"no space after the colon":    {[]headerField{{"From", "news@" + acme}, {"subject", "Your  order "}, {"To", ""}}, "x\r\n", acme},
+		"folded":                      {[]headerField{{"From", " Shop\n <news@" + acme + ">"}, {"Subject", "\r\n\tYour\r\n  order"}}, "x\r\n", acme},
+		"8 bits":                      {[]headerField{{"From", " Gesch\xe4ft <news@" + acme + ">"}, {"Subject", " Für \xfc\x80"}}, "\xe4\r\n", acme},
+		"another character set":       {[]headerField{{"From", " =?gb2312?B?yczX?= <news@" + acme + ">"}}, "x\r\n", acme},
+		"a comment":                   {[]headerField{{"From", " news@" + acme + " (Cron Daemon)"}}, "x\r\n", acme},
+		"international":               {[]headerField{{"From", " news@Bücher.example"}}, "x\r\n", "xn--bcher-kva.example"},
+		"two addresses in one domain": {[]headerField{{"From", " a@" + acme + ", B <b@Send.Acme.example>"}}, "x\r\n", acme},
+		"a name without quotes":       {[]headerField{{"From", " Acme, Inc. [Shop] <news@" + acme + ">"}}, "x\r\n", acme},
+		"an address as the name":      {[]headerField{{"From", " (news@" + acme + ") news@" + acme + " <news@" + acme + ">"}}, "x\r\n", acme},
+		"an address in Q encoding":    {[]headerField{{"From", " =?UTF-8?Q?news@" + acme + "?= <news@" + acme + ">"}}, "x\r\n", acme},
+		"a line end in the name":      {[]headerField{{"From", " =?UTF-8?Q?=0D=0AFrom=3A_x=40other.example?= <news@" + acme + ">"}}, "x\r\n", acme},
+		"a group":                     {[]headerField{{"From", " Team: a@" + acme + ", b@" + acme + ";"}}, "x\r\n", acme},
+		"repeated fields":             {append(typicalHeader(acme), headerField{"To", " b@receiver.example"}, headerField{"Subject", " x"}), "x\r\n", acme},
 	} {
 		message, reply := env.deliver(t, localClient, tt.header, tt.body)
 		signers, err := env.verify(message)
 		if got := strings.Join(signers, " "); reply != "" || err != nil || got != tt.want {
-			t.Errorf("%s: signed by %q, %v, %s", name, got, err, reply)
+			t.Errorf("%s: signers %q, error %v, reply %q; want valid signatures by %q", name, got, err, reply, tt.want)
 		}
 	}
 	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_signed_total 19\n") {
-		t.Error(body)
+		t.Errorf("metrics = %s, want authd_agent_signed_total 19", body)
 	}
 }
 
@@ -236,33 +236,33 @@ func TestMilterSignsOnlyForTrustedClients(t *testing.T) {
 		from   smtpClient
 		signed bool
 	}{
-		"this machine":              {localClient, true},
-		"this machine, IPv6":        {smtpClient{"localhost", "::1", "", "", milter.FamilyInet6}, true},
-		"this machine's own name":   {smtpClient{"mx.example", "203.0.113.9", "", "203.0.113.9", milter.FamilyInet}, true},
-		"a program without network": {smtpClient{"localhost", "", "", "", milter.FamilyUnknown}, true},
-		"an application's machine":  {smtpClient{"app.example", "192.0.2.7", "", "203.0.113.9", milter.FamilyInet}, true},
-		"the tenant who logged in":  {smtpClient{"unknown", "198.51.100.1", "shop", "203.0.113.9", milter.FamilyInet}, true},
-		"another tenant":            {smtpClient{"unknown", "198.51.100.1", "thief", "203.0.113.9", milter.FamilyInet}, false},
-		"another one, by webmail":   {smtpClient{"localhost", "127.0.0.1", "thief", "", milter.FamilyInet}, false},
-		"a login that is no ID":     {smtpClient{"unknown", "198.51.100.1", "../shop", "203.0.113.9", milter.FamilyInet}, false},
-		"an application's login":    {smtpClient{"unknown", "198.51.100.1", "billing", "203.0.113.9", milter.FamilyInet}, true},
-		"a stranger":                {smtpClient{"mx.stranger.example", "198.51.100.1", "", "203.0.113.9", milter.FamilyInet}, false},
-		"a stranger named so":       {smtpClient{"localhost", "198.51.100.1", "", "", milter.FamilyInet}, false},
-		"a client that is gone":     {smtpClient{"unknown", "", "", "", milter.FamilyUnknown}, false},
+		"this machine":                       {localClient, true},
+		"this machine, IPv6":                 {smtpClient{"localhost", "::1", "", "", milter.FamilyInet6}, true},
+		"the mail server's own address":      {smtpClient{"mx.example", "203.0.113.9", "", "203.0.113.9", milter.FamilyInet}, true},
+		"local program without a connection": {smtpClient{"localhost", "", "", "", milter.FamilyUnknown}, true},
+		"configured network":                 {smtpClient{"app.example", "192.0.2.7", "", "203.0.113.9", milter.FamilyInet}, true},
+		"owning tenant's login":              {smtpClient{"unknown", "198.51.100.1", "shop", "203.0.113.9", milter.FamilyInet}, true},
+		"another tenant":                     {smtpClient{"unknown", "198.51.100.1", "thief", "203.0.113.9", milter.FamilyInet}, false},
+		"another tenant from localhost":      {smtpClient{"localhost", "127.0.0.1", "thief", "", milter.FamilyInet}, false},
+		"login that is not a tenant ID":      {smtpClient{"unknown", "198.51.100.1", "../shop", "203.0.113.9", milter.FamilyInet}, false},
+		"an application's login":             {smtpClient{"unknown", "198.51.100.1", "billing", "203.0.113.9", milter.FamilyInet}, true},
+		"untrusted client":                   {smtpClient{"mx.stranger.example", "198.51.100.1", "", "203.0.113.9", milter.FamilyInet}, false},
+		"untrusted client named localhost":   {smtpClient{"localhost", "198.51.100.1", "", "", milter.FamilyInet}, false},
+		"disconnected client":                {smtpClient{"unknown", "", "", "", milter.FamilyUnknown}, false},
 	} {
 		message, reply := env.deliver(t, tt.from, typicalHeader(acme), "x\r\n")
 		rejected := !tt.signed && tt.from.login != ""
 		if signers, err := env.verify(message); strings.HasPrefix(reply, "550") != rejected || reply == "" && err != nil || (len(signers) > 0) != tt.signed {
-			t.Errorf("%s: signed by %v, %v, %s", name, signers, err, reply)
+			t.Errorf("%s: signers %v, error %v, reply %q; want signed = %t, rejected = %t", name, signers, err, reply, tt.signed, rejected)
 		}
 		if logged := strings.Contains(log.String(), "mail is rejected"); logged != rejected {
-			t.Errorf("%s: the log has %q", name, &log)
+			t.Errorf("%s: log = %q, want rejection logged = %t", name, &log, rejected)
 		}
 		log.Reset()
 	}
 	env.filter.trustedLogins = []string{"*"}
 	if message, _ := env.deliver(t, smtpClient{"unknown", "198.51.100.1", "ada", "", milter.FamilyInet}, typicalHeader(acme), "x\r\n"); !strings.Contains(message, "DKIM-Signature") {
-		t.Error("a mail server that checks From: itself gets no signature")
+		t.Error("with logins = [\"*\"], the message is unsigned, want a signature")
 	}
 }
 
@@ -273,7 +273,7 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 		body   string
 		want   string // prefix of the SMTP reply, or "" if the message passes unchanged
 	}{
-		"the platform's own":       {typicalHeader("other.example"), "x\r\n", ""},
+		"unknown domain":           {typicalHeader("other.example"), "x\r\n", ""},
 		"not ready":                {typicalHeader("new.example"), "x\r\n", "451 4.7.0 new.example cannot send yet"},
 		"imported key":             {typicalHeader("imported.example"), "x\r\n", "451 4.7.0 This server may not use the imported DKIM key"},
 		"suspended":                {typicalHeader("suspended.example"), "x\r\n", "550 5.7.1 suspended.example may not send"},
@@ -282,7 +282,7 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 		"no address":               {[]headerField{{"From", " Shop"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
 		"an address in the name":   {[]headerField{{"From", " news@" + acme + " <news@other.example>"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
 		"the same without a space": {[]headerField{{"From", " Acme,news@" + acme + "<news@other.example>"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
-		"text behind the address":  {[]headerField{{"From", " a, b <news@other.example> <news@" + acme + ">"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
+		"text after the address":   {[]headerField{{"From", " a, b <news@other.example> <news@" + acme + ">"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
 		"a long domain":            {[]headerField{{"From", " a@" + strings.Repeat("x", 300)}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
 		"an empty group":           {[]headerField{{"From", " Team:;"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
 		"two domains":              {[]headerField{{"From", " a@" + acme + ", b@other.example"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
@@ -293,15 +293,15 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 		message, reply := env.deliver(t, localClient, tt.header, tt.body)
 		signers, err := env.verify(message)
 		if tt.want == "" && (reply != "" || len(signers) > 0 || err != nil) || !strings.HasPrefix(reply, tt.want) {
-			t.Errorf("%s: signed by %v, %v, %q", name, signers, err, reply)
+			t.Errorf("%s: signers %v, error %v, reply %q; want no signature and reply %q", name, signers, err, reply, tt.want)
 		}
 	}
 	env.cluster.setDown(true, "one", "two")
 	if _, reply := env.deliver(t, localClient, typicalHeader("unused.example"), "x\r\n"); !strings.HasPrefix(reply, "451 4.7.0 The DKIM key of unused.example is not available now. Try again later.") {
-		t.Errorf("while no node answers: %q", reply)
+		t.Errorf("reply while no node answers = %q, want 451 4.7.0", reply)
 	}
 	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_refused_total 1\n") {
-		t.Error(body)
+		t.Errorf("metrics = %s, want authd_agent_refused_total 1", body)
 	}
 }
 
@@ -310,15 +310,15 @@ func TestAddedHeaderFieldBreaksSignature(t *testing.T) {
 	env := startMilter(t, nil)
 	message, reply := env.deliver(t, localClient, append(typicalHeader(acme), headerField{"List-Unsubscribe", " <https://x.example>"}), "x\r\n")
 	if signers, err := env.verify(message); len(signers) != 1 || err != nil {
-		t.Fatal(signers, err, reply)
+		t.Fatalf("signers %v, error %v, reply %q; want one valid signature", signers, err, reply)
 	}
 	for _, name := range []string{"From", "Subject", "To", "Cc", "Reply-To", "Content-Type", "List-Unsubscribe"} {
 		if _, err := env.verify(name + ": x\r\n" + message); err == nil {
-			t.Errorf("the signature is valid with another %s", name)
+			t.Errorf("the signature is still valid after adding a %s field, want it to fail", name)
 		}
 	}
 	if signers, err := env.verify("List-Id: <list.example>\r\nReceived: x\r\n" + message); len(signers) != 1 || err != nil {
-		t.Errorf("after a mailing list: %v", err)
+		t.Errorf("verify() after a mailing list added fields = %v, want one valid signature", err)
 	}
 }
 
@@ -330,7 +330,7 @@ func TestSignedFieldListFitsOneLine(t *testing.T) {
 		h.add(name, " x")
 	}
 	if n := len(strings.Join(h.signedFieldNames(), ":")); n > maxSignedFieldListBytes {
-		t.Errorf("%d bytes", n)
+		t.Errorf("h= tag has %d bytes, want at most %d", n, maxSignedFieldListBytes)
 	}
 }
 
@@ -392,7 +392,7 @@ func (env *milterEnv) checkStillSigns(t testing.TB) {
 	t.Helper()
 	message, reply := env.deliver(t, localClient, typicalHeader(acme), "x\r\n")
 	if signers, err := env.verify(message); len(signers) != 1 || err != nil {
-		t.Errorf("signed by %v, %v, %s", signers, err, reply)
+		t.Errorf("signers %v, error %v, reply %q; want one valid signature", signers, err, reply)
 	}
 }
 
@@ -420,13 +420,13 @@ func TestMilterSurvivesMalformedPackets(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := io.WriteString(c, sent); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: writing to the milter: %v", name, err)
 		}
 		if err := c.SetReadDeadline(time.Now().Add(30 * time.Second)); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := io.Copy(io.Discard, c); os.IsTimeout(err) {
-			t.Errorf("%s: the agent keeps the connection", name)
+			t.Errorf("%s: the agent kept the connection open, want it closed", name)
 		}
 		c.Close()
 	}
@@ -447,7 +447,7 @@ func TestMilterLimitsConnections(t *testing.T) {
 	client := milter.NewClient("tcp", env.address, milter.WithReadTimeout(100*time.Millisecond))
 	if s, err := client.Session(nil); err == nil {
 		s.Close()
-		t.Errorf("the agent takes more than %d connections", maxMilterConns)
+		t.Errorf("the agent served more than %d connections", maxMilterConns)
 	}
 	for _, c := range conns[:2] {
 		c.Close()
@@ -481,7 +481,7 @@ func TestDkimpyVerifiesSignature(t *testing.T) {
 	}
 	out, err := exec.Command(python, "-c", dkimpyVerifyScript, paths[0], paths[1]).CombinedOutput()
 	if err != nil || strings.TrimSpace(string(out)) != "True" {
-		t.Errorf("%v %s\n%s", err, out, message)
+		t.Errorf("dkimpy: error %v, output %s; want True for the message:\n%s", err, out, message)
 	}
 }
 
@@ -493,11 +493,11 @@ func TestCheckSignsTestMessage(t *testing.T) {
 	problems, err := c.checkSigning(&out, []api.FromDomainKeys{{From: "new.example"}, {From: acme, Selectors: []api.SigningSelector{{Selector: "s0", Domain: acme}}}})
 	want := env.address + " signed a test message from " + acme + " with s0._domainkey." + acme + "\n127.0.0.1:1 will sign mail when the agent runs\n"
 	if len(problems) > 0 || err != nil || out.String() != want {
-		t.Errorf("%v %v %s", problems, err, &out)
+		t.Errorf("checkSigning() = %v, %v with output %q; want no problems and %q", problems, err, &out, want)
 	}
 	problems, err = c.checkSigning(&out, []api.FromDomainKeys{{From: "suspended.example", Selectors: []api.SigningSelector{{}}}})
 	if len(problems) != 1 || err != nil || !strings.Contains(problems[0].Err.Error(), "may not send mail now") {
-		t.Errorf("%v %v", problems, err)
+		t.Errorf("checkSigning(suspended domain) = %v, %v; want one problem about the suspension", problems, err)
 	}
 }
 
@@ -505,10 +505,10 @@ func TestCheckSignsTestMessage(t *testing.T) {
 func TestMilterRejectsTokenThatRequiresTenant(t *testing.T) {
 	env := startMilter(t, nil)
 	if err := env.filter.checkToken(t.Context()); err != nil {
-		t.Error(err)
+		t.Errorf("checkToken() = %v, want nil", err)
 	}
 	env.cluster.rejectToken, env.cluster.rejectionText = true, api.CodeNoSender+": this request does not say who is sending"
 	if err := env.filter.checkToken(t.Context()); err == nil || !strings.Contains(err.Error(), "--checks-from") {
-		t.Errorf("with a token that wants to know the tenant: %v", err)
+		t.Errorf("checkToken() with a token that requires a tenant = %v, want an error that mentions --checks-from", err)
 	}
 }

@@ -37,7 +37,7 @@ func (o *outputConfig) validate() error {
 	if o.Name == "" {
 		host, err := os.Hostname()
 		if err != nil {
-			return fmt.Errorf("name: missing, and the machine has none: %w", err)
+			return fmt.Errorf("name: missing, and getting the host name failed: %w", err)
 		}
 		o.Name = host
 	}
@@ -60,7 +60,7 @@ func (o *outputConfig) fileMode() (fs.FileMode, error) {
 		return 0, fmt.Errorf("mode: %q is not a mode such as 0600 or 0640", o.Mode)
 	}
 	if mode&0o007 != 0 {
-		return 0, fmt.Errorf("mode: with %s, everybody on this machine can use the private keys: write 0600 or 0640", o.Mode)
+		return 0, fmt.Errorf("mode: %s lets all users on this machine use the private keys: write 0600 or 0640", o.Mode)
 	}
 	return fs.FileMode(mode), nil
 }

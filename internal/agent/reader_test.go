@@ -34,12 +34,12 @@ func TestMisconfiguredOpenDKIMTablesReported(t *testing.T) {
 		}
 		got := o.checkOpenDKIMTablePaths(config)
 		if len(got) != len(tt.want) {
-			t.Errorf("%s: %v, want %d troubles", name, got, len(tt.want))
+			t.Errorf("%s: checkOpenDKIMTablePaths() = %v, want %d errors", name, got, len(tt.want))
 			continue
 		}
 		for i, err := range got {
 			if !strings.Contains(err.Error(), tt.want[i]) {
-				t.Errorf("%s: %v, want %q", name, err, tt.want[i])
+				t.Errorf("%s: error = %v, want it to contain %q", name, err, tt.want[i])
 			}
 		}
 	}
@@ -48,7 +48,7 @@ func TestMisconfiguredOpenDKIMTablesReported(t *testing.T) {
 // Each case changes the owner or mode of one file or directory.
 func TestUnusableFilePermissionsReported(t *testing.T) {
 	if os.Getuid() != 0 {
-		zonetest.FailUnlessShort(t, "only root can give files to others: run as root")
+		zonetest.FailUnlessShort(t, "changing file owners requires root: run as root")
 		return
 	}
 	const mailID, otherID = 12345, 12346
@@ -58,15 +58,15 @@ func TestUnusableFilePermissionsReported(t *testing.T) {
 		mode                    os.FileMode
 		wantLenient, wantStrict string // expected errors without and with requiresSafeKeys
 	}{
-		"nothing":               {"files", mailID, mailID, 0o700, "", ""},
-		"root's":                {"", 0, 0, 0o755, "", ""},
-		"everybody writes":      {"", 0, 0, 0o777, "", "everybody on this machine can write to it"},
-		"a stranger's":          {"", otherID, 0, 0o755, "", "the user 12346 can write to it"},
-		"a closed directory":    {"files", 0, 0, 0o700, "cannot enter it", "cannot enter it"},
-		"a key of the agent":    {"files/keys/s1.pem", otherID, otherID, 0o600, "cannot read it", "cannot read it"},
-		"a key for a group":     {"files/keys/s1.pem", otherID, mailID, 0o640, "", "the user 12346 can write to it"},
-		"a key that all read":   {"files/keys/s1.pem", mailID, mailID, 0o646, "", "everybody on this machine can write to it"},
-		"a key of its own user": {"files/keys/s1.pem", mailID, mailID, 0o640, "", ""},
+		"unchanged":                          {"files", mailID, mailID, 0o700, "", ""},
+		"owned by root":                      {"", 0, 0, 0o755, "", ""},
+		"world-writable":                     {"", 0, 0, 0o777, "", "everybody on this machine can write to it"},
+		"owned by another user":              {"", otherID, 0, 0o755, "", "the user 12346 can write to it"},
+		"inaccessible directory":             {"files", 0, 0, 0o700, "cannot enter it", "cannot enter it"},
+		"key owned by the agent":             {"files/keys/s1.pem", otherID, otherID, 0o600, "cannot read it", "cannot read it"},
+		"group-readable key of another user": {"files/keys/s1.pem", otherID, mailID, 0o640, "", "the user 12346 can write to it"},
+		"world-accessible key":               {"files/keys/s1.pem", mailID, mailID, 0o646, "", "everybody on this machine can write to it"},
+		"key owned by the mail server":       {"files/keys/s1.pem", mailID, mailID, 0o640, "", ""},
 	} {
 		top := filepath.Join(t.TempDir(), "top")
 		key := filepath.Join(top, "files", "keys", "s1.pem")
@@ -93,7 +93,7 @@ func TestUnusableFilePermissionsReported(t *testing.T) {
 			}
 			err := (mailServerUser{name: "mail", uid: mailID, groups: []int{mailID}, requiresSafeKeys: strict}).checkReadableFrom(top, filepath.Join(top, "files"))
 			if (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), path+": ")) {
-				t.Errorf("%s, careful %t: %v, want %q", name, strict, err, want)
+				t.Errorf("%s, requiresSafeKeys %t: checkReadableFrom() = %v, want %q", name, strict, err, want)
 			}
 		}
 	}

@@ -78,7 +78,7 @@ func TestInaccessibleImportedKeyDefersMail(t *testing.T) {
 	imported := api.FromDomainKeys{From: "old.parent.example", Domain: "old.parent.example", Imported: true, NoKey: api.NoKeyDelay}
 	got := tableItems(map[string]tableDomain{"parent.example": {FromDomainKeys: feedItemWithSelectors("parent.example", "p1")}, imported.From: {FromDomainKeys: imported}})
 	if len(got) != 2 || got[0].From != imported.From || got[0].NoKey != api.NoKeyDelay {
-		t.Errorf("lines() = %+v, want a delay for %s", got, imported.From)
+		t.Errorf("tableItems() = %+v, want a delay for %s", got, imported.From)
 	}
 }
 
@@ -86,7 +86,7 @@ func TestEximTablesDistinguishRefuseFromDelay(t *testing.T) {
 	f, clock, want := newWriterWithMixedDomains(t, "exim")
 	for from, outcome := range want {
 		if got := eximLookup(t, f, from); got != outcome {
-			t.Errorf("mail from %s: %s, want %s", from, got, outcome)
+			t.Errorf("outcome for %s = %s, want %s", from, got, outcome)
 		}
 	}
 	clock.advance(verifyInterval)
@@ -94,16 +94,16 @@ func TestEximTablesDistinguishRefuseFromDelay(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := eximLookup(t, f, "unknown.example"); got != "delay" {
-		t.Errorf("while no node answers, mail from an unknown name: %s", got)
+		t.Errorf("outcome for an unknown domain while offline = %s, want delay", got)
 	}
 	if got := eximLookup(t, f, "suspended.parent.example"); got != "refuse" {
-		t.Errorf("while no node answers, mail of a suspended tenant: %s", got)
+		t.Errorf("outcome for a suspended tenant while offline = %s, want refuse", got)
 	}
 	if err := f.applyChanges(t.Context(), feedPage("1", 1)); err != nil {
 		t.Fatal(err)
 	}
 	if got := eximLookup(t, f, "unknown.example"); got != "refuse" {
-		t.Errorf("when a node answers again, mail from an unknown name: %s", got)
+		t.Errorf("outcome for an unknown domain when back online = %s, want refuse", got)
 	}
 }
 
@@ -138,7 +138,7 @@ func TestOpenDKIMTablesDistinguishRefuseFromDelay(t *testing.T) {
 			outcome = "delay"
 		}
 		if got := openDKIMOutcome(from); got != outcome {
-			t.Errorf("mail from %s: %s, want %s", from, got, outcome)
+			t.Errorf("outcome for %s = %s, want %s", from, got, outcome)
 		}
 	}
 	clock.advance(verifyInterval)
@@ -146,6 +146,6 @@ func TestOpenDKIMTablesDistinguishRefuseFromDelay(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := openDKIMOutcome("unknown.example"); got != "delay" {
-		t.Errorf("while no node answers, mail from an unknown name: %s", got)
+		t.Errorf("outcome for an unknown domain while offline = %s, want delay", got)
 	}
 }
