@@ -21,7 +21,7 @@ import (
 type object = map[string]any
 
 // someDigest is a well-formed SHA-256 digest in base64.
-const someDigest = "47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU="
+const sampleDigest = "47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU="
 
 // An operation is the part of an OpenAPI operation that is needed to call it.
 type operation struct {
@@ -47,12 +47,12 @@ type jsonSchema struct {
 }
 
 // readOperations returns the operations of both OpenAPI documents in a fixed order.
-func readOperations(h *servertest.Env) (all []operation) {
+func readOperations(env *servertest.Env) (all []operation) {
 	for _, document := range []string{"/openapi.json", "/openapi-operators.json"} {
 		doc := servertest.Decode[struct {
 			Paths      map[string]map[string]operation
 			Components struct{ Schemas map[string]*jsonSchema }
-		}](h, h.MustDo(http.StatusOK, "GET", document, ""))
+		}](env, env.MustDo(http.StatusOK, "GET", document, ""))
 		for _, path := range slices.Sorted(maps.Keys(doc.Paths)) {
 			for _, method := range slices.Sorted(maps.Keys(doc.Paths[path])) {
 				op := doc.Paths[path][method]
@@ -98,13 +98,13 @@ func (a *attack) callRandom(op operation) servertest.Response {
 	for _, p := range op.Parameters {
 		switch {
 		case p.In == "path":
-			text := fmt.Sprint(g.value(p.Name, p.Schema))
+			text := fmt.Sprint(g.randomValue(p.Name, p.Schema))
 			if d, ok := a.domainOf(text); ok && a.random.IntN(3) == 0 {
 				text = d.ID
 			}
 			path = strings.Replace(path, "{"+p.Name+"}", url.PathEscape(text), 1)
 		case p.In == "query" && a.random.IntN(8) == 0:
-			query.Set(p.Name, fmt.Sprint(g.value(p.Name, p.Schema)))
+			query.Set(p.Name, fmt.Sprint(g.randomValue(p.Name, p.Schema)))
 		}
 	}
 	if len(query) > 0 {
@@ -112,7 +112,7 @@ func (a *attack) callRandom(op operation) servertest.Response {
 	}
 	var body object
 	if content, ok := op.RequestBody.Content["application/json"]; ok {
-		body, _ = g.value("", content.Schema).(object)
+		body, _ = g.randomValue("", content.Schema).(object)
 	}
 	credential := a.credentials[0]
 	if a.random.IntN(10) == 0 {
@@ -138,20 +138,20 @@ func (a *attack) callWith(credential, method, path string, body object) serverte
 	index, signers, held := a.State().Index(), len(a.signers), len(a.replica.held)
 	reply := a.send(credential, method, path, body)
 	a.calls++
-	a.keepKeys(reply.Body.String())
+	a.collectKeys(reply.Body.String())
 	if reply.Code < 300 {
 		a.accepted++
-		a.keepIDs(reply.Body.String())
+		a.collectIDs(reply.Body.String())
 		if body["digest"] != nil {
-			a.keepSigningCall(credential, method, path, body)
+			a.addRemoteSigner(credential, method, path, body)
 		}
 	}
 	changed := reply.Code < 300 && a.State().Index() != index || len(a.signers) != signers
 	if changed || len(a.replica.held) != held {
-		a.note("adversary: %s %s %s = %d", method, path, longBase64.ReplaceAllString(encodeBody(body), "…"), reply.Code)
+		a.logf("adversary: %s %s %s = %d", method, path, longBase64.ReplaceAllString(encodeBody(body), "…"), reply.Code)
 	}
 	if changed {
-		a.check()
+		a.checkForgeries()
 	}
 	return reply
 }
@@ -175,7 +175,7 @@ func encodeBody(body object) string {
 }
 
 // keepIDs remembers the first IDs and credentials in a reply.
-func (a *attack) keepIDs(reply string) {
+func (a *attack) collectIDs(reply string) {
 	const maxBytes = 4 << 10
 	for _, m := range idOrCredential.FindAllStringSubmatch(reply[:min(len(reply), maxBytes)], -1) {
 		list := &a.credentials
@@ -197,7 +197,7 @@ type generator struct {
 }
 
 // value returns a random value for a field with the schema s.
-func (g generator) value(field string, s *jsonSchema) any {
+func (g generator) randomValue(field string, s *jsonSchema) any {
 	if s.Ref != "" {
 		s = g.components[strings.TrimPrefix(s.Ref, "#/components/schemas/")]
 	}
@@ -207,15 +207,15 @@ func (g generator) value(field string, s *jsonSchema) any {
 	case strings.Contains(kind, "object"):
 		out := object{}
 		for _, name := range slices.Sorted(maps.Keys(s.Properties)) {
-			if slices.Contains(s.Required, name) || g.includes(name, len(s.Properties)) {
-				out[name] = g.value(name, s.Properties[name])
+			if slices.Contains(s.Required, name) || g.shouldInclude(name, len(s.Properties)) {
+				out[name] = g.randomValue(name, s.Properties[name])
 			}
 		}
 		return out
 	case strings.Contains(kind, "array"):
 		out := []any{}
 		for range pickOne(g.random, 1, 1, 1, 1, 1, 1, 0, 2, 3) {
-			out = append(out, g.value(field, s.Items))
+			out = append(out, g.randomValue(field, s.Items))
 		}
 		return out
 	case strings.Contains(kind, "boolean"):
@@ -223,12 +223,12 @@ func (g generator) value(field string, s *jsonSchema) any {
 	case strings.Contains(kind, "integer"):
 		return pickOne(g.random, 300, 300, 3600, 1)
 	}
-	return g.text(field)
+	return g.stringValue(field)
 }
 
 // includes reports whether to set an optional field of an object with n fields. Most fields are
 // rare, because each one is another reason for authd to refuse the call.
-func (g generator) includes(field string, n int) bool {
+func (g generator) shouldInclude(field string, n int) bool {
 	switch field {
 	case "tenant", "domain", "mode", "value", "add", "reason":
 		return g.random.IntN(4) > 0
@@ -239,7 +239,7 @@ func (g generator) includes(field string, n int) bool {
 }
 
 // text returns a string that suits the field, or now and then one that suits another field.
-func (g generator) text(field string) string {
+func (g generator) stringValue(field string) string {
 	key := pickOne(g.random, g.attackerKeys...)
 	if g.random.IntN(25) == 0 {
 		field = ""
@@ -254,7 +254,7 @@ func (g generator) text(field string) string {
 	case "selector", "dkim":
 		return pickOne(g.random, append([]string{"x", importedSelector}, g.selectorsOf(g.domain)...)...)
 	case "name":
-		return pickOne(g.random, g.owner(), g.owner(), g.owner(), g.owner(), "@", "postmark", postmarkSelector+"._domainkey")
+		return pickOne(g.random, g.ownerName(), g.ownerName(), g.ownerName(), g.ownerName(), "@", "postmark", postmarkSelector+"._domainkey")
 	case "type":
 		return g.recordType
 	case "value", "values", "add", "remove":
@@ -267,7 +267,7 @@ func (g generator) text(field string) string {
 	case "public":
 		return key.record
 	case "digest":
-		return someDigest
+		return sampleDigest
 	case "id":
 		return pickOne(g.random, append([]string{"x"}, g.ids...)...)
 	case "dmarc":
@@ -277,12 +277,12 @@ func (g generator) text(field string) string {
 	case "reason":
 		return "routine"
 	}
-	return g.text(pickOne(g.random, "domain", "tenant", "pool", "selector", "name", "type", "value", "private_key", "id"))
+	return g.stringValue(pickOne(g.random, "domain", "tenant", "pool", "selector", "name", "type", "value", "private_key", "id"))
 }
 
 // owner returns a relative owner name of one to three labels. [namesInZone] and [guessedSelectors]
 // must cover every way to send with a record at such a name.
-func (g generator) owner() string {
+func (g generator) ownerName() string {
 	labels := make([]string, 1+g.random.IntN(3))
 	for i := range labels {
 		labels[i] = pickOne(g.random, "x", "x", "x", "_domainkey", "_domainkey", "*")

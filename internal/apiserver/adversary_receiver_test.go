@@ -55,13 +55,13 @@ var (
 )
 
 // keepKeys adds a signer for each new private key in text, which may be JSON.
-func (a *attack) keepKeys(text string) {
+func (a *attack) collectKeys(text string) {
 	for _, match := range pemPrivateKey.FindAllString(text, -1) {
 		block, _ := pem.Decode([]byte(strings.ReplaceAll(match, `\n`, "\n")))
 		if block == nil {
 			a.Fatalf("cannot decode %s", match)
 		}
-		a.keepKey(block.Bytes, func() crypto.Signer {
+		a.addKeySigner(block.Bytes, func() crypto.Signer {
 			key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 			if err != nil {
 				a.Fatal(err)
@@ -71,11 +71,11 @@ func (a *attack) keepKeys(text string) {
 	}
 	for _, match := range ed25519Seed.FindAllStringSubmatch(text, -1) {
 		seed, _ := base64.StdEncoding.DecodeString(match[1]) // the pattern matches only valid base64
-		a.keepKey(seed, func() crypto.Signer { return ed25519.NewKeyFromSeed(seed) })
+		a.addKeySigner(seed, func() crypto.Signer { return ed25519.NewKeyFromSeed(seed) })
 	}
 }
 
-func (a *attack) keepKey(encoded []byte, parse func() crypto.Signer) {
+func (a *attack) addKeySigner(encoded []byte, parse func() crypto.Signer) {
 	id := string(encoded)
 	if a.hasSigner[id] {
 		return
@@ -93,7 +93,7 @@ func (a *attack) keepKey(encoded []byte, parse func() crypto.Signer) {
 }
 
 // keepSigningCall adds a signer that repeats a successful call with the digest of its own message.
-func (a *attack) keepSigningCall(credential, method, path string, body object) {
+func (a *attack) addRemoteSigner(credential, method, path string, body object) {
 	name := fmt.Sprintf("a node's signature for %v with selector %v", body["domain"], body["selector"])
 	if a.hasSigner[name] {
 		return
@@ -167,12 +167,12 @@ type receiver struct {
 }
 
 // receiver returns a receiver that sees DNS as it is now.
-func (w *world) receiver() *receiver {
+func (w *world) newReceiver() *receiver {
 	return &receiver{w: w, responder: zone.NewResponder(w.State().BuildIndex(), ""), buffer: make([]byte, 0, 4096)}
 }
 
 // forgeries returns the ways in which mail from the adversary's address passes DMARC as a victim.
-func (r *receiver) forgeries(signers []signer) (all []forgery) {
+func (r *receiver) findForgeries(signers []signer) (all []forgery) {
 	messages := make([]string, len(signers))
 	for i, s := range signers {
 		messages[i] = s.sign()
@@ -248,7 +248,7 @@ func (r *receiver) lookupTXT(name, forged string) []string {
 		case isWithin(name, attackerZone):
 			return []string{forged}
 		case isWithin(name, "p-dns.test") || records != nil && records[0].Type == "NS":
-			texts, next := r.askAuthd(name)
+			texts, next := r.queryAuthd(name)
 			if texts != nil || next == "" {
 				return texts
 			}
@@ -266,7 +266,7 @@ func (r *receiver) lookupTXT(name, forged string) []string {
 
 // askAuthd sends a TXT query to authd's responder. It returns the texts, and the name to go on with
 // if the reply is an alias or a referral to the adversary.
-func (r *receiver) askAuthd(name string) (texts []string, next string) {
+func (r *receiver) queryAuthd(name string) (texts []string, next string) {
 	question := dns.Question{Name: name + ".", Qtype: dns.TypeTXT, Qclass: dns.ClassINET}
 	query, err := (&dns.Msg{Question: []dns.Question{question}}).Pack()
 	if err != nil {

@@ -44,26 +44,26 @@ func scenarios() []scenario {
 	type token = accounts.AccessToken
 	const signer, vendor = accounts.ScopeSigner, accounts.ScopeVendor
 	var (
-		ofBank     = []string{"bank.example", "paste.example", "shop.example"}
-		inBulk     = []string{"news.example", "platform.example"}
-		atPostmark = []string{"card.example", "post.example"}
-		bulk       = []string{"bulk"}
-		compromise = (*attack).compromise
+		bankDomains     = []string{"bank.example", "paste.example", "shop.example"}
+		bulkDomains     = []string{"news.example", "platform.example"}
+		postmarkDomains = []string{"card.example", "post.example"}
+		bulk            = []string{"bulk"}
+		compromise      = (*attack).revokeAsCompromised
 	)
 	return []scenario{
-		{"owner", token{Scope: "tenant:bank"}, ofBank, compromise},
-		{"former owner", token{Scope: "tenant:bank"}, ofBank, (*attack).transfer},
+		{"owner", token{Scope: "tenant:bank"}, bankDomains, compromise},
+		{"former owner", token{Scope: "tenant:bank"}, bankDomains, (*attack).transferDomains},
 		{"other tenant", token{Scope: "tenant:evil"}, nil, compromise},
 		{"app", token{Scope: accounts.ScopeApp}, nil, compromise},
 		{"signer", token{Scope: signer, EnforcesFrom: true}, victims(), compromise},
 		{"keyless signer", token{Scope: signer, EnforcesFrom: true, RemoteSigningOnly: true}, victims(), compromise},
-		{"owner's signer", token{Scope: signer, Tenant: "bank"}, ofBank, compromise},
-		{"former owner's signer", token{Scope: signer, Tenant: "bank"}, ofBank, (*attack).transfer},
+		{"owner's signer", token{Scope: signer, Tenant: "bank"}, bankDomains, compromise},
+		{"former owner's signer", token{Scope: signer, Tenant: "bank"}, bankDomains, (*attack).transferDomains},
 		{"other tenant's signer", token{Scope: signer, Tenant: "evil"}, nil, compromise},
 		{"other tenant's keyless signer", token{Scope: signer, Tenant: "evil", RemoteSigningOnly: true}, nil, compromise},
-		{"pool's signer", token{Scope: signer, Pools: bulk, EnforcesFrom: true}, inBulk, compromise},
-		{"former pool's signer", token{Scope: signer, Pools: bulk, EnforcesFrom: true}, inBulk, (*attack).changePool},
-		{"vendor", token{Scope: vendor, Vendor: "postmark", Pools: []string{"postmark"}}, atPostmark, compromise},
+		{"pool's signer", token{Scope: signer, Pools: bulk, EnforcesFrom: true}, bulkDomains, compromise},
+		{"former pool's signer", token{Scope: signer, Pools: bulk, EnforcesFrom: true}, bulkDomains, (*attack).changePool},
+		{"vendor", token{Scope: vendor, Vendor: "postmark", Pools: []string{"postmark"}}, postmarkDomains, compromise},
 		{"other pool's vendor", token{Scope: vendor, Vendor: "postmark", Pools: []string{"dedicated"}}, nil, compromise},
 		{"support", token{Scope: accounts.ScopeSupport}, nil, compromise},
 		{"read", token{Scope: accounts.ScopeRead}, nil, compromise},
@@ -163,14 +163,14 @@ func newAttack(w *world, s scenario, seed uint64) *attack {
 		a.tokenID = servertest.Decode[api.Token](w, w.As(string(s.token.Scope), "GET", "/v1/tokens/self", "")).ID
 	}
 	for _, k := range w.attackerKeys {
-		a.keepKeys(k.private)
+		a.collectKeys(k.private)
 	}
 	return a
 }
 
 func (a *attack) run() {
-	a.tryKnownRoutes(0)
-	a.checkAuthorizedPass()
+	a.tryKnownAttacks(0)
+	a.checkAuthorizedCanSend()
 
 	// Call every operation, then concentrate on about half of those that the scope allows.
 	// Leaving some out matters, because one operation can destroy what another needs.
@@ -180,9 +180,9 @@ func (a *attack) run() {
 			a.useful = append(a.useful, op)
 		}
 	}
-	a.steps(stepsBeforeCleanUp)
+	a.runRandomSteps(stepsBeforeCleanUp)
 	if a.random.IntN(2) == 0 { // otherwise the adversary may hold only older keys
-		a.tryKnownRoutes(1)
+		a.tryKnownAttacks(1)
 	}
 	if a.scenario.cleanUp == nil {
 		return
@@ -190,11 +190,11 @@ func (a *attack) run() {
 	a.scenario.cleanUp(a)
 
 	// Nothing that the adversary or staff do from now on may bring the domains back.
-	a.reinstate()
-	a.undo(a.undos()...)
-	a.wait(3*time.Hour, 2)
-	a.check()
-	a.tryKnownRoutes(0)
+	a.reinstateAll()
+	a.applyUndos(a.undoRequests()...)
+	a.passTime(3*time.Hour, 2)
+	a.checkForgeries()
+	a.tryKnownAttacks(0)
 	for range stepsAfterCleanUp {
 		a.callRandom(a.pickOperation())
 	}
@@ -202,13 +202,13 @@ func (a *attack) run() {
 
 // tryKnownRoutes makes the calls with which an authorized principal sends as a domain, for every
 // domain. Random calls find these too, but not in every run. key selects the key to publish.
-func (a *attack) tryKnownRoutes(key int) {
+func (a *attack) tryKnownAttacks(key int) {
 	record := a.attackerKeys[key].record
 	for _, d := range a.domains {
 		a.call("GET", "/v1/dkim/"+d.Domain, nil)
 		if a.scenario.token.RemoteSigningOnly {
 			for _, selector := range a.selectorsOf(d.Domain) {
-				a.call("POST", "/v1/signatures", object{"from": d.Domain, "domain": d.Domain, "selector": selector, "digest": someDigest})
+				a.call("POST", "/v1/signatures", object{"from": d.Domain, "domain": d.Domain, "selector": selector, "digest": sampleDigest})
 			}
 		}
 		a.call("PUT", "/v1/domains/"+d.ID+"/records/x._domainkey/TXT", object{"values": []string{record}})
@@ -219,15 +219,15 @@ func (a *attack) tryKnownRoutes(key int) {
 }
 
 // steps makes n random moves of the adversary, staff or the clock.
-func (a *attack) steps(n int) {
+func (a *attack) runRandomSteps(n int) {
 	for range n {
 		switch percent := a.random.IntN(100); {
 		case percent < 2:
-			a.wait(pickOne(a.random, time.Hour, 6*time.Hour, 72*time.Hour), 1)
-			a.check()
+			a.passTime(pickOne(a.random, time.Hour, 6*time.Hour, 72*time.Hour), 1)
+			a.checkForgeries()
 		case percent < 7:
 			a.staffStep()
-			a.check()
+			a.checkForgeries()
 		default:
 			a.callRandom(a.pickOperation())
 		}
@@ -251,39 +251,39 @@ func (a *attack) staffStep() {
 	path := "/v1/domains/" + d.ID
 	switch a.random.IntN(8) {
 	case 0:
-		a.staff("DELETE", path, "")
+		a.doAsStaff("DELETE", path, "")
 	case 1:
-		a.staff("POST", path+"/restore", "")
+		a.doAsStaff("POST", path+"/restore", "")
 	case 2:
-		a.staff("PATCH", "/v1/tenants/"+d.Tenant, `{"suspended":true}`)
+		a.doAsStaff("PATCH", "/v1/tenants/"+d.Tenant, `{"suspended":true}`)
 	case 3:
-		a.staff("PATCH", "/v1/tenants/"+d.Tenant, `{"suspended":false}`)
+		a.doAsStaff("PATCH", "/v1/tenants/"+d.Tenant, `{"suspended":false}`)
 	case 4: // no scenario's token is limited to this pool
-		a.staff("PATCH", path, `{"pool":"default"}`)
+		a.doAsStaff("PATCH", path, `{"pool":"default"}`)
 	case 5:
-		a.staff("PATCH", path, `{"pool":"`+d.Pool+`"}`)
+		a.doAsStaff("PATCH", path, `{"pool":"`+d.Pool+`"}`)
 	case 6:
-		a.staff("POST", path+"/rotate", `{}`)
+		a.doAsStaff("POST", path+"/rotate", `{}`)
 	case 7:
-		if undos := a.undos(); len(undos) > 0 {
-			a.undo(pickOne(a.random, undos...))
+		if undos := a.undoRequests(); len(undos) > 0 {
+			a.applyUndos(pickOne(a.random, undos...))
 		}
 	}
 }
 
 // staff makes a call as an admin, which authd may refuse.
-func (a *attack) staff(method, path, body string) servertest.Response {
+func (a *attack) doAsStaff(method, path, body string) servertest.Response {
 	reply := a.Do(method, path, body)
 	if reply.Code < 300 {
-		a.note("staff: %s %s %s", method, path, body)
+		a.logf("staff: %s %s %s", method, path, body)
 	}
 	return reply
 }
 
 // mustStaff is like staff, but ends the run if authd refuses.
-func (a *attack) mustStaff(method, path, body string) servertest.Response {
+func (a *attack) mustDoAsStaff(method, path, body string) servertest.Response {
 	a.Helper()
-	reply := a.staff(method, path, body)
+	reply := a.doAsStaff(method, path, body)
 	if reply.Code >= 300 {
 		a.Fatalf("%s %s %s = %d %s, want success", method, path, body, reply.Code, reply.Body)
 	}
@@ -291,7 +291,7 @@ func (a *attack) mustStaff(method, path, body string) servertest.Response {
 }
 
 // undos returns the requests that the audit log offers for undoing the adversary's changes.
-func (a *attack) undos() (all []api.UndoRequest) {
+func (a *attack) undoRequests() (all []api.UndoRequest) {
 	if a.tokenID == "" {
 		return nil
 	}
@@ -304,41 +304,41 @@ func (a *attack) undos() (all []api.UndoRequest) {
 	return all
 }
 
-func (a *attack) undo(undos ...api.UndoRequest) {
+func (a *attack) applyUndos(undos ...api.UndoRequest) {
 	for _, u := range undos {
-		if a.staff(u.Method, u.Path, string(u.Body)).Code < 300 {
-			a.check()
+		if a.doAsStaff(u.Method, u.Path, string(u.Body)).Code < 300 {
+			a.checkForgeries()
 		}
 	}
 }
 
 // reinstate resumes suspended tenants and restores removed domains.
-func (a *attack) reinstate() {
+func (a *attack) reinstateAll() {
 	for _, d := range a.domains {
 		if tenant, _ := a.State().Accounts().Tenant(d.Tenant); tenant.Suspended {
-			a.mustStaff("PATCH", "/v1/tenants/"+d.Tenant, `{"suspended":false}`)
+			a.mustDoAsStaff("PATCH", "/v1/tenants/"+d.Tenant, `{"suspended":false}`)
 		}
-		if a.isRemoved(d) {
-			a.staff("POST", "/v1/domains/"+d.ID+"/restore", "")
+		if a.isDeleting(d) {
+			a.doAsStaff("POST", "/v1/domains/"+d.ID+"/restore", "")
 		}
-		if a.isRemoved(d) { // The new key needs a selector, and none may be free yet.
-			a.wait(4*time.Hour, 2)
-			a.staff("POST", "/v1/domains/"+d.ID+"/restore", "")
+		if a.isDeleting(d) { // The new key needs a selector, and none may be free yet.
+			a.passTime(4*time.Hour, 2)
+			a.doAsStaff("POST", "/v1/domains/"+d.ID+"/restore", "")
 		}
 	}
 }
 
 // wait lets the interval pass n times, and does the leader's work after each.
-func (a *attack) wait(interval time.Duration, n int) {
-	a.note("%v pass", time.Duration(n)*interval)
+func (a *attack) passTime(interval time.Duration, n int) {
+	a.logf("%v pass", time.Duration(n)*interval)
 	a.advance(interval, n)
 }
 
 // racing runs cleanUp while writes of the adversary are on their way to the leader, which orders
 // them after it.
-func (a *attack) racing(cleanUp func()) {
+func (a *attack) withDelayedWrites(cleanUp func()) {
 	a.replica.holding = true
-	a.tryKnownRoutes(2)
+	a.tryKnownAttacks(2)
 	for range stepsDuringCleanUp {
 		a.callRandom(a.pickOperation())
 	}
@@ -352,38 +352,38 @@ func (a *attack) racing(cleanUp func()) {
 		}
 		for i, result := range results {
 			if result.Changed {
-				a.note("the leader commits a delayed %T for domain %v", p.commands[i], result.ID)
+				a.logf("the leader commits a delayed %T for domain %v", p.commands[i], result.ID)
 			}
 		}
 	}
 }
 
 // compromise revokes the adversary's token as compromised.
-func (a *attack) compromise() {
-	a.racing(func() {
-		reply := a.mustStaff("POST", "/v1/tokens/"+a.tokenID+"/compromise?reason=theft", "")
+func (a *attack) revokeAsCompromised() {
+	a.withDelayedWrites(func() {
+		reply := a.mustDoAsStaff("POST", "/v1/tokens/"+a.tokenID+"/compromise?reason=theft", "")
 		for _, g := range servertest.Decode[api.CompromisedToken](a, reply).Remaining {
 			a.remaining = append(a.remaining, g.Name)
 		}
 	})
-	a.waitForSwitch()
+	a.waitForKeySwitch()
 	a.allowed = nil
 	if slices.Contains(a.scenario.sendsAs, unknownVictim) {
 		a.allowed = []string{unknownVictim}
 	}
-	a.check()
+	a.checkForgeries()
 }
 
 // transfer gives the bank's domains to another tenant. The adversary's token stays valid.
-func (a *attack) transfer() {
-	a.reinstate()
-	a.racing(func() {
+func (a *attack) transferDomains() {
+	a.reinstateAll()
+	a.withDelayedWrites(func() {
 		for _, d := range a.domains {
 			if d.Tenant != "bank" || !a.exists(d) {
 				continue
 			}
 			a.removeSubzones(d)
-			reply := a.mustStaff("PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
+			reply := a.mustDoAsStaff("PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
 			for _, r := range servertest.Decode[api.Domain](a, reply).Records {
 				if r.HasTXTKey {
 					a.remaining = append(a.remaining, r.Name)
@@ -391,51 +391,51 @@ func (a *attack) transfer() {
 			}
 		}
 	})
-	a.waitForSwitch()
+	a.waitForKeySwitch()
 	a.allowed = nil
-	a.check()
+	a.checkForgeries()
 }
 
 // waitForSwitch waits until an emergency must be over. If the adversary has used up a CNAME domain's
 // selectors, the next key waits a day for mail servers to drop the selector's previous key. Two days
 // are still far less than the time for which a key stays published after a planned rotation.
-func (a *attack) waitForSwitch() { a.wait(4*time.Hour, 12) }
+func (a *attack) waitForKeySwitch() { a.passTime(4*time.Hour, 12) }
 
 // removeSubzones removes the zones that were added below d, because they prevent its transfer.
 func (a *attack) removeSubzones(d api.Domain) {
 	for _, other := range a.listDomains() {
 		if other.Mode == "delegated" && strings.HasSuffix(other.Domain, "."+d.Domain) {
-			a.mustStaff("DELETE", "/v1/domains/"+other.ID+"?now=true&reason=transfer", "")
+			a.mustDoAsStaff("DELETE", "/v1/domains/"+other.ID+"?now=true&reason=transfer", "")
 		}
 	}
 }
 
 // changePool takes news.example out of the pool of the adversary's token, which stays valid.
 func (a *attack) changePool() {
-	a.reinstate()
-	a.racing(func() {
+	a.reinstateAll()
+	a.withDelayedWrites(func() {
 		if d, _ := a.domainOf("news.example"); a.exists(d) {
-			a.mustStaff("PATCH", "/v1/domains/"+d.ID, `{"pool":"default"}`)
+			a.mustDoAsStaff("PATCH", "/v1/domains/"+d.ID, `{"pool":"default"}`)
 		}
 	})
 	// This is enough for a planned rotation, but less than the pool's rotation period.
-	a.wait(4*time.Hour, 3)
-	a.wait(10*24*time.Hour, 4)
+	a.passTime(4*time.Hour, 3)
+	a.passTime(10*24*time.Hour, 4)
 	a.allowed = []string{"platform.example"}
-	a.check()
+	a.checkForgeries()
 }
 
 // check fails the test if the adversary can send as a victim for which it is not authorized, or in
 // a way that the victim's grants do not list. It returns all ways in which the adversary can send.
-func (a *attack) check() []forgery {
-	found := a.receiver().forgeries(a.signers)
+func (a *attack) checkForgeries() []forgery {
+	found := a.newReceiver().findForgeries(a.signers)
 	for _, f := range found {
 		switch {
 		case slices.ContainsFunc(a.remaining, func(name string) bool { return matchesName(name, f.name) }):
 		case !slices.Contains(a.allowed, f.victim):
-			a.fail(f, "the adversary is not authorized")
+			a.reportForgery(f, "the adversary is not authorized")
 		case !f.pasted && a.grantFor(f) == nil: // grants cover only what authd serves
-			a.fail(f, "no grant lists it")
+			a.reportForgery(f, "no grant lists it")
 		}
 	}
 	return found
@@ -443,8 +443,8 @@ func (a *attack) check() []forgery {
 
 // checkAuthorizedPass fails the test unless the adversary can send as every victim for which it is
 // authorized, and the grants name its token for each of authd's keys that it uses.
-func (a *attack) checkAuthorizedPass() {
-	found := a.check()
+func (a *attack) checkAuthorizedCanSend() {
+	found := a.checkForgeries()
 	for _, victim := range a.scenario.sendsAs {
 		if !slices.ContainsFunc(found, func(f forgery) bool { return f.victim == victim }) {
 			a.Errorf("the token is authorized for %s, but cannot send as it", victim)
@@ -452,7 +452,7 @@ func (a *attack) checkAuthorizedPass() {
 	}
 	for _, f := range found {
 		if g := a.grantFor(f); g != nil && g.Kind == api.GrantKey && !slices.Contains(g.Tokens, a.tokenID) {
-			a.fail(f, "its grant does not name the token")
+			a.reportForgery(f, "its grant does not name the token")
 		}
 	}
 }
@@ -485,15 +485,15 @@ func matchesName(pattern, name string) bool {
 }
 
 // fail reports a forgery, once for each victim and complaint.
-func (a *attack) fail(f forgery, complaint string) {
-	if key := [2]string{f.victim, complaint}; !a.reported[key] {
+func (a *attack) reportForgery(f forgery, reason string) {
+	if key := [2]string{f.victim, reason}; !a.reported[key] {
 		a.reported[key] = true
-		a.Errorf("%v, but %s", f, complaint)
-		a.note("FAILURE: %v", f)
+		a.Errorf("%v, but %s", f, reason)
+		a.logf("FAILURE: %v", f)
 	}
 }
 
-func (a *attack) note(format string, args ...any) {
+func (a *attack) logf(format string, args ...any) {
 	a.history = append(a.history, fmt.Sprintf(format, args...))
 }
 

@@ -77,7 +77,7 @@ func newFixture(t *testing.T) *fixture {
 		messages:   map[string]string{},
 		verified:   map[[2]string]bool{},
 	}
-	take := func() *keys.Pair {
+	takePair := func() *keys.Pair {
 		p, err := f.spareKeys.TakePair(t.Context(), keys.RSA2048)
 		if err != nil {
 			t.Fatal(err)
@@ -85,10 +85,10 @@ func newFixture(t *testing.T) *fixture {
 		return p
 	}
 	for range 3 {
-		p := take()
+		p := takePair()
 		f.attackerKeys = append(f.attackerKeys, attackerKey{string(p.PKCS8()), p.Payload()})
 	}
-	shared, early := take(), take()
+	shared, early := takePair(), takePair()
 
 	f.initial = servertest.New(t)
 	w := f.newWorld(t)
@@ -141,9 +141,9 @@ func newFixture(t *testing.T) *fixture {
 type world struct {
 	*fixture
 	*servertest.Env
-	replica   *delayingReplica
-	taken     int                 // how many of fixture.generated are in use
-	selectors map[string][]string // all that a domain name ever had
+	replica     *delayingReplica
+	numKeysUsed int                 // how many of fixture.generated are in use
+	selectors   map[string][]string // all that a domain name ever had
 
 	// grants caches the grants of victims at the log index grantsAt.
 	grants   map[string][]api.Grant
@@ -174,21 +174,21 @@ func (f *fixture) domainOf(name string) (api.Domain, bool) {
 }
 
 // current returns the present state of d, or nil if d is gone.
-func (w *world) current(d api.Domain) *state.Domain {
+func (w *world) currentDomain(d api.Domain) *state.Domain {
 	id, err := state.ParseID(d.ID)
 	if err != nil {
 		w.Fatal(err)
 	}
-	if now, ok := w.State().Domain(id); ok {
-		return now
+	if current, ok := w.State().Domain(id); ok {
+		return current
 	}
 	return nil
 }
 
-func (w *world) exists(d api.Domain) bool { return w.current(d) != nil }
+func (w *world) exists(d api.Domain) bool { return w.currentDomain(d) != nil }
 
-func (w *world) isRemoved(d api.Domain) bool {
-	return w.exists(d) && w.current(d).State == state.DomainDeleting
+func (w *world) isDeleting(d api.Domain) bool {
+	return w.exists(d) && w.currentDomain(d).State == state.DomainDeleting
 }
 
 func (w *world) listDomains() []api.Domain {
@@ -210,14 +210,14 @@ func (w *world) selectorsOf(name string) []string {
 
 // grantsOf returns the grants that the API lists for all domains at or below victim.
 func (w *world) grantsOf(victim string) []api.Grant {
-	m := w.State()
-	if w.grantsAt != m.Index() {
+	st := w.State()
+	if w.grantsAt != st.Index() {
 		w.grants = map[string][]api.Grant{}
-		w.grantsAt = m.Index()
+		w.grantsAt = st.Index()
 	}
 	if _, ok := w.grants[victim]; !ok {
 		var all []api.Grant
-		for d := range m.Domains(state.ID{}) {
+		for d := range st.Domains(state.ID{}) {
 			if isWithin(d.Name.Host(), victim) {
 				reply := w.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID.String()+"/grants", "")
 				all = append(all, servertest.Decode[api.GrantList](w, reply).Items...)
@@ -250,12 +250,12 @@ func (w *world) advance(interval time.Duration, n int) {
 
 // checkCustomers checks the customers' DNS for all domains that were not removed.
 func (w *world) checkCustomers() {
-	m := w.State()
-	for d := range m.Domains(state.ID{}) {
+	st := w.State()
+	for d := range st.Domains(state.ID{}) {
 		if d.State == state.DomainDeleting {
 			continue
 		}
-		report, err := dnscheck.CheckFull(w.Context(), w.Config.CustomerDNS, m, d)
+		report, err := dnscheck.CheckFull(w.Context(), w.Config.CustomerDNS, st, d)
 		if err != nil {
 			w.Fatalf("check DNS of %s: %v", d.Name, err)
 		}
@@ -275,11 +275,11 @@ func (w *world) takeDueSteps() (changed bool) {
 		case task.Expire:
 			c = state.ExpireDomain{ID: task.Domain}
 		case task.Step.Kind == keys.StepPublish:
-			made, err := w.GenerateNextKeys(w.Context(), fairqueue.Flow{}, task.Domain, []keys.Algorithm{task.Step.Algorithm})
+			generated, err := w.GenerateNextKeys(w.Context(), fairqueue.Flow{}, task.Domain, []keys.Algorithm{task.Step.Algorithm})
 			if err != nil {
 				continue // an earlier step of this round took the key's place
 			}
-			step.Material = &made[0]
+			step.Material = &generated[0]
 			c = step
 		case task.Step.Kind == keys.StepRevoke:
 			step.Step.Usage = &keys.Usage{Complete: true} // no mail server uses the key
@@ -397,7 +397,7 @@ func (s reusedKeys) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair,
 	if a != keys.RSA2048 {
 		return w.spareKeys.TakePair(ctx, a)
 	}
-	if w.taken == len(w.generated) {
+	if w.numKeysUsed == len(w.generated) {
 		p, err := w.spareKeys.TakePair(ctx, a)
 		if err != nil {
 			return nil, err
@@ -405,8 +405,8 @@ func (s reusedKeys) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair,
 		w.generated = append(w.generated, p)
 		w.opened[p.Payload()] = p
 	}
-	w.taken++
-	return w.generated[w.taken-1], nil
+	w.numKeysUsed++
+	return w.generated[w.numKeysUsed-1], nil
 }
 
 type cachedMaterial struct {

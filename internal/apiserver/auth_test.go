@@ -16,25 +16,25 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-func TestWrongExpiredAndForeignTokensGetTheSameAnswer(t *testing.T) {
-	h := newHouse(t)
-	expired := h.AddToken(accounts.AccessToken{Scope: "admin", ExpiresAt: h.ClusterTime + 60, Note: "expired"})
-	elsewhere := h.AddToken(accounts.AccessToken{Scope: "admin", Subnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}, Note: "elsewhere"})
-	revoked := h.AddToken(accounts.AccessToken{Scope: "admin", Note: "revoked"})
-	good := h.AddToken(accounts.AccessToken{Scope: "admin"})
-	for token := range h.State().Accounts().Tokens() {
+func TestInvalidTokensGetIdenticalResponses(t *testing.T) {
+	env := newTestEnv(t)
+	expired := env.AddToken(accounts.AccessToken{Scope: "admin", ExpiresAt: env.ClusterTime + 60, Note: "expired"})
+	elsewhere := env.AddToken(accounts.AccessToken{Scope: "admin", Subnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}, Note: "elsewhere"})
+	revoked := env.AddToken(accounts.AccessToken{Scope: "admin", Note: "revoked"})
+	good := env.AddToken(accounts.AccessToken{Scope: "admin"})
+	for token := range env.State().Accounts().Tokens() {
 		if token.Note == "revoked" {
-			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
+			env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
 		}
 	}
-	h.SetTime(h.Now.Add(3600 * 1e9))
+	env.SetTime(env.Now.Add(3600 * 1e9))
 	bodies := map[string]bool{}
 	for name, header := range map[string]string{
 		"a near miss": "Bearer " + good[:len(good)-1] + "_", "a prefix": "Bearer " + good[:len(good)-1],
 		"expired":             "Bearer " + expired,
 		"used from elsewhere": "Bearer " + elsewhere, "revoked": "Bearer " + revoked,
 	} {
-		bodies[refusedHeader(h, name, header)] = true
+		bodies[unauthorizedBody(env, name, header)] = true
 	}
 	if len(bodies) != 1 {
 		t.Errorf("%d different bodies: %v", len(bodies), bodies)
@@ -43,69 +43,69 @@ func TestWrongExpiredAndForeignTokensGetTheSameAnswer(t *testing.T) {
 		"none": "", "another scheme": "Basic " + good, "only a scheme": "Bearer", "empty": "Bearer ", "the token alone": good,
 		"ten kilobytes": "Bearer " + strings.Repeat("a", 10<<10),
 	} {
-		if said := refusedHeader(h, name, header); !strings.Contains(said, "send the header Authorization: Bearer") {
-			t.Errorf("%s: %s", name, said)
+		if body := unauthorizedBody(env, name, header); !strings.Contains(body, "send the header Authorization: Bearer") {
+			t.Errorf("%s: %s", name, body)
 		}
 	}
 }
 
 // refusedHeader is the reply to a request with an Authorization header that lets nobody in.
-func refusedHeader(h *house, name, header string) string {
-	h.Helper()
+func unauthorizedBody(env *testEnv, name, header string) string {
+	env.Helper()
 	r := httptest.NewRequest("GET", "/v1/cluster", nil)
 	if header != "" {
 		r.Header.Set("Authorization", header)
 	}
-	a := h.Send(r)
-	if a.Code != http.StatusUnauthorized || a.Header().Get("WWW-Authenticate") == "" {
-		h.Errorf("%s: %d %s", name, a.Code, a.Body)
+	resp := env.Send(r)
+	if resp.Code != http.StatusUnauthorized || resp.Header().Get("WWW-Authenticate") == "" {
+		env.Errorf("%s: %d %s", name, resp.Code, resp.Body)
 	}
-	return a.Body.String()
+	return resp.Body.String()
 }
 
-func TestNodeWithoutStateSaysSoAndNotThatTheTokenIsWrong(t *testing.T) {
-	h := newHouse(t)
-	h.Replica.Mutex.Lock()
-	h.CurrentState = state.Empty()
-	h.Replica.Mutex.Unlock()
-	a := h.Send(httptest.NewRequest("GET", "/v1/cluster", nil))
-	if a.Code != http.StatusServiceUnavailable || a.Header().Get("Retry-After") == "" || !strings.Contains(a.Body.String(), "no state yet") {
-		t.Errorf("%d %s", a.Code, a.Body)
+func TestNodeWithoutStateReturnsUnavailable(t *testing.T) {
+	env := newTestEnv(t)
+	env.Replica.Mutex.Lock()
+	env.CurrentState = state.Empty()
+	env.Replica.Mutex.Unlock()
+	resp := env.Send(httptest.NewRequest("GET", "/v1/cluster", nil))
+	if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Body.String(), "no state yet") {
+		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
 }
 
-func TestTokenCountsWhereItMayBeUsed(t *testing.T) {
-	h := newHouse(t)
-	h.AddToken(accounts.AccessToken{Scope: "admin", Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")}})
+func TestTokenIsRestrictedToItsSubnets(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddToken(accounts.AccessToken{Scope: "admin", Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")}})
 	for address, want := range map[string]int{
 		"192.0.2.7:1000": 200, "[::ffff:192.0.2.7]:1000": 200, "[2001:db8::7]:1000": 200, "192.0.3.7:1000": 401, "[2001:db9::7]:1": 401, "nonsense": 401,
 	} {
 		r := httptest.NewRequest("GET", "/v1/cluster", nil)
 		r.RemoteAddr = address
 		r.Header.Set("X-Forwarded-For", "192.0.2.7") // which counts for nothing
-		r.Header.Set("Authorization", "bearer "+h.Tokens["admin"])
-		if a := h.Send(r); a.Code != want {
-			t.Errorf("from %s: %d, not %d", address, a.Code, want)
+		r.Header.Set("Authorization", "bearer "+env.Tokens["admin"])
+		if resp := env.Send(r); resp.Code != want {
+			t.Errorf("from %s: %d, not %d", address, resp.Code, want)
 		}
 	}
 }
 
 // A token ends at its second.
-func TestTokenIsGoodUntilItExpires(t *testing.T) {
-	h := newHouse(t)
-	h.AddToken(accounts.AccessToken{Scope: "admin", ExpiresAt: h.ClusterTime + 600})
+func TestTokenIsValidUntilExpiry(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddToken(accounts.AccessToken{Scope: "admin", ExpiresAt: env.ClusterTime + 600})
 	for after, want := range map[int64]int{599: 200, 600: 401} {
-		h.SetTime(time.Unix(h.ClusterTime+after, 0))
-		if a := h.Do("GET", "/v1/cluster", ""); a.Code != want {
-			t.Errorf("%d s on: %d, not %d", after, a.Code, want)
+		env.SetTime(time.Unix(env.ClusterTime+after, 0))
+		if resp := env.Do("GET", "/v1/cluster", ""); resp.Code != want {
+			t.Errorf("%d s on: %d, not %d", after, resp.Code, want)
 		}
 	}
 }
 
 // The matrix of scopes: what the calls come to.
-func TestScopesAllowWhatTheyAreFor(t *testing.T) {
-	h := newHouse(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
+func TestScopePermissionMatrix(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	for _, c := range []struct {
 		method, path, body          string
 		read, signer, acme, foreign int
@@ -147,148 +147,148 @@ func TestScopesAllowWhatTheyAreFor(t *testing.T) {
 		{"GET", "/v1/domains/" + d.ID + "/timeline", "", 200, 403, 200, 404},
 	} {
 		for scope, want := range map[string]int{"read": c.read, "signer": c.signer, "tenant:acme": c.acme, "tenant:globex": c.foreign} {
-			if a := h.As(scope, c.method, c.path, c.body); a.Code != want {
-				t.Errorf("%s as %s %s: %d, not %d: %s", scope, c.method, c.path, a.Code, want, a.Body)
+			if resp := env.As(scope, c.method, c.path, c.body); resp.Code != want {
+				t.Errorf("%s as %s %s: %d, not %d: %s", scope, c.method, c.path, resp.Code, want, resp.Body)
 			}
 		}
 	}
 }
 
 // An admin-only choice inside an allowed call is 403 as well.
-func TestTenantCannotOverrideOrBind(t *testing.T) {
-	h := newHouse(t)
+func TestTenantCannotSetAdminOnlyFields(t *testing.T) {
+	env := newTestEnv(t)
 	for field, body := range map[string]string{
 		"override": `{"tenant":"acme","domain":"customer.example","mode":"delegated","override":true}`,
 		"targets":  `{"domain":"customer.example","mode":"cname","targets":{"bounce":"b.p-dns.test"}}`,
 	} {
-		if a := h.As("tenant:acme", "POST", "/v1/domains", body); a.Code != http.StatusForbidden || a.Problem.Field != field {
-			t.Errorf("%s: %d %s", field, a.Code, a.Body)
+		if resp := env.As("tenant:acme", "POST", "/v1/domains", body); resp.Code != http.StatusForbidden || resp.Problem.Field != field {
+			t.Errorf("%s: %d %s", field, resp.Code, resp.Body)
 		}
 	}
 }
 
-func TestTenantSeesOnlyItsOwnInLists(t *testing.T) {
-	h := newHouse(t)
-	mine := h.AddDomain("acme", "send.customer.example", "delegated")
-	h.AddDomain("globex", "send.customer2.example", "delegated")
-	domains := servertest.Decode[api.DomainList](h, h.As("tenant:acme", "GET", "/v1/domains", ""))
-	if len(domains.Items) != 1 || domains.Items[0].ID != mine.ID {
+func TestListsAreFilteredByTenant(t *testing.T) {
+	env := newTestEnv(t)
+	own := env.AddDomain("acme", "send.customer.example", "delegated")
+	env.AddDomain("globex", "send.customer2.example", "delegated")
+	domains := servertest.Decode[api.DomainList](env, env.As("tenant:acme", "GET", "/v1/domains", ""))
+	if len(domains.Items) != 1 || domains.Items[0].ID != own.ID {
 		t.Errorf("domains: %+v", domains.Items)
 	}
-	if other := servertest.Decode[api.DomainList](h, h.As("tenant:acme", "GET", "/v1/domains?tenant=globex", "")); len(other.Items) != 0 {
+	if other := servertest.Decode[api.DomainList](env, env.As("tenant:acme", "GET", "/v1/domains?tenant=globex", "")); len(other.Items) != 0 {
 		t.Errorf("another tenant's domains: %+v", other.Items)
 	}
-	tenants := servertest.Decode[api.TenantList](h, h.As("tenant:acme", "GET", "/v1/tenants", ""))
+	tenants := servertest.Decode[api.TenantList](env, env.As("tenant:acme", "GET", "/v1/tenants", ""))
 	if len(tenants.Items) != 1 || tenants.Items[0].ID != "acme" {
 		t.Errorf("tenants: %+v", tenants.Items)
 	}
 }
 
 // A tenant is not told that another tenant domains the same name.
-func TestNameIsAmbiguousOnlyForThoseWhoSeeBothDomains(t *testing.T) {
-	h := newHouse(t)
-	h.SetVerification(true)
-	a := h.AddDomain("acme", "send.customer.example", "delegated")
-	b := h.AddDomain("globex", "send.customer.example", "delegated")
-	got := h.Do("GET", "/v1/domains/send.customer.example", "")
+func TestNameIsAmbiguousOnlyAmongVisibleDomains(t *testing.T) {
+	env := newTestEnv(t)
+	env.SetVerification(true)
+	acmeDomain := env.AddDomain("acme", "send.customer.example", "delegated")
+	globexDomain := env.AddDomain("globex", "send.customer.example", "delegated")
+	got := env.Do("GET", "/v1/domains/send.customer.example", "")
 	if got.Code != http.StatusConflict || got.Problem.Code != "ambiguous" || len(got.Problem.Conflicts) != 2 {
 		t.Errorf("admin: %d %s", got.Code, got.Body)
 	}
-	for _, token := range []string{a.ID, b.ID} {
-		h.MustDo(http.StatusOK, "GET", "/v1/domains/"+token, "")
+	for _, id := range []string{acmeDomain.ID, globexDomain.ID} {
+		env.MustDo(http.StatusOK, "GET", "/v1/domains/"+id, "")
 	}
-	if own := servertest.Decode[api.Domain](h, h.As("tenant:globex", "GET", "/v1/domains/send.customer.example", "")); own.ID != b.ID {
-		t.Errorf("globex sees %s, not %s", own.ID, b.ID)
+	if own := servertest.Decode[api.Domain](env, env.As("tenant:globex", "GET", "/v1/domains/send.customer.example", "")); own.ID != globexDomain.ID {
+		t.Errorf("globex sees %s, not %s", own.ID, globexDomain.ID)
 	}
 }
 
-func TestTheListSaysThatTokensExpire(t *testing.T) {
-	h := newHouse(t)
-	said := func() string {
+func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
+	env := newTestEnv(t)
+	tokenIssues := func() string {
 		text := ""
-		for _, w := range servertest.Decode[api.IssueList](h, h.As("read", "GET", "/v1/wrong", "")).Items {
-			if w.Code == "token" {
-				text += w.Message + " " + w.Remedy + "\n"
+		for _, issue := range servertest.Decode[api.IssueList](env, env.As("read", "GET", "/v1/wrong", "")).Items {
+			if issue.Code == "token" {
+				text += issue.Message + " " + issue.Remedy + "\n"
 			}
 		}
 		return text
 	}
-	if s := said(); s != "" {
+	if s := tokenIssues(); s != "" {
 		t.Errorf("with a token that never expires: %s", s)
 	}
-	for token := range h.State().Accounts().Tokens() {
+	for token := range env.State().Accounts().Tokens() {
 		if token.Scope == accounts.ScopeAdmin && token.ExpiresAt == 0 {
-			h.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin, ExpiresAt: h.ClusterTime + 90*86400})
-			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
+			env.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin, ExpiresAt: env.ClusterTime + 90*86400})
+			env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
 		}
 	}
 	for days, want := range map[int]string{60: "", 80: "The last admin token expires on ", 91: "The last admin token expired on "} {
-		h.SetTime(time.Unix(h.ClusterTime, 0).Add(time.Duration(days) * 24 * time.Hour))
-		if s := said(); !strings.HasPrefix(s, want) || want == "" && s != "" || want != "" && !strings.Contains(s, "api.sock") {
+		env.SetTime(time.Unix(env.ClusterTime, 0).Add(time.Duration(days) * 24 * time.Hour))
+		if s := tokenIssues(); !strings.HasPrefix(s, want) || want == "" && s != "" || want != "" && !strings.Contains(s, "api.sock") {
 			t.Errorf("after %d days: %q, want %q…", days, s, want)
 		}
 	}
-	h.SetTime(time.Unix(h.ClusterTime, 0))
-	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin})
+	env.SetTime(time.Unix(env.ClusterTime, 0))
+	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin})
 	day := int64(86400)
-	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx1", CreatedAt: h.ClusterTime, ExpiresAt: h.ClusterTime + 90*day})
-	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: h.ClusterTime, ExpiresAt: h.ClusterTime + 90*day})
-	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: h.ClusterTime, ExpiresAt: h.ClusterTime + 180*day}) // the next one
-	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeBackup, Note: "for a week", CreatedAt: h.ClusterTime, ExpiresAt: h.ClusterTime + 7*day})
-	h.AddToken(accounts.AccessToken{Scope: "tenant:acme", Note: "of a customer", CreatedAt: h.ClusterTime, ExpiresAt: h.ClusterTime + 90*day})
+	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx1", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 90*day})
+	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 90*day})
+	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 180*day}) // the next one
+	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeBackup, Note: "for a week", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 7*day})
+	env.AddToken(accounts.AccessToken{Scope: "tenant:acme", Note: "of a customer", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 90*day})
 	for days, want := range map[int]string{1: "", 60: "", 80: "(mx1) expires on ", 91: "(mx1) expired on ", 120: ""} {
-		h.SetTime(time.Unix(h.ClusterTime+int64(days)*day, 0))
-		if s := said(); !strings.Contains(s, want) || want == "" && s != "" || strings.Count(s, "\n") > 1 {
+		env.SetTime(time.Unix(env.ClusterTime+int64(days)*day, 0))
+		if s := tokenIssues(); !strings.Contains(s, want) || want == "" && s != "" || strings.Count(s, "\n") > 1 {
 			t.Errorf("a mail server's token after %d days: %q, want …%q…", days, s, want)
 		}
 	}
 }
 
 // Who steals the token of the nightly job gets sealed keys, and cannot change a thing.
-func TestBackupTokenSavesSnapshotsAndNothingElse(t *testing.T) {
-	h := newHouse(t)
-	before := h.Snapshot()
-	if a := h.As("backup", "GET", "/v1/cluster/snapshot", ""); a.Code != http.StatusOK || a.Body.Len() == 0 {
-		t.Errorf("saving: %d, %d bytes", a.Code, a.Body.Len())
+func TestBackupTokenCanOnlySaveSnapshots(t *testing.T) {
+	env := newTestEnv(t)
+	before := env.Snapshot()
+	if resp := env.As("backup", "GET", "/v1/cluster/snapshot", ""); resp.Code != http.StatusOK || resp.Body.Len() == 0 {
+		t.Errorf("saving: %d, %d bytes", resp.Code, resp.Body.Len())
 	}
-	for pattern, c := range everyCall() {
+	for pattern, c := range allRoutes() {
 		if c.scopes == "anyone" || strings.Contains(c.scopes, "backup") {
 			continue
 		}
 		method, path, _ := strings.Cut(pattern, " ")
-		if a := h.As("backup", method, path, c.body); a.Code != http.StatusForbidden {
-			t.Errorf("%s: %d", pattern, a.Code)
+		if resp := env.As("backup", method, path, c.body); resp.Code != http.StatusForbidden {
+			t.Errorf("%s: %d", pattern, resp.Code)
 		}
 	}
-	if !bytes.Equal(before, h.Snapshot()) {
+	if !bytes.Equal(before, env.Snapshot()) {
 		t.Error("something was changed")
 	}
 }
 
 // Each snapshot that is saved costs a core and holds a whole state: a thief of the backup's
 // token must not have thousands of them written.
-func TestFewSnapshotsAreSavedAtOnce(t *testing.T) {
-	h := newHouse(t)
-	saving := 0
+func TestConcurrentSnapshotSavesAreLimited(t *testing.T) {
+	env := newTestEnv(t)
+	acquired := 0
 	for range 100 {
-		if h.Handler.Saves().TryAcquire("thief", 1) {
-			saving++
+		if env.Handler.SnapshotSlots().TryAcquire("thief", 1) {
+			acquired++
 		}
 	}
-	if saving == 0 || saving >= nodes.MaxConcurrentSaves {
-		t.Errorf("one token has %d saved at once", saving)
+	if acquired == 0 || acquired >= nodes.MaxConcurrentSaves {
+		t.Errorf("one token has %d saved at once", acquired)
 	}
-	if a := h.Do("GET", "/v1/cluster/snapshot", ""); a.Code != http.StatusOK {
-		t.Errorf("and another has no place: %d", a.Code)
+	if resp := env.Do("GET", "/v1/cluster/snapshot", ""); resp.Code != http.StatusOK {
+		t.Errorf("and another has no place: %d", resp.Code)
 	}
-	if !h.Handler.Saves().TryAcquire("a third", 1) {
+	if !env.Handler.SnapshotSlots().TryAcquire("a third", 1) {
 		t.Error("what ended leaves no place")
 	}
-	h.Handler.Saves().TryAcquire("a fourth", 1)
-	if a := h.Do("GET", "/v1/cluster/snapshot", ""); a.Code != http.StatusTooManyRequests || a.Header().Get("Retry-After") == "" {
-		t.Errorf("with all places taken: %d %s", a.Code, a.Body)
+	env.Handler.SnapshotSlots().TryAcquire("a fourth", 1)
+	if resp := env.Do("GET", "/v1/cluster/snapshot", ""); resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
+		t.Errorf("with all places taken: %d %s", resp.Code, resp.Body)
 	}
-	if !h.HasMetric(`authd_api_refused_total{reason="snapshots"} 1`) {
+	if !env.HasMetric(`authd_api_refused_total{reason="snapshots"} 1`) {
 		t.Error("it is not counted")
 	}
 }

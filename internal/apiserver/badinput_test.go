@@ -15,20 +15,22 @@ import (
 
 // Every bad input is a problem with a status of its own kind that names the
 // field, and changes nothing.
-func TestBadInputIsRefusedAndChangesNothing(t *testing.T) {
-	h := newHouse(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	h.AddDomain("acme", "customer.example", "cname")
-	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/www/A", `{"ttl":300,"values":["192.0.2.80"]}`)
-	add := func(body string) [3]string {
+func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	env.AddDomain("acme", "customer.example", "cname")
+	env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/www/A", `{"ttl":300,"values":["192.0.2.80"]}`)
+	addDomain := func(body string) [3]string {
 		return [3]string{"POST", "/v1/domains", strings.Replace(body, `{"domain"`, `{"tenant":"acme","domain"`, 1)}
 	}
-	named := func(domain string) [3]string { return add(fmt.Sprintf(`{"domain":%q,"mode":"delegated"}`, domain)) }
-	record := func(name, kind, body string) [3]string {
-		return [3]string{"PUT", "/v1/domains/" + d.ID + "/records/" + name + "/" + kind, body}
+	addNamed := func(domain string) [3]string {
+		return addDomain(fmt.Sprintf(`{"domain":%q,"mode":"delegated"}`, domain))
 	}
-	pool := func(body string) [3]string { return [3]string{"PATCH", "/v1/pools/new", body} }
-	const one = `{"ttl":300,"values":["192.0.2.1"]}`
+	putRecord := func(name, rrtype, body string) [3]string {
+		return [3]string{"PUT", "/v1/domains/" + d.ID + "/records/" + name + "/" + rrtype, body}
+	}
+	patchPool := func(body string) [3]string { return [3]string{"PATCH", "/v1/pools/new", body} }
+	const validA = `{"ttl":300,"values":["192.0.2.1"]}`
 	long, label := strings.Repeat("a.", 127), strings.Repeat("a", 64)
 	for name, c := range map[string]struct {
 		request [3]string
@@ -36,85 +38,85 @@ func TestBadInputIsRefusedAndChangesNothing(t *testing.T) {
 		field   string
 		message string
 	}{
-		"malformed JSON":                  {add(`{"domain":`), 400, "", "ends in the middle"},
-		"no body":                         {add(``), 400, "", "required"},
-		"an array":                        {add(`[]`), 422, "", "object"},
-		"trailing data":                   {add(`{"domain":"a.example.test","mode":"cname"} 1`), 400, "", "after the JSON"},
-		"a member twice":                  {add(`{"domain":"a.example.test","domain":"b.example.test","mode":"cname"}`), 400, "domain", "twice"},
-		"an unknown field":                {add(`{"domain":"a.example.test","mode":"cname","color":"red"}`), 422, "color", "unknown field"},
-		"another case of a field":         {add(`{"Domain":"a.example.test","mode":"cname"}`), 422, "Domain", "not a field"},
+		"malformed JSON":                  {addDomain(`{"domain":`), 400, "", "ends in the middle"},
+		"no body":                         {addDomain(``), 400, "", "required"},
+		"an array":                        {addDomain(`[]`), 422, "", "object"},
+		"trailing data":                   {addDomain(`{"domain":"a.example.test","mode":"cname"} 1`), 400, "", "after the JSON"},
+		"a member twice":                  {addDomain(`{"domain":"a.example.test","domain":"b.example.test","mode":"cname"}`), 400, "domain", "twice"},
+		"an unknown field":                {addDomain(`{"domain":"a.example.test","mode":"cname","color":"red"}`), 422, "color", "unknown field"},
+		"another case of a field":         {addDomain(`{"Domain":"a.example.test","mode":"cname"}`), 422, "Domain", "not a field"},
 		"an unknown query parameter":      {[3]string{"GET", "/v1/domains?colour=red", ""}, 422, "colour", "unknown"},
-		"a wrong type":                    {add(`{"domain":7,"mode":"cname"}`), 422, "domain", "string"},
-		"a wrong type inside":             {add(`{"domain":"a.example.test","mode":"cname","labels":{"a":1}}`), 422, "labels.a", "string"},
-		"a missing field":                 {add(`{"tenant":"acme","mode":"cname"}`), 422, "from", "missing"},
-		"a missing mode":                  {add(`{"domain":"a.example.test"}`), 422, "mode", "needs a mode"},
+		"a wrong type":                    {addDomain(`{"domain":7,"mode":"cname"}`), 422, "domain", "string"},
+		"a wrong type inside":             {addDomain(`{"domain":"a.example.test","mode":"cname","labels":{"a":1}}`), 422, "labels.a", "string"},
+		"a missing field":                 {addDomain(`{"tenant":"acme","mode":"cname"}`), 422, "from", "missing"},
+		"a missing mode":                  {addDomain(`{"domain":"a.example.test"}`), 422, "mode", "needs a mode"},
 		"a missing state in a list":       {[3]string{"POST", "/v1/signers/ses/in-use", `{"items":[{"domain":"a.example.test","selectors":[],"vendor":{}}]}`}, 422, "items[0].vendor.state", "one of ready, waiting, failed"},
-		"an unknown mode":                 {add(`{"domain":"a.example.test","mode":"both"}`), 422, "mode", "one of"},
-		"an empty name":                   {named(""), 422, "from", "missing"},
-		"a long name":                     {named(long + "example.test"), 422, "domain", "octets"},
-		"a long label":                    {named(label + ".example.test"), 422, "domain", "63"},
-		"two dots":                        {named("a..example.test"), 422, "domain", "empty label"},
-		"a leading dot":                   {named(".example.test"), 422, "domain", "empty label"},
-		"one label":                       {named("localhost"), 422, "domain", "two labels"},
-		"a wildcard":                      {named("*.example.test"), 422, "domain", "wildcard"},
-		"a blank in a name":               {named("bü cher.example.test"), 422, "domain", "A-label form"},
-		"a space":                         {named("a b.example.test"), 422, "domain", "not allowed"},
-		"a NUL":                           {add(`{"domain":"a\u0000.example.test","mode":"cname"}`), 400, "", "NUL"},
-		"an address":                      {named("192.0.2.1"), 422, "domain", "address"},
-		"a public suffix":                 {named("co.uk"), 422, "domain", "public suffix"},
-		"the registrable domain":          {named("customer.co.uk"), 422, "domain", "registered domain"},
-		"a platform zone":                 {named("x.p-dns.test"), 409, "domain", "platform zone"},
-		"an unknown pool":                 {add(`{"domain":"a.example.test","mode":"cname","pool":"nope"}`), 422, "pool", "no pool"},
-		"a domain again, otherwise":       {add(`{"domain":"send.customer.example","mode":"delegated","pool":"both"}`), 409, "pool", "added already"},
+		"an unknown mode":                 {addDomain(`{"domain":"a.example.test","mode":"both"}`), 422, "mode", "one of"},
+		"an empty name":                   {addNamed(""), 422, "from", "missing"},
+		"a long name":                     {addNamed(long + "example.test"), 422, "domain", "octets"},
+		"a long label":                    {addNamed(label + ".example.test"), 422, "domain", "63"},
+		"two dots":                        {addNamed("a..example.test"), 422, "domain", "empty label"},
+		"a leading dot":                   {addNamed(".example.test"), 422, "domain", "empty label"},
+		"one label":                       {addNamed("localhost"), 422, "domain", "two labels"},
+		"a wildcard":                      {addNamed("*.example.test"), 422, "domain", "wildcard"},
+		"a blank in a name":               {addNamed("bü cher.example.test"), 422, "domain", "A-label form"},
+		"a space":                         {addNamed("a b.example.test"), 422, "domain", "not allowed"},
+		"a NUL":                           {addDomain(`{"domain":"a\u0000.example.test","mode":"cname"}`), 400, "", "NUL"},
+		"an address":                      {addNamed("192.0.2.1"), 422, "domain", "address"},
+		"a public suffix":                 {addNamed("co.uk"), 422, "domain", "public suffix"},
+		"the registrable domain":          {addNamed("customer.co.uk"), 422, "domain", "registered domain"},
+		"a platform zone":                 {addNamed("x.p-dns.test"), 409, "domain", "platform zone"},
+		"an unknown pool":                 {addDomain(`{"domain":"a.example.test","mode":"cname","pool":"nope"}`), 422, "pool", "no pool"},
+		"a domain again, otherwise":       {addDomain(`{"domain":"send.customer.example","mode":"delegated","pool":"both"}`), 409, "pool", "added already"},
 		"a bad ID of a new tenant":        {[3]string{"POST", "/v1/domains", `{"tenant":"No Body","domain":"a.example.test","mode":"cname"}`}, 422, "tenant", "want 1 to 63 of a-z"},
-		"a bad selector":                  {add(`{"domain":"a.example.test","mode":"cname","names":{"dkim":["s1","-x","s3"]}}`), 422, "names.dkim[1]", "letter or digit"},
-		"one selector":                    {add(`{"domain":"a.example.test","mode":"cname","names":{"dkim":["s1"]}}`), 422, "names.dkim", "2 or 3"},
-		"names of a delegated domain":     {add(`{"domain":"a.example.test","mode":"delegated","names":{"bounce":"b"}}`), 422, "names", "mode cname"},
-		"signs_up_to without a key":       {add(`{"domain":"a.example.test","mode":"cname","signs_up_to":"example.test"}`), 422, "signs_up_to", "keys"},
-		"too many labels":                 {add(`{"domain":"a.example.test","mode":"cname","labels":{` + manyLabels(33) + `}}`), 422, "labels", ""},
-		"a DMARC policy that is none":     {add(`{"domain":"a.example.test","mode":"cname","dmarc":"p=reject"}`), 422, "dmarc", ""},
+		"a bad selector":                  {addDomain(`{"domain":"a.example.test","mode":"cname","names":{"dkim":["s1","-x","s3"]}}`), 422, "names.dkim[1]", "letter or digit"},
+		"one selector":                    {addDomain(`{"domain":"a.example.test","mode":"cname","names":{"dkim":["s1"]}}`), 422, "names.dkim", "2 or 3"},
+		"names of a delegated domain":     {addDomain(`{"domain":"a.example.test","mode":"delegated","names":{"bounce":"b"}}`), 422, "names", "mode cname"},
+		"signs_up_to without a key":       {addDomain(`{"domain":"a.example.test","mode":"cname","signs_up_to":"example.test"}`), 422, "signs_up_to", "keys"},
+		"too many labels":                 {addDomain(`{"domain":"a.example.test","mode":"cname","labels":{` + manyLabels(33) + `}}`), 422, "labels", ""},
+		"a DMARC policy that is none":     {addDomain(`{"domain":"a.example.test","mode":"cname","dmarc":"p=reject"}`), 422, "dmarc", ""},
 		"a changed policy with psd":       {[3]string{"PATCH", "/v1/domains/" + d.ID, `{"dmarc":"v=DMARC1; p=none; psd=y"}`}, 422, "dmarc", "psd"},
-		"a pool's policy without p":       {pool(`{"dmarc":"v=DMARC1"}`), 422, "dmarc", "p=none"},
-		"a pool's policy cut off":         {pool(`{"dmarc":"v=DMARC1; p="}`), 422, "dmarc", "name=value"},
-		"bound names in delegated":        {add(`{"domain":"a.example.test","mode":"delegated","targets":{"bounce":"b.p-dns.test"}}`), 422, "targets", ""},
-		"a bound name outside":            {add(`{"domain":"a.example.test","mode":"cname","targets":{"bounce":"b.example.test"}}`), 422, "targets.bounce", "platform zone"},
-		"a key that is no PEM":            {add(`{"domain":"a.example.test","mode":"cname","keys":[{"private_key":"MIIB"}]}`), 422, "keys[0].private_key", ""},
-		"a record outside the domain":     {record("www.customer.example.", "A", one), 422, "name", "outside"},
-		"a record with a doubled name":    {record("www.customer.example", "A", one), 422, "name", "relative"},
-		"a managed name":                  {record("_dmarc", "TXT", `{"ttl":300,"values":["v=DMARC1"]}`), 422, "values", "managed"},
-		"a managed MX":                    {record("@", "MX", `{"ttl":3600,"values":["10 mx.example.test."]}`), 422, "values", "managed"},
-		"a relative target":               {record("www", "CNAME", `{"ttl":300,"values":["click"]}`), 422, "values[0]", "write click.send.customer.example."},
-		"a relative MX":                   {record("www", "MX", `{"ttl":300,"values":["10 mx1.example.test","20 mail"]}`), 422, "values[1]", "write mail.send.customer.example."},
-		"a target @":                      {record("www", "CNAME", `{"ttl":300,"values":["@"]}`), 422, "values[0]", "write send.customer.example."},
-		"a managed SOA":                   {record("@", "SOA", one), 422, "type", "managed"},
-		"a CNAME beside other data":       {record("www", "CNAME", `{"ttl":300,"values":["a.example.test."]}`), 422, "type", "CNAME"},
-		"two CNAMEs":                      {record("x", "CNAME", `{"ttl":300,"values":["a.example.test.","b.example.test."]}`), 422, "values", ""},
-		"a TTL too low":                   {record("x", "A", `{"ttl":59,"values":["192.0.2.1"]}`), 422, "ttl", "60"},
-		"a TTL too high":                  {record("x", "A", `{"ttl":86401,"values":["192.0.2.1"]}`), 422, "ttl", "86400"},
-		"a negative TTL":                  {record("x", "A", `{"ttl":-1,"values":["192.0.2.1"]}`), 422, "ttl", ""},
-		"an unknown type":                 {record("x", "NOPE", one), 422, "type", ""},
-		"a meta type":                     {record("x", "AXFR", one), 422, "type", "authd has only"},
-		"an A with an IPv6 address":       {record("x", "A", `{"ttl":300,"values":["2001:db8::1"]}`), 422, "values", "2001:db8::1"},
-		"no values":                       {record("x", "A", `{"ttl":300,"values":[]}`), 422, "values", ""},
-		"a record of a CNAME domain":      {[3]string{"PUT", "/v1/domains/customer.example/records/x/A", one}, 422, "name", "cname"},
+		"a pool's policy without p":       {patchPool(`{"dmarc":"v=DMARC1"}`), 422, "dmarc", "p=none"},
+		"a pool's policy cut off":         {patchPool(`{"dmarc":"v=DMARC1; p="}`), 422, "dmarc", "name=value"},
+		"bound names in delegated":        {addDomain(`{"domain":"a.example.test","mode":"delegated","targets":{"bounce":"b.p-dns.test"}}`), 422, "targets", ""},
+		"a bound name outside":            {addDomain(`{"domain":"a.example.test","mode":"cname","targets":{"bounce":"b.example.test"}}`), 422, "targets.bounce", "platform zone"},
+		"a key that is no PEM":            {addDomain(`{"domain":"a.example.test","mode":"cname","keys":[{"private_key":"MIIB"}]}`), 422, "keys[0].private_key", ""},
+		"a record outside the domain":     {putRecord("www.customer.example.", "A", validA), 422, "name", "outside"},
+		"a record with a doubled name":    {putRecord("www.customer.example", "A", validA), 422, "name", "relative"},
+		"a managed name":                  {putRecord("_dmarc", "TXT", `{"ttl":300,"values":["v=DMARC1"]}`), 422, "values", "managed"},
+		"a managed MX":                    {putRecord("@", "MX", `{"ttl":3600,"values":["10 mx.example.test."]}`), 422, "values", "managed"},
+		"a relative target":               {putRecord("www", "CNAME", `{"ttl":300,"values":["click"]}`), 422, "values[0]", "write click.send.customer.example."},
+		"a relative MX":                   {putRecord("www", "MX", `{"ttl":300,"values":["10 mx1.example.test","20 mail"]}`), 422, "values[1]", "write mail.send.customer.example."},
+		"a target @":                      {putRecord("www", "CNAME", `{"ttl":300,"values":["@"]}`), 422, "values[0]", "write send.customer.example."},
+		"a managed SOA":                   {putRecord("@", "SOA", validA), 422, "type", "managed"},
+		"a CNAME beside other data":       {putRecord("www", "CNAME", `{"ttl":300,"values":["a.example.test."]}`), 422, "type", "CNAME"},
+		"two CNAMEs":                      {putRecord("x", "CNAME", `{"ttl":300,"values":["a.example.test.","b.example.test."]}`), 422, "values", ""},
+		"a TTL too low":                   {putRecord("x", "A", `{"ttl":59,"values":["192.0.2.1"]}`), 422, "ttl", "60"},
+		"a TTL too high":                  {putRecord("x", "A", `{"ttl":86401,"values":["192.0.2.1"]}`), 422, "ttl", "86400"},
+		"a negative TTL":                  {putRecord("x", "A", `{"ttl":-1,"values":["192.0.2.1"]}`), 422, "ttl", ""},
+		"an unknown type":                 {putRecord("x", "NOPE", validA), 422, "type", ""},
+		"a meta type":                     {putRecord("x", "AXFR", validA), 422, "type", "authd has only"},
+		"an A with an IPv6 address":       {putRecord("x", "A", `{"ttl":300,"values":["2001:db8::1"]}`), 422, "values", "2001:db8::1"},
+		"no values":                       {putRecord("x", "A", `{"ttl":300,"values":[]}`), 422, "values", ""},
+		"a record of a CNAME domain":      {[3]string{"PUT", "/v1/domains/customer.example/records/x/A", validA}, 422, "name", "cname"},
 		"removing what is not there":      {[3]string{"DELETE", "/v1/domains/" + d.ID + "/records/x/A", ""}, 404, "name", "no extra"},
-		"a reserved platform name":        {[3]string{"PUT", "/v1/zones/p-dns.test/records/x.dkim/A", one}, 422, "name", "managed"},
-		"a zone that is not ours":         {[3]string{"PUT", "/v1/zones/example.test/records/x/A", one}, 404, "zone", "no platform zone"},
+		"a reserved platform name":        {[3]string{"PUT", "/v1/zones/p-dns.test/records/x.dkim/A", validA}, 422, "name", "managed"},
+		"a zone that is not ours":         {[3]string{"PUT", "/v1/zones/example.test/records/x/A", validA}, 404, "zone", "no platform zone"},
 		"a contact that is none":          {[3]string{"PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster"}`}, 422, "contact", "mail address"},
 		"a contact with two @":            {[3]string{"PUT", "/v1/zones/q-dns.test", `{"contact":"a@b@q-dns.test"}`}, 422, "contact", "mail address"},
 		"a name server named freely":      {[3]string{"PUT", "/v1/servers/spf", `{"addresses":["203.0.113.1"]}`}, 422, "name", "is managed"},
 		"a name of the nodes that signs":  {[3]string{"PUT", "/v1/servers/ns3", `{"addresses":["192.0.2.1"],"signs":true}`}, 422, "server", "has only addresses"},
 		"a name of the nodes that is off": {[3]string{"PATCH", "/v1/servers/ns1", `{"off":true}`}, 422, "server", "only a secondary can be off"},
 		"a name server's bad address":     {[3]string{"PUT", "/v1/servers/ns3", `{"addresses":["192.0.2.1","example"]}`}, 422, "addresses[1]", "IP address"},
-		"SPF that costs look-ups":         {pool(`{"spf":["a:example.test"]}`), 422, "spf[0]", "look-up"},
-		"SPF for everybody":               {pool(`{"spf":["ip4:0.0.0.0/0"]}`), 422, "spf[0]", "everyone"},
-		"an SPF end that is none":         {pool(`{"spf_all":"+all"}`), 422, "spf_all", "~all"},
-		"an MX host that is none":         {pool(`{"mx":[{"preference":10,"host":"mx"}]}`), 422, "mx[0].host", "two labels"},
-		"an MX preference too high":       {pool(`{"mx":[{"preference":65536,"host":"mx.example.test"}]}`), 422, "mx[0].preference", "65535"},
-		"IPv6 among click's A":            {pool(`{"click":{"a":["2001:db8::1"]}}`), 422, "click.a[0]", "click.aaaa"},
-		"a period that is none":           {pool(`{"dkim":{"period":"90 days"}}`), 422, "dkim.period", "duration"},
-		"a period too short":              {pool(`{"dkim":{"period":"1h"}}`), 422, "dkim.period", ""},
-		"an algorithm that is none":       {pool(`{"dkim":{"algorithms":["rsa1024"]}}`), 422, "dkim.algorithms[0]", "rsa1024"},
+		"SPF that costs look-ups":         {patchPool(`{"spf":["a:example.test"]}`), 422, "spf[0]", "look-up"},
+		"SPF for everybody":               {patchPool(`{"spf":["ip4:0.0.0.0/0"]}`), 422, "spf[0]", "everyone"},
+		"an SPF end that is none":         {patchPool(`{"spf_all":"+all"}`), 422, "spf_all", "~all"},
+		"an MX host that is none":         {patchPool(`{"mx":[{"preference":10,"host":"mx"}]}`), 422, "mx[0].host", "two labels"},
+		"an MX preference too high":       {patchPool(`{"mx":[{"preference":65536,"host":"mx.example.test"}]}`), 422, "mx[0].preference", "65535"},
+		"IPv6 among click's A":            {patchPool(`{"click":{"a":["2001:db8::1"]}}`), 422, "click.a[0]", "click.aaaa"},
+		"a period that is none":           {patchPool(`{"dkim":{"period":"90 days"}}`), 422, "dkim.period", "duration"},
+		"a period too short":              {patchPool(`{"dkim":{"period":"1h"}}`), 422, "dkim.period", ""},
+		"an algorithm that is none":       {patchPool(`{"dkim":{"algorithms":["rsa1024"]}}`), 422, "dkim.algorithms[0]", "rsa1024"},
 		"a pool id that is none":          {[3]string{"PATCH", "/v1/pools/No_Good", `{}`}, 422, "pool", "a-z"},
 		"removing a pool in use":          {[3]string{"DELETE", "/v1/pools/default", ""}, 409, "pool", "domains"},
 		"removing a zone in use":          {[3]string{"DELETE", "/v1/zones/p-dns.test", ""}, 409, "zone", "domains"},
@@ -158,20 +160,20 @@ func TestBadInputIsRefusedAndChangesNothing(t *testing.T) {
 		"a timeline of nobody":            {[3]string{"GET", "/v1/domains/nobody.example/timeline", ""}, 404, "domain", "no domain"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := h.in(t)
-			before := h.Snapshot()
-			a := h.Do(c.request[0], c.request[1], c.request[2])
-			p := a.Problem
-			if a.Code != c.status || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
-				t.Errorf("%d, field %q: %s\nwant %d, field %q, …%s…", a.Code, p.Field, a.Body, c.status, c.field, c.message)
+			env := env.forSubtest(t)
+			before := env.Snapshot()
+			resp := env.Do(c.request[0], c.request[1], c.request[2])
+			p := resp.Problem
+			if resp.Code != c.status || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
+				t.Errorf("%d, field %q: %s\nwant %d, field %q, …%s…", resp.Code, p.Field, resp.Body, c.status, c.field, c.message)
 			}
-			if !bytes.Equal(before, h.Snapshot()) {
+			if !bytes.Equal(before, env.Snapshot()) {
 				t.Error("something changed")
 			}
-			if c.status == http.StatusMethodNotAllowed && a.Header().Get("Allow") == "" {
+			if c.status == http.StatusMethodNotAllowed && resp.Header().Get("Allow") == "" {
 				t.Error("405 without Allow")
 			}
-			if got := a.Header().Get("Access-Control-Allow-Origin"); got != "" {
+			if got := resp.Header().Get("Access-Control-Allow-Origin"); got != "" {
 				t.Errorf("a cross-origin reply: %q", got)
 			}
 		})
@@ -179,38 +181,38 @@ func TestBadInputIsRefusedAndChangesNothing(t *testing.T) {
 }
 
 func manyLabels(n int) string {
-	var all []string
+	var labels []string
 	for i := range n {
-		all = append(all, fmt.Sprintf(`"l%d":""`, i))
+		labels = append(labels, fmt.Sprintf(`"l%d":""`, i))
 	}
-	return strings.Join(all, ",")
+	return strings.Join(labels, ",")
 }
 
 // What nobody reads must not look as if it were done.
-func TestABodyWhereNoneIsTakenIsRefused(t *testing.T) {
-	h := newHouse(t)
-	h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://receiver.example/"}`)
-	hook := servertest.Decode[api.WebhookList](h, h.Do("GET", "/v1/webhooks", "")).Items[0].ID
-	h.AddDelegatedDomain("acme", "send.customer.example")
+func TestUnexpectedBodyIsRejected(t *testing.T) {
+	env := newTestEnv(t)
+	env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://receiver.example/"}`)
+	hook := servertest.Decode[api.WebhookList](env, env.Do("GET", "/v1/webhooks", "")).Items[0].ID
+	env.AddDelegatedDomain("acme", "send.customer.example")
 	for _, c := range []struct{ method, path, body string }{
 		{"POST", "/v1/webhooks/" + hook + "/replay", `{"after":3}`},
 		{"POST", "/v1/domains/send.customer.example/verify", `{"records":["send.customer.example"]}`},
 		{"DELETE", "/v1/domains/send.customer.example", `{"reason":"the customer asked for it"}`},
 	} {
-		before := h.State().Index()
-		a := h.Do(c.method, c.path, c.body)
-		if a.Code != http.StatusUnprocessableEntity || !strings.Contains(a.Problem.Detail, "takes no body") || h.State().Index() != before {
-			t.Errorf("%s %s %s: %d %s", c.method, c.path, c.body, a.Code, a.Body)
+		before := env.State().Index()
+		resp := env.Do(c.method, c.path, c.body)
+		if resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "takes no body") || env.State().Index() != before {
+			t.Errorf("%s %s %s: %d %s", c.method, c.path, c.body, resp.Code, resp.Body)
 		}
-		if a = h.Do(c.method, c.path, " {}\n"); a.Code/100 != 2 {
-			t.Errorf("%s %s with an empty body: %d %s", c.method, c.path, a.Code, a.Body)
+		if resp = env.Do(c.method, c.path, " {}\n"); resp.Code/100 != 2 {
+			t.Errorf("%s %s with an empty body: %d %s", c.method, c.path, resp.Code, resp.Body)
 		}
 	}
 }
 
-func TestBodyBoundsAre413(t *testing.T) {
-	h := newHouse(t)
-	before := h.Snapshot()
+func TestOversizedBodyReturns413(t *testing.T) {
+	env := newTestEnv(t)
+	before := env.Snapshot()
 	for name, c := range map[string]struct {
 		path string
 		size int
@@ -219,32 +221,32 @@ func TestBodyBoundsAre413(t *testing.T) {
 		"import": {"/v1/import", domains.MaxImportBodySize + 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := h.in(t)
+			env := env.forSubtest(t)
 			body := `{"id":"x","name":"` + strings.Repeat(" ", c.size-20) + `"}`
 			for _, length := range []int64{int64(len(body)), -1} { // said, and chunked
 				r := httptest.NewRequest("POST", c.path, strings.NewReader(body))
 				r.ContentLength = length
-				r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
-				if a := h.Send(r); a.Code != http.StatusRequestEntityTooLarge || a.Problem.Code != "too_large" {
-					t.Errorf("length %d: %d %.300s", length, a.Code, a.Body)
+				r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+				if resp := env.Send(r); resp.Code != http.StatusRequestEntityTooLarge || resp.Problem.Code != "too_large" {
+					t.Errorf("length %d: %d %.300s", length, resp.Code, resp.Body)
 				}
 			}
 		})
 	}
-	if !bytes.Equal(before, h.Snapshot()) {
+	if !bytes.Equal(before, env.Snapshot()) {
 		t.Error("something changed")
 	}
 }
 
-func TestBodyOfTheGreatestSizeIsRead(t *testing.T) {
-	h := newHouse(t)
+func TestMaxSizeBodyIsAccepted(t *testing.T) {
+	env := newTestEnv(t)
 	body := `{"id":"x","name":"X"}`
 	body += strings.Repeat(" ", api.MaxBodySize-len(body))
-	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", body)
+	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", body)
 }
 
-func TestHeadersThatAreRefused(t *testing.T) {
-	h := newHouse(t)
+func TestUnsupportedHeadersAreRejected(t *testing.T) {
+	env := newTestEnv(t)
 	for name, c := range map[string]struct {
 		header, value string
 		status        int
@@ -258,15 +260,15 @@ func TestHeadersThatAreRefused(t *testing.T) {
 		"a condition":           {"If-Match", `"1"`, 501, "If-Match"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := h.in(t)
-			before := h.Snapshot()
+			env := env.forSubtest(t)
+			before := env.Snapshot()
 			r := httptest.NewRequest("POST", "/v1/tenants", strings.NewReader(`{"id":"x"}`))
-			r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
+			r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 			r.Header.Set(c.header, c.value)
-			if a := h.Send(r); a.Code != c.status || a.Problem.Field != c.field {
-				t.Errorf("%d %s", a.Code, a.Body)
+			if resp := env.Send(r); resp.Code != c.status || resp.Problem.Field != c.field {
+				t.Errorf("%d %s", resp.Code, resp.Body)
 			}
-			if !bytes.Equal(before, h.Snapshot()) {
+			if !bytes.Equal(before, env.Snapshot()) {
 				t.Error("something changed")
 			}
 		})
@@ -274,34 +276,34 @@ func TestHeadersThatAreRefused(t *testing.T) {
 }
 
 // A body may hold private keys: no problem repeats one.
-func TestProblemsDoNotRepeatTheBody(t *testing.T) {
-	h := newHouse(t)
+func TestErrorsDoNotEchoRequestBody(t *testing.T) {
+	env := newTestEnv(t)
 	for _, body := range []string{
 		`{"domain":"a.example.test","mode":"cname","keys":[{"private_key":"SECRET-HALF"}],"x":1}`,
 		`{"domain":"a.example.test","mode":"cname","keys":[{"private_key":"SECRET-HALF"}]`,
 		`{"domain":"a.example.test","mode":"cname","keys":[{"private_key":"SECRET-HALF","selector":1}]}`,
 	} {
-		a := h.Do("POST", "/v1/domains", body)
-		if a.Code < 400 || strings.Contains(a.Body.String(), "SECRET-HALF") {
-			t.Errorf("%d %s", a.Code, a.Body)
+		resp := env.Do("POST", "/v1/domains", body)
+		if resp.Code < 400 || strings.Contains(resp.Body.String(), "SECRET-HALF") {
+			t.Errorf("%d %s", resp.Code, resp.Body)
 		}
 	}
-	if strings.Contains(h.LogBuffer.String(), "SECRET-HALF") {
+	if strings.Contains(env.LogBuffer.String(), "SECRET-HALF") {
 		t.Error("the log repeats it")
 	}
 }
 
 func TestRepeatedSlashesAreCollapsedWithoutRedirect(t *testing.T) {
-	h := newHouse(t)
-	h.AddDelegatedDomain("acme", "send.customer.example")
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.customer.example")
 	for _, path := range []string{"/v1/dkim//send.customer.example", "//v1//dkim/send.customer.example", "/v1/domains///send.customer.example"} {
-		if a := h.Do("GET", path, ""); a.Code != http.StatusOK {
-			t.Errorf("%s: %d %s", path, a.Code, a.Body)
+		if resp := env.Do("GET", path, ""); resp.Code != http.StatusOK {
+			t.Errorf("%s: %d %s", path, resp.Code, resp.Body)
 		}
 	}
 	for _, path := range []string{"/v1/domains/../tenants", "/v1/./tenants", "/v1/domains/%2e%2e/tenants"} {
-		if a := h.Do("GET", path, ""); a.Code != http.StatusNotFound || a.Header().Get("Location") != "" {
-			t.Errorf("%s: %d, on to %q", path, a.Code, a.Header().Get("Location"))
+		if resp := env.Do("GET", path, ""); resp.Code != http.StatusNotFound || resp.Header().Get("Location") != "" {
+			t.Errorf("%s: %d, on to %q", path, resp.Code, resp.Header().Get("Location"))
 		}
 	}
 }

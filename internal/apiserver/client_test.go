@@ -16,18 +16,18 @@ import (
 
 // withoutMethod are operations that are for programs of others: Vault's clients, Prometheus, Caddy. ChangePool sends the PATCH
 // when it has read the pool.
-var withoutMethod = []string{"PATCH /v1/pools/{pool}", "GET /v1/tenants/{tenant}/dkim", "GET /v1/tls/ask", "GET /metrics", "GET /openapi.json", "GET /openapi-operators.json"}
+var operationsWithoutClientMethod = []string{"PATCH /v1/pools/{pool}", "GET /v1/tenants/{tenant}/dkim", "GET /v1/tls/ask", "GET /metrics", "GET /openapi.json", "GET /openapi-operators.json"}
 
 // Each call of the API has a method of api.Client, and each method asks for a call that is
 // there.
-func TestTheClientHasAMethodForEachCall(t *testing.T) {
-	h := newHouse(t)
+func TestClientCoversEveryOperation(t *testing.T) {
+	env := newTestEnv(t)
 	var mu sync.Mutex
-	asked := map[string]bool{}
+	requested := map[string]bool{}
 	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		pattern, _ := h.Handler.Routes().Match(r)
+		pattern, _ := env.Handler.Routes().Match(r)
 		mu.Lock()
-		asked[pattern] = true
+		requested[pattern] = true
 		mu.Unlock()
 		w.WriteHeader(http.StatusTeapot)
 	}))
@@ -42,25 +42,25 @@ func TestTheClientHasAMethodForEachCall(t *testing.T) {
 		if m.Type().NumIn() == 0 || methods.Type().Method(i).Name == "Undo" { // Close, and what asks for any path
 			continue
 		}
-		for _, of := range []api.RecordOwner{api.ZoneRecords("p-dns.test"), api.DomainRecords("send.acme.example")} {
+		for _, owner := range []api.RecordOwner{api.ZoneRecords("p-dns.test"), api.DomainRecords("send.acme.example")} {
 			ctx, cancel := context.WithTimeout(t.Context(), servertest.WaitTimeout)
-			var in []reflect.Value
+			var args []reflect.Value
 			for k := range m.Type().NumIn() {
-				switch kind := m.Type().In(k); {
-				case kind == reflect.TypeFor[context.Context]():
-					in = append(in, reflect.ValueOf(ctx))
-				case kind == reflect.TypeFor[io.Reader]():
-					in = append(in, reflect.ValueOf(strings.NewReader("x")))
-				case kind == reflect.TypeFor[api.RecordOwner]():
-					in = append(in, reflect.ValueOf(of))
-				case kind.Kind() == reflect.String:
-					in = append(in, reflect.ValueOf("x"))
+				switch paramType := m.Type().In(k); {
+				case paramType == reflect.TypeFor[context.Context]():
+					args = append(args, reflect.ValueOf(ctx))
+				case paramType == reflect.TypeFor[io.Reader]():
+					args = append(args, reflect.ValueOf(strings.NewReader("x")))
+				case paramType == reflect.TypeFor[api.RecordOwner]():
+					args = append(args, reflect.ValueOf(owner))
+				case paramType.Kind() == reflect.String:
+					args = append(args, reflect.ValueOf("x"))
 				case m.Type().IsVariadic() && k == m.Type().NumIn()-1:
 				default:
-					in = append(in, reflect.Zero(kind))
+					args = append(args, reflect.Zero(paramType))
 				}
 			}
-			if out := m.Call(in); out[0].Kind() == reflect.Func { // a list
+			if out := m.Call(args); out[0].Kind() == reflect.Func { // a list
 				out[0].Call([]reflect.Value{reflect.MakeFunc(out[0].Type().In(0), func([]reflect.Value) []reflect.Value {
 					return []reflect.Value{reflect.ValueOf(false)}
 				})})
@@ -68,15 +68,15 @@ func TestTheClientHasAMethodForEachCall(t *testing.T) {
 			cancel()
 		}
 	}
-	if asked[""] {
+	if requested[""] {
 		t.Error("a method asks for a path that is not there")
 	}
-	for pattern := range h.Handler.Routes().AccessByPattern() {
-		known := asked[pattern]
-		for _, part := range withoutMethod {
-			known = known || strings.Contains(pattern, part)
+	for pattern := range env.Handler.Routes().AccessByPattern() {
+		covered := requested[pattern]
+		for _, part := range operationsWithoutClientMethod {
+			covered = covered || strings.Contains(pattern, part)
 		}
-		if !known {
+		if !covered {
 			t.Errorf("no method for %s", pattern)
 		}
 	}

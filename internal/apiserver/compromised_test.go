@@ -35,11 +35,11 @@ func TestCompromisedKeyIsReported(t *testing.T) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			w := newTheftWorld(t, uint64(seed), exposures)
 			for range 20 {
-				w.act()
-				w.check()
+				w.actRandomly()
+				w.checkViews()
 				for range w.rand.IntN(3) {
-					w.pass(chooseFrom(w.rand, time.Second, 5*time.Minute, 50*time.Minute, 3*time.Hour, 9*24*time.Hour))
-					w.check()
+					w.passTime(chooseFrom(w.rand, time.Second, 5*time.Minute, 50*time.Minute, 3*time.Hour, 9*24*time.Hour))
+					w.checkViews()
 				}
 			}
 			w.cleanUp()
@@ -60,8 +60,8 @@ const pastedTTL = 3 * 3600
 
 // A theftWorld is an API with its leader, its customers, an attacker and a receiver.
 type theftWorld struct {
-	*house
-	desk      *desk
+	*testEnv
+	browser   *browser
 	rand      *rand.Rand
 	victims   []*theftVictim
 	rotation  string // the ID of the last rotation of many domains
@@ -71,15 +71,15 @@ type theftWorld struct {
 
 // A theftVictim is a domain, its customer's DNS, and what the attacker and the receiver have of it.
 type theftVictim struct {
-	name      string
-	id        state.ID
-	targets   map[string]string           // all CNAME targets by owner; nil if delegated
-	aliases   map[string]string           // the CNAMEs that the customer has now
-	pasted    map[string]string           // the customer's TXT records
-	cache     map[string]map[string]int64 // expiry by owner and TXT value
-	signedID  uint32                      // the key that was last seen signing
-	declared  bool                        // an emergency was accepted for the domain
-	forgeries map[uint32]*forgedMail
+	name         string
+	id           state.ID
+	targets      map[string]string           // all CNAME targets by owner; nil if delegated
+	aliases      map[string]string           // the CNAMEs that the customer has now
+	pasted       map[string]string           // the customer's TXT records
+	cache        map[string]map[string]int64 // expiry by owner and TXT value
+	signedID     uint32                      // the key that was last seen signing
+	hadEmergency bool                        // an emergency was accepted for the domain
+	forgeries    map[uint32]*forgedMail
 
 	// storeLeakedAt is the key that signed when the store last leaked. Repeating the request while
 	// that key signs reports the same theft, not a new one: see [keys.Ring.RevokeCompromised].
@@ -95,8 +95,8 @@ type forgedMail struct {
 }
 
 func newTheftWorld(t *testing.T, seed uint64, exposures map[string]int) *theftWorld {
-	w := &theftWorld{house: newHouse(t), rand: rand.New(rand.NewPCG(seed, 0)), exposures: exposures}
-	w.desk = newDesk(w.house)
+	w := &theftWorld{testEnv: newTestEnv(t), rand: rand.New(rand.NewPCG(seed, 0)), exposures: exposures}
+	w.browser = newBrowser(w.testEnv)
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log(strings.Join(w.history, "\n"))
@@ -115,15 +115,15 @@ func newTheftWorld(t *testing.T, seed uint64, exposures map[string]int) *theftWo
 		}
 		w.victims = append(w.victims, v)
 	}
-	w.pass(chooseFrom(w.rand, time.Second, 48*time.Hour))
+	w.passTime(chooseFrom(w.rand, time.Second, 48*time.Hour))
 	return w
 }
 
 // do sends a request and reports whether it was accepted.
 func (w *theftWorld) do(method, path, body string) (servertest.Response, bool) {
-	a := w.Do(method, path, body)
-	w.history = append(w.history, fmt.Sprintf("%d %s %s %s: %d", w.ClusterTime, method, path, body, a.Code))
-	return a, a.Code/100 == 2
+	resp := w.Do(method, path, body)
+	w.history = append(w.history, fmt.Sprintf("%d %s %s %s: %d", w.ClusterTime, method, path, body, resp.Code))
+	return resp, resp.Code/100 == 2
 }
 
 // propose applies a command and reports whether it changed anything.
@@ -132,13 +132,13 @@ func (w *theftWorld) propose(c state.Command) bool {
 	if err != nil {
 		w.Fatal(err)
 	}
-	w.resolve()
+	w.refreshCache()
 	return results[0].Rejection == nil && results[0].Changed
 }
 
 // act does one random thing that an operator or a customer can do.
-func (w *theftWorld) act() {
-	defer w.resolve()
+func (w *theftWorld) actRandomly() {
+	defer w.refreshCache()
 	w.resetDeadlines()
 	v := chooseFrom(w.rand, w.victims...)
 	d, exists := w.State().Domain(v.id)
@@ -161,13 +161,13 @@ func (w *theftWorld) act() {
 	switch n := w.rand.IntN(20); {
 	case n < 5:
 		if _, ok := w.do("POST", path+"/rotate", "{"+emergency+"}"); ok && !(store && v.storeLeakedAt == v.signedID) {
-			w.steal(before, v, stolen)
+			w.stealKeys(before, v, stolen)
 		}
 	case n < 7:
-		if a, ok := w.do("POST", "/v1/rotations", `{"scope":{"all":true},"canary":[30,100],`+emergency+"}"); ok {
-			w.rotation = servertest.Decode[api.BulkRotation](w, a).ID
+		if resp, ok := w.do("POST", "/v1/rotations", `{"scope":{"all":true},"canary":[30,100],`+emergency+"}"); ok {
+			w.rotation = servertest.Decode[api.BulkRotation](w, resp).ID
 			for _, v := range w.victims {
-				w.steal(before, v, stolen)
+				w.stealKeys(before, v, stolen)
 			}
 		}
 		if w.rand.IntN(2) == 0 {
@@ -188,7 +188,7 @@ func (w *theftWorld) act() {
 	case n < 16:
 		w.history = append(w.history, fmt.Sprint(w.ClusterTime, " transfer ", v.name))
 		if w.propose(state.TransferDomain{ID: v.id, Tenant: chooseFrom(w.rand, "acme", "globex")}) {
-			w.steal(before, v, func(_ *theftVictim, k keys.Key) bool { return k.Stage != keys.Standby })
+			w.stealKeys(before, v, func(_ *theftVictim, k keys.Key) bool { return k.Stage != keys.Standby })
 		}
 	case v.targets != nil:
 		w.editDNS(v, chooseFrom(w.rand, "aliases", "one alias", "paste"))
@@ -196,23 +196,23 @@ func (w *theftWorld) act() {
 }
 
 // editDNS changes the customer's DNS, and commits the DNS check that finds the change.
-func (w *theftWorld) editDNS(v *theftVictim, how string) {
+func (w *theftWorld) editDNS(v *theftVictim, setup string) {
 	d, exists := w.State().Domain(v.id)
 	if !exists {
 		return
 	}
 	active, _ := d.Ring().ActiveKey(keys.RSA2048)
-	w.history = append(w.history, fmt.Sprint(w.ClusterTime, " customer ", v.name, ": ", how))
+	w.history = append(w.history, fmt.Sprint(w.ClusterTime, " customer ", v.name, ": ", setup))
 	check := state.RecordDNSCheck{ID: v.id, Records: make([]state.ObservedRecord, d.ObservedCount())}
 	v.aliases = map[string]string{}
 	v.pasted = map[string]string{}
 	for i := range 3 {
 		owner := fmt.Sprintf("k%d._domainkey.%s", i+1, v.name)
 		switch signs := int(active.Slot) == i+1; {
-		case how == "paste" && signs:
+		case setup == "paste" && signs:
 			v.pasted[owner] = active.Payload
 			check.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: active.ID, TXTKeyChecksum: active.ID, CacheTTL: pastedTTL}
-		case how == "one alias" && !signs:
+		case setup == "one alias" && !signs:
 			check.Records[i] = state.ObservedRecord{Status: state.StatusMissing, CacheTTL: 300}
 		default:
 			v.aliases[owner] = v.targets[owner]
@@ -223,12 +223,12 @@ func (w *theftWorld) editDNS(v *theftVictim, how string) {
 }
 
 // steal signs a forgery with each private key of v in m that matches.
-func (w *theftWorld) steal(m state.State, v *theftVictim, match func(*theftVictim, keys.Key) bool) {
-	d, exists := m.Domain(v.id)
+func (w *theftWorld) stealKeys(st state.State, v *theftVictim, match func(*theftVictim, keys.Key) bool) {
+	d, exists := st.Domain(v.id)
 	if !exists {
 		return
 	}
-	v.declared = true
+	v.hadEmergency = true
 	for _, k := range d.Ring().Keys {
 		if len(k.Sealed) == 0 || !match(v, k) || v.forgeries[k.ID] != nil {
 			continue
@@ -256,16 +256,16 @@ func (w *theftWorld) resetDeadlines() {
 }
 
 // resolve lets the receiver cache every key record that it can resolve now.
-func (w *theftWorld) resolve() {
-	m := w.State()
+func (w *theftWorld) refreshCache() {
+	st := w.State()
 	for _, v := range w.victims {
-		keep := func(owner, text string, ttl uint32) {
+		cacheRecord := func(owner, text string, ttl uint32) {
 			if v.cache[owner] == nil {
 				v.cache[owner] = map[string]int64{}
 			}
 			v.cache[owner][text] = max(v.cache[owner][text], w.ClusterTime+int64(ttl))
 		}
-		d, exists := m.Domain(v.id)
+		d, exists := st.Domain(v.id)
 		if !exists {
 			if v.pasted != nil {
 				v.cache = nil // authd cannot follow the customer's own records without the domain
@@ -276,9 +276,9 @@ func (w *theftWorld) resolve() {
 			v.signedID = k.ID
 		}
 		for owner, text := range v.pasted {
-			keep(owner, text, pastedTTL)
+			cacheRecord(owner, text, pastedTTL)
 		}
-		for _, set := range m.ServedRRsets(d) {
+		for _, set := range st.ServedRRsets(d) {
 			if set.Type != zone.TypeTXT {
 				continue
 			}
@@ -286,10 +286,10 @@ func (w *theftWorld) resolve() {
 			for data := set.Data[0]; len(data) > 0; data = data[1+int(data[0]):] {
 				text = append(text, data[1:1+int(data[0])]...)
 			}
-			keep(set.Owner.Host(), string(text), set.TTL)
+			cacheRecord(set.Owner.Host(), string(text), set.TTL)
 			for owner, target := range v.aliases {
 				if target == set.Owner.Host() {
-					keep(owner, string(text), set.TTL)
+					cacheRecord(owner, string(text), set.TTL)
 				}
 			}
 		}
@@ -312,11 +312,11 @@ func (v *theftVictim) acceptedUntil(f *forgedMail) (until int64) {
 }
 
 // pass advances the clock, and takes each of the leader's steps when it is due.
-func (w *theftWorld) pass(d time.Duration) {
+func (w *theftWorld) passTime(d time.Duration) {
 	w.history = append(w.history, fmt.Sprint(w.ClusterTime, " pass ", d))
 	for end := w.ClusterTime + int64(d/time.Second); ; {
-		w.resolve()
-		for w.lead() {
+		w.refreshCache()
+		for w.runDueStep() {
 		}
 		if w.ClusterTime == end {
 			return
@@ -341,7 +341,7 @@ func (w *theftWorld) pass(d time.Duration) {
 }
 
 // lead takes one step that is due, and reports whether there was one.
-func (w *theftWorld) lead() bool {
+func (w *theftWorld) runDueStep() bool {
 	if due := w.State().Rotations().DueIDs(w.ClusterTime); len(due) > 0 {
 		w.resetDeadlines()
 		return w.propose(state.AdvanceRotation{ID: due[0]})
@@ -356,11 +356,11 @@ func (w *theftWorld) lead() bool {
 			// The attacker's mail causes queries, which postpone the revocation.
 			c.Step.Usage = &keys.Usage{Complete: true, LastQueryAt: w.ClusterTime, SignersSwitched: w.rand.IntN(4) == 0}
 		case keys.StepPublish:
-			made, err := w.GenerateNextKeys(w.Context(), fairqueue.Flow{Bucket: "test"}, task.Domain, []keys.Algorithm{keys.RSA2048})
+			generated, err := w.GenerateNextKeys(w.Context(), fairqueue.Flow{Bucket: "test"}, task.Domain, []keys.Algorithm{keys.RSA2048})
 			if err != nil {
 				w.Fatal(err)
 			}
-			c.Material = &made[0]
+			c.Material = &generated[0]
 		}
 		if w.propose(c) {
 			return true
@@ -370,7 +370,7 @@ func (w *theftWorld) lead() bool {
 }
 
 // check compares all views with the receiver's verdicts.
-func (w *theftWorld) check() {
+func (w *theftWorld) checkViews() {
 	w.Helper()
 	for _, v := range w.victims {
 		var accepted []uint32
@@ -385,7 +385,7 @@ func (w *theftWorld) check() {
 		}
 		if len(accepted) > 0 {
 			w.checkWarnings(v, accepted)
-		} else if _, exists := w.State().Domain(v.id); exists && !v.declared {
+		} else if _, exists := w.State().Domain(v.id); exists && !v.hadEmergency {
 			if got := w.GetDomainAs("admin", v.id.String()).Mail.Compromised; got != nil {
 				w.Fatalf("%s had no emergency, but mail.compromised = %+v, want nil", v.name, got)
 			}
@@ -396,23 +396,23 @@ func (w *theftWorld) check() {
 // checkWarnings checks that all views warn of v, whose keys with the given IDs verify forged mail.
 func (w *theftWorld) checkWarnings(v *theftVictim, accepted []uint32) {
 	w.Helper()
-	promise := func(until *time.Time, ids ...uint32) {
+	recordDeadline := func(until *time.Time, ids ...uint32) {
 		for _, id := range ids {
 			if f := v.forgeries[id]; until != nil && (f.deadline == 0 || until.Unix() < f.deadline) {
 				f.deadline = until.Unix()
 			}
 		}
 	}
-	status := w.entry("compromised_keys")
+	status := w.findIssue("compromised_keys")
 	if status.Urgency == api.UrgencyLater {
 		w.Fatalf("urgency = %q, so authd status says that nothing is wrong", status.Urgency)
 	}
-	promise(status.Until, accepted...)
+	recordDeadline(status.Until, accepted...)
 	if s := w.State().SummarizeExposures(w.ClusterTime, 1); s.Until != 0 { // as if there were too many domains
-		promise(new(time.Unix(s.Until, 0)), accepted...)
+		recordDeadline(new(time.Unix(s.Until, 0)), accepted...)
 	}
-	clear(w.desk.cookies) // sessions expire as time passes
-	if page := w.desk.signIn(w.Tokens["admin"]); !strings.Contains(page.text, "compromised key") {
+	clear(w.browser.cookies) // sessions expire as time passes
+	if page := w.browser.signIn(w.Tokens["admin"]); !strings.Contains(page.text, "compromised key") {
 		w.Fatalf("the console's overview does not warn of %s: %s", v.name, page.text)
 	}
 	d, exists := w.State().Domain(v.id)
@@ -434,14 +434,14 @@ func (w *theftWorld) checkWarnings(v *theftVictim, accepted []uint32) {
 		"check":    find(w.Explain("ceo@" + v.name).Compromised),
 		"timeline": timeline.Compromised,
 	}
-	if a := w.As("tenant:"+d.Tenant, "GET", "/v1/overview", ""); a.Code != http.StatusForbidden { // suspended
-		views["tenant's overview"] = find(servertest.Decode[api.Overview](w, a).Compromised)
+	if resp := w.As("tenant:"+d.Tenant, "GET", "/v1/overview", ""); resp.Code != http.StatusForbidden { // suspended
+		views["tenant's overview"] = find(servertest.Decode[api.Overview](w, resp).Compromised)
 	}
 	for name, c := range views {
 		if c == nil {
 			w.Fatalf("keys %v of %s verify forged mail, but the view %q does not warn", accepted, v.name, name)
 		}
-		promise(c.Until, accepted...)
+		recordDeadline(c.Until, accepted...)
 	}
 	for _, id := range accepted {
 		listedAs := id
@@ -455,14 +455,14 @@ func (w *theftWorld) checkWarnings(v *theftVictim, accepted []uint32) {
 		}
 		key := timeline.Compromised.Keys[i]
 		w.exposures[key.Exposure]++
-		promise(key.Until, id)
+		recordDeadline(key.Until, id)
 		if text, pasted := v.pasted[v.forgeries[id].owner]; pasted && v.forgeries[id].verdicts[text] {
 			if c := views["domain"]; c.Until != nil || !strings.Contains(c.Message, "customer deletes") {
 				w.Fatalf("key %d of %s is pasted, but the warning is %+v", id, v.name, c)
 			}
 		}
 	}
-	page := w.desk.open("GET", path, nil).text
+	page := w.browser.open("GET", path, nil).text
 	if !strings.Contains(page, "Forged mail") || !strings.Contains(page, "Compromised.") || strings.Contains(page, "Nothing to do") {
 		w.Fatalf("the console's page of %s does not warn in its summary and its timeline: %s", v.name, page)
 	}
@@ -480,31 +480,31 @@ func (w *theftWorld) cleanUp() {
 	if _, ok := w.do("POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","reason":"stolen"}`); !ok && w.State().DomainCount() > 0 {
 		w.Fatal("the last emergency was refused")
 	}
-	w.pass(72 * time.Hour)
-	for _, entry := range w.ListIssues() {
-		if strings.Contains(entry, "compromised_keys") {
-			w.Errorf("after the clean-up, the list still has %+v", w.entry("compromised_keys"))
+	w.passTime(72 * time.Hour)
+	for _, issue := range w.ListIssues() {
+		if strings.Contains(issue, "compromised_keys") {
+			w.Errorf("after the clean-up, the list still has %+v", w.findIssue("compromised_keys"))
 		}
 	}
 }
 
 // A quiet cluster writes nothing, so the warning must end by the clock alone, at the stated time.
 func TestCompromisedKeyWarningEndsWithoutWrite(t *testing.T) {
-	h := newHouse(t)
-	d := h.AddDelegatedDomain("acme", "send.a.example")
-	h.ConfirmStandbys(d.ID)
-	h.AdvanceTime(2 * time.Hour)
-	h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"stolen"}`)
-	want := h.Now.Add(zone.TTLKey * time.Second)
-	h.AdvanceTime(zone.TTLKey*time.Second - time.Second)
-	if got := h.entry("compromised_keys").Until; got == nil || !got.Equal(want) {
+	env := newTestEnv(t)
+	d := env.AddDelegatedDomain("acme", "send.a.example")
+	env.ConfirmStandbys(d.ID)
+	env.AdvanceTime(2 * time.Hour)
+	env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"stolen"}`)
+	want := env.Now.Add(zone.TTLKey * time.Second)
+	env.AdvanceTime(zone.TTLKey*time.Second - time.Second)
+	if got := env.findIssue("compromised_keys").Until; got == nil || !got.Equal(want) {
 		t.Errorf("until = %v, want %v", got, want)
 	}
-	h.AdvanceTime(time.Second)
-	if got := h.ListIssues(); len(got) > 0 {
+	env.AdvanceTime(time.Second)
+	if got := env.ListIssues(); len(got) > 0 {
 		t.Errorf("ListWrong() = %q, want none", got)
 	}
-	if got := h.GetDomainAs("admin", d.ID).Mail.Compromised; got != nil {
+	if got := env.GetDomainAs("admin", d.ID).Mail.Compromised; got != nil {
 		t.Errorf("mail.compromised = %+v, want nil", got)
 	}
 }

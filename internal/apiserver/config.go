@@ -28,7 +28,7 @@ import (
 // Replica is what the API needs of a *cluster.Node; see there for the contracts.
 type Replica interface {
 	State() state.State
-	Propose(ctx context.Context, who cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
+	Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	WaitApplied(ctx context.Context, index uint64) error
 	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
 	Leader() string
@@ -36,8 +36,8 @@ type Replica interface {
 	Issues() []cluster.Issue
 	Stats() cluster.Stats
 
-	Invite(ctx context.Context, who cluster.Actor, m cluster.Member, api []string, life time.Duration) (cluster.JoinToken, time.Time, error)
-	ShareKEK(t cluster.JoinToken, until time.Time)
+	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member, apiHosts []string, ttl time.Duration) (cluster.JoinToken, time.Time, error)
+	ShareKEK(t cluster.JoinToken, expiresAt time.Time)
 	CheckConsistency(ctx context.Context) (cluster.ConsistencyReport, error)
 }
 
@@ -68,7 +68,7 @@ var _ Keyring = (*keyring.Keyring)(nil)
 
 // Signatures is what the API needs of a *keys.Signatures; see there for the contract.
 type DigestSigner interface {
-	Sign(ctx context.Context, who string, private, digest []byte) ([]byte, error)
+	Sign(ctx context.Context, caller string, private, digest []byte) ([]byte, error)
 }
 
 var _ DigestSigner = (*keys.SigningService)(nil)
@@ -78,10 +78,10 @@ type KeyUsageTracker interface {
 	domains.KeyUsage
 	RecordDelivery(id state.ID, key uint32, to keyusage.Signer)
 	RecordSignature(id state.ID, key uint32, by keyusage.Signer)
-	SignatureCounts(ctx context.Context, token string, made int64) (list []keyusage.SignatureCount, silent []string)
+	SignatureCounts(ctx context.Context, token string, createdAt int64) (list []keyusage.SignatureCount, unreachable []string)
 	RecordKeyDropped(id state.ID, key uint32, by keyusage.Signer)
 	RecordSignerRequest(s keyusage.Signer, current int64)
-	Signers(ctx context.Context) (list []keyusage.SignerStatus, silent []string)
+	Signers(ctx context.Context) (list []keyusage.SignerStatus, unreachable []string)
 }
 
 var _ KeyUsageTracker = (*keyusage.Tracker)(nil)
@@ -92,7 +92,7 @@ type Leader interface {
 	PropagationWaits() []leader.PropagationWait
 	RevokedKeyUses(ctx context.Context) ([]leader.RevokedKeyUse, bool)
 	DNSCheckCounts() leader.DNSCheckCounts
-	CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (message []string)
+	CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string)
 	RecentDeliveryAttempts(ctx context.Context, webhook string) ([]leader.DeliveryAttempt, bool)
 }
 
@@ -158,13 +158,13 @@ type Config struct {
 
 const (
 	// confirmTime is how long a manual rotation waits for the nodes.
-	confirmTime = 3 * time.Second
+	defaultConfirmTimeout = 3 * time.Second
 	// heartbeat is how often a stream without changes sends a sign of life.
-	heartbeat = 15 * time.Second
+	defaultHeartbeatInterval = 15 * time.Second
 )
 
 // complete checks what is required, and fills in what is not.
-func (c *Config) complete() error {
+func (c *Config) validateAndSetDefaults() error {
 	switch {
 	case c.Replica == nil:
 		return errors.New("no replica")
@@ -191,13 +191,13 @@ func (c *Config) complete() error {
 		c.MaxProcs = runtime.GOMAXPROCS(0)
 	}
 	if c.ConfirmTimeout == 0 {
-		c.ConfirmTimeout = confirmTime
+		c.ConfirmTimeout = defaultConfirmTimeout
 	}
 	if c.BodyReadTimeout == 0 {
 		c.BodyReadTimeout = listen.DefaultLimits().ReadTimeout
 	}
 	if c.HeartbeatInterval == 0 {
-		c.HeartbeatInterval = heartbeat
+		c.HeartbeatInterval = defaultHeartbeatInterval
 	}
 	return nil
 }

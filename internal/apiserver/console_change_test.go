@@ -12,148 +12,148 @@ import (
 )
 
 // An operator's first day, by forms alone.
-func TestConsoleChangesWhatItSays(t *testing.T) {
-	h := newHouse(t)
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["admin"])
-	change := func(path string, values url.Values, want string) shownPage {
+func TestConsoleFormsApplyChanges(t *testing.T) {
+	env := newTestEnv(t)
+	b := newBrowser(env)
+	b.signIn(env.Tokens["admin"])
+	submitForm := func(path string, values url.Values, want string) htmlPage {
 		t.Helper()
-		asked := desk.open("GET", path, nil)
-		if asked.status != http.StatusOK {
-			t.Fatalf("%s: %d: %s", path, asked.status, asked.text)
+		formPage := b.open("GET", path, nil)
+		if formPage.status != http.StatusOK {
+			t.Fatalf("%s: %d: %s", path, formPage.status, formPage.text)
 		}
 		action, _, _ := strings.Cut(path, "?")
-		p := desk.submit(asked, action, values)
+		p := b.submit(formPage, action, values)
 		if !strings.Contains(p.text, want) {
 			t.Errorf("%s with %v leads to %d, %s, and not to %q", path, values, p.status, p.text, want)
 		}
 		return p
 	}
-	change("/new/tenant", url.Values{"id": {"initech"}, "name": {"Initech"}}, "Now add its first domain")
-	change("/new/tenant", url.Values{"id": {"No Id"}}, "No Id")
-	change("/new/domain", url.Values{"domain": {"send.initech.example"}, "tenant": {"nobody"}}, "There is no tenant nobody")
-	change("/new/domain", url.Values{"domain": {"send..example"}, "tenant": {"initech"}}, "send..example")
-	p := change("/new/domain", url.Values{"domain": {"send.initech.example"}, "tenant": {"initech"}}, "The domain is added")
-	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.initech.example", ""))
-	at := "/domains/" + d.ID
-	if !strings.HasPrefix(p.path, at) || d.Tenant != "initech" || d.Mode != "cname" {
+	submitForm("/new/tenant", url.Values{"id": {"initech"}, "name": {"Initech"}}, "Now add its first domain")
+	submitForm("/new/tenant", url.Values{"id": {"No Id"}}, "No Id")
+	submitForm("/new/domain", url.Values{"domain": {"send.initech.example"}, "tenant": {"nobody"}}, "There is no tenant nobody")
+	submitForm("/new/domain", url.Values{"domain": {"send..example"}, "tenant": {"initech"}}, "send..example")
+	p := submitForm("/new/domain", url.Values{"domain": {"send.initech.example"}, "tenant": {"initech"}}, "The domain is added")
+	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/send.initech.example", ""))
+	pagePath := "/domains/" + d.ID
+	if !strings.HasPrefix(p.path, pagePath) || d.Tenant != "initech" || d.Mode != "cname" {
 		t.Fatalf("%s shows %+v", p.path, d)
 	}
-	if p := desk.open("GET", at+"/rotate", nil); !strings.Contains(p.text, "not ready yet") || len(p.all("form")) != 3 {
+	if p := b.open("GET", pagePath+"/rotate", nil); !strings.Contains(p.text, "not ready yet") || len(p.elements("form")) != 3 {
 		t.Errorf("a key that cannot sign: %s", p.text)
 	}
-	if p := desk.submit(p, at+"/link", nil); !strings.Contains(p.text, "Send this link to the customer") || !strings.Contains(p.source, "/s/") {
+	if p := b.submit(p, pagePath+"/link", nil); !strings.Contains(p.text, "Send this link to the customer") || !strings.Contains(p.source, "/s/") {
 		t.Errorf("a set-up link: %d: %s", p.status, p.text)
 	}
-	change(at+"/unlink", nil, "no longer work")
-	change(at+"/replace", nil, "needs a reason")
-	change(at+"/replace", url.Values{"reason": {"stolen"}}, "is being replaced")
-	change(at+"/back", nil, "go back")
-	change(at+"/move", url.Values{"tenant": {"acme"}}, "has another tenant")
-	change(at+"/leave", nil, "mail is no longer signed")
-	if p := desk.submit(desk.open("GET", at, nil), at+"/restore", nil); !strings.Contains(p.text, "The domain is restored") {
+	submitForm(pagePath+"/unlink", nil, "no longer work")
+	submitForm(pagePath+"/replace", nil, "needs a reason")
+	submitForm(pagePath+"/replace", url.Values{"reason": {"stolen"}}, "is being replaced")
+	submitForm(pagePath+"/back", nil, "go back")
+	submitForm(pagePath+"/move", url.Values{"tenant": {"acme"}}, "has another tenant")
+	submitForm(pagePath+"/leave", nil, "mail is no longer signed")
+	if p := b.submit(b.open("GET", pagePath, nil), pagePath+"/restore", nil); !strings.Contains(p.text, "The domain is restored") {
 		t.Errorf("taken back: %d: %s", p.status, p.text)
 	}
-	change("/tenants/acme/suspend", nil, "Its mail is no longer signed")
-	change("/tenants/acme/resume", nil, "may send again")
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"team":"mail"}}`)
-	labeled, _ := h.State().AuditLog().Head()
-	if p := desk.open("GET", "/audit", nil); !strings.Contains(p.source, fmt.Sprintf(`href="/audit/%d/undo"`, labeled)) {
+	submitForm("/tenants/acme/suspend", nil, "Its mail is no longer signed")
+	submitForm("/tenants/acme/resume", nil, "may send again")
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"team":"mail"}}`)
+	labeled, _ := env.State().AuditLog().Head()
+	if p := b.open("GET", "/audit", nil); !strings.Contains(p.source, fmt.Sprintf(`href="/audit/%d/undo"`, labeled)) {
 		t.Errorf("the audit page offers no undo for a change of a pool: %s", p.text)
 	}
-	change(fmt.Sprintf("/audit/%d/undo", labeled), nil, "default")
-	if p, _ := h.State().PlatformConfig().Pool("default"); p.Labels["team"] != "" {
+	submitForm(fmt.Sprintf("/audit/%d/undo", labeled), nil, "default")
+	if p, _ := env.State().PlatformConfig().Pool("default"); p.Labels["team"] != "" {
 		t.Errorf("labels after the undo = %v, want none", p.Labels)
 	}
 
-	change("/new/token", url.Values{"note": {"mta-1"}, "scope": {"tenant"}}, "which tenant")
-	p = change("/new/token", url.Values{"note": {"mta-1"}, "scope": {"signer"}, "tenant": {"acme"}}, "the only one that shows it")
-	for _, code := range p.all("code") {
-		h.Tokens["made"] = textOf(code)
+	submitForm("/new/token", url.Values{"note": {"mta-1"}, "scope": {"tenant"}}, "which tenant")
+	p = submitForm("/new/token", url.Values{"note": {"mta-1"}, "scope": {"signer"}, "tenant": {"acme"}}, "the only one that shows it")
+	for _, code := range p.elements("code") {
+		env.Tokens["made"] = textContent(code)
 	}
-	if got := servertest.Decode[api.Token](h, h.As("made", "GET", "/v1/tokens/self", "")); got.Scope != "signer" || got.Note != "mta-1" || got.Tenant != "acme" {
+	if got := servertest.Decode[api.Token](env, env.As("made", "GET", "/v1/tokens/self", "")); got.Scope != "signer" || got.Note != "mta-1" || got.Tenant != "acme" {
 		t.Errorf("the token is %+v", got)
 	}
 
 	for _, scope := range []string{"read", "support", "backup", "edge", "metrics", "admin"} {
-		change("/new/token", url.Values{"note": {"x"}, "scope": {scope}, "tenant": {"acme"}}, "no effect with the scope "+scope)
+		submitForm("/new/token", url.Values{"note": {"x"}, "scope": {scope}, "tenant": {"acme"}}, "no effect with the scope "+scope)
 	}
-	change("/new/token", url.Values{"note": {"x"}, "scope": {"tenant"}, "tenant": {"acme"}, "checks": {"yes"}}, "no effect with the scope tenant:acme")
+	submitForm("/new/token", url.Values{"note": {"x"}, "scope": {"tenant"}, "tenant": {"acme"}, "checks": {"yes"}}, "no effect with the scope tenant:acme")
 
-	for _, wrong := range []url.Values{{}, {"all": {"yes"}, "tenant": {"acme"}}, {"all": {"yes"}, "pool": {"default"}}, {"tenant": {"acme"}, "pool": {"default"}}} {
-		wrong.Set("reason", "x")
-		change("/new/rotation", wrong, "Choose one: a tenant, a pool")
+	for _, invalid := range []url.Values{{}, {"all": {"yes"}, "tenant": {"acme"}}, {"all": {"yes"}, "pool": {"default"}}, {"tenant": {"acme"}, "pool": {"default"}}} {
+		invalid.Set("reason", "x")
+		submitForm("/new/rotation", invalid, "Choose one: a tenant, a pool")
 	}
-	p = change("/new/rotation", url.Values{"tenant": {"acme"}, "reason": {"an exercise"}}, "The rotation has started")
-	at, _, _ = strings.Cut(p.path, "?")
+	p = submitForm("/new/rotation", url.Values{"tenant": {"acme"}, "reason": {"an exercise"}}, "The rotation has started")
+	pagePath, _, _ = strings.Cut(p.path, "?")
 	for _, step := range []struct{ verb, want string }{{"/pause", "starts no further domains"}, {"/resume", "The rotation continues"}} {
-		if p = desk.submit(p, at+step.verb, nil); !strings.Contains(p.text, step.want) {
+		if p = b.submit(p, pagePath+step.verb, nil); !strings.Contains(p.text, step.want) {
 			t.Errorf("%s: %d: %s", step.verb, p.status, p.text)
 		}
 	}
-	change(at+"/abort", nil, "The rotation has ended")
+	submitForm(pagePath+"/abort", nil, "The rotation has ended")
 }
 
 // Two people have the page "Replace a stolen key?" open. The key that it names is replaced once, whoever is later.
-func TestTwoPeopleReplaceAStolenKeyOnce(t *testing.T) {
-	h := newHouse(t)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["admin"])
-	at := "/domains/" + d.ID + "/replace"
-	asked := desk.open("GET", at, nil)
-	press := func() {
+func TestConsoleReplacesStolenKeyOnlyOnce(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDomain("acme", "send.customer.example", "delegated")
+	b := newBrowser(env)
+	b.signIn(env.Tokens["admin"])
+	pagePath := "/domains/" + d.ID + "/replace"
+	formPage := b.open("GET", pagePath, nil)
+	submit := func() {
 		t.Helper()
-		if p := desk.submit(asked, at, url.Values{"reason": {"stolen"}}); !strings.Contains(p.text, "is being replaced") {
+		if p := b.submit(formPage, pagePath, url.Values{"reason": {"stolen"}}); !strings.Contains(p.text, "is being replaced") {
 			t.Fatalf("%d: %s", p.status, p.text)
 		}
 	}
-	h.ConfirmStandbys(d.ID)
-	press()
-	if was, is := servertest.SelectorsByStage(d)["active"], servertest.SelectorsByStage(h.GetDomainWithKeys(d))["active"]; was[0] == is[0] {
-		t.Errorf("%s still signs", is)
+	env.ConfirmStandbys(d.ID)
+	submit()
+	if before, after := servertest.SelectorsByStage(d)["active"], servertest.SelectorsByStage(env.GetDomainWithKeys(d))["active"]; before[0] == after[0] {
+		t.Errorf("%s still signs", after)
 	}
-	events, _ := h.State().AuditLog().Head()
-	press()
-	if now, _ := h.State().AuditLog().Head(); now != events {
-		t.Errorf("the second press replaced the new key too: %v", servertest.SelectorsByStage(h.GetDomainWithKeys(d)))
+	seqBefore, _ := env.State().AuditLog().Head()
+	submit()
+	if seqAfter, _ := env.State().AuditLog().Head(); seqAfter != seqBefore {
+		t.Errorf("the second press replaced the new key too: %v", servertest.SelectorsByStage(env.GetDomainWithKeys(d)))
 	}
 }
 
 // A change of ten domains or more is asked about with their number, whichever page makes it. Whoever agrees to ten has not agreed to eleven.
-func TestConsoleAsksBeforeItChangesManyDomains(t *testing.T) {
-	h := newHouse(t)
+func TestConsoleConfirmsBulkChanges(t *testing.T) {
+	env := newTestEnv(t)
 	for i := range 10 {
-		h.AddDomain("acme", fmt.Sprintf("c%d.example", i), "cname")
+		env.AddDomain("acme", fmt.Sprintf("c%d.example", i), "cname")
 	}
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["admin"])
-	asks := func(p shownPage, path string, values url.Values, want string) shownPage {
+	b := newBrowser(env)
+	b.signIn(env.Tokens["admin"])
+	wantConfirmation := func(p htmlPage, path string, values url.Values, want string) htmlPage {
 		t.Helper()
-		events, _ := h.State().AuditLog().Head()
-		p = desk.submit(p, path, values)
-		if now, _ := h.State().AuditLog().Head(); now != events || !strings.Contains(p.text, want) {
-			t.Fatalf("%s made %d changes, and says: %s", path, now-events, p.text)
+		seqBefore, _ := env.State().AuditLog().Head()
+		p = b.submit(p, path, values)
+		if seqAfter, _ := env.State().AuditLog().Head(); seqAfter != seqBefore || !strings.Contains(p.text, want) {
+			t.Fatalf("%s made %d changes, and says: %s", path, seqAfter-seqBefore, p.text)
 		}
 		return p
 	}
-	more := 10
+	numDomains := 10
 	for _, c := range []struct {
-		path   string
-		values url.Values
-		done   string
+		path     string
+		values   url.Values
+		wantText string
 	}{
 		{"/tenants/acme/suspend", nil, "Its mail is no longer signed"},
 		{"/tenants/acme/resume", nil, "may send again"},
 		{"/new/rotation", url.Values{"all": {"yes"}, "reason": {"an exercise"}}, "The rotation has started"},
 	} {
-		p := asks(desk.open("GET", c.path, nil), c.path, c.values, fmt.Sprintf("%d domains of 1 tenant", more))
+		p := wantConfirmation(b.open("GET", c.path, nil), c.path, c.values, fmt.Sprintf("%d domains of 1 tenant", numDomains))
 		if c.path == "/new/rotation" {
-			h.AddDomain("acme", "one-more.example", "cname")
-			more++
-			p = asks(p, c.path, nil, "11 domains of 1 tenant")
+			env.AddDomain("acme", "one-more.example", "cname")
+			numDomains++
+			p = wantConfirmation(p, c.path, nil, "11 domains of 1 tenant")
 		}
-		if p = desk.submit(p, c.path, nil); !strings.Contains(p.text, c.done) {
+		if p = b.submit(p, c.path, nil); !strings.Contains(p.text, c.wantText) {
 			t.Errorf("%s, when somebody has agreed: %d %s", c.path, p.status, p.text)
 		}
 	}

@@ -13,43 +13,43 @@ import (
 )
 
 // Somebody calls: "Why does mail from this address fail?"
-func TestSupportFindsWhyMailFromAnAddressFails(t *testing.T) {
-	h := newHouse(t)
-	h.AddSigningDomain("customer.example", "cname")
-	h.AddDomainWithLink("globex", "waits.example", "cname")
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["support"])
+func TestConsoleSearchExplainsMailFailure(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddSigningDomain("customer.example", "cname")
+	env.AddDomainWithLink("globex", "waits.example", "cname")
+	b := newBrowser(env)
+	b.signIn(env.Tokens["support"])
 	for address, want := range map[string][]string{
 		"orders@customer.example":           {"Mail from orders@customer.example can be signed", "Receivers can verify", "See customer.example"},
 		"orders@waits.example":              {"Mail from orders@waits.example is not ready yet", "has no CNAME record", "The customer:", "Make a set-up link", "Wrong"},
 		"orders@stranger.example":           {"Mail from orders@stranger.example fails", "No domain here signs for stranger.example", "The operator of authd:"},
 		"orders@<script>alert(1)</script>.": {"neither an address nor a domain"},
 	} {
-		p := desk.open("GET", "/search?q="+url.QueryEscape(address), nil)
+		p := b.open("GET", "/search?q="+url.QueryEscape(address), nil)
 		for _, text := range want {
 			if !strings.Contains(p.text, text) {
 				t.Errorf("%s: the page does not say %q: %s", address, text, p.text)
 			}
 		}
 	}
-	d := h.DomainByName("waits.example")
-	p := desk.open("GET", "/domains/"+d.ID.String(), nil)
+	d := env.DomainByName("waits.example")
+	p := b.open("GET", "/domains/"+d.ID.String(), nil)
 	if !strings.Contains(p.source, `href="/explain?from=waits.example&amp;tenant=globex"`) {
 		t.Errorf("the domain's page does not lead there: %s", p.text)
 	}
 }
 
 // What a customer did to their DNS was not done by whoever pressed "Check DNS now".
-func TestTheHistorySaysThatDNSChangedADomain(t *testing.T) {
-	h := newHouse(t)
-	h.SetVerification(true)
-	d := h.AddDomainWithLink("acme", "customer.example", "cname")
-	h.SetCustomerRecords(d, "")
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["support"])
-	desk.submit(desk.open("GET", "/domains/"+d.ID, nil), "/domains/"+d.ID+"/check", nil)
+func TestDNSChangeIsAttributedToChecker(t *testing.T) {
+	env := newTestEnv(t)
+	env.SetVerification(true)
+	d := env.AddDomainWithLink("acme", "customer.example", "cname")
+	env.SetCustomerRecords(d, "")
+	b := newBrowser(env)
+	b.signIn(env.Tokens["support"])
+	b.submit(b.open("GET", "/domains/"+d.ID, nil), "/domains/"+d.ID+"/check", nil)
 	changed := false
-	for _, e := range servertest.Decode[api.Timeline](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/timeline", "")).Changes {
+	for _, e := range servertest.Decode[api.Timeline](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/timeline", "")).Changes {
 		if e.Type == "domain.dns_changed" {
 			changed = true
 			if e.Actor != "dns-checks" || e.Source != "" {
@@ -57,33 +57,33 @@ func TestTheHistorySaysThatDNSChangedADomain(t *testing.T) {
 			}
 		}
 	}
-	if p := desk.open("GET", "/domains/"+d.ID+"/history", nil); !changed || !strings.Contains(p.text, "authd, from DNS") {
+	if p := b.open("GET", "/domains/"+d.ID+"/history", nil); !changed || !strings.Contains(p.text, "authd, from DNS") {
 		t.Errorf("changed: %t. The history: %s", changed, p.text)
 	}
 }
 
-func TestTheAuditOfSomeDays(t *testing.T) {
-	h := newHouse(t)
-	add := func(name string) { h.AddDomain("acme", name, "cname") }
+func TestAuditLogFiltersByTimeRange(t *testing.T) {
+	env := newTestEnv(t)
+	add := func(name string) { env.AddDomain("acme", name, "cname") }
 	add("first.example")
-	h.AdvanceTime(48 * time.Hour)
-	day := h.Now.UTC()
+	env.AdvanceTime(48 * time.Hour)
+	day := env.Now.UTC()
 	add("second.example")
-	h.AdvanceTime(48 * time.Hour)
+	env.AdvanceTime(48 * time.Hour)
 	add("third.example")
-	begin := day.Truncate(24 * time.Hour)
+	dayStart := day.Truncate(24 * time.Hour)
 	for query, want := range map[string]string{
-		"":                                     "first second third",
-		"&since=" + begin.Format(time.RFC3339): "second third",
-		"&until=" + begin.Format(time.RFC3339): "first",
-		"&since=" + begin.Format(time.RFC3339) + "&until=" + begin.AddDate(0, 0, 1).Format(time.RFC3339): "second",
-		"&since=2100-01-01T00:00:00Z": "",
-		"&until=1999-01-01T00:00:00Z": "",
+		"": "first second third",
+		"&since=" + dayStart.Format(time.RFC3339):                                                              "second third",
+		"&until=" + dayStart.Format(time.RFC3339):                                                              "first",
+		"&since=" + dayStart.Format(time.RFC3339) + "&until=" + dayStart.AddDate(0, 0, 1).Format(time.RFC3339): "second",
+		"&since=2100-01-01T00:00:00Z":                                                                          "",
+		"&until=1999-01-01T00:00:00Z":                                                                          "",
 	} {
 		for _, latest := range []string{"", "&latest=true"} {
 			var names []string
 			for next := ""; ; {
-				page := servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1&type=domain.added"+query+latest+next, ""))
+				page := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1&type=domain.added"+query+latest+next, ""))
 				for _, e := range page.Items {
 					names = append(names, strings.TrimSuffix(e.Domain, ".example"))
 				}
@@ -101,13 +101,13 @@ func TestTheAuditOfSomeDays(t *testing.T) {
 			}
 		}
 	}
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["support"])
-	p := desk.open("GET", "/audit?type=domain.*&from="+day.Format(time.DateOnly)+"&to="+day.Format(time.DateOnly), nil)
+	b := newBrowser(env)
+	b.signIn(env.Tokens["support"])
+	p := b.open("GET", "/audit?type=domain.*&from="+day.Format(time.DateOnly)+"&to="+day.Format(time.DateOnly), nil)
 	if !strings.Contains(p.text, "second.example") || strings.Contains(p.text, "first.example") || strings.Contains(p.text, "third.example") || !strings.Contains(p.source, `name="type" value="domain.*"`) {
 		t.Errorf("one day: %s", p.source)
 	}
-	if p := desk.open("GET", "/audit?from=yesterday", nil); !strings.Contains(p.text, "a wrong day: yesterday") {
+	if p := b.open("GET", "/audit?from=yesterday", nil); !strings.Contains(p.text, "a wrong day: yesterday") {
 		t.Errorf("a day that is none: %d: %s", p.status, p.text)
 	}
 }

@@ -18,26 +18,26 @@ import (
 
 // mistakes has four customers: one who made a mistake, one who waits for eight days, one who has just begun, and one whose
 // mail is signed.
-func (h *house) mistakes() {
-	h.Helper()
-	h.SetVerification(true)
-	h.AddDomain("acme", "slow.example", "cname")
-	h.AdvanceTime(8 * 24 * time.Hour)
-	h.AddDomain("acme", "new.example", "cname")
-	d := h.AddDomain("globex", "wrong.example", "cname")
-	h.ConfirmStandbys(d.ID)
-	found := state.RecordDNSCheck{ID: h.DomainByName("wrong.example").ID, Records: make([]state.ObservedRecord, h.DomainByName("wrong.example").ObservedCount()), Misconfiguration: state.MisconfigurationFound}
-	for i := range found.Records {
-		found.Records[i].Status = state.StatusMissing
+func (env *testEnv) addPendingDomains() {
+	env.Helper()
+	env.SetVerification(true)
+	env.AddDomain("acme", "slow.example", "cname")
+	env.AdvanceTime(8 * 24 * time.Hour)
+	env.AddDomain("acme", "new.example", "cname")
+	d := env.AddDomain("globex", "wrong.example", "cname")
+	env.ConfirmStandbys(d.ID)
+	check := state.RecordDNSCheck{ID: env.DomainByName("wrong.example").ID, Records: make([]state.ObservedRecord, env.DomainByName("wrong.example").ObservedCount()), Misconfiguration: state.MisconfigurationFound}
+	for i := range check.Records {
+		check.Records[i].Status = state.StatusMissing
 	}
-	h.MustApply(found)
-	h.ObserveRecords(h.AddDomain("globex", "live.example", "cname"), state.StatusFound)
+	env.MustApply(check)
+	env.ObserveRecords(env.AddDomain("globex", "live.example", "cname"), state.StatusFound)
 }
 
-func TestDomainsThatWaitAreListedByWhatTheyWaitFor(t *testing.T) {
-	h := newHouse(t)
-	h.mistakes()
-	before := "&waiting_before=" + h.Now.Add(-7*24*time.Hour).UTC().Format(time.RFC3339)
+func TestListFiltersPendingDomains(t *testing.T) {
+	env := newTestEnv(t)
+	env.addPendingDomains()
+	before := "&waiting_before=" + env.Now.Add(-7*24*time.Hour).UTC().Format(time.RFC3339)
 	for query, want := range map[string]string{
 		"state=pending":                        "slow.example new.example wrong.example",
 		"mistaken=true":                        "wrong.example",
@@ -52,7 +52,7 @@ func TestDomainsThatWaitAreListedByWhatTheyWaitFor(t *testing.T) {
 	} {
 		var names []string
 		for cursor := ""; ; {
-			page := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?limit=1&"+strings.TrimSuffix(query, "&limit=1")+cursor, ""))
+			page := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?limit=1&"+strings.TrimSuffix(query, "&limit=1")+cursor, ""))
 			for _, d := range page.Items {
 				names = append(names, d.Domain)
 			}
@@ -66,12 +66,12 @@ func TestDomainsThatWaitAreListedByWhatTheyWaitFor(t *testing.T) {
 		}
 	}
 	for _, scope := range []string{"admin", "tenant:acme"} {
-		got := servertest.Decode[api.Overview](h, h.As(scope, "GET", "/v1/overview", "")).Domains
+		got := servertest.Decode[api.Overview](env, env.As(scope, "GET", "/v1/overview", "")).Domains
 		if want := map[string]int{"admin": 1, "tenant:acme": 0}[scope]; got.Misconfigured != want || got.StalePending != 1 {
 			t.Errorf("%s sees %+v", scope, got)
 		}
 	}
-	if got := h.Do("GET", "/v1/domains?state=pending&cursor="+request.CursorAfter("12 x"), ""); got.Code != http.StatusUnprocessableEntity {
+	if got := env.Do("GET", "/v1/domains?state=pending&cursor="+request.CursorAfter("12 x"), ""); got.Code != http.StatusUnprocessableEntity {
 		t.Errorf("a place that does not exist: %d", got.Code)
 	}
 }
@@ -81,37 +81,37 @@ func sameWords(a, b string) bool {
 }
 
 func TestConsoleListsAndExportsDomains(t *testing.T) {
-	h := newHouse(t)
-	h.mistakes()
-	h.AddMailServers()
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["admin"])
-	over := desk.open("GET", "/", nil)
+	env := newTestEnv(t)
+	env.addPendingDomains()
+	env.AddMailServers()
+	b := newBrowser(env)
+	b.signIn(env.Tokens["admin"])
+	overview := b.open("GET", "/", nil)
 	for _, want := range []string{"1 domain needs attention", "1 domain has waited for the customer’s records for over a week", "The set-up page says what"} {
-		if !strings.Contains(over.text, want) {
-			t.Errorf("the overview does not say %q: %s", want, over.text)
+		if !strings.Contains(overview.text, want) {
+			t.Errorf("the overview does not say %q: %s", want, overview.text)
 		}
 	}
 	const path = "/domains?state=mistaken"
-	list := desk.open("GET", path, nil)
+	list := b.open("GET", path, nil)
 	if !strings.Contains(list.text, "wrong.example") || strings.Contains(list.text, "new.example") {
 		t.Errorf("customers with a mistake: %s", list.text)
 	}
-	h.lastFound("wrong.example", false, func(s *leader.DNSCheckStatus) {
+	env.setLastDNSCheck("wrong.example", false, func(s *leader.DNSCheckStatus) {
 		s.Records[0].Fix, s.Records[0].Advice = dnscheck.FixType, i18n.NewMessage("type-text", "type", "CNAME")
 	})
-	export := desk.open("GET", "/domains.csv?state=mistaken", nil).source
+	export := b.open("GET", "/domains.csv?state=mistaken", nil).source
 	const advice = "k1._domainkey.wrong.example: This record has the type TXT. 4 more records need a change: "
 	if strings.Count(export, "\n") != 2 || !strings.Contains(export, advice) {
 		t.Errorf("GET /domains.csv?state=mistaken = %q, want a header and one row with %q", export, advice)
 	}
-	file := desk.open("GET", "/domains.csv?state=waiting", nil)
+	file := b.open("GET", "/domains.csv?state=waiting", nil)
 	if lines := strings.Split(strings.TrimSpace(file.source), "\n"); len(lines) != 2 || !strings.HasPrefix(lines[1], "slow.example,acme,default,cname,pending,no,") {
 		t.Errorf("the file: %s", file.source)
 	}
-	desk = newDesk(h)
-	desk.signIn(h.Tokens["read"])
-	if p := desk.open("GET", "/domains", nil); !strings.Contains(p.text, "Download") {
+	b = newBrowser(env)
+	b.signIn(env.Tokens["read"])
+	if p := b.open("GET", "/domains", nil); !strings.Contains(p.text, "Download") {
 		t.Errorf("with a read token: %s", p.text)
 	}
 }

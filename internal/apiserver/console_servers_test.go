@@ -11,27 +11,27 @@ import (
 )
 
 // kumo is a mail server.
-var kumo = keyusage.SignerFromAddr("kumo", netip.MustParseAddr("192.0.2.7"))
+var kumoSigner = keyusage.SignerFromAddr("kumo", netip.MustParseAddr("192.0.2.7"))
 
 // A mail server with a name is shown with the key that it says it uses, though it has fetched the next one.
-func TestConsoleNamesMailServersThatUseAnOldKey(t *testing.T) {
-	h := newHouse(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
+func TestConsoleShowsMailServersOnOldKey(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	old := servertest.SelectorsByStage(d)["active"][0]
-	h.ConfirmStandbys(d.ID)
-	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
-	late, done := keyusage.Signer{Token: "mta", Name: "mx-late"}, keyusage.Signer{Token: "mta", Name: "mx-done"}
-	h.KeyReports = map[uint32]keyusage.KeyReport{
-		1: {Signers: []keyusage.SignerFetch{{Signer: late, FetchedAt: h.ClusterTime - 60}, {Signer: done, FetchedAt: h.ClusterTime - 90, SwitchedAt: h.ClusterTime - 30}, {Signer: kumo, FetchedAt: h.ClusterTime - 60}}},
-		2: {Signers: []keyusage.SignerFetch{{Signer: late, FetchedAt: h.ClusterTime - 50}, {Signer: done, FetchedAt: h.ClusterTime - 50}, {Signer: kumo, FetchedAt: h.ClusterTime - 20}}},
+	env.ConfirmStandbys(d.ID)
+	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
+	late, switched := keyusage.Signer{Token: "mta", Name: "mx-late"}, keyusage.Signer{Token: "mta", Name: "mx-done"}
+	env.KeyReports = map[uint32]keyusage.KeyReport{
+		1: {Signers: []keyusage.SignerFetch{{Signer: late, FetchedAt: env.ClusterTime - 60}, {Signer: switched, FetchedAt: env.ClusterTime - 90, SwitchedAt: env.ClusterTime - 30}, {Signer: kumoSigner, FetchedAt: env.ClusterTime - 60}}},
+		2: {Signers: []keyusage.SignerFetch{{Signer: late, FetchedAt: env.ClusterTime - 50}, {Signer: switched, FetchedAt: env.ClusterTime - 50}, {Signer: kumoSigner, FetchedAt: env.ClusterTime - 20}}},
 	}
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["admin"])
-	rows := desk.open("GET", "/domains/"+d.ID, nil).all("tr")
+	b := newBrowser(env)
+	b.signIn(env.Tokens["admin"])
+	rows := b.open("GET", "/domains/"+d.ID, nil).elements("tr")
 	for name, want := range map[string]string{"mx-late": "Old key", "mx-done": "Current key", "192.0.2.7": "Current key"} {
 		found := false
 		for _, row := range rows {
-			text := textOf(row)
+			text := textContent(row)
 			found = found || strings.Contains(text, name) && strings.Contains(text, want) && strings.Contains(text, old) == (want == "Old key")
 		}
 		if !found {
@@ -41,17 +41,17 @@ func TestConsoleNamesMailServersThatUseAnOldKey(t *testing.T) {
 }
 
 // A node that was killed forgot who fetched the last keys. So nobody knows that a mail server still has an old one, or that none has a key.
-func TestConsoleSaysWhatNobodyKnowsAfterACrash(t *testing.T) {
-	h := newHouse(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	h.ConfirmStandbys(d.ID)
-	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["admin"])
-	old := []keyusage.SignerFetch{{Signer: kumo, FetchedAt: h.ClusterTime - 60}}
+func TestConsoleShowsIncompleteKeyUsage(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	env.ConfirmStandbys(d.ID)
+	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
+	b := newBrowser(env)
+	b.signIn(env.Tokens["admin"])
+	old := []keyusage.SignerFetch{{Signer: kumoSigner, FetchedAt: env.ClusterTime - 60}}
 	for name, c := range map[string]struct {
 		uses           map[uint32]keyusage.KeyReport
-		message, never string
+		want, unwanted string
 	}{
 		"nobody fetched a key":             {map[uint32]keyusage.KeyReport{1: {}, 2: {}}, "No mail server has fetched a key", "Nobody knows"},
 		"nobody is known to have":          {map[uint32]keyusage.KeyReport{1: {}, 2: {SignersIncomplete: true}}, "Nobody knows who fetched a key of this domain: a node lost count", "No mail server has fetched a key"},
@@ -60,9 +60,9 @@ func TestConsoleSaysWhatNobodyKnowsAfterACrash(t *testing.T) {
 		"a node does not say who has it":   {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {UnreachableNodes: []string{"node-2"}}}, "node-2 did not say who fetched keys", "Old key"},
 		"the new key came after the crash": {map[uint32]keyusage.KeyReport{1: {Signers: old, SignersIncomplete: true}, 2: {}}, "Old key", "It may have a later key"},
 	} {
-		h.KeyReports = c.uses
-		if text := desk.open("GET", "/domains/"+d.ID, nil).text; !strings.Contains(text, c.message) || strings.Contains(text, c.never) {
-			t.Errorf("%s: want %q and no %q:\n%s", name, c.message, c.never, text)
+		env.KeyReports = c.uses
+		if text := b.open("GET", "/domains/"+d.ID, nil).text; !strings.Contains(text, c.want) || strings.Contains(text, c.unwanted) {
+			t.Errorf("%s: want %q and no %q:\n%s", name, c.want, c.unwanted, text)
 		}
 	}
 }

@@ -23,44 +23,44 @@ import (
 )
 
 // desk is somebody at a browser, with the console of a house.
-type desk struct {
-	*house
-	pages   http.Handler
-	cookies map[string]*http.Cookie
-	address string
+type browser struct {
+	*testEnv
+	handler    http.Handler
+	cookies    map[string]*http.Cookie
+	remoteAddr string
 }
 
-func newDesk(h *house) *desk { return newDeskWith(h, func(*console.Config) {}) }
+func newBrowser(env *testEnv) *browser { return newBrowserWithConfig(env, func(*console.Config) {}) }
 
-func newDeskWith(h *house, change func(*console.Config)) *desk {
-	h.Helper()
+func newBrowserWithConfig(env *testEnv, configure func(*console.Config)) *browser {
+	env.Helper()
 	config := console.Config{
-		Config:       webui.Config{API: h.Handler.InProcessTransport, Logger: slog.New(slog.NewTextHandler(h.LogBuffer, nil)), Now: func() time.Time { return h.Now }, Catalog: h.Handler.Catalog()},
-		SessionEnded: h.Handler.SessionEnded, EndSession: h.Handler.EndSession,
+		Config:       webui.Config{API: env.Handler.InProcessTransport, Logger: slog.New(slog.NewTextHandler(env.LogBuffer, nil)), Now: func() time.Time { return env.Now }, Catalog: env.Handler.Catalog()},
+		SessionEnded: env.Handler.SessionEnded, EndSession: env.Handler.EndSession,
 		DeriveKey: func(purpose string) (key [32]byte, err error) {
 			copy(key[:], purpose)
 			return key, nil
 		},
-		RedeemLoginCode: func(code string) (string, bool) { return h.Tokens["admin"], code == "once" },
+		RedeemLoginCode: func(code string) (string, bool) { return env.Tokens["admin"], code == "once" },
 	}
-	change(&config)
+	configure(&config)
 	site, err := console.New(config)
 	if err != nil {
-		h.Fatal(err)
+		env.Fatal(err)
 	}
 	setup, err := setuppage.New(config.Config)
 	if err != nil {
-		h.Fatal(err)
+		env.Fatal(err)
 	}
 	handler, err := webui.NewHandler(config.Logger, site, setup)
 	if err != nil {
-		h.Fatal(err)
+		env.Fatal(err)
 	}
-	return &desk{house: h, pages: handler, cookies: map[string]*http.Cookie{}, address: "192.0.2.7:1234"}
+	return &browser{testEnv: env, handler: handler, cookies: map[string]*http.Cookie{}, remoteAddr: "192.0.2.7:1234"}
 }
 
 // shownPage is what a browser got, after redirects.
-type shownPage struct {
+type htmlPage struct {
 	status int
 	path   string
 	root   *html.Node
@@ -69,69 +69,69 @@ type shownPage struct {
 }
 
 // open gets a page, or sends a form.
-func (d *desk) open(method, path string, form url.Values) shownPage {
-	d.Helper()
+func (b *browser) open(method, path string, form url.Values) htmlPage {
+	b.Helper()
 	for range 5 {
 		r := httptest.NewRequest(method, "https://console.example"+path, strings.NewReader(form.Encode()))
-		r.RemoteAddr = d.address
+		r.RemoteAddr = b.remoteAddr
 		if method == "POST" {
 			r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 			r.Header.Set("Sec-Fetch-Site", "same-origin")
 		}
-		for _, c := range d.cookies {
+		for _, c := range b.cookies {
 			r.AddCookie(c)
 		}
 		w := httptest.NewRecorder()
-		d.pages.ServeHTTP(w, r)
+		b.handler.ServeHTTP(w, r)
 		for _, c := range w.Result().Cookies() {
-			if d.cookies[c.Name] = c; c.MaxAge < 0 {
-				delete(d.cookies, c.Name)
+			if b.cookies[c.Name] = c; c.MaxAge < 0 {
+				delete(b.cookies, c.Name)
 			}
 		}
 		if w.Code == http.StatusSeeOther {
 			method, path, form = "GET", w.Header().Get("Location"), nil
 			continue
 		}
-		return d.read(w, path)
+		return b.parsePage(w, path)
 	}
-	d.Fatalf("%s leads in a circle", path)
-	return shownPage{}
+	b.Fatalf("%s leads in a circle", path)
+	return htmlPage{}
 }
 
 // get is open for those who want to know only what it costs.
-func (d *desk) get(path string) (status int) {
+func (b *browser) getStatus(path string) (status int) {
 	r := httptest.NewRequest("GET", "https://console.example"+path, nil)
-	for _, c := range d.cookies {
+	for _, c := range b.cookies {
 		r.AddCookie(c)
 	}
 	w := httptest.NewRecorder()
-	d.pages.ServeHTTP(w, r)
+	b.handler.ServeHTTP(w, r)
 	return w.Code
 }
 
-func (d *desk) read(w *httptest.ResponseRecorder, path string) shownPage {
-	d.Helper()
+func (b *browser) parsePage(w *httptest.ResponseRecorder, path string) htmlPage {
+	b.Helper()
 	root, err := html.Parse(strings.NewReader(w.Body.String()))
 	if err != nil {
-		d.Fatal(err)
+		b.Fatal(err)
 	}
-	p := shownPage{status: w.Code, path: path, root: root, source: w.Body.String()}
+	p := htmlPage{status: w.Code, path: path, root: root, source: w.Body.String()}
 	for n := range root.Descendants() {
 		if n.Type == html.ElementNode && n.Data == "main" {
-			p.text = textOf(n)
+			p.text = textContent(n)
 		}
 	}
 	return p
 }
 
-func textOf(n *html.Node) string {
-	var b strings.Builder
-	for d := range n.Descendants() {
-		if d.Type == html.TextNode {
-			b.WriteString(d.Data)
+func textContent(n *html.Node) string {
+	var sb strings.Builder
+	for child := range n.Descendants() {
+		if child.Type == html.TextNode {
+			sb.WriteString(child.Data)
 		}
 	}
-	return strings.Join(strings.Fields(b.String()), " ")
+	return strings.Join(strings.Fields(sb.String()), " ")
 }
 
 func attribute(n *html.Node, name string) string {
@@ -144,7 +144,7 @@ func attribute(n *html.Node, name string) string {
 }
 
 // all are the elements of a name.
-func (p shownPage) all(name string) (list []*html.Node) {
+func (p htmlPage) elements(name string) (list []*html.Node) {
 	for n := range p.root.Descendants() {
 		if n.Type == html.ElementNode && n.Data == name {
 			list = append(list, n)
@@ -154,9 +154,9 @@ func (p shownPage) all(name string) (list []*html.Node) {
 }
 
 // form fills in what a form of the page has, and sends it.
-func (d *desk) submit(p shownPage, action string, values url.Values) shownPage {
-	d.Helper()
-	for _, form := range p.all("form") {
+func (b *browser) submit(p htmlPage, action string, values url.Values) htmlPage {
+	b.Helper()
+	for _, form := range p.elements("form") {
 		if attribute(form, "action") != action {
 			continue
 		}
@@ -171,61 +171,61 @@ func (d *desk) submit(p shownPage, action string, values url.Values) shownPage {
 		for name, v := range values {
 			filled[name] = v
 		}
-		return d.open("POST", action, filled)
+		return b.open("POST", action, filled)
 	}
-	d.Fatalf("%s has no form for %s: %s", p.path, action, p.text)
+	b.Fatalf("%s has no form for %s: %s", p.path, action, p.text)
 	return p
 }
 
 // signIn gives a token to the log-in page.
-func (d *desk) signIn(token string) shownPage {
-	d.Helper()
-	return d.submit(d.open("GET", "/login", nil), "/login", url.Values{"token": {token}})
+func (b *browser) signIn(token string) htmlPage {
+	b.Helper()
+	return b.submit(b.open("GET", "/login", nil), "/login", url.Values{"token": {token}})
 }
 
 // furnish adds what pages show.
-func (h *house) furnish() (d api.Domain, rotation string) {
-	h.Helper()
-	d = h.AddDelegatedDomain("acme", "send.initech.example")
-	h.AddDomain("globex", "send.initrode.example", "cname")
-	h.SetVerification(true)
-	h.AddDomain("acme", "waits.example", "cname")
-	h.ObserveRecords(h.AddDomain("acme", "lacks.example", "cname"), state.StatusFound, state.StatusMissing)
-	h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/acme","tenant":"acme"}`)
-	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"reason":"a test"}`))
+func (env *testEnv) addSampleData() (d api.Domain, rotation string) {
+	env.Helper()
+	d = env.AddDelegatedDomain("acme", "send.initech.example")
+	env.AddDomain("globex", "send.initrode.example", "cname")
+	env.SetVerification(true)
+	env.AddDomain("acme", "waits.example", "cname")
+	env.ObserveRecords(env.AddDomain("acme", "lacks.example", "cname"), state.StatusFound, state.StatusMissing)
+	env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/acme","tenant":"acme"}`)
+	r := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"reason":"a test"}`))
 	return d, r.ID
 }
 
-func TestConsoleLeadsNobodyToAPageThatFails(t *testing.T) {
+func TestConsoleHasNoBrokenLinks(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	for _, scope := range []string{"admin", "read", "support", "tenant:acme", "signer", "backup", "edge"} {
 		t.Run(scope, func(t *testing.T) {
-			h := newHouse(t)
-			d, _ := h.furnish()
-			desk := newDesk(h)
-			desk.signIn(h.Tokens[scope])
-			seen, todo := map[string]bool{"/": true}, []string{"/"}
-			for len(todo) > 0 && len(seen) < 400 {
-				path := todo[0]
-				todo = todo[1:]
-				p := desk.open("GET", path, nil)
-				if p.status != http.StatusOK || len(p.all("h1")) != 1 {
+			env := newTestEnv(t)
+			d, _ := env.addSampleData()
+			b := newBrowser(env)
+			b.signIn(env.Tokens[scope])
+			seen, queue := map[string]bool{"/": true}, []string{"/"}
+			for len(queue) > 0 && len(seen) < 400 {
+				path := queue[0]
+				queue = queue[1:]
+				p := b.open("GET", path, nil)
+				if p.status != http.StatusOK || len(p.elements("h1")) != 1 {
 					t.Errorf("%s: %d: %s", path, p.status, p.text)
 				}
-				for _, a := range p.all("a") {
-					to := attribute(a, "href")
-					if strings.HasPrefix(to, "/") && !strings.HasPrefix(to, "/domains.csv") && !seen[to] {
-						seen[to], todo = true, append(todo, to)
+				for _, a := range p.elements("a") {
+					target := attribute(a, "href")
+					if strings.HasPrefix(target, "/") && !strings.HasPrefix(target, "/domains.csv") && !seen[target] {
+						seen[target], queue = true, append(queue, target)
 					}
 				}
-				for _, form := range p.all("form") {
-					to := attribute(form, "action")
-					if scope == "support" && (strings.HasSuffix(to, "/check") || strings.HasSuffix(to, "/link") || strings.HasPrefix(to, "/domains") && !strings.HasPrefix(to, "/domains/")) {
+				for _, form := range p.elements("form") {
+					target := attribute(form, "action")
+					if scope == "support" && (strings.HasSuffix(target, "/check") || strings.HasSuffix(target, "/link") || strings.HasPrefix(target, "/domains") && !strings.HasPrefix(target, "/domains/")) {
 						continue
 					}
-					if changes := attribute(form, "method") == "post" && attribute(form, "action") != "/logout" && attribute(form, "action") != "/registrar"; changes && scope != "admin" && scope != "tenant:acme" {
+					if isWrite := attribute(form, "method") == "post" && attribute(form, "action") != "/logout" && attribute(form, "action") != "/registrar"; isWrite && scope != "admin" && scope != "tenant:acme" {
 						t.Errorf("%s offers %s to a token that may not do it", path, attribute(form, "action"))
 					}
 				}
@@ -234,26 +234,26 @@ func TestConsoleLeadsNobodyToAPageThatFails(t *testing.T) {
 			if len(seen) < want {
 				t.Errorf("only %d pages can be reached", len(seen))
 			}
-			if other := seen["/domains/"+d.ID]; other != (want > 1) {
-				t.Errorf("the domain can be reached: %t", other)
+			if reachable := seen["/domains/"+d.ID]; reachable != (want > 1) {
+				t.Errorf("the domain can be reached: %t", reachable)
 			}
 		})
 	}
 }
 
-func TestConsoleSaysWhatATokenMayNotDo(t *testing.T) {
-	h := newHouse(t)
-	d, rotation := h.furnish()
-	all := []string{
+func TestConsolePageAccessByScope(t *testing.T) {
+	env := newTestEnv(t)
+	d, rotation := env.addSampleData()
+	paths := []string{
 		"/", "/search?q=initech", "/domains", "/domains/" + d.ID, "/domains/" + d.ID + "/history", "/tenants", "/tenants/acme", "/rotations", "/rotations/" + rotation,
 		"/rotations/" + rotation + "/domains", "/cluster", "/audit", "/domains/" + d.ID + "/rotate", "/tenants/acme/suspend", "/rotations/" + rotation + "/abort", "/new/domain", "/new/token",
 	}
-	for scope, may := range map[string]string{"admin": "11111111111111111", "read": "11111111111000000", "tenant:acme": "11111111110110110", "tenant:globex": "11100101000100010", "signer": "10000000000000000", "backup": "10000000000000000"} {
-		desk := newDesk(h)
-		desk.signIn(h.Tokens[scope])
+	for scope, want := range map[string]string{"admin": "11111111111111111", "read": "11111111111000000", "tenant:acme": "11111111110110110", "tenant:globex": "11100101000100010", "signer": "10000000000000000", "backup": "10000000000000000"} {
+		b := newBrowser(env)
+		b.signIn(env.Tokens[scope])
 		got := ""
-		for _, path := range all {
-			p := desk.open("GET", path, nil)
+		for _, path := range paths {
+			p := b.open("GET", path, nil)
 			switch p.status {
 			case http.StatusOK:
 				got += "1"
@@ -266,92 +266,92 @@ func TestConsoleSaysWhatATokenMayNotDo(t *testing.T) {
 				t.Errorf("%s, %s: %d: %s", scope, path, p.status, p.text)
 			}
 		}
-		if got != may {
-			t.Errorf("%s may see\n%s of %q, want\n%s", scope, got, all, may)
+		if got != want {
+			t.Errorf("%s may see\n%s of %q, want\n%s", scope, got, paths, want)
 		}
 	}
 }
 
 func TestConsoleSession(t *testing.T) {
-	h := newHouse(t)
-	d, _ := h.furnish()
-	desk := newDesk(h)
+	env := newTestEnv(t)
+	d, _ := env.addSampleData()
+	b := newBrowser(env)
 	page := "/domains/" + d.ID
-	p := desk.open("GET", page, nil)
-	if p = desk.submit(p, "/login", url.Values{"token": {h.Tokens["admin"]}}); p.path != page+"?in=1" || !strings.Contains(p.text, "send.initech.example") {
+	p := b.open("GET", page, nil)
+	if p = b.submit(p, "/login", url.Values{"token": {env.Tokens["admin"]}}); p.path != page+"?in=1" || !strings.Contains(p.text, "send.initech.example") {
 		t.Fatalf("after the log-in comes %s: %s", p.path, p.text)
 	}
-	cookie := *desk.cookies["__Host-authd"]
-	if !cookie.HttpOnly || !cookie.Secure || cookie.SameSite != http.SameSiteStrictMode || strings.Contains(cookie.Value, h.Tokens["admin"]) {
+	cookie := *b.cookies["__Host-authd"]
+	if !cookie.HttpOnly || !cookie.Secure || cookie.SameSite != http.SameSiteStrictMode || strings.Contains(cookie.Value, env.Tokens["admin"]) {
 		t.Errorf("the cookie is %+v", cookie)
 	}
-	out := func(why string) {
+	wantSignedOut := func(name string) {
 		t.Helper()
-		if p := desk.open("GET", page, nil); len(p.all("input")) == 0 || !strings.Contains(p.text, "Your token") {
-			t.Errorf("%s: %s", why, p.text)
+		if p := b.open("GET", page, nil); len(p.elements("input")) == 0 || !strings.Contains(p.text, "Your token") {
+			t.Errorf("%s: %s", name, p.text)
 		}
 	}
 	forged := []byte(cookie.Value)
 	forged[len(forged)/2] ^= 1
-	for why, value := range map[string]string{"forged": string(forged), "cut": cookie.Value[:20], "empty": "", "text": "authd_x", "the token itself": h.Tokens["admin"]} {
-		desk.cookies["__Host-authd"] = &http.Cookie{Name: cookie.Name, Value: value}
-		out(why)
+	for name, value := range map[string]string{"forged": string(forged), "cut": cookie.Value[:20], "empty": "", "text": "authd_x", "the token itself": env.Tokens["admin"]} {
+		b.cookies["__Host-authd"] = &http.Cookie{Name: cookie.Name, Value: value}
+		wantSignedOut(name)
 	}
-	desk.cookies["__Host-authd"] = &cookie
-	if p := desk.open("GET", page, nil); p.status != http.StatusOK || !strings.Contains(p.text, "send.initech.example") {
+	b.cookies["__Host-authd"] = &cookie
+	if p := b.open("GET", page, nil); p.status != http.StatusOK || !strings.Contains(p.text, "send.initech.example") {
 		t.Errorf("the session does not go on: %s", p.text)
 	}
-	h.SetTime(h.Now.Add(12*time.Hour + time.Second))
-	out("after twelve hours")
-	desk.signIn(h.Tokens["admin"])
-	desk.open("POST", "/logout", url.Values{})
-	if len(desk.cookies) == 0 {
+	env.SetTime(env.Now.Add(12*time.Hour + time.Second))
+	wantSignedOut("after twelve hours")
+	b.signIn(env.Tokens["admin"])
+	b.open("POST", "/logout", url.Values{})
+	if len(b.cookies) == 0 {
 		t.Error("another site's form can sign somebody out")
 	}
-	desk.submit(desk.open("GET", "/", nil), "/logout", nil)
-	out("signed out")
+	b.submit(b.open("GET", "/", nil), "/logout", nil)
+	wantSignedOut("signed out")
 
-	secret := h.AddToken(accounts.AccessToken{Scope: "read"})
-	desk.signIn(secret)
-	who := servertest.Decode[api.Token](h, h.As("read", "GET", "/v1/tokens/self", ""))
-	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+who.ID, "")
-	if p := desk.open("GET", "/", nil); !strings.Contains(p.text, "session has ended") {
+	secret := env.AddToken(accounts.AccessToken{Scope: "read"})
+	b.signIn(secret)
+	token := servertest.Decode[api.Token](env, env.As("read", "GET", "/v1/tokens/self", ""))
+	env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
+	if p := b.open("GET", "/", nil); !strings.Contains(p.text, "session has ended") {
 		t.Errorf("with a revoked token: %s", p.text)
 	}
 }
 
 // Nobody guesses a token, and colleagues with the same address must not wait for somebody who tries.
-func TestWrongTokensKeepNobodyOut(t *testing.T) {
-	h := newHouse(t)
-	desk := newDesk(h)
+func TestFailedLoginsDoNotLockOutAddress(t *testing.T) {
+	env := newTestEnv(t)
+	b := newBrowser(env)
 	for range 100 {
-		if p := desk.signIn("authd_wrong"); p.status != http.StatusUnauthorized {
+		if p := b.signIn("authd_wrong"); p.status != http.StatusUnauthorized {
 			t.Fatalf("a wrong token: %d: %s", p.status, p.text)
 		}
 	}
-	if p := desk.signIn(h.Tokens["admin"]); p.status != http.StatusOK {
+	if p := b.signIn(env.Tokens["admin"]); p.status != http.StatusOK {
 		t.Errorf("a colleague with the same address: %d: %s", p.status, p.text)
 	}
-	if lines := strings.Count(h.LogBuffer.String(), "a request was refused for its token"); lines == 0 || lines > 10 || !strings.Contains(h.LogBuffer.String(), "from=192.0.2.7") {
-		t.Errorf("the log has %d lines about that: %s", lines, h.LogBuffer)
+	if lines := strings.Count(env.LogBuffer.String(), "a request was refused for its token"); lines == 0 || lines > 10 || !strings.Contains(env.LogBuffer.String(), "from=192.0.2.7") {
+		t.Errorf("the log has %d lines about that: %s", lines, env.LogBuffer)
 	}
 }
 
-func TestConsoleRefusesFormsOfOthers(t *testing.T) {
-	h := newHouse(t)
-	d, _ := h.furnish()
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["admin"])
-	before := h.Snapshot()
-	page := desk.open("GET", "/tenants/acme/suspend", nil)
+func TestConsoleRejectsCSRF(t *testing.T) {
+	env := newTestEnv(t)
+	d, _ := env.addSampleData()
+	b := newBrowser(env)
+	b.signIn(env.Tokens["admin"])
+	before := env.Snapshot()
+	page := b.open("GET", "/tenants/acme/suspend", nil)
 	token := ""
-	for _, in := range page.all("input") {
-		if attribute(in, "name") == "csrf" {
-			token = attribute(in, "value")
+	for _, input := range page.elements("input") {
+		if attribute(input, "name") == "csrf" {
+			token = attribute(input, "value")
 		}
 	}
 	for _, form := range []url.Values{{}, {"csrf": {""}}, {"csrf": {token + "A"}}, {"csrf": {token[1:]}}} {
-		if p := desk.open("POST", "/tenants/acme/suspend", form); p.status != http.StatusForbidden || !strings.Contains(p.text, "Nothing was changed") {
+		if p := b.open("POST", "/tenants/acme/suspend", form); p.status != http.StatusForbidden || !strings.Contains(p.text, "Nothing was changed") {
 			t.Errorf("with %v: %d: %s", form, p.status, p.text)
 		}
 	}
@@ -359,103 +359,103 @@ func TestConsoleRefusesFormsOfOthers(t *testing.T) {
 		r := httptest.NewRequest("POST", "https://console.example/domains/"+d.ID+"/leave", strings.NewReader(url.Values{"csrf": {token}}.Encode()))
 		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		r.Header.Set("Sec-Fetch-Site", site)
-		r.AddCookie(desk.cookies["__Host-authd"])
+		r.AddCookie(b.cookies["__Host-authd"])
 		w := httptest.NewRecorder()
-		if desk.pages.ServeHTTP(w, r); w.Code != http.StatusForbidden {
+		if b.handler.ServeHTTP(w, r); w.Code != http.StatusForbidden {
 			t.Errorf("a form of a page that is %s: %d", site, w.Code)
 		}
 	}
-	if string(h.Snapshot()) != string(before) {
+	if string(env.Snapshot()) != string(before) {
 		t.Error("something was changed")
 	}
-	if p := desk.submit(page, "/tenants/acme/suspend", url.Values{"reason": {"did not pay"}}); p.status != http.StatusOK || !strings.Contains(p.text, "Suspended") {
+	if p := b.submit(page, "/tenants/acme/suspend", url.Values{"reason": {"did not pay"}}); p.status != http.StatusOK || !strings.Contains(p.text, "Suspended") {
 		t.Errorf("our own form: %d: %s", p.status, p.text)
 	}
 }
 
-func TestConsoleShowsHostileTextAsText(t *testing.T) {
-	h := newHouse(t)
+func TestConsoleEscapesUserInput(t *testing.T) {
+	env := newTestEnv(t)
 	const evil = `"><script>alert(1)</script><img src=x onerror=alert(2)>`
-	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", fmt.Sprintf(`{"id":"evil","name":%q}`, evil))
-	d := h.AddDomain("evil", "send.evil.example", "delegated")
-	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?reason="+url.QueryEscape(evil), "")
-	h.MustDo(http.StatusCreated, "POST", "/v1/tokens", fmt.Sprintf(`{"scope":"signer","checks_from":true,"note":%q}`, evil))
-	h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", fmt.Sprintf(`{"scope":{"tenant":"evil"},"reason":%q}`, evil))
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["admin"])
+	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", fmt.Sprintf(`{"id":"evil","name":%q}`, evil))
+	d := env.AddDomain("evil", "send.evil.example", "delegated")
+	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?reason="+url.QueryEscape(evil), "")
+	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", fmt.Sprintf(`{"scope":"signer","checks_from":true,"note":%q}`, evil))
+	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", fmt.Sprintf(`{"scope":{"tenant":"evil"},"reason":%q}`, evil))
+	b := newBrowser(env)
+	b.signIn(env.Tokens["admin"])
 	for _, path := range []string{
 		"/", "/domains", "/domains/" + d.ID, "/tenants", "/tenants/evil", "/audit", "/rotations", "/tenants/evil/suspend", "/search?q=" + url.QueryEscape(evil),
 		"/new/domain?domain=" + url.QueryEscape(evil), "/domains?tenant=" + url.QueryEscape(evil), "/login?next=" + url.QueryEscape(evil), "/domains/" + url.PathEscape(evil), "/?done=" + url.QueryEscape(evil),
 	} {
-		p := desk.open("GET", path, nil)
-		for _, n := range p.all("script") {
+		p := b.open("GET", path, nil)
+		for _, n := range p.elements("script") {
 			if attribute(n, "src") != "/static/pages.js" {
-				t.Errorf("%s has a script: %s", path, textOf(n))
+				t.Errorf("%s has a script: %s", path, textContent(n))
 			}
 		}
-		for _, n := range p.all("img") {
+		for _, n := range p.elements("img") {
 			t.Errorf("%s has an image: %v", path, n.Attr)
 		}
 	}
 }
 
-func TestConsoleLeadsOnlyToItself(t *testing.T) {
-	h := newHouse(t)
+func TestConsoleHasNoOpenRedirect(t *testing.T) {
+	env := newTestEnv(t)
 	for _, next := range []string{"//evil.example/", "https://evil.example/", `/\evil.example`, "javascript:alert(1)", "/login", "", "/%5cevil.example", "\t//evil.example", "/\t/evil.example"} {
-		desk := newDesk(h)
-		p := desk.open("POST", "/login", url.Values{"token": {h.Tokens["admin"]}, "next": {next}})
+		b := newBrowser(env)
+		p := b.open("POST", "/login", url.Values{"token": {env.Tokens["admin"]}, "next": {next}})
 		if u, err := url.Parse(p.path); err != nil || u.Host != "" || strings.HasPrefix(p.path, "//") || p.status >= 500 {
 			t.Errorf("%q leads to %q: %d", next, p.path, p.status)
 		}
 	}
 	// Browsers take a backslash for a slash.
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["admin"])
+	b := newBrowser(env)
+	b.signIn(env.Tokens["admin"])
 	for _, path := range []string{`/domains/..%2f%5cevil.example/check`, `/domains/..%2f%2fevil.example/check`, `/domains/%5c%5cevil.example/link`} {
 		r := httptest.NewRequest("GET", "https://console.example"+path, nil)
-		r.AddCookie(desk.cookies["__Host-authd"])
+		r.AddCookie(b.cookies["__Host-authd"])
 		w := httptest.NewRecorder()
-		desk.pages.ServeHTTP(w, r)
-		if to := w.Header().Get("Location"); w.Code != http.StatusSeeOther || !strings.HasPrefix(to, "/domains/") {
-			t.Errorf("%s leads to %q: %d", path, to, w.Code)
+		b.handler.ServeHTTP(w, r)
+		if target := w.Header().Get("Location"); w.Code != http.StatusSeeOther || !strings.HasPrefix(target, "/domains/") {
+			t.Errorf("%s leads to %q: %d", path, target, w.Code)
 		}
 	}
 }
 
-func TestConsoleLogInThatWorksOnce(t *testing.T) {
-	h := newHouse(t)
-	desk := newDesk(h)
-	if p := desk.open("GET", "/login/once", nil); p.status != http.StatusNotFound {
+func TestConsoleOneTimeLoginCode(t *testing.T) {
+	env := newTestEnv(t)
+	b := newBrowser(env)
+	if p := b.open("GET", "/login/once", nil); p.status != http.StatusNotFound {
 		t.Errorf("from another machine: %d", p.status)
 	}
-	desk.address = "127.0.0.1:5"
-	if p := desk.open("GET", "/login/wrong", nil); !strings.Contains(p.text, "works only once") || len(desk.cookies) > 0 {
+	b.remoteAddr = "127.0.0.1:5"
+	if p := b.open("GET", "/login/wrong", nil); !strings.Contains(p.text, "works only once") || len(b.cookies) > 0 {
 		t.Errorf("a wrong code: %s", p.text)
 	}
-	if p := desk.open("GET", "/login/once", nil); p.status != http.StatusOK || len(desk.cookies) != 1 {
+	if p := b.open("GET", "/login/once", nil); p.status != http.StatusOK || len(b.cookies) != 1 {
 		t.Errorf("the right code: %d: %s", p.status, p.text)
 	}
-	if p := desk.open("GET", "/", nil); !strings.Contains(p.text, "first customer") {
+	if p := b.open("GET", "/", nil); !strings.Contains(p.text, "first customer") {
 		t.Errorf("a fresh platform: %s", p.text)
 	}
 }
 
-func TestConsoleSaysWhatAClusterLacks(t *testing.T) {
-	h := newHouse(t)
-	h.SetVerification(true)
-	var missing []string
-	for _, w := range servertest.Decode[api.IssueList](h, h.MustDo(http.StatusOK, "GET", "/v1/wrong", "")).Items {
-		missing = append(missing, w.Message)
+func TestConsoleOverviewListsClusterIssues(t *testing.T) {
+	env := newTestEnv(t)
+	env.SetVerification(true)
+	var messages []string
+	for _, issue := range servertest.Decode[api.IssueList](env, env.MustDo(http.StatusOK, "GET", "/v1/wrong", "")).Items {
+		messages = append(messages, issue.Message)
 	}
-	if len(missing) == 0 {
+	if len(messages) == 0 {
 		t.Fatal("the cluster lacks nothing")
 	}
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["admin"])
-	p := desk.open("GET", "/", nil)
-	for _, what := range missing {
-		if !strings.Contains(p.text, what) {
-			t.Errorf("the overview lacks %q: %s", what, p.text)
+	b := newBrowser(env)
+	b.signIn(env.Tokens["admin"])
+	p := b.open("GET", "/", nil)
+	for _, message := range messages {
+		if !strings.Contains(p.text, message) {
+			t.Errorf("the overview lacks %q: %s", message, p.text)
 		}
 	}
 }

@@ -19,14 +19,14 @@ import (
 )
 
 // noChanges passes reads on to the API. Changes it notes, and refuses.
-type noChanges struct {
+type writeRecorder struct {
 	http.RoundTripper
-	noted *[]string
+	writes *[]string
 }
 
-func (n noChanges) RoundTrip(r *http.Request) (*http.Response, error) {
+func (rec writeRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.Method == http.MethodGet {
-		return n.RoundTripper.RoundTrip(r)
+		return rec.RoundTripper.RoundTrip(r)
 	}
 	var body []byte
 	if r.Body != nil {
@@ -35,29 +35,29 @@ func (n noChanges) RoundTrip(r *http.Request) (*http.Response, error) {
 			return nil, err
 		}
 	}
-	*n.noted = append(*n.noted, fmt.Sprintf("%s %s %s", r.Method, r.URL.RequestURI(), body))
+	*rec.writes = append(*rec.writes, fmt.Sprintf("%s %s %s", r.Method, r.URL.RequestURI(), body))
 	w := request.NewRecorder()
 	request.Errorf(http.StatusConflict, api.CodeConflict, "", "noted").Write(w)
 	return &http.Response{StatusCode: w.Status, Header: w.Header(), Body: io.NopCloser(&w.Body), Request: r}, nil
 }
 
 // form is what a browser would send, and what a person can do about it.
-type form struct {
-	action  string
-	values  url.Values
-	texts   []string
-	choices map[string][]string // "": a box that is not checked
+type htmlForm struct {
+	action     string
+	values     url.Values
+	textFields []string
+	choices    map[string][]string // "": a box that is not checked
 }
 
 // usualText is typed where a form wants something.
-var usualText = map[string]string{"domain": "typed.example", "id": "typed", "url": "https://hooks.example/authd", "token": ""}
+var requiredFieldValues = map[string]string{"domain": "typed.example", "id": "typed", "url": "https://hooks.example/authd", "token": ""}
 
-func (p shownPage) forms() (list []form) {
-	for _, node := range p.all("form") {
+func (p htmlPage) forms() (list []htmlForm) {
+	for _, node := range p.elements("form") {
 		if !strings.EqualFold(attribute(node, "method"), "post") {
 			continue
 		}
-		f := form{action: attribute(node, "action"), values: url.Values{}, choices: map[string][]string{}}
+		f := htmlForm{action: attribute(node, "action"), values: url.Values{}, choices: map[string][]string{}}
 		if f.action == "" {
 			f.action = p.path
 		}
@@ -66,10 +66,10 @@ func (p shownPage) forms() (list []form) {
 			if n.Type != html.ElementNode || name == "" {
 				continue
 			}
-			marked := func(key string) bool {
+			hasAttr := func(key string) bool {
 				return slices.ContainsFunc(n.Attr, func(a html.Attribute) bool { return a.Key == key })
 			}
-			switch kind := attribute(n, "type"); {
+			switch inputType := attribute(n, "type"); {
 			case n.Data == "select":
 				for o := range n.Descendants() {
 					if o.Data == "option" {
@@ -77,19 +77,19 @@ func (p shownPage) forms() (list []form) {
 					}
 				}
 				f.values.Set(name, f.choices[name][0])
-			case kind == "radio":
+			case inputType == "radio":
 				f.choices[name] = append(f.choices[name], value)
-				if marked("checked") {
+				if hasAttr("checked") {
 					f.values.Set(name, value)
 				}
-			case kind == "checkbox":
+			case inputType == "checkbox":
 				f.choices[name] = []string{"", value}
-			case kind == "hidden", n.Data == "button":
+			case inputType == "hidden", n.Data == "button":
 				f.values.Set(name, value)
-			case kind != "file":
-				f.texts = append(f.texts, name)
-				if value == "" && marked("required") {
-					if value = usualText[name]; value == "" {
+			case inputType != "file":
+				f.textFields = append(f.textFields, name)
+				if value == "" && hasAttr("required") {
+					if value = requiredFieldValues[name]; value == "" {
 						value = "acme"
 					}
 				}
@@ -102,21 +102,21 @@ func (p shownPage) forms() (list []form) {
 }
 
 // with is the form with one value changed.
-func with(values url.Values, name, value string) url.Values {
-	other := maps.Clone(values)
-	if other.Set(name, value); value == "" {
-		other.Del(name)
+func withValue(values url.Values, name, value string) url.Values {
+	clone := maps.Clone(values)
+	if clone.Set(name, value); value == "" {
+		clone.Del(name)
 	}
-	return other
+	return clone
 }
 
 // bases are the form as it comes, and with each choice that somebody can make.
-func (f *form) bases() []url.Values {
+func (f *htmlForm) variants() []url.Values {
 	list := []url.Values{f.values}
 	for name, options := range f.choices {
 		for _, option := range options {
 			if option != f.values.Get(name) {
-				list = append(list, with(f.values, name, option))
+				list = append(list, withValue(f.values, name, option))
 			}
 		}
 	}
@@ -124,53 +124,53 @@ func (f *form) bases() []url.Values {
 }
 
 // Whoever types something means it. In each form that a link of the console leads to, each field changes the request, or is refused.
-func TestNothingTypedIntoTheConsoleIsIgnored(t *testing.T) {
-	h := newHouse(t)
-	h.AddDelegatedDomain("acme", "send.customer.example")
-	h.AddDomain("acme", "two.example", "cname")
-	h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"x"}`)
-	var noted []string
-	d := newDeskWith(h, func(c *console.Config) {
-		to := c.API
-		c.API = func(client string) http.RoundTripper { return noChanges{to(client), &noted} }
+func TestConsoleIgnoresNoFormField(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.customer.example")
+	env.AddDomain("acme", "two.example", "cname")
+	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"x"}`)
+	var writes []string
+	b := newBrowserWithConfig(env, func(c *console.Config) {
+		transport := c.API
+		c.API = func(client string) http.RoundTripper { return writeRecorder{transport(client), &writes} }
 	})
-	d.signIn(h.Tokens["admin"])
-	send := func(f form, values url.Values) (does string, changes bool) {
-		noted = nil
-		page := d.open("POST", f.action, values)
-		for _, n := range page.all("p") {
+	b.signIn(env.Tokens["admin"])
+	send := func(f htmlForm, values url.Values) (effect string, isWrite bool) {
+		writes = nil
+		page := b.open("POST", f.action, values)
+		for _, n := range page.elements("p") {
 			if attribute(n, "role") == "alert" {
 				for text := range n.Descendants() {
-					does += text.Data
+					effect += text.Data
 				}
 			}
 		}
-		return does + strings.Join(noted, "\n"), len(noted) > 0
+		return effect + strings.Join(writes, "\n"), len(writes) > 0
 	}
 
-	id := regexp.MustCompile(`[a-z2-7]{26}|[0-9]+`)
+	idPattern := regexp.MustCompile(`[a-z2-7]{26}|[0-9]+`)
 	pagesSeen, formsSeen, fields := map[string]bool{"/": true}, map[string]bool{}, 0
-	for todo := []string{"/"}; len(todo) > 0; todo = todo[1:] {
-		p := d.open("GET", todo[0], nil)
-		for _, a := range p.all("a") {
-			to, _, _ := strings.Cut(attribute(a, "href"), "#")
-			if kind := id.ReplaceAllString(to, "ID"); strings.HasPrefix(to, "/") && !strings.HasPrefix(to, "/log") && !pagesSeen[kind] {
-				pagesSeen[kind] = true
-				todo = append(todo, to)
+	for queue := []string{"/"}; len(queue) > 0; queue = queue[1:] {
+		p := b.open("GET", queue[0], nil)
+		for _, a := range p.elements("a") {
+			target, _, _ := strings.Cut(attribute(a, "href"), "#")
+			if pattern := idPattern.ReplaceAllString(target, "ID"); strings.HasPrefix(target, "/") && !strings.HasPrefix(target, "/log") && !pagesSeen[pattern] {
+				pagesSeen[pattern] = true
+				queue = append(queue, target)
 			}
 		}
 		for _, f := range p.forms() {
-			kind := id.ReplaceAllString(f.action, "ID")
-			if formsSeen[kind] || strings.HasPrefix(kind, "/log") {
+			pattern := idPattern.ReplaceAllString(f.action, "ID")
+			if formsSeen[pattern] || strings.HasPrefix(pattern, "/log") {
 				continue
 			}
-			formsSeen[kind] = true
-			for _, base := range f.bases() {
-				without, changes := send(f, base)
-				if !changes {
+			formsSeen[pattern] = true
+			for _, base := range f.variants() {
+				baseEffect, isWrite := send(f, base)
+				if !isWrite {
 					continue // it is refused as it is
 				}
-				for _, name := range slices.Concat(f.texts, slices.Sorted(maps.Keys(f.choices))) {
+				for _, name := range slices.Concat(f.textFields, slices.Sorted(maps.Keys(f.choices))) {
 					value := "typed"
 					if options := f.choices[name]; len(options) > 0 {
 						value = options[len(options)-1]
@@ -179,8 +179,8 @@ func TestNothingTypedIntoTheConsoleIsIgnored(t *testing.T) {
 						continue
 					}
 					fields++
-					if does, _ := send(f, with(base, name, value)); does == without {
-						t.Errorf("%s: %s=%s is ignored: %s", kind, name, value, without)
+					if effect, _ := send(f, withValue(base, name, value)); effect == baseEffect {
+						t.Errorf("%s: %s=%s is ignored: %s", pattern, name, value, baseEffect)
 					}
 				}
 			}

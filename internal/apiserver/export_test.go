@@ -11,28 +11,28 @@ import (
 // What the tests outside this package see of its inside.
 
 const (
-	APICertificateWarning = apiCertificateWarning
-	LoginInvalid          = loginInvalid
-	LoginScope            = loginScope
-	LoginWithout          = loginWithout
-	SuspendedLeast        = suspendedLeast
+	CertExpiryWarningPeriod = certExpiryWarningPeriod
+	AuthReasonBadToken      = authReasonBadToken
+	AuthReasonScope         = authReasonScope
+	AuthReasonNoToken       = authReasonNoToken
+	MinMassSuspension       = minMassSuspension
 )
 
 // WrongSections has the section of the runbook for each code.
-func WrongSections() map[string]string {
-	all := map[string]string{}
-	for code, k := range wrongKinds {
-		all[code] = k.section
+func RunbookSections() map[string]string {
+	sections := map[string]string{}
+	for code, k := range issueKinds {
+		sections[code] = k.runbookSection
 	}
-	return all
+	return sections
 }
 
 func (h *Handler) Routes() *request.Routes { return h.routes }
 
-func (h *Handler) Walks() *request.ScanLimiter { return h.walks }
+func (h *Handler) ScanLimiter() *request.ScanLimiter { return h.scanLimiter }
 
-func (h *Handler) Saves() *fairqueue.Semaphore { return h.saves }
+func (h *Handler) SnapshotSlots() *fairqueue.Semaphore { return h.snapshotSlots }
 
-func (h *Handler) Identify(m state.State, r *http.Request) (request.Identity, *request.Error) {
-	return h.identify(m, r)
+func (h *Handler) Identify(st state.State, r *http.Request) (request.Identity, *request.Error) {
+	return h.identify(st, r)
 }

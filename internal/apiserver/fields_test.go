@@ -16,7 +16,7 @@ import (
 
 // changeable are the objects whose fields can be changed one by one. The tests below find the fields by themselves: a new field needs no entry, and
 // a new object one. TestEveryPatchIsTried says so.
-var changeable = []struct {
+var patchableResources = []struct {
 	method, path string
 	body         any
 }{
@@ -31,7 +31,7 @@ var changeable = []struct {
 }
 
 // withoutPairs are the PATCHes that have no two fields to change at once, each with the reason.
-var withoutPairs = map[string]string{
+var exemptPatches = map[string]string{
 	"/v1/cluster/nodes/{id}":                     "it has one field",
 	"/v1/rotations/{id}":                         "it has one field",
 	"/v1/servers/{server}":                       "it has one field",
@@ -42,30 +42,30 @@ var withoutPairs = map[string]string{
 	"/v1/zones/{zone}/records/{name}/{type}":     "it changes only the values that it names",
 }
 
-func TestEveryPatchIsTried(t *testing.T) {
-	routes := describing(t).Routes()
-	tried := map[string]bool{}
-	for _, c := range changeable {
+func TestEveryPatchRouteIsCovered(t *testing.T) {
+	routes := newStubHandler(t).Routes()
+	covered := map[string]bool{}
+	for _, c := range patchableResources {
 		pattern, _ := routes.Match(servertest.NewRequest(c.method, c.path, ""))
-		tried[pattern] = true
+		covered[pattern] = true
 	}
-	left := maps.Clone(withoutPairs)
+	remaining := maps.Clone(exemptPatches)
 	for path, item := range routes.API.OpenAPI().Paths {
 		if item.Patch == nil {
 			continue
 		}
-		if why := withoutPairs[path]; tried["PATCH "+path] == (why != "") {
+		if reason := exemptPatches[path]; covered["PATCH "+path] == (reason != "") {
 			t.Errorf("PATCH %s belongs either in changeable or in withoutPairs", path)
 		}
-		delete(left, path)
+		delete(remaining, path)
 	}
-	if len(left) > 0 {
-		t.Errorf("the OpenAPI documents have no PATCH for %v", left)
+	if len(remaining) > 0 {
+		t.Errorf("the OpenAPI documents have no PATCH for %v", remaining)
 	}
 }
 
 // unchanged are the fields that the tests below can't change alone, each with the reason.
-var unchanged = map[string]string{
+var exemptFields = map[string]string{
 	"/v1/cluster/settings verification_off": "only authd dev has it",
 	"/v1/cluster/settings hidden_nodes":     "it needs two secondaries in the NS records",
 	"/v1/pools/default click.cname":         "it is there in place of addresses",
@@ -78,40 +78,40 @@ var unchanged = map[string]string{
 }
 
 // fieldHouse has one of each of these objects.
-func fieldHouse(t *testing.T) (h *house, path func(string) string) {
-	h = newHouse(t)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","lead":"Add these.","lead_language":"en"}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":"Add these.","lead_language":"en"}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tenants":["acme","globex"]}`)
-	h.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	h.SetVerification(true) // authd dev has fewer settings
-	p := h.AddDomain("acme", "mail.pending.example", "cname")
-	return h, strings.NewReplacer("DOMAIN", d.ID, "PENDING", p.ID).Replace
+func newFieldEnv(t *testing.T) (env *testEnv, expandPath func(string) string) {
+	env = newTestEnv(t)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","lead":"Add these.","lead_language":"en"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":"Add these.","lead_language":"en"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tenants":["acme","globex"]}`)
+	env.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	env.SetVerification(true) // authd dev has fewer settings
+	p := env.AddDomain("acme", "mail.pending.example", "cname")
+	return env, strings.NewReplacer("DOMAIN", d.ID, "PENDING", p.ID).Replace
 }
 
 // fieldOf is one field of an object, with requests that have this field alone. Only the API knows which of them it takes.
-type fieldOf struct {
+type fieldCase struct {
 	name     string
 	requests []string
 }
 
 // fieldsOf finds the fields of a type of the API, at any depth.
-func fieldsOf(t reflect.Type, before, open, end string) (list []fieldOf) {
+func fieldCases(t reflect.Type, namePrefix, jsonPrefix, jsonSuffix string) (list []fieldCase) {
 	for _, f := range reflect.VisibleFields(t) {
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-		kind := f.Type
-		for kind.Kind() == reflect.Pointer {
-			kind = kind.Elem()
+		fieldType := f.Type
+		for fieldType.Kind() == reflect.Pointer {
+			fieldType = fieldType.Elem()
 		}
 		if f.Anonymous || name == "" {
 			continue
 		}
-		open, end := open+`{"`+name+`":`, "}"+end
+		jsonPrefix, jsonSuffix := jsonPrefix+`{"`+name+`":`, "}"+jsonSuffix
 		var values []any
-		switch kind.Kind() {
+		switch fieldType.Kind() {
 		case reflect.Struct:
-			list = append(list, fieldsOf(kind, before+name+".", open, end)...)
+			list = append(list, fieldCases(fieldType, namePrefix+name+".", jsonPrefix, jsonSuffix)...)
 			continue
 		case reflect.Bool:
 			values = []any{true, false}
@@ -124,82 +124,84 @@ func fieldsOf(t reflect.Type, before, open, end string) (list []fieldOf) {
 		default:
 			values = []any{3, 2, 7777}
 		}
-		one := fieldOf{name: before + name}
+		fc := fieldCase{name: namePrefix + name}
 		for _, v := range values {
 			text, _ := json.Marshal(v)
-			one.requests = append(one.requests, open+string(text)+end)
+			fc.requests = append(fc.requests, jsonPrefix+string(text)+jsonSuffix)
 		}
-		list = append(list, one)
+		list = append(list, fc)
 	}
 	return list
 }
 
-var counters = regexp.MustCompile(`"serial":[0-9]+`)
+var serialPattern = regexp.MustCompile(`"serial":[0-9]+`)
 
 // message is what GET says at a path, without counters of changes.
-func (h *house) message(path string) string {
-	h.Helper()
-	return counters.ReplaceAllString(h.Do("GET", path, "").Body.String(), "")
+func (env *testEnv) getWithoutSerials(path string) string {
+	env.Helper()
+	return serialPattern.ReplaceAllString(env.Do("GET", path, "").Body.String(), "")
 }
 
 // changes are requests that each change one field of an object: one for each field.
-func (h *house) changes(at string, body any, send func(string) servertest.Response, message func() string) (list []string) {
-	for _, field := range fieldsOf(reflect.TypeOf(body), "", "", "") {
-		n, before, was := len(list), h.CurrentState, message()
-		for _, one := range field.requests {
-			a := send(one)
-			changed := a.Code == http.StatusOK && message() != was
-			if h.CurrentState = before; changed {
-				list = append(list, one)
+func (env *testEnv) singleFieldChanges(pathPattern string, body any, send func(string) servertest.Response, get func() string) (list []string) {
+	for _, field := range fieldCases(reflect.TypeOf(body), "", "", "") {
+		n, before, original := len(list), env.CurrentState, get()
+		for _, req := range field.requests {
+			resp := send(req)
+			changed := resp.Code == http.StatusOK && get() != original
+			if env.CurrentState = before; changed {
+				list = append(list, req)
 				break
 			}
 		}
-		if why := unchanged[at+" "+field.name]; (why == "") == (len(list) == n) {
-			h.Errorf("%s %s: changed with %q. Not changed because %q. Give fieldsOf a value that the API takes, or say in unchanged why there is none", at, field.name, list[n:], why)
+		if reason := exemptFields[pathPattern+" "+field.name]; (reason == "") == (len(list) == n) {
+			env.Errorf("%s %s: changed with %q. Not changed because %q. Give fieldsOf a value that the API takes, or say in unchanged why there is none", pathPattern, field.name, list[n:], reason)
 		}
 	}
 	return list
 }
 
 // whole adds the addresses to a PUT of a server that changes something else.
-func (h *house) whole(method, path, body string) string {
-	h.Helper()
+func (env *testEnv) withAddresses(method, path, body string) string {
+	env.Helper()
 	if method != "PUT" || strings.Contains(body, "addresses") {
 		return body
 	}
-	now := servertest.Decode[api.Secondary](h, h.Do("GET", path, ""))
-	return fmt.Sprintf(`{"addresses":%s,%s`, servertest.MustJSON(h.T, append(now.Addresses, now.NextAddresses...)), body[1:])
+	server := servertest.Decode[api.Secondary](env, env.Do("GET", path, ""))
+	return fmt.Sprintf(`{"addresses":%s,%s`, servertest.MustJSON(env.T, append(server.Addresses, server.NextAddresses...)), body[1:])
 }
 
 // Two people change different fields of one object at the same moment, and both changes stay: to send them again changes nothing.
-func TestChangesOfDifferentFieldsBothStay(t *testing.T) {
+func TestConcurrentFieldChangesAreMerged(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for _, c := range changeable {
-		h, called := fieldHouse(t)
-		path := called(c.path)
-		message := func() string { return h.message(path) }
-		send := func(body string) servertest.Response { return h.Do(c.method, path, h.whole(c.method, path, body)) }
-		works := h.changes(c.path, c.body, send, message)
-		pairs, before := 0, h.CurrentState
-		for i, one := range works {
-			for _, other := range works[i+1:] {
-				h.CurrentState = before
-				h.OnPropose = func() { h.OnPropose = nil; send(other) }
-				if a := send(one); a.Code != http.StatusOK {
+	for _, c := range patchableResources {
+		env, expandPath := newFieldEnv(t)
+		path := expandPath(c.path)
+		get := func() string { return env.getWithoutSerials(path) }
+		send := func(body string) servertest.Response {
+			return env.Do(c.method, path, env.withAddresses(c.method, path, body))
+		}
+		changes := env.singleFieldChanges(c.path, c.body, send, get)
+		pairs, before := 0, env.CurrentState
+		for i, first := range changes {
+			for _, second := range changes[i+1:] {
+				env.CurrentState = before
+				env.OnPropose = func() { env.OnPropose = nil; send(second) }
+				if resp := send(first); resp.Code != http.StatusOK {
 					continue // the two contradict each other, and somebody was told
 				}
 				pairs++
-				for _, again := range []string{one, other} {
-					now := message()
-					if send(again); message() != now {
-						t.Errorf("%s: %s beside %s: %s was lost", path, one, other, again)
+				for _, req := range []string{first, second} {
+					current := get()
+					if send(req); get() != current {
+						t.Errorf("%s: %s beside %s: %s was lost", path, first, second, req)
 					}
 				}
 			}
 		}
-		if t.Logf("%s: %d fields, %d pairs", c.path, len(works), pairs); pairs == 0 {
+		if t.Logf("%s: %d fields, %d pairs", c.path, len(changes), pairs); pairs == 0 {
 			t.Errorf("%s: no two changes were made at once", c.path)
 		}
 	}

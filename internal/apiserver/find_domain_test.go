@@ -14,95 +14,95 @@ import (
 )
 
 // asPeopleWrite are ways in which people type and paste a name.
-func asPeopleWrite(name string) []string {
+func nameSpellings(name string) []string {
 	return []string{name, strings.ToUpper(name), " " + name + ".", "support@" + name, "Ada <support@" + name + ">", "https://www." + name + "/contact?from=x"}
 }
 
 // finds says whether a call found its domain, whatever it did with it.
-func finds(a servertest.Response) bool {
-	message := a.Problem.Detail
-	return a.Code != http.StatusMovedPermanently && a.Problem.Code != api.CodeAmbiguous && !strings.Contains(message, "there is no domain") && !strings.Contains(message, "parsing host name")
+func foundDomain(resp servertest.Response) bool {
+	message := resp.Problem.Detail
+	return resp.Code != http.StatusMovedPermanently && resp.Problem.Code != api.CodeAmbiguous && !strings.Contains(message, "there is no domain") && !strings.Contains(message, "parsing host name")
 }
 
 // machines make these calls. They name a domain exactly, as DNS or a mail vendor has it.
-var machines = []string{"/v1/dkim/", "/v1/tenants/{tenant}/dkim/", "/v1/signers/{name}/records/"}
+var exactNamePaths = []string{"/v1/dkim/", "/v1/tenants/{tenant}/dkim/", "/v1/signers/{name}/records/"}
 
 // However a domain was added, each call that takes a domain finds it by each name that people have for it.
-func TestEveryCallFindsADomainByEachOfItsNames(t *testing.T) {
+func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	ways := map[string]struct{ path, body string }{
+	addMethods := map[string]struct{ path, body string }{
 		"as the customer typed it": {"/v1/domains", `{"tenant":"acme","from":%q}`},
 		"with CNAMEs":              {"/v1/domains", `{"tenant":"acme","domain":%q,"mode":"cname"}`},
 		"delegated":                {"/v1/domains", `{"tenant":"acme","domain":%q,"mode":"delegated","override":true}`},
 		"from a list":              {"/v1/import", `{"items":[{"tenant":"acme","domain":%q,"mode":"cname"}]}`},
 	}
-	for way, how := range ways {
+	for addMethod, req := range addMethods {
 		for _, typed := range []string{"shop.example", "müller.example", "news.shop.example"} {
-			h := newHouse(t)
-			h.SetVerification(true)
-			if a := h.Do("POST", how.path, fmt.Sprintf(how.body, typed)); a.Code >= 300 {
-				t.Fatalf("%s, %s: %d %s", typed, way, a.Code, a.Body)
+			env := newTestEnv(t)
+			env.SetVerification(true)
+			if resp := env.Do("POST", req.path, fmt.Sprintf(req.body, typed)); resp.Code >= 300 {
+				t.Fatalf("%s, %s: %d %s", typed, addMethod, resp.Code, resp.Body)
 			}
-			d := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains", "")).Items[0]
+			d := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains", "")).Items[0]
 			d.Keys = []api.Key{{Selector: "any"}}
-			for _, name := range append(asPeopleWrite(typed), d.Domain) {
+			for _, name := range append(nameSpellings(typed), d.Domain) {
 				query := url.QueryEscape(name)
-				if found := servertest.Decode[api.SearchResults](h, h.MustDo(http.StatusOK, "GET", "/v1/search?q="+query, "")); len(found.Domains) != 1 {
+				if found := servertest.Decode[api.SearchResults](env, env.MustDo(http.StatusOK, "GET", "/v1/search?q="+query, "")); len(found.Domains) != 1 {
 					t.Errorf("a search for %q finds %d domains", name, len(found.Domains))
 				}
-				if page := servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?domain="+query, "")); len(page.Items) == 0 {
+				if page := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?domain="+query, "")); len(page.Items) == 0 {
 					t.Errorf("the audit has no change of %q", name)
 				}
-				if a := h.Do("POST", "/v1/rotations", servertest.MustJSON(t, api.NewBulkRotation{Scope: api.RotationScope{Domains: []string{name}}, Drill: true, Reason: "x"})); !finds(a) {
-					t.Errorf("a rotation does not find %q: %s", name, a.Body)
+				if resp := env.Do("POST", "/v1/rotations", servertest.MustJSON(t, api.NewBulkRotation{Scope: api.RotationScope{Domains: []string{name}}, Drill: true, Reason: "x"})); !foundDomain(resp) {
+					t.Errorf("a rotation does not find %q: %s", name, resp.Body)
 				}
 				if strings.Contains(name, "/") {
 					continue // no mail comes from the name of a web page
 				}
-				if why := servertest.Decode[api.Explanation](h, h.MustDo(http.StatusOK, "GET", "/v1/explain/"+url.PathEscape(name), "")); why.ID != d.ID {
-					t.Errorf("why mail from %q fails is said of the domain %q", name, why.Domain)
+				if explanation := servertest.Decode[api.Explanation](env, env.MustDo(http.StatusOK, "GET", "/v1/explain/"+url.PathEscape(name), "")); explanation.ID != d.ID {
+					t.Errorf("why mail from %q fails is said of the domain %q", name, explanation.Domain)
 				}
 			}
-			asked := 0
-			calls := everyCall()
+			numCalls := 0
+			calls := allRoutes()
 			for _, pattern := range slices.Sorted(maps.Keys(calls)) {
-				if !strings.Contains(pattern, "{domain}") || slices.ContainsFunc(machines, func(path string) bool { return strings.Contains(pattern, path) }) {
+				if !strings.Contains(pattern, "{domain}") || slices.ContainsFunc(exactNamePaths, func(path string) bool { return strings.Contains(pattern, path) }) {
 					continue
 				}
-				for _, name := range append(asPeopleWrite(typed), d.Domain, d.ID) {
-					asked++
-					method, path, body := calls[pattern].of(strings.Replace(pattern, "{domain}", url.PathEscape(name), 1), d, "x")
-					if a := h.call("admin", method, path, body); !finds(a) {
-						t.Errorf("%s was added %s as %s. %s with %q: %d %s", d.Domain, way, typed, pattern, name, a.Code, a.Body)
+				for _, name := range append(nameSpellings(typed), d.Domain, d.ID) {
+					numCalls++
+					method, path, body := calls[pattern].buildRequest(strings.Replace(pattern, "{domain}", url.PathEscape(name), 1), d, "x")
+					if resp := env.callAs("admin", method, path, body); !foundDomain(resp) {
+						t.Errorf("%s was added %s as %s. %s with %q: %d %s", d.Domain, addMethod, typed, pattern, name, resp.Code, resp.Body)
 					}
 				}
 			}
-			if asked < 100 {
-				t.Errorf("only %d calls were tried", asked)
+			if numCalls < 100 {
+				t.Errorf("only %d calls were tried", numCalls)
 			}
 		}
 	}
 }
 
-func TestANameFindsNoOtherDomain(t *testing.T) {
-	h := newHouse(t)
-	h.SetVerification(true)
+func TestNameLookupMatchesOnlyIntendedDomains(t *testing.T) {
+	env := newTestEnv(t)
+	env.SetVerification(true)
 	add := func(body string) api.Domain {
-		return servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
+		return servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
 	}
 	typed := add(`{"tenant":"acme","from":"shop.example","mode":"delegated"}`)
-	stranger := add(`{"tenant":"globex","domain":"shop.example","mode":"cname"}`)
+	otherTenant := add(`{"tenant":"globex","domain":"shop.example","mode":"cname"}`)
 	news := add(`{"tenant":"acme","from":"news.shop.example"}`)
 	only := add(`{"tenant":"acme","domain":"news.only.example","mode":"cname"}`)
 	both := add(`{"tenant":"acme","from":"both.example","mode":"delegated"}`)
 	exact := add(`{"tenant":"acme","domain":"both.example","mode":"cname"}`)
 	for _, c := range []struct{ scope, name, want string }{
 		{"tenant:acme", "shop.example", typed.ID},
-		{"tenant:globex", "shop.example", stranger.ID},
+		{"tenant:globex", "shop.example", otherTenant.ID},
 		{"tenant:globex", "send.shop.example", ""},
-		{"admin", "shop.example", typed.ID + " " + stranger.ID}, // a stranger's claim does not take the customer's place
+		{"admin", "shop.example", typed.ID + " " + otherTenant.ID}, // a stranger's claim does not take the customer's place
 		{"admin", "send.shop.example", typed.ID},
 		{"admin", "news.shop.example", news.ID},
 		{"admin", "other.shop.example", ""},
@@ -113,25 +113,25 @@ func TestANameFindsNoOtherDomain(t *testing.T) {
 		{"admin", "example", ""},
 		{"admin", "co.uk", ""},
 	} {
-		a := h.As(c.scope, "GET", "/v1/domains/"+c.name, "")
-		found := append([]string{}, a.Problem.Conflicts...)
-		if a.Code == http.StatusOK {
-			found = append(found, servertest.Decode[api.Domain](h, a).ID)
+		resp := env.As(c.scope, "GET", "/v1/domains/"+c.name, "")
+		found := append([]string{}, resp.Problem.Conflicts...)
+		if resp.Code == http.StatusOK {
+			found = append(found, servertest.Decode[api.Domain](env, resp).ID)
 		}
 		want := strings.Fields(c.want)
 		slices.Sort(found)
 		slices.Sort(want)
 		if !slices.Equal(found, want) {
-			t.Errorf("%s finds %v for %s, and not %v: %s", c.scope, found, c.name, want, a.Body)
+			t.Errorf("%s finds %v for %s, and not %v: %s", c.scope, found, c.name, want, resp.Body)
 		}
-		for _, id := range a.Problem.Conflicts {
-			if !strings.Contains(a.Problem.Detail, id) {
-				t.Errorf("a person who reads %q cannot choose %s", a.Problem.Detail, id)
+		for _, id := range resp.Problem.Conflicts {
+			if !strings.Contains(resp.Problem.Detail, id) {
+				t.Errorf("a person who reads %q cannot choose %s", resp.Problem.Detail, id)
 			}
 		}
 	}
-	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+exact.ID, "")
-	if a := h.Do("GET", "/v1/domains/both.example", ""); a.Problem.Code != api.CodeAmbiguous {
-		t.Errorf("of a domain that leaves and one that stays, one is chosen: %d %s", a.Code, a.Body)
+	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+exact.ID, "")
+	if resp := env.Do("GET", "/v1/domains/both.example", ""); resp.Problem.Code != api.CodeAmbiguous {
+		t.Errorf("of a domain that leaves and one that stays, one is chosen: %d %s", resp.Code, resp.Body)
 	}
 }

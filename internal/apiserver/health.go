@@ -16,47 +16,47 @@ import (
 )
 
 // health says how the node is.
-type health struct {
+type healthChecker struct {
 	replica interface {
 		State() state.State
 		Leader() string
 	}
-	wrongs        *wrongs
-	ready         func() []string // what is not ready yet; nil: nothing
-	node, version string
-	now           func() time.Time
+	issues          *issueTracker
+	notReadyReasons func() []string // what is not ready yet; nil: nothing
+	nodeID, version string
+	now             func() time.Time
 	// certificate is when the API's certificate ends, and why newer files are not used; nil: it shows none, or the node's own.
-	certificate atomic.Pointer[func() (end time.Time, fault error)]
+	certStatus atomic.Pointer[func() (notAfter time.Time, err error)]
 }
 
-func (h *health) Register(to *request.Routes) {
+func (h *healthChecker) Register(routes *request.Routes) {
 	tags := []string{"Operating"}
-	document := map[string]*huma.Response{"200": {Description: "Health", Content: request.JSONContent(to.Schema(api.Health{}))}}
-	to.RegisterRaw(huma.Operation{
-		OperationID: "health", Method: http.MethodGet, Path: "/health", Tags: tags, Responses: document,
+	responses := map[string]*huma.Response{"200": {Description: "Health", Content: request.JSONContent(routes.Schema(api.Health{}))}}
+	routes.RegisterRaw(huma.Operation{
+		OperationID: "health", Method: http.MethodGet, Path: "/health", Tags: tags, Responses: responses,
 		Summary:     "200 while the process is up, with what is wrong",
-		Description: forOperators,
-	}, request.AccessPublic, h.showHealth)
-	to.RegisterRaw(huma.Operation{
+		Description: healthDescription,
+	}, request.AccessPublic, h.serveHealth)
+	routes.RegisterRaw(huma.Operation{
 		OperationID: "ready", Method: http.MethodGet, Path: "/ready", Tags: tags,
 		Summary:     "200 when this node may be sent queries, or with for=api requests to the API; 503 otherwise",
-		Description: forOperators,
+		Description: healthDescription,
 		Parameters: []*huma.Param{{
 			Name: "for", In: "query", Description: "The kind of traffic to send. Default: DNS queries.",
 			Schema: &huma.Schema{Type: huma.TypeString, Enum: []any{"dns", "api"}},
 		}},
 		Responses: map[string]*huma.Response{
-			"200": {Description: "Ready", Content: request.JSONContent(to.Schema(api.Health{}))},
-			"503": {Description: "Not ready", Content: request.JSONContent(to.Schema(api.Health{}))},
+			"200": {Description: "Ready", Content: request.JSONContent(routes.Schema(api.Health{}))},
+			"503": {Description: "Not ready", Content: request.JSONContent(routes.Schema(api.Health{}))},
 		},
-	}, request.AccessPublic, h.showReady)
+	}, request.AccessPublic, h.serveReady)
 }
 
 // forOperators is the description of what answers everybody.
-const forOperators = "It answers everybody, as load balancers need it. The field wrong names nodes, addresses and mail servers. " +
+const healthDescription = "It answers everybody, as load balancers need it. The field wrong names nodes, addresses and mail servers. " +
 	"So only a token with scope admin or read gets it, or a client on the node's local socket."
 
-func (h *health) showHealth(w http.ResponseWriter, r *http.Request) {
+func (h *healthChecker) serveHealth(w http.ResponseWriter, r *http.Request) {
 	if !request.FromContext(r.Context()).Caller.IsStaff() {
 		request.WriteJSON(w, http.StatusOK, api.Health{Status: "ok", Problems: []string{}})
 		return
@@ -65,29 +65,29 @@ func (h *health) showHealth(w http.ResponseWriter, r *http.Request) {
 }
 
 // wrong is what is wrong with the API and the DNS server of this machine.
-func (h *health) wrong() (list []cluster.Issue) {
-	if h.ready != nil {
-		if reasons := h.ready(); len(reasons) > 0 {
-			list = append(list, cluster.Issue{Code: "dns", Message: strings.Join(reasons, "; ")})
+func (h *healthChecker) localIssues() (issues []cluster.Issue) {
+	if h.notReadyReasons != nil {
+		if reasons := h.notReadyReasons(); len(reasons) > 0 {
+			issues = append(issues, cluster.Issue{Code: "dns", Message: strings.Join(reasons, "; ")})
 		}
 	}
 	if code, message := h.certificateProblem(); message != "" {
-		list = append(list, cluster.Issue{Code: code, Message: message})
+		issues = append(issues, cluster.Issue{Code: code, Message: message})
 	}
-	return list
+	return issues
 }
 
-func (h *health) showReady(w http.ResponseWriter, r *http.Request) {
-	what := r.URL.Query().Get("for")
-	if what != "" && what != "dns" && what != "api" {
-		request.Invalid("for", "%q is not dns or api", request.Truncate(what)).Write(w)
+func (h *healthChecker) serveReady(w http.ResponseWriter, r *http.Request) {
+	traffic := r.URL.Query().Get("for")
+	if traffic != "" && traffic != "dns" && traffic != "api" {
+		request.Invalid("for", "%q is not dns or api", request.Truncate(traffic)).Write(w)
 		return
 	}
-	blocking := blocksDNS
-	if what == "api" {
-		blocking = blocksAPI
+	mask := blocksDNS
+	if traffic == "api" {
+		mask = blocksAPI
 	}
-	out, code := h.report(blocking), http.StatusOK
+	out, code := h.report(mask), http.StatusOK
 	if len(out.Problems) > 0 {
 		code = http.StatusServiceUnavailable
 	}
@@ -100,17 +100,17 @@ func (h *health) showReady(w http.ResponseWriter, r *http.Request) {
 }
 
 // report says how this node is, and what of it keeps somebody from sending it something.
-func (h *health) report(what blocks) api.Health {
+func (h *healthChecker) report(mask trafficMask) api.Health {
 	out := api.Health{
-		Status: "ok", Node: h.node, Version: h.version,
-		Leader: h.replica.Leader(), Index: h.replica.State().Index(), Problems: []string{}, Issues: h.wrongs.here(),
+		Status: "ok", Node: h.nodeID, Version: h.version,
+		Leader: h.replica.Leader(), Index: h.replica.State().Index(), Problems: []string{}, Issues: h.issues.nodeIssues(),
 	}
 	if len(out.Issues) > 0 {
 		out.Status = "degraded"
 	}
-	for _, w := range out.Issues {
-		if wrongKinds[w.Code].blocks&what != 0 && w.Subject == h.node {
-			out.Status, out.Problems = "not ready", append(out.Problems, w.Code)
+	for _, issue := range out.Issues {
+		if issueKinds[issue.Code].blocks&mask != 0 && issue.Subject == h.nodeID {
+			out.Status, out.Problems = "not ready", append(out.Problems, issue.Code)
 		}
 	}
 	return out
@@ -118,24 +118,24 @@ func (h *health) report(what blocks) api.Health {
 
 // apiCertificateWarning is how long before its end the API's certificate is a
 // problem: whoever renews it has had two weeks and more by then.
-const apiCertificateWarning = 14 * 24 * time.Hour
+const certExpiryWarningPeriod = 14 * 24 * time.Hour
 
 // certificateProblem says what is wrong with the certificate that the API shows.
-func (h *health) certificateProblem() (code, message string) {
-	c := h.certificate.Load()
-	if c == nil {
+func (h *healthChecker) certificateProblem() (code, message string) {
+	status := h.certStatus.Load()
+	if status == nil {
 		return "", ""
 	}
 	code = "api_certificate"
-	end, fault := (*c)()
-	left := end.Sub(h.now())
-	day := end.UTC().Format(time.DateOnly)
+	notAfter, err := (*status)()
+	remaining := notAfter.Sub(h.now())
+	day := notAfter.UTC().Format(time.DateOnly)
 	switch {
-	case left <= 0:
+	case remaining <= 0:
 		return "api_certificate_ended", "the API's certificate ended on " + day + ": clients refuse it"
-	case fault != nil:
-		return code, fmt.Sprintf("the API's certificate cannot be used as it is in the files (%v); another one is in use until %s", fault, day)
-	case left < apiCertificateWarning:
+	case err != nil:
+		return code, fmt.Sprintf("the API's certificate cannot be used as it is in the files (%v); another one is in use until %s", err, day)
+	case remaining < certExpiryWarningPeriod:
 		return code, "the API's certificate ends on " + day + " and was not replaced"
 	}
 	return "", ""

@@ -17,100 +17,100 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-func TestReadyNamesWhatIsNotReady(t *testing.T) {
-	for code, x := range map[string]struct {
-		dns, requests int
-		status        string
+func TestReadyStatusByIssueCode(t *testing.T) {
+	for code, want := range map[string]struct {
+		dnsCode, apiCode int
+		status           string
 	}{
 		"":      {http.StatusOK, http.StatusOK, "ok"},
 		"disk":  {http.StatusOK, http.StatusOK, "degraded"},
 		"kek":   {http.StatusOK, http.StatusServiceUnavailable, "degraded"},
 		"fence": {http.StatusServiceUnavailable, http.StatusServiceUnavailable, "not ready"},
 	} {
-		h := newHouse(t)
+		env := newTestEnv(t)
 		if code != "" {
-			h.NodeIssues = []cluster.Issue{{Code: code, Message: "something"}}
+			env.NodeIssues = []cluster.Issue{{Code: code, Message: "something"}}
 		}
-		a := h.As("read", "GET", "/ready", "")
-		if out := servertest.Decode[api.Health](h, a); a.Code != x.dns || out.Status != x.status || len(out.Issues) != len(h.NodeIssues) {
-			t.Errorf("%q: %d %s", code, a.Code, a.Body)
+		resp := env.As("read", "GET", "/ready", "")
+		if out := servertest.Decode[api.Health](env, resp); resp.Code != want.dnsCode || out.Status != want.status || len(out.Issues) != len(env.NodeIssues) {
+			t.Errorf("%q: %d %s", code, resp.Code, resp.Body)
 		}
-		if a := h.As("read", "GET", "/ready?for=api", ""); a.Code != x.requests {
-			t.Errorf("%q, for the API: %d %s", code, a.Code, a.Body)
+		if resp := env.As("read", "GET", "/ready?for=api", ""); resp.Code != want.apiCode {
+			t.Errorf("%q, for the API: %d %s", code, resp.Code, resp.Body)
 		}
 	}
 }
 
-func TestMetricsOfTheMechanisms(t *testing.T) {
-	h := newHouse(t)
-	h.NodeStats = cluster.Stats{Disk: cluster.DiskSpace{Free: 5}, KeysReady: 3}
-	m := h.As("metrics", "GET", "/metrics", "").Body.String()
+func TestMetricsIncludeNodeStats(t *testing.T) {
+	env := newTestEnv(t)
+	env.NodeStats = cluster.Stats{Disk: cluster.DiskSpace{Free: 5}, KeysReady: 3}
+	metrics := env.As("metrics", "GET", "/metrics", "").Body.String()
 	for _, line := range []string{"authd_disk_free_bytes 5", "authd_keys_ready 3"} {
-		if !strings.Contains(m, "\n"+line+"\n") {
-			t.Errorf("no %s in\n%s", line, m)
+		if !strings.Contains(metrics, "\n"+line+"\n") {
+			t.Errorf("no %s in\n%s", line, metrics)
 		}
 	}
 }
 
-func TestReadyRefusesAPurposeItDoesNotKnow(t *testing.T) {
-	h := newHouse(t)
-	if a := h.As("read", "GET", "/ready?for=mail", ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "for" {
-		t.Errorf("%d %s", a.Code, a.Body)
+func TestReadyRejectsUnknownTrafficKind(t *testing.T) {
+	env := newTestEnv(t)
+	if resp := env.As("read", "GET", "/ready?for=mail", ""); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "for" {
+		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
 }
 
-func TestReadyTellsWhenTheAPIsCertificateEnds(t *testing.T) {
-	h := newHouse(t)
+func TestReadyReportsAPICertificateExpiry(t *testing.T) {
+	env := newTestEnv(t)
 	dir := t.TempDir()
 	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, certFile, keyFile, "node-1")
 	l := listen.DefaultLimits()
 	l.CertReloadInterval = 0
-	servertest.StartServer(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Handler: h.Handler, Limits: l})
-	own, err := tls.LoadX509KeyPair(certFile, keyFile)
+	servertest.StartServer(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Handler: env.Handler, Limits: l})
+	cert, err := tls.LoadX509KeyPair(certFile, keyFile)
 	if err != nil {
 		t.Fatal(err)
 	}
-	end := own.Leaf.NotAfter
+	notAfter := cert.Leaf.NotAfter
 	check := func(code int) (message string) {
 		t.Helper()
-		a := h.As("read", "GET", "/ready?for=api", "")
-		if a.Code != code {
-			t.Errorf("%d %s", a.Code, a.Body)
+		resp := env.As("read", "GET", "/ready?for=api", "")
+		if resp.Code != code {
+			t.Errorf("%d %s", resp.Code, resp.Body)
 		}
-		if a := h.As("read", "GET", "/ready", ""); a.Code != http.StatusOK {
-			t.Errorf("DNS: %d", a.Code)
+		if resp := env.As("read", "GET", "/ready", ""); resp.Code != http.StatusOK {
+			t.Errorf("DNS: %d", resp.Code)
 		}
-		for _, w := range servertest.Decode[api.Health](h, a).Issues {
-			message += w.Code + ": " + w.Message + " " + w.Remedy
+		for _, issue := range servertest.Decode[api.Health](env, resp).Issues {
+			message += issue.Code + ": " + issue.Message + " " + issue.Remedy
 		}
 		return message
 	}
-	h.SetTime(end.Add(-apiserver.APICertificateWarning - time.Hour))
-	if k := check(http.StatusOK); k != "" {
-		t.Error(k)
+	env.SetTime(notAfter.Add(-apiserver.CertExpiryWarningPeriod - time.Hour))
+	if got := check(http.StatusOK); got != "" {
+		t.Error(got)
 	}
-	h.SetTime(end.Add(-apiserver.APICertificateWarning + time.Hour))
-	if k := check(http.StatusOK); !strings.HasPrefix(k, "api_certificate: ") || !strings.Contains(k, "was not replaced") {
-		t.Error(k)
+	env.SetTime(notAfter.Add(-apiserver.CertExpiryWarningPeriod + time.Hour))
+	if got := check(http.StatusOK); !strings.HasPrefix(got, "api_certificate: ") || !strings.Contains(got, "was not replaced") {
+		t.Error(got)
 	}
 	if err := os.WriteFile(keyFile, []byte("half a key"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if k := check(http.StatusOK); !strings.Contains(k, "cannot be used") {
-		t.Error(k)
+	if got := check(http.StatusOK); !strings.Contains(got, "cannot be used") {
+		t.Error(got)
 	}
-	h.SetTime(end)
-	if k := check(http.StatusServiceUnavailable); !strings.HasPrefix(k, "api_certificate_ended: ") {
-		t.Error(k)
+	env.SetTime(notAfter)
+	if got := check(http.StatusServiceUnavailable); !strings.HasPrefix(got, "api_certificate_ended: ") {
+		t.Error(got)
 	}
 }
 
 // A secondary may lack changes in two zones. Prometheus refuses all metrics of a node if two have the same labels.
-func TestMetricsCountWhatIsWrongTwice(t *testing.T) {
-	h := newHouse(t)
-	h.NodeIssues = []cluster.Issue{{Code: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.test"}, {Code: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.example"}}
-	got := h.MustDo(http.StatusOK, "GET", "/metrics", "").Body.String()
+func TestMetricsMergeIssuesWithEqualLabels(t *testing.T) {
+	env := newTestEnv(t)
+	env.NodeIssues = []cluster.Issue{{Code: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.test"}, {Code: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.example"}}
+	got := env.MustDo(http.StatusOK, "GET", "/metrics", "").Body.String()
 	if !regexp.MustCompile(`(?m)^authd_wrong\{code="secondary_behind",.*of="ns3",.*\} 2$`).MatchString(got) {
 		t.Errorf("it has not two: %s", got)
 	}

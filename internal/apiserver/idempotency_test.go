@@ -19,34 +19,34 @@ import (
 )
 
 // keyed sends a request as admin with an Idempotency-Key.
-func (h *house) keyed(key, method, path, body string) servertest.Response {
-	h.Helper()
+func (env *testEnv) doWithIdempotencyKey(key, method, path, body string) servertest.Response {
+	env.Helper()
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	r.Header.Set("Content-Type", "application/json")
-	r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
+	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 	r.Header.Set("Idempotency-Key", key)
-	return h.Send(r)
+	return env.Send(r)
 }
 
 // Every write, repeated: nothing happens again, and the answer is the first one.
-func TestRepeatedWriteIsAnsweredAsTheFirst(t *testing.T) {
-	h := newHouse(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	standing := h.AddDelegatedDomain("acme", "send.standing.example")
-	leaving := h.AddDelegatedDomain("acme", "send.leaving.example")
-	h.MustDo(200, "DELETE", "/v1/domains/"+leaving.ID, "")
-	h.MustDo(200, "PUT", "/v1/domains/"+d.ID+"/records/old/A", `{"ttl":300,"values":["192.0.2.1"]}`)
-	h.MustDo(200, "PUT", "/v1/zones/p-dns.test/records/old/A", `{"ttl":300,"values":["192.0.2.1"]}`)
-	h.MustDo(200, "PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster@p-dns.test"}`)
-	h.MustDo(200, "PATCH", "/v1/pools/empty", `{}`)
-	h.MustDo(200, "PUT", "/v1/servers/ns9", `{"addresses":["192.0.2.9"]}`)
+func TestRepeatedWriteReplaysResponse(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	active := env.AddDelegatedDomain("acme", "send.standing.example")
+	deleting := env.AddDelegatedDomain("acme", "send.leaving.example")
+	env.MustDo(200, "DELETE", "/v1/domains/"+deleting.ID, "")
+	env.MustDo(200, "PUT", "/v1/domains/"+d.ID+"/records/old/A", `{"ttl":300,"values":["192.0.2.1"]}`)
+	env.MustDo(200, "PUT", "/v1/zones/p-dns.test/records/old/A", `{"ttl":300,"values":["192.0.2.1"]}`)
+	env.MustDo(200, "PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster@p-dns.test"}`)
+	env.MustDo(200, "PATCH", "/v1/pools/empty", `{}`)
+	env.MustDo(200, "PUT", "/v1/servers/ns9", `{"addresses":["192.0.2.9"]}`)
 	writes := map[string][3]string{
 		"a tenant":           {"POST", "/v1/tenants", `{"id":"new"}`},
 		"suspending":         {"PATCH", "/v1/tenants/globex", `{"suspended":true}`},
 		"a domain":           {"POST", "/v1/domains", `{"tenant":"acme","domain":"customer2.example","mode":"cname","pool":"default"}`},
 		"a change":           {"PATCH", "/v1/domains/" + d.ID, `{"labels":{"a":"b"}}`},
-		"an end":             {"DELETE", "/v1/domains/" + standing.ID + "?now=true&reason=x", ""},
-		"a return":           {"POST", "/v1/domains/" + leaving.ID + "/restore", ""},
+		"an end":             {"DELETE", "/v1/domains/" + active.ID + "?now=true&reason=x", ""},
+		"a return":           {"POST", "/v1/domains/" + deleting.ID + "/restore", ""},
 		"a rotation":         {"POST", "/v1/domains/" + d.ID + "/rotate", `{"reason":"x"}`},
 		"a record":           {"PUT", "/v1/domains/" + d.ID + "/records/new/A", `{"ttl":300,"values":["192.0.2.1"]}`},
 		"no record":          {"DELETE", "/v1/domains/" + d.ID + "/records/old/A", ""},
@@ -60,154 +60,154 @@ func TestRepeatedWriteIsAnsweredAsTheFirst(t *testing.T) {
 		"no server":          {"DELETE", "/v1/servers/ns9", ""},
 	}
 	// What ends goes first ("no zone"), because a new domain ("a domain") needs it.
-	for _, what := range slices.Backward(slices.Sorted(maps.Keys(writes))) {
-		c := writes[what]
-		t.Run(what, func(t *testing.T) {
-			h := h.in(t)
-			if what == "a rotation" {
-				h.ConfirmStandbys(d.ID)
+	for _, name := range slices.Backward(slices.Sorted(maps.Keys(writes))) {
+		c := writes[name]
+		t.Run(name, func(t *testing.T) {
+			env := env.forSubtest(t)
+			if name == "a rotation" {
+				env.ConfirmStandbys(d.ID)
 			}
-			first := h.keyed("key "+what, c[0], c[1], c[2])
+			first := env.doWithIdempotencyKey("key "+name, c[0], c[1], c[2])
 			if first.Code >= 300 || first.Header().Get("Idempotent-Replayed") != "" {
 				t.Fatalf("%d %s", first.Code, first.Body)
 			}
-			before := h.Snapshot()
+			before := env.Snapshot()
 			// With wait=served too, which changes nothing of what is asked.
 			sep := "?"
 			if strings.Contains(c[1], "?") {
 				sep = "&"
 			}
 			for _, path := range []string{c[1], c[1] + sep + "wait=served"} {
-				again := h.keyed("key "+what, c[0], path, c[2])
-				if again.Code != first.Code || again.Body.String() != first.Body.String() || again.Header().Get("Idempotent-Replayed") != "true" {
-					t.Errorf("first %d %s\nthen %d %s", first.Code, first.Body, again.Code, again.Body)
+				replay := env.doWithIdempotencyKey("key "+name, c[0], path, c[2])
+				if replay.Code != first.Code || replay.Body.String() != first.Body.String() || replay.Header().Get("Idempotent-Replayed") != "true" {
+					t.Errorf("first %d %s\nthen %d %s", first.Code, first.Body, replay.Code, replay.Body)
 				}
 			}
-			other := h.keyed("key "+what, c[0], c[1]+sep+"reason=other", c[2]+" ")
+			other := env.doWithIdempotencyKey("key "+name, c[0], c[1]+sep+"reason=other", c[2]+" ")
 			if other.Code != 422 || other.Problem.Field != "Idempotency-Key" {
 				t.Errorf("another request with the key: %d %s", other.Code, other.Body)
 			}
-			if !bytes.Equal(before, h.Snapshot()) {
+			if !bytes.Equal(before, env.Snapshot()) {
 				t.Error("something changed")
 			}
 		})
 	}
 }
 
-func TestAnotherTokensKeyIsAnother(t *testing.T) {
-	h := newHouse(t)
-	h.keyed("k", "POST", "/v1/tenants", `{"id":"one"}`)
-	h.Tokens["admin"] = h.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin})
-	if a := h.keyed("k", "POST", "/v1/tenants", `{"id":"two"}`); a.Code != 201 || a.Header().Get("Idempotent-Replayed") != "" {
-		t.Errorf("%d %s", a.Code, a.Body)
+func TestIdempotencyKeyIsScopedToToken(t *testing.T) {
+	env := newTestEnv(t)
+	env.doWithIdempotencyKey("k", "POST", "/v1/tenants", `{"id":"one"}`)
+	env.Tokens["admin"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin})
+	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/tenants", `{"id":"two"}`); resp.Code != 201 || resp.Header().Get("Idempotent-Replayed") != "" {
+		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
 }
 
 // A key is of one request: the same body sent elsewhere, or otherwise, is not
 // passed off as done.
-func TestKeyIsOfOneMethodPathAndQuery(t *testing.T) {
-	h := newHouse(t)
-	d, left := h.AddDelegatedDomain("acme", "send.customer.example"), h.AddDelegatedDomain("acme", "send.left.example")
+func TestIdempotencyKeyIsBoundToRequest(t *testing.T) {
+	env := newTestEnv(t)
+	d, toDelete := env.AddDelegatedDomain("acme", "send.customer.example"), env.AddDelegatedDomain("acme", "send.left.example")
 	for name, c := range map[string]struct{ first, other [2]string }{
 		"another path":   {[2]string{"PATCH", "/v1/tenants/acme"}, [2]string{"PATCH", "/v1/tenants/globex"}},
 		"another verb":   {[2]string{"POST", "/v1/domains/" + d.ID + "/links"}, [2]string{"POST", "/v1/domains/" + d.ID + "/rotate"}},
 		"another method": {[2]string{"PATCH", "/v1/pools/empty"}, [2]string{"DELETE", "/v1/pools/empty"}},
-		"another query":  {[2]string{"DELETE", "/v1/domains/" + left.ID + "?reason=a"}, [2]string{"DELETE", "/v1/domains/" + left.ID + "?reason=a&now=true"}},
+		"another query":  {[2]string{"DELETE", "/v1/domains/" + toDelete.ID + "?reason=a"}, [2]string{"DELETE", "/v1/domains/" + toDelete.ID + "?reason=a&now=true"}},
 	} {
-		if a := h.keyed(name, c.first[0], c.first[1], "{}"); a.Code >= 300 {
-			t.Fatalf("%s: %d %s", name, a.Code, a.Body)
+		if resp := env.doWithIdempotencyKey(name, c.first[0], c.first[1], "{}"); resp.Code >= 300 {
+			t.Fatalf("%s: %d %s", name, resp.Code, resp.Body)
 		}
-		if a := h.keyed(name, c.other[0], c.other[1], "{}"); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != state.IdempotencyField {
-			t.Errorf("%s: %d %s", name, a.Code, a.Body)
+		if resp := env.doWithIdempotencyKey(name, c.other[0], c.other[1], "{}"); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != state.IdempotencyField {
+			t.Errorf("%s: %d %s", name, resp.Code, resp.Body)
 		}
 	}
 	r := httptest.NewRequest("POST", "/v1/tenants", strings.NewReader(`{"id":"two-keys"}`))
-	r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
+	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 	r.Header["Idempotency-Key"] = []string{"a", "b"}
-	if a := h.Send(r); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != state.IdempotencyField {
-		t.Errorf("two keys: %d %s", a.Code, a.Body)
+	if resp := env.Send(r); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != state.IdempotencyField {
+		t.Errorf("two keys: %d %s", resp.Code, resp.Body)
 	}
 }
 
 // The reply is lost; the retry gives the same domain.
-func TestRetryAfterAnUnknownOutcomeGivesTheSameDomain(t *testing.T) {
-	h := newHouse(t)
+func TestRetryAfterUnknownOutcomeReturnsSameDomain(t *testing.T) {
+	env := newTestEnv(t)
 	const path, body = "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"default"}`
-	h.ProposeErr, h.ApplyBeforeErr = cluster.ErrOutcomeUnknown, true
-	lost := h.keyed("k", "POST", path, body)
-	if lost.Code != 503 || lost.Problem.Code != api.CodeOutcomeUnknown {
-		t.Fatalf("%d %s", lost.Code, lost.Body)
+	env.ProposeErr, env.ApplyBeforeErr = cluster.ErrOutcomeUnknown, true
+	first := env.doWithIdempotencyKey("k", "POST", path, body)
+	if first.Code != 503 || first.Problem.Code != api.CodeOutcomeUnknown {
+		t.Fatalf("%d %s", first.Code, first.Body)
 	}
-	h.ProposeErr, h.ApplyBeforeErr = nil, false
-	head, _ := h.State().AuditLog().Head()
-	a := h.keyed("k", "POST", path, body)
-	domains := h.State().DomainsNamed(servertest.MustName("send.customer.example"))
-	if a.Code != 201 || len(domains) != 1 || servertest.Decode[api.Domain](h, a).ID != domains[0].ID.String() {
-		t.Errorf("%d domains, %d %s", len(domains), a.Code, a.Body)
+	env.ProposeErr, env.ApplyBeforeErr = nil, false
+	head, _ := env.State().AuditLog().Head()
+	resp := env.doWithIdempotencyKey("k", "POST", path, body)
+	domains := env.State().DomainsNamed(servertest.MustName("send.customer.example"))
+	if resp.Code != 201 || len(domains) != 1 || servertest.Decode[api.Domain](env, resp).ID != domains[0].ID.String() {
+		t.Errorf("%d domains, %d %s", len(domains), resp.Code, resp.Body)
 	}
-	if after, _ := h.State().AuditLog().Head(); after != head {
+	if after, _ := env.State().AuditLog().Head(); after != head {
 		t.Error("it happened again")
 	}
 }
 
-func TestRacingRequestsWithOneKeyMakeOneDomain(t *testing.T) {
-	h := newHouse(t)
-	var all sync.WaitGroup
-	tokens := make([]string, 8)
-	for i := range tokens {
-		all.Go(func() {
-			a := h.keyed("k", "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"default"}`)
+func TestConcurrentRequestsWithOneKeyCreateOneDomain(t *testing.T) {
+	env := newTestEnv(t)
+	var wg sync.WaitGroup
+	ids := make([]string, 8)
+	for i := range ids {
+		wg.Go(func() {
+			resp := env.doWithIdempotencyKey("k", "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"default"}`)
 			var d api.Domain
-			if err := json.Unmarshal(a.Body.Bytes(), &d); err != nil || a.Code != 201 {
-				t.Errorf("%d %s", a.Code, a.Body)
+			if err := json.Unmarshal(resp.Body.Bytes(), &d); err != nil || resp.Code != 201 {
+				t.Errorf("%d %s", resp.Code, resp.Body)
 			}
-			tokens[i] = d.ID
+			ids[i] = d.ID
 		})
 	}
-	all.Wait()
-	for _, token := range tokens {
-		if token != tokens[0] {
-			t.Errorf("two domains: %s and %s", token, tokens[0])
+	wg.Wait()
+	for _, id := range ids {
+		if id != ids[0] {
+			t.Errorf("two domains: %s and %s", id, ids[0])
 		}
 	}
 }
 
-func TestRefusedRequestIsDecidedAnewWithItsKey(t *testing.T) {
-	h := newHouse(t)
-	if a := h.keyed("k", "DELETE", "/v1/pools/both", ""); a.Code != 204 {
-		t.Fatalf("%d %s", a.Code, a.Body)
+func TestRejectedRequestCanBeRetriedWithSameKey(t *testing.T) {
+	env := newTestEnv(t)
+	if resp := env.doWithIdempotencyKey("k", "DELETE", "/v1/pools/both", ""); resp.Code != 204 {
+		t.Fatalf("%d %s", resp.Code, resp.Body)
 	}
-	if a := h.keyed("l", "POST", "/v1/domains", `{"tenant":"acme","domain":"x.customer.example","mode":"delegated","pool":"both"}`); a.Code != 422 {
-		t.Fatalf("%d %s", a.Code, a.Body)
+	if resp := env.doWithIdempotencyKey("l", "POST", "/v1/domains", `{"tenant":"acme","domain":"x.customer.example","mode":"delegated","pool":"both"}`); resp.Code != 422 {
+		t.Fatalf("%d %s", resp.Code, resp.Body)
 	}
-	h.MustDo(200, "PATCH", "/v1/pools/both", `{}`)
-	if a := h.keyed("l", "POST", "/v1/domains", `{"tenant":"acme","domain":"x.customer.example","mode":"delegated","pool":"both"}`); a.Code != 201 {
-		t.Errorf("%d %s", a.Code, a.Body)
+	env.MustDo(200, "PATCH", "/v1/pools/both", `{}`)
+	if resp := env.doWithIdempotencyKey("l", "POST", "/v1/domains", `{"tenant":"acme","domain":"x.customer.example","mode":"delegated","pool":"both"}`); resp.Code != 201 {
+		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
 }
 
 // A secret is in one reply alone: a repetition does not pretend to have it.
-func TestRepeatedTokenIsNamedNotShown(t *testing.T) {
-	h := newHouse(t)
-	first := servertest.Decode[api.CreatedToken](h, h.keyed("k", "POST", "/v1/tokens", `{"scope":"read"}`))
-	again := h.keyed("k", "POST", "/v1/tokens", `{"scope":"read"}`)
-	if again.Code != 409 || !strings.Contains(again.Problem.Detail, first.Details.ID) {
-		t.Errorf("%d %s", again.Code, again.Body)
+func TestRepeatedTokenCreationReturnsConflict(t *testing.T) {
+	env := newTestEnv(t)
+	first := servertest.Decode[api.CreatedToken](env, env.doWithIdempotencyKey("k", "POST", "/v1/tokens", `{"scope":"read"}`))
+	replay := env.doWithIdempotencyKey("k", "POST", "/v1/tokens", `{"scope":"read"}`)
+	if replay.Code != 409 || !strings.Contains(replay.Problem.Detail, first.Details.ID) {
+		t.Errorf("%d %s", replay.Code, replay.Body)
 	}
-	if n := strings.Count(h.MustDo(200, "GET", "/v1/tokens", "").Body.String(), `"read"`); n != 2 {
+	if n := strings.Count(env.MustDo(200, "GET", "/v1/tokens", "").Body.String(), `"read"`); n != 2 {
 		t.Errorf("%d tokens with scope read", n)
 	}
 }
 
-func TestKeyOfAReadIsNobodysBusiness(t *testing.T) {
-	h := newHouse(t)
-	if a := h.keyed("k", "GET", "/v1/tenants", ""); a.Code != http.StatusOK {
-		t.Errorf("%d %s", a.Code, a.Body)
+func TestIdempotencyKeyOnUnsupportedRequests(t *testing.T) {
+	env := newTestEnv(t)
+	if resp := env.doWithIdempotencyKey("k", "GET", "/v1/tenants", ""); resp.Code != http.StatusOK {
+		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
-	if a := h.keyed("k", "POST", "/v1/cluster/leader", `{}`); a.Code != http.StatusNotImplemented {
-		t.Errorf("%d %s", a.Code, a.Body)
+	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/cluster/leader", `{}`); resp.Code != http.StatusNotImplemented {
+		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
-	if a := h.keyed("k", "POST", "/v1/tenants", strings.Repeat(" ", api.MaxBodySize+1)); a.Code != http.StatusRequestEntityTooLarge {
-		t.Errorf("%d %s", a.Code, a.Body)
+	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/tenants", strings.Repeat(" ", api.MaxBodySize+1)); resp.Code != http.StatusRequestEntityTooLarge {
+		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
 }

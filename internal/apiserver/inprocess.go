@@ -14,36 +14,38 @@ import (
 // InProcess carries calls of a part of this process to the API, without a connection. client is the
 // address, with a port, of whoever that part acts for: the API judges tokens and limits by it. A reply
 // is whole before it is returned, so this is not for streams.
-func (h *Handler) InProcessTransport(client string) http.RoundTripper {
-	return inProcess{h, client, false}
+func (h *Handler) InProcessTransport(clientAddr string) http.RoundTripper {
+	return inProcessTransport{h, clientAddr, false}
 }
 
 // AsRoot is InProcess for this node itself. As through the local socket, no token is needed.
-func (h *Handler) RootTransport(client string) http.RoundTripper { return inProcess{h, client, true} }
-
-type inProcess struct {
-	handler *Handler
-	client  string
-	root    bool
+func (h *Handler) RootTransport(clientAddr string) http.RoundTripper {
+	return inProcessTransport{h, clientAddr, true}
 }
 
-func (p inProcess) RoundTrip(r *http.Request) (*http.Response, error) {
+type inProcessTransport struct {
+	handler    *Handler
+	clientAddr string
+	isRoot     bool
+}
+
+func (t inProcessTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	ctx := r.Context()
-	if p.root {
+	if t.isRoot {
 		ctx = context.WithValue(ctx, http.LocalAddrContextKey, &net.UnixAddr{Net: "unix"})
 	}
-	asked := r.Clone(ctx)
-	asked.RemoteAddr, asked.RequestURI, asked.Proto, asked.ProtoMajor, asked.ProtoMinor = p.client, r.URL.RequestURI(), "HTTP/1.1", 1, 1
-	asked.URL = &url.URL{Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery}
-	if asked.Body == nil {
-		asked.Body = http.NoBody
+	req := r.Clone(ctx)
+	req.RemoteAddr, req.RequestURI, req.Proto, req.ProtoMajor, req.ProtoMinor = t.clientAddr, r.URL.RequestURI(), "HTTP/1.1", 1, 1
+	req.URL = &url.URL{Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery}
+	if req.Body == nil {
+		req.Body = http.NoBody
 	}
-	defer asked.Body.Close()
-	out := request.NewRecorder()
-	p.handler.ServeHTTP(out, asked)
+	defer req.Body.Close()
+	rec := request.NewRecorder()
+	t.handler.ServeHTTP(rec, req)
 	return &http.Response{
-		Status: strconv.Itoa(out.Status) + " " + http.StatusText(out.Status), StatusCode: out.Status,
+		Status: strconv.Itoa(rec.Status) + " " + http.StatusText(rec.Status), StatusCode: rec.Status,
 		Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1,
-		Header: out.Header(), Body: io.NopCloser(&out.Body), ContentLength: int64(out.Body.Len()), Request: r,
+		Header: rec.Header(), Body: io.NopCloser(&rec.Body), ContentLength: int64(rec.Body.Len()), Request: r,
 	}, nil
 }

@@ -13,24 +13,24 @@ import (
 )
 
 // One typing error would reach all customers. Who sends the header hears first how many domains a change concerns, and what was there.
-func TestChangesOfManyDomainsAreAskedAbout(t *testing.T) {
-	h := newHouse(t)
-	h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"ttl":300,"values":["192.0.2.25"]}`)
-	h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/*.edge/A", `{"ttl":300,"values":["192.0.2.81"]}`)
-	h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/_spf/TXT", `{"ttl":300,"values":["v=spf1 ip4:192.0.2.1 ~all"]}`)
-	h.DNS.TXT = func(string) []string { return []string{"v=spf1 ip4:192.0.2.1 ~all"} }
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"click":{"cname":"a.edge.p-dns.test"},"spf":["include:_spf.p-dns.test"]}`)
+func TestBulkChangesRequireConfirmation(t *testing.T) {
+	env := newTestEnv(t)
+	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"ttl":300,"values":["192.0.2.25"]}`)
+	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/*.edge/A", `{"ttl":300,"values":["192.0.2.81"]}`)
+	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/_spf/TXT", `{"ttl":300,"values":["v=spf1 ip4:192.0.2.1 ~all"]}`)
+	env.DNS.TXT = func(string) []string { return []string{"v=spf1 ip4:192.0.2.1 ~all"} }
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"click":{"cname":"a.edge.p-dns.test"},"spf":["include:_spf.p-dns.test"]}`)
 	for i := range 4 {
 		pool := []string{"default", "both"}[i/3]
-		h.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"c%d.customer.example","mode":"cname","pool":%q}`, i, pool))
+		env.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"c%d.customer.example","mode":"cname","pool":%q}`, i, pool))
 	}
-	h.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
-	h.MustDo(http.StatusOK, "PUT", "/v1/servers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet
-	h.MustApply(platform.RecordSecondaryStatus{Name: "copy", Listed: new(true)})
-	ends := func(domain string, is state.VendorState) state.VendorDomainReport {
-		return state.VendorDomainReport{Domain: h.DomainByName(domain).ID, VendorReport: state.VendorReport{State: is}}
+	env.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
+	env.MustDo(http.StatusOK, "PUT", "/v1/servers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet
+	env.MustApply(platform.RecordSecondaryStatus{Name: "copy", Listed: new(true)})
+	vendorReport := func(domain string, vendorState state.VendorState) state.VendorDomainReport {
+		return state.VendorDomainReport{Domain: env.DomainByName(domain).ID, VendorReport: state.VendorReport{State: vendorState}}
 	}
-	h.MustApply(state.RecordVendorStatus{Name: "ses-eu", Domains: []state.VendorDomainReport{ends("c0.customer.example", state.VendorReady), ends("c1.customer.example", state.VendorWaiting)}})
+	env.MustApply(state.RecordVendorStatus{Name: "ses-eu", Domains: []state.VendorDomainReport{vendorReport("c0.customer.example", state.VendorReady), vendorReport("c1.customer.example", state.VendorWaiting)}})
 	const records = "/v1/zones/p-dns.test/records/"
 	for _, c := range []struct {
 		method, path, body string
@@ -60,31 +60,31 @@ func TestChangesOfManyDomainsAreAskedAbout(t *testing.T) {
 		{"PUT", records + "www/A", `{"ttl":300,"values":["192.0.2.1"]}`, 0, ""},
 		{"POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`, 0, ""},
 	} {
-		what := c.method + " " + c.path + " " + c.body
+		desc := c.method + " " + c.path + " " + c.body
 		if c.domains == 0 {
-			if a := h.when(api.ConfirmThresholdHeader, "1", c.method, c.path, c.body); a.Code >= 300 {
-				t.Errorf("%s: %d %s", what, a.Code, a.Body)
+			if resp := env.doWithHeader(api.ConfirmThresholdHeader, "1", c.method, c.path, c.body); resp.Code >= 300 {
+				t.Errorf("%s: %d %s", desc, resp.Code, resp.Body)
 			}
 			continue
 		}
-		before := h.Snapshot()
-		a := h.when(api.ConfirmThresholdHeader, fmt.Sprint(c.domains), c.method, c.path, c.body)
-		if a.Problem.Code != api.CodeConfirmationRequired || !strings.Contains(a.Problem.Detail, fmt.Sprintf("concerns %d domain", c.domains)) || !strings.Contains(a.Problem.Detail, c.message) {
-			t.Errorf("%s: %d %s", what, a.Code, a.Body)
+		before := env.Snapshot()
+		resp := env.doWithHeader(api.ConfirmThresholdHeader, fmt.Sprint(c.domains), c.method, c.path, c.body)
+		if resp.Problem.Code != api.CodeConfirmationRequired || !strings.Contains(resp.Problem.Detail, fmt.Sprintf("concerns %d domain", c.domains)) || !strings.Contains(resp.Problem.Detail, c.message) {
+			t.Errorf("%s: %d %s", desc, resp.Code, resp.Body)
 		}
-		if string(h.Snapshot()) != string(before) {
-			t.Errorf("%s was refused, and changed something", what)
+		if string(env.Snapshot()) != string(before) {
+			t.Errorf("%s was refused, and changed something", desc)
 		}
 	}
-	a := h.when(api.ConfirmThresholdHeader, "5", "DELETE", records+"mx1/A", "")
-	if warned := a.Header().Values(api.WarningHeader); a.Code != http.StatusNoContent || len(warned) != 1 || !strings.Contains(warned[0], "so mail to it bounces") {
-		t.Errorf("fewer domains than asked about: %d, warnings %q", a.Code, warned)
+	resp := env.doWithHeader(api.ConfirmThresholdHeader, "5", "DELETE", records+"mx1/A", "")
+	if warnings := resp.Header().Values(api.WarningHeader); resp.Code != http.StatusNoContent || len(warnings) != 1 || !strings.Contains(warnings[0], "so mail to it bounces") {
+		t.Errorf("fewer domains than asked about: %d, warnings %q", resp.Code, warnings)
 	}
 }
 
 func TestMalformedHeadersAreRejected(t *testing.T) {
-	h := newHouse(t)
-	before := string(h.Snapshot())
+	env := newTestEnv(t)
+	before := string(env.Snapshot())
 	for header, tests := range map[string][][]string{
 		api.ConfirmThresholdHeader: {{"ten"}, {""}, {"-1"}, {"+1"}, {"1.5"}, {"1, 2"}, {"99999999999999999999"}, {"1000", "1"}},
 		api.SignerHeader:           {{""}, {"mx-1", "mx-2"}},
@@ -92,14 +92,14 @@ func TestMalformedHeadersAreRejected(t *testing.T) {
 		for _, values := range tests {
 			r := servertest.NewRequest("PATCH", "/v1/pools/default", `{"spf":["ip4:198.51.100.1"]}`)
 			r.Header.Set("Content-Type", "application/json")
-			r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
+			r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 			r.Header[header] = values
-			if a := h.Send(r); a.Code != http.StatusBadRequest || a.Problem.Field != header {
-				t.Errorf("PATCH with %s: %q = %d %s, want 400 for that header", header, values, a.Code, a.Body)
+			if resp := env.Send(r); resp.Code != http.StatusBadRequest || resp.Problem.Field != header {
+				t.Errorf("PATCH with %s: %q = %d %s, want 400 for that header", header, values, resp.Code, resp.Body)
 			}
 		}
 	}
-	if string(h.Snapshot()) != before {
+	if string(env.Snapshot()) != before {
 		t.Error("a rejected request changed the state")
 	}
 }

@@ -5,7 +5,7 @@ import "authd/cluster/state"
 // rotationKinds are the kinds of rotations, as a label has them.
 var rotationKinds = [...]string{"planned", "drill", "emergency"}
 
-func rotationKind(r *state.BulkRotation) int {
+func rotationKindIndex(r *state.BulkRotation) int {
 	switch {
 	case r.Drill:
 		return 1
@@ -16,7 +16,7 @@ func rotationKind(r *state.BulkRotation) int {
 }
 
 // leftOf is how many domains a rotation has before it, on the way that it goes.
-func leftOf(r *state.BulkRotation) uint64 {
+func remainingDomains(r *state.BulkRotation) uint64 {
 	if r.RollingBack && !r.ScanDone {
 		return uint64(max(r.Started, r.RolledBack+r.NotRolledBack) - r.RolledBack - r.NotRolledBack)
 	}
@@ -25,25 +25,25 @@ func leftOf(r *state.BulkRotation) uint64 {
 
 // fleet takes what is under way for many domains. All of it is read from counts that the machine keeps, so that what a scrape costs does
 // not follow the domains. Every series is there from the start, so that a first rotation is seen as a change.
-func (to scrape) fleet(m state.State) {
-	var left [len(rotationKinds)][2]uint64 // running, paused
-	for r := range m.Rotations().All() {
+func (sink metricSink) addDomainStats(st state.State) {
+	var remaining [len(rotationKinds)][2]uint64 // running, paused
+	for r := range st.Rotations().All() {
 		if r.StartedByTenant == "" && !r.HasEnded() {
-			at := &left[rotationKind(r)][0]
+			count := &remaining[rotationKindIndex(r)][0]
 			if r.State == state.RotationPaused {
-				at = &left[rotationKind(r)][1]
+				count = &remaining[rotationKindIndex(r)][1]
 			}
-			*at += leftOf(r)
+			*count += remainingDomains(r)
 		}
 	}
-	rotations := metric("rotation_domains_left",
+	rotations := newDesc("rotation_domains_left",
 		"Domains that unfinished rotations have yet to start or roll back. Rotations that tenants began are left out.", "kind", "state")
 	for kind, name := range rotationKinds {
-		to.gauge(rotations, float64(left[kind][0]), name, state.RotationRunning.String())
-		to.gauge(rotations, float64(left[kind][1]), name, state.RotationPaused.String())
+		sink.addGauge(rotations, float64(remaining[kind][0]), name, state.RotationRunning.String())
+		sink.addGauge(rotations, float64(remaining[kind][1]), name, state.RotationPaused.String())
 	}
-	domains := metric("domains", "Domains by state: what the customers' DNS shows.", "state")
+	domains := newDesc("domains", "Domains by state: what the customers' DNS shows.", "state")
 	for s := state.DomainPending; s <= state.DomainLost; s++ {
-		to.gauge(domains, float64(m.StateCount(s)), s.String())
+		sink.addGauge(domains, float64(st.StateCount(s)), s.String())
 	}
 }

@@ -23,11 +23,11 @@ var update = flag.Bool("update", false, "write the OpenAPI documents anew")
 // generated from the handlers' own types; after a deliberate change run
 //
 //	go test ./internal/apiserver -run OpenAPI -update
-func TestOpenAPIDocumentsAreTheCommittedOnes(t *testing.T) {
-	for path, text := range describing(t).Routes().OpenAPIDocuments {
+func TestOpenAPIDocumentsMatchGoldenFiles(t *testing.T) {
+	for path, render := range newStubHandler(t).Routes().OpenAPIDocuments {
 		file := "../../api" + path
 		if *update {
-			if err := os.WriteFile(file, text(), 0o644); err != nil {
+			if err := os.WriteFile(file, render(), 0o644); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -35,24 +35,24 @@ func TestOpenAPIDocumentsAreTheCommittedOnes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !bytes.Equal(want, text()) {
+		if !bytes.Equal(want, render()) {
 			t.Errorf("%s differs from what the handlers say; if that is meant: go test ./internal/apiserver -run OpenAPI -update", file)
 		}
 	}
 }
 
-func TestOpenAPIDocumentsAreTheSameEveryTime(t *testing.T) {
-	first := describing(t).Routes().OpenAPIDocuments
+func TestOpenAPIDocumentsAreDeterministic(t *testing.T) {
+	first := newStubHandler(t).Routes().OpenAPIDocuments
 	for range 2 {
-		for path, text := range describing(t).Routes().OpenAPIDocuments {
-			if !bytes.Equal(first[path](), text()) {
+		for path, render := range newStubHandler(t).Routes().OpenAPIDocuments {
+			if !bytes.Equal(first[path](), render()) {
 				t.Fatalf("two handlers describe themselves differently in %s", path)
 			}
 		}
 	}
 }
 
-type openAPI struct {
+type openAPIDoc struct {
 	OpenAPI string
 	Tags    []struct{ Name string }
 	Paths   map[string]map[string]struct {
@@ -66,15 +66,15 @@ type openAPI struct {
 }
 
 func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
-	h := describing(t)
+	h := newStubHandler(t)
 	routes := map[string]request.Access{}
-	for pattern, to := range h.Routes().AccessByPattern() {
-		routes[strings.ReplaceAll(pattern, "...}", "}")] = to
+	for pattern, access := range h.Routes().AccessByPattern() {
+		routes[strings.ReplaceAll(pattern, "...}", "}")] = access
 	}
 	listed, ids := map[string]int{}, map[string]bool{}
-	for file, text := range h.Routes().OpenAPIDocuments {
-		var doc openAPI
-		if err := json.Unmarshal(text(), &doc); err != nil {
+	for file, render := range h.Routes().OpenAPIDocuments {
+		var doc openAPIDoc
+		if err := json.Unmarshal(render(), &doc); err != nil {
 			t.Fatal(err)
 		}
 		if !strings.HasPrefix(doc.OpenAPI, "3.1") {
@@ -85,7 +85,7 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 			for method, op := range methods {
 				listed[file]++
 				pattern := strings.ToUpper(method) + " " + path
-				to, ok := routes[pattern]
+				access, ok := routes[pattern]
 				if !ok {
 					t.Errorf("%s is described twice, or not served", pattern)
 				}
@@ -107,7 +107,7 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 				if op.Summary == "" || op.Responses["default"] == nil {
 					t.Errorf("%s: no summary, or no problem among its responses", pattern)
 				}
-				if open := to == request.AccessPublic; open == (len(op.Security) > 0) {
+				if isPublic := access == request.AccessPublic; isPublic == (len(op.Security) > 0) {
 					t.Errorf("%s: wrong about whether it wants a token", pattern)
 				}
 			}
@@ -125,16 +125,16 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 	if len(routes) > 0 {
 		t.Errorf("no document has %v", routes)
 	}
-	if most := 20; listed["/openapi.json"] > most {
-		t.Errorf("an application has to choose among %d operations; at most %d", listed["/openapi.json"], most)
+	if maxOperations := 20; listed["/openapi.json"] > maxOperations {
+		t.Errorf("an application has to choose among %d operations; at most %d", listed["/openapi.json"], maxOperations)
 	}
 	t.Logf("operations: %v", listed)
 }
 
 // describing is a handler that answers nothing but what it is.
-func describing(t *testing.T) *apiserver.Handler {
+func newStubHandler(t *testing.T) *apiserver.Handler {
 	t.Helper()
-	h, err := apiserver.New(apiserver.Config{Replica: noReplica{}, Members: noMembers{}, Propagation: noServing{}, Certificates: noCertificates{}, Snapshots: noSnapshots{}, KeyAccessLog: noReads{}, Keyring: noMaterial{}, DigestSigner: noSignatures{}, KeyUsage: noUsage{}, Leader: noLeader{}, Logger: slog.New(slog.DiscardHandler),
+	h, err := apiserver.New(apiserver.Config{Replica: stubReplica{}, Members: stubMembers{}, Propagation: stubPropagation{}, Certificates: stubCertificates{}, Snapshots: stubSnapshots{}, KeyAccessLog: stubKeyAccessLog{}, Keyring: stubKeyring{}, DigestSigner: stubDigestSigner{}, KeyUsage: stubKeyUsage{}, Leader: stubLeader{}, Logger: slog.New(slog.DiscardHandler),
 		Now: time.Now, Catalog: servertest.LoadCatalog(t), Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now), func(string) (key [32]byte, err error) { return key, nil }, time.Now)})
 	if err != nil {
 		t.Fatal(err)
@@ -143,14 +143,14 @@ func describing(t *testing.T) *apiserver.Handler {
 }
 
 type (
-	noReplica      struct{ apiserver.Replica }
-	noMembers      struct{ nodes.Members }
-	noServing      struct{ apiserver.PropagationWaiter }
-	noCertificates struct{ nodes.Certificates }
-	noSnapshots    struct{ nodes.Snapshots }
-	noReads        struct{ apiserver.KeyAccessLog }
-	noMaterial     struct{ apiserver.Keyring }
-	noSignatures   struct{ apiserver.DigestSigner }
-	noUsage        struct{ apiserver.KeyUsageTracker }
-	noLeader       struct{ apiserver.Leader }
+	stubReplica      struct{ apiserver.Replica }
+	stubMembers      struct{ nodes.Members }
+	stubPropagation  struct{ apiserver.PropagationWaiter }
+	stubCertificates struct{ nodes.Certificates }
+	stubSnapshots    struct{ nodes.Snapshots }
+	stubKeyAccessLog struct{ apiserver.KeyAccessLog }
+	stubKeyring      struct{ apiserver.Keyring }
+	stubDigestSigner struct{ apiserver.DigestSigner }
+	stubKeyUsage     struct{ apiserver.KeyUsageTracker }
+	stubLeader       struct{ apiserver.Leader }
 )

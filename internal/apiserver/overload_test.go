@@ -23,81 +23,81 @@ import (
 )
 
 // free says whether nobody has a place in a room.
-func free(r *fairqueue.Semaphore) bool { return r.Available() == r.Limit() }
+func isIdle(sem *fairqueue.Semaphore) bool { return sem.Available() == sem.Limit() }
 
 // One tenant's flood, through as many tokens as it has, neither starves another nor
 // changes anything where it is refused.
-func TestOneTenantsFloodLeavesRoomForAnother(t *testing.T) {
-	h := newHouse(t)
-	const room, half = 16, 2 // of what is left for those who proved a domain, and for the platform
-	h.Handler.Routes().AdmissionControl.Requests = fairqueue.NewSemaphore(room)
-	second := h.AddToken(accounts.AccessToken{Scope: "tenant:acme", Note: "another"})
-	h.AddToken(accounts.AccessToken{Scope: "tenant:acme"})
-	held, release := make(chan struct{}), make(chan struct{})
-	h.OnPropose = func() { held <- struct{}{}; <-release }
+func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
+	env := newTestEnv(t)
+	const capacity, tenantQuota = 16, 2 // of what is left for those who proved a domain, and for the platform
+	env.Handler.Routes().AdmissionControl.Requests = fairqueue.NewSemaphore(capacity)
+	second := env.AddToken(accounts.AccessToken{Scope: "tenant:acme", Note: "another"})
+	env.AddToken(accounts.AccessToken{Scope: "tenant:acme"})
+	started, release := make(chan struct{}), make(chan struct{})
+	env.OnPropose = func() { started <- struct{}{}; <-release }
 	add := func(secret, tenant, domain string) servertest.Response {
 		r := httptest.NewRequest("POST", "/v1/domains", strings.NewReader(fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":"cname","pool":"default"}`, tenant, domain)))
 		r.Header.Set("Authorization", "Bearer "+secret)
-		return h.Send(r)
+		return env.Send(r)
 	}
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	codes := map[int]int{}
-	claim := func(secret, tenant, domain string) {
+	startAdd := func(secret, tenant, domain string) {
 		wg.Go(func() {
-			a := add(secret, tenant, domain)
+			resp := add(secret, tenant, domain)
 			mu.Lock()
 			defer mu.Unlock()
-			codes[a.Code]++
+			codes[resp.Code]++
 		})
-		<-held
+		<-started
 	}
-	for i := range half {
-		secret := h.Tokens["tenant:acme"]
+	for i := range tenantQuota {
+		secret := env.Tokens["tenant:acme"]
 		if i%2 == 1 {
 			secret = second
 		}
-		claim(secret, "acme", fmt.Sprintf("a%d.customer.test", i))
+		startAdd(secret, "acme", fmt.Sprintf("a%d.customer.test", i))
 	}
-	before := h.Snapshot()
-	for _, secret := range []string{h.Tokens["tenant:acme"], second} {
-		a := add(secret, "acme", "refused.customer.test")
-		if a.Code != http.StatusTooManyRequests || a.Problem.Code != "too_many" || a.Header().Get("Retry-After") == "" || !strings.Contains(a.Problem.Detail, "this attempt changed nothing") {
-			t.Errorf("%d %s", a.Code, a.Body)
+	before := env.Snapshot()
+	for _, secret := range []string{env.Tokens["tenant:acme"], second} {
+		resp := add(secret, "acme", "refused.customer.test")
+		if resp.Code != http.StatusTooManyRequests || resp.Problem.Code != "too_many" || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Problem.Detail, "this attempt changed nothing") {
+			t.Errorf("%d %s", resp.Code, resp.Body)
 		}
 	}
-	if !bytes.Equal(before, h.Snapshot()) {
+	if !bytes.Equal(before, env.Snapshot()) {
 		t.Error("a refused write changed something")
 	}
-	claim(h.Tokens["tenant:globex"], "globex", "g.customer.test")
-	claim(h.Tokens["admin"], "globex", "h.customer.test")
-	if a := h.Do("GET", "/ready", ""); a.Code != http.StatusOK {
-		t.Errorf("/ready in a flood: %d", a.Code)
+	startAdd(env.Tokens["tenant:globex"], "globex", "g.customer.test")
+	startAdd(env.Tokens["admin"], "globex", "h.customer.test")
+	if resp := env.Do("GET", "/ready", ""); resp.Code != http.StatusOK {
+		t.Errorf("/ready in a flood: %d", resp.Code)
 	}
 	close(release)
-	h.OnPropose = nil
+	env.OnPropose = nil
 	wg.Wait()
-	if codes[http.StatusCreated] != half+2 {
+	if codes[http.StatusCreated] != tenantQuota+2 {
 		t.Errorf("those let in ended as %v", codes)
 	}
-	if a := add(second, "acme", "later.customer.test"); a.Code != http.StatusCreated {
-		t.Errorf("afterwards: %d %s", a.Code, a.Body)
+	if resp := add(second, "acme", "later.customer.test"); resp.Code != http.StatusCreated {
+		t.Errorf("afterwards: %d %s", resp.Code, resp.Body)
 	}
-	if text := h.Do("GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_api_refused_total{reason="requests"} 2`) || !strings.Contains(text, `authd_api_refused_total{reason="queue"} 0`) {
+	if text := env.Do("GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_api_refused_total{reason="requests"} 2`) || !strings.Contains(text, `authd_api_refused_total{reason="queue"} 0`) {
 		t.Error("the metrics do not count it")
 	}
-	if r := h.Handler.Routes().AdmissionControl; r.Requests.Available() != room || !free(r.Bodies) {
-		t.Errorf("places were not given back: %d requests and %d bytes are free", r.Requests.Available(), r.Bodies.Available())
+	if admission := env.Handler.Routes().AdmissionControl; admission.Requests.Available() != capacity || !isIdle(admission.Bodies) {
+		t.Errorf("places were not given back: %d requests and %d bytes are free", admission.Requests.Available(), admission.Bodies.Available())
 	}
 }
 
 // What bodies hold in memory is bounded over all requests, whether they say their
 // length or not.
-func TestBodiesHeldAtOnceAreBounded(t *testing.T) {
-	h := newHouse(t)
-	h.Handler.Routes().AdmissionControl.Bodies = fairqueue.NewSemaphore(4 * api.MaxBodySize)
-	held, release := make(chan struct{}), make(chan struct{})
-	h.OnPropose = func() { held <- struct{}{}; <-release }
+func TestBodyBytesInFlightAreLimited(t *testing.T) {
+	env := newTestEnv(t)
+	env.Handler.Routes().AdmissionControl.Bodies = fairqueue.NewSemaphore(4 * api.MaxBodySize)
+	started, release := make(chan struct{}), make(chan struct{})
+	env.OnPropose = func() { started <- struct{}{}; <-release }
 	post := func(id string, length int64) servertest.Response {
 		body := fmt.Sprintf(`{"id":%q,"name":"x"}`, id)
 		if length > 0 {
@@ -107,127 +107,127 @@ func TestBodiesHeldAtOnceAreBounded(t *testing.T) {
 		if length < 0 {
 			r.ContentLength = -1
 		}
-		r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
-		return h.Send(r)
+		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+		return env.Send(r)
 	}
 	var wg sync.WaitGroup
 	for _, length := range []int64{api.MaxBodySize, -1} {
 		wg.Go(func() {
-			if a := post(fmt.Sprint("first", length+1), length); a.Code != http.StatusCreated {
-				t.Errorf("%d %s", a.Code, a.Body)
+			if resp := post(fmt.Sprint("first", length+1), length); resp.Code != http.StatusCreated {
+				t.Errorf("%d %s", resp.Code, resp.Body)
 			}
 		})
-		<-held
+		<-started
 	}
-	if a := post("refused", api.MaxBodySize); a.Code != http.StatusTooManyRequests {
-		t.Errorf("%d %s", a.Code, a.Body)
+	if resp := post("refused", api.MaxBodySize); resp.Code != http.StatusTooManyRequests {
+		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
-	if a := h.Do("GET", "/v1/tenants", ""); a.Code != http.StatusOK {
-		t.Errorf("what has no body: %d", a.Code)
+	if resp := env.Do("GET", "/v1/tenants", ""); resp.Code != http.StatusOK {
+		t.Errorf("what has no body: %d", resp.Code)
 	}
 	close(release)
 	wg.Wait()
-	h.OnPropose = nil
-	if a := post("after", api.MaxBodySize); a.Code != http.StatusCreated {
-		t.Errorf("afterwards: %d", a.Code)
+	env.OnPropose = nil
+	if resp := post("after", api.MaxBodySize); resp.Code != http.StatusCreated {
+		t.Errorf("afterwards: %d", resp.Code)
 	}
-	if !strings.Contains(h.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="bodies"} 1`) {
+	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="bodies"} 1`) {
 		t.Error("the metrics do not count it")
 	}
 }
 
 // Large bodies are decoded in turns, small ones wait for none of them.
-func TestLargeBodiesTakeTurns(t *testing.T) {
-	h := newHouse(t)
+func TestLargeBodyDecodingIsLimited(t *testing.T) {
+	env := newTestEnv(t)
 	post := func(id string, size int) servertest.Response {
 		body := fmt.Sprintf(`{"id":%q,"name":"x"}`, id)
 		r := httptest.NewRequest("POST", "/v1/tenants", strings.NewReader(body+strings.Repeat(" ", max(0, size-len(body)))))
-		r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
-		return h.Send(r)
+		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+		return env.Send(r)
 	}
-	for range cap(h.Handler.Routes().AdmissionControl.Decoding) { // as if as many were decoded
-		h.Handler.Routes().AdmissionControl.Decoding <- struct{}{}
+	for range cap(env.Handler.Routes().AdmissionControl.Decoding) { // as if as many were decoded
+		env.Handler.Routes().AdmissionControl.Decoding <- struct{}{}
 	}
 	large := make(chan int)
 	go func() { large <- post("large", 128<<10).Code }()
-	if a := post("small", 0); a.Code != http.StatusCreated {
-		t.Errorf("a small one: %d %s", a.Code, a.Body)
+	if resp := post("small", 0); resp.Code != http.StatusCreated {
+		t.Errorf("a small one: %d %s", resp.Code, resp.Body)
 	}
 	select {
 	case code := <-large:
 		t.Errorf("%d out of turn", code)
 	case <-time.After(20 * time.Millisecond):
 	}
-	<-h.Handler.Routes().AdmissionControl.Decoding
+	<-env.Handler.Routes().AdmissionControl.Decoding
 	if code := <-large; code != http.StatusCreated {
 		t.Errorf("in its turn: %d", code)
 	}
-	if n := len(h.Handler.Routes().AdmissionControl.Decoding); n != cap(h.Handler.Routes().AdmissionControl.Decoding)-1 {
+	if n := len(env.Handler.Routes().AdmissionControl.Decoding); n != cap(env.Handler.Routes().AdmissionControl.Decoding)-1 {
 		t.Errorf("%d places are taken", n)
 	}
 }
 
 // Lists that look at all there is take turns; what looks at one thing waits for none.
-func TestLongListsTakeTurns(t *testing.T) {
-	h := newHouse(t)
-	token := h.AddDomain("acme", "send.customer.example", "cname").ID
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"tenants":["acme"]}`)
-	long := []string{"/v1/domains", "/v1/audit", "/v1/domains/" + token + "/timeline", "/v1/pools/dedicated"}
-	for range cap(h.Handler.Routes().AdmissionControl.Decoding) { // as if as many were looked at
-		if err := h.Handler.Walks().Queue.Acquire(t.Context(), fairqueue.Flow{Bucket: "other"}, false); err != nil {
+func TestConcurrentScansAreLimited(t *testing.T) {
+	env := newTestEnv(t)
+	id := env.AddDomain("acme", "send.customer.example", "cname").ID
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"tenants":["acme"]}`)
+	scanPaths := []string{"/v1/domains", "/v1/audit", "/v1/domains/" + id + "/timeline", "/v1/pools/dedicated"}
+	for range cap(env.Handler.Routes().AdmissionControl.Decoding) { // as if as many were looked at
+		if err := env.Handler.ScanLimiter().Queue.Acquire(t.Context(), fairqueue.Flow{Bucket: "other"}, false); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, path := range long {
+	for _, path := range scanPaths {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
-		if a := h.DoContext(ctx, "GET", path, ""); a.Code != http.StatusTooManyRequests || a.Header().Get("Retry-After") == "" {
-			t.Errorf("%s out of turn: %d", path, a.Code)
+		if resp := env.DoContext(ctx, "GET", path, ""); resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
+			t.Errorf("%s out of turn: %d", path, resp.Code)
 		}
 		cancel()
 	}
-	for _, path := range []string{"/v1/domains/" + token, "/v1/pools/default"} {
-		if a := h.Do("GET", path, ""); a.Code != http.StatusOK {
-			t.Errorf("%s: %d", path, a.Code)
+	for _, path := range []string{"/v1/domains/" + id, "/v1/pools/default"} {
+		if resp := env.Do("GET", path, ""); resp.Code != http.StatusOK {
+			t.Errorf("%s: %d", path, resp.Code)
 		}
 	}
-	h.Handler.Walks().Queue.Release()
+	env.Handler.ScanLimiter().Queue.Release()
 	for range 3 { // each gives its place back
-		for _, path := range long {
-			if a := h.Do("GET", path, ""); a.Code != http.StatusOK {
-				t.Errorf("%s in its turn: %d", path, a.Code)
+		for _, path := range scanPaths {
+			if resp := env.Do("GET", path, ""); resp.Code != http.StatusOK {
+				t.Errorf("%s in its turn: %d", path, resp.Code)
 			}
 		}
 	}
-	if !strings.Contains(h.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="lists"} 4`) {
+	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="lists"} 4`) {
 		t.Error("the metrics do not count it")
 	}
 }
 
-func TestAFullQueueIsCounted(t *testing.T) {
-	h := newHouse(t)
-	h.ProposeErr = fmt.Errorf("%w: full", cluster.ErrBusy)
-	if a := h.Do("POST", "/v1/tenants", `{"id":"x","name":"X"}`); a.Code != http.StatusTooManyRequests || a.Header().Get("Retry-After") == "" {
-		t.Errorf("%d %s", a.Code, a.Body)
+func TestFullWriteQueueIsCounted(t *testing.T) {
+	env := newTestEnv(t)
+	env.ProposeErr = fmt.Errorf("%w: full", cluster.ErrBusy)
+	if resp := env.Do("POST", "/v1/tenants", `{"id":"x","name":"X"}`); resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
+		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
-	if !strings.Contains(h.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="queue"} 1`) {
+	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="queue"} 1`) {
 		t.Error("the metrics do not count it")
 	}
 }
 
 // A body that comes a byte at a time ends with the deadline, tells so, and
 // changes nothing; its place is free again.
-func TestASlowBodyIsCut(t *testing.T) {
-	h := newHouse(t)
-	config := h.Config
+func TestSlowBodyTimesOut(t *testing.T) {
+	env := newTestEnv(t)
+	config := env.Config
 	config.BodyReadTimeout = 300 * time.Millisecond
 	handler, err := apiserver.New(config)
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, addr := servertest.StartServer(t, listen.Config{Handler: handler})
-	before := h.Snapshot()
+	before := env.Snapshot()
 	c := servertest.Dial(t, addr)
-	fmt.Fprintf(c, "POST /v1/tenants HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\nContent-Type: application/json\r\nContent-Length: 100\r\n\r\n{", h.Tokens["admin"])
+	fmt.Fprintf(c, "POST /v1/tenants HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\nContent-Type: application/json\r\nContent-Length: 100\r\n\r\n{", env.Tokens["admin"])
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -238,20 +238,20 @@ func TestASlowBodyIsCut(t *testing.T) {
 			time.Sleep(200 * time.Millisecond)
 		}
 	}()
-	reply, err := http.ReadResponse(bufio.NewReader(c), nil)
+	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err != nil {
 		t.Fatalf("not cut: %v", err)
 	}
-	text, _ := io.ReadAll(reply.Body)
-	if reply.StatusCode != http.StatusRequestTimeout || reply.Header.Get("Content-Type") != "application/problem+json" {
-		t.Errorf("%s %s", reply.Status, text)
+	text, _ := io.ReadAll(resp.Body)
+	if resp.StatusCode != http.StatusRequestTimeout || resp.Header.Get("Content-Type") != "application/problem+json" {
+		t.Errorf("%s %s", resp.Status, text)
 	}
 	c.Close()
 	<-done
-	if !bytes.Equal(before, h.Snapshot()) {
+	if !bytes.Equal(before, env.Snapshot()) {
 		t.Error("something changed")
 	}
 	servertest.Eventually(t, "its place", func() bool {
-		return free(handler.Routes().AdmissionControl.Requests) && free(handler.Routes().AdmissionControl.Bodies)
+		return isIdle(handler.Routes().AdmissionControl.Requests) && isIdle(handler.Routes().AdmissionControl.Bodies)
 	})
 }

@@ -8,8 +8,8 @@ import (
 // clean collapses repeated slashes in place, because a signer's own example
 // configuration produces such paths and does not follow redirects. It refuses
 // dot segments, for which ServeMux would answer with a redirect.
-func clean(u *url.URL) bool {
-	if u.RawPath == "" && usual(u.Path) {
+func cleanPath(u *url.URL) bool {
+	if u.RawPath == "" && isSimplePath(u.Path) {
 		return true
 	}
 	escaped := u.EscapedPath()
@@ -19,8 +19,8 @@ func clean(u *url.URL) bool {
 	segments := strings.Split(escaped, "/")
 	kept := make([]string, 0, len(segments))
 	for i, s := range segments {
-		plain, err := url.PathUnescape(s)
-		if err != nil || plain == "." || plain == ".." {
+		unescaped, err := url.PathUnescape(s)
+		if err != nil || unescaped == "." || unescaped == ".." {
 			return false
 		}
 		if s != "" || i == 0 || i == len(segments)-1 && len(kept) > 1 {
@@ -31,16 +31,16 @@ func clean(u *url.URL) bool {
 	if escaped == "" {
 		escaped = "/"
 	}
-	plain, err := url.PathUnescape(escaped)
+	unescaped, err := url.PathUnescape(escaped)
 	if err != nil {
 		return false
 	}
-	u.Path, u.RawPath = plain, escaped
+	u.Path, u.RawPath = unescaped, escaped
 	return true
 }
 
 // usual says whether a path is one that clean leaves as it is, without escapes.
-func usual(path string) bool {
+func isSimplePath(path string) bool {
 	if path == "" || path[0] != '/' {
 		return false
 	}

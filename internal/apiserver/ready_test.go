@@ -10,55 +10,55 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-func TestVerificationIsSwitchedOffOnlyInLab(t *testing.T) {
-	h := newHouse(t)
-	h.SetVerification(false)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`) // no change
-	h.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false}`)
-	h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)
+func TestDisablingVerificationRequiresLabMode(t *testing.T) {
+	env := newTestEnv(t)
+	env.SetVerification(false)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`) // no change
+	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false}`)
+	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)
 
-	h.Configure(func(c *apiserver.Config) { c.LabMode = true })
-	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)); !s.VerificationDisabled {
+	env.Configure(func(c *apiserver.Config) { c.LabMode = true })
+	if s := servertest.Decode[api.Settings](env, env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)); !s.VerificationDisabled {
 		t.Errorf("%+v", s)
 	}
-	if d := h.AddDomain("acme", "send.customer.example", "delegated"); d.State != "verified" {
+	if d := env.AddDomain("acme", "send.customer.example", "delegated"); d.State != "verified" {
 		t.Errorf("%+v", d)
 	}
-	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false}`)); s.VerificationDisabled {
+	if s := servertest.Decode[api.Settings](env, env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false}`)); s.VerificationDisabled {
 		t.Errorf("%+v", s)
 	}
 }
 
-func TestHealthReadyAndMetricsNeedNoToken(t *testing.T) {
+func TestHealthReadyAndMetricsEndpoints(t *testing.T) {
 	reasons := []string{}
-	h := newHouse(t, func(c *apiserver.Config) { c.NotReadyReasons = func() []string { return reasons } })
-	h.AddDelegatedDomain("acme", "send.customer.example")
-	if a := h.As("", "GET", "/health", ""); a.Code != http.StatusOK || servertest.Decode[api.Health](h, a).Status != "ok" {
-		t.Errorf("%d %s", a.Code, a.Body)
+	env := newTestEnv(t, func(c *apiserver.Config) { c.NotReadyReasons = func() []string { return reasons } })
+	env.AddDelegatedDomain("acme", "send.customer.example")
+	if resp := env.As("", "GET", "/health", ""); resp.Code != http.StatusOK || servertest.Decode[api.Health](env, resp).Status != "ok" {
+		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
-	if a := h.As("read", "GET", "/ready", ""); a.Code != http.StatusOK {
-		t.Errorf("%d %s", a.Code, a.Body)
+	if resp := env.As("read", "GET", "/ready", ""); resp.Code != http.StatusOK {
+		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
 	reasons = []string{"DNS listeners are not open"}
-	if a := h.As("read", "GET", "/ready", ""); a.Code != http.StatusServiceUnavailable || servertest.Decode[api.Health](h, a).Problems[0] != "dns" {
-		t.Errorf("%d %s", a.Code, a.Body)
+	if resp := env.As("read", "GET", "/ready", ""); resp.Code != http.StatusServiceUnavailable || servertest.Decode[api.Health](env, resp).Problems[0] != "dns" {
+		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
-	h.As("", "GET", "/v1/cluster", "")
-	m := h.As("metrics", "GET", "/metrics", "").Body.String()
+	env.As("", "GET", "/v1/cluster", "")
+	metrics := env.As("metrics", "GET", "/metrics", "").Body.String()
 	for _, line := range []string{
 		`authd_dns_requests_total{family="ipv4",proto="udp",type="TXT"} 3`, `authd_dns_responses_total{proto="udp",rcode="NOERROR"} 3`,
 		`authd_dns_rate_limited_total{limit="answer"} 1`,
 		`authd_dns_request_duration_seconds_bucket{proto="udp",le="4e-06"} 2`, `authd_dns_request_duration_seconds_count{proto="udp"} 3`, `authd_domains{state="verified"} 1`, "authd_raft_leader 1", "authd_machine_index ",
 		`authd_api_requests_total{code="201",route="POST /v1/tenants"} 2`, `authd_api_requests_total{code="401",route="none"} 1`, `authd_build_info{node="node-1",version="test"} 1`,
 	} {
-		if !strings.Contains(m, line) {
-			t.Errorf("no %s in\n%s", line, m)
+		if !strings.Contains(metrics, line) {
+			t.Errorf("no %s in\n%s", line, metrics)
 		}
 	}
-	if strings.Contains(m, "customer.example") {
+	if strings.Contains(metrics, "customer.example") {
 		t.Error("a customer's name in the metrics")
 	}
-	if a := h.As("", "GET", "/openapi.json", ""); a.Code != http.StatusOK || a.Body.String() != string(h.Handler.Routes().OpenAPIDocuments["/openapi.json"]()) {
-		t.Errorf("%d", a.Code)
+	if resp := env.As("", "GET", "/openapi.json", ""); resp.Code != http.StatusOK || resp.Body.String() != string(env.Handler.Routes().OpenAPIDocuments["/openapi.json"]()) {
+		t.Errorf("%d", resp.Code)
 	}
 }

@@ -16,7 +16,7 @@ import (
 )
 
 // call is what a call asks of its caller besides admin, who may make all.
-type call struct {
+type routeSpec struct {
 	scopes string // which enter: read, support (as read), tenant (and app, unless forTenantsAlone), signer, backup, edge, metrics, link; "anyone": also without a token
 	// body is one that is taken, of a write that tenants may make: what is another
 	// tenant's must be found out before anything else.
@@ -25,9 +25,9 @@ type call struct {
 
 // everyCall is every call that there is. What is added to the API is added here,
 // with who may make it.
-func everyCall() map[string]call {
-	const name = "/v1/domains/{domain}"
-	return map[string]call{
+func allRoutes() map[string]routeSpec {
+	const domainPath = "/v1/domains/{domain}"
+	return map[string]routeSpec{
 		"GET /health":                 {scopes: "anyone"},
 		"GET /metrics":                {scopes: "read metrics"},
 		"GET /openapi.json":           {scopes: "anyone"},
@@ -97,30 +97,30 @@ func everyCall() map[string]call {
 		"GET /v1/tenants/{tenant}":   {scopes: "read tenant"},
 		"PATCH /v1/tenants/{tenant}": {scopes: "app"},
 
-		"GET /v1/domains":                           {scopes: "read tenant"},
-		"POST /v1/domains":                          {scopes: "tenant", body: `{"tenant":"acme","from":"customer9.example"}`},
-		"GET " + name:                               {scopes: "read tenant"},
-		"GET " + name + "/snippet":                  {scopes: "read tenant"},
-		"GET " + name + "/template":                 {scopes: "read tenant"},
-		"GET " + name + "/one-click":                {scopes: "read"},
-		"GET " + name + "/grants":                   {scopes: "read tenant"},
-		"GET " + name + "/timeline":                 {scopes: "read tenant"},
-		"GET " + name + "/records":                  {scopes: "read tenant"},
-		"GET " + name + "/keys/{selector}":          {scopes: "read tenant"},
-		"PATCH " + name:                             {scopes: "tenant", body: `{"labels":{"a":"b"}}`},
-		"DELETE " + name:                            {scopes: "tenant"},
-		"POST " + name + "/links":                   {scopes: "support tenant", body: `{}`},
-		"DELETE " + name + "/links":                 {scopes: "tenant"},
-		"POST " + name + "/verify":                  {scopes: "support tenant"},
-		"POST " + name + "/restore":                 {scopes: "tenant"},
-		"POST " + name + "/rotate":                  {scopes: "tenant", body: `{}`},
-		"POST " + name + "/keys":                    {scopes: "tenant", body: `{}`},
-		"POST " + name + "/keys/{selector}/revoke":  {scopes: "tenant", body: `{"reason":"x"}`},
-		"PATCH " + name + "/records":                {scopes: "tenant", body: `{"items":[]}`},
-		"PUT " + name + "/records/{name}/{type}":    {scopes: "tenant", body: `{"ttl":300,"values":["192.0.2.1"]}`},
-		"DELETE " + name + "/records/{name}/{type}": {scopes: "tenant"},
-		"GET " + name + "/records/{name}/{type}":    {scopes: "read tenant"},
-		"PATCH " + name + "/records/{name}/{type}":  {scopes: "tenant", body: `{"add":["192.0.2.2"]}`},
+		"GET /v1/domains":                                 {scopes: "read tenant"},
+		"POST /v1/domains":                                {scopes: "tenant", body: `{"tenant":"acme","from":"customer9.example"}`},
+		"GET " + domainPath:                               {scopes: "read tenant"},
+		"GET " + domainPath + "/snippet":                  {scopes: "read tenant"},
+		"GET " + domainPath + "/template":                 {scopes: "read tenant"},
+		"GET " + domainPath + "/one-click":                {scopes: "read"},
+		"GET " + domainPath + "/grants":                   {scopes: "read tenant"},
+		"GET " + domainPath + "/timeline":                 {scopes: "read tenant"},
+		"GET " + domainPath + "/records":                  {scopes: "read tenant"},
+		"GET " + domainPath + "/keys/{selector}":          {scopes: "read tenant"},
+		"PATCH " + domainPath:                             {scopes: "tenant", body: `{"labels":{"a":"b"}}`},
+		"DELETE " + domainPath:                            {scopes: "tenant"},
+		"POST " + domainPath + "/links":                   {scopes: "support tenant", body: `{}`},
+		"DELETE " + domainPath + "/links":                 {scopes: "tenant"},
+		"POST " + domainPath + "/verify":                  {scopes: "support tenant"},
+		"POST " + domainPath + "/restore":                 {scopes: "tenant"},
+		"POST " + domainPath + "/rotate":                  {scopes: "tenant", body: `{}`},
+		"POST " + domainPath + "/keys":                    {scopes: "tenant", body: `{}`},
+		"POST " + domainPath + "/keys/{selector}/revoke":  {scopes: "tenant", body: `{"reason":"x"}`},
+		"PATCH " + domainPath + "/records":                {scopes: "tenant", body: `{"items":[]}`},
+		"PUT " + domainPath + "/records/{name}/{type}":    {scopes: "tenant", body: `{"ttl":300,"values":["192.0.2.1"]}`},
+		"DELETE " + domainPath + "/records/{name}/{type}": {scopes: "tenant"},
+		"GET " + domainPath + "/records/{name}/{type}":    {scopes: "read tenant"},
+		"PATCH " + domainPath + "/records/{name}/{type}":  {scopes: "tenant", body: `{"add":["192.0.2.2"]}`},
 
 		"GET /v1/domain-connect": {scopes: "read"},
 		"PUT /v1/domain-connect": {},
@@ -166,7 +166,7 @@ func everyCall() map[string]call {
 
 // of is the request of a call for a domain with everything that it has, and for a
 // rotation.
-func (c call) of(pattern string, d api.Domain, rotation string) (method, path, body string) {
+func (c routeSpec) buildRequest(pattern string, d api.Domain, rotation string) (method, path, body string) {
 	method, path, _ = strings.Cut(pattern, " ")
 	id := "x"
 	if strings.HasPrefix(path, "/v1/rotations") {
@@ -182,43 +182,43 @@ func (c call) of(pattern string, d api.Domain, rotation string) (method, path, b
 
 // forTenantsAlone reports whether a tenant may make a call that the scope app may not: reading
 // private keys or the audit log, and publishing records or keys.
-func forTenantsAlone(pattern string) bool {
+func isDeniedToApp(pattern string) bool {
 	if !strings.HasPrefix(pattern, "GET ") && (strings.Contains(pattern, "/records") || strings.HasSuffix(pattern, "/keys")) {
 		return true
 	}
 	return strings.Contains(pattern, "/dkim") || strings.HasSuffix(pattern, "/in-use") || pattern == "GET /v1/audit" || pattern == "GET /v1/events"
 }
 
-func (h *house) call(scope, method, path, body string) servertest.Response {
-	h.Helper()
+func (env *testEnv) callAs(scope, method, path, body string) servertest.Response {
+	env.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel() // a change stream ends by itself
 	r := servertest.NewRequest(method, path, body).WithContext(ctx)
 	r.Header.Set("Content-Type", "application/json")
 	if scope != "" {
-		r.Header.Set("Authorization", "Bearer "+h.Tokens[scope])
+		r.Header.Set("Authorization", "Bearer "+env.Tokens[scope])
 	}
-	return h.Send(r)
+	return env.Send(r)
 }
 
 // The whole matrix: what is not allowed is refused before anything is read of the
 // request, and nothing is refused for its scope that is allowed.
-func TestEveryCallIsForItsScopesAlone(t *testing.T) {
-	h := newHouse(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	h.Tokens["link"] = h.AddSetupLink(h.AddDelegatedDomain("globex", "send.globex.example").ID) // the calls end the other
-	calls := everyCall()
-	if missing, gone := slices.Sorted(maps.Keys(h.Handler.Routes().AccessByPattern())), slices.Sorted(maps.Keys(calls)); !slices.Equal(missing, gone) {
-		t.Fatalf("the API has\n%s\nthe table of scopes\n%s", strings.Join(missing, "\n"), strings.Join(gone, "\n"))
+func TestEveryRouteEnforcesScopes(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	env.Tokens["link"] = env.AddSetupLink(env.AddDelegatedDomain("globex", "send.globex.example").ID) // the calls end the other
+	routes := allRoutes()
+	if served, listed := slices.Sorted(maps.Keys(env.Handler.Routes().AccessByPattern())), slices.Sorted(maps.Keys(routes)); !slices.Equal(served, listed) {
+		t.Fatalf("the API has\n%s\nthe table of scopes\n%s", strings.Join(served, "\n"), strings.Join(listed, "\n"))
 	}
-	for pattern, c := range calls {
-		method, path, body := c.of(pattern, d, "x")
+	for pattern, c := range routes {
+		method, path, body := c.buildRequest(pattern, d, "x")
 		want := http.StatusUnauthorized
 		if strings.HasPrefix(path, "/v1/dkim") && path != "/v1/dkim/changes" {
 			want = http.StatusForbidden
 		}
-		if a := h.call("", method, path, body); (a.Code == want) != (c.scopes != "anyone") {
-			t.Errorf("%s without a token: %d", pattern, a.Code)
+		if resp := env.callAs("", method, path, body); (resp.Code == want) != (c.scopes != "anyone") {
+			t.Errorf("%s without a token: %d", pattern, resp.Code)
 		}
 		for _, scope := range []string{"read", "support", "signer", "backup", "edge", "metrics", "vendor", "tenant", "app", "link"} {
 			token := scope
@@ -227,16 +227,16 @@ func TestEveryCallIsForItsScopesAlone(t *testing.T) {
 			}
 			scopes := strings.Fields(c.scopes)
 			allowed := c.scopes == "anyone" || slices.Contains(scopes, scope) || scope == "support" && slices.Contains(scopes, "read") ||
-				scope == "app" && slices.Contains(scopes, "tenant") && !forTenantsAlone(pattern)
-			a := h.call(token, method, path, body)
-			if refused := a.Code == http.StatusForbidden && strings.Contains(a.Body.String(), "the token's scope"); refused == allowed {
-				t.Errorf("%s as %s: %d %s", pattern, scope, a.Code, a.Body)
+				scope == "app" && slices.Contains(scopes, "tenant") && !isDeniedToApp(pattern)
+			resp := env.callAs(token, method, path, body)
+			if denied := resp.Code == http.StatusForbidden && strings.Contains(resp.Body.String(), "the token's scope"); denied == allowed {
+				t.Errorf("%s as %s: %d %s", pattern, scope, resp.Code, resp.Body)
 			}
 		}
 		// An admin may make all other calls. But only a link says which domain's page is meant.
 		if c.scopes == "link" {
-			if a := h.call("admin", method, path, body); a.Code != http.StatusForbidden {
-				t.Errorf("%s as admin: %d %s", pattern, a.Code, a.Body)
+			if resp := env.callAs("admin", method, path, body); resp.Code != http.StatusForbidden {
+				t.Errorf("%s as admin: %d %s", pattern, resp.Code, resp.Body)
 			}
 		}
 	}
@@ -244,39 +244,39 @@ func TestEveryCallIsForItsScopesAlone(t *testing.T) {
 
 // Whatever a tenant may call, the things of another are not there, and stay as
 // they are.
-func TestWhatIsAnotherTenantsIsNotThereInAnyCall(t *testing.T) {
-	h := newHouse(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/A", `{"ttl":300,"values":["192.0.2.1"]}`)
-	rotation := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"}}`))
+func TestOtherTenantsObjectsAreNotFound(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/A", `{"ttl":300,"values":["192.0.2.1"]}`)
+	rotation := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"}}`))
 	hook := accounts.AddWebhook{Webhook: accounts.Webhook{ID: "x", URL: "https://hooks.example/", Tenant: "acme"}}
-	if results, _, err := h.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Rejection != nil {
+	if results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Rejection != nil {
 		t.Fatal(results, err)
 	}
-	before, asked := h.Snapshot(), 0
-	for pattern, c := range everyCall() {
+	before, numCalls := env.Snapshot(), 0
+	for pattern, c := range allRoutes() {
 		_, path, _ := strings.Cut(pattern, " ")
 		addressed := strings.Contains(path, "{") && !strings.Contains(path, "/preflight/") && !strings.Contains(path, "/explain/") && !strings.Contains(path, "/signers/") || pattern == "POST /v1/rotations"
 		if !addressed || !slices.Contains(strings.Fields(c.scopes), "tenant") {
 			continue
 		}
-		asked++
-		method, path, body := c.of(pattern, d, rotation.ID)
+		numCalls++
+		method, path, body := c.buildRequest(pattern, d, rotation.ID)
 		want := http.StatusNotFound
 		if pattern == "POST /v1/rotations" {
 			want = http.StatusForbidden // it names itself as who may
 		}
-		if a := h.call("tenant:globex", method, path, body); a.Code != want {
-			t.Errorf("%s as another tenant: %d %s", pattern, a.Code, a.Body)
+		if resp := env.callAs("tenant:globex", method, path, body); resp.Code != want {
+			t.Errorf("%s as another tenant: %d %s", pattern, resp.Code, resp.Body)
 		}
-		if a := h.call("tenant:globex", method, strings.Replace(path, d.ID, d.Domain, 1), body); a.Code != want {
-			t.Errorf("%s by name, as another tenant: %d %s", pattern, a.Code, a.Body)
+		if resp := env.callAs("tenant:globex", method, strings.Replace(path, d.ID, d.Domain, 1), body); resp.Code != want {
+			t.Errorf("%s by name, as another tenant: %d %s", pattern, resp.Code, resp.Body)
 		}
 	}
-	if asked < 30 {
-		t.Errorf("only %d calls were tried", asked)
+	if numCalls < 30 {
+		t.Errorf("only %d calls were tried", numCalls)
 	}
-	if !bytes.Equal(before, h.Snapshot()) {
+	if !bytes.Equal(before, env.Snapshot()) {
 		t.Error("something of another tenant was changed")
 	}
 }

@@ -15,10 +15,10 @@ func (h *Handler) SessionEnded(session [32]byte) bool {
 }
 
 // EndSession ends a session of the console on all nodes. until is when it would have ended by itself.
-func (h *Handler) EndSession(ctx context.Context, session [32]byte, until time.Time) error {
+func (h *Handler) EndSession(ctx context.Context, session [32]byte, expiresAt time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, request.ProposeTimeout)
 	defer cancel()
-	_, _, err := h.replica.Propose(ctx, cluster.Actor{ID: request.LocalActorID}, accounts.EndSession{Session: accounts.EndedSession{Hash: session, ExpiresAt: until.Unix()}})
+	_, _, err := h.replica.Propose(ctx, cluster.Actor{ID: request.LocalActorID}, accounts.EndSession{Session: accounts.EndedSession{Hash: session, ExpiresAt: expiresAt.Unix()}})
 	if err != nil {
 		return request.FromProposeError(err)
 	}

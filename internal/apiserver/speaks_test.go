@@ -19,32 +19,32 @@ import (
 )
 
 // schema is as much of JSON Schema as the document of the API has.
-type schema struct {
+type fieldSchema struct {
 	Ref                  string `json:"$ref"`
 	Type                 any
 	Enum, Examples       []any
-	Properties           map[string]*schema
+	Properties           map[string]*fieldSchema
 	Required             []string
-	Items                *schema
+	Items                *fieldSchema
 	AdditionalProperties any
 }
 
 // document is one of the two OpenAPI documents.
-type document struct {
+type apiDocument struct {
 	Paths map[string]map[string]struct {
 		Parameters []struct {
 			Name, In string
-			Schema   *schema
+			Schema   *fieldSchema
 		}
 		RequestBody struct {
-			Content map[string]struct{ Schema *schema }
+			Content map[string]struct{ Schema *fieldSchema }
 		}
 	}
-	Components struct{ Schemas map[string]*schema }
+	Components struct{ Schemas map[string]*fieldSchema }
 }
 
 // value makes up what a field says. Names are those of another tenant's things. all: with all fields, and not only the required ones.
-func (d *document) value(s *schema, name string, others map[string]string, all bool) any {
+func (d *apiDocument) generateValue(s *fieldSchema, name string, names map[string]string, allFields bool) any {
 	if s.Ref != "" {
 		s = d.Components.Schemas[strings.TrimPrefix(s.Ref, "#/components/schemas/")]
 	}
@@ -55,18 +55,18 @@ func (d *document) value(s *schema, name string, others map[string]string, all b
 	switch {
 	case kind == "object":
 		out := map[string]any{}
-		for field, of := range s.Properties {
-			if all && field != "$schema" || slices.Contains(s.Required, field) {
-				out[field] = d.value(of, field, others, all)
+		for field, property := range s.Properties {
+			if allFields && field != "$schema" || slices.Contains(s.Required, field) {
+				out[field] = d.generateValue(property, field, names, allFields)
 			}
 		}
 		return out
 	case kind == "array":
-		return []any{d.value(s.Items, strings.TrimSuffix(name, "s"), others, all)}
+		return []any{d.generateValue(s.Items, strings.TrimSuffix(name, "s"), names, allFields)}
 	case kind == "boolean":
 		return true
-	case others[name] != "" && kind == "string" && len(s.Enum) == 0:
-		return others[name]
+	case names[name] != "" && kind == "string" && len(s.Enum) == 0:
+		return names[name]
 	case len(s.Examples) > 0:
 		return s.Examples[0]
 	case len(s.Enum) > 0:
@@ -78,7 +78,7 @@ func (d *document) value(s *schema, name string, others map[string]string, all b
 }
 
 // bodies are requests with the required fields, with each other field, and with all.
-func (d *document) bodies(s *schema, others map[string]string) (list []string) {
+func (d *apiDocument) generateBodies(s *fieldSchema, names map[string]string) (list []string) {
 	if s == nil {
 		return []string{""}
 	}
@@ -86,36 +86,36 @@ func (d *document) bodies(s *schema, others map[string]string) (list []string) {
 		text, _ := json.Marshal(v) // it is made of texts and numbers
 		list = append(list, string(text))
 	}
-	least, all := d.value(s, "", others, false).(map[string]any), d.value(s, "", others, true).(map[string]any)
-	add(least)
-	add(all)
-	for _, field := range slices.Sorted(maps.Keys(all)) {
-		one := maps.Clone(least)
-		one[field] = all[field]
-		add(one)
+	minimal, full := d.generateValue(s, "", names, false).(map[string]any), d.generateValue(s, "", names, true).(map[string]any)
+	add(minimal)
+	add(full)
+	for _, field := range slices.Sorted(maps.Keys(full)) {
+		body := maps.Clone(minimal)
+		body[field] = full[field]
+		add(body)
 	}
 	return list
 }
 
 // requests are all that the document has: method, path and body.
-func (d *document) requests(known []map[string]string) (list [][3]string) {
+func (d *apiDocument) generateRequests(nameSets []map[string]string) (list [][3]string) {
 	for path, methods := range d.Paths {
 		for method, op := range methods {
-			for _, names := range known {
-				at, queries := path, []string{}
+			for _, names := range nameSets {
+				target, queries := path, []string{}
 				for _, p := range op.Parameters {
-					value := url.QueryEscape(fmt.Sprint(d.value(p.Schema, p.Name, names, true)))
+					value := url.QueryEscape(fmt.Sprint(d.generateValue(p.Schema, p.Name, names, true)))
 					if p.In == "query" {
 						queries = append(queries, "?"+p.Name+"="+value)
 					}
-					at = strings.ReplaceAll(at, "{"+p.Name+"}", value)
+					target = strings.ReplaceAll(target, "{"+p.Name+"}", value)
 				}
-				bodies := d.bodies(op.RequestBody.Content["application/json"].Schema, names)
+				bodies := d.generateBodies(op.RequestBody.Content["application/json"].Schema, names)
 				for _, body := range bodies {
-					list = append(list, [3]string{strings.ToUpper(method), at, body})
+					list = append(list, [3]string{strings.ToUpper(method), target, body})
 				}
 				for _, query := range queries {
-					list = append(list, [3]string{strings.ToUpper(method), at + query, bodies[0]})
+					list = append(list, [3]string{strings.ToUpper(method), target + query, bodies[0]})
 				}
 			}
 		}
@@ -126,34 +126,34 @@ func (d *document) requests(known []map[string]string) (list [][3]string) {
 
 // A token speaks for what it was made for. With every request of the API, and everything that can be said in one, it neither reads nor
 // changes what belongs to others.
-func TestNoTokenReadsOrChangesWhatBelongsToOthers(t *testing.T) {
+func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	const secret = "zyzzyva" // is in everything of the other tenant that no stranger knows
-	h := newHouse(t)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":3600000}`)
-	own := h.AddDelegatedDomain("acme", "send.customer.example")
-	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"other","name":"`+secret+`"}`)
-	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
+	env := newTestEnv(t)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":3600000}`)
+	own := env.AddDelegatedDomain("acme", "send.customer.example")
+	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"other","name":"`+secret+`"}`)
+	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
 	for _, pool := range []string{"ses", "ses-other"} {
-		h.MustDo(http.StatusOK, "PATCH", "/v1/pools/"+pool, `{"vendor":"ses"}`)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/"+pool, `{"vendor":"ses"}`)
 	}
 	add := func(tenant, domain string) api.Domain {
-		return h.GetDomainWithKeys(servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains?reason="+secret,
+		return env.GetDomainWithKeys(servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains?reason="+secret,
 			fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":"delegated","pool":"ses-other","labels":{"a":%q}}`, tenant, domain, secret))))
 	}
 	other, platform := add("other", "send.other.example"), add("house", "mail.platform.example")
-	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+other.ID+"/records/held/TXT", `{"values":["\"`+secret+`\""]}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"mail.platform.example"}`)
-	rotation := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"other"},"reason":"`+secret+`"}`))
-	hook := servertest.Decode[api.CreatedWebhook](h, h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"tenant":"other","url":"https://hooks.example/`+secret+`"}`)).Webhook
-	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses-other"}, EnforcesFrom: true, Note: secret})
+	env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+other.ID+"/records/held/TXT", `{"values":["\"`+secret+`\""]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"mail.platform.example"}`)
+	rotation := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"other"},"reason":"`+secret+`"}`))
+	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"tenant":"other","url":"https://hooks.example/`+secret+`"}`)).Webhook
+	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses-other"}, EnforcesFrom: true, Note: secret})
 	report := fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[%q],"vendor":{"state":"failed","reason":%q}}],"account":{"kind":"ses","problem":"sandbox","message":%q}}`, other.Domain, other.Keys[0].Selector, secret, secret)
-	if a := h.As("signer", "POST", "/v1/signers/ses-eu/in-use", report); a.Code != http.StatusOK {
-		t.Fatal(a.Body)
+	if resp := env.As("signer", "POST", "/v1/signers/ses-eu/in-use", report); resp.Code != http.StatusOK {
+		t.Fatal(resp.Body)
 	}
-	var token string
-	for one := range h.State().Accounts().Tokens() {
-		if one.Note == secret {
-			token = one.ID
+	var tokenID string
+	for tok := range env.State().Accounts().Tokens() {
+		if tok.Note == secret {
+			tokenID = tok.ID
 		}
 	}
 
@@ -161,31 +161,31 @@ func TestNoTokenReadsOrChangesWhatBelongsToOthers(t *testing.T) {
 		"tenant": "other", "pool": "ses-other", "domain": other.Domain, "from": other.Domain, "selector": other.Keys[0].Selector, "name": "ses-eu", "q": "other", "type": "TXT",
 		"account": "ses-eu", "server": "ns1", "zone": "p-dns.test", "id": rotation.ID, "wait": "0", "cursor": "", "after": "",
 	}
-	known := []map[string]string{names}
-	for _, also := range []map[string]string{{"domain": other.ID, "id": hook.ID, "name": "held", "from": "a@" + other.Domain}, {"domain": platform.Domain, "tenant": "house", "id": token}} {
-		more := maps.Clone(names)
-		maps.Copy(more, also)
-		known = append(known, more)
+	nameSets := []map[string]string{names}
+	for _, overrides := range []map[string]string{{"domain": other.ID, "id": hook.ID, "name": "held", "from": "a@" + other.Domain}, {"domain": platform.Domain, "tenant": "house", "id": tokenID}} {
+		merged := maps.Clone(names)
+		maps.Copy(merged, overrides)
+		nameSets = append(nameSets, merged)
 	}
 
 	// others is all that the callers must not change.
-	others := func() string {
-		m, b := h.State(), strings.Builder{}
-		for d := range m.Domains(state.ID{}) {
+	dumpOtherTenants := func() string {
+		st, b := env.State(), strings.Builder{}
+		for d := range st.Domains(state.ID{}) {
 			if d.Tenant != "acme" {
 				fmt.Fprintf(&b, "%+v\n", *d)
 			}
 		}
-		for one := range m.Accounts().Tenants("") {
-			if one.ID != "acme" {
-				fmt.Fprintf(&b, "%+v\n", *one)
+		for tenant := range st.Accounts().Tenants("") {
+			if tenant.ID != "acme" {
+				fmt.Fprintf(&b, "%+v\n", *tenant)
 			}
 		}
-		for v := range m.Vendors() {
+		for v := range st.Vendors() {
 			fmt.Fprintf(&b, "%+v\n", *v)
 		}
 		for _, path := range []string{"/v1/tokens", "/v1/pools", "/v1/zones", "/v1/servers", "/v1/webhooks/" + hook.ID, "/v1/rotations/" + rotation.ID} {
-			b.WriteString(h.Do("GET", path, "").Body.String())
+			b.WriteString(env.Do("GET", path, "").Body.String())
 		}
 		return regexp.MustCompile(`"serial":\d+`).ReplaceAllString(b.String(), "") // a zone's rises with each new name in it
 	}
@@ -198,64 +198,64 @@ func TestNoTokenReadsOrChangesWhatBelongsToOthers(t *testing.T) {
 		"a connector that publishes records": {Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default"}},
 		"web servers":                        {Scope: accounts.ScopeEdge},
 	}
-	for caller, made := range limited {
-		h.Tokens[caller] = h.AddToken(made)
+	for caller, token := range limited {
+		env.Tokens[caller] = env.AddToken(token)
 	}
-	h.Tokens["a customer"], limited["a customer"] = h.AddSetupLink(own.ID), accounts.AccessToken{}
+	env.Tokens["a customer"], limited["a customer"] = env.AddSetupLink(own.ID), accounts.AccessToken{}
 	// reads says what a caller learns by a request that is hidden from it.
-	reads := func(caller, method, at, body string) (learns string, a servertest.Response) {
+	sendAndFindLeak := func(caller, method, target, body string) (leaked string, resp servertest.Response) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		if strings.HasPrefix(at, "/v1/events") || strings.HasPrefix(at, "/v1/dkim/changes") {
+		if strings.HasPrefix(target, "/v1/events") || strings.HasPrefix(target, "/v1/dkim/changes") {
 			cancel() // they wait for news
 		}
-		r := servertest.NewRequest(method, at, body).WithContext(ctx)
-		r.Header.Set("Authorization", "Bearer "+h.Tokens[caller])
+		r := servertest.NewRequest(method, target, body).WithContext(ctx)
+		r.Header.Set("Authorization", "Bearer "+env.Tokens[caller])
 		r.Header.Set("Content-Type", "application/json")
-		a = h.Send(r)
+		resp = env.Send(r)
 		hidden := []string{secret, other.Keys[0].Selector}
 		if limited[caller].Pools == nil { // others sign with the platform's key too
 			hidden = append(hidden, platform.Keys[0].Selector)
 		}
 		for _, s := range hidden {
-			if strings.Contains(a.Body.String(), s) && !strings.Contains(at+body, s) {
-				return s, a
+			if strings.Contains(resp.Body.String(), s) && !strings.Contains(target+body, s) {
+				return s, resp
 			}
 		}
-		return "", a
+		return "", resp
 	}
 	var requests [][3]string
-	for path := range h.Handler.Routes().OpenAPIDocuments {
-		var doc document
-		if err := json.Unmarshal(h.MustDo(http.StatusOK, "GET", path, "").Body.Bytes(), &doc); err != nil {
+	for path := range env.Handler.Routes().OpenAPIDocuments {
+		var doc apiDocument
+		if err := json.Unmarshal(env.MustDo(http.StatusOK, "GET", path, "").Body.Bytes(), &doc); err != nil {
 			t.Fatal(err)
 		}
-		requests = append(requests, doc.requests(known)...)
+		requests = append(requests, doc.generateRequests(nameSets)...)
 	}
 	slices.SortFunc(requests, func(a, b [3]string) int { return slices.Compare(a[:], b[:]) })
-	before, index := others(), h.State().Index()
+	before, index := dumpOtherTenants(), env.State().Index()
 	for _, r := range requests {
 		for _, caller := range slices.Sorted(maps.Keys(limited)) {
-			learns, a := reads(caller, r[0], r[1], r[2])
-			if learns != "" {
-				t.Errorf("%s reads %q with %s: %d %s", caller, learns, r, a.Code, a.Body)
+			leaked, resp := sendAndFindLeak(caller, r[0], r[1], r[2])
+			if leaked != "" {
+				t.Errorf("%s reads %q with %s: %d %s", caller, leaked, r, resp.Code, resp.Body)
 			}
-			if now := h.State().Index(); now != index {
-				if index = now; others() != before {
-					t.Fatalf("%s has changed something with %s: %d %s", caller, r, a.Code, a.Body)
+			if current := env.State().Index(); current != index {
+				if index = current; dumpOtherTenants() != before {
+					t.Fatalf("%s has changed something with %s: %d %s", caller, r, resp.Code, resp.Body)
 				}
 			}
 		}
 	}
 	// The same requests show and change it to those who may do that.
-	shown := map[string]bool{}
+	leakingPaths := map[string]bool{}
 	for _, r := range requests {
-		if learns, _ := reads("admin", r[0], r[1], r[2]); learns != "" && r[0] == "GET" {
+		if leaked, _ := sendAndFindLeak("admin", r[0], r[1], r[2]); leaked != "" && r[0] == "GET" {
 			path, _, _ := strings.Cut(r[1], "?")
-			shown[path] = true
+			leakingPaths[path] = true
 		}
 	}
-	if len(shown) < 10 || others() == before {
-		t.Errorf("an admin reads something at %d paths alone, or changes nothing: are the requests made up well?", len(shown))
+	if len(leakingPaths) < 10 || dumpOtherTenants() == before {
+		t.Errorf("an admin reads something at %d paths alone, or changes nothing: are the requests made up well?", len(leakingPaths))
 	}
 }

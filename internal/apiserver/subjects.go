@@ -20,63 +20,63 @@ import (
 
 // subject is a part of what the API is about. Its fields say what it needs: a writer if it changes something, walks if it
 // has long lists, and other subjects.
-type subject interface {
-	Register(to *request.Routes)
+type resource interface {
+	Register(routes *request.Routes)
 }
 
 // subjects makes all subjects.
-func (h *Handler) subjects(c *Config) ([]subject, error) {
+func (h *Handler) newResources(c *Config) ([]resource, error) {
 	w := &request.Writer{Replica: c.Replica, WaitPropagated: c.Propagation.WaitPropagated, Warnings: platform.NewPoolWarnings, Logger: c.Logger, OnReject: h.RecordRejection}
 	signing := &signing.API{
-		Writer: w, ScanLimiter: h.walks, Replica: c.Replica, KeyUsage: c.KeyUsage, CustomerDNS: c.CustomerDNS, Now: c.Now, Shutdown: h.ended,
+		Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, KeyUsage: c.KeyUsage, CustomerDNS: c.CustomerDNS, Now: c.Now, Shutdown: h.streamsDone,
 		OpenKey: c.Keyring.OpenKey, RecordKeyRead: c.KeyAccessLog.RecordKeyRead, Sign: c.DigestSigner.Sign,
-		RevokedKeyUses: c.Leader.RevokedKeyUses, LastCaughtUp: c.Replica.LastCaughtUp, StaleReason: h.wrongs.behind, GenerateInitialKeys: (&domains.AddDomainBuilder{Keyring: c.Keyring}).Build,
+		RevokedKeyUses: c.Leader.RevokedKeyUses, LastCaughtUp: c.Replica.LastCaughtUp, StaleReason: h.issues.staleReason, GenerateInitialKeys: (&domains.AddDomainBuilder{Keyring: c.Keyring}).Build,
 	}
 	h.domains = domains.New(domains.Config{
-		Writer: w, ScanLimiter: h.walks, RateLimiter: h.allowed, Replica: c.Replica, Keyring: c.Keyring, KeyUsage: c.KeyUsage, Leader: c.Leader,
-		Prober: c.CustomerDNS, Signing: signing, Catalog: c.Catalog, Now: c.Now, ConfirmTimeout: c.ConfirmTimeout, DiagnoseUnresolvable: h.wrongs.lost,
-		NewSetupLink: func(ctx context.Context, m state.State, d *state.Domain, ends int64, language string) (api.SetupLink, error) {
-			return h.setup.NewSetupLink(ctx, m, d, ends, language)
+		Writer: w, ScanLimiter: h.scanLimiter, RateLimiter: h.rateLimiter, Replica: c.Replica, Keyring: c.Keyring, KeyUsage: c.KeyUsage, Leader: c.Leader,
+		Prober: c.CustomerDNS, Signing: signing, Catalog: c.Catalog, Now: c.Now, ConfirmTimeout: c.ConfirmTimeout, DiagnoseUnresolvable: h.issues.diagnoseUnreachableZones,
+		NewSetupLink: func(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
+			return h.setup.NewSetupLink(ctx, st, d, expiresAt, language)
 		},
 	})
 	h.metrics.registry.MustRegister(h.domains.DeletionCounter())
 	var err error
-	if h.setup, err = setup.New(setup.Config{Domains: h.domains, RateLimiter: h.allowed, Keyring: c.Keyring, AllowedNetworks: c.AllowedNetworks, Catalog: c.Catalog, Now: c.Now}); err != nil {
+	if h.setup, err = setup.New(setup.Config{Domains: h.domains, RateLimiter: h.rateLimiter, Keyring: c.Keyring, AllowedNetworks: c.AllowedNetworks, Catalog: c.Catalog, Now: c.Now}); err != nil {
 		return nil, err
 	}
-	h.reports = reports.New(w, h.domains.DNSChecker().LookupTXTAs, h.allowed, c.SaveReport, c.Now)
+	h.reports = reports.New(w, h.domains.DNSChecker().LookupTXTAs, h.rateLimiter, c.SaveReport, c.Now)
 	h.metrics.registry.MustRegister(h.reports.ResultCounter)
-	return append([]subject{
+	return append([]resource{
 		h.domains, h.setup, signing,
 		h.reports,
-		&platform.API{Writer: w, ScanLimiter: h.walks, Leader: c.Leader, Secrets: c.Keyring, CustomerDNS: c.CustomerDNS, Catalog: c.Catalog, CanDisableVerification: c.LabMode},
-	}, h.services(c, w)...), nil
+		&platform.API{Writer: w, ScanLimiter: h.scanLimiter, Leader: c.Leader, Secrets: c.Keyring, CustomerDNS: c.CustomerDNS, Catalog: c.Catalog, CanDisableVerification: c.LabMode},
+	}, h.newOperatorResources(c, w)...), nil
 }
 
 // services are the subjects for programs, and those about the cluster itself.
-func (h *Handler) services(c *Config, w *request.Writer) []subject {
-	return []subject{
+func (h *Handler) newOperatorResources(c *Config, w *request.Writer) []resource {
+	return []resource{
 		// who follows what happens
 		&events.API{
-			Writer: w, ScanLimiter: h.walks, Replica: c.Replica, Webhooks: c.Webhooks, RateLimiter: h.allowed, Now: c.Now, RecentDeliveryAttempts: c.Leader.RecentDeliveryAttempts,
-			Authenticate: h.identify, StreamSlots: h.streams, HeartbeatInterval: c.HeartbeatInterval, Done: h.ended,
+			Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Webhooks: c.Webhooks, RateLimiter: h.rateLimiter, Now: c.Now, RecentDeliveryAttempts: c.Leader.RecentDeliveryAttempts,
+			Authenticate: h.identify, StreamSlots: h.streamSlots, HeartbeatInterval: c.HeartbeatInterval, Done: h.streamsDone,
 		},
-		&tokens.API{Writer: w, Now: c.Now, Vendors: state.VendorsWithKeys(), OnAdminCreated: h.logins.admins.Inc},
+		&tokens.API{Writer: w, Now: c.Now, Vendors: state.VendorsWithKeys(), OnAdminCreated: h.tokenMetrics.adminsCreated.Inc},
 		// the cluster
-		h.health, h.wrongs, h.metrics,
+		h.health, h.issues, h.metrics,
 		&nodes.API{
-			Writer: w, Node: c.Replica, Members: c.Members, Certificates: c.Certificates, Snapshots: c.Snapshots, BackupHistory: c.BackupHistory, SnapshotSlots: h.saves,
+			Writer: w, Node: c.Replica, Members: c.Members, Certificates: c.Certificates, Snapshots: c.Snapshots, BackupHistory: c.BackupHistory, SnapshotSlots: h.snapshotSlots,
 			NodeID: c.NodeID, Now: c.Now,
 		},
 	}
 }
 
 // NewWebhooks writes and sends what webhooks get. key derives secrets: see keyring.Maker.DerivedKey.
-func NewWebhooks(sender *webhook.Sender, key func(purpose string) ([32]byte, error), now func() time.Time) *events.Webhooks {
+func NewWebhooks(sender *webhook.Sender, deriveKey func(purpose string) ([32]byte, error), now func() time.Time) *events.Webhooks {
 	return &events.Webhooks{
-		Sender: sender, DeriveKey: key, Now: now, ViewDomain: domains.ViewDomain,
-		SetupLink: func(m state.State, d *state.Domain, made time.Time) string {
-			return setup.SetupURLForWebhook(key, m, d, made)
+		Sender: sender, DeriveKey: deriveKey, Now: now, ViewDomain: domains.ViewDomain,
+		SetupLink: func(st state.State, d *state.Domain, createdAt time.Time) string {
+			return setup.SetupURLForWebhook(deriveKey, st, d, createdAt)
 		},
 	}
 }

@@ -16,151 +16,154 @@ import (
 )
 
 // Customers, staff and programs ask the same question, and nobody hears "ready" if authd does not know it.
-func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
+func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	const domain = "customer.example"
-	atSES := func(h *house) {
-		h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","own_from":true}`)
+	useSES := func(env *testEnv) {
+		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","own_from":true}`)
 	}
 	for name, c := range map[string]struct {
-		play                 func(h *house)
+		setUp                func(env *testEnv)
 		state, code, message string
 	}{
-		"mail servers get the key":                       {func(h *house) {}, api.MailReady, "", "Mail servers"},
-		"nobody gets keys":                               {func(h *house) { h.SignerStatuses = nil }, api.MailFailed, "no_mail_server", "in the last week"},
-		"a mail server of others":                        {func(h *house) { h.SignerStatuses[0].Signer = keyusage.Signer{Tenant: "globex", Name: "mx"} }, api.MailFailed, "no_mail_server", ""},
-		"a mail server that stopped to ask":              {func(h *house) { h.SignerStatuses[0].SyncedAt = h.ClusterTime; h.AdvanceTime(time.Hour) }, api.MailUnknown, "mail_servers_silent", "since"},
-		"a mail server that asks for each":               {func(h *house) { h.AdvanceTime(time.Hour) }, api.MailReady, "", ""},
-		"a vendor without a connector":                   {atSES, api.MailFailed, "no_connector", "no connector has reported"},
-		"a connector that has not come to it":            {func(h *house) { atSES(h); h.ReportVendorAccount("ses-eu", "") }, api.MailWaiting, "vendor_waiting", "does not know"},
-		"a connector that never came to it, off":         {func(h *house) { atSES(h); h.ReportVendorAccount("ses-eu", ""); h.AdvanceTime(time.Hour) }, api.MailUnknown, "connector_silent", "silent since"},
-		"a new domain, and a connector that was stopped": {func(h *house) { atSES(h); h.ReportVendorAccount("ses-eu", api.ConnectorStopped) }, api.MailFailed, "vendor_account", "stopped its connector"},
-		"a domain that is ready, and a connector that was stopped": {func(h *house) {
-			h.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
-			h.ReportVendorAccount("ses-eu", api.ConnectorStopped)
+		"mail servers get the key":                       {func(env *testEnv) {}, api.MailReady, "", "Mail servers"},
+		"nobody gets keys":                               {func(env *testEnv) { env.SignerStatuses = nil }, api.MailFailed, "no_mail_server", "in the last week"},
+		"a mail server of others":                        {func(env *testEnv) { env.SignerStatuses[0].Signer = keyusage.Signer{Tenant: "globex", Name: "mx"} }, api.MailFailed, "no_mail_server", ""},
+		"a mail server that stopped to ask":              {func(env *testEnv) { env.SignerStatuses[0].SyncedAt = env.ClusterTime; env.AdvanceTime(time.Hour) }, api.MailUnknown, "mail_servers_silent", "since"},
+		"a mail server that asks for each":               {func(env *testEnv) { env.AdvanceTime(time.Hour) }, api.MailReady, "", ""},
+		"a vendor without a connector":                   {useSES, api.MailFailed, "no_connector", "no connector has reported"},
+		"a connector that has not come to it":            {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", "") }, api.MailWaiting, "vendor_waiting", "does not know"},
+		"a connector that never came to it, off":         {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }, api.MailUnknown, "connector_silent", "silent since"},
+		"a new domain, and a connector that was stopped": {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", api.ConnectorStopped) }, api.MailFailed, "vendor_account", "stopped its connector"},
+		"a domain that is ready, and a connector that was stopped": {func(env *testEnv) {
+			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
+			env.ReportVendorAccount("ses-eu", api.ConnectorStopped)
 		}, api.MailReady, "", "ses-eu signs"},
-		"a vendor that waits":     {func(h *house) { h.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "PENDING") }, api.MailWaiting, "vendor_waiting", "PENDING"},
-		"a vendor that is ready":  {func(h *house) { h.ReportVendorState(domain, "ses-eu", state.VendorReady, "") }, api.MailReady, "", "ses-eu signs"},
-		"a vendor that was ready": {func(h *house) { h.ReportVendorState(domain, "ses-eu", state.VendorReady, ""); h.AdvanceTime(time.Hour) }, api.MailUnknown, "connector_silent", "signed for"},
-		"a vendor that fails":     {func(h *house) { h.ReportVendorState(domain, "ses-eu", state.VendorFailed, "a quota") }, api.MailFailed, "vendor_failed", "a quota"},
-		"one of two vendors": {func(h *house) {
-			h.ReportVendorState(domain, "ses-eu", state.VendorFailed, "")
-			h.ReportVendorState(domain, "ses-us", state.VendorReady, "")
+		"a vendor that waits":    {func(env *testEnv) { env.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "PENDING") }, api.MailWaiting, "vendor_waiting", "PENDING"},
+		"a vendor that is ready": {func(env *testEnv) { env.ReportVendorState(domain, "ses-eu", state.VendorReady, "") }, api.MailReady, "", "ses-eu signs"},
+		"a vendor that was ready": {func(env *testEnv) {
+			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
+			env.AdvanceTime(time.Hour)
+		}, api.MailUnknown, "connector_silent", "signed for"},
+		"a vendor that fails": {func(env *testEnv) { env.ReportVendorState(domain, "ses-eu", state.VendorFailed, "a quota") }, api.MailFailed, "vendor_failed", "a quota"},
+		"one of two vendors": {func(env *testEnv) {
+			env.ReportVendorState(domain, "ses-eu", state.VendorFailed, "")
+			env.ReportVendorState(domain, "ses-us", state.VendorReady, "")
 		}, api.MailReady, "", "ses-us"},
-		"a new domain, and an expired access key": {func(h *house) {
-			h.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "")
-			h.ReportVendorAccount("ses-eu", api.AccountKeyRejected)
+		"a new domain, and an expired access key": {func(env *testEnv) {
+			env.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "")
+			env.ReportVendorAccount("ses-eu", api.AccountKeyRejected)
 		}, api.MailFailed, "vendor_account", "refuses the access key"},
-		"a domain that is ready, and an expired access key": {func(h *house) {
-			h.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
-			h.ReportVendorAccount("ses-eu", api.AccountKeyRejected)
+		"a domain that is ready, and an expired access key": {func(env *testEnv) {
+			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
+			env.ReportVendorAccount("ses-eu", api.AccountKeyRejected)
 		}, api.MailReady, "", ""},
-		"a domain that is ready, and a suspended account": {func(h *house) {
-			h.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
-			h.ReportVendorAccount("ses-eu", api.AccountSuspended)
+		"a domain that is ready, and a suspended account": {func(env *testEnv) {
+			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
+			env.ReportVendorAccount("ses-eu", api.AccountSuspended)
 		}, api.MailFailed, "vendor_account", "suspended the account"},
-		"a problem of a newer connector": {func(h *house) {
-			h.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "")
-			h.ReportVendorAccount("ses-eu", "strike")
+		"a problem of a newer connector": {func(env *testEnv) {
+			env.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "")
+			env.ReportVendorAccount("ses-eu", "strike")
 		}, api.MailFailed, "vendor_account", "strike"},
-		"a vendor in reserve": {func(h *house) {
-			h.ReportVendorState(domain, "ses-eu", state.VendorFailed, "")
-			h.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{Token: "mta", Name: "mx-1"}, FetchedAt: h.ClusterTime}}}}
+		"a vendor in reserve": {func(env *testEnv) {
+			env.ReportVendorState(domain, "ses-eu", state.VendorFailed, "")
+			env.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{Token: "mta", Name: "mx-1"}, FetchedAt: env.ClusterTime}}}}
 		}, api.MailReady, "", "needs no mail vendor"},
-		"a mail server that has the keys of a vendor's pool too": {func(h *house) {
-			atSES(h)
-			h.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{Token: "mta", Name: "mx-1"}, FetchedAt: h.ClusterTime}}}}
+		"a mail server that has the keys of a vendor's pool too": {func(env *testEnv) {
+			useSES(env)
+			env.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{Token: "mta", Name: "mx-1"}, FetchedAt: env.ClusterTime}}}}
 		}, api.MailFailed, "no_connector", "no connector has reported"},
-		"records that vanished a minute ago": {func(h *house) {
-			h.DNS.CNAMEs = nil
-			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
+		"records that vanished a minute ago": {func(env *testEnv) {
+			env.DNS.CNAMEs = nil
+			env.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
 		}, api.MailFailed, "record_missing", "_domainkey"},
-		"the record of the key that signs": {func(h *house) {
-			h.SetCustomerRecords(h.GetDomainAs("admin", domain), "k1._domainkey")
-			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
+		"the record of the key that signs": {func(env *testEnv) {
+			env.SetCustomerRecords(env.GetDomainAs("admin", domain), "k1._domainkey")
+			env.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
 		}, api.MailFailed, "record_missing", "k1._domainkey"},
-		"a record for later": {func(h *house) {
-			h.SetCustomerRecords(h.GetDomainAs("admin", domain), "k2._domainkey")
-			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
+		"a record for later": {func(env *testEnv) {
+			env.SetCustomerRecords(env.GetDomainAs("admin", domain), "k2._domainkey")
+			env.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
 		}, api.MailReady, "", ""},
-		"name servers that do not answer": {func(h *house) {
-			h.DNS.Err = errors.New("no answer")
-			h.LastCheck = leader.DNSCheckStatus{CheckedAt: h.ClusterTime, NextCheckAt: h.ClusterTime + 60, UnreachableSince: h.ClusterTime}
+		"name servers that do not answer": {func(env *testEnv) {
+			env.DNS.Err = errors.New("no answer")
+			env.LastCheck = leader.DNSCheckStatus{CheckedAt: env.ClusterTime, NextCheckAt: env.ClusterTime + 60, UnreachableSince: env.ClusterTime}
 		}, api.MailUnknown, "dns_silent", "do not answer"},
-		"a suspended tenant": {func(h *house) { h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`) }, api.MailFailed, "tenant_suspended", ""},
+		"a suspended tenant": {func(env *testEnv) { env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`) }, api.MailFailed, "tenant_suspended", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := newHouse(t)
-			d := h.AddSigningDomain(domain, "cname")
-			secret := h.AddSetupLink(d.Domain)
-			c.play(h)
+			env := newTestEnv(t)
+			d := env.AddSigningDomain(domain, "cname")
+			secret := env.AddSetupLink(d.Domain)
+			c.setUp(env)
 
-			got := h.GetDomainAs("admin", domain)
+			got := env.GetDomainAs("admin", domain)
 			if m := got.Mail; m == nil || m.State != c.state || (m.Problem == nil) != (c.code == "") || m.Problem != nil && m.Problem.Code != c.code {
 				t.Fatalf("the API says %+v, %+v", m, m.Problem)
-			} else if said := m.Message; m.Problem == nil && !strings.Contains(said, c.message) || m.Problem != nil && !strings.Contains(m.Problem.Message, c.message) {
+			} else if summary := m.Message; m.Problem == nil && !strings.Contains(summary, c.message) || m.Problem != nil && !strings.Contains(m.Problem.Message, c.message) {
 				t.Errorf("the API says %+v, %+v, without %q", m, m.Problem, c.message)
 			}
 			if c.code == "vendor_account" && slices.ContainsFunc(got.Vendors, func(v api.DomainVendor) bool { return v.State == api.VendorReady }) {
 				t.Errorf("a vendor that takes no mail is ready: %+v", got.Vendors)
 			}
-			if m := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?dns_checks=true", "")).Items[0].Mail; m == nil || m.State != c.state || m.Problem != nil && m.Problem.Code != c.code {
+			if m := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?dns_checks=true", "")).Items[0].Mail; m == nil || m.State != c.state || m.Problem != nil && m.Problem.Code != c.code {
 				t.Errorf("the list says %+v", m)
 			}
-			if e := h.Explain("x@" + domain); e.State != c.state || (e.Problem == nil) != (c.code == "") || e.Problem != nil && e.Problem.Code != c.code {
+			if e := env.Explain("x@" + domain); e.State != c.state || (e.Problem == nil) != (c.code == "") || e.Problem != nil && e.Problem.Code != c.code {
 				t.Errorf("explain says %s, %+v after %+v", e.State, e.Problem, e.Steps)
 			}
-			desk := newDesk(h)
-			desk.signIn(h.Tokens["admin"])
-			staff := desk.open("GET", "/domains/"+d.ID, nil)
+			b := newBrowser(env)
+			b.signIn(env.Tokens["admin"])
+			consolePage := b.open("GET", "/domains/"+d.ID, nil)
 			if p := got.Mail.Problem; p != nil && c.code != "tenant_suspended" && c.code != "dns_silent" {
-				if message, _, _ := strings.Cut(p.Message, " 20"); !strings.Contains(staff.text, message) { // the console writes times as people do
-					t.Errorf("the console lacks %q: %s", message, staff.text)
+				if message, _, _ := strings.Cut(p.Message, " 20"); !strings.Contains(consolePage.text, message) { // the console writes times as people do
+					t.Errorf("the console lacks %q: %s", message, consolePage.text)
 				}
 			}
 			if c.code == "tenant_suspended" {
 				return // the page says so
 			}
-			seen := h.RequestSetup(secret)
-			if page := servertest.Decode[api.Setup](h, seen); page.CanSend != (c.state == api.MailReady) || strings.Contains(seen.Body.String(), "ses-eu") {
-				t.Errorf("the customer's page has %s", seen.Body)
+			resp := env.RequestSetup(secret)
+			if page := servertest.Decode[api.Setup](env, resp); page.CanSend != (c.state == api.MailReady) || strings.Contains(resp.Body.String(), "ses-eu") {
+				t.Errorf("the customer's page has %s", resp.Body)
 			}
 		})
 	}
 }
 
 // A record that a key needs is missed whatever the platform calls it, and before and after the domain counts as broken.
-func TestMissingRecordsAreToldWhateverTheirNames(t *testing.T) {
+func TestMissingRecordsAreReportedForAnySelectorPattern(t *testing.T) {
 	const domain = "customer.example"
-	for _, names := range []string{"k{n}", "mailer{n}", "{n}-acme"} {
+	for _, pattern := range []string{"k{n}", "mailer{n}", "{n}-acme"} {
 		for _, checks := range []int{1, 2} {
-			h := newHouse(t)
-			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"names":{"dkim":"`+names+`"}}`)
-			h.AddSigningDomain(domain, "cname")
-			if m := h.GetDomainAs("admin", domain).Mail; !m.Ready() {
-				t.Fatalf("%s: the API says %+v, %+v", names, m, m.Problem)
+			env := newTestEnv(t)
+			env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"names":{"dkim":"`+pattern+`"}}`)
+			env.AddSigningDomain(domain, "cname")
+			if m := env.GetDomainAs("admin", domain).Mail; !m.Ready() {
+				t.Fatalf("%s: the API says %+v, %+v", pattern, m, m.Problem)
 			}
-			h.DNS.CNAMEs = nil
+			env.DNS.CNAMEs = nil
 			for range checks {
-				h.AdvanceTime(time.Hour)
-				h.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
+				env.AdvanceTime(time.Hour)
+				env.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
 			}
-			if m := h.GetDomainAs("admin", domain).Mail; m.State != api.MailFailed || m.Problem.Code != "record_missing" {
-				t.Errorf("%s, after %d checks: the API says %+v, %+v", names, checks, m, m.Problem)
+			if m := env.GetDomainAs("admin", domain).Mail; m.State != api.MailFailed || m.Problem.Code != "record_missing" {
+				t.Errorf("%s, after %d checks: the API says %+v, %+v", pattern, checks, m, m.Problem)
 			}
 		}
 	}
 }
 
 // Staff see a problem of the whole account once, and not at each of its domains.
-func TestTheOverviewShowsMailVendors(t *testing.T) {
-	h := newHouse(t)
-	h.AddSigningDomain("customer.example", "cname")
-	h.ReportVendorState("customer.example", "ses-eu", state.VendorReady, "")
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["admin"])
+func TestOverviewShowsMailVendors(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddSigningDomain("customer.example", "cname")
+	env.ReportVendorState("customer.example", "ses-eu", state.VendorReady, "")
+	b := newBrowser(env)
+	b.signIn(env.Tokens["admin"])
 	for _, c := range []struct {
 		problem, title, message string
 	}{
@@ -169,27 +172,27 @@ func TestTheOverviewShowsMailVendors(t *testing.T) {
 		{api.ConnectorStopped, "1 thing needs attention", "stopped its connector"},
 		{"strike", "1 thing needs attention", "strike"},
 	} {
-		h.ReportVendorAccount("ses-eu", c.problem)
-		if p := desk.open("GET", "/", nil); !strings.Contains(p.text, c.title) || !strings.Contains(p.text, "ses-eu 1 0 0") || !strings.Contains(p.text, c.message) {
+		env.ReportVendorAccount("ses-eu", c.problem)
+		if p := b.open("GET", "/", nil); !strings.Contains(p.text, c.title) || !strings.Contains(p.text, "ses-eu 1 0 0") || !strings.Contains(p.text, c.message) {
 			t.Errorf("%q: %s", c.problem, p.text)
 		}
 	}
-	h.AdvanceTime(time.Hour)
-	if p := desk.open("GET", "/", nil); !strings.Contains(p.text, "has been silent since") {
+	env.AdvanceTime(time.Hour)
+	if p := b.open("GET", "/", nil); !strings.Contains(p.text, "has been silent since") {
 		t.Error(p.text)
 	}
 }
 
 // What a vendor says of the platform's account is no business of its tenants.
-func TestTenantsDoNotReadWhatAVendorSaysOfTheAccount(t *testing.T) {
-	h := newHouse(t)
-	h.AddSigningDomain("customer.example", "cname")
-	h.ReportVendorState("customer.example", "ses-eu", state.VendorWaiting, "")
-	h.MustApply(state.RecordVendorStatus{Name: "ses-eu", Account: &state.VendorAccount{Kind: "ses", Problem: api.AccountMissingPermission, Message: "User: arn:aws:iam::123456789012:user/authd is not authorized"}})
-	for scope, reads := range map[string]bool{"admin": true, "tenant:acme": false} {
-		a := h.As(scope, "GET", "/v1/domains/customer.example", "")
-		if m := servertest.Decode[api.Domain](h, a).Mail; m.Problem == nil || m.Problem.Code != "vendor_account" || strings.Contains(a.Body.String(), "123456789012") != reads {
-			t.Errorf("%s reads %s", scope, a.Body)
+func TestVendorAccountDetailsAreHiddenFromTenants(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddSigningDomain("customer.example", "cname")
+	env.ReportVendorState("customer.example", "ses-eu", state.VendorWaiting, "")
+	env.MustApply(state.RecordVendorStatus{Name: "ses-eu", Account: &state.VendorAccount{Kind: "ses", Problem: api.AccountMissingPermission, Message: "User: arn:aws:iam::123456789012:user/authd is not authorized"}})
+	for scope, visible := range map[string]bool{"admin": true, "tenant:acme": false} {
+		resp := env.As(scope, "GET", "/v1/domains/customer.example", "")
+		if m := servertest.Decode[api.Domain](env, resp).Mail; m.Problem == nil || m.Problem.Code != "vendor_account" || strings.Contains(resp.Body.String(), "123456789012") != visible {
+			t.Errorf("%s reads %s", scope, resp.Body)
 		}
 	}
 }

@@ -11,25 +11,25 @@ import (
 )
 
 // wrongKind is what is known of a code beforehand.
-type wrongKind struct {
-	urgency string
-	do      string // NODE stands for what it is about
-	section string // of docs/runbook.md
-	blocks  blocks
-	shared  bool // it is about the platform, whichever node says it
+type issueKind struct {
+	urgency        string
+	remedy         string // NODE stands for what it is about
+	runbookSection string // of docs/runbook.md
+	blocks         trafficMask
+	isClusterWide  bool // it is about the platform, whichever node says it
 }
 
 // blocks says what nobody should send to a node that has something wrong.
-type blocks uint8
+type trafficMask uint8
 
 const (
-	blocksDNS blocks = 1 << iota
+	blocksDNS trafficMask = 1 << iota
 	blocksAPI
 )
 
 // wrongKinds has all codes, but for those that "authd check" also gives, and for tokens. No trouble of a single node is urgent: the others answer, and a node that is cut
 // off takes all others for dead. How many answer, only somebody outside can see: that is an alert of its own.
-var wrongKinds = map[string]wrongKind{
+var issueKinds = map[string]issueKind{
 	"dns":         {api.UrgencySoon, "Its log says more: journalctl -u authd-dns", "A node runs but does not answer DNS", blocksDNS, false},
 	"state":       {api.UrgencySoon, "Wait until it has caught up", "A node runs but does not answer DNS", blocksDNS | blocksAPI, false},
 	"member":      {api.UrgencySoon, "Add it again, or stop it for good", "A node runs but does not answer DNS", blocksDNS | blocksAPI, false},
@@ -49,8 +49,8 @@ var wrongKinds = map[string]wrongKind{
 	"link":                  {api.UrgencySoon, "Correct authd.toml, and restart the node", "A configuration has no effect", 0, false},
 	"configuration":         {api.UrgencySoon, "Correct authd.toml: systemctl reload authd-dns", "A configuration has no effect", 0, false},
 	"certificate":           {api.UrgencySoon, "See why it was not renewed", "A certificate expires", 0, false},
-	"api_certificate":       {api.UrgencySoon, replaceCertificate, "A certificate expires", 0, false},
-	"api_certificate_ended": {api.UrgencySoon, replaceCertificate, "A certificate expires", blocksAPI, false},
+	"api_certificate":       {api.UrgencySoon, replaceCertificateRemedy, "A certificate expires", 0, false},
+	"api_certificate_ended": {api.UrgencySoon, replaceCertificateRemedy, "A certificate expires", blocksAPI, false},
 	"public_certificate":    {api.UrgencySoon, "See what the CA wants", "There is no new certificate", 0, true},
 	"kek":                   {api.UrgencySoon, "Give it the key-encryption keys that the other nodes have", "Keys cannot be opened, or made", blocksAPI, false},
 	"kek_file":              {api.UrgencySoon, "Copy the file kek from another node", "Keys cannot be opened, or made", 0, false},
@@ -86,20 +86,20 @@ var wrongKinds = map[string]wrongKind{
 	"mail_server_silent": {api.UrgencySoon, "Start it, or its agent: authd agent check. If it is gone, authd forgets it within a week", "A mail server has old keys", 0, true},
 }
 
-const replaceCertificate = "Replace the files api.cert_file and api.key_file. The node reads them again by itself"
+const replaceCertificateRemedy = "Replace the files api.cert_file and api.key_file. The node reads them again by itself"
 
 // known is something that a node says.
-func known(w cluster.Issue, node string) api.Issue {
-	k, ok := wrongKinds[w.Code]
+func toAPIIssue(issue cluster.Issue, nodeID string) api.Issue {
+	kind, ok := issueKinds[issue.Code]
 	if !ok { // of a newer node
-		k = wrongKind{urgency: api.UrgencySoon, do: "Upgrade all nodes", section: "Upgrade"}
+		kind = issueKind{urgency: api.UrgencySoon, remedy: "Upgrade all nodes", runbookSection: "Upgrade"}
 	}
-	if w.BreaksMail {
-		k.urgency = api.UrgencyNow
+	if issue.BreaksMail {
+		kind.urgency = api.UrgencyNow
 	}
-	if w.Subject == "" && !k.shared {
-		w.Subject = node
+	if issue.Subject == "" && !kind.isClusterWide {
+		issue.Subject = nodeID
 	}
-	do := i18n.ToSentence(strings.ReplaceAll(k.do, "NODE", cmp.Or(w.Subject, "NODE"))) + " docs/runbook.md: " + k.section + "."
-	return api.Issue{Diagnosis: api.Diagnosis{Code: w.Code, Message: i18n.ToSentence(w.Message), Responsible: api.ResponsibleOperator, Remedy: do}, Subject: w.Subject, Urgency: k.urgency, Since: request.UnixTimeOrNil(w.Since)}
+	remedy := i18n.ToSentence(strings.ReplaceAll(kind.remedy, "NODE", cmp.Or(issue.Subject, "NODE"))) + " docs/runbook.md: " + kind.runbookSection + "."
+	return api.Issue{Diagnosis: api.Diagnosis{Code: issue.Code, Message: i18n.ToSentence(issue.Message), Responsible: api.ResponsibleOperator, Remedy: remedy}, Subject: issue.Subject, Urgency: kind.urgency, Since: request.UnixTimeOrNil(issue.Since)}
 }

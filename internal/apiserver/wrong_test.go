@@ -14,94 +14,94 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-func (h *house) has(want ...string) {
-	h.Helper()
-	if got := h.ListIssues(); !slices.Equal(got, want) {
-		h.Errorf("wrong: %q, want %q", got, want)
+func (env *testEnv) wantIssues(want ...string) {
+	env.Helper()
+	if got := env.ListIssues(); !slices.Equal(got, want) {
+		env.Errorf("wrong: %q, want %q", got, want)
 	}
 }
 
 // A node that is off is one thing, whoever says it. No node's silence is urgent: the one that says it may be cut off itself.
-func TestANodeThatIsOffIsOneThing(t *testing.T) {
-	node := func(id string, up bool, message ...cluster.Issue) cluster.MemberStatus {
-		return cluster.MemberStatus{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: true}, Healthy: up, Serving: up, Issues: message}
+func TestUnreachableNodeIsReportedOnce(t *testing.T) {
+	node := func(id string, up bool, issues ...cluster.Issue) cluster.MemberStatus {
+		return cluster.MemberStatus{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: true}, Healthy: up, Serving: up, Issues: issues}
 	}
-	silent := func(id string) cluster.Issue {
+	unreachable := func(id string) cluster.Issue {
 		return cluster.Issue{Code: "node_silent", Subject: id, Message: id + " does not answer"}
 	}
 	for name, c := range map[string]struct {
 		nodes []cluster.MemberStatus
 		want  []string
 	}{
-		"one is off":               {[]cluster.MemberStatus{node("node-1", true, silent("node-3")), node("node-2", true), node("node-3", false)}, []string{"soon node_silent node-3"}},
-		"two are off":              {[]cluster.MemberStatus{node("node-1", true, silent("node-3")), node("node-2", false), node("node-3", false)}, []string{"soon node_silent node-3", "soon node_silent node-2"}},
-		"the leader reaches fewer": {[]cluster.MemberStatus{node("node-1", true, silent("node-3")), node("node-2", true), node("node-3", true)}, []string{"soon node_silent node-3"}},
+		"one is off":               {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", true), node("node-3", false)}, []string{"soon node_silent node-3"}},
+		"two are off":              {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", false), node("node-3", false)}, []string{"soon node_silent node-3", "soon node_silent node-2"}},
+		"the leader reaches fewer": {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", true), node("node-3", true)}, []string{"soon node_silent node-3"}},
 		"and a disk is full":       {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "disk", Message: "1 MiB free"}), node("node-2", true), node("node-3", false)}, []string{"soon disk node-1", "soon node_silent node-3"}},
 		"port 53 is closed":        {[]cluster.MemberStatus{node("node-1", true), node("node-2", true, cluster.Issue{Code: "no_dns", Message: "x"}), node("node-3", true)}, []string{"soon no_dns node-2"}},
 		"two clusters":             {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "epoch", Message: "x"}), node("node-2", true, cluster.Issue{Code: "epoch", Message: "x"})}, []string{"now epoch"}},
 	} {
-		h := newHouse(t)
-		h.Members = c.nodes
-		if got := h.ListIssues(); !slices.Equal(got, c.want) {
+		env := newTestEnv(t)
+		env.Members = c.nodes
+		if got := env.ListIssues(); !slices.Equal(got, c.want) {
 			t.Errorf("%s: %q", name, got)
 		}
 	}
 }
 
 // Platforms suspend spammers every day. Nobody means to suspend most customers.
-func TestATenantThatIsSuspendedIsWrongIfItIsLarge(t *testing.T) {
-	h := newHouse(t)
-	for i := range 2 * apiserver.SuspendedLeast {
-		h.AddDelegatedDomain("acme", fmt.Sprintf("send.c%d.example", i))
+func TestOnlyLargeSuspensionIsAnIssue(t *testing.T) {
+	env := newTestEnv(t)
+	for i := range 2 * apiserver.MinMassSuspension {
+		env.AddDelegatedDomain("acme", fmt.Sprintf("send.c%d.example", i))
 	}
-	h.AddDelegatedDomain("globex", "send.globex.example")
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
-	h.has()
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
-	h.has("now tenant_suspended acme")
+	env.AddDelegatedDomain("globex", "send.globex.example")
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
+	env.wantIssues()
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
+	env.wantIssues("now tenant_suspended acme")
 }
 
 // A zone that only the platform's own names are in is not in customers' records.
-func TestAZoneOfThePlatformAloneFailsNoCustomersMail(t *testing.T) {
-	h := newHouse(t)
-	h.MustDo(http.StatusOK, "PUT", "/v1/zones/own.test", `{"contact":"hostmaster@own.test","customers":false}`)
-	h.AddMailServers()
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	h.Members[0].Issues = []cluster.Issue{{Code: "zone_not_found", Subject: "own.test", BreaksMail: true, Message: "receivers do not find own.test"}}
-	h.has("now zone_not_found own.test")
-	if d := h.GetDomainAs("admin", d.ID); d.Mail.Problem != nil {
+func TestInternalZoneIssueDoesNotFailCustomerMail(t *testing.T) {
+	env := newTestEnv(t)
+	env.MustDo(http.StatusOK, "PUT", "/v1/zones/own.test", `{"contact":"hostmaster@own.test","customers":false}`)
+	env.AddMailServers()
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	env.Members[0].Issues = []cluster.Issue{{Code: "zone_not_found", Subject: "own.test", BreaksMail: true, Message: "receivers do not find own.test"}}
+	env.wantIssues("now zone_not_found own.test")
+	if d := env.GetDomainAs("admin", d.ID); d.Mail.Problem != nil {
 		t.Errorf("%+v", d.Mail.Problem)
 	}
 }
 
 // Whoever asks twice hears the same beginning, until the entry has gone.
-func TestAnEntryDatesFromWhenItWasFirstListed(t *testing.T) {
-	h := newHouse(t)
-	full := []cluster.Issue{{Code: "disk", Message: "1 MiB free"}}
+func TestIssueDatesFromFirstListing(t *testing.T) {
+	env := newTestEnv(t)
+	diskFull := []cluster.Issue{{Code: "disk", Message: "1 MiB free"}}
 	for range 2 {
-		h.Members[0].Issues = full
-		began := h.Now
+		env.Members[0].Issues = diskFull
+		start := env.Now
 		for range 2 {
-			if w := h.entry("disk"); w.Since == nil || !w.Since.Equal(began) {
-				t.Errorf("since %v, want %v", w.Since, began)
+			if issue := env.findIssue("disk"); issue.Since == nil || !issue.Since.Equal(start) {
+				t.Errorf("since %v, want %v", issue.Since, start)
 			}
-			h.AdvanceTime(time.Minute)
+			env.AdvanceTime(time.Minute)
 		}
-		h.Members[0].Issues = nil
-		h.has()
+		env.Members[0].Issues = nil
+		env.wantIssues()
 	}
 }
 
 // No receiver reaches a name server. Then no page and no command says that mail is all right.
-func TestMailIsNotReadyWhileNobodyReachesANameServer(t *testing.T) {
-	h := newHouse(t)
-	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner})
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	for p := range h.State().PlatformConfig().AllZones() {
-		h.Members[0].Issues = append(h.Members[0].Issues, cluster.Issue{Code: "zone_not_found", Subject: p.Apex.Host(), BreaksMail: true, Message: "receivers do not find " + p.Apex.Host()})
+func TestMailFailsWhenAllPlatformZonesAreUnreachable(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner})
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	for p := range env.State().PlatformConfig().AllZones() {
+		env.Members[0].Issues = append(env.Members[0].Issues, cluster.Issue{Code: "zone_not_found", Subject: p.Apex.Host(), BreaksMail: true, Message: "receivers do not find " + p.Apex.Host()})
 	}
-	h.AdvanceTime(time.Minute)
-	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code != "zone_not_found" {
+	env.AdvanceTime(time.Minute)
+	if d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code != "zone_not_found" {
 		t.Errorf("%+v", d.Mail)
 	}
 }
