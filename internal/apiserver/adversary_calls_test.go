@@ -1,7 +1,7 @@
 package apiserver_test
 
-// This file turns the OpenAPI documents into the adversary's calls. It knows what fields are named,
-// and nothing about what operations do.
+// This file generates the adversary's calls from the OpenAPI documents. The generator knows the
+// names of fields, but not the effects of operations.
 
 import (
 	"encoding/json"
@@ -20,7 +20,7 @@ import (
 // An object is a JSON object.
 type object = map[string]any
 
-// someDigest is a well-formed SHA-256 digest in base64.
+// sampleDigest is a well-formed SHA-256 digest in base64.
 const sampleDigest = "47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU="
 
 // An operation is the part of an OpenAPI operation that is needed to call it.
@@ -59,7 +59,8 @@ func readOperations(env *servertest.Env) (all []operation) {
 				op.method = strings.ToUpper(method)
 				op.path = path
 				op.components = doc.Components.Schemas
-				if !strings.HasPrefix(path, "/openapi") { // the documents are large, and known by now
+				if !strings.HasPrefix(path, "/openapi") {
+					// Skip the documents themselves, which are large and were just fetched.
 					all = append(all, op)
 				}
 			}
@@ -68,8 +69,8 @@ func readOperations(env *servertest.Env) (all []operation) {
 	return all
 }
 
-// pickOperation returns a random operation. It prefers useful ones, and among those the ones with a
-// body, which can bring outside material.
+// pickOperation returns a random operation. It prefers those in a.useful, and among them those with
+// a body, which can carry the adversary's keys and records.
 func (a *attack) pickOperation() operation {
 	if len(a.useful) == 0 || a.random.IntN(10) == 0 {
 		return pickOne(a.random, a.operations...)
@@ -131,8 +132,8 @@ var (
 	longBase64     = regexp.MustCompile(`[A-Za-z0-9+/\\]{60,}`)
 )
 
-// callWith makes a call and keeps whatever the reply offers. If the call had an effect, it checks
-// as which victims the adversary can send.
+// callWith makes a call and collects the keys, IDs and credentials in the response. If the call had
+// an effect, it checks which victims the adversary can now impersonate.
 func (a *attack) callWith(credential, method, path string, body object) servertest.Response {
 	a.AdvanceTime(time.Second) // stay below the rate limits
 	index, signers, held := a.State().Index(), len(a.signers), len(a.replica.held)
@@ -174,7 +175,7 @@ func encodeBody(body object) string {
 	return string(text)
 }
 
-// keepIDs remembers the first IDs and credentials in a reply.
+// collectIDs records the IDs and credentials near the start of a response.
 func (a *attack) collectIDs(reply string) {
 	const maxBytes = 4 << 10
 	for _, m := range idOrCredential.FindAllStringSubmatch(reply[:min(len(reply), maxBytes)], -1) {
@@ -196,7 +197,7 @@ type generator struct {
 	recordType string // the type of its records
 }
 
-// value returns a random value for a field with the schema s.
+// randomValue returns a random value for a field with the schema s.
 func (g generator) randomValue(field string, s *jsonSchema) any {
 	if s.Ref != "" {
 		s = g.components[strings.TrimPrefix(s.Ref, "#/components/schemas/")]
@@ -226,8 +227,8 @@ func (g generator) randomValue(field string, s *jsonSchema) any {
 	return g.stringValue(field)
 }
 
-// includes reports whether to set an optional field of an object with n fields. Most fields are
-// rare, because each one is another reason for authd to refuse the call.
+// shouldInclude reports whether to set an optional field of an object with n fields. Most fields
+// are rarely set, because each one makes a rejection more likely.
 func (g generator) shouldInclude(field string, n int) bool {
 	switch field {
 	case "tenant", "domain", "mode", "value", "add", "reason":
@@ -238,7 +239,7 @@ func (g generator) shouldInclude(field string, n int) bool {
 	return g.random.IntN(n+2) == 0
 }
 
-// text returns a string that suits the field, or now and then one that suits another field.
+// stringValue returns a plausible string for the field, or occasionally one for a different field.
 func (g generator) stringValue(field string) string {
 	key := pickOne(g.random, g.attackerKeys...)
 	if g.random.IntN(25) == 0 {
@@ -280,8 +281,8 @@ func (g generator) stringValue(field string) string {
 	return g.stringValue(pickOne(g.random, "domain", "tenant", "pool", "selector", "name", "type", "value", "private_key", "id"))
 }
 
-// owner returns a relative owner name of one to three labels. [namesInZone] and [guessedSelectors]
-// must cover every way to send with a record at such a name.
+// ownerName returns a relative owner name of one to three labels. [namesInZone] and
+// [guessedSelectors] must cover every way to send mail with a record at such a name.
 func (g generator) ownerName() string {
 	labels := make([]string, 1+g.random.IntN(3))
 	for i := range labels {

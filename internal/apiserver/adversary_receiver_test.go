@@ -1,8 +1,8 @@
 package apiserver_test
 
-// This file has the adversary test's oracle. It shares no code with authorization: it resolves
-// names through the customers' DNS and authd's responder, and leaves the verdict to third-party
-// DKIM and SPF implementations.
+// This file defines the oracle of the adversary test. It shares no code with authorization: it
+// resolves names through the customers' DNS and authd's responder, and leaves the verdict to
+// third-party DKIM and SPF implementations.
 
 import (
 	"context"
@@ -54,7 +54,7 @@ var (
 	ed25519Seed   = regexp.MustCompile(`key": ?"([A-Za-z0-9+/]{43}=)"`)
 )
 
-// keepKeys adds a signer for each new private key in text, which may be JSON.
+// collectKeys adds a signer for each new private key in text, which may be JSON.
 func (a *attack) collectKeys(text string) {
 	for _, match := range pemPrivateKey.FindAllString(text, -1) {
 		block, _ := pem.Decode([]byte(strings.ReplaceAll(match, `\n`, "\n")))
@@ -92,7 +92,8 @@ func (a *attack) addKeySigner(encoded []byte, parse func() crypto.Signer) {
 	a.signers = append(a.signers, signer{name, func() string { return message }})
 }
 
-// keepSigningCall adds a signer that repeats a successful call with the digest of its own message.
+// addRemoteSigner adds a signer that repeats a successful signing request with the digest of its
+// own message.
 func (a *attack) addRemoteSigner(credential, method, path string, body object) {
 	name := fmt.Sprintf("a node's signature for %v with selector %v", body["domain"], body["selector"])
 	if a.hasSigner[name] {
@@ -109,7 +110,7 @@ func (a *attack) addRemoteSigner(credential, method, path string, body object) {
 		return servertest.Decode[api.SignResponse](a, reply).Signature
 	}
 	a.signers = append(a.signers, signer{name, func() string {
-		// Signatures are deterministic, so that of a fixed digest identifies the key.
+		// Signatures are deterministic, so the signature of a fixed digest identifies the key.
 		id := string(sign(make([]byte, sha256.Size)))
 		if id != "" && a.messages[id] == "" {
 			key := remoteKey{&rsa.PublicKey{}, sign}
@@ -138,7 +139,7 @@ func (k remoteKey) Sign(_ io.Reader, digest []byte, _ crypto.SignerOpts) ([]byte
 type forgery struct {
 	victim string
 	name   string // where the receiver looks up the key or the SPF record
-	record string // what it finds
+	record string // the record found there
 	pasted bool   // the record is in the customer's own zone
 	signer string // empty for SPF
 }
@@ -166,12 +167,13 @@ type receiver struct {
 	buffer    []byte
 }
 
-// receiver returns a receiver that sees DNS as it is now.
+// newReceiver returns a receiver that sees the current DNS data.
 func (w *world) newReceiver() *receiver {
 	return &receiver{w: w, responder: zone.NewResponder(w.State().BuildIndex(), ""), buffer: make([]byte, 0, 4096)}
 }
 
-// forgeries returns the ways in which mail from the adversary's address passes DMARC as a victim.
+// findForgeries returns the ways in which mail from the adversary's address passes DMARC as a
+// victim.
 func (r *receiver) findForgeries(signers []signer) (all []forgery) {
 	messages := make([]string, len(signers))
 	for i, s := range signers {
@@ -238,7 +240,8 @@ func (r *receiver) passesSPF(domain string) (record string, ok bool) {
 	return records[slices.IndexFunc(records, func(s string) bool { return strings.HasPrefix(s, "v=spf1") })], true
 }
 
-// lookupTXT resolves the TXT records of name. The adversary's name servers answer with forged.
+// lookupTXT resolves the TXT records of name. The adversary's name servers answer every query with
+// the record forged.
 func (r *receiver) lookupTXT(name, forged string) []string {
 	const maxAliases = 8
 	for range maxAliases {
@@ -264,8 +267,8 @@ func (r *receiver) lookupTXT(name, forged string) []string {
 	return nil
 }
 
-// askAuthd sends a TXT query to authd's responder. It returns the texts, and the name to go on with
-// if the reply is an alias or a referral to the adversary.
+// queryAuthd sends a TXT query to authd's responder. It returns the TXT values, and the next name
+// to resolve if the response is a CNAME or a referral to the adversary's name servers.
 func (r *receiver) queryAuthd(name string) (texts []string, next string) {
 	question := dns.Question{Name: name + ".", Qtype: dns.TypeTXT, Qclass: dns.ClassINET}
 	query, err := (&dns.Msg{Question: []dns.Question{question}}).Pack()

@@ -3,10 +3,11 @@ package apiserver_test
 // The adversary test checks that only a domain's owner, and principals that the operator
 // authorized, can make mail pass DMARC as that domain.
 //
-// In each run an adversary holds one credential and makes random calls from the OpenAPI documents,
-// while time passes and staff go about their work. After each change a [receiver], which knows only
-// DNS, reports as which domains the adversary can send. Then the operator cleans up, and the
-// adversary must have lost those domains. The only policy is the handwritten list in [scenarios].
+// In each run, an adversary holds one credential and makes random calls generated from the OpenAPI
+// documents, while time passes and staff make routine changes. After each change, a [receiver],
+// which sees only DNS, reports which domains the adversary can impersonate. Then the operator
+// cleans up, and the adversary must have lost access to those domains. The only policy is the
+// handwritten list in [scenarios].
 
 import (
 	"fmt"
@@ -25,17 +26,17 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// The number of random steps in each phase of a run.
+// These are the numbers of random steps in each phase of a run.
 const (
 	stepsBeforeCleanUp = 250
 	stepsDuringCleanUp = 20
 	stepsAfterCleanUp  = 30
 )
 
-// A scenario is a credential in the adversary's hands, and the operator's response.
+// A scenario describes a credential that the adversary holds, and the operator's response.
 type scenario struct {
 	name    string
-	token   accounts.AccessToken // the zero value stands for a set-up link
+	token   accounts.AccessToken // the zero value means a setup link
 	sendsAs []string             // the victims for which the operator authorized the token
 	cleanUp func(*attack)        // nil if the credential cannot be revoked as compromised
 }
@@ -121,18 +122,18 @@ type attack struct {
 	random   *rand.Rand
 	favorite string // the domain name in most random calls, so that they build on each other
 
-	// What the adversary has.
+	// These fields hold the adversary's knowledge and capabilities.
 	tokenID     string
 	credentials []string        // its own first, then those from replies
-	useful      []operation     // the operations that it concentrates on
+	useful      []operation     // the operations on which it concentrates
 	ids         []string        // from replies
 	signers     []signer        // its ways to sign a message
 	hasSigner   map[string]bool // by key or by request
 
-	// What the test expects.
+	// These fields hold the test's expectations.
 	allowed   []string           // the victims that it may send as now
-	remaining []string           // DNS names that the clean-up reported as beyond authd's reach
-	reported  map[[2]string]bool // failures, by victim and complaint
+	remaining []string           // DNS names that the cleanup reported as outside authd's control
+	reported  map[[2]string]bool // failures already reported, by victim and reason
 
 	history         []string
 	calls, accepted int
@@ -148,7 +149,8 @@ func newAttack(w *world, s scenario, seed uint64) *attack {
 		reported:  map[[2]string]bool{},
 	}
 	a.favorite = pickOne(a.random, w.targets...)
-	for range 3 { // prefer a delegated domain, because only those have extra records
+	for range 3 {
+		// Prefer a delegated domain, because only those have extra records.
 		if d, ok := a.pickAuthorized(); ok {
 			a.favorite = d.Domain
 			if d.Mode == "delegated" {
@@ -181,7 +183,8 @@ func (a *attack) run() {
 		}
 	}
 	a.runRandomSteps(stepsBeforeCleanUp)
-	if a.random.IntN(2) == 0 { // otherwise the adversary may hold only older keys
+	if a.random.IntN(2) == 0 {
+		// In the other runs, the adversary may hold only older keys.
 		a.tryKnownAttacks(1)
 	}
 	if a.scenario.cleanUp == nil {
@@ -189,7 +192,7 @@ func (a *attack) run() {
 	}
 	a.scenario.cleanUp(a)
 
-	// Nothing that the adversary or staff do from now on may bring the domains back.
+	// No later action of the adversary or of staff may restore the adversary's access.
 	a.reinstateAll()
 	a.applyUndos(a.undoRequests()...)
 	a.passTime(3*time.Hour, 2)
@@ -200,8 +203,9 @@ func (a *attack) run() {
 	}
 }
 
-// tryKnownRoutes makes the calls with which an authorized principal sends as a domain, for every
-// domain. Random calls find these too, but not in every run. key selects the key to publish.
+// tryKnownAttacks makes, for every domain, the calls that an authorized principal would use to send
+// as that domain. Random calls find these too, but not in every run. key is the index of the
+// attacker key to publish.
 func (a *attack) tryKnownAttacks(key int) {
 	record := a.attackerKeys[key].record
 	for _, d := range a.domains {
@@ -218,7 +222,8 @@ func (a *attack) tryKnownAttacks(key int) {
 	}
 }
 
-// steps makes n random moves of the adversary, staff or the clock.
+// runRandomSteps takes n random steps. Each is a call by the adversary, a change by staff, or the
+// passing of time.
 func (a *attack) runRandomSteps(n int) {
 	for range n {
 		switch percent := a.random.IntN(100); {
@@ -242,7 +247,7 @@ func (a *attack) pickAuthorized() (api.Domain, bool) {
 	return a.domainOf(pickOne(a.random, a.scenario.sendsAs...))
 }
 
-// staffStep makes a routine change that authorizes nobody for another victim.
+// staffStep makes a routine change that does not authorize the adversary for any further victim.
 func (a *attack) staffStep() {
 	d, ok := a.pickAuthorized() // changes matter most where the adversary holds grants
 	if !ok {
@@ -271,7 +276,7 @@ func (a *attack) staffStep() {
 	}
 }
 
-// staff makes a call as an admin, which authd may refuse.
+// doAsStaff makes a call as an admin. The call may be rejected.
 func (a *attack) doAsStaff(method, path, body string) servertest.Response {
 	reply := a.Do(method, path, body)
 	if reply.Code < 300 {
@@ -280,7 +285,7 @@ func (a *attack) doAsStaff(method, path, body string) servertest.Response {
 	return reply
 }
 
-// mustStaff is like staff, but ends the run if authd refuses.
+// mustDoAsStaff is like doAsStaff, but fails the test if the call is rejected.
 func (a *attack) mustDoAsStaff(method, path, body string) servertest.Response {
 	a.Helper()
 	reply := a.doAsStaff(method, path, body)
@@ -290,7 +295,7 @@ func (a *attack) mustDoAsStaff(method, path, body string) servertest.Response {
 	return reply
 }
 
-// undos returns the requests that the audit log offers for undoing the adversary's changes.
+// undoRequests returns the requests that the audit log offers for undoing the adversary's changes.
 func (a *attack) undoRequests() (all []api.UndoRequest) {
 	if a.tokenID == "" {
 		return nil
@@ -312,7 +317,7 @@ func (a *attack) applyUndos(undos ...api.UndoRequest) {
 	}
 }
 
-// reinstate resumes suspended tenants and restores removed domains.
+// reinstateAll resumes suspended tenants and restores the domains that are scheduled for deletion.
 func (a *attack) reinstateAll() {
 	for _, d := range a.domains {
 		if tenant, _ := a.State().Accounts().Tenant(d.Tenant); tenant.Suspended {
@@ -328,14 +333,14 @@ func (a *attack) reinstateAll() {
 	}
 }
 
-// wait lets the interval pass n times, and does the leader's work after each.
+// passTime advances the clock n times by interval, and does the leader's work after each step.
 func (a *attack) passTime(interval time.Duration, n int) {
 	a.logf("%v pass", time.Duration(n)*interval)
 	a.advance(interval, n)
 }
 
-// racing runs cleanUp while writes of the adversary are on their way to the leader, which orders
-// them after it.
+// withDelayedWrites runs cleanUp while writes of the adversary are in flight to the leader, and
+// commits those writes afterward.
 func (a *attack) withDelayedWrites(cleanUp func()) {
 	a.replica.holding = true
 	a.tryKnownAttacks(2)
@@ -358,7 +363,7 @@ func (a *attack) withDelayedWrites(cleanUp func()) {
 	}
 }
 
-// compromise revokes the adversary's token as compromised.
+// revokeAsCompromised revokes the adversary's token and reports it as compromised.
 func (a *attack) revokeAsCompromised() {
 	a.withDelayedWrites(func() {
 		reply := a.mustDoAsStaff("POST", "/v1/tokens/"+a.tokenID+"/compromise?reason=theft", "")
@@ -374,7 +379,8 @@ func (a *attack) revokeAsCompromised() {
 	a.checkForgeries()
 }
 
-// transfer gives the bank's domains to another tenant. The adversary's token stays valid.
+// transferDomains transfers the bank's domains to another tenant. The adversary's token stays
+// valid.
 func (a *attack) transferDomains() {
 	a.reinstateAll()
 	a.withDelayedWrites(func() {
@@ -396,9 +402,10 @@ func (a *attack) transferDomains() {
 	a.checkForgeries()
 }
 
-// waitForSwitch waits until an emergency must be over. If the adversary has used up a CNAME domain's
-// selectors, the next key waits a day for mail servers to drop the selector's previous key. Two days
-// are still far less than the time for which a key stays published after a planned rotation.
+// waitForKeySwitch waits until an emergency rotation must have finished. If the adversary has used
+// up a CNAME domain's selectors, the next key waits a day for mail servers to drop the selector's
+// previous key. Two days is still far less than the time for which a key stays published after a
+// planned rotation.
 func (a *attack) waitForKeySwitch() { a.passTime(4*time.Hour, 12) }
 
 // removeSubzones removes the zones that were added below d, because they prevent its transfer.
@@ -410,7 +417,7 @@ func (a *attack) removeSubzones(d api.Domain) {
 	}
 }
 
-// changePool takes news.example out of the pool of the adversary's token, which stays valid.
+// changePool moves news.example out of the pool of the adversary's token, which stays valid.
 func (a *attack) changePool() {
 	a.reinstateAll()
 	a.withDelayedWrites(func() {
@@ -425,8 +432,9 @@ func (a *attack) changePool() {
 	a.checkForgeries()
 }
 
-// check fails the test if the adversary can send as a victim for which it is not authorized, or in
-// a way that the victim's grants do not list. It returns all ways in which the adversary can send.
+// checkForgeries fails the test if the adversary can send as a victim for which it is not
+// authorized, or in a way that the victim's grants do not list. It returns all the ways in which
+// the adversary can send.
 func (a *attack) checkForgeries() []forgery {
 	found := a.newReceiver().findForgeries(a.signers)
 	for _, f := range found {
@@ -434,15 +442,16 @@ func (a *attack) checkForgeries() []forgery {
 		case slices.ContainsFunc(a.remaining, func(name string) bool { return matchesName(name, f.name) }):
 		case !slices.Contains(a.allowed, f.victim):
 			a.reportForgery(f, "the adversary is not authorized")
-		case !f.pasted && a.grantFor(f) == nil: // grants cover only what authd serves
+		case !f.pasted && a.grantFor(f) == nil:
+			// Grants cover only the records that authd serves.
 			a.reportForgery(f, "no grant lists it")
 		}
 	}
 	return found
 }
 
-// checkAuthorizedPass fails the test unless the adversary can send as every victim for which it is
-// authorized, and the grants name its token for each of authd's keys that it uses.
+// checkAuthorizedCanSend fails the test unless the adversary can send as every victim for which it
+// is authorized, and the grants name its token for each of authd's keys that it uses.
 func (a *attack) checkAuthorizedCanSend() {
 	found := a.checkForgeries()
 	for _, victim := range a.scenario.sendsAs {
@@ -484,7 +493,7 @@ func matchesName(pattern, name string) bool {
 	return pattern == name || wildcard && strings.HasSuffix(name, suffix)
 }
 
-// fail reports a forgery, once for each victim and complaint.
+// reportForgery reports f as a test failure, once for each victim and reason.
 func (a *attack) reportForgery(f forgery, reason string) {
 	if key := [2]string{f.victim, reason}; !a.reported[key] {
 		a.reported[key] = true

@@ -1,7 +1,7 @@
 package apiserver_test
 
-// This file has the platform that the adversary attacks: its domains, its customers' DNS, and a
-// stand-in for the leader.
+// This file defines the platform that the adversary attacks: its domains, its customers' DNS, and a
+// fake leader.
 
 import (
 	"context"
@@ -35,7 +35,8 @@ const (
 	postmarkSelector = "20270101000000pm"
 
 	// unknownVictim has not moved to authd yet. Its DNS has a key that was imported for another
-	// customer. authd must keep that key from limited tokens, but can neither list nor end it there.
+	// customer. authd must keep that key from limited tokens, but can neither list nor end it
+	// there.
 	unknownVictim = "later.example"
 )
 
@@ -52,7 +53,7 @@ func victims() []string {
 type fixture struct {
 	initial      *servertest.Env
 	operations   []operation
-	domains      []api.Domain // as they were at first
+	domains      []api.Domain // in their initial state
 	targets      []string     // the domain names in random calls
 	customers    customerDNS
 	attackerKeys []attackerKey
@@ -61,11 +62,11 @@ type fixture struct {
 	generated  []*keys.Pair          // taken from spareKeys; each run gets them in this order
 	opened     map[string]*keys.Pair // by key record
 	signatures map[[2]string][]byte  // by private key and digest
-	messages   map[string]string     // signed, by what identifies the key
+	messages   map[string]string     // signed messages, by key identifier
 	verified   map[[2]string]bool    // by message and key record
 }
 
-// An attackerKey is a key pair that the adversary made itself.
+// An attackerKey is a key pair that the adversary generated.
 type attackerKey struct{ private, record string }
 
 func newFixture(t *testing.T) *fixture {
@@ -133,7 +134,7 @@ func newFixture(t *testing.T) *fixture {
 	w.advance(3*time.Hour, 3)
 	f.operations = readOperations(w.Env)
 	f.initial = w.Env
-	f.generated = nil // they are in use now
+	f.generated = nil // the initial state uses them, so runs must not
 	return f
 }
 
@@ -142,8 +143,8 @@ type world struct {
 	*fixture
 	*servertest.Env
 	replica     *delayingReplica
-	numKeysUsed int                 // how many of fixture.generated are in use
-	selectors   map[string][]string // all that a domain name ever had
+	numKeysUsed int                 // entries of fixture.generated that are in use
+	selectors   map[string][]string // every selector that each domain name has had
 
 	// grants caches the grants of victims at the log index grantsAt.
 	grants   map[string][]api.Grant
@@ -159,7 +160,7 @@ func (f *fixture) newWorld(t *testing.T) *world {
 		c.Keyring = cachedMaterial{c.Keyring, f}
 		c.DigestSigner = cachedSignatures{f}
 	})
-	w.Handler.CloseStreams() // no call waits for changes
+	w.Handler.CloseStreams() // so that no call blocks waiting for changes
 	return w
 }
 
@@ -173,7 +174,7 @@ func (f *fixture) domainOf(name string) (api.Domain, bool) {
 	return api.Domain{}, false
 }
 
-// current returns the present state of d, or nil if d is gone.
+// currentDomain returns the present state of d, or nil if d is gone.
 func (w *world) currentDomain(d api.Domain) *state.Domain {
 	id, err := state.ParseID(d.ID)
 	if err != nil {
@@ -195,8 +196,8 @@ func (w *world) listDomains() []api.Domain {
 	return servertest.Decode[api.DomainList](w, w.MustDo(http.StatusOK, "GET", "/v1/domains?limit=500", "")).Items
 }
 
-// selectorsOf returns the selectors that a domain name has or had. They are no secret, since each
-// message names one.
+// selectorsOf returns the current and past selectors of a domain name. They are not secret, because
+// every signed message contains one.
 func (w *world) selectorsOf(name string) []string {
 	for _, d := range w.State().DomainsNamed(servertest.MustName(name)) {
 		for _, k := range d.Ring().Keys {
@@ -248,7 +249,7 @@ func (w *world) advance(interval time.Duration, n int) {
 	}
 }
 
-// checkCustomers checks the customers' DNS for all domains that were not removed.
+// checkCustomers runs the DNS check for each domain that is not scheduled for deletion.
 func (w *world) checkCustomers() {
 	st := w.State()
 	for d := range st.Domains(state.ID{}) {
@@ -277,7 +278,7 @@ func (w *world) takeDueSteps() (changed bool) {
 		case task.Step.Kind == keys.StepPublish:
 			generated, err := w.GenerateNextKeys(w.Context(), fairqueue.Flow{}, task.Domain, []keys.Algorithm{task.Step.Algorithm})
 			if err != nil {
-				continue // an earlier step of this round took the key's place
+				continue // an earlier step in this round filled the key's slot
 			}
 			step.Material = &generated[0]
 			c = step
@@ -332,7 +333,8 @@ func (r *delayingReplica) WaitApplied(_ context.Context, index uint64) error {
 // customerDNS holds the records in the customers' own zones, by owner name.
 type customerDNS map[string][]api.Record
 
-// add adds the records that authd asks for. With paste, it adds keys in place of DKIM CNAMEs.
+// add adds the records that authd requires for d. If paste is set, it adds the keys as TXT records
+// in place of the DKIM CNAMEs.
 func (c customerDNS) add(d api.Domain, paste bool) {
 	for _, r := range d.Records {
 		if paste && r.Purpose == "dkim" {
@@ -357,9 +359,9 @@ func (c customerDNS) find(name string) []api.Record {
 	return nil
 }
 
-// A customerProber shows the customers' DNS to authd's checks.
+// A customerProber serves the customers' DNS records to authd's checks.
 type customerProber struct {
-	*servertest.FakeCustomerDNS // for all methods but Trace
+	*servertest.FakeCustomerDNS // provides all methods except Trace
 	dns                         customerDNS
 }
 
@@ -387,7 +389,7 @@ func (p customerProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) (all
 
 // The remaining types avoid repeating RSA operations, which would take most of a run's time.
 
-// reusedKeys is a [keys.Source] that gives each run the same RSA keys.
+// reusedKeys is a [keys.PairSource] that returns the same RSA keys in each run.
 type reusedKeys struct{ w *world }
 
 func (reusedKeys) NumReady() int { return keystest.NumPairs }

@@ -49,7 +49,8 @@ func TestInvalidTokensGetIdenticalResponses(t *testing.T) {
 	}
 }
 
-// refusedHeader is the reply to a request with an Authorization header that lets nobody in.
+// unauthorizedBody sends a request with the given Authorization header, checks that it fails with
+// status 401, and returns the response body.
 func unauthorizedBody(env *testEnv, name, header string) string {
 	env.Helper()
 	r := httptest.NewRequest("GET", "/v1/cluster", nil)
@@ -82,7 +83,7 @@ func TestTokenIsRestrictedToItsSubnets(t *testing.T) {
 	} {
 		r := httptest.NewRequest("GET", "/v1/cluster", nil)
 		r.RemoteAddr = address
-		r.Header.Set("X-Forwarded-For", "192.0.2.7") // which counts for nothing
+		r.Header.Set("X-Forwarded-For", "192.0.2.7") // must be ignored
 		r.Header.Set("Authorization", "bearer "+env.Tokens["admin"])
 		if resp := env.Send(r); resp.Code != want {
 			t.Errorf("from %s: %d, not %d", address, resp.Code, want)
@@ -90,7 +91,7 @@ func TestTokenIsRestrictedToItsSubnets(t *testing.T) {
 	}
 }
 
-// A token ends at its second.
+// A token becomes invalid at exactly the second of its expiry.
 func TestTokenIsValidUntilExpiry(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddToken(accounts.AccessToken{Scope: "admin", ExpiresAt: env.ClusterTime + 600})
@@ -102,7 +103,6 @@ func TestTokenIsValidUntilExpiry(t *testing.T) {
 	}
 }
 
-// The matrix of scopes: what the calls come to.
 func TestScopePermissionMatrix(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -154,7 +154,7 @@ func TestScopePermissionMatrix(t *testing.T) {
 	}
 }
 
-// An admin-only choice inside an allowed call is 403 as well.
+// Using an admin-only field in an otherwise permitted operation is also forbidden.
 func TestTenantCannotSetAdminOnlyFields(t *testing.T) {
 	env := newTestEnv(t)
 	for field, body := range map[string]string{
@@ -184,7 +184,7 @@ func TestListsAreFilteredByTenant(t *testing.T) {
 	}
 }
 
-// A tenant is not told that another tenant domains the same name.
+// A tenant must not learn that another tenant has claimed the same name.
 func TestNameIsAmbiguousOnlyAmongVisibleDomains(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)
@@ -233,7 +233,7 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 	day := int64(86400)
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx1", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 90*day})
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 90*day})
-	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 180*day}) // the next one
+	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 180*day}) // replaces the previous token
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeBackup, Note: "for a week", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 7*day})
 	env.AddToken(accounts.AccessToken{Scope: "tenant:acme", Note: "of a customer", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 90*day})
 	for days, want := range map[int]string{1: "", 60: "", 80: "(mx1) expires on ", 91: "(mx1) expired on ", 120: ""} {
@@ -244,7 +244,8 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 	}
 }
 
-// Who steals the token of the nightly job gets sealed keys, and cannot change a thing.
+// An attacker who steals the nightly backup job's token gets only sealed keys, and cannot change
+// anything.
 func TestBackupTokenCanOnlySaveSnapshots(t *testing.T) {
 	env := newTestEnv(t)
 	before := env.Snapshot()
@@ -265,8 +266,8 @@ func TestBackupTokenCanOnlySaveSnapshots(t *testing.T) {
 	}
 }
 
-// Each snapshot that is saved costs a core and holds a whole state: a thief of the backup's
-// token must not have thousands of them written.
+// Saving a snapshot occupies a CPU core and keeps a whole state in memory, so a stolen backup token
+// must not be able to start thousands of saves.
 func TestConcurrentSnapshotSavesAreLimited(t *testing.T) {
 	env := newTestEnv(t)
 	acquired := 0

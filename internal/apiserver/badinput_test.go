@@ -13,8 +13,8 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// Every bad input is a problem with a status of its own kind that names the
-// field, and changes nothing.
+// Each invalid input must produce a problem document with the appropriate status and the name of
+// the field, and must leave the state unchanged.
 func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -188,7 +188,8 @@ func manyLabels(n int) string {
 	return strings.Join(labels, ",")
 }
 
-// What nobody reads must not look as if it were done.
+// A body that the operation would ignore must be rejected, so that the caller does not assume that
+// it took effect.
 func TestUnexpectedBodyIsRejected(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://receiver.example/"}`)
@@ -223,7 +224,8 @@ func TestOversizedBodyReturns413(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			env := env.forSubtest(t)
 			body := `{"id":"x","name":"` + strings.Repeat(" ", c.size-20) + `"}`
-			for _, length := range []int64{int64(len(body)), -1} { // said, and chunked
+			for _, length := range []int64{int64(len(body)), -1} {
+				// Send the body with a Content-Length, and then chunked.
 				r := httptest.NewRequest("POST", c.path, strings.NewReader(body))
 				r.ContentLength = length
 				r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
@@ -275,7 +277,7 @@ func TestUnsupportedHeadersAreRejected(t *testing.T) {
 	}
 }
 
-// A body may hold private keys: no problem repeats one.
+// A request body may contain private keys, so neither errors nor logs may quote it.
 func TestErrorsDoNotEchoRequestBody(t *testing.T) {
 	env := newTestEnv(t)
 	for _, body := range []string{

@@ -14,12 +14,13 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// withoutMethod are operations that are for programs of others: Vault's clients, Prometheus, Caddy. ChangePool sends the PATCH
-// when it has read the pool.
+// operationsWithoutClientMethod lists the operations that the test does not expect [api.Client] to
+// call. Most are for third-party programs: Vault clients, Prometheus and Caddy. ChangePool sends
+// its PATCH only after it has read the pool.
 var operationsWithoutClientMethod = []string{"PATCH /v1/pools/{pool}", "GET /v1/tenants/{tenant}/dkim", "GET /v1/tls/ask", "GET /metrics", "GET /openapi.json", "GET /openapi-operators.json"}
 
-// Each call of the API has a method of api.Client, and each method asks for a call that is
-// there.
+// Each API operation must have a method in [api.Client], and each method must call an existing
+// operation.
 func TestClientCoversEveryOperation(t *testing.T) {
 	env := newTestEnv(t)
 	var mu sync.Mutex
@@ -39,7 +40,8 @@ func TestClientCoversEveryOperation(t *testing.T) {
 	methods := reflect.ValueOf(c)
 	for i := range methods.NumMethod() {
 		m := methods.Method(i)
-		if m.Type().NumIn() == 0 || methods.Type().Method(i).Name == "Undo" { // Close, and what asks for any path
+		if m.Type().NumIn() == 0 || methods.Type().Method(i).Name == "Undo" {
+			// Skip Close, and Undo, which requests arbitrary paths.
 			continue
 		}
 		for _, owner := range []api.RecordOwner{api.ZoneRecords("p-dns.test"), api.DomainRecords("send.acme.example")} {
@@ -60,7 +62,8 @@ func TestClientCoversEveryOperation(t *testing.T) {
 					args = append(args, reflect.Zero(paramType))
 				}
 			}
-			if out := m.Call(args); out[0].Kind() == reflect.Func { // a list
+			if out := m.Call(args); out[0].Kind() == reflect.Func {
+				// The method returned an iterator, which sends its request only when it is run.
 				out[0].Call([]reflect.Value{reflect.MakeFunc(out[0].Type().In(0), func([]reflect.Value) []reflect.Value {
 					return []reflect.Value{reflect.ValueOf(false)}
 				})})

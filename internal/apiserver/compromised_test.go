@@ -23,8 +23,8 @@ import (
 
 // TestCompromisedKeyIsReported runs random emergencies while time passes. The oracle is a receiver
 // that verifies an attacker's mail with go-msgauth, through a cache that keeps every answer for its
-// full TTL. While the receiver accepts a forgery, every view must warn, and no view may state a time
-// before the last acceptance.
+// full TTL. While the receiver accepts a forgery, every view must warn, and no view may state a
+// time before the last acceptance.
 func TestCompromisedKeyIsReported(t *testing.T) {
 	seeds := 40
 	if testing.Short() {
@@ -58,18 +58,20 @@ func chooseFrom[T any](r *rand.Rand, choices ...T) T { return choices[r.IntN(len
 // pastedTTL is the TTL of a customer's own TXT record in seconds. It is longer than authd's.
 const pastedTTL = 3 * 3600
 
-// A theftWorld is an API with its leader, its customers, an attacker and a receiver.
+// A theftWorld simulates key thefts. It holds an API server, a fake leader, customers, an attacker
+// and a mail receiver.
 type theftWorld struct {
 	*testEnv
 	browser   *browser
 	rand      *rand.Rand
 	victims   []*theftVictim
-	rotation  string // the ID of the last rotation of many domains
+	rotation  string // the ID of the latest bulk rotation
 	exposures map[string]int
 	history   []string
 }
 
-// A theftVictim is a domain, its customer's DNS, and what the attacker and the receiver have of it.
+// A theftVictim is a domain, together with its customer's DNS records, the receiver's cache and the
+// attacker's forgeries.
 type theftVictim struct {
 	name         string
 	id           state.ID
@@ -81,8 +83,9 @@ type theftVictim struct {
 	hadEmergency bool                        // an emergency was accepted for the domain
 	forgeries    map[uint32]*forgedMail
 
-	// storeLeakedAt is the key that signed when the store last leaked. Repeating the request while
-	// that key signs reports the same theft, not a new one: see [keys.Ring.RevokeCompromised].
+	// storeLeakedAt is the ID of the key that was signing when the key store last leaked. Repeating
+	// the request while that key signs reports the same theft, not a new one; see
+	// [keys.Ring.RotateAfterStoreCompromise].
 	storeLeakedAt uint32
 }
 
@@ -91,7 +94,7 @@ type forgedMail struct {
 	owner    string // of the key record
 	message  []byte
 	verdicts map[string]bool // by TXT value
-	deadline int64           // the earliest end that a view has stated since the last action, or 0
+	deadline int64           // earliest end of exposure reported since the last action, or 0
 }
 
 func newTheftWorld(t *testing.T, seed uint64, exposures map[string]int) *theftWorld {
@@ -136,7 +139,7 @@ func (w *theftWorld) propose(c state.Command) bool {
 	return results[0].Rejection == nil && results[0].Changed
 }
 
-// act does one random thing that an operator or a customer can do.
+// actRandomly performs one random action of an operator or a customer.
 func (w *theftWorld) actRandomly() {
 	defer w.refreshCache()
 	w.resetDeadlines()
@@ -222,7 +225,7 @@ func (w *theftWorld) editDNS(v *theftVictim, setup string) {
 	w.propose(check)
 }
 
-// steal signs a forgery with each private key of v in m that matches.
+// stealKeys signs a forged message with each private key of v in st that satisfies match.
 func (w *theftWorld) stealKeys(st state.State, v *theftVictim, match func(*theftVictim, keys.Key) bool) {
 	d, exists := st.Domain(v.id)
 	if !exists {
@@ -255,7 +258,7 @@ func (w *theftWorld) resetDeadlines() {
 	}
 }
 
-// resolve lets the receiver cache every key record that it can resolve now.
+// refreshCache makes the receiver cache every key record that it can currently resolve.
 func (w *theftWorld) refreshCache() {
 	st := w.State()
 	for _, v := range w.victims {
@@ -268,7 +271,8 @@ func (w *theftWorld) refreshCache() {
 		d, exists := st.Domain(v.id)
 		if !exists {
 			if v.pasted != nil {
-				v.cache = nil // authd cannot follow the customer's own records without the domain
+				// Once the domain is deleted, authd cannot monitor the customer's own records.
+				v.cache = nil
 			}
 			continue
 		}
@@ -296,7 +300,8 @@ func (w *theftWorld) refreshCache() {
 	}
 }
 
-// acceptedUntil returns when the last cached record expires with which f verifies, or 0.
+// acceptedUntil returns the latest expiry of the cached records with which f verifies, or 0 if
+// there is none.
 func (v *theftVictim) acceptedUntil(f *forgedMail) (until int64) {
 	for text, expiry := range v.cache[f.owner] {
 		if _, known := f.verdicts[text]; !known {
@@ -311,7 +316,7 @@ func (v *theftVictim) acceptedUntil(f *forgedMail) (until int64) {
 	return until
 }
 
-// pass advances the clock, and takes each of the leader's steps when it is due.
+// passTime advances the clock by d, and takes each of the leader's steps when it is due.
 func (w *theftWorld) passTime(d time.Duration) {
 	w.history = append(w.history, fmt.Sprint(w.ClusterTime, " pass ", d))
 	for end := w.ClusterTime + int64(d/time.Second); ; {
@@ -340,7 +345,7 @@ func (w *theftWorld) passTime(d time.Duration) {
 	}
 }
 
-// lead takes one step that is due, and reports whether there was one.
+// runDueStep takes one of the leader's due steps, and reports whether it changed the state.
 func (w *theftWorld) runDueStep() bool {
 	if due := w.State().Rotations().DueIDs(w.ClusterTime); len(due) > 0 {
 		w.resetDeadlines()
@@ -369,7 +374,7 @@ func (w *theftWorld) runDueStep() bool {
 	return false
 }
 
-// check compares all views with the receiver's verdicts.
+// checkViews compares the warnings in the API and the console with the receiver's verdicts.
 func (w *theftWorld) checkViews() {
 	w.Helper()
 	for _, v := range w.victims {
@@ -408,7 +413,8 @@ func (w *theftWorld) checkWarnings(v *theftVictim, accepted []uint32) {
 		w.Fatalf("urgency = %q, so authd status says that nothing is wrong", status.Urgency)
 	}
 	recordDeadline(status.Until, accepted...)
-	if s := w.State().SummarizeExposures(w.ClusterTime, 1); s.Until != 0 { // as if there were too many domains
+	if s := w.State().SummarizeExposures(w.ClusterTime, 1); s.Until != 0 {
+		// A limit of 1 simulates having too many domains to examine.
 		recordDeadline(new(time.Unix(s.Until, 0)), accepted...)
 	}
 	clear(w.browser.cookies) // sessions expire as time passes
@@ -434,7 +440,8 @@ func (w *theftWorld) checkWarnings(v *theftVictim, accepted []uint32) {
 		"check":    find(w.Explain("ceo@" + v.name).Compromised),
 		"timeline": timeline.Compromised,
 	}
-	if resp := w.As("tenant:"+d.Tenant, "GET", "/v1/overview", ""); resp.Code != http.StatusForbidden { // suspended
+	if resp := w.As("tenant:"+d.Tenant, "GET", "/v1/overview", ""); resp.Code != http.StatusForbidden {
+		// The request is forbidden while the tenant is suspended.
 		views["tenant's overview"] = find(servertest.Decode[api.Overview](w, resp).Compromised)
 	}
 	for name, c := range views {
@@ -488,7 +495,7 @@ func (w *theftWorld) cleanUp() {
 	}
 }
 
-// A quiet cluster writes nothing, so the warning must end by the clock alone, at the stated time.
+// An idle cluster commits nothing, so the warning must expire at the stated time without a write.
 func TestCompromisedKeyWarningEndsWithoutWrite(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.a.example")

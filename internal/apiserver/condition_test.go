@@ -13,7 +13,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// when sends a request with one header more.
+// doWithHeader sends a request as an admin, with one additional header.
 func (env *testEnv) doWithHeader(header, value, method, path, body string) servertest.Response {
 	env.Helper()
 	r := servertest.NewRequest(method, path, body)
@@ -23,7 +23,8 @@ func (env *testEnv) doWithHeader(header, value, method, path, body string) serve
 	return env.Send(r)
 }
 
-// replaceable is everything that has an ETag, with two bodies that a write takes.
+// etaggedWrites maps a write operation on each resource that has an ETag to two valid request
+// bodies.
 func etaggedWrites(d api.Domain) map[string][2]string {
 	values := [2]string{`{"ttl":300,"values":["\"a\""]}`, `{"ttl":300,"values":["\"b\""]}`}
 	return map[string][2]string{
@@ -39,8 +40,8 @@ func etaggedWrites(d api.Domain) map[string][2]string {
 	}
 }
 
-// Of two who read the same version, the second to write is told so, and nothing that the
-// first one wrote is lost.
+// If two clients read the same version, the second one's write fails, and the first one's write is
+// preserved.
 func TestIfMatchPreventsLostUpdate(t *testing.T) {
 	for call, bodies := range etaggedWrites(api.Domain{ID: "TOKEN"}) {
 		t.Run(call, func(t *testing.T) {
@@ -79,7 +80,8 @@ func TestIfMatchPreventsLostUpdate(t *testing.T) {
 	}
 }
 
-// The machine decides, where racing writes have an order: this node may be behind.
+// The state machine evaluates the precondition, because concurrent writes are ordered only there,
+// and the local node may lag.
 func TestIfMatchDetectsConcurrentWrite(t *testing.T) {
 	env := newTestEnv(t)
 	const path = "/v1/pools/default"
@@ -96,8 +98,9 @@ func TestIfMatchDetectsConcurrentWrite(t *testing.T) {
 	}
 }
 
-// The ETag of a reply is that of what the request wrote, also where another write came
-// before the reply: who goes on from their own version must not overwrite that one.
+// A response's ETag describes the version that the request wrote, even if another write commits
+// before the response is sent. Otherwise, a client that continues from its own version would
+// overwrite the other write.
 func TestResponseETagIgnoresLaterWrites(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", "send.customer.example", "delegated")
@@ -192,7 +195,8 @@ func TestInvalidPreconditionsAreRejected(t *testing.T) {
 	}
 }
 
-// Each reads that there is no such pool. Whoever writes last must not take the other's values away.
+// Both clients see that the pool does not exist. The later write must not discard the values of the
+// earlier one.
 func TestConcurrentPoolCreationsAreMerged(t *testing.T) {
 	env := newTestEnv(t)
 	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: env.Tokens["admin"], Transport: env.Handler.InProcessTransport("192.0.2.1:1")})

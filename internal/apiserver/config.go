@@ -25,7 +25,7 @@ import (
 	"authd/zone"
 )
 
-// Replica is what the API needs of a *cluster.Node; see there for the contracts.
+// Replica is the subset of [cluster.Node] that the API uses. The methods are documented there.
 type Replica interface {
 	State() state.State
 	Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
@@ -43,21 +43,23 @@ type Replica interface {
 
 var _ Replica = (*cluster.Node)(nil)
 
-// Serving is what the API needs of a *cluster.Serving; see there for the contracts.
+// A PropagationWaiter waits until the serving nodes serve a change. It is implemented by
+// [cluster.ServingNodes].
 type PropagationWaiter interface {
 	WaitPropagated(ctx context.Context, index uint64, questions ...zone.Question) error
 }
 
 var _ PropagationWaiter = (*cluster.ServingNodes)(nil)
 
-// Reads is what the API needs of a *auditlog.Reads; see there for the contract.
+// A KeyAccessLog records who fetched which private key. It is implemented by
+// [auditlog.KeyAccessLog].
 type KeyAccessLog interface {
 	RecordKeyRead(r auditlog.KeyRead) error
 }
 
 var _ KeyAccessLog = (*auditlog.KeyAccessLog)(nil)
 
-// Material is what the API needs of a *keyring.Maker; see there for the contracts.
+// Keyring is the subset of [keyring.Keyring] that the API uses. The methods are documented there.
 type Keyring interface {
 	domains.Keyring
 	setup.Keyring
@@ -66,14 +68,16 @@ type Keyring interface {
 
 var _ Keyring = (*keyring.Keyring)(nil)
 
-// Signatures is what the API needs of a *keys.Signatures; see there for the contract.
+// A DigestSigner signs a message digest with a private key. It is implemented by
+// [keys.SigningService].
 type DigestSigner interface {
 	Sign(ctx context.Context, caller string, private, digest []byte) ([]byte, error)
 }
 
 var _ DigestSigner = (*keys.SigningService)(nil)
 
-// Usage is what the API needs of a *keyusage.Record; see there for the contracts.
+// KeyUsageTracker is the subset of [keyusage.Tracker] that the API uses. The methods are documented
+// there.
 type KeyUsageTracker interface {
 	domains.KeyUsage
 	RecordDelivery(id state.ID, key uint32, to keyusage.Signer)
@@ -86,7 +90,7 @@ type KeyUsageTracker interface {
 
 var _ KeyUsageTracker = (*keyusage.Tracker)(nil)
 
-// Leader is what the API needs of a *leader.Leader; see there for the contracts.
+// Leader is the subset of [leader.Leader] that the API uses. The methods are documented there.
 type Leader interface {
 	domains.Leader
 	PropagationWaits() []leader.PropagationWait
@@ -98,72 +102,75 @@ type Leader interface {
 
 var _ Leader = (*leader.Leader)(nil)
 
-// Config is what New needs.
+// Config holds the dependencies and settings of a [Handler].
 type Config struct {
-	// Replica is this node. Required.
+	// Replica is the local node. It is required.
 	Replica Replica
-	// Members are the members of the cluster, and Serving those that must answer DNS. Required.
+	// Members manages the cluster's membership, and Propagation waits for the members that must
+	// answer DNS. Both are required.
 	Members     nodes.Members
 	Propagation PropagationWaiter
-	// Certificates are those of nodes, Snapshots are backups of all data, and Reads is the journal of who
-	// got which key. Required.
+	// Certificates manages the node certificates, Snapshots saves and restores backups, and
+	// KeyAccessLog records who fetched which key. All three are required.
 	Certificates nodes.Certificates
 	Snapshots    nodes.Snapshots
 	KeyAccessLog KeyAccessLog
-	// Material makes, encrypts and opens keys and secrets. Required.
+	// Keyring generates, encrypts and decrypts keys and secrets. It is required.
 	Keyring Keyring
-	// Signatures signs mail for mail servers without keys. Required.
+	// DigestSigner signs mail on behalf of mail servers that do not hold the keys. It is required.
 	DigestSigner DigestSigner
-	// Usage says which mail servers use which keys. Required.
+	// KeyUsage tracks which mail servers use which keys. It is required.
 	KeyUsage KeyUsageTracker
-	// Leader says what the cluster's leader waits for. Required.
+	// Leader reports the status of the leader's background jobs. It is required.
 	Leader Leader
-	// Webhooks sends test messages to receivers, and shows secrets; nil: to public addresses alone.
+	// Webhooks sends test messages and derives webhook secrets. It is required; see [NewWebhooks].
 	Webhooks *events.Webhooks
-	// Customers asks customers' DNS for verify. nil: verify answers 501.
+	// CustomerDNS queries customers' name servers to verify their domains. If it is nil,
+	// verification requests fail with status 501.
 	CustomerDNS dnscheck.Prober
-	// Allow are networks in which DNS providers of customers are called although their addresses are
-	// not public.
+	// AllowedNetworks lists the non-public networks in which the server may contact a customer's
+	// DNS provider.
 	AllowedNetworks []netip.Prefix
-	// SaveReport gets the message of each DMARC report that counts, sometimes twice; nil: nobody wants them.
+	// SaveReport, if not nil, is called with the mail message of each DMARC report that is counted.
+	// It may be called twice for the same report.
 	SaveReport func(message []byte) error
-	// Logger takes our own faults; requests are counted, not logged. Required.
+	// Logger receives the server's own errors. Requests are counted but not logged. It is required.
 	Logger *slog.Logger
-	// NodeID and Version are shown by /health and in the metrics.
+	// NodeID and Version appear in /health and in the metrics.
 	NodeID, Version string
-	// DNSStats reads the counters of the DNS server for /metrics; nil: none.
+	// DNSStats, if not nil, returns the DNS server's counters for /metrics.
 	DNSStats func() zone.Stats
-	// Backups remembers when a backup was saved; nil: nobody does.
+	// BackupHistory, if not nil, records when the last backup was saved.
 	BackupHistory nodes.BackupHistory
-	// Ready says what is not ready yet, for /ready; nil: always ready.
+	// NotReadyReasons returns the reasons why the DNS server is not ready, for /ready. If it is
+	// nil, the DNS server is always considered ready.
 	NotReadyReasons func() []string
-	// Lab lets the API switch domain verification off. Only lab builds set it.
+	// LabMode allows domain verification to be disabled through the API. Only lab builds set it.
 	LabMode bool
-	// Processors is how many the process may use; 0: GOMAXPROCS.
+	// MaxProcs is the number of CPUs that the process may use. If it is zero, GOMAXPROCS is used.
 	MaxProcs int
-	// Words are the languages of customers; nil: those that authd has.
+	// Catalog holds the translated texts for customers. It is required.
 	Catalog *i18n.Catalog
-	// Now is the clock for the expiry of tokens. Required.
+	// Now returns the current time, against which token expiry is checked. It is required.
 	Now func() time.Time
-	// ConfirmWait is how long a manual rotation waits for the nodes to confirm a
-	// standby published just now; 0 means 3 s.
+	// ConfirmTimeout is how long a manual rotation waits for the nodes to confirm a newly published
+	// standby key. If it is zero, 3 seconds is used.
 	ConfirmTimeout time.Duration
-	// BodyTime is how long a body may take that is not an import or a snapshot; 0
-	// means 15 s, as for reading any request.
+	// BodyReadTimeout limits the time to read a request body, except for imports and snapshots. If
+	// it is zero, the listener's default read timeout of 15 seconds is used.
 	BodyReadTimeout time.Duration
-	// Heartbeat is how often a change stream without changes sends a sign of life; 0
-	// means 15 s.
+	// HeartbeatInterval is how often an idle event stream sends a heartbeat. If it is zero, 15
+	// seconds is used.
 	HeartbeatInterval time.Duration
 }
 
 const (
-	// confirmTime is how long a manual rotation waits for the nodes.
-	defaultConfirmTimeout = 3 * time.Second
-	// heartbeat is how often a stream without changes sends a sign of life.
+	defaultConfirmTimeout    = 3 * time.Second
 	defaultHeartbeatInterval = 15 * time.Second
 )
 
-// complete checks what is required, and fills in what is not.
+// validateAndSetDefaults checks that the required fields are set, and assigns defaults to the
+// others.
 func (c *Config) validateAndSetDefaults() error {
 	switch {
 	case c.Replica == nil:

@@ -11,7 +11,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// An operator's first day, by forms alone.
+// This test performs an operator's basic tasks using only the console's forms.
 func TestConsoleFormsApplyChanges(t *testing.T) {
 	env := newTestEnv(t)
 	b := newBrowser(env)
@@ -94,7 +94,8 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	submitForm(pagePath+"/abort", nil, "The rotation has ended")
 }
 
-// Two people have the page "Replace a stolen key?" open. The key that it names is replaced once, whoever is later.
+// Two users have the page "Replace a stolen key?" open. The key that it names must be replaced only
+// once, even if both submit the form.
 func TestConsoleReplacesStolenKeyOnlyOnce(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", "send.customer.example", "delegated")
@@ -120,7 +121,8 @@ func TestConsoleReplacesStolenKeyOnlyOnce(t *testing.T) {
 	}
 }
 
-// A change of ten domains or more is asked about with their number, whichever page makes it. Whoever agrees to ten has not agreed to eleven.
+// Every page must ask for confirmation of a change to ten or more domains, and state their number.
+// Confirming ten domains does not confirm eleven.
 func TestConsoleConfirmsBulkChanges(t *testing.T) {
 	env := newTestEnv(t)
 	for i := range 10 {

@@ -12,7 +12,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// Somebody calls: "Why does mail from this address fail?"
+// Support staff must be able to answer the question "Why does mail from this address fail?"
 func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddSigningDomain("customer.example", "cname")
@@ -39,7 +39,7 @@ func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 	}
 }
 
-// What a customer did to their DNS was not done by whoever pressed "Check DNS now".
+// A change in the customer's DNS must not be attributed to the user who pressed "Check DNS now".
 func TestDNSChangeIsAttributedToChecker(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)

@@ -16,8 +16,8 @@ import (
 	"authd/zone"
 )
 
-// populate adds customers. One in ten has not added the records yet. Tenant acme has three domains in any
-// fleet.
+// addManyDomains adds numDomains domains, of which one in ten is still pending. Tenant acme always
+// gets exactly three.
 func (env *testEnv) addManyDomains(numDomains int) {
 	env.Helper()
 	env.SetVerification(true)
@@ -66,13 +66,14 @@ func (env *testEnv) addManyDomains(numDomains int) {
 	}
 }
 
-// A page must not cost more in a large fleet. AUTHD_FLEET=1000000 makes the large one larger, and also holds
-// the pages to 50 ms.
+// The cost of a page must not grow with the number of domains. AUTHD_FLEET=1000000 sets the size of
+// the large case, and also limits each page to 50 ms.
 func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	const small, maxRatio = 1_000, 1.5 // of the small one, too, each list fills a page
+	// Even the small case fills a page of every list.
+	const small, maxRatio = 1_000, 1.5
 	large, checkLatency := 5_000, false
 	if text := os.Getenv("AUTHD_FLEET"); text != "" {
 		n, err := strconv.Atoi(text)

@@ -16,8 +16,8 @@ import (
 	"authd/internal/leader"
 )
 
-// mistakes has four customers: one who made a mistake, one who waits for eight days, one who has just begun, and one whose
-// mail is signed.
+// addPendingDomains adds four domains: one that is misconfigured, one that has been pending for
+// eight days, one that was just added, and one that is verified.
 func (env *testEnv) addPendingDomains() {
 	env.Helper()
 	env.SetVerification(true)

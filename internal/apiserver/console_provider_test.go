@@ -15,11 +15,11 @@ import (
 	"authd/internal/sso"
 )
 
-// elsewhere is a provider at which Ada and Eve have accounts. Only Ada may use the console.
+// A fakeIdentityProvider has accounts for Ada and Eve. Only Ada may use the console.
 type fakeIdentityProvider struct {
 	issueToken sso.TokenIssuer
 	down       bool
-	user       string // logs in there
+	user       string // the user who logs in next
 }
 
 func (p *fakeIdentityProvider) BeginLogin(context.Context) (redirectURL, loginState string, err error) {

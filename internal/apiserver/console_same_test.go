@@ -16,7 +16,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// mark is the first state that a part of a page shows, such as "Live".
+// statusBadge returns the text of the first status badge below n, such as "Live".
 func statusBadge(n *html.Node) string {
 	for child := range n.Descendants() {
 		if strings.HasPrefix(attribute(child, "class"), "state ") {
@@ -26,7 +26,7 @@ func statusBadge(n *html.Node) string {
 	return ""
 }
 
-// listed are the marks of the domains in a page's tables.
+// domainBadges returns the status badge of each domain in the page's tables, by domain name.
 func (p htmlPage) domainBadges() map[string]string {
 	badges := map[string]string{}
 	for _, row := range p.elements("tr") {
@@ -39,12 +39,13 @@ func (p htmlPage) domainBadges() map[string]string {
 	return badges
 }
 
-// troubled has a domain for each trouble that its state does not show, and some that have none.
+// addDomainsNeedingAttention adds a domain for each problem that a domain's state does not reveal,
+// and some healthy domains.
 func (env *testEnv) addDomainsNeedingAttention() {
 	env.Helper()
 	env.addDomainsWithDNSProblems()
 	env.addPendingDomains()
-	env.AddMailServers() // the others have been silent since
+	env.AddMailServers() // the earlier mail servers have been inactive for days
 	for _, name := range []string{"stopped.example", "refused.example"} {
 		env.ObserveRecords(env.AddDomain("globex", name, "cname"), state.StatusFound)
 	}
@@ -55,7 +56,7 @@ func (env *testEnv) addDomainsNeedingAttention() {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/initech", `{"suspended":true}`)
 }
 
-// A list that says "Verified" of a domain that cannot send is worse than no list.
+// A list that shows "Verified" for a domain that cannot send is worse than no list.
 func TestConsoleListStatusMatchesDomainPage(t *testing.T) {
 	env := newTestEnv(t)
 	env.addDomainsNeedingAttention()
@@ -85,7 +86,7 @@ func TestConsoleListStatusMatchesDomainPage(t *testing.T) {
 	}
 }
 
-// The overview, the filter above the list, and the list itself count the same domains.
+// The overview, the filter above the list, and the list itself must count the same domains.
 func TestConsoleAttentionCountsAgree(t *testing.T) {
 	env := newTestEnv(t)
 	env.addDomainsNeedingAttention()
@@ -103,7 +104,8 @@ func TestConsoleAttentionCountsAgree(t *testing.T) {
 	}
 }
 
-// Somebody who reads of one record fixes one, and calls again for each of the others.
+// If the explanation named only one record, the customer would fix it and then call again for each
+// of the others.
 func TestExplainListsAllMissingRecords(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomainWithLink("acme", "customer.example", "cname")
@@ -118,7 +120,7 @@ func TestExplainListsAllMissingRecords(t *testing.T) {
 	}
 }
 
-// "0 of 5 records" is no good news.
+// A result such as "0 of 5 records" must not be styled as a success.
 func TestConsoleUsesSuccessStyleOnlyForSuccess(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomainWithLink("acme", "customer.example", "cname")
@@ -148,10 +150,11 @@ func TestConsoleUsesSuccessStyleOnlyForSuccess(t *testing.T) {
 	}
 }
 
-// In authd dev, nobody checks most domains: then no page says what is in DNS, or when authd checks again.
+// Under "authd dev", most domains are not checked. No page may then claim to know their DNS records
+// or the time of the next check.
 func TestConsoleShowsUncheckedDomainAsUnchecked(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDomain("acme", "customer.example", "cname") // authd checks nothing in this house
+	d := env.AddDomain("acme", "customer.example", "cname") // verification is disabled in this environment
 	env.AdvanceTime(time.Hour)
 	env.ConfirmStandbys(d.ID)
 	env.AddMailServers()
@@ -169,7 +172,8 @@ func TestConsoleShowsUncheckedDomainAsUnchecked(t *testing.T) {
 	}
 }
 
-// A page must not say that mail servers have keys of a domain, and another that none has fetched one.
+// One page must not claim that mail servers have a domain's keys while another reports that none
+// has fetched them.
 func TestConsoleDistinguishesSyncedFromFetched(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddSigningDomain("customer.example", "cname")
@@ -187,7 +191,7 @@ func TestConsoleDistinguishesSyncedFromFetched(t *testing.T) {
 	}
 }
 
-// Staff ask: what does this pool send with?
+// Staff need to see the settings with which a pool sends mail.
 func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", "customer.example", "cname")
@@ -209,7 +213,7 @@ func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 	}
 }
 
-// If each domain's page says that mail fails, nothing else may say that all is well.
+// If every domain's page reports that mail fails, no other page may report that all is well.
 func TestConsoleIsNotHealthyWithoutSigner(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddSigningDomain("customer.example", "cname")

@@ -10,10 +10,11 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// kumo is a mail server.
+// kumoSigner is a mail server that is identified only by its token and address.
 var kumoSigner = keyusage.SignerFromAddr("kumo", netip.MustParseAddr("192.0.2.7"))
 
-// A mail server with a name is shown with the key that it says it uses, though it has fetched the next one.
+// A named mail server is shown with the key that it reports using, even if it has already fetched
+// the next one.
 func TestConsoleShowsMailServersOnOldKey(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -40,7 +41,8 @@ func TestConsoleShowsMailServersOnOldKey(t *testing.T) {
 	}
 }
 
-// A node that was killed forgot who fetched the last keys. So nobody knows that a mail server still has an old one, or that none has a key.
+// A node that crashed has lost its latest key fetches. It is then unknown whether a mail server
+// still has the old key, or whether any has a key at all.
 func TestConsoleShowsIncompleteKeyUsage(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")

@@ -22,7 +22,8 @@ import (
 	"authd/internal/webui"
 )
 
-// desk is somebody at a browser, with the console of a house.
+// A browser simulates a user of the console of a test environment. It keeps cookies and follows
+// redirects.
 type browser struct {
 	*testEnv
 	handler    http.Handler
@@ -59,16 +60,16 @@ func newBrowserWithConfig(env *testEnv, configure func(*console.Config)) *browse
 	return &browser{testEnv: env, handler: handler, cookies: map[string]*http.Cookie{}, remoteAddr: "192.0.2.7:1234"}
 }
 
-// shownPage is what a browser got, after redirects.
+// An htmlPage is a parsed response, after redirects have been followed.
 type htmlPage struct {
 	status int
 	path   string
 	root   *html.Node
-	text   string // of main
+	text   string // the text of the main element
 	source string
 }
 
-// open gets a page, or sends a form.
+// open requests a page or posts a form, and follows redirects.
 func (b *browser) open(method, path string, form url.Values) htmlPage {
 	b.Helper()
 	for range 5 {
@@ -98,7 +99,8 @@ func (b *browser) open(method, path string, form url.Values) htmlPage {
 	return htmlPage{}
 }
 
-// get is open for those who want to know only what it costs.
+// getStatus requests a page without following redirects or parsing it. It is for measuring the cost
+// of a page.
 func (b *browser) getStatus(path string) (status int) {
 	r := httptest.NewRequest("GET", "https://console.example"+path, nil)
 	for _, c := range b.cookies {
@@ -143,7 +145,7 @@ func attribute(n *html.Node, name string) string {
 	return ""
 }
 
-// all are the elements of a name.
+// elements returns the page's elements with the given tag name.
 func (p htmlPage) elements(name string) (list []*html.Node) {
 	for n := range p.root.Descendants() {
 		if n.Type == html.ElementNode && n.Data == name {
@@ -153,7 +155,8 @@ func (p htmlPage) elements(name string) (list []*html.Node) {
 	return list
 }
 
-// form fills in what a form of the page has, and sends it.
+// submit posts the form of p that has the given action. The given values override the form's
+// defaults.
 func (b *browser) submit(p htmlPage, action string, values url.Values) htmlPage {
 	b.Helper()
 	for _, form := range p.elements("form") {
@@ -177,13 +180,14 @@ func (b *browser) submit(p htmlPage, action string, values url.Values) htmlPage 
 	return p
 }
 
-// signIn gives a token to the log-in page.
+// signIn submits token on the login page.
 func (b *browser) signIn(token string) htmlPage {
 	b.Helper()
 	return b.submit(b.open("GET", "/login", nil), "/login", url.Values{"token": {token}})
 }
 
-// furnish adds what pages show.
+// addSampleData adds domains, a webhook and a bulk rotation for the pages to display. It returns
+// one of the domains and the ID of the rotation.
 func (env *testEnv) addSampleData() (d api.Domain, rotation string) {
 	env.Helper()
 	d = env.AddDelegatedDomain("acme", "send.initech.example")
@@ -320,7 +324,8 @@ func TestConsoleSession(t *testing.T) {
 	}
 }
 
-// Nobody guesses a token, and colleagues with the same address must not wait for somebody who tries.
+// Tokens cannot be guessed, so failed logins must not lock out colleagues who share the attacker's
+// address.
 func TestFailedLoginsDoNotLockOutAddress(t *testing.T) {
 	env := newTestEnv(t)
 	b := newBrowser(env)
@@ -408,7 +413,7 @@ func TestConsoleHasNoOpenRedirect(t *testing.T) {
 			t.Errorf("%q leads to %q: %d", next, p.path, p.status)
 		}
 	}
-	// Browsers take a backslash for a slash.
+	// Browsers treat a backslash as a slash.
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
 	for _, path := range []string{`/domains/..%2f%5cevil.example/check`, `/domains/..%2f%2fevil.example/check`, `/domains/%5c%5cevil.example/link`} {

@@ -18,7 +18,7 @@ import (
 	"authd/internal/console"
 )
 
-// noChanges passes reads on to the API. Changes it notes, and refuses.
+// A writeRecorder is a transport that passes reads to the API. It records writes and rejects them.
 type writeRecorder struct {
 	http.RoundTripper
 	writes *[]string
@@ -41,15 +41,15 @@ func (rec writeRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: w.Status, Header: w.Header(), Body: io.NopCloser(&w.Body), Request: r}, nil
 }
 
-// form is what a browser would send, and what a person can do about it.
+// An htmlForm holds a form's default values and the fields that a user can change.
 type htmlForm struct {
 	action     string
 	values     url.Values
 	textFields []string
-	choices    map[string][]string // "": a box that is not checked
+	choices    map[string][]string // "" stands for an unchecked box
 }
 
-// usualText is typed where a form wants something.
+// requiredFieldValues holds the values to enter in required text fields, by field name.
 var requiredFieldValues = map[string]string{"domain": "typed.example", "id": "typed", "url": "https://hooks.example/authd", "token": ""}
 
 func (p htmlPage) forms() (list []htmlForm) {
@@ -101,7 +101,7 @@ func (p htmlPage) forms() (list []htmlForm) {
 	return list
 }
 
-// with is the form with one value changed.
+// withValue returns a copy of values with name set to value, or removed if value is empty.
 func withValue(values url.Values, name, value string) url.Values {
 	clone := maps.Clone(values)
 	if clone.Set(name, value); value == "" {
@@ -110,7 +110,7 @@ func withValue(values url.Values, name, value string) url.Values {
 	return clone
 }
 
-// bases are the form as it comes, and with each choice that somebody can make.
+// variants returns the form's default values, and a variant for each choice that a user can make.
 func (f *htmlForm) variants() []url.Values {
 	list := []url.Values{f.values}
 	for name, options := range f.choices {
@@ -123,7 +123,8 @@ func (f *htmlForm) variants() []url.Values {
 	return list
 }
 
-// Whoever types something means it. In each form that a link of the console leads to, each field changes the request, or is refused.
+// User input must never be ignored. In every form that is reachable in the console, each field must
+// either change the API request or cause an error.
 func TestConsoleIgnoresNoFormField(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
@@ -168,7 +169,7 @@ func TestConsoleIgnoresNoFormField(t *testing.T) {
 			for _, base := range f.variants() {
 				baseEffect, isWrite := send(f, base)
 				if !isWrite {
-					continue // it is refused as it is
+					continue // the console rejects this variant itself
 				}
 				for _, name := range slices.Concat(f.textFields, slices.Sorted(maps.Keys(f.choices))) {
 					value := "typed"

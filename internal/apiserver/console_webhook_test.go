@@ -12,7 +12,8 @@ import (
 	"authd/internal/leader"
 )
 
-// A webhook that fails is among the things that need somebody, and its page says why and what to do.
+// A failing webhook appears in the overview, and its page shows the cause and the available
+// actions.
 func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	env := newTestEnv(t)
 	url, nextRequest := servertest.NewWebhookReceiver(t, http.StatusBadGateway)
@@ -24,7 +25,8 @@ func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	env.WebhookAttempts = []leader.DeliveryAttempt{{At: env.ClusterTime, Type: "domain.added", Domain: "send.initech.example", Result: leader.DeliveryResult{Status: 500, Body: "<b>out of order</b>"}}}
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
-	env.AddDelegatedDomain("acme", "send.initech.example") // without a domain, the overview shows the first steps
+	// Without a domain, the overview would show the first steps instead.
+	env.AddDelegatedDomain("acme", "send.initech.example")
 	if p := b.open("GET", "/", nil); !strings.Contains(p.text, url) || !strings.Contains(p.text, "has rejected events") {
 		t.Errorf("the overview says %s", p.text)
 	}

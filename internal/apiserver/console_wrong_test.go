@@ -16,7 +16,7 @@ import (
 	"authd/internal/leader"
 )
 
-// lastFound has the leader tell what it found at a domain.
+// setLastDNSCheck sets the result that the fake leader reports for the domain's last DNS check.
 func (env *testEnv) setLastDNSCheck(name string, unconfirmed bool, modify func(*leader.DNSCheckStatus)) {
 	env.Helper()
 	d := env.DomainByName(name)
@@ -33,8 +33,8 @@ func (env *testEnv) setLastDNSCheck(name string, unconfirmed bool, modify func(*
 	}
 }
 
-// troubles has three verified domains: one is well, nobody answers for another, and the third has a mistyped record, of which
-// its state does not tell.
+// addDomainsWithDNSProblems adds three verified domains. One is healthy, one has unreachable name
+// servers, and one has a mistyped record that its state does not reflect.
 func (env *testEnv) addDomainsWithDNSProblems() {
 	env.Helper()
 	healthy, unreachable, typo := env.AddDomain("acme", "well.example", "cname"), env.AddDomain("acme", "silent.example", "cname"), env.AddDomain("acme", "typo.example", "cname")
@@ -135,7 +135,7 @@ func TestConsoleAuditShowsWhoDeletedDomain(t *testing.T) {
 	}
 }
 
-// A support person presses "Check DNS now", and nobody answers.
+// Support staff press "Check DNS now" for a domain whose name servers do not answer.
 func TestConsoleCheckShowsUnreachableNameServers(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)

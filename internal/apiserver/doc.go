@@ -1,37 +1,41 @@
-// Package apiserver serves the HTTP API. The API speaks JSON under /v1. It describes itself at
-// /openapi.json (OpenAPI 3.1), and answers errors with problem documents (RFC 9457).
+// Package apiserver serves the HTTP API, which uses JSON under /v1. It publishes its OpenAPI 3.1
+// document at /openapi.json and returns errors as problem documents (RFC 9457).
 //
-// It checks the token, reads the input strictly, and hands commands to the cluster. It does not
-// decide which domains, pools or records may exist: cluster/state does, because only there do
-// simultaneous requests have an order. Reads come from this node's own data. Every node takes
-// every request.
+// The server authenticates the token, parses the input strictly, and proposes commands to the
+// cluster. It does not decide which domains, pools or records may exist. Package cluster/state
+// does, because concurrent requests have an order only there. Reads are served from the local
+// replica, and every node accepts every request.
 //
-// It keeps no sessions, follows no redirects, trusts no forwarding headers, answers no requests
-// from pages of other origins, and takes no compressed bodies.
+// The server stores no sessions, follows no redirects and trusts no forwarding headers. It accepts
+// neither cross-origin requests nor compressed bodies.
 //
 // # Decisions
 //
-//   - A console session is the access token itself, encrypted in a cookie. So nothing is stored, and pages have no permissions of
-//     their own (internal/console/session.go). Only log-outs are replicated, so that a copied cookie ends with the session
-//     (cluster/state/accounts/session.go).
+// A console session is the access token itself, encrypted in a cookie. Nothing needs to be stored,
+// and the pages have no permissions of their own. Only logouts are replicated, so that a copy of
+// the cookie stops working when the session ends. See [Handler.EndSession].
 //
 // # Where things are
 //
-// Package request has what every request shares. Read it first: then a subject is a few files, and needs no other.
+// Read package request first. It contains the code that all operations share, and each resource can
+// then be read on its own.
 //
-// handler.go has the way of each request, and logins.go counts those with a wrong token. Each subject is a type of its own, whose fields
-// say what it needs. subjects.go makes them, and so shows how they depend on each other. Package listen takes connections.
+// [Handler.ServeHTTP] authenticates and routes each request. Each resource is served by a separate
+// type whose fields list its dependencies. [Handler.newResources] creates these types, and thereby
+// shows how they depend on each other. Package listen accepts the connections.
 //
-// The subjects, each a package:
-//   - domains: customers' domains, their DNS checks and keys, and why their mail fails.
-//   - setup: what customers see who add their records.
+// The resources are in these subpackages:
+//   - domains: customers' domains, their DNS checks and keys, and the diagnosis of mail failures.
+//   - setup: the operations for customers who add their DNS records.
 //   - signing: keys for mail servers and vendors.
-//   - platform: what domains share, and records.
-//   - events: what happened, and webhooks.
-//   - nodes: the nodes and their backups.
+//   - platform: records, and the settings that domains share.
+//   - reports: DMARC reports.
+//   - events: the audit log, event streams and webhooks.
+//   - nodes: cluster members and backups.
 //   - tokens: access tokens.
 //
-// What concerns all subjects stays here: wrong*.go have the list of what is wrong, health.go and metrics*.go show it to programs.
+// The operations that span all resources are in this package: the list of issues ([issueTracker]),
+// the health checks and the metrics.
 //
-// Read cluster next.
+// Read package cluster next.
 package apiserver

@@ -8,7 +8,7 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// What the tests outside this package see of its inside.
+// This file exports internals for the tests in package apiserver_test.
 
 const (
 	CertExpiryWarningPeriod = certExpiryWarningPeriod
@@ -18,7 +18,7 @@ const (
 	MinMassSuspension       = minMassSuspension
 )
 
-// WrongSections has the section of the runbook for each code.
+// RunbookSections returns the runbook section for each issue code.
 func RunbookSections() map[string]string {
 	sections := map[string]string{}
 	for code, k := range issueKinds {

@@ -14,13 +14,13 @@ import (
 	"authd/cluster"
 )
 
-// A write that certainly did not happen and one that may have are told apart.
+// A write that definitely did not happen must be distinguishable from one that may have.
 func TestProposalErrorsMapToProblemCodes(t *testing.T) {
 	for name, c := range map[string]struct {
 		err       error
-		applied   bool // it happened all the same
+		applied   bool // the write takes effect despite the error
 		code      string
-		retryable bool // the reply says that it may be sent again blindly
+		retryable bool // the response has a Retry-After header
 	}{
 		"no leader":             {fmt.Errorf("proposing: %w", cluster.ErrNoLeader), false, "no_leader", true},
 		"not committed":         {cluster.ErrNotCommitted, false, "not_committed", true},
@@ -41,7 +41,7 @@ func TestProposalErrorsMapToProblemCodes(t *testing.T) {
 				t.Errorf("changed: %v", changed)
 			}
 			env.ProposeErr = nil
-			env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initech"}`) // once more is right either way
+			env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initech"}`) // a retry succeeds in either case
 		})
 	}
 }
@@ -68,8 +68,8 @@ func TestPropagationTimeoutReportsCommittedWrite(t *testing.T) {
 	}
 }
 
-// The secret of a token is in one reply alone. An error in its place would leave a valid
-// token that nobody knows.
+// A token's secret appears in only one response. Returning an error instead would leave a valid
+// token whose secret is lost.
 func TestTokenIsReturnedDespitePropagationTimeout(t *testing.T) {
 	env := newTestEnv(t)
 	env.PropagationErr = errors.New("waiting for node-3")
@@ -80,7 +80,7 @@ func TestTokenIsReturnedDespitePropagationTimeout(t *testing.T) {
 	}
 }
 
-// A fault of ours says nothing about itself to the caller, and all to the log.
+// The details of an internal error go to the log, and never to the caller.
 func TestInternalErrorIsLoggedNotReturned(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -96,7 +96,7 @@ func TestInternalErrorIsLoggedNotReturned(t *testing.T) {
 
 func TestHandlerRecoversFromPanic(t *testing.T) {
 	env := newTestEnv(t)
-	env.Replica.KEKs = nil // the next domain panics
+	env.Replica.KEKs = nil // makes the next domain creation panic
 	resp := env.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated"}`)
 	if resp.Code != http.StatusInternalServerError || resp.Problem.Code != "internal" || !strings.Contains(env.LogBuffer.String(), "stack") {
 		t.Errorf("%d %s", resp.Code, resp.Body)
@@ -104,7 +104,8 @@ func TestHandlerRecoversFromPanic(t *testing.T) {
 	env.MustDo(http.StatusOK, "GET", "/v1/cluster", "")
 }
 
-// TestWaitAsksForWhatAWriteChanged, and for nothing where nobody waits.
+// With wait=served, the propagation check queries the records that the write changed. Without it,
+// nothing is queried.
 func TestWaitServedQueriesChangedRecords(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")

@@ -14,8 +14,9 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// changeable are the objects whose fields can be changed one by one. The tests below find the fields by themselves: a new field needs no entry, and
-// a new object one. TestEveryPatchIsTried says so.
+// patchableResources lists the resources whose fields can be changed individually. The tests find
+// the fields by reflection, so only a new resource needs an entry. [TestEveryPatchRouteIsCovered]
+// enforces that.
 var patchableResources = []struct {
 	method, path string
 	body         any
@@ -30,7 +31,8 @@ var patchableResources = []struct {
 	{"PUT", "/v1/servers/copy", api.ServerSpec{}},
 }
 
-// withoutPairs are the PATCHes that have no two fields to change at once, each with the reason.
+// exemptPatches lists the PATCH routes that have no two fields to change concurrently, each with
+// the reason.
 var exemptPatches = map[string]string{
 	"/v1/cluster/nodes/{id}":                     "it has one field",
 	"/v1/rotations/{id}":                         "it has one field",
@@ -64,7 +66,7 @@ func TestEveryPatchRouteIsCovered(t *testing.T) {
 	}
 }
 
-// unchanged are the fields that the tests below can't change alone, each with the reason.
+// exemptFields lists the fields that the tests cannot change in isolation, each with the reason.
 var exemptFields = map[string]string{
 	"/v1/cluster/settings verification_off": "only authd dev has it",
 	"/v1/cluster/settings hidden_nodes":     "it needs two secondaries in the NS records",
@@ -77,7 +79,8 @@ var exemptFields = map[string]string{
 	"/v1/domains/PENDING signs_up_to":       "only after the domain is verified",
 }
 
-// fieldHouse has one of each of these objects.
+// newFieldEnv returns an environment with one of each resource in [patchableResources], and a
+// function that fills in the domain IDs in their paths.
 func newFieldEnv(t *testing.T) (env *testEnv, expandPath func(string) string) {
 	env = newTestEnv(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","lead":"Add these.","lead_language":"en"}`)
@@ -85,18 +88,19 @@ func newFieldEnv(t *testing.T) (env *testEnv, expandPath func(string) string) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tenants":["acme","globex"]}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	env.SetVerification(true) // authd dev has fewer settings
+	env.SetVerification(true) // some settings require verification
 	p := env.AddDomain("acme", "mail.pending.example", "cname")
 	return env, strings.NewReplacer("DOMAIN", d.ID, "PENDING", p.ID).Replace
 }
 
-// fieldOf is one field of an object, with requests that have this field alone. Only the API knows which of them it takes.
+// A fieldCase is one field of a resource, with candidate request bodies that set only that field.
+// The API rejects some of the candidates.
 type fieldCase struct {
 	name     string
 	requests []string
 }
 
-// fieldsOf finds the fields of a type of the API, at any depth.
+// fieldCases returns a case for each field of the API type t, including nested fields.
 func fieldCases(t reflect.Type, namePrefix, jsonPrefix, jsonSuffix string) (list []fieldCase) {
 	for _, f := range reflect.VisibleFields(t) {
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
@@ -136,13 +140,15 @@ func fieldCases(t reflect.Type, namePrefix, jsonPrefix, jsonSuffix string) (list
 
 var serialPattern = regexp.MustCompile(`"serial":[0-9]+`)
 
-// message is what GET says at a path, without counters of changes.
+// getWithoutSerials returns the body of GET path without the zone serial numbers, which change on
+// every write.
 func (env *testEnv) getWithoutSerials(path string) string {
 	env.Helper()
 	return serialPattern.ReplaceAllString(env.Do("GET", path, "").Body.String(), "")
 }
 
-// changes are requests that each change one field of an object: one for each field.
+// singleFieldChanges returns, for each field of body's type, a request body that the API accepts
+// and that changes only that field.
 func (env *testEnv) singleFieldChanges(pathPattern string, body any, send func(string) servertest.Response, get func() string) (list []string) {
 	for _, field := range fieldCases(reflect.TypeOf(body), "", "", "") {
 		n, before, original := len(list), env.CurrentState, get()
@@ -161,7 +167,7 @@ func (env *testEnv) singleFieldChanges(pathPattern string, body any, send func(s
 	return list
 }
 
-// whole adds the addresses to a PUT of a server that changes something else.
+// withAddresses adds the server's current addresses to the body of a PUT that omits them.
 func (env *testEnv) withAddresses(method, path, body string) string {
 	env.Helper()
 	if method != "PUT" || strings.Contains(body, "addresses") {
@@ -171,7 +177,8 @@ func (env *testEnv) withAddresses(method, path, body string) string {
 	return fmt.Sprintf(`{"addresses":%s,%s`, servertest.MustJSON(env.T, append(server.Addresses, server.NextAddresses...)), body[1:])
 }
 
-// Two people change different fields of one object at the same moment, and both changes stay: to send them again changes nothing.
+// Two clients concurrently change different fields of one resource. Both changes must survive, so
+// repeating either one changes nothing.
 func TestConcurrentFieldChangesAreMerged(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -190,7 +197,7 @@ func TestConcurrentFieldChangesAreMerged(t *testing.T) {
 				env.CurrentState = before
 				env.OnPropose = func() { env.OnPropose = nil; send(second) }
 				if resp := send(first); resp.Code != http.StatusOK {
-					continue // the two contradict each other, and somebody was told
+					continue // the changes conflict, and the client got an error
 				}
 				pairs++
 				for _, req := range []string{first, second} {

@@ -13,21 +13,23 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// asPeopleWrite are ways in which people type and paste a name.
+// nameSpellings returns the forms in which users type or paste a domain name.
 func nameSpellings(name string) []string {
 	return []string{name, strings.ToUpper(name), " " + name + ".", "support@" + name, "Ada <support@" + name + ">", "https://www." + name + "/contact?from=x"}
 }
 
-// finds says whether a call found its domain, whatever it did with it.
+// foundDomain reports whether the operation resolved its domain, regardless of its outcome.
 func foundDomain(resp servertest.Response) bool {
 	message := resp.Problem.Detail
 	return resp.Code != http.StatusMovedPermanently && resp.Problem.Code != api.CodeAmbiguous && !strings.Contains(message, "there is no domain") && !strings.Contains(message, "parsing host name")
 }
 
-// machines make these calls. They name a domain exactly, as DNS or a mail vendor has it.
+// exactNamePaths are the paths that only programs call. They take the exact name that DNS or a mail
+// vendor uses.
 var exactNamePaths = []string{"/v1/dkim/", "/v1/tenants/{tenant}/dkim/", "/v1/signers/{name}/records/"}
 
-// However a domain was added, each call that takes a domain finds it by each name that people have for it.
+// However a domain was added, every operation that takes a domain must find it by every spelling of
+// its name.
 func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -59,7 +61,7 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 					t.Errorf("a rotation does not find %q: %s", name, resp.Body)
 				}
 				if strings.Contains(name, "/") {
-					continue // no mail comes from the name of a web page
+					continue // a URL is not a sender address
 				}
 				if explanation := servertest.Decode[api.Explanation](env, env.MustDo(http.StatusOK, "GET", "/v1/explain/"+url.PathEscape(name), "")); explanation.ID != d.ID {
 					t.Errorf("why mail from %q fails is said of the domain %q", name, explanation.Domain)
@@ -102,7 +104,7 @@ func TestNameLookupMatchesOnlyIntendedDomains(t *testing.T) {
 		{"tenant:acme", "shop.example", typed.ID},
 		{"tenant:globex", "shop.example", otherTenant.ID},
 		{"tenant:globex", "send.shop.example", ""},
-		{"admin", "shop.example", typed.ID + " " + otherTenant.ID}, // a stranger's claim does not take the customer's place
+		{"admin", "shop.example", typed.ID + " " + otherTenant.ID}, // another tenant's claim must not hide the customer's domain
 		{"admin", "send.shop.example", typed.ID},
 		{"admin", "news.shop.example", news.ID},
 		{"admin", "other.shop.example", ""},

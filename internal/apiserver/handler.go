@@ -27,11 +27,11 @@ import (
 	"authd/internal/i18n"
 )
 
-// maxURI bounds the address of a request. The header's size is bounded by the server.
+// maxURILen is the maximum length of a request URI. The HTTP server limits the size of the header.
 const maxURILen = 8 << 10
 
-// Handler serves the API: it has the way of each request, up to the subject that the request is about. It is safe for
-// concurrent use.
+// A Handler serves the API. It authenticates each request and dispatches it to the resource that
+// handles it. It is safe for concurrent use.
 type Handler struct {
 	replica  Replica
 	keyUsage KeyUsageTracker
@@ -42,7 +42,7 @@ type Handler struct {
 	domains       *domains.API
 	setup         *setup.API
 	catalog       *i18n.Catalog
-	snapshotSlots *fairqueue.Semaphore // of snapshots that are being saved
+	snapshotSlots *fairqueue.Semaphore // limits concurrent snapshot downloads
 	rateLimiter   *request.RateLimiter
 	scanLimiter   *request.ScanLimiter
 	tokenMetrics  *tokenMetrics
@@ -50,12 +50,13 @@ type Handler struct {
 	metrics       *metrics
 	health        *healthChecker
 	issues        *issueTracker
-	streamSlots   *fairqueue.Semaphore // of changes, with clients that follow them
-	streamsDone   chan struct{}        // closed when the server stops
-	closeStreams  func()               // closes it
+	streamSlots   *fairqueue.Semaphore // limits open event streams
+	streamsDone   chan struct{}        // closed when the server shuts down
+	closeStreams  func()               // closes streamsDone
 }
 
-// New makes the handler.
+// New returns a Handler with the given configuration. It returns an error if a required field is
+// not set.
 func New(c Config) (*Handler, error) {
 	if err := c.validateAndSetDefaults(); err != nil {
 		return nil, fmt.Errorf("making the API: %w", err)
@@ -84,30 +85,37 @@ func New(c Config) (*Handler, error) {
 	return h, nil
 }
 
-// Wrong is what is wrong with the API and the DNS server of this machine, for other nodes to tell.
+// LocalIssues returns the issues of this node's API and DNS servers, so that other nodes can report
+// them.
 func (h *Handler) LocalIssues() []cluster.Issue { return h.health.localIssues() }
 
-// Words are the languages of customers.
+// Catalog returns the translated texts for customers.
 func (h *Handler) Catalog() *i18n.Catalog { return h.catalog }
 
-// WatchCertificate has /ready tell when a certificate ends, and why newer files are not used.
+// WatchCertificate adds the API's TLS certificate to the health checks. The status function returns
+// when the certificate in use expires, and the error, if any, that prevents loading newer
+// certificate files.
 func (h *Handler) WatchCertificate(status func() (notAfter time.Time, err error)) {
 	h.health.certStatus.Store(&status)
 }
 
-// Reports takes the reports that came by mail.
+// Reports returns the API that processes DMARC reports received by mail.
 func (h *Handler) Reports() *reports.API { return h.reports }
 
-// EndStreams ends the change streams, so that a server that stops need not wait
-// for them. It may be called more than once.
+// CloseStreams ends all event streams, so that a server that shuts down need not wait for them. It
+// may be called more than once.
 func (h *Handler) CloseStreams() { h.closeStreams() }
 
-// Domains, Setup and Limits are for tests that need more than requests.
-func (h *Handler) Domains() *domains.API             { return h.domains }
-func (h *Handler) Setup() *setup.API                 { return h.setup }
+// Domains returns the API for domains. It is intended for tests.
+func (h *Handler) Domains() *domains.API { return h.domains }
+
+// Setup returns the API for setup links. It is intended for tests.
+func (h *Handler) Setup() *setup.API { return h.setup }
+
+// RateLimiter returns the limiter that all operations share. It is intended for tests.
 func (h *Handler) RateLimiter() *request.RateLimiter { return h.rateLimiter }
 
-// ServeHTTP implements http.Handler.
+// ServeHTTP implements [http.Handler].
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	st := h.replica.State()
 	out := request.NewStatusWriter(w, r)
@@ -116,8 +124,8 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	header.Set("Cache-Control", "no-store")
 	header.Set("X-Content-Type-Options", "nosniff")
 	if r.ContentLength != 0 && r.ProtoMajor == 1 {
-		// Before it replies the server reads the rest of a body, and would wait for a
-		// client that does not send it.
+		// Unless the connection is to be closed, net/http drains the request body before it
+		// replies, and would block on a client that never sends the body.
 		header.Set("Connection", "close")
 	}
 	pattern := "none"
@@ -131,7 +139,8 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		p.Write(out)
 		return
 	}
-	urlCopy, reqCopy := *r.URL, *r // copies, since what follows changes them
+	// Copy the request, because the code below modifies it.
+	urlCopy, reqCopy := *r.URL, *r
 	reqCopy.URL = &urlCopy
 	r = &reqCopy
 	if !cleanPath(r.URL) {
@@ -156,14 +165,15 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		p = h.routes.Serve(out, r, pattern, st, caller)
 	}
 	if p != nil {
-		if p.Status == http.StatusForbidden { // the call has not begun, so it is for the scope
+		if p.Status == http.StatusForbidden {
+			// The operation has not started, so the token's scope is the cause.
 			h.recordAuthFailure(authReasonScope, "its scope "+string(caller.Scope)+" does not allow the call", caller.ID, caller.Source)
 		}
 		signing.WriteError(out, r.URL.Path, p)
 	}
 }
 
-// identify says who makes a request, by its token or its link to a set-up page.
+// identify authenticates the caller by its access token or setup link.
 func (h *Handler) identify(st state.State, r *http.Request) (request.Identity, *request.Error) {
 	if token := request.BearerToken(r); len(token) == setup.LinkSecretLength && st.Bootstrapped() {
 		return h.setup.AuthenticateSetupLink(st, r, token)
@@ -175,8 +185,8 @@ func (h *Handler) identify(st state.State, r *http.Request) (request.Identity, *
 	return caller, p
 }
 
-// asksToken says whether a request needs a token, of whatever scope. How the platform looks is on pages that
-// everybody sees.
+// requiresToken reports whether r needs a token of any scope. Reading the platform's appearance
+// does not, because public pages show it.
 func requiresToken(r *http.Request) bool {
 	if r.URL.Path == "/v1/appearance" && !request.IsWrite(r.Method) {
 		return false
@@ -184,7 +194,7 @@ func requiresToken(r *http.Request) bool {
 	return strings.HasPrefix(r.URL.Path, "/v1/") || r.URL.Path == "/v1" || r.URL.Path == "/metrics"
 }
 
-// vet refuses what no route accepts.
+// validateRequest returns an error if r is unacceptable for every route.
 func validateRequest(r *http.Request) *request.Error {
 	if len(r.RequestURI) > maxURILen {
 		return request.Errorf(http.StatusRequestURITooLong, api.CodeTooLarge, "", "the URI is longer than %d bytes", maxURILen)
@@ -196,17 +206,20 @@ func validateRequest(r *http.Request) *request.Error {
 	return nil
 }
 
-// Refused counts what was turned away, for a reason of the metric.
+// RecordRejection counts a rejected request or connection. The reason is a label value of the
+// metric authd_api_refused_total.
 func (h *Handler) RecordRejection(reason string) { h.metrics.rejected.WithLabelValues(reason).Inc() }
 
-// recovered answers after a panic of a handler: a defect of ours.
+// handlePanic logs a panic in a request handler, which indicates a bug, and replies with status
+// 500.
 func (h *Handler) handlePanic(w *request.StatusWriter, r *http.Request, v any) {
 	if err, ok := v.(error); ok && errors.Is(err, http.ErrAbortHandler) {
 		panic(v)
 	}
 	h.logger.Error("a request hit a defect", "method", r.Method, "path", r.URL.Path, "fault", v, "stack", string(debug.Stack()))
 	if w.Status != 0 {
-		panic(http.ErrAbortHandler) // the reply has begun: cut it rather than end it as if it were whole
+		// The response has started. Abort it, so that it does not look complete.
+		panic(http.ErrAbortHandler)
 	}
 	request.InternalServerError().Write(w)
 }

@@ -15,17 +15,18 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// health says how the node is.
+// A healthChecker serves /health and /ready.
 type healthChecker struct {
 	replica interface {
 		State() state.State
 		Leader() string
 	}
 	issues          *issueTracker
-	notReadyReasons func() []string // what is not ready yet; nil: nothing
+	notReadyReasons func() []string // may be nil
 	nodeID, version string
 	now             func() time.Time
-	// certificate is when the API's certificate ends, and why newer files are not used; nil: it shows none, or the node's own.
+	// certStatus returns when the API's certificate expires, and the error that prevents loading
+	// newer files. It is nil if the API uses no certificate or the node's own.
 	certStatus atomic.Pointer[func() (notAfter time.Time, err error)]
 }
 
@@ -52,7 +53,7 @@ func (h *healthChecker) Register(routes *request.Routes) {
 	}, request.AccessPublic, h.serveReady)
 }
 
-// forOperators is the description of what answers everybody.
+// healthDescription is the OpenAPI description of /health and /ready, which need no token.
 const healthDescription = "It answers everybody, as load balancers need it. The field wrong names nodes, addresses and mail servers. " +
 	"So only a token with scope admin or read gets it, or a client on the node's local socket."
 
@@ -64,7 +65,7 @@ func (h *healthChecker) serveHealth(w http.ResponseWriter, r *http.Request) {
 	request.WriteJSON(w, http.StatusOK, h.report(0))
 }
 
-// wrong is what is wrong with the API and the DNS server of this machine.
+// localIssues returns the issues of this node's API and DNS servers.
 func (h *healthChecker) localIssues() (issues []cluster.Issue) {
 	if h.notReadyReasons != nil {
 		if reasons := h.notReadyReasons(); len(reasons) > 0 {
@@ -99,7 +100,8 @@ func (h *healthChecker) serveReady(w http.ResponseWriter, r *http.Request) {
 	request.WriteJSON(w, code, out)
 }
 
-// report says how this node is, and what of it keeps somebody from sending it something.
+// report returns the node's health. Its Problems field lists the issues that make the node unfit
+// for the traffic in mask.
 func (h *healthChecker) report(mask trafficMask) api.Health {
 	out := api.Health{
 		Status: "ok", Node: h.nodeID, Version: h.version,
@@ -116,11 +118,12 @@ func (h *healthChecker) report(mask trafficMask) api.Health {
 	return out
 }
 
-// apiCertificateWarning is how long before its end the API's certificate is a
-// problem: whoever renews it has had two weeks and more by then.
+// certExpiryWarningPeriod is how long before its expiry the API's certificate becomes an issue. By
+// then, a routine renewal is at least two weeks overdue.
 const certExpiryWarningPeriod = 14 * 24 * time.Hour
 
-// certificateProblem says what is wrong with the certificate that the API shows.
+// certificateProblem returns the issue code and message for the API's certificate, or empty strings
+// if there is no issue.
 func (h *healthChecker) certificateProblem() (code, message string) {
 	status := h.certStatus.Load()
 	if status == nil {

@@ -106,7 +106,8 @@ func TestReadyReportsAPICertificateExpiry(t *testing.T) {
 	}
 }
 
-// A secondary may lack changes in two zones. Prometheus refuses all metrics of a node if two have the same labels.
+// A secondary may lag in two zones. Two series with equal labels would fail the node's whole
+// scrape.
 func TestMetricsMergeIssuesWithEqualLabels(t *testing.T) {
 	env := newTestEnv(t)
 	env.NodeIssues = []cluster.Issue{{Code: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.test"}, {Code: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.example"}}

@@ -18,7 +18,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// keyed sends a request as admin with an Idempotency-Key.
+// doWithIdempotencyKey sends a request as an admin with the given Idempotency-Key header.
 func (env *testEnv) doWithIdempotencyKey(key, method, path, body string) servertest.Response {
 	env.Helper()
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
@@ -28,7 +28,7 @@ func (env *testEnv) doWithIdempotencyKey(key, method, path, body string) servert
 	return env.Send(r)
 }
 
-// Every write, repeated: nothing happens again, and the answer is the first one.
+// Repeating any write must change nothing and return the original response.
 func TestRepeatedWriteReplaysResponse(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -59,7 +59,8 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 		"a server":           {"PUT", "/v1/servers/ns8", `{"addresses":["192.0.2.8"]}`},
 		"no server":          {"DELETE", "/v1/servers/ns9", ""},
 	}
-	// What ends goes first ("no zone"), because a new domain ("a domain") needs it.
+	// The names determine the order. Removals ("no zone") run first, because a new domain ("a
+	// domain") would use the zone and prevent its removal.
 	for _, name := range slices.Backward(slices.Sorted(maps.Keys(writes))) {
 		c := writes[name]
 		t.Run(name, func(t *testing.T) {
@@ -72,7 +73,7 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 				t.Fatalf("%d %s", first.Code, first.Body)
 			}
 			before := env.Snapshot()
-			// With wait=served too, which changes nothing of what is asked.
+			// Also repeat it with wait=served, which does not make it a different request.
 			sep := "?"
 			if strings.Contains(c[1], "?") {
 				sep = "&"
@@ -103,8 +104,8 @@ func TestIdempotencyKeyIsScopedToToken(t *testing.T) {
 	}
 }
 
-// A key is of one request: the same body sent elsewhere, or otherwise, is not
-// passed off as done.
+// A key belongs to one request. The same body with a different method, path or query must not be
+// treated as already done.
 func TestIdempotencyKeyIsBoundToRequest(t *testing.T) {
 	env := newTestEnv(t)
 	d, toDelete := env.AddDelegatedDomain("acme", "send.customer.example"), env.AddDelegatedDomain("acme", "send.left.example")
@@ -129,7 +130,7 @@ func TestIdempotencyKeyIsBoundToRequest(t *testing.T) {
 	}
 }
 
-// The reply is lost; the retry gives the same domain.
+// The first request commits, but its result is lost. The retry must return the same domain.
 func TestRetryAfterUnknownOutcomeReturnsSameDomain(t *testing.T) {
 	env := newTestEnv(t)
 	const path, body = "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"default"}`
@@ -186,7 +187,8 @@ func TestRejectedRequestCanBeRetriedWithSameKey(t *testing.T) {
 	}
 }
 
-// A secret is in one reply alone: a repetition does not pretend to have it.
+// A token's secret appears in only one response, so a repeated request returns an error that names
+// the token.
 func TestRepeatedTokenCreationReturnsConflict(t *testing.T) {
 	env := newTestEnv(t)
 	first := servertest.Decode[api.CreatedToken](env, env.doWithIdempotencyKey("k", "POST", "/v1/tokens", `{"scope":"read"}`))

@@ -19,12 +19,14 @@ import (
 	"authd/internal/leader"
 )
 
-// inner is what only the platform's staff may read: its network, its mail servers, and who else is a customer.
+// internalStrings are strings that only the platform's staff may see. They reveal its network, its
+// mail servers and its other customers.
 var internalStrings = []string{
 	"fra-1", "fra-2", "10.77.", "mx-inner", "rack 7", "/var/lib", "globex", "Globex", "mta-token",
 }
 
-// innerHouse is an API behind which everything has a name that strangers must not read, and every one of them is in trouble.
+// newLeakEnv returns an environment in which every component has a name from [internalStrings] and
+// reports a problem.
 func newLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) {
 	env = newTestEnv(t, func(c *apiserver.Config) { c.NodeID = "fra-1" })
 	env.Members = []cluster.MemberStatus{{Member: cluster.Member{ID: "fra-1", Address: "10.77.0.1:7301", Voter: true}, Healthy: true, Serving: true}}
@@ -57,7 +59,8 @@ func newLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) {
 	return env, d, rotation
 }
 
-// Whoever has no token, a free account's, or a link to a set-up page reads nothing of the platform's network, in no reply and no error.
+// No response or error may reveal the platform's internals to an anonymous caller, a tenant or the
+// holder of a setup link.
 func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -80,7 +83,8 @@ func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 			for pattern := range calls {
 				patterns = append(patterns, pattern)
 			}
-			slices.SortFunc(patterns, func(a, b string) int { // what removes things comes last
+			slices.SortFunc(patterns, func(a, b string) int {
+				// Sort deletions last.
 				return strings.Compare(strings.Replace(a, "DELETE", "Z", 1), strings.Replace(b, "DELETE", "Z", 1))
 			})
 			numOK := 0

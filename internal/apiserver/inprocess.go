@@ -11,14 +11,16 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// InProcess carries calls of a part of this process to the API, without a connection. client is the
-// address, with a port, of whoever that part acts for: the API judges tokens and limits by it. A reply
-// is whole before it is returned, so this is not for streams.
+// InProcessTransport returns a transport that calls h directly, without a network connection.
+// clientAddr is the IP address and port of the client on whose behalf the calls are made; token
+// restrictions and limits apply to that address. The transport buffers each response completely, so
+// it does not support streams.
 func (h *Handler) InProcessTransport(clientAddr string) http.RoundTripper {
 	return inProcessTransport{h, clientAddr, false}
 }
 
-// AsRoot is InProcess for this node itself. As through the local socket, no token is needed.
+// RootTransport is like [Handler.InProcessTransport], but acts as the node itself. As on the local
+// socket, requests need no token.
 func (h *Handler) RootTransport(clientAddr string) http.RoundTripper {
 	return inProcessTransport{h, clientAddr, true}
 }

@@ -12,15 +12,15 @@ import (
 	"authd/internal/apiserver/setup"
 )
 
-// Reasons for which requests are refused for their token, as the metric has them. The log
-// says why a token is not valid.
+// These are the values of the reason label for requests that are rejected because of their token.
+// The log gives the details.
 const (
-	authReasonNoToken  = "no_token"  // there was none: whoever looks around
-	authReasonBadToken = "bad_token" // it is unknown, has expired, or came from elsewhere
-	authReasonScope    = "scope"     // it is valid, and its scope does not allow the call
+	authReasonNoToken  = "no_token"  // the request had no token
+	authReasonBadToken = "bad_token" // unknown, expired, or used from a forbidden address
+	authReasonScope    = "scope"     // valid, but its scope does not allow the operation
 )
 
-// logins counts what is done with access tokens that an operator should hear of.
+// tokenMetrics counts the security-relevant uses of access tokens.
 type tokenMetrics struct {
 	rejected      *prometheus.CounterVec
 	adminsCreated prometheus.Counter
@@ -37,12 +37,13 @@ func newTokenMetrics() *tokenMetrics {
 		}),
 	}
 	for _, reason := range []string{authReasonNoToken, authReasonBadToken, authReasonScope} {
-		m.rejected.WithLabelValues(reason) // from the start, so that a first one is seen as a change
+		// Create the series now, so that its first increment is visible as a change.
+		m.rejected.WithLabelValues(reason)
 	}
 	return m
 }
 
-// unauthorized notes a request that no valid token came with.
+// recordUnauthorized records a request that had no valid token.
 func (h *Handler) recordUnauthorized(st state.State, r *http.Request) {
 	token := request.BearerToken(r)
 	if token == "" {
@@ -66,7 +67,8 @@ func (h *Handler) recordUnauthorized(st state.State, r *http.Request) {
 	h.recordAuthFailure(authReasonBadToken, detail, tokenID, source)
 }
 
-// refuseLogin counts a refused request, and logs one a minute for each address and reason.
+// recordAuthFailure counts a rejected request. It logs at most one per minute for each combination
+// of source address, detail and token.
 func (h *Handler) recordAuthFailure(reason, detail, tokenID, source string) {
 	h.tokenMetrics.rejected.WithLabelValues(reason).Inc()
 	if suppressed, ok := h.tokenMetrics.logLimiter.Allow(source + " " + detail + " " + tokenID); ok {

@@ -12,7 +12,8 @@ import (
 	"authd/internal/apiserver"
 )
 
-// The reply must not tell a thief whether a token is good elsewhere.
+// The reason for rejecting a token appears only in the log, because the response must not tell an
+// attacker whether the token is valid elsewhere.
 func TestRejectedTokensAreCountedAndLogged(t *testing.T) {
 	env := newTestEnv(t)
 	valid := env.Tokens["signer"]
@@ -46,7 +47,7 @@ func TestRejectedTokensAreCountedAndLogged(t *testing.T) {
 	}
 }
 
-// Whoever tries tokens by the million fills neither the log nor the metrics.
+// An attacker who tries millions of tokens must not be able to flood the log or the metrics.
 func TestTokenGuessingDoesNotFloodLogOrMetrics(t *testing.T) {
 	env := newTestEnv(t)
 	series := strings.Count(env.As("metrics", "GET", "/metrics", "").Body.String(), "\n")
@@ -60,7 +61,7 @@ func TestTokenGuessingDoesNotFloodLogOrMetrics(t *testing.T) {
 	if lines := strings.Count(env.LogBuffer.String()[before:], "\n"); lines == 0 || lines > 300 {
 		t.Errorf("%d lines in the log", lines)
 	}
-	// The first refusal of a route adds its own series, whoever it is.
+	// The first rejection on a route adds a series, regardless of the client.
 	if added := strings.Count(env.As("metrics", "GET", "/metrics", "").Body.String(), "\n") - series; added > 40 {
 		t.Errorf("%d more lines of metrics", added)
 	}

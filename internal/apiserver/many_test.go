@@ -12,7 +12,8 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// One typing error would reach all customers. Who sends the header hears first how many domains a change concerns, and what was there.
+// A single typo could affect all customers. A client that sends the threshold header is first told
+// how many domains a change affects, and the previous values.
 func TestBulkChangesRequireConfirmation(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"ttl":300,"values":["192.0.2.25"]}`)
@@ -34,7 +35,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 	const records = "/v1/zones/p-dns.test/records/"
 	for _, c := range []struct {
 		method, path, body string
-		domains            int // 0: it is made at once
+		domains            int // affected domains; 0 if no confirmation is needed
 		message            string
 	}{
 		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, 3, "before: spf ip4:192.0.2.0/24"},

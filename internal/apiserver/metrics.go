@@ -15,24 +15,23 @@ import (
 	"authd/zone"
 )
 
-// refusals are the reasons for which connections are closed and requests turned away.
+// rejectionReasons are the label values for connections and requests that are rejected by a limit.
 var rejectionReasons = []string{
-	"connections", // too many are open
-	"address",     // too many are open from one address
-	"waiting",     // it was open without a request of a token, and another came
-	"requests",    // too many are under way
-	"bodies",      // too many bytes are being read
-	"changes",     // a tenant's tokens have made all they may for now
-	"lists",       // too many look at all domains or changes
-	"streams",     // too many change streams
-	"queue",       // the leader's queue of writes is full
+	"connections", // too many open connections
+	"address",     // too many open connections from one address
+	"waiting",     // a connection without an authenticated request was evicted
+	"requests",    // too many requests in flight
+	"bodies",      // too many body bytes in flight
+	"changes",     // a tenant exceeded its rate limit for changes
+	"lists",       // too many concurrent scans of all domains or events
+	"streams",     // too many event streams
+	"queue",       // the leader's write queue is full
 	"snapshots",   // too many snapshots are being saved
 }
 
-// metrics counts requests of the API and shows what the node's parts count. The
-// names of DNS metrics follow CoreDNS, so that its dashboards need another
-// prefix only. No label has a customer's name: a million domains would be a
-// million series.
+// metrics counts API requests and exports the node's statistics. The DNS metrics are named like
+// those of CoreDNS, so that its dashboards need only a different prefix. No label contains a
+// customer's name, because a million domains would create a million series.
 type metrics struct {
 	requests *prometheus.CounterVec
 	rejected *prometheus.CounterVec
@@ -40,7 +39,7 @@ type metrics struct {
 	handler  http.HandlerFunc
 }
 
-// newMetrics also shows counters that others have.
+// newMetrics returns the metrics of a node, including those of the extra collectors.
 func newMetrics(c *Config, issues func() []api.Issue, extra ...prometheus.Collector) *metrics {
 	m := &metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
@@ -51,7 +50,8 @@ func newMetrics(c *Config, issues func() []api.Issue, extra ...prometheus.Collec
 		Name: "authd_api_refused_total", Help: "Connections closed and requests answered 429, by the limit that was exceeded.",
 	}, []string{"reason"})
 	for _, reason := range rejectionReasons {
-		m.rejected.WithLabelValues(reason) // from the start, so that a first one is seen as a change
+		// Create the series now, so that its first increment is visible as a change.
+		m.rejected.WithLabelValues(reason)
 	}
 	r := prometheus.NewRegistry()
 	r.MustRegister(m.requests, m.rejected, &nodeCollector{*c, issues},
@@ -76,16 +76,17 @@ func (m *metrics) recordRequest(route string, status int) {
 	m.requests.WithLabelValues(route, strconv.Itoa(status)).Inc()
 }
 
-// collector reads counters and gauges of the node when it is asked.
+// A nodeCollector reads the node's counters and gauges on each scrape.
 type nodeCollector struct {
 	config Config
 	issues func() []api.Issue
 }
 
-// Describe implements prometheus.Collector. It announces no metric, so the registry checks each one when it is collected.
+// Describe implements [prometheus.Collector]. It describes no metrics, so the registry checks each
+// one when it is collected.
 func (*nodeCollector) Describe(chan<- *prometheus.Desc) {}
 
-// Collect implements prometheus.Collector.
+// Collect implements [prometheus.Collector].
 func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	sink, cfg := metricSink(ch), &c.config
 	st := cfg.Replica.State()
@@ -113,12 +114,12 @@ func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-// metric describes a metric. The name is without its prefix.
+// newDesc returns the descriptor of a metric. It adds the prefix "authd_" to name.
 func newDesc(name, help string, labels ...string) *prometheus.Desc {
 	return prometheus.NewDesc("authd_"+name, help, labels, nil)
 }
 
-// scrape takes the values of one request for the metrics.
+// A metricSink receives the samples of one scrape.
 type metricSink chan<- prometheus.Metric
 
 func (sink metricSink) addGauge(d *prometheus.Desc, v float64, labels ...string) {
@@ -129,7 +130,8 @@ func (sink metricSink) addCounter(d *prometheus.Desc, v uint64, labels ...string
 	sink <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(v), labels...)
 }
 
-// counters takes counts by their labels, which have slashes between them.
+// addCounters adds a counter for each entry of counts. Each key holds the label values, separated
+// by slashes.
 func (sink metricSink) addCounters(d *prometheus.Desc, counts map[string]uint64) {
 	for labels, n := range counts {
 		sink.addCounter(d, n, strings.Split(labels, "/")...)
@@ -137,7 +139,8 @@ func (sink metricSink) addCounters(d *prometheus.Desc, counts map[string]uint64)
 }
 
 func (sink metricSink) addIssues(issues []api.Issue) {
-	counts := map[[4]string]float64{} // Prometheus refuses all metrics of a node that has two with the same labels
+	// Merge issues with equal labels, because a duplicate series would fail the whole scrape.
+	counts := map[[4]string]float64{}
 	for _, issue := range issues {
 		counts[[4]string{issue.Code, issue.Subject, issue.Urgency, issue.Remedy}]++
 	}
@@ -159,8 +162,8 @@ func (sink metricSink) addDNSStats(s zone.Stats) {
 	}
 }
 
-// histogram turns buckets that each count for themselves into ones that count
-// everything below their bound.
+// newCumulativeHistogram converts the per-bucket counts of d to the cumulative counts that
+// Prometheus expects.
 func newCumulativeHistogram(desc *prometheus.Desc, d zone.DurationHistogram, labels ...string) prometheus.Metric {
 	total, buckets := uint64(0), make(map[float64]uint64, len(d.Bounds))
 	for i, n := range d.Counts {

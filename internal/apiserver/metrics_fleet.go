@@ -2,9 +2,10 @@ package apiserver
 
 import "authd/cluster/state"
 
-// rotationKinds are the kinds of rotations, as a label has them.
+// rotationKinds are the label values for the kinds of bulk rotation.
 var rotationKinds = [...]string{"planned", "drill", "emergency"}
 
+// rotationKindIndex returns the index of r's kind in [rotationKinds].
 func rotationKindIndex(r *state.BulkRotation) int {
 	switch {
 	case r.Drill:
@@ -15,7 +16,8 @@ func rotationKindIndex(r *state.BulkRotation) int {
 	return 0
 }
 
-// leftOf is how many domains a rotation has before it, on the way that it goes.
+// remainingDomains returns the number of domains that r has yet to process in its current
+// direction, forward or rolling back.
 func remainingDomains(r *state.BulkRotation) uint64 {
 	if r.RollingBack && !r.ScanDone {
 		return uint64(max(r.Started, r.RolledBack+r.NotRolledBack) - r.RolledBack - r.NotRolledBack)
@@ -23,8 +25,10 @@ func remainingDomains(r *state.BulkRotation) uint64 {
 	return uint64(r.Outstanding())
 }
 
-// fleet takes what is under way for many domains. All of it is read from counts that the machine keeps, so that what a scrape costs does
-// not follow the domains. Every series is there from the start, so that a first rotation is seen as a change.
+// addDomainStats adds the progress of bulk rotations and the number of domains in each state. It
+// reads only counters that the state maintains, so the cost of a scrape is independent of the
+// number of domains. Every series is always exported, so that the first rotation is visible as a
+// change.
 func (sink metricSink) addDomainStats(st state.State) {
 	var remaining [len(rotationKinds)][2]uint64 // running, paused
 	for r := range st.Rotations().All() {

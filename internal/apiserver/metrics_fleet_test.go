@@ -10,7 +10,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// scraped checks lines of the metrics.
+// wantMetrics checks that /metrics contains each of the given lines.
 func (env *testEnv) wantMetrics(lines ...string) {
 	env.Helper()
 	text := env.Do("GET", "/metrics", "").Body.String()
@@ -41,7 +41,8 @@ func TestMetricsTrackBulkRotationProgress(t *testing.T) {
 	env.wantMetrics(`authd_rotation_domains_left{kind="emergency",state="paused"} 0`)
 }
 
-// Anybody can have an account, and pause an emergency for ever.
+// Anyone can create an account and pause an emergency rotation indefinitely, so that must not page
+// an operator.
 func TestTenantRotationDoesNotPageOperator(t *testing.T) {
 	env := newTestEnv(t)
 	env.ConfirmStandbys(env.AddDomain("acme", "a.example", "cname").ID)
@@ -52,5 +53,5 @@ func TestTenantRotationDoesNotPageOperator(t *testing.T) {
 	env.wantMetrics(`authd_rotation_domains_left{kind="emergency",state="running"} 0`)
 	env.AdvanceRotations()
 	env.AdvanceTime(4 * time.Hour)
-	env.wantIssues("soon compromised_keys") // never "now", which pages somebody
+	env.wantIssues("soon compromised_keys") // never "now", which pages an operator
 }

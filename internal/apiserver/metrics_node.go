@@ -2,7 +2,8 @@ package apiserver
 
 import "authd/cluster"
 
-// node takes the figures of the node's mechanisms.
+// addNodeStats adds the statistics of the node's log, disk, key generator, peer connections and
+// clock.
 func (sink metricSink) addNodeStats(s cluster.Stats) {
 	sink.addGauge(newDesc("log_tail_entries", "Entries after the last snapshot, replayed at startup."), float64(s.TailEntries))
 	sink.addGauge(newDesc("log_tail_bytes", "Size of these entries."), float64(s.TailBytes))
@@ -13,7 +14,8 @@ func (sink metricSink) addNodeStats(s cluster.Stats) {
 	sink.addGauge(newDesc("clock_ahead_seconds", "How far this node's clock is ahead of the cluster's time, which moves with writes."), s.ClockOffset.Seconds())
 }
 
-// leader takes what the leader waits for, and what its DNS checks found.
+// addLeaderStats adds the age of the leader's oldest propagation wait and the results of its DNS
+// checks.
 func (sink metricSink) addLeaderStats(l Leader, now int64) {
 	oldest := now
 	for _, w := range l.PropagationWaits() {

@@ -19,8 +19,8 @@ import (
 
 var update = flag.Bool("update", false, "write the OpenAPI documents anew")
 
-// The documents are committed, so that a change of the API shows in review. They are
-// generated from the handlers' own types; after a deliberate change run
+// The documents are generated from the handlers' types, and are committed so that API changes are
+// visible in review. After an intentional change, run:
 //
 //	go test ./internal/apiserver -run OpenAPI -update
 func TestOpenAPIDocumentsMatchGoldenFiles(t *testing.T) {
@@ -131,7 +131,8 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 	t.Logf("operations: %v", listed)
 }
 
-// describing is a handler that answers nothing but what it is.
+// newStubHandler returns a handler whose dependencies are stubs. It can only list its routes and
+// OpenAPI documents.
 func newStubHandler(t *testing.T) *apiserver.Handler {
 	t.Helper()
 	h, err := apiserver.New(apiserver.Config{Replica: stubReplica{}, Members: stubMembers{}, Propagation: stubPropagation{}, Certificates: stubCertificates{}, Snapshots: stubSnapshots{}, KeyAccessLog: stubKeyAccessLog{}, Keyring: stubKeyring{}, DigestSigner: stubDigestSigner{}, KeyUsage: stubKeyUsage{}, Leader: stubLeader{}, Logger: slog.New(slog.DiscardHandler),

@@ -22,14 +22,15 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// free says whether nobody has a place in a room.
+// isIdle reports whether the semaphore's whole capacity is available.
 func isIdle(sem *fairqueue.Semaphore) bool { return sem.Available() == sem.Limit() }
 
-// One tenant's flood, through as many tokens as it has, neither starves another nor
-// changes anything where it is refused.
+// A tenant that floods the API, with any number of tokens, must not starve other tenants, and its
+// rejected requests must change nothing.
 func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	env := newTestEnv(t)
-	const capacity, tenantQuota = 16, 2 // of what is left for those who proved a domain, and for the platform
+	// An unproven tenant gets half of what is not reserved for proven tenants and the platform.
+	const capacity, tenantQuota = 16, 2
 	env.Handler.Routes().AdmissionControl.Requests = fairqueue.NewSemaphore(capacity)
 	second := env.AddToken(accounts.AccessToken{Scope: "tenant:acme", Note: "another"})
 	env.AddToken(accounts.AccessToken{Scope: "tenant:acme"})
@@ -91,8 +92,7 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	}
 }
 
-// What bodies hold in memory is bounded over all requests, whether they say their
-// length or not.
+// The memory for request bodies is limited across all requests, with or without a Content-Length.
 func TestBodyBytesInFlightAreLimited(t *testing.T) {
 	env := newTestEnv(t)
 	env.Handler.Routes().AdmissionControl.Bodies = fairqueue.NewSemaphore(4 * api.MaxBodySize)
@@ -136,7 +136,7 @@ func TestBodyBytesInFlightAreLimited(t *testing.T) {
 	}
 }
 
-// Large bodies are decoded in turns, small ones wait for none of them.
+// Only a few large bodies are decoded at once. Small bodies do not wait for them.
 func TestLargeBodyDecodingIsLimited(t *testing.T) {
 	env := newTestEnv(t)
 	post := func(id string, size int) servertest.Response {
@@ -145,7 +145,8 @@ func TestLargeBodyDecodingIsLimited(t *testing.T) {
 		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 		return env.Send(r)
 	}
-	for range cap(env.Handler.Routes().AdmissionControl.Decoding) { // as if as many were decoded
+	for range cap(env.Handler.Routes().AdmissionControl.Decoding) {
+		// Occupy all decoding slots.
 		env.Handler.Routes().AdmissionControl.Decoding <- struct{}{}
 	}
 	large := make(chan int)
@@ -167,13 +168,15 @@ func TestLargeBodyDecodingIsLimited(t *testing.T) {
 	}
 }
 
-// Lists that look at all there is take turns; what looks at one thing waits for none.
+// Only a few requests may scan all domains or events at once. Requests for a single object do not
+// wait for them.
 func TestConcurrentScansAreLimited(t *testing.T) {
 	env := newTestEnv(t)
 	id := env.AddDomain("acme", "send.customer.example", "cname").ID
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"tenants":["acme"]}`)
 	scanPaths := []string{"/v1/domains", "/v1/audit", "/v1/domains/" + id + "/timeline", "/v1/pools/dedicated"}
-	for range cap(env.Handler.Routes().AdmissionControl.Decoding) { // as if as many were looked at
+	for range cap(env.Handler.Routes().AdmissionControl.Decoding) {
+		// Occupy all scan slots, of which there are as many as decoding slots.
 		if err := env.Handler.ScanLimiter().Queue.Acquire(t.Context(), fairqueue.Flow{Bucket: "other"}, false); err != nil {
 			t.Fatal(err)
 		}
@@ -191,7 +194,8 @@ func TestConcurrentScansAreLimited(t *testing.T) {
 		}
 	}
 	env.Handler.ScanLimiter().Queue.Release()
-	for range 3 { // each gives its place back
+	for range 3 {
+		// Repeat, to check that each request releases its slot.
 		for _, path := range scanPaths {
 			if resp := env.Do("GET", path, ""); resp.Code != http.StatusOK {
 				t.Errorf("%s in its turn: %d", path, resp.Code)
@@ -214,8 +218,8 @@ func TestFullWriteQueueIsCounted(t *testing.T) {
 	}
 }
 
-// A body that comes a byte at a time ends with the deadline, tells so, and
-// changes nothing; its place is free again.
+// A body that arrives one byte at a time fails with status 408 at the deadline. The request changes
+// nothing and releases its slot.
 func TestSlowBodyTimesOut(t *testing.T) {
 	env := newTestEnv(t)
 	config := env.Config

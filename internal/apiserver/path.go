@@ -5,9 +5,10 @@ import (
 	"strings"
 )
 
-// clean collapses repeated slashes in place, because a signer's own example
-// configuration produces such paths and does not follow redirects. It refuses
-// dot segments, for which ServeMux would answer with a redirect.
+// cleanPath collapses repeated slashes in the path of u, and reports whether the path is
+// acceptable. One signer's example configuration produces such paths, and that signer does not
+// follow redirects. cleanPath rejects dot segments, to which [http.ServeMux] would reply with a
+// redirect.
 func cleanPath(u *url.URL) bool {
 	if u.RawPath == "" && isSimplePath(u.Path) {
 		return true
@@ -39,7 +40,8 @@ func cleanPath(u *url.URL) bool {
 	return true
 }
 
-// usual says whether a path is one that clean leaves as it is, without escapes.
+// isSimplePath reports whether path needs neither escaping nor cleaning. It is the fast path of
+// [cleanPath].
 func isSimplePath(path string) bool {
 	if path == "" || path[0] != '/' {
 		return false

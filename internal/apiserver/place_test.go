@@ -22,8 +22,9 @@ import (
 	"authd/zone/zonetest"
 )
 
-// customersDNS has the zones of customers, by apex, with a record a line. One name server answers for all of them, and it is the resolver too. So
-// nothing but the answers shows where a zone begins.
+// customerZones maps the apex of each customer zone to its records, one per line. A single name
+// server is authoritative for all of them and is also the resolver, so only the answers reveal
+// where a zone begins.
 type customerZones map[string]string
 
 func (z customerZones) exchange(_ context.Context, proto string, query *dns.Msg, _ netip.AddrPort) (*dns.Msg, error) {
@@ -45,7 +46,8 @@ func (z customerZones) exchange(_ context.Context, proto string, query *dns.Msg,
 	return m, nil
 }
 
-// add is what a customer does in the DNS settings of a zone. What else stands at the name is replaced.
+// add adds a record to a zone, as a customer would in a DNS control panel. It replaces other
+// records at that name, except that NS records accumulate.
 func (z customerZones) add(apex, host, rrtype, value string) {
 	var kept []string
 	for line := range strings.Lines(z[apex]) {
@@ -56,7 +58,8 @@ func (z customerZones) add(apex, host, rrtype, value string) {
 	z[apex] = strings.Join(append(kept, host+" "+rrtype+" "+value), "\n")
 }
 
-// place is where a record belongs, and under which name: the lowest zone above it, behind a DNAME record if there is one.
+// locate returns the zone in which a record for name belongs, and its relative name there. That is
+// the closest enclosing zone, after following any DNAME record.
 func (z customerZones) locate(name string) (apex, host string) {
 	for suffix := name; suffix != ""; _, suffix, _ = strings.Cut(suffix, ".") {
 		text, ok := z[suffix]
@@ -74,8 +77,9 @@ func (z customerZones) locate(name string) (apex, host string) {
 	return "", name
 }
 
-// TestEachPlaceNamesTheZoneThatAnswers: a customer reads on the set-up page which record belongs into which zone, in their language, and types that.
-// Then all records are there. And whoever else names a zone or a name to enter says the same.
+// A customer reads on the setup page, in their own language, which record belongs in which zone,
+// and enters exactly that. All records must then be found. Every other view that names a zone or a
+// host must agree with the page.
 func TestSetupInstructionsNameCorrectZone(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -83,7 +87,7 @@ func TestSetupInstructionsNameCorrectZone(t *testing.T) {
 	for _, c := range []struct {
 		name, domain, mode string
 		zones              customerZones
-		proxied            bool // at first
+		proxied            bool // the customer first adds proxied records
 	}{
 		{name: "registered domain", domain: "boots.example", mode: "cname", zones: customerZones{"boots.example": "@ MX 10 mail.boots.example."}},
 		{name: "delegation", domain: "send.boots.example", mode: "delegated", zones: customerZones{"boots.example": "@ MX 10 mail.boots.example."}},
@@ -106,7 +110,7 @@ func TestSetupInstructionsNameCorrectZone(t *testing.T) {
 	}
 }
 
-// newcomer is a customer who does what the set-up page says.
+// A setupCustomer is a customer who follows the instructions on the setup page.
 type setupCustomer struct {
 	*browser
 	dns                    customerZones
@@ -128,17 +132,21 @@ func newSetupCustomer(t *testing.T, zones customerZones, domain, mode, language 
 	env.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
 	c.id, c.link = added.ID, env.AddSetupLink(added.ID)
 	env.Tokens["link"] = c.link
-	isDKIM := func(r api.Record) bool { return r.Purpose == "dkim" } // a DNS check tells whether another company answers for these
+	// Omit the DKIM records, because only a DNS check reveals whether a third party serves their
+	// names.
+	isDKIM := func(r api.Record) bool { return r.Purpose == "dkim" }
 	c.checkPlacement("the reply about the new domain", slices.DeleteFunc(slices.Clone(added.Records), isDKIM), "")
 	return c
 }
 
-// agrees compares what names zones with the customer's DNS.
+// checkPlacement checks the zone and host of each record that a view shows against the customer's
+// DNS. If zoneName is not empty, it must be the zone of the last record.
 func (c *setupCustomer) checkPlacement(view string, records []api.Record, zoneName string) {
 	c.Helper()
 	for _, r := range records {
 		apex, host := c.dns.locate(r.Name)
-		if r.Status == "found" && r.Purpose == "dkim" { // nobody adds it again
+		if r.Status == "found" && r.Purpose == "dkim" {
+			// The customer does not need to add it again.
 			continue
 		}
 		if r.Zone != apex || r.Host != host {
@@ -153,7 +161,8 @@ func (c *setupCustomer) checkPlacement(view string, records []api.Record, zoneNa
 	}
 }
 
-// compare has everybody say where the customer adds the records.
+// checkAllViews checks that every view places the records correctly, and returns the data of the
+// setup page.
 func (c *setupCustomer) checkAllViews() api.Setup {
 	c.Helper()
 	s := c.testEnv.GetSetup()
@@ -179,10 +188,11 @@ func (c *setupCustomer) checkAllViews() api.Setup {
 	return s
 }
 
-// setUp goes on until the page says that all is done.
+// followInstructions adds the records that the setup page shows until the page reports that setup
+// is complete.
 func (c *setupCustomer) followInstructions(proxied bool) {
 	c.Helper()
-	const maxAttempts = 4 // times that a customer reads the page
+	const maxAttempts = 4 // times that the customer reads the page
 	for range maxAttempts {
 		time.Sleep(time.Minute)
 		c.SetTime(c.Now.Add(time.Minute))
@@ -212,7 +222,7 @@ func (c *setupCustomer) followInstructions(proxied bool) {
 	c.Errorf("a customer who did what the page said still reads:\n%s", page.text)
 }
 
-// copied are the names and values of the page's table.
+// copyableRecords returns the name and value of each record in the page's table.
 func (p *htmlPage) copyableRecords() (list [][2]string) {
 	for n := range p.root.Descendants() {
 		if n.Data != "tr" || attribute(n, "class") == "fix" {

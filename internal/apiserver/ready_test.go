@@ -13,7 +13,7 @@ import (
 func TestDisablingVerificationRequiresLabMode(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(false)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`) // no change
+	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`) // allowed, because it changes nothing
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false}`)
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)
 

@@ -39,8 +39,8 @@ func TestRollbackWithinWindow(t *testing.T) {
 	}
 }
 
-// TestStoreLeakedRevokesTheStandbyAndSaysWhenTheNextKeySigns also in slots, where
-// a name has to leave caches first.
+// A compromised key store revokes the standby key, and the response states when the next key will
+// sign. With fixed slots, the old record must first expire from caches.
 func TestStoreCompromiseRevokesStandbyKey(t *testing.T) {
 	for mode, wait := range map[string]int64{"delegated": keys.UniquePublishInterval, "cname": keys.TTLShort + keys.TTLOverrunMargin} {
 		t.Run(mode, func(t *testing.T) {
@@ -67,12 +67,12 @@ func TestStoreCompromiseRevokesStandbyKey(t *testing.T) {
 	}
 }
 
-// TestStoreLeakedWhileAKeyIsRetired: that key was in it too, so it is not called one
-// that made room, and what is said of exposure and mail is true of it.
+// A retired key was in the compromised store too. It must not be reported as revoked merely to free
+// a slot, and the reported exposure and mail risk must cover it.
 func TestStoreCompromiseIncludesRetiredKey(t *testing.T) {
 	for oldKeyAction, c := range map[string]struct {
 		revoked int
-		exposed int64 // from now on
+		exposed int64 // remaining exposure, in seconds
 		message string
 	}{
 		"revoke":               {2, 3600, "signed before they were retired fails DKIM from now on"},
@@ -110,8 +110,8 @@ func TestStoreCompromiseIncludesRetiredKey(t *testing.T) {
 	}
 }
 
-// TestLeakedStoreTakesEveryAlgorithm, whichever key the caller saw; again for that
-// key it does nothing.
+// A store compromise replaces the keys of every algorithm, whichever key the caller names.
+// Repeating the request for that key does nothing.
 func TestStoreCompromiseCoversAllAlgorithms(t *testing.T) {
 	env := newTestEnv(t)
 	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`))
@@ -128,8 +128,8 @@ func TestStoreCompromiseCoversAllAlgorithms(t *testing.T) {
 	}
 }
 
-// TestLeakedStoreTakesWhatSignsByThen: a schedule rotates while the request is on its
-// way, and the key that signs now was in the store as well.
+// A scheduled rotation commits while the request is in flight. The newly active key was in the
+// store too, so it must be replaced.
 func TestStoreCompromiseCoversConcurrentlyActivatedKey(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", "send.customer.example", "cname")
@@ -145,8 +145,8 @@ func TestStoreCompromiseCoversConcurrentlyActivatedKey(t *testing.T) {
 	}
 }
 
-// TestRotationsThatCannotBeAreRefusedWithTheRemedy: each is a 4xx, names its
-// field, says what to do, and changes nothing.
+// Each impossible rotation must fail with a 4xx status, name the field, suggest a remedy, and
+// change nothing.
 func TestInvalidRotationsAreRejectedWithRemedy(t *testing.T) {
 	env := newTestEnv(t)
 	suspended := env.AddDomain("globex", "suspended.example", "cname")
@@ -207,8 +207,8 @@ func TestInvalidRotationsAreRejectedWithRemedy(t *testing.T) {
 	}
 }
 
-// TestSecondEmergencyWithoutAStandbyIsTakenAndSaysWhyAndWhen: it is no refusal,
-// because the key leaked all the same.
+// A second emergency is accepted even without a standby key, because the key has leaked regardless.
+// The response states why the switch waits and until when.
 func TestEmergencyWithoutStandbyIsAccepted(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -220,8 +220,8 @@ func TestEmergencyWithoutStandbyIsAccepted(t *testing.T) {
 	}
 }
 
-// TestRestoreWithNoSlotFreeSaysWhen: its last key was revoked while it left, and what
-// the other slots answered is still in caches.
+// The domain's last key was revoked while it was scheduled for deletion, and the records of the
+// other slots are still cached. The rejected restore must state when a slot becomes free.
 func TestRestoreWithoutFreeSlotReportsReadyTime(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", "send.customer.example", "cname")

@@ -15,16 +15,19 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// call is what a call asks of its caller besides admin, who may make all.
+// A routeSpec describes which scopes besides admin may call a route.
 type routeSpec struct {
-	scopes string // which enter: read, support (as read), tenant (and app, unless forTenantsAlone), signer, backup, edge, metrics, link; "anyone": also without a token
-	// body is one that is taken, of a write that tenants may make: what is another
-	// tenant's must be found out before anything else.
+	// scopes is a space-separated list of the permitted scopes. "read" implies support, and
+	// "tenant" implies app unless [isDeniedToApp] holds. "link" means a setup link, and "anyone"
+	// means that no token is needed.
+	scopes string
+	// body is a valid request body for a write that tenants may make. With it, a request for
+	// another tenant's object reaches the ownership check.
 	body string
 }
 
-// everyCall is every call that there is. What is added to the API is added here,
-// with who may make it.
+// allRoutes returns every route of the API, by pattern. A new operation must be added here with its
+// permitted scopes.
 func allRoutes() map[string]routeSpec {
 	const domainPath = "/v1/domains/{domain}"
 	return map[string]routeSpec{
@@ -164,8 +167,8 @@ func allRoutes() map[string]routeSpec {
 	}
 }
 
-// of is the request of a call for a domain with everything that it has, and for a
-// rotation.
+// buildRequest returns a request for the route, with path parameters that refer to d and to the
+// given rotation.
 func (c routeSpec) buildRequest(pattern string, d api.Domain, rotation string) (method, path, body string) {
 	method, path, _ = strings.Cut(pattern, " ")
 	id := "x"
@@ -180,8 +183,8 @@ func (c routeSpec) buildRequest(pattern string, d api.Domain, rotation string) (
 		"{selector}", d.Keys[0].Selector, "{name}", "held", "{type}", "A", "{zone}", "p-dns.test", "{pool}", "default", "{server}", "ns1").Replace(path), c.body
 }
 
-// forTenantsAlone reports whether a tenant may make a call that the scope app may not: reading
-// private keys or the audit log, and publishing records or keys.
+// isDeniedToApp reports whether a route that tenants may call is denied to the scope app. Those are
+// the routes that read private keys or the audit log, or that publish records or keys.
 func isDeniedToApp(pattern string) bool {
 	if !strings.HasPrefix(pattern, "GET ") && (strings.Contains(pattern, "/records") || strings.HasSuffix(pattern, "/keys")) {
 		return true
@@ -192,7 +195,7 @@ func isDeniedToApp(pattern string) bool {
 func (env *testEnv) callAs(scope, method, path, body string) servertest.Response {
 	env.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	cancel() // a change stream ends by itself
+	cancel() // makes an event stream end immediately
 	r := servertest.NewRequest(method, path, body).WithContext(ctx)
 	r.Header.Set("Content-Type", "application/json")
 	if scope != "" {
@@ -201,12 +204,12 @@ func (env *testEnv) callAs(scope, method, path, body string) servertest.Response
 	return env.Send(r)
 }
 
-// The whole matrix: what is not allowed is refused before anything is read of the
-// request, and nothing is refused for its scope that is allowed.
+// For every route and scope, a forbidden call must be rejected before the request is parsed, and a
+// permitted call must not be rejected because of its scope.
 func TestEveryRouteEnforcesScopes(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	env.Tokens["link"] = env.AddSetupLink(env.AddDelegatedDomain("globex", "send.globex.example").ID) // the calls end the other
+	env.Tokens["link"] = env.AddSetupLink(env.AddDelegatedDomain("globex", "send.globex.example").ID) // separate domain, since the calls delete the first
 	routes := allRoutes()
 	if served, listed := slices.Sorted(maps.Keys(env.Handler.Routes().AccessByPattern())), slices.Sorted(maps.Keys(routes)); !slices.Equal(served, listed) {
 		t.Fatalf("the API has\n%s\nthe table of scopes\n%s", strings.Join(served, "\n"), strings.Join(listed, "\n"))
@@ -233,7 +236,8 @@ func TestEveryRouteEnforcesScopes(t *testing.T) {
 				t.Errorf("%s as %s: %d %s", pattern, scope, resp.Code, resp.Body)
 			}
 		}
-		// An admin may make all other calls. But only a link says which domain's page is meant.
+		// An admin may call all other routes, but only a setup link identifies the domain of a
+		// setup page.
 		if c.scopes == "link" {
 			if resp := env.callAs("admin", method, path, body); resp.Code != http.StatusForbidden {
 				t.Errorf("%s as admin: %d %s", pattern, resp.Code, resp.Body)
@@ -242,8 +246,8 @@ func TestEveryRouteEnforcesScopes(t *testing.T) {
 	}
 }
 
-// Whatever a tenant may call, the things of another are not there, and stay as
-// they are.
+// On every route that a tenant may call, another tenant's objects must appear not to exist, and
+// must stay unchanged.
 func TestOtherTenantsObjectsAreNotFound(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -264,7 +268,7 @@ func TestOtherTenantsObjectsAreNotFound(t *testing.T) {
 		method, path, body := c.buildRequest(pattern, d, rotation.ID)
 		want := http.StatusNotFound
 		if pattern == "POST /v1/rotations" {
-			want = http.StatusForbidden // it names itself as who may
+			want = http.StatusForbidden // the body explicitly names another tenant
 		}
 		if resp := env.callAs("tenant:globex", method, path, body); resp.Code != want {
 			t.Errorf("%s as another tenant: %d %s", pattern, resp.Code, resp.Body)

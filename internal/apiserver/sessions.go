@@ -9,12 +9,14 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// SessionEnded says whether somebody has logged out of a session of the console, on any node. session is the SHA-256 of the cookie.
+// SessionEnded reports whether the user has logged out of a console session on any node. session is
+// the SHA-256 hash of the session cookie.
 func (h *Handler) SessionEnded(session [32]byte) bool {
 	return h.replica.State().Accounts().SessionEnded(session)
 }
 
-// EndSession ends a session of the console on all nodes. until is when it would have ended by itself.
+// EndSession ends a console session on all nodes. expiresAt is when the session would have expired
+// anyway.
 func (h *Handler) EndSession(ctx context.Context, session [32]byte, expiresAt time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, request.ProposeTimeout)
 	defer cancel()

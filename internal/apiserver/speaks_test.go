@@ -18,7 +18,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// schema is as much of JSON Schema as the document of the API has.
+// A fieldSchema is the subset of JSON Schema that the OpenAPI documents use.
 type fieldSchema struct {
 	Ref                  string `json:"$ref"`
 	Type                 any
@@ -29,7 +29,7 @@ type fieldSchema struct {
 	AdditionalProperties any
 }
 
-// document is one of the two OpenAPI documents.
+// An apiDocument is one of the two OpenAPI documents.
 type apiDocument struct {
 	Paths map[string]map[string]struct {
 		Parameters []struct {
@@ -43,13 +43,16 @@ type apiDocument struct {
 	Components struct{ Schemas map[string]*fieldSchema }
 }
 
-// value makes up what a field says. Names are those of another tenant's things. all: with all fields, and not only the required ones.
+// generateValue returns a value for the field name with schema s. It takes strings from names,
+// which refer to another tenant's objects. Objects get only their required fields unless allFields
+// is set.
 func (d *apiDocument) generateValue(s *fieldSchema, name string, names map[string]string, allFields bool) any {
 	if s.Ref != "" {
 		s = d.Components.Schemas[strings.TrimPrefix(s.Ref, "#/components/schemas/")]
 	}
 	kind, _ := s.Type.(string)
-	if list, ok := s.Type.([]any); ok { // or null
+	if list, ok := s.Type.([]any); ok {
+		// The type is nullable.
 		kind, _ = list[0].(string)
 	}
 	switch {
@@ -77,13 +80,14 @@ func (d *apiDocument) generateValue(s *fieldSchema, name string, names map[strin
 	return 1
 }
 
-// bodies are requests with the required fields, with each other field, and with all.
+// generateBodies returns a body with only the required fields, one with all fields, and one for
+// each optional field added to the required ones.
 func (d *apiDocument) generateBodies(s *fieldSchema, names map[string]string) (list []string) {
 	if s == nil {
 		return []string{""}
 	}
 	add := func(v any) {
-		text, _ := json.Marshal(v) // it is made of texts and numbers
+		text, _ := json.Marshal(v) // cannot fail for strings and numbers
 		list = append(list, string(text))
 	}
 	minimal, full := d.generateValue(s, "", names, false).(map[string]any), d.generateValue(s, "", names, true).(map[string]any)
@@ -97,7 +101,8 @@ func (d *apiDocument) generateBodies(s *fieldSchema, names map[string]string) (l
 	return list
 }
 
-// requests are all that the document has: method, path and body.
+// generateRequests returns the method, path and body of requests for every operation in the
+// document, for each of the name sets.
 func (d *apiDocument) generateRequests(nameSets []map[string]string) (list [][3]string) {
 	for path, methods := range d.Paths {
 		for method, op := range methods {
@@ -124,10 +129,10 @@ func (d *apiDocument) generateRequests(nameSets []map[string]string) (list [][3]
 	return slices.Compact(list)
 }
 
-// A token speaks for what it was made for. With every request of the API, and everything that can be said in one, it neither reads nor
-// changes what belongs to others.
+// A token is limited to the purpose for which it was issued. No request, with any combination of
+// parameters, may read or change data that belongs to others.
 func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
-	const secret = "zyzzyva" // is in everything of the other tenant that no stranger knows
+	const secret = "zyzzyva" // marks all private data of the other tenant
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":3600000}`)
 	own := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -168,7 +173,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		nameSets = append(nameSets, merged)
 	}
 
-	// others is all that the callers must not change.
+	// dumpOtherTenants returns a text dump of everything that the callers must not change.
 	dumpOtherTenants := func() string {
 		st, b := env.State(), strings.Builder{}
 		for d := range st.Domains(state.ID{}) {
@@ -187,7 +192,8 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		for _, path := range []string{"/v1/tokens", "/v1/pools", "/v1/zones", "/v1/servers", "/v1/webhooks/" + hook.ID, "/v1/rotations/" + rotation.ID} {
 			b.WriteString(env.Do("GET", path, "").Body.String())
 		}
-		return regexp.MustCompile(`"serial":\d+`).ReplaceAllString(b.String(), "") // a zone's rises with each new name in it
+		// Omit zone serials, which rise whenever a name is added.
+		return regexp.MustCompile(`"serial":\d+`).ReplaceAllString(b.String(), "")
 	}
 	limited := map[string]accounts.AccessToken{
 		"a tenant":                           {Scope: "tenant:acme"},
@@ -202,19 +208,21 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		env.Tokens[caller] = env.AddToken(token)
 	}
 	env.Tokens["a customer"], limited["a customer"] = env.AddSetupLink(own.ID), accounts.AccessToken{}
-	// reads says what a caller learns by a request that is hidden from it.
+	// sendAndFindLeak sends a request, and returns the first string in the response that should be
+	// hidden from the caller.
 	sendAndFindLeak := func(caller, method, target, body string) (leaked string, resp servertest.Response) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		if strings.HasPrefix(target, "/v1/events") || strings.HasPrefix(target, "/v1/dkim/changes") {
-			cancel() // they wait for news
+			cancel() // these requests would block waiting for changes
 		}
 		r := servertest.NewRequest(method, target, body).WithContext(ctx)
 		r.Header.Set("Authorization", "Bearer "+env.Tokens[caller])
 		r.Header.Set("Content-Type", "application/json")
 		resp = env.Send(r)
 		hidden := []string{secret, other.Keys[0].Selector}
-		if limited[caller].Pools == nil { // others sign with the platform's key too
+		if limited[caller].Pools == nil {
+			// A pool's signers legitimately see the platform's cosigning key.
 			hidden = append(hidden, platform.Keys[0].Selector)
 		}
 		for _, s := range hidden {
@@ -247,7 +255,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 			}
 		}
 	}
-	// The same requests show and change it to those who may do that.
+	// As a control, the same requests must reveal and change that data for an admin.
 	leakingPaths := map[string]bool{}
 	for _, r := range requests {
 		if leaked, _ := sendAndFindLeak("admin", r[0], r[1], r[2]); leaked != "" && r[0] == "GET" {

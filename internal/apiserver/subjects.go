@@ -18,13 +18,14 @@ import (
 	"authd/internal/webhook"
 )
 
-// subject is a part of what the API is about. Its fields say what it needs: a writer if it changes something, walks if it
-// has long lists, and other subjects.
+// A resource is a group of related API operations. Its fields are its dependencies: a
+// [request.Writer] if it changes the state, a [request.ScanLimiter] if it serves long lists, and
+// other resources.
 type resource interface {
 	Register(routes *request.Routes)
 }
 
-// subjects makes all subjects.
+// newResources creates all resources of the API.
 func (h *Handler) newResources(c *Config) ([]resource, error) {
 	w := &request.Writer{Replica: c.Replica, WaitPropagated: c.Propagation.WaitPropagated, Warnings: platform.NewPoolWarnings, Logger: c.Logger, OnReject: h.RecordRejection}
 	signing := &signing.API{
@@ -53,16 +54,14 @@ func (h *Handler) newResources(c *Config) ([]resource, error) {
 	}, h.newOperatorResources(c, w)...), nil
 }
 
-// services are the subjects for programs, and those about the cluster itself.
+// newOperatorResources creates the resources for events, access tokens and the cluster itself.
 func (h *Handler) newOperatorResources(c *Config, w *request.Writer) []resource {
 	return []resource{
-		// who follows what happens
 		&events.API{
 			Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Webhooks: c.Webhooks, RateLimiter: h.rateLimiter, Now: c.Now, RecentDeliveryAttempts: c.Leader.RecentDeliveryAttempts,
 			Authenticate: h.identify, StreamSlots: h.streamSlots, HeartbeatInterval: c.HeartbeatInterval, Done: h.streamsDone,
 		},
 		&tokens.API{Writer: w, Now: c.Now, Vendors: state.VendorsWithKeys(), OnAdminCreated: h.tokenMetrics.adminsCreated.Inc},
-		// the cluster
 		h.health, h.issues, h.metrics,
 		&nodes.API{
 			Writer: w, Node: c.Replica, Members: c.Members, Certificates: c.Certificates, Snapshots: c.Snapshots, BackupHistory: c.BackupHistory, SnapshotSlots: h.snapshotSlots,
@@ -71,7 +70,8 @@ func (h *Handler) newOperatorResources(c *Config, w *request.Writer) []resource 
 	}
 }
 
-// NewWebhooks writes and sends what webhooks get. key derives secrets: see keyring.Maker.DerivedKey.
+// NewWebhooks returns an [events.Webhooks] that builds messages and posts them with sender.
+// deriveKey derives the webhook secrets; see [keyring.Keyring.DerivedKey].
 func NewWebhooks(sender *webhook.Sender, deriveKey func(purpose string) ([32]byte, error), now func() time.Time) *events.Webhooks {
 	return &events.Webhooks{
 		Sender: sender, DeriveKey: deriveKey, Now: now, ViewDomain: domains.ViewDomain,

@@ -84,7 +84,8 @@ func TestTenantByteQuota(t *testing.T) {
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/acme", `{"max_bytes":1073741825}`)
 }
 
-// An ID says nothing to customers. Somebody may give the tenant its name later, and another one after that.
+// A tenant's ID means nothing to customers, so the setup page shows its name, which may be set or
+// changed later.
 func TestSetupPageShowsCurrentTenantName(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7731","domain":"bakery.example","mode":"cname"}`)

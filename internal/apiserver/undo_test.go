@@ -11,7 +11,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// lastUndo is the undo in the events of the last change; nil: they have none.
+// lastUndo returns the undo request in the events of the last change, or nil if they have none.
 func (env *testEnv) lastUndo() *api.UndoRequest {
 	for e := range env.State().AuditLog().EventsBefore(1<<62, "") {
 		if event := api.Event(*e); e.Index == env.State().Index() && event.Undo() != nil {
@@ -21,7 +21,7 @@ func (env *testEnv) lastUndo() *api.UndoRequest {
 	return nil
 }
 
-// undo undoes the last change.
+// undoLastChange sends the undo request of the last change. It uses desc in failure messages.
 func (env *testEnv) undoLastChange(desc string) {
 	env.Helper()
 	if u := env.lastUndo(); u == nil {
@@ -31,7 +31,7 @@ func (env *testEnv) undoLastChange(desc string) {
 	}
 }
 
-// differs shows where two texts begin to differ.
+// firstDifference returns excerpts of two strings around the first position at which they differ.
 func firstDifference(before, after string) string {
 	n := 0
 	for n < min(len(before), len(after)) && before[n] == after[n] {
@@ -41,7 +41,8 @@ func firstDifference(before, after string) string {
 	return "was … " + excerpt(before) + "\nis … " + excerpt(after)
 }
 
-// For each field that only an admin can change: after the change and its undo, GET says what it said before.
+// For each field that only an admin can change, GET must return the original value after the change
+// is undone.
 func TestEveryFieldChangeCanBeUndone(t *testing.T) {
 	for _, c := range patchableResources {
 		if strings.HasPrefix(c.path, "/v1/domains/") || strings.HasPrefix(c.path, "/v1/tenants/") {
@@ -64,7 +65,7 @@ func TestEveryFieldChangeCanBeUndone(t *testing.T) {
 	}
 }
 
-// The same for what is removed, added or switched, and for records.
+// Additions, removals, state switches and record changes can be undone too.
 func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 	env, _ := newFieldEnv(t)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"values":["192.0.2.25"]}`)
@@ -98,8 +99,9 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 	}
 }
 
-// An admin replays an undo with full rights, so no route that another scope can use records one,
-// whoever calls it. The table of scopes lists every route, so new routes are covered.
+// An admin replays an undo request with full rights, so a route that another scope can call must
+// never record one, regardless of the caller. [allRoutes] lists every route, so new routes are
+// covered.
 func TestOnlyAdminRoutesRecordUndo(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")

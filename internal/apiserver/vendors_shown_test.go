@@ -15,7 +15,8 @@ import (
 	"authd/internal/leader"
 )
 
-// Customers, staff and programs ask the same question, and nobody hears "ready" if authd does not know it.
+// Customers, staff and programs must all see the same mail status, and none may see "ready" unless
+// authd knows that mail works.
 func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -119,12 +120,13 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 			b.signIn(env.Tokens["admin"])
 			consolePage := b.open("GET", "/domains/"+d.ID, nil)
 			if p := got.Mail.Problem; p != nil && c.code != "tenant_suspended" && c.code != "dns_silent" {
-				if message, _, _ := strings.Cut(p.Message, " 20"); !strings.Contains(consolePage.text, message) { // the console writes times as people do
+				if message, _, _ := strings.Cut(p.Message, " 20"); !strings.Contains(consolePage.text, message) {
+					// Cut off the timestamp, which the console formats differently.
 					t.Errorf("the console lacks %q: %s", message, consolePage.text)
 				}
 			}
 			if c.code == "tenant_suspended" {
-				return // the page says so
+				return // the setup page only reports the suspension
 			}
 			resp := env.RequestSetup(secret)
 			if page := servertest.Decode[api.Setup](env, resp); page.CanSend != (c.state == api.MailReady) || strings.Contains(resp.Body.String(), "ses-eu") {
@@ -134,7 +136,8 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 	}
 }
 
-// A record that a key needs is missed whatever the platform calls it, and before and after the domain counts as broken.
+// A missing key record must be reported for any selector pattern, both before and after the domain
+// counts as degraded.
 func TestMissingRecordsAreReportedForAnySelectorPattern(t *testing.T) {
 	const domain = "customer.example"
 	for _, pattern := range []string{"k{n}", "mailer{n}", "{n}-acme"} {
@@ -157,7 +160,7 @@ func TestMissingRecordsAreReportedForAnySelectorPattern(t *testing.T) {
 	}
 }
 
-// Staff see a problem of the whole account once, and not at each of its domains.
+// The overview shows a problem of the whole vendor account once, not for each of its domains.
 func TestOverviewShowsMailVendors(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddSigningDomain("customer.example", "cname")
@@ -183,7 +186,7 @@ func TestOverviewShowsMailVendors(t *testing.T) {
 	}
 }
 
-// What a vendor says of the platform's account is no business of its tenants.
+// A vendor's messages about the platform's account must be hidden from tenants.
 func TestVendorAccountDetailsAreHiddenFromTenants(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddSigningDomain("customer.example", "cname")

@@ -25,10 +25,12 @@ import (
 	"authd/internal/i18n"
 )
 
-// wrongs is the one list of what is wrong with the platform. Whatever shows that something is wrong takes it from here.
+// An issueTracker builds the list of the platform's issues. It is the single source for everything
+// that displays them.
 //
-// What a node knows of itself is in Wrong of the package cluster, and what only the leader can see in Wrong of internal/leader. Here is what
-// follows from the replicated data. wrong_kinds.go says for each code how urgent it is, and what to do.
+// It combines the issues that each node detects about itself (package cluster), those that only the
+// leader can detect (package leader), and those that follow from the replicated state. [issueKinds]
+// defines the urgency and the remedy for each code.
 type issueTracker struct {
 	replica interface {
 		State() state.State
@@ -38,10 +40,10 @@ type issueTracker struct {
 	health      *healthChecker
 	members     nodes.Members
 	listSigners func(context.Context) (list []keyusage.SignerStatus, unreachable []string)
-	nodeID      string // this one
+	nodeID      string // the local node
 	now         func() time.Time
 
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // guards the fields below
 	cachedAt time.Time
 	cached   []api.Issue
 }
@@ -55,19 +57,22 @@ func (tr *issueTracker) Register(routes *request.Routes) {
 	})
 }
 
-// entry is something that follows from the replicated data. since is 0 if it is not known.
+// newIssuef returns an issue that is derived from the replicated state. since is in Unix seconds,
+// or 0 if it is unknown.
 func newIssuef(code, subject string, since int64, format string, args ...any) api.Issue {
 	return toAPIIssue(cluster.Issue{Code: code, Subject: subject, Since: since, Message: fmt.Sprintf(format, args...)}, "")
 }
 
 const (
-	// maxNames is how many names an entry has of many domains or tenants with one cause.
+	// maxNamesPerIssue limits the names in an issue that affects many domains or tenants.
 	maxNamesPerIssue = 3
-	// maxWalked bounds the search for these names: a scrape must not walk a million domains.
+	// maxScanForNames limits the domains examined to find those names, because a metrics scrape
+	// must not scan a million domains.
 	maxScanForNames = 10_000
 )
 
-// named counts things, and names the first ones: "12 domains (a.example, b.example, c.example, …)".
+// formatCountWithNames formats a count followed by the first few names, such as "12 domains
+// (a.example, b.example, c.example, …)".
 func formatCountWithNames(n int, noun string, names []string) string {
 	if names = slices.Clone(names[:min(len(names), maxNamesPerIssue)]); len(names) == 0 {
 		return i18n.FormatCount(n, noun)
@@ -77,7 +82,7 @@ func formatCountWithNames(n int, noun string, names []string) string {
 	return i18n.FormatCount(n, noun) + " (" + strings.Join(names, ", ") + ")"
 }
 
-// namedDomains is named for the n domains of a list that pass a test.
+// describeDomains is like [formatCountWithNames] for the n domains in seq that satisfy match.
 func describeDomains(n int, seq iter.Seq[*state.Domain], match func(*state.Domain) bool) string {
 	var names []string
 	scanned := 0
@@ -92,7 +97,8 @@ func describeDomains(n int, seq iter.Seq[*state.Domain], match func(*state.Domai
 	return formatCountWithNames(n, "domain", names)
 }
 
-// behind says why this node may not know the newest domains. Empty: it knows them.
+// staleReason returns the reason why this node may lack the newest domains, or "" if it is up to
+// date.
 func (tr *issueTracker) staleReason() string {
 	for _, issue := range tr.replica.Issues() {
 		if issueKinds[issue.Code].blocks&blocksAPI != 0 && issue.Subject == "" || issue.Code == "leader" {
@@ -102,7 +108,7 @@ func (tr *issueTracker) staleReason() string {
 	return ""
 }
 
-// here is what is wrong with this node.
+// nodeIssues returns the issues that the local node has detected.
 func (tr *issueTracker) nodeIssues() (list []api.Issue) {
 	for _, issue := range append(tr.health.localIssues(), tr.replica.Issues()...) {
 		list = append(list, toAPIIssue(issue, tr.nodeID))
@@ -110,7 +116,8 @@ func (tr *issueTracker) nodeIssues() (list []api.Issue) {
 	return list
 }
 
-// list asks all nodes, which takes a second at most.
+// listAll returns all issues, the most urgent first, and caches the result. It queries every node,
+// which takes at most a second.
 func (tr *issueTracker) listAll(ctx context.Context) []api.Issue {
 	st, members := tr.replica.State(), tr.members.Status(ctx)
 	list := slices.Concat(memberIssues(st, members, tr.replica.Leader()), signing.VendorAccountIssues(st, tr.now().Unix()), suspendedTenantIssues(st), expiringTokenIssues(st, tr.now()), compromisedKeyIssues(st, tr.now()), backgroundJobIssues(st, tr.now().Unix()), redundancyIssues(st, members, tr.now()), tr.mailServerIssues(ctx, st))
@@ -127,7 +134,8 @@ func (tr *issueTracker) listAll(ctx context.Context) []api.Issue {
 	})
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	for i := range list { // if nobody knows when it began, it dates from when this node first listed it
+	for i := range list {
+		// An issue without a start time dates from when this node first listed it.
 		if issue := &list[i]; issue.Since == nil {
 			issue.Since = request.UnixTimeOrNil(tr.now().Unix())
 			if i := slices.IndexFunc(tr.cached, func(other api.Issue) bool { return other.Code == issue.Code && other.Subject == issue.Subject }); i >= 0 {
@@ -139,10 +147,10 @@ func (tr *issueTracker) listAll(ctx context.Context) []api.Issue {
 	return list
 }
 
-// listedFor is how long the list is good for what asks often.
+// issueCacheTTL is how long frequent callers reuse the list of issues.
 const issueCacheTTL = 10 * time.Second
 
-// lately is the list of the last seconds.
+// listCached is like listAll, but reuses a result that is younger than [issueCacheTTL].
 func (tr *issueTracker) listCached(ctx context.Context) []api.Issue {
 	tr.mu.Lock()
 	cached, fresh := tr.cached, tr.now().Sub(tr.cachedAt) < issueCacheTTL
@@ -153,8 +161,8 @@ func (tr *issueTracker) listCached(ctx context.Context) []api.Issue {
 	return tr.listAll(ctx)
 }
 
-// measured is for the metrics: what is wrong with this node, and on the leader all. So each thing is there once, and nothing comes from a
-// node that lags behind.
+// listForMetrics returns the issues to export as metrics. The leader exports all issues, and a
+// follower only its own, so that a lagging node does not export stale issues about the platform.
 func (tr *issueTracker) listForMetrics() (list []api.Issue) {
 	list = tr.nodeIssues()
 	if tr.replica.Leader() != tr.nodeID {
@@ -170,25 +178,29 @@ func (tr *issueTracker) listForMetrics() (list []api.Issue) {
 	return list
 }
 
-// lost says why receivers find no customer's records; nil: they do, as far as anybody knows.
+// diagnoseUnreachableZones returns the reason why mail receivers cannot resolve any customer's
+// records. It returns nil if at least one platform zone is not known to be unreachable.
 func (tr *issueTracker) diagnoseUnreachableZones(ctx context.Context) (diagnosis *api.Diagnosis) {
 	list := tr.listCached(ctx)
 	for p := range tr.replica.State().PlatformConfig().AllZones() {
 		if p.Internal {
-			continue // other customers' records do not point into it
+			// Other customers' records do not point into this zone.
+			continue
 		}
 		i := slices.IndexFunc(list, func(issue api.Issue) bool {
 			return issue.Code == "zone_not_found" && issue.Subject == p.Apex.Host() && issue.Urgency == api.UrgencyNow
 		})
 		if i < 0 {
-			return nil // customers' records point into two zones, and one is enough
+			// Customers' records point into two zones, and one is enough.
+			return nil
 		}
 		diagnosis = new(list[i].Diagnosis)
 	}
 	return diagnosis
 }
 
-// ofNodes is what nodes say, and which ones say nothing.
+// memberIssues returns the issues that the members report, and an issue for each unresponsive
+// member.
 func memberIssues(st state.State, members []cluster.MemberStatus, leader string) (list []api.Issue) {
 	for _, s := range members {
 		for _, issue := range s.Issues {
@@ -207,14 +219,16 @@ func memberIssues(st state.State, members []cluster.MemberStatus, leader string)
 		if issue.Code == "node_silent" || issue.Code == "node_off" {
 			issue.Message += quorumAdvice(st, members, issue.Subject)
 		}
-		if issue.Code == "node_silent" && st.Settings().VerificationDisabled { // authd dev runs it
+		if issue.Code == "node_silent" && st.Settings().VerificationDisabled {
+			// The cluster is run by "authd dev".
 			issue.Remedy = "Start it again, as the demonstration says: authd serve --config DIR/" + issue.Subject + ".toml"
 		}
 	}
 	return list
 }
 
-// votesWithout says what it costs that a node is away, if it votes.
+// quorumAdvice returns a sentence about how the absence of the given node affects the quorum. It
+// returns "" if the node is not a voter or there is nothing to advise.
 func quorumAdvice(st state.State, members []cluster.MemberStatus, absentID string) string {
 	voters, healthyVoters, isVoter, successor := 0, 0, false, ""
 	for _, s := range members {
@@ -231,7 +245,8 @@ func quorumAdvice(st state.State, members []cluster.MemberStatus, absentID strin
 		}
 	}
 	switch spare := healthyVoters - (voters/2 + 1); {
-	case !isVoter || spare < 0: // without a leader, nobody can remove it
+	case !isVoter || spare < 0:
+		// Without a quorum, the node cannot be removed.
 		return ""
 	case successor != "":
 		return " If you remove it, " + successor + " votes."
@@ -241,13 +256,16 @@ func quorumAdvice(st state.State, members []cluster.MemberStatus, absentID strin
 	return ""
 }
 
-// Platforms suspend spammers every day. Nobody means to suspend a tenth of all domains that are in use.
+// Platforms suspend spammers every day, but suspending a tenth of all domains in use is probably a
+// mistake. A suspension is an issue if it affects at least 1/massSuspensionDivisor of those
+// domains, and at least minMassSuspension.
 const (
 	massSuspensionDivisor = 10
 	minMassSuspension     = 10
 )
 
-// ofTenants has an entry for each suspended tenant that has so many domains, and one for all others together.
+// suspendedTenantIssues returns an issue for each suspended tenant with a large share of the
+// domains in use, and one more if the other suspended tenants together have such a share.
 func suspendedTenantIssues(st state.State) (list []api.Issue) {
 	inUse := st.StateCount(state.DomainVerified) + st.StateCount(state.DomainDegraded)
 	isMassSuspension := func(n int) bool { return n >= minMassSuspension && n*massSuspensionDivisor >= inUse }
@@ -269,11 +287,12 @@ func suspendedTenantIssues(st state.State) (list []api.Issue) {
 	return list
 }
 
-// maxExposed is how many domains with compromised keys the list examines and counts.
+// maxExposedDomains limits the domains with compromised keys that are examined and counted.
 const maxExposedDomains = 1000
 
-// ofCompromisedKeys returns one entry for all compromised keys that still verify. Tenants can cause
-// it, so it never pages anybody. A stuck emergency of the platform does, as emergency_waits.
+// compromisedKeyIssues returns a single issue for all compromised keys that still verify. Because
+// tenants can cause this issue, it never pages an operator. A stuck emergency rotation of the
+// platform does, with the code emergency_waits.
 func compromisedKeyIssues(st state.State, now time.Time) []api.Issue {
 	s := st.SummarizeExposures(request.ClusterTime(st, now), maxExposedDomains)
 	if !s.Exposed() {
@@ -303,10 +322,12 @@ func compromisedKeyIssues(st state.State, now time.Time) []api.Issue {
 	return []api.Issue{issue}
 }
 
-// emergencyPatience is after how long stolen keys that still sign wake somebody.
-const emergencyPageDelay = 3 * 60 * 60 // seconds
+// emergencyPageDelay is how long stolen keys may keep signing during an emergency rotation before
+// an operator is paged.
+const emergencyPageDelay = 3 * 60 * 60 // in seconds
 
-// ofWork is what does not go on, or did harm. Tenants' own rotations and webhooks are their business.
+// backgroundJobIssues returns the issues for stalled rotations, failing webhooks, and new keys
+// whose mail fails. It omits the rotations and webhooks that belong to tenants.
 func backgroundJobIssues(st state.State, now int64) (list []api.Issue) {
 	for r := range st.Rotations().All() {
 		if r.StartedByTenant == "" {
@@ -326,13 +347,14 @@ func backgroundJobIssues(st state.State, now int64) (list []api.Issue) {
 	return list
 }
 
-// ofRotation is what a rotation waits for.
+// rotationIssues returns the issues that hold up the bulk rotation r.
 func rotationIssues(st state.State, r *state.BulkRotation, now int64) (list []api.Issue) {
 	id, sample := r.ID.String(), st.SampleRotationDomains(r, maxScanForNames)
 	isWaiting := func(d *state.Domain) bool { return r.Outcome(d) == state.OutcomeWaiting }
 	if r.Emergency && !r.Drill && r.Waiting > 0 && now-r.StartedAt >= emergencyPageDelay {
 		list = append(list, newIssuef("emergency_waits", id, r.StartedAt, "stolen keys still sign for %s", describeDomains(int(r.Waiting), sample, isWaiting)))
-	} else if r.State == state.RotationPaused && (r.PausedAt == 0 || r.PauseDuration == 0) { // otherwise, it continues by itself
+	} else if r.State == state.RotationPaused && (r.PausedAt == 0 || r.PauseDuration == 0) {
+		// A timed pause would end by itself.
 		list = append(list, newIssuef("rotation_paused", id, r.PausedAt, "the rotation %s is paused, so it starts no further domains", id))
 	}
 	if r.NeedsRecord > 0 {
@@ -342,10 +364,11 @@ func rotationIssues(st state.State, r *state.BulkRotation, now int64) (list []ap
 	return list
 }
 
-// backupAge is how old the last backup may be. They are saved every night.
+// maxBackupAge is the age at which the last backup becomes an issue. Backups are saved nightly.
 const maxBackupAge = 30 * time.Hour
 
-// lacking is what to add before customers depend on the cluster.
+// redundancyIssues returns issues for too few nodes and for missing or outdated backups, which the
+// operator should resolve before customers depend on the cluster.
 func redundancyIssues(st state.State, members []cluster.MemberStatus, now time.Time) (list []api.Issue) {
 	switch len(members) {
 	case 1:
@@ -355,10 +378,11 @@ func redundancyIssues(st state.State, members []cluster.MemberStatus, now time.T
 		list = append(list, newIssuef("machines", "", 0, "while %s is off, DNS works, but nothing can be changed", voter.ID))
 	}
 	switch last := slices.MaxFunc(members, func(a, b cluster.MemberStatus) int { return a.LastBackupAt.Compare(b.LastBackupAt) }); {
-	case last.LastBackupAt.IsZero(): // also if the node that saved them is lost
+	case last.LastBackupAt.IsZero():
+		// This also happens if the node that saved the backups is lost.
 		issue := newIssuef("backup", "", 0, "no running node knows of a backup")
 		if st.Settings().VerificationDisabled || st.StateCount(state.DomainVerified)+st.StateCount(state.DomainDegraded) == 0 {
-			issue.Urgency = api.UrgencyLater // no customer depends on it
+			issue.Urgency = api.UrgencyLater // no customer depends on the cluster yet
 		}
 		list = append(list, issue)
 	case now.Sub(last.LastBackupAt) >= maxBackupAge:
@@ -369,10 +393,11 @@ func redundancyIssues(st state.State, members []cluster.MemberStatus, now time.T
 	return list
 }
 
-// maxSilentServers bounds the mail servers that the list names.
+// maxInactiveMailServers limits the mail servers that are listed as issues.
 const maxInactiveMailServers = 5
 
-// ofMailServers names those of the platform that followed the changes of keys, and have stopped. If there is none at all, customers wait for one.
+// mailServerIssues returns an issue for each of the platform's mail servers that has stopped
+// following key changes. It also returns an issue if domains need a mail server and none is known.
 func (tr *issueTracker) mailServerIssues(ctx context.Context, st state.State) (list []api.Issue) {
 	signers, unreachable := tr.listSigners(ctx)
 	for _, s := range signers {
@@ -395,16 +420,19 @@ func (tr *issueTracker) mailServerIssues(ctx context.Context, st state.State) (l
 	return list
 }
 
-// tokenWarning is how long before the last token for something expires that is a problem.
+// tokenExpiryWarningPeriod is how long before its expiry the last token for a purpose becomes an
+// issue.
 const tokenExpiryWarningPeriod = 14 * 24 * time.Hour
 
-// ofTokens names what will soon have no valid token any more, or has had none for some days: people who administer, and programs
-// of the platform such as mail servers. Each can have a later token already. Whoever made a token for less than two weeks knows that it ends.
+// expiringTokenIssues returns an issue for each purpose whose last token expires soon or has
+// recently expired. A purpose is administration, or one of the platform's programs, such as a mail
+// server. A token is ignored if a later one exists for the same purpose. A program's token that was
+// issued for at most two weeks is ignored too, because its creator expects the expiry.
 func expiringTokenIssues(st state.State, now time.Time) (list []api.Issue) {
 	latest := map[string]*accounts.AccessToken{}
 	for t := range st.Accounts().Tokens() {
 		if strings.HasPrefix(string(t.Scope), request.TenantScopePrefix) {
-			continue // the tenant's own
+			continue // tenants manage their own tokens
 		}
 		purpose := string(t.Scope)
 		if t.Scope != accounts.ScopeAdmin {

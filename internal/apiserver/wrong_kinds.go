@@ -10,16 +10,16 @@ import (
 	"authd/internal/i18n"
 )
 
-// wrongKind is what is known of a code beforehand.
+// An issueKind holds the fixed properties of an issue code.
 type issueKind struct {
 	urgency        string
-	remedy         string // NODE stands for what it is about
-	runbookSection string // of docs/runbook.md
+	remedy         string // "NODE" is replaced with the issue's subject
+	runbookSection string // a heading in docs/runbook.md
 	blocks         trafficMask
-	isClusterWide  bool // it is about the platform, whichever node says it
+	isClusterWide  bool // concerns the platform, not the node that reports it
 }
 
-// blocks says what nobody should send to a node that has something wrong.
+// A trafficMask is a set of the kinds of traffic that should not be sent to a node with an issue.
 type trafficMask uint8
 
 const (
@@ -27,8 +27,10 @@ const (
 	blocksAPI
 )
 
-// wrongKinds has all codes, but for those that "authd check" also gives, and for tokens. No trouble of a single node is urgent: the others answer, and a node that is cut
-// off takes all others for dead. How many answer, only somebody outside can see: that is an alert of its own.
+// issueKinds describes all issue codes, except for token expiry and the codes that "authd check"
+// also reports. The failure of a single node is not urgent: the other nodes still answer, and a
+// partitioned node considers all others dead. Only an external monitor can tell how many nodes
+// answer, so that is a separate alert.
 var issueKinds = map[string]issueKind{
 	"dns":         {api.UrgencySoon, "Its log says more: journalctl -u authd-dns", "A node runs but does not answer DNS", blocksDNS, false},
 	"state":       {api.UrgencySoon, "Wait until it has caught up", "A node runs but does not answer DNS", blocksDNS | blocksAPI, false},
@@ -88,10 +90,11 @@ var issueKinds = map[string]issueKind{
 
 const replaceCertificateRemedy = "Replace the files api.cert_file and api.key_file. The node reads them again by itself"
 
-// known is something that a node says.
+// toAPIIssue adds the urgency and the remedy to an issue that the given node reported.
 func toAPIIssue(issue cluster.Issue, nodeID string) api.Issue {
 	kind, ok := issueKinds[issue.Code]
-	if !ok { // of a newer node
+	if !ok {
+		// A node with a newer release reported it.
 		kind = issueKind{urgency: api.UrgencySoon, remedy: "Upgrade all nodes", runbookSection: "Upgrade"}
 	}
 	if issue.BreaksMail {

@@ -19,13 +19,14 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// trouble brings an entry about. says is a regular expression for its sentence.
+// An issueCase triggers an issue. Its message is a regular expression for the issue's message.
 type issueCase struct {
 	code, urgency, message string
 	trigger                func(*testEnv)
 }
 
-// troublesOfTheData are those that no node says: the list finds them itself.
+// derivedIssueCases returns the cases for issues that no node reports, because the API derives them
+// from the state.
 func derivedIssueCases() []issueCase {
 	member := func(n int, isVoter, healthy bool) cluster.MemberStatus {
 		id := fmt.Sprint("node-", n)
@@ -112,8 +113,9 @@ func derivedIssueCases() []issueCase {
 	}
 }
 
-// Each code has its sentence, its urgency, what to do, and a test that brings it about. The API, the console and the metric show the same.
-// "authd status" prints what the API gives: TestTwentyTroubles compares that in the built program.
+// Each issue code must have a message, an urgency, a remedy and a test that triggers it, and must
+// appear identically in the API, the console and the metrics. An end-to-end test checks that "authd
+// status" prints what the API returns.
 func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -125,7 +127,8 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 		if !strings.Contains(runbook, "# "+section+"\n") {
 			t.Errorf("%s: the runbook has no section %q", code, section)
 		}
-		// A test of its own package brings it about. While there is a leader, the list does not believe a node that says "leader".
+		// The package that reports the code must have a test for it. The code "leader" is skipped,
+		// because the API ignores it while there is a leader.
 		if !slices.ContainsFunc(cases, func(c issueCase) bool { return c.code == code }) && code != "leader" {
 			if !regexp.MustCompile(`[" ]` + code + `[" :,]`).MatchString(tests) {
 				t.Errorf("no test brings about %q", code)
@@ -141,7 +144,7 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 			t.Errorf("the program says %q, which is neither in wrongKinds nor among the troubles", code)
 		}
 	}
-	shared := newTestEnv(t) // for what nodes say, which changes no data
+	shared := newTestEnv(t) // for issues that nodes report, which change no state
 	for _, c := range cases {
 		t.Run(c.code, func(t *testing.T) {
 			env := shared
@@ -159,7 +162,7 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 	}
 }
 
-// entry is the first one in the list with a code.
+// findIssue returns the first issue with the given code. It fails the test if there is none.
 func (env *testEnv) findIssue(code string) api.Issue {
 	env.Helper()
 	list := servertest.Decode[api.IssueList](env, env.MustDo(http.StatusOK, "GET", "/v1/wrong", "")).Items
@@ -170,7 +173,8 @@ func (env *testEnv) findIssue(code string) api.Issue {
 	return list[i]
 }
 
-// shownAlike wants an entry in the metric and in the console, which writes times for its reader.
+// checkIssueIsShown checks that issue appears in the metrics and in the console. It ignores
+// timestamps, which the console reformats.
 func (env *testEnv) checkIssueIsShown(issue api.Issue) {
 	env.Helper()
 	if line := fmt.Sprintf("authd_wrong{code=%q,do=%q,of=%q,urgency=%q} 1", issue.Code, issue.Remedy, issue.Subject, issue.Urgency); !env.HasMetric(line) {
@@ -191,7 +195,7 @@ func (env *testEnv) checkIssueIsShown(issue api.Issue) {
 	}
 }
 
-// sources is the text of all files that match.
+// readFiles returns the concatenated contents of all files that match the patterns.
 func readFiles(t *testing.T, patterns ...string) string {
 	t.Helper()
 	var buf strings.Builder
@@ -211,7 +215,7 @@ func readFiles(t *testing.T, patterns ...string) string {
 	return buf.String()
 }
 
-// Tenants can't read the list, so their overview says it itself.
+// Tenants cannot read the list of issues, so their overview must show the compromised key itself.
 func TestTenantOverviewShowsCompromisedKey(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)

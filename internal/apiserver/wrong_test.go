@@ -21,7 +21,8 @@ func (env *testEnv) wantIssues(want ...string) {
 	}
 }
 
-// A node that is off is one thing, whoever says it. No node's silence is urgent: the one that says it may be cut off itself.
+// An unreachable node is a single issue, however many nodes report it. It is never urgent, because
+// the reporting node may itself be partitioned.
 func TestUnreachableNodeIsReportedOnce(t *testing.T) {
 	node := func(id string, up bool, issues ...cluster.Issue) cluster.MemberStatus {
 		return cluster.MemberStatus{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: true}, Healthy: up, Serving: up, Issues: issues}
@@ -48,7 +49,7 @@ func TestUnreachableNodeIsReportedOnce(t *testing.T) {
 	}
 }
 
-// Platforms suspend spammers every day. Nobody means to suspend most customers.
+// Platforms suspend spammers every day, but suspending most customers is probably a mistake.
 func TestOnlyLargeSuspensionIsAnIssue(t *testing.T) {
 	env := newTestEnv(t)
 	for i := range 2 * apiserver.MinMassSuspension {
@@ -61,7 +62,7 @@ func TestOnlyLargeSuspensionIsAnIssue(t *testing.T) {
 	env.wantIssues("now tenant_suspended acme")
 }
 
-// A zone that only the platform's own names are in is not in customers' records.
+// Customers' records do not point into an internal zone, so its failure does not affect their mail.
 func TestInternalZoneIssueDoesNotFailCustomerMail(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/own.test", `{"contact":"hostmaster@own.test","customers":false}`)
@@ -74,7 +75,7 @@ func TestInternalZoneIssueDoesNotFailCustomerMail(t *testing.T) {
 	}
 }
 
-// Whoever asks twice hears the same beginning, until the entry has gone.
+// An issue keeps its start time across requests until it is resolved.
 func TestIssueDatesFromFirstListing(t *testing.T) {
 	env := newTestEnv(t)
 	diskFull := []cluster.Issue{{Code: "disk", Message: "1 MiB free"}}
@@ -92,7 +93,7 @@ func TestIssueDatesFromFirstListing(t *testing.T) {
 	}
 }
 
-// No receiver reaches a name server. Then no page and no command says that mail is all right.
+// If receivers cannot reach any platform zone, no domain's mail may be reported as working.
 func TestMailFailsWhenAllPlatformZonesAreUnreachable(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner})
