@@ -37,14 +37,14 @@ func TestInvalidTokensGetIdenticalResponses(t *testing.T) {
 		bodies[unauthorizedBody(env, name, header)] = true
 	}
 	if len(bodies) != 1 {
-		t.Errorf("%d different bodies: %v", len(bodies), bodies)
+		t.Errorf("invalid tokens got %d different response bodies, want 1: %v", len(bodies), bodies)
 	}
 	for name, header := range map[string]string{
 		"none": "", "another scheme": "Basic " + good, "only a scheme": "Bearer", "empty": "Bearer ", "the token alone": good,
 		"ten kilobytes": "Bearer " + strings.Repeat("a", 10<<10),
 	} {
 		if body := unauthorizedBody(env, name, header); !strings.Contains(body, "send the header Authorization: Bearer") {
-			t.Errorf("%s: %s", name, body)
+			t.Errorf("%s: body = %s, want a hint about the Authorization header", name, body)
 		}
 	}
 }
@@ -59,7 +59,7 @@ func unauthorizedBody(env *testEnv, name, header string) string {
 	}
 	resp := env.Send(r)
 	if resp.Code != http.StatusUnauthorized || resp.Header().Get("WWW-Authenticate") == "" {
-		env.Errorf("%s: %d %s", name, resp.Code, resp.Body)
+		env.Errorf("%s: GET /v1/cluster = %d %s, want 401 with WWW-Authenticate", name, resp.Code, resp.Body)
 	}
 	return resp.Body.String()
 }
@@ -71,7 +71,7 @@ func TestNodeWithoutStateReturnsUnavailable(t *testing.T) {
 	env.Replica.Mutex.Unlock()
 	resp := env.Send(httptest.NewRequest("GET", "/v1/cluster", nil))
 	if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Body.String(), "no state yet") {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("GET /v1/cluster = %d %s, want 503 \"no state yet\" with Retry-After", resp.Code, resp.Body)
 	}
 }
 
@@ -86,7 +86,7 @@ func TestTokenIsRestrictedToItsSubnets(t *testing.T) {
 		r.Header.Set("X-Forwarded-For", "192.0.2.7") // must be ignored
 		r.Header.Set("Authorization", "bearer "+env.Tokens["admin"])
 		if resp := env.Send(r); resp.Code != want {
-			t.Errorf("from %s: %d, not %d", address, resp.Code, want)
+			t.Errorf("request from %s = %d, want %d", address, resp.Code, want)
 		}
 	}
 }
@@ -98,7 +98,7 @@ func TestTokenIsValidUntilExpiry(t *testing.T) {
 	for after, want := range map[int64]int{599: 200, 600: 401} {
 		env.SetTime(time.Unix(env.ClusterTime+after, 0))
 		if resp := env.Do("GET", "/v1/cluster", ""); resp.Code != want {
-			t.Errorf("%d s on: %d, not %d", after, resp.Code, want)
+			t.Errorf("request after %d s = %d, want %d", after, resp.Code, want)
 		}
 	}
 }
@@ -148,7 +148,7 @@ func TestScopePermissionMatrix(t *testing.T) {
 	} {
 		for scope, want := range map[string]int{"read": c.read, "signer": c.signer, "tenant:acme": c.acme, "tenant:globex": c.foreign} {
 			if resp := env.As(scope, c.method, c.path, c.body); resp.Code != want {
-				t.Errorf("%s as %s %s: %d, not %d: %s", scope, c.method, c.path, resp.Code, want, resp.Body)
+				t.Errorf("with scope %s, %s %s = %d, want %d: %s", scope, c.method, c.path, resp.Code, want, resp.Body)
 			}
 		}
 	}
@@ -162,7 +162,7 @@ func TestTenantCannotSetAdminOnlyFields(t *testing.T) {
 		"targets":  `{"domain":"customer.example","mode":"cname","targets":{"bounce":"b.p-dns.test"}}`,
 	} {
 		if resp := env.As("tenant:acme", "POST", "/v1/domains", body); resp.Code != http.StatusForbidden || resp.Problem.Field != field {
-			t.Errorf("%s: %d %s", field, resp.Code, resp.Body)
+			t.Errorf("add domain with %s as a tenant = %d %s, want 403 for that field", field, resp.Code, resp.Body)
 		}
 	}
 }
@@ -173,14 +173,14 @@ func TestListsAreFilteredByTenant(t *testing.T) {
 	env.AddDomain("globex", "send.customer2.example", "delegated")
 	domains := servertest.Decode[api.DomainList](env, env.As("tenant:acme", "GET", "/v1/domains", ""))
 	if len(domains.Items) != 1 || domains.Items[0].ID != own.ID {
-		t.Errorf("domains: %+v", domains.Items)
+		t.Errorf("tenant's domain list = %+v, want only its own domain", domains.Items)
 	}
 	if other := servertest.Decode[api.DomainList](env, env.As("tenant:acme", "GET", "/v1/domains?tenant=globex", "")); len(other.Items) != 0 {
-		t.Errorf("another tenant's domains: %+v", other.Items)
+		t.Errorf("list of another tenant's domains = %+v, want none", other.Items)
 	}
 	tenants := servertest.Decode[api.TenantList](env, env.As("tenant:acme", "GET", "/v1/tenants", ""))
 	if len(tenants.Items) != 1 || tenants.Items[0].ID != "acme" {
-		t.Errorf("tenants: %+v", tenants.Items)
+		t.Errorf("tenant list = %+v, want only acme", tenants.Items)
 	}
 }
 
@@ -192,13 +192,13 @@ func TestNameIsAmbiguousOnlyAmongVisibleDomains(t *testing.T) {
 	globexDomain := env.AddDomain("globex", "send.customer.example", "delegated")
 	got := env.Do("GET", "/v1/domains/send.customer.example", "")
 	if got.Code != http.StatusConflict || got.Problem.Code != "ambiguous" || len(got.Problem.Conflicts) != 2 {
-		t.Errorf("admin: %d %s", got.Code, got.Body)
+		t.Errorf("GET by name as admin = %d %s, want 409 ambiguous with 2 conflicts", got.Code, got.Body)
 	}
 	for _, id := range []string{acmeDomain.ID, globexDomain.ID} {
 		env.MustDo(http.StatusOK, "GET", "/v1/domains/"+id, "")
 	}
 	if own := servertest.Decode[api.Domain](env, env.As("tenant:globex", "GET", "/v1/domains/send.customer.example", "")); own.ID != globexDomain.ID {
-		t.Errorf("globex sees %s, not %s", own.ID, globexDomain.ID)
+		t.Errorf("GET by name as globex returned domain %s, want %s", own.ID, globexDomain.ID)
 	}
 }
 
@@ -214,7 +214,7 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 		return text
 	}
 	if s := tokenIssues(); s != "" {
-		t.Errorf("with a token that never expires: %s", s)
+		t.Errorf("token issues with a token that never expires = %s, want none", s)
 	}
 	for token := range env.State().Accounts().Tokens() {
 		if token.Scope == accounts.ScopeAdmin && token.ExpiresAt == 0 {
@@ -225,7 +225,7 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 	for days, want := range map[int]string{60: "", 80: "The last admin token expires on ", 91: "The last admin token expired on "} {
 		env.SetTime(time.Unix(env.ClusterTime, 0).Add(time.Duration(days) * 24 * time.Hour))
 		if s := tokenIssues(); !strings.HasPrefix(s, want) || want == "" && s != "" || want != "" && !strings.Contains(s, "api.sock") {
-			t.Errorf("after %d days: %q, want %q…", days, s, want)
+			t.Errorf("token issues after %d days = %q, want prefix %q", days, s, want)
 		}
 	}
 	env.SetTime(time.Unix(env.ClusterTime, 0))
@@ -239,7 +239,7 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 	for days, want := range map[int]string{1: "", 60: "", 80: "(mx1) expires on ", 91: "(mx1) expired on ", 120: ""} {
 		env.SetTime(time.Unix(env.ClusterTime+int64(days)*day, 0))
 		if s := tokenIssues(); !strings.Contains(s, want) || want == "" && s != "" || strings.Count(s, "\n") > 1 {
-			t.Errorf("a mail server's token after %d days: %q, want …%q…", days, s, want)
+			t.Errorf("issues for a mail server's token after %d days = %q, want at most one, containing %q", days, s, want)
 		}
 	}
 }
@@ -250,7 +250,7 @@ func TestBackupTokenCanOnlySaveSnapshots(t *testing.T) {
 	env := newTestEnv(t)
 	before := env.Snapshot()
 	if resp := env.As("backup", "GET", "/v1/cluster/snapshot", ""); resp.Code != http.StatusOK || resp.Body.Len() == 0 {
-		t.Errorf("saving: %d, %d bytes", resp.Code, resp.Body.Len())
+		t.Errorf("GET snapshot = %d with %d bytes, want 200 with a body", resp.Code, resp.Body.Len())
 	}
 	for pattern, c := range allRoutes() {
 		if c.scopes == "anyone" || strings.Contains(c.scopes, "backup") {
@@ -258,11 +258,11 @@ func TestBackupTokenCanOnlySaveSnapshots(t *testing.T) {
 		}
 		method, path, _ := strings.Cut(pattern, " ")
 		if resp := env.As("backup", method, path, c.body); resp.Code != http.StatusForbidden {
-			t.Errorf("%s: %d", pattern, resp.Code)
+			t.Errorf("%s with scope backup = %d, want 403", pattern, resp.Code)
 		}
 	}
 	if !bytes.Equal(before, env.Snapshot()) {
-		t.Error("something was changed")
+		t.Error("the backup token changed the state")
 	}
 }
 
@@ -277,19 +277,19 @@ func TestConcurrentSnapshotSavesAreLimited(t *testing.T) {
 		}
 	}
 	if acquired == 0 || acquired >= nodes.MaxConcurrentSaves {
-		t.Errorf("one token has %d saved at once", acquired)
+		t.Errorf("one token acquired %d slots, want between 1 and %d", acquired, nodes.MaxConcurrentSaves-1)
 	}
 	if resp := env.Do("GET", "/v1/cluster/snapshot", ""); resp.Code != http.StatusOK {
-		t.Errorf("and another has no place: %d", resp.Code)
+		t.Errorf("GET snapshot with another token = %d, want 200", resp.Code)
 	}
 	if !env.Handler.SnapshotSlots().TryAcquire("a third", 1) {
-		t.Error("what ended leaves no place")
+		t.Error("a finished save did not release its slot")
 	}
 	env.Handler.SnapshotSlots().TryAcquire("a fourth", 1)
 	if resp := env.Do("GET", "/v1/cluster/snapshot", ""); resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
-		t.Errorf("with all places taken: %d %s", resp.Code, resp.Body)
+		t.Errorf("GET snapshot with all slots in use = %d %s, want 429 with Retry-After", resp.Code, resp.Body)
 	}
 	if !env.HasMetric(`authd_api_refused_total{reason="snapshots"} 1`) {
-		t.Error("it is not counted")
+		t.Error("metrics do not count the rejected save")
 	}
 }

@@ -38,126 +38,126 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		field   string
 		message string
 	}{
-		"malformed JSON":                  {addDomain(`{"domain":`), 400, "", "ends in the middle"},
-		"no body":                         {addDomain(``), 400, "", "required"},
-		"an array":                        {addDomain(`[]`), 422, "", "object"},
-		"trailing data":                   {addDomain(`{"domain":"a.example.test","mode":"cname"} 1`), 400, "", "after the JSON"},
-		"a member twice":                  {addDomain(`{"domain":"a.example.test","domain":"b.example.test","mode":"cname"}`), 400, "domain", "twice"},
-		"an unknown field":                {addDomain(`{"domain":"a.example.test","mode":"cname","color":"red"}`), 422, "color", "unknown field"},
-		"another case of a field":         {addDomain(`{"Domain":"a.example.test","mode":"cname"}`), 422, "Domain", "not a field"},
-		"an unknown query parameter":      {[3]string{"GET", "/v1/domains?colour=red", ""}, 422, "colour", "unknown"},
-		"a wrong type":                    {addDomain(`{"domain":7,"mode":"cname"}`), 422, "domain", "string"},
-		"a wrong type inside":             {addDomain(`{"domain":"a.example.test","mode":"cname","labels":{"a":1}}`), 422, "labels.a", "string"},
-		"a missing field":                 {addDomain(`{"tenant":"acme","mode":"cname"}`), 422, "from", "missing"},
-		"a missing mode":                  {addDomain(`{"domain":"a.example.test"}`), 422, "mode", "needs a mode"},
-		"a missing state in a list":       {[3]string{"POST", "/v1/signers/ses/in-use", `{"items":[{"domain":"a.example.test","selectors":[],"vendor":{}}]}`}, 422, "items[0].vendor.state", "one of ready, waiting, failed"},
-		"an unknown mode":                 {addDomain(`{"domain":"a.example.test","mode":"both"}`), 422, "mode", "one of"},
-		"an empty name":                   {addNamed(""), 422, "from", "missing"},
-		"a long name":                     {addNamed(long + "example.test"), 422, "domain", "octets"},
-		"a long label":                    {addNamed(label + ".example.test"), 422, "domain", "63"},
-		"two dots":                        {addNamed("a..example.test"), 422, "domain", "empty label"},
-		"a leading dot":                   {addNamed(".example.test"), 422, "domain", "empty label"},
-		"one label":                       {addNamed("localhost"), 422, "domain", "two labels"},
-		"a wildcard":                      {addNamed("*.example.test"), 422, "domain", "wildcard"},
-		"a blank in a name":               {addNamed("bü cher.example.test"), 422, "domain", "A-label form"},
-		"a space":                         {addNamed("a b.example.test"), 422, "domain", "not allowed"},
-		"a NUL":                           {addDomain(`{"domain":"a\u0000.example.test","mode":"cname"}`), 400, "", "NUL"},
-		"an address":                      {addNamed("192.0.2.1"), 422, "domain", "address"},
-		"a public suffix":                 {addNamed("co.uk"), 422, "domain", "public suffix"},
-		"the registrable domain":          {addNamed("customer.co.uk"), 422, "domain", "registered domain"},
-		"a platform zone":                 {addNamed("x.p-dns.test"), 409, "domain", "platform zone"},
-		"an unknown pool":                 {addDomain(`{"domain":"a.example.test","mode":"cname","pool":"nope"}`), 422, "pool", "no pool"},
-		"a domain again, otherwise":       {addDomain(`{"domain":"send.customer.example","mode":"delegated","pool":"both"}`), 409, "pool", "added already"},
-		"a bad ID of a new tenant":        {[3]string{"POST", "/v1/domains", `{"tenant":"No Body","domain":"a.example.test","mode":"cname"}`}, 422, "tenant", "want 1 to 63 of a-z"},
-		"a bad selector":                  {addDomain(`{"domain":"a.example.test","mode":"cname","names":{"dkim":["s1","-x","s3"]}}`), 422, "names.dkim[1]", "letter or digit"},
-		"one selector":                    {addDomain(`{"domain":"a.example.test","mode":"cname","names":{"dkim":["s1"]}}`), 422, "names.dkim", "2 or 3"},
-		"names of a delegated domain":     {addDomain(`{"domain":"a.example.test","mode":"delegated","names":{"bounce":"b"}}`), 422, "names", "mode cname"},
-		"signs_up_to without a key":       {addDomain(`{"domain":"a.example.test","mode":"cname","signs_up_to":"example.test"}`), 422, "signs_up_to", "keys"},
-		"too many labels":                 {addDomain(`{"domain":"a.example.test","mode":"cname","labels":{` + manyLabels(33) + `}}`), 422, "labels", ""},
-		"a DMARC policy that is none":     {addDomain(`{"domain":"a.example.test","mode":"cname","dmarc":"p=reject"}`), 422, "dmarc", ""},
-		"a changed policy with psd":       {[3]string{"PATCH", "/v1/domains/" + d.ID, `{"dmarc":"v=DMARC1; p=none; psd=y"}`}, 422, "dmarc", "psd"},
-		"a pool's policy without p":       {patchPool(`{"dmarc":"v=DMARC1"}`), 422, "dmarc", "p=none"},
-		"a pool's policy cut off":         {patchPool(`{"dmarc":"v=DMARC1; p="}`), 422, "dmarc", "name=value"},
-		"bound names in delegated":        {addDomain(`{"domain":"a.example.test","mode":"delegated","targets":{"bounce":"b.p-dns.test"}}`), 422, "targets", ""},
-		"a bound name outside":            {addDomain(`{"domain":"a.example.test","mode":"cname","targets":{"bounce":"b.example.test"}}`), 422, "targets.bounce", "platform zone"},
-		"a key that is no PEM":            {addDomain(`{"domain":"a.example.test","mode":"cname","keys":[{"private_key":"MIIB"}]}`), 422, "keys[0].private_key", ""},
-		"a record outside the domain":     {putRecord("www.customer.example.", "A", validA), 422, "name", "outside"},
-		"a record with a doubled name":    {putRecord("www.customer.example", "A", validA), 422, "name", "relative"},
-		"a managed name":                  {putRecord("_dmarc", "TXT", `{"ttl":300,"values":["v=DMARC1"]}`), 422, "values", "managed"},
-		"a managed MX":                    {putRecord("@", "MX", `{"ttl":3600,"values":["10 mx.example.test."]}`), 422, "values", "managed"},
-		"a relative target":               {putRecord("www", "CNAME", `{"ttl":300,"values":["click"]}`), 422, "values[0]", "write click.send.customer.example."},
-		"a relative MX":                   {putRecord("www", "MX", `{"ttl":300,"values":["10 mx1.example.test","20 mail"]}`), 422, "values[1]", "write mail.send.customer.example."},
-		"a target @":                      {putRecord("www", "CNAME", `{"ttl":300,"values":["@"]}`), 422, "values[0]", "write send.customer.example."},
-		"a managed SOA":                   {putRecord("@", "SOA", validA), 422, "type", "managed"},
-		"a CNAME beside other data":       {putRecord("www", "CNAME", `{"ttl":300,"values":["a.example.test."]}`), 422, "type", "CNAME"},
-		"two CNAMEs":                      {putRecord("x", "CNAME", `{"ttl":300,"values":["a.example.test.","b.example.test."]}`), 422, "values", ""},
-		"a TTL too low":                   {putRecord("x", "A", `{"ttl":59,"values":["192.0.2.1"]}`), 422, "ttl", "60"},
-		"a TTL too high":                  {putRecord("x", "A", `{"ttl":86401,"values":["192.0.2.1"]}`), 422, "ttl", "86400"},
-		"a negative TTL":                  {putRecord("x", "A", `{"ttl":-1,"values":["192.0.2.1"]}`), 422, "ttl", ""},
-		"an unknown type":                 {putRecord("x", "NOPE", validA), 422, "type", ""},
-		"a meta type":                     {putRecord("x", "AXFR", validA), 422, "type", "authd has only"},
-		"an A with an IPv6 address":       {putRecord("x", "A", `{"ttl":300,"values":["2001:db8::1"]}`), 422, "values", "2001:db8::1"},
-		"no values":                       {putRecord("x", "A", `{"ttl":300,"values":[]}`), 422, "values", ""},
-		"a record of a CNAME domain":      {[3]string{"PUT", "/v1/domains/customer.example/records/x/A", validA}, 422, "name", "cname"},
-		"removing what is not there":      {[3]string{"DELETE", "/v1/domains/" + d.ID + "/records/x/A", ""}, 404, "name", "no extra"},
-		"a reserved platform name":        {[3]string{"PUT", "/v1/zones/p-dns.test/records/x.dkim/A", validA}, 422, "name", "managed"},
-		"a zone that is not ours":         {[3]string{"PUT", "/v1/zones/example.test/records/x/A", validA}, 404, "zone", "no platform zone"},
-		"a contact that is none":          {[3]string{"PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster"}`}, 422, "contact", "mail address"},
-		"a contact with two @":            {[3]string{"PUT", "/v1/zones/q-dns.test", `{"contact":"a@b@q-dns.test"}`}, 422, "contact", "mail address"},
-		"a name server named freely":      {[3]string{"PUT", "/v1/servers/spf", `{"addresses":["203.0.113.1"]}`}, 422, "name", "is managed"},
-		"a name of the nodes that signs":  {[3]string{"PUT", "/v1/servers/ns3", `{"addresses":["192.0.2.1"],"signs":true}`}, 422, "server", "has only addresses"},
-		"a name of the nodes that is off": {[3]string{"PATCH", "/v1/servers/ns1", `{"off":true}`}, 422, "server", "only a secondary can be off"},
-		"a name server's bad address":     {[3]string{"PUT", "/v1/servers/ns3", `{"addresses":["192.0.2.1","example"]}`}, 422, "addresses[1]", "IP address"},
-		"SPF that costs look-ups":         {patchPool(`{"spf":["a:example.test"]}`), 422, "spf[0]", "look-up"},
-		"SPF for everybody":               {patchPool(`{"spf":["ip4:0.0.0.0/0"]}`), 422, "spf[0]", "everyone"},
-		"an SPF end that is none":         {patchPool(`{"spf_all":"+all"}`), 422, "spf_all", "~all"},
-		"an MX host that is none":         {patchPool(`{"mx":[{"preference":10,"host":"mx"}]}`), 422, "mx[0].host", "two labels"},
-		"an MX preference too high":       {patchPool(`{"mx":[{"preference":65536,"host":"mx.example.test"}]}`), 422, "mx[0].preference", "65535"},
-		"IPv6 among click's A":            {patchPool(`{"click":{"a":["2001:db8::1"]}}`), 422, "click.a[0]", "click.aaaa"},
-		"a period that is none":           {patchPool(`{"dkim":{"period":"90 days"}}`), 422, "dkim.period", "duration"},
-		"a period too short":              {patchPool(`{"dkim":{"period":"1h"}}`), 422, "dkim.period", ""},
-		"an algorithm that is none":       {patchPool(`{"dkim":{"algorithms":["rsa1024"]}}`), 422, "dkim.algorithms[0]", "rsa1024"},
-		"a pool id that is none":          {[3]string{"PATCH", "/v1/pools/No_Good", `{}`}, 422, "pool", "a-z"},
-		"removing a pool in use":          {[3]string{"DELETE", "/v1/pools/default", ""}, 409, "pool", "domains"},
-		"removing a zone in use":          {[3]string{"DELETE", "/v1/zones/p-dns.test", ""}, 409, "zone", "domains"},
-		"a tenant id that is none":        {[3]string{"POST", "/v1/tenants", `{"id":"A C"}`}, 422, "id", "a-z"},
-		"a tenant of another name":        {[3]string{"POST", "/v1/tenants", `{"id":"acme","name":"Other"}`}, 409, "id", "already"},
-		"an unknown scope":                {[3]string{"POST", "/v1/tokens", `{"scope":"root"}`}, 422, "scope", "tenant:<id>"},
-		"a missing scope":                 {[3]string{"POST", "/v1/tokens", `{}`}, 422, "scope", "tenant:<id>"},
-		"a scope of no tenant":            {[3]string{"POST", "/v1/tokens", `{"scope":"tenant:nobody"}`}, 422, "scope", "no tenant"},
-		"a subnet that is none":           {[3]string{"POST", "/v1/tokens", `{"scope":"read","subnets":["192.0.2.1/24"]}`}, 422, "subnets[0]", "192.0.2.0/24"},
-		"an expiry that is past":          {[3]string{"POST", "/v1/tokens", `{"scope":"read","expires_at":"2020-01-01T00:00:00Z"}`}, 422, "expires_at", "past"},
-		"an expiry nobody can write":      {[3]string{"POST", "/v1/tokens", `{"scope":"read","expires_at":"9999-12-31T23:59:59-23:00"}`}, 422, "expires_at", "after the year 9999"},
-		"a move to nobody":                {[3]string{"PATCH", "/v1/domains/" + d.ID, `{"tenant":""}`}, 422, "tenant", ""},
-		"no reason to end now":            {[3]string{"DELETE", "/v1/domains/" + d.ID + "?now=true", ""}, 422, "reason", "reason"},
-		"a wait for something else":       {[3]string{"DELETE", "/v1/domains/" + d.ID + "?wait=forever", ""}, 422, "wait", "one of"},
-		"a cursor of somebody else":       {[3]string{"GET", "/v1/domains?cursor=abc", ""}, 422, "cursor", "is unknown"},
-		"a limit too high":                {[3]string{"GET", "/v1/domains?limit=1001", ""}, 422, "limit", "1000"},
-		"a domain nobody has":             {[3]string{"GET", "/v1/domains/nobody.example", ""}, 404, "domain", "no domain"},
-		"an ID nobody has":                {[3]string{"GET", "/v1/domains/" + strings.Repeat("a", 26), ""}, 404, "domain", "ID"},
-		"a rotation from nowhere":         {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"from":"nope"}`}, 422, "from", "no key"},
-		"an emergency without reason":     {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"emergency":true,"reason":" "}`}, 422, "reason", "needs a reason"},
-		"an emergency from nowhere":       {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"emergency":true,"reason":"x","from":"nope"}`}, 422, "from", "no key"},
-		"an emergency of nobody":          {[3]string{"POST", "/v1/domains/nobody.example/rotate", `{"emergency":true,"reason":"x"}`}, 404, "domain", "no domain"},
-		"an action that is none":          {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"emergency":true,"reason":"x","old":"burn"}`}, 422, "old", "one of"},
-		"revoking the old key at once":    {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"old":"revoke"}`}, 422, "old", "emergency"},
-		"a lost store":                    {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"compromised":"store"}`}, 422, "compromised", "set emergency"},
-		"revoking a key that is not":      {[3]string{"POST", "/v1/domains/" + d.ID + "/keys/nope/revoke", `{"reason":"x"}`}, 404, "selector", "no key"},
-		"a node without a port":           {[3]string{"POST", "/v1/cluster/nodes", `{"id":"node-2","address":"192.0.2.1"}`}, 422, "address", "host:port"},
-		"removing no node":                {[3]string{"DELETE", "/v1/cluster/nodes/node-9", ""}, 404, "id", "no node"},
-		"an import of nothing":            {[3]string{"POST", "/v1/import", `{"items":[]}`}, 422, "items", "no items"},
-		"an import of something else":     {[3]string{"POST", "/v1/import", `{"items":[{"tenant":"acme","owner":"x"}]}`}, 422, "items[0].owner", "not a field"},
-		"a snapshot that is none":         {[3]string{"POST", "/v1/cluster/snapshot", `garbage`}, 422, "", "not restored"},
-		"a path that is none":             {[3]string{"GET", "/v1/nothing", ""}, 404, "", "nothing at this path"},
-		"a path outside":                  {[3]string{"GET", "/v1/../etc/passwd", ""}, 404, "", "nothing at this path"},
-		"an escaped path outside":         {[3]string{"GET", "/v1/%2e%2e/etc", ""}, 404, "", "nothing at this path"},
-		"a trailing slash":                {[3]string{"GET", "/v1/tenants/", ""}, 404, "", "nothing at this path"},
-		"a method that is none":           {[3]string{"DELETE", "/v1/tenants", ""}, 405, "", "DELETE"},
-		"a preflight":                     {[3]string{"OPTIONS", "/v1/tenants", ""}, 405, "", "OPTIONS"},
-		"a long URI":                      {[3]string{"GET", "/v1/domains/" + strings.Repeat("a", 9000), ""}, 414, "", "8192"},
-		"events after no number":          {[3]string{"GET", "/v1/events?after=x", ""}, 422, "after", "number"},
-		"changes after no number":         {[3]string{"GET", "/v1/audit?after=x", ""}, 422, "after", ""},
-		"a timeline of nobody":            {[3]string{"GET", "/v1/domains/nobody.example/timeline", ""}, 404, "domain", "no domain"},
+		"malformed JSON":                         {addDomain(`{"domain":`), 400, "", "ends in the middle"},
+		"no body":                                {addDomain(``), 400, "", "required"},
+		"an array":                               {addDomain(`[]`), 422, "", "object"},
+		"trailing data":                          {addDomain(`{"domain":"a.example.test","mode":"cname"} 1`), 400, "", "after the JSON"},
+		"duplicate JSON member":                  {addDomain(`{"domain":"a.example.test","domain":"b.example.test","mode":"cname"}`), 400, "domain", "twice"},
+		"an unknown field":                       {addDomain(`{"domain":"a.example.test","mode":"cname","color":"red"}`), 422, "color", "unknown field"},
+		"field name in wrong case":               {addDomain(`{"Domain":"a.example.test","mode":"cname"}`), 422, "Domain", "not a field"},
+		"an unknown query parameter":             {[3]string{"GET", "/v1/domains?colour=red", ""}, 422, "colour", "unknown"},
+		"a wrong type":                           {addDomain(`{"domain":7,"mode":"cname"}`), 422, "domain", "string"},
+		"wrong type in nested field":             {addDomain(`{"domain":"a.example.test","mode":"cname","labels":{"a":1}}`), 422, "labels.a", "string"},
+		"a missing field":                        {addDomain(`{"tenant":"acme","mode":"cname"}`), 422, "from", "missing"},
+		"a missing mode":                         {addDomain(`{"domain":"a.example.test"}`), 422, "mode", "needs a mode"},
+		"a missing state in a list":              {[3]string{"POST", "/v1/signers/ses/in-use", `{"items":[{"domain":"a.example.test","selectors":[],"vendor":{}}]}`}, 422, "items[0].vendor.state", "one of ready, waiting, failed"},
+		"an unknown mode":                        {addDomain(`{"domain":"a.example.test","mode":"both"}`), 422, "mode", "one of"},
+		"an empty name":                          {addNamed(""), 422, "from", "missing"},
+		"a long name":                            {addNamed(long + "example.test"), 422, "domain", "octets"},
+		"a long label":                           {addNamed(label + ".example.test"), 422, "domain", "63"},
+		"two dots":                               {addNamed("a..example.test"), 422, "domain", "empty label"},
+		"a leading dot":                          {addNamed(".example.test"), 422, "domain", "empty label"},
+		"one label":                              {addNamed("localhost"), 422, "domain", "two labels"},
+		"a wildcard":                             {addNamed("*.example.test"), 422, "domain", "wildcard"},
+		"a blank in a name":                      {addNamed("bü cher.example.test"), 422, "domain", "A-label form"},
+		"a space":                                {addNamed("a b.example.test"), 422, "domain", "not allowed"},
+		"a NUL":                                  {addDomain(`{"domain":"a\u0000.example.test","mode":"cname"}`), 400, "", "NUL"},
+		"an address":                             {addNamed("192.0.2.1"), 422, "domain", "address"},
+		"a public suffix":                        {addNamed("co.uk"), 422, "domain", "public suffix"},
+		"the registrable domain":                 {addNamed("customer.co.uk"), 422, "domain", "registered domain"},
+		"a platform zone":                        {addNamed("x.p-dns.test"), 409, "domain", "platform zone"},
+		"an unknown pool":                        {addDomain(`{"domain":"a.example.test","mode":"cname","pool":"nope"}`), 422, "pool", "no pool"},
+		"existing domain with different pool":    {addDomain(`{"domain":"send.customer.example","mode":"delegated","pool":"both"}`), 409, "pool", "added already"},
+		"invalid ID for new tenant":              {[3]string{"POST", "/v1/domains", `{"tenant":"No Body","domain":"a.example.test","mode":"cname"}`}, 422, "tenant", "want 1 to 63 of a-z"},
+		"a bad selector":                         {addDomain(`{"domain":"a.example.test","mode":"cname","names":{"dkim":["s1","-x","s3"]}}`), 422, "names.dkim[1]", "letter or digit"},
+		"one selector":                           {addDomain(`{"domain":"a.example.test","mode":"cname","names":{"dkim":["s1"]}}`), 422, "names.dkim", "2 or 3"},
+		"names of a delegated domain":            {addDomain(`{"domain":"a.example.test","mode":"delegated","names":{"bounce":"b"}}`), 422, "names", "mode cname"},
+		"signs_up_to without a key":              {addDomain(`{"domain":"a.example.test","mode":"cname","signs_up_to":"example.test"}`), 422, "signs_up_to", "keys"},
+		"too many labels":                        {addDomain(`{"domain":"a.example.test","mode":"cname","labels":{` + manyLabels(33) + `}}`), 422, "labels", ""},
+		"invalid DMARC policy":                   {addDomain(`{"domain":"a.example.test","mode":"cname","dmarc":"p=reject"}`), 422, "dmarc", ""},
+		"a changed policy with psd":              {[3]string{"PATCH", "/v1/domains/" + d.ID, `{"dmarc":"v=DMARC1; p=none; psd=y"}`}, 422, "dmarc", "psd"},
+		"a pool's policy without p":              {patchPool(`{"dmarc":"v=DMARC1"}`), 422, "dmarc", "p=none"},
+		"truncated pool DMARC policy":            {patchPool(`{"dmarc":"v=DMARC1; p="}`), 422, "dmarc", "name=value"},
+		"targets in delegated mode":              {addDomain(`{"domain":"a.example.test","mode":"delegated","targets":{"bounce":"b.p-dns.test"}}`), 422, "targets", ""},
+		"target outside platform zones":          {addDomain(`{"domain":"a.example.test","mode":"cname","targets":{"bounce":"b.example.test"}}`), 422, "targets.bounce", "platform zone"},
+		"private key not in PEM":                 {addDomain(`{"domain":"a.example.test","mode":"cname","keys":[{"private_key":"MIIB"}]}`), 422, "keys[0].private_key", ""},
+		"a record outside the domain":            {putRecord("www.customer.example.", "A", validA), 422, "name", "outside"},
+		"a record with a doubled name":           {putRecord("www.customer.example", "A", validA), 422, "name", "relative"},
+		"a managed name":                         {putRecord("_dmarc", "TXT", `{"ttl":300,"values":["v=DMARC1"]}`), 422, "values", "managed"},
+		"a managed MX":                           {putRecord("@", "MX", `{"ttl":3600,"values":["10 mx.example.test."]}`), 422, "values", "managed"},
+		"a relative target":                      {putRecord("www", "CNAME", `{"ttl":300,"values":["click"]}`), 422, "values[0]", "write click.send.customer.example."},
+		"a relative MX":                          {putRecord("www", "MX", `{"ttl":300,"values":["10 mx1.example.test","20 mail"]}`), 422, "values[1]", "write mail.send.customer.example."},
+		"a target @":                             {putRecord("www", "CNAME", `{"ttl":300,"values":["@"]}`), 422, "values[0]", "write send.customer.example."},
+		"a managed SOA":                          {putRecord("@", "SOA", validA), 422, "type", "managed"},
+		"a CNAME beside other data":              {putRecord("www", "CNAME", `{"ttl":300,"values":["a.example.test."]}`), 422, "type", "CNAME"},
+		"two CNAMEs":                             {putRecord("x", "CNAME", `{"ttl":300,"values":["a.example.test.","b.example.test."]}`), 422, "values", ""},
+		"a TTL too low":                          {putRecord("x", "A", `{"ttl":59,"values":["192.0.2.1"]}`), 422, "ttl", "60"},
+		"a TTL too high":                         {putRecord("x", "A", `{"ttl":86401,"values":["192.0.2.1"]}`), 422, "ttl", "86400"},
+		"a negative TTL":                         {putRecord("x", "A", `{"ttl":-1,"values":["192.0.2.1"]}`), 422, "ttl", ""},
+		"an unknown type":                        {putRecord("x", "NOPE", validA), 422, "type", ""},
+		"a meta type":                            {putRecord("x", "AXFR", validA), 422, "type", "authd has only"},
+		"an A with an IPv6 address":              {putRecord("x", "A", `{"ttl":300,"values":["2001:db8::1"]}`), 422, "values", "2001:db8::1"},
+		"no values":                              {putRecord("x", "A", `{"ttl":300,"values":[]}`), 422, "values", ""},
+		"a record of a CNAME domain":             {[3]string{"PUT", "/v1/domains/customer.example/records/x/A", validA}, 422, "name", "cname"},
+		"delete missing record":                  {[3]string{"DELETE", "/v1/domains/" + d.ID + "/records/x/A", ""}, 404, "name", "no extra"},
+		"a reserved platform name":               {[3]string{"PUT", "/v1/zones/p-dns.test/records/x.dkim/A", validA}, 422, "name", "managed"},
+		"unknown platform zone":                  {[3]string{"PUT", "/v1/zones/example.test/records/x/A", validA}, 404, "zone", "no platform zone"},
+		"invalid contact":                        {[3]string{"PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster"}`}, 422, "contact", "mail address"},
+		"a contact with two @":                   {[3]string{"PUT", "/v1/zones/q-dns.test", `{"contact":"a@b@q-dns.test"}`}, 422, "contact", "mail address"},
+		"reserved name server name":              {[3]string{"PUT", "/v1/servers/spf", `{"addresses":["203.0.113.1"]}`}, 422, "name", "is managed"},
+		"signing enabled on primary name server": {[3]string{"PUT", "/v1/servers/ns3", `{"addresses":["192.0.2.1"],"signs":true}`}, 422, "server", "has only addresses"},
+		"primary name server marked down":        {[3]string{"PATCH", "/v1/servers/ns1", `{"off":true}`}, 422, "server", "only a secondary can be off"},
+		"a name server's bad address":            {[3]string{"PUT", "/v1/servers/ns3", `{"addresses":["192.0.2.1","example"]}`}, 422, "addresses[1]", "IP address"},
+		"SPF term that needs lookups":            {patchPool(`{"spf":["a:example.test"]}`), 422, "spf[0]", "look-up"},
+		"SPF allowing all addresses":             {patchPool(`{"spf":["ip4:0.0.0.0/0"]}`), 422, "spf[0]", "everyone"},
+		"invalid SPF all qualifier":              {patchPool(`{"spf_all":"+all"}`), 422, "spf_all", "~all"},
+		"invalid MX host":                        {patchPool(`{"mx":[{"preference":10,"host":"mx"}]}`), 422, "mx[0].host", "two labels"},
+		"an MX preference too high":              {patchPool(`{"mx":[{"preference":65536,"host":"mx.example.test"}]}`), 422, "mx[0].preference", "65535"},
+		"IPv6 address in click.a":                {patchPool(`{"click":{"a":["2001:db8::1"]}}`), 422, "click.a[0]", "click.aaaa"},
+		"invalid period":                         {patchPool(`{"dkim":{"period":"90 days"}}`), 422, "dkim.period", "duration"},
+		"a period too short":                     {patchPool(`{"dkim":{"period":"1h"}}`), 422, "dkim.period", ""},
+		"unsupported algorithm":                  {patchPool(`{"dkim":{"algorithms":["rsa1024"]}}`), 422, "dkim.algorithms[0]", "rsa1024"},
+		"invalid pool ID":                        {[3]string{"PATCH", "/v1/pools/No_Good", `{}`}, 422, "pool", "a-z"},
+		"removing a pool in use":                 {[3]string{"DELETE", "/v1/pools/default", ""}, 409, "pool", "domains"},
+		"removing a zone in use":                 {[3]string{"DELETE", "/v1/zones/p-dns.test", ""}, 409, "zone", "domains"},
+		"invalid tenant ID":                      {[3]string{"POST", "/v1/tenants", `{"id":"A C"}`}, 422, "id", "a-z"},
+		"existing tenant with different name":    {[3]string{"POST", "/v1/tenants", `{"id":"acme","name":"Other"}`}, 409, "id", "already"},
+		"an unknown scope":                       {[3]string{"POST", "/v1/tokens", `{"scope":"root"}`}, 422, "scope", "tenant:<id>"},
+		"a missing scope":                        {[3]string{"POST", "/v1/tokens", `{}`}, 422, "scope", "tenant:<id>"},
+		"scope with unknown tenant":              {[3]string{"POST", "/v1/tokens", `{"scope":"tenant:nobody"}`}, 422, "scope", "no tenant"},
+		"subnet with host bits":                  {[3]string{"POST", "/v1/tokens", `{"scope":"read","subnets":["192.0.2.1/24"]}`}, 422, "subnets[0]", "192.0.2.0/24"},
+		"expiry in the past":                     {[3]string{"POST", "/v1/tokens", `{"scope":"read","expires_at":"2020-01-01T00:00:00Z"}`}, 422, "expires_at", "past"},
+		"expiry after year 9999":                 {[3]string{"POST", "/v1/tokens", `{"scope":"read","expires_at":"9999-12-31T23:59:59-23:00"}`}, 422, "expires_at", "after the year 9999"},
+		"transfer to empty tenant":               {[3]string{"PATCH", "/v1/domains/" + d.ID, `{"tenant":""}`}, 422, "tenant", ""},
+		"immediate deletion without reason":      {[3]string{"DELETE", "/v1/domains/" + d.ID + "?now=true", ""}, 422, "reason", "reason"},
+		"invalid wait value":                     {[3]string{"DELETE", "/v1/domains/" + d.ID + "?wait=forever", ""}, 422, "wait", "one of"},
+		"invalid cursor":                         {[3]string{"GET", "/v1/domains?cursor=abc", ""}, 422, "cursor", "is unknown"},
+		"a limit too high":                       {[3]string{"GET", "/v1/domains?limit=1001", ""}, 422, "limit", "1000"},
+		"unknown domain name":                    {[3]string{"GET", "/v1/domains/nobody.example", ""}, 404, "domain", "no domain"},
+		"unknown domain ID":                      {[3]string{"GET", "/v1/domains/" + strings.Repeat("a", 26), ""}, 404, "domain", "ID"},
+		"rotation from unknown key":              {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"from":"nope"}`}, 422, "from", "no key"},
+		"an emergency without reason":            {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"emergency":true,"reason":" "}`}, 422, "reason", "needs a reason"},
+		"emergency from unknown key":             {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"emergency":true,"reason":"x","from":"nope"}`}, 422, "from", "no key"},
+		"emergency for unknown domain":           {[3]string{"POST", "/v1/domains/nobody.example/rotate", `{"emergency":true,"reason":"x"}`}, 404, "domain", "no domain"},
+		"invalid old key action":                 {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"emergency":true,"reason":"x","old":"burn"}`}, 422, "old", "one of"},
+		"immediate revocation without emergency": {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"old":"revoke"}`}, 422, "old", "emergency"},
+		"compromised store without emergency":    {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"compromised":"store"}`}, 422, "compromised", "set emergency"},
+		"revoke unknown key":                     {[3]string{"POST", "/v1/domains/" + d.ID + "/keys/nope/revoke", `{"reason":"x"}`}, 404, "selector", "no key"},
+		"a node without a port":                  {[3]string{"POST", "/v1/cluster/nodes", `{"id":"node-2","address":"192.0.2.1"}`}, 422, "address", "host:port"},
+		"remove unknown node":                    {[3]string{"DELETE", "/v1/cluster/nodes/node-9", ""}, 404, "id", "no node"},
+		"empty import":                           {[3]string{"POST", "/v1/import", `{"items":[]}`}, 422, "items", "no items"},
+		"import with unknown field":              {[3]string{"POST", "/v1/import", `{"items":[{"tenant":"acme","owner":"x"}]}`}, 422, "items[0].owner", "not a field"},
+		"invalid snapshot":                       {[3]string{"POST", "/v1/cluster/snapshot", `garbage`}, 422, "", "not restored"},
+		"unknown path":                           {[3]string{"GET", "/v1/nothing", ""}, 404, "", "nothing at this path"},
+		"path traversal":                         {[3]string{"GET", "/v1/../etc/passwd", ""}, 404, "", "nothing at this path"},
+		"escaped path traversal":                 {[3]string{"GET", "/v1/%2e%2e/etc", ""}, 404, "", "nothing at this path"},
+		"a trailing slash":                       {[3]string{"GET", "/v1/tenants/", ""}, 404, "", "nothing at this path"},
+		"unsupported method":                     {[3]string{"DELETE", "/v1/tenants", ""}, 405, "", "DELETE"},
+		"CORS preflight":                         {[3]string{"OPTIONS", "/v1/tenants", ""}, 405, "", "OPTIONS"},
+		"a long URI":                             {[3]string{"GET", "/v1/domains/" + strings.Repeat("a", 9000), ""}, 414, "", "8192"},
+		"non-numeric after in event stream":      {[3]string{"GET", "/v1/events?after=x", ""}, 422, "after", "number"},
+		"non-numeric after in audit log":         {[3]string{"GET", "/v1/audit?after=x", ""}, 422, "after", ""},
+		"timeline of unknown domain":             {[3]string{"GET", "/v1/domains/nobody.example/timeline", ""}, 404, "domain", "no domain"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := env.forSubtest(t)
@@ -165,16 +165,16 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 			resp := env.Do(c.request[0], c.request[1], c.request[2])
 			p := resp.Problem
 			if resp.Code != c.status || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
-				t.Errorf("%d, field %q: %s\nwant %d, field %q, …%s…", resp.Code, p.Field, resp.Body, c.status, c.field, c.message)
+				t.Errorf("got %d for field %q: %s\nwant %d for field %q, containing: %s", resp.Code, p.Field, resp.Body, c.status, c.field, c.message)
 			}
 			if !bytes.Equal(before, env.Snapshot()) {
-				t.Error("something changed")
+				t.Error("the rejected request changed the state")
 			}
 			if c.status == http.StatusMethodNotAllowed && resp.Header().Get("Allow") == "" {
-				t.Error("405 without Allow")
+				t.Error("405 response has no Allow header")
 			}
 			if got := resp.Header().Get("Access-Control-Allow-Origin"); got != "" {
-				t.Errorf("a cross-origin reply: %q", got)
+				t.Errorf("Access-Control-Allow-Origin = %q, want none", got)
 			}
 		})
 	}
@@ -203,10 +203,10 @@ func TestUnexpectedBodyIsRejected(t *testing.T) {
 		before := env.State().Index()
 		resp := env.Do(c.method, c.path, c.body)
 		if resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "takes no body") || env.State().Index() != before {
-			t.Errorf("%s %s %s: %d %s", c.method, c.path, c.body, resp.Code, resp.Body)
+			t.Errorf("%s %s %s = %d %s, want 422 and no change", c.method, c.path, c.body, resp.Code, resp.Body)
 		}
 		if resp = env.Do(c.method, c.path, " {}\n"); resp.Code/100 != 2 {
-			t.Errorf("%s %s with an empty body: %d %s", c.method, c.path, resp.Code, resp.Body)
+			t.Errorf("%s %s with an empty object = %d %s, want success", c.method, c.path, resp.Code, resp.Body)
 		}
 	}
 }
@@ -218,8 +218,8 @@ func TestOversizedBodyReturns413(t *testing.T) {
 		path string
 		size int
 	}{
-		"any":    {"/v1/tenants", api.MaxBodySize + 1},
-		"import": {"/v1/import", domains.MaxImportBodySize + 1},
+		"default": {"/v1/tenants", api.MaxBodySize + 1},
+		"import":  {"/v1/import", domains.MaxImportBodySize + 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := env.forSubtest(t)
@@ -230,13 +230,13 @@ func TestOversizedBodyReturns413(t *testing.T) {
 				r.ContentLength = length
 				r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 				if resp := env.Send(r); resp.Code != http.StatusRequestEntityTooLarge || resp.Problem.Code != "too_large" {
-					t.Errorf("length %d: %d %.300s", length, resp.Code, resp.Body)
+					t.Errorf("POST with Content-Length %d = %d %.300s, want 413 too_large", length, resp.Code, resp.Body)
 				}
 			}
 		})
 	}
 	if !bytes.Equal(before, env.Snapshot()) {
-		t.Error("something changed")
+		t.Error("a rejected request changed the state")
 	}
 }
 
@@ -254,12 +254,12 @@ func TestUnsupportedHeadersAreRejected(t *testing.T) {
 		status        int
 		field         string
 	}{
-		"a compressed body":     {"Content-Encoding", "gzip", 415, "Content-Encoding"},
-		"an unknown media type": {"Content-Type", "text/csv", 415, "Content-Type"},
-		"a form":                {"Content-Type", "application/x-www-form-urlencoded", 415, "Content-Type"},
-		"a key with a control":  {"Idempotency-Key", "a\tb", 422, "Idempotency-Key"},
-		"a key without an end":  {"Idempotency-Key", strings.Repeat("a", 256), 422, "Idempotency-Key"},
-		"a condition":           {"If-Match", `"1"`, 501, "If-Match"},
+		"a compressed body":                      {"Content-Encoding", "gzip", 415, "Content-Encoding"},
+		"an unknown media type":                  {"Content-Type", "text/csv", 415, "Content-Type"},
+		"a form":                                 {"Content-Type", "application/x-www-form-urlencoded", 415, "Content-Type"},
+		"idempotency key with control character": {"Idempotency-Key", "a\tb", 422, "Idempotency-Key"},
+		"idempotency key too long":               {"Idempotency-Key", strings.Repeat("a", 256), 422, "Idempotency-Key"},
+		"unsupported precondition":               {"If-Match", `"1"`, 501, "If-Match"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := env.forSubtest(t)
@@ -268,10 +268,10 @@ func TestUnsupportedHeadersAreRejected(t *testing.T) {
 			r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 			r.Header.Set(c.header, c.value)
 			if resp := env.Send(r); resp.Code != c.status || resp.Problem.Field != c.field {
-				t.Errorf("%d %s", resp.Code, resp.Body)
+				t.Errorf("POST with header %s = %d %s, want %d for field %q", c.header, resp.Code, resp.Body, c.status, c.field)
 			}
 			if !bytes.Equal(before, env.Snapshot()) {
-				t.Error("something changed")
+				t.Error("the rejected request changed the state")
 			}
 		})
 	}
@@ -287,11 +287,11 @@ func TestErrorsDoNotEchoRequestBody(t *testing.T) {
 	} {
 		resp := env.Do("POST", "/v1/domains", body)
 		if resp.Code < 400 || strings.Contains(resp.Body.String(), "SECRET-HALF") {
-			t.Errorf("%d %s", resp.Code, resp.Body)
+			t.Errorf("POST /v1/domains = %d %s, want an error without the private key", resp.Code, resp.Body)
 		}
 	}
 	if strings.Contains(env.LogBuffer.String(), "SECRET-HALF") {
-		t.Error("the log repeats it")
+		t.Error("the log contains the private key")
 	}
 }
 
@@ -300,12 +300,12 @@ func TestRepeatedSlashesAreCollapsedWithoutRedirect(t *testing.T) {
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	for _, path := range []string{"/v1/dkim//send.customer.example", "//v1//dkim/send.customer.example", "/v1/domains///send.customer.example"} {
 		if resp := env.Do("GET", path, ""); resp.Code != http.StatusOK {
-			t.Errorf("%s: %d %s", path, resp.Code, resp.Body)
+			t.Errorf("GET %s = %d %s, want 200", path, resp.Code, resp.Body)
 		}
 	}
 	for _, path := range []string{"/v1/domains/../tenants", "/v1/./tenants", "/v1/domains/%2e%2e/tenants"} {
 		if resp := env.Do("GET", path, ""); resp.Code != http.StatusNotFound || resp.Header().Get("Location") != "" {
-			t.Errorf("%s: %d, on to %q", path, resp.Code, resp.Header().Get("Location"))
+			t.Errorf("GET %s = %d with Location %q, want 404 without a redirect", path, resp.Code, resp.Header().Get("Location"))
 		}
 	}
 }

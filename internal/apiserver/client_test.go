@@ -72,7 +72,7 @@ func TestClientCoversEveryOperation(t *testing.T) {
 		}
 	}
 	if requested[""] {
-		t.Error("a method asks for a path that is not there")
+		t.Error("a client method requested a path that matches no route")
 	}
 	for pattern := range env.Handler.Routes().AccessByPattern() {
 		covered := requested[pattern]
@@ -80,7 +80,7 @@ func TestClientCoversEveryOperation(t *testing.T) {
 			covered = covered || strings.Contains(pattern, part)
 		}
 		if !covered {
-			t.Errorf("no method for %s", pattern)
+			t.Errorf("api.Client has no method for %s", pattern)
 		}
 	}
 }

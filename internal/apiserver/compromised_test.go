@@ -382,7 +382,7 @@ func (w *theftWorld) checkViews() {
 		for id, f := range v.forgeries {
 			until := v.acceptedUntil(f)
 			if f.deadline != 0 && until > f.deadline {
-				w.Fatalf("key %d of %s verifies until %d, but a view said %d", id, v.name, until, f.deadline)
+				w.Fatalf("key %d of %s verifies until %d, but a view reported %d", id, v.name, until, f.deadline)
 			}
 			if until > w.ClusterTime {
 				accepted = append(accepted, id)
@@ -410,7 +410,7 @@ func (w *theftWorld) checkWarnings(v *theftVictim, accepted []uint32) {
 	}
 	status := w.findIssue("compromised_keys")
 	if status.Urgency == api.UrgencyLater {
-		w.Fatalf("urgency = %q, so authd status says that nothing is wrong", status.Urgency)
+		w.Fatalf("urgency = %q, want one that authd status reports as an issue", status.Urgency)
 	}
 	recordDeadline(status.Until, accepted...)
 	if s := w.State().SummarizeExposures(w.ClusterTime, 1); s.Until != 0 {
@@ -485,12 +485,12 @@ func (w *theftWorld) cleanUp() {
 		}
 	}
 	if _, ok := w.do("POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","reason":"stolen"}`); !ok && w.State().DomainCount() > 0 {
-		w.Fatal("the last emergency was refused")
+		w.Fatal("the final emergency rotation was rejected, want it accepted")
 	}
 	w.passTime(72 * time.Hour)
 	for _, issue := range w.ListIssues() {
 		if strings.Contains(issue, "compromised_keys") {
-			w.Errorf("after the clean-up, the list still has %+v", w.findIssue("compromised_keys"))
+			w.Errorf("issue after cleanup = %+v, want none", w.findIssue("compromised_keys"))
 		}
 	}
 }
@@ -509,7 +509,7 @@ func TestCompromisedKeyWarningEndsWithoutWrite(t *testing.T) {
 	}
 	env.AdvanceTime(time.Second)
 	if got := env.ListIssues(); len(got) > 0 {
-		t.Errorf("ListWrong() = %q, want none", got)
+		t.Errorf("ListIssues() = %q, want none", got)
 	}
 	if got := env.GetDomainAs("admin", d.ID).Mail.Compromised; got != nil {
 		t.Errorf("mail.compromised = %+v, want nil", got)

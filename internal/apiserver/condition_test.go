@@ -54,27 +54,27 @@ func TestIfMatchPreventsLostUpdate(t *testing.T) {
 			etag := env.MustDo(http.StatusOK, "GET", path, "").Header().Get("ETag")
 			first := env.doWithHeader("If-Match", etag, method, path, bodies[0])
 			if first.Code != http.StatusOK {
-				t.Fatalf("%d %s", first.Code, first.Body)
+				t.Fatalf("first write with the current ETag = %d %s, want 200", first.Code, first.Body)
 			}
 			before := env.Snapshot()
 			if resp := env.doWithHeader("If-Match", etag, method, path, bodies[1]); resp.Code != http.StatusPreconditionFailed || resp.Problem.Code != "stale" || resp.Problem.Field != "If-Match" {
-				t.Errorf("the second: %d %s", resp.Code, resp.Body)
+				t.Errorf("second write with the stale ETag = %d %s, want 412 for If-Match", resp.Code, resp.Body)
 			}
 			if resp := env.doWithHeader("If-None-Match", "*", method, path, bodies[1]); resp.Code != http.StatusPreconditionFailed || resp.Problem.Field != "If-None-Match" {
-				t.Errorf("only if it is not there: %d %s", resp.Code, resp.Body)
+				t.Errorf("write with If-None-Match: * = %d %s, want 412 for If-None-Match", resp.Code, resp.Body)
 			}
 			if !bytes.Equal(before, env.Snapshot()) {
-				t.Error("what was refused changed something")
+				t.Error("a rejected write changed the state")
 			}
 			newETag := env.MustDo(http.StatusOK, "GET", path, "").Header().Get("ETag")
 			if newETag == etag || newETag != first.Header().Get("ETag") {
-				t.Errorf("the ETag was %s, the write said %s, now it is %s", etag, first.Header().Get("ETag"), newETag)
+				t.Errorf("ETag was %s, the write returned %s, and GET returns %s; want the last two equal and new", etag, first.Header().Get("ETag"), newETag)
 			}
 			if resp := env.doWithHeader("If-Match", `"other", W/`+etag+" ,\t"+newETag, method, path, bodies[1]); resp.Code != http.StatusOK {
-				t.Errorf("with the ETag of the first write: %d %s", resp.Code, resp.Body)
+				t.Errorf("write with a list that contains the current ETag = %d %s, want 200", resp.Code, resp.Body)
 			}
 			if resp := env.doWithHeader("If-Match", "*", method, path, bodies[0]); resp.Code != http.StatusOK {
-				t.Errorf("whatever is there: %d %s", resp.Code, resp.Body)
+				t.Errorf("write with If-Match: * = %d %s, want 200", resp.Code, resp.Body)
 			}
 		})
 	}
@@ -91,10 +91,10 @@ func TestIfMatchDetectsConcurrentWrite(t *testing.T) {
 	other.DMARC = "v=DMARC1; p=none"
 	env.BeforeNextProposal = platform.PutPool{ID: "default", Spec: other}
 	if resp := env.doWithHeader("If-Match", etag, "PATCH", path, `{"spf":["ip4:192.0.2.1"]}`); resp.Code != http.StatusPreconditionFailed {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("PATCH after a concurrent write = %d %s, want 412", resp.Code, resp.Body)
 	}
 	if pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "GET", path, "")); pool.DMARC == "" {
-		t.Error("the write in between is lost")
+		t.Error("the concurrent write was lost")
 	}
 }
 
@@ -110,7 +110,7 @@ func TestResponseETagIgnoresLaterWrites(t *testing.T) {
 	path := "/v1/domains/" + d.ID
 	etag := env.MustDo(http.StatusOK, "PATCH", path, `{"labels":{"by":"me"}}`).Header().Get("ETag")
 	if resp := env.doWithHeader("If-Match", etag, "PATCH", path, `{"labels":{"by":"me","more":"1"}}`); resp.Code != http.StatusPreconditionFailed {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("PATCH with the ETag of the first response = %d %s, want 412", resp.Code, resp.Body)
 	}
 }
 
@@ -130,10 +130,10 @@ func TestDeleteHonorsIfMatch(t *testing.T) {
 	} {
 		etag := env.MustDo(http.StatusOK, "GET", path, "").Header().Get("ETag")
 		if resp := env.doWithHeader("If-Match", `"0000000000000001"`, "DELETE", path, ""); resp.Code != http.StatusPreconditionFailed {
-			t.Errorf("%s as somebody saw it earlier: %d %s", path, resp.Code, resp.Body)
+			t.Errorf("DELETE %s with a stale ETag = %d %s, want 412", path, resp.Code, resp.Body)
 		}
 		if resp := env.doWithHeader("If-Match", etag, "DELETE", path, ""); resp.Code/100 != 2 {
-			t.Errorf("%s: %d %s", path, resp.Code, resp.Body)
+			t.Errorf("DELETE %s with the current ETag = %d %s, want success", path, resp.Code, resp.Body)
 		}
 	}
 }
@@ -149,11 +149,11 @@ func TestIfNoneMatchCreatesOnlyOnce(t *testing.T) {
 			body = `{"ttl":300,"values":["x"]}`
 		}
 		if resp := env.doWithHeader("If-Match", "*", method, path, body); resp.Code != http.StatusPreconditionFailed {
-			t.Errorf("%s, only if it is there: %d %s", path, resp.Code, resp.Body)
+			t.Errorf("create %s with If-Match: * = %d %s, want 412", path, resp.Code, resp.Body)
 		}
 		for _, want := range []int{http.StatusOK, http.StatusPreconditionFailed} {
 			if resp := env.doWithHeader("If-None-Match", "*", method, path, body); resp.Code != want {
-				t.Errorf("%s, only if it is not there: %d, not %d: %s", path, resp.Code, want, resp.Body)
+				t.Errorf("create %s with If-None-Match: * = %d, want %d: %s", path, resp.Code, want, resp.Body)
 			}
 		}
 	}
@@ -168,30 +168,30 @@ func TestInvalidPreconditionsAreRejected(t *testing.T) {
 		header, value, method, path string
 		status                      int
 	}{
-		"without quotes":          {"If-Match", strings.Trim(etag, `"`), "PATCH", pool, 422},
-		"one quote":               {"If-Match", etag[:5], "PATCH", pool, 422},
-		"two without a comma":     {"If-Match", etag + " " + etag, "PATCH", pool, 422},
-		"nothing":                 {"If-Match", " ", "PATCH", pool, 422},
-		"too many":                {"If-Match", strings.Join(slices.Repeat([]string{etag}, state.MaxETags+1), ","), "PATCH", pool, 422},
-		"weak":                    {"If-Match", "W/" + etag, "PATCH", pool, 412},
-		"another server's":        {"If-Match", `"33a64df5"`, "PATCH", pool, 412},
-		"a list of what is not":   {"If-None-Match", etag, "PATCH", pool, 501},
-		"of a call without a tag": {"If-Match", etag, "POST", "/v1/domains/send.customer.example/rotate", 501},
-		"creation without a tag":  {"If-None-Match", "*", "POST", "/v1/tenants", 501},
-		"of a reader":             {"If-Match", etag, "GET", pool, 501},
-		"of what is not there":    {"If-Match", etag, "DELETE", "/v1/pools/none", 404},
+		"without quotes":             {"If-Match", strings.Trim(etag, `"`), "PATCH", pool, 422},
+		"one quote":                  {"If-Match", etag[:5], "PATCH", pool, 422},
+		"two without a comma":        {"If-Match", etag + " " + etag, "PATCH", pool, 422},
+		"blank value":                {"If-Match", " ", "PATCH", pool, 422},
+		"too many":                   {"If-Match", strings.Join(slices.Repeat([]string{etag}, state.MaxETags+1), ","), "PATCH", pool, 422},
+		"weak":                       {"If-Match", "W/" + etag, "PATCH", pool, 412},
+		"foreign ETag format":        {"If-Match", `"33a64df5"`, "PATCH", pool, 412},
+		"If-None-Match with an ETag": {"If-None-Match", etag, "PATCH", pool, 501},
+		"operation without ETag":     {"If-Match", etag, "POST", "/v1/domains/send.customer.example/rotate", 501},
+		"creation without ETag":      {"If-None-Match", "*", "POST", "/v1/tenants", 501},
+		"If-Match on GET":            {"If-Match", etag, "GET", pool, 501},
+		"missing resource":           {"If-Match", etag, "DELETE", "/v1/pools/none", 404},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if resp := env.doWithHeader(c.header, c.value, c.method, c.path, `{}`); resp.Code != c.status {
-				t.Errorf("%d, not %d: %s", resp.Code, c.status, resp.Body)
+				t.Errorf("status = %d, want %d: %s", resp.Code, c.status, resp.Body)
 			}
 		})
 	}
 	if !bytes.Equal(before, env.Snapshot()) {
-		t.Error("something changed")
+		t.Error("a rejected request changed the state")
 	}
 	if resp := env.doWithHeader("If-None-Match", etag, "GET", pool, ""); resp.Code != http.StatusOK || resp.Body.Len() == 0 {
-		t.Errorf("a reader gets the whole: %d", resp.Code)
+		t.Errorf("GET with If-None-Match = %d, want 200 with the full body", resp.Code)
 	}
 }
 
@@ -212,6 +212,6 @@ func TestConcurrentPoolCreationsAreMerged(t *testing.T) {
 		return err
 	})
 	if want := []string{"ip4:192.0.2.2", "ip4:192.0.2.1"}; err != nil || !slices.Equal(p.SPF, want) {
-		t.Errorf("%q, want %q: %v", p.SPF, want, err)
+		t.Errorf("ChangePool: SPF = %q, error %v; want %q", p.SPF, err, want)
 	}
 }

@@ -174,25 +174,25 @@ const (
 func (c *Config) validateAndSetDefaults() error {
 	switch {
 	case c.Replica == nil:
-		return errors.New("no replica")
+		return errors.New("missing Config.Replica")
 	case c.Members == nil || c.Propagation == nil:
-		return errors.New("no members")
+		return errors.New("missing Config.Members or Config.Propagation")
 	case c.Certificates == nil || c.Snapshots == nil || c.KeyAccessLog == nil:
-		return errors.New("no certificates, snapshots or journal of key reads")
+		return errors.New("missing Config.Certificates, Config.Snapshots or Config.KeyAccessLog")
 	case c.Keyring == nil || c.DigestSigner == nil:
-		return errors.New("no material or signatures")
+		return errors.New("missing Config.Keyring or Config.DigestSigner")
 	case c.KeyUsage == nil:
-		return errors.New("no usage of keys")
+		return errors.New("missing Config.KeyUsage")
 	case c.Leader == nil:
-		return errors.New("no leader")
+		return errors.New("missing Config.Leader")
 	case c.Logger == nil:
-		return errors.New("no logger")
+		return errors.New("missing Config.Logger")
 	case c.Now == nil:
-		return errors.New("no clock")
+		return errors.New("missing Config.Now")
 	case c.Webhooks == nil || c.Webhooks.Sender == nil || c.Webhooks.DeriveKey == nil || c.Webhooks.Now == nil || c.Webhooks.ViewDomain == nil || c.Webhooks.SetupLink == nil:
-		return errors.New("no webhooks")
+		return errors.New("missing or incomplete Config.Webhooks")
 	case c.Catalog == nil:
-		return errors.New("no words")
+		return errors.New("missing Config.Catalog")
 	}
 	if c.MaxProcs == 0 {
 		c.MaxProcs = runtime.GOMAXPROCS(0)

@@ -20,12 +20,12 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 		t.Helper()
 		formPage := b.open("GET", path, nil)
 		if formPage.status != http.StatusOK {
-			t.Fatalf("%s: %d: %s", path, formPage.status, formPage.text)
+			t.Fatalf("GET %s = %d, want 200: %s", path, formPage.status, formPage.text)
 		}
 		action, _, _ := strings.Cut(path, "?")
 		p := b.submit(formPage, action, values)
 		if !strings.Contains(p.text, want) {
-			t.Errorf("%s with %v leads to %d, %s, and not to %q", path, values, p.status, p.text, want)
+			t.Errorf("submit %s with %v = %d, %s; want text %q", path, values, p.status, p.text, want)
 		}
 		return p
 	}
@@ -37,13 +37,13 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/send.initech.example", ""))
 	pagePath := "/domains/" + d.ID
 	if !strings.HasPrefix(p.path, pagePath) || d.Tenant != "initech" || d.Mode != "cname" {
-		t.Fatalf("%s shows %+v", p.path, d)
+		t.Fatalf("adding a domain led to %s with domain %+v, want its page, tenant initech and mode cname", p.path, d)
 	}
 	if p := b.open("GET", pagePath+"/rotate", nil); !strings.Contains(p.text, "not ready yet") || len(p.elements("form")) != 3 {
-		t.Errorf("a key that cannot sign: %s", p.text)
+		t.Errorf("rotate page without a ready standby key = %s, want \"not ready yet\" and no rotate form", p.text)
 	}
 	if p := b.submit(p, pagePath+"/link", nil); !strings.Contains(p.text, "Send this link to the customer") || !strings.Contains(p.source, "/s/") {
-		t.Errorf("a set-up link: %d: %s", p.status, p.text)
+		t.Errorf("create setup link = %d, want a page with the link: %s", p.status, p.text)
 	}
 	submitForm(pagePath+"/unlink", nil, "no longer work")
 	submitForm(pagePath+"/replace", nil, "needs a reason")
@@ -52,14 +52,14 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	submitForm(pagePath+"/move", url.Values{"tenant": {"acme"}}, "has another tenant")
 	submitForm(pagePath+"/leave", nil, "mail is no longer signed")
 	if p := b.submit(b.open("GET", pagePath, nil), pagePath+"/restore", nil); !strings.Contains(p.text, "The domain is restored") {
-		t.Errorf("taken back: %d: %s", p.status, p.text)
+		t.Errorf("restore domain = %d, want a confirmation: %s", p.status, p.text)
 	}
 	submitForm("/tenants/acme/suspend", nil, "Its mail is no longer signed")
 	submitForm("/tenants/acme/resume", nil, "may send again")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"team":"mail"}}`)
 	labeled, _ := env.State().AuditLog().Head()
 	if p := b.open("GET", "/audit", nil); !strings.Contains(p.source, fmt.Sprintf(`href="/audit/%d/undo"`, labeled)) {
-		t.Errorf("the audit page offers no undo for a change of a pool: %s", p.text)
+		t.Errorf("audit page has no undo link for the pool change: %s", p.text)
 	}
 	submitForm(fmt.Sprintf("/audit/%d/undo", labeled), nil, "default")
 	if p, _ := env.State().PlatformConfig().Pool("default"); p.Labels["team"] != "" {
@@ -72,7 +72,7 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 		env.Tokens["made"] = textContent(code)
 	}
 	if got := servertest.Decode[api.Token](env, env.As("made", "GET", "/v1/tokens/self", "")); got.Scope != "signer" || got.Note != "mta-1" || got.Tenant != "acme" {
-		t.Errorf("the token is %+v", got)
+		t.Errorf("created token = %+v, want scope signer, note mta-1 and tenant acme", got)
 	}
 
 	for _, scope := range []string{"read", "support", "backup", "edge", "metrics", "admin"} {
@@ -88,7 +88,7 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	pagePath, _, _ = strings.Cut(p.path, "?")
 	for _, step := range []struct{ verb, want string }{{"/pause", "starts no further domains"}, {"/resume", "The rotation continues"}} {
 		if p = b.submit(p, pagePath+step.verb, nil); !strings.Contains(p.text, step.want) {
-			t.Errorf("%s: %d: %s", step.verb, p.status, p.text)
+			t.Errorf("submit %s = %d, want text %q: %s", step.verb, p.status, step.want, p.text)
 		}
 	}
 	submitForm(pagePath+"/abort", nil, "The rotation has ended")
@@ -106,18 +106,18 @@ func TestConsoleReplacesStolenKeyOnlyOnce(t *testing.T) {
 	submit := func() {
 		t.Helper()
 		if p := b.submit(formPage, pagePath, url.Values{"reason": {"stolen"}}); !strings.Contains(p.text, "is being replaced") {
-			t.Fatalf("%d: %s", p.status, p.text)
+			t.Fatalf("submit replacement form = %d, want \"is being replaced\": %s", p.status, p.text)
 		}
 	}
 	env.ConfirmStandbys(d.ID)
 	submit()
 	if before, after := servertest.SelectorsByStage(d)["active"], servertest.SelectorsByStage(env.GetDomainWithKeys(d))["active"]; before[0] == after[0] {
-		t.Errorf("%s still signs", after)
+		t.Errorf("active selectors after the replacement = %s, want a new one", after)
 	}
 	seqBefore, _ := env.State().AuditLog().Head()
 	submit()
 	if seqAfter, _ := env.State().AuditLog().Head(); seqAfter != seqBefore {
-		t.Errorf("the second press replaced the new key too: %v", servertest.SelectorsByStage(env.GetDomainWithKeys(d)))
+		t.Errorf("the second submission replaced the new key too: %v", servertest.SelectorsByStage(env.GetDomainWithKeys(d)))
 	}
 }
 
@@ -135,7 +135,7 @@ func TestConsoleConfirmsBulkChanges(t *testing.T) {
 		seqBefore, _ := env.State().AuditLog().Head()
 		p = b.submit(p, path, values)
 		if seqAfter, _ := env.State().AuditLog().Head(); seqAfter != seqBefore || !strings.Contains(p.text, want) {
-			t.Fatalf("%s made %d changes, and says: %s", path, seqAfter-seqBefore, p.text)
+			t.Fatalf("submit %s made %d changes, want none and a prompt with %q: %s", path, seqAfter-seqBefore, want, p.text)
 		}
 		return p
 	}
@@ -156,7 +156,7 @@ func TestConsoleConfirmsBulkChanges(t *testing.T) {
 			p = wantConfirmation(p, c.path, nil, "11 domains of 1 tenant")
 		}
 		if p = b.submit(p, c.path, nil); !strings.Contains(p.text, c.wantText) {
-			t.Errorf("%s, when somebody has agreed: %d %s", c.path, p.status, p.text)
+			t.Errorf("confirm %s = %d, want text %q: %s", c.path, p.status, c.wantText, p.text)
 		}
 	}
 }

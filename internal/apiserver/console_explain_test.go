@@ -28,14 +28,14 @@ func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 		p := b.open("GET", "/search?q="+url.QueryEscape(address), nil)
 		for _, text := range want {
 			if !strings.Contains(p.text, text) {
-				t.Errorf("%s: the page does not say %q: %s", address, text, p.text)
+				t.Errorf("search for %s: page does not contain %q: %s", address, text, p.text)
 			}
 		}
 	}
 	d := env.DomainByName("waits.example")
 	p := b.open("GET", "/domains/"+d.ID.String(), nil)
 	if !strings.Contains(p.source, `href="/explain?from=waits.example&amp;tenant=globex"`) {
-		t.Errorf("the domain's page does not lead there: %s", p.text)
+		t.Errorf("domain page has no link to the explanation: %s", p.text)
 	}
 }
 
@@ -53,12 +53,12 @@ func TestDNSChangeIsAttributedToChecker(t *testing.T) {
 		if e.Type == "domain.dns_changed" {
 			changed = true
 			if e.Actor != "dns-checks" || e.Source != "" {
-				t.Errorf("its DNS was changed by %q from %q", e.Actor, e.Source)
+				t.Errorf("domain.dns_changed has actor %q and source %q, want dns-checks and no source", e.Actor, e.Source)
 			}
 		}
 	}
 	if p := b.open("GET", "/domains/"+d.ID+"/history", nil); !changed || !strings.Contains(p.text, "authd, from DNS") {
-		t.Errorf("changed: %t. The history: %s", changed, p.text)
+		t.Errorf("found domain.dns_changed = %t, history page = %s; want the event, attributed to \"authd, from DNS\"", changed, p.text)
 	}
 }
 
@@ -97,7 +97,7 @@ func TestAuditLogFiltersByTimeRange(t *testing.T) {
 				next += fmt.Sprint(*page.Next)
 			}
 			if got := strings.Join(names, " "); !sameWords(got, want) {
-				t.Errorf("%s%s: %q, want %q", query, latest, got, want)
+				t.Errorf("domains in the audit log with %s%s = %q, want %q", query, latest, got, want)
 			}
 		}
 	}
@@ -105,9 +105,9 @@ func TestAuditLogFiltersByTimeRange(t *testing.T) {
 	b.signIn(env.Tokens["support"])
 	p := b.open("GET", "/audit?type=domain.*&from="+day.Format(time.DateOnly)+"&to="+day.Format(time.DateOnly), nil)
 	if !strings.Contains(p.text, "second.example") || strings.Contains(p.text, "first.example") || strings.Contains(p.text, "third.example") || !strings.Contains(p.source, `name="type" value="domain.*"`) {
-		t.Errorf("one day: %s", p.source)
+		t.Errorf("audit page for one day = %s, want only second.example and the type filter preserved", p.source)
 	}
 	if p := b.open("GET", "/audit?from=yesterday", nil); !strings.Contains(p.text, "a wrong day: yesterday") {
-		t.Errorf("a day that is none: %d: %s", p.status, p.text)
+		t.Errorf("audit page with an invalid date = %d, want an error message: %s", p.status, p.text)
 	}
 }

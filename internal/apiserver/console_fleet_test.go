@@ -102,7 +102,7 @@ func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
 				c.allocations = testing.AllocsPerRun(5, func() {
 					start := time.Now()
 					if status := b.getStatus(path); status != 200 {
-						t.Fatalf("%s: %d", path, status)
+						t.Fatalf("GET %s = %d, want 200", path, status)
 					}
 					c.minDuration = min(c.minDuration, time.Since(start))
 				})
@@ -116,10 +116,10 @@ func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
 		base := baseline[page]
 		t.Logf("%-40s %5.0f allocations and %s with %d domains, %5.0f and %s with %d", page, base.allocations, base.minDuration, small, got.allocations, got.minDuration, large)
 		if got.allocations > maxRatio*base.allocations {
-			t.Errorf("%s costs %.1f times the allocations in the large fleet, at most %.1f", page, got.allocations/base.allocations, maxRatio)
+			t.Errorf("%s allocates %.1f times as much with many domains, want at most %.1f", page, got.allocations/base.allocations, maxRatio)
 		}
 		if checkLatency && got.minDuration > 50*time.Millisecond {
-			t.Errorf("%s takes %s with %d domains", page, got.minDuration, large)
+			t.Errorf("%s takes %s with %d domains, want at most 50ms", page, got.minDuration, large)
 		}
 	}
 }

@@ -62,17 +62,17 @@ func TestListFiltersPendingDomains(t *testing.T) {
 			cursor = "&cursor=" + page.Next
 		}
 		if got := strings.Join(names, " "); !sameWords(got, want) || strings.HasPrefix(want, "slow") && !strings.HasPrefix(got, "slow") {
-			t.Errorf("%s lists %q, want %q", query, got, want)
+			t.Errorf("GET /v1/domains?%s = %q, want %q", query, got, want)
 		}
 	}
 	for _, scope := range []string{"admin", "tenant:acme"} {
 		got := servertest.Decode[api.Overview](env, env.As(scope, "GET", "/v1/overview", "")).Domains
 		if want := map[string]int{"admin": 1, "tenant:acme": 0}[scope]; got.Misconfigured != want || got.StalePending != 1 {
-			t.Errorf("%s sees %+v", scope, got)
+			t.Errorf("domain counts with scope %s = %+v, want %d misconfigured and 1 stale pending", scope, got, want)
 		}
 	}
 	if got := env.Do("GET", "/v1/domains?state=pending&cursor="+request.CursorAfter("12 x"), ""); got.Code != http.StatusUnprocessableEntity {
-		t.Errorf("a place that does not exist: %d", got.Code)
+		t.Errorf("GET with an invalid cursor = %d, want 422", got.Code)
 	}
 }
 
@@ -89,13 +89,13 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 	overview := b.open("GET", "/", nil)
 	for _, want := range []string{"1 domain needs attention", "1 domain has waited for the customer’s records for over a week", "The set-up page says what"} {
 		if !strings.Contains(overview.text, want) {
-			t.Errorf("the overview does not say %q: %s", want, overview.text)
+			t.Errorf("overview does not contain %q: %s", want, overview.text)
 		}
 	}
 	const path = "/domains?state=mistaken"
 	list := b.open("GET", path, nil)
 	if !strings.Contains(list.text, "wrong.example") || strings.Contains(list.text, "new.example") {
-		t.Errorf("customers with a mistake: %s", list.text)
+		t.Errorf("list of misconfigured domains = %s, want only wrong.example", list.text)
 	}
 	env.setLastDNSCheck("wrong.example", false, func(s *leader.DNSCheckStatus) {
 		s.Records[0].Fix, s.Records[0].Advice = dnscheck.FixType, i18n.NewMessage("type-text", "type", "CNAME")
@@ -107,11 +107,11 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 	}
 	file := b.open("GET", "/domains.csv?state=waiting", nil)
 	if lines := strings.Split(strings.TrimSpace(file.source), "\n"); len(lines) != 2 || !strings.HasPrefix(lines[1], "slow.example,acme,default,cname,pending,no,") {
-		t.Errorf("the file: %s", file.source)
+		t.Errorf("CSV of stale pending domains = %s, want a header and one row for slow.example", file.source)
 	}
 	b = newBrowser(env)
 	b.signIn(env.Tokens["read"])
 	if p := b.open("GET", "/domains", nil); !strings.Contains(p.text, "Download") {
-		t.Errorf("with a read token: %s", p.text)
+		t.Errorf("domain list with scope read = %s, want a download link", p.text)
 	}
 }

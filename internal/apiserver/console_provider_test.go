@@ -43,20 +43,20 @@ func TestConsoleSingleSignOn(t *testing.T) {
 	provider := &fakeIdentityProvider{issueToken: sso.NewTokenIssuer(env.Handler.RootTransport("local"), now)}
 	b := newBrowserWithConfig(env, func(c *console.Config) { c.Provider = provider })
 	if p := b.open("GET", "/login/return?code=ada", nil); p.status != http.StatusForbidden || !strings.Contains(p.text, "did not begin in this browser") {
-		t.Errorf("back without a beginning: %d: %s", p.status, p.text)
+		t.Errorf("callback without a started login = %d, want 403: %s", p.status, p.text)
 	}
 	provider.user = "eve"
 	if p := b.open("GET", "/login/account", nil); p.status != http.StatusForbidden || !strings.Contains(p.text, "no group") {
-		t.Errorf("somebody who may not log in: %d: %s", p.status, p.text)
+		t.Errorf("login of an unauthorized user = %d, want 403: %s", p.status, p.text)
 	}
 	provider.user = "ada"
 	if p := b.open("GET", "/login", nil); !strings.Contains(p.text, "Sign in with your account") {
-		t.Errorf("the log-in page: %s", p.text)
+		t.Errorf("login page = %s, want a single sign-on button", p.text)
 	}
 	b.open("GET", "/login/account?next=/domains", nil)
 	p := b.open("GET", "/domains", nil)
 	if !strings.Contains(p.source, "ada@acme.test, by their account, may look, check DNS and make set-up links") {
-		t.Errorf("after the log-in: %d: %s", p.status, p.text)
+		t.Errorf("page after login = %d, want it to name the user and the permissions: %s", p.status, p.text)
 	}
 	adaTokens := func() (list []string) {
 		for _, token := range servertest.Decode[api.TokenList](env, env.MustDo(http.StatusOK, "GET", "/v1/tokens", "")).Items {
@@ -69,14 +69,14 @@ func TestConsoleSingleSignOn(t *testing.T) {
 	before := adaTokens()
 	env.AdvanceTime(13 * time.Hour)
 	if p := b.open("GET", "/domains", nil); !strings.Contains(p.text, "Sign in") {
-		t.Errorf("the next day: %s", p.text)
+		t.Errorf("page after 13 hours = %s, want the login form", p.text)
 	}
 	b.open("GET", "/login/account", nil)
 	if after := adaTokens(); len(before) != 1 || len(after) != 1 || before[0] == after[0] {
-		t.Errorf("tokens %v, and %v the next day", before, after)
+		t.Errorf("user's tokens = %v, and %v after the next login; want one token, replaced by a new one", before, after)
 	}
 	provider.down = true
 	if p := b.open("GET", "/login/account", nil); p.status != http.StatusBadGateway || !strings.Contains(p.text, "sign in with a token") {
-		t.Errorf("without the provider: %d: %s", p.status, p.text)
+		t.Errorf("login while the provider is down = %d, want 502 with a hint to use a token: %s", p.status, p.text)
 	}
 }

@@ -66,23 +66,23 @@ func TestConsoleListStatusMatchesDomainPage(t *testing.T) {
 	for _, path := range []string{"/domains", "/domains?pool=default", "/domains?state=verified", "/domains?state=troubled", "/tenants/initech", "/search?q=s"} {
 		badges := b.open("GET", path, nil).domainBadges()
 		if len(badges) == 0 {
-			t.Errorf("%s lists nothing", path)
+			t.Errorf("page %s lists no domains, want at least one", path)
 		}
 		for name, badge := range badges {
 			seen[badge] = true
 			if pageBadge := statusBadge(b.open("GET", "/domains/"+env.DomainByName(name).ID.String(), nil).elements("h1")[0].Parent); badge != pageBadge {
-				t.Errorf("%s says %q of %s, and its page says %q", path, badge, name, pageBadge)
+				t.Errorf("page %s shows status %q for %s, but the domain's page shows %q", path, badge, name, pageBadge)
 			}
 		}
 	}
 	for _, want := range []string{"Live", "Suspended", "No answer", "Record wrong", "Mistake", "Waiting"} {
 		if !seen[want] {
-			t.Errorf("no domain is %q: %v", want, seen)
+			t.Errorf("no domain has status %q; got %v", want, seen)
 		}
 	}
 	file := b.open("GET", "/domains.csv?tenant=initech", nil)
 	if !strings.Contains(file.source, "is suspended, so nobody signs") {
-		t.Errorf("the file does not say it: %s", file.source)
+		t.Errorf("CSV does not mention the suspension: %s", file.source)
 	}
 }
 
@@ -96,10 +96,10 @@ func TestConsoleAttentionCountsAgree(t *testing.T) {
 		list := b.open("GET", "/domains?state=troubled", nil)
 		n := len(list.domainBadges())
 		if n == 0 || !strings.Contains(list.text, fmt.Sprintf("Need attention %d", n)) {
-			t.Errorf("%s: %d domains are listed: %s", scope, n, list.text)
+			t.Errorf("with scope %s, %d domains are listed, want a nonzero number that matches the filter's count: %s", scope, n, list.text)
 		}
 		if overview := b.open("GET", "/", nil); !strings.HasPrefix(overview.text, fmt.Sprintf("%d domain", n)) {
-			t.Errorf("%s: %d domains are listed, and the overview says %s", scope, n, overview.text)
+			t.Errorf("with scope %s, %d domains are listed, want the same count in the overview: %s", scope, n, overview.text)
 		}
 	}
 }
@@ -115,7 +115,7 @@ func TestExplainListsAllMissingRecords(t *testing.T) {
 	} {
 		env.SetCustomerRecords(d, missing)
 		if p := env.Explain("customer.example").Problem; p == nil || !strings.Contains(p.Message, want[0]) || !strings.Contains(p.Remedy, want[1]) {
-			t.Errorf("without %q: %+v", missing, p)
+			t.Errorf("problem with records %q missing = %+v, want a message with %q and a remedy with %q", missing, p, want[0], want[1])
 		}
 	}
 }
@@ -142,11 +142,11 @@ func TestConsoleUsesSuccessStyleOnlyForSuccess(t *testing.T) {
 		}
 		path := "/domains/" + d.ID
 		if class, message := statusMessage(path, path+"/check", nil); message == "" || strings.Contains(class, "good") != good {
-			t.Errorf("%s, all records there: %t: %q looks %q", path, good, message, class)
+			t.Errorf("check of %s with all records present = %t: message %q has class %q, want \"good\" only on success", path, good, message, class)
 		}
 	}
 	if class, message := statusMessage("/webhooks/"+hook.ID, "/webhooks/"+hook.ID+"/test", nil); message == "" || strings.Contains(class, "good") {
-		t.Errorf("%q looks %q", message, class)
+		t.Errorf("failed webhook test: message %q has class %q, want a message without class \"good\"", message, class)
 	}
 }
 
@@ -162,12 +162,12 @@ func TestConsoleShowsUncheckedDomainAsUnchecked(t *testing.T) {
 	b.signIn(env.Tokens["admin"])
 	p := b.open("GET", "/domains/"+d.ID, nil)
 	if !strings.Contains(p.text, "Not checked") || !strings.Contains(p.text, "authd does not check") {
-		t.Errorf("the page does not say that nobody checks: %s", p.text)
+		t.Errorf("domain page does not state that it is not checked: %s", p.text)
 	}
 	p.text += b.open("GET", "/explain?from=customer.example", nil).text
 	for _, unwanted := range []string{"Found", "checks again", "Check DNS now", "Live", "receivers can find"} {
 		if strings.Contains(p.text, unwanted) {
-			t.Errorf("nobody checks this, and a page says %q: %s", unwanted, p.text)
+			t.Errorf("page of an unchecked domain contains %q: %s", unwanted, p.text)
 		}
 	}
 }
@@ -184,10 +184,10 @@ func TestConsoleDistinguishesSyncedFromFetched(t *testing.T) {
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
 	if p := b.open("GET", "/domains/"+d.ID, nil); !strings.Contains(p.text, "No mail server has fetched a key of this domain yet. Mail servers that can get the key: 1.") || strings.Contains(p.text, "is signed") {
-		t.Errorf("the domain: %s", p.text)
+		t.Errorf("domain page = %s, want it to state that no mail server has fetched a key", p.text)
 	}
 	if p := b.open("GET", "/cluster", nil); !strings.Contains(p.text, "It knows the changes of keys until today") || strings.Contains(p.text, "has all keys") {
-		t.Errorf("the cluster: %s", p.text)
+		t.Errorf("cluster page = %s, want the mail server shown as synced, but not as having all keys", p.text)
 	}
 }
 
@@ -201,13 +201,13 @@ func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 		b.signIn(env.Tokens[scope])
 		for _, path := range []string{"/domains/" + d.ID, "/domains?pool=default"} {
 			if p := b.open("GET", path, nil); strings.Contains(p.source, `href="/pools/default"`) != visible {
-				t.Errorf("%s: does %s lead to the pool? want %t", scope, path, visible)
+				t.Errorf("with scope %s, page %s links to the pool = %t, want %t", scope, path, !visible, visible)
 			}
 		}
 		p := b.open("GET", "/pools/default", nil)
 		for _, want := range []string{"ip4:192.0.2.0/24", "10 mx1.p-dns.test", "192.0.2.80", "v=DMARC1; p=reject", "ses", "ca.example", "Replaced after 90 days", "team=mail"} {
 			if strings.Contains(p.text, want) != visible {
-				t.Errorf("%s: does the page say %q? want %t: %d %s", scope, want, visible, p.status, p.text)
+				t.Errorf("with scope %s, pool page contains %q = %t, want %t: %d %s", scope, want, !visible, visible, p.status, p.text)
 			}
 		}
 	}
@@ -221,22 +221,22 @@ func TestConsoleIsNotHealthyWithoutSigner(t *testing.T) {
 	b.signIn(env.Tokens["admin"])
 	for name, setUp := range map[string]func(){
 		"no mail server": func() { env.SignerStatuses = nil },
-		"one that is late": func() {
+		"lagging mail server": func() {
 			env.SignerStatuses = nil
 			env.AddMailServers()
 			env.SignerStatuses[0].SyncedAt = env.Now.Unix() - 3600
 			env.SignerStatuses[0].LastSeenAt = env.Now.Unix() - 3600
 		},
-		"no vendor's connector": func() { env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses"}`) },
+		"no vendor connector": func() { env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses"}`) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			setUp()
 			if p := b.open("GET", "/domains/"+d.ID, nil); strings.Contains(p.text, "Live") {
-				t.Fatalf("the domain's page: %s", p.text)
+				t.Fatalf("domain page = %s, want a status other than Live", p.text)
 			}
 			for path, healthyText := range map[string]string{"/": "Nothing needs attention", "/cluster": "All is well"} {
 				if p := b.open("GET", path, nil); strings.Contains(p.text, healthyText) {
-					t.Errorf("%s: %s", path, p.text)
+					t.Errorf("page %s reports that all is well, want a warning: %s", path, p.text)
 				}
 			}
 		})

@@ -36,7 +36,7 @@ func TestConsoleShowsMailServersOnOldKey(t *testing.T) {
 			found = found || strings.Contains(text, name) && strings.Contains(text, want) && strings.Contains(text, old) == (want == "Old key")
 		}
 		if !found {
-			t.Errorf("no row has %s with %q", name, want)
+			t.Errorf("no table row shows %s with %q", name, want)
 		}
 	}
 }
@@ -55,16 +55,16 @@ func TestConsoleShowsIncompleteKeyUsage(t *testing.T) {
 		uses           map[uint32]keyusage.KeyReport
 		want, unwanted string
 	}{
-		"nobody fetched a key":             {map[uint32]keyusage.KeyReport{1: {}, 2: {}}, "No mail server has fetched a key", "Nobody knows"},
-		"nobody is known to have":          {map[uint32]keyusage.KeyReport{1: {}, 2: {SignersIncomplete: true}}, "Nobody knows who fetched a key of this domain: a node lost count", "No mail server has fetched a key"},
-		"one has the old key":              {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {}}, "Old key", "Not known"},
-		"one may have the new key":         {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {SignersIncomplete: true}}, "It may have a later key", "Old key"},
-		"a node does not say who has it":   {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {UnreachableNodes: []string{"node-2"}}}, "node-2 did not say who fetched keys", "Old key"},
-		"the new key came after the crash": {map[uint32]keyusage.KeyReport{1: {Signers: old, SignersIncomplete: true}, 2: {}}, "Old key", "It may have a later key"},
+		"no fetches":                  {map[uint32]keyusage.KeyReport{1: {}, 2: {}}, "No mail server has fetched a key", "Nobody knows"},
+		"no fetches, incomplete data": {map[uint32]keyusage.KeyReport{1: {}, 2: {SignersIncomplete: true}}, "Nobody knows who fetched a key of this domain: a node lost count", "No mail server has fetched a key"},
+		"old key fetched":             {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {}}, "Old key", "Not known"},
+		"old key fetched, incomplete data for new key": {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {SignersIncomplete: true}}, "It may have a later key", "Old key"},
+		"old key fetched, node unreachable":            {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {UnreachableNodes: []string{"node-2"}}}, "node-2 did not say who fetched keys", "Old key"},
+		"new key created after the crash":              {map[uint32]keyusage.KeyReport{1: {Signers: old, SignersIncomplete: true}, 2: {}}, "Old key", "It may have a later key"},
 	} {
 		env.KeyReports = c.uses
 		if text := b.open("GET", "/domains/"+d.ID, nil).text; !strings.Contains(text, c.want) || strings.Contains(text, c.unwanted) {
-			t.Errorf("%s: want %q and no %q:\n%s", name, c.want, c.unwanted, text)
+			t.Errorf("%s: want a page with %q and without %q, got:\n%s", name, c.want, c.unwanted, text)
 		}
 	}
 }

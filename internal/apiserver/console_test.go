@@ -95,7 +95,7 @@ func (b *browser) open(method, path string, form url.Values) htmlPage {
 		}
 		return b.parsePage(w, path)
 	}
-	b.Fatalf("%s leads in a circle", path)
+	b.Fatalf("too many redirects at %s", path)
 	return htmlPage{}
 }
 
@@ -216,7 +216,7 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 				queue = queue[1:]
 				p := b.open("GET", path, nil)
 				if p.status != http.StatusOK || len(p.elements("h1")) != 1 {
-					t.Errorf("%s: %d: %s", path, p.status, p.text)
+					t.Errorf("GET %s = %d, want 200 with one h1 element: %s", path, p.status, p.text)
 				}
 				for _, a := range p.elements("a") {
 					target := attribute(a, "href")
@@ -230,16 +230,16 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 						continue
 					}
 					if isWrite := attribute(form, "method") == "post" && attribute(form, "action") != "/logout" && attribute(form, "action") != "/registrar"; isWrite && scope != "admin" && scope != "tenant:acme" {
-						t.Errorf("%s offers %s to a token that may not do it", path, attribute(form, "action"))
+						t.Errorf("page %s has a form for %s, which the token may not use", path, attribute(form, "action"))
 					}
 				}
 			}
 			want := map[string]int{"admin": 40, "read": 25, "support": 25, "tenant:acme": 25, "signer": 1, "backup": 1, "edge": 1}[scope]
 			if len(seen) < want {
-				t.Errorf("only %d pages can be reached", len(seen))
+				t.Errorf("%d pages are reachable, want at least %d", len(seen), want)
 			}
 			if reachable := seen["/domains/"+d.ID]; reachable != (want > 1) {
-				t.Errorf("the domain can be reached: %t", reachable)
+				t.Errorf("domain page reachable = %t, want %t", reachable, want > 1)
 			}
 		})
 	}
@@ -264,14 +264,14 @@ func TestConsolePageAccessByScope(t *testing.T) {
 			case http.StatusForbidden, http.StatusNotFound:
 				got += "0"
 				if !strings.Contains(p.text, "does not allow this") && !strings.Contains(p.text, "nothing here") {
-					t.Errorf("%s, %s: %s", scope, path, p.text)
+					t.Errorf("with scope %s, GET %s = %s; want an explanation of the denial", scope, path, p.text)
 				}
 			default:
-				t.Errorf("%s, %s: %d: %s", scope, path, p.status, p.text)
+				t.Errorf("with scope %s, GET %s = %d, want 200, 403 or 404: %s", scope, path, p.status, p.text)
 			}
 		}
 		if got != want {
-			t.Errorf("%s may see\n%s of %q, want\n%s", scope, got, paths, want)
+			t.Errorf("access with scope %s =\n%s for %q, want\n%s", scope, got, paths, want)
 		}
 	}
 }
@@ -283,34 +283,34 @@ func TestConsoleSession(t *testing.T) {
 	page := "/domains/" + d.ID
 	p := b.open("GET", page, nil)
 	if p = b.submit(p, "/login", url.Values{"token": {env.Tokens["admin"]}}); p.path != page+"?in=1" || !strings.Contains(p.text, "send.initech.example") {
-		t.Fatalf("after the log-in comes %s: %s", p.path, p.text)
+		t.Fatalf("login led to %s, want the requested domain page: %s", p.path, p.text)
 	}
 	cookie := *b.cookies["__Host-authd"]
 	if !cookie.HttpOnly || !cookie.Secure || cookie.SameSite != http.SameSiteStrictMode || strings.Contains(cookie.Value, env.Tokens["admin"]) {
-		t.Errorf("the cookie is %+v", cookie)
+		t.Errorf("session cookie = %+v, want HttpOnly, Secure, SameSite=Strict and no plaintext token", cookie)
 	}
 	wantSignedOut := func(name string) {
 		t.Helper()
 		if p := b.open("GET", page, nil); len(p.elements("input")) == 0 || !strings.Contains(p.text, "Your token") {
-			t.Errorf("%s: %s", name, p.text)
+			t.Errorf("%s: page = %s, want the login form", name, p.text)
 		}
 	}
 	forged := []byte(cookie.Value)
 	forged[len(forged)/2] ^= 1
-	for name, value := range map[string]string{"forged": string(forged), "cut": cookie.Value[:20], "empty": "", "text": "authd_x", "the token itself": env.Tokens["admin"]} {
+	for name, value := range map[string]string{"forged": string(forged), "truncated": cookie.Value[:20], "empty": "", "text": "authd_x", "the token itself": env.Tokens["admin"]} {
 		b.cookies["__Host-authd"] = &http.Cookie{Name: cookie.Name, Value: value}
 		wantSignedOut(name)
 	}
 	b.cookies["__Host-authd"] = &cookie
 	if p := b.open("GET", page, nil); p.status != http.StatusOK || !strings.Contains(p.text, "send.initech.example") {
-		t.Errorf("the session does not go on: %s", p.text)
+		t.Errorf("page with the original cookie = %s, want the domain page", p.text)
 	}
 	env.SetTime(env.Now.Add(12*time.Hour + time.Second))
 	wantSignedOut("after twelve hours")
 	b.signIn(env.Tokens["admin"])
 	b.open("POST", "/logout", url.Values{})
 	if len(b.cookies) == 0 {
-		t.Error("another site's form can sign somebody out")
+		t.Error("POST /logout without a CSRF token ended the session")
 	}
 	b.submit(b.open("GET", "/", nil), "/logout", nil)
 	wantSignedOut("signed out")
@@ -320,7 +320,7 @@ func TestConsoleSession(t *testing.T) {
 	token := servertest.Decode[api.Token](env, env.As("read", "GET", "/v1/tokens/self", ""))
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
 	if p := b.open("GET", "/", nil); !strings.Contains(p.text, "session has ended") {
-		t.Errorf("with a revoked token: %s", p.text)
+		t.Errorf("page with a revoked token = %s, want a notice that the session has ended", p.text)
 	}
 }
 
@@ -331,14 +331,14 @@ func TestFailedLoginsDoNotLockOutAddress(t *testing.T) {
 	b := newBrowser(env)
 	for range 100 {
 		if p := b.signIn("authd_wrong"); p.status != http.StatusUnauthorized {
-			t.Fatalf("a wrong token: %d: %s", p.status, p.text)
+			t.Fatalf("login with an invalid token = %d, want 401: %s", p.status, p.text)
 		}
 	}
 	if p := b.signIn(env.Tokens["admin"]); p.status != http.StatusOK {
-		t.Errorf("a colleague with the same address: %d: %s", p.status, p.text)
+		t.Errorf("valid login from the same address = %d, want 200: %s", p.status, p.text)
 	}
-	if lines := strings.Count(env.LogBuffer.String(), "a request was refused for its token"); lines == 0 || lines > 10 || !strings.Contains(env.LogBuffer.String(), "from=192.0.2.7") {
-		t.Errorf("the log has %d lines about that: %s", lines, env.LogBuffer)
+	if lines := strings.Count(env.LogBuffer.String(), "request rejected because of its token"); lines == 0 || lines > 10 || !strings.Contains(env.LogBuffer.String(), "from=192.0.2.7") {
+		t.Errorf("log has %d lines about rejected tokens, want 1 to 10 with the source address: %s", lines, env.LogBuffer)
 	}
 }
 
@@ -357,7 +357,7 @@ func TestConsoleRejectsCSRF(t *testing.T) {
 	}
 	for _, form := range []url.Values{{}, {"csrf": {""}}, {"csrf": {token + "A"}}, {"csrf": {token[1:]}}} {
 		if p := b.open("POST", "/tenants/acme/suspend", form); p.status != http.StatusForbidden || !strings.Contains(p.text, "Nothing was changed") {
-			t.Errorf("with %v: %d: %s", form, p.status, p.text)
+			t.Errorf("POST with %v = %d, want 403: %s", form, p.status, p.text)
 		}
 	}
 	for _, site := range []string{"cross-site", "same-site"} {
@@ -367,14 +367,14 @@ func TestConsoleRejectsCSRF(t *testing.T) {
 		r.AddCookie(b.cookies["__Host-authd"])
 		w := httptest.NewRecorder()
 		if b.handler.ServeHTTP(w, r); w.Code != http.StatusForbidden {
-			t.Errorf("a form of a page that is %s: %d", site, w.Code)
+			t.Errorf("POST with Sec-Fetch-Site: %s = %d, want 403", site, w.Code)
 		}
 	}
 	if string(env.Snapshot()) != string(before) {
-		t.Error("something was changed")
+		t.Error("a rejected form changed the state")
 	}
 	if p := b.submit(page, "/tenants/acme/suspend", url.Values{"reason": {"did not pay"}}); p.status != http.StatusOK || !strings.Contains(p.text, "Suspended") {
-		t.Errorf("our own form: %d: %s", p.status, p.text)
+		t.Errorf("POST of the genuine form = %d, want 200 and a suspended tenant: %s", p.status, p.text)
 	}
 }
 
@@ -395,11 +395,11 @@ func TestConsoleEscapesUserInput(t *testing.T) {
 		p := b.open("GET", path, nil)
 		for _, n := range p.elements("script") {
 			if attribute(n, "src") != "/static/pages.js" {
-				t.Errorf("%s has a script: %s", path, textContent(n))
+				t.Errorf("page %s contains an injected script: %s", path, textContent(n))
 			}
 		}
 		for _, n := range p.elements("img") {
-			t.Errorf("%s has an image: %v", path, n.Attr)
+			t.Errorf("page %s contains an injected image: %v", path, n.Attr)
 		}
 	}
 }
@@ -410,7 +410,7 @@ func TestConsoleHasNoOpenRedirect(t *testing.T) {
 		b := newBrowser(env)
 		p := b.open("POST", "/login", url.Values{"token": {env.Tokens["admin"]}, "next": {next}})
 		if u, err := url.Parse(p.path); err != nil || u.Host != "" || strings.HasPrefix(p.path, "//") || p.status >= 500 {
-			t.Errorf("%q leads to %q: %d", next, p.path, p.status)
+			t.Errorf("login with next=%q led to %q with status %d, want a local path", next, p.path, p.status)
 		}
 	}
 	// Browsers treat a backslash as a slash.
@@ -422,7 +422,7 @@ func TestConsoleHasNoOpenRedirect(t *testing.T) {
 		w := httptest.NewRecorder()
 		b.handler.ServeHTTP(w, r)
 		if target := w.Header().Get("Location"); w.Code != http.StatusSeeOther || !strings.HasPrefix(target, "/domains/") {
-			t.Errorf("%s leads to %q: %d", path, target, w.Code)
+			t.Errorf("GET %s redirects to %q with status %d, want 303 to a path under /domains/", path, target, w.Code)
 		}
 	}
 }
@@ -431,17 +431,17 @@ func TestConsoleOneTimeLoginCode(t *testing.T) {
 	env := newTestEnv(t)
 	b := newBrowser(env)
 	if p := b.open("GET", "/login/once", nil); p.status != http.StatusNotFound {
-		t.Errorf("from another machine: %d", p.status)
+		t.Errorf("login code from a remote address = %d, want 404", p.status)
 	}
 	b.remoteAddr = "127.0.0.1:5"
 	if p := b.open("GET", "/login/wrong", nil); !strings.Contains(p.text, "works only once") || len(b.cookies) > 0 {
-		t.Errorf("a wrong code: %s", p.text)
+		t.Errorf("page for an invalid code = %s, want an error and no session", p.text)
 	}
 	if p := b.open("GET", "/login/once", nil); p.status != http.StatusOK || len(b.cookies) != 1 {
-		t.Errorf("the right code: %d: %s", p.status, p.text)
+		t.Errorf("login with the valid code = %d, want 200 and a session: %s", p.status, p.text)
 	}
 	if p := b.open("GET", "/", nil); !strings.Contains(p.text, "first customer") {
-		t.Errorf("a fresh platform: %s", p.text)
+		t.Errorf("overview of an empty platform = %s, want the first steps", p.text)
 	}
 }
 
@@ -453,14 +453,14 @@ func TestConsoleOverviewListsClusterIssues(t *testing.T) {
 		messages = append(messages, issue.Message)
 	}
 	if len(messages) == 0 {
-		t.Fatal("the cluster lacks nothing")
+		t.Fatal("GET /v1/wrong returned no issues, want at least one")
 	}
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
 	p := b.open("GET", "/", nil)
 	for _, message := range messages {
 		if !strings.Contains(p.text, message) {
-			t.Errorf("the overview lacks %q: %s", message, p.text)
+			t.Errorf("overview does not contain %q: %s", message, p.text)
 		}
 	}
 }

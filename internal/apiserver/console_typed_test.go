@@ -181,13 +181,13 @@ func TestConsoleIgnoresNoFormField(t *testing.T) {
 					}
 					fields++
 					if effect, _ := send(f, withValue(base, name, value)); effect == baseEffect {
-						t.Errorf("%s: %s=%s is ignored: %s", pattern, name, value, baseEffect)
+						t.Errorf("form %s ignores %s=%s; the effect is unchanged: %s", pattern, name, value, baseEffect)
 					}
 				}
 			}
 		}
 	}
 	if len(formsSeen) < 17 || fields < 60 {
-		t.Errorf("only %d forms with %d fields were found", len(formsSeen), fields)
+		t.Errorf("found %d forms with %d fields, want at least 17 and 60", len(formsSeen), fields)
 	}
 }

@@ -28,16 +28,16 @@ func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	// Without a domain, the overview would show the first steps instead.
 	env.AddDelegatedDomain("acme", "send.initech.example")
 	if p := b.open("GET", "/", nil); !strings.Contains(p.text, url) || !strings.Contains(p.text, "has rejected events") {
-		t.Errorf("the overview says %s", p.text)
+		t.Errorf("overview = %s, want the failing webhook", p.text)
 	}
 	p := b.open("GET", "/webhooks/"+hook.ID, nil)
 	if !strings.Contains(p.text, "500 <b>out of order</b>") {
-		t.Errorf("the page says %s", p.text)
+		t.Errorf("webhook page = %s, want the receiver's last response", p.text)
 	}
 	if tested := b.submit(p, "/webhooks/"+hook.ID+"/test", nil); !strings.Contains(tested.text, "status 502") || nextRequest().Message(t).Type != api.WebhookTest {
-		t.Errorf("after a test: %s", tested.text)
+		t.Errorf("page after a test message = %s, want status 502 and a delivered test message", tested.text)
 	}
 	if replayed := b.submit(p, "/webhooks/"+hook.ID+"/replay", nil); !strings.Contains(replayed.text, "The next attempt starts now.") || !strings.Contains(replayed.text, "Works") {
-		t.Errorf("after it went on: %s", replayed.text)
+		t.Errorf("page after a replay = %s, want a confirmation and the state Works", replayed.text)
 	}
 }

@@ -62,23 +62,23 @@ func TestConsoleShowsUnconfirmedDNSProblems(t *testing.T) {
 	for _, p := range []htmlPage{overview, list} {
 		for _, want := range []string{"silent.example", unreachable, "No answer", "typo.example", typo, "Record wrong"} {
 			if !strings.Contains(p.text, want) {
-				t.Errorf("%s does not say %q: %s", p.path, want, p.text)
+				t.Errorf("page %s does not contain %q: %s", p.path, want, p.text)
 			}
 		}
 		if strings.Contains(p.text, "well.example") {
-			t.Errorf("%s has a domain where nothing is wrong: %s", p.path, p.text)
+			t.Errorf("page %s lists the healthy domain, want it omitted: %s", p.path, p.text)
 		}
 	}
 	if !strings.Contains(overview.text, "2 domains need attention") {
-		t.Errorf("the overview: %s", overview.text)
+		t.Errorf("overview = %s, want \"2 domains need attention\"", overview.text)
 	}
 	for name, want := range map[string]string{"silent.example": unreachable, "typo.example": typo, "well.example": "Live Nothing to do"} {
 		p := b.open("GET", "/domains/"+env.DomainByName(name).ID.String(), nil)
 		if !strings.Contains(p.text, want) || strings.Contains(p.text, "Nothing to do") != (name == "well.example") {
-			t.Errorf("%s: %s", name, p.text)
+			t.Errorf("page of %s = %s, want %q, and \"Nothing to do\" only for the healthy domain", name, p.text, want)
 		}
 		if name == "silent.example" && strings.Contains(p.text, "Found") {
-			t.Errorf("nobody answers, and the page says that records are found: %s", p.text)
+			t.Errorf("page shows records as found although the name servers are unreachable: %s", p.text)
 		}
 	}
 }
@@ -100,12 +100,12 @@ func TestAttentionListIsSortedBySeverity(t *testing.T) {
 			cursor = "&cursor=" + page.Next
 		}
 		if got := strings.Join(names, " "); !sameWords(got, want) || scope == "admin" && !strings.HasPrefix(got, "lacks") {
-			t.Errorf("%s: %q, want %q", scope, got, want)
+			t.Errorf("domains that need attention with scope %s = %q, want %q", scope, got, want)
 		}
 	}
 	for _, position := range []string{"9 x", "x", "-1 " + env.DomainByName("typo.example").ID.String()} {
 		if got := env.Do("GET", "/v1/domains?troubled=true&cursor="+request.CursorAfter(position), ""); got.Code != http.StatusUnprocessableEntity {
-			t.Errorf("the place %q: %d", position, got.Code)
+			t.Errorf("GET with cursor position %q = %d, want 422", position, got.Code)
 		}
 	}
 }
@@ -119,19 +119,19 @@ func TestConsoleAuditShowsWhoDeletedDomain(t *testing.T) {
 	b := newBrowser(env)
 	b.signIn(env.Tokens["support"])
 	if p := b.open("GET", "/search?q=unknown.example", nil); !strings.Contains(p.source, `href="/audit?domain=unknown.example"`) {
-		t.Errorf("a search without result does not lead to the audit: %s", p.text)
+		t.Errorf("search without results has no link to the audit log: %s", p.text)
 	}
 	p := b.open("GET", "/audit?domain=send.redbooks.example&people=1&type=domain.*", nil)
 	if !strings.Contains(p.text, "closed") || strings.Contains(p.text, "send.other.example") {
-		t.Errorf("the changes of one domain: %d: %s", p.status, p.text)
+		t.Errorf("audit page for one domain = %d, want its deletion and no other domain: %s", p.status, p.text)
 	}
 	if !strings.Contains(p.source, "actor="+admin+"&amp;domain=send.redbooks.example&amp;people=1&amp;type=domain.") {
-		t.Errorf("the name of a person drops the filter: %s", p.source)
+		t.Errorf("the actor's link does not preserve the filter: %s", p.source)
 	}
 	all := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000", "")).Items
 	manual := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000&people=true", "")).Items
 	if len(manual) == 0 || len(manual) >= len(all) {
-		t.Errorf("%d of %d changes are by people", len(manual), len(all))
+		t.Errorf("%d of %d events are manual, want some but not all", len(manual), len(all))
 	}
 }
 
@@ -146,11 +146,11 @@ func TestConsoleCheckShowsUnreachableNameServers(t *testing.T) {
 	p := b.submit(b.open("GET", "/domains/"+d.ID, nil), "/domains/"+d.ID+"/check", nil)
 	for _, want := range []string{"answers REFUSED", "No answer", "name servers have not answered since", "k1._domainkey"} {
 		if !strings.Contains(p.text, want) {
-			t.Errorf("%d: the page does not say %q: %s", p.status, want, p.text)
+			t.Errorf("page (status %d) does not contain %q: %s", p.status, want, p.text)
 		}
 	}
 	if strings.Contains(p.text, "has not added the records yet") {
-		t.Errorf("nobody can know that: %s", p.text)
+		t.Errorf("page claims that the records were not added, which is unknown: %s", p.text)
 	}
 }
 
@@ -166,17 +166,17 @@ func TestConsoleListsRecentlyBrokenDomains(t *testing.T) {
 		check.Records[i] = state.ObservedRecord{Status: state.StatusMissing}
 	}
 	if results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "dns-checks"}, check); err != nil || results[0].Rejection != nil {
-		t.Fatal(err, results)
+		t.Fatalf("Propose = %v, %v; want success", results, err)
 	}
 	for _, scope := range []string{"support", "admin", "tenant:acme", "tenant:globex"} {
 		b := newBrowser(env)
 		b.signIn(env.Tokens[scope])
 		if overview := b.open("GET", "/", nil); !strings.Contains(overview.text, "Whose DNS broke since yesterday?") {
-			t.Errorf("%s: the overview does not lead there: %s", scope, overview.text)
+			t.Errorf("with scope %s, the overview has no link to the broken domains: %s", scope, overview.text)
 		}
 		p := b.open("GET", "/broken", nil)
 		if listed := strings.Contains(p.text, "lacks.example") && strings.Contains(p.text, "DNS broke The customer's DNS has no CNAME record at k"); listed != (scope != "tenant:globex") || strings.Contains(p.text, "well.example") {
-			t.Errorf("%s: %s", scope, p.text)
+			t.Errorf("with scope %s, /broken = %s; want only the broken domains that the scope may see", scope, p.text)
 		}
 	}
 }

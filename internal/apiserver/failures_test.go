@@ -22,12 +22,12 @@ func TestProposalErrorsMapToProblemCodes(t *testing.T) {
 		code      string
 		retryable bool // the response has a Retry-After header
 	}{
-		"no leader":             {fmt.Errorf("proposing: %w", cluster.ErrNoLeader), false, "no_leader", true},
-		"not committed":         {cluster.ErrNotCommitted, false, "not_committed", true},
-		"stopped":               {fmt.Errorf("%w: disk", cluster.ErrWritesStopped), false, "writes_stopped", true},
-		"unknown, not happened": {cluster.ErrOutcomeUnknown, false, "outcome_unknown", false},
-		"unknown, happened":     {cluster.ErrOutcomeUnknown, true, "outcome_unknown", false},
-		"time ran out":          {context.DeadlineExceeded, false, "outcome_unknown", false},
+		"no leader":            {fmt.Errorf("proposing: %w", cluster.ErrNoLeader), false, "no_leader", true},
+		"not committed":        {cluster.ErrNotCommitted, false, "not_committed", true},
+		"stopped":              {fmt.Errorf("%w: disk", cluster.ErrWritesStopped), false, "writes_stopped", true},
+		"unknown, not applied": {cluster.ErrOutcomeUnknown, false, "outcome_unknown", false},
+		"unknown, applied":     {cluster.ErrOutcomeUnknown, true, "outcome_unknown", false},
+		"deadline exceeded":    {context.DeadlineExceeded, false, "outcome_unknown", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := newTestEnv(t)
@@ -35,10 +35,10 @@ func TestProposalErrorsMapToProblemCodes(t *testing.T) {
 			before := env.Snapshot()
 			resp := env.Do("POST", "/v1/tenants", `{"id":"initech"}`)
 			if resp.Code != http.StatusServiceUnavailable || resp.Problem.Code != c.code || (resp.Header().Get("Retry-After") != "") != c.retryable {
-				t.Errorf("%d %s %v", resp.Code, resp.Body, resp.Header())
+				t.Errorf("POST = %d %s with header %v, want 503 %s and Retry-After present = %t", resp.Code, resp.Body, resp.Header(), c.code, c.retryable)
 			}
 			if changed := string(before) != string(env.Snapshot()); changed != c.applied {
-				t.Errorf("changed: %v", changed)
+				t.Errorf("state changed = %v, want %v", changed, c.applied)
 			}
 			env.ProposeErr = nil
 			env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initech"}`) // a retry succeeds in either case
@@ -51,7 +51,7 @@ func TestFullWriteQueueReturnsRetryAfter(t *testing.T) {
 	env.ProposeErr = fmt.Errorf("%w: 4096 writes wait already", cluster.ErrBusy)
 	resp := env.Do("POST", "/v1/tenants", `{"id":"initech"}`)
 	if resp.Code != http.StatusTooManyRequests || resp.Problem.Code != "too_many" || resp.Header().Get("Retry-After") != "1" || !strings.Contains(resp.Problem.Detail, "this attempt changed nothing") {
-		t.Errorf("%d %s %v", resp.Code, resp.Body, resp.Header())
+		t.Errorf("POST = %d %s with header %v, want 429 too_many with Retry-After: 1", resp.Code, resp.Body, resp.Header())
 	}
 }
 
@@ -60,11 +60,11 @@ func TestPropagationTimeoutReportsCommittedWrite(t *testing.T) {
 	env.PropagationErr = errors.New("waiting for node-3")
 	resp := env.Do("POST", "/v1/tenants?wait=served", `{"id":"initech"}`)
 	if resp.Code != http.StatusGatewayTimeout || resp.Problem.Code != "not_served_yet" || !strings.Contains(resp.Problem.Detail, "node-3") || !strings.Contains(resp.Problem.Detail, "is committed at index "+resp.Header().Get("X-Authd-Index")) {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("POST = %d %s, want 504 not_served_yet with the node and the committed index", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "GET", "/v1/tenants/initech", "")
 	if resp := env.As("tenant:acme", "POST", "/v1/domains?wait=served", `{"tenant":"acme","domain":"send.customer.example","mode":"cname"}`); resp.Code != http.StatusGatewayTimeout || strings.Contains(resp.Problem.Detail, "node-3") {
-		t.Errorf("a tenant reads of the platform's nodes: %d %s", resp.Code, resp.Body)
+		t.Errorf("POST as a tenant = %d %s, want 504 without the names of nodes", resp.Code, resp.Body)
 	}
 }
 
@@ -76,7 +76,7 @@ func TestTokenIsReturnedDespitePropagationTimeout(t *testing.T) {
 	resp := env.Do("POST", "/v1/tokens?wait=served", `{"scope":"read"}`)
 	var created api.CreatedToken
 	if err := json.Unmarshal(resp.Body.Bytes(), &created); err != nil || resp.Code != http.StatusCreated || created.Token == "" || !strings.Contains(created.Warning, "node-3") {
-		t.Errorf("%d %s, %v", resp.Code, resp.Body, err)
+		t.Errorf("POST /v1/tokens = %d %s, decode error %v; want 201 with the token and a warning", resp.Code, resp.Body, err)
 	}
 }
 
@@ -87,10 +87,10 @@ func TestInternalErrorIsLoggedNotReturned(t *testing.T) {
 	env.DerivedKeyErr = errors.New("a defect in the root secret")
 	resp := env.Do("POST", "/v1/domains/"+d.ID+"/links", "{}")
 	if resp.Code != http.StatusInternalServerError || resp.Problem.Code != "internal" || strings.Contains(resp.Body.String(), "root") {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("POST = %d %s, want 500 internal without the cause", resp.Code, resp.Body)
 	}
 	if !strings.Contains(env.LogBuffer.String(), "a defect in the root secret") {
-		t.Errorf("the log: %s", env.LogBuffer)
+		t.Errorf("log = %s, want the cause of the error", env.LogBuffer)
 	}
 }
 
@@ -99,7 +99,7 @@ func TestHandlerRecoversFromPanic(t *testing.T) {
 	env.Replica.KEKs = nil // makes the next domain creation panic
 	resp := env.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated"}`)
 	if resp.Code != http.StatusInternalServerError || resp.Problem.Code != "internal" || !strings.Contains(env.LogBuffer.String(), "stack") {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("POST = %d %s, want 500 internal and a logged stack trace", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "GET", "/v1/cluster", "")
 }
@@ -121,28 +121,28 @@ func TestWaitServedQueriesChangedRecords(t *testing.T) {
 		got := takeQuestions()
 		for _, name := range names {
 			if !slices.Contains(got, name) {
-				t.Errorf("%s: asked for %q, not for %s", step, got, name)
+				t.Errorf("%s: queried %q, want %s among them", step, got, name)
 			}
 		}
 		if len(names) == 0 && len(got) > 0 {
-			t.Errorf("%s: asked for %q", step, got)
+			t.Errorf("%s: queried %q, want nothing", step, got)
 		}
 	}
 	const www = "/v1/domains/send.customer.example/records/www/A"
 	env.MustDo(http.StatusOK, "PUT", www, `{"ttl":300,"values":["192.0.2.1"]}`)
-	wantQuestions("nobody waits")
+	wantQuestions("without wait")
 	env.MustDo(http.StatusOK, "PUT", www+"?wait=served", `{"ttl":300,"values":["192.0.2.2"]}`)
-	wantQuestions("a record", "A of www.send.customer.example.")
+	wantQuestions("put record", "A of www.send.customer.example.")
 	env.MustDo(http.StatusNoContent, "DELETE", www+"?wait=served", "")
-	wantQuestions("its removal", "A of www.send.customer.example.")
+	wantQuestions("delete record", "A of www.send.customer.example.")
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants?wait=served", `{"id":"initech"}`)
-	wantQuestions("a tenant")
+	wantQuestions("add tenant")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"?wait=served", `{"dmarc":"v=DMARC1; p=none"}`)
-	wantQuestions("a policy", "TXT of _dmarc.send.customer.example.")
+	wantQuestions("change DMARC policy", "TXT of _dmarc.send.customer.example.")
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1?wait=served", `{"addresses":["192.0.2.99"]}`)
-	wantQuestions("a name server", "A of ns1.p-dns.test.")
+	wantQuestions("change name server", "A of ns1.p-dns.test.")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default?wait=served", `{"spf":["ip4:198.51.100.0/24"]}`)
-	wantQuestions("a pool, by a domain", "TXT of send.customer.example.")
+	wantQuestions("change pool", "TXT of send.customer.example.")
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test&wait=served", "")
-	wantQuestions("the end of a domain", "NS of send.customer.example.", "A of "+d.ID+".ns1.p-dns.test.")
+	wantQuestions("delete domain", "NS of send.customer.example.", "A of "+d.ID+".ns1.p-dns.test.")
 }

@@ -57,12 +57,12 @@ func TestEveryPatchRouteIsCovered(t *testing.T) {
 			continue
 		}
 		if reason := exemptPatches[path]; covered["PATCH "+path] == (reason != "") {
-			t.Errorf("PATCH %s belongs either in changeable or in withoutPairs", path)
+			t.Errorf("PATCH %s must be in exactly one of patchableResources and exemptPatches", path)
 		}
 		delete(remaining, path)
 	}
 	if len(remaining) > 0 {
-		t.Errorf("the OpenAPI documents have no PATCH for %v", remaining)
+		t.Errorf("exemptPatches lists %v, but the OpenAPI documents have no such PATCH", remaining)
 	}
 }
 
@@ -70,7 +70,7 @@ func TestEveryPatchRouteIsCovered(t *testing.T) {
 var exemptFields = map[string]string{
 	"/v1/cluster/settings verification_off": "only authd dev has it",
 	"/v1/cluster/settings hidden_nodes":     "it needs two secondaries in the NS records",
-	"/v1/pools/default click.cname":         "it is there in place of addresses",
+	"/v1/pools/default click.cname":         "it is mutually exclusive with addresses",
 	"/v1/appearance?tenant=acme address":    "tenants have none",
 	"/v1/domains/DOMAIN names.dkim":         "only before the domain is first verified",
 	"/v1/domains/DOMAIN names.bounce":       "only before the domain is first verified",
@@ -161,7 +161,7 @@ func (env *testEnv) singleFieldChanges(pathPattern string, body any, send func(s
 			}
 		}
 		if reason := exemptFields[pathPattern+" "+field.name]; (reason == "") == (len(list) == n) {
-			env.Errorf("%s %s: changed with %q. Not changed because %q. Give fieldsOf a value that the API takes, or say in unchanged why there is none", pathPattern, field.name, list[n:], reason)
+			env.Errorf("%s %s: changed by %q, exempt because %q; want exactly one. Add a valid value to fieldCases, or a reason to exemptFields", pathPattern, field.name, list[n:], reason)
 		}
 	}
 	return list
@@ -203,13 +203,13 @@ func TestConcurrentFieldChangesAreMerged(t *testing.T) {
 				for _, req := range []string{first, second} {
 					current := get()
 					if send(req); get() != current {
-						t.Errorf("%s: %s beside %s: %s was lost", path, first, second, req)
+						t.Errorf("%s: after concurrent changes %s and %s, %s was lost", path, first, second, req)
 					}
 				}
 			}
 		}
 		if t.Logf("%s: %d fields, %d pairs", c.path, len(changes), pairs); pairs == 0 {
-			t.Errorf("%s: no two changes were made at once", c.path)
+			t.Errorf("%s: no pair of concurrent changes succeeded, want at least one", c.path)
 		}
 	}
 }

@@ -38,33 +38,33 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 		"as the customer typed it": {"/v1/domains", `{"tenant":"acme","from":%q}`},
 		"with CNAMEs":              {"/v1/domains", `{"tenant":"acme","domain":%q,"mode":"cname"}`},
 		"delegated":                {"/v1/domains", `{"tenant":"acme","domain":%q,"mode":"delegated","override":true}`},
-		"from a list":              {"/v1/import", `{"items":[{"tenant":"acme","domain":%q,"mode":"cname"}]}`},
+		"by import":                {"/v1/import", `{"items":[{"tenant":"acme","domain":%q,"mode":"cname"}]}`},
 	}
 	for addMethod, req := range addMethods {
 		for _, typed := range []string{"shop.example", "müller.example", "news.shop.example"} {
 			env := newTestEnv(t)
 			env.SetVerification(true)
 			if resp := env.Do("POST", req.path, fmt.Sprintf(req.body, typed)); resp.Code >= 300 {
-				t.Fatalf("%s, %s: %d %s", typed, addMethod, resp.Code, resp.Body)
+				t.Fatalf("add %s %s = %d %s, want success", typed, addMethod, resp.Code, resp.Body)
 			}
 			d := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains", "")).Items[0]
 			d.Keys = []api.Key{{Selector: "any"}}
 			for _, name := range append(nameSpellings(typed), d.Domain) {
 				query := url.QueryEscape(name)
 				if found := servertest.Decode[api.SearchResults](env, env.MustDo(http.StatusOK, "GET", "/v1/search?q="+query, "")); len(found.Domains) != 1 {
-					t.Errorf("a search for %q finds %d domains", name, len(found.Domains))
+					t.Errorf("search for %q found %d domains, want 1", name, len(found.Domains))
 				}
 				if page := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?domain="+query, "")); len(page.Items) == 0 {
-					t.Errorf("the audit has no change of %q", name)
+					t.Errorf("audit log for %q has no events, want at least one", name)
 				}
 				if resp := env.Do("POST", "/v1/rotations", servertest.MustJSON(t, api.NewBulkRotation{Scope: api.RotationScope{Domains: []string{name}}, Drill: true, Reason: "x"})); !foundDomain(resp) {
-					t.Errorf("a rotation does not find %q: %s", name, resp.Body)
+					t.Errorf("rotation did not find the domain %q: %s", name, resp.Body)
 				}
 				if strings.Contains(name, "/") {
 					continue // a URL is not a sender address
 				}
 				if explanation := servertest.Decode[api.Explanation](env, env.MustDo(http.StatusOK, "GET", "/v1/explain/"+url.PathEscape(name), "")); explanation.ID != d.ID {
-					t.Errorf("why mail from %q fails is said of the domain %q", name, explanation.Domain)
+					t.Errorf("explanation for %q is about the domain %q, want %q", name, explanation.Domain, d.Domain)
 				}
 			}
 			numCalls := 0
@@ -77,12 +77,12 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 					numCalls++
 					method, path, body := calls[pattern].buildRequest(strings.Replace(pattern, "{domain}", url.PathEscape(name), 1), d, "x")
 					if resp := env.callAs("admin", method, path, body); !foundDomain(resp) {
-						t.Errorf("%s was added %s as %s. %s with %q: %d %s", d.Domain, addMethod, typed, pattern, name, resp.Code, resp.Body)
+						t.Errorf("%s (added %s as %s): %s with %q = %d %s, want the domain found", d.Domain, addMethod, typed, pattern, name, resp.Code, resp.Body)
 					}
 				}
 			}
 			if numCalls < 100 {
-				t.Errorf("only %d calls were tried", numCalls)
+				t.Errorf("made %d calls, want at least 100", numCalls)
 			}
 		}
 	}
@@ -124,16 +124,16 @@ func TestNameLookupMatchesOnlyIntendedDomains(t *testing.T) {
 		slices.Sort(found)
 		slices.Sort(want)
 		if !slices.Equal(found, want) {
-			t.Errorf("%s finds %v for %s, and not %v: %s", c.scope, found, c.name, want, resp.Body)
+			t.Errorf("scope %s found %v for %s, want %v: %s", c.scope, found, c.name, want, resp.Body)
 		}
 		for _, id := range resp.Problem.Conflicts {
 			if !strings.Contains(resp.Problem.Detail, id) {
-				t.Errorf("a person who reads %q cannot choose %s", resp.Problem.Detail, id)
+				t.Errorf("error detail %q does not mention the candidate %s", resp.Problem.Detail, id)
 			}
 		}
 	}
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+exact.ID, "")
 	if resp := env.Do("GET", "/v1/domains/both.example", ""); resp.Problem.Code != api.CodeAmbiguous {
-		t.Errorf("of a domain that leaves and one that stays, one is chosen: %d %s", resp.Code, resp.Body)
+		t.Errorf("GET of a name shared with a domain scheduled for deletion = %d %s, want ambiguous", resp.Code, resp.Body)
 	}
 }

@@ -59,7 +59,7 @@ type Handler struct {
 // not set.
 func New(c Config) (*Handler, error) {
 	if err := c.validateAndSetDefaults(); err != nil {
-		return nil, fmt.Errorf("making the API: %w", err)
+		return nil, fmt.Errorf("create API handler: %w", err)
 	}
 	rateLimiter := request.NewRateLimiter()
 	h := &Handler{
@@ -76,7 +76,7 @@ func New(c Config) (*Handler, error) {
 	h.closeStreams = sync.OnceFunc(func() { close(h.streamsDone) })
 	resources, err := h.newResources(&c)
 	if err != nil {
-		return nil, fmt.Errorf("making the API: %w", err)
+		return nil, fmt.Errorf("create API handler: %w", err)
 	}
 	for _, res := range resources {
 		res.Register(h.routes)
@@ -216,7 +216,7 @@ func (h *Handler) handlePanic(w *request.StatusWriter, r *http.Request, v any) {
 	if err, ok := v.(error); ok && errors.Is(err, http.ErrAbortHandler) {
 		panic(v)
 	}
-	h.logger.Error("a request hit a defect", "method", r.Method, "path", r.URL.Path, "fault", v, "stack", string(debug.Stack()))
+	h.logger.Error("panic while serving request", "method", r.Method, "path", r.URL.Path, "fault", v, "stack", string(debug.Stack()))
 	if w.Status != 0 {
 		// The response has started. Abort it, so that it does not look complete.
 		panic(http.ErrAbortHandler)

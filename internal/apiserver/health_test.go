@@ -33,10 +33,10 @@ func TestReadyStatusByIssueCode(t *testing.T) {
 		}
 		resp := env.As("read", "GET", "/ready", "")
 		if out := servertest.Decode[api.Health](env, resp); resp.Code != want.dnsCode || out.Status != want.status || len(out.Issues) != len(env.NodeIssues) {
-			t.Errorf("%q: %d %s", code, resp.Code, resp.Body)
+			t.Errorf("with issue %q, GET /ready = %d %s, want %d with status %q", code, resp.Code, resp.Body, want.dnsCode, want.status)
 		}
 		if resp := env.As("read", "GET", "/ready?for=api", ""); resp.Code != want.apiCode {
-			t.Errorf("%q, for the API: %d %s", code, resp.Code, resp.Body)
+			t.Errorf("with issue %q, GET /ready?for=api = %d %s, want %d", code, resp.Code, resp.Body, want.apiCode)
 		}
 	}
 }
@@ -47,7 +47,7 @@ func TestMetricsIncludeNodeStats(t *testing.T) {
 	metrics := env.As("metrics", "GET", "/metrics", "").Body.String()
 	for _, line := range []string{"authd_disk_free_bytes 5", "authd_keys_ready 3"} {
 		if !strings.Contains(metrics, "\n"+line+"\n") {
-			t.Errorf("no %s in\n%s", line, metrics)
+			t.Errorf("metrics do not contain %s:\n%s", line, metrics)
 		}
 	}
 }
@@ -55,7 +55,7 @@ func TestMetricsIncludeNodeStats(t *testing.T) {
 func TestReadyRejectsUnknownTrafficKind(t *testing.T) {
 	env := newTestEnv(t)
 	if resp := env.As("read", "GET", "/ready?for=mail", ""); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "for" {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("GET /ready?for=mail = %d %s, want 422 naming the parameter", resp.Code, resp.Body)
 	}
 }
 
@@ -76,10 +76,10 @@ func TestReadyReportsAPICertificateExpiry(t *testing.T) {
 		t.Helper()
 		resp := env.As("read", "GET", "/ready?for=api", "")
 		if resp.Code != code {
-			t.Errorf("%d %s", resp.Code, resp.Body)
+			t.Errorf("GET /ready?for=api = %d %s, want %d", resp.Code, resp.Body, code)
 		}
 		if resp := env.As("read", "GET", "/ready", ""); resp.Code != http.StatusOK {
-			t.Errorf("DNS: %d", resp.Code)
+			t.Errorf("GET /ready = %d, want 200", resp.Code)
 		}
 		for _, issue := range servertest.Decode[api.Health](env, resp).Issues {
 			message += issue.Code + ": " + issue.Message + " " + issue.Remedy
@@ -88,21 +88,21 @@ func TestReadyReportsAPICertificateExpiry(t *testing.T) {
 	}
 	env.SetTime(notAfter.Add(-apiserver.CertExpiryWarningPeriod - time.Hour))
 	if got := check(http.StatusOK); got != "" {
-		t.Error(got)
+		t.Errorf("issues before the warning period = %q, want none", got)
 	}
 	env.SetTime(notAfter.Add(-apiserver.CertExpiryWarningPeriod + time.Hour))
 	if got := check(http.StatusOK); !strings.HasPrefix(got, "api_certificate: ") || !strings.Contains(got, "was not replaced") {
-		t.Error(got)
+		t.Errorf("issues in the warning period = %q, want api_certificate, not replaced", got)
 	}
 	if err := os.WriteFile(keyFile, []byte("half a key"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if got := check(http.StatusOK); !strings.Contains(got, "cannot be used") {
-		t.Error(got)
+		t.Errorf("issues with an invalid key file = %q, want \"cannot be used\"", got)
 	}
 	env.SetTime(notAfter)
 	if got := check(http.StatusServiceUnavailable); !strings.HasPrefix(got, "api_certificate_ended: ") {
-		t.Error(got)
+		t.Errorf("issues after expiry = %q, want api_certificate_ended", got)
 	}
 }
 
@@ -113,6 +113,6 @@ func TestMetricsMergeIssuesWithEqualLabels(t *testing.T) {
 	env.NodeIssues = []cluster.Issue{{Code: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.test"}, {Code: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.example"}}
 	got := env.MustDo(http.StatusOK, "GET", "/metrics", "").Body.String()
 	if !regexp.MustCompile(`(?m)^authd_wrong\{code="secondary_behind",.*of="ns3",.*\} 2$`).MatchString(got) {
-		t.Errorf("it has not two: %s", got)
+		t.Errorf("metrics = %s, want one secondary_behind series with value 2", got)
 	}
 }

@@ -70,7 +70,7 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 			}
 			first := env.doWithIdempotencyKey("key "+name, c[0], c[1], c[2])
 			if first.Code >= 300 || first.Header().Get("Idempotent-Replayed") != "" {
-				t.Fatalf("%d %s", first.Code, first.Body)
+				t.Fatalf("first request = %d %s, want success and no Idempotent-Replayed header", first.Code, first.Body)
 			}
 			before := env.Snapshot()
 			// Also repeat it with wait=served, which does not make it a different request.
@@ -81,15 +81,15 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 			for _, path := range []string{c[1], c[1] + sep + "wait=served"} {
 				replay := env.doWithIdempotencyKey("key "+name, c[0], path, c[2])
 				if replay.Code != first.Code || replay.Body.String() != first.Body.String() || replay.Header().Get("Idempotent-Replayed") != "true" {
-					t.Errorf("first %d %s\nthen %d %s", first.Code, first.Body, replay.Code, replay.Body)
+					t.Errorf("first request = %d %s\nrepetition = %d %s\nwant the same response with Idempotent-Replayed", first.Code, first.Body, replay.Code, replay.Body)
 				}
 			}
 			other := env.doWithIdempotencyKey("key "+name, c[0], c[1]+sep+"reason=other", c[2]+" ")
 			if other.Code != 422 || other.Problem.Field != "Idempotency-Key" {
-				t.Errorf("another request with the key: %d %s", other.Code, other.Body)
+				t.Errorf("different request with the same key = %d %s, want 422 for Idempotency-Key", other.Code, other.Body)
 			}
 			if !bytes.Equal(before, env.Snapshot()) {
-				t.Error("something changed")
+				t.Error("a repeated request changed the state")
 			}
 		})
 	}
@@ -100,7 +100,7 @@ func TestIdempotencyKeyIsScopedToToken(t *testing.T) {
 	env.doWithIdempotencyKey("k", "POST", "/v1/tenants", `{"id":"one"}`)
 	env.Tokens["admin"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin})
 	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/tenants", `{"id":"two"}`); resp.Code != 201 || resp.Header().Get("Idempotent-Replayed") != "" {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("same key with another token = %d %s, want 201 and no replay", resp.Code, resp.Body)
 	}
 }
 
@@ -116,17 +116,17 @@ func TestIdempotencyKeyIsBoundToRequest(t *testing.T) {
 		"another query":  {[2]string{"DELETE", "/v1/domains/" + toDelete.ID + "?reason=a"}, [2]string{"DELETE", "/v1/domains/" + toDelete.ID + "?reason=a&now=true"}},
 	} {
 		if resp := env.doWithIdempotencyKey(name, c.first[0], c.first[1], "{}"); resp.Code >= 300 {
-			t.Fatalf("%s: %d %s", name, resp.Code, resp.Body)
+			t.Fatalf("%s: first request = %d %s, want success", name, resp.Code, resp.Body)
 		}
 		if resp := env.doWithIdempotencyKey(name, c.other[0], c.other[1], "{}"); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != state.IdempotencyField {
-			t.Errorf("%s: %d %s", name, resp.Code, resp.Body)
+			t.Errorf("%s: second request = %d %s, want 422 for Idempotency-Key", name, resp.Code, resp.Body)
 		}
 	}
 	r := httptest.NewRequest("POST", "/v1/tenants", strings.NewReader(`{"id":"two-keys"}`))
 	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 	r.Header["Idempotency-Key"] = []string{"a", "b"}
 	if resp := env.Send(r); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != state.IdempotencyField {
-		t.Errorf("two keys: %d %s", resp.Code, resp.Body)
+		t.Errorf("request with two keys = %d %s, want 422 for Idempotency-Key", resp.Code, resp.Body)
 	}
 }
 
@@ -137,17 +137,17 @@ func TestRetryAfterUnknownOutcomeReturnsSameDomain(t *testing.T) {
 	env.ProposeErr, env.ApplyBeforeErr = cluster.ErrOutcomeUnknown, true
 	first := env.doWithIdempotencyKey("k", "POST", path, body)
 	if first.Code != 503 || first.Problem.Code != api.CodeOutcomeUnknown {
-		t.Fatalf("%d %s", first.Code, first.Body)
+		t.Fatalf("first request = %d %s, want 503 outcome_unknown", first.Code, first.Body)
 	}
 	env.ProposeErr, env.ApplyBeforeErr = nil, false
 	head, _ := env.State().AuditLog().Head()
 	resp := env.doWithIdempotencyKey("k", "POST", path, body)
 	domains := env.State().DomainsNamed(servertest.MustName("send.customer.example"))
 	if resp.Code != 201 || len(domains) != 1 || servertest.Decode[api.Domain](env, resp).ID != domains[0].ID.String() {
-		t.Errorf("%d domains, %d %s", len(domains), resp.Code, resp.Body)
+		t.Errorf("after the retry, %d domains exist and the response is %d %s; want 1 domain and 201 with its ID", len(domains), resp.Code, resp.Body)
 	}
 	if after, _ := env.State().AuditLog().Head(); after != head {
-		t.Error("it happened again")
+		t.Error("the retry added audit events, want none")
 	}
 }
 
@@ -160,7 +160,7 @@ func TestConcurrentRequestsWithOneKeyCreateOneDomain(t *testing.T) {
 			resp := env.doWithIdempotencyKey("k", "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"default"}`)
 			var d api.Domain
 			if err := json.Unmarshal(resp.Body.Bytes(), &d); err != nil || resp.Code != 201 {
-				t.Errorf("%d %s", resp.Code, resp.Body)
+				t.Errorf("POST /v1/domains = %d %s, want 201", resp.Code, resp.Body)
 			}
 			ids[i] = d.ID
 		})
@@ -168,7 +168,7 @@ func TestConcurrentRequestsWithOneKeyCreateOneDomain(t *testing.T) {
 	wg.Wait()
 	for _, id := range ids {
 		if id != ids[0] {
-			t.Errorf("two domains: %s and %s", id, ids[0])
+			t.Errorf("got domain IDs %s and %s, want them equal", id, ids[0])
 		}
 	}
 }
@@ -176,14 +176,14 @@ func TestConcurrentRequestsWithOneKeyCreateOneDomain(t *testing.T) {
 func TestRejectedRequestCanBeRetriedWithSameKey(t *testing.T) {
 	env := newTestEnv(t)
 	if resp := env.doWithIdempotencyKey("k", "DELETE", "/v1/pools/both", ""); resp.Code != 204 {
-		t.Fatalf("%d %s", resp.Code, resp.Body)
+		t.Fatalf("DELETE pool = %d %s, want 204", resp.Code, resp.Body)
 	}
 	if resp := env.doWithIdempotencyKey("l", "POST", "/v1/domains", `{"tenant":"acme","domain":"x.customer.example","mode":"delegated","pool":"both"}`); resp.Code != 422 {
-		t.Fatalf("%d %s", resp.Code, resp.Body)
+		t.Fatalf("add domain to a missing pool = %d %s, want 422", resp.Code, resp.Body)
 	}
 	env.MustDo(200, "PATCH", "/v1/pools/both", `{}`)
 	if resp := env.doWithIdempotencyKey("l", "POST", "/v1/domains", `{"tenant":"acme","domain":"x.customer.example","mode":"delegated","pool":"both"}`); resp.Code != 201 {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("retry after the pool was created = %d %s, want 201", resp.Code, resp.Body)
 	}
 }
 
@@ -194,22 +194,22 @@ func TestRepeatedTokenCreationReturnsConflict(t *testing.T) {
 	first := servertest.Decode[api.CreatedToken](env, env.doWithIdempotencyKey("k", "POST", "/v1/tokens", `{"scope":"read"}`))
 	replay := env.doWithIdempotencyKey("k", "POST", "/v1/tokens", `{"scope":"read"}`)
 	if replay.Code != 409 || !strings.Contains(replay.Problem.Detail, first.Details.ID) {
-		t.Errorf("%d %s", replay.Code, replay.Body)
+		t.Errorf("repeated POST /v1/tokens = %d %s, want 409 with the token's ID", replay.Code, replay.Body)
 	}
 	if n := strings.Count(env.MustDo(200, "GET", "/v1/tokens", "").Body.String(), `"read"`); n != 2 {
-		t.Errorf("%d tokens with scope read", n)
+		t.Errorf("%d tokens have scope read, want 2", n)
 	}
 }
 
 func TestIdempotencyKeyOnUnsupportedRequests(t *testing.T) {
 	env := newTestEnv(t)
 	if resp := env.doWithIdempotencyKey("k", "GET", "/v1/tenants", ""); resp.Code != http.StatusOK {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("GET with a key = %d %s, want 200", resp.Code, resp.Body)
 	}
 	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/cluster/leader", `{}`); resp.Code != http.StatusNotImplemented {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("leadership transfer with a key = %d %s, want 501", resp.Code, resp.Body)
 	}
 	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/tenants", strings.Repeat(" ", api.MaxBodySize+1)); resp.Code != http.StatusRequestEntityTooLarge {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("oversized body with a key = %d %s, want 413", resp.Code, resp.Body)
 	}
 }

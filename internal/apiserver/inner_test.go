@@ -42,7 +42,7 @@ func newLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) {
 	rotation = servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"leaked"}`)).ID
 	hook := accounts.AddWebhook{Webhook: accounts.Webhook{ID: "x", URL: "https://hooks.example/", Tenant: "acme"}}
 	if results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Rejection != nil {
-		t.Fatal(results, err)
+		t.Fatalf("Propose = %v, %v; want success", results, err)
 	}
 
 	server := keyusage.Signer{Token: "mta-token", Name: "mx-inner"}
@@ -101,12 +101,12 @@ func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 					}
 					text := resp.Body.String() + fmt.Sprint(resp.Header())
 					if i := slices.IndexFunc(internalStrings, func(word string) bool { return strings.Contains(text, word) }); i >= 0 {
-						t.Errorf("%s as %q: %d has %q in\n%s", pattern, scope, resp.Code, internalStrings[i], resp.Body)
+						t.Errorf("%s with scope %q: response %d leaks %q:\n%s", pattern, scope, resp.Code, internalStrings[i], resp.Body)
 					}
 				}
 			}
 			if numOK < 30 {
-				t.Errorf("only %d calls were answered", numOK)
+				t.Errorf("%d calls succeeded, want at least 30", numOK)
 			}
 		})
 	}

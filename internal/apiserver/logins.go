@@ -72,6 +72,6 @@ func (h *Handler) recordUnauthorized(st state.State, r *http.Request) {
 func (h *Handler) recordAuthFailure(reason, detail, tokenID, source string) {
 	h.tokenMetrics.rejected.WithLabelValues(reason).Inc()
 	if suppressed, ok := h.tokenMetrics.logLimiter.Allow(source + " " + detail + " " + tokenID); ok {
-		h.logger.Warn("a request was refused for its token", "why", detail, "token", tokenID, "from", source, "unsaid", suppressed)
+		h.logger.Warn("request rejected because of its token", "why", detail, "token", tokenID, "from", source, "unsaid", suppressed)
 	}
 }

@@ -26,23 +26,23 @@ func TestRejectedTokensAreCountedAndLogged(t *testing.T) {
 			r.Header.Set("Authorization", "Bearer "+token)
 		}
 		if resp := env.Send(r); resp.Code != http.StatusUnauthorized && resp.Code != http.StatusForbidden {
-			t.Errorf("%d %s", resp.Code, resp.Body)
+			t.Errorf("GET /v1/cluster = %d %s, want 401 or 403", resp.Code, resp.Body)
 		}
 	}
 	for reason, n := range map[string]int{apiserver.AuthReasonNoToken: 1, apiserver.AuthReasonBadToken: 3, apiserver.AuthReasonScope: 1} {
 		if line := fmt.Sprintf("authd_api_logins_refused_total{reason=%q} %d", reason, n); !env.HasMetric(line) {
-			t.Errorf("no %s", line)
+			t.Errorf("metrics do not contain %s", line)
 		}
 	}
 	log := env.LogBuffer.String()
 	for _, detail := range []string{"there is no such token", "the token has expired", "not valid from this address", "its scope signer does not allow"} {
 		if strings.Count(log, detail) != 1 || !strings.Contains(log, "from=192.0.2.1") {
-			t.Errorf("the log does not say once: %s\n%s", detail, log)
+			t.Errorf("want exactly one log line with \"%s\" and the source address, got:\n%s", detail, log)
 		}
 	}
 	for _, token := range []string{valid, expired, elsewhere} {
 		if strings.Contains(log, token) {
-			t.Error("a token is in the log")
+			t.Error("the log contains a token's secret")
 		}
 	}
 }
@@ -59,25 +59,25 @@ func TestTokenGuessingDoesNotFloodLogOrMetrics(t *testing.T) {
 		env.Send(r)
 	}
 	if lines := strings.Count(env.LogBuffer.String()[before:], "\n"); lines == 0 || lines > 300 {
-		t.Errorf("%d lines in the log", lines)
+		t.Errorf("log has %d new lines, want 1 to 300", lines)
 	}
 	// The first rejection on a route adds a series, regardless of the client.
 	if added := strings.Count(env.As("metrics", "GET", "/metrics", "").Body.String(), "\n") - series; added > 40 {
-		t.Errorf("%d more lines of metrics", added)
+		t.Errorf("metrics have %d new lines, want at most 40", added)
 	}
 }
 
 func TestCreatedAdminTokensAreCounted(t *testing.T) {
 	env := newTestEnv(t)
 	if !env.HasMetric("authd_api_admin_tokens_made_total 0") {
-		t.Error("the counter is not there from the start, so a first token is not seen as a change")
+		t.Error("the counter is not exported with value 0 at startup, so its first increment would be missed")
 	}
 	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"signer"}`)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"admin"}`)
 	if resp := env.As("read", "POST", "/v1/tokens", `{"scope":"admin"}`); resp.Code != http.StatusForbidden {
-		t.Error(resp.Code)
+		t.Errorf("create admin token with scope read = %d, want 403", resp.Code)
 	}
 	if !env.HasMetric("authd_api_admin_tokens_made_total 1") {
-		t.Error("one was made, and that is not what /metrics says")
+		t.Error("authd_api_admin_tokens_made_total is not 1 after one admin token was created")
 	}
 }

@@ -64,22 +64,22 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		desc := c.method + " " + c.path + " " + c.body
 		if c.domains == 0 {
 			if resp := env.doWithHeader(api.ConfirmThresholdHeader, "1", c.method, c.path, c.body); resp.Code >= 300 {
-				t.Errorf("%s: %d %s", desc, resp.Code, resp.Body)
+				t.Errorf("%s = %d %s, want success without confirmation", desc, resp.Code, resp.Body)
 			}
 			continue
 		}
 		before := env.Snapshot()
 		resp := env.doWithHeader(api.ConfirmThresholdHeader, fmt.Sprint(c.domains), c.method, c.path, c.body)
 		if resp.Problem.Code != api.CodeConfirmationRequired || !strings.Contains(resp.Problem.Detail, fmt.Sprintf("concerns %d domain", c.domains)) || !strings.Contains(resp.Problem.Detail, c.message) {
-			t.Errorf("%s: %d %s", desc, resp.Code, resp.Body)
+			t.Errorf("%s = %d %s, want a confirmation request for %d domains that contains %q", desc, resp.Code, resp.Body, c.domains, c.message)
 		}
 		if string(env.Snapshot()) != string(before) {
-			t.Errorf("%s was refused, and changed something", desc)
+			t.Errorf("%s was rejected, but changed the state", desc)
 		}
 	}
 	resp := env.doWithHeader(api.ConfirmThresholdHeader, "5", "DELETE", records+"mx1/A", "")
 	if warnings := resp.Header().Values(api.WarningHeader); resp.Code != http.StatusNoContent || len(warnings) != 1 || !strings.Contains(warnings[0], "so mail to it bounces") {
-		t.Errorf("fewer domains than asked about: %d, warnings %q", resp.Code, warnings)
+		t.Errorf("DELETE below the threshold = %d with warnings %q, want 204 and one warning about bounces", resp.Code, warnings)
 	}
 }
 

@@ -16,7 +16,7 @@ func (env *testEnv) wantMetrics(lines ...string) {
 	text := env.Do("GET", "/metrics", "").Body.String()
 	for _, line := range lines {
 		if !strings.Contains(text, "\n"+line+"\n") {
-			env.Errorf("no line %s in the metrics", line)
+			env.Errorf("metrics do not contain the line %s", line)
 		}
 	}
 }
@@ -48,7 +48,7 @@ func TestTenantRotationDoesNotPageOperator(t *testing.T) {
 	env.ConfirmStandbys(env.AddDomain("acme", "a.example", "cname").ID)
 	resp := env.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"reason":"leaked"}`)
 	if r := servertest.Decode[api.BulkRotation](env, resp); resp.Code != http.StatusAccepted || r.StartedByTenant != "acme" {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("POST /v1/rotations = %d %s, want 202, started by tenant acme", resp.Code, resp.Body)
 	}
 	env.wantMetrics(`authd_rotation_domains_left{kind="emergency",state="running"} 0`)
 	env.AdvanceRotations()

@@ -17,7 +17,7 @@ import (
 	"authd/internal/webhook"
 )
 
-var update = flag.Bool("update", false, "write the OpenAPI documents anew")
+var update = flag.Bool("update", false, "rewrite the OpenAPI documents")
 
 // The documents are generated from the handlers' types, and are committed so that API changes are
 // visible in review. After an intentional change, run:
@@ -36,7 +36,7 @@ func TestOpenAPIDocumentsMatchGoldenFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(want, render()) {
-			t.Errorf("%s differs from what the handlers say; if that is meant: go test ./internal/apiserver -run OpenAPI -update", file)
+			t.Errorf("%s differs from the generated document; if the change is intended, run: go test ./internal/apiserver -run OpenAPI -update", file)
 		}
 	}
 }
@@ -46,7 +46,7 @@ func TestOpenAPIDocumentsAreDeterministic(t *testing.T) {
 	for range 2 {
 		for path, render := range newStubHandler(t).Routes().OpenAPIDocuments {
 			if !bytes.Equal(first[path](), render()) {
-				t.Fatalf("two handlers describe themselves differently in %s", path)
+				t.Fatalf("two handlers generated different versions of %s, want identical output", path)
 			}
 		}
 	}
@@ -78,7 +78,7 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !strings.HasPrefix(doc.OpenAPI, "3.1") {
-			t.Errorf("%s has OpenAPI version %q", file, doc.OpenAPI)
+			t.Errorf("%s has OpenAPI version %q, want 3.1", file, doc.OpenAPI)
 		}
 		tagged := map[string]int{}
 		for path, methods := range doc.Paths {
@@ -87,11 +87,11 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 				pattern := strings.ToUpper(method) + " " + path
 				access, ok := routes[pattern]
 				if !ok {
-					t.Errorf("%s is described twice, or not served", pattern)
+					t.Errorf("%s is documented twice or has no route", pattern)
 				}
 				delete(routes, pattern)
 				if op.OperationID == "" || ids[op.OperationID] {
-					t.Errorf("%s: operation id %q is empty or used twice", pattern, op.OperationID)
+					t.Errorf("%s: operation ID %q is empty or not unique", pattern, op.OperationID)
 				}
 				ids[op.OperationID] = true
 				tagged[strings.Join(op.Tags, " and ")]++
@@ -102,13 +102,13 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 					}
 				}
 				if inPath != strings.Count(path, "{") {
-					t.Errorf("%s describes %d of its path parameters", pattern, inPath)
+					t.Errorf("%s documents %d of its path parameters, want all", pattern, inPath)
 				}
 				if op.Summary == "" || op.Responses["default"] == nil {
-					t.Errorf("%s: no summary, or no problem among its responses", pattern)
+					t.Errorf("%s has no summary or no default error response, want both", pattern)
 				}
 				if isPublic := access == request.AccessPublic; isPublic == (len(op.Security) > 0) {
-					t.Errorf("%s: wrong about whether it wants a token", pattern)
+					t.Errorf("%s documents a security requirement = %t, want %t", pattern, len(op.Security) > 0, !isPublic)
 				}
 			}
 		}
@@ -123,10 +123,10 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 		}
 	}
 	if len(routes) > 0 {
-		t.Errorf("no document has %v", routes)
+		t.Errorf("routes %v are missing from the OpenAPI documents", routes)
 	}
 	if maxOperations := 20; listed["/openapi.json"] > maxOperations {
-		t.Errorf("an application has to choose among %d operations; at most %d", listed["/openapi.json"], maxOperations)
+		t.Errorf("/openapi.json has %d operations, want at most %d", listed["/openapi.json"], maxOperations)
 	}
 	t.Logf("operations: %v", listed)
 }

@@ -64,31 +64,31 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	for _, secret := range []string{env.Tokens["tenant:acme"], second} {
 		resp := add(secret, "acme", "refused.customer.test")
 		if resp.Code != http.StatusTooManyRequests || resp.Problem.Code != "too_many" || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Problem.Detail, "this attempt changed nothing") {
-			t.Errorf("%d %s", resp.Code, resp.Body)
+			t.Errorf("request beyond the tenant's quota = %d %s, want 429 too_many with Retry-After", resp.Code, resp.Body)
 		}
 	}
 	if !bytes.Equal(before, env.Snapshot()) {
-		t.Error("a refused write changed something")
+		t.Error("a rejected write changed the state")
 	}
 	startAdd(env.Tokens["tenant:globex"], "globex", "g.customer.test")
 	startAdd(env.Tokens["admin"], "globex", "h.customer.test")
 	if resp := env.Do("GET", "/ready", ""); resp.Code != http.StatusOK {
-		t.Errorf("/ready in a flood: %d", resp.Code)
+		t.Errorf("GET /ready during the flood = %d, want 200", resp.Code)
 	}
 	close(release)
 	env.OnPropose = nil
 	wg.Wait()
 	if codes[http.StatusCreated] != tenantQuota+2 {
-		t.Errorf("those let in ended as %v", codes)
+		t.Errorf("status counts of the admitted requests = %v, want %d with status 201", codes, tenantQuota+2)
 	}
 	if resp := add(second, "acme", "later.customer.test"); resp.Code != http.StatusCreated {
-		t.Errorf("afterwards: %d %s", resp.Code, resp.Body)
+		t.Errorf("request after the flood = %d %s, want 201", resp.Code, resp.Body)
 	}
 	if text := env.Do("GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_api_refused_total{reason="requests"} 2`) || !strings.Contains(text, `authd_api_refused_total{reason="queue"} 0`) {
-		t.Error("the metrics do not count it")
+		t.Error("metrics do not show 2 rejections for reason requests and 0 for reason queue")
 	}
 	if admission := env.Handler.Routes().AdmissionControl; admission.Requests.Available() != capacity || !isIdle(admission.Bodies) {
-		t.Errorf("places were not given back: %d requests and %d bytes are free", admission.Requests.Available(), admission.Bodies.Available())
+		t.Errorf("%d request slots and %d body bytes are free after the flood, want all", admission.Requests.Available(), admission.Bodies.Available())
 	}
 }
 
@@ -114,25 +114,25 @@ func TestBodyBytesInFlightAreLimited(t *testing.T) {
 	for _, length := range []int64{api.MaxBodySize, -1} {
 		wg.Go(func() {
 			if resp := post(fmt.Sprint("first", length+1), length); resp.Code != http.StatusCreated {
-				t.Errorf("%d %s", resp.Code, resp.Body)
+				t.Errorf("admitted request = %d %s, want 201", resp.Code, resp.Body)
 			}
 		})
 		<-started
 	}
 	if resp := post("refused", api.MaxBodySize); resp.Code != http.StatusTooManyRequests {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("request beyond the limit = %d %s, want 429", resp.Code, resp.Body)
 	}
 	if resp := env.Do("GET", "/v1/tenants", ""); resp.Code != http.StatusOK {
-		t.Errorf("what has no body: %d", resp.Code)
+		t.Errorf("request without a body = %d, want 200", resp.Code)
 	}
 	close(release)
 	wg.Wait()
 	env.OnPropose = nil
 	if resp := post("after", api.MaxBodySize); resp.Code != http.StatusCreated {
-		t.Errorf("afterwards: %d", resp.Code)
+		t.Errorf("request after the others finished = %d, want 201", resp.Code)
 	}
 	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="bodies"} 1`) {
-		t.Error("the metrics do not count it")
+		t.Error("metrics do not show 1 rejection for reason bodies")
 	}
 }
 
@@ -152,19 +152,19 @@ func TestLargeBodyDecodingIsLimited(t *testing.T) {
 	large := make(chan int)
 	go func() { large <- post("large", 128<<10).Code }()
 	if resp := post("small", 0); resp.Code != http.StatusCreated {
-		t.Errorf("a small one: %d %s", resp.Code, resp.Body)
+		t.Errorf("small request = %d %s, want 201", resp.Code, resp.Body)
 	}
 	select {
 	case code := <-large:
-		t.Errorf("%d out of turn", code)
+		t.Errorf("large request finished with %d while all slots were in use, want it to wait", code)
 	case <-time.After(20 * time.Millisecond):
 	}
 	<-env.Handler.Routes().AdmissionControl.Decoding
 	if code := <-large; code != http.StatusCreated {
-		t.Errorf("in its turn: %d", code)
+		t.Errorf("large request after a slot was freed = %d, want 201", code)
 	}
 	if n := len(env.Handler.Routes().AdmissionControl.Decoding); n != cap(env.Handler.Routes().AdmissionControl.Decoding)-1 {
-		t.Errorf("%d places are taken", n)
+		t.Errorf("%d decoding slots are in use, want all but one", n)
 	}
 }
 
@@ -184,13 +184,13 @@ func TestConcurrentScansAreLimited(t *testing.T) {
 	for _, path := range scanPaths {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 		if resp := env.DoContext(ctx, "GET", path, ""); resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
-			t.Errorf("%s out of turn: %d", path, resp.Code)
+			t.Errorf("GET %s with all slots in use = %d, want 429 with Retry-After", path, resp.Code)
 		}
 		cancel()
 	}
 	for _, path := range []string{"/v1/domains/" + id, "/v1/pools/default"} {
 		if resp := env.Do("GET", path, ""); resp.Code != http.StatusOK {
-			t.Errorf("%s: %d", path, resp.Code)
+			t.Errorf("GET %s = %d, want 200", path, resp.Code)
 		}
 	}
 	env.Handler.ScanLimiter().Queue.Release()
@@ -198,12 +198,12 @@ func TestConcurrentScansAreLimited(t *testing.T) {
 		// Repeat, to check that each request releases its slot.
 		for _, path := range scanPaths {
 			if resp := env.Do("GET", path, ""); resp.Code != http.StatusOK {
-				t.Errorf("%s in its turn: %d", path, resp.Code)
+				t.Errorf("GET %s with a free slot = %d, want 200", path, resp.Code)
 			}
 		}
 	}
 	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="lists"} 4`) {
-		t.Error("the metrics do not count it")
+		t.Error("metrics do not show 4 rejections for reason lists")
 	}
 }
 
@@ -211,10 +211,10 @@ func TestFullWriteQueueIsCounted(t *testing.T) {
 	env := newTestEnv(t)
 	env.ProposeErr = fmt.Errorf("%w: full", cluster.ErrBusy)
 	if resp := env.Do("POST", "/v1/tenants", `{"id":"x","name":"X"}`); resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("POST with a full write queue = %d %s, want 429 with Retry-After", resp.Code, resp.Body)
 	}
 	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="queue"} 1`) {
-		t.Error("the metrics do not count it")
+		t.Error("metrics do not show 1 rejection for reason queue")
 	}
 }
 
@@ -244,18 +244,18 @@ func TestSlowBodyTimesOut(t *testing.T) {
 	}()
 	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err != nil {
-		t.Fatalf("not cut: %v", err)
+		t.Fatalf("read response: %v, want a 408 response", err)
 	}
 	text, _ := io.ReadAll(resp.Body)
 	if resp.StatusCode != http.StatusRequestTimeout || resp.Header.Get("Content-Type") != "application/problem+json" {
-		t.Errorf("%s %s", resp.Status, text)
+		t.Errorf("response = %s %s, want 408 with a problem document", resp.Status, text)
 	}
 	c.Close()
 	<-done
 	if !bytes.Equal(before, env.Snapshot()) {
-		t.Error("something changed")
+		t.Error("the timed-out request changed the state")
 	}
-	servertest.Eventually(t, "its place", func() bool {
+	servertest.Eventually(t, "the request's slots to be released", func() bool {
 		return isIdle(handler.Routes().AdmissionControl.Requests) && isIdle(handler.Routes().AdmissionControl.Bodies)
 	})
 }

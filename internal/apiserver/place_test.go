@@ -93,10 +93,10 @@ func TestSetupInstructionsNameCorrectZone(t *testing.T) {
 		{name: "delegation", domain: "send.boots.example", mode: "delegated", zones: customerZones{"boots.example": "@ MX 10 mail.boots.example."}},
 		{name: "subdomain", domain: "shop.boots.example", mode: "cname", zones: customerZones{"boots.example": "shop MX 10 mail.boots.example."}},
 		{name: "subdomain as a zone of its own", domain: "shop.boots.example", mode: "cname", zones: customerZones{"boots.example": "", "shop.boots.example": "@ MX 10 mail.boots.example."}},
-		{name: "delegation in such a zone", domain: "send.shop.boots.example", mode: "delegated", zones: customerZones{"boots.example": "", "shop.boots.example": ""}},
+		{name: "delegation below a subdomain zone", domain: "send.shop.boots.example", mode: "delegated", zones: customerZones{"boots.example": "", "shop.boots.example": ""}},
 		{name: "proxied records", domain: "shoes.example", mode: "cname", zones: customerZones{"shoes.example": "@ A 192.0.2.80"}, proxied: true},
 		{name: "names in use", domain: "boots.example", mode: "cname", zones: customerZones{"boots.example": "links A 192.0.2.80\nk-bounce MX 10 mail.boots.example.\nk1._domainkey TXT \"v=DKIM1; p=\""}},
-		{name: "keys at another company", domain: "boots.example", mode: "cname", zones: customerZones{"boots.example": "", "_domainkey.boots.example": ""}},
+		{name: "_domainkey delegated to a third party", domain: "boots.example", mode: "cname", zones: customerZones{"boots.example": "", "_domainkey.boots.example": ""}},
 		{name: "keys behind a DNAME record", domain: "boots.example", mode: "cname", zones: customerZones{"boots.example": "_domainkey DNAME boots.keys.example.", "keys.example": ""}},
 	} {
 		for _, language := range []string{"de", "ja"} {
@@ -135,7 +135,7 @@ func newSetupCustomer(t *testing.T, zones customerZones, domain, mode, language 
 	// Omit the DKIM records, because only a DNS check reveals whether a third party serves their
 	// names.
 	isDKIM := func(r api.Record) bool { return r.Purpose == "dkim" }
-	c.checkPlacement("the reply about the new domain", slices.DeleteFunc(slices.Clone(added.Records), isDKIM), "")
+	c.checkPlacement("creation response", slices.DeleteFunc(slices.Clone(added.Records), isDKIM), "")
 	return c
 }
 
@@ -150,14 +150,14 @@ func (c *setupCustomer) checkPlacement(view string, records []api.Record, zoneNa
 			continue
 		}
 		if r.Zone != apex || r.Host != host {
-			c.Errorf("%s: %s is to be added as %s in the zone %s, and not as %s in %s", view, r.Name, r.Host, r.Zone, host, apex)
+			c.Errorf("%s: %s is placed at %s in zone %s, want %s in zone %s", view, r.Name, r.Host, r.Zone, host, apex)
 		}
 		if r.Fix == "add" && r.AdviceData.Values["name"] != host {
-			c.Errorf("%s: the advice is %q, and the name to enter is %s", view, r.Advice, host)
+			c.Errorf("%s: advice = %q, want it to name the host %s", view, r.Advice, host)
 		}
 	}
 	if apex, _ := c.dns.locate(records[len(records)-1].Name); zoneName != "" && zoneName != apex {
-		c.Errorf("%s names the zone %s, and not %s", view, zoneName, apex)
+		c.Errorf("%s: zone = %s, want %s", view, zoneName, apex)
 	}
 }
 
@@ -166,22 +166,22 @@ func (c *setupCustomer) checkPlacement(view string, records []api.Record, zoneNa
 func (c *setupCustomer) checkAllViews() api.Setup {
 	c.Helper()
 	s := c.testEnv.GetSetup()
-	c.checkPlacement("the set-up page", s.Domain.Records, s.Zone)
+	c.checkPlacement("setup page", s.Domain.Records, s.Zone)
 	d := servertest.Decode[api.Domain](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.id, ""))
-	c.checkPlacement("the domain", d.Records, "")
+	c.checkPlacement("domain", d.Records, "")
 	preflight := servertest.Decode[api.Preflight](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/preflight/"+c.domain+"?mode="+c.mode, ""))
-	c.checkPlacement("the pre-flight", d.Records, preflight.Zone)
+	c.checkPlacement("preflight", d.Records, preflight.Zone)
 	if o := c.GetOneClick(d); strings.Contains(o.Detail, "another company") != domains.HasRecordsInOtherZone(&d) && !s.Domain.SetupDone {
-		c.Errorf("one click: %+v", o)
+		c.Errorf("one-click setup = %+v, want it to mention another company if and only if records are in another zone", o)
 	}
 	for _, format := range api.SnippetFormats {
 		text := servertest.Decode[api.Snippet](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.id+"/snippet?format="+format, "")).Text
 		if !strings.Contains(text, s.Zone) {
-			c.Errorf("the records as %s do not name the zone %s:\n%s", format, s.Zone, text)
+			c.Errorf("snippet in format %s does not name the zone %s:\n%s", format, s.Zone, text)
 		}
 		for _, r := range d.Records {
 			if format == "text" && r.Status != "found" && !strings.Contains(text, ": "+r.Host+"\n") {
-				c.Errorf("the steps do not say to enter %s:\n%s", r.Host, text)
+				c.Errorf("text snippet does not name the host %s:\n%s", r.Host, text)
 			}
 		}
 	}
@@ -203,12 +203,12 @@ func (c *setupCustomer) followInstructions(proxied bool) {
 		}
 		rows := page.copyableRecords()
 		if len(rows) != len(s.Domain.Records) {
-			c.Fatalf("the page has %d records to copy, and not %d:\n%s", len(rows), len(s.Domain.Records), page.text)
+			c.Fatalf("page has %d records to copy, want %d:\n%s", len(rows), len(s.Domain.Records), page.text)
 		}
 		for i, r := range rows {
 			zoneName := s.Domain.Records[i].Zone
 			if !strings.Contains(page.text, zoneName) {
-				c.Errorf("the page does not say that %s belongs into the zone %s:\n%s", r[0], zoneName, page.text)
+				c.Errorf("page does not show that %s belongs in zone %s:\n%s", r[0], zoneName, page.text)
 			}
 			if proxied {
 				c.dns.add(zoneName, r[0], "A", "192.0.2.91")
@@ -219,7 +219,7 @@ func (c *setupCustomer) followInstructions(proxied bool) {
 		proxied = false
 	}
 	page := c.open("GET", "/s/"+c.link+"?language="+c.language, nil)
-	c.Errorf("a customer who did what the page said still reads:\n%s", page.text)
+	c.Errorf("setup is incomplete after following the instructions; the page shows:\n%s", page.text)
 }
 
 // copyableRecords returns the name and value of each record in the page's table.

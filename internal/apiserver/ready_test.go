@@ -19,13 +19,13 @@ func TestDisablingVerificationRequiresLabMode(t *testing.T) {
 
 	env.Configure(func(c *apiserver.Config) { c.LabMode = true })
 	if s := servertest.Decode[api.Settings](env, env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)); !s.VerificationDisabled {
-		t.Errorf("%+v", s)
+		t.Errorf("settings = %+v, want verification disabled", s)
 	}
 	if d := env.AddDomain("acme", "send.customer.example", "delegated"); d.State != "verified" {
-		t.Errorf("%+v", d)
+		t.Errorf("new domain = %+v, want state verified", d)
 	}
 	if s := servertest.Decode[api.Settings](env, env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false}`)); s.VerificationDisabled {
-		t.Errorf("%+v", s)
+		t.Errorf("settings = %+v, want verification enabled", s)
 	}
 }
 
@@ -34,14 +34,14 @@ func TestHealthReadyAndMetricsEndpoints(t *testing.T) {
 	env := newTestEnv(t, func(c *apiserver.Config) { c.NotReadyReasons = func() []string { return reasons } })
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	if resp := env.As("", "GET", "/health", ""); resp.Code != http.StatusOK || servertest.Decode[api.Health](env, resp).Status != "ok" {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("GET /health = %d %s, want 200 ok", resp.Code, resp.Body)
 	}
 	if resp := env.As("read", "GET", "/ready", ""); resp.Code != http.StatusOK {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("GET /ready = %d %s, want 200", resp.Code, resp.Body)
 	}
 	reasons = []string{"DNS listeners are not open"}
 	if resp := env.As("read", "GET", "/ready", ""); resp.Code != http.StatusServiceUnavailable || servertest.Decode[api.Health](env, resp).Problems[0] != "dns" {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("GET /ready without DNS listeners = %d %s, want 503 with problem dns", resp.Code, resp.Body)
 	}
 	env.As("", "GET", "/v1/cluster", "")
 	metrics := env.As("metrics", "GET", "/metrics", "").Body.String()
@@ -52,13 +52,13 @@ func TestHealthReadyAndMetricsEndpoints(t *testing.T) {
 		`authd_api_requests_total{code="201",route="POST /v1/tenants"} 2`, `authd_api_requests_total{code="401",route="none"} 1`, `authd_build_info{node="node-1",version="test"} 1`,
 	} {
 		if !strings.Contains(metrics, line) {
-			t.Errorf("no %s in\n%s", line, metrics)
+			t.Errorf("metrics do not contain %s:\n%s", line, metrics)
 		}
 	}
 	if strings.Contains(metrics, "customer.example") {
-		t.Error("a customer's name in the metrics")
+		t.Error("metrics contain a customer's domain name")
 	}
 	if resp := env.As("", "GET", "/openapi.json", ""); resp.Code != http.StatusOK || resp.Body.String() != string(env.Handler.Routes().OpenAPIDocuments["/openapi.json"]()) {
-		t.Errorf("%d", resp.Code)
+		t.Errorf("GET /openapi.json = %d, want 200 with the generated document", resp.Code)
 	}
 }

@@ -25,15 +25,15 @@ func TestRollbackWithinWindow(t *testing.T) {
 			rolledBack := servertest.Decode[api.RotateResponse](env, env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body))
 			got := servertest.SelectorsByStage(rolledBack.Domain)
 			if got["active"][0] != old || got["retired"][0] != next || !slices.Equal(rolledBack.ActiveSelectors, []string{old}) || !slices.Equal(rolledBack.PreviousSelectors, []string{next}) {
-				t.Fatalf("%v: signs %v, before %v", got, rolledBack.ActiveSelectors, rolledBack.PreviousSelectors)
+				t.Fatalf("after rollback: stages %v, active %v, previous %v; want active %s and previous %s", got, rolledBack.ActiveSelectors, rolledBack.PreviousSelectors, old, next)
 			}
 			before := env.Snapshot()
 			env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)
 			if string(before) != string(env.Snapshot()) {
-				t.Error("the second time changed something")
+				t.Error("repeating the rollback changed the state")
 			}
 			if resp := env.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"back":true}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "nothing to go back to") {
-				t.Errorf("back and forth: %d %s", resp.Code, resp.Body)
+				t.Errorf("rollback of a rollback = %d %s, want 409", resp.Code, resp.Body)
 			}
 		})
 	}
@@ -52,16 +52,16 @@ func TestStoreCompromiseRevokesStandbyKey(t *testing.T) {
 			r := env.EmergencyRotate(d.ID, body)
 			e, byStage := r.Emergency, servertest.SelectorsByStage(r.Domain)
 			if byStage["active"][0] != old || byStage["revoked"][0] != standby || strings.Join(e.Revoked, " ") != standby {
-				t.Fatalf("%v, %+v", byStage, e)
+				t.Fatalf("stages = %v, emergency = %+v; want %s still active and %s revoked", byStage, e, old, standby)
 			}
 			if e.ReadyAt != nil || e.ExpectedAt == nil || e.ExpectedAt.Unix() != env.ClusterTime+wait || e.ExposureEndsAt != nil {
-				t.Errorf("ready at %v, expected at %v", e.ReadyAt, e.ExpectedAt)
+				t.Errorf("ReadyAt = %v, ExpectedAt = %v; want nil and %d s from now, and no end of exposure", e.ReadyAt, e.ExpectedAt, wait)
 			}
 			env.PublishStandby(d.ID)
 			env.ConfirmStandbys(d.ID)
 			e = env.EmergencyRotate(d.ID, body).Emergency
 			if len(e.Revoked) != 0 || e.ReadyAt == nil || e.ReadyAt.Unix() != env.ClusterTime+wait || e.ExposureEndsAt.Unix() != env.ClusterTime+wait+keys.TTLLong {
-				t.Errorf("asked again: %+v", e)
+				t.Errorf("repeated emergency = %+v, want no further revocation, a ready time and the end of exposure", e)
 			}
 		})
 	}
@@ -87,12 +87,12 @@ func TestStoreCompromiseIncludesRetiredKey(t *testing.T) {
 		env.ConfirmStandbys(d.ID)
 		resp := env.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"compromised":"store","old":"`+oldKeyAction+`","from":"`+first+`","reason":"a backup was public"}`)
 		if resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "leave from out") {
-			t.Errorf("%s: the stolen key that signs now stays: %d %s", oldKeyAction, resp.Code, resp.Body)
+			t.Errorf("%s: emergency from the retired key = %d %s, want 409 because the stolen active key would remain", oldKeyAction, resp.Code, resp.Body)
 		}
 		r := env.EmergencyRotate(d.ID, `{"emergency":true,"compromised":"store","old":"`+oldKeyAction+`","reason":"a backup was public"}`)
 		e := r.Emergency
 		if len(e.Revoked) != c.revoked || len(e.RevokedForSlot) != 0 || !strings.Contains(e.MailAtRisk, c.message) {
-			t.Errorf("%s: %+v", oldKeyAction, e)
+			t.Errorf("%s: emergency = %+v, want %d revoked keys, none for a slot, and a risk that contains %q", oldKeyAction, e, c.revoked, c.message)
 		}
 		st := env.Replica.State()
 		id, err := state.ParseID(d.ID)
@@ -105,7 +105,7 @@ func TestStoreCompromiseIncludesRetiredKey(t *testing.T) {
 			t.Errorf("%s: %s is exposed for %d s more, want %d", oldKeyAction, first, until-env.ClusterTime, c.exposed)
 		}
 		if resp := env.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"back":true}`); resp.Code != http.StatusConflict {
-			t.Errorf("%s: rolled back onto a key that leaked: %d %s", oldKeyAction, resp.Code, resp.Body)
+			t.Errorf("%s: rollback to a compromised key = %d %s, want 409", oldKeyAction, resp.Code, resp.Body)
 		}
 	}
 }
@@ -119,12 +119,12 @@ func TestStoreCompromiseCoversAllAlgorithms(t *testing.T) {
 	body := `{"emergency":true,"compromised":"store","old":"revoke","from":"k1","reason":"a backup was public"}`
 	e := env.EmergencyRotate(d.ID, body).Emergency
 	if strings.Join(e.Old, " ") != "k1 k-ed1" || strings.Join(e.Revoked, " ") != "k2 k-ed2" {
-		t.Errorf("%+v", e)
+		t.Errorf("emergency = %+v, want old keys k1 and k-ed1, and revoked keys k2 and k-ed2", e)
 	}
 	before := env.Snapshot()
 	env.EmergencyRotate(d.ID, body)
 	if string(before) != string(env.Snapshot()) {
-		t.Error("the second time changed something")
+		t.Error("repeating the emergency changed the state")
 	}
 }
 
@@ -141,7 +141,7 @@ func TestStoreCompromiseCoversConcurrentlyActivatedKey(t *testing.T) {
 	env.BeforeNextProposal = state.RotateKeys{Domain: id, To: state.RotateToNext}
 	e := env.EmergencyRotate(d.ID, `{"emergency":true,"compromised":"store","old":"revoke","reason":"a backup was public"}`).Emergency
 	if strings.Join(e.Active, " ") != "k2" || strings.Join(e.Old, " ") != "k2" || e.WaitsFor == "" {
-		t.Errorf("%+v", e)
+		t.Errorf("emergency = %+v, want k2 both active and compromised, and a pending switch", e)
 	}
 }
 
@@ -168,42 +168,42 @@ func TestInvalidRotationsAreRejectedWithRemedy(t *testing.T) {
 		code           int
 		field, message string
 	}{
-		"rotate a suspended":         {suspended.ID + "/rotate", `{}`, 409, "domain", "resume it first"},
-		"roll back a suspended":      {suspended.ID + "/rotate", `{"back":true}`, 409, "domain", "resume it first"},
-		"rotate a leaving":           {deleting.ID + "/rotate", `{}`, 409, "domain", "restore it first"},
-		"roll back a leaving":        {deleting.ID + "/rotate", `{"back":true}`, 409, "domain", "restore it first"},
-		"rotate an unknown":          {"nobody.example/rotate", `{}`, 404, "domain", "nobody.example"},
-		"roll back an unknown":       {"nobody.example/rotate", `{"back":true}`, 404, "domain", "nobody.example"},
-		"rotate from no key":         {fresh.ID + "/rotate", `{"from":"nope"}`, 422, "from", `"nope"`},
-		"roll back from no key":      {fresh.ID + "/rotate", `{"back":true,"from":"nope"}`, 422, "from", `"nope"`},
-		"rotate from the standby":    {fresh.ID + "/rotate", `{"from":"k2"}`, 412, "from", "name the key that signs"},
-		"emergency from the standby": {fresh.ID + "/rotate", `{"emergency":true,"from":"k2","reason":"x"}`, 412, "from", "revoke it instead"},
-		"rotate too early":           {fresh.ID + "/rotate", `{}`, 409, "key", "not ready"},
-		"a leaked store, calmly":     {fresh.ID + "/rotate", `{"compromised":"store"}`, 422, "compromised", "set emergency"},
-		"an emergency for no reason": {fresh.ID + "/rotate", `{"emergency":true}`, 422, "reason", "needs a reason"},
-		"roll back to no key":        {fresh.ID + "/rotate", `{"back":true}`, 409, "domain", "rotate to the standby"},
-		"roll back too late":         {old.ID + "/rotate", `{"back":true}`, 409, "domain", "rollback window of 24h0m0s ended"},
-		"roll back to a revoked":     {revoked.ID + "/rotate", `{"back":true}`, 409, "domain", `"k1" is revoked`},
-		"roll back in an emergency":  {fresh.ID + "/rotate", `{"back":true,"emergency":true,"reason":"x"}`, 422, "back", "never goes back"},
-		"revoke the only one":        {fresh.ID + "/keys/k1/revoke", `{"reason":"x"}`, 409, "selector", "not ready"},
-		"revoke by force, why":       {fresh.ID + "/keys/k1/revoke", `{"force":true}`, 422, "reason", "missing"},
+		"rotate with suspended tenant":        {suspended.ID + "/rotate", `{}`, 409, "domain", "resume it first"},
+		"roll back with suspended tenant":     {suspended.ID + "/rotate", `{"back":true}`, 409, "domain", "resume it first"},
+		"rotate deleting domain":              {deleting.ID + "/rotate", `{}`, 409, "domain", "restore it first"},
+		"roll back deleting domain":           {deleting.ID + "/rotate", `{"back":true}`, 409, "domain", "restore it first"},
+		"rotate unknown domain":               {"nobody.example/rotate", `{}`, 404, "domain", "nobody.example"},
+		"roll back unknown domain":            {"nobody.example/rotate", `{"back":true}`, 404, "domain", "nobody.example"},
+		"rotate from unknown key":             {fresh.ID + "/rotate", `{"from":"nope"}`, 422, "from", `"nope"`},
+		"roll back from unknown key":          {fresh.ID + "/rotate", `{"back":true,"from":"nope"}`, 422, "from", `"nope"`},
+		"rotate from the standby":             {fresh.ID + "/rotate", `{"from":"k2"}`, 412, "from", "name the key that signs"},
+		"emergency from the standby":          {fresh.ID + "/rotate", `{"emergency":true,"from":"k2","reason":"x"}`, 412, "from", "revoke it instead"},
+		"rotate too early":                    {fresh.ID + "/rotate", `{}`, 409, "key", "not ready"},
+		"compromised store without emergency": {fresh.ID + "/rotate", `{"compromised":"store"}`, 422, "compromised", "set emergency"},
+		"emergency without reason":            {fresh.ID + "/rotate", `{"emergency":true}`, 422, "reason", "needs a reason"},
+		"roll back without previous key":      {fresh.ID + "/rotate", `{"back":true}`, 409, "domain", "rotate to the standby"},
+		"roll back too late":                  {old.ID + "/rotate", `{"back":true}`, 409, "domain", "rollback window of 24h0m0s ended"},
+		"roll back to revoked key":            {revoked.ID + "/rotate", `{"back":true}`, 409, "domain", `"k1" is revoked`},
+		"roll back in an emergency":           {fresh.ID + "/rotate", `{"back":true,"emergency":true,"reason":"x"}`, 422, "back", "never goes back"},
+		"revoke the only usable key":          {fresh.ID + "/keys/k1/revoke", `{"reason":"x"}`, 409, "selector", "not ready"},
+		"forced revocation without reason":    {fresh.ID + "/keys/k1/revoke", `{"force":true}`, 422, "reason", "missing"},
 	} {
 		resp := env.Do("POST", "/v1/domains/"+c.path, c.body)
 		if resp.Code != c.code || resp.Problem.Field != c.field || !strings.Contains(resp.Problem.Detail, c.message) {
-			t.Errorf("%s: %d %s", name, resp.Code, resp.Body)
+			t.Errorf("%s: got %d %s, want %d for field %q, containing %q", name, resp.Code, resp.Body, c.code, c.field, c.message)
 		}
 	}
 	pool := `{"spf":["ip4:192.0.2.0/24"],"mx":[],"dkim":{"algorithms":["rsa2048"],"period":"24h"}}`
 	if resp := env.Do("PATCH", "/v1/pools/fast", pool); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "at least") {
-		t.Errorf("a period below the bound: %d %s", resp.Code, resp.Body)
+		t.Errorf("pool with a period below the minimum = %d %s, want 422", resp.Code, resp.Body)
 	}
 	if string(before) != string(env.Snapshot()) {
-		t.Error("a refusal changed something")
+		t.Error("a rejected request changed the state")
 	}
 	id, _ := state.ParseID(suspended.ID)
 	step := state.RotateKeys{Domain: id, To: state.RotateToNext}
 	if _, results, _ := env.State().Apply(env.State().Index()+1, []state.Entry{{At: env.ClusterTime, Command: step}}); results[0].Rejection == nil {
-		t.Error("the machine rotates what the API refused a moment ago")
+		t.Error("the state machine accepted a rotation for a suspended tenant, want a rejection")
 	}
 }
 
@@ -216,7 +216,7 @@ func TestEmergencyWithoutStandbyIsAccepted(t *testing.T) {
 	env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
 	e := env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked again"}`).Emergency
 	if !strings.Contains(e.WaitsFor, "published first") || e.ExpectedAt == nil || e.ExpectedAt.Unix() != env.ClusterTime+keys.UniquePublishInterval {
-		t.Errorf("%+v", e)
+		t.Errorf("emergency = %+v, want it to wait for a new key to be published, with an expected time", e)
 	}
 }
 
@@ -234,7 +234,7 @@ func TestRestoreWithoutFreeSlotReportsReadyTime(t *testing.T) {
 	freeAt := env.ClusterTime + keys.TTLShort + keys.TTLOverrunMargin
 	resp := env.Do("POST", "/v1/domains/"+d.ID+"/restore", "")
 	if resp.Code != http.StatusConflict || resp.Problem.ReadyAt == nil || resp.Problem.ReadyAt.Unix() != freeAt || !strings.Contains(resp.Problem.Detail, "slot") {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("restore = %d %s, want 409 about slots with ready time %d", resp.Code, resp.Body, freeAt)
 	}
 	env.ClusterTime = freeAt
 	id, err := state.ParseID(d.ID)
@@ -243,7 +243,7 @@ func TestRestoreWithoutFreeSlotReportsReadyTime(t *testing.T) {
 	}
 	results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "rotator"}, state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepRemove, Algorithm: keys.RSA2048, KeyID: 3}})
 	if err != nil || results[0].Rejection != nil {
-		t.Fatal(err, results)
+		t.Fatalf("Propose = %v, %v; want success", results, err)
 	}
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", "")
 }

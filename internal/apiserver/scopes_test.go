@@ -212,7 +212,7 @@ func TestEveryRouteEnforcesScopes(t *testing.T) {
 	env.Tokens["link"] = env.AddSetupLink(env.AddDelegatedDomain("globex", "send.globex.example").ID) // separate domain, since the calls delete the first
 	routes := allRoutes()
 	if served, listed := slices.Sorted(maps.Keys(env.Handler.Routes().AccessByPattern())), slices.Sorted(maps.Keys(routes)); !slices.Equal(served, listed) {
-		t.Fatalf("the API has\n%s\nthe table of scopes\n%s", strings.Join(served, "\n"), strings.Join(listed, "\n"))
+		t.Fatalf("the API has the routes\n%s\nwant the same in allRoutes, which has\n%s", strings.Join(served, "\n"), strings.Join(listed, "\n"))
 	}
 	for pattern, c := range routes {
 		method, path, body := c.buildRequest(pattern, d, "x")
@@ -221,7 +221,7 @@ func TestEveryRouteEnforcesScopes(t *testing.T) {
 			want = http.StatusForbidden
 		}
 		if resp := env.callAs("", method, path, body); (resp.Code == want) != (c.scopes != "anyone") {
-			t.Errorf("%s without a token: %d", pattern, resp.Code)
+			t.Errorf("%s without a token = %d, want %d if and only if the route needs a token", pattern, resp.Code, want)
 		}
 		for _, scope := range []string{"read", "support", "signer", "backup", "edge", "metrics", "vendor", "tenant", "app", "link"} {
 			token := scope
@@ -233,14 +233,14 @@ func TestEveryRouteEnforcesScopes(t *testing.T) {
 				scope == "app" && slices.Contains(scopes, "tenant") && !isDeniedToApp(pattern)
 			resp := env.callAs(token, method, path, body)
 			if denied := resp.Code == http.StatusForbidden && strings.Contains(resp.Body.String(), "the token's scope"); denied == allowed {
-				t.Errorf("%s as %s: %d %s", pattern, scope, resp.Code, resp.Body)
+				t.Errorf("%s with scope %s = %d %s, want allowed = %t", pattern, scope, resp.Code, resp.Body, allowed)
 			}
 		}
 		// An admin may call all other routes, but only a setup link identifies the domain of a
 		// setup page.
 		if c.scopes == "link" {
 			if resp := env.callAs("admin", method, path, body); resp.Code != http.StatusForbidden {
-				t.Errorf("%s as admin: %d %s", pattern, resp.Code, resp.Body)
+				t.Errorf("%s as admin = %d %s, want 403", pattern, resp.Code, resp.Body)
 			}
 		}
 	}
@@ -255,7 +255,7 @@ func TestOtherTenantsObjectsAreNotFound(t *testing.T) {
 	rotation := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"}}`))
 	hook := accounts.AddWebhook{Webhook: accounts.Webhook{ID: "x", URL: "https://hooks.example/", Tenant: "acme"}}
 	if results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Rejection != nil {
-		t.Fatal(results, err)
+		t.Fatalf("Propose = %v, %v; want success", results, err)
 	}
 	before, numCalls := env.Snapshot(), 0
 	for pattern, c := range allRoutes() {
@@ -271,16 +271,16 @@ func TestOtherTenantsObjectsAreNotFound(t *testing.T) {
 			want = http.StatusForbidden // the body explicitly names another tenant
 		}
 		if resp := env.callAs("tenant:globex", method, path, body); resp.Code != want {
-			t.Errorf("%s as another tenant: %d %s", pattern, resp.Code, resp.Body)
+			t.Errorf("%s as another tenant = %d %s, want %d", pattern, resp.Code, resp.Body, want)
 		}
 		if resp := env.callAs("tenant:globex", method, strings.Replace(path, d.ID, d.Domain, 1), body); resp.Code != want {
-			t.Errorf("%s by name, as another tenant: %d %s", pattern, resp.Code, resp.Body)
+			t.Errorf("%s by name as another tenant = %d %s, want %d", pattern, resp.Code, resp.Body, want)
 		}
 	}
 	if numCalls < 30 {
-		t.Errorf("only %d calls were tried", numCalls)
+		t.Errorf("tested %d routes, want at least 30", numCalls)
 	}
 	if !bytes.Equal(before, env.Snapshot()) {
-		t.Error("something of another tenant was changed")
+		t.Error("another tenant's requests changed the state")
 	}
 }

@@ -153,7 +153,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses-other"}, EnforcesFrom: true, Note: secret})
 	report := fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[%q],"vendor":{"state":"failed","reason":%q}}],"account":{"kind":"ses","problem":"sandbox","message":%q}}`, other.Domain, other.Keys[0].Selector, secret, secret)
 	if resp := env.As("signer", "POST", "/v1/signers/ses-eu/in-use", report); resp.Code != http.StatusOK {
-		t.Fatal(resp.Body)
+		t.Fatalf("report keys in use = %d %s, want 200", resp.Code, resp.Body)
 	}
 	var tokenID string
 	for tok := range env.State().Accounts().Tokens() {
@@ -198,7 +198,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	limited := map[string]accounts.AccessToken{
 		"a tenant":                           {Scope: "tenant:acme"},
 		"a tenant's mail servers":            {Scope: accounts.ScopeSigner, Tenant: "acme"},
-		"a tenant's without keys":            {Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true},
+		"a tenant's keyless mail servers":    {Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true},
 		"mail servers of a pool":             {Scope: accounts.ScopeSigner, Pools: []string{"default"}, EnforcesFrom: true},
 		"another account at a vendor":        {Scope: accounts.ScopeSigner, Pools: []string{"ses"}, EnforcesFrom: true},
 		"a connector that publishes records": {Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default"}},
@@ -246,11 +246,11 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		for _, caller := range slices.Sorted(maps.Keys(limited)) {
 			leaked, resp := sendAndFindLeak(caller, r[0], r[1], r[2])
 			if leaked != "" {
-				t.Errorf("%s reads %q with %s: %d %s", caller, leaked, r, resp.Code, resp.Body)
+				t.Errorf("%s read the hidden value %q with request %s: %d %s", caller, leaked, r, resp.Code, resp.Body)
 			}
 			if current := env.State().Index(); current != index {
 				if index = current; dumpOtherTenants() != before {
-					t.Fatalf("%s has changed something with %s: %d %s", caller, r, resp.Code, resp.Body)
+					t.Fatalf("%s changed another tenant's data with request %s: %d %s", caller, r, resp.Code, resp.Body)
 				}
 			}
 		}
@@ -264,6 +264,6 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		}
 	}
 	if len(leakingPaths) < 10 || dumpOtherTenants() == before {
-		t.Errorf("an admin reads something at %d paths alone, or changes nothing: are the requests made up well?", len(leakingPaths))
+		t.Errorf("an admin saw hidden data at %d paths, want at least 10 and a change of the data; the generated requests may be invalid", len(leakingPaths))
 	}
 }

@@ -17,43 +17,43 @@ func TestTenantDomainQuota(t *testing.T) {
 		return env.As(scope, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"send.customer%d.example","mode":"cname"}`, n))
 	}
 	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme?reason=a+test", `{"max_domains":1}`)); tenant.MaxDomains != 1 || tenant.Domains != 0 {
-		t.Errorf("%+v", tenant)
+		t.Errorf("tenant = %+v, want MaxDomains 1 and no domains", tenant)
 	}
 	if resp := add("tenant:acme", 1); resp.Code != http.StatusCreated {
-		t.Fatalf("%d %s", resp.Code, resp.Body)
+		t.Fatalf("add first domain = %d %s, want 201", resp.Code, resp.Body)
 	}
 	idsBefore := env.NumIDs
 	resp := add("tenant:acme", 2)
 	if p := resp.Problem; resp.Code != http.StatusConflict || p.Code != "conflict" || p.Field != "tenant" ||
 		!strings.Contains(p.Detail, `tenant "acme" has 1 domains, at most 1`) || !strings.Contains(p.Detail, "ask the operator") {
-		t.Errorf("%d %+v", resp.Code, p)
+		t.Errorf("add domain beyond the quota = %d %+v, want 409 that explains the quota", resp.Code, p)
 	}
 	if env.NumIDs != idsBefore {
-		t.Error("keys were made for a domain that has no place")
+		t.Error("keys were generated for a domain beyond the quota")
 	}
 	if resp := add("admin", 2); resp.Code != http.StatusCreated {
-		t.Errorf("an admin's: %d %s", resp.Code, resp.Body)
+		t.Errorf("add domain beyond the quota as admin = %d %s, want 201", resp.Code, resp.Body)
 	}
 	out := servertest.Decode[api.ImportResponse](env, env.MustDo(http.StatusOK, "POST", "/v1/import",
 		`{"items":[{"line":1,"tenant":"acme","domain":"send.customer3.example","mode":"cname"}]}`))
 	if out.Added != 1 {
-		t.Errorf("an import: %+v", out)
+		t.Errorf("import beyond the quota = %+v, want 1 added", out)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_domains":4}`)
 	if resp := add("tenant:acme", 4); resp.Code != http.StatusCreated {
-		t.Errorf("after raising it: %d %s", resp.Code, resp.Body)
+		t.Errorf("add domain after raising the quota = %d %s, want 201", resp.Code, resp.Body)
 	}
 	if tenant := servertest.Decode[api.Tenant](env, env.As("tenant:acme", "GET", "/v1/tenants/acme", "")); tenant.Domains != 4 || tenant.MaxDomains != 4 {
-		t.Errorf("%+v", tenant)
+		t.Errorf("tenant = %+v, want 4 of 4 domains", tenant)
 	}
 	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{}`)); tenant.MaxDomains != 4 {
-		t.Errorf("nothing given: %+v", tenant)
+		t.Errorf("tenant after an empty PATCH = %+v, want MaxDomains 4", tenant)
 	}
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/acme", `{"max_domains":-1}`)
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/acme", `{"max_domains":20000001}`)
 	env.MustDo(http.StatusNotFound, "PATCH", "/v1/tenants/nobody", `{"max_domains":1}`)
 	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"new","max_domains":7}`)); tenant.MaxDomains != 7 {
-		t.Errorf("%+v", tenant)
+		t.Errorf("new tenant = %+v, want MaxDomains 7", tenant)
 	}
 }
 
@@ -63,23 +63,23 @@ func TestTenantByteQuota(t *testing.T) {
 	www := "/v1/domains/" + id + "/records/www/TXT"
 	text := `{"ttl":300,"values":["` + strings.Repeat("x", 9000) + `"]}`
 	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_bytes":1000}`)); tenant.MaxBytes != 1000 || tenant.Bytes != 0 || tenant.MaxDomains != 1100 {
-		t.Errorf("%+v", tenant)
+		t.Errorf("tenant = %+v, want MaxBytes 1000, Bytes 0 and MaxDomains 1100", tenant)
 	}
 	resp := env.As("tenant:acme", "PUT", www, text)
 	if p := resp.Problem; resp.Code != http.StatusConflict || p.Code != "conflict" || p.Field != "tenant" || !strings.Contains(p.Detail, "at most 1000") {
-		t.Errorf("%d %+v", resp.Code, p)
+		t.Errorf("PUT beyond the quota = %d %+v, want 409 that explains the quota", resp.Code, p)
 	}
 	if resp := env.As("admin", "PUT", www, text); resp.Code != http.StatusOK {
-		t.Errorf("an admin's: %d %s", resp.Code, resp.Body)
+		t.Errorf("PUT beyond the quota as admin = %d %s, want 200", resp.Code, resp.Body)
 	}
 	if tenant := servertest.Decode[api.Tenant](env, env.As("tenant:acme", "GET", "/v1/tenants/acme", "")); tenant.Bytes < 9000 || tenant.MaxBytes != 1000 {
-		t.Errorf("%+v", tenant)
+		t.Errorf("tenant = %+v, want at least 9000 bytes used and MaxBytes 1000", tenant)
 	}
 	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_bytes":0}`)); tenant.MaxBytes != 1845493 {
-		t.Errorf("%+v", tenant)
+		t.Errorf("tenant after resetting max_bytes = %+v, want the default of 1845493", tenant)
 	}
 	if resp := env.As("tenant:acme", "PUT", www, strings.Replace(text, "x", "y", 1)); resp.Code != http.StatusOK {
-		t.Errorf("after raising it: %d %s", resp.Code, resp.Body)
+		t.Errorf("PUT after raising the quota = %d %s, want 200", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/acme", `{"max_bytes":1073741825}`)
 }
@@ -95,7 +95,7 @@ func TestSetupPageShowsCurrentTenantName(t *testing.T) {
 			env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/7731", fmt.Sprintf(`{"name":%q}`, name))
 		}
 		if setup := servertest.Decode[api.Setup](env, env.RequestSetup(link)); setup.Account != name {
-			t.Errorf("customers read %q, not %q", setup.Account, name)
+			t.Errorf("account name on the setup page = %q, want %q", setup.Account, name)
 		}
 	}
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/7731", `{"name":""}`)

@@ -25,9 +25,9 @@ func (env *testEnv) lastUndo() *api.UndoRequest {
 func (env *testEnv) undoLastChange(desc string) {
 	env.Helper()
 	if u := env.lastUndo(); u == nil {
-		env.Errorf("%s: no event says how to undo it", desc)
+		env.Errorf("%s: no event contains an undo request", desc)
 	} else if resp := env.Do(u.Method, u.Path, string(u.Body)); resp.Code >= 300 {
-		env.Errorf("%s: %s %s %s: %d %s", desc, u.Method, u.Path, u.Body, resp.Code, resp.Body)
+		env.Errorf("%s: undo %s %s %s = %d %s, want success", desc, u.Method, u.Path, u.Body, resp.Code, resp.Body)
 	}
 }
 
@@ -38,7 +38,7 @@ func firstDifference(before, after string) string {
 		n++
 	}
 	excerpt := func(text string) string { return text[max(0, n-80):min(len(text), n+80)] }
-	return "was … " + excerpt(before) + "\nis … " + excerpt(after)
+	return "before: … " + excerpt(before) + "\nafter: … " + excerpt(after)
 }
 
 // For each field that only an admin can change, GET must return the original value after the change
@@ -59,7 +59,7 @@ func TestEveryFieldChangeCanBeUndone(t *testing.T) {
 			env.CurrentState = initial
 			send(req)
 			if env.undoLastChange(path + " " + req); get() != before {
-				t.Errorf("%s: %s and its undo: %s", path, req, firstDifference(before, get()))
+				t.Errorf("%s: undoing %s did not restore the original: %s", path, req, firstDifference(before, get()))
 			}
 		}
 	}
@@ -90,11 +90,11 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 		r := servertest.NewRequest(c.method, c.path, c.body)
 		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 		if resp := env.Send(r); resp.Code >= 300 || env.getWithoutSerials(c.readPath) == before {
-			t.Errorf("%s %s changed nothing: %d %s", c.method, c.path, resp.Code, resp.Body)
+			t.Errorf("%s %s = %d %s, want a successful change", c.method, c.path, resp.Code, resp.Body)
 			continue
 		}
 		if env.undoLastChange(c.method + " " + c.path); env.getWithoutSerials(c.readPath) != before {
-			t.Errorf("%s %s and its undo: %s", c.method, c.path, firstDifference(before, env.getWithoutSerials(c.readPath)))
+			t.Errorf("undoing %s %s did not restore the original: %s", c.method, c.path, firstDifference(before, env.getWithoutSerials(c.readPath)))
 		}
 	}
 }
@@ -179,9 +179,9 @@ func TestOversizedUndoReturnsWarning(t *testing.T) {
 		return env.MustDo(http.StatusOK, "PATCH", path, `{"items":[`+strings.Join(items, ",")+`]}`).Header().Get(api.WarningHeader)
 	}
 	if warning := change(adds); warning != "" || env.lastUndo() == nil {
-		t.Errorf("records were added: warning %q, undo %v", warning, env.lastUndo())
+		t.Errorf("after adding records: warning %q, undo %v; want an undo and no warning", warning, env.lastUndo())
 	}
 	if warning := change(removals); !strings.Contains(warning, "cannot be undone") || env.lastUndo() != nil {
-		t.Errorf("10 kB of records were removed: warning %q, undo %v", warning, env.lastUndo())
+		t.Errorf("after removing 10 kB of records: warning %q, undo %v; want a warning and no undo", warning, env.lastUndo())
 	}
 }

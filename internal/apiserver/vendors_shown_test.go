@@ -29,67 +29,67 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		setUp                func(env *testEnv)
 		state, code, message string
 	}{
-		"mail servers get the key":                       {func(env *testEnv) {}, api.MailReady, "", "Mail servers"},
-		"nobody gets keys":                               {func(env *testEnv) { env.SignerStatuses = nil }, api.MailFailed, "no_mail_server", "in the last week"},
-		"a mail server of others":                        {func(env *testEnv) { env.SignerStatuses[0].Signer = keyusage.Signer{Tenant: "globex", Name: "mx"} }, api.MailFailed, "no_mail_server", ""},
-		"a mail server that stopped to ask":              {func(env *testEnv) { env.SignerStatuses[0].SyncedAt = env.ClusterTime; env.AdvanceTime(time.Hour) }, api.MailUnknown, "mail_servers_silent", "since"},
-		"a mail server that asks for each":               {func(env *testEnv) { env.AdvanceTime(time.Hour) }, api.MailReady, "", ""},
-		"a vendor without a connector":                   {useSES, api.MailFailed, "no_connector", "no connector has reported"},
-		"a connector that has not come to it":            {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", "") }, api.MailWaiting, "vendor_waiting", "does not know"},
-		"a connector that never came to it, off":         {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }, api.MailUnknown, "connector_silent", "silent since"},
-		"a new domain, and a connector that was stopped": {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", api.ConnectorStopped) }, api.MailFailed, "vendor_account", "stopped its connector"},
-		"a domain that is ready, and a connector that was stopped": {func(env *testEnv) {
+		"mail servers get the key":                          {func(env *testEnv) {}, api.MailReady, "", "Mail servers"},
+		"no mail server":                                    {func(env *testEnv) { env.SignerStatuses = nil }, api.MailFailed, "no_mail_server", "in the last week"},
+		"only another tenant's mail server":                 {func(env *testEnv) { env.SignerStatuses[0].Signer = keyusage.Signer{Tenant: "globex", Name: "mx"} }, api.MailFailed, "no_mail_server", ""},
+		"mail server stopped following changes":             {func(env *testEnv) { env.SignerStatuses[0].SyncedAt = env.ClusterTime; env.AdvanceTime(time.Hour) }, api.MailUnknown, "mail_servers_silent", "since"},
+		"mail server fetches keys on demand":                {func(env *testEnv) { env.AdvanceTime(time.Hour) }, api.MailReady, "", ""},
+		"a vendor without a connector":                      {useSES, api.MailFailed, "no_connector", "no connector has reported"},
+		"connector has not reached the domain":              {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", "") }, api.MailWaiting, "vendor_waiting", "does not know"},
+		"connector unresponsive before reaching the domain": {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }, api.MailUnknown, "connector_silent", "silent since"},
+		"new domain with stopped connector":                 {func(env *testEnv) { useSES(env); env.ReportVendorAccount("ses-eu", api.ConnectorStopped) }, api.MailFailed, "vendor_account", "stopped its connector"},
+		"ready domain with stopped connector": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
 			env.ReportVendorAccount("ses-eu", api.ConnectorStopped)
 		}, api.MailReady, "", "ses-eu signs"},
-		"a vendor that waits":    {func(env *testEnv) { env.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "PENDING") }, api.MailWaiting, "vendor_waiting", "PENDING"},
-		"a vendor that is ready": {func(env *testEnv) { env.ReportVendorState(domain, "ses-eu", state.VendorReady, "") }, api.MailReady, "", "ses-eu signs"},
-		"a vendor that was ready": {func(env *testEnv) {
+		"vendor waiting": {func(env *testEnv) { env.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "PENDING") }, api.MailWaiting, "vendor_waiting", "PENDING"},
+		"vendor ready":   {func(env *testEnv) { env.ReportVendorState(domain, "ses-eu", state.VendorReady, "") }, api.MailReady, "", "ses-eu signs"},
+		"vendor ready, connector unresponsive": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
 			env.AdvanceTime(time.Hour)
 		}, api.MailUnknown, "connector_silent", "signed for"},
-		"a vendor that fails": {func(env *testEnv) { env.ReportVendorState(domain, "ses-eu", state.VendorFailed, "a quota") }, api.MailFailed, "vendor_failed", "a quota"},
-		"one of two vendors": {func(env *testEnv) {
+		"vendor failed": {func(env *testEnv) { env.ReportVendorState(domain, "ses-eu", state.VendorFailed, "a quota") }, api.MailFailed, "vendor_failed", "a quota"},
+		"one of two vendors ready": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorFailed, "")
 			env.ReportVendorState(domain, "ses-us", state.VendorReady, "")
 		}, api.MailReady, "", "ses-us"},
-		"a new domain, and an expired access key": {func(env *testEnv) {
+		"new domain with rejected access key": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "")
 			env.ReportVendorAccount("ses-eu", api.AccountKeyRejected)
 		}, api.MailFailed, "vendor_account", "refuses the access key"},
-		"a domain that is ready, and an expired access key": {func(env *testEnv) {
+		"ready domain with rejected access key": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
 			env.ReportVendorAccount("ses-eu", api.AccountKeyRejected)
 		}, api.MailReady, "", ""},
-		"a domain that is ready, and a suspended account": {func(env *testEnv) {
+		"ready domain with suspended account": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
 			env.ReportVendorAccount("ses-eu", api.AccountSuspended)
 		}, api.MailFailed, "vendor_account", "suspended the account"},
-		"a problem of a newer connector": {func(env *testEnv) {
+		"unknown problem code from newer connector": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "")
 			env.ReportVendorAccount("ses-eu", "strike")
 		}, api.MailFailed, "vendor_account", "strike"},
-		"a vendor in reserve": {func(env *testEnv) {
+		"failed backup vendor with working mail server": {func(env *testEnv) {
 			env.ReportVendorState(domain, "ses-eu", state.VendorFailed, "")
 			env.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{Token: "mta", Name: "mx-1"}, FetchedAt: env.ClusterTime}}}}
 		}, api.MailReady, "", "needs no mail vendor"},
-		"a mail server that has the keys of a vendor's pool too": {func(env *testEnv) {
+		"mail server fetches keys of a vendor pool": {func(env *testEnv) {
 			useSES(env)
 			env.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{Token: "mta", Name: "mx-1"}, FetchedAt: env.ClusterTime}}}}
 		}, api.MailFailed, "no_connector", "no connector has reported"},
-		"records that vanished a minute ago": {func(env *testEnv) {
+		"all records just removed": {func(env *testEnv) {
 			env.DNS.CNAMEs = nil
 			env.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
 		}, api.MailFailed, "record_missing", "_domainkey"},
-		"the record of the key that signs": {func(env *testEnv) {
+		"record of active key missing": {func(env *testEnv) {
 			env.SetCustomerRecords(env.GetDomainAs("admin", domain), "k1._domainkey")
 			env.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
 		}, api.MailFailed, "record_missing", "k1._domainkey"},
-		"a record for later": {func(env *testEnv) {
+		"record of standby key missing": {func(env *testEnv) {
 			env.SetCustomerRecords(env.GetDomainAs("admin", domain), "k2._domainkey")
 			env.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
 		}, api.MailReady, "", ""},
-		"name servers that do not answer": {func(env *testEnv) {
+		"name servers unreachable": {func(env *testEnv) {
 			env.DNS.Err = errors.New("no answer")
 			env.LastCheck = leader.DNSCheckStatus{CheckedAt: env.ClusterTime, NextCheckAt: env.ClusterTime + 60, UnreachableSince: env.ClusterTime}
 		}, api.MailUnknown, "dns_silent", "do not answer"},
@@ -103,18 +103,18 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 
 			got := env.GetDomainAs("admin", domain)
 			if m := got.Mail; m == nil || m.State != c.state || (m.Problem == nil) != (c.code == "") || m.Problem != nil && m.Problem.Code != c.code {
-				t.Fatalf("the API says %+v, %+v", m, m.Problem)
+				t.Fatalf("mail status = %+v with problem %+v, want state %s and code %q", m, m.Problem, c.state, c.code)
 			} else if summary := m.Message; m.Problem == nil && !strings.Contains(summary, c.message) || m.Problem != nil && !strings.Contains(m.Problem.Message, c.message) {
-				t.Errorf("the API says %+v, %+v, without %q", m, m.Problem, c.message)
+				t.Errorf("mail status = %+v with problem %+v, want a message with %q", m, m.Problem, c.message)
 			}
 			if c.code == "vendor_account" && slices.ContainsFunc(got.Vendors, func(v api.DomainVendor) bool { return v.State == api.VendorReady }) {
-				t.Errorf("a vendor that takes no mail is ready: %+v", got.Vendors)
+				t.Errorf("vendors = %+v, want none ready while the account has a problem", got.Vendors)
 			}
 			if m := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?dns_checks=true", "")).Items[0].Mail; m == nil || m.State != c.state || m.Problem != nil && m.Problem.Code != c.code {
-				t.Errorf("the list says %+v", m)
+				t.Errorf("mail status in the list = %+v, want state %s and code %q", m, c.state, c.code)
 			}
 			if e := env.Explain("x@" + domain); e.State != c.state || (e.Problem == nil) != (c.code == "") || e.Problem != nil && e.Problem.Code != c.code {
-				t.Errorf("explain says %s, %+v after %+v", e.State, e.Problem, e.Steps)
+				t.Errorf("explanation = %s with problem %+v after steps %+v, want state %s and code %q", e.State, e.Problem, e.Steps, c.state, c.code)
 			}
 			b := newBrowser(env)
 			b.signIn(env.Tokens["admin"])
@@ -122,7 +122,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 			if p := got.Mail.Problem; p != nil && c.code != "tenant_suspended" && c.code != "dns_silent" {
 				if message, _, _ := strings.Cut(p.Message, " 20"); !strings.Contains(consolePage.text, message) {
 					// Cut off the timestamp, which the console formats differently.
-					t.Errorf("the console lacks %q: %s", message, consolePage.text)
+					t.Errorf("console page does not contain %q: %s", message, consolePage.text)
 				}
 			}
 			if c.code == "tenant_suspended" {
@@ -130,7 +130,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 			}
 			resp := env.RequestSetup(secret)
 			if page := servertest.Decode[api.Setup](env, resp); page.CanSend != (c.state == api.MailReady) || strings.Contains(resp.Body.String(), "ses-eu") {
-				t.Errorf("the customer's page has %s", resp.Body)
+				t.Errorf("setup page = %s, want CanSend = %t and no vendor name", resp.Body, c.state == api.MailReady)
 			}
 		})
 	}
@@ -146,7 +146,7 @@ func TestMissingRecordsAreReportedForAnySelectorPattern(t *testing.T) {
 			env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"names":{"dkim":"`+pattern+`"}}`)
 			env.AddSigningDomain(domain, "cname")
 			if m := env.GetDomainAs("admin", domain).Mail; !m.Ready() {
-				t.Fatalf("%s: the API says %+v, %+v", pattern, m, m.Problem)
+				t.Fatalf("pattern %s: mail status = %+v with problem %+v, want ready", pattern, m, m.Problem)
 			}
 			env.DNS.CNAMEs = nil
 			for range checks {
@@ -154,7 +154,7 @@ func TestMissingRecordsAreReportedForAnySelectorPattern(t *testing.T) {
 				env.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
 			}
 			if m := env.GetDomainAs("admin", domain).Mail; m.State != api.MailFailed || m.Problem.Code != "record_missing" {
-				t.Errorf("%s, after %d checks: the API says %+v, %+v", pattern, checks, m, m.Problem)
+				t.Errorf("pattern %s, after %d checks: mail status = %+v with problem %+v, want failed with record_missing", pattern, checks, m, m.Problem)
 			}
 		}
 	}
@@ -177,12 +177,12 @@ func TestOverviewShowsMailVendors(t *testing.T) {
 	} {
 		env.ReportVendorAccount("ses-eu", c.problem)
 		if p := b.open("GET", "/", nil); !strings.Contains(p.text, c.title) || !strings.Contains(p.text, "ses-eu 1 0 0") || !strings.Contains(p.text, c.message) {
-			t.Errorf("%q: %s", c.problem, p.text)
+			t.Errorf("overview with problem %q = %s, want %q, the vendor's row and %q", c.problem, p.text, c.title, c.message)
 		}
 	}
 	env.AdvanceTime(time.Hour)
 	if p := b.open("GET", "/", nil); !strings.Contains(p.text, "has been silent since") {
-		t.Error(p.text)
+		t.Errorf("overview after an hour without reports = %s, want the connector shown as silent", p.text)
 	}
 }
 
@@ -195,7 +195,7 @@ func TestVendorAccountDetailsAreHiddenFromTenants(t *testing.T) {
 	for scope, visible := range map[string]bool{"admin": true, "tenant:acme": false} {
 		resp := env.As(scope, "GET", "/v1/domains/customer.example", "")
 		if m := servertest.Decode[api.Domain](env, resp).Mail; m.Problem == nil || m.Problem.Code != "vendor_account" || strings.Contains(resp.Body.String(), "123456789012") != visible {
-			t.Errorf("%s reads %s", scope, resp.Body)
+			t.Errorf("domain with scope %s = %s, want problem vendor_account and account ID visible = %t", scope, resp.Body, visible)
 		}
 	}
 }

@@ -125,13 +125,13 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 	tests := readFiles(t, "../../cluster/*_test.go", "../../cluster/*/*_test.go", "../leader/*_test.go", "reports/*_test.go", "../../internal/dmarc/*/*_test.go", "../../internal/dnscheck/*_test.go", "health_test.go", "ready_test.go", "../../internal/e2e/*_test.go", "../../internal/cli/*_test.go")
 	for code, section := range sections {
 		if !strings.Contains(runbook, "# "+section+"\n") {
-			t.Errorf("%s: the runbook has no section %q", code, section)
+			t.Errorf("issue %s: the runbook has no section %q", code, section)
 		}
 		// The package that reports the code must have a test for it. The code "leader" is skipped,
 		// because the API ignores it while there is a leader.
 		if !slices.ContainsFunc(cases, func(c issueCase) bool { return c.code == code }) && code != "leader" {
 			if !regexp.MustCompile(`[" ]` + code + `[" :,]`).MatchString(tests) {
-				t.Errorf("no test brings about %q", code)
+				t.Errorf("no test triggers the issue %q", code)
 			}
 			cases = append(cases, issueCase{code, "", `^It is broken\.`, func(env *testEnv) {
 				env.Members[0].Issues = []cluster.Issue{{Code: code, Message: "it is broken"}}
@@ -139,9 +139,9 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 		}
 	}
 	source := readFiles(t, "../../cluster/wrong.go", "../../cluster/silence.go", "../../internal/leader/*.go", "health.go", "wrong.go", "signing/accounts.go")
-	for _, found := range regexp.MustCompile(`(?:Wrong\{Code: |\n\tadd\(|entry\(|request\.Cause\()"([a-z_]+)"`).FindAllStringSubmatch(source, -1) {
+	for _, found := range regexp.MustCompile(`(?:Issue\{Code: |\n\tadd\(|newIssuef\(|request\.Diagnosisf\()"([a-z_]+)"`).FindAllStringSubmatch(source, -1) {
 		if code := found[1]; sections[code] == "" && !slices.ContainsFunc(cases, func(c issueCase) bool { return c.code == code }) {
-			t.Errorf("the program says %q, which is neither in wrongKinds nor among the troubles", code)
+			t.Errorf("the source reports the issue %q, which is in neither issueKinds nor derivedIssueCases", code)
 		}
 	}
 	shared := newTestEnv(t) // for issues that nodes report, which change no state
@@ -155,7 +155,7 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 			env.SetVerification(true)
 			issue := env.findIssue(c.code)
 			if !regexp.MustCompile(c.message).MatchString(issue.Message) || c.urgency != "" && issue.Urgency != c.urgency || issue.Urgency == "" || issue.Remedy == "" || issue.Responsible == "" || issue.Since == nil {
-				t.Errorf("%+v, want %s %s", issue, c.urgency, c.message)
+				t.Errorf("issue = %+v, want urgency \"%s\", a message matching %s, and all other fields set", issue, c.urgency, c.message)
 			}
 			env.checkIssueIsShown(issue)
 		})
@@ -168,7 +168,7 @@ func (env *testEnv) findIssue(code string) api.Issue {
 	list := servertest.Decode[api.IssueList](env, env.MustDo(http.StatusOK, "GET", "/v1/wrong", "")).Items
 	i := slices.IndexFunc(list, func(issue api.Issue) bool { return issue.Code == code })
 	if i < 0 {
-		env.Fatalf("the list has no %s: %+v", code, list)
+		env.Fatalf("no issue has the code %s: %+v", code, list)
 	}
 	return list[i]
 }
@@ -178,19 +178,19 @@ func (env *testEnv) findIssue(code string) api.Issue {
 func (env *testEnv) checkIssueIsShown(issue api.Issue) {
 	env.Helper()
 	if line := fmt.Sprintf("authd_wrong{code=%q,do=%q,of=%q,urgency=%q} 1", issue.Code, issue.Remedy, issue.Subject, issue.Urgency); !env.HasMetric(line) {
-		env.Errorf("the metrics lack %s", line)
+		env.Errorf("metrics do not contain %s", line)
 	}
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
 	overview := b.open("GET", "/", nil)
 	for _, part := range regexp.MustCompile(`\S+T\S+Z`).Split(issue.Message+" "+issue.Remedy, -1) {
 		if !strings.Contains(overview.text, part) {
-			env.Errorf("the console lacks %q: %s", part, overview.text)
+			env.Errorf("console overview does not contain %q: %s", part, overview.text)
 		}
 	}
 	if issue.Code == "mail_server_silent" {
 		if p := b.open("GET", "/cluster", nil); strings.Count(p.text, "has not asked for changes") != 2 {
-			env.Errorf("the row of the mail server does not say it: %s", p.text)
+			env.Errorf("cluster page does not show the issue in the mail server's row: %s", p.text)
 		}
 	}
 }
@@ -202,7 +202,7 @@ func readFiles(t *testing.T, patterns ...string) string {
 	for _, pattern := range patterns {
 		files, err := filepath.Glob(pattern)
 		if err != nil || len(files) == 0 {
-			t.Fatalf("no files %s: %v", pattern, err)
+			t.Fatalf("no files match %s (error %v)", pattern, err)
 		}
 		for _, file := range files {
 			text, err := os.ReadFile(file)
@@ -225,12 +225,12 @@ func TestTenantOverviewShowsCompromisedKey(t *testing.T) {
 	env.ConfirmStandbys(env.DomainByName("one.example").ID.String())
 	env.AdvanceTime(2 * time.Hour)
 	if resp := env.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`); resp.Code != http.StatusAccepted {
-		t.Fatalf("%d %s", resp.Code, resp.Body)
+		t.Fatalf("POST /v1/rotations = %d %s, want 202", resp.Code, resp.Body)
 	}
 	env.AdvanceRotations()
 	b := newBrowser(env)
 	b.signIn(env.Tokens["tenant:acme"])
 	if p := b.open("GET", "/", nil); !strings.Contains(p.text, "until the customer deletes the TXT record") {
-		t.Errorf("the overview: %s", p.text)
+		t.Errorf("tenant's overview = %s, want a warning about the TXT record", p.text)
 	}
 }

@@ -17,7 +17,7 @@ import (
 func (env *testEnv) wantIssues(want ...string) {
 	env.Helper()
 	if got := env.ListIssues(); !slices.Equal(got, want) {
-		env.Errorf("wrong: %q, want %q", got, want)
+		env.Errorf("ListIssues() = %q, want %q", got, want)
 	}
 }
 
@@ -34,17 +34,17 @@ func TestUnreachableNodeIsReportedOnce(t *testing.T) {
 		nodes []cluster.MemberStatus
 		want  []string
 	}{
-		"one is off":               {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", true), node("node-3", false)}, []string{"soon node_silent node-3"}},
-		"two are off":              {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", false), node("node-3", false)}, []string{"soon node_silent node-3", "soon node_silent node-2"}},
-		"the leader reaches fewer": {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", true), node("node-3", true)}, []string{"soon node_silent node-3"}},
-		"and a disk is full":       {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "disk", Message: "1 MiB free"}), node("node-2", true), node("node-3", false)}, []string{"soon disk node-1", "soon node_silent node-3"}},
-		"port 53 is closed":        {[]cluster.MemberStatus{node("node-1", true), node("node-2", true, cluster.Issue{Code: "no_dns", Message: "x"}), node("node-3", true)}, []string{"soon no_dns node-2"}},
-		"two clusters":             {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "epoch", Message: "x"}), node("node-2", true, cluster.Issue{Code: "epoch", Message: "x"})}, []string{"now epoch"}},
+		"one node down":                         {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", true), node("node-3", false)}, []string{"soon node_silent node-3"}},
+		"two nodes down":                        {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", false), node("node-3", false)}, []string{"soon node_silent node-3", "soon node_silent node-2"}},
+		"node unreachable only from the leader": {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", true), node("node-3", true)}, []string{"soon node_silent node-3"}},
+		"node down and disk full":               {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "disk", Message: "1 MiB free"}), node("node-2", true), node("node-3", false)}, []string{"soon disk node-1", "soon node_silent node-3"}},
+		"port 53 is closed":                     {[]cluster.MemberStatus{node("node-1", true), node("node-2", true, cluster.Issue{Code: "no_dns", Message: "x"}), node("node-3", true)}, []string{"soon no_dns node-2"}},
+		"two clusters":                          {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "epoch", Message: "x"}), node("node-2", true, cluster.Issue{Code: "epoch", Message: "x"})}, []string{"now epoch"}},
 	} {
 		env := newTestEnv(t)
 		env.Members = c.nodes
 		if got := env.ListIssues(); !slices.Equal(got, c.want) {
-			t.Errorf("%s: %q", name, got)
+			t.Errorf("%s: ListIssues() = %q, want %q", name, got, c.want)
 		}
 	}
 }
@@ -71,7 +71,7 @@ func TestInternalZoneIssueDoesNotFailCustomerMail(t *testing.T) {
 	env.Members[0].Issues = []cluster.Issue{{Code: "zone_not_found", Subject: "own.test", BreaksMail: true, Message: "receivers do not find own.test"}}
 	env.wantIssues("now zone_not_found own.test")
 	if d := env.GetDomainAs("admin", d.ID); d.Mail.Problem != nil {
-		t.Errorf("%+v", d.Mail.Problem)
+		t.Errorf("mail problem = %+v, want nil", d.Mail.Problem)
 	}
 }
 
@@ -84,7 +84,7 @@ func TestIssueDatesFromFirstListing(t *testing.T) {
 		start := env.Now
 		for range 2 {
 			if issue := env.findIssue("disk"); issue.Since == nil || !issue.Since.Equal(start) {
-				t.Errorf("since %v, want %v", issue.Since, start)
+				t.Errorf("Since = %v, want %v", issue.Since, start)
 			}
 			env.AdvanceTime(time.Minute)
 		}
@@ -103,6 +103,6 @@ func TestMailFailsWhenAllPlatformZonesAreUnreachable(t *testing.T) {
 	}
 	env.AdvanceTime(time.Minute)
 	if d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code != "zone_not_found" {
-		t.Errorf("%+v", d.Mail)
+		t.Errorf("mail status = %+v, want the problem zone_not_found", d.Mail)
 	}
 }
