@@ -12,8 +12,8 @@ import (
 )
 
 // A platform's application knows the ID of an account, and what the customer typed.
-func TestOneRequestAddsACustomer(t *testing.T) {
-	h := newHouse(t)
+func TestAddDomainCreatesTenantAndLink(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
 	const body = `{"tenant":"7731","tenant_name":"Initech","from":"  Info@Initech.example "}`
@@ -42,27 +42,27 @@ func TestOneRequestAddsACustomer(t *testing.T) {
 }
 
 // A customer can have domains for several names. What was typed decides which one is meant, and not which one is there.
-func TestADomainForAnotherNameIsNotTheAnswer(t *testing.T) {
-	h := newHouse(t)
+func TestAddDomainIgnoresRelatedDomains(t *testing.T) {
+	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/ses", `{"vendor":"ses","own_from":true}`)
-	for _, has := range []struct{ body, typed string }{
+	for _, tt := range []struct{ existing, typed string }{
 		{`{"tenant":"7731","from":"send.initech.example"}`, `{"tenant":"7731","from":"ada@initech.example"}`},
 		{`{"tenant":"7731","from":"hooli.example","mode":"delegated"}`, `{"tenant":"7731","from":"hooli.example","pool":"ses"}`}, // SES refuses that address there
 	} {
-		first := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", has.body))
-		second := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", has.typed))
+		first := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", tt.existing))
+		second := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", tt.typed))
 		if "send."+second.Domain.Domain != first.Domain.Domain || second.Mode != "cname" {
-			t.Errorf("%s gives %s in mode %s beside %s", has.typed, second.Domain.Domain, second.Mode, first.Domain.Domain)
+			t.Errorf("%s gives %s in mode %s beside %s", tt.typed, second.Domain.Domain, second.Mode, first.Domain.Domain)
 		}
-		if again := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", has.typed)); again.ID != second.ID {
-			t.Errorf("%s gives %s the second time", has.typed, again.Domain.Domain)
+		if again := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", tt.typed)); again.ID != second.ID {
+			t.Errorf("%s gives %s the second time", tt.typed, again.Domain.Domain)
 		}
 	}
 }
 
 // What is refused neither adds nor renames a tenant, and no tenant gets what another one has.
-func TestRefusedCustomersAddNothing(t *testing.T) {
-	h := newHouse(t)
+func TestRejectedAddDomainChangesNothing(t *testing.T) {
+	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	for body, code := range map[string]string{
 		`{"tenant":"acme","tenant_name":"New","from":"x.p-dns.test"}`:     api.CodeConflict,
@@ -89,14 +89,14 @@ func TestRefusedCustomersAddNothing(t *testing.T) {
 }
 
 // Making keys takes time. Meanwhile, somebody else may add or rename the tenant.
-func TestAddingADomainBesideAChangeOfItsTenant(t *testing.T) {
+func TestAddDomainKeepsConcurrentTenantChange(t *testing.T) {
 	name := "Another name"
-	for tenant, between := range map[string]state.Command{
+	for tenant, concurrent := range map[string]state.Command{
 		"new":  accounts.AddTenant{ID: "new", Name: name},
 		"acme": accounts.PatchTenant{ID: "acme", Name: &name},
 	} {
-		h := newHouse(t)
-		h.BeforeNextProposal = between
+		h := newFixture(t)
+		h.BeforeNextProposal = concurrent
 		if a := h.Do("POST", "/v1/domains", `{"tenant":"`+tenant+`","from":"customer.example"}`); a.Code >= http.StatusMultipleChoices {
 			t.Errorf("%s: %d %s", tenant, a.Code, a.Body)
 		}

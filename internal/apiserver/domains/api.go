@@ -45,8 +45,8 @@ type Keyring interface {
 	NewID() (state.ID, error)
 	NewDomainID(n zone.Name, tenant string) (state.ID, error)
 	VerifyDomainID(id state.ID, n zone.Name, tenant string) keyring.IDProof
-	GenerateInitialKeys(ctx context.Context, of fairqueue.Flow, id state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error)
-	GenerateNextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error)
+	GenerateInitialKeys(ctx context.Context, flow fairqueue.Flow, id state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error)
+	GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error)
 	SealImportedKey(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error)
 }
 
@@ -87,61 +87,61 @@ type Config struct {
 	// Unreachable says why receivers find no customer's records. It returns nil if they do.
 	DiagnoseUnresolvable func(context.Context) *api.Diagnosis
 	// SetupLink makes a link to a domain's set-up page, which is valid until ends (Unix time).
-	NewSetupLink func(ctx context.Context, m state.State, d *state.Domain, ends int64, language string) (api.SetupLink, error)
+	NewSetupLink func(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error)
 }
 
 // API answers the requests of this package.
 type API struct {
 	*request.Writer
 	*request.ScanLimiter
-	maker     *AddDomainBuilder
-	material  Keyring
-	dnsChecks *DNSChecker
-	rings     *rings
-	judge     *mailJudge
-	removals  *removals
-	setupLink func(context.Context, state.State, *state.Domain, int64, string) (api.SetupLink, error)
-	words     *i18n.Catalog
-	now       func() time.Time
-	parts     []interface{ Register(*request.Routes) }
+	builder        *AddDomainBuilder
+	keyring        Keyring
+	dnsChecker     *DNSChecker
+	keyHandler     *keyHandler
+	evaluator      *mailEvaluator
+	removalLimiter *removalLimiter
+	newSetupLink   func(context.Context, state.State, *state.Domain, int64, string) (api.SetupLink, error)
+	catalog        *i18n.Catalog
+	now            func() time.Time
+	handlers       []interface{ Register(*request.Routes) }
 }
 
 // New makes the API.
 func New(c Config) *API {
-	w, maker := c.Writer, &AddDomainBuilder{c.Keyring}
-	checks := &DNSChecker{Writer: w, leader: c.Leader, customers: c.Prober, allowed: c.RateLimiter, now: c.Now}
-	rings := &rings{Writer: w, replica: c.Replica, material: c.Keyring, uses: c.KeyUsage, leader: c.Leader, dnsChecks: checks, now: c.Now, confirmWait: c.ConfirmTimeout}
-	judge := &mailJudge{
-		rings: rings, signing: c.Signing, sightings: c.Signing.SignerActivity, expected: &firstKeys{c.ScanLimiter, c.Now}, wrong: c.Replica.Issues, lost: c.DiagnoseUnresolvable, now: c.Now,
+	w, builder := c.Writer, &AddDomainBuilder{c.Keyring}
+	checker := &DNSChecker{Writer: w, leader: c.Leader, prober: c.Prober, limiter: c.RateLimiter, now: c.Now}
+	keyAPI := &keyHandler{Writer: w, replica: c.Replica, keyring: c.Keyring, usage: c.KeyUsage, leader: c.Leader, dnsChecker: checker, now: c.Now, confirmTimeout: c.ConfirmTimeout}
+	evaluator := &mailEvaluator{
+		keyHandler: keyAPI, signing: c.Signing, signerActivity: c.Signing.SignerActivity, estimator: &firstKeyEstimator{c.ScanLimiter, c.Now}, issues: c.Replica.Issues, diagnoseUnresolvable: c.DiagnoseUnresolvable, now: c.Now,
 	}
 	return &API{
-		Writer: w, ScanLimiter: c.ScanLimiter, maker: maker, material: c.Keyring, dnsChecks: checks, rings: rings, judge: judge,
-		removals: newRemovals(), setupLink: c.NewSetupLink, words: c.Catalog, now: c.Now,
-		parts: []interface{ Register(*request.Routes) }{
-			checks, rings, &edges{c.Now}, &grants{c.Now}, &timeline{c.ScanLimiter, c.Now},
-			&explainer{dnsChecks: checks, judge: judge, served: w.WaitPropagated, parent: c.Leader.CheckParent, now: c.Now},
-			&importer{Writer: w, maker: maker, customers: c.Prober},
-			&console{c.ScanLimiter, checks, judge, c.Now},
-			&rotations{Writer: w, ScanLimiter: c.ScanLimiter, material: c.Keyring, uses: c.KeyUsage, copies: c.Leader.ListSecondaryStates, allowed: c.RateLimiter, now: c.Now},
+		Writer: w, ScanLimiter: c.ScanLimiter, builder: builder, keyring: c.Keyring, dnsChecker: checker, keyHandler: keyAPI, evaluator: evaluator,
+		removalLimiter: newRemovalLimiter(), newSetupLink: c.NewSetupLink, catalog: c.Catalog, now: c.Now,
+		handlers: []interface{ Register(*request.Routes) }{
+			checker, keyAPI, &tlsAskHandler{c.Now}, &grantHandler{c.Now}, &timelineHandler{c.ScanLimiter, c.Now},
+			&explainer{dnsChecker: checker, evaluator: evaluator, waitPropagated: w.WaitPropagated, checkParent: c.Leader.CheckParent, now: c.Now},
+			&importer{Writer: w, builder: builder, prober: c.Prober},
+			&overviewHandler{c.ScanLimiter, checker, evaluator, c.Now},
+			&bulkRotationHandler{Writer: w, ScanLimiter: c.ScanLimiter, keyring: c.Keyring, usage: c.KeyUsage, secondaryStates: c.Leader.ListSecondaryStates, limiter: c.RateLimiter, now: c.Now},
 		},
 	}
 }
 
 // Register adds the requests.
-func (h *API) Register(to *request.Routes) {
-	h.register(to)
-	for _, part := range h.parts {
-		part.Register(to)
+func (h *API) Register(routes *request.Routes) {
+	h.registerDomains(routes)
+	for _, handler := range h.handlers {
+		handler.Register(routes)
 	}
 }
 
 // DNSChecks asks customers' DNS for other subjects.
-func (h *API) DNSChecker() *DNSChecker { return h.dnsChecks }
+func (h *API) DNSChecker() *DNSChecker { return h.dnsChecker }
 
 // Mail says whether a domain's mail works. last is what DNSChecks.Last returned.
-func (h *API) MailStatus(ctx context.Context, m state.State, d *state.Domain, last leader.DNSCheckStatus) *api.MailStatus {
-	return h.judge.mail(ctx, m, d, last)
+func (h *API) MailStatus(ctx context.Context, st state.State, d *state.Domain, last leader.DNSCheckStatus) *api.MailStatus {
+	return h.evaluator.mailStatus(ctx, st, d, last)
 }
 
 // Removed counts the domains that were removed through this node.
-func (h *API) DeletionCounter() prometheus.Collector { return h.removals.total }
+func (h *API) DeletionCounter() prometheus.Collector { return h.removalLimiter.total }

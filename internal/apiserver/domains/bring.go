@@ -17,9 +17,9 @@ import (
 
 // bringTries bounds how often a key is sealed anew because a step of the ring took its
 // place meanwhile.
-const bringTries = 3
+const maxImportAttempts = 3
 
-func (h *rings) registerBring(to *request.Routes) {
+func (h *keyHandler) registerImportKey(routes *request.Routes) {
 	op := huma.Operation{
 		OperationID: "bring-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys", Tags: []string{"Keys"},
 		Summary: "Bring a key of your own, or publish the public key of one that signs elsewhere",
@@ -28,14 +28,14 @@ func (h *rings) registerBring(to *request.Routes) {
 			"in CNAME mode it holds a slot, and rotation is by hand until it is revoked. Weak keys are 422; a key of another tenant, or one that the domain has, is 409.",
 		DefaultStatus: http.StatusCreated,
 	}
-	request.Register(to, op, request.AccessOwnTenant, h.bring)
+	request.Register(routes, op, request.AccessOwnTenant, h.importKey)
 }
 
-func (h *rings) bring(ctx context.Context, in *struct {
+func (h *keyHandler) importKey(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
 	Body api.ImportedKey
-}) (*domainReply, error) {
+}) (*domainResponse, error) {
 	d, err := request.FromContext(ctx).FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
@@ -44,38 +44,38 @@ func (h *rings) bring(ctx context.Context, in *struct {
 		return nil, request.Forbidden("private_key", "only an admin can import a private key: let authd generate the next key, or send the public key of one that signs elsewhere")
 	}
 	if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
-		return domainAfter(h.Writer, d.ID, err)
+		return responseAfterWrite(h.Writer, d.ID, err)
 	}
-	key, err := readKey(in.Body, d)
+	key, err := parseImportedKey(in.Body, d)
 	if err != nil {
 		return nil, err
 	}
-	for try := 1; ; try++ {
-		next := d.Ring().NextID
-		command, err := h.placed(d, key)
+	for attempt := 1; ; attempt++ {
+		nextID := d.Ring().NextID
+		command, err := h.importKeyCommand(d, key)
 		if err != nil {
 			return nil, err
 		}
 		_, err = h.Write(ctx, in.WaitParam, in.Body.Reason, command)
 		if err == nil {
-			return domainAfter(h.Writer, d.ID, nil)
+			return responseAfterWrite(h.Writer, d.ID, nil)
 		}
-		now, ok := h.replica.State().Domain(d.ID)
-		if !ok || now.Ring().NextID == next || try == bringTries {
+		current, ok := h.replica.State().Domain(d.ID)
+		if !ok || current.Ring().NextID == nextID || attempt == maxImportAttempts {
 			return nil, err
 		}
-		d = now
+		d = current
 	}
 }
 
 // foreign is a key that an operator brings: a pair, or a public key alone.
-type foreign struct {
+type importedKey struct {
 	pair     *keys.Pair
 	public   keys.PublicKey
 	selector string
 }
 
-func (k foreign) algorithm() keys.Algorithm {
+func (k importedKey) algorithm() keys.Algorithm {
 	if k.pair != nil {
 		return k.pair.Algorithm()
 	}
@@ -83,38 +83,38 @@ func (k foreign) algorithm() keys.Algorithm {
 }
 
 // readKey checks all of a key that can be checked without the machine's rules.
-func readKey(b api.ImportedKey, d *state.Domain) (k foreign, err error) {
-	private, public := strings.TrimSpace(string(b.PrivateKey)) != "", strings.TrimSpace(b.PublicKey) != ""
+func parseImportedKey(body api.ImportedKey, d *state.Domain) (k importedKey, err error) {
+	hasPrivate, hasPublic := strings.TrimSpace(string(body.PrivateKey)) != "", strings.TrimSpace(body.PublicKey) != ""
 	switch {
-	case private == public:
+	case hasPrivate == hasPublic:
 		return k, request.Invalid("private_key", "give either private_key, or public for a key that signs elsewhere")
-	case private:
-		if k.pair, err = keys.ParsePrivate(string(b.PrivateKey)); err != nil {
+	case hasPrivate:
+		if k.pair, err = keys.ParsePrivate(string(body.PrivateKey)); err != nil {
 			return k, request.Invalid("private_key", "%s", err)
 		}
 		if err := k.pair.CheckNewKeySize(); err != nil {
 			return k, request.Invalid("private_key", "%s", err)
 		}
 	default:
-		if k.public, err = keys.ParsePublic(b.PublicKey); err != nil {
+		if k.public, err = keys.ParsePublic(body.PublicKey); err != nil {
 			return k, request.Invalid("public", "%s", err)
 		}
-		if d.Mode == zone.ModeCNAME && b.Selector != "" { // a mail vendor chose it, and the key's size too
-			k.selector, err = wildcardSlot(d, b.Selector)
+		if d.Mode == zone.ModeCNAME && body.Selector != "" { // a mail vendor chose it, and the key's size too
+			k.selector, err = wildcardSlot(d, body.Selector)
 			return k, err
 		}
 		if err := k.public.CheckNewKeySize(); err != nil {
 			return k, request.Invalid("public", "%s", err)
 		}
 	}
-	k.selector = b.Selector
+	k.selector = body.Selector
 	switch {
-	case d.Mode == zone.ModeCNAME && b.Selector != "":
+	case d.Mode == zone.ModeCNAME && body.Selector != "":
 		return k, request.Invalid("selector", "in mode cname the free slot decides; leave the selector out")
-	case d.Mode == zone.ModeDelegated && public && b.Selector == "":
+	case d.Mode == zone.ModeDelegated && hasPublic && body.Selector == "":
 		return k, request.Invalid("selector", "a key that signs elsewhere has a selector already; say which")
-	case b.Selector != "":
-		if err := keys.CheckSelector(b.Selector); err != nil {
+	case body.Selector != "":
+		if err := keys.CheckSelector(body.Selector); err != nil {
 			return k, request.Invalid("selector", "%s", err)
 		}
 	}
@@ -123,37 +123,37 @@ func readKey(b api.ImportedKey, d *state.Domain) (k foreign, err error) {
 
 // wildcardSlot is the slot in which receivers find a selector that has no record of its own.
 func wildcardSlot(d *state.Domain, selector string) (string, error) {
-	r, ok := d.WildcardRecord()
+	wildcard, ok := d.WildcardRecord()
 	if !ok || slices.Contains(d.Names.DKIM, selector) {
 		return "", request.Invalid("selector", "receivers don't find %q through *._domainkey.%s: leave the selector out, and authd chooses one", request.Truncate(selector), d.Name.Host())
 	}
 	if !d.NeedsWildcard() {
 		return "", request.Invalid("selector", "receivers find %q only through %s, and pool %s does not ask customers for that record: "+
-			"move the domain to a pool that does, or run: authd pool set %s --wildcard", request.Truncate(selector), r.Owner.Host(), d.Pool, d.Pool)
+			"move the domain to a pool that does, or run: authd pool set %s --wildcard", request.Truncate(selector), wildcard.Owner.Host(), d.Pool, d.Pool)
 	}
-	if k, used := d.Ring().KeyBySelector(d.SlotLabel(r)); used && !k.PublicOnly && k.Stage == keys.Active {
+	if k, used := d.Ring().KeyBySelector(d.SlotLabel(wildcard)); used && !k.PublicOnly && k.Stage == keys.Active {
 		return "", request.Errorf(http.StatusConflict, api.CodeConflict, "selector",
 			"authd's own key signs through *._domainkey now: authd rotate %s, and wait until the old key is revoked", d.Name.Host())
 	}
-	return d.SlotLabel(r), nil
+	return d.SlotLabel(wildcard), nil
 }
 
 // placed seals a key for where the domain's ring would put it.
-func (h *rings) placed(d *state.Domain, k foreign) (state.ImportKey, error) {
+func (h *keyHandler) importKeyCommand(d *state.Domain, k importedKey) (state.ImportKey, error) {
 	command := state.ImportKey{Domain: d.ID}
 	if k.pair == nil {
 		command.Material = keys.Material{Algorithm: k.public.Algorithm, Selector: k.selector, Payload: k.public.Payload(), PublicOnly: true, Imported: true}
 		return command, nil
 	}
-	at := request.ClusterTime(h.replica.State(), h.now())
-	place, err := d.Ring().ImportPlacement(k.algorithm(), false, at)
+	now := request.ClusterTime(h.replica.State(), h.now())
+	placement, err := d.Ring().ImportPlacement(k.algorithm(), false, now)
 	if err != nil {
 		return command, request.Errorf(http.StatusConflict, api.CodeTooEarly, "", "%s has no place for another %s key yet: %s", d.Name.Host(), k.algorithm(), err)
 	}
-	if place.Selector == "" {
-		place.Selector = k.selector
+	if placement.Selector == "" {
+		placement.Selector = k.selector
 	}
-	command.Material, err = h.material.SealImportedKey(d.ID, place.ID, place.Selector, k.pair)
+	command.Material, err = h.keyring.SealImportedKey(d.ID, placement.ID, placement.Selector, k.pair)
 	if err != nil {
 		return command, request.Invalid("private_key", "%s", err)
 	}
@@ -161,8 +161,8 @@ func (h *rings) placed(d *state.Domain, k foreign) (state.ImportKey, error) {
 }
 
 // notRotating says why a domain's keys do not rotate on schedule; empty where they do.
-func notRotating(d *state.Domain, r keys.Ring) string {
-	for _, k := range r.Keys {
+func notRotatingReason(d *state.Domain, ring keys.Ring) string {
+	for _, k := range ring.Keys {
 		switch {
 		case !k.PublicOnly:
 		case k.Stage == keys.Active:

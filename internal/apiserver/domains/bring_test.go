@@ -23,36 +23,36 @@ import (
 )
 
 // foreignRSA is an RSA key of two primes as PKCS #1, sound or not.
-type foreignRSA struct {
+type rawRSAKey struct {
 	Version                   int
 	N, E, D, P, Q, DP, DQ, QI *big.Int
 }
 
-func ofPrimes(p, q *big.Int, e int64) foreignRSA {
+func rsaKeyFromPrimes(p, q *big.Int, e int64) rawRSAKey {
 	one := big.NewInt(1)
 	phi := new(big.Int).Mul(new(big.Int).Sub(p, one), new(big.Int).Sub(q, one))
 	d := new(big.Int).ModInverse(big.NewInt(e), phi)
 	if d == nil {
 		d = one
 	}
-	return foreignRSA{N: new(big.Int).Mul(p, q), E: big.NewInt(e), D: d, P: p, Q: q, DP: one, DQ: one, QI: one}
+	return rawRSAKey{N: new(big.Int).Mul(p, q), E: big.NewInt(e), D: d, P: p, Q: q, DP: one, DQ: one, QI: one}
 }
 
-func pemOf(t *testing.T, kind string, der []byte, err error) string {
+func encodePEM(t *testing.T, blockType string, der []byte, err error) string {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
+	return string(pem.EncodeToMemory(&pem.Block{Type: blockType, Bytes: der}))
 }
 
-func (k foreignRSA) pem(t *testing.T) string {
+func (k rawRSAKey) pem(t *testing.T) string {
 	t.Helper()
 	der, err := asn1.Marshal(k)
-	return pemOf(t, "RSA PRIVATE KEY", der, err)
+	return encodePEM(t, "RSA PRIVATE KEY", der, err)
 }
 
-func soundRSA(t *testing.T, bits int) *rsa.PrivateKey {
+func generateRSAKey(t *testing.T, bits int) *rsa.PrivateKey {
 	t.Helper()
 	k, err := rsa.GenerateKey(rand.Reader, bits)
 	if err != nil {
@@ -65,31 +65,31 @@ func soundRSA(t *testing.T, bits int) *rsa.PrivateKey {
 // word of what is said about it.
 func badKeys(t *testing.T) map[string][2]string {
 	t.Helper()
-	sound, other := soundRSA(t, 2048), soundRSA(t, 2048)
-	p, q := sound.Primes[0], sound.Primes[1]
-	whole := ofPrimes(p, q, 65537)
-	mixed := whole
-	mixed.D = other.D
-	halves := whole
-	halves.N = other.N
+	valid, other := generateRSAKey(t, 2048), generateRSAKey(t, 2048)
+	p, q := valid.Primes[0], valid.Primes[1]
+	intact := rsaKeyFromPrimes(p, q, 65537)
+	wrongExponent := intact
+	wrongExponent.D = other.D
+	wrongModulus := intact
+	wrongModulus.N = other.N
 	ec, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
 	ecDER, err := x509.MarshalPKCS8PrivateKey(ec)
-	ecPEM := pemOf(t, "PRIVATE KEY", ecDER, err)
+	ecPEM := encodePEM(t, "PRIVATE KEY", ecDER, err)
 	_, ed, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
 	edDER, err := x509.MarshalPKCS8PrivateKey(ed)
-	edPEM := pemOf(t, "PRIVATE KEY", edDER, err)
+	edPEM := encodePEM(t, "PRIVATE KEY", edDER, err)
 	shortDER := append([]byte(nil), edDER[:len(edDER)-1]...) // one byte of seed less, all lengths right
 	shortDER[1]--
 	shortDER[13]--
 	shortDER[15]--
-	publicDER, publicErr := x509.MarshalPKIXPublicKey(&sound.PublicKey)
-	huge := new(big.Int).Lsh(new(big.Int).Mul(sound.N, other.N), 16384-4096)
+	publicDER, publicErr := x509.MarshalPKIXPublicKey(&valid.PublicKey)
+	huge := new(big.Int).Lsh(new(big.Int).Mul(valid.N, other.N), 16384-4096)
 	huge.SetBit(huge, 0, 1)
 	next := new(big.Int).Add(p, big.NewInt(2))
 	for !next.ProbablyPrime(4) {
@@ -97,38 +97,38 @@ func badKeys(t *testing.T) map[string][2]string {
 	}
 	composite := new(big.Int)
 	for new(big.Int).Mul(composite, p).BitLen() < 2048 { // some products are a bit shorter
-		composite.Mul(soundRSA(t, 1024).Primes[0], soundRSA(t, 1024).Primes[1])
+		composite.Mul(generateRSAKey(t, 1024).Primes[0], generateRSAKey(t, 1024).Primes[1])
 	}
 	return map[string][2]string{
-		"RSA of 1024 bits":          {ofPrimes(soundRSA(t, 1024).Primes[0], soundRSA(t, 1024).Primes[1], 65537).pem(t), "1024 bits"},
-		"RSA of 1536 bits":          {ofPrimes(soundRSA(t, 1536).Primes[0], soundRSA(t, 1536).Primes[1], 65537).pem(t), "1536 bits"},
-		"RSA of 16384 bits":         {foreignRSA{N: huge, E: whole.E, D: whole.D, P: p, Q: q, DP: p, DQ: p, QI: p}.pem(t), "at most 4096"},
-		"an encrypted key":          {pemOf(t, "ENCRYPTED PRIVATE KEY", edDER, err), "decrypt"},
-		"a key encrypted as of old": {strings.Replace(whole.pem(t), "KEY-----\n", "KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n", 1), "decrypt"},
-		"a public key":              {pemOf(t, "PUBLIC KEY", publicDER, publicErr), "it is a public key"},
-		"primes of another modulus": {halves.pem(t), "do not match"},
-		"an exponent of another":    {mixed.pem(t), "another key"},
-		"e = 1":                     {ofPrimes(p, q, 1).pem(t), "exponent 1"},
-		"e = 3":                     {ofPrimes(p, q, 3).pem(t), "exponent 3"},
-		"an even e":                 {ofPrimes(p, q, 65538).pem(t), "exponent 65538"},
-		"p = q":                     {ofPrimes(p, p, 65537).pem(t), "too close"},
-		"primes side by side":       {ofPrimes(p, next, 65537).pem(t), "too close"},
-		"a factor that is no prime": {ofPrimes(composite, p, 65537).pem(t), "not prime"},
-		"a small factor":            {ofPrimes(big.NewInt(3), new(big.Int).Mul(p, q), 65537).pem(t), "divisible by 3"},
+		"RSA of 1024 bits":          {rsaKeyFromPrimes(generateRSAKey(t, 1024).Primes[0], generateRSAKey(t, 1024).Primes[1], 65537).pem(t), "1024 bits"},
+		"RSA of 1536 bits":          {rsaKeyFromPrimes(generateRSAKey(t, 1536).Primes[0], generateRSAKey(t, 1536).Primes[1], 65537).pem(t), "1536 bits"},
+		"RSA of 16384 bits":         {rawRSAKey{N: huge, E: intact.E, D: intact.D, P: p, Q: q, DP: p, DQ: p, QI: p}.pem(t), "at most 4096"},
+		"an encrypted key":          {encodePEM(t, "ENCRYPTED PRIVATE KEY", edDER, err), "decrypt"},
+		"a key encrypted as of old": {strings.Replace(intact.pem(t), "KEY-----\n", "KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n", 1), "decrypt"},
+		"a public key":              {encodePEM(t, "PUBLIC KEY", publicDER, publicErr), "it is a public key"},
+		"primes of another modulus": {wrongModulus.pem(t), "do not match"},
+		"an exponent of another":    {wrongExponent.pem(t), "another key"},
+		"e = 1":                     {rsaKeyFromPrimes(p, q, 1).pem(t), "exponent 1"},
+		"e = 3":                     {rsaKeyFromPrimes(p, q, 3).pem(t), "exponent 3"},
+		"an even e":                 {rsaKeyFromPrimes(p, q, 65538).pem(t), "exponent 65538"},
+		"p = q":                     {rsaKeyFromPrimes(p, p, 65537).pem(t), "too close"},
+		"primes side by side":       {rsaKeyFromPrimes(p, next, 65537).pem(t), "too close"},
+		"a factor that is no prime": {rsaKeyFromPrimes(composite, p, 65537).pem(t), "not prime"},
+		"a small factor":            {rsaKeyFromPrimes(big.NewInt(3), new(big.Int).Mul(p, q), 65537).pem(t), "divisible by 3"},
 		"EC P-256":                  {ecPEM, "RSA or Ed25519"},
-		"a short Ed25519 seed":      {pemOf(t, "PRIVATE KEY", shortDER, err), "31"},
-		"two keys":                  {whole.pem(t) + edPEM, "one by one"},
+		"a short Ed25519 seed":      {encodePEM(t, "PRIVATE KEY", shortDER, err), "31"},
+		"two keys":                  {intact.pem(t) + edPEM, "one by one"},
 		"no key":                    {"  \n", "give either private_key"},
 		"no PEM":                    {"MIIEvQ", "no key"},
-		"half of a key":             {whole.pem(t)[:400], "copy the whole file"},
+		"half of a key":             {intact.pem(t)[:400], "copy the whole file"},
 		"more than a key can be":    {strings.Repeat("A", 17<<10), ""},
 	}
 }
 
-func TestBadKeysAreRefusedAndChangeNothing(t *testing.T) {
-	h := newHouse(t)
+func TestImportKeyRejectsBadKeys(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	foreignTenant := h.AddDomain("globex", "send.other.example", "delegated")
+	otherDomain := h.AddDomain("globex", "send.other.example", "delegated")
 	before := h.Snapshot()
 	for name, c := range badKeys(t) {
 		a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": c[0]}))
@@ -156,9 +156,9 @@ func TestBadKeysAreRefusedAndChangeNothing(t *testing.T) {
 		"a selector that is none":     {map[string]string{"public": d.Keys[0].PublicKey, "selector": "No"}, 422, "selector"},
 		"a revoked record":            {map[string]string{"public": "v=DKIM1; k=rsa; p=", "selector": "s"}, 422, "public"},
 		"a key that the domain has":   {map[string]string{"public": d.Keys[0].PublicKey, "selector": "s"}, 409, "key"},
-		"a key that another's has":    {map[string]string{"public": foreignTenant.Keys[0].PublicKey, "selector": "s"}, 409, "keys"},
-		"a selector that is in use":   {map[string]string{"public": somePublic(), "selector": d.Keys[0].Selector}, 422, "key"},
-		"an algorithm of other pools": {map[string]string{"public": mustEd(t), "selector": "s"}, 422, "key"},
+		"a key that another's has":    {map[string]string{"public": otherDomain.Keys[0].PublicKey, "selector": "s"}, 409, "keys"},
+		"a selector that is in use":   {map[string]string{"public": unusedPublicKey(), "selector": d.Keys[0].Selector}, 422, "key"},
+		"an algorithm of other pools": {map[string]string{"public": generateEd25519PublicKey(t), "selector": "s"}, 422, "key"},
 	} {
 		a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, c.body))
 		if a.Code != c.code || a.Problem.Field != c.field {
@@ -173,9 +173,9 @@ func TestBadKeysAreRefusedAndChangeNothing(t *testing.T) {
 	}
 }
 
-func somePublic() string { return keystest.Pair(keystest.NumPairs - 1).Payload() }
+func unusedPublicKey() string { return keystest.Pair(keystest.NumPairs - 1).Payload() }
 
-func mustEd(t *testing.T) string {
+func generateEd25519PublicKey(t *testing.T) string {
 	t.Helper()
 	p, err := keys.Generate(rand.Reader, keys.Ed25519)
 	if err != nil {
@@ -186,18 +186,18 @@ func mustEd(t *testing.T) string {
 
 // TestKeyBroughtLaterSignsAfterARotation: it becomes the standby, and after a rotation signers get
 // the very key that was brought.
-func TestKeyBroughtLaterSignsAfterARotation(t *testing.T) {
+func TestImportedKeySignsAfterRotation(t *testing.T) {
 	for _, mode := range []string{"delegated", "cname"} {
 		t.Run(mode, func(t *testing.T) {
-			h := newHouse(t)
+			h := newFixture(t)
 			d := h.AddDomain("acme", "send.customer.example", mode)
-			mine := keystest.Pair(keystest.NumPairs - 1)
+			pair := keystest.Pair(keystest.NumPairs - 1)
 			a := h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys",
-				servertest.MustJSON(t, map[string]string{"private_key": string(mine.PKCS8()), "reason": "moving in"}))
+				servertest.MustJSON(t, map[string]string{"private_key": string(pair.PKCS8()), "reason": "moving in"}))
 			got := h.GetDomainWithKeys(servertest.Decode[api.Domain](h, a))
 			var key api.Key
 			for _, k := range got.Keys {
-				if k.PublicKey == mine.Payload() {
+				if k.PublicKey == pair.Payload() {
 					key = k
 				}
 			}
@@ -208,18 +208,18 @@ func TestKeyBroughtLaterSignsAfterARotation(t *testing.T) {
 			h.ClusterTime += keys.TTLShort + keys.TTLOverrunMargin
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
 			doc := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+got.Domain, ""))
-			if doc.Data.Key != api.SecretString(mine.PKCS8()) || doc.Data.Selector != key.Selector {
+			if doc.Data.Key != api.SecretString(pair.PKCS8()) || doc.Data.Selector != key.Selector {
 				t.Errorf("signers get %s", doc.Data.Selector)
 			}
 		})
 	}
 }
 
-func TestPublicOnlyKeyIsPublishedAndNeverHandedOut(t *testing.T) {
-	h := newHouse(t)
+func TestPublicOnlyKeyIsPublishedButNotDelivered(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDomain("acme", "customer.example", "cname")
 	der, err := x509.MarshalPKIXPublicKey(keystest.Pair(keystest.NumPairs - 1).Signer().Public())
-	text := pemOf(t, "PUBLIC KEY", der, err)
+	text := encodePEM(t, "PUBLIC KEY", der, err)
 	got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public": text})))
 	if !strings.Contains(got.NotRotatingReason, "k3 is public-only") {
 		t.Errorf("the domain page says %q", got.NotRotatingReason)
@@ -229,15 +229,15 @@ func TestPublicOnlyKeyIsPublishedAndNeverHandedOut(t *testing.T) {
 	served := false
 	for _, set := range h.State().ServedRRsets(domain) {
 		for _, data := range set.Data {
-			served = served || strings.Contains(strings.ReplaceAll(string(data), "\xff", ""), somePublic()[60:120])
+			served = served || strings.Contains(strings.ReplaceAll(string(data), "\xff", ""), unusedPublicKey()[60:120])
 		}
 	}
 	if !served {
 		t.Error("its record is not answered")
 	}
-	given := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/customer.example", "")).Data.Selectors
-	if len(given) != 1 || given[0].Selector == "k3" {
-		t.Errorf("handed out: %+v", given)
+	selectors := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/customer.example", "")).Data.Selectors
+	if len(selectors) != 1 || selectors[0].Selector == "k3" {
+		t.Errorf("handed out: %+v", selectors)
 	}
 	after := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/k3/revoke", `{"reason":"done"}`))
 	if after.NotRotatingReason != "" {
@@ -247,25 +247,25 @@ func TestPublicOnlyKeyIsPublishedAndNeverHandedOut(t *testing.T) {
 
 // TestBroughtKeyIsSealedAnewWhenAStepTookItsPlace: the first try was sealed for a
 // key number that the rotator used meanwhile.
-func TestBroughtKeyIsSealedAnewWhenAStepTookItsPlace(t *testing.T) {
-	h := newHouse(t)
+func TestImportKeyRetriesAfterConcurrentStep(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	mine := keystest.Pair(keystest.NumPairs - 1)
+	pair := keystest.Pair(keystest.NumPairs - 1)
 	id, _ := state.ParseID(d.ID)
 	domain, _ := h.State().Domain(id)
 	h.BeforeNextProposal = state.ImportKey{Domain: id, Material: keys.Material{Algorithm: keys.RSA2048, Selector: "between", Payload: keystest.Pair(keystest.NumPairs - 2).Payload(), PublicOnly: true, Imported: true}}
-	h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": string(mine.PKCS8())}))
-	now, _ := h.State().Domain(id)
-	if len(now.Ring().Keys) != len(domain.Ring().Keys)+2 {
-		t.Errorf("%d keys", len(now.Ring().Keys))
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": string(pair.PKCS8())}))
+	current, _ := h.State().Domain(id)
+	if len(current.Ring().Keys) != len(domain.Ring().Keys)+2 {
+		t.Errorf("%d keys", len(current.Ring().Keys))
 	}
 }
 
 // TestKeysThatSignersGetCanBeBroughtBack: another domain takes them, from the whole document
 // and from what stands in it, of Vault's two versions.
-func TestKeysThatSignersGetCanBeBroughtBack(t *testing.T) {
+func TestDeliveredKeysCanBeImported(t *testing.T) {
 	for _, pool := range []string{"default", "ed"} {
-		h := newHouse(t)
+		h := newFixture(t)
 		h.MustDo(http.StatusOK, "PATCH", "/v1/pools/ed", `{"dkim":{"algorithms":["ed25519"]}}`)
 		add := func(name string) api.Domain {
 			return h.GetDomainWithKeys(servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"`+name+`","mode":"delegated","pool":"`+pool+`"}`)))

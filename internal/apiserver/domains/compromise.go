@@ -14,8 +14,8 @@ import (
 )
 
 // viewCompromise presents [state.Machine.Exposures], or returns nil if no key of d is exposed.
-func viewCompromise(m state.State, d *state.Domain, now time.Time) *api.Compromise {
-	exposures := m.Exposures(d, request.ClusterTime(m, now))
+func viewCompromise(st state.State, d *state.Domain, now time.Time) *api.Compromise {
+	exposures := st.Exposures(d, request.ClusterTime(st, now))
 	if len(exposures) == 0 {
 		return nil
 	}
@@ -33,10 +33,10 @@ func viewCompromise(m state.State, d *state.Domain, now time.Time) *api.Compromi
 		}
 		out.Keys = append(out.Keys, key)
 		sentences = append(sentences, describeExposure(d, e))
-		if who, do := remedyExposure(d, ring, e); do != "" && !slices.Contains(remedies, do) {
-			remedies = append(remedies, do)
+		if responsible, remedy := exposureRemedy(d, ring, e); remedy != "" && !slices.Contains(remedies, remedy) {
+			remedies = append(remedies, remedy)
 			if out.Responsible != api.ResponsibleOperator {
-				out.Responsible = who
+				out.Responsible = responsible
 			}
 		}
 		until = max(until, e.Until)
@@ -85,7 +85,7 @@ func describeExposure(d *state.Domain, e keys.Exposure) string {
 }
 
 // remedyExposure returns who can end an exposure sooner and how. do is empty if nobody can.
-func remedyExposure(d *state.Domain, ring keys.Ring, e keys.Exposure) (who, do string) {
+func exposureRemedy(d *state.Domain, ring keys.Ring, e keys.Exposure) (responsible, remedy string) {
 	k, name := e.Key, d.Name.Host()
 	if e.Kind == keys.ExposureCached {
 		return api.ResponsibleNone, ""
@@ -119,7 +119,7 @@ func viewCompromises(req *request.Request, domains iter.Seq[*state.Domain], now 
 	var list []api.Compromise
 	examined := 0
 	for d := range domains {
-		if examined == request.MaxScanPerPage || len(list) == maxTroubled {
+		if examined == request.MaxScanPerPage || len(list) == maxAttentionDomains {
 			break
 		}
 		examined++

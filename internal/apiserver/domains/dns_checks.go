@@ -29,30 +29,30 @@ const DNSCheckTimeout = 8 * time.Second
 // DNSChecks does the DNS checks that somebody asks for, and shows what the leader found in its own.
 type DNSChecker struct {
 	*request.Writer
-	leader    Leader
-	customers dnscheck.Prober // nil: this node cannot ask
-	allowed   *request.RateLimiter
-	now       func() time.Time
+	leader  Leader
+	prober  dnscheck.Prober // nil: this node cannot ask
+	limiter *request.RateLimiter
+	now     func() time.Time
 }
 
-func (h *DNSChecker) Register(to *request.Routes) {
+func (c *DNSChecker) Register(routes *request.Routes) {
 	op := func(id, method, path, summary string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Domains"}, Summary: summary}
 	}
 	check := op("verify-domain", http.MethodPost, "/v1/domains/{domain}/verify", "Check the customer's DNS now")
 	check.Tags = []string{request.TagCustomers}
-	request.Register(to, check, request.AccessTenantOrApp|request.AccessSupport, h.verifyDomain)
-	request.Register(to, op("preflight", http.MethodGet, "/v1/preflight/{name}", "Check the DNS of a name before it is added: what our records would break, and what the customer should know"), request.AccessRead|request.AccessTenantOrApp, h.showPreflight)
-	request.Register(to, op("confirm-dns-checks", http.MethodPost, "/v1/dns-checks/confirm", "State that many customers' records are really gone. Otherwise authd suspects its own resolvers, and waits for six hours"), request.AccessAdmin, h.confirmDNSChecks)
+	request.Register(routes, check, request.AccessTenantOrApp|request.AccessSupport, c.verifyDomain)
+	request.Register(routes, op("preflight", http.MethodGet, "/v1/preflight/{name}", "Check the DNS of a name before it is added: what our records would break, and what the customer should know"), request.AccessRead|request.AccessTenantOrApp, c.showPreflight)
+	request.Register(routes, op("confirm-dns-checks", http.MethodPost, "/v1/dns-checks/confirm", "State that many customers' records are really gone. Otherwise authd suspects its own resolvers, and waits for six hours"), request.AccessAdmin, c.confirmMissingRecords)
 }
 
 // confirmDNSChecks lets the leader believe the bad news that waits because too many domains had it at once.
-func (h *DNSChecker) confirmDNSChecks(ctx context.Context, _ *struct{ request.ReasonParam }) (*struct{ Body api.ConfirmMissingResponse }, error) {
-	domains, ok := h.leader.ConfirmMissingRecords(ctx)
+func (c *DNSChecker) confirmMissingRecords(ctx context.Context, _ *struct{ request.ReasonParam }) (*struct{ Body api.ConfirmMissingResponse }, error) {
+	n, ok := c.leader.ConfirmMissingRecords(ctx)
 	if !ok {
 		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "there is no leader that could continue").WithHeader("Retry-After", "1")
 	}
-	return &struct{ Body api.ConfirmMissingResponse }{api.ConfirmMissingResponse{Domains: domains}}, nil
+	return &struct{ Body api.ConfirmMissingResponse }{api.ConfirmMissingResponse{Domains: n}}, nil
 }
 
 type (
@@ -62,57 +62,57 @@ type (
 		request.WaitParam
 		request.ReasonParam
 	}
-	verifyReply struct{ Body api.VerificationResult }
+	verifyResponse struct{ Body api.VerificationResult }
 )
 
-func (h *DNSChecker) verifyDomain(ctx context.Context, in *VerifyInput) (*verifyReply, error) {
-	out, err := h.Verify(ctx, in)
+func (c *DNSChecker) verifyDomain(ctx context.Context, in *VerifyInput) (*verifyResponse, error) {
+	out, err := c.Verify(ctx, in)
 	if err == nil {
-		withoutKeys(&out.Body.Domain)
+		omitPublicKeys(&out.Body.Domain)
 	}
 	return out, err
 }
 
 // Verify does a DNS check because somebody asks. What it finds counts at once. What it
 // misses counts once another check has confirmed it, as always: the leader checks again in ten minutes.
-func (h *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyReply, error) {
+func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyResponse, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	if _, _, err := h.PreviousResult(ctx, in.WaitParam); err != nil {
+	if _, _, err := c.PreviousResult(ctx, in.WaitParam); err != nil {
 		return nil, err
 	}
-	bounded, cancel := context.WithTimeout(ctx, DNSCheckTimeout)
+	timeoutCtx, cancel := context.WithTimeout(ctx, DNSCheckTimeout)
 	defer cancel()
-	asking, asked, err := h.AcquireBudget(bounded, req.State, d.Tenant, d.VerifiedAt != 0)
+	budgetCtx, budget, err := c.AcquireBudget(timeoutCtx, req.State, d.Tenant, d.VerifiedAt != 0)
 	if err != nil {
 		return nil, err
 	}
-	defer asked.Done()
-	report, err := dnscheck.CheckFull(asking, h.customers, req.State, d)
-	if errors.Is(err, dnscheck.ErrNoResponse) && !asked.ServerBusy() {
-		h.leader.CheckDNSSoon(ctx, d.ID) // so that others see it, too
+	defer budget.Done()
+	report, err := dnscheck.CheckFull(budgetCtx, c.prober, req.State, d)
+	if errors.Is(err, dnscheck.ErrNoResponse) && !budget.ServerBusy() {
+		c.leader.CheckDNSSoon(ctx, d.ID) // so that others see it, too
 		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "no name server could be asked about %s, so nothing was changed: %s", d.Name.Host(), err)
 	}
-	if err != nil && !asked.ServerBusy() {
+	if err != nil && !budget.ServerBusy() {
 		return nil, fmt.Errorf("checking the DNS of %s: %w", d.Name.Host(), err)
 	}
 	out := api.VerificationResult{
 		Complete: report.Complete(), Zone: report.Zone.Host(),
 		Servers: append([]string{}, report.Servers...), UnreachableServers: append([]string{}, report.Failures...),
 	}
-	found, _ := dnscheck.KeepOnlyImprovements(d, report.Command())
+	command, _ := dnscheck.KeepOnlyImprovements(d, report.Command())
 	if req.State.Settings().VerificationDisabled {
-		found = report.Command() // nobody else checks
+		command = report.Command() // nobody else checks
 	}
-	if asked.ServerBusy() { // what is missing may only not have been asked for
+	if budget.ServerBusy() { // what is missing may only not have been asked for
 		out.Complete = false
 		out.Detail = fmt.Sprintf("the name servers of %s are busy with other queries from authd, which checks again within a minute", d.Name.Host())
-	} else if d.IsChangedByCheck(found, h.now().Unix()) {
+	} else if d.IsChangedByCheck(command, c.now().Unix()) {
 		// What the customer did to their DNS is no change of whoever had authd do the check.
-		results, index, err := h.ProposeAs(ctx, cluster.Actor{ID: leader.ActorDNSChecks, Reason: in.ReasonParam.Reason}, found)
+		results, index, err := c.ProposeAs(ctx, cluster.Actor{ID: leader.ActorDNSChecks, Reason: in.ReasonParam.Reason}, command)
 		if err != nil {
 			return nil, err
 		}
@@ -120,82 +120,82 @@ func (h *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyReply,
 			return nil, request.FromRejection(r)
 		} else if r != nil {
 			out.Detail = r.Message // an answer, and no error: another tenant has a part of the name
-		} else if err := h.WaitIfRequested(ctx, in.WaitParam, index, h.PropagationQuestions(ctx, in.WaitParam, []state.Command{found}, results)...); err != nil {
+		} else if err := c.WaitIfRequested(ctx, in.WaitParam, index, c.PropagationQuestions(ctx, in.WaitParam, []state.Command{command}, results)...); err != nil {
 			return nil, err
 		}
 	}
 	if out.Detail == "" { // neither busy nor refused
-		h.leader.ShareDNSCheck(ctx, report, request.ClusterTime(h.Replica.State(), h.now()))
+		c.leader.ShareDNSCheck(ctx, report, request.ClusterTime(c.Replica.State(), c.now()))
 	}
 	if !out.Complete {
-		h.leader.CheckDNSSoon(ctx, d.ID)
+		c.leader.CheckDNSSoon(ctx, d.ID)
 	}
-	m := h.Replica.State()
-	now, ok := m.Domain(d.ID)
+	st := c.Replica.State()
+	current, ok := st.Domain(d.ID)
 	if !ok {
 		return nil, ConcurrentDeletionError(d.ID)
 	}
-	out.Domain = ViewDomainWithKeys(m, now)
+	out.Domain = ViewDomainWithKeys(st, current)
 	SetCustomerZone(&out.Domain, report.Zone)
-	viewReport(&out, report, asked.ServerBusy())
-	return &verifyReply{out}, nil
+	addReport(&out, report, budget.ServerBusy())
+	return &verifyResponse{out}, nil
 }
 
 // placeNew finds the zone in which a new customer adds the records, before the first DNS check. A registered domain is a zone, so most customers'
 // name servers are not asked. If they don't answer soon, the registered domain counts.
-func (h *DNSChecker) placeNew(ctx context.Context, m state.State, d *state.Domain, out *api.Domain) {
-	above := d.Name
+func (c *DNSChecker) discoverCustomerZone(ctx context.Context, st state.State, d *state.Domain, out *api.Domain) {
+	parent := d.Name
 	if d.Mode == zone.ModeDelegated {
-		above = above.Parent()
+		parent = parent.Parent()
 	}
-	if above == d.RegisteredDomain || d.State != state.DomainPending || d.ZoneLabels != 0 {
+	if parent == d.RegisteredDomain || d.State != state.DomainPending || d.ZoneLabels != 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, placeTime)
+	ctx, cancel := context.WithTimeout(ctx, zoneDiscoveryTimeout)
 	defer cancel()
-	ctx, asked, err := h.AcquireBudget(ctx, m, d.Tenant, false)
+	ctx, budget, err := c.AcquireBudget(ctx, st, d.Tenant, false)
 	if err != nil {
 		return
 	}
-	defer asked.Done()
-	if in := dnscheck.FindCustomerZone(ctx, h.customers, m, d); in != "" {
-		SetCustomerZone(out, in)
+	defer budget.Done()
+	if apex := dnscheck.FindCustomerZone(ctx, c.prober, st, d); apex != "" {
+		SetCustomerZone(out, apex)
 	}
 }
 
 // placeTime is how long the reply about a new domain waits for the customer's name servers.
-const placeTime = 2 * time.Second
+const zoneDiscoveryTimeout = 2 * time.Second
 
 // viewReport adds what a DNS check found for each record. busy: some was not asked for.
-func viewReport(out *api.VerificationResult, report *dnscheck.Report, busy bool) {
+func addReport(out *api.VerificationResult, report *dnscheck.Report, busy bool) {
 	out.Domain.Notes, out.Domain.NotesData = viewNotes(report.Notes)
-	right := 0
+	numFound := 0
 	for i := range min(len(report.Records), len(out.Domain.Records)) {
-		r, to := &report.Records[i], &out.Domain.Records[i]
+		r, record := &report.Records[i], &out.Domain.Records[i]
 		if busy && r.Observed.Status == state.StatusUnknown {
 			continue // what was known stays
 		}
-		to.Status, to.Answer, to.Fix = r.Status().String(), r.Answer, string(r.Fix)
-		advise(to, r.Advice)
+		record.Status, record.Answer, record.Fix = r.Status().String(), r.Answer, string(r.Fix)
+		setAdvice(record, r.Advice)
 		if r.Observed.Status == state.StatusFound {
-			to.Answer = ""
-			right++
+			record.Answer = ""
+			numFound++
 		}
 	}
-	adviseRemoval(&out.Domain)
+	addRemovalAdvice(&out.Domain)
 	if out.Detail == "" {
-		out.Detail = fmt.Sprintf("%d of %d records are in the customer's DNS", right, len(report.Records))
+		out.Detail = fmt.Sprintf("%d of %d records are in the customer's DNS", numFound, len(report.Records))
 	}
 }
 
 // advise tells the customer what to do about a record.
-func advise(r *api.Record, m i18n.Message) {
+func setAdvice(r *api.Record, m i18n.Message) {
 	r.Advice, r.AdviceData = m.Text, nil
 	_, r.Remedy = i18n.English().FormatParts(m)
 	if m.Code != "" {
 		r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
 	}
-	if m.Code == addThere {
+	if m.Code == adviceAddInOtherZone {
 		r.Zone, r.Host = m.Values["zone"], m.Values["name"]
 	}
 }
@@ -210,8 +210,8 @@ func viewNotes(notes []i18n.Message) (sentences []string, data []api.AdviceData)
 }
 
 // Last adds what the leader's last DNS check found for these records, and returns it.
-func (h *DNSChecker) FillLastCheck(ctx context.Context, d *state.Domain, out *api.Domain) leader.DNSCheckStatus {
-	s, ok := h.leader.LastDNSCheck(ctx, d.ID)
+func (c *DNSChecker) FillLastCheck(ctx context.Context, d *state.Domain, out *api.Domain) leader.DNSCheckStatus {
+	s, ok := c.leader.LastDNSCheck(ctx, d.ID)
 	if !ok || !addDNSCheck(out, &s) {
 		return leader.DNSCheckStatus{}
 	}
@@ -219,20 +219,20 @@ func (h *DNSChecker) FillLastCheck(ctx context.Context, d *state.Domain, out *ap
 }
 
 // lastOfEach does so for a list of domains.
-func (h *DNSChecker) lastOfEach(ctx context.Context, list []api.Domain) []leader.DNSCheckStatus {
+func (c *DNSChecker) fillLastChecks(ctx context.Context, list []api.Domain) []leader.DNSCheckStatus {
 	ids := make([]state.ID, len(list))
 	for i := range list {
 		ids[i], _ = state.ParseID(list[i].ID) // we have written it
 	}
-	ctx, cancel := context.WithTimeout(ctx, adviceTime)
+	ctx, cancel := context.WithTimeout(ctx, leaderQueryTimeout)
 	defer cancel()
-	all := h.leader.LastDNSChecks(ctx, ids)
-	for i := range all {
-		if !addDNSCheck(&list[i], &all[i]) {
-			all[i] = leader.DNSCheckStatus{}
+	statuses := c.leader.LastDNSChecks(ctx, ids)
+	for i := range statuses {
+		if !addDNSCheck(&list[i], &statuses[i]) {
+			statuses[i] = leader.DNSCheckStatus{}
 		}
 	}
-	return all
+	return statuses
 }
 
 // addDNSCheck adds what a check found to a domain. It returns false if there was none and none comes, or if it was for other records.
@@ -248,48 +248,48 @@ func addDNSCheck(out *api.Domain, s *leader.DNSCheckStatus) bool {
 	out.DNSCheck = &api.DNSCheck{At: request.UnixTimeOrNil(s.CheckedAt), NextAt: request.UnixTimeOrNil(s.NextCheckAt), UnreachableServers: s.UnreachableServers, UnreachableSince: request.UnixTimeOrNil(s.UnreachableSince)}
 	out.Notes, out.NotesData = viewNotes(s.Notes)
 	for i := range s.Records {
-		seen, to := &s.Records[i], &out.Records[i]
-		to.Answer, to.Fix = seen.Answer, string(seen.Fix)
-		advise(to, seen.Advice)
+		checked, record := &s.Records[i], &out.Records[i]
+		record.Answer, record.Fix = checked.Answer, string(checked.Fix)
+		setAdvice(record, checked.Advice)
 	}
 	if s.CheckedAt != 0 && len(s.Records) == 0 { // nobody answered
 		for i := range out.Records {
 			if r := &out.Records[i]; r.Status != state.StatusFound.String() && !r.OnlyForTXTKeys() {
-				advise(r, i18n.NewMessage("servers-silent"))
+				setAdvice(r, i18n.NewMessage("servers-silent"))
 			}
 		}
 	}
-	adviseRemoval(out)
+	addRemovalAdvice(out)
 	return true
 }
 
 // checkNextRecords checks the customer's DNS before somebody rotates a domain's keys by hand. It refuses that if the
 // record of the next key is gone. If nobody answers, the last DNS check counts.
-func (h *DNSChecker) checkNextRecords(ctx context.Context, d *state.Domain) error {
-	m, ring := h.Replica.State(), d.Ring()
-	if m.Settings().VerificationDisabled || !m.CanSign(d) {
+func (c *DNSChecker) checkStandbyRecords(ctx context.Context, d *state.Domain) error {
+	st, ring := c.Replica.State(), d.Ring()
+	if st.Settings().VerificationDisabled || !st.CanSign(d) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, DNSCheckTimeout)
 	defer cancel()
-	ctx, asked, err := h.AcquireBudget(ctx, m, d.Tenant, true)
+	ctx, budget, err := c.AcquireBudget(ctx, st, d.Tenant, true)
 	if err != nil {
 		return nil
 	}
-	defer asked.Done()
-	report, err := dnscheck.CheckFull(ctx, h.customers, m, d)
+	defer budget.Done()
+	report, err := dnscheck.CheckFull(ctx, c.prober, st, d)
 	if err != nil {
 		return nil
 	}
-	seen := report.Command().Records
+	observed := report.Command().Records
 	for _, r := range report.Records {
 		if r.Purpose != state.PurposeDKIM && r.Purpose != state.PurposeDelegation {
 			continue
 		}
 		k, ok := ring.KeyBySelector(d.SlotLabel(r.CustomerRecord))
-		next := d.Mode == zone.ModeDelegated || ok && k.Stage == keys.Standby && ring.IsResolvable(k) && ring.SwitchCanWait(k.Algorithm)
-		if s := seen[r.CustomerRecord.ObservedIndex].Status; next && (s == state.StatusMissing || s == state.StatusWrong) {
-			h.leader.CheckDNSSoon(ctx, d.ID)
+		isNextKey := d.Mode == zone.ModeDelegated || ok && k.Stage == keys.Standby && ring.IsResolvable(k) && ring.SwitchCanWait(k.Algorithm)
+		if s := observed[r.CustomerRecord.ObservedIndex].Status; isNextKey && (s == state.StatusMissing || s == state.StatusWrong) {
+			c.leader.CheckDNSSoon(ctx, d.ID)
 			return request.Errorf(http.StatusConflict, api.CodeConflict, "domain",
 				"the DNS record %s of the next key is not in the customer's DNS any more, so receivers could not verify the mail: authd check %s says what to do",
 				r.Owner.Host(), d.Name.Host())
@@ -299,28 +299,28 @@ func (h *DNSChecker) checkNextRecords(ctx context.Context, d *state.Domain) erro
 }
 
 // TXT asks the servers of a name's zone for its TXT records.
-func (h *DNSChecker) LookupTXT(ctx context.Context, name string) ([]string, error) {
-	return h.LookupTXTAs(ctx, dnsprobe.Requester{}, name)
+func (c *DNSChecker) LookupTXT(ctx context.Context, name string) ([]string, error) {
+	return c.LookupTXTAs(ctx, dnsprobe.Requester{}, name)
 }
 
 // TXTFor is TXT with queries that count for a party.
-func (h *DNSChecker) LookupTXTAs(ctx context.Context, by dnsprobe.Requester, name string) ([]string, error) {
-	if h.customers == nil {
+func (c *DNSChecker) LookupTXTAs(ctx context.Context, requester dnsprobe.Requester, name string) ([]string, error) {
+	if c.prober == nil {
 		return nil, errors.New("this node asks no name servers")
 	}
 	n, err := zone.ParseName(name)
 	if err != nil {
 		return nil, err
 	}
-	found, err := h.customers.Trace(ctx, dnsprobe.TraceRequest{Questions: []zone.Question{{Name: n, Type: zone.TypeTXT}}, ServersPerZone: 1, Requester: by})
+	traces, err := c.prober.Trace(ctx, dnsprobe.TraceRequest{Questions: []zone.Question{{Name: n, Type: zone.TypeTXT}}, ServersPerZone: 1, Requester: requester})
 	if err != nil {
 		return nil, err
 	}
-	if len(found) != 1 || len(found[0].Views) == 0 || found[0].Views[0].Outcome == dnsprobe.OutcomeUnknown { // also where a CNAME leads
+	if len(traces) != 1 || len(traces[0].Views) == 0 || traces[0].Views[0].Outcome == dnsprobe.OutcomeUnknown { // also where a CNAME leads
 		return nil, fmt.Errorf("no name server of %s answers", name)
 	}
 	var texts []string
-	for _, r := range found[0].Views[0].Records {
+	for _, r := range traces[0].Views[0].Records {
 		if r.Type == zone.TypeTXT {
 			texts = append(texts, strings.Join(r.Strings, ""))
 		}
@@ -329,4 +329,4 @@ func (h *DNSChecker) LookupTXTAs(ctx context.Context, by dnsprobe.Requester, nam
 }
 
 // Soon has the leader check a domain's DNS soon.
-func (h *DNSChecker) CheckSoon(ctx context.Context, id state.ID) { h.leader.CheckDNSSoon(ctx, id) }
+func (c *DNSChecker) CheckSoon(ctx context.Context, id state.ID) { c.leader.CheckDNSSoon(ctx, id) }

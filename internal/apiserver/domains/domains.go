@@ -14,62 +14,62 @@ import (
 )
 
 type (
-	domainReply struct {
+	domainResponse struct {
 		ETag string `header:"ETag" doc:"Of what PATCH sets; for If-Match."`
 		Body api.Domain
 	}
-	leaveReply struct {
+	deleteDomainResponse struct {
 		Status int
 		Body   *api.Domain
 	}
 )
 
-func (h *API) register(to *request.Routes) {
+func (h *API) registerDomains(routes *request.Routes) {
 	tags := []string{"Domains"}
 	op := func(id, method, path, summary string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: tags, Summary: summary}
 	}
-	first := func(id, method, path, summary string) huma.Operation {
+	customerOp := func(id, method, path, summary string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{request.TagCustomers}, Summary: summary}
 	}
-	create := first("add-domain", http.MethodPost, "/v1/domains", "Add a customer's domain, and get the link to send to the customer")
+	create := customerOp("add-domain", http.MethodPost, "/v1/domains", "Add a customer's domain, and get the link to send to the customer")
 	create.Description = "One request adds the domain, and its tenant if there is none. The same request again returns the same domain, with a new link."
 	create.DefaultStatus = http.StatusCreated
-	create.Responses = to.ExtraResponse(http.StatusOK, "The domain was there already", api.AddedDomain{})
-	to.OmitProperties(api.NewDomain{}, "keys", "signs_up_to") // only for admins, who find them at POST /v1/import
-	request.Register(to, create, request.AccessTenantOrApp, h.addDomain)
-	list := first("list-domains", http.MethodGet, "/v1/domains", "List domains")
+	create.Responses = routes.ExtraResponse(http.StatusOK, "The domain was there already", api.AddedDomain{})
+	routes.OmitProperties(api.NewDomain{}, "keys", "signs_up_to") // only for admins, who find them at POST /v1/import
+	request.Register(routes, create, request.AccessTenantOrApp, h.addDomain)
+	list := customerOp("list-domains", http.MethodGet, "/v1/domains", "List domains")
 	list.Description = "Lists of all domains and of verified domains are sorted by name, grouped by suffix. Pending domains are sorted by longest wait first. Lists for one tenant or another state are sorted by ID."
-	request.Register(to, list, request.AccessRead|request.AccessTenantOrApp, h.listDomains)
-	request.Register(to, first("show-domain", http.MethodGet, "/v1/domains/{domain}", "Show a domain: state, keys, and the records that the customer must add"), request.AccessRead|request.AccessTenantOrApp, h.showDomain)
-	request.Register(to, first("leave-domain", http.MethodDelete, "/v1/domains/{domain}", "Let a domain leave: it stops signing now, and is gone after 16 days"), request.AccessTenantOrApp|request.SupportsPreconditions, h.leaveDomain)
-	request.Register(to, op("patch-domain", http.MethodPatch, "/v1/domains/{domain}", "Change a domain's pool, labels, policy, tenant, or how far above its name it signs"),
+	request.Register(routes, list, request.AccessRead|request.AccessTenantOrApp, h.listDomains)
+	request.Register(routes, customerOp("show-domain", http.MethodGet, "/v1/domains/{domain}", "Show a domain: state, keys, and the records that the customer must add"), request.AccessRead|request.AccessTenantOrApp, h.showDomain)
+	request.Register(routes, customerOp("leave-domain", http.MethodDelete, "/v1/domains/{domain}", "Let a domain leave: it stops signing now, and is gone after 16 days"), request.AccessTenantOrApp|request.SupportsPreconditions, h.deleteDomain)
+	request.Register(routes, op("patch-domain", http.MethodPatch, "/v1/domains/{domain}", "Change a domain's pool, labels, policy, tenant, or how far above its name it signs"),
 		request.AccessTenantOrApp|request.SupportsPreconditions, h.patchDomain)
-	request.Register(to, first("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Take a leaving domain back, with the same ID"), request.AccessTenantOrApp, h.restoreDomain)
+	request.Register(routes, customerOp("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Take a leaving domain back, with the same ID"), request.AccessTenantOrApp, h.restoreDomain)
 }
 
 func (h *API) showDomain(ctx context.Context, in *struct {
 	request.DomainPath
 	IncludeKeys bool `query:"keys" doc:"Include the public keys: the field public of each key, and the field text of each record that a customer can paste in place of a CNAME."`
-}) (*domainReply, error) {
+}) (*domainResponse, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	out := replyWith(req.State, d)
+	out := newDomainResponse(req.State, d)
 	if in.IncludeKeys {
 		out.Body = ViewDomainWithKeys(req.State, d)
 	}
 	if d.State == state.DomainPending && d.Mode == zone.ModeCNAME {
 		out.Body.Names = &api.CNAMELabels{DKIM: d.Names.DKIM, Bounce: d.Names.Bounce, Tracking: d.Names.Tracking}
 	}
-	h.rings.waiting(ctx, req.State, d, out.Body.Keys)
+	h.keyHandler.addBlockers(ctx, req.State, d, out.Body.Keys)
 	if d.IsVerifiedByImportOnly() {
-		h.dnsChecks.leader.CheckDNSSoon(ctx, d.ID)
+		h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID)
 	}
-	out.Body.Mail = h.judge.mail(ctx, req.State, d, h.dnsChecks.FillLastCheck(ctx, d, &out.Body))
-	out.Body.KeysExpectedAt, err = h.judge.expected.at(ctx, req.State, d)
+	out.Body.Mail = h.evaluator.mailStatus(ctx, req.State, d, h.dnsChecker.FillLastCheck(ctx, d, &out.Body))
+	out.Body.KeysExpectedAt, err = h.evaluator.estimator.expectedAt(ctx, req.State, d)
 	return out, err
 }
 
@@ -78,7 +78,7 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 	Body api.DomainPatch
-}) (*domainReply, error) {
+}) (*domainResponse, error) {
 	d, err := request.FromContext(ctx).FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
@@ -87,7 +87,7 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		if in.Body != (api.DomainPatch{Mode: mode}) {
 			return nil, request.Invalid("mode", "changing the mode recreates the domain: do it in a separate request")
 		}
-		return domainAfter(h.Writer, d.ID, h.ChangeMode(ctx, in.WaitParam, in.ReasonParam.Reason, d, *mode))
+		return responseAfterWrite(h.Writer, d.ID, h.ChangeMode(ctx, in.WaitParam, in.ReasonParam.Reason, d, *mode))
 	}
 	if tenant := in.Body.Tenant; tenant != nil {
 		if !request.FromContext(ctx).Caller.IsAdmin() {
@@ -97,17 +97,17 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 			return nil, request.Invalid("tenant", "give the domain to another tenant in a request of its own")
 		}
 		result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.TransferDomain{ID: d.ID, Tenant: *tenant})
-		out, err := domainAfter(h.Writer, d.ID, err)
+		out, err := responseAfterWrite(h.Writer, d.ID, err)
 		if err != nil {
 			return nil, err
 		}
 		for _, s := range result.Removed {
-			out.Body.RemovedRecords = append(out.Body.RemovedRecords, viewRemoved(s))
+			out.Body.RemovedRecords = append(out.Body.RemovedRecords, viewRemovedRecord(s))
 		}
 		// The reply must say until when the former tenant's keys verify.
-		m := h.Replica.State()
-		if d, ok := m.Domain(d.ID); ok {
-			out.Body.Mail = h.judge.mail(ctx, m, d, h.dnsChecks.FillLastCheck(ctx, d, &out.Body))
+		st := h.Replica.State()
+		if d, ok := st.Domain(d.ID); ok {
+			out.Body.Mail = h.evaluator.mailStatus(ctx, st, d, h.dnsChecker.FillLastCheck(ctx, d, &out.Body))
 		}
 		return out, nil
 	}
@@ -121,35 +121,35 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		}
 	}
 	if in.Body.SigningScope != nil {
-		top := zone.Name("")
+		scope := zone.Name("")
 		if *in.Body.SigningScope != "" {
-			if top, err = request.ParseHost("signs_up_to", *in.Body.SigningScope); err != nil {
+			if scope, err = request.ParseHost("signs_up_to", *in.Body.SigningScope); err != nil {
 				return nil, err
 			}
 		}
-		command.SigningScope = &top
+		command.SigningScope = &scope
 	}
 	if in.Body.Names != nil {
-		command.Names = new(readNames(in.Body.Names))
+		command.Names = new(toCustomerNames(in.Body.Names))
 	}
 	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command)
-	out, err := domainAfter(h.Writer, d.ID, err)
+	out, err := responseAfterWrite(h.Writer, d.ID, err)
 	if err == nil {
 		out.ETag = request.FormatETag(result.ETag)
 	}
 	return out, err
 }
 
-func (h *API) leaveDomain(ctx context.Context, in *struct {
+func (h *API) deleteDomain(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
 	request.ReasonParam
 	Now          bool `query:"now" doc:"Remove it at once, and not in 16 days. Needs scope admin and a reason."`
 	ConfirmCount int  `query:"removes" minimum:"0" maximum:"50000000" doc:"How many domains you remove in a row. Needed for more than 100 within an hour: without it, the error is confirm."`
-}) (*leaveReply, error) {
+}) (*deleteDomainResponse, error) {
 	req := request.FromContext(ctx)
-	if first, done, err := h.PreviousResult(ctx, in.WaitParam); done {
-		return h.left(first.ID, err)
+	if previous, done, err := h.PreviousResult(ctx, in.WaitParam); done {
+		return h.respondDeleted(previous.ID, err)
 	}
 	d, err := req.FindDomain(in.Domain)
 	if err != nil {
@@ -162,25 +162,25 @@ func (h *API) leaveDomain(ctx context.Context, in *struct {
 		return nil, request.Invalid("reason", "ending a domain at once needs a reason")
 	}
 	if d.State != state.DomainDeleting || in.Now {
-		if p := h.removals.allow(req.Caller.ID, d.Tenant, in.ConfirmCount, h.now()); p != nil {
+		if p := h.removalLimiter.allow(req.Caller.ID, d.Tenant, in.ConfirmCount, h.now()); p != nil {
 			return nil, p
 		}
 	}
 	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.DeleteDomain{ID: d.ID, Immediate: in.Now})
 	if result.Changed {
-		h.removals.total.Inc()
+		h.removalLimiter.total.Inc()
 	}
-	return h.left(d.ID, err)
+	return h.respondDeleted(d.ID, err)
 }
 
 // left is the reply to a domain's removal: without a body where it is gone at once.
-func (h *API) left(id state.ID, err error) (*leaveReply, error) {
+func (h *API) respondDeleted(id state.ID, err error) (*deleteDomainResponse, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := &leaveReply{Status: http.StatusNoContent}
-	if left, err := domainAfter(h.Writer, id, nil); err == nil {
-		out.Status, out.Body = http.StatusOK, &left.Body
+	out := &deleteDomainResponse{Status: http.StatusNoContent}
+	if resp, err := responseAfterWrite(h.Writer, id, nil); err == nil {
+		out.Status, out.Body = http.StatusOK, &resp.Body
 	}
 	return out, nil
 }
@@ -189,61 +189,61 @@ func (h *API) restoreDomain(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
 	request.ReasonParam
-}) (*domainReply, error) {
+}) (*domainResponse, error) {
 	d, err := request.FromContext(ctx).FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
 	if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
-		return domainAfter(h.Writer, d.ID, err)
+		return responseAfterWrite(h.Writer, d.ID, err)
 	}
 	command := state.RestoreDomain{ID: d.ID}
 	if d.State == state.DomainDeleting {
-		bounded, cancel := context.WithTimeout(ctx, keyTime)
+		keyCtx, cancel := context.WithTimeout(ctx, keyGenerationTimeout)
 		defer cancel()
-		command.Active, err = h.material.GenerateNextKeys(bounded, request.FromContext(ctx).Caller.Flow(), d.ID, d.Ring().AlgorithmsNeedingKey(d.Algorithms))
+		command.Active, err = h.keyring.GenerateNextKeys(keyCtx, request.FromContext(ctx).Caller.Flow(), d.ID, d.Ring().AlgorithmsNeedingKey(d.Algorithms))
 		if err != nil {
-			return nil, keyless(d.Name, err)
+			return nil, keyGenerationError(d.Name, err)
 		}
 	}
 	if _, err = h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command); err == nil {
-		h.dnsChecks.leader.CheckDNSSoon(ctx, d.ID) // nobody checked while it was leaving
+		h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID) // nobody checked while it was leaving
 	}
-	return domainAfter(h.Writer, d.ID, err)
+	return responseAfterWrite(h.Writer, d.ID, err)
 }
 
 // ChangeMode has a domain's customer add other records than planned.
-func (h *API) ChangeMode(ctx context.Context, w request.WaitParam, reason string, d *state.Domain, text string) error {
-	mode, err := readMode(text)
+func (h *API) ChangeMode(ctx context.Context, wait request.WaitParam, reason string, d *state.Domain, modeName string) error {
+	mode, err := parseMode(modeName)
 	if err != nil {
 		return err
 	}
-	if _, err = h.Write(ctx, w, reason, state.ChangeMode{Domain: d.ID, Mode: mode}); err == nil {
-		h.dnsChecks.leader.CheckDNSSoon(ctx, d.ID)
+	if _, err = h.Write(ctx, wait, reason, state.ChangeMode{Domain: d.ID, Mode: mode}); err == nil {
+		h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID)
 	}
 	return err
 }
 
 // firstKeys says when domains get their first keys.
-type firstKeys struct {
+type firstKeyEstimator struct {
 	*request.ScanLimiter
 	now func() time.Time
 }
 
 // at says when the first key of an imported domain is expected; nil: it is there.
-func (h *firstKeys) at(ctx context.Context, m state.State, d *state.Domain) (*time.Time, error) {
+func (e *firstKeyEstimator) expectedAt(ctx context.Context, st state.State, d *state.Domain) (*time.Time, error) {
 	if len(d.Ring().Keys) > 0 || d.State == state.DomainDeleting {
 		return nil, nil
 	}
-	done, err := h.Acquire(ctx)
+	release, err := e.Acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer done()
-	before, waits := m.FirstKeyQueuePosition(d)
-	if !waits {
+	defer release()
+	position, queued := st.FirstKeyQueuePosition(d)
+	if !queued {
 		return nil, nil
 	}
-	at := request.UnixTime(h.now().Add(time.Duration(before+1) * rsaKeyTime).Unix())
+	at := request.UnixTime(e.now().Add(time.Duration(position+1) * rsaKeyGenerationDuration).Unix())
 	return &at, nil
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // domainsWanted is the query of a list of domains.
-type domainsWanted struct {
+type listDomainsInput struct {
 	request.PageParams
 	Tenant string `query:"tenant" maxLength:"63"`
 	Pool   string `query:"pool" maxLength:"63"`
@@ -30,36 +30,36 @@ type domainsWanted struct {
 	MailFailing    bool      `query:"mail_fails" doc:"Only domains whose mail fails at a receiver where it passed before, as DMARC reports say."`
 	WaitingBefore  time.Time `query:"waiting_before" doc:"Only pending domains that already waited for their customer's records at this time, and that end if the records do not come."`
 
-	doubted doubts
-	now     int64 // seconds since 1970
+	suspects suspectDomains
+	now      int64 // seconds since 1970
 }
 
 // has says whether somebody wants a domain in the list, and may see it.
-func (in *domainsWanted) has(req *request.Request, d *state.Domain) bool {
-	return req.Caller.CanAccessTenant(d.Tenant) && (!in.NeedsAttention || in.doubted.needs(req.State, d)) && (in.Tenant == "" || in.Tenant == d.Tenant) &&
+func (in *listDomainsInput) matches(req *request.Request, d *state.Domain) bool {
+	return req.Caller.CanAccessTenant(d.Tenant) && (!in.NeedsAttention || in.suspects.needsAttention(req.State, d)) && (in.Tenant == "" || in.Tenant == d.Tenant) &&
 		(in.Pool == "" || in.Pool == d.Pool) && (in.State == "" || in.State == d.State.String()) &&
-		(!in.Incomplete || d.Group() == state.GroupIncomplete) && (!in.Misconfigured || d.Group() == state.GroupMisconfigured) && (!in.MailFailing || failsMail(req.State, d)) &&
+		(!in.Incomplete || d.Group() == state.GroupIncomplete) && (!in.Misconfigured || d.Group() == state.GroupMisconfigured) && (!in.MailFailing || hasFailingMail(req.State, d)) &&
 		(!in.Pasted || d.Group() == state.GroupTXTKeys && len(d.AwaitedRecords(d.Ring())) > 0) &&
 		(!in.Compromised || len(req.State.Exposures(d, in.now)) > 0) &&
-		(in.WaitingBefore.IsZero() || waitsAt(req.State, d, in.WaitingBefore.Unix()))
+		(in.WaitingBefore.IsZero() || wasWaitingAt(req.State, d, in.WaitingBefore.Unix()))
 }
 
-func failsMail(m state.State, d *state.Domain) bool {
-	_, _, fails := m.FailingKey(d)
+func hasFailingMail(st state.State, d *state.Domain) bool {
+	_, _, fails := st.FailingKey(d)
 	return fails
 }
 
 // pending says whether only pending domains are wanted.
-func (in *domainsWanted) pending() bool {
+func (in *listDomainsInput) wantsOnlyPending() bool {
 	return in.State == state.DomainPending.String() || in.State == "" && !in.WaitingBefore.IsZero()
 }
 
 // waitsAt says whether a pending domain waited for its customer at a time, and ends if the customer does nothing.
-func waitsAt(m state.State, d *state.Domain, at int64) bool {
-	return d.State == state.DomainPending && m.ExpiryTime(d) != 0 && d.WaitingSince() < at
+func wasWaitingAt(st state.State, d *state.Domain, at int64) bool {
+	return d.State == state.DomainPending && st.ExpiryTime(d) != 0 && d.WaitingSince() < at
 }
 
-func (h *API) listDomains(ctx context.Context, in *domainsWanted) (*struct{ Body api.DomainList }, error) {
+func (h *API) listDomains(ctx context.Context, in *listDomainsInput) (*struct{ Body api.DomainList }, error) {
 	req := request.FromContext(ctx)
 	after, err := in.After()
 	if err != nil {
@@ -67,38 +67,38 @@ func (h *API) listDomains(ctx context.Context, in *domainsWanted) (*struct{ Body
 	}
 	in.now = request.ClusterTime(req.State, h.now())
 	if in.NeedsAttention {
-		in.doubted = h.dnsChecks.doubted(ctx)
+		in.suspects = h.dnsChecker.fetchSuspects(ctx)
 	}
-	domains, err := domainsAfter(req, in, after)
+	domains, err := candidatesAfter(req, in, after)
 	if err != nil {
 		return nil, err
 	}
-	out, err := h.pageOf(ctx, in, after, domains)
+	out, err := h.collectPage(ctx, in, after, domains)
 	if err == nil && in.DNSChecks {
-		h.judge.judgeAll(ctx, req.State, out.Items)
+		h.evaluator.addMailStatuses(ctx, req.State, out.Items)
 	}
 	return &struct{ Body api.DomainList }{out}, err
 }
 
 // pageOf takes the domains that somebody wants from a walk that begins with the place after which the page begins.
-func (h *API) pageOf(ctx context.Context, in *domainsWanted, after string, domains iter.Seq2[string, *state.Domain]) (out api.DomainList, err error) {
+func (h *API) collectPage(ctx context.Context, in *listDomainsInput, after string, domains iter.Seq2[string, *state.Domain]) (out api.DomainList, err error) {
 	req := request.FromContext(ctx)
-	done, err := h.Acquire(ctx)
+	release, err := h.Acquire(ctx)
 	if err != nil {
 		return out, err
 	}
-	defer done()
+	defer release()
 	out = api.DomainList{Items: []api.Domain{}}
-	last, walked := after, 0
-	for place, d := range domains {
-		if place == after {
+	last, scanned := after, 0
+	for position, d := range domains {
+		if position == after {
 			continue
 		}
-		if len(out.Items) == in.Limit || walked == request.MaxScanPerPage {
+		if len(out.Items) == in.Limit || scanned == request.MaxScanPerPage {
 			out.Next = request.CursorAfter(last)
 			break
 		}
-		if last, walked = place, walked+1; in.has(req, d) {
+		if last, scanned = position, scanned+1; in.matches(req, d) {
 			out.Items = append(out.Items, ViewDomain(req.State, d))
 		}
 	}
@@ -107,32 +107,32 @@ func (h *API) pageOf(ctx context.Context, in *domainsWanted, after string, domai
 
 // domainsAfter walks the shortest list that has all domains that are wanted, each with its place: its ID and its name, or
 // since when it waits and its ID. It begins with the place that a page ended with; empty: with the first.
-func domainsAfter(req *request.Request, in *domainsWanted, after string) (iter.Seq2[string, *state.Domain], error) {
-	m := req.State
+func candidatesAfter(req *request.Request, in *listDomainsInput, after string) (iter.Seq2[string, *state.Domain], error) {
+	st := req.State
 	first, second, _ := strings.Cut(after, " ")
 	if in.NeedsAttention && in.Tenant == "" && req.Caller.Tenant == "" {
-		return in.doubted.after(m, after)
+		return in.suspects.attentionDomainsAfter(st, after)
 	}
-	since, waiting := strconv.ParseInt(first, 10, 64)
-	if in.pending() && in.Tenant == "" && req.Caller.Tenant == "" && !in.Misconfigured && !in.MailFailing && (after == "" || waiting == nil) {
+	since, sinceErr := strconv.ParseInt(first, 10, 64)
+	if in.wantsOnlyPending() && in.Tenant == "" && req.Caller.Tenant == "" && !in.Misconfigured && !in.MailFailing && (after == "" || sinceErr == nil) {
 		id, err := state.ParseID(second)
 		if after != "" && err != nil {
-			return nil, badPlace(after)
+			return nil, invalidCursorError(after)
 		}
-		return longestFirst(m, state.WaitingDomain{Domain: id, Since: since}, in.WaitingBefore), nil
+		return longestWaitingFirst(st, state.WaitingDomain{Domain: id, Since: since}, in.WaitingBefore), nil
 	}
 	var start state.ID
 	var name zone.Name
 	if after != "" {
-		var bad, worse error
-		start, bad = state.ParseID(first)
-		name, worse = zone.ParseHost(second)
-		if bad != nil || worse != nil {
-			return nil, badPlace(after)
+		var idErr, nameErr error
+		start, idErr = state.ParseID(first)
+		name, nameErr = zone.ParseHost(second)
+		if idErr != nil || nameErr != nil {
+			return nil, invalidCursorError(after)
 		}
 	}
 	return func(yield func(string, *state.Domain) bool) {
-		for d := range shortest(req, in, start, name) {
+		for d := range scanNarrowestIndex(req, in, start, name) {
 			if !yield(d.ID.String()+" "+d.Name.Host(), d) {
 				return
 			}
@@ -140,48 +140,48 @@ func domainsAfter(req *request.Request, in *domainsWanted, after string) (iter.S
 	}, nil
 }
 
-func badPlace(after string) error {
+func invalidCursorError(after string) error {
 	return request.Invalid("cursor", "cursor %q is not one of this list", request.Truncate(request.CursorAfter(after)))
 }
 
 // longestFirst walks the domains that wait for their customers, and that did so before a time; zero: all.
-func longestFirst(m state.State, from state.WaitingDomain, before time.Time) iter.Seq2[string, *state.Domain] {
+func longestWaitingFirst(st state.State, from state.WaitingDomain, before time.Time) iter.Seq2[string, *state.Domain] {
 	return func(yield func(string, *state.Domain) bool) {
-		for w := range m.WaitingDomains(from) {
+		for w := range st.WaitingDomains(from) {
 			if !before.IsZero() && w.Since >= before.Unix() {
 				return
 			}
-			if d, ok := m.Domain(w.Domain); ok && !yield(strconv.FormatInt(w.Since, 10)+" "+w.Domain.String(), d) {
+			if d, ok := st.Domain(w.Domain); ok && !yield(strconv.FormatInt(w.Since, 10)+" "+w.Domain.String(), d) {
 				return
 			}
 		}
 	}
 }
 
-func shortest(req *request.Request, in *domainsWanted, start state.ID, name zone.Name) iter.Seq[*state.Domain] {
-	m := req.State
+func scanNarrowestIndex(req *request.Request, in *listDomainsInput, start state.ID, name zone.Name) iter.Seq[*state.Domain] {
+	st := req.State
 	if tenant := cmp.Or(req.Caller.Tenant, in.Tenant); tenant != "" {
-		return m.DomainsOfTenant(tenant, start)
+		return st.DomainsOfTenant(tenant, start)
 	}
 	switch {
 	case in.MailFailing:
-		return m.DomainsWithFailingMail(start)
+		return st.DomainsWithFailingMail(start)
 	case in.Incomplete:
-		return m.DomainsInGroup(state.GroupIncomplete, start)
+		return st.DomainsInGroup(state.GroupIncomplete, start)
 	case in.Misconfigured:
-		return m.DomainsInGroup(state.GroupMisconfigured, start)
+		return st.DomainsInGroup(state.GroupMisconfigured, start)
 	case in.Pasted:
-		return m.DomainsInGroup(state.GroupTXTKeys, start)
-	case in.pending():
-		return m.DomainsInGroup(state.GroupPending, start)
+		return st.DomainsInGroup(state.GroupTXTKeys, start)
+	case in.wantsOnlyPending():
+		return st.DomainsInGroup(state.GroupPending, start)
 	}
 	switch in.State {
 	case state.DomainDegraded.String():
-		return m.DomainsInGroup(state.GroupDegraded, start)
+		return st.DomainsInGroup(state.GroupDegraded, start)
 	case state.DomainLost.String():
-		return m.DomainsInGroup(state.GroupLost, start)
+		return st.DomainsInGroup(state.GroupLost, start)
 	case state.DomainDeleting.String():
-		return m.DomainsInGroup(state.GroupDeleting, start)
+		return st.DomainsInGroup(state.GroupDeleting, start)
 	}
-	return m.DomainsByName(name, start)
+	return st.DomainsByName(name, start)
 }

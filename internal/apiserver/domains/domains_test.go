@@ -21,8 +21,8 @@ import (
 	"authd/zone"
 )
 
-func TestANameThatNobodyCanAddHasAReason(t *testing.T) {
-	h := newHouse(t)
+func TestInvalidDomainNameHasReasonCode(t *testing.T) {
+	h := newFixture(t)
 	for _, c := range []struct{ domain, mode, reason string }{
 		{"custo mer", "cname", api.ReasonNotADomain},
 		{"-.example", "delegated", api.ReasonNotADomain},
@@ -42,8 +42,8 @@ func TestANameThatNobodyCanAddHasAReason(t *testing.T) {
 	}
 }
 
-func TestAddedDomainSaysWhatTheCustomerMustAdd(t *testing.T) {
-	h := newHouse(t)
+func TestAddDomainReturnsRequiredRecords(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
 	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains?wait=served&reason=signup",
 		`{"tenant":"acme","domain":"Send.Customer.Example.","mode":"delegated","pool":"default","labels":{"plan":"gold"}}`)
@@ -71,14 +71,14 @@ func TestAddedDomainSaysWhatTheCustomerMustAdd(t *testing.T) {
 	if n := len(h.WaitedIndexes); n != 1 || a.Header().Get("X-Authd-Index") != fmt.Sprint(h.WaitedIndexes[0]) {
 		t.Errorf("waited for %v, index %s", h.WaitedIndexes, a.Header().Get("X-Authd-Index"))
 	}
-	who := h.Actors[len(h.Actors)-1]
-	if who.ID == "" || who.Source != "192.0.2.1" || who.Reason != "signup" {
-		t.Errorf("the actor is %+v", who)
+	actor := h.Actors[len(h.Actors)-1]
+	if actor.ID == "" || actor.Source != "192.0.2.1" || actor.Reason != "signup" {
+		t.Errorf("the actor is %+v", actor)
 	}
 }
 
-func TestCNAMEDomainListsItsFiveRecords(t *testing.T) {
-	h := newHouse(t)
+func TestCNAMEDomainListsFiveRecords(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDomain("acme", "customer.example", "cname")
 	var names []string
 	for _, r := range d.Records {
@@ -95,8 +95,8 @@ func TestCNAMEDomainListsItsFiveRecords(t *testing.T) {
 	}
 }
 
-func TestOverrideAndBoundNamesForAnAdmin(t *testing.T) {
-	h := newHouse(t)
+func TestAdminCanOverrideAndBindTargets(t *testing.T) {
+	h := newFixture(t)
 	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"delegated","override":true}`)
 	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"old.example","mode":"cname","targets":
 		{"keys":["a1.live.p-dns.test","a2.live.p-dns.test","a3.live.p-dns.test"],"bounce":"b.live.p-dns.test","click":"c.live.p-dns.test"}}`)
@@ -105,8 +105,8 @@ func TestOverrideAndBoundNamesForAnAdmin(t *testing.T) {
 	}
 }
 
-func TestListIsPagedAndFiltered(t *testing.T) {
-	h := newHouse(t)
+func TestListDomainsPagesAndFilters(t *testing.T) {
+	h := newFixture(t)
 	for i := range 7 {
 		h.AddDomain("acme", fmt.Sprintf("s%d.customer.example", i), "cname")
 	}
@@ -147,60 +147,60 @@ func TestListIsPagedAndFiltered(t *testing.T) {
 	}
 }
 
-func TestEveryListIsPaged(t *testing.T) {
-	h := newHouse(t)
+func TestOtherListsArePaginated(t *testing.T) {
+	h := newFixture(t)
 	for _, path := range []string{"/v1/tenants", "/v1/pools", "/v1/servers", "/v1/tokens"} {
 		type list struct {
 			Items []any  `json:"items"`
 			Next  string `json:"next"`
 		}
 		all := servertest.Decode[list](h, h.MustDo(http.StatusOK, "GET", path+"?limit=500&cursor=", ""))
-		walked, cursor := 0, ""
+		total, cursor := 0, ""
 		for {
 			page := servertest.Decode[list](h, h.MustDo(http.StatusOK, "GET", path+"?limit=1&cursor="+cursor, ""))
-			if walked += len(page.Items); len(page.Items) > 1 {
+			if total += len(page.Items); len(page.Items) > 1 {
 				t.Errorf("%s: %d on a page of one", path, len(page.Items))
 			}
 			if cursor = page.Next; cursor == "" {
 				break
 			}
 		}
-		if walked != len(all.Items) || walked < 2 || all.Next != "" {
-			t.Errorf("%s: %d one by one, %d at once", path, walked, len(all.Items))
+		if total != len(all.Items) || total < 2 || all.Next != "" {
+			t.Errorf("%s: %d one by one, %d at once", path, total, len(all.Items))
 		}
 	}
 }
 
 // patch sends a PATCH with an If-Match.
-func (h *house) patch(token, match, body string) servertest.Response {
+func (h *fixture) patchDomain(id, etag, body string) servertest.Response {
 	h.Helper()
-	r := httptest.NewRequest("PATCH", "/v1/domains/"+token, strings.NewReader(body))
+	r := httptest.NewRequest("PATCH", "/v1/domains/"+id, strings.NewReader(body))
 	r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
-	if match != "" {
-		r.Header.Set("If-Match", match)
+	if etag != "" {
+		r.Header.Set("If-Match", etag)
 	}
 	return h.Send(r)
 }
 
-func TestPatchHonoursIfMatch(t *testing.T) {
-	h := newHouse(t)
+func TestPatchDomainHonorsIfMatch(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
-	seen := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "").Header().Get("ETag")
-	first := h.patch(d.ID, seen, `{"labels":{"a":"1"},"pool":"both","dmarc":"v=DMARC1; p=none","signs_up_to":"send.customer.example"}`)
+	etag := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "").Header().Get("ETag")
+	first := h.patchDomain(d.ID, etag, `{"labels":{"a":"1"},"pool":"both","dmarc":"v=DMARC1; p=none","signs_up_to":"send.customer.example"}`)
 	if first.Code != http.StatusOK {
 		t.Fatalf("%d %s", first.Code, first.Body)
 	}
-	now := servertest.Decode[api.Domain](h, first)
-	if now.Pool != "both" || now.Labels["a"] != "1" || now.DMARC == "" || now.SigningScope != d.Domain || first.Header().Get("ETag") == seen {
-		t.Errorf("%+v, ETag %s", now, first.Header().Get("ETag"))
+	patched := servertest.Decode[api.Domain](h, first)
+	if patched.Pool != "both" || patched.Labels["a"] != "1" || patched.DMARC == "" || patched.SigningScope != d.Domain || first.Header().Get("ETag") == etag {
+		t.Errorf("%+v, ETag %s", patched, first.Header().Get("ETag"))
 	}
-	if a := h.patch(d.ID, seen, `{"labels":{"a":"2"}}`); a.Code != http.StatusPreconditionFailed || a.Problem.Code != "stale" {
+	if a := h.patchDomain(d.ID, etag, `{"labels":{"a":"2"}}`); a.Code != http.StatusPreconditionFailed || a.Problem.Code != "stale" {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	if a := h.patch(d.ID, first.Header().Get("ETag"), `{"labels":{}}`); a.Code != http.StatusOK || len(servertest.Decode[api.Domain](h, a).Labels) != 0 {
+	if a := h.patchDomain(d.ID, first.Header().Get("ETag"), `{"labels":{}}`); a.Code != http.StatusOK || len(servertest.Decode[api.Domain](h, a).Labels) != 0 {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	if a := h.patch(d.ID, "*", `{"signs_up_to":""}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).SigningScope != "customer.example" {
+	if a := h.patchDomain(d.ID, "*", `{"signs_up_to":""}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).SigningScope != "customer.example" {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 	if kept := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); kept.DMARC == "" || kept.Pool != "both" {
@@ -208,35 +208,35 @@ func TestPatchHonoursIfMatch(t *testing.T) {
 	}
 }
 
-func TestLeaveAndRestore(t *testing.T) {
-	h := newHouse(t)
+func TestDeleteAndRestoreDomain(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	left := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, ""))
-	if left.State != "leaving" || left.DeleteAt == nil || left.DeletionScheduledAt == nil || left.UsableForSigning {
-		t.Errorf("%+v", left)
+	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, ""))
+	if deleted.State != "leaving" || deleted.DeleteAt == nil || deleted.DeletionScheduledAt == nil || deleted.UsableForSigning {
+		t.Errorf("%+v", deleted)
 	}
-	back := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
-	if back.State != "verified" || back.ID != d.ID || !back.UsableForSigning || back.DeleteAt != nil {
-		t.Errorf("%+v", back)
+	restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
+	if restored.State != "verified" || restored.ID != d.ID || !restored.UsableForSigning || restored.DeleteAt != nil {
+		t.Errorf("%+v", restored)
 	}
 }
 
 // A domain whose keys were all revoked while it was leaving needs a fresh one.
-func TestRestoreBringsAKeyWhereNoneIsLeft(t *testing.T) {
-	h := newHouse(t)
+func TestRestoreGeneratesKeyIfAllRevoked(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	left := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, ""))
-	for _, k := range left.Keys {
+	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, ""))
+	for _, k := range deleted.Keys {
 		h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+k.Selector+"/revoke", `{"reason":"leaked"}`)
 	}
-	back := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
-	if !back.UsableForSigning {
-		t.Errorf("%+v", back.Keys)
+	restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
+	if !restored.UsableForSigning {
+		t.Errorf("%+v", restored.Keys)
 	}
 }
 
-func TestDomainEndedNowIsGoneForEver(t *testing.T) {
-	h := newHouse(t)
+func TestImmediateDeletionCannotBeRestored(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	a := h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=fraud", "")
 	if a.Body.Len() != 0 {
@@ -246,25 +246,25 @@ func TestDomainEndedNowIsGoneForEver(t *testing.T) {
 	h.MustDo(http.StatusNotFound, "POST", "/v1/domains/"+d.ID+"/restore", "")
 }
 
-func TestVerifyCommitsWhatTheParentSays(t *testing.T) {
-	h := newHouse(t)
+func TestVerifyCommitsObservedDelegation(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
-	mine := h.AddDomain("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	rival := h.AddDomain("globex", "send.customer.example", "delegated")
-	server := func(token string) zone.Name { return servertest.MustName(token + ".ns1.p-dns.test") }
-	verify := func(token string) api.VerificationResult {
-		return servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+token+"/verify", ""))
+	server := func(id string) zone.Name { return servertest.MustName(id + ".ns1.p-dns.test") }
+	verify := func(id string) api.VerificationResult {
+		return servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+id+"/verify", ""))
 	}
 	for name, ns := range map[string][]zone.Name{
 		"nothing":                     nil,
 		"somebody's name servers":     {servertest.MustName("ns1.customer.example")},
 		"another domain":              {server(rival.ID)},
-		"both domains":                {server(mine.ID), server(rival.ID)},
-		"the ID in a foreign zone":    {servertest.MustName(mine.ID + ".ns1.evil.example")},
+		"both domains":                {server(d.ID), server(rival.ID)},
+		"the ID in a foreign zone":    {servertest.MustName(d.ID + ".ns1.evil.example")},
 		"an ID that nobody ever drew": {server(strings.Repeat("a", 26))},
 	} {
 		h.DNS.NS = ns
-		v := verify(mine.ID)
+		v := verify(d.ID)
 		if v.Complete || v.Domain.State != "pending" || v.Detail == "" || v.Domain.Records[0].Advice == "" || v.Zone != "customer.example" || len(v.Servers) != 1 {
 			t.Errorf("%s: %+v", name, v)
 		}
@@ -272,8 +272,8 @@ func TestVerifyCommitsWhatTheParentSays(t *testing.T) {
 	if len(h.RequestedChecks) == 0 {
 		t.Error("the leader is not told that something is missing")
 	}
-	h.DNS.NS = []zone.Name{server(mine.ID), servertest.MustName(mine.ID + ".ns2.p-dns.test")}
-	v := verify(mine.ID)
+	h.DNS.NS = []zone.Name{server(d.ID), servertest.MustName(d.ID + ".ns2.p-dns.test")}
+	v := verify(d.ID)
 	if !v.Complete || v.Domain.State != "verified" || !v.Domain.UsableForSigning || v.Domain.Records[0].Status != "found" {
 		t.Errorf("%+v", v)
 	}
@@ -282,13 +282,13 @@ func TestVerifyCommitsWhatTheParentSays(t *testing.T) {
 	if v := verify(rival.ID); v.Domain.State != "verified" || v.Domain.Tenant != "globex" {
 		t.Errorf("%+v", v)
 	}
-	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+mine.ID, "")); d.State != "lost" || d.UsableForSigning {
+	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.State != "lost" || d.UsableForSigning {
 		t.Errorf("%+v", d)
 	}
 }
 
-func TestVerifyThatCouldNotAskChangesNothing(t *testing.T) {
-	h := newHouse(t)
+func TestVerifyChangesNothingOnDNSFailure(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	before := h.Snapshot()
 	h.DNS.Err = errors.New("asking for the parent of send.customer.example: no resolver answered")
@@ -306,18 +306,18 @@ func TestVerifyThatCouldNotAskChangesNothing(t *testing.T) {
 }
 
 // busyHost is a customer's DNS host for which too many questions wait.
-type busyHost struct{ *servertest.FakeCustomerDNS }
+type busyDNSProvider struct{ *servertest.FakeCustomerDNS }
 
-func (b busyHost) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+func (b busyDNSProvider) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	dnsprobe.MarkServerBusy(ctx)
 	return make([]dnsprobe.Trace, len(r.Questions)), nil
 }
 
 // Nobody is to blame for a busy DNS host. So a person reads what is known, and the leader checks soon.
-func TestVerifyAtABusyHostIsNoError(t *testing.T) {
-	h := newHouse(t)
+func TestVerifySucceedsWithBusyDNSProvider(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
-	h.Configure(func(c *apiserver.Config) { c.CustomerDNS = busyHost{h.DNS} })
+	h.Configure(func(c *apiserver.Config) { c.CustomerDNS = busyDNSProvider{h.DNS} })
 	before := h.Snapshot()
 	v := servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
 	if v.Complete || v.Domain.State != d.State || v.Domain.Records[0].Advice != "" || !strings.Contains(v.Detail, "checks again within a minute") || len(h.Replica.RequestedChecks) != 1 {
@@ -329,31 +329,31 @@ func TestVerifyAtABusyHostIsNoError(t *testing.T) {
 }
 
 // Each DNS check costs others' name servers and resolvers as many questions as the zone's owner likes.
-func TestQuestionsAreChargedToTheTenantWhoCausedThem(t *testing.T) {
-	h := newHouse(t)
-	mine, other := h.AddDomain("acme", "send.customer.example", "delegated"), h.AddDomain("globex", "send.other.example", "delegated")
+func TestDNSQueriesAreChargedToDomainTenant(t *testing.T) {
+	h := newFixture(t)
+	d, other := h.AddDomain("acme", "send.customer.example", "delegated"), h.AddDomain("globex", "send.other.example", "delegated")
 	acme, _ := h.State().Accounts().Tenant("acme")
 	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.QueriesPerChange*acme.ChangeLimit(), 700, false, h.Now)
 	for range 2 { // also if the platform's own token asks
-		a := h.Do("POST", "/v1/domains/"+mine.ID+"/verify", "")
+		a := h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
 		if a.Code != http.StatusTooManyRequests || a.Header().Get("Retry-After") == "" {
 			t.Errorf("%d %s", a.Code, a.Body)
 		}
 	}
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+other.ID+"/verify", "")
 	h.SetTime(h.Now.Add(time.Minute))
-	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+mine.ID+"/verify", "")
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
 }
 
-func TestDomainMovesToAnotherTenant(t *testing.T) {
-	h := newHouse(t)
+func TestTransferDomainToAnotherTenant(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`); a.Code != http.StatusForbidden {
 		t.Errorf("a tenant gives its domain away: %d %s", a.Code, a.Body)
 	}
-	moved := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
-	if moved.Tenant != "globex" || moved.ID != d.ID || moved.Records[0].Value != d.Records[0].Value || moved.State != "verified" {
-		t.Errorf("%+v", moved)
+	transferred := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
+	if transferred.Tenant != "globex" || transferred.ID != d.ID || transferred.Records[0].Value != d.Records[0].Value || transferred.State != "verified" {
+		t.Errorf("%+v", transferred)
 	}
 	if a := h.As("tenant:acme", "GET", "/v1/domains/"+d.ID, ""); a.Code != http.StatusNotFound {
 		t.Errorf("the old tenant still sees it: %d %s", a.Code, a.Body)
@@ -361,8 +361,8 @@ func TestDomainMovesToAnotherTenant(t *testing.T) {
 	h.MustDo(http.StatusNotFound, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"nobody"}`)
 }
 
-func TestExtraRecordsComeAndGo(t *testing.T) {
-	h := newHouse(t)
+func TestPutAndDeleteExtraRecords(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	base := "/v1/domains/send.customer.example/records"
 	h.MustDo(http.StatusOK, "PUT", base+"/default._bimi/TXT", `{"ttl":300,"values":["v=BIMI1; l=https://customer.example/logo.svg"]}`)
@@ -385,13 +385,13 @@ func TestExtraRecordsComeAndGo(t *testing.T) {
 	}
 	h.MustDo(http.StatusNoContent, "DELETE", base+"/sub/NS", "")
 	h.MustDo(http.StatusNotFound, "DELETE", base+"/sub/NS", "")
-	if left := servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", base, "")).Items; len(left) != 3 {
-		t.Errorf("%+v", left)
+	if remaining := servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", base, "")).Items; len(remaining) != 3 {
+		t.Errorf("%+v", remaining)
 	}
 }
 
-func TestPlatformZone(t *testing.T) {
-	h := newHouse(t)
+func TestPlatformZoneLifecycle(t *testing.T) {
+	h := newFixture(t)
 	base := "/v1/zones/p-dns.test"
 	h.MustDo(http.StatusOK, "PUT", base+"/records/mx1/A", `{"ttl":3600,"values":["192.0.2.25"]}`)
 	z := servertest.Decode[api.Zone](h, h.MustDo(http.StatusOK, "GET", base, ""))
@@ -418,32 +418,32 @@ func TestPlatformZone(t *testing.T) {
 
 // What GET says of a pool can be sent again and changes nothing.
 func TestPoolRoundTrip(t *testing.T) {
-	h := newHouse(t)
+	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", `{"spf":["ip6:2001:db8::/32"],"mx":[{"preference":10,"host":"mx.example."}],"click":{"cname":"edge.example.test"},"dmarc":"v=DMARC1; p=none","labels":{"a":"b"},
 		"dkim":{"algorithms":["ed25519"],"period":"1440h","publish_safety":"90m","retire":"361h"}}`)
-	shown := servertest.Decode[map[string]any](h, h.MustDo(http.StatusOK, "GET", "/v1/pools/edge", ""))
-	if dkim := shown["dkim"].(map[string]any); dkim["period"] != "1440h" || dkim["publish_safety"] != "1h30m" || dkim["retire"] != "361h" {
+	pool := servertest.Decode[map[string]any](h, h.MustDo(http.StatusOK, "GET", "/v1/pools/edge", ""))
+	if dkim := pool["dkim"].(map[string]any); dkim["period"] != "1440h" || dkim["publish_safety"] != "1h30m" || dkim["retire"] != "361h" {
 		t.Errorf("%v", dkim)
 	}
-	serial := shown["serial"]
-	delete(shown, "serial")
-	delete(shown, "id")
-	again := servertest.Decode[map[string]any](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", servertest.MustJSON(t, shown)))
+	serial := pool["serial"]
+	delete(pool, "serial")
+	delete(pool, "id")
+	again := servertest.Decode[map[string]any](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", servertest.MustJSON(t, pool)))
 	if again["serial"] != serial {
 		t.Errorf("serial went from %v to %v", serial, again["serial"])
 	}
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/pools/edge", "")
 }
 
-func TestSuspendedTenant(t *testing.T) {
-	h := newHouse(t)
+func TestSuspendedTenantCannotSign(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	before := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", "").Body.String()
 	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)); !s.Suspended {
 		t.Errorf("%+v", s)
 	}
-	if now := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); now.UsableForSigning {
-		t.Errorf("%+v", now)
+	if got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); got.UsableForSigning {
+		t.Errorf("%+v", got)
 	}
 	if after := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", "").Body.String(); after != before {
 		t.Error("DNS changed")
@@ -454,7 +454,7 @@ func TestSuspendedTenant(t *testing.T) {
 	h.MustDo(http.StatusNotFound, "PATCH", "/v1/tenants/nobody", `{"suspended":true}`)
 }
 
-func TestOwnerReadsAndShowsNames(t *testing.T) {
+func TestOwnerNameRoundTrip(t *testing.T) {
 	apex := servertest.MustName("send.customer.example")
 	for text, want := range map[string]string{
 		"@": "send.customer.example.", "a": "a.send.customer.example.", "a.b": "a.b.send.customer.example.",
@@ -473,8 +473,8 @@ func TestOwnerReadsAndShowsNames(t *testing.T) {
 
 // TestWriteToADomainThatIsRemovedBeforeItsReply is not told that it never happened:
 // it was committed, and so was the removal.
-func TestWriteToADomainThatIsRemovedBeforeItsReply(t *testing.T) {
-	h := newHouse(t)
+func TestWriteReportsConcurrentDomainDeletion(t *testing.T) {
+	h := newFixture(t)
 	h.AfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }
 	a := h.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"a.customer.example","mode":"delegated"}`)
 	if a.Code != http.StatusGone || a.Problem.Code != api.CodeGone || !strings.Contains(a.Problem.Detail, "was carried out") {

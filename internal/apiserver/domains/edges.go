@@ -13,10 +13,10 @@ import (
 )
 
 // edges are the web servers that customers' links point to.
-type edges struct{ now func() time.Time }
+type tlsAskHandler struct{ now func() time.Time }
 
-func (h *edges) Register(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *tlsAskHandler) Register(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "may-get-certificate", Method: http.MethodGet, Path: "/v1/tls/ask", Tags: []string{"Platform"}, DefaultStatus: http.StatusOK,
 		Summary: "May a web server get a certificate for this name?",
 		Description: "200: yes. The name is the host for links of a verified domain, and its record was found in the customer's DNS. 403: no. " +
@@ -30,13 +30,13 @@ func (h *edges) Register(to *request.Routes) {
 		if err != nil {
 			return nil, request.Errorf(http.StatusForbidden, api.CodeForbidden, "domain", "%s", err)
 		}
-		m := request.FromContext(ctx).State
-		d, ok := m.DomainOfTrackingHost(n)
+		st := request.FromContext(ctx).State
+		d, ok := st.DomainOfTrackingHost(n)
 		if !ok {
 			return nil, request.Errorf(http.StatusForbidden, api.CodeForbidden, "domain",
 				"%s is not the host for links of a verified domain, or its record was not found in the customer's DNS", n.Host())
 		}
-		if at := m.CertificateAllowedAt(d); at > h.now().Unix() {
+		if at := st.CertificateAllowedAt(d); at > h.now().Unix() {
 			p := request.Errorf(http.StatusForbidden, api.CodeTooEarly, "domain", "many hosts for links below %s are new: %s may have a certificate from %s on", d.RegisteredDomain.Host(), n.Host(), request.UnixTime(at).Format(time.RFC3339))
 			p.ReadyAt = request.UnixTimeOrNil(at)
 			return nil, p

@@ -13,8 +13,8 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-func TestWebServersLearnWhichNamesMayHaveCertificates(t *testing.T) {
-	h := newHouse(t)
+func TestTLSAskAllowsOnlyTrackingHosts(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
 	h.ObserveRecords(h.AddDomain("acme", "customer.example", "cname"), state.StatusFound)
 	for domain, want := range map[string]int{
@@ -42,8 +42,8 @@ func TestWebServersLearnWhichNamesMayHaveCertificates(t *testing.T) {
 }
 
 // One A record is enough to point a name at a web server. So it must not be enough for a certificate.
-func TestACertificateNeedsAVerifiedDomain(t *testing.T) {
-	h := newHouse(t)
+func TestTLSAskRequiresVerificationAndQuota(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
 	ask := func(domain string) servertest.Response { return h.As("edge", "GET", "/v1/tls/ask?domain="+domain, "") }
 	claim := h.AddDomain("acme", "customer.example", "cname")
@@ -56,7 +56,7 @@ func TestACertificateNeedsAVerifiedDomain(t *testing.T) {
 		h.AddDomain("acme", name, "cname")
 		h.ObserveAllRecords(name, "acme")
 		a := ask("links." + name)
-		if late := n == 50; (a.Code == http.StatusOK) == late || late && (a.Problem.Code != api.CodeTooEarly || a.Problem.ReadyAt == nil) {
+		if overQuota := n == 50; (a.Code == http.StatusOK) == overQuota || overQuota && (a.Problem.Code != api.CodeTooEarly || a.Problem.ReadyAt == nil) {
 			t.Errorf("host %d below one registered domain: %d %s", n+1, a.Code, a.Body)
 		}
 	}
@@ -66,8 +66,8 @@ func TestACertificateNeedsAVerifiedDomain(t *testing.T) {
 	}
 }
 
-func TestPoolSaysWhichCAsMayIssue(t *testing.T) {
-	h := newHouse(t)
+func TestPoolStoresAndValidatesCAA(t *testing.T) {
+	h := newFixture(t)
 	p := servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"click":{"a":["192.0.2.80"]},"caa":["letsencrypt.org"]}`))
 	if len(p.CAA) != 1 || p.CAA[0] != "letsencrypt.org" {
 		t.Errorf("%q", p.CAA)

@@ -13,10 +13,10 @@ import (
 	"authd/keys/keystest"
 )
 
-func TestEmergencyWithAReadyStandbyIsDoneAtOnce(t *testing.T) {
+func TestEmergencySwitchesToReadyStandby(t *testing.T) {
 	for _, mode := range []string{"delegated", "cname"} {
 		t.Run(mode, func(t *testing.T) {
-			h := newHouse(t)
+			h := newFixture(t)
 			d := h.AddDomain("acme", "send.customer.example", mode)
 			old, next := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
 			h.ConfirmStandbys(d.ID)
@@ -25,9 +25,9 @@ func TestEmergencyWithAReadyStandbyIsDoneAtOnce(t *testing.T) {
 			if id, _ := state.ParseID(d.ID); !slices.Contains(h.RequestedChecks, id) {
 				t.Error("nobody checks the customer's DNS after the emergency")
 			}
-			e, by := r.Emergency, servertest.SelectorsByStage(r.Domain)
-			if by["active"][0] != next || by["revoked"][0] != old {
-				t.Fatalf("%v", by)
+			e, byStage := r.Emergency, servertest.SelectorsByStage(r.Domain)
+			if byStage["active"][0] != next || byStage["revoked"][0] != old {
+				t.Fatalf("%v", byStage)
 			}
 			if e.WaitsFor != "" || e.ReadyAt != nil || e.Active[0] != next || e.Old[0] != old || e.OldKeyAction != "revoke" {
 				t.Errorf("%+v", e)
@@ -43,8 +43,8 @@ func TestEmergencyWithAReadyStandbyIsDoneAtOnce(t *testing.T) {
 	}
 }
 
-func TestEmergencyBeforeTheStandbyIsReadySaysWhen(t *testing.T) {
-	h := newHouse(t)
+func TestEmergencyReportsWaitForStandby(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	first, second := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
 	e := h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency
@@ -68,8 +68,8 @@ func TestEmergencyBeforeTheStandbyIsReadySaysWhen(t *testing.T) {
 	}
 }
 
-func TestEmergencyWithoutAFreeSlotRevokesTheOlderRetiredKeyAndSaysSo(t *testing.T) {
-	h := newHouse(t)
+func TestEmergencyRevokesRetiredKeyToFreeSlot(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDomain("acme", "customer.example", "cname")
 	h.ConfirmStandbys(d.ID)
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"k1"}`)
@@ -77,17 +77,17 @@ func TestEmergencyWithoutAFreeSlotRevokesTheOlderRetiredKeyAndSaysSo(t *testing.
 	h.ConfirmStandbys(d.ID)
 	h.ClusterTime += 86400
 	r := h.EmergencyRotate(d.ID, `{"emergency":true,"old":"retire","from":"k2","reason":"leaked"}`)
-	by := servertest.SelectorsByStage(r.Domain)
-	if by["active"][0] != "k3" || by["retired"][0] != "k2" || by["revoked"][0] != "k1" {
-		t.Fatalf("%v", by)
+	byStage := servertest.SelectorsByStage(r.Domain)
+	if byStage["active"][0] != "k3" || byStage["retired"][0] != "k2" || byStage["revoked"][0] != "k1" {
+		t.Fatalf("%v", byStage)
 	}
 	if e := r.Emergency; strings.Join(e.RevokedForSlot, " ") != "k1" || !strings.Contains(e.MailAtRisk, "k1") || e.OldKeyAction != "retire" {
 		t.Errorf("%+v", e)
 	}
 }
 
-func TestEmergencyTurnsEveryAlgorithm(t *testing.T) {
-	h := newHouse(t)
+func TestEmergencyRotatesEveryAlgorithm(t *testing.T) {
+	h := newFixture(t)
 	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
 	d := servertest.Decode[api.Domain](h, a)
 	h.ConfirmStandbys(d.ID)
@@ -97,8 +97,8 @@ func TestEmergencyTurnsEveryAlgorithm(t *testing.T) {
 	}
 }
 
-func TestEmergencyRepeatedWithItsKeyIsToldOfTheSameKeys(t *testing.T) {
-	h := newHouse(t)
+func TestRepeatedEmergencyReportsSameKeys(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	old, next := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
 	h.ConfirmStandbys(d.ID)
@@ -116,17 +116,17 @@ func TestEmergencyRepeatedWithItsKeyIsToldOfTheSameKeys(t *testing.T) {
 	}
 }
 
-func TestEmergencyCoversSuspendedAndRemovedDomains(t *testing.T) {
-	h := newHouse(t)
+func TestEmergencyCoversSuspendedAndDeletedDomains(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDomain("globex", "suspended.example", "cname")
 	h.ConfirmStandbys(d.ID)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; e.Active[0] != "k2" && e.Active[0] != "t2-k2" {
 		t.Errorf("%+v", e)
 	}
-	left := h.AddDomain("acme", "left.example", "cname")
-	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+left.ID, "")
-	removed := h.EmergencyRotate(left.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
+	deleting := h.AddDomain("acme", "left.example", "cname")
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleting.ID, "")
+	removed := h.EmergencyRotate(deleting.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
 	if e := removed.Emergency; len(servertest.SelectorsByStage(removed.Domain)["retired"]) > 0 || len(e.Old) != 1 || e.WaitsFor != "" || e.ExposureEndsAt == nil {
 		t.Errorf("emergency in a removed domain = %+v with keys %+v, want the old key revoked", e, removed.Keys)
 	}
@@ -138,8 +138,8 @@ func TestEmergencyCoversSuspendedAndRemovedDomains(t *testing.T) {
 }
 
 // Domains of a tenant may share a key. If it is stolen, all of them need another one.
-func TestEmergencyNamesDomainsWithTheSameKey(t *testing.T) {
-	h := newHouse(t)
+func TestEmergencyWarnsAboutSharedKey(t *testing.T) {
+	h := newFixture(t)
 	for _, domain := range []string{"one.example", "two.example", "three.example"} {
 		pair := keystest.Pair(61)
 		if domain == "three.example" {
@@ -149,20 +149,20 @@ func TestEmergencyNamesDomainsWithTheSameKey(t *testing.T) {
 			Keys: []api.NewKey{{Selector: "old", PrivateKey: api.SecretString(pair.PKCS8())}}}))
 	}
 	body := `{"emergency":true,"old":"revoke","reason":"leaked"}`
-	warned := func(domain string) []string {
+	warnings := func(domain string) []string {
 		return h.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/rotate", body).Header().Values(api.WarningHeader)
 	}
-	if got := warned("mail.one.example"); len(got) != 1 || !strings.Contains(got[0], "authd rotate mail.two.example --emergency") {
+	if got := warnings("mail.one.example"); len(got) != 1 || !strings.Contains(got[0], "authd rotate mail.two.example --emergency") {
 		t.Errorf("%q", got)
 	}
-	if got := warned("mail.three.example"); len(got) != 0 {
+	if got := warnings("mail.three.example"); len(got) != 0 {
 		t.Errorf("its key is its own: %q", got)
 	}
 }
 
 // The key from before the last rotation may be stolen too, and still verifies.
-func TestEmergencyNamesOlderKeys(t *testing.T) {
-	h := newHouse(t)
+func TestEmergencyListsOlderRetiredKeys(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	first := servertest.SelectorsByStage(d)["active"][0]
 	h.ConfirmStandbys(d.ID)

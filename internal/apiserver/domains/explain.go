@@ -23,21 +23,21 @@ import (
 //
 // What any view of a domain depends on, the judge knows. Here, the customer's DNS is asked now, and others on the way too.
 type explainer struct {
-	dnsChecks *DNSChecker
-	judge     *mailJudge
-	served    func(ctx context.Context, index uint64, questions ...zone.Question) error
-	parent    func(ctx context.Context, apex zone.Name) leader.ParentCheck
-	now       func() time.Time
+	dnsChecker     *DNSChecker
+	evaluator      *mailEvaluator
+	waitPropagated func(ctx context.Context, index uint64, questions ...zone.Question) error
+	checkParent    func(ctx context.Context, apex zone.Name) leader.ParentCheck
+	now            func() time.Time
 }
 
 // Times for those who are asked on the way, so that a reply comes in time.
 const (
-	explainServed = 2 * time.Second
-	explainParent = 10 * time.Second // one of the addresses may be silent
+	explainPropagationTimeout = 2 * time.Second
+	explainParentTimeout      = 10 * time.Second // one of the addresses may be silent
 )
 
-func (h *explainer) Register(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *explainer) Register(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "explain", Method: http.MethodGet, Path: "/v1/explain/{from}", Tags: []string{"Domains"},
 		Summary: "Say why mail from an address fails, and who must do what",
 		Description: "Follows the path of a message: the domain that signs, the customer's DNS, the key, the answers of all nodes, the delegation, " +
@@ -53,19 +53,19 @@ type explainInput struct {
 }
 
 // way is that of one message.
-type way struct {
-	req     *request.Request
-	m       state.State
-	in      *explainInput
-	from    zone.Name
-	sender  state.Sender
-	d       *state.Domain // that signs, or will
-	ring    keys.Ring
-	seen    leader.DNSCheckStatus // what the last DNS check found
-	report  *dnscheck.Report      // of a check that was made for this question; nil: there was none
-	foreign map[string]string     // selectors with which the message is signed, and whose keys authd does not have: their records in DNS
-	before  *api.Preflight        // what a delegation that is not there yet would end; nil: nobody asked
-	seenAt  int64                 // when the last step's answer was reported, in seconds since 1970; 0: it is authd's own
+type mailTrace struct {
+	req               *request.Request
+	st                state.State
+	in                *explainInput
+	from              zone.Name
+	sender            state.Sender
+	d                 *state.Domain // that signs, or will
+	ring              keys.Ring
+	lastCheck         leader.DNSCheckStatus // what the last DNS check found
+	report            *dnscheck.Report      // of a check that was made for this question; nil: there was none
+	foreignKeyRecords map[string]string     // selectors with which the message is signed, and whose keys authd does not have: their records in DNS
+	preflight         *api.Preflight        // what a delegation that is not there yet would end; nil: nobody asked
+	observedAt        int64                 // when the last step's answer was reported, in seconds since 1970; 0: it is authd's own
 }
 
 func (h *explainer) explain(ctx context.Context, in *explainInput) (*struct{ Body api.Explanation }, error) {
@@ -74,54 +74,54 @@ func (h *explainer) explain(ctx context.Context, in *explainInput) (*struct{ Bod
 		return nil, request.Invalid("from", "%q is neither an address nor a domain: %s", request.Truncate(in.From), err)
 	}
 	req := request.FromContext(ctx)
-	w := &way{req: req, m: req.State, in: in, from: name, sender: state.AnySender()}
-	if only := cmp.Or(req.Caller.Tenant, in.Tenant); only != "" {
-		if _, ok := w.m.Accounts().Tenant(only); !ok || in.Tenant != "" && !req.Caller.CanAccessTenant(in.Tenant) {
+	t := &mailTrace{req: req, st: req.State, in: in, from: name, sender: state.AnySender()}
+	if tenant := cmp.Or(req.Caller.Tenant, in.Tenant); tenant != "" {
+		if _, ok := t.st.Accounts().Tenant(tenant); !ok || in.Tenant != "" && !req.Caller.CanAccessTenant(in.Tenant) {
 			return nil, request.NotFound("tenant", "there is no tenant %q", request.Truncate(in.Tenant))
 		}
-		w.sender = state.TenantSender(only)
+		t.sender = state.TenantSender(tenant)
 	}
-	if err := h.afford(ctx, w.m, req.Caller.Tenant); err != nil {
+	if err := h.checkQueryLimit(ctx, t.st, req.Caller.Tenant); err != nil {
 		return nil, err
 	}
 	out := api.Explanation{From: name.Host(), Steps: []api.ExplanationStep{}}
-	steps := slices.Concat([]step{{"signer", h.signer}, {"bounces", h.bounces}, {"records", h.askCustomer}}, h.judge.steps(), []step{
-		{"answers", h.answers}, {"delegation", h.delegation}, {"policy", h.policy}, {"receivers", h.receivers}, {"message", h.message},
+	steps := slices.Concat([]traceStep{{"signer", h.findSigningDomain}, {"bounces", h.checkBounceHosts}, {"records", h.queryCustomerDNS}}, h.evaluator.steps(), []traceStep{
+		{"answers", h.checkPropagation}, {"delegation", h.checkDelegation}, {"policy", h.checkDMARCAlignment}, {"receivers", h.summarizeDMARCReports}, {"message", h.checkMessageSignatures},
 	})
 	for _, step := range steps {
-		message, wrong := step.judge(ctx, w)
-		if wrong != nil {
-			message = wrong.Message
+		message, problem := step.run(ctx, t)
+		if problem != nil {
+			message = problem.Message
 		}
 		if message != "" {
-			out.Steps = append(out.Steps, api.ExplanationStep{Step: step.name, OK: wrong == nil, Message: message})
+			out.Steps = append(out.Steps, api.ExplanationStep{Step: step.name, OK: problem == nil, Message: message})
 		}
-		if w.d != nil {
-			out.Domain, out.ID, out.Tenant = w.d.Name.Host(), w.d.ID.String(), w.d.Tenant
+		if t.d != nil {
+			out.Domain, out.ID, out.Tenant = t.d.Name.Host(), t.d.ID.String(), t.d.Tenant
 		}
-		if wrong != nil || step.name == "sender" {
-			now := mailOf(w, "", wrong)
-			out.State, out.VerificationDisabled = now.State, now.VerificationDisabled
+		if problem != nil || step.name == "sender" {
+			status := newMailStatus(t, "", problem)
+			out.State, out.VerificationDisabled = status.State, status.VerificationDisabled
 		}
-		if out.Problem = wrong; wrong != nil {
+		if out.Problem = problem; problem != nil {
 			break
 		}
 	}
-	out.Compromised = viewCompromises(req, slices.Values(w.near()), h.now())
-	if w.d != nil {
-		out.KeyRecords = w.keyRecords()
+	out.Compromised = viewCompromises(req, slices.Values(t.relatedDomains()), h.now())
+	if t.d != nil {
+		out.KeyRecords = t.messageKeyRecords()
 	}
 	return &struct{ Body api.Explanation }{out}, nil
 }
 
 // afford refuses a tenant that has had its looks for now. Each answer also costs questions to all nodes.
-func (h *explainer) afford(ctx context.Context, m state.State, tenant string) error {
-	if tenant == "" || h.dnsChecks.customers == nil {
+func (h *explainer) checkQueryLimit(ctx context.Context, st state.State, tenant string) error {
+	if tenant == "" || h.dnsChecker.prober == nil {
 		return nil
 	}
-	_, asked, err := h.dnsChecks.AcquireBudget(ctx, m, tenant, true)
+	_, budget, err := h.dnsChecker.AcquireBudget(ctx, st, tenant, true)
 	if err == nil {
-		asked.Done() // with no question, it costs nothing
+		budget.Done() // with no question, it costs nothing
 	}
 	return err
 }

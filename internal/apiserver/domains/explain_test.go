@@ -21,7 +21,7 @@ import (
 )
 
 // hasKey has the customer's DNS answer the record of somebody else's key.
-func (h *house) hasKey(selector, record string) {
+func (h *fixture) serveForeignKey(selector, record string) {
 	h.DNS.TXT = func(name string) []string {
 		if name == selector+"._domainkey.customer.example" {
 			return []string{record}
@@ -30,169 +30,169 @@ func (h *house) hasKey(selector, record string) {
 	}
 }
 
-func TestExplainNamesTheCause(t *testing.T) {
+func TestExplainDiagnoses(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	const delegated, cname = "delegated", "cname"
 	for name, c := range map[string]struct {
-		ask     string
-		play    func(h *house)
-		code    string // empty: nothing is wrong
-		who     string
-		message string // a part of what is wrong and what to do
+		query       string
+		setup       func(h *fixture)
+		code        string // empty: nothing is wrong
+		responsible string
+		message     string // a part of what is wrong and what to do
 	}{
-		"all is well":             {"orders@customer.example", func(h *house) { h.AddSigningDomain("send.customer.example", delegated) }, "", "", ""},
-		"all is well with CNAMEs": {"customer.example", func(h *house) { h.AddSigningDomain("customer.example", cname) }, "", "", ""},
-		"a name below the domain": {"news.send.customer.example", func(h *house) { h.AddSigningDomain("send.customer.example", delegated) }, "", "", ""},
-		"an unknown name":         {"stranger.example", func(h *house) {}, "no_domain", api.ResponsibleOperator, "authd add stranger.example"},
-		"an unknown name, where a demonstration alone has its DNS checked": {"stranger.example", func(h *house) {
+		"all is well":             {"orders@customer.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "", "", ""},
+		"all is well with CNAMEs": {"customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "", "", ""},
+		"a name below the domain": {"news.send.customer.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "", "", ""},
+		"an unknown name":         {"stranger.example", func(h *fixture) {}, "no_domain", api.ResponsibleOperator, "authd add stranger.example"},
+		"an unknown name, where a demonstration alone has its DNS checked": {"stranger.example", func(h *fixture) {
 			h.MustApply(state.SetSettings{Settings: state.Settings{VerificationDisabled: true, DemoTenant: "acme", ClusterID: "test"}})
 		}, "no_domain", api.ResponsibleOperator, ""},
-		"a name beside the domain": {"other.example", func(h *house) { h.AddSigningDomain("send.customer.example", delegated) }, "no_domain", api.ResponsibleOperator, ""},
-		"a suspended tenant": {"customer.example", func(h *house) {
+		"a name beside the domain": {"other.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "no_domain", api.ResponsibleOperator, ""},
+		"a suspended tenant": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 		}, "tenant_suspended", api.ResponsibleOperator, "authd tenant set --no-suspended acme"},
-		"a suspended tenant whose records are missing": {"customer.example", func(h *house) {
+		"a suspended tenant whose records are missing": {"customer.example", func(h *fixture) {
 			h.AddDomainWithLink("acme", "customer.example", cname)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 		}, "tenant_suspended", api.ResponsibleOperator, ""},
-		"another tenant's mail": {"customer.example?tenant=globex", func(h *house) { h.AddSigningDomain("customer.example", cname) }, "other_tenant", api.ResponsibleOperator, "acme"},
-		"a removed domain": {"customer.example", func(h *house) {
+		"another tenant's mail": {"customer.example?tenant=globex", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "other_tenant", api.ResponsibleOperator, "acme"},
+		"a removed domain": {"customer.example", func(h *fixture) {
 			h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+h.AddSigningDomain("customer.example", cname).ID, "")
 		}, "domain_removed", api.ResponsibleOperator, "authd domain restore customer.example"},
-		"a domain that signs no higher": {"customer.example", func(h *house) {
+		"a domain that signs no higher": {"customer.example", func(h *fixture) {
 			d := h.AddSigningDomain("send.customer.example", delegated)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"signs_up_to":"send.customer.example"}`)
 		}, "name_not_covered", api.ResponsibleOperator, "signs_up_to"},
 
-		"a customer who goes on with the vendor's own records": {"customer.example", func(h *house) {
+		"a customer who goes on with the vendor's own records": {"customer.example", func(h *fixture) {
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","tenants":["acme"],"keep_pending":true}`)
 			h.AddDomainWithLink("acme", "customer.example", cname)
 		}, api.DiagnosisNotMigrated, api.ResponsibleNone, "through ses as before"},
-		"a customer who goes on with them, and has a record of ours": {"customer.example", func(h *house) {
+		"a customer who goes on with them, and has a record of ours": {"customer.example", func(h *fixture) {
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","tenants":["acme"],"keep_pending":true}`)
 			h.SetCustomerRecords(h.AddDomainWithLink("acme", "customer.example", cname), "")
 		}, "look_due", api.ResponsibleNone, ""},
 
-		"no record yet":     {"customer.example", func(h *house) { h.AddDomainWithLink("acme", "customer.example", cname) }, "record_missing", api.ResponsibleCustomer, "_domainkey.customer.example"},
-		"no delegation yet": {"customer.example", func(h *house) { h.AddDomainWithLink("acme", "send.customer.example", delegated) }, "record_missing", api.ResponsibleCustomer, "NS record"},
-		"a delegation elsewhere": {"send.customer.example", func(h *house) {
+		"no record yet":     {"customer.example", func(h *fixture) { h.AddDomainWithLink("acme", "customer.example", cname) }, "record_missing", api.ResponsibleCustomer, "_domainkey.customer.example"},
+		"no delegation yet": {"customer.example", func(h *fixture) { h.AddDomainWithLink("acme", "send.customer.example", delegated) }, "record_missing", api.ResponsibleCustomer, "NS record"},
+		"a delegation elsewhere": {"send.customer.example", func(h *fixture) {
 			h.AddDomainWithLink("acme", "send.customer.example", delegated)
 			h.DNS.NS = []zone.Name{servertest.MustName("ns1.elsewhere.example")}
 		}, "record_wrong", api.ResponsibleCustomer, "ns1.elsewhere.example"},
-		"name servers that do not answer": {"customer.example", func(h *house) {
+		"name servers that do not answer": {"customer.example", func(h *fixture) {
 			h.AddDomainWithLink("acme", "customer.example", cname)
 			h.DNS.Err = errors.New("ns1.customer.example: no answer")
 		}, "dns_silent", api.ResponsibleCustomer, "no answer"},
-		"name servers of the whole domain that are ours": {"send.customer.example", func(h *house) {
+		"name servers of the whole domain that are ours": {"send.customer.example", func(h *fixture) {
 			h.SetCustomerRecords(h.AddDomainWithLink("acme", "send.customer.example", delegated), "")
 			h.DNS.Err, h.DNS.ApexDelegated = errors.New("ns1.customer.example: no answer"), true
 		}, "dns_silent", api.ResponsibleCustomer, "enter its previous name servers again"},
-		"records that nobody has counted yet": {"send.customer.example", func(h *house) {
+		"records that nobody has counted yet": {"send.customer.example", func(h *fixture) {
 			h.SetCustomerRecords(h.AddDomainWithLink("acme", "send.customer.example", delegated), "")
 		}, "look_due", api.ResponsibleNone, "authd check"},
-		"a name that another tenant has proven": {"customer.example?tenant=globex", func(h *house) {
+		"a name that another tenant has proven": {"customer.example?tenant=globex", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.AddDomainWithLink("globex", "customer.example", cname)
 		}, "record_missing", api.ResponsibleCustomer, ""},
 
-		"a key that is not made yet": {"customer.example", func(h *house) {
+		"a key that is not made yet": {"customer.example", func(h *fixture) {
 			h.SetVerification(true)
 			h.MustDo(http.StatusOK, "POST", "/v1/import", `{"items":[{"domain":"customer.example","tenant":"acme","mode":"cname"}]}`)
 			h.SetCustomerRecords(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", "")), "")
-			h.verifies("customer.example")
+			h.mustVerify("customer.example")
 		}, "key_not_made", api.ResponsibleNone, "Wait"},
-		"a node that does not answer the first key": {"customer.example", func(h *house) {
+		"a node that does not answer the first key": {"customer.example", func(h *fixture) {
 			d := h.AddDomainWithLink("acme", "customer.example", cname)
 			h.SetCustomerRecords(d, "")
-			h.verifies("customer.example")
+			h.mustVerify("customer.example")
 			h.PendingPropagations = []leader.PropagationWait{{Key: d.Keys[0].ID, Node: "node-3", Since: h.ClusterTime, Reason: "it cannot be asked"}}
 		}, "node_silent", api.ResponsibleOperator, "authd node off node-3"},
-		"a secondary that does not answer the first key": {"customer.example", func(h *house) {
+		"a secondary that does not answer the first key": {"customer.example", func(h *fixture) {
 			d := h.AddDomainWithLink("acme", "customer.example", cname)
 			h.SetCustomerRecords(d, "")
-			h.verifies("customer.example")
+			h.mustVerify("customer.example")
 			h.PendingPropagations = []leader.PropagationWait{{Key: d.Keys[0].ID, Node: "secondary backup1", Since: h.ClusterTime, Reason: "no answer"}}
 		}, "secondary_silent", api.ResponsibleOperator, "authd server off backup1 --reason"},
-		"clocks that disagree": {"customer.example", func(h *house) {
+		"clocks that disagree": {"customer.example", func(h *fixture) {
 			h.SetCustomerRecords(h.AddDomainWithLink("acme", "customer.example", cname), "")
-			h.verifies("customer.example")
+			h.mustVerify("customer.example")
 			h.NodeIssues = []cluster.Issue{{Code: "clock", Message: "behind by 40s"}}
 		}, "clock_wrong", api.ResponsibleOperator, "behind by 40s"},
-		"a first key that waits for caches": {"customer.example", func(h *house) {
+		"a first key that waits for caches": {"customer.example", func(h *fixture) {
 			h.SetCustomerRecords(h.AddDomainWithLink("acme", "customer.example", cname), "")
-			h.verifies("customer.example")
+			h.mustVerify("customer.example")
 		}, "key_not_ready", api.ResponsibleNone, "Wait"},
 
-		"a node that is off": {"customer.example", func(h *house) {
+		"a node that is off": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.PropagationErr = errors.New("waiting for node-2 (it is at index 5 of 9)")
 		}, "", "", ""},
-		"a platform zone that nobody finds": {"customer.example", func(h *house) {
+		"a platform zone that nobody finds": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ParentCheck = leader.ParentCheck{Status: "differs", DownReason: "its parent zone does not delegate it", Differences: []leader.ParentDifference{{Remedy: "enter the name servers"}}}
 		}, "zone_not_found", api.ResponsibleOperator, "enter the name servers"},
-		"a stale DS record of a platform zone": {"customer.example", func(h *house) {
+		"a stale DS record of a platform zone": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ParentCheck = leader.ParentCheck{Status: "differs", DownReason: "its parent zone has a DS record", Differences: []leader.ParentDifference{{Kind: "ds", Remedy: "remove the DS record"}}}
 		}, "zone_not_found", api.ResponsibleOperator, "remove the DS record"},
 
-		"a domain that is ready at one of two mail vendors": {"customer.example", func(h *house) {
+		"a domain that is ready at one of two mail vendors": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "SES says FAILED")
 			h.ReportVendorState("customer.example", "ses-us", state.VendorReady, "")
 		}, "", "", ""},
-		"name servers of a delegated domain that nobody finds": {"send.customer.example", func(h *house) {
+		"name servers of a delegated domain that nobody finds": {"send.customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)
 			h.ParentCheck = leader.ParentCheck{Status: "differs", DownReason: "no server answers", Differences: []leader.ParentDifference{{Remedy: "change its addresses"}}}
 		}, "zone_not_found", api.ResponsibleOperator, "change its addresses"},
-		"name servers that do not answer this node": {"send.customer.example", func(h *house) {
+		"name servers that do not answer this node": {"send.customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)
 			h.ParentCheck = leader.ParentCheck{Status: "same", DownReason: "no server answers"}
 		}, "zone_unknown", api.ResponsibleOperator, "authd check --outside p-dns.test"},
-		"a parent zone that does not answer": {"customer.example", func(h *house) {
+		"a parent zone that does not answer": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ParentCheck = leader.ParentCheck{Status: "unknown", Detail: "no reply"}
 		}, "zone_unknown", api.ResponsibleOperator, "no reply"},
 
-		"a mail vendor that still searches": {"customer.example", func(h *house) {
+		"a mail vendor that still searches": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorWaiting, "SES says PENDING of the DKIM record")
 		}, "vendor_waiting", api.ResponsibleNone, "not ready at the mail vendor ses-eu yet: SES says PENDING"},
-		"a mail vendor that cannot send": {"customer.example", func(h *house) {
+		"a mail vendor that cannot send": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
 		}, "vendor_failed", api.ResponsibleOperator, "cannot send for customer.example: a quota of the account is used up. authd-connector check"},
-		"a mail vendor in reserve, which refuses the domain": {"customer.example?message=true", func(h *house) {
+		"a mail vendor in reserve, which refuses the domain": {"customer.example?message=true", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
 			h.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: h.SignerStatuses[0].Signer, FetchedAt: h.ClusterTime}}}}
 		}, "not_signed", api.ResponsibleMailAdmin, ""},
-		"a mail vendor whose connector alone has the key": {"customer.example", func(h *house) {
+		"a mail vendor whose connector alone has the key": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
 			h.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{Token: "ses", Name: "ses-eu"}, FetchedAt: h.ClusterTime}}}}
 		}, "vendor_failed", api.ResponsibleOperator, ""},
 
-		"no mail server": {"customer.example", func(h *house) { h.AddSigningDomain("customer.example", cname); h.SignerStatuses = nil }, "no_mail_server", api.ResponsibleMailAdmin, "docs/signing.md"},
-		"a mail server with an old key": {"customer.example", func(h *house) {
+		"no mail server": {"customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname); h.SignerStatuses = nil }, "no_mail_server", api.ResponsibleMailAdmin, "docs/signing.md"},
+		"a mail server with an old key": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.RevokedUses = []leader.RevokedKeyUse{{Signer: h.SignerStatuses[0].Signer, NumKeys: 2, Since: h.ClusterTime - 600}}
 		}, "mail_server_behind", api.ResponsibleMailAdmin, "192.0.2.25"},
-		"the agent on a node, which needs no token": {"customer.example", func(h *house) {
+		"the agent on a node, which needs no token": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.SignerStatuses = nil
 			h.AddMailServer(h.Now, request.LocalActorID)
 		}, "", "", ""},
-		"a mail server without a valid token": {"customer.example", func(h *house) {
+		"a mail server without a valid token": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.SignerStatuses = nil
 			h.AddMailServer(h.Now, "revoked")
 		}, "token_not_valid", api.ResponsibleMailAdmin, "authd token create --scope signer"},
 
-		"a strict DMARC policy": {"customer.example", func(h *house) {
+		"a strict DMARC policy": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)
 			h.DNS.TXT = func(name string) []string {
 				if name == "_dmarc.customer.example" {
@@ -201,45 +201,45 @@ func TestExplainNamesTheCause(t *testing.T) {
 				return nil
 			}
 		}, "policy_strict", api.ResponsibleCustomer, "adkim=r"},
-		"a strict policy, and mail from the domain itself": {"send.customer.example", func(h *house) {
+		"a strict policy, and mail from the domain itself": {"send.customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)
 			h.DNS.TXT = func(string) []string { return []string{"v=DMARC1; p=reject; adkim=s"} }
 		}, "", "", ""},
 
-		"a message without a signature": {"customer.example?message=true", func(h *house) { h.AddSigningDomain("customer.example", cname) }, "not_signed", api.ResponsibleMailAdmin, "authd agent check"},
-		"a message that others signed":  {"customer.example?message=true&keys=s1._domainkey.other.example", func(h *house) { h.AddSigningDomain("customer.example", cname) }, "not_signed", api.ResponsibleMailAdmin, ""},
-		"a message with an unknown key": {"customer.example?message=true&keys=x9._domainkey.customer.example", func(h *house) { h.AddSigningDomain("customer.example", cname) }, "key_unknown", api.ResponsibleMailAdmin, "x9"},
-		"a message with a key from before authd": {"customer.example?message=true&keys=mail._domainkey.customer.example", func(h *house) {
+		"a message without a signature": {"customer.example?message=true", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "not_signed", api.ResponsibleMailAdmin, "authd agent check"},
+		"a message that others signed":  {"customer.example?message=true&keys=s1._domainkey.other.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "not_signed", api.ResponsibleMailAdmin, ""},
+		"a message with an unknown key": {"customer.example?message=true&keys=x9._domainkey.customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "key_unknown", api.ResponsibleMailAdmin, "x9"},
+		"a message with a key from before authd": {"customer.example?message=true&keys=mail._domainkey.customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
-			h.hasKey("mail", "v=DKIM1; k=ed25519; p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=")
+			h.serveForeignKey("mail", "v=DKIM1; k=ed25519; p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=")
 		}, "", "", ""},
-		"a message with somebody else's key that was revoked": {"customer.example?message=true&keys=mail._domainkey.customer.example", func(h *house) {
+		"a message with somebody else's key that was revoked": {"customer.example?message=true&keys=mail._domainkey.customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
-			h.hasKey("mail", "v=DKIM1; k=rsa; p=")
+			h.serveForeignKey("mail", "v=DKIM1; k=rsa; p=")
 		}, "key_unknown", api.ResponsibleMailAdmin, "receivers cannot use its record in DNS: reading key record: key record is revoked"},
-		"a message with an old key whose record the customer deleted": {"customer.example?message=true&keys=k1._domainkey.customer.example", func(h *house) {
+		"a message with an old key whose record the customer deleted": {"customer.example?message=true&keys=k1._domainkey.customer.example", func(h *fixture) {
 			d := h.AddSigningDomain("customer.example", cname)
 			h.ConfirmStandbys(d.ID)
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
 			h.SetCustomerRecords(d, "k1")
 		}, "key_record_missing", api.ResponsibleCustomer, "k1._domainkey.customer.example"},
-		"a message with a revoked key and a valid one": {"customer.example?message=true&keys=k1._domainkey.customer.example,k2._domainkey.customer.example", func(h *house) {
+		"a message with a revoked key and a valid one": {"customer.example?message=true&keys=k1._domainkey.customer.example,k2._domainkey.customer.example", func(h *fixture) {
 			d := h.AddSigningDomain("customer.example", cname)
 			h.ConfirmStandbys(d.ID)
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/k1/revoke", `{"reason":"test"}`)
 		}, "", "", ""},
-		"a message with a key that never signed": {"customer.example?message=true&keys=k2._domainkey.customer.example", func(h *house) { h.AddSigningDomain("customer.example", cname) }, "key_unknown", api.ResponsibleMailAdmin, "authd does not have this key, and DNS does not have it either"},
-		"a message with today's signature":       {"customer.example?message=true&keys=s1._domainkey.other.example,k1._domainkey.Customer.example", func(h *house) { h.AddSigningDomain("customer.example", cname) }, "", "", ""},
-		"a message with a revoked key": {"customer.example?message=true&keys=k1._domainkey.customer.example", func(h *house) {
+		"a message with a key that never signed": {"customer.example?message=true&keys=k2._domainkey.customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "key_unknown", api.ResponsibleMailAdmin, "authd does not have this key, and DNS does not have it either"},
+		"a message with today's signature":       {"customer.example?message=true&keys=s1._domainkey.other.example,k1._domainkey.Customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "", "", ""},
+		"a message with a revoked key": {"customer.example?message=true&keys=k1._domainkey.customer.example", func(h *fixture) {
 			d := h.AddSigningDomain("customer.example", cname)
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+d.Keys[0].Selector+"/revoke", `{"reason":"test","force":true}`)
 		}, "key_revoked", api.ResponsibleMailAdmin, "k1"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := newHouse(t)
-			c.play(h)
-			got := h.Explain(c.ask)
+			h := newFixture(t)
+			c.setup(h)
+			got := h.Explain(c.query)
 			if len(got.Steps) == 0 || slices.ContainsFunc(got.Steps[:len(got.Steps)-1], func(s api.ExplanationStep) bool { return !s.OK }) {
 				t.Errorf("steps: %+v", got.Steps)
 			}
@@ -250,30 +250,30 @@ func TestExplainNamesTheCause(t *testing.T) {
 				return
 			}
 			p := got.Problem
-			if p == nil || p.Code != c.code || p.Responsible != c.who || !strings.Contains(p.Message+" "+p.Remedy, c.message) {
-				t.Errorf("got %+v after %+v, want %s for %s with %q", p, got.Steps, c.code, c.who, c.message)
+			if p == nil || p.Code != c.code || p.Responsible != c.responsible || !strings.Contains(p.Message+" "+p.Remedy, c.message) {
+				t.Errorf("got %+v after %+v, want %s for %s with %q", p, got.Steps, c.code, c.responsible, c.message)
 			}
 		})
 	}
 }
 
-func (h *house) verifies(domain string) {
+func (h *fixture) mustVerify(domain string) {
 	h.Helper()
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
 }
 
 // A tenant learns nothing of others.
-func TestExplainNamesTheDomainWhoseOwnRecordsAreMissing(t *testing.T) {
-	h := newHouse(t)
+func TestExplainMentionsDomainWithMissingRecords(t *testing.T) {
+	h := newFixture(t)
 	h.AddSigningDomain("send.customer.example", "delegated")
 	h.AddDomainWithLink("acme", "customer.example", "cname")
-	if said := h.MustDo(http.StatusOK, "GET", "/v1/explain/orders@customer.example", "").Body.String(); !strings.Contains(said, "lacks records of customer.example itself: authd check customer.example") {
-		t.Error(said)
+	if body := h.MustDo(http.StatusOK, "GET", "/v1/explain/orders@customer.example", "").Body.String(); !strings.Contains(body, "lacks records of customer.example itself: authd check customer.example") {
+		t.Error(body)
 	}
 }
 
-func TestTenantsAskOnlyAboutTheirOwnMail(t *testing.T) {
-	h := newHouse(t)
+func TestExplainRestrictsTenants(t *testing.T) {
+	h := newFixture(t)
 	h.AddSigningDomain("customer.example", "cname")
 	if a := h.As("tenant:globex", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusOK || strings.Contains(a.Body.String(), "acme") || servertest.Decode[api.Explanation](h, a).Problem.Code != "no_domain" {
 		t.Errorf("%d %s", a.Code, a.Body)
@@ -291,7 +291,7 @@ func TestTenantsAskOnlyAboutTheirOwnMail(t *testing.T) {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 	h.SetCustomerRecords(h.AddDomainWithLink("acme", "new.example", "cname"), "")
-	h.verifies("new.example")
+	h.mustVerify("new.example")
 	h.NodeIssues = []cluster.Issue{{Code: "clock", Message: "node-2 is behind by 40s"}}
 	if a := h.As("tenant:acme", "GET", "/v1/explain/new.example", ""); strings.Contains(a.Body.String(), "node-2") || servertest.Decode[api.Explanation](h, a).Problem.Code != "clock_wrong" {
 		t.Errorf("%d %s", a.Code, a.Body)
@@ -310,9 +310,9 @@ func TestTenantsAskOnlyAboutTheirOwnMail(t *testing.T) {
 }
 
 func TestExplainWithHostileKeyNames(t *testing.T) {
-	h := newHouse(t)
+	h := newFixture(t)
 	h.SetCustomerRecords(h.AddDomainWithLink("acme", "customer.example", "cname"), "")
-	h.verifies("customer.example")
+	h.mustVerify("customer.example")
 	const path = "/v1/explain/customer.example?message=true&keys="
 	for _, selector := range []string{"", ".", "*", "%00", "%ff", "%C4%B0", "%5C", strings.Repeat("a.", 4000)} {
 		if a := h.Do("GET", path+selector+"._domainkey.customer.example", ""); a.Code != http.StatusOK {
@@ -325,26 +325,26 @@ func TestExplainWithHostileKeyNames(t *testing.T) {
 }
 
 // The runbook lists all codes.
-func TestRunbookHasTheCausesOfExplain(t *testing.T) {
-	var code []byte
+func TestRunbookListsExplainDiagnoses(t *testing.T) {
+	var source []byte
 	for _, file := range []string{"explain_steps.go", "judge.go", "judge_sender.go", "../../../internal/dkimdiag/signed.go"} {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
-		code = append(code, text...)
+		source = append(source, text...)
 	}
 	runbook, err := os.ReadFile("../../../docs/runbook.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	all := regexp.MustCompile(`(?:Cause\(|Cause\w+ += )"(\w+)"`).FindAllStringSubmatch(string(code), -1)
-	for _, one := range all {
-		if !strings.Contains(string(runbook), "`"+one[1]+"`") {
-			t.Errorf("docs/runbook.md does not say what %s means", one[1])
+	matches := regexp.MustCompile(`(?:Cause\(|Cause\w+ += )"(\w+)"`).FindAllStringSubmatch(string(source), -1)
+	for _, match := range matches {
+		if !strings.Contains(string(runbook), "`"+match[1]+"`") {
+			t.Errorf("docs/runbook.md does not say what %s means", match[1])
 		}
 	}
-	if len(all) < 20 {
-		t.Errorf("only %d causes were found", len(all))
+	if len(matches) < 20 {
+		t.Errorf("only %d causes were found", len(matches))
 	}
 }

@@ -8,18 +8,20 @@ import (
 
 // What the tests outside this package see of its inside.
 const (
-	DomainsForChange = domainsForChange
-	FreeRemovals     = freeRemovals
-	ImportBatch      = importBatch
-	MaxFound         = maxFound
-	MaxTroubled      = maxTroubled
-	RemovalTime      = removalTime
+	DomainsPerChange       = domainsPerChange
+	MaxUnconfirmedRemovals = maxUnconfirmedRemovals
+	ImportBatchSize        = importBatchSize
+	MaxSearchResults       = maxSearchResults
+	MaxAttentionDomains    = maxAttentionDomains
+	RemovalPeriod          = removalPeriod
 )
 
 // Remove lets a token remove a domain.
-func (h *API) Remove(token, tenant string, meant int, now time.Time) *request.Error {
-	return h.removals.allow(token, tenant, meant, now)
+func (h *API) AllowRemoval(token, tenant string, confirmedCount int, now time.Time) *request.Error {
+	return h.removalLimiter.allow(token, tenant, confirmedCount, now)
 }
 
 // RemovedToo says that a token has removed what another one has.
-func (h *API) RemovedToo(token, other string) { h.removals.by[token] = h.removals.by[other] }
+func (h *API) ShareRemovalCount(token, other string) {
+	h.removalLimiter.byToken[token] = h.removalLimiter.byToken[other]
+}

@@ -21,18 +21,18 @@ import (
 const maxGrantTokens = 100
 
 // grants lists who can send as a domain.
-type grants struct{ now func() time.Time }
+type grantHandler struct{ now func() time.Time }
 
-func (h *grants) Register(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *grantHandler) Register(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "list-grants", Method: http.MethodGet, Path: "/v1/domains/{domain}/grants", Tags: []string{"Keys"},
 		Summary: "List everything that can let someone pass DMARC as a domain",
 		Description: "The list covers what authd serves for the domain, and copies of its keys in the customer's DNS. " +
 			"Other domains with the same organizational domain have their own lists. The audit log says who added an item.",
-	}, request.AccessRead|request.AccessTenantOrApp, h.list)
+	}, request.AccessRead|request.AccessTenantOrApp, h.listGrants)
 }
 
-func (h *grants) list(ctx context.Context, in *request.DomainPath) (*struct{ Body api.GrantList }, error) {
+func (h *grantHandler) listGrants(ctx context.Context, in *request.DomainPath) (*struct{ Body api.GrantList }, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
 	if err != nil {
@@ -47,7 +47,7 @@ func (h *grants) list(ctx context.Context, in *request.DomainPath) (*struct{ Bod
 		}
 		item := viewKeyGrant(d, ring, g.Key)
 		if req.Caller.IsStaff() {
-			addKeyUsers(&item, req.State, d, g.Key, h.now().Unix())
+			addKeyTokens(&item, req.State, d, g.Key, h.now().Unix())
 		}
 		out.Items = append(out.Items, item)
 	}
@@ -61,7 +61,7 @@ func viewRecordGrant(kind string, name zone.Name, s zone.RRset) api.Grant {
 
 func viewKeyGrant(d *state.Domain, ring keys.Ring, k *keys.Key) api.Grant {
 	g := api.Grant{
-		Kind: api.GrantKey, Name: keyHost(d, k), Type: zone.TypeTXT.String(), Values: []string{},
+		Kind: api.GrantKey, Name: keyRecordName(d, k), Type: zone.TypeTXT.String(), Values: []string{},
 		Selector: d.Selector(*k), Stage: k.Stage.String(), Imported: k.Imported, HasTXTCopy: ring.IsTXTKey(*k),
 	}
 	if k.PublicOnly {
@@ -78,17 +78,17 @@ func viewKeyGrant(d *state.Domain, ring keys.Ring, k *keys.Key) api.Grant {
 }
 
 // keyHost returns the name at which receivers look up k.
-func keyHost(d *state.Domain, k *keys.Key) string {
+func keyRecordName(d *state.Domain, k *keys.Key) string {
 	return d.Selector(*k) + "._domainkey." + d.Name.Host()
 }
 
 // addKeyUsers adds to g the tokens that can use k now, and those that may have read it earlier.
-func addKeyUsers(g *api.Grant, m state.State, d *state.Domain, k *keys.Key, now int64) {
+func addKeyTokens(g *api.Grant, st state.State, d *state.Domain, k *keys.Key, now int64) {
 	add := func(t *accounts.AccessToken, isValid bool) {
 		list := &g.Tokens
-		if !isValid || !m.CanUseKey(t, d, k) {
-			sawKey := k.ActivatedAt != 0 && (isValid || t.ExpiresAt >= k.ActivatedAt)
-			if !sawKey || !m.CouldUseKey(t, d, k) {
+		if !isValid || !st.CanUseKey(t, d, k) {
+			mayHaveFetched := k.ActivatedAt != 0 && (isValid || t.ExpiresAt >= k.ActivatedAt)
+			if !mayHaveFetched || !st.CouldUseKey(t, d, k) {
 				return
 			}
 			list = &g.FormerTokens
@@ -99,17 +99,17 @@ func addKeyUsers(g *api.Grant, m state.State, d *state.Domain, k *keys.Key, now 
 		}
 		*list = append(*list, t.ID)
 	}
-	for t := range m.Accounts().Tokens() {
+	for t := range st.Accounts().Tokens() {
 		add(t, t.ExpiresAt == 0 || now < t.ExpiresAt)
 	}
-	for _, t := range m.Accounts().RevokedTokens() {
+	for _, t := range st.Accounts().RevokedTokens() {
 		add(&t, false)
 	}
 }
 
 // poolGrants returns the SPF records and aliases that d has from its pool. It reads them from what
 // authd serves, so a new kind of pool record cannot be missed.
-func poolGrants(m state.State, d *state.Domain) []api.Grant {
+func poolGrants(st state.State, d *state.Domain) []api.Grant {
 	// In CNAME mode, receivers look up the customer's name, and authd serves its target.
 	names := make(map[zone.Name]zone.Name)
 	for _, r := range d.CustomerRecords() {
@@ -118,7 +118,7 @@ func poolGrants(m state.State, d *state.Domain) []api.Grant {
 		}
 	}
 	var list []api.Grant
-	for _, s := range m.ServedRRsets(d) {
+	for _, s := range st.ServedRRsets(d) {
 		name, ok := names[s.Owner]
 		if d.Mode == zone.ModeDelegated {
 			name, ok = s.Owner, s.Owner.In(d.Name)
@@ -140,6 +140,6 @@ func poolGrants(m state.State, d *state.Domain) []api.Grant {
 }
 
 // viewRemoved returns a removed record with its absolute name.
-func viewRemoved(s zone.RRset) api.RRset {
+func viewRemovedRecord(s zone.RRset) api.RRset {
 	return api.RRset{Name: s.Owner.String(), Type: s.Type.String(), TTL: s.TTL, Values: s.Values()}
 }

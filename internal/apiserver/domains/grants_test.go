@@ -43,9 +43,9 @@ func TestListGrants(t *testing.T) {
 		if slices.Sort(got); !slices.Equal(got, slices.Sorted(slices.Values(want))) {
 			t.Errorf("GET %s = %q, want %q", path, got, want)
 		}
-		users := []string{tokenID(t, h, "admin"), tokenID(t, h, "signer"), tokenID(t, h, "tenant:acme")}
-		if slices.Sort(users); !slices.Equal(grants[0].Tokens, users) {
-			t.Errorf("tokens of the key = %q, want %q", grants[0].Tokens, users)
+		tokenIDs := []string{tokenID(t, h, "admin"), tokenID(t, h, "signer"), tokenID(t, h, "tenant:acme")}
+		if slices.Sort(tokenIDs); !slices.Equal(grants[0].Tokens, tokenIDs) {
+			t.Errorf("tokens of the key = %q, want %q", grants[0].Tokens, tokenIDs)
 		}
 		if body := h.As("tenant:acme", "GET", path, "").Body.String(); !strings.Contains(body, "v=DKIM1") || strings.Contains(body, tokenID(t, h, "admin")) {
 			t.Errorf("the tenant got %s, want grants without the platform's token IDs", body)
@@ -122,8 +122,8 @@ func TestTransferReportsPastedKey(t *testing.T) {
 	h.SetVerification(true)
 	d := h.AddDomain("acme", "pasted.example", "cname")
 	h.ObserveDKIMRecords("pasted.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1})
-	moved := servertest.Decode[api.Domain](t, h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
-	if moved.Mail == nil || moved.Mail.Compromised == nil || moved.Mail.Compromised.Responsible != api.ResponsibleCustomer {
-		t.Errorf("mail = %+v, want a compromised key that only the customer can end", moved.Mail)
+	transferred := servertest.Decode[api.Domain](t, h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
+	if transferred.Mail == nil || transferred.Mail.Compromised == nil || transferred.Mail.Compromised.Responsible != api.ResponsibleCustomer {
+		t.Errorf("mail = %+v, want a compromised key that only the customer can end", transferred.Mail)
 	}
 }

@@ -17,7 +17,7 @@ import (
 
 // importBatch is how many items are proposed together: few enough that applying
 // them does not hold up other writes.
-const importBatch = 256
+const importBatchSize = 256
 
 // MaxImportBody bounds the body of POST /v1/import.
 const MaxImportBodySize = 64 << 20
@@ -25,12 +25,12 @@ const MaxImportBodySize = 64 << 20
 // importer adds many domains at once.
 type importer struct {
 	*request.Writer
-	maker     *AddDomainBuilder
-	customers dnscheck.Prober // nil: this node cannot ask
+	builder *AddDomainBuilder
+	prober  dnscheck.Prober // nil: this node cannot ask
 }
 
-func (h *importer) Register(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *importer) Register(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "import", Method: http.MethodPost, Path: "/v1/import", Tags: []string{"Domains"},
 		Summary: "Claim many domains",
 		Description: "Each item succeeds or is refused separately. Sending the same import again changes nothing: " +
@@ -42,7 +42,7 @@ func (h *importer) Register(to *request.Routes) {
 		// strict decoder still refuses what is not an import.
 		SkipValidateBody: true,
 	}, request.AccessAdmin, h.importDomains)
-	h.registerIDs(to)
+	h.registerFindIDs(routes)
 }
 
 func (h *importer) importDomains(ctx context.Context, in *struct {
@@ -55,12 +55,12 @@ func (h *importer) importDomains(ctx context.Context, in *struct {
 	}
 	run := importRun{h: h, wait: in.WaitParam, reason: in.ReasonParam.Reason, out: api.ImportResponse{DryRun: in.Body.DryRun, Results: make([]api.ImportResult, len(in.Body.Items))}}
 	if in.Body.DryRun {
-		machine := request.FromContext(ctx).State
-		run.dry = &machine
+		st := request.FromContext(ctx).State
+		run.dryRunState = &st
 	}
-	for start := 0; start < len(in.Body.Items); start += importBatch {
-		end := min(start+importBatch, len(in.Body.Items))
-		if err := run.batch(ctx, start, in.Body.Items[start:end]); err != nil {
+	for start := 0; start < len(in.Body.Items); start += importBatchSize {
+		end := min(start+importBatchSize, len(in.Body.Items))
+		if err := run.importItems(ctx, start, in.Body.Items[start:end]); err != nil {
 			return nil, err
 		}
 	}
@@ -70,78 +70,78 @@ func (h *importer) importDomains(ctx context.Context, in *struct {
 	// What was there already may have been added by a request whose reply was lost:
 	// that it is served is waited for as well.
 	index := max(run.index, h.Replica.State().Index())
-	return &struct{ Body api.ImportResponse }{run.out}, h.WaitIfRequested(ctx, in.WaitParam, index, run.shown...)
+	return &struct{ Body api.ImportResponse }{run.out}, h.WaitIfRequested(ctx, in.WaitParam, index, run.questions...)
 }
 
 // importRun is one import under way.
 type importRun struct {
-	h      *importer
-	dry    *state.State // a dry run's own, thrown away; nil: it is none
-	wait   request.WaitParam
-	shown  []zone.Question
-	reason string
-	index  uint64 // of the last batch
-	out    api.ImportResponse
+	h           *importer
+	dryRunState *state.State // a dry run's own, thrown away; nil: it is none
+	wait        request.WaitParam
+	questions   []zone.Question
+	reason      string
+	index       uint64 // of the last batch
+	out         api.ImportResponse
 }
 
 // planned is an item that a command was made for.
-type planned struct {
-	at      int // in the results
-	item    api.ImportItem
-	domain  newDomain
-	foreign state.BoundTargets // names that authd does not answer
-	command state.AddDomain
-	problem error
+type plannedItem struct {
+	resultIndex    int // in the results
+	item           api.ImportItem
+	domain         newDomain
+	foreignTargets state.BoundTargets // names that authd does not answer
+	command        state.AddDomain
+	err            error
 }
 
 // machine is the one that items are checked against.
-func (r *importRun) machine() state.State {
-	if r.dry != nil {
-		return *r.dry
+func (r *importRun) currentState() state.State {
+	if r.dryRunState != nil {
+		return *r.dryRunState
 	}
 	return r.h.Replica.State()
 }
 
 // batch proposes some items together.
-func (r *importRun) batch(ctx context.Context, start int, items []api.ImportItem) error {
-	m := r.machine()
-	var plan []*planned
+func (r *importRun) importItems(ctx context.Context, start int, items []api.ImportItem) error {
+	st := r.currentState()
+	var plan []*plannedItem
 	added := map[string]bool{}
 	for i, item := range items {
-		c, problem := readItem(m, item)
-		if problem != nil {
-			r.refuse(start+i, item, problem)
+		c, err := parseImportItem(st, item)
+		if err != nil {
+			r.recordRejection(start+i, item, err)
 			continue
 		}
-		foreign := splitTargets(m, &c.BoundTargets)
-		if d := c.listed(m, item); d != nil {
-			r.exists(start+i, item, c, d, foreign)
+		foreignTargets := extractForeignTargets(st, &c.BoundTargets)
+		if d := c.findForImport(st, item); d != nil {
+			r.recordExisting(start+i, item, c, d, foreignTargets)
 			continue
 		}
 		key := fmt.Sprint(item.Tenant, " ", c.Name)
 		if added[key] {
-			r.refuse(start+i, item, problemTwice(item))
+			r.recordRejection(start+i, item, duplicateItemError(item))
 			continue
 		}
 		added[key] = true
-		plan = append(plan, &planned{at: start + i, item: item, domain: c, foreign: foreign})
+		plan = append(plan, &plannedItem{resultIndex: start + i, item: item, domain: c, foreignTargets: foreignTargets})
 	}
 	// Keys are made later, so that 50,000 customers are answered within a minute.
 	for _, p := range plan {
-		p.command, p.problem = r.h.maker.drawn(p.domain)
+		p.command, p.err = r.h.builder.buildBase(p.domain)
 	}
 	if err := ctx.Err(); err != nil {
 		return request.FromProposeError(err)
 	}
-	return r.propose(ctx, m, plan)
+	return r.propose(ctx, st, plan)
 }
 
 // listed is the domain that an item of a list means, if the tenant has it. A list has a customer's domain once, so it may be in the other mode.
-func (c *newDomain) listed(m state.State, item api.ImportItem) *state.Domain {
-	if d := c.find(m, item.NewDomain); d != nil {
+func (c *newDomain) findForImport(st state.State, item api.ImportItem) *state.Domain {
+	if d := c.findExisting(st, item.NewDomain); d != nil {
 		return d
 	}
-	for _, d := range m.DomainsNamed(c.Name) {
+	for _, d := range st.DomainsNamed(c.Name) {
 		if d.Tenant == c.Tenant && d.State != state.DomainDeleting {
 			return d
 		}
@@ -151,42 +151,42 @@ func (c *newDomain) listed(m state.State, item api.ImportItem) *state.Domain {
 
 // exists says that an item is there already; in a dry run that may be from an
 // earlier line.
-func (r *importRun) exists(at int, item api.ImportItem, c newDomain, d *state.Domain, foreign state.BoundTargets) {
-	if r.dry != nil && c.listed(r.h.Replica.State(), item) == nil {
-		r.refuse(at, item, problemTwice(item))
+func (r *importRun) recordExisting(resultIndex int, item api.ImportItem, c newDomain, d *state.Domain, foreignTargets state.BoundTargets) {
+	if r.dryRunState != nil && c.findForImport(r.h.Replica.State(), item) == nil {
+		r.recordRejection(resultIndex, item, duplicateItemError(item))
 		return
 	}
-	r.done(at, item, "exists", d, foreign)
-	r.out.Results[at].DifferingFields = c.differs(d, item.NewDomain)
+	r.recordSuccess(resultIndex, item, "exists", d, foreignTargets)
+	r.out.Results[resultIndex].DifferingFields = c.differingFields(d, item.NewDomain)
 }
 
-func problemTwice(item api.ImportItem) *request.Error {
+func duplicateItemError(item api.ImportItem) *request.Error {
 	return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s is there twice for tenant %s in this import", request.Truncate(item.Domain), request.Truncate(item.Tenant))
 }
 
-func (r *importRun) propose(ctx context.Context, m state.State, plan []*planned) error {
+func (r *importRun) propose(ctx context.Context, st state.State, plan []*plannedItem) error {
 	var commands []state.Command
-	var owners []*planned // by command; nil for an AddTenant
-	tenants := map[string]bool{}
+	var items []*plannedItem // by command; nil for an AddTenant
+	seenTenants := map[string]bool{}
 	for _, p := range plan {
-		if p.problem != nil {
-			if request.AsError(p.problem) == nil {
-				return p.problem
+		if p.err != nil {
+			if request.AsError(p.err) == nil {
+				return p.err
 			}
-			r.refuse(p.at, p.item, p.problem)
+			r.recordRejection(p.resultIndex, p.item, p.err)
 			continue
 		}
-		if !tenants[p.item.Tenant] {
-			tenants[p.item.Tenant] = true
-			commands, owners = append(commands, tenantNamed(m, p.item.Tenant, p.item.TenantName)), append(owners, nil)
+		if !seenTenants[p.item.Tenant] {
+			seenTenants[p.item.Tenant] = true
+			commands, items = append(commands, ensureTenantCommand(st, p.item.Tenant, p.item.TenantName)), append(items, nil)
 		}
-		commands, owners = append(commands, p.command), append(owners, p)
+		commands, items = append(commands, p.command), append(items, p)
 	}
 	if len(commands) == 0 {
 		return nil
 	}
-	if r.dry != nil {
-		r.settleAll(owners, commands, r.try(commands))
+	if r.dryRunState != nil {
+		r.recordBatchResults(items, commands, r.applyDryRun(commands))
 		return nil
 	}
 	results, index, err := r.h.Propose(ctx, r.reason, commands...)
@@ -195,63 +195,63 @@ func (r *importRun) propose(ctx context.Context, m state.State, plan []*planned)
 	}
 	r.index = index
 	// One domain stands for the others of a batch, which are in the same log entry.
-	r.shown = append(r.shown, r.h.PropagationQuestions(ctx, r.wait, commands[len(commands)-1:], results[len(results)-1:])...)
-	r.settleAll(owners, commands, results)
+	r.questions = append(r.questions, r.h.PropagationQuestions(ctx, r.wait, commands[len(commands)-1:], results[len(results)-1:])...)
+	r.recordBatchResults(items, commands, results)
 	return nil
 }
 
 // settleAll says what became of the items of a batch. Where the tenant of one could not
 // be added, that is the reason.
-func (r *importRun) settleAll(owners []*planned, commands []state.Command, results []state.Result) {
-	tenantless := map[string]*apply.Rejection{}
+func (r *importRun) recordBatchResults(items []*plannedItem, commands []state.Command, results []state.Result) {
+	tenantRejections := map[string]*apply.Rejection{}
 	for i, result := range results {
-		p := owners[i]
+		p := items[i]
 		if p == nil {
 			if result.Rejection != nil {
-				why := *result.Rejection
-				why.Field = "tenant"
-				tenantless[owners[i+1].item.Tenant] = &why // whose command is the next one
+				rejection := *result.Rejection
+				rejection.Field = "tenant"
+				tenantRejections[items[i+1].item.Tenant] = &rejection // whose command is the next one
 			}
 			continue
 		}
-		if why := tenantless[p.item.Tenant]; why != nil {
-			r.refuse(p.at, p.item, request.FromRejection(why))
+		if rejection := tenantRejections[p.item.Tenant]; rejection != nil {
+			r.recordRejection(p.resultIndex, p.item, request.FromRejection(rejection))
 			continue
 		}
-		r.settle(p, result)
+		r.recordResult(p, result)
 	}
 }
 
 // settle notes what became of an item that was proposed.
-func (r *importRun) settle(p *planned, result state.Result) {
-	d, there := existing(r.machine(), p.command)
+func (r *importRun) recordResult(p *plannedItem, result state.Result) {
+	d, found := findSameDomain(r.currentState(), p.command)
 	switch {
-	case result.Rejection == nil && there:
-		r.done(p.at, p.item, "added", d, p.foreign)
+	case result.Rejection == nil && found:
+		r.recordSuccess(p.resultIndex, p.item, "added", d, p.foreignTargets)
 		return
 	case result.Rejection == nil: // and removed since
-		r.done(p.at, p.item, "added", &state.Domain{ID: p.command.ID}, p.foreign)
+		r.recordSuccess(p.resultIndex, p.item, "added", &state.Domain{ID: p.command.ID}, p.foreignTargets)
 		return
-	case there: // somebody added it meanwhile
-		r.done(p.at, p.item, "exists", d, p.foreign)
+	case found: // somebody added it meanwhile
+		r.recordSuccess(p.resultIndex, p.item, "exists", d, p.foreignTargets)
 		return
 	}
-	r.refuse(p.at, p.item, request.FromRejection(result.Rejection))
+	r.recordRejection(p.resultIndex, p.item, request.FromRejection(result.Rejection))
 }
 
 // try applies commands to the run's own machine.
-func (r *importRun) try(commands []state.Command) []state.Result {
+func (r *importRun) applyDryRun(commands []state.Command) []state.Result {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
-		entries[i] = state.Entry{At: r.dry.Time(), Command: c}
+		entries[i] = state.Entry{At: r.dryRunState.Time(), Command: c}
 	}
-	next, results, _ := r.dry.Apply(r.dry.Index()+1, entries)
-	*r.dry = next
+	next, results, _ := r.dryRunState.Apply(r.dryRunState.Index()+1, entries)
+	*r.dryRunState = next
 	return results
 }
 
 // readItem checks an item as the body of a single domain would be.
-func readItem(m state.State, item api.ImportItem) (newDomain, error) {
+func parseImportItem(st state.State, item api.ImportItem) (newDomain, error) {
 	if item.Mode == "" && item.From == "" {
 		item.From, item.Domain = item.Domain, ""
 	}
@@ -263,7 +263,7 @@ func readItem(m state.State, item api.ImportItem) (newDomain, error) {
 			return newDomain{}, request.Invalid(request.IndexedField("keys", i)+".private_key", "longer than 16 KiB")
 		}
 	}
-	c, err := readNewDomain(m, item.NewDomain, true)
+	c, err := parseNewDomain(st, item.NewDomain, true)
 	if err != nil || item.ID == "" {
 		return c, err
 	}
@@ -275,8 +275,8 @@ func readItem(m state.State, item api.ImportItem) (newDomain, error) {
 }
 
 // existing is the domain that a command asks for, where it is there already.
-func existing(m state.State, c state.AddDomain) (*state.Domain, bool) {
-	for _, d := range m.DomainsNamed(c.Name) {
+func findSameDomain(st state.State, c state.AddDomain) (*state.Domain, bool) {
+	for _, d := range st.DomainsNamed(c.Name) {
 		if d.Tenant == c.Tenant && d.Mode == c.Mode && d.State != state.DomainDeleting {
 			return d, true
 		}
@@ -284,11 +284,11 @@ func existing(m state.State, c state.AddDomain) (*state.Domain, bool) {
 	return nil, false
 }
 
-func (r *importRun) done(at int, item api.ImportItem, status string, d *state.Domain, foreign state.BoundTargets) {
+func (r *importRun) recordSuccess(resultIndex int, item api.ImportItem, status string, d *state.Domain, foreignTargets state.BoundTargets) {
 	result := api.ImportResult{Line: item.Line, Tenant: item.Tenant, Domain: item.Domain, Status: status}
-	fresh := r.dry != nil && status == "added"
-	result.RecordsToChange = mustChange(d, foreign, fresh)
-	if !fresh { // a dry run's ID means nothing
+	isSimulated := r.dryRunState != nil && status == "added"
+	result.RecordsToChange = recordsToChange(d, foreignTargets, isSimulated)
+	if !isSimulated { // a dry run's ID means nothing
 		result.ID = d.ID.String()
 	}
 	if status == "added" {
@@ -296,17 +296,17 @@ func (r *importRun) done(at int, item api.ImportItem, status string, d *state.Do
 	} else {
 		r.out.Exists++
 	}
-	r.out.Results[at] = result
+	r.out.Results[resultIndex] = result
 }
 
-func (r *importRun) refuse(at int, item api.ImportItem, err error) {
+func (r *importRun) recordRejection(resultIndex int, item api.ImportItem, err error) {
 	p := request.AsError(err)
 	if p == nil {
 		r.h.Logger.Error("an item was not imported", "domain", request.Truncate(item.Domain), "error", err)
 		p = request.InternalServerError()
 	}
 	r.out.Rejected++
-	r.out.Results[at] = api.ImportResult{
+	r.out.Results[resultIndex] = api.ImportResult{
 		Line: item.Line, Tenant: item.Tenant, Domain: item.Domain, Status: "refused", Problem: &p.Problem,
 	}
 }

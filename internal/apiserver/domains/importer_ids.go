@@ -23,10 +23,10 @@ import (
 // After a loss of all data, the customers' records still have the IDs. An import can use them again.
 
 // idsAtOnce is how many customers' DNS is asked at once for one request. Each name server gets a few queries a second anyway.
-const idsAtOnce = 32
+const maxConcurrentIDLookups = 32
 
-func (h *importer) registerIDs(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *importer) registerFindIDs(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "find-ids", Method: http.MethodPost, Path: "/v1/import/ids", Tags: []string{"Domains"},
 		Summary: "Find the IDs of lost domains in their customers' DNS",
 		Description: "For a cluster that has lost all data and all backups. It changes nothing. Send a few hundred items at once, because " +
@@ -36,15 +36,15 @@ func (h *importer) registerIDs(to *request.Routes) {
 }
 
 func (h *importer) findIDs(ctx context.Context, in *struct{ Body api.ImportRequest }) (*struct{ Body api.RecoveredIDList }, error) {
-	if h.customers == nil {
+	if h.prober == nil {
 		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "this node cannot ask customers' name servers: see its log")
 	}
-	m, out := request.FromContext(ctx).State, api.RecoveredIDList{Results: make([]api.RecoveredID, len(in.Body.Items))}
+	st, out := request.FromContext(ctx).State, api.RecoveredIDList{Results: make([]api.RecoveredID, len(in.Body.Items))}
 	var group errgroup.Group
-	group.SetLimit(idsAtOnce)
+	group.SetLimit(maxConcurrentIDLookups)
 	for i, item := range in.Body.Items {
 		group.Go(func() (err error) {
-			out.Results[i], err = h.findID(ctx, m, item)
+			out.Results[i], err = h.findID(ctx, st, item)
 			return err
 		})
 	}
@@ -55,17 +55,17 @@ func (h *importer) findIDs(ctx context.Context, in *struct{ Body api.ImportReque
 }
 
 // findID searches the DNS of one customer.
-func (h *importer) findID(ctx context.Context, m state.State, item api.ImportItem) (api.RecoveredID, error) {
-	c, err := readItem(m, item)
+func (h *importer) findID(ctx context.Context, st state.State, item api.ImportItem) (api.RecoveredID, error) {
+	c, err := parseImportItem(st, item)
 	if err == nil {
-		splitTargets(m, &c.BoundTargets)
-		if d := c.listed(m, item); d != nil {
+		extractForeignTargets(st, &c.BoundTargets)
+		if d := c.findForImport(st, item); d != nil {
 			return api.RecoveredID{Status: "exists", ID: d.ID.String()}, nil
 		}
 	}
 	var d *state.Domain
 	if err == nil {
-		d, err = h.imagined(m, c)
+		d, err = h.simulateAdd(st, c)
 	}
 	if p := request.AsError(err); p != nil {
 		return api.RecoveredID{Status: "refused", Detail: p.Detail}, nil
@@ -73,37 +73,37 @@ func (h *importer) findID(ctx context.Context, m state.State, item api.ImportIte
 	if err != nil {
 		return api.RecoveredID{}, err
 	}
-	asking, asked := dnsprobe.WithQueryBudget(ctx, dnsprobe.PriorityProven)
-	defer asked.Release()
-	copied, err := dnscheck.FindPublishedIDs(asking, h.customers, m, d)
+	budgetCtx, budget := dnsprobe.WithQueryBudget(ctx, dnsprobe.PriorityProven)
+	defer budget.Release()
+	published, err := dnscheck.FindPublishedIDs(budgetCtx, h.prober, st, d)
 	if err != nil {
 		return api.RecoveredID{}, fmt.Errorf("looking for the ID of %s: %w", d.Name.Host(), err)
 	}
-	if len(copied.Failures) > 0 {
-		return api.RecoveredID{Status: "silent", Detail: strings.Join(copied.Failures, "; ")}, nil
+	if len(published.Failures) > 0 {
+		return api.RecoveredID{Status: "silent", Detail: strings.Join(published.Failures, "; ")}, nil
 	}
-	if len(copied.Names) == 0 {
-		return api.RecoveredID{Status: "none", Detail: strings.Join(copied.OtherRecords, "; ")}, nil
+	if len(published.Names) == 0 {
+		return api.RecoveredID{Status: "none", Detail: strings.Join(published.OtherRecords, "; ")}, nil
 	}
-	return h.chosen(m, d, copied.Names), nil
+	return h.chooseBestID(st, d, published.Names), nil
 }
 
 // imagined is the domain that an item would make, so that it says where the customer's records are.
-func (h *importer) imagined(m state.State, c newDomain) (*state.Domain, error) {
-	command, err := h.maker.drawn(c)
+func (h *importer) simulateAdd(st state.State, c newDomain) (*state.Domain, error) {
+	command, err := h.builder.buildBase(c)
 	if err != nil {
 		return nil, err
 	}
-	run := importRun{dry: &m}
-	if _, ok := m.Accounts().Tenant(c.Tenant); !ok {
-		if r := run.try([]state.Command{accounts.AddTenant{ID: c.Tenant, Name: c.Tenant}})[0]; r.Rejection != nil {
+	run := importRun{dryRunState: &st}
+	if _, ok := st.Accounts().Tenant(c.Tenant); !ok {
+		if r := run.applyDryRun([]state.Command{accounts.AddTenant{ID: c.Tenant, Name: c.Tenant}})[0]; r.Rejection != nil {
 			return nil, request.FromRejection(r.Rejection)
 		}
 	}
-	if r := run.try([]state.Command{command})[0]; r.Rejection != nil {
+	if r := run.applyDryRun([]state.Command{command})[0]; r.Rejection != nil {
 		return nil, request.FromRejection(r.Rejection)
 	}
-	d, ok := m.Domain(command.ID)
+	d, ok := st.Domain(command.ID)
 	if !ok {
 		return nil, fmt.Errorf("trying to add %s: it is not there", c.Name.Host())
 	}
@@ -111,12 +111,12 @@ func (h *importer) imagined(m state.State, c newDomain) (*state.Domain, error) {
 }
 
 // chosen is the ID that proves most, and the names that have it. A customer may have records for several domains.
-func (h *importer) chosen(m state.State, d *state.Domain, names []zone.Name) api.RecoveredID {
+func (h *importer) chooseBestID(st state.State, d *state.Domain, names []zone.Name) api.RecoveredID {
 	var best state.ID
 	var proof keyring.IDProof
 	for _, n := range names {
 		id, _ := state.FindIDInName(n)
-		if p := h.maker.Keyring.VerifyDomainID(id, d.Name, d.Tenant); best == (state.ID{}) || p > proof {
+		if p := h.builder.Keyring.VerifyDomainID(id, d.Name, d.Tenant); best == (state.ID{}) || p > proof {
 			best, proof = id, p
 		}
 	}
@@ -126,7 +126,7 @@ func (h *importer) chosen(m state.State, d *state.Domain, names []zone.Name) api
 			continue
 		}
 		found.CopiedNames = append(found.CopiedNames, n.Host())
-		apex, server := m.MissingPrerequisites(n)
+		apex, server := st.MissingPrerequisites(n)
 		if apex != "" && !slices.Contains(found.Missing, "zone "+apex.Host()) {
 			found.Missing = append(found.Missing, "zone "+apex.Host())
 		}

@@ -15,18 +15,18 @@ import (
 )
 
 // After a loss of all data, a domain gets the ID and the names that its customer's DNS still has.
-func TestImportTakesIDsFromCustomersDNS(t *testing.T) {
-	h := newHouse(t)
-	mine, theirs := state.ID{2, 7}.String(), state.ID{3, 7}.String()                                 // what they prove, the first byte says: see replica.Proves
-	tails := map[string]string{"shop.example": "7jxu", "old.example": "6x2d", "far.example": "lkcv"} // authd gives the same names each time
+func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
+	h := newFixture(t)
+	ownID, otherID := state.ID{2, 7}.String(), state.ID{3, 7}.String()                                  // what they prove, the first byte says: see replica.Proves
+	suffixes := map[string]string{"shop.example": "7jxu", "old.example": "6x2d", "far.example": "lkcv"} // authd gives the same names each time
 	key := func(i int, domain string) string {
-		return fmt.Sprintf("k%d-%s._domainkey.%s", i+1, tails[domain], domain)
+		return fmt.Sprintf("k%d-%s._domainkey.%s", i+1, suffixes[domain], domain)
 	}
 	h.DNS.CNAMEs = map[string]string{
-		key(0, "shop.example"): "k1." + theirs + ".dkim.p-dns.test", key(1, "shop.example"): "k2." + mine + ".dkim.p-dns.test",
-		key(0, "old.example"): "s1.u42.p-dns.test", key(0, "far.example"): "k1." + mine + ".dkim.gone.example",
+		key(0, "shop.example"): "k1." + otherID + ".dkim.p-dns.test", key(1, "shop.example"): "k2." + ownID + ".dkim.p-dns.test",
+		key(0, "old.example"): "s1.u42.p-dns.test", key(0, "far.example"): "k1." + ownID + ".dkim.gone.example",
 	}
-	h.DNS.NS = []zone.Name{servertest.MustName(mine + ".ns9.p-dns.test")}
+	h.DNS.NS = []zone.Name{servertest.MustName(ownID + ".ns9.p-dns.test")}
 	item := `{"tenant":"acme","domain":%q,"mode":%q,"pool":"default"%s}`
 	find := func(domain, mode string) api.RecoveredID {
 		t.Helper()
@@ -38,8 +38,8 @@ func TestImportTakesIDsFromCustomersDNS(t *testing.T) {
 		return out.Results[0]
 	}
 	found := find("shop.example", "cname")
-	copied := []string{"k2." + mine + ".dkim.p-dns.test"}
-	if found.Status != "found" || found.ID != mine || found.Proves != "tenant" || !slices.Equal(found.CopiedNames, copied) || len(found.Missing) > 0 {
+	copied := []string{"k2." + ownID + ".dkim.p-dns.test"}
+	if found.Status != "found" || found.ID != ownID || found.Proves != "tenant" || !slices.Equal(found.CopiedNames, copied) || len(found.Missing) > 0 {
 		t.Errorf("%+v", found)
 	}
 	if f := find("far.example", "cname"); !slices.Equal(f.Missing, []string{"zone gone.example"}) {
@@ -58,14 +58,14 @@ func TestImportTakesIDsFromCustomersDNS(t *testing.T) {
 		t.Errorf("%+v", f)
 	}
 
-	body := fmt.Sprintf(`{"items":[`+item+`]}`, "shop.example", "cname", fmt.Sprintf(`,"id":%q,"copied":[%q]`, mine, copied[0]))
-	if out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body)); out.Added != 1 || out.Results[0].ID != mine {
+	body := fmt.Sprintf(`{"items":[`+item+`]}`, "shop.example", "cname", fmt.Sprintf(`,"id":%q,"copied":[%q]`, ownID, copied[0]))
+	if out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body)); out.Added != 1 || out.Results[0].ID != ownID {
 		t.Fatalf("%+v", out)
 	}
-	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+mine, "")); d.Records[1].Value != copied[0]+"." {
+	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+ownID, "")); d.Records[1].Value != copied[0]+"." {
 		t.Errorf("the customer's records are %+v", d.Records)
 	}
-	if f := find("shop.example", "cname"); f.Status != "exists" || f.ID != mine {
+	if f := find("shop.example", "cname"); f.Status != "exists" || f.ID != ownID {
 		t.Errorf("%+v", f)
 	}
 	h.DNS.Err = errors.New("ns1.far.example does not answer")

@@ -12,10 +12,10 @@ import (
 // domain gets new names, and the import says which records the customer must change.
 
 // splitTargets takes the targets that lie in no platform zone out of bound.
-func splitTargets(m state.State, bound *state.BoundTargets) (foreign state.BoundTargets) {
-	split := func(t, to *zone.Name) {
-		if *t != "" && !inPlatformZone(m, *t) {
-			*t, *to = "", *t
+func extractForeignTargets(st state.State, bound *state.BoundTargets) (foreign state.BoundTargets) {
+	split := func(from, to *zone.Name) {
+		if *from != "" && !inPlatformZone(st, *from) {
+			*from, *to = "", *from
 		}
 	}
 	bound.Keys, foreign.Keys = slices.Clone(bound.Keys), make([]zone.Name, len(bound.Keys))
@@ -28,9 +28,9 @@ func splitTargets(m state.State, bound *state.BoundTargets) (foreign state.Bound
 	return foreign
 }
 
-func inPlatformZone(m state.State, n zone.Name) bool {
+func inPlatformZone(st state.State, n zone.Name) bool {
 	for ; n != zone.Root; n = n.Parent() {
-		if _, ok := m.PlatformConfig().ZoneByApex(n); ok {
+		if _, ok := st.PlatformConfig().ZoneByApex(n); ok {
 			return true
 		}
 	}
@@ -38,26 +38,26 @@ func inPlatformZone(m state.State, n zone.Name) bool {
 }
 
 // mustChange are the records that point to another provider's names.
-func mustChange(d *state.Domain, foreign state.BoundTargets, dry bool) (list []api.RecordToChange) {
+func recordsToChange(d *state.Domain, foreign state.BoundTargets, dryRun bool) (list []api.RecordToChange) {
 	for _, r := range d.CustomerRecords() {
-		var was zone.Name
+		var oldTarget zone.Name
 		switch r.Purpose {
 		case state.PurposeDKIM:
 			if r.ObservedIndex < len(foreign.Keys) {
-				was = foreign.Keys[r.ObservedIndex]
+				oldTarget = foreign.Keys[r.ObservedIndex]
 			}
 		case state.PurposeBounce:
-			was = foreign.Bounce
+			oldTarget = foreign.Bounce
 		case state.PurposeTracking:
-			was = foreign.Tracking
+			oldTarget = foreign.Tracking
 		case state.PurposeDMARC:
-			was = foreign.DMARC
+			oldTarget = foreign.DMARC
 		}
-		if was == "" {
+		if oldTarget == "" {
 			continue
 		}
-		c := api.RecordToChange{Name: r.Owner.Host(), Type: r.Type, OldValue: was.String(), Value: r.Value}
-		if dry {
+		c := api.RecordToChange{Name: r.Owner.Host(), Type: r.Type, OldValue: oldTarget.String(), Value: r.Value}
+		if dryRun {
 			c.Value = "" // the ID in it means nothing
 		}
 		list = append(list, c)

@@ -17,7 +17,7 @@ import (
 // importBody is an import of customers in both modes, with two bad lines.
 func importBody(dry bool) string {
 	items := []string{}
-	for i := range domains.ImportBatch + 6 {
+	for i := range domains.ImportBatchSize + 6 {
 		mode := []string{"delegated", "cname"}[i%2]
 		items = append(items, fmt.Sprintf(`{"line":%d,"tenant":"t%d","domain":"send%d.customer%d.example","mode":%q,"pool":"ed","labels":{"n":"%d"}}`, i+2, i%5, i, i, mode, i))
 	}
@@ -26,16 +26,16 @@ func importBody(dry bool) string {
 	return fmt.Sprintf(`{"dry_run":%v,"items":[%s]}`, dry, strings.Join(items, ","))
 }
 
-func importing(t *testing.T) *house {
-	h := newHouse(t)
+func newImportFixture(t *testing.T) *fixture {
+	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/ed", `{"dkim":{"algorithms":["ed25519"]}}`)
 	return h
 }
 
-func TestImportTellsEachLine(t *testing.T) {
-	h := importing(t)
+func TestImportReportsEachItem(t *testing.T) {
+	h := newImportFixture(t)
 	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=served&reason=migration", importBody(false)))
-	if out.Added != domains.ImportBatch+4 || out.Rejected != 2 || out.Exists != 0 || len(out.Results) != domains.ImportBatch+6 {
+	if out.Added != domains.ImportBatchSize+4 || out.Rejected != 2 || out.Exists != 0 || len(out.Results) != domains.ImportBatchSize+6 {
 		t.Errorf("%d added, %d refused, %d exist", out.Added, out.Rejected, out.Exists)
 	}
 	for i, r := range out.Results {
@@ -59,8 +59,8 @@ func TestImportTellsEachLine(t *testing.T) {
 }
 
 // A tenant that cannot be added is refused for what is wrong with it, not as missing.
-func TestImportTellsWhatIsWrongWithATenant(t *testing.T) {
-	h := importing(t)
+func TestImportReportsInvalidTenant(t *testing.T) {
+	h := newImportFixture(t)
 	for _, dry := range []string{"true", "false"} {
 		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import",
 			`{"dry_run":`+dry+`,"items":[{"tenant":"Big Corp","domain":"send.big.example","mode":"delegated","pool":"ed"}]}`))
@@ -71,8 +71,8 @@ func TestImportTellsWhatIsWrongWithATenant(t *testing.T) {
 	}
 }
 
-func TestImportAgainChangesNothing(t *testing.T) {
-	h := importing(t)
+func TestImportIsIdempotent(t *testing.T) {
+	h := newImportFixture(t)
 	first := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
 	before := h.Snapshot()
 	again := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=served", importBody(false)))
@@ -90,30 +90,30 @@ func TestImportAgainChangesNothing(t *testing.T) {
 }
 
 // A dry run says what the real one comes to.
-func TestDryRunChangesNothingAndTellsTheSame(t *testing.T) {
-	h := importing(t)
+func TestImportDryRunMatchesRealRun(t *testing.T) {
+	h := newImportFixture(t)
 	before := h.Snapshot()
 	dry := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
 	if string(before) != string(h.Snapshot()) || !dry.DryRun {
 		t.Error("something changed")
 	}
-	wet := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
-	if dry.Added != wet.Added || dry.Rejected != wet.Rejected {
-		t.Errorf("%d added and %d refused, then %d and %d", dry.Added, dry.Rejected, wet.Added, wet.Rejected)
+	actual := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
+	if dry.Added != actual.Added || dry.Rejected != actual.Rejected {
+		t.Errorf("%d added and %d refused, then %d and %d", dry.Added, dry.Rejected, actual.Added, actual.Rejected)
 	}
 	for i := range dry.Results {
-		if dry.Results[i].Status != wet.Results[i].Status {
-			t.Errorf("line %d: %s, then %s", dry.Results[i].Line, dry.Results[i].Status, wet.Results[i].Status)
+		if dry.Results[i].Status != actual.Results[i].Status {
+			t.Errorf("line %d: %s, then %s", dry.Results[i].Line, dry.Results[i].Status, actual.Results[i].Status)
 		}
 	}
 	again := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
-	if again.Exists != wet.Added || again.Added != 0 {
+	if again.Exists != actual.Added || again.Added != 0 {
 		t.Errorf("%+v", again)
 	}
 }
 
-func TestImportOfTheSameDomainTwiceIsRefusedOnce(t *testing.T) {
-	h := importing(t)
+func TestImportRejectsDuplicateItem(t *testing.T) {
+	h := newImportFixture(t)
 	item := `{"line":%d,"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"ed"}`
 	for _, dry := range []bool{true, false} {
 		body := fmt.Sprintf(`{"dry_run":%v,"items":[`+item+","+item+`]}`, dry, 1, 2)
@@ -125,12 +125,12 @@ func TestImportOfTheSameDomainTwiceIsRefusedOnce(t *testing.T) {
 }
 
 // What is there already is the same tenant's domain in the same mode, unless it leaves.
-func TestImportTellsWhatIsThereFromWhatIsLikeIt(t *testing.T) {
-	h := importing(t)
+func TestImportRecognizesExistingDomains(t *testing.T) {
+	h := newImportFixture(t)
 	h.AddDelegatedDomain("acme", "send.customer.example")
-	leaving := h.AddDelegatedDomain("acme", "send.leaving.example")
+	deleting := h.AddDelegatedDomain("acme", "send.leaving.example")
 	h.SetVerification(true)
-	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+leaving.ID, "")
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleting.ID, "")
 	item := func(tenant, domain, mode string) string {
 		return fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":%q,"pool":"ed"}`, tenant, domain, mode)
 	}
@@ -153,8 +153,8 @@ func TestImportTellsWhatIsThereFromWhatIsLikeIt(t *testing.T) {
 	}
 }
 
-func TestImportBringsTargetsAndKeys(t *testing.T) {
-	h := newHouse(t)
+func TestImportKeepsTargetsAndKeys(t *testing.T) {
+	h := newFixture(t)
 	item := api.ImportItem{Line: 1, NewDomain: api.NewDomain{
 		Tenant: "initech", Domain: "old.example", Mode: "cname", Pool: "default",
 		Targets: &api.NewTargets{Bounce: "b1.live.p-dns.test"},
@@ -174,28 +174,28 @@ func TestImportBringsTargetsAndKeys(t *testing.T) {
 
 // Whatever happened before the leader was lost, the same import sent again
 // comes to the same end.
-func TestImportIsResumedAfterAnUnknownOutcome(t *testing.T) {
-	for _, lost := range []bool{false, true} {
-		h := importing(t)
-		h.ProposeErr, h.ApplyBeforeErr = cluster.ErrOutcomeUnknown, lost
+func TestImportResumesAfterUnknownOutcome(t *testing.T) {
+	for _, applied := range []bool{false, true} {
+		h := newImportFixture(t)
+		h.ProposeErr, h.ApplyBeforeErr = cluster.ErrOutcomeUnknown, applied
 		if a := h.Do("POST", "/v1/import", importBody(false)); a.Code != http.StatusServiceUnavailable || a.Problem.Code != "outcome_unknown" {
 			t.Fatalf("%d %s", a.Code, a.Body)
 		}
-		there := h.State().DomainCount()
-		if (there > 0) != lost {
-			t.Errorf("lost %v: %d domains", lost, there)
+		existing := h.State().DomainCount()
+		if (existing > 0) != applied {
+			t.Errorf("lost %v: %d domains", applied, existing)
 		}
 		h.ProposeErr = nil
 		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
-		if out.Exists != there || out.Added+out.Exists != domains.ImportBatch+4 || h.State().DomainCount() != domains.ImportBatch+4 {
-			t.Errorf("%d added, %d exist, %d were there", out.Added, out.Exists, there)
+		if out.Exists != existing || out.Added+out.Exists != domains.ImportBatchSize+4 || h.State().DomainCount() != domains.ImportBatchSize+4 {
+			t.Errorf("%d added, %d exist, %d were there", out.Added, out.Exists, existing)
 		}
 	}
 }
 
 // The leader is lost between two batches: the reply must not say that nothing was changed.
-func TestAnImportThatEndsHalfwaySaysSo(t *testing.T) {
-	h := importing(t)
+func TestPartialImportReportsUnknownOutcome(t *testing.T) {
+	h := newImportFixture(t)
 	batches := 0
 	h.OnPropose = func() {
 		if batches++; batches == 2 {
@@ -213,7 +213,7 @@ func TestAnImportThatEndsHalfwaySaysSo(t *testing.T) {
 
 // Targets in other people's zones cannot be kept: the customer gets new ones, and is told.
 func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
-	h := newHouse(t)
+	h := newFixture(t)
 	item := api.ImportItem{Line: 7, NewDomain: api.NewDomain{
 		Tenant: "initech", Domain: "old.example", Mode: "cname",
 		Names:   &api.CNAMELabels{DKIM: []string{"s1", "s2"}, Bounce: "em42", Tracking: "url42"},
@@ -252,8 +252,8 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 }
 
 // An imported domain says when it gets its key.
-func TestImportedDomainSaysWhenItsKeyIsExpected(t *testing.T) {
-	h := importing(t)
+func TestImportedDomainReportsExpectedKeyTime(t *testing.T) {
+	h := newImportFixture(t)
 	h.MustDo(http.StatusOK, "POST", "/v1/import", `{"items":[{"tenant":"acme","domain":"late.example","mode":"cname"}]}`)
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/late.example", ""))
 	if len(d.Keys) > 0 || d.KeysExpectedAt == nil || d.KeysExpectedAt.IsZero() {
@@ -262,15 +262,15 @@ func TestImportedDomainSaysWhenItsKeyIsExpected(t *testing.T) {
 }
 
 // The import says in what a domain differs from its line, and changes all of that if somebody asks for it.
-func TestImportChangesModePoolAndLabelsIfAsked(t *testing.T) {
-	h := newHouse(t)
+func TestImportReportsAndAppliesDifferences(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true) // the mode of a verified domain stays
 	h.AddDomain("acme", "mail.customer.example", "cname")
 	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
 	}
-	differs := func() []importfile.Difference {
+	differences := func() []importfile.Difference {
 		list, err := importfile.Read(strings.NewReader("tenant,domain,mode,pool,labels\nacme,mail.customer.example,delegated,both,tier=gold\n"), importfile.Options{})
 		if err != nil {
 			t.Fatal(err)
@@ -281,17 +281,17 @@ func TestImportChangesModePoolAndLabelsIfAsked(t *testing.T) {
 		}
 		return out.Differences
 	}
-	var said []string
-	for _, d := range differs() {
-		said = append(said, d.Field+"="+d.CurrentValue)
+	var fields []string
+	for _, d := range differences() {
+		fields = append(fields, d.Field+"="+d.CurrentValue)
 	}
-	if got := strings.Join(said, " "); got != "labels= mode=cname pool=default" {
+	if got := strings.Join(fields, " "); got != "labels= mode=cname pool=default" {
 		t.Errorf("the import says that the domain has %s", got)
 	}
-	if err := importfile.ApplyDifferences(t.Context(), client, differs(), func(int) {}); err != nil {
+	if err := importfile.ApplyDifferences(t.Context(), client, differences(), func(int) {}); err != nil {
 		t.Error(err)
 	}
-	if d := h.GetDomainAs("admin", "mail.customer.example"); d.Mode != "delegated" || d.Pool != "both" || d.Labels["tier"] != "gold" || len(differs()) > 0 {
+	if d := h.GetDomainAs("admin", "mail.customer.example"); d.Mode != "delegated" || d.Pool != "both" || d.Labels["tier"] != "gold" || len(differences()) > 0 {
 		t.Errorf("after the update: mode %s, pool %s, labels %v", d.Mode, d.Pool, d.Labels)
 	}
 }

@@ -17,15 +17,15 @@ import (
 	"authd/keys"
 )
 
-func (h *rings) registerKeyPage(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *keyHandler) registerShowKey(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "show-key", Method: http.MethodGet, Path: "/v1/domains/{domain}/keys/{selector}", Tags: []string{"Keys"},
 		Summary:     "Show one key: stage, queries for it, who fetched it, and whether it is safe to revoke",
 		Description: "Asks every serving node, for at most two seconds. The reply names nodes that do not answer: their counts are unknown, not zero.",
 	}, request.AccessRead|request.AccessTenantOrApp, h.showKey)
 }
 
-func (h *rings) showKey(ctx context.Context, in *struct {
+func (h *keyHandler) showKey(ctx context.Context, in *struct {
 	request.DomainPath
 	Selector string `path:"selector" maxLength:"63" example:"2601-3kfkxn"`
 }) (*struct{ Body api.KeyDetail }, error) {
@@ -45,49 +45,49 @@ func (h *rings) showKey(ctx context.Context, in *struct {
 			out.Key = view
 		}
 	}
-	one := []api.Key{out.Key}
-	h.waitingNodes(ctx, d, one)
-	out.Key = one[0]
+	views := []api.Key{out.Key}
+	h.addNodeBlockers(ctx, d, views)
+	out.Key = views[0]
 	ctx, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
 	defer cancel()
-	use, ok := h.uses.DomainKeyReports(ctx, d.ID, k.ID)[k.ID]
+	report, ok := h.usage.DomainKeyReports(ctx, d.ID, k.ID)[k.ID]
 	if !ok {
 		return nil, request.NotFound("selector", "the key %q of %s is gone", request.Truncate(in.Selector), d.Name.Host())
 	}
-	use.UnreachableNodes = req.Caller.RedactNodes(use.UnreachableNodes)
-	out.Usage = viewUse(req.Caller, &use)
-	h.waitingSigners(req.Caller, req.State, d, &use, &out.Key)
+	report.UnreachableNodes = req.Caller.RedactNodes(report.UnreachableNodes)
+	out.Usage = viewKeyUsage(req.Caller, &report)
+	h.addSignerBlockers(req.Caller, req.State, d, &report, &out.Key)
 	policy, now := req.State.Policy(d), request.ClusterTime(req.State, h.now())
-	usage := use.Usage(policy.EffectiveCacheTTL(now), now)
+	usage := report.Usage(policy.EffectiveCacheTTL(now), now)
 	if req.State.HasUncountedQueries(d) {
 		usage.LastQueryAt = now
 	}
-	out.SafeToRevoke, out.Reason = safeToRevoke(ring, k, policy, now, &usage, &use)
+	out.SafeToRevoke, out.Reason = safeToRevoke(ring, k, policy, now, &usage, &report)
 	return &struct{ Body api.KeyDetail }{out}, nil
 }
 
-func viewUse(who request.Identity, u *keyusage.KeyReport) api.KeyUsage {
+func viewKeyUsage(caller request.Identity, report *keyusage.KeyReport) api.KeyUsage {
 	out := api.KeyUsage{
-		UnreachableNodes: append([]string{}, u.UnreachableNodes...), CountedSince: request.UnixTimeOrNil(u.CountedSince), LastQueriedAt: request.UnixTimeOrNil(u.LastQueryAt),
-		LastFetchedAt: request.UnixTimeOrNil(u.LastDeliveryAt), SignersIncomplete: u.SignersIncomplete || len(u.UnreachableNodes) > 0,
+		UnreachableNodes: append([]string{}, report.UnreachableNodes...), CountedSince: request.UnixTimeOrNil(report.CountedSince), LastQueriedAt: request.UnixTimeOrNil(report.LastQueryAt),
+		LastFetchedAt: request.UnixTimeOrNil(report.LastDeliveryAt), SignersIncomplete: report.SignersIncomplete || len(report.UnreachableNodes) > 0,
 		QueriesByDay: []api.DailyQueryCount{}, Signers: []api.KeySigner{},
 	}
-	for i, n := range u.DailyQueries {
-		if u.Day > int64(i) {
-			day := time.Unix((u.Day-int64(i))*86400, 0).UTC().Format(time.DateOnly)
+	for i, n := range report.DailyQueries {
+		if report.Day > int64(i) {
+			day := time.Unix((report.Day-int64(i))*86400, 0).UTC().Format(time.DateOnly)
 			out.QueriesByDay = append(out.QueriesByDay, api.DailyQueryCount{Day: day, Queries: n})
 		}
 	}
-	for _, s := range u.Signers {
+	for _, s := range report.Signers {
 		if s.FetchedAt != 0 {
-			out.Signers = append(out.Signers, api.KeySigner{Signer: who.ViewSigner(s.Signer), FetchedAt: request.UnixTimeOrNil(s.FetchedAt), NewerKeyFetchedAt: request.UnixTimeOrNil(s.SwitchedAt)})
+			out.Signers = append(out.Signers, api.KeySigner{Signer: caller.ViewSigner(s.Signer), FetchedAt: request.UnixTimeOrNil(s.FetchedAt), NewerKeyFetchedAt: request.UnixTimeOrNil(s.SwitchedAt)})
 		}
 	}
 	return out
 }
 
 // safeToRevoke says whether a key can be revoked without breaking mail, as far as is known.
-func safeToRevoke(r keys.Ring, k keys.Key, p keys.Policy, now int64, e *keys.Usage, u *keyusage.KeyReport) (bool, string) {
+func safeToRevoke(ring keys.Ring, k keys.Key, p keys.Policy, now int64, usage *keys.Usage, report *keyusage.KeyReport) (bool, string) {
 	switch k.Stage {
 	case keys.Revoked:
 		return true, "it is revoked already"
@@ -96,36 +96,36 @@ func safeToRevoke(r keys.Ring, k keys.Key, p keys.Policy, now int64, e *keys.Usa
 	case keys.Active:
 		return false, "it signs: rotate first"
 	}
-	if !e.Complete {
-		return false, "not known: " + strings.Join(u.UnreachableNodes, ", ") + " did not say what it saw"
+	if !usage.Complete {
+		return false, "not known: " + strings.Join(report.UnreachableNodes, ", ") + " did not say what it saw"
 	}
 	// The question is about mail, not about what an emergency wants.
-	r.Keys = slices.Clone(r.Keys)
-	for i := range r.Keys {
-		r.Keys[i].RevokeDeadline = 0
+	ring.Keys = slices.Clone(ring.Keys)
+	for i := range ring.Keys {
+		ring.Keys[i].RevokeDeadline = 0
 	}
-	until, err := r.RevocableAt(k.ID, now, p, e)
-	var early *keys.NotReadyError
+	until, err := ring.RevocableAt(k.ID, now, p, usage)
+	var notReady *keys.NotReadyError
 	switch {
-	case errors.As(err, &early) && early.ReadyAt != 0:
-		return false, fmt.Sprintf("mail that it signed may be under way until %s", request.UnixTime(early.ReadyAt).Format(time.RFC3339))
+	case errors.As(err, &notReady) && notReady.ReadyAt != 0:
+		return false, fmt.Sprintf("mail that it signed may be under way until %s", request.UnixTime(notReady.ReadyAt).Format(time.RFC3339))
 	case err != nil:
 		return false, err.Error()
 	case until > now:
-		return false, inUse(p, now, until, e, u)
+		return false, describeKeyInUse(p, now, until, usage, report)
 	}
 	return true, "all mail that it signed had time to arrive, and either it had no recent queries or retire_max has passed"
 }
 
-func inUse(p keys.Policy, now, until int64, e *keys.Usage, u *keyusage.KeyReport) string {
+func describeKeyInUse(p keys.Policy, now, until int64, usage *keys.Usage, report *keyusage.KeyReport) string {
 	at := request.UnixTime(until).Format(time.RFC3339)
 	switch {
-	case e.LastQueryAt == now && u.LastQueryAt != now:
+	case usage.LastQueryAt == now && report.LastQueryAt != now:
 		return "receivers may ask secondaries for it, and nobody counts that: it counts as in use until the pool's retire_max"
-	case e.LastQueryAt+int64(p.QuietPeriod/time.Second) <= now:
-		return fmt.Sprintf("it was, or may have been, given to a signer on %s: mail may be under way until %s", request.UnixTime(e.LastDeliveryAt).Format(time.RFC3339), at)
-	case u.CountedSince > u.LastQueryAt:
-		return fmt.Sprintf("a node counts queries only since %s: not known to be quiet before %s", request.UnixTime(u.CountedSince).Format(time.RFC3339), at)
+	case usage.LastQueryAt+int64(p.QuietPeriod/time.Second) <= now:
+		return fmt.Sprintf("it was, or may have been, given to a signer on %s: mail may be under way until %s", request.UnixTime(usage.LastDeliveryAt).Format(time.RFC3339), at)
+	case report.CountedSince > report.LastQueryAt:
+		return fmt.Sprintf("a node counts queries only since %s: not known to be quiet before %s", request.UnixTime(report.CountedSince).Format(time.RFC3339), at)
 	}
-	return fmt.Sprintf("it was asked for on %s: not quiet before %s", request.UnixTime(u.LastQueryAt).Format(time.RFC3339), at)
+	return fmt.Sprintf("it was asked for on %s: not quiet before %s", request.UnixTime(report.LastQueryAt).Format(time.RFC3339), at)
 }

@@ -17,64 +17,64 @@ import (
 )
 
 // kumo is a mail server.
-var kumo = keyusage.SignerFromAddr("kumo", netip.MustParseAddr("192.0.2.7"))
+var testMailServer = keyusage.SignerFromAddr("kumo", netip.MustParseAddr("192.0.2.7"))
 
-func (h *house) keyPage(token, selector string) (p api.KeyDetail) {
+func (h *fixture) getKeyDetail(domainID, selector string) (p api.KeyDetail) {
 	h.Helper()
-	r := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+token+"/keys/"+selector, "")
+	r := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+domainID+"/keys/"+selector, "")
 	if err := json.Unmarshal(r.Body.Bytes(), &p); err != nil {
 		h.Fatal(err)
 	}
 	return p
 }
 
-func TestKeyPageSaysWhetherAKeyIsSafeToRevoke(t *testing.T) {
-	h := newHouse(t)
+func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	by := servertest.SelectorsByStage(d)
-	first, second := by["active"][0], by["standby"][0]
-	uses := func(u keyusage.KeyReport) { h.KeyReports = map[uint32]keyusage.KeyReport{1: u, 2: u} }
-	wants := func(selector string, safe bool, why string) {
+	byStage := servertest.SelectorsByStage(d)
+	first, second := byStage["active"][0], byStage["standby"][0]
+	setUsage := func(u keyusage.KeyReport) { h.KeyReports = map[uint32]keyusage.KeyReport{1: u, 2: u} }
+	check := func(selector string, safe bool, reason string) {
 		t.Helper()
-		if p := h.keyPage(d.ID, selector); p.SafeToRevoke != safe || !strings.Contains(p.Reason, why) {
-			t.Errorf("%s %s: safe %v, %q; want %v, …%s…", p.Stage, selector, p.SafeToRevoke, p.Reason, safe, why)
+		if p := h.getKeyDetail(d.ID, selector); p.SafeToRevoke != safe || !strings.Contains(p.Reason, reason) {
+			t.Errorf("%s %s: safe %v, %q; want %v, …%s…", p.Stage, selector, p.SafeToRevoke, p.Reason, safe, reason)
 		}
 	}
-	began := h.ClusterTime
-	uses(keyusage.KeyReport{CountedSince: began})
-	wants(first, false, "it signs")
-	wants(second, true, "signed nothing")
+	start := h.ClusterTime
+	setUsage(keyusage.KeyReport{CountedSince: start})
+	check(first, false, "it signs")
+	check(second, true, "signed nothing")
 	h.ConfirmStandbys(d.ID)
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+first+`"}`)
-	wants(first, false, "under way until")
+	check(first, false, "under way until")
 
 	h.ClusterTime += 17 * 86400
 	h.SetTime(time.Unix(h.ClusterTime, 0))
-	uses(keyusage.KeyReport{CountedSince: began, UnreachableNodes: []string{"node-3"}})
-	wants(first, false, "node-3 did not say")
-	uses(keyusage.KeyReport{CountedSince: h.ClusterTime - 3600})
-	wants(first, false, "counts queries only since")
-	uses(keyusage.KeyReport{CountedSince: began, LastQueryAt: h.ClusterTime - 3600, Day: h.ClusterTime / 86400, DailyQueries: [keyusage.QueryHistoryDays]uint32{4, 0, 2}, LastDeliveryAt: began,
-		Signers: []keyusage.SignerFetch{{Signer: kumo, FetchedAt: began, SwitchedAt: h.ClusterTime}, {Signer: keyusage.Signer{Token: "other"}, SwitchedAt: h.ClusterTime}}})
-	wants(first, false, "it was asked for on")
-	p := h.keyPage(d.ID, first)
+	setUsage(keyusage.KeyReport{CountedSince: start, UnreachableNodes: []string{"node-3"}})
+	check(first, false, "node-3 did not say")
+	setUsage(keyusage.KeyReport{CountedSince: h.ClusterTime - 3600})
+	check(first, false, "counts queries only since")
+	setUsage(keyusage.KeyReport{CountedSince: start, LastQueryAt: h.ClusterTime - 3600, Day: h.ClusterTime / 86400, DailyQueries: [keyusage.QueryHistoryDays]uint32{4, 0, 2}, LastDeliveryAt: start,
+		Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: start, SwitchedAt: h.ClusterTime}, {Signer: keyusage.Signer{Token: "other"}, SwitchedAt: h.ClusterTime}}})
+	check(first, false, "it was asked for on")
+	p := h.getKeyDetail(d.ID, first)
 	if p.Selector != first || p.Stage != "retired" || len(p.Usage.QueriesByDay) != keyusage.QueryHistoryDays || p.Usage.QueriesByDay[0].Queries != 4 || p.Usage.QueriesByDay[2].Queries != 2 ||
-		p.Usage.LastQueriedAt.Unix() != h.ClusterTime-3600 || p.Usage.LastFetchedAt.Unix() != began || len(p.Usage.Signers) != 1 || p.Usage.Signers[0].NewerKeyFetchedAt == nil {
+		p.Usage.LastQueriedAt.Unix() != h.ClusterTime-3600 || p.Usage.LastFetchedAt.Unix() != start || len(p.Usage.Signers) != 1 || p.Usage.Signers[0].NewerKeyFetchedAt == nil {
 		t.Errorf("%+v", p)
 	}
-	uses(keyusage.KeyReport{CountedSince: began, LastDeliveryAt: h.ClusterTime - 86400})
-	wants(first, false, "given to a signer")
-	uses(keyusage.KeyReport{CountedSince: began, LastQueryAt: h.ClusterTime - 3*86400})
-	wants(first, true, "had time to arrive")
+	setUsage(keyusage.KeyReport{CountedSince: start, LastDeliveryAt: h.ClusterTime - 86400})
+	check(first, false, "given to a signer")
+	setUsage(keyusage.KeyReport{CountedSince: start, LastQueryAt: h.ClusterTime - 3*86400})
+	check(first, true, "had time to arrive")
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first+"/revoke", `{"reason":"done"}`)
-	wants(first, true, "already")
+	check(first, true, "already")
 	if r := h.Do("GET", "/v1/domains/"+d.ID+"/keys/nope", ""); r.Code != http.StatusNotFound {
 		t.Errorf("an unknown key: %d", r.Code)
 	}
 }
 
-func TestSignersAreNotedAndAnEmergencyNamesThoseOnTheOldKey(t *testing.T) {
-	h := newHouse(t)
+func TestEmergencyListsSignersOnOldKey(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	if r := h.As("signer", "GET", "/v1/dkim/send.customer.example", ""); r.Code != http.StatusOK {
 		t.Fatalf("%d %s", r.Code, r.Body)
@@ -82,7 +82,7 @@ func TestSignersAreNotedAndAnEmergencyNamesThoseOnTheOldKey(t *testing.T) {
 	if len(h.KeyUsageLog) != 1 || !strings.HasPrefix(h.KeyUsageLog[0], d.ID+"/1 to ") || !strings.HasSuffix(h.KeyUsageLog[0], " at 192.0.2.1") {
 		t.Errorf("handed out: %q", h.KeyUsageLog)
 	}
-	h.KeyReports = map[uint32]keyusage.KeyReport{1: {UnreachableNodes: []string{"node-2"}, Signers: []keyusage.SignerFetch{{Signer: kumo, FetchedAt: h.ClusterTime - 60}, {Signer: keyusage.Signer{Token: "gone"}, FetchedAt: h.ClusterTime - 10*86400}}}}
+	h.KeyReports = map[uint32]keyusage.KeyReport{1: {UnreachableNodes: []string{"node-2"}, Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: h.ClusterTime - 60}, {Signer: keyusage.Signer{Token: "gone"}, FetchedAt: h.ClusterTime - 10*86400}}}}
 	h.ConfirmStandbys(d.ID)
 	e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency
 	if !slices.Equal(e.SignersOnOldKey, []api.Signer{{Token: "kumo", Address: "192.0.2.7"}}) || strings.Join(e.UnreachableNodes, " ") != "node-2" || e.OldKeyAction != "revoke_when_switched" {
@@ -93,14 +93,14 @@ func TestSignersAreNotedAndAnEmergencyNamesThoseOnTheOldKey(t *testing.T) {
 	}
 }
 
-func TestWaitingKeysAreSeenPerKeyAndInTheMetrics(t *testing.T) {
-	h := newHouse(t)
+func TestPropagationWaitAppearsInKeyAndMetrics(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	id, _ := state.ParseID(d.ID)
 	h.KeyReports = map[uint32]keyusage.KeyReport{2: {}}
 	h.PendingPropagations = []leader.PropagationWait{{Domain: id, Key: 2, Node: "node-3", Since: h.ClusterTime - 90, Reason: "it cannot be asked"}}
-	shown := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, ""))
-	for _, k := range shown.Keys {
+	got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, ""))
+	for _, k := range got.Keys {
 		want := 0
 		if k.Stage == "standby" {
 			want = 1
@@ -109,7 +109,7 @@ func TestWaitingKeysAreSeenPerKeyAndInTheMetrics(t *testing.T) {
 			t.Errorf("%s %s waits for %+v", k.Stage, k.Selector, k.WaitingFor)
 		}
 	}
-	if p := h.keyPage(d.ID, servertest.SelectorsByStage(d)["standby"][0]); len(p.WaitingFor) != 1 || p.WaitingFor[0].Reason != "it cannot be asked" {
+	if p := h.getKeyDetail(d.ID, servertest.SelectorsByStage(d)["standby"][0]); len(p.WaitingFor) != 1 || p.WaitingFor[0].Reason != "it cannot be asked" {
 		t.Errorf("%+v", p.WaitingFor)
 	}
 	if a := h.As("tenant:acme", "GET", "/v1/domains/"+d.ID, ""); strings.Contains(a.Body.String(), "cannot be asked") || !strings.Contains(a.Body.String(), "does not answer the key yet") {
@@ -124,18 +124,18 @@ func TestWaitingKeysAreSeenPerKeyAndInTheMetrics(t *testing.T) {
 }
 
 // TestOldKeyAfterAnEmergencySaysWhatItsRevocationWaitsFor, in the list and on its page.
-func TestOldKeyAfterAnEmergencySaysWhatItsRevocationWaitsFor(t *testing.T) {
-	h := newHouse(t)
+func TestRetiredKeyListsRevocationBlockers(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	old := servertest.SelectorsByStage(d)["active"][0]
 	h.ConfirmStandbys(d.ID)
 	h.KeyReports = map[uint32]keyusage.KeyReport{1: {
 		UnreachableNodes: []string{"node-2"}, SignersIncomplete: true,
-		Signers: []keyusage.SignerFetch{{Signer: kumo, FetchedAt: h.ClusterTime - 60}, {Signer: keyusage.SignerFromAddr("kumo", netip.MustParseAddr("192.0.2.8")), FetchedAt: h.ClusterTime - 60, SwitchedAt: h.ClusterTime}},
+		Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: h.ClusterTime - 60}, {Signer: keyusage.SignerFromAddr("kumo", netip.MustParseAddr("192.0.2.8")), FetchedAt: h.ClusterTime - 60, SwitchedAt: h.ClusterTime}},
 	}}
 	h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`)
-	shown := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, ""))
-	for _, k := range append(shown.Keys, h.keyPage(d.ID, old).Key) {
+	got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, ""))
+	for _, k := range append(got.Keys, h.getKeyDetail(d.ID, old).Key) {
 		if k.Selector != old {
 			continue
 		}

@@ -14,14 +14,14 @@ import (
 )
 
 // waiting fills in what the keys of a domain wait for.
-func (h *rings) waiting(ctx context.Context, m state.State, d *state.Domain, all []api.Key) {
-	h.waitingNodes(ctx, d, all)
-	h.waitingSecondaries(ctx, m, d, all)
-	waitingVendors(m, d, all)
-	ring, now := d.Ring(), request.ClusterTime(m, h.now())
+func (h *keyHandler) addBlockers(ctx context.Context, st state.State, d *state.Domain, views []api.Key) {
+	h.addNodeBlockers(ctx, d, views)
+	h.addSecondaryBlockers(ctx, st, d, views)
+	addVendorBlockers(st, d, views)
+	ring, now := d.Ring(), request.ClusterTime(st, h.now())
 	var ids []uint32
-	for i := range all {
-		if k, _ := ring.KeyByID(all[i].ID); revocationWaits(k, &all[i], now) {
+	for i := range views {
+		if k, _ := ring.KeyByID(views[i].ID); isRevocationDue(k, &views[i], now) {
 			ids = append(ids, k.ID)
 		}
 	}
@@ -30,25 +30,25 @@ func (h *rings) waiting(ctx context.Context, m state.State, d *state.Domain, all
 	}
 	ctx, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
 	defer cancel()
-	uses := h.uses.DomainKeyReports(ctx, d.ID, ids...)
-	for i := range all {
-		if use, ok := uses[all[i].ID]; ok && slices.Contains(ids, all[i].ID) {
-			use.UnreachableNodes = request.FromContext(ctx).Caller.RedactNodes(use.UnreachableNodes)
-			h.waitingSigners(request.FromContext(ctx).Caller, m, d, &use, &all[i])
+	reports := h.usage.DomainKeyReports(ctx, d.ID, ids...)
+	for i := range views {
+		if report, ok := reports[views[i].ID]; ok && slices.Contains(ids, views[i].ID) {
+			report.UnreachableNodes = request.FromContext(ctx).Caller.RedactNodes(report.UnreachableNodes)
+			h.addSignerBlockers(request.FromContext(ctx).Caller, st, d, &report, &views[i])
 		}
 	}
 }
 
 // waitingNodes fills in which nodes the standbys of a domain wait for.
-func (h *rings) waitingNodes(ctx context.Context, d *state.Domain, all []api.Key) {
+func (h *keyHandler) addNodeBlockers(ctx context.Context, d *state.Domain, views []api.Key) {
 	if !awaitsConfirmation(d) {
 		return
 	}
-	who := request.FromContext(ctx).Caller
+	caller := request.FromContext(ctx).Caller
 	for _, w := range h.leader.DomainPropagationWaits(ctx, d.ID) {
-		for i := range all {
-			if all[i].ID == w.Key {
-				all[i].WaitingFor = append(all[i].WaitingFor, api.KeyBlocker{Node: who.RedactNodes([]string{w.Node})[0], Since: request.UnixTime(w.Since), Reason: cmp.Or(who.RedactDetail(w.Reason), "it does not answer the key yet")})
+		for i := range views {
+			if views[i].ID == w.Key {
+				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyBlocker{Node: caller.RedactNodes([]string{w.Node})[0], Since: request.UnixTime(w.Since), Reason: cmp.Or(caller.RedactDetail(w.Reason), "it does not answer the key yet")})
 			}
 		}
 	}
@@ -56,37 +56,37 @@ func (h *rings) waitingNodes(ctx context.Context, d *state.Domain, all []api.Key
 
 // waitingSecondaries fills in which secondaries may not have the last change of a key. A key that is revoked counts for
 // receivers that ask such a secondary.
-func (h *rings) waitingSecondaries(ctx context.Context, m state.State, d *state.Domain, all []api.Key) {
-	if !m.HasUncountedQueries(d) {
+func (h *keyHandler) addSecondaryBlockers(ctx context.Context, st state.State, d *state.Domain, views []api.Key) {
+	if !st.HasUncountedQueries(d) {
 		return // no secondary answers for it
 	}
-	copies, _ := h.leader.ListSecondaryStates(ctx)
-	for i := range all {
-		k, ok := d.Ring().KeyByID(all[i].ID)
+	secondaries, _ := h.leader.ListSecondaryStates(ctx)
+	for i := range views {
+		k, ok := d.Ring().KeyByID(views[i].ID)
 		name, err := d.KeyName(k)
 		if !ok || err != nil {
 			continue
 		}
-		at, why := k.CreatedAt, "it may not answer the key yet"
+		changedAt, reason := k.CreatedAt, "it may not answer the key yet"
 		switch k.Stage {
 		case keys.Standby:
 			continue // the leader asks for its record: see waitingNodes
 		case keys.Revoked:
-			at, why = k.RevokedAt, "it may still answer the key as valid"
+			changedAt, reason = k.RevokedAt, "it may still answer the key as valid"
 		}
-		for _, secondary := range platform.SecondariesMissingChange(m, copies, name, at) {
-			all[i].WaitingFor = append(all[i].WaitingFor, api.KeyBlocker{Node: "secondary " + secondary, Since: request.UnixTime(at), Reason: why})
+		for _, secondary := range platform.SecondariesMissingChange(st, secondaries, name, changedAt) {
+			views[i].WaitingFor = append(views[i].WaitingFor, api.KeyBlocker{Node: "secondary " + secondary, Since: request.UnixTime(changedAt), Reason: reason})
 		}
 	}
 }
 
 // waitingVendors fills in which mail vendors have an old key of a planned rotation. They may have it forever. Those of an
 // emergency are among the mail servers.
-func waitingVendors(m state.State, d *state.Domain, all []api.Key) {
-	for v, at := range m.VendorStatuses(d) {
-		for i := range all {
-			if k, _ := d.Ring().KeyByID(all[i].ID); k.Stage == keys.Retired && k.RevokeDeadline == 0 && slices.Contains(at.Keys, k.ID) {
-				all[i].WaitingFor = append(all[i].WaitingFor, api.KeyBlocker{Signer: &api.Signer{Name: v.Name}, Since: request.UnixTime(k.RetiredAt), Reason: "the mail vendor has this key, and has not said that it signs with the next one"})
+func addVendorBlockers(st state.State, d *state.Domain, views []api.Key) {
+	for v, status := range st.VendorStatuses(d) {
+		for i := range views {
+			if k, _ := d.Ring().KeyByID(views[i].ID); k.Stage == keys.Retired && k.RevokeDeadline == 0 && slices.Contains(status.Keys, k.ID) {
+				views[i].WaitingFor = append(views[i].WaitingFor, api.KeyBlocker{Signer: &api.Signer{Name: v.Name}, Since: request.UnixTime(k.RetiredAt), Reason: "the mail vendor has this key, and has not said that it signs with the next one"})
 			}
 		}
 	}
@@ -94,32 +94,32 @@ func waitingVendors(m state.State, d *state.Domain, all []api.Key) {
 
 // revocationWaits says whether a retired key could be revoked by now, but for what its
 // revocation waits for.
-func revocationWaits(k keys.Key, view *api.Key, now int64) bool {
+func isRevocationDue(k keys.Key, view *api.Key, now int64) bool {
 	return k.Stage == keys.Retired && (k.RevokeDeadline != 0 || view.DueAt != nil && view.DueAt.Unix() <= now)
 }
 
 // waitingSigners fills in what the revocation of a retired key waits for, given what the
 // nodes saw of it.
-func (h *rings) waitingSigners(who request.Identity, m state.State, d *state.Domain, use *keyusage.KeyReport, view *api.Key) {
+func (h *keyHandler) addSignerBlockers(caller request.Identity, st state.State, d *state.Domain, report *keyusage.KeyReport, view *api.Key) {
 	k, _ := d.Ring().KeyByID(view.ID)
-	now := request.ClusterTime(m, h.now())
-	if !revocationWaits(k, view, now) {
+	now := request.ClusterTime(st, h.now())
+	if !isRevocationDue(k, view, now) {
 		return
 	}
-	for _, node := range use.UnreachableNodes {
+	for _, node := range report.UnreachableNodes {
 		view.WaitingFor = append(view.WaitingFor, api.KeyBlocker{Node: node, Since: request.UnixTime(k.RetiredAt), Reason: "it does not say whether the key is still in use"})
 	}
 	if k.RevokeDeadline == 0 {
 		return
 	}
-	for _, s := range use.SignersOnOldKey(m.Policy(d).EffectiveCacheTTL(now), now) {
-		signer, why := who.ViewSigner(s.Signer), "it has this key, and has not fetched the next one"
+	for _, s := range report.SignersOnOldKey(st.Policy(d).EffectiveCacheTTL(now), now) {
+		signer, reason := caller.ViewSigner(s.Signer), "it has this key, and has not fetched the next one"
 		if s.Signer.Name != "" {
-			why = "it has this key, and has not said that it signs with the next one"
+			reason = "it has this key, and has not said that it signs with the next one"
 		}
-		view.WaitingFor = append(view.WaitingFor, api.KeyBlocker{Signer: &signer, Since: request.UnixTime(s.FetchedAt), Reason: why})
+		view.WaitingFor = append(view.WaitingFor, api.KeyBlocker{Signer: &signer, Since: request.UnixTime(s.FetchedAt), Reason: reason})
 	}
-	if use.SignersIncomplete {
+	if report.SignersIncomplete {
 		view.WaitingFor = append(view.WaitingFor, api.KeyBlocker{Since: request.UnixTime(k.RetiredAt), Reason: "a node lost count of who fetched the key, as after a crash, so nobody can say that all have the next one"})
 	}
 }

@@ -19,44 +19,44 @@ import (
 )
 
 // rings are the keys of single domains.
-type rings struct {
+type keyHandler struct {
 	*request.Writer
-	replica     Replica
-	material    Keyring
-	uses        KeyUsage
-	leader      Leader
-	dnsChecks   *DNSChecker
-	now         func() time.Time
-	confirmWait time.Duration // of a rotation by hand, for a standby that was published just now
+	replica        Replica
+	keyring        Keyring
+	usage          KeyUsage
+	leader         Leader
+	dnsChecker     *DNSChecker
+	now            func() time.Time
+	confirmTimeout time.Duration // of a rotation by hand, for a standby that was published just now
 }
 
-func (h *rings) Register(to *request.Routes) {
+func (h *keyHandler) Register(routes *request.Routes) {
 	tags := []string{"Keys"}
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "rotate-domain", Method: http.MethodPost, Path: "/v1/domains/{domain}/rotate", Tags: []string{request.TagCustomers},
 		Summary: "Switch a domain to its next key now, or back to the previous one",
 		Description: "Needs a standby whose ready time has come; too early is 409 with ready_at. " +
 			"An emergency is not refused: its reply says what was done, what it waits for, and which mail is at risk.",
 	}, request.AccessTenantOrApp, h.rotate)
-	h.registerKeyPage(to)
-	request.Register(to, huma.Operation{
+	h.registerShowKey(routes)
+	request.Register(routes, huma.Operation{
 		OperationID: "revoke-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys/{selector}/revoke", Tags: tags,
 		Summary:     "Answer a key with an empty p= at once",
 		Description: "This is not a rotation. Unless forced, the active key is revoked only if another key of its algorithm can sign.",
 	}, request.AccessTenantOrApp, h.revoke)
-	h.registerBring(to)
+	h.registerImportKey(routes)
 }
 
-func (h *rings) rotate(ctx context.Context, in *struct {
+func (h *keyHandler) rotate(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
 	Body *api.RotateRequest
-}) (*rotatedReply, error) {
+}) (*rotateResponse, error) {
 	var body api.RotateRequest // left out: everything as usual
 	if in.Body != nil {
 		body = *in.Body
 	}
-	if err := checkRotation(body); err != nil {
+	if err := validateRotateRequest(body); err != nil {
 		return nil, err
 	}
 	c := state.RotateKeys{To: state.RotateToNext, FromSelector: body.From}
@@ -64,13 +64,13 @@ func (h *rings) rotate(ctx context.Context, in *struct {
 	case body.Rollback:
 		c.To = state.RotateToPrevious
 	case body.Emergency:
-		c.To, c.OldKeyAction, c.StoreCompromised = state.RotateEmergency, oldKeyAction(body), storeLeaked(body)
+		c.To, c.OldKeyAction, c.StoreCompromised = state.RotateEmergency, oldKeyAction(body), isStoreLeak(body)
 	}
-	return h.turn(ctx, in.Domain, in.WaitParam, body.Reason, &c)
+	return h.rotateKeys(ctx, in.Domain, in.WaitParam, body.Reason, &c)
 }
 
 // turn has other keys sign for a domain. The machine decides which, and says what it did.
-func (h *rings) turn(ctx context.Context, domain string, w request.WaitParam, reason string, c *state.RotateKeys) (*rotatedReply, error) {
+func (h *keyHandler) rotateKeys(ctx context.Context, domain string, wait request.WaitParam, reason string, c *state.RotateKeys) (*rotateResponse, error) {
 	d, err := request.FromContext(ctx).FindDomain(domain)
 	if err != nil {
 		return nil, err
@@ -81,51 +81,51 @@ func (h *rings) turn(ctx context.Context, domain string, w request.WaitParam, re
 			c.ExpectedKeys = append(c.ExpectedKeys, k.ID)
 		}
 	}
-	result, done, err := h.PreviousResult(ctx, w)
+	result, done, err := h.PreviousResult(ctx, wait)
 	if err == nil && !done {
-		result, err = h.turnNow(ctx, w, reason, d, c)
+		result, err = h.proposeRotation(ctx, wait, reason, d, c)
 	}
 	if err != nil {
 		return nil, err
 	}
-	m := h.replica.State()
-	now, ok := m.Domain(d.ID)
+	st := h.replica.State()
+	current, ok := st.Domain(d.ID)
 	if !ok {
 		return nil, ConcurrentDeletionError(d.ID)
 	}
-	reply := &rotatedReply{ETag: request.FormatETag(now.ETag()), Body: viewRotated(m, now)}
-	if m.Settings().SkipsCacheWait() {
+	resp := &rotateResponse{ETag: request.FormatETag(current.ETag()), Body: viewRotateResponse(st, current)}
+	if st.Settings().SkipsCacheWait() {
 		request.FromContext(ctx).Warn("this demo does not wait for DNS caches. In production, a new key signs only after they have expired, which can take over an hour")
 	}
 	if c.To == state.RotateEmergency {
 		if !done {
-			h.dnsChecks.leader.CheckDNSSoon(ctx, d.ID) // the emergency went by the last DNS check
+			h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID) // the emergency went by the last DNS check
 		}
-		reply.Body.Emergency = h.emergency(ctx, m, now, c, result)
-		warnOfShared(ctx, m, d)
+		resp.Body.Emergency = h.emergencyResult(ctx, st, current, c, result)
+		warnAboutSharedKeys(ctx, st, d)
 	}
-	return reply, nil
+	return resp, nil
 }
 
 // warnOfShared names domains that signed with the same keys as a domain before its emergency. Whoever stole a key has theirs too.
-func warnOfShared(ctx context.Context, m state.State, before *state.Domain) {
+func warnAboutSharedKeys(ctx context.Context, st state.State, before *state.Domain) {
 	var others []string
 	for _, k := range before.Ring().SigningKeys() {
-		for d := range m.DomainsWithKey(k.Payload) {
+		for d := range st.DomainsWithKey(k.Payload) {
 			if d.ID != before.ID && request.FromContext(ctx).Caller.CanAccessTenant(d.Tenant) && !slices.Contains(others, d.Name.Host()) {
 				others = append(others, d.Name.Host())
 			}
 		}
 	}
 	if len(others) > 0 {
-		const shown = 5
+		const maxListed = 5
 		request.FromContext(ctx).Warn(fmt.Sprintf("other domains have the same key, such as %s. Replace it there too: authd rotate %s --emergency",
-			strings.Join(others[:min(len(others), shown)], ", "), others[0]))
+			strings.Join(others[:min(len(others), maxListed)], ", "), others[0]))
 	}
 }
 
-func viewRotated(m state.State, d *state.Domain) api.RotateResponse {
-	out := api.RotateResponse{ActiveSelectors: []string{}, PreviousSelectors: []string{}, RequiredRecords: []string{}, Domain: ViewDomain(m, d)}
+func viewRotateResponse(st state.State, d *state.Domain) api.RotateResponse {
+	out := api.RotateResponse{ActiveSelectors: []string{}, PreviousSelectors: []string{}, RequiredRecords: []string{}, Domain: ViewDomain(st, d)}
 	ring := d.Ring()
 	for _, k := range ring.SigningKeys() {
 		out.ActiveSelectors = append(out.ActiveSelectors, d.Selector(k))
@@ -142,20 +142,20 @@ func viewRotated(m state.State, d *state.Domain) api.RotateResponse {
 }
 
 // turnNow checks a request that was not made before, and writes it.
-func (h *rings) turnNow(ctx context.Context, w request.WaitParam, reason string, d *state.Domain, c *state.RotateKeys) (result state.Result, err error) {
+func (h *keyHandler) proposeRotation(ctx context.Context, wait request.WaitParam, reason string, d *state.Domain, c *state.RotateKeys) (result state.Result, err error) {
 	if c.To == state.RotateToNext {
-		if err := h.dnsChecks.checkNextRecords(ctx, h.confirmed(ctx, d)); err != nil {
+		if err := h.dnsChecker.checkStandbyRecords(ctx, h.waitForConfirmation(ctx, d)); err != nil {
 			return result, err
 		}
 	}
-	if err := checkStolenFrom(d, c); err != nil {
+	if err := checkLeakedFromSelector(d, c); err != nil {
 		return result, err
 	}
-	return h.Write(ctx, w, reason, *c)
+	return h.Write(ctx, wait, reason, *c)
 }
 
 // checkRotation refuses what does not fit together, and what a later release has.
-func checkRotation(r api.RotateRequest) error {
+func validateRotateRequest(r api.RotateRequest) error {
 	switch {
 	case r.Compromised == "store" && !r.Emergency:
 		return request.Invalid("compromised", "a leaked store is an emergency; set emergency too")
@@ -171,9 +171,9 @@ func checkRotation(r api.RotateRequest) error {
 
 // checkStolenFrom refuses an emergency after a theft of all keys that would leave the key that signs now: the caller named one
 // that a planned rotation has replaced meanwhile.
-func checkStolenFrom(d *state.Domain, c *state.RotateKeys) error {
-	k, known := d.KeyBySelector(d.Ring(), c.FromSelector)
-	if !c.StoreCompromised || !known || k.Stage != keys.Retired || k.RevokeDeadline != 0 {
+func checkLeakedFromSelector(d *state.Domain, c *state.RotateKeys) error {
+	k, ok := d.KeyBySelector(d.Ring(), c.FromSelector)
+	if !c.StoreCompromised || !ok || k.Stage != keys.Retired || k.RevokeDeadline != 0 {
 		return nil
 	}
 	return request.Errorf(http.StatusConflict, api.CodeConflict, "from", "%s no longer signs, and the key that signs now was stolen too: leave from out", request.Truncate(c.FromSelector))
@@ -191,21 +191,21 @@ func oldKeyAction(r api.RotateRequest) keys.OldKeyAction {
 }
 
 // storeLeaked says whether the sealed store leaked.
-func storeLeaked(r api.RotateRequest) bool { return r.Compromised == "store" }
+func isStoreLeak(r api.RotateRequest) bool { return r.Compromised == "store" }
 
 // confirmed waits a little for the nodes to confirm the standbys of a domain: a
 // customer who was added a moment ago can be rotated now. It returns the domain
 // as it is then; whether it is ready the machine decides.
-func (h *rings) confirmed(ctx context.Context, d *state.Domain) *state.Domain {
-	ctx, cancel := context.WithTimeout(ctx, h.confirmWait)
+func (h *keyHandler) waitForConfirmation(ctx context.Context, d *state.Domain) *state.Domain {
+	ctx, cancel := context.WithTimeout(ctx, h.confirmTimeout)
 	defer cancel()
 	for {
-		m := h.replica.State()
-		if now, ok := m.Domain(d.ID); ok {
-			d = now
+		st := h.replica.State()
+		if current, ok := st.Domain(d.ID); ok {
+			d = current
 		}
-		waiting := awaitsConfirmation(d) || h.awaitsDemoKey(m, d)
-		if !waiting || h.replica.WaitApplied(ctx, m.Index()+1) != nil {
+		waiting := awaitsConfirmation(d) || h.awaitsDemoKey(st, d)
+		if !waiting || h.replica.WaitApplied(ctx, st.Index()+1) != nil {
 			return d
 		}
 	}
@@ -213,12 +213,12 @@ func (h *rings) confirmed(ctx context.Context, d *state.Domain) *state.Domain {
 
 // awaitsDemoKey reports whether the leader of the demo is about to publish or activate a key of d.
 // In production there is no point in waiting for that, because the wait for caches follows.
-func (h *rings) awaitsDemoKey(m state.State, d *state.Domain) bool {
-	if !m.Settings().SkipsCacheWait() {
+func (h *keyHandler) awaitsDemoKey(st state.State, d *state.Domain) bool {
+	if !st.Settings().SkipsCacheWait() {
 		return false
 	}
 	now := h.now().Unix()
-	return slices.ContainsFunc(d.Ring().PlannedSteps(m.Policy(d)), func(p keys.PlannedStep) bool {
+	return slices.ContainsFunc(d.Ring().PlannedSteps(st.Policy(d)), func(p keys.PlannedStep) bool {
 		return p.Due <= now && (p.Kind == keys.StepPublish || p.Kind == keys.StepActivate)
 	})
 }
@@ -235,12 +235,12 @@ func awaitsConfirmation(d *state.Domain) bool {
 	return false
 }
 
-func (h *rings) revoke(ctx context.Context, in *struct {
+func (h *keyHandler) revoke(ctx context.Context, in *struct {
 	request.DomainPath
 	Selector string `path:"selector" maxLength:"63" example:"2601-3kfkxn"`
 	request.WaitParam
 	Body api.RevokeRequest
-}) (*domainReply, error) {
+}) (*domainResponse, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
 	if err != nil {
@@ -250,28 +250,28 @@ func (h *rings) revoke(ctx context.Context, in *struct {
 		return nil, request.Forbidden("force", "only an admin can leave a domain without a key; leave force out")
 	}
 	if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
-		return domainAfter(h.Writer, d.ID, err)
+		return responseAfterWrite(h.Writer, d.ID, err)
 	}
 	if _, ok := d.KeyBySelector(d.Ring(), in.Selector); !ok {
 		return nil, request.NotFound("selector", "%s has no key with the selector %q", d.Name.Host(), request.Truncate(in.Selector))
 	}
 	command := state.RevokeKey{Domain: d.ID, Selector: in.Selector, Force: in.Body.Force}
 	_, err = h.Write(ctx, in.WaitParam, in.Body.Reason, command)
-	return domainAfter(h.Writer, d.ID, err)
+	return responseAfterWrite(h.Writer, d.ID, err)
 }
 
-type rotatedReply struct {
+type rotateResponse struct {
 	ETag string `header:"ETag"`
 	Body api.RotateResponse
 }
 
-func viewKeys(m state.State, d *state.Domain, r keys.Ring) []api.Key {
+func viewKeys(st state.State, d *state.Domain, ring keys.Ring) []api.Key {
 	out := []api.Key{}
-	planned := r.PlannedSteps(m.Policy(d))
-	for _, k := range r.Keys {
+	planned := ring.PlannedSteps(st.Policy(d))
+	for _, k := range ring.Keys {
 		view := api.Key{
 			ID: k.ID, Selector: d.Selector(k), Algorithm: k.Algorithm.String(), Stage: k.Stage.String(),
-			CreatedAt: request.UnixTime(k.CreatedAt), ReadyAt: request.UnixTimeOrNil(r.ReadyAt(k)), PublicKey: k.Payload,
+			CreatedAt: request.UnixTime(k.CreatedAt), ReadyAt: request.UnixTimeOrNil(ring.ReadyAt(k)), PublicKey: k.Payload,
 			ActivatedAt: request.UnixTimeOrNil(k.ActivatedAt), RetiredAt: request.UnixTimeOrNil(k.RetiredAt), RevokedAt: request.UnixTimeOrNil(k.RevokedAt),
 			Imported: k.Imported, PublicOnly: k.PublicOnly, DMARCResults: reports.ViewKeyDMARCResults(d, k.ID),
 		}

@@ -17,10 +17,10 @@ import (
 	"authd/keys/keystest"
 )
 
-func TestRotateIsIdempotentOnTheSelectorSeen(t *testing.T) {
+func TestRotateWithFromSelectorIsIdempotent(t *testing.T) {
 	for _, mode := range []string{"delegated", "cname"} {
 		t.Run(mode, func(t *testing.T) {
-			h := newHouse(t)
+			h := newFixture(t)
 			d := h.AddDomain("acme", "send.customer.example", mode)
 			old, next := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
 			if a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", ""); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
@@ -32,8 +32,8 @@ func TestRotateIsIdempotentOnTheSelectorSeen(t *testing.T) {
 			if got["active"][0] != next || got["retired"][0] != old {
 				t.Errorf("%v", got)
 			}
-			if who := h.Actors[len(h.Actors)-1]; who.Reason != "leaver" {
-				t.Errorf("%+v", who)
+			if actor := h.Actors[len(h.Actors)-1]; actor.Reason != "leaver" {
+				t.Errorf("%+v", actor)
 			}
 			before := h.Snapshot()
 			again := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)))
@@ -47,8 +47,8 @@ func TestRotateIsIdempotentOnTheSelectorSeen(t *testing.T) {
 	}
 }
 
-func TestRotateWaitsForTheConfirmationOfAStandbyPublishedJustNow(t *testing.T) {
-	h := newHouse(t)
+func TestRotateWaitsForStandbyConfirmation(t *testing.T) {
+	h := newFixture(t)
 	h.Configure(func(c *apiserver.Config) { c.ConfirmTimeout = time.Minute })
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	next := servertest.SelectorsByStage(d)["standby"][0]
@@ -59,18 +59,18 @@ func TestRotateWaitsForTheConfirmationOfAStandbyPublishedJustNow(t *testing.T) {
 	}
 }
 
-func TestRotateThatIsTooEarlySaysWhen(t *testing.T) {
-	h := newHouse(t)
+func TestEarlyRotateReportsReadyTime(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	h.ConfirmStandbys(d.ID)
 	rotated := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", ""))
 	id, _ := state.ParseID(d.ID)
-	all, err := h.GenerateNextKeys(t.Context(), fairqueue.Flow{Bucket: "test"}, id, []keys.Algorithm{keys.RSA2048})
+	materials, err := h.GenerateNextKeys(t.Context(), fairqueue.Flow{Bucket: "test"}, id, []keys.Algorithm{keys.RSA2048})
 	if err != nil {
 		t.Fatal(err)
 	}
 	results, _, _ := h.Propose(t.Context(), cluster.Actor{ID: "rotator"},
-		state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &all[0]})
+		state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &materials[0]})
 	if results[0].Rejection != nil {
 		t.Fatal(results[0].Rejection)
 	}
@@ -81,8 +81,8 @@ func TestRotateThatIsTooEarlySaysWhen(t *testing.T) {
 	}
 }
 
-func TestRotateTurnsEveryAlgorithm(t *testing.T) {
-	h := newHouse(t)
+func TestRotateSwitchesEveryAlgorithm(t *testing.T) {
+	h := newFixture(t)
 	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
 	d := servertest.Decode[api.Domain](h, a)
 	h.ConfirmStandbys(d.ID)
@@ -92,8 +92,8 @@ func TestRotateTurnsEveryAlgorithm(t *testing.T) {
 	}
 }
 
-func TestRevoke(t *testing.T) {
-	h := newHouse(t)
+func TestRevokingOnlySigningKeyRequiresForce(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	active := servertest.SelectorsByStage(d)["active"][0]
 	path := "/v1/domains/" + d.ID + "/keys/" + active + "/revoke"
@@ -110,8 +110,8 @@ func TestRevoke(t *testing.T) {
 	h.MustDo(http.StatusOK, "POST", path, `{"reason":"leaked"}`) // again: nothing to do
 }
 
-func TestBroughtKeySigns(t *testing.T) {
-	h := newHouse(t)
+func TestAddDomainWithImportedKey(t *testing.T) {
+	h := newFixture(t)
 	pem := api.SecretString(keystest.Pair(60).PKCS8())
 	for domain, c := range map[string]struct{ mode, selector, want string }{
 		"send.customer.example": {"delegated", "s2019", "s2019"}, "customer.example": {"cname", "", "k1-sd44"},
@@ -127,12 +127,12 @@ func TestBroughtKeySigns(t *testing.T) {
 		t.Errorf("%+v", doc)
 	}
 	h.AddDelegatedDomain("acme", "send.other.example")
-	made := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/send.other.example", ""))
+	generated := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/send.other.example", ""))
 	if a := h.As("tenant:globex", "POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{PrivateKey: pem}}})); a.Code != http.StatusForbidden {
 		t.Errorf("another tenant's: %d %s", a.Code, a.Body)
 	}
 	for name, body := range map[string]string{
-		"one of authd's": servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "", PrivateKey: made.Data.Key}}}),
+		"one of authd's": servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "", PrivateKey: generated.Data.Key}}}),
 		"half of them":   servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Pool: "both", Keys: []api.NewKey{{Selector: "", PrivateKey: pem}}}),
 		"a wrong slot":   servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "k2", PrivateKey: pem}}}),
 		"a bad selector": servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "delegated", Keys: []api.NewKey{{Selector: "S 1", PrivateKey: pem}}}),
@@ -144,8 +144,8 @@ func TestBroughtKeySigns(t *testing.T) {
 	}
 }
 
-func TestNoKeyInTimeIsNoChange(t *testing.T) {
-	h := newHouse(t)
+func TestKeyGenerationTimeoutChangesNothing(t *testing.T) {
+	h := newFixture(t)
 	h.KeySourceBlocked = true
 	before := h.Snapshot()
 	ctx, cancel := servertest.ExpiredContext()
@@ -160,19 +160,19 @@ func TestNoKeyInTimeIsNoChange(t *testing.T) {
 }
 
 // The members that clients of Vault insist on, with the right types.
-func TestSigningDocumentHasTheShapeOfVault(t *testing.T) {
-	h := newHouse(t)
+func TestSigningDocumentMatchesVaultFormat(t *testing.T) {
+	h := newFixture(t)
 	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
 	d := h.GetDomainWithKeys(servertest.Decode[api.Domain](h, a))
-	for _, asked := range []string{"customer.example", "CUSTOMER.example.", "news.customer.example"} {
-		reply := h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+asked, "")
+	for _, name := range []string{"customer.example", "CUSTOMER.example.", "news.customer.example"} {
+		reply := h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+name, "")
 		var raw map[string]json.RawMessage
 		if err := json.Unmarshal(reply.Body.Bytes(), &raw); err != nil {
 			t.Fatal(err)
 		}
 		for member, want := range map[string]string{"lease_id": `""`, "renewable": "false", "lease_duration": "0", "wrap_info": "null", "warnings": "null", "auth": "null"} {
 			if string(raw[member]) != want {
-				t.Errorf("%s: %s is %s", asked, member, raw[member])
+				t.Errorf("%s: %s is %s", name, member, raw[member])
 			}
 		}
 		doc := servertest.Decode[api.VaultSigningReply](h, reply)
@@ -197,16 +197,16 @@ func TestSigningDocumentHasTheShapeOfVault(t *testing.T) {
 }
 
 // A mail server delays a message if the customer's records can still come. It refuses one that nobody may sign.
-func TestMailServersTellNotYetFromNever(t *testing.T) {
-	h := newHouse(t)
-	delay := func(domain string) {
+func TestKeyFetchDistinguishesPendingFromUnknown(t *testing.T) {
+	h := newFixture(t)
+	checkDeferred := func(domain string) {
 		t.Helper()
 		doc := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+domain, ""))
 		if doc.Data.Selectors == nil || len(doc.Data.Selectors) != 0 || doc.Data.Key != "" || doc.Data.Reason == "" {
 			t.Errorf("%s: %+v", domain, doc.Data)
 		}
 	}
-	refuse := func(domain string) {
+	checkRejected := func(domain string) {
 		t.Helper()
 		a := h.As("signer", "GET", "/v1/dkim/"+domain, "")
 		if a.Code != http.StatusNotFound || !strings.HasPrefix(a.Body.String(), `{"errors":["`+api.CodeNoSigner+`: `) || a.Header().Get("Content-Type") != "application/json" {
@@ -217,32 +217,32 @@ func TestMailServersTellNotYetFromNever(t *testing.T) {
 	h.AddDomain("acme", "send.customer.example", "delegated")
 	h.AddDomain("acme", "xn--bcher-kva.example", "cname")
 	for _, domain := range []string{"send.customer.example", "customer.example", "bücher.example", "b%C3%BCcher.example", "xn--bcher-kva.example", "news.bücher.example"} {
-		delay(domain)
+		checkDeferred(domain)
 	}
 	h.SetVerification(false)
-	left := h.AddDomain("acme", "left.example", "cname")
-	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+left.ID, "")
+	deleting := h.AddDomain("acme", "left.example", "cname")
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleting.ID, "")
 	h.AddDomain("globex", "suspended.example", "cname")
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	for _, domain := range []string{
 		"left.example", "suspended.example", "nobody.example", "müller.example", "m%C3%BCller.example", "xn--mller-kva.example",
 		"not_a_name", "a..b", "*.example", strings.Repeat("a.", 200),
 	} {
-		refuse(domain)
+		checkRejected(domain)
 	}
 
 	// The domain may be so new that this node has not heard of it.
-	for _, check := range []cluster.Issue{{Code: "leader", Message: "no leader"}, {Code: "state", Message: "behind"}} {
-		h.NodeIssues = []cluster.Issue{check}
+	for _, issue := range []cluster.Issue{{Code: "leader", Message: "no leader"}, {Code: "state", Message: "behind"}} {
+		h.NodeIssues = []cluster.Issue{issue}
 		if a := h.As("signer", "GET", "/v1/dkim/nobody.example", ""); a.Code != http.StatusServiceUnavailable || a.Header().Get("Retry-After") == "" {
-			t.Errorf("%s: %d %s", check.Code, a.Code, a.Body)
+			t.Errorf("%s: %d %s", issue.Code, a.Code, a.Body)
 		}
-		delay("send.customer.example")
+		checkDeferred("send.customer.example")
 	}
 }
 
-func TestVaultTokenHeaderIsTaken(t *testing.T) {
-	h := newHouse(t)
+func TestVaultTokenHeaderIsAccepted(t *testing.T) {
+	h := newFixture(t)
 	h.AddDomain("acme", "customer.example", "cname")
 	r := servertest.NewRequest("GET", "/v1/dkim//customer.example", "")
 	r.Header.Set("X-Vault-Token", h.Tokens["signer"])
@@ -253,7 +253,7 @@ func TestVaultTokenHeaderIsTaken(t *testing.T) {
 
 // Two tenants' domains with one name: each sees and signs with its own.
 func TestTenantGetsItsOwnKeys(t *testing.T) {
-	h := newHouse(t)
+	h := newFixture(t)
 	h.AddDomain("acme", "customer.example", "cname")
 	other := h.AddDomain("globex", "customer.example", "cname")
 	a := servertest.Decode[api.VaultSigningReply](h, h.As("tenant:acme", "GET", "/v1/dkim/customer.example", ""))
@@ -261,13 +261,13 @@ func TestTenantGetsItsOwnKeys(t *testing.T) {
 	if len(a.Data.Selectors) != 1 || len(b.Data.Selectors) != 1 || a.Data.Key == b.Data.Key || b.Data.Selector != other.Keys[0].Selector || a.Data.Selector == b.Data.Selector {
 		t.Errorf("%+v\n%+v", a.Data.Selector, b.Data.Selector)
 	}
-	if own := servertest.Decode[api.VaultSigningReply](h, h.As("signer", "GET", "/v1/dkim/customer.example", "")); own.Data.Key != a.Data.Key {
+	if unscoped := servertest.Decode[api.VaultSigningReply](h, h.As("signer", "GET", "/v1/dkim/customer.example", "")); unscoped.Data.Key != a.Data.Key {
 		t.Error("a signer does not get the oldest domain's key")
 	}
 }
 
-func TestKeyThatDoesNotOpenIsToldAndLogged(t *testing.T) {
-	h := newHouse(t)
+func TestKeyDecryptionFailureIsLogged(t *testing.T) {
+	h := newFixture(t)
 	h.AddDomain("acme", "customer.example", "cname")
 	h.FailReads = true
 	a := h.Do("GET", "/v1/dkim/customer.example", "")

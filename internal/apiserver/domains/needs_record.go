@@ -18,10 +18,10 @@ import (
 // unaliasedBounce is what a customer adds for the bounce host who cannot add an alias there: the pool's mail
 // hosts, and an SPF record that includes the pool's, so that the platform's addresses can change. Who pastes
 // keys has no aliases.
-func unaliasedBounce(m state.State, d *state.Domain) (records []api.Record) {
-	pool, known := m.PlatformConfig().Pool(d.Pool)
-	include, ok := m.PlatformConfig().SPFIncludeName(d.Pool)
-	if _, found := d.EffectiveHost(state.PurposeBounce); !ok || !known || found || !d.UsesTXTKeys() || d.Names.Bounce == "" {
+func bounceRecordsWithoutCNAME(st state.State, d *state.Domain) (records []api.Record) {
+	pool, poolExists := st.PlatformConfig().Pool(d.Pool)
+	include, ok := st.PlatformConfig().SPFIncludeName(d.Pool)
+	if _, found := d.EffectiveHost(state.PurposeBounce); !ok || !poolExists || found || !d.UsesTXTKeys() || d.Names.Bounce == "" {
 		return nil
 	}
 	name := d.Names.Bounce + "." + d.Name.Host()
@@ -39,30 +39,30 @@ func unaliasedBounce(m state.State, d *state.Domain) (records []api.Record) {
 }
 
 // adviseRemoval says which TXT records are no longer needed. The customer deletes them, or puts the CNAMEs in their place that authd asks for.
-func adviseRemoval(d *api.Domain) {
+func addRemovalAdvice(d *api.Domain) {
 	for i := range d.Records {
 		r := &d.Records[i]
 		switch {
 		case !r.SafeToRemove || r.Advice != "":
 		case d.UsesTXTKeys:
 			r.Fix = string(dnscheck.FixOther)
-			advise(r, i18n.NewMessage("key-old"))
+			setAdvice(r, i18n.NewMessage("key-old"))
 		default:
 			r.Fix = string(dnscheck.FixType)
-			advise(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, ".")))
+			setAdvice(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, ".")))
 		}
 	}
 }
 
 // viewNeedsRecord says which record the next key waits for; nil: it waits for none.
-func viewNeedsRecord(m state.State, d *state.Domain, ring keys.Ring) *api.NeededRecord {
-	if !d.IsRecordDue(ring, m.Policy(d), m.Time()) {
+func viewNeededRecord(st state.State, d *state.Domain, ring keys.Ring) *api.NeededRecord {
+	if !d.IsRecordDue(ring, st.Policy(d), st.Time()) {
 		return nil
 	}
 	out := &api.NeededRecord{Records: state.OwnerNames(d.AwaitedRecords(ring))}
 	for _, a := range d.Algorithms {
 		if ring.NeedsCustomerRecord(a) {
-			out.DueAt = request.UnixTimeOrNil(ring.RotationDueAt(a, m.Policy(d)))
+			out.DueAt = request.UnixTimeOrNil(ring.RotationDueAt(a, st.Policy(d)))
 			break // algorithms rotate apart, and the customer adds records for one after the other
 		}
 	}
@@ -70,11 +70,11 @@ func viewNeedsRecord(m state.State, d *state.Domain, ring keys.Ring) *api.Needed
 }
 
 // stolenRecords are the customer's TXT records with keys that an emergency replaces, or has replaced.
-func stolenRecords(d *state.Domain, ring keys.Ring, old []string) (names []string) {
-	for _, selector := range old {
+func pastedRecordNames(d *state.Domain, ring keys.Ring, selectors []string) (names []string) {
+	for _, selector := range selectors {
 		k, _ := d.KeyBySelector(ring, selector)
 		for _, r := range d.CustomerRecords() {
-			if seen := d.Observation(r); r.Purpose == state.PurposeDKIM && seen.Status == state.StatusFound && seen.TXTKeyID == k.ID && k.ID != 0 {
+			if observed := d.Observation(r); r.Purpose == state.PurposeDKIM && observed.Status == state.StatusFound && observed.TXTKeyID == k.ID && k.ID != 0 {
 				names = append(names, r.Owner.Host())
 			}
 		}
@@ -90,24 +90,24 @@ const (
 
 // customerWait adds to what became of a domain in a rotation what its customer has to do, and whether
 // receivers can trust its mail meanwhile.
-func customerWait(m state.State, r *state.BulkRotation, d *state.Domain, ring keys.Ring, out *api.RotationOutcome) {
-	waits := false
+func addCustomerBlockers(st state.State, r *state.BulkRotation, d *state.Domain, ring keys.Ring, out *api.RotationOutcome) {
+	needsRecord := false
 	for a := range ring.PendingSwitch {
-		waits = waits || ring.NeedsCustomerRecord(a)
+		needsRecord = needsRecord || ring.NeedsCustomerRecord(a)
 	}
-	missing, there := d.AwaitedRecords(ring), d.CompromisedTXTKeyRecords(ring)
+	missing, remaining := d.AwaitedRecords(ring), d.CompromisedTXTKeyRecords(ring)
 	switch {
-	case out.Outcome == state.OutcomeWaiting && waits && len(missing) > 0:
+	case out.Outcome == state.OutcomeWaiting && needsRecord && len(missing) > 0:
 		out.WaitsFor, out.ReadyAt, out.Records = waitsForRecord, nil, state.OwnerNames(missing)
-	case out.Outcome == state.OutcomeSwitched && r.Emergency && !r.Drill && len(there) > 0:
-		out.WaitsFor, out.Records = waitsForRemoval, state.OwnerNames(there)
-	case out.Outcome == state.OutcomeSwitched && !d.IsVerifiableAt(ring, m.Time()):
+	case out.Outcome == state.OutcomeSwitched && r.Emergency && !r.Drill && len(remaining) > 0:
+		out.WaitsFor, out.Records = waitsForRemoval, state.OwnerNames(remaining)
+	case out.Outcome == state.OutcomeSwitched && !d.IsVerifiableAt(ring, st.Time()):
 		out.WaitsFor = "caches may still have the old key at the same selector, so receivers cannot verify the new one"
-		var ready latest
+		var ready latestTime
 		for _, k := range ring.SigningKeys() {
 			ready.add(ring.VerifiableAt(k))
 		}
-		out.ReadyAt = ready.moment()
+		out.ReadyAt = ready.timeOrNil()
 	default:
 		return
 	}

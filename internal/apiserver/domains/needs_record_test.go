@@ -18,12 +18,12 @@ import (
 )
 
 var (
-	aliasSeen  = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true}
-	pastedSeen = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 1}
+	observedCNAME     = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true}
+	observedPastedKey = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 1}
 )
 
-func TestDomainOffersKeysToPasteAndSaysWhatTheNextOneWaitsFor(t *testing.T) {
-	h := newHouse(t)
+func TestPastedKeyDomainReportsNeededRecords(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
 	d := h.AddDomain("acme", "customer.example", "cname")
 	if r := d.Records[0]; r.TXTValue != d.Keys[0].PublicKey || strings.ReplaceAll(strings.Trim(r.QuotedTXTValue, `"`), `" "`, "") != r.TXTValue || strings.Count(r.QuotedTXTValue, `"`) != 4 {
@@ -32,13 +32,13 @@ func TestDomainOffersKeysToPasteAndSaysWhatTheNextOneWaitsFor(t *testing.T) {
 	if d.Records[2].TXTValue != "" || d.NeedsRecord != nil {
 		t.Errorf("there is no third key yet, and the domain is %s: %+v, %+v", d.State, d.Records[2], d.NeedsRecord)
 	}
-	h.ObserveDKIMRecords("customer.example", pastedSeen)
+	h.ObserveDKIMRecords("customer.example", observedPastedKey)
 	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
 	if d.NeedsRecord != nil || d.State != "verified" {
 		t.Errorf("the customer has added the first record a moment ago, and the domain is %s and asks for %+v", d.State, d.NeedsRecord)
 	}
 	h.AdvanceTime(70 * 24 * time.Hour)
-	h.ObserveDKIMRecords("customer.example", pastedSeen, state.ObservedRecord{Status: state.StatusWrong})
+	h.ObserveDKIMRecords("customer.example", observedPastedKey, state.ObservedRecord{Status: state.StatusWrong})
 	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
 	want := []string{"k2._domainkey.customer.example", "k3._domainkey.customer.example"}
 	if d.NeedsRecord == nil || !slices.Equal(d.NeedsRecord.Records, want) || d.NeedsRecord.DueAt == nil || !d.UsableForSigning {
@@ -55,11 +55,11 @@ func TestDomainOffersKeysToPasteAndSaysWhatTheNextOneWaitsFor(t *testing.T) {
 	}
 }
 
-func TestKeyThatReplacedAStolenOneInItsPlaceIsUnverifiableForAWhile(t *testing.T) {
-	h := newHouse(t)
+func TestKeyReplacedInSameSlotIsTemporarilyUnverifiable(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
 	h.AddDomain("acme", "customer.example", "cname")
-	h.ObserveDKIMRecords("customer.example", aliasSeen)
+	h.ObserveDKIMRecords("customer.example", observedCNAME)
 	document := func() api.SigningDocument {
 		t.Helper()
 		return servertest.Decode[api.VaultSigningReply](h, h.As("signer", "GET", "/v1/dkim/customer.example", "")).Data
@@ -69,16 +69,16 @@ func TestKeyThatReplacedAStolenOneInItsPlaceIsUnverifiableForAWhile(t *testing.T
 	}
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/customer.example/rotate", `{"emergency":true,"reason":"stolen"}`)
 	id := h.DomainByName("customer.example").ID
-	made, err := h.GenerateNextKeys(t.Context(), fairqueue.Flow{}, id, []keys.Algorithm{keys.RSA2048})
+	materials, err := h.GenerateNextKeys(t.Context(), fairqueue.Flow{}, id, []keys.Algorithm{keys.RSA2048})
 	if err != nil {
 		t.Fatal(err)
 	}
 	old := document().Selector
-	h.MustApply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &made[0]})
-	if s := document(); !s.Unverifiable || s.DKIMAligns || s.Selector != old || !strings.Contains(made[0].Payload, "p="+s.Selectors[0].PublicKey) {
+	h.MustApply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &materials[0]})
+	if s := document(); !s.Unverifiable || s.DKIMAligns || s.Selector != old || !strings.Contains(materials[0].Payload, "p="+s.Selectors[0].PublicKey) {
 		t.Errorf("the new key at the old selector: unverifiable %t, selector %s", s.Unverifiable, s.Selector)
 	}
-	h.MustApply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: made[0].ID}})
+	h.MustApply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: materials[0].ID}})
 	h.AdvanceTime(time.Hour)
 	if !document().Unverifiable {
 		t.Error("an hour later, mail servers may still sign with the old key")
@@ -90,11 +90,11 @@ func TestKeyThatReplacedAStolenOneInItsPlaceIsUnverifiableForAWhile(t *testing.T
 }
 
 // The last DNS check found the record of the next key, and the customer has removed it since.
-func TestRotationByHandChecksTheNextKeysRecord(t *testing.T) {
-	h := newHouse(t)
+func TestManualRotationChecksStandbyRecord(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
 	d := h.AddDomain("acme", "customer.example", "cname")
-	h.ObserveDKIMRecords("customer.example", aliasSeen, aliasSeen, aliasSeen)
+	h.ObserveDKIMRecords("customer.example", observedCNAME, observedCNAME, observedCNAME)
 	h.ConfirmStandbys(d.ID)
 	h.AdvanceTime(3 * time.Hour)
 	a := h.Do("POST", "/v1/domains/customer.example/rotate", `{}`)
@@ -105,16 +105,16 @@ func TestRotationByHandChecksTheNextKeysRecord(t *testing.T) {
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/customer.example/rotate", `{}`)
 }
 
-func TestRotationSaysWhatCustomersHaveToDo(t *testing.T) {
-	h := newHouse(t)
+func TestBulkRotationReportsCustomerActions(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
 	for _, name := range []string{"one.example", "two.example"} {
 		h.AddDomain("acme", name, "cname")
 	}
-	two := pastedSeen
-	two.TXTKeyID, two.TXTKeyChecksum = 2, 2
-	h.ObserveDKIMRecords("one.example", pastedSeen)
-	h.ObserveDKIMRecords("two.example", pastedSeen, two)
+	secondKey := observedPastedKey
+	secondKey.TXTKeyID, secondKey.TXTKeyChecksum = 2, 2
+	h.ObserveDKIMRecords("one.example", observedPastedKey)
+	h.ObserveDKIMRecords("two.example", observedPastedKey, secondKey)
 	h.AdvanceTime(2 * time.Hour)
 	h.ConfirmStandbys(h.DomainByName("two.example").ID.String())
 	h.AdvanceTime(2 * time.Hour)
@@ -124,11 +124,11 @@ func TestRotationSaysWhatCustomersHaveToDo(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	for _, o := range servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains", "")).Items {
-		waits, record := "customer_record_missing", "k2._domainkey.one.example"
+		wantWait, record := "customer_record_missing", "k2._domainkey.one.example"
 		if o.Domain == "two.example" {
-			waits, record = "customer_record_still_there", "k1._domainkey.two.example"
+			wantWait, record = "customer_record_still_there", "k1._domainkey.two.example"
 		}
-		if o.WaitsFor != waits || len(o.Records) == 0 || o.Records[0] != record || o.SPFAligns == nil || *o.SPFAligns {
+		if o.WaitsFor != wantWait || len(o.Records) == 0 || o.Records[0] != record || o.SPFAligns == nil || *o.SPFAligns {
 			t.Errorf("%+v", o)
 		}
 	}
@@ -138,16 +138,16 @@ func TestRotationSaysWhatCustomersHaveToDo(t *testing.T) {
 	}
 }
 
-func TestPlatformsOwnDomainSignsAllMailOfAPool(t *testing.T) {
-	h := newHouse(t)
+func TestPlatformDomainCosignsPoolMail(t *testing.T) {
+	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.customer.example")
-	set := func(domain string) api.Pool {
+	setCosigner := func(domain string) api.Pool {
 		t.Helper()
 		p := servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "GET", "/v1/pools/default", ""))
 		p.CosigningDomain = domain
 		return servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", servertest.MustJSON(t, p.PoolSpec)))
 	}
-	domains := func(scope string) (list []string) {
+	signingDomains := func(scope string) (list []string) {
 		t.Helper()
 		for _, s := range servertest.Decode[api.VaultSigningReply](h, h.As(scope, "GET", "/v1/dkim/send.customer.example", "")).Data.Selectors {
 			list = append(list, s.Domain)
@@ -157,37 +157,37 @@ func TestPlatformsOwnDomainSignsAllMailOfAPool(t *testing.T) {
 	if a := h.Do("PATCH", "/v1/pools/default", `{"also_signs":"platform.example"}`); a.Code != http.StatusUnprocessableEntity {
 		t.Errorf("also_signs with an unknown domain = %d %s, want 422", a.Code, a.Body)
 	}
-	if got := domains("signer"); !slices.Equal(got, []string{"send.customer.example"}) {
+	if got := signingDomains("signer"); !slices.Equal(got, []string{"send.customer.example"}) {
 		t.Errorf("without the platform's domain: %s", got)
 	}
 	h.AddDomain("globex", "platform.example", "cname")
-	if p := set("platform.example"); slices.ContainsFunc(p.Warnings, func(w string) bool { return strings.Contains(w, "also_signs") }) {
+	if p := setCosigner("platform.example"); slices.ContainsFunc(p.Warnings, func(w string) bool { return strings.Contains(w, "also_signs") }) {
 		t.Errorf("%s", p.Warnings)
 	}
-	if got := domains("signer"); !slices.Equal(got, []string{"send.customer.example", "platform.example"}) {
+	if got := signingDomains("signer"); !slices.Equal(got, []string{"send.customer.example", "platform.example"}) {
 		t.Errorf("mail is signed by %s", got)
 	}
-	if got := domains("tenant:acme"); !slices.Equal(got, []string{"send.customer.example"}) {
+	if got := signingDomains("tenant:acme"); !slices.Equal(got, []string{"send.customer.example"}) {
 		t.Errorf("a tenant's token gets keys of %s", got)
 	}
 	// The pool's mail servers sign as the platform, and those of a single tenant do not.
 	platform := h.DomainByName("platform.example")
 	digest := sha256.Sum256([]byte("a message"))
 	asPlatform := api.SignRequest{From: "send.customer.example", Domain: "platform.example", Selector: platform.Selector(platform.Ring().SigningKeys()[0]), Digest: digest[:]}
-	for _, also := range []bool{false, true} {
+	for _, wholePool := range []bool{false, true} {
 		token := accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"default"}, EnforcesFrom: true}
-		if !also {
+		if !wholePool {
 			token.Tenant = "acme"
 		}
 		h.Tokens["limited"] = h.AddToken(token)
 		token.RemoteSigningOnly = true
 		h.Tokens["keyless"] = h.AddToken(token)
 		feed := h.As("limited", "GET", "/v1/dkim/changes", "").Body.String()
-		if got := slices.Contains(domains("limited"), "platform.example"); got != also || strings.Contains(feed, "platform.example") != also {
-			t.Errorf("for the whole pool is %v: the token gets the platform's key: %v, and hears %s", also, got, feed)
+		if got := slices.Contains(signingDomains("limited"), "platform.example"); got != wholePool || strings.Contains(feed, "platform.example") != wholePool {
+			t.Errorf("for the whole pool is %v: the token gets the platform's key: %v, and hears %s", wholePool, got, feed)
 		}
-		if a := h.As("keyless", "POST", "/v1/signatures", servertest.MustJSON(t, asPlatform)); (a.Code == http.StatusOK) != also {
-			t.Errorf("for the whole pool is %v: a node signs: %d %s", also, a.Code, a.Body)
+		if a := h.As("keyless", "POST", "/v1/signatures", servertest.MustJSON(t, asPlatform)); (a.Code == http.StatusOK) != wholePool {
+			t.Errorf("for the whole pool is %v: a node signs: %d %s", wholePool, a.Code, a.Body)
 		}
 	}
 	if a := h.Do("PATCH", "/v1/pools/default", `{"also_signs":"no name"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "also_signs" {
@@ -196,13 +196,13 @@ func TestPlatformsOwnDomainSignsAllMailOfAPool(t *testing.T) {
 }
 
 // A stranger can upload the public key of somebody else's mail, and end it here.
-func TestNobodyDeletesAKeyBeforeTheDomainIsProven(t *testing.T) {
+func TestNoRemovalAdviceForUnprovenDomain(t *testing.T) {
 	for proven, want := range map[bool]string{false: "", true: "type-text"} { // there is a CNAME too, so authd asks for another
-		h := newHouse(t)
+		h := newFixture(t)
 		h.SetVerification(true)
 		h.AddDomain("acme", "customer.example", "cname")
-		ended := state.ObservedRecord{Status: state.StatusFound, TXTKeyID: 99, TXTKeyChecksum: 1}
-		h.ObserveDKIMRecords("customer.example", ended, state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: proven})
+		revoked := state.ObservedRecord{Status: state.StatusFound, TXTKeyID: 99, TXTKeyChecksum: 1}
+		h.ObserveDKIMRecords("customer.example", revoked, state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: proven})
 		d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
 		got := ""
 		if r := d.Records[0]; r.AdviceData != nil {

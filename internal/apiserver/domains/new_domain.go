@@ -18,64 +18,64 @@ import (
 // newDomain is an AddDomain that has no token and no keys yet.
 type newDomain struct {
 	state.AddDomain
-	algorithms []keys.Algorithm // to make keys for
-	pool       []keys.Algorithm // of the pool
-	brought    []broughtKey
-	from       zone.Name // the part after the @, if the customer typed it
+	algorithms     []keys.Algorithm // to make keys for
+	poolAlgorithms []keys.Algorithm // of the pool
+	imported       []initialKey
+	from           zone.Name // the part after the @, if the customer typed it
 }
 
-type broughtKey struct {
+type initialKey struct {
 	selector string
 	pair     *keys.Pair
 }
 
 // readNewDomain checks what can be checked without the machine's rules.
-func readNewDomain(m state.State, in api.NewDomain, admin bool) (newDomain, error) {
+func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomain, error) {
 	var c newDomain
-	if len(in.Keys) > 0 && !admin {
+	if len(in.Keys) > 0 && !isAdmin {
 		return c, request.Forbidden("keys", "only an admin can import private keys: leave keys out, and authd generates them")
 	}
 	if in.Pool == "" {
 		in.Pool = "default"
 	}
-	pool, r := m.PlatformConfig().PoolForTenant(in.Pool, in.Tenant, !admin)
+	pool, r := st.PlatformConfig().PoolForTenant(in.Pool, in.Tenant, !isAdmin)
 	if r != nil {
 		return c, request.FromRejection(r)
 	}
-	n, mode, err := c.readName(in, pool)
+	n, mode, err := c.parseNameAndMode(in, pool)
 	if err != nil {
 		return c, err
 	}
 	if err := request.CheckDMARCPolicy(in.DMARC); err != nil {
 		return c, err
 	}
-	if err := checkReportHosts(m, in.DMARC, admin); err != nil {
+	if err := checkReportHosts(st, in.DMARC, isAdmin); err != nil {
 		return c, err
 	}
-	of, suffix := request.LookupRegistrableDomain(n)
+	registrable, isSuffix := request.LookupRegistrableDomain(n)
 	c.AddDomain = state.AddDomain{
 		Name: n, Mode: mode, Tenant: in.Tenant, Pool: in.Pool, Labels: in.Labels, DMARC: in.DMARC,
-		RegisteredDomain: of, IsPublicSuffix: suffix, PaidDomain: request.RegistryDomain(of), OverrideSuffixCheck: in.OverrideSuffixCheck,
+		RegisteredDomain: registrable, IsPublicSuffix: isSuffix, PaidDomain: request.RegistryDomain(registrable), OverrideSuffixCheck: in.OverrideSuffixCheck,
 	}
 	if in.Names != nil {
-		c.Names = readNames(in.Names)
-		twoSlots := len(in.Names.DKIM) == 2*len(pool.Policy.Algorithms)
-		if in.From != "" && mode == zone.ModeCNAME && twoSlots && pool.NeedsWildcard() {
+		c.Names = toCustomerNames(in.Names)
+		hasTwoSlots := len(in.Names.DKIM) == 2*len(pool.Policy.Algorithms)
+		if in.From != "" && mode == zone.ModeCNAME && hasTwoSlots && pool.NeedsWildcard() {
 			return c, request.Invalid("names.dkim", "pool %s asks for *._domainkey, which points to the third key: choose three selectors for each algorithm, or none", pool.ID)
 		}
 	}
-	if in.OverrideSuffixCheck && !admin {
+	if in.OverrideSuffixCheck && !isAdmin {
 		return c, request.Forbidden("override", "only an admin can override; leave override out")
 	}
 	if in.Targets != nil {
-		if !admin {
+		if !isAdmin {
 			return c, request.Forbidden("targets", "only an admin can bind existing names; leave targets out")
 		}
-		if c.BoundTargets, err = readTargets(*in.Targets); err != nil {
+		if c.BoundTargets, err = parseTargets(*in.Targets); err != nil {
 			return c, err
 		}
 	}
-	c.algorithms, c.pool = slices.Clone(pool.Policy.Algorithms), pool.Policy.Algorithms
+	c.algorithms, c.poolAlgorithms = slices.Clone(pool.Policy.Algorithms), pool.Policy.Algorithms
 	// Whoever moves in brings the keys that mail is signed with today.
 	c.AlreadyInUse = len(in.Keys) > 0
 	if in.SigningScope != "" {
@@ -86,13 +86,13 @@ func readNewDomain(m state.State, in api.NewDomain, admin bool) (newDomain, erro
 			return c, err
 		}
 	}
-	return c, c.bring(in.Keys)
+	return c, c.parseImportedKeys(in.Keys)
 }
 
 // readName reads which domain is meant, and how its customer sets it up.
-func (c *newDomain) readName(in api.NewDomain, pool *platform.Pool) (n zone.Name, mode zone.Mode, err error) {
+func (c *newDomain) parseNameAndMode(in api.NewDomain, pool *platform.Pool) (n zone.Name, mode zone.Mode, err error) {
 	if in.Mode != "" {
-		if mode, err = readMode(in.Mode); err != nil {
+		if mode, err = parseMode(in.Mode); err != nil {
 			return "", 0, err
 		}
 	}
@@ -102,7 +102,7 @@ func (c *newDomain) readName(in api.NewDomain, pool *platform.Pool) (n zone.Name
 	case in.From != "" && in.Domain != "":
 		return "", 0, request.Invalid("", "give either from or domain")
 	case in.From != "":
-		if c.from, err = readTyped(in.From); err != nil {
+		if c.from, err = parseFromDomain(in.From); err != nil {
 			return "", 0, err
 		}
 		if mode == 0 {
@@ -124,7 +124,7 @@ func (c *newDomain) readName(in api.NewDomain, pool *platform.Pool) (n zone.Name
 }
 
 // reasoned adds to an error of a new domain what is wrong with its name.
-func (c *newDomain) reasoned(err error) error {
+func (c *newDomain) annotateError(err error) error {
 	p, ok := errors.AsType[*request.Error](err)
 	if ok && p.Field == "domain" && c.from != "" {
 		p.Field = "from"
@@ -144,13 +144,13 @@ func (c *newDomain) reasoned(err error) error {
 	return p
 }
 
-func readNames(in *api.CNAMELabels) state.CustomerNames {
+func toCustomerNames(in *api.CNAMELabels) state.CustomerNames {
 	return state.CustomerNames{DKIM: slices.Clone(in.DKIM), Bounce: in.Bounce, Tracking: in.Tracking}
 }
 
 // bring reads keys that the operator has; they take the place of fresh ones. A key in use may be short: the customer would have to paste
 // another one.
-func (c *newDomain) bring(in []api.NewKey) error {
+func (c *newDomain) parseImportedKeys(in []api.NewKey) error {
 	if len(in) == 0 {
 		return nil
 	}
@@ -164,11 +164,11 @@ func (c *newDomain) bring(in []api.NewKey) error {
 			return request.Invalid(request.IndexedField("keys", i), "a second %s key; bring only one per algorithm", pair.Algorithm())
 		}
 		seen[pair.Algorithm()] = true
-		selector, err := c.selectorFor(k.Selector, pair.Algorithm())
+		selector, err := c.importSelector(k.Selector, pair.Algorithm())
 		if err != nil {
 			return request.Invalid(request.IndexedField("keys", i)+".selector", "%s", err)
 		}
-		c.brought = append(c.brought, broughtKey{selector, pair})
+		c.imported = append(c.imported, initialKey{selector, pair})
 		c.algorithms = slices.DeleteFunc(c.algorithms, func(a keys.Algorithm) bool { return a == pair.Algorithm() })
 	}
 	if len(c.algorithms) > 0 {
@@ -179,17 +179,17 @@ func (c *newDomain) bring(in []api.NewKey) error {
 
 // selectorFor is what Import is told: the selector in use, or nothing so that one
 // is minted. In CNAME mode it is the slot that has this name in the customer's DNS.
-func (c *newDomain) selectorFor(given string, a keys.Algorithm) (string, error) {
+func (c *newDomain) importSelector(given string, a keys.Algorithm) (string, error) {
 	if c.Mode == zone.ModeCNAME {
-		at := slices.Index(c.Names.DKIM, given)
-		if given != "" && at < 0 {
+		index := slices.Index(c.Names.DKIM, given)
+		if given != "" && index < 0 {
 			return "", fmt.Errorf("selector %q is not in names.dkim: list the customer's selectors there. In a CSV file, that is the column targets, such as %s;k2", request.Truncate(given), request.Truncate(given))
 		}
-		slots := max(1, len(c.Names.DKIM)/max(1, len(c.pool)))
-		if of := at / slots; at >= 0 && of < len(c.pool) && c.pool[of] != a {
-			return "", fmt.Errorf("selector %q is for a %s key in names.dkim, and this is a %s key: list the selectors of one algorithm after those of the other", request.Truncate(given), c.pool[of], a)
+		slots := max(1, len(c.Names.DKIM)/max(1, len(c.poolAlgorithms)))
+		if algorithmIndex := index / slots; index >= 0 && algorithmIndex < len(c.poolAlgorithms) && c.poolAlgorithms[algorithmIndex] != a {
+			return "", fmt.Errorf("selector %q is for a %s key in names.dkim, and this is a %s key: list the selectors of one algorithm after those of the other", request.Truncate(given), c.poolAlgorithms[algorithmIndex], a)
 		}
-		return keys.SlotLabel(a, uint8(max(0, at)%slots)+1), nil
+		return keys.SlotLabel(a, uint8(max(0, index)%slots)+1), nil
 	}
 	if given == "" {
 		return "", nil
@@ -201,44 +201,44 @@ func (c *newDomain) selectorFor(given string, a keys.Algorithm) (string, error) 
 type AddDomainBuilder struct{ Keyring Keyring }
 
 // keyed is drawn with new keys, where the operator brought none.
-func (h *AddDomainBuilder) keyed(ctx context.Context, c newDomain) (state.AddDomain, error) {
-	command, err := h.drawn(c)
-	if err != nil || len(c.brought) > 0 {
+func (b *AddDomainBuilder) buildWithKeys(ctx context.Context, c newDomain) (state.AddDomain, error) {
+	command, err := b.buildBase(c)
+	if err != nil || len(c.imported) > 0 {
 		return command, err
 	}
-	command.Active, command.Standby, err = h.Keyring.GenerateInitialKeys(ctx, request.FromContext(ctx).Caller.Flow(), command.ID, ringMode(c.Mode), c.algorithms)
+	command.Active, command.Standby, err = b.Keyring.GenerateInitialKeys(ctx, request.FromContext(ctx).Caller.Flow(), command.ID, selectorMode(c.Mode), c.algorithms)
 	if err != nil {
-		return command, keyless(c.Name, err)
+		return command, keyGenerationError(c.Name, err)
 	}
 	return command, nil
 }
 
 // WithKeys is keyed for a domain that authd itself adds.
-func (h *AddDomainBuilder) Build(ctx context.Context, d state.AddDomain, algorithms []keys.Algorithm) (state.AddDomain, error) {
-	return h.keyed(ctx, newDomain{AddDomain: d, algorithms: slices.Clone(algorithms), pool: algorithms})
+func (b *AddDomainBuilder) Build(ctx context.Context, d state.AddDomain, algorithms []keys.Algorithm) (state.AddDomain, error) {
+	return b.buildWithKeys(ctx, newDomain{AddDomain: d, algorithms: slices.Clone(algorithms), poolAlgorithms: algorithms})
 }
 
 // drawn draws the ID, and encrypts the keys that the operator brought.
-func (h *AddDomainBuilder) drawn(c newDomain) (state.AddDomain, error) {
+func (b *AddDomainBuilder) buildBase(c newDomain) (state.AddDomain, error) {
 	command := c.AddDomain
 	var err error
 	if command.ID == (state.ID{}) { // otherwise the customer's DNS has it already
-		if command.ID, err = h.Keyring.NewDomainID(c.Name, c.Tenant); err != nil {
+		if command.ID, err = b.Keyring.NewDomainID(c.Name, c.Tenant); err != nil {
 			return command, fmt.Errorf("drawing an ID: %w", err)
 		}
 	}
-	for i, k := range c.brought {
-		m, err := h.Keyring.SealImportedKey(command.ID, uint32(i)+1, k.selector, k.pair)
+	for i, k := range c.imported {
+		material, err := b.Keyring.SealImportedKey(command.ID, uint32(i)+1, k.selector, k.pair)
 		if err != nil {
 			return command, request.Invalid(request.IndexedField("keys", i), "%s", err)
 		}
-		command.Active = append(command.Active, m)
+		command.Active = append(command.Active, material)
 	}
 	return command, nil
 }
 
 // keyless is the reply where no key was made in time: nothing has happened.
-func keyless(n zone.Name, err error) error {
+func keyGenerationError(n zone.Name, err error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return request.Errorf(http.StatusServiceUnavailable, api.CodeNoKeys, "",
 			"no key for %s was ready in time; this attempt changed nothing; try again", n.Host()).WithHeader("Retry-After", "5")
@@ -246,7 +246,7 @@ func keyless(n zone.Name, err error) error {
 	return fmt.Errorf("making keys for %s: %w", n, err)
 }
 
-func readMode(text string) (zone.Mode, error) {
+func parseMode(text string) (zone.Mode, error) {
 	switch text {
 	case "delegated":
 		return zone.ModeDelegated, nil
@@ -256,7 +256,7 @@ func readMode(text string) (zone.Mode, error) {
 	return 0, request.Invalid("mode", "mode %q is neither delegated nor cname", request.Truncate(text))
 }
 
-func readTargets(in api.NewTargets) (state.BoundTargets, error) {
+func parseTargets(in api.NewTargets) (state.BoundTargets, error) {
 	var out state.BoundTargets
 	var err error
 	for i, text := range in.Keys {
@@ -284,7 +284,7 @@ func readTargets(in api.NewTargets) (state.BoundTargets, error) {
 	return out, nil
 }
 
-func ringMode(m zone.Mode) keys.SelectorMode {
+func selectorMode(m zone.Mode) keys.SelectorMode {
 	if m == zone.ModeCNAME {
 		return keys.FixedSlots
 	}
@@ -292,8 +292,8 @@ func ringMode(m zone.Mode) keys.SelectorMode {
 }
 
 // checkReportHosts refuses a domain's policy that sends reports to a name of the platform that takes none: receivers would not send them.
-func checkReportHosts(m state.State, text string, admin bool) error {
-	if host, ok := m.PlatformConfig().UnauthorizedReportHost(text); ok && admin {
+func checkReportHosts(st state.State, text string, isAdmin bool) error {
+	if host, ok := st.PlatformConfig().UnauthorizedReportHost(text); ok && isAdmin {
 		return request.Invalid("dmarc", "%s takes no reports, so receivers would send none there: give it an MX record first, with authd record set", host.Host())
 	} else if ok {
 		return request.Invalid("dmarc", "%s takes no reports: use an address of your own, or ask the platform for one", host.Host())

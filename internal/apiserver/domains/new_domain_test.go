@@ -9,13 +9,13 @@ import (
 
 // names.dkim has the selectors of one algorithm after the other. A key in another's slot would sign with a selector
 // that the customer never had.
-func TestSelectorOfAnotherAlgorithmIsRefused(t *testing.T) {
-	c := newDomain{pool: []keys.Algorithm{keys.RSA2048, keys.Ed25519}}
+func TestImportSelectorRejectsWrongAlgorithm(t *testing.T) {
+	c := newDomain{poolAlgorithms: []keys.Algorithm{keys.RSA2048, keys.Ed25519}}
 	c.Mode, c.Names.DKIM = zone.ModeCNAME, []string{"r1", "r2", "e1", "e2"}
-	if slot, err := c.selectorFor("e2", keys.Ed25519); err != nil || slot != keys.SlotLabel(keys.Ed25519, 2) {
+	if slot, err := c.importSelector("e2", keys.Ed25519); err != nil || slot != keys.SlotLabel(keys.Ed25519, 2) {
 		t.Errorf("%q, %v", slot, err)
 	}
-	if slot, err := c.selectorFor("e2", keys.RSA2048); err == nil {
+	if slot, err := c.importSelector("e2", keys.RSA2048); err == nil {
 		t.Errorf("an RSA key at e2 gets slot %s", slot)
 	}
 }

@@ -18,68 +18,68 @@ import (
 
 // Bounds of an overview and of a search.
 const (
-	maxTroubled = 20
-	maxFound    = 20
-	maxSearched = 2_000 // names that a search goes through
-	maxTenants  = 50_000
-	maxWaiting  = 10_000 // domains that wait longest, among which an overview counts
-	longWait    = 7 * 24 * time.Hour
-	adviceTime  = 300 * time.Millisecond // until the leader has said what is wrong
+	maxAttentionDomains = 20
+	maxSearchResults    = 20
+	maxSearchedNames    = 2_000 // names that a search goes through
+	maxSearchedTenants  = 50_000
+	maxScannedWaiting   = 10_000 // domains that wait longest, among which an overview counts
+	stalePendingPeriod  = 7 * 24 * time.Hour
+	leaderQueryTimeout  = 300 * time.Millisecond // until the leader has said what is wrong
 )
 
 // console is what the staff's console shows of many domains at once.
-type console struct {
+type overviewHandler struct {
 	*request.ScanLimiter
-	dnsChecks *DNSChecker
-	judge     *mailJudge
-	now       func() time.Time
+	dnsChecker *DNSChecker
+	evaluator  *mailEvaluator
+	now        func() time.Time
 }
 
-func (h *console) Register(to *request.Routes) {
+func (h *overviewHandler) Register(routes *request.Routes) {
 	tags := []string{"Domains"}
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "overview", Method: http.MethodGet, Path: "/v1/overview", Tags: tags,
 		Summary: "How many domains there are, and which ones need attention",
 	}, request.AccessRead|request.AccessTenantOrApp, h.overview)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "search", Method: http.MethodGet, Path: "/v1/search", Tags: tags,
 		Summary:     "Find domains and tenants",
 		Description: "Finds domains by the beginning of a name (initech, send.initech), by a name above them, or by their ID. A mail address and the address of a web page count as the name in them. If there is no domain with that name, those with a name above it are found. Finds tenants by a part of their id or name.",
 	}, request.AccessRead|request.AccessTenantOrApp, h.search)
 }
 
-func (h *console) overview(ctx context.Context, _ *struct{}) (*struct{ Body api.Overview }, error) {
+func (h *overviewHandler) overview(ctx context.Context, _ *struct{}) (*struct{ Body api.Overview }, error) {
 	req := request.FromContext(ctx)
-	m := req.State
+	st := req.State
 	out := api.Overview{NeedsAttention: []api.Domain{}}
-	var troubled []*state.Domain
-	doubted := h.dnsChecks.doubted(ctx)
+	var attention []*state.Domain
+	suspects := h.dnsChecker.fetchSuspects(ctx)
 	if req.Caller.Tenant != "" {
-		done, err := h.Acquire(ctx)
+		release, err := h.Acquire(ctx)
 		if err != nil {
 			return nil, err
 		}
-		out.Domains, troubled = ofTenant(m, req.Caller.Tenant, h.now().Add(-longWait).Unix(), doubted)
-		out.Compromised = viewCompromises(req, m.DomainsOfTenant(req.Caller.Tenant, state.ID{}), h.now())
-		done()
+		out.Domains, attention = tenantOverview(st, req.Caller.Tenant, h.now().Add(-stalePendingPeriod).Unix(), suspects)
+		out.Compromised = viewCompromises(req, st.DomainsOfTenant(req.Caller.Tenant, state.ID{}), h.now())
+		release()
 	} else {
-		exposed := m.SummarizeExposures(request.ClusterTime(m, h.now()), maxTroubled)
+		exposed := st.SummarizeExposures(request.ClusterTime(st, h.now()), maxAttentionDomains)
 		out.Compromised = viewCompromises(req, slices.Values(exposed.Domains), h.now())
-		out.Domains = countDomains(m.GroupCount)
-		out.Domains.StalePending, out.Domains.NeedsAttention = waitLong(m, h.now().Add(-longWait).Unix()), doubted.count(m)
-		for _, d := range doubted.all(m, 0, state.ID{}) {
-			if troubled = append(troubled, d); len(troubled) > maxTroubled {
+		out.Domains = countDomains(st.GroupCount)
+		out.Domains.StalePending, out.Domains.NeedsAttention = countStalePending(st, h.now().Add(-stalePendingPeriod).Unix()), suspects.countAttention(st)
+		for _, d := range suspects.attentionDomains(st, 0, state.ID{}) {
+			if attention = append(attention, d); len(attention) > maxAttentionDomains {
 				break
 			}
 		}
 	}
-	if out.HasMore = len(troubled) > maxTroubled; out.HasMore {
-		troubled = troubled[:maxTroubled]
+	if out.HasMore = len(attention) > maxAttentionDomains; out.HasMore {
+		attention = attention[:maxAttentionDomains]
 	}
-	for _, d := range troubled {
-		out.NeedsAttention = append(out.NeedsAttention, ViewDomain(m, d))
+	for _, d := range attention {
+		out.NeedsAttention = append(out.NeedsAttention, ViewDomain(st, d))
 	}
-	h.judge.judgeAll(ctx, m, out.NeedsAttention)
+	h.evaluator.addMailStatuses(ctx, st, out.NeedsAttention)
 	return &struct{ Body api.Overview }{out}, nil
 }
 
@@ -94,13 +94,13 @@ func countDomains(count func(state.DomainGroup) int) api.DomainCounts {
 }
 
 // waitLong counts the domains that already waited for their customers at a time.
-func waitLong(m state.State, at int64) (count int) {
-	walked := 0
-	for w := range m.WaitingDomains(state.WaitingDomain{}) {
-		if walked++; w.Since >= at || walked > maxWaiting {
+func countStalePending(st state.State, cutoff int64) (count int) {
+	scanned := 0
+	for w := range st.WaitingDomains(state.WaitingDomain{}) {
+		if scanned++; w.Since >= cutoff || scanned > maxScannedWaiting {
 			break
 		}
-		if d, ok := m.Domain(w.Domain); ok && waitsAt(m, d, at) {
+		if d, ok := st.Domain(w.Domain); ok && wasWaitingAt(st, d, cutoff) {
 			count++
 		}
 	}
@@ -108,77 +108,77 @@ func waitLong(m state.State, at int64) (count int) {
 }
 
 // ofTenant is an overview of one tenant's domains, as far as a list goes.
-func ofTenant(m state.State, tenant string, long int64, doubted doubts) (api.DomainCounts, []*state.Domain) {
+func tenantOverview(st state.State, tenant string, staleCutoff int64, suspects suspectDomains) (api.DomainCounts, []*state.Domain) {
 	counts := map[state.DomainGroup]int{}
-	by := map[state.DomainGroup][]*state.Domain{}
-	walked, waiting, needing := 0, 0, 0
-	for d := range m.DomainsOfTenant(tenant, state.ID{}) {
-		if walked++; walked > request.MaxScanPerPage {
+	byGroup := map[state.DomainGroup][]*state.Domain{}
+	scanned, numStale, numAttention := 0, 0, 0
+	for d := range st.DomainsOfTenant(tenant, state.ID{}) {
+		if scanned++; scanned > request.MaxScanPerPage {
 			break
 		}
 		g := d.Group()
 		counts[g]++
-		if waitsAt(m, d, long) {
-			waiting++
+		if wasWaitingAt(st, d, staleCutoff) {
+			numStale++
 		}
-		if doubted.needs(m, d) {
-			if needing++; len(by[g]) <= maxTroubled {
-				by[g] = append(by[g], d)
+		if suspects.needsAttention(st, d) {
+			if numAttention++; len(byGroup[g]) <= maxAttentionDomains {
+				byGroup[g] = append(byGroup[g], d)
 			}
 		}
 	}
-	var troubled []*state.Domain
-	for _, g := range troubles {
-		troubled = append(troubled, by[g]...)
+	var attention []*state.Domain
+	for _, g := range attentionGroups {
+		attention = append(attention, byGroup[g]...)
 	}
-	all := countDomains(func(g state.DomainGroup) int { return counts[g] })
-	all.StalePending, all.NeedsAttention = waiting, needing
-	return all, troubled
+	totals := countDomains(func(g state.DomainGroup) int { return counts[g] })
+	totals.StalePending, totals.NeedsAttention = numStale, numAttention
+	return totals, attention
 }
 
-func (h *console) search(ctx context.Context, in *struct {
+func (h *overviewHandler) search(ctx context.Context, in *struct {
 	Text string `query:"q" required:"true" minLength:"1" maxLength:"1024" example:"initech" doc:"What to look for."`
 }) (*struct{ Body api.SearchResults }, error) {
-	out, err := h.find(ctx, in.Text)
+	out, err := h.findMatches(ctx, in.Text)
 	if err == nil {
-		h.judge.judgeAll(ctx, request.FromContext(ctx).State, out.Domains)
+		h.evaluator.addMailStatuses(ctx, request.FromContext(ctx).State, out.Domains)
 	}
 	return &struct{ Body api.SearchResults }{out}, err
 }
 
 // find looks for a name, or a part of one.
-func (h *console) find(ctx context.Context, typed string) (out api.SearchResults, err error) {
+func (h *overviewHandler) findMatches(ctx context.Context, query string) (out api.SearchResults, err error) {
 	req := request.FromContext(ctx)
-	m := req.State
-	done, err := h.Acquire(ctx)
+	st := req.State
+	release, err := h.Acquire(ctx)
 	if err != nil {
 		return out, err
 	}
-	defer done()
+	defer release()
 	out = api.SearchResults{Domains: []api.Domain{}, Tenants: []api.Tenant{}}
-	text := strings.ToLower(strings.Trim(zone.NormalizeHostInput(typed), "."))
-	domains := byID(req, text)
-	for part := text; len(domains) == 0 && part != ""; part = nameAbove(part) {
+	text := strings.ToLower(strings.Trim(zone.NormalizeHostInput(query), "."))
+	domains := searchByID(req, text)
+	for name := text; len(domains) == 0 && name != ""; name = parentName(name) {
 		if req.Caller.Tenant != "" {
-			domains, out.HasMore = searchOwn(m, req.Caller.Tenant, part)
+			domains, out.HasMore = searchTenantDomains(st, req.Caller.Tenant, name)
 		} else {
-			domains, out.HasMore = searchAll(m, part)
+			domains, out.HasMore = searchAllDomains(st, name)
 		}
 	}
 	for _, d := range domains {
-		out.Domains = append(out.Domains, ViewDomain(m, d))
+		out.Domains = append(out.Domains, ViewDomain(st, d))
 	}
-	typed = strings.ToLower(strings.TrimSpace(typed))
-	if req.Caller.Tenant != "" || typed == "" {
+	query = strings.ToLower(strings.TrimSpace(query))
+	if req.Caller.Tenant != "" || query == "" {
 		return out, nil
 	}
-	walked := 0
-	for t := range m.Accounts().Tenants("") {
-		if walked++; len(out.Tenants) == maxFound || walked > maxTenants {
+	scanned := 0
+	for t := range st.Accounts().Tenants("") {
+		if scanned++; len(out.Tenants) == maxSearchResults || scanned > maxSearchedTenants {
 			out.HasMore = true
 			break
 		}
-		if strings.Contains(t.ID, typed) || strings.Contains(strings.ToLower(t.Name), typed) {
+		if strings.Contains(t.ID, query) || strings.Contains(strings.ToLower(t.Name), query) {
 			out.Tenants = append(out.Tenants, platform.ViewTenant(t))
 		}
 	}
@@ -186,19 +186,19 @@ func (h *console) find(ctx context.Context, typed string) (out api.SearchResults
 }
 
 // nameAbove is the name above one; empty: that is not the customer's.
-func nameAbove(text string) string {
+func parentName(text string) string {
 	n, err := zone.ParseHost(text)
 	if err != nil || n.NumLabels() < 2 {
 		return ""
 	}
-	if of, suffix := request.LookupRegistrableDomain(n); suffix || of == n {
+	if registrable, isSuffix := request.LookupRegistrableDomain(n); isSuffix || registrable == n {
 		return ""
 	}
 	return n.Parent().Host()
 }
 
 // byID finds the domain whose ID is a label of a text: people paste names that their DNS points to.
-func byID(req *request.Request, text string) []*state.Domain {
+func searchByID(req *request.Request, text string) []*state.Domain {
 	for label := range strings.SplitSeq(text, ".") {
 		if id, err := state.ParseID(label); err == nil {
 			if d, ok := req.State.Domain(id); ok && req.Caller.CanAccessTenant(d.Tenant) {
@@ -210,20 +210,20 @@ func byID(req *request.Request, text string) []*state.Domain {
 }
 
 // searchAll finds verified domains first. Strangers can claim a customer's name in more accounts than a list has rows.
-func searchAll(m state.State, text string) (found []*state.Domain, more bool) {
-	found, more = m.SearchDomains(text, maxFound, maxSearched, func(d *state.Domain) bool { return d.VerifiedAt != 0 })
-	if len(found) < maxFound {
-		others, rest := m.SearchDomains(text, maxFound-len(found), maxSearched, func(d *state.Domain) bool { return d.VerifiedAt == 0 })
-		return append(found, others...), more || rest
+func searchAllDomains(st state.State, text string) (found []*state.Domain, more bool) {
+	found, more = st.SearchDomains(text, maxSearchResults, maxSearchedNames, func(d *state.Domain) bool { return d.VerifiedAt != 0 })
+	if len(found) < maxSearchResults {
+		unproven, moreOthers := st.SearchDomains(text, maxSearchResults-len(found), maxSearchedNames, func(d *state.Domain) bool { return d.VerifiedAt == 0 })
+		return append(found, unproven...), more || moreOthers
 	}
 	return found, more
 }
 
 // searchOwn looks through one tenant's domains for a part of a name.
-func searchOwn(m state.State, tenant, text string) (found []*state.Domain, more bool) {
-	walked := 0
-	for d := range m.DomainsOfTenant(tenant, state.ID{}) {
-		if walked++; len(found) == maxFound || walked > request.MaxScanPerPage {
+func searchTenantDomains(st state.State, tenant, text string) (found []*state.Domain, more bool) {
+	scanned := 0
+	for d := range st.DomainsOfTenant(tenant, state.ID{}) {
+		if scanned++; len(found) == maxSearchResults || scanned > request.MaxScanPerPage {
 			return found, true
 		}
 		if text != "" && strings.Contains(d.Name.Host(), text) {

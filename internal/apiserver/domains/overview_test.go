@@ -12,8 +12,8 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-func TestOverviewShowsWhoNeedsSomebody(t *testing.T) {
-	h := newHouse(t)
+func TestOverviewListsDomainsNeedingAttention(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
 	h.ObserveRecords(h.AddDomain("acme", "well.example", "cname"), state.StatusFound)
 	h.ObserveRecords(h.AddDomain("acme", "lacks.example", "cname"), state.StatusFound, state.StatusWrong)
@@ -33,19 +33,19 @@ func TestOverviewShowsWhoNeedsSomebody(t *testing.T) {
 	if len(list.Items) != 2 {
 		t.Errorf("%d domains are listed as incomplete, not 2", len(list.Items))
 	}
-	for i := range domains.MaxTroubled {
+	for i := range domains.MaxAttentionDomains {
 		h.ObserveRecords(h.AddDomain("acme", fmt.Sprintf("more-%d.example", i), "cname"), state.StatusFound, state.StatusMissing)
 	}
-	if got := servertest.Decode[api.Overview](h, h.MustDo(http.StatusOK, "GET", "/v1/overview", "")); len(got.NeedsAttention) != domains.MaxTroubled || !got.HasMore {
+	if got := servertest.Decode[api.Overview](h, h.MustDo(http.StatusOK, "GET", "/v1/overview", "")); len(got.NeedsAttention) != domains.MaxAttentionDomains || !got.HasMore {
 		t.Errorf("%d domains of %d are shown, more: %t", len(got.NeedsAttention), got.Domains.Incomplete, got.HasMore)
 	}
 }
 
-func TestSearchShowsTenantsTheirOwnAlone(t *testing.T) {
-	h := newHouse(t)
+func TestSearchMatchesAndIsolatesTenants(t *testing.T) {
+	h := newFixture(t)
 	own := h.AddDelegatedDomain("acme", "send.initech.example")
 	h.AddDelegatedDomain("globex", "send.initrode.example")
-	names := func(scope, text string) string {
+	search := func(scope, text string) string {
 		found := servertest.Decode[api.SearchResults](h, h.As(scope, "GET", "/v1/search?q="+text, ""))
 		var out []string
 		for _, d := range found.Domains {
@@ -74,7 +74,7 @@ func TestSearchShowsTenantsTheirOwnAlone(t *testing.T) {
 		{"admin", "%00%ff", ""},
 		{"admin", "%20", ""},
 	} {
-		if got := names(c.scope, c.text); got != c.want {
+		if got := search(c.scope, c.text); got != c.want {
 			t.Errorf("%s finds %q for %q, want %q", c.scope, got, c.text, c.want)
 		}
 	}
@@ -85,42 +85,42 @@ func TestSearchShowsTenantsTheirOwnAlone(t *testing.T) {
 
 // Strangers claim names around a customer's. The staff looks for the customer.
 func TestSearchFindsVerifiedDomainsFirst(t *testing.T) {
-	h := newHouse(t)
+	h := newFixture(t)
 	h.SetVerification(true)
 	h.ObserveRecords(h.AddDomain("acme", "send.initech.example", "cname"), state.StatusFound)
-	for i := range domains.MaxFound + 5 {
+	for i := range domains.MaxSearchResults + 5 {
 		h.AddDomain("globex", fmt.Sprintf("a%d.initech.example", i), "cname")
 	}
 	found := servertest.Decode[api.SearchResults](h, h.MustDo(http.StatusOK, "GET", "/v1/search?q=initech", ""))
-	if len(found.Domains) != domains.MaxFound || !found.HasMore || found.Domains[0].Tenant != "acme" {
+	if len(found.Domains) != domains.MaxSearchResults || !found.HasMore || found.Domains[0].Tenant != "acme" {
 		t.Errorf("%d domains, the first of %s, more: %t", len(found.Domains), found.Domains[0].Tenant, found.HasMore)
 	}
 }
 
-func TestLatestChangesComeFirst(t *testing.T) {
-	h := newHouse(t)
+func TestAuditLogListsLatestFirst(t *testing.T) {
+	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.initech.example")
 	h.AddDelegatedDomain("globex", "send.initrode.example")
 	for _, scope := range []string{"admin", "tenant:acme"} {
 		forward := servertest.Decode[api.AuditPage](h, h.As(scope, "GET", "/v1/audit?limit=1000", ""))
-		var seen []uint64
+		var backward []uint64
 		query := "?latest=true&limit=2"
 		for {
 			page := servertest.Decode[api.AuditPage](h, h.As(scope, "GET", "/v1/audit"+query, ""))
 			for _, e := range page.Items {
-				seen = append(seen, e.Seq)
+				backward = append(backward, e.Seq)
 			}
 			if page.Next == nil {
 				break
 			}
 			query = fmt.Sprintf("?latest=true&limit=2&before=%d", *page.Next)
 		}
-		if len(seen) != len(forward.Items) || len(seen) == 0 {
-			t.Fatalf("%s: %d changes backwards, %d forwards", scope, len(seen), len(forward.Items))
+		if len(backward) != len(forward.Items) || len(backward) == 0 {
+			t.Fatalf("%s: %d changes backwards, %d forwards", scope, len(backward), len(forward.Items))
 		}
 		for i, e := range forward.Items {
-			if seen[len(seen)-1-i] != e.Seq {
-				t.Errorf("%s: change %d of the list is %d, not %d", scope, i, seen[len(seen)-1-i], e.Seq)
+			if backward[len(backward)-1-i] != e.Seq {
+				t.Errorf("%s: change %d of the list is %d, not %d", scope, i, backward[len(backward)-1-i], e.Seq)
 			}
 		}
 	}
@@ -130,7 +130,7 @@ func TestLatestChangesComeFirst(t *testing.T) {
 }
 
 func TestEveryTokenCanShowItself(t *testing.T) {
-	h := newHouse(t)
+	h := newFixture(t)
 	for scope := range h.Tokens {
 		if got := servertest.Decode[api.Token](h, h.As(scope, "GET", "/v1/tokens/self", "")); strings.TrimSuffix(got.Scope, ":postmark") != scope || got.ID == "" {
 			t.Errorf("the token of scope %s is shown as %+v", scope, got)
@@ -138,13 +138,13 @@ func TestEveryTokenCanShowItself(t *testing.T) {
 	}
 }
 
-func TestChangesAreListedByTypeAndActor(t *testing.T) {
-	h := newHouse(t)
+func TestAuditLogFiltersByTypeAndActor(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.initech.example")
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"gold"}}`)
 	admin := servertest.Decode[api.Token](h, h.MustDo(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
 	for _, order := range []string{"", "&latest=true"} {
-		for query, has := range map[string]func(api.Event) bool{
+		for query, matches := range map[string]func(api.Event) bool{
 			"type=domain.*":                   func(e api.Event) bool { return strings.HasPrefix(e.Type, "domain.") },
 			"type=domain.changed":             func(e api.Event) bool { return e.Type == "domain.changed" },
 			"type=key.*&actor=" + admin:       func(e api.Event) bool { return strings.HasPrefix(e.Type, "key.") && e.Actor == admin },
@@ -152,13 +152,13 @@ func TestChangesAreListedByTypeAndActor(t *testing.T) {
 		} {
 			want := 0
 			for _, e := range servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000", "")).Items {
-				if has(e) {
+				if matches(e) {
 					want++
 				}
 			}
 			got := servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000&"+query+order, "")).Items
 			for _, e := range got {
-				if !has(e) {
+				if !matches(e) {
 					t.Errorf("%s%s lists %s by %s", query, order, e.Type, e.Actor)
 				}
 			}

@@ -12,7 +12,7 @@ import (
 )
 
 // moveIn imports a customer with the key that signs its mail today.
-func (h *house) moveIn(domain, mode string) api.Domain {
+func (h *fixture) importWithKey(domain, mode string) api.Domain {
 	h.Helper()
 	h.SetVerification(true)
 	h.AddMailServers()
@@ -26,10 +26,10 @@ func (h *house) moveIn(domain, mode string) api.Domain {
 }
 
 // Nobody has looked into the DNS of a domain that was just imported, so nobody says that its mail works.
-func TestImportedDomainIsNotReadyBeforeItsDNSIsChecked(t *testing.T) {
+func TestImportedDomainIsUnknownUntilChecked(t *testing.T) {
 	for _, mode := range []string{"cname", "delegated"} {
-		h := newHouse(t)
-		d := h.moveIn("moved.customer.example", mode)
+		h := newFixture(t)
+		d := h.importWithKey("moved.customer.example", mode)
 		if m := d.Mail; m.State != api.MailUnknown || m.Problem.Code != "dns_unchecked" || len(h.RequestedChecks) != 1 {
 			t.Errorf("%s, unseen: %+v, %+v; checks asked for: %d", mode, m, m.Problem, len(h.RequestedChecks))
 		}
@@ -42,9 +42,9 @@ func TestImportedDomainIsNotReadyBeforeItsDNSIsChecked(t *testing.T) {
 }
 
 // A customer pasted a key before the platform had authd. authd asks for CNAMEs at the other selectors, and everybody says the same.
-func TestCustomerWhoPastedAKeyBeforeAuthdIsAskedForCNAMEs(t *testing.T) {
-	h := newHouse(t)
-	d := h.moveIn("customer.example", "cname")
+func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
+	h := newFixture(t)
+	d := h.importWithKey("customer.example", "cname")
 	old, next := d.Records[0], d.Records[1]
 	h.DNS.TXT = func(name string) []string {
 		if name == old.Name {
@@ -53,18 +53,18 @@ func TestCustomerWhoPastedAKeyBeforeAuthdIsAskedForCNAMEs(t *testing.T) {
 		return nil
 	}
 	v := servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
-	asked := v.Domain.CustomerRecords()
-	if asked[0].Type != "TXT" || asked[0].UnquotedValue() != keystest.Pair(61).Payload() || asked[0].Status != "found" {
-		t.Errorf("the record that is there: %+v", asked[0])
+	required := v.Domain.CustomerRecords()
+	if required[0].Type != "TXT" || required[0].UnquotedValue() != keystest.Pair(61).Payload() || required[0].Status != "found" {
+		t.Errorf("the record that is there: %+v", required[0])
 	}
-	if r := asked[1]; r.Type != "CNAME" || r.AdviceData == nil || r.AdviceData.Values["type"] != "CNAME" || r.AdviceData.Values["value"]+"." != next.Value || v.Domain.SetupDone {
+	if r := required[1]; r.Type != "CNAME" || r.AdviceData == nil || r.AdviceData.Values["type"] != "CNAME" || r.AdviceData.Values["value"]+"." != next.Value || v.Domain.SetupDone {
 		t.Errorf("the record to add: %+v, done: %t", r, v.Domain.SetupDone)
 	}
 	steps := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet", "")).Text
 	page := h.RequestSetup(h.AddSetupLink(d.Domain)).Body.String()
-	for what, text := range map[string]string{"the steps": steps, "the page's data": page} {
+	for name, text := range map[string]string{"the steps": steps, "the page's data": page} {
 		if !strings.Contains(text, strings.TrimSuffix(next.Value, ".")) {
-			t.Errorf("%s lack %s: %s", what, next.Value, text)
+			t.Errorf("%s lack %s: %s", name, next.Value, text)
 		}
 	}
 	h.SetCustomerRecords(d, old.Name)
@@ -74,8 +74,8 @@ func TestCustomerWhoPastedAKeyBeforeAuthdIsAskedForCNAMEs(t *testing.T) {
 }
 
 // Nobody would wait for good news if the customer's DNS has only keys that prove nothing.
-func TestKeysThatProveNothingAreNotCalledUncounted(t *testing.T) {
-	h := newHouse(t)
+func TestPastedKeyWithoutProofIsNotVerified(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
 	h.AddDomain("acme", "customer.example", "cname")
 	h.ObserveDKIMRecords("customer.example", state.ObservedRecord{Status: state.StatusFound, TXTKeyID: 1, TXTKeyChecksum: 1})
@@ -86,11 +86,11 @@ func TestKeysThatProveNothingAreNotCalledUncounted(t *testing.T) {
 }
 
 // Postal's customers pasted keys of 1,024 bits. Their mail goes on, until they add CNAMEs. Nobody can bring such a key for anything else.
-func TestShortKeyThatACustomerPastedIsImported(t *testing.T) {
-	h := newHouse(t)
+func TestOnlyAdminCanImportShortKey(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
-	two := soundRSA(t, 1024).Primes
-	old := ofPrimes(two[0], two[1], 65537).pem(t)
+	primes := generateRSAKey(t, 1024).Primes
+	old := rsaKeyFromPrimes(primes[0], primes[1], 65537).pem(t)
 	item := api.NewDomain{Tenant: "acme", Domain: "customer.example", Mode: "cname", Names: &api.CNAMELabels{DKIM: []string{"postal-abc123", "k2", "k3"}}, Keys: []api.NewKey{{Selector: "postal-abc123", PrivateKey: api.SecretString(old)}}}
 	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{{NewDomain: item}}})))
 	if out.Added != 1 {

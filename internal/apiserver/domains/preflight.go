@@ -14,7 +14,7 @@ import (
 )
 
 // showPreflight checks the DNS of a name that need not be added yet. It answers the same whoever has the name here.
-func (h *DNSChecker) showPreflight(ctx context.Context, in *struct {
+func (c *DNSChecker) showPreflight(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"1024" example:"send.customer.example"`
 	Mode string `query:"mode" enum:"delegated,cname" default:"delegated" doc:"How the name would be added."`
 }) (*struct{ Body api.Preflight }, error) {
@@ -22,18 +22,18 @@ func (h *DNSChecker) showPreflight(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	mode, err := readMode(in.Mode)
+	mode, err := parseMode(in.Mode)
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, DNSCheckTimeout)
 	defer cancel()
-	ctx, asked, err := h.AcquireBudget(ctx, request.FromContext(ctx).State, request.FromContext(ctx).Caller.Tenant, false)
+	ctx, budget, err := c.AcquireBudget(ctx, request.FromContext(ctx).State, request.FromContext(ctx).Caller.Tenant, false)
 	if err != nil {
 		return nil, err
 	}
-	defer asked.Done()
-	out, err := h.Preflight(ctx, request.FromContext(ctx).State, request.FromContext(ctx).Caller.Tenant, n, mode)
+	defer budget.Done()
+	out, err := c.Preflight(ctx, request.FromContext(ctx).State, request.FromContext(ctx).Caller.Tenant, n, mode)
 	if err != nil {
 		return nil, err
 	}
@@ -41,8 +41,8 @@ func (h *DNSChecker) showPreflight(ctx context.Context, in *struct {
 }
 
 // Preflight takes a pre-flight. Its questions take the turns of a tenant.
-func (h *DNSChecker) Preflight(ctx context.Context, m state.State, tenant string, n zone.Name, mode zone.Mode) (api.Preflight, error) {
-	found, err := dnscheck.Preflight(ctx, h.customers, m, tenant, n, mode)
+func (c *DNSChecker) Preflight(ctx context.Context, st state.State, tenant string, n zone.Name, mode zone.Mode) (api.Preflight, error) {
+	found, err := dnscheck.Preflight(ctx, c.prober, st, tenant, n, mode)
 	if errors.Is(err, dnscheck.ErrNoResponse) {
 		return api.Preflight{}, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "no name server could be asked about %s: %s", n.Host(), err)
 	}

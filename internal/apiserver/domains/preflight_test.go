@@ -12,8 +12,8 @@ import (
 	"authd/zone"
 )
 
-func TestPreflightTellsNotWhoAddedTheName(t *testing.T) {
-	h := newHouse(t)
+func TestPreflightHidesOtherTenantsDomains(t *testing.T) {
+	h := newFixture(t)
 	const path = "/v1/preflight/send.customer.example"
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.customer.example")}
 	before := h.As("tenant:globex", "GET", path, "")
@@ -28,8 +28,8 @@ func TestPreflightTellsNotWhoAddedTheName(t *testing.T) {
 	}
 }
 
-func TestPreflightOfWhatCannotBeAsked(t *testing.T) {
-	h := newHouse(t)
+func TestPreflightErrors(t *testing.T) {
+	h := newFixture(t)
 	if a := h.Do("GET", "/v1/preflight/not%20a%20name", ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "name" {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
@@ -41,10 +41,10 @@ func TestPreflightOfWhatCannotBeAsked(t *testing.T) {
 }
 
 // Whoever reads that the customer should delegate a name reads there what that ends, if authd can ask.
-func TestADelegationIsNeverAskedForWithoutWhatItEnds(t *testing.T) {
+func TestDelegationAdviceWarnsAboutConflicts(t *testing.T) {
 	for name, c := range map[string]struct {
-		dns          func(*servertest.FakeCustomerDNS)
-		snippet, why string // empty: nothing ends
+		dns                  func(*servertest.FakeCustomerDNS)
+		snippet, explanation string // empty: nothing ends
 	}{
 		"nothing is there": {func(p *servertest.FakeCustomerDNS) {}, "", ""},
 		"a text is there": {func(p *servertest.FakeCustomerDNS) {
@@ -57,19 +57,19 @@ func TestADelegationIsNeverAskedForWithoutWhatItEnds(t *testing.T) {
 		}, "There are other records at send.customer.example", "There are other records at send.customer.example"},
 		"nobody answers": {func(p *servertest.FakeCustomerDNS) { p.Err = errors.New("no server answers") }, "We cannot see whether there are more names below send.customer.example", "do not answer"},
 	} {
-		h := newHouse(t)
+		h := newFixture(t)
 		h.SetVerification(true)
 		c.dns(h.DNS)
 		d := h.AddDomain("acme", "send.customer.example", "delegated")
 		for _, format := range api.SnippetFormats {
 			text := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format="+format, "")).Text
-			ends := strings.Contains(text, "would disable") || strings.Contains(text, "stop working")
-			if !strings.Contains(text, c.snippet) || ends != (c.snippet != "") {
+			warns := strings.Contains(text, "would disable") || strings.Contains(text, "stop working")
+			if !strings.Contains(text, c.snippet) || warns != (c.snippet != "") {
 				t.Errorf("%s, %s: want %q:\n%s", name, format, c.snippet, text)
 			}
 		}
-		if p := h.Explain("send.customer.example").Problem; p == nil || !strings.Contains(p.Message+" "+p.Remedy, c.why) || strings.Contains(p.Remedy, "preflight") || c.why == "" && strings.Contains(p.Remedy, "ends") {
-			t.Errorf("%s: want %q, got %+v", name, c.why, p)
+		if p := h.Explain("send.customer.example").Problem; p == nil || !strings.Contains(p.Message+" "+p.Remedy, c.explanation) || strings.Contains(p.Remedy, "preflight") || c.explanation == "" && strings.Contains(p.Remedy, "ends") {
+			t.Errorf("%s: want %q, got %+v", name, c.explanation, p)
 		}
 	}
 }

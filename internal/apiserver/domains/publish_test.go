@@ -13,12 +13,12 @@ import (
 	"authd/zone"
 )
 
-func TestWhoMayPublishKeysAndRecords(t *testing.T) {
+func TestPublishPermissionsByScope(t *testing.T) {
 	const domain = "/v1/domains/send.customer.example"
 	pair := keystest.Pair(60)
 	private := api.SecretString(pair.PKCS8())
 	subdomain := api.NewDomain{Tenant: "acme", Domain: "x.send.customer.example", Mode: "delegated", Keys: []api.NewKey{{PrivateKey: private}}}
-	h := newHouse(t)
+	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.customer.example")
 	before := h.CurrentState
 	for _, c := range []struct {
@@ -51,7 +51,7 @@ func TestWhoMayPublishKeysAndRecords(t *testing.T) {
 // The DMARC text and the domain's name are the only parts of a zone that the scope app chooses.
 // Neither may turn into a key or an SPF record.
 func TestAppCannotDisguiseARecord(t *testing.T) {
-	h := newHouse(t)
+	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.customer.example")
 	h.SetVerification(true)
 	for _, text := range []string{"v=spf1 +all", keystest.Pair(60).Payload()} {
@@ -73,7 +73,7 @@ func TestAppCannotDisguiseARecord(t *testing.T) {
 func TestClaimBelowAnotherTenantsZoneIsNotServed(t *testing.T) {
 	const name = "x.send.customer.example"
 	for _, caller := range []string{"app", "tenant:globex"} {
-		h := newHouse(t)
+		h := newFixture(t)
 		h.AddDelegatedDomain("acme", "send.customer.example")
 		h.SetVerification(true)
 		body := servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: name, Mode: "delegated"})
@@ -91,7 +91,7 @@ func TestClaimBelowAnotherTenantsZoneIsNotServed(t *testing.T) {
 }
 
 // queryTXT returns the answer section with which the DNS server answers a TXT query.
-func queryTXT(t *testing.T, h *house, name string) []dns.RR {
+func queryTXT(t *testing.T, h *fixture, name string) []dns.RR {
 	t.Helper()
 	query, err := new(dns.Msg).SetQuestion(dns.Fqdn(name), dns.TypeTXT).Pack()
 	if err != nil {

@@ -28,28 +28,28 @@ type QueryBudget struct {
 
 // Begin lets a request ask customers' DNS for a tenant. proven: a record of the domain was found
 // once. It refuses that if the tenant has caused too many questions. Call Done after the last one.
-func (h *DNSChecker) AcquireBudget(ctx context.Context, m state.State, tenant string, proven bool) (context.Context, QueryBudget, error) {
-	if h.customers == nil {
+func (c *DNSChecker) AcquireBudget(ctx context.Context, st state.State, tenant string, proven bool) (context.Context, QueryBudget, error) {
+	if c.prober == nil {
 		return ctx, QueryBudget{}, request.NotImplemented("", "this node has no resolver to ask customers' DNS with; ask another node")
 	}
-	of, charged := m.Accounts().Tenant(tenant) // the platform's own questions are not charged
-	if charged {
-		if wait := h.allowed.SpendTenant(QueryLimitKeyPrefix, QueriesPerChange, of, 1, false, h.now()); wait > 0 {
-			h.OnReject("changes")
+	account, isCharged := st.Accounts().Tenant(tenant) // the platform's own questions are not charged
+	if isCharged {
+		if wait := c.limiter.SpendTenant(QueryLimitKeyPrefix, QueriesPerChange, account, 1, false, c.now()); wait > 0 {
+			c.OnReject("changes")
 			return ctx, QueryBudget{}, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
 				"nothing was checked: DNS checks for tenant %q sent too many queries to other name servers; try again in %s", tenant, wait).
 				WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 		}
 	}
-	rank := dnsprobe.PriorityUnprovenInteractive
+	priority := dnsprobe.PriorityUnprovenInteractive
 	if proven {
-		rank = dnsprobe.PriorityProvenInteractive
+		priority = dnsprobe.PriorityProvenInteractive
 	}
-	ctx, effort := dnsprobe.WithQueryBudget(ctx, rank)
-	return ctx, QueryBudget{effort, func() {
-		effort.Release()
-		if charged {
-			h.allowed.ChargeTenant(QueryLimitKeyPrefix, QueriesPerChange, of, float64(effort.QueriesUsed()-1))
+	ctx, budget := dnsprobe.WithQueryBudget(ctx, priority)
+	return ctx, QueryBudget{budget, func() {
+		budget.Release()
+		if isCharged {
+			c.limiter.ChargeTenant(QueryLimitKeyPrefix, QueriesPerChange, account, float64(budget.QueriesUsed()-1))
 		}
 	}}, nil
 }

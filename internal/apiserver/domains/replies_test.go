@@ -12,16 +12,16 @@ import (
 )
 
 // People write from a delegated name, so others reply to it. A mail vendor's hosts take only bounces.
-func TestRepliesNeverGoToAHostForBounces(t *testing.T) {
-	for _, c := range []struct{ about, pool, replies string }{
+func TestRepliesNeverGoToVendorBounceHost(t *testing.T) {
+	for _, c := range []struct{ name, pool, replies string }{
 		{"the platform's own mail servers", `{"mx":[{"preference":10,"host":"mx1.p-dns.test."}]}`, "10 mx1.p-dns.test."},
 		{"a mail vendor", `{"vendor":"ses","mx":[{"preference":10,"host":"feedback-smtp.eu-central-1.amazonses.com."}]}`, ""},
 		{"a mail vendor, and a host for replies", `{"vendor":"ses","replies":"mx2.p-dns.test","mx":[{"preference":10,"host":"feedback-smtp.eu-central-1.amazonses.com."}]}`, "10 mx2.p-dns.test."},
 		{"a host for replies alone", `{"replies":"mx2.p-dns.test"}`, "10 mx2.p-dns.test."},
 		{"nobody takes bounces", `{"mx":[{"preference":0,"host":"."}]}`, ""},
 	} {
-		t.Run(c.about, func(t *testing.T) {
-			h := newHouse(t)
+		t.Run(c.name, func(t *testing.T) {
+			h := newFixture(t)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/sends", c.pool)
 			d := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"sends"}`))
 			if d.NoReplyHost != (c.replies == "") {
@@ -38,12 +38,12 @@ func TestRepliesNeverGoToAHostForBounces(t *testing.T) {
 			if got != c.replies {
 				t.Errorf("replies go to %q, and not to %q", got, c.replies)
 			}
-			why := h.MustDo(http.StatusOK, "GET", "/v1/explain/anna@send.customer.example", "").Body.String()
-			if strings.Contains(why, "--replies") != (c.replies == "") {
-				t.Errorf("authd check says: %s", why)
+			explanation := h.MustDo(http.StatusOK, "GET", "/v1/explain/anna@send.customer.example", "").Body.String()
+			if strings.Contains(explanation, "--replies") != (c.replies == "") {
+				t.Errorf("authd check says: %s", explanation)
 			}
-			aliased := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","pool":"sends"}`))
-			if aliased.NoReplyHost {
+			cnameDomain := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","pool":"sends"}`))
+			if cnameDomain.NoReplyHost {
 				t.Error("with CNAMEs, replies go to the customer's own mail host")
 			}
 		})

@@ -6,8 +6,8 @@ import (
 )
 
 // Receivers send no reports to a name of the platform that takes none.
-func TestPoliciesSendReportsToNoInventedNameOfThePlatform(t *testing.T) {
-	h := newHouse(t)
+func TestDMARCPolicyRejectsUnknownPlatformReportHost(t *testing.T) {
+	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/in/MX", `{"values":["10 mx.p-dns.test."],"ttl":300}`)
 	d := h.AddDomain("acme", "send.customer.example", "cname")
 	for policy, status := range map[string]int{

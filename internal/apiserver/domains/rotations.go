@@ -21,8 +21,8 @@ import (
 
 // Replies and paths.
 type (
-	rotationReply struct{ Body api.BulkRotation }
-	RotationPath  struct {
+	rotationResponse struct{ Body api.BulkRotation }
+	RotationPath     struct {
 		ID string `path:"id" maxLength:"26" example:"k4vq2m5zr3w7ndax6ehtbc2yfi"`
 	}
 	BulkRotationList struct {
@@ -32,54 +32,54 @@ type (
 )
 
 // rotations replace the keys of many domains.
-type rotations struct {
+type bulkRotationHandler struct {
 	*request.Writer
 	*request.ScanLimiter
-	material Keyring
-	uses     KeyUsage
-	copies   func(context.Context) ([]leader.SecondaryState, bool) // that secondaries have
-	allowed  *request.RateLimiter
-	now      func() time.Time
+	keyring         Keyring
+	usage           KeyUsage
+	secondaryStates func(context.Context) ([]leader.SecondaryState, bool) // that secondaries have
+	limiter         *request.RateLimiter
+	now             func() time.Time
 }
 
-func (h *rotations) Register(to *request.Routes) {
+func (h *bulkRotationHandler) Register(routes *request.Routes) {
 	tags := []string{"Keys"}
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "add-rotation", Method: http.MethodPost, Path: "/v1/rotations", Tags: tags, DefaultStatus: http.StatusAccepted,
 		Summary: "Rotate the keys of many domains",
 		Description: "Starts at once and continues automatically, even with a new leader. A plain rotation switches each domain " +
 			"once its standby has been in DNS for publish_safety and a DNS check has found its record in the customer's DNS, and leaves suspended tenants alone; an emergency does neither. The set of domains is fixed at the start: domains that are added or join the pool later are not included, and those that leave the pool stay included.",
 	}, request.AccessTenantOrApp, h.startRotation)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "list-rotations", Method: http.MethodGet, Path: "/v1/rotations", Tags: tags,
 		Summary: "List the last rotations, the newest first",
 	}, request.AccessRead|request.AccessTenantOrApp, h.listRotations)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "show-rotation", Method: http.MethodGet, Path: "/v1/rotations/{id}", Tags: tags,
 		Summary: "Show how far a rotation is",
 	}, request.AccessRead|request.AccessTenantOrApp, h.showRotation)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "list-rotation-domains", Method: http.MethodGet, Path: "/v1/rotations/{id}/domains", Tags: tags,
 		Summary: "List what became of each domain, in order of ID",
 	}, request.AccessRead|request.AccessTenantOrApp, h.listOutcomes)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "change-rotation", Method: http.MethodPatch, Path: "/v1/rotations/{id}", Tags: tags,
 		Summary: "Pause a rotation, continue it, end it, or take it back",
 	}, request.AccessTenantOrApp, h.changeRotation)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "revoke-compromised-token", Method: http.MethodPost, Path: "/v1/tokens/{id}/compromise", Tags: []string{"Operating"}, DefaultStatus: http.StatusAccepted,
 		Summary: "Revoke a stolen token, and end everything that it could have read or published",
 		Description: "Starts an emergency rotation of every key that the token could use, and removes every record and external key that it could publish, whoever added them. " +
 			"For an admin token, records and external keys stay for you to review. The token may have expired, or have been revoked recently.",
-	}, request.AccessAdmin, h.revokeCompromised)
+	}, request.AccessAdmin, h.revokeCompromisedToken)
 }
 
-func (h *rotations) changeRotation(ctx context.Context, in *struct {
+func (h *bulkRotationHandler) changeRotation(ctx context.Context, in *struct {
 	RotationPath
 	request.WaitParam
 	request.ReasonParam
 	Body api.RotationChange
-}) (*rotationReply, error) {
+}) (*rotationResponse, error) {
 	r, err := findRotation(request.FromContext(ctx), in.ID)
 	if err != nil {
 		return nil, err
@@ -90,29 +90,29 @@ func (h *rotations) changeRotation(ctx context.Context, in *struct {
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.ControlRotation{ID: r.ID, Verb: verb}); err != nil {
 		return nil, err
 	}
-	return h.rotationNow(ctx, r.ID)
+	return h.currentRotation(ctx, r.ID)
 }
 
-func (h *rotations) startRotation(ctx context.Context, in *struct {
+func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
 	request.WaitParam
 	Body api.NewBulkRotation
-}) (*rotationReply, error) {
-	if first, done, err := h.PreviousResult(ctx, in.WaitParam); err != nil {
+}) (*rotationResponse, error) {
+	if previous, done, err := h.PreviousResult(ctx, in.WaitParam); err != nil {
 		return nil, err
 	} else if done {
-		return h.rotationNow(ctx, first.ID)
+		return h.currentRotation(ctx, previous.ID)
 	}
-	spec, err := rotationSpec(in.Body, request.FromContext(ctx))
+	spec, err := parseRotationSpec(in.Body, request.FromContext(ctx))
 	if err != nil {
 		return nil, err
 	}
 	if h.estimate(&spec); spec.Total == 0 {
 		return nil, request.Invalid("scope", "it covers no domains: see authd list")
 	}
-	if err := h.afford(request.FromContext(ctx), &spec); err != nil {
+	if err := h.chargeTenant(request.FromContext(ctx), &spec); err != nil {
 		return nil, err
 	}
-	id, err := h.material.NewID()
+	id, err := h.keyring.NewID()
 	if err != nil {
 		return nil, err
 	}
@@ -120,62 +120,62 @@ func (h *rotations) startRotation(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	return h.rotationNow(ctx, result.ID)
+	return h.currentRotation(ctx, result.ID)
 }
 
 // A rotation makes a key and some five events for each domain, and an emergency's go before others'. So it is charged by
 // its domains: domainsForChange for each change that a tenant may make. The first one is always let in, however large.
 const (
-	domainsForChange = 5
-	rotationsOf      = "rotations of "
+	domainsPerChange       = 5
+	rotationLimitKeyPrefix = "rotations of "
 )
 
 // afford charges a rotation to the tenant whose own token begins it.
-func (h *rotations) afford(req *request.Request, spec *state.RotationSpec) error {
-	of, ok := req.State.Accounts().Tenant(req.Caller.Tenant)
+func (h *bulkRotationHandler) chargeTenant(req *request.Request, spec *state.RotationSpec) error {
+	tenant, ok := req.State.Accounts().Tenant(req.Caller.Tenant)
 	if !ok {
 		return nil
 	}
-	wait := h.allowed.SpendTenant(rotationsOf, 1, of, max(1, float64(spec.Total)/domainsForChange), spec.Emergency, h.now())
+	wait := h.limiter.SpendTenant(rotationLimitKeyPrefix, 1, tenant, max(1, float64(spec.Total)/domainsPerChange), spec.Emergency, h.now())
 	if wait == 0 {
 		return nil
 	}
 	h.Writer.OnReject("changes")
 	return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "scope",
-		"nothing was rotated: the last rotations of tenant %q had many domains; try again in %s, rotate the domains one by one, or ask the operator", of.ID, wait).
+		"nothing was rotated: the last rotations of tenant %q had many domains; try again in %s, rotate the domains one by one, or ask the operator", tenant.ID, wait).
 		WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
 // rotationSpec checks a body and turns it into what the machine keeps.
-func rotationSpec(b api.NewBulkRotation, req *request.Request) (state.RotationSpec, error) {
-	one := api.RotateRequest{Emergency: b.Emergency || b.Drill, OldKeyAction: b.OldKeyAction, Compromised: b.Compromised, Reason: b.Reason}
-	if err := checkRotation(one); err != nil {
+func parseRotationSpec(body api.NewBulkRotation, req *request.Request) (state.RotationSpec, error) {
+	single := api.RotateRequest{Emergency: body.Emergency || body.Drill, OldKeyAction: body.OldKeyAction, Compromised: body.Compromised, Reason: body.Reason}
+	if err := validateRotateRequest(single); err != nil {
 		return state.RotationSpec{}, err
 	}
-	spec := state.RotationSpec{Emergency: b.Emergency, Drill: b.Drill, StoreCompromised: storeLeaked(one), OldKeyAction: oldKeyAction(one)}
-	for _, share := range b.Canary {
-		if share < 1 || share > 100 {
-			return spec, request.Invalid("canary", "%d is not a percentage from 1 to 100", share)
+	spec := state.RotationSpec{Emergency: body.Emergency, Drill: body.Drill, StoreCompromised: isStoreLeak(single), OldKeyAction: oldKeyAction(single)}
+	for _, percent := range body.Canary {
+		if percent < 1 || percent > 100 {
+			return spec, request.Invalid("canary", "%d is not a percentage from 1 to 100", percent)
 		}
-		spec.CanaryStages = append(spec.CanaryStages, uint8(share))
+		spec.CanaryStages = append(spec.CanaryStages, uint8(percent))
 	}
-	if b.Pause != "" {
-		pause, err := time.ParseDuration(b.Pause)
+	if body.Pause != "" {
+		pause, err := time.ParseDuration(body.Pause)
 		if err != nil || pause < time.Second {
-			return spec, request.Invalid("pause", "%q is not a duration of a second or more, such as 1h or 30m", request.Truncate(b.Pause))
+			return spec, request.Invalid("pause", "%q is not a duration of a second or more, such as 1h or 30m", request.Truncate(body.Pause))
 		}
 		spec.PauseDuration = int64(pause / time.Second)
 	}
-	scope, err := readScope(b.Scope, req)
+	scope, err := parseRotationScope(body.Scope, req)
 	spec.Scope = scope
 	return spec, err
 }
 
 // readScope resolves names and checks that they are the caller's to rotate.
-func readScope(s api.RotationScope, req *request.Request) (state.RotationScope, error) {
+func parseRotationScope(s api.RotationScope, req *request.Request) (state.RotationScope, error) {
 	out := state.RotationScope{Tenant: s.Tenant, Pool: s.Pool, All: s.All}
-	if own := req.Caller.Tenant; (s.All || s.Pool != "") && !req.Caller.CanAccessTenant("") || s.Tenant != "" && !req.Caller.CanAccessTenant(s.Tenant) {
-		return out, request.Forbidden("scope", "a token of tenant %s rotates its own domains alone: use the scope {\"tenant\":%q}", own, own)
+	if callerTenant := req.Caller.Tenant; (s.All || s.Pool != "") && !req.Caller.CanAccessTenant("") || s.Tenant != "" && !req.Caller.CanAccessTenant(s.Tenant) {
+		return out, request.Forbidden("scope", "a token of tenant %s rotates its own domains alone: use the scope {\"tenant\":%q}", callerTenant, callerTenant)
 	}
 	if !s.All && s.Pool == "" && s.Tenant == "" && len(s.Domains) == 0 {
 		return out, request.Invalid("scope", "choose one: a tenant, a pool, a list of domains, or all domains. None is given")
@@ -196,52 +196,52 @@ func readScope(s api.RotationScope, req *request.Request) (state.RotationScope, 
 		}
 		out.Domains = append(out.Domains, d.ID)
 	}
-	slices.SortFunc(out.Domains, func(a, b state.ID) int { return strings.Compare(string(a[:]), string(b[:])) })
+	slices.SortFunc(out.Domains, func(a, body state.ID) int { return strings.Compare(string(a[:]), string(body[:])) })
 	out.Domains = slices.Compact(out.Domains)
 	return out, nil
 }
 
 // findRotation finds a rotation that the caller may know of: a tenant those of its own
 // domains alone.
-func findRotation(r *request.Request, id string) (*state.BulkRotation, error) {
-	domainID, err := state.ParseID(id)
+func findRotation(req *request.Request, id string) (*state.BulkRotation, error) {
+	rotationID, err := state.ParseID(id)
 	if err == nil {
-		if found, ok := r.State.Rotations().Get(domainID); ok && r.Caller.CanAccessTenant(found.Tenant) {
+		if found, ok := req.State.Rotations().Get(rotationID); ok && req.Caller.CanAccessTenant(found.Tenant) {
 			return found, nil
 		}
 	}
 	return nil, request.NotFound("id", "there is no rotation %q among the last %d: list them", request.Truncate(id), state.MaxRotations)
 }
 
-func (h *rotations) rotationNow(ctx context.Context, id state.ID) (*rotationReply, error) {
-	m := h.Replica.State()
-	r, ok := m.Rotations().Get(id)
+func (h *bulkRotationHandler) currentRotation(ctx context.Context, id state.ID) (*rotationResponse, error) {
+	st := h.Replica.State()
+	r, ok := st.Rotations().Get(id)
 	if !ok {
 		return nil, request.NotFound("id", "rotation %s is no longer kept", id)
 	}
-	return &rotationReply{Body: viewRotation(m, r)}, nil
+	return &rotationResponse{Body: viewRotation(st, r)}, nil
 }
 
-func (h *rotations) showRotation(ctx context.Context, in *RotationPath) (*rotationReply, error) {
+func (h *bulkRotationHandler) showRotation(ctx context.Context, in *RotationPath) (*rotationResponse, error) {
 	req := request.FromContext(ctx)
 	r, err := findRotation(req, in.ID)
 	if err != nil {
 		return nil, err
 	}
-	out := &rotationReply{Body: viewRotation(req.State, r)}
-	h.fleetSigners(ctx, r, &out.Body)
+	out := &rotationResponse{Body: viewRotation(req.State, r)}
+	h.addSignersOnOldKeys(ctx, r, &out.Body)
 	if isEmergency(r) {
-		copies, _ := h.copies(ctx)
-		if behind := platform.LaggingSecondariesWarning(req.State, copies, "", request.ClusterTime(req.State, h.now()), r.EndedAt); behind != "" {
+		secondaries, _ := h.secondaryStates(ctx)
+		if behind := platform.LaggingSecondariesWarning(req.State, secondaries, "", request.ClusterTime(req.State, h.now()), r.EndedAt); behind != "" {
 			out.Body.MailAtRisk += behind
 			out.Body.ExposureEndsAt = nil
 		}
 	}
-	h.vendorEnd(ctx, r, &out.Body)
+	h.extendETAForVendors(ctx, r, &out.Body)
 	return out, nil
 }
 
-func (h *rotations) listRotations(ctx context.Context, in *request.PageParams) (*struct{ Body BulkRotationList }, error) {
+func (h *bulkRotationHandler) listRotations(ctx context.Context, in *request.PageParams) (*struct{ Body BulkRotationList }, error) {
 	req := request.FromContext(ctx)
 	var all []*state.BulkRotation
 	for r := range req.State.Rotations().All() {
@@ -268,7 +268,7 @@ func (h *rotations) listRotations(ctx context.Context, in *request.PageParams) (
 	return out, nil
 }
 
-func (h *rotations) listOutcomes(ctx context.Context, in *struct {
+func (h *bulkRotationHandler) listOutcomes(ctx context.Context, in *struct {
 	RotationPath
 	request.PageParams
 	Outcome string `query:"outcome" enum:"outstanding,waiting,switched,skipped,rolled_back,replaced_since" doc:"Only domains with this outcome."`
@@ -282,40 +282,40 @@ func (h *rotations) listOutcomes(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	var begin state.ID
+	var start state.ID
 	if after != "" {
-		if begin, err = state.ParseID(after); err != nil {
+		if start, err = state.ParseID(after); err != nil {
 			return nil, request.Invalid("cursor", "cursor %q is unknown: use the value of next from the last reply, or leave it out", request.Truncate(in.Cursor))
 		}
 	}
-	done, err := h.Acquire(ctx)
+	release, err := h.Acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer done()
+	defer release()
 	out := &struct{ Body api.RotationOutcomeList }{api.RotationOutcomeList{Items: []api.RotationOutcome{}}}
-	walked := 0
+	scanned := 0
 	var last state.ID
-	for d := range req.State.DomainsInRotation(r, begin, &walked) {
-		if d.ID == begin {
+	for d := range req.State.DomainsInRotation(r, start, &scanned) {
+		if d.ID == start {
 			continue
 		}
-		if len(out.Body.Items) == in.Limit || walked > request.MaxScanPerPage && last != begin {
+		if len(out.Body.Items) == in.Limit || scanned > request.MaxScanPerPage && last != start {
 			out.Body.Next = request.CursorAfter(last.String())
 			break
 		}
 		last = d.ID
-		if one := viewOutcome(req.State, r, d); in.Outcome == "" || one.Outcome == in.Outcome {
-			out.Body.Items = append(out.Body.Items, one)
+		if outcome := viewOutcome(req.State, r, d); in.Outcome == "" || outcome.Outcome == in.Outcome {
+			out.Body.Items = append(out.Body.Items, outcome)
 		}
 	}
 	return out, nil
 }
 
 // leftOut says why a rotation skipped a domain, as far as that is still so.
-func leftOut(m state.State, r *state.BulkRotation, d *state.Domain, ring keys.Ring) string {
-	t, ok := m.Accounts().Tenant(d.Tenant)
-	signs := func(k keys.Key) bool { return k.Stage == keys.Active }
+func skipReason(st state.State, r *state.BulkRotation, d *state.Domain, ring keys.Ring) string {
+	t, ok := st.Accounts().Tenant(d.Tenant)
+	isActive := func(k keys.Key) bool { return k.Stage == keys.Active }
 	switch {
 	case r.CompromisedToken != nil:
 		return "the token could use no key that signs for it"
@@ -323,9 +323,9 @@ func leftOut(m state.State, r *state.BulkRotation, d *state.Domain, ring keys.Ri
 		return "the domain is leaving"
 	case ok && t.Suspended && !r.Emergency && !r.Drill:
 		return "its tenant is suspended"
-	case !slices.ContainsFunc(ring.Keys, signs):
+	case !slices.ContainsFunc(ring.Keys, isActive):
 		return "no key signs for it yet"
-	case slices.ContainsFunc(ring.Keys, func(k keys.Key) bool { return signs(k) && k.PublicOnly }):
+	case slices.ContainsFunc(ring.Keys, func(k keys.Key) bool { return isActive(k) && k.PublicOnly }):
 		return "its private key is kept elsewhere"
 	case len(ring.PendingSwitch) > 0:
 		return "another rotation replaces its key"
@@ -333,37 +333,37 @@ func leftOut(m state.State, r *state.BulkRotation, d *state.Domain, ring keys.Ri
 	return ""
 }
 
-func viewOutcome(m state.State, r *state.BulkRotation, d *state.Domain) api.RotationOutcome {
+func viewOutcome(st state.State, r *state.BulkRotation, d *state.Domain) api.RotationOutcome {
 	out := api.RotationOutcome{Domain: d.Name.Host(), ID: d.ID.String(), Tenant: d.Tenant, Outcome: r.Outcome(d)}
 	ring := d.Ring()
 	if out.Outcome == state.OutcomeSkipped {
-		out.SkipReason = leftOut(m, r, d, ring)
+		out.SkipReason = skipReason(st, r, d, ring)
 	}
 	if out.Outcome != state.OutcomeWaiting {
-		customerWait(m, r, d, ring, &out)
+		addCustomerBlockers(st, r, d, ring, &out)
 		return out
 	}
-	var words []string
-	var ready latest
+	var waits []string
+	var ready latestTime
 	for _, a := range d.Algorithms {
-		if wish, ok := ring.PendingSwitch[a]; ok {
-			text, at, _ := awaited(d, ring, a)
-			if wish.Planned && at != 0 {
-				text, at = "its standby has to be in DNS for publish_safety first", at+int64(m.Policy(d).PublishSafety/time.Second)
-				if at <= m.Time() {
-					text, at = "the leader first checks whether the customer's DNS still has the record of the next key", 0
+		if pending, ok := ring.PendingSwitch[a]; ok {
+			text, readyAt, _ := describeSwitchWait(d, ring, a)
+			if pending.Planned && readyAt != 0 {
+				text, readyAt = "its standby has to be in DNS for publish_safety first", readyAt+int64(st.Policy(d).PublishSafety/time.Second)
+				if readyAt <= st.Time() {
+					text, readyAt = "the leader first checks whether the customer's DNS still has the record of the next key", 0
 				}
 			}
-			words = append(words, text)
-			ready.add(at)
+			waits = append(waits, text)
+			ready.add(readyAt)
 		}
 	}
-	out.WaitsFor, out.ReadyAt = strings.Join(words, "; "), ready.moment()
-	customerWait(m, r, d, ring, &out)
+	out.WaitsFor, out.ReadyAt = strings.Join(waits, "; "), ready.timeOrNil()
+	addCustomerBlockers(st, r, d, ring, &out)
 	return out
 }
 
-func viewRotation(m state.State, r *state.BulkRotation) api.BulkRotation {
+func viewRotation(st state.State, r *state.BulkRotation) api.BulkRotation {
 	out := api.BulkRotation{
 		ID: r.ID.String(), State: r.State.String(), Direction: r.Direction(),
 		Scope:   api.RotationScope{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
@@ -374,22 +374,22 @@ func viewRotation(m state.State, r *state.BulkRotation) api.BulkRotation {
 		RolledBack: int(r.RolledBack), NotRolledBack: int(r.NotRolledBack), UnreachableNodes: []string{},
 		Standbys: api.StandbyProgress{Refilled: int(r.Refilled), Total: int(r.Refilled + r.Refilling)},
 		Canary:   api.CanaryProgress{Stages: []int{}, Stage: int(r.Stage) + 1, PausedSince: request.UnixTimeOrNil(r.PausedAt)},
-		ETA:      request.UnixTimeOrNil(r.ETA(m.Time())),
+		ETA:      request.UnixTimeOrNil(r.ETA(st.Time())),
 	}
 	if r.CompromisedToken != nil {
 		out.Token = r.CompromisedToken.Token.ID
 		out.GrantsEnded = int(r.GrantsEnded)
 		out.GrantsRemaining = int(r.GrantsFailed)
 	}
-	out.ExposureEndsAt, out.MailAtRisk = fleetExposure(r), fleetAtRisk(r)
+	out.ExposureEndsAt, out.MailAtRisk = bulkExposureEnd(r), describeBulkMailAtRisk(r)
 	if r.ScanDone && !r.RollingBack {
 		out.Total = int(r.Started)
 	}
 	if r.RollingBack {
 		out.Total, out.Done = int(r.Started), int(r.RolledBack+r.NotRolledBack)
 	}
-	for _, share := range r.CanaryStages {
-		out.Canary.Stages = append(out.Canary.Stages, int(share))
+	for _, percent := range r.CanaryStages {
+		out.Canary.Stages = append(out.Canary.Stages, int(percent))
 	}
 	if r.PausedAt != 0 && r.PauseDuration != 0 {
 		out.Canary.ResumesAt = request.UnixTimeOrNil(r.PausedAt + r.PauseDuration)

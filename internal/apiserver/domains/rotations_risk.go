@@ -17,61 +17,61 @@ func isEmergency(r *state.BulkRotation) bool { return (r.Emergency || r.Drill) &
 
 // replacing is how many domains of a rotation still sign with the key that it is
 // to replace.
-func replacing(r *state.BulkRotation) uint32 {
+func numUnswitched(r *state.BulkRotation) uint32 {
 	return r.Waiting + r.Outstanding()
 }
 
 // fleetExposure is when the last cache has let go of the last old record; nil
 // while domains still sign with theirs, as for a single one.
-func fleetExposure(r *state.BulkRotation) *time.Time {
-	if !isEmergency(r) || replacing(r) > 0 || r.RemainingTXTKeys > 0 || r.GrantsFailed > 0 {
+func bulkExposureEnd(r *state.BulkRotation) *time.Time {
+	if !isEmergency(r) || numUnswitched(r) > 0 || r.RemainingTXTKeys > 0 || r.GrantsFailed > 0 {
 		return nil
 	}
 	return request.UnixTimeOrNil(r.ExposedUntil)
 }
 
 // fleetAtRisk says which mail fails because of an emergency.
-func fleetAtRisk(r *state.BulkRotation) string {
+func describeBulkMailAtRisk(r *state.BulkRotation) string {
 	if !isEmergency(r) {
 		return ""
 	}
-	words := "none: no domain has switched"
-	if of := fmt.Sprintf("the old keys of %s", request.Pluralize(r.Switched, "domain")); r.Switched > 0 {
+	text := "none: no domain has switched"
+	if oldKeys := fmt.Sprintf("the old keys of %s", request.Pluralize(r.Switched, "domain")); r.Switched > 0 {
 		switch r.OldKeyAction {
 		case keys.ActionRevoke:
-			words = "mail signed with " + of + " that is still under way fails DKIM, at the latest from exposure_ends_at on"
+			text = "mail signed with " + oldKeys + " that is still under way fails DKIM, at the latest from exposure_ends_at on"
 		case keys.ActionRevokeWhenSwitched:
-			words = "mail signed with " + of + " fails DKIM if still under way at revocation, which happens when all mail servers have the new key or the emergency_wait of the pool is over"
+			text = "mail signed with " + oldKeys + " fails DKIM if still under way at revocation, which happens when all mail servers have the new key or the emergency_wait of the pool is over"
 		default:
-			words = "none signed with " + of + ", which stay in DNS until their retirement ends; a thief's mail verifies too"
+			text = "none signed with " + oldKeys + ", which stay in DNS until their retirement ends; a thief's mail verifies too"
 		}
 	}
-	if left := replacing(r); left > 0 {
-		words += fmt.Sprintf(". Until they switch, %s by the old key, and what a thief signs for them verifies", request.Pluralize(left, "domain signs", "domains sign"))
+	if remaining := numUnswitched(r); remaining > 0 {
+		text += fmt.Sprintf(". Until they switch, %s by the old key, and what a thief signs for them verifies", request.Pluralize(remaining, "domain signs", "domains sign"))
 	}
 	if r.RemainingTXTKeys > 0 {
-		words += fmt.Sprintf(". Customers still have %s as TXT records, and what a thief signs with them verifies", request.Pluralize(r.RemainingTXTKeys, "old key"))
+		text += fmt.Sprintf(". Customers still have %s as TXT records, and what a thief signs with them verifies", request.Pluralize(r.RemainingTXTKeys, "old key"))
 	}
 	if r.RevokedForSlot > 0 {
-		words += ". Mail signed with " + request.Pluralize(r.RevokedForSlot, "older key") + ", revoked to free the slots, fails DKIM"
+		text += ". Mail signed with " + request.Pluralize(r.RevokedForSlot, "older key") + ", revoked to free the slots, fails DKIM"
 	}
-	return words
+	return text
 }
 
 // fleetSigners adds who is still on the old keys of an emergency.
-func (h *rotations) fleetSigners(ctx context.Context, r *state.BulkRotation, out *api.BulkRotation) {
+func (h *bulkRotationHandler) addSignersOnOldKeys(ctx context.Context, r *state.BulkRotation, out *api.BulkRotation) {
 	if !isEmergency(r) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
 	defer cancel()
-	found, known := h.uses.RotationSigners(ctx, r.ID)
-	if !known {
+	signers, ok := h.usage.RotationSigners(ctx, r.ID)
+	if !ok {
 		return
 	}
-	at := found.At.UTC().Truncate(time.Second)
-	out.SignersCheckedAt, out.SignersOnOldKey, out.UnreachableNodes = &at, []api.Signer{}, request.SortedUnion(request.FromContext(ctx).Caller.RedactNodes(found.UnreportedNodes), nil)
-	for _, s := range found.OnOldKeys {
+	at := signers.At.UTC().Truncate(time.Second)
+	out.SignersCheckedAt, out.SignersOnOldKey, out.UnreachableNodes = &at, []api.Signer{}, request.SortedUnion(request.FromContext(ctx).Caller.RedactNodes(signers.UnreportedNodes), nil)
+	for _, s := range signers.OnOldKeys {
 		if signer := request.FromContext(ctx).Caller.ViewSigner(s); !slices.Contains(out.SignersOnOldKey, signer) {
 			out.SignersOnOldKey = append(out.SignersOnOldKey, signer)
 		}

@@ -17,12 +17,12 @@ import (
 	"authd/keys"
 )
 
-func TestFleetEmergencyIsFollowedToItsLastStandby(t *testing.T) {
-	h := newHouse(t)
-	var tokens []string
+func TestBulkEmergencyTracksProgressAndStandbys(t *testing.T) {
+	h := newFixture(t)
+	var domainIDs []string
 	for i := range 6 {
 		d := h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), []string{"cname", "delegated"}[i%2])
-		tokens = append(tokens, d.ID)
+		domainIDs = append(domainIDs, d.ID)
 		h.ConfirmStandbys(d.ID)
 	}
 	h.AddDomain("globex", "other.example", "cname")
@@ -35,16 +35,16 @@ func TestFleetEmergencyIsFollowedToItsLastStandby(t *testing.T) {
 	if r = h.GetRotation(r.ID); r.State != "done" || r.Switched != 6 || r.Done != 6 || r.Standbys.Refilled != 0 || r.Standbys.Total != 6 || r.ETA != nil {
 		t.Fatalf("%+v", r)
 	}
-	for _, token := range tokens {
-		h.PublishStandby(token)
+	for _, id := range domainIDs {
+		h.PublishStandby(id)
 	}
 	if r = h.GetRotation(r.ID); r.Standbys != (api.StandbyProgress{Refilled: 6, Total: 6}) {
 		t.Errorf("%+v", r.Standbys)
 	}
-	one := servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4", ""))
-	two := servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4&cursor="+one.Next, ""))
-	if len(one.Items) != 4 || len(two.Items) != 2 || two.Next != "" || two.Items[1].Outcome != "switched" || two.Items[0].Tenant != "acme" {
-		t.Errorf("%+v\n%+v", one, two)
+	firstPage := servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4", ""))
+	secondPage := servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4&cursor="+firstPage.Next, ""))
+	if len(firstPage.Items) != 4 || len(secondPage.Items) != 2 || secondPage.Next != "" || secondPage.Items[1].Outcome != "switched" || secondPage.Items[0].Tenant != "acme" {
+		t.Errorf("%+v\n%+v", firstPage, secondPage)
 	}
 	list := servertest.Decode[domains.BulkRotationList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations", ""))
 	if len(list.Items) != 1 || list.Items[0].ID != r.ID {
@@ -52,8 +52,8 @@ func TestFleetEmergencyIsFollowedToItsLastStandby(t *testing.T) {
 	}
 }
 
-func TestFleetWithoutReadyStandbysSaysWhoWaitsForWhat(t *testing.T) {
-	h := newHouse(t)
+func TestBulkRotationReportsWaitingDomains(t *testing.T) {
+	h := newFixture(t)
 	a, b := h.AddDomain("acme", "a.customer.example", "delegated"), h.AddDomain("acme", "b.example", "cname")
 	h.ConfirmStandbys(b.ID)
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.customer.example","`+b.ID+`"]},"reason":"plain"}`))
@@ -61,14 +61,14 @@ func TestFleetWithoutReadyStandbysSaysWhoWaitsForWhat(t *testing.T) {
 	if r = h.GetRotation(r.ID); r.Waiting != 2 || r.State != "running" || r.ETA == nil || r.ETA.Unix() < h.ClusterTime+86400 || r.Domains != 2 {
 		t.Fatalf("%+v", r)
 	}
-	said := map[string]api.RotationOutcome{}
+	outcomes := map[string]api.RotationOutcome{}
 	for _, o := range servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?outcome=waiting", "")).Items {
-		said[o.ID] = o
+		outcomes[o.ID] = o
 	}
-	if o := said[a.ID]; !strings.Contains(o.WaitsFor, "confirm") || o.ReadyAt != nil {
+	if o := outcomes[a.ID]; !strings.Contains(o.WaitsFor, "confirm") || o.ReadyAt != nil {
 		t.Errorf("%+v", o)
 	}
-	if o := said[b.ID]; !strings.Contains(o.WaitsFor, "publish_safety") || o.ReadyAt == nil || o.ReadyAt.Unix() != h.ClusterTime+86400 {
+	if o := outcomes[b.ID]; !strings.Contains(o.WaitsFor, "publish_safety") || o.ReadyAt == nil || o.ReadyAt.Unix() != h.ClusterTime+86400 {
 		t.Errorf("%+v", o)
 	}
 	// A rollback withdraws what only waits.
@@ -80,43 +80,43 @@ func TestFleetWithoutReadyStandbysSaysWhoWaitsForWhat(t *testing.T) {
 }
 
 // TestEmergencyOfAFleetSaysWhatItComesTo, in sums of what each domain would be told.
-func TestEmergencyOfAFleetSaysWhatItComesTo(t *testing.T) {
-	for old, want := range map[string]struct {
-		words string
-		after int64
+func TestBulkEmergencyReportsMailAtRisk(t *testing.T) {
+	for action, want := range map[string]struct {
+		fragment string
+		delay    int64
 	}{
 		"revoke":               {"mail signed with the old keys of 3 domains that is still under way fails DKIM", 0},
 		"revoke_when_switched": {"emergency_wait of the pool", int64(keys.DefaultPolicy().EmergencyTimeout.Seconds())},
 		"retire":               {"which stay in DNS until their retirement ends", int64((keys.DefaultPolicy().SignerCacheTTL + keys.DefaultPolicy().RetireInterval) / time.Second)},
 	} {
-		h := newHouse(t)
+		h := newFixture(t)
 		for i := range 3 {
 			h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), "delegated").ID)
 		}
 		h.RotationSignersResult = keyusage.RotationSigners{At: time.Unix(h.ClusterTime, 500), OnOldKeys: []keyusage.Signer{{Token: "mta-1"}}, UnreportedNodes: []string{"node-2"}}
-		r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"old":"`+old+`","canary":[34,100],"reason":"leaked"}`))
+		r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"old":"`+action+`","canary":[34,100],"reason":"leaked"}`))
 		if r.ExposureEndsAt != nil || !strings.HasPrefix(r.MailAtRisk, "none: no domain has switched. Until they switch, 3 domains sign by the old key") {
-			t.Errorf("%s, at first: %v, %q", old, r.ExposureEndsAt, r.MailAtRisk)
+			t.Errorf("%s, at first: %v, %q", action, r.ExposureEndsAt, r.MailAtRisk)
 		}
 		h.AdvanceRotations()
 		if r = h.GetRotation(r.ID); r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "1 domain signs by the old key") {
-			t.Errorf("%s, between stages: %v, %q", old, r.ExposureEndsAt, r.MailAtRisk)
+			t.Errorf("%s, between stages: %v, %q", action, r.ExposureEndsAt, r.MailAtRisk)
 		}
 		h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"running"}`)
 		h.AdvanceRotations()
 		r = h.GetRotation(r.ID)
-		if r.ExposureEndsAt == nil || r.ExposureEndsAt.Unix() != h.ClusterTime+want.after+keys.TTLLong || !strings.Contains(r.MailAtRisk, want.words) || strings.Contains(r.MailAtRisk, "Until") {
-			t.Errorf("%s: %v, %q", old, r.ExposureEndsAt, r.MailAtRisk)
+		if r.ExposureEndsAt == nil || r.ExposureEndsAt.Unix() != h.ClusterTime+want.delay+keys.TTLLong || !strings.Contains(r.MailAtRisk, want.fragment) || strings.Contains(r.MailAtRisk, "Until") {
+			t.Errorf("%s: %v, %q", action, r.ExposureEndsAt, r.MailAtRisk)
 		}
 		if len(r.SignersOnOldKey) != 1 || r.SignersCheckedAt == nil || r.SignersCheckedAt.Unix() != h.ClusterTime || len(r.UnreachableNodes) != 1 || r.Standbys.Total != 3 {
-			t.Errorf("%s: signers %v at %v, unheard %v, standbys %+v", old, r.SignersOnOldKey, r.SignersCheckedAt, r.UnreachableNodes, r.Standbys)
+			t.Errorf("%s: signers %v at %v, unheard %v, standbys %+v", action, r.SignersOnOldKey, r.SignersCheckedAt, r.UnreachableNodes, r.Standbys)
 		}
 		h.RotationSignersResult.At = time.Time{}
 		if r = h.GetRotation(r.ID); r.SignersOnOldKey != nil || r.SignersCheckedAt != nil {
-			t.Errorf("%s: what is not known is %v at %v", old, r.SignersOnOldKey, r.SignersCheckedAt)
+			t.Errorf("%s: what is not known is %v at %v", action, r.SignersOnOldKey, r.SignersCheckedAt)
 		}
 	}
-	h := newHouse(t)
+	h := newFixture(t)
 	h.ConfirmStandbys(h.AddDomain("acme", "a.customer.example", "delegated").ID)
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true}}`))
 	if r.MailAtRisk != "" || r.ExposureEndsAt != nil || r.SignersOnOldKey != nil {
@@ -124,8 +124,8 @@ func TestEmergencyOfAFleetSaysWhatItComesTo(t *testing.T) {
 	}
 }
 
-func TestFleetOfALeakedStoreSaysWhenItEnds(t *testing.T) {
-	h := newHouse(t)
+func TestStoreLeakRotationReportsETA(t *testing.T) {
+	h := newFixture(t)
 	const n = 22
 	for i := range n {
 		h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), "delegated").ID)
@@ -140,8 +140,8 @@ func TestFleetOfALeakedStoreSaysWhenItEnds(t *testing.T) {
 	}
 }
 
-func TestCanaryOfAFleetHoldsAndIsResumed(t *testing.T) {
-	h := newHouse(t)
+func TestBulkRotationCanaryPausesAndResumes(t *testing.T) {
+	h := newFixture(t)
 	for i := range 10 {
 		h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), "cname").ID)
 	}
@@ -166,8 +166,8 @@ func TestCanaryOfAFleetHoldsAndIsResumed(t *testing.T) {
 	}
 }
 
-func TestFleetRepeatedWithItsKeyIsOneRotation(t *testing.T) {
-	h := newHouse(t)
+func TestBulkRotationHonorsIdempotencyKey(t *testing.T) {
+	h := newFixture(t)
 	h.ConfirmStandbys(h.AddDomain("acme", "a.example", "cname").ID)
 	var ids []string
 	for range 2 {
@@ -182,9 +182,9 @@ func TestFleetRepeatedWithItsKeyIsOneRotation(t *testing.T) {
 }
 
 // TestTenantsAuditHasWhatBecameOfItsRotations, also once one of its domains is gone.
-func TestTenantsAuditHasWhatBecameOfItsRotations(t *testing.T) {
-	h := newHouse(t)
-	gone := h.AddDomain("acme", "a.example", "cname")
+func TestTenantAuditLogHasRotationEvents(t *testing.T) {
+	h := newFixture(t)
+	deleted := h.AddDomain("acme", "a.example", "cname")
 	h.AddDomain("acme", "b.example", "cname")
 	h.AddDomain("globex", "c.example", "cname")
 	mixed := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["b.example","c.example"]},"reason":"plain"}`))
@@ -195,25 +195,25 @@ func TestTenantsAuditHasWhatBecameOfItsRotations(t *testing.T) {
 	}
 	for _, scope := range []string{`{"domains":["a.example","b.example"]}`, `{"tenant":"acme"}`} {
 		own := servertest.Decode[api.BulkRotation](h, h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":`+scope+`,"emergency":true,"reason":"leaked"}`))
-		for _, to := range []string{"paused", "running", "aborted"} {
-			if a := h.As("tenant:acme", "PATCH", "/v1/rotations/"+own.ID, `{"state":"`+to+`"}`); a.Code != http.StatusOK {
-				t.Fatalf("%s: %d %s", to, a.Code, a.Body)
+		for _, newState := range []string{"paused", "running", "aborted"} {
+			if a := h.As("tenant:acme", "PATCH", "/v1/rotations/"+own.ID, `{"state":"`+newState+`"}`); a.Code != http.StatusOK {
+				t.Fatalf("%s: %d %s", newState, a.Code, a.Body)
 			}
 		}
 		if scope[2] == 'd' {
-			h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+gone.ID+"?now=true&reason=test", "")
+			h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+deleted.ID+"?now=true&reason=test", "")
 		}
-		var told []string
+		var eventTypes []string
 		for _, e := range servertest.Decode[api.AuditPage](h, h.As("tenant:acme", "GET", "/v1/audit?limit=1000", "")).Items {
 			if strings.HasPrefix(e.Type, "rotation.") && strings.Contains(string(e.Data), own.ID) {
-				told = append(told, e.Type)
+				eventTypes = append(eventTypes, e.Type)
 			}
 			if strings.Contains(string(e.Data), mixed.ID) {
 				t.Errorf("sees one that is not its own: %+v", e)
 			}
 		}
-		if len(told) != 4 || !slices.Equal(told[1:], []string{"rotation.paused", "rotation.resumed", "rotation.aborted"}) {
-			t.Errorf("%s: its audit has %q", scope, told)
+		if len(eventTypes) != 4 || !slices.Equal(eventTypes[1:], []string{"rotation.paused", "rotation.resumed", "rotation.aborted"}) {
+			t.Errorf("%s: its audit has %q", scope, eventTypes)
 		}
 		if a := h.As("tenant:acme", "GET", "/v1/rotations/"+own.ID, ""); a.Code != http.StatusOK {
 			t.Errorf("%s: %d %s", scope, a.Code, a.Body)
@@ -221,8 +221,8 @@ func TestTenantsAuditHasWhatBecameOfItsRotations(t *testing.T) {
 	}
 }
 
-func TestTenantRotatesAndSeesItsOwnDomainsAlone(t *testing.T) {
-	h := newHouse(t)
+func TestBulkRotationIsolatesTenants(t *testing.T) {
+	h := newFixture(t)
 	h.ConfirmStandbys(h.AddDomain("acme", "a.example", "cname").ID)
 	h.ConfirmStandbys(h.AddDomain("globex", "b.example", "cname").ID)
 	own := servertest.Decode[api.BulkRotation](h, h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"domains":["a.example"]},"emergency":true,"reason":"leaked"}`))
@@ -260,11 +260,11 @@ func TestTenantRotatesAndSeesItsOwnDomainsAlone(t *testing.T) {
 	}
 }
 
-func TestFleetRotationsThatCannotBeAreRefused(t *testing.T) {
-	h := newHouse(t)
+func TestInvalidBulkRotationsAreRejected(t *testing.T) {
+	h := newFixture(t)
 	h.ConfirmStandbys(h.AddDomain("acme", "a.example", "cname").ID)
 	before := h.Snapshot()
-	for what, c := range map[string]struct {
+	for name, c := range map[string]struct {
 		body           string
 		code           int
 		field, message string
@@ -286,7 +286,7 @@ func TestFleetRotationsThatCannotBeAreRefused(t *testing.T) {
 		"a pause for ever":     {`{"scope":{"all":true},"pause":"9000h"}`, 422, "pause", "want 0 to"},
 	} {
 		if a := h.Do("POST", "/v1/rotations", c.body); a.Code != c.code || a.Problem.Field != c.field || !strings.Contains(a.Problem.Detail, c.message) {
-			t.Errorf("%s: %d %s", what, a.Code, a.Body)
+			t.Errorf("%s: %d %s", name, a.Code, a.Body)
 		}
 	}
 	for _, path := range []string{"/v1/rotations/nope", "/v1/rotations/" + strings.Repeat("a", 26), "/v1/rotations/nope/domains"} {
@@ -299,8 +299,8 @@ func TestFleetRotationsThatCannotBeAreRefused(t *testing.T) {
 	}
 }
 
-func TestARotationSaysWhyItLeftDomainsOut(t *testing.T) {
-	h := newHouse(t)
+func TestBulkRotationReportsSkipReasons(t *testing.T) {
+	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.good.example")
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+h.AddDelegatedDomain("acme", "send.left.example").ID, "")
 	h.AddDelegatedDomain("globex", "send.stopped.example")

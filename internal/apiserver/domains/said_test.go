@@ -12,23 +12,23 @@ import (
 )
 
 // A domain may be there already when somebody asks for it again, and says more. Each field then changes something, or is refused by its name.
-func TestNothingSaidOfADomainIsIgnored(t *testing.T) {
-	h := newHouse(t)
-	der, err := x509.MarshalPKCS8PrivateKey(soundRSA(t, 2048))
-	key := pemOf(t, "PRIVATE KEY", der, err)
+func TestAddExistingDomainIgnoresNoField(t *testing.T) {
+	h := newFixture(t)
+	der, err := x509.MarshalPKCS8PrivateKey(generateRSAKey(t, 2048))
+	key := encodePEM(t, "PRIVATE KEY", der, err)
 	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`)
 	values := map[string]string{
 		"tenant_name": `"Acme Inc."`, "pool": `"ed"`, "labels": `{"tier":"gold"}`, "dmarc": `"v=DMARC1; p=reject"`,
 		"names": `{"bounce":"other"}`, "mode": `"delegated"`,
 		"keys": `[{"private_key":` + fmt.Sprintf("%q", key) + `}]`, "signs_up_to": `"customer.example"`,
 	}
-	elsewhere := map[string]string{ // what other tests are about
+	skipped := map[string]string{ // what other tests are about
 		"tenant": "", "from": "", "domain": "", "override": "a permission", "targets": "these need names that nobody else has",
 	}
 	for f := range reflect.TypeFor[api.NewDomain]().Fields() {
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		value := values[name]
-		if _, ok := elsewhere[name]; ok {
+		if _, ok := skipped[name]; ok {
 			continue
 		}
 		if value == "" {

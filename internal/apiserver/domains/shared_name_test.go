@@ -12,9 +12,9 @@ import (
 
 // All customers of a helpdesk have one CNAME, hd1._domainkey CNAME hd1._domainkey.helpdesk.test, and the helpdesk moves in with that zone. The
 // key signs on, for each customer until they add CNAMEs of their own.
-func TestCustomersWithOneNameForAllMoveIn(t *testing.T) {
+func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 	const name = "hd1._domainkey.helpdesk.test"
-	h := newHouse(t)
+	h := newFixture(t)
 	h.SetVerification(true)
 	h.MustDo(http.StatusOK, "PUT", "/v1/zones/helpdesk.test", `{"contact":"host.master@helpdesk.test","customers":false}`)
 	h.MustDo(http.StatusOK, "PUT", "/v1/zones/helpdesk.test/records/hd1._domainkey/TXT", servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{keystest.Pair(61).Payload()}}))
@@ -28,34 +28,34 @@ func TestCustomersWithOneNameForAllMoveIn(t *testing.T) {
 	if out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: items}))); out.Added != 2 {
 		t.Fatalf("%+v", out)
 	}
-	aliases := map[string]string{"hd1._domainkey.acme.example": name, "hd1._domainkey.globex.example": name, "hd1._domainkey.victim.example": name}
-	h.DNS.CNAMEs = aliases
-	signs := func(domain string) string {
+	cnames := map[string]string{"hd1._domainkey.acme.example": name, "hd1._domainkey.globex.example": name, "hd1._domainkey.victim.example": name}
+	h.DNS.CNAMEs = cnames
+	stateAndSlot := func(domain string) string {
 		t.Helper()
-		h.verifies(domain)
+		h.mustVerify(domain)
 		d := h.DomainByName(domain)
 		k, _ := d.Ring().ActiveKey(keys.RSA2048)
 		return d.State.String() + " " + k.Selector
 	}
 	for _, domain := range []string{"acme.example", "globex.example"} {
-		if got := signs(domain); got != "verified k1" {
+		if got := stateAndSlot(domain); got != "verified k1" {
 			t.Errorf("%s is %s", domain, got)
 		}
 	}
 
 	// A stranger names the shared selector for somebody else's domain, and proves nothing.
 	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"globex","domain":"victim.example","mode":"cname","names":{"dkim":["hd1","hd2"]}}`)
-	if got := signs("victim.example"); got != "pending " {
+	if got := stateAndSlot("victim.example"); got != "pending " {
 		t.Errorf("the stranger's domain is %s", got)
 	}
 
 	// Then acme adds a CNAME of its own. The next key signs a day after all nodes answer it.
 	for _, r := range h.GetDomainAs("admin", "acme.example").Records {
 		if r.Name == "hd2._domainkey.acme.example" {
-			aliases[r.Name] = r.Value
+			cnames[r.Name] = r.Value
 		}
 	}
-	h.verifies("acme.example")
+	h.mustVerify("acme.example")
 	for domain, want := range map[string]bool{"acme.example": true, "globex.example": false} {
 		if ring := h.DomainByName(domain).Ring(); (len(ring.PendingSwitch) > 0) != want {
 			t.Errorf("%s: the next key is to sign soon: %t", domain, !want)

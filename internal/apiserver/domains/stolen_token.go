@@ -13,36 +13,36 @@ import (
 )
 
 // maxReported bounds each list in the reply about a stolen token.
-const maxReported = 1000
+const maxReportedGrants = 1000
 
-type compromisedReply struct{ Body api.CompromisedToken }
+type compromisedTokenResponse struct{ Body api.CompromisedToken }
 
 // revokeCompromised revokes a token and starts the rotation that ends its grants. Both commands are
 // in one log entry, so the thief cannot act between them.
-func (h *rotations) revokeCompromised(ctx context.Context, in *struct {
+func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *struct {
 	ID string `path:"id" maxLength:"64"`
 	request.WaitParam
 	request.ReasonParam
-}) (*compromisedReply, error) {
-	m := h.Replica.State()
-	t, isValid := m.Accounts().Token(in.ID)
+}) (*compromisedTokenResponse, error) {
+	st := h.Replica.State()
+	t, isValid := st.Accounts().Token(in.ID)
 	if !isValid {
 		var ok bool
-		if t, ok = m.Accounts().RevokedToken(in.ID); !ok {
+		if t, ok = st.Accounts().RevokedToken(in.ID); !ok {
 			return nil, request.NotFound("id", "no token %q is valid or among the last %d revoked ones. Check the ID. For an older token, run: authd rotate --all --emergency",
 				request.Truncate(in.ID), accounts.MaxRevokedTokens)
 		}
 	}
-	out := api.CompromisedToken{Removed: []api.RRset{}, Remaining: remainingAccess(m, t)}
+	out := api.CompromisedToken{Removed: []api.RRset{}, Remaining: remainingAccess(st, t)}
 	var commands []state.Command
-	spec, hasGrants := m.CompromisedTokenRotation(t)
+	spec, hasGrants := st.CompromisedTokenRotation(t)
 	if hasGrants {
-		id, err := h.material.NewID()
+		id, err := h.keyring.NewID()
 		if err != nil {
 			return nil, err
 		}
 		h.estimate(&spec)
-		reportGrants(m, spec, &out)
+		reportGrants(st, spec, &out)
 		// The rotation comes first, in case the caller is revoking its own token.
 		commands = append(commands, state.StartRotation{ID: id, RotationSpec: spec})
 	}
@@ -50,7 +50,7 @@ func (h *rotations) revokeCompromised(ctx context.Context, in *struct {
 		commands = append(commands, accounts.RevokeAccessToken{ID: t.ID})
 	}
 	if len(commands) == 0 {
-		return &compromisedReply{out}, nil
+		return &compromisedTokenResponse{out}, nil
 	}
 	results, index, err := h.Propose(ctx, cmp.Or(in.ReasonParam.Reason, "token "+t.ID+" was compromised"), commands...)
 	if err != nil {
@@ -66,28 +66,28 @@ func (h *rotations) revokeCompromised(ctx context.Context, in *struct {
 			p.Detail = "the token is revoked, but its grants have not ended; repeat this request after fixing this: " + p.Detail
 			return nil, p
 		}
-		reply, err := h.rotationNow(ctx, results[0].ID)
+		resp, err := h.currentRotation(ctx, results[0].ID)
 		if err != nil {
 			return nil, err
 		}
-		out.Rotation = &reply.Body
+		out.Rotation = &resp.Body
 	}
-	return &compromisedReply{out}, h.WaitIfRequested(ctx, in.WaitParam, index)
+	return &compromisedTokenResponse{out}, h.WaitIfRequested(ctx, in.WaitParam, index)
 }
 
 // reportGrants adds the records that the rotation will remove, and the keys that it cannot end.
-func reportGrants(m state.State, spec state.RotationSpec, out *api.CompromisedToken) {
-	r := &state.BulkRotation{RotationSpec: spec, StartedAt: m.Time()}
-	walked, pasted, imported := 0, 0, 0
-	for d := range m.DomainsInRotation(r, state.ID{}, &walked) {
+func reportGrants(st state.State, spec state.RotationSpec, out *api.CompromisedToken) {
+	r := &state.BulkRotation{RotationSpec: spec, StartedAt: st.Time()}
+	scanned, pasted, imported := 0, 0, 0
+	for d := range st.DomainsInRotation(r, state.ID{}, &scanned) {
 		ring := d.Ring()
-		for _, g := range m.CompromisedGrants(spec.CompromisedToken, d, ring) {
+		for _, g := range st.CompromisedGrants(spec.CompromisedToken, d, ring) {
 			if g.Record != nil {
-				if len(out.Removed) == maxReported {
+				if len(out.Removed) == maxReportedGrants {
 					out.Truncated = true
 					continue
 				}
-				out.Removed = append(out.Removed, viewRemoved(*g.Record))
+				out.Removed = append(out.Removed, viewRemovedRecord(*g.Record))
 				continue
 			}
 			if g.Key.Imported && !g.Key.PublicOnly {
@@ -96,11 +96,11 @@ func reportGrants(m state.State, spec state.RotationSpec, out *api.CompromisedTo
 			if !ring.IsTXTKey(*g.Key) {
 				continue
 			}
-			if pasted++; pasted > maxReported {
+			if pasted++; pasted > maxReportedGrants {
 				out.Truncated = true
 				continue
 			}
-			name := keyHost(d, g.Key)
+			name := keyRecordName(d, g.Key)
 			out.Remaining = append(out.Remaining, api.RemainingGrant{
 				Domain: d.Name.Host(), Name: name, EndedBy: "customer",
 				Remedy: fmt.Sprintf("The TXT record %s is a copy of a compromised key. Ask the customer to delete it and to add the records from: authd show %s", name, d.ID),
@@ -117,10 +117,10 @@ func reportGrants(m state.State, spec state.RotationSpec, out *api.CompromisedTo
 }
 
 // remainingAccess returns what the thief of t may still have, apart from grants in single domains.
-func remainingAccess(m state.State, t *accounts.AccessToken) []api.RemainingGrant {
+func remainingAccess(st state.State, t *accounts.AccessToken) []api.RemainingGrant {
 	list := []api.RemainingGrant{}
 	hasAccount := false
-	for v := range m.Vendors() {
+	for v := range st.Vendors() {
 		if v.Token != t.ID {
 			continue
 		}

@@ -16,40 +16,40 @@ import (
 )
 
 const (
-	atOnce    = 100     // changes that a tenant can make in a moment
-	sizeOfOne = 4 << 10 // of the body of one
+	burstChanges   = 100     // changes that a tenant can make in a moment
+	bytesPerChange = 4 << 10 // of the body of one
 )
 
-func TestATenantsOwnTokensAreToldToWait(t *testing.T) {
-	h := newHouse(t)
+func TestTenantChangesAreRateLimited(t *testing.T) {
+	h := newFixture(t)
 	other := h.AddToken(accounts.AccessToken{Scope: "tenant:acme", Note: "another"})
-	token := h.AddDelegatedDomain("acme", "send.customer.example").ID
+	domainID := h.AddDelegatedDomain("acme", "send.customer.example").ID
 	put := func(scope string, size int) servertest.Response {
 		h.Helper()
-		return h.As(scope, "PUT", "/v1/domains/"+token+"/records/www/TXT", `{"ttl":300,"values":["x"]}`+strings.Repeat(" ", size))
+		return h.As(scope, "PUT", "/v1/domains/"+domainID+"/records/www/TXT", `{"ttl":300,"values":["x"]}`+strings.Repeat(" ", size))
 	}
-	made := 0
-	for ; made < 1000; made++ {
+	accepted := 0
+	for ; accepted < 1000; accepted++ {
 		if a := put("tenant:acme", 10); a.Code != http.StatusOK {
 			break
 		}
 	}
-	if made != atOnce {
-		t.Errorf("%d changes at once", made)
+	if accepted != burstChanges {
+		t.Errorf("%d changes at once", accepted)
 	}
-	before, drawn := h.Snapshot(), h.NumIDs
+	before, numIDs := h.Snapshot(), h.NumIDs
 	a := h.As("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer2.example","mode":"cname"}`)
 	if a.Code != http.StatusTooManyRequests || a.Problem.Code != "too_many" || !strings.Contains(a.Problem.Detail, `"acme"`) || !strings.Contains(a.Problem.Detail, "this attempt changed nothing") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	if h.NumIDs != drawn || !bytes.Equal(before, h.Snapshot()) {
+	if h.NumIDs != numIDs || !bytes.Equal(before, h.Snapshot()) {
 		t.Error("the refused request made a key, or changed something")
 	}
 	h.Tokens["tenant:acme"] = other
 	if a := put("tenant:acme", 10); a.Code != http.StatusTooManyRequests {
 		t.Errorf("with another token of the tenant: %d", a.Code)
 	}
-	if a := h.As("tenant:acme", "GET", "/v1/domains/"+token, ""); a.Code != http.StatusOK {
+	if a := h.As("tenant:acme", "GET", "/v1/domains/"+domainID, ""); a.Code != http.StatusOK {
 		t.Errorf("reading: %d", a.Code)
 	}
 	for _, scope := range []string{"admin", "tenant:globex"} {
@@ -68,21 +68,21 @@ func TestATenantsOwnTokensAreToldToWait(t *testing.T) {
 	if a := put("tenant:acme", 60_000); a.Code != http.StatusOK { // counts for several
 		t.Errorf("after Retry-After: %d %s", a.Code, a.Body)
 	}
-	made = 0
+	accepted = 0
 	for put("tenant:acme", 10).Code == http.StatusOK {
-		made++
+		accepted++
 	}
-	if made > atOnce/5-60_000/sizeOfOne {
-		t.Errorf("%d more beside a large one", made)
+	if accepted > burstChanges/5-60_000/bytesPerChange {
+		t.Errorf("%d more beside a large one", accepted)
 	}
 }
 
 // Some clients and proxies send bodies in chunks and do not say how long they are. What
 // counts is how long they were.
-func TestABodyInChunksCountsForItsLength(t *testing.T) {
-	h := newHouse(t)
+func TestChunkedBodyIsChargedByLength(t *testing.T) {
+	h := newFixture(t)
 	path := "/v1/domains/" + h.AddDelegatedDomain("acme", "send.customer.example").ID + "/records/www/TXT"
-	made := func(size int) (n int) {
+	countAccepted := func(size int) (n int) {
 		h.SetTime(h.Now.Add(time.Minute))
 		for ; n < 1000; n++ {
 			r := servertest.NewRequest("PUT", path, `{"ttl":300,"values":["x"]}`+strings.Repeat(" ", size))
@@ -95,16 +95,16 @@ func TestABodyInChunksCountsForItsLength(t *testing.T) {
 		}
 		return n
 	}
-	if n := made(0); n != atOnce {
+	if n := countAccepted(0); n != burstChanges {
 		t.Errorf("%d short ones at once", n)
 	}
-	if n := made(9 * sizeOfOne); n != atOnce/10 {
+	if n := countAccepted(9 * bytesPerChange); n != burstChanges/10 {
 		t.Errorf("%d that count for ten each", n)
 	}
 }
 
-func TestAnAdminSetsHowManyChangesATenantMakes(t *testing.T) {
-	h := newHouse(t)
+func TestOnlyAdminSetsTenantChangeLimit(t *testing.T) {
+	h := newFixture(t)
 	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "GET", "/v1/tenants/acme", "")); s.MaxChanges != 360 {
 		t.Errorf("%+v", s)
 	}
@@ -123,9 +123,9 @@ func TestAnAdminSetsHowManyChangesATenantMakes(t *testing.T) {
 }
 
 // A rotation is one request, and makes a key for each domain. In an emergency, these keys go before others'.
-func TestRotationsCountByTheirDomains(t *testing.T) {
-	h := newHouse(t)
-	for i := range 2 * domains.DomainsForChange {
+func TestBulkRotationIsChargedPerDomain(t *testing.T) {
+	h := newFixture(t)
+	for i := range 2 * domains.DomainsPerChange {
 		h.AddDomain("acme", fmt.Sprintf("c%d.example", i), "cname")
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":1}`) // an hour, so it has saved three

@@ -14,38 +14,38 @@ import (
 )
 
 // timeline is the history of one domain.
-type timeline struct {
+type timelineHandler struct {
 	*request.ScanLimiter
 	now func() time.Time
 }
 
-func (h *timeline) Register(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *timelineHandler) Register(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "domain-timeline", Method: http.MethodGet, Path: "/v1/domains/{domain}/timeline", Tags: []string{"Keys"},
 		Summary: "Show what happened to a domain and its keys, and what is next",
 	}, request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *request.DomainPath) (*struct{ Body api.Timeline }, error) {
 		req := request.FromContext(ctx)
-		m := req.State
+		st := req.State
 		d, err := req.FindDomain(in.Domain)
 		if err != nil {
 			return nil, err
 		}
 		out := api.Timeline{
-			Domain: d.Name.Host(), ID: d.ID.String(), At: request.UnixTime(m.Time()),
-			Keys: viewKeys(m, d, d.Ring()), Changes: []api.Event{},
-			Policy: platform.ViewPolicy(m.Policy(d)), Compromised: viewCompromise(m, d, h.now()),
+			Domain: d.Name.Host(), ID: d.ID.String(), At: request.UnixTime(st.Time()),
+			Keys: viewKeys(st, d, d.Ring()), Changes: []api.Event{},
+			Policy: platform.ViewPolicy(st.Policy(d)), Compromised: viewCompromise(st, d, h.now()),
 		}
-		done, err := h.Acquire(ctx)
+		release, err := h.Acquire(ctx)
 		if err != nil {
 			return nil, err
 		}
-		defer done()
-		for e := range m.AuditLog().EventsOfDomain(d.ID.String()) {
+		defer release()
+		for e := range st.AuditLog().EventsOfDomain(d.ID.String()) {
 			out.Complete = out.Complete || e.Type == "domain.added"
 			if !req.Caller.CanAccessTenant(e.Tenant) { // it was another tenant's then
 				continue
 			}
-			change := request.ViewEvent(m, req.Caller, e)
+			change := request.ViewEvent(st, req.Caller, e)
 			if req.Caller.Scope == accounts.ScopeRead || req.Caller.Scope == accounts.ScopeSupport {
 				change.Source = ""
 			}
