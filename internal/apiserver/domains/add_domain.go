@@ -18,10 +18,11 @@ import (
 	"authd/zone"
 )
 
-// Adding a customer is one request: it adds the tenant, the domain and a link to the set-up page. Clients repeat it when a reply is lost,
-// and whenever the customer asks again. So it finds what it added before.
+// Adding a customer takes one request, which creates the tenant, the domain and a setup link.
+// Clients repeat it when a response is lost and whenever the customer asks again, so a repeated
+// request returns the domain that the first one added.
 
-// addedReply has 201 for a new domain, and 200 for one that was there.
+// An addDomainResponse has status 201 for a new domain and 200 for an existing one.
 type addDomainResponse struct {
 	Status int
 	request.LocationHeader
@@ -29,7 +30,8 @@ type addDomainResponse struct {
 	Body api.AddedDomain
 }
 
-// Places of the commands in a batch. They never change, because a repeated request with an Idempotency-Key finds its domain by them.
+// These are the indexes of the commands in the batch that adds a domain. They must not change,
+// because a request that is repeated with an Idempotency-Key finds its result by index.
 const (
 	batchIndexTenant = iota
 	batchIndexDomain
@@ -56,7 +58,8 @@ func (h *API) addDomain(ctx context.Context, in *struct {
 		return h.respondExisting(ctx, in.WaitParam, in.ReasonParam.Reason, in.Body.TenantName, d, err)
 	}
 	id, err := h.createDomain(ctx, in.WaitParam, in.ReasonParam.Reason, domain, in.Body.TenantName)
-	if p := request.AsError(err); p != nil && p.Code == api.CodeConflict { // the same request at the same moment may have been first
+	if p := request.AsError(err); p != nil && p.Code == api.CodeConflict {
+		// An identical concurrent request may have added the domain first.
 		if d, _ := domain.findMatching(h.Replica.State(), in.Body); d != nil {
 			return h.respondExisting(ctx, in.WaitParam, in.ReasonParam.Reason, in.Body.TenantName, d, nil)
 		}
@@ -64,7 +67,8 @@ func (h *API) addDomain(ctx context.Context, in *struct {
 	return h.respondWithLink(ctx, http.StatusCreated, id, domain.annotateError(err))
 }
 
-// checkTenant checks whose the new domain will be.
+// checkNewDomainTenant checks that the caller may add a domain for the tenant named in the request.
+// It sets in.Tenant to the caller's tenant if the field is empty.
 func checkNewDomainTenant(req *request.Request, in *api.NewDomain) error {
 	if callerTenant := req.Caller.Tenant; callerTenant != "" {
 		if in.Tenant = cmp.Or(in.Tenant, callerTenant); in.Tenant != callerTenant {
@@ -93,17 +97,18 @@ func checkNewDomainTenant(req *request.Request, in *api.NewDomain) error {
 	return nil
 }
 
-// LinkLife is how long a link to a set-up page is valid, unless the request says otherwise.
+// DefaultSetupLinkTTL is how long a setup link is valid if the request specifies no expiry time.
 const DefaultSetupLinkTTL = state.DefaultSetupLinkTTL * time.Second
 
-// keyTime is how long a request waits for new keys, before the proposal.
+// keyGenerationTimeout is how long a request waits for new keys before it proposes its command.
 const keyGenerationTimeout = 8 * time.Second
 
-// addNew adds a domain, and its tenant if there is none.
+// createDomain adds a domain with new or imported keys, creating its tenant if necessary.
 func (h *API) createDomain(ctx context.Context, wait request.WaitParam, reason string, domain newDomain, tenantName string) (state.ID, error) {
 	st, caller := request.FromContext(ctx).State, request.FromContext(ctx).Caller
 	if caller.Tenant != "" {
-		if r := st.Accounts().CheckDomainQuota(domain.Tenant); r != nil { // before keys are made for nothing
+		if r := st.Accounts().CheckDomainQuota(domain.Tenant); r != nil {
+			// Check the quota first, to avoid generating keys for a domain that will be rejected.
 			return state.ID{}, request.FromRejection(r)
 		}
 	}
@@ -115,7 +120,8 @@ func (h *API) createDomain(ctx context.Context, wait request.WaitParam, reason s
 	}
 	batch := []state.Command{batchIndexTenant: ensureTenantCommand(st, domain.Tenant, tenantName), batchIndexDomain: command, batchIndexLink: state.AddSetupLink{Domain: command.ID}}
 	if t, exists := st.Accounts().Tenant(domain.Tenant); !exists || cmp.Or(tenantName, t.Name) != t.Name {
-		if err := request.DryRun(st, batch); err != nil { // otherwise a refused domain would leave a new tenant, or a new name
+		if err := request.DryRun(st, batch); err != nil {
+			// Without the dry run, a rejected domain would still create or rename its tenant.
 			return state.ID{}, err
 		}
 	}
@@ -126,19 +132,22 @@ func (h *API) createDomain(ctx context.Context, wait request.WaitParam, reason s
 	return results[batchIndexDomain].ID, nil
 }
 
-// tenantNamed adds a tenant, or gives it the name that somebody said.
+// ensureTenantCommand returns a command that creates the tenant if it does not exist, and otherwise
+// renames it if name is set and differs from its current name.
 func ensureTenantCommand(st state.State, id, name string) state.Command {
 	t, exists := st.Accounts().Tenant(id)
 	if !exists {
 		return accounts.AddTenant{ID: id, Name: cmp.Or(name, id)}
 	}
-	if name == "" || name == t.Name { // m may be old: to write its name back would undo somebody's change
+	if name == "" || name == t.Name {
+		// The state may be stale, so writing the same name back could undo a concurrent rename.
 		return accounts.PatchTenant{ID: id}
 	}
 	return accounts.PatchTenant{ID: id, Name: &name}
 }
 
-// there finds the domain that a request asks for, if the tenant has it. Whatever the request says of it must be so.
+// findMatching returns the tenant's existing domain for the request, or nil if there is none. It
+// returns a conflict error if the domain differs from a field that the request specifies.
 func (c *newDomain) findMatching(st state.State, in api.NewDomain) (*state.Domain, error) {
 	d := c.findExisting(st, in)
 	if d == nil {
@@ -154,8 +163,9 @@ func (c *newDomain) findMatching(st state.State, in api.NewDomain) (*state.Domai
 	return d, nil
 }
 
-// find is there without the comparison. If the request names no mode, a domain in the other mode is the same one: the customer may have
-// chosen that mode on the set-up page.
+// findExisting returns the tenant's existing domain for the request, or nil if there is none. If
+// the request specifies no mode, a domain in either mode matches, because the customer may have
+// changed the mode on the setup page.
 func (c *newDomain) findExisting(st state.State, in api.NewDomain) *state.Domain {
 	d, ok := findSameDomain(st, c.AddDomain)
 	var names []zone.Name
@@ -172,7 +182,7 @@ func (c *newDomain) findExisting(st state.State, in api.NewDomain) *state.Domain
 	return d
 }
 
-// differs are the fields of a request that its domain does not have so, with what it has.
+// differingFields returns the fields of the request that differ from d, mapped to d's values.
 func (c *newDomain) differingFields(d *state.Domain, in api.NewDomain) map[string]string {
 	fields := map[string]string{}
 	compare := func(field string, given, same bool, current string) {
@@ -190,7 +200,9 @@ func (c *newDomain) differingFields(d *state.Domain, in api.NewDomain) map[strin
 		slices.Contains([]string{"", names.Bounce}, c.Names.Bounce) && slices.Contains([]string{"", names.Tracking}, c.Names.Tracking) &&
 			(len(c.Names.DKIM) == 0 || slices.Equal(c.Names.DKIM, names.DKIM)), strings.Join(append(slices.Clone(names.DKIM), names.Bounce, names.Tracking), " "))
 	ring := d.Ring()
-	if all := ring.Keys; len(all) > 0 && all[0].ID == 1 && all[0].Payload != "" { // later, authd has rotated what was brought
+	if all := ring.Keys; len(all) > 0 && all[0].ID == 1 && all[0].Payload != "" {
+		// Compare only while the first key is published. Later, rotation has replaced the imported
+		// keys.
 		for _, k := range c.imported {
 			compare("keys", true, slices.ContainsFunc(ring.Keys, func(stored keys.Key) bool { return stored.Payload == k.pair.Payload() }), "another key")
 		}
@@ -198,7 +210,8 @@ func (c *newDomain) differingFields(d *state.Domain, in api.NewDomain) map[strin
 	return fields
 }
 
-// labelText writes labels as an import list has them.
+// formatLabels formats labels as in an import file: sorted name=value pairs separated by
+// semicolons.
 func formatLabels(labels map[string]string) string {
 	var list []string
 	for _, name := range slices.Sorted(maps.Keys(labels)) {
@@ -207,8 +220,8 @@ func formatLabels(labels map[string]string) string {
 	return strings.Join(list, ";")
 }
 
-// isFor says whether a domain is what somebody gets who types the same in a pool. It may have been added for a name of its own, or for a
-// mail vendor that accepts more.
+// resolvesTo reports whether adding c.from to the given pool in d's mode would yield d's name. It
+// may not: d may have been added under an explicit name, or for a mail vendor with looser rules.
 func (c *newDomain) resolvesTo(st state.State, d *state.Domain, pool string) bool {
 	p, ok := st.PlatformConfig().Pool(pool)
 	if !ok {
@@ -218,7 +231,8 @@ func (c *newDomain) resolvesTo(st state.State, d *state.Domain, pool string) boo
 	return r == nil && name == d.Name
 }
 
-// addedBefore is the reply about a domain that was there: it has a new link.
+// respondExisting returns the response for a domain that already existed, with a new setup link. If
+// err is not nil, it returns err instead.
 func (h *API) respondExisting(ctx context.Context, wait request.WaitParam, reason, tenantName string, d *state.Domain, err error) (*addDomainResponse, error) {
 	if err != nil {
 		return nil, err
@@ -227,7 +241,8 @@ func (h *API) respondExisting(ctx context.Context, wait request.WaitParam, reaso
 	return h.respondWithLink(ctx, http.StatusOK, d.ID, err)
 }
 
-// added is the reply about a domain that is there now, with a link for the customer.
+// respondWithLink returns the response for the domain with the given ID, including a setup link for
+// the customer. If err is not nil, it returns err instead.
 func (h *API) respondWithLink(ctx context.Context, status int, id state.ID, err error) (*addDomainResponse, error) {
 	resp, err := responseAfterWrite(h.Writer, id, err)
 	if err != nil {
@@ -248,14 +263,16 @@ func (h *API) respondWithLink(ctx context.Context, status int, id state.ID, err 
 	return out, err
 }
 
-// mailProviders give addresses to everybody, so nobody can add records for them. These are the largest.
+// mailboxProviders lists the largest public mailbox providers. Customers have addresses at these
+// domains but cannot add DNS records to them.
 var mailboxProviders = []string{
 	"126.com", "163.com", "aol.com", "free.fr", "gmail.com", "gmx.de", "gmx.net", "googlemail.com", "hotmail.com", "icloud.com", "libero.it",
 	"live.com", "mail.ru", "me.com", "msn.com", "naver.com", "orange.fr", "outlook.com", "proton.me", "protonmail.com", "qq.com",
 	"t-online.de", "web.de", "wp.pl", "yahoo.co.jp", "yahoo.co.uk", "yahoo.com", "yandex.ru",
 }
 
-// readTyped finds the part after the @ in what a customer typed.
+// parseFromDomain returns the mail domain in an address or name that a customer typed, without a
+// leading "www". It rejects the domains of public mailbox providers.
 func parseFromDomain(text string) (zone.Name, error) {
 	n, err := request.ParseMailDomain("from", text)
 	if err != nil {

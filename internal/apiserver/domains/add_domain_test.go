@@ -11,7 +11,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// A platform's application knows the ID of an account, and what the customer typed.
+// A platform's application knows only the account's ID and the text that the customer typed.
 func TestAddDomainCreatesTenantAndLink(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
@@ -41,13 +41,14 @@ func TestAddDomainCreatesTenantAndLink(t *testing.T) {
 	}
 }
 
-// A customer can have domains for several names. What was typed decides which one is meant, and not which one is there.
+// A customer can have domains for several related names. The typed name selects the domain,
+// regardless of which ones exist.
 func TestAddDomainIgnoresRelatedDomains(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/ses", `{"vendor":"ses","own_from":true}`)
 	for _, tt := range []struct{ existing, typed string }{
 		{`{"tenant":"7731","from":"send.initech.example"}`, `{"tenant":"7731","from":"ada@initech.example"}`},
-		{`{"tenant":"7731","from":"hooli.example","mode":"delegated"}`, `{"tenant":"7731","from":"hooli.example","pool":"ses"}`}, // SES refuses that address there
+		{`{"tenant":"7731","from":"hooli.example","mode":"delegated"}`, `{"tenant":"7731","from":"hooli.example","pool":"ses"}`}, // SES would reject that From address for the delegated name
 	} {
 		first := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", tt.existing))
 		second := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", tt.typed))
@@ -60,7 +61,8 @@ func TestAddDomainIgnoresRelatedDomains(t *testing.T) {
 	}
 }
 
-// What is refused neither adds nor renames a tenant, and no tenant gets what another one has.
+// A rejected request must neither create nor rename a tenant, and a tenant cannot add a domain for
+// another.
 func TestRejectedAddDomainChangesNothing(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
@@ -88,7 +90,7 @@ func TestRejectedAddDomainChangesNothing(t *testing.T) {
 	}
 }
 
-// Making keys takes time. Meanwhile, somebody else may add or rename the tenant.
+// Generating keys takes time, during which another request may add or rename the tenant.
 func TestAddDomainKeepsConcurrentTenantChange(t *testing.T) {
 	name := "Another name"
 	for tenant, concurrent := range map[string]state.Command{

@@ -1,15 +1,14 @@
-// Package domains answers requests about customers' domains: how they are added, what their customers' DNS has, which keys they have, and
-// whether their mail works. The rules for what may exist are in cluster/state, and those for the life of a key in package keys.
+// Package domains serves the API for customers' domains: adding and importing them, checking their
+// DNS records, rotating their keys, and diagnosing their mail.
 //
-// # Where things are
+// It validates requests, builds commands and formats responses. It does not decide which changes
+// are allowed, which is up to package state, or how keys move through their life cycle, which is up
+// to package keys.
 //
-//   - Domains: domains.go, domains_list.go, domain.go (how one is shown), add_domain.go, new_domain.go, importer*.go, removals.go.
-//   - DNS checks: dns_checks.go, preflight.go, questions.go.
-//   - Why mail fails: judge*.go for all views, explain*.go for one address, overview.go and troubles.go for many domains.
-//   - Keys of one domain: keys.go, key_page.go, key_waits.go, emergency.go, bring.go, compromise.go, needs_record.go, timeline.go.
-//   - Keys of many domains: rotations*.go.
-//   - Who can send as a domain: grants.go, stolen_token.go.
-//   - Certificates for link hosts: edges.go.
+// Start with [API], which connects the handlers, and [ViewDomain], which converts a domain to its
+// API form. [DNSChecker] runs DNS checks on demand. The mailEvaluator type decides whether a
+// domain's mail works, and explainer extends its checks to a single address or message. The
+// keyHandler type rotates the keys of one domain, and bulkRotationHandler those of many.
 package domains
 
 import (
@@ -33,14 +32,14 @@ import (
 	"authd/zone"
 )
 
-// Replica is what this package needs of a *cluster.Node; see there for the contracts.
+// Replica is the subset of [cluster.Node] that this package uses.
 type Replica interface {
 	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
 	Issues() []cluster.Issue
 }
 
-// Material is what this package needs of a *keyring.Maker; see there for the contracts.
+// Keyring is the subset of [keyring.Keyring] that this package uses. It generates IDs and keys.
 type Keyring interface {
 	NewID() (state.ID, error)
 	NewDomainID(n zone.Name, tenant string) (state.ID, error)
@@ -50,13 +49,13 @@ type Keyring interface {
 	SealImportedKey(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error)
 }
 
-// Usage is what this package needs of a *keyusage.Record; see there for the contracts.
+// KeyUsage is the subset of [keyusage.Tracker] that this package uses.
 type KeyUsage interface {
 	DomainKeyReports(ctx context.Context, id state.ID, ids ...uint32) map[uint32]keyusage.KeyReport
 	RotationSigners(ctx context.Context, id state.ID) (keyusage.RotationSigners, bool)
 }
 
-// Leader is what this package needs of a *leader.Leader; see there for the contracts.
+// Leader is the subset of [leader.Leader] that this package uses.
 type Leader interface {
 	DomainPropagationWaits(ctx context.Context, id state.ID) []leader.PropagationWait
 	LastDNSCheck(ctx context.Context, id state.ID) (leader.DNSCheckStatus, bool)
@@ -69,7 +68,7 @@ type Leader interface {
 	ListSecondaryStates(ctx context.Context) ([]leader.SecondaryState, bool)
 }
 
-// Config is what New needs. Only Customers may be nil.
+// Config holds the dependencies of an [API]. Only Prober may be nil.
 type Config struct {
 	Writer      *request.Writer
 	ScanLimiter *request.ScanLimiter
@@ -78,19 +77,21 @@ type Config struct {
 	Keyring     Keyring
 	KeyUsage    KeyUsage
 	Leader      Leader
-	Prober      dnscheck.Prober // asks customers' DNS
+	Prober      dnscheck.Prober // queries customers' name servers
 	Signing     *signing.API
 	Catalog     *i18n.Catalog
 	Now         func() time.Time
-	// ConfirmWait is how long a rotation by hand waits for the nodes to confirm a standby key that was published just now.
+	// ConfirmTimeout is how long a manual rotation waits for the nodes to confirm a standby key
+	// that has just been published.
 	ConfirmTimeout time.Duration
-	// Unreachable says why receivers find no customer's records. It returns nil if they do.
+	// DiagnoseUnresolvable returns the reason why receivers cannot resolve any customer's records,
+	// or nil if they can.
 	DiagnoseUnresolvable func(context.Context) *api.Diagnosis
-	// SetupLink makes a link to a domain's set-up page, which is valid until ends (Unix time).
+	// NewSetupLink returns a link to d's setup page that is valid until expiresAt, in Unix seconds.
 	NewSetupLink func(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error)
 }
 
-// API answers the requests of this package.
+// An API serves the requests for domains and their keys.
 type API struct {
 	*request.Writer
 	*request.ScanLimiter
@@ -106,7 +107,7 @@ type API struct {
 	handlers       []interface{ Register(*request.Routes) }
 }
 
-// New makes the API.
+// New returns an API that uses the dependencies in c.
 func New(c Config) *API {
 	w, builder := c.Writer, &AddDomainBuilder{c.Keyring}
 	checker := &DNSChecker{Writer: w, leader: c.Leader, prober: c.Prober, limiter: c.RateLimiter, now: c.Now}
@@ -127,7 +128,7 @@ func New(c Config) *API {
 	}
 }
 
-// Register adds the requests.
+// Register adds all operations of this package to routes.
 func (h *API) Register(routes *request.Routes) {
 	h.registerDomains(routes)
 	for _, handler := range h.handlers {
@@ -135,13 +136,14 @@ func (h *API) Register(routes *request.Routes) {
 	}
 }
 
-// DNSChecks asks customers' DNS for other subjects.
+// DNSChecker returns the checker with which other packages can query customers' DNS.
 func (h *API) DNSChecker() *DNSChecker { return h.dnsChecker }
 
-// Mail says whether a domain's mail works. last is what DNSChecks.Last returned.
+// MailStatus reports whether d's mail works. The last argument is the result of
+// [DNSChecker.FillLastCheck].
 func (h *API) MailStatus(ctx context.Context, st state.State, d *state.Domain, last leader.DNSCheckStatus) *api.MailStatus {
 	return h.evaluator.mailStatus(ctx, st, d, last)
 }
 
-// Removed counts the domains that were removed through this node.
+// DeletionCounter returns the metric that counts the domains deleted through this node.
 func (h *API) DeletionCounter() prometheus.Collector { return h.removalLimiter.total }

@@ -15,8 +15,8 @@ import (
 	"authd/zone"
 )
 
-// bringTries bounds how often a key is sealed anew because a step of the ring took its
-// place meanwhile.
+// maxImportAttempts limits how often an imported key is sealed and proposed. An attempt fails if a
+// concurrent rotation step takes the key ID for which the key was sealed.
 const maxImportAttempts = 3
 
 func (h *keyHandler) registerImportKey(routes *request.Routes) {
@@ -68,7 +68,7 @@ func (h *keyHandler) importKey(ctx context.Context, in *struct {
 	}
 }
 
-// foreign is a key that an operator brings: a pair, or a public key alone.
+// An importedKey is a key supplied by the caller: either a key pair or only a public key.
 type importedKey struct {
 	pair     *keys.Pair
 	public   keys.PublicKey
@@ -82,7 +82,8 @@ func (k importedKey) algorithm() keys.Algorithm {
 	return k.public.Algorithm
 }
 
-// readKey checks all of a key that can be checked without the machine's rules.
+// parseImportedKey parses the key in a request and does the validation that does not depend on the
+// state machine.
 func parseImportedKey(body api.ImportedKey, d *state.Domain) (k importedKey, err error) {
 	hasPrivate, hasPublic := strings.TrimSpace(string(body.PrivateKey)) != "", strings.TrimSpace(body.PublicKey) != ""
 	switch {
@@ -99,7 +100,8 @@ func parseImportedKey(body api.ImportedKey, d *state.Domain) (k importedKey, err
 		if k.public, err = keys.ParsePublic(body.PublicKey); err != nil {
 			return k, request.Invalid("public", "%s", err)
 		}
-		if d.Mode == zone.ModeCNAME && body.Selector != "" { // a mail vendor chose it, and the key's size too
+		if d.Mode == zone.ModeCNAME && body.Selector != "" {
+			// A mail vendor chose the selector and the key size, so the size is not checked.
 			k.selector, err = wildcardSlot(d, body.Selector)
 			return k, err
 		}
@@ -121,7 +123,9 @@ func parseImportedKey(body api.ImportedKey, d *state.Domain) (k importedKey, err
 	return k, nil
 }
 
-// wildcardSlot is the slot in which receivers find a selector that has no record of its own.
+// wildcardSlot returns the slot that the customer's *._domainkey record points to. Receivers find
+// the key for selector there, because the selector has no record of its own. It returns an error if
+// the slot cannot be used that way.
 func wildcardSlot(d *state.Domain, selector string) (string, error) {
 	wildcard, ok := d.WildcardRecord()
 	if !ok || slices.Contains(d.Names.DKIM, selector) {
@@ -138,7 +142,8 @@ func wildcardSlot(d *state.Domain, selector string) (string, error) {
 	return d.SlotLabel(wildcard), nil
 }
 
-// placed seals a key for where the domain's ring would put it.
+// importKeyCommand returns the command that imports k into d. It seals a private key for the key ID
+// and selector that d's ring would assign to it.
 func (h *keyHandler) importKeyCommand(d *state.Domain, k importedKey) (state.ImportKey, error) {
 	command := state.ImportKey{Domain: d.ID}
 	if k.pair == nil {
@@ -160,7 +165,7 @@ func (h *keyHandler) importKeyCommand(d *state.Domain, k importedKey) (state.Imp
 	return command, nil
 }
 
-// notRotating says why a domain's keys do not rotate on schedule; empty where they do.
+// notRotatingReason explains why d's keys are not rotated on schedule, or returns "" if they are.
 func notRotatingReason(d *state.Domain, ring keys.Ring) string {
 	for _, k := range ring.Keys {
 		switch {

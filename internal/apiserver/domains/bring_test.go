@@ -22,7 +22,7 @@ import (
 	"authd/keys/keystest"
 )
 
-// foreignRSA is an RSA key of two primes as PKCS #1, sound or not.
+// A rawRSAKey is the PKCS #1 structure of a two-prime RSA key, which need not be valid.
 type rawRSAKey struct {
 	Version                   int
 	N, E, D, P, Q, DP, DQ, QI *big.Int
@@ -61,8 +61,8 @@ func generateRSAKey(t *testing.T, bits int) *rsa.PrivateKey {
 	return k
 }
 
-// badKeys are keys that nobody should sign with, or that are none, each with a
-// word of what is said about it.
+// badKeys returns weak keys and inputs that are not private keys, by name. Each value holds the
+// input and a fragment of the expected error.
 func badKeys(t *testing.T) map[string][2]string {
 	t.Helper()
 	valid, other := generateRSAKey(t, 2048), generateRSAKey(t, 2048)
@@ -84,7 +84,7 @@ func badKeys(t *testing.T) map[string][2]string {
 	}
 	edDER, err := x509.MarshalPKCS8PrivateKey(ed)
 	edPEM := encodePEM(t, "PRIVATE KEY", edDER, err)
-	shortDER := append([]byte(nil), edDER[:len(edDER)-1]...) // one byte of seed less, all lengths right
+	shortDER := append([]byte(nil), edDER[:len(edDER)-1]...) // shorten the seed by one byte, and adjust the DER lengths
 	shortDER[1]--
 	shortDER[13]--
 	shortDER[15]--
@@ -96,7 +96,8 @@ func badKeys(t *testing.T) map[string][2]string {
 		next.Add(next, big.NewInt(2))
 	}
 	composite := new(big.Int)
-	for new(big.Int).Mul(composite, p).BitLen() < 2048 { // some products are a bit shorter
+	for new(big.Int).Mul(composite, p).BitLen() < 2048 {
+		// Some products are one bit too short.
 		composite.Mul(generateRSAKey(t, 1024).Primes[0], generateRSAKey(t, 1024).Primes[1])
 	}
 	return map[string][2]string{
@@ -141,7 +142,7 @@ func TestImportKeyRejectsBadKeys(t *testing.T) {
 		if name == "a public key" || c[1] == "" {
 			continue
 		}
-		// Nor do they pass for public keys.
+		// They must not be accepted as public keys either.
 		if a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public": c[0], "selector": "s"})); a.Code != http.StatusUnprocessableEntity {
 			t.Errorf("%s as a public key: %d %s", name, a.Code, a.Body)
 		}
@@ -184,8 +185,7 @@ func generateEd25519PublicKey(t *testing.T) string {
 	return p.Payload()
 }
 
-// TestKeyBroughtLaterSignsAfterARotation: it becomes the standby, and after a rotation signers get
-// the very key that was brought.
+// An imported key becomes the standby. After a rotation, signers receive that same key.
 func TestImportedKeySignsAfterRotation(t *testing.T) {
 	for _, mode := range []string{"delegated", "cname"} {
 		t.Run(mode, func(t *testing.T) {
@@ -245,8 +245,7 @@ func TestPublicOnlyKeyIsPublishedButNotDelivered(t *testing.T) {
 	}
 }
 
-// TestBroughtKeyIsSealedAnewWhenAStepTookItsPlace: the first try was sealed for a
-// key number that the rotator used meanwhile.
+// The first attempt is sealed for a key ID that a concurrent command takes.
 func TestImportKeyRetriesAfterConcurrentStep(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
@@ -261,8 +260,8 @@ func TestImportKeyRetriesAfterConcurrentStep(t *testing.T) {
 	}
 }
 
-// TestKeysThatSignersGetCanBeBroughtBack: another domain takes them, from the whole document
-// and from what stands in it, of Vault's two versions.
+// A key that was delivered to a signer can be imported into another domain, either alone or as the
+// whole document in both of Vault's formats.
 func TestDeliveredKeysCanBeImported(t *testing.T) {
 	for _, pool := range []string{"default", "ed"} {
 		h := newFixture(t)
@@ -273,7 +272,7 @@ func TestDeliveredKeysCanBeImported(t *testing.T) {
 		from := add("from.customer.example")
 		v1 := h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+from.Domain, "")
 		doc := servertest.Decode[api.VaultSigningReply](h, v1).Data
-		v2 := servertest.MustJSON(t, api.NewVaultReply(api.NewVaultVersioned(doc, h.Now))) // which agents have
+		v2 := servertest.MustJSON(t, api.NewVaultReply(api.NewVaultVersioned(doc, h.Now))) // the format that agents store
 		for name, text := range map[string]string{
 			"document": v1.Body.String(), "document2": v2, "key": string(doc.Selectors[0].Key),
 		} {

@@ -13,7 +13,8 @@ import (
 	"authd/keys"
 )
 
-// viewCompromise presents [state.Machine.Exposures], or returns nil if no key of d is exposed.
+// viewCompromise converts the result of [state.State.Exposures] to its API form. It returns nil if
+// no key of d is exposed.
 func viewCompromise(st state.State, d *state.Domain, now time.Time) *api.Compromise {
 	exposures := st.Exposures(d, request.ClusterTime(st, now))
 	if len(exposures) == 0 {
@@ -55,8 +56,9 @@ func viewCompromise(st state.State, d *state.Domain, now time.Time) *api.Comprom
 	return out
 }
 
-// ExposureEnd returns a sentence that says until when forged mail verifies. until is 0 if that is
-// not known, and pasted reports that a customer's DNS has one of the keys.
+// DescribeExposureEnd returns a sentence that states until when forged mail verifies. The until
+// argument is in Unix seconds, or 0 if unknown. The pasted argument reports whether a customer's
+// own DNS has a copy of one of the keys.
 func DescribeExposureEnd(until int64, pasted bool) string {
 	switch {
 	case pasted:
@@ -67,7 +69,7 @@ func DescribeExposureEnd(until int64, pasted bool) string {
 	return "Forged mail may verify until " + request.UnixTime(until).Format(time.RFC3339) + "."
 }
 
-// describeExposure returns a sentence that says why a compromised key still verifies.
+// describeExposure returns a sentence that explains why a compromised key still verifies.
 func describeExposure(d *state.Domain, e keys.Exposure) string {
 	if e.Key.ID == 0 {
 		return fmt.Sprintf("Caches may still hold a compromised key or record that %s no longer has.", d.Name.Host())
@@ -84,7 +86,8 @@ func describeExposure(d *state.Domain, e keys.Exposure) string {
 	return "Caches may still hold the " + key + "."
 }
 
-// remedyExposure returns who can end an exposure sooner and how. do is empty if nobody can.
+// exposureRemedy returns the party that can end an exposure sooner, and how. The remedy is empty if
+// the exposure can only be waited out.
 func exposureRemedy(d *state.Domain, ring keys.Ring, e keys.Exposure) (responsible, remedy string) {
 	k, name := e.Key, d.Name.Host()
 	if e.Kind == keys.ExposureCached {
@@ -113,8 +116,9 @@ func exposureRemedy(d *state.Domain, ring keys.Ring, e keys.Exposure) (responsib
 	return api.ResponsibleNone, ""
 }
 
-// viewCompromises returns the warnings for the domains that the caller may see. It returns at most
-// maxTroubled warnings, and examines at most [request.MaxWalk] domains.
+// viewCompromises returns the compromised-key warnings for those domains that the caller may see.
+// It returns at most maxAttentionDomains warnings, and examines at most [request.MaxScanPerPage]
+// domains.
 func viewCompromises(req *request.Request, domains iter.Seq[*state.Domain], now time.Time) []api.Compromise {
 	var list []api.Compromise
 	examined := 0

@@ -23,18 +23,20 @@ import (
 	"authd/zone"
 )
 
-// ProbeTime is how long a request waits for customers' name servers.
+// DNSCheckTimeout is how long a request waits for a customer's name servers.
 const DNSCheckTimeout = 8 * time.Second
 
-// DNSChecks does the DNS checks that somebody asks for, and shows what the leader found in its own.
+// A DNSChecker checks customers' DNS records on demand, and adds the results of the leader's
+// scheduled checks to API responses.
 type DNSChecker struct {
 	*request.Writer
 	leader  Leader
-	prober  dnscheck.Prober // nil: this node cannot ask
+	prober  dnscheck.Prober // nil if this node cannot send queries
 	limiter *request.RateLimiter
 	now     func() time.Time
 }
 
+// Register adds the DNS check operations to routes.
 func (c *DNSChecker) Register(routes *request.Routes) {
 	op := func(id, method, path, summary string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Domains"}, Summary: summary}
@@ -46,7 +48,8 @@ func (c *DNSChecker) Register(routes *request.Routes) {
 	request.Register(routes, op("confirm-dns-checks", http.MethodPost, "/v1/dns-checks/confirm", "State that many customers' records are really gone. Otherwise authd suspects its own resolvers, and waits for six hours"), request.AccessAdmin, c.confirmMissingRecords)
 }
 
-// confirmDNSChecks lets the leader believe the bad news that waits because too many domains had it at once.
+// confirmMissingRecords tells the leader to accept the failed checks that it is holding back
+// because too many domains failed at once.
 func (c *DNSChecker) confirmMissingRecords(ctx context.Context, _ *struct{ request.ReasonParam }) (*struct{ Body api.ConfirmMissingResponse }, error) {
 	n, ok := c.leader.ConfirmMissingRecords(ctx)
 	if !ok {
@@ -56,7 +59,7 @@ func (c *DNSChecker) confirmMissingRecords(ctx context.Context, _ *struct{ reque
 }
 
 type (
-	// VerifyInput names the domain to check.
+	// A VerifyInput identifies the domain for [DNSChecker.Verify] to check.
 	VerifyInput struct {
 		request.DomainPath
 		request.WaitParam
@@ -73,8 +76,9 @@ func (c *DNSChecker) verifyDomain(ctx context.Context, in *VerifyInput) (*verify
 	return out, err
 }
 
-// Verify does a DNS check because somebody asks. What it finds counts at once. What it
-// misses counts once another check has confirmed it, as always: the leader checks again in ten minutes.
+// Verify checks a domain's DNS records on demand. Records that it finds are committed at once. As
+// always, a missing record is committed only after a second check has confirmed it, which the
+// leader runs ten minutes later.
 func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyResponse, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
@@ -93,7 +97,7 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 	defer budget.Done()
 	report, err := dnscheck.CheckFull(budgetCtx, c.prober, req.State, d)
 	if errors.Is(err, dnscheck.ErrNoResponse) && !budget.ServerBusy() {
-		c.leader.CheckDNSSoon(ctx, d.ID) // so that others see it, too
+		c.leader.CheckDNSSoon(ctx, d.ID) // so that the leader sees the failure too
 		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "no name server could be asked about %s, so nothing was changed: %s", d.Name.Host(), err)
 	}
 	if err != nil && !budget.ServerBusy() {
@@ -105,13 +109,14 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 	}
 	command, _ := dnscheck.KeepOnlyImprovements(d, report.Command())
 	if req.State.Settings().VerificationDisabled {
-		command = report.Command() // nobody else checks
+		command = report.Command() // there are no scheduled checks to confirm missing records
 	}
-	if budget.ServerBusy() { // what is missing may only not have been asked for
+	if budget.ServerBusy() {
+		// Records that seem to be missing may not have been queried.
 		out.Complete = false
 		out.Detail = fmt.Sprintf("the name servers of %s are busy with other queries from authd, which checks again within a minute", d.Name.Host())
 	} else if d.IsChangedByCheck(command, c.now().Unix()) {
-		// What the customer did to their DNS is no change of whoever had authd do the check.
+		// The customer changed the DNS, so the change is not attributed to the caller.
 		results, index, err := c.ProposeAs(ctx, cluster.Actor{ID: leader.ActorDNSChecks, Reason: in.ReasonParam.Reason}, command)
 		if err != nil {
 			return nil, err
@@ -119,12 +124,13 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 		if r := results[0].Rejection; r != nil && r.Kind != apply.KindInvalid && r.Kind != apply.KindConflict {
 			return nil, request.FromRejection(r)
 		} else if r != nil {
-			out.Detail = r.Message // an answer, and no error: another tenant has a part of the name
+			out.Detail = r.Message // not a failure of the request: another tenant holds part of the name
 		} else if err := c.WaitIfRequested(ctx, in.WaitParam, index, c.PropagationQuestions(ctx, in.WaitParam, []state.Command{command}, results)...); err != nil {
 			return nil, err
 		}
 	}
-	if out.Detail == "" { // neither busy nor refused
+	if out.Detail == "" {
+		// The servers were not busy, and the result was not rejected.
 		c.leader.ShareDNSCheck(ctx, report, request.ClusterTime(c.Replica.State(), c.now()))
 	}
 	if !out.Complete {
@@ -141,8 +147,10 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 	return &verifyResponse{out}, nil
 }
 
-// placeNew finds the zone in which a new customer adds the records, before the first DNS check. A registered domain is a zone, so most customers'
-// name servers are not asked. If they don't answer soon, the registered domain counts.
+// discoverCustomerZone finds the zone in which the customer of a new domain must add the records,
+// and sets it in out. It is needed only before the first DNS check. A registered domain is always a
+// zone, so most domains need no query. If the name servers do not answer in time, out keeps the
+// registered domain as its zone.
 func (c *DNSChecker) discoverCustomerZone(ctx context.Context, st state.State, d *state.Domain, out *api.Domain) {
 	parent := d.Name
 	if d.Mode == zone.ModeDelegated {
@@ -163,17 +171,19 @@ func (c *DNSChecker) discoverCustomerZone(ctx context.Context, st state.State, d
 	}
 }
 
-// placeTime is how long the reply about a new domain waits for the customer's name servers.
+// zoneDiscoveryTimeout is how long the response for a new domain waits for the customer's name
+// servers.
 const zoneDiscoveryTimeout = 2 * time.Second
 
-// viewReport adds what a DNS check found for each record. busy: some was not asked for.
+// addReport adds the result of a DNS check to each record in out. If busy is set, some queries were
+// not sent.
 func addReport(out *api.VerificationResult, report *dnscheck.Report, busy bool) {
 	out.Domain.Notes, out.Domain.NotesData = viewNotes(report.Notes)
 	numFound := 0
 	for i := range min(len(report.Records), len(out.Domain.Records)) {
 		r, record := &report.Records[i], &out.Domain.Records[i]
 		if busy && r.Observed.Status == state.StatusUnknown {
-			continue // what was known stays
+			continue // keep the previous status
 		}
 		record.Status, record.Answer, record.Fix = r.Status().String(), r.Answer, string(r.Fix)
 		setAdvice(record, r.Advice)
@@ -188,7 +198,7 @@ func addReport(out *api.VerificationResult, report *dnscheck.Report, busy bool) 
 	}
 }
 
-// advise tells the customer what to do about a record.
+// setAdvice sets the advice for the customer in r from m.
 func setAdvice(r *api.Record, m i18n.Message) {
 	r.Advice, r.AdviceData = m.Text, nil
 	_, r.Remedy = i18n.English().FormatParts(m)
@@ -200,7 +210,7 @@ func setAdvice(r *api.Record, m i18n.Message) {
 	}
 }
 
-// viewNotes gives the sentences, and the same as data.
+// viewNotes returns notes both as English sentences and as structured data.
 func viewNotes(notes []i18n.Message) (sentences []string, data []api.AdviceData) {
 	sentences, data = []string{}, []api.AdviceData{}
 	for _, n := range notes {
@@ -209,7 +219,8 @@ func viewNotes(notes []i18n.Message) (sentences []string, data []api.AdviceData)
 	return sentences, data
 }
 
-// Last adds what the leader's last DNS check found for these records, and returns it.
+// FillLastCheck adds the result of the leader's last DNS check of d to out, and returns it. It
+// returns the zero value if there is no result for d's current records.
 func (c *DNSChecker) FillLastCheck(ctx context.Context, d *state.Domain, out *api.Domain) leader.DNSCheckStatus {
 	s, ok := c.leader.LastDNSCheck(ctx, d.ID)
 	if !ok || !addDNSCheck(out, &s) {
@@ -218,11 +229,11 @@ func (c *DNSChecker) FillLastCheck(ctx context.Context, d *state.Domain, out *ap
 	return s
 }
 
-// lastOfEach does so for a list of domains.
+// fillLastChecks is like [DNSChecker.FillLastCheck] for a list of domains.
 func (c *DNSChecker) fillLastChecks(ctx context.Context, list []api.Domain) []leader.DNSCheckStatus {
 	ids := make([]state.ID, len(list))
 	for i := range list {
-		ids[i], _ = state.ParseID(list[i].ID) // we have written it
+		ids[i], _ = state.ParseID(list[i].ID) // cannot fail: ViewDomain formatted the ID
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderQueryTimeout)
 	defer cancel()
@@ -235,12 +246,14 @@ func (c *DNSChecker) fillLastChecks(ctx context.Context, list []api.Domain) []le
 	return statuses
 }
 
-// addDNSCheck adds what a check found to a domain. It returns false if there was none and none comes, or if it was for other records.
+// addDNSCheck adds the result of a DNS check to out and reports whether it did. It adds nothing if
+// no check has run or is scheduled, or if the check was for different records.
 func addDNSCheck(out *api.Domain, s *leader.DNSCheckStatus) bool {
 	if s.CheckedAt == 0 && s.NextCheckAt == 0 {
 		return false
 	}
-	for i := range s.Records { // the customer may have chosen other records since
+	for i := range s.Records {
+		// The customer may have changed the mode since the check.
 		if i >= len(out.Records) || s.Records[i].Value != out.Records[i].Value || s.Records[i].Name != out.Records[i].Name {
 			return false
 		}
@@ -252,7 +265,8 @@ func addDNSCheck(out *api.Domain, s *leader.DNSCheckStatus) bool {
 		record.Answer, record.Fix = checked.Answer, string(checked.Fix)
 		setAdvice(record, checked.Advice)
 	}
-	if s.CheckedAt != 0 && len(s.Records) == 0 { // nobody answered
+	if s.CheckedAt != 0 && len(s.Records) == 0 {
+		// No name server answered.
 		for i := range out.Records {
 			if r := &out.Records[i]; r.Status != state.StatusFound.String() && !r.OnlyForTXTKeys() {
 				setAdvice(r, i18n.NewMessage("servers-silent"))
@@ -263,8 +277,9 @@ func addDNSCheck(out *api.Domain, s *leader.DNSCheckStatus) bool {
 	return true
 }
 
-// checkNextRecords checks the customer's DNS before somebody rotates a domain's keys by hand. It refuses that if the
-// record of the next key is gone. If nobody answers, the last DNS check counts.
+// checkStandbyRecords checks the customer's DNS before a manual rotation, and returns an error if
+// the record for the next key is missing or wrong. If the check cannot be completed, it returns
+// nil, so the rotation relies on the previous check.
 func (c *DNSChecker) checkStandbyRecords(ctx context.Context, d *state.Domain) error {
 	st, ring := c.Replica.State(), d.Ring()
 	if st.Settings().VerificationDisabled || !st.CanSign(d) {
@@ -298,12 +313,12 @@ func (c *DNSChecker) checkStandbyRecords(ctx context.Context, d *state.Domain) e
 	return nil
 }
 
-// TXT asks the servers of a name's zone for its TXT records.
+// LookupTXT queries the authoritative servers of name for its TXT records.
 func (c *DNSChecker) LookupTXT(ctx context.Context, name string) ([]string, error) {
 	return c.LookupTXTAs(ctx, dnsprobe.Requester{}, name)
 }
 
-// TXTFor is TXT with queries that count for a party.
+// LookupTXTAs is like [DNSChecker.LookupTXT], but charges the queries to requester.
 func (c *DNSChecker) LookupTXTAs(ctx context.Context, requester dnsprobe.Requester, name string) ([]string, error) {
 	if c.prober == nil {
 		return nil, errors.New("this node asks no name servers")
@@ -316,7 +331,8 @@ func (c *DNSChecker) LookupTXTAs(ctx context.Context, requester dnsprobe.Request
 	if err != nil {
 		return nil, err
 	}
-	if len(traces) != 1 || len(traces[0].Views) == 0 || traces[0].Views[0].Outcome == dnsprobe.OutcomeUnknown { // also where a CNAME leads
+	if len(traces) != 1 || len(traces[0].Views) == 0 || traces[0].Views[0].Outcome == dnsprobe.OutcomeUnknown {
+		// The outcome is also unknown if the servers of a CNAME's target do not answer.
 		return nil, fmt.Errorf("no name server of %s answers", name)
 	}
 	var texts []string
@@ -328,5 +344,5 @@ func (c *DNSChecker) LookupTXTAs(ctx context.Context, requester dnsprobe.Request
 	return texts, nil
 }
 
-// Soon has the leader check a domain's DNS soon.
+// CheckSoon asks the leader to check a domain's DNS records soon.
 func (c *DNSChecker) CheckSoon(ctx context.Context, id state.ID) { c.leader.CheckDNSSoon(ctx, id) }

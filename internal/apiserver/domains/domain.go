@@ -15,7 +15,8 @@ import (
 	"authd/zone"
 )
 
-// View shows a domain as the machine has it. Public keys are left out: they are long, and few clients need them.
+// ViewDomain converts a domain to its API form. It omits the public keys, which are long and rarely
+// needed.
 func ViewDomain(st state.State, d *state.Domain) api.Domain {
 	out := ViewDomainWithKeys(st, d)
 	omitPublicKeys(&out)
@@ -33,7 +34,8 @@ func omitPublicKeys(out *api.Domain) {
 	}
 }
 
-// ViewWithKeys is View with public keys: those in DNS, and those that a customer can paste.
+// ViewDomainWithKeys is like [ViewDomain], but includes the public keys, both in the list of keys
+// and as TXT values that a customer can paste.
 func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 	ring := d.Ring()
 	out := api.Domain{
@@ -43,7 +45,7 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 		Labels: request.NonNilLabels(d.Labels), DMARC: d.DMARC, Serial: d.Serial, CreatedAt: request.UnixTime(d.CreatedAt), VerifiedAt: request.UnixTimeOrNil(d.VerifiedAt),
 		DeletionScheduledAt: request.UnixTimeOrNil(d.DeletingSince), RemovedBy: d.DeletedBy, DeleteAt: request.UnixTimeOrNil(st.ExpiryTime(d)), Vendors: viewVendors(st, d), DMARCResults: reports.ViewDMARCResults(st, d),
 	}
-	vendorSigns := false // a mail vendor signs, and finds its key only through the wildcard
+	vendorSigns := false // a mail vendor signs with its own key, found only through the wildcard
 	if pool, ok := st.PlatformConfig().Pool(d.Pool); ok {
 		out.RequiresExactFrom, vendorSigns = pool.RequiresExactFrom && d.Name != d.RegisteredDomain, signing.VendorUsesOwnKeys(pool.Vendor) && !d.UsesTXTKeys()
 	}
@@ -60,7 +62,7 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 		out.Records = append(out.Records, api.Record{
 			Name: r.Owner.Host(), Type: r.Type, Value: r.Value, TTL: r.TTL,
 			Purpose: string(r.Purpose), Status: observed.Status.String(), Since: request.UnixTimeOrNil(observed.Since),
-			TXTValue: text, QuotedTXTValue: dnscheck.QuoteTXT(text), HasTXTKey: observed.TXTKeyID != 0, SafeToRemove: d.VerifiedAt != 0 && d.SafeToRemove(r, ring), // a stranger may have named the key of somebody else's mail
+			TXTValue: text, QuotedTXTValue: dnscheck.QuoteTXT(text), HasTXTKey: observed.TXTKeyID != 0, SafeToRemove: d.VerifiedAt != 0 && d.SafeToRemove(r, ring), // in an unproven domain, the record may hold the key of unrelated mail
 		})
 	}
 	out.Records = append(out.Records, bounceRecordsWithoutCNAME(st, d)...)
@@ -72,47 +74,50 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 	if d.State == state.DomainVerified {
 		out.NeedsRecord = viewNeededRecord(st, d, ring)
 	}
-	out.SetupDone = out.IsSetupComplete() && !(d.Mode == zone.ModeDelegated && d.Observed[0].Partial) // both NS records have one status here
+	out.SetupDone = out.IsSetupComplete() && !(d.Mode == zone.ModeDelegated && d.Observed[0].Partial) // both NS records share one status
 	return out
 }
 
-// usableForSigning says whether receivers can verify what is signed for a domain now.
+// usableForSigning reports whether d may sign now and receivers can verify its signatures.
 func usableForSigning(st state.State, d *state.Domain, ring keys.Ring) bool {
 	return st.CanSign(d) && d.IsVerifiableAt(ring, st.Time())
 }
 
-// repliesLost says whether nobody can reply to mail from a domain, because authd answers DNS queries for the name and has no mail host for it. With
-// CNAMEs, replies go to the customer's own.
+// lacksReplyHost reports whether replies to mail from d are undeliverable, because authd serves the
+// zone and has no MX record for it. In CNAME mode, replies go to the customer's own mail hosts.
 func lacksReplyHost(st state.State, d *state.Domain) bool {
 	pool, ok := st.PlatformConfig().Pool(d.Pool)
 	isApexMX := func(r zone.RRset) bool { return r.Owner == d.Name && r.Type == zone.TypeMX }
 	return ok && d.Mode == zone.ModeDelegated && len(pool.ReplyMX()) == 0 && !slices.ContainsFunc(d.Records, isApexMX)
 }
 
-// SetZone notes the DNS zone in which the customer adds the records, and under which names.
+// SetCustomerZone sets the zone in which the customer must add d's records, and each record's name
+// relative to that zone. It skips records that belong in another zone.
 func SetCustomerZone(d *api.Domain, apex zone.Name) {
 	for i := range d.Records {
 		r := &d.Records[i]
 		if isInOtherZone(*r) {
 			continue
 		}
-		n, _ := zone.ParseName(r.Name) // we have written it
+		n, _ := zone.ParseName(r.Name) // cannot fail: ViewDomain formatted the name
 		r.Zone, r.Host = apex.Host(), n.RelativeHost(apex)
 	}
 }
 
-// addThere is the advice for a record that belongs into another zone than most.
+// adviceAddInOtherZone is the advice code for a record that belongs in a different zone from the
+// domain's other records.
 const adviceAddInOtherZone = "record-add-there"
 
-// belongsElsewhere says whether another company answers for the name of a record.
+// isInOtherZone reports whether the record's name is delegated to another provider.
 func isInOtherZone(r api.Record) bool {
 	return r.AdviceData != nil && r.AdviceData.Code == adviceAddInOtherZone
 }
 
-// AnsweredElsewhere says whether that is so for any record of a domain.
+// HasRecordsInOtherZone reports whether the name of any of d's records is delegated to another
+// provider.
 func HasRecordsInOtherZone(d *api.Domain) bool { return slices.ContainsFunc(d.Records, isInOtherZone) }
 
-// ModeName is the name of a mode in the API.
+// ModeName returns the name of m in the API.
 func ModeName(m zone.Mode) string {
 	if m == zone.ModeCNAME {
 		return "cname"
@@ -120,7 +125,8 @@ func ModeName(m zone.Mode) string {
 	return "delegated"
 }
 
-// domainAfter is a domain after a write that ended so.
+// responseAfterWrite returns the current state of the domain after a write, or err if the write
+// failed.
 func responseAfterWrite(w *request.Writer, id state.ID, err error) (*domainResponse, error) {
 	if err != nil {
 		return nil, err
@@ -133,8 +139,8 @@ func responseAfterWrite(w *request.Writer, id state.ID, err error) (*domainRespo
 	return newDomainResponse(st, d), nil
 }
 
-// RemovedMeanwhile answers a write that was committed to a domain that was removed
-// before the reply was put together.
+// ConcurrentDeletionError returns the error for a write that was committed, but whose domain was
+// deleted before the response could be built.
 func ConcurrentDeletionError(id state.ID) error {
 	return request.Errorf(http.StatusGone, api.CodeGone, "domain",
 		"this request was carried out, but another request has since removed the domain with the ID %s; there is nothing to show or repeat: authd log shows both", id)
@@ -144,8 +150,9 @@ func newDomainResponse(st state.State, d *state.Domain) *domainResponse {
 	return &domainResponse{ETag: request.FormatETag(d.ETag()), Body: ViewDomain(st, d)}
 }
 
-// viewVendors shows how a domain stands at each mail vendor. A vendor signs on for days after the customer's records are gone,
-// and platforms send for as long as it is ready.
+// viewVendors returns d's status at each mail vendor. It reports a ready vendor as failed if the
+// mail cannot be verified or sent: a vendor keeps signing for days after the customer's records are
+// gone, and platforms send for as long as the status is ready.
 func viewVendors(st state.State, d *state.Domain) (list []api.DomainVendor) {
 	for v, status := range st.VendorStatuses(d) {
 		vendor := api.DomainVendor{Name: v.Name, VendorStatus: api.VendorStatus{State: status.State.String(), Reason: status.Reason}, Since: request.UnixTime(status.Since)}

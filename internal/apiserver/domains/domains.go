@@ -36,7 +36,7 @@ func (h *API) registerDomains(routes *request.Routes) {
 	create.Description = "One request adds the domain, and its tenant if there is none. The same request again returns the same domain, with a new link."
 	create.DefaultStatus = http.StatusCreated
 	create.Responses = routes.ExtraResponse(http.StatusOK, "The domain was there already", api.AddedDomain{})
-	routes.OmitProperties(api.NewDomain{}, "keys", "signs_up_to") // only for admins, who find them at POST /v1/import
+	routes.OmitProperties(api.NewDomain{}, "keys", "signs_up_to") // admins find these documented at POST /v1/import
 	request.Register(routes, create, request.AccessTenantOrApp, h.addDomain)
 	list := customerOp("list-domains", http.MethodGet, "/v1/domains", "List domains")
 	list.Description = "Lists of all domains and of verified domains are sorted by name, grouped by suffix. Pending domains are sorted by longest wait first. Lists for one tenant or another state are sorted by ID."
@@ -104,7 +104,7 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		for _, s := range result.Removed {
 			out.Body.RemovedRecords = append(out.Body.RemovedRecords, viewRemovedRecord(s))
 		}
-		// The reply must say until when the former tenant's keys verify.
+		// The response must state until when the previous tenant's keys verify.
 		st := h.Replica.State()
 		if d, ok := st.Domain(d.ID); ok {
 			out.Body.Mail = h.evaluator.mailStatus(ctx, st, d, h.dnsChecker.FillLastCheck(ctx, d, &out.Body))
@@ -173,7 +173,8 @@ func (h *API) deleteDomain(ctx context.Context, in *struct {
 	return h.respondDeleted(d.ID, err)
 }
 
-// left is the reply to a domain's removal: without a body where it is gone at once.
+// respondDeleted returns the response for a deletion, or err if it failed. The response has no body
+// if the domain no longer exists.
 func (h *API) respondDeleted(id state.ID, err error) (*deleteDomainResponse, error) {
 	if err != nil {
 		return nil, err
@@ -207,12 +208,12 @@ func (h *API) restoreDomain(ctx context.Context, in *struct {
 		}
 	}
 	if _, err = h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command); err == nil {
-		h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID) // nobody checked while it was leaving
+		h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID) // it was not checked while it was scheduled for deletion
 	}
 	return responseAfterWrite(h.Writer, d.ID, err)
 }
 
-// ChangeMode has a domain's customer add other records than planned.
+// ChangeMode switches d to the named mode, which changes the records that its customer must add.
 func (h *API) ChangeMode(ctx context.Context, wait request.WaitParam, reason string, d *state.Domain, modeName string) error {
 	mode, err := parseMode(modeName)
 	if err != nil {
@@ -224,13 +225,14 @@ func (h *API) ChangeMode(ctx context.Context, wait request.WaitParam, reason str
 	return err
 }
 
-// firstKeys says when domains get their first keys.
+// A firstKeyEstimator estimates when imported domains get their first keys.
 type firstKeyEstimator struct {
 	*request.ScanLimiter
 	now func() time.Time
 }
 
-// at says when the first key of an imported domain is expected; nil: it is there.
+// expectedAt returns the time at which d is expected to get its first key, or nil if d is not
+// waiting for one.
 func (e *firstKeyEstimator) expectedAt(ctx context.Context, st state.State, d *state.Domain) (*time.Time, error) {
 	if len(d.Ring().Keys) > 0 || d.State == state.DomainDeleting {
 		return nil, nil

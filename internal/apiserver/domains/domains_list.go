@@ -14,7 +14,7 @@ import (
 	"authd/zone"
 )
 
-// domainsWanted is the query of a list of domains.
+// listDomainsInput holds the query parameters of GET /v1/domains.
 type listDomainsInput struct {
 	request.PageParams
 	Tenant string `query:"tenant" maxLength:"63"`
@@ -31,10 +31,10 @@ type listDomainsInput struct {
 	WaitingBefore  time.Time `query:"waiting_before" doc:"Only pending domains that already waited for their customer's records at this time, and that end if the records do not come."`
 
 	suspects suspectDomains
-	now      int64 // seconds since 1970
+	now      int64 // in Unix seconds
 }
 
-// has says whether somebody wants a domain in the list, and may see it.
+// matches reports whether d passes the filters and the caller may see it.
 func (in *listDomainsInput) matches(req *request.Request, d *state.Domain) bool {
 	return req.Caller.CanAccessTenant(d.Tenant) && (!in.NeedsAttention || in.suspects.needsAttention(req.State, d)) && (in.Tenant == "" || in.Tenant == d.Tenant) &&
 		(in.Pool == "" || in.Pool == d.Pool) && (in.State == "" || in.State == d.State.String()) &&
@@ -49,12 +49,13 @@ func hasFailingMail(st state.State, d *state.Domain) bool {
 	return fails
 }
 
-// pending says whether only pending domains are wanted.
+// wantsOnlyPending reports whether the filters match only pending domains.
 func (in *listDomainsInput) wantsOnlyPending() bool {
 	return in.State == state.DomainPending.String() || in.State == "" && !in.WaitingBefore.IsZero()
 }
 
-// waitsAt says whether a pending domain waited for its customer at a time, and ends if the customer does nothing.
+// wasWaitingAt reports whether d is a pending domain that was already waiting for its records at
+// the given Unix time, and that expires if the customer does not add them.
 func wasWaitingAt(st state.State, d *state.Domain, at int64) bool {
 	return d.State == state.DomainPending && st.ExpiryTime(d) != 0 && d.WaitingSince() < at
 }
@@ -80,7 +81,8 @@ func (h *API) listDomains(ctx context.Context, in *listDomainsInput) (*struct{ B
 	return &struct{ Body api.DomainList }{out}, err
 }
 
-// pageOf takes the domains that somebody wants from a walk that begins with the place after which the page begins.
+// collectPage returns one page of the domains that match the filters. The sequence may begin with
+// the position after, which ended the previous page and is skipped.
 func (h *API) collectPage(ctx context.Context, in *listDomainsInput, after string, domains iter.Seq2[string, *state.Domain]) (out api.DomainList, err error) {
 	req := request.FromContext(ctx)
 	release, err := h.Acquire(ctx)
@@ -105,8 +107,10 @@ func (h *API) collectPage(ctx context.Context, in *listDomainsInput, after strin
 	return out, nil
 }
 
-// domainsAfter walks the shortest list that has all domains that are wanted, each with its place: its ID and its name, or
-// since when it waits and its ID. It begins with the place that a page ended with; empty: with the first.
+// candidatesAfter returns an iterator over the smallest index that contains all matching domains.
+// It yields each domain with its position, which consists of its ID and name, or of the time since
+// which it has waited and its ID. Iteration starts at the position after, or at the beginning if
+// that is empty.
 func candidatesAfter(req *request.Request, in *listDomainsInput, after string) (iter.Seq2[string, *state.Domain], error) {
 	st := req.State
 	first, second, _ := strings.Cut(after, " ")
@@ -144,7 +148,9 @@ func invalidCursorError(after string) error {
 	return request.Invalid("cursor", "cursor %q is not one of this list", request.Truncate(request.CursorAfter(after)))
 }
 
-// longestFirst walks the domains that wait for their customers, and that did so before a time; zero: all.
+// longestWaitingFirst returns an iterator over the domains that wait for their records, longest
+// wait first. If before is not zero, it stops at the domains that began to wait at that time or
+// later.
 func longestWaitingFirst(st state.State, from state.WaitingDomain, before time.Time) iter.Seq2[string, *state.Domain] {
 	return func(yield func(string, *state.Domain) bool) {
 		for w := range st.WaitingDomains(from) {
@@ -158,6 +164,8 @@ func longestWaitingFirst(st state.State, from state.WaitingDomain, before time.T
 	}
 }
 
+// scanNarrowestIndex returns an iterator over the most selective index for the filters, beginning
+// at the domain with the given ID and name.
 func scanNarrowestIndex(req *request.Request, in *listDomainsInput, start state.ID, name zone.Name) iter.Seq[*state.Domain] {
 	st := req.State
 	if tenant := cmp.Or(req.Caller.Tenant, in.Tenant); tenant != "" {

@@ -171,7 +171,8 @@ func TestOtherListsArePaginated(t *testing.T) {
 	}
 }
 
-// patch sends a PATCH with an If-Match.
+// patchDomain sends a PATCH request for the domain as an admin, with an If-Match header unless etag
+// is empty.
 func (h *fixture) patchDomain(id, etag, body string) servertest.Response {
 	h.Helper()
 	r := httptest.NewRequest("PATCH", "/v1/domains/"+id, strings.NewReader(body))
@@ -221,7 +222,7 @@ func TestDeleteAndRestoreDomain(t *testing.T) {
 	}
 }
 
-// A domain whose keys were all revoked while it was leaving needs a fresh one.
+// A domain whose keys were all revoked while it was scheduled for deletion needs a new key.
 func TestRestoreGeneratesKeyIfAllRevoked(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
@@ -277,7 +278,7 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	if !v.Complete || v.Domain.State != "verified" || !v.Domain.UsableForSigning || v.Domain.Records[0].Status != "found" {
 		t.Errorf("%+v", v)
 	}
-	// The customer moved: the parent carries another domain's ID and no longer ours.
+	// The customer switches tenants: the delegation now contains only the other domain's ID.
 	h.DNS.NS = []zone.Name{server(rival.ID)}
 	if v := verify(rival.ID); v.Domain.State != "verified" || v.Domain.Tenant != "globex" {
 		t.Errorf("%+v", v)
@@ -305,7 +306,7 @@ func TestVerifyChangesNothingOnDNSFailure(t *testing.T) {
 	}
 }
 
-// busyHost is a customer's DNS host for which too many questions wait.
+// A busyDNSProvider is a fake DNS provider for which too many queries are already queued.
 type busyDNSProvider struct{ *servertest.FakeCustomerDNS }
 
 func (b busyDNSProvider) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
@@ -313,7 +314,8 @@ func (b busyDNSProvider) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]
 	return make([]dnsprobe.Trace, len(r.Questions)), nil
 }
 
-// Nobody is to blame for a busy DNS host. So a person reads what is known, and the leader checks soon.
+// A busy DNS provider is not the customer's fault. The caller gets the last known status, and the
+// leader checks again soon.
 func TestVerifySucceedsWithBusyDNSProvider(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
@@ -328,13 +330,15 @@ func TestVerifySucceedsWithBusyDNSProvider(t *testing.T) {
 	}
 }
 
-// Each DNS check costs others' name servers and resolvers as many questions as the zone's owner likes.
+// The owner of a zone controls how many queries a DNS check sends to resolvers and other parties'
+// name servers.
 func TestDNSQueriesAreChargedToDomainTenant(t *testing.T) {
 	h := newFixture(t)
 	d, other := h.AddDomain("acme", "send.customer.example", "delegated"), h.AddDomain("globex", "send.other.example", "delegated")
 	acme, _ := h.State().Accounts().Tenant("acme")
 	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.QueriesPerChange*acme.ChangeLimit(), 700, false, h.Now)
-	for range 2 { // also if the platform's own token asks
+	for range 2 {
+		// The limit applies even to requests with the platform's own token.
 		a := h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
 		if a.Code != http.StatusTooManyRequests || a.Header().Get("Retry-After") == "" {
 			t.Errorf("%d %s", a.Code, a.Body)
@@ -416,7 +420,7 @@ func TestPlatformZoneLifecycle(t *testing.T) {
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/ns3", "")
 }
 
-// What GET says of a pool can be sent again and changes nothing.
+// Sending the result of GET back as a PATCH must not change a pool.
 func TestPoolRoundTrip(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", `{"spf":["ip6:2001:db8::/32"],"mx":[{"preference":10,"host":"mx.example."}],"click":{"cname":"edge.example.test"},"dmarc":"v=DMARC1; p=none","labels":{"a":"b"},
@@ -471,8 +475,8 @@ func TestOwnerNameRoundTrip(t *testing.T) {
 	}
 }
 
-// TestWriteToADomainThatIsRemovedBeforeItsReply is not told that it never happened:
-// it was committed, and so was the removal.
+// If a domain is deleted between a write and its response, the response must not claim that the
+// write failed. Both were committed.
 func TestWriteReportsConcurrentDomainDeletion(t *testing.T) {
 	h := newFixture(t)
 	h.AfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }

@@ -12,7 +12,8 @@ import (
 	"authd/zone"
 )
 
-// edges are the web servers that customers' links point to.
+// A tlsAskHandler tells the web servers behind customers' tracking hosts for which names they may
+// obtain certificates.
 type tlsAskHandler struct{ now func() time.Time }
 
 func (h *tlsAskHandler) Register(routes *request.Routes) {

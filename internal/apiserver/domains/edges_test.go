@@ -24,7 +24,7 @@ func TestTLSAskAllowsOnlyTrackingHosts(t *testing.T) {
 		"www.links.customer.example":       http.StatusForbidden,
 		"customer.example":                 http.StatusForbidden,
 		"links.stranger.example":           http.StatusForbidden,
-		"192.0.2.1":                        http.StatusForbidden, // a browser that sends no name
+		"192.0.2.1":                        http.StatusForbidden, // a browser that sends no SNI
 		"*.customer.example":               http.StatusForbidden,
 		"a b\x00":                          http.StatusForbidden,
 		strings.Repeat("a.", 300) + "test": http.StatusForbidden,
@@ -41,7 +41,8 @@ func TestTLSAskAllowsOnlyTrackingHosts(t *testing.T) {
 	}
 }
 
-// One A record is enough to point a name at a web server. So it must not be enough for a certificate.
+// One A record is enough to point a name at a web server, so it must not be enough to obtain a
+// certificate.
 func TestTLSAskRequiresVerificationAndQuota(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)

@@ -14,8 +14,9 @@ import (
 	"authd/keys"
 )
 
-// replacedBefore is what is still known of an emergency whose request is repeated: the keys. from is the selector that the
-// caller named.
+// reconstructReplacedKeys infers which keys an earlier emergency rotation replaced, for a repeated
+// request whose stored result does not list them. The fromSelector argument is the selector that
+// the caller specified, if any.
 func reconstructReplacedKeys(d *state.Domain, fromSelector string) (replaced []state.ReplacedKey) {
 	ring := d.Ring()
 	key, ok := d.KeyBySelector(ring, fromSelector)
@@ -29,7 +30,8 @@ func reconstructReplacedKeys(d *state.Domain, fromSelector string) (replaced []s
 	return replaced
 }
 
-// emergency says what an emergency did, what it waits for, and which mail is at risk.
+// emergencyResult describes what an emergency rotation did, what it is waiting for, and which mail
+// is at risk.
 func (h *keyHandler) emergencyResult(ctx context.Context, st state.State, d *state.Domain, c *state.RotateKeys, result state.Result) *api.EmergencyResult {
 	if result.OriginalIndex != 0 {
 		result.Replaced = reconstructReplacedKeys(d, c.FromSelector)
@@ -86,7 +88,7 @@ func viewEmergency(st state.State, d *state.Domain, c *state.RotateKeys, replace
 	return out
 }
 
-// keyNames names keys as signers do.
+// selectorsOf returns the selectors that signers use for the keys with the given IDs.
 func selectorsOf(d *state.Domain, ring keys.Ring, ids ...uint32) (selectors []string) {
 	for _, id := range ids {
 		if k, ok := ring.KeyByID(id); ok {
@@ -96,7 +98,8 @@ func selectorsOf(d *state.Domain, ring keys.Ring, ids ...uint32) (selectors []st
 	return selectors
 }
 
-// signersOnOld finds who signs with the keys that an emergency replaces.
+// addSignersOnOldKeys adds to out the signers that still use the keys being replaced, and the nodes
+// that did not report.
 func (h *keyHandler) addSignersOnOldKeys(ctx context.Context, st state.State, d *state.Domain, out *api.EmergencyResult) {
 	ctx, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
 	defer cancel()
@@ -117,8 +120,8 @@ func (h *keyHandler) addSignersOnOldKeys(ctx context.Context, st state.State, d 
 	}
 }
 
-// awaited is what an algorithm's switch waits for, and until when; 0 where that
-// is not known yet.
+// describeSwitchWait describes what the key switch for algorithm a is waiting for. The readyAt
+// result is in Unix seconds, or 0 if not yet known.
 func describeSwitchWait(d *state.Domain, ring keys.Ring, a keys.Algorithm) (text string, readyAt int64, waiting bool) {
 	_, pending := ring.PendingSwitch[a]
 	if _, hasActive := ring.ActiveKey(a); hasActive && !pending || ring.DeletingSince != 0 {
@@ -137,7 +140,7 @@ func describeSwitchWait(d *state.Domain, ring keys.Ring, a keys.Algorithm) (text
 	return fmt.Sprintf("caches may not know %s before its ready time", d.Selector(standby)), ring.ReadyAt(standby), true
 }
 
-// atRisk says which mail fails because of an emergency.
+// describeMailAtRisk describes which mail fails DKIM because of an emergency rotation.
 func describeMailAtRisk(e *api.EmergencyResult, ring keys.Ring) string {
 	old := strings.Join(e.Old, " and ")
 	revokes := e.OldKeyAction == keys.ActionRevoke.String()
@@ -164,7 +167,8 @@ func describeMailAtRisk(e *api.EmergencyResult, ring keys.Ring) string {
 	return text
 }
 
-// latest is the last of some times, not known where one of them is not.
+// A latestTime accumulates the maximum of several Unix times. The maximum is unknown if any of them
+// is zero.
 type latestTime struct {
 	at      int64
 	unknown bool

@@ -53,7 +53,7 @@ func TestEmergencyReportsWaitForStandby(t *testing.T) {
 		t.Fatalf("%+v", e)
 	}
 	h.ConfirmStandbys(d.ID)
-	// Its name was never answered before, so it is ready with its confirmation.
+	// The standby's name was never served before, so the key is ready as soon as it is confirmed.
 	if e = h.EmergencyRotate(d.ID, `{"emergency":true,"from":"`+first+`","reason":"leaked"}`).Emergency; e.Active[0] != second || e.WaitsFor != "" {
 		t.Fatalf("%+v", e)
 	}
@@ -137,7 +137,7 @@ func TestEmergencyCoversSuspendedAndDeletedDomains(t *testing.T) {
 	}
 }
 
-// Domains of a tenant may share a key. If it is stolen, all of them need another one.
+// A tenant's domains may share a key. If it is stolen, all of them need a new one.
 func TestEmergencyWarnsAboutSharedKey(t *testing.T) {
 	h := newFixture(t)
 	for _, domain := range []string{"one.example", "two.example", "three.example"} {
@@ -160,7 +160,7 @@ func TestEmergencyWarnsAboutSharedKey(t *testing.T) {
 	}
 }
 
-// The key from before the last rotation may be stolen too, and still verifies.
+// The key from before the last rotation still verifies, and may have been stolen too.
 func TestEmergencyListsOlderRetiredKeys(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")

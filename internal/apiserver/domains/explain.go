@@ -18,10 +18,11 @@ import (
 	"authd/zone"
 )
 
-// explainer answers the question of all days: why does mail from this address fail? It follows the way of a message, from
-// its From: address to its receivers, and stops at the first thing that is wrong.
+// An explainer diagnoses why mail from an address fails. It follows the path of a message from its
+// From address to its receivers, and stops at the first problem.
 //
-// What any view of a domain depends on, the judge knows. Here, the customer's DNS is asked now, and others on the way too.
+// It runs the steps of [mailEvaluator], which every view of a domain shares, and adds steps that
+// query the customer's DNS, the nodes and the parent zones.
 type explainer struct {
 	dnsChecker     *DNSChecker
 	evaluator      *mailEvaluator
@@ -30,10 +31,10 @@ type explainer struct {
 	now            func() time.Time
 }
 
-// Times for those who are asked on the way, so that a reply comes in time.
+// These timeouts bound the steps that query other servers, so that the response arrives in time.
 const (
 	explainPropagationTimeout = 2 * time.Second
-	explainParentTimeout      = 10 * time.Second // one of the addresses may be silent
+	explainParentTimeout      = 10 * time.Second // one of the addresses may be unresponsive
 )
 
 func (h *explainer) Register(routes *request.Routes) {
@@ -52,20 +53,21 @@ type explainInput struct {
 	Keys       []string `query:"keys" maxItems:"16" example:"2611-rhrzwr._domainkey.customer.example" doc:"With message: the names of the keys in its DKIM-Signature headers. Left out: it has none."`
 }
 
-// way is that of one message.
+// A mailTrace holds the inputs and intermediate results of the steps that diagnose mail from one
+// address.
 type mailTrace struct {
 	req               *request.Request
 	st                state.State
 	in                *explainInput
 	from              zone.Name
 	sender            state.Sender
-	d                 *state.Domain // that signs, or will
+	d                 *state.Domain // the domain that signs, or will sign
 	ring              keys.Ring
-	lastCheck         leader.DNSCheckStatus // what the last DNS check found
-	report            *dnscheck.Report      // of a check that was made for this question; nil: there was none
-	foreignKeyRecords map[string]string     // selectors with which the message is signed, and whose keys authd does not have: their records in DNS
-	preflight         *api.Preflight        // what a delegation that is not there yet would end; nil: nobody asked
-	observedAt        int64                 // when the last step's answer was reported, in seconds since 1970; 0: it is authd's own
+	lastCheck         leader.DNSCheckStatus // result of the most recent DNS check
+	report            *dnscheck.Report      // result of a check run for this request, or nil
+	foreignKeyRecords map[string]string     // TXT records of the message's keys that are not authd's, by selector
+	preflight         *api.Preflight        // what a missing delegation would break; nil if not checked
+	observedAt        int64                 // when the last step's data was reported, in Unix seconds; 0 for authd's own data
 }
 
 func (h *explainer) explain(ctx context.Context, in *explainInput) (*struct{ Body api.Explanation }, error) {
@@ -114,14 +116,15 @@ func (h *explainer) explain(ctx context.Context, in *explainInput) (*struct{ Bod
 	return &struct{ Body api.Explanation }{out}, nil
 }
 
-// afford refuses a tenant that has had its looks for now. Each answer also costs questions to all nodes.
+// checkQueryLimit returns an error if the tenant has exceeded its limit of DNS queries. An
+// explanation also sends requests to all nodes, so it is rejected altogether in that case.
 func (h *explainer) checkQueryLimit(ctx context.Context, st state.State, tenant string) error {
 	if tenant == "" || h.dnsChecker.prober == nil {
 		return nil
 	}
 	_, budget, err := h.dnsChecker.AcquireBudget(ctx, st, tenant, true)
 	if err == nil {
-		budget.Done() // with no question, it costs nothing
+		budget.Done() // no query was sent, so nothing is charged
 	}
 	return err
 }

@@ -20,10 +20,12 @@ import (
 	"authd/zone"
 )
 
-// maxNear bounds the domains around a name that are searched to say why none of them signs for it.
+// maxRelatedDomains limits the domains below a name that are scanned to explain why no domain signs
+// for it.
 const maxRelatedDomains = 200
 
-// near lists the domains of the senders whose names are above or below the From: domain, the closest first.
+// relatedDomains returns the sender's domains at or above the From domain, closest first, followed
+// by those below it.
 func (t *mailTrace) relatedDomains() (list []*state.Domain) {
 	add := func(d *state.Domain) {
 		if t.sender.Allows(d) {
@@ -47,7 +49,8 @@ func (t *mailTrace) relatedDomains() (list []*state.Domain) {
 	return list
 }
 
-// signer finds the domain that signs the message, or that will when its records are there.
+// findSigningDomain sets t.d to the domain that signs the message, or that will sign it once its
+// records exist.
 func (h *explainer) findSigningDomain(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	best, reason := t.st.SigningDomainFor(t.from, t.sender)
 	if best != nil {
@@ -73,7 +76,8 @@ func (h *explainer) findSigningDomain(_ context.Context, t *mailTrace) (string, 
 	return "", t.diagnoseNoSigningDomain(related)
 }
 
-// nobody says why no domain may sign. near are the domains around the name.
+// diagnoseNoSigningDomain explains why no domain may sign for the From domain. The related argument
+// is the result of relatedDomains.
 func (t *mailTrace) diagnoseNoSigningDomain(related []*state.Domain) *api.Diagnosis {
 	host := t.from.Host()
 	for _, d := range related {
@@ -105,7 +109,8 @@ func (t *mailTrace) diagnoseNoSigningDomain(related []*state.Domain) *api.Diagno
 		"No domain here signs for %s.", host)
 }
 
-// askCustomer asks the customer's name servers now. The judge goes by what they say. If nobody can ask, the last DNS check counts.
+// queryCustomerDNS checks the customer's DNS and stores the result in t for the following steps. If
+// it cannot run a check, they use the result of the leader's last one.
 func (h *explainer) queryCustomerDNS(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	t.lastCheck, _ = h.dnsChecker.leader.LastDNSCheck(ctx, t.d.ID)
 	if h.dnsChecker.prober == nil || !t.st.Settings().RequiresVerification(t.d) && t.st.CanSign(t.d) {
@@ -115,7 +120,7 @@ func (h *explainer) queryCustomerDNS(ctx context.Context, t *mailTrace) (string,
 	defer cancel()
 	budgetCtx, budget, err := h.dnsChecker.AcquireBudget(timeoutCtx, t.st, t.d.Tenant, t.d.VerifiedAt != 0)
 	if err != nil {
-		return "", nil // the tenant has had its DNS checks for now, which says nothing of its DNS
+		return "", nil // the tenant is rate limited, which is not a problem with its DNS
 	}
 	defer budget.Done()
 	report, err := dnscheck.CheckFull(budgetCtx, h.dnsChecker.prober, t.st, t.d)
@@ -125,7 +130,7 @@ func (h *explainer) queryCustomerDNS(ctx context.Context, t *mailTrace) (string,
 	case err == nil:
 		t.report, t.lastCheck = report, *leader.NewDNSCheckStatus(report, nil, now)
 		h.lookupForeignKeys(budgetCtx, t)
-		h.dnsChecker.leader.ShareDNSCheck(ctx, report, now) // so that all who are shown the domain read the same
+		h.dnsChecker.leader.ShareDNSCheck(ctx, report, now) // so that all views of the domain show the same result
 		if t.d.IsVerifiedByImportOnly() {
 			h.dnsChecker.leader.CheckDNSSoon(ctx, t.d.ID)
 		}
@@ -142,7 +147,7 @@ func (h *explainer) queryCustomerDNS(ctx context.Context, t *mailTrace) (string,
 	return "", nil
 }
 
-// answers asks all nodes and secondaries whether they answer the key.
+// checkPropagation checks that all nodes and secondaries serve the record of the signing key.
 func (h *explainer) checkPropagation(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	k := t.ring.SigningKeys()[0]
 	name, err := t.d.KeyName(k)
@@ -153,7 +158,8 @@ func (h *explainer) checkPropagation(ctx context.Context, t *mailTrace) (string,
 	defer cancel()
 	message := "All nodes answer the key's record."
 	if err := h.waitPropagated(timeoutCtx, t.st.Index(), zone.Question{Name: name, Type: zone.TypeTXT}); err != nil {
-		// No key signs before all nodes had its record, and resolvers ask another node if one is silent.
+		// This is not a problem: a key signs only after all nodes have served its record, and
+		// resolvers try another node if one is unreachable.
 		message = fmt.Sprintf("Not every node has confirmed that it answers the key's record%s. Resolvers ask the others.", t.req.Caller.RedactDetail(" (authd status says what is wrong)"))
 	}
 	view := slices.DeleteFunc(viewKeys(t.st, t.d, t.ring), func(v api.Key) bool { return v.ID != k.ID })
@@ -165,7 +171,8 @@ func (h *explainer) checkPropagation(ctx context.Context, t *mailTrace) (string,
 	return message, nil
 }
 
-// delegation asks whether receivers reach name servers with the key: those of a platform zone to which the customer's records point.
+// checkDelegation checks that receivers can reach the name servers of at least one platform zone
+// that the customer's records point to.
 func (h *explainer) checkDelegation(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	var names []zone.Name
 	if name, err := t.d.KeyName(t.ring.SigningKeys()[0]); err == nil && t.d.Mode == zone.ModeCNAME {
@@ -192,10 +199,12 @@ func (h *explainer) checkDelegation(ctx context.Context, t *mailTrace) (string, 
 	return "", first
 }
 
-// reached says whether receivers reach the name servers of a platform zone.
+// checkPlatformZone checks that receivers can reach the name servers of the platform zone p.
 func (h *explainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *platform.Zone) (string, *api.Diagnosis) {
 	apex := p.Apex.Host()
-	if t.req.Caller.Tenant != "" { // this asks the servers of the zone above, and a stranger could have that done all day
+	if t.req.Caller.Tenant != "" {
+		// The full check queries the parent zone's servers, which a tenant must not be able to
+		// trigger at will.
 		if p.UnresolvableSince != 0 {
 			return "", request.Diagnosisf("zone_not_found", api.ResponsibleOperator, "The platform has to fix it.", "Resolvers do not find the platform zone %s.", apex)
 		}
@@ -205,7 +214,8 @@ func (h *explainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *plat
 	switch {
 	case check.Status == "none":
 		return "", nil
-	case check.Status == "unknown", check.DownReason != "" && len(check.Differences) == 0: // behind NAT, nodes may not reach their own addresses
+	case check.Status == "unknown", check.DownReason != "" && len(check.Differences) == 0:
+		// Behind NAT, nodes may be unable to reach their own public addresses.
 		return "", request.Diagnosisf("zone_unknown", api.ResponsibleOperator, "Find out on a machine elsewhere: authd check --outside "+apex,
 			"Nobody knows whether receivers reach the name servers of %s: %s.", apex, cmp.Or(check.DownReason, check.Detail))
 	case check.DownReason != "":
@@ -214,7 +224,8 @@ func (h *explainer) checkPlatformZone(ctx context.Context, t *mailTrace, p *plat
 	return fmt.Sprintf("Resolvers find the platform zone %s.", apex), nil
 }
 
-// policy checks whether the customer's DMARC record lets our signature count.
+// checkDMARCAlignment checks that the customer's DMARC policy accepts the signing domain as aligned
+// with the From domain.
 func (h *explainer) checkDMARCAlignment(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	if t.report == nil {
 		return "", nil
@@ -226,7 +237,8 @@ func (h *explainer) checkDMARCAlignment(_ context.Context, t *mailTrace) (string
 	return "DMARC accepts this signature.", nil
 }
 
-// bounces looks for hosts that take bounces and answers. Many receivers refuse mail from a sender to whom they could send none.
+// checkBounceHosts warns if there are no mail hosts for replies or bounces. Many receivers reject
+// mail from a sender that cannot receive any.
 func (h *explainer) checkBounceHosts(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	if lacksReplyHost(t.st, t.d) && t.from.In(t.d.Name) {
 		return fmt.Sprintf("Replies to %s are lost, and many receivers refuse mail to which nobody can reply: the pool %s has no mail host for replies. To name one: authd pool set %s --replies HOST",
@@ -238,7 +250,8 @@ func (h *explainer) checkBounceHosts(_ context.Context, t *mailTrace) (string, *
 	return "", nil
 }
 
-// receivers says how much mail with the key passed. Anybody can send reports, so they prove nothing wrong.
+// summarizeDMARCReports summarizes how much mail signed with the active key passed at receivers. It
+// never reports a problem, because reports can come from anyone.
 func (h *explainer) summarizeDMARCReports(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	activeID := t.ring.SigningKeys()[0].ID
 	for _, k := range viewKeys(t.st, t.d, t.ring) {
@@ -250,7 +263,8 @@ func (h *explainer) summarizeDMARCReports(_ context.Context, t *mailTrace) (stri
 	return "", nil
 }
 
-// message compares the signatures of a message that was sent with the keys. One that receivers can verify is enough.
+// checkMessageSignatures checks the keys named in the signatures of a sent message. One key that
+// receivers can verify is enough.
 func (h *explainer) checkMessageSignatures(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	if !t.in.HasMessage {
 		return "", nil
@@ -268,7 +282,7 @@ func (h *explainer) checkMessageSignatures(_ context.Context, t *mailTrace) (str
 
 const checkAgentRemedy = "authd agent check says what is wrong there. docs/signing.md lists the ways that mail can leave unsigned."
 
-// messageKey says whether receivers find a key that the message names.
+// checkMessageKey checks that receivers can find the message's key with the given selector.
 func (t *mailTrace) checkMessageKey(selector string) (string, *api.Diagnosis) {
 	k, isOwn := t.keyThatSigned(selector)
 	if !isOwn {
@@ -283,10 +297,11 @@ func (t *mailTrace) checkMessageKey(selector string) (string, *api.Diagnosis) {
 	return fmt.Sprintf("The message names the key %s, and its record is there.", selector), nil
 }
 
-// lostRecord is the customer's record of a key if their DNS does not have it.
+// missingKeyRecord returns the record that the customer must add for k if it is missing or wrong,
+// and nil otherwise.
 func (t *mailTrace) missingKeyRecord(k keys.Key) *checkedRecord {
 	for _, r := range t.checkedRecords() {
-		isWrong := r.Status == state.StatusWrong && !t.d.UsesTXTKeys() // a pasted record may have the text of another key of the domain
+		isWrong := r.Status == state.StatusWrong && !t.d.UsesTXTKeys() // a pasted record may hold another key of the same domain
 		if r.Purpose == state.PurposeDKIM && t.d.SlotLabel(r.CustomerRecord) == k.Selector && (r.Status == state.StatusMissing || isWrong) {
 			return &r
 		}
@@ -294,7 +309,8 @@ func (t *mailTrace) missingKeyRecord(k keys.Key) *checkedRecord {
 	return nil
 }
 
-// keyRecords are the records that receivers find of the keys that the message names.
+// messageKeyRecords returns the TXT records that receivers find for the message's keys, by record
+// name.
 func (t *mailTrace) messageKeyRecords() map[string]string {
 	found := map[string]string{}
 	for _, selector := range t.messageSelectors() {
@@ -309,7 +325,7 @@ func (t *mailTrace) messageKeyRecords() map[string]string {
 	return found
 }
 
-// signedWith are the selectors of the domain's keys with which the message is signed.
+// messageSelectors returns the selectors of the message's signatures for t.d.
 func (t *mailTrace) messageSelectors() (selectors []string) {
 	for _, key := range t.in.Keys {
 		if selector, domain, ok := strings.Cut(strings.ToLower(key), "._domainkey."); ok && strings.TrimSuffix(domain, ".") == t.d.Name.Host() {
@@ -319,13 +335,14 @@ func (t *mailTrace) messageSelectors() (selectors []string) {
 	return selectors
 }
 
-// ownKey is the key of authd's that has signed with a selector. A standby has signed nothing yet, so somebody else's key had its selector.
+// keyThatSigned returns authd's key with the given selector, provided that it has signed. A standby
+// key has not, so a signature with its selector was made with a foreign key.
 func (t *mailTrace) keyThatSigned(selector string) (k keys.Key, ok bool) {
 	k, ok = t.d.KeyBySelector(t.ring, selector)
 	return k, ok && k.Stage != keys.Standby
 }
 
-// askForeign asks the customer's DNS for the keys of the message that are not authd's.
+// lookupForeignKeys queries the customer's DNS for those keys of the message that are not authd's.
 func (h *explainer) lookupForeignKeys(ctx context.Context, t *mailTrace) {
 	t.foreignKeyRecords = map[string]string{}
 	for _, selector := range t.messageSelectors() {
@@ -338,8 +355,8 @@ func (h *explainer) lookupForeignKeys(ctx context.Context, t *mailTrace) {
 	}
 }
 
-// foreignKey is about a message that none of authd's keys signed. Mail from before an import is such a message, and receivers can verify it
-// as long as the customer's DNS has the old key.
+// checkForeignKey checks a signature that was not made with one of authd's keys, as in mail sent
+// before an import. Receivers can verify it as long as the customer's DNS has the old key.
 func (t *mailTrace) checkForeignKey(selector string) (string, *api.Diagnosis) {
 	message := fmt.Sprintf("The message is signed with the key %s. authd does not have this key", selector)
 	record, queried := t.foreignKeyRecords[selector]

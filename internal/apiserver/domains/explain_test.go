@@ -20,7 +20,7 @@ import (
 	"authd/zone"
 )
 
-// hasKey has the customer's DNS answer the record of somebody else's key.
+// serveForeignKey makes the customer's DNS serve a DKIM record that authd does not manage.
 func (h *fixture) serveForeignKey(selector, record string) {
 	h.DNS.TXT = func(name string) []string {
 		if name == selector+"._domainkey.customer.example" {
@@ -38,9 +38,9 @@ func TestExplainDiagnoses(t *testing.T) {
 	for name, c := range map[string]struct {
 		query       string
 		setup       func(h *fixture)
-		code        string // empty: nothing is wrong
+		code        string // empty if there is no problem
 		responsible string
-		message     string // a part of what is wrong and what to do
+		message     string // a fragment of the problem's message or remedy
 	}{
 		"all is well":             {"orders@customer.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "", "", ""},
 		"all is well with CNAMEs": {"customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "", "", ""},
@@ -262,7 +262,6 @@ func (h *fixture) mustVerify(domain string) {
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
 }
 
-// A tenant learns nothing of others.
 func TestExplainMentionsDomainWithMissingRecords(t *testing.T) {
 	h := newFixture(t)
 	h.AddSigningDomain("send.customer.example", "delegated")
@@ -272,6 +271,7 @@ func TestExplainMentionsDomainWithMissingRecords(t *testing.T) {
 	}
 }
 
+// A tenant learns nothing about other tenants or about the nodes.
 func TestExplainRestrictsTenants(t *testing.T) {
 	h := newFixture(t)
 	h.AddSigningDomain("customer.example", "cname")
@@ -301,7 +301,7 @@ func TestExplainRestrictsTenants(t *testing.T) {
 	if a := h.As("tenant:acme", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusTooManyRequests {
 		t.Errorf("a tenant asks all day: %d %s", a.Code, a.Body)
 	}
-	h.Explain("customer.example") // the platform's staff may
+	h.Explain("customer.example") // staff are not rejected
 	for _, bad := range []string{"@", "a%20b", "x@", strings.Repeat("a", 300)} {
 		if a := h.Do("GET", "/v1/explain/"+bad, ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "from" {
 			t.Errorf("%q: %d %s", bad, a.Code, a.Body)
@@ -324,7 +324,6 @@ func TestExplainWithHostileKeyNames(t *testing.T) {
 	}
 }
 
-// The runbook lists all codes.
 func TestRunbookListsExplainDiagnoses(t *testing.T) {
 	var source []byte
 	for _, file := range []string{"explain_steps.go", "judge.go", "judge_sender.go", "../../../internal/dkimdiag/signed.go"} {

@@ -6,7 +6,7 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// What the tests outside this package see of its inside.
+// These are exported for the external tests.
 const (
 	DomainsPerChange       = domainsPerChange
 	MaxUnconfirmedRemovals = maxUnconfirmedRemovals
@@ -16,12 +16,12 @@ const (
 	RemovalPeriod          = removalPeriod
 )
 
-// Remove lets a token remove a domain.
+// AllowRemoval counts one deletion by token, or returns the error that asks for confirmation.
 func (h *API) AllowRemoval(token, tenant string, confirmedCount int, now time.Time) *request.Error {
 	return h.removalLimiter.allow(token, tenant, confirmedCount, now)
 }
 
-// RemovedToo says that a token has removed what another one has.
+// ShareRemovalCount makes token share the deletion count of the token other.
 func (h *API) ShareRemovalCount(token, other string) {
 	h.removalLimiter.byToken[token] = h.removalLimiter.byToken[other]
 }

@@ -16,7 +16,8 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// Customers copy the first answer. So it must be right for each vendor, and nothing that happens later changes it.
+// Customers copy the records from the first response, so they must be right for every vendor and
+// must never change.
 func TestRequiredRecordsNeverChange(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -41,7 +42,7 @@ func TestRequiredRecordsNeverChange(t *testing.T) {
 		var requests []addRequestCase
 		cnames := 5
 		if strings.Contains(vendor, "postmark") {
-			cnames++ // the wildcard
+			cnames++ // the wildcard record
 		}
 		for _, line := range answers {
 			delegated := line[2]
@@ -60,7 +61,7 @@ func TestRequiredRecordsNeverChange(t *testing.T) {
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/delegates", `{"delegated":true,`+vendor+"}")
 			return h
 		}
-		rebuilt := newPlatform(t) // a platform that has lost all data, and gives other IDs
+		rebuilt := newPlatform(t) // a platform that has lost all data and generates different IDs
 		rebuilt.NumIDs += 1000
 		afterDataLoss := rebuilt.addAll(requests, "nothing")
 		for _, dnsSetup := range dnsSetups {
@@ -78,14 +79,14 @@ func TestRequiredRecordsNeverChange(t *testing.T) {
 	}
 }
 
-// firstRequest adds what a customer typed.
+// An addRequestCase is a request to add a name that a customer typed, with the expected result.
 type addRequestCase struct {
 	body    api.NewDomain
-	want    string // the domain, or why authd refuses
+	want    string // the domain's name, or the reason for the rejection
 	records int
 }
 
-// customerHas fills the customer's DNS as a line of first-answers.txt says.
+// setCustomerDNS fills the customer's DNS as described by a "dns" line of first-answers.txt.
 func (h *fixture) setCustomerDNS(domain, dnsSetup string) {
 	*h.DNS = servertest.FakeCustomerDNS{CNAMEs: map[string]string{}}
 	switch policy, hasMail := strings.CutPrefix(dnsSetup, "MX, SPF, DMARC "); {
@@ -103,7 +104,8 @@ func (h *fixture) setCustomerDNS(domain, dnsSetup string) {
 	}
 }
 
-// firstAnswers sends the requests, and checks each new domain's DNS. It gives the new domains by their places in asked.
+// addAll sends the requests and checks each new domain's DNS. It returns the new domains by index
+// in requests.
 func (h *fixture) addAll(requests []addRequestCase, dnsSetup string) map[int]api.Domain {
 	first, known := map[int]api.Domain{}, map[string]api.Domain{}
 	for i, r := range requests {
@@ -130,7 +132,9 @@ func (h *fixture) addAll(requests []addRequestCase, dnsSetup string) map[int]api
 	return first
 }
 
-// staysAMonth has another account verify each domain. The customers add their records on the last day before their claims end.
+// checkStableForAMonth checks that the domains' records stay the same for a month. Another tenant
+// verifies each name first, and the customers add their records on the last day before their claims
+// expire.
 func (h *fixture) checkStableForAMonth(requests []addRequestCase, first map[int]api.Domain) {
 	order := slices.Sorted(maps.Keys(first))
 	for _, i := range order {
@@ -162,7 +166,7 @@ func (h *fixture) checkSameRecords(when string, first, current api.Domain) {
 	}
 }
 
-// toAdd are the records that a customer adds.
+// requiredRecords returns the records that d's customer must add, each as name, type and value.
 func requiredRecords(d api.Domain) (list []string) {
 	for _, r := range d.Records {
 		if !r.OnlyForTXTKeys() {

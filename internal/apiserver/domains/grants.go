@@ -17,10 +17,10 @@ import (
 	"authd/zone"
 )
 
-// maxGrantTokens is the number of tokens that are listed for one key.
+// maxGrantTokens limits each list of tokens for one key.
 const maxGrantTokens = 100
 
-// grants lists who can send as a domain.
+// A grantHandler lists everything that can let someone send as a domain.
 type grantHandler struct{ now func() time.Time }
 
 func (h *grantHandler) Register(routes *request.Routes) {
@@ -77,12 +77,12 @@ func viewKeyGrant(d *state.Domain, ring keys.Ring, k *keys.Key) api.Grant {
 	return g
 }
 
-// keyHost returns the name at which receivers look up k.
+// keyRecordName returns the name at which receivers look up k.
 func keyRecordName(d *state.Domain, k *keys.Key) string {
 	return d.Selector(*k) + "._domainkey." + d.Name.Host()
 }
 
-// addKeyUsers adds to g the tokens that can use k now, and those that may have read it earlier.
+// addKeyTokens adds to g the tokens that can use k now, and those that may have read it earlier.
 func addKeyTokens(g *api.Grant, st state.State, d *state.Domain, k *keys.Key, now int64) {
 	add := func(t *accounts.AccessToken, isValid bool) {
 		list := &g.Tokens
@@ -107,8 +107,8 @@ func addKeyTokens(g *api.Grant, st state.State, d *state.Domain, k *keys.Key, no
 	}
 }
 
-// poolGrants returns the SPF records and aliases that d has from its pool. It reads them from what
-// authd serves, so a new kind of pool record cannot be missed.
+// poolGrants returns the SPF records and aliases that d inherits from its pool. It reads them from
+// the records that authd serves, so a new kind of pool record cannot be missed.
 func poolGrants(st state.State, d *state.Domain) []api.Grant {
 	// In CNAME mode, receivers look up the customer's name, and authd serves its target.
 	names := make(map[zone.Name]zone.Name)
@@ -139,7 +139,7 @@ func poolGrants(st state.State, d *state.Domain) []api.Grant {
 	return list
 }
 
-// viewRemoved returns a removed record with its absolute name.
+// viewRemovedRecord converts a removed record to its API form, with an absolute name.
 func viewRemovedRecord(s zone.RRset) api.RRset {
 	return api.RRset{Name: s.Owner.String(), Type: s.Type.String(), TTL: s.TTL, Values: s.Values()}
 }

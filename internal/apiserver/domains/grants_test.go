@@ -103,7 +103,7 @@ func TestRevokeCompromisedTokenEdgeCases(t *testing.T) {
 	h.MustDo(http.StatusUnauthorized, "GET", "/v1/tokens/self", "")
 }
 
-// A plain revocation ends nothing, so the token's holder must stay on the list.
+// An ordinary revocation ends no grants, so the revoked token must stay on the list.
 func TestGrantsListFormerTokens(t *testing.T) {
 	h := servertest.New(t)
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+tokenID(t, h, "tenant:acme"), "")

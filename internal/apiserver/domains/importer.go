@@ -15,18 +15,18 @@ import (
 	"authd/zone"
 )
 
-// importBatch is how many items are proposed together: few enough that applying
-// them does not hold up other writes.
+// importBatchSize is the number of items proposed in one log entry. It is small enough that
+// applying them does not delay other writes.
 const importBatchSize = 256
 
-// MaxImportBody bounds the body of POST /v1/import.
+// MaxImportBodySize is the maximum size in bytes of the body of POST /v1/import.
 const MaxImportBodySize = 64 << 20
 
-// importer adds many domains at once.
+// An importer adds many domains in one request.
 type importer struct {
 	*request.Writer
 	builder *AddDomainBuilder
-	prober  dnscheck.Prober // nil: this node cannot ask
+	prober  dnscheck.Prober // nil if this node cannot send queries
 }
 
 func (h *importer) Register(routes *request.Routes) {
@@ -38,8 +38,8 @@ func (h *importer) Register(routes *request.Routes) {
 			"keys_expected_at of a domain says when its first one is expected. Targets that lie in no platform zone " +
 			"are replaced, and must_change lists these records.",
 		MaxBodyBytes: MaxImportBodySize,
-		// Items are checked one by one, so that one bad line is not all lines; the
-		// strict decoder still refuses what is not an import.
+		// Items are validated one by one, so that a bad item does not fail the whole import. The
+		// strict decoder still rejects a malformed body.
 		SkipValidateBody: true,
 	}, request.AccessAdmin, h.importDomains)
 	h.registerFindIDs(routes)
@@ -67,34 +67,34 @@ func (h *importer) importDomains(ctx context.Context, in *struct {
 	if in.Body.DryRun {
 		return &struct{ Body api.ImportResponse }{run.out}, nil
 	}
-	// What was there already may have been added by a request whose reply was lost:
-	// that it is served is waited for as well.
+	// Existing domains may have been added by a request whose response was lost, so wait for those
+	// to be served too.
 	index := max(run.index, h.Replica.State().Index())
 	return &struct{ Body api.ImportResponse }{run.out}, h.WaitIfRequested(ctx, in.WaitParam, index, run.questions...)
 }
 
-// importRun is one import under way.
+// An importRun holds the progress of one import request.
 type importRun struct {
 	h           *importer
-	dryRunState *state.State // a dry run's own, thrown away; nil: it is none
+	dryRunState *state.State // private copy of the state; nil unless this is a dry run
 	wait        request.WaitParam
 	questions   []zone.Question
 	reason      string
-	index       uint64 // of the last batch
+	index       uint64 // log index of the last batch
 	out         api.ImportResponse
 }
 
-// planned is an item that a command was made for.
+// A plannedItem is a valid import item for which a domain is to be added.
 type plannedItem struct {
-	resultIndex    int // in the results
+	resultIndex    int // index in the response's results
 	item           api.ImportItem
 	domain         newDomain
-	foreignTargets state.BoundTargets // names that authd does not answer
+	foreignTargets state.BoundTargets // CNAME targets outside the platform zones
 	command        state.AddDomain
 	err            error
 }
 
-// machine is the one that items are checked against.
+// currentState returns the state against which items are checked.
 func (r *importRun) currentState() state.State {
 	if r.dryRunState != nil {
 		return *r.dryRunState
@@ -102,7 +102,8 @@ func (r *importRun) currentState() state.State {
 	return r.h.Replica.State()
 }
 
-// batch proposes some items together.
+// importItems validates items and proposes the new ones as one batch. The start argument is the
+// index of the first item in the request.
 func (r *importRun) importItems(ctx context.Context, start int, items []api.ImportItem) error {
 	st := r.currentState()
 	var plan []*plannedItem
@@ -126,7 +127,8 @@ func (r *importRun) importItems(ctx context.Context, start int, items []api.Impo
 		added[key] = true
 		plan = append(plan, &plannedItem{resultIndex: start + i, item: item, domain: c, foreignTargets: foreignTargets})
 	}
-	// Keys are made later, so that 50,000 customers are answered within a minute.
+	// The leader generates the keys later, so that an import of 50,000 domains finishes within a
+	// minute.
 	for _, p := range plan {
 		p.command, p.err = r.h.builder.buildBase(p.domain)
 	}
@@ -136,7 +138,8 @@ func (r *importRun) importItems(ctx context.Context, start int, items []api.Impo
 	return r.propose(ctx, st, plan)
 }
 
-// listed is the domain that an item of a list means, if the tenant has it. A list has a customer's domain once, so it may be in the other mode.
+// findForImport returns the tenant's existing domain for an import item, or nil if there is none.
+// An import lists each customer's domain once, so a domain in the other mode matches too.
 func (c *newDomain) findForImport(st state.State, item api.ImportItem) *state.Domain {
 	if d := c.findExisting(st, item.NewDomain); d != nil {
 		return d
@@ -149,8 +152,8 @@ func (c *newDomain) findForImport(st state.State, item api.ImportItem) *state.Do
 	return nil
 }
 
-// exists says that an item is there already; in a dry run that may be from an
-// earlier line.
+// recordExisting records that the item's domain d already exists. In a dry run, d may have come
+// from an earlier item, in which case this one is rejected as a duplicate.
 func (r *importRun) recordExisting(resultIndex int, item api.ImportItem, c newDomain, d *state.Domain, foreignTargets state.BoundTargets) {
 	if r.dryRunState != nil && c.findForImport(r.h.Replica.State(), item) == nil {
 		r.recordRejection(resultIndex, item, duplicateItemError(item))
@@ -166,7 +169,7 @@ func duplicateItemError(item api.ImportItem) *request.Error {
 
 func (r *importRun) propose(ctx context.Context, st state.State, plan []*plannedItem) error {
 	var commands []state.Command
-	var items []*plannedItem // by command; nil for an AddTenant
+	var items []*plannedItem // parallel to commands; nil for a tenant's command
 	seenTenants := map[string]bool{}
 	for _, p := range plan {
 		if p.err != nil {
@@ -194,14 +197,14 @@ func (r *importRun) propose(ctx context.Context, st state.State, plan []*planned
 		return err
 	}
 	r.index = index
-	// One domain stands for the others of a batch, which are in the same log entry.
+	// All domains of a batch are in the same log entry, so it is enough to query the last one.
 	r.questions = append(r.questions, r.h.PropagationQuestions(ctx, r.wait, commands[len(commands)-1:], results[len(results)-1:])...)
 	r.recordBatchResults(items, commands, results)
 	return nil
 }
 
-// settleAll says what became of the items of a batch. Where the tenant of one could not
-// be added, that is the reason.
+// recordBatchResults records the outcome of each item in a batch. If an item's tenant could not be
+// added, the item is rejected for that reason.
 func (r *importRun) recordBatchResults(items []*plannedItem, commands []state.Command, results []state.Result) {
 	tenantRejections := map[string]*apply.Rejection{}
 	for i, result := range results {
@@ -210,7 +213,7 @@ func (r *importRun) recordBatchResults(items []*plannedItem, commands []state.Co
 			if result.Rejection != nil {
 				rejection := *result.Rejection
 				rejection.Field = "tenant"
-				tenantRejections[items[i+1].item.Tenant] = &rejection // whose command is the next one
+				tenantRejections[items[i+1].item.Tenant] = &rejection // the tenant's first domain follows its command
 			}
 			continue
 		}
@@ -222,24 +225,26 @@ func (r *importRun) recordBatchResults(items []*plannedItem, commands []state.Co
 	}
 }
 
-// settle notes what became of an item that was proposed.
+// recordResult records the outcome of a proposed item.
 func (r *importRun) recordResult(p *plannedItem, result state.Result) {
 	d, found := findSameDomain(r.currentState(), p.command)
 	switch {
 	case result.Rejection == nil && found:
 		r.recordSuccess(p.resultIndex, p.item, "added", d, p.foreignTargets)
 		return
-	case result.Rejection == nil: // and removed since
+	case result.Rejection == nil:
+		// The domain was added and has since been deleted.
 		r.recordSuccess(p.resultIndex, p.item, "added", &state.Domain{ID: p.command.ID}, p.foreignTargets)
 		return
-	case found: // somebody added it meanwhile
+	case found:
+		// A concurrent request added the domain.
 		r.recordSuccess(p.resultIndex, p.item, "exists", d, p.foreignTargets)
 		return
 	}
 	r.recordRejection(p.resultIndex, p.item, request.FromRejection(result.Rejection))
 }
 
-// try applies commands to the run's own machine.
+// applyDryRun applies commands to the run's private copy of the state.
 func (r *importRun) applyDryRun(commands []state.Command) []state.Result {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
@@ -250,7 +255,7 @@ func (r *importRun) applyDryRun(commands []state.Command) []state.Result {
 	return results
 }
 
-// readItem checks an item as the body of a single domain would be.
+// parseImportItem validates an import item by the same rules as a request for a single domain.
 func parseImportItem(st state.State, item api.ImportItem) (newDomain, error) {
 	if item.Mode == "" && item.From == "" {
 		item.From, item.Domain = item.Domain, ""
@@ -274,7 +279,8 @@ func parseImportItem(st state.State, item api.ImportItem) (newDomain, error) {
 	return c, err
 }
 
-// existing is the domain that a command asks for, where it is there already.
+// findSameDomain returns the domain with the name, tenant and mode of c, unless it is scheduled for
+// deletion.
 func findSameDomain(st state.State, c state.AddDomain) (*state.Domain, bool) {
 	for _, d := range st.DomainsNamed(c.Name) {
 		if d.Tenant == c.Tenant && d.Mode == c.Mode && d.State != state.DomainDeleting {
@@ -288,7 +294,8 @@ func (r *importRun) recordSuccess(resultIndex int, item api.ImportItem, status s
 	result := api.ImportResult{Line: item.Line, Tenant: item.Tenant, Domain: item.Domain, Status: status}
 	isSimulated := r.dryRunState != nil && status == "added"
 	result.RecordsToChange = recordsToChange(d, foreignTargets, isSimulated)
-	if !isSimulated { // a dry run's ID means nothing
+	if !isSimulated {
+		// The ID from a dry run is meaningless.
 		result.ID = d.ID.String()
 	}
 	if status == "added" {

@@ -20,9 +20,11 @@ import (
 	"authd/zone"
 )
 
-// After a loss of all data, the customers' records still have the IDs. An import can use them again.
+// If a cluster loses all its data, the customers' records still contain the domain IDs. An import
+// can reuse them, so that customers need not change their DNS.
 
-// idsAtOnce is how many customers' DNS is asked at once for one request. Each name server gets a few queries a second anyway.
+// maxConcurrentIDLookups limits the domains that one request looks up concurrently. Queries to each
+// name server are limited to a few per second in any case.
 const maxConcurrentIDLookups = 32
 
 func (h *importer) registerFindIDs(routes *request.Routes) {
@@ -54,7 +56,7 @@ func (h *importer) findIDs(ctx context.Context, in *struct{ Body api.ImportReque
 	return &struct{ Body api.RecoveredIDList }{out}, nil
 }
 
-// findID searches the DNS of one customer.
+// findID searches the customer's DNS for the ID of one import item.
 func (h *importer) findID(ctx context.Context, st state.State, item api.ImportItem) (api.RecoveredID, error) {
 	c, err := parseImportItem(st, item)
 	if err == nil {
@@ -88,7 +90,8 @@ func (h *importer) findID(ctx context.Context, st state.State, item api.ImportIt
 	return h.chooseBestID(st, d, published.Names), nil
 }
 
-// imagined is the domain that an item would make, so that it says where the customer's records are.
+// simulateAdd returns the domain that adding c would create, without changing the state. The domain
+// determines the names of the customer's records.
 func (h *importer) simulateAdd(st state.State, c newDomain) (*state.Domain, error) {
 	command, err := h.builder.buildBase(c)
 	if err != nil {
@@ -110,7 +113,8 @@ func (h *importer) simulateAdd(st state.State, c newDomain) (*state.Domain, erro
 	return d, nil
 }
 
-// chosen is the ID that proves most, and the names that have it. A customer may have records for several domains.
+// chooseBestID returns the ID in names with the strongest proof of ownership, along with the names
+// that contain it. A customer may have records for several domains.
 func (h *importer) chooseBestID(st state.State, d *state.Domain, names []zone.Name) api.RecoveredID {
 	var best state.ID
 	var proof keyring.IDProof

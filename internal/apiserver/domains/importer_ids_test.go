@@ -14,11 +14,12 @@ import (
 	"authd/zone"
 )
 
-// After a loss of all data, a domain gets the ID and the names that its customer's DNS still has.
+// After a loss of all data, a domain gets back the ID and the targets that are still in its
+// customer's DNS.
 func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 	h := newFixture(t)
-	ownID, otherID := state.ID{2, 7}.String(), state.ID{3, 7}.String()                                  // what they prove, the first byte says: see replica.Proves
-	suffixes := map[string]string{"shop.example": "7jxu", "old.example": "6x2d", "far.example": "lkcv"} // authd gives the same names each time
+	ownID, otherID := state.ID{2, 7}.String(), state.ID{3, 7}.String()                                  // in the fake's VerifyDomainID, the first byte sets the strength of the proof
+	suffixes := map[string]string{"shop.example": "7jxu", "old.example": "6x2d", "far.example": "lkcv"} // authd derives the same names each time
 	key := func(i int, domain string) string {
 		return fmt.Sprintf("k%d-%s._domainkey.%s", i+1, suffixes[domain], domain)
 	}

@@ -8,10 +8,12 @@ import (
 	"authd/zone"
 )
 
-// Customers' CNAMEs may point to names that another provider answers. authd can't answer these, so the
-// domain gets new names, and the import says which records the customer must change.
+// Customers' CNAME records may point to names that another provider serves. authd cannot serve
+// those, so the domain gets new targets, and the import lists the records that the customer must
+// change.
 
-// splitTargets takes the targets that lie in no platform zone out of bound.
+// extractForeignTargets removes from bound the targets that are outside all platform zones, and
+// returns them.
 func extractForeignTargets(st state.State, bound *state.BoundTargets) (foreign state.BoundTargets) {
 	split := func(from, to *zone.Name) {
 		if *from != "" && !inPlatformZone(st, *from) {
@@ -37,7 +39,7 @@ func inPlatformZone(st state.State, n zone.Name) bool {
 	return false
 }
 
-// mustChange are the records that point to another provider's names.
+// recordsToChange returns the customer's records that point to another provider's names.
 func recordsToChange(d *state.Domain, foreign state.BoundTargets, dryRun bool) (list []api.RecordToChange) {
 	for _, r := range d.CustomerRecords() {
 		var oldTarget zone.Name
@@ -58,7 +60,7 @@ func recordsToChange(d *state.Domain, foreign state.BoundTargets, dryRun bool) (
 		}
 		c := api.RecordToChange{Name: r.Owner.Host(), Type: r.Type, OldValue: oldTarget.String(), Value: r.Value}
 		if dryRun {
-			c.Value = "" // the ID in it means nothing
+			c.Value = "" // it contains a meaningless ID
 		}
 		list = append(list, c)
 	}

@@ -14,7 +14,7 @@ import (
 	"authd/keys/keystest"
 )
 
-// importBody is an import of customers in both modes, with two bad lines.
+// importBody returns an import request for domains in both modes, with two invalid items.
 func importBody(dry bool) string {
 	items := []string{}
 	for i := range domains.ImportBatchSize + 6 {
@@ -58,7 +58,8 @@ func TestImportReportsEachItem(t *testing.T) {
 	}
 }
 
-// A tenant that cannot be added is refused for what is wrong with it, not as missing.
+// If a tenant cannot be added, its item is rejected for that reason, and not because the tenant is
+// missing.
 func TestImportReportsInvalidTenant(t *testing.T) {
 	h := newImportFixture(t)
 	for _, dry := range []string{"true", "false"} {
@@ -89,7 +90,6 @@ func TestImportIsIdempotent(t *testing.T) {
 	}
 }
 
-// A dry run says what the real one comes to.
 func TestImportDryRunMatchesRealRun(t *testing.T) {
 	h := newImportFixture(t)
 	before := h.Snapshot()
@@ -124,7 +124,8 @@ func TestImportRejectsDuplicateItem(t *testing.T) {
 	}
 }
 
-// What is there already is the same tenant's domain in the same mode, unless it leaves.
+// An item exists if the same tenant has a domain with its name, in either mode, that is not
+// scheduled for deletion.
 func TestImportRecognizesExistingDomains(t *testing.T) {
 	h := newImportFixture(t)
 	h.AddDelegatedDomain("acme", "send.customer.example")
@@ -172,8 +173,8 @@ func TestImportKeepsTargetsAndKeys(t *testing.T) {
 	}
 }
 
-// Whatever happened before the leader was lost, the same import sent again
-// comes to the same end.
+// Repeating an import after the leader was lost has the same result, whether or not the first batch
+// was applied.
 func TestImportResumesAfterUnknownOutcome(t *testing.T) {
 	for _, applied := range []bool{false, true} {
 		h := newImportFixture(t)
@@ -193,7 +194,7 @@ func TestImportResumesAfterUnknownOutcome(t *testing.T) {
 	}
 }
 
-// The leader is lost between two batches: the reply must not say that nothing was changed.
+// If the leader is lost between two batches, the response must not claim that nothing changed.
 func TestPartialImportReportsUnknownOutcome(t *testing.T) {
 	h := newImportFixture(t)
 	batches := 0
@@ -211,7 +212,8 @@ func TestPartialImportReportsUnknownOutcome(t *testing.T) {
 	}
 }
 
-// Targets in other people's zones cannot be kept: the customer gets new ones, and is told.
+// Targets in other providers' zones cannot be kept. The domain gets new ones, and the response
+// lists the records to change.
 func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 	h := newFixture(t)
 	item := api.ImportItem{Line: 7, NewDomain: api.NewDomain{
@@ -244,14 +246,13 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 		t.Errorf("%+v", d.Records)
 	}
 
-	// One target belongs to one domain.
+	// A target can belong to only one domain.
 	item.Domain = "second.example"
 	if r := send(false); r.Status != "refused" || r.Problem.Field != "targets.keys[0]" || len(r.Problem.Conflicts) != 1 {
 		t.Errorf("a second domain with the same target: %+v, %v", r, r.Problem)
 	}
 }
 
-// An imported domain says when it gets its key.
 func TestImportedDomainReportsExpectedKeyTime(t *testing.T) {
 	h := newImportFixture(t)
 	h.MustDo(http.StatusOK, "POST", "/v1/import", `{"items":[{"tenant":"acme","domain":"late.example","mode":"cname"}]}`)
@@ -261,10 +262,11 @@ func TestImportedDomainReportsExpectedKeyTime(t *testing.T) {
 	}
 }
 
-// The import says in what a domain differs from its line, and changes all of that if somebody asks for it.
+// An import reports the fields in which an existing domain differs from its item, and updates them
+// on request.
 func TestImportReportsAndAppliesDifferences(t *testing.T) {
 	h := newFixture(t)
-	h.SetVerification(true) // the mode of a verified domain stays
+	h.SetVerification(true) // a verified domain's mode cannot change
 	h.AddDomain("acme", "mail.customer.example", "cname")
 	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {

@@ -20,40 +20,44 @@ import (
 	"authd/keys"
 )
 
-// mailJudge is the one place that says whether a domain's mail can be sent, signed and verified now, and if not, who must do what.
-// Set-up pages, the console, "authd check" and programs get its answer, and only put it into words.
+// A mailEvaluator decides whether a domain's mail can be sent, signed and verified now, and if not,
+// who must fix what. It is the only place that does so: setup pages, the console, "authd check" and
+// API clients only present its result.
 //
-// It knows what the last DNS check found, how the keys stand, and what mail servers and vendors' connectors reported. What nobody
-// reported is not known, and that is an answer of its own: silence is never a yes.
+// It uses the last DNS check, the state of the keys, and the reports of mail servers and vendor
+// connectors. Anything that has not been reported yields the status "unknown", never "ready".
 type mailEvaluator struct {
 	keyHandler           *keyHandler
 	signing              *signing.API
 	signerActivity       func(context.Context) signing.SignerActivity
-	estimator            *firstKeyEstimator // nil: it does not matter when a first key comes
+	estimator            *firstKeyEstimator // nil if no estimate for first keys is needed
 	issues               func() []cluster.Issue
-	diagnoseUnresolvable func(context.Context) *api.Diagnosis // why receivers find no customer's records; nil: they do
+	diagnoseUnresolvable func(context.Context) *api.Diagnosis // see Config.DiagnoseUnresolvable
 	now                  func() time.Time
 }
 
-// step is one part of a message's way. says is what is so, and wrong what ends the way there.
+// A traceStep checks one stage in the path of a message. Its run function returns either a message
+// that describes the finding, or a problem that ends the trace.
 type traceStep struct {
 	name string
 	run  func(context.Context, *mailTrace) (message string, problem *api.Diagnosis)
 }
 
-// steps are those that any view of a domain depends on.
+// steps returns the checks that determine a domain's mail status.
 func (e *mailEvaluator) steps() []traceStep {
 	return []traceStep{{"records", e.checkRecords}, {"key", e.checkKey}, {"sender", e.checkSigners}}
 }
 
-// mail answers for a domain. seen is what the last DNS check found; zero: this leader has found nothing wrong.
+// mailStatus returns the mail status of d. The lastCheck argument is the result of the last DNS
+// check, or zero if the current leader has none.
 func (e *mailEvaluator) mailStatus(ctx context.Context, st state.State, d *state.Domain, lastCheck leader.DNSCheckStatus) *api.MailStatus {
 	out := e.runSteps(ctx, st, d, lastCheck)
 	out.Compromised = viewCompromise(st, d, e.now())
 	return out
 }
 
-// ownMail is mail without the warning about compromised keys, which does not depend on the steps.
+// runSteps is like mailStatus, but omits the warning about compromised keys, which does not depend
+// on the steps.
 func (e *mailEvaluator) runSteps(ctx context.Context, st state.State, d *state.Domain, lastCheck leader.DNSCheckStatus) *api.MailStatus {
 	t := &mailTrace{req: request.FromContext(ctx), st: st, d: d, ring: d.Ring(), from: d.Name, lastCheck: lastCheck}
 	if problem := t.diagnoseBlocked(d); problem != nil {
@@ -69,8 +73,9 @@ func (e *mailEvaluator) runSteps(ctx context.Context, st state.State, d *state.D
 	return newMailStatus(t, message, nil)
 }
 
-// judgeAll adds to the domains of a list what the last DNS check found, and whether their mail works. The nodes are asked about mail
-// servers once for all, and one that does not answer in time counts as silent.
+// addMailStatuses adds the last DNS check and the mail status to each domain in list. It asks the
+// nodes about signers only once for the whole list, and treats a node that does not answer in time
+// as unreachable.
 func (e *mailEvaluator) addMailStatuses(ctx context.Context, st state.State, list []api.Domain) {
 	last := e.keyHandler.dnsChecker.fillLastChecks(ctx, list)
 	ctx, cancel := context.WithTimeout(ctx, leaderQueryTimeout)
@@ -79,12 +84,12 @@ func (e *mailEvaluator) addMailStatuses(ctx context.Context, st state.State, lis
 	activity := sync.OnceValue(func() signing.SignerActivity { return e.signerActivity(ctx) })
 	batch.signerActivity, batch.estimator = func(context.Context) signing.SignerActivity { return activity() }, nil
 	for i := range list {
-		id, _ := state.ParseID(list[i].ID) // we have written it
+		id, _ := state.ParseID(list[i].ID) // cannot fail: ViewDomain formatted the ID
 		d, ok := st.Domain(id)
 		if !ok {
 			continue
 		}
-		var lastCheck leader.DNSCheckStatus // none, if there is no leader
+		var lastCheck leader.DNSCheckStatus // stays zero if there is no leader
 		if i < len(last) {
 			lastCheck = last[i]
 		}
@@ -92,10 +97,11 @@ func (e *mailEvaluator) addMailStatuses(ctx context.Context, st state.State, lis
 	}
 }
 
-// notKnown are the problems of which nobody can tell whether they keep mail from being sent.
+// inconclusiveCodes lists the diagnoses that leave it unknown whether mail works.
 var inconclusiveCodes = []string{"dns_silent", "dns_unchecked", "connector_silent", "mail_servers_silent", "mail_servers_unknown", "zone_unknown"}
 
-// mailOf is the answer, given what is wrong; nil: nothing.
+// newMailStatus returns the mail status for the outcome of a trace. The problem is nil if all steps
+// passed.
 func newMailStatus(t *mailTrace, message string, problem *api.Diagnosis) *api.MailStatus {
 	out := &api.MailStatus{State: api.MailFailed, Problem: problem, Message: message, ObservedAt: request.UnixTimeOrNil(t.observedAt), VerificationDisabled: t.d != nil && !t.st.Settings().RequiresVerification(t.d)}
 	switch {
@@ -109,12 +115,14 @@ func newMailStatus(t *mailTrace, message string, problem *api.Diagnosis) *api.Ma
 	return out
 }
 
-// Suspended is why nobody signs for a tenant's domains.
+// SuspendedDiagnosis returns the diagnosis for a suspended tenant. The subject describes the
+// domains that cannot sign.
 func SuspendedDiagnosis(tenant, subject string) *api.Diagnosis {
 	return request.Diagnosisf("tenant_suspended", api.ResponsibleOperator, "If the tenant may send again: authd tenant set --no-suspended "+tenant, "The tenant %s is suspended, so nobody signs for %s.", tenant, subject)
 }
 
-// mayNot says why nobody signs for a domain, whatever its records are; nil: somebody may.
+// diagnoseBlocked returns a diagnosis if d may not sign regardless of its records, because its
+// tenant is suspended or it is scheduled for deletion. Otherwise it returns nil.
 func (t *mailTrace) diagnoseBlocked(d *state.Domain) *api.Diagnosis {
 	if tenant, ok := t.st.Accounts().Tenant(d.Tenant); ok && tenant.Suspended {
 		return SuspendedDiagnosis(d.Tenant, "its domain "+d.Name.Host())
@@ -126,7 +134,8 @@ func (t *mailTrace) diagnoseBlocked(d *state.Domain) *api.Diagnosis {
 	return nil
 }
 
-// records says whether receivers find the record of a key that signs, or of one that could.
+// checkRecords checks that the customer's DNS has the record for a signing key, or for any key if
+// none signs yet.
 func (e *mailEvaluator) checkRecords(_ context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	isVerified := t.st.CanSign(t.d) && t.d.State == state.DomainVerified
 	if !t.st.Settings().RequiresVerification(t.d) && isVerified {
@@ -152,7 +161,8 @@ func (e *mailEvaluator) checkRecords(_ context.Context, t *mailTrace) (string, *
 			found = true
 		case r.needed && (bad || !isVerified):
 			missingNeeded = append(missingNeeded, r)
-		case bad: // a later key needs it, or mail that comes back
+		case bad:
+			// The record is needed only for a later key, for bounces or for links.
 			missingOptional = append(missingOptional, r)
 		}
 	}
@@ -179,22 +189,24 @@ func (e *mailEvaluator) checkRecords(_ context.Context, t *mailTrace) (string, *
 	return message, nil
 }
 
-// notBegun says whether a customer goes on with the records of the mail vendor alone. Only for such customers does a pool at a vendor keep
-// domains without records.
+// isNotMigrated reports whether the customer still uses only the mail vendor's own records. That is
+// the only reason for a vendor's pool to keep pending domains.
 func (t *mailTrace) isNotMigrated(pool *platform.Pool) bool {
 	return t.d.State == state.DomainPending && !t.d.Misconfigured && pool.Vendor != "" && pool.KeepPending && !slices.ContainsFunc(t.checkedRecords(), func(r checkedRecord) bool {
 		return r.Status == state.StatusFound || r.Status == state.StatusWrong
 	})
 }
 
-// checkedRecord is a record that the customer must add, and what the last DNS check found in its place.
+// A checkedRecord is a record that the customer must add, together with its result in the last DNS
+// check.
 type checkedRecord struct {
 	state.CustomerRecord
 	leader.CheckedRecord
-	needed bool // by the keys that sign now
+	needed bool // required by the keys that sign now
 }
 
-// checkedRecords are the customer's records. Without a DNS check by this leader, they are as the machine remembers them.
+// checkedRecords returns the customer's records with their results. A record that the last DNS
+// check does not cover has the status stored in the state.
 func (t *mailTrace) checkedRecords() (all []checkedRecord) {
 	signingKeys := t.ring.SigningKeys()
 	for i, r := range t.d.CustomerRecords() {
@@ -204,7 +216,7 @@ func (t *mailTrace) checkedRecords() (all []checkedRecord) {
 			record.CheckedRecord = t.lastCheck.Records[i]
 		}
 		if r.Purpose == state.PurposeDKIM {
-			slot := t.d.SlotLabel(r) // customers may call it otherwise
+			slot := t.d.SlotLabel(r) // the customer's selector may differ from the slot's label
 			record.needed = len(signingKeys) == 0 || slices.ContainsFunc(signingKeys, func(k keys.Key) bool { return k.Selector == slot })
 		}
 		all = append(all, record)
@@ -212,7 +224,7 @@ func (t *mailTrace) checkedRecords() (all []checkedRecord) {
 	return all
 }
 
-// unanswered is what is wrong while none of the customer's name servers answers.
+// diagnoseUnreachableDNS returns the diagnosis for a customer whose name servers do not answer.
 func (t *mailTrace) diagnoseUnreachableDNS() *api.Diagnosis {
 	zoneName := cmp.Or(t.d.RegisteredDomain, t.d.Name).Host()
 	if len(t.lastCheck.Notes) > 0 {
@@ -228,8 +240,8 @@ func (t *mailTrace) diagnoseUnreachableDNS() *api.Diagnosis {
 		"The name servers of %s do not answer%s.", zoneName, detail)
 }
 
-// lacking is what is wrong while records are missing without which nobody can verify the mail. It explains the first one, and names the
-// others.
+// diagnoseMissingRecords returns the diagnosis for missing or wrong records without which mail
+// cannot be verified. It explains the first record and names the others.
 func (t *mailTrace) diagnoseMissingRecords(missingNeeded []checkedRecord) *api.Diagnosis {
 	r := &missingNeeded[0]
 	code := "record_missing"
@@ -252,13 +264,14 @@ func (t *mailTrace) diagnoseMissingRecords(missingNeeded []checkedRecord) *api.D
 	if r.Answer != "" {
 		return request.Diagnosisf(code, api.ResponsibleCustomer, prefix+action, "The customer's DNS has something else at %s: %s.%s", r.Owner.Host(), strings.TrimSuffix(r.Answer, "."), more)
 	}
-	if r.Status != state.StatusMissing { // nobody has looked for it
+	if r.Status != state.StatusMissing {
+		// The record has not been checked yet.
 		return request.Diagnosisf(code, api.ResponsibleCustomer, prefix+action, "authd has not found the %s record at %s yet.%s", r.Type, r.Owner.Host(), more)
 	}
 	return request.Diagnosisf(code, api.ResponsibleCustomer, prefix+action, "The customer's DNS has no %s record at %s.%s", r.Type, r.Owner.Host(), more)
 }
 
-// adding tells the customer to add a record.
+// addRecordRemedy returns the instruction to the customer to add r.
 func (t *mailTrace) addRecordRemedy(r state.CustomerRecord) string {
 	if text := t.d.KeyTXTValue(r, t.ring); t.d.UsesTXTKeys() && text != "" {
 		r.Type, r.Value = "TXT", text
@@ -266,7 +279,9 @@ func (t *mailTrace) addRecordRemedy(r state.CustomerRecord) string {
 	return fmt.Sprintf("Add a %s record with the name %s and the value %s", r.Type, r.Owner.Host(), r.Value)
 }
 
-// andMore names the records after the first one, and says where the customer reads about all of them. Both are empty if there is only one.
+// describeOtherRecords returns a sentence that names the records after the first, and a prefix for
+// the remedy that refers the customer to the setup page. Both are empty if there is only one
+// record.
 func describeOtherRecords(missingNeeded []checkedRecord) (more, prefix string) {
 	var names []string
 	for _, r := range missingNeeded[1:] {
@@ -276,7 +291,8 @@ func describeOtherRecords(missingNeeded []checkedRecord) (more, prefix string) {
 	case 0:
 		return "", ""
 	case 1:
-		if names[0] == missingNeeded[0].Owner.Host() { // NS records
+		if names[0] == missingNeeded[0].Owner.Host() {
+			// The two NS records of a delegation have the same name.
 			return " 1 more record with this name needs a change.", "The set-up page says how to fix both records. Begin with the first one. "
 		}
 		return " 1 more record needs a change: " + names[0] + ".", "The set-up page says how to fix both records. Begin with the first one. "
@@ -286,7 +302,8 @@ func describeOtherRecords(missingNeeded []checkedRecord) (more, prefix string) {
 	}
 }
 
-// ends says what the delegation of a name would end, behind what to do. Empty: nothing.
+// describeDelegationImpact returns text, to be appended to a remedy, about what delegating name
+// would break. It returns "" if nothing would break.
 func (t *mailTrace) describeDelegationImpact(name string) string {
 	switch {
 	case t.preflight == nil:
@@ -303,7 +320,7 @@ func (t *mailTrace) describeDelegationImpact(name string) string {
 	return text
 }
 
-// uncounted says why a domain whose records are there is not verified.
+// diagnoseUnverified explains why a domain is not verified although its records exist.
 func (e *mailEvaluator) diagnoseUnverified(t *mailTrace) *api.Diagnosis {
 	name, unproven := t.d.Name.Host(), t.d.HasOnlyForeignKeys()
 	reason := "its records do not prove that the tenant " + t.d.Tenant + " may use it"
@@ -326,7 +343,7 @@ func (e *mailEvaluator) diagnoseUnverified(t *mailTrace) *api.Diagnosis {
 		"The records of %s are there, and authd has not counted them yet.", name)
 }
 
-// key says which key signs, and whether receivers can find it.
+// checkKey checks that the domain has a signing key and that receivers can find it.
 func (e *mailEvaluator) checkKey(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	if problem := e.diagnoseUnresolvable(ctx); problem != nil {
 		return "", problem
@@ -350,7 +367,7 @@ func (e *mailEvaluator) checkKey(ctx context.Context, t *mailTrace) (string, *ap
 	return message + ".", nil
 }
 
-// noKey says what the first key waits for.
+// diagnoseNoKey explains what the domain's first key is waiting for.
 func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Diagnosis {
 	name := t.d.Name.Host()
 	if t.st.AwaitsFirstKey(t.d) {
@@ -394,7 +411,7 @@ func (e *mailEvaluator) diagnoseNoKey(ctx context.Context, t *mailTrace) *api.Di
 	return problem
 }
 
-// unfound says why receivers do not find the key that signs.
+// diagnoseUnverifiableKey explains why receivers cannot verify signatures of the active key k.
 func (t *mailTrace) diagnoseUnverifiableKey(k keys.Key, now int64) *api.Diagnosis {
 	selector, name := t.d.Selector(k), t.d.Name.Host()
 	if at := t.ring.VerifiableAt(k); at > now {

@@ -16,7 +16,8 @@ import (
 	"authd/keys"
 )
 
-// sender says who signs the mail, as far as authd has heard: mail servers, a mail vendor, or both.
+// checkSigners checks that a mail server or a mail vendor signs the domain's mail, as far as they
+// have reported to authd.
 func (e *mailEvaluator) checkSigners(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	pool, _ := t.st.PlatformConfig().Pool(t.d.Pool)
 	statuses := slices.Collect(func(yield func(vendorDomainStatus) bool) {
@@ -30,7 +31,8 @@ func (e *mailEvaluator) checkSigners(ctx context.Context, t *mailTrace) (string,
 		return e.checkMailServers(ctx, t)
 	}
 	message, problem := e.checkVendors(t, pool, statuses)
-	// A mail server may get the keys of all pools. That says nothing of a pool that sends through a vendor.
+	// A mail server may fetch the keys of all pools, so a fetch proves nothing about a pool that
+	// sends through a vendor.
 	if problem == nil || pool != nil && pool.Vendor != "" || !e.keyHandler.isFetchedByMailServer(ctx, t.st, t.d) {
 		return message, problem
 	}
@@ -38,13 +40,14 @@ func (e *mailEvaluator) checkSigners(ctx context.Context, t *mailTrace) (string,
 	return "Mail servers have the key of " + t.d.Name.Host() + ", so its mail needs no mail vendor.", nil
 }
 
-// atVendor is how a domain stands at one vendor.
+// A vendorDomainStatus pairs a vendor with one domain's status at that vendor.
 type vendorDomainStatus struct {
 	*state.Vendor
 	status *state.VendorStatus
 }
 
-// vendors says whether a mail vendor signs for the domain. One that does is enough: the platform may have others in reserve.
+// checkVendors checks that a mail vendor signs for the domain. One is enough, because the platform
+// may keep others in reserve.
 func (e *mailEvaluator) checkVendors(t *mailTrace, pool *platform.Pool, list []vendorDomainStatus) (string, *api.Diagnosis) {
 	now, name := e.now().Unix(), t.d.Name.Host()
 	if pool != nil && pool.RequiresExactFrom && !t.from.In(t.d.Name) {
@@ -62,7 +65,7 @@ func (e *mailEvaluator) checkVendors(t *mailTrace, pool *platform.Pool, list []v
 		if problem == nil {
 			problem = diagnoseVendorNotReady(v, name)
 		}
-		// What somebody can fix comes before what passes by itself.
+		// Prefer a problem that needs action to one that resolves by itself.
 		if first == nil || first.Responsible == api.ResponsibleNone && problem.Responsible != api.ResponsibleNone {
 			first = problem
 		}
@@ -83,7 +86,8 @@ func (e *mailEvaluator) checkVendors(t *mailTrace, pool *platform.Pool, list []v
 	return "", cmp.Or(first, signing.NoConnectorDiagnosis(pool.Vendor))
 }
 
-// notReady is why a vendor whose account works does not sign for a domain.
+// diagnoseVendorNotReady explains why a vendor with a working account does not sign for the named
+// domain.
 func diagnoseVendorNotReady(v vendorDomainStatus, name string) *api.Diagnosis {
 	if v.status.State == state.VendorFailed {
 		return request.Diagnosisf("vendor_failed", api.ResponsibleOperator, "authd-connector check, where the vendor's connector runs, says what is wrong. docs/vendors.md says what the vendor needs.",
@@ -93,8 +97,8 @@ func diagnoseVendorNotReady(v vendorDomainStatus, name string) *api.Diagnosis {
 		"%s is not ready at the mail vendor %s yet: %s.", name, v.Name, cmp.Or(v.status.Reason, "the vendor looks for the key's record"))
 }
 
-// servers says whether a mail server gets the domain's keys, and whether one signs with a key that ended. Tenants learn nothing of
-// the platform's mail servers but that there are some.
+// checkMailServers checks that a mail server can fetch the domain's keys, and that none still signs
+// with a revoked key. It gives tenants no details about the platform's mail servers.
 func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	now := e.now()
 	list := e.signing.SignersForDomain(ctx, e.signerActivity(ctx), t.st, t.d)
@@ -106,7 +110,8 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 		case s.OldKeys > 0:
 			behind = cmp.Or(behind, s)
 		case !s.TokenValid:
-		case s.SyncedAt != nil && now.Unix()-lastRequest > signing.SignerTimeoutSeconds: // it follows changes, and has missed those since
+		case s.SyncedAt != nil && now.Unix()-lastRequest > signing.SignerTimeoutSeconds:
+			// The signer follows the change feed, but has stopped polling it.
 			lastSilent = max(lastSilent, lastRequest)
 		default:
 			numValid, lastActive = numValid+1, max(lastActive, lastRequest)
@@ -144,8 +149,8 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 		"The token of the mail server %s is not valid, so it gets no keys.", list.Items[0].Signer)
 }
 
-// signedByServer says whether a mail server got a key with which the domain signs. The connector of a mail vendor is none, and has the
-// vendor's name.
+// isFetchedByMailServer reports whether a mail server has fetched one of d's signing keys. Vendor
+// connectors, which use their vendor's name as signer name, do not count.
 func (h *keyHandler) isFetchedByMailServer(ctx context.Context, st state.State, d *state.Domain) bool {
 	var ids []uint32
 	for _, k := range d.Ring().SigningKeys() {

@@ -86,7 +86,8 @@ func viewKeyUsage(caller request.Identity, report *keyusage.KeyReport) api.KeyUs
 	return out
 }
 
-// safeToRevoke says whether a key can be revoked without breaking mail, as far as is known.
+// safeToRevoke reports whether k can be revoked without breaking mail, as far as the nodes know,
+// and explains why.
 func safeToRevoke(ring keys.Ring, k keys.Key, p keys.Policy, now int64, usage *keys.Usage, report *keyusage.KeyReport) (bool, string) {
 	switch k.Stage {
 	case keys.Revoked:
@@ -99,7 +100,7 @@ func safeToRevoke(ring keys.Ring, k keys.Key, p keys.Policy, now int64, usage *k
 	if !usage.Complete {
 		return false, "not known: " + strings.Join(report.UnreachableNodes, ", ") + " did not say what it saw"
 	}
-	// The question is about mail, not about what an emergency wants.
+	// Ignore the deadlines of emergency rotations. Only the effect on mail matters here.
 	ring.Keys = slices.Clone(ring.Keys)
 	for i := range ring.Keys {
 		ring.Keys[i].RevokeDeadline = 0
@@ -117,6 +118,7 @@ func safeToRevoke(ring keys.Ring, k keys.Key, p keys.Policy, now int64, usage *k
 	return true, "all mail that it signed had time to arrive, and either it had no recent queries or retire_max has passed"
 }
 
+// describeKeyInUse explains why a retired key counts as in use until the given Unix time.
 func describeKeyInUse(p keys.Policy, now, until int64, usage *keys.Usage, report *keyusage.KeyReport) string {
 	at := request.UnixTime(until).Format(time.RFC3339)
 	switch {

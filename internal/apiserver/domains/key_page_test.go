@@ -16,7 +16,6 @@ import (
 	"authd/internal/leader"
 )
 
-// kumo is a mail server.
 var testMailServer = keyusage.SignerFromAddr("kumo", netip.MustParseAddr("192.0.2.7"))
 
 func (h *fixture) getKeyDetail(domainID, selector string) (p api.KeyDetail) {
@@ -123,7 +122,8 @@ func TestPropagationWaitAppearsInKeyAndMetrics(t *testing.T) {
 	}
 }
 
-// TestOldKeyAfterAnEmergencySaysWhatItsRevocationWaitsFor, in the list and on its page.
+// After an emergency rotation, the old key lists what blocks its revocation, both in the domain and
+// in the key's detail.
 func TestRetiredKeyListsRevocationBlockers(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")

@@ -13,7 +13,8 @@ import (
 	"authd/keys"
 )
 
-// waiting fills in what the keys of a domain wait for.
+// addBlockers adds to each key in views the nodes, secondaries, vendors and signers that it is
+// waiting for.
 func (h *keyHandler) addBlockers(ctx context.Context, st state.State, d *state.Domain, views []api.Key) {
 	h.addNodeBlockers(ctx, d, views)
 	h.addSecondaryBlockers(ctx, st, d, views)
@@ -39,7 +40,7 @@ func (h *keyHandler) addBlockers(ctx context.Context, st state.State, d *state.D
 	}
 }
 
-// waitingNodes fills in which nodes the standbys of a domain wait for.
+// addNodeBlockers adds to each standby key in views the nodes that have not yet confirmed it.
 func (h *keyHandler) addNodeBlockers(ctx context.Context, d *state.Domain, views []api.Key) {
 	if !awaitsConfirmation(d) {
 		return
@@ -54,11 +55,11 @@ func (h *keyHandler) addNodeBlockers(ctx context.Context, d *state.Domain, views
 	}
 }
 
-// waitingSecondaries fills in which secondaries may not have the last change of a key. A key that is revoked counts for
-// receivers that ask such a secondary.
+// addSecondaryBlockers adds to each key in views the secondaries that may not have its last change.
+// Receivers that query such a secondary still accept a revoked key.
 func (h *keyHandler) addSecondaryBlockers(ctx context.Context, st state.State, d *state.Domain, views []api.Key) {
 	if !st.HasUncountedQueries(d) {
-		return // no secondary answers for it
+		return // no secondary serves the domain
 	}
 	secondaries, _ := h.leader.ListSecondaryStates(ctx)
 	for i := range views {
@@ -70,7 +71,7 @@ func (h *keyHandler) addSecondaryBlockers(ctx context.Context, st state.State, d
 		changedAt, reason := k.CreatedAt, "it may not answer the key yet"
 		switch k.Stage {
 		case keys.Standby:
-			continue // the leader asks for its record: see waitingNodes
+			continue // the leader's propagation check covers it; see addNodeBlockers
 		case keys.Revoked:
 			changedAt, reason = k.RevokedAt, "it may still answer the key as valid"
 		}
@@ -80,8 +81,9 @@ func (h *keyHandler) addSecondaryBlockers(ctx context.Context, st state.State, d
 	}
 }
 
-// waitingVendors fills in which mail vendors have an old key of a planned rotation. They may have it forever. Those of an
-// emergency are among the mail servers.
+// addVendorBlockers adds to each key retired by a planned rotation the mail vendors that still have
+// it. The key waits for them indefinitely. After an emergency rotation, addSignerBlockers lists
+// vendors along with the mail servers.
 func addVendorBlockers(st state.State, d *state.Domain, views []api.Key) {
 	for v, status := range st.VendorStatuses(d) {
 		for i := range views {
@@ -92,14 +94,14 @@ func addVendorBlockers(st state.State, d *state.Domain, views []api.Key) {
 	}
 }
 
-// revocationWaits says whether a retired key could be revoked by now, but for what its
-// revocation waits for.
+// isRevocationDue reports whether k is a retired key that would be revoked by now if nothing
+// blocked it.
 func isRevocationDue(k keys.Key, view *api.Key, now int64) bool {
 	return k.Stage == keys.Retired && (k.RevokeDeadline != 0 || view.DueAt != nil && view.DueAt.Unix() <= now)
 }
 
-// waitingSigners fills in what the revocation of a retired key waits for, given what the
-// nodes saw of it.
+// addSignerBlockers adds to view the nodes and signers that block the revocation of a retired key,
+// according to the key's usage report.
 func (h *keyHandler) addSignerBlockers(caller request.Identity, st state.State, d *state.Domain, report *keyusage.KeyReport, view *api.Key) {
 	k, _ := d.Ring().KeyByID(view.ID)
 	now := request.ClusterTime(st, h.now())

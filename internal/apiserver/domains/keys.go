@@ -18,7 +18,7 @@ import (
 	"authd/zone"
 )
 
-// rings are the keys of single domains.
+// A keyHandler serves the requests for the keys of a single domain.
 type keyHandler struct {
 	*request.Writer
 	replica        Replica
@@ -27,7 +27,7 @@ type keyHandler struct {
 	leader         Leader
 	dnsChecker     *DNSChecker
 	now            func() time.Time
-	confirmTimeout time.Duration // of a rotation by hand, for a standby that was published just now
+	confirmTimeout time.Duration // see Config.ConfirmTimeout
 }
 
 func (h *keyHandler) Register(routes *request.Routes) {
@@ -52,7 +52,7 @@ func (h *keyHandler) rotate(ctx context.Context, in *struct {
 	request.WaitParam
 	Body *api.RotateRequest
 }) (*rotateResponse, error) {
-	var body api.RotateRequest // left out: everything as usual
+	var body api.RotateRequest // an omitted body means a routine rotation
 	if in.Body != nil {
 		body = *in.Body
 	}
@@ -69,7 +69,8 @@ func (h *keyHandler) rotate(ctx context.Context, in *struct {
 	return h.rotateKeys(ctx, in.Domain, in.WaitParam, body.Reason, &c)
 }
 
-// turn has other keys sign for a domain. The machine decides which, and says what it did.
+// rotateKeys completes the command c for the named domain, proposes it and builds the response. The
+// state machine decides which keys sign afterwards.
 func (h *keyHandler) rotateKeys(ctx context.Context, domain string, wait request.WaitParam, reason string, c *state.RotateKeys) (*rotateResponse, error) {
 	d, err := request.FromContext(ctx).FindDomain(domain)
 	if err != nil {
@@ -77,7 +78,9 @@ func (h *keyHandler) rotateKeys(ctx context.Context, domain string, wait request
 	}
 	c.Domain = d.ID
 	for _, k := range d.Ring().SigningKeys() {
-		if !c.StoreCompromised || c.FromSelector != "" { // else whatever signs by then leaked too
+		if !c.StoreCompromised || c.FromSelector != "" {
+			// After a store leak, any key that signs by the time the command is applied is
+			// compromised too.
 			c.ExpectedKeys = append(c.ExpectedKeys, k.ID)
 		}
 	}
@@ -99,7 +102,7 @@ func (h *keyHandler) rotateKeys(ctx context.Context, domain string, wait request
 	}
 	if c.To == state.RotateEmergency {
 		if !done {
-			h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID) // the emergency went by the last DNS check
+			h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID) // the rotation relied on the last DNS check
 		}
 		resp.Body.Emergency = h.emergencyResult(ctx, st, current, c, result)
 		warnAboutSharedKeys(ctx, st, d)
@@ -107,7 +110,8 @@ func (h *keyHandler) rotateKeys(ctx context.Context, domain string, wait request
 	return resp, nil
 }
 
-// warnOfShared names domains that signed with the same keys as a domain before its emergency. Whoever stole a key has theirs too.
+// warnAboutSharedKeys warns the caller about other domains that have the keys with which a domain
+// signed before its emergency rotation. An attacker who stole such a key can sign for them too.
 func warnAboutSharedKeys(ctx context.Context, st state.State, before *state.Domain) {
 	var others []string
 	for _, k := range before.Ring().SigningKeys() {
@@ -141,7 +145,8 @@ func viewRotateResponse(st state.State, d *state.Domain) api.RotateResponse {
 	return out
 }
 
-// turnNow checks a request that was not made before, and writes it.
+// proposeRotation checks the preconditions of a rotation that has not been applied before, and
+// proposes it.
 func (h *keyHandler) proposeRotation(ctx context.Context, wait request.WaitParam, reason string, d *state.Domain, c *state.RotateKeys) (result state.Result, err error) {
 	if c.To == state.RotateToNext {
 		if err := h.dnsChecker.checkStandbyRecords(ctx, h.waitForConfirmation(ctx, d)); err != nil {
@@ -154,7 +159,7 @@ func (h *keyHandler) proposeRotation(ctx context.Context, wait request.WaitParam
 	return h.Write(ctx, wait, reason, *c)
 }
 
-// checkRotation refuses what does not fit together, and what a later release has.
+// validateRotateRequest rejects incompatible options, and an emergency without a reason.
 func validateRotateRequest(r api.RotateRequest) error {
 	switch {
 	case r.Compromised == "store" && !r.Emergency:
@@ -169,8 +174,9 @@ func validateRotateRequest(r api.RotateRequest) error {
 	return nil
 }
 
-// checkStolenFrom refuses an emergency after a theft of all keys that would leave the key that signs now: the caller named one
-// that a planned rotation has replaced meanwhile.
+// checkLeakedFromSelector rejects an emergency rotation after a store leak if the caller named a
+// key that a planned rotation has since replaced. Such a request would leave the active key in
+// place, although it was stolen too.
 func checkLeakedFromSelector(d *state.Domain, c *state.RotateKeys) error {
 	k, ok := d.KeyBySelector(d.Ring(), c.FromSelector)
 	if !c.StoreCompromised || !ok || k.Stage != keys.Retired || k.RevokeDeadline != 0 {
@@ -179,7 +185,7 @@ func checkLeakedFromSelector(d *state.Domain, c *state.RotateKeys) error {
 	return request.Errorf(http.StatusConflict, api.CodeConflict, "from", "%s no longer signs, and the key that signs now was stolen too: leave from out", request.Truncate(c.FromSelector))
 }
 
-// oldKeyAction is what becomes of the old key.
+// oldKeyAction returns what the request wants done with the replaced key.
 func oldKeyAction(r api.RotateRequest) keys.OldKeyAction {
 	switch {
 	case r.OldKeyAction == "revoke":
@@ -190,12 +196,12 @@ func oldKeyAction(r api.RotateRequest) keys.OldKeyAction {
 	return keys.ActionRevokeWhenSwitched
 }
 
-// storeLeaked says whether the sealed store leaked.
+// isStoreLeak reports whether the request declares that all stored keys have leaked.
 func isStoreLeak(r api.RotateRequest) bool { return r.Compromised == "store" }
 
-// confirmed waits a little for the nodes to confirm the standbys of a domain: a
-// customer who was added a moment ago can be rotated now. It returns the domain
-// as it is then; whether it is ready the machine decides.
+// waitForConfirmation waits up to confirmTimeout for the nodes to confirm d's standby keys, so that
+// a domain can be rotated right after it was added. It returns the current version of d whether or
+// not they are confirmed. The state machine decides whether a key is ready.
 func (h *keyHandler) waitForConfirmation(ctx context.Context, d *state.Domain) *state.Domain {
 	ctx, cancel := context.WithTimeout(ctx, h.confirmTimeout)
 	defer cancel()
@@ -223,8 +229,8 @@ func (h *keyHandler) awaitsDemoKey(st state.State, d *state.Domain) bool {
 	})
 }
 
-// awaitsConfirmation says whether a standby is published but not yet confirmed. One that receivers cannot
-// find does not count: it waits for the customer.
+// awaitsConfirmation reports whether d has a standby key that is published but not yet confirmed.
+// It ignores keys that receivers cannot resolve, because those wait for the customer.
 func awaitsConfirmation(d *state.Domain) bool {
 	ring := d.Ring()
 	for _, k := range ring.Keys {

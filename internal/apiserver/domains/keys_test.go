@@ -107,7 +107,7 @@ func TestRevokingOnlySigningKeyRequiresForce(t *testing.T) {
 	if served := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", ""); !strings.Contains(served.Body.String(), `p=\"`) {
 		t.Errorf("no empty p=: %s", served.Body)
 	}
-	h.MustDo(http.StatusOK, "POST", path, `{"reason":"leaked"}`) // again: nothing to do
+	h.MustDo(http.StatusOK, "POST", path, `{"reason":"leaked"}`) // revoking it again is a no-op
 }
 
 func TestAddDomainWithImportedKey(t *testing.T) {
@@ -159,7 +159,7 @@ func TestKeyGenerationTimeoutChangesNothing(t *testing.T) {
 	}
 }
 
-// The members that clients of Vault insist on, with the right types.
+// The document must have the members that Vault clients require, with the right types.
 func TestSigningDocumentMatchesVaultFormat(t *testing.T) {
 	h := newFixture(t)
 	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
@@ -196,7 +196,8 @@ func TestSigningDocumentMatchesVaultFormat(t *testing.T) {
 	}
 }
 
-// A mail server delays a message if the customer's records can still come. It refuses one that nobody may sign.
+// A mail server defers a message if the customer's records may still appear, and rejects it if no
+// domain may sign it.
 func TestKeyFetchDistinguishesPendingFromUnknown(t *testing.T) {
 	h := newFixture(t)
 	checkDeferred := func(domain string) {
@@ -231,7 +232,7 @@ func TestKeyFetchDistinguishesPendingFromUnknown(t *testing.T) {
 		checkRejected(domain)
 	}
 
-	// The domain may be so new that this node has not heard of it.
+	// A node that is behind may not know a new domain yet.
 	for _, issue := range []cluster.Issue{{Code: "leader", Message: "no leader"}, {Code: "state", Message: "behind"}} {
 		h.NodeIssues = []cluster.Issue{issue}
 		if a := h.As("signer", "GET", "/v1/dkim/nobody.example", ""); a.Code != http.StatusServiceUnavailable || a.Header().Get("Retry-After") == "" {
@@ -251,7 +252,7 @@ func TestVaultTokenHeaderIsAccepted(t *testing.T) {
 	}
 }
 
-// Two tenants' domains with one name: each sees and signs with its own.
+// If two tenants have domains with the same name, each gets its own keys.
 func TestTenantGetsItsOwnKeys(t *testing.T) {
 	h := newFixture(t)
 	h.AddDomain("acme", "customer.example", "cname")

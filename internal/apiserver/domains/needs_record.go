@@ -12,12 +12,13 @@ import (
 	"authd/keys"
 )
 
-// Some customers cannot add aliases, and paste keys as TXT records. Nothing here can change such a record.
-// So a rotation may wait for the customer, and this file says for what.
+// Some customers cannot add CNAME records, and paste keys as TXT records instead. authd cannot
+// change those records, so a rotation may have to wait for the customer. This file describes what
+// the customer must do.
 
-// unaliasedBounce is what a customer adds for the bounce host who cannot add an alias there: the pool's mail
-// hosts, and an SPF record that includes the pool's, so that the platform's addresses can change. Who pastes
-// keys has no aliases.
+// bounceRecordsWithoutCNAME returns the records for the bounce host of a customer who pastes keys,
+// and who therefore cannot add a CNAME there either. They are the pool's MX records and an SPF
+// record that includes the pool's, so that the platform's addresses can still change.
 func bounceRecordsWithoutCNAME(st state.State, d *state.Domain) (records []api.Record) {
 	pool, poolExists := st.PlatformConfig().Pool(d.Pool)
 	include, ok := st.PlatformConfig().SPFIncludeName(d.Pool)
@@ -38,7 +39,8 @@ func bounceRecordsWithoutCNAME(st state.State, d *state.Domain) (records []api.R
 	return records
 }
 
-// adviseRemoval says which TXT records are no longer needed. The customer deletes them, or puts the CNAMEs in their place that authd asks for.
+// addRemovalAdvice adds advice to the TXT records of d that are no longer needed. The customer
+// should delete them, or replace them with the CNAME records that authd asks for.
 func addRemovalAdvice(d *api.Domain) {
 	for i := range d.Records {
 		r := &d.Records[i]
@@ -54,7 +56,8 @@ func addRemovalAdvice(d *api.Domain) {
 	}
 }
 
-// viewNeedsRecord says which record the next key waits for; nil: it waits for none.
+// viewNeededRecord returns the records that the customer must add before the next key can sign, or
+// nil if none is due.
 func viewNeededRecord(st state.State, d *state.Domain, ring keys.Ring) *api.NeededRecord {
 	if !d.IsRecordDue(ring, st.Policy(d), st.Time()) {
 		return nil
@@ -63,13 +66,14 @@ func viewNeededRecord(st state.State, d *state.Domain, ring keys.Ring) *api.Need
 	for _, a := range d.Algorithms {
 		if ring.NeedsCustomerRecord(a) {
 			out.DueAt = request.UnixTimeOrNil(ring.RotationDueAt(a, st.Policy(d)))
-			break // algorithms rotate apart, and the customer adds records for one after the other
+			break // algorithms rotate separately, and the customer adds their records one at a time
 		}
 	}
 	return out
 }
 
-// stolenRecords are the customer's TXT records with keys that an emergency replaces, or has replaced.
+// pastedRecordNames returns the names of the customer's TXT records that contain the keys with the
+// given selectors.
 func pastedRecordNames(d *state.Domain, ring keys.Ring, selectors []string) (names []string) {
 	for _, selector := range selectors {
 		k, _ := d.KeyBySelector(ring, selector)
@@ -82,14 +86,15 @@ func pastedRecordNames(d *state.Domain, ring keys.Ring, selectors []string) (nam
 	return names
 }
 
-// What a rotation waits for, if only the customer can end that.
+// These are the values of WaitsFor for a rotation that only the customer can complete.
 const (
 	waitsForRecord  = "customer_record_missing"
 	waitsForRemoval = "customer_record_still_there"
 )
 
-// customerWait adds to what became of a domain in a rotation what its customer has to do, and whether
-// receivers can trust its mail meanwhile.
+// addCustomerBlockers adds to d's outcome in a bulk rotation what the customer must do, or until
+// when caches keep the new key from verifying. In those cases it also reports whether SPF aligns,
+// which lets mail pass DMARC in the meantime.
 func addCustomerBlockers(st state.State, r *state.BulkRotation, d *state.Domain, ring keys.Ring, out *api.RotationOutcome) {
 	needsRecord := false
 	for a := range ring.PendingSwitch {

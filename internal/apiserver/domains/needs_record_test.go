@@ -89,7 +89,7 @@ func TestKeyReplacedInSameSlotIsTemporarilyUnverifiable(t *testing.T) {
 	}
 }
 
-// The last DNS check found the record of the next key, and the customer has removed it since.
+// The last DNS check found the standby key's record, but the customer has removed it since.
 func TestManualRotationChecksStandbyRecord(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
@@ -170,7 +170,7 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 	if got := signingDomains("tenant:acme"); !slices.Equal(got, []string{"send.customer.example"}) {
 		t.Errorf("a tenant's token gets keys of %s", got)
 	}
-	// The pool's mail servers sign as the platform, and those of a single tenant do not.
+	// Mail servers for the whole pool cosign as the platform, but those of a single tenant do not.
 	platform := h.DomainByName("platform.example")
 	digest := sha256.Sum256([]byte("a message"))
 	asPlatform := api.SignRequest{From: "send.customer.example", Domain: "platform.example", Selector: platform.Selector(platform.Ring().SigningKeys()[0]), Digest: digest[:]}
@@ -195,9 +195,11 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 	}
 }
 
-// A stranger can upload the public key of somebody else's mail, and end it here.
+// An attacker could upload the public key of unrelated mail and revoke it, to make authd advise the
+// customer to delete its record.
 func TestNoRemovalAdviceForUnprovenDomain(t *testing.T) {
-	for proven, want := range map[bool]string{false: "", true: "type-text"} { // there is a CNAME too, so authd asks for another
+	for proven, want := range map[bool]string{false: "", true: "type-text"} {
+		// The domain also has a CNAME, so the advice is to replace the TXT record with one.
 		h := newFixture(t)
 		h.SetVerification(true)
 		h.AddDomain("acme", "customer.example", "cname")

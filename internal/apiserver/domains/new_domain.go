@@ -15,21 +15,24 @@ import (
 	"authd/zone"
 )
 
-// newDomain is an AddDomain that has no token and no keys yet.
+// A newDomain is a validated request to add a domain. Its command has no keys yet, and no ID unless
+// an import supplied one.
 type newDomain struct {
 	state.AddDomain
-	algorithms     []keys.Algorithm // to make keys for
-	poolAlgorithms []keys.Algorithm // of the pool
+	algorithms     []keys.Algorithm // algorithms for which keys must be generated
+	poolAlgorithms []keys.Algorithm // all algorithms of the pool
 	imported       []initialKey
-	from           zone.Name // the part after the @, if the customer typed it
+	from           zone.Name // the part after the @, if the request used the from field
 }
 
+// An initialKey is a private key that is imported together with a new domain.
 type initialKey struct {
 	selector string
 	pair     *keys.Pair
 }
 
-// readNewDomain checks what can be checked without the machine's rules.
+// parseNewDomain parses a request to add a domain and does the validation that does not depend on
+// the state machine.
 func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomain, error) {
 	var c newDomain
 	if len(in.Keys) > 0 && !isAdmin {
@@ -76,7 +79,7 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomain, 
 		}
 	}
 	c.algorithms, c.poolAlgorithms = slices.Clone(pool.Policy.Algorithms), pool.Policy.Algorithms
-	// Whoever moves in brings the keys that mail is signed with today.
+	// Imported keys mean that the domain is migrating, and already signs with them.
 	c.AlreadyInUse = len(in.Keys) > 0
 	if in.SigningScope != "" {
 		if !c.AlreadyInUse {
@@ -89,7 +92,8 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomain, 
 	return c, c.parseImportedKeys(in.Keys)
 }
 
-// readName reads which domain is meant, and how its customer sets it up.
+// parseNameAndMode determines the name and mode of the new domain. It sets c.from if the request
+// uses the from field.
 func (c *newDomain) parseNameAndMode(in api.NewDomain, pool *platform.Pool) (n zone.Name, mode zone.Mode, err error) {
 	if in.Mode != "" {
 		if mode, err = parseMode(in.Mode); err != nil {
@@ -123,7 +127,8 @@ func (c *newDomain) parseNameAndMode(in api.NewDomain, pool *platform.Pool) (n z
 	return n, mode, err
 }
 
-// reasoned adds to an error of a new domain what is wrong with its name.
+// annotateError adds a reason code to err if it is about the domain's name, and makes it refer to
+// the field that the request used.
 func (c *newDomain) annotateError(err error) error {
 	p, ok := errors.AsType[*request.Error](err)
 	if ok && p.Field == "domain" && c.from != "" {
@@ -148,8 +153,9 @@ func toCustomerNames(in *api.CNAMELabels) state.CustomerNames {
 	return state.CustomerNames{DKIM: slices.Clone(in.DKIM), Bounce: in.Bounce, Tracking: in.Tracking}
 }
 
-// bring reads keys that the operator has; they take the place of fresh ones. A key in use may be short: the customer would have to paste
-// another one.
+// parseImportedKeys parses the private keys that take the place of generated ones. It accepts short
+// keys: they are already in use, and replacing one could require the customer to paste a new
+// record.
 func (c *newDomain) parseImportedKeys(in []api.NewKey) error {
 	if len(in) == 0 {
 		return nil
@@ -177,8 +183,9 @@ func (c *newDomain) parseImportedKeys(in []api.NewKey) error {
 	return nil
 }
 
-// selectorFor is what Import is told: the selector in use, or nothing so that one
-// is minted. In CNAME mode it is the slot that has this name in the customer's DNS.
+// importSelector returns the selector under which an imported key is stored. In delegated mode that
+// is the given selector, or "" to have a unique one generated. In CNAME mode it is the label of the
+// slot that has the given name in the customer's DNS.
 func (c *newDomain) importSelector(given string, a keys.Algorithm) (string, error) {
 	if c.Mode == zone.ModeCNAME {
 		index := slices.Index(c.Names.DKIM, given)
@@ -197,10 +204,10 @@ func (c *newDomain) importSelector(given string, a keys.Algorithm) (string, erro
 	return given, keys.CheckSelector(given)
 }
 
-// Maker draws the ID of a new domain, and has its first keys.
+// An AddDomainBuilder completes [state.AddDomain] commands with an ID and initial keys.
 type AddDomainBuilder struct{ Keyring Keyring }
 
-// keyed is drawn with new keys, where the operator brought none.
+// buildWithKeys is like buildBase, but also generates keys if none were imported.
 func (b *AddDomainBuilder) buildWithKeys(ctx context.Context, c newDomain) (state.AddDomain, error) {
 	command, err := b.buildBase(c)
 	if err != nil || len(c.imported) > 0 {
@@ -213,16 +220,19 @@ func (b *AddDomainBuilder) buildWithKeys(ctx context.Context, c newDomain) (stat
 	return command, nil
 }
 
-// WithKeys is keyed for a domain that authd itself adds.
+// Build returns d with an ID and new keys for the given algorithms. It is for domains that authd
+// adds itself.
 func (b *AddDomainBuilder) Build(ctx context.Context, d state.AddDomain, algorithms []keys.Algorithm) (state.AddDomain, error) {
 	return b.buildWithKeys(ctx, newDomain{AddDomain: d, algorithms: slices.Clone(algorithms), poolAlgorithms: algorithms})
 }
 
-// drawn draws the ID, and encrypts the keys that the operator brought.
+// buildBase returns the command for c with an ID and the sealed imported keys. It generates no
+// keys.
 func (b *AddDomainBuilder) buildBase(c newDomain) (state.AddDomain, error) {
 	command := c.AddDomain
 	var err error
-	if command.ID == (state.ID{}) { // otherwise the customer's DNS has it already
+	if command.ID == (state.ID{}) {
+		// An imported ID is already in the customer's DNS and must be kept.
 		if command.ID, err = b.Keyring.NewDomainID(c.Name, c.Tenant); err != nil {
 			return command, fmt.Errorf("drawing an ID: %w", err)
 		}
@@ -237,7 +247,8 @@ func (b *AddDomainBuilder) buildBase(c newDomain) (state.AddDomain, error) {
 	return command, nil
 }
 
-// keyless is the reply where no key was made in time: nothing has happened.
+// keyGenerationError converts a failure to generate keys into the error for the caller. After a
+// timeout, it tells the caller that nothing has changed and to try again.
 func keyGenerationError(n zone.Name, err error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return request.Errorf(http.StatusServiceUnavailable, api.CodeNoKeys, "",
@@ -260,7 +271,7 @@ func parseTargets(in api.NewTargets) (state.BoundTargets, error) {
 	var out state.BoundTargets
 	var err error
 	for i, text := range in.Keys {
-		var n zone.Name // empty: authd chooses it
+		var n zone.Name // stays empty if authd is to choose the target
 		if text != "" {
 			if n, err = request.ParseHost(request.IndexedField("targets.keys", i), text); err != nil {
 				return out, err
@@ -291,7 +302,8 @@ func selectorMode(m zone.Mode) keys.SelectorMode {
 	return keys.UniqueSelectors
 }
 
-// checkReportHosts refuses a domain's policy that sends reports to a name of the platform that takes none: receivers would not send them.
+// checkReportHosts rejects a DMARC policy that sends reports to a platform host that does not
+// accept them, because receivers would not send any.
 func checkReportHosts(st state.State, text string, isAdmin bool) error {
 	if host, ok := st.PlatformConfig().UnauthorizedReportHost(text); ok && isAdmin {
 		return request.Invalid("dmarc", "%s takes no reports, so receivers would send none there: give it an MX record first, with authd record set", host.Host())

@@ -7,8 +7,8 @@ import (
 	"authd/zone"
 )
 
-// names.dkim has the selectors of one algorithm after the other. A key in another's slot would sign with a selector
-// that the customer never had.
+// The list names.dkim is grouped by algorithm. A key in another algorithm's slot would sign with a
+// selector that the customer never published for it.
 func TestImportSelectorRejectsWrongAlgorithm(t *testing.T) {
 	c := newDomain{poolAlgorithms: []keys.Algorithm{keys.RSA2048, keys.Ed25519}}
 	c.Mode, c.Names.DKIM = zone.ModeCNAME, []string{"r1", "r2", "e1", "e2"}

@@ -16,18 +16,18 @@ import (
 	"authd/zone"
 )
 
-// Bounds of an overview and of a search.
+// These limits apply to the overview and to searches.
 const (
 	maxAttentionDomains = 20
 	maxSearchResults    = 20
-	maxSearchedNames    = 2_000 // names that a search goes through
+	maxSearchedNames    = 2_000 // names that a search scans
 	maxSearchedTenants  = 50_000
-	maxScannedWaiting   = 10_000 // domains that wait longest, among which an overview counts
+	maxScannedWaiting   = 10_000 // longest-waiting domains that an overview scans
 	stalePendingPeriod  = 7 * 24 * time.Hour
-	leaderQueryTimeout  = 300 * time.Millisecond // until the leader has said what is wrong
+	leaderQueryTimeout  = 300 * time.Millisecond // how long to wait for the leader's check results
 )
 
-// console is what the staff's console shows of many domains at once.
+// An overviewHandler serves the overview and search requests, which the staff console uses.
 type overviewHandler struct {
 	*request.ScanLimiter
 	dnsChecker *DNSChecker
@@ -93,7 +93,8 @@ func countDomains(count func(state.DomainGroup) int) api.DomainCounts {
 	return out
 }
 
-// waitLong counts the domains that already waited for their customers at a time.
+// countStalePending counts the pending domains that were already waiting for their records at the
+// Unix time cutoff.
 func countStalePending(st state.State, cutoff int64) (count int) {
 	scanned := 0
 	for w := range st.WaitingDomains(state.WaitingDomain{}) {
@@ -107,7 +108,8 @@ func countStalePending(st state.State, cutoff int64) (count int) {
 	return count
 }
 
-// ofTenant is an overview of one tenant's domains, as far as a list goes.
+// tenantOverview counts a tenant's domains and returns some that need attention, worst first. It
+// scans at most [request.MaxScanPerPage] domains.
 func tenantOverview(st state.State, tenant string, staleCutoff int64, suspects suspectDomains) (api.DomainCounts, []*state.Domain) {
 	counts := map[state.DomainGroup]int{}
 	byGroup := map[state.DomainGroup][]*state.Domain{}
@@ -146,7 +148,7 @@ func (h *overviewHandler) search(ctx context.Context, in *struct {
 	return &struct{ Body api.SearchResults }{out}, err
 }
 
-// find looks for a name, or a part of one.
+// findMatches returns the domains and tenants that match query, which may be a partial name.
 func (h *overviewHandler) findMatches(ctx context.Context, query string) (out api.SearchResults, err error) {
 	req := request.FromContext(ctx)
 	st := req.State
@@ -185,7 +187,8 @@ func (h *overviewHandler) findMatches(ctx context.Context, query string) (out ap
 	return out, nil
 }
 
-// nameAbove is the name above one; empty: that is not the customer's.
+// parentName returns the parent of the name in text. It returns "" if text is not a valid name or
+// the parent is outside the registered domain.
 func parentName(text string) string {
 	n, err := zone.ParseHost(text)
 	if err != nil || n.NumLabels() < 2 {
@@ -197,7 +200,8 @@ func parentName(text string) string {
 	return n.Parent().Host()
 }
 
-// byID finds the domain whose ID is a label of a text: people paste names that their DNS points to.
+// searchByID returns the domain whose ID is one of the labels in text, if the caller may see it.
+// Users often paste the names that their records point to.
 func searchByID(req *request.Request, text string) []*state.Domain {
 	for label := range strings.SplitSeq(text, ".") {
 		if id, err := state.ParseID(label); err == nil {
@@ -209,7 +213,8 @@ func searchByID(req *request.Request, text string) []*state.Domain {
 	return nil
 }
 
-// searchAll finds verified domains first. Strangers can claim a customer's name in more accounts than a list has rows.
+// searchAllDomains searches the domains of all tenants. It lists verified domains first, because an
+// attacker could fill the results by claiming a customer's name in many accounts.
 func searchAllDomains(st state.State, text string) (found []*state.Domain, more bool) {
 	found, more = st.SearchDomains(text, maxSearchResults, maxSearchedNames, func(d *state.Domain) bool { return d.VerifiedAt != 0 })
 	if len(found) < maxSearchResults {
@@ -219,7 +224,7 @@ func searchAllDomains(st state.State, text string) (found []*state.Domain, more 
 	return found, more
 }
 
-// searchOwn looks through one tenant's domains for a part of a name.
+// searchTenantDomains returns the tenant's domains whose names contain text.
 func searchTenantDomains(st state.State, tenant, text string) (found []*state.Domain, more bool) {
 	scanned := 0
 	for d := range st.DomainsOfTenant(tenant, state.ID{}) {

@@ -83,7 +83,7 @@ func TestSearchMatchesAndIsolatesTenants(t *testing.T) {
 	}
 }
 
-// Strangers claim names around a customer's. The staff looks for the customer.
+// Claims of similar names by other tenants must not hide a customer's domain from the staff.
 func TestSearchFindsVerifiedDomainsFirst(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)

@@ -11,7 +11,7 @@ import (
 	"authd/keys/keystest"
 )
 
-// moveIn imports a customer with the key that signs its mail today.
+// importWithKey imports a domain together with the key that currently signs its mail.
 func (h *fixture) importWithKey(domain, mode string) api.Domain {
 	h.Helper()
 	h.SetVerification(true)
@@ -25,7 +25,8 @@ func (h *fixture) importWithKey(domain, mode string) api.Domain {
 	return h.GetDomainAs("admin", domain)
 }
 
-// Nobody has looked into the DNS of a domain that was just imported, so nobody says that its mail works.
+// The DNS of a newly imported domain has not been checked, so its mail must not be reported as
+// ready.
 func TestImportedDomainIsUnknownUntilChecked(t *testing.T) {
 	for _, mode := range []string{"cname", "delegated"} {
 		h := newFixture(t)
@@ -41,7 +42,8 @@ func TestImportedDomainIsUnknownUntilChecked(t *testing.T) {
 	}
 }
 
-// A customer pasted a key before the platform had authd. authd asks for CNAMEs at the other selectors, and everybody says the same.
+// A customer pasted a key before the platform used authd. The check, the snippet and the setup page
+// must all ask for CNAMEs at the other selectors.
 func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 	h := newFixture(t)
 	d := h.importWithKey("customer.example", "cname")
@@ -73,7 +75,8 @@ func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 	}
 }
 
-// Nobody would wait for good news if the customer's DNS has only keys that prove nothing.
+// If the customer's DNS has only keys that prove no ownership, the diagnosis must not advise
+// waiting.
 func TestPastedKeyWithoutProofIsNotVerified(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
@@ -85,7 +88,8 @@ func TestPastedKeyWithoutProofIsNotVerified(t *testing.T) {
 	}
 }
 
-// Postal's customers pasted keys of 1,024 bits. Their mail goes on, until they add CNAMEs. Nobody can bring such a key for anything else.
+// Customers of the Postal mail server pasted 1,024-bit keys. Their mail must keep working until
+// they add CNAMEs, so an admin can import such a key with a new domain.
 func TestOnlyAdminCanImportShortKey(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)

@@ -13,7 +13,8 @@ import (
 	"authd/zone"
 )
 
-// showPreflight checks the DNS of a name that need not be added yet. It answers the same whoever has the name here.
+// showPreflight checks the DNS of a name that need not have been added. The response does not
+// reveal whether a tenant has the name.
 func (c *DNSChecker) showPreflight(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"1024" example:"send.customer.example"`
 	Mode string `query:"mode" enum:"delegated,cname" default:"delegated" doc:"How the name would be added."`
@@ -40,7 +41,8 @@ func (c *DNSChecker) showPreflight(ctx context.Context, in *struct {
 	return &struct{ Body api.Preflight }{out}, nil
 }
 
-// Preflight takes a pre-flight. Its questions take the turns of a tenant.
+// Preflight inspects the DNS of n for records that adding it in the given mode would break. Its
+// queries are scheduled as the tenant's.
 func (c *DNSChecker) Preflight(ctx context.Context, st state.State, tenant string, n zone.Name, mode zone.Mode) (api.Preflight, error) {
 	found, err := dnscheck.Preflight(ctx, c.prober, st, tenant, n, mode)
 	if errors.Is(err, dnscheck.ErrNoResponse) {

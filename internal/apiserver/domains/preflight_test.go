@@ -40,11 +40,12 @@ func TestPreflightErrors(t *testing.T) {
 	}
 }
 
-// Whoever reads that the customer should delegate a name reads there what that ends, if authd can ask.
+// Any advice to delegate a name must also state what the delegation would break, as far as authd
+// can tell.
 func TestDelegationAdviceWarnsAboutConflicts(t *testing.T) {
 	for name, c := range map[string]struct {
 		dns                  func(*servertest.FakeCustomerDNS)
-		snippet, explanation string // empty: nothing ends
+		snippet, explanation string // expected fragments; empty if nothing would break
 	}{
 		"nothing is there": {func(p *servertest.FakeCustomerDNS) {}, "", ""},
 		"a text is there": {func(p *servertest.FakeCustomerDNS) {

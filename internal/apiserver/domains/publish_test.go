@@ -48,8 +48,8 @@ func TestPublishPermissionsByScope(t *testing.T) {
 	}
 }
 
-// The DMARC text and the domain's name are the only parts of a zone that the scope app chooses.
-// Neither may turn into a key or an SPF record.
+// The DMARC policy and the domain's name are the only parts of a zone that a token with scope app
+// chooses. Neither must be usable as a key or an SPF record.
 func TestAppCannotDisguiseARecord(t *testing.T) {
 	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.customer.example")
@@ -68,8 +68,8 @@ func TestAppCannotDisguiseARecord(t *testing.T) {
 	}
 }
 
-// Resolvers ask authd for every name below a delegated zone. Another tenant's claim of such a name
-// must neither be verified nor be answered.
+// Resolvers query authd for every name below a delegated zone. Another tenant's claim of such a
+// name must be neither verified nor served.
 func TestClaimBelowAnotherTenantsZoneIsNotServed(t *testing.T) {
 	const name = "x.send.customer.example"
 	for _, caller := range []string{"app", "tenant:globex"} {
@@ -90,7 +90,7 @@ func TestClaimBelowAnotherTenantsZoneIsNotServed(t *testing.T) {
 	}
 }
 
-// queryTXT returns the answer section with which the DNS server answers a TXT query.
+// queryTXT returns the answer section of the DNS server's response to a TXT query.
 func queryTXT(t *testing.T, h *fixture, name string) []dns.RR {
 	t.Helper()
 	query, err := new(dns.Msg).SetQuestion(dns.Fqdn(name), dns.TypeTXT).Pack()

@@ -11,28 +11,32 @@ import (
 	"authd/internal/dnsprobe"
 )
 
-// A DNS check asks resolvers and strangers' name servers, and whoever has a zone decides how many questions that takes.
-// So the questions are charged to the tenant whose domain it is, whoever's token asks for the check. A tenant may cause
-// QuestionsForChange questions for each change that it may make: 72,000 an hour through one node, and 360 at once. Most
-// checks take 20 to 60.
+// A DNS check queries resolvers and other parties' name servers, and the owner of a zone controls
+// how many queries that takes. The queries are therefore charged to the domain's tenant, regardless
+// of whose token requested the check. A tenant may cause QueriesPerChange queries for each change
+// in its hourly limit, which by default makes 72,000 per hour and 360 per second on one node. Most
+// checks take 20 to 60. QueryLimitKeyPrefix is the prefix of the rate limiter's keys.
 const (
 	QueriesPerChange    = 20
 	QueryLimitKeyPrefix = "questions of "
 )
 
-// Questions are those of one request to customers' DNS.
+// A QueryBudget counts the queries that one request sends to customers' DNS, and charges them to a
+// tenant.
 type QueryBudget struct {
 	*dnsprobe.QueryBudget
-	Done func() // charges the tenant
+	Done func() // releases the budget and charges the tenant
 }
 
-// Begin lets a request ask customers' DNS for a tenant. proven: a record of the domain was found
-// once. It refuses that if the tenant has caused too many questions. Call Done after the last one.
+// AcquireBudget returns a context in which a request can query customers' DNS on behalf of a
+// tenant. The proven argument reports whether the domain has ever been verified, which raises the
+// priority of the queries. AcquireBudget fails if the tenant has exceeded its query limit.
+// Otherwise the caller must call Done on the budget after its last query.
 func (c *DNSChecker) AcquireBudget(ctx context.Context, st state.State, tenant string, proven bool) (context.Context, QueryBudget, error) {
 	if c.prober == nil {
 		return ctx, QueryBudget{}, request.NotImplemented("", "this node has no resolver to ask customers' DNS with; ask another node")
 	}
-	account, isCharged := st.Accounts().Tenant(tenant) // the platform's own questions are not charged
+	account, isCharged := st.Accounts().Tenant(tenant) // the platform's own queries are not charged
 	if isCharged {
 		if wait := c.limiter.SpendTenant(QueryLimitKeyPrefix, QueriesPerChange, account, 1, false, c.now()); wait > 0 {
 			c.OnReject("changes")

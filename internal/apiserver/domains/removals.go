@@ -11,25 +11,28 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// A program with a mistake, such as a synchronisation that reads an empty list, removes all customers within
-// minutes, and their mail is no longer signed. So whoever removes many domains has to say that this is meant.
+// A faulty program, such as a synchronization job that reads an empty list, can delete all domains
+// within minutes, after which their mail is no longer signed. A caller that deletes many domains
+// must therefore confirm the count.
 const (
-	// freeRemovals is how many domains one token removes within removalTime without that. Each node counts by itself.
+	// maxUnconfirmedRemovals is how many domains one token may delete within removalPeriod without
+	// confirmation. Each node counts separately.
 	maxUnconfirmedRemovals = 100
 	removalPeriod          = time.Hour
-	// fewRemovers is how many tokens are remembered before old ones are forgotten.
+	// removalPruneThreshold is the number of tokens below which expired windows are not pruned.
 	removalPruneThreshold = 1024
 )
 
-// removals counts removed domains.
+// A removalLimiter counts the domains that each token deletes, and stops unconfirmed mass
+// deletions.
 type removalLimiter struct {
 	total prometheus.Counter
 
-	mu      sync.Mutex // guards by
+	mu      sync.Mutex // guards byToken
 	byToken map[string]*removalWindow
 }
 
-// removal is what one token has removed since a time.
+// A removalWindow counts one token's deletions since a point in time.
 type removalWindow struct {
 	since      time.Time
 	numDomains int
@@ -42,8 +45,9 @@ func newRemovalLimiter() *removalLimiter {
 	})}
 }
 
-// allow lets a token remove one more domain, or asks whether that is meant. meant is how many domains the caller
-// says that they remove in a row; 0: they say nothing.
+// allow counts one deletion by token, or returns an error that asks for confirmation if the token
+// has reached its limit. The confirmedCount argument is the number of deletions that the caller
+// announced, or 0. It is added to the limit.
 func (l *removalLimiter) allow(token, tenant string, confirmedCount int, now time.Time) *request.Error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -63,7 +67,7 @@ func (l *removalLimiter) allow(token, tenant string, confirmedCount int, now tim
 	return nil
 }
 
-// tidy forgets tokens that have removed nothing of late.
+// prune deletes expired windows once there are many.
 func (l *removalLimiter) prune(now time.Time) {
 	if len(l.byToken) < removalPruneThreshold {
 		return

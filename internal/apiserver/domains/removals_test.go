@@ -11,7 +11,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// A program with a mistake removes 100 domains, and not all. Whoever means it says so, and goes on.
+// A faulty program can delete only 100 domains. A caller that confirms the count can continue.
 func TestMassDeletionRequiresConfirmation(t *testing.T) {
 	h := newFixture(t)
 	now, self := h.Now, servertest.Decode[api.Token](h, h.MustDo(http.StatusOK, "GET", "/v1/tokens/self", "")).ID

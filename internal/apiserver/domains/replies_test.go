@@ -11,7 +11,8 @@ import (
 	"authd/zone"
 )
 
-// People write from a delegated name, so others reply to it. A mail vendor's hosts take only bounces.
+// Mail from a delegated name gets replies at that name, but a mail vendor's hosts accept only
+// bounces.
 func TestRepliesNeverGoToVendorBounceHost(t *testing.T) {
 	for _, c := range []struct{ name, pool, replies string }{
 		{"the platform's own mail servers", `{"mx":[{"preference":10,"host":"mx1.p-dns.test."}]}`, "10 mx1.p-dns.test."},

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// Receivers send no reports to a name of the platform that takes none.
+// Receivers do not send reports to a platform host that does not accept them.
 func TestDMARCPolicyRejectsUnknownPlatformReportHost(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/in/MX", `{"values":["10 mx.p-dns.test."],"ttl":300}`)

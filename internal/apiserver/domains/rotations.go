@@ -19,25 +19,27 @@ import (
 	"authd/keys"
 )
 
-// Replies and paths.
+// These are the inputs and outputs of the bulk rotation operations.
 type (
 	rotationResponse struct{ Body api.BulkRotation }
-	RotationPath     struct {
+	// A RotationPath holds the path parameter that identifies a bulk rotation.
+	RotationPath struct {
 		ID string `path:"id" maxLength:"26" example:"k4vq2m5zr3w7ndax6ehtbc2yfi"`
 	}
+	// A BulkRotationList is one page of bulk rotations. Its name is part of the OpenAPI document.
 	BulkRotationList struct {
 		Items []api.BulkRotation `json:"items" nullable:"false"`
 		Next  string             `json:"next,omitempty" doc:"Cursor of the next page; absent on the last."`
 	}
 )
 
-// rotations replace the keys of many domains.
+// A bulkRotationHandler serves the requests that rotate the keys of many domains.
 type bulkRotationHandler struct {
 	*request.Writer
 	*request.ScanLimiter
 	keyring         Keyring
 	usage           KeyUsage
-	secondaryStates func(context.Context) ([]leader.SecondaryState, bool) // that secondaries have
+	secondaryStates func(context.Context) ([]leader.SecondaryState, bool) // the leader's view of the secondaries
 	limiter         *request.RateLimiter
 	now             func() time.Time
 }
@@ -123,14 +125,16 @@ func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
 	return h.currentRotation(ctx, result.ID)
 }
 
-// A rotation makes a key and some five events for each domain, and an emergency's go before others'. So it is charged by
-// its domains: domainsForChange for each change that a tenant may make. The first one is always let in, however large.
+// A bulk rotation generates a key and about five events for each domain, and an emergency takes
+// precedence over other tenants' work. It is therefore charged to the tenant as one change per
+// domainsPerChange domains. The first rotation is always admitted, however large.
 const (
 	domainsPerChange       = 5
 	rotationLimitKeyPrefix = "rotations of "
 )
 
-// afford charges a rotation to the tenant whose own token begins it.
+// chargeTenant charges a bulk rotation to the caller's tenant, if the caller has one. It returns an
+// error if the tenant has exceeded its limit.
 func (h *bulkRotationHandler) chargeTenant(req *request.Request, spec *state.RotationSpec) error {
 	tenant, ok := req.State.Accounts().Tenant(req.Caller.Tenant)
 	if !ok {
@@ -146,7 +150,7 @@ func (h *bulkRotationHandler) chargeTenant(req *request.Request, spec *state.Rot
 		WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
-// rotationSpec checks a body and turns it into what the machine keeps.
+// parseRotationSpec validates a request body and converts it to the form that the state stores.
 func parseRotationSpec(body api.NewBulkRotation, req *request.Request) (state.RotationSpec, error) {
 	single := api.RotateRequest{Emergency: body.Emergency || body.Drill, OldKeyAction: body.OldKeyAction, Compromised: body.Compromised, Reason: body.Reason}
 	if err := validateRotateRequest(single); err != nil {
@@ -171,7 +175,7 @@ func parseRotationSpec(body api.NewBulkRotation, req *request.Request) (state.Ro
 	return spec, err
 }
 
-// readScope resolves names and checks that they are the caller's to rotate.
+// parseRotationScope resolves the names in s and checks that the caller may rotate them.
 func parseRotationScope(s api.RotationScope, req *request.Request) (state.RotationScope, error) {
 	out := state.RotationScope{Tenant: s.Tenant, Pool: s.Pool, All: s.All}
 	if callerTenant := req.Caller.Tenant; (s.All || s.Pool != "") && !req.Caller.CanAccessTenant("") || s.Tenant != "" && !req.Caller.CanAccessTenant(s.Tenant) {
@@ -201,8 +205,8 @@ func parseRotationScope(s api.RotationScope, req *request.Request) (state.Rotati
 	return out, nil
 }
 
-// findRotation finds a rotation that the caller may know of: a tenant those of its own
-// domains alone.
+// findRotation returns the bulk rotation with the given ID if the caller may see it. A tenant sees
+// only rotations of its own domains.
 func findRotation(req *request.Request, id string) (*state.BulkRotation, error) {
 	rotationID, err := state.ParseID(id)
 	if err == nil {
@@ -312,7 +316,8 @@ func (h *bulkRotationHandler) listOutcomes(ctx context.Context, in *struct {
 	return out, nil
 }
 
-// leftOut says why a rotation skipped a domain, as far as that is still so.
+// skipReason infers from d's current state why r skipped it. It returns "" if no reason still
+// applies.
 func skipReason(st state.State, r *state.BulkRotation, d *state.Domain, ring keys.Ring) string {
 	t, ok := st.Accounts().Tenant(d.Tenant)
 	isActive := func(k keys.Key) bool { return k.Stage == keys.Active }

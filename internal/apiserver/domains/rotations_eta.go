@@ -14,13 +14,14 @@ import (
 )
 
 const (
-	// rsaKeyTime is what a key generator needs for an RSA key.
+	// rsaKeyGenerationDuration is the typical time needed to generate one RSA key.
 	rsaKeyGenerationDuration = 45 * time.Millisecond
-	// sampled bounds how many rings are looked into for an estimate.
+	// maxSampledDomains limits the domains whose keys are examined for an estimate.
 	maxSampledDomains = 20_000
 )
 
-// estimate counts a rotation's domains, and says when the last of them is expected to have switched.
+// estimate sets spec.Total to the number of domains in the rotation, and spec.ExpectedEndAt to the
+// time at which the last of them is expected to have switched keys.
 func (h *bulkRotationHandler) estimate(spec *state.RotationSpec) {
 	st := h.Replica.State()
 	r := &state.BulkRotation{RotationSpec: *spec, StartedAt: max(st.Time(), h.now().Unix())}
@@ -35,14 +36,16 @@ func (h *bulkRotationHandler) estimate(spec *state.RotationSpec) {
 	}
 	spec.ExpectedEndAt = r.StartedAt + slowest
 	switch {
-	case spec.StoreCompromised: // each domain needs a new key
+	case spec.StoreCompromised:
+		// Each domain needs a newly generated key.
 		spec.ExpectedEndAt += int64(time.Duration(spec.Total) * rsaKeyGenerationDuration / time.Second)
 	case r.IsPlanned() && !st.Settings().VerificationDisabled:
 		spec.ExpectedEndAt += int64(spec.Total / leader.MaxSwitchChecksPerSecond)
 	}
 }
 
-// switchWait is how many seconds one ring waits until its next key can sign.
+// secondsUntilSwitch returns the number of seconds until the ring's next key of algorithm a can
+// sign.
 func secondsUntilSwitch(ring keys.Ring, a keys.Algorithm, spec *state.RotationSpec, p keys.Policy, now int64) int64 {
 	if spec.StoreCompromised {
 		if after, err := ring.RotateAfterStoreCompromise(a, 0, spec.OldKeyAction, now, p); err == nil {
@@ -56,8 +59,9 @@ func secondsUntilSwitch(ring keys.Ring, a keys.Algorithm, spec *state.RotationSp
 	return at - now
 }
 
-// vendorEnd has a rotation end when the last mail vendor has the new keys, of those that still have old ones. A vendor may take
-// one call a second, and so hours where the domains themselves switch in minutes.
+// extendETAForVendors postpones out.ETA until the slowest mail vendor that still has old keys is
+// expected to have the new ones. A vendor may accept only one call per second, and so take hours
+// although the domains switch within minutes.
 func (h *bulkRotationHandler) extendETAForVendors(ctx context.Context, r *state.BulkRotation, out *api.BulkRotation) {
 	var slowest *state.Vendor
 	var signers keyusage.RotationSigners

@@ -12,17 +12,17 @@ import (
 	"authd/keys"
 )
 
-// isEmergency says whether a rotation is an emergency, or the drill of one.
+// isEmergency reports whether r is an emergency rotation or a drill, and is not being rolled back.
 func isEmergency(r *state.BulkRotation) bool { return (r.Emergency || r.Drill) && !r.RollingBack }
 
-// replacing is how many domains of a rotation still sign with the key that it is
-// to replace.
+// numUnswitched returns the number of domains in r that still sign with the key to be replaced.
 func numUnswitched(r *state.BulkRotation) uint32 {
 	return r.Waiting + r.Outstanding()
 }
 
-// fleetExposure is when the last cache has let go of the last old record; nil
-// while domains still sign with theirs, as for a single one.
+// bulkExposureEnd returns the time at which the last old key of an emergency rotation expires from
+// caches. It returns nil if r is not an emergency, or while an old key still signs, a customer
+// still has a copy of one, or a grant could not be ended.
 func bulkExposureEnd(r *state.BulkRotation) *time.Time {
 	if !isEmergency(r) || numUnswitched(r) > 0 || r.RemainingTXTKeys > 0 || r.GrantsFailed > 0 {
 		return nil
@@ -30,7 +30,8 @@ func bulkExposureEnd(r *state.BulkRotation) *time.Time {
 	return request.UnixTimeOrNil(r.ExposedUntil)
 }
 
-// fleetAtRisk says which mail fails because of an emergency.
+// describeBulkMailAtRisk describes which mail fails DKIM because of an emergency rotation. It
+// returns "" for other rotations.
 func describeBulkMailAtRisk(r *state.BulkRotation) string {
 	if !isEmergency(r) {
 		return ""
@@ -58,7 +59,7 @@ func describeBulkMailAtRisk(r *state.BulkRotation) string {
 	return text
 }
 
-// fleetSigners adds who is still on the old keys of an emergency.
+// addSignersOnOldKeys adds to out the signers that still use the old keys of an emergency rotation.
 func (h *bulkRotationHandler) addSignersOnOldKeys(ctx context.Context, r *state.BulkRotation, out *api.BulkRotation) {
 	if !isEmergency(r) {
 		return

@@ -71,7 +71,7 @@ func TestBulkRotationReportsWaitingDomains(t *testing.T) {
 	if o := outcomes[b.ID]; !strings.Contains(o.WaitsFor, "publish_safety") || o.ReadyAt == nil || o.ReadyAt.Unix() != h.ClusterTime+86400 {
 		t.Errorf("%+v", o)
 	}
-	// A rollback withdraws what only waits.
+	// A rollback cancels the switches that are still pending.
 	h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID+"?reason=changed+our+mind", `{"state":"rolled_back"}`)
 	h.AdvanceRotations()
 	if r = h.GetRotation(r.ID); r.State != "done" || r.Direction != "rollback" || r.RolledBack != 2 || r.Waiting != 0 {
@@ -79,7 +79,7 @@ func TestBulkRotationReportsWaitingDomains(t *testing.T) {
 	}
 }
 
-// TestEmergencyOfAFleetSaysWhatItComesTo, in sums of what each domain would be told.
+// A bulk emergency reports in aggregate what an emergency rotation of each domain would report.
 func TestBulkEmergencyReportsMailAtRisk(t *testing.T) {
 	for action, want := range map[string]struct {
 		fragment string
@@ -131,7 +131,8 @@ func TestStoreLeakRotationReportsETA(t *testing.T) {
 		h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), "delegated").ID)
 	}
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","reason":"leaked"}`))
-	if want := r.StartedAt.Unix() + keys.UniquePublishInterval; r.ETA == nil || r.ETA.Unix() < want || r.ETA.Unix() > want+2 { // 22 keys take a second
+	if want := r.StartedAt.Unix() + keys.UniquePublishInterval; r.ETA == nil || r.ETA.Unix() < want || r.ETA.Unix() > want+2 {
+		// Generating 22 keys takes about a second.
 		t.Errorf("expected at %v, want about %d", r.ETA, want)
 	}
 	h.AdvanceRotations()
@@ -181,7 +182,8 @@ func TestBulkRotationHonorsIdempotencyKey(t *testing.T) {
 	}
 }
 
-// TestTenantsAuditHasWhatBecameOfItsRotations, also once one of its domains is gone.
+// A tenant's audit log has the events of its own rotations, even after one of their domains has
+// been deleted.
 func TestTenantAuditLogHasRotationEvents(t *testing.T) {
 	h := newFixture(t)
 	deleted := h.AddDomain("acme", "a.example", "cname")

@@ -11,7 +11,8 @@ import (
 	"authd/api"
 )
 
-// A domain may be there already when somebody asks for it again, and says more. Each field then changes something, or is refused by its name.
+// A request for an existing domain may specify additional fields. Each of them must either take
+// effect or be rejected by name.
 func TestAddExistingDomainIgnoresNoField(t *testing.T) {
 	h := newFixture(t)
 	der, err := x509.MarshalPKCS8PrivateKey(generateRSAKey(t, 2048))
@@ -22,7 +23,8 @@ func TestAddExistingDomainIgnoresNoField(t *testing.T) {
 		"names": `{"bounce":"other"}`, "mode": `"delegated"`,
 		"keys": `[{"private_key":` + fmt.Sprintf("%q", key) + `}]`, "signs_up_to": `"customer.example"`,
 	}
-	skipped := map[string]string{ // what other tests are about
+	skipped := map[string]string{
+		// Other tests cover these fields.
 		"tenant": "", "from": "", "domain": "", "override": "a permission", "targets": "these need names that nobody else has",
 	}
 	for f := range reflect.TypeFor[api.NewDomain]().Fields() {

@@ -10,8 +10,9 @@ import (
 	"authd/keys/keystest"
 )
 
-// All customers of a helpdesk have one CNAME, hd1._domainkey CNAME hd1._domainkey.helpdesk.test, and the helpdesk moves in with that zone. The
-// key signs on, for each customer until they add CNAMEs of their own.
+// All customers of a help desk have the same CNAME from hd1._domainkey to
+// hd1._domainkey.helpdesk.test, and the help desk moves that zone to authd. The shared key keeps
+// signing for each customer until they add their own CNAMEs.
 func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 	const name = "hd1._domainkey.helpdesk.test"
 	h := newFixture(t)
@@ -43,13 +44,13 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 		}
 	}
 
-	// A stranger names the shared selector for somebody else's domain, and proves nothing.
+	// An attacker claims another customer's domain with the shared selector, which proves nothing.
 	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"globex","domain":"victim.example","mode":"cname","names":{"dkim":["hd1","hd2"]}}`)
 	if got := stateAndSlot("victim.example"); got != "pending " {
 		t.Errorf("the stranger's domain is %s", got)
 	}
 
-	// Then acme adds a CNAME of its own. The next key signs a day after all nodes answer it.
+	// Now acme adds its own CNAME. The next key signs a day after all nodes serve it.
 	for _, r := range h.GetDomainAs("admin", "acme.example").Records {
 		if r.Name == "hd2._domainkey.acme.example" {
 			cnames[r.Name] = r.Value

@@ -12,13 +12,13 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// maxReported bounds each list in the reply about a stolen token.
+// maxReportedGrants limits each list in the response about a stolen token.
 const maxReportedGrants = 1000
 
 type compromisedTokenResponse struct{ Body api.CompromisedToken }
 
-// revokeCompromised revokes a token and starts the rotation that ends its grants. Both commands are
-// in one log entry, so the thief cannot act between them.
+// revokeCompromisedToken revokes a token and starts the rotation that ends its grants. Both
+// commands are in one log entry, so the attacker cannot act between them.
 func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *struct {
 	ID string `path:"id" maxLength:"64"`
 	request.WaitParam
@@ -75,7 +75,8 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 	return &compromisedTokenResponse{out}, h.WaitIfRequested(ctx, in.WaitParam, index)
 }
 
-// reportGrants adds the records that the rotation will remove, and the keys that it cannot end.
+// reportGrants adds to out the records that the rotation will remove, and the keys that it cannot
+// revoke.
 func reportGrants(st state.State, spec state.RotationSpec, out *api.CompromisedToken) {
 	r := &state.BulkRotation{RotationSpec: spec, StartedAt: st.Time()}
 	scanned, pasted, imported := 0, 0, 0
@@ -116,7 +117,8 @@ func reportGrants(st state.State, spec state.RotationSpec, out *api.CompromisedT
 	}
 }
 
-// remainingAccess returns what the thief of t may still have, apart from grants in single domains.
+// remainingAccess returns the access that an attacker who stole t may keep, apart from grants in
+// individual domains.
 func remainingAccess(st state.State, t *accounts.AccessToken) []api.RemainingGrant {
 	list := []api.RemainingGrant{}
 	hasAccount := false

@@ -31,12 +31,13 @@ import (
 	"authd/zone"
 )
 
-// surveyKinds are kinds of customers: what the DNS of customer n has at the selector mk1, and what a survey has to say.
+// surveyKinds lists kinds of customers, each with the records of customer n at the selector mk1 and
+// the expected result of a survey.
 var surveyKinds = []struct {
 	name       string
 	records    func(r *fakeResolver, n int) []string
 	wantKind   dkimsurvey.RecordKind
-	importable bool // the import takes the customer
+	importable bool // whether the import accepts the customer
 }{
 	{"CNAME", func(r *fakeResolver, n int) []string { return r.addCNAME(n, r.keyRecord(n)) }, dkimsurvey.KindCNAME, true},
 	{"two CNAMEs", func(r *fakeResolver, n int) []string {
@@ -69,7 +70,7 @@ var surveyKinds = []struct {
 	{"broken servers", func(*fakeResolver, int) []string { return []string{"SERVFAIL"} }, dkimsurvey.KindUnknown, false},
 }
 
-// TestTheImportTakesTheListOfASurvey reads made-up customers, and imports the list that the survey writes.
+// This test surveys simulated customers and imports the list that the survey writes.
 func TestImportAcceptsSurveyOutput(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -133,15 +134,17 @@ func TestImportAcceptsSurveyOutput(t *testing.T) {
 	resolver.checkImport(importList, numImportable)
 }
 
-// surveyLab is a resolver with made-up customers, and has the platform's private keys.
+// A fakeResolver serves the records of simulated customers, and holds the platform's private key
+// files.
 type fakeResolver struct {
 	*testing.T
-	records map[string][]string // types and values by name
+	records map[string][]string // type and value of each record, by name
 	files   fstest.MapFS
-	primes  map[int][]*big.Int // by their bits
+	primes  map[int][]*big.Int // by size in bits
 }
 
-// moveIn imports the list. Afterwards, each customer's mail is signed with the key that their DNS has.
+// checkImport imports list, and checks that each customer's mail is then signed with the key that
+// is in their DNS.
 func (r *fakeResolver) checkImport(list string, count int) {
 	r.Helper()
 	h := newFixture(r.T)
@@ -178,7 +181,8 @@ func (r *fakeResolver) checkImport(list string, count int) {
 	}
 	for i, item := range parsed.Items {
 		h.mustVerify(item.Domain)
-		if i < len(surveyKinds) { // each kind that moves is among them
+		if i < len(surveyKinds) {
+			// These items include every importable kind.
 			h.checkMailVerifies(item.Domain)
 		}
 		n, err := zone.ParseHost(item.Domain)
@@ -195,7 +199,8 @@ func (r *fakeResolver) checkImport(list string, count int) {
 	}
 }
 
-// sendsVerifiedMail signs a message with the key that a mail server gets, and verifies it with the customer's DNS.
+// checkMailVerifies signs a message with the key that a mail server gets, and verifies it against
+// the customer's DNS.
 func (h *fixture) checkMailVerifies(domain string) {
 	h.Helper()
 	delivered := h.GetSigningKeys("signer", "/v1/dkim/"+domain).Selectors[0]
@@ -217,14 +222,16 @@ func (h *fixture) checkMailVerifies(domain string) {
 	}
 }
 
-// alias gives the platform a name with a key, and the customer a CNAME that points to it.
+// addCNAME publishes key at a platform name, and returns the customer's CNAME record that points to
+// it.
 func (r *fakeResolver) addCNAME(n int, key string) []string {
 	name := fmt.Sprintf("mk1.c%d.dkim.mailer.test.", n)
 	r.records[name] = []string{key}
 	return []string{"CNAME " + name}
 }
 
-// key is the record of a private key that the platform has, of 1,024 bits. Each n has its own, from -2 on.
+// keyRecord stores a 1,024-bit private key file and returns its TXT record. Each n >= -2 yields a
+// different key.
 func (r *fakeResolver) keyRecord(n int) string {
 	p, q := r.primePair(512, n+2)
 	one, e := big.NewInt(1), big.NewInt(65537)
@@ -235,14 +242,15 @@ func (r *fakeResolver) keyRecord(n int) string {
 	return publicKeyRecord(p, q)
 }
 
-// pair gives two primes. No other n gets the same two.
+// primePair returns two primes of the given size. Each n yields a different pair.
 func (r *fakeResolver) primePair(bits, n int) (p, q *big.Int) {
 	second := 1
 	for ; n >= second; second++ {
 		n -= second
 	}
 	for len(r.primes[bits]) <= second {
-		if bits == 1024 { // these take long
+		if bits == 1024 {
+			// Primes of this size are slow to generate, so reuse those of the test keys.
 			r.primes[bits] = append(r.primes[bits], new(big.Int).SetBytes(keystest.Pair(len(r.primes[bits])).CompactPrivateKey()))
 			continue
 		}
@@ -255,7 +263,7 @@ func (r *fakeResolver) primePair(bits, n int) (p, q *big.Int) {
 	return r.primes[bits][n], r.primes[bits][second]
 }
 
-// publicText is the record of the public key with two primes.
+// publicKeyRecord returns the DKIM TXT record of the RSA key with the primes p and q.
 func publicKeyRecord(p, q *big.Int) string {
 	der, err := x509.MarshalPKIXPublicKey(&rsa.PublicKey{N: new(big.Int).Mul(p, q), E: 65537})
 	if err != nil {
@@ -264,10 +272,10 @@ func publicKeyRecord(p, q *big.Int) string {
 	return splitTXTRecord("v=DKIM1; k=rsa; p=" + base64.StdEncoding.EncodeToString(der))
 }
 
-// txtOf is a TXT record of two strings.
+// splitTXTRecord returns a TXT record that holds text as two strings.
 func splitTXTRecord(text string) string { return fmt.Sprintf("TXT %q %q", text[:100], text[100:]) }
 
-// serve starts the resolver.
+// serve starts the resolver on UDP and TCP and returns its address.
 func (r *fakeResolver) serve() netip.AddrPort {
 	r.Helper()
 	for range 20 {
@@ -276,7 +284,8 @@ func (r *fakeResolver) serve() netip.AddrPort {
 			r.Fatal(err)
 		}
 		udp, err := net.ListenPacket("udp", tcp.Addr().String())
-		if err != nil { // somebody else has this port
+		if err != nil {
+			// The UDP port is in use.
 			tcp.Close()
 			continue
 		}
@@ -295,7 +304,7 @@ func (r *fakeResolver) serve() netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// answer is what the resolver says of the texts at a name.
+// answer returns the resolver's response to a TXT query for name, following CNAME records.
 func (r *fakeResolver) answer(name string, overTCP bool) *dns.Msg {
 	m := &dns.Msg{MsgHdr: dns.MsgHdr{RecursionAvailable: true}}
 	for range 3 {

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	burstChanges   = 100     // changes that a tenant can make in a moment
-	bytesPerChange = 4 << 10 // of the body of one
+	burstChanges   = 100     // changes that a tenant can make in one burst
+	bytesPerChange = 4 << 10 // body bytes that count as one more change
 )
 
 func TestTenantChangesAreRateLimited(t *testing.T) {
@@ -65,7 +65,8 @@ func TestTenantChangesAreRateLimited(t *testing.T) {
 		t.Fatalf("Retry-After: %q", a.Header().Get("Retry-After"))
 	}
 	h.SetTime(h.Now.Add(time.Duration(seconds) * time.Second))
-	if a := put("tenant:acme", 60_000); a.Code != http.StatusOK { // counts for several
+	if a := put("tenant:acme", 60_000); a.Code != http.StatusOK {
+		// The large body counts as several changes.
 		t.Errorf("after Retry-After: %d %s", a.Code, a.Body)
 	}
 	accepted = 0
@@ -77,8 +78,8 @@ func TestTenantChangesAreRateLimited(t *testing.T) {
 	}
 }
 
-// Some clients and proxies send bodies in chunks and do not say how long they are. What
-// counts is how long they were.
+// Some clients and proxies send chunked bodies without a Content-Length. Those are charged by their
+// actual length.
 func TestChunkedBodyIsChargedByLength(t *testing.T) {
 	h := newFixture(t)
 	path := "/v1/domains/" + h.AddDelegatedDomain("acme", "send.customer.example").ID + "/records/www/TXT"
@@ -122,13 +123,14 @@ func TestOnlyAdminSetsTenantChangeLimit(t *testing.T) {
 	}
 }
 
-// A rotation is one request, and makes a key for each domain. In an emergency, these keys go before others'.
+// A bulk rotation is one request, but generates a key for each domain. In an emergency, those keys
+// take precedence over other tenants'.
 func TestBulkRotationIsChargedPerDomain(t *testing.T) {
 	h := newFixture(t)
 	for i := range 2 * domains.DomainsPerChange {
 		h.AddDomain("acme", fmt.Sprintf("c%d.example", i), "cname")
 	}
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":1}`) // an hour, so it has saved three
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":1}`) // per hour, so the tenant has accumulated three
 	rotate := func(scope string) servertest.Response {
 		return h.As(scope, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"reason":"leaked"}`)
 	}

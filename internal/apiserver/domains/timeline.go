@@ -13,7 +13,7 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// timeline is the history of one domain.
+// A timelineHandler serves the history of a domain and its keys.
 type timelineHandler struct {
 	*request.ScanLimiter
 	now func() time.Time
@@ -42,7 +42,8 @@ func (h *timelineHandler) Register(routes *request.Routes) {
 		defer release()
 		for e := range st.AuditLog().EventsOfDomain(d.ID.String()) {
 			out.Complete = out.Complete || e.Type == "domain.added"
-			if !req.Caller.CanAccessTenant(e.Tenant) { // it was another tenant's then
+			if !req.Caller.CanAccessTenant(e.Tenant) {
+				// The domain belonged to another tenant at the time.
 				continue
 			}
 			change := request.ViewEvent(st, req.Caller, e)

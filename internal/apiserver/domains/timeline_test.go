@@ -45,7 +45,7 @@ func TestTimelineHasKeysAndChanges(t *testing.T) {
 	}
 }
 
-// A domain moves to another tenant, which must not read what was said of it before.
+// After a transfer, the new tenant must not see the domain's earlier events.
 func TestTimelineHidesPreviousTenantEvents(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")

@@ -11,16 +11,19 @@ import (
 	"authd/cluster/state"
 )
 
-// Which domains need somebody. The groups of the machine say most of it. The leader knows the rest: where the last DNS check
-// found something wrong that the domain's state does not show, or does not show yet.
+// This file determines which domains need attention. A domain's group in the state usually decides.
+// The leader adds the domains whose last DNS check found a problem that the state does not show, or
+// does not show yet.
 
-// troubles are the groups of such domains, the worst first. Of GroupWell, only those that the leader names need somebody.
+// attentionGroups lists the groups that contain domains in need of attention, worst first. In
+// GroupHealthy, only the leader's suspects need it.
 var attentionGroups = [...]state.DomainGroup{state.GroupLost, state.GroupDegraded, state.GroupTXTKeys, state.GroupIncomplete, state.GroupHealthy, state.GroupMisconfigured}
 
-// maxPasting is how many customers who paste keys are asked about.
+// maxScannedPasted limits the scan of domains whose customers paste keys as TXT records.
 const maxScannedPasted = 500
 
-// doubts are the domains that the leader names, in order of ID.
+// suspectDomains holds the sorted IDs of the domains in which the leader's last DNS check found a
+// problem.
 type suspectDomains []state.ID
 
 func (c *DNSChecker) fetchSuspects(ctx context.Context) suspectDomains {
@@ -36,7 +39,8 @@ func (s suspectDomains) contains(id state.ID) bool {
 	return found
 }
 
-// needs says whether a domain needs somebody. A customer who pastes keys lacks the record of the next one until it is due.
+// needsAttention reports whether d needs attention. It is normal for a customer who pastes keys to
+// lack the record of the next key until that record is due.
 func (s suspectDomains) needsAttention(st state.State, d *state.Domain) bool {
 	switch g := d.Group(); g {
 	case state.GroupTXTKeys:
@@ -48,7 +52,8 @@ func (s suspectDomains) needsAttention(st state.State, d *state.Domain) bool {
 	}
 }
 
-// all walks the domains that need somebody, from an ID in one of the groups on. Each domain comes with its place.
+// attentionDomains returns an iterator over the domains that need attention, each with its position
+// for use in a cursor. It begins at the ID from in attentionGroups[group].
 func (s suspectDomains) attentionDomains(st state.State, group int, from state.ID) iter.Seq2[string, *state.Domain] {
 	return func(yield func(string, *state.Domain) bool) {
 		for ; group < len(attentionGroups); group++ {
@@ -62,7 +67,8 @@ func (s suspectDomains) attentionDomains(st state.State, group int, from state.I
 	}
 }
 
-// in walks the domains of one group that need somebody, from an ID on.
+// attentionDomainsInGroup returns an iterator over the domains in group g that need attention,
+// beginning at the ID from.
 func (s suspectDomains) attentionDomainsInGroup(st state.State, g state.DomainGroup, from state.ID) iter.Seq[*state.Domain] {
 	return func(yield func(*state.Domain) bool) {
 		if g == state.GroupHealthy {
@@ -83,7 +89,7 @@ func (s suspectDomains) attentionDomainsInGroup(st state.State, g state.DomainGr
 	}
 }
 
-// count is how many domains need somebody.
+// countAttention returns the number of domains that need attention.
 func (s suspectDomains) countAttention(st state.State) (n int) {
 	for _, g := range attentionGroups {
 		if g != state.GroupHealthy && g != state.GroupTXTKeys {
@@ -97,7 +103,8 @@ func (s suspectDomains) countAttention(st state.State) (n int) {
 	return n
 }
 
-// after is all, from the place on that a page ended with; empty: from the first one.
+// attentionDomainsAfter is like attentionDomains, but begins at the position that ended the
+// previous page, or at the start if position is empty.
 func (s suspectDomains) attentionDomainsAfter(st state.State, position string) (iter.Seq2[string, *state.Domain], error) {
 	if position == "" {
 		return s.attentionDomains(st, 0, state.ID{}), nil
