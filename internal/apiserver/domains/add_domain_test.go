@@ -19,25 +19,25 @@ func TestAddDomainCreatesTenantAndLink(t *testing.T) {
 	const body = `{"tenant":"7731","tenant_name":"Initech","from":"  Info@Initech.example "}`
 	first := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
 	if first.Domain.Domain != "initech.example" || first.Mode != "cname" || first.Tenant != "7731" || len(first.Records) != 5 || first.Warning != "" {
-		t.Errorf("%+v", first)
+		t.Errorf("added domain = %+v, want initech.example of tenant 7731 in mode cname with 5 records and no warning", first)
 	}
 	secret, ok := strings.CutPrefix(first.SetupURL, "https://setup.acme.example/s/")
 	h.Tokens["link"] = secret
 	if a := h.As("link", "GET", "/v1/setup", ""); !ok || a.Code != http.StatusOK || servertest.Decode[api.Setup](h, a).Account != "Initech" {
-		t.Errorf("the link %s shows %d %s", first.SetupURL, a.Code, a.Body)
+		t.Errorf("GET /v1/setup with link %s = %d %s, want 200 for account Initech", first.SetupURL, a.Code, a.Body)
 	}
 	again := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body))
 	if again.ID != first.ID || again.SetupURL == "" {
-		t.Errorf("the same request gives domain %s, and then %s with the link %q", first.ID, again.ID, again.SetupURL)
+		t.Errorf("repeated request returned domain %s with link %q, want %s with a link", again.ID, again.SetupURL, first.ID)
 	}
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusOK {
-		t.Errorf("the customer cannot choose a delegation: %d %s", a.Code, a.Body)
+		t.Errorf("switch to delegated mode = %d %s, want 200", a.Code, a.Body)
 	}
 	if again = servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body)); again.ID != first.ID || again.Mode != "delegated" || again.Domain.Domain != "send.initech.example" {
-		t.Errorf("after the customer chose a delegation, the same request gives %s in mode %s", again.ID, again.Mode)
+		t.Errorf("request repeated after a mode change returned %s in mode %s, want %s in mode delegated", again.ID, again.Mode, first.ID)
 	}
 	if other := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7732","from":"initech.example"}`)); other.ID == first.ID {
-		t.Error("two accounts have one domain")
+		t.Error("another tenant got the same domain, want its own")
 	}
 }
 
@@ -53,10 +53,10 @@ func TestAddDomainIgnoresRelatedDomains(t *testing.T) {
 		first := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", tt.existing))
 		second := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", tt.typed))
 		if "send."+second.Domain.Domain != first.Domain.Domain || second.Mode != "cname" {
-			t.Errorf("%s gives %s in mode %s beside %s", tt.typed, second.Domain.Domain, second.Mode, first.Domain.Domain)
+			t.Errorf("POST %s returned %s in mode %s, want the parent of %s in mode cname", tt.typed, second.Domain.Domain, second.Mode, first.Domain.Domain)
 		}
 		if again := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", tt.typed)); again.ID != second.ID {
-			t.Errorf("%s gives %s the second time", tt.typed, again.Domain.Domain)
+			t.Errorf("repeated POST %s returned %s, want %s", tt.typed, again.Domain.Domain, second.Domain.Domain)
 		}
 	}
 }
@@ -76,17 +76,17 @@ func TestRejectedAddDomainChangesNothing(t *testing.T) {
 	} {
 		before := h.Snapshot()
 		if a := h.Do("POST", "/v1/domains", body); a.Problem.Code != code {
-			t.Errorf("%s: %d %s", body, a.Code, a.Body)
+			t.Errorf("POST %s = %d %s, want code %s", body, a.Code, a.Body, code)
 		}
 		if string(before) != string(h.Snapshot()) {
-			t.Errorf("%s changed something", body)
+			t.Errorf("POST %s changed the state, want no change", body)
 		}
 	}
 	if a := h.As("tenant:acme", "POST", "/v1/domains", `{"tenant":"initech","from":"customer.example"}`); a.Code != http.StatusForbidden || a.Problem.Field != "tenant" {
-		t.Errorf("a tenant adds another one: %d %s", a.Code, a.Body)
+		t.Errorf("adding a domain for another tenant = %d %s, want 403 for field tenant", a.Code, a.Body)
 	}
 	if d := servertest.Decode[api.AddedDomain](h, h.As("tenant:acme", "POST", "/v1/domains", `{"from":"customer.example"}`)); d.Tenant != "acme" || d.Warning == "" {
-		t.Errorf("%+v", d)
+		t.Errorf("domain added without a tenant = %+v, want tenant acme and a warning", d)
 	}
 }
 
@@ -100,10 +100,10 @@ func TestAddDomainKeepsConcurrentTenantChange(t *testing.T) {
 		h := newFixture(t)
 		h.BeforeNextProposal = concurrent
 		if a := h.Do("POST", "/v1/domains", `{"tenant":"`+tenant+`","from":"customer.example"}`); a.Code >= http.StatusMultipleChoices {
-			t.Errorf("%s: %d %s", tenant, a.Code, a.Body)
+			t.Errorf("adding a domain for tenant %s = %d %s, want success", tenant, a.Code, a.Body)
 		}
 		if got, _ := h.State().Accounts().Tenant(tenant); got.Name != name {
-			t.Errorf("%s is called %q", tenant, got.Name)
+			t.Errorf("name of tenant %s = %q, want %q", tenant, got.Name, name)
 		}
 	}
 }

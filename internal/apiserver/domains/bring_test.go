@@ -101,28 +101,28 @@ func badKeys(t *testing.T) map[string][2]string {
 		composite.Mul(generateRSAKey(t, 1024).Primes[0], generateRSAKey(t, 1024).Primes[1])
 	}
 	return map[string][2]string{
-		"RSA of 1024 bits":          {rsaKeyFromPrimes(generateRSAKey(t, 1024).Primes[0], generateRSAKey(t, 1024).Primes[1], 65537).pem(t), "1024 bits"},
-		"RSA of 1536 bits":          {rsaKeyFromPrimes(generateRSAKey(t, 1536).Primes[0], generateRSAKey(t, 1536).Primes[1], 65537).pem(t), "1536 bits"},
-		"RSA of 16384 bits":         {rawRSAKey{N: huge, E: intact.E, D: intact.D, P: p, Q: q, DP: p, DQ: p, QI: p}.pem(t), "at most 4096"},
-		"an encrypted key":          {encodePEM(t, "ENCRYPTED PRIVATE KEY", edDER, err), "decrypt"},
-		"a key encrypted as of old": {strings.Replace(intact.pem(t), "KEY-----\n", "KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n", 1), "decrypt"},
-		"a public key":              {encodePEM(t, "PUBLIC KEY", publicDER, publicErr), "it is a public key"},
-		"primes of another modulus": {wrongModulus.pem(t), "do not match"},
-		"an exponent of another":    {wrongExponent.pem(t), "another key"},
-		"e = 1":                     {rsaKeyFromPrimes(p, q, 1).pem(t), "exponent 1"},
-		"e = 3":                     {rsaKeyFromPrimes(p, q, 3).pem(t), "exponent 3"},
-		"an even e":                 {rsaKeyFromPrimes(p, q, 65538).pem(t), "exponent 65538"},
-		"p = q":                     {rsaKeyFromPrimes(p, p, 65537).pem(t), "too close"},
-		"primes side by side":       {rsaKeyFromPrimes(p, next, 65537).pem(t), "too close"},
-		"a factor that is no prime": {rsaKeyFromPrimes(composite, p, 65537).pem(t), "not prime"},
-		"a small factor":            {rsaKeyFromPrimes(big.NewInt(3), new(big.Int).Mul(p, q), 65537).pem(t), "divisible by 3"},
-		"EC P-256":                  {ecPEM, "RSA or Ed25519"},
-		"a short Ed25519 seed":      {encodePEM(t, "PRIVATE KEY", shortDER, err), "31"},
-		"two keys":                  {intact.pem(t) + edPEM, "one by one"},
-		"no key":                    {"  \n", "give either private_key"},
-		"no PEM":                    {"MIIEvQ", "no key"},
-		"half of a key":             {intact.pem(t)[:400], "copy the whole file"},
-		"more than a key can be":    {strings.Repeat("A", 17<<10), ""},
+		"RSA of 1024 bits":                {rsaKeyFromPrimes(generateRSAKey(t, 1024).Primes[0], generateRSAKey(t, 1024).Primes[1], 65537).pem(t), "1024 bits"},
+		"RSA of 1536 bits":                {rsaKeyFromPrimes(generateRSAKey(t, 1536).Primes[0], generateRSAKey(t, 1536).Primes[1], 65537).pem(t), "1536 bits"},
+		"RSA of 16384 bits":               {rawRSAKey{N: huge, E: intact.E, D: intact.D, P: p, Q: q, DP: p, DQ: p, QI: p}.pem(t), "at most 4096"},
+		"an encrypted key":                {encodePEM(t, "ENCRYPTED PRIVATE KEY", edDER, err), "decrypt"},
+		"legacy PEM encryption":           {strings.Replace(intact.pem(t), "KEY-----\n", "KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n", 1), "decrypt"},
+		"a public key":                    {encodePEM(t, "PUBLIC KEY", publicDER, publicErr), "it is a public key"},
+		"primes of another modulus":       {wrongModulus.pem(t), "do not match"},
+		"private exponent of another key": {wrongExponent.pem(t), "another key"},
+		"e = 1":                           {rsaKeyFromPrimes(p, q, 1).pem(t), "exponent 1"},
+		"e = 3":                           {rsaKeyFromPrimes(p, q, 3).pem(t), "exponent 3"},
+		"an even e":                       {rsaKeyFromPrimes(p, q, 65538).pem(t), "exponent 65538"},
+		"p = q":                           {rsaKeyFromPrimes(p, p, 65537).pem(t), "too close"},
+		"adjacent primes":                 {rsaKeyFromPrimes(p, next, 65537).pem(t), "too close"},
+		"composite factor":                {rsaKeyFromPrimes(composite, p, 65537).pem(t), "not prime"},
+		"a small factor":                  {rsaKeyFromPrimes(big.NewInt(3), new(big.Int).Mul(p, q), 65537).pem(t), "divisible by 3"},
+		"EC P-256":                        {ecPEM, "RSA or Ed25519"},
+		"a short Ed25519 seed":            {encodePEM(t, "PRIVATE KEY", shortDER, err), "31"},
+		"two keys":                        {intact.pem(t) + edPEM, "one by one"},
+		"no key":                          {"  \n", "give either private_key"},
+		"no PEM":                          {"MIIEvQ", "not a key"},
+		"truncated key":                   {intact.pem(t)[:400], "copy the whole file"},
+		"oversized input":                 {strings.Repeat("A", 17<<10), ""},
 	}
 }
 
@@ -134,17 +134,17 @@ func TestImportKeyRejectsBadKeys(t *testing.T) {
 	for name, c := range badKeys(t) {
 		a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": c[0]}))
 		if a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "private_key" || !strings.Contains(a.Problem.Detail, c[1]) {
-			t.Errorf("%s: %d %s", name, a.Code, a.Body)
+			t.Errorf("%s: import = %d %s, want 422 for field private_key with %q", name, a.Code, a.Body, c[1])
 		}
 		if len(c[0]) > 100 && strings.Contains(a.Body.String(), c[0][60:90]) {
-			t.Errorf("%s: the key is repeated: %s", name, a.Body)
+			t.Errorf("%s: response quotes the key: %s", name, a.Body)
 		}
 		if name == "a public key" || c[1] == "" {
 			continue
 		}
 		// They must not be accepted as public keys either.
 		if a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public": c[0], "selector": "s"})); a.Code != http.StatusUnprocessableEntity {
-			t.Errorf("%s as a public key: %d %s", name, a.Code, a.Body)
+			t.Errorf("%s: import as a public key = %d %s, want 422", name, a.Code, a.Body)
 		}
 	}
 	for name, c := range map[string]struct {
@@ -152,25 +152,25 @@ func TestImportKeyRejectsBadKeys(t *testing.T) {
 		code  int
 		field string
 	}{
-		"both halves":                 {map[string]string{"private_key": "x", "public": "x"}, 422, "private_key"},
-		"a public key nowhere":        {map[string]string{"public": d.Keys[0].PublicKey}, 422, "selector"},
-		"a selector that is none":     {map[string]string{"public": d.Keys[0].PublicKey, "selector": "No"}, 422, "selector"},
+		"both private and public key": {map[string]string{"private_key": "x", "public": "x"}, 422, "private_key"},
+		"public key without selector": {map[string]string{"public": d.Keys[0].PublicKey}, 422, "selector"},
+		"invalid selector":            {map[string]string{"public": d.Keys[0].PublicKey, "selector": "No"}, 422, "selector"},
 		"a revoked record":            {map[string]string{"public": "v=DKIM1; k=rsa; p=", "selector": "s"}, 422, "public"},
-		"a key that the domain has":   {map[string]string{"public": d.Keys[0].PublicKey, "selector": "s"}, 409, "key"},
-		"a key that another's has":    {map[string]string{"public": otherDomain.Keys[0].PublicKey, "selector": "s"}, 409, "keys"},
+		"key of the same domain":      {map[string]string{"public": d.Keys[0].PublicKey, "selector": "s"}, 409, "key"},
+		"key of another tenant":       {map[string]string{"public": otherDomain.Keys[0].PublicKey, "selector": "s"}, 409, "keys"},
 		"a selector that is in use":   {map[string]string{"public": unusedPublicKey(), "selector": d.Keys[0].Selector}, 422, "key"},
-		"an algorithm of other pools": {map[string]string{"public": generateEd25519PublicKey(t), "selector": "s"}, 422, "key"},
+		"algorithm not in the pool":   {map[string]string{"public": generateEd25519PublicKey(t), "selector": "s"}, 422, "key"},
 	} {
 		a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, c.body))
 		if a.Code != c.code || a.Problem.Field != c.field {
-			t.Errorf("%s: %d %s", name, a.Code, a.Body)
+			t.Errorf("%s: import = %d %s, want %d for field %s", name, a.Code, a.Body, c.code, c.field)
 		}
 	}
 	if string(before) != string(h.Snapshot()) {
-		t.Error("a refusal changed something")
+		t.Error("a rejected import changed the state")
 	}
 	if a := h.As("read", "POST", "/v1/domains/"+d.ID+"/keys", `{}`); a.Code != http.StatusForbidden {
-		t.Errorf("a reader brings a key: %d", a.Code)
+		t.Errorf("import with scope read = %d, want 403", a.Code)
 	}
 }
 
@@ -202,14 +202,14 @@ func TestImportedKeySignsAfterRotation(t *testing.T) {
 				}
 			}
 			if key.Stage != "standby" || !key.Imported || key.ReadyAt != nil {
-				t.Fatalf("%+v", key)
+				t.Fatalf("imported key = %+v, want an imported standby without a ready time", key)
 			}
 			h.ConfirmStandbys(d.ID)
 			h.ClusterTime += keys.TTLShort + keys.TTLOverrunMargin
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
 			doc := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+got.Domain, ""))
 			if doc.Data.Key != api.SecretString(pair.PKCS8()) || doc.Data.Selector != key.Selector {
-				t.Errorf("signers get %s", doc.Data.Selector)
+				t.Errorf("signers get the key with selector %s, want the imported key with selector %s", doc.Data.Selector, key.Selector)
 			}
 		})
 	}
@@ -222,7 +222,7 @@ func TestPublicOnlyKeyIsPublishedButNotDelivered(t *testing.T) {
 	text := encodePEM(t, "PUBLIC KEY", der, err)
 	got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public": text})))
 	if !strings.Contains(got.NotRotatingReason, "k3 is public-only") {
-		t.Errorf("the domain page says %q", got.NotRotatingReason)
+		t.Errorf("NotRotatingReason = %q, want it to mention that k3 is public-only", got.NotRotatingReason)
 	}
 	id, _ := state.ParseID(d.ID)
 	domain, _ := h.State().Domain(id)
@@ -233,15 +233,15 @@ func TestPublicOnlyKeyIsPublishedButNotDelivered(t *testing.T) {
 		}
 	}
 	if !served {
-		t.Error("its record is not answered")
+		t.Error("the public-only key's record is not served")
 	}
 	selectors := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/customer.example", "")).Data.Selectors
 	if len(selectors) != 1 || selectors[0].Selector == "k3" {
-		t.Errorf("handed out: %+v", selectors)
+		t.Errorf("delivered keys = %+v, want one key other than k3", selectors)
 	}
 	after := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/k3/revoke", `{"reason":"done"}`))
 	if after.NotRotatingReason != "" {
-		t.Errorf("revoked, and still %q", after.NotRotatingReason)
+		t.Errorf("NotRotatingReason after revocation = %q, want none", after.NotRotatingReason)
 	}
 }
 
@@ -256,7 +256,7 @@ func TestImportKeyRetriesAfterConcurrentStep(t *testing.T) {
 	h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": string(pair.PKCS8())}))
 	current, _ := h.State().Domain(id)
 	if len(current.Ring().Keys) != len(domain.Ring().Keys)+2 {
-		t.Errorf("%d keys", len(current.Ring().Keys))
+		t.Errorf("domain has %d keys, want %d", len(current.Ring().Keys), len(domain.Ring().Keys)+2)
 	}
 }
 
@@ -279,7 +279,7 @@ func TestDeliveredKeysCanBeImported(t *testing.T) {
 			to := add(name + ".customer.example")
 			a := h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+to.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": text}))
 			if got := h.GetDomainWithKeys(servertest.Decode[api.Domain](h, a)); !slices.ContainsFunc(got.Keys, func(k api.Key) bool { return k.Imported && k.PublicKey == from.Keys[0].PublicKey }) {
-				t.Errorf("pool %s, %s: it is another key", pool, name)
+				t.Errorf("pool %s, %s: the imported key differs from the delivered one", pool, name)
 			}
 		}
 	}

@@ -101,7 +101,7 @@ func (c *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyRespon
 		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "no name server could be asked about %s, so nothing was changed: %s", d.Name.Host(), err)
 	}
 	if err != nil && !budget.ServerBusy() {
-		return nil, fmt.Errorf("checking the DNS of %s: %w", d.Name.Host(), err)
+		return nil, fmt.Errorf("check DNS of %s: %w", d.Name.Host(), err)
 	}
 	out := api.VerificationResult{
 		Complete: report.Complete(), Zone: report.Zone.Host(),
@@ -321,7 +321,7 @@ func (c *DNSChecker) LookupTXT(ctx context.Context, name string) ([]string, erro
 // LookupTXTAs is like [DNSChecker.LookupTXT], but charges the queries to requester.
 func (c *DNSChecker) LookupTXTAs(ctx context.Context, requester dnsprobe.Requester, name string) ([]string, error) {
 	if c.prober == nil {
-		return nil, errors.New("this node asks no name servers")
+		return nil, errors.New("this node cannot query name servers")
 	}
 	n, err := zone.ParseName(name)
 	if err != nil {
@@ -333,7 +333,7 @@ func (c *DNSChecker) LookupTXTAs(ctx context.Context, requester dnsprobe.Request
 	}
 	if len(traces) != 1 || len(traces[0].Views) == 0 || traces[0].Views[0].Outcome == dnsprobe.OutcomeUnknown {
 		// The outcome is also unknown if the servers of a CNAME's target do not answer.
-		return nil, fmt.Errorf("no name server of %s answers", name)
+		return nil, fmt.Errorf("no response from the name servers of %s", name)
 	}
 	var texts []string
 	for _, r := range traces[0].Views[0].Records {

@@ -34,11 +34,11 @@ func TestInvalidDomainNameHasReasonCode(t *testing.T) {
 	} {
 		a := h.Do("POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: c.domain, Mode: c.mode}))
 		if a.Code != http.StatusUnprocessableEntity || a.Problem.Code != api.CodeInvalid || a.Problem.Reason != c.reason {
-			t.Errorf("%s in mode %s: %d %s", c.domain, c.mode, a.Code, a.Body)
+			t.Errorf("adding %s in mode %s = %d %s, want 422 with reason %s", c.domain, c.mode, a.Code, a.Body, c.reason)
 		}
 	}
 	if a := h.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"co.uk","mode":"cname","dmarc":"x"}`); a.Problem.Field != "dmarc" || a.Problem.Reason != "" {
-		t.Errorf("another field is wrong: %s", a.Body)
+		t.Errorf("adding a domain with an invalid policy = %s, want an error for field dmarc without a reason code", a.Body)
 	}
 }
 
@@ -49,31 +49,31 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 		`{"tenant":"acme","domain":"Send.Customer.Example.","mode":"delegated","pool":"default","labels":{"plan":"gold"}}`)
 	d := servertest.Decode[api.Domain](h, a)
 	if a.Header().Get("Location") != "/v1/domains/"+d.ID || a.Header().Get("ETag") == "" {
-		t.Errorf("Location %q, ETag %q", a.Header().Get("Location"), a.Header().Get("ETag"))
+		t.Errorf("Location = %q, ETag = %q, want /v1/domains/%s and an ETag", a.Header().Get("Location"), a.Header().Get("ETag"), d.ID)
 	}
 	if d.Domain != "send.customer.example" || d.Tenant != "acme" || d.Mode != "delegated" || d.Pool != "default" ||
 		d.State != "pending" || d.Labels["plan"] != "gold" || d.SigningScope != d.Domain || d.DeleteAt == nil || d.UsableForSigning {
-		t.Errorf("%+v", d)
+		t.Errorf("added domain = %+v, want a pending delegated domain with the requested fields and an expiry time", d)
 	}
 	want := []api.Record{
 		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns1.p-dns.test.", TTL: 3600, Zone: "customer.example", Host: "send", Purpose: "delegation", Status: "unknown"},
 		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns2.p-dns.test.", TTL: 3600, Zone: "customer.example", Host: "send", Purpose: "delegation", Status: "unknown"},
 	}
 	if len(d.Records) != 2 || d.Records[0] != want[0] || d.Records[1] != want[1] {
-		t.Errorf("records %+v", d.Records)
+		t.Errorf("records = %+v, want %+v", d.Records, want)
 	}
 	if len(d.Keys) != 2 || d.Keys[0].Stage != "active" || d.Keys[1].Stage != "standby" || d.Keys[0].PublicKey != "" {
-		t.Errorf("keys %+v", d.Keys)
+		t.Errorf("keys = %+v, want an active and a standby key without public keys", d.Keys)
 	}
 	if k := h.GetDomainWithKeys(d).Keys[0]; !strings.HasPrefix(k.PublicKey, "v=DKIM1; k=rsa; p=") {
-		t.Errorf("with public keys: %+v", k)
+		t.Errorf("key with keys=true = %+v, want an RSA public key", k)
 	}
 	if n := len(h.WaitedIndexes); n != 1 || a.Header().Get("X-Authd-Index") != fmt.Sprint(h.WaitedIndexes[0]) {
-		t.Errorf("waited for %v, index %s", h.WaitedIndexes, a.Header().Get("X-Authd-Index"))
+		t.Errorf("waited for indexes %v, want only X-Authd-Index %s", h.WaitedIndexes, a.Header().Get("X-Authd-Index"))
 	}
 	actor := h.Actors[len(h.Actors)-1]
 	if actor.ID == "" || actor.Source != "192.0.2.1" || actor.Reason != "signup" {
-		t.Errorf("the actor is %+v", actor)
+		t.Errorf("actor = %+v, want an ID, source 192.0.2.1 and reason signup", actor)
 	}
 }
 
@@ -83,15 +83,15 @@ func TestCNAMEDomainListsFiveRecords(t *testing.T) {
 	var names []string
 	for _, r := range d.Records {
 		if r.Type != "CNAME" || r.Status != "found" || !strings.Contains(r.Value, d.ID) {
-			t.Errorf("%+v", r)
+			t.Errorf("record = %+v, want a found CNAME whose target contains %s", r, d.ID)
 		}
 		names = append(names, r.Name)
 	}
 	if got := strings.Join(names, " "); got != "k1._domainkey.customer.example k2._domainkey.customer.example k3._domainkey.customer.example k-bounce.customer.example links.customer.example" {
-		t.Error(got)
+		t.Errorf("record names = %s, want k1 to k3 below _domainkey, k-bounce and links", got)
 	}
 	if d.State != "verified" || !d.UsableForSigning || d.Keys[0].Slot != "k1" || d.Keys[0].Selector != "k1" {
-		t.Errorf("%+v", d)
+		t.Errorf("domain = %+v, want it verified and signing with k1", d)
 	}
 }
 
@@ -101,7 +101,7 @@ func TestAdminCanOverrideAndBindTargets(t *testing.T) {
 	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"old.example","mode":"cname","targets":
 		{"keys":["a1.live.p-dns.test","a2.live.p-dns.test","a3.live.p-dns.test"],"bounce":"b.live.p-dns.test","click":"c.live.p-dns.test"}}`)
 	if d := servertest.Decode[api.Domain](h, a); d.Records[0].Value != "a1.live.p-dns.test." || d.Records[3].Value != "b.live.p-dns.test." {
-		t.Errorf("%+v", d.Records)
+		t.Errorf("records = %+v, want the bound targets", d.Records)
 	}
 }
 
@@ -118,7 +118,7 @@ func TestListDomainsPagesAndFilters(t *testing.T) {
 		list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", path+"&cursor="+cursor, ""))
 		for _, d := range list.Items {
 			if seen[d.ID] || d.Tenant != "acme" {
-				t.Errorf("%s of %s: twice, or another tenant's", d.ID, d.Tenant)
+				t.Errorf("listed %s of tenant %s, want each of acme's domains once", d.ID, d.Tenant)
 			}
 			seen[d.ID] = true
 		}
@@ -127,7 +127,7 @@ func TestListDomainsPagesAndFilters(t *testing.T) {
 		}
 	}
 	if len(seen) != 7 || pages != 2 {
-		t.Errorf("%d domains on %d pages", len(seen), pages+1)
+		t.Errorf("listed %d domains on %d pages, want 7 on 3", len(seen), pages+1)
 	}
 	inOrder := []string{}
 	for cursor, more := "", true; more; more = cursor != "" {
@@ -138,11 +138,11 @@ func TestListDomainsPagesAndFilters(t *testing.T) {
 		cursor = list.Next
 	}
 	if len(inOrder) != 8 || !slices.IsSorted(inOrder[:7]) || inOrder[7] != "send.customer2.example" {
-		t.Errorf("all domains, by name: %q", inOrder)
+		t.Errorf("all domains = %q, want 8 sorted by name", inOrder)
 	}
 	for query, want := range map[string]int{"state=pending": 1, "state=verified": 7, "state=leaving": 0, "pool=default": 8, "pool=both": 0} {
 		if list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?"+query, "")); len(list.Items) != want {
-			t.Errorf("%s: %d, not %d", query, len(list.Items), want)
+			t.Errorf("GET /v1/domains?%s listed %d domains, want %d", query, len(list.Items), want)
 		}
 	}
 }
@@ -159,14 +159,14 @@ func TestOtherListsArePaginated(t *testing.T) {
 		for {
 			page := servertest.Decode[list](h, h.MustDo(http.StatusOK, "GET", path+"?limit=1&cursor="+cursor, ""))
 			if total += len(page.Items); len(page.Items) > 1 {
-				t.Errorf("%s: %d on a page of one", path, len(page.Items))
+				t.Errorf("GET %s?limit=1 listed %d items, want at most 1", path, len(page.Items))
 			}
 			if cursor = page.Next; cursor == "" {
 				break
 			}
 		}
 		if total != len(all.Items) || total < 2 || all.Next != "" {
-			t.Errorf("%s: %d one by one, %d at once", path, total, len(all.Items))
+			t.Errorf("%s has %d items page by page and %d on one page, want the same number, at least 2", path, total, len(all.Items))
 		}
 	}
 }
@@ -189,23 +189,23 @@ func TestPatchDomainHonorsIfMatch(t *testing.T) {
 	etag := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "").Header().Get("ETag")
 	first := h.patchDomain(d.ID, etag, `{"labels":{"a":"1"},"pool":"both","dmarc":"v=DMARC1; p=none","signs_up_to":"send.customer.example"}`)
 	if first.Code != http.StatusOK {
-		t.Fatalf("%d %s", first.Code, first.Body)
+		t.Fatalf("PATCH with the current ETag = %d %s, want 200", first.Code, first.Body)
 	}
 	patched := servertest.Decode[api.Domain](h, first)
 	if patched.Pool != "both" || patched.Labels["a"] != "1" || patched.DMARC == "" || patched.SigningScope != d.Domain || first.Header().Get("ETag") == etag {
-		t.Errorf("%+v, ETag %s", patched, first.Header().Get("ETag"))
+		t.Errorf("patched domain = %+v with ETag %s, want the new fields and a new ETag", patched, first.Header().Get("ETag"))
 	}
 	if a := h.patchDomain(d.ID, etag, `{"labels":{"a":"2"}}`); a.Code != http.StatusPreconditionFailed || a.Problem.Code != "stale" {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("PATCH with a stale ETag = %d %s, want 412 stale", a.Code, a.Body)
 	}
 	if a := h.patchDomain(d.ID, first.Header().Get("ETag"), `{"labels":{}}`); a.Code != http.StatusOK || len(servertest.Decode[api.Domain](h, a).Labels) != 0 {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("PATCH with the new ETag = %d %s, want 200 without labels", a.Code, a.Body)
 	}
 	if a := h.patchDomain(d.ID, "*", `{"signs_up_to":""}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).SigningScope != "customer.example" {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("PATCH with If-Match * = %d %s, want 200 with signing scope customer.example", a.Code, a.Body)
 	}
 	if kept := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); kept.DMARC == "" || kept.Pool != "both" {
-		t.Errorf("what was left out changed: %+v", kept)
+		t.Errorf("domain = %+v, want the omitted policy and pool unchanged", kept)
 	}
 }
 
@@ -214,11 +214,11 @@ func TestDeleteAndRestoreDomain(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, ""))
 	if deleted.State != "leaving" || deleted.DeleteAt == nil || deleted.DeletionScheduledAt == nil || deleted.UsableForSigning {
-		t.Errorf("%+v", deleted)
+		t.Errorf("deleted domain = %+v, want it scheduled for deletion and unable to sign", deleted)
 	}
 	restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
 	if restored.State != "verified" || restored.ID != d.ID || !restored.UsableForSigning || restored.DeleteAt != nil {
-		t.Errorf("%+v", restored)
+		t.Errorf("restored domain = %+v, want it verified and signing with the same ID", restored)
 	}
 }
 
@@ -232,7 +232,7 @@ func TestRestoreGeneratesKeyIfAllRevoked(t *testing.T) {
 	}
 	restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
 	if !restored.UsableForSigning {
-		t.Errorf("%+v", restored.Keys)
+		t.Errorf("restored domain has keys %+v, want one that can sign", restored.Keys)
 	}
 }
 
@@ -241,7 +241,7 @@ func TestImmediateDeletionCannotBeRestored(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	a := h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=fraud", "")
 	if a.Body.Len() != 0 {
-		t.Errorf("a body: %s", a.Body)
+		t.Errorf("response body = %s, want none", a.Body)
 	}
 	h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+d.ID, "")
 	h.MustDo(http.StatusNotFound, "POST", "/v1/domains/"+d.ID+"/restore", "")
@@ -257,34 +257,34 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 		return servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+id+"/verify", ""))
 	}
 	for name, ns := range map[string][]zone.Name{
-		"nothing":                     nil,
-		"somebody's name servers":     {servertest.MustName("ns1.customer.example")},
-		"another domain":              {server(rival.ID)},
-		"both domains":                {server(d.ID), server(rival.ID)},
-		"the ID in a foreign zone":    {servertest.MustName(d.ID + ".ns1.evil.example")},
-		"an ID that nobody ever drew": {server(strings.Repeat("a", 26))},
+		"nothing":                  nil,
+		"foreign name servers":     {servertest.MustName("ns1.customer.example")},
+		"another domain":           {server(rival.ID)},
+		"both domains":             {server(d.ID), server(rival.ID)},
+		"the ID in a foreign zone": {servertest.MustName(d.ID + ".ns1.evil.example")},
+		"an unknown ID":            {server(strings.Repeat("a", 26))},
 	} {
 		h.DNS.NS = ns
 		v := verify(d.ID)
 		if v.Complete || v.Domain.State != "pending" || v.Detail == "" || v.Domain.Records[0].Advice == "" || v.Zone != "customer.example" || len(v.Servers) != 1 {
-			t.Errorf("%s: %+v", name, v)
+			t.Errorf("delegation to %s: verify = %+v, want an incomplete result with advice for a pending domain", name, v)
 		}
 	}
 	if len(h.RequestedChecks) == 0 {
-		t.Error("the leader is not told that something is missing")
+		t.Error("no check was requested from the leader although records are missing")
 	}
 	h.DNS.NS = []zone.Name{server(d.ID), servertest.MustName(d.ID + ".ns2.p-dns.test")}
 	v := verify(d.ID)
 	if !v.Complete || v.Domain.State != "verified" || !v.Domain.UsableForSigning || v.Domain.Records[0].Status != "found" {
-		t.Errorf("%+v", v)
+		t.Errorf("verify with the right delegation = %+v, want a complete result and a verified domain", v)
 	}
 	// The customer switches tenants: the delegation now contains only the other domain's ID.
 	h.DNS.NS = []zone.Name{server(rival.ID)}
 	if v := verify(rival.ID); v.Domain.State != "verified" || v.Domain.Tenant != "globex" {
-		t.Errorf("%+v", v)
+		t.Errorf("verify of the other tenant's domain = %+v, want it verified for globex", v)
 	}
 	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.State != "lost" || d.UsableForSigning {
-		t.Errorf("%+v", d)
+		t.Errorf("previous domain = %+v, want it lost and unable to sign", d)
 	}
 }
 
@@ -295,14 +295,14 @@ func TestVerifyChangesNothingOnDNSFailure(t *testing.T) {
 	h.DNS.Err = errors.New("asking for the parent of send.customer.example: no resolver answered")
 	a := h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
 	if a.Code != http.StatusBadGateway || a.Problem.Code != "could_not_ask" || !strings.Contains(a.Problem.Detail, "nothing was changed") {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("verify without DNS answers = %d %s, want 502 could_not_ask", a.Code, a.Body)
 	}
 	if string(before) != string(h.Snapshot()) {
-		t.Error("something changed")
+		t.Error("the failed check changed the state")
 	}
 	c := h.AddDomain("acme", "customer.example", "cname")
 	if a := h.Do("POST", "/v1/domains/"+c.ID+"/verify", ""); a.Code != http.StatusBadGateway || a.Problem.Code != "could_not_ask" {
-		t.Errorf("CNAME mode: %d %s", a.Code, a.Body)
+		t.Errorf("verify in CNAME mode without DNS answers = %d %s, want 502 could_not_ask", a.Code, a.Body)
 	}
 }
 
@@ -323,10 +323,10 @@ func TestVerifySucceedsWithBusyDNSProvider(t *testing.T) {
 	before := h.Snapshot()
 	v := servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
 	if v.Complete || v.Domain.State != d.State || v.Domain.Records[0].Advice != "" || !strings.Contains(v.Detail, "checks again within a minute") || len(h.Replica.RequestedChecks) != 1 {
-		t.Errorf("%+v; soon: %v", v, h.Replica.RequestedChecks)
+		t.Errorf("verify = %+v with requested checks %v, want an incomplete result without advice and one requested check", v, h.Replica.RequestedChecks)
 	}
 	if string(before) != string(h.Snapshot()) {
-		t.Error("something changed")
+		t.Error("the incomplete check changed the state")
 	}
 }
 
@@ -341,7 +341,7 @@ func TestDNSQueriesAreChargedToDomainTenant(t *testing.T) {
 		// The limit applies even to requests with the platform's own token.
 		a := h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
 		if a.Code != http.StatusTooManyRequests || a.Header().Get("Retry-After") == "" {
-			t.Errorf("%d %s", a.Code, a.Body)
+			t.Errorf("verify over the tenant's query limit = %d %s, want 429 with Retry-After", a.Code, a.Body)
 		}
 	}
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+other.ID+"/verify", "")
@@ -353,14 +353,14 @@ func TestTransferDomainToAnotherTenant(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`); a.Code != http.StatusForbidden {
-		t.Errorf("a tenant gives its domain away: %d %s", a.Code, a.Body)
+		t.Errorf("transfer by the tenant = %d %s, want 403", a.Code, a.Body)
 	}
 	transferred := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
 	if transferred.Tenant != "globex" || transferred.ID != d.ID || transferred.Records[0].Value != d.Records[0].Value || transferred.State != "verified" {
-		t.Errorf("%+v", transferred)
+		t.Errorf("transferred domain = %+v, want it verified for globex with the same ID and records", transferred)
 	}
 	if a := h.As("tenant:acme", "GET", "/v1/domains/"+d.ID, ""); a.Code != http.StatusNotFound {
-		t.Errorf("the old tenant still sees it: %d %s", a.Code, a.Body)
+		t.Errorf("GET by the previous tenant = %d %s, want 404", a.Code, a.Body)
 	}
 	h.MustDo(http.StatusNotFound, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"nobody"}`)
 }
@@ -378,19 +378,19 @@ func TestPutAndDeleteExtraRecords(t *testing.T) {
 		got[r.Name+" "+r.Type] = r
 	}
 	if len(got) != 4 || got["@ CAA"].TTL != 300 || len(got["absolute A"].Values) != 2 || got["default._bimi TXT"].Values[0] != `"v=BIMI1; l=https://customer.example/logo.svg"` {
-		t.Errorf("%+v", got)
+		t.Errorf("records = %+v, want the 4 that were added", got)
 	}
 	served := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", "")
 	if !strings.Contains(served.Body.String(), "default._bimi.send.customer.example.") {
-		t.Errorf("DNS does not answer it: %s", served.Body)
+		t.Errorf("served records = %s, want them to include default._bimi", served.Body)
 	}
 	if a := h.As("tenant:acme", "DELETE", base+"/sub/NS", ""); a.Code != http.StatusForbidden {
-		t.Errorf("a tenant takes away what an admin handed to others: %d %s", a.Code, a.Body)
+		t.Errorf("tenant deleting a delegation that an admin added = %d %s, want 403", a.Code, a.Body)
 	}
 	h.MustDo(http.StatusNoContent, "DELETE", base+"/sub/NS", "")
 	h.MustDo(http.StatusNotFound, "DELETE", base+"/sub/NS", "")
 	if remaining := servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", base, "")).Items; len(remaining) != 3 {
-		t.Errorf("%+v", remaining)
+		t.Errorf("records after a deletion = %+v, want 3", remaining)
 	}
 }
 
@@ -400,17 +400,17 @@ func TestPlatformZoneLifecycle(t *testing.T) {
 	h.MustDo(http.StatusOK, "PUT", base+"/records/mx1/A", `{"ttl":3600,"values":["192.0.2.25"]}`)
 	z := servertest.Decode[api.Zone](h, h.MustDo(http.StatusOK, "GET", base, ""))
 	if z.Contact != "host.master@p-dns.test" || len(z.Records) != 1 || z.Records[0].Name != "mx1" || len(z.NS) != 2 || z.NS[0].Name != "ns1.p-dns.test." || len(z.NS[0].Addresses) != 2 {
-		t.Errorf("%+v", z)
+		t.Errorf("zone = %+v, want its contact, the record mx1 and 2 name servers", z)
 	}
 	again := servertest.Decode[api.Zone](h, h.MustDo(http.StatusOK, "PUT", base, ""))
 	if again.Contact != "hostmaster@p-dns.test" {
-		t.Errorf("%+v", again)
+		t.Errorf("zone after PUT without a body = %+v, want contact hostmaster@p-dns.test", again)
 	}
 	if served := h.MustDo(http.StatusOK, "GET", base+"/records?served=true", ""); !strings.Contains(served.Body.String(), `"name":"mx1.p-dns.test."`) {
-		t.Errorf("%s", served.Body)
+		t.Errorf("served records = %s, want them to include mx1", served.Body)
 	}
 	if p := servertest.Decode[api.ParentCheck](h, h.MustDo(http.StatusOK, "GET", base+"/parent", "")); len(p.Want.Records) != 4 {
-		t.Errorf("%+v", p)
+		t.Errorf("parent check = %+v, want 4 required records", p)
 	}
 	h.MustDo(http.StatusNoContent, "DELETE", base+"/records/mx1/A", "")
 	h.MustDo(http.StatusOK, "PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster.q-dns.test"}`)
@@ -427,14 +427,14 @@ func TestPoolRoundTrip(t *testing.T) {
 		"dkim":{"algorithms":["ed25519"],"period":"1440h","publish_safety":"90m","retire":"361h"}}`)
 	pool := servertest.Decode[map[string]any](h, h.MustDo(http.StatusOK, "GET", "/v1/pools/edge", ""))
 	if dkim := pool["dkim"].(map[string]any); dkim["period"] != "1440h" || dkim["publish_safety"] != "1h30m" || dkim["retire"] != "361h" {
-		t.Errorf("%v", dkim)
+		t.Errorf("dkim = %v, want period 1440h, publish_safety 1h30m and retire 361h", dkim)
 	}
 	serial := pool["serial"]
 	delete(pool, "serial")
 	delete(pool, "id")
 	again := servertest.Decode[map[string]any](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", servertest.MustJSON(t, pool)))
 	if again["serial"] != serial {
-		t.Errorf("serial went from %v to %v", serial, again["serial"])
+		t.Errorf("serial after the round trip = %v, want %v", again["serial"], serial)
 	}
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/pools/edge", "")
 }
@@ -444,16 +444,16 @@ func TestSuspendedTenantCannotSign(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	before := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", "").Body.String()
 	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)); !s.Suspended {
-		t.Errorf("%+v", s)
+		t.Errorf("tenant = %+v, want it suspended", s)
 	}
 	if got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); got.UsableForSigning {
-		t.Errorf("%+v", got)
+		t.Errorf("domain of a suspended tenant = %+v, want it unable to sign", got)
 	}
 	if after := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", "").Body.String(); after != before {
-		t.Error("DNS changed")
+		t.Error("suspending the tenant changed the served records")
 	}
 	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)); s.Suspended {
-		t.Errorf("%+v", s)
+		t.Errorf("tenant = %+v, want it no longer suspended", s)
 	}
 	h.MustDo(http.StatusNotFound, "PATCH", "/v1/tenants/nobody", `{"suspended":true}`)
 }
@@ -466,11 +466,11 @@ func TestOwnerNameRoundTrip(t *testing.T) {
 	} {
 		n, err := request.ParseOwner("name", text, apex)
 		if err != nil || n.String() != want {
-			t.Errorf("%s: %s, %v", text, n, err)
+			t.Errorf("ParseOwner(%q) = %s, %v, want %s", text, n, err, want)
 			continue
 		}
 		if again, err := request.ParseOwner("name", request.RelativeName(n, apex), apex); err != nil || again != n {
-			t.Errorf("%s comes back as %s, %v", text, again, err)
+			t.Errorf("round trip of %s = %s, %v, want %s", text, again, err, n)
 		}
 	}
 }
@@ -482,14 +482,14 @@ func TestWriteReportsConcurrentDomainDeletion(t *testing.T) {
 	h.AfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }
 	a := h.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"a.customer.example","mode":"delegated"}`)
 	if a.Code != http.StatusGone || a.Problem.Code != api.CodeGone || !strings.Contains(a.Problem.Detail, "was carried out") {
-		t.Errorf("added: %d %s", a.Code, a.Body)
+		t.Errorf("POST = %d %s, want 410 stating that the request was carried out", a.Code, a.Body)
 	}
 	d := h.AddDelegatedDomain("acme", "b.customer.example")
 	h.AfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }
 	if a := h.Do("PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"gold"}}`); a.Code != http.StatusGone || !strings.Contains(a.Problem.Detail, d.ID) {
-		t.Errorf("changed: %d %s", a.Code, a.Body)
+		t.Errorf("PATCH = %d %s, want 410 with the domain's ID", a.Code, a.Body)
 	}
 	if a := h.Do("GET", "/v1/domains/"+d.ID, ""); a.Code != http.StatusNotFound {
-		t.Errorf("read: %d %s", a.Code, a.Body)
+		t.Errorf("GET = %d %s, want 404", a.Code, a.Body)
 	}
 }

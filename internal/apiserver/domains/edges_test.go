@@ -31,12 +31,12 @@ func TestTLSAskAllowsOnlyTrackingHosts(t *testing.T) {
 	} {
 		a := h.As("edge", "GET", "/v1/tls/ask?domain="+url.QueryEscape(domain), "")
 		if a.Code != want || want != http.StatusOK && a.Problem.Field != "domain" {
-			t.Errorf("%q: %d %s", domain, a.Code, a.Body)
+			t.Errorf("GET /v1/tls/ask for %q = %d %s, want %d", domain, a.Code, a.Body, want)
 		}
 	}
 	for _, query := range []string{"", "?domain=", "?host=links.customer.example", "?domain=" + strings.Repeat("a", 2000)} {
 		if a := h.As("edge", "GET", "/v1/tls/ask"+query, ""); a.Code/100 != 4 {
-			t.Errorf("%.40s: %d %s", query, a.Code, a.Body)
+			t.Errorf("GET /v1/tls/ask%.40s = %d %s, want 4xx", query, a.Code, a.Body)
 		}
 	}
 }
@@ -50,7 +50,7 @@ func TestTLSAskRequiresVerificationAndQuota(t *testing.T) {
 	claim := h.AddDomain("acme", "customer.example", "cname")
 	h.ObserveRecords(claim, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusFound)
 	if a := ask("links.customer.example"); a.Code != http.StatusForbidden {
-		t.Errorf("a claim: %d %s", a.Code, a.Body)
+		t.Errorf("tracking host of an unproven domain = %d %s, want 403", a.Code, a.Body)
 	}
 	for n := range 51 {
 		name := fmt.Sprintf("n%d.customer.example", n)
@@ -58,12 +58,12 @@ func TestTLSAskRequiresVerificationAndQuota(t *testing.T) {
 		h.ObserveAllRecords(name, "acme")
 		a := ask("links." + name)
 		if overQuota := n == 50; (a.Code == http.StatusOK) == overQuota || overQuota && (a.Problem.Code != api.CodeTooEarly || a.Problem.ReadyAt == nil) {
-			t.Errorf("host %d below one registered domain: %d %s", n+1, a.Code, a.Body)
+			t.Errorf("host %d below one registered domain = %d %s, want 200 for the first 50 and too_early after that", n+1, a.Code, a.Body)
 		}
 	}
 	h.AdvanceTime(7*24*time.Hour + time.Hour)
 	if a := ask("links.n50.customer.example"); a.Code != http.StatusOK {
-		t.Errorf("a week later: %d %s", a.Code, a.Body)
+		t.Errorf("host 51 a week later = %d %s, want 200", a.Code, a.Body)
 	}
 }
 
@@ -71,9 +71,9 @@ func TestPoolStoresAndValidatesCAA(t *testing.T) {
 	h := newFixture(t)
 	p := servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"click":{"a":["192.0.2.80"]},"caa":["letsencrypt.org"]}`))
 	if len(p.CAA) != 1 || p.CAA[0] != "letsencrypt.org" {
-		t.Errorf("%q", p.CAA)
+		t.Errorf("CAA = %q, want letsencrypt.org", p.CAA)
 	}
 	if a := h.Do("PATCH", "/v1/pools/default", `{"caa":["ca.example","0 issue \"ca.example\""]}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "caa[1]" {
-		t.Errorf("a whole record: %d %s", a.Code, a.Body)
+		t.Errorf("PATCH with a whole CAA record as an issuer = %d %s, want 422 for field caa[1]", a.Code, a.Body)
 	}
 }

@@ -23,21 +23,21 @@ func TestEmergencySwitchesToReadyStandby(t *testing.T) {
 			body := `{"emergency":true,"old":"revoke","from":"` + old + `","reason":"leaked"}`
 			r := h.EmergencyRotate(d.ID, body)
 			if id, _ := state.ParseID(d.ID); !slices.Contains(h.RequestedChecks, id) {
-				t.Error("nobody checks the customer's DNS after the emergency")
+				t.Error("no DNS check was requested after the emergency rotation")
 			}
 			e, byStage := r.Emergency, servertest.SelectorsByStage(r.Domain)
 			if byStage["active"][0] != next || byStage["revoked"][0] != old {
-				t.Fatalf("%v", byStage)
+				t.Fatalf("selectors by stage = %v, want %s active and %s revoked", byStage, next, old)
 			}
 			if e.WaitsFor != "" || e.ReadyAt != nil || e.Active[0] != next || e.Old[0] != old || e.OldKeyAction != "revoke" {
-				t.Errorf("%+v", e)
+				t.Errorf("emergency = %+v, want a completed switch from %s to %s with action revoke", e, old, next)
 			}
 			if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.ClusterTime+keys.TTLLong || !strings.Contains(e.MailAtRisk, "mail signed with "+old) {
-				t.Errorf("exposed until %v; %s", e.ExposureEndsAt, e.MailAtRisk)
+				t.Errorf("exposure ends at %v with mail at risk %q, want one long TTL from now and a mention of %s", e.ExposureEndsAt, e.MailAtRisk, old)
 			}
 			before := h.Snapshot()
 			if again := h.EmergencyRotate(d.ID, body); again.Emergency.Active[0] != next || string(before) != string(h.Snapshot()) {
-				t.Errorf("the second time: %+v", again.Emergency)
+				t.Errorf("repeated emergency = %+v, want %s still active and no change", again.Emergency, next)
 			}
 		})
 	}
@@ -50,21 +50,21 @@ func TestEmergencyReportsWaitForStandby(t *testing.T) {
 	e := h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency
 	if e.Active[0] != first || e.Old[0] != first || e.ReadyAt != nil || e.ExposureEndsAt != nil ||
 		!strings.Contains(e.WaitsFor, "confirm") || !strings.Contains(e.MailAtRisk, "none until the switch") {
-		t.Fatalf("%+v", e)
+		t.Fatalf("emergency with an unconfirmed standby = %+v, want it to wait for confirmation", e)
 	}
 	h.ConfirmStandbys(d.ID)
 	// The standby's name was never served before, so the key is ready as soon as it is confirmed.
 	if e = h.EmergencyRotate(d.ID, `{"emergency":true,"from":"`+first+`","reason":"leaked"}`).Emergency; e.Active[0] != second || e.WaitsFor != "" {
-		t.Fatalf("%+v", e)
+		t.Fatalf("emergency with a confirmed standby = %+v, want %s active", e, second)
 	}
 	if e = h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency; !strings.Contains(e.WaitsFor, "published first") || e.ReadyAt != nil {
-		t.Fatalf("without a standby: %+v", e)
+		t.Fatalf("emergency without a standby = %+v, want it to wait for publication", e)
 	}
 	h.PublishStandby(d.ID)
 	h.ConfirmStandbys(d.ID)
 	e = h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","from":"`+second+`","reason":"leaked"}`).Emergency
 	if e.ReadyAt == nil || e.ReadyAt.Unix() != h.ClusterTime+keys.UniquePublishInterval || e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != e.ReadyAt.Unix()+keys.TTLLong {
-		t.Fatalf("with one that is confirmed: %+v", e)
+		t.Fatalf("emergency with a new standby = %+v, want it ready after the publish interval, and the exposure to end one long TTL later", e)
 	}
 }
 
@@ -79,10 +79,10 @@ func TestEmergencyRevokesRetiredKeyToFreeSlot(t *testing.T) {
 	r := h.EmergencyRotate(d.ID, `{"emergency":true,"old":"retire","from":"k2","reason":"leaked"}`)
 	byStage := servertest.SelectorsByStage(r.Domain)
 	if byStage["active"][0] != "k3" || byStage["retired"][0] != "k2" || byStage["revoked"][0] != "k1" {
-		t.Fatalf("%v", byStage)
+		t.Fatalf("selectors by stage = %v, want k3 active, k2 retired and k1 revoked", byStage)
 	}
 	if e := r.Emergency; strings.Join(e.RevokedForSlot, " ") != "k1" || !strings.Contains(e.MailAtRisk, "k1") || e.OldKeyAction != "retire" {
-		t.Errorf("%+v", e)
+		t.Errorf("emergency = %+v, want action retire and k1 reported as revoked for its slot", e)
 	}
 }
 
@@ -93,7 +93,7 @@ func TestEmergencyRotatesEveryAlgorithm(t *testing.T) {
 	h.ConfirmStandbys(d.ID)
 	e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked","old":"revoke"}`).Emergency
 	if strings.Join(e.Active, " ") != "k2 k-ed2" || strings.Join(e.Old, " ") != "k1 k-ed1" {
-		t.Errorf("%+v", e)
+		t.Errorf("emergency = %+v, want k2 and k-ed2 to replace k1 and k-ed1", e)
 	}
 }
 
@@ -108,10 +108,10 @@ func TestRepeatedEmergencyReportsSameKeys(t *testing.T) {
 		r.Header.Set(state.IdempotencyField, "e-1")
 		a := h.Send(r)
 		if a.Code != http.StatusOK {
-			t.Fatalf("%d %s", a.Code, a.Body)
+			t.Fatalf("emergency rotation = %d %s, want 200", a.Code, a.Body)
 		}
 		if e := servertest.Decode[api.RotateResponse](h, a).Emergency; e.WaitsFor != "" || e.Active[0] != next || len(e.Old) != 1 || e.Old[0] != old {
-			t.Errorf("%+v", e)
+			t.Errorf("emergency = %+v, want a completed switch from %s to %s", e, old, next)
 		}
 	}
 }
@@ -122,7 +122,7 @@ func TestEmergencyCoversSuspendedAndDeletedDomains(t *testing.T) {
 	h.ConfirmStandbys(d.ID)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; e.Active[0] != "k2" && e.Active[0] != "t2-k2" {
-		t.Errorf("%+v", e)
+		t.Errorf("emergency for a suspended tenant = %+v, want the second key active", e)
 	}
 	deleting := h.AddDomain("acme", "left.example", "cname")
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleting.ID, "")
@@ -133,7 +133,7 @@ func TestEmergencyCoversSuspendedAndDeletedDomains(t *testing.T) {
 	fresh := h.AddDomain("acme", "fresh.example", "cname")
 	a := h.Do("POST", "/v1/domains/"+fresh.ID+"/rotate", `{"emergency":true,"from":"k2","reason":"leaked"}`)
 	if a.Code/100 != 4 || a.Problem.Field != "from" || !strings.Contains(a.Problem.Detail, "signed nothing") {
-		t.Errorf("from a standby: %d %s", a.Code, a.Body)
+		t.Errorf("emergency from a standby key = %d %s, want 4xx for field from", a.Code, a.Body)
 	}
 }
 
@@ -153,10 +153,10 @@ func TestEmergencyWarnsAboutSharedKey(t *testing.T) {
 		return h.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/rotate", body).Header().Values(api.WarningHeader)
 	}
 	if got := warnings("mail.one.example"); len(got) != 1 || !strings.Contains(got[0], "authd rotate mail.two.example --emergency") {
-		t.Errorf("%q", got)
+		t.Errorf("warnings = %q, want one that names mail.two.example", got)
 	}
 	if got := warnings("mail.three.example"); len(got) != 0 {
-		t.Errorf("its key is its own: %q", got)
+		t.Errorf("warnings for an unshared key = %q, want none", got)
 	}
 }
 
@@ -168,10 +168,10 @@ func TestEmergencyListsOlderRetiredKeys(t *testing.T) {
 	h.ConfirmStandbys(d.ID)
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+first+`"}`)
 	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; len(e.OlderSelectors) != 1 || e.OlderSelectors[0] != first {
-		t.Errorf("%+v", e)
+		t.Errorf("emergency = %+v, want %s as the only older key", e, first)
 	}
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first+"/revoke", `{"reason":"leaked"}`)
 	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; len(e.OlderSelectors) != 0 {
-		t.Errorf("%+v", e)
+		t.Errorf("emergency after revoking the older key = %+v, want no older keys", e)
 	}
 }

@@ -42,14 +42,14 @@ func TestExplainDiagnoses(t *testing.T) {
 		responsible string
 		message     string // a fragment of the problem's message or remedy
 	}{
-		"all is well":             {"orders@customer.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "", "", ""},
-		"all is well with CNAMEs": {"customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "", "", ""},
-		"a name below the domain": {"news.send.customer.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "", "", ""},
-		"an unknown name":         {"stranger.example", func(h *fixture) {}, "no_domain", api.ResponsibleOperator, "authd add stranger.example"},
-		"an unknown name, where a demonstration alone has its DNS checked": {"stranger.example", func(h *fixture) {
+		"no problem":               {"orders@customer.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "", "", ""},
+		"no problem in CNAME mode": {"customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "", "", ""},
+		"a name below the domain":  {"news.send.customer.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "", "", ""},
+		"an unknown name":          {"stranger.example", func(h *fixture) {}, "no_domain", api.ResponsibleOperator, "authd add stranger.example"},
+		"an unknown name when only the demo tenant is verified": {"stranger.example", func(h *fixture) {
 			h.MustApply(state.SetSettings{Settings: state.Settings{VerificationDisabled: true, DemoTenant: "acme", ClusterID: "test"}})
 		}, "no_domain", api.ResponsibleOperator, ""},
-		"a name beside the domain": {"other.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "no_domain", api.ResponsibleOperator, ""},
+		"an unrelated name": {"other.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "no_domain", api.ResponsibleOperator, ""},
 		"a suspended tenant": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
@@ -59,19 +59,19 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 		}, "tenant_suspended", api.ResponsibleOperator, ""},
 		"another tenant's mail": {"customer.example?tenant=globex", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "other_tenant", api.ResponsibleOperator, "acme"},
-		"a removed domain": {"customer.example", func(h *fixture) {
+		"a deleted domain": {"customer.example", func(h *fixture) {
 			h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+h.AddSigningDomain("customer.example", cname).ID, "")
 		}, "domain_removed", api.ResponsibleOperator, "authd domain restore customer.example"},
-		"a domain that signs no higher": {"customer.example", func(h *fixture) {
+		"a name above the signing scope": {"customer.example", func(h *fixture) {
 			d := h.AddSigningDomain("send.customer.example", delegated)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"signs_up_to":"send.customer.example"}`)
 		}, "name_not_covered", api.ResponsibleOperator, "signs_up_to"},
 
-		"a customer who goes on with the vendor's own records": {"customer.example", func(h *fixture) {
+		"a customer who still uses the vendor's records": {"customer.example", func(h *fixture) {
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","tenants":["acme"],"keep_pending":true}`)
 			h.AddDomainWithLink("acme", "customer.example", cname)
 		}, api.DiagnosisNotMigrated, api.ResponsibleNone, "through ses as before"},
-		"a customer who goes on with them, and has a record of ours": {"customer.example", func(h *fixture) {
+		"a vendor's customer who has added authd's records": {"customer.example", func(h *fixture) {
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","tenants":["acme"],"keep_pending":true}`)
 			h.SetCustomerRecords(h.AddDomainWithLink("acme", "customer.example", cname), "")
 		}, "look_due", api.ResponsibleNone, ""},
@@ -86,31 +86,31 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.AddDomainWithLink("acme", "customer.example", cname)
 			h.DNS.Err = errors.New("ns1.customer.example: no answer")
 		}, "dns_silent", api.ResponsibleCustomer, "no answer"},
-		"name servers of the whole domain that are ours": {"send.customer.example", func(h *fixture) {
+		"a whole domain delegated to authd": {"send.customer.example", func(h *fixture) {
 			h.SetCustomerRecords(h.AddDomainWithLink("acme", "send.customer.example", delegated), "")
 			h.DNS.Err, h.DNS.ApexDelegated = errors.New("ns1.customer.example: no answer"), true
 		}, "dns_silent", api.ResponsibleCustomer, "enter its previous name servers again"},
-		"records that nobody has counted yet": {"send.customer.example", func(h *fixture) {
+		"records that are not committed yet": {"send.customer.example", func(h *fixture) {
 			h.SetCustomerRecords(h.AddDomainWithLink("acme", "send.customer.example", delegated), "")
 		}, "look_due", api.ResponsibleNone, "authd check"},
-		"a name that another tenant has proven": {"customer.example?tenant=globex", func(h *fixture) {
+		"a name that another tenant has verified": {"customer.example?tenant=globex", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.AddDomainWithLink("globex", "customer.example", cname)
 		}, "record_missing", api.ResponsibleCustomer, ""},
 
-		"a key that is not made yet": {"customer.example", func(h *fixture) {
+		"a key that is not generated yet": {"customer.example", func(h *fixture) {
 			h.SetVerification(true)
 			h.MustDo(http.StatusOK, "POST", "/v1/import", `{"items":[{"domain":"customer.example","tenant":"acme","mode":"cname"}]}`)
 			h.SetCustomerRecords(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", "")), "")
 			h.mustVerify("customer.example")
 		}, "key_not_made", api.ResponsibleNone, "Wait"},
-		"a node that does not answer the first key": {"customer.example", func(h *fixture) {
+		"a node that does not serve the first key": {"customer.example", func(h *fixture) {
 			d := h.AddDomainWithLink("acme", "customer.example", cname)
 			h.SetCustomerRecords(d, "")
 			h.mustVerify("customer.example")
 			h.PendingPropagations = []leader.PropagationWait{{Key: d.Keys[0].ID, Node: "node-3", Since: h.ClusterTime, Reason: "it cannot be asked"}}
 		}, "node_silent", api.ResponsibleOperator, "authd node off node-3"},
-		"a secondary that does not answer the first key": {"customer.example", func(h *fixture) {
+		"a secondary that does not serve the first key": {"customer.example", func(h *fixture) {
 			d := h.AddDomainWithLink("acme", "customer.example", cname)
 			h.SetCustomerRecords(d, "")
 			h.mustVerify("customer.example")
@@ -126,11 +126,11 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.mustVerify("customer.example")
 		}, "key_not_ready", api.ResponsibleNone, "Wait"},
 
-		"a node that is off": {"customer.example", func(h *fixture) {
+		"a lagging node": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.PropagationErr = errors.New("waiting for node-2 (it is at index 5 of 9)")
 		}, "", "", ""},
-		"a platform zone that nobody finds": {"customer.example", func(h *fixture) {
+		"an unresolvable platform zone": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ParentCheck = leader.ParentCheck{Status: "differs", DownReason: "its parent zone does not delegate it", Differences: []leader.ParentDifference{{Remedy: "enter the name servers"}}}
 		}, "zone_not_found", api.ResponsibleOperator, "enter the name servers"},
@@ -144,7 +144,7 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "SES says FAILED")
 			h.ReportVendorState("customer.example", "ses-us", state.VendorReady, "")
 		}, "", "", ""},
-		"name servers of a delegated domain that nobody finds": {"send.customer.example", func(h *fixture) {
+		"unresolvable name servers of a delegated domain": {"send.customer.example", func(h *fixture) {
 			h.AddSigningDomain("send.customer.example", delegated)
 			h.ParentCheck = leader.ParentCheck{Status: "differs", DownReason: "no server answers", Differences: []leader.ParentDifference{{Remedy: "change its addresses"}}}
 		}, "zone_not_found", api.ResponsibleOperator, "change its addresses"},
@@ -157,7 +157,7 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.ParentCheck = leader.ParentCheck{Status: "unknown", Detail: "no reply"}
 		}, "zone_unknown", api.ResponsibleOperator, "no reply"},
 
-		"a mail vendor that still searches": {"customer.example", func(h *fixture) {
+		"a mail vendor that is still verifying": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorWaiting, "SES says PENDING of the DKIM record")
 		}, "vendor_waiting", api.ResponsibleNone, "not ready at the mail vendor ses-eu yet: SES says PENDING"},
@@ -165,12 +165,12 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
 		}, "vendor_failed", api.ResponsibleOperator, "cannot send for customer.example: a quota of the account is used up. authd-connector check"},
-		"a mail vendor in reserve, which refuses the domain": {"customer.example?message=true", func(h *fixture) {
+		"a backup mail vendor that rejects the domain": {"customer.example?message=true", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
 			h.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: h.SignerStatuses[0].Signer, FetchedAt: h.ClusterTime}}}}
 		}, "not_signed", api.ResponsibleMailAdmin, ""},
-		"a mail vendor whose connector alone has the key": {"customer.example", func(h *fixture) {
+		"a key fetched only by the vendor's connector": {"customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.ReportVendorState("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
 			h.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{Token: "ses", Name: "ses-eu"}, FetchedAt: h.ClusterTime}}}}
@@ -206,14 +206,14 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.DNS.TXT = func(string) []string { return []string{"v=DMARC1; p=reject; adkim=s"} }
 		}, "", "", ""},
 
-		"a message without a signature": {"customer.example?message=true", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "not_signed", api.ResponsibleMailAdmin, "authd agent check"},
-		"a message that others signed":  {"customer.example?message=true&keys=s1._domainkey.other.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "not_signed", api.ResponsibleMailAdmin, ""},
-		"a message with an unknown key": {"customer.example?message=true&keys=x9._domainkey.customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "key_unknown", api.ResponsibleMailAdmin, "x9"},
+		"a message without a signature":      {"customer.example?message=true", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "not_signed", api.ResponsibleMailAdmin, "authd agent check"},
+		"a message signed by another domain": {"customer.example?message=true&keys=s1._domainkey.other.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "not_signed", api.ResponsibleMailAdmin, ""},
+		"a message with an unknown key":      {"customer.example?message=true&keys=x9._domainkey.customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "key_unknown", api.ResponsibleMailAdmin, "x9"},
 		"a message with a key from before authd": {"customer.example?message=true&keys=mail._domainkey.customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.serveForeignKey("mail", "v=DKIM1; k=ed25519; p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=")
 		}, "", "", ""},
-		"a message with somebody else's key that was revoked": {"customer.example?message=true&keys=mail._domainkey.customer.example", func(h *fixture) {
+		"a message with a revoked foreign key": {"customer.example?message=true&keys=mail._domainkey.customer.example", func(h *fixture) {
 			h.AddSigningDomain("customer.example", cname)
 			h.serveForeignKey("mail", "v=DKIM1; k=rsa; p=")
 		}, "key_unknown", api.ResponsibleMailAdmin, "receivers cannot use its record in DNS: reading key record: key record is revoked"},
@@ -230,7 +230,7 @@ func TestExplainDiagnoses(t *testing.T) {
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/k1/revoke", `{"reason":"test"}`)
 		}, "", "", ""},
 		"a message with a key that never signed": {"customer.example?message=true&keys=k2._domainkey.customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "key_unknown", api.ResponsibleMailAdmin, "authd does not have this key, and DNS does not have it either"},
-		"a message with today's signature":       {"customer.example?message=true&keys=s1._domainkey.other.example,k1._domainkey.Customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "", "", ""},
+		"a message signed with the active key":   {"customer.example?message=true&keys=s1._domainkey.other.example,k1._domainkey.Customer.example", func(h *fixture) { h.AddSigningDomain("customer.example", cname) }, "", "", ""},
 		"a message with a revoked key": {"customer.example?message=true&keys=k1._domainkey.customer.example", func(h *fixture) {
 			d := h.AddSigningDomain("customer.example", cname)
 			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+d.Keys[0].Selector+"/revoke", `{"reason":"test","force":true}`)
@@ -241,11 +241,11 @@ func TestExplainDiagnoses(t *testing.T) {
 			c.setup(h)
 			got := h.Explain(c.query)
 			if len(got.Steps) == 0 || slices.ContainsFunc(got.Steps[:len(got.Steps)-1], func(s api.ExplanationStep) bool { return !s.OK }) {
-				t.Errorf("steps: %+v", got.Steps)
+				t.Errorf("steps = %+v, want at least one, and all but the last OK", got.Steps)
 			}
 			if c.code == "" {
 				if got.Problem != nil {
-					t.Errorf("all is well, and it says %+v", got.Problem)
+					t.Errorf("problem = %+v, want none", got.Problem)
 				}
 				return
 			}
@@ -267,7 +267,7 @@ func TestExplainMentionsDomainWithMissingRecords(t *testing.T) {
 	h.AddSigningDomain("send.customer.example", "delegated")
 	h.AddDomainWithLink("acme", "customer.example", "cname")
 	if body := h.MustDo(http.StatusOK, "GET", "/v1/explain/orders@customer.example", "").Body.String(); !strings.Contains(body, "lacks records of customer.example itself: authd check customer.example") {
-		t.Error(body)
+		t.Errorf("explanation = %s, want it to mention the missing records of customer.example", body)
 	}
 }
 
@@ -276,35 +276,35 @@ func TestExplainRestrictsTenants(t *testing.T) {
 	h := newFixture(t)
 	h.AddSigningDomain("customer.example", "cname")
 	if a := h.As("tenant:globex", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusOK || strings.Contains(a.Body.String(), "acme") || servertest.Decode[api.Explanation](h, a).Problem.Code != "no_domain" {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("explain for another tenant's domain = %d %s, want no_domain without a mention of acme", a.Code, a.Body)
 	}
 	if a := h.As("tenant:globex", "GET", "/v1/explain/customer.example?tenant=acme", ""); a.Code != http.StatusNotFound {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("explain as another tenant = %d %s, want 404", a.Code, a.Body)
 	}
 	h.PropagationErr = errors.New("waiting for node-2 (dial tcp 10.0.0.2:8311: connection refused)")
-	h.ParentCheck = leader.ParentCheck{Status: "differs", DownReason: "a tenant has the servers of the zone above asked"}
+	h.ParentCheck = leader.ParentCheck{Status: "differs", DownReason: "a tenant must not trigger the parent check"}
 	if a := h.As("tenant:acme", "GET", "/v1/explain/customer.example", ""); strings.Contains(a.Body.String(), "10.0.0.2") || servertest.Decode[api.Explanation](h, a).Problem != nil {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("explain with a lagging node = %d %s, want no problem and no node address", a.Code, a.Body)
 	}
 	h.PropagationErr = nil
 	if a := h.As("tenant:acme", "GET", "/v1/explain/customer.example", ""); servertest.Decode[api.Explanation](h, a).Problem != nil {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("explain for the tenant's own domain = %d %s, want no problem", a.Code, a.Body)
 	}
 	h.SetCustomerRecords(h.AddDomainWithLink("acme", "new.example", "cname"), "")
 	h.mustVerify("new.example")
 	h.NodeIssues = []cluster.Issue{{Code: "clock", Message: "node-2 is behind by 40s"}}
 	if a := h.As("tenant:acme", "GET", "/v1/explain/new.example", ""); strings.Contains(a.Body.String(), "node-2") || servertest.Decode[api.Explanation](h, a).Problem.Code != "clock_wrong" {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("explain with a wrong clock = %d %s, want clock_wrong without a node name", a.Code, a.Body)
 	}
 	acme, _ := h.State().Accounts().Tenant("acme")
 	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.QueriesPerChange*acme.ChangeLimit(), 700, false, h.Now)
 	if a := h.As("tenant:acme", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusTooManyRequests {
-		t.Errorf("a tenant asks all day: %d %s", a.Code, a.Body)
+		t.Errorf("explain over the tenant's query limit = %d %s, want 429", a.Code, a.Body)
 	}
 	h.Explain("customer.example") // staff are not rejected
 	for _, bad := range []string{"@", "a%20b", "x@", strings.Repeat("a", 300)} {
 		if a := h.Do("GET", "/v1/explain/"+bad, ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "from" {
-			t.Errorf("%q: %d %s", bad, a.Code, a.Body)
+			t.Errorf("explain for %q = %d %s, want 422 for field from", bad, a.Code, a.Body)
 		}
 	}
 }
@@ -326,7 +326,7 @@ func TestExplainWithHostileKeyNames(t *testing.T) {
 
 func TestRunbookListsExplainDiagnoses(t *testing.T) {
 	var source []byte
-	for _, file := range []string{"explain_steps.go", "judge.go", "judge_sender.go", "../../../internal/dkimdiag/signed.go"} {
+	for _, file := range []string{"explain_steps.go", "mail_status.go", "mail_status_signers.go", "../../../internal/dkimdiag/message.go"} {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
@@ -337,13 +337,13 @@ func TestRunbookListsExplainDiagnoses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	matches := regexp.MustCompile(`(?:Cause\(|Cause\w+ += )"(\w+)"`).FindAllStringSubmatch(string(source), -1)
+	matches := regexp.MustCompile(`(?:Diagnosisf\(|Code\w+ += )"(\w+)"`).FindAllStringSubmatch(string(source), -1)
 	for _, match := range matches {
 		if !strings.Contains(string(runbook), "`"+match[1]+"`") {
-			t.Errorf("docs/runbook.md does not say what %s means", match[1])
+			t.Errorf("docs/runbook.md does not document the diagnosis %s", match[1])
 		}
 	}
 	if len(matches) < 20 {
-		t.Errorf("only %d causes were found", len(matches))
+		t.Errorf("found %d diagnosis codes in the source, want at least 20", len(matches))
 	}
 }

@@ -70,7 +70,7 @@ func TestRequiredRecordsNeverChange(t *testing.T) {
 				first := h.addAll(requests, dnsSetup)
 				for i, d := range first {
 					if !slices.EqualFunc(d.Records, afterDataLoss[i].Records, func(a, b api.Record) bool { return a.Name == b.Name }) {
-						t.Errorf("%+v: the records were %q, and after a loss of all data, they are %q", requests[i], requiredRecords(d), requiredRecords(afterDataLoss[i]))
+						t.Errorf("%+v: records after a loss of all data = %q, want the names of %q", requests[i], requiredRecords(afterDataLoss[i]), requiredRecords(d))
 					}
 				}
 				h.checkStableForAMonth(requests, first)
@@ -113,7 +113,7 @@ func (h *fixture) addAll(requests []addRequestCase, dnsSetup string) map[int]api
 		body := servertest.MustJSON(h.T, r.body)
 		if !strings.Contains(r.want, ".") {
 			if a := h.Do("POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity || r.want != "refused" && (a.Problem.Reason != r.want || a.Problem.Field != "from") {
-				h.Errorf("%s: %d %s, want %s", body, a.Code, a.Body, r.want)
+				h.Errorf("POST %s = %d %s, want 422 with reason %s", body, a.Code, a.Body, r.want)
 			}
 			continue
 		}
@@ -123,7 +123,7 @@ func (h *fixture) addAll(requests []addRequestCase, dnsSetup string) map[int]api
 		}
 		d := h.addDomain(http.StatusCreated, r.body)
 		if d.Domain != r.want || len(d.Records) != r.records {
-			h.Errorf("%s: authd chose %s, with %d records", body, d.Domain, len(d.Records))
+			h.Errorf("POST %s added %s with %d records, want %s with %d", body, d.Domain, len(d.Records), r.want, r.records)
 		}
 		h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
 		h.checkSameRecords("after a DNS check", d, h.GetDomainAs("admin", d.ID))
@@ -162,7 +162,7 @@ func (h *fixture) addDomain(status int, body api.NewDomain) api.Domain {
 func (h *fixture) checkSameRecords(when string, first, current api.Domain) {
 	h.Helper()
 	if !slices.Equal(requiredRecords(current), requiredRecords(first)) {
-		h.Errorf("tenant %s: the records were %q, and %s, they are %q", first.Tenant, requiredRecords(first), when, requiredRecords(current))
+		h.Errorf("tenant %s: records %s = %q, want %q", first.Tenant, when, requiredRecords(current), requiredRecords(first))
 	}
 }
 

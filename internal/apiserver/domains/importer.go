@@ -309,7 +309,7 @@ func (r *importRun) recordSuccess(resultIndex int, item api.ImportItem, status s
 func (r *importRun) recordRejection(resultIndex int, item api.ImportItem, err error) {
 	p := request.AsError(err)
 	if p == nil {
-		r.h.Logger.Error("an item was not imported", "domain", request.Truncate(item.Domain), "error", err)
+		r.h.Logger.Error("cannot import item", "domain", request.Truncate(item.Domain), "error", err)
 		p = request.InternalServerError()
 	}
 	r.out.Rejected++

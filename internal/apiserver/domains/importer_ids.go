@@ -79,7 +79,7 @@ func (h *importer) findID(ctx context.Context, st state.State, item api.ImportIt
 	defer budget.Release()
 	published, err := dnscheck.FindPublishedIDs(budgetCtx, h.prober, st, d)
 	if err != nil {
-		return api.RecoveredID{}, fmt.Errorf("looking for the ID of %s: %w", d.Name.Host(), err)
+		return api.RecoveredID{}, fmt.Errorf("look up ID of %s: %w", d.Name.Host(), err)
 	}
 	if len(published.Failures) > 0 {
 		return api.RecoveredID{Status: "silent", Detail: strings.Join(published.Failures, "; ")}, nil
@@ -108,7 +108,7 @@ func (h *importer) simulateAdd(st state.State, c newDomain) (*state.Domain, erro
 	}
 	d, ok := st.Domain(command.ID)
 	if !ok {
-		return nil, fmt.Errorf("trying to add %s: it is not there", c.Name.Host())
+		return nil, fmt.Errorf("simulate adding %s: domain not found after apply", c.Name.Host())
 	}
 	return d, nil
 }

@@ -34,43 +34,43 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 		before := h.Snapshot()
 		out := servertest.Decode[api.RecoveredIDList](h, h.MustDo(http.StatusOK, "POST", "/v1/import/ids", `{"items":[`+fmt.Sprintf(item, domain, mode, "")+`]}`))
 		if string(h.Snapshot()) != string(before) || len(out.Results) != 1 {
-			t.Errorf("%s: something changed, or %+v", domain, out)
+			t.Errorf("finding the ID of %s = %+v, want one result and no change to the state", domain, out)
 		}
 		return out.Results[0]
 	}
 	found := find("shop.example", "cname")
 	copied := []string{"k2." + ownID + ".dkim.p-dns.test"}
 	if found.Status != "found" || found.ID != ownID || found.Proves != "tenant" || !slices.Equal(found.CopiedNames, copied) || len(found.Missing) > 0 {
-		t.Errorf("%+v", found)
+		t.Errorf("result for shop.example = %+v, want ID %s found in %q, proving the tenant", found, ownID, copied)
 	}
 	if f := find("far.example", "cname"); !slices.Equal(f.Missing, []string{"zone gone.example"}) {
-		t.Errorf("%+v", f)
+		t.Errorf("result for far.example = %+v, want zone gone.example missing", f)
 	}
 	if f := find("send.far.example", "delegated"); !slices.Equal(f.Missing, []string{"nameserver ns9"}) {
-		t.Errorf("%+v", f)
+		t.Errorf("result for send.far.example = %+v, want name server ns9 missing", f)
 	}
 	if f := find("old.example", "cname"); f.Status != "none" || !strings.Contains(f.Detail, "s1.u42.p-dns.test") {
-		t.Errorf("%+v", f)
+		t.Errorf("result for old.example = %+v, want status none with the existing target", f)
 	}
 	if f := find("new.example", "cname"); f.Status != "none" || f.Detail != "" {
-		t.Errorf("%+v", f)
+		t.Errorf("result for new.example = %+v, want status none without detail", f)
 	}
 	if f := find("*.example", "cname"); f.Status != "refused" || f.Detail == "" {
-		t.Errorf("%+v", f)
+		t.Errorf("result for *.example = %+v, want status refused with detail", f)
 	}
 
 	body := fmt.Sprintf(`{"items":[`+item+`]}`, "shop.example", "cname", fmt.Sprintf(`,"id":%q,"copied":[%q]`, ownID, copied[0]))
 	if out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body)); out.Added != 1 || out.Results[0].ID != ownID {
-		t.Fatalf("%+v", out)
+		t.Fatalf("import = %+v, want one domain added with ID %s", out, ownID)
 	}
 	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+ownID, "")); d.Records[1].Value != copied[0]+"." {
-		t.Errorf("the customer's records are %+v", d.Records)
+		t.Errorf("records = %+v, want the second to point to %s", d.Records, copied[0])
 	}
 	if f := find("shop.example", "cname"); f.Status != "exists" || f.ID != ownID {
-		t.Errorf("%+v", f)
+		t.Errorf("result after the import = %+v, want status exists with ID %s", f, ownID)
 	}
 	h.DNS.Err = errors.New("ns1.far.example does not answer")
 	if f := find("far.example", "cname"); f.Status != "silent" || !strings.Contains(f.Detail, "does not answer") {
-		t.Errorf("%+v", f)
+		t.Errorf("result without DNS answers = %+v, want status silent with the error", f)
 	}
 }

@@ -36,25 +36,25 @@ func TestImportReportsEachItem(t *testing.T) {
 	h := newImportFixture(t)
 	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=served&reason=migration", importBody(false)))
 	if out.Added != domains.ImportBatchSize+4 || out.Rejected != 2 || out.Exists != 0 || len(out.Results) != domains.ImportBatchSize+6 {
-		t.Errorf("%d added, %d refused, %d exist", out.Added, out.Rejected, out.Exists)
+		t.Errorf("import added %d, rejected %d and found %d existing, want %d, 2 and 0", out.Added, out.Rejected, out.Exists, domains.ImportBatchSize+4)
 	}
 	for i, r := range out.Results {
 		bad := i == 3 || i == 40
 		if r.Line != i+2 || bad != (r.Status == "refused") || bad != (r.Problem != nil) || bad != (r.ID == "") {
-			t.Errorf("%+v", r)
+			t.Errorf("result %d = %+v, want line %d with rejected = %t", i, r, i+2, bad)
 		}
 	}
 	if p := out.Results[3].Problem; p.Field != "domain" || p.Status != 422 {
-		t.Errorf("%+v", p)
+		t.Errorf("problem for the wildcard name = %+v, want 422 for field domain", p)
 	}
 	if p := out.Results[40].Problem; p.Field != "pool" {
-		t.Errorf("%+v", p)
+		t.Errorf("problem for the unknown pool = %+v, want field pool", p)
 	}
 	if h.State().DomainCount() != out.Added || len(h.WaitedIndexes) != 1 {
-		t.Errorf("%d domains, waited for %v", h.State().DomainCount(), h.WaitedIndexes)
+		t.Errorf("state has %d domains after waiting for indexes %v, want %d and one wait", h.State().DomainCount(), h.WaitedIndexes, out.Added)
 	}
 	if list := servertest.Decode[api.TenantList](h, h.MustDo(http.StatusOK, "GET", "/v1/tenants", "")); len(list.Items) != 7 {
-		t.Errorf("%d tenants", len(list.Items))
+		t.Errorf("listed %d tenants, want 7", len(list.Items))
 	}
 }
 
@@ -67,7 +67,7 @@ func TestImportReportsInvalidTenant(t *testing.T) {
 			`{"dry_run":`+dry+`,"items":[{"tenant":"Big Corp","domain":"send.big.example","mode":"delegated","pool":"ed"}]}`))
 		p := out.Results[0].Problem
 		if p == nil || p.Field != "tenant" || p.Status != 422 || !strings.Contains(p.Detail, `"Big Corp"`) || !strings.Contains(p.Detail, "hyphens") {
-			t.Errorf("dry run %s: %+v", dry, p)
+			t.Errorf("dry run %s: problem = %+v, want 422 about the invalid tenant ID", dry, p)
 		}
 	}
 }
@@ -78,14 +78,14 @@ func TestImportIsIdempotent(t *testing.T) {
 	before := h.Snapshot()
 	again := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=served", importBody(false)))
 	if len(h.WaitedIndexes) != 1 || h.WaitedIndexes[0] != h.State().Index() {
-		t.Errorf("waited for %v", h.WaitedIndexes)
+		t.Errorf("waited for indexes %v, want only %d", h.WaitedIndexes, h.State().Index())
 	}
 	if again.Added != 0 || again.Exists != first.Added || again.Rejected != 2 || string(before) != string(h.Snapshot()) {
-		t.Errorf("%d added, %d exist, %d refused", again.Added, again.Exists, again.Rejected)
+		t.Errorf("second import added %d, found %d existing and rejected %d, want 0, %d and 2, and no change", again.Added, again.Exists, again.Rejected, first.Added)
 	}
 	for i := range again.Results {
 		if again.Results[i].ID != first.Results[i].ID {
-			t.Errorf("%+v was %+v", again.Results[i], first.Results[i])
+			t.Errorf("second result = %+v, want the ID of %+v", again.Results[i], first.Results[i])
 		}
 	}
 }
@@ -95,20 +95,20 @@ func TestImportDryRunMatchesRealRun(t *testing.T) {
 	before := h.Snapshot()
 	dry := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
 	if string(before) != string(h.Snapshot()) || !dry.DryRun {
-		t.Error("something changed")
+		t.Error("the dry run changed the state, or its response is not marked as a dry run")
 	}
 	actual := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
 	if dry.Added != actual.Added || dry.Rejected != actual.Rejected {
-		t.Errorf("%d added and %d refused, then %d and %d", dry.Added, dry.Rejected, actual.Added, actual.Rejected)
+		t.Errorf("dry run added %d and rejected %d, want %d and %d as in the real run", dry.Added, dry.Rejected, actual.Added, actual.Rejected)
 	}
 	for i := range dry.Results {
 		if dry.Results[i].Status != actual.Results[i].Status {
-			t.Errorf("line %d: %s, then %s", dry.Results[i].Line, dry.Results[i].Status, actual.Results[i].Status)
+			t.Errorf("line %d: dry run status = %s, want %s", dry.Results[i].Line, dry.Results[i].Status, actual.Results[i].Status)
 		}
 	}
 	again := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
 	if again.Exists != actual.Added || again.Added != 0 {
-		t.Errorf("%+v", again)
+		t.Errorf("dry run after the import = %+v, want %d existing and none added", again, actual.Added)
 	}
 }
 
@@ -119,7 +119,7 @@ func TestImportRejectsDuplicateItem(t *testing.T) {
 		body := fmt.Sprintf(`{"dry_run":%v,"items":[`+item+","+item+`]}`, dry, 1, 2)
 		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body))
 		if out.Added != 1 || out.Rejected != 1 || out.Results[1].Problem.Code != "conflict" {
-			t.Errorf("dry %v: %+v", dry, out)
+			t.Errorf("dry run %v: import = %+v, want one added and one conflict", dry, out)
 		}
 	}
 }
@@ -146,11 +146,11 @@ func TestImportRecognizesExistingDomains(t *testing.T) {
 		}
 	}
 	if got := fmt.Sprint(out.Results[1].DifferingFields); got != "map[mode:delegated pool:default]" {
-		t.Errorf("the other mode and pool: %s", got)
+		t.Errorf("differing fields = %s, want mode delegated and pool default", got)
 	}
 	many := `{"items":[` + strings.Repeat("{},", 100_000) + `{}]}`
 	if a := h.Do("POST", "/v1/import", many); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "items" {
-		t.Errorf("one item too many: %d %.200s", a.Code, a.Body)
+		t.Errorf("import of 100,001 items = %d %.200s, want 422 for field items", a.Code, a.Body)
 	}
 }
 
@@ -164,12 +164,12 @@ func TestImportKeepsTargetsAndKeys(t *testing.T) {
 	for _, dry := range []bool{true, false} {
 		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
 		if out.Added != 1 {
-			t.Fatalf("dry %v: %+v", dry, out.Results[0].Problem)
+			t.Fatalf("dry run %v: item was not added: %+v", dry, out.Results[0].Problem)
 		}
 	}
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/old.example?keys=true", ""))
 	if d.Tenant != "initech" || d.Records[3].Value != "b1.live.p-dns.test." || d.Keys[0].PublicKey != keystest.Pair(61).Payload() {
-		t.Errorf("%+v", d)
+		t.Errorf("imported domain = %+v, want tenant initech with the given bounce target and key", d)
 	}
 }
 
@@ -180,16 +180,16 @@ func TestImportResumesAfterUnknownOutcome(t *testing.T) {
 		h := newImportFixture(t)
 		h.ProposeErr, h.ApplyBeforeErr = cluster.ErrOutcomeUnknown, applied
 		if a := h.Do("POST", "/v1/import", importBody(false)); a.Code != http.StatusServiceUnavailable || a.Problem.Code != "outcome_unknown" {
-			t.Fatalf("%d %s", a.Code, a.Body)
+			t.Fatalf("import = %d %s, want 503 outcome_unknown", a.Code, a.Body)
 		}
 		existing := h.State().DomainCount()
 		if (existing > 0) != applied {
-			t.Errorf("lost %v: %d domains", applied, existing)
+			t.Errorf("applied = %v: state has %d domains, want some only if the batch was applied", applied, existing)
 		}
 		h.ProposeErr = nil
 		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
 		if out.Exists != existing || out.Added+out.Exists != domains.ImportBatchSize+4 || h.State().DomainCount() != domains.ImportBatchSize+4 {
-			t.Errorf("%d added, %d exist, %d were there", out.Added, out.Exists, existing)
+			t.Errorf("repeated import added %d and found %d existing, want %d existing and %d in all", out.Added, out.Exists, existing, domains.ImportBatchSize+4)
 		}
 	}
 }
@@ -205,10 +205,10 @@ func TestPartialImportReportsUnknownOutcome(t *testing.T) {
 	}
 	a := h.Do("POST", "/v1/import", importBody(false))
 	if a.Code != http.StatusServiceUnavailable || a.Problem.Code != api.CodeOutcomeUnknown || !strings.Contains(a.Problem.Detail, "a part of this request was carried out") {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("import = %d %s, want 503 outcome_unknown stating that a part was carried out", a.Code, a.Body)
 	}
 	if h.State().DomainCount() == 0 {
-		t.Error("the first batch was refused too")
+		t.Error("state has no domains, want those of the first batch")
 	}
 }
 
@@ -231,7 +231,7 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 	for i, want := range []string{"added", "added", "exists"} {
 		r := send(i == 0)
 		if r.Status != want || len(r.RecordsToChange) != 2 {
-			t.Fatalf("%+v, %v", r, r.Problem)
+			t.Fatalf("result = %+v with problem %v, want status %s and 2 records to change", r, r.Problem, want)
 		}
 		for _, c := range r.RecordsToChange {
 			lists[i] += fmt.Sprintln(c.Name, c.Type, c.OldValue, c.Value != "")
@@ -239,17 +239,17 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 	}
 	const want = "s2._domainkey.old.example CNAME s2.u42.provider.example. true\nurl42.old.example CNAME u42.provider.example. true\n"
 	if lists[0] != strings.ReplaceAll(want, "true", "false") || lists[1] != want || lists[2] != want {
-		t.Errorf("%q", lists)
+		t.Errorf("records to change = %q, want %q, without new values in the dry run", lists, want)
 	}
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/old.example?keys=true", ""))
 	if d.Records[0].Value != "s1.u42.live.p-dns.test." || !strings.HasSuffix(d.Records[1].Value, ".p-dns.test.") {
-		t.Errorf("%+v", d.Records)
+		t.Errorf("records = %+v, want the first target kept and the second moved to p-dns.test", d.Records)
 	}
 
 	// A target can belong to only one domain.
 	item.Domain = "second.example"
 	if r := send(false); r.Status != "refused" || r.Problem.Field != "targets.keys[0]" || len(r.Problem.Conflicts) != 1 {
-		t.Errorf("a second domain with the same target: %+v, %v", r, r.Problem)
+		t.Errorf("second domain with the same target = %+v with problem %v, want a conflict for targets.keys[0]", r, r.Problem)
 	}
 }
 
@@ -258,7 +258,7 @@ func TestImportedDomainReportsExpectedKeyTime(t *testing.T) {
 	h.MustDo(http.StatusOK, "POST", "/v1/import", `{"items":[{"tenant":"acme","domain":"late.example","mode":"cname"}]}`)
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/late.example", ""))
 	if len(d.Keys) > 0 || d.KeysExpectedAt == nil || d.KeysExpectedAt.IsZero() {
-		t.Errorf("%d keys, expected at %v", len(d.Keys), d.KeysExpectedAt)
+		t.Errorf("domain has %d keys, expected at %v, want no keys and an expected time", len(d.Keys), d.KeysExpectedAt)
 	}
 }
 
@@ -279,7 +279,7 @@ func TestImportReportsAndAppliesDifferences(t *testing.T) {
 		}
 		out, err := importfile.Import(t.Context(), client, list.Items, func(int) {})
 		if err != nil || out.NumExisting() != 1 {
-			t.Fatalf("%+v, %v", out, err)
+			t.Fatalf("Import() = %+v, %v, want one existing domain", out, err)
 		}
 		return out.Differences
 	}
@@ -288,12 +288,12 @@ func TestImportReportsAndAppliesDifferences(t *testing.T) {
 		fields = append(fields, d.Field+"="+d.CurrentValue)
 	}
 	if got := strings.Join(fields, " "); got != "labels= mode=cname pool=default" {
-		t.Errorf("the import says that the domain has %s", got)
+		t.Errorf("differences = %s, want labels= mode=cname pool=default", got)
 	}
 	if err := importfile.ApplyDifferences(t.Context(), client, differences(), func(int) {}); err != nil {
 		t.Error(err)
 	}
 	if d := h.GetDomainAs("admin", "mail.customer.example"); d.Mode != "delegated" || d.Pool != "both" || d.Labels["tier"] != "gold" || len(differences()) > 0 {
-		t.Errorf("after the update: mode %s, pool %s, labels %v", d.Mode, d.Pool, d.Labels)
+		t.Errorf("after the update, mode = %s, pool = %s, labels = %v, want delegated, both, tier=gold and no differences", d.Mode, d.Pool, d.Labels)
 	}
 }

@@ -36,7 +36,7 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 	check := func(selector string, safe bool, reason string) {
 		t.Helper()
 		if p := h.getKeyDetail(d.ID, selector); p.SafeToRevoke != safe || !strings.Contains(p.Reason, reason) {
-			t.Errorf("%s %s: safe %v, %q; want %v, …%s…", p.Stage, selector, p.SafeToRevoke, p.Reason, safe, reason)
+			t.Errorf("%s key %s: safe to revoke = %v, %q, want %v with %q", p.Stage, selector, p.SafeToRevoke, p.Reason, safe, reason)
 		}
 	}
 	start := h.ClusterTime
@@ -59,7 +59,7 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 	p := h.getKeyDetail(d.ID, first)
 	if p.Selector != first || p.Stage != "retired" || len(p.Usage.QueriesByDay) != keyusage.QueryHistoryDays || p.Usage.QueriesByDay[0].Queries != 4 || p.Usage.QueriesByDay[2].Queries != 2 ||
 		p.Usage.LastQueriedAt.Unix() != h.ClusterTime-3600 || p.Usage.LastFetchedAt.Unix() != start || len(p.Usage.Signers) != 1 || p.Usage.Signers[0].NewerKeyFetchedAt == nil {
-		t.Errorf("%+v", p)
+		t.Errorf("key detail = %+v, want retired key %s with the reported queries and one signer", p, first)
 	}
 	setUsage(keyusage.KeyReport{CountedSince: start, LastDeliveryAt: h.ClusterTime - 86400})
 	check(first, false, "given to a signer")
@@ -68,7 +68,7 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first+"/revoke", `{"reason":"done"}`)
 	check(first, true, "already")
 	if r := h.Do("GET", "/v1/domains/"+d.ID+"/keys/nope", ""); r.Code != http.StatusNotFound {
-		t.Errorf("an unknown key: %d", r.Code)
+		t.Errorf("GET of an unknown key = %d, want 404", r.Code)
 	}
 }
 
@@ -76,19 +76,19 @@ func TestEmergencyListsSignersOnOldKey(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	if r := h.As("signer", "GET", "/v1/dkim/send.customer.example", ""); r.Code != http.StatusOK {
-		t.Fatalf("%d %s", r.Code, r.Body)
+		t.Fatalf("key fetch = %d %s, want 200", r.Code, r.Body)
 	}
 	if len(h.KeyUsageLog) != 1 || !strings.HasPrefix(h.KeyUsageLog[0], d.ID+"/1 to ") || !strings.HasSuffix(h.KeyUsageLog[0], " at 192.0.2.1") {
-		t.Errorf("handed out: %q", h.KeyUsageLog)
+		t.Errorf("recorded deliveries = %q, want one of key 1 to 192.0.2.1", h.KeyUsageLog)
 	}
 	h.KeyReports = map[uint32]keyusage.KeyReport{1: {UnreachableNodes: []string{"node-2"}, Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: h.ClusterTime - 60}, {Signer: keyusage.Signer{Token: "gone"}, FetchedAt: h.ClusterTime - 10*86400}}}}
 	h.ConfirmStandbys(d.ID)
 	e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency
 	if !slices.Equal(e.SignersOnOldKey, []api.Signer{{Token: "kumo", Address: "192.0.2.7"}}) || strings.Join(e.UnreachableNodes, " ") != "node-2" || e.OldKeyAction != "revoke_when_switched" {
-		t.Errorf("%+v", e)
+		t.Errorf("emergency = %+v, want signer kumo on the old key, node-2 unreachable and action revoke_when_switched", e)
 	}
 	if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.ClusterTime+600+3600 || !strings.Contains(e.MailAtRisk, "emergency_wait") {
-		t.Errorf("exposed until %v, at risk: %s", e.ExposureEndsAt, e.MailAtRisk)
+		t.Errorf("exposure ends at %v with mail at risk %q, want 70 minutes from now and a mention of emergency_wait", e.ExposureEndsAt, e.MailAtRisk)
 	}
 }
 
@@ -105,19 +105,19 @@ func TestPropagationWaitAppearsInKeyAndMetrics(t *testing.T) {
 			want = 1
 		}
 		if len(k.WaitingFor) != want || want == 1 && (k.WaitingFor[0].Node != "node-3" || k.WaitingFor[0].Since.Unix() != h.ClusterTime-90) {
-			t.Errorf("%s %s waits for %+v", k.Stage, k.Selector, k.WaitingFor)
+			t.Errorf("%s key %s waits for %+v, want only the standby to wait, for node-3", k.Stage, k.Selector, k.WaitingFor)
 		}
 	}
 	if p := h.getKeyDetail(d.ID, servertest.SelectorsByStage(d)["standby"][0]); len(p.WaitingFor) != 1 || p.WaitingFor[0].Reason != "it cannot be asked" {
-		t.Errorf("%+v", p.WaitingFor)
+		t.Errorf("standby's detail waits for %+v, want one blocker with the leader's reason", p.WaitingFor)
 	}
 	if a := h.As("tenant:acme", "GET", "/v1/domains/"+d.ID, ""); strings.Contains(a.Body.String(), "cannot be asked") || !strings.Contains(a.Body.String(), "does not answer the key yet") {
-		t.Errorf("a tenant reads why: %s", a.Body)
+		t.Errorf("tenant's response = %s, want the reason redacted", a.Body)
 	}
 	text := h.Do("GET", "/metrics", "").Body.String()
 	for _, want := range []string{"authd_propagation_oldest_seconds 90"} {
 		if !strings.Contains(text, want) {
-			t.Errorf("metrics lack %s", want)
+			t.Errorf("metrics do not contain %q", want)
 		}
 	}
 }
@@ -140,10 +140,10 @@ func TestRetiredKeyListsRevocationBlockers(t *testing.T) {
 			continue
 		}
 		if k.NextStep != "revoke" || k.DueAt == nil || k.DueAt.Unix() != h.ClusterTime+600 {
-			t.Errorf("next %s at %v, want it revoked ten minutes after the switch at the latest", k.NextStep, k.DueAt)
+			t.Errorf("next step = %s at %v, want revoke ten minutes after the switch", k.NextStep, k.DueAt)
 		}
 		if len(k.WaitingFor) != 3 || k.WaitingFor[0].Node != "node-2" || k.WaitingFor[1].Signer == nil || k.WaitingFor[1].Signer.String() != "kumo at 192.0.2.7" || !strings.Contains(k.WaitingFor[2].Reason, "lost count") {
-			t.Errorf("it waits for %+v", k.WaitingFor)
+			t.Errorf("old key waits for %+v, want node-2, signer kumo at 192.0.2.7 and an incomplete count", k.WaitingFor)
 		}
 	}
 }

@@ -24,24 +24,24 @@ func TestRotateWithFromSelectorIsIdempotent(t *testing.T) {
 			d := h.AddDomain("acme", "send.customer.example", mode)
 			old, next := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
 			if a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", ""); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
-				t.Fatalf("a standby that nobody confirmed: %d %s", a.Code, a.Body)
+				t.Fatalf("rotate to an unconfirmed standby = %d %s, want 409 too_early", a.Code, a.Body)
 			}
 			h.ConfirmStandbys(d.ID)
 			body := `{"from":"` + old + `","reason":"leaver","old":"retire","compromised":"key"}`
 			got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate?wait=served", body)))
 			if got["active"][0] != next || got["retired"][0] != old {
-				t.Errorf("%v", got)
+				t.Errorf("selectors by stage = %v, want %s active and %s retired", got, next, old)
 			}
 			if actor := h.Actors[len(h.Actors)-1]; actor.Reason != "leaver" {
-				t.Errorf("%+v", actor)
+				t.Errorf("actor = %+v, want reason leaver", actor)
 			}
 			before := h.Snapshot()
 			again := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)))
 			if again["active"][0] != next || string(before) != string(h.Snapshot()) {
-				t.Errorf("the second time: %v", again)
+				t.Errorf("selectors after repeating the rotation = %v, want %s still active and no change", again, next)
 			}
 			if a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{}`); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
-				t.Errorf("no standby: %d %s", a.Code, a.Body)
+				t.Errorf("rotate without a standby = %d %s, want 409 too_early", a.Code, a.Body)
 			}
 		})
 	}
@@ -55,7 +55,7 @@ func TestRotateWaitsForStandbyConfirmation(t *testing.T) {
 	h.OnWaitApplied = func() { h.ConfirmStandbys(d.ID) }
 	got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")))
 	if got["active"][0] != next {
-		t.Errorf("%v", got)
+		t.Errorf("selectors by stage = %v, want %s active", got, next)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestEarlyRotateReportsReadyTime(t *testing.T) {
 	h.ConfirmStandbys(d.ID)
 	a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+servertest.SelectorsByStage(rotated)["active"][0]+`"}`)
 	if a.Code != http.StatusConflict || a.Problem.Code != "too_early" || a.Problem.ReadyAt == nil || a.Problem.ReadyAt.Unix() <= h.ClusterTime || a.Header().Get("Retry-After") == "" {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("early rotation = %d %s, want 409 too_early with a future ready_at and Retry-After", a.Code, a.Body)
 	}
 }
 
@@ -88,7 +88,7 @@ func TestRotateSwitchesEveryAlgorithm(t *testing.T) {
 	h.ConfirmStandbys(d.ID)
 	got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")))
 	if strings.Join(got["active"], " ") != "k2 k-ed2" || strings.Join(got["retired"], " ") != "k1 k-ed1" {
-		t.Errorf("%v", got)
+		t.Errorf("selectors by stage = %v, want k2 and k-ed2 active, k1 and k-ed1 retired", got)
 	}
 }
 
@@ -98,14 +98,14 @@ func TestRevokingOnlySigningKeyRequiresForce(t *testing.T) {
 	active := servertest.SelectorsByStage(d)["active"][0]
 	path := "/v1/domains/" + d.ID + "/keys/" + active + "/revoke"
 	if a := h.Do("POST", path, `{"reason":"leaked"}`); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
-		t.Errorf("the only key that can sign: %d %s", a.Code, a.Body)
+		t.Errorf("revoking the only key that can sign = %d %s, want 409 too_early", a.Code, a.Body)
 	}
 	got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", path, `{"reason":"leaked","force":true}`)))
 	if got["revoked"][0] != active {
-		t.Errorf("%v", got)
+		t.Errorf("selectors by stage = %v, want %s revoked", got, active)
 	}
 	if served := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", ""); !strings.Contains(served.Body.String(), `p=\"`) {
-		t.Errorf("no empty p=: %s", served.Body)
+		t.Errorf("served records = %s, want one with an empty p=", served.Body)
 	}
 	h.MustDo(http.StatusOK, "POST", path, `{"reason":"leaked"}`) // revoking it again is a no-op
 }
@@ -119,27 +119,27 @@ func TestAddDomainWithImportedKey(t *testing.T) {
 		body := servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: domain, Mode: c.mode, Pool: "default", Keys: []api.NewKey{{Selector: c.selector, PrivateKey: pem}}})
 		d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
 		if len(d.Keys) != 1 || d.Keys[0].Selector != c.want || !d.Keys[0].Imported {
-			t.Errorf("%+v", d.Keys)
+			t.Errorf("keys of %s = %+v, want one imported key with selector %s", domain, d.Keys, c.want)
 		}
 	}
 	doc := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/customer.example", ""))
 	if len(doc.Data.Selectors) != 1 || doc.Data.Key != pem {
-		t.Errorf("%+v", doc)
+		t.Errorf("signing document = %+v, want only the imported key", doc)
 	}
 	h.AddDelegatedDomain("acme", "send.other.example")
 	generated := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/send.other.example", ""))
 	if a := h.As("tenant:globex", "POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{PrivateKey: pem}}})); a.Code != http.StatusForbidden {
-		t.Errorf("another tenant's: %d %s", a.Code, a.Body)
+		t.Errorf("tenant importing another tenant's key = %d %s, want 403", a.Code, a.Body)
 	}
 	for name, body := range map[string]string{
-		"one of authd's": servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "", PrivateKey: generated.Data.Key}}}),
-		"half of them":   servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Pool: "both", Keys: []api.NewKey{{Selector: "", PrivateKey: pem}}}),
-		"a wrong slot":   servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "k2", PrivateKey: pem}}}),
-		"a bad selector": servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "delegated", Keys: []api.NewKey{{Selector: "S 1", PrivateKey: pem}}}),
-		"two of a kind":  servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "", PrivateKey: pem}, {Selector: "", PrivateKey: pem}}}),
+		"key generated by authd":     servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "", PrivateKey: generated.Data.Key}}}),
+		"only one of two algorithms": servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Pool: "both", Keys: []api.NewKey{{Selector: "", PrivateKey: pem}}}),
+		"a wrong slot":               servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "k2", PrivateKey: pem}}}),
+		"a bad selector":             servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "delegated", Keys: []api.NewKey{{Selector: "S 1", PrivateKey: pem}}}),
+		"two keys of one algorithm":  servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "", PrivateKey: pem}, {Selector: "", PrivateKey: pem}}}),
 	} {
 		if a := h.Do("POST", "/v1/domains", body); a.Code/100 != 4 || !strings.HasPrefix(a.Problem.Field, "keys") {
-			t.Errorf("%s: %d %s", name, a.Code, a.Body)
+			t.Errorf("%s: adding the domain = %d %s, want 4xx for field keys", name, a.Code, a.Body)
 		}
 	}
 }
@@ -152,10 +152,10 @@ func TestKeyGenerationTimeoutChangesNothing(t *testing.T) {
 	defer cancel()
 	a := h.DoContext(ctx, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated"}`)
 	if a.Code != http.StatusServiceUnavailable || a.Problem.Code != "no_keys" || a.Header().Get("Retry-After") == "" {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("adding a domain without available keys = %d %s, want 503 no_keys with Retry-After", a.Code, a.Body)
 	}
 	if string(before) != string(h.Snapshot()) {
-		t.Error("something changed")
+		t.Error("the failed request changed the state")
 	}
 }
 
@@ -172,26 +172,26 @@ func TestSigningDocumentMatchesVaultFormat(t *testing.T) {
 		}
 		for member, want := range map[string]string{"lease_id": `""`, "renewable": "false", "lease_duration": "0", "wrap_info": "null", "warnings": "null", "auth": "null"} {
 			if string(raw[member]) != want {
-				t.Errorf("%s: %s is %s", name, member, raw[member])
+				t.Errorf("%s: member %s = %s, want %s", name, member, raw[member], want)
 			}
 		}
 		doc := servertest.Decode[api.VaultSigningReply](h, reply)
 		if len(doc.RequestID) != 36 || len(doc.Data.Selectors) != 2 || doc.Data.Domain != "customer.example" {
-			t.Fatalf("%+v", doc)
+			t.Fatalf("document = %+v, want a 36-character request ID and 2 keys of customer.example", doc)
 		}
 		rsa, ed := doc.Data.Selectors[0], doc.Data.Selectors[1]
 		if rsa.Selector != "k1" || rsa.Algorithm != "rsa" || rsa.Bits != 2048 || !strings.HasPrefix(string(rsa.Key), "-----BEGIN PRIVATE KEY-----") || rsa.Domain != "customer.example" {
-			t.Errorf("%+v", rsa)
+			t.Errorf("first key = %+v, want k1 as a 2048-bit RSA key in PEM", rsa)
 		}
 		if ed.Selector != "k-ed1" || ed.Algorithm != "ed25519" || len(strings.TrimSpace(string(ed.Key))) != 44 || strings.Contains(string(ed.Key), "BEGIN") {
-			t.Errorf("%+v", ed)
+			t.Errorf("second key = %+v, want k-ed1 as an Ed25519 seed in base64", ed)
 		}
 		if doc.Data.Selector != "k1" || doc.Data.Key != rsa.Key {
-			t.Errorf("the first key is not at the top: %+v", doc.Data)
+			t.Errorf("document data = %+v, want the first key repeated at the top level", doc.Data)
 		}
 		pair, err := keys.ParsePrivate(string(rsa.Key))
 		if err != nil || pair.Payload() != d.Keys[0].PublicKey || !strings.HasSuffix(pair.Payload(), rsa.PublicKey) {
-			t.Errorf("the key is not the one in DNS: %v", err)
+			t.Errorf("delivered key does not match the published one (parse error: %v)", err)
 		}
 	}
 }
@@ -204,14 +204,14 @@ func TestKeyFetchDistinguishesPendingFromUnknown(t *testing.T) {
 		t.Helper()
 		doc := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+domain, ""))
 		if doc.Data.Selectors == nil || len(doc.Data.Selectors) != 0 || doc.Data.Key != "" || doc.Data.Reason == "" {
-			t.Errorf("%s: %+v", domain, doc.Data)
+			t.Errorf("document for %s = %+v, want an empty key list and a reason", domain, doc.Data)
 		}
 	}
 	checkRejected := func(domain string) {
 		t.Helper()
 		a := h.As("signer", "GET", "/v1/dkim/"+domain, "")
 		if a.Code != http.StatusNotFound || !strings.HasPrefix(a.Body.String(), `{"errors":["`+api.CodeNoSigner+`: `) || a.Header().Get("Content-Type") != "application/json" {
-			t.Errorf("%s: %d %s", domain, a.Code, a.Body)
+			t.Errorf("key fetch for %s = %d %s, want 404 in Vault's error format", domain, a.Code, a.Body)
 		}
 	}
 	h.SetVerification(true)
@@ -236,7 +236,7 @@ func TestKeyFetchDistinguishesPendingFromUnknown(t *testing.T) {
 	for _, issue := range []cluster.Issue{{Code: "leader", Message: "no leader"}, {Code: "state", Message: "behind"}} {
 		h.NodeIssues = []cluster.Issue{issue}
 		if a := h.As("signer", "GET", "/v1/dkim/nobody.example", ""); a.Code != http.StatusServiceUnavailable || a.Header().Get("Retry-After") == "" {
-			t.Errorf("%s: %d %s", issue.Code, a.Code, a.Body)
+			t.Errorf("key fetch during issue %s = %d %s, want 503 with Retry-After", issue.Code, a.Code, a.Body)
 		}
 		checkDeferred("send.customer.example")
 	}
@@ -248,7 +248,7 @@ func TestVaultTokenHeaderIsAccepted(t *testing.T) {
 	r := servertest.NewRequest("GET", "/v1/dkim//customer.example", "")
 	r.Header.Set("X-Vault-Token", h.Tokens["signer"])
 	if a := h.Send(r); a.Code != http.StatusOK {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("key fetch with X-Vault-Token = %d %s, want 200", a.Code, a.Body)
 	}
 }
 
@@ -260,10 +260,10 @@ func TestTenantGetsItsOwnKeys(t *testing.T) {
 	a := servertest.Decode[api.VaultSigningReply](h, h.As("tenant:acme", "GET", "/v1/dkim/customer.example", ""))
 	b := servertest.Decode[api.VaultSigningReply](h, h.As("tenant:globex", "GET", "/v1/dkim/customer.example", ""))
 	if len(a.Data.Selectors) != 1 || len(b.Data.Selectors) != 1 || a.Data.Key == b.Data.Key || b.Data.Selector != other.Keys[0].Selector || a.Data.Selector == b.Data.Selector {
-		t.Errorf("%+v\n%+v", a.Data.Selector, b.Data.Selector)
+		t.Errorf("tenants got selectors %s and %s, want one different key each", a.Data.Selector, b.Data.Selector)
 	}
 	if unscoped := servertest.Decode[api.VaultSigningReply](h, h.As("signer", "GET", "/v1/dkim/customer.example", "")); unscoped.Data.Key != a.Data.Key {
-		t.Error("a signer does not get the oldest domain's key")
+		t.Error("a signer without a tenant did not get the oldest domain's key")
 	}
 }
 
@@ -272,7 +272,7 @@ func TestKeyDecryptionFailureIsLogged(t *testing.T) {
 	h.AddDomain("acme", "customer.example", "cname")
 	h.FailReads = true
 	a := h.Do("GET", "/v1/dkim/customer.example", "")
-	if a.Code != http.StatusInternalServerError || !strings.Contains(h.LogBuffer.String(), "opening a signing key") {
-		t.Errorf("%d %s\n%s", a.Code, a.Body, h.LogBuffer)
+	if a.Code != http.StatusInternalServerError || !strings.Contains(h.LogBuffer.String(), "cannot decrypt signing key") {
+		t.Errorf("key fetch = %d %s, want 500 and a logged error; log:\n%s", a.Code, a.Body, h.LogBuffer)
 	}
 }

@@ -27,31 +27,31 @@ func TestPastedKeyDomainReportsNeededRecords(t *testing.T) {
 	h.SetVerification(true)
 	d := h.AddDomain("acme", "customer.example", "cname")
 	if r := d.Records[0]; r.TXTValue != d.Keys[0].PublicKey || strings.ReplaceAll(strings.Trim(r.QuotedTXTValue, `"`), `" "`, "") != r.TXTValue || strings.Count(r.QuotedTXTValue, `"`) != 4 {
-		t.Errorf("the key to paste: %+v", r)
+		t.Errorf("first record = %+v, want the first key's TXT value, also quoted as two strings", r)
 	}
 	if d.Records[2].TXTValue != "" || d.NeedsRecord != nil {
-		t.Errorf("there is no third key yet, and the domain is %s: %+v, %+v", d.State, d.Records[2], d.NeedsRecord)
+		t.Errorf("%s domain has third record %+v and needs %+v, want no TXT value and no needed record", d.State, d.Records[2], d.NeedsRecord)
 	}
 	h.ObserveDKIMRecords("customer.example", observedPastedKey)
 	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
 	if d.NeedsRecord != nil || d.State != "verified" {
-		t.Errorf("the customer has added the first record a moment ago, and the domain is %s and asks for %+v", d.State, d.NeedsRecord)
+		t.Errorf("after the first record was pasted, domain is %s and needs %+v, want verified and no needed record", d.State, d.NeedsRecord)
 	}
 	h.AdvanceTime(70 * 24 * time.Hour)
 	h.ObserveDKIMRecords("customer.example", observedPastedKey, state.ObservedRecord{Status: state.StatusWrong})
 	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
 	want := []string{"k2._domainkey.customer.example", "k3._domainkey.customer.example"}
 	if d.NeedsRecord == nil || !slices.Equal(d.NeedsRecord.Records, want) || d.NeedsRecord.DueAt == nil || !d.UsableForSigning {
-		t.Errorf("needs %+v, usable %t", d.NeedsRecord, d.UsableForSigning)
+		t.Errorf("after 70 days, needed record = %+v, usable = %t, want %q with a due time, and true", d.NeedsRecord, d.UsableForSigning, want)
 	}
 	last := d.Records[len(d.Records)-2:]
 	if last[0].Purpose != "mx" || last[0].Value != "10 mx1.p-dns.test." || last[1].Purpose != "spf" ||
 		last[1].Value != `"v=spf1 include:default.spf.p-dns.test ~all"` || last[1].Name != "k-bounce.customer.example" {
-		t.Errorf("for the bounce host: %+v", last)
+		t.Errorf("bounce host records = %+v, want the pool's MX and an SPF include", last)
 	}
 	a := h.Do("POST", "/v1/domains/customer.example/rotate", `{}`)
 	if a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "before its customer adds the DNS record k2._domainkey.customer.example or k3.") {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("rotate = %d %s, want 409 naming the missing records", a.Code, a.Body)
 	}
 }
 
@@ -65,7 +65,7 @@ func TestKeyReplacedInSameSlotIsTemporarilyUnverifiable(t *testing.T) {
 		return servertest.Decode[api.VaultSigningReply](h, h.As("signer", "GET", "/v1/dkim/customer.example", "")).Data
 	}
 	if s := document(); s.Unverifiable || !s.DKIMAligns || s.SPFAligns || !strings.HasSuffix(s.BounceHost, ".bounce.p-dns.test") {
-		t.Errorf("before: %+v", s)
+		t.Errorf("document before the emergency = %+v, want it verifiable with DKIM but not SPF alignment", s)
 	}
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/customer.example/rotate", `{"emergency":true,"reason":"stolen"}`)
 	id := h.DomainByName("customer.example").ID
@@ -76,16 +76,16 @@ func TestKeyReplacedInSameSlotIsTemporarilyUnverifiable(t *testing.T) {
 	old := document().Selector
 	h.MustApply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &materials[0]})
 	if s := document(); !s.Unverifiable || s.DKIMAligns || s.Selector != old || !strings.Contains(materials[0].Payload, "p="+s.Selectors[0].PublicKey) {
-		t.Errorf("the new key at the old selector: unverifiable %t, selector %s", s.Unverifiable, s.Selector)
+		t.Errorf("new key has unverifiable = %t and selector %s, want true and %s", s.Unverifiable, s.Selector, old)
 	}
 	h.MustApply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: materials[0].ID}})
 	h.AdvanceTime(time.Hour)
 	if !document().Unverifiable {
-		t.Error("an hour later, mail servers may still sign with the old key")
+		t.Error("key is verifiable after an hour, want unverifiable while the old key may be cached")
 	}
 	h.AdvanceTime(48 * time.Hour)
 	if s := document(); s.Unverifiable || !s.DKIMAligns {
-		t.Error("two days later, receivers cannot verify it yet")
+		t.Error("key is unverifiable or unaligned after two days, want verifiable and aligned")
 	}
 }
 
@@ -99,7 +99,7 @@ func TestManualRotationChecksStandbyRecord(t *testing.T) {
 	h.AdvanceTime(3 * time.Hour)
 	a := h.Do("POST", "/v1/domains/customer.example/rotate", `{}`)
 	if a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "k2._domainkey.customer.example of the next key is not in the customer's DNS any more") || len(h.RequestedChecks) != 1 {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("rotate = %d %s, want 409 naming the missing record, and one requested check", a.Code, a.Body)
 	}
 	h.DNS.Err = errors.New("no answer in time")
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/customer.example/rotate", `{}`)
@@ -121,7 +121,7 @@ func TestBulkRotationReportsCustomerActions(t *testing.T) {
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`))
 	h.AdvanceRotations()
 	if r = h.GetRotation(r.ID); r.State != "running" || r.NeedsRecord != 1 || r.RemainingTXTKeys != 1 || r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "as TXT records") {
-		t.Errorf("%+v", r)
+		t.Errorf("rotation = %+v, want it running with one needed record, one remaining TXT key and no end of exposure", r)
 	}
 	for _, o := range servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains", "")).Items {
 		wantWait, record := "customer_record_missing", "k2._domainkey.one.example"
@@ -129,12 +129,12 @@ func TestBulkRotationReportsCustomerActions(t *testing.T) {
 			wantWait, record = "customer_record_still_there", "k1._domainkey.two.example"
 		}
 		if o.WaitsFor != wantWait || len(o.Records) == 0 || o.Records[0] != record || o.SPFAligns == nil || *o.SPFAligns {
-			t.Errorf("%+v", o)
+			t.Errorf("outcome = %+v, want %s for %s without SPF alignment", o, wantWait, record)
 		}
 	}
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/two.example", ""))
 	if r := d.Records[0]; !r.SafeToRemove || r.AdviceData == nil || r.AdviceData.Code != "key-old" || d.Records[1].SafeToRemove {
-		t.Errorf("the stolen key's record: %+v", r)
+		t.Errorf("stolen key's record = %+v, want it alone safe to remove, with advice key-old", r)
 	}
 }
 
@@ -158,17 +158,17 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 		t.Errorf("also_signs with an unknown domain = %d %s, want 422", a.Code, a.Body)
 	}
 	if got := signingDomains("signer"); !slices.Equal(got, []string{"send.customer.example"}) {
-		t.Errorf("without the platform's domain: %s", got)
+		t.Errorf("signing domains without a cosigner = %s, want only send.customer.example", got)
 	}
 	h.AddDomain("globex", "platform.example", "cname")
 	if p := setCosigner("platform.example"); slices.ContainsFunc(p.Warnings, func(w string) bool { return strings.Contains(w, "also_signs") }) {
-		t.Errorf("%s", p.Warnings)
+		t.Errorf("pool warnings = %s, want none about also_signs", p.Warnings)
 	}
 	if got := signingDomains("signer"); !slices.Equal(got, []string{"send.customer.example", "platform.example"}) {
-		t.Errorf("mail is signed by %s", got)
+		t.Errorf("signing domains = %s, want send.customer.example and platform.example", got)
 	}
 	if got := signingDomains("tenant:acme"); !slices.Equal(got, []string{"send.customer.example"}) {
-		t.Errorf("a tenant's token gets keys of %s", got)
+		t.Errorf("signing domains for a tenant's token = %s, want only send.customer.example", got)
 	}
 	// Mail servers for the whole pool cosign as the platform, but those of a single tenant do not.
 	platform := h.DomainByName("platform.example")
@@ -184,14 +184,14 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 		h.Tokens["keyless"] = h.AddToken(token)
 		feed := h.As("limited", "GET", "/v1/dkim/changes", "").Body.String()
 		if got := slices.Contains(signingDomains("limited"), "platform.example"); got != wholePool || strings.Contains(feed, "platform.example") != wholePool {
-			t.Errorf("for the whole pool is %v: the token gets the platform's key: %v, and hears %s", wholePool, got, feed)
+			t.Errorf("token gets the platform's key = %v with feed %s, want the key and a feed entry = %v", got, feed, wholePool)
 		}
 		if a := h.As("keyless", "POST", "/v1/signatures", servertest.MustJSON(t, asPlatform)); (a.Code == http.StatusOK) != wholePool {
-			t.Errorf("for the whole pool is %v: a node signs: %d %s", wholePool, a.Code, a.Body)
+			t.Errorf("remote signing as the platform = %d %s, want success = %v", a.Code, a.Body, wholePool)
 		}
 	}
 	if a := h.Do("PATCH", "/v1/pools/default", `{"also_signs":"no name"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "also_signs" {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("also_signs with an invalid name = %d %s, want 422", a.Code, a.Body)
 	}
 }
 
@@ -211,7 +211,7 @@ func TestNoRemovalAdviceForUnprovenDomain(t *testing.T) {
 			got = r.AdviceData.Code
 		}
 		if got != want || d.Records[0].SafeToRemove != proven || (d.VerifiedAt != nil) != proven {
-			t.Errorf("proven %t: the advice is %q, want %q: %+v", proven, got, want, d.Records[0])
+			t.Errorf("proven = %t: advice = %q, want %q; record: %+v", proven, got, want, d.Records[0])
 		}
 	}
 }

@@ -234,7 +234,7 @@ func (b *AddDomainBuilder) buildBase(c newDomain) (state.AddDomain, error) {
 	if command.ID == (state.ID{}) {
 		// An imported ID is already in the customer's DNS and must be kept.
 		if command.ID, err = b.Keyring.NewDomainID(c.Name, c.Tenant); err != nil {
-			return command, fmt.Errorf("drawing an ID: %w", err)
+			return command, fmt.Errorf("generate domain ID: %w", err)
 		}
 	}
 	for i, k := range c.imported {
@@ -254,7 +254,7 @@ func keyGenerationError(n zone.Name, err error) error {
 		return request.Errorf(http.StatusServiceUnavailable, api.CodeNoKeys, "",
 			"no key for %s was ready in time; this attempt changed nothing; try again", n.Host()).WithHeader("Retry-After", "5")
 	}
-	return fmt.Errorf("making keys for %s: %w", n, err)
+	return fmt.Errorf("generate keys for %s: %w", n, err)
 }
 
 func parseMode(text string) (zone.Mode, error) {

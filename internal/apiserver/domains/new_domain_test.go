@@ -13,9 +13,9 @@ func TestImportSelectorRejectsWrongAlgorithm(t *testing.T) {
 	c := newDomain{poolAlgorithms: []keys.Algorithm{keys.RSA2048, keys.Ed25519}}
 	c.Mode, c.Names.DKIM = zone.ModeCNAME, []string{"r1", "r2", "e1", "e2"}
 	if slot, err := c.importSelector("e2", keys.Ed25519); err != nil || slot != keys.SlotLabel(keys.Ed25519, 2) {
-		t.Errorf("%q, %v", slot, err)
+		t.Errorf("importSelector(e2, Ed25519) = %q, %v, want the second Ed25519 slot", slot, err)
 	}
 	if slot, err := c.importSelector("e2", keys.RSA2048); err == nil {
-		t.Errorf("an RSA key at e2 gets slot %s", slot)
+		t.Errorf("importSelector(e2, RSA2048) = %s, want an error", slot)
 	}
 }

@@ -26,18 +26,18 @@ func TestOverviewListsDomainsNeedingAttention(t *testing.T) {
 	} {
 		got := servertest.Decode[api.Overview](h, h.As(scope, "GET", "/v1/overview", ""))
 		if got.Domains != want || len(got.NeedsAttention) != want.Incomplete || got.HasMore {
-			t.Errorf("%s sees %+v, and %d domains that need somebody; want %+v", scope, got.Domains, len(got.NeedsAttention), want)
+			t.Errorf("overview for %s has counts %+v and %d domains needing attention, want %+v", scope, got.Domains, len(got.NeedsAttention), want)
 		}
 	}
 	list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?incomplete=true", ""))
 	if len(list.Items) != 2 {
-		t.Errorf("%d domains are listed as incomplete, not 2", len(list.Items))
+		t.Errorf("listed %d incomplete domains, want 2", len(list.Items))
 	}
 	for i := range domains.MaxAttentionDomains {
 		h.ObserveRecords(h.AddDomain("acme", fmt.Sprintf("more-%d.example", i), "cname"), state.StatusFound, state.StatusMissing)
 	}
 	if got := servertest.Decode[api.Overview](h, h.MustDo(http.StatusOK, "GET", "/v1/overview", "")); len(got.NeedsAttention) != domains.MaxAttentionDomains || !got.HasMore {
-		t.Errorf("%d domains of %d are shown, more: %t", len(got.NeedsAttention), got.Domains.Incomplete, got.HasMore)
+		t.Errorf("overview lists %d of %d domains with HasMore = %t, want %d and true", len(got.NeedsAttention), got.Domains.Incomplete, got.HasMore, domains.MaxAttentionDomains)
 	}
 }
 
@@ -75,11 +75,11 @@ func TestSearchMatchesAndIsolatesTenants(t *testing.T) {
 		{"admin", "%20", ""},
 	} {
 		if got := search(c.scope, c.text); got != c.want {
-			t.Errorf("%s finds %q for %q, want %q", c.scope, got, c.text, c.want)
+			t.Errorf("search for %q as %s = %q, want %q", c.text, c.scope, got, c.want)
 		}
 	}
 	if got := h.Do("GET", "/v1/search", "").Code; got != http.StatusUnprocessableEntity {
-		t.Errorf("nothing to look for: %d", got)
+		t.Errorf("search without a query = %d, want 422", got)
 	}
 }
 
@@ -93,7 +93,7 @@ func TestSearchFindsVerifiedDomainsFirst(t *testing.T) {
 	}
 	found := servertest.Decode[api.SearchResults](h, h.MustDo(http.StatusOK, "GET", "/v1/search?q=initech", ""))
 	if len(found.Domains) != domains.MaxSearchResults || !found.HasMore || found.Domains[0].Tenant != "acme" {
-		t.Errorf("%d domains, the first of %s, more: %t", len(found.Domains), found.Domains[0].Tenant, found.HasMore)
+		t.Errorf("search found %d domains, the first of tenant %s, with HasMore = %t, want %d, acme and true", len(found.Domains), found.Domains[0].Tenant, found.HasMore, domains.MaxSearchResults)
 	}
 }
 
@@ -116,16 +116,16 @@ func TestAuditLogListsLatestFirst(t *testing.T) {
 			query = fmt.Sprintf("?latest=true&limit=2&before=%d", *page.Next)
 		}
 		if len(backward) != len(forward.Items) || len(backward) == 0 {
-			t.Fatalf("%s: %d changes backwards, %d forwards", scope, len(backward), len(forward.Items))
+			t.Fatalf("%s: listed %d events backward and %d forward, want the same nonzero number", scope, len(backward), len(forward.Items))
 		}
 		for i, e := range forward.Items {
 			if backward[len(backward)-1-i] != e.Seq {
-				t.Errorf("%s: change %d of the list is %d, not %d", scope, i, backward[len(backward)-1-i], e.Seq)
+				t.Errorf("%s: event %d from the end of the backward list has seq %d, want %d", scope, i, backward[len(backward)-1-i], e.Seq)
 			}
 		}
 	}
 	if got := h.Do("GET", "/v1/audit?latest=true&after=3", "").Code; got != http.StatusUnprocessableEntity {
-		t.Errorf("after and latest: %d", got)
+		t.Errorf("GET /v1/audit with both after and latest = %d, want 422", got)
 	}
 }
 
@@ -133,7 +133,7 @@ func TestEveryTokenCanShowItself(t *testing.T) {
 	h := newFixture(t)
 	for scope := range h.Tokens {
 		if got := servertest.Decode[api.Token](h, h.As(scope, "GET", "/v1/tokens/self", "")); strings.TrimSuffix(got.Scope, ":postmark") != scope || got.ID == "" {
-			t.Errorf("the token of scope %s is shown as %+v", scope, got)
+			t.Errorf("GET /v1/tokens/self = %+v, want an ID and scope %s", got, scope)
 		}
 	}
 }
@@ -159,11 +159,11 @@ func TestAuditLogFiltersByTypeAndActor(t *testing.T) {
 			got := servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000&"+query+order, "")).Items
 			for _, e := range got {
 				if !matches(e) {
-					t.Errorf("%s%s lists %s by %s", query, order, e.Type, e.Actor)
+					t.Errorf("filter %s%s listed %s by %s, which does not match", query, order, e.Type, e.Actor)
 				}
 			}
 			if len(got) != want || want == 0 && !strings.Contains(query, "key") {
-				t.Errorf("%s%s lists %d changes of %d", query, order, len(got), want)
+				t.Errorf("filter %s%s listed %d events, want %d, and at least one unless it is for keys", query, order, len(got), want)
 			}
 		}
 	}

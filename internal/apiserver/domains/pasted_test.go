@@ -20,7 +20,7 @@ func (h *fixture) importWithKey(domain, mode string) api.Domain {
 		Tenant: "acme", Domain: domain, Mode: mode, Keys: []api.NewKey{{PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 	}}}})))
 	if out.Added != 1 {
-		h.Fatalf("%+v", out.Results[0].Problem)
+		h.Fatalf("import did not add the domain: %+v", out.Results[0].Problem)
 	}
 	return h.GetDomainAs("admin", domain)
 }
@@ -32,12 +32,12 @@ func TestImportedDomainIsUnknownUntilChecked(t *testing.T) {
 		h := newFixture(t)
 		d := h.importWithKey("moved.customer.example", mode)
 		if m := d.Mail; m.State != api.MailUnknown || m.Problem.Code != "dns_unchecked" || len(h.RequestedChecks) != 1 {
-			t.Errorf("%s, unseen: %+v, %+v; checks asked for: %d", mode, m, m.Problem, len(h.RequestedChecks))
+			t.Errorf("%s: mail before a check = %+v, %+v with %d requested checks, want unknown, dns_unchecked and 1", mode, m, m.Problem, len(h.RequestedChecks))
 		}
 		h.SetCustomerRecords(d, "")
 		h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
 		if m := h.GetDomainAs("admin", d.ID).Mail; m.State != api.MailReady {
-			t.Errorf("%s, seen: %+v, %+v", mode, m, m.Problem)
+			t.Errorf("%s: mail after a check = %+v, %+v, want ready", mode, m, m.Problem)
 		}
 	}
 }
@@ -57,21 +57,21 @@ func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 	v := servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
 	required := v.Domain.CustomerRecords()
 	if required[0].Type != "TXT" || required[0].UnquotedValue() != keystest.Pair(61).Payload() || required[0].Status != "found" {
-		t.Errorf("the record that is there: %+v", required[0])
+		t.Errorf("existing record = %+v, want the pasted TXT record with status found", required[0])
 	}
 	if r := required[1]; r.Type != "CNAME" || r.AdviceData == nil || r.AdviceData.Values["type"] != "CNAME" || r.AdviceData.Values["value"]+"." != next.Value || v.Domain.SetupDone {
-		t.Errorf("the record to add: %+v, done: %t", r, v.Domain.SetupDone)
+		t.Errorf("next record = %+v with SetupDone = %t, want advice to add a CNAME to %s, and false", r, v.Domain.SetupDone, next.Value)
 	}
 	steps := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet", "")).Text
 	page := h.RequestSetup(h.AddSetupLink(d.Domain)).Body.String()
 	for name, text := range map[string]string{"the steps": steps, "the page's data": page} {
 		if !strings.Contains(text, strings.TrimSuffix(next.Value, ".")) {
-			t.Errorf("%s lack %s: %s", name, next.Value, text)
+			t.Errorf("%s: missing %s in %s", name, next.Value, text)
 		}
 	}
 	h.SetCustomerRecords(d, old.Name)
 	if v = servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")); !v.Complete || !v.Domain.SetupDone {
-		t.Errorf("with the CNAMEs: %s", v.Detail)
+		t.Errorf("verify with all CNAMEs = %q, want a complete setup", v.Detail)
 	}
 }
 
@@ -84,7 +84,7 @@ func TestPastedKeyWithoutProofIsNotVerified(t *testing.T) {
 	h.ObserveDKIMRecords("customer.example", state.ObservedRecord{Status: state.StatusFound, TXTKeyID: 1, TXTKeyChecksum: 1})
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
 	if d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code != "not_verified" || d.Mail.Problem.Responsible != api.ResponsibleOperator {
-		t.Errorf("%+v", d.Mail.Problem)
+		t.Errorf("problem = %+v, want not_verified for the operator", d.Mail.Problem)
 	}
 }
 
@@ -98,13 +98,13 @@ func TestOnlyAdminCanImportShortKey(t *testing.T) {
 	item := api.NewDomain{Tenant: "acme", Domain: "customer.example", Mode: "cname", Names: &api.CNAMELabels{DKIM: []string{"postal-abc123", "k2", "k3"}}, Keys: []api.NewKey{{Selector: "postal-abc123", PrivateKey: api.SecretString(old)}}}
 	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{{NewDomain: item}}})))
 	if out.Added != 1 {
-		t.Fatalf("%+v", out.Results[0].Problem)
+		t.Fatalf("import did not add the domain: %+v", out.Results[0].Problem)
 	}
 	if d := h.GetDomainAs("admin", "customer.example"); d.State != "verified" || d.Keys != nil && d.Keys[0].Stage != "active" {
-		t.Errorf("%+v", d)
+		t.Errorf("imported domain = %+v, want it verified with an active key", d)
 	}
 	item.Domain = "other.example"
 	if a := h.As("tenant:acme", "POST", "/v1/domains", servertest.MustJSON(t, item)); a.Code != http.StatusForbidden || !strings.Contains(a.Body.String(), "only an admin") {
-		t.Errorf("by a tenant: %d %s", a.Code, a.Body)
+		t.Errorf("import by a tenant = %d %s, want 403", a.Code, a.Body)
 	}
 }

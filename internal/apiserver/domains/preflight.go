@@ -49,7 +49,7 @@ func (c *DNSChecker) Preflight(ctx context.Context, st state.State, tenant strin
 		return api.Preflight{}, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "no name server could be asked about %s: %s", n.Host(), err)
 	}
 	if err != nil {
-		return api.Preflight{}, fmt.Errorf("checking the DNS of %s: %w", n.Host(), err)
+		return api.Preflight{}, fmt.Errorf("check DNS of %s: %w", n.Host(), err)
 	}
 	out := api.Preflight{
 		Domain: found.Name, Zone: found.Zone, NameServers: found.NameServers, CAA: found.CAA, DMARC: found.DMARC,

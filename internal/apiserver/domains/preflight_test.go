@@ -20,23 +20,23 @@ func TestPreflightHidesOtherTenantsDomains(t *testing.T) {
 	found := servertest.Decode[api.Preflight](h, before)
 	if found.Zone != "customer.example" || len(found.NameServers) != 1 || len(found.ConflictingRecords) != 1 ||
 		!slices.ContainsFunc(found.Notes, func(n string) bool { return strings.Contains(n, "name servers answer") }) {
-		t.Errorf("%s", before.Body)
+		t.Errorf("preflight = %s, want zone customer.example with one name server, one conflict and a note about it", before.Body)
 	}
 	h.AddDomain("acme", "send.customer.example", "delegated")
 	if after := h.As("tenant:globex", "GET", path, ""); after.Body.String() != before.Body.String() {
-		t.Errorf("another tenant's domain shows:\n%s\n%s", before.Body, after.Body)
+		t.Errorf("preflight after another tenant added the name:\n%s\nwant it unchanged:\n%s", after.Body, before.Body)
 	}
 }
 
 func TestPreflightErrors(t *testing.T) {
 	h := newFixture(t)
 	if a := h.Do("GET", "/v1/preflight/not%20a%20name", ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "name" {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("preflight of an invalid name = %d %s, want 422 for field name", a.Code, a.Body)
 	}
 	h.MustDo(http.StatusUnprocessableEntity, "GET", "/v1/preflight/send.customer.example?mode=mx", "")
 	h.DNS.Err = errors.New("no resolver answered")
 	if a := h.Do("GET", "/v1/preflight/send.customer.example", ""); a.Code != http.StatusBadGateway || a.Problem.Code != api.CodeUpstreamDNSFailure {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("preflight without DNS answers = %d %s, want 502", a.Code, a.Body)
 	}
 }
 
@@ -47,8 +47,8 @@ func TestDelegationAdviceWarnsAboutConflicts(t *testing.T) {
 		dns                  func(*servertest.FakeCustomerDNS)
 		snippet, explanation string // expected fragments; empty if nothing would break
 	}{
-		"nothing is there": {func(p *servertest.FakeCustomerDNS) {}, "", ""},
-		"a text is there": {func(p *servertest.FakeCustomerDNS) {
+		"no existing records": {func(p *servertest.FakeCustomerDNS) {}, "", ""},
+		"existing TXT record": {func(p *servertest.FakeCustomerDNS) {
 			p.TXT = func(name string) []string {
 				if name == "send.customer.example" {
 					return []string{"a service of the customer's"}
@@ -56,7 +56,7 @@ func TestDelegationAdviceWarnsAboutConflicts(t *testing.T) {
 				return nil
 			}
 		}, "There are other records at send.customer.example", "There are other records at send.customer.example"},
-		"nobody answers": {func(p *servertest.FakeCustomerDNS) { p.Err = errors.New("no server answers") }, "We cannot see whether there are more names below send.customer.example", "do not answer"},
+		"unresponsive name servers": {func(p *servertest.FakeCustomerDNS) { p.Err = errors.New("no server answers") }, "We cannot see whether there are more names below send.customer.example", "do not answer"},
 	} {
 		h := newFixture(t)
 		h.SetVerification(true)
@@ -66,11 +66,11 @@ func TestDelegationAdviceWarnsAboutConflicts(t *testing.T) {
 			text := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format="+format, "")).Text
 			warns := strings.Contains(text, "would disable") || strings.Contains(text, "stop working")
 			if !strings.Contains(text, c.snippet) || warns != (c.snippet != "") {
-				t.Errorf("%s, %s: want %q:\n%s", name, format, c.snippet, text)
+				t.Errorf("%s: %s snippet =\n%s\nwant the warning %q", name, format, text, c.snippet)
 			}
 		}
 		if p := h.Explain("send.customer.example").Problem; p == nil || !strings.Contains(p.Message+" "+p.Remedy, c.explanation) || strings.Contains(p.Remedy, "preflight") || c.explanation == "" && strings.Contains(p.Remedy, "ends") {
-			t.Errorf("%s: want %q, got %+v", name, c.explanation, p)
+			t.Errorf("%s: explained problem = %+v, want one with %q", name, p, c.explanation)
 		}
 	}
 }

@@ -17,35 +17,35 @@ func TestMassDeletionRequiresConfirmation(t *testing.T) {
 	now, self := h.Now, servertest.Decode[api.Token](h, h.MustDo(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
 	for i := range domains.MaxUnconfirmedRemovals {
 		if p := h.Handler.Domains().AllowRemoval("t1", fmt.Sprint("tenant", i%3), 0, now); p != nil {
-			t.Fatalf("removal %d: %v", i, p)
+			t.Fatalf("deletion %d = %v, want it allowed", i, p)
 		}
 	}
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	h.Handler.Domains().ShareRemovalCount(self, "t1")
 	a := h.Do("DELETE", "/v1/domains/"+d.ID, "")
 	if a.Code != http.StatusConflict || a.Problem.Code != api.CodeConfirmCountRequired || !strings.Contains(a.Problem.Detail, "100 domains of 3 tenants") {
-		t.Fatalf("%d %s", a.Code, a.Body)
+		t.Fatalf("deletion 101 = %d %s, want 409 asking for confirmation", a.Code, a.Body)
 	}
 	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.DeletionScheduledAt != nil {
-		t.Error("the domain was removed all the same")
+		t.Error("the domain was scheduled for deletion although the request was rejected")
 	}
 	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?removes=2", ""))
 	if deleted.RemovedBy != self || !h.HasMetric("authd_api_domains_removed_total 1") {
-		t.Errorf("removed by %q", deleted.RemovedBy)
+		t.Errorf("RemovedBy = %q, want %q and a metric of 1", deleted.RemovedBy, self)
 	}
 	if restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", "")); restored.RemovedBy != "" || restored.DeletionScheduledAt != nil {
-		t.Errorf("restored, it is removed by %q", restored.RemovedBy)
+		t.Errorf("RemovedBy after restoring = %q, want none and no scheduled deletion", restored.RemovedBy)
 	}
 	if p := h.Handler.Domains().AllowRemoval("t1", "a", 2, now); p != nil {
-		t.Errorf("the second of two: %v", p)
+		t.Errorf("second of two confirmed deletions = %v, want it allowed", p)
 	}
 	if p := h.Handler.Domains().AllowRemoval("t1", "a", 2, now); p == nil {
-		t.Error("a third one of two is removed")
+		t.Error("third of two confirmed deletions was allowed, want an error")
 	}
 	if p := h.Handler.Domains().AllowRemoval("t2", "a", 0, now); p != nil {
-		t.Errorf("another token: %v", p)
+		t.Errorf("deletion by another token = %v, want it allowed", p)
 	}
 	if p := h.Handler.Domains().AllowRemoval("t1", "a", 0, now.Add(domains.RemovalPeriod)); p != nil {
-		t.Errorf("an hour later: %v", p)
+		t.Errorf("deletion an hour later = %v, want it allowed", p)
 	}
 }

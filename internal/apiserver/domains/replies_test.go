@@ -18,15 +18,15 @@ func TestRepliesNeverGoToVendorBounceHost(t *testing.T) {
 		{"the platform's own mail servers", `{"mx":[{"preference":10,"host":"mx1.p-dns.test."}]}`, "10 mx1.p-dns.test."},
 		{"a mail vendor", `{"vendor":"ses","mx":[{"preference":10,"host":"feedback-smtp.eu-central-1.amazonses.com."}]}`, ""},
 		{"a mail vendor, and a host for replies", `{"vendor":"ses","replies":"mx2.p-dns.test","mx":[{"preference":10,"host":"feedback-smtp.eu-central-1.amazonses.com."}]}`, "10 mx2.p-dns.test."},
-		{"a host for replies alone", `{"replies":"mx2.p-dns.test"}`, "10 mx2.p-dns.test."},
-		{"nobody takes bounces", `{"mx":[{"preference":0,"host":"."}]}`, ""},
+		{"only a host for replies", `{"replies":"mx2.p-dns.test"}`, "10 mx2.p-dns.test."},
+		{"null MX", `{"mx":[{"preference":0,"host":"."}]}`, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h := newFixture(t)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/sends", c.pool)
 			d := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"sends"}`))
 			if d.NoReplyHost != (c.replies == "") {
-				t.Errorf("the reply about the new domain says that replies are lost: %t", d.NoReplyHost)
+				t.Errorf("NoReplyHost = %t, want %t", d.NoReplyHost, c.replies == "")
 			}
 			id, _ := state.ParseID(d.ID)
 			added, _ := h.State().Domain(id)
@@ -37,15 +37,15 @@ func TestRepliesNeverGoToVendorBounceHost(t *testing.T) {
 				}
 			}
 			if got != c.replies {
-				t.Errorf("replies go to %q, and not to %q", got, c.replies)
+				t.Errorf("apex MX = %q, want %q", got, c.replies)
 			}
 			explanation := h.MustDo(http.StatusOK, "GET", "/v1/explain/anna@send.customer.example", "").Body.String()
 			if strings.Contains(explanation, "--replies") != (c.replies == "") {
-				t.Errorf("authd check says: %s", explanation)
+				t.Errorf("explanation = %s, want a mention of --replies only if there is no reply host", explanation)
 			}
 			cnameDomain := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","pool":"sends"}`))
 			if cnameDomain.NoReplyHost {
-				t.Error("with CNAMEs, replies go to the customer's own mail host")
+				t.Error("NoReplyHost = true in CNAME mode, want false")
 			}
 		})
 	}

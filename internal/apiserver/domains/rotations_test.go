@@ -29,26 +29,26 @@ func TestBulkEmergencyTracksProgressAndStandbys(t *testing.T) {
 	body := `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"leaked"}`
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", body))
 	if r.State != "running" || r.Total != 6 || r.Done != 0 || r.OldKeyAction != "revoke" || r.Reason != "leaked" || r.ETA == nil {
-		t.Fatalf("%+v", r)
+		t.Fatalf("new rotation = %+v, want it running with 0 of 6 done, action revoke, its reason and an ETA", r)
 	}
 	h.AdvanceRotations()
 	if r = h.GetRotation(r.ID); r.State != "done" || r.Switched != 6 || r.Done != 6 || r.Standbys.Refilled != 0 || r.Standbys.Total != 6 || r.ETA != nil {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation = %+v, want it done with 6 switched, 0 of 6 standbys refilled and no ETA", r)
 	}
 	for _, id := range domainIDs {
 		h.PublishStandby(id)
 	}
 	if r = h.GetRotation(r.ID); r.Standbys != (api.StandbyProgress{Refilled: 6, Total: 6}) {
-		t.Errorf("%+v", r.Standbys)
+		t.Errorf("standby progress = %+v, want 6 of 6", r.Standbys)
 	}
 	firstPage := servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4", ""))
 	secondPage := servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4&cursor="+firstPage.Next, ""))
 	if len(firstPage.Items) != 4 || len(secondPage.Items) != 2 || secondPage.Next != "" || secondPage.Items[1].Outcome != "switched" || secondPage.Items[0].Tenant != "acme" {
-		t.Errorf("%+v\n%+v", firstPage, secondPage)
+		t.Errorf("outcome pages = %+v and %+v, want 4 and 2 switched domains of acme", firstPage, secondPage)
 	}
 	list := servertest.Decode[domains.BulkRotationList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations", ""))
 	if len(list.Items) != 1 || list.Items[0].ID != r.ID {
-		t.Errorf("%+v", list)
+		t.Errorf("rotations = %+v, want only %s", list, r.ID)
 	}
 }
 
@@ -59,23 +59,23 @@ func TestBulkRotationReportsWaitingDomains(t *testing.T) {
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.customer.example","`+b.ID+`"]},"reason":"plain"}`))
 	h.AdvanceRotations()
 	if r = h.GetRotation(r.ID); r.Waiting != 2 || r.State != "running" || r.ETA == nil || r.ETA.Unix() < h.ClusterTime+86400 || r.Domains != 2 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("rotation = %+v, want it running with 2 waiting domains and an ETA at least a day ahead", r)
 	}
 	outcomes := map[string]api.RotationOutcome{}
 	for _, o := range servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?outcome=waiting", "")).Items {
 		outcomes[o.ID] = o
 	}
 	if o := outcomes[a.ID]; !strings.Contains(o.WaitsFor, "confirm") || o.ReadyAt != nil {
-		t.Errorf("%+v", o)
+		t.Errorf("outcome with an unconfirmed standby = %+v, want a wait for confirmation without a ready time", o)
 	}
 	if o := outcomes[b.ID]; !strings.Contains(o.WaitsFor, "publish_safety") || o.ReadyAt == nil || o.ReadyAt.Unix() != h.ClusterTime+86400 {
-		t.Errorf("%+v", o)
+		t.Errorf("outcome with a confirmed standby = %+v, want a wait of one day for publish_safety", o)
 	}
 	// A rollback cancels the switches that are still pending.
 	h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID+"?reason=changed+our+mind", `{"state":"rolled_back"}`)
 	h.AdvanceRotations()
 	if r = h.GetRotation(r.ID); r.State != "done" || r.Direction != "rollback" || r.RolledBack != 2 || r.Waiting != 0 {
-		t.Errorf("%+v", r)
+		t.Errorf("rotation after rollback = %+v, want it done with 2 rolled back and none waiting", r)
 	}
 }
 
@@ -96,31 +96,31 @@ func TestBulkEmergencyReportsMailAtRisk(t *testing.T) {
 		h.RotationSignersResult = keyusage.RotationSigners{At: time.Unix(h.ClusterTime, 500), OnOldKeys: []keyusage.Signer{{Token: "mta-1"}}, UnreportedNodes: []string{"node-2"}}
 		r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"old":"`+action+`","canary":[34,100],"reason":"leaked"}`))
 		if r.ExposureEndsAt != nil || !strings.HasPrefix(r.MailAtRisk, "none: no domain has switched. Until they switch, 3 domains sign by the old key") {
-			t.Errorf("%s, at first: %v, %q", action, r.ExposureEndsAt, r.MailAtRisk)
+			t.Errorf("%s: at the start, exposure ends at %v with mail at risk %q, want no end and 3 unswitched domains", action, r.ExposureEndsAt, r.MailAtRisk)
 		}
 		h.AdvanceRotations()
 		if r = h.GetRotation(r.ID); r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "1 domain signs by the old key") {
-			t.Errorf("%s, between stages: %v, %q", action, r.ExposureEndsAt, r.MailAtRisk)
+			t.Errorf("%s: between stages, exposure ends at %v with mail at risk %q, want no end and 1 unswitched domain", action, r.ExposureEndsAt, r.MailAtRisk)
 		}
 		h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"running"}`)
 		h.AdvanceRotations()
 		r = h.GetRotation(r.ID)
 		if r.ExposureEndsAt == nil || r.ExposureEndsAt.Unix() != h.ClusterTime+want.delay+keys.TTLLong || !strings.Contains(r.MailAtRisk, want.fragment) || strings.Contains(r.MailAtRisk, "Until") {
-			t.Errorf("%s: %v, %q", action, r.ExposureEndsAt, r.MailAtRisk)
+			t.Errorf("%s: at the end, exposure ends at %v with mail at risk %q, want %d s from now and %q", action, r.ExposureEndsAt, r.MailAtRisk, want.delay+keys.TTLLong, want.fragment)
 		}
 		if len(r.SignersOnOldKey) != 1 || r.SignersCheckedAt == nil || r.SignersCheckedAt.Unix() != h.ClusterTime || len(r.UnreachableNodes) != 1 || r.Standbys.Total != 3 {
-			t.Errorf("%s: signers %v at %v, unheard %v, standbys %+v", action, r.SignersOnOldKey, r.SignersCheckedAt, r.UnreachableNodes, r.Standbys)
+			t.Errorf("%s: signers on old keys = %v at %v, unreachable nodes = %v, standbys = %+v, want 1 signer now, 1 node and 3 standbys", action, r.SignersOnOldKey, r.SignersCheckedAt, r.UnreachableNodes, r.Standbys)
 		}
 		h.RotationSignersResult.At = time.Time{}
 		if r = h.GetRotation(r.ID); r.SignersOnOldKey != nil || r.SignersCheckedAt != nil {
-			t.Errorf("%s: what is not known is %v at %v", action, r.SignersOnOldKey, r.SignersCheckedAt)
+			t.Errorf("%s: without a scan, signers on old keys = %v at %v, want nil", action, r.SignersOnOldKey, r.SignersCheckedAt)
 		}
 	}
 	h := newFixture(t)
 	h.ConfirmStandbys(h.AddDomain("acme", "a.customer.example", "delegated").ID)
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true}}`))
 	if r.MailAtRisk != "" || r.ExposureEndsAt != nil || r.SignersOnOldKey != nil {
-		t.Errorf("a plain rotation: %+v", r)
+		t.Errorf("planned rotation = %+v, want no mail at risk, exposure or signers", r)
 	}
 }
 
@@ -133,11 +133,11 @@ func TestStoreLeakRotationReportsETA(t *testing.T) {
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","reason":"leaked"}`))
 	if want := r.StartedAt.Unix() + keys.UniquePublishInterval; r.ETA == nil || r.ETA.Unix() < want || r.ETA.Unix() > want+2 {
 		// Generating 22 keys takes about a second.
-		t.Errorf("expected at %v, want about %d", r.ETA, want)
+		t.Errorf("ETA = %v, want about Unix time %d", r.ETA, want)
 	}
 	h.AdvanceRotations()
 	if r = h.GetRotation(r.ID); r.Waiting != n || r.ETA == nil {
-		t.Errorf("%+v", r)
+		t.Errorf("rotation = %+v, want %d waiting domains and an ETA", r, n)
 	}
 }
 
@@ -149,21 +149,21 @@ func TestBulkRotationCanaryPausesAndResumes(t *testing.T) {
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"pool":"default"},"drill":true,"old":"revoke","canary":[10,50,100],"pause":"1h","reason":"exercise"}`))
 	h.AdvanceRotations()
 	if r = h.GetRotation(r.ID); r.State != "paused" || r.Switched != 1 || r.Canary.Stage != 1 || r.Canary.ResumesAt == nil || r.Canary.ResumesAt.Unix() != h.ClusterTime+3600 || r.OldKeyAction != "retire" {
-		t.Fatalf("%+v", r)
+		t.Fatalf("drill = %+v, want it paused for an hour in stage 1 with 1 switched and action retire", r)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"running"}`)
 	h.AdvanceRotations()
 	if r = h.GetRotation(r.ID); r.Switched != 5 || r.Canary.Stage != 2 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("resumed drill = %+v, want stage 2 with 5 switched", r)
 	}
 	h.ClusterTime += 3600
 	h.AdvanceRotations()
 	if r = h.GetRotation(r.ID); r.State != "done" || r.Switched != 10 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("drill after the pause = %+v, want it done with 10 switched", r)
 	}
 	a := h.Do("PATCH", "/v1/rotations/"+r.ID, `{"state":"aborted"}`)
 	if a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "roll it back") {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("aborting a finished rotation = %d %s, want 409 suggesting a rollback", a.Code, a.Body)
 	}
 }
 
@@ -178,7 +178,7 @@ func TestBulkRotationHonorsIdempotencyKey(t *testing.T) {
 		ids = append(ids, servertest.Decode[api.BulkRotation](h, h.Send(r)).ID)
 	}
 	if ids[0] != ids[1] {
-		t.Errorf("%v", ids)
+		t.Errorf("rotation IDs = %v, want the same one twice", ids)
 	}
 }
 
@@ -192,14 +192,14 @@ func TestTenantAuditLogHasRotationEvents(t *testing.T) {
 	mixed := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["b.example","c.example"]},"reason":"plain"}`))
 	for _, tenant := range []string{"tenant:acme", "tenant:globex"} {
 		if a := h.As(tenant, "GET", "/v1/rotations/"+mixed.ID, ""); a.Code != http.StatusNotFound {
-			t.Errorf("%s sees a rotation of another's domain: %d", tenant, a.Code)
+			t.Errorf("GET of a rotation across tenants as %s = %d, want 404", tenant, a.Code)
 		}
 	}
 	for _, scope := range []string{`{"domains":["a.example","b.example"]}`, `{"tenant":"acme"}`} {
 		own := servertest.Decode[api.BulkRotation](h, h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":`+scope+`,"emergency":true,"reason":"leaked"}`))
 		for _, newState := range []string{"paused", "running", "aborted"} {
 			if a := h.As("tenant:acme", "PATCH", "/v1/rotations/"+own.ID, `{"state":"`+newState+`"}`); a.Code != http.StatusOK {
-				t.Fatalf("%s: %d %s", newState, a.Code, a.Body)
+				t.Fatalf("PATCH to state %s = %d %s, want 200", newState, a.Code, a.Body)
 			}
 		}
 		if scope[2] == 'd' {
@@ -211,14 +211,14 @@ func TestTenantAuditLogHasRotationEvents(t *testing.T) {
 				eventTypes = append(eventTypes, e.Type)
 			}
 			if strings.Contains(string(e.Data), mixed.ID) {
-				t.Errorf("sees one that is not its own: %+v", e)
+				t.Errorf("tenant sees event %+v of a rotation across tenants", e)
 			}
 		}
 		if len(eventTypes) != 4 || !slices.Equal(eventTypes[1:], []string{"rotation.paused", "rotation.resumed", "rotation.aborted"}) {
-			t.Errorf("%s: its audit has %q", scope, eventTypes)
+			t.Errorf("scope %s: rotation events = %q, want the start, then paused, resumed and aborted", scope, eventTypes)
 		}
 		if a := h.As("tenant:acme", "GET", "/v1/rotations/"+own.ID, ""); a.Code != http.StatusOK {
-			t.Errorf("%s: %d %s", scope, a.Code, a.Body)
+			t.Errorf("scope %s: GET of the tenant's own rotation = %d %s, want 200", scope, a.Code, a.Body)
 		}
 	}
 }
@@ -230,33 +230,33 @@ func TestBulkRotationIsolatesTenants(t *testing.T) {
 	own := servertest.Decode[api.BulkRotation](h, h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"domains":["a.example"]},"emergency":true,"reason":"leaked"}`))
 	other := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"plain"}`))
 	if a := h.As("tenant:acme", "GET", "/v1/rotations/"+own.ID, ""); a.Code != http.StatusOK {
-		t.Errorf("its own: %d %s", a.Code, a.Body)
+		t.Errorf("GET of the tenant's own rotation = %d %s, want 200", a.Code, a.Body)
 	}
 	for _, call := range [][3]string{{"GET", "", ""}, {"GET", "/domains", ""}, {"PATCH", "", `{"state":"aborted"}`}} {
 		if a := h.As("tenant:acme", call[0], "/v1/rotations/"+other.ID+call[1], call[2]); a.Code != http.StatusNotFound {
-			t.Errorf("%s of another's: %d", call, a.Code)
+			t.Errorf("%s on the platform's rotation = %d, want 404", call, a.Code)
 		}
 	}
 	for _, scope := range []string{`{"all":true}`, `{"pool":"default"}`, `{"tenant":"globex"}`} {
 		if a := h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":`+scope+`,"emergency":true,"reason":"x"}`); a.Code != http.StatusForbidden {
-			t.Errorf("%s: %d %s", scope, a.Code, a.Body)
+			t.Errorf("tenant rotating scope %s = %d %s, want 403", scope, a.Code, a.Body)
 		}
 	}
 	if a := h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"domains":["b.example"]},"reason":"x"}`); a.Code != http.StatusNotFound {
-		t.Errorf("another's domain: %d %s", a.Code, a.Body)
+		t.Errorf("tenant rotating another tenant's domain = %d %s, want 404", a.Code, a.Body)
 	}
 	cursor := ""
 	mixed := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.example","b.example"]},"reason":"plain"}`))
 	if a := h.As("tenant:acme", "GET", "/v1/rotations/"+mixed.ID, ""); a.Code != http.StatusNotFound {
-		t.Errorf("one of its own domains and another's: %d %s", a.Code, a.Body)
+		t.Errorf("GET of a rotation across tenants = %d %s, want 404", a.Code, a.Body)
 	}
 	if list := servertest.Decode[domains.BulkRotationList](h, h.As("tenant:acme", "GET", "/v1/rotations", "")); len(list.Items) != 1 {
-		t.Errorf("%+v", list)
+		t.Errorf("tenant's rotations = %+v, want 1", list)
 	}
 	for page, want := range []string{mixed.ID, other.ID, own.ID} {
 		list := servertest.Decode[domains.BulkRotationList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations?limit=1&cursor="+cursor, ""))
 		if len(list.Items) != 1 || list.Items[0].ID != want || (list.Next == "") != (page == 2) {
-			t.Errorf("page %d: %+v", page, list)
+			t.Errorf("page %d = %+v, want only %s, and a cursor except on the last page", page, list, want)
 		}
 		cursor = list.Next
 	}
@@ -271,33 +271,33 @@ func TestInvalidBulkRotationsAreRejected(t *testing.T) {
 		code           int
 		field, message string
 	}{
-		"no scope":             {`{"reason":"x"}`, 422, "scope", "missing"},
-		"an empty scope":       {`{"scope":{}}`, 422, "scope", "choose one"},
-		"two scopes":           {`{"scope":{"all":true,"tenant":"acme"}}`, 422, "scope", "2 are given"},
-		"an unknown tenant":    {`{"scope":{"tenant":"nobody"}}`, 422, "scope.tenant", "no tenant \"nobody\""},
-		"an unknown pool":      {`{"scope":{"pool":"nothing"}}`, 422, "scope.pool", "no pool \"nothing\""},
-		"an unknown domain":    {`{"scope":{"domains":["a.example","nobody.example"]}}`, 404, "scope.domains", "domain 2 of the list"},
-		"calm revocation":      {`{"scope":{"all":true},"old":"revoke"}`, 422, "old", "only in an emergency"},
-		"calm leaked store":    {`{"scope":{"all":true},"compromised":"store"}`, 422, "compromised", "emergency"},
-		"a drill that revokes": {`{"scope":{"all":true},"drill":true,"compromised":"store","reason":"x"}`, 422, "compromised", "not in a drill"},
-		"no reason":            {`{"scope":{"all":true},"emergency":true}`, 422, "reason", "needs a reason"},
-		"half a canary":        {`{"scope":{"all":true},"canary":[1,10]}`, 422, "canary", "the last of them 100"},
-		"a falling canary":     {`{"scope":{"all":true},"canary":[10,1,100]}`, 422, "canary", "rise to 100"},
-		"a canary of none":     {`{"scope":{"all":true},"canary":[0,100]}`, 422, "canary", "not a percentage"},
-		"a pause of words":     {`{"scope":{"all":true},"pause":"soon"}`, 422, "pause", "such as 1h"},
-		"a pause for ever":     {`{"scope":{"all":true},"pause":"9000h"}`, 422, "pause", "want 0 to"},
+		"no scope":                     {`{"reason":"x"}`, 422, "scope", "missing"},
+		"an empty scope":               {`{"scope":{}}`, 422, "scope", "choose one"},
+		"two scopes":                   {`{"scope":{"all":true,"tenant":"acme"}}`, 422, "scope", "2 are given"},
+		"an unknown tenant":            {`{"scope":{"tenant":"nobody"}}`, 422, "scope.tenant", "no tenant \"nobody\""},
+		"an unknown pool":              {`{"scope":{"pool":"nothing"}}`, 422, "scope.pool", "no pool \"nothing\""},
+		"an unknown domain":            {`{"scope":{"domains":["a.example","nobody.example"]}}`, 404, "scope.domains", "domain 2 of the list"},
+		"revoke without emergency":     {`{"scope":{"all":true},"old":"revoke"}`, 422, "old", "only in an emergency"},
+		"store leak without emergency": {`{"scope":{"all":true},"compromised":"store"}`, 422, "compromised", "emergency"},
+		"store leak in a drill":        {`{"scope":{"all":true},"drill":true,"compromised":"store","reason":"x"}`, 422, "compromised", "not in a drill"},
+		"no reason":                    {`{"scope":{"all":true},"emergency":true}`, 422, "reason", "needs a reason"},
+		"canary not ending at 100":     {`{"scope":{"all":true},"canary":[1,10]}`, 422, "canary", "the last of them 100"},
+		"decreasing canary":            {`{"scope":{"all":true},"canary":[10,1,100]}`, 422, "canary", "rise to 100"},
+		"zero canary stage":            {`{"scope":{"all":true},"canary":[0,100]}`, 422, "canary", "not a percentage"},
+		"malformed pause":              {`{"scope":{"all":true},"pause":"soon"}`, 422, "pause", "such as 1h"},
+		"excessive pause":              {`{"scope":{"all":true},"pause":"9000h"}`, 422, "pause", "want 0 to"},
 	} {
 		if a := h.Do("POST", "/v1/rotations", c.body); a.Code != c.code || a.Problem.Field != c.field || !strings.Contains(a.Problem.Detail, c.message) {
-			t.Errorf("%s: %d %s", name, a.Code, a.Body)
+			t.Errorf("%s: POST = %d %s, want %d for field %s with %q", name, a.Code, a.Body, c.code, c.field, c.message)
 		}
 	}
 	for _, path := range []string{"/v1/rotations/nope", "/v1/rotations/" + strings.Repeat("a", 26), "/v1/rotations/nope/domains"} {
 		if a := h.Do("GET", path, ""); a.Code != http.StatusNotFound || a.Problem.Field != "id" {
-			t.Errorf("%s: %d %s", path, a.Code, a.Body)
+			t.Errorf("GET %s = %d %s, want 404 for field id", path, a.Code, a.Body)
 		}
 	}
 	if string(before) != string(h.Snapshot()) {
-		t.Error("a refusal changed something")
+		t.Error("a rejected request changed the state")
 	}
 }
 
@@ -317,6 +317,6 @@ func TestBulkRotationReportsSkipReasons(t *testing.T) {
 	}
 	want := map[string]string{"send.good.example": "", "new.example": "no key signs for it yet", "send.left.example": "the domain is leaving", "send.stopped.example": "its tenant is suspended"}
 	if !maps.Equal(got, want) {
-		t.Errorf("%v", got)
+		t.Errorf("skip reasons = %v, want %v", got, want)
 	}
 }

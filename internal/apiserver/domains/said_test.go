@@ -25,7 +25,7 @@ func TestAddExistingDomainIgnoresNoField(t *testing.T) {
 	}
 	skipped := map[string]string{
 		// Other tests cover these fields.
-		"tenant": "", "from": "", "domain": "", "override": "a permission", "targets": "these need names that nobody else has",
+		"tenant": "", "from": "", "domain": "", "override": "a permission", "targets": "requires unused target names",
 	}
 	for f := range reflect.TypeFor[api.NewDomain]().Fields() {
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
@@ -34,7 +34,7 @@ func TestAddExistingDomainIgnoresNoField(t *testing.T) {
 			continue
 		}
 		if value == "" {
-			t.Errorf("say here what a request may say of %s", name)
+			t.Errorf("no test value for field %s; add one to values", name)
 			continue
 		}
 		before := h.Replica.State().Index()
@@ -44,7 +44,7 @@ func TestAddExistingDomainIgnoresNoField(t *testing.T) {
 		case a.Code == http.StatusOK && name == "tenant_name" && h.Replica.State().Index() > before && strings.Contains(h.MustDo(http.StatusOK, "GET", "/v1/tenants/acme", "").Body.String(), "Acme Inc."):
 		case a.Code == http.StatusCreated && name == "mode":
 		default:
-			t.Errorf("%s is ignored: %d %s", name, a.Code, a.Body)
+			t.Errorf("POST with field %s = %d %s, want it applied or rejected", name, a.Code, a.Body)
 		}
 	}
 }

@@ -27,7 +27,7 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 		}})
 	}
 	if out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: items}))); out.Added != 2 {
-		t.Fatalf("%+v", out)
+		t.Fatalf("import = %+v, want 2 domains added", out)
 	}
 	cnames := map[string]string{"hd1._domainkey.acme.example": name, "hd1._domainkey.globex.example": name, "hd1._domainkey.victim.example": name}
 	h.DNS.CNAMEs = cnames
@@ -40,14 +40,14 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 	}
 	for _, domain := range []string{"acme.example", "globex.example"} {
 		if got := stateAndSlot(domain); got != "verified k1" {
-			t.Errorf("%s is %s", domain, got)
+			t.Errorf("state and active slot of %s = %q, want \"verified k1\"", domain, got)
 		}
 	}
 
 	// An attacker claims another customer's domain with the shared selector, which proves nothing.
 	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"globex","domain":"victim.example","mode":"cname","names":{"dkim":["hd1","hd2"]}}`)
 	if got := stateAndSlot("victim.example"); got != "pending " {
-		t.Errorf("the stranger's domain is %s", got)
+		t.Errorf("state and active slot of the attacker's claim = %q, want pending without a key", got)
 	}
 
 	// Now acme adds its own CNAME. The next key signs a day after all nodes serve it.
@@ -59,7 +59,7 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 	h.mustVerify("acme.example")
 	for domain, want := range map[string]bool{"acme.example": true, "globex.example": false} {
 		if ring := h.DomainByName(domain).Ring(); (len(ring.PendingSwitch) > 0) != want {
-			t.Errorf("%s: the next key is to sign soon: %t", domain, !want)
+			t.Errorf("%s has a pending key switch = %t, want %t", domain, !want, want)
 		}
 	}
 }

@@ -44,7 +44,7 @@ var surveyKinds = []struct {
 		r.records[fmt.Sprintf("mk2._domainkey.c%d.example.", n)] = []string{fmt.Sprintf("CNAME mk2.c%d.dkim.mailer.test.", n)}
 		return r.addCNAME(n, r.keyRecord(n))
 	}, dkimsurvey.KindCNAME, true},
-	{"cut off over UDP", func(r *fakeResolver, n int) []string { return append(r.addCNAME(n, r.keyRecord(n)), "CUT") }, dkimsurvey.KindCNAME, true},
+	{"truncated over UDP", func(r *fakeResolver, n int) []string { return append(r.addCNAME(n, r.keyRecord(n)), "CUT") }, dkimsurvey.KindCNAME, true},
 	{"pasted", func(r *fakeResolver, n int) []string { return []string{r.keyRecord(n)} }, dkimsurvey.KindPasted, true},
 	{"pasted, 2,048 bits", func(r *fakeResolver, n int) []string { return []string{publicKeyRecord(r.primePair(1024, n/16))} }, dkimsurvey.KindPasted, false},
 	{"pasted, 768 bits", func(r *fakeResolver, n int) []string { return []string{publicKeyRecord(r.primePair(384, n/16))} }, dkimsurvey.KindPasted, false},
@@ -61,8 +61,8 @@ var surveyKinds = []struct {
 	}, dkimsurvey.KindCNAME, false},
 	{"no record", func(*fakeResolver, int) []string { return nil }, dkimsurvey.KindNone, false},
 	{"revoked", func(*fakeResolver, int) []string { return []string{`TXT "v=DKIM1; p="`} }, dkimsurvey.KindNone, false},
-	{"another text", func(*fakeResolver, int) []string { return []string{`TXT "v=spf1 -all"`} }, dkimsurvey.KindNone, false},
-	{"two texts", func(r *fakeResolver, n int) []string { return []string{r.keyRecord(n), `TXT "v=spf1 -all"`} }, dkimsurvey.KindNone, false},
+	{"unrelated TXT record", func(*fakeResolver, int) []string { return []string{`TXT "v=spf1 -all"`} }, dkimsurvey.KindNone, false},
+	{"two TXT records", func(r *fakeResolver, n int) []string { return []string{r.keyRecord(n), `TXT "v=spf1 -all"`} }, dkimsurvey.KindNone, false},
 	{"CNAME to nowhere", func(*fakeResolver, int) []string { return []string{"CNAME gone.dkim.mailer.test."} }, dkimsurvey.KindNone, false},
 	{"CNAME to itself", func(_ *fakeResolver, n int) []string {
 		return []string{fmt.Sprintf("CNAME mk1._domainkey.c%d.example.", n)}
@@ -91,7 +91,7 @@ func TestImportAcceptsSurveyOutput(t *testing.T) {
 	}
 	customers, bad, err := importfile.ReadCustomers(strings.NewReader(list))
 	if err != nil || len(bad) > 0 {
-		t.Fatal(err, bad)
+		t.Fatalf("ReadCustomers() returned bad lines %v and error %v, want neither", bad, err)
 	}
 	files, err := dkimsurvey.FindKeyFiles(resolver.files, "/keys")
 	if err != nil {
@@ -123,13 +123,13 @@ func TestImportAcceptsSurveyOutput(t *testing.T) {
 		}
 		if c.Kind != kind.wantKind || (c.ExclusionReason == "") != kind.importable || (c.SharedWith > 0) != strings.HasPrefix(kind.name, "one ") ||
 			c.UnusableKey != strings.Contains(kind.name, "768") || c.Kind == dkimsurvey.KindPasted && c.WeakKey == strings.Contains(kind.name, "2,048") {
-			t.Errorf("%s: %+v", kind.name, c)
+			t.Errorf("%s: survey result = %+v, want kind %v, importable = %t and matching key flags", kind.name, c, kind.wantKind, kind.importable)
 		}
 	}
 	got := fmt.Sprint(found.TargetZones, found.NumPasted, found.NumWithoutKey, found.NumUnknown, strings.Count(importList, "\n")-1)
 	if want := fmt.Sprint([]dkimsurvey.TargetZone{{Name: "mailer.test", NumCustomers: want[dkimsurvey.KindCNAME] - numOtherProvider}, {Name: "provider.example", NumCustomers: numOtherProvider}},
 		want[dkimsurvey.KindPasted], want[dkimsurvey.KindNone], want[dkimsurvey.KindUnknown], numImportable); got != want {
-		t.Errorf("the survey counts %s, and the truth is %s", got, want)
+		t.Errorf("survey totals = %s, want %s", got, want)
 	}
 	resolver.checkImport(importList, numImportable)
 }
@@ -160,16 +160,16 @@ func (r *fakeResolver) checkImport(list string, count int) {
 		return string(f.Data), nil
 	}})
 	if err != nil || len(parsed.BadLines) > 0 {
-		r.Fatal(err, parsed.BadLines)
+		r.Fatalf("Read() returned bad lines %v and error %v, want neither", parsed.BadLines, err)
 	}
 	h.SetVerification(true)
 	checked, err := importfile.DryRun(r.Context(), client, parsed.Items, func(int) {})
 	if err != nil || len(checked.BadLines) > 0 {
-		r.Fatalf("bad lines %v, %v", checked.BadLines, err)
+		r.Fatalf("DryRun() returned bad lines %v and error %v, want neither", checked.BadLines, err)
 	}
 	out, err := importfile.Import(r.Context(), client, checked.Accepted, func(int) {})
 	if err != nil || len(out.BadLines) > 0 || len(out.AddedIndexes) != count {
-		r.Fatalf("%d of %d added, bad lines %v, %v", len(out.AddedIndexes), count, out.BadLines, err)
+		r.Fatalf("Import() added %d domains with bad lines %v and error %v, want %d added", len(out.AddedIndexes), out.BadLines, err, count)
 	}
 	h.DNS.TXT = func(name string) (texts []string) {
 		for _, rr := range r.answer(name+".", true).Answer {
@@ -193,7 +193,7 @@ func (r *fakeResolver) checkImport(list string, count int) {
 			key, hasActive := d.Ring().ActiveKey(keys.RSA2048)
 			records := r.answer("mk1._domainkey."+item.Domain+".", true).Answer
 			if txt, ok := records[len(records)-1].(*dns.TXT); !ok || !hasActive || d.State != state.DomainVerified || d.Selector(key) != "mk1" || key.Payload != strings.Join(txt.Txt, "") {
-				r.Errorf("%s signs with %s, and receivers find %v", item.Domain, key.Payload, records)
+				r.Errorf("%s signs with %s, want it verified and signing as mk1 with the key in %v", item.Domain, key.Payload, records)
 			}
 		}
 	}
@@ -218,7 +218,7 @@ func (h *fixture) checkMailVerifies(domain string) {
 		h.Fatal(err)
 	}
 	if results[0].Err != nil || results[0].Domain != domain {
-		h.Errorf("mail from %s: %+v", domain, results[0])
+		h.Errorf("verification of mail from %s = %+v, want a valid signature of that domain", domain, results[0])
 	}
 }
 
@@ -300,7 +300,7 @@ func (r *fakeResolver) serve() netip.AddrPort {
 		}
 		return netip.MustParseAddrPort(tcp.Addr().String())
 	}
-	r.Fatal("no port is free in both protocols")
+	r.Fatal("found no port that is free for both TCP and UDP")
 	return netip.AddrPort{}
 }
 

@@ -35,46 +35,46 @@ func TestTenantChangesAreRateLimited(t *testing.T) {
 		}
 	}
 	if accepted != burstChanges {
-		t.Errorf("%d changes at once", accepted)
+		t.Errorf("accepted %d changes in a burst, want %d", accepted, burstChanges)
 	}
 	before, numIDs := h.Snapshot(), h.NumIDs
 	a := h.As("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer2.example","mode":"cname"}`)
 	if a.Code != http.StatusTooManyRequests || a.Problem.Code != "too_many" || !strings.Contains(a.Problem.Detail, `"acme"`) || !strings.Contains(a.Problem.Detail, "this attempt changed nothing") {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("change over the limit = %d %s, want 429 too_many naming the tenant", a.Code, a.Body)
 	}
 	if h.NumIDs != numIDs || !bytes.Equal(before, h.Snapshot()) {
-		t.Error("the refused request made a key, or changed something")
+		t.Error("the rejected request generated an ID or changed the state")
 	}
 	h.Tokens["tenant:acme"] = other
 	if a := put("tenant:acme", 10); a.Code != http.StatusTooManyRequests {
-		t.Errorf("with another token of the tenant: %d", a.Code)
+		t.Errorf("change with another token of the tenant = %d, want 429", a.Code)
 	}
 	if a := h.As("tenant:acme", "GET", "/v1/domains/"+domainID, ""); a.Code != http.StatusOK {
-		t.Errorf("reading: %d", a.Code)
+		t.Errorf("read over the change limit = %d, want 200", a.Code)
 	}
 	for _, scope := range []string{"admin", "tenant:globex"} {
 		if a := h.As(scope, "POST", "/v1/domains", `{"tenant":"globex","domain":"send.`+scope[:5]+`.example","mode":"cname"}`); a.Code != http.StatusCreated && a.Code != http.StatusUnprocessableEntity {
-			t.Errorf("%s: %d %s", scope, a.Code, a.Body)
+			t.Errorf("change as %s = %d %s, want 201 or 422", scope, a.Code, a.Body)
 		}
 	}
 	if !strings.Contains(h.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="changes"} 3`) {
-		t.Error("the metrics do not count it")
+		t.Error("metrics do not count 3 rejected changes")
 	}
 	seconds, err := strconv.Atoi(a.Header().Get("Retry-After"))
 	if err != nil || seconds < 1 {
-		t.Fatalf("Retry-After: %q", a.Header().Get("Retry-After"))
+		t.Fatalf("Retry-After = %q, want a positive number", a.Header().Get("Retry-After"))
 	}
 	h.SetTime(h.Now.Add(time.Duration(seconds) * time.Second))
 	if a := put("tenant:acme", 60_000); a.Code != http.StatusOK {
 		// The large body counts as several changes.
-		t.Errorf("after Retry-After: %d %s", a.Code, a.Body)
+		t.Errorf("change after Retry-After = %d %s, want 200", a.Code, a.Body)
 	}
 	accepted = 0
 	for put("tenant:acme", 10).Code == http.StatusOK {
 		accepted++
 	}
 	if accepted > burstChanges/5-60_000/bytesPerChange {
-		t.Errorf("%d more beside a large one", accepted)
+		t.Errorf("accepted %d more changes after a large one, want at most %d", accepted, burstChanges/5-60_000/bytesPerChange)
 	}
 }
 
@@ -97,29 +97,29 @@ func TestChunkedBodyIsChargedByLength(t *testing.T) {
 		return n
 	}
 	if n := countAccepted(0); n != burstChanges {
-		t.Errorf("%d short ones at once", n)
+		t.Errorf("accepted %d short requests in a burst, want %d", n, burstChanges)
 	}
 	if n := countAccepted(9 * bytesPerChange); n != burstChanges/10 {
-		t.Errorf("%d that count for ten each", n)
+		t.Errorf("accepted %d requests that count as ten changes each, want %d", n, burstChanges/10)
 	}
 }
 
 func TestOnlyAdminSetsTenantChangeLimit(t *testing.T) {
 	h := newFixture(t)
 	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "GET", "/v1/tenants/acme", "")); s.MaxChanges != 360 {
-		t.Errorf("%+v", s)
+		t.Errorf("tenant = %+v, want the default of 360 changes", s)
 	}
 	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":36000}`)); s.MaxChanges != 36000 {
-		t.Errorf("%+v", s)
+		t.Errorf("patched tenant = %+v, want 36000 changes", s)
 	}
 	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"new","max_changes":7}`)); s.MaxChanges != 7 {
-		t.Errorf("%+v", s)
+		t.Errorf("new tenant = %+v, want 7 changes", s)
 	}
 	for _, bad := range []string{"-1", "3600001", `"many"`, "1.5"} {
 		h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/acme", `{"max_changes":`+bad+`}`)
 	}
 	if a := h.As("tenant:acme", "PATCH", "/v1/tenants/acme", `{"max_changes":0}`); a.Code != http.StatusForbidden {
-		t.Errorf("a tenant sets its own: %d", a.Code)
+		t.Errorf("tenant setting its own limit = %d, want 403", a.Code)
 	}
 }
 
@@ -136,13 +136,13 @@ func TestBulkRotationIsChargedPerDomain(t *testing.T) {
 	}
 	for range 2 {
 		if a := rotate("tenant:acme"); a.Code != http.StatusAccepted {
-			t.Errorf("%d %s", a.Code, a.Body)
+			t.Errorf("rotation within the limit = %d %s, want 202", a.Code, a.Body)
 		}
 	}
 	if a := rotate("tenant:acme"); a.Code != http.StatusTooManyRequests || !strings.Contains(a.Problem.Detail, "nothing was rotated") || a.Header().Get("Retry-After") == "" {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("rotation over the limit = %d %s, want 429 with Retry-After", a.Code, a.Body)
 	}
 	if a := rotate("admin"); a.Code != http.StatusAccepted {
-		t.Errorf("the operator: %d %s", a.Code, a.Body)
+		t.Errorf("rotation by an admin = %d %s, want 202", a.Code, a.Body)
 	}
 }

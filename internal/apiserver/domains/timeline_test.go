@@ -16,19 +16,19 @@ func TestTimelineHasKeysAndChanges(t *testing.T) {
 	h.MustDo(200, "POST", "/v1/domains/"+d.ID+"/rotate", `{"reason":"exercise"}`)
 	timeline := servertest.Decode[api.Timeline](h, h.MustDo(200, "GET", "/v1/domains/send.customer.example/timeline", ""))
 	if !timeline.Complete || timeline.ID != d.ID || len(timeline.Keys) < 2 {
-		t.Fatalf("%+v", timeline)
+		t.Fatalf("timeline = %+v, want a complete one for %s with at least 2 keys", timeline, d.ID)
 	}
 	var last []string
 	for _, e := range timeline.Changes[len(timeline.Changes)-2:] {
 		last = append(last, e.Type+" "+e.Reason)
 	}
 	if !slices.Equal(last, []string{"key.retired exercise", "key.activated exercise"}) {
-		t.Errorf("%q", last)
+		t.Errorf("last events = %q, want key.retired and key.activated with reason exercise", last)
 	}
 	addresses := 0
 	for _, e := range timeline.Changes {
 		if e.DomainID != d.ID {
-			t.Errorf("of another: %+v", e)
+			t.Errorf("timeline has event %+v, want only events of %s", e, d.ID)
 		}
 		if e.Source != "" {
 			addresses++
@@ -37,11 +37,11 @@ func TestTimelineHasKeysAndChanges(t *testing.T) {
 	readerView := servertest.Decode[api.Timeline](h, h.As("read", "GET", "/v1/domains/send.customer.example/timeline", ""))
 	for _, e := range readerView.Changes {
 		if e.Source != "" {
-			t.Errorf("who reads sees from where it was changed: %+v", e)
+			t.Errorf("event for scope read = %+v, want no source address", e)
 		}
 	}
 	if addresses == 0 || len(readerView.Changes) != len(timeline.Changes) {
-		t.Errorf("an admin sees %d addresses, who reads %d of %d changes", addresses, len(readerView.Changes), len(timeline.Changes))
+		t.Errorf("admin sees %d source addresses and scope read sees %d events, want some addresses and %d events", addresses, len(readerView.Changes), len(timeline.Changes))
 	}
 }
 
@@ -53,7 +53,7 @@ func TestTimelineHidesPreviousTenantEvents(t *testing.T) {
 	for scope, want := range map[string]bool{"admin": true, "tenant:globex": false} {
 		timeline := servertest.Decode[api.Timeline](h, h.As(scope, "GET", "/v1/domains/"+d.ID+"/timeline", ""))
 		if got := slices.ContainsFunc(timeline.Changes, func(e api.Event) bool { return e.Tenant == "acme" }); got != want || len(timeline.Changes) == 0 {
-			t.Errorf("%s reads of acme: %t, in %d changes", scope, got, len(timeline.Changes))
+			t.Errorf("%s sees events of acme = %t among %d events, want %t among at least 1", scope, got, len(timeline.Changes), want)
 		}
 	}
 }
