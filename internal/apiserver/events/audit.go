@@ -18,10 +18,10 @@ import (
 )
 
 // auditLog is who changed what.
-type auditLog struct{ *request.ScanLimiter }
+type auditHandler struct{ *request.ScanLimiter }
 
-func (h *auditLog) Register(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *auditHandler) Register(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "list-audit", Method: http.MethodGet, Path: "/v1/audit", Tags: []string{"Operating"},
 		Summary: "List who changed what, oldest first",
 		Description: "Each change is an event: its type says what happened, and its data what is so now. Each event carries the SHA-256 of the one before " +
@@ -29,29 +29,29 @@ func (h *auditLog) Register(to *request.Routes) {
 			"last 100,000; every node writes all to files. A tenant sees the changes of its own things. " +
 			"If after is older than the changes that the cluster remembers, the reply is 410.",
 	}, request.AccessOwnTenant|request.AccessSupport, h.listAudit)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "list-reads", Method: http.MethodGet, Path: "/v1/audit/reads", Tags: []string{"Operating"},
 		Summary: "Where each node's journal of key reads ended, a minute ago at most",
 		Description: "Before a node first gives a key to a token, it records that in its own journal, in the directory reads of its data directory. " +
 			"authd log --verify --node ID checks the files, and compares them with this reply.",
-	}, request.AccessRead, h.listReads)
-	h.describeEvents(to)
+	}, request.AccessRead, h.listKeyAccessLogs)
+	h.describeEvents(routes)
 }
 
 // describeEvents puts each type of events with the schema of its data into the OpenAPI document.
-func (h *auditLog) describeEvents(to *request.Routes) {
-	event := to.API.OpenAPI().Components.Schemas.Map()["Event"]
+func (h *auditHandler) describeEvents(routes *request.Routes) {
+	event := routes.API.OpenAPI().Components.Schemas.Map()["Event"]
 	event.Properties["data"] = &huma.Schema{Type: huma.TypeObject, Description: event.Properties["data"].Description}
 	for _, t := range api.EventTypes() {
 		event.Properties["type"].Enum = append(event.Properties["type"].Enum, t.Name)
 		event.OneOf = append(event.OneOf, &huma.Schema{
 			Title: t.Name, Description: t.Doc, Required: []string{"type"},
-			Properties: map[string]*huma.Schema{"type": {Type: huma.TypeString, Enum: []any{t.Name}}, "data": to.Schema(t.Data)},
+			Properties: map[string]*huma.Schema{"type": {Type: huma.TypeString, Enum: []any{t.Name}}, "data": routes.Schema(t.Data)},
 		})
 	}
 }
 
-func (h *auditLog) listReads(ctx context.Context, _ *struct{}) (*struct{ Body api.KeyAccessLogList }, error) {
+func (h *auditHandler) listKeyAccessLogs(ctx context.Context, _ *struct{}) (*struct{ Body api.KeyAccessLogList }, error) {
 	out := api.KeyAccessLogList{Items: []api.KeyAccessLog{}}
 	for _, r := range request.FromContext(ctx).State.Nodes().KeyAccessHeads() {
 		out.Items = append(out.Items, api.KeyAccessLog{Node: r.Node, Entries: r.Seq, HeadHash: r.Head.String(), Repeats: r.Repeats, At: request.UnixTime(r.RecordedAt)})
@@ -60,7 +60,7 @@ func (h *auditLog) listReads(ctx context.Context, _ *struct{}) (*struct{ Body ap
 }
 
 // auditWanted is the query of a list of changes.
-type auditWanted struct {
+type auditQuery struct {
 	After int64 `query:"after" default:"-1" minimum:"-1" doc:"Only changes after this one; left out: from the oldest that is remembered."`
 	Limit int   `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Maximum number of items."`
 
@@ -70,16 +70,16 @@ type auditWanted struct {
 	Type  string `query:"type" maxLength:"64" example:"key.*" doc:"Only changes of this type; a final .* matches all types with that prefix."`
 	Actor string `query:"actor" maxLength:"64" example:"4be0643f1d98573b" doc:"Only changes that were made with this access token. local: by root on a node."`
 
-	Domain     string `query:"domain" maxLength:"1024" example:"customer.example" doc:"Only changes of this domain, even if it ended: its name, its ID, or what the customer typed."`
-	named      []string
-	ManualOnly bool `query:"people" doc:"Only changes that somebody asked for, and none that authd made automatically."`
+	Domain         string `query:"domain" maxLength:"1024" example:"customer.example" doc:"Only changes of this domain, even if it ended: its name, its ID, or what the customer typed."`
+	candidateNames []string
+	ManualOnly     bool `query:"people" doc:"Only changes that somebody asked for, and none that authd made automatically."`
 
 	Since time.Time `query:"since" doc:"Only changes at this time or later."`
 	Until time.Time `query:"until" doc:"Only changes before this time."`
 }
 
 // span gives the number of the last change before those in the wanted time, and of the last one in it.
-func (in *auditWanted) span(a *audit.Log) (before, last uint64) {
+func (in *auditQuery) seqRange(a *audit.Log) (before, last uint64) {
 	before, _ = a.Base()
 	last, _ = a.Head()
 	if !in.Since.IsZero() {
@@ -91,83 +91,83 @@ func (in *auditWanted) span(a *audit.Log) (before, last uint64) {
 	return before, last
 }
 
-func (in *auditWanted) has(e *audit.Event) bool {
+func (in *auditQuery) matches(e *audit.Event) bool {
 	return (in.Type == "" || accounts.MatchEventType(in.Type, e.Type)) && (in.Actor == "" || in.Actor == e.Actor) &&
-		(in.Domain == "" || in.Domain == e.DomainID || slices.Contains(in.named, e.Domain)) && (!in.ManualOnly || asked(e.Actor))
+		(in.Domain == "" || in.Domain == e.DomainID || slices.Contains(in.candidateNames, e.Domain)) && (!in.ManualOnly || isManualActor(e.Actor))
 }
 
 // asked says whether an actor is an access token, a customer with a set-up link, or root on a node. authd itself has other names.
-func asked(actor string) bool {
+func isManualActor(actor string) bool {
 	_, err := strconv.ParseUint(actor, 16, 64)
 	return actor == "local" || err == nil && len(actor) == 16 || strings.HasPrefix(actor, request.SetupLinkActorPrefix)
 }
 
-func (h *auditLog) listAudit(ctx context.Context, in *auditWanted) (*struct{ Body api.AuditPage }, error) {
+func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ Body api.AuditPage }, error) {
 	req := request.FromContext(ctx)
-	m := req.State
-	dropped, base := m.AuditLog().Base()
-	last, head := m.AuditLog().Head()
-	after := dropped
+	st := req.State
+	trimmed, base := st.AuditLog().Base()
+	last, head := st.AuditLog().Head()
+	after := trimmed
 	if in.After >= 0 {
 		after = uint64(in.After)
 	}
-	if after < dropped {
-		return nil, forgotten("after", after, dropped)
+	if after < trimmed {
+		return nil, eventsTrimmedError("after", after, trimmed)
 	}
 	if in.Latest && in.After >= 0 {
 		return nil, request.Invalid("after", "with latest, the list goes backwards: use before")
 	}
-	done, err := h.Acquire(ctx)
+	release, err := h.Acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer done()
+	defer release()
 	if n, err := zone.ParseHostInput(in.Domain); err == nil {
 		for _, name := range request.CandidateNames(n) {
-			in.named = append(in.named, name.Host())
+			in.candidateNames = append(in.candidateNames, name.Host())
 		}
 	}
-	earlier, latest := in.span(m.AuditLog())
-	out := api.AuditPage{Items: []api.Event{}, First: dropped + 1, Last: last, BaseHash: base.String(), HeadHash: head.String()}
+	rangeStart, rangeEnd := in.seqRange(st.AuditLog())
+	out := api.AuditPage{Items: []api.Event{}, First: trimmed + 1, Last: last, BaseHash: base.String(), HeadHash: head.String()}
 	if in.Latest {
-		before := latest + 1
+		before := rangeEnd + 1
 		if in.Before > 0 {
 			before = min(before, uint64(in.Before))
 		}
-		walked := 0
-		for e := range m.AuditLog().EventsBefore(before, req.Caller.Tenant) {
-			if e.Seq <= earlier {
+		scanned := 0
+		for e := range st.AuditLog().EventsBefore(before, req.Caller.Tenant) {
+			if e.Seq <= rangeStart {
 				break
 			}
-			if len(out.Items) == in.Limit || walked == request.MaxScanPerPage {
+			if len(out.Items) == in.Limit || scanned == request.MaxScanPerPage {
 				out.Next = &before
 				break
 			}
-			if before, walked = e.Seq, walked+1; in.has(e) {
-				out.Items = append(out.Items, request.ViewEvent(m, req.Caller, e))
+			if before, scanned = e.Seq, scanned+1; in.matches(e) {
+				out.Items = append(out.Items, request.ViewEvent(st, req.Caller, e))
 			}
 		}
 		return &struct{ Body api.AuditPage }{out}, nil
 	}
-	walked := 0
-	for e := range m.AuditLog().EventsAfter(max(after, earlier)) {
-		if e.Seq > latest {
+	scanned := 0
+	for e := range st.AuditLog().EventsAfter(max(after, rangeStart)) {
+		if e.Seq > rangeEnd {
 			break
 		}
-		if len(out.Items) == in.Limit || walked == request.MaxScanPerPage && (in.Type != "" || in.Actor != "" || in.Domain != "" || in.ManualOnly) {
+		if len(out.Items) == in.Limit || scanned == request.MaxScanPerPage && (in.Type != "" || in.Actor != "" || in.Domain != "" || in.ManualOnly) {
 			out.Next = &after
 			break
 		}
-		if after, walked = e.Seq, walked+1; req.Caller.CanAccessTenant(e.Tenant) && in.has(e) {
-			out.Items = append(out.Items, request.ViewEvent(m, req.Caller, e))
+		if after, scanned = e.Seq, scanned+1; req.Caller.CanAccessTenant(e.Tenant) && in.matches(e) {
+			out.Items = append(out.Items, request.ViewEvent(st, req.Caller, e))
 		}
 	}
 	return &struct{ Body api.AuditPage }{out}, nil
 }
 
 // forgotten is the problem with changes that are asked for too late.
-func forgotten(field string, after, dropped uint64) *request.Error {
+func eventsTrimmedError(field string, after, trimmed uint64) *request.Error {
 	return request.Errorf(http.StatusGone, api.CodeGone, field,
 		"the changes from %d to %d are not remembered any more; read the state again and continue after %d, or read the nodes' audit files",
-		after+1, dropped, dropped)
+		after+1, trimmed, trimmed)
 }

@@ -16,11 +16,11 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-func TestAuditSaysWhoChangedWhat(t *testing.T) {
-	h := newHouse(t)
-	last := servertest.Decode[api.AuditPage](h, h.MustDo(200, "GET", "/v1/audit?limit=1000", "")).Last
-	h.MustDo(200, "PATCH", "/v1/tenants/acme?reason=late+payment", `{"suspended":true}`)
-	page := servertest.Decode[api.AuditPage](h, h.MustDo(200, "GET", fmt.Sprintf("/v1/audit?after=%d", last), ""))
+func TestAuditLogRecordsActorAndReason(t *testing.T) {
+	env := newTestEnv(t)
+	last := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", "/v1/audit?limit=1000", "")).Last
+	env.MustDo(200, "PATCH", "/v1/tenants/acme?reason=late+payment", `{"suspended":true}`)
+	page := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", fmt.Sprintf("/v1/audit?after=%d", last), ""))
 	if len(page.Items) != 1 || page.Next != nil {
 		t.Fatalf("%+v", page)
 	}
@@ -30,9 +30,9 @@ func TestAuditSaysWhoChangedWhat(t *testing.T) {
 	}
 }
 
-func TestAuditPagesMakeOneChain(t *testing.T) {
-	h := newHouse(t)
-	page := servertest.Decode[api.AuditPage](h, h.MustDo(200, "GET", "/v1/audit?limit=3", ""))
+func TestAuditPagesFormHashChain(t *testing.T) {
+	env := newTestEnv(t)
+	page := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", "/v1/audit?limit=3", ""))
 	hash, err := audit.ParseHash(page.BaseHash)
 	if err != nil {
 		t.Fatal(err)
@@ -52,64 +52,64 @@ func TestAuditPagesMakeOneChain(t *testing.T) {
 		if page.Next == nil {
 			break
 		}
-		page = servertest.Decode[api.AuditPage](h, h.MustDo(200, "GET", fmt.Sprintf("/v1/audit?limit=3&after=%d", *page.Next), ""))
+		page = servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", fmt.Sprintf("/v1/audit?limit=3&after=%d", *page.Next), ""))
 	}
 	if count != page.Last || hash.String() != page.HeadHash {
 		t.Errorf("%d of %d changes", count, page.Last)
 	}
 }
 
-func TestTenantSeesItsOwnChangesWithoutOthersAddresses(t *testing.T) {
-	h := newHouse(t)
-	h.AddDelegatedDomain("acme", "send.customer.example")
-	h.AddDelegatedDomain("globex", "send.customer2.example")
-	d := servertest.Decode[api.Domain](h, h.MustDo(200, "GET", "/v1/domains/send.customer.example", ""))
-	if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"labels":{"a":"b"}}`); a.Code != 200 {
-		t.Fatal(a.Body)
+func TestTenantAuditLogHidesOtherTenantsAndSources(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.customer.example")
+	env.AddDelegatedDomain("globex", "send.customer2.example")
+	d := servertest.Decode[api.Domain](env, env.MustDo(200, "GET", "/v1/domains/send.customer.example", ""))
+	if resp := env.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"labels":{"a":"b"}}`); resp.Code != 200 {
+		t.Fatal(resp.Body)
 	}
-	page := servertest.Decode[api.AuditPage](h, h.As("tenant:acme", "GET", "/v1/audit?limit=1000", ""))
-	own := 0
+	page := servertest.Decode[api.AuditPage](env, env.As("tenant:acme", "GET", "/v1/audit?limit=1000", ""))
+	numWithSource := 0
 	for _, e := range page.Items {
 		if e.Tenant != "acme" {
 			t.Errorf("sees %+v", e)
 		}
 		if e.Source != "" {
-			own++
+			numWithSource++
 		}
 	}
-	if len(page.Items) < 4 || own != 1 {
-		t.Errorf("%d changes, %d with an address", len(page.Items), own)
+	if len(page.Items) < 4 || numWithSource != 1 {
+		t.Errorf("%d changes, %d with an address", len(page.Items), numWithSource)
 	}
 }
 
 // overflow makes more changes than are remembered.
-func (h *house) overflow() {
-	h.Helper()
+func (env *testEnv) overflowAuditLog() {
+	env.Helper()
 	for n := 0; n < audit.MaxEvents+1000; n += state.MaxBatchCommands {
 		commands := make([]state.Command, state.MaxBatchCommands)
 		for i := range commands {
 			commands[i] = accounts.PatchTenant{ID: "acme", Suspended: new(i%2 == 0)}
 		}
-		if _, _, err := h.Propose(context.Background(), cluster.Actor{ID: "test"}, commands...); err != nil {
-			h.Fatal(err)
+		if _, _, err := env.Propose(context.Background(), cluster.Actor{ID: "test"}, commands...); err != nil {
+			env.Fatal(err)
 		}
 	}
 }
 
-func TestChangesThatAreForgottenAreGone(t *testing.T) {
-	h := newHouse(t)
-	h.overflow()
+func TestTrimmedEventsReturnGone(t *testing.T) {
+	env := newTestEnv(t)
+	env.overflowAuditLog()
 	for _, path := range []string{"/v1/audit?after=3", "/v1/events?after=3"} {
-		if a := h.Do("GET", path, ""); a.Code != http.StatusGone || a.Problem.Code != api.CodeGone || !strings.Contains(a.Problem.Detail, "from 4 to") {
-			t.Errorf("%s: %d %s", path, a.Code, a.Body)
+		if resp := env.Do("GET", path, ""); resp.Code != http.StatusGone || resp.Problem.Code != api.CodeGone || !strings.Contains(resp.Problem.Detail, "from 4 to") {
+			t.Errorf("%s: %d %s", path, resp.Code, resp.Body)
 		}
 	}
 	r := servertest.NewRequest("GET", "/v1/events", "")
-	r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
-	if _, on := h.alone(1).Follow(httptest.NewRecorder(), r, 3); on {
+	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+	if _, continues := env.newEventsAPI(1).RunStreamOnce(httptest.NewRecorder(), r, 3); continues {
 		t.Error("a stream that fell behind goes on as if it had missed nothing")
 	}
-	page := servertest.Decode[api.AuditPage](h, h.MustDo(200, "GET", "/v1/audit?limit=1", ""))
+	page := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", "/v1/audit?limit=1", ""))
 	if page.First != page.Items[0].Seq || page.Last-page.First+1 != audit.MaxEvents {
 		t.Errorf("%+v", page)
 	}

@@ -21,21 +21,21 @@ import (
 // The committed image has events of every command. What is in them, the types that the API
 // lists and the schemas in the OpenAPI document must be the same, because strangers program
 // against the document.
-func TestEventsAreAsTheDocumentHasThem(t *testing.T) {
-	all, err := filepath.Glob("../../../testdata/history/state-*.snapshot")
+func TestEventsMatchOpenAPISchemas(t *testing.T) {
+	snapshots, err := filepath.Glob("../../../testdata/history/state-*.snapshot")
 	if err != nil {
 		t.Fatal(err)
 	}
-	file, err := os.Open(fmt.Sprintf("../../../testdata/history/state-%d.snapshot", len(all)))
+	file, err := os.Open(fmt.Sprintf("../../../testdata/history/state-%d.snapshot", len(snapshots)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer file.Close()
-	m, err := state.ReadSnapshot(file)
+	st, err := state.ReadSnapshot(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	documented := documentedEvents(t)
+	documented := documentedEventSchemas(t)
 	unseen := map[string]any{}
 	for _, k := range api.EventTypes() {
 		unseen[k.Name] = k.Data
@@ -46,31 +46,31 @@ func TestEventsAreAsTheDocumentHasThem(t *testing.T) {
 	if len(documented) != len(unseen) {
 		t.Errorf("openapi.json has %d types of events, api.EventTypes %d", len(documented), len(unseen))
 	}
-	kinds := api.EventTypes()
-	for e := range m.AuditLog().EventsAfter(0) {
-		at := slices.IndexFunc(kinds, func(k api.EventType) bool { return k.Name == e.Type })
-		if at < 0 {
+	eventTypes := api.EventTypes()
+	for e := range st.AuditLog().EventsAfter(0) {
+		i := slices.IndexFunc(eventTypes, func(k api.EventType) bool { return k.Name == e.Type })
+		if i < 0 {
 			t.Errorf("%s is not among api.EventTypes: add it, with what its data has", e.Type)
 			continue
 		}
 		delete(unseen, e.Type)
-		requireSchema(t, e, kinds[at].Data)
+		checkEventData(t, e, eventTypes[i].Data)
 	}
-	for kind := range unseen {
-		t.Errorf("no event of type %s in testdata/history: add a command that tells it to the history (cluster/state/history_test.go), or take the type away", kind)
+	for name := range unseen {
+		t.Errorf("no event of type %s in testdata/history: add a command that tells it to the history (cluster/state/history_test.go), or take the type away", name)
 	}
 }
 
 // The history doesn't have each field of a pool.
-func TestEventsHaveAllFieldsOfAPool(t *testing.T) {
+func TestPoolEventHasAllPoolFields(t *testing.T) {
 	documented := map[string]bool{}
 	for field := range reflect.TypeFor[api.PoolEvent]().Fields() {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		documented[name] = true
 	}
 	for field := range reflect.TypeFor[platform.PoolSpec]().Fields() {
-		name, told := field.Tag.Lookup("event")
-		if told && name != "dkim" && !documented[name] { // the fields of dkim have their own names
+		name, emitted := field.Tag.Lookup("event")
+		if emitted && name != "dkim" && !documented[name] { // the fields of dkim have their own names
 			t.Errorf("events have the field %s of a pool, and api.PoolEvent does not", name)
 		}
 	}
@@ -82,7 +82,7 @@ func TestEventsHaveAllFieldsOfAPool(t *testing.T) {
 }
 
 // documentedEvents are the types in the OpenAPI document, with the schemas of their data.
-func documentedEvents(t *testing.T) map[string]string {
+func documentedEventSchemas(t *testing.T) map[string]string {
 	t.Helper()
 	text, err := os.ReadFile("../../../api/openapi.json")
 	if err != nil {
@@ -106,27 +106,27 @@ func documentedEvents(t *testing.T) map[string]string {
 		t.Fatal(err)
 	}
 	types := map[string]string{}
-	for _, one := range doc.Components.Schemas["Event"].OneOf {
-		types[one.Title] = one.Properties.Data.Ref
+	for _, variant := range doc.Components.Schemas["Event"].OneOf {
+		types[variant.Title] = variant.Properties.Data.Ref
 	}
 	return types
 }
 
 // requireSchema holds an event's data against its Go type, which the schema is made of:
 // nothing unknown, nothing lost, and nothing absent that the schema demands.
-func requireSchema(t *testing.T, e *audit.Event, zero any) {
+func checkEventData(t *testing.T, e *audit.Event, zero any) {
 	t.Helper()
-	into := reflect.New(reflect.TypeOf(zero)).Interface()
-	in := json.NewDecoder(bytes.NewReader(e.Data))
-	in.DisallowUnknownFields()
-	if err := in.Decode(into); err != nil {
+	value := reflect.New(reflect.TypeOf(zero)).Interface()
+	dec := json.NewDecoder(bytes.NewReader(e.Data))
+	dec.DisallowUnknownFields()
+	if err := dec.Decode(value); err != nil {
 		t.Errorf("%s %s: %v", e.Type, e.Data, err)
 		return
 	}
-	again, err := json.Marshal(into)
-	var was, is map[string]any
-	if err != nil || json.Unmarshal(again, &is) != nil || json.Unmarshal(e.Data, &was) != nil || !reflect.DeepEqual(was, is) {
-		t.Errorf("%s %s comes back as %s: %v", e.Type, e.Data, again, err)
+	encoded, err := json.Marshal(value)
+	var want, got map[string]any
+	if err != nil || json.Unmarshal(encoded, &got) != nil || json.Unmarshal(e.Data, &want) != nil || !reflect.DeepEqual(want, got) {
+		t.Errorf("%s %s comes back as %s: %v", e.Type, e.Data, encoded, err)
 	}
 	if strings.Contains(string(e.Data), "null") {
 		t.Errorf("%s %s: absent fields are left out", e.Type, e.Data)

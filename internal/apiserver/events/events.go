@@ -28,7 +28,7 @@ type API struct {
 	Now         func() time.Time
 
 	// Attempts are the last tries to send something to a webhook. See leader.Leader.
-	RecentDeliveryAttempts func(ctx context.Context, webhook string) ([]leader.DeliveryAttempt, bool)
+	RecentDeliveryAttempts func(ctx context.Context, webhookID string) ([]leader.DeliveryAttempt, bool)
 	// Identify says who sent a request. A stream asks again and again, because a token may be revoked.
 	Authenticate func(state.State, *http.Request) (request.Identity, *request.Error)
 
@@ -44,12 +44,12 @@ type Replica interface {
 }
 
 // Register adds the operations.
-func (h *API) Register(to *request.Routes) {
-	(&auditLog{h.ScanLimiter}).Register(to)
-	h.streams().Register(to)
-	(&subscriptions{h.Writer, h.Webhooks, h.RecentDeliveryAttempts, h.RateLimiter, h.Now}).Register(to)
+func (h *API) Register(routes *request.Routes) {
+	(&auditHandler{h.ScanLimiter}).Register(routes)
+	h.newStreamHandler().Register(routes)
+	(&webhookHandler{h.Writer, h.Webhooks, h.RecentDeliveryAttempts, h.RateLimiter, h.Now}).Register(routes)
 }
 
-func (h *API) streams() *streams {
-	return &streams{replica: h.Replica, identify: h.Authenticate, heartbeat: h.HeartbeatInterval, refused: h.Writer.OnReject, ended: h.Done, places: h.StreamSlots}
+func (h *API) newStreamHandler() *streamHandler {
+	return &streamHandler{replica: h.Replica, authenticate: h.Authenticate, heartbeatInterval: h.HeartbeatInterval, onReject: h.Writer.OnReject, done: h.Done, slots: h.StreamSlots}
 }

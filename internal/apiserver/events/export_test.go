@@ -13,26 +13,26 @@ import (
 
 // What the tests outside this package see of its inside.
 const (
-	AdminStreams    = adminStreams
-	EventsForChange = eventsForChange
-	MaxMessage      = maxMessage
-	StreamWrite     = streamWrite
-	UnprovenPause   = unprovenPause
-	UnprovenWait    = unprovenWait
+	ReservedAdminStreams    = reservedAdminStreams
+	ReplayedEventsPerChange = replayedEventsPerChange
+	MaxMessageSize          = maxMessageSize
+	StreamWriteTimeout      = streamWriteTimeout
+	UnprovenSendInterval    = unprovenSendInterval
+	UnprovenQueueTimeout    = unprovenQueueTimeout
 )
 
-var CustomerEvents = customerEvents
+var CustomerEventTypes = customerEventTypes
 
 // Follow has an admin's stream say something, and go on after a change.
-func (h *API) Follow(w http.ResponseWriter, r *http.Request, after uint64) (said error, goesOn bool) {
-	s := &stream{w: w, control: http.NewResponseController(w), who: request.Identity{Scope: accounts.ScopeAdmin}, seq: after}
-	return s.say("x"), h.streams().follow(r, s)
+func (h *API) RunStreamOnce(w http.ResponseWriter, r *http.Request, after uint64) (writeErr error, continues bool) {
+	s := &eventStream{w: w, rc: http.NewResponseController(w), caller: request.Identity{Scope: accounts.ScopeAdmin}, seq: after}
+	return s.writeAndFlush("x"), h.newStreamHandler().sendNewEvents(r, s)
 }
 
-func (w *Webhooks) Message(m state.State, h *accounts.Webhook, e *audit.Event) api.WebhookMessage {
-	return w.message(m, h, e)
+func (w *Webhooks) BuildMessage(st state.State, hook *accounts.Webhook, e *audit.Event) api.WebhookMessage {
+	return w.buildMessage(st, hook, e)
 }
 
-func (w *Webhooks) Turn(ctx context.Context, m state.State, h *accounts.Webhook) bool {
-	return w.turn(ctx, m, h)
+func (w *Webhooks) WaitToSend(ctx context.Context, st state.State, hook *accounts.Webhook) bool {
+	return w.waitToSend(ctx, st, hook)
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // maxMessage is how long a message to a receiver may be with the domain in it, as Standard Webhooks advises.
-const maxMessage = 20_000
+const maxMessageSize = 20_000
 
 // Webhooks writes and sends the messages that receivers get. It is safe for concurrent use.
 type Webhooks struct {
@@ -31,10 +31,10 @@ type Webhooks struct {
 	// Domain shows a domain as GET /v1/domains does. Required, as is SetupLink.
 	ViewDomain func(state.State, *state.Domain) api.Domain
 	// SetupLink is a link to the set-up page of a domain, as if made at a time. Empty: there is none.
-	SetupLink func(m state.State, d *state.Domain, made time.Time) string
+	SetupLink func(st state.State, d *state.Domain, createdAt time.Time) string
 
-	mu   sync.Mutex
-	next time.Time // when the next message of a tenant that has proven no domain may leave; mu guards it
+	mu             sync.Mutex
+	nextUnprovenAt time.Time // when the next message of a tenant that has proven no domain may leave; mu guards it
 }
 
 // Nobody proves that a receiver is theirs: receivers that customers did not write themselves could not answer a challenge, and
@@ -42,30 +42,30 @@ type Webhooks struct {
 // together have a node send one message each unprovenPause. A message waits for its turn for unprovenWait at most, and then
 // comes again later. Other tenants had to pay for a domain, and send as many events as they may cause changes.
 const (
-	unprovenPause = 100 * time.Millisecond
-	unprovenWait  = 10 * time.Second
-	unprovenAgain = time.Minute
+	unprovenSendInterval = 100 * time.Millisecond
+	unprovenQueueTimeout = 10 * time.Second
+	unprovenRetryDelay   = time.Minute
 )
 
 // turn waits until a message to a webhook may leave, or says that it may not.
-func (w *Webhooks) turn(ctx context.Context, m state.State, h *accounts.Webhook) bool {
-	if of, ok := m.Accounts().Tenant(h.Tenant); h.Tenant == "" || ok && of.IsProven() {
+func (w *Webhooks) waitToSend(ctx context.Context, st state.State, hook *accounts.Webhook) bool {
+	if tenant, ok := st.Accounts().Tenant(hook.Tenant); hook.Tenant == "" || ok && tenant.IsProven() {
 		return true
 	}
 	w.mu.Lock()
 	now := time.Now()
-	at := w.next
-	if at.Before(now) {
-		at = now
+	sendAt := w.nextUnprovenAt
+	if sendAt.Before(now) {
+		sendAt = now
 	}
-	if at.Sub(now) > unprovenWait {
+	if sendAt.Sub(now) > unprovenQueueTimeout {
 		w.mu.Unlock()
 		return false
 	}
-	w.next = at.Add(unprovenPause)
+	w.nextUnprovenAt = sendAt.Add(unprovenSendInterval)
 	w.mu.Unlock()
 	select {
-	case <-time.After(at.Sub(now)):
+	case <-time.After(sendAt.Sub(now)):
 		return true
 	case <-ctx.Done():
 		return false
@@ -73,8 +73,8 @@ func (w *Webhooks) turn(ctx context.Context, m state.State, h *accounts.Webhook)
 }
 
 // secret is what signs for a webhook in a generation. It is stored nowhere.
-func (w *Webhooks) secret(h *accounts.Webhook, generation uint32) ([32]byte, error) {
-	return w.DeriveKey(fmt.Sprintf("webhook %s %d", h.ID, generation))
+func (w *Webhooks) deriveSecret(hook *accounts.Webhook, generation uint32) ([32]byte, error) {
+	return w.DeriveKey(fmt.Sprintf("webhook %s %d", hook.ID, generation))
 }
 
 // Deliver sends one event to one receiver: leader.Config.Deliver.
@@ -83,63 +83,63 @@ func (w *Webhooks) Deliver(ctx context.Context, d leader.Delivery) leader.Delive
 	if d.Event == nil {
 		m.Data.Missed = &api.MissedEvents{From: d.From, To: d.To, Restored: d.From == 0}
 	} else {
-		m = w.message(d.State, &d.Webhook, d.Event)
+		m = w.buildMessage(d.State, &d.Webhook, d.Event)
 		if m.Data.Domain != nil { // the receiver may know of it
-			m.Data.SetupURL = w.setupLink(d.State, d.Event)
+			m.Data.SetupURL = w.setupLinkForEvent(d.State, d.Event)
 		}
 	}
 	return leader.DeliveryResult(w.post(ctx, d.State, &d.Webhook, d.ID, m))
 }
 
 // message has the event, and its domain as it is now.
-func (w *Webhooks) message(m state.State, h *accounts.Webhook, e *audit.Event) api.WebhookMessage {
-	event := request.ViewEvent(m, request.Identity{Tenant: h.Tenant}, e)
+func (w *Webhooks) buildMessage(st state.State, hook *accounts.Webhook, e *audit.Event) api.WebhookMessage {
+	event := request.ViewEvent(st, request.Identity{Tenant: hook.Tenant}, e)
 	out := api.WebhookMessage{Type: e.Type, Timestamp: e.Time, Data: api.WebhookData{Event: &event}}
 	id, err := state.ParseID(e.DomainID)
 	if err != nil {
 		return out // it is about no domain
 	}
-	if d, ok := m.Domain(id); ok && (h.Tenant == "" || d.Tenant == h.Tenant) {
-		now := w.ViewDomain(m, d)
-		out.Data.Domain = &now
+	if d, ok := st.Domain(id); ok && (hook.Tenant == "" || d.Tenant == hook.Tenant) {
+		view := w.ViewDomain(st, d)
+		out.Data.Domain = &view
 	}
 	return out
 }
 
 // setupLink is for the customer who has to do something because of an event. The same event always has the same link.
-func (w *Webhooks) setupLink(m state.State, e *audit.Event) string {
+func (w *Webhooks) setupLinkForEvent(st state.State, e *audit.Event) string {
 	if id, err := state.ParseID(e.DomainID); err == nil && slices.Contains([]string{"domain.degraded", "domain.lost", "domain.link_wanted", "key.needs_record"}, e.Type) {
-		if d, ok := m.Domain(id); ok && d.State != state.DomainDeleting && d.Tenant == e.Tenant { // it may have moved since
-			return w.SetupLink(m, d, e.Time)
+		if d, ok := st.Domain(id); ok && d.State != state.DomainDeleting && d.Tenant == e.Tenant { // it may have moved since
+			return w.SetupLink(st, d, e.Time)
 		}
 	}
 	return ""
 }
 
 // post sends a message, signed with the webhook's secret, and for a day with the former one too.
-func (w *Webhooks) post(ctx context.Context, now state.State, h *accounts.Webhook, id string, m api.WebhookMessage) webhook.Result {
-	if !w.turn(ctx, now, h) {
-		return webhook.Result{Failure: "not sent: tenants without a verified domain have too many messages under way", RetryAfter: unprovenAgain, Throttled: true}
+func (w *Webhooks) post(ctx context.Context, st state.State, hook *accounts.Webhook, id string, m api.WebhookMessage) webhook.Result {
+	if !w.waitToSend(ctx, st, hook) {
+		return webhook.Result{Failure: "not sent: tenants without a verified domain have too many messages under way", RetryAfter: unprovenRetryDelay, Throttled: true}
 	}
 	body, err := json.Marshal(m)
-	if err == nil && len(body) > maxMessage {
+	if err == nil && len(body) > maxMessageSize {
 		m.Data.Domain = nil
 		body, err = json.Marshal(m)
 	}
 	if err != nil {
 		return webhook.Result{Failure: "writing the message: " + err.Error()}
 	}
-	generations := []uint32{h.Generation}
-	if h.Generation > 1 && w.Now().Unix() < h.RotatedAt+accounts.SecretOverlapPeriod {
-		generations = append(generations, h.Generation-1)
+	generations := []uint32{hook.Generation}
+	if hook.Generation > 1 && w.Now().Unix() < hook.RotatedAt+accounts.SecretOverlapPeriod {
+		generations = append(generations, hook.Generation-1)
 	}
 	var secrets [][32]byte
 	for _, g := range generations {
-		secret, err := w.secret(h, g)
+		secret, err := w.deriveSecret(hook, g)
 		if err != nil {
 			return webhook.Result{Failure: err.Error()}
 		}
 		secrets = append(secrets, secret)
 	}
-	return w.Sender.Post(ctx, webhook.Message{URL: h.URL, ID: id, Secrets: secrets, Body: body})
+	return w.Sender.Post(ctx, webhook.Message{URL: hook.URL, ID: id, Secrets: secrets, Body: body})
 }

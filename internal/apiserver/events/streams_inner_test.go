@@ -10,10 +10,10 @@ import (
 )
 
 // Two hundred accounts leave some streams for mail servers, and all together leave some for admins.
-func TestStreamsAreSharedOut(t *testing.T) {
-	s := &streams{places: fairqueue.NewSemaphore(MaxStreams)}
-	fill := func(who request.Identity) (n int) {
-		for s.enter(who) {
+func TestStreamSlotsAreSharedFairly(t *testing.T) {
+	s := &streamHandler{slots: fairqueue.NewSemaphore(MaxStreams)}
+	fill := func(caller request.Identity) (n int) {
+		for s.tryAcquire(caller) {
 			n++
 		}
 		return n
@@ -21,20 +21,20 @@ func TestStreamsAreSharedOut(t *testing.T) {
 	for i := range 200 {
 		fill(request.Identity{ID: fmt.Sprint(i), Tenant: fmt.Sprint("t", i)})
 	}
-	if free := s.places.Available(); free < MaxStreams/2 {
+	if free := s.slots.Available(); free < MaxStreams/2 {
 		t.Errorf("strangers leave %d streams", free)
 	}
 	for i := range MaxStreams {
 		fill(request.Identity{ID: fmt.Sprint("mx", i), Scope: accounts.ScopeSigner})
 	}
-	if free := s.places.Available(); free != adminStreams {
+	if free := s.slots.Available(); free != reservedAdminStreams {
 		t.Errorf("others than admins leave %d streams", free)
 	}
-	if fill(request.Identity{ID: "admin-1", Scope: accounts.ScopeAdmin}) == 0 || !s.enter(request.Identity{ID: "admin-2", Scope: accounts.ScopeAdmin}) {
+	if fill(request.Identity{ID: "admin-1", Scope: accounts.ScopeAdmin}) == 0 || !s.tryAcquire(request.Identity{ID: "admin-2", Scope: accounts.ScopeAdmin}) {
 		t.Error("an admin has none")
 	}
-	free := s.places.Available()
-	if s.leave(request.Identity{ID: "mx0", Scope: accounts.ScopeSigner}); s.places.Available() != free+1 {
+	free := s.slots.Available()
+	if s.release(request.Identity{ID: "mx0", Scope: accounts.ScopeSigner}); s.slots.Available() != free+1 {
 		t.Error("what ended still counts")
 	}
 }

@@ -26,27 +26,27 @@ import (
 )
 
 // alone is this subject without the others, with so many places for streams.
-func (h *house) alone(places int64) *events.API {
+func (env *testEnv) newEventsAPI(streamSlots int64) *events.API {
 	return &events.API{
-		Writer: &request.Writer{Replica: h.Replica, OnReject: func(string) {}}, Replica: h.Replica, StreamSlots: fairqueue.NewSemaphore(places), HeartbeatInterval: 20 * time.Millisecond,
-		Authenticate: func(m state.State, r *http.Request) (request.Identity, *request.Error) {
-			return request.Authenticate(m, r, h.Now)
+		Writer: &request.Writer{Replica: env.Replica, OnReject: func(string) {}}, Replica: env.Replica, StreamSlots: fairqueue.NewSemaphore(streamSlots), HeartbeatInterval: 20 * time.Millisecond,
+		Authenticate: func(st state.State, r *http.Request) (request.Identity, *request.Error) {
+			return request.Authenticate(st, r, env.Now)
 		},
 	}
 }
 
 // serving answers the requests of this subject.
-func (h *house) serving(a *events.API) http.Handler {
+func (env *testEnv) handlerFor(eventsAPI *events.API) http.Handler {
 	routes := request.NewRoutes(request.RoutesConfig{
-		MaxConcurrentDecodes: 1, BodyReadTimeout: time.Second, RateLimiter: request.NewRateLimiter(), OnReject: a.Writer.OnReject, Now: time.Now, Logger: slog.New(slog.DiscardHandler),
+		MaxConcurrentDecodes: 1, BodyReadTimeout: time.Second, RateLimiter: request.NewRateLimiter(), OnReject: eventsAPI.Writer.OnReject, Now: time.Now, Logger: slog.New(slog.DiscardHandler),
 	})
-	a.Register(routes)
+	eventsAPI.Register(routes)
 	routes.Finish()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		who, p := a.Authenticate(h.State(), r)
-		pattern, unknown := routes.Match(r)
-		if p == nil && unknown == nil {
-			p = routes.Serve(request.NewStatusWriter(w, r), r, pattern, h.State(), who)
+		caller, p := eventsAPI.Authenticate(env.State(), r)
+		pattern, matchErr := routes.Match(r)
+		if p == nil && matchErr == nil {
+			p = routes.Serve(request.NewStatusWriter(w, r), r, pattern, env.State(), caller)
 		}
 		if p != nil {
 			p.Write(w)
@@ -55,21 +55,21 @@ func (h *house) serving(a *events.API) http.Handler {
 }
 
 // follower is a client of the change stream.
-type follower struct {
+type streamClient struct {
 	*testing.T
 	lines  *bufio.Scanner
-	reply  *http.Response
+	resp   *http.Response
 	cancel func()
 }
 
 // listening serves on loopback.
-func (h *house) listening(handler http.Handler) *listen.Server {
-	h.Helper()
+func (env *testEnv) startServer(handler http.Handler) *listen.Server {
+	env.Helper()
 	s, err := listen.Open(listen.Config{Addrs: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Handler: handler, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
-		h.Fatal(err)
+		env.Fatal(err)
 	}
-	h.Cleanup(func() {
+	env.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), servertest.WaitTimeout)
 		defer cancel()
 		s.Close(ctx)
@@ -77,39 +77,39 @@ func (h *house) listening(handler http.Handler) *listen.Server {
 	return s
 }
 
-func (h *house) following(s *listen.Server, scope, query, last string) *follower {
-	h.Helper()
+func (env *testEnv) openStream(s *listen.Server, scope, query, lastEventID string) *streamClient {
+	env.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), servertest.WaitTimeout)
-	h.Cleanup(cancel)
+	env.Cleanup(cancel)
 	r, err := http.NewRequestWithContext(ctx, "GET", "http://"+s.Addresses()[0].String()+"/v1/events"+query, nil)
 	if err != nil {
-		h.Fatal(err)
+		env.Fatal(err)
 	}
-	r.Header.Set("Authorization", "Bearer "+h.Tokens[scope])
-	if last != "" {
-		r.Header.Set("Last-Event-ID", last)
+	r.Header.Set("Authorization", "Bearer "+env.Tokens[scope])
+	if lastEventID != "" {
+		r.Header.Set("Last-Event-ID", lastEventID)
 	}
-	reply, err := http.DefaultClient.Do(r)
+	resp, err := http.DefaultClient.Do(r)
 	if err != nil {
-		h.Fatal(err)
+		env.Fatal(err)
 	}
-	h.Cleanup(func() { reply.Body.Close() })
-	return &follower{T: h.T, lines: bufio.NewScanner(reply.Body), reply: reply, cancel: cancel}
+	env.Cleanup(func() { resp.Body.Close() })
+	return &streamClient{T: env.T, lines: bufio.NewScanner(resp.Body), resp: resp, cancel: cancel}
 }
 
 // next is the next change; nil at the end of the stream.
-func (f *follower) next() *audit.Event {
-	f.Helper()
+func (client *streamClient) next() *audit.Event {
+	client.Helper()
 	id := ""
-	for f.lines.Scan() {
-		line := f.lines.Text()
+	for client.lines.Scan() {
+		line := client.lines.Text()
 		if number, ok := strings.CutPrefix(line, "id: "); ok {
 			id = number
 		}
 		if data, ok := strings.CutPrefix(line, "data: "); ok {
 			var e audit.Event
 			if err := json.Unmarshal([]byte(data), &e); err != nil || fmt.Sprint(e.Seq) != id {
-				f.Fatalf("%v: id %s, %s", err, id, data)
+				client.Fatalf("%v: id %s, %s", err, id, data)
 			}
 			return &e
 		}
@@ -118,49 +118,49 @@ func (f *follower) next() *audit.Event {
 }
 
 // newStreamHouse has a replica whose waiting sees what happens, and a quick heartbeat.
-func newStreamHouse(t *testing.T) (*house, *listen.Server) {
-	h := newHouse(t)
-	h.Configure(func(c *apiserver.Config) { c.HeartbeatInterval = 20 * time.Millisecond })
-	return h, h.listening(h.Handler)
+func newStreamEnv(t *testing.T) (*testEnv, *listen.Server) {
+	env := newTestEnv(t)
+	env.Configure(func(c *apiserver.Config) { c.HeartbeatInterval = 20 * time.Millisecond })
+	return env, env.startServer(env.Handler)
 }
 
-func TestEventsAreResumedWithoutLoss(t *testing.T) {
-	h, s := newStreamHouse(t)
-	head, _ := h.State().AuditLog().Head()
-	f := h.following(s, "admin", "", "")
-	if kind := f.reply.Header.Get("Content-Type"); f.reply.StatusCode != 200 || kind != "text/event-stream" {
-		t.Fatalf("%d %s", f.reply.StatusCode, kind)
+func TestStreamResumesWithoutLoss(t *testing.T) {
+	env, s := newStreamEnv(t)
+	head, _ := env.State().AuditLog().Head()
+	client := env.openStream(s, "admin", "", "")
+	if contentType := client.resp.Header.Get("Content-Type"); client.resp.StatusCode != 200 || contentType != "text/event-stream" {
+		t.Fatalf("%d %s", client.resp.StatusCode, contentType)
 	}
-	h.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
-	if e := f.next(); e == nil || e.Seq != head+1 || e.Tenant != "one" {
+	env.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
+	if e := client.next(); e == nil || e.Seq != head+1 || e.Tenant != "one" {
 		t.Fatalf("%+v", e)
 	}
-	f.cancel()
-	h.MustDo(201, "POST", "/v1/tenants", `{"id":"two"}`)
-	h.MustDo(201, "POST", "/v1/tenants", `{"id":"three"}`)
-	f = h.following(s, "admin", "?after=1", fmt.Sprint(head+1)) // the header wins
+	client.cancel()
+	env.MustDo(201, "POST", "/v1/tenants", `{"id":"two"}`)
+	env.MustDo(201, "POST", "/v1/tenants", `{"id":"three"}`)
+	client = env.openStream(s, "admin", "?after=1", fmt.Sprint(head+1)) // the header wins
 	for i, want := range []string{"two", "three"} {
-		if e := f.next(); e == nil || e.Seq != head+2+uint64(i) || e.Tenant != want {
+		if e := client.next(); e == nil || e.Seq != head+2+uint64(i) || e.Tenant != want {
 			t.Fatalf("%+v, want %s", e, want)
 		}
 	}
-	f = h.following(s, "admin", "?after=0", "")
+	client = env.openStream(s, "admin", "?after=0", "")
 	for seq := uint64(1); seq <= head+3; seq++ {
-		if e := f.next(); e == nil || e.Seq != seq {
+		if e := client.next(); e == nil || e.Seq != seq {
 			t.Fatalf("%+v, want %d", e, seq)
 		}
 	}
 }
 
 // A client whose connection breaks before the first change comes back to where it began.
-func TestStreamBeginsWithItsPlace(t *testing.T) {
-	h := newHouse(t) // whose heartbeat would be late
-	s := h.listening(h.Handler)
-	head, _ := h.State().AuditLog().Head()
-	f := h.following(s, "admin", "", "")
+func TestStreamStartsWithEventID(t *testing.T) {
+	env := newTestEnv(t) // whose heartbeat would be late
+	s := env.startServer(env.Handler)
+	head, _ := env.State().AuditLog().Head()
+	client := env.openStream(s, "admin", "", "")
 	want := fmt.Sprintf("id: %d", head)
-	for f.lines.Scan() && f.lines.Text() != "" {
-		if f.lines.Text() == want {
+	for client.lines.Scan() && client.lines.Text() != "" {
+		if client.lines.Text() == want {
 			return
 		}
 	}
@@ -168,18 +168,18 @@ func TestStreamBeginsWithItsPlace(t *testing.T) {
 }
 
 // A quiet stream says that it lives, and moves a tenant's place past what is others'.
-func TestHeartbeatMovesThePlaceOn(t *testing.T) {
-	h, s := newStreamHouse(t)
-	f := h.following(s, "tenant:acme", "", "")
-	h.MustDo(200, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
-	head, _ := h.State().AuditLog().Head()
-	for f.lines.Scan() {
-		if strings.HasPrefix(f.lines.Text(), "data:") {
-			t.Fatalf("sees %s", f.lines.Text())
+func TestHeartbeatAdvancesEventID(t *testing.T) {
+	env, s := newStreamEnv(t)
+	client := env.openStream(s, "tenant:acme", "", "")
+	env.MustDo(200, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
+	head, _ := env.State().AuditLog().Head()
+	for client.lines.Scan() {
+		if strings.HasPrefix(client.lines.Text(), "data:") {
+			t.Fatalf("sees %s", client.lines.Text())
 		}
-		if f.lines.Text() == fmt.Sprintf("id: %d", head) {
-			if f.lines.Scan(); f.lines.Text() != "" { // what an event says comes behind its id
-				t.Errorf("sees %s", f.lines.Text())
+		if client.lines.Text() == fmt.Sprintf("id: %d", head) {
+			if client.lines.Scan(); client.lines.Text() != "" { // what an event says comes behind its id
+				t.Errorf("sees %s", client.lines.Text())
 			}
 			return
 		}
@@ -187,130 +187,130 @@ func TestHeartbeatMovesThePlaceOn(t *testing.T) {
 	t.Error("the stream ended")
 }
 
-func TestStreamEndsWithItsToken(t *testing.T) {
-	h, s := newStreamHouse(t)
-	h.AddToken(accounts.AccessToken{Scope: "tenant:acme"})
-	f := h.following(s, "tenant:acme", "", "")
-	for e := range h.State().Accounts().Tokens() {
+func TestStreamEndsWhenTokenIsRevoked(t *testing.T) {
+	env, s := newStreamEnv(t)
+	env.AddToken(accounts.AccessToken{Scope: "tenant:acme"})
+	client := env.openStream(s, "tenant:acme", "", "")
+	for e := range env.State().Accounts().Tokens() {
 		if e.Scope == "tenant:acme" {
-			h.MustDo(204, "DELETE", "/v1/tokens/"+e.ID, "")
+			env.MustDo(204, "DELETE", "/v1/tokens/"+e.ID, "")
 		}
 	}
-	for f.next() != nil { // the end comes, or the deadline of the request fails it
+	for client.next() != nil { // the end comes, or the deadline of the request fails it
 	}
-	if err := f.lines.Err(); err != nil {
+	if err := client.lines.Err(); err != nil {
 		t.Error(err)
 	}
 }
 
 // A backup that is restored begins another history: whoever followed the first is
 // sent away, and told when it comes back.
-func TestStreamEndsWhereTheStateGoesBack(t *testing.T) {
-	h, s := newStreamHouse(t)
-	before := h.State()
-	h.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
-	head, _ := h.State().AuditLog().Head()
-	f := h.following(s, "admin", fmt.Sprintf("?after=%d", head-1), "")
-	if e := f.next(); e == nil || e.Seq != head {
+func TestStreamEndsAfterRestore(t *testing.T) {
+	env, s := newStreamEnv(t)
+	before := env.State()
+	env.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
+	head, _ := env.State().AuditLog().Head()
+	client := env.openStream(s, "admin", fmt.Sprintf("?after=%d", head-1), "")
+	if e := client.next(); e == nil || e.Seq != head {
 		t.Fatalf("%+v", e)
 	}
-	h.Mutex.Lock()
-	h.CurrentState = before
-	h.Mutex.Unlock()
-	if e := f.next(); e != nil {
+	env.Mutex.Lock()
+	env.CurrentState = before
+	env.Mutex.Unlock()
+	if e := client.next(); e != nil {
 		t.Errorf("%+v", e)
 	}
-	if err := f.lines.Err(); err != nil {
+	if err := client.lines.Err(); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestStreamsEndWhenTheServerStops(t *testing.T) {
-	h := newHouse(t)
-	h.Configure(func(c *apiserver.Config) { c.HeartbeatInterval = time.Hour })
-	s := h.listening(h.Handler)
-	f := h.following(s, "admin", "?after=0", "")
-	f.next()
+func TestStreamEndsOnShutdown(t *testing.T) {
+	env := newTestEnv(t)
+	env.Configure(func(c *apiserver.Config) { c.HeartbeatInterval = time.Hour })
+	s := env.startServer(env.Handler)
+	client := env.openStream(s, "admin", "?after=0", "")
+	client.next()
 	ctx, cancel := context.WithTimeout(context.Background(), servertest.WaitTimeout)
 	defer cancel()
 	if err := s.Close(ctx); err != nil {
 		t.Errorf("it had to be cut: %v", err)
 	}
-	for f.next() != nil {
+	for client.next() != nil {
 	}
-	if err := f.lines.Err(); err != nil {
+	if err := client.lines.Err(); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestAStreamTooManyIsRefused(t *testing.T) {
-	h := newHouse(t)
-	a := h.alone(events.AdminStreams + 2)
-	s := h.listening(h.serving(a))
-	f := h.following(s, "tenant:acme", "?after=0", "")
-	if f.next() == nil {
+func TestStreamOverLimitIsRejected(t *testing.T) {
+	env := newTestEnv(t)
+	eventsAPI := env.newEventsAPI(events.ReservedAdminStreams + 2)
+	s := env.startServer(env.handlerFor(eventsAPI))
+	client := env.openStream(s, "tenant:acme", "?after=0", "")
+	if client.next() == nil {
 		t.Fatal("no stream")
 	}
-	if f := h.following(s, "tenant:acme", "", ""); f.reply.StatusCode != http.StatusTooManyRequests || f.reply.Header.Get("Retry-After") == "" {
-		t.Errorf("%d", f.reply.StatusCode)
+	if client := env.openStream(s, "tenant:acme", "", ""); client.resp.StatusCode != http.StatusTooManyRequests || client.resp.Header.Get("Retry-After") == "" {
+		t.Errorf("%d", client.resp.StatusCode)
 	}
-	if f := h.following(s, "tenant:globex", "", ""); f.reply.StatusCode != http.StatusOK {
-		t.Errorf("another tenant: %d", f.reply.StatusCode)
+	if client := env.openStream(s, "tenant:globex", "", ""); client.resp.StatusCode != http.StatusOK {
+		t.Errorf("another tenant: %d", client.resp.StatusCode)
 	}
-	f.cancel()
-	servertest.Eventually(t, "its place", func() bool { return a.StreamSlots.Available() == events.AdminStreams+1 })
-	if f := h.following(s, "tenant:acme", "", ""); f.reply.StatusCode != http.StatusOK {
-		t.Errorf("a stream that ended still counts: %d", f.reply.StatusCode)
+	client.cancel()
+	servertest.Eventually(t, "its place", func() bool { return eventsAPI.StreamSlots.Available() == events.ReservedAdminStreams+1 })
+	if client := env.openStream(s, "tenant:acme", "", ""); client.resp.StatusCode != http.StatusOK {
+		t.Errorf("a stream that ended still counts: %d", client.resp.StatusCode)
 	}
 }
 
 // A node that is behind waits for what the client saw on another; what never
 // comes is of another history.
-func TestEventsAfterWhatIsNotKnownHere(t *testing.T) {
-	h, s := newStreamHouse(t)
-	head, _ := h.State().AuditLog().Head()
-	h.OnWaitApplied = func() {
-		h.OnWaitApplied = nil
-		h.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
-		h.MustDo(201, "POST", "/v1/tenants", `{"id":"two"}`)
+func TestStreamWaitsForUnappliedEvents(t *testing.T) {
+	env, s := newStreamEnv(t)
+	head, _ := env.State().AuditLog().Head()
+	env.OnWaitApplied = func() {
+		env.OnWaitApplied = nil
+		env.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
+		env.MustDo(201, "POST", "/v1/tenants", `{"id":"two"}`)
 	}
-	f := h.following(s, "admin", fmt.Sprintf("?after=%d", head+1), "")
-	if e := f.next(); e == nil || e.Tenant != "two" {
+	client := env.openStream(s, "admin", fmt.Sprintf("?after=%d", head+1), "")
+	if e := client.next(); e == nil || e.Tenant != "two" {
 		t.Errorf("%+v", e)
 	}
 	r := httptest.NewRequest("GET", "/v1/events?after=999999", nil)
-	r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
+	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 	ctx, cancel := context.WithTimeout(r.Context(), 50*time.Millisecond)
 	defer cancel()
-	if a := h.Send(r.WithContext(ctx)); a.Code != http.StatusGone || !strings.Contains(a.Problem.Detail, "backup") {
-		t.Errorf("%d %s", a.Code, a.Body)
+	if resp := env.Send(r.WithContext(ctx)); resp.Code != http.StatusGone || !strings.Contains(resp.Problem.Detail, "backup") {
+		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
 }
 
 // A follower of changes that stops reading ends by itself.
-func TestAStreamNobodyReadsEnds(t *testing.T) {
-	h := newHouse(t)
-	w := &stuckWriter{header: http.Header{}, until: make(chan time.Time, 8)}
+func TestStreamEndsWhenClientStopsReading(t *testing.T) {
+	env := newTestEnv(t)
+	w := &stalledWriter{header: http.Header{}, deadlines: make(chan time.Time, 8)}
 	before := time.Now()
-	err, on := h.alone(1).Follow(w, httptest.NewRequest("GET", "/v1/events", nil), 0)
+	err, continues := env.newEventsAPI(1).RunStreamOnce(w, httptest.NewRequest("GET", "/v1/events", nil), 0)
 	if err == nil {
 		t.Error("nobody read it")
 	}
-	if until := <-w.until; until.Before(before.Add(events.StreamWrite)) || until.After(time.Now().Add(events.StreamWrite)) {
-		t.Errorf("the deadline is %s off", until.Sub(before))
+	if deadline := <-w.deadlines; deadline.Before(before.Add(events.StreamWriteTimeout)) || deadline.After(time.Now().Add(events.StreamWriteTimeout)) {
+		t.Errorf("the deadline is %s off", deadline.Sub(before))
 	}
-	if on {
+	if continues {
 		t.Error("the stream goes on")
 	}
 }
 
 // stuckWriter is a connection whose other end does not read.
-type stuckWriter struct {
-	header http.Header
-	until  chan time.Time
+type stalledWriter struct {
+	header    http.Header
+	deadlines chan time.Time
 }
 
-func (w *stuckWriter) Header() http.Header                { return w.header }
-func (w *stuckWriter) WriteHeader(int)                    {}
-func (w *stuckWriter) Write([]byte) (int, error)          { return 0, os.ErrDeadlineExceeded }
-func (w *stuckWriter) SetWriteDeadline(t time.Time) error { w.until <- t; return nil }
+func (w *stalledWriter) Header() http.Header                { return w.header }
+func (w *stalledWriter) WriteHeader(int)                    {}
+func (w *stalledWriter) Write([]byte) (int, error)          { return 0, os.ErrDeadlineExceeded }
+func (w *stalledWriter) SetWriteDeadline(t time.Time) error { w.deadlines <- t; return nil }

@@ -28,97 +28,97 @@ type (
 		request.WaitParam
 		request.ReasonParam
 	}
-	webhookReply  struct{ Body api.Webhook }
-	webhookSecret struct{ Body api.WebhookSecret }
+	webhookResponse       struct{ Body api.Webhook }
+	webhookSecretResponse struct{ Body api.WebhookSecret }
 )
 
 // subscriptions are the webhooks: addresses to which events are posted.
-type subscriptions struct {
+type webhookHandler struct {
 	*request.Writer
-	messages *Webhooks
-	attempts func(ctx context.Context, webhook string) ([]leader.DeliveryAttempt, bool)
-	allowed  *request.RateLimiter
-	now      func() time.Time
+	webhooks       *Webhooks
+	recentAttempts func(ctx context.Context, webhookID string) ([]leader.DeliveryAttempt, bool)
+	rateLimiter    *request.RateLimiter
+	now            func() time.Time
 }
 
 // Nobody proves that a receiver is theirs. So events that are sent again are charged to the tenant whose token has that done:
 // otherwise, free accounts would have nodes flood a stranger's web server. A tenant may have eventsForChange sent again for each
 // change that it may make. The first time is always let in, however many there are.
 const (
-	eventsForChange = 5
-	eventsOf        = "events of "
+	replayedEventsPerChange = 5
+	replayBucketPrefix      = "events of "
 )
 
 // affordAgain charges the events that a webhook gets again: those behind after, up to last.
-func (h *subscriptions) affordAgain(req *request.Request, w *accounts.Webhook, after, last uint64) error {
-	of, ok := req.State.Accounts().Tenant(req.Caller.Tenant)
+func (h *webhookHandler) chargeForReplay(req *request.Request, w *accounts.Webhook, after, last uint64) error {
+	tenant, ok := req.State.Accounts().Tenant(req.Caller.Tenant)
 	if !ok {
 		return nil
 	}
-	again := 0
+	n := 0
 	for range req.State.AuditLog().EventsMatching(w.Tenant, w.SubscribesToType, after, last) {
-		again++
+		n++
 	}
-	if again == 0 {
+	if n == 0 {
 		return nil
 	}
-	wait := h.allowed.SpendTenant(eventsOf, eventsForChange, of, float64(again), false, h.now())
+	wait := h.rateLimiter.SpendTenant(replayBucketPrefix, replayedEventsPerChange, tenant, float64(n), false, h.now())
 	if wait == 0 {
 		return nil
 	}
 	h.OnReject("changes")
 	return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "after",
-		"nothing is sent again: tenant %q had many events repeated; try again in %s, or leave after out", of.ID, wait).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
+		"nothing is sent again: tenant %q had many events repeated; try again in %s, or leave after out", tenant.ID, wait).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
-func (h *subscriptions) Register(to *request.Routes) {
-	tagged := func(tag string) func(method, path, id, summary, description string) huma.Operation {
+func (h *webhookHandler) Register(routes *request.Routes) {
+	opWithTag := func(tag string) func(method, path, id, summary, description string) huma.Operation {
 		return func(method, path, id, summary, description string) huma.Operation {
 			return huma.Operation{OperationID: id, Method: method, Path: "/v1/webhooks" + path, Tags: []string{tag}, Summary: summary, Description: description}
 		}
 	}
-	first, at := tagged(request.TagCustomers), tagged("Webhooks")
-	request.Register(to, first("GET", "", "list-webhooks", "List webhooks", ""), request.AccessTenantOrApp, h.listWebhooks)
-	made := first("POST", "", "add-webhook", "Have events sent to an address",
+	customerOp, webhookOp := opWithTag(request.TagCustomers), opWithTag("Webhooks")
+	request.Register(routes, customerOp("GET", "", "list-webhooks", "List webhooks", ""), request.AccessTenantOrApp, h.listWebhooks)
+	addOp := customerOp("POST", "", "add-webhook", "Have events sent to an address",
 		"The leader posts each event as JSON, signed as specified by Standard Webhooks 1.0.0. Events of one domain arrive in order. "+
 			"Any reply but 200 to 299 is a failure, also a redirect. The leader tries again for five days; 410 disables the webhook at once. "+
 			"An event may arrive twice: then it has the same webhook-id. A tenant's token adds webhooks for its own events, and one with scope app for events about customers.")
-	made.DefaultStatus = http.StatusCreated
-	request.Register(to, made, request.AccessTenantOrApp, h.addWebhook)
-	request.Register(to, at("GET", "/{id}", "show-webhook", "Show a webhook, and the results of recent attempts", ""), request.AccessTenantOrApp, h.showWebhook)
-	request.Register(to, first("DELETE", "/{id}", "drop-webhook", "Remove a webhook", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookWriteParams) (*struct{}, error) {
+	addOp.DefaultStatus = http.StatusCreated
+	request.Register(routes, addOp, request.AccessTenantOrApp, h.addWebhook)
+	request.Register(routes, webhookOp("GET", "/{id}", "show-webhook", "Show a webhook, and the results of recent attempts", ""), request.AccessTenantOrApp, h.showWebhook)
+	request.Register(routes, customerOp("DELETE", "/{id}", "drop-webhook", "Remove a webhook", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookWriteParams) (*struct{}, error) {
 		return nil, h.changeWebhook(ctx, in, func(*accounts.Webhook) state.Command { return accounts.RemoveWebhook{ID: in.ID} })
 	})
-	request.Register(to, at("GET", "/{id}/secret", "show-webhook-secret", "Show the secret for verifying messages", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookPath) (*webhookSecret, error) {
-		w, err := ownWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
+	request.Register(routes, webhookOp("GET", "/{id}/secret", "show-webhook-secret", "Show the secret for verifying messages", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookPath) (*webhookSecretResponse, error) {
+		w, err := findWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
 		if err != nil {
 			return nil, err
 		}
-		return h.secretOf(&w)
+		return h.secretResponse(&w)
 	})
-	request.Register(to, at("POST", "/{id}/secret", "rotate-webhook-secret", "Give a webhook another secret",
+	request.Register(routes, webhookOp("POST", "/{id}/secret", "rotate-webhook-secret", "Give a webhook another secret",
 		"For a day, each message has two signatures: one by the new secret, one by the former."), request.AccessTenantOrApp, h.rotateWebhookSecret)
-	request.Register(to, first("POST", "/{id}/test", "test-webhook", "Send a test message now",
+	request.Register(routes, customerOp("POST", "/{id}/test", "test-webhook", "Send a test message now",
 		"This node sends a message of type webhook.test, and the reply says what the receiver answered. If that is a failure, the status is 200 too."), request.AccessTenantOrApp, h.testWebhook)
-	request.Register(to, at("POST", "/{id}/replay", "replay-webhook", "Send events again, or continue at once",
+	request.Register(routes, webhookOp("POST", "/{id}/replay", "replay-webhook", "Send events again, or continue at once",
 		"The leader continues after this event. Left out: at the webhook's position. Either ends a pause between two tries, and enables a disabled webhook."), request.AccessTenantOrApp, h.replayWebhook)
-	h.describeMessages(to)
+	h.describeMessages(routes)
 }
 
 // describeMessages puts what receivers get into the OpenAPI document.
-func (h *subscriptions) describeMessages(to *request.Routes) {
-	text := func(name, doc string) *huma.Param {
+func (h *webhookHandler) describeMessages(routes *request.Routes) {
+	headerParam := func(name, doc string) *huma.Param {
 		return &huma.Param{Name: name, In: "header", Required: true, Description: doc, Schema: &huma.Schema{Type: huma.TypeString}}
 	}
-	to.API.OpenAPI().Webhooks = map[string]*huma.PathItem{"event": {Post: &huma.Operation{
+	routes.API.OpenAPI().Webhooks = map[string]*huma.PathItem{"event": {Post: &huma.Operation{
 		Security:    []map[string][]string{}, // the message has a signature, and no token
 		OperationID: "receive-event", Summary: "An event, as your receiver gets it", Tags: []string{request.TagCustomers},
 		Parameters: []*huma.Param{
-			text("webhook-id", "The same for each try. A receiver that has seen it need do nothing."),
-			text("webhook-timestamp", "When this try began, in seconds since 1970."),
-			text("webhook-signature", "v1, a comma, and the HMAC-SHA256 of id.timestamp.body in base64. Perhaps several, with spaces between them."),
+			headerParam("webhook-id", "The same for each try. A receiver that has seen it need do nothing."),
+			headerParam("webhook-timestamp", "When this try began, in seconds since 1970."),
+			headerParam("webhook-signature", "v1, a comma, and the HMAC-SHA256 of id.timestamp.body in base64. Perhaps several, with spaces between them."),
 		},
-		RequestBody: &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{"application/json": {Schema: to.Schema(api.WebhookMessage{})}}},
+		RequestBody: &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{"application/json": {Schema: routes.Schema(api.WebhookMessage{})}}},
 		Responses:   map[string]*huma.Response{"204": {Description: "Any status from 200 to 299 says that the receiver took the event."}},
 	}}}
 }
@@ -132,34 +132,34 @@ func viewWebhook(w *accounts.Webhook) api.Webhook {
 }
 
 // customerEvents are the events that the platform's application gets.
-var customerEvents = []string{"domain.*", "key.*", "rotation.*", "tenant.*"}
+var customerEventTypes = []string{"domain.*", "key.*", "rotation.*", "tenant.*"}
 
 // aboutCustomers says whether a webhook gets no other events.
-func aboutCustomers(types []string) bool {
-	other := func(wanted string) bool {
-		return !slices.ContainsFunc(customerEvents, func(all string) bool { return accounts.MatchEventType(all, wanted) })
+func onlyCustomerEvents(types []string) bool {
+	isOtherEvent := func(pattern string) bool {
+		return !slices.ContainsFunc(customerEventTypes, func(allowed string) bool { return accounts.MatchEventType(allowed, pattern) })
 	}
-	return len(types) > 0 && !slices.ContainsFunc(types, other)
+	return len(types) > 0 && !slices.ContainsFunc(types, isOtherEvent)
 }
 
-func seesWebhook(i request.Identity, w *accounts.Webhook) bool {
-	return i.CanAccessTenant(w.Tenant) && (i.Scope != accounts.ScopeApp || aboutCustomers(w.Types))
+func canAccessWebhook(caller request.Identity, w *accounts.Webhook) bool {
+	return caller.CanAccessTenant(w.Tenant) && (caller.Scope != accounts.ScopeApp || onlyCustomerEvents(w.Types))
 }
 
 // ownWebhook finds a webhook that the caller may change.
-func ownWebhook(m state.State, who request.Identity, id string) (accounts.Webhook, error) {
-	w, ok := m.Accounts().Webhook(id)
-	if !ok || !seesWebhook(who, &w) {
+func findWebhook(st state.State, caller request.Identity, id string) (accounts.Webhook, error) {
+	w, ok := st.Accounts().Webhook(id)
+	if !ok || !canAccessWebhook(caller, &w) {
 		return w, request.NotFound("id", "there is no webhook %q", request.Truncate(id))
 	}
 	return w, nil
 }
 
-func (h *subscriptions) listWebhooks(ctx context.Context, in *request.PageParams) (*struct{ Body api.WebhookList }, error) {
+func (h *webhookHandler) listWebhooks(ctx context.Context, in *request.PageParams) (*struct{ Body api.WebhookList }, error) {
 	req := request.FromContext(ctx)
 	all := func(yield func(*accounts.Webhook) bool) {
 		for _, w := range req.State.Accounts().Webhooks() {
-			if seesWebhook(req.Caller, &w) && !yield(&w) {
+			if canAccessWebhook(req.Caller, &w) && !yield(&w) {
 				return
 			}
 		}
@@ -170,20 +170,20 @@ func (h *subscriptions) listWebhooks(ctx context.Context, in *request.PageParams
 	return &out, err
 }
 
-func (h *subscriptions) showWebhook(ctx context.Context, in *WebhookPath) (*webhookReply, error) {
-	w, err := ownWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
+func (h *webhookHandler) showWebhook(ctx context.Context, in *WebhookPath) (*webhookResponse, error) {
+	w, err := findWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
 	if err != nil {
 		return nil, err
 	}
-	out := webhookReply{viewWebhook(&w)}
-	last, _ := h.attempts(ctx, in.ID) // nothing else of a webhook needs the leader
-	for _, a := range last {
+	out := webhookResponse{viewWebhook(&w)}
+	attempts, _ := h.recentAttempts(ctx, in.ID) // nothing else of a webhook needs the leader
+	for _, a := range attempts {
 		out.Body.Attempts = append(out.Body.Attempts, viewAttempt(&a))
 	}
 	return &out, nil
 }
 
-func (h *subscriptions) addWebhook(ctx context.Context, in *struct {
+func (h *webhookHandler) addWebhook(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 	Body api.NewWebhook
@@ -192,47 +192,47 @@ func (h *subscriptions) addWebhook(ctx context.Context, in *struct {
 	Body api.CreatedWebhook
 }, error) {
 	req := request.FromContext(ctx)
-	w, err := h.readWebhook(req, in.Body)
+	w, err := h.parseNewWebhook(req, in.Body)
 	if err != nil {
 		return nil, err
 	}
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.AddWebhook{Webhook: w}); err != nil {
 		return nil, err
 	}
-	now, err := ownWebhook(h.Replica.State(), req.Caller, w.ID)
+	current, err := findWebhook(h.Replica.State(), req.Caller, w.ID)
 	if err != nil {
 		return nil, err // it was removed since
 	}
-	secret, err := h.secretOf(&now)
+	secret, err := h.secretResponse(&current)
 	if err != nil {
 		return nil, err
 	}
 	return &struct {
 		request.LocationHeader
 		Body api.CreatedWebhook
-	}{request.LocationHeader{Location: "/v1/webhooks/" + w.ID}, api.CreatedWebhook{Webhook: viewWebhook(&now), Secret: secret.Body.Secret}}, nil
+	}{request.LocationHeader{Location: "/v1/webhooks/" + w.ID}, api.CreatedWebhook{Webhook: viewWebhook(&current), Secret: secret.Body.Secret}}, nil
 }
 
-func (h *subscriptions) readWebhook(req *request.Request, in api.NewWebhook) (w accounts.Webhook, err error) {
+func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook) (w accounts.Webhook, err error) {
 	w = accounts.Webhook{URL: in.URL, Tenant: in.Tenant, Types: in.Types, Note: in.Note}
 	if w.Tenant = cmp.Or(w.Tenant, req.Caller.Tenant); !req.Caller.CanAccessTenant(w.Tenant) {
 		return w, request.TenantNotFound(w.Tenant)
 	}
-	if err := h.messages.Sender.CheckURL(in.URL); err != nil {
+	if err := h.webhooks.Sender.CheckURL(in.URL); err != nil {
 		return w, request.Invalid("url", "%q: %s", request.Truncate(in.URL), err)
 	}
-	kinds := api.EventTypes()
+	eventTypes := api.EventTypes()
 	for i, t := range in.Types {
-		if !slices.ContainsFunc(kinds, func(k api.EventType) bool { return accounts.MatchEventType(t, k.Name) }) {
+		if !slices.ContainsFunc(eventTypes, func(k api.EventType) bool { return accounts.MatchEventType(t, k.Name) }) {
 			return w, request.Invalid(request.IndexedField("types", i), "%q is not an event type: GET /openapi.json lists them, and domain.* matches all with that prefix", request.Truncate(t))
 		}
 	}
 	if req.Caller.Scope == accounts.ScopeApp {
 		if len(w.Types) == 0 {
-			w.Types = slices.Clone(customerEvents)
+			w.Types = slices.Clone(customerEventTypes)
 		}
-		if !aboutCustomers(w.Types) {
-			return w, request.Forbidden("types", "a token with scope app gets only events about customers: %s", strings.Join(customerEvents, ", "))
+		if !onlyCustomerEvents(w.Types) {
+			return w, request.Forbidden("types", "a token with scope app gets only events about customers: %s", strings.Join(customerEventTypes, ", "))
 		}
 	}
 	head, _ := req.State.AuditLog().Head()
@@ -240,10 +240,10 @@ func (h *subscriptions) readWebhook(req *request.Request, in api.NewWebhook) (w 
 	if in.After != nil {
 		w.After = *in.After
 	}
-	if dropped, _ := req.State.AuditLog().Base(); w.After < dropped {
-		return w, forgotten("after", w.After, dropped)
+	if trimmed, _ := req.State.AuditLog().Base(); w.After < trimmed {
+		return w, eventsTrimmedError("after", w.After, trimmed)
 	}
-	if err := h.affordAgain(req, &w, w.After, head); err != nil {
+	if err := h.chargeForReplay(req, &w, w.After, head); err != nil {
 		return w, err
 	}
 	w.ID = req.NewID()
@@ -251,17 +251,17 @@ func (h *subscriptions) readWebhook(req *request.Request, in api.NewWebhook) (w 
 }
 
 // changeWebhook proposes a change of a webhook that the caller may change.
-func (h *subscriptions) changeWebhook(ctx context.Context, in *WebhookWriteParams, change func(*accounts.Webhook) state.Command) error {
-	w, err := ownWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
+func (h *webhookHandler) changeWebhook(ctx context.Context, in *WebhookWriteParams, makeCommand func(*accounts.Webhook) state.Command) error {
+	w, err := findWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
 	if err != nil {
 		return err
 	}
-	_, err = h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, change(&w))
+	_, err = h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, makeCommand(&w))
 	return err
 }
 
-func (h *subscriptions) secretOf(w *accounts.Webhook) (*webhookSecret, error) {
-	secret, err := h.messages.secret(w, w.Generation)
+func (h *webhookHandler) secretResponse(w *accounts.Webhook) (*webhookSecretResponse, error) {
+	secret, err := h.webhooks.deriveSecret(w, w.Generation)
 	if err != nil {
 		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "the secret cannot be shown yet: %s", err).WithHeader("Retry-After", "1")
 	}
@@ -269,35 +269,35 @@ func (h *subscriptions) secretOf(w *accounts.Webhook) (*webhookSecret, error) {
 	if until := w.RotatedAt + accounts.SecretOverlapPeriod; w.RotatedAt != 0 && h.now().Unix() < until {
 		out.PreviousSecretExpiresAt = request.UnixTimeOrNil(until)
 	}
-	return &webhookSecret{out}, nil
+	return &webhookSecretResponse{out}, nil
 }
 
-func (h *subscriptions) rotateWebhookSecret(ctx context.Context, in *WebhookWriteParams) (*webhookSecret, error) {
+func (h *webhookHandler) rotateWebhookSecret(ctx context.Context, in *WebhookWriteParams) (*webhookSecretResponse, error) {
 	if err := h.changeWebhook(ctx, in, func(w *accounts.Webhook) state.Command {
 		return accounts.RotateWebhookSecret{ID: in.ID, FromGeneration: w.Generation}
 	}); err != nil {
 		return nil, err
 	}
-	now, err := ownWebhook(h.Replica.State(), request.FromContext(ctx).Caller, in.ID)
+	current, err := findWebhook(h.Replica.State(), request.FromContext(ctx).Caller, in.ID)
 	if err != nil {
 		return nil, err
 	}
-	return h.secretOf(&now)
+	return h.secretResponse(&current)
 }
 
-func (h *subscriptions) replayWebhook(ctx context.Context, in *struct {
+func (h *webhookHandler) replayWebhook(ctx context.Context, in *struct {
 	WebhookWriteParams
 	After int64 `query:"after" default:"-1" minimum:"-1" doc:"Number of the last event that the receiver need not get again."`
-}) (*webhookReply, error) {
+}) (*webhookResponse, error) {
 	c := accounts.SetWebhook{ID: in.ID}
 	if in.After >= 0 {
 		after := uint64(in.After)
-		if dropped, _ := request.FromContext(ctx).State.AuditLog().Base(); after < dropped {
-			return nil, forgotten("after", after, dropped)
+		if trimmed, _ := request.FromContext(ctx).State.AuditLog().Base(); after < trimmed {
+			return nil, eventsTrimmedError("after", after, trimmed)
 		}
-		w, err := ownWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
+		w, err := findWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
 		if err == nil {
-			err = h.affordAgain(request.FromContext(ctx), &w, after, w.After)
+			err = h.chargeForReplay(request.FromContext(ctx), &w, after, w.After)
 		}
 		if err != nil {
 			return nil, err
@@ -307,20 +307,20 @@ func (h *subscriptions) replayWebhook(ctx context.Context, in *struct {
 	if err := h.changeWebhook(ctx, &in.WebhookWriteParams, func(*accounts.Webhook) state.Command { return c }); err != nil {
 		return nil, err
 	}
-	now, err := ownWebhook(h.Replica.State(), request.FromContext(ctx).Caller, in.ID)
-	return &webhookReply{viewWebhook(&now)}, err
+	current, err := findWebhook(h.Replica.State(), request.FromContext(ctx).Caller, in.ID)
+	return &webhookResponse{viewWebhook(&current)}, err
 }
 
-func (h *subscriptions) testWebhook(ctx context.Context, in *WebhookPath) (*struct{ Body api.WebhookAttempt }, error) {
+func (h *webhookHandler) testWebhook(ctx context.Context, in *WebhookPath) (*struct{ Body api.WebhookAttempt }, error) {
 	req := request.FromContext(ctx)
-	w, err := ownWebhook(req.State, req.Caller, in.ID)
+	w, err := findWebhook(req.State, req.Caller, in.ID)
 	if err != nil {
 		return nil, err
 	}
-	at := h.now().UTC()
-	id := fmt.Sprintf("%s_test_%d", w.ID, at.UnixNano())
-	answer := h.messages.post(ctx, req.State, &w, id, api.WebhookMessage{Type: api.WebhookTest, Timestamp: at.Truncate(time.Second)})
-	return &struct{ Body api.WebhookAttempt }{viewAttempt(&leader.DeliveryAttempt{At: h.now().Unix(), ID: id, Type: api.WebhookTest, Result: leader.DeliveryResult(answer)})}, nil
+	now := h.now().UTC()
+	id := fmt.Sprintf("%s_test_%d", w.ID, now.UnixNano())
+	result := h.webhooks.post(ctx, req.State, &w, id, api.WebhookMessage{Type: api.WebhookTest, Timestamp: now.Truncate(time.Second)})
+	return &struct{ Body api.WebhookAttempt }{viewAttempt(&leader.DeliveryAttempt{At: h.now().Unix(), ID: id, Type: api.WebhookTest, Result: leader.DeliveryResult(result)})}, nil
 }
 
 func viewAttempt(a *leader.DeliveryAttempt) api.WebhookAttempt {
