@@ -17,7 +17,7 @@ import (
 	"authd/zone"
 )
 
-// auditLog is who changed what.
+// An auditHandler serves the audit log, which records who changed what.
 type auditHandler struct{ *request.ScanLimiter }
 
 func (h *auditHandler) Register(routes *request.Routes) {
@@ -38,7 +38,7 @@ func (h *auditHandler) Register(routes *request.Routes) {
 	h.describeEvents(routes)
 }
 
-// describeEvents puts each type of events with the schema of its data into the OpenAPI document.
+// describeEvents adds each event type and the schema of its data to the OpenAPI document.
 func (h *auditHandler) describeEvents(routes *request.Routes) {
 	event := routes.API.OpenAPI().Components.Schemas.Map()["Event"]
 	event.Properties["data"] = &huma.Schema{Type: huma.TypeObject, Description: event.Properties["data"].Description}
@@ -59,7 +59,7 @@ func (h *auditHandler) listKeyAccessLogs(ctx context.Context, _ *struct{}) (*str
 	return &struct{ Body api.KeyAccessLogList }{out}, nil
 }
 
-// auditWanted is the query of a list of changes.
+// An auditQuery holds the query parameters of GET /v1/audit.
 type auditQuery struct {
 	After int64 `query:"after" default:"-1" minimum:"-1" doc:"Only changes after this one; left out: from the oldest that is remembered."`
 	Limit int   `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Maximum number of items."`
@@ -78,7 +78,8 @@ type auditQuery struct {
 	Until time.Time `query:"until" doc:"Only changes before this time."`
 }
 
-// span gives the number of the last change before those in the wanted time, and of the last one in it.
+// seqRange returns the sequence numbers of the last event before the requested time range and of
+// the last event within it.
 func (in *auditQuery) seqRange(a *audit.Log) (before, last uint64) {
 	before, _ = a.Base()
 	last, _ = a.Head()
@@ -96,7 +97,8 @@ func (in *auditQuery) matches(e *audit.Event) bool {
 		(in.Domain == "" || in.Domain == e.DomainID || slices.Contains(in.candidateNames, e.Domain)) && (!in.ManualOnly || isManualActor(e.Actor))
 }
 
-// asked says whether an actor is an access token, a customer with a set-up link, or root on a node. authd itself has other names.
+// isManualActor reports whether actor is an access token, a customer with a setup link, or root on
+// a node, as opposed to one of authd's own jobs.
 func isManualActor(actor string) bool {
 	_, err := strconv.ParseUint(actor, 16, 64)
 	return actor == "local" || err == nil && len(actor) == 16 || strings.HasPrefix(actor, request.SetupLinkActorPrefix)
@@ -165,7 +167,8 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 	return &struct{ Body api.AuditPage }{out}, nil
 }
 
-// forgotten is the problem with changes that are asked for too late.
+// eventsTrimmedError returns the 410 error for a request for events that the audit log no longer
+// holds.
 func eventsTrimmedError(field string, after, trimmed uint64) *request.Error {
 	return request.Errorf(http.StatusGone, api.CodeGone, field,
 		"the changes from %d to %d are not remembered any more; read the state again and continue after %d, or read the nodes' audit files",

@@ -82,7 +82,7 @@ func TestTenantAuditLogHidesOtherTenantsAndSources(t *testing.T) {
 	}
 }
 
-// overflow makes more changes than are remembered.
+// overflowAuditLog makes more changes than the audit log retains.
 func (env *testEnv) overflowAuditLog() {
 	env.Helper()
 	for n := 0; n < audit.MaxEvents+1000; n += state.MaxBatchCommands {

@@ -18,9 +18,8 @@ import (
 	"authd/keys"
 )
 
-// The committed image has events of every command. What is in them, the types that the API
-// lists and the schemas in the OpenAPI document must be the same, because strangers program
-// against the document.
+// The committed snapshot contains the events of every command. Their data, [api.EventTypes] and the
+// schemas in the OpenAPI document must agree, because third parties program against the document.
 func TestEventsMatchOpenAPISchemas(t *testing.T) {
 	snapshots, err := filepath.Glob("../../../testdata/history/state-*.snapshot")
 	if err != nil {
@@ -61,7 +60,7 @@ func TestEventsMatchOpenAPISchemas(t *testing.T) {
 	}
 }
 
-// The history doesn't have each field of a pool.
+// The committed history does not set every field of a pool, so compare the types directly.
 func TestPoolEventHasAllPoolFields(t *testing.T) {
 	documented := map[string]bool{}
 	for field := range reflect.TypeFor[api.PoolEvent]().Fields() {
@@ -70,7 +69,8 @@ func TestPoolEventHasAllPoolFields(t *testing.T) {
 	}
 	for field := range reflect.TypeFor[platform.PoolSpec]().Fields() {
 		name, emitted := field.Tag.Lookup("event")
-		if emitted && name != "dkim" && !documented[name] { // the fields of dkim have their own names
+		if emitted && name != "dkim" && !documented[name] {
+			// The fields of dkim are emitted under their own names.
 			t.Errorf("events have the field %s of a pool, and api.PoolEvent does not", name)
 		}
 	}
@@ -81,7 +81,8 @@ func TestPoolEventHasAllPoolFields(t *testing.T) {
 	}
 }
 
-// documentedEvents are the types in the OpenAPI document, with the schemas of their data.
+// documentedEventSchemas maps each event type in the OpenAPI document to the schema reference of
+// its data.
 func documentedEventSchemas(t *testing.T) map[string]string {
 	t.Helper()
 	text, err := os.ReadFile("../../../api/openapi.json")
@@ -112,8 +113,8 @@ func documentedEventSchemas(t *testing.T) map[string]string {
 	return types
 }
 
-// requireSchema holds an event's data against its Go type, which the schema is made of:
-// nothing unknown, nothing lost, and nothing absent that the schema demands.
+// checkEventData checks that the data of e round-trips through the type of zero, from which the
+// schema is generated. No field may be unknown, lost, or required but absent.
 func checkEventData(t *testing.T, e *audit.Event, zero any) {
 	t.Helper()
 	value := reflect.New(reflect.TypeOf(zero)).Interface()

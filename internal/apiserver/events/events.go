@@ -1,10 +1,10 @@
-// Package events answers requests about what happened, and has webhooks told of it.
+// Package events serves the audit log, event streams and webhook subscriptions, and builds the
+// messages that webhooks receive.
 //
-//   - audit.go has the list of all changes.
-//   - streams.go has clients that follow the changes while they happen.
-//   - webhooks.go has the addresses to which events are posted, and messages.go what is posted there.
+// Start with [API], which registers the operations. [Webhooks] builds, signs and posts messages.
 //
-// It does not decide when a webhook gets an event: the leader does. Read internal/leader next.
+// The package does not decide when an event is delivered to a webhook. Package leader does; read it
+// next.
 package events
 
 import (
@@ -18,7 +18,7 @@ import (
 	"authd/internal/leader"
 )
 
-// API answers these requests. Its fields are what it needs.
+// An API serves the operations for events and webhooks. Its fields are its dependencies.
 type API struct {
 	Writer      *request.Writer
 	ScanLimiter *request.ScanLimiter
@@ -27,23 +27,25 @@ type API struct {
 	RateLimiter *request.RateLimiter
 	Now         func() time.Time
 
-	// Attempts are the last tries to send something to a webhook. See leader.Leader.
+	// RecentDeliveryAttempts returns the latest delivery attempts for a webhook. See
+	// [leader.Leader.RecentDeliveryAttempts].
 	RecentDeliveryAttempts func(ctx context.Context, webhookID string) ([]leader.DeliveryAttempt, bool)
-	// Identify says who sent a request. A stream asks again and again, because a token may be revoked.
+	// Authenticate identifies the sender of a request. A stream calls it repeatedly, because the
+	// token may be revoked while the stream is open.
 	Authenticate func(state.State, *http.Request) (request.Identity, *request.Error)
 
-	StreamSlots       *fairqueue.Semaphore // has place for MaxStreams
-	HeartbeatInterval time.Duration        // how often a stream without changes sends a sign of life
-	Done              <-chan struct{}      // closed when the server stops: then all streams end
+	StreamSlots       *fairqueue.Semaphore // has a capacity of MaxStreams
+	HeartbeatInterval time.Duration        // time between heartbeats on an idle stream
+	Done              <-chan struct{}      // closed on shutdown, which ends all streams
 }
 
-// Replica is what streams need of a *cluster.Node; see there for the contracts.
+// Replica is the subset of [cluster.Node] that event streams use. The methods are documented there.
 type Replica interface {
 	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
 }
 
-// Register adds the operations.
+// Register adds the operations for events and webhooks to routes.
 func (h *API) Register(routes *request.Routes) {
 	(&auditHandler{h.ScanLimiter}).Register(routes)
 	h.newStreamHandler().Register(routes)

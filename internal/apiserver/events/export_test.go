@@ -11,7 +11,7 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// What the tests outside this package see of its inside.
+// These are exported for the tests in package events_test.
 const (
 	ReservedAdminStreams    = reservedAdminStreams
 	ReplayedEventsPerChange = replayedEventsPerChange
@@ -23,7 +23,8 @@ const (
 
 var CustomerEventTypes = customerEventTypes
 
-// Follow has an admin's stream say something, and go on after a change.
+// RunStreamOnce writes one byte to an admin's stream, and then sends the events that follow after.
+// It returns the error of the write and whether the stream would continue.
 func (h *API) RunStreamOnce(w http.ResponseWriter, r *http.Request, after uint64) (writeErr error, continues bool) {
 	s := &eventStream{w: w, rc: http.NewResponseController(w), caller: request.Identity{Scope: accounts.ScopeAdmin}, seq: after}
 	return s.writeAndFlush("x"), h.newStreamHandler().sendNewEvents(r, s)

@@ -17,37 +17,45 @@ import (
 	"authd/internal/webhook"
 )
 
-// maxMessage is how long a message to a receiver may be with the domain in it, as Standard Webhooks advises.
+// maxMessageSize is the size in bytes above which the domain is omitted from a message. Standard
+// Webhooks recommends this limit.
 const maxMessageSize = 20_000
 
-// Webhooks writes and sends the messages that receivers get. It is safe for concurrent use.
+// Webhooks builds, signs and sends webhook messages. It is safe for concurrent use. All exported
+// fields are required.
 type Webhooks struct {
-	// Sender posts them. Required, as are Key and Now.
+	// Sender posts the messages.
 	Sender *webhook.Sender
-	// Key derives secrets: (*keyring.Maker).DerivedKey.
+	// DeriveKey derives the webhook secrets. See [keyring.Keyring.DerivedKey].
 	DeriveKey func(purpose string) ([32]byte, error)
-	// Now is the clock.
+	// Now returns the current time.
 	Now func() time.Time
-	// Domain shows a domain as GET /v1/domains does. Required, as is SetupLink.
+	// ViewDomain returns a domain as GET /v1/domains presents it.
 	ViewDomain func(state.State, *state.Domain) api.Domain
-	// SetupLink is a link to the set-up page of a domain, as if made at a time. Empty: there is none.
+	// SetupLink returns the domain's setup link as if it had been created at the given time, or ""
+	// if there is none.
 	SetupLink func(st state.State, d *state.Domain, createdAt time.Time) string
 
-	mu             sync.Mutex
-	nextUnprovenAt time.Time // when the next message of a tenant that has proven no domain may leave; mu guards it
+	mu sync.Mutex
+	// nextUnprovenAt is the earliest time for the next message of a tenant without a verified
+	// domain. It is guarded by mu.
+	nextUnprovenAt time.Time
 }
 
-// Nobody proves that a receiver is theirs: receivers that customers did not write themselves could not answer a challenge, and
-// those are most. Instead, what strangers can be sent is bounded. Accounts are free, so all tenants that have proven no domain
-// together have a node send one message each unprovenPause. A message waits for its turn for unprovenWait at most, and then
-// comes again later. Other tenants had to pay for a domain, and send as many events as they may cause changes.
+// Tenants do not prove that they own a webhook's receiver, because most receivers are third-party
+// services that could not answer a challenge. Instead, the traffic that can be directed at a victim
+// is limited. Accounts are free, so all tenants without a verified domain share one message per
+// unprovenSendInterval on each node. A message that would wait longer than unprovenQueueTimeout is
+// retried after unprovenRetryDelay. Other tenants have paid for a domain, and are limited only by
+// their rate of changes.
 const (
 	unprovenSendInterval = 100 * time.Millisecond
 	unprovenQueueTimeout = 10 * time.Second
 	unprovenRetryDelay   = time.Minute
 )
 
-// turn waits until a message to a webhook may leave, or says that it may not.
+// waitToSend blocks until a message may be sent to hook. It returns false if the wait would be too
+// long or ctx is done.
 func (w *Webhooks) waitToSend(ctx context.Context, st state.State, hook *accounts.Webhook) bool {
 	if tenant, ok := st.Accounts().Tenant(hook.Tenant); hook.Tenant == "" || ok && tenant.IsProven() {
 		return true
@@ -72,32 +80,35 @@ func (w *Webhooks) waitToSend(ctx context.Context, st state.State, hook *account
 	}
 }
 
-// secret is what signs for a webhook in a generation. It is stored nowhere.
+// deriveSecret returns the signing secret of hook for the given generation. Secrets are never
+// stored.
 func (w *Webhooks) deriveSecret(hook *accounts.Webhook, generation uint32) ([32]byte, error) {
 	return w.DeriveKey(fmt.Sprintf("webhook %s %d", hook.ID, generation))
 }
 
-// Deliver sends one event to one receiver: leader.Config.Deliver.
+// Deliver sends one event to one receiver. It is the function for [leader.Config.DeliverWebhook].
 func (w *Webhooks) Deliver(ctx context.Context, d leader.Delivery) leader.DeliveryResult {
 	m := api.WebhookMessage{Type: api.WebhookEventsMissed, Timestamp: w.Now().UTC().Truncate(time.Second)}
 	if d.Event == nil {
 		m.Data.Missed = &api.MissedEvents{From: d.From, To: d.To, Restored: d.From == 0}
 	} else {
 		m = w.buildMessage(d.State, &d.Webhook, d.Event)
-		if m.Data.Domain != nil { // the receiver may know of it
+		if m.Data.Domain != nil {
+			// The receiver is allowed to see the domain.
 			m.Data.SetupURL = w.setupLinkForEvent(d.State, d.Event)
 		}
 	}
 	return leader.DeliveryResult(w.post(ctx, d.State, &d.Webhook, d.ID, m))
 }
 
-// message has the event, and its domain as it is now.
+// buildMessage returns the message for e. It includes the current state of the event's domain if
+// the owner of hook may see it.
 func (w *Webhooks) buildMessage(st state.State, hook *accounts.Webhook, e *audit.Event) api.WebhookMessage {
 	event := request.ViewEvent(st, request.Identity{Tenant: hook.Tenant}, e)
 	out := api.WebhookMessage{Type: e.Type, Timestamp: e.Time, Data: api.WebhookData{Event: &event}}
 	id, err := state.ParseID(e.DomainID)
 	if err != nil {
-		return out // it is about no domain
+		return out // the event is not about a domain
 	}
 	if d, ok := st.Domain(id); ok && (hook.Tenant == "" || d.Tenant == hook.Tenant) {
 		view := w.ViewDomain(st, d)
@@ -106,17 +117,20 @@ func (w *Webhooks) buildMessage(st state.State, hook *accounts.Webhook, e *audit
 	return out
 }
 
-// setupLink is for the customer who has to do something because of an event. The same event always has the same link.
+// setupLinkForEvent returns a setup link if e requires the customer to act, and "" otherwise. The
+// same event always yields the same link.
 func (w *Webhooks) setupLinkForEvent(st state.State, e *audit.Event) string {
 	if id, err := state.ParseID(e.DomainID); err == nil && slices.Contains([]string{"domain.degraded", "domain.lost", "domain.link_wanted", "key.needs_record"}, e.Type) {
-		if d, ok := st.Domain(id); ok && d.State != state.DomainDeleting && d.Tenant == e.Tenant { // it may have moved since
+		if d, ok := st.Domain(id); ok && d.State != state.DomainDeleting && d.Tenant == e.Tenant {
+			// The domain may have been transferred since the event.
 			return w.SetupLink(st, d, e.Time)
 		}
 	}
 	return ""
 }
 
-// post sends a message, signed with the webhook's secret, and for a day with the former one too.
+// post signs m with the secret of hook and sends it. For a day after a secret rotation, it also
+// signs with the previous secret.
 func (w *Webhooks) post(ctx context.Context, st state.State, hook *accounts.Webhook, id string, m api.WebhookMessage) webhook.Result {
 	if !w.waitToSend(ctx, st, hook) {
 		return webhook.Result{Failure: "not sent: tenants without a verified domain have too many messages under way", RetryAfter: unprovenRetryDelay, Throttled: true}

@@ -18,31 +18,35 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// Bounds of change streams.
+// Limits for event streams.
 const (
-	// MaxStreams is how many streams one node has at once.
-	MaxStreams           = 1024
-	reservedAdminStreams = 8 // of them are kept for admins
-	// streamWrite is how long a client may take to read what is written.
+	// MaxStreams is the maximum number of open event streams on one node.
+	MaxStreams = 1024
+	// reservedAdminStreams of those streams are available only to admins.
+	reservedAdminStreams = 8
+	// streamWriteTimeout is how long a client may take to accept a write.
 	streamWriteTimeout = 30 * time.Second
-	// streamPause is how often a stream looks for changes at most. One after a pause is told
-	// at once; of many a second each stream would wake for every one.
+	// minStreamPollInterval is the minimum time between a stream's checks for new events. An event
+	// that follows an idle period is sent immediately. Without this limit, every stream would wake
+	// up for each event of a burst.
 	minStreamPollInterval = 100 * time.Millisecond
-	// streamBatch is how many changes are written between flushes.
+	// maxEventsPerFlush limits the events that are written between flushes.
 	maxEventsPerFlush = 256
 )
 
-// streams tells clients what changes, while it changes. Streams never end, so those who have many leave room for others.
+// A streamHandler sends changes to clients as server-sent events. Streams stay open indefinitely,
+// so a client that holds many must leave capacity for others.
 type streamHandler struct {
 	replica           Replica
 	authenticate      func(state.State, *http.Request) (request.Identity, *request.Error)
 	heartbeatInterval time.Duration
-	onReject          func(reason string) // counts what is turned away
+	onReject          func(reason string) // counts rejected requests
 
-	done  <-chan struct{} // closed when the server stops
+	done  <-chan struct{} // closed when the server shuts down
 	slots *fairqueue.Semaphore
 }
 
+// tryAcquire reserves a stream slot for caller, and reports whether one was available.
 func (h *streamHandler) tryAcquire(caller request.Identity) bool {
 	bucket, reserved := caller.Quota()
 	if reserved *= h.slots.Limit() / 4; !caller.IsAdmin() {
@@ -88,11 +92,13 @@ func (h *streamHandler) serveStream(w http.ResponseWriter, r *http.Request) {
 	}
 	defer h.release(req.Caller)
 	w.Header().Set("Content-Type", "text/event-stream")
-	w.Header().Set("X-Accel-Buffering", "no") // a proxy in between must not wait for the end
+	w.Header().Set("X-Accel-Buffering", "no") // stops proxies from buffering the response
 	s := &eventStream{w: w, rc: http.NewResponseController(w), caller: req.Caller, seq: after}
-	// Not every writer (a test's) has deadlines. The server's own would end it.
+	// Clear the server's read deadline, which would end the stream. The error is ignored, because
+	// writers in tests do not support deadlines.
 	_ = s.rc.SetReadDeadline(time.Time{})
-	// With its place a client whose connection breaks before the first change misses none.
+	// Send the position immediately, so that a client that is disconnected before the first event
+	// can resume without missing any.
 	if s.writeAndFlush(fmt.Sprintf("retry: 2000\nid: %d\n\n", s.seq)) != nil {
 		return
 	}
@@ -100,7 +106,8 @@ func (h *streamHandler) serveStream(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// streamStart is after which change a stream begins.
+// startSeq returns the sequence number of the event after which the stream starts. If this node has
+// not applied that event yet, startSeq waits for it to catch up.
 func (h *streamHandler) startSeq(r *http.Request, req *request.Request) (uint64, error) {
 	field, text := "after", r.URL.Query().Get("after")
 	if last := r.Header.Get("Last-Event-ID"); last != "" {
@@ -131,12 +138,12 @@ func (h *streamHandler) startSeq(r *http.Request, req *request.Request) (uint64,
 	return after, nil
 }
 
-// stream is one client that follows the changes.
+// An eventStream is the state of one client's stream.
 type eventStream struct {
 	w          http.ResponseWriter
 	rc         *http.ResponseController
 	caller     request.Identity
-	seq        uint64 // the last change seen, the client's or not
+	seq        uint64 // the last event examined, even if hidden from the caller
 	lastPollAt time.Time
 }
 
@@ -148,13 +155,14 @@ func (s *eventStream) writeAndFlush(text string) error {
 	return s.rc.Flush()
 }
 
-// follow writes what is new and waits for more; false ends the stream. A client
-// that is too slow, or whose history is another now, is told when it comes back.
+// sendNewEvents writes the new events to s and waits for more. It reports whether the stream should
+// continue. If the client has fallen too far behind, or a restore has replaced the history, the
+// stream ends, and the client gets an error when it reconnects.
 func (h *streamHandler) sendNewEvents(r *http.Request, s *eventStream) bool {
 	st := h.replica.State()
 	s.lastPollAt = time.Now()
 	if _, problem := h.authenticate(st, r); problem != nil {
-		return false // the token was revoked, or has expired
+		return false // the token was revoked or has expired
 	}
 	trimmed, _ := st.AuditLog().Base()
 	head, _ := st.AuditLog().Head()
@@ -164,8 +172,8 @@ func (h *streamHandler) sendNewEvents(r *http.Request, s *eventStream) bool {
 	text, n := "", 0
 	for e := range st.AuditLog().EventsMatching(s.caller.Tenant, new(accounts.Webhook).SubscribesToType, s.seq, head) {
 		var data strings.Builder
-		enc := json.NewEncoder(&data) // which ends with a line end
-		enc.SetEscapeHTML(false)      // what is hashed stays as it is
+		enc := json.NewEncoder(&data) // Encode appends a newline
+		enc.SetEscapeHTML(false)      // keeps the hashed data unchanged
 		if enc.Encode(request.ViewEvent(st, s.caller, e)) != nil {
 			return false
 		}
@@ -185,8 +193,9 @@ func (h *streamHandler) sendNewEvents(r *http.Request, s *eventStream) bool {
 	return h.waitForIndex(r, s, st.Index()+1)
 }
 
-// rest waits for an index, or until it is time to say that the stream lives. What
-// it says moves the client's place on, past changes that are others'.
+// waitForIndex waits until the replica has applied index or a heartbeat is due, and reports whether
+// the stream should continue. A heartbeat advances the client's position past the events of other
+// tenants.
 func (h *streamHandler) waitForIndex(r *http.Request, s *eventStream, index uint64) bool {
 	select {
 	case <-time.After(minStreamPollInterval - time.Since(s.lastPollAt)):

@@ -9,7 +9,8 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// Two hundred accounts leave some streams for mail servers, and all together leave some for admins.
+// Two hundred tenants must leave streams for mail servers, and all non-admins together must leave
+// some for admins.
 func TestStreamSlotsAreSharedFairly(t *testing.T) {
 	s := &streamHandler{slots: fairqueue.NewSemaphore(MaxStreams)}
 	fill := func(caller request.Identity) (n int) {

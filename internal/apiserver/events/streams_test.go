@@ -25,7 +25,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// alone is this subject without the others, with so many places for streams.
+// newEventsAPI returns a standalone [events.API] with the given number of stream slots.
 func (env *testEnv) newEventsAPI(streamSlots int64) *events.API {
 	return &events.API{
 		Writer: &request.Writer{Replica: env.Replica, OnReject: func(string) {}}, Replica: env.Replica, StreamSlots: fairqueue.NewSemaphore(streamSlots), HeartbeatInterval: 20 * time.Millisecond,
@@ -35,7 +35,7 @@ func (env *testEnv) newEventsAPI(streamSlots int64) *events.API {
 	}
 }
 
-// serving answers the requests of this subject.
+// handlerFor returns a handler that serves only the operations of eventsAPI.
 func (env *testEnv) handlerFor(eventsAPI *events.API) http.Handler {
 	routes := request.NewRoutes(request.RoutesConfig{
 		MaxConcurrentDecodes: 1, BodyReadTimeout: time.Second, RateLimiter: request.NewRateLimiter(), OnReject: eventsAPI.Writer.OnReject, Now: time.Now, Logger: slog.New(slog.DiscardHandler),
@@ -54,7 +54,7 @@ func (env *testEnv) handlerFor(eventsAPI *events.API) http.Handler {
 	})
 }
 
-// follower is a client of the change stream.
+// A streamClient reads an event stream.
 type streamClient struct {
 	*testing.T
 	lines  *bufio.Scanner
@@ -62,7 +62,7 @@ type streamClient struct {
 	cancel func()
 }
 
-// listening serves on loopback.
+// startServer serves handler on a loopback address until the test ends.
 func (env *testEnv) startServer(handler http.Handler) *listen.Server {
 	env.Helper()
 	s, err := listen.Open(listen.Config{Addrs: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Handler: handler, Logger: slog.New(slog.DiscardHandler)})
@@ -97,7 +97,7 @@ func (env *testEnv) openStream(s *listen.Server, scope, query, lastEventID strin
 	return &streamClient{T: env.T, lines: bufio.NewScanner(resp.Body), resp: resp, cancel: cancel}
 }
 
-// next is the next change; nil at the end of the stream.
+// next returns the next event, or nil at the end of the stream.
 func (client *streamClient) next() *audit.Event {
 	client.Helper()
 	id := ""
@@ -117,7 +117,7 @@ func (client *streamClient) next() *audit.Event {
 	return nil
 }
 
-// newStreamHouse has a replica whose waiting sees what happens, and a quick heartbeat.
+// newStreamEnv returns an environment with a short heartbeat interval, and a running server for it.
 func newStreamEnv(t *testing.T) (*testEnv, *listen.Server) {
 	env := newTestEnv(t)
 	env.Configure(func(c *apiserver.Config) { c.HeartbeatInterval = 20 * time.Millisecond })
@@ -138,7 +138,7 @@ func TestStreamResumesWithoutLoss(t *testing.T) {
 	client.cancel()
 	env.MustDo(201, "POST", "/v1/tenants", `{"id":"two"}`)
 	env.MustDo(201, "POST", "/v1/tenants", `{"id":"three"}`)
-	client = env.openStream(s, "admin", "?after=1", fmt.Sprint(head+1)) // the header wins
+	client = env.openStream(s, "admin", "?after=1", fmt.Sprint(head+1)) // Last-Event-ID overrides after
 	for i, want := range []string{"two", "three"} {
 		if e := client.next(); e == nil || e.Seq != head+2+uint64(i) || e.Tenant != want {
 			t.Fatalf("%+v, want %s", e, want)
@@ -152,9 +152,9 @@ func TestStreamResumesWithoutLoss(t *testing.T) {
 	}
 }
 
-// A client whose connection breaks before the first change comes back to where it began.
+// A client that is disconnected before the first event must be able to resume where it started.
 func TestStreamStartsWithEventID(t *testing.T) {
-	env := newTestEnv(t) // whose heartbeat would be late
+	env := newTestEnv(t) // default interval, so no heartbeat supplies the ID
 	s := env.startServer(env.Handler)
 	head, _ := env.State().AuditLog().Head()
 	client := env.openStream(s, "admin", "", "")
@@ -167,7 +167,8 @@ func TestStreamStartsWithEventID(t *testing.T) {
 	t.Errorf("a stream does not begin with %q", want)
 }
 
-// A quiet stream says that it lives, and moves a tenant's place past what is others'.
+// An idle stream sends heartbeats, which advance a tenant's position past the events of other
+// tenants.
 func TestHeartbeatAdvancesEventID(t *testing.T) {
 	env, s := newStreamEnv(t)
 	client := env.openStream(s, "tenant:acme", "", "")
@@ -178,7 +179,8 @@ func TestHeartbeatAdvancesEventID(t *testing.T) {
 			t.Fatalf("sees %s", client.lines.Text())
 		}
 		if client.lines.Text() == fmt.Sprintf("id: %d", head) {
-			if client.lines.Scan(); client.lines.Text() != "" { // what an event says comes behind its id
+			if client.lines.Scan(); client.lines.Text() != "" {
+				// An event's data would follow its ID.
 				t.Errorf("sees %s", client.lines.Text())
 			}
 			return
@@ -196,15 +198,16 @@ func TestStreamEndsWhenTokenIsRevoked(t *testing.T) {
 			env.MustDo(204, "DELETE", "/v1/tokens/"+e.ID, "")
 		}
 	}
-	for client.next() != nil { // the end comes, or the deadline of the request fails it
+	for client.next() != nil {
+		// Read until the stream ends or the request times out.
 	}
 	if err := client.lines.Err(); err != nil {
 		t.Error(err)
 	}
 }
 
-// A backup that is restored begins another history: whoever followed the first is
-// sent away, and told when it comes back.
+// Restoring a backup starts a different history. A client that followed the old one is
+// disconnected, and gets an error when it reconnects.
 func TestStreamEndsAfterRestore(t *testing.T) {
 	env, s := newStreamEnv(t)
 	before := env.State()
@@ -264,8 +267,8 @@ func TestStreamOverLimitIsRejected(t *testing.T) {
 	}
 }
 
-// A node that is behind waits for what the client saw on another; what never
-// comes is of another history.
+// A lagging node waits for an event that the client saw on another node. If the event never
+// arrives, it belongs to a different history.
 func TestStreamWaitsForUnappliedEvents(t *testing.T) {
 	env, s := newStreamEnv(t)
 	head, _ := env.State().AuditLog().Head()
@@ -287,7 +290,6 @@ func TestStreamWaitsForUnappliedEvents(t *testing.T) {
 	}
 }
 
-// A follower of changes that stops reading ends by itself.
 func TestStreamEndsWhenClientStopsReading(t *testing.T) {
 	env := newTestEnv(t)
 	w := &stalledWriter{header: http.Header{}, deadlines: make(chan time.Time, 8)}
@@ -304,7 +306,7 @@ func TestStreamEndsWhenClientStopsReading(t *testing.T) {
 	}
 }
 
-// stuckWriter is a connection whose other end does not read.
+// A stalledWriter is an [http.ResponseWriter] whose client has stopped reading.
 type stalledWriter struct {
 	header    http.Header
 	deadlines chan time.Time

@@ -20,9 +20,11 @@ import (
 )
 
 type (
+	// WebhookPath holds the path parameter that identifies a webhook.
 	WebhookPath struct {
 		ID string `path:"id" maxLength:"63" example:"3f9a0c1211a5d0be"`
 	}
+	// WebhookWriteParams holds the parameters of an operation that changes a webhook.
 	WebhookWriteParams struct {
 		WebhookPath
 		request.WaitParam
@@ -32,7 +34,7 @@ type (
 	webhookSecretResponse struct{ Body api.WebhookSecret }
 )
 
-// subscriptions are the webhooks: addresses to which events are posted.
+// A webhookHandler serves the operations that manage webhooks, the URLs to which events are posted.
 type webhookHandler struct {
 	*request.Writer
 	webhooks       *Webhooks
@@ -41,15 +43,17 @@ type webhookHandler struct {
 	now            func() time.Time
 }
 
-// Nobody proves that a receiver is theirs. So events that are sent again are charged to the tenant whose token has that done:
-// otherwise, free accounts would have nodes flood a stranger's web server. A tenant may have eventsForChange sent again for each
-// change that it may make. The first time is always let in, however many there are.
+// Tenants do not prove that they own a webhook's receiver, so replayed events are charged to the
+// tenant that requests them. Otherwise, free accounts could make the nodes flood a third party's
+// web server. A tenant may replay replayedEventsPerChange events for each change that its rate
+// limit allows. The first replay is always accepted, whatever its size.
 const (
 	replayedEventsPerChange = 5
 	replayBucketPrefix      = "events of "
 )
 
-// affordAgain charges the events that a webhook gets again: those behind after, up to last.
+// chargeForReplay charges the caller's tenant for the events in (after, last] that w would receive
+// again. It returns a 429 error if the tenant has exceeded its limit.
 func (h *webhookHandler) chargeForReplay(req *request.Request, w *accounts.Webhook, after, last uint64) error {
 	tenant, ok := req.State.Accounts().Tenant(req.Caller.Tenant)
 	if !ok {
@@ -105,13 +109,13 @@ func (h *webhookHandler) Register(routes *request.Routes) {
 	h.describeMessages(routes)
 }
 
-// describeMessages puts what receivers get into the OpenAPI document.
+// describeMessages adds the requests that receivers get to the OpenAPI document.
 func (h *webhookHandler) describeMessages(routes *request.Routes) {
 	headerParam := func(name, doc string) *huma.Param {
 		return &huma.Param{Name: name, In: "header", Required: true, Description: doc, Schema: &huma.Schema{Type: huma.TypeString}}
 	}
 	routes.API.OpenAPI().Webhooks = map[string]*huma.PathItem{"event": {Post: &huma.Operation{
-		Security:    []map[string][]string{}, // the message has a signature, and no token
+		Security:    []map[string][]string{}, // messages are signed and carry no token
 		OperationID: "receive-event", Summary: "An event, as your receiver gets it", Tags: []string{request.TagCustomers},
 		Parameters: []*huma.Param{
 			headerParam("webhook-id", "The same for each try. A receiver that has seen it need do nothing."),
@@ -131,10 +135,11 @@ func viewWebhook(w *accounts.Webhook) api.Webhook {
 	return out
 }
 
-// customerEvents are the events that the platform's application gets.
+// customerEventTypes are the event patterns to which a token with scope app may subscribe.
 var customerEventTypes = []string{"domain.*", "key.*", "rotation.*", "tenant.*"}
 
-// aboutCustomers says whether a webhook gets no other events.
+// onlyCustomerEvents reports whether types matches only events in [customerEventTypes]. An empty
+// list matches all events.
 func onlyCustomerEvents(types []string) bool {
 	isOtherEvent := func(pattern string) bool {
 		return !slices.ContainsFunc(customerEventTypes, func(allowed string) bool { return accounts.MatchEventType(allowed, pattern) })
@@ -146,7 +151,8 @@ func canAccessWebhook(caller request.Identity, w *accounts.Webhook) bool {
 	return caller.CanAccessTenant(w.Tenant) && (caller.Scope != accounts.ScopeApp || onlyCustomerEvents(w.Types))
 }
 
-// ownWebhook finds a webhook that the caller may change.
+// findWebhook returns the webhook with the given ID, or a 404 error if it does not exist or the
+// caller may not access it.
 func findWebhook(st state.State, caller request.Identity, id string) (accounts.Webhook, error) {
 	w, ok := st.Accounts().Webhook(id)
 	if !ok || !canAccessWebhook(caller, &w) {
@@ -176,7 +182,8 @@ func (h *webhookHandler) showWebhook(ctx context.Context, in *WebhookPath) (*web
 		return nil, err
 	}
 	out := webhookResponse{viewWebhook(&w)}
-	attempts, _ := h.recentAttempts(ctx, in.ID) // nothing else of a webhook needs the leader
+	// The rest of the response does not need the leader, so ignore a failure.
+	attempts, _ := h.recentAttempts(ctx, in.ID)
 	for _, a := range attempts {
 		out.Body.Attempts = append(out.Body.Attempts, viewAttempt(&a))
 	}
@@ -201,7 +208,7 @@ func (h *webhookHandler) addWebhook(ctx context.Context, in *struct {
 	}
 	current, err := findWebhook(h.Replica.State(), req.Caller, w.ID)
 	if err != nil {
-		return nil, err // it was removed since
+		return nil, err // removed concurrently
 	}
 	secret, err := h.secretResponse(&current)
 	if err != nil {
@@ -250,7 +257,8 @@ func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook
 	return w, nil
 }
 
-// changeWebhook proposes a change of a webhook that the caller may change.
+// changeWebhook checks that the caller may access the webhook, and proposes the command that
+// makeCommand returns.
 func (h *webhookHandler) changeWebhook(ctx context.Context, in *WebhookWriteParams, makeCommand func(*accounts.Webhook) state.Command) error {
 	w, err := findWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
 	if err != nil {

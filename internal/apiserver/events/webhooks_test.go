@@ -21,7 +21,8 @@ import (
 	"authd/internal/webhook"
 )
 
-// verifies reports whether the Standard Webhooks reference library accepts r as signed with secret.
+// hasValidSignature reports whether the Standard Webhooks reference library accepts r as signed
+// with secret.
 func hasValidSignature(t *testing.T, r servertest.WebhookRequest, secret string) bool {
 	t.Helper()
 	verifier, err := standard.NewWebhook(secret)
@@ -31,13 +32,14 @@ func hasValidSignature(t *testing.T, r servertest.WebhookRequest, secret string)
 	return verifier.Verify(r.Body, r.Header) == nil
 }
 
-// deliver has the last event sent, as the leader does.
+// deliverLatest delivers the latest event to the webhook, as the leader would.
 func (env *testEnv) deliverLatest(id string) leader.DeliveryResult {
 	env.Helper()
 	return env.deliverLatestOfType(id, "")
 }
 
-// deliverThe has the last event of a type sent.
+// deliverLatestOfType delivers the latest event of the given type, or of any type if eventType is
+// empty.
 func (env *testEnv) deliverLatestOfType(id, eventType string) leader.DeliveryResult {
 	env.Helper()
 	st := env.State()
@@ -80,7 +82,7 @@ func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 		t.Error("the libraries take a changed message")
 	}
 
-	// For a day, the receiver may have either secret.
+	// For a day after a rotation, the receiver may use either secret.
 	second := string(servertest.Decode[api.WebhookSecret](env, env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+id+"/secret", "")).Secret)
 	if current := servertest.Decode[api.WebhookSecret](env, env.MustDo(http.StatusOK, "GET", "/v1/webhooks/"+id+"/secret", "")); string(current.Secret) != second || second == first || current.PreviousSecretExpiresAt == nil {
 		t.Errorf("after the rotation: %+v", current)
@@ -170,20 +172,21 @@ func TestTenantManagesOnlyOwnWebhooks(t *testing.T) {
 	}
 }
 
-// Nobody proves that a receiver is theirs, and a request of a few bytes has thousands of events sent to it.
+// Tenants do not prove that they own a receiver, and a request of a few bytes can send thousands of
+// events to it.
 func TestWebhookReplayIsRateLimited(t *testing.T) {
 	env := newTestEnv(t)
 	for i := range 4 * events.ReplayedEventsPerChange {
 		env.AddDomain("acme", fmt.Sprintf("c%d.example", i), "cname")
 	}
-	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":1}`) // an hour, so it has saved three
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":1}`) // per hour, which allows a burst of three
 	resp := env.As("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://victim.example/","after":0}`)
 	if resp.Code != http.StatusCreated {
 		t.Fatalf("the first time: %d %s", resp.Code, resp.Body)
 	}
 	id := servertest.Decode[api.CreatedWebhook](env, resp).Webhook.ID
 	head, _ := env.State().AuditLog().Head()
-	env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+id+"/replay?after="+fmt.Sprint(head), "") // it has all
+	env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+id+"/replay?after="+fmt.Sprint(head), "") // marks all events as delivered
 	resp = env.As("tenant:acme", "POST", "/v1/webhooks/"+id+"/replay?after=0", "")
 	if resp.Code != http.StatusTooManyRequests || !strings.Contains(resp.Problem.Detail, "nothing is sent again") || resp.Header().Get("Retry-After") == "" {
 		t.Errorf("again: %d %s", resp.Code, resp.Body)
@@ -223,7 +226,7 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	}
 }
 
-// A domain that moved is another tenant's business, and a removed one is nobody's.
+// After a domain is transferred, the previous tenant's webhooks must not receive its current state.
 func TestWebhookMessageOmitsOtherTenantsData(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -240,7 +243,7 @@ func TestWebhookMessageOmitsOtherTenantsData(t *testing.T) {
 	}
 }
 
-// Somebody has hundreds of accounts, and their webhooks lead to a stranger's web server.
+// An attacker has hundreds of free accounts whose webhooks point at a victim's web server.
 func TestUnprovenTenantsShareWebhookRateLimit(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"max_changes":3600}`)
@@ -270,7 +273,8 @@ func TestUnprovenTenantsShareWebhookRateLimit(t *testing.T) {
 	})
 }
 
-// The platform's application has webhooks of its own. It neither hears of nodes and tokens, nor sees the secrets of other webhooks.
+// The platform's application has its own webhooks. It receives no events about nodes and tokens,
+// and cannot read the secrets of other webhooks.
 func TestAppTokenGetsOnlyCustomerEvents(t *testing.T) {
 	env := newTestEnv(t)
 	all := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/all"}`)).Webhook
