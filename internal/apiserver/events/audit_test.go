@@ -22,11 +22,11 @@ func TestAuditLogRecordsActorAndReason(t *testing.T) {
 	env.MustDo(200, "PATCH", "/v1/tenants/acme?reason=late+payment", `{"suspended":true}`)
 	page := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", fmt.Sprintf("/v1/audit?after=%d", last), ""))
 	if len(page.Items) != 1 || page.Next != nil {
-		t.Fatalf("%+v", page)
+		t.Fatalf("audit page = %+v, want one event and no next page", page)
 	}
 	e := page.Items[0]
 	if e.Seq != last+1 || e.Type != "tenant.suspended" || e.Tenant != "acme" || e.Reason != "late payment" || e.Source != "192.0.2.1" || e.Actor == "" || e.Hash != page.HeadHash {
-		t.Errorf("%+v", e)
+		t.Errorf("event = %+v, want the latest event, tenant.suspended for acme, with its reason, source and actor", e)
 	}
 }
 
@@ -40,12 +40,12 @@ func TestAuditPagesFormHashChain(t *testing.T) {
 	count := uint64(0)
 	for {
 		if len(page.Items) > 3 {
-			t.Errorf("%d on a page of 3", len(page.Items))
+			t.Errorf("page has %d events, want at most 3", len(page.Items))
 		}
 		for _, e := range page.Items {
 			entry := audit.Event(e)
 			if hash = entry.ChainHash(hash); hash.String() != e.Hash {
-				t.Fatalf("change %d does not follow", e.Seq)
+				t.Fatalf("hash of event %d does not chain to the previous event", e.Seq)
 			}
 			count++
 		}
@@ -55,7 +55,7 @@ func TestAuditPagesFormHashChain(t *testing.T) {
 		page = servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", fmt.Sprintf("/v1/audit?limit=3&after=%d", *page.Next), ""))
 	}
 	if count != page.Last || hash.String() != page.HeadHash {
-		t.Errorf("%d of %d changes", count, page.Last)
+		t.Errorf("read %d events ending in hash %s, want %d ending in %s", count, hash, page.Last, page.HeadHash)
 	}
 }
 
@@ -65,20 +65,20 @@ func TestTenantAuditLogHidesOtherTenantsAndSources(t *testing.T) {
 	env.AddDelegatedDomain("globex", "send.customer2.example")
 	d := servertest.Decode[api.Domain](env, env.MustDo(200, "GET", "/v1/domains/send.customer.example", ""))
 	if resp := env.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"labels":{"a":"b"}}`); resp.Code != 200 {
-		t.Fatal(resp.Body)
+		t.Fatalf("PATCH domain as its tenant = %d %s, want 200", resp.Code, resp.Body)
 	}
 	page := servertest.Decode[api.AuditPage](env, env.As("tenant:acme", "GET", "/v1/audit?limit=1000", ""))
 	numWithSource := 0
 	for _, e := range page.Items {
 		if e.Tenant != "acme" {
-			t.Errorf("sees %+v", e)
+			t.Errorf("tenant acme got event %+v, want only its own events", e)
 		}
 		if e.Source != "" {
 			numWithSource++
 		}
 	}
 	if len(page.Items) < 4 || numWithSource != 1 {
-		t.Errorf("%d changes, %d with an address", len(page.Items), numWithSource)
+		t.Errorf("got %d events, %d of them with a source address; want at least 4, and 1 with a source address", len(page.Items), numWithSource)
 	}
 }
 
@@ -101,16 +101,16 @@ func TestTrimmedEventsReturnGone(t *testing.T) {
 	env.overflowAuditLog()
 	for _, path := range []string{"/v1/audit?after=3", "/v1/events?after=3"} {
 		if resp := env.Do("GET", path, ""); resp.Code != http.StatusGone || resp.Problem.Code != api.CodeGone || !strings.Contains(resp.Problem.Detail, "from 4 to") {
-			t.Errorf("%s: %d %s", path, resp.Code, resp.Body)
+			t.Errorf("GET %s = %d %s, want 410 naming the trimmed events", path, resp.Code, resp.Body)
 		}
 	}
 	r := servertest.NewRequest("GET", "/v1/events", "")
 	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 	if _, continues := env.newEventsAPI(1).RunStreamOnce(httptest.NewRecorder(), r, 3); continues {
-		t.Error("a stream that fell behind goes on as if it had missed nothing")
+		t.Error("stream continued past trimmed events, want it to end")
 	}
 	page := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", "/v1/audit?limit=1", ""))
 	if page.First != page.Items[0].Seq || page.Last-page.First+1 != audit.MaxEvents {
-		t.Errorf("%+v", page)
+		t.Errorf("audit page = %+v, want it to start at the oldest of %d retained events", page, audit.MaxEvents)
 	}
 }

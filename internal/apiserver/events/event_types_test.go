@@ -39,24 +39,24 @@ func TestEventsMatchOpenAPISchemas(t *testing.T) {
 	for _, k := range api.EventTypes() {
 		unseen[k.Name] = k.Data
 		if want := "#/components/schemas/" + reflect.TypeOf(k.Data).Name(); documented[k.Name] != want {
-			t.Errorf("openapi.json says that the data of %s is %q, want %s", k.Name, documented[k.Name], want)
+			t.Errorf("data schema of %s in openapi.json = %q, want %s", k.Name, documented[k.Name], want)
 		}
 	}
 	if len(documented) != len(unseen) {
-		t.Errorf("openapi.json has %d types of events, api.EventTypes %d", len(documented), len(unseen))
+		t.Errorf("openapi.json has %d event types, want the %d of api.EventTypes", len(documented), len(unseen))
 	}
 	eventTypes := api.EventTypes()
 	for e := range st.AuditLog().EventsAfter(0) {
 		i := slices.IndexFunc(eventTypes, func(k api.EventType) bool { return k.Name == e.Type })
 		if i < 0 {
-			t.Errorf("%s is not among api.EventTypes: add it, with what its data has", e.Type)
+			t.Errorf("event type %s is missing from api.EventTypes; add it with the type of its data", e.Type)
 			continue
 		}
 		delete(unseen, e.Type)
 		checkEventData(t, e, eventTypes[i].Data)
 	}
 	for name := range unseen {
-		t.Errorf("no event of type %s in testdata/history: add a command that tells it to the history (cluster/state/history_test.go), or take the type away", name)
+		t.Errorf("no event of type %s in testdata/history; add a command that emits it to cluster/state/history_test.go, or remove the type", name)
 	}
 }
 
@@ -71,12 +71,12 @@ func TestPoolEventHasAllPoolFields(t *testing.T) {
 		name, emitted := field.Tag.Lookup("event")
 		if emitted && name != "dkim" && !documented[name] {
 			// The fields of dkim are emitted under their own names.
-			t.Errorf("events have the field %s of a pool, and api.PoolEvent does not", name)
+			t.Errorf("pool field %s is emitted in events, but is missing from api.PoolEvent", name)
 		}
 	}
 	for _, d := range new(keys.Policy).Durations() {
 		if !documented[d.Name] {
-			t.Errorf("events have the delay %s of a pool, and api.PoolEvent does not", d.Name)
+			t.Errorf("pool duration %s is emitted in events, but is missing from api.PoolEvent", d.Name)
 		}
 	}
 }
@@ -121,15 +121,15 @@ func checkEventData(t *testing.T, e *audit.Event, zero any) {
 	dec := json.NewDecoder(bytes.NewReader(e.Data))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(value); err != nil {
-		t.Errorf("%s %s: %v", e.Type, e.Data, err)
+		t.Errorf("decode data of %s event %s: %v", e.Type, e.Data, err)
 		return
 	}
 	encoded, err := json.Marshal(value)
 	var want, got map[string]any
 	if err != nil || json.Unmarshal(encoded, &got) != nil || json.Unmarshal(e.Data, &want) != nil || !reflect.DeepEqual(want, got) {
-		t.Errorf("%s %s comes back as %s: %v", e.Type, e.Data, encoded, err)
+		t.Errorf("data of %s event %s round-trips as %s (error %v), want it unchanged", e.Type, e.Data, encoded, err)
 	}
 	if strings.Contains(string(e.Data), "null") {
-		t.Errorf("%s %s: absent fields are left out", e.Type, e.Data)
+		t.Errorf("data of %s event %s contains null, want absent fields omitted", e.Type, e.Data)
 	}
 }

@@ -23,19 +23,19 @@ func TestStreamSlotsAreSharedFairly(t *testing.T) {
 		fill(request.Identity{ID: fmt.Sprint(i), Tenant: fmt.Sprint("t", i)})
 	}
 	if free := s.slots.Available(); free < MaxStreams/2 {
-		t.Errorf("strangers leave %d streams", free)
+		t.Errorf("unproven tenants left %d streams free, want at least %d", free, MaxStreams/2)
 	}
 	for i := range MaxStreams {
 		fill(request.Identity{ID: fmt.Sprint("mx", i), Scope: accounts.ScopeSigner})
 	}
 	if free := s.slots.Available(); free != reservedAdminStreams {
-		t.Errorf("others than admins leave %d streams", free)
+		t.Errorf("non-admins left %d streams free, want %d", free, reservedAdminStreams)
 	}
 	if fill(request.Identity{ID: "admin-1", Scope: accounts.ScopeAdmin}) == 0 || !s.tryAcquire(request.Identity{ID: "admin-2", Scope: accounts.ScopeAdmin}) {
-		t.Error("an admin has none")
+		t.Error("an admin was denied a stream, want one for each of two admins")
 	}
 	free := s.slots.Available()
 	if s.release(request.Identity{ID: "mx0", Scope: accounts.ScopeSigner}); s.slots.Available() != free+1 {
-		t.Error("what ended still counts")
+		t.Error("release did not free a stream slot")
 	}
 }

@@ -109,7 +109,7 @@ func (client *streamClient) next() *audit.Event {
 		if data, ok := strings.CutPrefix(line, "data: "); ok {
 			var e audit.Event
 			if err := json.Unmarshal([]byte(data), &e); err != nil || fmt.Sprint(e.Seq) != id {
-				client.Fatalf("%v: id %s, %s", err, id, data)
+				client.Fatalf("decode event: error %v, id %s, data %s; want valid JSON whose seq equals the id", err, id, data)
 			}
 			return &e
 		}
@@ -129,11 +129,11 @@ func TestStreamResumesWithoutLoss(t *testing.T) {
 	head, _ := env.State().AuditLog().Head()
 	client := env.openStream(s, "admin", "", "")
 	if contentType := client.resp.Header.Get("Content-Type"); client.resp.StatusCode != 200 || contentType != "text/event-stream" {
-		t.Fatalf("%d %s", client.resp.StatusCode, contentType)
+		t.Fatalf("GET /v1/events = %d %s, want 200 text/event-stream", client.resp.StatusCode, contentType)
 	}
 	env.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
 	if e := client.next(); e == nil || e.Seq != head+1 || e.Tenant != "one" {
-		t.Fatalf("%+v", e)
+		t.Fatalf("first event = %+v, want event %d for tenant one", e, head+1)
 	}
 	client.cancel()
 	env.MustDo(201, "POST", "/v1/tenants", `{"id":"two"}`)
@@ -141,13 +141,13 @@ func TestStreamResumesWithoutLoss(t *testing.T) {
 	client = env.openStream(s, "admin", "?after=1", fmt.Sprint(head+1)) // Last-Event-ID overrides after
 	for i, want := range []string{"two", "three"} {
 		if e := client.next(); e == nil || e.Seq != head+2+uint64(i) || e.Tenant != want {
-			t.Fatalf("%+v, want %s", e, want)
+			t.Fatalf("event after resuming = %+v, want the one for tenant %s", e, want)
 		}
 	}
 	client = env.openStream(s, "admin", "?after=0", "")
 	for seq := uint64(1); seq <= head+3; seq++ {
 		if e := client.next(); e == nil || e.Seq != seq {
-			t.Fatalf("%+v, want %d", e, seq)
+			t.Fatalf("event = %+v, want seq %d", e, seq)
 		}
 	}
 }
@@ -164,7 +164,7 @@ func TestStreamStartsWithEventID(t *testing.T) {
 			return
 		}
 	}
-	t.Errorf("a stream does not begin with %q", want)
+	t.Errorf("first message of the stream does not contain %q", want)
 }
 
 // An idle stream sends heartbeats, which advance a tenant's position past the events of other
@@ -176,17 +176,17 @@ func TestHeartbeatAdvancesEventID(t *testing.T) {
 	head, _ := env.State().AuditLog().Head()
 	for client.lines.Scan() {
 		if strings.HasPrefix(client.lines.Text(), "data:") {
-			t.Fatalf("sees %s", client.lines.Text())
+			t.Fatalf("got line %s, want no event of another tenant", client.lines.Text())
 		}
 		if client.lines.Text() == fmt.Sprintf("id: %d", head) {
 			if client.lines.Scan(); client.lines.Text() != "" {
 				// An event's data would follow its ID.
-				t.Errorf("sees %s", client.lines.Text())
+				t.Errorf("got line %s after the ID, want a blank line", client.lines.Text())
 			}
 			return
 		}
 	}
-	t.Error("the stream ended")
+	t.Error("stream ended before a heartbeat carried the latest ID")
 }
 
 func TestStreamEndsWhenTokenIsRevoked(t *testing.T) {
@@ -202,7 +202,7 @@ func TestStreamEndsWhenTokenIsRevoked(t *testing.T) {
 		// Read until the stream ends or the request times out.
 	}
 	if err := client.lines.Err(); err != nil {
-		t.Error(err)
+		t.Errorf("read stream after revoking its token: %v, want a clean end", err)
 	}
 }
 
@@ -215,16 +215,16 @@ func TestStreamEndsAfterRestore(t *testing.T) {
 	head, _ := env.State().AuditLog().Head()
 	client := env.openStream(s, "admin", fmt.Sprintf("?after=%d", head-1), "")
 	if e := client.next(); e == nil || e.Seq != head {
-		t.Fatalf("%+v", e)
+		t.Fatalf("first event = %+v, want seq %d", e, head)
 	}
 	env.Mutex.Lock()
 	env.CurrentState = before
 	env.Mutex.Unlock()
 	if e := client.next(); e != nil {
-		t.Errorf("%+v", e)
+		t.Errorf("event after the restore = %+v, want the end of the stream", e)
 	}
 	if err := client.lines.Err(); err != nil {
-		t.Error(err)
+		t.Errorf("read stream after the restore: %v, want a clean end", err)
 	}
 }
 
@@ -237,12 +237,12 @@ func TestStreamEndsOnShutdown(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), servertest.WaitTimeout)
 	defer cancel()
 	if err := s.Close(ctx); err != nil {
-		t.Errorf("it had to be cut: %v", err)
+		t.Errorf("Close with an open stream = %v, want nil", err)
 	}
 	for client.next() != nil {
 	}
 	if err := client.lines.Err(); err != nil {
-		t.Error(err)
+		t.Errorf("read stream after shutdown: %v, want a clean end", err)
 	}
 }
 
@@ -252,18 +252,18 @@ func TestStreamOverLimitIsRejected(t *testing.T) {
 	s := env.startServer(env.handlerFor(eventsAPI))
 	client := env.openStream(s, "tenant:acme", "?after=0", "")
 	if client.next() == nil {
-		t.Fatal("no stream")
+		t.Fatal("first stream ended, want an event")
 	}
 	if client := env.openStream(s, "tenant:acme", "", ""); client.resp.StatusCode != http.StatusTooManyRequests || client.resp.Header.Get("Retry-After") == "" {
-		t.Errorf("%d", client.resp.StatusCode)
+		t.Errorf("second stream of the tenant = %d, want 429 with Retry-After", client.resp.StatusCode)
 	}
 	if client := env.openStream(s, "tenant:globex", "", ""); client.resp.StatusCode != http.StatusOK {
-		t.Errorf("another tenant: %d", client.resp.StatusCode)
+		t.Errorf("stream of another tenant = %d, want 200", client.resp.StatusCode)
 	}
 	client.cancel()
-	servertest.Eventually(t, "its place", func() bool { return eventsAPI.StreamSlots.Available() == events.ReservedAdminStreams+1 })
+	servertest.Eventually(t, "the stream's slot to be released", func() bool { return eventsAPI.StreamSlots.Available() == events.ReservedAdminStreams+1 })
 	if client := env.openStream(s, "tenant:acme", "", ""); client.resp.StatusCode != http.StatusOK {
-		t.Errorf("a stream that ended still counts: %d", client.resp.StatusCode)
+		t.Errorf("stream after closing the first = %d, want 200", client.resp.StatusCode)
 	}
 }
 
@@ -279,14 +279,14 @@ func TestStreamWaitsForUnappliedEvents(t *testing.T) {
 	}
 	client := env.openStream(s, "admin", fmt.Sprintf("?after=%d", head+1), "")
 	if e := client.next(); e == nil || e.Tenant != "two" {
-		t.Errorf("%+v", e)
+		t.Errorf("first event = %+v, want the one for tenant two", e)
 	}
 	r := httptest.NewRequest("GET", "/v1/events?after=999999", nil)
 	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 	ctx, cancel := context.WithTimeout(r.Context(), 50*time.Millisecond)
 	defer cancel()
 	if resp := env.Send(r.WithContext(ctx)); resp.Code != http.StatusGone || !strings.Contains(resp.Problem.Detail, "backup") {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("GET after an unknown event = %d %s, want 410 that mentions a backup", resp.Code, resp.Body)
 	}
 }
 
@@ -296,13 +296,13 @@ func TestStreamEndsWhenClientStopsReading(t *testing.T) {
 	before := time.Now()
 	err, continues := env.newEventsAPI(1).RunStreamOnce(w, httptest.NewRequest("GET", "/v1/events", nil), 0)
 	if err == nil {
-		t.Error("nobody read it")
+		t.Error("write to a stalled client succeeded, want an error")
 	}
 	if deadline := <-w.deadlines; deadline.Before(before.Add(events.StreamWriteTimeout)) || deadline.After(time.Now().Add(events.StreamWriteTimeout)) {
-		t.Errorf("the deadline is %s off", deadline.Sub(before))
+		t.Errorf("write deadline is %s from the start, want %s", deadline.Sub(before), events.StreamWriteTimeout)
 	}
 	if continues {
-		t.Error("the stream goes on")
+		t.Error("stream continued after a failed write, want it to end")
 	}
 }
 

@@ -50,7 +50,7 @@ func (env *testEnv) deliverLatestOfType(id, eventType string) leader.DeliveryRes
 		seq--
 	}
 	if !ok {
-		env.Fatalf("no event %s", eventType)
+		env.Fatalf("audit log has no event of type %s", eventType)
 	}
 	return env.Config.Webhooks.Deliver(env.Context(), leader.Delivery{Webhook: w, ID: "w_7", State: st, Event: e})
 }
@@ -62,39 +62,39 @@ func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 	created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","types":["domain.*"]}`))
 	id, first := created.Webhook.ID, string(created.Secret)
 	if !strings.HasPrefix(first, "whsec_") {
-		t.Errorf("the secret begins with %.6s", first)
+		t.Errorf("secret starts with %.6s, want whsec_", first)
 	}
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"gold"}}`)
 	if result := env.deliverLatest(id); !result.OK() || result.Status != http.StatusNoContent {
-		t.Fatalf("%+v", result)
+		t.Fatalf("delivery result = %+v, want status 204", result)
 	}
 	r := nextRequest()
 	if !hasValidSignature(t, r, first) {
-		t.Error("the libraries refuse the message")
+		t.Error("reference library rejected the signature, want it accepted")
 	}
 	m := r.Message(t)
 	if m.Type != "domain.changed" || m.Data.Event == nil || m.Data.Event.Domain != d.Domain || m.Data.Domain == nil || m.Data.Domain.Labels["plan"] != "gold" || len(r.Body) > events.MaxMessageSize {
-		t.Errorf("the message is %s", r.Body)
+		t.Errorf("message = %s, want domain.changed with the event and the updated domain, within the size limit", r.Body)
 	}
 	r.Body = append(r.Body, ' ')
 	if hasValidSignature(t, r, first) {
-		t.Error("the libraries take a changed message")
+		t.Error("reference library accepted a modified message, want it rejected")
 	}
 
 	// For a day after a rotation, the receiver may use either secret.
 	second := string(servertest.Decode[api.WebhookSecret](env, env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+id+"/secret", "")).Secret)
 	if current := servertest.Decode[api.WebhookSecret](env, env.MustDo(http.StatusOK, "GET", "/v1/webhooks/"+id+"/secret", "")); string(current.Secret) != second || second == first || current.PreviousSecretExpiresAt == nil {
-		t.Errorf("after the rotation: %+v", current)
+		t.Errorf("secret after rotation = %+v, want the new secret and an expiry for the previous one", current)
 	}
 	env.deliverLatest(id)
 	if r = nextRequest(); !hasValidSignature(t, r, first) || !hasValidSignature(t, r, second) {
-		t.Error("one of the two secrets does not verify")
+		t.Error("message after rotation does not verify with both secrets")
 	}
 	env.Config.Webhooks.Now = func() time.Time { return time.Unix(env.State().Time(), 0).Add(25 * time.Hour) }
 	env.deliverLatest(id)
 	if r = nextRequest(); hasValidSignature(t, r, first) || strings.Contains(r.Header.Get("Webhook-Signature"), " ") {
-		t.Error("the former secret signs after a day")
+		t.Error("message is signed with the previous secret after 25 hours, want only the new one")
 	}
 }
 
@@ -105,7 +105,7 @@ func TestWebhookTestReturnsReceiverResponse(t *testing.T) {
 		created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`"}`))
 		attempt := servertest.Decode[api.WebhookAttempt](env, env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+created.Webhook.ID+"/test", ""))
 		if attempt.OK != ok || attempt.Status != status || attempt.Reply != "thank you" || nextRequest().Message(t).Type != api.WebhookTest {
-			t.Errorf("%d: %+v", status, attempt)
+			t.Errorf("attempt for a receiver that replies %d = %+v, want its status and body", status, attempt)
 		}
 	}
 }
@@ -121,25 +121,25 @@ func TestInvalidWebhooksAreRejected(t *testing.T) {
 		status         int
 		field, message string
 	}{
-		"no URL":               {`{}`, 422, "url", "missing"},
-		"plain HTTP":           {`{"url":"http://hooks.example/"}`, 422, "url", "https"},
-		"a private address":    {`{"url":"https://10.0.0.1/"}`, 422, "url", "public address"},
-		"a mapped address":     {`{"url":"https://[::ffff:127.0.0.1]/"}`, 422, "url", "public address"},
-		"another port":         {`{"url":"https://hooks.example:22/"}`, 422, "url", "port 443"},
-		"an unknown type":      {`{"url":"https://hooks.example/","types":["domain.*","domain.sold"]}`, 422, "types[1]", "domain.sold"},
-		"an unknown tenant":    {`{"url":"https://hooks.example/","tenant":"nobody"}`, 404, "tenant", "nobody"},
-		"an event that is not": {`{"url":"https://hooks.example/","after":99999}`, 422, "after", "99999"},
+		"no URL":              {`{}`, 422, "url", "missing"},
+		"plain HTTP":          {`{"url":"http://hooks.example/"}`, 422, "url", "https"},
+		"private address":     {`{"url":"https://10.0.0.1/"}`, 422, "url", "public address"},
+		"IPv4-mapped address": {`{"url":"https://[::ffff:127.0.0.1]/"}`, 422, "url", "public address"},
+		"nonstandard port":    {`{"url":"https://hooks.example:22/"}`, 422, "url", "port 443"},
+		"unknown event type":  {`{"url":"https://hooks.example/","types":["domain.*","domain.sold"]}`, 422, "types[1]", "domain.sold"},
+		"unknown tenant":      {`{"url":"https://hooks.example/","tenant":"nobody"}`, 404, "tenant", "nobody"},
+		"future event":        {`{"url":"https://hooks.example/","after":99999}`, 422, "after", "99999"},
 	} {
 		resp := env.Do("POST", "/v1/webhooks", c.body)
 		if resp.Code != c.status || resp.Problem.Field != c.field || !strings.Contains(resp.Problem.Detail, c.message) {
-			t.Errorf("%s: %d %s", name, resp.Code, resp.Body)
+			t.Errorf("%s: POST /v1/webhooks = %d %s, want %d for field %q with %q", name, resp.Code, resp.Body, c.status, c.field, c.message)
 		}
 	}
 	if string(env.Snapshot()) != string(before) {
-		t.Error("a refused webhook changed something")
+		t.Error("a rejected webhook changed the state")
 	}
 	if resp := env.Do("POST", "/v1/webhooks/nobody/test", ""); resp.Code != http.StatusNotFound {
-		t.Errorf("a test of none: %d %s", resp.Code, resp.Body)
+		t.Errorf("test of an unknown webhook = %d %s, want 404", resp.Code, resp.Body)
 	}
 }
 
@@ -147,28 +147,28 @@ func TestTenantManagesOnlyOwnWebhooks(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/all"}`)
 	if resp := env.As("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://hooks.example/","tenant":"globex"}`); resp.Code != http.StatusNotFound {
-		t.Errorf("for another tenant: %d %s", resp.Code, resp.Body)
+		t.Errorf("add webhook for another tenant = %d %s, want 404", resp.Code, resp.Body)
 	}
 	resp := env.As("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://hooks.example/"}`)
 	own := servertest.Decode[api.CreatedWebhook](env, resp).Webhook
 	if resp.Code != http.StatusCreated || own.Tenant != "acme" {
-		t.Fatalf("%d %s", resp.Code, resp.Body)
+		t.Fatalf("add own webhook = %d %s, want 201 with tenant acme", resp.Code, resp.Body)
 	}
 	if list := servertest.Decode[api.WebhookList](env, env.As("tenant:acme", "GET", "/v1/webhooks", "")); len(list.Items) != 1 || list.Items[0].ID != own.ID {
-		t.Errorf("it sees %+v", list)
+		t.Errorf("tenant's list = %+v, want only its own webhook", list)
 	}
 	if list := servertest.Decode[api.WebhookList](env, env.Do("GET", "/v1/webhooks?limit=1", "")); len(list.Items) != 1 || list.Next == "" {
-		t.Errorf("an admin's first page is %+v", list)
+		t.Errorf("admin's first page = %+v, want one webhook and a next cursor", list)
 	}
 	env.WebhookAttempts = []leader.DeliveryAttempt{{At: env.ClusterTime, ID: "x_1", Seq: 1, Type: "domain.added", Result: leader.DeliveryResult{Status: 500, Body: "sorry"}}}
 	if list := servertest.Decode[api.Webhook](env, env.As("tenant:acme", "GET", "/v1/webhooks/"+own.ID, "")).Attempts; len(list) != 1 || list[0].Reply != "sorry" || list[0].OK {
-		t.Errorf("attempts: %+v", list)
+		t.Errorf("attempts = %+v, want one failed attempt with the receiver's reply", list)
 	}
 	if w := servertest.Decode[api.Webhook](env, env.As("tenant:acme", "POST", "/v1/webhooks/"+own.ID+"/replay?after=3", "")); w.After != 3 {
-		t.Errorf("replayed: %+v", w)
+		t.Errorf("webhook after replay = %+v, want After 3", w)
 	}
 	if resp := env.As("tenant:acme", "DELETE", "/v1/webhooks/"+own.ID, ""); resp.Code != http.StatusNoContent || len(env.State().Accounts().Webhooks()) != 1 {
-		t.Errorf("removed: %d %s", resp.Code, resp.Body)
+		t.Errorf("DELETE own webhook = %d %s, want 204 and one remaining webhook", resp.Code, resp.Body)
 	}
 }
 
@@ -182,14 +182,14 @@ func TestWebhookReplayIsRateLimited(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":1}`) // per hour, which allows a burst of three
 	resp := env.As("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://victim.example/","after":0}`)
 	if resp.Code != http.StatusCreated {
-		t.Fatalf("the first time: %d %s", resp.Code, resp.Body)
+		t.Fatalf("first replay = %d %s, want 201", resp.Code, resp.Body)
 	}
 	id := servertest.Decode[api.CreatedWebhook](env, resp).Webhook.ID
 	head, _ := env.State().AuditLog().Head()
 	env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+id+"/replay?after="+fmt.Sprint(head), "") // marks all events as delivered
 	resp = env.As("tenant:acme", "POST", "/v1/webhooks/"+id+"/replay?after=0", "")
 	if resp.Code != http.StatusTooManyRequests || !strings.Contains(resp.Problem.Detail, "nothing is sent again") || resp.Header().Get("Retry-After") == "" {
-		t.Errorf("again: %d %s", resp.Code, resp.Body)
+		t.Errorf("second replay = %d %s, want 429 with Retry-After", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+id+"/replay?after=0", "")
 }
@@ -206,7 +206,7 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	env.ObserveRecords(d, state.StatusFound)
 	env.deliverLatestOfType(created.Webhook.ID, "domain.verified")
 	if m := nextRequest().Message(t); m.Data.SetupURL != "" {
-		t.Errorf("%s has the link %q", m.Type, m.Data.SetupURL)
+		t.Errorf("setup URL of %s = %q, want none", m.Type, m.Data.SetupURL)
 	}
 	env.ObserveRecords(d, state.StatusMissing)
 	env.deliverLatestOfType(created.Webhook.ID, "domain.degraded")
@@ -214,15 +214,15 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	secret, hasPrefix := strings.CutPrefix(first.Data.SetupURL, "https://setup.acme.test/s/")
 	secret, hasLanguage := strings.CutSuffix(secret, "?language=ja")
 	if !hasPrefix || !hasLanguage {
-		t.Fatalf("%s has the link %q", first.Type, first.Data.SetupURL)
+		t.Fatalf("setup URL of %s = %q, want a link on setup.acme.test with language ja", first.Type, first.Data.SetupURL)
 	}
 	env.deliverLatestOfType(created.Webhook.ID, "domain.degraded")
 	if second := nextRequest().Message(t); second.Data.SetupURL != first.Data.SetupURL {
-		t.Error("the same event comes again with another link")
+		t.Errorf("setup URL on redelivery = %q, want %q", second.Data.SetupURL, first.Data.SetupURL)
 	}
 	env.Tokens["link"] = secret
 	if page := servertest.Decode[api.Setup](env, env.As("link", "GET", "/v1/setup", "")); page.Domain.ID != d.ID {
-		t.Errorf("the link leads to %+v", page)
+		t.Errorf("GET /v1/setup with the link = %+v, want domain %s", page, d.ID)
 	}
 }
 
@@ -235,11 +235,11 @@ func TestWebhookMessageOmitsOtherTenantsData(t *testing.T) {
 	e, _ := st.AuditLog().Event(seq)
 	own := &accounts.Webhook{Tenant: "acme"}
 	if got := env.Config.Webhooks.BuildMessage(st, own, e); got.Data.Domain == nil || got.Data.Event.Source != "" {
-		t.Errorf("of its own domain it gets %+v", got)
+		t.Errorf("message about the tenant's own domain = %+v, want the domain and no source address", got)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
 	if got := env.Config.Webhooks.BuildMessage(env.State(), own, e); got.Data.Domain != nil {
-		t.Errorf("of another's it gets %+v", got.Data.Domain)
+		t.Errorf("domain in the message after a transfer = %+v, want nil", got.Data.Domain)
 	}
 }
 
@@ -258,7 +258,7 @@ func TestUnprovenTenantsShareWebhookRateLimit(t *testing.T) {
 		synctest.Wait()
 		for _, tenant := range []string{"", "globex"} {
 			if !w.WaitToSend(t.Context(), st, &accounts.Webhook{Tenant: tenant}) || time.Since(start) != 0 {
-				t.Errorf("tenant %q has to wait for others", tenant)
+				t.Errorf("message of tenant %q was delayed or dropped, want it sent immediately", tenant)
 			}
 		}
 		numSent := 0
@@ -268,7 +268,7 @@ func TestUnprovenTenantsShareWebhookRateLimit(t *testing.T) {
 			}
 		}
 		if elapsed := time.Since(start); numSent != int(events.UnprovenQueueTimeout/events.UnprovenSendInterval)+1 || elapsed != events.UnprovenQueueTimeout {
-			t.Errorf("%d messages left within %s", numSent, elapsed)
+			t.Errorf("sent %d messages in %s, want %d in %s", numSent, elapsed, int(events.UnprovenQueueTimeout/events.UnprovenSendInterval)+1, events.UnprovenQueueTimeout)
 		}
 	})
 }
@@ -280,17 +280,17 @@ func TestAppTokenGetsOnlyCustomerEvents(t *testing.T) {
 	all := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/all"}`)).Webhook
 	own := servertest.Decode[api.CreatedWebhook](env, env.As("app", "POST", "/v1/webhooks", `{"url":"https://hooks.example/app"}`)).Webhook
 	if !slices.Equal(own.Types, events.CustomerEventTypes) {
-		t.Errorf("it gets %v", own.Types)
+		t.Errorf("default event types = %v, want %v", own.Types, events.CustomerEventTypes)
 	}
 	for _, types := range []string{`["*"]`, `["domain.*","token.*"]`, `["node.added"]`} {
 		if resp := env.As("app", "POST", "/v1/webhooks", `{"url":"https://hooks.example/","types":`+types+`}`); resp.Code != http.StatusForbidden || resp.Problem.Field != "types" {
-			t.Errorf("%s: %d %s", types, resp.Code, resp.Body)
+			t.Errorf("add webhook with types %s = %d %s, want 403 for field types", types, resp.Code, resp.Body)
 		}
 	}
 	if list := servertest.Decode[api.WebhookList](env, env.As("app", "GET", "/v1/webhooks", "")).Items; len(list) != 1 || list[0].ID != own.ID {
-		t.Errorf("it sees %+v", list)
+		t.Errorf("app's list = %+v, want only its own webhook", list)
 	}
 	if resp := env.As("app", "GET", "/v1/webhooks/"+all.ID+"/secret", ""); resp.Code != http.StatusNotFound {
-		t.Errorf("another webhook's secret: %d %s", resp.Code, resp.Body)
+		t.Errorf("GET secret of another webhook = %d %s, want 404", resp.Code, resp.Body)
 	}
 }
