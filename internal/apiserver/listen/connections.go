@@ -17,30 +17,30 @@ import (
 // connections are the open ones of all sockets. Where there are too many, one without a
 // request that showed a token makes room, so that clients without a token, however slow,
 // keep nobody with one away. If all have such requests, the tenants that have most with one share make room.
-type connections struct {
-	limits  Limits
-	refused func(reason string)
+type connTracker struct {
+	limits   Limits
+	onReject func(reason string)
 
 	// strangers has the places of requests that have shown no token yet. A reply that nobody reads stays in memory.
-	strangers *fairqueue.Semaphore
+	anonymousSlots *fairqueue.Semaphore
 
-	mu   sync.Mutex // guards what follows; taken when a connection opens or closes
-	open map[*cappedConn]struct{}
-	from map[netip.Addr]int
+	mu          sync.Mutex // guards what follows; taken when a connection opens or closes
+	open        map[*trackedConn]struct{}
+	countByAddr map[netip.Addr]int
 }
 
-func newConnections(l Limits, refused func(reason string)) *connections {
-	return &connections{limits: l, refused: refused, strangers: fairqueue.NewSemaphore(int64(l.MaxAnonymousRequests)), open: map[*cappedConn]struct{}{}, from: map[netip.Addr]int{}}
+func newConnTracker(l Limits, onReject func(reason string)) *connTracker {
+	return &connTracker{limits: l, onReject: onReject, anonymousSlots: fairqueue.NewSemaphore(int64(l.MaxAnonymousRequests)), open: map[*trackedConn]struct{}{}, countByAddr: map[netip.Addr]int{}}
 }
 
 // capped closes connections beyond the limits as soon as they are accepted.
-type capped struct {
+type limitListener struct {
 	net.Listener
-	*connections
+	*connTracker
 }
 
 // Accept implements net.Listener.
-func (l *capped) Accept() (net.Conn, error) {
+func (l *limitListener) Accept() (net.Conn, error) {
 	for {
 		c, err := l.Listener.Accept()
 		if err != nil {
@@ -50,80 +50,80 @@ func (l *capped) Accept() (net.Conn, error) {
 		if ap, err := netip.ParseAddrPort(c.RemoteAddr().String()); err == nil {
 			client = ap.Addr().Unmap().WithZone("")
 		}
-		in := &cappedConn{Conn: c, all: l.connections, client: client}
-		in.since.Store(time.Now().UnixNano())
-		gone, full := l.enter(in)
-		if full != "" {
-			l.refused(full)
+		tc := &trackedConn{Conn: c, tracker: l.connTracker, client: client}
+		tc.idleSince.Store(time.Now().UnixNano())
+		evicted, rejectReason := l.admit(tc)
+		if rejectReason != "" {
+			l.onReject(rejectReason)
 			c.Close()
 			continue
 		}
-		if gone != nil {
-			why := "waiting"
-			if gone.since.Load() == 0 {
-				why = "connections"
+		if evicted != nil {
+			reason := "waiting"
+			if evicted.idleSince.Load() == 0 {
+				reason = "connections"
 			}
-			l.refused(why)
-			gone.Conn.Close()
+			l.onReject(reason)
+			evicted.Conn.Close()
 		}
-		return in, nil
+		return tc, nil
 	}
 }
 
 // enter takes a connection in. It gives the one that must be closed for it, which is
 // forgotten already, or says what there is too much of.
-func (l *connections) enter(c *cappedConn) (gone *cappedConn, full string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (t *connTracker) admit(c *trackedConn) (evicted *trackedConn, rejectReason string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	switch {
-	case !c.client.IsLoopback() && l.from[c.client] >= l.limits.MaxConnsPerAddr:
-		if gone = l.longestWaiting(c.client); gone == nil {
+	case !c.client.IsLoopback() && t.countByAddr[c.client] >= t.limits.MaxConnsPerAddr:
+		if evicted = t.chooseVictim(c.client); evicted == nil {
 			return nil, "address"
 		}
-	case len(l.open) >= l.limits.MaxConns:
-		if gone = l.longestWaiting(netip.Addr{}); gone == nil {
+	case len(t.open) >= t.limits.MaxConns:
+		if evicted = t.chooseVictim(netip.Addr{}); evicted == nil {
 			return nil, "connections"
 		}
 	}
-	if gone != nil {
-		l.forget(gone)
+	if evicted != nil {
+		t.removeLocked(evicted)
 	}
-	l.open[c] = struct{}{}
-	l.from[c.client]++
-	return gone, ""
+	t.open[c] = struct{}{}
+	t.countByAddr[c.client]++
+	return evicted, ""
 }
 
 // longestWaiting is the connection, of one client or of all, that has been without a
 // request that somebody vouched for since the earliest time. If there is none, it is one of the tenants' share that has
 // most, and then one of a platform's token that has more than half of all: that token may be stolen. nil: there is none.
-func (l *connections) longestWaiting(client netip.Addr) (longest *cappedConn) {
+func (t *connTracker) chooseVictim(client netip.Addr) (oldest *trackedConn) {
 	earliest := int64(0)
-	for c := range l.open {
-		since := c.since.Load()
-		if since != 0 && (longest == nil || since < earliest) && (!client.IsValid() || c.client == client) {
-			longest, earliest = c, since
+	for c := range t.open {
+		idleSince := c.idleSince.Load()
+		if idleSince != 0 && (oldest == nil || idleSince < earliest) && (!client.IsValid() || c.client == client) {
+			oldest, earliest = c, idleSince
 		}
 	}
-	if longest != nil {
-		return longest
+	if oldest != nil {
+		return oldest
 	}
-	tenants := fairqueue.ChooseVictim(func(yield func(*cappedConn) bool) {
-		for c := range l.open {
-			if share, _ := c.share.Load().(string); strings.HasPrefix(share, tenantShare) && (!client.IsValid() || c.client == client) && !yield(c) {
+	victim := fairqueue.ChooseVictim(func(yield func(*trackedConn) bool) {
+		for c := range t.open {
+			if bucket, _ := c.bucket.Load().(string); strings.HasPrefix(bucket, tenantBucketPrefix) && (!client.IsValid() || c.client == client) && !yield(c) {
 				return
 			}
 		}
-	}, func(c *cappedConn) (string, int64) { return c.share.Load().(string), 0 })
-	if tenants != nil {
-		return tenants
+	}, func(c *trackedConn) (string, int64) { return c.bucket.Load().(string), 0 })
+	if victim != nil {
+		return victim
 	}
-	half, count := l.limits.MaxConns/2, map[string]int{}
+	half, count := t.limits.MaxConns/2, map[string]int{}
 	if client.IsValid() {
-		half = l.limits.MaxConnsPerAddr / 2
+		half = t.limits.MaxConnsPerAddr / 2
 	}
-	for c := range l.open {
-		if share, _ := c.share.Load().(string); !client.IsValid() || c.client == client {
-			if count[share]++; share != "" && count[share] > half {
+	for c := range t.open {
+		if bucket, _ := c.bucket.Load().(string); !client.IsValid() || c.client == client {
+			if count[bucket]++; bucket != "" && count[bucket] > half {
 				return c
 			}
 		}
@@ -133,116 +133,116 @@ func (l *connections) longestWaiting(client netip.Addr) (longest *cappedConn) {
 
 // Shares of connections begin so.
 const (
-	tenantShare   = "tenants: "
-	platformShare = "token "
+	tenantBucketPrefix   = "tenants: "
+	platformBucketPrefix = "token "
 )
 
 // forget counts a connection out, once. The caller holds mu.
-func (l *connections) forget(c *cappedConn) {
-	if _, open := l.open[c]; !open {
+func (t *connTracker) removeLocked(c *trackedConn) {
+	if _, ok := t.open[c]; !ok {
 		return
 	}
-	delete(l.open, c)
-	if l.from[c.client]--; l.from[c.client] == 0 {
-		delete(l.from, c.client)
+	delete(t.open, c)
+	if t.countByAddr[c.client]--; t.countByAddr[c.client] == 0 {
+		delete(t.countByAddr, c.client)
 	}
 }
 
-type cappedConn struct {
+type trackedConn struct {
 	net.Conn
-	all    *connections
-	client netip.Addr
+	tracker *connTracker
+	client  netip.Addr
 	// since is when it came, or ended its last request (Unix nanoseconds); 0 while
 	// it has a request that a token was shown for.
-	since atomic.Int64
-	share atomic.Value // of the token that its last request showed, as a string
+	idleSince atomic.Int64
+	bucket    atomic.Value // of the token that its last request showed, as a string
 
-	mu      sync.Mutex // guards vouched, and since together with it
-	vouched int        // requests that a token was shown for
+	mu               sync.Mutex // guards vouched, and since together with it
+	numAuthenticated int        // requests that a token was shown for
 }
 
 // has notes that the connection has n more requests that a token was shown for, or that it has nothing to do.
-func (c *cappedConn) has(n int) {
+func (c *trackedConn) addAuthenticated(n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.vouched += n; c.vouched > 0 {
-		c.since.Store(0)
+	if c.numAuthenticated += n; c.numAuthenticated > 0 {
+		c.idleSince.Store(0)
 	} else {
-		c.since.Store(time.Now().UnixNano())
+		c.idleSince.Store(time.Now().UnixNano())
 	}
 }
 
 // Close implements net.Conn.
-func (c *cappedConn) Close() error {
-	c.all.mu.Lock()
-	c.all.forget(c)
-	c.all.mu.Unlock()
+func (c *trackedConn) Close() error {
+	c.tracker.mu.Lock()
+	c.tracker.removeLocked(c)
+	c.tracker.mu.Unlock()
 	return c.Conn.Close()
 }
 
 // below is the connection as it was accepted.
-func below(c net.Conn) (*cappedConn, bool) {
-	if secure, ok := c.(*tls.Conn); ok {
-		c = secure.NetConn()
+func asTrackedConn(c net.Conn) (*trackedConn, bool) {
+	if tlsConn, ok := c.(*tls.Conn); ok {
+		c = tlsConn.NetConn()
 	}
-	in, ok := c.(*cappedConn)
-	return in, ok
+	tc, ok := c.(*trackedConn)
+	return tc, ok
 }
 
 type connKey struct{}
 
 // vouchable lets a request vouch for its connection.
-func vouchable(ctx context.Context, c net.Conn) context.Context {
-	if in, ok := below(c); ok {
-		return context.WithValue(ctx, connKey{}, in)
+func contextWithConn(ctx context.Context, c net.Conn) context.Context {
+	if tc, ok := asTrackedConn(c); ok {
+		return context.WithValue(ctx, connKey{}, tc)
 	}
 	return ctx
 }
 
 // Vouch keeps the connection of a request that showed a token, whatever others want, until the request ends. share is whose part of all
 // connections it uses, and tenant is false if that is a program of the platform.
-func MarkAuthenticated(r *http.Request, share string, tenant bool) (end func()) {
-	if leave, ok := r.Context().Value(placeKey{}).(func()); ok {
-		leave()
+func MarkAuthenticated(r *http.Request, bucket string, isTenant bool) (done func()) {
+	if release, ok := r.Context().Value(releaseSlotKey{}).(func()); ok {
+		release()
 	}
-	in, ok := r.Context().Value(connKey{}).(*cappedConn)
+	tc, ok := r.Context().Value(connKey{}).(*trackedConn)
 	if !ok {
 		return func() {}
 	}
-	whose := platformShare
-	if tenant {
-		whose = tenantShare
+	prefix := platformBucketPrefix
+	if isTenant {
+		prefix = tenantBucketPrefix
 	}
-	in.share.Store(whose + share)
-	in.has(1)
-	return func() { in.has(-1) }
+	tc.bucket.Store(prefix + bucket)
+	tc.addAuthenticated(1)
+	return func() { tc.addAuthenticated(-1) }
 }
 
-type placeKey struct{}
+type releaseSlotKey struct{}
 
 // bounded lets requests in as long as there is room for those without a token. Each network has its share of the room.
-func (l *connections) bounded(next http.Handler) http.Handler {
+func (t *connTracker) limitAnonymous(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		in, ok := r.Context().Value(connKey{}).(*cappedConn)
+		tc, ok := r.Context().Value(connKey{}).(*trackedConn)
 		if !ok { // the local socket
 			next.ServeHTTP(w, r)
 			return
 		}
-		share := networkOf(in.client)
-		if !l.strangers.TryAcquire(share, 1) {
-			l.refused("requests")
+		bucket := clientNetwork(tc.client)
+		if !t.anonymousSlots.TryAcquire(bucket, 1) {
+			t.onReject("requests")
 			w.Header().Set("Retry-After", "1")
 			w.WriteHeader(http.StatusServiceUnavailable) // without a body, which nobody might read
 			return
 		}
-		leave := sync.OnceFunc(func() { l.strangers.Release(share, 1) })
-		defer leave()
-		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), placeKey{}, leave)))
+		release := sync.OnceFunc(func() { t.anonymousSlots.Release(bucket, 1) })
+		defer release()
+		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), releaseSlotKey{}, release)))
 	})
 }
 
 // networkOf is the part of an address that one client has: a /64 of IPv6.
-func networkOf(a netip.Addr) string {
+func clientNetwork(a netip.Addr) string {
 	if a.Is6() {
 		p, _ := a.Prefix(64) // always sound
 		return p.String()
@@ -251,8 +251,8 @@ func networkOf(a netip.Addr) string {
 }
 
 // noteIdle notes that a connection has no request any more.
-func noteIdle(c net.Conn, state http.ConnState) {
-	if in, ok := below(c); ok && state == http.StateIdle {
-		in.has(0)
+func trackIdle(c net.Conn, state http.ConnState) {
+	if tc, ok := asTrackedConn(c); ok && state == http.StateIdle {
+		tc.addAuthenticated(0)
 	}
 }

@@ -12,154 +12,154 @@ import (
 
 // One address takes so many connections and not all of them; loopback, where
 // the node's own programs are, may.
-func TestOneAddressCannotTakeEveryConnection(t *testing.T) {
-	l := newConnections(Limits{MaxConns: 10, MaxConnsPerAddr: 2}, nil)
-	near, far, other := netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
-	enter := func(client netip.Addr, since int64) (c, gone *cappedConn, full string) {
-		c = &cappedConn{all: l, client: client}
-		c.since.Store(since)
-		gone, full = l.enter(c)
-		return c, gone, full
+func TestPerAddressConnectionLimit(t *testing.T) {
+	tracker := newConnTracker(Limits{MaxConns: 10, MaxConnsPerAddr: 2}, nil)
+	loopback, remote, other := netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
+	admit := func(client netip.Addr, idleSince int64) (c, evicted *trackedConn, reason string) {
+		c = &trackedConn{tracker: tracker, client: client}
+		c.idleSince.Store(idleSince)
+		evicted, reason = tracker.admit(c)
+		return c, evicted, reason
 	}
-	const held = 0 // by a request
-	first, _, _ := enter(far, held)
-	waits, _, _ := enter(far, 20)
-	elder, _, _ := enter(other, 10)
-	if _, gone, full := enter(far, held); gone != waits || full != "" {
-		t.Errorf("%v makes room, %q", gone, full)
+	const busy = 0 // by a request
+	first, _, _ := admit(remote, busy)
+	idle, _, _ := admit(remote, 20)
+	oldestIdle, _, _ := admit(other, 10)
+	if _, evicted, reason := admit(remote, busy); evicted != idle || reason != "" {
+		t.Errorf("%v makes room, %q", evicted, reason)
 	}
-	if _, gone, full := enter(far, held); gone != nil || full != "address" {
-		t.Errorf("%v makes room, %q", gone, full)
+	if _, evicted, reason := admit(remote, busy); evicted != nil || reason != "address" {
+		t.Errorf("%v makes room, %q", evicted, reason)
 	}
-	l.forget(first)
-	l.forget(first)
-	if _, gone, full := enter(far, held); gone != nil || full != "" {
-		t.Errorf("its place was not given back: %v, %q", gone, full)
+	tracker.removeLocked(first)
+	tracker.removeLocked(first)
+	if _, evicted, reason := admit(remote, busy); evicted != nil || reason != "" {
+		t.Errorf("its place was not given back: %v, %q", evicted, reason)
 	}
 	for range 7 {
-		enter(near, held)
+		admit(loopback, busy)
 	}
-	if _, gone, full := enter(near, held); gone != elder || full != "" {
-		t.Errorf("%v makes room, %q", gone, full)
+	if _, evicted, reason := admit(loopback, busy); evicted != oldestIdle || reason != "" {
+		t.Errorf("%v makes room, %q", evicted, reason)
 	}
-	if _, gone, full := enter(near, held); gone != nil || full != "connections" {
-		t.Errorf("%v makes room, %q", gone, full)
+	if _, evicted, reason := admit(loopback, busy); evicted != nil || reason != "connections" {
+		t.Errorf("%v makes room, %q", evicted, reason)
 	}
-	if len(l.open) != 10 || l.from[far] != 2 || l.from[near] != 8 || l.from[other] != 0 {
-		t.Errorf("%d open, %v", len(l.open), l.from)
+	if len(tracker.open) != 10 || tracker.countByAddr[remote] != 2 || tracker.countByAddr[loopback] != 8 || tracker.countByAddr[other] != 0 {
+		t.Errorf("%d open, %v", len(tracker.open), tracker.countByAddr)
 	}
 }
 
 // Somebody has hundreds of accounts, and holds all connections with their tokens. Others come in all the same, and keep theirs.
-func TestManyAccountsLeaveConnectionsToOthers(t *testing.T) {
-	l := newConnections(Limits{MaxConns: 100, MaxConnsPerAddr: 100}, nil)
-	enter := func(tenant string) *cappedConn {
-		c := &cappedConn{all: l, client: netip.MustParseAddr("192.0.2.1")}
-		if c.share.Store(platformShare); tenant != "" {
-			c.share.Store(tenantShare + tenant)
+func TestManyTenantsCannotHoldAllConnections(t *testing.T) {
+	tracker := newConnTracker(Limits{MaxConns: 100, MaxConnsPerAddr: 100}, nil)
+	admit := func(tenant string) *trackedConn {
+		c := &trackedConn{tracker: tracker, client: netip.MustParseAddr("192.0.2.1")}
+		if c.bucket.Store(platformBucketPrefix); tenant != "" {
+			c.bucket.Store(tenantBucketPrefix + tenant)
 		}
-		if _, full := l.enter(c); full != "" {
-			t.Fatalf("a connection of %q is refused: %s", tenant, full)
+		if _, reason := tracker.admit(c); reason != "" {
+			t.Fatalf("a connection of %q is refused: %s", tenant, reason)
 		}
 		return c
 	}
-	kept := map[*cappedConn]string{enter("customer"): "a customer's", enter(""): "the platform's"}
+	kept := map[*trackedConn]string{admit("customer"): "a customer's", admit(""): "the platform's"}
 	for i := range 500 {
-		enter(fmt.Sprint("free", i%20))
+		admit(fmt.Sprint("free", i%20))
 	}
-	kept[enter("newcomer")] = "another customer's"
+	kept[admit("newcomer")] = "another customer's"
 	for i := range 50 {
-		enter(fmt.Sprint("free", i%20))
+		admit(fmt.Sprint("free", i%20))
 	}
-	for c, whose := range kept {
-		if _, open := l.open[c]; !open {
-			t.Errorf("%s connection was closed", whose)
+	for c, owner := range kept {
+		if _, open := tracker.open[c]; !open {
+			t.Errorf("%s connection was closed", owner)
 		}
 	}
-	if len(l.open) != 100 {
-		t.Errorf("%d are open", len(l.open))
+	if len(tracker.open) != 100 {
+		t.Errorf("%d are open", len(tracker.open))
 	}
 }
 
 // Somebody stole a token of the platform's, and holds all connections with it. Whoever has another token comes in.
-func TestAStolenTokenLeavesConnectionsToOthers(t *testing.T) {
-	l := newConnections(Limits{MaxConns: 100, MaxConnsPerAddr: 100}, nil)
-	enter := func(token string) *cappedConn {
-		c := &cappedConn{all: l, client: netip.MustParseAddr("192.0.2.1")}
-		c.share.Store(platformShare + token)
-		if _, full := l.enter(c); full != "" {
-			t.Fatalf("a connection with the token %s is refused: %s", token, full)
+func TestOneTokenCannotHoldAllConnections(t *testing.T) {
+	tracker := newConnTracker(Limits{MaxConns: 100, MaxConnsPerAddr: 100}, nil)
+	admit := func(token string) *trackedConn {
+		c := &trackedConn{tracker: tracker, client: netip.MustParseAddr("192.0.2.1")}
+		c.bucket.Store(platformBucketPrefix + token)
+		if _, reason := tracker.admit(c); reason != "" {
+			t.Fatalf("a connection with the token %s is refused: %s", token, reason)
 		}
 		return c
 	}
-	first := enter("mail")
+	first := admit("mail")
 	for range 200 {
-		enter("stolen")
+		admit("stolen")
 	}
-	for _, c := range []*cappedConn{first, enter("mail"), enter("operator")} {
-		if _, open := l.open[c]; !open {
-			t.Errorf("a connection with %s was closed", c.share.Load())
+	for _, c := range []*trackedConn{first, admit("mail"), admit("operator")} {
+		if _, open := tracker.open[c]; !open {
+			t.Errorf("a connection with %s was closed", c.bucket.Load())
 		}
 	}
 }
 
 // Once the request with the token has ended, other requests without one keep no connection.
-func TestOnlyRequestsWithATokenKeepAConnection(t *testing.T) {
-	c := &cappedConn{}
+func TestConnectionIsIdleAfterAuthenticatedRequestsEnd(t *testing.T) {
+	c := &trackedConn{}
 	r := httptest.NewRequest(http.MethodGet, "/", nil)
 	r = r.WithContext(context.WithValue(r.Context(), connKey{}, c))
 	first, second := MarkAuthenticated(r, "a", false), MarkAuthenticated(r, "a", false)
-	if first(); c.since.Load() != 0 {
+	if first(); c.idleSince.Load() != 0 {
 		t.Error("the connection has another request with a token")
 	}
-	if second(); c.since.Load() == 0 {
+	if second(); c.idleSince.Load() == 0 {
 		t.Error("all requests with a token have ended")
 	}
 }
 
 // Replies that nobody reads stay in memory. So requests without a token have bounded places, and each network has some of them.
-func TestStrangersLeavePlacesToOthers(t *testing.T) {
-	const places = 64
-	refused, held, release := 0, make(chan struct{}), make(chan struct{})
-	l := newConnections(Limits{MaxAnonymousRequests: places}, func(string) { refused++ })
-	h := l.bounded(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+func TestAnonymousRequestsAreLimitedPerNetwork(t *testing.T) {
+	const slots = 64
+	rejected, started, release := 0, make(chan struct{}), make(chan struct{})
+	tracker := newConnTracker(Limits{MaxAnonymousRequests: slots}, func(string) { rejected++ })
+	h := tracker.limitAnonymous(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/token" {
 			MarkAuthenticated(r, "a", false)
 		}
-		held <- struct{}{}
+		started <- struct{}{}
 		<-release
 	}))
-	var all sync.WaitGroup
-	ask := func(address, path string) int {
+	var wg sync.WaitGroup
+	send := func(address, path string) int {
 		r, w, done := httptest.NewRequest(http.MethodGet, path, nil), httptest.NewRecorder(), make(chan struct{})
-		r = r.WithContext(context.WithValue(r.Context(), connKey{}, &cappedConn{client: netip.MustParseAddr(address)}))
-		all.Go(func() { defer close(done); h.ServeHTTP(w, r) })
+		r = r.WithContext(context.WithValue(r.Context(), connKey{}, &trackedConn{client: netip.MustParseAddr(address)}))
+		wg.Go(func() { defer close(done); h.ServeHTTP(w, r) })
 		select {
-		case <-held:
+		case <-started:
 			return http.StatusOK
 		case <-done:
 			return w.Code
 		}
 	}
-	for i := range 2 * places {
-		ask(fmt.Sprintf("2001:db8::%x", i+1), "/") // one network
+	for i := range 2 * slots {
+		send(fmt.Sprintf("2001:db8::%x", i+1), "/") // one network
 	}
-	if refused < places {
-		t.Errorf("one network has %d of %d places", 2*places-refused, places)
+	if rejected < slots {
+		t.Errorf("one network has %d of %d places", 2*slots-rejected, slots)
 	}
 	for _, other := range []string{"192.0.2.1", "2001:db8:1::1"} {
-		if code := ask(other, "/"); code != http.StatusOK {
+		if code := send(other, "/"); code != http.StatusOK {
 			t.Errorf("%s: %d", other, code)
 		}
 	}
-	for i := range 2 * places {
-		if code := ask(fmt.Sprintf("198.51.100.%d", i+1), "/token"); code != http.StatusOK {
+	for i := range 2 * slots {
+		if code := send(fmt.Sprintf("198.51.100.%d", i+1), "/token"); code != http.StatusOK {
 			t.Errorf("with a token: %d", code)
 		}
 	}
 	close(release)
-	all.Wait()
-	if l.strangers.Available() != places {
-		t.Errorf("%d places are free at the end", l.strangers.Available())
+	wg.Wait()
+	if tracker.anonymousSlots.Available() != slots {
+		t.Errorf("%d places are free at the end", tracker.anonymousSlots.Available())
 	}
 }

@@ -2,8 +2,8 @@ package listen
 
 // What the tests outside this package see of its inside.
 const (
-	FrameSize  = frameSize
-	StreamSize = streamSize
+	MaxFrameSize    = maxFrameSize
+	MaxStreamBuffer = maxStreamBuffer
 )
 
 var ListenLocal = listenLocal

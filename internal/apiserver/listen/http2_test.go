@@ -19,7 +19,7 @@ import (
 )
 
 // overTLS starts the API with a certificate and the local socket, as nodes have it.
-func overTLS(t *testing.T, c listen.Config) (s *listen.Server, url string) {
+func startTLSServer(t *testing.T, c listen.Config) (s *listen.Server, url string) {
 	t.Helper()
 	dir := t.TempDir()
 	c.CertFile, c.KeyFile, c.SocketPath = filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), filepath.Join(dir, "api.sock")
@@ -29,7 +29,7 @@ func overTLS(t *testing.T, c listen.Config) (s *listen.Server, url string) {
 }
 
 // clientOf speaks HTTP/2 or HTTP/1.1 over TLS, whichever is asked for, and nothing else.
-func clientOf(t *testing.T, major int) *http.Client {
+func newClient(t *testing.T, major int) *http.Client {
 	t.Helper()
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, Protocols: new(http.Protocols)}
 	transport.Protocols.SetHTTP1(major == 1)
@@ -43,74 +43,74 @@ func clientOf(t *testing.T, major int) *http.Client {
 func TestEveryStartServesHTTP1AndHTTP2(t *testing.T) {
 	const starts = 20
 	for start := range starts {
-		_, url := overTLS(t, listen.Config{})
+		_, url := startTLSServer(t, listen.Config{})
 		for _, major := range []int{1, 2} {
-			reply, err := clientOf(t, major).Get(url + "/x")
+			resp, err := newClient(t, major).Get(url + "/x")
 			if err != nil {
 				t.Fatalf("start %d of %d, HTTP/%d: %v", start+1, starts, major, err)
 			}
-			text, err := io.ReadAll(reply.Body)
-			reply.Body.Close()
-			if err != nil || reply.ProtoMajor != major || string(text) != "/x" {
-				t.Fatalf("start %d of %d, HTTP/%d: %s %s %q %v", start+1, starts, major, reply.Proto, reply.Status, text, err)
+			text, err := io.ReadAll(resp.Body)
+			resp.Body.Close()
+			if err != nil || resp.ProtoMajor != major || string(text) != "/x" {
+				t.Fatalf("start %d of %d, HTTP/%d: %s %s %q %v", start+1, starts, major, resp.Proto, resp.Status, text, err)
 			}
 		}
 	}
 }
 
 // overHTTP2 asks through a client of HTTP/2 and says which connection it took.
-func overHTTP2(t *testing.T, client *http.Client, token, method, url string, body io.Reader) (reply *http.Response, connection string) {
+func doRequest(t *testing.T, client *http.Client, token, method, url string, body io.Reader) (resp *http.Response, localAddr string) {
 	t.Helper()
-	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GotConn: func(i httptrace.GotConnInfo) { connection = i.Conn.LocalAddr().String() }})
+	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GotConn: func(i httptrace.GotConnInfo) { localAddr = i.Conn.LocalAddr().String() }})
 	r, err := http.NewRequestWithContext(ctx, method, url, body)
 	if err != nil {
 		t.Fatal(err)
 	}
 	r.Header.Set("Authorization", "Bearer "+token)
-	if reply, err = client.Do(r); err != nil {
+	if resp, err = client.Do(r); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { reply.Body.Close() })
-	return reply, connection
+	t.Cleanup(func() { resp.Body.Close() })
+	return resp, localAddr
 }
 
 // A request that is refused for its size ends a connection of HTTP/1.1, whose body nobody
 // reads. One of HTTP/2 has the requests of others too, and goes on.
-func TestARefusedBodyEndsNoSharedConnection(t *testing.T) {
-	h := servertest.New(t)
-	_, url := overTLS(t, listen.Config{Handler: h.Handler})
-	client := clientOf(t, 2)
-	var connections [3]string
+func TestOversizedBodyKeepsHTTP2ConnectionOpen(t *testing.T) {
+	env := servertest.New(t)
+	_, url := startTLSServer(t, listen.Config{Handler: env.Handler})
+	client := newClient(t, 2)
+	var localAddrs [3]string
 	for i, body := range []string{"", strings.Repeat(" ", api.MaxBodySize+1), ""} {
 		method, want := "GET", http.StatusOK
 		if body != "" {
 			method, want = "POST", http.StatusRequestEntityTooLarge
 		}
-		var reply *http.Response
-		reply, connections[i] = overHTTP2(t, client, h.Tokens["admin"], method, url+"/v1/tenants", strings.NewReader(body))
-		if _, err := io.Copy(io.Discard, reply.Body); err != nil || reply.StatusCode != want {
-			t.Errorf("%s: %s %v", method, reply.Status, err)
+		var resp *http.Response
+		resp, localAddrs[i] = doRequest(t, client, env.Tokens["admin"], method, url+"/v1/tenants", strings.NewReader(body))
+		if _, err := io.Copy(io.Discard, resp.Body); err != nil || resp.StatusCode != want {
+			t.Errorf("%s: %s %v", method, resp.Status, err)
 		}
 		// The server's word that it takes no more requests would follow the reply.
 		time.Sleep(20 * time.Millisecond)
 	}
-	if connections[0] != connections[1] || connections[0] != connections[2] {
-		t.Errorf("three requests took the connections %q", connections)
+	if localAddrs[0] != localAddrs[1] || localAddrs[0] != localAddrs[2] {
+		t.Errorf("three requests took the connections %q", localAddrs)
 	}
 }
 
 // A change stream lives longer than any request may take, and ends when the server does.
-func TestAChangeStreamOverHTTP2OutlivesTheWriteTimeout(t *testing.T) {
-	h := servertest.New(t)
-	h.Configure(func(c *apiserver.Config) { c.HeartbeatInterval = 50 * time.Millisecond })
+func TestHTTP2EventStreamOutlivesWriteTimeout(t *testing.T) {
+	env := servertest.New(t)
+	env.Configure(func(c *apiserver.Config) { c.HeartbeatInterval = 50 * time.Millisecond })
 	l := listen.DefaultLimits()
 	l.WriteTimeout, l.ReadTimeout, l.IdleTimeout = 2*time.Second, 2*time.Second, 2*time.Second // which the handshake has too
-	s, url := overTLS(t, listen.Config{Handler: h.Handler, Limits: l})
-	reply, _ := overHTTP2(t, clientOf(t, 2), h.Tokens["admin"], "GET", url+"/v1/events", http.NoBody)
-	lines := bufio.NewScanner(reply.Body)
-	for began := time.Now(); time.Since(began) < 2*l.WriteTimeout; {
+	s, url := startTLSServer(t, listen.Config{Handler: env.Handler, Limits: l})
+	resp, _ := doRequest(t, newClient(t, 2), env.Tokens["admin"], "GET", url+"/v1/events", http.NoBody)
+	lines := bufio.NewScanner(resp.Body)
+	for start := time.Now(); time.Since(start) < 2*l.WriteTimeout; {
 		if !lines.Scan() {
-			t.Fatalf("ended after %v: %v", time.Since(began), lines.Err())
+			t.Fatalf("ended after %v: %v", time.Since(start), lines.Err())
 		}
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), servertest.WaitTimeout)
@@ -126,9 +126,9 @@ func TestAChangeStreamOverHTTP2OutlivesTheWriteTimeout(t *testing.T) {
 }
 
 // A new certificate is for new connections: one of HTTP/2 that is open goes on.
-func TestARenewedCertificateEndsNoConnection(t *testing.T) {
+func TestCertificateRenewalKeepsConnectionsOpen(t *testing.T) {
 	dir := t.TempDir()
-	pair := func(name string) *tls.Certificate {
+	newCert := func(name string) *tls.Certificate {
 		certFile, keyFile := filepath.Join(dir, name+".pem"), filepath.Join(dir, name+".key")
 		servertest.WriteCertificate(t, certFile, keyFile, name)
 		c, err := tls.LoadX509KeyPair(certFile, keyFile)
@@ -137,23 +137,23 @@ func TestARenewedCertificateEndsNoConnection(t *testing.T) {
 		}
 		return &c
 	}
-	current := pair("first")
-	_, url := overTLS(t, listen.Config{GetCertificate: func() *tls.Certificate { return current }})
-	old := clientOf(t, 2)
-	_, before := overHTTP2(t, old, "", "GET", url, http.NoBody)
-	current = pair("second")
-	reply, after := overHTTP2(t, old, "", "GET", url, http.NoBody)
-	if name := reply.TLS.PeerCertificates[0].Subject.CommonName; before != after || name != "first" {
+	current := newCert("first")
+	_, url := startTLSServer(t, listen.Config{GetCertificate: func() *tls.Certificate { return current }})
+	old := newClient(t, 2)
+	_, before := doRequest(t, old, "", "GET", url, http.NoBody)
+	current = newCert("second")
+	resp, after := doRequest(t, old, "", "GET", url, http.NoBody)
+	if name := resp.TLS.PeerCertificates[0].Subject.CommonName; before != after || name != "first" {
 		t.Errorf("%s, then %s with the certificate of %s", before, after, name)
 	}
-	reply, _ = overHTTP2(t, clientOf(t, 2), "", "GET", url, http.NoBody)
-	if name := reply.TLS.PeerCertificates[0].Subject.CommonName; name != "second" {
+	resp, _ = doRequest(t, newClient(t, 2), "", "GET", url, http.NoBody)
+	if name := resp.TLS.PeerCertificates[0].Subject.CommonName; name != "second" {
 		t.Errorf("a new connection got the certificate of %s", name)
 	}
 }
 
 // Clients that know ca.pem go on working beside those that ask for a public name.
-func TestPublicCertificateIsForItsNamesAlone(t *testing.T) {
+func TestPublicCertificateIsSelectedBySNI(t *testing.T) {
 	dir := t.TempDir()
 	certFile, keyFile := filepath.Join(dir, "public.pem"), filepath.Join(dir, "public.key")
 	servertest.WriteCertificate(t, certFile, keyFile, "api.p-dns.test")
@@ -161,7 +161,7 @@ func TestPublicCertificateIsForItsNamesAlone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, url := overTLS(t, listen.Config{GetPublicCertificate: func(host string) *tls.Certificate {
+	_, url := startTLSServer(t, listen.Config{GetPublicCertificate: func(host string) *tls.Certificate {
 		if host == "api.p-dns.test" {
 			return &public
 		}

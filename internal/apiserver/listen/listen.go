@@ -37,9 +37,9 @@ type Limits struct {
 // What one HTTP/2 connection may have the server keep for it before anybody has looked
 // at a token. The library would take frames of 1 MiB and keep as much beside.
 const (
-	frameSize  = 16 << 10  // the least that RFC 9113 section 4.2 lets a server take
-	streamSize = 64 << 10  // that a request may send ahead of its reader
-	unreadSize = 256 << 10 // the same of all requests of a connection
+	maxFrameSize    = 16 << 10  // the least that RFC 9113 section 4.2 lets a server take
+	maxStreamBuffer = 64 << 10  // that a request may send ahead of its reader
+	maxConnBuffer   = 256 << 10 // the same of all requests of a connection
 )
 
 // DefaultLimits are what a slow or hostile client must not get past. The write
@@ -70,7 +70,7 @@ type Config struct {
 	GetFallbackCertificate func() *tls.Certificate
 	// Late is told why some addresses cannot be listened on yet. The server tries again until it can, and then says nil.
 	// If Late is nil, Open fails instead.
-	OnListenRetry func(why error)
+	OnListenRetry func(err error)
 	// LoopbackHostOnly applies [RequireLoopbackHost] to all requests. It is for nodes that are never
 	// behind a proxy, which would forward its own host name.
 	LoopbackHostOnly bool
@@ -87,11 +87,11 @@ type Config struct {
 
 // Server is the API, or the pages, listening.
 type Server struct {
-	http    http.Server
-	sockets []net.Listener
-	serving sync.WaitGroup
-	closing chan struct{} // closed by the first Close
-	close   sync.Once
+	http      http.Server
+	listeners []net.Listener
+	wg        sync.WaitGroup
+	closing   chan struct{} // closed by the first Close
+	closeOnce sync.Once
 }
 
 // Open opens the sockets and starts serving. It refuses plain HTTP off
@@ -108,100 +108,100 @@ func Open(c Config) (*Server, error) {
 		c.Limits = DefaultLimits()
 	}
 	s := &Server{closing: make(chan struct{})}
-	shared := newConnections(c.Limits, func(string) {})
+	conns := newConnTracker(c.Limits, func(string) {})
 	if h, ok := c.Handler.(interface{ RecordRejection(reason string) }); ok {
-		shared.refused = h.RecordRejection
+		conns.onReject = h.RecordRejection
 	}
-	s.configure(c, shared)
-	secure := c.CertFile != "" || c.KeyFile != ""
-	if secure {
-		if err := s.secure(c); err != nil {
+	s.configureHTTP(c, conns)
+	useTLS := c.CertFile != "" || c.KeyFile != ""
+	if useTLS {
+		if err := s.configureTLS(c); err != nil {
 			return nil, err
 		}
 	}
-	var late []netip.AddrPort
+	var pending []netip.AddrPort
 	for _, addr := range c.Addrs {
-		socket, err := listenOn(c.Name, addr, secure)
+		ln, err := listenOn(c.Name, addr, useTLS)
 		if err != nil && c.OnListenRetry != nil {
-			late = append(late, addr)
+			pending = append(pending, addr)
 			c.OnListenRetry(err)
 			continue
 		}
 		if err != nil {
-			for _, open := range s.sockets {
-				err = errors.Join(err, open.Close())
+			for _, opened := range s.listeners {
+				err = errors.Join(err, opened.Close())
 			}
 			return nil, err
 		}
-		s.sockets = append(s.sockets, socket)
+		s.listeners = append(s.listeners, ln)
 	}
-	s.serveLocal(c)
-	serve := func(socket net.Listener) {
-		s.serving.Go(func() {
+	s.serveLocalSocket(c)
+	serve := func(ln net.Listener) {
+		s.wg.Go(func() {
 			var err error
-			if secure {
-				err = s.http.ServeTLS(&capped{socket, shared}, "", "")
+			if useTLS {
+				err = s.http.ServeTLS(&limitListener{ln, conns}, "", "")
 			} else {
-				err = s.http.Serve(&capped{socket, shared})
+				err = s.http.Serve(&limitListener{ln, conns})
 			}
 			if !errors.Is(err, http.ErrServerClosed) {
-				c.Logger.Error("a listener ended", "for", c.Name, "addr", socket.Addr().String(), "error", err)
+				c.Logger.Error("a listener ended", "for", c.Name, "addr", ln.Addr().String(), "error", err)
 			}
 		})
 	}
-	for _, socket := range s.sockets {
-		serve(socket)
+	for _, ln := range s.listeners {
+		serve(ln)
 	}
-	if len(late) > 0 {
-		s.serving.Go(func() { s.listenLate(c, late, secure, serve) })
+	if len(pending) > 0 {
+		s.wg.Go(func() { s.retryListen(c, pending, useTLS, serve) })
 	}
 	return s, nil
 }
 
 // latePause is how long the server waits before it tries again to listen on an address.
-const latePause = time.Second
+const listenRetryInterval = time.Second
 
 // listenLate tries again until all addresses are listened on.
-func (s *Server) listenLate(c Config, late []netip.AddrPort, secure bool, serve func(net.Listener)) {
-	tick := time.NewTicker(latePause)
+func (s *Server) retryListen(c Config, pending []netip.AddrPort, useTLS bool, serve func(net.Listener)) {
+	tick := time.NewTicker(listenRetryInterval)
 	defer tick.Stop()
-	for len(late) > 0 {
+	for len(pending) > 0 {
 		select {
 		case <-tick.C:
 		case <-s.closing:
 			return
 		}
-		var why error
-		late = slices.DeleteFunc(late, func(addr netip.AddrPort) bool {
-			socket, err := listenOn(c.Name, addr, secure)
+		var lastErr error
+		pending = slices.DeleteFunc(pending, func(addr netip.AddrPort) bool {
+			ln, err := listenOn(c.Name, addr, useTLS)
 			if err != nil {
-				why = err
+				lastErr = err
 				return false
 			}
-			serve(socket) // if the server was closed meanwhile, this closes the socket
+			serve(ln) // if the server was closed meanwhile, this closes the socket
 			return true
 		})
-		c.OnListenRetry(why)
+		c.OnListenRetry(lastErr)
 	}
 }
 
 // configure sets up HTTP within the limits.
-func (s *Server) configure(c Config, shared *connections) {
+func (s *Server) configureHTTP(c Config, conns *connTracker) {
 	l := c.Limits
-	handler := shared.bounded(c.Handler)
+	handler := conns.limitAnonymous(c.Handler)
 	if c.LoopbackHostOnly {
 		handler = RequireLoopbackHost(handler)
 	}
 	s.http = http.Server{
 		Handler: handler, ReadHeaderTimeout: l.ReadHeaderTimeout, ReadTimeout: l.ReadTimeout, WriteTimeout: l.WriteTimeout, IdleTimeout: l.IdleTimeout,
 		MaxHeaderBytes: l.MaxHeaderBytes, HTTP2: &http.HTTP2Config{
-			MaxConcurrentStreams: l.MaxStreamsPerConn, MaxReadFrameSize: frameSize,
-			MaxReceiveBufferPerStream: streamSize, MaxReceiveBufferPerConnection: unreadSize,
+			MaxConcurrentStreams: l.MaxStreamsPerConn, MaxReadFrameSize: maxFrameSize,
+			MaxReceiveBufferPerStream: maxStreamBuffer, MaxReceiveBufferPerConnection: maxConnBuffer,
 			// Write bounds a request's time, not that of a connection whose other end
 			// takes nothing more; a ping tells whether one is there at all.
 			WriteByteTimeout: l.WriteTimeout, SendPingTimeout: l.IdleTimeout,
 		},
-		ConnContext: vouchable, ConnState: noteIdle,
+		ConnContext: contextWithConn, ConnState: trackIdle,
 		ErrorLog: slog.NewLogLogger(c.Logger.Handler(), slog.LevelDebug),
 	}
 	if h, ok := c.Handler.(interface{ CloseStreams() }); ok {
@@ -210,22 +210,22 @@ func (s *Server) configure(c Config, shared *connections) {
 }
 
 // secure sets up TLS with the certificate of the files, or the one given in its place.
-func (s *Server) secure(c Config) error {
-	own := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.GetCertificate(), nil }
+func (s *Server) configureTLS(c Config) error {
+	getOwnCert := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.GetCertificate(), nil }
 	if c.GetCertificate == nil {
-		cert, err := loadCertificate(&c)
+		cert, err := newCertReloader(&c)
 		if err != nil && c.GetFallbackCertificate != nil {
 			c.Logger.Error("another certificate is used, which clients may refuse", "for", c.Name, "error", err)
-			cert = &certificate{certFile: c.CertFile, keyFile: c.KeyFile, period: c.Limits.CertReloadInterval, logger: c.Logger, current: c.GetFallbackCertificate(), stamp: [2]fileStamp{{size: -1}}}
+			cert = &certReloader{certFile: c.CertFile, keyFile: c.KeyFile, interval: c.Limits.CertReloadInterval, logger: c.Logger, current: c.GetFallbackCertificate(), stamps: [2]fileStamp{{size: -1}}}
 		} else if err != nil {
 			return err
 		}
 		if h, ok := c.Handler.(interface {
-			WatchCertificate(state func() (end time.Time, fault error))
+			WatchCertificate(status func() (notAfter time.Time, err error))
 		}); ok {
-			h.WatchCertificate(cert.state)
+			h.WatchCertificate(cert.status)
 		}
-		own = cert.get
+		getOwnCert = cert.getCertificate
 	}
 	// Without "h2" here net/http sets HTTP/2 up only if it serves TLS before the local
 	// socket. It would offer HTTP/2 all the same, and fail every client that takes it.
@@ -236,29 +236,29 @@ func (s *Server) secure(c Config) error {
 				return public, nil
 			}
 		}
-		return own(hello)
+		return getOwnCert(hello)
 	}
 	return nil
 }
 
-func (s *Server) serveLocal(c Config) {
+func (s *Server) serveLocalSocket(c Config) {
 	if c.SocketPath == "" {
 		return
 	}
-	socket, err := listenLocal(c.SocketPath)
+	ln, err := listenLocal(c.SocketPath)
 	if err != nil {
 		c.Logger.Warn("commands on this machine need a token", "error", err)
 		return
 	}
-	s.serving.Go(func() {
-		if err := s.http.Serve(socket); !errors.Is(err, http.ErrServerClosed) {
+	s.wg.Go(func() {
+		if err := s.http.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
 			c.Logger.Error("the API stopped listening", "addr", c.SocketPath, "error", err)
 		}
 	})
 }
 
-func listenOn(name string, addr netip.AddrPort, secure bool) (net.Listener, error) {
-	if !secure && !addr.Addr().Unmap().IsLoopback() {
+func listenOn(name string, addr netip.AddrPort, useTLS bool) (net.Listener, error) {
+	if !useTLS && !addr.Addr().Unmap().IsLoopback() {
 		return nil, fmt.Errorf("listening for %s on %s: plain HTTP is for loopback addresses; configure a certificate", name, addr)
 	}
 	// By family, so that 0.0.0.0 and [::] can both be listened on.
@@ -266,64 +266,64 @@ func listenOn(name string, addr netip.AddrPort, secure bool) (net.Listener, erro
 	if addr.Addr().Is4() {
 		network = "tcp4"
 	}
-	socket, err := net.Listen(network, addr.String())
+	ln, err := net.Listen(network, addr.String())
 	if err != nil {
 		return nil, fmt.Errorf("listening for %s on %s: %w", name, addr, err)
 	}
-	return socket, nil
+	return ln, nil
 }
 
 // Addresses are those that the server has listened on from the start.
-func (s *Server) Addresses() (all []net.Addr) {
-	for _, socket := range s.sockets {
-		all = append(all, socket.Addr())
+func (s *Server) Addresses() (addrs []net.Addr) {
+	for _, ln := range s.listeners {
+		addrs = append(addrs, ln.Addr())
 	}
-	return all
+	return addrs
 }
 
 // Close stops accepting, lets running requests end until ctx is done, then cuts
 // them.
 func (s *Server) Close(ctx context.Context) error {
-	s.close.Do(func() { close(s.closing) })
+	s.closeOnce.Do(func() { close(s.closing) })
 	err := s.http.Shutdown(ctx)
 	if err != nil {
 		err = errors.Join(fmt.Errorf("ending requests: %w", err), s.http.Close())
 	}
-	s.serving.Wait()
+	s.wg.Wait()
 	return err
 }
 
 // certificate is read again when its files change: at a handshake, and not more
 // often than every period.
-type certificate struct {
+type certReloader struct {
 	certFile, keyFile string
-	period            time.Duration
+	interval          time.Duration
 	logger            *slog.Logger
 
-	mu      sync.Mutex // guards what follows; taken by every handshake
-	current *tls.Certificate
-	stamp   [2]fileStamp // of the files that current was read from
-	checked time.Time
-	fault   error // why the files as they are now are not used
+	mu        sync.Mutex // guards what follows; taken by every handshake
+	current   *tls.Certificate
+	stamps    [2]fileStamp // of the files that current was read from
+	checkedAt time.Time
+	loadErr   error // why the files as they are now are not used
 }
 
 // fileStamp changes when a file is replaced or written.
 type fileStamp struct {
-	written time.Time
+	modTime time.Time
 	size    int64
 }
 
-func loadCertificate(of *Config) (*certificate, error) {
-	c := &certificate{certFile: of.CertFile, keyFile: of.KeyFile, period: of.Limits.CertReloadInterval, logger: of.Logger}
-	stamp := c.stamps()
-	if err := c.read(stamp); err != nil {
+func newCertReloader(cfg *Config) (*certReloader, error) {
+	c := &certReloader{certFile: cfg.CertFile, keyFile: cfg.KeyFile, interval: cfg.Limits.CertReloadInterval, logger: cfg.Logger}
+	stamps := c.statFiles()
+	if err := c.load(stamps); err != nil {
 		return nil, err
 	}
-	c.checked = time.Now()
+	c.checkedAt = time.Now()
 	return c, nil
 }
 
-func (c *certificate) stamps() (s [2]fileStamp) {
+func (c *certReloader) statFiles() (s [2]fileStamp) {
 	for i, name := range []string{c.certFile, c.keyFile} {
 		if info, err := os.Stat(name); err == nil {
 			s[i] = fileStamp{info.ModTime(), info.Size()}
@@ -332,42 +332,42 @@ func (c *certificate) stamps() (s [2]fileStamp) {
 	return s
 }
 
-func (c *certificate) read(stamp [2]fileStamp) error {
+func (c *certReloader) load(stamps [2]fileStamp) error {
 	pair, err := tls.LoadX509KeyPair(c.certFile, c.keyFile)
 	if err != nil {
 		return fmt.Errorf("reading the certificate of %s: %w", c.certFile, err)
 	}
-	c.current, c.stamp = &pair, stamp
+	c.current, c.stamps = &pair, stamps
 	return nil
 }
 
 // get gives the certificate for a handshake. Where new files do not fit
 // together, the one in use stays.
-func (c *certificate) get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+func (c *certReloader) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.refresh()
+	c.reloadLocked()
 	return c.current, nil
 }
 
 // refresh reads the files again if it is time and they changed. Called with mu held.
-func (c *certificate) refresh() {
+func (c *certReloader) reloadLocked() {
 	now := time.Now()
-	if now.Sub(c.checked) < c.period {
+	if now.Sub(c.checkedAt) < c.interval {
 		return
 	}
-	c.checked, c.fault = now, nil
-	if stamp := c.stamps(); stamp != c.stamp {
-		if c.fault = c.read(stamp); c.fault != nil {
-			c.logger.Error("the old certificate stays in use", "file", c.certFile, "error", c.fault)
+	c.checkedAt, c.loadErr = now, nil
+	if stamps := c.statFiles(); stamps != c.stamps {
+		if c.loadErr = c.load(stamps); c.loadErr != nil {
+			c.logger.Error("the old certificate stays in use", "file", c.certFile, "error", c.loadErr)
 		}
 	}
 }
 
 // state is when the certificate in use ends, and why newer files are not used.
-func (c *certificate) state() (end time.Time, fault error) {
+func (c *certReloader) status() (notAfter time.Time, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.refresh()
-	return c.current.Leaf.NotAfter, c.fault
+	c.reloadLocked()
+	return c.current.Leaf.NotAfter, c.loadErr
 }

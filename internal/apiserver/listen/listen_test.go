@@ -22,7 +22,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-func TestPlainHTTPOffLoopbackIsRefused(t *testing.T) {
+func TestPlainHTTPRequiresLoopback(t *testing.T) {
 	for _, addr := range []string{"0.0.0.0:0", "[::]:0", "192.0.2.1:0", "[2001:db8::1]:0"} {
 		c := listen.Config{
 			Addrs:   []netip.AddrPort{servertest.AnyPort, netip.MustParseAddrPort(addr)},
@@ -37,18 +37,18 @@ func TestPlainHTTPOffLoopbackIsRefused(t *testing.T) {
 	}
 }
 
-func TestEveryAddressIsListenedOn(t *testing.T) {
+func TestServerListensOnEveryAddress(t *testing.T) {
 	s, _ := servertest.StartServer(t, listen.Config{})
-	for _, socket := range s.Addresses() {
-		reply, err := http.Get("http://" + socket.String() + "/x")
+	for _, addr := range s.Addresses() {
+		resp, err := http.Get("http://" + addr.String() + "/x")
 		if err != nil {
 			t.Fatal(err)
 		}
-		reply.Body.Close()
+		resp.Body.Close()
 	}
 }
 
-func TestSlowAndLargeHeadersAreCut(t *testing.T) {
+func TestSlowAndOversizedHeadersAreRejected(t *testing.T) {
 	l := listen.DefaultLimits()
 	l.ReadHeaderTimeout = 50 * time.Millisecond
 	_, addr := servertest.StartServer(t, listen.Config{Limits: l})
@@ -62,51 +62,51 @@ func TestSlowAndLargeHeadersAreCut(t *testing.T) {
 	}
 	large := servertest.Dial(t, addr)
 	fmt.Fprintf(large, "GET / HTTP/1.1\r\nHost: a\r\nX-Large: %s\r\n\r\n", strings.Repeat("a", 32<<10))
-	reply, err := http.ReadResponse(bufio.NewReader(large), nil)
-	if err != nil || reply.StatusCode != http.StatusRequestHeaderFieldsTooLarge {
-		t.Errorf("%v, %v", reply, err)
+	resp, err := http.ReadResponse(bufio.NewReader(large), nil)
+	if err != nil || resp.StatusCode != http.StatusRequestHeaderFieldsTooLarge {
+		t.Errorf("%v, %v", resp, err)
 	}
 }
 
 // Who shows no token makes room for who comes next, whether he sends his header slowly,
 // sends nothing or rests after a request; who has a request with one keeps his place.
-func TestConnectionsWithoutATokenMakeRoom(t *testing.T) {
-	h := servertest.New(t)
+func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
+	env := servertest.New(t)
 	l := listen.DefaultLimits()
 	l.MaxConns = 3
-	_, addr := servertest.StartServer(t, listen.Config{Limits: l, Handler: h.Handler})
-	follow := func() net.Conn {
+	_, addr := servertest.StartServer(t, listen.Config{Limits: l, Handler: env.Handler})
+	openStream := func() net.Conn {
 		c := servertest.Dial(t, addr)
-		own := h.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin}) // a token with more than half of all connections would make room
-		fmt.Fprintf(c, "GET /v1/events HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\n\r\n", own)
+		token := env.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin}) // a token with more than half of all connections would make room
+		fmt.Fprintf(c, "GET /v1/events HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\n\r\n", token)
 		return c
 	}
-	follows := func(c net.Conn) {
+	wantStreamOK := func(c net.Conn) {
 		t.Helper()
-		if reply, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || reply.StatusCode != http.StatusOK {
-			t.Fatalf("%v %v", reply, err)
+		if resp, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || resp.StatusCode != http.StatusOK {
+			t.Fatalf("%v %v", resp, err)
 		}
 	}
-	gone := func(what string, c net.Conn) {
+	wantClosed := func(name string, c net.Conn) {
 		t.Helper()
 		if _, err := io.Copy(io.Discard, c); errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("still open: %s", what)
+			t.Errorf("still open: %s", name)
 		}
 	}
-	first := follow()
-	follows(first)
+	first := openStream()
+	wantStreamOK(first)
 	slow := servertest.Dial(t, addr)
 	fmt.Fprint(slow, "GET /ready HTTP/1.1\r\nHost: a\r\nX-Slow: ")
-	rests := servertest.Dial(t, addr)
-	servertest.RoundTrip(t, rests) // so that the slow one was accepted before it
-	second := follow()
-	gone("a slow header", slow)
-	follows(second)
-	third := follow()
-	gone("one that rests", rests)
-	follows(third)
-	gone("one more, where all have requests", servertest.Dial(t, addr))
-	text := h.Do("GET", "/metrics", "").Body.String()
+	idle := servertest.Dial(t, addr)
+	servertest.RoundTrip(t, idle) // so that the slow one was accepted before it
+	second := openStream()
+	wantClosed("a slow header", slow)
+	wantStreamOK(second)
+	third := openStream()
+	wantClosed("one that rests", idle)
+	wantStreamOK(third)
+	wantClosed("one more, where all have requests", servertest.Dial(t, addr))
+	text := env.Do("GET", "/metrics", "").Body.String()
 	for _, line := range []string{`authd_api_refused_total{reason="waiting"} 2`, `authd_api_refused_total{reason="connections"} 1`} {
 		if !strings.Contains(text, line) {
 			t.Errorf("no %s", line)
@@ -131,38 +131,38 @@ func TestConnectionsWithoutATokenMakeRoom(t *testing.T) {
 
 // A body that never comes, of a request that needs none or lacks a token, is not
 // waited for.
-func TestBodiesOfStrangersAreNotWaitedFor(t *testing.T) {
-	h := servertest.New(t)
+func TestUnauthenticatedBodyIsNotAwaited(t *testing.T) {
+	env := servertest.New(t)
 	l := listen.DefaultLimits()
 	l.ReadTimeout = time.Minute
-	_, addr := servertest.StartServer(t, listen.Config{Limits: l, Handler: h.Handler})
-	for _, to := range []string{"POST /v1/tenants", "GET /ready", "POST /none"} {
+	_, addr := servertest.StartServer(t, listen.Config{Limits: l, Handler: env.Handler})
+	for _, requestLine := range []string{"POST /v1/tenants", "GET /ready", "POST /none"} {
 		c := servertest.Dial(t, addr)
-		fmt.Fprintf(c, "%s HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\n{", to)
+		fmt.Fprintf(c, "%s HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\n{", requestLine)
 		if _, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil {
-			t.Errorf("%s: %v", to, err)
+			t.Errorf("%s: %v", requestLine, err)
 		}
 	}
 }
 
-func TestCertificateIsReadAgain(t *testing.T) {
+func TestCertificateIsReloaded(t *testing.T) {
 	dir := t.TempDir()
 	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, certFile, keyFile, "first")
 	l := listen.DefaultLimits()
 	l.CertReloadInterval = 0
 	_, addr := servertest.StartServer(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Limits: l})
-	if name := presented(t, addr); name != "first" {
+	if name := serverCertName(t, addr); name != "first" {
 		t.Errorf("presented %s", name)
 	}
 	servertest.WriteCertificate(t, certFile, keyFile, "second")
-	if name := presented(t, addr); name != "second" {
+	if name := serverCertName(t, addr); name != "second" {
 		t.Errorf("after a change: %s", name)
 	}
 	if err := os.WriteFile(keyFile, []byte("half a key"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if name := presented(t, addr); name != "second" {
+	if name := serverCertName(t, addr); name != "second" {
 		t.Errorf("with files that do not fit: %s", name)
 	}
 	if _, err := listen.Open(listen.Config{Addrs: []netip.AddrPort{servertest.AnyPort}, CertFile: certFile, KeyFile: keyFile, Handler: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler)}); err == nil {
@@ -172,11 +172,11 @@ func TestCertificateIsReadAgain(t *testing.T) {
 
 // The whole of the API on a socket: HTTP/2 over TLS, chunked bodies past the bound.
 func TestAPIOverTLS(t *testing.T) {
-	h := servertest.New(t)
+	env := servertest.New(t)
 	dir := t.TempDir()
 	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, certFile, keyFile, "node-1")
-	_, addr := servertest.StartServer(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Handler: h.Handler})
+	_, addr := servertest.StartServer(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Handler: env.Handler})
 	client := &http.Client{Transport: &http.Transport{ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 	defer client.CloseIdleConnections()
 	do := func(method, path string, body io.Reader) *http.Response {
@@ -184,19 +184,19 @@ func TestAPIOverTLS(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
-		reply, err := client.Do(r)
+		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+		resp, err := client.Do(r)
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { reply.Body.Close() })
-		return reply
+		t.Cleanup(func() { resp.Body.Close() })
+		return resp
 	}
 	if r := do("GET", "/v1/cluster", nil); r.StatusCode != http.StatusOK || r.ProtoMajor != 2 {
 		t.Errorf("%s %s", r.Proto, r.Status)
 	}
-	endless := io.MultiReader(strings.NewReader(`{"id":"x","name":"`), io.LimitReader(servertest.InfiniteSpaces{}, 8<<20))
-	if r := do("POST", "/v1/tenants", endless); r.StatusCode != http.StatusRequestEntityTooLarge || r.Header.Get("Content-Type") != "application/problem+json" {
+	oversized := io.MultiReader(strings.NewReader(`{"id":"x","name":"`), io.LimitReader(servertest.InfiniteSpaces{}, 8<<20))
+	if r := do("POST", "/v1/tenants", oversized); r.StatusCode != http.StatusRequestEntityTooLarge || r.Header.Get("Content-Type") != "application/problem+json" {
 		t.Errorf("%s", r.Status)
 	}
 	saved, err := io.ReadAll(do("GET", "/v1/cluster/snapshot", nil).Body)
@@ -209,25 +209,25 @@ func TestAPIOverTLS(t *testing.T) {
 }
 
 // A file that is no backup is refused by its first bytes. Whoever first sends all of it, and then reads, has to learn why.
-func TestReasonReachesWhoSendsALargeFile(t *testing.T) {
-	h := servertest.New(t)
-	_, addr := servertest.StartServer(t, listen.Config{Handler: h.Handler})
+func TestLargeInvalidUploadGetsErrorResponse(t *testing.T) {
+	env := servertest.New(t)
+	_, addr := servertest.StartServer(t, listen.Config{Handler: env.Handler})
 	c := servertest.Dial(t, addr)
 	const size = 16 << 20
-	fmt.Fprintf(c, "POST /v1/cluster/snapshot HTTP/1.1\r\nHost: node-1\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n", h.Tokens["admin"], size)
+	fmt.Fprintf(c, "POST /v1/cluster/snapshot HTTP/1.1\r\nHost: node-1\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n", env.Tokens["admin"], size)
 	if _, err := io.CopyN(c, servertest.InfiniteSpaces{}, size); err != nil {
 		t.Errorf("while it was sent: %v", err)
 	}
-	reply, err := http.ReadResponse(bufio.NewReader(c), nil)
+	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if reply.Body.Close(); reply.StatusCode != http.StatusUnprocessableEntity {
-		t.Error(reply.Status)
+	if resp.Body.Close(); resp.StatusCode != http.StatusUnprocessableEntity {
+		t.Error(resp.Status)
 	}
 }
 
-func presented(t *testing.T, addr string) string {
+func serverCertName(t *testing.T, addr string) string {
 	t.Helper()
 	c, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true})
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 )
 
 // maxSocketPath is what unix(7) allows.
-const maxSocketPath = 107
+const maxSocketPathLen = 107
 
 // listenLocal opens the API's local socket: a file that only the node's own user may
 // use. Whoever can is that user or root, and could read the state and the
@@ -18,25 +18,25 @@ const maxSocketPath = 107
 // a successor's.
 func listenLocal(path string) (_ net.Listener, err error) {
 	// Nobody reaches the socket before its mode is right.
-	private, err := os.MkdirTemp(filepath.Dir(path), ".api-")
+	tmpDir, err := os.MkdirTemp(filepath.Dir(path), ".api-")
 	if err != nil {
 		return nil, fmt.Errorf("opening the API's local socket: %w", err)
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(private)) }()
-	made := filepath.Join(private, "s")
-	if len(made) > maxSocketPath {
-		return nil, fmt.Errorf("opening the API's local socket: %s has %d bytes, and the system takes %d; choose a shorter data_dir", made, len(made), maxSocketPath)
+	defer func() { err = errors.Join(err, os.RemoveAll(tmpDir)) }()
+	tmpPath := filepath.Join(tmpDir, "s")
+	if len(tmpPath) > maxSocketPathLen {
+		return nil, fmt.Errorf("opening the API's local socket: %s has %d bytes, and the system takes %d; choose a shorter data_dir", tmpPath, len(tmpPath), maxSocketPathLen)
 	}
-	socket, err := net.ListenUnix("unix", &net.UnixAddr{Name: made, Net: "unix"})
+	ln, err := net.ListenUnix("unix", &net.UnixAddr{Name: tmpPath, Net: "unix"})
 	if err != nil {
 		return nil, fmt.Errorf("opening the API's local socket: %w", err)
 	}
-	socket.SetUnlinkOnClose(false)
-	if err = os.Chmod(made, 0o600); err == nil {
-		err = os.Rename(made, path)
+	ln.SetUnlinkOnClose(false)
+	if err = os.Chmod(tmpPath, 0o600); err == nil {
+		err = os.Rename(tmpPath, path)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("opening the API's local socket: %w", err), socket.Close())
+		return nil, errors.Join(fmt.Errorf("opening the API's local socket: %w", err), ln.Close())
 	}
-	return socket, nil
+	return ln, nil
 }

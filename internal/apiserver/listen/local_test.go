@@ -19,7 +19,7 @@ import (
 )
 
 // through asks through a local socket.
-func through(t *testing.T, path, token string) (status int, body string) {
+func createTokenOverSocket(t *testing.T, path, token string) (status int, body string) {
 	t.Helper()
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", path)
@@ -32,23 +32,23 @@ func through(t *testing.T, path, token string) (status int, body string) {
 	if token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
-	reply, err := client.Do(r)
+	resp, err := client.Do(r)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer reply.Body.Close()
-	text, err := io.ReadAll(reply.Body)
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return reply.StatusCode, string(text)
+	return resp.StatusCode, string(text)
 }
 
-func TestLocalSocketNeedsNoTokenAndIsForItsOwnerAlone(t *testing.T) {
-	h := servertest.New(t)
+func TestLocalSocketIsOwnerOnlyAndNeedsNoToken(t *testing.T) {
+	env := servertest.New(t)
 	path := filepath.Join(t.TempDir(), "api.sock")
-	predecessor, _ := servertest.StartServer(t, listen.Config{Handler: h.Handler, SocketPath: path})
-	servertest.StartServer(t, listen.Config{Handler: h.Handler, SocketPath: path})
+	predecessor, _ := servertest.StartServer(t, listen.Config{Handler: env.Handler, SocketPath: path})
+	servertest.StartServer(t, listen.Config{Handler: env.Handler, SocketPath: path})
 	if err := predecessor.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -56,36 +56,36 @@ func TestLocalSocketNeedsNoTokenAndIsForItsOwnerAlone(t *testing.T) {
 	if err != nil || info.Mode() != os.ModeSocket|0o600 {
 		t.Fatalf("%v %v", info, err)
 	}
-	status, body := through(t, path, "")
-	var made api.CreatedToken
-	if err := json.Unmarshal([]byte(body), &made); err != nil || status != http.StatusCreated {
+	status, body := createTokenOverSocket(t, path, "")
+	var created api.CreatedToken
+	if err := json.Unmarshal([]byte(body), &created); err != nil || status != http.StatusCreated {
 		t.Fatalf("%d %s", status, body)
 	}
 	var last audit.Event
-	for e := range h.State().AuditLog().EventsAfter(0) {
+	for e := range env.State().AuditLog().EventsAfter(0) {
 		last = *e
 	}
 	if last.Actor != request.LocalActorID {
 		t.Errorf("in the audit it is %+v", last)
 	}
-	h.Tokens["found again"] = string(made.Token)
-	if a := h.As("found again", "GET", "/v1/tokens", ""); a.Code != http.StatusOK {
-		t.Errorf("%d %s", a.Code, a.Body)
+	env.Tokens["found again"] = string(created.Token)
+	if resp := env.As("found again", "GET", "/v1/tokens", ""); resp.Code != http.StatusOK {
+		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
-	if status, _ := through(t, path, "authd_wrong"); status != http.StatusUnauthorized {
+	if status, _ := createTokenOverSocket(t, path, "authd_wrong"); status != http.StatusUnauthorized {
 		t.Errorf("with a wrong token: %d", status)
 	}
 	// A mail server beside a node also asks other nodes, with a token that is limited to its address.
-	limited := servertest.Decode[api.CreatedToken](h, h.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"admin","subnets":["198.51.100.0/24"]}`))
-	if status, body := through(t, path, string(limited.Token)); status != http.StatusCreated {
+	limited := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"admin","subnets":["198.51.100.0/24"]}`))
+	if status, body := createTokenOverSocket(t, path, string(limited.Token)); status != http.StatusCreated {
 		t.Errorf("with a token for another address: %d %s", status, body)
 	}
-	if left, err := filepath.Glob(filepath.Join(filepath.Dir(path), ".api-*")); err != nil || len(left) > 0 {
-		t.Errorf("left behind: %q %v", left, err)
+	if leftovers, err := filepath.Glob(filepath.Join(filepath.Dir(path), ".api-*")); err != nil || len(leftovers) > 0 {
+		t.Errorf("left behind: %q %v", leftovers, err)
 	}
 }
 
-func TestLocalSocketThatCannotBeOpenedKeepsNothingFromStarting(t *testing.T) {
+func TestLocalSocketFailureIsNotFatal(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), strings.Repeat("d", 120))
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)

@@ -20,15 +20,15 @@ import (
 
 // A client that asks and does not read the reply is given up after the write
 // deadline.
-func TestASlowReaderIsCut(t *testing.T) {
+func TestSlowReaderIsDisconnected(t *testing.T) {
 	l := listen.DefaultLimits()
 	l.WriteTimeout = 200 * time.Millisecond
-	ended := make(chan error, 1)
+	done := make(chan error, 1)
 	_, addr := servertest.StartServer(t, listen.Config{Limits: l, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		block := make([]byte, 1<<20)
 		for {
 			if _, err := w.Write(block); err != nil {
-				ended <- err
+				done <- err
 				return
 			}
 		}
@@ -36,7 +36,7 @@ func TestASlowReaderIsCut(t *testing.T) {
 	c := servertest.Dial(t, addr)
 	fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	select {
-	case err := <-ended:
+	case err := <-done:
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("ended by %v", err)
 		}
@@ -45,7 +45,7 @@ func TestASlowReaderIsCut(t *testing.T) {
 	}
 }
 
-func TestSilentConnectionsAreClosed(t *testing.T) {
+func TestIdleConnectionsAreClosed(t *testing.T) {
 	l := listen.DefaultLimits()
 	l.ReadHeaderTimeout, l.IdleTimeout = 100*time.Millisecond, 100*time.Millisecond
 	dir := t.TempDir()
@@ -53,9 +53,9 @@ func TestSilentConnectionsAreClosed(t *testing.T) {
 	servertest.WriteCertificate(t, certFile, keyFile, "node-1")
 	_, plain := servertest.StartServer(t, listen.Config{Limits: l})
 	_, secure := servertest.StartServer(t, listen.Config{Limits: l, CertFile: certFile, KeyFile: keyFile})
-	for what, addr := range map[string]string{"before a handshake": secure, "before a request": plain} {
+	for phase, addr := range map[string]string{"before a handshake": secure, "before a request": plain} {
 		if _, err := io.ReadAll(servertest.Dial(t, addr)); errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("still open %s", what)
+			t.Errorf("still open %s", phase)
 		}
 	}
 	l.ReadHeaderTimeout = servertest.WaitTimeout // a busy machine may send the request late
@@ -68,47 +68,47 @@ func TestSilentConnectionsAreClosed(t *testing.T) {
 }
 
 // What a server of HTTP/2 lets a connection do it says first (RFC 9113 section 6.5.2).
-func TestAConnectionIsToldItsBounds(t *testing.T) {
-	_, settings := secondHTTP(t, listen.Config{}, nil)
-	told := map[uint16]uint32{}
+func TestHTTP2SettingsAdvertiseLimits(t *testing.T) {
+	_, settings := dialHTTP2(t, listen.Config{}, nil)
+	got := map[uint16]uint32{}
 	for ; len(settings) >= 6; settings = settings[6:] {
-		told[binary.BigEndian.Uint16(settings)] = binary.BigEndian.Uint32(settings[2:])
+		got[binary.BigEndian.Uint16(settings)] = binary.BigEndian.Uint32(settings[2:])
 	}
 	const maxStreams, window, maxFrame, maxHeader = 3, 4, 5, 6
-	if told[maxStreams] != uint32(listen.DefaultLimits().MaxStreamsPerConn) || told[window] != listen.StreamSize || told[maxFrame] != listen.FrameSize ||
-		told[maxHeader] == 0 || told[maxHeader] > 2*uint32(listen.DefaultLimits().MaxHeaderBytes) {
-		t.Errorf("%v", told)
+	if got[maxStreams] != uint32(listen.DefaultLimits().MaxStreamsPerConn) || got[window] != listen.MaxStreamBuffer || got[maxFrame] != listen.MaxFrameSize ||
+		got[maxHeader] == 0 || got[maxHeader] > 2*uint32(listen.DefaultLimits().MaxHeaderBytes) {
+		t.Errorf("%v", got)
 	}
 }
 
 // A client of HTTP/2 that asks, gives the server leave to send for ever and takes
 // nothing off the wire is given up like one of HTTP/1: the deadline of its request alone
 // would wait for a write that never ends.
-func TestASlowReaderOfHTTP2IsCut(t *testing.T) {
+func TestSlowHTTP2ReaderIsDisconnected(t *testing.T) {
 	l := listen.DefaultLimits()
 	l.WriteTimeout = 2 * time.Second // which the handshake has too
-	ended := make(chan struct{})
+	done := make(chan struct{})
 	block := make([]byte, 1<<20)
 	c := listen.Config{Limits: l, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		defer close(ended)
+		defer close(done)
 		for {
 			if _, err := w.Write(block); err != nil {
 				return
 			}
 		}
 	})}
-	secondHTTP(t, c, []byte("\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00\x04\x7f\xff\xff\xff"+ // SETTINGS: the largest window
+	dialHTTP2(t, c, []byte("\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00\x04\x7f\xff\xff\xff"+ // SETTINGS: the largest window
 		"\x00\x00\x04\x08\x00\x00\x00\x00\x00\x7f\xff\x00\x00"+ // WINDOW_UPDATE of the connection
 		"\x00\x00\x06\x01\x05\x00\x00\x00\x01\x82\x84\x87\x41\x01a")) // HEADERS: GET https://a/
 	select {
-	case <-ended:
+	case <-done:
 	case <-time.After(servertest.WaitTimeout):
 		t.Fatal("the server still writes to a client that does not read")
 	}
 }
 
 // secondHTTP begins a connection of HTTP/2 and gives the server's first settings.
-func secondHTTP(t *testing.T, config listen.Config, frames []byte) (c net.Conn, settings []byte) {
+func dialHTTP2(t *testing.T, config listen.Config, frames []byte) (c net.Conn, settings []byte) {
 	t.Helper()
 	dir := t.TempDir()
 	config.CertFile, config.KeyFile = filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
@@ -129,11 +129,11 @@ func secondHTTP(t *testing.T, config listen.Config, frames []byte) (c net.Conn, 
 	if _, err := c.Write(append([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), frames...)); err != nil {
 		t.Fatal(err)
 	}
-	var head [9]byte
-	if _, err := io.ReadFull(c, head[:]); err != nil || head[3] != 4 {
-		t.Fatalf("%v %v", head, err)
+	var frameHeader [9]byte
+	if _, err := io.ReadFull(c, frameHeader[:]); err != nil || frameHeader[3] != 4 {
+		t.Fatalf("%v %v", frameHeader, err)
 	}
-	settings = make([]byte, int(head[0])<<16|int(head[1])<<8|int(head[2]))
+	settings = make([]byte, int(frameHeader[0])<<16|int(frameHeader[1])<<8|int(frameHeader[2]))
 	if _, err := io.ReadFull(c, settings); err != nil {
 		t.Fatal(err)
 	}
