@@ -14,17 +14,20 @@ import (
 	"authd/cluster/fairqueue"
 )
 
-// connections are the open ones of all sockets. Where there are too many, one without a
-// request that showed a token makes room, so that clients without a token, however slow,
-// keep nobody with one away. If all have such requests, the tenants that have most with one share make room.
+// A connTracker tracks the open connections of all of a server's sockets. At a limit, it evicts a
+// connection that has no authenticated request, so that anonymous clients, however slow, cannot
+// lock out a client with a token. If all connections have authenticated requests, it evicts one
+// from the tenant bucket that holds the most.
 type connTracker struct {
 	limits   Limits
 	onReject func(reason string)
 
-	// strangers has the places of requests that have shown no token yet. A reply that nobody reads stays in memory.
+	// anonymousSlots limits the requests in flight that have not been authenticated, because a
+	// response that is never read stays in memory.
 	anonymousSlots *fairqueue.Semaphore
 
-	mu          sync.Mutex // guards what follows; taken when a connection opens or closes
+	// mu guards the fields below. It is locked when a connection opens or closes.
+	mu          sync.Mutex
 	open        map[*trackedConn]struct{}
 	countByAddr map[netip.Addr]int
 }
@@ -33,13 +36,13 @@ func newConnTracker(l Limits, onReject func(reason string)) *connTracker {
 	return &connTracker{limits: l, onReject: onReject, anonymousSlots: fairqueue.NewSemaphore(int64(l.MaxAnonymousRequests)), open: map[*trackedConn]struct{}{}, countByAddr: map[netip.Addr]int{}}
 }
 
-// capped closes connections beyond the limits as soon as they are accepted.
+// A limitListener enforces the connection limits as it accepts connections.
 type limitListener struct {
 	net.Listener
 	*connTracker
 }
 
-// Accept implements net.Listener.
+// Accept implements [net.Listener].
 func (l *limitListener) Accept() (net.Conn, error) {
 	for {
 		c, err := l.Listener.Accept()
@@ -70,8 +73,9 @@ func (l *limitListener) Accept() (net.Conn, error) {
 	}
 }
 
-// enter takes a connection in. It gives the one that must be closed for it, which is
-// forgotten already, or says what there is too much of.
+// admit starts tracking c. If that evicts another connection, admit stops tracking that one and
+// returns it for the caller to close. If c cannot be admitted, admit returns the name of the
+// exceeded limit.
 func (t *connTracker) admit(c *trackedConn) (evicted *trackedConn, rejectReason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -93,9 +97,12 @@ func (t *connTracker) admit(c *trackedConn) (evicted *trackedConn, rejectReason 
 	return evicted, ""
 }
 
-// longestWaiting is the connection, of one client or of all, that has been without a
-// request that somebody vouched for since the earliest time. If there is none, it is one of the tenants' share that has
-// most, and then one of a platform's token that has more than half of all: that token may be stolen. nil: there is none.
+// chooseVictim returns the connection to evict, or nil if there is none. If client is valid, it
+// considers only the connections from that address.
+//
+// It prefers the connection that has gone longest without an authenticated request. The next choice
+// is a connection of the tenant bucket that holds the most. The last is a connection of a platform
+// token that holds more than half of the limit, because that token may be stolen.
 func (t *connTracker) chooseVictim(client netip.Addr) (oldest *trackedConn) {
 	earliest := int64(0)
 	for c := range t.open {
@@ -131,13 +138,14 @@ func (t *connTracker) chooseVictim(client netip.Addr) (oldest *trackedConn) {
 	return nil
 }
 
-// Shares of connections begin so.
+// These prefixes distinguish the buckets of tenants from those of the platform's own tokens.
 const (
 	tenantBucketPrefix   = "tenants: "
 	platformBucketPrefix = "token "
 )
 
-// forget counts a connection out, once. The caller holds mu.
+// removeLocked stops tracking c. It does nothing if c was already removed. The caller must hold
+// t.mu.
 func (t *connTracker) removeLocked(c *trackedConn) {
 	if _, ok := t.open[c]; !ok {
 		return
@@ -148,20 +156,22 @@ func (t *connTracker) removeLocked(c *trackedConn) {
 	}
 }
 
+// A trackedConn is a connection that a [connTracker] counts.
 type trackedConn struct {
 	net.Conn
 	tracker *connTracker
 	client  netip.Addr
-	// since is when it came, or ended its last request (Unix nanoseconds); 0 while
-	// it has a request that a token was shown for.
+	// idleSince is when the connection was accepted or finished its last request, in Unix
+	// nanoseconds. It is 0 while an authenticated request is in flight.
 	idleSince atomic.Int64
-	bucket    atomic.Value // of the token that its last request showed, as a string
+	bucket    atomic.Value // a string; set by the last authenticated request
 
-	mu               sync.Mutex // guards vouched, and since together with it
-	numAuthenticated int        // requests that a token was shown for
+	mu               sync.Mutex // guards numAuthenticated and serializes updates of idleSince
+	numAuthenticated int        // authenticated requests in flight
 }
 
-// has notes that the connection has n more requests that a token was shown for, or that it has nothing to do.
+// addAuthenticated adds n to the number of authenticated requests in flight. If none remain, it
+// marks the connection as idle from now on.
 func (c *trackedConn) addAuthenticated(n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -172,7 +182,7 @@ func (c *trackedConn) addAuthenticated(n int) {
 	}
 }
 
-// Close implements net.Conn.
+// Close implements [net.Conn].
 func (c *trackedConn) Close() error {
 	c.tracker.mu.Lock()
 	c.tracker.removeLocked(c)
@@ -180,7 +190,7 @@ func (c *trackedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// below is the connection as it was accepted.
+// asTrackedConn returns the [trackedConn] that underlies c, if there is one.
 func asTrackedConn(c net.Conn) (*trackedConn, bool) {
 	if tlsConn, ok := c.(*tls.Conn); ok {
 		c = tlsConn.NetConn()
@@ -191,7 +201,7 @@ func asTrackedConn(c net.Conn) (*trackedConn, bool) {
 
 type connKey struct{}
 
-// vouchable lets a request vouch for its connection.
+// contextWithConn stores c in the context, where [MarkAuthenticated] finds it.
 func contextWithConn(ctx context.Context, c net.Conn) context.Context {
 	if tc, ok := asTrackedConn(c); ok {
 		return context.WithValue(ctx, connKey{}, tc)
@@ -199,8 +209,9 @@ func contextWithConn(ctx context.Context, c net.Conn) context.Context {
 	return ctx
 }
 
-// Vouch keeps the connection of a request that showed a token, whatever others want, until the request ends. share is whose part of all
-// connections it uses, and tenant is false if that is a program of the platform.
+// MarkAuthenticated records that r has a valid token, which protects its connection from eviction
+// by anonymous clients until done is called. The connection counts against the quota of bucket.
+// isTenant is false for the tokens of the platform's own programs.
 func MarkAuthenticated(r *http.Request, bucket string, isTenant bool) (done func()) {
 	if release, ok := r.Context().Value(releaseSlotKey{}).(func()); ok {
 		release()
@@ -220,11 +231,13 @@ func MarkAuthenticated(r *http.Request, bucket string, isTenant bool) (done func
 
 type releaseSlotKey struct{}
 
-// bounded lets requests in as long as there is room for those without a token. Each network has its share of the room.
+// limitAnonymous returns a handler that limits the unauthenticated requests in flight. Each client
+// network gets a share of the limit.
 func (t *connTracker) limitAnonymous(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		tc, ok := r.Context().Value(connKey{}).(*trackedConn)
-		if !ok { // the local socket
+		if !ok {
+			// The request came through the local socket.
 			next.ServeHTTP(w, r)
 			return
 		}
@@ -232,7 +245,7 @@ func (t *connTracker) limitAnonymous(next http.Handler) http.Handler {
 		if !t.anonymousSlots.TryAcquire(bucket, 1) {
 			t.onReject("requests")
 			w.Header().Set("Retry-After", "1")
-			w.WriteHeader(http.StatusServiceUnavailable) // without a body, which nobody might read
+			w.WriteHeader(http.StatusServiceUnavailable) // no body, since the client might never read it
 			return
 		}
 		release := sync.OnceFunc(func() { t.anonymousSlots.Release(bucket, 1) })
@@ -241,16 +254,17 @@ func (t *connTracker) limitAnonymous(next http.Handler) http.Handler {
 	})
 }
 
-// networkOf is the part of an address that one client has: a /64 of IPv6.
+// clientNetwork returns the key that identifies a client: its IPv4 address, or the /64 prefix of
+// its IPv6 address.
 func clientNetwork(a netip.Addr) string {
 	if a.Is6() {
-		p, _ := a.Prefix(64) // always sound
+		p, _ := a.Prefix(64) // cannot fail for an IPv6 address
 		return p.String()
 	}
 	return a.String()
 }
 
-// noteIdle notes that a connection has no request any more.
+// trackIdle is the [http.Server.ConnState] hook that records when a connection becomes idle.
 func trackIdle(c net.Conn, state http.ConnState) {
 	if tc, ok := asTrackedConn(c); ok && state == http.StateIdle {
 		tc.addAuthenticated(0)

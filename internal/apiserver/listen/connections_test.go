@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// One address takes so many connections and not all of them; loopback, where
-// the node's own programs are, may.
+// One address can hold only a limited number of connections. Loopback, which the node's own
+// programs use, is exempt.
 func TestPerAddressConnectionLimit(t *testing.T) {
 	tracker := newConnTracker(Limits{MaxConns: 10, MaxConnsPerAddr: 2}, nil)
 	loopback, remote, other := netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
@@ -21,7 +21,7 @@ func TestPerAddressConnectionLimit(t *testing.T) {
 		evicted, reason = tracker.admit(c)
 		return c, evicted, reason
 	}
-	const busy = 0 // by a request
+	const busy = 0 // an authenticated request is in flight
 	first, _, _ := admit(remote, busy)
 	idle, _, _ := admit(remote, 20)
 	oldestIdle, _, _ := admit(other, 10)
@@ -50,7 +50,8 @@ func TestPerAddressConnectionLimit(t *testing.T) {
 	}
 }
 
-// Somebody has hundreds of accounts, and holds all connections with their tokens. Others come in all the same, and keep theirs.
+// An attacker with many accounts tries to hold all connections. Other clients must still be
+// admitted and keep their connections.
 func TestManyTenantsCannotHoldAllConnections(t *testing.T) {
 	tracker := newConnTracker(Limits{MaxConns: 100, MaxConnsPerAddr: 100}, nil)
 	admit := func(tenant string) *trackedConn {
@@ -81,7 +82,8 @@ func TestManyTenantsCannotHoldAllConnections(t *testing.T) {
 	}
 }
 
-// Somebody stole a token of the platform's, and holds all connections with it. Whoever has another token comes in.
+// An attacker tries to hold all connections with a stolen platform token. Clients with other tokens
+// must still be admitted.
 func TestOneTokenCannotHoldAllConnections(t *testing.T) {
 	tracker := newConnTracker(Limits{MaxConns: 100, MaxConnsPerAddr: 100}, nil)
 	admit := func(token string) *trackedConn {
@@ -103,7 +105,7 @@ func TestOneTokenCannotHoldAllConnections(t *testing.T) {
 	}
 }
 
-// Once the request with the token has ended, other requests without one keep no connection.
+// A connection is protected from eviction only while an authenticated request is in flight.
 func TestConnectionIsIdleAfterAuthenticatedRequestsEnd(t *testing.T) {
 	c := &trackedConn{}
 	r := httptest.NewRequest(http.MethodGet, "/", nil)
@@ -117,7 +119,8 @@ func TestConnectionIsIdleAfterAuthenticatedRequestsEnd(t *testing.T) {
 	}
 }
 
-// Replies that nobody reads stay in memory. So requests without a token have bounded places, and each network has some of them.
+// A response that is never read stays in memory, so unauthenticated requests are limited, and each
+// network gets only a share of the limit.
 func TestAnonymousRequestsAreLimitedPerNetwork(t *testing.T) {
 	const slots = 64
 	rejected, started, release := 0, make(chan struct{}), make(chan struct{})
@@ -142,7 +145,7 @@ func TestAnonymousRequestsAreLimitedPerNetwork(t *testing.T) {
 		}
 	}
 	for i := range 2 * slots {
-		send(fmt.Sprintf("2001:db8::%x", i+1), "/") // one network
+		send(fmt.Sprintf("2001:db8::%x", i+1), "/") // all in the same /64
 	}
 	if rejected < slots {
 		t.Errorf("one network has %d of %d places", 2*slots-rejected, slots)

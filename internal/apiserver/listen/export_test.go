@@ -1,6 +1,6 @@
 package listen
 
-// What the tests outside this package see of its inside.
+// These are exported for the tests in package listen_test.
 const (
 	MaxFrameSize    = maxFrameSize
 	MaxStreamBuffer = maxStreamBuffer

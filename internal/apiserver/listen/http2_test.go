@@ -18,7 +18,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// overTLS starts the API with a certificate and the local socket, as nodes have it.
+// startTLSServer starts a server with a certificate and a local socket, as on a real node.
 func startTLSServer(t *testing.T, c listen.Config) (s *listen.Server, url string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -28,7 +28,7 @@ func startTLSServer(t *testing.T, c listen.Config) (s *listen.Server, url string
 	return s, "https://" + addr
 }
 
-// clientOf speaks HTTP/2 or HTTP/1.1 over TLS, whichever is asked for, and nothing else.
+// newClient returns a TLS client that uses only the given major version of HTTP.
 func newClient(t *testing.T, major int) *http.Client {
 	t.Helper()
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, Protocols: new(http.Protocols)}
@@ -38,8 +38,8 @@ func newClient(t *testing.T, major int) *http.Client {
 	return &http.Client{Transport: transport, Timeout: 10 * time.Second}
 }
 
-// The local socket and TLS begin to serve at the same moment; neither order may
-// decide which clients are answered.
+// The local socket and the TLS listener start serving concurrently. Both HTTP versions must work
+// whichever starts first.
 func TestEveryStartServesHTTP1AndHTTP2(t *testing.T) {
 	const starts = 20
 	for start := range starts {
@@ -58,7 +58,8 @@ func TestEveryStartServesHTTP1AndHTTP2(t *testing.T) {
 	}
 }
 
-// overHTTP2 asks through a client of HTTP/2 and says which connection it took.
+// doRequest sends a request with client. It returns the response and the local address of the
+// connection that was used.
 func doRequest(t *testing.T, client *http.Client, token, method, url string, body io.Reader) (resp *http.Response, localAddr string) {
 	t.Helper()
 	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GotConn: func(i httptrace.GotConnInfo) { localAddr = i.Conn.LocalAddr().String() }})
@@ -74,8 +75,8 @@ func doRequest(t *testing.T, client *http.Client, token, method, url string, bod
 	return resp, localAddr
 }
 
-// A request that is refused for its size ends a connection of HTTP/1.1, whose body nobody
-// reads. One of HTTP/2 has the requests of others too, and goes on.
+// Rejecting an oversized request closes an HTTP/1.1 connection, because the body is not read. An
+// HTTP/2 connection also carries other requests, so it must stay open.
 func TestOversizedBodyKeepsHTTP2ConnectionOpen(t *testing.T) {
 	env := servertest.New(t)
 	_, url := startTLSServer(t, listen.Config{Handler: env.Handler})
@@ -91,7 +92,7 @@ func TestOversizedBodyKeepsHTTP2ConnectionOpen(t *testing.T) {
 		if _, err := io.Copy(io.Discard, resp.Body); err != nil || resp.StatusCode != want {
 			t.Errorf("%s: %s %v", method, resp.Status, err)
 		}
-		// The server's word that it takes no more requests would follow the reply.
+		// Allow time for a GOAWAY frame, which would follow the response.
 		time.Sleep(20 * time.Millisecond)
 	}
 	if localAddrs[0] != localAddrs[1] || localAddrs[0] != localAddrs[2] {
@@ -99,12 +100,12 @@ func TestOversizedBodyKeepsHTTP2ConnectionOpen(t *testing.T) {
 	}
 }
 
-// A change stream lives longer than any request may take, and ends when the server does.
+// An event stream outlives the request timeouts, and ends when the server shuts down.
 func TestHTTP2EventStreamOutlivesWriteTimeout(t *testing.T) {
 	env := servertest.New(t)
 	env.Configure(func(c *apiserver.Config) { c.HeartbeatInterval = 50 * time.Millisecond })
 	l := listen.DefaultLimits()
-	l.WriteTimeout, l.ReadTimeout, l.IdleTimeout = 2*time.Second, 2*time.Second, 2*time.Second // which the handshake has too
+	l.WriteTimeout, l.ReadTimeout, l.IdleTimeout = 2*time.Second, 2*time.Second, 2*time.Second // these also limit the TLS handshake
 	s, url := startTLSServer(t, listen.Config{Handler: env.Handler, Limits: l})
 	resp, _ := doRequest(t, newClient(t, 2), env.Tokens["admin"], "GET", url+"/v1/events", http.NoBody)
 	lines := bufio.NewScanner(resp.Body)
@@ -125,7 +126,7 @@ func TestHTTP2EventStreamOutlivesWriteTimeout(t *testing.T) {
 	}
 }
 
-// A new certificate is for new connections: one of HTTP/2 that is open goes on.
+// A renewed certificate applies to new connections. An open HTTP/2 connection is unaffected.
 func TestCertificateRenewalKeepsConnectionsOpen(t *testing.T) {
 	dir := t.TempDir()
 	newCert := func(name string) *tls.Certificate {
@@ -152,7 +153,8 @@ func TestCertificateRenewalKeepsConnectionsOpen(t *testing.T) {
 	}
 }
 
-// Clients that know ca.pem go on working beside those that ask for a public name.
+// Clients that trust the cluster's ca.pem keep working alongside those that connect to a public
+// name.
 func TestPublicCertificateIsSelectedBySNI(t *testing.T) {
 	dir := t.TempDir()
 	certFile, keyFile := filepath.Join(dir, "public.pem"), filepath.Join(dir, "public.key")

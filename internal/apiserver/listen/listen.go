@@ -1,7 +1,12 @@
-// Package listen takes HTTP connections, for the API and for the pages. Slow and hostile clients cannot take them all.
+// Package listen accepts HTTP connections for the API and the web pages, and prevents slow or
+// hostile clients from using them all up.
 //
-// listen.go has the sockets, certificates and limits, connections.go says which connection makes room for another, and local.go has the
-// socket for commands on the same machine. The package does not know who asks: the server says which requests showed a token ([Vouch]).
+// Start with [Open], [Config] and [Limits]. A [Server] listens on TCP, with or without TLS, and
+// optionally on a Unix socket for commands on the same machine. At a limit, it evicts connections
+// without an authenticated request first.
+//
+// The package does not authenticate clients. The handler must call [MarkAuthenticated] for each
+// request with a valid token.
 package listen
 
 import (
@@ -19,31 +24,31 @@ import (
 	"time"
 )
 
-// Limits bound what one client, and all of them, can take of the server.
+// Limits restricts the server resources that clients can use, individually and in total.
 type Limits struct {
-	ReadHeaderTimeout    time.Duration // until a request's header is read
-	ReadTimeout          time.Duration // until its body is read
-	WriteTimeout         time.Duration // until its reply is written
-	IdleTimeout          time.Duration // between requests of one connection
+	ReadHeaderTimeout    time.Duration // time to read a request's header
+	ReadTimeout          time.Duration // time to read a request, including its body
+	WriteTimeout         time.Duration // time to write a response
+	IdleTimeout          time.Duration // time between the requests on a connection
 	MaxHeaderBytes       int
-	MaxConns             int // at once
-	MaxConnsPerAddr      int // of them from one client address; loopback is exempt
-	MaxStreamsPerConn    int // of one HTTP/2 connection
-	MaxAnonymousRequests int // requests under way that have shown no token
+	MaxConns             int // open connections in total
+	MaxConnsPerAddr      int // open connections per client address; loopback is exempt
+	MaxStreamsPerConn    int // concurrent streams per HTTP/2 connection
+	MaxAnonymousRequests int // unauthenticated requests in flight
 
-	CertReloadInterval time.Duration // until a new certificate is noticed
+	CertReloadInterval time.Duration // minimum time between checks of the certificate files
 }
 
-// What one HTTP/2 connection may have the server keep for it before anybody has looked
-// at a token. The library would take frames of 1 MiB and keep as much beside.
+// These limit the memory that an HTTP/2 connection can use before any token is checked. By default,
+// net/http accepts frames of 1 MiB and buffers as much again.
 const (
-	maxFrameSize    = 16 << 10  // the least that RFC 9113 section 4.2 lets a server take
-	maxStreamBuffer = 64 << 10  // that a request may send ahead of its reader
-	maxConnBuffer   = 256 << 10 // the same of all requests of a connection
+	maxFrameSize    = 16 << 10  // the minimum that RFC 9113, section 4.2 allows
+	maxStreamBuffer = 64 << 10  // unread body bytes per request
+	maxConnBuffer   = 256 << 10 // unread body bytes per connection
 )
 
-// DefaultLimits are what a slow or hostile client must not get past. The write
-// timeout leaves room for ?wait=served behind a slow proposal.
+// DefaultLimits returns the limits that are used in production. The write timeout is long enough
+// for a slow proposal followed by ?wait=served.
 func DefaultLimits() Limits {
 	return Limits{
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 15 * time.Second, WriteTimeout: 30 * time.Second, IdleTimeout: 60 * time.Second,
@@ -51,52 +56,58 @@ func DefaultLimits() Limits {
 	}
 }
 
-// Config is what Open needs.
+// Config configures a [Server].
 type Config struct {
-	// Listen are the addresses. Without TLS all must be loopback addresses. Required.
+	// Addrs are the addresses to listen on. At least one is required. Without TLS, all must be
+	// loopback addresses.
 	Addrs []netip.AddrPort
-	// CertFile and KeyFile are the certificate chain and its key in PEM, read
-	// again when they change; empty: plain HTTP, on loopback alone.
+	// CertFile and KeyFile name the PEM files with the certificate chain and its key, which are
+	// reloaded when they change. If both are empty, the server uses plain HTTP.
 	CertFile, KeyFile string
-	// Local is the path of a Unix socket that serves too, without TLS or token, to
-	// this node's own user; empty: none. That it cannot be opened is logged, and ends
-	// nothing: the disk may be full.
+	// SocketPath, if not empty, is the path of a Unix socket on which the server also listens. Only
+	// the node's own user can connect to it, and needs neither TLS nor a token. A failure to open
+	// the socket is logged but not fatal, because the disk may be full.
 	SocketPath string
-	// Certificate, where set, is used in place of what those files hold.
+	// GetCertificate, if not nil, supplies the certificate instead of the files. CertFile or
+	// KeyFile must still be set to enable TLS.
 	GetCertificate func() *tls.Certificate
-	// Public gives the certificate that all nodes share if it is for a host, and nil otherwise. If Public is nil, there is none.
+	// GetPublicCertificate, if not nil, returns the certificate that all nodes share if it is valid
+	// for host, and nil otherwise.
 	GetPublicCertificate func(host string) *tls.Certificate
-	// Spare is used until those files can be read; nil: Open fails then.
+	// GetFallbackCertificate returns the certificate to use until CertFile and KeyFile can be
+	// loaded. If it is nil, Open fails if they cannot be loaded.
 	GetFallbackCertificate func() *tls.Certificate
-	// Late is told why some addresses cannot be listened on yet. The server tries again until it can, and then says nil.
-	// If Late is nil, Open fails instead.
+	// OnListenRetry is called with the error when the server cannot listen on an address. The
+	// server retries until it listens on all addresses, and then calls OnListenRetry with nil. If
+	// OnListenRetry is nil, Open fails instead.
 	OnListenRetry func(err error)
-	// LoopbackHostOnly applies [RequireLoopbackHost] to all requests. It is for nodes that are never
-	// behind a proxy, which would forward its own host name.
+	// LoopbackHostOnly applies [RequireLoopbackHost] to all requests. It is for nodes that are
+	// never behind a proxy, which would forward its own host name.
 	LoopbackHostOnly bool
-	// Name is what listens, for messages; empty: the API.
+	// Name identifies the server in errors and logs. The default is "the API".
 	Name string
-	// Handler is a *Handler, or anything else. Required.
+	// Handler serves the requests. It is required. If it has the methods RecordRejection,
+	// CloseStreams or WatchCertificate, as the API's handler does, the server calls them.
 	Handler http.Handler
-	// Logger takes what goes wrong below HTTP. Required.
+	// Logger receives connection and TLS errors. It is required.
 	Logger *slog.Logger
 
-	// Limits bound what clients can take. The zero value means DefaultLimits.
+	// Limits restricts the resources that clients can use. The zero value means [DefaultLimits].
 	Limits Limits
 }
 
-// Server is the API, or the pages, listening.
+// A Server is a running HTTP server for the API or the web pages.
 type Server struct {
 	http      http.Server
 	listeners []net.Listener
 	wg        sync.WaitGroup
-	closing   chan struct{} // closed by the first Close
+	closing   chan struct{} // closed by the first call to Close
 	closeOnce sync.Once
 }
 
-// Open opens the sockets and starts serving. It refuses plain HTTP off
-// loopback: tokens and private keys would travel in clear. The error names the
-// address.
+// Open opens the sockets and starts serving. It rejects plain HTTP on a non-loopback address,
+// because tokens and private keys would be sent in the clear. If it cannot listen on an address,
+// the error names that address.
 func Open(c Config) (*Server, error) {
 	if c.Handler == nil || c.Logger == nil || len(c.Addrs) == 0 {
 		return nil, errors.New("listening for the API: addresses, handler and logger are required")
@@ -158,10 +169,11 @@ func Open(c Config) (*Server, error) {
 	return s, nil
 }
 
-// latePause is how long the server waits before it tries again to listen on an address.
+// listenRetryInterval is the time between attempts to listen on an unavailable address.
 const listenRetryInterval = time.Second
 
-// listenLate tries again until all addresses are listened on.
+// retryListen retries the pending addresses until it listens on all of them or the server is
+// closed.
 func (s *Server) retryListen(c Config, pending []netip.AddrPort, useTLS bool, serve func(net.Listener)) {
 	tick := time.NewTicker(listenRetryInterval)
 	defer tick.Stop()
@@ -178,14 +190,15 @@ func (s *Server) retryListen(c Config, pending []netip.AddrPort, useTLS bool, se
 				lastErr = err
 				return false
 			}
-			serve(ln) // if the server was closed meanwhile, this closes the socket
+			// If the server has been closed in the meantime, serve closes the listener.
+			serve(ln)
 			return true
 		})
 		c.OnListenRetry(lastErr)
 	}
 }
 
-// configure sets up HTTP within the limits.
+// configureHTTP sets up the HTTP server with the limits in c.
 func (s *Server) configureHTTP(c Config, conns *connTracker) {
 	l := c.Limits
 	handler := conns.limitAnonymous(c.Handler)
@@ -197,8 +210,8 @@ func (s *Server) configureHTTP(c Config, conns *connTracker) {
 		MaxHeaderBytes: l.MaxHeaderBytes, HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: l.MaxStreamsPerConn, MaxReadFrameSize: maxFrameSize,
 			MaxReceiveBufferPerStream: maxStreamBuffer, MaxReceiveBufferPerConnection: maxConnBuffer,
-			// Write bounds a request's time, not that of a connection whose other end
-			// takes nothing more; a ping tells whether one is there at all.
+			// WriteTimeout applies to a request, not to a connection whose peer has stopped
+			// reading. Pings detect a peer that has disappeared.
 			WriteByteTimeout: l.WriteTimeout, SendPingTimeout: l.IdleTimeout,
 		},
 		ConnContext: contextWithConn, ConnState: trackIdle,
@@ -209,7 +222,7 @@ func (s *Server) configureHTTP(c Config, conns *connTracker) {
 	}
 }
 
-// secure sets up TLS with the certificate of the files, or the one given in its place.
+// configureTLS sets up TLS with the certificate from the files or from c.GetCertificate.
 func (s *Server) configureTLS(c Config) error {
 	getOwnCert := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.GetCertificate(), nil }
 	if c.GetCertificate == nil {
@@ -227,8 +240,8 @@ func (s *Server) configureTLS(c Config) error {
 		}
 		getOwnCert = cert.getCertificate
 	}
-	// Without "h2" here net/http sets HTTP/2 up only if it serves TLS before the local
-	// socket. It would offer HTTP/2 all the same, and fail every client that takes it.
+	// Without "h2" here, net/http configures HTTP/2 only if it starts to serve TLS before it serves
+	// the local socket. It would still advertise HTTP/2, and every client that chose it would fail.
 	s.http.TLSConfig = &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1"}}
 	s.http.TLSConfig.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 		if c.GetPublicCertificate != nil {
@@ -261,7 +274,7 @@ func listenOn(name string, addr netip.AddrPort, useTLS bool) (net.Listener, erro
 	if !useTLS && !addr.Addr().Unmap().IsLoopback() {
 		return nil, fmt.Errorf("listening for %s on %s: plain HTTP is for loopback addresses; configure a certificate", name, addr)
 	}
-	// By family, so that 0.0.0.0 and [::] can both be listened on.
+	// Specify the address family, so that the server can listen on both 0.0.0.0 and [::].
 	network := "tcp6"
 	if addr.Addr().Is4() {
 		network = "tcp4"
@@ -273,7 +286,8 @@ func listenOn(name string, addr netip.AddrPort, useTLS bool) (net.Listener, erro
 	return ln, nil
 }
 
-// Addresses are those that the server has listened on from the start.
+// Addresses returns the addresses on which [Open] started to listen. It omits those that were
+// opened by a later retry.
 func (s *Server) Addresses() (addrs []net.Addr) {
 	for _, ln := range s.listeners {
 		addrs = append(addrs, ln.Addr())
@@ -281,8 +295,8 @@ func (s *Server) Addresses() (addrs []net.Addr) {
 	return addrs
 }
 
-// Close stops accepting, lets running requests end until ctx is done, then cuts
-// them.
+// Close stops accepting connections and waits for running requests to finish. If ctx is done first,
+// Close aborts them.
 func (s *Server) Close(ctx context.Context) error {
 	s.closeOnce.Do(func() { close(s.closing) })
 	err := s.http.Shutdown(ctx)
@@ -293,21 +307,22 @@ func (s *Server) Close(ctx context.Context) error {
 	return err
 }
 
-// certificate is read again when its files change: at a handshake, and not more
-// often than every period.
+// A certReloader holds a TLS certificate and reloads it when its files change. It checks the files
+// during handshakes, at most once per interval.
 type certReloader struct {
 	certFile, keyFile string
 	interval          time.Duration
 	logger            *slog.Logger
 
-	mu        sync.Mutex // guards what follows; taken by every handshake
+	// mu guards the fields below. Every handshake locks it.
+	mu        sync.Mutex
 	current   *tls.Certificate
-	stamps    [2]fileStamp // of the files that current was read from
+	stamps    [2]fileStamp // of the files from which current was loaded
 	checkedAt time.Time
-	loadErr   error // why the files as they are now are not used
+	loadErr   error // why the files on disk could not be loaded
 }
 
-// fileStamp changes when a file is replaced or written.
+// A fileStamp identifies a version of a file. It changes when the file is written or replaced.
 type fileStamp struct {
 	modTime time.Time
 	size    int64
@@ -341,8 +356,8 @@ func (c *certReloader) load(stamps [2]fileStamp) error {
 	return nil
 }
 
-// get gives the certificate for a handshake. Where new files do not fit
-// together, the one in use stays.
+// getCertificate returns the certificate for a handshake. If new files are not a valid key pair, it
+// keeps returning the previous certificate.
 func (c *certReloader) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -350,7 +365,8 @@ func (c *certReloader) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, e
 	return c.current, nil
 }
 
-// refresh reads the files again if it is time and they changed. Called with mu held.
+// reloadLocked reloads the files if the interval has elapsed and they have changed. The caller must
+// hold c.mu.
 func (c *certReloader) reloadLocked() {
 	now := time.Now()
 	if now.Sub(c.checkedAt) < c.interval {
@@ -364,7 +380,8 @@ func (c *certReloader) reloadLocked() {
 	}
 }
 
-// state is when the certificate in use ends, and why newer files are not used.
+// status returns when the certificate in use expires, and the error, if any, that prevents loading
+// newer files.
 func (c *certReloader) status() (notAfter time.Time, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -55,7 +55,7 @@ func TestSlowAndOversizedHeadersAreRejected(t *testing.T) {
 	c := servertest.Dial(t, addr)
 	fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: a\r\nX-Slow: ")
 	if _, err := c.Read(make([]byte, 1)); err == nil {
-		// The server may say 408 before it closes.
+		// The server may send a 408 response before it closes the connection.
 		if _, err := io.ReadAll(c); err != nil {
 			t.Error(err)
 		}
@@ -68,8 +68,9 @@ func TestSlowAndOversizedHeadersAreRejected(t *testing.T) {
 	}
 }
 
-// Who shows no token makes room for who comes next, whether he sends his header slowly,
-// sends nothing or rests after a request; who has a request with one keeps his place.
+// A connection without an authenticated request is evicted for a new one, whether it sends its
+// header slowly, sends nothing, or is idle after a request. A connection with an authenticated
+// request is kept.
 func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 	env := servertest.New(t)
 	l := listen.DefaultLimits()
@@ -77,7 +78,9 @@ func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 	_, addr := servertest.StartServer(t, listen.Config{Limits: l, Handler: env.Handler})
 	openStream := func() net.Conn {
 		c := servertest.Dial(t, addr)
-		token := env.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin}) // a token with more than half of all connections would make room
+		// Use a new token, because one that holds more than half of all connections would be
+		// evicted.
+		token := env.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin})
 		fmt.Fprintf(c, "GET /v1/events HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\n\r\n", token)
 		return c
 	}
@@ -98,7 +101,7 @@ func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 	slow := servertest.Dial(t, addr)
 	fmt.Fprint(slow, "GET /ready HTTP/1.1\r\nHost: a\r\nX-Slow: ")
 	idle := servertest.Dial(t, addr)
-	servertest.RoundTrip(t, idle) // so that the slow one was accepted before it
+	servertest.RoundTrip(t, idle) // ensures that the slow connection was accepted first
 	second := openStream()
 	wantClosed("a slow header", slow)
 	wantStreamOK(second)
@@ -129,8 +132,8 @@ func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 	}
 }
 
-// A body that never comes, of a request that needs none or lacks a token, is not
-// waited for.
+// The server must not wait for a body that never arrives if the request has no token or needs no
+// body.
 func TestUnauthenticatedBodyIsNotAwaited(t *testing.T) {
 	env := servertest.New(t)
 	l := listen.DefaultLimits()
@@ -170,7 +173,8 @@ func TestCertificateIsReloaded(t *testing.T) {
 	}
 }
 
-// The whole of the API on a socket: HTTP/2 over TLS, chunked bodies past the bound.
+// This test runs the full API over HTTP/2 and TLS, including a streamed body that exceeds the size
+// limit.
 func TestAPIOverTLS(t *testing.T) {
 	env := servertest.New(t)
 	dir := t.TempDir()
@@ -208,7 +212,8 @@ func TestAPIOverTLS(t *testing.T) {
 	}
 }
 
-// A file that is no backup is refused by its first bytes. Whoever first sends all of it, and then reads, has to learn why.
+// A file that is not a backup is rejected after its first bytes. A client that sends the whole file
+// before it reads must still get the error response.
 func TestLargeInvalidUploadGetsErrorResponse(t *testing.T) {
 	env := servertest.New(t)
 	_, addr := servertest.StartServer(t, listen.Config{Handler: env.Handler})

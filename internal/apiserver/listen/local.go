@@ -8,16 +8,15 @@ import (
 	"path/filepath"
 )
 
-// maxSocketPath is what unix(7) allows.
+// maxSocketPathLen is the longest socket path that unix(7) allows.
 const maxSocketPathLen = 107
 
-// listenLocal opens the API's local socket: a file that only the node's own user may
-// use. Whoever can is that user or root, and could read the state and the
-// key-encryption key as well, so no token is asked for. The socket of a predecessor
-// at that path is replaced in one step; it is not removed at the end, when it may be
-// a successor's.
+// listenLocal opens the API's Unix socket, to which only the node's own user and root can connect.
+// Requests on it need no token, because those users can read the state and the key-encryption key
+// anyway. A socket that a previous process left at path is replaced atomically. Closing the
+// listener does not remove the file, which may by then belong to the next process.
 func listenLocal(path string) (_ net.Listener, err error) {
-	// Nobody reaches the socket before its mode is right.
+	// Create the socket in a private directory, so that it is unreachable until its mode is set.
 	tmpDir, err := os.MkdirTemp(filepath.Dir(path), ".api-")
 	if err != nil {
 		return nil, fmt.Errorf("opening the API's local socket: %w", err)

@@ -18,7 +18,8 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// through asks through a local socket.
+// createTokenOverSocket requests a new admin token through the Unix socket at path, and returns the
+// response.
 func createTokenOverSocket(t *testing.T, path, token string) (status int, body string) {
 	t.Helper()
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -75,7 +76,8 @@ func TestLocalSocketIsOwnerOnlyAndNeedsNoToken(t *testing.T) {
 	if status, _ := createTokenOverSocket(t, path, "authd_wrong"); status != http.StatusUnauthorized {
 		t.Errorf("with a wrong token: %d", status)
 	}
-	// A mail server beside a node also asks other nodes, with a token that is limited to its address.
+	// A mail server on a node's machine also calls other nodes, so its token is restricted to its
+	// network address.
 	limited := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"admin","subnets":["198.51.100.0/24"]}`))
 	if status, body := createTokenOverSocket(t, path, string(limited.Token)); status != http.StatusCreated {
 		t.Errorf("with a token for another address: %d %s", status, body)

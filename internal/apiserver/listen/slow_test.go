@@ -18,8 +18,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// A client that asks and does not read the reply is given up after the write
-// deadline.
+// A client that does not read its response is disconnected after the write timeout.
 func TestSlowReaderIsDisconnected(t *testing.T) {
 	l := listen.DefaultLimits()
 	l.WriteTimeout = 200 * time.Millisecond
@@ -67,7 +66,7 @@ func TestIdleConnectionsAreClosed(t *testing.T) {
 	}
 }
 
-// What a server of HTTP/2 lets a connection do it says first (RFC 9113 section 6.5.2).
+// An HTTP/2 server announces its limits in its first SETTINGS frame (RFC 9113, section 6.5.2).
 func TestHTTP2SettingsAdvertiseLimits(t *testing.T) {
 	_, settings := dialHTTP2(t, listen.Config{}, nil)
 	got := map[uint16]uint32{}
@@ -81,12 +80,12 @@ func TestHTTP2SettingsAdvertiseLimits(t *testing.T) {
 	}
 }
 
-// A client of HTTP/2 that asks, gives the server leave to send for ever and takes
-// nothing off the wire is given up like one of HTTP/1: the deadline of its request alone
-// would wait for a write that never ends.
+// An HTTP/2 client that grants an unlimited flow-control window and then stops reading is
+// disconnected like an HTTP/1 client. The request's deadline alone would not interrupt the blocked
+// write.
 func TestSlowHTTP2ReaderIsDisconnected(t *testing.T) {
 	l := listen.DefaultLimits()
-	l.WriteTimeout = 2 * time.Second // which the handshake has too
+	l.WriteTimeout = 2 * time.Second // also limits the TLS handshake
 	done := make(chan struct{})
 	block := make([]byte, 1<<20)
 	c := listen.Config{Limits: l, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -107,7 +106,8 @@ func TestSlowHTTP2ReaderIsDisconnected(t *testing.T) {
 	}
 }
 
-// secondHTTP begins a connection of HTTP/2 and gives the server's first settings.
+// dialHTTP2 starts a server, opens an HTTP/2 connection to it and sends frames. It returns the
+// connection and the payload of the server's first SETTINGS frame.
 func dialHTTP2(t *testing.T, config listen.Config, frames []byte) (c net.Conn, settings []byte) {
 	t.Helper()
 	dir := t.TempDir()
