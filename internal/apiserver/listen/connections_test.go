@@ -26,27 +26,27 @@ func TestPerAddressConnectionLimit(t *testing.T) {
 	idle, _, _ := admit(remote, 20)
 	oldestIdle, _, _ := admit(other, 10)
 	if _, evicted, reason := admit(remote, busy); evicted != idle || reason != "" {
-		t.Errorf("%v makes room, %q", evicted, reason)
+		t.Errorf("admit at the address limit = %v, %q; want that address's idle connection evicted", evicted, reason)
 	}
 	if _, evicted, reason := admit(remote, busy); evicted != nil || reason != "address" {
-		t.Errorf("%v makes room, %q", evicted, reason)
+		t.Errorf("admit at the address limit without idle connections = %v, %q; want nil, \"address\"", evicted, reason)
 	}
 	tracker.removeLocked(first)
 	tracker.removeLocked(first)
 	if _, evicted, reason := admit(remote, busy); evicted != nil || reason != "" {
-		t.Errorf("its place was not given back: %v, %q", evicted, reason)
+		t.Errorf("admit after a removal = %v, %q; want no eviction and no rejection", evicted, reason)
 	}
 	for range 7 {
 		admit(loopback, busy)
 	}
 	if _, evicted, reason := admit(loopback, busy); evicted != oldestIdle || reason != "" {
-		t.Errorf("%v makes room, %q", evicted, reason)
+		t.Errorf("admit at the total limit = %v, %q; want the oldest idle connection evicted", evicted, reason)
 	}
 	if _, evicted, reason := admit(loopback, busy); evicted != nil || reason != "connections" {
-		t.Errorf("%v makes room, %q", evicted, reason)
+		t.Errorf("admit at the total limit without idle connections = %v, %q; want nil, \"connections\"", evicted, reason)
 	}
 	if len(tracker.open) != 10 || tracker.countByAddr[remote] != 2 || tracker.countByAddr[loopback] != 8 || tracker.countByAddr[other] != 0 {
-		t.Errorf("%d open, %v", len(tracker.open), tracker.countByAddr)
+		t.Errorf("%d connections open, by address %v; want 10, with 2 remote and 8 on loopback", len(tracker.open), tracker.countByAddr)
 	}
 }
 
@@ -60,7 +60,7 @@ func TestManyTenantsCannotHoldAllConnections(t *testing.T) {
 			c.bucket.Store(tenantBucketPrefix + tenant)
 		}
 		if _, reason := tracker.admit(c); reason != "" {
-			t.Fatalf("a connection of %q is refused: %s", tenant, reason)
+			t.Fatalf("connection of tenant %q was rejected (%s), want it admitted", tenant, reason)
 		}
 		return c
 	}
@@ -74,11 +74,11 @@ func TestManyTenantsCannotHoldAllConnections(t *testing.T) {
 	}
 	for c, owner := range kept {
 		if _, open := tracker.open[c]; !open {
-			t.Errorf("%s connection was closed", owner)
+			t.Errorf("%s connection was evicted, want it kept", owner)
 		}
 	}
 	if len(tracker.open) != 100 {
-		t.Errorf("%d are open", len(tracker.open))
+		t.Errorf("%d connections are open, want 100", len(tracker.open))
 	}
 }
 
@@ -90,7 +90,7 @@ func TestOneTokenCannotHoldAllConnections(t *testing.T) {
 		c := &trackedConn{tracker: tracker, client: netip.MustParseAddr("192.0.2.1")}
 		c.bucket.Store(platformBucketPrefix + token)
 		if _, reason := tracker.admit(c); reason != "" {
-			t.Fatalf("a connection with the token %s is refused: %s", token, reason)
+			t.Fatalf("connection with token %s was rejected (%s), want it admitted", token, reason)
 		}
 		return c
 	}
@@ -100,7 +100,7 @@ func TestOneTokenCannotHoldAllConnections(t *testing.T) {
 	}
 	for _, c := range []*trackedConn{first, admit("mail"), admit("operator")} {
 		if _, open := tracker.open[c]; !open {
-			t.Errorf("a connection with %s was closed", c.bucket.Load())
+			t.Errorf("connection of %s was evicted, want it kept", c.bucket.Load())
 		}
 	}
 }
@@ -112,10 +112,10 @@ func TestConnectionIsIdleAfterAuthenticatedRequestsEnd(t *testing.T) {
 	r = r.WithContext(context.WithValue(r.Context(), connKey{}, c))
 	first, second := MarkAuthenticated(r, "a", false), MarkAuthenticated(r, "a", false)
 	if first(); c.idleSince.Load() != 0 {
-		t.Error("the connection has another request with a token")
+		t.Error("connection is idle with one authenticated request left, want it busy")
 	}
 	if second(); c.idleSince.Load() == 0 {
-		t.Error("all requests with a token have ended")
+		t.Error("connection is busy after all authenticated requests ended, want it idle")
 	}
 }
 
@@ -148,21 +148,21 @@ func TestAnonymousRequestsAreLimitedPerNetwork(t *testing.T) {
 		send(fmt.Sprintf("2001:db8::%x", i+1), "/") // all in the same /64
 	}
 	if rejected < slots {
-		t.Errorf("one network has %d of %d places", 2*slots-rejected, slots)
+		t.Errorf("one network holds %d of %d slots, want no more than that", 2*slots-rejected, slots)
 	}
 	for _, other := range []string{"192.0.2.1", "2001:db8:1::1"} {
 		if code := send(other, "/"); code != http.StatusOK {
-			t.Errorf("%s: %d", other, code)
+			t.Errorf("request from %s = %d, want 200", other, code)
 		}
 	}
 	for i := range 2 * slots {
 		if code := send(fmt.Sprintf("198.51.100.%d", i+1), "/token"); code != http.StatusOK {
-			t.Errorf("with a token: %d", code)
+			t.Errorf("authenticated request = %d, want 200", code)
 		}
 	}
 	close(release)
 	wg.Wait()
 	if tracker.anonymousSlots.Available() != slots {
-		t.Errorf("%d places are free at the end", tracker.anonymousSlots.Available())
+		t.Errorf("%d slots are free after all requests ended, want %d", tracker.anonymousSlots.Available(), slots)
 	}
 }

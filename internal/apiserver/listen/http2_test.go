@@ -52,7 +52,7 @@ func TestEveryStartServesHTTP1AndHTTP2(t *testing.T) {
 			text, err := io.ReadAll(resp.Body)
 			resp.Body.Close()
 			if err != nil || resp.ProtoMajor != major || string(text) != "/x" {
-				t.Fatalf("start %d of %d, HTTP/%d: %s %s %q %v", start+1, starts, major, resp.Proto, resp.Status, text, err)
+				t.Fatalf("start %d of %d, HTTP/%d: GET /x = %s %s %q, %v; want that protocol and body /x", start+1, starts, major, resp.Proto, resp.Status, text, err)
 			}
 		}
 	}
@@ -90,13 +90,13 @@ func TestOversizedBodyKeepsHTTP2ConnectionOpen(t *testing.T) {
 		var resp *http.Response
 		resp, localAddrs[i] = doRequest(t, client, env.Tokens["admin"], method, url+"/v1/tenants", strings.NewReader(body))
 		if _, err := io.Copy(io.Discard, resp.Body); err != nil || resp.StatusCode != want {
-			t.Errorf("%s: %s %v", method, resp.Status, err)
+			t.Errorf("%s /v1/tenants = %s, %v; want %d", method, resp.Status, err, want)
 		}
 		// Allow time for a GOAWAY frame, which would follow the response.
 		time.Sleep(20 * time.Millisecond)
 	}
 	if localAddrs[0] != localAddrs[1] || localAddrs[0] != localAddrs[2] {
-		t.Errorf("three requests took the connections %q", localAddrs)
+		t.Errorf("three requests used the connections %q, want the same one", localAddrs)
 	}
 }
 
@@ -111,18 +111,18 @@ func TestHTTP2EventStreamOutlivesWriteTimeout(t *testing.T) {
 	lines := bufio.NewScanner(resp.Body)
 	for start := time.Now(); time.Since(start) < 2*l.WriteTimeout; {
 		if !lines.Scan() {
-			t.Fatalf("ended after %v: %v", time.Since(start), lines.Err())
+			t.Fatalf("stream ended after %v (error %v), want it to stay open", time.Since(start), lines.Err())
 		}
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), servertest.WaitTimeout)
 	defer cancel()
 	if err := s.Close(ctx); err != nil {
-		t.Errorf("with a stream open: %v", err)
+		t.Errorf("Close with an open stream = %v, want nil", err)
 	}
 	for lines.Scan() {
 	}
 	if err := lines.Err(); err != nil {
-		t.Errorf("the stream was cut: %v", err)
+		t.Errorf("read stream after shutdown: %v, want a clean end", err)
 	}
 }
 
@@ -145,11 +145,11 @@ func TestCertificateRenewalKeepsConnectionsOpen(t *testing.T) {
 	current = newCert("second")
 	resp, after := doRequest(t, old, "", "GET", url, http.NoBody)
 	if name := resp.TLS.PeerCertificates[0].Subject.CommonName; before != after || name != "first" {
-		t.Errorf("%s, then %s with the certificate of %s", before, after, name)
+		t.Errorf("connection changed from %s to %s with the certificate for %s, want the same connection and the first certificate", before, after, name)
 	}
 	resp, _ = doRequest(t, newClient(t, 2), "", "GET", url, http.NoBody)
 	if name := resp.TLS.PeerCertificates[0].Subject.CommonName; name != "second" {
-		t.Errorf("a new connection got the certificate of %s", name)
+		t.Errorf("new connection got the certificate for %s, want second", name)
 	}
 }
 
@@ -175,7 +175,7 @@ func TestPublicCertificateIsSelectedBySNI(t *testing.T) {
 			t.Fatal(err)
 		}
 		if name := c.ConnectionState().PeerCertificates[0].Subject.CommonName; name != want {
-			t.Errorf("who asks for %q gets the certificate of %s", host, name)
+			t.Errorf("certificate for server name %q = %q, want %q", host, name, want)
 		}
 		c.Close()
 	}

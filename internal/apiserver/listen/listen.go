@@ -110,7 +110,7 @@ type Server struct {
 // the error names that address.
 func Open(c Config) (*Server, error) {
 	if c.Handler == nil || c.Logger == nil || len(c.Addrs) == 0 {
-		return nil, errors.New("listening for the API: addresses, handler and logger are required")
+		return nil, errors.New("open HTTP server: addresses, handler and logger are required")
 	}
 	if c.Name == "" {
 		c.Name = "the API"
@@ -156,7 +156,7 @@ func Open(c Config) (*Server, error) {
 				err = s.http.Serve(&limitListener{ln, conns})
 			}
 			if !errors.Is(err, http.ErrServerClosed) {
-				c.Logger.Error("a listener ended", "for", c.Name, "addr", ln.Addr().String(), "error", err)
+				c.Logger.Error("listener failed", "for", c.Name, "addr", ln.Addr().String(), "error", err)
 			}
 		})
 	}
@@ -228,7 +228,7 @@ func (s *Server) configureTLS(c Config) error {
 	if c.GetCertificate == nil {
 		cert, err := newCertReloader(&c)
 		if err != nil && c.GetFallbackCertificate != nil {
-			c.Logger.Error("another certificate is used, which clients may refuse", "for", c.Name, "error", err)
+			c.Logger.Error("cannot load certificate; using a fallback that clients may reject", "for", c.Name, "error", err)
 			cert = &certReloader{certFile: c.CertFile, keyFile: c.KeyFile, interval: c.Limits.CertReloadInterval, logger: c.Logger, current: c.GetFallbackCertificate(), stamps: [2]fileStamp{{size: -1}}}
 		} else if err != nil {
 			return err
@@ -260,19 +260,19 @@ func (s *Server) serveLocalSocket(c Config) {
 	}
 	ln, err := listenLocal(c.SocketPath)
 	if err != nil {
-		c.Logger.Warn("commands on this machine need a token", "error", err)
+		c.Logger.Warn("local socket unavailable; commands on this machine need a token", "error", err)
 		return
 	}
 	s.wg.Go(func() {
 		if err := s.http.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
-			c.Logger.Error("the API stopped listening", "addr", c.SocketPath, "error", err)
+			c.Logger.Error("local socket listener failed", "addr", c.SocketPath, "error", err)
 		}
 	})
 }
 
 func listenOn(name string, addr netip.AddrPort, useTLS bool) (net.Listener, error) {
 	if !useTLS && !addr.Addr().Unmap().IsLoopback() {
-		return nil, fmt.Errorf("listening for %s on %s: plain HTTP is for loopback addresses; configure a certificate", name, addr)
+		return nil, fmt.Errorf("listen for %s on %s: plain HTTP is allowed only on loopback addresses; configure a certificate", name, addr)
 	}
 	// Specify the address family, so that the server can listen on both 0.0.0.0 and [::].
 	network := "tcp6"
@@ -281,7 +281,7 @@ func listenOn(name string, addr netip.AddrPort, useTLS bool) (net.Listener, erro
 	}
 	ln, err := net.Listen(network, addr.String())
 	if err != nil {
-		return nil, fmt.Errorf("listening for %s on %s: %w", name, addr, err)
+		return nil, fmt.Errorf("listen for %s on %s: %w", name, addr, err)
 	}
 	return ln, nil
 }
@@ -301,7 +301,7 @@ func (s *Server) Close(ctx context.Context) error {
 	s.closeOnce.Do(func() { close(s.closing) })
 	err := s.http.Shutdown(ctx)
 	if err != nil {
-		err = errors.Join(fmt.Errorf("ending requests: %w", err), s.http.Close())
+		err = errors.Join(fmt.Errorf("shut down HTTP server: %w", err), s.http.Close())
 	}
 	s.wg.Wait()
 	return err
@@ -350,7 +350,7 @@ func (c *certReloader) statFiles() (s [2]fileStamp) {
 func (c *certReloader) load(stamps [2]fileStamp) error {
 	pair, err := tls.LoadX509KeyPair(c.certFile, c.keyFile)
 	if err != nil {
-		return fmt.Errorf("reading the certificate of %s: %w", c.certFile, err)
+		return fmt.Errorf("load certificate %s: %w", c.certFile, err)
 	}
 	c.current, c.stamps = &pair, stamps
 	return nil
@@ -375,7 +375,7 @@ func (c *certReloader) reloadLocked() {
 	c.checkedAt, c.loadErr = now, nil
 	if stamps := c.statFiles(); stamps != c.stamps {
 		if c.loadErr = c.load(stamps); c.loadErr != nil {
-			c.logger.Error("the old certificate stays in use", "file", c.certFile, "error", c.loadErr)
+			c.logger.Error("cannot reload certificate; keeping the previous one", "file", c.certFile, "error", c.loadErr)
 		}
 	}
 }

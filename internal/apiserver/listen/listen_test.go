@@ -29,7 +29,7 @@ func TestPlainHTTPRequiresLoopback(t *testing.T) {
 			Handler: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler),
 		}
 		if s, err := listen.Open(c); err == nil || !strings.Contains(err.Error(), "loopback") || !strings.Contains(err.Error(), addr) {
-			t.Errorf("%s: %v", addr, err)
+			t.Errorf("Open on %s without TLS = %v, want an error that mentions loopback and the address", addr, err)
 			if s != nil {
 				s.Close(t.Context())
 			}
@@ -57,14 +57,14 @@ func TestSlowAndOversizedHeadersAreRejected(t *testing.T) {
 	if _, err := c.Read(make([]byte, 1)); err == nil {
 		// The server may send a 408 response before it closes the connection.
 		if _, err := io.ReadAll(c); err != nil {
-			t.Error(err)
+			t.Errorf("read after an incomplete header: %v, want the server to close the connection", err)
 		}
 	}
 	large := servertest.Dial(t, addr)
 	fmt.Fprintf(large, "GET / HTTP/1.1\r\nHost: a\r\nX-Large: %s\r\n\r\n", strings.Repeat("a", 32<<10))
 	resp, err := http.ReadResponse(bufio.NewReader(large), nil)
 	if err != nil || resp.StatusCode != http.StatusRequestHeaderFieldsTooLarge {
-		t.Errorf("%v, %v", resp, err)
+		t.Errorf("response to an oversized header = %v, %v; want 431", resp, err)
 	}
 }
 
@@ -87,13 +87,13 @@ func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 	wantStreamOK := func(c net.Conn) {
 		t.Helper()
 		if resp, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || resp.StatusCode != http.StatusOK {
-			t.Fatalf("%v %v", resp, err)
+			t.Fatalf("GET /v1/events = %v, %v; want 200", resp, err)
 		}
 	}
 	wantClosed := func(name string, c net.Conn) {
 		t.Helper()
 		if _, err := io.Copy(io.Discard, c); errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("still open: %s", name)
+			t.Errorf("%s is still open, want it closed", name)
 		}
 	}
 	first := openStream()
@@ -103,20 +103,20 @@ func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 	idle := servertest.Dial(t, addr)
 	servertest.RoundTrip(t, idle) // ensures that the slow connection was accepted first
 	second := openStream()
-	wantClosed("a slow header", slow)
+	wantClosed("connection with a slow header", slow)
 	wantStreamOK(second)
 	third := openStream()
-	wantClosed("one that rests", idle)
+	wantClosed("idle connection", idle)
 	wantStreamOK(third)
-	wantClosed("one more, where all have requests", servertest.Dial(t, addr))
+	wantClosed("connection beyond the limit", servertest.Dial(t, addr))
 	text := env.Do("GET", "/metrics", "").Body.String()
 	for _, line := range []string{`authd_api_refused_total{reason="waiting"} 2`, `authd_api_refused_total{reason="connections"} 1`} {
 		if !strings.Contains(text, line) {
-			t.Errorf("no %s", line)
+			t.Errorf("metrics do not contain %s", line)
 		}
 	}
 	first.Close()
-	servertest.Eventually(t, "the place of a closed connection", func() bool {
+	servertest.Eventually(t, "the slot of a closed connection to be released", func() bool {
 		c, err := net.Dial("tcp", addr)
 		if err != nil {
 			return false
@@ -128,7 +128,7 @@ func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 	})
 	third.SetReadDeadline(time.Now().Add(10 * time.Millisecond))
 	if _, err := io.Copy(io.Discard, third); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("a stream was ended: %v", err)
+		t.Errorf("read from an authenticated stream: %v, want a timeout because it is still open", err)
 	}
 }
 
@@ -143,7 +143,7 @@ func TestUnauthenticatedBodyIsNotAwaited(t *testing.T) {
 		c := servertest.Dial(t, addr)
 		fmt.Fprintf(c, "%s HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\n{", requestLine)
 		if _, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil {
-			t.Errorf("%s: %v", requestLine, err)
+			t.Errorf("%s with an incomplete body: %v, want a response", requestLine, err)
 		}
 	}
 }
@@ -156,20 +156,20 @@ func TestCertificateIsReloaded(t *testing.T) {
 	l.CertReloadInterval = 0
 	_, addr := servertest.StartServer(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Limits: l})
 	if name := serverCertName(t, addr); name != "first" {
-		t.Errorf("presented %s", name)
+		t.Errorf("initial certificate name = %s, want first", name)
 	}
 	servertest.WriteCertificate(t, certFile, keyFile, "second")
 	if name := serverCertName(t, addr); name != "second" {
-		t.Errorf("after a change: %s", name)
+		t.Errorf("certificate name after the files changed = %s, want second", name)
 	}
 	if err := os.WriteFile(keyFile, []byte("half a key"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if name := serverCertName(t, addr); name != "second" {
-		t.Errorf("with files that do not fit: %s", name)
+		t.Errorf("certificate name with an invalid key file = %s, want second", name)
 	}
 	if _, err := listen.Open(listen.Config{Addrs: []netip.AddrPort{servertest.AnyPort}, CertFile: certFile, KeyFile: keyFile, Handler: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler)}); err == nil {
-		t.Error("started with files that do not fit")
+		t.Error("Open with an invalid key file succeeded, want an error")
 	}
 }
 
@@ -197,18 +197,18 @@ func TestAPIOverTLS(t *testing.T) {
 		return resp
 	}
 	if r := do("GET", "/v1/cluster", nil); r.StatusCode != http.StatusOK || r.ProtoMajor != 2 {
-		t.Errorf("%s %s", r.Proto, r.Status)
+		t.Errorf("GET /v1/cluster = %s %s, want HTTP/2 and 200", r.Proto, r.Status)
 	}
 	oversized := io.MultiReader(strings.NewReader(`{"id":"x","name":"`), io.LimitReader(servertest.InfiniteSpaces{}, 8<<20))
 	if r := do("POST", "/v1/tenants", oversized); r.StatusCode != http.StatusRequestEntityTooLarge || r.Header.Get("Content-Type") != "application/problem+json" {
-		t.Errorf("%s", r.Status)
+		t.Errorf("POST with an oversized body = %s, want 413 with a problem document", r.Status)
 	}
 	saved, err := io.ReadAll(do("GET", "/v1/cluster/snapshot", nil).Body)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if r := do("POST", "/v1/cluster/snapshot", bytes.NewReader(saved)); r.StatusCode != http.StatusOK {
-		t.Errorf("%s", r.Status)
+		t.Errorf("restore snapshot = %s, want 200", r.Status)
 	}
 }
 
@@ -221,14 +221,14 @@ func TestLargeInvalidUploadGetsErrorResponse(t *testing.T) {
 	const size = 16 << 20
 	fmt.Fprintf(c, "POST /v1/cluster/snapshot HTTP/1.1\r\nHost: node-1\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n", env.Tokens["admin"], size)
 	if _, err := io.CopyN(c, servertest.InfiniteSpaces{}, size); err != nil {
-		t.Errorf("while it was sent: %v", err)
+		t.Errorf("send body: %v, want the server to read all of it", err)
 	}
 	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if resp.Body.Close(); resp.StatusCode != http.StatusUnprocessableEntity {
-		t.Error(resp.Status)
+		t.Errorf("restore of an invalid snapshot = %s, want 422", resp.Status)
 	}
 }
 

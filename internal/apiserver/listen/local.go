@@ -19,23 +19,23 @@ func listenLocal(path string) (_ net.Listener, err error) {
 	// Create the socket in a private directory, so that it is unreachable until its mode is set.
 	tmpDir, err := os.MkdirTemp(filepath.Dir(path), ".api-")
 	if err != nil {
-		return nil, fmt.Errorf("opening the API's local socket: %w", err)
+		return nil, fmt.Errorf("open local API socket: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(tmpDir)) }()
 	tmpPath := filepath.Join(tmpDir, "s")
 	if len(tmpPath) > maxSocketPathLen {
-		return nil, fmt.Errorf("opening the API's local socket: %s has %d bytes, and the system takes %d; choose a shorter data_dir", tmpPath, len(tmpPath), maxSocketPathLen)
+		return nil, fmt.Errorf("open local API socket: path %s is %d bytes long, but the limit is %d; choose a shorter data_dir", tmpPath, len(tmpPath), maxSocketPathLen)
 	}
 	ln, err := net.ListenUnix("unix", &net.UnixAddr{Name: tmpPath, Net: "unix"})
 	if err != nil {
-		return nil, fmt.Errorf("opening the API's local socket: %w", err)
+		return nil, fmt.Errorf("open local API socket: %w", err)
 	}
 	ln.SetUnlinkOnClose(false)
 	if err = os.Chmod(tmpPath, 0o600); err == nil {
 		err = os.Rename(tmpPath, path)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("opening the API's local socket: %w", err), ln.Close())
+		return nil, errors.Join(fmt.Errorf("open local API socket: %w", err), ln.Close())
 	}
 	return ln, nil
 }

@@ -55,35 +55,35 @@ func TestLocalSocketIsOwnerOnlyAndNeedsNoToken(t *testing.T) {
 	}
 	info, err := os.Stat(path)
 	if err != nil || info.Mode() != os.ModeSocket|0o600 {
-		t.Fatalf("%v %v", info, err)
+		t.Fatalf("Stat(socket) = %v, %v; want a socket with mode 0600", info, err)
 	}
 	status, body := createTokenOverSocket(t, path, "")
 	var created api.CreatedToken
 	if err := json.Unmarshal([]byte(body), &created); err != nil || status != http.StatusCreated {
-		t.Fatalf("%d %s", status, body)
+		t.Fatalf("create token without credentials = %d %s, want 201", status, body)
 	}
 	var last audit.Event
 	for e := range env.State().AuditLog().EventsAfter(0) {
 		last = *e
 	}
 	if last.Actor != request.LocalActorID {
-		t.Errorf("in the audit it is %+v", last)
+		t.Errorf("last audit event = %+v, want actor %q", last, request.LocalActorID)
 	}
 	env.Tokens["found again"] = string(created.Token)
 	if resp := env.As("found again", "GET", "/v1/tokens", ""); resp.Code != http.StatusOK {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("GET /v1/tokens with the new token = %d %s, want 200", resp.Code, resp.Body)
 	}
 	if status, _ := createTokenOverSocket(t, path, "authd_wrong"); status != http.StatusUnauthorized {
-		t.Errorf("with a wrong token: %d", status)
+		t.Errorf("request with an invalid token = %d, want 401", status)
 	}
 	// A mail server on a node's machine also calls other nodes, so its token is restricted to its
 	// network address.
 	limited := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"admin","subnets":["198.51.100.0/24"]}`))
 	if status, body := createTokenOverSocket(t, path, string(limited.Token)); status != http.StatusCreated {
-		t.Errorf("with a token for another address: %d %s", status, body)
+		t.Errorf("request with an address-restricted token = %d %s, want 201", status, body)
 	}
 	if leftovers, err := filepath.Glob(filepath.Join(filepath.Dir(path), ".api-*")); err != nil || len(leftovers) > 0 {
-		t.Errorf("left behind: %q %v", leftovers, err)
+		t.Errorf("temporary directories = %q, %v; want none", leftovers, err)
 	}
 }
 
@@ -93,7 +93,7 @@ func TestLocalSocketFailureIsNotFatal(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := listen.ListenLocal(filepath.Join(dir, "api.sock")); err == nil || !strings.Contains(err.Error(), "data_dir") {
-		t.Errorf("%v", err)
+		t.Errorf("ListenLocal with a long path = %v, want an error that mentions data_dir", err)
 	}
 	servertest.StartServer(t, listen.Config{SocketPath: filepath.Join(dir, "api.sock")})
 	servertest.StartServer(t, listen.Config{SocketPath: filepath.Join(t.TempDir(), "missing", "api.sock")})

@@ -37,10 +37,10 @@ func TestSlowReaderIsDisconnected(t *testing.T) {
 	select {
 	case err := <-done:
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("ended by %v", err)
+			t.Errorf("Write = %v, want os.ErrDeadlineExceeded", err)
 		}
 	case <-time.After(servertest.WaitTimeout):
-		t.Fatal("the server still writes to a client that does not read")
+		t.Fatal("handler is still writing to a client that does not read, want a write error")
 	}
 }
 
@@ -54,7 +54,7 @@ func TestIdleConnectionsAreClosed(t *testing.T) {
 	_, secure := servertest.StartServer(t, listen.Config{Limits: l, CertFile: certFile, KeyFile: keyFile})
 	for phase, addr := range map[string]string{"before a handshake": secure, "before a request": plain} {
 		if _, err := io.ReadAll(servertest.Dial(t, addr)); errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("still open %s", phase)
+			t.Errorf("connection that is idle %s is still open, want it closed", phase)
 		}
 	}
 	l.ReadHeaderTimeout = servertest.WaitTimeout // a busy machine may send the request late
@@ -62,7 +62,7 @@ func TestIdleConnectionsAreClosed(t *testing.T) {
 	idle := servertest.Dial(t, plain)
 	servertest.RoundTrip(t, idle)
 	if _, err := io.ReadAll(idle); errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Error("still open after a request")
+		t.Error("connection that is idle after a request is still open, want it closed")
 	}
 }
 
@@ -76,7 +76,7 @@ func TestHTTP2SettingsAdvertiseLimits(t *testing.T) {
 	const maxStreams, window, maxFrame, maxHeader = 3, 4, 5, 6
 	if got[maxStreams] != uint32(listen.DefaultLimits().MaxStreamsPerConn) || got[window] != listen.MaxStreamBuffer || got[maxFrame] != listen.MaxFrameSize ||
 		got[maxHeader] == 0 || got[maxHeader] > 2*uint32(listen.DefaultLimits().MaxHeaderBytes) {
-		t.Errorf("%v", got)
+		t.Errorf("server settings = %v, want the configured stream, window, frame and header limits", got)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestSlowHTTP2ReaderIsDisconnected(t *testing.T) {
 	select {
 	case <-done:
 	case <-time.After(servertest.WaitTimeout):
-		t.Fatal("the server still writes to a client that does not read")
+		t.Fatal("handler is still writing to a client that does not read, want a write error")
 	}
 }
 
@@ -131,7 +131,7 @@ func dialHTTP2(t *testing.T, config listen.Config, frames []byte) (c net.Conn, s
 	}
 	var frameHeader [9]byte
 	if _, err := io.ReadFull(c, frameHeader[:]); err != nil || frameHeader[3] != 4 {
-		t.Fatalf("%v %v", frameHeader, err)
+		t.Fatalf("first frame header = %v, %v; want a SETTINGS frame", frameHeader, err)
 	}
 	settings = make([]byte, int(frameHeader[0])<<16|int(frameHeader[1])<<8|int(frameHeader[2]))
 	if _, err := io.ReadFull(c, settings); err != nil {
