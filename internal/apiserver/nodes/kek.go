@@ -13,15 +13,15 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-func (h *API) registerKEK(to *request.Routes) {
+func (h *API) registerKEK(routes *request.Routes) {
 	tags := []string{"Operating"}
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "show-kek", Method: http.MethodGet, Path: "/v1/cluster/kek", Tags: tags,
 		Summary: "Show each version of the key-encryption key: how many private keys it seals, and which nodes hold it",
 	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.KEKStatus }, error) {
 		return &struct{ Body api.KEKStatus }{h.viewKEK(ctx)}, nil
 	})
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "rotate-kek", Method: http.MethodPost, Path: "/v1/cluster/kek", Tags: tags,
 		Summary:     "Seal all private keys under another version of the key-encryption key",
 		Description: "Refused unless every node says over the node link that it holds the version. It continues automatically, even with a new leader; GET shows the progress.",
@@ -29,9 +29,9 @@ func (h *API) registerKEK(to *request.Routes) {
 }
 
 func (h *API) viewKEK(ctx context.Context) api.KEKStatus {
-	m := h.Replica.State()
-	out := api.KEKStatus{Version: m.KEKVersion(), KeysByVersion: map[string]int{}, Remaining: m.ResealBacklog(), Nodes: []api.KEKNode{}}
-	for v, count := range m.SealedCountByKEK() {
+	st := h.Replica.State()
+	out := api.KEKStatus{Version: st.KEKVersion(), KeysByVersion: map[string]int{}, Remaining: st.ResealBacklog(), Nodes: []api.KEKNode{}}
+	for v, count := range st.SealedCountByKEK() {
 		out.KeysByVersion[strconv.Itoa(int(v))] = count
 	}
 	for _, s := range h.Members.Status(ctx) {

@@ -22,50 +22,50 @@ type MarkDownRequest struct {
 	Body api.NodeChange
 }
 
-func (h *API) registerOff(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *API) registerMarkDown(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "change-node", Method: http.MethodPatch, Path: "/v1/cluster/nodes/{id}", Tags: []string{"Operating"},
 		Summary: "State that a node is off, so that nothing waits for it, or end that statement",
 		Description: "Every change waits for each serving node to answer with it before a key may sign, and before a write with ?wait=served is confirmed. " +
 			"A node that is off would hold this up permanently. Only an operator can say that nobody asks it any more. The node stays a member, and its /ready is 503.",
-	}, request.AccessAdmin, h.switchNode)
+	}, request.AccessAdmin, h.setNodeDown)
 }
 
-func (h *API) switchNode(ctx context.Context, in *MarkDownRequest) (*clusterReply, error) {
-	m, off := h.Replica.State(), in.Body.Down
+func (h *API) setNodeDown(ctx context.Context, in *MarkDownRequest) (*clusterResponse, error) {
+	st, down := h.Replica.State(), in.Body.Down
 	var node *cluster.MemberStatus
-	others := 0
+	otherServing := 0
 	for _, s := range h.Members.Status(ctx) {
-		if _, off := m.Nodes().MarkedDown(s.ID); s.ID == in.ID {
+		if _, down := st.Nodes().MarkedDown(s.ID); s.ID == in.ID {
 			node = &s
-		} else if !off {
-			others++
+		} else if !down {
+			otherServing++
 		}
 	}
 	switch {
 	case node == nil:
 		return nil, request.NotFound("id", "there is no node %q", request.Truncate(in.ID))
-	case off && strings.TrimSpace(in.ReasonParam.Reason) == "":
+	case down && strings.TrimSpace(in.ReasonParam.Reason) == "":
 		return nil, request.Invalid("reason", "say how you know that nobody asks %s: that the node is off, or out of every address list for its TTL", in.ID)
-	case off && others == 0:
+	case down && otherServing == 0:
 		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id", "%s is the only serving node, and one is needed", in.ID)
-	case !off && !node.Healthy:
+	case !down && !node.Healthy:
 		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id", "%s does not answer: start it before you put it back, or changes wait for it", in.ID)
-	case !off && node.AppliedIndex < m.Index():
-		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id", "%s is at index %d of %d: put it back once it has caught up", in.ID, node.AppliedIndex, m.Index())
+	case !down && node.AppliedIndex < st.Index():
+		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id", "%s is at index %d of %d: put it back once it has caught up", in.ID, node.AppliedIndex, st.Index())
 	}
-	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/cluster/nodes/"+in.ID, api.NodeChange{Down: !off})
-	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, nodes.MarkDown{Node: in.ID, Down: off}); err != nil {
+	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/cluster/nodes/"+in.ID, api.NodeChange{Down: !down})
+	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, nodes.MarkDown{Node: in.ID, Down: down}); err != nil {
 		return nil, err
 	}
 	return h.viewCluster(ctx), nil
 }
 
 // offOf is what is said of a node that an operator declared off.
-func offOf(m state.State, id string) *api.MarkedDown {
-	o, off := m.Nodes().MarkedDown(id)
-	if !off {
+func viewMarkedDown(st state.State, id string) *api.MarkedDown {
+	mark, down := st.Nodes().MarkedDown(id)
+	if !down {
 		return nil
 	}
-	return &api.MarkedDown{Since: request.UnixTime(o.Since), Reason: o.Reason}
+	return &api.MarkedDown{Since: request.UnixTime(mark.Since), Reason: mark.Reason}
 }

@@ -16,7 +16,7 @@ import (
 )
 
 // maxSnapshot bounds a snapshot that is restored. It is never in memory as a whole.
-const maxSnapshot = 16 << 30
+const maxSnapshotSize = 16 << 30
 
 // MaxSaves is how many snapshots are saved at once. Each costs a core, and holds a state.
 const MaxConcurrentSaves = 4
@@ -24,7 +24,7 @@ const MaxConcurrentSaves = 4
 // Snapshots is what the API needs of a *cluster.Backups; see there for the contracts.
 type Snapshots interface {
 	Save(ctx context.Context, w io.Writer) (index uint64, err error)
-	Restore(ctx context.Context, who cluster.Actor, r io.Reader, accept cluster.RestoreOptions) (index uint64, err error)
+	Restore(ctx context.Context, actor cluster.Actor, r io.Reader, opts cluster.RestoreOptions) (index uint64, err error)
 }
 
 var _ Snapshots = (*cluster.Backups)(nil)
@@ -32,20 +32,20 @@ var _ Snapshots = (*cluster.Backups)(nil)
 // Backups remembers when a backup was last saved, and the oldest version of the key-encryption key that it needs. Both are zero if
 // that is not known.
 type BackupHistory interface {
-	RecordBackup(at time.Time, kek uint16) error
-	LastBackup() (at time.Time, kek uint16)
+	RecordBackup(at time.Time, kekVersion uint16) error
+	LastBackup() (at time.Time, kekVersion uint16)
 }
 
-func (h *API) registerSnapshots(to *request.Routes) {
+func (h *API) registerSnapshots(routes *request.Routes) {
 	tags := []string{"Operating"}
 	binary := map[string]*huma.MediaType{"application/octet-stream": {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
-	to.RegisterRaw(huma.Operation{
+	routes.RegisterRaw(huma.Operation{
 		OperationID: "save-snapshot", Method: http.MethodGet, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: api.MaxBodySize,
 		Summary:     "Save the state of the whole cluster",
 		Description: "Private keys in it are sealed: restoring needs the key-encryption key too. The image is followed by a seal, which proves to a restore that the cluster wrote it. A reply that is cut short is not a snapshot; its checksum says so.",
 		Responses:   map[string]*huma.Response{"200": {Description: "The image", Content: binary}},
 	}, request.AccessBackup, h.saveSnapshot)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "snapshot-saved", Method: http.MethodPost, Path: "/v1/cluster/snapshot/saved", Tags: tags,
 		Summary:     "Confirm that a snapshot is complete and safely stored",
 		Description: "The list of what is wrong says if the last one is old, or needs a key-encryption key that was replaced. `authd backup save` does it automatically.",
@@ -53,15 +53,15 @@ func (h *API) registerSnapshots(to *request.Routes) {
 		if h.BackupHistory == nil {
 			return nil, nil
 		}
-		m := request.FromContext(ctx).State
-		oldest := m.KEKVersion()
-		for version := range m.SealedCountByKEK() {
+		st := request.FromContext(ctx).State
+		oldest := st.KEKVersion()
+		for version := range st.SealedCountByKEK() {
 			oldest = min(oldest, version)
 		}
 		return nil, h.BackupHistory.RecordBackup(h.Now(), oldest)
 	})
-	to.RegisterRaw(huma.Operation{
-		OperationID: "restore-snapshot", Method: http.MethodPost, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: maxSnapshot,
+	routes.RegisterRaw(huma.Operation{
+		OperationID: "restore-snapshot", Method: http.MethodPost, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: maxSnapshotSize,
 		Summary: "Replace the state of the whole cluster by a saved one",
 		Description: "A snapshot whose private keys this node cannot open is refused: give every node its key-encryption key first. " +
 			"Writes continue meanwhile; those that are acknowledged before the state is replaced are lost with the rest. After any error but `outcome_unknown`, nothing has changed. The outcome is the same on all nodes.",
@@ -73,19 +73,19 @@ func (h *API) registerSnapshots(to *request.Routes) {
 			Schema: &huma.Schema{Type: huma.TypeBoolean},
 		}},
 		RequestBody: &huma.RequestBody{Required: true, Content: binary},
-		Responses:   map[string]*huma.Response{"200": {Description: "The cluster", Content: request.JSONContent(to.Schema(api.Cluster{}))}},
+		Responses:   map[string]*huma.Response{"200": {Description: "The cluster", Content: request.JSONContent(routes.Schema(api.Cluster{}))}},
 	}, request.AccessAdmin, h.restoreSnapshot)
 }
 
 func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
-	who := request.FromContext(r.Context()).Caller
-	if !h.SnapshotSlots.TryAcquire(who.ID, 1) {
+	caller := request.FromContext(r.Context()).Caller
+	if !h.SnapshotSlots.TryAcquire(caller.ID, 1) {
 		h.OnReject("snapshots")
 		request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "other snapshots are being saved: wait until one is done").WithHeader("Retry-After", "60").Write(w)
 		return
 	}
-	defer h.SnapshotSlots.Release(who.ID, 1)
-	h.Logger.Info("saving a snapshot of all there is", "token", who.ID, "from", who.Source)
+	defer h.SnapshotSlots.Release(caller.ID, 1)
+	h.Logger.Info("saving a snapshot of all there is", "token", caller.ID, "from", caller.Source)
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Disposition", `attachment; filename="authd.snapshot"`)
 	out := w.(*request.StatusWriter)
@@ -95,24 +95,24 @@ func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
 			panic(http.ErrAbortHandler) // cut it: it must not look whole
 		}
 		w.Header().Del("Content-Disposition")
-		h.failed(w, err)
+		h.writeError(w, err)
 	}
 }
 
 func (h *API) restoreSnapshot(w http.ResponseWriter, r *http.Request) {
 	req := request.FromContext(r.Context())
-	image := http.MaxBytesReader(w, r.Body, maxSnapshot)
-	err := h.lead(r.Context())
+	body := http.MaxBytesReader(w, r.Body, maxSnapshotSize)
+	err := h.acquireLeadership(r.Context())
 	var index uint64
 	if err == nil {
-		who := cluster.Actor{ID: req.Caller.ID, Source: req.Caller.Source}
-		accept := cluster.RestoreOptions{AllowMissingKeys: r.URL.Query().Get("without_keys") == "true", AllowUnsealed: r.URL.Query().Get("unsealed") == "true"}
-		index, err = h.Snapshots.Restore(r.Context(), who, image, accept)
+		actor := cluster.Actor{ID: req.Caller.ID, Source: req.Caller.Source}
+		opts := cluster.RestoreOptions{AllowMissingKeys: r.URL.Query().Get("without_keys") == "true", AllowUnsealed: r.URL.Query().Get("unsealed") == "true"}
+		index, err = h.Snapshots.Restore(r.Context(), actor, body, opts)
 	}
 	if err != nil {
 		h.Logger.Error("a snapshot was not restored", "error", err)
-		io.Copy(io.Discard, image) // many clients read no reply before they have sent all
-		h.failed(w, unrestored(err))
+		io.Copy(io.Discard, body) // many clients read no reply before they have sent all
+		h.writeError(w, toRestoreError(err))
 		return
 	}
 	req.SetIndex(index)
@@ -121,7 +121,7 @@ func (h *API) restoreSnapshot(w http.ResponseWriter, r *http.Request) {
 
 // lead takes leadership, because only the leader restores and any node takes the
 // request.
-func (h *API) lead(ctx context.Context) error {
+func (h *API) acquireLeadership(ctx context.Context) error {
 	id := h.NodeID
 	if id == "" || h.Node.Leader() == id {
 		return nil
@@ -129,9 +129,9 @@ func (h *API) lead(ctx context.Context) error {
 	if err := h.Members.TransferLeadership(ctx, id); err != nil {
 		return fmt.Errorf("this node does not lead and cannot: ask node %s: %w", h.Node.Leader(), err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, leadTime)
+	ctx, cancel := context.WithTimeout(ctx, leadershipTimeout)
 	defer cancel()
-	tick := time.NewTicker(leadPoll)
+	tick := time.NewTicker(leadershipPollInterval)
 	defer tick.Stop()
 	for h.Node.Leader() != id {
 		select {
@@ -145,17 +145,17 @@ func (h *API) lead(ctx context.Context) error {
 
 // How long a hand-over of leadership may take, and how often it is looked for.
 const (
-	leadTime = 10 * time.Second
-	leadPoll = 20 * time.Millisecond
+	leadershipTimeout      = 10 * time.Second
+	leadershipPollInterval = 20 * time.Millisecond
 )
 
 // unrestored is why a snapshot was not restored: a bad image is the caller's to
 // fix, and the words say how.
-func unrestored(err error) error {
-	var large *http.MaxBytesError
+func toRestoreError(err error) error {
+	var tooLarge *http.MaxBytesError
 	switch {
-	case errors.As(err, &large):
-		return request.Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "", "a snapshot has at most %d bytes", large.Limit)
+	case errors.As(err, &tooLarge):
+		return request.Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "", "a snapshot has at most %d bytes", tooLarge.Limit)
 	case errors.Is(err, cluster.ErrOutcomeUnknown):
 		return request.FromProposeError(err)
 	case errors.Is(err, cluster.ErrNoLeader):
@@ -165,7 +165,7 @@ func unrestored(err error) error {
 }
 
 // failed answers an error outside huma.
-func (h *API) failed(w http.ResponseWriter, err error) {
+func (h *API) writeError(w http.ResponseWriter, err error) {
 	if p := request.AsError(err); p != nil {
 		p.Write(w)
 		return

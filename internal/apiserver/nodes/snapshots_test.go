@@ -10,20 +10,20 @@ import (
 )
 
 // A backup that was begun does not count as saved.
-func TestASavedBackupIsRemembered(t *testing.T) {
-	h := servertest.New(t)
-	saved := &savedBackup{}
-	h.Configure(func(c *apiserver.Config) { c.BackupHistory = saved })
-	h.MustDo(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
-	if !saved.at.IsZero() {
-		t.Errorf("saved at %s before anybody has it on a disk", saved.at)
+func TestBackupIsRecordedOnlyWhenConfirmed(t *testing.T) {
+	env := servertest.New(t)
+	history := &fakeBackupHistory{}
+	env.Configure(func(c *apiserver.Config) { c.BackupHistory = history })
+	env.MustDo(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
+	if !history.savedAt.IsZero() {
+		t.Errorf("saved at %s before anybody has it on a disk", history.savedAt)
 	}
-	if a := h.As("backup", "POST", "/v1/cluster/snapshot/saved", ""); a.Code != http.StatusNoContent || !saved.at.Equal(h.Now) {
-		t.Errorf("%d %s, saved at %s", a.Code, a.Body, saved.at)
+	if resp := env.As("backup", "POST", "/v1/cluster/snapshot/saved", ""); resp.Code != http.StatusNoContent || !history.savedAt.Equal(env.Now) {
+		t.Errorf("%d %s, saved at %s", resp.Code, resp.Body, history.savedAt)
 	}
 }
 
-type savedBackup struct{ at time.Time }
+type fakeBackupHistory struct{ savedAt time.Time }
 
-func (s *savedBackup) RecordBackup(at time.Time, _ uint16) error { s.at = at; return nil }
-func (s *savedBackup) LastBackup() (time.Time, uint16)           { return s.at, 1 }
+func (s *fakeBackupHistory) RecordBackup(at time.Time, _ uint16) error { s.savedAt = at; return nil }
+func (s *fakeBackupHistory) LastBackup() (time.Time, uint16)           { return s.savedAt, 1 }

@@ -12,15 +12,15 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-func (h *API) registerStorageVersion(to *request.Routes) {
+func (h *API) registerStorageVersion(routes *request.Routes) {
 	tags := []string{"Operating"}
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "show-storage-version", Method: http.MethodGet, Path: "/v1/cluster/storage-version", Tags: tags,
 		Summary: "The storage version, which storage version each node's program knows, and what the next one waits for",
 	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.StorageVersion }, error) {
 		return &struct{ Body api.StorageVersion }{viewStorageVersion(h.Node.StorageVersion(ctx))}, nil
 	})
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "change-storage-version", Method: http.MethodPatch, Path: "/v1/cluster/storage-version", Tags: tags,
 		Summary:     "Raise the storage version now, or keep it as it is",
 		Description: "The leader raises the storage version automatically when all nodes have known the next one for a day. After that, older programs can't read the data.",
