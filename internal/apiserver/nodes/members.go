@@ -1,7 +1,8 @@
-// Package nodes answers requests about the nodes of the cluster: who they are, their backups, and what all of them can read.
+// Package nodes serves the API operations that manage the cluster: its members, backups,
+// key-encryption key and storage version.
 //
-// members.go and off.go have the nodes, snapshots.go backups, kek.go the key-encryption key, and storage_version.go the form of the data.
-// The work is done by the package cluster.
+// The package only translates between HTTP and package cluster, which does the work. Start with
+// [API].
 package nodes
 
 import (
@@ -28,20 +29,20 @@ import (
 
 type clusterResponse struct{ Body api.Cluster }
 
-// API answers these requests. Its fields are what it needs.
+// An API serves the operations that manage the cluster. Its fields are its dependencies.
 type API struct {
 	*request.Writer
-	Node          Node // this one
+	Node          Node // the local node
 	Members       Members
 	Certificates  Certificates
 	Snapshots     Snapshots
-	BackupHistory BackupHistory        // nil: nobody remembers when one was saved
-	SnapshotSlots *fairqueue.Semaphore // of snapshots that are being saved
-	NodeID        string               // the name of this node
+	BackupHistory BackupHistory        // may be nil
+	SnapshotSlots *fairqueue.Semaphore // limits concurrent snapshot downloads
+	NodeID        string               // the ID of the local node
 	Now           func() time.Time
 }
 
-// Node is what these requests need of a *cluster.Node; see there for the contracts.
+// Node is the subset of [cluster.Node] that this package uses. The methods are documented there.
 type Node interface {
 	Leader() string
 	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
@@ -50,7 +51,7 @@ type Node interface {
 	CheckConsistency(ctx context.Context) (cluster.ConsistencyReport, error)
 }
 
-// Members is what the API needs of a *cluster.Members; see there for the contracts.
+// Members is the subset of [cluster.Members] that the API uses. The methods are documented there.
 type Members interface {
 	Status(ctx context.Context) []cluster.MemberStatus
 	Add(ctx context.Context, m cluster.Member) error
@@ -60,7 +61,8 @@ type Members interface {
 
 var _ Members = (*cluster.Members)(nil)
 
-// Certificates is what the API needs of a *cluster.Certificates; see there for the contracts.
+// Certificates is the subset of [cluster.Certificates] that the API uses. The methods are
+// documented there.
 type Certificates interface {
 	SetCA(ctx context.Context, actor cluster.Actor, certificate, key []byte) error
 	Expiry() time.Time
@@ -68,7 +70,7 @@ type Certificates interface {
 
 var _ Certificates = (*cluster.Certificates)(nil)
 
-// Register adds the operations.
+// Register adds the operations that manage the cluster to routes.
 func (h *API) Register(routes *request.Routes) {
 	h.registerMarkDown(routes)
 	h.registerSnapshots(routes)
@@ -116,7 +118,7 @@ func (h *API) Register(routes *request.Routes) {
 	}, request.AccessAdmin, h.checkConsistency)
 }
 
-// checkTime is how long a comparison of all nodes may take.
+// consistencyCheckTimeout limits the time to compare the states of all nodes.
 const consistencyCheckTimeout = 12 * time.Second
 
 func (h *API) checkConsistency(ctx context.Context, _ *struct{}) (*struct{ Body api.ConsistencyCheck }, error) {
@@ -140,7 +142,9 @@ func (h *API) viewCluster(ctx context.Context) *clusterResponse {
 		Settings: request.ViewSettings(st.Settings()), Index: st.Index(), Domains: st.DomainCount(), Epoch: st.Epoch(),
 	}
 	members := h.Members.Status(ctx)
-	out.Leader = h.Node.Leader() // a node that is off took a second, and there may be another leader since
+	// Read the leader last. Status waits a second for an unreachable node, and the leader may
+	// change meanwhile.
+	out.Leader = h.Node.Leader()
 	for _, s := range members {
 		out.Nodes = append(out.Nodes, api.Member{
 			ID: s.ID, Address: s.Address, Voter: s.Voter, Leader: s.ID == out.Leader,
@@ -168,7 +172,8 @@ func (h *API) addNode(ctx context.Context, in *struct {
 	return h.viewCluster(ctx), nil
 }
 
-// inviteLife is how long a join token is good where nobody says.
+// defaultInvitationTTL is how long a join token is valid if the request does not specify a
+// lifetime.
 const defaultInvitationTTL = time.Hour
 
 func (h *API) actor(ctx context.Context, reason string) cluster.Actor {
@@ -211,7 +216,8 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 		return nil, toMembershipError(err)
 	}
 	isLocal := request.FromContext(ctx).Caller.ID == request.LocalActorID
-	if isLocal { // whoever asks there can read the file with the key anyway
+	if isLocal {
+		// A caller on the local socket can read the KEK file anyway.
 		h.Node.ShareKEK(token, expiresAt)
 	}
 	return &struct{ Body api.CreatedInvitation }{api.CreatedInvitation{
@@ -220,7 +226,8 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 	}}, nil
 }
 
-// nodeAddress completes the address of a new node with the port of this node's link.
+// withDefaultPort returns the address of a new node as host:port. If text has no port, it uses the
+// port of ownAddress, this node's peer address.
 func withDefaultPort(text, ownAddress string) (string, error) {
 	if host, port, err := net.SplitHostPort(text); err == nil && host != "" {
 		if _, err := strconv.ParseUint(port, 10, 16); err != nil {
@@ -239,7 +246,8 @@ func withDefaultPort(text, ownAddress string) (string, error) {
 	return net.JoinHostPort(host, port), nil
 }
 
-// nameFor is the name of the node at an address, or one that no node has or had.
+// nodeIDForAddress returns the ID of the member or invited node at address. If there is none, it
+// returns an ID that no node has ever had.
 func (h *API) nodeIDForAddress(members []cluster.MemberStatus, address string) string {
 	var ids []string
 	for _, s := range members {
@@ -283,16 +291,17 @@ func (h *API) removeNode(ctx context.Context, in *struct {
 	return h.viewCluster(ctx), nil
 }
 
-// note puts into the audit what was done outside the machine. That is done
-// already: where the note is not taken, the node's own log has it.
+// recordEvent adds an event to the audit log for a change that was made outside the state machine.
+// The change has already happened, so if the proposal fails, recordEvent only logs the event
+// locally.
 func (h *API) recordEvent(ctx context.Context, reason string, event state.RecordClusterEvent) {
 	if _, _, err := h.Propose(ctx, reason, event); err != nil {
 		h.Logger.Error("a change is not in the audit", "by", request.FromContext(ctx).Caller.ID, "event", event.Event, "peer", event.Node, "reason", reason)
 	}
 }
 
-// membership turns what a change of members came to into a problem. Unlike a
-// defect, its reason is the operator's to read.
+// toMembershipError converts the error of a membership change to an API error. Unlike the message
+// of an internal error, its message is shown to the operator.
 func toMembershipError(err error) error {
 	if err == nil || request.AsError(err) != nil {
 		return err

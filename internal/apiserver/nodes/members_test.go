@@ -50,7 +50,7 @@ func TestInvitationDefaultsNodeIDAndPort(t *testing.T) {
 	env := servertest.New(t)
 	for body, want := range map[string]string{
 		`{"address":"192.0.2.12"}`:                     "node-2",
-		`{"address":"127.0.0.1"}`:                      "node-1", // at the port of its link
+		`{"address":"127.0.0.1"}`:                      "node-1", // with the default port, this is node-1's address
 		`{"address":"2001:db8::12","id":"fra-2"}`:      "fra-2",
 		`{"address":"node-2.example.com:7302"}`:        "node-2",
 		`{"address":"192.0.2.12:7301","no_vote":true}`: "node-2",
@@ -88,9 +88,9 @@ func TestSnapshotSavesAndRestores(t *testing.T) {
 		t.Fatalf("%v", saved.Header())
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test", "")
-	env.IsFollower = true // any node takes the request
+	env.IsFollower = true // a follower must accept the request too
 	env.MustDo(http.StatusOK, "POST", "/v1/cluster/snapshot", saved.Body.String())
-	// It is the one that was saved, and who restored it is in its audit log.
+	// The state must equal the saved one, plus an audit event for the restore.
 	want, err := state.ReadSnapshot(saved.Body)
 	if err != nil {
 		t.Fatal(err)
@@ -126,7 +126,7 @@ func TestMembershipChangesAreAudited(t *testing.T) {
 	}
 }
 
-// A snapshot that breaks off must not look whole.
+// A truncated snapshot must not look complete.
 func TestFailedSnapshotAbortsResponse(t *testing.T) {
 	env := servertest.New(t)
 	env.FailReads = true

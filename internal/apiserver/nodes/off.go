@@ -14,7 +14,7 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// NodeSwitch is a request to declare a node off, or on again.
+// A MarkDownRequest asks to mark a node down, or to mark it up again.
 type MarkDownRequest struct {
 	ID string `path:"id" maxLength:"63"`
 	request.WaitParam
@@ -61,7 +61,8 @@ func (h *API) setNodeDown(ctx context.Context, in *MarkDownRequest) (*clusterRes
 	return h.viewCluster(ctx), nil
 }
 
-// offOf is what is said of a node that an operator declared off.
+// viewMarkedDown returns when and why an operator marked the node down, or nil if it is not marked
+// down.
 func viewMarkedDown(st state.State, id string) *api.MarkedDown {
 	mark, down := st.Nodes().MarkedDown(id)
 	if !down {

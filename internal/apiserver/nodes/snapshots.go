@@ -15,13 +15,15 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// maxSnapshot bounds a snapshot that is restored. It is never in memory as a whole.
+// maxSnapshotSize limits the size of a snapshot to restore. The snapshot is streamed, and is never
+// in memory as a whole.
 const maxSnapshotSize = 16 << 30
 
-// MaxSaves is how many snapshots are saved at once. Each costs a core, and holds a state.
+// MaxConcurrentSaves is the maximum number of snapshots that a node saves at once. Each occupies a
+// CPU core and keeps a version of the state in memory.
 const MaxConcurrentSaves = 4
 
-// Snapshots is what the API needs of a *cluster.Backups; see there for the contracts.
+// Snapshots is the subset of [cluster.Backups] that the API uses. The methods are documented there.
 type Snapshots interface {
 	Save(ctx context.Context, w io.Writer) (index uint64, err error)
 	Restore(ctx context.Context, actor cluster.Actor, r io.Reader, opts cluster.RestoreOptions) (index uint64, err error)
@@ -29,8 +31,8 @@ type Snapshots interface {
 
 var _ Snapshots = (*cluster.Backups)(nil)
 
-// Backups remembers when a backup was last saved, and the oldest version of the key-encryption key that it needs. Both are zero if
-// that is not known.
+// A BackupHistory remembers when the last backup was saved, and the oldest version of the
+// key-encryption key that the backup needs. LastBackup returns zero values if no backup is known.
 type BackupHistory interface {
 	RecordBackup(at time.Time, kekVersion uint16) error
 	LastBackup() (at time.Time, kekVersion uint16)
@@ -92,7 +94,8 @@ func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
 	if _, err := h.Snapshots.Save(r.Context(), out); err != nil {
 		h.Logger.Error("a snapshot was not saved", "error", err)
 		if out.Status != 0 {
-			panic(http.ErrAbortHandler) // cut it: it must not look whole
+			// Abort the response, so that it does not look complete.
+			panic(http.ErrAbortHandler)
 		}
 		w.Header().Del("Content-Disposition")
 		h.writeError(w, err)
@@ -111,7 +114,8 @@ func (h *API) restoreSnapshot(w http.ResponseWriter, r *http.Request) {
 	}
 	if err != nil {
 		h.Logger.Error("a snapshot was not restored", "error", err)
-		io.Copy(io.Discard, body) // many clients read no reply before they have sent all
+		// Many clients read the response only after they have sent the whole body.
+		io.Copy(io.Discard, body)
 		h.writeError(w, toRestoreError(err))
 		return
 	}
@@ -119,8 +123,8 @@ func (h *API) restoreSnapshot(w http.ResponseWriter, r *http.Request) {
 	request.WriteJSON(w, http.StatusOK, h.viewCluster(r.Context()).Body)
 }
 
-// lead takes leadership, because only the leader restores and any node takes the
-// request.
+// acquireLeadership makes this node the leader. Any node accepts a restore request, but only the
+// leader can carry it out.
 func (h *API) acquireLeadership(ctx context.Context) error {
 	id := h.NodeID
 	if id == "" || h.Node.Leader() == id {
@@ -143,14 +147,14 @@ func (h *API) acquireLeadership(ctx context.Context) error {
 	return nil
 }
 
-// How long a hand-over of leadership may take, and how often it is looked for.
+// These are how long acquireLeadership waits for the transfer, and how often it checks the result.
 const (
 	leadershipTimeout      = 10 * time.Second
 	leadershipPollInterval = 20 * time.Millisecond
 )
 
-// unrestored is why a snapshot was not restored: a bad image is the caller's to
-// fix, and the words say how.
+// toRestoreError converts the error of a failed restore to an API error. An invalid snapshot is a
+// client error, and the message tells the caller how to fix it.
 func toRestoreError(err error) error {
 	var tooLarge *http.MaxBytesError
 	switch {
@@ -164,7 +168,8 @@ func toRestoreError(err error) error {
 	return request.Invalid("", "the snapshot was not restored, nothing was changed: %s", err)
 }
 
-// failed answers an error outside huma.
+// writeError writes an error response for a handler that bypasses Huma. It logs an internal error
+// and hides its details from the client.
 func (h *API) writeError(w http.ResponseWriter, err error) {
 	if p := request.AsError(err); p != nil {
 		p.Write(w)

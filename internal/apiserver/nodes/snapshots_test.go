@@ -9,7 +9,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// A backup that was begun does not count as saved.
+// Downloading a snapshot does not count as a backup until the client confirms that it is stored.
 func TestBackupIsRecordedOnlyWhenConfirmed(t *testing.T) {
 	env := servertest.New(t)
 	history := &fakeBackupHistory{}
