@@ -21,35 +21,35 @@ func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {
 		t.Helper()
 		resp := env.Do("POST", "/v1/cluster/kek", `{"version":2,"reason":"an operator left"}`)
 		if resp.Code != status || !strings.Contains(resp.Body.String(), wantText) {
-			t.Errorf("%d %s, want %d and %q", resp.Code, resp.Body, status, wantText)
+			t.Errorf("POST /v1/cluster/kek = %d %s, want %d and %q", resp.Code, resp.Body, status, wantText)
 		}
 	}
 	rotate(http.StatusConflict, "node-2 does not hold version 2")
 	env.Members[1].KEKVersions = []uint16{1, 2}
 	rotate(http.StatusConflict, "node-3 does not answer")
 	if env.State().KEKVersion() != 0 {
-		t.Error("a refusal chose a version")
+		t.Error("a rejected rotation changed the KEK version")
 	}
 	env.Members = env.Members[:2]
 	rotate(http.StatusOK, `"left":2`)
 	got := servertest.Decode[api.KEKStatus](env, env.MustDo(http.StatusOK, "GET", "/v1/cluster/kek", ""))
 	if got.Version != 2 || got.KeysByVersion["1"] != 2 || got.Remaining != 2 || len(got.Nodes) != 2 {
-		t.Errorf("%+v", got)
+		t.Errorf("KEK status = %+v, want version 2, 2 keys left under version 1, and 2 nodes", got)
 	}
 	if resp := env.As("read", "POST", "/v1/cluster/kek", `{"version":2}`); resp.Code != http.StatusForbidden {
-		t.Errorf("a reader rotates: %d", resp.Code)
+		t.Errorf("rotation with scope read = %d, want 403", resp.Code)
 	}
 	if resp := env.Do("POST", "/v1/cluster/kek", `{"version":0}`); resp.Code != http.StatusUnprocessableEntity {
-		t.Errorf("version 0: %d", resp.Code)
+		t.Errorf("rotation to version 0 = %d, want 422", resp.Code)
 	}
 	if resp := env.Do("POST", "/v1/cluster/kek", `{"version":70000}`); resp.Code != http.StatusUnprocessableEntity {
-		t.Errorf("a version that is none: %d", resp.Code)
+		t.Errorf("rotation to version 70000 = %d, want 422", resp.Code)
 	}
 	var last audit.Event
 	for e := range env.State().AuditLog().EventsAfter(0) {
 		last = *e
 	}
 	if last.Type != "cluster.kek_changed" || last.Reason != "an operator left" {
-		t.Errorf("the audit ends with %+v", last)
+		t.Errorf("last audit event = %+v, want cluster.kek_changed with the reason", last)
 	}
 }

@@ -296,7 +296,7 @@ func (h *API) removeNode(ctx context.Context, in *struct {
 // locally.
 func (h *API) recordEvent(ctx context.Context, reason string, event state.RecordClusterEvent) {
 	if _, _, err := h.Propose(ctx, reason, event); err != nil {
-		h.Logger.Error("a change is not in the audit", "by", request.FromContext(ctx).Caller.ID, "event", event.Event, "peer", event.Node, "reason", reason)
+		h.Logger.Error("cannot record change in audit log", "by", request.FromContext(ctx).Caller.ID, "event", event.Event, "peer", event.Node, "reason", reason)
 	}
 }
 

@@ -18,21 +18,21 @@ func TestListAddAndRemoveMembers(t *testing.T) {
 	env := servertest.New(t)
 	c := servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "GET", "/v1/cluster", ""))
 	if c.Leader != "node-1" || len(c.Nodes) != 1 || !reflect.DeepEqual(c.Nodes[0], api.Member{ID: "node-1", Address: "127.0.0.1:7301", Voter: true, Leader: true, Serving: true, AppliedIndex: 7, Healthy: true, Joining: false, MarkedDown: nil}) || !c.Settings.VerificationDisabled || c.Settings.Brand != "k" {
-		t.Errorf("%+v", c)
+		t.Errorf("cluster = %+v, want node-1 as its only member and leader, and the initial settings", c)
 	}
 	c = servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "POST", "/v1/cluster/nodes", `{"id":"node-2","address":"192.0.2.12:7301"}`))
 	if len(c.Nodes) != 2 || c.Nodes[1].ID != "node-2" || c.Nodes[1].Voter {
-		t.Errorf("%+v", c)
+		t.Errorf("cluster after adding node-2 = %+v, want node-2 as a nonvoter", c)
 	}
 	c = servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "DELETE", "/v1/cluster/nodes/node-2", ""))
 	if len(c.Nodes) != 1 {
-		t.Errorf("%+v", c)
+		t.Errorf("cluster after removing node-2 = %+v, want one member", c)
 	}
 	if resp := env.Do("DELETE", "/v1/cluster/nodes/node-1", ""); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "last voter") {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("remove the last voter = %d %s, want 409", resp.Code, resp.Body)
 	}
 	if resp := env.Do("POST", "/v1/cluster/leader", ""); resp.Code != http.StatusServiceUnavailable || resp.Problem.Code != "no_leader" {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("transfer leadership without another voter = %d %s, want 503 no_leader", resp.Code, resp.Body)
 	}
 }
 
@@ -41,7 +41,7 @@ func TestInvitationTTLIsAtMostOneWeek(t *testing.T) {
 	for ttl, want := range map[string]int{"": 201, "1s": 201, "168h": 201, "168h0m1s": 422, "999ms": 422, "-1h": 422, "soon": 422} {
 		resp := env.Do("POST", "/v1/cluster/invitations", `{"id":"node-4","address":"192.0.2.14:7301","life":"`+ttl+`"}`)
 		if resp.Code != want || want == 422 && resp.Problem.Field != "life" {
-			t.Errorf("%q: %d %s", ttl, resp.Code, resp.Body)
+			t.Errorf("invitation with lifetime %q = %d %s, want %d", ttl, resp.Code, resp.Body, want)
 		}
 	}
 }
@@ -57,12 +57,12 @@ func TestInvitationDefaultsNodeIDAndPort(t *testing.T) {
 	} {
 		created := servertest.Decode[api.CreatedInvitation](env, env.MustDo(http.StatusCreated, "POST", "/v1/cluster/invitations", body))
 		if created.ID != want || created.AlreadyMember != (want == "node-1") || created.Peer != "127.0.0.1:7301" || created.IncludesKEK || env.KEKShared {
-			t.Errorf("%s: %+v", body, created)
+			t.Errorf("invitation for %s = %+v, want ID %s, peer 127.0.0.1:7301 and no KEK", body, created, want)
 		}
 	}
 	for _, address := range []string{"", "node-2", "https://192.0.2.12", "0.0.0.0"} {
 		if resp := env.Do("POST", "/v1/cluster/invitations", `{"address":"`+address+`"}`); resp.Code != 422 || resp.Problem.Field != "address" {
-			t.Errorf("%q: %d %s", address, resp.Code, resp.Body)
+			t.Errorf("invitation for address %q = %d %s, want 422 for field address", address, resp.Code, resp.Body)
 		}
 	}
 }
@@ -75,7 +75,7 @@ func TestInvitationValidatesAPIHosts(t *testing.T) {
 	} {
 		resp := env.Do("POST", "/v1/cluster/invitations", `{"id":"node-4","address":"192.0.2.14:7301","api":["10.0.0.15","`+host+`"]}`)
 		if resp.Code != want || want == 422 && resp.Problem.Field != "api[1]" {
-			t.Errorf("%q: %d %s", host, resp.Code, resp.Body)
+			t.Errorf("invitation with API host %q = %d %s, want %d", host, resp.Code, resp.Body, want)
 		}
 	}
 }
@@ -85,7 +85,7 @@ func TestSnapshotSavesAndRestores(t *testing.T) {
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	saved := env.MustDo(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
 	if saved.Header().Get("Content-Type") != "application/octet-stream" || saved.Body.Len() == 0 {
-		t.Fatalf("%v", saved.Header())
+		t.Fatalf("snapshot response has header %v, want application/octet-stream and a nonempty body", saved.Header())
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test", "")
 	env.IsFollower = true // a follower must accept the request too
@@ -100,7 +100,7 @@ func TestSnapshotSavesAndRestores(t *testing.T) {
 	for event = range env.State().AuditLog().EventsAfter(head) {
 	}
 	if event == nil || event.Type != "cluster.restored" || event.Seq != head+1 {
-		t.Fatalf("%+v", event)
+		t.Fatalf("last event = %+v, want cluster.restored with seq %d", event, head+1)
 	}
 	want, _, _ = want.Apply(event.Index, []state.Entry{{
 		At: env.ClusterTime, Actor: event.Actor, Source: event.Source, Command: state.RecordClusterEvent{Event: "cluster.restored"},
@@ -108,7 +108,7 @@ func TestSnapshotSavesAndRestores(t *testing.T) {
 	got := env.Snapshot()
 	env.CurrentState = want
 	if string(got) != string(env.Snapshot()) {
-		t.Error("the state is another one")
+		t.Error("restored state differs from the saved state")
 	}
 }
 
@@ -122,7 +122,7 @@ func TestMembershipChangesAreAudited(t *testing.T) {
 		got = append(got, e.Type+" "+string(e.Data)+" "+e.Reason)
 	}
 	if len(got) != 2 || got[0] != `node.added {"id":"node-2","address":"192.0.2.2:7300"} growth` || got[1] != `node.removed {"id":"node-2"} broken` {
-		t.Errorf("%q", got)
+		t.Errorf("audit events = %q, want node.added and node.removed with their reasons", got)
 	}
 }
 
@@ -132,11 +132,11 @@ func TestFailedSnapshotAbortsResponse(t *testing.T) {
 	env.FailReads = true
 	defer func() {
 		if recover() != http.ErrAbortHandler {
-			t.Error("the connection was not cut")
+			t.Error("handler did not panic with http.ErrAbortHandler")
 		}
 	}()
 	env.Do("GET", "/v1/cluster/snapshot", "")
-	t.Error("the reply ended as if it were whole")
+	t.Error("response ended normally, want it aborted")
 }
 
 func TestMarkNodeDownAndUp(t *testing.T) {
@@ -148,7 +148,7 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 		node, action, _ := strings.Cut(path, "/")
 		resp := env.Do("PATCH", "/v1/cluster/nodes/"+node+"?"+reason, fmt.Sprintf(`{"off":%t}`, action == "off"))
 		if resp.Code != status || !strings.Contains(resp.Body.String(), wantText) {
-			t.Errorf("%s: %d %s, want %d and %q", path, resp.Code, resp.Body, status, wantText)
+			t.Errorf("PATCH %s = %d %s, want %d and %q", path, resp.Code, resp.Body, status, wantText)
 		}
 		return resp
 	}
@@ -156,21 +156,21 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	patchNode("node-2/off?reason=+", 422, `"reason"`)
 	patchNode("node-9/off?reason=dead", 404, "no node")
 	if resp := env.As("read", "PATCH", "/v1/cluster/nodes/node-2", `{"off":false}`); resp.Code != http.StatusForbidden {
-		t.Errorf("a reader: %d", resp.Code)
+		t.Errorf("PATCH with scope read = %d, want 403", resp.Code)
 	}
 	if len(env.State().Nodes().DownNodes()) != 0 {
-		t.Fatal("a refusal declared a node off")
+		t.Fatal("a rejected request marked a node down")
 	}
 	c := servertest.Decode[api.Cluster](env, patchNode("node-2/off?reason=its+host+is+dead", 200, ""))
 	if mark := c.Nodes[1].MarkedDown; mark == nil || mark.Reason != "its host is dead" || mark.Since.IsZero() || c.Nodes[0].MarkedDown != nil {
-		t.Errorf("%+v", c.Nodes)
+		t.Errorf("nodes = %+v, want only node-2 marked down, with the reason and a time", c.Nodes)
 	}
 	var last audit.Event
 	for e := range env.State().AuditLog().EventsAfter(0) {
 		last = *e
 	}
 	if last.Type != "node.off" || string(last.Data) != `{"id":"node-2","undo":{"method":"PATCH","path":"/v1/cluster/nodes/node-2","body":{"off":false}}}` || last.Reason != "its host is dead" {
-		t.Errorf("the audit ends with %+v", last)
+		t.Errorf("last audit event = %+v, want node.off with the reason and an undo request", last)
 	}
 	patchNode("node-1/off?reason=dead", 409, "the only serving node")
 	patchNode("node-2/on", 409, "does not answer")
@@ -178,6 +178,6 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	patchNode("node-2/on", 409, "is at index 0 of")
 	env.Members[1].AppliedIndex = env.State().Index()
 	if c := servertest.Decode[api.Cluster](env, patchNode("node-2/on", 200, "")); c.Nodes[1].MarkedDown != nil {
-		t.Errorf("%+v", c.Nodes[1])
+		t.Errorf("node-2 = %+v, want it no longer marked down", c.Nodes[1])
 	}
 }

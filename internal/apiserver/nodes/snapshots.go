@@ -87,12 +87,12 @@ func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer h.SnapshotSlots.Release(caller.ID, 1)
-	h.Logger.Info("saving a snapshot of all there is", "token", caller.ID, "from", caller.Source)
+	h.Logger.Info("saving snapshot of the cluster state", "token", caller.ID, "from", caller.Source)
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Disposition", `attachment; filename="authd.snapshot"`)
 	out := w.(*request.StatusWriter)
 	if _, err := h.Snapshots.Save(r.Context(), out); err != nil {
-		h.Logger.Error("a snapshot was not saved", "error", err)
+		h.Logger.Error("cannot save snapshot", "error", err)
 		if out.Status != 0 {
 			// Abort the response, so that it does not look complete.
 			panic(http.ErrAbortHandler)
@@ -113,7 +113,7 @@ func (h *API) restoreSnapshot(w http.ResponseWriter, r *http.Request) {
 		index, err = h.Snapshots.Restore(r.Context(), actor, body, opts)
 	}
 	if err != nil {
-		h.Logger.Error("a snapshot was not restored", "error", err)
+		h.Logger.Error("cannot restore snapshot", "error", err)
 		// Many clients read the response only after they have sent the whole body.
 		io.Copy(io.Discard, body)
 		h.writeError(w, toRestoreError(err))
@@ -131,7 +131,7 @@ func (h *API) acquireLeadership(ctx context.Context) error {
 		return nil
 	}
 	if err := h.Members.TransferLeadership(ctx, id); err != nil {
-		return fmt.Errorf("this node does not lead and cannot: ask node %s: %w", h.Node.Leader(), err)
+		return fmt.Errorf("this node is not the leader and cannot take over; send the request to node %s: %w", h.Node.Leader(), err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, leadershipTimeout)
 	defer cancel()
@@ -140,7 +140,7 @@ func (h *API) acquireLeadership(ctx context.Context) error {
 	for h.Node.Leader() != id {
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("taking leadership: %w", cluster.ErrNoLeader)
+			return fmt.Errorf("acquire leadership: %w", cluster.ErrNoLeader)
 		case <-tick.C:
 		}
 	}
@@ -175,6 +175,6 @@ func (h *API) writeError(w http.ResponseWriter, err error) {
 		p.Write(w)
 		return
 	}
-	h.Logger.Error("a request was not carried out", "error", fmt.Sprint(err))
+	h.Logger.Error("request failed", "error", fmt.Sprint(err))
 	request.InternalServerError().Write(w)
 }

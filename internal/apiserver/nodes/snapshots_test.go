@@ -16,10 +16,10 @@ func TestBackupIsRecordedOnlyWhenConfirmed(t *testing.T) {
 	env.Configure(func(c *apiserver.Config) { c.BackupHistory = history })
 	env.MustDo(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
 	if !history.savedAt.IsZero() {
-		t.Errorf("saved at %s before anybody has it on a disk", history.savedAt)
+		t.Errorf("backup time before confirmation = %s, want zero", history.savedAt)
 	}
 	if resp := env.As("backup", "POST", "/v1/cluster/snapshot/saved", ""); resp.Code != http.StatusNoContent || !history.savedAt.Equal(env.Now) {
-		t.Errorf("%d %s, saved at %s", resp.Code, resp.Body, history.savedAt)
+		t.Errorf("confirm backup = %d %s with backup time %s, want 204 and the current time", resp.Code, resp.Body, history.savedAt)
 	}
 }
 
