@@ -8,9 +8,9 @@ import (
 )
 
 // house is an API with its replica, and what the tests here do with it.
-type house struct{ *servertest.Env }
+type testEnv struct{ *servertest.Env }
 
-func newHouse(t *testing.T, changes ...func(*apiserver.Config)) *house {
+func newTestEnv(t *testing.T, options ...func(*apiserver.Config)) *testEnv {
 	t.Helper()
-	return &house{servertest.New(t, changes...)}
+	return &testEnv{servertest.New(t, options...)}
 }

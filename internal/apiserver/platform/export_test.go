@@ -2,8 +2,8 @@ package platform
 
 // What the tests outside this package see of its inside.
 const (
-	MaxOutsiders     = maxOutsiders
-	SecondaryKeySize = secondaryKeySize
+	MaxDomainsInWarning = maxDomainsInWarning
+	SecondaryKeySize    = secondaryKeySize
 )
 
-var Contact = contact
+var ParseContact = parseContact

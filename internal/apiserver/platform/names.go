@@ -18,43 +18,43 @@ import (
 
 // holder is whose records they are: a platform zone or a delegated domain. Both have the
 // same calls.
-type holder struct {
-	apex    zone.Name
-	domain  state.ID // of the domain
-	records []zone.RRset
-	served  func() []zone.RRset
+type recordContainer struct {
+	apex         zone.Name
+	domain       state.ID // of the domain
+	records      []zone.RRset
+	servedRRsets func() []zone.RRset
 }
 
 // holding is the part of a path that names a holder.
-type holding interface {
-	holder(r *request.Request, m state.State) (holder, error)
+type containerPath interface {
+	findContainer(r *request.Request, st state.State) (recordContainer, error)
 }
 
-func (in ZonePath) holder(_ *request.Request, m state.State) (holder, error) {
-	p, err := findZone(m, in.Zone)
+func (in ZonePath) findContainer(_ *request.Request, st state.State) (recordContainer, error) {
+	p, err := findZone(st, in.Zone)
 	if err != nil {
-		return holder{}, err
+		return recordContainer{}, err
 	}
-	return holder{apex: p.Apex, records: p.Records, served: p.ServedRRsets}, nil
+	return recordContainer{apex: p.Apex, records: p.Records, servedRRsets: p.ServedRRsets}, nil
 }
 
 // ofDomain is the path of a domain.
-type ofDomain request.DomainPath
+type domainContainerPath request.DomainPath
 
-func (in ofDomain) holder(r *request.Request, m state.State) (holder, error) {
-	d, err := request.FindDomain(m, r.Caller, in.Domain)
+func (in domainContainerPath) findContainer(r *request.Request, st state.State) (recordContainer, error) {
+	d, err := request.FindDomain(st, r.Caller, in.Domain)
 	if err != nil {
-		return holder{}, err
+		return recordContainer{}, err
 	}
-	return holder{apex: d.Name, domain: d.ID, records: d.Records, served: func() []zone.RRset { return m.ServedRRsets(d) }}, nil
+	return recordContainer{apex: d.Name, domain: d.ID, records: d.Records, servedRRsets: func() []zone.RRset { return st.ServedRRsets(d) }}, nil
 }
 
 // in gives the fields by which a command names the holder.
-func (o holder) in() (zone.Name, state.ID) {
-	if o.domain != (state.ID{}) {
-		return "", o.domain
+func (c recordContainer) commandTarget() (zone.Name, state.ID) {
+	if c.domain != (state.ID{}) {
+		return "", c.domain
 	}
-	return o.apex, o.domain
+	return c.apex, c.domain
 }
 
 const batchDoc = "Applies all items or none. If one item is rejected, the problem's field names it, as in items[2].ttl."
@@ -91,42 +91,42 @@ type (
 	}
 )
 
-func (h *records) registerZone(to *request.Routes, path string) {
+func (h *recordHandler) registerZoneRoutes(routes *request.Routes, path string) {
 	op := func(method, path, id, summary, doc string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Platform"}, Summary: summary, Description: doc}
 	}
-	record := path + "/{name}/{type}"
-	request.Register(to, op(http.MethodGet, path, "list-zone-records", "List the operator's records of a platform zone", ""), request.AccessRead, func(ctx context.Context, in *struct {
+	recordPath := path + "/{name}/{type}"
+	request.Register(routes, op(http.MethodGet, path, "list-zone-records", "List the operator's records of a platform zone", ""), request.AccessRead, func(ctx context.Context, in *struct {
 		ZonePath
 		ListRecordsParams
 	}) (*recordsReply, error) {
 		return listRecords(ctx, in.ZonePath, in.ListRecordsParams)
 	})
-	request.Register(to, op(http.MethodPatch, path, "change-zone-records", "Set several RRsets of a platform zone in one step, and remove those without values", batchDoc), request.AccessAdmin, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPatch, path, "change-zone-records", "Set several RRsets of a platform zone in one step, and remove those without values", batchDoc), request.AccessAdmin, func(ctx context.Context, in *struct {
 		ZonePath
 		ChangeRecordsParams
 	}) (*recordsReply, error) {
 		return h.changeRecords(ctx, in.ZonePath, in.ChangeRecordsParams)
 	})
-	request.Register(to, op(http.MethodPut, record, "put-zone-record", "Set an RRset of a platform zone", ""), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPut, recordPath, "put-zone-record", "Set an RRset of a platform zone", ""), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		ZonePath
 		PutRecordParams
 	}) (*recordReply, error) {
 		return h.putRecord(ctx, in.ZonePath, in.PutRecordParams)
 	})
-	request.Register(to, op(http.MethodDelete, record, "drop-zone-record", "Remove an RRset of a platform zone", ""), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodDelete, recordPath, "drop-zone-record", "Remove an RRset of a platform zone", ""), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		ZonePath
 		DeleteRecordParams
 	}) (*struct{}, error) {
-		return nil, h.dropRecord(ctx, in.ZonePath, in.DeleteRecordParams)
+		return nil, h.deleteRecord(ctx, in.ZonePath, in.DeleteRecordParams)
 	})
-	request.Register(to, op(http.MethodGet, record, "show-zone-record", "Show an RRset of a platform zone", ""), request.AccessRead, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodGet, recordPath, "show-zone-record", "Show an RRset of a platform zone", ""), request.AccessRead, func(ctx context.Context, in *struct {
 		ZonePath
 		RecordPath
 	}) (*recordReply, error) {
 		return showRecord(ctx, request.FromContext(ctx).State, in.ZonePath, in.RecordPath)
 	})
-	request.Register(to, op(http.MethodPatch, record, "change-zone-record", "Add and remove single values of an RRset of a platform zone", changeDoc), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPatch, recordPath, "change-zone-record", "Add and remove single values of an RRset of a platform zone", changeDoc), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		ZonePath
 		ChangeRecordParams
 	}) (*recordReply, error) {
@@ -136,76 +136,76 @@ func (h *records) registerZone(to *request.Routes, path string) {
 
 // registerDomain adds the routes for a domain's extra records. Any record in a delegated zone may
 // let its author pass DMARC as the customer, so the scope app can only read them.
-func (h *records) registerDomain(to *request.Routes, path string) {
+func (h *recordHandler) registerDomainRoutes(routes *request.Routes, path string) {
 	op := func(method, path, id, summary, doc string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Domains"}, Summary: summary, Description: doc}
 	}
-	record := path + "/{name}/{type}"
-	request.Register(to, op(http.MethodGet, path, "list-domain-records", "List the extra records of a domain", ""), request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
+	recordPath := path + "/{name}/{type}"
+	request.Register(routes, op(http.MethodGet, path, "list-domain-records", "List the extra records of a domain", ""), request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ListRecordsParams
 	}) (*recordsReply, error) {
-		return listRecords(ctx, ofDomain(in.DomainPath), in.ListRecordsParams)
+		return listRecords(ctx, domainContainerPath(in.DomainPath), in.ListRecordsParams)
 	})
-	request.Register(to, op(http.MethodPatch, path, "change-domain-records", "Set several extra RRsets of a delegated domain in one step, and remove those without values", batchDoc), request.AccessOwnTenant, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPatch, path, "change-domain-records", "Set several extra RRsets of a delegated domain in one step, and remove those without values", batchDoc), request.AccessOwnTenant, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ChangeRecordsParams
 	}) (*recordsReply, error) {
-		return h.changeRecords(ctx, ofDomain(in.DomainPath), in.ChangeRecordsParams)
+		return h.changeRecords(ctx, domainContainerPath(in.DomainPath), in.ChangeRecordsParams)
 	})
-	request.Register(to, op(http.MethodPut, record, "put-domain-record", "Set an extra RRset of a delegated domain", "Names that authd manages are reserved; NS needs scope admin."), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPut, recordPath, "put-domain-record", "Set an extra RRset of a delegated domain", "Names that authd manages are reserved; NS needs scope admin."), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		request.DomainPath
 		PutRecordParams
 	}) (*recordReply, error) {
-		return h.putRecord(ctx, ofDomain(in.DomainPath), in.PutRecordParams)
+		return h.putRecord(ctx, domainContainerPath(in.DomainPath), in.PutRecordParams)
 	})
-	request.Register(to, op(http.MethodDelete, record, "drop-domain-record", "Remove an extra RRset of a domain", ""), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodDelete, recordPath, "drop-domain-record", "Remove an extra RRset of a domain", ""), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		request.DomainPath
 		DeleteRecordParams
 	}) (*struct{}, error) {
-		return nil, h.dropRecord(ctx, ofDomain(in.DomainPath), in.DeleteRecordParams)
+		return nil, h.deleteRecord(ctx, domainContainerPath(in.DomainPath), in.DeleteRecordParams)
 	})
-	request.Register(to, op(http.MethodGet, record, "show-domain-record", "Show an extra RRset of a domain", ""), request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodGet, recordPath, "show-domain-record", "Show an extra RRset of a domain", ""), request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
 		request.DomainPath
 		RecordPath
 	}) (*recordReply, error) {
-		return showRecord(ctx, request.FromContext(ctx).State, ofDomain(in.DomainPath), in.RecordPath)
+		return showRecord(ctx, request.FromContext(ctx).State, domainContainerPath(in.DomainPath), in.RecordPath)
 	})
-	request.Register(to, op(http.MethodPatch, record, "change-domain-record", "Add and remove single values of an extra RRset of a delegated domain", changeDoc), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
+	request.Register(routes, op(http.MethodPatch, recordPath, "change-domain-record", "Add and remove single values of an extra RRset of a delegated domain", changeDoc), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		request.DomainPath
 		ChangeRecordParams
 	}) (*recordReply, error) {
-		return h.changeRecord(ctx, ofDomain(in.DomainPath), in.ChangeRecordParams)
+		return h.changeRecord(ctx, domainContainerPath(in.DomainPath), in.ChangeRecordParams)
 	})
 }
 
-func showRecord(ctx context.Context, m state.State, of holding, in RecordPath) (*recordReply, error) {
-	o, err := of.holder(request.FromContext(ctx), m)
+func showRecord(ctx context.Context, st state.State, path containerPath, in RecordPath) (*recordReply, error) {
+	container, err := path.findContainer(request.FromContext(ctx), st)
 	if err != nil {
 		return nil, err
 	}
-	like, err := in.ParseRRset(o.apex, nil)
+	target, err := in.ParseRRset(container.apex, nil)
 	if err != nil {
 		return nil, err
 	}
-	for _, s := range o.records {
-		if s.Owner == like.Owner && s.Type == like.Type {
-			return recordOf(s, o.apex), nil
+	for _, s := range container.records {
+		if s.Owner == target.Owner && s.Type == target.Type {
+			return newRecordReply(s, container.apex), nil
 		}
 	}
-	return nil, noRecord(like, o.apex)
+	return nil, recordNotFound(target, container.apex)
 }
 
-func recordOf(s zone.RRset, apex zone.Name) *recordReply {
+func newRecordReply(s zone.RRset, apex zone.Name) *recordReply {
 	return &recordReply{request.FormatETag(apply.RRsetETag([]zone.RRset{s}, s.Owner, s.Type)), viewRecord(s, apex)}
 }
 
-func (h *records) changeRecord(ctx context.Context, of holding, in ChangeRecordParams) (*recordReply, error) {
-	o, err := of.holder(request.FromContext(ctx), request.FromContext(ctx).State)
+func (h *recordHandler) changeRecord(ctx context.Context, path containerPath, in ChangeRecordParams) (*recordReply, error) {
+	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return nil, err
 	}
-	command, err := in.read(o)
+	command, err := in.buildCommand(container)
 	if err != nil {
 		return nil, err
 	}
@@ -213,9 +213,9 @@ func (h *records) changeRecord(ctx context.Context, of holding, in ChangeRecordP
 	if err != nil {
 		return nil, err
 	}
-	out, err := showRecord(ctx, h.Replica.State(), of, in.RecordPath)
+	out, err := showRecord(ctx, h.Replica.State(), path, in.RecordPath)
 	if err != nil { // its last value went, now or since
-		out = &recordReply{Body: viewRecord(command.Sets[0], o.apex)}
+		out = &recordReply{Body: viewRecord(command.Sets[0], container.apex)}
 		out.Body.TTL, out.Body.Values = 0, []string{}
 	}
 	out.ETag = request.FormatETag(result.ETag)
@@ -223,25 +223,25 @@ func (h *records) changeRecord(ctx context.Context, of holding, in ChangeRecordP
 }
 
 // read makes the command of a PATCH.
-func (in ChangeRecordParams) read(o holder) (c state.SetRecords, err error) {
+func (in ChangeRecordParams) buildCommand(container recordContainer) (c state.SetRecords, err error) {
 	body := in.Body
 	if len(body.Add)+len(body.Remove) == 0 && body.TTL == 0 {
 		return c, request.Invalid("add", "nothing to change: give values to add, values to remove, or a ttl")
 	}
-	set, err := in.RecordPath.ParseRRset(o.apex, nil)
+	set, err := in.RecordPath.ParseRRset(container.apex, nil)
 	if err != nil {
 		return c, err
 	}
-	c.Apex, c.Domain = o.in()
+	c.Apex, c.Domain = container.commandTarget()
 	c.Replace, set.TTL = state.ReplaceListedValues, body.TTL
-	if set.Data, err = in.values(o.apex, "add", body.Add); err != nil {
+	if set.Data, err = in.parseValues(container.apex, "add", body.Add); err != nil {
 		return c, err
 	}
-	if c.Remove, err = in.values(o.apex, "remove", body.Remove); err != nil {
+	if c.Remove, err = in.parseValues(container.apex, "remove", body.Remove); err != nil {
 		return c, err
 	}
 	for _, data := range set.Data {
-		if slices.ContainsFunc(c.Remove, func(gone []byte) bool { return string(gone) == string(data) }) {
+		if slices.ContainsFunc(c.Remove, func(removed []byte) bool { return string(removed) == string(data) }) {
 			return c, request.Invalid("remove", "a value is to be added and removed at once: say which")
 		}
 	}
@@ -250,18 +250,18 @@ func (in ChangeRecordParams) read(o holder) (c state.SetRecords, err error) {
 }
 
 // values reads values of the path's type; field names them.
-func (in RecordPath) values(apex zone.Name, field string, texts []string) ([][]byte, error) {
+func (in RecordPath) parseValues(apex zone.Name, field string, texts []string) ([][]byte, error) {
 	if len(texts) == 0 {
 		return nil, nil
 	}
 	set, err := in.ParseRRset(apex, &api.RecordSpec{TTL: zone.MinTTL, Values: texts})
-	return set.Data, within(field, "values", err)
+	return set.Data, renameErrorField(field, "values", err)
 }
 
 // within renames the field of a problem: a part of the body was read as a body of its own.
-func within(field, was string, err error) error {
-	if p, ok := errors.AsType[*request.Error](err); ok && strings.HasPrefix(p.Field, was) {
-		p.Field = field + p.Field[len(was):]
+func renameErrorField(field, oldField string, err error) error {
+	if p, ok := errors.AsType[*request.Error](err); ok && strings.HasPrefix(p.Field, oldField) {
+		p.Field = field + p.Field[len(oldField):]
 	}
 	return err
 }

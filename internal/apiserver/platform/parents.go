@@ -18,24 +18,24 @@ import (
 )
 
 // parentTime is how long a check of a parent zone may take.
-const parentTime = 20 * time.Second
+const parentCheckTimeout = 20 * time.Second
 
-func (h *platformZones) registerParents(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *zoneHandler) registerParentRoutes(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "check-zone-parent", Method: http.MethodGet, Path: "/v1/zones/{zone}/parent", Tags: []string{"Platform"},
 		Summary:     "Compare a platform zone with what its parent zone delegates to",
 		Description: "The parent's own servers are asked now, which takes up to 20 seconds where they are silent. The leader checks every few minutes: GET /v1/wrong has what differs.",
 	}, request.AccessRead, func(ctx context.Context, in *ZonePath) (*struct{ Body api.ParentCheck }, error) {
-		m := request.FromContext(ctx).State
-		p, err := findZone(m, in.Zone)
+		st := request.FromContext(ctx).State
+		p, err := findZone(st, in.Zone)
 		if err != nil {
 			return nil, err
 		}
-		ctx, cancel := context.WithTimeout(ctx, parentTime)
+		ctx, cancel := context.WithTimeout(ctx, parentCheckTimeout)
 		defer cancel()
 		check := h.leader.CheckParent(ctx, p.Apex)
 		out := viewParentCheck(check)
-		if out.Want = parentOf(viewZone(m, p)); len(check.DS) > 0 {
+		if out.Want = expectedDelegation(viewZone(st, p)); len(check.DS) > 0 {
 			out.Want.Records = append(out.Want.Records, api.RRset{Name: p.Apex.String(), Type: "DS", TTL: zone.TTLNS, Values: check.DS})
 		}
 		if p.UnresolvableSince != 0 && out.Status == "same" {
@@ -46,18 +46,18 @@ func (h *platformZones) registerParents(to *request.Routes) {
 }
 
 // parentOf is what the parent of a platform zone should have.
-func parentOf(z api.Zone) api.ParentDelegation {
+func expectedDelegation(z api.Zone) api.ParentDelegation {
 	out := api.ParentDelegation{Zone: z.Zone, NS: z.NS, Records: []api.RRset{}}
 	ns := api.RRset{Name: z.Zone + ".", Type: zone.TypeNS.String(), TTL: zone.TTLNS}
 	var glue []api.RRset
 	for _, s := range z.NS {
 		ns.Values = append(ns.Values, s.Name)
-		for _, a := range s.Addresses {
-			kind := zone.TypeA
-			if strings.Contains(a, ":") {
-				kind = zone.TypeAAAA
+		for _, addr := range s.Addresses {
+			rrType := zone.TypeA
+			if strings.Contains(addr, ":") {
+				rrType = zone.TypeAAAA
 			}
-			glue = append(glue, api.RRset{Name: s.Name, Type: kind.String(), TTL: zone.TTLNameServer, Values: []string{a}})
+			glue = append(glue, api.RRset{Name: s.Name, Type: rrType.String(), TTL: zone.TTLNameServer, Values: []string{addr}})
 		}
 	}
 	if len(ns.Values) > 0 {

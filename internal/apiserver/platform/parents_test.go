@@ -15,10 +15,10 @@ import (
 	"authd/zone"
 )
 
-func TestPlatformZoneIsShownBesideItsParent(t *testing.T) {
-	h := newHouse(t)
+func TestCheckZoneParent(t *testing.T) {
+	env := newTestEnv(t)
 	ns1 := servertest.MustName("ns1.p-dns.test")
-	h.ParentCheck = leader.ParentCheck{
+	env.ParentCheck = leader.ParentCheck{
 		Parent: servertest.MustName("test"), Status: "differs", DS: []string{"1 13 2 BB"},
 		Servers: []zone.ParentServer{
 			{Server: "a.nic.test./192.0.2.11", NS: []zone.Name{ns1}, Glue: []zone.Glue{{Name: ns1, Address: netip.MustParseAddr("192.0.2.9")}}, DS: []string{"1 13 2 AA"}},
@@ -26,7 +26,7 @@ func TestPlatformZoneIsShownBesideItsParent(t *testing.T) {
 		},
 		Differences: []leader.ParentDifference{{Kind: "glue", Name: ns1, Message: "old", Remedy: "change it"}},
 	}
-	c := servertest.Decode[api.ParentCheck](h, h.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
+	c := servertest.Decode[api.ParentCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
 	if c.Zone != "p-dns.test" || c.Parent != "test" || c.Status != "differs" || len(c.Want.Records) < 2 || len(c.Servers) != 2 || c.Servers[1].UnknownReason == "" {
 		t.Errorf("%+v", c)
 	}
@@ -43,8 +43,8 @@ func TestPlatformZoneIsShownBesideItsParent(t *testing.T) {
 		t.Errorf("%+v", c.Differences)
 	}
 	// Past the server's write timeout the client would get a closed connection.
-	if most := time.Now().Add(listen.DefaultLimits().WriteTimeout); h.ParentCheckDeadline.IsZero() || !h.ParentCheckDeadline.Before(most) {
-		t.Errorf("a check may last until %v, a reply is possible until %v", h.ParentCheckDeadline, most)
+	if writeDeadline := time.Now().Add(listen.DefaultLimits().WriteTimeout); env.ParentCheckDeadline.IsZero() || !env.ParentCheckDeadline.Before(writeDeadline) {
+		t.Errorf("a check may last until %v, a reply is possible until %v", env.ParentCheckDeadline, writeDeadline)
 	}
-	h.MustDo(http.StatusNotFound, "GET", "/v1/zones/other.test/parent", "")
+	env.MustDo(http.StatusNotFound, "GET", "/v1/zones/other.test/parent", "")
 }

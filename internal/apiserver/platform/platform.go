@@ -32,22 +32,22 @@ type API struct {
 // Leader is what the platform needs of a *leader.Leader; see there for the contracts.
 type Leader interface {
 	CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck
-	CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (message []string)
+	CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string)
 	ListSecondaryStates(ctx context.Context) ([]leader.SecondaryState, bool)
 }
 
 // Secrets encrypts what the nodes share with secondaries.
 type Secrets interface {
 	OpenSecret(name string) ([]byte, error)
-	SealSecret(name string, plain []byte) (nodes.Secret, error)
+	SealSecret(name string, plaintext []byte) (nodes.Secret, error)
 }
 
 // Register adds the operations.
-func (h *API) Register(to *request.Routes) {
-	(&platformZones{h.Writer, h.Leader}).Register(to)
-	(&servers{h.Writer, h.Secrets, h.Leader.ListSecondaryStates, h.Leader.CheckParent, h.Leader.CheckServerAddresses}).Register(to)
-	(&records{h.Writer}).Register(to)
-	(&pools{h.Writer, h.ScanLimiter, h.CustomerDNS}).Register(to)
-	(&settings{h.Writer, h.CanDisableVerification, h.Leader.CheckParent, h.Leader.CheckServerAddresses}).Register(to)
-	(&tenants{h.Writer, h.Catalog}).Register(to)
+func (a *API) Register(routes *request.Routes) {
+	(&zoneHandler{a.Writer, a.Leader}).Register(routes)
+	(&serverHandler{a.Writer, a.Secrets, a.Leader.ListSecondaryStates, a.Leader.CheckParent, a.Leader.CheckServerAddresses}).Register(routes)
+	(&recordHandler{a.Writer}).Register(routes)
+	(&poolHandler{a.Writer, a.ScanLimiter, a.CustomerDNS}).Register(routes)
+	(&settingsHandler{a.Writer, a.CanDisableVerification, a.Leader.CheckParent, a.Leader.CheckServerAddresses}).Register(routes)
+	(&tenantHandler{a.Writer, a.Catalog}).Register(routes)
 }

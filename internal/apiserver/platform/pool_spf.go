@@ -15,31 +15,31 @@ import (
 )
 
 // spfTime is how long a change of a pool waits for the DNS of mail vendors.
-const spfTime = 8 * time.Second
+const spfCheckTimeout = 8 * time.Second
 
 // checkVendors refuses a pool whose SPF record receivers would reject because of the mail vendors in it: it needs too many
 // DNS look-ups, or points to a record that is not there. If nobody can be asked, there is only a warning. A vendor may change
 // its record at any time, so a pool's other fields can be changed without this check.
-func (h *pools) checkVendors(ctx context.Context, id string, spec platform.PoolSpec) (warnings []string, err error) {
-	m := request.FromContext(ctx).State
-	own, ok := m.PlatformConfig().SPFIncludeName(id)
-	if was, known := m.PlatformConfig().Pool(id); !ok || !spec.SPFIncludes || known && slices.Equal(was.SPF, spec.SPF) {
+func (h *poolHandler) checkSPFIncludes(ctx context.Context, id string, spec platform.PoolSpec) (warnings []string, err error) {
+	st := request.FromContext(ctx).State
+	includeName, ok := st.PlatformConfig().SPFIncludeName(id)
+	if old, known := st.PlatformConfig().Pool(id); !ok || !spec.SPFIncludes || known && slices.Equal(old.SPF, spec.SPF) {
 		return nil, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, spfTime)
+	ctx, cancel := context.WithTimeout(ctx, spfCheckTimeout)
 	defer cancel()
-	lookups, void := ownLookups(id, own, spec), 0
-	var most dnscheck.SPFCost
+	lookups, voidLookups := countOwnSPFLookups(id, includeName, spec), 0
+	var costliest dnscheck.SPFCost
 	for i, mechanism := range spec.SPF {
 		name, isInclude := strings.CutPrefix(mechanism, "include:")
 		n, err := zone.ParseHost(name)
 		if !isInclude || err != nil {
 			continue // the machine says what is wrong with it
 		}
-		if n.In(own) {
+		if n.In(includeName) {
 			return nil, request.Invalid(request.IndexedField("spf", i), "%s is this pool's own record", name)
 		}
-		cost := h.countSPF(ctx, n)
+		cost := h.countSPFLookups(ctx, n)
 		if cost.PermError != "" {
 			return nil, request.Invalid(request.IndexedField("spf", i), "receivers would reject the SPF record of this pool: %s", cost.PermError)
 		}
@@ -47,31 +47,31 @@ func (h *pools) checkVendors(ctx context.Context, id string, spec platform.PoolS
 			warnings = append(warnings, fmt.Sprintf("%s: authd does not know how many DNS look-ups %s costs receivers, which allow %d in total: %s",
 				request.IndexedField("spf", i), mechanism, dnscheck.MaxSPFLookups, cost.TempError))
 		}
-		lookups, void = lookups+cost.Lookups, void+cost.VoidLookups
-		if cost.Lookups > most.Lookups {
-			most = cost
+		lookups, voidLookups = lookups+cost.Lookups, voidLookups+cost.VoidLookups
+		if cost.Lookups > costliest.Lookups {
+			costliest = cost
 		}
 	}
 	if lookups > dnscheck.MaxSPFLookups {
 		return nil, request.Invalid("spf", "receivers need %d DNS look-ups or more for this SPF record, but allow only %d (RFC 7208 section 4.6.4). include:%s needs most of them, %d: "+
-			"write its addresses as ip4: and ip6:, or make a pool for each vendor", lookups, dnscheck.MaxSPFLookups, most.Include.Host(), most.Lookups)
+			"write its addresses as ip4: and ip6:, or make a pool for each vendor", lookups, dnscheck.MaxSPFLookups, costliest.Include.Host(), costliest.Lookups)
 	}
-	if void > dnscheck.MaxSPFVoidLookups {
-		return nil, request.Invalid("spf", "the vendors' SPF records name %d hosts that do not exist, and receivers allow %d (RFC 7208 section 4.6.4)", void, dnscheck.MaxSPFVoidLookups)
+	if voidLookups > dnscheck.MaxSPFVoidLookups {
+		return nil, request.Invalid("spf", "the vendors' SPF records name %d hosts that do not exist, and receivers allow %d (RFC 7208 section 4.6.4)", voidLookups, dnscheck.MaxSPFVoidLookups)
 	}
 	return warnings, nil
 }
 
-func (h *pools) countSPF(ctx context.Context, n zone.Name) dnscheck.SPFCost {
-	if h.customers == nil {
+func (h *poolHandler) countSPFLookups(ctx context.Context, n zone.Name) dnscheck.SPFCost {
+	if h.customerDNS == nil {
 		return dnscheck.SPFCost{Include: n, Lookups: 1, TempError: "this node cannot ask DNS"}
 	}
-	return dnscheck.CountSPFLookups(ctx, h.customers, dnsprobe.Requester{}, n)
+	return dnscheck.CountSPFLookups(ctx, h.customerDNS, dnsprobe.Requester{}, n)
 }
 
 // ownLookups are those for the parts of a long record, and one for customers who include the pool's record in their own.
-func ownLookups(id string, own zone.Name, spec platform.PoolSpec) int {
-	pool, err := zone.RenderPool(zone.PoolPlan{ID: id, SPF: spec.SPF, SPFAll: spec.SPFAll, IncludeBase: own})
+func countOwnSPFLookups(id string, includeName zone.Name, spec platform.PoolSpec) int {
+	pool, err := zone.RenderPool(zone.PoolPlan{ID: id, SPF: spec.SPF, SPFAll: spec.SPFAll, IncludeBase: includeName})
 	if err != nil {
 		return 1 // the machine refuses it
 	}

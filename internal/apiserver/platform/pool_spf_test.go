@@ -12,38 +12,38 @@ import (
 )
 
 // A pool may have the SPF record of a mail vendor, as long as receivers accept the whole record.
-func TestAPoolIncludesTheSPFRecordsOfVendors(t *testing.T) {
-	h := newHouse(t)
-	h.DNS.TXT = func(name string) []string {
+func TestPoolSPFIncludesAreChecked(t *testing.T) {
+	env := newTestEnv(t)
+	env.DNS.TXT = func(name string) []string {
 		return map[string][]string{
 			"amazonses.com": {"v=spf1 ip4:199.255.192.0/22 -all"},
 			"mailgun.org":   {"v=spf1 include:_spf.mailgun.org include:_spf.eu.mailgun.org -all"}, "_spf.mailgun.org": {"v=spf1 ip4:192.0.2.1 ~all"}, "_spf.eu.mailgun.org": {"v=spf1 ip4:192.0.2.2 ~all"},
 			"big.example": {"v=spf1 a mx:big.example a a a a ~all"},
 		}[name]
 	}
-	p := servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"mx":[{"preference":10,"host":"mx.example."}],"spf":["include:amazonses.com","ip4:192.0.2.0/24","include:MAILGUN.org."]}`))
+	p := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"mx":[{"preference":10,"host":"mx.example."}],"spf":["include:amazonses.com","ip4:192.0.2.0/24","include:MAILGUN.org."]}`))
 	if got := strings.Join(p.SPF, " "); got != "include:amazonses.com ip4:192.0.2.0/24 include:mailgun.org" || len(p.Warnings) > 0 {
 		t.Errorf("the pool has %q, and the warnings %q", got, p.Warnings)
 	}
-	for spf, words := range map[string][]string{
+	for spf, fragments := range map[string][]string{
 		// One for customers who include the pool's record, one for SES, three for Mailgun, and seven.
 		`"include:amazonses.com","include:mailgun.org","include:big.example"`: {`"spf"`, "12 DNS look-ups", "include:big.example needs most of them, 7"},
 		`"ip4:192.0.2.1","include:gone.example"`:                              {`"spf[1]"`, "gone.example has no SPF record"},
 		`"include:default.spf.p-dns.test"`:                                    {`"spf[0]"`, "own record"},
 	} {
-		said := h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/default", fmt.Sprintf(`{"spf":[%s]}`, spf))
-		for _, word := range words {
-			if !strings.Contains(said.Body.String(), word) {
-				t.Errorf("%s: %s lacks %q", spf, said.Body, word)
+		resp := env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/default", fmt.Sprintf(`{"spf":[%s]}`, spf))
+		for _, fragment := range fragments {
+			if !strings.Contains(resp.Body.String(), fragment) {
+				t.Errorf("%s: %s lacks %q", spf, resp.Body, fragment)
 			}
 		}
 	}
 
 	// A vendor's record can change later, and DNS can be silent. The pool's other fields can be changed all the same.
-	h.DNS.TXT = nil
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"dkim":{"period":"720h"}}`)
-	h.DNS.Err = errors.New("no route to that network")
-	p = servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"spf":["include:amazonses.com"]}`))
+	env.DNS.TXT = nil
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"dkim":{"period":"720h"}}`)
+	env.DNS.Err = errors.New("no route to that network")
+	p = servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"spf":["include:amazonses.com"]}`))
 	if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], "spf[0]: authd does not know how many DNS look-ups include:amazonses.com costs") {
 		t.Errorf("without DNS, it warns of %q", p.Warnings)
 	}

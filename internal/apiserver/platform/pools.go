@@ -32,16 +32,16 @@ type (
 )
 
 // pools are what many domains share.
-type pools struct {
+type poolHandler struct {
 	*request.Writer
 	*request.ScanLimiter
-	customers dnscheck.Prober // asks mail vendors' DNS, too; nil: this node cannot ask
+	customerDNS dnscheck.Prober // asks mail vendors' DNS, too; nil: this node cannot ask
 }
 
 // Register adds the operations.
-func (h *pools) Register(to *request.Routes) {
+func (h *poolHandler) Register(routes *request.Routes) {
 	tags := []string{"Platform"}
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "list-pools", Method: http.MethodGet, Path: "/v1/pools", Tags: tags, Summary: "List pools",
 	}, request.AccessRead, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.PoolList }, error) {
 		var out struct{ Body api.PoolList }
@@ -49,25 +49,25 @@ func (h *pools) Register(to *request.Routes) {
 		out.Body.Items, out.Body.Next, err = request.Paginate(*in, request.FromContext(ctx).State.PlatformConfig().Pools(), func(p *platform.Pool) string { return p.ID }, viewPool)
 		return &out, err
 	})
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "show-pool", Method: http.MethodGet, Path: "/v1/pools/{pool}", Tags: tags, Summary: "Show a pool",
 	}, request.AccessRead, func(ctx context.Context, in *PoolPath) (*poolReply, error) {
-		m := request.FromContext(ctx).State
-		if p, ok := m.PlatformConfig().Pool(in.Pool); ok && len(p.Tenants) > 0 && !request.FromContext(ctx).StateOnly { // whose domains are no longer meant to be in it?
-			done, err := h.Acquire(ctx)
+		st := request.FromContext(ctx).State
+		if p, ok := st.PlatformConfig().Pool(in.Pool); ok && len(p.Tenants) > 0 && !request.FromContext(ctx).StateOnly { // whose domains are no longer meant to be in it?
+			release, err := h.Acquire(ctx)
 			if err != nil {
 				return nil, err
 			}
-			defer done()
+			defer release()
 		}
-		return poolOf(m, in.Pool)
+		return newPoolReply(st, in.Pool)
 	})
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "patch-pool", Method: http.MethodPatch, Path: "/v1/pools/{pool}", Tags: tags,
 		Summary:     "Add a pool, or change what it says for all its domains at once",
 		Description: "A field that is left out stays as it is, also within click, dkim and names; in a new pool, it has its default. Lists and labels are replaced as a whole.",
 	}, request.AccessAdmin|request.SupportsPreconditions, h.patchPool)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "drop-pool", Method: http.MethodDelete, Path: "/v1/pools/{pool}", Tags: tags,
 		Summary: "Remove a pool that no domain uses",
 	}, request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
@@ -78,7 +78,7 @@ func (h *pools) Register(to *request.Routes) {
 		_, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.RemovePool{ID: in.Pool})
 		return nil, err
 	})
-	h.registerTenants(to)
+	h.registerTenantRoutes(routes)
 }
 
 type poolTenantInput struct {
@@ -89,9 +89,9 @@ type poolTenantInput struct {
 }
 
 // registerTenants has the requests that change the list of a pool's tenants by one.
-func (h *pools) registerTenants(to *request.Routes) {
+func (h *poolHandler) registerTenantRoutes(routes *request.Routes) {
 	const path = "/v1/pools/{pool}/tenants/{tenant}"
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "admit-tenant", Method: http.MethodPut, Path: path, Tags: []string{"Platform"},
 		Summary:     "Let one more tenant use a pool that is limited to some",
 		Description: "Send this for each customer who signs up. Nothing changes if the tenant is in the list already.",
@@ -100,7 +100,7 @@ func (h *pools) registerTenants(to *request.Routes) {
 		_, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.SetPoolTenant{Pool: in.Pool, Tenant: in.Tenant})
 		return nil, err
 	})
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "exclude-tenant", Method: http.MethodDelete, Path: path, Tags: []string{"Platform"},
 		Summary: "Keep a tenant's new domains out of a pool. Those that are in it stay",
 	}, request.AccessAdmin, func(ctx context.Context, in *poolTenantInput) (*struct{}, error) {
@@ -111,7 +111,7 @@ func (h *pools) registerTenants(to *request.Routes) {
 }
 
 // patchPool changes the fields that the body has.
-func (h *pools) patchPool(ctx context.Context, in *struct {
+func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 	PoolPath
 	request.WaitParam
 	request.ReasonParam
@@ -119,70 +119,70 @@ func (h *pools) patchPool(ctx context.Context, in *struct {
 	RawBody []byte
 }) (*poolReply, error) {
 	req := request.FromContext(ctx)
-	p, there := req.State.PlatformConfig().Pool(in.Pool)
+	p, exists := req.State.PlatformConfig().Pool(in.Pool)
 	view := func() (v api.PoolSpec) { // a new copy each time: json.Unmarshal writes into the lists that are there
-		if there {
+		if exists {
 			v = viewPool(p).PoolSpec
 		}
 		return v
 	}
-	read, spec := view(), view()
+	baseSpec, spec := view(), view()
 	if in.Body.Labels != nil {
 		spec.Labels = nil
 	}
-	sent := struct{ Was *api.PoolSpec }{&read}
+	sent := struct{ Was *api.PoolSpec }{&baseSpec}
 	if err := errors.Join(json.Unmarshal(in.RawBody, &spec), json.Unmarshal(in.RawBody, &sent)); err != nil {
 		return nil, request.Invalid("", "%s", err)
 	}
-	was, err := readPool(read)
+	base, err := parsePoolSpec(baseSpec)
 	if err != nil {
 		return nil, err
 	}
-	wants, err := readPool(spec)
+	updated, err := parsePoolSpec(spec)
 	if err != nil {
 		return nil, err
 	}
-	if there && was.CosigningDomain == p.CosigningDomain {
-		was.CosigningTenant = p.CosigningTenant
+	if exists && base.CosigningDomain == p.CosigningDomain {
+		base.CosigningTenant = p.CosigningTenant
 	}
-	if wants.CosigningDomain == was.CosigningDomain {
-		wants.CosigningTenant = was.CosigningTenant
-	} else if wants.CosigningTenant, err = alsoSignsTenant(req.State, wants.CosigningDomain); err != nil {
+	if updated.CosigningDomain == base.CosigningDomain {
+		updated.CosigningTenant = base.CosigningTenant
+	} else if updated.CosigningTenant, err = findCosigningTenant(req.State, updated.CosigningDomain); err != nil {
 		return nil, err
 	}
-	unsure, err := h.checkVendors(ctx, in.Pool, wants)
+	spfWarnings, err := h.checkSPFIncludes(ctx, in.Pool, updated)
 	if err != nil {
 		return nil, err
 	}
-	if there {
-		if err := checkLeftHosts(req.State, p, wants); err != nil {
+	if exists {
+		if err := checkLeftoverVendorMX(req.State, p, updated); err != nil {
 			return nil, err
 		}
 		req.Precondition.Exists = true
-		if slices.Equal(was.Tenants, wants.Tenants) { // a long list would not fit into the log twice
-			was.Tenants, wants.Tenants = nil, nil
+		if slices.Equal(base.Tenants, updated.Tenants) { // a long list would not fit into the log twice
+			base.Tenants, updated.Tenants = nil, nil
 		}
 	}
-	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.PutPool{ID: in.Pool, Spec: wants, Base: &was})
+	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.PutPool{ID: in.Pool, Spec: updated, Base: &base})
 	if err != nil {
 		return nil, err
 	}
-	out, err := poolOf(h.Replica.State(), in.Pool)
+	out, err := newPoolReply(h.Replica.State(), in.Pool)
 	if err == nil {
 		out.ETag = request.FormatETag(result.ETag)
-		out.Body.Warnings = append(out.Body.Warnings, unsure...)
+		out.Body.Warnings = append(out.Body.Warnings, spfWarnings...)
 	}
 	return out, err
 }
 
 // alsoSignsTenant returns the only tenant that has verified the domain n, or "" if n is empty.
 // The pool's signers get that domain's keys, so the choice must not depend on later claims.
-func alsoSignsTenant(m state.State, n zone.Name) (string, error) {
+func findCosigningTenant(st state.State, n zone.Name) (string, error) {
 	if n == "" {
 		return "", nil
 	}
 	tenant := ""
-	for _, d := range m.DomainsNamed(n) {
+	for _, d := range st.DomainsNamed(n) {
 		if d.State != state.DomainVerified && d.State != state.DomainDegraded {
 			continue
 		}
@@ -199,32 +199,32 @@ func alsoSignsTenant(m state.State, n zone.Name) (string, error) {
 
 // checkLeftHosts refuses a pool that loses its mail vendor and keeps the vendor's mail hosts. They take only bounces, and would become the
 // MX of all delegated names. A host in a platform zone is not the vendor's.
-func checkLeftHosts(m state.State, was *platform.Pool, wants platform.PoolSpec) error {
-	if was.Vendor == "" || wants.ReplyHost != "" {
+func checkLeftoverVendorMX(st state.State, old *platform.Pool, updated platform.PoolSpec) error {
+	if old.Vendor == "" || updated.ReplyHost != "" {
 		return nil
 	}
-	for _, mx := range wants.ReplyMX() {
-		if at, _ := standing(m, mx.Host); at == hostElsewhere && slices.ContainsFunc(was.MX, func(old zone.MX) bool { return old.Host == mx.Host }) {
+	for _, mx := range updated.ReplyMX() {
+		if status, _ := lookupHost(st, mx.Host); status == hostExternal && slices.ContainsFunc(old.MX, func(old zone.MX) bool { return old.Host == mx.Host }) {
 			return request.Invalid("mx", "%s takes the bounces of the mail vendor %s, and would get all replies to delegated names: "+
-				"name your own mail hosts, or a host for replies: authd pool set %s --vendor none --mx '10 HOST'", mx.Host.Host(), was.Vendor, was.ID)
+				"name your own mail hosts, or a host for replies: authd pool set %s --vendor none --mx '10 HOST'", mx.Host.Host(), old.Vendor, old.ID)
 		}
 	}
 	return nil
 }
 
-func poolOf(m state.State, id string) (*poolReply, error) {
-	p, ok := m.PlatformConfig().Pool(id)
+func newPoolReply(st state.State, id string) (*poolReply, error) {
+	p, ok := st.PlatformConfig().Pool(id)
 	if !ok {
 		return nil, request.NotFound("pool", "there is no pool %q", request.Truncate(id))
 	}
 	out := viewPool(p)
-	out.Warnings = poolWarnings(m, p)
+	out.Warnings = poolWarnings(st, p)
 	return &poolReply{request.FormatETag(p.ETag()), out}, nil
 }
 
 // readPool turns names, addresses and durations into types, and asks whether receivers
 // will read the DMARC policy. What else a pool may say is decided by the machine.
-func readPool(in api.PoolSpec) (platform.PoolSpec, error) {
+func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 	out := platform.PoolSpec{SPF: in.SPF, SPFIncludes: zone.CountSPFLookups(in.SPF) > 0, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARC, Labels: in.Labels, Tenants: in.Tenants}
 	out.Vendor, out.RequiresExactFrom, out.PrefersDelegation = in.Vendor, in.RequiresExactFrom, in.PrefersDelegation
 	out.Wildcard = in.Wildcard
@@ -256,18 +256,18 @@ func readPool(in api.PoolSpec) (platform.PoolSpec, error) {
 	if err != nil {
 		return out, err
 	}
-	for i, one := range a {
-		if !one.Is4() {
-			return out, request.Invalid(request.IndexedField("click.a", i), "%s is not an IPv4 address; put it into click.aaaa", one)
+	for i, addr := range a {
+		if !addr.Is4() {
+			return out, request.Invalid(request.IndexedField("click.a", i), "%s is not an IPv4 address; put it into click.aaaa", addr)
 		}
 	}
 	aaaa, err := request.ParseAddresses("click.aaaa", in.TrackingHosts.AAAA)
 	if err != nil {
 		return out, err
 	}
-	for i, one := range aaaa {
-		if !one.Is6() {
-			return out, request.Invalid(request.IndexedField("click.aaaa", i), "%s is not an IPv6 address; put it into click.a", one)
+	for i, addr := range aaaa {
+		if !addr.Is6() {
+			return out, request.Invalid(request.IndexedField("click.aaaa", i), "%s is not an IPv6 address; put it into click.a", addr)
 		}
 	}
 	out.TrackingAddresses = append(a, aaaa...)
@@ -286,15 +286,15 @@ func readPool(in api.PoolSpec) (platform.PoolSpec, error) {
 			return out, err
 		}
 	}
-	out.Policy, err = readPolicy(in.DKIM)
+	out.Policy, err = parsePolicy(in.DKIM)
 	return out, err
 }
 
-func readPolicy(in api.DKIMPolicy) (keys.Policy, error) {
+func parsePolicy(in api.DKIMPolicy) (keys.Policy, error) {
 	p := keys.DefaultPolicy()
-	given := in.DurationFields()
+	fields := in.DurationFields()
 	for _, d := range p.Durations() {
-		text := *given[d.Name]
+		text := *fields[d.Name]
 		if text == "" {
 			continue
 		}
@@ -354,15 +354,15 @@ func viewPool(p *platform.Pool) api.Pool {
 // ViewPolicy shows the rules for key rotation.
 func ViewPolicy(p keys.Policy) api.DKIMPolicy {
 	out := api.DKIMPolicy{Algorithms: request.Strings(p.Algorithms)}
-	shown := out.DurationFields()
+	fields := out.DurationFields()
 	for _, d := range p.Durations() {
-		*shown[d.Name] = span(*d.Value)
+		*fields[d.Name] = formatDuration(*d.Value)
 	}
 	return out
 }
 
 // span writes a duration without its zero tail: 2160h, not 2160h0m0s.
-func span(d time.Duration) string {
+func formatDuration(d time.Duration) string {
 	text := d.String()
 	if strings.HasSuffix(text, "m0s") {
 		text = strings.TrimSuffix(text, "0s")

@@ -9,10 +9,10 @@ import (
 )
 
 // The durations of a policy are listed in keys, and those of the API in api.
-func TestThePoliciesOfTheAPIHaveAllDelays(t *testing.T) {
-	var shown api.DKIMPolicy
+func TestAPIPolicyHasAllDurations(t *testing.T) {
+	var view api.DKIMPolicy
 	var policy keys.Policy
-	names := shown.DurationFields()
+	names := view.DurationFields()
 	for _, d := range policy.Durations() {
 		if names[d.Name] == nil {
 			t.Errorf("api.DKIM.Delays lacks %s", d.Name)
@@ -22,7 +22,7 @@ func TestThePoliciesOfTheAPIHaveAllDelays(t *testing.T) {
 	for name := range names {
 		t.Errorf("keys.Policy.Delays lacks %s", name)
 	}
-	if want := reflect.TypeOf(shown).NumField() - 1; len(shown.DurationFields()) != want { // the algorithms are no duration
-		t.Errorf("api.DKIM.Delays has %d of %d durations", len(shown.DurationFields()), want)
+	if want := reflect.TypeOf(view).NumField() - 1; len(view.DurationFields()) != want { // the algorithms are no duration
+		t.Errorf("api.DKIM.Delays has %d of %d durations", len(view.DurationFields()), want)
 	}
 }

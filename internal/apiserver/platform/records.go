@@ -26,54 +26,54 @@ type (
 )
 
 // records are those that people add to platform zones and to domains.
-type records struct{ *request.Writer }
+type recordHandler struct{ *request.Writer }
 
 // Register adds the operations.
-func (h *records) Register(to *request.Routes) {
-	h.registerZone(to, "/v1/zones/{zone}/records")
-	h.registerDomain(to, "/v1/domains/{domain}/records")
+func (h *recordHandler) Register(routes *request.Routes) {
+	h.registerZoneRoutes(routes, "/v1/zones/{zone}/records")
+	h.registerDomainRoutes(routes, "/v1/domains/{domain}/records")
 }
 
-func listRecords(ctx context.Context, of holding, in ListRecordsParams) (*recordsReply, error) {
-	o, err := of.holder(request.FromContext(ctx), request.FromContext(ctx).State)
+func listRecords(ctx context.Context, path containerPath, in ListRecordsParams) (*recordsReply, error) {
+	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return nil, err
 	}
 	if in.Served {
-		return &recordsReply{api.RecordList{Items: viewRecords(o.served(), zone.Root)}}, nil
+		return &recordsReply{api.RecordList{Items: viewRecords(container.servedRRsets(), zone.Root)}}, nil
 	}
 	if request.FromContext(ctx).StateOnly { // for the history, with whole names
-		o.apex = zone.Root
+		container.apex = zone.Root
 	}
-	return &recordsReply{api.RecordList{Items: viewRecords(o.records, o.apex)}}, nil
+	return &recordsReply{api.RecordList{Items: viewRecords(container.records, container.apex)}}, nil
 }
 
 // changeRecords sets several RRsets in one step, and removes those without values.
-func (h *records) changeRecords(ctx context.Context, of holding, in ChangeRecordsParams) (*recordsReply, error) {
-	o, err := of.holder(request.FromContext(ctx), request.FromContext(ctx).State)
+func (h *recordHandler) changeRecords(ctx context.Context, path containerPath, in ChangeRecordsParams) (*recordsReply, error) {
+	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return nil, err
 	}
 	c := state.SetRecords{}
-	c.Apex, c.Domain = o.in()
-	for i, one := range in.Body.Items {
-		spec := &api.RecordSpec{TTL: one.TTL, Values: one.Values}
-		if len(one.Values) == 0 {
+	c.Apex, c.Domain = container.commandTarget()
+	for i, item := range in.Body.Items {
+		spec := &api.RecordSpec{TTL: item.TTL, Values: item.Values}
+		if len(item.Values) == 0 {
 			spec = nil
 		}
-		set, err := RecordPath{one.Name, one.Type}.ParseRRset(o.apex, spec)
+		set, err := RecordPath{item.Name, item.Type}.ParseRRset(container.apex, spec)
 		if err != nil {
-			return nil, inItem(i, err)
+			return nil, qualifyItemField(i, err)
 		}
 		c.Sets = append(c.Sets, set)
 	}
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, c); err != nil {
-		return nil, inItem(rejectedItem(c.Sets, err), err)
+		return nil, qualifyItemField(rejectedItem(c.Sets, err), err)
 	}
-	if o, err = of.holder(request.FromContext(ctx), h.Replica.State()); err != nil {
+	if container, err = path.findContainer(request.FromContext(ctx), h.Replica.State()); err != nil {
 		return nil, err
 	}
-	return &recordsReply{api.RecordList{Items: viewRecords(o.records, o.apex)}}, nil
+	return &recordsReply{api.RecordList{Items: viewRecords(container.records, container.apex)}}, nil
 }
 
 // rejectedItem returns the index of the RRset for which the state machine rejected a batch, or -1
@@ -89,22 +89,22 @@ func rejectedItem(sets []zone.RRset, err error) int {
 
 // inItem qualifies the field of err with item i of a batch, as in "items[2].ttl". It returns err
 // unchanged if i is negative.
-func inItem(i int, err error) error {
+func qualifyItemField(i int, err error) error {
 	if p, ok := errors.AsType[*request.Error](err); ok && i >= 0 {
 		p.Field = request.IndexedField("items", i) + "." + p.Field
 	}
 	return err
 }
 
-func (h *records) putRecord(ctx context.Context, of holding, in PutRecordParams) (*recordReply, error) {
-	o, err := of.holder(request.FromContext(ctx), request.FromContext(ctx).State)
+func (h *recordHandler) putRecord(ctx context.Context, path containerPath, in PutRecordParams) (*recordReply, error) {
+	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return nil, err
 	}
-	set, err := in.ParseRRset(o.apex, &in.Body)
+	set, err := in.ParseRRset(container.apex, &in.Body)
 	if err != nil {
 		// That a name is managed is worth more than what is wrong with the value.
-		if managed := zone.CheckManagedConflict(o.apex, set); o.domain != (state.ID{}) && set.Owner != "" && managed != nil {
+		if managed := zone.CheckManagedConflict(container.apex, set); container.domain != (state.ID{}) && set.Owner != "" && managed != nil {
 			return nil, request.Invalid("values", "%s", managed)
 		}
 		return nil, err
@@ -113,34 +113,34 @@ func (h *records) putRecord(ctx context.Context, of holding, in PutRecordParams)
 	if in.ReplaceAllTypes {
 		c.Replace = state.ReplaceAllTypes
 	}
-	if err := h.setRecord(ctx, o, c, set, in.WaitParam, in.ReasonParam); err != nil {
+	if err := h.setRecord(ctx, container, c, set, in.WaitParam, in.ReasonParam); err != nil {
 		return nil, err
 	}
-	return recordOf(set, o.apex), nil
+	return newRecordReply(set, container.apex), nil
 }
 
-func (h *records) dropRecord(ctx context.Context, of holding, in DeleteRecordParams) error {
-	o, err := of.holder(request.FromContext(ctx), request.FromContext(ctx).State)
+func (h *recordHandler) deleteRecord(ctx context.Context, path containerPath, in DeleteRecordParams) error {
+	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return err
 	}
-	set, err := in.ParseRRset(o.apex, nil)
+	set, err := in.ParseRRset(container.apex, nil)
 	if err != nil {
 		return err
 	}
 	if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
 		return err
 	}
-	if !ContainsRRset(o.records, set) {
-		return noRecord(set, o.apex)
+	if !ContainsRRset(container.records, set) {
+		return recordNotFound(set, container.apex)
 	}
-	return h.setRecord(ctx, o, state.SetRecords{}, set, in.WaitParam, in.ReasonParam)
+	return h.setRecord(ctx, container, state.SetRecords{}, set, in.WaitParam, in.ReasonParam)
 }
 
-func (h *records) setRecord(ctx context.Context, o holder, c state.SetRecords, set zone.RRset, w request.WaitParam, why request.ReasonParam) error {
+func (h *recordHandler) setRecord(ctx context.Context, container recordContainer, c state.SetRecords, set zone.RRset, w request.WaitParam, reason request.ReasonParam) error {
 	c.Sets = []zone.RRset{set}
-	c.Apex, c.Domain = o.in()
-	_, err := h.Write(ctx, w, why.Reason, c)
+	c.Apex, c.Domain = container.commandTarget()
+	_, err := h.Write(ctx, w, reason.Reason, c)
 	return err
 }
 
@@ -151,32 +151,32 @@ func (in RecordPath) ParseRRset(apex zone.Name, spec *api.RecordSpec) (zone.RRse
 	if err != nil {
 		return zone.RRset{}, err
 	}
-	kind, err := zone.ParseType(in.Type)
+	rrType, err := zone.ParseType(in.Type)
 	if err != nil {
 		return zone.RRset{}, request.Invalid("type", "%s", err)
 	}
-	if err := zone.CheckType(kind); err != nil {
+	if err := zone.CheckType(rrType); err != nil {
 		return zone.RRset{}, request.Invalid("type", "%s", err)
 	}
 	if spec == nil {
-		return zone.RRset{Owner: name, Type: kind}, nil
+		return zone.RRset{Owner: name, Type: rrType}, nil
 	}
 	for i, v := range spec.Values {
-		if target := relativeTarget(kind, v); target != "" {
+		if target := relativeTarget(rrType, v); target != "" {
 			return zone.RRset{}, request.Invalid(request.IndexedField("values", i), "%q: names in values are absolute; write %s, or a final dot where the name has one label",
-				request.Truncate(v), inside(target, apex))
+				request.Truncate(v), absoluteName(target, apex))
 		}
 	}
-	ttl := cmp.Or(spec.TTL, newTTL(name, kind, apex))
-	set, err := zone.ParseRRset(name, kind, ttl, spec.Values)
+	ttl := cmp.Or(spec.TTL, defaultTTL(name, rrType, apex))
+	set, err := zone.ParseRRset(name, rrType, ttl, spec.Values)
 	if err != nil {
-		return zone.RRset{Owner: name, Type: kind, TTL: ttl}, request.Invalid("values", "%s", err)
+		return zone.RRset{Owner: name, Type: rrType, TTL: ttl}, request.Invalid("values", "%s", err)
 	}
 	return set, nil
 }
 
 // newTTL is the TTL of records for which nobody gives one.
-func newTTL(name zone.Name, t zone.Type, apex zone.Name) uint32 {
+func defaultTTL(name zone.Name, t zone.Type, apex zone.Name) uint32 {
 	if name == apex && t == zone.TypeTXT {
 		return zone.TTLMail // they join the SPF record of a domain
 	}
@@ -187,23 +187,23 @@ func newTTL(name zone.Name, t zone.Type, apex zone.Name) uint32 {
 // zone: a label alone, or @ as in zone files.
 func relativeTarget(t zone.Type, value string) string {
 	fields := strings.Fields(value)
-	at := len(fields) - 1
+	i := len(fields) - 1
 	switch t {
 	case zone.TypeCNAME, zone.TypeNS, zone.TypeMX, zone.TypePTR, zone.TypeSRV:
 	case zone.TypeSVCB, zone.TypeHTTPS:
-		at = 1
+		i = 1
 	default:
 		return ""
 	}
 	// What is no label, such as an IPv6 address, is zone.ParseRRset's to refuse.
-	const label = "@-_0123456789abcdefghijklmnopqrstuvwxyz"
-	if at < 0 || at >= len(fields) || strings.Trim(strings.ToLower(fields[at]), label) != "" {
+	const labelChars = "@-_0123456789abcdefghijklmnopqrstuvwxyz"
+	if i < 0 || i >= len(fields) || strings.Trim(strings.ToLower(fields[i]), labelChars) != "" {
 		return ""
 	}
-	return fields[at]
+	return fields[i]
 }
 
-func inside(label string, apex zone.Name) string {
+func absoluteName(label string, apex zone.Name) string {
 	if label == "@" {
 		return apex.String()
 	}
@@ -211,16 +211,16 @@ func inside(label string, apex zone.Name) string {
 }
 
 // Holds says whether one of several sets has the name, the type and the values of another.
-func ContainsRRset(sets []zone.RRset, like zone.RRset) bool {
+func ContainsRRset(sets []zone.RRset, target zone.RRset) bool {
 	for _, s := range sets {
-		if s.Owner == like.Owner && s.Type == like.Type {
+		if s.Owner == target.Owner && s.Type == target.Type {
 			return true
 		}
 	}
 	return false
 }
 
-func noRecord(set zone.RRset, apex zone.Name) *request.Error {
+func recordNotFound(set zone.RRset, apex zone.Name) *request.Error {
 	return request.NotFound("name", "%s has no extra %s records at %q", apex.Host(), set.Type, request.RelativeName(set.Owner, apex))
 }
 

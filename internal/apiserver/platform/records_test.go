@@ -12,10 +12,10 @@ import (
 )
 
 // What nobody could ask for, or use, is refused with what to write instead.
-func TestRecordsThatNobodyCanUseAreRefusedWithARemedy(t *testing.T) {
-	h := newHouse(t)
-	h.AddDelegatedDomain("acme", "send.customer.example")
-	for _, c := range []struct{ owner, kind, value, field, message string }{
+func TestInvalidRecordErrorsSuggestFix(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.customer.example")
+	for _, c := range []struct{ owner, rrType, value, field, message string }{
 		{"w ww", "A", "192.0.2.7", "name", "leave it out"},
 		{"https://www", "A", "192.0.2.7", "name", "write www"},
 		{"www:443", "A", "192.0.2.7", "name", "write www"},
@@ -27,34 +27,34 @@ func TestRecordsThatNobodyCanUseAreRefusedWithARemedy(t *testing.T) {
 		{"x", "TXT", "v=spf1 include: other.example -all", "values", "without a blank"},
 		{"_dmarc", "TXT", "v=DMARC1", "values", "managed"},
 	} {
-		path := "/v1/domains/send.customer.example/records/" + url.PathEscape(c.owner) + "/" + c.kind
-		a := h.Do("PUT", path, servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{c.value}}))
-		if p := servertest.Decode[api.Problem](h, a); a.Code != http.StatusUnprocessableEntity || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
-			t.Errorf("%q %s %q: %d, field %q: %s; want field %q, …%s…", c.owner, c.kind, c.value, a.Code, p.Field, p.Detail, c.field, c.message)
+		path := "/v1/domains/send.customer.example/records/" + url.PathEscape(c.owner) + "/" + c.rrType
+		resp := env.Do("PUT", path, servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{c.value}}))
+		if p := servertest.Decode[api.Problem](env, resp); resp.Code != http.StatusUnprocessableEntity || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
+			t.Errorf("%q %s %q: %d, field %q: %s; want field %q, …%s…", c.owner, c.rrType, c.value, resp.Code, p.Field, p.Detail, c.field, c.message)
 		}
 	}
 }
 
 // A TXT record at a domain itself joins its SPF record, and has its TTL (RFC 2181 section 5.2). Whoever gives none need
 // not know that.
-func TestRecordsWithoutATTL(t *testing.T) {
-	inBothHolders(t, func(h *house, records string) {
+func TestDefaultRecordTTL(t *testing.T) {
+	forZoneAndDomain(t, func(env *testEnv, records string) {
 		for _, c := range []struct {
 			record, value string
 			ttl           uint32
 		}{{"@/TXT", "site-verification=1", 3600}, {"www/TXT", "text", 300}, {"@/CAA", `0 issue \"ca.example\"`, 300}, {"www/A", "192.0.2.7", 300}} {
 			body := `"values":["` + c.value + `"]}`
-			if got := servertest.Decode[api.RRset](h, h.MustDo(http.StatusOK, "PUT", records+c.record, "{"+body)); got.TTL != c.ttl {
-				h.Errorf("%s has TTL %d, not %d", c.record, got.TTL, c.ttl)
+			if got := servertest.Decode[api.RRset](env, env.MustDo(http.StatusOK, "PUT", records+c.record, "{"+body)); got.TTL != c.ttl {
+				env.Errorf("%s has TTL %d, not %d", c.record, got.TTL, c.ttl)
 			}
 		}
 	})
 }
 
 // Text is pasted from pages, shells and exports. The reply shows what it was taken for.
-func TestPastedTextIsReadAsItWasMeant(t *testing.T) {
-	h := newHouse(t)
-	h.AddDelegatedDomain("acme", "send.customer.example")
+func TestPastedTXTValuesAreNormalized(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.customer.example")
 	for value, want := range map[string]string{
 		"token\n":                            `"token"`,
 		"  token\t":                          `"token"`,
@@ -70,12 +70,12 @@ func TestPastedTextIsReadAsItWasMeant(t *testing.T) {
 		`he said "yes"`:                      `"he said \"yes\""`,
 		`"a\\b"`:                             `"a\\b"`,
 	} {
-		a := h.Do("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
-		if a.Code != http.StatusOK {
-			t.Errorf("%q: %d %s", value, a.Code, a.Body)
+		resp := env.Do("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
+		if resp.Code != http.StatusOK {
+			t.Errorf("%q: %d %s", value, resp.Code, resp.Body)
 			continue
 		}
-		if got := servertest.Decode[api.RRset](h, a).Values; len(got) != 1 || got[0] != want {
+		if got := servertest.Decode[api.RRset](env, resp).Values; len(got) != 1 || got[0] != want {
 			t.Errorf("%q is stored as %q, want %s", value, got, want)
 		}
 	}
@@ -88,40 +88,40 @@ func TestPastedTextIsReadAsItWasMeant(t *testing.T) {
 		"v=spf1 v=spf1 -all": "version already",
 		" \n":                "empty",
 	} {
-		a := h.Do("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
-		if p := servertest.Decode[api.Problem](h, a); a.Code != http.StatusUnprocessableEntity || !strings.Contains(p.Detail, message) {
-			t.Errorf("%q: %d %s; want …%s…", value, a.Code, p.Detail, message)
+		resp := env.Do("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
+		if p := servertest.Decode[api.Problem](env, resp); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(p.Detail, message) {
+			t.Errorf("%q: %d %s; want …%s…", value, resp.Code, p.Detail, message)
 		}
 	}
 }
 
-func TestANullMXIsAcceptedAlone(t *testing.T) {
-	h := newHouse(t)
-	h.AddDelegatedDomain("acme", "send.customer.example")
+func TestNullMXMustBeOnlyRecord(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.customer.example")
 	path := "/v1/domains/send.customer.example/records/x/MX"
-	h.MustDo(http.StatusOK, "PUT", path, `{"ttl":300,"values":["0 ."]}`)
-	h.MustDo(http.StatusUnprocessableEntity, "PUT", path, `{"ttl":300,"values":["0 .","10 mx.other.example."]}`)
-	pool := servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/silent", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":0,"host":"."}]}`))
+	env.MustDo(http.StatusOK, "PUT", path, `{"ttl":300,"values":["0 ."]}`)
+	env.MustDo(http.StatusUnprocessableEntity, "PUT", path, `{"ttl":300,"values":["0 .","10 mx.other.example."]}`)
+	pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/silent", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":0,"host":"."}]}`))
 	if len(pool.MX) != 1 || pool.MX[0].Host != "." || len(pool.Warnings) != 1 || !strings.Contains(pool.Warnings[0], "null MX") {
 		t.Errorf("a pool with a null MX: %+v, warnings %q", pool.MX, pool.Warnings)
 	}
-	h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":[{"preference":0,"host":"."},{"preference":10,"host":"mx.other.example"}]}`)
-	h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":[{"preference":10,"host":"."}]}`)
+	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":[{"preference":0,"host":"."},{"preference":10,"host":"mx.other.example"}]}`)
+	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":[{"preference":10,"host":"."}]}`)
 }
 
-func TestContactsAreMailAddresses(t *testing.T) {
+func TestParseContact(t *testing.T) {
 	apex := servertest.MustName("p-dns.test")
 	for text, want := range map[string]string{
 		"": "hostmaster.p-dns.test.", "dns@other.example": "dns.other.example.", "a.b@other.example": `a\.b.other.example.`,
 		"dns@other.example ": "dns.other.example.", "dns@bücher.example": "dns.xn--bcher-kva.example.",
 		"dns.other.example": "dns.other.example.", `a\.b.other.example.`: `a\.b.other.example.`,
 	} {
-		if n, err := platform.Contact(text, apex); err != nil || n.String() != want {
+		if n, err := platform.ParseContact(text, apex); err != nil || n.String() != want {
 			t.Errorf("contact %q is %s, %v; want %s", text, n, err, want)
 		}
 	}
 	for _, text := range []string{"hostmaster", "@other.example", "dns@", "d ns@other.example", "a@b@other.example", "dns@192.0.2.1"} {
-		if n, err := platform.Contact(text, apex); err == nil {
+		if n, err := platform.ParseContact(text, apex); err == nil {
 			t.Errorf("contact %q is taken as %s", text, n)
 		}
 	}

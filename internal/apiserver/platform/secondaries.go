@@ -21,16 +21,16 @@ import (
 )
 
 // checkParent compares a platform zone with its parent.
-type checkParent func(ctx context.Context, apex zone.Name) leader.ParentCheck
+type parentChecker func(ctx context.Context, apex zone.Name) leader.ParentCheck
 
 // unsigned refuses to end the signatures of the platform zones while a parent zone has a DS record: resolvers that validate
 // would refuse all answers.
-func (check checkParent) unsigned(ctx context.Context, field string) error {
-	m := request.FromContext(ctx).State
-	if _, signs := m.PlatformConfig().SigningSecondary(); !signs {
+func (check parentChecker) checkCanStopSigning(ctx context.Context, field string) error {
+	st := request.FromContext(ctx).State
+	if _, isSigned := st.PlatformConfig().SigningSecondary(); !isSigned {
 		return nil
 	}
-	for p := range m.PlatformConfig().AllZones() {
+	for p := range st.PlatformConfig().AllZones() {
 		c := check(ctx, p.Apex)
 		if c.Status == "unknown" {
 			return request.Errorf(http.StatusConflict, api.CodeConflict, field, "authd cannot tell whether the parent of %s has a DS record, which must go first: try again. %s", p.Apex.Host(), c.Detail)
@@ -48,34 +48,34 @@ func (check checkParent) unsigned(ctx context.Context, field string) error {
 }
 
 // secondary shows one as it is now.
-func (h *servers) secondary(ctx context.Context, name string) (*serverReply, error) {
-	m := h.Replica.State()
+func (h *serverHandler) showSecondary(ctx context.Context, name string) (*serverReply, error) {
+	st := h.Replica.State()
 	if request.FromContext(ctx).StateOnly {
-		m = request.FromContext(ctx).State
+		st = request.FromContext(ctx).State
 	}
-	s, ok := m.PlatformConfig().Secondary(name)
+	s, ok := st.PlatformConfig().Secondary(name)
 	if !ok {
 		return nil, request.NotFound("server", "there is no secondary %q", request.Truncate(name))
 	}
-	var copies []leader.SecondaryState
+	var states []leader.SecondaryState
 	if !request.FromContext(ctx).StateOnly {
-		copies, _ = h.copies(ctx)
+		states, _ = h.secondaryStates(ctx)
 	}
-	return &serverReply{request.FormatETag(s.ETag()), api.Server{Secondary: viewSecondary(m, s, copies)}}, nil
+	return &serverReply{request.FormatETag(s.ETag()), api.Server{Secondary: viewSecondary(st, s, states)}}, nil
 }
 
-func (h *servers) putSecondary(ctx context.Context, in *newServer) (*serverReply, error) {
-	all, err := request.ParseAddresses("addresses", in.Body.Addresses)
+func (h *serverHandler) putSecondary(ctx context.Context, in *putServerInput) (*serverReply, error) {
+	addrs, err := request.ParseAddresses("addresses", in.Body.Addresses)
 	if err != nil {
 		return nil, err
 	}
 	command := platform.PutSecondary{Name: in.Name}
-	before, there := request.FromContext(ctx).State.PlatformConfig().Secondary(in.Name)
-	if there {
-		command = before.PutCommand()
-		command.Base = new(before.PutCommand())
+	old, exists := request.FromContext(ctx).State.PlatformConfig().Secondary(in.Name)
+	if exists {
+		command = old.PutCommand()
+		command.Base = new(old.PutCommand())
 	}
-	command.Addresses = all
+	command.Addresses = addrs
 	if in.Body.ServesDelegated != nil {
 		command.ServesDelegated = *in.Body.ServesDelegated
 	}
@@ -87,12 +87,12 @@ func (h *servers) putSecondary(ctx context.Context, in *newServer) (*serverReply
 	if in.Body.SignsZones != nil {
 		command.SignsZones = *in.Body.SignsZones
 	}
-	if there && before.SignsZones && !command.SignsZones {
-		if err := h.parent.unsigned(ctx, "signs"); err != nil {
+	if exists && old.SignsZones && !command.SignsZones {
+		if err := h.parentChecker.checkCanStopSigning(ctx, "signs"); err != nil {
 			return nil, err
 		}
 	}
-	if !there {
+	if !exists {
 		secret, err := h.newSecondaryKey(in.Name)
 		if err != nil {
 			return nil, err
@@ -103,7 +103,7 @@ func (h *servers) putSecondary(ctx context.Context, in *newServer) (*serverReply
 	if err != nil {
 		return nil, err
 	}
-	out, err := h.secondary(ctx, in.Name)
+	out, err := h.showSecondary(ctx, in.Name)
 	if err == nil {
 		out.ETag = request.FormatETag(result.ETag)
 	}
@@ -114,20 +114,20 @@ func (h *servers) putSecondary(ctx context.Context, in *newServer) (*serverReply
 const secondaryKeySize = 32
 
 // newSecondaryKey draws a TSIG key and encrypts it.
-func (h *servers) newSecondaryKey(name string) (nodes.Secret, error) {
-	plain := make([]byte, secondaryKeySize)
-	defer clear(plain)
-	rand.Read(plain) // never fails
-	return h.material.SealSecret(platform.SecondarySecretName(name), plain)
+func (h *serverHandler) newSecondaryKey(name string) (nodes.Secret, error) {
+	key := make([]byte, secondaryKeySize)
+	defer clear(key)
+	rand.Read(key) // never fails
+	return h.secrets.SealSecret(platform.SecondarySecretName(name), key)
 }
 
-func (h *servers) secondaryConfig(_ context.Context, in *ServerPath) (*struct{ Body api.SecondaryConfig }, error) {
-	m := h.Replica.State()
-	s, ok := m.PlatformConfig().Secondary(in.Name)
+func (h *serverHandler) secondaryConfig(_ context.Context, in *ServerPath) (*struct{ Body api.SecondaryConfig }, error) {
+	st := h.Replica.State()
+	s, ok := st.PlatformConfig().Secondary(in.Name)
 	if !ok {
 		return nil, request.NotFound("server", "there is no secondary %q", request.Truncate(in.Name))
 	}
-	secret, err := h.material.OpenSecret(platform.SecondarySecretName(s.Name))
+	secret, err := h.secrets.OpenSecret(platform.SecondarySecretName(s.Name))
 	if err != nil {
 		return nil, fmt.Errorf("reading the key of secondary %q: %w", s.Name, err)
 	}
@@ -136,13 +136,13 @@ func (h *servers) secondaryConfig(_ context.Context, in *ServerPath) (*struct{ B
 		Name: s.Name, Key: s.TSIGKeyName(), Algorithm: "hmac-sha256", Secret: api.SecretString(base64.StdEncoding.EncodeToString(secret)),
 		Primaries: []string{}, Zones: []string{}, SignsZones: s.SignsZones,
 	}
-	if err := h.signing(m, s, &out); err != nil {
+	if err := h.addDNSSECConfig(st, s, &out); err != nil {
 		return nil, err
 	}
-	for server := range m.PlatformConfig().NameServers() {
+	for server := range st.PlatformConfig().NameServers() {
 		out.Primaries = append(out.Primaries, request.Strings(server.Addresses)...)
 	}
-	for p := range m.PlatformConfig().AllZones() {
+	for p := range st.PlatformConfig().AllZones() {
 		out.Zones = append(out.Zones, p.Apex.Host())
 	}
 	if s.ServesDelegated {
@@ -152,13 +152,13 @@ func (h *servers) secondaryConfig(_ context.Context, in *ServerPath) (*struct{ B
 }
 
 // signing adds who signs the zones, or to whom the secondary gives what it signed.
-func (h *servers) signing(m state.State, s *platform.Secondary, out *api.SecondaryConfig) error {
-	signer, ok := m.PlatformConfig().SigningSecondary()
+func (h *serverHandler) addDNSSECConfig(st state.State, s *platform.Secondary, out *api.SecondaryConfig) error {
+	signer, ok := st.PlatformConfig().SigningSecondary()
 	switch {
 	case !ok:
 		return nil
 	case signer.Name == s.Name:
-		for other := range m.PlatformConfig().Secondaries() {
+		for other := range st.PlatformConfig().Secondaries() {
 			if other.Name != s.Name {
 				for _, a := range slices.Concat(other.NotifyAddresses(), other.NextAddresses) {
 					if text := a.String(); !slices.Contains(out.Followers, text) {
@@ -169,7 +169,7 @@ func (h *servers) signing(m state.State, s *platform.Secondary, out *api.Seconda
 		}
 		return nil
 	}
-	secret, err := h.material.OpenSecret(platform.SecondarySecretName(signer.Name))
+	secret, err := h.secrets.OpenSecret(platform.SecondarySecretName(signer.Name))
 	if err != nil {
 		return fmt.Errorf("reading the key of secondary %q: %w", signer.Name, err)
 	}
@@ -178,33 +178,33 @@ func (h *servers) signing(m state.State, s *platform.Secondary, out *api.Seconda
 	return nil
 }
 
-func (h *servers) switchSecondary(ctx context.Context, in *serverChange) (*serverReply, error) {
+func (h *serverHandler) markSecondary(ctx context.Context, in *patchServerInput) (*serverReply, error) {
 	if platform.IsServerLabel(in.Name) {
 		return nil, request.Invalid("server", "%s is a name of the nodes, and only a secondary can be off: for a node, there is PATCH /v1/cluster/nodes/{id}", in.Name)
 	}
-	off := in.Body.Down
-	if s, ok := h.Replica.State().PlatformConfig().Secondary(in.Name); ok && !off && s.MarkedDown && s.ListedAt != 0 {
-		if err := h.hasAll(ctx, s); err != nil {
+	down := in.Body.Down
+	if s, ok := h.Replica.State().PlatformConfig().Secondary(in.Name); ok && !down && s.MarkedDown && s.ListedAt != 0 {
+		if err := h.checkCaughtUp(ctx, s); err != nil {
 			return nil, err
 		}
 	}
-	if off {
-		if err := h.ask.lastThatAnswers(ctx, h.Replica.State(), in.Name); err != nil {
+	if down {
+		if err := h.probe.checkNotLastReachable(ctx, h.Replica.State(), in.Name); err != nil {
 			return nil, err
 		}
 	}
-	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/servers/"+in.Name, api.ServerChange{Down: !off})
-	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.RecordSecondaryStatus{Name: in.Name, MarkedDown: &off}); err != nil {
+	request.FromContext(ctx).Undo = request.NewUndo(http.MethodPatch, "/v1/servers/"+in.Name, api.ServerChange{Down: !down})
+	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.RecordSecondaryStatus{Name: in.Name, MarkedDown: &down}); err != nil {
 		return nil, err
 	}
-	return h.secondary(ctx, in.Name)
+	return h.showSecondary(ctx, in.Name)
 }
 
 // hasAll refuses to put a secondary back that lacks changes: it may not have the keys that sign now.
-func (h *servers) hasAll(ctx context.Context, s *platform.Secondary) error {
-	copies, _ := h.copies(ctx)
+func (h *serverHandler) checkCaughtUp(ctx context.Context, s *platform.Secondary) error {
+	states, _ := h.secondaryStates(ctx)
 	known := false
-	for _, c := range copies {
+	for _, c := range states {
 		if c.Name != s.Name || c.IsRejectingZone(h.Replica.State().Time()) {
 			continue
 		}
@@ -221,23 +221,23 @@ func (h *servers) hasAll(ctx context.Context, s *platform.Secondary) error {
 	return nil
 }
 
-func (h *servers) dropSecondary(ctx context.Context, in *oldServer) (*struct{}, error) {
+func (h *serverHandler) deleteSecondary(ctx context.Context, in *deleteServerInput) (*struct{}, error) {
 	if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
 		return nil, err
 	}
 	if s, ok := request.FromContext(ctx).State.PlatformConfig().Secondary(in.Name); ok && s.SignsZones {
-		if err := h.parent.unsigned(ctx, "server"); err != nil {
+		if err := h.parentChecker.checkCanStopSigning(ctx, "server"); err != nil {
 			return nil, err
 		}
 	}
-	if err := h.ask.lastThatAnswers(ctx, request.FromContext(ctx).State, in.Name); err != nil {
+	if err := h.probe.checkNotLastReachable(ctx, request.FromContext(ctx).State, in.Name); err != nil {
 		return nil, err
 	}
 	_, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.RemoveSecondary{Name: in.Name})
 	return nil, err
 }
 
-func viewSecondary(m state.State, s *platform.Secondary, copies []leader.SecondaryState) api.Secondary {
+func viewSecondary(st state.State, s *platform.Secondary, states []leader.SecondaryState) api.Secondary {
 	out := api.Secondary{
 		Name: s.Name, Addresses: request.Strings(s.Addresses), Names: []string{}, State: "new", Zones: []api.SecondaryZone{},
 		ServesDelegated: s.ServesDelegated, SignsZones: s.SignsZones, Notify: request.Strings(s.Notify), NextAddresses: request.Strings(s.NextAddresses), AddedAt: request.UnixTime(s.AddedAt), ListedAt: request.UnixTimeOrNil(s.ListedAt), DelistedAt: request.UnixTimeOrNil(s.DeletingSince),
@@ -250,11 +250,11 @@ func viewSecondary(m state.State, s *platform.Secondary, copies []leader.Seconda
 	case s.ListedAt != 0:
 		out.State = "serving"
 	}
-	for p := range m.PlatformConfig().AllZones() {
+	for p := range st.PlatformConfig().AllZones() {
 		out.Names = append(out.Names, s.Name+"."+p.Apex.String())
 	}
-	for _, c := range copies {
-		if c.Name == s.Name && (!c.IsDelegatedZone || c.IsRejectingZone(m.Time())) {
+	for _, c := range states {
+		if c.Name == s.Name && (!c.IsDelegatedZone || c.IsRejectingZone(st.Time())) {
 			out.UnreachableAddresses = cmp.Or(out.UnreachableAddresses, c.IgnoredAddresses)
 			out.Zones = append(out.Zones, api.SecondaryZone{
 				Zone: c.Zone.Host(), Pending: s.IsZonePending(c.Zone), Serial: c.Serial, PrimarySerial: c.PrimarySerial, BehindSince: request.UnixTimeOrNil(c.BehindSince),
@@ -267,17 +267,17 @@ func viewSecondary(m state.State, s *platform.Secondary, copies []leader.Seconda
 
 // LackingSecondaries are the secondaries that may not have a change of a key's name yet. at is when the
 // name changed.
-func SecondariesMissingChange(m state.State, copies []leader.SecondaryState, name zone.Name, at int64) (names []string) {
-	in := zone.CatalogName // the name of a delegated domain is in none of the others
-	for p := range m.PlatformConfig().AllZones() {
+func SecondariesMissingChange(st state.State, states []leader.SecondaryState, name zone.Name, changedAt int64) (names []string) {
+	zoneApex := zone.CatalogName // the name of a delegated domain is in none of the others
+	for p := range st.PlatformConfig().AllZones() {
 		if name.In(p.Apex) {
-			in = p.Apex
+			zoneApex = p.Apex
 		}
 	}
-	for _, c := range copies {
-		s, ok := m.PlatformConfig().Secondary(c.Name)
-		serial, _ := m.PlatformConfig().SerialOf(c.Zone)
-		if ok && s.MayBeQueried() && !s.IsZonePending(c.Zone) && (c.Zone == in || c.IsDelegatedZone && name.In(c.Zone)) && !c.HasChange(at, serial) && !slices.Contains(names, c.Name) {
+	for _, c := range states {
+		s, ok := st.PlatformConfig().Secondary(c.Name)
+		serial, _ := st.PlatformConfig().SerialOf(c.Zone)
+		if ok && s.MayBeQueried() && !s.IsZonePending(c.Zone) && (c.Zone == zoneApex || c.IsDelegatedZone && name.In(c.Zone)) && !c.HasChange(changedAt, serial) && !slices.Contains(names, c.Name) {
 			names = append(names, c.Name)
 		}
 	}
@@ -285,16 +285,16 @@ func SecondariesMissingChange(m state.State, copies []leader.SecondaryState, nam
 }
 
 // briefly is how long, in seconds, a secondary may lack a change without anybody being told.
-const briefly = 60
+const secondaryLagGraceSeconds = 60
 
 // BehindSecondaries says what it means for an emergency that secondaries lack changes; empty: none does. until is when
 // the emergency changed the last key; 0: it goes on. of is the only domain that it is about; empty: it is about many.
-func LaggingSecondariesWarning(m state.State, copies []leader.SecondaryState, of zone.Name, now, until int64) string {
+func LaggingSecondariesWarning(st state.State, states []leader.SecondaryState, domain zone.Name, now, until int64) string {
 	var names []string
-	for _, c := range copies {
-		s, ok := m.PlatformConfig().Secondary(c.Name)
-		lacks := c.BehindSince != 0 && now-c.BehindSince > briefly && (until == 0 || c.BehindSince <= until)
-		if ok && s.MayBeQueried() && !s.IsZonePending(c.Zone) && lacks && (!c.IsDelegatedZone || c.Zone == of) && !slices.Contains(names, c.Name) {
+	for _, c := range states {
+		s, ok := st.PlatformConfig().Secondary(c.Name)
+		isLagging := c.BehindSince != 0 && now-c.BehindSince > secondaryLagGraceSeconds && (until == 0 || c.BehindSince <= until)
+		if ok && s.MayBeQueried() && !s.IsZonePending(c.Zone) && isLagging && (!c.IsDelegatedZone || c.Zone == domain) && !slices.Contains(names, c.Name) {
 			names = append(names, c.Name)
 		}
 	}

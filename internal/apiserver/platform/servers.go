@@ -25,20 +25,20 @@ type (
 		ETag string `header:"ETag" doc:"Of the addresses, and whether a secondary is off or leaving; for If-Match."`
 		Body api.Server
 	}
-	newServer struct {
+	putServerInput struct {
 		ServerPath
 		request.WaitParam
 		request.ReasonParam
 		Force bool `query:"force" doc:"For names of the nodes: take addresses at which no name server of this cluster answers yet."`
 		Body  api.ServerSpec
 	}
-	serverChange struct {
+	patchServerInput struct {
 		ServerPath
 		request.WaitParam
 		request.ReasonParam
 		Body api.ServerChange
 	}
-	oldServer struct {
+	deleteServerInput struct {
 		ServerPath
 		request.WaitParam
 		request.ReasonParam
@@ -47,113 +47,113 @@ type (
 
 // servers are the name servers in the NS records of the platform zones: names of the nodes, and secondaries, which are other software with
 // copies of the zones. The name says which it is.
-type servers struct {
+type serverHandler struct {
 	*request.Writer
-	material Secrets
-	copies   func(context.Context) ([]leader.SecondaryState, bool)
-	parent   checkParent
-	ask      askServers
+	secrets         Secrets
+	secondaryStates func(context.Context) ([]leader.SecondaryState, bool)
+	parentChecker   parentChecker
+	probe           serverProbe
 }
 
 // Register adds the operations.
-func (h *servers) Register(to *request.Routes) {
-	at := func(method, path, id, summary, description string) huma.Operation {
+func (h *serverHandler) Register(routes *request.Routes) {
+	op := func(method, path, id, summary, description string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: "/v1/servers" + path, Tags: []string{"Platform"}, Summary: summary, Description: description}
 	}
-	request.Register(to, at("GET", "", "list-servers", "List the name servers of the platform zones",
+	request.Register(routes, op("GET", "", "list-servers", "List the name servers of the platform zones",
 		"ns1 to ns99 are names of the nodes. All others are secondaries: name servers that other software runs, with copies of the zones."), request.AccessRead, h.listServers)
-	request.Register(to, at("GET", "/{server}", "show-server", "Show a name server, and how far a secondary's copies are", ""), request.AccessRead,
+	request.Register(routes, op("GET", "/{server}", "show-server", "Show a name server, and how far a secondary's copies are", ""), request.AccessRead,
 		func(ctx context.Context, in *ServerPath) (*serverReply, error) {
 			if platform.IsServerLabel(in.Name) {
-				return serverOf(request.FromContext(ctx).State, in.Name)
+				return newServerReply(request.FromContext(ctx).State, in.Name)
 			}
-			return h.secondary(ctx, in.Name)
+			return h.showSecondary(ctx, in.Name)
 		})
-	request.Register(to, at("PUT", "/{server}", "put-server", "Add a name server, or change its addresses",
+	request.Register(routes, op("PUT", "/{server}", "put-server", "Add a name server, or change its addresses",
 		"New addresses of the nodes are asked first, and refused if no name server of this cluster answers there. "+
 			"A new secondary gets a TSIG key, and a host name in each platform zone. It gets into the NS records when it answers all zones. If it is there already, other addresses are in next_addresses until it answers all zones there."),
-		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *newServer) (*serverReply, error) {
+		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *putServerInput) (*serverReply, error) {
 			if platform.IsServerLabel(in.Name) {
 				return h.putNameServer(ctx, in)
 			}
 			return h.putSecondary(ctx, in)
 		})
-	request.Register(to, at("GET", "/{server}/config", "show-server-config", "Show what a secondary needs to copy the zones, its TSIG key included", ""), request.AccessAdmin, h.secondaryConfig)
-	request.Register(to, at("PATCH", "/{server}", "change-server", "State that a secondary is off, or on again",
-		"New keys wait for each secondary that resolvers may ask for them. Only an operator can say that one is off."), request.AccessAdmin, h.switchSecondary)
-	request.Register(to, at("DELETE", "/{server}", "drop-server", "Remove a name server",
+	request.Register(routes, op("GET", "/{server}/config", "show-server-config", "Show what a secondary needs to copy the zones, its TSIG key included", ""), request.AccessAdmin, h.secondaryConfig)
+	request.Register(routes, op("PATCH", "/{server}", "change-server", "State that a secondary is off, or on again",
+		"New keys wait for each secondary that resolvers may ask for them. Only an operator can say that one is off."), request.AccessAdmin, h.markSecondary)
+	request.Register(routes, op("DELETE", "/{server}", "drop-server", "Remove a name server",
 		"A name of the nodes can go if no domain was given it. A secondary leaves the NS records at once, and ends when resolvers have forgotten it. Until then it must run."),
-		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *oldServer) (*struct{}, error) {
+		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *deleteServerInput) (*struct{}, error) {
 			if platform.IsServerLabel(in.Name) {
-				return h.dropNameServer(ctx, in)
+				return h.deleteNameServer(ctx, in)
 			}
-			return h.dropSecondary(ctx, in)
+			return h.deleteSecondary(ctx, in)
 		})
 }
 
 // listed is a name server with its place in the list.
-type listed struct {
-	place string
-	view  func() api.Server
+type serverListEntry struct {
+	sortKey string
+	view    func() api.Server
 }
 
-func (h *servers) listServers(ctx context.Context, in *struct {
+func (h *serverHandler) listServers(ctx context.Context, in *struct {
 	request.PageParams
 	Kind string `query:"kind" enum:"nodes,secondaries" doc:"Only names of the nodes, or only secondaries."`
 }) (*struct{ Body api.ServerList }, error) {
-	m := request.FromContext(ctx).State
-	var copies []leader.SecondaryState
+	st := request.FromContext(ctx).State
+	var states []leader.SecondaryState
 	if in.Kind != "nodes" {
-		copies, _ = h.copies(ctx)
+		states, _ = h.secondaryStates(ctx)
 	}
 	var out struct{ Body api.ServerList }
 	var err error
-	out.Body.Items, out.Body.Next, err = request.Paginate(in.PageParams, allServers(m, in.Kind, copies), func(l *listed) string { return l.place }, func(l *listed) api.Server { return l.view() })
+	out.Body.Items, out.Body.Next, err = request.Paginate(in.PageParams, allServers(st, in.Kind, states), func(e *serverListEntry) string { return e.sortKey }, func(e *serverListEntry) api.Server { return e.view() })
 	return &out, err
 }
 
 // allServers walks the names of the nodes, ns2 before ns10, and then the secondaries.
-func allServers(m state.State, kind string, copies []leader.SecondaryState) iter.Seq[*listed] {
-	return func(yield func(*listed) bool) {
-		for s := range m.PlatformConfig().NameServers() {
-			if kind != "secondaries" && !yield(&listed{fmt.Sprintf("0 %03d%s", len(s.Label), s.Label), func() api.Server { return viewServer(m, s) }}) {
+func allServers(st state.State, kind string, states []leader.SecondaryState) iter.Seq[*serverListEntry] {
+	return func(yield func(*serverListEntry) bool) {
+		for s := range st.PlatformConfig().NameServers() {
+			if kind != "secondaries" && !yield(&serverListEntry{fmt.Sprintf("0 %03d%s", len(s.Label), s.Label), func() api.Server { return viewServer(st, s) }}) {
 				return
 			}
 		}
-		for s := range m.PlatformConfig().Secondaries() {
-			if kind != "nodes" && !yield(&listed{"1 " + s.Name, func() api.Server { return api.Server{Secondary: viewSecondary(m, s, copies)} }}) {
+		for s := range st.PlatformConfig().Secondaries() {
+			if kind != "nodes" && !yield(&serverListEntry{"1 " + s.Name, func() api.Server { return api.Server{Secondary: viewSecondary(st, s, states)} }}) {
 				return
 			}
 		}
 	}
 }
 
-func (h *servers) putNameServer(ctx context.Context, in *newServer) (*serverReply, error) {
+func (h *serverHandler) putNameServer(ctx context.Context, in *putServerInput) (*serverReply, error) {
 	if in.Body.ServesDelegated != nil || in.Body.SignsZones != nil || in.Body.Notify != nil {
 		return nil, request.Invalid("server", "%s is a name of the nodes, which has only addresses: a secondary has another name, such as backup1", in.Name)
 	}
-	all, err := request.ParseAddresses("addresses", in.Body.Addresses)
+	addrs, err := request.ParseAddresses("addresses", in.Body.Addresses)
 	if err != nil {
 		return nil, err
 	}
 	if !in.Force {
-		if err := h.answering(ctx, in.Name, all); err != nil {
+		if err := h.checkNewAddresses(ctx, in.Name, addrs); err != nil {
 			return nil, err
 		}
 	}
-	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.PutNameServer{Label: in.Name, Addresses: all})
+	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.PutNameServer{Label: in.Name, Addresses: addrs})
 	if err != nil {
 		return nil, err
 	}
-	out, err := serverOf(h.Replica.State(), in.Name)
+	out, err := newServerReply(h.Replica.State(), in.Name)
 	if err == nil {
 		out.ETag = request.FormatETag(result.ETag)
 	}
 	return out, err
 }
 
-func (h *servers) dropNameServer(ctx context.Context, in *oldServer) (*struct{}, error) {
-	if err := h.ask.lastThatAnswers(ctx, request.FromContext(ctx).State, in.Name); err != nil {
+func (h *serverHandler) deleteNameServer(ctx context.Context, in *deleteServerInput) (*struct{}, error) {
+	if err := h.probe.checkNotLastReachable(ctx, request.FromContext(ctx).State, in.Name); err != nil {
 		return nil, err
 	}
 	_, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.RemoveNameServer{Label: in.Name})
@@ -162,36 +162,36 @@ func (h *servers) dropNameServer(ctx context.Context, in *oldServer) (*struct{},
 
 // answering refuses new addresses of a name server at which authd does not answer: a typing error would go to the
 // registrar.
-func (h *servers) answering(ctx context.Context, label string, all []netip.Addr) error {
-	fresh := slices.Clone(all)
+func (h *serverHandler) checkNewAddresses(ctx context.Context, label string, addrs []netip.Addr) error {
+	added := slices.Clone(addrs)
 	for s := range request.FromContext(ctx).State.PlatformConfig().NameServers() {
 		if s.Label == label {
-			fresh = slices.DeleteFunc(fresh, func(a netip.Addr) bool { return slices.Contains(s.Addresses, a) })
+			added = slices.DeleteFunc(added, func(a netip.Addr) bool { return slices.Contains(s.Addresses, a) })
 		}
 	}
 	if request.FromContext(ctx).State.PlatformConfig().NodesHidden() { // secondaries reach private addresses, and nobody else has to
-		fresh = slices.DeleteFunc(fresh, netip.Addr.IsPrivate)
+		added = slices.DeleteFunc(added, netip.Addr.IsPrivate)
 	}
-	if len(fresh) == 0 {
+	if len(added) == 0 {
 		return nil
 	}
-	if message := h.ask(ctx, fresh); len(message) > 0 {
-		return request.Invalid("addresses", "%s: correct the address, or start the server at that address; if you know that the address is right, use force (authd server set … --force)", strings.Join(message, "; "))
+	if problems := h.probe(ctx, added); len(problems) > 0 {
+		return request.Invalid("addresses", "%s: correct the address, or start the server at that address; if you know that the address is right, use force (authd server set … --force)", strings.Join(problems, "; "))
 	}
 	return nil
 }
 
-func serverOf(m state.State, label string) (*serverReply, error) {
-	s, ok := m.PlatformConfig().NameServer(label)
+func newServerReply(st state.State, label string) (*serverReply, error) {
+	s, ok := st.PlatformConfig().NameServer(label)
 	if !ok {
 		return nil, request.NotFound("server", "there is no name server %q", request.Truncate(label))
 	}
-	return &serverReply{request.FormatETag(s.ETag()), viewServer(m, s)}, nil
+	return &serverReply{request.FormatETag(s.ETag()), viewServer(st, s)}, nil
 }
 
-func viewServer(m state.State, s *platform.NameServer) api.Server {
+func viewServer(st state.State, s *platform.NameServer) api.Server {
 	out := api.Server{ServedByNodes: true, Secondary: api.Secondary{Name: s.Label, Addresses: request.Strings(s.Addresses), Names: []string{}, State: "serving", Zones: []api.SecondaryZone{}}}
-	for p := range m.PlatformConfig().AllZones() {
+	for p := range st.PlatformConfig().AllZones() {
 		out.Names = append(out.Names, s.Label+"."+p.Apex.String())
 	}
 	return out

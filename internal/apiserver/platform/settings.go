@@ -16,21 +16,21 @@ import (
 )
 
 // settings are what all nodes do alike.
-type settings struct {
+type settingsHandler struct {
 	*request.Writer
-	lab     bool // domain verification may be switched off
-	parent  checkParent
-	servers askServers
+	canDisableVerification bool // domain verification may be switched off
+	parentChecker          parentChecker
+	probe                  serverProbe
 }
 
 // Register adds the operations.
-func (h *settings) Register(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *settingsHandler) Register(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "show-settings", Method: http.MethodGet, Path: "/v1/cluster/settings", Tags: []string{"Operating"}, Summary: "Show the cluster's settings",
 	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Settings }, error) {
 		return &struct{ Body api.Settings }{request.ViewSettings(request.FromContext(ctx).State.Settings())}, nil
 	})
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "patch-settings", Method: http.MethodPatch, Path: "/v1/cluster/settings", Tags: []string{"Operating"},
 		Summary:     "Change the cluster's settings",
 		Description: "A field that is left out stays as it is. The schema of the reply says what each one means.",
@@ -38,30 +38,30 @@ func (h *settings) Register(to *request.Routes) {
 }
 
 // reachable refuses to show nodes that moved to private addresses while they were hidden.
-func (h *settings) reachable(ctx context.Context) error {
+func (h *settingsHandler) checkNodesReachable(ctx context.Context) error {
 	for s := range request.FromContext(ctx).State.PlatformConfig().NameServers() {
 		private := slices.DeleteFunc(slices.Clone(s.Addresses), func(a netip.Addr) bool { return !a.IsPrivate() })
-		if len(private) > 0 && len(h.servers(ctx, private)) > 0 {
+		if len(private) > 0 && len(h.probe(ctx, private)) > 0 {
 			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_nodes", "%s has the address %s, which resolvers can't reach: first give it public addresses again, with authd server set", s.Label, private[0])
 		}
 	}
 	return nil
 }
 
-func (h *settings) patchSettings(ctx context.Context, in *struct {
+func (h *settingsHandler) patchSettings(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 	Body api.SettingsChange
 }) (*struct{ Body api.Settings }, error) {
-	all, err := h.read(ctx, &in.Body)
+	settings, err := h.mergeSettings(ctx, &in.Body)
 	if err != nil {
 		return nil, err
 	}
-	commands, err := strictAbove(request.FromContext(ctx).State, all.FallbackParent)
+	commands, err := ensureStrictDMARC(request.FromContext(ctx).State, settings.FallbackParent)
 	if err != nil {
 		return nil, err
 	}
-	commands = slices.Insert(commands, 0, state.Command(state.SetSettings{Settings: all, Base: new(request.FromContext(ctx).State.Settings())}))
+	commands = slices.Insert(commands, 0, state.Command(state.SetSettings{Settings: settings, Base: new(request.FromContext(ctx).State.Settings())}))
 	if len(commands) > 1 {
 		if err := request.DryRun(request.FromContext(ctx).State, commands); err != nil {
 			return nil, err
@@ -74,64 +74,64 @@ func (h *settings) patchSettings(ctx context.Context, in *struct {
 }
 
 // read makes the settings after a change.
-func (h *settings) read(ctx context.Context, in *api.SettingsChange) (all state.Settings, err error) {
-	all = request.FromContext(ctx).State.Settings()
-	if off := in.VerificationDisabled; off != nil {
-		if *off && !all.VerificationDisabled && !h.lab {
-			return all, request.Invalid("verification_off", "verification cannot be switched off: to try authd without it, start a new cluster with authd dev")
+func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsChange) (settings state.Settings, err error) {
+	settings = request.FromContext(ctx).State.Settings()
+	if disabled := in.VerificationDisabled; disabled != nil {
+		if *disabled && !settings.VerificationDisabled && !h.canDisableVerification {
+			return settings, request.Invalid("verification_off", "verification cannot be switched off: to try authd without it, start a new cluster with authd dev")
 		}
-		all.VerificationDisabled = *off
+		settings.VerificationDisabled = *disabled
 	}
 	if in.Brand != nil {
-		all.Brand = *in.Brand
+		settings.Brand = *in.Brand
 	}
-	if hide := in.HiddenNodes; hide != nil {
-		if err := h.hide(ctx, all.HiddenNodes, *hide); err != nil {
-			return all, err
+	if hidden := in.HiddenNodes; hidden != nil {
+		if err := h.checkHiddenChange(ctx, settings.HiddenNodes, *hidden); err != nil {
+			return settings, err
 		}
-		all.HiddenNodes = *hide
+		settings.HiddenNodes = *hidden
 	}
-	for _, one := range []struct {
+	for _, host := range []struct {
 		field string
-		given *string
-		to    *zone.Name
-	}{{"rewrite_below", in.FallbackDomain, &all.FallbackParent}, {"reports", in.DMARCReportHost, &all.DMARCReportHost}} {
-		if one.given == nil {
+		value *string
+		dst   *zone.Name
+	}{{"rewrite_below", in.FallbackDomain, &settings.FallbackParent}, {"reports", in.DMARCReportHost, &settings.DMARCReportHost}} {
+		if host.value == nil {
 			continue
 		}
-		if *one.to = ""; *one.given != "" {
-			if *one.to, err = request.ParseHost(one.field, *one.given); err != nil {
-				return all, err
+		if *host.dst = ""; *host.value != "" {
+			if *host.dst, err = request.ParseHost(host.field, *host.value); err != nil {
+				return settings, err
 			}
 		}
 	}
 	if in.ACMEDirectory != nil {
-		all.ACMEDirectoryURL, err = directory(*in.ACMEDirectory, all.VerificationDisabled)
+		settings.ACMEDirectoryURL, err = validateACMEDirectory(*in.ACMEDirectory, settings.VerificationDisabled)
 	}
-	return all, err
+	return settings, err
 }
 
 // hide refuses to hide the nodes, or to show them again, where resolvers would find no name server then.
-func (h *settings) hide(ctx context.Context, before, after bool) error {
+func (h *settingsHandler) checkHiddenChange(ctx context.Context, before, after bool) error {
 	switch {
 	case before && !after:
-		if err := h.parent.unsigned(ctx, "hidden_nodes"); err != nil {
+		if err := h.parentChecker.checkCanStopSigning(ctx, "hidden_nodes"); err != nil {
 			return err
 		}
-		return h.reachable(ctx)
+		return h.checkNodesReachable(ctx)
 	case after && !before:
-		return h.servers.beforeHiding(ctx, request.FromContext(ctx).State)
+		return h.probe.checkCanHideNodes(ctx, request.FromContext(ctx).State)
 	}
 	return nil
 }
 
 // directory checks the address of a CA.
-func directory(address string, dev bool) (string, error) {
-	switch at, err := url.Parse(address); {
+func validateACMEDirectory(address string, isDev bool) (string, error) {
+	switch u, err := url.Parse(address); {
 	case address == "":
-	case dev:
+	case isDev:
 		return "", request.Invalid("acme", "authd dev asks no CA")
-	case err != nil || at.Scheme != "https" || at.Host == "":
+	case err != nil || u.Scheme != "https" || u.Host == "":
 		return "", request.Invalid("acme", "%s: want the address of a CA's ACME directory, such as https://acme-v02.api.letsencrypt.org/directory", request.Truncate(address))
 	}
 	return address, nil
@@ -139,10 +139,10 @@ func directory(address string, dev bool) (string, error) {
 
 // strictAbove gives the domain below which tenants send a strict DMARC policy, if it has none. Otherwise each tenant's key
 // would count for mail From: the domain itself, and From: the names below it that nobody has yet.
-func strictAbove(m state.State, name zone.Name) ([]state.Command, error) {
-	for _, d := range m.DomainsNamed(name) {
+func ensureStrictDMARC(st state.State, name zone.Name) ([]state.Command, error) {
+	for _, d := range st.DomainsNamed(name) {
 		switch {
-		case name == "" || d.Mode != zone.ModeDelegated || d.VerifiedAt == 0 || strictly(d.DMARC):
+		case name == "" || d.Mode != zone.ModeDelegated || d.VerifiedAt == 0 || hasStrictAlignment(d.DMARC):
 		case d.DMARC != "":
 			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "rewrite_below",
 				"the DMARC policy of %s lets one tenant's key count for all names below it: add adkim=s; aspf=s to it", name.Host())
@@ -155,7 +155,7 @@ func strictAbove(m state.State, name zone.Name) ([]state.Command, error) {
 }
 
 // strictly says whether a DMARC policy wants the very name of From: in signatures and bounce addresses.
-func strictly(policy string) bool {
+func hasStrictAlignment(policy string) bool {
 	tags := zone.ParseTagList(policy)
 	return slices.Contains(tags, [2]string{"adkim", "s"}) && slices.Contains(tags, [2]string{"aspf", "s"})
 }

@@ -26,42 +26,42 @@ type (
 )
 
 // tenants are the accounts at the platform.
-type tenants struct {
+type tenantHandler struct {
 	*request.Writer
-	words *i18n.Catalog
+	catalog *i18n.Catalog
 }
 
 // Register adds the operations.
-func (h *tenants) Register(to *request.Routes) {
+func (h *tenantHandler) Register(routes *request.Routes) {
 	tags := []string{request.TagCustomers}
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "list-tenants", Method: http.MethodGet, Path: "/v1/tenants", Tags: tags,
 		Summary: "List tenants, in order of id",
 	}, request.AccessRead|request.AccessTenantOrApp, h.listTenants)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "add-tenant", Method: http.MethodPost, Path: "/v1/tenants", Tags: []string{"Platform"},
 		Summary: "Add a tenant", DefaultStatus: http.StatusCreated,
 		Description: "Adding a tenant again with the same name changes nothing.",
 	}, request.AccessAdmin, h.addTenant)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "show-tenant", Method: http.MethodGet, Path: "/v1/tenants/{tenant}", Tags: tags,
 		Summary: "Show a tenant",
 	}, request.AccessRead|request.AccessTenantOrApp, h.showTenant)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "patch-tenant", Method: http.MethodPatch, Path: "/v1/tenants/{tenant}", Tags: tags,
 		Summary: "Suspend a tenant, or change its name, how much its own tokens may add and change, and how its customers see their set-up pages",
 	}, request.AccessAdmin|request.AccessApp|request.SupportsPreconditions, h.patchTenant)
 }
 
-func (h *tenants) listTenants(ctx context.Context, in *request.PageParams) (*tenantsPage, error) {
+func (h *tenantHandler) listTenants(ctx context.Context, in *request.PageParams) (*tenantsPage, error) {
 	req := request.FromContext(ctx)
 	after, err := in.After()
 	if err != nil {
 		return nil, err
 	}
 	out := &tenantsPage{Body: api.TenantList{Items: []api.Tenant{}}}
-	if own := req.Caller.Tenant; own != "" {
-		if t, ok := req.State.Accounts().Tenant(own); ok {
+	if tenantID := req.Caller.Tenant; tenantID != "" {
+		if t, ok := req.State.Accounts().Tenant(tenantID); ok {
 			out.Body.Items = append(out.Body.Items, ViewTenant(t))
 		}
 		return out, nil
@@ -70,7 +70,7 @@ func (h *tenants) listTenants(ctx context.Context, in *request.PageParams) (*ten
 	return out, err
 }
 
-func (h *tenants) addTenant(ctx context.Context, in *struct {
+func (h *tenantHandler) addTenant(ctx context.Context, in *struct {
 	request.WaitParam
 	Body api.NewTenant
 }) (*struct {
@@ -84,7 +84,7 @@ func (h *tenants) addTenant(ctx context.Context, in *struct {
 	if _, err := h.Write(ctx, in.WaitParam, "", accounts.AddTenant{ID: in.Body.ID, Name: name, MaxDomains: in.Body.MaxDomains, MaxBytes: in.Body.MaxBytes, MaxChanges: in.Body.MaxChanges}); err != nil {
 		return nil, err
 	}
-	t, err := h.tenantNow(in.Body.ID)
+	t, err := h.currentTenant(in.Body.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +94,7 @@ func (h *tenants) addTenant(ctx context.Context, in *struct {
 	}{request.LocationHeader{Location: "/v1/tenants/" + in.Body.ID}, t.Body}, nil
 }
 
-func (h *tenants) showTenant(ctx context.Context, in *TenantPath) (*tenantReply, error) {
+func (h *tenantHandler) showTenant(ctx context.Context, in *TenantPath) (*tenantReply, error) {
 	req := request.FromContext(ctx)
 	t, ok := req.State.Accounts().Tenant(in.Tenant)
 	if !ok || !req.Caller.CanAccessTenant(in.Tenant) {
@@ -103,7 +103,7 @@ func (h *tenants) showTenant(ctx context.Context, in *TenantPath) (*tenantReply,
 	return &tenantReply{request.FormatETag(t.ETag()), ViewTenant(t)}, nil
 }
 
-func (h *tenants) patchTenant(ctx context.Context, in *struct {
+func (h *tenantHandler) patchTenant(ctx context.Context, in *struct {
 	TenantPath
 	request.WaitParam
 	request.ReasonParam
@@ -114,14 +114,14 @@ func (h *tenants) patchTenant(ctx context.Context, in *struct {
 	}
 	command := accounts.PatchTenant{ID: in.Tenant, Name: in.Body.Name, Suspended: in.Body.Suspended, MaxDomains: in.Body.MaxDomains, MaxBytes: in.Body.MaxBytes, MaxChanges: in.Body.MaxChanges}
 	if in.Body.FrameAncestors != nil {
-		frames, err := readFrames(*in.Body.FrameAncestors)
+		ancestors, err := parseFrameAncestors(*in.Body.FrameAncestors)
 		if err != nil {
 			return nil, err
 		}
-		command.FrameAncestors = &frames
+		command.FrameAncestors = &ancestors
 	}
 	if in.Body.Language != nil {
-		language, err := request.ParseLanguage(h.words, *in.Body.Language)
+		language, err := request.ParseLanguage(h.catalog, *in.Body.Language)
 		if err != nil {
 			return nil, err
 		}
@@ -131,7 +131,7 @@ func (h *tenants) patchTenant(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	out, err := h.tenantNow(in.Tenant)
+	out, err := h.currentTenant(in.Tenant)
 	if err == nil {
 		out.ETag = request.FormatETag(result.ETag)
 	}
@@ -139,7 +139,7 @@ func (h *tenants) patchTenant(ctx context.Context, in *struct {
 }
 
 // tenantNow is the tenant after a write.
-func (h *tenants) tenantNow(id string) (*tenantReply, error) {
+func (h *tenantHandler) currentTenant(id string) (*tenantReply, error) {
 	t, ok := h.Replica.State().Accounts().Tenant(id)
 	if !ok {
 		return nil, request.TenantNotFound(id)
@@ -158,7 +158,7 @@ func ViewTenant(t *accounts.Tenant) api.Tenant {
 
 // readFrames reads the origins that may show a page within theirs. They go into a header, so each must be an
 // origin, and nothing else.
-func readFrames(list []string) (string, error) {
+func parseFrameAncestors(list []string) (string, error) {
 	for i, origin := range list {
 		if !request.IsOrigin(origin) {
 			return "", request.Invalid(request.IndexedField("frames", i), "%q is not an origin such as https://app.acme.example, without a path", request.Truncate(origin))

@@ -28,7 +28,7 @@ type (
 )
 
 // platformZones are the platform zones.
-type platformZones struct {
+type zoneHandler struct {
 	*request.Writer
 	leader interface {
 		CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck
@@ -36,31 +36,31 @@ type platformZones struct {
 }
 
 // Register adds the operations.
-func (h *platformZones) Register(to *request.Routes) {
-	h.registerParents(to)
+func (h *zoneHandler) Register(routes *request.Routes) {
+	h.registerParentRoutes(routes)
 	tags := []string{"Platform"}
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "list-zones", Method: http.MethodGet, Path: "/v1/zones", Tags: tags, Summary: "List platform zones",
 	}, request.AccessRead, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.ZoneList }, error) {
-		m := request.FromContext(ctx).State
+		st := request.FromContext(ctx).State
 		var out struct{ Body api.ZoneList }
 		var err error
-		out.Body.Items, out.Body.Next, err = request.Paginate(*in, m.PlatformConfig().AllZones(),
+		out.Body.Items, out.Body.Next, err = request.Paginate(*in, st.PlatformConfig().AllZones(),
 			func(p *platform.Zone) string { return fmt.Sprintf("%010d", p.Number) },
-			func(p *platform.Zone) api.Zone { return viewZone(m, p) })
+			func(p *platform.Zone) api.Zone { return viewZone(st, p) })
 		return &out, err
 	})
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "show-zone", Method: http.MethodGet, Path: "/v1/zones/{zone}", Tags: tags,
 		Summary: "Show a platform zone: its name servers for the registrar, and your own records",
 	}, request.AccessRead, func(ctx context.Context, in *ZonePath) (*zoneReply, error) {
-		return zoneOf(request.FromContext(ctx).State, in.Zone)
+		return newZoneReply(request.FromContext(ctx).State, in.Zone)
 	})
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "put-zone", Method: http.MethodPut, Path: "/v1/zones/{zone}", Tags: tags,
 		Summary: "Add a platform zone, or change its contact",
 	}, request.AccessAdmin|request.SupportsPreconditions, h.putZone)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "drop-zone", Method: http.MethodDelete, Path: "/v1/zones/{zone}", Tags: tags,
 		Summary: "Remove a platform zone that nothing uses",
 	}, request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
@@ -80,7 +80,7 @@ func (h *platformZones) Register(to *request.Routes) {
 	})
 }
 
-func (h *platformZones) putZone(ctx context.Context, in *struct {
+func (h *zoneHandler) putZone(ctx context.Context, in *struct {
 	ZonePath
 	request.WaitParam
 	request.ReasonParam
@@ -94,19 +94,19 @@ func (h *platformZones) putZone(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	rname, err := contact(body.Contact, apex)
+	rname, err := parseContact(body.Contact, apex)
 	if err != nil {
 		return nil, err
 	}
-	own := !forCustomers(request.FromContext(ctx).State, apex)
+	internal := !defaultForCustomers(request.FromContext(ctx).State, apex)
 	if body.ForCustomers != nil {
-		own = !*body.ForCustomers
+		internal = !*body.ForCustomers
 	}
-	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.PutZone{Apex: apex, Contact: rname, Internal: own})
+	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.PutZone{Apex: apex, Contact: rname, Internal: internal})
 	if err != nil {
 		return nil, err
 	}
-	out, err := zoneOf(h.Replica.State(), in.Zone)
+	out, err := newZoneReply(h.Replica.State(), in.Zone)
 	if err == nil {
 		out.ETag = request.FormatETag(result.ETag)
 	}
@@ -115,9 +115,9 @@ func (h *platformZones) putZone(ctx context.Context, in *struct {
 
 // forCustomers says whether new customers get names in a zone, if nobody says so. They keep these names permanently, and need two zones. So
 // what is added later is most likely something else, such as the zone of an old system.
-func forCustomers(m state.State, apex zone.Name) bool {
+func defaultForCustomers(st state.State, apex zone.Name) bool {
 	count := 0
-	for p := range m.PlatformConfig().AllZones() {
+	for p := range st.PlatformConfig().AllZones() {
 		if p.Apex == apex {
 			return !p.Internal
 		}
@@ -129,39 +129,39 @@ func forCustomers(m state.State, apex zone.Name) bool {
 }
 
 // findZone finds a platform zone by the text of a path.
-func findZone(m state.State, text string) (*platform.Zone, error) {
+func findZone(st state.State, text string) (*platform.Zone, error) {
 	apex, err := request.ParseHost("zone", text)
 	if err != nil {
 		return nil, err
 	}
-	p, ok := m.PlatformConfig().ZoneByApex(apex)
+	p, ok := st.PlatformConfig().ZoneByApex(apex)
 	if !ok {
 		return nil, request.NotFound("zone", "there is no platform zone %q", request.Truncate(text))
 	}
 	return p, nil
 }
 
-func zoneOf(m state.State, text string) (*zoneReply, error) {
-	p, err := findZone(m, text)
+func newZoneReply(st state.State, text string) (*zoneReply, error) {
+	p, err := findZone(st, text)
 	if err != nil {
 		return nil, err
 	}
-	return &zoneReply{request.FormatETag(p.ETag()), viewZone(m, p)}, nil
+	return &zoneReply{request.FormatETag(p.ETag()), viewZone(st, p)}, nil
 }
 
-func viewZone(m state.State, p *platform.Zone) api.Zone {
+func viewZone(st state.State, p *platform.Zone) api.Zone {
 	out := api.Zone{
-		Zone: p.Apex.Host(), Contact: mailbox(p.Contact), ForCustomers: !p.Internal, Serial: p.Serial,
+		Zone: p.Apex.Host(), Contact: formatContact(p.Contact), ForCustomers: !p.Internal, Serial: p.Serial,
 		NS: []api.ParentNS{}, Records: viewRecords(p.Records, p.Apex),
 	}
 	add := func(label string, addresses []netip.Addr) {
 		out.NS = append(out.NS, api.ParentNS{Name: label + "." + p.Apex.String(), Addresses: request.Strings(addresses)})
 	}
-	for s := range m.PlatformConfig().PublicServers() {
+	for s := range st.PlatformConfig().PublicServers() {
 		add(s.Label, s.Addresses)
 	}
-	for s := range m.PlatformConfig().Secondaries() {
-		if m.PlatformConfig().IsInNSRRset(s, p.Apex) {
+	for s := range st.PlatformConfig().Secondaries() {
+		if st.PlatformConfig().IsInNSRRset(s, p.Apex) {
 			add(s.Name, s.Addresses)
 		}
 	}
@@ -170,31 +170,31 @@ func viewZone(m state.State, p *platform.Zone) api.Zone {
 
 // contact reads the mail address in charge of a zone, or the RNAME form of it
 // (RFC 1035 section 8).
-func contact(text string, apex zone.Name) (zone.Name, error) {
+func parseContact(text string, apex zone.Name) (zone.Name, error) {
 	if text == "" {
 		text = "hostmaster." + apex.String()
 	}
-	bad := request.Invalid("contact", "%q is not a mail address like hostmaster@%s", request.Truncate(text), apex.Host())
+	errInvalid := request.Invalid("contact", "%q is not a mail address like hostmaster@%s", request.Truncate(text), apex.Host())
 	if local, domain, ok := strings.Cut(text, "@"); ok {
 		if local == "" || strings.ContainsFunc(local, func(r rune) bool { return r <= ' ' || r > '~' }) || strings.Contains(domain, "@") {
-			return "", bad
+			return "", errInvalid
 		}
-		at, err := request.ParseHost("contact", domain)
+		host, err := request.ParseHost("contact", domain)
 		if err != nil {
 			return "", err
 		}
-		n, err := at.Child(local)
+		n, err := host.Child(local)
 		if err != nil {
-			return "", bad
+			return "", errInvalid
 		}
 		return n, nil
 	}
 	n, err := zone.ParseOwner(strings.TrimSuffix(text, ".")+".", zone.Root)
 	if err != nil || n.NumLabels() < 2 {
-		return "", bad
+		return "", errInvalid
 	}
 	return n, nil
 }
 
 // mailbox is the contact as a mail address.
-func mailbox(n zone.Name) string { return n.FirstLabel() + "@" + n.Parent().Host() }
+func formatContact(n zone.Name) string { return n.FirstLabel() + "@" + n.Parent().Host() }
