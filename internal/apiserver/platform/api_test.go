@@ -7,7 +7,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// house is an API with its replica, and what the tests here do with it.
+// A testEnv is a [servertest.Env] for this package's tests.
 type testEnv struct{ *servertest.Env }
 
 func newTestEnv(t *testing.T, options ...func(*apiserver.Config)) *testEnv {

@@ -1,6 +1,6 @@
 package platform
 
-// What the tests outside this package see of its inside.
+// Constants exported for the external tests.
 const (
 	MaxDomainsInWarning = maxDomainsInWarning
 	SecondaryKeySize    = secondaryKeySize

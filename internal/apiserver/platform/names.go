@@ -16,16 +16,16 @@ import (
 	"authd/zone"
 )
 
-// holder is whose records they are: a platform zone or a delegated domain. Both have the
-// same calls.
+// A recordContainer is a platform zone or a delegated domain, viewed as a set of records. The
+// record operations are the same for both.
 type recordContainer struct {
 	apex         zone.Name
-	domain       state.ID // of the domain
+	domain       state.ID // zero for a platform zone
 	records      []zone.RRset
 	servedRRsets func() []zone.RRset
 }
 
-// holding is the part of a path that names a holder.
+// A containerPath is the part of a request path that names a recordContainer.
 type containerPath interface {
 	findContainer(r *request.Request, st state.State) (recordContainer, error)
 }
@@ -38,7 +38,7 @@ func (in ZonePath) findContainer(_ *request.Request, st state.State) (recordCont
 	return recordContainer{apex: p.Apex, records: p.Records, servedRRsets: p.ServedRRsets}, nil
 }
 
-// ofDomain is the path of a domain.
+// A domainContainerPath is a containerPath that names a domain.
 type domainContainerPath request.DomainPath
 
 func (in domainContainerPath) findContainer(r *request.Request, st state.State) (recordContainer, error) {
@@ -49,7 +49,8 @@ func (in domainContainerPath) findContainer(r *request.Request, st state.State) 
 	return recordContainer{apex: d.Name, domain: d.ID, records: d.Records, servedRRsets: func() []zone.RRset { return st.ServedRRsets(d) }}, nil
 }
 
-// in gives the fields by which a command names the holder.
+// commandTarget returns the Apex and Domain fields that identify c in a [state.SetRecords] command.
+// Exactly one is set.
 func (c recordContainer) commandTarget() (zone.Name, state.ID) {
 	if c.domain != (state.ID{}) {
 		return "", c.domain
@@ -61,7 +62,8 @@ const batchDoc = "Applies all items or none. If one item is rejected, the proble
 
 const changeDoc = "Adds and removes values in one step and leaves the others alone, so that two clients can each have their challenge at one name. It may be repeated."
 
-// Inputs, without what names the holder.
+// Parameters of the record operations, without the zone or domain. They are exported so that Huma
+// sees their fields when they are embedded.
 type (
 	ListRecordsParams struct {
 		Served bool `query:"served" doc:"All records that DNS answers, also those that authd makes itself. Their names are absolute. In a platform zone, the names of domains are left out."`
@@ -134,8 +136,8 @@ func (h *recordHandler) registerZoneRoutes(routes *request.Routes, path string) 
 	})
 }
 
-// registerDomain adds the routes for a domain's extra records. Any record in a delegated zone may
-// let its author pass DMARC as the customer, so the scope app can only read them.
+// registerDomainRoutes adds the routes for a domain's extra records. Any record in a delegated zone
+// may let its author pass DMARC as the customer, so the scope app can only read them.
 func (h *recordHandler) registerDomainRoutes(routes *request.Routes, path string) {
 	op := func(method, path, id, summary, doc string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Domains"}, Summary: summary, Description: doc}
@@ -214,7 +216,8 @@ func (h *recordHandler) changeRecord(ctx context.Context, path containerPath, in
 		return nil, err
 	}
 	out, err := showRecord(ctx, h.Replica.State(), path, in.RecordPath)
-	if err != nil { // its last value went, now or since
+	if err != nil {
+		// The last value was removed, by this request or a later one.
 		out = &recordReply{Body: viewRecord(command.Sets[0], container.apex)}
 		out.Body.TTL, out.Body.Values = 0, []string{}
 	}
@@ -222,7 +225,7 @@ func (h *recordHandler) changeRecord(ctx context.Context, path containerPath, in
 	return out, nil
 }
 
-// read makes the command of a PATCH.
+// buildCommand converts a PATCH request to a command.
 func (in ChangeRecordParams) buildCommand(container recordContainer) (c state.SetRecords, err error) {
 	body := in.Body
 	if len(body.Add)+len(body.Remove) == 0 && body.TTL == 0 {
@@ -249,7 +252,7 @@ func (in ChangeRecordParams) buildCommand(container recordContainer) (c state.Se
 	return c, nil
 }
 
-// values reads values of the path's type; field names them.
+// parseValues parses texts as RDATA of the path's record type. Errors refer to field.
 func (in RecordPath) parseValues(apex zone.Name, field string, texts []string) ([][]byte, error) {
 	if len(texts) == 0 {
 		return nil, nil
@@ -258,7 +261,8 @@ func (in RecordPath) parseValues(apex zone.Name, field string, texts []string) (
 	return set.Data, renameErrorField(field, "values", err)
 }
 
-// within renames the field of a problem: a part of the body was read as a body of its own.
+// renameErrorField replaces the prefix oldField of err's field with field. It is used when part of
+// a body was parsed as if it were a whole body.
 func renameErrorField(field, oldField string, err error) error {
 	if p, ok := errors.AsType[*request.Error](err); ok && strings.HasPrefix(p.Field, oldField) {
 		p.Field = field + p.Field[len(oldField):]

@@ -10,7 +10,8 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// inBothHolders runs a test for the records of a platform zone and of a domain.
+// forZoneAndDomain runs a subtest against the records of a platform zone and another against those
+// of a domain.
 func forZoneAndDomain(t *testing.T, run func(env *testEnv, records string)) {
 	for _, name := range []string{"platform zone", "domain"} {
 		t.Run(name, func(t *testing.T) {
@@ -24,8 +25,8 @@ func forZoneAndDomain(t *testing.T, run func(env *testEnv, records string)) {
 	}
 }
 
-// RFC 8555 section 8.4: a certificate for a name and its wildcard has two challenges at
-// one name, perhaps of two clients.
+// A certificate for a name and its wildcard needs two ACME challenges at one name, possibly from
+// two clients (RFC 8555, section 8.4).
 func TestPatchRecordAddsAndRemovesValues(t *testing.T) {
 	forZoneAndDomain(t, func(env *testEnv, records string) {
 		path := records + "_acme-challenge/TXT"
@@ -48,8 +49,8 @@ func TestPatchRecordAddsAndRemovesValues(t *testing.T) {
 	})
 }
 
-// PowerDNS, deSEC and others were asked for this for years: without it the name is gone
-// for as long as resolvers keep that (RFC 2308 section 5).
+// Users of PowerDNS, deSEC and others have long asked for this. With two requests, resolvers could
+// cache the name as missing in between (RFC 2308, section 5).
 func TestReplaceAddressesWithCNAMEAtomically(t *testing.T) {
 	forZoneAndDomain(t, func(env *testEnv, records string) {
 		env.MustDo(http.StatusOK, "PUT", records+"www/A", `{"ttl":300,"values":["192.0.2.1"]}`)
@@ -89,7 +90,8 @@ func TestInvalidRecordChangesHaveNoEffect(t *testing.T) {
 	})
 }
 
-// NS records that an admin set hand a part of the domain to others: a tenant can't take them away.
+// NS records delegate part of the domain to a third party, so a tenant can neither set nor remove
+// them.
 func TestOnlyAdminCanChangeNSRecords(t *testing.T) {
 	env := newTestEnv(t)
 	records := "/v1/domains/" + env.AddDelegatedDomain("acme", "send.customer.example").ID + "/records/"

@@ -17,7 +17,7 @@ import (
 	"authd/zone"
 )
 
-// parentTime is how long a check of a parent zone may take.
+// parentCheckTimeout limits a check of a parent zone.
 const parentCheckTimeout = 20 * time.Second
 
 func (h *zoneHandler) registerParentRoutes(routes *request.Routes) {
@@ -45,7 +45,7 @@ func (h *zoneHandler) registerParentRoutes(routes *request.Routes) {
 	})
 }
 
-// parentOf is what the parent of a platform zone should have.
+// expectedDelegation returns the NS and glue records that the parent of z should have.
 func expectedDelegation(z api.Zone) api.ParentDelegation {
 	out := api.ParentDelegation{Zone: z.Zone, NS: z.NS, Records: []api.RRset{}}
 	ns := api.RRset{Name: z.Zone + ".", Type: zone.TypeNS.String(), TTL: zone.TTLNS}

@@ -42,7 +42,7 @@ func TestCheckZoneParent(t *testing.T) {
 	if want := []api.ParentDifference{{Kind: "glue", Name: "ns1.p-dns.test.", Message: "old", Remedy: "change it"}}; !reflect.DeepEqual(c.Differences, want) {
 		t.Errorf("%+v", c.Differences)
 	}
-	// Past the server's write timeout the client would get a closed connection.
+	// The check must end before the server's write timeout closes the connection.
 	if writeDeadline := time.Now().Add(listen.DefaultLimits().WriteTimeout); env.ParentCheckDeadline.IsZero() || !env.ParentCheckDeadline.Before(writeDeadline) {
 		t.Errorf("a check may last until %v, a reply is possible until %v", env.ParentCheckDeadline, writeDeadline)
 	}

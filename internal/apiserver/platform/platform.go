@@ -1,9 +1,10 @@
-// Package platform answers requests about what all customers share: zones and their records, name servers, pools, tenants, and settings.
+// Package platform implements the API for the resources that all customers share: platform zones,
+// name servers, pools, tenants and cluster settings. It also serves the extra records of delegated
+// domains, which work like those of platform zones.
 //
-//   - zones.go and parents.go have platform zones. records.go and names.go have their records, and those of delegated domains.
-//   - servers.go has name servers, and secondaries.go and public_secondaries.go those that run other software.
-//   - pools.go has pools. pool_spf.go and pool_warnings.go say what cannot work in one.
-//   - tenants.go has tenants, and settings.go what all nodes do alike.
+// Start with [API], which registers one handler per resource. The handlers parse requests and make
+// the checks that need the network, such as whether a name server answers. They leave all other
+// validation to the state machine (package cluster/state/platform).
 package platform
 
 import (
@@ -18,31 +19,31 @@ import (
 	"authd/zone"
 )
 
-// API answers these requests. Its fields are what it needs.
+// API serves the platform operations. Its fields are its dependencies.
 type API struct {
 	Writer                 *request.Writer
 	ScanLimiter            *request.ScanLimiter
 	Leader                 Leader
 	Secrets                Secrets
-	CustomerDNS            dnscheck.Prober // asks mail vendors' DNS; nil: this node cannot ask
-	Catalog                *i18n.Catalog   // the languages of customers
-	CanDisableVerification bool            // domain verification may be switched off
+	CustomerDNS            dnscheck.Prober // resolves vendors' SPF records; nil if this node cannot
+	Catalog                *i18n.Catalog   // the languages available to customers
+	CanDisableVerification bool            // set only in lab builds
 }
 
-// Leader is what the platform needs of a *leader.Leader; see there for the contracts.
+// Leader is the subset of [leader.Leader] that this package uses. That type documents the methods.
 type Leader interface {
 	CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck
 	CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string)
 	ListSecondaryStates(ctx context.Context) ([]leader.SecondaryState, bool)
 }
 
-// Secrets encrypts what the nodes share with secondaries.
+// Secrets encrypts and decrypts the TSIG keys that the nodes share with secondaries.
 type Secrets interface {
 	OpenSecret(name string) ([]byte, error)
 	SealSecret(name string, plaintext []byte) (nodes.Secret, error)
 }
 
-// Register adds the operations.
+// Register adds the platform operations to routes.
 func (a *API) Register(routes *request.Routes) {
 	(&zoneHandler{a.Writer, a.Leader}).Register(routes)
 	(&serverHandler{a.Writer, a.Secrets, a.Leader.ListSecondaryStates, a.Leader.CheckParent, a.Leader.CheckServerAddresses}).Register(routes)

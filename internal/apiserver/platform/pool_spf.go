@@ -14,12 +14,13 @@ import (
 	"authd/zone"
 )
 
-// spfTime is how long a change of a pool waits for the DNS of mail vendors.
+// spfCheckTimeout limits the DNS queries for vendors' SPF records during a pool change.
 const spfCheckTimeout = 8 * time.Second
 
-// checkVendors refuses a pool whose SPF record receivers would reject because of the mail vendors in it: it needs too many
-// DNS look-ups, or points to a record that is not there. If nobody can be asked, there is only a warning. A vendor may change
-// its record at any time, so a pool's other fields can be changed without this check.
+// checkSPFIncludes returns an error if receivers would reject the pool's SPF record because of its
+// includes, which may need too many DNS lookups or name a missing record. If DNS does not answer,
+// it returns only a warning. A vendor may change its record at any time, so the check is skipped if
+// the pool's mechanisms are unchanged.
 func (h *poolHandler) checkSPFIncludes(ctx context.Context, id string, spec platform.PoolSpec) (warnings []string, err error) {
 	st := request.FromContext(ctx).State
 	includeName, ok := st.PlatformConfig().SPFIncludeName(id)
@@ -34,7 +35,7 @@ func (h *poolHandler) checkSPFIncludes(ctx context.Context, id string, spec plat
 		name, isInclude := strings.CutPrefix(mechanism, "include:")
 		n, err := zone.ParseHost(name)
 		if !isInclude || err != nil {
-			continue // the machine says what is wrong with it
+			continue // the state machine rejects malformed mechanisms
 		}
 		if n.In(includeName) {
 			return nil, request.Invalid(request.IndexedField("spf", i), "%s is this pool's own record", name)
@@ -69,11 +70,12 @@ func (h *poolHandler) countSPFLookups(ctx context.Context, n zone.Name) dnscheck
 	return dnscheck.CountSPFLookups(ctx, h.customerDNS, dnsprobe.Requester{}, n)
 }
 
-// ownLookups are those for the parts of a long record, and one for customers who include the pool's record in their own.
+// countOwnSPFLookups returns the lookups that the pool's record costs by itself: one for each part
+// of a long record, and one for the include in the customer's record.
 func countOwnSPFLookups(id string, includeName zone.Name, spec platform.PoolSpec) int {
 	pool, err := zone.RenderPool(zone.PoolPlan{ID: id, SPF: spec.SPF, SPFAll: spec.SPFAll, IncludeBase: includeName})
 	if err != nil {
-		return 1 // the machine refuses it
+		return 1 // the state machine rejects the pool
 	}
 	return len(pool.Includes())
 }

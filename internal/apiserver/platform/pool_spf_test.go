@@ -11,7 +11,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// A pool may have the SPF record of a mail vendor, as long as receivers accept the whole record.
+// A pool may include a mail vendor's SPF record as long as receivers would accept the whole record.
 func TestPoolSPFIncludesAreChecked(t *testing.T) {
 	env := newTestEnv(t)
 	env.DNS.TXT = func(name string) []string {
@@ -26,7 +26,8 @@ func TestPoolSPFIncludesAreChecked(t *testing.T) {
 		t.Errorf("the pool has %q, and the warnings %q", got, p.Warnings)
 	}
 	for spf, fragments := range map[string][]string{
-		// One for customers who include the pool's record, one for SES, three for Mailgun, and seven.
+		// One lookup for the customer's include, one for SES, three for Mailgun and seven for
+		// big.example.
 		`"include:amazonses.com","include:mailgun.org","include:big.example"`: {`"spf"`, "12 DNS look-ups", "include:big.example needs most of them, 7"},
 		`"ip4:192.0.2.1","include:gone.example"`:                              {`"spf[1]"`, "gone.example has no SPF record"},
 		`"include:default.spf.p-dns.test"`:                                    {`"spf[0]"`, "own record"},
@@ -39,7 +40,8 @@ func TestPoolSPFIncludesAreChecked(t *testing.T) {
 		}
 	}
 
-	// A vendor's record can change later, and DNS can be silent. The pool's other fields can be changed all the same.
+	// The pool's other fields can be changed even if a vendor's record has disappeared. A DNS
+	// failure causes only a warning.
 	env.DNS.TXT = nil
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"dkim":{"period":"720h"}}`)
 	env.DNS.Err = errors.New("no route to that network")

@@ -42,7 +42,7 @@ func TestLimitedPoolRejectsOtherTenants(t *testing.T) {
 		t.Errorf("an import: %+v", out)
 	}
 
-	// Those that are in it when it is limited stay, and are named.
+	// Domains that are already in the pool when it is limited stay, and a warning names them.
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"tenants":[]}`)
 	for i := range platform.MaxDomainsInWarning + 2 {
 		env.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"send.customer%d.example","mode":"cname","pool":"dedicated"}`, i))
@@ -59,7 +59,7 @@ func TestLimitedPoolRejectsOtherTenants(t *testing.T) {
 	}
 }
 
-// Nobody reads that a domain ends if its pool keeps it.
+// A pending domain must not show a deletion time if its pool keeps pending domains.
 func TestKeepPendingDomainHasNoDeleteTime(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)

@@ -11,23 +11,24 @@ import (
 	"authd/zone"
 )
 
-// What a pool points at in a platform zone may be added after the pool, so that it is
-// missing is no reason to refuse one; but nobody would hear of it before mail bounces.
+// A pool may refer to hosts that are added to a platform zone later, so a missing host is not a
+// reason to reject the pool. It causes a warning instead, because operators would otherwise find
+// out only when mail bounces.
 
-// hostState is what platform zones hold for a name.
+// A hostState describes the records that the platform zones have for a host name.
 type hostState uint8
 
 const (
-	hostExternal hostState = iota // it lies in none, or below a cut: nobody knows here
+	hostExternal hostState = iota // outside the platform zones or below a cut
 	hostHasAddress
 	hostIsAlias
-	hostNoAddress // it does not exist, or has no address
+	hostNoAddress // does not exist or has no address
 )
 
-// maxOutsiders is how many domains a warning names.
+// maxDomainsInWarning limits the domains that one warning names.
 const maxDomainsInWarning = 5
 
-// outsiders warns of domains that came into a pool before it was limited to others.
+// unlistedTenantWarnings warns of domains that joined p before it was limited to other tenants.
 func unlistedTenantWarnings(st state.State, p *platform.Pool) []string {
 	var names []string
 	count := 0
@@ -45,13 +46,13 @@ func unlistedTenantWarnings(st state.State, p *platform.Pool) []string {
 	return []string{"tenants: these domains were in the pool before it was limited, and stay until you move them: " + strings.Join(names, ", ")}
 }
 
-// poolWarnings are what of a pool cannot work as the platform zones are now, and whose
-// domains are in it that could not come in today.
+// poolWarnings returns all warnings about p: those about its configuration and those about domains
+// whose tenants it no longer admits.
 func poolWarnings(st state.State, p *platform.Pool) []string {
 	return append(poolConfigWarnings(st, p), unlistedTenantWarnings(st, p)...)
 }
 
-// poolFaults are what of a pool cannot work as the platform zones are now.
+// poolConfigWarnings describes the settings of p that cannot work in the current state.
 func poolConfigWarnings(st state.State, p *platform.Pool) (list []string) {
 	if len(p.SPF) == 0 {
 		list = append(list, fmt.Sprintf("spf: the pool has no addresses, so receivers believe that no server may send for its domains: authd pool set %s --spf ip4:ADDRESS", p.ID))
@@ -90,7 +91,7 @@ func poolConfigWarnings(st state.State, p *platform.Pool) (list []string) {
 	return list
 }
 
-// standing says what platform zones hold for a host, and which it lies in.
+// lookupHost returns the state of host and the apex of the platform zone that contains it.
 func lookupHost(st state.State, host zone.Name) (status hostState, apex zone.Name) {
 	for p := range st.PlatformConfig().AllZones() {
 		if !host.In(p.Apex) {
@@ -106,9 +107,9 @@ func lookupHost(st state.State, host zone.Name) (status hostState, apex zone.Nam
 	return hostExternal, ""
 }
 
-// standingIn is standing in one zone: by records of the name's own, or of a wildcard
-// above it. A wildcard that another name hides (RFC 4592 section 2.2.1) counts too:
-// better no warning than a wrong one.
+// lookupHostInZone returns the state of host in zone p, using its own records and wildcards above
+// it. It also counts a wildcard that a closer name blocks (RFC 4592, section 2.2.1), because a
+// missed warning is better than a false one.
 func lookupHostInZone(p *platform.Zone, host zone.Name) hostState {
 	status := hostNoAddress
 	for i := range p.Records {
@@ -127,7 +128,9 @@ func lookupHostInZone(p *platform.Zone, host zone.Name) hostState {
 	return status
 }
 
-// Faults are the faults of pools that a change brings. Those of pools that the change is about are in its reply.
+// NewPoolWarnings returns the pool warnings that commands introduced between the states before and
+// after. It skips pools that the commands changed directly, because the reply already has their
+// warnings.
 func NewPoolWarnings(before, after state.State, commands []state.Command) (list []string) {
 	for p := range after.PlatformConfig().Pools() {
 		oldPool, ok := before.PlatformConfig().Pool(p.ID)

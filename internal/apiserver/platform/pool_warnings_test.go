@@ -56,7 +56,8 @@ func TestPoolWarnsIfVendorRejectsDelegation(t *testing.T) {
 	}
 }
 
-// Without a vendor, the mail hosts of a pool also get the replies to delegated names. The vendor's hosts would lose them.
+// Without a vendor, a pool's MX hosts also receive replies to delegated names. The vendor's hosts
+// would drop them.
 func TestRemovingVendorRequiresReplacingItsMX(t *testing.T) {
 	const vendorMX, ownMX = `{"preference":10,"host":"feedback-smtp.eu-central-1.amazonses.com."}`, `{"preference":20,"host":"mx1.p-dns.test."}`
 	env := newTestEnv(t)

@@ -26,19 +26,20 @@ type (
 		ETag string `header:"ETag" doc:"Of what PATCH sets; for If-Match."`
 		Body api.Pool
 	}
+	// PoolPath holds the path parameter that names a pool.
 	PoolPath struct {
 		Pool string `path:"pool" maxLength:"63" example:"default"`
 	}
 )
 
-// pools are what many domains share.
+// A poolHandler serves pools, the settings that many domains share.
 type poolHandler struct {
 	*request.Writer
 	*request.ScanLimiter
-	customerDNS dnscheck.Prober // asks mail vendors' DNS, too; nil: this node cannot ask
+	customerDNS dnscheck.Prober // resolves vendors' SPF records; nil if this node cannot
 }
 
-// Register adds the operations.
+// Register adds the pool operations to routes.
 func (h *poolHandler) Register(routes *request.Routes) {
 	tags := []string{"Platform"}
 	request.Register(routes, huma.Operation{
@@ -53,7 +54,8 @@ func (h *poolHandler) Register(routes *request.Routes) {
 		OperationID: "show-pool", Method: http.MethodGet, Path: "/v1/pools/{pool}", Tags: tags, Summary: "Show a pool",
 	}, request.AccessRead, func(ctx context.Context, in *PoolPath) (*poolReply, error) {
 		st := request.FromContext(ctx).State
-		if p, ok := st.PlatformConfig().Pool(in.Pool); ok && len(p.Tenants) > 0 && !request.FromContext(ctx).StateOnly { // whose domains are no longer meant to be in it?
+		if p, ok := st.PlatformConfig().Pool(in.Pool); ok && len(p.Tenants) > 0 && !request.FromContext(ctx).StateOnly {
+			// The warnings of a limited pool require a scan of its domains.
 			release, err := h.Acquire(ctx)
 			if err != nil {
 				return nil, err
@@ -88,7 +90,7 @@ type poolTenantInput struct {
 	request.ReasonParam
 }
 
-// registerTenants has the requests that change the list of a pool's tenants by one.
+// registerTenantRoutes adds the operations that add a single tenant to a pool or remove one.
 func (h *poolHandler) registerTenantRoutes(routes *request.Routes) {
 	const path = "/v1/pools/{pool}/tenants/{tenant}"
 	request.Register(routes, huma.Operation{
@@ -110,7 +112,7 @@ func (h *poolHandler) registerTenantRoutes(routes *request.Routes) {
 	})
 }
 
-// patchPool changes the fields that the body has.
+// patchPool creates a pool or changes the fields that are present in the body.
 func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 	PoolPath
 	request.WaitParam
@@ -120,7 +122,8 @@ func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 }) (*poolReply, error) {
 	req := request.FromContext(ctx)
 	p, exists := req.State.PlatformConfig().Pool(in.Pool)
-	view := func() (v api.PoolSpec) { // a new copy each time: json.Unmarshal writes into the lists that are there
+	view := func() (v api.PoolSpec) {
+		// Return a new copy each time, because json.Unmarshal reuses existing slices.
 		if exists {
 			v = viewPool(p).PoolSpec
 		}
@@ -159,7 +162,9 @@ func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 			return nil, err
 		}
 		req.Precondition.Exists = true
-		if slices.Equal(base.Tenants, updated.Tenants) { // a long list would not fit into the log twice
+		if slices.Equal(base.Tenants, updated.Tenants) {
+			// Omit an unchanged list, because two copies of a long one would not fit in a log
+			// entry.
 			base.Tenants, updated.Tenants = nil, nil
 		}
 	}
@@ -175,7 +180,7 @@ func (h *poolHandler) patchPool(ctx context.Context, in *struct {
 	return out, err
 }
 
-// alsoSignsTenant returns the only tenant that has verified the domain n, or "" if n is empty.
+// findCosigningTenant returns the only tenant that has verified the domain n, or "" if n is empty.
 // The pool's signers get that domain's keys, so the choice must not depend on later claims.
 func findCosigningTenant(st state.State, n zone.Name) (string, error) {
 	if n == "" {
@@ -197,8 +202,9 @@ func findCosigningTenant(st state.State, n zone.Name) (string, error) {
 	return tenant, nil
 }
 
-// checkLeftHosts refuses a pool that loses its mail vendor and keeps the vendor's mail hosts. They take only bounces, and would become the
-// MX of all delegated names. A host in a platform zone is not the vendor's.
+// checkLeftoverVendorMX rejects a change that removes a pool's mail vendor but keeps the vendor's
+// MX hosts. Those accept only bounces, and would become the MX of all delegated names. A host in a
+// platform zone never counts as the vendor's.
 func checkLeftoverVendorMX(st state.State, old *platform.Pool, updated platform.PoolSpec) error {
 	if old.Vendor == "" || updated.ReplyHost != "" {
 		return nil
@@ -222,8 +228,8 @@ func newPoolReply(st state.State, id string) (*poolReply, error) {
 	return &poolReply{request.FormatETag(p.ETag()), out}, nil
 }
 
-// readPool turns names, addresses and durations into types, and asks whether receivers
-// will read the DMARC policy. What else a pool may say is decided by the machine.
+// parsePoolSpec parses the names, addresses and durations of a pool and checks the syntax of its
+// DMARC policy. The state machine does the remaining validation.
 func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 	out := platform.PoolSpec{SPF: in.SPF, SPFIncludes: zone.CountSPFLookups(in.SPF) > 0, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARC, Labels: in.Labels, Tenants: in.Tenants}
 	out.Vendor, out.RequiresExactFrom, out.PrefersDelegation = in.Vendor, in.RequiresExactFrom, in.PrefersDelegation
@@ -239,7 +245,8 @@ func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 	}
 	for i, mx := range in.MX {
 		n, err := zone.Root, error(nil)
-		if mx.Host != "." { // a null MX, which the machine wants alone
+		if mx.Host != "." {
+			// A dot is a null MX. The state machine checks that it is the only one.
 			n, err = request.ParseHost(request.IndexedField("mx", i)+".host", mx.Host)
 		}
 		if err != nil {
@@ -351,7 +358,7 @@ func viewPool(p *platform.Pool) api.Pool {
 	return out
 }
 
-// ViewPolicy shows the rules for key rotation.
+// ViewPolicy returns the API form of a key rotation policy.
 func ViewPolicy(p keys.Policy) api.DKIMPolicy {
 	out := api.DKIMPolicy{Algorithms: request.Strings(p.Algorithms)}
 	fields := out.DurationFields()
@@ -361,7 +368,7 @@ func ViewPolicy(p keys.Policy) api.DKIMPolicy {
 	return out
 }
 
-// span writes a duration without its zero tail: 2160h, not 2160h0m0s.
+// formatDuration formats d without trailing zero units, as in 2160h instead of 2160h0m0s.
 func formatDuration(d time.Duration) string {
 	text := d.String()
 	if strings.HasSuffix(text, "m0s") {

@@ -8,7 +8,7 @@ import (
 	"authd/keys"
 )
 
-// The durations of a policy are listed in keys, and those of the API in api.
+// Packages keys and api each list the durations of a policy, and the lists must match.
 func TestAPIPolicyHasAllDurations(t *testing.T) {
 	var view api.DKIMPolicy
 	var policy keys.Policy
@@ -22,7 +22,8 @@ func TestAPIPolicyHasAllDurations(t *testing.T) {
 	for name := range names {
 		t.Errorf("keys.Policy.Delays lacks %s", name)
 	}
-	if want := reflect.TypeOf(view).NumField() - 1; len(view.DurationFields()) != want { // the algorithms are no duration
+	if want := reflect.TypeOf(view).NumField() - 1; len(view.DurationFields()) != want {
+		// Every field except Algorithms is a duration.
 		t.Errorf("api.DKIM.Delays has %d of %d durations", len(view.DurationFields()), want)
 	}
 }

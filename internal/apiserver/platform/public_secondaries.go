@@ -13,13 +13,15 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// The machine counts the name servers that resolvers can ask. Whether these answer now is asked here, because a mistake would reach
-// resolvers at once.
+// The state machine only counts the name servers that resolvers can query. The checks in this file
+// test whether they answer now, because a mistake would affect resolvers immediately.
 
-// askServers says at which addresses no name server of this cluster answers.
+// A serverProbe queries addresses and returns a message for each one at which no name server of
+// this cluster answers.
 type serverProbe func(ctx context.Context, addresses []netip.Addr) (problems []string)
 
-// beforeHiding refuses to hide the nodes while a secondary does not answer.
+// checkCanHideNodes returns an error if a public secondary does not answer, since resolvers would
+// depend on it once the nodes are hidden.
 func (probe serverProbe) checkCanHideNodes(ctx context.Context, st state.State) error {
 	for _, secondary := range st.PlatformConfig().PublicSecondaries() {
 		if problems := probe(ctx, secondary.Addresses); len(problems) > 0 {
@@ -29,9 +31,10 @@ func (probe serverProbe) checkCanHideNodes(ctx context.Context, st state.State) 
 	return nil
 }
 
-// lastThatAnswers refuses to take away a name server or secondary if resolvers have no other one that answers.
+// checkNotLastReachable returns an error if name is the only name server or secondary that still
+// answers resolvers.
 func (probe serverProbe) checkNotLastReachable(ctx context.Context, st state.State, name string) error {
-	public := make(map[string][]netip.Addr) // whom resolvers ask for all customers
+	public := make(map[string][]netip.Addr) // the servers that resolvers query for all customers
 	for s := range st.PlatformConfig().PublicServers() {
 		public[s.Label] = s.Addresses
 	}

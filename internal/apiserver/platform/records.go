@@ -19,16 +19,17 @@ type (
 		Body api.RRset
 	}
 	recordsReply struct{ Body api.RecordList }
-	RecordPath   struct {
+	// RecordPath holds the path parameters that name an RRset.
+	RecordPath struct {
 		Name string `path:"name" maxLength:"1024" example:"default._bimi" doc:"Relative to the zone, @ for the zone itself, or absolute with a final dot."`
 		Type string `path:"type" maxLength:"20" example:"TXT"`
 	}
 )
 
-// records are those that people add to platform zones and to domains.
+// A recordHandler serves the extra records that users add to platform zones and domains.
 type recordHandler struct{ *request.Writer }
 
-// Register adds the operations.
+// Register adds the record operations to routes.
 func (h *recordHandler) Register(routes *request.Routes) {
 	h.registerZoneRoutes(routes, "/v1/zones/{zone}/records")
 	h.registerDomainRoutes(routes, "/v1/domains/{domain}/records")
@@ -42,13 +43,14 @@ func listRecords(ctx context.Context, path containerPath, in ListRecordsParams) 
 	if in.Served {
 		return &recordsReply{api.RecordList{Items: viewRecords(container.servedRRsets(), zone.Root)}}, nil
 	}
-	if request.FromContext(ctx).StateOnly { // for the history, with whole names
+	if request.FromContext(ctx).StateOnly {
+		// The audit history uses absolute names.
 		container.apex = zone.Root
 	}
 	return &recordsReply{api.RecordList{Items: viewRecords(container.records, container.apex)}}, nil
 }
 
-// changeRecords sets several RRsets in one step, and removes those without values.
+// changeRecords sets several RRsets atomically, and removes those without values.
 func (h *recordHandler) changeRecords(ctx context.Context, path containerPath, in ChangeRecordsParams) (*recordsReply, error) {
 	container, err := path.findContainer(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
@@ -87,8 +89,8 @@ func rejectedItem(sets []zone.RRset, err error) int {
 	return slices.IndexFunc(sets, func(s zone.RRset) bool { return s.Owner == r.Owner && s.Type == r.Type })
 }
 
-// inItem qualifies the field of err with item i of a batch, as in "items[2].ttl". It returns err
-// unchanged if i is negative.
+// qualifyItemField prefixes the field of err with item i of a batch, as in "items[2].ttl". It
+// returns err unchanged if i is negative.
 func qualifyItemField(i int, err error) error {
 	if p, ok := errors.AsType[*request.Error](err); ok && i >= 0 {
 		p.Field = request.IndexedField("items", i) + "." + p.Field
@@ -103,7 +105,7 @@ func (h *recordHandler) putRecord(ctx context.Context, path containerPath, in Pu
 	}
 	set, err := in.ParseRRset(container.apex, &in.Body)
 	if err != nil {
-		// That a name is managed is worth more than what is wrong with the value.
+		// A conflict with a managed name is more useful to report than an invalid value.
 		if managed := zone.CheckManagedConflict(container.apex, set); container.domain != (state.ID{}) && set.Owner != "" && managed != nil {
 			return nil, request.Invalid("values", "%s", managed)
 		}
@@ -144,8 +146,9 @@ func (h *recordHandler) setRecord(ctx context.Context, container recordContainer
 	return err
 }
 
-// Read makes the RRset of a path and a body; without a body an empty one, which
-// removes. With an error about values it has owner, type and TTL.
+// ParseRRset returns the RRset that in and spec describe in the zone apex. If spec is nil, the
+// RRset has no data, which means removal. If the values do not parse, it returns the owner, type
+// and TTL along with the error.
 func (in RecordPath) ParseRRset(apex zone.Name, spec *api.RecordSpec) (zone.RRset, error) {
 	name, err := request.ParseOwner("name", in.Name, apex)
 	if err != nil {
@@ -175,16 +178,16 @@ func (in RecordPath) ParseRRset(apex zone.Name, spec *api.RecordSpec) (zone.RRse
 	return set, nil
 }
 
-// newTTL is the TTL of records for which nobody gives one.
+// defaultTTL returns the TTL of an RRset whose request specifies none.
 func defaultTTL(name zone.Name, t zone.Type, apex zone.Name) uint32 {
 	if name == apex && t == zone.TypeTXT {
-		return zone.TTLMail // they join the SPF record of a domain
+		return zone.TTLMail // shares its RRset with the domain's SPF record
 	}
 	return 300
 }
 
-// relativeTarget is the name in a value, where it can only be meant relative to the
-// zone: a label alone, or @ as in zone files.
+// relativeTarget returns the target name in value if it must have been meant as relative to the
+// zone, because it is a single label or @. Otherwise it returns "".
 func relativeTarget(t zone.Type, value string) string {
 	fields := strings.Fields(value)
 	i := len(fields) - 1
@@ -195,7 +198,7 @@ func relativeTarget(t zone.Type, value string) string {
 	default:
 		return ""
 	}
-	// What is no label, such as an IPv6 address, is zone.ParseRRset's to refuse.
+	// Leave other invalid targets, such as IPv6 addresses, for zone.ParseRRset to reject.
 	const labelChars = "@-_0123456789abcdefghijklmnopqrstuvwxyz"
 	if i < 0 || i >= len(fields) || strings.Trim(strings.ToLower(fields[i]), labelChars) != "" {
 		return ""
@@ -210,7 +213,8 @@ func absoluteName(label string, apex zone.Name) string {
 	return request.Truncate(label) + "." + apex.String()
 }
 
-// Holds says whether one of several sets has the name, the type and the values of another.
+// ContainsRRset reports whether sets has an RRset with the owner and type of target. It does not
+// compare values.
 func ContainsRRset(sets []zone.RRset, target zone.RRset) bool {
 	for _, s := range sets {
 		if s.Owner == target.Owner && s.Type == target.Type {

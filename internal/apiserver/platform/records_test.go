@@ -11,7 +11,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// What nobody could ask for, or use, is refused with what to write instead.
+// A record that could never be queried or used is rejected with advice on what to write instead.
 func TestInvalidRecordErrorsSuggestFix(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
@@ -35,8 +35,8 @@ func TestInvalidRecordErrorsSuggestFix(t *testing.T) {
 	}
 }
 
-// A TXT record at a domain itself joins its SPF record, and has its TTL (RFC 2181 section 5.2). Whoever gives none need
-// not know that.
+// A TXT record at the apex shares an RRset with the SPF record and must have the same TTL (RFC
+// 2181, section 5.2). The default takes care of that.
 func TestDefaultRecordTTL(t *testing.T) {
 	forZoneAndDomain(t, func(env *testEnv, records string) {
 		for _, c := range []struct {
@@ -51,7 +51,7 @@ func TestDefaultRecordTTL(t *testing.T) {
 	})
 }
 
-// Text is pasted from pages, shells and exports. The reply shows what it was taken for.
+// Users paste text from web pages, shells and exports. The reply shows how it was interpreted.
 func TestPastedTXTValuesAreNormalized(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")

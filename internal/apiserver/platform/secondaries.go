@@ -20,11 +20,11 @@ import (
 	"authd/zone"
 )
 
-// checkParent compares a platform zone with its parent.
+// A parentChecker compares a platform zone with its delegation in the parent zone.
 type parentChecker func(ctx context.Context, apex zone.Name) leader.ParentCheck
 
-// unsigned refuses to end the signatures of the platform zones while a parent zone has a DS record: resolvers that validate
-// would refuse all answers.
+// checkCanStopSigning returns an error if the platform zones are signed and a parent zone has a DS
+// record, or resolvers may still cache one. Validating resolvers would reject all unsigned answers.
 func (check parentChecker) checkCanStopSigning(ctx context.Context, field string) error {
 	st := request.FromContext(ctx).State
 	if _, isSigned := st.PlatformConfig().SigningSecondary(); !isSigned {
@@ -47,7 +47,7 @@ func (check parentChecker) checkCanStopSigning(ctx context.Context, field string
 	return nil
 }
 
-// secondary shows one as it is now.
+// showSecondary returns the current configuration and zone transfer status of the named secondary.
 func (h *serverHandler) showSecondary(ctx context.Context, name string) (*serverReply, error) {
 	st := h.Replica.State()
 	if request.FromContext(ctx).StateOnly {
@@ -110,10 +110,11 @@ func (h *serverHandler) putSecondary(ctx context.Context, in *putServerInput) (*
 	return out, err
 }
 
-// secondaryKeySize is that of the hash: a longer key adds nothing (RFC 8945 section 6).
+// secondaryKeySize is the size of a TSIG key in bytes. It equals the hash size, because a longer
+// key adds nothing (RFC 8945, section 6).
 const secondaryKeySize = 32
 
-// newSecondaryKey draws a TSIG key and encrypts it.
+// newSecondaryKey generates a TSIG key and returns it encrypted.
 func (h *serverHandler) newSecondaryKey(name string) (nodes.Secret, error) {
 	key := make([]byte, secondaryKeySize)
 	defer clear(key)
@@ -151,7 +152,8 @@ func (h *serverHandler) secondaryConfig(_ context.Context, in *ServerPath) (*str
 	return &struct{ Body api.SecondaryConfig }{out}, nil
 }
 
-// signing adds who signs the zones, or to whom the secondary gives what it signed.
+// addDNSSECConfig adds the DNSSEC settings of s to out. For the signing secondary these are the
+// secondaries that copy from it. For the others they are the signing secondary's addresses and key.
 func (h *serverHandler) addDNSSECConfig(st state.State, s *platform.Secondary, out *api.SecondaryConfig) error {
 	signer, ok := st.PlatformConfig().SigningSecondary()
 	switch {
@@ -200,7 +202,8 @@ func (h *serverHandler) markSecondary(ctx context.Context, in *patchServerInput)
 	return h.showSecondary(ctx, in.Name)
 }
 
-// hasAll refuses to put a secondary back that lacks changes: it may not have the keys that sign now.
+// checkCaughtUp returns an error unless s has all changes. A secondary that is behind must not be
+// marked up, because it may lack the keys that sign now.
 func (h *serverHandler) checkCaughtUp(ctx context.Context, s *platform.Secondary) error {
 	states, _ := h.secondaryStates(ctx)
 	known := false
@@ -265,10 +268,10 @@ func viewSecondary(st state.State, s *platform.Secondary, states []leader.Second
 	return out
 }
 
-// LackingSecondaries are the secondaries that may not have a change of a key's name yet. at is when the
-// name changed.
+// SecondariesMissingChange returns the secondaries that may not yet serve the change made to name
+// at the Unix time changedAt.
 func SecondariesMissingChange(st state.State, states []leader.SecondaryState, name zone.Name, changedAt int64) (names []string) {
-	zoneApex := zone.CatalogName // the name of a delegated domain is in none of the others
+	zoneApex := zone.CatalogName // default for names in delegated domains
 	for p := range st.PlatformConfig().AllZones() {
 		if name.In(p.Apex) {
 			zoneApex = p.Apex
@@ -284,11 +287,12 @@ func SecondariesMissingChange(st state.State, states []leader.SecondaryState, na
 	return names
 }
 
-// briefly is how long, in seconds, a secondary may lack a change without anybody being told.
+// secondaryLagGraceSeconds is how long a secondary may be behind before that is reported.
 const secondaryLagGraceSeconds = 60
 
-// BehindSecondaries says what it means for an emergency that secondaries lack changes; empty: none does. until is when
-// the emergency changed the last key; 0: it goes on. of is the only domain that it is about; empty: it is about many.
+// LaggingSecondariesWarning returns a sentence to append to the outcome of an emergency rotation if
+// secondaries are missing changes, or "" if none is. domain is the rotated domain, or "" for a bulk
+// rotation. until is the Unix time of the rotation's last key change, or 0 if it is still running.
 func LaggingSecondariesWarning(st state.State, states []leader.SecondaryState, domain zone.Name, now, until int64) string {
 	var names []string
 	for _, c := range states {

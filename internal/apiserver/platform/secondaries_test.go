@@ -18,7 +18,7 @@ import (
 	"authd/zone"
 )
 
-// withSecondary adds a secondary that is in the NS records.
+// newEnvWithSecondary returns an environment with the secondary backup1 in the NS records.
 func newEnvWithSecondary(t *testing.T) *testEnv {
 	t.Helper()
 	env := newTestEnv(t)
@@ -66,7 +66,7 @@ func TestAddressChangeKeepsServesDelegated(t *testing.T) {
 	}
 }
 
-// DNS companies often take NOTIFY at one address and answer resolvers at others.
+// DNS providers often receive NOTIFY at one address and answer resolvers at others.
 func TestSecondaryNotifyAddresses(t *testing.T) {
 	env := newTestEnv(t)
 	for _, c := range []struct {
@@ -84,7 +84,8 @@ func TestSecondaryNotifyAddresses(t *testing.T) {
 	env.MustDo(http.StatusUnprocessableEntity, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.54"],"notify":["203.0.113.99","notify.example"]}`)
 }
 
-// It may lack the keys that sign now, or the signatures that resolvers want.
+// An unhealthy secondary may lack the current DKIM keys, or the DNSSEC signatures that resolvers
+// require.
 func TestOnlyHealthySecondaryCanBeMarkedUp(t *testing.T) {
 	env := newEnvWithSecondary(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"off":true}`)
@@ -163,7 +164,7 @@ func TestSecondaryRejectsInvalidNameOrAddress(t *testing.T) {
 	}
 }
 
-// While a parent zone has a DS record, resolvers refuse answers without signatures.
+// While a parent zone has a DS record, validating resolvers reject unsigned answers.
 func TestCannotStopSigningWhileDSExists(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.53"],"signs":true}`)
@@ -194,14 +195,15 @@ func TestCannotStopSigningWhileDSExists(t *testing.T) {
 			}
 		}
 	}
-	env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.55"]}`) // it still signs
+	env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.55"]}`) // allowed, because it keeps signing
 	env.ParentCheck = leader.ParentCheck{Status: "same"}
 	if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", stopSigning)); secondary.SignsZones {
 		t.Error("it signs still")
 	}
 }
 
-// A mistake while the nodes are hidden, or about to be, must not leave resolvers with servers that are silent.
+// An operator's mistake while the nodes are hidden, or about to be, must not leave resolvers with
+// only unreachable servers.
 func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)
@@ -222,7 +224,7 @@ func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 	env.Replica.UnreachableAddrs = nil
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true}`)
 	env.Replica.UnreachableAddrs = face1
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true,"brand":"acme"}`) // they are hidden already
+	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true,"brand":"acme"}`) // already hidden
 	checkConflict("PATCH", "/v1/servers/face2", `{"off":true}`, "face2 is the only name server that answers resolvers")
 	checkConflict("DELETE", "/v1/servers/face2", "", "face2 is the only name server that answers resolvers")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/servers/face1", `{"off":true}`)
@@ -251,7 +253,7 @@ func TestListedSecondaryStagesNewAddresses(t *testing.T) {
 	}
 }
 
-// Nodes may move to private addresses while they are hidden. Then resolvers must not be sent there.
+// Nodes may move to private addresses while they are hidden. Resolvers must not be sent there.
 func TestNodesWithPrivateAddressesStayHidden(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)

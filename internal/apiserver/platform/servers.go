@@ -18,6 +18,7 @@ import (
 )
 
 type (
+	// ServerPath holds the path parameter that names a name server.
 	ServerPath struct {
 		Name string `path:"server" maxLength:"63" example:"ns1"`
 	}
@@ -45,8 +46,9 @@ type (
 	}
 )
 
-// servers are the name servers in the NS records of the platform zones: names of the nodes, and secondaries, which are other software with
-// copies of the zones. The name says which it is.
+// A serverHandler serves the name servers in the NS records of the platform zones. The labels ns1
+// to ns99 refer to the nodes. Any other name is a secondary, which runs other software and copies
+// the zones.
 type serverHandler struct {
 	*request.Writer
 	secrets         Secrets
@@ -55,7 +57,7 @@ type serverHandler struct {
 	probe           serverProbe
 }
 
-// Register adds the operations.
+// Register adds the name server operations to routes.
 func (h *serverHandler) Register(routes *request.Routes) {
 	op := func(method, path, id, summary, description string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: "/v1/servers" + path, Tags: []string{"Platform"}, Summary: summary, Description: description}
@@ -91,7 +93,8 @@ func (h *serverHandler) Register(routes *request.Routes) {
 		})
 }
 
-// listed is a name server with its place in the list.
+// A serverListEntry is a name server with its sort key. Its view is built only if it is on the
+// requested page.
 type serverListEntry struct {
 	sortKey string
 	view    func() api.Server
@@ -112,7 +115,8 @@ func (h *serverHandler) listServers(ctx context.Context, in *struct {
 	return &out, err
 }
 
-// allServers walks the names of the nodes, ns2 before ns10, and then the secondaries.
+// allServers yields the nodes' name servers in numeric order (ns2 before ns10), followed by the
+// secondaries.
 func allServers(st state.State, kind string, states []leader.SecondaryState) iter.Seq[*serverListEntry] {
 	return func(yield func(*serverListEntry) bool) {
 		for s := range st.PlatformConfig().NameServers() {
@@ -160,8 +164,8 @@ func (h *serverHandler) deleteNameServer(ctx context.Context, in *deleteServerIn
 	return nil, err
 }
 
-// answering refuses new addresses of a name server at which authd does not answer: a typing error would go to the
-// registrar.
+// checkNewAddresses returns an error if authd does not answer at an address that is new for the
+// name server label. A typo would otherwise be passed on to the registrar.
 func (h *serverHandler) checkNewAddresses(ctx context.Context, label string, addrs []netip.Addr) error {
 	added := slices.Clone(addrs)
 	for s := range request.FromContext(ctx).State.PlatformConfig().NameServers() {
@@ -169,7 +173,8 @@ func (h *serverHandler) checkNewAddresses(ctx context.Context, label string, add
 			added = slices.DeleteFunc(added, func(a netip.Addr) bool { return slices.Contains(s.Addresses, a) })
 		}
 	}
-	if request.FromContext(ctx).State.PlatformConfig().NodesHidden() { // secondaries reach private addresses, and nobody else has to
+	if request.FromContext(ctx).State.PlatformConfig().NodesHidden() {
+		// Hidden nodes may have private addresses, which only secondaries need to reach.
 		added = slices.DeleteFunc(added, netip.Addr.IsPrivate)
 	}
 	if len(added) == 0 {

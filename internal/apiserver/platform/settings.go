@@ -15,15 +15,15 @@ import (
 	"authd/zone"
 )
 
-// settings are what all nodes do alike.
+// A settingsHandler serves the cluster-wide settings.
 type settingsHandler struct {
 	*request.Writer
-	canDisableVerification bool // domain verification may be switched off
+	canDisableVerification bool
 	parentChecker          parentChecker
 	probe                  serverProbe
 }
 
-// Register adds the operations.
+// Register adds the settings operations to routes.
 func (h *settingsHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "show-settings", Method: http.MethodGet, Path: "/v1/cluster/settings", Tags: []string{"Operating"}, Summary: "Show the cluster's settings",
@@ -37,7 +37,8 @@ func (h *settingsHandler) Register(routes *request.Routes) {
 	}, request.AccessAdmin, h.patchSettings)
 }
 
-// reachable refuses to show nodes that moved to private addresses while they were hidden.
+// checkNodesReachable returns an error if a name server has a private address that does not answer.
+// Nodes may move to such addresses while they are hidden.
 func (h *settingsHandler) checkNodesReachable(ctx context.Context) error {
 	for s := range request.FromContext(ctx).State.PlatformConfig().NameServers() {
 		private := slices.DeleteFunc(slices.Clone(s.Addresses), func(a netip.Addr) bool { return !a.IsPrivate() })
@@ -73,7 +74,7 @@ func (h *settingsHandler) patchSettings(ctx context.Context, in *struct {
 	return &struct{ Body api.Settings }{request.ViewSettings(h.Replica.State().Settings())}, nil
 }
 
-// read makes the settings after a change.
+// mergeSettings validates in and returns the current settings with its changes applied.
 func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsChange) (settings state.Settings, err error) {
 	settings = request.FromContext(ctx).State.Settings()
 	if disabled := in.VerificationDisabled; disabled != nil {
@@ -111,7 +112,8 @@ func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsCha
 	return settings, err
 }
 
-// hide refuses to hide the nodes, or to show them again, where resolvers would find no name server then.
+// checkHiddenChange returns an error if hiding or unhiding the nodes would leave resolvers without
+// a working name server.
 func (h *settingsHandler) checkHiddenChange(ctx context.Context, before, after bool) error {
 	switch {
 	case before && !after:
@@ -125,7 +127,7 @@ func (h *settingsHandler) checkHiddenChange(ctx context.Context, before, after b
 	return nil
 }
 
-// directory checks the address of a CA.
+// validateACMEDirectory returns address if it is empty or a valid URL of an ACME directory.
 func validateACMEDirectory(address string, isDev bool) (string, error) {
 	switch u, err := url.Parse(address); {
 	case address == "":
@@ -137,8 +139,9 @@ func validateACMEDirectory(address string, isDev bool) (string, error) {
 	return address, nil
 }
 
-// strictAbove gives the domain below which tenants send a strict DMARC policy, if it has none. Otherwise each tenant's key
-// would count for mail From: the domain itself, and From: the names below it that nobody has yet.
+// ensureStrictDMARC returns a command that sets a strict DMARC policy on name, the parent of
+// fallback domains, if it has no policy. It returns an error if the policy is relaxed, because each
+// tenant's key would then align with the parent and with unassigned names below it.
 func ensureStrictDMARC(st state.State, name zone.Name) ([]state.Command, error) {
 	for _, d := range st.DomainsNamed(name) {
 		switch {
@@ -154,7 +157,8 @@ func ensureStrictDMARC(st state.State, name zone.Name) ([]state.Command, error) 
 	return nil, nil
 }
 
-// strictly says whether a DMARC policy wants the very name of From: in signatures and bounce addresses.
+// hasStrictAlignment reports whether a DMARC policy requires strict alignment for both DKIM and
+// SPF.
 func hasStrictAlignment(policy string) bool {
 	tags := zone.ParseTagList(policy)
 	return slices.Contains(tags, [2]string{"adkim", "s"}) && slices.Contains(tags, [2]string{"aspf", "s"})

@@ -13,25 +13,26 @@ import (
 	"authd/internal/i18n"
 )
 
-// Replies with one object or one page.
+// Inputs and outputs of the tenant operations.
 type (
 	tenantReply struct {
 		ETag string `header:"ETag" doc:"Of its name, bounds and suspension; for If-Match."`
 		Body api.Tenant
 	}
 	tenantsPage struct{ Body api.TenantList }
-	TenantPath  struct {
+	// TenantPath holds the path parameter that names a tenant.
+	TenantPath struct {
 		Tenant string `path:"tenant" maxLength:"63" example:"acme"`
 	}
 )
 
-// tenants are the accounts at the platform.
+// A tenantHandler serves tenants, the accounts at the platform.
 type tenantHandler struct {
 	*request.Writer
 	catalog *i18n.Catalog
 }
 
-// Register adds the operations.
+// Register adds the tenant operations to routes.
 func (h *tenantHandler) Register(routes *request.Routes) {
 	tags := []string{request.TagCustomers}
 	request.Register(routes, huma.Operation{
@@ -138,7 +139,7 @@ func (h *tenantHandler) patchTenant(ctx context.Context, in *struct {
 	return out, err
 }
 
-// tenantNow is the tenant after a write.
+// currentTenant returns the tenant from the latest state, which includes this request's write.
 func (h *tenantHandler) currentTenant(id string) (*tenantReply, error) {
 	t, ok := h.Replica.State().Accounts().Tenant(id)
 	if !ok {
@@ -147,7 +148,7 @@ func (h *tenantHandler) currentTenant(id string) (*tenantReply, error) {
 	return &tenantReply{request.FormatETag(t.ETag()), ViewTenant(t)}, nil
 }
 
-// ViewTenant shows a tenant.
+// ViewTenant returns the API form of t.
 func ViewTenant(t *accounts.Tenant) api.Tenant {
 	return api.Tenant{
 		ID: t.ID, Name: t.Name, Suspended: t.Suspended, CreatedAt: request.UnixTime(t.CreatedAt),
@@ -156,8 +157,8 @@ func ViewTenant(t *accounts.Tenant) api.Tenant {
 	}
 }
 
-// readFrames reads the origins that may show a page within theirs. They go into a header, so each must be an
-// origin, and nothing else.
+// parseFrameAncestors validates the origins that may embed a setup page and joins them with spaces.
+// The result goes into a Content-Security-Policy header, so each item must be a bare origin.
 func parseFrameAncestors(list []string) (string, error) {
 	for i, origin := range list {
 		if !request.IsOrigin(origin) {

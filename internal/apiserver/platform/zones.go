@@ -22,12 +22,13 @@ type (
 		ETag string `header:"ETag" doc:"Of the contact and the records; for If-Match."`
 		Body api.Zone
 	}
+	// ZonePath holds the path parameter that names a platform zone.
 	ZonePath struct {
 		Zone string `path:"zone" maxLength:"1024" example:"p-dns.test"`
 	}
 )
 
-// platformZones are the platform zones.
+// A zoneHandler serves the platform zones.
 type zoneHandler struct {
 	*request.Writer
 	leader interface {
@@ -35,7 +36,7 @@ type zoneHandler struct {
 	}
 }
 
-// Register adds the operations.
+// Register adds the zone operations to routes.
 func (h *zoneHandler) Register(routes *request.Routes) {
 	h.registerParentRoutes(routes)
 	tags := []string{"Platform"}
@@ -113,8 +114,9 @@ func (h *zoneHandler) putZone(ctx context.Context, in *struct {
 	return out, err
 }
 
-// forCustomers says whether new customers get names in a zone, if nobody says so. They keep these names permanently, and need two zones. So
-// what is added later is most likely something else, such as the zone of an old system.
+// defaultForCustomers reports whether new customers get names in the zone apex when the request
+// does not specify it. An existing zone keeps its setting. Customers need two zones and keep their
+// names permanently, so a third zone most likely has another purpose, such as a legacy system.
 func defaultForCustomers(st state.State, apex zone.Name) bool {
 	count := 0
 	for p := range st.PlatformConfig().AllZones() {
@@ -128,7 +130,7 @@ func defaultForCustomers(st state.State, apex zone.Name) bool {
 	return count < 2 && !strings.HasSuffix(apex.Host(), ".arpa")
 }
 
-// findZone finds a platform zone by the text of a path.
+// findZone returns the platform zone that the path parameter text names.
 func findZone(st state.State, text string) (*platform.Zone, error) {
 	apex, err := request.ParseHost("zone", text)
 	if err != nil {
@@ -168,8 +170,8 @@ func viewZone(st state.State, p *platform.Zone) api.Zone {
 	return out
 }
 
-// contact reads the mail address in charge of a zone, or the RNAME form of it
-// (RFC 1035 section 8).
+// parseContact parses a zone's contact, given as a mail address or in RNAME form (RFC 1035, section
+// 8). The default is hostmaster at apex.
 func parseContact(text string, apex zone.Name) (zone.Name, error) {
 	if text == "" {
 		text = "hostmaster." + apex.String()
@@ -196,5 +198,5 @@ func parseContact(text string, apex zone.Name) (zone.Name, error) {
 	return n, nil
 }
 
-// mailbox is the contact as a mail address.
+// formatContact converts an RNAME to a mail address.
 func formatContact(n zone.Name) string { return n.FirstLabel() + "@" + n.Parent().Host() }

@@ -10,10 +10,10 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// An operator who wants to remove a dead name server may type the name of the other one.
+// An operator who wants to remove a dead name server may mistakenly name the working one.
 func TestCannotDeleteLastReachableNameServer(t *testing.T) {
 	env := newTestEnv(t)
-	broken := netip.MustParseAddr("2001:db8::54") // only one of its addresses
+	broken := netip.MustParseAddr("2001:db8::54") // only one of ns2's two addresses
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns2", `{"addresses":["192.0.2.54","2001:db8::54"]}`)
 	env.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("2001:db8::53"), broken}
 	if resp := env.Do("DELETE", "/v1/servers/ns2", ""); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns2 is the only name server that answers resolvers") {
@@ -22,8 +22,8 @@ func TestCannotDeleteLastReachableNameServer(t *testing.T) {
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/ns1", "")
 }
 
-// A typing error in a name server's address is refused. Addresses that it has already are not asked again, and an
-// operator who knows better says so.
+// A typo in a name server's address is rejected. Existing addresses are not probed again, and force
+// skips the check.
 func TestNameServerMustAnswerAtNewAddress(t *testing.T) {
 	env := newTestEnv(t)
 	env.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("192.0.2.35"), netip.MustParseAddr("192.0.2.53")}
@@ -46,11 +46,11 @@ func TestFirstTwoZonesDefaultToCustomerUse(t *testing.T) {
 		wantForCustomers bool
 	}{
 		{"2.0.192.in-addr.arpa", `{}`, false},
-		{"p-dns.test", `{}`, true}, // the first one is there
+		{"p-dns.test", `{}`, true}, // the existing first zone
 		{"q-dns.test", `{}`, true},
 		{"old.test", `{}`, false},
 		{"more.test", `{"customers":true}`, true},
-		{"more.test", `{"contact":"dns@more.test"}`, true}, // as it was
+		{"more.test", `{"contact":"dns@more.test"}`, true}, // keeps its setting
 		{"q-dns.test", `{"customers":false}`, false},
 	} {
 		if z := servertest.Decode[api.Zone](env, env.MustDo(http.StatusOK, "PUT", "/v1/zones/"+c.zone, c.body)); z.ForCustomers != c.wantForCustomers {
