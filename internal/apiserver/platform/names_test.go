@@ -33,7 +33,7 @@ func TestPatchRecordAddsAndRemovesValues(t *testing.T) {
 		checkRRset := func(resp servertest.Response, ttl uint32, want ...string) {
 			env.Helper()
 			if got := servertest.Decode[api.RRset](env, resp); got.TTL != ttl || !slices.Equal(got.Values, want) || got.Type != "TXT" || got.Name != "_acme-challenge" {
-				env.Errorf("%+v, want TTL %d and %q", got, ttl, want)
+				env.Errorf("RRset = %+v, want _acme-challenge TXT with TTL %d and values %q", got, ttl, want)
 			}
 		}
 		checkRRset(env.MustDo(http.StatusOK, "PATCH", path, `{"add":["for-the-name"]}`), 300, `"for-the-name"`)
@@ -43,7 +43,7 @@ func TestPatchRecordAddsAndRemovesValues(t *testing.T) {
 		checkRRset(env.MustDo(http.StatusOK, "GET", path, ""), 60, `"for-the-wildcard"`)
 		last := env.MustDo(http.StatusOK, "PATCH", path, `{"remove":["for-the-wildcard"]}`)
 		if checkRRset(last, 0); last.Header().Get("ETag") != "" {
-			env.Error("what is gone has an ETag")
+			env.Error("removing the last value returned an ETag, want none")
 		}
 		env.MustDo(http.StatusNotFound, "GET", path, "")
 	})
@@ -69,23 +69,23 @@ func TestInvalidRecordChangesHaveNoEffect(t *testing.T) {
 		env.MustDo(http.StatusOK, "PUT", records+"www/A", `{"ttl":300,"values":["192.0.2.1"]}`)
 		before := env.Snapshot()
 		for name, c := range map[string]struct{ method, path, body, field string }{
-			"nothing to change":     {"PATCH", "www/A", `{}`, "add"},
-			"a value that is none":  {"PATCH", "www/A", `{"add":["192.0.2.2","192.0.2"]}`, "add"},
-			"none to remove":        {"PATCH", "www/A", `{"remove":["www"]}`, "remove"},
-			"both at once":          {"PATCH", "www/A", `{"add":["192.0.2.1"],"remove":["192.0.2.1"]}`, "remove"},
-			"a TTL out of bounds":   {"PATCH", "www/A", `{"ttl":5}`, "ttl"},
-			"a type that is none":   {"PATCH", "www/NOPE", `{"add":["x"]}`, "type"},
-			"a managed name":        {"PATCH", "bounce/MX", `{"add":["10 mx.example."]}`, ""},
-			"a CNAME beside others": {"PUT", "www/CNAME", `{"values":["a.example."]}`, "type"},
-			"only a bad value":      {"PUT", "www/AAAA?only=true", `{"values":["192.0.2.1"]}`, "values"},
-			"a name outside":        {"PUT", "www.elsewhere.test./A?only=true", `{"values":["192.0.2.1"]}`, "name"},
+			"nothing to change":          {"PATCH", "www/A", `{}`, "add"},
+			"an invalid value to add":    {"PATCH", "www/A", `{"add":["192.0.2.2","192.0.2"]}`, "add"},
+			"an invalid value to remove": {"PATCH", "www/A", `{"remove":["www"]}`, "remove"},
+			"both at once":               {"PATCH", "www/A", `{"add":["192.0.2.1"],"remove":["192.0.2.1"]}`, "remove"},
+			"a TTL out of bounds":        {"PATCH", "www/A", `{"ttl":5}`, "ttl"},
+			"an unknown type":            {"PATCH", "www/NOPE", `{"add":["x"]}`, "type"},
+			"a managed name":             {"PATCH", "bounce/MX", `{"add":["10 mx.example."]}`, ""},
+			"a CNAME beside others":      {"PUT", "www/CNAME", `{"values":["a.example."]}`, "type"},
+			"an invalid replacement":     {"PUT", "www/AAAA?only=true", `{"values":["192.0.2.1"]}`, "values"},
+			"a name outside":             {"PUT", "www.elsewhere.test./A?only=true", `{"values":["192.0.2.1"]}`, "name"},
 		} {
 			if resp := env.Do(c.method, records+c.path, c.body); resp.Code != http.StatusUnprocessableEntity || c.field != "" && resp.Problem.Field != c.field {
-				env.Errorf("%s: %d %s", name, resp.Code, resp.Body)
+				env.Errorf("%s: %s = %d %s, want 422 for the field %q", name, c.method, resp.Code, resp.Body, c.field)
 			}
 		}
 		if !bytes.Equal(before, env.Snapshot()) {
-			env.Error("something changed")
+			env.Error("rejected requests changed the state")
 		}
 	})
 }
@@ -99,7 +99,7 @@ func TestOnlyAdminCanChangeNSRecords(t *testing.T) {
 	checkStatus := func(scope string, want int, method, path, body string) {
 		t.Helper()
 		if resp := env.As(scope, method, records+path, body); resp.Code != want {
-			t.Errorf("%s %s %s as %s: %d, not %d: %s", method, path, body, scope, resp.Code, want, resp.Body)
+			t.Errorf("%s %s %s as %s = %d, want %d: %s", method, path, body, scope, resp.Code, want, resp.Body)
 		}
 	}
 	checkStatus("tenant:acme", 403, "PUT", "sub/NS?only=true", ns)

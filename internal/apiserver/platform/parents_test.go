@@ -28,23 +28,23 @@ func TestCheckZoneParent(t *testing.T) {
 	}
 	c := servertest.Decode[api.ParentCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
 	if c.Zone != "p-dns.test" || c.Parent != "test" || c.Status != "differs" || len(c.Want.Records) < 2 || len(c.Servers) != 2 || c.Servers[1].UnknownReason == "" {
-		t.Errorf("%+v", c)
+		t.Errorf("parent check = %+v, want p-dns.test differing from test, with expected records and two servers, the second unknown", c)
 	}
 	if last := c.Want.Records[len(c.Want.Records)-1]; last.Name != "p-dns.test." || last.Type != "DS" || !slices.Equal(last.Values, []string{"1 13 2 BB"}) {
-		t.Errorf("the parent should have %+v", last)
+		t.Errorf("last expected record = %+v, want the DS record 1 13 2 BB", last)
 	}
 	if want := []api.ParentNS{{Name: "ns1.p-dns.test.", Addresses: []string{"192.0.2.9"}}}; !reflect.DeepEqual(c.Servers[0].NS, want) {
-		t.Errorf("%+v", c.Servers[0])
+		t.Errorf("Servers[0].NS = %+v, want %+v", c.Servers[0].NS, want)
 	}
 	if s := c.Servers[0]; !s.HasDS || !slices.Equal(s.DSRecords, []string{"1 13 2 AA"}) {
-		t.Errorf("%+v", s)
+		t.Errorf("Servers[0] = %+v, want the DS record 1 13 2 AA", s)
 	}
 	if want := []api.ParentDifference{{Kind: "glue", Name: "ns1.p-dns.test.", Message: "old", Remedy: "change it"}}; !reflect.DeepEqual(c.Differences, want) {
-		t.Errorf("%+v", c.Differences)
+		t.Errorf("Differences = %+v, want %+v", c.Differences, want)
 	}
 	// The check must end before the server's write timeout closes the connection.
 	if writeDeadline := time.Now().Add(listen.DefaultLimits().WriteTimeout); env.ParentCheckDeadline.IsZero() || !env.ParentCheckDeadline.Before(writeDeadline) {
-		t.Errorf("a check may last until %v, a reply is possible until %v", env.ParentCheckDeadline, writeDeadline)
+		t.Errorf("check deadline = %v, want one before the write deadline %v", env.ParentCheckDeadline, writeDeadline)
 	}
 	env.MustDo(http.StatusNotFound, "GET", "/v1/zones/other.test/parent", "")
 }

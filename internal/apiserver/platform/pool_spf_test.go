@@ -23,7 +23,7 @@ func TestPoolSPFIncludesAreChecked(t *testing.T) {
 	}
 	p := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"mx":[{"preference":10,"host":"mx.example."}],"spf":["include:amazonses.com","ip4:192.0.2.0/24","include:MAILGUN.org."]}`))
 	if got := strings.Join(p.SPF, " "); got != "include:amazonses.com ip4:192.0.2.0/24 include:mailgun.org" || len(p.Warnings) > 0 {
-		t.Errorf("the pool has %q, and the warnings %q", got, p.Warnings)
+		t.Errorf("SPF = %q with warnings %q, want the three normalized mechanisms and no warnings", got, p.Warnings)
 	}
 	for spf, fragments := range map[string][]string{
 		// One lookup for the customer's include, one for SES, three for Mailgun and seven for
@@ -35,7 +35,7 @@ func TestPoolSPFIncludesAreChecked(t *testing.T) {
 		resp := env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/default", fmt.Sprintf(`{"spf":[%s]}`, spf))
 		for _, fragment := range fragments {
 			if !strings.Contains(resp.Body.String(), fragment) {
-				t.Errorf("%s: %s lacks %q", spf, resp.Body, fragment)
+				t.Errorf("PATCH spf=[%s] = %s, want it to contain %q", spf, resp.Body, fragment)
 			}
 		}
 	}
@@ -47,6 +47,6 @@ func TestPoolSPFIncludesAreChecked(t *testing.T) {
 	env.DNS.Err = errors.New("no route to that network")
 	p = servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/vendors", `{"spf":["include:amazonses.com"]}`))
 	if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], "spf[0]: authd does not know how many DNS look-ups include:amazonses.com costs") {
-		t.Errorf("without DNS, it warns of %q", p.Warnings)
+		t.Errorf("warnings while DNS fails = %q, want one about the unknown lookup count", p.Warnings)
 	}
 }

@@ -18,7 +18,7 @@ func TestLimitedPoolRejectsOtherTenants(t *testing.T) {
 	limited := `{"spf":["ip4:203.0.113.7"],"mx":[{"preference":10,"host":"mx.example."}],"tenants":["other"]}`
 	pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", limited))
 	if !slices.Equal(pool.Tenants, []string{"other"}) || pool.Warnings != nil {
-		t.Errorf("%+v", pool)
+		t.Errorf("pool = %+v, want the tenant other and no warnings", pool)
 	}
 	claim := func(scope, pool string) servertest.Response {
 		env.Helper()
@@ -28,18 +28,18 @@ func TestLimitedPoolRejectsOtherTenants(t *testing.T) {
 	limitedResp, missingResp := claim("tenant:acme", "dedicated"), claim("tenant:acme", "nothing")
 	if limitedResp.Code != http.StatusUnprocessableEntity || limitedResp.Problem.Field != "pool" ||
 		strings.Replace(limitedResp.Problem.Detail, "dedicated", "nothing", 1) != missingResp.Problem.Detail {
-		t.Errorf("a pool for others looks other than none: %+v, %+v", limitedResp.Problem, missingResp.Problem)
+		t.Errorf("error for another tenant's pool = %+v, want the same as for a missing pool, %+v", limitedResp.Problem, missingResp.Problem)
 	}
 	if resp := claim("admin", "dedicated"); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "limited to other tenants") {
-		t.Errorf("an admin's: %d %s", resp.Code, resp.Body)
+		t.Errorf("adding the domain as admin = %d %s, want 422 limited to other tenants", resp.Code, resp.Body)
 	}
 	if env.NumIDs != numIDs {
-		t.Error("keys were made for a domain that the pool does not take")
+		t.Error("an ID was generated for a domain that the pool rejects")
 	}
 	out := servertest.Decode[api.ImportResponse](env, env.MustDo(http.StatusOK, "POST", "/v1/import",
 		`{"items":[{"line":1,"tenant":"acme","domain":"send.customer.example","mode":"cname","pool":"dedicated"}]}`))
 	if out.Rejected != 1 || out.Results[0].Problem.Field != "pool" {
-		t.Errorf("an import: %+v", out)
+		t.Errorf("import = %+v, want one item rejected for the field pool", out)
 	}
 
 	// Domains that are already in the pool when it is limited stay, and a warning names them.
@@ -49,13 +49,13 @@ func TestLimitedPoolRejectsOtherTenants(t *testing.T) {
 	}
 	pool = servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", limited))
 	if len(pool.Warnings) != 1 || strings.Count(pool.Warnings[0], "of tenant acme") != platform.MaxDomainsInWarning || !strings.HasSuffix(pool.Warnings[0], ", 2 more") {
-		t.Errorf("%q", pool.Warnings)
+		t.Errorf("Warnings = %q, want one that names %d domains and 2 more", pool.Warnings, platform.MaxDomainsInWarning)
 	}
 	for _, bad := range []string{`["nobody"]`, `["other","other"]`, `"other"`, `[1]`} {
 		env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/dedicated", `{"tenants":`+bad+`}`)
 	}
 	if resp := env.As("tenant:acme", "GET", "/v1/pools", ""); resp.Code != http.StatusForbidden {
-		t.Errorf("a tenant lists pools: %d", resp.Code)
+		t.Errorf("GET /v1/pools with a tenant token = %d, want 403", resp.Code)
 	}
 }
 
@@ -67,6 +67,6 @@ func TestKeepPendingDomainHasNoDeleteTime(t *testing.T) {
 	const body = `{"tenant":"acme","domain":"customer.example","mode":"cname","pool":"ses"}`
 	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
 	if d.State != "pending" || d.DeleteAt != nil {
-		t.Errorf("the domain is %s, and ends at %s", d.State, d.DeleteAt)
+		t.Errorf("domain is %s with DeleteAt %s, want pending with none", d.State, d.DeleteAt)
 	}
 }

@@ -28,7 +28,7 @@ func TestPoolWarnsOfHostsWithoutAddress(t *testing.T) {
 		resp := env.MustDo(http.StatusOK, "PATCH", "/v1/pools/tried", fmt.Sprintf(`{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":%q}]}`, tt.host))
 		got := strings.Join(servertest.Decode[api.Pool](env, resp).Warnings, "; ")
 		if tt.message == "" && got != "" || !strings.Contains(got, tt.message) {
-			t.Errorf("%s: warned %q, want %q", tt.host, got, tt.message)
+			t.Errorf("MX %s: warnings = %q, want %q", tt.host, got, tt.message)
 		}
 	}
 	missingHosts := `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":"mx1.p-dns.test."},{"preference":20,"host":"mx2.p-dns.test."}],"click":{"cname":"edge.p-dns.test."}}`
@@ -37,12 +37,12 @@ func TestPoolWarnsOfHostsWithoutAddress(t *testing.T) {
 		return servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "GET", "/v1/pools/tried", "")).Warnings
 	}
 	if got := warnings(); len(got) != 2 || !strings.HasPrefix(got[0], "mx[1].host: ") || !strings.HasPrefix(got[1], "click.cname: ") {
-		t.Errorf("warned %q", got)
+		t.Errorf("warnings = %q, want one for mx[1].host and one for click.cname", got)
 	}
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx2/AAAA", `{"ttl":300,"values":["2001:db8::26"]}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/edge/CNAME", `{"ttl":300,"values":["edge.elsewhere.example."]}`)
 	if got := warnings(); got != nil {
-		t.Errorf("once they are there: %q", got)
+		t.Errorf("warnings after adding the hosts = %q, want none", got)
 	}
 }
 
@@ -51,7 +51,7 @@ func TestPoolWarnsIfVendorRejectsDelegation(t *testing.T) {
 	for vendor, wantWarning := range map[string]bool{`"vendor":"ses","own_from":true`: true, `"vendor":"mailgun","own_from":false`: false} {
 		pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/tried", `{"delegated":true,`+vendor+`}`))
 		if got := strings.Join(pool.Warnings, "; "); strings.Contains(got, "delegated: ses refuses") != wantWarning {
-			t.Errorf("%s: warned %q", vendor, got)
+			t.Errorf("%s: warnings = %q, want a delegation warning = %t", vendor, got, wantWarning)
 		}
 	}
 }
@@ -73,7 +73,7 @@ func TestRemovingVendorRequiresReplacingItsMX(t *testing.T) {
 	} {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/leaves", `{"vendor":"ses","replies":"","mx":[`+c.oldMX+`]}`)
 		if resp := env.Do("PATCH", "/v1/pools/leaves", c.change); (resp.Code != http.StatusOK) != c.wantRejected || c.wantRejected && resp.Problem.Field != "mx" {
-			t.Errorf("%s: %d %s", c.change, resp.Code, resp.Body)
+			t.Errorf("PATCH %s = %d %s, want rejected for the field mx = %t", c.change, resp.Code, resp.Body, c.wantRejected)
 		}
 	}
 }

@@ -15,15 +15,15 @@ func TestAPIPolicyHasAllDurations(t *testing.T) {
 	names := view.DurationFields()
 	for _, d := range policy.Durations() {
 		if names[d.Name] == nil {
-			t.Errorf("api.DKIM.Delays lacks %s", d.Name)
+			t.Errorf("DKIMPolicy.DurationFields() lacks %s", d.Name)
 		}
 		delete(names, d.Name)
 	}
 	for name := range names {
-		t.Errorf("keys.Policy.Delays lacks %s", name)
+		t.Errorf("Policy.Durations() lacks %s", name)
 	}
 	if want := reflect.TypeOf(view).NumField() - 1; len(view.DurationFields()) != want {
 		// Every field except Algorithms is a duration.
-		t.Errorf("api.DKIM.Delays has %d of %d durations", len(view.DurationFields()), want)
+		t.Errorf("DKIMPolicy.DurationFields() has %d entries, want %d", len(view.DurationFields()), want)
 	}
 }

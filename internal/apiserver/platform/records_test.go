@@ -30,7 +30,7 @@ func TestInvalidRecordErrorsSuggestFix(t *testing.T) {
 		path := "/v1/domains/send.customer.example/records/" + url.PathEscape(c.owner) + "/" + c.rrType
 		resp := env.Do("PUT", path, servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{c.value}}))
 		if p := servertest.Decode[api.Problem](env, resp); resp.Code != http.StatusUnprocessableEntity || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
-			t.Errorf("%q %s %q: %d, field %q: %s; want field %q, …%s…", c.owner, c.rrType, c.value, resp.Code, p.Field, p.Detail, c.field, c.message)
+			t.Errorf("PUT %q %s %q = %d, field %q: %s; want 422, field %q, …%s…", c.owner, c.rrType, c.value, resp.Code, p.Field, p.Detail, c.field, c.message)
 		}
 	}
 }
@@ -45,7 +45,7 @@ func TestDefaultRecordTTL(t *testing.T) {
 		}{{"@/TXT", "site-verification=1", 3600}, {"www/TXT", "text", 300}, {"@/CAA", `0 issue \"ca.example\"`, 300}, {"www/A", "192.0.2.7", 300}} {
 			body := `"values":["` + c.value + `"]}`
 			if got := servertest.Decode[api.RRset](env, env.MustDo(http.StatusOK, "PUT", records+c.record, "{"+body)); got.TTL != c.ttl {
-				env.Errorf("%s has TTL %d, not %d", c.record, got.TTL, c.ttl)
+				env.Errorf("TTL of %s = %d, want %d", c.record, got.TTL, c.ttl)
 			}
 		}
 	})
@@ -72,7 +72,7 @@ func TestPastedTXTValuesAreNormalized(t *testing.T) {
 	} {
 		resp := env.Do("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
 		if resp.Code != http.StatusOK {
-			t.Errorf("%q: %d %s", value, resp.Code, resp.Body)
+			t.Errorf("PUT %q = %d %s, want 200", value, resp.Code, resp.Body)
 			continue
 		}
 		if got := servertest.Decode[api.RRset](env, resp).Values; len(got) != 1 || got[0] != want {
@@ -90,7 +90,7 @@ func TestPastedTXTValuesAreNormalized(t *testing.T) {
 	} {
 		resp := env.Do("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
 		if p := servertest.Decode[api.Problem](env, resp); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(p.Detail, message) {
-			t.Errorf("%q: %d %s; want …%s…", value, resp.Code, p.Detail, message)
+			t.Errorf("PUT %q = %d %s; want 422 with …%s…", value, resp.Code, p.Detail, message)
 		}
 	}
 }
@@ -103,7 +103,7 @@ func TestNullMXMustBeOnlyRecord(t *testing.T) {
 	env.MustDo(http.StatusUnprocessableEntity, "PUT", path, `{"ttl":300,"values":["0 .","10 mx.other.example."]}`)
 	pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/silent", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":0,"host":"."}]}`))
 	if len(pool.MX) != 1 || pool.MX[0].Host != "." || len(pool.Warnings) != 1 || !strings.Contains(pool.Warnings[0], "null MX") {
-		t.Errorf("a pool with a null MX: %+v, warnings %q", pool.MX, pool.Warnings)
+		t.Errorf("pool MX = %+v with warnings %q, want the null MX and one warning about it", pool.MX, pool.Warnings)
 	}
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":[{"preference":0,"host":"."},{"preference":10,"host":"mx.other.example"}]}`)
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":[{"preference":10,"host":"."}]}`)
@@ -117,12 +117,12 @@ func TestParseContact(t *testing.T) {
 		"dns.other.example": "dns.other.example.", `a\.b.other.example.`: `a\.b.other.example.`,
 	} {
 		if n, err := platform.ParseContact(text, apex); err != nil || n.String() != want {
-			t.Errorf("contact %q is %s, %v; want %s", text, n, err, want)
+			t.Errorf("parseContact(%q) = %s, %v; want %s", text, n, err, want)
 		}
 	}
 	for _, text := range []string{"hostmaster", "@other.example", "dns@", "d ns@other.example", "a@b@other.example", "dns@192.0.2.1"} {
 		if n, err := platform.ParseContact(text, apex); err == nil {
-			t.Errorf("contact %q is taken as %s", text, n)
+			t.Errorf("parseContact(%q) = %s, want an error", text, n)
 		}
 	}
 }

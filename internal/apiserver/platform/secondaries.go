@@ -130,7 +130,7 @@ func (h *serverHandler) secondaryConfig(_ context.Context, in *ServerPath) (*str
 	}
 	secret, err := h.secrets.OpenSecret(platform.SecondarySecretName(s.Name))
 	if err != nil {
-		return nil, fmt.Errorf("reading the key of secondary %q: %w", s.Name, err)
+		return nil, fmt.Errorf("decrypt TSIG key of secondary %q: %w", s.Name, err)
 	}
 	defer clear(secret)
 	out := api.SecondaryConfig{
@@ -173,7 +173,7 @@ func (h *serverHandler) addDNSSECConfig(st state.State, s *platform.Secondary, o
 	}
 	secret, err := h.secrets.OpenSecret(platform.SecondarySecretName(signer.Name))
 	if err != nil {
-		return fmt.Errorf("reading the key of secondary %q: %w", signer.Name, err)
+		return fmt.Errorf("decrypt TSIG key of secondary %q: %w", signer.Name, err)
 	}
 	defer clear(secret)
 	out.Signer = &api.SigningSecondary{Key: signer.TSIGKeyName(), Secret: api.SecretString(base64.StdEncoding.EncodeToString(secret)), Addresses: request.Strings(signer.ConfiguredAddresses())}

@@ -25,7 +25,7 @@ func newEnvWithSecondary(t *testing.T) *testEnv {
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.53"]}`)
 	results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "secondaries"}, platformstate.RecordSecondaryStatus{Name: "backup1", Listed: new(true)})
 	if err != nil || results[0].Rejection != nil {
-		t.Fatal(err, results)
+		t.Fatalf("Propose(RecordSecondaryStatus) = %+v, %v, want success", results, err)
 	}
 	return env
 }
@@ -34,21 +34,21 @@ func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 	env := newTestEnv(t)
 	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.53"]}`))
 	if secondary.State != "new" || !slices.Equal(secondary.Names, []string{"backup1.p-dns.test."}) || secondary.ListedAt != nil {
-		t.Errorf("%+v", secondary)
+		t.Errorf("added secondary = %+v, want state new, the name backup1.p-dns.test. and no ListedAt", secondary)
 	}
 	config := func() api.SecondaryConfig {
 		return servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/servers/backup1/config", ""))
 	}
 	c := config()
 	if secret, err := base64.StdEncoding.DecodeString(string(c.Secret)); err != nil || len(secret) != platform.SecondaryKeySize {
-		t.Errorf("a key of %d bytes: %v", len(secret), err)
+		t.Errorf("decoded secret = %d bytes, %v, want %d bytes", len(secret), err, platform.SecondaryKeySize)
 	}
 	if c.Key != "authd-backup1" || !slices.Equal(c.Primaries, []string{"192.0.2.53", "2001:db8::53", "198.51.100.53"}) || !slices.Equal(c.Zones, []string{"p-dns.test"}) {
-		t.Errorf("%q %q %q", c.Key, c.Primaries, c.Zones)
+		t.Errorf("config has key %q, primaries %q and zones %q, want authd-backup1, the nodes' three addresses and p-dns.test", c.Key, c.Primaries, c.Zones)
 	}
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.54"]}`)
 	if again := config(); again.Secret != c.Secret {
-		t.Error("another address changed the key: the secondary would copy nothing any more")
+		t.Error("changing the address changed the TSIG key, which would break zone transfers")
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/backup1", "")
 	env.MustDo(http.StatusNotFound, "GET", "/v1/servers/backup1/config", "")
@@ -61,7 +61,7 @@ func TestAddressChangeKeepsServesDelegated(t *testing.T) {
 		secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", body))
 		c := servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/servers/backup1/config", ""))
 		if !secondary.ServesDelegated || c.Catalog != "catalog.authd.invalid" {
-			t.Errorf("after %s: delegated %t, catalog %q", body, secondary.ServesDelegated, c.Catalog)
+			t.Errorf("after PUT %s: ServesDelegated = %t, Catalog = %q, want true, catalog.authd.invalid", body, secondary.ServesDelegated, c.Catalog)
 		}
 	}
 }
@@ -78,7 +78,7 @@ func TestSecondaryNotifyAddresses(t *testing.T) {
 		{`{"addresses":["203.0.113.54"],"notify":[]}`, nil},
 	} {
 		if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", c.body)); !slices.Equal(secondary.Notify, c.want) {
-			t.Errorf("after %s: %q", c.body, secondary.Notify)
+			t.Errorf("after PUT %s: Notify = %q, want %q", c.body, secondary.Notify, c.want)
 		}
 	}
 	env.MustDo(http.StatusUnprocessableEntity, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.54"],"notify":["203.0.113.99","notify.example"]}`)
@@ -92,7 +92,7 @@ func TestOnlyHealthySecondaryCanBeMarkedUp(t *testing.T) {
 	secondary := leader.SecondaryState{Name: "backup1", Zone: servertest.MustName("p-dns.test"), Problem: "it gives no valid signature"}
 	env.SecondaryStates = []leader.SecondaryState{secondary}
 	if resp := env.Do("PATCH", "/v1/servers/backup1", `{"off":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Body.String(), secondary.Problem) {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("marking an unhealthy secondary up = %d %s, want 409 with its problem", resp.Code, resp.Body)
 	}
 	env.SecondaryStates[0].Problem = ""
 	env.MustDo(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"off":false}`)
@@ -104,11 +104,11 @@ func TestServingSecondaryIsDelistedBeforeDeletion(t *testing.T) {
 		return servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "GET", "/v1/servers/backup1", "")).State
 	}
 	if state() != "serving" {
-		t.Errorf("it is %s", state())
+		t.Errorf("state = %s, want serving", state())
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/backup1", "")
 	if state() != "leaving" {
-		t.Errorf("it is %s", state())
+		t.Errorf("state after DELETE = %s, want leaving", state())
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"off":true}`)
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/backup1", "")
@@ -135,16 +135,16 @@ func TestRevocationWaitsForLaggingSecondary(t *testing.T) {
 	p, _ := env.State().PlatformConfig().ZoneByApex(apex)
 	env.SecondaryStates = []leader.SecondaryState{{Name: "backup1", Zone: apex, Serial: p.Serial - 1, PrimarySerial: p.Serial, BehindSince: env.State().Time() - 600, SyncedUntil: env.State().Time() - 600}}
 	if !slices.Equal(waitingFor(), []string{"secondary backup1"}) {
-		t.Errorf("the secondary lacks the revocation, and the key waits for %q", waitingFor())
+		t.Errorf("while the secondary lacks the revocation, the key waits for %q, want secondary backup1", waitingFor())
 	}
 	r := env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked again"}`)
 	if !strings.Contains(r.Emergency.MailAtRisk, "do not reach the secondaries backup1") || r.Emergency.ExposureEndsAt != nil {
-		t.Errorf("the outcome does not name the secondary: %+v", r.Emergency)
+		t.Errorf("emergency outcome = %+v, want it to name the secondary and have no ExposureEndsAt", r.Emergency)
 	}
 	p, _ = env.State().PlatformConfig().ZoneByApex(apex)
 	env.SecondaryStates[0].Serial, env.SecondaryStates[0].BehindSince = p.Serial, 0
 	if len(waitingFor()) != 0 {
-		t.Errorf("the secondary has the revocation, and the key waits for %q", waitingFor())
+		t.Errorf("after the secondary caught up, the key waits for %q, want nothing", waitingFor())
 	}
 }
 
@@ -159,7 +159,7 @@ func TestSecondaryRejectsInvalidNameOrAddress(t *testing.T) {
 	} {
 		resp := env.Do("PUT", "/v1/servers/"+c[0], c[1])
 		if resp.Code < 400 || resp.Code >= 500 || !strings.Contains(resp.Body.String(), c[2]) {
-			t.Errorf("%s %s: %d %s", c[0], c[1], resp.Code, resp.Body)
+			t.Errorf("PUT %s %s = %d %s, want a client error containing %q", c[0], c[1], resp.Code, resp.Body, c[2])
 		}
 	}
 }
@@ -174,10 +174,10 @@ func TestCannotStopSigningWhileDSExists(t *testing.T) {
 	}
 	signer, follower := config("signer1"), config("face1")
 	if !signer.SignsZones || signer.Signer != nil || !slices.Equal(signer.Followers, []string{"203.0.113.54"}) {
-		t.Errorf("the one that signs: %+v", signer)
+		t.Errorf("signing secondary's config = %+v, want SignsZones, no Signer and the follower 203.0.113.54", signer)
 	}
 	if follower.SignsZones || follower.Signer == nil || follower.Signer.Secret != signer.Secret || !slices.Equal(follower.Signer.Addresses, []string{"203.0.113.53"}) {
-		t.Errorf("the one that copies: %+v", follower)
+		t.Errorf("follower's config = %+v, want the signing secondary's secret and address", follower)
 	}
 	const stopSigning = `{"addresses":["203.0.113.53"],"signs":false}`
 	for _, c := range []struct {
@@ -191,14 +191,14 @@ func TestCannotStopSigningWhileDSExists(t *testing.T) {
 		env.ParentCheck = c.parent
 		for _, resp := range []servertest.Response{env.Do("PUT", "/v1/servers/signer1", stopSigning), env.Do("DELETE", "/v1/servers/signer1", "")} {
 			if resp.Code != http.StatusConflict || !strings.Contains(resp.Body.String(), c.message) {
-				t.Errorf("%+v: %d %s", c.parent, resp.Code, resp.Body)
+				t.Errorf("stopping signing with parent %+v = %d %s, want 409 containing %q", c.parent, resp.Code, resp.Body, c.message)
 			}
 		}
 	}
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.55"]}`) // allowed, because it keeps signing
 	env.ParentCheck = leader.ParentCheck{Status: "same"}
 	if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", stopSigning)); secondary.SignsZones {
-		t.Error("it signs still")
+		t.Error("SignsZones = true after the DS record was removed, want false")
 	}
 }
 
@@ -215,7 +215,7 @@ func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 	checkConflict := func(method, path, body, message string) {
 		t.Helper()
 		if resp := env.Do(method, path, body); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, message) {
-			t.Errorf("%s %s: %d %s", method, path, resp.Code, resp.Body)
+			t.Errorf("%s %s = %d %s, want 409 containing %q", method, path, resp.Code, resp.Body, message)
 		}
 	}
 	face1 := []netip.Addr{netip.MustParseAddr("203.0.113.61")}
@@ -240,16 +240,16 @@ func TestListedSecondaryStagesNewAddresses(t *testing.T) {
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.64"]}`)
 	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.63"]}`))
 	if secondary.State != "serving" || !slices.Equal(secondary.Addresses, []string{"203.0.113.53"}) || !slices.Equal(secondary.NextAddresses, []string{"203.0.113.63"}) {
-		t.Errorf("%+v", secondary)
+		t.Errorf("secondary = %+v, want serving at 203.0.113.53 with the next address 203.0.113.63", secondary)
 	}
 	config := func(name string) api.SecondaryConfig {
 		return servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/servers/"+name+"/config", ""))
 	}
 	if c := config("face1"); !slices.Equal(c.Signer.Addresses, []string{"203.0.113.63"}) {
-		t.Errorf("the others go on copying from %s", c.Signer.Addresses)
+		t.Errorf("follower copies from %s, want the new address 203.0.113.63", c.Signer.Addresses)
 	}
 	if c := config("signer1"); !slices.Equal(c.Followers, []string{"203.0.113.54", "203.0.113.64"}) {
-		t.Errorf("the one that signs tells %s", c.Followers)
+		t.Errorf("signing secondary notifies %s, want the follower's old and new addresses", c.Followers)
 	}
 }
 
@@ -266,7 +266,7 @@ func TestNodesWithPrivateAddressesStayHidden(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["10.0.0.11"]}`)
 	if resp := env.Do("PATCH", "/v1/cluster/settings", `{"hidden_nodes":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns1 has the address 10.0.0.11") {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("unhiding nodes with a private address = %d %s, want 409 naming the address", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["192.0.2.53"]}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":false}`)

@@ -17,7 +17,7 @@ func TestCannotDeleteLastReachableNameServer(t *testing.T) {
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns2", `{"addresses":["192.0.2.54","2001:db8::54"]}`)
 	env.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("2001:db8::53"), broken}
 	if resp := env.Do("DELETE", "/v1/servers/ns2", ""); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns2 is the only name server that answers resolvers") {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("DELETE ns2 = %d %s, want 409 because it is the only reachable server", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/ns1", "")
 }
@@ -30,10 +30,10 @@ func TestNameServerMustAnswerAtNewAddress(t *testing.T) {
 	const typo = `{"addresses":["192.0.2.35","2001:db8::53"]}`
 	resp := env.Do("PUT", "/v1/servers/ns1", typo)
 	if resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "addresses" || !strings.Contains(resp.Problem.Detail, "no name server answers at 192.0.2.35") {
-		t.Fatalf("%d %s", resp.Code, resp.Body)
+		t.Fatalf("PUT with an unreachable address = %d %s, want 422 naming the address", resp.Code, resp.Body)
 	}
 	if s := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "GET", "/v1/servers/ns1", "")); s.Addresses[0] != "192.0.2.53" {
-		t.Errorf("it has %v all the same", s.Addresses)
+		t.Errorf("addresses after the rejected PUT = %v, want 192.0.2.53 first", s.Addresses)
 	}
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["192.0.2.53"]}`)
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1?force=true", typo)
@@ -54,7 +54,7 @@ func TestFirstTwoZonesDefaultToCustomerUse(t *testing.T) {
 		{"q-dns.test", `{"customers":false}`, false},
 	} {
 		if z := servertest.Decode[api.Zone](env, env.MustDo(http.StatusOK, "PUT", "/v1/zones/"+c.zone, c.body)); z.ForCustomers != c.wantForCustomers {
-			t.Errorf("%s with %s: %t", c.zone, c.body, z.ForCustomers)
+			t.Errorf("PUT %s %s: ForCustomers = %t, want %t", c.zone, c.body, z.ForCustomers, c.wantForCustomers)
 		}
 	}
 }
