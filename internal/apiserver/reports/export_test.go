@@ -1,6 +1,6 @@
 package reports
 
 // What the tests outside this package see of its inside.
-const TextMessage = textMessage
+const MessageContentType = messageContentType
 
 var ReportedDomains = reportedDomains

@@ -25,41 +25,41 @@ import (
 )
 
 // Strangers send what they like, as fast as the server takes it. Nothing of it gets into a sum, and reports that are true still count.
-func TestHostileReportsChangeNoSum(t *testing.T) {
+func TestHostileReportsChangeNoTotals(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	p := newPost(t)
-	d := p.AddDelegatedDomain("acme", "send.customer.example")
-	key := p.signingKey(d.Domain)
+	m := newMailSimulation(t)
+	d := m.AddDelegatedDomain("acme", "send.customer.example")
+	key := m.signingKey(d.Domain)
 	rows := reportRow("192.0.2.25", 12, d.Domain, d.Domain, key.Selector, "pass")
-	lies := strings.ReplaceAll(rows, ">12<", ">999999<")
-	report := p.signedReport("dmarc@large.example", "large.example", d.Domain, rows)
-	attack := newAttack(t, &strangers{
-		Inbox: p.inbox, Report: report, Forged: p.signedReport("dmarc@large.example", "evil.example", d.Domain, lies),
-		Slow: p.sign("evil.example", packed("dmarc@evil.example", "<feedback><policy_published><domain>other.example</domain></policy_published>"+strings.Repeat(rows, 32<<20/len(rows)))),
+	forgedRows := strings.ReplaceAll(rows, ">12<", ">999999<")
+	report := m.signedReport("dmarc@large.example", "large.example", d.Domain, rows)
+	attack := startAttack(t, &attacker{
+		Inbox: m.inboxAddr, Report: report, Forged: m.signedReport("dmarc@large.example", "evil.example", d.Domain, forgedRows),
+		Slow: m.sign("evil.example", gzipMessage("dmarc@evil.example", "<feedback><policy_published><domain>other.example</domain></policy_published>"+strings.Repeat(rows, 32<<20/len(rows)))),
 	})
-	most := watchMemory(t)
+	peakMemory := watchMemory(t)
 
 	if text := os.Getenv("AUTHD_HOSTILE"); text != "" { // for how long: 1h
-		long, err := time.ParseDuration(text)
+		duration, err := time.ParseDuration(text)
 		if err != nil {
 			t.Fatal(err)
 		}
-		attack.beside(p, long)
+		attack.measureDNSImpact(m, duration)
 	} else {
 		time.Sleep(5 * time.Second)
 	}
-	giveAmid(t, p.inbox, report)
-	did, memory := attack.end(), most()
-	t.Logf("%d messages and %d half connections; %d MiB at most", did.Messages, did.Halves, memory>>20)
+	sendDuringAttack(t, m.inboxAddr, report)
+	stats, memory := attack.stop(), peakMemory()
+	t.Logf("%d messages and %d half connections; %d MiB at most", stats.Messages, stats.AbandonedConns, memory>>20)
 	if memory > 600<<20 {
 		t.Errorf("%d MiB of memory", memory>>20)
 	}
-	if did.Messages == 0 || did.Halves == 0 {
+	if stats.Messages == 0 || stats.AbandonedConns == 0 {
 		t.Error("there was no attack")
 	}
-	for _, k := range servertest.Decode[api.Domain](p.house, p.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")).Keys {
+	for _, k := range servertest.Decode[api.Domain](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")).Keys {
 		if r := k.DMARCResults; k.Selector == key.Selector && (r == nil || r.Passed != 12 || r.Failed != 0) || k.Selector != key.Selector && r != nil {
 			t.Errorf("key %s: %+v", k.Selector, r)
 		}
@@ -67,43 +67,43 @@ func TestHostileReportsChangeNoSum(t *testing.T) {
 }
 
 // watchMemory notes the most memory that is in use until the result is called.
-func watchMemory(t *testing.T) (end func() uint64) {
-	was := debug.SetGCPercent(100) // garbage counts too, whatever GOGC says
-	t.Cleanup(func() { debug.SetGCPercent(was) })
-	ended, most := make(chan struct{}), make(chan uint64)
+func watchMemory(t *testing.T) (stop func() uint64) {
+	old := debug.SetGCPercent(100) // garbage counts too, whatever GOGC says
+	t.Cleanup(func() { debug.SetGCPercent(old) })
+	done, result := make(chan struct{}), make(chan uint64)
 	go func() {
-		high := uint64(0)
+		peak := uint64(0)
 		for {
 			var memory runtime.MemStats
 			runtime.ReadMemStats(&memory)
-			high = max(high, memory.HeapAlloc)
+			peak = max(peak, memory.HeapAlloc)
 			select {
-			case <-ended:
-				most <- high
+			case <-done:
+				result <- peak
 				return
 			case <-time.After(100 * time.Millisecond):
 			}
 		}
 	}()
-	t.Cleanup(func() { close(ended) })
-	return func() uint64 { ended <- struct{}{}; return <-most }
+	t.Cleanup(func() { close(done) })
+	return func() uint64 { done <- struct{}{}; return <-result }
 }
 
 // giveAmid sends the true report from another network, as often as the server wants.
-func giveAmid(t *testing.T, inbox string, report []byte) {
+func sendDuringAttack(t *testing.T, inbox string, report []byte) {
 	t.Helper()
-	other := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1)}}
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1)}}
 	for {
-		c, err := other.Dial("tcp", inbox)
+		c, err := dialer.Dial("tcp", inbox)
 		if err != nil {
 			t.Fatal(err)
 		}
 		client, err := smtp.NewClient(c, reportsHost)
 		if err == nil {
-			err = give(client, report)
+			err = sendMessage(client, report)
 			client.Close()
 		}
-		if !isLater(err) {
+		if !isDeferred(err) {
 			if err != nil {
 				t.Errorf("a true report among them: %v", err)
 			}
@@ -115,46 +115,46 @@ func giveAmid(t *testing.T, inbox string, report []byte) {
 
 // beside measures what the attack costs those who ask the name server. The server has one processor, and the strangers have another. Six times,
 // questions are asked without the attack, and beside it.
-func (a *attack) beside(p *post, long time.Duration) {
-	p.Helper()
-	dir := p.TempDir()
+func (a *attackProcess) measureDNSImpact(m *mailSimulation, duration time.Duration) {
+	m.Helper()
+	dir := m.TempDir()
 	load := dir + "/dnsload"
-	questions := "send.customer.example TXT\n"
-	if err := errors.Join(os.WriteFile(dir+"/questions", []byte(questions), 0o600), run("gcc", "-O2", "-o", load, "../../../bench/dnsload.c", "-lpthread"),
-		run("taskset", "-a", "-p", "-c", "0", fmt.Sprint(os.Getpid())), run("taskset", "-a", "-p", "-c", "1", fmt.Sprint(a.process.Process.Pid))); err != nil {
-		p.Fatal(err)
+	queries := "send.customer.example TXT\n"
+	if err := errors.Join(os.WriteFile(dir+"/questions", []byte(queries), 0o600), runCommand("gcc", "-O2", "-o", load, "../../../bench/dnsload.c", "-lpthread"),
+		runCommand("taskset", "-a", "-p", "-c", "0", fmt.Sprint(os.Getpid())), runCommand("taskset", "-a", "-p", "-c", "1", fmt.Sprint(a.process.Process.Pid))); err != nil {
+		m.Fatal(err)
 	}
 	runtime.GOMAXPROCS(1)
-	port := p.nameServer()
-	ask := func() (rate float64) {
+	port := m.startNameServer()
+	measureQPS := func() (rate float64) {
 		out, err := exec.Command("taskset", "-c", "1", load, "-p", fmt.Sprint(port), "-d", dir+"/questions", "-q", "256", "-c", "16", "-w", "1", "-l", "9").Output()
-		if _, scan := fmt.Sscanf(string(out), "qps=%f", &rate); err != nil || scan != nil {
-			p.Fatalf("%v: %s", err, out)
+		if _, scanErr := fmt.Sscanf(string(out), "qps=%f", &rate); err != nil || scanErr != nil {
+			m.Fatalf("%v: %s", err, out)
 		}
 		return rate
 	}
-	var ratios, busy []float64
-	begin := time.Now()
+	var ratios, cpuShares []float64
+	start := time.Now()
 	for range 6 {
 		a.signal(syscall.SIGSTOP)
 		time.Sleep(time.Second)
-		idle := ask()
+		idle := measureQPS()
 		a.signal(syscall.SIGCONT)
-		mails := p.mails.Load()
-		ratios = append(ratios, ask()/idle)
-		mails = p.mails.Load() - mails
-		before, at := processorTime(), time.Now()
-		time.Sleep(long / 6)
-		busy = append(busy, (processorTime()-before).Seconds()/time.Since(at).Seconds())
-		p.Logf("after %s: %.0f questions a second, %.3f of it beside %d hostile mails. Without questions, the attack takes %.3f of a processor",
-			time.Since(begin).Round(time.Second), idle, ratios[len(ratios)-1], mails, busy[len(busy)-1])
+		mails := m.numMessages.Load()
+		ratios = append(ratios, measureQPS()/idle)
+		mails = m.numMessages.Load() - mails
+		before, sampleStart := cpuTime(), time.Now()
+		time.Sleep(duration / 6)
+		cpuShares = append(cpuShares, (cpuTime()-before).Seconds()/time.Since(sampleStart).Seconds())
+		m.Logf("after %s: %.0f questions a second, %.3f of it beside %d hostile mails. Without questions, the attack takes %.3f of a processor",
+			time.Since(start).Round(time.Second), idle, ratios[len(ratios)-1], mails, cpuShares[len(cpuShares)-1])
 	}
 	slices.Sort(ratios)
-	slices.Sort(busy)
-	p.Logf("medians: %.3f of the questions, %.3f of a processor", ratios[len(ratios)/2], busy[len(busy)/2])
+	slices.Sort(cpuShares)
+	m.Logf("medians: %.3f of the questions, %.3f of a processor", ratios[len(ratios)/2], cpuShares[len(cpuShares)/2])
 }
 
-func run(name string, args ...string) error {
+func runCommand(name string, args ...string) error {
 	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
 		return fmt.Errorf("%s: %w: %s", name, err, out)
 	}
@@ -162,25 +162,25 @@ func run(name string, args ...string) error {
 }
 
 // processorTime is what this process has used.
-func processorTime() time.Duration {
-	var used syscall.Rusage
-	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &used)
-	return time.Duration(used.Utime.Nano() + used.Stime.Nano())
+func cpuTime() time.Duration {
+	var usage syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage)
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
 // nameServer answers for the domains, at the port that it says.
-func (p *post) nameServer() uint16 {
-	p.Helper()
-	tree := zone.NewIndex()
-	e := tree.Edit()
-	p.State().PublishAll(e)
+func (m *mailSimulation) startNameServer() uint16 {
+	m.Helper()
+	index := zone.NewIndex()
+	e := index.Edit()
+	m.State().PublishAll(e)
 	e.Commit()
 	server, err := zone.Listen(zone.ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: tree, Logger: slog.New(slog.DiscardHandler),
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: index, Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
-		p.Fatal(err)
+		m.Fatal(err)
 	}
-	p.Cleanup(func() { server.Close(context.Background()) })
+	m.Cleanup(func() { server.Close(context.Background()) })
 	return netip.MustParseAddrPort(server.Addresses()[0].String()).Port()
 }

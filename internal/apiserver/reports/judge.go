@@ -18,38 +18,38 @@ var largeReceivers = []string{
 }
 
 // largeReceiver is the number of a receiver, counted from 1; 0: it is no large one.
-func largeReceiver(address string) uint8 { return uint8(slices.Index(largeReceivers, address) + 1) }
+func largeReceiverID(address string) uint8 { return uint8(slices.Index(largeReceivers, address) + 1) }
 
 // Anybody can send a report that is proven, and write into it what they like. What counts of it is decided here, and not in cluster/state: so
 // it may change with each release.
 const (
 	// strangersMost is how many messages a report adds to each sum at most if its receiver is no large one: sums have no way back.
-	strangersMost = 100_000
+	maxSmallSenderMessages = 100_000
 	// fewFail and manyFail say when mail passes at a receiver, and when it fails: one message of so many fails, at most or at least.
-	fewFail, manyFail = 20, 4
+	passingDivisor, failingDivisor = 20, 4
 	// enoughFail is how many messages must fail in one report: a few always do.
-	enoughFail = 10
+	minFailures = 10
 )
 
 // judge says what the numbers of a report mean.
-func judge(c *state.RecordDMARCReport) {
+func assignVerdicts(c *state.RecordDMARCReport) {
 	for i := range c.Domains {
 		d := &c.Domains[i]
 		for j := range d.Keys {
-			d.Keys[j].Verdict = verdict(uint64(d.Keys[j].Passed), uint64(d.Keys[j].Failed))
+			d.Keys[j].Verdict = keyVerdict(uint64(d.Keys[j].Passed), uint64(d.Keys[j].Failed))
 		}
 		if c.Receiver == 0 {
-			bound(d, strangersMost)
+			clampTotals(d, maxSmallSenderMessages)
 		}
 	}
 }
 
-func verdict(passed, failed uint64) state.Verdict {
-	all := passed + failed
+func keyVerdict(passed, failed uint64) state.Verdict {
+	total := passed + failed
 	switch {
-	case passed > 0 && failed*fewFail <= all:
+	case passed > 0 && failed*passingDivisor <= total:
 		return state.VerdictPassing
-	case failed >= enoughFail && failed*manyFail >= all:
+	case failed >= minFailures && failed*failingDivisor >= total:
 		return state.VerdictFailing
 	case passed > failed:
 		return state.VerdictMostlyPassing
@@ -58,14 +58,14 @@ func verdict(passed, failed uint64) state.Verdict {
 }
 
 // bound leaves no number above n.
-func bound(d *state.ReportedDomain, n uint32) {
-	d.Failed = min(d.Failed, n)
+func clampTotals(d *state.ReportedDomain, limit uint32) {
+	d.Failed = min(d.Failed, limit)
 	for i := range d.Keys {
 		k := &d.Keys[i]
-		k.Passed, k.Failed = min(k.Passed, n), min(k.Failed, n)
-		k.FailedElsewhere = min(k.FailedElsewhere, n-k.Failed)
+		k.Passed, k.Failed = min(k.Passed, limit), min(k.Failed, limit)
+		k.FailedElsewhere = min(k.FailedElsewhere, limit-k.Failed)
 	}
 	for i := range d.Sources {
-		d.Sources[i].Failed = min(d.Sources[i].Failed, n)
+		d.Sources[i].Failed = min(d.Sources[i].Failed, limit)
 	}
 }

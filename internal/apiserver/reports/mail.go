@@ -13,11 +13,11 @@ import (
 // try again.
 func (h *API) ReceiveMail(ctx context.Context, network string, message []byte) (err error) {
 	defer func() {
-		if fault := recover(); fault != nil {
-			h.Logger.Error("a report hit a defect", "fault", fault, "stack", string(debug.Stack()))
+		if v := recover(); v != nil {
+			h.Logger.Error("a report hit a defect", "fault", v, "stack", string(debug.Stack()))
 		}
 	}()
-	if _, err := h.take(request.NewNodeContext(ctx, h.Replica.State()), fairqueue.Flow{Bucket: network}, false, message); later(err) {
+	if _, err := h.processReport(request.NewNodeContext(ctx, h.Replica.State()), fairqueue.Flow{Bucket: network}, false, message); isTemporary(err) {
 		return inbox.ErrTryLater
 	}
 	return nil

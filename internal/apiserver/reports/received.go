@@ -10,32 +10,32 @@ import (
 )
 
 // Received shows what receivers said of a domain's mail; nil: nothing yet.
-func ViewDMARCResults(m state.State, d *state.Domain) *api.DMARCResults {
+func ViewDMARCResults(st state.State, d *state.Domain) *api.DMARCResults {
 	if d.DMARCTotals.LastReportDay == 0 {
 		return nil
 	}
-	out := &api.DMARCResults{Until: request.UnixTime(d.DMARCTotals.LastReportDay), Failed: d.DMARCTotals.Failed, FailedSince: request.UnixTimeOrNil(d.DMARCTotals.FailedSince), Sources: []api.FailedSource{}, DKIMFailure: viewMailFails(m, d)}
+	out := &api.DMARCResults{Until: request.UnixTime(d.DMARCTotals.LastReportDay), Failed: d.DMARCTotals.Failed, FailedSince: request.UnixTimeOrNil(d.DMARCTotals.FailedSince), Sources: []api.FailedSource{}, DKIMFailure: viewDKIMFailure(st, d)}
 	if len(d.DMARCTotals.Sources) == 0 {
 		return out
 	}
-	own := serversOf(m, d.Pool)
+	classifier := poolClassifier(st, d.Pool)
 	for _, s := range d.DMARCTotals.Sources {
-		out.Sources = append(out.Sources, api.FailedSource{Address: s.Address.String(), Messages: s.Failed, Owner: own.Classify(s.Address)})
+		out.Sources = append(out.Sources, api.FailedSource{Address: s.Address.String(), Messages: s.Failed, Owner: classifier.Classify(s.Address)})
 	}
 	return out
 }
 
 // serversOf are the servers of a pool.
-func serversOf(m state.State, pool string) *dmarc.SourceClassifier {
-	own := new(dmarc.SourceClassifier)
-	if p, ok := m.PlatformConfig().Pool(pool); ok {
-		own.AddSPF(p.SPF)
+func poolClassifier(st state.State, pool string) *dmarc.SourceClassifier {
+	classifier := new(dmarc.SourceClassifier)
+	if p, ok := st.PlatformConfig().Pool(pool); ok {
+		classifier.AddSPF(p.SPF)
 	}
-	return own
+	return classifier
 }
 
-func viewMailFails(m state.State, d *state.Domain) *api.DKIMFailure {
-	key, isNew, ok := m.FailingKey(d)
+func viewDKIMFailure(st state.State, d *state.Domain) *api.DKIMFailure {
+	key, isNew, ok := st.FailingKey(d)
 	if !ok {
 		return nil
 	}
@@ -49,11 +49,11 @@ func viewMailFails(m state.State, d *state.Domain) *api.DKIMFailure {
 }
 
 // KeyReceived shows what receivers said of mail with a key; nil: nothing yet.
-func ViewKeyDMARCResults(d *state.Domain, key uint32) *api.KeyDMARCResults {
-	i := slices.IndexFunc(d.DMARCTotals.Keys, func(k state.KeyTotals) bool { return k.Key == key })
+func ViewKeyDMARCResults(d *state.Domain, keyID uint32) *api.KeyDMARCResults {
+	i := slices.IndexFunc(d.DMARCTotals.Keys, func(k state.KeyTotals) bool { return k.Key == keyID })
 	if i < 0 {
 		return nil
 	}
-	sum := d.DMARCTotals.Keys[i]
-	return &api.KeyDMARCResults{Since: request.UnixTime(sum.Since), Passed: sum.Passed, Failed: sum.Failed}
+	totals := d.DMARCTotals.Keys[i]
+	return &api.KeyDMARCResults{Since: request.UnixTime(totals.Since), Passed: totals.Passed, Failed: totals.Failed}
 }

@@ -24,11 +24,11 @@ import (
 )
 
 // received has a receiver that sends a report of the last day, with rows of its own, and signs it.
-func (h *house) received(id, policy, rows string) string {
-	return h.receivedUntil(h.State().Time(), id, policy, rows)
+func (h *fixture) signedDailyReport(id, policy, rows string) string {
+	return h.signedReportEnding(h.State().Time(), id, policy, rows)
 }
 
-func (h *house) receivedUntil(end int64, id, policy, rows string) string {
+func (h *fixture) signedReportEnding(end int64, id, policy, rows string) string {
 	h.Helper()
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	h.DNS.TXT = func(string) []string {
@@ -44,20 +44,20 @@ func (h *house) receivedUntil(end int64, id, policy, rows string) string {
 }
 
 // ownServer is the customers' mail server. What it sends passes SPF.
-const ownServer = "192.0.2.25"
+const platformServer = "192.0.2.25"
 
 // row is mail with a signature, whose result is given.
 func reportRow(source string, count int, from, signer, selector, result string) string {
 	spf := "fail"
-	if source == ownServer {
+	if source == platformServer {
 		spf = "pass"
 	}
 	return fmt.Sprintf("<record><row><source_ip>%s</source_ip><count>%d</count><policy_evaluated><dkim>%s</dkim><spf>%s</spf></policy_evaluated></row><identifiers><header_from>%s</header_from></identifiers>"+
 		"<auth_results><dkim><domain>%s</domain><selector>%s</selector><result>%s</result></dkim></auth_results></record>", source, count, result, spf, from, signer, selector, result)
 }
 
-func TestReportsAddUpForEachKey(t *testing.T) {
-	h := newHouse(t)
+func TestReportTotalsPerKey(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	h.AddDelegatedDomain("globex", "send.other.test")
 	selector := ""
@@ -71,19 +71,19 @@ func TestReportsAddUpForEachKey(t *testing.T) {
 		reportRow("192.0.2.26", 7, "send.customer.test", "send.customer.test", "unknown", "fail") +
 		reportRow("203.0.113.9", 14, "send.customer.test", "other.test", selector, "fail") +
 		reportRow("203.0.113.9", 1000, "send.other.test", "send.other.test", selector, "fail") // not below the name that asked for the report
-	message := h.received("1", "customer.test", rows)
-	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.TextMessage, message)); !got.Counted || got.NotCountedReason != "" || got.Sender.Address != "dmarc@receiver.example" {
+	message := h.signedDailyReport("1", "customer.test", rows)
+	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, message)); !got.Counted || got.NotCountedReason != "" || got.Sender.Address != "dmarc@receiver.example" {
 		t.Errorf("%+v", got)
 	}
-	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("admin", "/v1/reports", reports.TextMessage, message)); got.Counted || got.NotCountedReason != "it was counted before" {
+	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("admin", "/v1/reports", reports.MessageContentType, message)); got.Counted || got.NotCountedReason != "it was counted before" {
 		t.Errorf("sent again: %+v", got)
 	}
 	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", ""))
 	for _, k := range d.Keys {
-		if says := k.DMARCSummary(); k.Selector == selector && (!strings.HasPrefix(says, "Since the switch on ") || !strings.HasSuffix(says, ", 100,000 messages passed and none failed.")) {
-			t.Errorf("key %s: %q", k.Selector, says)
-		} else if k.Selector != selector && says != "" {
-			t.Errorf("a key that did not sign: %q", says)
+		if summary := k.DMARCSummary(); k.Selector == selector && (!strings.HasPrefix(summary, "Since the switch on ") || !strings.HasSuffix(summary, ", 100,000 messages passed and none failed.")) {
+			t.Errorf("key %s: %q", k.Selector, summary)
+		} else if k.Selector != selector && summary != "" {
+			t.Errorf("a key that did not sign: %q", summary)
 		}
 	}
 	if got, want := fmt.Sprint(d.DMARCResults.Failed, d.DMARCResults.Sources), "21 [{203.0.113.9 14 other} {192.0.2.26 7 platform}]"; got != want {
@@ -95,40 +95,40 @@ func TestReportsAddUpForEachKey(t *testing.T) {
 }
 
 // reported is what one report about customer.test adds.
-func (h *house) reported(keys []api.ReportKey, rows ...api.ReportRow) []state.ReportedDomain {
+func (h *fixture) reportedDomains(keys []api.ReportKey, rows ...api.ReportRow) []state.ReportedDomain {
 	return reports.ReportedDomains(h.State(), &api.DMARCReport{Domain: "customer.test", End: time.Unix(h.ClusterTime, 0), Keys: keys, Rows: rows})
 }
 
 // Mailing lists change messages. And anybody can put a customer's signature into a text of their own, and send it to themselves. Then the
 // receiver's report is true.
-func TestFailuresFromServersOfOthersAreSetApart(t *testing.T) {
-	h := newHouse(t)
+func TestUnalignedFailuresAreCountedSeparately(t *testing.T) {
+	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":[]}`) // nobody knows from where its mail comes
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	selector := d.Keys[0].Selector
 	row := func(count int, result string, spf bool) api.ReportRow {
 		return api.ReportRow{Source: "203.0.113.9", Count: uint64(count), From: d.Domain, DKIM: []api.ReportSignature{{Domain: d.Domain, Selector: selector, Result: result}}, SPFAligns: spf}
 	}
-	got := h.reported([]api.ReportKey{{Domain: d.Domain, Selector: selector, Passed: 50, Failed: 27}}, row(50, "pass", false), row(7, "fail", true), row(20, "fail", false))
+	got := h.reportedDomains([]api.ReportKey{{Domain: d.Domain, Selector: selector, Passed: 50, Failed: 27}}, row(50, "pass", false), row(7, "fail", true), row(20, "fail", false))
 	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 50 || got[0].Keys[0].Failed != 7 || got[0].Keys[0].FailedElsewhere != 20 {
 		t.Errorf("%+v", got)
 	}
 }
 
 // A sum is bounded for each key in a report, so a key counts once, however its name is written.
-func TestKeysWithSeveralNamesAreOne(t *testing.T) {
-	h := newHouse(t)
+func TestKeyNameVariantsAreMerged(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	selector := d.Keys[0].Selector
-	got := h.reported([]api.ReportKey{{Domain: d.Domain, Selector: selector, Passed: 5}, {Domain: d.Domain + ".", Selector: selector, Passed: 2, Failed: 1}})
+	got := h.reportedDomains([]api.ReportKey{{Domain: d.Domain, Selector: selector, Passed: 5}, {Domain: d.Domain + ".", Selector: selector, Passed: 2, Failed: 1}})
 	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 7 || got[0].Keys[0].Failed != 1 {
 		t.Errorf("%+v", got)
 	}
 }
 
 // Whoever sends mail decides which names are in its signatures, and in From:.
-func TestMadeUpNamesDoNotPushKeysOut(t *testing.T) {
-	h := newHouse(t)
+func TestBogusNamesDoNotDisplaceKeys(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	var keys []api.ReportKey
 	var rows []api.ReportRow
@@ -138,14 +138,14 @@ func TestMadeUpNamesDoNotPushKeysOut(t *testing.T) {
 	}
 	keys = append(keys, api.ReportKey{Domain: d.Domain, Selector: d.Keys[0].Selector, Passed: 1})
 	rows = append(rows, api.ReportRow{Source: "203.0.113.9", Count: 8, From: d.Domain})
-	if got := h.reported(keys, rows...); len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 1 || got[0].Failed < 8 {
+	if got := h.reportedDomains(keys, rows...); len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 1 || got[0].Failed < 8 {
 		t.Errorf("%+v", got)
 	}
 }
 
 // Nobody has the mail of a whole registry.
-func TestReportsArePerCustomer(t *testing.T) {
-	h := newHouse(t)
+func TestPublicSuffixReportsAreIgnored(t *testing.T) {
+	h := newFixture(t)
 	d, other := h.AddDelegatedDomain("acme", "send.customer.co.uk"), h.AddDelegatedDomain("globex", "send.other.co.uk")
 	keys := []api.ReportKey{{Domain: d.Domain, Selector: d.Keys[0].Selector, Failed: 1}, {Domain: other.Domain, Selector: other.Keys[0].Selector, Failed: 1}}
 	for policy, want := range map[string]int{"customer.co.uk": 1, "co.uk": 0, "uk": 0} {
@@ -155,33 +155,33 @@ func TestReportsArePerCustomer(t *testing.T) {
 	}
 }
 
-func TestReportsThatDoNotCount(t *testing.T) {
-	h := newHouse(t)
+func TestInvalidReportsAreNotCounted(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	row := reportRow("192.0.2.25", 5, "send.customer.test", "send.customer.test", d.Keys[0].Selector, "pass")
 	before := h.Snapshot()
-	good := h.received("1", "send.customer.test", row)
+	good := h.signedDailyReport("1", "send.customer.test", row)
 	for name, c := range map[string]struct{ message, want string }{
 		"unsigned":          {good[strings.Index(good, "From:"):], "anybody could have written it"},
 		"changed":           {strings.Replace(good, "<count>5<", "<count>6<", 1), "anybody could have written it"},
-		"a strange domain":  {h.received("1", "stranger.test", row), "no mail in it is of a domain that is verified here"},
-		"no name":           {h.received("1", "a..b", row), "no mail in it"},
-		"an unknown sender": {h.received("1", "send.customer.test", strings.ReplaceAll(row, "send.customer", "x.send.stranger")), "no mail in it"},
+		"a strange domain":  {h.signedDailyReport("1", "stranger.test", row), "no mail in it is of a domain that is verified here"},
+		"no name":           {h.signedDailyReport("1", "a..b", row), "no mail in it"},
+		"an unknown sender": {h.signedDailyReport("1", "send.customer.test", strings.ReplaceAll(row, "send.customer", "x.send.stranger")), "no mail in it"},
 	} {
-		if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.TextMessage, c.message)); got.Counted || !strings.Contains(got.NotCountedReason, c.want) {
+		if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, c.message)); got.Counted || !strings.Contains(got.NotCountedReason, c.want) {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
 	h.DNS.Err = http.ErrServerClosed
-	if a := h.PostAs("signer", "/v1/reports", reports.TextMessage, good); a.Code != http.StatusBadGateway || a.Header().Get("Retry-After") == "" {
+	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, good); a.Code != http.StatusBadGateway || a.Header().Get("Retry-After") == "" {
 		t.Errorf("DNS is silent: %d %s", a.Code, a.Body)
 	}
 	h.DNS.Err, h.DNS.TargetsUnreachable = nil, true
-	if a := h.PostAs("signer", "/v1/reports", reports.TextMessage, good); a.Code != http.StatusBadGateway {
+	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, good); a.Code != http.StatusBadGateway {
 		t.Errorf("DNS is silent behind the CNAME of the key: %d %s", a.Code, a.Body)
 	}
 	h.DNS.TargetsUnreachable = false
-	if a := h.PostAs("signer", "/v1/reports", reports.TextMessage, h.receivedUntil(h.State().Time()+3*86400, "1", "send.customer.test", row)); a.Code != http.StatusUnprocessableEntity {
+	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, h.signedReportEnding(h.State().Time()+3*86400, "1", "send.customer.test", row)); a.Code != http.StatusUnprocessableEntity {
 		t.Errorf("about days to come: %d %s", a.Code, a.Body)
 	}
 	if !bytes.Equal(before, h.Snapshot()) {
@@ -192,13 +192,13 @@ func TestReportsThatDoNotCount(t *testing.T) {
 	}
 	h.ClusterTime += 8 * 86400
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/send.customer.test", `{"labels":{"a":"b"}}`) // the cluster's time moves with changes
-	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.TextMessage, good)); got.Counted || !strings.Contains(got.NotCountedReason, "reports count for 5 days") {
+	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, good)); got.Counted || !strings.Contains(got.NotCountedReason, "reports count for 5 days") {
 		t.Errorf("a week later: %+v", got)
 	}
 }
 
-func TestReportsHostIsASetting(t *testing.T) {
-	h := newHouse(t)
+func TestReportHostSetting(t *testing.T) {
+	h := newFixture(t)
 	const settings = "/v1/cluster/settings"
 	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"reports":"reports.p-dns.test"}`)); s.DMARCReportHost == nil || *s.DMARCReportHost != "reports.p-dns.test" {
 		t.Errorf("%+v", s)
@@ -213,25 +213,25 @@ func TestReportsHostIsASetting(t *testing.T) {
 	}
 }
 
-func TestReportsThatCameByMailCount(t *testing.T) {
-	h := newHouse(t)
+func TestReceiveMailCountsReports(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	row := reportRow("192.0.2.26", 5, "send.customer.test", "send.customer.test", d.Keys[0].Selector, "fail")
-	message := []byte(h.received("1", "send.customer.test", row))
-	take := func(message []byte) error {
+	message := []byte(h.signedDailyReport("1", "send.customer.test", row))
+	receive := func(message []byte) error {
 		return h.Handler.Reports().ReceiveMail(t.Context(), "198.51.100.0/24", message)
 	}
 	h.DNS.Err = http.ErrServerClosed
-	if err := take(message); !errors.Is(err, inbox.ErrTryLater) {
+	if err := receive(message); !errors.Is(err, inbox.ErrTryLater) {
 		t.Errorf("DNS is silent: %v", err)
 	}
 	h.DNS.Err = nil
 	for range 2 {
-		if err := take(message); err != nil {
+		if err := receive(message); err != nil {
 			t.Error(err)
 		}
 	}
-	if err := take([]byte("From: a@b.example\r\n\r\nBuy this!")); err != nil {
+	if err := receive([]byte("From: a@b.example\r\n\r\nBuy this!")); err != nil {
 		t.Errorf("a sender would try again for days: %v", err)
 	}
 	if d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", "")); d.DMARCResults == nil || d.DMARCResults.Failed != 5 {
@@ -240,23 +240,23 @@ func TestReportsThatCameByMailCount(t *testing.T) {
 }
 
 // The file is there although nobody knows whether the report counts.
-func TestReportsThatCountAreSaved(t *testing.T) {
+func TestCountedReportsAreSaved(t *testing.T) {
 	var saved []string
-	var full error
-	h := newHouse(t)
+	var saveErr error
+	h := newFixture(t)
 	h.Configure(func(c *apiserver.Config) {
 		c.SaveReport = func(message []byte) error {
 			saved = append(saved, string(message))
-			return full
+			return saveErr
 		}
 	})
 	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector
 	report := func(id string) string {
-		return h.received(id, "customer.test", reportRow(ownServer, 5, "send.customer.test", "send.customer.test", selector, "pass"))
+		return h.signedDailyReport(id, "customer.test", reportRow(platformServer, 5, "send.customer.test", "send.customer.test", selector, "pass"))
 	}
 	first, second := report("1"), report("2")
-	h.PostAs("signer", "/v1/reports", reports.TextMessage, first)
-	h.PostAs("signer", "/v1/reports", reports.TextMessage, first)
+	h.PostAs("signer", "/v1/reports", reports.MessageContentType, first)
+	h.PostAs("signer", "/v1/reports", reports.MessageContentType, first)
 	h.ProposeErr, h.ApplyBeforeErr = cluster.ErrOutcomeUnknown, true
 	if err := h.Handler.Reports().ReceiveMail(t.Context(), "198.51.100.0/24", []byte(second)); !errors.Is(err, inbox.ErrTryLater) {
 		t.Errorf("the leader is gone: %v", err)
@@ -268,9 +268,9 @@ func TestReportsThatCountAreSaved(t *testing.T) {
 	if !slices.Equal(saved, []string{first, second}) {
 		t.Errorf("%d reports are saved: %q", len(saved), saved)
 	}
-	full = errors.New("no room")
+	saveErr = errors.New("no room")
 	for i := range 5 {
-		if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.TextMessage, report(fmt.Sprint("more", i)))); !got.Counted {
+		if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, report(fmt.Sprint("more", i)))); !got.Counted {
 			t.Errorf("%+v", got)
 		}
 	}
@@ -283,13 +283,13 @@ func TestReportsThatCountAreSaved(t *testing.T) {
 }
 
 // Whoever has a registered domain can send reports that are proven.
-func TestOneOrganisationCannotFillTheLogWithReports(t *testing.T) {
-	h := newHouse(t)
+func TestReportsAreRateLimitedPerSender(t *testing.T) {
+	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.customer.test")
 	rows := reportRow("203.0.113.9", 1, "send.customer.test", "other.test", "x", "fail")
 	counted, last := 0, servertest.Response{}
 	for i := range 1000 {
-		if last = h.PostAs("signer", "/v1/reports", reports.TextMessage, h.received(fmt.Sprint(i), "customer.test", rows)); last.Code != http.StatusOK {
+		if last = h.PostAs("signer", "/v1/reports", reports.MessageContentType, h.signedDailyReport(fmt.Sprint(i), "customer.test", rows)); last.Code != http.StatusOK {
 			break
 		}
 		counted++
@@ -298,21 +298,21 @@ func TestOneOrganisationCannotFillTheLogWithReports(t *testing.T) {
 		t.Errorf("after %d reports: %d %s", counted, last.Code, last.Body)
 	}
 	h.AdvanceTime(10 * time.Hour)
-	if a := h.PostAs("signer", "/v1/reports", reports.TextMessage, h.received("later", "customer.test", rows)); a.Code != http.StatusOK {
+	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, h.signedDailyReport("later", "customer.test", rows)); a.Code != http.StatusOK {
 		t.Errorf("later: %d %s", a.Code, a.Body)
 	}
 }
 
 // Anybody who has one true report can send it again and again. That uses up nothing that the receiver's next report needs.
-func TestReportsSentAgainCostTheReceiverNothing(t *testing.T) {
-	h := newHouse(t)
+func TestReplayedReportsDoNotUseRateLimit(t *testing.T) {
+	h := newFixture(t)
 	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector
 	row := reportRow("192.0.2.25", 5, "send.customer.test", "send.customer.test", selector, "pass")
-	first := h.received("1", "customer.test", row)
+	first := h.signedDailyReport("1", "customer.test", row)
 	for range 300 {
-		h.PostAs("admin", "/v1/reports", reports.TextMessage, first)
+		h.PostAs("admin", "/v1/reports", reports.MessageContentType, first)
 	}
-	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("admin", "/v1/reports", reports.TextMessage, h.received("2", "customer.test", row))); !got.Counted {
+	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("admin", "/v1/reports", reports.MessageContentType, h.signedDailyReport("2", "customer.test", row))); !got.Counted {
 		t.Errorf("the next report: %+v", got)
 	}
 }

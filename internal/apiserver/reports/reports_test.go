@@ -15,36 +15,36 @@ const reportMessage = "From: dmarc@receiver.example\r\nContent-Type: text/xml\r\
 	"<policy_published><domain>customer.example</domain></policy_published></feedback>\r\n"
 
 // Strangers can send messages that are signed by domains whose name servers are silent.
-func TestReportsDoNotWaitForTheDNSOfOthers(t *testing.T) {
-	h := newHouse(t)
+func TestSlowKeyLookupsDoNotBlockReports(t *testing.T) {
+	h := newFixture(t)
 	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector
-	good := h.received("1", "customer.test", reportRow(ownServer, 5, "send.customer.test", "send.customer.test", selector, "pass"))
-	answers := h.DNS.TXT
-	asked, answer := make(chan struct{}), make(chan struct{})
+	good := h.signedDailyReport("1", "customer.test", reportRow(platformServer, 5, "send.customer.test", "send.customer.test", selector, "pass"))
+	lookup := h.DNS.TXT
+	queried, release := make(chan struct{}), make(chan struct{})
 	h.DNS.TXT = func(name string) []string {
 		if strings.HasSuffix(name, ".silent.example") {
-			asked <- struct{}{}
-			<-answer
+			queried <- struct{}{}
+			<-release
 		}
-		return answers(name)
+		return lookup(name)
 	}
-	const strangers = 100
-	var sent sync.WaitGroup
-	for i := range strangers {
+	const numAttackers = 100
+	var wg sync.WaitGroup
+	for i := range numAttackers {
 		domain := fmt.Sprintf("n%d.silent.example", i)
 		message := "DKIM-Signature: v=1; a=ed25519-sha256; d=" + domain + "; s=s1; h=from; bh=; b=\r\n" + strings.Replace(reportMessage, "receiver.example", domain, 1)
-		sent.Go(func() {
+		wg.Go(func() {
 			if err := h.Handler.Reports().ReceiveMail(t.Context(), "203.0.113.0/24", []byte(message)); err != nil {
 				t.Error(err)
 			}
 		})
 	}
-	for range strangers {
-		<-asked
+	for range numAttackers {
+		<-queried
 	}
-	if a := h.PostAs("signer", "/v1/reports", reports.TextMessage, good); a.Code != http.StatusOK || !strings.Contains(a.Body.String(), `"counted":true`) {
+	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, good); a.Code != http.StatusOK || !strings.Contains(a.Body.String(), `"counted":true`) {
 		t.Errorf("while other reports wait for DNS: %d %s", a.Code, a.Body)
 	}
-	close(answer)
-	sent.Wait()
+	close(release)
+	wg.Wait()
 }

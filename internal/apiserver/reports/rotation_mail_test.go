@@ -26,46 +26,46 @@ import (
 )
 
 // post is all mail of the customers: what mail servers sign, and what receivers say of it.
-type post struct {
-	*house
-	inbox string        // the address of the node that takes reports
-	mails atomic.Uint64 // that came there
-	key   ed25519.PrivateKey
-	saw   map[[2]string]string  // rows of the next reports, by receiver and domain
-	sent  map[[2]string][2]uint // messages that passed and failed, by domain and selector
+type mailSimulation struct {
+	*fixture
+	inboxAddr   string        // the address of the node that takes reports
+	numMessages atomic.Uint64 // that came there
+	key         ed25519.PrivateKey
+	pendingRows map[[2]string]string  // rows of the next reports, by receiver and domain
+	sent        map[[2]string][2]uint // messages that passed and failed, by domain and selector
 }
 
 const reportsHost = "reports.p-dns.test"
 
-func newPost(t *testing.T) *post {
-	p := &post{house: newHouse(t), key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), saw: map[[2]string]string{}, sent: map[[2]string][2]uint{}}
-	p.DNS.TXT = func(string) []string {
-		return []string{"v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(p.key.Public().(ed25519.PublicKey))}
+func newMailSimulation(t *testing.T) *mailSimulation {
+	m := &mailSimulation{fixture: newFixture(t), key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), pendingRows: map[[2]string]string{}, sent: map[[2]string][2]uint{}}
+	m.DNS.TXT = func(string) []string {
+		return []string{"v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(m.key.Public().(ed25519.PublicKey))}
 	}
-	p.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"dkim":{"algorithms":["ed25519"]}}`) // RSA keys take long to make
+	m.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"dkim":{"algorithms":["ed25519"]}}`) // RSA keys take long to make
 	server, err := inbox.Listen(inbox.Config{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Host: func() string { return reportsHost },
 		HandleMessage: func(ctx context.Context, network string, message []byte) error {
-			p.mails.Add(1)
-			return p.Handler.Reports().ReceiveMail(ctx, network, message)
+			m.numMessages.Add(1)
+			return m.Handler.Reports().ReceiveMail(ctx, network, message)
 		},
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.inbox = server.Addresses()[0].String()
+	m.inboxAddr = server.Addresses()[0].String()
 	t.Cleanup(func() {
 		if err := server.Close(); err != nil {
 			t.Error(err)
 		}
 	})
-	return p
+	return m
 }
 
 // lookUp asks the nodes for a key, as receivers do.
-func (p *post) keyOf(name string) (texts []string, err error) {
+func (m *mailSimulation) lookupKey(name string) (texts []string, err error) {
 	selector, domain, _ := strings.Cut(name, "._domainkey.")
-	for _, s := range p.State().ServedRRsets(p.DomainByName(domain)) {
+	for _, s := range m.State().ServedRRsets(m.DomainByName(domain)) {
 		if s.Type != zone.TypeTXT || s.Owner.Host() != selector+"._domainkey."+domain {
 			continue
 		}
@@ -81,57 +81,57 @@ func (p *post) keyOf(name string) (texts []string, err error) {
 	return texts, nil
 }
 
-func (p *post) signingKey(domain string) api.SigningKey {
-	return p.GetSigningKeys("signer", "/v1/tenants/acme/dkim/"+domain).Selectors[0]
+func (m *mailSimulation) signingKey(domain string) api.SigningKey {
+	return m.GetSigningKeys("signer", "/v1/tenants/acme/dkim/"+domain).Selectors[0]
 }
 
 // send has a mail server send a message to 12 people at each receiver, which verifies it.
-func (p *post) send(domain string, selector string, private api.SecretString) {
-	p.Helper()
+func (m *mailSimulation) send(domain string, selector string, private api.SecretString) {
+	m.Helper()
 	seed, err := base64.StdEncoding.DecodeString(string(private))
 	if err != nil {
-		p.Fatal(err)
+		m.Fatal(err)
 	}
 	var signed bytes.Buffer
 	message := "From: news@" + domain + "\r\nSubject: Your order\r\n\r\nThank you.\r\n"
 	if err := dkim.Sign(&signed, strings.NewReader(message), &dkim.SignOptions{Domain: domain, Selector: selector, Signer: ed25519.NewKeyFromSeed(seed)}); err != nil {
-		p.Fatal(err)
+		m.Fatal(err)
 	}
 	for _, receiver := range []string{"noreply-dmarc-support@google.com", "dmarc@other.example"} {
-		const people = 12
-		found, err := dkim.VerifyWithOptions(bytes.NewReader(signed.Bytes()), &dkim.VerifyOptions{LookupTXT: p.keyOf})
-		if err != nil || len(found) != 1 {
-			p.Fatal(found, err)
+		const recipients = 12
+		results, err := dkim.VerifyWithOptions(bytes.NewReader(signed.Bytes()), &dkim.VerifyOptions{LookupTXT: m.lookupKey})
+		if err != nil || len(results) != 1 {
+			m.Fatal(results, err)
 		}
-		result, sum := "pass", p.sent[[2]string{domain, selector}]
-		if found[0].Err == nil {
-			sum[0] += people
+		result, totals := "pass", m.sent[[2]string{domain, selector}]
+		if results[0].Err == nil {
+			totals[0] += recipients
 		} else {
 			result = "fail"
-			sum[1] += people
+			totals[1] += recipients
 		}
-		p.sent[[2]string{domain, selector}] = sum
-		p.saw[[2]string{receiver, domain}] += reportRow("192.0.2.25", people, domain, found[0].Domain, selector, result)
+		m.sent[[2]string{domain, selector}] = totals
+		m.pendingRows[[2]string{receiver, domain}] += reportRow("192.0.2.25", recipients, domain, results[0].Domain, selector, result)
 	}
 }
 
 // signedReport is what a receiver says of the last day, signed by somebody.
-func (p *post) signedReport(receiver, signer, domain, rows string) []byte {
-	return p.sign(signer, fmt.Sprintf("From: %s\r\nContent-Type: text/xml\r\n\r\n<feedback><report_metadata><date_range><begin>%d</begin><end>%d</end></date_range></report_metadata>"+
-		"<policy_published><domain>%s</domain><p>none</p></policy_published>%s</feedback>\r\n", receiver, p.ClusterTime-86400, p.ClusterTime, domain, rows))
+func (m *mailSimulation) signedReport(receiver, signer, domain, rows string) []byte {
+	return m.sign(signer, fmt.Sprintf("From: %s\r\nContent-Type: text/xml\r\n\r\n<feedback><report_metadata><date_range><begin>%d</begin><end>%d</end></date_range></report_metadata>"+
+		"<policy_published><domain>%s</domain><p>none</p></policy_published>%s</feedback>\r\n", receiver, m.ClusterTime-86400, m.ClusterTime, domain, rows))
 }
 
-func (p *post) sign(signer, message string) []byte {
-	p.Helper()
+func (m *mailSimulation) sign(signer, message string) []byte {
+	m.Helper()
 	var signed bytes.Buffer
-	if err := dkim.Sign(&signed, strings.NewReader(message), &dkim.SignOptions{Domain: signer, Selector: "s1", Signer: p.key}); err != nil {
-		p.Fatal(err)
+	if err := dkim.Sign(&signed, strings.NewReader(message), &dkim.SignOptions{Domain: signer, Selector: "s1", Signer: m.key}); err != nil {
+		m.Fatal(err)
 	}
 	return signed.Bytes()
 }
 
 // give sends a message to the host that takes reports.
-func give(client *smtp.Client, message []byte) error {
+func sendMessage(client *smtp.Client, message []byte) error {
 	if err := errors.Join(client.Mail("dmarc@receiver.example"), client.Rcpt("dmarc@"+reportsHost)); err != nil {
 		return err
 	}
@@ -144,92 +144,92 @@ func give(client *smtp.Client, message []byte) error {
 }
 
 // isLater says whether a mail server wants a message later.
-func isLater(err error) bool {
+func isDeferred(err error) bool {
 	var reply *textproto.Error
 	return errors.As(err, &reply) && reply.Code/100 == 4
 }
 
 // report lets a day end: each receiver sends a report about each domain.
-func (p *post) report() {
-	p.Helper()
-	p.AdvanceTime(24 * time.Hour)
-	client, err := smtp.Dial(p.inbox)
+func (m *mailSimulation) sendDailyReports() {
+	m.Helper()
+	m.AdvanceTime(24 * time.Hour)
+	client, err := smtp.Dial(m.inboxAddr)
 	if err != nil {
-		p.Fatal(err)
+		m.Fatal(err)
 	}
 	defer client.Close()
 	var waiting [][]byte
-	for of, rows := range p.saw {
-		waiting = append(waiting, p.signedReport(of[0], of[0][strings.IndexByte(of[0], '@')+1:], of[1], rows))
+	for key, rows := range m.pendingRows {
+		waiting = append(waiting, m.signedReport(key[0], key[0][strings.IndexByte(key[0], '@')+1:], key[1], rows))
 	}
 	for len(waiting) > 0 { // the node takes a hundred at once from each receiver, which sends the others later
 		waiting = slices.DeleteFunc(waiting, func(message []byte) bool {
-			err := give(client, message)
-			if err != nil && !isLater(err) {
-				p.Fatal(err)
+			err := sendMessage(client, message)
+			if err != nil && !isDeferred(err) {
+				m.Fatal(err)
 			}
 			return err == nil
 		})
-		p.AdvanceTime(10 * time.Minute)
+		m.AdvanceTime(10 * time.Minute)
 	}
-	clear(p.saw)
+	clear(m.pendingRows)
 }
 
 // 200 customers get new keys. One mail server has the wrong one.
-func TestReceiversSeeARotation(t *testing.T) {
+func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	p := newPost(t)
+	m := newMailSimulation(t)
 	var domains []string
 	old := map[string]api.SigningKey{}
 	for i := range 200 {
-		d := p.AddDelegatedDomain("acme", fmt.Sprintf("send.c%d.example", i))
+		d := m.AddDelegatedDomain("acme", fmt.Sprintf("send.c%d.example", i))
 		domains = append(domains, d.Domain)
-		old[d.Domain] = p.signingKey(d.Domain)
-		p.ConfirmStandbys(d.ID)
+		old[d.Domain] = m.signingKey(d.Domain)
+		m.ConfirmStandbys(d.ID)
 	}
 	for _, domain := range domains {
-		p.send(domain, old[domain].Selector, old[domain].Key)
+		m.send(domain, old[domain].Selector, old[domain].Key)
 	}
-	p.report()
-	const spoilt = 77
+	m.sendDailyReports()
+	const badIndex = 77
 	for i, domain := range domains {
-		p.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/rotate", `{}`)
-		is := p.signingKey(domain)
-		if is.Selector == old[domain].Selector {
+		m.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/rotate", `{}`)
+		current := m.signingKey(domain)
+		if current.Selector == old[domain].Selector {
 			t.Fatalf("%s signs with its old key", domain)
 		}
-		if i == spoilt {
-			is.Key = old[domain].Key
+		if i == badIndex {
+			current.Key = old[domain].Key
 		}
-		p.send(domain, is.Selector, is.Key)
+		m.send(domain, current.Selector, current.Key)
 	}
-	p.report()
+	m.sendDailyReports()
 
-	var told []string
-	for e := range p.State().AuditLog().EventsAfter(0) {
+	var failing []string
+	for e := range m.State().AuditLog().EventsAfter(0) {
 		if e.Type == "domain.mail_fails" {
-			told = append(told, e.Domain)
+			failing = append(failing, e.Domain)
 		}
 	}
-	if !slices.Equal(told, domains[spoilt:spoilt+1]) {
-		t.Errorf("told on the day of the first reports: %v", told)
+	if !slices.Equal(failing, domains[badIndex:badIndex+1]) {
+		t.Errorf("told on the day of the first reports: %v", failing)
 	}
-	list := servertest.Decode[api.DomainList](p.house, p.MustDo(http.StatusOK, "GET", "/v1/domains?mail_fails=true", ""))
-	if len(list.Items) != 1 || !strings.Contains(list.Items[0].DMARCResults.FailureMessage(), "mail with the new key "+p.signingKey(domains[spoilt]).Selector+" fails where it passed before, says noreply-dmarc-support@google.com") {
+	list := servertest.Decode[api.DomainList](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains?mail_fails=true", ""))
+	if len(list.Items) != 1 || !strings.Contains(list.Items[0].DMARCResults.FailureMessage(), "mail with the new key "+m.signingKey(domains[badIndex]).Selector+" fails where it passed before, says noreply-dmarc-support@google.com") {
 		t.Errorf("listed: %+v", list.Items)
 	}
-	if wrong := p.MustDo(http.StatusOK, "GET", "/v1/wrong", "").Body.String(); !slices.Contains(p.ListIssues(), "soon new_key_fails") || !strings.Contains(wrong, "1 domain ("+domains[spoilt]+")") {
-		t.Errorf("the list does not name the domain: %s", wrong)
+	if issues := m.MustDo(http.StatusOK, "GET", "/v1/wrong", "").Body.String(); !slices.Contains(m.ListIssues(), "soon new_key_fails") || !strings.Contains(issues, "1 domain ("+domains[badIndex]+")") {
+		t.Errorf("the list does not name the domain: %s", issues)
 	}
 	for _, domain := range domains {
-		for _, k := range servertest.Decode[api.Domain](p.house, p.MustDo(http.StatusOK, "GET", "/v1/domains/"+domain, "")).Keys {
+		for _, k := range servertest.Decode[api.Domain](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains/"+domain, "")).Keys {
 			got := [2]uint{}
 			if k.DMARCResults != nil {
 				got = [2]uint{uint(k.DMARCResults.Passed), uint(k.DMARCResults.Failed)}
 			}
-			if want := p.sent[[2]string{domain, k.Selector}]; got != want {
+			if want := m.sent[[2]string{domain, k.Selector}]; got != want {
 				t.Errorf("%s, key %s: receivers counted %v, sent were %v", domain, k.Selector, got, want)
 			}
 		}

@@ -20,64 +20,64 @@ import (
 )
 
 // strangers are what attacks the server that takes reports. They are a process of their own, so that one sees what they cost the server.
-type strangers struct {
+type attacker struct {
 	Inbox          string
 	Report, Forged []byte // a true one, and one that another signed
 	Slow           []byte // as long as one can be, from a sender who is proven
 
-	bomb             []byte // an archive that is much larger than it looks
-	names, folded    []byte // a signature that names headers without end, and a header of 10,000 lines
-	ended            atomic.Bool
-	messages, halves atomic.Uint64
+	bomb                []byte // an archive that is much larger than it looks
+	manyHeaders, folded []byte // a signature that names headers without end, and a header of 10,000 lines
+	stopped             atomic.Bool
+	messages, abandoned atomic.Uint64
 }
 
 // deeds are what strangers did.
-type deeds struct{ Messages, Halves uint64 }
+type attackStats struct{ Messages, AbandonedConns uint64 }
 
 func TestMain(m *testing.M) {
 	if os.Getenv("AUTHD_STRANGERS") == "" {
 		os.Exit(m.Run())
 	}
-	in, s := json.NewDecoder(os.Stdin), strangers{}
-	if err := in.Decode(&s); err != nil {
+	in, a := json.NewDecoder(os.Stdin), attacker{}
+	if err := in.Decode(&a); err != nil {
 		panic(err)
 	}
-	s.attack()
-	if err := json.NewEncoder(os.Stdout).Encode(deeds{s.messages.Load(), s.halves.Load()}); err != nil {
+	a.runUntilEOF()
+	if err := json.NewEncoder(os.Stdout).Encode(attackStats{a.messages.Load(), a.abandoned.Load()}); err != nil {
 		panic(err)
 	}
 }
 
 // attack goes on until standard input ends.
-func (s *strangers) attack() {
-	s.bomb = []byte(packed("a@b.example", "<feedback><record>"+strings.Repeat("\x00", 40<<20)))
-	s.folded = []byte("From: a@evil.example\r\nX: a\r\n" + strings.Repeat(" \r\n", 10_000) + "\r\n")
-	s.names = []byte("From: a@evil.example\r\nDKIM-Signature: v=1; a=ed25519-sha256; d=evil.example; s=s1; bh=47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=; b=AAAA; h=from" +
+func (a *attacker) runUntilEOF() {
+	a.bomb = []byte(gzipMessage("a@b.example", "<feedback><record>"+strings.Repeat("\x00", 40<<20)))
+	a.folded = []byte("From: a@evil.example\r\nX: a\r\n" + strings.Repeat(" \r\n", 10_000) + "\r\n")
+	a.manyHeaders = []byte("From: a@evil.example\r\nDKIM-Signature: v=1; a=ed25519-sha256; d=evil.example; s=s1; bh=47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=; b=AAAA; h=from" +
 		strings.Repeat(":a", 5000) + "\r\n" + strings.Repeat("b:\r\n", 3500) + "\r\n")
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for seed := range uint64(8) {
-		all.Go(func() { s.run(rand.New(rand.NewPCG(seed, 1))) })
+		wg.Go(func() { a.runWorker(rand.New(rand.NewPCG(seed, 1))) })
 	}
 	_, _ = io.Copy(io.Discard, os.Stdin)
-	s.ended.Store(true)
-	all.Wait()
+	a.stopped.Store(true)
+	wg.Wait()
 }
 
 // run attacks until the end. Connections that stay open take the places of later ones, so few do.
-func (s *strangers) run(random *rand.Rand) {
-	const talk = "EHLO x\r\nMAIL FROM:<>\r\nRCPT TO:<a@" + reportsHost + ">\r\nDATA\r\nFrom: a@b.example\r\n"
+func (a *attacker) runWorker(rng *rand.Rand) {
+	const dialog = "EHLO x\r\nMAIL FROM:<>\r\nRCPT TO:<a@" + reportsHost + ">\r\nDATA\r\nFrom: a@b.example\r\n"
 	var open []net.Conn
-	for !s.ended.Load() {
-		if random.IntN(4) == 0 {
-			if c, err := net.Dial("tcp", s.Inbox); err == nil {
-				fmt.Fprint(c, talk[:random.IntN(len(talk))])
+	for !a.stopped.Load() {
+		if rng.IntN(4) == 0 {
+			if c, err := net.Dial("tcp", a.Inbox); err == nil {
+				fmt.Fprint(c, dialog[:rng.IntN(len(dialog))])
 				open = append(open, c)
-				s.halves.Add(1)
+				a.abandoned.Add(1)
 			}
-		} else if client, err := smtp.Dial(s.Inbox); err == nil {
+		} else if client, err := smtp.Dial(a.Inbox); err == nil {
 			for range 5 {
-				if give(client, s.message(random)) == nil {
-					s.messages.Add(1)
+				if sendMessage(client, a.randomMessage(rng)) == nil {
+					a.messages.Add(1)
 				}
 			}
 			client.Close()
@@ -93,30 +93,30 @@ func (s *strangers) run(random *rand.Rand) {
 }
 
 // message is one of those that are costly or forged, or a true one with other bytes in it.
-func (s *strangers) message(random *rand.Rand) []byte {
-	switch random.IntN(100) {
+func (a *attacker) randomMessage(rng *rand.Rand) []byte {
+	switch rng.IntN(100) {
 	case 0:
-		return s.Slow
+		return a.Slow
 	case 1, 2:
-		return s.names
+		return a.manyHeaders
 	case 3, 4:
-		return s.folded
+		return a.folded
 	case 5, 6, 7, 8, 9, 10, 11, 12, 13, 14:
-		return s.bomb
+		return a.bomb
 	}
-	if random.IntN(3) == 0 {
-		return s.Forged
+	if rng.IntN(3) == 0 {
+		return a.Forged
 	}
-	changed := bytes.Clone(s.Report)
+	changed := bytes.Clone(a.Report)
 	body := bytes.Index(changed, []byte("<feedback>"))
-	for range 1 + random.IntN(20) {
-		changed[body+random.IntN(len(changed)-body-20)] = "<>&/019az \x00\xff"[random.IntN(12)]
+	for range 1 + rng.IntN(20) {
+		changed[body+rng.IntN(len(changed)-body-20)] = "<>&/019az \x00\xff"[rng.IntN(12)]
 	}
 	return changed
 }
 
 // packed is a message with a packed file.
-func packed(from, file string) string {
+func gzipMessage(from, file string) string {
 	var out bytes.Buffer
 	w := gzip.NewWriter(&out)
 	_, _ = io.WriteString(w, file)
@@ -125,23 +125,23 @@ func packed(from, file string) string {
 }
 
 // attack is one that goes on.
-type attack struct {
+type attackProcess struct {
 	t       *testing.T
 	process *exec.Cmd
 	in      io.WriteCloser
 	out     bytes.Buffer
 }
 
-func newAttack(t *testing.T, s *strangers) *attack {
+func startAttack(t *testing.T, config *attacker) *attackProcess {
 	t.Helper()
-	a := &attack{t: t, process: exec.Command(os.Args[0])}
+	a := &attackProcess{t: t, process: exec.Command(os.Args[0])}
 	a.process.Env, a.process.Stdout, a.process.Stderr = append(os.Environ(), "AUTHD_STRANGERS=1"), &a.out, os.Stderr
 	in, err := a.process.StdinPipe()
 	if err == nil {
 		err = a.process.Start()
 	}
 	if err == nil {
-		a.in, err = in, json.NewEncoder(in).Encode(s)
+		a.in, err = in, json.NewEncoder(in).Encode(config)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -149,20 +149,20 @@ func newAttack(t *testing.T, s *strangers) *attack {
 	return a
 }
 
-func (a *attack) signal(s syscall.Signal) {
-	if err := a.process.Process.Signal(s); err != nil {
+func (a *attackProcess) signal(sig syscall.Signal) {
+	if err := a.process.Process.Signal(sig); err != nil {
 		a.t.Fatal(err)
 	}
 }
 
-func (a *attack) end() (did deeds) {
+func (a *attackProcess) stop() (stats attackStats) {
 	a.t.Helper()
 	a.in.Close()
 	if err := a.process.Wait(); err != nil {
 		a.t.Fatal(err)
 	}
-	if err := json.Unmarshal(a.out.Bytes(), &did); err != nil {
+	if err := json.Unmarshal(a.out.Bytes(), &stats); err != nil {
 		a.t.Fatal(err)
 	}
-	return did
+	return stats
 }
