@@ -24,7 +24,7 @@ import (
 
 const duplicateReason = "it was counted before"
 
-// reportAdds is what a report adds to the sums of the domains in it.
+// recordCommand returns the command that adds r to the DMARC totals of the domains in it.
 func recordCommand(st state.State, r *api.DMARCReport) state.RecordDMARCReport {
 	c := state.RecordDMARCReport{
 		ReportHash: reportHash(r), Begin: r.Begin.Unix(), End: r.End.Unix(), Domains: reportedDomains(st, r),
@@ -34,7 +34,8 @@ func recordCommand(st state.State, r *api.DMARCReport) state.RecordDMARCReport {
 	return c
 }
 
-// count adds a report to the sums of the domains in it. If it does not count, why says it for people.
+// countReport adds a report to the totals of the domains in it. If the report is not counted,
+// reason explains why to the caller.
 func (h *API) countReport(ctx context.Context, r parsedReport, message []byte) (outcome reportResult, reason string, err error) {
 	st := request.FromContext(ctx).State
 	now := st.Time()
@@ -48,13 +49,15 @@ func (h *API) countReport(ctx context.Context, r parsedReport, message []byte) (
 	case r.command.End < now-state.MaxReportAge:
 		day := time.Unix(r.command.End, 0).UTC().Format("2 January 2006")
 		return reportTooOld, fmt.Sprintf("it is about mail of %s, and reports count for %d days", day, state.MaxReportAge/(24*60*60)), nil
-	case st.HasReport(&r.command): // anybody can send a true report again and again
+	case st.HasReport(&r.command):
+		// Anyone can replay a genuine report.
 		return reportDuplicate, duplicateReason, nil
 	}
 	if wait := h.rateLimit(st, r.sender.Address); wait > 0 {
 		return reportDeferred, "", request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "%s has sent too many reports: send this one again later", request.Truncate(r.sender.Address)).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 	}
-	// It is saved first: if the leader changes now, nobody knows whether the report counts, and it counts no second time.
+	// Save the message before the write. If the leader changes now, the outcome is unknown, and a
+	// second delivery may be dropped as a duplicate.
 	saved := h.saveMessage(message)
 	result, err := h.Write(ctx, request.WaitParam{}, "", r.command)
 	switch {
@@ -68,16 +71,20 @@ func (h *API) countReport(ctx context.Context, r parsedReport, message []byte) (
 	return reportCounted, "", nil
 }
 
-// Reports an hour. Whoever has a registered domain can send reports that are proven, and each is an entry in the log.
+// These constants limit the reports per hour. Anyone with a registered domain can send
+// authenticated reports, and each report becomes a log entry.
 const (
 	minReportsPerHour = 100
-	// strangersReports is for an address that is no large receiver. Ten of them at the same organisation have no more together.
+	// maxSmallSenderReportsPerHour caps the limit of an address that is not a large receiver. All
+	// such addresses in one registered domain together get the limit of maxAddressesPerDomain
+	// addresses.
 	maxSmallSenderReportsPerHour = 1000
 	maxAddressesPerDomain        = 10
 )
 
-// reportsHourly is for one address. A true receiver sends about one report a day for each domain here, perhaps all of them within an hour. Only
-// a large one has as many: what strangers may send does not grow with the platform.
+// hourlyReportLimit returns the number of reports that one address may send per hour. A genuine
+// receiver sends about one report a day for each verified domain, possibly all within an hour. Only
+// large receivers have mail from that many domains, so the limit for other senders is capped.
 func hourlyReportLimit(verified int, isLarge bool) int {
 	limit := max(minReportsPerHour, 2*verified)
 	if !isLarge {
@@ -86,7 +93,8 @@ func hourlyReportLimit(verified int, isLarge bool) int {
 	return limit
 }
 
-// room says how long reports from an address have to wait.
+// rateLimit charges one report to the sender's address and returns zero, or returns how long the
+// sender must wait.
 func (h *API) rateLimit(st state.State, address string) time.Duration {
 	isLarge := largeReceiverID(address) != 0
 	limit := hourlyReportLimit(st.StateCount(state.DomainVerified), isLarge)
@@ -98,7 +106,7 @@ func (h *API) rateLimit(st state.State, address string) time.Duration {
 	return h.limiter.Spend("reports of "+address, limit, 1, false, h.now())
 }
 
-// payerOf is the domain in an address for which somebody pays a registry.
+// registryDomainOf returns the part of an address's domain that must be bought from a registry.
 func registryDomainOf(address string) string {
 	domain := address[strings.LastIndexByte(address, '@')+1:]
 	if n, err := zone.ParseHost(domain); err == nil {
@@ -107,14 +115,16 @@ func registryDomainOf(address string) string {
 	return domain
 }
 
-// reportHash tells a report from all others. Some receivers give their reports no ID.
+// reportHash returns a hash that identifies r. It covers more than the report ID, which some
+// receivers omit.
 func reportHash(r *api.DMARCReport) uint32 {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %d %d %d", r.Sender.Address, r.ID, r.Domain, r.Begin.Unix(), r.End.Unix(), r.Messages))
 	return binary.BigEndian.Uint32(sum[:])
 }
 
-// reportedDomains says what a report adds to which domains. Claims that were never proven learn nothing. A report about a public suffix,
-// such as co.uk, would be about the customers of many.
+// reportedDomains returns what r adds to the totals of each domain. Unproven domains get nothing.
+// It ignores a report about a public suffix such as co.uk, which would cover the customers of many
+// tenants.
 func reportedDomains(st state.State, r *api.DMARCReport) []state.ReportedDomain {
 	policy, err := zone.ParseHost(r.Domain)
 	if _, suffixErr := publicsuffix.EffectiveTLDPlusOne(r.Domain); err != nil || suffixErr != nil {
@@ -140,24 +150,25 @@ func reportedDomains(st state.State, r *api.DMARCReport) []state.ReportedDomain 
 	return t.domains
 }
 
+// A reportTotals accumulates the numbers in one report by domain.
 type reportTotals struct {
 	st             state.State
-	policy         zone.Name                  // whose DMARC record asked for the report
-	domainsByName  map[string][]*state.Domain // by the d= of signatures
-	signingDomains map[string]*state.Domain   // by the domain in From:. nil: none
+	policy         zone.Name                  // the domain whose DMARC record requested the report
+	domainsByName  map[string][]*state.Domain // candidates for the d= tag of a signature
+	signingDomains map[string]*state.Domain   // by From domain; nil if no domain signs for it
 	sources        map[sourceKey]uint64
-	keys           map[api.ReportKey]keyPosition // by domain and selector alone
+	keys           map[api.ReportKey]keyPosition // keyed by domain and selector only
 	domains        []state.ReportedDomain
-	overflow       state.ReportedDomain // of all domains that have no place
+	overflow       state.ReportedDomain // discarded totals of domains beyond state.MaxReportDomains
 }
 
-// reportPlace is where a key's sum is: its place in a domain's.
+// A keyPosition locates a key's totals by domain and by index in that domain's list of keys.
 type keyPosition struct {
 	domain *state.Domain
 	index  int
 }
 
-// reportSource is a server whose mail failed.
+// A sourceKey identifies a server whose mail for a domain failed DMARC.
 type sourceKey struct {
 	domain  *state.Domain
 	address netip.Addr
@@ -175,8 +186,9 @@ func (t *reportTotals) totalsFor(d *state.Domain) *state.ReportedDomain {
 	return &t.domains[i]
 }
 
-// key counts the signatures of one key. The platform's own domain may sign the mail of all customers too. What their reports say of it
-// is left out.
+// addKey adds the signature counts of one key to its domain's totals. It ignores keys of domains
+// unrelated to the report's policy domain, such as a platform domain that cosigns the mail of all
+// customers.
 func (t *reportTotals) addKey(k *api.ReportKey, end int64) {
 	domains, cached := t.domainsByName[k.Domain]
 	if !cached {
@@ -190,7 +202,8 @@ func (t *reportTotals) addKey(k *api.ReportKey, end int64) {
 		if id := signingKeyID(d, k.Selector, end); id != 0 {
 			totals := t.totalsFor(d)
 			index := slices.IndexFunc(totals.Keys, func(key state.ReportedKey) bool { return key.Key == id })
-			if index < 0 { // otherwise the report writes its name in several ways
+			if index < 0 {
+				// The key may already have totals if the report spells its name in several ways.
 				index = len(totals.Keys)
 				totals.Keys = append(totals.Keys, state.ReportedKey{Key: id})
 			}
@@ -209,7 +222,8 @@ func verifiableRank(d *state.Domain) int {
 	return 0
 }
 
-// keyAt is the ID of the key that signed with a selector; 0: none did. With CNAMEs, keys take turns at a selector.
+// signingKeyID returns the ID of the key with the given selector that was activated last before the
+// Unix time end, or 0 if there is none. In CNAME mode, successive keys reuse a selector.
 func signingKeyID(d *state.Domain, selector string, end int64) (id uint32) {
 	activatedAt := int64(0)
 	for _, k := range d.Ring().Keys {
@@ -220,7 +234,7 @@ func signingKeyID(d *state.Domain, selector string, end int64) (id uint32) {
 	return id
 }
 
-// row counts messages for the domain that signs mail From: their address.
+// addRow adds a row's failed messages to the totals of the domain that signs for its From domain.
 func (t *reportTotals) addRow(addRow *api.ReportRow) {
 	d, cached := t.signingDomains[addRow.From]
 	if !cached {
@@ -242,8 +256,10 @@ func (t *reportTotals) addRow(addRow *api.ReportRow) {
 	t.sources[sourceKey{d, source}] += addRow.Count
 }
 
-// setApart takes failed signatures out of the sums of their keys, unless the mail passed SPF as the customer. Mailing lists change
-// messages, and anybody can put a customer's signature into a message of their own, and send it to themselves.
+// reclassifyUnalignedFailures moves the row's failed signatures from Failed to FailedElsewhere in
+// their keys' totals, unless the mail passed SPF for the customer's domain. Mailing lists modify
+// messages, and an attacker can copy a customer's signature into a message and send it to their own
+// mailbox.
 func (t *reportTotals) reclassifyUnalignedFailures(row *api.ReportRow) {
 	for name, passed := range dmarc.DKIMResultsByKey(row) {
 		pos, ok := t.keys[name]
@@ -256,5 +272,5 @@ func (t *reportTotals) reclassifyUnalignedFailures(row *api.ReportRow) {
 	}
 }
 
-// messages is a number as sums have it.
+// clampUint32 converts a message count to uint32, saturating on overflow.
 func clampUint32(n uint64) uint32 { return uint32(min(n, math.MaxUint32)) }

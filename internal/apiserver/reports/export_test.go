@@ -1,6 +1,6 @@
 package reports
 
-// What the tests outside this package see of its inside.
+// These are exported for the external tests.
 const MessageContentType = messageContentType
 
 var ReportedDomains = reportedDomains

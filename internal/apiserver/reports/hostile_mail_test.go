@@ -24,7 +24,8 @@ import (
 	"authd/zone"
 )
 
-// Strangers send what they like, as fast as the server takes it. Nothing of it gets into a sum, and reports that are true still count.
+// Attackers send arbitrary messages as fast as the server accepts them. None may affect the totals,
+// and a genuine report must still be counted.
 func TestHostileReportsChangeNoTotals(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -41,7 +42,8 @@ func TestHostileReportsChangeNoTotals(t *testing.T) {
 	})
 	peakMemory := watchMemory(t)
 
-	if text := os.Getenv("AUTHD_HOSTILE"); text != "" { // for how long: 1h
+	if text := os.Getenv("AUTHD_HOSTILE"); text != "" {
+		// The value is the duration of the attack, such as 1h.
 		duration, err := time.ParseDuration(text)
 		if err != nil {
 			t.Fatal(err)
@@ -66,9 +68,10 @@ func TestHostileReportsChangeNoTotals(t *testing.T) {
 	}
 }
 
-// watchMemory notes the most memory that is in use until the result is called.
+// watchMemory samples the heap size until the returned function is called, which returns the peak
+// in bytes.
 func watchMemory(t *testing.T) (stop func() uint64) {
-	old := debug.SetGCPercent(100) // garbage counts too, whatever GOGC says
+	old := debug.SetGCPercent(100) // the heap size includes garbage, so override GOGC
 	t.Cleanup(func() { debug.SetGCPercent(old) })
 	done, result := make(chan struct{}), make(chan uint64)
 	go func() {
@@ -89,7 +92,8 @@ func watchMemory(t *testing.T) (stop func() uint64) {
 	return func() uint64 { done <- struct{}{}; return <-result }
 }
 
-// giveAmid sends the true report from another network, as often as the server wants.
+// sendDuringAttack sends a genuine report from a different network, and retries while the server
+// defers it.
 func sendDuringAttack(t *testing.T, inbox string, report []byte) {
 	t.Helper()
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1)}}
@@ -113,8 +117,9 @@ func sendDuringAttack(t *testing.T, inbox string, report []byte) {
 	}
 }
 
-// beside measures what the attack costs those who ask the name server. The server has one processor, and the strangers have another. Six times,
-// questions are asked without the attack, and beside it.
+// measureDNSImpact measures how much the attack reduces the name server's throughput. The server
+// and the attacker each have one CPU. It runs six rounds of queries, each with the attack paused
+// and with it running.
 func (a *attackProcess) measureDNSImpact(m *mailSimulation, duration time.Duration) {
 	m.Helper()
 	dir := m.TempDir()
@@ -161,14 +166,14 @@ func runCommand(name string, args ...string) error {
 	return nil
 }
 
-// processorTime is what this process has used.
+// cpuTime returns the CPU time that this process has used.
 func cpuTime() time.Duration {
 	var usage syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage)
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
-// nameServer answers for the domains, at the port that it says.
+// startNameServer starts a DNS server for the fixture's domains and returns its port.
 func (m *mailSimulation) startNameServer() uint16 {
 	m.Helper()
 	index := zone.NewIndex()

@@ -6,8 +6,9 @@ import (
 	"authd/cluster/state"
 )
 
-// largeReceivers have most people's mailboxes, and send reports from these addresses, where nobody else can have a mailbox. Domains remember a
-// receiver by its place here: only add new ones, at the end, and at most 32.
+// largeReceivers lists the report senders of the largest mailbox providers. No third party can have
+// a mailbox at these addresses. The state refers to a receiver by its position, so entries must
+// only be appended, and there can be at most 32.
 var largeReceivers = []string{
 	"noreply-dmarc-support@google.com",
 	"dmarcreport@microsoft.com",
@@ -17,21 +18,26 @@ var largeReceivers = []string{
 	"reports@fastmaildmarc.com",
 }
 
-// largeReceiver is the number of a receiver, counted from 1; 0: it is no large one.
+// largeReceiverID returns the 1-based position of address in largeReceivers, or 0 if it is not
+// listed.
 func largeReceiverID(address string) uint8 { return uint8(slices.Index(largeReceivers, address) + 1) }
 
-// Anybody can send a report that is proven, and write into it what they like. What counts of it is decided here, and not in cluster/state: so
-// it may change with each release.
+// Anyone can send an authenticated report with arbitrary contents. These constants decide how far a
+// report is believed. They are here and not in package state, so that any release can change them.
 const (
-	// strangersMost is how many messages a report adds to each sum at most if its receiver is no large one: sums have no way back.
+	// maxSmallSenderMessages limits what one report can add to each total unless it comes from a
+	// large receiver. Totals cannot be reduced afterwards.
 	maxSmallSenderMessages = 100_000
-	// fewFail and manyFail say when mail passes at a receiver, and when it fails: one message of so many fails, at most or at least.
+	// A key is passing at a receiver if at most one message in passingDivisor fails, and failing if
+	// at least one in failingDivisor does.
 	passingDivisor, failingDivisor = 20, 4
-	// enoughFail is how many messages must fail in one report: a few always do.
+	// minFailures is the number of failed messages that a report needs for a failing verdict. A few
+	// messages always fail.
 	minFailures = 10
 )
 
-// judge says what the numbers of a report mean.
+// assignVerdicts sets the verdict of each key in c, and then caps the counts if the sender is not a
+// large receiver.
 func assignVerdicts(c *state.RecordDMARCReport) {
 	for i := range c.Domains {
 		d := &c.Domains[i]
@@ -57,7 +63,7 @@ func keyVerdict(passed, failed uint64) state.Verdict {
 	return state.VerdictUnclear
 }
 
-// bound leaves no number above n.
+// clampTotals caps every count in d at limit.
 func clampTotals(d *state.ReportedDomain, limit uint32) {
 	d.Failed = min(d.Failed, limit)
 	for i := range d.Keys {

@@ -27,7 +27,7 @@ func TestKeyVerdict(t *testing.T) {
 		{75, 25, state.VerdictFailing},
 		{3, 40, state.VerdictFailing},
 		{0, 10, state.VerdictFailing},
-		{0, 9, state.VerdictUnclear}, // mailing lists
+		{0, 9, state.VerdictUnclear}, // a few failures, as from mailing lists
 		{9, 9, state.VerdictUnclear},
 		{math.MaxUint32, math.MaxUint32, state.VerdictFailing},
 	} {
@@ -83,7 +83,7 @@ func TestRunThrottledAppliesCooldown(t *testing.T) {
 	})
 }
 
-// Whoever has a free name at a dynamic DNS host has as many as he likes.
+// An attacker can get any number of free names from a dynamic DNS provider.
 func TestFreeSubdomainsShareReportLimit(t *testing.T) {
 	now := time.Now()
 	r := &API{now: func() time.Time { return now }, limiter: request.NewRateLimiter()}

@@ -9,8 +9,8 @@ import (
 	"authd/internal/dmarc/inbox"
 )
 
-// TakeMail counts a report that came by mail. Reports of one network take turns with those of others. The sender learns only whether to
-// try again.
+// ReceiveMail counts a report that arrived by SMTP. Reports are queued fairly by source network.
+// The only error it returns is [inbox.ErrTryLater], so the sender learns only whether to retry.
 func (h *API) ReceiveMail(ctx context.Context, network string, message []byte) (err error) {
 	defer func() {
 		if v := recover(); v != nil {

@@ -9,7 +9,8 @@ import (
 	"authd/internal/dmarc"
 )
 
-// Received shows what receivers said of a domain's mail; nil: nothing yet.
+// ViewDMARCResults returns what receivers have reported about d's mail, or nil if no report has
+// been counted.
 func ViewDMARCResults(st state.State, d *state.Domain) *api.DMARCResults {
 	if d.DMARCTotals.LastReportDay == 0 {
 		return nil
@@ -25,7 +26,7 @@ func ViewDMARCResults(st state.State, d *state.Domain) *api.DMARCResults {
 	return out
 }
 
-// serversOf are the servers of a pool.
+// poolClassifier returns a classifier that recognizes the mail servers in a pool's SPF record.
 func poolClassifier(st state.State, pool string) *dmarc.SourceClassifier {
 	classifier := new(dmarc.SourceClassifier)
 	if p, ok := st.PlatformConfig().Pool(pool); ok {
@@ -48,7 +49,8 @@ func viewDKIMFailure(st state.State, d *state.Domain) *api.DKIMFailure {
 	return out
 }
 
-// KeyReceived shows what receivers said of mail with a key; nil: nothing yet.
+// ViewKeyDMARCResults returns what receivers have reported about mail signed with one of d's keys,
+// or nil if no report has mentioned the key.
 func ViewKeyDMARCResults(d *state.Domain, keyID uint32) *api.KeyDMARCResults {
 	i := slices.IndexFunc(d.DMARCTotals.Keys, func(k state.KeyTotals) bool { return k.Key == keyID })
 	if i < 0 {

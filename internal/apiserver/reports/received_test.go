@@ -23,7 +23,8 @@ import (
 	"authd/internal/dmarc/inbox"
 )
 
-// received has a receiver that sends a report of the last day, with rows of its own, and signs it.
+// signedDailyReport returns a signed message with a report about the last day, and publishes the
+// sender's key in the fake DNS.
 func (h *fixture) signedDailyReport(id, policy, rows string) string {
 	return h.signedReportEnding(h.State().Time(), id, policy, rows)
 }
@@ -43,10 +44,11 @@ func (h *fixture) signedReportEnding(end int64, id, policy, rows string) string 
 	return signed.String()
 }
 
-// ownServer is the customers' mail server. What it sends passes SPF.
+// platformServer is the address of the platform's mail server, whose mail passes SPF.
 const platformServer = "192.0.2.25"
 
-// row is mail with a signature, whose result is given.
+// reportRow returns the XML of one report record, for mail with one DKIM signature that has the
+// given result.
 func reportRow(source string, count int, from, signer, selector, result string) string {
 	spf := "fail"
 	if source == platformServer {
@@ -70,7 +72,7 @@ func TestReportTotalsPerKey(t *testing.T) {
 		reportRow("192.0.2.25", 1, "send.customer.test", "send.customer.test", selector, "pass") +
 		reportRow("192.0.2.26", 7, "send.customer.test", "send.customer.test", "unknown", "fail") +
 		reportRow("203.0.113.9", 14, "send.customer.test", "other.test", selector, "fail") +
-		reportRow("203.0.113.9", 1000, "send.other.test", "send.other.test", selector, "fail") // not below the name that asked for the report
+		reportRow("203.0.113.9", 1000, "send.other.test", "send.other.test", selector, "fail") // outside the report's policy domain
 	message := h.signedDailyReport("1", "customer.test", rows)
 	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, message)); !got.Counted || got.NotCountedReason != "" || got.Sender.Address != "dmarc@receiver.example" {
 		t.Errorf("%+v", got)
@@ -94,16 +96,17 @@ func TestReportTotalsPerKey(t *testing.T) {
 	}
 }
 
-// reported is what one report about customer.test adds.
+// reportedDomains returns what a report about customer.test with the given keys and rows adds to
+// each domain.
 func (h *fixture) reportedDomains(keys []api.ReportKey, rows ...api.ReportRow) []state.ReportedDomain {
 	return reports.ReportedDomains(h.State(), &api.DMARCReport{Domain: "customer.test", End: time.Unix(h.ClusterTime, 0), Keys: keys, Rows: rows})
 }
 
-// Mailing lists change messages. And anybody can put a customer's signature into a text of their own, and send it to themselves. Then the
-// receiver's report is true.
+// Mailing lists modify messages, and an attacker can copy a customer's signature into a message and
+// send it to their own mailbox. In both cases the receiver's report is genuine.
 func TestUnalignedFailuresAreCountedSeparately(t *testing.T) {
 	h := newFixture(t)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":[]}`) // nobody knows from where its mail comes
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":[]}`) // the pool's source addresses are unknown
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	selector := d.Keys[0].Selector
 	row := func(count int, result string, spf bool) api.ReportRow {
@@ -115,7 +118,8 @@ func TestUnalignedFailuresAreCountedSeparately(t *testing.T) {
 	}
 }
 
-// A sum is bounded for each key in a report, so a key counts once, however its name is written.
+// The cap on a report's counts applies per key, so a key must appear only once, however its name is
+// spelled.
 func TestKeyNameVariantsAreMerged(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
@@ -126,7 +130,7 @@ func TestKeyNameVariantsAreMerged(t *testing.T) {
 	}
 }
 
-// Whoever sends mail decides which names are in its signatures, and in From:.
+// The sender of a message controls the names in its signatures and its From header.
 func TestBogusNamesDoNotDisplaceKeys(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
@@ -143,7 +147,7 @@ func TestBogusNamesDoNotDisplaceKeys(t *testing.T) {
 	}
 }
 
-// Nobody has the mail of a whole registry.
+// A report about a public suffix would cover unrelated customers.
 func TestPublicSuffixReportsAreIgnored(t *testing.T) {
 	h := newFixture(t)
 	d, other := h.AddDelegatedDomain("acme", "send.customer.co.uk"), h.AddDelegatedDomain("globex", "send.other.co.uk")
@@ -191,7 +195,7 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 		t.Error("the metric says that one counted")
 	}
 	h.ClusterTime += 8 * 86400
-	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/send.customer.test", `{"labels":{"a":"b"}}`) // the cluster's time moves with changes
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/send.customer.test", `{"labels":{"a":"b"}}`) // cluster time advances only with a write
 	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, good)); got.Counted || !strings.Contains(got.NotCountedReason, "reports count for 5 days") {
 		t.Errorf("a week later: %+v", got)
 	}
@@ -239,7 +243,7 @@ func TestReceiveMailCountsReports(t *testing.T) {
 	}
 }
 
-// The file is there although nobody knows whether the report counts.
+// A report is saved even if the outcome of its write is unknown.
 func TestCountedReportsAreSaved(t *testing.T) {
 	var saved []string
 	var saveErr error
@@ -282,7 +286,8 @@ func TestCountedReportsAreSaved(t *testing.T) {
 	}
 }
 
-// Whoever has a registered domain can send reports that are proven.
+// Anyone with a registered domain can send authenticated reports, and must not be able to fill the
+// Raft log with them.
 func TestReportsAreRateLimitedPerSender(t *testing.T) {
 	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.customer.test")
@@ -303,7 +308,8 @@ func TestReportsAreRateLimitedPerSender(t *testing.T) {
 	}
 }
 
-// Anybody who has one true report can send it again and again. That uses up nothing that the receiver's next report needs.
+// Anyone who has a genuine report can replay it. That must not use up the rate limit for the
+// receiver's next report.
 func TestReplayedReportsDoNotUseRateLimit(t *testing.T) {
 	h := newFixture(t)
 	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector

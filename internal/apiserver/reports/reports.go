@@ -1,7 +1,10 @@
-// Package reports counts DMARC reports, and shows what they say of a domain's mail.
+// Package reports counts DMARC aggregate reports and presents the results for each domain.
 //
-// reports.go takes a report from a mail server of the platform, and mail.go one that came by mail. count.go finds the domains and keys in it,
-// judge.go says what its numbers mean, and received.go shows them. Package dmarc reads the reports themselves.
+// Reports arrive through the API or, by way of [API.ReceiveMail], over SMTP. The package matches
+// them to domains and keys, decides how far to believe them, and proposes the totals. It does not
+// parse or authenticate reports, which package dmarc does.
+//
+// Start with [API]. [ViewDMARCResults] and [ViewKeyDMARCResults] present the stored totals.
 package reports
 
 import (
@@ -24,49 +27,54 @@ import (
 	"authd/internal/dnsprobe"
 )
 
-// API takes requests about reports. It reads the reports that receivers send, and counts what they say of the domains here.
+// An API accepts the DMARC reports that receivers send and adds them to the totals of the domains
+// that they cover.
 type API struct {
 	*request.Writer
 	lookupTXT     lookupTXTFunc
 	limiter       *request.RateLimiter
-	ResultCounter *prometheus.CounterVec // what became of reports, for the metrics
-	// Strangers write reports, and may make them costly. So one at a time is proven, and then one of a large receiver is read, and one of others.
+	ResultCounter *prometheus.CounterVec // counts reports by outcome
+	// An attacker can make reports expensive to process, so each queue admits one report at a time.
+	// A report passes through authQueue for authentication, and is then parsed in largeQueue if it
+	// is from a large receiver, or else in smallQueue.
 	authQueue, largeQueue, smallQueue *fairqueue.Queue
-	save                              func(message []byte) error // nil: nobody wants them
+	save                              func(message []byte) error // nil if messages are not saved
 	now                               func() time.Time
-	lastSaveErrorAt                   atomic.Int64 // when the log last said that a report is not saved
+	lastSaveErrorAt                   atomic.Int64 // Unix time at which a failure to save was last logged
 }
 
-// Bounds of a report's message, and of the time until it is read. Mail servers wait for minutes.
+// These limit the size of a report's message and the time spent on it. Sending mail servers wait
+// for several minutes.
 const (
-	maxMessageSize   = 16 << 20         // bytes
-	keyLookupTimeout = 10 * time.Second // until DNS says who sent it
-	queueTimeout     = 50 * time.Second // until others are read
+	maxMessageSize   = 16 << 20         // in bytes
+	keyLookupTimeout = 10 * time.Second // for the DNS lookups of the sender's keys
+	queueTimeout     = 50 * time.Second // for the wait behind other reports
 )
 
-// reportResult is what became of a report, as a label of a metric.
+// A reportResult is the outcome of a report, used as a metric label.
 type reportResult string
 
 const (
 	reportCounted         reportResult = "counted"
-	reportUnsaved         reportResult = "unsaved"   // it was counted, and could not be saved
-	reportDuplicate       reportResult = "again"     // it was counted before
-	reportUnauthenticated reportResult = "unproven"  // anybody could have written it
-	reportUnrelated       reportResult = "elsewhere" // no mail in it is of a domain here
+	reportUnsaved         reportResult = "unsaved"   // counted, but the message could not be saved
+	reportDuplicate       reportResult = "again"     // already counted
+	reportUnauthenticated reportResult = "unproven"  // the sender could not be verified
+	reportUnrelated       reportResult = "elsewhere" // covers no verified domain
 	reportTooOld          reportResult = "old"
-	reportUnreadable      reportResult = "unreadable" // or no report at all
-	reportDeferred        reportResult = "later"      // its sender has to send it again
+	reportUnreadable      reportResult = "unreadable" // malformed, or not a report
+	reportDeferred        reportResult = "later"      // the sender must retry
 )
 
 func newReportCounter() *prometheus.CounterVec {
 	c := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "authd_reports_total", Help: "DMARC reports that came to this node, by what became of them."}, []string{"result"})
 	for _, r := range []reportResult{reportCounted, reportUnsaved, reportDuplicate, reportUnauthenticated, reportUnrelated, reportTooOld, reportUnreadable, reportDeferred} {
-		c.WithLabelValues(string(r)) // from the start, so that a first one is seen as a change
+		c.WithLabelValues(string(r)) // export zero, so that the first report shows as an increase
 	}
 	return c
 }
 
-// New reads and counts reports. ask asks DNS for TXT records, and save may be nil.
+// New returns an API that looks up senders' DKIM keys with lookupTXT. If save is not nil, it is
+// called with the message of each report that is to be counted.
 func New(w *request.Writer, lookupTXT lookupTXTFunc, limiter *request.RateLimiter, save func(message []byte) error, now func() time.Time) *API {
 	return &API{
 		Writer: w, lookupTXT: lookupTXT, limiter: limiter, save: save, now: now, ResultCounter: newReportCounter(),
@@ -76,7 +84,7 @@ func New(w *request.Writer, lookupTXT lookupTXTFunc, limiter *request.RateLimite
 
 type lookupTXTFunc = func(ctx context.Context, requester dnsprobe.Requester, name string) (texts []string, err error)
 
-// later says whether an error ends when the report comes again.
+// isTemporary reports whether the report may succeed if it is sent again after err.
 func isTemporary(err error) bool {
 	var p *request.Error
 	return errors.As(err, &p) && (p.Status == http.StatusTooManyRequests || p.Status >= http.StatusInternalServerError)
@@ -84,7 +92,7 @@ func isTemporary(err error) bool {
 
 const messageContentType = "message/rfc822"
 
-// Register adds the operation.
+// Register adds the operation that submits a report to routes.
 func (h *API) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "count-report", Method: http.MethodPost, Path: "/v1/reports", Tags: []string{"Signing"},
@@ -99,7 +107,8 @@ func (h *API) Register(routes *request.Routes) {
 	}, request.AccessSigner, h.submitReport)
 }
 
-// post takes a report from a mail server of the platform, which does not wait for those that strangers send to this node.
+// submitReport accepts a report from one of the platform's mail servers. It takes priority over
+// reports that arrive by SMTP.
 func (h *API) submitReport(ctx context.Context, in *struct{ RawBody []byte }) (*struct{ Body api.SubmitReportResponse }, error) {
 	out, err := h.processReport(ctx, request.FromContext(ctx).Caller.Flow(), true, in.RawBody)
 	if err != nil {
@@ -108,7 +117,8 @@ func (h *API) submitReport(ctx context.Context, in *struct{ RawBody []byte }) (*
 	return &struct{ Body api.SubmitReportResponse }{out}, nil
 }
 
-// take counts a report. Reports of the same flow wait for each other, and those of others don't.
+// processReport authenticates, parses and counts a report. Reports are queued fairly by flow, and
+// urgent ones go first.
 func (h *API) processReport(ctx context.Context, flow fairqueue.Flow, urgent bool, message []byte) (out api.SubmitReportResponse, err error) {
 	r, err := h.parseReport(ctx, flow, urgent, message)
 	result := reportUnreadable
@@ -123,17 +133,20 @@ func (h *API) processReport(ctx context.Context, flow fairqueue.Flow, urgent boo
 	return out, err
 }
 
-// readReport is what is kept of a report once it is read. The whole one may take a hundred times as much memory as its message.
+// A parsedReport is the part of a report that is kept after parsing. The full report can take a
+// hundred times as much memory as its message.
 type parsedReport struct {
 	sender  api.ReportSender
-	command state.RecordDMARCReport // empty if the sender is not proven
+	command state.RecordDMARCReport // zero if the sender is not authenticated
 }
 
-// read asks DNS who sent a report, proves it, and reads the report. No turn waits for DNS: strangers choose whose name servers are asked.
+// parseReport looks up the sender's DKIM keys, authenticates the message and parses the report in
+// it. It does the lookups before it enters a queue, because an attacker chooses which name servers
+// are queried and could stall it.
 func (h *API) parseReport(ctx context.Context, flow fairqueue.Flow, urgent bool, message []byte) (out parsedReport, err error) {
 	lookupCtx, cancel := context.WithTimeout(ctx, keyLookupTimeout)
 	defer cancel()
-	lookupCtx, budget := dnsprobe.WithQueryBudget(lookupCtx, dnsprobe.PriorityLow) // DNS checks go first
+	lookupCtx, budget := dnsprobe.WithQueryBudget(lookupCtx, dnsprobe.PriorityLow) // DNS checks take precedence
 	defer budget.Release()
 	keys := dmarc.PrefetchKeys(lookupCtx, message, func(ctx context.Context, name string) ([]string, error) { return h.lookupKeyRecord(ctx, flow, name) })
 	queueCtx, cancel := context.WithTimeout(ctx, queueTimeout)
@@ -159,15 +172,18 @@ func (h *API) parseReport(ctx context.Context, flow fairqueue.Flow, urgent bool,
 }
 
 const (
-	// strangersText is the longest report of other receivers, in bytes after unpacking: some 5,000 rows.
+	// maxSmallSenderReportSize is the maximum uncompressed size in bytes of a report that is not
+	// from a large receiver. It is enough for about 5,000 rows.
 	maxSmallSenderReportSize = 4 << 20
-	// reportRest is how much longer than its work a place rests. So each takes a twentieth of a processor. Only the longest reports of large
-	// receivers take more: longestRest lets the others have their turn.
+	// cooldownFactor is how many times longer than its work a queue stays idle afterwards, so that
+	// each queue uses a twentieth of a CPU. Only the longest reports of large receivers take a
+	// bigger share, because maxCooldown caps the idle time so that other reports do not time out.
 	cooldownFactor = 19
 	maxCooldown    = 10 * time.Second
 )
 
-// slowly does some work in its turn, and then lets the place rest.
+// runThrottled waits for its turn in queue and calls work. It returns without waiting for the
+// cooldown, after which the queue is released.
 func runThrottled(ctx context.Context, queue *fairqueue.Queue, flow fairqueue.Flow, urgent bool, work func()) error {
 	if queue.Acquire(ctx, flow, urgent) != nil {
 		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "other reports are being read: try again").WithHeader("Retry-After", "10")
@@ -178,7 +194,8 @@ func runThrottled(ctx context.Context, queue *fairqueue.Queue, flow fairqueue.Fl
 	return nil
 }
 
-// texts asks for the key of a signature. If nobody answers, the sender may be proven later.
+// lookupKeyRecord returns the TXT records of a DKIM key. It marks all errors as temporary, because
+// the sender may be authenticated on a retry.
 func (h *API) lookupKeyRecord(ctx context.Context, flow fairqueue.Flow, name string) ([]string, error) {
 	texts, err := h.lookupTXT(ctx, dnsprobe.Requester{Tenant: cmp.Or(flow.Account, flow.Bucket)}, name)
 	if err != nil {
@@ -187,8 +204,8 @@ func (h *API) lookupKeyRecord(ctx context.Context, flow fairqueue.Flow, name str
 	return texts, nil
 }
 
-// saved hands a report that counts on, and says whether that went well. Strangers can fill the place for them, so the log
-// tells of it once an hour.
+// saveMessage passes the message to h.save, if set, and reports whether that succeeded. An attacker
+// can fill the storage, so failures are logged at most once an hour.
 func (h *API) saveMessage(message []byte) bool {
 	if h.save == nil {
 		return true

@@ -14,7 +14,7 @@ const reportMessage = "From: dmarc@receiver.example\r\nContent-Type: text/xml\r\
 	"<feedback><report_metadata><org_name>Receiver</org_name><date_range><begin>1764547200</begin><end>1764633599</end></date_range></report_metadata>" +
 	"<policy_published><domain>customer.example</domain></policy_published></feedback>\r\n"
 
-// Strangers can send messages that are signed by domains whose name servers are silent.
+// An attacker can send messages signed by domains whose name servers do not answer.
 func TestSlowKeyLookupsDoNotBlockReports(t *testing.T) {
 	h := newFixture(t)
 	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector

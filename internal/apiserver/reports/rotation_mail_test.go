@@ -25,11 +25,12 @@ import (
 	"authd/zone"
 )
 
-// post is all mail of the customers: what mail servers sign, and what receivers say of it.
+// A mailSimulation simulates customers' mail: mail servers sign it, and receivers verify it and
+// send DMARC reports.
 type mailSimulation struct {
 	*fixture
-	inboxAddr   string        // the address of the node that takes reports
-	numMessages atomic.Uint64 // that came there
+	inboxAddr   string        // SMTP address at which the node accepts reports
+	numMessages atomic.Uint64 // messages received at inboxAddr
 	key         ed25519.PrivateKey
 	pendingRows map[[2]string]string  // rows of the next reports, by receiver and domain
 	sent        map[[2]string][2]uint // messages that passed and failed, by domain and selector
@@ -42,7 +43,7 @@ func newMailSimulation(t *testing.T) *mailSimulation {
 	m.DNS.TXT = func(string) []string {
 		return []string{"v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(m.key.Public().(ed25519.PublicKey))}
 	}
-	m.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"dkim":{"algorithms":["ed25519"]}}`) // RSA keys take long to make
+	m.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"dkim":{"algorithms":["ed25519"]}}`) // RSA keys are slow to generate
 	server, err := inbox.Listen(inbox.Config{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Host: func() string { return reportsHost },
 		HandleMessage: func(ctx context.Context, network string, message []byte) error {
@@ -62,7 +63,7 @@ func newMailSimulation(t *testing.T) *mailSimulation {
 	return m
 }
 
-// lookUp asks the nodes for a key, as receivers do.
+// lookupKey returns the TXT records that authd serves at name, as a receiver would find them.
 func (m *mailSimulation) lookupKey(name string) (texts []string, err error) {
 	selector, domain, _ := strings.Cut(name, "._domainkey.")
 	for _, s := range m.State().ServedRRsets(m.DomainByName(domain)) {
@@ -85,7 +86,8 @@ func (m *mailSimulation) signingKey(domain string) api.SigningKey {
 	return m.GetSigningKeys("signer", "/v1/tenants/acme/dkim/"+domain).Selectors[0]
 }
 
-// send has a mail server send a message to 12 people at each receiver, which verifies it.
+// send signs a message with the given key, and has each receiver verify it and record the result
+// for 12 recipients.
 func (m *mailSimulation) send(domain string, selector string, private api.SecretString) {
 	m.Helper()
 	seed, err := base64.StdEncoding.DecodeString(string(private))
@@ -115,7 +117,7 @@ func (m *mailSimulation) send(domain string, selector string, private api.Secret
 	}
 }
 
-// signedReport is what a receiver says of the last day, signed by somebody.
+// signedReport returns a report from receiver about the last day, signed by the domain signer.
 func (m *mailSimulation) signedReport(receiver, signer, domain, rows string) []byte {
 	return m.sign(signer, fmt.Sprintf("From: %s\r\nContent-Type: text/xml\r\n\r\n<feedback><report_metadata><date_range><begin>%d</begin><end>%d</end></date_range></report_metadata>"+
 		"<policy_published><domain>%s</domain><p>none</p></policy_published>%s</feedback>\r\n", receiver, m.ClusterTime-86400, m.ClusterTime, domain, rows))
@@ -130,7 +132,7 @@ func (m *mailSimulation) sign(signer, message string) []byte {
 	return signed.Bytes()
 }
 
-// give sends a message to the host that takes reports.
+// sendMessage sends message to the report host.
 func sendMessage(client *smtp.Client, message []byte) error {
 	if err := errors.Join(client.Mail("dmarc@receiver.example"), client.Rcpt("dmarc@"+reportsHost)); err != nil {
 		return err
@@ -143,13 +145,14 @@ func sendMessage(client *smtp.Client, message []byte) error {
 	return errors.Join(err, data.Close())
 }
 
-// isLater says whether a mail server wants a message later.
+// isDeferred reports whether err is a temporary SMTP failure.
 func isDeferred(err error) bool {
 	var reply *textproto.Error
 	return errors.As(err, &reply) && reply.Code/100 == 4
 }
 
-// report lets a day end: each receiver sends a report about each domain.
+// sendDailyReports advances the time by a day, and has each receiver send a report about each
+// domain.
 func (m *mailSimulation) sendDailyReports() {
 	m.Helper()
 	m.AdvanceTime(24 * time.Hour)
@@ -162,7 +165,8 @@ func (m *mailSimulation) sendDailyReports() {
 	for key, rows := range m.pendingRows {
 		waiting = append(waiting, m.signedReport(key[0], key[0][strings.IndexByte(key[0], '@')+1:], key[1], rows))
 	}
-	for len(waiting) > 0 { // the node takes a hundred at once from each receiver, which sends the others later
+	for len(waiting) > 0 {
+		// The node accepts a burst of 100 reports from each receiver, which retries the rest later.
 		waiting = slices.DeleteFunc(waiting, func(message []byte) bool {
 			err := sendMessage(client, message)
 			if err != nil && !isDeferred(err) {
@@ -175,7 +179,8 @@ func (m *mailSimulation) sendDailyReports() {
 	clear(m.pendingRows)
 }
 
-// 200 customers get new keys. One mail server has the wrong one.
+// The keys of 200 domains are rotated. For one domain, the mail server signs with the old key under
+// the new selector.
 func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")

@@ -19,19 +19,21 @@ import (
 	"testing"
 )
 
-// strangers are what attacks the server that takes reports. They are a process of their own, so that one sees what they cost the server.
+// An attacker floods the SMTP server that accepts reports. It runs in its own process, so that the
+// test can measure the cost to the server alone.
 type attacker struct {
 	Inbox          string
-	Report, Forged []byte // a true one, and one that another signed
-	Slow           []byte // as long as one can be, from a sender who is proven
+	Report, Forged []byte // a genuine report, and one signed by the wrong domain
+	Slow           []byte // a maximum-size report from an authenticated sender
 
-	bomb                []byte // an archive that is much larger than it looks
-	manyHeaders, folded []byte // a signature that names headers without end, and a header of 10,000 lines
+	bomb                []byte // a decompression bomb
+	manyHeaders, folded []byte // a signature over 5,000 headers, and a header of 10,000 lines
 	stopped             atomic.Bool
 	messages, abandoned atomic.Uint64
 }
 
-// deeds are what strangers did.
+// attackStats counts the messages that an attacker delivered and the connections that it abandoned
+// midway.
 type attackStats struct{ Messages, AbandonedConns uint64 }
 
 func TestMain(m *testing.M) {
@@ -48,7 +50,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// attack goes on until standard input ends.
+// runUntilEOF attacks until standard input is closed.
 func (a *attacker) runUntilEOF() {
 	a.bomb = []byte(gzipMessage("a@b.example", "<feedback><record>"+strings.Repeat("\x00", 40<<20)))
 	a.folded = []byte("From: a@evil.example\r\nX: a\r\n" + strings.Repeat(" \r\n", 10_000) + "\r\n")
@@ -63,7 +65,8 @@ func (a *attacker) runUntilEOF() {
 	wg.Wait()
 }
 
-// run attacks until the end. Connections that stay open take the places of later ones, so few do.
+// runWorker attacks until a.stopped is set. It keeps only a few abandoned connections open, because
+// they would use up the slots for later ones.
 func (a *attacker) runWorker(rng *rand.Rand) {
 	const dialog = "EHLO x\r\nMAIL FROM:<>\r\nRCPT TO:<a@" + reportsHost + ">\r\nDATA\r\nFrom: a@b.example\r\n"
 	var open []net.Conn
@@ -92,7 +95,8 @@ func (a *attacker) runWorker(rng *rand.Rand) {
 	}
 }
 
-// message is one of those that are costly or forged, or a true one with other bytes in it.
+// randomMessage returns an expensive message, a forged report, or a genuine report with random
+// bytes changed.
 func (a *attacker) randomMessage(rng *rand.Rand) []byte {
 	switch rng.IntN(100) {
 	case 0:
@@ -115,7 +119,7 @@ func (a *attacker) randomMessage(rng *rand.Rand) []byte {
 	return changed
 }
 
-// packed is a message with a packed file.
+// gzipMessage returns a message whose body is file, compressed with gzip.
 func gzipMessage(from, file string) string {
 	var out bytes.Buffer
 	w := gzip.NewWriter(&out)
@@ -124,7 +128,7 @@ func gzipMessage(from, file string) string {
 	return "From: " + from + "\r\nContent-Type: application/gzip\r\nContent-Transfer-Encoding: base64\r\n\r\n" + base64.StdEncoding.EncodeToString(out.Bytes()) + "\r\n"
 }
 
-// attack is one that goes on.
+// An attackProcess is a running [attacker] subprocess.
 type attackProcess struct {
 	t       *testing.T
 	process *exec.Cmd
