@@ -54,16 +54,16 @@ func TestHostileReportsChangeNoTotals(t *testing.T) {
 	}
 	sendDuringAttack(t, m.inboxAddr, report)
 	stats, memory := attack.stop(), peakMemory()
-	t.Logf("%d messages and %d half connections; %d MiB at most", stats.Messages, stats.AbandonedConns, memory>>20)
+	t.Logf("attack sent %d messages and abandoned %d connections; peak heap %d MiB", stats.Messages, stats.AbandonedConns, memory>>20)
 	if memory > 600<<20 {
-		t.Errorf("%d MiB of memory", memory>>20)
+		t.Errorf("peak heap = %d MiB, want at most 600", memory>>20)
 	}
 	if stats.Messages == 0 || stats.AbandonedConns == 0 {
-		t.Error("there was no attack")
+		t.Errorf("attack stats = %+v, want some messages and abandoned connections", stats)
 	}
 	for _, k := range servertest.Decode[api.Domain](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")).Keys {
 		if r := k.DMARCResults; k.Selector == key.Selector && (r == nil || r.Passed != 12 || r.Failed != 0) || k.Selector != key.Selector && r != nil {
-			t.Errorf("key %s: %+v", k.Selector, r)
+			t.Errorf("results for key %s = %+v, want 12 passed for %s and none for other keys", k.Selector, r, key.Selector)
 		}
 	}
 }
@@ -109,7 +109,7 @@ func sendDuringAttack(t *testing.T, inbox string, report []byte) {
 		}
 		if !isDeferred(err) {
 			if err != nil {
-				t.Errorf("a true report among them: %v", err)
+				t.Errorf("sending a genuine report during the attack: %v", err)
 			}
 			return
 		}
@@ -134,7 +134,7 @@ func (a *attackProcess) measureDNSImpact(m *mailSimulation, duration time.Durati
 	measureQPS := func() (rate float64) {
 		out, err := exec.Command("taskset", "-c", "1", load, "-p", fmt.Sprint(port), "-d", dir+"/questions", "-q", "256", "-c", "16", "-w", "1", "-l", "9").Output()
 		if _, scanErr := fmt.Sscanf(string(out), "qps=%f", &rate); err != nil || scanErr != nil {
-			m.Fatalf("%v: %s", err, out)
+			m.Fatalf("dnsload returned error %v and output %s, want a query rate", err, out)
 		}
 		return rate
 	}
@@ -151,12 +151,12 @@ func (a *attackProcess) measureDNSImpact(m *mailSimulation, duration time.Durati
 		before, sampleStart := cpuTime(), time.Now()
 		time.Sleep(duration / 6)
 		cpuShares = append(cpuShares, (cpuTime()-before).Seconds()/time.Since(sampleStart).Seconds())
-		m.Logf("after %s: %.0f questions a second, %.3f of it beside %d hostile mails. Without questions, the attack takes %.3f of a processor",
+		m.Logf("after %s: %.0f queries/s when idle, %.3f of that during %d hostile messages; without queries, the attack uses %.3f CPUs",
 			time.Since(start).Round(time.Second), idle, ratios[len(ratios)-1], mails, cpuShares[len(cpuShares)-1])
 	}
 	slices.Sort(ratios)
 	slices.Sort(cpuShares)
-	m.Logf("medians: %.3f of the questions, %.3f of a processor", ratios[len(ratios)/2], cpuShares[len(cpuShares)/2])
+	m.Logf("medians: %.3f of the idle query rate, %.3f CPUs", ratios[len(ratios)/2], cpuShares[len(cpuShares)/2])
 }
 
 func runCommand(name string, args ...string) error {

@@ -32,7 +32,7 @@ func TestKeyVerdict(t *testing.T) {
 		{math.MaxUint32, math.MaxUint32, state.VerdictFailing},
 	} {
 		if got := keyVerdict(c.passed, c.failed); got != c.want {
-			t.Errorf("%d passed and %d failed: %d, want %d", c.passed, c.failed, got, c.want)
+			t.Errorf("keyVerdict(%d, %d) = %d, want %d", c.passed, c.failed, got, c.want)
 		}
 	}
 }
@@ -50,7 +50,7 @@ func TestSmallSenderCountsAreCapped(t *testing.T) {
 		assignVerdicts(&c)
 		d := &c.Domains[0]
 		if got := fmt.Sprint(d.Failed, d.Keys, d.Sources); got != want {
-			t.Errorf("receiver %d: %s, want %s", receiver, got, want)
+			t.Errorf("totals from receiver %d = %s, want %s", receiver, got, want)
 		}
 	}
 }
@@ -72,12 +72,12 @@ func TestRunThrottledAppliesCooldown(t *testing.T) {
 			_ = runThrottled(t.Context(), queue, fairqueue.Flow{}, false, func() { time.Sleep(time.Minute) })
 		}
 		if elapsed, want := time.Since(start), cooldownFactor*work+2*time.Minute+maxCooldown; elapsed != want {
-			t.Errorf("two long ones were done after %s, want %s", elapsed, want)
+			t.Errorf("two long jobs were done after %s, want %s", elapsed, want)
 		}
 		shortCtx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := runThrottled(shortCtx, queue, fairqueue.Flow{Bucket: "b"}, true, func() { t.Error("there was no rest") }); !isTemporary(err) {
-			t.Errorf("%v", err)
+		if err := runThrottled(shortCtx, queue, fairqueue.Flow{Bucket: "b"}, true, func() { t.Error("work ran during the cooldown") }); !isTemporary(err) {
+			t.Errorf("runThrottled() during the cooldown = %v, want a temporary error", err)
 		}
 		time.Sleep(time.Minute)
 	})
@@ -95,20 +95,20 @@ func TestFreeSubdomainsShareReportLimit(t *testing.T) {
 		}
 	}
 	if rejected == 0 {
-		t.Error("reports from a thousand free names have room")
+		t.Error("reports from 1,000 free names were all accepted, want some rejected")
 	}
 	if numKeys := r.limiter.Len(); numKeys > 1000-rejected+1 {
-		t.Errorf("%d senders are remembered, of which %d were refused", numKeys, rejected)
+		t.Errorf("limiter has %d keys after %d rejections, want at most %d", numKeys, rejected, 1000-rejected+1)
 	}
 	if wait := r.rateLimit(st, "dmarc@Mail.receiver.example"); wait > 0 {
-		t.Errorf("a receiver has to wait for %s", wait)
+		t.Errorf("rateLimit() for an unrelated receiver = %s, want 0", wait)
 	}
 }
 
 func TestSmallSenderReportLimitIsCapped(t *testing.T) {
 	for verified, want := range map[int][2]int{3: {minReportsPerHour, minReportsPerHour}, 300: {600, 600}, 1_000_000: {maxSmallSenderReportsPerHour, 2_000_000}} {
 		if got := [2]int{hourlyReportLimit(verified, false), hourlyReportLimit(verified, true)}; got != want {
-			t.Errorf("with %d domains, %v reports an hour, want %v", verified, got, want)
+			t.Errorf("hourly limits of small and large senders with %d domains = %v, want %v", verified, got, want)
 		}
 	}
 }

@@ -75,24 +75,24 @@ func TestReportTotalsPerKey(t *testing.T) {
 		reportRow("203.0.113.9", 1000, "send.other.test", "send.other.test", selector, "fail") // outside the report's policy domain
 	message := h.signedDailyReport("1", "customer.test", rows)
 	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, message)); !got.Counted || got.NotCountedReason != "" || got.Sender.Address != "dmarc@receiver.example" {
-		t.Errorf("%+v", got)
+		t.Errorf("response = %+v, want a counted report from dmarc@receiver.example", got)
 	}
 	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("admin", "/v1/reports", reports.MessageContentType, message)); got.Counted || got.NotCountedReason != "it was counted before" {
-		t.Errorf("sent again: %+v", got)
+		t.Errorf("response to a duplicate = %+v, want it not counted", got)
 	}
 	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", ""))
 	for _, k := range d.Keys {
 		if summary := k.DMARCSummary(); k.Selector == selector && (!strings.HasPrefix(summary, "Since the switch on ") || !strings.HasSuffix(summary, ", 100,000 messages passed and none failed.")) {
-			t.Errorf("key %s: %q", k.Selector, summary)
+			t.Errorf("summary of key %s = %q, want 100,000 passed and none failed", k.Selector, summary)
 		} else if k.Selector != selector && summary != "" {
-			t.Errorf("a key that did not sign: %q", summary)
+			t.Errorf("summary of a key that did not sign = %q, want none", summary)
 		}
 	}
 	if got, want := fmt.Sprint(d.DMARCResults.Failed, d.DMARCResults.Sources), "21 [{203.0.113.9 14 other} {192.0.2.26 7 platform}]"; got != want {
-		t.Errorf("failed: %s, want %s", got, want)
+		t.Errorf("failures and sources = %s, want %s", got, want)
 	}
 	if other := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.other.test", "")); other.DMARCResults != nil {
-		t.Errorf("a report about one domain changed another: %+v", other.DMARCResults)
+		t.Errorf("results of an unrelated domain = %+v, want nil", other.DMARCResults)
 	}
 }
 
@@ -114,7 +114,7 @@ func TestUnalignedFailuresAreCountedSeparately(t *testing.T) {
 	}
 	got := h.reportedDomains([]api.ReportKey{{Domain: d.Domain, Selector: selector, Passed: 50, Failed: 27}}, row(50, "pass", false), row(7, "fail", true), row(20, "fail", false))
 	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 50 || got[0].Keys[0].Failed != 7 || got[0].Keys[0].FailedElsewhere != 20 {
-		t.Errorf("%+v", got)
+		t.Errorf("totals = %+v, want one key with 50 passed, 7 failed and 20 failed elsewhere", got)
 	}
 }
 
@@ -126,7 +126,7 @@ func TestKeyNameVariantsAreMerged(t *testing.T) {
 	selector := d.Keys[0].Selector
 	got := h.reportedDomains([]api.ReportKey{{Domain: d.Domain, Selector: selector, Passed: 5}, {Domain: d.Domain + ".", Selector: selector, Passed: 2, Failed: 1}})
 	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 7 || got[0].Keys[0].Failed != 1 {
-		t.Errorf("%+v", got)
+		t.Errorf("totals = %+v, want one key with 7 passed and 1 failed", got)
 	}
 }
 
@@ -143,7 +143,7 @@ func TestBogusNamesDoNotDisplaceKeys(t *testing.T) {
 	keys = append(keys, api.ReportKey{Domain: d.Domain, Selector: d.Keys[0].Selector, Passed: 1})
 	rows = append(rows, api.ReportRow{Source: "203.0.113.9", Count: 8, From: d.Domain})
 	if got := h.reportedDomains(keys, rows...); len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 1 || got[0].Failed < 8 {
-		t.Errorf("%+v", got)
+		t.Errorf("totals = %+v, want the real key with 1 passed, and at least 8 failed messages", got)
 	}
 }
 
@@ -166,38 +166,38 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 	before := h.Snapshot()
 	good := h.signedDailyReport("1", "send.customer.test", row)
 	for name, c := range map[string]struct{ message, want string }{
-		"unsigned":          {good[strings.Index(good, "From:"):], "anybody could have written it"},
-		"changed":           {strings.Replace(good, "<count>5<", "<count>6<", 1), "anybody could have written it"},
-		"a strange domain":  {h.signedDailyReport("1", "stranger.test", row), "no mail in it is of a domain that is verified here"},
-		"no name":           {h.signedDailyReport("1", "a..b", row), "no mail in it"},
-		"an unknown sender": {h.signedDailyReport("1", "send.customer.test", strings.ReplaceAll(row, "send.customer", "x.send.stranger")), "no mail in it"},
+		"unsigned":                {good[strings.Index(good, "From:"):], "anybody could have written it"},
+		"modified":                {strings.Replace(good, "<count>5<", "<count>6<", 1), "anybody could have written it"},
+		"unrelated policy domain": {h.signedDailyReport("1", "stranger.test", row), "no mail in it is of a domain that is verified here"},
+		"invalid policy domain":   {h.signedDailyReport("1", "a..b", row), "no mail in it"},
+		"unknown From domain":     {h.signedDailyReport("1", "send.customer.test", strings.ReplaceAll(row, "send.customer", "x.send.stranger")), "no mail in it"},
 	} {
 		if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, c.message)); got.Counted || !strings.Contains(got.NotCountedReason, c.want) {
-			t.Errorf("%s: %+v", name, got)
+			t.Errorf("%s: response = %+v, want it not counted with reason %q", name, got, c.want)
 		}
 	}
 	h.DNS.Err = http.ErrServerClosed
 	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, good); a.Code != http.StatusBadGateway || a.Header().Get("Retry-After") == "" {
-		t.Errorf("DNS is silent: %d %s", a.Code, a.Body)
+		t.Errorf("report without DNS answers = %d %s, want 502 with Retry-After", a.Code, a.Body)
 	}
 	h.DNS.Err, h.DNS.TargetsUnreachable = nil, true
 	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, good); a.Code != http.StatusBadGateway {
-		t.Errorf("DNS is silent behind the CNAME of the key: %d %s", a.Code, a.Body)
+		t.Errorf("report whose key's CNAME target is unreachable = %d %s, want 502", a.Code, a.Body)
 	}
 	h.DNS.TargetsUnreachable = false
 	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, h.signedReportEnding(h.State().Time()+3*86400, "1", "send.customer.test", row)); a.Code != http.StatusUnprocessableEntity {
-		t.Errorf("about days to come: %d %s", a.Code, a.Body)
+		t.Errorf("report about the future = %d %s, want 422", a.Code, a.Body)
 	}
 	if !bytes.Equal(before, h.Snapshot()) {
-		t.Error("a report that does not count changed something")
+		t.Error("a report that was not counted changed the state")
 	}
 	if text := h.As("metrics", "GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_reports_total{result="counted"} 0`) {
-		t.Error("the metric says that one counted")
+		t.Error("metrics do not show 0 counted reports")
 	}
 	h.ClusterTime += 8 * 86400
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/send.customer.test", `{"labels":{"a":"b"}}`) // cluster time advances only with a write
 	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, good)); got.Counted || !strings.Contains(got.NotCountedReason, "reports count for 5 days") {
-		t.Errorf("a week later: %+v", got)
+		t.Errorf("response to a report 8 days old = %+v, want it not counted as too old", got)
 	}
 }
 
@@ -205,15 +205,15 @@ func TestReportHostSetting(t *testing.T) {
 	h := newFixture(t)
 	const settings = "/v1/cluster/settings"
 	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"reports":"reports.p-dns.test"}`)); s.DMARCReportHost == nil || *s.DMARCReportHost != "reports.p-dns.test" {
-		t.Errorf("%+v", s)
+		t.Errorf("settings = %+v, want report host reports.p-dns.test", s)
 	}
-	for name, value := range map[string]string{"elsewhere": "reports.example", "the zone itself": "p-dns.test", "no name": "a b"} {
+	for name, value := range map[string]string{"outside the platform zones": "reports.example", "the zone itself": "p-dns.test", "invalid name": "a b"} {
 		if a := h.Do("PATCH", settings, `{"reports":"`+value+`"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "reports" {
-			t.Errorf("%s: %d %s", name, a.Code, a.Body)
+			t.Errorf("%s: PATCH = %d %s, want 422 for field reports", name, a.Code, a.Body)
 		}
 	}
 	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"reports":""}`)); s.DMARCReportHost != nil {
-		t.Errorf("%+v", s)
+		t.Errorf("settings = %+v, want no report host", s)
 	}
 }
 
@@ -227,19 +227,19 @@ func TestReceiveMailCountsReports(t *testing.T) {
 	}
 	h.DNS.Err = http.ErrServerClosed
 	if err := receive(message); !errors.Is(err, inbox.ErrTryLater) {
-		t.Errorf("DNS is silent: %v", err)
+		t.Errorf("ReceiveMail() without DNS answers = %v, want ErrTryLater", err)
 	}
 	h.DNS.Err = nil
 	for range 2 {
 		if err := receive(message); err != nil {
-			t.Error(err)
+			t.Errorf("ReceiveMail() = %v, want nil", err)
 		}
 	}
 	if err := receive([]byte("From: a@b.example\r\n\r\nBuy this!")); err != nil {
-		t.Errorf("a sender would try again for days: %v", err)
+		t.Errorf("ReceiveMail(spam) = %v, want nil so that the sender does not retry", err)
 	}
 	if d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", "")); d.DMARCResults == nil || d.DMARCResults.Failed != 5 {
-		t.Errorf("%+v", d.DMARCResults)
+		t.Errorf("results = %+v, want 5 failed", d.DMARCResults)
 	}
 }
 
@@ -263,26 +263,26 @@ func TestCountedReportsAreSaved(t *testing.T) {
 	h.PostAs("signer", "/v1/reports", reports.MessageContentType, first)
 	h.ProposeErr, h.ApplyBeforeErr = cluster.ErrOutcomeUnknown, true
 	if err := h.Handler.Reports().ReceiveMail(t.Context(), "198.51.100.0/24", []byte(second)); !errors.Is(err, inbox.ErrTryLater) {
-		t.Errorf("the leader is gone: %v", err)
+		t.Errorf("ReceiveMail() with an unknown outcome = %v, want ErrTryLater", err)
 	}
 	h.ProposeErr, h.ApplyBeforeErr = nil, false
 	if err := h.Handler.Reports().ReceiveMail(t.Context(), "198.51.100.0/24", []byte(second)); err != nil {
-		t.Error(err)
+		t.Errorf("ReceiveMail() on retry = %v, want nil", err)
 	}
 	if !slices.Equal(saved, []string{first, second}) {
-		t.Errorf("%d reports are saved: %q", len(saved), saved)
+		t.Errorf("saved %d reports: %q, want each of the 2 once", len(saved), saved)
 	}
 	saveErr = errors.New("no room")
 	for i := range 5 {
 		if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.MessageContentType, report(fmt.Sprint("more", i)))); !got.Counted {
-			t.Errorf("%+v", got)
+			t.Errorf("response when saving fails = %+v, want it counted", got)
 		}
 	}
 	if n := strings.Count(h.LogBuffer.String(), "no room"); n != 1 {
-		t.Errorf("the log says it %d times", n)
+		t.Errorf("the failure to save was logged %d times, want 1", n)
 	}
 	if text := h.As("metrics", "GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_reports_total{result="unsaved"} 5`) {
-		t.Error("the metric does not say that reports are not saved")
+		t.Error("metrics do not show 5 unsaved reports")
 	}
 }
 
@@ -300,11 +300,11 @@ func TestReportsAreRateLimitedPerSender(t *testing.T) {
 		counted++
 	}
 	if last.Code != http.StatusTooManyRequests || last.Header().Get("Retry-After") == "" || counted < 50 {
-		t.Errorf("after %d reports: %d %s", counted, last.Code, last.Body)
+		t.Errorf("response after %d reports = %d %s, want 429 with Retry-After after at least 50", counted, last.Code, last.Body)
 	}
 	h.AdvanceTime(10 * time.Hour)
 	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, h.signedDailyReport("later", "customer.test", rows)); a.Code != http.StatusOK {
-		t.Errorf("later: %d %s", a.Code, a.Body)
+		t.Errorf("report ten hours later = %d %s, want 200", a.Code, a.Body)
 	}
 }
 
@@ -319,6 +319,6 @@ func TestReplayedReportsDoNotUseRateLimit(t *testing.T) {
 		h.PostAs("admin", "/v1/reports", reports.MessageContentType, first)
 	}
 	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("admin", "/v1/reports", reports.MessageContentType, h.signedDailyReport("2", "customer.test", row))); !got.Counted {
-		t.Errorf("the next report: %+v", got)
+		t.Errorf("response to the next report = %+v, want it counted", got)
 	}
 }

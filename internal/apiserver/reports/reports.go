@@ -216,7 +216,7 @@ func (h *API) saveMessage(message []byte) bool {
 	}
 	now := h.now().Unix()
 	if last := h.lastSaveErrorAt.Load(); now-last >= 60*60 && h.lastSaveErrorAt.CompareAndSwap(last, now) {
-		h.Logger.Error("reports are counted, and not saved", "error", err)
+		h.Logger.Error("cannot save DMARC reports; they are still counted", "error", err)
 	}
 	return false
 }

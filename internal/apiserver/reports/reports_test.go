@@ -35,7 +35,7 @@ func TestSlowKeyLookupsDoNotBlockReports(t *testing.T) {
 		message := "DKIM-Signature: v=1; a=ed25519-sha256; d=" + domain + "; s=s1; h=from; bh=; b=\r\n" + strings.Replace(reportMessage, "receiver.example", domain, 1)
 		wg.Go(func() {
 			if err := h.Handler.Reports().ReceiveMail(t.Context(), "203.0.113.0/24", []byte(message)); err != nil {
-				t.Error(err)
+				t.Errorf("ReceiveMail() = %v, want nil", err)
 			}
 		})
 	}
@@ -43,7 +43,7 @@ func TestSlowKeyLookupsDoNotBlockReports(t *testing.T) {
 		<-queried
 	}
 	if a := h.PostAs("signer", "/v1/reports", reports.MessageContentType, good); a.Code != http.StatusOK || !strings.Contains(a.Body.String(), `"counted":true`) {
-		t.Errorf("while other reports wait for DNS: %d %s", a.Code, a.Body)
+		t.Errorf("report while others wait for DNS = %d %s, want 200 and counted", a.Code, a.Body)
 	}
 	close(release)
 	wg.Wait()

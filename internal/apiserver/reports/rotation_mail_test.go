@@ -103,7 +103,7 @@ func (m *mailSimulation) send(domain string, selector string, private api.Secret
 		const recipients = 12
 		results, err := dkim.VerifyWithOptions(bytes.NewReader(signed.Bytes()), &dkim.VerifyOptions{LookupTXT: m.lookupKey})
 		if err != nil || len(results) != 1 {
-			m.Fatal(results, err)
+			m.Fatalf("verification returned %v, %v, want one result", results, err)
 		}
 		result, totals := "pass", m.sent[[2]string{domain, selector}]
 		if results[0].Err == nil {
@@ -203,7 +203,7 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 		m.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/rotate", `{}`)
 		current := m.signingKey(domain)
 		if current.Selector == old[domain].Selector {
-			t.Fatalf("%s signs with its old key", domain)
+			t.Fatalf("%s still signs with selector %s after the rotation, want a new one", domain, current.Selector)
 		}
 		if i == badIndex {
 			current.Key = old[domain].Key
@@ -219,14 +219,14 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 		}
 	}
 	if !slices.Equal(failing, domains[badIndex:badIndex+1]) {
-		t.Errorf("told on the day of the first reports: %v", failing)
+		t.Errorf("domains with a domain.mail_fails event = %v, want only %s", failing, domains[badIndex])
 	}
 	list := servertest.Decode[api.DomainList](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains?mail_fails=true", ""))
 	if len(list.Items) != 1 || !strings.Contains(list.Items[0].DMARCResults.FailureMessage(), "mail with the new key "+m.signingKey(domains[badIndex]).Selector+" fails where it passed before, says noreply-dmarc-support@google.com") {
-		t.Errorf("listed: %+v", list.Items)
+		t.Errorf("domains with failing mail = %+v, want only %s, failing with its new key", list.Items, domains[badIndex])
 	}
 	if issues := m.MustDo(http.StatusOK, "GET", "/v1/wrong", "").Body.String(); !slices.Contains(m.ListIssues(), "soon new_key_fails") || !strings.Contains(issues, "1 domain ("+domains[badIndex]+")") {
-		t.Errorf("the list does not name the domain: %s", issues)
+		t.Errorf("issues = %s, want new_key_fails for %s", issues, domains[badIndex])
 	}
 	for _, domain := range domains {
 		for _, k := range servertest.Decode[api.Domain](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains/"+domain, "")).Keys {
@@ -235,7 +235,7 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 				got = [2]uint{uint(k.DMARCResults.Passed), uint(k.DMARCResults.Failed)}
 			}
 			if want := m.sent[[2]string{domain, k.Selector}]; got != want {
-				t.Errorf("%s, key %s: receivers counted %v, sent were %v", domain, k.Selector, got, want)
+				t.Errorf("%s, key %s: passed and failed = %v, want %v", domain, k.Selector, got, want)
 			}
 		}
 	}
