@@ -12,9 +12,9 @@ import (
 
 // Documentation of conditional writes and of what they compare with.
 const (
-	ifDoc = "The ETag of a GET, or of the reply to a write: the request is carried out only if the object has not changed since " +
+	ifMatchDoc = "The ETag of a GET, or of the reply to a write: the request is carried out only if the object has not changed since " +
 		"(otherwise 412, code stale: read it again). A list of ETags, or * for any existing object (RFC 9110 section 13.1.1)."
-	ifNoneDoc = "*: the request is carried out only if the object does not exist yet (412 otherwise; RFC 9110 section 13.1.2). Lists of ETags are not taken."
+	ifNoneMatchDoc = "*: the request is carried out only if the object does not exist yet (412 otherwise; RFC 9110 section 13.1.2). Lists of ETags are not taken."
 )
 
 // ETag is a tag as a header has it; empty for none.
@@ -26,57 +26,57 @@ func FormatETag(t apply.ETag) string {
 }
 
 // documentConditions adds the headers to an operation that honours them.
-func documentConditions(op *huma.Operation) {
-	header := func(name, doc string) {
+func documentPreconditions(op *huma.Operation) {
+	addHeader := func(name, doc string) {
 		op.Parameters = append(op.Parameters, &huma.Param{Name: name, In: "header", Description: doc, Schema: &huma.Schema{Type: huma.TypeString}})
 	}
-	header(state.IfMatchField, ifDoc)
-	if adds(op) {
-		header(state.IfNoneMatchField, ifNoneDoc)
+	addHeader(state.IfMatchField, ifMatchDoc)
+	if isUpsert(op) {
+		addHeader(state.IfNoneMatchField, ifNoneMatchDoc)
 	}
 }
 
 // adds says whether an operation adds its object if that is not there.
-func adds(op *huma.Operation) bool {
+func isUpsert(op *huma.Operation) bool {
 	return op.Method == http.MethodPut || op.OperationID == "patch-pool"
 }
 
 // condition reads the conditions of a request. If-None-Match of a GET is ignored here:
 // nothing here may be cached, so the whole reply is always right.
-func condition(r *http.Request, to route) (c state.Condition, p *Error) {
-	given, none := r.Header.Values(state.IfMatchField), r.Header.Values(state.IfNoneMatchField)
+func parsePrecondition(r *http.Request, rt route) (c state.Condition, p *Error) {
+	ifMatch, ifNoneMatch := r.Header.Values(state.IfMatchField), r.Header.Values(state.IfNoneMatchField)
 	if !IsWrite(r.Method) {
-		none = nil
+		ifNoneMatch = nil
 	}
-	if len(given)+len(none) == 0 {
+	if len(ifMatch)+len(ifNoneMatch) == 0 {
 		return c, nil
 	}
-	if !to.ifMatch {
+	if !rt.conditional {
 		field := state.IfMatchField
-		if len(given) == 0 {
+		if len(ifMatch) == 0 {
 			field = state.IfNoneMatchField
 		}
 		return c, NotImplemented(field, "this request takes no condition; send it without")
 	}
-	if len(none) > 0 {
-		if c.Absent = strings.Join(none, ",") == "*"; !c.Absent {
+	if len(ifNoneMatch) > 0 {
+		if c.Absent = strings.Join(ifNoneMatch, ",") == "*"; !c.Absent {
 			return c, NotImplemented(state.IfNoneMatchField, "only * is taken here; to change what you have read, send its ETag in If-Match")
 		}
 	}
-	if len(given) == 0 {
+	if len(ifMatch) == 0 {
 		return c, nil
 	}
-	text := strings.Trim(strings.Join(given, ","), " \t")
+	text := strings.Trim(strings.Join(ifMatch, ","), " \t")
 	if c.Exists = text == "*"; c.Exists {
 		return c, nil
 	}
-	c.ETags, p = readTags(text)
+	c.ETags, p = parseETags(text)
 	return c, p
 }
 
 // readTags reads a list of entity tags (RFC 9110 section 8.8.3). One that is weak, or
 // was not made here, becomes 0, which matches nothing (section 13.1.1).
-func readTags(text string) (tags []apply.ETag, p *Error) {
+func parseETags(text string) (tags []apply.ETag, p *Error) {
 	for rest := text; ; {
 		rest = strings.TrimLeft(rest, " \t,")
 		if rest == "" {

@@ -23,16 +23,16 @@ func (r *Request) FindDomain(text string) (*state.Domain, error) {
 }
 
 // maxMeant is how many domains a refusal names if any of them may be meant.
-const maxMeant = 20
+const maxAmbiguousDomains = 20
 
 // FindDomain finds a domain by its ID, by its name, or by what its customer typed when it was added. Domains of others do not
 // exist for a tenant.
 //
 // Each tenant's closest domain counts. If several tenants have one, only an ID says which is meant: otherwise a stranger who
 // claims a customer's name would take the customer's place.
-func FindDomain(m state.State, who Identity, text string) (*state.Domain, error) {
+func FindDomain(st state.State, caller Identity, text string) (*state.Domain, error) {
 	if id, err := state.ParseID(text); err == nil || !strings.Contains(text, ".") {
-		if d, ok := m.Domain(id); ok && who.CanAccessTenant(d.Tenant) {
+		if d, ok := st.Domain(id); ok && caller.CanAccessTenant(d.Tenant) {
 			return d, nil
 		}
 		return nil, NotFound("domain", "there is no domain with the ID %q", Truncate(text))
@@ -44,8 +44,8 @@ func FindDomain(m state.State, who Identity, text string) (*state.Domain, error)
 	var found []*state.Domain
 	for _, name := range CandidateNames(n) {
 		closer := found
-		for _, d := range m.DomainsNamed(name) {
-			if who.CanAccessTenant(d.Tenant) && !slices.ContainsFunc(closer, func(c *state.Domain) bool { return c.Tenant == d.Tenant && c.State != state.DomainDeleting }) {
+		for _, d := range st.DomainsNamed(name) {
+			if caller.CanAccessTenant(d.Tenant) && !slices.ContainsFunc(closer, func(c *state.Domain) bool { return c.Tenant == d.Tenant && c.State != state.DomainDeleting }) {
 				found = append(found, d)
 			}
 		}
@@ -57,7 +57,7 @@ func FindDomain(m state.State, who Identity, text string) (*state.Domain, error)
 		return found[0], nil
 	}
 	var ids, choices []string
-	for _, d := range found[:min(len(found), maxMeant)] {
+	for _, d := range found[:min(len(found), maxAmbiguousDomains)] {
 		ids = append(ids, d.ID.String())
 		choices = append(choices, fmt.Sprintf("%s (%s of the tenant %s, %s)", d.ID, d.Name.Host(), d.Tenant, d.State))
 	}
@@ -69,13 +69,13 @@ func FindDomain(m state.State, who Identity, text string) (*state.Domain, error)
 // NamesFor lists the names that a customer's domain can have if the customer typed a name, the closest first. Whoever looks
 // for the domain may type the same.
 func CandidateNames(n zone.Name) []zone.Name {
-	all := []zone.Name{n}
+	names := []zone.Name{n}
 	if RegisteredDomain(n) != n && n.FirstLabel() == "www" {
 		n = n.Parent()
-		all = append(all, n)
+		names = append(names, n)
 	}
-	if below, r := new(platform.PoolSpec).SetupNameFor(n, RegisteredDomain(n), zone.ModeDelegated); r == nil && below != n {
-		all = append(all, below)
+	if delegated, r := new(platform.PoolSpec).SetupNameFor(n, RegisteredDomain(n), zone.ModeDelegated); r == nil && delegated != n {
+		names = append(names, delegated)
 	}
-	return all
+	return names
 }

@@ -17,11 +17,11 @@ import (
 )
 
 // maxIdempotencyKey is the longest Idempotency-Key.
-const maxIdempotencyKey = 255
+const maxIdempotencyKeyLen = 255
 
 // headReplayed marks a reply that says what an earlier request with the same
 // Idempotency-Key did.
-const headReplayed = "Idempotent-Replayed"
+const replayedHeader = "Idempotent-Replayed"
 
 // idempotencyDoc documents the header with every write.
 const idempotencyDoc = "Makes retries safe. For an hour, the same request with the same key changes nothing more and gets " +
@@ -33,7 +33,7 @@ func IsWrite(method string) bool { return method != http.MethodGet && method != 
 // withoutIdempotency are writes that do not go through the log one by one. Membership
 // names its nodes, an import its domains, a mail server its keys: repeating them changes nothing anyway. A report is only read, and a
 // signature only made.
-func withoutIdempotency(pattern string) bool {
+func rejectsIdempotencyKey(pattern string) bool {
 	_, path, _ := strings.Cut(pattern, " ")
 	return strings.HasPrefix(path, "/v1/cluster/") && path != "/v1/cluster/settings" || strings.HasSuffix(path, "/in-use") || path == "/v1/reports" || path == "/v1/signatures"
 }
@@ -41,25 +41,25 @@ func withoutIdempotency(pattern string) bool {
 // readKey reads the Idempotency-Key of a write, and with it the body, and looks
 // whether the request was made before. Whether it happens is decided by the
 // machine in any case: this only spares keys and refusals of what was done.
-func (req *Request) readKey(w http.ResponseWriter, r *http.Request, pattern string, to route) *Error {
-	given := r.Header.Values(state.IdempotencyField)
-	if len(given) == 0 || !IsWrite(r.Method) {
+func (req *Request) readIdempotencyKey(w http.ResponseWriter, r *http.Request, pattern string, rt route) *Error {
+	values := r.Header.Values(state.IdempotencyField)
+	if len(values) == 0 || !IsWrite(r.Method) {
 		return nil
 	}
-	key := given[0]
-	if len(given) > 1 || len(key) == 0 || len(key) > maxIdempotencyKey || strings.Trim(key, printableASCII) != "" {
-		return Invalid(state.IdempotencyField, "want one key of 1 to %d printable ASCII characters, such as a UUID", maxIdempotencyKey)
+	key := values[0]
+	if len(values) > 1 || len(key) == 0 || len(key) > maxIdempotencyKeyLen || strings.Trim(key, printableASCII) != "" {
+		return Invalid(state.IdempotencyField, "want one key of 1 to %d printable ASCII characters, such as a UUID", maxIdempotencyKeyLen)
 	}
-	if withoutIdempotency(pattern) {
+	if rejectsIdempotencyKey(pattern) {
 		return NotImplemented(state.IdempotencyField, "this call takes no Idempotency-Key: it may be repeated as it is; send it without")
 	}
-	if to.bulk {
+	if rt.bulk {
 		return nil // an import finds what it added before by tenant, name and mode
 	}
-	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, to.limit))
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, rt.maxBodySize))
 	if err != nil {
-		if _, large := errors.AsType[*http.MaxBytesError](err); large {
-			return Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "", "the body has more than %d bytes", to.limit).WithHeader("Connection", "close")
+		if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
+			return Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "", "the body has more than %d bytes", rt.maxBodySize).WithHeader("Connection", "close")
 		}
 		return Errorf(http.StatusBadRequest, api.CodeMalformed, "", "the body could not be read")
 	}
@@ -67,12 +67,12 @@ func (req *Request) readKey(w http.ResponseWriter, r *http.Request, pattern stri
 	query := r.URL.Query()
 	query.Del("wait") // which does not change what is done
 	req.Idempotency = state.NewIdempotency(req.Caller.ID, key, []byte(r.Method), []byte(r.URL.EscapedPath()), []byte(query.Encode()), body)
-	first, ok := req.State.PreviousResult(req.Idempotency)
+	previous, ok := req.State.PreviousResult(req.Idempotency)
 	switch {
-	case ok && first.Rejection != nil:
-		return FromRejection(first.Rejection)
+	case ok && previous.Rejection != nil:
+		return FromRejection(previous.Rejection)
 	case ok:
-		req.Previous = &first
+		req.Previous = &previous
 	}
 	return nil
 }
@@ -94,29 +94,29 @@ func (req *Request) NewID() string {
 // Again is what the same request did before; false where it is the first. Calls
 // whose checks would not pass a second time ask it.
 func (wr *Writer) PreviousResult(ctx context.Context, w WaitParam) (state.Result, bool, error) {
-	first := FromContext(ctx).Previous
-	if first == nil {
+	previous := FromContext(ctx).Previous
+	if previous == nil {
 		return state.Result{}, false, nil
 	}
-	return *first, true, wr.MarkReplayed(ctx, w, *first)
+	return *previous, true, wr.MarkReplayed(ctx, w, *previous)
 }
 
 // MarkRepeated marks the reply to a request that was done before, and waits where the caller asked for it.
-func (wr *Writer) MarkReplayed(ctx context.Context, w WaitParam, first state.Result) error {
+func (wr *Writer) MarkReplayed(ctx context.Context, w WaitParam, previous state.Result) error {
 	req := FromContext(ctx)
-	req.repeated(first)
+	req.setReplayedHeader(previous)
 	var questions []zone.Question
 	if w.Wait != "" {
-		questions = state.ChangedDomainQuestions(state.Empty(), req.State, first.ID)
+		questions = state.ChangedDomainQuestions(state.Empty(), req.State, previous.ID)
 	}
-	return wr.WaitIfRequested(ctx, w, first.OriginalIndex, questions...)
+	return wr.WaitIfRequested(ctx, w, previous.OriginalIndex, questions...)
 }
 
 // AgainEach is again for a request of several commands: where only some were
 // done it goes on, and the machine does the others.
-func (wr *Writer) AlreadyApplied(ctx context.Context, w WaitParam, commands int) (bool, error) {
+func (wr *Writer) AlreadyApplied(ctx context.Context, w WaitParam, numCommands int) (bool, error) {
 	req := FromContext(ctx)
-	for i := range commands {
+	for i := range numCommands {
 		if r, known := req.State.PreviousResult(req.Idempotency.ForCommand(i)); !known || r.Rejection != nil {
 			return false, nil
 		}
@@ -126,8 +126,8 @@ func (wr *Writer) AlreadyApplied(ctx context.Context, w WaitParam, commands int)
 }
 
 // repeated marks the reply to a request that was done before.
-func (r *Request) repeated(result state.Result) {
+func (r *Request) setReplayedHeader(result state.Result) {
 	if result.OriginalIndex != 0 {
-		r.writer.Header().Set(headReplayed, "true")
+		r.writer.Header().Set(replayedHeader, "true")
 	}
 }

@@ -38,32 +38,32 @@ const (
 const AccessTenantOrApp = AccessOwnTenant | AccessApp
 
 // Allows says whether somebody may enter a route.
-func (need Access) Allows(who Identity) bool {
+func (a Access) Allows(caller Identity) bool {
 	switch {
-	case need&AccessPublic != 0:
+	case a&AccessPublic != 0:
 		return true
-	case need&AccessSetupLink != 0, who.SetupLink != nil: // also an admin's token says of no domain which one is meant
-		return need&AccessSetupLink != 0 && who.SetupLink != nil
-	case who.IsAdmin():
+	case a&AccessSetupLink != 0, caller.SetupLink != nil: // also an admin's token says of no domain which one is meant
+		return a&AccessSetupLink != 0 && caller.SetupLink != nil
+	case caller.IsAdmin():
 		return true
-	case who.Tenant != "":
-		return need&AccessOwnTenant != 0
-	case who.Scope == accounts.ScopeApp:
-		return need&AccessApp != 0
-	case who.Scope == accounts.ScopeRead:
-		return need&AccessRead != 0
-	case who.Scope == accounts.ScopeSupport:
-		return need&(AccessRead|AccessSupport) != 0
-	case who.Scope == accounts.ScopeSigner:
-		return need&AccessSigner != 0
-	case who.Scope == accounts.ScopeBackup:
-		return need&AccessBackup != 0
-	case who.Scope == accounts.ScopeEdge:
-		return need&AccessEdge != 0
-	case who.Scope == accounts.ScopeMetrics:
-		return need&AccessMetrics != 0
-	case who.Scope == accounts.ScopeVendor:
-		return need&AccessVendor != 0
+	case caller.Tenant != "":
+		return a&AccessOwnTenant != 0
+	case caller.Scope == accounts.ScopeApp:
+		return a&AccessApp != 0
+	case caller.Scope == accounts.ScopeRead:
+		return a&AccessRead != 0
+	case caller.Scope == accounts.ScopeSupport:
+		return a&(AccessRead|AccessSupport) != 0
+	case caller.Scope == accounts.ScopeSigner:
+		return a&AccessSigner != 0
+	case caller.Scope == accounts.ScopeBackup:
+		return a&AccessBackup != 0
+	case caller.Scope == accounts.ScopeEdge:
+		return a&AccessEdge != 0
+	case caller.Scope == accounts.ScopeMetrics:
+		return a&AccessMetrics != 0
+	case caller.Scope == accounts.ScopeVendor:
+		return a&AccessVendor != 0
 	}
 	return false
 }
@@ -124,56 +124,56 @@ func (i Identity) RedactNodes(names []string) []string {
 const TenantScopePrefix = "tenant:"
 
 // maxSecret is longer than any token we make; longer ones are not hashed.
-const maxSecret = 256
+const maxTokenLen = 256
 
 // Identify says who makes a request with a token, or refuses it with a 401. The hash of
 // 256 random bits can be looked up: how long that takes says nothing about the
 // bits. An expired token, one used from elsewhere and an unknown one look alike.
 // A node that has no state yet cannot tell, and says that instead.
-func Authenticate(m state.State, r *http.Request, at time.Time) (Identity, *Error) {
+func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Error) {
 	address := ClientAddress(r)
 	source := address.String()
 	if IsLocal(r) {
 		source = LocalActorID
 	}
 	hash := sha256.Sum256([]byte(BearerToken(r)))
-	access, ok := m.Accounts().TokenByHash(hash)
+	token, ok := st.Accounts().TokenByHash(hash)
 	if !ok {
-		access = &accounts.AccessToken{} // compared all the same
+		token = &accounts.AccessToken{} // compared all the same
 	}
-	same := subtle.ConstantTimeCompare(access.Hash[:], hash[:]) == 1
+	hashMatches := subtle.ConstantTimeCompare(token.Hash[:], hash[:]) == 1
 	if IsLocal(r) && BearerToken(r) == "" {
 		return Identity{ID: LocalActorID, Scope: accounts.ScopeAdmin, ActsFor: state.AnySender(), Source: LocalActorID, Signer: keyusage.Signer{Token: LocalActorID}}, nil
 	}
-	if !m.Bootstrapped() {
+	if !st.Bootstrapped() {
 		return Identity{}, Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
 			"this node has no state yet, so it knows no token: it waits until a majority of the founding nodes is up, or until it is added (authd node add); /ready says what it waits for").
 			WithHeader("Retry-After", "1")
 	}
 	if BearerToken(r) == "" {
-		return Identity{}, refusedEntry("this request has no token: send the header Authorization: Bearer authd_…, or for /v1/setup the secret of a set-up link")
+		return Identity{}, unauthorizedError("this request has no token: send the header Authorization: Bearer authd_…, or for /v1/setup the secret of a set-up link")
 	}
-	if !usable(access, source, at) || !same || !ok {
+	if !isTokenUsable(token, source, now) || !hashMatches || !ok {
 		return Identity{}, Unauthorized()
 	}
-	who := Identity{ID: access.ID, Scope: access.Scope, Source: source, Token: access, ActsFor: state.TokenSender(access)}
-	if id, of := strings.CutPrefix(string(access.Scope), TenantScopePrefix); of {
-		who.Tenant, who.Bucket = id, TenantBucket(m, id)
+	caller := Identity{ID: token.ID, Scope: token.Scope, Source: source, Token: token, ActsFor: state.TokenSender(token)}
+	if id, isTenant := strings.CutPrefix(string(token.Scope), TenantScopePrefix); isTenant {
+		caller.Tenant, caller.Bucket = id, TenantBucket(st, id)
 	}
-	from := keyusage.SignerFromAddr(access.ID, address)
-	from.Tenant = who.Tenant
-	var bad *Error
-	if who.Signer, bad = signerOf(r, from); bad != nil {
-		return Identity{}, bad
+	signer := keyusage.SignerFromAddr(token.ID, address)
+	signer.Tenant = caller.Tenant
+	var p *Error
+	if caller.Signer, p = identifySigner(r, signer); p != nil {
+		return Identity{}, p
 	}
-	return who, nil
+	return caller, nil
 }
 
 // Renew has a request go by the newest data, if its token is still valid. The request may have begun long ago, because its sender can hold back the
 // body.
-func (r *Request) Reauthenticate(m state.State, at time.Time) error {
-	r.State = m
-	if access, ok := m.Accounts().TokenByHash(r.Caller.Token.Hash); !ok || !usable(access, r.Caller.Source, at) {
+func (r *Request) Reauthenticate(st state.State, now time.Time) error {
+	r.State = st
+	if token, ok := st.Accounts().TokenByHash(r.Caller.Token.Hash); !ok || !isTokenUsable(token, r.Caller.Source, now) {
 		return Unauthorized()
 	}
 	return nil
@@ -181,10 +181,10 @@ func (r *Request) Reauthenticate(m state.State, at time.Time) error {
 
 // Unauthorized is the one reply to all tokens and links that are not valid.
 func Unauthorized() *Error {
-	return refusedEntry("this token or set-up link is not valid: it is unknown, expired or revoked, or may not be used from your address. Ask the operator for a new one")
+	return unauthorizedError("this token or set-up link is not valid: it is unknown, expired or revoked, or may not be used from your address. Ask the operator for a new one")
 }
 
-func refusedEntry(detail string) *Error {
+func unauthorizedError(detail string) *Error {
 	return Errorf(http.StatusUnauthorized, api.CodeUnauthorized, "Authorization", "%s", detail).WithHeader("WWW-Authenticate", `Bearer realm="authd"`)
 }
 
@@ -192,27 +192,27 @@ func refusedEntry(detail string) *Error {
 // send it, X-Vault-Token; empty where there is none or it cannot be one.
 func BearerToken(r *http.Request) string {
 	text := r.Header.Get("X-Vault-Token")
-	if given := r.Header.Get("Authorization"); given != "" {
-		scheme, rest, _ := strings.Cut(given, " ")
+	if auth := r.Header.Get("Authorization"); auth != "" {
+		scheme, rest, _ := strings.Cut(auth, " ")
 		if !strings.EqualFold(scheme, "Bearer") {
 			return ""
 		}
 		text = strings.TrimSpace(rest)
 	}
-	if len(text) > maxSecret {
+	if len(text) > maxTokenLen {
 		return ""
 	}
 	return text
 }
 
 // usable says whether a token is valid at a time and from an address. The node's local socket has none, and is as good as any.
-func usable(t *accounts.AccessToken, source string, at time.Time) bool {
-	if t.ExpiresAt != 0 && at.Unix() >= t.ExpiresAt {
+func isTokenUsable(t *accounts.AccessToken, source string, now time.Time) bool {
+	if t.ExpiresAt != 0 && now.Unix() >= t.ExpiresAt {
 		return false
 	}
-	from, _ := netip.ParseAddr(source)
+	addr, _ := netip.ParseAddr(source)
 	for _, subnet := range t.Subnets {
-		if subnet.Contains(from) {
+		if subnet.Contains(addr) {
 			return true
 		}
 	}
@@ -236,28 +236,28 @@ func IsLocal(r *http.Request) bool {
 }
 
 // signerOf is the mail server that makes a request: by its name if it says one, otherwise by its address.
-func signerOf(r *http.Request, address keyusage.Signer) (keyusage.Signer, *Error) {
+func identifySigner(r *http.Request, byAddress keyusage.Signer) (keyusage.Signer, *Error) {
 	names := r.Header.Values(api.SignerHeader)
 	if len(names) == 0 {
-		return address, nil
+		return byAddress, nil
 	}
 	name := names[0]
 	if name == "" || len(names) > 1 {
-		return address, Errorf(http.StatusBadRequest, api.CodeMalformed, api.SignerHeader,
+		return byAddress, Errorf(http.StatusBadRequest, api.CodeMalformed, api.SignerHeader,
 			"the header is empty or repeated: send one name, such as mx-1, or omit the header")
 	}
-	return keyusage.Signer{Token: address.Token, Name: name, Tenant: address.Tenant}, CheckSignerName(api.SignerHeader, name)
+	return keyusage.Signer{Token: byAddress.Token, Name: name, Tenant: byAddress.Tenant}, CheckSignerName(api.SignerHeader, name)
 }
 
 // maxSignerName bounds what a mail server calls itself.
-const maxSignerName = 64
+const maxSignerNameLen = 64
 
 // CheckSignerName refuses what cannot be the name of a mail server.
 func CheckSignerName(field, name string) *Error {
-	if name != "" && len(name) <= maxSignerName && strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_") == "" {
+	if name != "" && len(name) <= maxSignerNameLen && strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_") == "" {
 		return nil
 	}
-	return Invalid(field, "%q cannot be the name of a mail server: want 1 to %d letters, digits, dots, hyphens and underscores", Truncate(name), maxSignerName)
+	return Invalid(field, "%q cannot be the name of a mail server: want 1 to %d letters, digits, dots, hyphens and underscores", Truncate(name), maxSignerNameLen)
 }
 
 // ViewSigner shows a mail server. A tenant doesn't see where the platform's own are.

@@ -20,136 +20,136 @@ import (
 const (
 	// savedSeconds is for how long a tenant that changes nothing saves its changes up:
 	// three hours, enough to move in with all the domains that it may have.
-	savedSeconds = 3 * 3600
+	sustainedCapacitySeconds = 3 * 3600
 	// quickChanges is how many changes a tenant makes in a second at most, so that others'
 	// writes find the leader idle; a large tenant makes quickShare of its hour.
-	quickChanges = 20
-	quickShare   = 0.001
+	minPeakRate      = 20
+	peakRateFraction = 0.001
 	// quickSeconds is how many seconds' changes may come at once.
-	quickSeconds = 5
+	peakCapacitySeconds = 5
 	// emergencySeconds is the part of them that is kept for keys that must go: whoever stole a
 	// token could otherwise keep the tenant from revoking them.
-	emergencySeconds = savedSeconds / 10
+	emergencyReserveSeconds = sustainedCapacitySeconds / 10
 	// changeSize is how large the body of one change is, and querySize its query, whose
 	// reason the window keeps; a request with more counts for several changes.
-	changeSize = 4 << 10
-	querySize  = 256
+	bodyBytesPerChange  = 4 << 10
+	queryBytesPerChange = 256
 	// fewLimiters is how many tenants are remembered before those are forgotten who have
 	// saved all they can.
-	fewLimiters = 1024
+	minPruneThreshold = 1024
 )
 
 // Limits are those of the tenants that made changes of late.
 type RateLimiter struct {
-	mu     sync.Mutex // guards what follows
-	by     map[string]*limiter
-	tidyAt int // how many there are when some are forgotten
+	mu             sync.Mutex // guards what follows
+	buckets        map[string]*tokenBucket
+	pruneThreshold int // how many there are when some are forgotten
 }
 
 // limiter is for how long a tenant has saved its changes up, in seconds. A change takes
 // as much as it took to earn, so another bound of the tenant counts from the next one on.
-type limiter struct {
-	at           time.Time
-	quick, saved float64
+type tokenBucket struct {
+	updatedAt       time.Time
+	peak, sustained float64
 }
 
 // NewLimits has none yet.
 func NewRateLimiter() *RateLimiter {
-	return &RateLimiter{by: map[string]*limiter{}, tidyAt: fewLimiters}
+	return &RateLimiter{buckets: map[string]*tokenBucket{}, pruneThreshold: minPruneThreshold}
 }
 
 // Spend takes changes from what a tenant has saved up, or says how long there will be none.
-func (a *RateLimiter) Spend(tenant string, hourly int, cost float64, emergency bool, at time.Time) (wait time.Duration) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	own, ok := a.by[tenant]
+func (l *RateLimiter) Spend(key string, hourlyLimit int, cost float64, emergency bool, now time.Time) (wait time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b, ok := l.buckets[key]
 	if !ok {
-		a.tidy(at)
-		own = &limiter{at: at, quick: quickSeconds, saved: savedSeconds}
-		a.by[tenant] = own
+		l.prune(now)
+		b = &tokenBucket{updatedAt: now, peak: peakCapacitySeconds, sustained: sustainedCapacitySeconds}
+		l.buckets[key] = b
 	}
-	passed := max(0, at.Sub(own.at).Seconds()) // a clock may have been set back
-	own.at, own.quick, own.saved = at, min(quickSeconds, own.quick+passed), min(savedSeconds, own.saved+passed)
+	elapsed := max(0, now.Sub(b.updatedAt).Seconds()) // a clock may have been set back
+	b.updatedAt, b.peak, b.sustained = now, min(peakCapacitySeconds, b.peak+elapsed), min(sustainedCapacitySeconds, b.sustained+elapsed)
 
-	quickly, slowly := earned(hourly)
-	least := slowly
+	peakCost, sustainedCost := secondsPerChange(hourlyLimit)
+	required := sustainedCost
 	if !emergency {
-		least += emergencySeconds
+		required += emergencyReserveSeconds
 	}
-	if short := max(quickly-own.quick, least-own.saved); short > 0 {
-		return time.Duration(math.Ceil(short)) * time.Second
+	if deficit := max(peakCost-b.peak, required-b.sustained); deficit > 0 {
+		return time.Duration(math.Ceil(deficit)) * time.Second
 	}
-	own.quick, own.saved = own.quick-cost*quickly, own.saved-cost*slowly // below 0 for a large one
+	b.peak, b.sustained = b.peak-cost*peakCost, b.sustained-cost*sustainedCost // below 0 for a large one
 	return 0
 }
 
 // No tenant has an ID with spaces.
 const (
-	shareOfAll = "share of "
-	firstOf    = "first of "
+	sharedKeyPrefix  = "share of "
+	starterKeyPrefix = "first of "
 	// firstChanges is how many changes an hour a new tenant makes without the others: enough to bring a few domains.
-	firstChanges = 10
+	starterChangesPerHour = 10
 )
 
 // Pay takes something of a kind from what a tenant may cause, or says how long there will be none. each is how much of it
 // there is for each change that the tenant may make.
 //
 // Anybody may have hundreds of accounts. So new tenants with the same share make no more changes together than one, besides a few for each.
-func (a *RateLimiter) SpendTenant(kind string, each int, of *accounts.Tenant, cost float64, emergency bool, at time.Time) (wait time.Duration) {
-	wait = a.Spend(kind+of.ID, each*of.ChangeLimit(), cost, emergency, at)
-	if wait > 0 || !of.IsNew() || a.Spend(kind+firstOf+of.ID, each*firstChanges, cost, emergency, at) == 0 {
+func (l *RateLimiter) SpendTenant(kind string, unitsPerChange int, t *accounts.Tenant, cost float64, emergency bool, now time.Time) (wait time.Duration) {
+	wait = l.Spend(kind+t.ID, unitsPerChange*t.ChangeLimit(), cost, emergency, now)
+	if wait > 0 || !t.IsNew() || l.Spend(kind+starterKeyPrefix+t.ID, unitsPerChange*starterChangesPerHour, cost, emergency, now) == 0 {
 		return wait
 	}
-	return a.Spend(kind+shareOfAll+of.QuotaBucket(), each*shareLimit(of), cost, emergency, at)
+	return l.Spend(kind+sharedKeyPrefix+t.QuotaBucket(), unitsPerChange*sharedHourlyLimit(t), cost, emergency, now)
 }
 
 // shareLimit is how many changes an hour all new tenants with the same share make together. Those who never proved a domain are many.
-func shareLimit(of *accounts.Tenant) int {
-	if of.QuotaBucket() == "" {
+func sharedHourlyLimit(t *accounts.Tenant) int {
+	if t.QuotaBucket() == "" {
 		return accounts.DefaultTenantChanges
 	}
-	return of.ChangeLimit()
+	return t.ChangeLimit()
 }
 
 // Owe takes more for what was let in, and turned out to be larger.
-func (a *RateLimiter) ChargeTenant(kind string, each int, of *accounts.Tenant, cost float64) {
-	a.charge(kind+of.ID, each*of.ChangeLimit(), cost)
-	if of.IsNew() {
-		a.charge(kind+shareOfAll+of.QuotaBucket(), each*shareLimit(of), cost)
+func (l *RateLimiter) ChargeTenant(kind string, unitsPerChange int, t *accounts.Tenant, cost float64) {
+	l.charge(kind+t.ID, unitsPerChange*t.ChangeLimit(), cost)
+	if t.IsNew() {
+		l.charge(kind+sharedKeyPrefix+t.QuotaBucket(), unitsPerChange*sharedHourlyLimit(t), cost)
 	}
 }
 
 // charge takes more for a change that was let in, and turned out to be larger.
-func (a *RateLimiter) charge(tenant string, hourly int, cost float64) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if own, ok := a.by[tenant]; ok {
-		quickly, slowly := earned(hourly)
-		own.quick, own.saved = own.quick-cost*quickly, own.saved-cost*slowly
+func (l *RateLimiter) charge(key string, hourlyLimit int, cost float64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if b, ok := l.buckets[key]; ok {
+		peakCost, sustainedCost := secondsPerChange(hourlyLimit)
+		b.peak, b.sustained = b.peak-cost*peakCost, b.sustained-cost*sustainedCost
 	}
 }
 
 // earned is in how many seconds a tenant earns a change, of those at once and of all.
-func earned(hourly int) (quickly, slowly float64) {
-	return 1 / max(quickChanges, quickShare*float64(hourly)), 3600 / float64(hourly)
+func secondsPerChange(hourlyLimit int) (peakCost, sustainedCost float64) {
+	return 1 / max(minPeakRate, peakRateFraction*float64(hourlyLimit)), 3600 / float64(hourlyLimit)
 }
 
 // Remembered is how many have a limit now.
-func (a *RateLimiter) Len() int {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return len(a.by)
+func (l *RateLimiter) Len() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.buckets)
 }
 
 // tidy forgets who made no change for so long that all is saved up again.
-func (a *RateLimiter) tidy(at time.Time) {
-	if len(a.by) < a.tidyAt {
+func (l *RateLimiter) prune(now time.Time) {
+	if len(l.buckets) < l.pruneThreshold {
 		return
 	}
-	for tenant, own := range a.by {
-		if at.Sub(own.at) > savedSeconds*time.Second {
-			delete(a.by, tenant)
+	for key, b := range l.buckets {
+		if now.Sub(b.updatedAt) > sustainedCapacitySeconds*time.Second {
+			delete(l.buckets, key)
 		}
 	}
-	a.tidyAt = max(fewLimiters, 2*len(a.by))
+	l.pruneThreshold = max(minPruneThreshold, 2*len(l.buckets))
 }

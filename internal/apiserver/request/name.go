@@ -79,53 +79,53 @@ func RelativeName(n, apex zone.Name) string {
 
 // Addresses reads several IP addresses.
 func ParseAddresses(field string, texts []string) ([]netip.Addr, error) {
-	var all []netip.Addr
+	var addrs []netip.Addr
 	for i, text := range texts {
 		a, err := netip.ParseAddr(text)
 		if err != nil || a.Zone() != "" || a.Is4In6() {
 			return nil, Invalid(IndexedField(field, i), "%q is not an IP address", Truncate(text))
 		}
-		all = append(all, a)
+		addrs = append(addrs, a)
 	}
-	return all, nil
+	return addrs, nil
 }
 
 // Registrable is what this binary's public suffix list knows of a name. It
 // travels in the command, because nodes of two releases have two lists.
-func LookupRegistrableDomain(n zone.Name) (of zone.Name, suffix bool) {
+func LookupRegistrableDomain(n zone.Name) (registrable zone.Name, isSuffix bool) {
 	text := n.Host()
-	if list, _ := publicsuffix.PublicSuffix(text); list == text {
+	if publicSuffix, _ := publicsuffix.PublicSuffix(text); publicSuffix == text {
 		return n, true
 	}
-	plain, err := publicsuffix.EffectiveTLDPlusOne(text)
+	etldPlusOne, err := publicsuffix.EffectiveTLDPlusOne(text)
 	if err != nil {
 		return n, true
 	}
-	of, err = zone.ParseName(plain)
+	registrable, err = zone.ParseName(etldPlusOne)
 	if err != nil {
 		return n, true
 	}
-	return of, false
+	return registrable, false
 }
 
 // Registered is the registrable domain that a name is in; empty: the name is a public suffix.
 func RegisteredDomain(n zone.Name) zone.Name {
-	of, suffix := LookupRegistrableDomain(n)
-	if suffix {
+	registrable, isSuffix := LookupRegistrableDomain(n)
+	if isSuffix {
 		return ""
 	}
-	return of
+	return registrable
 }
 
 // Paid is the domain that a name is in and for which somebody pays a registry. Below the suffixes of private companies,
 // such as free DNS hosts, it is theirs.
 func RegistryDomain(n zone.Name) zone.Name {
-	for above := n.Parent(); above != zone.Root; above = above.Parent() {
-		list, registry := publicsuffix.PublicSuffix(above.Host())
-		if list == above.Host() && (registry || above.NumLabels() == 1) {
+	for parent := n.Parent(); parent != zone.Root; parent = parent.Parent() {
+		publicSuffix, icann := publicsuffix.PublicSuffix(parent.Host())
+		if publicSuffix == parent.Host() && (icann || parent.NumLabels() == 1) {
 			break
 		}
-		n = above
+		n = parent
 	}
 	return n
 }
@@ -141,13 +141,13 @@ func IsOrigin(text string) bool {
 }
 
 // Language finds the name of a language as the pages have it. Empty: nobody chose one.
-func ParseLanguage(all *i18n.Catalog, tag string) (string, error) {
+func ParseLanguage(catalog *i18n.Catalog, tag string) (string, error) {
 	if tag == "" {
 		return "", nil
 	}
-	l := all.Find(tag)
+	l := catalog.Find(tag)
 	if l == nil {
-		return "", Invalid("language", "there are no pages in the language %q, only in %s", Truncate(tag), strings.Join(all.Tags(), ", "))
+		return "", Invalid("language", "there are no pages in the language %q, only in %s", Truncate(tag), strings.Join(catalog.Tags(), ", "))
 	}
 	return l.Tag, nil
 }

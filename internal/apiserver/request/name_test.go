@@ -6,7 +6,7 @@ import (
 	"authd/zone"
 )
 
-func TestWhatSomebodyPaysARegistryFor(t *testing.T) {
+func TestRegistryDomain(t *testing.T) {
 	for name, want := range map[string]string{
 		"customer.example":         "customer.example",
 		"mail.send.customer.co.uk": "customer.co.uk",

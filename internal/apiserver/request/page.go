@@ -29,8 +29,8 @@ func (p PageParams) After() (string, error) {
 	if p.Cursor == "" {
 		return "", nil
 	}
-	plain, err := base64.RawURLEncoding.DecodeString(p.Cursor)
-	id, ok := strings.CutPrefix(string(plain), cursorPrefix)
+	decoded, err := base64.RawURLEncoding.DecodeString(p.Cursor)
+	id, ok := strings.CutPrefix(string(decoded), cursorPrefix)
 	if err != nil || !ok {
 		return "", Invalid("cursor", "cursor %q is unknown: use the value of next from the last reply, or leave it out", Truncate(p.Cursor))
 	}
@@ -39,22 +39,22 @@ func (p PageParams) After() (string, error) {
 
 // Paged takes one page of a walk. key gives each object's place: the walk is in
 // order of keys.
-func Paginate[S, T any](p PageParams, walk iter.Seq[*S], key func(*S) string, view func(*S) T) (items []T, next string, err error) {
+func Paginate[S, T any](p PageParams, seq iter.Seq[*S], key func(*S) string, view func(*S) T) (items []T, next string, err error) {
 	after, err := p.After()
 	if err != nil {
 		return nil, "", err
 	}
 	items = []T{}
 	last := ""
-	for s := range walk {
-		place := key(s)
-		if p.Cursor != "" && place <= after {
+	for s := range seq {
+		k := key(s)
+		if p.Cursor != "" && k <= after {
 			continue
 		}
 		if len(items) == p.Limit {
 			return items, CursorAfter(last), nil
 		}
-		items, last = append(items, view(s)), place
+		items, last = append(items, view(s)), k
 	}
 	return items, "", nil
 }

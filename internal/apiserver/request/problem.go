@@ -22,24 +22,24 @@ import (
 // Failure is an error that answers a request: a Problem and the headers that go with it.
 type Error struct {
 	api.Problem
-	headers http.Header
-	refusal *apply.Rejection
+	headers   http.Header
+	rejection *apply.Rejection
 }
 
 // Refusal returns the state machine's refusal that caused p, or nil if p has another cause.
-func (p *Error) Rejection() *apply.Rejection { return p.refusal }
+func (e *Error) Rejection() *apply.Rejection { return e.rejection }
 
 // Error is the detail.
-func (p *Error) Error() string { return p.Detail }
+func (e *Error) Error() string { return e.Detail }
 
 // GetStatus implements huma.StatusError.
-func (p *Error) GetStatus() int { return p.Status }
+func (e *Error) GetStatus() int { return e.Status }
 
 // GetHeaders implements huma.HeadersError.
-func (p *Error) GetHeaders() http.Header { return p.headers }
+func (e *Error) GetHeaders() http.Header { return e.headers }
 
 // ContentType implements huma.ContentTypeFilter.
-func (p *Error) ContentType(string) string { return "application/problem+json" }
+func (e *Error) ContentType(string) string { return "application/problem+json" }
 
 // Problem makes a failure. field is what of the request it is about; empty: all of it.
 func Errorf(status int, code, field, format string, args ...any) *Error {
@@ -70,28 +70,28 @@ func Forbidden(field, format string, args ...any) *Error {
 }
 
 // NotYet refuses what this node cannot do.
-func NotImplemented(field, what string) *Error {
-	return Errorf(http.StatusNotImplemented, api.CodeNotImplemented, field, "%s", what)
+func NotImplemented(field, detail string) *Error {
+	return Errorf(http.StatusNotImplemented, api.CodeNotImplemented, field, "%s", detail)
 }
 
 // With adds a header to the reply that carries the problem.
-func (p *Error) WithHeader(name, value string) *Error {
-	if p.headers == nil {
-		p.headers = http.Header{}
+func (e *Error) WithHeader(name, value string) *Error {
+	if e.headers == nil {
+		e.headers = http.Header{}
 	}
-	p.headers.Set(name, value)
-	return p
+	e.headers.Set(name, value)
+	return e
 }
 
 // Write sends the problem outside huma.
-func (p *Error) Write(w http.ResponseWriter) {
-	for name, values := range p.headers {
+func (e *Error) Write(w http.ResponseWriter) {
+	for name, values := range e.headers {
 		w.Header()[name] = values
 	}
-	w.Header().Set("Content-Type", p.ContentType(""))
-	w.WriteHeader(p.Status)
+	w.Header().Set("Content-Type", e.ContentType(""))
+	w.WriteHeader(e.Status)
 	// The client may be gone; there is nobody else to tell.
-	_ = json.NewEncoder(w).Encode(p)
+	_ = json.NewEncoder(w).Encode(e)
 }
 
 // Refused turns a refusal of the machine into a problem.
@@ -112,7 +112,7 @@ func FromRejection(r *apply.Rejection) *Error {
 		k.status, k.code = http.StatusInternalServerError, api.CodeInternal
 	}
 	p := Errorf(k.status, k.code, r.Field, "%s", r.Message)
-	p.refusal = r
+	p.rejection = r
 	p.Conflicts = r.Conflicts
 	if p.ReadyAt = UnixTimeOrNil(r.RetryAt); p.ReadyAt != nil {
 		p.WithHeader("Retry-After", p.ReadyAt.Format(http.TimeFormat))
@@ -154,15 +154,15 @@ func AsError(err error) *Error {
 	if errors.As(err, &r) {
 		return FromRejection(r)
 	}
-	var early *keys.NotReadyError
-	if errors.As(err, &early) {
-		return FromRejection(&apply.Rejection{Kind: apply.KindTooEarly, Field: "keys", RetryAt: early.ReadyAt, Message: early.Error()})
+	var notReady *keys.NotReadyError
+	if errors.As(err, &notReady) {
+		return FromRejection(&apply.Rejection{Kind: apply.KindTooEarly, Field: "keys", RetryAt: notReady.ReadyAt, Message: notReady.Error()})
 	}
 	if errors.Is(err, keyring.ErrWrongKEK) {
 		return Errorf(http.StatusServiceUnavailable, api.CodeNoKeys, "", "this attempt changed nothing: %s", err)
 	}
-	for _, known := range []error{cluster.ErrNoLeader, cluster.ErrNotCommitted, cluster.ErrOutcomeUnknown} {
-		if errors.Is(err, known) {
+	for _, clusterErr := range []error{cluster.ErrNoLeader, cluster.ErrNotCommitted, cluster.ErrOutcomeUnknown} {
+		if errors.Is(err, clusterErr) {
 			return FromProposeError(err)
 		}
 	}
@@ -170,12 +170,12 @@ func AsError(err error) *Error {
 }
 
 // schemas are those of all requests, by their names.
-type schemas struct{ huma.Registry }
+type schemaRegistry struct{ huma.Registry }
 
 // fromHuma is a huma transformer: what huma itself found wrong with a request
 // becomes a Problem. The values that huma echoes are left out, because a body
 // may hold private keys.
-func (s schemas) fromHuma(ctx huma.Context, _ string, v any) (any, error) {
+func (s schemaRegistry) convertHumaError(ctx huma.Context, _ string, v any) (any, error) {
 	m, ok := v.(*huma.ErrorModel)
 	if !ok {
 		return v, nil
@@ -185,8 +185,8 @@ func (s schemas) fromHuma(ctx huma.Context, _ string, v any) (any, error) {
 		http.StatusRequestTimeout: api.CodeMalformed, http.StatusUnsupportedMediaType: api.CodeUnsupportedMediaType,
 		http.StatusUnprocessableEntity: api.CodeInvalid,
 	}
-	code, known := codes[m.Status]
-	if !known {
+	code, hasCode := codes[m.Status]
+	if !hasCode {
 		code = api.CodeInternal
 	}
 	p := Errorf(m.Status, code, "", "%s", m.Detail)
@@ -194,14 +194,14 @@ func (s schemas) fromHuma(ctx huma.Context, _ string, v any) (any, error) {
 		if e == nil {
 			continue
 		}
-		one := fieldError(e)
+		fieldErr := toFieldError(e)
 		switch {
-		case strings.HasSuffix(one.Detail, isMissing):
-			one.Detail += s.choices(ctx.Operation(), one.Field)
-		case e.Message == unexpected:
-			one.Detail += s.siblings(ctx.Operation(), one.Field)
+		case strings.HasSuffix(fieldErr.Detail, missingFieldSuffix):
+			fieldErr.Detail += s.allowedValuesHint(ctx.Operation(), fieldErr.Field)
+		case e.Message == humaUnknownFieldMessage:
+			fieldErr.Detail += s.knownFieldsHint(ctx.Operation(), fieldErr.Field)
 		}
-		p.Errors = append(p.Errors, one)
+		p.Errors = append(p.Errors, fieldErr)
 	}
 	if len(p.Errors) > 0 {
 		p.Field, p.Detail = p.Errors[0].Field, p.Errors[0].Detail
@@ -213,87 +213,87 @@ func (s schemas) fromHuma(ctx huma.Context, _ string, v any) (any, error) {
 }
 
 // isMissing ends what is said of a field that a request lacks.
-const isMissing = " is missing"
+const missingFieldSuffix = " is missing"
 
 // unexpected is what huma says of a field that a request does not have.
-const unexpected = "unexpected property"
+const humaUnknownFieldMessage = "unexpected property"
 
 // choices are the values that a field of a request's body can have; empty: any.
-func (s schemas) choices(op *huma.Operation, field string) string {
-	at := s.at(op, field)
+func (s schemaRegistry) allowedValuesHint(op *huma.Operation, field string) string {
+	schema := s.fieldSchema(op, field)
 	switch {
-	case at.PatternDescription != "":
-		return ": give " + at.PatternDescription
-	case len(at.Enum) == 0:
+	case schema.PatternDescription != "":
+		return ": give " + schema.PatternDescription
+	case len(schema.Enum) == 0:
 		return ""
 	}
-	return ": give one of " + strings.ReplaceAll(strings.Trim(fmt.Sprint(at.Enum), "[]"), " ", ", ")
+	return ": give one of " + strings.ReplaceAll(strings.Trim(fmt.Sprint(schema.Enum), "[]"), " ", ", ")
 }
 
 // siblings are the fields that a request can have in place of an unknown one.
-func (s schemas) siblings(op *huma.Operation, field string) string {
+func (s schemaRegistry) knownFieldsHint(op *huma.Operation, field string) string {
 	parent := ""
 	if i := strings.LastIndexByte(field, '.'); i >= 0 {
 		parent = field[:i]
 	}
-	known := slices.Sorted(maps.Keys(s.at(op, parent).Properties))
-	if len(known) == 0 {
+	names := slices.Sorted(maps.Keys(s.fieldSchema(op, parent).Properties))
+	if len(names) == 0 {
 		return ""
 	}
-	return ": there are " + strings.Join(known, ", ")
+	return ": there are " + strings.Join(names, ", ")
 }
 
 // at is the schema of a field of a request's body; with an empty field, that of the body.
-func (s schemas) at(op *huma.Operation, field string) *huma.Schema {
+func (s schemaRegistry) fieldSchema(op *huma.Operation, field string) *huma.Schema {
 	if op.RequestBody == nil || op.RequestBody.Content["application/json"] == nil {
 		return &huma.Schema{}
 	}
-	at := s.resolve(op.RequestBody.Content["application/json"].Schema)
+	schema := s.resolve(op.RequestBody.Content["application/json"].Schema)
 	if field == "" {
-		return at
+		return schema
 	}
 	for part := range strings.SplitSeq(field, ".") {
-		name, _, list := strings.Cut(part, "[")
-		if at = s.resolve(at.Properties[name]); list {
-			at = s.resolve(at.Items)
+		name, _, isList := strings.Cut(part, "[")
+		if schema = s.resolve(schema.Properties[name]); isList {
+			schema = s.resolve(schema.Items)
 		}
 	}
-	return at
+	return schema
 }
 
 // resolve is the schema itself where there is a reference to it.
-func (s schemas) resolve(at *huma.Schema) *huma.Schema {
+func (s schemaRegistry) resolve(schema *huma.Schema) *huma.Schema {
 	switch {
-	case at == nil:
+	case schema == nil:
 		return &huma.Schema{}
-	case at.Ref != "":
-		return s.SchemaFromRef(at.Ref)
+	case schema.Ref != "":
+		return s.SchemaFromRef(schema.Ref)
 	}
-	return at
+	return schema
 }
 
 // fieldError names a field as the caller wrote it: "body.mx[0].host" is
 // "mx[0].host". A missing or unknown member is named itself, not its parent.
-func fieldError(e *huma.ErrorDetail) api.FieldError {
+func toFieldError(e *huma.ErrorDetail) api.FieldError {
 	field := e.Location
-	for _, place := range []string{"body", "query", "path", "header"} {
-		if field == place {
+	for _, location := range []string{"body", "query", "path", "header"} {
+		if field == location {
 			field = ""
 		}
-		field = strings.TrimPrefix(field, place+".")
+		field = strings.TrimPrefix(field, location+".")
 	}
-	if name, rest, ok := cutField(e.Message); ok {
+	if name, rest, ok := cutFieldError(e.Message); ok {
 		return api.FieldError{Field: name, Detail: strconv.Quote(name) + " " + rest}
 	}
-	const missing = "expected required property "
-	if rest, ok := strings.CutPrefix(e.Message, missing); ok {
+	const missingPrefix = "expected required property "
+	if rest, ok := strings.CutPrefix(e.Message, missingPrefix); ok {
 		member := strings.TrimSuffix(rest, " to be present")
 		if field != "" {
 			member = field + "." + member
 		}
-		return api.FieldError{Field: member, Detail: fmt.Sprintf("%q", Truncate(member)) + isMissing}
+		return api.FieldError{Field: member, Detail: fmt.Sprintf("%q", Truncate(member)) + missingFieldSuffix}
 	}
-	if e.Message == unexpected {
+	if e.Message == humaUnknownFieldMessage {
 		return api.FieldError{Field: field, Detail: fmt.Sprintf("unknown field %q", Truncate(field))}
 	}
 	if field == "" {
@@ -306,14 +306,14 @@ func fieldError(e *huma.ErrorDetail) api.FieldError {
 }
 
 // maxQuoted bounds what is quoted of an input.
-const maxQuoted = 256
+const maxQuotedLen = 256
 
 // Bounded is as much of a text as a message quotes.
 func Truncate(text string) string {
-	if len(text) <= maxQuoted {
+	if len(text) <= maxQuotedLen {
 		return text
 	}
-	return strings.ToValidUTF8(text[:maxQuoted], "") + "…"
+	return strings.ToValidUTF8(text[:maxQuotedLen], "") + "…"
 }
 
 // Internal is the reply after a fault of ours, which is in the log.

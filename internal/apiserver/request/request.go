@@ -20,8 +20,8 @@ type Request struct {
 	Idempotency    state.Idempotency // of a write with an Idempotency-Key
 	Previous       *state.Result     // what the same request did before; nil: it is the first
 	// Condition of a write, for the object that it changes.
-	Precondition state.Condition
-	askFrom      *int // the value of api.AskHeader, or nil
+	Precondition     state.Condition
+	confirmThreshold *int // the value of api.AskHeader, or nil
 	// undoable is set on routes that only an admin may use. An admin replays an undo with full
 	// rights, so it must contain nothing that another scope could have written.
 	undoable bool
@@ -30,8 +30,8 @@ type Request struct {
 	// Undo is that request, where GET doesn't say it. It is ignored unless the route is undoable.
 	Undo *api.UndoRequest
 	// ForHistory is set if only the replicated data count, and nothing else is asked: see undo.go.
-	StateOnly bool
-	wrote     bool // a part of what it asks for is in the log
+	StateOnly    bool
+	hasCommitted bool // a part of what it asks for is in the log
 }
 
 type requestKey struct{}
@@ -39,13 +39,13 @@ type requestKey struct{}
 // From is the request that a context is of.
 func FromContext(ctx context.Context) *Request { return ctx.Value(requestKey{}).(*Request) }
 
-func (r *Request) in(ctx context.Context) context.Context {
+func (r *Request) attachTo(ctx context.Context) context.Context {
 	return context.WithValue(ctx, requestKey{}, r)
 }
 
 // AsNode lets this node do something by itself, as if somebody had asked for it.
-func NewNodeContext(ctx context.Context, m state.State) context.Context {
-	return (&Request{Caller: Identity{ID: LocalActorID, ActsFor: state.AnySender(), Source: LocalActorID}, State: m, writer: NewRecorder()}).in(ctx)
+func NewNodeContext(ctx context.Context, st state.State) context.Context {
+	return (&Request{Caller: Identity{ID: LocalActorID, ActsFor: state.AnySender(), Source: LocalActorID}, State: st, writer: NewRecorder()}).attachTo(ctx)
 }
 
 // SetIndex puts the index of a write on the reply.
@@ -62,12 +62,12 @@ type StatusWriter struct {
 	Status int
 	// shared is set for HTTP/2, whose connection has other requests too: to net/http
 	// "Connection: close" there means that it takes no new ones.
-	shared bool
+	isHTTP2 bool
 }
 
 // NewReply sends a reply to a request.
 func NewStatusWriter(w http.ResponseWriter, r *http.Request) *StatusWriter {
-	return &StatusWriter{ResponseWriter: w, shared: r.ProtoMajor == 2}
+	return &StatusWriter{ResponseWriter: w, isHTTP2: r.ProtoMajor == 2}
 }
 
 // Unwrap lets http.ResponseController reach the connection.
@@ -78,7 +78,7 @@ func (w *StatusWriter) WriteHeader(status int) {
 	if w.Status == 0 {
 		w.Status = status
 	}
-	if w.shared {
+	if w.isHTTP2 {
 		w.Header().Del("Connection")
 	}
 	w.ResponseWriter.WriteHeader(status)
@@ -94,10 +94,10 @@ func (w *StatusWriter) Write(b []byte) (int, error) {
 
 // Recorder keeps a reply.
 type Recorder struct {
-	header http.Header
-	Status int
-	begun  bool
-	Body   bytes.Buffer
+	header      http.Header
+	Status      int
+	wroteHeader bool
+	Body        bytes.Buffer
 }
 
 // NewRecorder has no reply yet.
@@ -108,14 +108,14 @@ func (w *Recorder) Header() http.Header { return w.header }
 
 // WriteHeader implements http.ResponseWriter.
 func (w *Recorder) WriteHeader(status int) {
-	if !w.begun {
-		w.Status, w.begun = status, true
+	if !w.wroteHeader {
+		w.Status, w.wroteHeader = status, true
 	}
 }
 
 // Write implements http.ResponseWriter.
 func (w *Recorder) Write(b []byte) (int, error) {
-	w.begun = true
+	w.wroteHeader = true
 	return w.Body.Write(b)
 }
 

@@ -13,8 +13,8 @@ import (
 // Bounds of what the requests of all clients may hold at once. Each write waits in
 // the leader's queue once, so that queue is never longer than maxRequests.
 const (
-	maxRequests = 4096
-	maxBodies   = 512 << 20 // bytes that bodies may have in memory
+	maxRequestsInFlight  = 4096
+	maxBodyBytesInFlight = 512 << 20 // bytes that bodies may have in memory
 )
 
 // Rooms let requests in while there is room for others behind them.
@@ -24,23 +24,23 @@ type AdmissionControl struct {
 	Decoding chan struct{}        // large bodies that are being decoded, one a processor
 }
 
-func newRooms(processors int) *AdmissionControl {
-	return &AdmissionControl{fairqueue.NewSemaphore(maxRequests), fairqueue.NewSemaphore(maxBodies), make(chan struct{}, processors)}
+func newAdmission(processors int) *AdmissionControl {
+	return &AdmissionControl{fairqueue.NewSemaphore(maxRequestsInFlight), fairqueue.NewSemaphore(maxBodyBytesInFlight), make(chan struct{}, processors)}
 }
 
 // enter lets a request in, or says which room is full.
-func (a *AdmissionControl) enter(who Identity, size int64) (leave func(), full string) {
-	share, kept := who.Quota()
-	if !a.Requests.TryAcquireReserving(kept*a.Requests.Limit()/4, share, 1) {
+func (a *AdmissionControl) tryAcquire(caller Identity, size int64) (release func(), exhausted string) {
+	bucket, reservedQuarters := caller.Quota()
+	if !a.Requests.TryAcquireReserving(reservedQuarters*a.Requests.Limit()/4, bucket, 1) {
 		return nil, "requests"
 	}
-	if !a.Bodies.TryAcquireReserving(kept*a.Bodies.Limit()/4, share, size) {
-		a.Requests.Release(share, 1)
+	if !a.Bodies.TryAcquireReserving(reservedQuarters*a.Bodies.Limit()/4, bucket, size) {
+		a.Requests.Release(bucket, 1)
 		return nil, "bodies"
 	}
 	return func() {
-		a.Requests.Release(share, 1)
-		a.Bodies.Release(share, size)
+		a.Requests.Release(bucket, 1)
+		a.Bodies.Release(bucket, size)
 	}, ""
 }
 
@@ -51,20 +51,20 @@ type ScanLimiter struct {
 }
 
 // walkTime is how long a request waits for its turn.
-const walkTime = 8 * time.Second
+const scanQueueTimeout = 8 * time.Second
 
 // Walk waits for a turn to look at all domains or changes, which takes a tenth of a second
 // where there are many. A tenant's few among them cost as much as all, so without turns one
 // tenant's lists would take the processors from everybody. The platform's own programs go first: mail servers
 // follow which keys sign by such lists. Call done before the reply.
-func (h *ScanLimiter) Acquire(ctx context.Context) (done func(), err error) {
-	bounded, cancel := context.WithTimeout(ctx, walkTime)
+func (l *ScanLimiter) Acquire(ctx context.Context) (release func(), err error) {
+	waitCtx, cancel := context.WithTimeout(ctx, scanQueueTimeout)
 	defer cancel()
-	if who := FromContext(ctx).Caller; h.Queue.Acquire(bounded, who.Flow(), who.Tenant == "") != nil {
-		h.OnReject("lists")
+	if caller := FromContext(ctx).Caller; l.Queue.Acquire(waitCtx, caller.Flow(), caller.Tenant == "") != nil {
+		l.OnReject("lists")
 		return nil, Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many requests for long lists at the same time: try again when some have ended").WithHeader("Retry-After", "1")
 	}
-	return h.Queue.Release, nil
+	return l.Queue.Release, nil
 }
 
 // Flow says whose part a request uses: all tokens of a tenant have one. All its customers have another: a tenant can make a link for each of
@@ -72,17 +72,17 @@ func (h *ScanLimiter) Acquire(ctx context.Context) (done func(), err error) {
 func (i Identity) Flow() fairqueue.Flow {
 	switch {
 	case i.SetupLink != nil:
-		return fairqueue.Flow{Bucket: customersOf + i.Bucket, Account: i.Tenant}
+		return fairqueue.Flow{Bucket: customerBucketPrefix + i.Bucket, Account: i.Tenant}
 	case i.Tenant != "":
 		return fairqueue.Flow{Bucket: i.Bucket, Account: i.Tenant}
 	}
 	return fairqueue.Flow{Bucket: i.ID}
 }
 
-const customersOf = "customers of "
+const customerBucketPrefix = "customers of "
 
 // Part says whose part of a room a request uses, and how many quarters of the room it leaves to others.
-func (i Identity) Quota() (share string, quarters int64) {
+func (i Identity) Quota() (bucket string, reservedQuarters int64) {
 	flow := i.Flow()
 	if i.Tenant == "" {
 		return flow.Bucket, 0
@@ -92,16 +92,16 @@ func (i Identity) Quota() (share string, quarters int64) {
 
 // PartOf is Part for a tenant. All tenants together leave half of each room to the platform's own programs, such as mail servers that follow which
 // keys sign. Those who never proved a domain leave more: they may all be the same person. So each of them may have a part of its own.
-func TenantQuota(flow, share, account string) (part string, quarters int64) {
-	if share == "" {
+func TenantQuota(flowBucket, tenantBucket, account string) (bucket string, reservedQuarters int64) {
+	if tenantBucket == "" {
 		return account, 3
 	}
-	return flow, 2
+	return flowBucket, 2
 }
 
 // ShareOf is Tenant.Share of a tenant.
-func TenantBucket(m state.State, tenant string) string {
-	if t, ok := m.Accounts().Tenant(tenant); ok {
+func TenantBucket(st state.State, tenant string) string {
+	if t, ok := st.Accounts().Tenant(tenant); ok {
 		return t.QuotaBucket()
 	}
 	return ""

@@ -28,7 +28,7 @@ type Routes struct {
 	AdmissionControl *AdmissionControl
 	mux              *http.ServeMux
 	API              huma.API
-	by               map[string]route // by pattern of mux
+	byPattern        map[string]route // by pattern of mux
 	// Documents are what describes the operations in OpenAPI, by path, once all routes are there.
 	OpenAPIDocuments map[string]func() []byte
 	// omitted maps the name of a schema to the properties that the documents leave out.
@@ -46,16 +46,16 @@ type RoutesConfig struct {
 }
 
 // bulkTime is how long imports and snapshots may take, which extend the server's timeout.
-const bulkTime = 10 * time.Minute
+const bulkTimeout = 10 * time.Minute
 
 // route is what serve must know of a route before it is entered.
 type route struct {
-	need    Access
-	limit   int64  // bytes of the body
-	bulk    bool   // may take bulkTime
-	ifMatch bool   // conditions are honoured
-	media   string // of the body, where it is not JSON
-	noBody  bool   // it takes none
+	access      Access
+	maxBodySize int64  // bytes of the body
+	bulk        bool   // may take bulkTime
+	conditional bool   // conditions are honoured
+	mediaType   string // of the body, where it is not JSON
+	noBody      bool   // it takes none
 }
 
 // TagCustomers is the tag of what nearly every application needs, and TagSetup is for those with a set-up page of their own.
@@ -65,18 +65,18 @@ const (
 )
 
 // chapter is a part of an OpenAPI document. Each operation has the tag of one.
-type chapter struct{ tag, description string }
+type docSection struct{ tag, description string }
 
 // forApplications and forOperators are the chapters of the two documents.
-func forApplications() []chapter {
-	return []chapter{
+func applicationSections() []docSection {
+	return []docSection{
 		{TagCustomers, "Add a customer's domain, see how it is, change its keys, remove it, and hear what happens. docs/api.md shows how."},
 		{TagSetup, "For a set-up page of your own. Most platforms send a link to authd's page."},
 	}
 }
 
-func forOperators() []chapter {
-	return []chapter{
+func operatorSections() []docSection {
+	return []docSection{
 		{"Domains", "More about customers' domains: DNS checks, extra records, imports, and why mail fails."},
 		{"Keys", "DKIM keys of one domain, and rotations of many."},
 		{"Webhooks", "Events that authd sends to your application."},
@@ -88,26 +88,26 @@ func forOperators() []chapter {
 
 // NewRoutes has none yet.
 func NewRoutes(c RoutesConfig) *Routes {
-	to := &Routes{config: c, AdmissionControl: newRooms(c.MaxConcurrentDecodes), mux: http.NewServeMux(), by: map[string]route{}, omitted: map[string][]string{}}
-	to.API = humago.New(to.mux, describe((&strict{to.AdmissionControl.Decoding}).decodeInTurn))
-	to.API.OpenAPI().Components.Responses = map[string]*huma.Response{"Problem": {
-		Description: "Problem", Content: map[string]*huma.MediaType{"application/problem+json": {Schema: to.Schema(api.Problem{})}},
+	rs := &Routes{config: c, AdmissionControl: newAdmission(c.MaxConcurrentDecodes), mux: http.NewServeMux(), byPattern: map[string]route{}, omitted: map[string][]string{}}
+	rs.API = humago.New(rs.mux, newHumaConfig((&strictDecoder{rs.AdmissionControl.Decoding}).decodeLimited))
+	rs.API.OpenAPI().Components.Responses = map[string]*huma.Response{"Problem": {
+		Description: "Problem", Content: map[string]*huma.MediaType{"application/problem+json": {Schema: rs.Schema(api.Problem{})}},
 	}}
-	return to
+	return rs
 }
 
 // All are the patterns of the routes, with who may enter each.
-func (to *Routes) AccessByPattern() map[string]Access {
-	list := map[string]Access{}
-	for pattern, r := range to.by {
-		list[pattern] = r.need
+func (rs *Routes) AccessByPattern() map[string]Access {
+	result := map[string]Access{}
+	for pattern, r := range rs.byPattern {
+		result[pattern] = r.access
 	}
-	return list
+	return result
 }
 
 // describe is huma's configuration: JSON alone, decoded strictly, no pages of
 // its own.
-func describe(decode func(data []byte, v any) error) huma.Config {
+func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 	c := huma.DefaultConfig("authd", "1")
 	c.Info.Description = "Authoritative DNS for platforms that send mail for their customers: zones, pools, " +
 		"tenants, domains, and the DKIM keys behind them. Errors are problem documents (RFC 9457). " +
@@ -121,18 +121,18 @@ func describe(decode func(data []byte, v any) error) huma.Config {
 	c.OpenAPIPath, c.DocsPath, c.SchemasPath = "", "", ""
 	c.RejectUnknownQueryParameters = true
 	c.CreateHooks = nil // no $schema members in replies
-	c.Transformers = []huma.Transformer{schemas{c.Components.Schemas}.fromHuma}
+	c.Transformers = []huma.Transformer{schemaRegistry{c.Components.Schemas}.convertHumaError}
 	return c
 }
 
 // Add registers an operation: scope and limits for ServeHTTP, decoding and
 // documentation through huma, and errors as problems.
-func Register[I, O any](to *Routes, op huma.Operation, need Access, handle func(context.Context, *I) (*O, error)) {
-	to.prepare(&op, need)
-	r := to.by[op.Method+" "+op.Path]
+func Register[I, O any](rs *Routes, op huma.Operation, access Access, handle func(context.Context, *I) (*O, error)) {
+	rs.addRoute(&op, access)
+	r := rs.byPattern[op.Method+" "+op.Path]
 	r.noBody = op.RequestBody == nil && !slices.ContainsFunc(reflect.VisibleFields(reflect.TypeFor[I]()), func(f reflect.StructField) bool { return f.Name == "Body" || f.Name == "RawBody" })
-	to.by[op.Method+" "+op.Path] = r
-	huma.Register(to.API, op, func(ctx context.Context, in *I) (*O, error) {
+	rs.byPattern[op.Method+" "+op.Path] = r
+	huma.Register(rs.API, op, func(ctx context.Context, in *I) (*O, error) {
 		out, err := handle(ctx, in)
 		if err == nil {
 			return out, nil
@@ -140,15 +140,15 @@ func Register[I, O any](to *Routes, op huma.Operation, need Access, handle func(
 		if p := AsError(err); p != nil {
 			return nil, p
 		}
-		to.config.Logger.Error("a request was not carried out", "operation", op.OperationID, "error", err)
+		rs.config.Logger.Error("a request was not carried out", "operation", op.OperationID, "error", err)
 		return nil, InternalServerError()
 	})
 }
 
 // AddRaw registers an operation that huma documents and does not serve.
-func (to *Routes) RegisterRaw(op huma.Operation, need Access, handle http.HandlerFunc) {
-	to.prepare(&op, need)
-	to.mux.HandleFunc(op.Method+" "+op.Path, handle)
+func (rs *Routes) RegisterRaw(op huma.Operation, access Access, handle http.HandlerFunc) {
+	rs.addRoute(&op, access)
+	rs.mux.HandleFunc(op.Method+" "+op.Path, handle)
 	op.Path = strings.ReplaceAll(op.Path, "...}", "}") // OpenAPI knows no rest of a path
 	for _, part := range strings.Split(op.Path, "/") {
 		if name, ok := strings.CutPrefix(part, "{"); ok {
@@ -157,40 +157,40 @@ func (to *Routes) RegisterRaw(op huma.Operation, need Access, handle http.Handle
 			})
 		}
 	}
-	to.API.OpenAPI().AddOperation(&op)
+	rs.API.OpenAPI().AddOperation(&op)
 }
 
-func (to *Routes) prepare(op *huma.Operation, need Access) {
-	r := route{need: need, limit: api.MaxBodySize, ifMatch: need&SupportsPreconditions != 0}
+func (rs *Routes) addRoute(op *huma.Operation, access Access) {
+	r := route{access: access, maxBodySize: api.MaxBodySize, conditional: access&SupportsPreconditions != 0}
 	if op.RequestBody != nil {
 		for media := range op.RequestBody.Content {
-			r.media = media // the only one
+			r.mediaType = media // the only one
 		}
 	}
 	if op.MaxBodyBytes != 0 {
-		r.limit, r.bulk = op.MaxBodyBytes, true
+		r.maxBodySize, r.bulk = op.MaxBodyBytes, true
 	}
 	// huma refuses a body of exactly MaxBodyBytes.
-	op.MaxBodyBytes = r.limit + 1
-	op.BodyReadTimeout = to.config.BodyReadTimeout
+	op.MaxBodyBytes = r.maxBodySize + 1
+	op.BodyReadTimeout = rs.config.BodyReadTimeout
 	if r.bulk {
-		op.BodyReadTimeout = bulkTime
+		op.BodyReadTimeout = bulkTimeout
 	}
 	op.Security = []map[string][]string{} // none is needed
-	if need != AccessPublic {
+	if access != AccessPublic {
 		op.Security = append(op.Security, map[string][]string{"token": {}})
 	}
-	if IsWrite(op.Method) && need&^(SupportsPreconditions|AccessApp) == AccessAdmin {
-		op.Parameters = append(op.Parameters, &huma.Param{Name: api.ConfirmThresholdHeader, In: "header", Description: askDoc, Schema: &huma.Schema{Type: huma.TypeInteger}})
+	if IsWrite(op.Method) && access&^(SupportsPreconditions|AccessApp) == AccessAdmin {
+		op.Parameters = append(op.Parameters, &huma.Param{Name: api.ConfirmThresholdHeader, In: "header", Description: confirmThresholdDoc, Schema: &huma.Schema{Type: huma.TypeInteger}})
 	}
-	if IsWrite(op.Method) && need != AccessPublic && !withoutIdempotency(op.Method+" "+op.Path) {
-		most := maxIdempotencyKey
+	if IsWrite(op.Method) && access != AccessPublic && !rejectsIdempotencyKey(op.Method+" "+op.Path) {
+		maxLen := maxIdempotencyKeyLen
 		op.Parameters = append(op.Parameters, &huma.Param{
-			Name: state.IdempotencyField, In: "header", Description: idempotencyDoc, Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &most},
+			Name: state.IdempotencyField, In: "header", Description: idempotencyDoc, Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &maxLen},
 		})
 	}
-	if r.ifMatch {
-		documentConditions(op)
+	if r.conditional {
+		documentPreconditions(op)
 	}
 	if op.Responses == nil {
 		op.Responses = map[string]*huma.Response{}
@@ -198,33 +198,33 @@ func (to *Routes) prepare(op *huma.Operation, need Access) {
 	for _, status := range []string{"4XX", "default"} { // some generators and linters know only one of the two
 		op.Responses[status] = &huma.Response{Ref: "#/components/responses/Problem"}
 	}
-	to.by[op.Method+" "+op.Path] = r
+	rs.byPattern[op.Method+" "+op.Path] = r
 }
 
 // Schema is the schema of a type in the OpenAPI document.
-func (to *Routes) Schema(v any) *huma.Schema {
+func (rs *Routes) Schema(v any) *huma.Schema {
 	t := reflect.TypeOf(v)
-	return to.API.OpenAPI().Components.Schemas.Schema(t, true, t.Name())
+	return rs.API.OpenAPI().Components.Schemas.Schema(t, true, t.Name())
 }
 
 // Omit leaves properties of v's schema out of the OpenAPI documents. Requests may still have them.
-func (to *Routes) OmitProperties(v any, properties ...string) {
-	to.omitted[reflect.TypeOf(v).Name()] = properties
+func (rs *Routes) OmitProperties(v any, properties ...string) {
+	rs.omitted[reflect.TypeOf(v).Name()] = properties
 }
 
 // documented returns the named schema without its omitted properties.
-func (to *Routes) documented(name string) *huma.Schema {
-	s := *to.API.OpenAPI().Components.Schemas.Map()[name]
+func (rs *Routes) documentedSchema(name string) *huma.Schema {
+	s := *rs.API.OpenAPI().Components.Schemas.Map()[name]
 	s.Properties = maps.Clone(s.Properties)
-	for _, property := range to.omitted[name] {
+	for _, property := range rs.omitted[name] {
 		delete(s.Properties, property)
 	}
 	return &s
 }
 
 // Also is another reply that an operation has.
-func (to *Routes) ExtraResponse(status int, description string, body any) map[string]*huma.Response {
-	return map[string]*huma.Response{strconv.Itoa(status): {Description: description, Content: JSONContent(to.Schema(body))}}
+func (rs *Routes) ExtraResponse(status int, description string, body any) map[string]*huma.Response {
+	return map[string]*huma.Response{strconv.Itoa(status): {Description: description, Content: JSONContent(rs.Schema(body))}}
 }
 
 // JSONContent describes a body in JSON.
@@ -233,18 +233,18 @@ func JSONContent(s *huma.Schema) map[string]*huma.MediaType {
 }
 
 // Finish adds the routes of the OpenAPI documents. Then there are no more routes.
-func (to *Routes) Finish() {
-	to.OpenAPIDocuments = map[string]func() []byte{}
+func (rs *Routes) Finish() {
+	rs.OpenAPIDocuments = map[string]func() []byte{}
 	for _, d := range []struct {
 		id, path, summary string
-		chapters          []chapter
+		sections          []docSection
 	}{
-		{"openapi", "/openapi.json", "Describe what applications use", forApplications()},
-		{"openapi-operators", "/openapi-operators.json", "Describe all other operations", forOperators()},
+		{"openapi", "/openapi.json", "Describe what applications use", applicationSections()},
+		{"openapi-operators", "/openapi-operators.json", "Describe all other operations", operatorSections()},
 	} {
-		text := sync.OnceValue(func() []byte { return to.describeChapters(d.chapters) }) // few ask for it
-		to.OpenAPIDocuments[d.path] = text
-		to.RegisterRaw(huma.Operation{
+		text := sync.OnceValue(func() []byte { return rs.buildOpenAPI(d.sections) }) // few ask for it
+		rs.OpenAPIDocuments[d.path] = text
+		rs.RegisterRaw(huma.Operation{
 			OperationID: d.id, Method: http.MethodGet, Path: d.path, Tags: []string{"Operating"}, Summary: d.summary,
 			Responses: map[string]*huma.Response{"200": {Description: "OpenAPI 3.1", Content: JSONContent(&huma.Schema{Type: huma.TypeObject})}},
 		}, AccessPublic, func(w http.ResponseWriter, _ *http.Request) {
@@ -253,7 +253,7 @@ func (to *Routes) Finish() {
 			_, _ = w.Write(text())
 		})
 	}
-	for _, s := range to.API.OpenAPI().Components.Schemas.Map() {
+	for _, s := range rs.API.OpenAPI().Components.Schemas.Map() {
 		for name, property := range s.Properties {
 			if !slices.Contains(s.Required, name) && property.Type == huma.TypeArray {
 				property.Nullable = false // an empty list is left out, and never null
@@ -263,37 +263,37 @@ func (to *Routes) Finish() {
 }
 
 // patternNote is what huma adds to a schema for errors. OpenAPI does not know it.
-var patternNote = regexp.MustCompile(`"patternDescription":"(?:[^"\\]|\\.)*",`)
+var patternDescriptionMember = regexp.MustCompile(`"patternDescription":"(?:[^"\\]|\\.)*",`)
 
-var schemaRef = regexp.MustCompile(`"#/components/schemas/([^"]+)"`)
+var schemaRefPattern = regexp.MustCompile(`"#/components/schemas/([^"]+)"`)
 
 // describeChapters is an OpenAPI document with some chapters, the same bytes for the same routes.
-func (to *Routes) describeChapters(list []chapter) []byte {
-	all := to.API.OpenAPI()
-	doc, components := *all, *all.Components
+func (rs *Routes) buildOpenAPI(sections []docSection) []byte {
+	full := rs.API.OpenAPI()
+	doc, components := *full, *full.Components
 	components.Schemas = huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer)
 	doc.Components, doc.Tags = &components, nil
-	for _, c := range list {
+	for _, c := range sections {
 		doc.Tags = append(doc.Tags, &huma.Tag{Name: c.tag, Description: c.description})
 	}
-	has := func(op *huma.Operation) bool {
-		return slices.ContainsFunc(list, func(c chapter) bool { return slices.Contains(op.Tags, c.tag) })
+	inSections := func(op *huma.Operation) bool {
+		return slices.ContainsFunc(sections, func(c docSection) bool { return slices.Contains(op.Tags, c.tag) })
 	}
-	doc.Paths, doc.Webhooks = pathsWith(all.Paths, has), pathsWith(all.Webhooks, has)
+	doc.Paths, doc.Webhooks = filterPaths(full.Paths, inSections), filterPaths(full.Webhooks, inSections)
 	for {
-		plain, err := json.Marshal(&doc)
+		data, err := json.Marshal(&doc)
 		if err != nil {
 			panic(err) // the types of internal/apiserver have a schema, or a test fails
 		}
-		known := len(components.Schemas.Map())
-		for _, ref := range schemaRef.FindAllSubmatch(plain, -1) { // only the schemas that the operations use
-			components.Schemas.Map()[string(ref[1])] = to.documented(string(ref[1]))
+		numSchemas := len(components.Schemas.Map())
+		for _, ref := range schemaRefPattern.FindAllSubmatch(data, -1) { // only the schemas that the operations use
+			components.Schemas.Map()[string(ref[1])] = rs.documentedSchema(string(ref[1]))
 		}
-		if len(components.Schemas.Map()) > known {
+		if len(components.Schemas.Map()) > numSchemas {
 			continue
 		}
 		var b bytes.Buffer
-		if err := json.Indent(&b, patternNote.ReplaceAll(plain, nil), "", "  "); err != nil {
+		if err := json.Indent(&b, patternDescriptionMember.ReplaceAll(data, nil), "", "  "); err != nil {
 			panic(err)
 		}
 		b.WriteByte('\n')
@@ -302,20 +302,20 @@ func (to *Routes) describeChapters(list []chapter) []byte {
 }
 
 // pathsWith are the paths with only some of their operations.
-func pathsWith(all map[string]*huma.PathItem, wanted func(*huma.Operation) bool) map[string]*huma.PathItem {
-	some := map[string]*huma.PathItem{}
-	for path, item := range all {
+func filterPaths(paths map[string]*huma.PathItem, keep func(*huma.Operation) bool) map[string]*huma.PathItem {
+	filtered := map[string]*huma.PathItem{}
+	for path, item := range paths {
 		kept := *item
-		left := false
+		hasOperation := false
 		for _, op := range []**huma.Operation{&kept.Get, &kept.Put, &kept.Post, &kept.Patch, &kept.Delete} {
-			if *op != nil && !wanted(*op) {
+			if *op != nil && !keep(*op) {
 				*op = nil
 			}
-			left = left || *op != nil
+			hasOperation = hasOperation || *op != nil
 		}
-		if left {
-			some[path] = &kept
+		if hasOperation {
+			filtered[path] = &kept
 		}
 	}
-	return some
+	return filtered
 }

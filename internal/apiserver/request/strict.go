@@ -13,53 +13,53 @@ import (
 )
 
 const (
-	maxDepth    = 16      // no request needs more than six levels
-	maxElements = 100_000 // of one array or object: two bytes of a body can become an element of hundreds
-	largeBody   = 64 << 10
+	maxJSONDepth    = 16      // no request needs more than six levels
+	maxJSONElements = 100_000 // of one array or object: two bytes of a body can become an element of hundreds
+	largeBodySize   = 64 << 10
 )
 
 // strict decodes the bodies of requests, large ones in turn: behind hundreds of them, Raft's elections would wait too.
-type strict struct{ turns chan struct{} }
+type strictDecoder struct{ slots chan struct{} }
 
-func (s *strict) decodeInTurn(data []byte, v any) error {
-	if len(data) > largeBody {
-		s.turns <- struct{}{}
-		defer func() { <-s.turns }()
+func (s *strictDecoder) decodeLimited(data []byte, v any) error {
+	if len(data) > largeBodySize {
+		s.slots <- struct{}{}
+		defer func() { <-s.slots }()
 	}
 	return s.decode(data, v)
 }
 
 // decode reads one JSON document, and refuses what another program could understand differently: invalid UTF-8, a member twice, an unknown
 // member or one in other letter case, and data behind the value. An error about one field begins with that field: see cutField.
-func (s *strict) decode(data []byte, v any) error {
+func (s *strictDecoder) decode(data []byte, v any) error {
 	if bytes.HasPrefix(data, []byte("\xef\xbb\xbf")) {
 		return errors.New("the body begins with a byte order mark; send JSON without it")
 	}
-	err := bounds(data)
+	err := checkJSONLimits(data)
 	if err == nil {
 		err = json.Unmarshal(data, v, json.RejectUnknownMembers(true))
 	}
-	if wrong, ok := errors.AsType[*json.SemanticError](err); ok {
+	if jsonErr, ok := errors.AsType[*json.SemanticError](err); ok {
 		if errors.Is(err, json.ErrUnknownName) {
-			return fault(wrong.JSONPointer, "is not a field of this request")
+			return fieldErrorf(jsonErr.JSONPointer, "is not a field of this request")
 		}
-		return fault(wrong.JSONPointer, "cannot be %s", kinds[wrong.JSONKind])
+		return fieldErrorf(jsonErr.JSONPointer, "cannot be %s", jsonKindNames[jsonErr.JSONKind])
 	}
-	if wrong, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
+	if jsonErr, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
 		switch {
 		case errors.Is(err, jsontext.ErrDuplicateName):
-			return fault(wrong.JSONPointer, "is there twice")
+			return fieldErrorf(jsonErr.JSONPointer, "is there twice")
 		case errors.Is(err, io.ErrUnexpectedEOF):
 			return errors.New("the body ends in the middle of a JSON value")
 		}
-		return fmt.Errorf("the body is not JSON: %s", Truncate(wrong.Error()))
+		return fmt.Errorf("the body is not JSON: %s", Truncate(jsonErr.Error()))
 	}
 	return err
 }
 
 // bounds refuses what is nested too deep, has too many elements, or has the character NUL, which ends a text in other programs.
-func bounds(data []byte) error {
-	null := bytes.Contains(data, []byte(`\u0000`))
+func checkJSONLimits(data []byte) error {
+	hasNUL := bytes.Contains(data, []byte(`\u0000`))
 	for d := jsontext.NewDecoder(bytes.NewReader(data)); ; {
 		token, err := d.ReadToken()
 		switch {
@@ -69,7 +69,7 @@ func bounds(data []byte) error {
 			return errors.New("the body ends in the middle of a JSON value")
 		case err != nil:
 			return err
-		case null && token.Kind() == '"' && strings.Contains(token.String(), "\x00"):
+		case hasNUL && token.Kind() == '"' && strings.Contains(token.String(), "\x00"):
 			return errors.New(`the body has the character NUL (\u0000), which no field takes`)
 		}
 		depth := d.StackDepth()
@@ -80,24 +80,24 @@ func bounds(data []byte) error {
 			return nil
 		}
 		kind, count := d.StackIndex(depth)
-		if depth > maxDepth {
-			return fmt.Errorf("the body is nested deeper than %d levels", maxDepth)
+		if depth > maxJSONDepth {
+			return fmt.Errorf("the body is nested deeper than %d levels", maxJSONDepth)
 		}
-		if kind == '{' && count > 2*maxElements || kind == '[' && count > maxElements {
-			return fault(d.StackPointer().Parent(), "has too many elements: at most %d are taken at once", maxElements)
+		if kind == '{' && count > 2*maxJSONElements || kind == '[' && count > maxJSONElements {
+			return fieldErrorf(d.StackPointer().Parent(), "has too many elements: at most %d are taken at once", maxJSONElements)
 		}
 	}
 }
 
-var kinds = map[jsontext.Kind]string{'{': "an object", '[': "an array", '"': "a string", 't': "true or false", 'f': "true or false", 'n': "null", '0': "a number"}
+var jsonKindNames = map[jsontext.Kind]string{'{': "an object", '[': "an array", '"': "a string", 't': "true or false", 'f': "true or false", 'n': "null", '0': "a number"}
 
 // fieldPrefix begins an error that concerns one field. huma passes on the text of an error alone, so the field travels in it.
-const fieldPrefix = "\x00field "
+const fieldErrorPrefix = "\x00field "
 
 // fault writes the place as callers do: mx[0].host.
-func fault(at jsontext.Pointer, format string, args ...any) error {
+func fieldErrorf(pointer jsontext.Pointer, format string, args ...any) error {
 	var path strings.Builder
-	for name := range at.Tokens() {
+	for name := range pointer.Tokens() {
 		if _, err := strconv.ParseUint(name, 10, 32); err == nil {
 			path.WriteString("[" + name + "]")
 			continue
@@ -110,12 +110,12 @@ func fault(at jsontext.Pointer, format string, args ...any) error {
 	if path.Len() == 0 {
 		return fmt.Errorf("the body "+format, args...)
 	}
-	return errors.New(fieldPrefix + strconv.Quote(Truncate(path.String())) + " " + fmt.Sprintf(format, args...))
+	return errors.New(fieldErrorPrefix + strconv.Quote(Truncate(path.String())) + " " + fmt.Sprintf(format, args...))
 }
 
 // cutField takes the field off the text of such an error.
-func cutField(text string) (field, rest string, ok bool) {
-	text, ok = strings.CutPrefix(text, fieldPrefix)
+func cutFieldError(text string) (field, rest string, ok bool) {
+	text, ok = strings.CutPrefix(text, fieldErrorPrefix)
 	quoted, err := strconv.QuotedPrefix(text)
 	if !ok || err != nil {
 		return "", text, false

@@ -10,7 +10,7 @@ import (
 	"authd/api"
 )
 
-type sample struct {
+type testBody struct {
 	Name  string            `json:"name"`
 	Count uint16            `json:"count"`
 	Tags  map[string]string `json:"tags"`
@@ -24,10 +24,10 @@ type Embedded struct {
 	More string `json:"more"`
 }
 
-func TestDecodeTakesWhatFits(t *testing.T) {
-	var s sample
+func TestDecodeValidBody(t *testing.T) {
+	var s testBody
 	text := `{"name":"a","count":65535,"tags":{"A":"1","a":"2"},"inner":[{"deep":"x"}],"more":"m"}`
-	if err := new(strict).decode([]byte(text), &s); err != nil {
+	if err := new(strictDecoder).decode([]byte(text), &s); err != nil {
 		t.Fatal(err)
 	}
 	if s.Name != "a" || s.Count != 65535 || len(s.Tags) != 2 || s.Inner[0].Deep != "x" || s.More != "m" {
@@ -35,22 +35,22 @@ func TestDecodeTakesWhatFits(t *testing.T) {
 	}
 }
 
-func TestDecodeKeepsEachCharacter(t *testing.T) {
+func TestDecodeStringEscapes(t *testing.T) {
 	for text, want := range map[string]string{
 		`"\ud83d\uDE00"`: "😀", `"\u00fc\u0041"`: "üA", `"\\ud800"`: `\ud800`, `"\\\ud83d\ude00"`: `\😀`, `"\ufffd"`: "\ufffd", `"\\"`: `\`,
 	} {
-		var s sample
-		var free any
-		if err := new(strict).decode([]byte(`{"name":`+text+`}`), &s); err != nil || s.Name != want {
+		var s testBody
+		var untyped any
+		if err := new(strictDecoder).decode([]byte(`{"name":`+text+`}`), &s); err != nil || s.Name != want {
 			t.Errorf("%s: %q, %v", text, s.Name, err)
 		}
-		if err := new(strict).decode([]byte(text), &free); err != nil || free != want {
-			t.Errorf("%s: %q, %v", text, free, err)
+		if err := new(strictDecoder).decode([]byte(text), &untyped); err != nil || untyped != want {
+			t.Errorf("%s: %q, %v", text, untyped, err)
 		}
 	}
 }
 
-func TestDecodeRefuses(t *testing.T) {
+func TestDecodeRejectsInvalidJSON(t *testing.T) {
 	for name, c := range map[string]struct{ text, field, message string }{
 		"nothing":                      {``, "", "ends in the middle"},
 		"half a value":                 {`{"name":`, "", "ends in the middle"},
@@ -81,15 +81,15 @@ func TestDecodeRefuses(t *testing.T) {
 		"a list of what is no object":  {`{"inner":[{},0,1]}`, "inner[1]", "cannot be a number"},
 		"an object for a text":         {`{"tags":{"a":{}}}`, "tags.a", "cannot be an object"},
 		"a truth for a number":         {`{"count":true}`, "count", "cannot be true or false"},
-		"a long list":                  {`{"inner":[` + strings.Repeat("{},", maxElements) + `{}]}`, "inner", "at most 100000"},
-		"a wide object":                {`{"tags":{` + members100k() + `}}`, "tags", "at most 100000"},
+		"a long list":                  {`{"inner":[` + strings.Repeat("{},", maxJSONElements) + `{}]}`, "inner", "at most 100000"},
+		"a wide object":                {`{"tags":{` + tooManyMembers() + `}}`, "tags", "at most 100000"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			err := new(strict).decode([]byte(c.text), new(sample))
+			err := new(strictDecoder).decode([]byte(c.text), new(testBody))
 			if err == nil {
 				t.Fatal("taken")
 			}
-			field, rest, _ := cutField(err.Error())
+			field, rest, _ := cutFieldError(err.Error())
 			if field != c.field || !strings.Contains(rest, c.message) {
 				t.Errorf("field %q, %q; want %q, …%s…", field, rest, c.field, c.message)
 			}
@@ -98,21 +98,21 @@ func TestDecodeRefuses(t *testing.T) {
 }
 
 // members100k are one more members of an object than are taken.
-func members100k() string {
+func tooManyMembers() string {
 	var b strings.Builder
-	for i := range maxElements {
+	for i := range maxJSONElements {
 		fmt.Fprintf(&b, `"%d":"",`, i)
 	}
 	return b.String() + `"last":""`
 }
 
-func TestDecodeRefusesDepthInWhatMayBeAnything(t *testing.T) {
+func TestDecodeLimitsDepthOfUntypedValues(t *testing.T) {
 	for name, text := range map[string]string{
 		"arrays":  strings.Repeat("[", 10000) + strings.Repeat("]", 10000),
 		"objects": strings.Repeat(`{"a":`, 40) + `1` + strings.Repeat("}", 40),
 	} {
 		var v any
-		if err := new(strict).decode([]byte(text), &v); err == nil || !strings.Contains(err.Error(), "deeper") {
+		if err := new(strictDecoder).decode([]byte(text), &v); err == nil || !strings.Contains(err.Error(), "deeper") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -120,7 +120,7 @@ func TestDecodeRefusesDepthInWhatMayBeAnything(t *testing.T) {
 
 // What is wrong everywhere ends at its first mistake, whatever is behind it, and what
 // is small in a body does not become large in memory.
-func TestBodyOfMistakesCostsLittle(t *testing.T) {
+func TestDecodeInvalidBodyAllocatesLittle(t *testing.T) {
 	for name, text := range map[string]string{
 		"a list of numbers":           "[" + strings.Repeat("0,", 8<<20-2) + "0]",
 		"items that are numbers":      `{"items":[` + strings.Repeat("0,", 8<<20-8) + "0]}",
@@ -130,30 +130,30 @@ func TestBodyOfMistakesCostsLittle(t *testing.T) {
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
 		before := m.TotalAlloc
-		if err := new(strict).decode([]byte(text), new(api.ImportRequest)); err == nil {
+		if err := new(strictDecoder).decode([]byte(text), new(api.ImportRequest)); err == nil {
 			t.Errorf("%s: taken", name)
 		}
 		runtime.ReadMemStats(&m)
-		if spent := m.TotalAlloc - before; spent > 32<<20 {
-			t.Errorf("%s: %d bytes allocated for a body of %d", name, spent, len(text))
+		if allocated := m.TotalAlloc - before; allocated > 32<<20 {
+			t.Errorf("%s: %d bytes allocated for a body of %d", name, allocated, len(text))
 		}
 	}
 }
 
 // A refusal quotes what it refuses, and never much of it.
-func TestRefusalsOfLargeValuesAreShort(t *testing.T) {
+func TestDecodeErrorsAreShort(t *testing.T) {
 	digits := strings.Repeat("9", 900_000)
 	for name, c := range map[string]struct {
 		text string
 		into any
 	}{
-		"a number":         {`{"count":` + digits + `}`, new(sample)},
+		"a number":         {`{"count":` + digits + `}`, new(testBody)},
 		"one of anything":  {`{"count":` + digits + `}`, new(any)},
-		"in place of text": {`{"name":` + digits + `}`, new(sample)},
-		"an exponent":      {`{"count":1e` + digits + `}`, new(sample)},
-		"a field":          {`{"tags":{"` + digits + `":1}}`, new(sample)},
+		"in place of text": {`{"name":` + digits + `}`, new(testBody)},
+		"an exponent":      {`{"count":1e` + digits + `}`, new(testBody)},
+		"a field":          {`{"tags":{"` + digits + `":1}}`, new(testBody)},
 	} {
-		if err := new(strict).decode([]byte(c.text), c.into); err == nil || len(err.Error()) > 500 {
+		if err := new(strictDecoder).decode([]byte(c.text), c.into); err == nil || len(err.Error()) > 500 {
 			t.Errorf("%s: an error of %d bytes", name, len(fmt.Sprint(err)))
 		}
 	}
@@ -166,12 +166,12 @@ func TestDecodeIsLinear(t *testing.T) {
 	runtime.ReadMemStats(&m)
 	before := m.TotalAlloc
 	var v any
-	if err := new(strict).decode([]byte(text), &v); err != nil {
+	if err := new(strictDecoder).decode([]byte(text), &v); err != nil {
 		t.Fatal(err)
 	}
 	runtime.ReadMemStats(&m)
-	if spent := m.TotalAlloc - before; spent > 64<<20 {
-		t.Errorf("%d bytes allocated for a body of %d", spent, len(text))
+	if allocated := m.TotalAlloc - before; allocated > 64<<20 {
+		t.Errorf("%d bytes allocated for a body of %d", allocated, len(text))
 	}
 }
 
@@ -185,16 +185,16 @@ func FuzzDecode(f *testing.F) {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		var loose, free any
-		err := new(strict).decode(data, &free)
-		if plain := json.Unmarshal(data, &loose); plain != nil && err == nil {
-			t.Errorf("taken, and encoding/json says %v", plain)
+		var stdUntyped, untyped any
+		err := new(strictDecoder).decode(data, &untyped)
+		if stdErr := json.Unmarshal(data, &stdUntyped); stdErr != nil && err == nil {
+			t.Errorf("taken, and encoding/json says %v", stdErr)
 		}
-		var s sample
-		if new(strict).decode(data, &s) == nil {
-			var again sample
-			if err := json.Unmarshal(data, &again); err != nil || again.Name != s.Name {
-				t.Errorf("%+v, and encoding/json has %+v (%v)", s, again, err)
+		var s testBody
+		if new(strictDecoder).decode(data, &s) == nil {
+			var stdBody testBody
+			if err := json.Unmarshal(data, &stdBody); err != nil || stdBody.Name != s.Name {
+				t.Errorf("%+v, and encoding/json has %+v (%v)", s, stdBody, err)
 			}
 		}
 	})

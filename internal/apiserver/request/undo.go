@@ -18,18 +18,18 @@ import (
 // before and after it: nobody lists fields. The event of the change has that request.
 
 // undoes finds out how to undo a request; nil: nobody can.
-func (to *Routes) undoes(r *http.Request, pattern string, who Identity) func(before, after state.State) *api.UndoRequest {
-	method, at, _ := strings.Cut(pattern, " ")
+func (rs *Routes) newUndoFinder(r *http.Request, pattern string, caller Identity) func(before, after state.State) *api.UndoRequest {
+	method, pathPattern, _ := strings.Cut(pattern, " ")
 	path := r.URL.EscapedPath()
 	if method == http.MethodPost {
 		return nil
 	}
-	holder, _, records := strings.Cut(at, "/records")
-	if records { // a change of one record may remove others of its name
-		at = holder + "/records"
-		path = strings.Join(strings.Split(path, "/")[:strings.Count(at, "/")+1], "/")
+	ownerPattern, _, isRecords := strings.Cut(pathPattern, "/records")
+	if isRecords { // a change of one record may remove others of its name
+		pathPattern = ownerPattern + "/records"
+		path = strings.Join(strings.Split(path, "/")[:strings.Count(pathPattern, "/")+1], "/")
 	}
-	item := to.API.OpenAPI().Paths[at]
+	item := rs.API.OpenAPI().Paths[pathPattern]
 	if item == nil || item.Get == nil || item.Put == nil && item.Patch == nil {
 		return nil
 	}
@@ -42,43 +42,43 @@ func (to *Routes) undoes(r *http.Request, pattern string, who Identity) func(bef
 	if len(query) > 0 {
 		path += "?" + query.Encode()
 	}
-	message := func(m state.State) (out map[string]any) {
-		req := &Request{Caller: who, State: m, writer: NewRecorder(), StateOnly: true}
-		ask, err := http.NewRequestWithContext(req.in(r.Context()), http.MethodGet, path, nil)
+	get := func(st state.State) (out map[string]any) {
+		req := &Request{Caller: caller, State: st, writer: NewRecorder(), StateOnly: true}
+		getReq, err := http.NewRequestWithContext(req.attachTo(r.Context()), http.MethodGet, path, nil)
 		if err != nil {
 			return nil
 		}
 		w := NewRecorder()
-		if to.mux.ServeHTTP(w, ask); w.Status != http.StatusOK || json.Unmarshal(w.Body.Bytes(), &out) != nil {
+		if rs.mux.ServeHTTP(w, getReq); w.Status != http.StatusOK || json.Unmarshal(w.Body.Bytes(), &out) != nil {
 			return nil
 		}
 		return out
 	}
 	return func(before, after state.State) *api.UndoRequest {
-		was, is := message(before), message(after)
-		if reflect.DeepEqual(was, is) {
+		oldValue, newValue := get(before), get(after)
+		if reflect.DeepEqual(oldValue, newValue) {
 			return nil
 		}
-		if records && was != nil && is != nil {
-			return NewUndo(http.MethodPatch, path, map[string]any{"items": otherRecords(was["items"].([]any), is["items"].([]any))})
+		if isRecords && oldValue != nil && newValue != nil {
+			return NewUndo(http.MethodPatch, path, map[string]any{"items": changedRRsets(oldValue["items"].([]any), newValue["items"].([]any))})
 		}
-		return to.undoOf(item, path, was, is)
+		return rs.undoForObject(item, path, oldValue, newValue)
 	}
 }
 
 // undoOf is for an object that GET says is now otherwise, there for the first time, or gone.
-func (to *Routes) undoOf(item *huma.PathItem, path string, was, is map[string]any) *api.UndoRequest {
+func (rs *Routes) undoForObject(item *huma.PathItem, path string, oldValue, newValue map[string]any) *api.UndoRequest {
 	op := item.Put
 	if op == nil {
 		op = item.Patch
 	}
 	switch {
-	case was == nil && item.Delete != nil:
+	case oldValue == nil && item.Delete != nil:
 		return NewDeleteUndo(path)
-	case was == nil, is == nil && !adds(op):
+	case oldValue == nil, newValue == nil && !isUpsert(op):
 		return nil
 	}
-	body := to.differing(was, is, op.RequestBody.Content["application/json"].Schema)
+	body := rs.changedFields(oldValue, newValue, op.RequestBody.Content["application/json"].Schema)
 	if len(body) == 0 {
 		return nil
 	}
@@ -96,33 +96,33 @@ func NewDeleteUndo(path string) *api.UndoRequest {
 }
 
 // differing are the fields of an object as they were that are otherwise now, and those that a request must have. takes is what the request may have.
-func (to *Routes) differing(was, is map[string]any, takes *huma.Schema) map[string]any {
-	if takes.Ref != "" {
-		takes = to.API.OpenAPI().Components.Schemas.SchemaFromRef(takes.Ref)
+func (rs *Routes) changedFields(oldValue, newValue map[string]any, schema *huma.Schema) map[string]any {
+	if schema.Ref != "" {
+		schema = rs.API.OpenAPI().Components.Schemas.SchemaFromRef(schema.Ref)
 	}
 	out := map[string]any{}
-	for name, field := range takes.Properties {
-		v, now := was[name], is[name]
-		if (isEmpty(v) && isEmpty(now) || reflect.DeepEqual(v, now)) && !slices.Contains(takes.Required, name) {
+	for name, field := range schema.Properties {
+		oldField, newField := oldValue[name], newValue[name]
+		if (isEmpty(oldField) && isEmpty(newField) || reflect.DeepEqual(oldField, newField)) && !slices.Contains(schema.Required, name) {
 			continue
 		}
-		inner, object := v.(map[string]any)
-		if other, ok := now.(map[string]any); ok && object && (field.Ref != "" || len(field.Properties) > 0) {
-			out[name] = to.differing(inner, other, field)
+		oldObject, isObject := oldField.(map[string]any)
+		if newObject, ok := newField.(map[string]any); ok && isObject && (field.Ref != "" || len(field.Properties) > 0) {
+			out[name] = rs.changedFields(oldObject, newObject, field)
 			continue
 		}
-		if out[name] = v; v == nil { // GET leaves out what is empty
-			out[name] = emptyLike(now)
+		if out[name] = oldField; oldField == nil { // GET leaves out what is empty
+			out[name] = emptyValueLike(newField)
 		}
 	}
 	return out
 }
 
 func isEmpty(v any) bool {
-	return v == nil || reflect.ValueOf(v).IsZero() || reflect.DeepEqual(v, emptyLike(v))
+	return v == nil || reflect.ValueOf(v).IsZero() || reflect.DeepEqual(v, emptyValueLike(v))
 }
 
-func emptyLike(v any) any {
+func emptyValueLike(v any) any {
 	switch v.(type) {
 	case []any:
 		return []any{}
@@ -135,27 +135,27 @@ func emptyLike(v any) any {
 }
 
 // otherRecords are the records as they were that are others now. Those that were not there have no values.
-func otherRecords(was, is []any) []any {
+func changedRRsets(oldSets, newSets []any) []any {
 	byName := func(list []any) map[[2]any]map[string]any {
 		out := map[[2]any]map[string]any{}
-		for _, one := range list {
-			one := one.(map[string]any)
-			out[[2]any{one["name"], one["type"]}] = one
+		for _, rrset := range list {
+			rrset := rrset.(map[string]any)
+			out[[2]any{rrset["name"], rrset["type"]}] = rrset
 		}
 		return out
 	}
-	before, now, list := byName(was), byName(is), []any{}
-	for _, one := range was {
-		one := one.(map[string]any)
-		if !reflect.DeepEqual(now[[2]any{one["name"], one["type"]}], one) {
-			list = append(list, one)
+	before, after, list := byName(oldSets), byName(newSets), []any{}
+	for _, rrset := range oldSets {
+		rrset := rrset.(map[string]any)
+		if !reflect.DeepEqual(after[[2]any{rrset["name"], rrset["type"]}], rrset) {
+			list = append(list, rrset)
 		}
 	}
-	for _, one := range is {
-		one := one.(map[string]any)
-		if before[[2]any{one["name"], one["type"]}] == nil {
-			one["values"] = []any{}
-			list = append(list, one)
+	for _, rrset := range newSets {
+		rrset := rrset.(map[string]any)
+		if before[[2]any{rrset["name"], rrset["type"]}] == nil {
+			rrset["values"] = []any{}
+			list = append(list, rrset)
 		}
 	}
 	return list

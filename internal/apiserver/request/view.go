@@ -25,7 +25,7 @@ func UnixTimeOrNil(seconds int64) *time.Time {
 }
 
 // TimeOf is the time by which a machine decides what is due.
-func ClusterTime(m state.State, now time.Time) int64 { return max(now.Unix(), m.Time()) }
+func ClusterTime(st state.State, now time.Time) int64 { return max(now.Unix(), st.Time()) }
 
 // Labels shows no labels as {}, never null.
 func NonNilLabels(m map[string]string) map[string]string {
@@ -36,39 +36,39 @@ func NonNilLabels(m map[string]string) map[string]string {
 }
 
 // Texts writes all items of a list, which is never null.
-func Strings[T fmt.Stringer](all []T) []string {
+func Strings[T fmt.Stringer](items []T) []string {
 	list := []string{}
-	for _, one := range all {
-		list = append(list, one.String())
+	for _, item := range items {
+		list = append(list, item.String())
 	}
 	return list
 }
 
 // Merged is two lists as one, in order and each item once.
 func SortedUnion(a, b []string) []string {
-	all := append(append([]string{}, a...), b...)
-	slices.Sort(all)
-	return slices.Compact(all)
+	union := append(append([]string{}, a...), b...)
+	slices.Sort(union)
+	return slices.Compact(union)
 }
 
 // Counted is a number with its noun; the plural where it is not just an s.
-func Pluralize(n uint32, one string, many ...string) string {
+func Pluralize(n uint32, singular string, plural ...string) string {
 	if n == 1 {
-		return "1 " + one
+		return "1 " + singular
 	}
-	if len(many) > 0 {
-		return fmt.Sprintf("%d %s", n, many[0])
+	if len(plural) > 0 {
+		return fmt.Sprintf("%d %s", n, plural[0])
 	}
-	return fmt.Sprintf("%d %ss", n, one)
+	return fmt.Sprintf("%d %ss", n, singular)
 }
 
 // Event shows an event. A tenant doesn't learn from which address somebody else worked.
-func ViewEvent(m state.State, who Identity, e *audit.Event) api.Event {
+func ViewEvent(st state.State, caller Identity, e *audit.Event) api.Event {
 	out := api.Event(*e)
-	if who.Tenant == "" {
+	if caller.Tenant == "" {
 		return out
 	}
-	if actor, ok := m.Accounts().Token(e.Actor); !ok || string(actor.Scope) != TenantScopePrefix+who.Tenant {
+	if actor, ok := st.Accounts().Token(e.Actor); !ok || string(actor.Scope) != TenantScopePrefix+caller.Tenant {
 		out.Source = ""
 	}
 	return out
@@ -90,6 +90,6 @@ func ViewSettings(s state.Settings) api.Settings {
 }
 
 // Cause says what is wrong, who must do something about it, and what.
-func Diagnosisf(code, who, do, message string, about ...any) *api.Diagnosis {
-	return &api.Diagnosis{Code: code, Message: fmt.Sprintf(message, about...), Responsible: who, Remedy: do}
+func Diagnosisf(code, responsible, remedy, format string, args ...any) *api.Diagnosis {
+	return &api.Diagnosis{Code: code, Message: fmt.Sprintf(format, args...), Responsible: responsible, Remedy: remedy}
 }

@@ -16,12 +16,12 @@ func (i Identity) CanAccessTenant(tenant string) bool { return i.ActsFor.AllowsT
 
 // CanUseKey reports whether i may read k, a key of d, or have a node sign with it.
 // See [state.Machine.CanUseKey].
-func (i Identity) CanUseKey(m state.State, d *state.Domain, k *keys.Key) bool {
+func (i Identity) CanUseKey(st state.State, d *state.Domain, k *keys.Key) bool {
 	token := i.Token
 	if token == nil && i.IsAdmin() { // the local socket
 		token = &accounts.AccessToken{Scope: accounts.ScopeAdmin}
 	}
-	return m.CanUseKey(token, d, k)
+	return st.CanUseKey(token, d, k)
 }
 
 // SenderOf is whose domains may sign a message that a tenant sends; empty: the request does not say who. Without that, anybody could send mail

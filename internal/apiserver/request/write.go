@@ -27,8 +27,8 @@ type ReasonParam struct {
 // Times that a request may take. They lie below the server's write timeout, so that
 // a client gets an answer and not a closed connection.
 const (
-	ProposeTimeout = 8 * time.Second
-	waitTime       = 12 * time.Second // ?wait=served, after the proposal
+	ProposeTimeout     = 8 * time.Second
+	propagationTimeout = 12 * time.Second // ?wait=served, after the proposal
 	// NodesTime is how long a request waits for other nodes to say what they saw, such as who has a key.
 	PeerQueryTimeout = 2 * time.Second
 	// CatchUpTime is how long a reader waits for a node that has not applied yet what the reader has seen on another one.
@@ -44,7 +44,7 @@ type LocationHeader struct {
 type Writer struct {
 	Replica interface {
 		State() state.State
-		Propose(ctx context.Context, who cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
+		Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	}
 	WaitPropagated func(ctx context.Context, index uint64, questions ...zone.Question) error // see cluster.Serving.Wait
 	Warnings       func(before, after state.State, commands []state.Command) []string        // what a change breaks, apart from what its reply says
@@ -71,23 +71,23 @@ func (i Identity) Actor(reason string) cluster.Actor {
 }
 
 // ProposeFor is Propose for somebody else than the caller.
-func (wr *Writer) ProposeAs(ctx context.Context, who cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
+func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
 	req := FromContext(ctx)
-	undo := wr.undo(req, commands)
-	broke, many := wr.askFirst(req, commands, undo)
-	if many != nil {
-		return nil, 0, many
+	undo := wr.undoRequest(req, commands)
+	warnings, confirmErr := wr.requireConfirmation(req, commands, undo)
+	if confirmErr != nil {
+		return nil, 0, confirmErr
 	}
 	if undo != nil {
-		who.Undo = bytes.TrimSpace(EncodeJSON(undo))
+		actor.Undo = bytes.TrimSpace(EncodeJSON(undo))
 	}
-	if len(who.Undo) > state.MaxUndoSize {
-		who.Undo, broke = nil, append(broke, "this change cannot be undone: what it replaced is too long for the audit log")
+	if len(actor.Undo) > state.MaxUndoSize {
+		actor.Undo, warnings = nil, append(warnings, "this change cannot be undone: what it replaced is too long for the audit log")
 	}
-	bounded, cancel := context.WithTimeout(ctx, ProposeTimeout)
+	proposeCtx, cancel := context.WithTimeout(ctx, ProposeTimeout)
 	defer cancel()
-	who.Idempotency, who.Precondition = req.Idempotency, req.Precondition
-	results, index, err := wr.Replica.Propose(bounded, who, commands...)
+	actor.Idempotency, actor.Precondition = req.Idempotency, req.Precondition
+	results, index, err := wr.Replica.Propose(proposeCtx, actor, commands...)
 	if err != nil {
 		p := FromProposeError(err)
 		if p.Code == api.CodeTooManyRequests {
@@ -97,42 +97,42 @@ func (wr *Writer) ProposeAs(ctx context.Context, who cluster.Actor, commands ...
 			p.Detail = "this attempt changed nothing: the platform takes no changes for now"
 		}
 		wr.Logger.Warn("a write was not confirmed", "code", p.Code, "error", err)
-		if req.wrote && p.Code != api.CodeOutcomeUnknown {
+		if req.hasCommitted && p.Code != api.CodeOutcomeUnknown {
 			p = Errorf(http.StatusServiceUnavailable, api.CodeOutcomeUnknown, "",
 				"a part of this request was carried out, and the rest was not: send it again, and only the rest is done")
 		}
 		return nil, 0, p
 	}
-	req.wrote = true
+	req.hasCommitted = true
 	req.SetIndex(index)
-	for _, text := range broke {
+	for _, text := range warnings {
 		req.Warn(text)
 	}
 	if len(results) > 0 {
-		req.repeated(results[0])
+		req.setReplayedHeader(results[0])
 	}
 	return results, index, nil
 }
 
 // undo is the request that undoes commands; nil: there is none.
-func (wr *Writer) undo(req *Request, commands []state.Command) *api.UndoRequest {
+func (wr *Writer) undoRequest(req *Request, commands []state.Command) *api.UndoRequest {
 	if !req.undoable {
 		return nil
 	}
-	if req.Undo != nil || req.findUndo == nil || req.wrote {
+	if req.Undo != nil || req.findUndo == nil || req.hasCommitted {
 		return req.Undo
 	}
-	m := wr.Replica.State()
-	return req.findUndo(m, machineAfter(m, commands))
+	st := wr.Replica.State()
+	return req.findUndo(st, stateAfter(st, commands))
 }
 
 // machineAfter is the machine as commands would make it.
-func machineAfter(m state.State, commands []state.Command) state.State {
+func stateAfter(st state.State, commands []state.Command) state.State {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
-		entries[i] = state.Entry{At: m.Time(), Reason: "tried", Command: c}
+		entries[i] = state.Entry{At: st.Time(), Reason: "tried", Command: c}
 	}
-	after, _, _ := m.Apply(m.Index()+1, entries) // a refusal changes nothing
+	after, _, _ := st.Apply(st.Index()+1, entries) // a refusal changes nothing
 	return after
 }
 
@@ -162,12 +162,12 @@ func (wr *Writer) WriteAll(ctx context.Context, w WaitParam, reason string, comm
 }
 
 // Try applies a batch to a copy of the data, and returns the first refusal. Call it before WriteAll if half of the batch would do harm.
-func DryRun(m state.State, batch []state.Command) error {
+func DryRun(st state.State, batch []state.Command) error {
 	entries := make([]state.Entry, len(batch))
 	for i, c := range batch {
-		entries[i] = state.Entry{At: m.Time(), Command: c}
+		entries[i] = state.Entry{At: st.Time(), Command: c}
 	}
-	_, results, _ := m.Apply(m.Index()+1, entries)
+	_, results, _ := st.Apply(st.Index()+1, entries)
 	for _, r := range results {
 		if r.Rejection != nil {
 			return FromRejection(r.Rejection)
@@ -178,17 +178,17 @@ func DryRun(m state.State, batch []state.Command) error {
 
 // maxShown bounds what is asked for one request: of those with more commands the
 // first stand for the others, which are in the same log entry.
-const maxShown = 32
+const maxPropagationQuestions = 32
 
 // QuestionsFor lists what DNS is asked, where the caller waits, to see what commands did.
 func (wr *Writer) PropagationQuestions(ctx context.Context, w WaitParam, commands []state.Command, results []state.Result) (list []zone.Question) {
 	if w.Wait == "" {
 		return nil
 	}
-	now := wr.Replica.State()
+	after := wr.Replica.State()
 	for i, c := range commands {
-		if list = append(list, state.ChangedQuestions(FromContext(ctx).State, now, c, results[i])...); len(list) >= maxShown {
-			return list[:maxShown]
+		if list = append(list, state.ChangedQuestions(FromContext(ctx).State, after, c, results[i])...); len(list) >= maxPropagationQuestions {
+			return list[:maxPropagationQuestions]
 		}
 	}
 	return list
@@ -200,9 +200,9 @@ func (wr *Writer) WaitIfRequested(ctx context.Context, w WaitParam, index uint64
 	if w.Wait == "" {
 		return nil
 	}
-	bounded, cancel := context.WithTimeout(ctx, waitTime)
+	waitCtx, cancel := context.WithTimeout(ctx, propagationTimeout)
 	defer cancel()
-	if err := wr.WaitPropagated(bounded, index, questions...); err != nil {
+	if err := wr.WaitPropagated(waitCtx, index, questions...); err != nil {
 		return Errorf(http.StatusGatewayTimeout, api.CodePropagationTimeout, "wait",
 			"the change is committed at index %d, but not every serving node has confirmed it%s", index, FromContext(ctx).Caller.RedactDetail(": "+err.Error()))
 	}
